@@ -17,13 +17,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// lives is how many lives the unit tests live; `make sim` lives 10,000.
-func lives() int {
-	if raced {
-		return 40
-	}
-	return 300
-}
+// lives is the number of simulation runs in a unit test; `make sim` does 10,000.
+const lives = 300
 
 func TestALifeWithoutFaultsBreaksNoRule(t *testing.T) {
 	for seed := range uint64(40) {
@@ -61,25 +56,27 @@ func TestTracingChangesNothing(t *testing.T) {
 	}
 }
 
-func TestLivesWithFaultsBreakNoRule(t *testing.T) {
-	sum := Many{Seeds: lives(), Workers: 2, Now: time.Now}.Live(t.Context())
+func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
+	sum := Many{Seeds: lives, Workers: 2, Now: time.Now}.Live(t.Context())
 	for _, r := range sum.Broken {
 		t.Errorf("seed %d: %s\n  sauh sim --seed %d --trace", r.Seed, r.Violation, r.Seed)
 	}
 	if sum.Cuts == 0 || sum.Resets == 0 || sum.LateWrites == 0 || sum.Moves == 0 {
 		t.Errorf("the faults do nothing: %+v", sum)
 	}
-}
-
-func TestEachKindOfFaultIsInjected(t *testing.T) {
-	if raced {
-		t.Skip("needs more lives than the race detector has time for")
-	}
-	sum := Many{Seeds: lives(), Workers: 2, Now: time.Now}.Live(t.Context())
 	for _, k := range weighted() {
 		if sum.Injected[k.kind] == 0 {
-			t.Errorf("%s was never injected in %d lives", k.kind, lives())
+			t.Errorf("%s was never injected in %d lives", k.kind, lives)
 		}
+	}
+}
+
+// The workers are the simulator's only concurrency, so this is its one test that also runs with the race detector.
+func TestWorkersDoNotChangeTheResult(t *testing.T) {
+	one := Many{Seeds: 6, Workers: 1, Now: time.Now}.Live(t.Context())
+	three := Many{Seeds: 6, Workers: 3, Now: time.Now}.Live(t.Context())
+	if diff := cmp.Diff(one.Injected, three.Injected); diff != "" || len(one.Injected) == 0 || one.Moves != three.Moves {
+		t.Errorf("%d migrations with one worker, %d with three; faults (-one +three):\n%s", one.Moves, three.Moves, diff)
 	}
 }
 
@@ -200,9 +197,6 @@ func TestTheReferencesScenariosAgree(t *testing.T) {
 		t.Fatalf("%d scenarios, want 76", len(all))
 	}
 	for i := range all {
-		if raced && i%8 != 0 {
-			continue
-		}
 		t.Run(all[i].Name, func(t *testing.T) {
 			if v := RunScenario(&all[i], nil); !v.OK {
 				t.Errorf("%s", strings.Join(v.Differs, "\n"))

@@ -3,7 +3,6 @@ package access_test
 import (
 	"errors"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/schema"
 )
 
 // town is a file with every kind of line and every way in which rights come about.
@@ -189,13 +189,9 @@ func TestWhoMayLogIn(t *testing.T) {
 
 // Names, paths and privileges of the schema that clients know: with it, each of its checks has to be read.
 func TestEveryCheckOfTheSchemaIsKnown(t *testing.T) {
-	text, err := os.ReadFile(os.Getenv("SAUH_PVE_SCHEMA"))
-	if err != nil {
-		t.Skip("SAUH_PVE_SCHEMA names no schema")
-	}
-	for l := range strings.Lines(string(text)) {
-		if _, err := access.ParseCheck(permissions(t, l)); err != nil {
-			t.Error(err)
+	for _, m := range schema.Load().Methods {
+		if _, err := access.ParseCheck([]byte(m.Permissions)); err != nil {
+			t.Errorf("%s: %v", m.Name, err)
 		}
 	}
 }

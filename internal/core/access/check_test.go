@@ -1,7 +1,6 @@
 package access_test
 
 import (
-	"encoding/json"
 	"errors"
 	"strings"
 	"testing"
@@ -11,20 +10,6 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 )
-
-func permissions(t *testing.T, line string) []byte {
-	t.Helper()
-	var m struct {
-		Permissions json.RawMessage `json:"permissions"`
-	}
-	if err := json.Unmarshal([]byte(line), &m); err != nil {
-		t.Fatal(err)
-	}
-	if m.Permissions == nil {
-		return []byte("null")
-	}
-	return m.Permissions
-}
 
 const office = `user:boss@pve:1:
 user:clerk@pve:1:

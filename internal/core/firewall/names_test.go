@@ -5,9 +5,9 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"runtime"
 	"strings"
 	"testing"
-	"time"
 )
 
 func TestTheNarrowestEntryOfASetSaysWhatIsSo(t *testing.T) {
@@ -39,22 +39,30 @@ func TestTheNarrowestEntryOfASetSaysWhatIsSo(t *testing.T) {
 	}
 }
 
-// Every change of any firewall waits while a node makes its rules.
-func TestALargeSetIsReadOnceForAllRulesAndCards(t *testing.T) {
+// allocatedFor is how many bytes it takes to check and compile a firewall whose rules all name one large set.
+func allocatedFor(t *testing.T, rules int) uint64 {
 	text := "[OPTIONS]\nenable: 1\n[IPSET many]\n10.0.0.0/8\n"
 	for i := range 5000 {
 		text += fmt.Sprintf("10.0.%d.%d\n", i/100, 2*(i%100))
 	}
-	f, err := Parse(OfGuest, []byte(text+"[RULES]\n"+strings.Repeat("IN DROP -source +many\n", 400)))
+	f, err := Parse(OfGuest, []byte(text+"[RULES]\n"+strings.Repeat("IN DROP -source +many\n", rules)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	cluster, begun := &File{Options: map[string]string{"enable": "1"}}, time.Now()
+	cluster := &File{Options: map[string]string{"enable": "1"}}
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
 	if err := Check(cluster, f); err != nil {
 		t.Fatal(err)
 	}
 	Ruleset(cluster, []Guest{{VMID: 100, File: f, Cards: []Card{{Name: "net0", Tap: "tap100i0"}, {Name: "net1", Tap: "tap100i1"}}}}, InBridge)
-	if took := time.Since(begun); took > 5*time.Second {
-		t.Errorf("it took %s", took)
+	runtime.ReadMemStats(&after)
+	return after.TotalAlloc - before.TotalAlloc
+}
+
+// Every change of any firewall waits while a node makes its rules. Allocated bytes measure that work on any machine.
+func TestALargeSetIsReadOnceForAllRulesAndCards(t *testing.T) {
+	if one, many := allocatedFor(t, 1), allocatedFor(t, 400); many > 10*one {
+		t.Errorf("400 rules allocate %d bytes and one rule %d: the set is read for each rule", many, one)
 	}
 }

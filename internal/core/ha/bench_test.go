@@ -1,9 +1,9 @@
 package ha_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rules"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // big is a cluster of 256 nodes in racks of 40 with 20,000 guests that run.
@@ -40,77 +41,8 @@ func big(dead int) ha.View {
 	return v
 }
 
-// worked is how long processors have worked for this process: what else the machine does makes a clock on the wall useless here.
-func worked() time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		panic(err) // there is always an answer
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
-}
-
-// look is the time of one look of a manager at v, and how many guests it moves.
-func look(v ha.View) (time.Duration, int) {
-	s := ha.New("n255", ha.DefaultParams())
-	began := worked()
-	_, actions := s.Step(0, v)
-	took := worked() - began
-	moves := 0
-	for _, a := range actions {
-		if _, ok := a.(ha.Move); ok {
-			moves++
-		}
-	}
-	return took, moves
-}
-
-// best of three, because the machine is shared.
-func best(v ha.View) (time.Duration, int) {
-	took, moves := look(v)
-	for range 2 {
-		t, _ := look(v)
-		took = min(took, t)
-	}
-	return took, moves
-}
-
-func TestALookAtABigClusterIsQuick(t *testing.T) {
-	if raceEnabled {
-		t.Skip("the race detector is measured otherwise")
-	}
-	const most = 500 * time.Millisecond
-	took, moves := best(big(0))
-	t.Logf("256 nodes and 20,000 guests: %s", took)
-	if took > 3*most || moves != 0 {
-		t.Errorf("a look took %s and moved %d guests, it should take at most %s and move none", took, moves, most)
-	}
-	v := big(0)
-	v.Members[3].Request.Maintenance = true // every guest is evaluated
-	took, _ = best(v)
-	t.Logf("the same with a node in maintenance: %s", took)
-	if took > 3*most {
-		t.Errorf("a look took %s, it should take at most %s", took, most)
-	}
-}
-
-func TestAPictureOfABigClusterIsQuick(t *testing.T) {
-	if raceEnabled {
-		t.Skip("the race detector is measured otherwise")
-	}
-	p := ha.Look("n255", ha.DefaultParams(), big(0))
-	began := worked()
-	c := p.Cluster()
-	const most = 300 * time.Millisecond
-	if took := worked() - began; took > 3*most || len(c.Guests) != 20_000 {
-		t.Errorf("%d guests took %s, it should take at most %s", len(c.Guests), took, most)
-	}
-}
-
-func TestALookWithRulesAndBalanceIsQuick(t *testing.T) {
-	if raceEnabled {
-		t.Skip("the race detector is measured otherwise")
-	}
-	const most = 500 * time.Millisecond
+// bigWithRules is big with 1000 rules and automatic rebalancing.
+func bigWithRules(t testing.TB) ha.View {
 	v := big(0)
 	var text strings.Builder
 	for i := range 1000 {
@@ -126,35 +58,73 @@ func TestALookWithRulesAndBalanceIsQuick(t *testing.T) {
 	}
 	v.Rules = rules.Compile(parsed, nodes)
 	v.Policy.Placing, v.Policy.Rebalance, v.Policy.Balance = place.Static, true, place.DefaultBalanceParams()
-	took, _ := best(v)
-	t.Logf("256 nodes and 20,000 guests with 1000 rules and automatic rebalancing: %s", took)
-	if took > 3*most {
-		t.Errorf("a look took %s, it should take at most %s", took, most)
+	return v
+}
+
+// bigInMaintenance is big with one node in maintenance, so that every guest is evaluated.
+func bigInMaintenance() ha.View {
+	v := big(0)
+	v.Members[3].Request.Maintenance = true
+	return v
+}
+
+// recoveries is how many guests a new manager recovers in one step.
+func recoveries(v ha.View) int {
+	s := ha.New("n255", ha.DefaultParams())
+	_, actions := s.Step(0, v)
+	moves := 0
+	for _, a := range actions {
+		if _, ok := a.(ha.Move); ok {
+			moves++
+		}
+	}
+	return moves
+}
+
+func TestABigClusterRecoversOnlyTheGuestsOfLostNodes(t *testing.T) {
+	for name, tt := range map[string]struct {
+		view ha.View
+		want int
+	}{
+		"healthy":     {big(0), 0},
+		"maintenance": {bigInMaintenance(), 0},
+		"rules":       {bigWithRules(t), 0},
+		"rack lost":   {big(40), 32*79 + 8*78},
+	} {
+		if got := recoveries(tt.view); got != tt.want {
+			t.Errorf("%s: %d guests are recovered, want %d", name, got, tt.want)
+		}
 	}
 }
 
-func TestTheLossOfARackIsPlannedQuickly(t *testing.T) {
-	if raceEnabled {
-		t.Skip("the race detector is measured otherwise")
+func TestAPictureOfABigClusterHasEveryGuest(t *testing.T) {
+	if got := len(ha.Look("n255", ha.DefaultParams(), big(0)).Cluster().Guests); got != 20_000 {
+		t.Errorf("got %d guests, want 20000", got)
 	}
-	const most = time.Second
-	took, moves := best(big(40))
-	t.Logf("40 nodes die: %s for %d moves", took, moves)
-	if took > 3*most || moves != 32*79+8*78 {
-		t.Errorf("the plan took %s for %d moves, it should take at most %s for 3152", took, moves, most)
+}
+
+// encoding is the baseline of the benchmarks: one pass over all guests of the view.
+func encoding(b *testing.B, v ha.View) func() {
+	return func() {
+		if _, err := json.Marshal(v.Guests); err != nil {
+			b.Fatal(err)
+		}
 	}
 }
 
 func BenchmarkLook(b *testing.B) {
-	v := big(0)
-	for b.Loop() {
-		look(v)
+	for name, v := range map[string]ha.View{"healthy": big(0), "maintenance": bigInMaintenance(), "rules": bigWithRules(b)} {
+		b.Run(name, func(b *testing.B) { testutil.Ratio(b, 50, encoding(b, v), func() { recoveries(v) }) })
 	}
+}
+
+func BenchmarkPicture(b *testing.B) {
+	v := big(0)
+	p := ha.Look("n255", ha.DefaultParams(), v)
+	testutil.Ratio(b, 30, encoding(b, v), func() { p.Cluster() })
 }
 
 func BenchmarkRackDies(b *testing.B) {
 	v := big(40)
-	for b.Loop() {
-		look(v)
-	}
+	testutil.Ratio(b, 100, encoding(b, v), func() { recoveries(v) })
 }

@@ -1,23 +1,21 @@
 package place_test
 
 import (
+	"encoding/json"
 	"fmt"
 	"math/rand/v2"
 	"strings"
 	"testing"
-	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/testutil"
 )
 
-// The sizes that DESIGN.md promises, and the times, on a machine of two cores.
+// The sizes that DESIGN.md promises.
 const (
 	manyNodes, manyGuests = 256, 20_000
 	rackSize              = 40
-	maxEvaluation         = 500 * time.Millisecond
-	maxRack               = time.Second
-	slack                 = 3 // a busy machine takes so many times as long
 )
 
 // big is a cluster of racks of 40 nodes; of each 20 guests two are a bundle, two are apart by node, two by rack, two prefer
@@ -53,34 +51,17 @@ func big(t testing.TB, mode place.Mode) place.Cluster {
 	return c
 }
 
-// fastest is the shortest of a few tries: what the code needs, rather than what else the machine does.
-func fastest(f func()) time.Duration {
-	best := time.Hour
-	for range 3 {
-		start := time.Now()
-		f()
-		best = min(best, time.Since(start))
-	}
-	return best
-}
+func modes() []place.Mode { return []place.Mode{place.Basic, place.Static, place.Dynamic} }
 
-func TestBigClustersAreEvaluatedAndPlannedInTime(t *testing.T) {
-	if testing.Short() || raceEnabled {
-		t.Skip("times are measured in full and without the race detector")
-	}
-	for _, mode := range []place.Mode{place.Basic, place.Static, place.Dynamic} {
+func TestBigClustersAreEvaluatedAndPlanned(t *testing.T) {
+	for _, mode := range modes() {
 		c := big(t, mode)
-		moves := 0
-		took := fastest(func() { moves = len(place.NewPlanner(c).Evaluate()) })
-		t.Logf("%s: %d guests evaluated in %s, %d moves", mode, manyGuests, took, moves)
-		if took > slack*maxEvaluation || moves == 0 {
-			t.Errorf("%s: the evaluation took %s, more than %d × %s, or moves nobody", mode, took, slack, maxEvaluation)
+		if len(place.NewPlanner(c).Evaluate()) == 0 {
+			t.Errorf("%s: the evaluation moves no guest", mode)
 		}
-		var plan []place.Placement
-		took = fastest(func() { plan = place.WhatIf(c, rackOf(c)...) })
-		t.Logf("%s: %d guests of a rack placed in %s", mode, len(plan), took)
-		if took > slack*maxRack || len(plan) < 3000 {
-			t.Errorf("%s: the plan of %d guests took %s, more than %d × %s", mode, len(plan), took, slack, maxRack)
+		plan := place.WhatIf(c, rackOf(c)...)
+		if len(plan) < 3000 {
+			t.Errorf("%s: %d guests of a rack are placed, want 3000 or more", mode, len(plan))
 		}
 		for _, pl := range plan {
 			if pl.Node == "" {
@@ -98,19 +79,25 @@ func rackOf(c place.Cluster) []string {
 	return out
 }
 
-func BenchmarkEvaluate(b *testing.B) {
-	c := big(b, place.Dynamic)
-	for b.Loop() {
-		place.NewPlanner(c).Evaluate()
+// inEachMode holds work on a big cluster to limit times one pass over its guests (encoding them as JSON).
+func inEachMode(b *testing.B, limit float64, work func(place.Cluster)) {
+	for _, mode := range modes() {
+		c := big(b, mode)
+		encode := func() {
+			if _, err := json.Marshal(c.Guests); err != nil {
+				b.Fatal(err)
+			}
+		}
+		b.Run(fmt.Sprint(mode), func(b *testing.B) { testutil.Ratio(b, limit, encode, func() { work(c) }) })
 	}
 }
 
+func BenchmarkEvaluate(b *testing.B) {
+	inEachMode(b, 50, func(c place.Cluster) { place.NewPlanner(c).Evaluate() })
+}
+
 func BenchmarkLoseARack(b *testing.B) {
-	c := big(b, place.Dynamic)
-	lost := rackOf(c)
-	for b.Loop() {
-		place.WhatIf(c, lost...)
-	}
+	inEachMode(b, 100, func(c place.Cluster) { place.WhatIf(c, rackOf(c)...) })
 }
 
 func BenchmarkLoseARackWithoutRoom(b *testing.B) {

@@ -79,10 +79,7 @@ func TestChangedFilesAreRefusedOrPrintedByteForByte(t *testing.T) {
 	for _, name := range names {
 		lines = append(lines, strings.SplitAfter(files[name], "\n")...)
 	}
-	rounds, accepted := 5000, 0 // a second, and 15 with the race detector
-	if testing.Short() {
-		rounds = 500
-	}
+	rounds, accepted := 5000, 0
 	for range rounds {
 		text := files[names[r.IntN(len(names))]]
 		for range 1 + r.IntN(3) {

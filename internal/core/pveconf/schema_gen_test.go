@@ -205,7 +205,7 @@ return nil
 func TestTheTableSaysWhatTheSchemaSays(t *testing.T) {
 	path := os.Getenv(schemaVariable)
 	if path == "" {
-		t.Skip(schemaVariable + " does not name the schema of Proxmox VE's API, which is no part of Sauh: the table cannot be compared with it")
+		t.Skip("needs the Proxmox VE API schema, which is not distributed with Sauh: set " + schemaVariable)
 	}
 	want := generate(t, readSchema(t, path))
 	if *update {

@@ -45,9 +45,13 @@ type sourceParam struct {
 
 // With the schema's file in SAUH_PVE_SCHEMA this compares methods.txt.gz with it; `go generate` writes it.
 func TestTheFactsAreThoseOfTheSchema(t *testing.T) {
-	file, err := os.ReadFile(os.Getenv(schemaVariable))
+	path := os.Getenv(schemaVariable)
+	if path == "" {
+		t.Skip("needs the Proxmox VE API schema, which is not distributed with Sauh: set " + schemaVariable)
+	}
+	file, err := os.ReadFile(path)
 	if err != nil {
-		t.Skip(schemaVariable + " names no schema")
+		t.Fatal(err)
 	}
 	want := facts(t, file)
 	if os.Getenv("SAUH_UPDATE") != "" {

@@ -1,5 +1,0 @@
-//go:build race
-
-package ha_test
-
-const raceEnabled = true

@@ -1,5 +1,0 @@
-//go:build !race
-
-package place_test
-
-const raceEnabled = false

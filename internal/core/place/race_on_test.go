@@ -1,6 +1,0 @@
-//go:build race
-
-package place_test
-
-// raceEnabled: the race detector is on, so times mean nothing.
-const raceEnabled = true

@@ -1,0 +1,29 @@
+package testutil
+
+import (
+	"testing"
+	"time"
+)
+
+// Ratio benchmarks work and fails if it takes more than limit times as long as baseline. The two run alternately and
+// the fastest run of each counts, so the result depends little on the machine's speed and load.
+func Ratio(b *testing.B, limit float64, baseline, work func()) {
+	b.Helper()
+	timed := func(f func()) time.Duration {
+		start := time.Now()
+		f()
+		return time.Since(start)
+	}
+	base, took := timed(baseline), timed(work)
+	for b.Loop() {
+		b.StopTimer()
+		base = min(base, timed(baseline))
+		b.StartTimer()
+		took = min(took, timed(work))
+	}
+	ratio := float64(took) / float64(base)
+	b.ReportMetric(ratio, "x-baseline")
+	if ratio > limit {
+		b.Errorf("took %v, %.1f times the baseline of %v; the target is at most %g times", took, ratio, base, limit)
+	}
+}
