@@ -14,7 +14,7 @@ COMMIT  := $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 VERSION := $(shell cat VERSION)
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build demo test check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-lint clean
+.PHONY: help build demo test test-full bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -27,19 +27,31 @@ build: ## bin/sauh and bin/sauh-guest
 demo: setup build ## three nodes, six moves, two power cuts, a table (root)
 	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
 
-test: setup-storages check room ## everything: check, then the real thing in the machine room (root)
-	@echo "make test: all passed"
+# scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
+RUNTESTS = $(GO) tool runtests
 
-check: lint unit sim ## format, vet, lint, unit tests with the race detector, 10,000 simulated lives
+check: lint ## lint and the pure tests; run it before a commit
+	@$(RUNTESTS) check
 
-lint: setup-lint
-	$(GO) vet ./...
+test: setup-storages build ## unit tests, a short simulation and the core lab tests with real QEMU (root)
+	@$(RUNTESTS) test
+
+test-full: ## all tests, or some areas: AREA=ha,ceph (root; hours)
+	@$(RUNTESTS) -list full '$(AREA)' >/dev/null
+	@$(MAKE) --no-print-directory setup-storages setup-images build
+	@$(RUNTESTS) full '$(AREA)'
+
+bench: ## all speed and memory targets, or some areas: AREA=unit,migration (root; needs a quiet machine)
+	@$(RUNTESTS) -list bench '$(AREA)' >/dev/null
+	@$(MAKE) --no-print-directory setup-storages build
+	@$(RUNTESTS) bench '$(AREA)'
+
+lint: setup-lint ## check formatting and run the linters, also on code under build tags
 	$(CACHE)/tools/golangci-lint fmt --diff
 	$(CACHE)/tools/golangci-lint run
 
 unit:
-	@bash -c 'set -o pipefail; CGO_ENABLED=1 $(GO) test -race -timeout 10m ./... 2>&1 | awk -f scripts/failures.awk'
-	$(GO) test -count=1 -run 'Quick|InTime' ./internal/core/ha ./internal/core/place # what the race detector makes slow
+	@$(RUNTESTS) full unit
 
 sim: build ## 10,000 ten-minute lives of simulated clusters, each checked for two writers of one disk
 	bin/sauh sim --seeds 10000
@@ -50,11 +62,10 @@ soak: build fuzz ## the same with new seeds for SECONDS (an hour), after fuzz
 fuzz: ## hostile input for every parser, a minute each (FUZZ_SECONDS)
 	scripts/fuzz.sh $(or $(FUZZ_SECONDS),60)
 
-room: build ## the tests that need a machine room (root)
-	@bash -c 'set -o pipefail; $(GO) test -tags room -timeout 100m -count=1 -p 1 -v ./internal/lab/roomtest/... ./internal/lab/vmtest/... 2>&1 | awk -f scripts/failures.awk'
+room: build ## the lab areas of test-full that take minutes each (root)
+	@$(RUNTESTS) full cluster guests migration ha fencing replication storage ceph up kernel
 
-os-test: setup build ## a real operating system: Debian 12 as a guest, and as a node under systemd (root; twenty minutes at the first time)
-	@command -v mmdebstrap >/dev/null || apt-get install -y -qq --no-install-recommends mmdebstrap >/dev/null
+os-test: setup setup-images build ## a real operating system: Debian 12 as a guest, and as a node under systemd (root; twenty minutes at the first time)
 	$(GO) test -tags 'room os' -timeout 45m -count=1 -v -run '^TestDebian' ./internal/lab/roomtest
 	$(GO) test -tags 'room os' -timeout 30m -count=1 -v -run '^TestSystemd' ./internal/lab/vmtest
 
@@ -98,6 +109,9 @@ setup: ## install the programs that demo and test need (root)
 
 setup-storages: # Ceph, ZFS, LVM and an NFS server, for the tests and `sauh bench storage`
 	@scripts/setup.sh storages
+
+setup-images: # mmdebstrap, for `sauh image build`
+	@scripts/setup.sh images
 
 setup-lint:
 	@scripts/setup.sh lint

@@ -1,0 +1,73 @@
+package main
+
+import (
+	"path"
+	"slices"
+)
+
+// labArea is a part of the lab tests that `make test-full AREA=...` selects.
+type labArea struct {
+	name string
+	// tag is the build tag that its files have besides "room"; "" for none.
+	tag string
+	// files are patterns for the names of its files, without _test.go, after the last part of their directory.
+	files []string
+}
+
+// labAreas puts each lab test into exactly one area; a test checks that. Quick areas come first.
+func labAreas() []labArea {
+	return []labArea{
+		{"cluster", "", lab("access", "c_networks", "cluster", "down", "files", "input", "quorum")},
+		{"guests", "", lab("console", "disks", "firewall", "grow", "import", "life", "power")},
+		{"migration", "", lab("drain", "migrate*", "movedisk")},
+		{"ha", "", lab("ha", "health", "hung", "leave", "silence")},
+		{"fencing", "", lab("bmc", "fence", "ipmi", "shoot")},
+		{"replication", "", lab("failover", "replicate*", "zfs")},
+		{"storage", "", lab("compare", "nfs", "storage*")},
+		{"ceph", "", lab("ceph*")},
+		{"up", "", lab("up")},
+		{"kernel", "", []string{"vmtest/*"}},
+		{"clients", "clients", []string{"*/*"}},
+		{"migrate-break", "breaks", lab("migrate_all")},
+		{"storage-break", "breaks", append(lab("backends", "cephlead", "cut_all", "hung_all"), "vmtest/guests")},
+		{"os", "os", []string{"*/*"}},
+		{"openzfs", "openzfs", []string{"*/*"}},
+	}
+}
+
+func lab(names ...string) []string {
+	for i, name := range names {
+		names[i] = "roomtest/" + name
+	}
+	return names
+}
+
+// coreTests are the lab tests of `make test`.
+func coreTests() []string {
+	return []string{
+		"TestAClusterIsMadeJoinedLeftAndJoinedAgain",
+	}
+}
+
+func (a labArea) has(f testFile) bool {
+	tags := []string{"room"}
+	if a.tag != "" {
+		tags = append(tags, a.tag)
+	}
+	return slices.Equal(f.tags, tags) && slices.ContainsFunc(a.files, func(pattern string) bool {
+		ok, _ := path.Match(pattern, path.Base(f.dir)+"/"+f.name) // the patterns are constants
+		return ok
+	})
+}
+
+func isLabTest(f testFile) bool { return f.tagged("room") && !f.tagged("measure") }
+
+func isUnitTest(f testFile) bool { return len(f.tags) == 0 }
+
+// isPure reports whether the file tests code without I/O or goroutines, which needs neither root nor the race detector.
+func isPure(f testFile) bool {
+	return isUnitTest(f) && (f.in("core", "sim", "archtest") || f.dir == "./scripts/runtests")
+}
+
+// simulatorRaceTest exercises the simulator's workers, the only goroutines in the pure packages.
+const simulatorRaceTest = "TestWorkersDoNotChangeTheResult"

@@ -1,0 +1,150 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+const tierNames = "check, test, full or bench"
+
+// step is one command.
+type step struct {
+	name string
+	argv []string
+	env  []string
+	// events: the command prints the events of `go test -json`. Any other command counts as one test.
+	events bool
+	// perTest shows progress by test instead of by package.
+	perTest bool
+	// verbose shows all output, because it holds the measurements.
+	verbose bool
+	// total is the number of packages or tests that the progress counts up to.
+	total int
+}
+
+// plan is a tier's steps, and a sentence on what the tier leaves to another.
+type plan struct {
+	steps   []step
+	omitted string
+}
+
+// area is a named part of a tier.
+type area struct {
+	name  string
+	steps []step
+}
+
+func planTier(src source, tier string, areas []string) (plan, error) {
+	switch {
+	case tier == "full":
+		return choose(fullAreas(src), areas)
+	case tier == "bench":
+		return choose(benchAreas(src), areas)
+	case tier != "check" && tier != "test":
+		return plan{}, fmt.Errorf("unknown tier %q: use %s", tier, tierNames)
+	case len(areas) > 0:
+		return plan{}, fmt.Errorf("make %s has no areas: use make test-full AREA=%s", tier, strings.Join(areas, ","))
+	case tier == "check":
+		return plan{[]step{pureStep(src, "-short")}, "all tests that need root, programs or the network (make test)"}, nil
+	}
+	lab := src.where(isLabTest)
+	core := lab.where(func(f testFile) bool {
+		return slices.ContainsFunc(f.tests, func(name string) bool { return slices.Contains(coreTests(), name) })
+	})
+	steps := append(unitSteps(src, "-short"), simulation(300), labStep("core lab tests", core, coreTests()))
+	return plan{steps, fmt.Sprintf("%d lab tests (make test-full)", len(lab.tests())-len(coreTests()))}, nil
+}
+
+// choose returns the steps of the named areas in the tier's order, or of all areas if none is named.
+func choose(all []area, names []string) (plan, error) {
+	var p plan
+	var known, omitted []string
+	for _, a := range all {
+		known = append(known, a.name)
+		if len(names) == 0 || slices.Contains(names, a.name) {
+			p.steps = append(p.steps, a.steps...)
+		} else {
+			omitted = append(omitted, a.name)
+		}
+	}
+	for _, name := range names {
+		if !slices.Contains(known, name) {
+			return plan{}, fmt.Errorf("unknown area %q: use one or more of %s", name, strings.Join(known, ","))
+		}
+	}
+	if len(omitted) > 0 {
+		p.omitted = "the areas " + strings.Join(omitted, ", ")
+	}
+	return p, nil
+}
+
+func fullAreas(src source) []area {
+	all := []area{{"unit", unitSteps(src)}, {"sim", []step{simulation(10_000)}}}
+	for _, a := range labAreas() {
+		files := src.where(a.has)
+		s := labStep("lab tests: "+a.name, files, files.tests())
+		if a.name == "openzfs" {
+			const build = `SAUH_OPENZFS=$(scripts/openzfs.sh) && export SAUH_OPENZFS && exec "$@"`
+			s.argv = append([]string{"sh", "-c", build, "sh"}, s.argv...)
+		}
+		all = append(all, area{a.name, []step{s}})
+	}
+	return all
+}
+
+func benchAreas(src source) []area {
+	dirs := src.where(func(f testFile) bool { return isUnitTest(f) && len(f.benchmarks) > 0 }).dirs()
+	unit := goTest("benchmarks", dirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", ".")
+	files := src.where(func(f testFile) bool { return f.tagged("measure") })
+	lab := labStep("lab measurements", files, files.tests())
+	unit.verbose, lab.verbose = true, true
+	all := []area{{"unit", []step{unit}}, {"lab", []step{lab}}}
+	for _, name := range []string{"migration", "storage"} {
+		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
+		all = append(all, area{name, []step{{name: "sauh bench " + name, argv: argv, verbose: true}}})
+	}
+	return all
+}
+
+// unitSteps runs each package once: with the race detector, unless it is pure.
+func unitSteps(src source, flags ...string) []step {
+	dirs := src.where(func(f testFile) bool { return isUnitTest(f) && !isPure(f) }).dirs()
+	// More packages at once than two cores: these tests spend much of their time waiting for processes and timers.
+	race := goTest("unit tests with the race detector", dirs, append(flags, "-race", "-p", "4", "-timeout", "30m")...)
+	sim := goTest("simulator workers with the race detector", []string{"./internal/sim"}, "-race", "-run", only(simulatorRaceTest))
+	race.env, sim.env = []string{"CGO_ENABLED=1"}, []string{"CGO_ENABLED=1"}
+	return []step{pureStep(src, flags...), race, sim}
+}
+
+func pureStep(src source, flags ...string) step {
+	return goTest("pure tests", src.where(isPure).dirs(), append(flags, "-timeout", "30m")...)
+}
+
+func simulation(runs int) step {
+	n := strconv.Itoa(runs)
+	return step{name: n + " simulation runs", argv: []string{"bin/sauh", "sim", "--seeds", n}}
+}
+
+// labStep runs the named tests of these files, one package at a time, because two labs would disturb each other.
+func labStep(name string, files source, tests []string) step {
+	var tags []string
+	for _, f := range files {
+		tags = append(tags, f.tags...)
+	}
+	slices.Sort(tags)
+	s := goTest(name, files.dirs(), "-tags", strings.Join(slices.Compact(tags), ","), "-p", "1", "-timeout", "6h", "-run", only(tests...))
+	s.perTest, s.total = true, len(tests)
+	return s
+}
+
+// goTest never uses cached results, since the cache does not know the programs that tests start. Vet is part of make lint.
+func goTest(name string, dirs []string, flags ...string) step {
+	argv := []string{cmp.Or(os.Getenv("GO"), "go"), "test", "-json", "-count=1", "-vet=off"}
+	return step{name: name, argv: slices.Concat(argv, flags, dirs), events: true, total: len(dirs)}
+}
+
+func only(tests ...string) string { return "^(" + strings.Join(tests, "|") + ")$" }

@@ -1,0 +1,148 @@
+package main
+
+import (
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func repository(t *testing.T) source {
+	t.Helper()
+	src, err := readSource("../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return src
+}
+
+func mustPlan(t *testing.T, src source, tier string, areas ...string) plan {
+	t.Helper()
+	p, err := planTier(src, tier, areas)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
+
+func flagOf(s step, name string) string {
+	if i := slices.Index(s.argv, name); i >= 0 {
+		return s.argv[i+1]
+	}
+	return ""
+}
+
+// runs counts the steps whose command line selects the test.
+func runs(p plan, f testFile, test string) int {
+	n := 0
+	for _, s := range p.steps {
+		tags := strings.Split(flagOf(s, "-tags"), ",")
+		built := !slices.ContainsFunc(f.tags, func(tag string) bool { return !slices.Contains(tags, tag) })
+		if built && slices.Contains(s.argv, f.dir) && regexp.MustCompile(flagOf(s, "-run")).MatchString(test) {
+			n++
+		}
+	}
+	return n
+}
+
+func TestEveryTestRunsOnceInTheFullTierOrInTheBenchmarks(t *testing.T) {
+	src := repository(t)
+	full, bench := mustPlan(t, src, "full"), mustPlan(t, src, "bench")
+	for _, f := range src {
+		if f.tagged("vm") {
+			continue // the tests in vmtest build these and run them inside a virtual machine
+		}
+		for _, test := range f.tests {
+			want := 1
+			if test == simulatorRaceTest {
+				want = 2
+			}
+			if got := runs(full, f, test) + runs(bench, f, test); got != want {
+				t.Errorf("%s in %s/%s_test.go runs %d times, want %d: see labAreas in areas.go", test, f.dir, f.name, got, want)
+			}
+		}
+	}
+}
+
+func TestTheTestTierRunsEveryUnitTestAndTheCore(t *testing.T) {
+	src := repository(t)
+	p := mustPlan(t, src, "test")
+	var lab []string
+	for _, f := range src {
+		for _, test := range f.tests {
+			switch n := runs(p, f, test); {
+			case isUnitTest(f) && n == 0:
+				t.Errorf("%s in %s does not run", test, f.dir)
+			case !isUnitTest(f) && n > 0:
+				lab = append(lab, test)
+			}
+		}
+	}
+	if want := slices.Sorted(slices.Values(coreTests())); !slices.Equal(slices.Sorted(slices.Values(lab)), want) {
+		t.Errorf("the lab tests are %v, want %v", lab, want)
+	}
+}
+
+func TestEveryAreaHasTests(t *testing.T) {
+	src := repository(t)
+	for _, a := range labAreas() {
+		if len(src.where(a.has).tests()) == 0 {
+			t.Errorf("the area %s has no tests", a.name)
+		}
+	}
+}
+
+func TestTheLinterKnowsEveryBuildTag(t *testing.T) {
+	config, err := os.ReadFile("../../.golangci.yml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, list, _ := strings.Cut(string(config), "build-tags: [")
+	list, _, _ = strings.Cut(list, "]")
+	for _, f := range repository(t) {
+		for _, tag := range f.tags {
+			if !slices.Contains(strings.Split(list, ", "), tag) {
+				t.Errorf("%s/%s_test.go is not linted: add %s to build-tags in .golangci.yml", f.dir, f.name, tag)
+			}
+		}
+	}
+}
+
+func TestTheManualListsEveryArea(t *testing.T) {
+	manual, err := os.ReadFile("../../docs/testing.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	src := repository(t)
+	for _, a := range append(fullAreas(src), benchAreas(src)...) {
+		if !strings.Contains(string(manual), "| `"+a.name+"` |") {
+			t.Errorf("docs/testing.md has no row for the area %s", a.name)
+		}
+	}
+}
+
+func TestAreasSelectStepsAndNameTheRest(t *testing.T) {
+	p := mustPlan(t, repository(t), "full", "ceph", "sim")
+	if len(p.steps) != 2 || p.steps[0].name != "10000 simulation runs" || p.steps[1].name != "lab tests: ceph" {
+		t.Errorf("got the steps %+v", p.steps)
+	}
+	if !strings.Contains(p.omitted, "fencing") || strings.Contains(p.omitted, "ceph") {
+		t.Errorf("omitted: %q", p.omitted)
+	}
+}
+
+func TestWrongTiersAndAreasAreRefusedWithTheChoices(t *testing.T) {
+	src := repository(t)
+	for line, want := range map[string]string{
+		"full ha cpeh": `unknown area "cpeh": use one or more of unit,sim,cluster,`,
+		"bench ceph":   `unknown area "ceph": use one or more of unit,lab,migration,storage`,
+		"test ceph":    "use make test-full AREA=ceph",
+		"all":          tierNames,
+	} {
+		words := strings.Fields(line)
+		if _, err := planTier(src, words[0], words[1:]); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", line, err, want)
+		}
+	}
+}
