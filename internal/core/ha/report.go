@@ -13,6 +13,9 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 		return // the manager has the first word
 	}
 	runs := w.runs(g.VMID)
+	if runs && w.acknowledging(g, t) {
+		return
+	}
 	if w.wantsAway(old) && (state == pveconf.HAStarted || !runs) {
 		if why := w.moveBroken(t, old); why != "" {
 			w.write(o, g, w.unmoved(old, why, runs, state))
@@ -21,6 +24,13 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 	}
 	st := w.state(o, g, old, state, runs)
 	w.write(o, g, st)
+}
+
+// acknowledging reports whether the guest's acknowledgement is under way. Until it is committed, no other node may recover
+// the guest on the lease, so the record must not say `started` yet. If it fails or must wait, the record says why.
+func (w *Worker) acknowledging(g Guest, t tries) bool {
+	prot := w.view.Protected[g.VMID]
+	return !g.tied() && prot.Node != w.self && !w.heldElsewhere(prot) && t.note == ""
 }
 
 // moveBroken says why the move that the record wants has failed, "" if it has not.

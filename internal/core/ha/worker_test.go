@@ -78,6 +78,22 @@ func TestWorkerProtectsItsGuestsAgainWhenADisarmingEndsByItself(t *testing.T) {
 	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
 }
 
+// A node that failed between the status and the acknowledgement would leave a "started" guest that nobody may recover.
+func TestWorkerReportsAGuestAsStartedOnlyOnceItCanBeRecovered(t *testing.T) {
+	d := talkToWorker(t)
+	d.statuses = true
+	d.guest(100, pveconf.HAStarted)
+	acknowledged := d.v.Protected[100]
+	delete(d.v.Protected, 100)
+	d.v.Processes[100] = ha.Process{}
+	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
+	d.runs(100) // the guard has it, and the transaction is under way
+	d.view()
+	d.done("acknowledge vm:100", 1001)
+	d.v.Revision, d.v.Protected[100] = 1001, acknowledged
+	d.view("status vm:100 started n1")
+}
+
 // started answers the start of a guest and shows it running.
 func (d *workerTalk) started(id model.VMID) {
 	d.t.Helper()
