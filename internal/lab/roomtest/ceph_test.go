@@ -64,7 +64,6 @@ func (r *room) startCeph() *cephtest.Runner {
 		r.Shell(n.Name, "mkdir -p /etc/ceph && cp "+n.Conf()+" /etc/ceph/ceph.conf && cp "+n.Keyring()+" /etc/ceph/ceph.client.admin.keyring")
 	}
 	r.t.Cleanup(func() {
-		r.settle()
 		if a := r.Sauh("n1", "storage remove fast"); a.code != 0 && !r.t.Failed() { // after a failure it may not be there
 			r.t.Errorf("something is left on Ceph: %s", a)
 		}
@@ -134,7 +133,7 @@ func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
 	r.Rehearsed()
 	g.Protected()
 	since := r.PowerOff(lost)
-	g.MustStartElsewhere(lost, since, toStart+managerToo) // 7.5 s where nothing else runs; on a busy machine the lease may be over first, and the node may lead the store
+	g.MustStartElsewhere(lost, since)
 	r.managersLog(since, "ceph: blocklist shoots "+lost)
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)

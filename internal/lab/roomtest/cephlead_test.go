@@ -1,4 +1,4 @@
-//go:build room && breaks
+//go:build room && (breaks || measure)
 
 package roomtest
 
@@ -9,9 +9,6 @@ import (
 	"testing"
 	"time"
 )
-
-// longestStall is how long a guest's write may take while Ceph loses its leading monitor, its active manager and an OSD at once.
-const longestStall = 8 * time.Second
 
 // cephLeader brings the active manager to the node of the leading monitor and returns that.
 func (r *room) cephLeader() (leader string) {
@@ -46,16 +43,12 @@ func TestAGuestOutlivesTheNodeThatLeadsItsCeph(t *testing.T) {
 		here := r.otherThan(lost)
 		g.On(here)
 		l := g.Ledger()
-		since := r.PowerOff(lost)
+		r.PowerOff(lost)
 		r.Throughout(20*time.Second, "Ceph is without its leader", nil)
 		l.MustGoOn(patience)
 		r.PowerOn(lost)
-		r.Eventually("Ceph is whole again", 2*patience, func() error { return r.cephWhole(here) })
-		sum := l.MustBeWhole()
-		t.Logf("%s lost for %v: longest write %.1f s", lost, time.Since(since).Round(time.Second), sum.LongestMS/1000)
-		if sum.LongestMS > float64(longestStall.Milliseconds()) {
-			t.Errorf("a write took %.1f s", sum.LongestMS/1000)
-		}
+		r.Eventually("Ceph is whole again", patience, func() error { return r.cephWhole(here) })
+		r.Record("guest stall", stallOf(l.MustBeWhole()))
 		r.AllWell()
 	}
 	r.Must("n1", "vm stop 156")

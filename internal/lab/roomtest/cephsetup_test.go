@@ -19,7 +19,7 @@ import (
 
 // cephWhole says what is wrong with Ceph as a node sees it.
 func (r *room) cephWhole(node string) error {
-	answer, err := r.API(node).CephStatus(r.ctx(15 * time.Second))
+	answer, err := r.API(node).CephStatus(r.ctx(patience))
 	if err != nil {
 		return err
 	}
@@ -32,18 +32,20 @@ func (r *room) cephWhole(node string) error {
 
 const setUpCeph = "ceph setup --osd /var/lib/ceph/disk --osd-size 4G --small --pool "
 
-// ownCeph gives the room a Ceph by Sauh's own command until the end of the test, with a storage on it. more are flags of that command.
+// ownCeph gives the room a Ceph by Sauh's own command, with a storage on it. more are flags of that command.
 func (r *room) ownCeph(storage, more string) {
 	r.t.Helper()
-	r.t.Cleanup(func() {
-		r.settle()
-		r.AllWell()
-		r.Sauh("n1", "storage remove "+storage) // it may not be there
-		r.Must("n1", "ceph purge --destroy-all-data")
-	})
 	began := time.Now()
 	r.Must("n1", setUpCeph+storage+more)
 	r.t.Logf("Ceph is healthy after %s", time.Since(began).Round(time.Millisecond))
+}
+
+// purgeCeph removes what ownCeph created.
+func (r *room) purgeCeph(storage string) {
+	r.t.Helper()
+	r.AllWell()
+	r.Must("n1", "storage remove "+storage)
+	r.Must("n1", "ceph purge --destroy-all-data")
 }
 
 // cephMemory is what the daemons of Ceph on a node have in RAM, in MiB; what several share counts once.
@@ -112,6 +114,7 @@ func TestOneCommandMakesACephThatLosesANodeAndTakesItBack(t *testing.T) {
 		return nil
 	})
 	r.Must("n1", "vm disk move 146 virtio0 --delete --storage nas")
+	r.purgeCeph("own")
 }
 
 // nodesGetKeysUnder has a pool that all nodes open with one key, as an earlier version made them, opened with each node's own while a guest runs on it.
@@ -157,7 +160,6 @@ func (r *room) loopDevice(node string) string {
 		r.t.Fatal(err)
 	}
 	r.Shell(node, fmt.Sprintf("mknod /dev/sdx b 7 %d", number))
-	r.t.Cleanup(func() { r.Shell(node, "rm -f /dev/sdx") })
 	return "/dev/sdx"
 }
 
@@ -168,11 +170,6 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 	r.Shell("n3", "echo precious >/var/lib/ceph/disk")
 	r.Refused("n1", setUpCeph+"own", "nothing was made: n3: /var/lib/ceph/disk exists and is no disk")
 	r.Shell("n3", "rm /var/lib/ceph/disk")
-	t.Cleanup(func() {
-		for _, n := range []string{"n1", "n3"} {
-			r.Must(n, "node label "+n+" --rack=")
-		}
-	})
 	r.Must("n1", "node label n3 --rack r3") // its first OSD finds its place by it
 	r.Must("n1", "ceph init --small")       // as far as a setup that broke off may have come
 	r.Must("n1", "ceph mon create")
@@ -234,7 +231,7 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 
 	r.Refused("n1", "ceph forget n3", "node n3 has daemons of Ceph that run")
 	r.PowerOff("n3")
-	r.Eventually("Ceph has forgotten n3", 2*patience, func() error {
+	r.Eventually("Ceph has forgotten n3", patience, func() error {
 		if out := r.Sauh("n1", "ceph forget n3"); out.code != 0 {
 			return errors.New(out.err)
 		}
@@ -255,4 +252,6 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 		}
 		r.Must("n1", "ceph "+kind+" destroy "+name+" --node n3")
 	}
+	r.purgeCeph("own")
+	r.Must("n1", "node label n1 --rack=")
 }

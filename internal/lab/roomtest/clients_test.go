@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 )
 
 // The suites of others take these for granted: one node named pve, which is at 127.0.0.1, and this password of root's.
@@ -50,7 +49,7 @@ func TestOthersClients(t *testing.T) {
 	r.Must("n1", "storage add dir local --path /var/lib/vz --content images,iso,import,snippets")
 	r.Must("n1", "storage add dir other-storage --path /var/lib/vz2")
 	r.Eventually("the node knows how it can run guests", patience, func() error {
-		in, err := r.API("n1").NodeInfo(r.ctx(2*time.Second), "pve")
+		in, err := r.API("n1").NodeInfo(r.ctx(patience), "pve")
 		if err == nil && in.Accel == "" {
 			err = errors.New(in.AccelReason)
 		}
@@ -82,7 +81,7 @@ func (r *room) runs(t *testing.T, s suite) {
 	line := []string{
 		"env", "PROXMOX_URL=https://127.0.0.1:8006/api2/json", "PROXMOX_USERNAME=root@pam", "PROXMOX_PASSWORD=" + rootsPassword,
 		"PROXMOX_NODE_NAME=pve", "PROXMOX_NODE_STORAGE=local", "PROXMOX_VNC_VMID=900",
-		"/srv/nas/" + name, "-test.v", "-test.parallel", "1", "-test.timeout", "5m",
+		"/srv/nas/" + name, "-test.v", "-test.parallel", "1", "-test.timeout", "20m",
 	}
 	if s.skip != "" {
 		line = append(line, "-test.skip", s.skip)

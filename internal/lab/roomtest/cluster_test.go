@@ -3,7 +3,6 @@
 package roomtest
 
 import (
-	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/base64"
@@ -24,17 +23,26 @@ import (
 	"sauh.dev/sauh/internal/store/etcd"
 )
 
-// fresh gives the test a room of its own, without a cluster.
-func fresh(t *testing.T, kind string, n int) *room {
-	t.Helper()
-	w, err := raise(context.Background(), kind, n)
-	if err != nil {
-		t.Fatal(err)
+func TestThreeNodesFormACluster(t *testing.T) {
+	r := fresh(t, "cluster", 3)
+	created := r.Must("n1", "cluster create first").out
+	r.Must("n2", "cluster join "+r.JoinKey("n1"))
+	r.Must("n3", "cluster join "+r.JoinKey("n2")) // any member lets in
+	r.allSeeThreeVotes()
+	r.pvecmForm("n2")
+	r.usersMayWhatTheyMay(created)
+}
+
+func (r *room) allSeeThreeVotes() {
+	r.t.Helper()
+	for _, n := range nodes() {
+		r.Eventually(n+" sees three votes", patience, func() error {
+			if diff := cmp.Diff(numbers{3, 3, 2, true, "n1 n2 n3"}, r.numbers(n)); diff != "" {
+				return fmt.Errorf("(-want +got):\n%s", diff)
+			}
+			return nil
+		})
 	}
-	t.Cleanup(w.close)
-	r := enter(t, w)
-	r.AgentsAnswer(nodes()[:n]...)
-	return r
 }
 
 func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
@@ -44,7 +52,7 @@ func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
 	r.Refused("n1", "cluster create not_a_name", "not_a_name")
 	r.Refused("n1", "cluster create first --mgmt 10.9.9.9", "10.9.9.9 is not an address of this machine")
 	r.stillAlone("n1")
-	created := r.Must("n1", "cluster create first").out
+	r.Must("n1", "cluster create first")
 	r.Refused("n1", "cluster create second", "already a member of cluster first", "sauh cluster leave")
 	r.Refused("n1", "cluster leave", "last node")
 	r.Refused("n1", "cluster key --valid 200h", "valid")
@@ -55,17 +63,8 @@ func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
 	used := r.JoinKey("n1")
 	r.Must("n2", "cluster join "+used)
 	r.refusesToJoin(t, used)
-	r.Must("n3", "cluster join "+r.JoinKey("n2")) // any member lets in
-	for _, n := range nodes() {
-		r.Eventually(n+" sees three votes", patience, func() error {
-			if diff := cmp.Diff(numbers{3, 3, 2, true, "n1 n2 n3"}, r.numbers(n)); diff != "" {
-				return fmt.Errorf("(-want +got):\n%s", diff)
-			}
-			return nil
-		})
-	}
-	r.pvecmForm("n2")
-	r.usersMayWhatTheyMay(created)
+	r.Must("n3", "cluster join "+r.JoinKey("n2"))
+	r.allSeeThreeVotes()
 
 	r.Refused("n1", "cluster remove n3", "n3 is online", "sauh cluster leave")
 	r.Refused("n1", "cluster remove n1", "this node", "sauh cluster leave")
@@ -181,7 +180,7 @@ func (r *room) storeMembers(node string) string {
 	pool.AppendCertsFromPEM(ca)
 	tr := &http.Transport{DisableKeepAlives: true, DialContext: r.dial, TLSClientConfig: &tls.Config{Certificates: []tls.Certificate{own}, RootCAs: pool}}
 	url := fmt.Sprintf("https://10.10.1.%s:%d/members", strings.TrimPrefix(node, "n"), etcd.DefaultPeerPort)
-	req, err := http.NewRequestWithContext(r.ctx(5*time.Second), http.MethodGet, url, nil)
+	req, err := http.NewRequestWithContext(r.ctx(patience), http.MethodGet, url, nil)
 	if err != nil {
 		r.t.Fatal(err)
 	}

@@ -1,4 +1,4 @@
-//go:build room && breaks
+//go:build room && (breaks || measure)
 
 package roomtest
 
@@ -10,7 +10,7 @@ func (g *guest) cutOff() {
 	r.t.Helper()
 	old, l := g.QEMU(), g.Ledger()
 	since := r.Cut(old.node)
-	g.MustStartElsewhere(old.node, since, patience)
+	g.MustStartElsewhere(old.node, since)
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	r.Plug(old.node)

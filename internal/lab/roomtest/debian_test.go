@@ -17,7 +17,7 @@ import (
 )
 
 // bootPatience is for a whole operating system that is emulated, with cloud-init, on a busy machine.
-const bootPatience = 12 * time.Minute
+const bootPatience = 30 * time.Minute
 
 // debian is a guest with a real operating system.
 type debian struct {

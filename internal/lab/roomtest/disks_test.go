@@ -19,17 +19,18 @@ func TestAGuestGoesBackToItsMemoryOnAnotherNode(t *testing.T) {
 	r := open(t)
 	g := r.Guest(140).WithSnapshots().On("n1")
 	r.Must("n1", "vm snapshot 140 live --vmstate")
-	kept := g.MustAnswer(5 * time.Second)
+	kept := g.MustAnswer(patience)
 	g.Migrate("n1", "n2", true)
 	r.Refused("n1", "vm disk move 140 virtio0 --storage nas", "same storage")
+	g.DirtyOver(1, 1) // a setting that exists only in the guest's memory
 	before := g.MustAnswer(patience)
 	r.Must("n1", "vm rollback 140 live")
 	after := g.MustAnswer(patience)
-	if after.BootID != kept.BootID || after.UptimeMS >= before.UptimeMS {
+	if after.BootID != kept.BootID || before.DirtyMiB != 1 || after.DirtyMiB != kept.DirtyMiB {
 		t.Errorf("the guest does not go on from its memory: %+v before, %+v after", before, after)
 	}
 	r.Must("n1", "vm snapshots delete 140 live")
-	g.MustAnswer(5 * time.Second)
+	g.MustAnswer(patience)
 }
 
 // A snapshot that dies with its node leaves a lock; the node that takes the guest over ends what was begun.
@@ -39,7 +40,7 @@ func TestAGuestIsTakenOverInTheMiddleOfASnapshot(t *testing.T) {
 	g.DirtyOver(128, busy) // its memory takes a while
 	r.Must("n1", "vm snapshot 141 broken --vmstate --no-wait")
 	lock := func() string {
-		conf, err := r.API("n1").StoredConfig(r.ctx(5*time.Second), "n1", g.id)
+		conf, err := r.API("n1").StoredConfig(r.ctx(patience), "n1", g.id)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -60,7 +61,7 @@ func TestAGuestIsTakenOverInTheMiddleOfASnapshot(t *testing.T) {
 	})
 	g.MustAnswer(patience)
 	r.Eventually("guest 141 has no lock", patience, func() error {
-		conf, err := r.API("n1").StoredConfig(r.ctx(5*time.Second), "n1", g.id)
+		conf, err := r.API("n1").StoredConfig(r.ctx(patience), "n1", g.id)
 		if lock := conf.Values["lock"]; err == nil && lock != "" {
 			err = errors.New(lock)
 		}

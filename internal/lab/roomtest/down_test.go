@@ -85,7 +85,7 @@ func hostThings(t *testing.T) []string {
 	var out []string
 	add := func(kind string, names ...string) {
 		for _, n := range names {
-			if strings.Contains(n, mine) && !strings.Contains(n, mine+"room") {
+			if strings.Contains(n, mine) {
 				out = append(out, kind+" "+n)
 			}
 		}

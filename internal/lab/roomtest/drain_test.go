@@ -66,11 +66,10 @@ func TestADrainedNodeIsEmptyWhileGuestsAreMadeElsewhere(t *testing.T) {
 	}
 	r.Must("n1", "vm disk move 102 virtio0 --delete --storage own") // goes along
 	begin := time.Now()
-	upid, err := r.API("n1").EmptyNode(r.ctx(10*time.Second), "n2", api.EmptyOptions{Parallel: 2})
+	upid, err := r.API("n1").EmptyNode(r.ctx(patience), "n2", api.EmptyOptions{Parallel: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { r.Must("n1", "ha maintenance off n2") })
 	r.Guest(104).On("n3")
 	if err := r.API("n1").WaitTask(r.ctx(patience), upid, func(line string) { t.Log(line) }, nil); err != nil {
 		t.Fatal(err)
@@ -97,6 +96,6 @@ func TestADrainedNodeIsEmptyWhileGuestsAreMadeElsewhere(t *testing.T) {
 			t.Errorf("guest 103 has left on %s: %s", n, left)
 		}
 	}
-	r.Must("n1", "vm disk move 102 virtio0 --delete --storage nas")
+	r.Must("n1", "ha maintenance off n2")
 	r.Refused("n1", fmt.Sprintf("node drain %s", "n9"), "n9")
 }

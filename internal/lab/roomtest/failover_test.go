@@ -19,8 +19,8 @@ import (
 func (r *room) againZFS(node string) {
 	r.t.Helper()
 	r.Shell(node, `mkdir -p /run/zfs /run/lock/zfs /etc/zfs && : >/etc/zfs/zfsrc; rm -f /var/lib/zfs/zpool.cache
-		setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 & echo $! >/run/zfs/pid
-		for i in $(seq 100); do zpool list >/dev/null 2>&1 && break; sleep 0.1; done
+		setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 &
+		until zpool list >/dev/null 2>&1; do kill -0 $! || exit; sleep 0.1; done
 		zpool import -f -d /var/lib/sauh tank`)
 }
 
@@ -28,7 +28,7 @@ func (r *room) againZFS(node string) {
 func (r *room) failedOver(node string, g *guest, within time.Duration, ok func(api.Failover) bool) (f api.Failover) {
 	r.t.Helper()
 	r.Eventually(fmt.Sprintf("guest %d is taken over as it has to be", g.id), within, func() error {
-		all, err := r.API(node).Failovers(r.ctx(5 * time.Second))
+		all, err := r.API(node).Failovers(r.ctx(patience))
 		i := slices.IndexFunc(all, func(f api.Failover) bool { return f.Guest == g.id })
 		if err != nil || i < 0 {
 			return fmt.Errorf("%+v: %w", all, err)
@@ -80,14 +80,13 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 	g := r.Guest(147).On("n1")
 	r.Must("n1", "vm disk move 147 virtio0 --delete --storage tank")
 	r.Refused("n1", "ha add vm:147", "replicate it first")
-	if err := r.API("n3").AddReplication(r.ctx(patience), "147-0", map[string]string{"target": "n2", "schedule": "every 10s"}); err != nil {
-		t.Fatal(err)
-	}
+	r.Must("n3", "replication add 147 --to n2 --schedule "+notSoon())
 	first := r.SyncedAfter("147-0", 0)
 	g.Protected()
 	l := g.Ledger()
-	r.SyncedAfter("147-0", r.SyncedAfter("147-0", first.Sync).Sync)
-	r.Throughout(5*time.Second, "the guest writes what will be lost", nil)
+	r.SyncNow("n3", "147-0")
+	r.Throughout(2*time.Second, "the guest writes what will be lost", nil)
+	l.MustGoOn(patience)
 
 	cut := r.PowerOff("n1")
 	_, _ = l.running.Stop()
@@ -99,15 +98,18 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 	lost, span := l.MustBeWholeUntil(replicate.Moment(f.Snapshot))
 	t.Logf("runs %.1f s after the cut, answers after %.1f s; %d of %d acknowledged records are lost, those of the last %.1f s; Sauh says %.1f s",
 		took.Seconds(), answered.Seconds(), lost, l.Acknowledged(), span.Seconds(), f.Lost)
-	if said := time.Duration(f.Lost * float64(time.Second)); lost == 0 || span > said || said > span+4*time.Second { // at most
+	// The reported loss is an upper bound that cannot reach beyond the recovery itself.
+	said := time.Duration(f.Lost * float64(time.Second))
+	if lost == 0 || span > said || replicate.Moment(f.Snapshot).Add(said).After(cut.Add(took)) {
 		t.Errorf("%v are lost, and Sauh says %v", span, said)
 	}
+	r.Record("loss overstated", said-span)
 	t.Log(r.Must("n3", "replication status").out)
 
 	next := g.Ledger()
 	r.PowerOn("n1")
 	r.againZFS("n1")
-	f = r.failedOver("n3", g, 2*patience, func(f api.Failover) bool { return f.Settled })
+	f = r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
 	if len(f.Kept) != 1 || f.Kept[0].Bytes <= 0 {
 		t.Errorf("n1 keeps %+v", f.Kept)
 	}
@@ -116,7 +118,7 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 	if back.Bytes*4 > first.Bytes {
 		t.Errorf("it sent %d bytes, and the whole disk was %d", back.Bytes, first.Bytes)
 	}
-	r.SyncedAfter("147-0", back.Sync)
+	r.SyncNow("n3", "147-0")
 	t.Log(r.Must("n3", "replication status").out)
 	t.Log(r.Must("n3", "replication list").out)
 	if made := r.Must("n3", "storage content tank --node n1").out; !strings.Contains(made, f.Kept[0].Volume) || !strings.Contains(made, "tank:vm-147-disk-0") {
@@ -157,15 +159,14 @@ func TestAPersonBringsAGuestBackFromItsCopies(t *testing.T) {
 	g := r.Guest(148).On("n1")
 	r.Must("n1", "vm disk move 148 virtio0 --delete --storage tank")
 	l := g.Ledger()
-	r.Throughout(2*time.Second, "the guest writes what will be kept", nil)
-	r.Must("n1", "replication add 148 --to n2 --max-loss 1")
+	r.Must("n1", "replication add 148 --to n2 --max-loss 1 --schedule "+notSoon())
 	r.SyncedAfter("148-0", 0)
 	r.Refused("n3", "vm failover 148 --to n2", "is online")
 	r.Throughout(3*time.Second, "the guest writes what will be lost", nil)
 	r.PowerOff("n1")
 	_, _ = l.running.Stop()
 	r.Eventually("n1 is known to be silent", patience, func() error {
-		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "may still run guest 148: silent for") {
+		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "may still run guest 148") {
 			return fmt.Errorf("%s", a)
 		}
 		return nil
@@ -185,6 +186,6 @@ func TestAPersonBringsAGuestBackFromItsCopies(t *testing.T) {
 	t.Logf("%d records of the last %.1f s are lost; Sauh says %.1f s", lost, span.Seconds(), f.Lost)
 	r.PowerOn("n1")
 	r.againZFS("n1")
-	r.failedOver("n3", g, 2*patience, func(f api.Failover) bool { return f.Settled })
+	r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
 	r.endReplicated(g)
 }

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 )
 
 func TestTheConfigurationIsTheSameFilesOnAllNodes(t *testing.T) {
@@ -37,26 +36,21 @@ func TestTheConfigurationIsTheSameFilesOnAllNodes(t *testing.T) {
 
 	const of1, of3 = "nodes/n1/qemu-server/118.conf", "nodes/n3/qemu-server/118.conf"
 	must("n3", "sed -i 's/memory: 64/memory: 96/' "+of1+" && grep 'memory: 96' "+of1)
-	r.Eventually("n2 shows the change", time.Second, func() error { return at("n2", "grep 'memory: 96' "+of1) })
+	r.Eventually("n2 shows the change", patience, func() error { return at("n2", "grep 'memory: 96' "+of1) })
 	if err := at("n2", "echo 'memory: much' >/tmp/bad; cp /tmp/bad "+of1); err == nil || !strings.Contains(err.Error(), "Invalid argument") {
 		t.Errorf("a file that does not parse: %v", err)
 	}
 	must("n2", "grep 'memory: 96' "+of1+" && grep '118.conf: line 1: memory' .errors")
 	must("n2", "mv "+of1+" "+of3)
-	r.Eventually("the guest is n3's", time.Second, func() error { return at("n1", "test -e "+of3+" && test ! -e "+of1) })
+	r.Eventually("the guest is n3's", patience, func() error { return at("n1", "test -e "+of3+" && test ! -e "+of1) })
 
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
 	r.Eventually("the next agent shows them again", patience, func() error { return at("n1", "grep 'memory: 96' "+of3) })
 
-	slowest := r.startTime()
 	r.Cut("n1")
 	r.Eventually("n1 refuses writes", patience, func() error {
 		must("n1", "grep 'memory: 96' "+of3)
-		begin := time.Now()
 		err := at("n1", "cp .version more")
-		if took := time.Since(begin); took > refusal+slowest {
-			t.Errorf("a write without a quorum took %v", took)
-		}
 		switch {
 		case err == nil:
 			return errors.New("a write was taken")

@@ -20,7 +20,6 @@ func TestAFirewallDropsAndAcceptsAndGoesWithItsGuest(t *testing.T) {
 	g := r.Guest(119)
 	g.params = map[string]string{"net0": "virtio,bridge=vmbr0,firewall=1"}
 	g.On("n1")
-	t.Cleanup(func() { r.Sauh("n1", "api put /cluster/firewall/options enable=0") })
 	rules := func(node string) string { return "/nodes/" + node + "/qemu/119/firewall/rules" }
 	const web, ledger = labguest.HTTPPort, labguest.LedgerPort
 
@@ -28,7 +27,7 @@ func TestAFirewallDropsAndAcceptsAndGoesWithItsGuest(t *testing.T) {
 	r.Must("n1", "api put /nodes/n1/qemu/119/firewall/options enable=1")
 	r.Must("n2", "api put /cluster/firewall/options enable=1")
 	g.MustRefuse(ledger)
-	old, err := g.connect(web)
+	old, err := g.connect(web, patience)
 	if err != nil {
 		t.Fatalf("a port that a rule allows: %v", err)
 	}
@@ -44,7 +43,7 @@ func TestAFirewallDropsAndAcceptsAndGoesWithItsGuest(t *testing.T) {
 	if err := ask(old); err != nil {
 		t.Errorf("a connection from before the move: %v", err)
 	}
-	if c, err := g.connect(web); err == nil {
+	if c, err := g.connect(web, unanswered); err == nil {
 		t.Errorf("%v connects after the move to a port that no rule allows", c.LocalAddr())
 	}
 	r.Must("n1", "api post "+rules("n2")+" type=in action=ACCEPT macro=HTTP enable=1")
@@ -52,16 +51,11 @@ func TestAFirewallDropsAndAcceptsAndGoesWithItsGuest(t *testing.T) {
 	g.MustRefuse(ledger)
 }
 
-// connect begins a connection to a port of the guest, in a second.
-func (g *guest) connect(port int) (net.Conn, error) {
-	return g.r.dial(g.r.ctx(time.Second), "tcp", fmt.Sprintf("%s:%d", g.ip, port))
-}
-
 // MustRefuse waits until nobody can connect to a port any more.
 func (g *guest) MustRefuse(port int) {
 	g.r.t.Helper()
 	g.r.Eventually(fmt.Sprintf("port %d of guest %s lets nobody in", port, g.id), patience, func() error {
-		c, err := g.connect(port)
+		c, err := g.connect(port, unanswered)
 		if err != nil {
 			return nil
 		}
@@ -71,7 +65,7 @@ func (g *guest) MustRefuse(port int) {
 
 // ask sends a request over a connection that is there.
 func ask(c net.Conn) error {
-	_ = c.SetDeadline(time.Now().Add(patience / 2))
+	_ = c.SetDeadline(time.Now().Add(patience))
 	if _, err := io.WriteString(c, "GET /stats HTTP/1.1\r\nHost: guest\r\n\r\n"); err != nil {
 		return err
 	}

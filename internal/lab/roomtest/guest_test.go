@@ -25,6 +25,8 @@ import (
 	labguest "sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/lab/probe"
+	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/qmp"
 	"sauh.dev/sauh/internal/sys"
 )
 
@@ -55,18 +57,18 @@ func (g *guest) On(node string) *guest {
 		g.create(node)
 		row, err = g.Find()
 	case err == nil && row.HA != "":
-		err = g.r.API("n1").HARemove(g.r.ctx(5*time.Second), g.id.SID(), false)
+		err = g.r.API("n1").HARemove(g.r.ctx(patience), g.id.SID(), false)
 	}
 	if err != nil {
 		g.r.t.Fatalf("guest %d: %v", g.id, err)
 	}
-	// The test before may have left a start under way: HA's own may win, and a node that boots does not answer at once.
+	// After a fault a start may be under way: HA's own may win, and a node that boots does not answer at once.
 	g.r.Eventually(fmt.Sprintf("guest %d runs somewhere", g.id), patience, func() (err error) {
 		if row, err = g.Find(); err != nil || row.Status == "running" {
 			return err
 		}
 		if row.Status == "stopped" {
-			_, _ = g.r.API(row.Node).StartGuest(g.r.ctx(5*time.Second), row.Node, g.id)
+			_, _ = g.r.API(row.Node).StartGuest(g.r.ctx(patience), row.Node, g.id)
 		}
 		return fmt.Errorf("it is %s on %s", row.Status, row.Node)
 	})
@@ -86,7 +88,7 @@ func (g *guest) On(node string) *guest {
 // Protected makes an HA resource of the guest and waits until it may be taken over.
 func (g *guest) Protected() *guest {
 	g.r.t.Helper()
-	if err := g.r.API("n1").HAAdd(g.r.ctx(5*time.Second), api.HAResource{SID: g.id.SID(), State: "started"}); err != nil {
+	if err := g.r.API("n1").HAAdd(g.r.ctx(patience), api.HAResource{SID: g.id.SID(), State: "started"}); err != nil {
 		g.r.t.Fatalf("protect guest %d: %v", g.id, err)
 	}
 	g.r.Eventually(fmt.Sprintf("guest %d is protected", g.id), patience, func() error {
@@ -111,7 +113,7 @@ func (g *guest) cgroup(node string) sys.Cgroup {
 
 // HA is what the manager and the worker say of the guest.
 func (g *guest) HA() (api.HAResource, error) {
-	st, err := g.r.API("n1").HAStatus(g.r.ctx(2 * time.Second))
+	st, err := g.r.API("n1").HAStatus(g.r.ctx(patience))
 	if err != nil {
 		return api.HAResource{}, err
 	}
@@ -135,7 +137,7 @@ func (g *guest) Find() (row model.Guest, err error) {
 
 // FindAt asks one node.
 func (g *guest) FindAt(node string) (model.Guest, error) {
-	return g.r.API(node).Guest(g.r.ctx(3*time.Second), g.id)
+	return g.r.API(node).Guest(g.r.ctx(patience), g.id)
 }
 
 // MustBe waits until the guest is in that state on that node.
@@ -205,6 +207,7 @@ func (g *guest) task(start func(context.Context, *client.Client) (string, error)
 // QEMU is the one process of the guest; there must be exactly one.
 func (g *guest) QEMU() process {
 	g.r.t.Helper()
+	g.r.sampler.catchUp()
 	ps := g.r.sampler.alive(g.id)
 	if len(ps) != 1 {
 		g.r.t.Fatalf("guest %d has %d processes: %v", g.id, len(ps), ps)
@@ -212,10 +215,16 @@ func (g *guest) QEMU() process {
 	return ps[0]
 }
 
+// monitor connects to the spare QMP socket of the guest's QEMU on a node. The caller closes the connection.
+func (g *guest) monitor(ctx context.Context, node string) (*qmp.Conn, error) {
+	run := fmt.Sprintf("/proc/%d/root/run/sauh/qemu", g.r.initOf(node))
+	return qmp.Dial(ctx, qemu.Spec{VMID: g.id, RunDir: run}.SpareSocket())
+}
+
 // Processes are all that were there since the moment given.
 func (g *guest) Processes(since time.Time) []process { return g.r.sampler.processes(g.id, since) }
 
-// Stats asks the guest about itself, in a second.
+// Stats makes one attempt to ask the guest about itself.
 func (g *guest) Stats() (labguest.Stats, error) {
 	var st labguest.Stats
 	err := g.get("/stats", &st)
@@ -241,14 +250,25 @@ func (g *guest) get(path string, into any) error {
 	return g.fetch(path, func(body io.Reader) error { return json.NewDecoder(body).Decode(into) })
 }
 
-// fetch asks the guest, in a second.
+// unanswered is after how long a connection attempt counts as unanswered. A polling loop that starts over then notices
+// a guest sooner than TCP's backoff would.
+const unanswered = 2 * time.Second
+
+// connect opens a connection to a port of the guest.
+func (g *guest) connect(port int, timeout time.Duration) (net.Conn, error) {
+	return g.r.dial(g.r.ctx(timeout), "tcp", fmt.Sprintf("%s:%d", g.ip, port))
+}
+
+// fetch makes one attempt at a request to the guest. Call it from a polling loop.
 func (g *guest) fetch(path string, read func(body io.Reader) error) error {
-	req, err := http.NewRequestWithContext(g.r.ctx(2*time.Second), http.MethodGet, fmt.Sprintf("http://%s%s", g.ip, path), nil)
+	req, err := http.NewRequestWithContext(g.r.ctx(attempt), http.MethodGet, fmt.Sprintf("http://%s%s", g.ip, path), nil)
 	if err != nil {
 		return err
 	}
-	tr := &http.Transport{DisableKeepAlives: true, DialContext: g.r.dial}
-	resp, err := (&http.Client{Transport: tr, Timeout: time.Second}).Do(req)
+	tr := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
+		return g.connect(labguest.HTTPPort, unanswered)
+	}}
+	resp, err := (&http.Client{Transport: tr}).Do(req)
 	if err != nil {
 		return err
 	}
@@ -261,11 +281,12 @@ func (g *guest) fetch(path string, read func(body io.Reader) error) error {
 
 // dial connects from the room's own network.
 func (w *world) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
-	return conn, w.inNetwork(func() error {
+	err = w.inNetwork(func() (err error) {
 		var d net.Dialer
 		conn, err = d.DialContext(ctx, network, address)
 		return err
 	})
+	return conn, err
 }
 
 // inNetwork runs f on a thread that is in the room's network namespace: sockets that f makes are there.
@@ -327,7 +348,7 @@ func (l *ledger) MustGoOn(within time.Duration) {
 	})
 }
 
-// ledgerPace keeps the ledger short enough to be read back in a second after many tests.
+// ledgerPace keeps the ledger short enough to be read back quickly.
 const ledgerPace = 20 * time.Millisecond
 
 // Ledger begins to write and returns after the first acknowledgement.
@@ -366,6 +387,11 @@ func (l *ledger) MustBeWhole() probe.LedgerSummary {
 	t.Logf("ledger of guest %d: %d acknowledged, %d lost, %d wrong, longest stall %.0f ms",
 		l.g.id, v.Acknowledged, v.Lost, v.Wrong, sum.LongestMS)
 	return sum
+}
+
+// stallOf is the longest time between two acknowledgements.
+func stallOf(sum probe.LedgerSummary) time.Duration {
+	return time.Duration(sum.LongestMS * float64(time.Millisecond))
 }
 
 // verify demands it of a ledger in which nobody writes any more.

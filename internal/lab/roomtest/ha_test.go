@@ -6,21 +6,15 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
-)
 
-// Bounds of a failover, from the power cut, at the lease of 10 s.
-const (
-	toStart = 14 * time.Second
-	// managerToo is what it may cost more when HA manager and store leader die with the node.
-	managerToo = 2 * time.Second
+	"sauh.dev/sauh/internal/core/lease"
 )
 
 func TestAGuestWhoseNodeLosesPowerComesBackElsewhere(t *testing.T) {
 	r := open(t)
 	lost := r.otherThan(r.Cluster("n1").Manager, r.Cluster("n1").Leader)
 	g := r.Guest(100).On(lost).Protected()
-	failover(r, g, lost, 0)
+	failover(r, g, lost)
 }
 
 func TestAGuestComesBackWhenManagerAndLeaderAreLostWithItsNode(t *testing.T) {
@@ -30,30 +24,22 @@ func TestAGuestComesBackWhenManagerAndLeaderAreLostWithItsNode(t *testing.T) {
 	if st := r.Cluster("n1"); st.Manager != lost || st.Leader != lost {
 		t.Fatalf("manager %s and leader %s are not both on %s", st.Manager, st.Leader, lost)
 	}
-	failover(r, g, lost, managerToo)
+	failover(r, g, lost)
 }
 
-// failover cuts the power of the guest's node and demands that it comes back elsewhere, whole, in time.
-func failover(r *room, g *guest, lost string, more time.Duration) {
+// failover cuts the power of the guest's node and demands that the guest is recovered elsewhere after the node's lease
+// has expired, with every acknowledged write.
+func failover(r *room, g *guest, lost string) {
 	t := r.t
 	old, boot, l := g.QEMU(), g.MustAnswer(patience).BootID, g.Ledger()
 	since := r.PowerOff(lost)
-	r.Eventually("a QEMU of the guest runs elsewhere", toStart+more-time.Since(since), func() error {
-		for _, p := range r.sampler.alive(g.id) {
-			if p.node != lost {
-				return nil
-			}
-		}
-		return fmt.Errorf("%v", g.Processes(since))
-	})
-	started := g.QEMU()
-	after := g.MustAnswer(patience) // most of which the emulator needs to boot it
-	t.Logf("power cut to QEMU started %v, to answer %v", started.started.Sub(since).Round(time.Millisecond), time.Since(since).Round(time.Millisecond))
-	if after.BootID == boot {
-		t.Error("the guest answers with the old boot id")
+	started := g.MustStartElsewhere(lost, since)
+	r.MustBeFencedByLease(lost, since)
+	if took := started.started.Sub(since); took < lease.DefaultParams().Lease/2 { // its last renewals may have been late
+		t.Errorf("the guest was taken over after %v, before the lease of its node was over", took)
 	}
-	if early := started.started.Sub(since); early < leaseTime-time.Second {
-		t.Errorf("the guest was taken over after %v, before the lease of its node was over", early)
+	if g.MustAnswer(patience).BootID == boot {
+		t.Error("the guest answers with the old boot id")
 	}
 	l.MustGoOn(patience)
 	r.PowerOn(lost)
@@ -61,11 +47,7 @@ func failover(r *room, g *guest, lost string, more time.Duration) {
 	if now := g.QEMU(); now.pid != started.pid || now.node == lost {
 		t.Errorf("after %s came back the guest's process is %v, it was %v", lost, &now, &started)
 	}
-	for _, p := range g.Processes(since) {
-		if p.pid == old.pid && p.last.After(since.Add(samplePace)) {
-			t.Errorf("%v outlived the power cut", &p)
-		}
-	}
+	g.MustHaveEndedBefore(old, started.started)
 	l.MustBeWhole()
 }
 
@@ -82,12 +64,7 @@ func TestAQEMUOfAProtectedGuestThatDiesIsStartedAgain(t *testing.T) {
 		}
 		return fmt.Errorf("%v", g.Processes(since))
 	})
-	started := g.QEMU().started.Sub(since)
-	noticed := r.Logged("n2", agentUnit, since, "guest ended", "vmid=100").Sub(since)
-	t.Logf("noticed after %v, started again after %v", noticed.Round(time.Millisecond), started.Round(time.Millisecond))
-	if noticed > time.Second {
-		t.Errorf("the end of QEMU was noticed only after %v", noticed)
-	}
+	r.Record("QEMU exit noticed", r.Logged("n2", agentUnit, since, "guest ended", "vmid=100").Sub(since))
 	g.MustAnswer(patience)
 	l.MustBeWhole()
 }
@@ -104,27 +81,26 @@ func (r *room) otherThan(names ...string) string {
 	return ""
 }
 
-// makeManagerLead brings HA manager and store leader to one node: the manager moves to the leader's node when its own one is restarted.
+// makeManagerLead makes the HA manager's node the leader of the store, and returns it. In a new cluster it already is.
+// Otherwise the election is decided in advance: Raft never elects a member that lacks a committed write.
 func (r *room) makeManagerLead() string {
 	r.t.Helper()
-	for range 6 {
-		st := r.Cluster("n1")
-		if st.Manager == st.Leader {
-			return st.Leader
-		}
-		// A new manager is whoever sees the silence first, so this may take some attempts.
-		r.PowerOff(st.Manager)
-		old := st.Manager
-		watcher := r.otherThan(old)
-		r.Eventually("another node manages", patience, func() error {
-			if st := r.Cluster(watcher); st.Manager == old || st.Leader == "" || st.Leader == old {
-				return fmt.Errorf("manager %s, leader %s", st.Manager, st.Leader)
-			}
-			return nil
-		})
-		r.PowerOn(old)
-		r.AllWell()
+	st := r.Cluster("n1")
+	if st.Manager == st.Leader {
+		return st.Manager
 	}
-	r.t.Fatal("manager and leader do not meet on one node")
-	return ""
+	behind := r.otherThan(st.Manager, st.Leader)
+	r.PowerOff(behind)
+	r.JoinKey(st.Manager) // a write
+	r.PowerOff(st.Leader)
+	r.PowerOn(behind)
+	r.Eventually(st.Manager+" leads the store", patience, func() error {
+		if leader := r.Cluster(st.Manager).Leader; leader != st.Manager {
+			return fmt.Errorf("the leader is %q", leader)
+		}
+		return nil
+	})
+	r.PowerOn(st.Leader)
+	r.AllWell()
+	return st.Manager
 }

@@ -15,25 +15,19 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
+	labguest "sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/sys"
 )
 
-// In a room of its own, as nodes that were in trouble three times are in quarantine.
-func TestGuestsAreHelpedWhenTheyOrTheirNodeAreIll(t *testing.T) {
-	inRoomOfItsOwn(t, "ill", []course{
-		{"a guest that panicked is reset by policy", func(r *room) { panicked(r) }},
-		{"a guest whose network is lost moves live", func(r *room) { guestLinkDown(r) }},
-		{"a guest is started elsewhere when its node has lost the storage", func(r *room) {
-			if took := storageFails(r); took > 30*time.Second {
-				r.t.Errorf("it took %v", took)
-			}
-		}},
-		{"nobody is moved when all have lost the storage", nobodyHasTheStorage},
-	})
-}
+func TestAGuestThatPanickedIsResetByPolicy(t *testing.T) { panicked(open(t)) }
 
-// nobodyHasTheStorage for long enough that each node tells it. The guests' files are open, so they run on.
-func nobodyHasTheStorage(r *room) {
+func TestAGuestWhoseNetworkIsLostMovesLive(t *testing.T) { guestLinkDown(open(t)) }
+
+func TestAGuestIsStartedElsewhereWhenItsNodeHasLostTheStorage(t *testing.T) { storageFails(open(t)) }
+
+// The storage is lost for long enough that each node reports it. The guests' files are open, so they keep running.
+func TestNoGuestIsMovedWhenAllNodesHaveLostTheStorage(t *testing.T) {
+	r := open(t)
 	type before struct {
 		g    *guest
 		qemu process
@@ -44,7 +38,7 @@ func nobodyHasTheStorage(r *room) {
 		g := r.Guest(model.VMID(100 + i)).On(node).Protected()
 		guests = append(guests, before{g, g.QEMU(), g.Ledger()})
 	}
-	r.waitOut(tellsLoss)
+	r.awaitHealthReports()
 	var back []func()
 	for _, n := range r.names {
 		back = append(back, r.loseStorage(n, fails))
@@ -66,10 +60,13 @@ func nobodyHasTheStorage(r *room) {
 // tellsLoss is longer than a node's lease must have been valid until it tells what it lost.
 const tellsLoss = 20 * time.Second
 
+// awaitHealthReports returns when the nodes have been healthy for long enough to report a loss at once.
+func (r *room) awaitHealthReports() { r.waitOut(tellsLoss - time.Since(r.began)) }
+
 // guestLinkDown is the time from the loss of the cable that guests use until the guest runs elsewhere, with its memory.
 func guestLinkDown(r *room) time.Duration {
 	g := r.Guest(100).On("n2").Protected()
-	r.waitOut(tellsLoss)
+	r.awaitHealthReports()
 	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
 	since := r.CutNetwork("n2", lab.Mgmt)
 	var took time.Duration
@@ -94,7 +91,7 @@ func storageFails(r *room) time.Duration { return storageLost(r, fails) }
 // storageLost is the time from the loss of guest 100's storage on n2 until the guest's QEMU is started elsewhere.
 func storageLost(r *room, how loss) time.Duration {
 	g := r.Guest(100).On("n2").Protected()
-	r.waitOut(tellsLoss)
+	r.awaitHealthReports()
 	l := g.Ledger()
 	since := time.Now()
 	defer r.loseStorage("n2", how)()
@@ -136,26 +133,23 @@ func (r *room) loseStorage(node string, how loss) (back func()) {
 	return back
 }
 
-// cutPath has a node lose all that it and others say to one another at some TCP ports, and nothing else. The function that it returns mends that; the end of the test
-// does too.
+// cutPath has a node lose all that it and others say to one another at some TCP ports, and nothing else. The function that it returns undoes that.
 func (r *room) cutPath(node, ports string) (back func()) {
 	r.t.Helper()
 	r.Shell(node, `nft 'table inet path { chain out { type filter hook output priority 0;
 		oifname != "lo" tcp dport { `+ports+` } drop; oifname != "lo" tcp sport { `+ports+` } drop; }; }'`)
-	back = sync.OnceFunc(func() { r.Shell(node, "nft delete table inet path") })
-	r.t.Cleanup(back)
-	return back
+	return func() { r.Shell(node, "nft delete table inet path") }
 }
 
-// losesPath has a protected guest's node alone lose the way to its storage, and wants it to run elsewhere in the time that is promised. What the old QEMU was writing must not arrive
+// losesPath has a protected guest's node alone lose the way to its storage, and wants it to run elsewhere. What the old QEMU was writing must not arrive
 // when the way is there again.
 func (g *guest) losesPath(ports string) {
 	r := g.r
 	r.t.Helper()
-	r.waitOut(tellsLoss)
+	r.awaitHealthReports()
 	old, l := g.QEMU(), g.Ledger()
 	since, back := time.Now(), r.cutPath(old.node, ports)
-	g.MustStartElsewhere(old.node, since, 30*time.Second)
+	g.MustStartElsewhere(old.node, since)
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	back()
@@ -184,7 +178,7 @@ func (r *room) sick() *guest {
 	g := r.Guest(103)
 	g.params = map[string]string{"agent": "1"}
 	g.On("n2").Protected()
-	if err := r.API("n1").HASet(r.ctx(5*time.Second), g.id.SID(), api.Edit{Set: map[string]string{"reset-on": "panicked,silent"}}); err != nil {
+	if err := r.API("n1").HASet(r.ctx(patience), g.id.SID(), api.Edit{Set: map[string]string{"reset-on": "panicked,silent"}}); err != nil {
 		r.t.Fatal(err)
 	}
 	return g
@@ -195,8 +189,13 @@ func (g *guest) fallIll(request string) time.Duration {
 	r := g.r
 	boot := g.MustAnswer(patience).BootID
 	since := time.Now()
-	if err := g.get(request, new(any)); err != nil {
-		r.t.Logf("%s: %v", request, err) // the answer is no JSON, or does not come any more
+	conn, err := g.connect(labguest.HTTPPort, patience)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	defer conn.Close()
+	if _, err := fmt.Fprintf(conn, "GET %s HTTP/1.0\r\n\r\n", request); err != nil { // a response may never come
+		r.t.Fatal(err)
 	}
 	took := r.Logged("n2", agentUnit, since, "reset "+g.id.SID()).Sub(since)
 	r.Eventually("the guest has booted again", patience, func() error {

@@ -3,16 +3,12 @@
 package roomtest
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"syscall"
 	"testing"
 	"time"
-
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qmp"
 )
 
 // barrier is what keeps a QEMU that wakes after its guest was taken over from writing.
@@ -45,7 +41,7 @@ func (r *room) hang(owner string, by barrier, guests ...*guest) {
 	}
 	r.Signal(owner, agentUnit, syscall.SIGSTOP)
 	for _, g := range guests {
-		g.MustStartElsewhere(owner, since, toStart+managerToo)
+		g.MustStartElsewhere(owner, since)
 	}
 	for _, p := range old {
 		_ = syscall.Kill(p.pid, syscall.SIGCONT) // it may be dead
@@ -83,13 +79,10 @@ func (g *guest) MustBeRidOf(old process) {
 func (g *guest) mustFailToWrite(node string) {
 	r := g.r
 	r.t.Helper()
-	run := fmt.Sprintf("/proc/%d/root/run/sauh/qemu", r.initOf(node))
-	socket := qemu.Spec{VMID: g.id, RunDir: run}.SpareSocket() // the agent, which is stopped, has the other one
-	took := r.Eventually(fmt.Sprintf("the old QEMU of guest %d cannot write", g.id), 20*time.Second, func() error {
+	took := r.Eventually(fmt.Sprintf("the old QEMU of guest %d cannot write", g.id), patience, func() error {
 		_ = g.cgroup(node).Thaw() // the guard may come to freeze it only now
-		ctx, cancel := context.WithTimeout(r.t.Context(), time.Second)
-		defer cancel()
-		conn, err := qmp.Dial(ctx, socket)
+		ctx := r.ctx(unanswered)  // and then it does not respond until the next thaw
+		conn, err := g.monitor(ctx, node)
 		if err != nil {
 			return err
 		}
@@ -103,7 +96,7 @@ func (g *guest) mustFailToWrite(node string) {
 		}
 		return nil
 	})
-	r.t.Logf("the old QEMU of guest %d failed to write %v after it woke", g.id, took.Round(time.Millisecond))
+	r.Record("old QEMU refused", took)
 }
 
 func TestAHungOwnerThatWakesWritesNothingToAnImageThatHasAnotherOne(t *testing.T) {

@@ -85,7 +85,6 @@ func TestAGuestOfProxmoxVEIsImportedAndRuns(t *testing.T) {
 		}
 	}
 	r.Must("n1", "import pve /srv/nas/etc-pve --apply 160")
-	t.Cleanup(func() { r.Sauh("n1", "vm stop 160"); r.Must("n1", "vm destroy 160") })
 	r.Must("n1", "vm start 160")
 	g.MustAnswer(patience)
 	if conf := r.Must("n1", "vm config 160").out; !strings.Contains(conf, "memory: 256") {
@@ -93,4 +92,6 @@ func TestAGuestOfProxmoxVEIsImportedAndRuns(t *testing.T) {
 	}
 	r.Must("n1", "vm rollback 160 before --start")
 	g.MustAnswer(patience)
+	r.Must("n1", "vm stop 160")
+	r.Must("n1", "vm destroy 160")
 }

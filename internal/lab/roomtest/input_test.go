@@ -15,7 +15,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -43,20 +42,13 @@ func (r *room) prepareInput() {
 	t := r.t
 	t.Helper()
 	r.Must("n1", "vm create 118 --name idle --memory 64 --virtio0 nas:0.01,format=raw")
-	t.Cleanup(func() { r.Sauh("n1", "vm destroy 118") })
 
 	r.Must("n1", "vm create 117 --name held --memory 64 --virtio0 nas:0.01,format=qcow2")
-	t.Cleanup(func() { r.Sauh("n1", "vm destroy 117") })
 	r.hold("n2", "/srv/nas/images/117/vm-117-disk-0.qcow2")
 
 	r.Shell("n1", "mkdir -p /srv/small && mount -t tmpfs -o size=4m tmpfs /srv/small")
 	r.Must("n1", "storage add dir small --path /srv/small")
-	t.Cleanup(func() {
-		r.Sauh("n1", "storage remove small")
-		r.Shell("n1", "umount /srv/small")
-	})
 	r.Shell("n1", "head -c 16M /dev/urandom > /srv/nas/noise.raw")
-	t.Cleanup(func() { r.Shell("n1", "rm /srv/nas/noise.raw") })
 }
 
 // hold keeps an image open for writing in a node, as a QEMU does, until the test ends. Whoever looks at the image
@@ -68,7 +60,7 @@ func (r *room) hold(node, file string) {
 	ended := make(chan error, 1)
 	start := func() {
 		said.Reset()
-		cmd = r.Exec(context.Background(), node, "qemu-io", "-f", "qcow2", "-c", "sleep 600000", file)
+		cmd = r.Exec(context.Background(), node, "qemu-io", "-f", "qcow2", "-c", "sleep 3600000", file)
 		cmd.Stdout, cmd.Stderr = &said, &said
 		if err := cmd.Start(); err != nil {
 			r.t.Fatal(err)
@@ -225,17 +217,15 @@ func badInput() []struct {
 
 func TestAGuestThatDoesNotStartIsCreatedAllTheSame(t *testing.T) {
 	r := open(t)
-	t.Cleanup(func() { r.Sauh("n1", "vm destroy 150") })
 	r.Refused("n1", "vm create 150 --net0 virtio,bridge=vmbr77 --start", "was created", "does not start", "bridge 'vmbr77' does not exist on node n1")
-	r.Guest(150).MustBe("stopped", "n1", 5*time.Second)
+	r.Guest(150).MustBe("stopped", "n1", patience)
 }
 
 func TestALineBreakCannotBringAnotherLineIntoAConfiguration(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "vm create 118 --name idle --memory 64")
-	t.Cleanup(func() { r.Sauh("n1", "vm destroy 118") })
 	for key, value := range map[string]string{"name": "a\nlock: migrate", "tags": "a\r\nprotection: 1", "net0": "virtio,bridge=vmbr0\nonboot: 1"} {
-		err := r.API("n1").SetGuestConfig(r.ctx(5*time.Second), "n1", 118, map[string]string{key: value}, nil, "")
+		err := r.API("n1").SetGuestConfig(r.ctx(patience), "n1", 118, map[string]string{key: value}, nil, "")
 		if err == nil || !strings.Contains(err.Error(), key) {
 			t.Errorf("%s with a line break: %v", key, err)
 		}

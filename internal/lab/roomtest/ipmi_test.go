@@ -3,7 +3,6 @@
 package roomtest
 
 import (
-	"context"
 	"strings"
 	"syscall"
 	"testing"
@@ -11,12 +10,6 @@ import (
 
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/lab"
-)
-
-// Bounds of a failover with IPMI, from the fault until a QEMU of the guest runs elsewhere.
-const (
-	byIPMIOff  = 6 * time.Second // the BMC says that the node has no power
-	byIPMIShot = byBMCShot       // the node is silent, and its BMC is told to cut the power
 )
 
 // ipmiOf is a node's method as `sauh ha fence list` and the log name it.
@@ -47,8 +40,8 @@ func TestANodeWithoutPowerIsTakenOverOnTheWordOfItsIPMI(t *testing.T) {
 	g := r.Guest(100).On(lost).Protected()
 	l := g.Ledger()
 	since := r.PowerOff(lost)
-	g.MustStartElsewhere(lost, since, byIPMIOff)
-	r.MustBeByIPMI(lost, since)
+	g.MustStartElsewhere(lost, since)
+	r.MustBeFencedByBMC(lost, pveconf.FenceIPMI, since)
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	l.MustBeWhole()
@@ -71,18 +64,13 @@ func shotByIPMI(t *testing.T, silence func(r *room, node string) time.Time) {
 	old := g.QEMU()
 	l := g.Ledger()
 	since := silence(r, lost)
-	g.MustStartElsewhere(lost, since, byIPMIShot)
+	g.MustStartElsewhere(lost, since)
 	r.managersLog(since, ipmiOf(lost)+" shoots "+lost)
-	cut := r.MustBeByIPMI(lost, since)
+	cut := r.MustBeFencedByBMC(lost, pveconf.FenceIPMI, since)
 	if n := r.Node(lost); n.Power != lab.StateOff || len(n.PIDs) != 0 || n.Why != "by command" {
 		t.Errorf("%s is %s, %s, processes %v", lost, n.Power, n.Why, n.PIDs)
 	}
-	for _, p := range g.Processes(since) {
-		if p.pid == old.pid && p.last.After(cut) {
-			t.Errorf("%v was there after %s was cut off at %v", &p, lost, cut)
-		}
-	}
-	r.stopped = nil // it died with its node
+	g.MustHaveEndedBefore(old, cut)
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	l.MustBeWhole()
@@ -95,27 +83,15 @@ func TestAnIPMIThatHangsLeavesTheLease(t *testing.T) {
 	g := r.Guest(100).On(lost).Protected()
 	r.breakBMC(lost, "hang")
 	since := r.PowerOff(lost)
-	g.MustStartElsewhere(lost, since, toStart)
+	g.MustStartElsewhere(lost, since)
+	r.MustBeFencedByLease(lost, since)
 	g.MustAnswer(patience)
 }
 
-// MustBeByIPMI demands that a node was cut off on the word of its IPMI, and not because its lease was over, and returns when.
-func (r *room) MustBeByIPMI(node string, since time.Time) time.Time {
-	r.t.Helper()
-	cut := r.managersLog(since, node+" is cut off", ipmiOf(node)+" says that "+node+" has no power")
-	r.t.Logf("%s cut off on the word of %s %v after the fault", node, ipmiOf(node), cut.Sub(since).Round(time.Millisecond))
-	return cut
-}
-
-// breakBMC breaks a node's BMC until the end of the test.
+// breakBMC breaks a node's BMC.
 func (r *room) breakBMC(node string, f lab.BMCFault) {
 	r.t.Helper()
 	if err := r.BMC(r.t.Context(), node, f); err != nil {
 		r.t.Fatal(err)
 	}
-	r.t.Cleanup(func() {
-		if err := r.BMC(context.Background(), node, "none"); err != nil {
-			r.t.Error(err)
-		}
-	})
 }

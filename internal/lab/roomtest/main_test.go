@@ -18,17 +18,11 @@ import (
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/lab/probe"
+	"sauh.dev/sauh/internal/qemu"
 )
 
 // roomPrefix begins the names of all rooms that these tests build.
 const roomPrefix = "rt-"
-
-// shared is the room that most tests use, one after the other; it is built at the first use.
-var shared struct {
-	once  sync.Once
-	world *world
-	err   error
-}
 
 func TestMain(m *testing.M) { os.Exit(run(m)) }
 
@@ -55,14 +49,6 @@ func run(m *testing.M) int {
 		os.Exit(1)
 	}()
 	code := m.Run()
-	if w := shared.world; w != nil {
-		w.close()
-		for _, text := range w.sampler.violations() {
-			fmt.Fprintln(os.Stderr, "AT MOST ONE RUNNING QEMU PER GUEST WAS BROKEN:", text)
-			code = 1
-		}
-		fmt.Println(w.sampler.summary())
-	}
 	if err := removeOwn(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
@@ -131,9 +117,13 @@ func raise(ctx context.Context, kind string, n int) (*world, error) {
 	if err != nil {
 		return nil, err
 	}
+	units, err := nodeUnits(ctx)
+	if err != nil {
+		return nil, err
+	}
 	// Not in a node's private directories, and short: sockets are below it.
 	name := fmt.Sprintf("%s%d-%s", roomPrefix, os.Getpid(), kind)
-	r, err := lab.Up(ctx, lab.Config{Name: name, Nodes: n, Binary: sauh})
+	r, err := lab.Up(ctx, lab.Config{Name: name, Nodes: n, Binary: sauh, Units: units})
 	if err != nil {
 		return nil, err
 	}
@@ -151,6 +141,22 @@ func raise(ctx context.Context, kind string, n int) (*world, error) {
 	}
 	w.sampler = newSampler(r, n)
 	return w, nil
+}
+
+// nodeUnits returns the services of a node. If the host has a /dev/kvm that does not work, the nodes do not get it:
+// otherwise each agent would spend five CPU seconds on finding that out, after every boot of its node.
+func nodeUnits(ctx context.Context) ([]lab.Unit, error) {
+	accel, err := qemu.ProbeAccel(ctx, image.DefaultCacheDir)
+	if err != nil {
+		return nil, err
+	}
+	units := lab.DefaultUnits()
+	for i, u := range units {
+		if u.Name == agentUnit && accel.Name != qemu.KVM {
+			units[i].Argv = append([]string{"sh", "-c", `rm -f /dev/kvm && exec "$@"`, "sh"}, u.Argv...)
+		}
+	}
+	return units, nil
 }
 
 // close ends the sampler and removes the room.

@@ -89,7 +89,6 @@ func TestMeasureManyClients(t *testing.T) {
 		limit                    = 200 * time.Millisecond
 	)
 	r := open(t)
-	r.removeGuests(0)
 	for i := range guests {
 		g := r.Guest(model.VMID(200 + i))
 		g.task(func(ctx context.Context, c *client.Client) (string, error) {

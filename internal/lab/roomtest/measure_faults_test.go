@@ -3,6 +3,8 @@
 package roomtest
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -121,4 +123,22 @@ func (r *room) pause(node, unit string) {
 		return
 	}
 	r.stopped = append(r.stopped, pids[0])
+}
+
+// Repair undoes every fault.
+func (r *room) Repair() {
+	for _, pid := range r.stopped {
+		_ = syscall.Kill(pid, syscall.SIGCONT)
+	}
+	r.stopped = nil
+	ctx := context.Background()
+	err := r.Heal(ctx)
+	for _, n := range r.names {
+		err = errors.Join(err, r.Link(ctx, n, lab.AllNetworks, true))
+		_, perr := r.Power(ctx, n, lab.PowerOn)
+		err = errors.Join(err, perr)
+	}
+	if err != nil {
+		r.t.Error(err)
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -126,7 +127,7 @@ func failoverAfter(strike fault, leader bool) func(r *room) time.Duration {
 
 // powerCutOnCeph is failoverAfter a power cut, of a guest whose disk is on Ceph, of which a third is lost with the node.
 func powerCutOnCeph(r *room) time.Duration {
-	r.Eventually("Ceph is whole", 2*patience, func() error { return r.cephWhole("n1") })
+	r.Eventually("Ceph is whole", patience, func() error { return r.cephWhole("n1") })
 	if g := r.Guest(100).On("n1"); !strings.Contains(r.Must("n1", "vm config 100").out, "fast:") {
 		r.Must("n1", "vm disk move 100 virtio0 --delete --storage fast")
 		g.MustAnswer(patience)
@@ -178,7 +179,7 @@ func networksGone(r *room, hold time.Duration) time.Duration {
 		r.Cut(n)
 	}
 	for _, b := range guests {
-		r.Eventually(fmt.Sprintf("guest %d is frozen", b.g.id), leaseTime-time.Since(since), func() error {
+		r.Eventually(fmt.Sprintf("guest %d is frozen", b.g.id), lease.DefaultParams().Lease-time.Since(since), func() error {
 			if p := b.g.QEMU(); !p.frozen {
 				return errors.New("it runs")
 			}

@@ -143,7 +143,7 @@ func (m *measurement) once(t *testing.T, rw row, tm *report.Timing) {
 	}
 	r.Repair()
 	r.AllWell()
-	st, err := r.API("n1").HAStatus(r.ctx(5 * time.Second))
+	st, err := r.API("n1").HAStatus(r.ctx(patience))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,7 +173,7 @@ func (m *measurement) enter(t *testing.T, s setup) *room {
 	if fresh {
 		r.BuildCluster()
 		if s.bmc {
-			r.UseBMCs(pveconf.FenceRedfish)
+			r.FencedBy(pveconf.FenceRedfish)
 		}
 		if s.ceph {
 			r.Must("n1", setUpCeph+"fast")

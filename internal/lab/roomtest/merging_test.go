@@ -32,7 +32,7 @@ func TestMeasureWhatTenEqualGuestsShare(t *testing.T) {
 		all[i].create("n2")
 	}
 	for _, g := range all {
-		g.MustAnswer(2 * patience)
+		g.MustAnswer(patience)
 	}
 	r.Throughout(2*memoryPace, "with much memory nothing is merged", func() error { return merges(false) })
 	t.Cleanup(func() { _ = sys.DefaultKSM.Set(0, 0) })
@@ -81,7 +81,7 @@ func merges(want bool) error {
 // merged is what a node's status says of equal memory.
 func (r *room) merged(node string) sys.KSMCounters {
 	r.t.Helper()
-	in, err := r.API(node).NodeInfo(r.ctx(5*time.Second), node)
+	in, err := r.API(node).NodeInfo(r.ctx(patience), node)
 	if err != nil {
 		r.t.Fatal(err)
 	}

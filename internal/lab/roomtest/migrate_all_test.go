@@ -8,14 +8,12 @@ import (
 	"testing"
 )
 
-// Every fault in every phase that a migration can be caught in; about seven minutes.
+// Every fault in every phase that a migration can be caught in, each in its own lab.
 func TestAGuestSurvivesEveryBlowToItsMigration(t *testing.T) {
-	r := open(t)
-	r.ownStorage()
 	for _, phase := range phases() {
 		for _, fault := range slices.Sorted(maps.Keys(breaks())) {
 			b := blow{phase, fault}
-			t.Run(b.String(), func(t *testing.T) { b.strike(t, r.world) })
+			t.Run(b.String(), b.strike)
 		}
 	}
 }

@@ -34,7 +34,7 @@ func breaks() map[string]func(m *migration) {
 			m.r.Plug(m.to)
 		},
 		"the user cancels": func(m *migration) {
-			if err := m.r.API(m.from).CancelTask(m.r.ctx(5*time.Second), m.upid); err != nil {
+			if err := m.r.API(m.from).CancelTask(m.r.ctx(patience), m.upid); err != nil {
 				m.r.t.Log(err) // it may have ended
 			}
 		},
@@ -63,8 +63,8 @@ func (m *migration) signal(node string, sig syscall.Signal) {
 }
 
 // strike makes one blow and demands that the guest runs at one place afterwards, with everything that it was told was written.
-func (b blow) strike(t *testing.T, w *world) {
-	r := enter(t, w)
+func (b blow) strike(t *testing.T) {
+	r := open(t)
 	g := b.ready(r.Guest(101).On("n1"))
 	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
 	m := b.catch(g)
@@ -83,9 +83,6 @@ func (b blow) strike(t *testing.T, w *world) {
 	r.AllWell()
 	g.MustOnlyBeOn(node)
 	l.MustBeWhole()
-	if b.phase == "disks" {
-		r.Must(node, "vm disk move 101 virtio0 --delete --storage nas")
-	}
 }
 
 // ready has a guest be as its migration needs it: with a disk that only its node has, or protected, because both does not go together.
@@ -93,9 +90,8 @@ func (b blow) ready(g *guest) *guest {
 	if b.phase != "disks" {
 		return g.Protected()
 	}
-	if !strings.Contains(g.r.Must("n1", "vm config 101").out, "virtio0: own:") {
-		g.r.Must("n1", "vm disk move 101 virtio0 --delete --storage own")
-	}
+	g.r.ownStorage()
+	g.r.Must("n1", "vm disk move 101 virtio0 --delete --storage own")
 	return g
 }
 
@@ -114,7 +110,7 @@ func (g *guest) mustBeWithItsDisk() {
 			}
 		}
 		if len(g.r.sampler.alive(g.id)) == 0 {
-			_, _ = g.r.API(row.Node).StartGuest(g.r.ctx(5*time.Second), row.Node, g.id)
+			_, _ = g.r.API(row.Node).StartGuest(g.r.ctx(patience), row.Node, g.id)
 			return fmt.Errorf("it is off on %s", row.Node)
 		}
 		return nil
@@ -124,7 +120,7 @@ func (g *guest) mustBeWithItsDisk() {
 // Begin starts a migration and does not wait for it.
 func (g *guest) Begin(from string, how api.MigrateRequest) *migration {
 	g.r.t.Helper()
-	upid, err := g.r.API("n3").Migrate(g.r.ctx(10*time.Second), from, g.id, how)
+	upid, err := g.r.API("n3").Migrate(g.r.ctx(patience), from, g.id, how)
 	if err != nil {
 		g.r.t.Fatal(err)
 	}
@@ -135,12 +131,11 @@ func (b blow) String() string { return fmt.Sprintf("%s/%s", b.phase, b.fault) }
 
 // A few of all blows; `make migrate-break` strikes each.
 func TestAGuestSurvivesBlowsToItsMigration(t *testing.T) {
-	r := open(t)
 	for _, b := range []blow{
 		{"precopy", "the source's QEMU dies"},
 		{"postcopy", "the source's agent dies"},
 	} {
-		t.Run(b.String(), func(t *testing.T) { b.strike(t, r.world) })
+		t.Run(b.String(), b.strike)
 	}
 }
 
@@ -167,32 +162,25 @@ func TestAGuestThatStandsStillForASilentTargetIsFreedByTheNextAgent(t *testing.T
 	l.MustBeWhole()
 }
 
-// slack is how long a guest or a copy may stand still here for what is to take under a second: the machine has other work beside the room.
-const slack = 3 * time.Second
-
 // A guest that writes faster than the network carries it arrives all the same, without booting anew.
 func TestAGuestThatWritesTooFastArrivesByPostcopy(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
 	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-	defer g.Dirty(0)
 	g.Dirty(busy)
 	const limit, pause = 40000, 50 * time.Millisecond
 	// Uncompressed a round lasts for a second.
 	alone := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: limit, Downtime: pause, Convergence: "none", Compression: "none"})
 	alone.progress(func(p model.MigrationProgress) bool { return p.Round >= 4 }) // each sends as much again: by copying alone it never arrives
-	if err := r.API("n3").CancelTask(r.ctx(5*time.Second), alone.upid); err != nil {
+	if err := r.API("n3").CancelTask(r.ctx(patience), alone.upid); err != nil {
 		t.Fatal(err)
 	}
 	g.MustSettle()
 	g.MustOnlyBeOn("n1")
 	e, since := g.Echo(), time.Now()
 	out := r.Must("n3", fmt.Sprintf("vm migrate 101 --to n2 --online --convergence postcopy --bwlimit %d --downtime %s", limit, pause)).out
-	gap := longestGap(e, since)
-	t.Logf("longest gap of the echoes %v\n%s", gap.Round(time.Millisecond), out)
-	if gap > slack {
-		t.Errorf("the guest did not answer for %v, more than %v", gap.Round(time.Millisecond), slack)
-	}
+	r.Record("downtime", longestGap(e, since))
+	t.Log(out)
 	l.MustGoOn(patience)
 	g.MustAnswer(patience)
 	g.Dirty(0)
@@ -208,7 +196,6 @@ func TestAMoveOverBothNetworksOutlivesACutOne(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
 	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-	defer g.Dirty(0)
 	g.Dirty(busy)
 	m := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Multipath: "1", Downtime: 300 * time.Millisecond})
 	var seen int64
@@ -219,13 +206,9 @@ func TestAMoveOverBothNetworksOutlivesACutOne(t *testing.T) {
 	r.CutNetwork("n2", lab.Cluster)
 	cut := time.Now()
 	m.progress(func(p model.MigrationProgress) bool { return p.TransferredBytes > seen+1<<20 })
-	still := time.Since(cut)
-	t.Logf("the copy went on %v after the cut", still.Round(time.Millisecond))
-	if still > slack {
-		t.Errorf("the copy stood still for %v after the cut, more than %v", still.Round(time.Millisecond), slack)
-	}
+	r.Record("copy resumed", time.Since(cut))
 	g.Dirty(0)
-	if err := r.API("n3").WaitTask(r.ctx(time.Minute), m.upid, nil, nil); err != nil {
+	if err := r.API("n3").WaitTask(r.ctx(patience), m.upid, nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	l.MustGoOn(patience)

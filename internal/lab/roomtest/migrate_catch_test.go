@@ -3,184 +3,165 @@
 package roomtest
 
 import (
+	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/qmp"
 )
 
 // slow keeps a copy of a guest under way for seconds, in KiB a second.
 const slow = 20_000
 
-// catches is how many moves are begun until one is caught in the phase wanted: a machine may be busy at the wrong moment.
-const catches = 5
+// crawl is a bandwidth in KiB a second at which a migration stays in pre-copy until the test changes its parameters.
+const crawl = 256
 
-// catch begins a migration and returns it when it is in the phase. There it stays until letGo, because a process that it needs stands still; only the fetching
-// of post-copy lasts by itself.
+// catch begins a migration and returns it when it is in the phase. It stays there until letGo, because a process that
+// it needs is stopped. Only the phases "disks" and "postcopy" last by themselves, because of the bandwidth limit.
 func (b blow) catch(g *guest) *migration {
-	r := g.r
-	r.t.Helper()
-	for n := 1; ; n++ {
-		m, found := b.begin(g)
-		if found == b.phase {
-			r.t.Logf("%s: move %d is caught in %s: %s", clock(), n, found, b.fault)
-			return m
-		}
-		r.t.Logf("%s: move %d was to be caught in %s and is in %s", clock(), n, b.phase, found)
-		m.letGo()
-		if n == catches {
-			r.t.Fatalf("no move was caught in %s", b.phase)
-		}
-		_ = r.API(m.from).WaitTask(r.ctx(patience), m.upid, nil, nil) // however it ends: the next one is to be caught
-		r.AllWell()
-		b.ready(g.On(m.from))
-	}
-}
-
-// over is where a migration is that has ended.
-const over = "its end"
-
-// begin starts a migration, holds it where it is wanted, and says where it is.
-func (b blow) begin(g *guest) (m *migration, found string) {
+	g.r.t.Helper()
 	how := api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Downtime: 300 * time.Millisecond}
 	switch b.phase {
 	case "postcopy": // with more left than goes over before the switch
 		g.DirtyOver(128, busy)
 		how.Convergence, how.Downtime = "postcopy", 50*time.Millisecond
-	case "switchover": // with much left that does not get smaller on its way
-		g.DirtyOver(48, busy)
-		how.BandwidthKiB, how.Compression, how.Downtime = api.NoLimit, "none", time.Second
-	case "ownership": // which comes by itself
-		g.Dirty(0)
+	case "switchover": // with more left than the socket buffers hold
+		g.Dirty(busy)
+		how.BandwidthKiB, how.Compression = crawl, "none"
+	case "ownership":
+		how.BandwidthKiB = crawl
+	case "precopy":
+		g.Dirty(busy)
+		how.BandwidthKiB = crawl
+	case "prepare":
+		g.Dirty(busy)
+		defer g.r.stopIncomingQEMUs(how.Target)()
 	default:
 		g.Dirty(busy)
 	}
-	m = g.Begin("n1", how)
-	g.r.t.Cleanup(m.letGo)
+	m := g.Begin("n1", how)
 	switch b.phase {
 	case "prepare":
-		return m, m.holdPreparing()
+		m.holdPreparing()
+	case "precopy":
+		m.holdCopying()
 	case "switchover":
-		return m, m.holdSwitching()
-	}
-	wanted := b.phase
-	if wanted == "ownership" {
-		wanted = "precopy"
-	}
-	if _, ok := m.reach(func(p model.MigrationProgress) bool { return p.Phase == wanted && p.TransferredBytes > 0 }); !ok {
-		return m, over
-	}
-	if b.phase == "disks" { // which lasts by itself, too
-		return m, b.phase
-	}
-	if b.phase == "postcopy" {
+		m.holdSwitching()
+	case "ownership":
+		m.holdOwning()
+	case "postcopy":
+		m.awaitData(b.phase)
 		m.r.sampler.leave(g.id, m.from)
-		return m, b.phase
+	default:
+		m.awaitData(b.phase)
 	}
-	m.freeze()
-	if found = m.where(); b.phase == "ownership" && found == "precopy" {
-		return m, m.holdOwning()
-	}
-	return m, found
+	g.r.t.Logf("%s: the migration is in phase %s: %s", clock(), b.phase, b.fault)
+	return m
 }
 
-// holdPreparing stops the QEMU that is to receive the guest at its birth.
-func (m *migration) holdPreparing() string {
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for begin := time.Now(); len(m.qemus(m.to)) == 0; <-tick.C {
-		if time.Since(begin) > patience {
-			return "no phase with a QEMU on " + m.to
-		}
-	}
-	m.freeze()
-	if t, err := m.task(); err != nil || t.Progress != nil || t.End != 0 {
-		return "a later phase"
-	}
-	return "prepare"
+// awaitData waits until the migration is in a phase and has transferred something.
+func (m *migration) awaitData(phase string) {
+	m.r.t.Helper()
+	m.progress(func(p model.MigrationProgress) bool { return p.Phase == phase && p.TransferredBytes > 0 })
 }
 
-// holdSwitching stops the QEMU that receives the guest as soon as the guest, which always has something to do, does nothing.
-func (m *migration) holdSwitching() string {
-	const stands = 30 * time.Millisecond // it writes every 10 ms
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	since := time.Now()
-	for begin := since; time.Since(begin) < patience; <-tick.C {
-		source := m.qemus(m.from)
-		switch {
-		case len(source) == 0:
-			return over
-		case !vcpuWaits(source[0]) || len(m.qemus(m.to)) == 0:
-			since = time.Now()
-		case time.Since(since) >= stands:
-			m.freeze()
-			if found := m.where(); found != "setup" && found != "precopy" {
-				return found
+// stopIncomingQEMUs makes each QEMU that is to receive a guest on a node stop itself before it does anything, by a
+// script of the same name that comes first in the node's PATH.
+func (r *room) stopIncomingQEMUs(node string) (undo func()) {
+	r.t.Helper()
+	script := "/usr/local/bin/" + qemu.Binary
+	r.Shell(node, fmt.Sprintf(`real=$(command -v %[1]s) && cat >%[2]s <<END && chmod 755 %[2]s
+#!/bin/sh
+case "\$*" in *-incoming*) kill -STOP \$\$ ;; esac
+exec $real "\$@"
+END`, qemu.Binary, script))
+	return func() { r.Shell(node, "rm "+script) }
+}
+
+// holdPreparing waits until the QEMU that is to receive the guest has stopped itself.
+func (m *migration) holdPreparing() {
+	m.r.t.Helper()
+	m.r.Eventually("the target's QEMU is stopped", patience, func() error {
+		for _, pid := range m.qemus(m.to) {
+			if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)); err == nil && strings.Contains(string(stat), ") T ") {
+				m.r.stopped = append(m.r.stopped, pid)
+				return nil
 			}
-			m.letGo()
-			since = time.Now()
+		}
+		return errors.New("there is none")
+	})
+}
+
+// holdCopying stops the target's QEMU during pre-copy.
+func (m *migration) holdCopying() {
+	m.r.t.Helper()
+	m.awaitData("precopy")
+	source := m.source()
+	defer source.Close()
+	m.freeze()
+	m.set(source, "max-bandwidth", slow<<10)
+}
+
+// holdSwitching stops the target's QEMU and then allows the source so long a downtime that it pauses the guest at once.
+// The rest of the memory cannot be delivered.
+func (m *migration) holdSwitching() {
+	m.r.t.Helper()
+	const longestDowntimeMS = 2_000_000 // that QEMU accepts
+	m.awaitData("precopy")
+	source := m.source()
+	defer source.Close()
+	events := source.Subscribe(m.r.ctx(patience))
+	m.freeze()
+	m.set(source, "downtime-limit", longestDowntimeMS)
+	for ev := range events {
+		if ev.Name == "STOP" {
+			return
 		}
 	}
-	return "precopy"
+	m.r.t.Fatal("the source did not pause the guest")
 }
 
 // holdOwning stops the target's agent, which is what ends the phase, and lets the memory arrive.
-func (m *migration) holdOwning() string {
-	receivers := m.r.stopped
+func (m *migration) holdOwning() {
+	m.r.t.Helper()
+	m.awaitData("precopy")
+	source := m.source()
+	defer source.Close()
 	m.r.Signal(m.to, agentUnit, syscall.SIGSTOP)
-	for _, pid := range receivers {
-		_ = syscall.Kill(pid, syscall.SIGCONT)
-	}
-	if _, ok := m.reach(func(p model.MigrationProgress) bool { return p.Phase == "ownership" }); !ok {
-		return over
-	}
-	return "ownership"
+	m.set(source, "max-bandwidth", 0)
+	m.progress(func(p model.MigrationProgress) bool { return p.Phase == "ownership" })
 }
 
-// where is the phase of a migration whose target stands still. The source's QEMU is asked for its counters all the time, so news of it is newer than the question. None comes
-// while it sends the last part of the memory, when it hears nothing, and its guest does nothing.
-func (m *migration) where() string {
-	const silence = 500 * time.Millisecond
-	first, _ := m.task()
-	cpu := m.worked()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for begin := time.Now(); time.Since(begin) < patience; <-tick.C {
-		t, err := m.task()
-		switch {
-		case err != nil:
-		case t.End != 0:
-			return over
-		case t.Progress != nil && (first.Progress == nil || t.Progress.Phase != first.Progress.Phase || t.Progress.TotalMS > first.Progress.TotalMS):
-			return t.Progress.Phase
-		case time.Since(begin) > silence && m.worked()-cpu < vcpuBusy:
-			return "switchover"
-		}
+// source connects to the QEMU that sends the guest. The caller closes the connection.
+func (m *migration) source() *qmp.Conn {
+	m.r.t.Helper()
+	conn, err := m.g.monitor(m.r.ctx(patience), m.from)
+	if err != nil {
+		m.r.t.Fatal(err)
 	}
-	return "no phase that can be told"
+	return conn
 }
 
-// worked is the processor time of the guest's processors on the source.
-func (m *migration) worked() (sum time.Duration) {
-	for _, pid := range m.qemus(m.from) {
-		t, _ := vcpuTime(pid)
-		sum += t
+// set changes a parameter of the running migration.
+func (m *migration) set(source *qmp.Conn, name string, value int) {
+	m.r.t.Helper()
+	if err := source.Execute(m.r.ctx(patience), "migrate-set-parameters", map[string]int{name: value}, nil); err != nil {
+		m.r.t.Fatal(err)
 	}
-	return sum
 }
 
 // freeze stops all QEMUs of the guest on the target.
 func (m *migration) freeze() {
 	for _, pid := range m.qemus(m.to) {
 		m.r.stopped = append(m.r.stopped, pid)
-		_ = syscall.Kill(pid, syscall.SIGSTOP) // one that is gone is noticed by where
 	}
+	m.signal(m.to, syscall.SIGSTOP)
 }
 
 // letGo lets everything go on that was stopped, if it still lives.
@@ -203,7 +184,7 @@ func (m *migration) qemus(node string) (pids []int) {
 }
 
 func (m *migration) task() (model.Task, error) {
-	return m.r.API(m.from).Task(m.r.ctx(time.Second), m.upid)
+	return m.r.API(m.from).Task(m.r.ctx(patience), m.upid)
 }
 
 // reach waits for a progress report that fits; there is none if the migration ends before.
@@ -223,20 +204,4 @@ func (m *migration) reach(fits func(model.MigrationProgress) bool) (last model.T
 		}
 	}
 	return last, false
-}
-
-// vcpuWaits reports whether no virtual CPU of a QEMU runs or wants to.
-func vcpuWaits(pid int) bool {
-	dir := fmt.Sprintf("/proc/%d/task", pid)
-	tasks, err := os.ReadDir(dir)
-	for _, t := range tasks {
-		stat, err := os.ReadFile(filepath.Join(dir, t.Name(), "stat"))
-		// PID (CPU 0/TCG) R …
-		if _, rest, ok := strings.Cut(string(stat), " (CPU "); err == nil && ok {
-			if _, state, _ := strings.Cut(rest, ") "); !strings.HasPrefix(state, "S") {
-				return false
-			}
-		}
-	}
-	return err == nil
 }

@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 )
 
 // memoryGroups is where the kernel bounds the memory of processes, whatever cgroup of version 2 they are in, which is where the guard has them.
@@ -47,13 +46,16 @@ func (m *migration) fillMemory() {
 	if err := eaters.Run(); err == nil {
 		t.Fatal("there is no end of the memory")
 	}
-	m.r.Eventually("the kernel has ended QEMU for want of memory", 2*time.Second, func() error { // sooner than anybody else would
+	m.r.Eventually("the kernel has ended QEMU for want of memory", patience, func() error {
 		living := m.qemus(m.to)
 		if slices.ContainsFunc(receivers, func(pid int) bool { return slices.Contains(living, pid) }) {
 			return fmt.Errorf("of %v there are %v", receivers, living)
 		}
 		return nil
 	})
+	if control, err := os.ReadFile(filepath.Join(group, "memory.oom_control")); err != nil || strings.Contains(string(control), "oom_kill 0\n") {
+		t.Fatalf("the kernel killed nothing for want of memory: %s, %v", control, err)
+	}
 	t.Logf("%s: the kernel ended QEMU %v on %s for want of memory", clock(), receivers, m.to)
 }
 

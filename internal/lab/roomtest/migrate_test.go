@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/client"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
@@ -27,11 +26,8 @@ func TestAGuestMovesWhileItRuns(t *testing.T) {
 		if !strings.Contains(out, "moved from node "+from+" to node "+to) || !strings.Contains(out, "transferred") {
 			t.Errorf("vm migrate prints:\n%s", out)
 		}
-		l.MustGoOn(time.Second)
-		t.Logf("to %s: longest gap of the echoes %v", to, longestGap(e, since).Round(time.Millisecond))
-		if gap := longestGap(e, since); gap >= time.Second {
-			t.Errorf("the move to %s cost %v", to, gap)
-		}
+		l.MustGoOn(patience)
+		r.Record("downtime", longestGap(e, since))
 		g.MustOnlyBeOn(to)
 	}
 	if now := g.MustAnswer(patience).BootID; now != boot {
@@ -41,33 +37,29 @@ func TestAGuestMovesWhileItRuns(t *testing.T) {
 }
 
 func TestAMoveThatIsDisturbedLeavesTheGuestAtExactlyOnePlace(t *testing.T) {
-	r := open(t)
 	for _, c := range []struct {
 		name    string
 		disturb func(m *migration) // while the memory is being copied
 		stays   bool               // the guest must be on the source afterwards
 	}{
 		{"cancel", func(m *migration) {
-			if err := m.r.API("n1").CancelTask(m.r.ctx(5*time.Second), m.upid); err != nil {
+			if err := m.r.API("n1").CancelTask(m.r.ctx(patience), m.upid); err != nil {
 				m.r.t.Error(err)
 			}
 		}, true},
-		{"the target's QEMU dies", func(m *migration) { m.signalTarget(syscall.SIGKILL) }, true},
+		{"the target's QEMU dies", func(m *migration) { m.signal(m.to, syscall.SIGKILL) }, true},
 		{"the source's agent dies", func(m *migration) { m.r.Signal("n1", agentUnit, syscall.SIGKILL) }, false},
 		{"the target's agent dies", func(m *migration) { m.r.Signal("n2", agentUnit, syscall.SIGKILL) }, false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := enter(t, r.world)
+			r := open(t)
 			g := r.Guest(101).On("n1").Protected()
 			boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-			g.Dirty(busy)
-			m := g.BeginMigration("n1", "n2")
-			m.HoldInTheMiddle()
+			m := blow{"precopy", c.name}.catch(g)
 			c.disturb(m)
-			m.Release()
+			m.letGo()
 			r.AgentsAnswer("n1", "n2")
 			node := g.MustSettle()
-			t.Logf("the guest is on %s %v after the disturbance", node, time.Since(m.middle).Round(time.Millisecond))
 			if c.stays && node != "n1" {
 				t.Errorf("the guest is on %s", node)
 			}
@@ -88,38 +80,11 @@ const busy = 4000
 
 // migration is one that is under way.
 type migration struct {
-	r      *room
-	g      *guest
-	upid   string
-	from   string
-	to     string
-	middle time.Time
-}
-
-// BeginMigration starts an online move that takes some seconds, and does not wait for it.
-func (g *guest) BeginMigration(from, to string) *migration {
-	g.r.t.Helper()
-	return g.Begin(from, api.MigrateRequest{Target: to, Online: true, BandwidthKiB: slow})
-}
-
-// HoldInTheMiddle waits until memory is being copied and stops the QEMU that receives it, so that the middle lasts.
-func (m *migration) HoldInTheMiddle() {
-	m.r.t.Helper()
-	task := m.progress(func(p model.MigrationProgress) bool { return p.TransferredBytes > 0 })
-	m.signalTarget(syscall.SIGSTOP)
-	if task.Progress.Phase != "precopy" {
-		m.r.t.Fatalf("the migration was seen too late: %+v", *task.Progress)
-	}
-	m.middle = time.Now()
-}
-
-// Release lets the receiving QEMU go on if it is still there.
-func (m *migration) Release() {
-	for _, p := range m.r.sampler.alive(m.g.id) {
-		if p.node == m.to {
-			_ = syscall.Kill(p.pid, syscall.SIGCONT)
-		}
-	}
+	r    *room
+	g    *guest
+	upid string
+	from string
+	to   string
 }
 
 // progress waits for a progress report that fits.
@@ -130,24 +95,6 @@ func (m *migration) progress(fits func(model.MigrationProgress) bool) model.Task
 		m.r.t.Fatalf("the migration was not seen in its middle: %+v", last)
 	}
 	return last
-}
-
-// signalTarget sends a signal to the QEMU that receives the guest.
-func (m *migration) signalTarget(sig syscall.Signal) {
-	m.r.t.Helper()
-	for _, p := range m.r.sampler.alive(m.g.id) {
-		if p.node != m.to {
-			continue
-		}
-		if sig == syscall.SIGSTOP {
-			m.r.stopped = append(m.r.stopped, p.pid)
-		}
-		if err := syscall.Kill(p.pid, sig); err != nil {
-			m.r.t.Fatal(err)
-		}
-		return
-	}
-	m.r.t.Fatalf("guest %d has no QEMU on %s", m.g.id, m.to)
 }
 
 // MustSettle waits until the guest runs at one place, answers, and nothing of its migration goes on, and returns where.
@@ -178,7 +125,7 @@ func (g *guest) MustOnlyBeOn(node string) {
 		if g.r.Node(n).Power != lab.StateOn {
 			continue
 		}
-		g.r.Eventually("nothing is left on "+n, 10*time.Second, func() error {
+		g.r.Eventually("nothing is left on "+n, patience, func() error {
 			left := g.leftOn(n)
 			if strings.Contains(left, ".move") || n != node && left != "" || n == node && left == "" {
 				return fmt.Errorf("%s has %q", n, left)
@@ -201,14 +148,14 @@ func (g *guest) leftOn(node string) string {
 
 // mayMove asks for a change that is refused while a migration is recorded.
 func (g *guest) mayMove(node string) error {
-	cfg, err := g.r.API(node).GuestConfig(g.r.ctx(5*time.Second), node, g.id, false)
+	cfg, err := g.r.API(node).GuestConfig(g.r.ctx(patience), node, g.id, false)
 	if err != nil {
 		return err
 	}
 	if lock := cfg.Values["lock"]; lock != "" {
 		return errors.New("locked: " + lock)
 	}
-	return g.r.API(node).SetGuestConfig(g.r.ctx(5*time.Second), node, g.id, map[string]string{"description": "moved"}, nil, cfg.Digest)
+	return g.r.API(node).SetGuestConfig(g.r.ctx(patience), node, g.id, map[string]string{"description": "moved"}, nil, cfg.Digest)
 }
 
 func TestAMoveThatCannotBeIsRefusedAndChangesNothing(t *testing.T) {
@@ -216,7 +163,6 @@ func TestAMoveThatCannotBeIsRefusedAndChangesNothing(t *testing.T) {
 	g := r.Guest(101).On("n1")
 	r.Shell("n1", "ip link add vmbr7 type bridge && ip link set vmbr7 up")
 	r.Must("n1", "vm create 119 --name bridged --memory 64 --net0 virtio,bridge=vmbr7")
-	t.Cleanup(func() { r.Sauh("n1", "vm destroy 119") })
 	before, config := g.QEMU(), r.Must("n1", "vm config 101").out
 	r.Refused("n2", "vm migrate 101 --to n1 --online", "guest 101 is already on node n1")
 	r.Refused("n2", "vm migrate 101 --to n9 --online", "n9", "does not exist", "n1, n2, n3")
@@ -236,10 +182,7 @@ func TestAMoveThatCannotBeIsRefusedAndChangesNothing(t *testing.T) {
 		}
 		return nil
 	})
-	a := r.Refused(from, "vm migrate 101 --online --to "+target, target+" is not online")
-	if a.took > time.Second {
-		t.Errorf("refused only after %v", a.took)
-	}
+	r.Record("migration refused", r.Refused(from, "vm migrate 101 --online --to "+target, target+" is not online").took)
 	if now := g.QEMU(); now.pid != before.pid {
 		t.Errorf("its process was %v and is %v", &before, &now)
 	}

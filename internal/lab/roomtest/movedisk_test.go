@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"sauh.dev/sauh/internal/api"
 )
@@ -17,7 +16,7 @@ func (r *room) ownStorage() {
 	for _, n := range r.names {
 		r.Shell(n, "mkdir -p /var/lib/sauh/own")
 	}
-	r.Sauh("n1", "storage add dir own --path /var/lib/sauh/own") // it may be there
+	r.Must("n1", "storage add dir own --path /var/lib/sauh/own")
 }
 
 func TestADiskMovesWhileItsGuestWritesToIt(t *testing.T) {
@@ -27,7 +26,7 @@ func TestADiskMovesWhileItsGuestWritesToIt(t *testing.T) {
 	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
 	for _, to := range []string{"own --format qcow2", "nas --format raw"} {
 		r.Must("n1", "vm disk move 142 virtio0 --delete --storage "+to)
-		l.MustGoOn(time.Second)
+		l.MustGoOn(patience)
 		name, _, _ := strings.Cut(to, " ")
 		if conf := r.Must("n1", "vm config 142").out; !strings.Contains(conf, name+":142/") || strings.Contains(conf, "unused") {
 			t.Errorf("after the move to %s its configuration is\n%s", to, conf)
@@ -49,7 +48,7 @@ func TestAGuestMovesWithADiskThatOnlyItsNodeHas(t *testing.T) {
 	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
 	r.Must("n3", "vm migrate 142 --to n2 --online --bwlimit 200000")
 	r.unusedIsWhole("n2")
-	l.MustGoOn(time.Second)
+	l.MustGoOn(patience)
 	g.MustOnlyBeOn("n2")
 	if left := r.Shell("n1", "ls /var/lib/sauh/own/images/142 2>/dev/null || true"); left != "" {
 		t.Errorf("n1 still has %s", left)
@@ -64,8 +63,6 @@ func TestAGuestMovesWithADiskThatOnlyItsNodeHas(t *testing.T) {
 	r.Must("n3", "vm start 142")
 	g.MustAnswer(patience)
 	l.verify()
-	r.Must("n3", "vm set 142 --delete unused0") // for the tests that come, and so is the next
-	r.Must("n3", "vm disk move 142 virtio0 --delete --storage nas")
 }
 
 func TestAMoveThatIsCancelledLeavesNoUnusedVolumeAtItsTarget(t *testing.T) {
@@ -87,7 +84,7 @@ func TestAMoveThatIsCancelledLeavesNoUnusedVolumeAtItsTarget(t *testing.T) {
 		}
 		return nil
 	})
-	if err := r.API("n1").CancelTask(r.ctx(5*time.Second), m.upid); err != nil {
+	if err := r.API("n1").CancelTask(r.ctx(patience), m.upid); err != nil {
 		t.Error(err)
 	}
 	r.Eventually("n2 has none of them", patience, func() error {
@@ -99,14 +96,12 @@ func TestAMoveThatIsCancelledLeavesNoUnusedVolumeAtItsTarget(t *testing.T) {
 	if has := r.Shell("n1", sums); has != had {
 		t.Errorf("n1 has\n%s\nand had\n%s", has, had)
 	}
-	l.MustGoOn(time.Second)
+	l.MustGoOn(patience)
 	g.MustOnlyBeOn("n1")
 	if now := g.MustAnswer(patience).BootID; now != boot {
 		t.Error("the guest booted again")
 	}
 	l.MustBeWhole()
-	r.Must("n1", "vm set 142 --delete unused0,unused1") // for the tests that come
-	r.Must("n1", "vm disk move 142 virtio0 --delete --storage nas")
 }
 
 // unusedIsWhole checks that the unused volume of guest 142 came to a node with what it has.

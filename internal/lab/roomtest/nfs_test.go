@@ -12,7 +12,7 @@ import (
 // neverAway is for a server that is never away: nothing is on its way for long then, and a node that hangs need not be reset.
 const neverAway = " --late-writes no"
 
-// startNFS has a node serve NFS, and adds the storage vms on it, until the test ends. The nodes have no kernel that mounts it: their QEMUs open the images by themselves.
+// startNFS has a node serve NFS, and adds the storage vms on it. The nodes have no kernel that mounts it: their QEMUs open the images by themselves.
 func (r *room) startNFS(server, options string) {
 	r.t.Helper()
 	r.Shell(server, `mkdir -p /run/rpcbind /run/ganesha /var/lib/nfs/ganesha /srv/nas/vms
@@ -22,12 +22,8 @@ NFSV4 { Graceless = true; RecoveryBackend = fs; }
 EXPORT { Export_Id = 1; Path = /srv/nas; Pseudo = /srv/nas; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys; FSAL { Name = VFS; } }
 END
 		rpcbind && setsid ganesha.nfsd -F -f /run/ganesha/conf -L /run/ganesha/log -p /run/ganesha/pid </dev/null >/dev/null 2>&1 &
-		for i in $(seq 100); do rpcinfo -t 127.0.0.1 nfs 3 >/dev/null 2>&1 && exit; sleep 0.1; done
+		for i in $(seq 1000); do rpcinfo -t 127.0.0.1 nfs 3 >/dev/null 2>&1 && exit; sleep 0.1; done
 		tail -n 5 /run/ganesha/log >&2; exit 1`)
-	r.t.Cleanup(func() {
-		r.Must("n1", "storage remove vms")
-		r.Shell(server, "kill $(pidof ganesha.nfsd rpcbind); while pidof ganesha.nfsd rpcbind >/dev/null; do sleep 0.1; done; rm -rf /srv/nas/vms")
-	})
 	address := lab.ClusterAddress(slices.Index(r.names, server) + 1)
 	r.Must("n1", "storage add nfs vms --server "+address+" --export /srv/nas/vms --client qemu"+options)
 }
@@ -52,7 +48,7 @@ func TestAGuestOnNFSOutlivesItsNode(t *testing.T) {
 	l.MustGoOn(patience)
 	g.Protected()
 	since := r.PowerOff(lost)
-	g.MustStartElsewhere(lost, since, toStart+managerToo)
+	g.MustStartElsewhere(lost, since)
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	l.MustBeWhole()
@@ -62,4 +58,5 @@ func TestAGuestOnNFSOutlivesItsNode(t *testing.T) {
 	r.Must("n1", "ha remove vm:147")
 	r.Must("n1", "vm disk move 147 virtio0 --delete --storage nas")
 	l.MustBeWhole()
+	r.Must("n1", "storage remove vms")
 }

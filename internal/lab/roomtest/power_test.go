@@ -36,7 +36,7 @@ func TestAProtectedGuestIsSuspendedResumedAndRebooted(t *testing.T) {
 	if a := r.Must("n3", "vm monitor 100 info status"); !strings.Contains(a.out, "VM status: running") {
 		t.Errorf("the monitor says %s", a)
 	}
-	r.Must("n1", "vm reboot 100 --timeout 30s")
+	r.Must("n1", "vm reboot 100 --timeout 3m")
 	g.MustAnswer(patience)
 	if now := g.QEMU(); now.pid == before.pid || now.node != "n1" {
 		t.Errorf("after the reboot its process is %v", &now)

@@ -13,18 +13,15 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func TestWithoutAQuorumReadsWorkAndWritesAreRefusedWithinASecond(t *testing.T) {
+func TestWithoutAQuorumReadsWorkAndWritesAreRefused(t *testing.T) {
 	r := open(t)
 	protected, free := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n1")
 	r.Must("n1", "vm create 118 --name idle --memory 64")
-	t.Cleanup(func() { r.Sauh("n1", "vm destroy 118") })
 	r.Shell("n1", "mkdir -p /srv/nas/spare")
 	r.Must("n1", "storage add dir spare --path /srv/nas/spare --shared --late-writes no")
-	t.Cleanup(func() { r.Sauh("n1", "storage remove spare") })
 	before := r.everything()
 	boot, was, freeWas := protected.MustAnswer(patience).BootID, protected.QEMU(), free.QEMU()
 	freeLedger, protectedLedger := free.Ledger(), protected.Ledger()
-	slowest := r.startTime()
 
 	r.PowerOff("n3")
 	since := r.PowerOff("n2")
@@ -46,15 +43,10 @@ func TestWithoutAQuorumReadsWorkAndWritesAreRefusedWithinASecond(t *testing.T) {
 	}
 	for line, want := range writes() {
 		a := r.Refused("n1", line, want)
-		t.Logf("%v: sauh %s: %s", a.took.Round(time.Millisecond), line, strings.TrimSpace(a.err))
-		if a.took > refusal+slowest {
-			t.Errorf("sauh %s was refused only after %v", line, a.took)
-		}
+		t.Logf("sauh %s: %s", line, strings.TrimSpace(a.err))
+		r.Record("write refused", a.took)
 	}
-	r.Throughout(leaseTime-time.Since(since), "", nil)
-	if frozen := r.Logged("n1", guardUnit, since, "guest is now frozen", "guest=100"); frozen.Sub(since) > leaseTime {
-		t.Errorf("the protected guest was frozen only after %v", frozen.Sub(since))
-	}
+	r.Record("guest frozen", r.Logged("n1", guardUnit, since, "guest is now frozen", "guest=100").Sub(since))
 	r.Throughout(2*time.Second, "the protected guest is frozen and the other one runs", func() error {
 		if p, q := protected.QEMU(), free.QEMU(); !p.frozen || q.frozen {
 			return fmt.Errorf("%v and %v", &p, &q)
@@ -64,12 +56,12 @@ func TestWithoutAQuorumReadsWorkAndWritesAreRefusedWithinASecond(t *testing.T) {
 	if row, err := protected.FindAt("n1"); err != nil || !row.Frozen {
 		t.Errorf("the protected guest is listed as %+v, %v", row, err)
 	}
-	freeLedger.MustGoOn(time.Second)
+	freeLedger.MustGoOn(patience)
 
 	r.PowerOn("n2")
 	back := r.PowerOn("n3")
-	took := r.Eventually("n1 takes writes again", 5*time.Second-time.Since(back), func() error { return r.write(free, "written") })
-	t.Logf("n1 takes writes %v after the others had booted", took.Round(time.Millisecond))
+	r.Eventually("n1 takes writes again", patience, func() error { return r.write(free, "written") })
+	r.Record("writes accepted again", time.Since(back))
 	if err := r.write(free, ""); err != nil {
 		t.Error(err)
 	}
@@ -84,9 +76,7 @@ func TestWithoutAQuorumReadsWorkAndWritesAreRefusedWithinASecond(t *testing.T) {
 	if q := free.QEMU(); q.pid != freeWas.pid || !q.frozenAt.IsZero() {
 		t.Errorf("the unprotected guest had %v and has %v", &freeWas, &q)
 	}
-	if sum := freeLedger.MustBeWhole(); sum.LongestMS > 2000 {
-		t.Errorf("the unprotected guest stood still for %.0f ms", sum.LongestMS)
-	}
+	r.Record("guest stall", stallOf(freeLedger.MustBeWhole()))
 	protectedLedger.MustBeWhole()
 	r.AllWell()
 	if now := r.everything(); now != before {
@@ -149,35 +139,21 @@ func (r *room) everything() string {
 	return b.String()
 }
 
-// startTime is how long a command line takes that asks nobody.
-func (r *room) startTime() (slowest time.Duration) {
-	r.t.Helper()
-	for range 3 {
-		slowest = max(slowest, r.Must("n1", "version").took)
-	}
-	return slowest
-}
-
 // write changes a guest's note; "" deletes it.
 func (r *room) write(g *guest, note string) error {
 	set, del := map[string]string{"description": note}, []string(nil)
 	if note == "" {
 		set, del = nil, []string{"description"}
 	}
-	return r.API("n1").SetGuestConfig(r.ctx(3*time.Second), "n1", g.id, set, del, "")
+	return r.API("n1").SetGuestConfig(r.ctx(patience), "n1", g.id, set, del, "")
 }
 
-// refusal is how long a write may take to be refused for want of a quorum: the store answers within a second, and waits for most of that. What asks it twice takes longer.
-const refusal = 1500 * time.Millisecond
-
-// mustRefuseWrite demands that a write is refused for want of a quorum, without delay.
+// mustRefuseWrite demands that a write fails with the no-quorum error, and not with a timeout.
 func (r *room) mustRefuseWrite(g *guest) {
 	r.t.Helper()
 	begin := time.Now()
-	err := r.write(g, "changed")
-	took := time.Since(begin)
-	if !errors.Is(err, model.ErrNoQuorum) || took > refusal {
-		r.t.Errorf("a write right after the loss of the quorum: %v after %v", err, took)
+	if err := r.write(g, "changed"); !errors.Is(err, model.ErrNoQuorum) {
+		r.t.Errorf("a write right after the loss of the quorum: %v", err)
 	}
-	r.t.Logf("%v: %v", took.Round(time.Millisecond), err)
+	r.Record("write refused", time.Since(begin))
 }

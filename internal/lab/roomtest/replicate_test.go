@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
@@ -41,11 +42,20 @@ func (r *room) SyncedAfter(id string, moment int64) (s model.ReplicationState) {
 	return s
 }
 
+// notSoon is a schedule that is not due during a test.
+func notSoon() string { return time.Now().Add(12 * time.Hour).Format("15:04") }
+
+// SyncNow runs one cycle of a job to its end. The request is refused while another cycle works on the guest.
+func (r *room) SyncNow(node, id string) {
+	r.t.Helper()
+	r.Eventually("job "+id+" runs", patience, func() error { return r.asError(node, "replication run "+id) })
+}
+
 // sumAt is the checksum of the volume as it was at a snapshot.
 func (r *room) sumAt(node, volume, snapshot string) string {
 	r.t.Helper()
 	return r.Shell(node, fmt.Sprintf(`zfs clone tank/%s@%s tank/look && md5sum </tank/look/disk.raw
-		for i in $(seq 50); do zfs destroy tank/look 2>/dev/null && exit; sleep 0.1; done; exit 1`, volume, snapshot))
+		for i in $(seq 1000); do zfs destroy tank/look 2>/dev/null && exit; sleep 0.1; done; exit 1`, volume, snapshot))
 }
 
 func TestAGuestsDiskIsReplicatedBySchedule(t *testing.T) {
@@ -58,7 +68,7 @@ func TestAGuestsDiskIsReplicatedBySchedule(t *testing.T) {
 	r.Refused("n1", "replication add 145 --to n2", "nothing to replicate")
 	r.Must("n1", "vm disk move 145 virtio0 --delete --storage tank")
 	r.Refused("n1", "replication add 145 --to n3", "tank")
-	if err := r.API("n3").AddReplication(r.ctx(patience), "145-0", map[string]string{"target": "n2", "schedule": "every 10s", "rate": "20"}); err != nil {
+	if err := r.API("n3").AddReplication(r.ctx(patience), "145-0", map[string]string{"target": "n2", "schedule": "every 10s", "rate": "1"}); err != nil {
 		t.Fatal(err)
 	}
 
@@ -68,6 +78,7 @@ func TestAGuestsDiskIsReplicatedBySchedule(t *testing.T) {
 		}
 		return nil
 	})
+	r.Must("n3", "replication set 145-0 --rate 20") // for the next cycle: the slow one is to be interrupted
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
 	if j, err := r.job("145-0"); err != nil || j.State.Sync != 0 {
 		t.Fatalf("the first cycle ended before the agent did: %+v, %v", j, err)
@@ -81,7 +92,9 @@ func TestAGuestsDiskIsReplicatedBySchedule(t *testing.T) {
 		t.Errorf("the second cycle sent %d bytes, and the first %d", second.Bytes, first.Bytes)
 	}
 
+	r.Must("n1", "replication set 145-0 --schedule "+notSoon()) // a later cycle would remove the snapshot compared below
 	r.Must("n1", "vm set 145 --set virtio1=tank:1")
+	r.SyncNow("n2", "145-0")
 	var newest []string
 	r.Eventually("both disks have copies of one moment", patience, func() error {
 		newest = strings.Fields(r.Shell("n2", "zfs list -H -t snapshot -o name -r tank | cut -d@ -f2"))
@@ -96,12 +109,6 @@ func TestAGuestsDiskIsReplicatedBySchedule(t *testing.T) {
 	}
 	l.MustBeWhole()
 
-	r.Eventually("it runs when it is asked to", patience, func() error {
-		if a := r.Sauh("n2", "replication run 145-0"); a.code != 0 { // by its schedule it may run just then
-			return errors.New(a.err)
-		}
-		return nil
-	})
 	t.Log(r.Must("n2", "replication list").out)
 	r.Must("n1", "replication remove 145-0")
 	r.Eventually("the copies are gone", patience, func() error {
@@ -143,12 +150,7 @@ func TestAGuestThatMovesToItsCopyGoesOnWithThat(t *testing.T) {
 			}
 			return err
 		})
-		r.Eventually("the job to the third node goes on", patience, func() error {
-			if a := r.Sauh(move[1], "replication run 146-1"); a.code != 0 { // the other one may work on the guest
-				return errors.New(a.err)
-			}
-			return nil
-		})
+		r.SyncNow(move[1], "146-1")
 		if other = r.SyncedAfter("146-1", other.Sync); other.Source != move[1] || other.Target != "n3" {
 			t.Errorf("the third node has %+v", other)
 		}

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/api"
@@ -29,7 +28,7 @@ func TestAGuestWithAnImageInADirectoryGoesOnFromItsCopy(t *testing.T) {
 	if next.Bytes*4 > first.Bytes {
 		t.Errorf("a later cycle sent %d bytes, and the first %d", next.Bytes, first.Bytes)
 	}
-	l.MustGoOn(time.Second)
+	l.MustGoOn(patience)
 	if now := g.MustAnswer(patience).BootID; now != boot {
 		t.Error("the guest booted again")
 	}
@@ -66,7 +65,7 @@ func (g *guest) cutFromItsCopy(l *ledger) (f api.Failover) {
 
 	after := g.Ledger()
 	r.Plug("n1")
-	f = r.failedOver("n3", g, 2*patience, func(f api.Failover) bool { return f.Settled })
+	f = r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
 	r.TurnedTo(g.id.String()+"-0", "n2", "n1")
 	r.t.Log(r.Must("n3", "replication list").out)
 	after.MustBeWhole()

@@ -12,107 +12,66 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/client"
-	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/sys"
 )
 
-// Times that the tests hold the product to; core/lease says why they are so.
-const (
-	leaseTime    = 10 * time.Second
-	freezeMargin = time.Second
-	watchdogTime = 5 * time.Second
-)
+// patience is the hang guard of every wait and request. It is not a speed target: it exceeds the two minutes that users
+// allow for a recovery, which is the slowest thing that a test waits for.
+const patience = 3 * time.Minute
 
-// patience is for what has to come but promises no time: it is long, because the machine may be busy.
-const patience = 60 * time.Second
+// attempt ends one request of a polling loop whose peer may never respond, such as a guest that lost power after it
+// accepted the connection. The loop then sends the next one.
+const attempt = 15 * time.Second
 
 // room is the machine room as one test sees it. Its methods end the test when they fail.
 type room struct {
 	*world
 	t       *testing.T
-	began   time.Time
-	stopped []int // processes under SIGSTOP
+	began   time.Time // since when the cluster has been healthy
+	stopped []int     // processes under SIGSTOP
 }
 
-// nodes are the nodes of the shared room.
+// nodes are the nodes of the lab that open creates.
 func nodes() []string { return []string{"n1", "n2", "n3"} }
 
-// open gives the test the shared room: three nodes in a cluster, all well, with the storage "nas".
-// At the end of the test everything is plugged in and switched on again.
+// open gives the test its own lab: a new, healthy cluster of three nodes with the shared storage "nas" and no guests.
 func open(t *testing.T) *room {
 	t.Helper()
-	fresh := false
-	shared.once.Do(func() {
-		fresh = true
-		shared.world, shared.err = raise(context.Background(), "room", len(nodes()))
-	})
-	if shared.err != nil {
-		t.Fatal(shared.err)
-	}
-	r := enter(t, shared.world)
-	if fresh {
-		shared.err = errors.New("the room could not be built, see the first test")
-		r.BuildCluster() // ends the test if it fails
-		shared.err = nil
-	}
-	t.Cleanup(func() {
-		r.Repair()
-		for _, v := range r.sampler.violationsSince(r.began) {
-			t.Error("two QEMUs of one guest ran at once:", v)
-		}
-	})
+	begin := time.Now()
+	r := fresh(t, "room", len(nodes()))
+	r.BuildCluster()
 	r.AllWell()
-	r.removeGuests(100)
 	r.began = time.Now()
+	t.Logf("the cluster is ready after %v", time.Since(begin).Round(time.Millisecond))
 	return r
 }
 
-// settle ends what a failed test has left before its storages are taken away, or they stay and the next tests fail as well.
-func (r *room) settle() {
-	r.t.Helper()
-	if r.t.Failed() {
-		r.Repair()
-		r.AllWell()
-		r.removeGuests(100)
-	}
-}
-
-// removeGuests destroys all guests but keep: those that an earlier test left would take processors from this one's, and be taken over beside them.
-func (r *room) removeGuests(keep model.VMID) {
-	r.t.Helper()
-	guests, err := r.API("n1").Guests(r.ctx(5 * time.Second))
+// fresh gives the test its own lab without a cluster. When the test ends, the lab is removed with everything in it, and
+// the test fails if two QEMU processes of one guest ever ran at the same time.
+func fresh(t *testing.T, kind string, n int) *room {
+	t.Helper()
+	w, err := raise(t.Context(), kind, n)
 	if err != nil {
-		r.t.Fatal(err)
+		t.Fatal(err)
 	}
-	for _, g := range guests {
-		if g.VMID != keep {
-			r.Eventually(fmt.Sprintf("guest %s is no more", g.VMID), patience, r.Guest(g.VMID).remove)
+	t.Cleanup(w.close)
+	r := enter(t, w)
+	t.Cleanup(func() {
+		for _, v := range w.sampler.violations() {
+			t.Error("two QEMUs of one guest ran at once:", v)
 		}
-	}
-}
-
-// remove does the next step to the end of a guest. HA may still be moving it, as after the end of a node's maintenance.
-func (g *guest) remove() error {
-	row, err := g.Find()
-	step := "vm destroy --purge " + g.id.String()
-	switch {
-	case errors.Is(err, model.ErrNotFound):
-		return nil
-	case err != nil:
-		return err
-	case row.HA != "":
-		step = "ha remove " + g.id.SID()
-	case row.Status != "stopped":
-		step = "vm stop " + g.id.String()
-	}
-	return errors.New(g.r.Sauh("n1", step).String())
+	})
+	r.AgentsAnswer(w.names...)
+	return r
 }
 
 // enter lets a test speak to a room.
@@ -126,23 +85,44 @@ func enter(t *testing.T, w *world) *room {
 	return r
 }
 
-// BuildCluster makes a cluster of all nodes and its storage.
+// BuildCluster creates a cluster of all nodes and its storage.
 func (r *room) BuildCluster() {
 	r.t.Helper()
 	r.AgentsAnswer(r.names...)
 	r.Must("n1", strings.TrimSpace("cluster create rt "+r.profile))
-	for _, n := range r.names[1:] {
-		r.Must(n, "cluster join "+r.JoinKey("n1"))
-	}
+	r.joinAll()
 	r.Must("n1", "storage add dir nas --path /srv/nas --shared --late-writes no")
 	for _, n := range r.names {
 		r.Eventually(n+" knows how it can run guests", patience, func() error {
-			in, err := r.API(n).NodeInfo(r.ctx(2*time.Second), n)
+			in, err := r.API(n).NodeInfo(r.ctx(patience), n)
 			if err == nil && in.Accel == "" {
 				err = errors.New("no acceleration yet: " + in.AccelReason)
 			}
 			return err
 		})
+	}
+}
+
+// joinAll joins the other nodes to the cluster of n1. They join concurrently because etcd accepts no further member for
+// five seconds after one got its vote.
+func (r *room) joinAll() {
+	r.t.Helper()
+	var joins []*exec.Cmd
+	for _, n := range r.names[1:] {
+		joins = append(joins, r.Exec(r.ctx(patience), n, "sauh", "cluster", "join", r.JoinKey("n1")))
+	}
+	errs := make([]error, len(joins))
+	var wg sync.WaitGroup
+	for i, join := range joins {
+		wg.Go(func() {
+			if out, err := join.CombinedOutput(); err != nil {
+				errs[i] = fmt.Errorf("join %s: %w: %s", r.names[i+1], err, out)
+			}
+		})
+	}
+	wg.Wait()
+	if err := errors.Join(errs...); err != nil {
+		r.t.Fatal(err)
 	}
 }
 
@@ -157,7 +137,7 @@ func (r *room) AgentsAnswer(names ...string) {
 	r.t.Helper()
 	for _, n := range names {
 		r.Eventually("the agent of "+n+" answers", patience, func() error {
-			_, err := r.API(n).Version(r.ctx(time.Second))
+			_, err := r.API(n).Version(r.ctx(patience))
 			return err
 		})
 	}
@@ -172,7 +152,7 @@ func (r *room) AllWell() {
 }
 
 func (r *room) wellAt(node string) error {
-	st, err := r.API(node).ClusterStatus(r.ctx(2 * time.Second))
+	st, err := r.API(node).ClusterStatus(r.ctx(patience))
 	if err != nil {
 		return err
 	}
@@ -184,41 +164,23 @@ func (r *room) wellAt(node string) error {
 			return fmt.Errorf("%s sees %s: online %v, fenced %v", node, n.Name, n.Online, n.Fenced)
 		}
 	}
-	protected, err := r.API(node).HAStatus(r.ctx(2 * time.Second))
+	protected, err := r.API(node).HAStatus(r.ctx(patience))
 	if err != nil {
 		return err
 	}
 	for _, n := range protected.Nodes {
-		if n.Lost != "" { // of a cable that the test before had unplugged; guests leave such a node
+		if n.Lost != "" { // guests leave such a node
 			return fmt.Errorf("%s: %s lost %s", node, n.Node, n.Lost)
 		}
 	}
-	in, err := r.API(node).NodeInfo(r.ctx(2*time.Second), node)
+	in, err := r.API(node).NodeInfo(r.ctx(patience), node)
 	if err != nil {
 		return err
 	}
-	if !in.Guard.Connected || in.Guard.LeaseMS < freezeMargin.Milliseconds() || in.Accel == "" {
+	if !in.Guard.Connected || in.Guard.LeaseMS < lease.DefaultParams().FreezeMargin.Milliseconds() || in.Accel == "" {
 		return fmt.Errorf("%s: guard %+v, acceleration %q", node, in.Guard, in.Accel)
 	}
 	return nil
-}
-
-// Repair undoes every fault.
-func (r *room) Repair() {
-	for _, pid := range r.stopped {
-		_ = syscall.Kill(pid, syscall.SIGCONT)
-	}
-	r.stopped = nil
-	ctx := context.Background()
-	err := r.Heal(ctx)
-	for _, n := range r.names {
-		err = errors.Join(err, r.Link(ctx, n, lab.AllNetworks, true))
-		_, perr := r.Power(ctx, n, lab.PowerOn)
-		err = errors.Join(err, perr)
-	}
-	if err != nil {
-		r.t.Error(err)
-	}
 }
 
 // ctx bounds one question.
@@ -231,7 +193,7 @@ func (r *room) ctx(d time.Duration) context.Context {
 // Node is what the room says of a node.
 func (r *room) Node(name string) lab.NodeStatus {
 	r.t.Helper()
-	st, err := r.world.Status(r.ctx(10 * time.Second))
+	st, err := r.world.Status(r.ctx(patience))
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -279,7 +241,7 @@ type nodeAPI struct {
 // Cluster is the cluster's status as node sees it.
 func (r *room) Cluster(node string) api.ClusterStatus {
 	r.t.Helper()
-	st, err := r.API(node).ClusterStatus(r.ctx(5 * time.Second))
+	st, err := r.API(node).ClusterStatus(r.ctx(patience))
 	if err != nil {
 		r.t.Fatalf("cluster status on %s: %v", node, err)
 	}
@@ -356,7 +318,7 @@ const (
 	guardUnit = "sauh-guard"
 )
 
-// Signal sends a signal to the main process of a unit. What SIGSTOP stopped goes on at the end of the test.
+// Signal sends a signal to the main process of a unit.
 func (r *room) Signal(node, unit string, sig syscall.Signal) time.Time {
 	r.t.Helper()
 	pid := r.PID(node, unit)
@@ -386,7 +348,7 @@ func (a reply) String() string {
 // Sauh runs a command line in a node. Words are separated by blanks.
 func (r *room) Sauh(node, line string) reply {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	cmd := r.Exec(ctx, node, append([]string{"sauh"}, strings.Fields(line)...)...)
 	var stdout, stderr bytes.Buffer
@@ -444,7 +406,8 @@ func (r *room) Shell(node, line string) string {
 // pollPace is how often Eventually and Throughout look.
 const pollPace = 50 * time.Millisecond
 
-// Eventually waits until ok returns nil, and returns how long that took. The test ends if it takes longer than within.
+// Eventually waits until ok returns nil, and returns how long that took. within is a hang guard, usually patience: the
+// test ends if ok still fails after that long.
 func (r *room) Eventually(what string, within time.Duration, ok func() error) time.Duration {
 	r.t.Helper()
 	begin := time.Now()
@@ -453,7 +416,7 @@ func (r *room) Eventually(what string, within time.Duration, ok func() error) ti
 	for {
 		err := ok()
 		took := time.Since(begin)
-		if err == nil && took <= within {
+		if err == nil {
 			return took
 		}
 		if took > within {
@@ -509,4 +472,15 @@ func (r *room) printLogs() {
 		r.t.Logf("%s:\n%s", strings.TrimPrefix(f, r.Dir()+"/"), strings.Join(lines, "\n"))
 	}
 	r.t.Log(r.sampler.summary())
+}
+
+// figures are the durations that the running test recorded, by name. The tests of this package run one at a time.
+var figures = map[string]time.Duration{} //nolint:gochecknoglobals // TestMeasureSpeedTargets reads them after a test
+
+// Record logs a duration and keeps the longest one of that name. No functional test fails because of it; the limits are
+// in TestMeasureSpeedTargets.
+func (r *room) Record(name string, took time.Duration) {
+	r.t.Helper()
+	r.t.Logf("%s: %v", name, took.Round(time.Millisecond))
+	figures[name] = max(figures[name], took)
 }

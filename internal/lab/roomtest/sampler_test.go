@@ -25,6 +25,10 @@ const samplePace = 50 * time.Millisecond
 // running. A stopped one uses none; the monitor's questions cost microseconds.
 const vcpuBusy = 2 * time.Millisecond
 
+// busySamples is in how many consecutive samples two processes must both have run to prove an overlap. The nodes are
+// read one after the other and the sampler may stall between them, so two samples can both span one handover.
+const busySamples = 3
+
 // process is a QEMU process that the sampler saw.
 type process struct {
 	node     string
@@ -91,14 +95,23 @@ func newSampler(r *lab.Room, nodes int) *sampler {
 
 // spare lets a guest have a second QEMU until the test ends, for those that let one live on a storage that refuses it.
 func (r *room) spare(id model.VMID) {
-	s := r.sampler
-	set := func(spared bool) {
+	r.sampler.mu.Lock()
+	defer r.sampler.mu.Unlock()
+	r.sampler.spared[id] = true
+}
+
+// catchUp returns after a sample that began after the call.
+func (s *sampler) catchUp() {
+	count := func() int {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.spared[id] = spared
+		return s.samples
 	}
-	set(true)
-	r.t.Cleanup(func() { set(false) })
+	tick := time.NewTicker(samplePace / 5)
+	defer tick.Stop()
+	for wanted := count() + 2; count() < wanted; {
+		<-tick.C
+	}
 }
 
 func (s *sampler) stop() {
@@ -162,7 +175,7 @@ func (s *sampler) sample() {
 func (s *sampler) standsStill(p *process) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return p.left && p.busy < 2
+	return p.left && p.busy < busySamples
 }
 
 func (s *sampler) guests(node string) string {
@@ -195,11 +208,11 @@ func (s *sampler) look(node string, id model.VMID, c sys.Cgroup) []*process {
 
 // note brings what is known of a process up to date; nil if it has just ended or has no virtual CPU.
 func (s *sampler) note(node string, id model.VMID, pid int, frozen bool) *process {
+	now := time.Now() // before the process is read, so that it was alive at this time however late the sampler runs
 	cpu, ok := vcpuTime(pid)
 	if !ok {
 		return nil
 	}
-	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	fresh := &process{node: node, vmid: id, pid: pid}
@@ -258,8 +271,7 @@ func (s *sampler) judge(ps []*process) {
 	youngest := slices.MaxFunc(running, func(a, b *process) int { return a.started.Compare(b.started) })
 	busy := 0
 	for _, p := range running {
-		// One sample may hold the end of the one and the beginning of the other, two in a row cannot.
-		if p.busy >= 2 {
+		if p.busy >= busySamples {
 			busy++
 		}
 	}

@@ -3,8 +3,6 @@
 package roomtest
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"syscall"
@@ -15,49 +13,24 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-// Bounds of a failover with a BMC, from the fault until a QEMU of the guest runs elsewhere.
-const (
-	byBMCOff  = 4 * time.Second // the BMC says that the node has no power
-	byBMCShot = 8 * time.Second // the node hangs, and its BMC is told to cut the power
-)
-
-// Fenced configures the room's BMCs by Redfish in the cluster until the end of the test, and waits until they are rehearsed.
+// Fenced configures the room's BMCs by Redfish in the cluster, and waits until they are rehearsed.
 func (r *room) Fenced() { r.t.Helper(); r.FencedBy(pveconf.FenceRedfish) }
 
-// FencedBy is Fenced in another language of the BMCs.
+// FencedBy is Fenced with a choice of Redfish or IPMI.
 func (r *room) FencedBy(typ string) {
 	r.t.Helper()
-	r.t.Cleanup(func() {
-		var errs []error
-		for _, n := range r.names { // the test's victim may still be without power
-			ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-			err := r.API(n).SetFenceFile(ctx, "", "")
-			cancel()
-			if err == nil {
-				return
-			}
-			errs = append(errs, err)
-		}
-		r.t.Error(errors.Join(errs...))
-	})
-	r.UseBMCs(typ)
-}
-
-// UseBMCs configures them for good, by Redfish or IPMI.
-func (r *room) UseBMCs(typ string) {
-	r.t.Helper()
-	text, err := r.FenceConfig(r.ctx(10*time.Second), typ)
+	text, err := r.FenceConfig(r.ctx(patience), typ)
 	if err != nil {
 		r.t.Fatal(err)
 	}
 	c := r.API("n1")
 	for _, n := range r.names {
 		name := strings.TrimPrefix(lab.BMCPasswordFile, "priv/fence/") + "-" + n
-		if err := c.SetFenceSecret(r.ctx(5*time.Second), name, r.Node(n).BMC.Password); err != nil {
+		if err := c.SetFenceSecret(r.ctx(patience), name, r.Node(n).BMC.Password); err != nil {
 			r.t.Fatal(err)
 		}
 	}
-	if err := c.SetFenceFile(r.ctx(5*time.Second), text, ""); err != nil {
+	if err := c.SetFenceFile(r.ctx(patience), text, ""); err != nil {
 		r.t.Fatal(err)
 	}
 	r.Rehearsed()
@@ -68,38 +41,57 @@ func (r *room) Rehearsed() {
 	r.t.Helper()
 	c := r.API("n1")
 	r.Eventually("all methods are rehearsed", patience, func() error {
-		methods, err := c.FenceMethods(r.ctx(5 * time.Second))
+		methods, err := c.FenceMethods(r.ctx(patience))
 		if err == nil && len(methods) != len(r.names) {
 			err = fmt.Errorf("%d methods", len(methods))
 		}
 		for _, m := range methods {
 			if m.Grade != "rehearsed" {
 				err = fmt.Errorf("%s is %s: %s", m.Method, m.Grade, m.Reason)
-				// One that failed in an earlier test would be tried again after a minute.
-				_, _ = c.FenceTest(r.ctx(10*time.Second), m.Node, false)
+				// After a power cycle a failed test would only be repeated after a minute.
+				_, _ = c.FenceTest(r.ctx(patience), m.Node, false)
 			}
 		}
 		return err
 	})
 }
 
-// MustStartElsewhere waits until a QEMU of the guest runs on another node than from, and returns how long after the fault it was started.
-func (g *guest) MustStartElsewhere(from string, fault time.Time, within time.Duration) {
-	t := g.r.t
-	t.Helper()
+// MustStartElsewhere waits until a QEMU of the guest runs on another node than from, and returns it.
+func (g *guest) MustStartElsewhere(from string, fault time.Time) (found process) {
+	g.r.t.Helper()
 	g.r.Eventually(fmt.Sprintf("a QEMU of guest %d runs elsewhere", g.id), patience, func() error {
-		for _, p := range g.r.sampler.alive(g.id) {
-			if p.node != from && !p.frozen {
-				took := p.started.Sub(fault)
-				t.Logf("QEMU started on %s %v after the fault", p.node, took.Round(time.Millisecond))
-				if took > within {
-					t.Errorf("it took %v, more than %v", took, within)
-				}
+		for _, found = range g.r.sampler.alive(g.id) {
+			if found.node != from && !found.frozen {
 				return nil
 			}
 		}
 		return fmt.Errorf("%v", g.Processes(fault))
 	})
+	g.r.Record("QEMU started elsewhere", found.started.Sub(fault))
+	return found
+}
+
+// MustBeFencedByBMC demands that a node was fenced because its BMC reported the power off, not because its lease
+// expired, and returns when. typ is the BMC's protocol.
+func (r *room) MustBeFencedByBMC(node, typ string, since time.Time) time.Time {
+	r.t.Helper()
+	return r.mustBeFenced(node, since, typ+": ", " says that "+node+" has no power")
+}
+
+// MustBeFencedByLease demands that a node was fenced because its lease expired, and returns when.
+func (r *room) MustBeFencedByLease(node string, since time.Time) time.Time {
+	r.t.Helper()
+	return r.mustBeFenced(node, since, "longer than its lease can last")
+}
+
+// mustBeFenced waits until the manager fences a node, and demands that the reason it logs has all these words.
+func (r *room) mustBeFenced(node string, since time.Time, reason ...string) time.Time {
+	r.t.Helper()
+	e := r.firstOfAgents(since, node+" is cut off")
+	if !all(e.text, reason) {
+		r.t.Errorf("want %s fenced for a reason with %q, got %s", node, reason, e.text)
+	}
+	return e.at
 }
 
 func TestANodeWithoutPowerIsTakenOverOnTheWordOfItsBMC(t *testing.T) {
@@ -109,7 +101,8 @@ func TestANodeWithoutPowerIsTakenOverOnTheWordOfItsBMC(t *testing.T) {
 	g := r.Guest(100).On(lost).Protected()
 	l := g.Ledger()
 	since := r.PowerOff(lost)
-	g.MustStartElsewhere(lost, since, byBMCOff)
+	g.MustStartElsewhere(lost, since)
+	r.MustBeFencedByBMC(lost, pveconf.FenceRedfish, since)
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	l.MustBeWhole()
@@ -120,13 +113,13 @@ func TestANodeThatHangsIsShotByItsBMC(t *testing.T) {
 	r.Fenced()
 	lost := r.otherThan(r.Cluster("n1").Manager, r.Cluster("n1").Leader)
 	g := r.Guest(100).On(lost).Protected()
-	l := g.Ledger()
+	old, l := g.QEMU(), g.Ledger()
 	since := r.Signal(lost, agentUnit, syscall.SIGSTOP)
-	g.MustStartElsewhere(lost, since, byBMCShot)
+	g.MustStartElsewhere(lost, since)
+	g.MustHaveEndedBefore(old, r.MustBeFencedByBMC(lost, pveconf.FenceRedfish, since))
 	if n := r.Node(lost); n.Power != lab.StateOff {
 		t.Errorf("%s is %s", lost, n.Power)
 	}
-	r.stopped = nil // it died with its node
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	l.MustBeWhole()
@@ -139,6 +132,7 @@ func TestABMCThatHangsLeavesTheLease(t *testing.T) {
 	g := r.Guest(100).On(lost).Protected()
 	r.breakBMC(lost, "hang")
 	since := r.PowerOff(lost)
-	g.MustStartElsewhere(lost, since, toStart)
+	g.MustStartElsewhere(lost, since)
+	r.MustBeFencedByLease(lost, since)
 	g.MustAnswer(patience)
 }

@@ -8,14 +8,19 @@ import (
 	"time"
 )
 
-func TestASilenceOfEightSecondsMovesAndRestartsNothing(t *testing.T) {
+func TestASilenceShorterThanTheLeaseMovesAndRestartsNothing(t *testing.T) {
 	r := open(t)
+	r.outlastsSilence(func() { r.managersLog(r.Cut("n3"), "n3 was silent") })
+}
+
+// outlastsSilence demands that nothing happens to n3 and its guest when its cables are plugged in again after silence,
+// which unplugs them and waits.
+func (r *room) outlastsSilence(silence func()) {
+	t := r.t
 	g := r.Guest(100).On("n3").Protected()
 	before, boot, epoch := g.QEMU(), g.MustAnswer(patience).BootID, r.epoch("n3")
-	l := g.Ledger()
-	r.awaitRenewal("n3") // or a second of its lease is over at the cut
-	since := r.Cut("n3")
-	r.Throughout(8*time.Second, "", nil)
+	l, since := g.Ledger(), time.Now()
+	silence()
 	plugged := r.Plug("n3")
 	r.Eventually("n3 renews its lease and its guest runs", patience, func() error {
 		if err := r.wellAt("n1"); err != nil {
@@ -42,16 +47,17 @@ func TestASilenceOfEightSecondsMovesAndRestartsNothing(t *testing.T) {
 	l.MustBeWhole()
 }
 
-func TestASilenceOfThirtySecondsRestartsTheGuestElsewhereOnce(t *testing.T) {
+func TestASilenceLongerThanTheLeaseRestartsTheGuestElsewhereOnce(t *testing.T) {
 	r := open(t)
 	g := r.Guest(100).On("n3").Protected()
 	before, boot, epoch := g.QEMU(), g.MustAnswer(patience).BootID, r.epoch("n3")
 	l := g.Ledger()
 	since := r.Cut("n3")
-	g.MustRunElsewhere("n3", since)
+	g.MustStartElsewhere("n3", since)
+	r.MustBeFencedByLease("n3", since)
 	after := g.MustAnswer(patience)
 	t.Logf("the guest answers %v after the cut", time.Since(since).Round(time.Millisecond))
-	r.Throughout(30*time.Second-time.Since(since), "", nil)
+	l.MustGoOn(patience)
 	plugged := r.Plug("n3")
 	r.AllWell()
 	t.Logf("all is well %v after the cables were plugged in", time.Since(plugged).Round(time.Millisecond))
@@ -63,22 +69,6 @@ func TestASilenceOfThirtySecondsRestartsTheGuestElsewhereOnce(t *testing.T) {
 	}
 	g.MustHaveMovedOnce(since, before)
 	l.MustBeWhole()
-}
-
-// awaitRenewal returns just after a node has renewed its lease.
-func (r *room) awaitRenewal(node string) {
-	r.t.Helper()
-	for last, end := int64(0), time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		in, err := r.API(node).NodeInfo(r.ctx(5*time.Second), node)
-		if err != nil {
-			r.t.Fatal(err)
-		}
-		if last > 0 && in.Guard.LeaseMS > last {
-			return
-		}
-		last = in.Guard.LeaseMS
-	}
-	r.t.Fatalf("%s does not renew its lease", node)
 }
 
 // epoch is how often a node was fenced.

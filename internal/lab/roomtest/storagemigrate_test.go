@@ -13,7 +13,6 @@ func TestAllDisksLeaveAStorageWhileTheirGuestsWrite(t *testing.T) {
 	for _, name := range []string{"old", "new"} {
 		r.Shell("n1", "mkdir -p /srv/nas/"+name)
 		r.Must("n1", "storage add dir "+name+" --path /srv/nas/"+name+" --shared --late-writes no")
-		t.Cleanup(func() { r.Shell("n1", "rm -rf /srv/nas/"+name) })
 	}
 	g, h := r.Guest(171).On("n1"), r.Guest(172).On("n2")
 	for _, id := range []string{"171", "172"} {

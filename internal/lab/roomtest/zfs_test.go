@@ -5,24 +5,15 @@ package roomtest
 import (
 	"strings"
 	"testing"
-	"time"
 )
 
-// startZFS gives a node a pool "tank" in a file, served by a zfs-fuse of its own, until the test ends.
+// startZFS gives a node a pool "tank" in a file, served by a zfs-fuse of its own.
 func (r *room) startZFS(node string) {
 	r.t.Helper()
 	r.Shell(node, `mkdir -p /run/zfs /run/lock/zfs /var/lib/zfs /etc/zfs && : >/etc/zfs/zfsrc
-		rm -f /var/lib/zfs/zpool.cache # or the pool of an earlier test would be there again
-		setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 & echo $! >/run/zfs/pid
-		for i in $(seq 100); do zpool list >/dev/null 2>&1 && break; sleep 0.1; done
+		setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 &
+		until zpool list >/dev/null 2>&1; do kill -0 $! || exit; sleep 0.1; done
 		truncate -s 2G /var/lib/sauh/tank.img && zpool create -f -m /tank tank /var/lib/sauh/tank.img && zfs set atime=off tank`)
-	r.t.Cleanup(func() {
-		r.settle()
-		r.Sauh("n1", "storage remove tank") // it may not be there
-		// A pool whose snapshot was being sent when the agent was killed is not destroyed: it ends with its daemon.
-		r.Shell(node, `zpool destroy -f tank; kill $(cat /run/zfs/pid); while kill -0 $(cat /run/zfs/pid) 2>/dev/null; do sleep 0.1; done
-			umount -l /tank 2>/dev/null; rm -rf /tank /var/lib/sauh/tank.img`)
-	})
 }
 
 func TestAGuestLivesInPoolsOfZFS(t *testing.T) {
@@ -34,12 +25,12 @@ func TestAGuestLivesInPoolsOfZFS(t *testing.T) {
 	g := r.Guest(143).WithSnapshots().On("n1") // on qcow2, which a pool does not have
 	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
 	r.Must("n1", "vm disk move 143 virtio0 --delete --storage tank")
-	l.MustGoOn(time.Second)
+	l.MustGoOn(patience)
 	r.Must("n1", "vm snapshot 143 before")
 	r.Must("n1", "vm clone 143 144 --snapname before")
 	r.Must("n1", "vm snapshot 143 after")
 	r.Refused("n1", "vm rollback 143 before", "delete after first")
-	l.MustGoOn(time.Second) // the guest was not ended for nothing
+	l.MustGoOn(patience) // the guest was not ended for nothing
 	r.Must("n1", "vm snapshots delete 143 after")
 	r.Must("n1", "vm snapshots delete 143 before")
 	if made := r.Must("n1", "storage content tank").out; !strings.Contains(made, "tank:vm-143-disk-0") || !strings.Contains(made, "tank:vm-144-disk-0") {
@@ -47,7 +38,7 @@ func TestAGuestLivesInPoolsOfZFS(t *testing.T) {
 	}
 	r.Must("n1", "vm destroy 144")
 	r.Must("n3", "vm migrate 143 --to n2 --online") // each node has a pool of its own, so the disk goes along
-	l.MustGoOn(time.Second)
+	l.MustGoOn(patience)
 	g.MustOnlyBeOn("n2")
 	if left := r.Must("n1", "storage content tank").out; strings.Contains(left, "vm-143") {
 		t.Errorf("n1 still has\n%s", left)

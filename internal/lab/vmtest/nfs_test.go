@@ -46,6 +46,9 @@ func compile(t *testing.T, args ...string) (program string) {
 // hostModules are those of virtio and of the file system through which a machine sees the programs of its host, in the order in which they need one another.
 const hostModules = "virtio_ring virtio_pci_modern_dev virtio_pci_legacy_dev virtio virtio_pci 9pnet 9pnet_virtio netfs fscache 9p "
 
+// hangGuard ends a machine that does not finish. It is no speed target.
+const hangGuard = 30 * time.Minute
+
 // passes boots a machine with so many processors whose init runs tests with args and says how they ended. It returns all that they said.
 func passes(t *testing.T, processors int, o image.DirectOptions, args ...string) (said string) {
 	t.Helper()
@@ -61,7 +64,7 @@ func passesWith(t *testing.T, processors int, o image.DirectOptions, devices []s
 	}
 	machine := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(devices, "-accel", "tcg", "-machine", "pc", "-m", "1536", "-smp", strconv.Itoa(processors), "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-kernel", kernel, "-initrd", initrd,
-		"-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init -- -test.v -test.timeout=10m "+strings.Join(args, " "),
+		"-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init -- -test.v -test.timeout="+hangGuard.String()+" "+strings.Join(args, " "),
 		"-serial", "stdio", "-virtfs", "local,path=/usr,mount_tag=usr,security_model=none,readonly=on")...)
 	machine.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	out, err := machine.StdoutPipe()
@@ -71,7 +74,7 @@ func passesWith(t *testing.T, processors int, o image.DirectOptions, devices []s
 	if err := machine.Start(); err != nil {
 		t.Fatal(err)
 	}
-	stop := time.AfterFunc(11*time.Minute, func() { _ = machine.Process.Kill() })
+	stop := time.AfterFunc(hangGuard+time.Minute, func() { _ = machine.Process.Kill() })
 	defer stop.Stop()
 	passed := false
 	for in := bufio.NewScanner(out); in.Scan(); {

@@ -16,7 +16,7 @@ const ofTheFuse = "TestAPoolThatHangs|TestVolumesAreThereAgain|TestAPoolThatIsMo
 // The tests of storage/zfs run in a machine whose kernel has OpenZFS.
 func TestTheZFSDriverWorksWithOpenZFS(t *testing.T) {
 	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/storage/zfs")
-	for name, part := range map[string]struct{ args, passed string }{ // each machine has ten minutes
+	for name, part := range map[string]struct{ args, passed string }{
 		"suite": {"-test.run=^TestVolumesPassTheSuite", "--- PASS: TestVolumesPassTheSuite"},
 		"rest":  {"-test.skip=TestVolumesPassTheSuite|" + ofTheFuse, "--- PASS: TestACopyGoesOnWhereItBrokeOff"},
 	} {

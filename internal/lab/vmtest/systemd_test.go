@@ -27,7 +27,7 @@ systemctl enable --now sauh-guard sauh-agent sauh-drain
 sauh cluster create demo
 cat > /usr/local/bin/said <<'END'
 echo "$1 units:" $(systemctl is-active sauh-guard sauh-agent sauh-drain)
-for i in $(seq 60); do sauh cluster status --output json | grep -q '"quorate": *true' && break; sleep 1; done
+for i in $(seq 600); do sauh cluster status --output json | grep -q '"quorate": *true' && break; sleep 1; done
 echo "$1 cluster:" $(sauh cluster status)
 END
 sh /usr/local/bin/said first
@@ -87,7 +87,7 @@ func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
 	if err := os.WriteFile(seed, image, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	said := machine(t, 15*time.Minute, "-m", "1024", "-smp", "2", "-drive", "if=virtio,file="+own, "-drive", "if=virtio,format=raw,readonly=on,file="+seed,
+	said := machine(t, 45*time.Minute, "-m", "1024", "-smp", "2", "-drive", "if=virtio,file="+own, "-drive", "if=virtio,format=raw,readonly=on,file="+seed,
 		"-netdev", "user,id=a,restrict=on", "-device", "virtio-net-pci,netdev=a,mac=52:54:00:09:01:01",
 		"-netdev", "user,id=b,restrict=on", "-device", "virtio-net-pci,netdev=b,mac=52:54:00:09:02:01")
 	for _, want := range []string{

@@ -52,6 +52,8 @@ func build(t *testing.T, module string) (kernel, initrd string) {
 }
 
 // boot runs a machine with a watchdog's driver until it powers itself off, and returns what it said over all its boots.
+// The machine runs in simulated time: its clocks, the watchdog's included, advance by four nanoseconds per instruction
+// and skip idle periods. So no time that it reports depends on the speed or the load of the host.
 func boot(t *testing.T, scenario, module string, options ...string) []line {
 	t.Helper()
 	kernel, initrd := build(t, module)
@@ -60,7 +62,8 @@ func boot(t *testing.T, scenario, module string, options ...string) []line {
 		t.Fatal(err)
 	}
 	cmd := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(options,
-		"-accel", "tcg", "-machine", "pc", "-m", "512", "-nodefaults", "-no-user-config", "-display", "none",
+		"-accel", "tcg", "-icount", "shift=2,sleep=off", "-rtc", "clock=vm",
+		"-machine", "pc", "-m", "512", "-nodefaults", "-no-user-config", "-display", "none",
 		"-kernel", kernel, "-initrd", initrd, "-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init scenario="+scenario,
 		"-serial", "stdio", "-device", "i6300esb", "-action", "watchdog=reset")...)
 	cmd.Stdout, cmd.Stderr = write, write
@@ -69,7 +72,7 @@ func boot(t *testing.T, scenario, module string, options ...string) []line {
 		t.Fatal(err)
 	}
 	_ = write.Close()
-	stop := time.AfterFunc(4*time.Minute, func() { _ = cmd.Process.Kill() })
+	stop := time.AfterFunc(hangGuard, func() { _ = cmd.Process.Kill() })
 	defer stop.Stop()
 	var said []line
 	in := bufio.NewScanner(read)
@@ -155,7 +158,7 @@ func TestAMachineThatFreezesItsGuestIsNotReset(t *testing.T) {
 	said := boot(t, "freeze", "i6300esb")
 	silence := find(t, said, 0, "SILENCE")
 	frozen := find(t, said, silence, "FROZEN")
-	if took := said[frozen].at - said[silence].at; took > 10*time.Second {
+	if took := said[frozen].at - said[silence].at; took > lease.DefaultParams().Lease {
 		t.Errorf("the guest was frozen %v after the last renewal, later than its lease", took)
 	}
 	var before, after int

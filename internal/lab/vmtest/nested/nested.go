@@ -28,7 +28,7 @@ const (
 	// sector has one record, number n in sector n: n as a little-endian word, again and again.
 	sector = 512
 	// patience is how long the guest may take to boot, or to go on.
-	patience = 4 * time.Minute
+	patience = 12 * time.Minute
 )
 
 // program is the boot sector, in 16-bit code that is loaded to 0x7c00.

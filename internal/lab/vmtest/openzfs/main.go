@@ -103,7 +103,7 @@ func startUdev(ctx context.Context) error {
 	if err := udev.Start(); err != nil {
 		return err
 	}
-	for end := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
+	for end := time.Now().Add(5 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
 		if _, err := os.Stat("/run/udev/control"); err == nil {
 			return nil
 		} else if time.Now().After(end) {

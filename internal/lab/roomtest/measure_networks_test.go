@@ -1,33 +1,23 @@
-//go:build room
+//go:build room && measure
 
 package roomtest
 
 import (
 	"context"
 	"fmt"
-	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/core/lease"
 )
 
-func TestACutNetworkCostsAtMostASecondOfWritesAndNoElection(t *testing.T) {
+// The store changes to the other network so quickly that no write fails, no renewal is missed and no election is held.
+func TestMeasureWritesWhileANetworkIsCut(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "vm create 118 --name idle --memory 64")
-	t.Cleanup(func() { r.Sauh("n1", "vm destroy 118") })
 	leader := r.Cluster("n1").Leader
-	for _, c := range []struct {
-		name    string
-		nodes   []string
-		network lab.Network
-	}{
-		{"the management switch", nodes(), lab.Mgmt},
-		{"the cluster switch", nodes(), lab.Cluster},
-		// Last: when a node's own cable returns, the connections that it made itself stay without their second path.
-		{"the leader's cluster cable", []string{leader}, lab.Cluster},
-	} {
+	for _, c := range networkCuts(leader) {
 		r.AwaitPaths()
 		// The renewals go on under the writes; who missed too many would be shown as offline.
 		w := r.startWrites("n1")
@@ -43,7 +33,7 @@ func TestACutNetworkCostsAtMostASecondOfWritesAndNoElection(t *testing.T) {
 		r.Throughout(2*time.Second, "", nil)
 		longest, count, err := w.end()
 		t.Logf("%s cut: %d writes, the longest %v", c.name, count, longest.Round(time.Millisecond))
-		if err != nil || longest > time.Second {
+		if err != nil || longest > lease.DefaultParams().Renew {
 			t.Errorf("%s cut: the longest write took %v, error %v", c.name, longest, err)
 		}
 		for _, problem := range watch() {
@@ -55,30 +45,30 @@ func TestACutNetworkCostsAtMostASecondOfWritesAndNoElection(t *testing.T) {
 	}
 }
 
-// AwaitPaths waits until every connection of the store goes over both networks.
-func (r *room) AwaitPaths() {
+// The longest silence that the manual promises to be harmless ends when the guard would be about to freeze the guests.
+func TestMeasureTheLongestHarmlessSilence(t *testing.T) {
+	r, p := open(t), lease.DefaultParams()
+	r.outlastsSilence(func() {
+		r.awaitRenewal("n3") // or a second of its lease is over at the cut
+		r.Cut("n3")
+		r.waitOut(p.Lease - p.FreezeMargin - p.Renew)
+	})
+}
+
+// awaitRenewal returns just after a node has renewed its lease.
+func (r *room) awaitRenewal(node string) {
 	r.t.Helper()
-	for _, n := range nodes() {
-		took := r.Eventually("the store's connections of "+n+" use both networks", 10*time.Second, func() error {
-			out := r.Shell(n, "ss -HtnM state established '( sport = :2380 or dport = :2380 )'")
-			count := map[string]int{}
-			for line := range strings.Lines(out) {
-				switch f := strings.Fields(line); {
-				case f[0] == "mptcp":
-					count["connections"]++
-				case strings.HasPrefix(f[3], "10.10.1."):
-					count["management paths"]++
-				default:
-					count["cluster paths"]++
-				}
-			}
-			if c := count["connections"]; c < 4 || count["management paths"] < c || count["cluster paths"] < c {
-				return fmt.Errorf("%v", count)
-			}
-			return nil
-		})
-		r.t.Logf("%s has both paths for all connections after %v", n, took.Round(time.Millisecond))
+	for last, end := int64(0), time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+		in, err := r.API(node).NodeInfo(r.ctx(patience), node)
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		if last > 0 && in.Guard.LeaseMS > last {
+			return
+		}
+		last = in.Guard.LeaseMS
 	}
+	r.t.Fatalf("%s does not renew its lease", node)
 }
 
 // writePace is the time between two writes.
