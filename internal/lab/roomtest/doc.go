@@ -3,7 +3,7 @@
 // tag "room", because they need root and minutes: `make room` runs them.
 //
 // It is not where a rule is tested in all its cases; that is next to the rule. Here each
-// test is one sentence of the manual, told as a dialogue, and what it says is measured.
+// test checks one statement of the manual, in a lab of its own.
 //
 // Invariant: during all of it a sampler looks at the guests' cgroups on every node, and no
 // two QEMU processes of one guest may ever run at the same time (sampler_test.go). DESIGN.md has

@@ -475,7 +475,7 @@ func (r *room) printLogs() {
 }
 
 // figures are the durations that the running test recorded, by name. The tests of this package run one at a time.
-var figures = map[string]time.Duration{} //nolint:gochecknoglobals // TestMeasureSpeedTargets reads them after a test
+var figures = map[string]time.Duration{}
 
 // Record logs a duration and keeps the longest one of that name. No functional test fails because of it; the limits are
 // in TestMeasureSpeedTargets.

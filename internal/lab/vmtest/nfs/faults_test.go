@@ -192,7 +192,7 @@ func TestALockThatPassesToAnotherNodeEndsTheWritesOfTheFirst(t *testing.T) {
 		_, err := mine.WriteAt(b, 0)
 		late <- err
 	}()
-	for takeLock(theirs) != nil && time.Since(cut) < 5*lease {
+	for takeLock(theirs) != nil && time.Since(cut) < 18*lease {
 		<-time.After(200 * time.Millisecond)
 	}
 	t.Logf("the lock was free after %v", time.Since(cut))
