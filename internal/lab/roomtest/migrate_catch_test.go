@@ -158,9 +158,7 @@ func (m *migration) set(source *qmp.Conn, name string, value int) {
 
 // freeze stops all QEMUs of the guest on the target.
 func (m *migration) freeze() {
-	for _, pid := range m.qemus(m.to) {
-		m.r.stopped = append(m.r.stopped, pid)
-	}
+	m.r.stopped = append(m.r.stopped, m.qemus(m.to)...)
 	m.signal(m.to, syscall.SIGSTOP)
 }
 
