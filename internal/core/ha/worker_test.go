@@ -91,7 +91,7 @@ func TestWorkerReportsAGuestAsStartedOnlyOnceItCanBeRecovered(t *testing.T) {
 	d.view()
 	d.done("acknowledge vm:100", 1001)
 	d.v.Revision, d.v.Protected[100] = 1001, acknowledged
-	d.view("status vm:100 started n1")
+	d.view("status vm:100 started on n1")
 }
 
 // started answers the start of a guest and shows it running.

@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/cephtest"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 )
 
@@ -46,7 +47,7 @@ func (p inNode) Kill() {
 	_, _ = p.Output(context.Background(), "sh", "-c", "kill -9 "+p.pid+"; while kill -0 "+p.pid+" 2>/dev/null; do sleep 0.05; done")
 }
 
-// startCeph gives the room a cluster of Ceph on all nodes, with the pool rbd and the storage "fast" on it, until the end of the test.
+// startCeph gives the room a cluster of Ceph on all nodes, with the pool rbd and the storage "fast" on it.
 func (r *room) startCeph() *cephtest.Runner {
 	r.t.Helper()
 	var nodes []cephtest.Node
@@ -58,22 +59,11 @@ func (r *room) startCeph() *cephtest.Runner {
 	}
 	cluster := cephtest.New(nodes, len(nodes))
 	run := cephtest.NewRunner(cluster, func(n cephtest.Node) cephtest.Host { return storageNode{r, n.Name} })
-	ctx := r.ctx(2 * time.Minute)
+	ctx := r.ctx(patience)
 	for _, n := range nodes {
 		r.insideOf(n.Name, func() error { return cephtest.NewRunner(cluster, nil).Create(ctx, n) })
 		r.Shell(n.Name, "mkdir -p /etc/ceph && cp "+n.Conf()+" /etc/ceph/ceph.conf && cp "+n.Keyring()+" /etc/ceph/ceph.client.admin.keyring")
 	}
-	r.t.Cleanup(func() {
-		if a := r.Sauh("n1", "storage remove fast"); a.code != 0 && !r.t.Failed() { // after a failure it may not be there
-			r.t.Errorf("something is left on Ceph: %s", a)
-		}
-		for _, n := range nodes {
-			for _, d := range cluster.Daemons(n) {
-				run.Stop(d)
-			}
-			r.Shell(n.Name, "rm -rf /etc/ceph/* "+cephDir)
-		}
-	})
 	if err := run.StartNew(ctx); err != nil {
 		r.t.Fatal(err)
 	}
@@ -94,8 +84,7 @@ const cephPorts = "3300, 6789, 6800-7300"
 func TestAGuestLeavesTheNodeThatAloneCannotReachCeph(t *testing.T) {
 	r := open(t)
 	r.startCeph()
-	g := r.Guest(157).On("n3")
-	r.Must("n1", "vm disk move 157 virtio0 --delete --storage fast")
+	g := r.onCeph(157, "n3")
 	g.Protected().losesPath(cephPorts)
 
 	old, l := g.QEMU(), g.Ledger()
@@ -113,24 +102,33 @@ func TestAGuestLeavesTheNodeThatAloneCannotReachCeph(t *testing.T) {
 	}
 	l.MustGoOn(patience)
 	l.MustBeWhole()
-	r.Must("n1", "ha remove vm:157")
-	r.Must("n1", "vm disk move 157 virtio0 --delete --storage nas")
 }
 
-// A guest on Ceph keeps running whatever node is lost, and where its own node is lost Ceph itself keeps the old QEMU from writing.
-func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
-	r := open(t)
-	run := r.startCeph()
-	lost := r.otherThan(r.Cluster("n1").Manager, "n1") // n1 answers for Ceph
-	g := r.Guest(145).On(lost)
-	l := g.Ledger()
-	r.Must("n1", "vm disk move 145 virtio0 --delete --storage fast")
-	l.MustGoOn(patience)
-	g.Migrate(lost, "n1", true)
-	g.Migrate("n1", lost, true)
-	l.MustGoOn(patience)
+// onCeph creates a guest on the storage of startCeph.
+func (r *room) onCeph(id model.VMID, node string) *guest {
+	r.t.Helper()
+	g := r.Guest(id)
+	g.storage = "fast"
+	return g.On(node)
+}
+
+// fenceByBlocklist configures the Ceph blocklist as the fencing method of all nodes.
+func (r *room) fenceByBlocklist() {
+	r.t.Helper()
 	r.Must("n1", "ha fence set ceph blocklist storages=fast")
 	r.Rehearsed()
+}
+
+// The power is cut as soon as HA reports the guest as started: from then on it must be recoverable.
+func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
+	r := open(t)
+	r.startCeph()
+	r.fenceByBlocklist()
+	lost := r.otherThan(r.Cluster("n1").Manager, "n1")
+	g := r.onCeph(145, "n1")
+	l := g.Ledger()
+	g.Migrate("n1", lost, true)
+	l.MustGoOn(patience)
 	g.Protected()
 	since := r.PowerOff(lost)
 	g.MustStartElsewhere(lost, since)
@@ -138,8 +136,24 @@ func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	l.MustBeWhole()
-	r.PowerOn(lost)
-	i := slices.IndexFunc(run.Nodes, func(n cephtest.Node) bool { return n.Name == lost })
+}
+
+// A node that the blocklist fenced uses Ceph again when it returns. When it then hangs, Ceph alone keeps its old QEMU
+// from writing.
+func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
+	r := open(t)
+	run := r.startCeph()
+	r.fenceByBlocklist()
+	owner := r.otherThan(r.Cluster("n1").Manager, "n1") // n1 runs the test's Ceph commands
+	g := r.Guest(145).On(owner)
+	l := g.Ledger()
+	r.Must("n1", "vm disk move 145 virtio0 --delete --storage fast")
+	l.MustGoOn(patience)
+	g.Protected()
+	other := g.MustStartElsewhere(owner, r.PowerOff(owner)).node
+	g.MustAnswer(patience)
+	r.PowerOn(owner)
+	i := slices.IndexFunc(run.Nodes, func(n cephtest.Node) bool { return n.Name == owner })
 	for _, d := range run.Daemons(run.Nodes[i]) {
 		run.Stop(d)
 		if err := run.Start(d); err != nil {
@@ -147,18 +161,26 @@ func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
 		}
 	}
 	r.AllWell()
-	owner := g.QEMU().node
-	free := r.Guest(146).On(owner) // nobody takes it over, and Ceph refuses its node all the same
-	r.Must("n1", "vm disk move 146 virtio0 --delete --storage fast")
+	if err := run.Await(r.ctx(patience), ceph.Status.Ready); err != nil {
+		t.Fatal(err)
+	}
+	r.Eventually(owner+" reaches Ceph", patience, func() error { return r.Exec(r.ctx(attempt), owner, "rbd", "ls").Run() })
+	r.AllWell()
+	g.Migrate(other, owner, true)
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+
+	free := r.onCeph(146, owner) // HA does not recover it, and Ceph refuses its node all the same
 	own, was := free.Ledger(), free.QEMU()
 	r.hang(owner, byRefusal, g)
-	own.MustGoOn(2 * patience)
+	own.MustGoOn(patience)
 	own.MustBeWhole()
 	if now := free.QEMU(); now.pid == was.pid {
-		t.Error("the guest whose disk Ceph had refused was not started anew")
+		t.Error("the guest whose disk Ceph had refused was not restarted")
 	}
 	r.Must("n1", "vm disk move 146 virtio0 --delete --storage nas")
 	r.Must("n1", "ha remove vm:145")
 	r.Must("n1", "vm disk move 145 virtio0 --delete --storage nas")
 	l.MustBeWhole()
+	r.Must("n1", "storage remove fast") // refused if a volume is left
 }

@@ -4,6 +4,7 @@ package roomtest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -37,6 +38,8 @@ type guest struct {
 	ip string
 	// params are added to those that it is created with.
 	params map[string]string
+	// storage has its disk; "" is nas.
+	storage string
 	// diskOptions are its disk's, each with a comma after it.
 	diskOptions string
 	// twin says that virtio1 has all that virtio0 has of the ledger.
@@ -93,7 +96,7 @@ func (g *guest) Protected() *guest {
 	}
 	g.r.Eventually(fmt.Sprintf("guest %d is protected", g.id), patience, func() error {
 		st, err := g.HA()
-		if err == nil && (st.Status != "started" || !g.marked(st.Node)) {
+		if err == nil && (st.Status != "started" || st.Reason != "" || !g.marked(st.Node)) {
 			err = fmt.Errorf("%+v, under the guard: %v", st, g.marked(st.Node))
 		}
 		return err
@@ -157,7 +160,7 @@ func (g *guest) create(node string) {
 	g.r.t.Helper()
 	file := g.disk(image.Config{Quiet: true, Twin: g.twin})
 	params := map[string]string{
-		"name": g.name(), "memory": "256", "virtio0": "nas:0," + g.diskOptions + "import-from=" + file, "net0": "virtio,bridge=vmbr0", "serial0": "socket", "vga": "serial0",
+		"name": g.name(), "memory": "256", "virtio0": cmp.Or(g.storage, "nas") + ":0," + g.diskOptions + "import-from=" + file, "net0": "virtio,bridge=vmbr0", "serial0": "socket", "vga": "serial0",
 	}
 	maps.Copy(params, g.params)
 	g.task(func(ctx context.Context, c *client.Client) (string, error) {
