@@ -158,8 +158,8 @@ func (b *bench) compare(ctx context.Context, name string, begin, end func(*bench
 	var pairs []report.Migration
 	var errs []error
 	for n := range b.pairs {
-		pair, err := b.movePair(ctx, n, at, to)
-		pairs, errs = append(pairs, pair), append(errs, err)
+		pair, sauhErr, handErr := b.movePair(ctx, n, at, to)
+		pairs, errs = append(pairs, pair), append(errs, sauhErr, handErr)
 		b.tell("%d of %d: %s by Sauh, %s by hand", n+1, b.pairs, sayMove(pair.Sauh), sayMove(pair.Hand))
 		if ctx.Err() != nil {
 			break

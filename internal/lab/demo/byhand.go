@@ -45,6 +45,24 @@ func (d *demo) startByHand(ctx context.Context) error {
 	return d.byHand.awaitAnswer(ctx, bootLimit)
 }
 
+// comparisonStep names the bare-QMP guest in warnings.
+const comparisonStep = "comparison with bare QMP"
+
+// startComparison starts the bare-QMP guest. The demo continues without it if that fails.
+func (d *demo) startComparison(ctx context.Context) error {
+	d.dropComparison(ctx, d.startByHand(ctx))
+	return nil
+}
+
+// dropComparison stops comparing if err is not nil. Sauh does not run that guest, so its failure says nothing about
+// Sauh and is only a warning.
+func (d *demo) dropComparison(ctx context.Context, err error) {
+	if err != nil {
+		d.noComparison = true
+		d.warn(ctx, comparisonStep, err)
+	}
+}
+
 // twin reads what guest 100 was started from, out of its agent's own notes on node, and changes its identity.
 func (d *demo) twin(node string) (qemu.Spec, error) {
 	text, err := os.ReadFile(d.machines.path(node, filepath.Join("/run/sauh/qemu", d.moving.id.String()+".json")))
@@ -326,6 +344,9 @@ func quit(ctx context.Context, c *qmp.Conn) error {
 
 // endByHand ends the twin: the faults that follow are no business of its.
 func (d *demo) endByHand(ctx context.Context) error {
+	if d.byHandAt == "" {
+		return nil // it never started
+	}
 	if d.byHand.ledger != nil {
 		_ = d.byHand.ledger.stop()
 	}

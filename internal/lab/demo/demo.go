@@ -44,6 +44,7 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	d := newDemo(o)
+	d.urgentEcho, d.byHand.optional = true, true
 	if err := d.play(ctx, d.story(), d.writeReport); err != nil {
 		return err
 	}
@@ -101,6 +102,9 @@ type demo struct {
 	failing  *guest // what loses its node
 	byHand   *guest // what moves by QMP alone
 	byHandAt string // the node that runs it
+	// noComparison: the bare-QMP guest has failed and is no longer migrated.
+	noComparison bool
+	urgentEcho   bool // echo probes run at echoNice
 
 	background context.Context
 	stop       context.CancelFunc
@@ -161,12 +165,12 @@ func (d *demo) story() []step {
 		{"create a cluster on n1; n2 and n3 join it with a key", d.formCluster, true},
 		{"add the shared storage nas", d.addStorage, true},
 		{"create guests 100 and 101, start and protect them", d.startGuests, true},
-		{"start guest 102, its twin without Sauh, by hand", d.startByHand, true},
+		{"start guest 102, its twin without Sauh, by hand", d.startComparison, true},
 		{"let the guests stream, serve files and keep ledgers", d.startWorkload, true},
 		{fmt.Sprintf("move guest 100 back and forth, %d times, and guest 102 by hand in between", moves), d.moveBackAndForth, false},
 		{"check that streams and downloads survived", d.endTransfers, false},
-		{"cut the power of a node that is a plain worker and runs guest 101", d.failWorker, false},
-		{"cut the power of the node that is HA manager, store leader and runs guest 101", d.failLeader, false},
+		{"cut the power of a plain worker that runs guest 101, with BMCs as fence devices", d.failWorker, false},
+		{"cut the power of the HA manager and store leader that runs guest 101, without fence devices", d.failLeader, false},
 		{"look at the end: all nodes online, quorate, every acknowledged record there", d.checkEnd, false},
 	}
 }
@@ -201,6 +205,18 @@ func (d *demo) note(what string, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.run.Failures = append(d.run.Failures, report.Failure{At: d.clock.now(), Step: what, Reason: reason})
+}
+
+// warn records a problem that does not affect the verdict. It ignores a nil error, and any error after ctx is done:
+// an interrupt is reported once, as a failure.
+func (d *demo) warn(ctx context.Context, what string, err error) {
+	if err == nil || ctx.Err() != nil {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.tell("warning: %s: %v", what, err)
+	d.run.Warnings = append(d.run.Warnings, report.Failure{At: d.clock.now(), Step: what, Reason: err.Error()})
 }
 
 // say announces a step with the time since the beginning.

@@ -89,6 +89,40 @@ func TestAPanicInTheBackgroundEndsTheStory(t *testing.T) {
 	}
 }
 
+func TestAFailureOfTheComparisonGuestIsAWarning(t *testing.T) {
+	d, _ := testDemo(t)
+	d.dropComparison(t.Context(), nil)
+	if d.noComparison || len(d.run.Warnings) > 0 {
+		t.Fatalf("no error dropped the comparison: %+v", d.run.Warnings)
+	}
+	d.dropComparison(t.Context(), errors.New("QEMU exited"))
+	if !d.noComparison || len(d.run.Warnings) != 1 || len(d.run.Failures) > 0 {
+		t.Errorf("dropped %v, warnings %+v, failures %+v", d.noComparison, d.run.Warnings, d.run.Failures)
+	}
+	// The later steps cope with a comparison guest that never started.
+	if all, err := d.collectTransfers(t.Context(), d.byHand); len(all) > 0 || err != nil {
+		t.Errorf("got transfers %v, error %v", all, err)
+	}
+	if err := d.endByHand(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestAProbeThatExitsStopsTheRunUnlessItsGuestIsOptional(t *testing.T) {
+	for _, optional := range []bool{false, true} {
+		d, _ := testDemo(t)
+		var failed error
+		d.fail = func(err error) { failed = err }
+		p := &prober{file: os.Stdin, done: make(chan struct{}), err: errors.New("exit status 1")}
+		close(p.done)
+		d.needs(&guest{optional: optional}, p)
+		d.wg.Wait()
+		if (failed == nil) != optional || (len(d.run.Warnings) == 1) != optional {
+			t.Errorf("optional %v: failure %v, warnings %+v", optional, failed, d.run.Warnings)
+		}
+	}
+}
+
 func TestARunThatWasCutShortStillHasItsReport(t *testing.T) {
 	d, out := testDemo(t)
 	if err := d.prepareOut(); err != nil {

@@ -20,16 +20,18 @@ import (
 const (
 	kindWorker = "worker"
 	kindLeader = "manager and leader"
-	// recoverLimit is three times what the target allows: the report should say how late it was.
-	recoverLimit = 60 * time.Second
+	// recoverLimit is twice the target, so that the report can say by how much a recovery missed it.
+	recoverLimit = 2 * longestRecovery
 	// memberLimit for a node that boots and joins again.
-	memberLimit = 60 * time.Second
+	memberLimit = 3 * time.Minute
 	// togetherTries to have one node be manager and leader.
 	togetherTries = 6
 )
 
-// failWorker cuts the node of guest 101, which must be nothing but a worker and run no other guest.
+// failWorker cuts the node of guest 101, which must be nothing but a worker and run no other guest. The BMCs are
+// fence devices for this power cut.
 func (d *demo) failWorker(ctx context.Context) error {
+	d.warn(ctx, "configure the BMCs as fence devices", d.addFenceDevices(ctx))
 	c, err := d.cast(ctx)
 	if err != nil {
 		return err
@@ -47,11 +49,13 @@ func (d *demo) failWorker(ctx context.Context) error {
 	if err := d.keepAway(ctx, d.moving, at); err != nil {
 		return err
 	}
-	return d.failNode(ctx, kindWorker, at)
+	return d.failAndFence(ctx, kindWorker, at, report.FencedByBMC)
 }
 
-// failLeader makes one node manager, leader and host of guest 101, and cuts it.
+// failLeader makes one node manager, leader and host of guest 101, and cuts it. Without fence devices the cluster has
+// to wait for the node's lease to expire.
 func (d *demo) failLeader(ctx context.Context) error {
+	d.warn(ctx, "remove the fence devices", d.removeFenceDevices(ctx))
 	node, err := d.together(ctx)
 	if err != nil {
 		return err
@@ -62,22 +66,22 @@ func (d *demo) failLeader(ctx context.Context) error {
 	if err := d.bring(ctx, d.failing, node); err != nil {
 		return err
 	}
-	return d.failNode(ctx, kindLeader, node)
+	return d.failAndFence(ctx, kindLeader, node, report.FencedByLease)
 }
 
-// bring moves a guest to a node if it is not there, live.
+// bring moves a guest to a node if it is not there, live. Its downtime counts like that of any other migration.
 func (d *demo) bring(ctx context.Context, g *guest, node string) error {
 	at, err := d.machines.where(ctx, node, g.id)
 	if err != nil || at == node {
 		return err
 	}
-	begin := d.clock.now()
-	if _, err := d.migrate(ctx, g, at, node); err != nil {
-		return fmt.Errorf("bring %s from %s to %s: %w", g.name(), at, node, err)
+	migrate := func(ctx context.Context, from, to string) (time.Duration, error) { return d.migrate(ctx, g, from, to) }
+	m, err := d.measureMove(ctx, g, at, node, migrate)
+	d.run.SetupMigrations = append(d.run.SetupMigrations, m)
+	if err != nil {
+		return err
 	}
-	d.span("moves", report.Span{From: begin, To: d.clock.now(), Kind: "move", Label: fmt.Sprintf("%s %s → %s", g.name(), at, node)})
-	d.place(g, node, d.clock.now())
-	d.tell("%s moved live from %s to %s", g.name(), at, node)
+	d.tell("%s migrated live from %s to %s: %s", g.name(), at, node, sayMove(m))
 	return d.checkLedger(ctx, g, "its move to "+node)
 }
 
@@ -140,7 +144,6 @@ func (d *demo) failNode(ctx context.Context, kind, node string) error {
 		return err
 	}
 	f := &report.Failover{Kind: kind, Node: node, Guest: d.failing.name(), Roles: d.roles(ctx, node)}
-	f.StartLimit, f.AnswerLimit = limits(kind)
 	d.tell("cutting %s: %s", node, f.Roles)
 	d.openWindow(fmt.Sprintf("%s (%s) without power", node, kind))
 	if err := d.cut(ctx, f); err != nil {
@@ -296,7 +299,11 @@ func (d *demo) bringBack(ctx context.Context, f *report.Failover) error {
 
 // closeUp cuts out of the echoes what the report draws, and looks what the fault did to the other guest.
 func (d *demo) closeUp(f *report.Failover) {
-	to := max(f.Answered, f.Cut+20*time.Second) + 5*time.Second
+	f.StartLimit, f.AnswerLimit = references(*f)
+	to := f.Answered + 3*time.Second
+	if f.Answered == 0 {
+		to = f.Cut + f.AnswerLimit + 3*time.Second
+	}
 	f.Echo = d.echoes(d.failing, f.Cut-3*time.Second, to)
 	gaps := probe.Gaps(d.moving.echo.series(), d.clock.boot(f.Cut), d.clock.boot(max(f.Answered, f.Cut)))
 	f.Bystanders = []report.Bystander{{Guest: d.moving.name(), Gap: gaps.Longest}}

@@ -14,7 +14,7 @@ import (
 )
 
 // verifyLimit bounds the reading of a whole ledger, some MiB out of an emulated guest.
-const verifyLimit = 60 * time.Second
+const verifyLimit = 3 * time.Minute
 
 // ledgerEvery: a record costs an emulated guest 2 to 4 ms of CPU, and three guests share two cores.
 const ledgerEvery = 50 * time.Millisecond
@@ -39,7 +39,7 @@ func (d *demo) startLedger(g *guest) error {
 	if err != nil {
 		return err
 	}
-	d.needs(p)
+	d.needs(g, p)
 	g.ledger.prober = p
 	g.ledger.begun++
 	g.ledger.files = append(g.ledger.files, p.file.Name())

@@ -82,8 +82,8 @@ func (m *machines) close() {
 	}
 }
 
-// askTimeout bounds one question to an agent in a loop that asks again.
-const askTimeout = 2 * time.Second
+// askTimeout bounds one request to an agent or to QEMU. It only guards against a hang: many callers do not retry.
+const askTimeout = 30 * time.Second
 
 // status asks one node about the cluster.
 func (m *machines) status(ctx context.Context, node string) (api.ClusterStatus, error) {

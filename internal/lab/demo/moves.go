@@ -42,7 +42,8 @@ func (d *demo) moveBackAndForth(ctx context.Context) error {
 	}
 	var errs []error
 	for n := range moves {
-		pair, err := d.movePair(ctx, n, at, to)
+		pair, err, handErr := d.movePair(ctx, n, at, to)
+		d.dropComparison(ctx, handErr)
 		d.run.Migrations = append(d.run.Migrations, pair)
 		d.tellPair(n, pair)
 		errs = append(errs, err)
@@ -59,25 +60,26 @@ func (d *demo) moveBackAndForth(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-func (d *demo) movePair(ctx context.Context, n int, from, to string) (pair report.Migration, err error) {
-	sauh := func() (err error) {
-		pair.Sauh, err = d.measureMove(ctx, d.moving, from, to, d.moveBySauh)
-		return err
-	}
-	hand := func() (err error) {
+// movePair migrates guest 100 with Sauh and its twin with bare QMP; n decides which goes first.
+func (d *demo) movePair(ctx context.Context, n int, from, to string) (pair report.Migration, sauhErr, handErr error) {
+	sauh := func() { pair.Sauh, sauhErr = d.measureMove(ctx, d.moving, from, to, d.moveBySauh) }
+	hand := func() {
+		if d.noComparison {
+			return
+		}
 		target := to
 		if d.byHandAt == to { // a move before this one failed
 			target = from
 		}
-		pair.Hand, err = d.measureMove(ctx, d.byHand, d.byHandAt, target, d.moveByHand)
-		return err
+		pair.Hand, handErr = d.measureMove(ctx, d.byHand, d.byHandAt, target, d.moveByHand)
 	}
 	first, second := sauh, hand
 	if n%2 == 1 {
 		first, second = hand, sauh
 	}
-	err = errors.Join(first(), second())
-	return pair, err
+	first()
+	second()
+	return pair, sauhErr, handErr
 }
 
 // mover moves a guest and returns QEMU's own count of the time from stop to resume.
@@ -190,6 +192,9 @@ func (d *demo) tellPair(n int, p report.Migration) {
 }
 
 func sayMove(m report.Move) string {
+	if m.End == 0 {
+		return "not run"
+	}
 	if !m.Made() {
 		return "failed"
 	}

@@ -2,6 +2,7 @@ package demo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -88,23 +89,49 @@ func (d *demo) writeReport() error {
 	return nil
 }
 
-// printTable prints each parameter's checks with target, measured value and verdict.
+// printTable prints each parameter's checks, the parts of each recovery, any problems, and the verdict.
 func printTable(w io.Writer, r *report.Run) {
 	fmt.Fprintln(w)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "PARAMETER\tMEASURED HOW\tTARGET\tMEASURED\tVERDICT")
+	fmt.Fprintln(t, "PARAMETER\tMEASURED HOW\tTARGET\tMEASURED\tVERDICT\tREFERENCE")
 	for _, p := range r.Parameters {
 		name := p.Name
 		for _, c := range p.Checks {
-			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", name, c.Name, c.Target, report.Value(c.Measured, c.Unit), passFail(c.Pass))
+			verdict := passFail(c.Pass)
+			if c.Informational {
+				verdict = "info"
+			}
+			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n",
+				name, c.Name, c.Target, report.Value(c.Measured, c.Unit), verdict, cmp.Or(c.ReferenceText(), "-"))
 			name = ""
 		}
 	}
-	_ = t.Flush() // standard output that is gone has nobody to tell
-	for _, f := range r.Failures {
-		fmt.Fprintf(w, "\nfailed after %s: %s\n  %s\n", f.At.Round(100*time.Millisecond), f.Step, strings.ReplaceAll(f.Reason, "\n", "\n  "))
+	if len(r.Failovers) > 0 {
+		fmt.Fprintln(t, "\nPOWER CUT\tFENCED BY\tSAUH'S PART\tGUEST BOOT\tRECOVERY")
 	}
+	for _, f := range r.Failovers {
+		fmt.Fprintf(t, "%s, %s\t%s\t%s\t%s\t%s\n",
+			f.Node, f.Kind, f.FencedBy, formatSeconds(f.ToStart()), formatSeconds(f.Boot()), formatSeconds(f.ToAnswer()))
+	}
+	_ = t.Flush() // standard output that is gone has nobody to tell
+	fmt.Fprintln(w, "\nOnly the targets decide the verdict. A reference is what a fast, idle machine reaches.")
+	printProblems(w, "warning", r.Warnings)
+	printProblems(w, "failed", r.Failures)
 	fmt.Fprintf(w, "\nverdict: %s, after %s\n", passFail(r.Passed()), r.Length.Round(time.Second))
+}
+
+func printProblems(w io.Writer, label string, all []report.Failure) {
+	for _, f := range all {
+		reason := strings.ReplaceAll(f.Reason, "\n", "\n  ")
+		fmt.Fprintf(w, "\n%s after %s: %s\n  %s\n", label, f.At.Round(100*time.Millisecond), f.Step, reason)
+	}
+}
+
+func formatSeconds(d time.Duration, measured bool) string {
+	if !measured {
+		return report.Value(nil, "s")
+	}
+	return fmt.Sprintf("%.1f s", d.Seconds())
 }
 
 func passFail(ok bool) string {

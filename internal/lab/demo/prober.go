@@ -18,6 +18,7 @@ import (
 
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/probe"
+	"sauh.dev/sauh/internal/sys"
 )
 
 // prober is a `sauh lab probe …` that runs in the room's own network, and its record.
@@ -31,7 +32,7 @@ type prober struct {
 }
 
 // stopLimit is how long a probe may take to write its summary.
-const stopLimit = 10 * time.Second
+const stopLimit = time.Minute
 
 // startProber runs a probe with its record in file; lines, if any, sees each line too, in a goroutine of its own.
 func (d *demo) startProber(file string, lines func([]byte), args ...string) (*prober, error) {
@@ -42,8 +43,9 @@ func (d *demo) startProber(file string, lines func([]byte), args ...string) (*pr
 	p := &prober{file: f, done: make(chan struct{})}
 	p.cmd = d.room.Exec(context.Background(), lab.RoomName, append([]string{"sauh", "lab", "probe"}, args...)...)
 	// A group of its own: Ctrl-C on the terminal is not for it, and an interrupt reaches the program
-	// itself through the one that started it.
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	// itself through the one that started it. A session is such a group, and has its own CPU share as well.
+	urgent := d.urgentEcho && args[0] == "echo"
+	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: !urgent, Setsid: urgent}
 	p.cmd.Stdout = f
 	var said bytes.Buffer
 	p.cmd.Stderr = &said
@@ -56,6 +58,9 @@ func (d *demo) startProber(file string, lines func([]byte), args ...string) (*pr
 	}
 	if err := p.cmd.Start(); err != nil {
 		return nil, errors.Join(fmt.Errorf("start probe: %w", err), f.Close())
+	}
+	if urgent {
+		d.warn(d.background, "raise the priority of the echo probe", sys.SetSessionNice(p.cmd.Process.Pid, echoNice))
 	}
 	d.inBackground("read "+file, func(context.Context) { p.follow(out, lines, &said) })
 	// The probe ends with the story at the latest.
@@ -70,13 +75,19 @@ func (d *demo) startProber(file string, lines func([]byte), args ...string) (*pr
 }
 
 // needs ends the story if the probe ends before it is stopped: what it would have seen is lost, and
-// nothing could be judged.
-func (d *demo) needs(p *prober) {
-	d.inBackground("watch "+p.file.Name(), func(context.Context) {
+// nothing could be judged. For an optional guest it is a warning.
+func (d *demo) needs(g *guest, p *prober) {
+	d.inBackground("watch "+p.file.Name(), func(ctx context.Context) {
 		<-p.done
-		if !p.stopping.Load() {
-			d.fail(fmt.Errorf("the probe that writes %s ended by itself: %w", filepath.Base(p.file.Name()), p.err))
+		if p.stopping.Load() {
+			return
 		}
+		err := fmt.Errorf("the probe that writes %s ended by itself: %w", filepath.Base(p.file.Name()), p.err)
+		if g.optional {
+			d.warn(ctx, comparisonStep, err)
+			return
+		}
+		d.fail(err)
 	})
 }
 
@@ -163,6 +174,9 @@ type echo struct {
 const (
 	echoEvery     = 10 * time.Millisecond
 	calmEchoEvery = 50 * time.Millisecond
+	// echoNice puts the echo probe ahead of a migration's target QEMU, which runs at -15 during the switchover. The
+	// probe takes its timestamps in user space, so any time that it waits for a CPU would count as downtime.
+	echoNice = -20
 )
 
 func (d *demo) startEcho(g *guest) error {
@@ -175,7 +189,7 @@ func (d *demo) startEcho(g *guest) error {
 	if err != nil {
 		return err
 	}
-	d.needs(p)
+	d.needs(g, p)
 	g.echo = e
 	return nil
 }

@@ -25,11 +25,12 @@ const (
 	// joinKeyLife is far longer than a join takes.
 	joinKeyLife = 10 * time.Minute
 	// agentLimit: an agent answers within a second of its start; this allows for a busy machine.
-	agentLimit = 30 * time.Second
+	agentLimit = 2 * time.Minute
 	// accelLimit: finding out how guests can run boots a small one, up to 10 s each way.
-	accelLimit = 60 * time.Second
-	// bootLimit of a guest: 2 to 4 s under TCG on a quiet machine, many times that on a busy one.
-	bootLimit = 90 * time.Second
+	accelLimit = 3 * time.Minute
+	// bootLimit of a guest: 4 to 15 s under TCG on an idle machine, many times that for several guests on one core.
+	bootLimit = 5 * time.Minute
+	// taskLimit: creating or migrating a guest takes a few seconds. It also ends a migration that never converges.
 	taskLimit = 90 * time.Second
 	// storageName is as in the installation instructions.
 	storageName = "nas"
@@ -44,7 +45,9 @@ type guest struct {
 	ledger *ledger
 	// copied: its disk is its node's own, and the guest goes on from a copy when that is lost. What was written since the copy is lost then.
 	copied bool
-	calm   bool // is asked less often, which is enough for a gap of many seconds and leaves the processors to the moves
+	// optional: the guest is only there for comparison, so a failure of its probes is a warning.
+	optional bool
+	calm     bool // is asked less often, which is enough for a gap of many seconds and leaves the processors to the moves
 }
 
 // The three guests: the one that moves, the one that loses its node, and the one that no agent knows.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -136,46 +137,58 @@ func (w *downloads) end(ctx context.Context) ([]report.Transfer, error) {
 
 // startWorkload lets both guests that move do the same work, and the protected ones keep ledgers.
 func (d *demo) startWorkload(ctx context.Context) error {
-	for _, g := range []*guest{d.moving, d.byHand, d.failing} {
-		if err := d.startLedger(g); err != nil {
-			return err
-		}
+	if err := errors.Join(d.startLedger(d.failing), d.startTransfers(d.moving)); err != nil {
+		return err
 	}
-	for _, g := range []*guest{d.moving, d.byHand} {
-		if err := d.startStream(g); err != nil {
-			return err
-		}
-		d.startDownloads(g)
+	if !d.noComparison {
+		d.dropComparison(ctx, d.startTransfers(d.byHand))
 	}
 	return rest(ctx, settle)
 }
 
+// startTransfers starts the work of a guest that migrates: a ledger, a stream and downloads.
+func (d *demo) startTransfers(g *guest) error {
+	if err := d.startLedger(g); err != nil {
+		return err
+	}
+	if err := d.startStream(g); err != nil {
+		return err
+	}
+	d.startDownloads(g)
+	return nil
+}
+
 // endTransfers judges the streams and downloads that went on over all moves, and ends the guest that was moved by hand.
 func (d *demo) endTransfers(ctx context.Context) error {
-	var all []report.Transfer
-	var errs []error
-	for _, g := range []*guest{d.moving, d.byHand} {
-		list, err := g.files.end(ctx)
-		errs = append(errs, err)
-		all = append(append(all, d.endStream(g.stream)), list...)
-	}
-	d.run.Transfers = all
+	own, err := d.collectTransfers(ctx, d.moving)
+	twin, twinErr := d.collectTransfers(ctx, d.byHand)
+	d.run.Transfers = slices.Concat(own, twin)
 	right := 0
-	for _, t := range all {
-		if t.Guest != d.moving.name() {
-			continue
-		}
+	for _, t := range own {
 		if t.Kind == "stream" {
 			d.tell("stream of %s: %.1f MiB over one connection, longest stall %d ms", t.Guest, float64(t.Bytes)/(1<<20), t.Stall.Milliseconds())
 		} else if t.OK {
 			right++
 		}
-		if !t.OK {
-			errs = append(errs, fmt.Errorf("%s from %s: %s", t.Kind, t.Guest, t.Reason))
-		}
 	}
 	d.tell("%d downloads of %d MiB from %s, all hashes checked", right, downloadMiB, d.moving.name())
-	return errors.Join(append(errs, d.endByHand(ctx))...)
+	d.warn(ctx, comparisonStep, errors.Join(twinErr, d.endByHand(ctx)))
+	return err
+}
+
+// collectTransfers stops a guest's stream and downloads, if they were started. The error names those that broke.
+func (d *demo) collectTransfers(ctx context.Context, g *guest) ([]report.Transfer, error) {
+	if g.files == nil {
+		return nil, nil
+	}
+	list, err := g.files.end(ctx)
+	all := append([]report.Transfer{d.endStream(g.stream)}, list...)
+	for _, t := range all {
+		if !t.OK {
+			err = errors.Join(err, fmt.Errorf("%s from %s: %s", t.Kind, t.Guest, t.Reason))
+		}
+	}
+	return all, err
 }
 
 func fromMS(ms float64) time.Duration { return time.Duration(ms * float64(time.Millisecond)) }

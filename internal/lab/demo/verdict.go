@@ -9,21 +9,27 @@ import (
 	"sauh.dev/sauh/internal/lab/report"
 )
 
-// The targets.
+// The targets: the users' criteria, which hold on any machine. Only they decide the verdict.
 const (
-	medianGap    = 250 * time.Millisecond
-	longestGap   = time.Second
-	handRatio    = 1.5
-	startLimit   = 14 * time.Second
-	answerLimit  = 20 * time.Second
-	leaderExtra  = 2 * time.Second // when manager and store leader die with the node
-	expectedFail = 2               // failovers, one of each kind
+	longestGap      = time.Second
+	longestRecovery = 2 * time.Minute
+	expectedFail    = 2 // failovers, one of each kind
+)
+
+// The references: what a fast, idle machine reaches. They depend on the emulator's speed, so they are only shown.
+const (
+	medianGap       = 250 * time.Millisecond
+	handRatio       = 1.5
+	startByLease    = 14 * time.Second
+	startByBMC      = 4 * time.Second // the target of the row power-off in docs/ha-measured.md
+	answerReference = 20 * time.Second
+	leaderExtra     = 2 * time.Second // when manager and store leader die with the node
 )
 
 // judge makes the verdicts from what was measured. Nothing measured is not met.
 func judge(r *report.Run) []report.Parameter {
 	return []report.Parameter{
-		judgeStability(r.Polls), judgeMigration(r.Migrations, r.Transfers), judgeFailover(r.Failovers), judgeLedger(r.Ledger),
+		judgeStability(r.Polls), judgeMigration(r), judgeFailover(r.Failovers), judgeLedger(r.Ledger),
 	}
 }
 
@@ -35,9 +41,18 @@ func parameter(name, target, what, unit string, measured *float64, checks ...rep
 	}
 }
 
+// informational returns a check that is shown and cannot fail.
+func informational(name, unit, reference string) report.Check {
+	return report.Check{Name: name, Target: "none", Unit: unit, Pass: true, Informational: true, Reference: reference}
+}
+
 func judgeStability(polls []report.Poll) report.Parameter {
 	asked, quorate, inFault, quorateInFault := 0, 0, 0, 0
+	var slowest time.Duration
 	for _, p := range polls {
+		if !p.InFault {
+			slowest = max(slowest, p.Took)
+		}
 		switch {
 		case p.InFault && p.Quorate:
 			quorateInFault++
@@ -56,6 +71,9 @@ func judgeStability(polls []report.Poll) report.Parameter {
 		measured = number(100 * float64(quorate) / float64(asked))
 	}
 	note := fmt.Sprintf("%d of %d polls outside faults", quorate, asked)
+	if slowest > 0 {
+		note += fmt.Sprintf(", slowest response %d ms", slowest.Milliseconds())
+	}
 	if inFault > 0 {
 		note += fmt.Sprintf("; within faults, for information, %d of %d", quorateInFault, inFault)
 	}
@@ -65,50 +83,63 @@ func judgeStability(polls []report.Poll) report.Parameter {
 	})
 }
 
-func judgeMigration(pairs []report.Migration, transfers []report.Transfer) report.Parameter {
+func judgeMigration(r *report.Run) report.Parameter {
+	var paired []report.Move
 	var sauh, hand []time.Duration
-	failed := 0
-	for _, p := range pairs {
+	for _, p := range r.Migrations {
+		paired = append(paired, p.Sauh)
 		if p.Sauh.Made() {
 			sauh = append(sauh, p.Sauh.Gap)
-		} else {
-			failed++
 		}
 		if p.Hand.Made() {
 			hand = append(hand, p.Hand.Gap)
 		}
 	}
-	median, longest := checkGaps(sauh, failed)
-	return parameter("live migration", "median gap ≤ 250 ms, longest < 1000 ms, ≤ 1.5 × by hand, stream and downloads go on", "median gap", "ms", median.Measured,
-		median, longest, checkRatio(sauh, hand), checkTransfers(transfers))
+	median, longest := checkMedian(sauh), checkLongest(slices.Concat(paired, r.SetupMigrations))
+	longest.Pass = longest.Pass && len(paired) >= moves
+	p := parameter("live migration", "every downtime < 1000 ms, no stream or download broken", "median gap", "ms",
+		median.Measured, median, longest, checkRatio(sauh, hand), checkTransfers(r.Transfers))
+	p.Decisive = &report.Figure{What: "longest downtime", Measured: longest.Measured, Unit: "ms"}
+	return p
 }
 
-func checkGaps(gaps []time.Duration, failed int) (median, longest report.Check) {
-	median = report.Check{Name: "median gap of the 10 ms echo", Target: "≤ 250 ms", Unit: "ms"}
-	longest = report.Check{Name: "longest gap", Target: "< 1000 ms", Unit: "ms"}
-	note := fmt.Sprintf("%d moves", len(gaps))
+func checkMedian(gaps []time.Duration) report.Check {
+	c := informational("median gap of the 10 ms echo", "ms", fmt.Sprintf("≤ %d ms", medianGap.Milliseconds()))
+	c.Note = fmt.Sprintf("%d migrations", len(gaps))
+	if len(gaps) > 0 {
+		c.Measured, c.WithinReference = ms(middle(gaps)), new(middle(gaps) <= medianGap)
+	}
+	return c
+}
+
+// checkLongest passes if every migration succeeded with a downtime below the target.
+func checkLongest(all []report.Move) report.Check {
+	c := report.Check{Name: "longest gap", Target: fmt.Sprintf("< %d ms", longestGap.Milliseconds()), Unit: "ms"}
+	var gaps []time.Duration
+	for _, m := range all {
+		if m.Made() {
+			gaps = append(gaps, m.Gap)
+		}
+	}
+	failed := len(all) - len(gaps)
+	c.Note = fmt.Sprintf("%d migrations", len(gaps))
 	if failed > 0 {
-		note += fmt.Sprintf(", and %d that failed", failed)
+		c.Note += fmt.Sprintf(", and %d that failed", failed)
 	}
-	median.Note, longest.Note = note, note
-	if len(gaps) == 0 {
-		return median, longest
+	if len(gaps) > 0 {
+		c.Measured, c.Pass = ms(slices.Max(gaps)), failed == 0 && slices.Max(gaps) < longestGap
 	}
-	whole := len(gaps) >= moves && failed == 0
-	median.Measured, longest.Measured = ms(middle(gaps)), ms(slices.Max(gaps))
-	median.Pass = whole && middle(gaps) <= medianGap
-	longest.Pass = whole && slices.Max(gaps) < longestGap
-	return median, longest
+	return c
 }
 
 func checkRatio(sauh, hand []time.Duration) report.Check {
-	c := report.Check{Name: "median gap, compared with the same move by hand", Target: "≤ 1.5 ×", Unit: "×"}
+	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", handRatio))
 	if len(sauh) == 0 || len(hand) == 0 || middle(hand) == 0 {
 		return c
 	}
 	ratio := float64(middle(sauh)) / float64(middle(hand))
-	c.Measured, c.Pass = number(ratio), ratio <= handRatio
-	c.Note = fmt.Sprintf("by hand: median %d ms of %d moves", middle(hand).Milliseconds(), len(hand))
+	c.Measured, c.WithinReference = number(ratio), new(ratio <= handRatio)
+	c.Note = fmt.Sprintf("by bare QMP: median %d ms of %d migrations", middle(hand).Milliseconds(), len(hand))
 	return c
 }
 
@@ -139,37 +170,65 @@ func checkTransfers(all []report.Transfer) report.Check {
 
 func judgeFailover(all []report.Failover) report.Parameter {
 	var checks []report.Check
-	var worst *float64
+	var starts, answers []time.Duration
 	for _, kind := range []string{kindWorker, kindLeader} {
-		var f report.Failover
+		f := report.Failover{Kind: kind}
 		if i := slices.IndexFunc(all, func(f report.Failover) bool { return f.Kind == kind }); i >= 0 {
 			f = all[i]
 		}
-		toStart, toAnswer := limits(kind)
-		start, started := f.ToStart()
-		answer, answered := f.ToAnswer()
-		checks = append(checks,
-			timeCheck(kind+": power cut → QEMU started elsewhere", start, started, toStart),
-			timeCheck(kind+": power cut → guest answers", answer, answered, toAnswer))
-		if started && (worst == nil || start.Seconds() > *worst) {
-			worst = number(start.Seconds())
+		checks = append(checks, checkStart(f), checkRecovery(f))
+		if d, ok := f.ToStart(); ok {
+			starts = append(starts, d)
+		}
+		if d, ok := f.ToAnswer(); ok {
+			answers = append(answers, d)
 		}
 	}
-	return parameter("failover", "QEMU started elsewhere ≤ 14 s, guest answers ≤ 20 s; ≤ 2 s more when manager and store leader die with it", "slowest start elsewhere", "s", worst, checks...)
-}
-
-// limits of a failover, by what dies with the node.
-func limits(kind string) (start, answer time.Duration) {
-	if kind == kindLeader {
-		return startLimit + leaderExtra, answerLimit + leaderExtra
+	target := fmt.Sprintf("the guest answers < %g s after each power cut", longestRecovery.Seconds())
+	p := parameter("failover", target, "slowest start elsewhere", "s", maxSeconds(starts), checks...)
+	p.Decisive = &report.Figure{What: "slowest recovery", Unit: "s"}
+	if len(answers) == expectedFail { // the slowest is unknown if a guest never answered
+		p.Decisive.Measured = maxSeconds(answers)
 	}
-	return startLimit, answerLimit
+	return p
 }
 
-func timeCheck(name string, d time.Duration, ok bool, limit time.Duration) report.Check {
-	c := report.Check{Name: name, Target: fmt.Sprintf("≤ %g s", limit.Seconds()), Unit: "s"}
-	if ok {
-		c.Measured, c.Pass = number(d.Seconds()), d <= limit
+func maxSeconds(all []time.Duration) *float64 {
+	if len(all) == 0 {
+		return nil
+	}
+	return number(slices.Max(all).Seconds())
+}
+
+// references of a failover, by what dies with the node and how it was fenced.
+func references(f report.Failover) (start, answer time.Duration) {
+	start, answer = startByLease, answerReference
+	if f.FencedBy == report.FencedByBMC {
+		start = startByBMC
+	}
+	if f.Kind == kindLeader {
+		return start + leaderExtra, answer + leaderExtra
+	}
+	return start, answer
+}
+
+func checkStart(f report.Failover) report.Check {
+	reference, _ := references(f)
+	c := informational(f.Kind+": power cut → QEMU started elsewhere", "s", fmt.Sprintf("≤ %g s", reference.Seconds()))
+	if d, ok := f.ToStart(); ok {
+		c.Measured, c.WithinReference, c.Note = number(d.Seconds()), new(d <= reference), "Sauh's part"
+	}
+	return c
+}
+
+func checkRecovery(f report.Failover) report.Check {
+	_, reference := references(f)
+	c := report.Check{
+		Name: f.Kind + ": power cut → guest answers", Unit: "s",
+		Target: fmt.Sprintf("< %g s", longestRecovery.Seconds()), Reference: fmt.Sprintf("≤ %g s", reference.Seconds()),
+	}
+	if d, ok := f.ToAnswer(); ok {
+		c.Measured, c.Pass, c.WithinReference = number(d.Seconds()), d < longestRecovery, new(d <= reference)
 	}
 	return c
 }

@@ -1,6 +1,8 @@
 package demo
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -70,26 +72,40 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 		"no polls":            {func(r *report.Run) { r.Polls = nil }, []string{"cluster stability"}},
 		"polls only in fault": {func(r *report.Run) { r.Polls = r.Polls[1:] }, []string{"cluster stability"}},
 
-		"median at the limit":          {func(r *report.Run) { r.Migrations = pairs(sixTimes(250), sixTimes(250)) }, nil},
-		"median above it":              {func(r *report.Run) { r.Migrations = pairs(sixTimes(251), sixTimes(250)) }, []string{"live migration"}},
+		"a slow emulator":   {func(r *report.Run) { r.Migrations = pairs(sixTimes(900), sixTimes(900)) }, nil},
+		"a setup migration": {func(r *report.Run) { r.SetupMigrations = []report.Move{{End: 1, Gap: milli(999)}} }, nil},
+		"a slow setup migration": {func(r *report.Run) {
+			r.SetupMigrations = []report.Move{{End: 1, Gap: time.Second}}
+		}, []string{"live migration"}},
+		"a failed setup migration": {func(r *report.Run) {
+			r.SetupMigrations = []report.Move{{End: 1, Err: "x"}}
+		}, []string{"live migration"}},
+		"a setup migration in place of the sixth": {func(r *report.Run) {
+			r.Migrations, r.SetupMigrations = r.Migrations[1:], []report.Move{r.Migrations[0].Sauh}
+		}, []string{"live migration"}},
+		"a broken stream":              {func(r *report.Run) { r.Transfers[0].OK = false }, []string{"live migration"}},
 		"one long gap below a second":  {func(r *report.Run) { r.Migrations[3].Sauh.Gap = milli(999) }, nil},
 		"one gap of a second":          {func(r *report.Run) { r.Migrations[3].Sauh.Gap = time.Second }, []string{"live migration"}},
-		"more than 1.5 times by hand":  {func(r *report.Run) { r.Migrations = pairs(sixTimes(160), sixTimes(100)) }, []string{"live migration"}},
+		"more than 1.5 times by hand":  {func(r *report.Run) { r.Migrations = pairs(sixTimes(160), sixTimes(100)) }, nil},
 		"a long gap by hand":           {func(r *report.Run) { r.Migrations[0].Hand.Gap = time.Minute }, nil},
 		"a move that failed":           {func(r *report.Run) { r.Migrations[0].Sauh.Err = "x" }, []string{"live migration"}},
 		"only five moves":              {func(r *report.Run) { r.Migrations = r.Migrations[1:] }, []string{"live migration"}},
-		"no moves by hand":             {func(r *report.Run) { r.Migrations = pairs(sixTimes(150), nil) }, []string{"live migration"}},
+		"no moves by hand":             {func(r *report.Run) { r.Migrations = pairs(sixTimes(150), nil) }, nil},
 		"no moves":                     {func(r *report.Run) { r.Migrations = nil }, []string{"live migration"}},
 		"a download with another hash": {func(r *report.Run) { r.Transfers = transfers(false) }, []string{"live migration"}},
 		"no downloads":                 {func(r *report.Run) { r.Transfers = r.Transfers[:1] }, []string{"live migration"}},
 		"a broken stream by hand": {func(r *report.Run) {
 			r.Transfers = append(r.Transfers, report.Transfer{Kind: "stream", Guest: "guest 102"})
 		}, nil},
-		"a start at the limits":         {func(r *report.Run) { r.Failovers = failovers([2]float64{14, 20}, [2]float64{16, 22}) }, nil},
-		"a worker's start too late":     {func(r *report.Run) { r.Failovers = failovers([2]float64{14.01, 20}, [2]float64{11, 14}) }, []string{"failover"}},
-		"a worker's answer too late":    {func(r *report.Run) { r.Failovers = failovers([2]float64{14, 20.01}, [2]float64{11, 14}) }, []string{"failover"}},
-		"the leader's start too late":   {func(r *report.Run) { r.Failovers = failovers([2]float64{11, 14}, [2]float64{16.01, 20}) }, []string{"failover"}},
-		"the leader's answer too late":  {func(r *report.Run) { r.Failovers = failovers([2]float64{11, 14}, [2]float64{16, 22.01}) }, []string{"failover"}},
+		"recoveries just under 2 minutes": {func(r *report.Run) {
+			r.Failovers = failovers([2]float64{100, 119.9}, [2]float64{11, 119.9})
+		}, nil},
+		"a worker's recovery of 2 minutes": {func(r *report.Run) {
+			r.Failovers[0].Answered = r.Failovers[0].Cut + 2*time.Minute
+		}, []string{"failover"}},
+		"the leader's recovery of 2 minutes": {func(r *report.Run) {
+			r.Failovers[1].Answered = r.Failovers[1].Cut + 2*time.Minute
+		}, []string{"failover"}},
 		"only one failover":             {func(r *report.Run) { r.Failovers = r.Failovers[:1] }, []string{"failover"}},
 		"a guest that never came back":  {func(r *report.Run) { r.Failovers[1].Answered = 0 }, []string{"failover"}},
 		"a record lost":                 {func(r *report.Run) { r.Ledger[0].Lost = 1 }, []string{"data integrity"}},
@@ -119,13 +135,77 @@ func clearAcknowledged(checks []report.LedgerCheck) {
 
 func TestWhatWasNotMeasuredHasNoFigure(t *testing.T) {
 	for _, p := range judge(&report.Run{}) {
-		if p.Measured != nil || p.Pass || len(p.Checks) == 0 {
+		if p.Measured != nil || p.Headline().Measured != nil || p.Pass || len(p.Checks) == 0 {
 			t.Errorf("%s: measured %v, pass %v, %d checks", p.Name, p.Measured, p.Pass, len(p.Checks))
 		}
 		for _, c := range p.Checks {
-			if c.Measured != nil || c.Pass {
+			if c.Measured != nil || c.WithinReference != nil || c.Pass != c.Informational {
 				t.Errorf("%s, %s: measured %v, pass %v", p.Name, c.Name, c.Measured, c.Pass)
 			}
+		}
+	}
+}
+
+// slowRun meets every target and misses every reference.
+func slowRun() *report.Run {
+	r := goodRun()
+	r.Migrations = pairs([]int{338, 338, 338, 338, 338, 700}, sixTimes(169))
+	r.Failovers = failovers([2]float64{5, 25}, [2]float64{17, 40})
+	r.Failovers[0].Node, r.Failovers[0].FencedBy = "n3", report.FencedByBMC
+	r.Failovers[1].Node, r.Failovers[1].FencedBy = "n1", report.FencedByLease
+	r.Parameters = judge(r)
+	return r
+}
+
+// Programs find a figure in summary.json by the name or position of its parameter and check.
+func TestASlowRunPassesWithTheReleasedChecks(t *testing.T) {
+	var got []string
+	for _, p := range slowRun().Parameters {
+		got = append(got, fmt.Sprintf("%s = %s, pass %v", p.Name, report.Value(p.Measured, p.Unit), p.Pass))
+		for _, c := range p.Checks {
+			got = append(got, fmt.Sprintf("- %s = %s, pass %v", c.Name, report.Value(c.Measured, c.Unit), c.Pass))
+			if c.Reference != "" && (c.WithinReference == nil || *c.WithinReference) {
+				t.Errorf("%s is not reported as above its reference %s", c.Name, c.Reference)
+			}
+		}
+	}
+	want := []string{
+		"cluster stability = 100 %, pass true",
+		"- quorate, polled each second on every living node = 100 %, pass true",
+		"live migration = 338 ms, pass true",
+		"- median gap of the 10 ms echo = 338 ms, pass true",
+		"- longest gap = 700 ms, pass true",
+		"- median gap, compared with the same move by hand = 2 ×, pass true",
+		"- streams and downloads broken or with a wrong hash = 0, pass true",
+		"failover = 17 s, pass true",
+		"- worker: power cut → QEMU started elsewhere = 5 s, pass true",
+		"- worker: power cut → guest answers = 25 s, pass true",
+		"- manager and leader: power cut → QEMU started elsewhere = 17 s, pass true",
+		"- manager and leader: power cut → guest answers = 40 s, pass true",
+		"data integrity = 0 records, pass true",
+		"- acknowledged records that are missing or wrong = 0 records, pass true",
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+func TestTheTableShowsInformationAndThePartsOfEachRecovery(t *testing.T) {
+	r := slowRun()
+	r.Warnings = []report.Failure{{At: time.Second, Step: comparisonStep, Reason: "QEMU exited"}}
+	var out strings.Builder
+	printTable(&out, r)
+	got := strings.Join(strings.Fields(out.String()), " ")
+	for _, want := range []string{
+		"median gap of the 10 ms echo none 338 ms info ≤ 250 ms (above)",
+		"worker: power cut → guest answers < 120 s 25 s pass ≤ 20 s (above)",
+		"n3, worker BMC 5.0 s 20.0 s 25.0 s",
+		"n1, manager and leader lease 17.0 s 23.0 s 40.0 s",
+		"warning after 1s: comparison with bare QMP QEMU exited",
+		"verdict: pass",
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("the table lacks %q:\n%s", want, &out)
 		}
 	}
 }

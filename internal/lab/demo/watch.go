@@ -17,8 +17,9 @@ import (
 // pollEvery is how often each living node is asked whether it is quorate, and its load measured.
 const pollEvery = time.Second
 
-// pollTimeout: a node that does not answer for a second is no part of a stable cluster.
-const pollTimeout = time.Second
+// pollTimeout is the duration of a lease: the cluster itself gives up on a node that is unresponsive for that long.
+// A shorter one would count a busy machine as a loss of quorum.
+const pollTimeout = 10 * time.Second
 
 // watchQuorum asks each node that has power, each second.
 func (d *demo) watchQuorum(ctx context.Context) {
@@ -47,6 +48,7 @@ func (d *demo) pollNode(ctx context.Context, node string) {
 	defer cancel()
 	st, err := d.machines.on(node).ClusterStatus(asked)
 	end := d.clock.now()
+	p.Took = end - p.At
 	switch {
 	case ctx.Err() != nil:
 		return

@@ -31,11 +31,11 @@ func gapsChart(r *Run) template.HTML {
 	f.xAxis(6, "longest gap, ms")
 	for _, limit := range []struct {
 		ms           float64
-		align, label string
-	}{{250, "e", "median ≤ 250 ms"}, {1000, "s", "each below 1 s"}} {
+		class, label string
+	}{{250, "reference", "reference for the median"}, {1000, "limit", "target: each below 1 s"}} {
 		if limit.ms <= f.x.hi {
-			c.line("limit", f.x.at(limit.ms), f.y.to-4, f.x.at(limit.ms), f.y.from)
-			c.text("limittext "+limit.align, f.x.at(limit.ms), f.y.to-9, limit.label)
+			c.line(limit.class, f.x.at(limit.ms), f.y.to-4, f.x.at(limit.ms), f.y.from)
+			c.text(limit.class+"text m", f.x.at(limit.ms), f.y.to-9, limit.label)
 		}
 	}
 	for i, m := range r.Migrations {
@@ -133,10 +133,10 @@ func failoverChart(fo Failover) template.HTML {
 	for _, l := range []struct {
 		at   time.Duration
 		text string
-	}{{fo.StartLimit, "limit to start"}, {fo.AnswerLimit, "limit to answer"}} {
+	}{{fo.StartLimit, "start"}, {fo.AnswerLimit, "answer"}} {
 		if x := f.x.at(l.at.Seconds()); l.at > 0 && l.at.Seconds() < f.x.hi {
-			c.line("limit", x, f.y.to, x, f.y.from)
-			c.text("limittext s", x+5, f.y.from-10, fmt.Sprintf("%s %g s", l.text, l.at.Seconds()))
+			c.line("reference", x, f.y.to, x, f.y.from)
+			c.text("referencetext s", x+5, f.y.from-10, fmt.Sprintf("%s: reference %g s", l.text, l.at.Seconds()))
 		}
 	}
 	return c.done()
@@ -150,7 +150,7 @@ func stages(f frame, fo Failover) {
 			f.rect(class, x1, f.y.to, x2-x1, f.y.from-f.y.to, title)
 		}
 	}
-	shade("silence", fo.Cut, fo.Started, "its lease runs out")
+	shade("silence", fo.Cut, fo.Started, "Sauh's part")
 	shade("booting", fo.Started, fo.Answered, "the guest boots")
 	for i, m := range []struct {
 		at   time.Duration

@@ -45,8 +45,8 @@ type moveRow struct {
 
 type failoverRow struct {
 	Failover
-	Chart                            template.HTML
-	Start, Answer, Back, FencedAfter string
+	Chart                                       template.HTML
+	Start, GuestBoot, Answer, Back, FencedAfter string
 }
 
 type loadRow struct {
@@ -155,7 +155,13 @@ func moveRows(r *Run) []moveRow {
 func failoverRows(r *Run) []failoverRow {
 	var rows []failoverRow
 	for _, f := range r.Failovers {
-		row := failoverRow{Failover: f, Start: "not started", Answer: "no answer", Back: "did not come back", FencedAfter: "not seen"}
+		row := failoverRow{
+			Failover: f, Start: "not started", GuestBoot: "no answer", Answer: "no answer",
+			Back: "did not come back", FencedAfter: "not seen",
+		}
+		if d, ok := f.Boot(); ok {
+			row.GuestBoot = saySeconds(d)
+		}
 		if d, ok := f.ToStart(); ok {
 			row.Start = saySeconds(d)
 		}

@@ -78,14 +78,23 @@ func good() *Run {
 				Checks: []Check{{Name: "quorate", Target: "100 %", Measured: ptr(100), Unit: "%", Pass: true, Note: "390 of 390 polls"}},
 			},
 			{
-				Name: "live migration", Target: "median gap ≤ 250 ms", Measured: ptr(151.5), Unit: "ms", What: "median gap", Pass: true,
-				Checks: []Check{{Name: "median gap", Target: "≤ 250 ms", Measured: ptr(151.5), Unit: "ms", Pass: true}, {Name: "ratio", Target: "≤ 1.5 ×", Measured: ptr(1.08), Unit: "×", Pass: true}},
+				Name: "live migration", Target: "every downtime < 1000 ms", Measured: ptr(151.5), Unit: "ms", What: "median gap", Pass: true,
+				Decisive: &Figure{What: "longest downtime", Measured: ptr(160), Unit: "ms"},
+				Checks: []Check{
+					{Name: "longest gap", Target: "< 1000 ms", Measured: ptr(160), Unit: "ms", Pass: true},
+					{
+						Name: "ratio", Target: "none", Measured: ptr(1.08), Unit: "×", Pass: true,
+						Informational: true, Reference: "≤ 1 ×", WithinReference: new(false),
+					},
+				},
 			},
 		},
 		Migrations: []Migration{
 			{Sauh: move("n2", "n1", sec(30), sec(0.143), sec(1.1)), Hand: move("n2", "n1", sec(32), sec(0.131), sec(0.9))},
 			{Sauh: move("n1", "n2", sec(36), sec(0.16), sec(1.2)), Hand: move("n1", "n2", sec(34), sec(0.149), sec(1))},
 		},
+		SetupMigrations: []Move{move("n1", "n3", sec(75), sec(0.15), sec(1))},
+		Warnings:        []Failure{{At: sec(40), Step: "comparison with bare QMP", Reason: "a download broke"}},
 		Transfers: []Transfer{
 			{Kind: "stream", Guest: "guest 100", Begin: sec(25), End: sec(70), Bytes: 5 << 20, Stall: sec(0.17), OK: true},
 			{Kind: "download", Guest: "guest 100", Begin: sec(25), End: sec(33), Bytes: 2 << 20, Stall: sec(0.2), OK: true},
@@ -93,6 +102,7 @@ func good() *Run {
 		Failovers: []Failover{{
 			Kind: "worker", Node: "n3", To: "n1", Guest: "guest 101", Roles: "store leader n1", Cut: sec(80), Fenced: sec(90.1), Started: sec(90.2),
 			Answered: sec(94), PowerOn: sec(95), Member: sec(96), StartLimit: sec(14), AnswerLimit: sec(20),
+			FencedBy: FencedByLease, FenceReason: "silent for 10.5s, longer than its lease can last (10.5s)",
 			Echo: echoAround(sec(80), sec(14)), Bystanders: []Bystander{{Guest: "guest 100", Node: "n2", Gap: sec(0.03)}},
 		}},
 		Ledger: []LedgerCheck{
@@ -132,6 +142,7 @@ func bad() *Run {
 	r.Migrations[1].Hand = Move{}
 	r.Transfers[1].OK, r.Transfers[1].Reason = false, "connection reset & gone"
 	r.Failovers[0].Fenced, r.Failovers[0].Started, r.Failovers[0].Answered, r.Failovers[0].Member = 0, 0, 0, 0
+	r.Failovers[0].FencedBy, r.Failovers[0].FenceReason = "", ""
 	r.Ledger = append(r.Ledger, LedgerCheck{At: sec(97), Guest: "guest 101", After: "everything", Acknowledged: 5100, Lost: 3, Wrong: 1})
 	r.Failures = []Failure{{At: sec(97), Step: "cut the power", Reason: "ledger of guest 101: 3 lost <script>alert(1)</script>"}}
 	return r
@@ -178,6 +189,7 @@ func TestARunPassesOnlyWithParametersAllMetAndNoFailedStep(t *testing.T) {
 		want   bool
 	}{
 		"all met":         {func(*Run) {}, true},
+		"a warning":       {func(r *Run) { r.Warnings = []Failure{{Step: "x"}} }, true},
 		"one not met":     {func(r *Run) { r.Parameters[1].Pass = false }, false},
 		"a step failed":   {func(r *Run) { r.Failures = []Failure{{Step: "x"}} }, false},
 		"nothing to meet": {func(r *Run) { r.Parameters = nil }, false},

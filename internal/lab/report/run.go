@@ -14,15 +14,19 @@ type Run struct {
 	// Parameters are the verdicts, in the order in which they are shown.
 	Parameters []Parameter
 	// Failures are the steps that went wrong; with one of them the run has failed.
-	Failures   []Failure
+	Failures []Failure
+	// Warnings are problems that do not affect the verdict, such as a failure of the bare-QMP comparison guest.
+	Warnings   []Failure
 	Migrations []Migration
-	Transfers  []Transfer
-	Failovers  []Failover
-	Ledger     []LedgerCheck
-	Polls      []Poll
-	Windows    []Window
-	Timeline   []Lane
-	Load       []NodeLoad
+	// SetupMigrations are Sauh's live migrations that place a guest before a power cut. They have no bare-QMP twin.
+	SetupMigrations []Move
+	Transfers       []Transfer
+	Failovers       []Failover
+	Ledger          []LedgerCheck
+	Polls           []Poll
+	Windows         []Window
+	Timeline        []Lane
+	Load            []NodeLoad
 	// Definitions say exactly what was measured.
 	Definitions []Definition
 }
@@ -60,9 +64,26 @@ type Parameter struct {
 	What     string   `json:"what"` // is measured, in two or three words
 	Pass     bool     `json:"pass"`
 	Checks   []Check  `json:"checks"` // what the parameter consists of
+	// Decisive is the figure that Target applies to, if that is not Measured.
+	Decisive *Figure `json:"decisive,omitempty"`
 }
 
-// Check is one condition of a parameter.
+// Figure is a measured value, nil if it could not be measured, and what it is.
+type Figure struct {
+	What     string   `json:"what"`
+	Measured *float64 `json:"measured"`
+	Unit     string   `json:"unit"`
+}
+
+// Headline is the figure to show next to the parameter's verdict.
+func (p Parameter) Headline() Figure {
+	if p.Decisive != nil {
+		return *p.Decisive
+	}
+	return Figure{What: p.What, Measured: p.Measured, Unit: p.Unit}
+}
+
+// Check is one condition of a parameter. Pass is false only if the check fails its parameter.
 type Check struct {
 	Name     string   `json:"name"`
 	Target   string   `json:"target"`
@@ -72,6 +93,20 @@ type Check struct {
 	Note     string   `json:"note,omitempty"`
 	// Values are what Measured is the median of, in the order in which they were measured.
 	Values []float64 `json:"values,omitempty"`
+	// Informational checks have no target. Their Pass is always true, even if nothing was measured.
+	Informational bool `json:"informational,omitempty"`
+	// Reference is a tighter figure that a fast, idle machine reaches. It never affects Pass.
+	Reference string `json:"reference,omitempty"`
+	// WithinReference is nil without a reference or without a measurement.
+	WithinReference *bool `json:"within_reference,omitempty"`
+}
+
+// ReferenceText is the reference for display, marked if the measurement is above it.
+func (c Check) ReferenceText() string {
+	if c.WithinReference != nil && !*c.WithinReference {
+		return c.Reference + " (above)"
+	}
+	return c.Reference
 }
 
 // Failure is a step that went wrong.
@@ -133,17 +168,45 @@ type Failover struct {
 	Roles string // what the node was when it was cut, for a person
 	// Cut, Fenced (as seen by polling), Started (QEMU's process), Answered (the first echo), PowerOn, Member.
 	Cut, Fenced, Started, Answered, PowerOn, Member time.Duration
-	// StartLimit and AnswerLimit are the targets, counted from the cut; 0 has none.
+	// FencedBy is the method that fenced the node and FenceReason the HA manager's own words; empty if unknown.
+	FencedBy    FenceMethod
+	FenceReason string
+	// StartLimit and AnswerLimit are reference times, counted from the cut; 0 has none. They are not targets.
 	StartLimit, AnswerLimit time.Duration
 	Echo                    []Echo
 	Bystanders              []Bystander
 }
 
-// ToStart is the time from the cut until QEMU was started elsewhere; false if it was not.
+// FenceMethod is how the cluster proved that a node no longer runs its guests.
+type FenceMethod string
+
+// The fence methods, as they appear in summary.json.
+const (
+	FencedByBMC   FenceMethod = "bmc"
+	FencedByLease FenceMethod = "lease"
+)
+
+// String is the method's name for display.
+func (m FenceMethod) String() string {
+	switch m {
+	case FencedByBMC:
+		return "BMC"
+	case FencedByLease:
+		return "lease"
+	}
+	return "unknown"
+}
+
+// ToStart is Sauh's part of the recovery, from the cut until QEMU was started elsewhere; false if it was not.
 func (f Failover) ToStart() (time.Duration, bool) { return f.Started - f.Cut, f.Started > 0 }
 
 // ToAnswer is the time from the cut until the guest answered; false if it did not.
 func (f Failover) ToAnswer() (time.Duration, bool) { return f.Answered - f.Cut, f.Answered > 0 }
+
+// Boot is the guest's part of the recovery, from the start of QEMU until the guest answered; false if it did not.
+func (f Failover) Boot() (time.Duration, bool) {
+	return f.Answered - f.Started, f.Started > 0 && f.Answered > 0
+}
 
 // Bystander is a guest of another node during a failover.
 type Bystander struct {
@@ -171,6 +234,7 @@ func (c LedgerCheck) OK() bool { return c.Err == "" && c.Lost == 0 && c.Wrong ==
 type Poll struct {
 	Node    string
 	At      time.Duration
+	Took    time.Duration // until the response or the timeout
 	Quorate bool
 	InFault bool   // it overlaps a Window
 	Reason  string // why not quorate

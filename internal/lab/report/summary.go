@@ -10,15 +10,17 @@ import (
 
 // summary is the form of summary.json.
 type summary struct {
-	Verdict    string      `json:"verdict"`
-	Parameters []Parameter `json:"parameters"`
-	Migrations []migration `json:"migrations"`
-	Failovers  []failover  `json:"failovers"`
-	Ledger     ledger      `json:"ledger"`
-	Host       Host        `json:"host"`
-	Begin      string      `json:"begin"`
-	Seconds    float64     `json:"seconds"`
-	Failures   []Failure   `json:"failures"`
+	Verdict         string      `json:"verdict"`
+	Parameters      []Parameter `json:"parameters"`
+	Migrations      []migration `json:"migrations"`
+	Failovers       []failover  `json:"failovers"`
+	Ledger          ledger      `json:"ledger"`
+	Host            Host        `json:"host"`
+	Begin           string      `json:"begin"`
+	Seconds         float64     `json:"seconds"`
+	Failures        []Failure   `json:"failures"`
+	Warnings        []Failure   `json:"warnings"`
+	SetupMigrations []migration `json:"setup_migrations"`
 }
 
 type migration struct {
@@ -30,10 +32,13 @@ type migration struct {
 }
 
 type failover struct {
-	Kind      string   `json:"kind"`
-	Node      string   `json:"node"`
-	ToStartS  *float64 `json:"to_start_s"`
-	ToAnswerS *float64 `json:"to_answer_s"`
+	Kind        string       `json:"kind"`
+	Node        string       `json:"node"`
+	ToStartS    *float64     `json:"to_start_s"`
+	ToAnswerS   *float64     `json:"to_answer_s"`
+	BootS       *float64     `json:"boot_s"`
+	FencedBy    *FenceMethod `json:"fenced_by"`
+	FenceReason string       `json:"fence_reason,omitempty"`
 }
 
 type ledger struct {
@@ -48,18 +53,16 @@ func Summary(r *Run) ([]byte, error) {
 		Verdict: verdict(r), Parameters: append([]Parameter{}, r.Parameters...), Host: r.Host,
 		Migrations: []migration{}, Failovers: []failover{}, Failures: append([]Failure{}, r.Failures...),
 		Begin: r.Begin.Format(time.RFC3339), Seconds: round(r.Length.Seconds(), 1),
+		Warnings: append([]Failure{}, r.Warnings...), SetupMigrations: []migration{},
 	}
 	for _, m := range r.Migrations {
-		s.Migrations = append(s.Migrations, migration{
-			From: m.Sauh.From, To: m.Sauh.To,
-			GapMS: milliseconds(m.Sauh.Gap, m.Sauh.Made()), TotalMS: milliseconds(m.Sauh.Total(), m.Sauh.Made()),
-			BareMS: milliseconds(m.Hand.Gap, m.Hand.Made()),
-		})
+		s.Migrations = append(s.Migrations, summarizeMigration(m))
+	}
+	for _, m := range r.SetupMigrations {
+		s.SetupMigrations = append(s.SetupMigrations, summarizeMigration(Migration{Sauh: m}))
 	}
 	for _, f := range r.Failovers {
-		start, started := f.ToStart()
-		answer, answered := f.ToAnswer()
-		s.Failovers = append(s.Failovers, failover{f.Kind, f.Node, seconds(start, started), seconds(answer, answered)})
+		s.Failovers = append(s.Failovers, summarizeFailover(f))
 	}
 	s.Ledger.Acknowledged, s.Ledger.Lost, s.Ledger.Wrong = Totals(r.Ledger)
 	var b bytes.Buffer
@@ -70,6 +73,25 @@ func Summary(r *Run) ([]byte, error) {
 		return nil, fmt.Errorf("encode summary: %w", err)
 	}
 	return b.Bytes(), nil
+}
+
+func summarizeMigration(m Migration) migration {
+	return migration{
+		From: m.Sauh.From, To: m.Sauh.To,
+		GapMS: milliseconds(m.Sauh.Gap, m.Sauh.Made()), TotalMS: milliseconds(m.Sauh.Total(), m.Sauh.Made()),
+		BareMS: milliseconds(m.Hand.Gap, m.Hand.Made()),
+	}
+}
+
+func summarizeFailover(f Failover) failover {
+	s := failover{
+		Kind: f.Kind, Node: f.Node, FenceReason: f.FenceReason,
+		ToStartS: seconds(f.ToStart()), ToAnswerS: seconds(f.ToAnswer()), BootS: seconds(f.Boot()),
+	}
+	if f.FencedBy != "" {
+		s.FencedBy = &f.FencedBy
+	}
+	return s
 }
 
 // Totals adds up the ledgers of all guests. Each check reads a whole ledger, so

@@ -1,0 +1,48 @@
+package demo
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/lab/report"
+)
+
+func TestTheFenceMethodIsTheOneThatAManagerLoggedLast(t *testing.T) {
+	const byBMC = "redfish: n3-bmc says that n3 has no power"
+	// The lease is recognized by its wording, so take that from its source.
+	observer := lease.NewObserver(lease.DefaultParams(), "n1")
+	observer.Note("n3", model.Live{}, 1, 0)
+	byLease := observer.MayTake("n3", time.Minute).Reason
+	entry := func(second int64, node, reason string) string {
+		var b strings.Builder
+		r := slog.NewRecord(time.Unix(second, 0), slog.LevelWarn, "ha: "+ha.Cut{Node: node, Reason: reason}.Why(), 0)
+		r.Add("revision", 7)
+		if err := slog.NewTextHandler(&b, nil).Handle(t.Context(), r); err != nil {
+			t.Fatal(err)
+		}
+		return b.String()
+	}
+	for name, tt := range map[string]struct {
+		logs   []string
+		reason string
+		method report.FenceMethod
+	}{
+		"BMC":                {[]string{"", "noise\n" + entry(1, "n3", byBMC)}, byBMC, report.FencedByBMC},
+		"lease":              {[]string{entry(1, "n3", byLease)}, byLease, report.FencedByLease},
+		"a second manager":   {[]string{entry(9, "n3", byLease), entry(1, "n3", byBMC)}, byLease, report.FencedByLease},
+		"another node":       {[]string{entry(1, "n2", byLease)}, "", ""},
+		"an unknown reason":  {[]string{entry(1, "n3", `it said "bye"`)}, `it said "bye"`, ""},
+		"a truncated entry":  {[]string{entry(1, "n3", byBMC)[:70]}, "", ""},
+		"nothing in any log": {[]string{"", ""}, "", ""},
+	} {
+		reason := fenceReason("n3", tt.logs)
+		if method := fenceMethod(reason); reason != tt.reason || method != tt.method {
+			t.Errorf("%s: got %s (%q), want %s (%q)", name, method, reason, tt.method, tt.reason)
+		}
+	}
+}
