@@ -197,8 +197,8 @@ func TestTheTableShowsInformationAndThePartsOfEachRecovery(t *testing.T) {
 	printTable(&out, r)
 	got := strings.Join(strings.Fields(out.String()), " ")
 	for _, want := range []string{
-		"median gap of the 10 ms echo none 338 ms info ≤ 250 ms (above)",
-		"worker: power cut → guest answers < 120 s 25 s pass ≤ 20 s (above)",
+		"median gap of the 10 ms echo none 338 ms info ≤ 250 ms (exceeded)",
+		"worker: power cut → guest answers < 120 s 25 s pass ≤ 20 s (exceeded)",
 		"n3, worker BMC 5.0 s 20.0 s 25.0 s",
 		"n1, manager and leader lease 17.0 s 23.0 s 40.0 s",
 		"warning after 1s: comparison with bare QMP QEMU exited",

@@ -124,19 +124,19 @@ func failoverChart(fo Failover) template.HTML {
 	}
 	c := newCanvas(w, h, "Echo of "+fo.Guest+" around the power cut of "+fo.Node)
 	lo, hi := (fo.Echo[0].At - fo.Cut).Seconds(), (fo.Echo[len(fo.Echo)-1].At - fo.Cut).Seconds()
-	f := newFrame(c, w, h, margins{84, 16, 40, 48}, scale{lo: math.Floor(lo), hi: max(math.Ceil(hi), fo.AnswerLimit.Seconds()+3, 1)}, trips())
+	f := newFrame(c, w, h, margins{84, 16, 40, 48}, scale{lo: math.Floor(lo), hi: max(math.Ceil(hi), fo.AnswerLimit.Seconds()+4, 1)}, trips())
 	f.yAxis(4, "")
 	c.text("name s", 2, f.y.to-8, "round trip, ms")
 	stages(f, fo)
 	f.xAxis(14, "seconds since the power cut")
 	f.echoes(fo.Echo, fo.Cut, time.Second, "sauh", f.y.from-3)
-	for _, l := range []struct {
+	for i, l := range []struct {
 		at   time.Duration
 		text string
 	}{{fo.StartLimit, "start"}, {fo.AnswerLimit, "answer"}} {
 		if x := f.x.at(l.at.Seconds()); l.at > 0 && l.at.Seconds() < f.x.hi {
 			c.line("reference", x, f.y.to, x, f.y.from)
-			c.text("referencetext s", x+5, f.y.from-10, fmt.Sprintf("%s: reference %g s", l.text, l.at.Seconds()))
+			c.text("referencetext s", x+5, f.y.to+14*float64(i+1), fmt.Sprintf("%s: reference %g s", l.text, l.at.Seconds()))
 		}
 	}
 	return c.done()

@@ -104,7 +104,7 @@ type Check struct {
 // ReferenceText is the reference for display, marked if the measurement is above it.
 func (c Check) ReferenceText() string {
 	if c.WithinReference != nil && !*c.WithinReference {
-		return c.Reference + " (above)"
+		return c.Reference + " (exceeded)"
 	}
 	return c.Reference
 }
