@@ -304,6 +304,9 @@ func (d *demo) closeUp(f *report.Failover) {
 	if f.Answered == 0 {
 		to = f.Cut + f.AnswerLimit + 3*time.Second
 	}
+	if f.Member > 0 { // the next power cut may follow at once
+		to = min(to, f.Member)
+	}
 	f.Echo = d.echoes(d.failing, f.Cut-3*time.Second, to)
 	gaps := probe.Gaps(d.moving.echo.series(), d.clock.boot(f.Cut), d.clock.boot(max(f.Answered, f.Cut)))
 	f.Bystanders = []report.Bystander{{Guest: d.moving.name(), Gap: gaps.Longest}}
