@@ -17,8 +17,9 @@ func DemoCommand(version model.Version) *cobra.Command {
 		Use:   "demo",
 		Short: "Build a cluster of three nodes, move a guest, cut two nodes' power, and measure",
 		Long: "Build a machine room of three nodes, make a cluster of it, move a running guest back and forth, cut the power of\n" +
-			"two nodes, and write a report with what the probes measured. It takes about a minute and a half and needs root. The exit\n" +
-			"status is 1 if a target was missed.",
+			"two nodes, and write a report with what the probes measured. It takes a few minutes and needs root.\n\n" +
+			"The exit status is 0 if quorum was 100 %, every migration's downtime was under 1 s, both recoveries took under\n" +
+			"2 minutes, no acknowledged write was lost, no stream broke and every step completed. Otherwise it is 1.",
 		Example: "  sudo sauh lab demo\n  sudo sauh lab demo --keep --out /tmp/demo",
 		Args:    takes(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
