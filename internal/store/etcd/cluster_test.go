@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -14,9 +15,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/store"
 	"sauh.dev/sauh/internal/sys"
 )
+
+// hangTimeout ends a wait for something that never happens.
+const hangTimeout = time.Minute
 
 // testCluster is members on loopback addresses of their own, with mutual TLS.
 type testCluster struct {
@@ -64,7 +69,7 @@ func (c *testCluster) config(t *testing.T, i int) Config {
 	return cfg
 }
 
-func writeCerts(t *testing.T, ca certs.Pair, dir, name string, addresses []string) TLSFiles {
+func writeCerts(t testing.TB, ca certs.Pair, dir, name string, addresses []string) TLSFiles {
 	t.Helper()
 	pair, err := ca.Issue(name, addresses, time.Now())
 	if err != nil {
@@ -89,6 +94,7 @@ func (c *testCluster) start(t *testing.T, members ...int) {
 		if err != nil {
 			t.Fatalf("start %s: %v", c.configs[i].Name, err)
 		}
+		s.timeout = hangTimeout
 		c.servers[i] = s
 	}
 }
@@ -146,8 +152,10 @@ func (c *testCluster) Stores() []store.Store {
 func (c *testCluster) SetQuorum(t *testing.T, ok bool) {
 	if ok {
 		c.start(t, 1, 2)
+		c.servers[0].timeout = hangTimeout
 		return
 	}
+	c.servers[0].timeout = totalTimeout
 	c.stop(t, 1, 2)
 }
 
@@ -160,17 +168,32 @@ func (c *testCluster) Compact(t *testing.T, revision int64) {
 	}
 }
 
-// eventually polls until ok, which it must be within limit.
-func eventually(t *testing.T, what string, limit time.Duration, ok func() bool) {
+// eventually polls until ok.
+func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(limit)
+	deadline := time.Now().Add(hangTimeout)
 	for !ok() {
 		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", limit, what)
+			t.Fatalf("not within %v: %s", hangTimeout, what)
 		}
 		timer := time.NewTimer(5 * time.Millisecond)
 		<-timer.C
 	}
+}
+
+// changeMembers calls change until the cluster is in a state to accept it. On a busy machine the members may be in an
+// election, or may not have been connected for long enough when RemoveMember stops waiting.
+func changeMembers(t *testing.T, what string, change func() error) {
+	t.Helper()
+	eventually(t, what, func() bool {
+		start := time.Now()
+		err := change()
+		waited := errors.Is(err, model.ErrBusy) && time.Since(start) >= healthWait
+		if err != nil && !waited && !errors.Is(err, model.ErrNoQuorum) {
+			t.Fatalf("%s: %v", what, err)
+		}
+		return err == nil
+	})
 }
 
 // testWriter sends etcd's warnings to the test's log while the test runs.

@@ -118,6 +118,8 @@ type Server struct {
 	commit commitFunc // one attempt of a transaction; tests put faults in front of it
 	idBase string     // prefix of this process' transaction ids
 	slots  chan *slot
+	// timeout bounds a read or a transaction: totalTimeout, except in tests that must not depend on the machine's speed.
+	timeout time.Duration
 	// peerTLS is what this member shows to others and demands of them.
 	peerTLS transport.TLSInfo
 
@@ -164,14 +166,15 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 func newServer(name string, e *embed.Etcd) *Server {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{
-		name:   name,
-		etcd:   e,
-		client: v3client.New(e.Server),
-		idBase: newIDBase(),
-		slots:  newSlots(name),
-		done:   make(chan struct{}),
-		ctx:    ctx,
-		cancel: cancel,
+		name:    name,
+		etcd:    e,
+		client:  v3client.New(e.Server),
+		idBase:  newIDBase(),
+		slots:   newSlots(name),
+		timeout: totalTimeout,
+		done:    make(chan struct{}),
+		ctx:     ctx,
+		cancel:  cancel,
 	}
 	s.commit = s.commitOnce
 	return s

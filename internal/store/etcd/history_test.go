@@ -126,7 +126,7 @@ func (c cell) step(in asked, out answered) (bool, cell) {
 
 // check says whether the history is linearizable, key by key.
 func (h history) check() porcupine.CheckResult {
-	return porcupine.CheckOperationsTimeout(register(), h.settled(), time.Minute)
+	return porcupine.CheckOperationsTimeout(register(), h.settled(), 5*time.Minute)
 }
 
 // op is an operation of a history that a test tells.

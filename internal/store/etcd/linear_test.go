@@ -309,14 +309,14 @@ func TestTheStoresHistoryIsLinearizableWhileMembersAreKilledPausedAndCutOff(t *t
 	}
 	faults := map[string]int{}
 	// A slow machine gets through less in the same time, so it goes on for longer.
-	for since := time.Since(began); since < 9*time.Second || !sum.enough() && since < time.Minute; since = time.Since(began) {
+	for since := time.Since(began); since < 9*time.Second || !sum.enough() && since < 5*time.Minute; since = time.Since(began) {
 		wait(time.Duration(rng.IntN(300)) * time.Millisecond)
 		faults[r.strike(t, rng, dir)]++
 	}
 	cancel()
 	wg.Wait()
 	for _, key := range keys {
-		eventually(t, "a read of "+key, 10*time.Second, func() bool { return !clients[0].ask(asked{Key: key, Read: true}).Unknown })
+		eventually(t, "a read of "+key, func() bool { return !clients[0].ask(asked{Key: key, Read: true}).Unknown })
 	}
 	var h history
 	for _, c := range clients {

@@ -25,12 +25,13 @@ func (c *testCluster) join(t *testing.T) *Server {
 	cfg := c.config(t, len(c.configs))
 	urls := PeerURLs(cfg.Addresses, cfg.PeerPort)
 	first := c.servers[0]
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 	defer cancel()
-	id, err := first.AddLearner(ctx, cfg.Name, urls)
-	if err != nil {
-		t.Fatal(err)
-	}
+	var id string
+	changeMembers(t, "add a learner", func() (err error) {
+		id, err = first.AddLearner(ctx, cfg.Name, urls)
+		return err
+	})
 	again, err := first.AddLearner(ctx, cfg.Name, urls)
 	if err != nil || again != id {
 		t.Errorf("second AddLearner: %q, error %v; want %q", again, err, id)
@@ -44,15 +45,13 @@ func (c *testCluster) join(t *testing.T) *Server {
 	if err != nil {
 		t.Fatal(err)
 	}
+	s.timeout = hangTimeout
 	c.configs, c.servers = append(c.configs, cfg), append(c.servers, s)
 	if s.MemberID() != id {
 		t.Errorf("the new member has the id %s, want %s", s.MemberID(), id)
 	}
-	if err := first.Promote(ctx, id); err != nil {
-		t.Fatal(err)
-	}
-	if err := first.Promote(ctx, id); err != nil {
-		t.Errorf("second Promote: %v", err)
+	for range 2 { // it is idempotent
+		changeMembers(t, "promote the learner", func() error { return first.Promote(ctx, id) })
 	}
 	return s
 }
@@ -78,17 +77,17 @@ func TestAClusterGrowsFromOneToThreeAndAMemberCanBeTakenOut(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)
-	eventually(t, "a leader", 5*time.Second, c.servers[0].Quorate)
+	eventually(t, "a leader", c.servers[0].Quorate)
 	start := time.Now()
 	for range 2 {
 		s := c.join(t)
 		t.Logf("%s joined %v after the beginning", s.name, time.Since(start).Round(time.Millisecond))
-		eventually(t, "a write by the new member", 5*time.Second, func() bool {
+		eventually(t, "a write by the new member", func() bool {
 			_, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "by/" + s.name}}, Then: []store.Op{store.Put("by/"+s.name, nil)}})
 			return err == nil
 		})
 	}
-	eventually(t, "three voters", 5*time.Second, func() bool { return names(t, c.servers[2]) == "n1, n2, n3" })
+	eventually(t, "three voters", func() bool { return names(t, c.servers[2]) == "n1, n2, n3" })
 	if _, err := c.servers[0].AddLearner(t.Context(), "n2", []string{"https://127.0.0.9:2380"}); !errors.Is(err, model.ErrExists) {
 		t.Errorf("AddLearner of a name that is taken: error %v, want ErrExists", err)
 	}
@@ -99,13 +98,11 @@ func TestAClusterGrowsFromOneToThreeAndAMemberCanBeTakenOut(t *testing.T) {
 	watch := c.servers[2].Watch(t.Context(), "", 0)
 	id := c.servers[2].MemberID()
 	for range 2 { // twice is once
-		if err := c.servers[0].RemoveMember(t.Context(), id); err != nil {
-			t.Fatal(err)
-		}
+		changeMembers(t, "remove n3", func() error { return c.servers[0].RemoveMember(t.Context(), id) })
 	}
 	select {
 	case <-c.servers[2].Done():
-	case <-time.After(10 * time.Second):
+	case <-time.After(hangTimeout):
 		t.Fatal("the member that was removed does not stop")
 	}
 	if err := c.servers[2].Err(); !errors.Is(err, ErrRemoved) {
@@ -121,13 +118,14 @@ func TestAClusterGrowsFromOneToThreeAndAMemberCanBeTakenOut(t *testing.T) {
 	if _, err := c.servers[2].Get(t.Context(), "by/n2", store.Local); !errors.Is(err, store.ErrClosed) {
 		t.Errorf("Get on it: error %v, want ErrClosed", err)
 	}
-	eventually(t, "two voters", 5*time.Second, func() bool { return names(t, c.servers[0]) == "n1, n2" })
+	eventually(t, "two voters", func() bool { return names(t, c.servers[0]) == "n1, n2" })
 }
 
 func TestAMemberKeepsItsDataAndIdentityOverARestart(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)
-	eventually(t, "a write", 5*time.Second, func() bool {
+	eventually(t, "a write", func() bool {
 		_, err := c.servers[0].Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k"}}, Then: []store.Op{store.Put("k", []byte("v"))}})
 		return err == nil
 	})
@@ -140,7 +138,7 @@ func TestAMemberKeepsItsDataAndIdentityOverARestart(t *testing.T) {
 		t.Errorf("after the restart: value %q, error %v, member %s; want v and %s", kv.Value, err, c.servers[0].MemberID(), id)
 	}
 	// The slots that the earlier life wrote are in the way of no write.
-	eventually(t, "a write after the restart", 5*time.Second, func() bool {
+	eventually(t, "a write after the restart", func() bool {
 		_, err := c.servers[0].Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k2"}}, Then: []store.Op{store.Put("k2", nil)}})
 		return err == nil
 	})
@@ -158,6 +156,7 @@ func TestAMemberKeepsItsDataAndIdentityOverARestart(t *testing.T) {
 }
 
 func TestAMemberListensOnItsOwnAddressesOnlyAndWantsACertificateOfTheCA(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)
 	cfg := c.configs[0]
@@ -186,12 +185,9 @@ func TestAMemberListensOnItsOwnAddressesOnlyAndWantsACertificateOfTheCA(t *testi
 			}
 		}
 	}
-	conn, err := net.Dial("tcp", net.JoinHostPort("127.0.0.1", "2380"))
-	if err == nil && strings.HasPrefix(conn.RemoteAddr().String(), c.net) {
-		t.Error("the member listens on an address that it was not given")
-	}
-	if err == nil {
+	if conn, err := net.Dial("tcp", net.JoinHostPort(c.net+".9", "2380")); err == nil {
 		_ = conn.Close()
+		t.Error("the member listens on an address that it was not given")
 	}
 }
 
@@ -204,7 +200,7 @@ func talks(t *testing.T, address string, cfg *tls.Config) bool {
 		return false
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(5 * time.Second))
+	_ = conn.SetDeadline(time.Now().Add(hangTimeout))
 	if _, err := conn.Write([]byte("GET /version HTTP/1.0\r\n\r\n")); err != nil {
 		return false
 	}
@@ -243,10 +239,11 @@ func TestInitialMembersNamesThoseThatNeverStarted(t *testing.T) {
 }
 
 func TestALateDuplicateIsNotAppliedAgain(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)
 	s := c.servers[0]
-	eventually(t, "a leader", 5*time.Second, s.Quorate)
+	eventually(t, "a leader", s.Quorate)
 	// Every attempt is sent once more, later, as a network does that delivers late.
 	var sent []etcdTxn
 	plain := s.commit
@@ -275,10 +272,11 @@ func TestALateDuplicateIsNotAppliedAgain(t *testing.T) {
 }
 
 func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionOfItsSlot(t *testing.T) {
+	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)
 	s := c.servers[0]
-	eventually(t, "a leader", 5*time.Second, s.Quorate)
+	eventually(t, "a leader", s.Quorate)
 	s.slots = make(chan *slot, 1)
 	s.slots <- &slot{key: model.AppliedPrefix + "n1/0"}
 	put := func(key string) store.Txn {
@@ -291,10 +289,11 @@ func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionO
 		<-ctx.Done()
 		return nil, ctx.Err()
 	})
+	s.timeout = totalTimeout
 	if _, err := s.Txn(t.Context(), put("a")); !errors.Is(err, store.ErrNoQuorum) {
 		t.Fatalf("Txn: error %v, want ErrNoQuorum", err)
 	}
-	s.commit = plain
+	s.commit, s.timeout = plain, hangTimeout
 	if _, err := s.Txn(t.Context(), put("b")); err != nil {
 		t.Fatal(err)
 	}

@@ -236,7 +236,7 @@ type process struct {
 	exited sync.Once
 }
 
-func startProcess(t *testing.T, role, name string) *process {
+func startProcess(t testing.TB, role, name string) *process {
 	t.Helper()
 	self, err := os.Executable()
 	if err != nil {
@@ -292,7 +292,7 @@ func (p *process) do(cmd nodeCommand) (nodeAnswer, error) {
 	return answer, nil
 }
 
-func (p *process) must(t *testing.T, cmd nodeCommand) nodeAnswer {
+func (p *process) must(t testing.TB, cmd nodeCommand) nodeAnswer {
 	t.Helper()
 	answer, err := p.do(cmd)
 	if err != nil {

@@ -10,17 +10,15 @@ func TestAMemberThatWasRemovedWhileItWasOffLearnsItWhenItIsBack(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.start(t, 0, 1, 2)
-	eventually(t, "a leader", 10*time.Second, c.servers[0].Quorate)
+	eventually(t, "a leader", c.servers[0].Quorate)
 	id := c.servers[2].MemberID()
 	c.stop(t, 2)
-	eventually(t, "a leader among the others", 10*time.Second, c.servers[0].Quorate)
-	if err := c.servers[0].RemoveMember(t.Context(), id); err != nil {
-		t.Fatal(err)
-	}
+	eventually(t, "a leader among the others", c.servers[0].Quorate)
+	changeMembers(t, "remove n3", func() error { return c.servers[0].RemoveMember(t.Context(), id) })
 	c.start(t, 2)
 	select {
 	case <-c.servers[2].Done():
-	case <-time.After(10 * time.Second):
+	case <-time.After(hangTimeout):
 		t.Fatal("the member that was removed does not stop")
 	}
 	if err := c.servers[2].Err(); !errors.Is(err, ErrRemoved) {
@@ -33,7 +31,7 @@ func TestAMemberCanRemoveItself(t *testing.T) {
 	c := newCluster(t, 3)
 	c.start(t, 0, 1, 2)
 	for i := range 3 {
-		eventually(t, "a leader", 10*time.Second, c.servers[i].Quorate)
+		eventually(t, "a leader", c.servers[i].Quorate)
 	}
 	s := c.servers[2]
 	if s.Leader() == s.MemberID() {
@@ -41,8 +39,6 @@ func TestAMemberCanRemoveItself(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := s.RemoveMember(t.Context(), s.MemberID()); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "two voters", 5*time.Second, func() bool { return names(t, c.servers[0]) == "n1, n2" })
+	changeMembers(t, "remove n3", func() error { return s.RemoveMember(t.Context(), s.MemberID()) })
+	eventually(t, "two voters", func() bool { return names(t, c.servers[0]) == "n1, n2" })
 }

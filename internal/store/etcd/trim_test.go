@@ -29,7 +29,7 @@ func TestWhoChangesALargeValueAgainAndAgainDoesNotFillTheStore(t *testing.T) {
 	}
 	kept := s.trim(0, 1<<20)
 	for start := time.Now(); kept > before/2; kept = s.trim(kept, 1<<20) { // what a reader still has open is free a commit later
-		if time.Since(start) > 10*time.Second {
+		if time.Since(start) > hangTimeout {
 			t.Fatalf("of %d bytes %d are left", before, kept)
 		}
 		s.etcd.Server.Backend().ForceCommit()

@@ -84,7 +84,7 @@ func describe(t store.Txn) string {
 }
 
 func (s *Server) txn(ctx context.Context, t store.Txn) (int64, error) {
-	total, cancel := context.WithTimeout(ctx, totalTimeout)
+	total, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	var sl *slot
 	select {

@@ -28,12 +28,9 @@ type Cluster interface {
 	Compact(t *testing.T, revision int64)
 }
 
-// answerLimit is the contract's second, and slack for a machine that is busy with other tests.
-const (
-	answerLimit = time.Second
-	slack       = 300 * time.Millisecond
-	waitLimit   = 20 * time.Second // for things that only have to happen
-)
+// waitLimit ends a test that hangs. The contract's one-second limit is not checked here: each implementation tests it
+// in simulated time.
+const waitLimit = time.Minute
 
 // Run runs the suite on one cluster made by open.
 func Run(t *testing.T, open func(t *testing.T) Cluster) {
@@ -59,7 +56,7 @@ func Run(t *testing.T, open func(t *testing.T) Cluster) {
 		{"WatchFromACompactedRevisionSaysSo", watchCompacted},
 		{"AWriteWhoseAnswerWasLostHappensOnce", lostAnswerHappensOnce},
 		{"AnOperationEndsWithItsContext", operationEndsWithContext},
-		{"WithoutQuorumReadsAnswerAndWritesFailWithinASecond", withoutQuorum},
+		{"WithoutQuorumReadsAnswerAndWritesFail", withoutQuorum},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(t, c) })
 	}
@@ -121,15 +118,5 @@ func equal(t *testing.T, what string, got, want any) {
 	t.Helper()
 	if d := cmp.Diff(want, got); d != "" {
 		t.Errorf("%s (-want +got):\n%s", what, d)
-	}
-}
-
-// within fails the test if f takes longer than the contract allows.
-func within(t *testing.T, what string, f func()) {
-	t.Helper()
-	start := time.Now()
-	f()
-	if d := time.Since(start); d > answerLimit+slack {
-		t.Errorf("%s took %v, want at most %v", what, d, answerLimit)
 	}
 }

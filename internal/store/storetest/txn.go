@@ -7,7 +7,6 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/store"
@@ -190,8 +189,7 @@ func lostAnswerHappensOnce(t *testing.T, c Cluster) {
 		t.Fatal(err)
 	}
 	c.LoseNextAnswers(1)
-	var created int64
-	within(t, "a write whose answer was lost", func() { created = mustTxn(t, s, create("lost/a", "1")) })
+	created := mustTxn(t, s, create("lost/a", "1"))
 	equal(t, "revision", mustGet(t, s, "lost/a").ModRevision, created)
 
 	del := store.Txn{If: []store.Cond{{Key: "lost/a", Revision: created}}, Then: []store.Op{store.Delete("lost/a")}}
@@ -233,18 +231,14 @@ func withoutQuorum(t *testing.T, c Cluster) {
 	watch := s.Watch(t.Context(), "quorum/", listed+1)
 
 	c.SetQuorum(t, false)
-	within(t, "a local read", func() {
-		kv, err := s.Get(t.Context(), "quorum/a", store.Local)
-		if err != nil {
-			t.Errorf("Local Get: %v", err)
-		}
-		equal(t, "local copy", kv, store.KV{Key: "quorum/a", Value: []byte("1"), CreateRevision: rev, ModRevision: rev})
-	})
-	within(t, "a local list", func() {
-		if kvs, _, err := s.List(t.Context(), "quorum/", store.Local); err != nil || len(kvs) != 1 {
-			t.Errorf("Local List: %v, error %v; want one key", kvs, err)
-		}
-	})
+	kv, err := s.Get(t.Context(), "quorum/a", store.Local)
+	if err != nil {
+		t.Errorf("Local Get: %v", err)
+	}
+	equal(t, "local copy", kv, store.KV{Key: "quorum/a", Value: []byte("1"), CreateRevision: rev, ModRevision: rev})
+	if kvs, _, err := s.List(t.Context(), "quorum/", store.Local); err != nil || len(kvs) != 1 {
+		t.Errorf("Local List: %v, error %v; want one key", kvs, err)
+	}
 	refused := map[string]func() error{
 		"Get":  func() error { _, err := s.Get(t.Context(), "quorum/a", store.Linearizable); return err },
 		"List": func() error { _, _, err := s.List(t.Context(), "quorum/", store.Linearizable); return err },
@@ -255,17 +249,13 @@ func withoutQuorum(t *testing.T, c Cluster) {
 		},
 	}
 	for name, f := range refused {
-		within(t, name, func() {
-			if err := f(); !errors.Is(err, store.ErrNoQuorum) {
-				t.Errorf("%s: error %v, want ErrNoQuorum", name, err)
-			}
-		})
+		if err := f(); !errors.Is(err, store.ErrNoQuorum) {
+			t.Errorf("%s: error %v, want ErrNoQuorum", name, err)
+		}
 	}
 
-	back := time.Now()
 	c.SetQuorum(t, true)
 	waitWritable(t, s)
-	t.Logf("writable %v after the others began to come back", time.Since(back).Round(time.Millisecond))
 	end := mustTxn(t, s, create("quorum/end", "1"))
 	equal(t, "last change that the watch saw", last(collect(t, watch, end)).Key, "quorum/end")
 }

@@ -1,0 +1,157 @@
+package etcd
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+)
+
+// These benchmarks measure what faults cost the writers. Their limits follow from the store's timeouts and etcd's
+// election timeout. The slowest write without a fault, measured in the same run, is added to each.
+
+// puts writes on all the nodes given while fault happens a second after the beginning.
+func puts(t testing.TB, nodes []*roomNode, d time.Duration, fault func()) map[string][]put {
+	t.Helper()
+	var mu sync.Mutex
+	all := map[string][]put{}
+	var wg sync.WaitGroup
+	for _, n := range nodes {
+		wg.Go(func() {
+			answer, err := n.do(nodeCommand{Puts: d})
+			mu.Lock()
+			defer mu.Unlock()
+			if err == nil {
+				all[n.cfg.Name] = answer.Puts
+			}
+		})
+	}
+	wait(time.Second)
+	fault()
+	wg.Wait()
+	return all
+}
+
+// worst sums up what the writers saw.
+func worst(all map[string][]put) (longest time.Duration, failed, count int) {
+	for _, list := range all {
+		for _, p := range list {
+			longest, count = max(longest, p.Took), count+1
+			if p.Error != "" {
+				failed++
+			}
+		}
+	}
+	return longest, failed, count
+}
+
+// report logs what the writers saw of the writes that began at the times of part.
+func (r *room) report(t testing.TB, what string, all map[string][]put, part func(start time.Time) bool) {
+	t.Helper()
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		list := slices.DeleteFunc(slices.Clone(all[name]), func(p put) bool { return !part(time.Unix(0, p.Start)) })
+		longest, failed, count := worst(map[string][]put{name: list})
+		t.Logf("%s: %s wrote %d times, %d failed, longest %v", what, name, count, failed, longest.Round(time.Millisecond))
+	}
+}
+
+// baseline starts a cluster and returns its slowest write and its writes per second without a fault.
+func baseline(b *testing.B) (r *room, slowest time.Duration, rate float64) {
+	b.Helper()
+	r = makeRoom(b)
+	r.start(b)
+	const d = 2 * time.Second
+	slowest, _, count := worst(puts(b, r.nodes, d, func() {}))
+	return r, slowest, float64(count) / d.Seconds()
+}
+
+// reportStall replaces the time per iteration, which is mostly waiting, by the stall that the writers saw.
+func reportStall(b *testing.B, stall, baseline time.Duration) {
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(stall.Seconds()*1000, "stall-ms")
+	b.ReportMetric(baseline.Seconds()*1000, "baseline-ms")
+}
+
+// A broken switch stalls writes for at most a second and causes no election. If its links stay up, only timeouts reveal
+// the fault, and a few writes may fail.
+func BenchmarkSwitchFailure(b *testing.B) {
+	b.Run("links down", func(b *testing.B) { breakSwitches(b, (*room).cut, 0) })
+	b.Run("links up", func(b *testing.B) { breakSwitches(b, (*room).silence, 6) })
+}
+
+// breakSwitches breaks one switch after the other while all members write.
+func breakSwitches(b *testing.B, fault switchFault, mayFail int) {
+	r, base, rate := baseline(b)
+	const d = faultTime + 4*time.Second
+	var stall time.Duration
+	for b.Loop() {
+		for k := 1; k <= 2; k++ {
+			leader, term := r.quorate(b)
+			var back time.Time
+			all := puts(b, r.nodes, d, func() {
+				fault(r, b, k, true)
+				wait(faultTime)
+				back = time.Now()
+				fault(r, b, k, false)
+			})
+			r.report(b, fmt.Sprintf("switch %d broken", k), all, func(start time.Time) bool { return start.Before(back) })
+			r.report(b, fmt.Sprintf("switch %d back", k), all, back.Before)
+			longest, failed, count := worst(all)
+			stall = max(stall, longest)
+			if least := int(rate * d.Seconds() / 7); longest > time.Second+base || failed > mayFail || count < least {
+				b.Errorf("switch %d: longest put %v, %d of %d failed; want at most %v, and %d of at least %d",
+					k, longest, failed, count, time.Second+base, mayFail, least)
+			}
+			if now, termNow := r.quorate(b); now != leader || termNow != term {
+				b.Errorf("switch %d: leader %s of term %d became %s of term %d, want no election", k, leader, term, now, termNow)
+			}
+		}
+	}
+	reportStall(b, stall, base)
+}
+
+// Writes resume within 4 s of the leader's death: one election takes 1 to 2 s, and a split vote needs another.
+func BenchmarkLeaderFailure(b *testing.B) {
+	r, base, _ := baseline(b)
+	var stall time.Duration
+	for b.Loop() {
+		leader, followers := r.roles(b)
+		var killed time.Time
+		all := puts(b, followers, 5500*time.Millisecond, func() {
+			leader.kill()
+			killed = time.Now()
+		})
+		for name, list := range all {
+			i := slices.IndexFunc(list, func(p put) bool { return p.Error == "" && time.Unix(0, p.Start).After(killed) })
+			if i < 0 {
+				b.Fatalf("%s committed nothing after the leader died", name)
+			}
+			stall = max(stall, time.Unix(0, list[i].Start).Add(list[i].Took).Sub(killed))
+		}
+		if longest, _, _ := worst(all); stall > 4*time.Second+base || longest > time.Second+base {
+			b.Errorf("first write after %v, longest call %v; want at most %v and %v",
+				stall, longest, 4*time.Second+base, time.Second+base)
+		}
+		r.power(b, leader)
+		leader.must(b, nodeCommand{Start: &leader.cfg})
+		r.allWrite(b)
+	}
+	reportStall(b, stall, base)
+}
+
+// A transfer of the leadership fails no write.
+func BenchmarkLeadershipTransfer(b *testing.B) {
+	r, base, _ := baseline(b)
+	var stall time.Duration
+	for b.Loop() {
+		leader, followers := r.roles(b)
+		longest, failed, _ := worst(puts(b, followers, 3*time.Second, func() { leader.must(b, nodeCommand{Transfer: true}) }))
+		stall = max(stall, longest)
+		if longest > time.Second+base || failed > 0 {
+			b.Errorf("longest put %v, %d failed; want at most %v and none", longest, failed, time.Second+base)
+		}
+	}
+	reportStall(b, stall, base)
+}
