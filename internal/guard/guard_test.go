@@ -17,16 +17,13 @@ import (
 
 func TestGuestIsFrozenBeforeTheDeadlineAndThawedWhenTheSameEpochIsRenewed(t *testing.T) {
 	r := startRig(t)
-	deadline := r.renew(1)
+	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
 	file, _ := startGuest(t, r.root, "100")
+	r.clock.toFreeze(t)
 	eventually(t, "frozen", func() bool { return r.state("100") == lease.Frozen })
-	if now := sys.BootTime(); now >= deadline {
-		t.Errorf("confirmed %v after the deadline", now-deadline)
-	}
 	rests(t, file)
-	feeds := r.dog.count()
-	eventually(t, "the watchdog is fed while the guest is frozen", func() bool { return r.dog.count() > feeds+3 })
+	r.keepsFeeding()
 	rests(t, file)
 	r.renew(1)
 	grows(t, file)
@@ -45,7 +42,7 @@ func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
 	eventually(t, "the process is gone", func() bool { return cmd.Process.Signal(syscall.Signal(0)) != nil })
 	rests(t, file)
 	must(t, r.client.Fence(t.Context(), 2)) // twice is once
-	if err := r.client.Renew(t.Context(), 1, sys.BootTime()+time.Second); !errors.Is(err, model.ErrConflict) {
+	if err := r.client.Renew(t.Context(), 1, r.clock.now()+time.Second); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a renewal of the old epoch: %v", err)
 	}
 	if err := r.client.Protect(t.Context(), testGroup("100", 2)); !errors.Is(err, model.ErrUnavailable) {
@@ -63,6 +60,7 @@ func TestAFrozenGuestIsKilledByAPillOnItsStorage(t *testing.T) {
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1, pill, pill+".missing")))
 	startGuest(t, r.root, "100")
+	r.clock.toFreeze(t)
 	eventually(t, "frozen", func() bool { return r.state("100") == lease.Frozen })
 	must(t, os.WriteFile(pill, lease.FormatPill(2), 0o600))
 	eventually(t, "dead", func() bool { return r.state("100") == "" })
@@ -97,7 +95,7 @@ func TestGuardDoesNotStopWhileAGuestIsProtected(t *testing.T) {
 	case err := <-r.ended:
 		must(t, err)
 		r.ended <- nil // for the cleanup
-	case <-time.After(5 * time.Second):
+	case <-time.After(hangTimeout):
 		t.Fatal("it does not stop after the last guest is released")
 	}
 	if !r.dog.disarmed {
@@ -122,20 +120,18 @@ func TestAGuestOnAStorageWithLateWritesResetsTheMachine(t *testing.T) {
 	r := startRig(t)
 	g := testGroup("100", 1)
 	g.OnDeadline = lease.ResetMachine
-	deadline := r.renew(1)
+	r.renew(1)
 	must(t, r.client.Protect(t.Context(), g))
 	startGuest(t, r.root, "100")
+	r.clock.toFreeze(t)
 	select {
 	case <-r.resets:
-	case <-time.After(10 * time.Second):
+	case <-time.After(hangTimeout):
 		t.Fatal("no reset")
 	}
-	if now := sys.BootTime(); now >= deadline {
-		t.Errorf("reset %v after the deadline", now-deadline)
-	}
 	feeds := r.dog.count()
-	_ = r.client.Renew(t.Context(), 1, sys.BootTime()+shortParams().Lease)
-	<-time.After(300 * time.Millisecond)
+	r.clock.set(t, r.clock.now()+shortParams().Watchdog)
+	r.renew(1) // the guard does everything that is due before it answers
 	if r.dog.count() != feeds {
 		t.Error("the watchdog is fed after the reset was ordered")
 	}
@@ -159,7 +155,7 @@ func TestProtectRefusesWhatItCannotGuard(t *testing.T) {
 	g := testGroup("100", 1)
 	g.Cgroup = "/sys/fs/cgroup/system.slice"
 	refuse(g, model.ErrInvalid, "must be in")
-	if err := r.client.Renew(t.Context(), 1, sys.BootTime()+time.Hour); !errors.Is(err, model.ErrInvalid) {
+	if err := r.client.Renew(t.Context(), 1, r.clock.now()+time.Hour); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a lease of an hour: %v", err)
 	}
 	entries, err := os.ReadDir(GuestsDir(r.root))
@@ -200,7 +196,7 @@ func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			tt.cfg.Socket = filepath.Join(t.TempDir(), "g.sock")
-			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+			ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 			defer cancel()
 			if err := Run(ctx, tt.cfg); err == nil || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("Run() = %v, want %q", err, tt.want)

@@ -29,6 +29,7 @@ type roleConfig struct {
 	Socket, CgroupRoot string
 	Feeds              string // the file that a guard's simulated watchdog writes the times of feedings to
 	Epoch              uint64
+	Clock              clock
 }
 
 const roleConfigEnv = "SAUH_GUARD_TEST_CONFIG"
@@ -57,18 +58,21 @@ func play(role string, rc roleConfig) error {
 	case "agent":
 		c, err := Dial(ctx, rc.Socket)
 		for err == nil {
-			err = c.Renew(ctx, rc.Epoch, sys.BootTime()+shortParams().Lease)
+			err = c.Renew(ctx, rc.Epoch, rc.Clock.now()+shortParams().Lease)
 			<-time.After(shortParams().Renew)
 		}
 		return err
 	}
 	_ = os.Setenv(roleEnv, "hold") // for the process that the guard starts
-	cfg := Config{Socket: rc.Socket, CgroupRoot: rc.CgroupRoot, Params: shortParams(), Watchdog: NoWatchdog, Reset: func() error { os.Exit(42); return nil }}
+	cfg := Config{
+		Socket: rc.Socket, CgroupRoot: rc.CgroupRoot, Params: shortParams(), Watchdog: NoWatchdog, now: rc.Clock.now,
+		Reset: func() error { os.Exit(42); return nil },
+	}
 	if rc.Feeds != "" {
 		cfg.Watchdog, cfg.Holder = "simulated", []string{"/proc/self/exe"}
 		cfg.open = func(_ string, timeout time.Duration) (watchdog, error) {
 			log, err := os.OpenFile(rc.Feeds, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-			w := &feedLog{log: log, file: os.NewFile(3, "pipe"), timeout: timeout}
+			w := &feedLog{log: log, file: os.NewFile(3, "pipe"), timeout: timeout, clock: rc.Clock}
 			return w, errors.Join(err, w.Feed())
 		}
 	}
@@ -79,10 +83,11 @@ func play(role string, rc roleConfig) error {
 type feedLog struct {
 	log, file *os.File
 	timeout   time.Duration
+	clock     clock
 }
 
 func (w *feedLog) Feed() error {
-	return binary.Write(w.log, binary.LittleEndian, int64(sys.BootTime()))
+	return binary.Write(w.log, binary.LittleEndian, int64(w.clock.now()))
 }
 func (w *feedLog) Timeout() time.Duration { return w.timeout }
 func (w *feedLog) Identity() string       { return "a simulated one" }
@@ -101,10 +106,48 @@ func lastFeed(t *testing.T, path string) time.Duration {
 	return time.Duration(binary.LittleEndian.Uint64(b[len(b)/8*8-8:]))
 }
 
-// shortParams make a lease of three seconds, long enough for a busy machine.
+// hangTimeout ends a wait for something that never happens.
+const hangTimeout = time.Minute
+
+// clock is simulated time that only the test advances, so that no lease expires because the machine is slow. It is a
+// file, which the test shares with the processes that it starts.
+type clock string
+
+func newClock(t *testing.T) clock {
+	t.Helper()
+	c := clock(filepath.Join(t.TempDir(), "clock"))
+	c.set(t, time.Second)
+	return c
+}
+
+func (c clock) now() time.Duration {
+	text, err := os.ReadFile(string(c))
+	if err != nil {
+		panic(err)
+	}
+	now, err := time.ParseDuration(string(text))
+	if err != nil {
+		panic(err)
+	}
+	return now
+}
+
+func (c clock) set(t *testing.T, now time.Duration) {
+	t.Helper()
+	must(t, os.WriteFile(string(c)+".new", []byte(now.String()), 0o600))
+	must(t, os.Rename(string(c)+".new", string(c)))
+}
+
+// toFreeze advances the clock to the moment at which the guard must freeze the guests of a lease that was just renewed.
+func (c clock) toFreeze(t *testing.T) {
+	t.Helper()
+	c.set(t, c.now()+shortParams().Lease-shortParams().FreezeMargin)
+}
+
+// shortParams have a watchdog timeout above the freeze margin, as in production: feeding must stop before the freeze.
 func shortParams() lease.Params {
 	return lease.Params{
-		Lease: 3 * time.Second, Renew: 200 * time.Millisecond, Watchdog: time.Second,
+		Lease: 3 * time.Second, Renew: 200 * time.Millisecond, Watchdog: 1500 * time.Millisecond,
 		FreezeMargin: time.Second, InFlight: 50 * time.Millisecond, ClockErrorPPM: 1000,
 	}
 }
@@ -112,7 +155,6 @@ func shortParams() lease.Params {
 // fakeDog is a watchdog in memory.
 type fakeDog struct {
 	mu       sync.Mutex
-	fed      time.Duration
 	feeds    int
 	disarmed bool
 	closed   bool
@@ -122,7 +164,7 @@ type fakeDog struct {
 func (w *fakeDog) Feed() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.fed, w.feeds = sys.BootTime(), w.feeds+1
+	w.feeds++
 	return nil
 }
 func (w *fakeDog) Timeout() time.Duration { return w.timeout }
@@ -149,7 +191,7 @@ func testRoot(t *testing.T) string {
 		t.Skip("needs a writable cgroup v2:", err)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), hangTimeout)
 		defer cancel()
 		c := sys.Cgroup(dir)
 		if err := errors.Join(c.Kill(), c.WaitEmpty(ctx), c.Remove()); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -165,6 +207,7 @@ type rig struct {
 	root   string
 	client *Client
 	dog    *fakeDog
+	clock  clock
 	stop   context.CancelFunc
 	ended  chan error
 	resets chan struct{}
@@ -173,11 +216,12 @@ type rig struct {
 func startRig(t *testing.T) *rig {
 	t.Helper()
 	r := &rig{t: t, root: testRoot(t), dog: &fakeDog{}, ended: make(chan error, 1), resets: make(chan struct{}, 100)}
+	r.clock = newClock(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stop = cancel
 	socket := filepath.Join(t.TempDir(), "g.sock")
 	cfg := Config{
-		Socket: socket, CgroupRoot: r.root, Params: shortParams(), Watchdog: "simulated",
+		Socket: socket, CgroupRoot: r.root, Params: shortParams(), Watchdog: "simulated", now: r.clock.now,
 		Reset: func() error { r.resets <- struct{}{}; return nil },
 		Log:   slog.New(slog.NewTextHandler(t.Output(), nil)),
 		open: func(_ string, timeout time.Duration) (watchdog, error) {
@@ -189,10 +233,10 @@ func startRig(t *testing.T) *rig {
 	r.client = &Client{socket: socket}
 	t.Cleanup(func() {
 		cancel()
-		_ = r.client.Fence(within(t, 10*time.Second), math.MaxUint64)
+		_ = r.client.Fence(within(t, hangTimeout), math.MaxUint64)
 		select {
 		case <-r.ended:
-		case <-time.After(10 * time.Second):
+		case <-time.After(hangTimeout):
 			t.Error("the guard does not end")
 		}
 	})
@@ -203,12 +247,20 @@ func startRig(t *testing.T) *rig {
 	return r
 }
 
-// renew extends the lease by a whole lease from now and returns the deadline.
-func (r *rig) renew(epoch uint64) time.Duration {
+// renew extends the lease by a whole lease from now.
+func (r *rig) renew(epoch uint64) {
 	r.t.Helper()
-	deadline := sys.BootTime() + shortParams().Lease
-	must(r.t, r.client.Renew(r.t.Context(), epoch, deadline))
-	return deadline
+	must(r.t, r.client.Renew(r.t.Context(), epoch, r.clock.now()+shortParams().Lease))
+}
+
+// keepsFeeding advances the clock by three feeding intervals and waits for a feeding in each.
+func (r *rig) keepsFeeding() {
+	r.t.Helper()
+	for range 3 {
+		feeds := r.dog.count()
+		r.clock.set(r.t, r.clock.now()+shortParams().Watchdog/10)
+		eventually(r.t, "the watchdog is fed", func() bool { return r.dog.count() > feeds })
+	}
 }
 
 func (r *rig) state(name string) lease.GroupState {
@@ -272,9 +324,11 @@ func rests(t *testing.T, file string) {
 	}
 }
 
+// eventually polls less often than the guard checks on a freeze or kill (10 ms): while the clock is stopped, each
+// request restarts the guard's timer.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); !ok(); <-time.After(5 * time.Millisecond) {
+	for end := time.Now().Add(hangTimeout); !ok(); <-time.After(20 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("still not: %s", what)
 		}

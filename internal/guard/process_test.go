@@ -8,9 +8,22 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sauh.dev/sauh/internal/core/lease"
-	"sauh.dev/sauh/internal/sys"
 )
+
+func newRoleConfig(t *testing.T) roleConfig {
+	t.Helper()
+	return roleConfig{Socket: filepath.Join(t.TempDir(), "g.sock"), CgroupRoot: testRoot(t), Epoch: 7, Clock: newClock(t)}
+}
+
+// suspend sends SIGSTOP to a child and waits until it has stopped.
+func suspend(t *testing.T, p *os.Process) {
+	t.Helper()
+	must(t, p.Signal(syscall.SIGSTOP))
+	must(t, unix.Waitid(unix.P_PID, p.Pid, new(unix.Siginfo), unix.WSTOPPED, nil))
+}
 
 // startProcess starts the guard as a process of its own and waits until it answers.
 func startProcess(t *testing.T, rc roleConfig, files ...*os.File) (*Client, *os.Process) {
@@ -30,13 +43,14 @@ func startProcess(t *testing.T, rc roleConfig, files ...*os.File) (*Client, *os.
 }
 
 func TestAnAgentThatStandsStillHasItsGuestsFrozenAndThawedWhenItGoesOn(t *testing.T) {
-	rc := roleConfig{Socket: filepath.Join(t.TempDir(), "g.sock"), CgroupRoot: testRoot(t), Epoch: 7}
+	rc := newRoleConfig(t)
 	c, _ := startProcess(t, rc)
 	agent := spawn(t, "agent", rc)
 	eventually(t, "protected", func() bool { return c.Protect(t.Context(), testGroup("100", 7)) == nil })
 	file, _ := startGuest(t, rc.CgroupRoot, "100")
 
-	must(t, agent.Process.Signal(syscall.SIGSTOP))
+	suspend(t, agent.Process)
+	rc.Clock.toFreeze(t)
 	eventually(t, "frozen", func() bool { return stateOf(t, c, "100") == lease.Frozen })
 	rests(t, file)
 	must(t, agent.Process.Signal(syscall.SIGCONT))
@@ -45,6 +59,8 @@ func TestAnAgentThatStandsStillHasItsGuestsFrozenAndThawedWhenItGoesOn(t *testin
 
 	// The guard outlives its agent and takes the next one.
 	must(t, agent.Process.Kill())
+	_ = agent.Wait()
+	rc.Clock.toFreeze(t)
 	eventually(t, "frozen again", func() bool { return stateOf(t, c, "100") == lease.Frozen })
 	spawn(t, "agent", rc)
 	grows(t, file)
@@ -59,40 +75,40 @@ func pipeHeld(t *testing.T, r *os.File) bool {
 }
 
 func TestAGuardThatStandsStillHasFedNothingPastTheDeadline(t *testing.T) {
-	rc := roleConfig{Socket: filepath.Join(t.TempDir(), "g.sock"), CgroupRoot: testRoot(t), Epoch: 7, Feeds: filepath.Join(t.TempDir(), "feeds")}
+	rc := newRoleConfig(t)
+	rc.Feeds = filepath.Join(t.TempDir(), "feeds")
 	reader, writer, err := os.Pipe()
 	must(t, err)
 	defer reader.Close()
 	c, process := startProcess(t, rc, writer)
 	writer.Close()
 	eventually(t, "fed", func() bool { return lastFeed(t, rc.Feeds) > 0 })
-	deadline := sys.BootTime() + shortParams().Lease
+	deadline := rc.Clock.now() + shortParams().Lease
 	must(t, c.Renew(t.Context(), 7, deadline))
 	must(t, c.Protect(t.Context(), testGroup("100", 7)))
 	startGuest(t, rc.CgroupRoot, "100")
 	eventually(t, "the holder listens", func() bool { _, err := os.Stat(holderSocket(rc.Socket)); return err == nil })
-	for sys.BootTime() < deadline-shortParams().FreezeMargin-50*time.Millisecond {
-		<-time.After(10 * time.Millisecond)
+	for now := rc.Clock.now(); now < deadline-shortParams().FreezeMargin; now += 50 * time.Millisecond {
+		rc.Clock.set(t, now)
+		must(t, c.Renew(t.Context(), 7, deadline)) // extends nothing; the guard does what is due before it answers
 	}
-	must(t, process.Signal(syscall.SIGSTOP))
-	frozen, err := sys.Cgroup(filepath.Join(GuestsDir(rc.CgroupRoot), "100")).Frozen()
-	must(t, err)
-	// On a busy machine the signal may come after the guard has frozen the guest: then it may feed on.
-	if expires := lastFeed(t, rc.Feeds) + shortParams().Watchdog; expires > deadline && !frozen {
+	suspend(t, process)
+	if expires := lastFeed(t, rc.Feeds) + shortParams().Watchdog; expires > deadline {
 		t.Errorf("the watchdog expires %v after the deadline", expires-deadline)
 	}
 }
 
 func TestAKilledGuardDoesNotCloseTheWatchdogAndTheNextOneFreezesWhatItFinds(t *testing.T) {
 	dir := t.TempDir()
-	rc := roleConfig{Socket: filepath.Join(dir, "g.sock"), CgroupRoot: testRoot(t), Epoch: 7, Feeds: filepath.Join(dir, "feeds")}
+	rc := newRoleConfig(t)
+	rc.Feeds = filepath.Join(dir, "feeds")
 	reader, writer, err := os.Pipe()
 	must(t, err)
 	defer reader.Close()
 	c, process := startProcess(t, rc, writer)
 	writer.Close()
 	eventually(t, "fed", func() bool { return lastFeed(t, rc.Feeds) > 0 })
-	must(t, c.Renew(t.Context(), 7, sys.BootTime()+shortParams().Lease))
+	must(t, c.Renew(t.Context(), 7, rc.Clock.now()+shortParams().Lease))
 	must(t, c.Protect(t.Context(), testGroup("100", 7)))
 	file, _ := startGuest(t, rc.CgroupRoot, "100")
 	must(t, os.MkdirAll(filepath.Join(GuestsDir(rc.CgroupRoot), "200"), 0o755))
@@ -112,7 +128,7 @@ func TestAKilledGuardDoesNotCloseTheWatchdogAndTheNextOneFreezesWhatItFinds(t *t
 	rests(t, file)
 	grows(t, free)
 	eventually(t, "the first holder is gone", func() bool { return !pipeHeld(t, reader) })
-	must(t, c.Renew(t.Context(), 7, sys.BootTime()+shortParams().Lease))
+	must(t, c.Renew(t.Context(), 7, rc.Clock.now()+shortParams().Lease))
 	grows(t, file)
 
 	// The guard is told to stop, twice: it refuses, and obeys when the guest is dead.
@@ -130,7 +146,7 @@ func TestAKilledGuardDoesNotCloseTheWatchdogAndTheNextOneFreezesWhatItFinds(t *t
 }
 
 func TestTheGuardProcessIsHardenedOrSaysThatItIsNot(t *testing.T) {
-	rc := roleConfig{Socket: filepath.Join(t.TempDir(), "g.sock"), CgroupRoot: testRoot(t)}
+	rc := newRoleConfig(t)
 	c, process := startProcess(t, rc)
 	s, err := c.Status(t.Context())
 	must(t, err)

@@ -12,8 +12,8 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -95,8 +95,7 @@ func TestAClientThatNeverReadsOrNeverWritesHoldsNobodyUp(t *testing.T) {
 		defer conn.Close()
 		_, _ = io.WriteString(conn, strings.Repeat(`{"op":"status"}`+"\n", 20))
 	}
-	feeds := r.dog.count()
-	eventually(t, "fed all the same", func() bool { return r.dog.count() > feeds+3 })
+	r.keepsFeeding()
 }
 
 func TestAClientThatAsksWithoutEndKeepsTheGuardFromNothing(t *testing.T) {
@@ -104,18 +103,18 @@ func TestAClientThatAsksWithoutEndKeepsTheGuardFromNothing(t *testing.T) {
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
 	startGuest(t, r.root, "100")
-	ctx, cancel := context.WithTimeout(t.Context(), shortParams().Lease-500*time.Millisecond)
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	defer cancel()
-	feeds := r.dog.count()
-	for ctx.Err() == nil {
-		_, _ = r.client.Status(ctx)
-	}
-	if got := r.state("100"); got != lease.Frozen {
-		t.Errorf("just before the deadline the guest is %s", got)
-	}
-	if r.dog.count() < feeds+3 {
-		t.Errorf("fed %d times meanwhile", r.dog.count()-feeds)
-	}
+	wg.Go(func() {
+		for ctx.Err() == nil {
+			_, _ = r.client.Status(ctx)
+		}
+	})
+	r.keepsFeeding()
+	r.clock.toFreeze(t)
+	eventually(t, "the guard freezes the guest", func() bool { return r.state("100") != lease.Running })
 }
 
 func TestOnlyRootMayTalkToTheGuard(t *testing.T) {
