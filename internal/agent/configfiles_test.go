@@ -100,10 +100,21 @@ func TestAFileTiesNoHAResourceToItsNodeAndHasALimit(t *testing.T) {
 	if err := n.write(conf100, text+"virtio1: "+n.allocate("own", 100)+"\n"); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "no other node could start it") {
 		t.Error(err)
 	}
-	snapshots := "\n[before]\n" + strings.Repeat("#x\n", mostOfGuest/3)
+	snapshots := "\n[before]\n" + strings.Repeat("#"+strings.Repeat("x", 1022)+"\n", mostOfGuest>>10)
 	n.put(model.GuestConfigKey("n1", 100), text+snapshots)
 	if err := n.write(conf100, text+"cores: 2\n"+snapshots); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "128 is the limit") {
 		t.Error(err)
+	}
+}
+
+func TestAWriteThatTimesOutIsNotReportedAsAConflict(t *testing.T) {
+	n := newNode(t)
+	n.put(model.GuestConfigKey("n1", 100), "memory: 64\n")
+	ctx, cancel := context.WithDeadline(t.Context(), time.Unix(1, 0))
+	defer cancel()
+	_, err := n.m.files.Put(ctx, conf100, []byte("memory: 128\n"), configfs.Any)
+	if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, model.ErrConflict) {
+		t.Errorf("got %v, want the timeout", err)
 	}
 }
 

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -119,7 +120,7 @@ func (w *writtenGuests) delete(ctx context.Context, id model.VMID, over int64) e
 	if over > 0 {
 		old, err := read(ctx, w.edits.st, model.GuestConfigKey(w.edits.node, id))
 		if err != nil || old.ModRevision != over {
-			return writeError("delete the file of guest "+id.String(), errors.Join(err, store.ErrConflict))
+			return writeError("delete the file of guest "+id.String(), cmp.Or(err, store.ErrConflict))
 		}
 	}
 	_, err = w.edits.creation.forget(ctx, id)
@@ -146,7 +147,7 @@ func (w *writtenGuests) write(ctx context.Context, r guestFileChange) (int64, er
 	}
 	old, err := read(ctx, x.st, model.GuestConfigKey(x.node, id))
 	if err != nil || old.ModRevision == 0 || r.Over != configfs.Any && r.Over != old.ModRevision {
-		return 0, writeError(what, errors.Join(err, store.ErrConflict))
+		return 0, writeError(what, cmp.Or(err, store.ErrConflict))
 	}
 	j, err := w.judge(ctx, id, old.Value, r.Data)
 	if err != nil {
