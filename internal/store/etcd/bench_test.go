@@ -105,7 +105,8 @@ func breakSwitches(b *testing.B, fault switchFault, mayFail int) {
 					k, longest, failed, count, time.Second+base, mayFail, least)
 			}
 			if now, termNow := r.quorate(b); now != leader || termNow != term {
-				b.Errorf("switch %d: leader %s of term %d became %s of term %d, want no election", k, leader, term, now, termNow)
+				b.Errorf("switch %d: leader %s of term %d became %s of term %d, want no election",
+					k, leader, term, now, termNow)
 			}
 		}
 	}
@@ -147,7 +148,8 @@ func BenchmarkLeadershipTransfer(b *testing.B) {
 	var stall time.Duration
 	for b.Loop() {
 		leader, followers := r.roles(b)
-		longest, failed, _ := worst(puts(b, followers, 3*time.Second, func() { leader.must(b, nodeCommand{Transfer: true}) }))
+		all := puts(b, followers, 3*time.Second, func() { leader.must(b, nodeCommand{Transfer: true}) })
+		longest, failed, _ := worst(all)
 		stall = max(stall, longest)
 		if longest > time.Second+base || failed > 0 {
 			b.Errorf("longest put %v, %d failed; want at most %v and none", longest, failed, time.Second+base)

@@ -115,6 +115,9 @@ func (s *Store) Txn(ctx context.Context, t store.Txn) (int64, error) {
 	if err := t.Validate(); err != nil {
 		return 0, err
 	}
+	if err := ctx.Err(); err != nil {
+		return 0, wrap("txn", describe(t), err)
+	}
 	c := s.cluster
 	c.mu.Lock()
 	c.nextID++
@@ -178,8 +181,8 @@ func (s *Store) reach(ctx context.Context) error {
 		c.mu.Lock()
 		quorum, changed := s.quorum, c.changed
 		c.mu.Unlock()
-		if quorum {
-			return ctx.Err()
+		if quorum { // even if ctx has expired: only a simulated fault times out, never a slow machine
+			return nil
 		}
 		select {
 		case <-changed:
