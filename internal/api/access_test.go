@@ -39,7 +39,8 @@ func office(t *testing.T, lines string) (*httptest.Server, *apitest.Fake, *strin
 			f.Book.Secrets[id+"!"+name] = access.HashToken(tokenSecret)
 		}
 	}
-	srv := httptest.NewTLSServer(api.NewServer(f.Backend(), api.Options{Logger: slog.New(slog.NewTextHandler(log, nil))}))
+	opts := api.StopLoginClock(api.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
+	srv := httptest.NewTLSServer(api.NewServer(f.Backend(), opts))
 	t.Cleanup(srv.Close)
 	return srv, f, log
 }
@@ -287,7 +288,7 @@ func TestWhoGivesUpWaitingForHisTurnHasNotGuessed(t *testing.T) {
 	b := f.Backend()
 	host := slowHost{b.Access, make(chan struct{}), make(chan struct{})}
 	b.Access = host
-	srv := api.NewServer(b, api.Options{})
+	srv := api.NewServer(b, api.StopLoginClock(api.Options{}))
 	logIn := func(ctx context.Context, user, password string) int {
 		form := url.Values{"username": {user}, "password": {password}}.Encode()
 		w := httptest.NewRecorder()

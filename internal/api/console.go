@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -62,7 +63,8 @@ func (s *server) console(w http.ResponseWriter, r *http.Request, c *call, open f
 	}
 	s.note(c, r, nil)
 	var input io.Reader
-	err = within(s.patience(), func() { client.end(errors.New("you did not log in in time")) }, func() (err error) {
+	timeout := cmp.Or(s.opts.consoleLoginTimeout, s.patience())
+	err = within(timeout, func() { client.end(errors.New("you did not log in in time")) }, func() (err error) {
 		input, err = begin(client)
 		return err
 	})
@@ -84,7 +86,7 @@ func (s *server) console(w http.ResponseWriter, r *http.Request, c *call, open f
 
 // watch ends a console whose client does not answer, or whose user has lost the right to it.
 func (s *server) watch(client *socket, c *call, done <-chan struct{}) {
-	tick := time.NewTicker(s.patience())
+	tick := time.NewTicker(cmp.Or(s.opts.consoleCheckInterval, s.patience()))
 	defer tick.Stop()
 	for {
 		select {

@@ -5,10 +5,24 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/schema"
 )
+
+// ConsoleLoginTimeout returns options that shorten only the time a console's client has to log in.
+func ConsoleLoginTimeout(d time.Duration) Options { return Options{consoleLoginTimeout: d} }
+
+// ConsoleCheckInterval returns options that shorten only the interval between permission checks of an open console.
+func ConsoleCheckInterval(d time.Duration) Options { return Options{consoleCheckInterval: d} }
+
+// StopLoginClock makes the delay after failed logins last for the whole test, however slow the machine is.
+func StopLoginClock(o Options) Options {
+	now := time.Now()
+	o.loginClock = func() time.Time { return now }
+	return o
+}
 
 func allRoutes() []route { return (&server{schema: schema.Load()}).table() }
 

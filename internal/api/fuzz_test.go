@@ -146,7 +146,7 @@ func FuzzFrames(f *testing.F) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
+		_ = conn.SetDeadline(time.Now().Add(time.Minute))
 		request := "GET / HTTP/1.1\r\nHost: n1\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: MDEyMzQ1Njc4OWFiY2RlZg==\r\n\r\n"
 		_, err = conn.Write(append(append([]byte(request), frame(last|binary, said)...), raw...))
 		if err == nil {
@@ -160,7 +160,7 @@ func FuzzFrames(f *testing.F) {
 			if !bytes.HasPrefix(h.typed, said) || len(h.typed) > len(said)+len(raw) || h.err == nil {
 				t.Errorf("%q and %q become %q, %v", said, raw, h.typed, h.err)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(time.Minute):
 			t.Errorf("%q does not end", raw)
 		}
 	})

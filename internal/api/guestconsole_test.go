@@ -44,14 +44,15 @@ func (l lines) Write(p []byte) (int, error) {
 const mayLook = joe + "user:eve@pve:1:\ntoken:eve@pve!all:0:0:\nacl:1:/vms/102:eve@pve:PVEVMUser:\nuser:max@pve:1:\ntoken:max@pve!all:0:0:\nacl:1:/vms/102:max@pve:PVEAuditor:\n" +
 	"user:sam@pve:1:\ntoken:sam@pve!all:0:0:\nacl:1:/nodes/n2:sam@pve:PVESysAdmin:\n"
 
-func openConsoles(t *testing.T, patience time.Duration) *consoles {
+func openConsoles(t *testing.T, opts api.Options) *consoles {
 	t.Helper()
 	front, n1, _ := office(t, mayLook)
 	c := &consoles{t: t, front: front, n2: apitest.New(), log: make(lines, 100)}
 	c.n2.Cluster.Local, c.n2.Info.Node, c.n2.Book = "n2", "n2", n1.Book
 	ours, pool := newCA(t), x509.NewCertPool()
 	pool.AddCert(ours.cert)
-	back := httptest.NewUnstartedServer(api.NewServer(c.n2.Backend(), api.Options{ConsolePatience: patience, Logger: slog.New(slog.NewTextHandler(c.log, nil))}))
+	opts.Logger = slog.New(slog.NewTextHandler(c.log, nil))
+	back := httptest.NewUnstartedServer(api.NewServer(c.n2.Backend(), opts))
 	back.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: pool, Certificates: []tls.Certificate{ours.issue(t, "n2")}}
 	back.StartTLS()
 	t.Cleanup(back.Close)
@@ -130,7 +131,7 @@ func logIn(t *testing.T, conn io.ReadWriter, password string) {
 }
 
 func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
-	c := openConsoles(t, 0)
+	c := openConsoles(t, api.Options{})
 	c.n2.Display = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
 		_, _ = io.WriteString(port, "a picture after "+line)
@@ -168,7 +169,7 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 }
 
 func TestAWrongPasswordShowsNoDisplay(t *testing.T) {
-	c := openConsoles(t, 0)
+	c := openConsoles(t, api.Options{})
 	ws, status := c.dial(address("102", c.proxy("vncproxy", as("joe"))), as("joe"))
 	if ws == nil {
 		t.Fatal(status)
@@ -183,7 +184,7 @@ func TestAWrongPasswordShowsNoDisplay(t *testing.T) {
 }
 
 func TestATerminalTalksToTheSerialPort(t *testing.T) {
-	c := openConsoles(t, 0)
+	c := openConsoles(t, api.Options{})
 	c.n2.Console = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
 		_, _ = io.WriteString(port, "you typed "+line)
@@ -215,7 +216,7 @@ func TestATerminalTalksToTheSerialPort(t *testing.T) {
 }
 
 func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
-	c := openConsoles(t, 0)
+	c := openConsoles(t, api.Options{})
 	data := c.proxy("termproxy", as("joe"))
 	ws, status := c.dial(address("102", data), as("joe"))
 	if ws == nil {
@@ -229,7 +230,7 @@ func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
 }
 
 func TestAConsoleThatIsNotThereIsRefusedBeforeItsWebSocket(t *testing.T) {
-	c := openConsoles(t, 0)
+	c := openConsoles(t, api.Options{})
 	for line, want := range map[string]string{
 		"999/vncproxy":               "500 Configuration file 'nodes/n2/qemu-server/999.conf' does not exist",
 		"102/termproxy serial=com1":  "400 Parameter verification failed.",
@@ -249,7 +250,7 @@ func TestAConsoleThatIsNotThereIsRefusedBeforeItsWebSocket(t *testing.T) {
 }
 
 func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
-	c := openConsoles(t, 0)
+	c := openConsoles(t, api.Options{})
 	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("max")); r.status != "403 Permission check failed (/vms/102, VM.Console)" {
 		t.Errorf("who may not asks for a ticket: %s", r.status)
 	}
@@ -302,7 +303,7 @@ func TestADisplayThatSaysNothingIsNotWaitedFor(t *testing.T) {
 // ends reads until the console ends.
 func ends(t *testing.T, ws *websocket.Conn) error {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	for {
 		if _, _, err := ws.Read(ctx); err != nil {
@@ -315,7 +316,7 @@ func ends(t *testing.T, ws *websocket.Conn) error {
 }
 
 func TestAConsoleEndsWithTheRightToIt(t *testing.T) {
-	c := openConsoles(t, 50*time.Millisecond)
+	c := openConsoles(t, api.ConsoleCheckInterval(10*time.Millisecond))
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)
@@ -328,7 +329,7 @@ func TestAConsoleEndsWithTheRightToIt(t *testing.T) {
 }
 
 func TestAConsoleEndsWithWhatItWasOpenedWith(t *testing.T) {
-	c := openConsoles(t, 50*time.Millisecond)
+	c := openConsoles(t, api.ConsoleCheckInterval(10*time.Millisecond))
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)
@@ -341,7 +342,7 @@ func TestAConsoleEndsWithWhatItWasOpenedWith(t *testing.T) {
 }
 
 func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
-	c := openConsoles(t, 50*time.Millisecond)
+	c := openConsoles(t, api.ConsoleLoginTimeout(10*time.Millisecond))
 	for _, what := range []string{"vncproxy", "termproxy"} {
 		ws, status := c.dial(address("102", c.proxy(what, as("joe"))), as("joe"))
 		if ws == nil {
@@ -352,6 +353,7 @@ func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
 		}
 	}
 	c.n2.Wait()
+	c = openConsoles(t, api.Options{ConsolePatience: 50 * time.Millisecond})
 	if _, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe")); status != "101 Switching Protocols" {
 		t.Fatal(status)
 	}
@@ -359,7 +361,7 @@ func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
 }
 
 func TestAConsoleEndsWhenItsClientReadsNothingWhileTheGuestPrints(t *testing.T) {
-	c := openConsoles(t, 200*time.Millisecond)
+	c := openConsoles(t, api.Options{ConsolePatience: 200 * time.Millisecond})
 	c.n2.Console = func(port net.Conn) {
 		for line := []byte(strings.Repeat("and so on ", 10000)); ; {
 			if _, err := port.Write(line); err != nil {
@@ -374,7 +376,7 @@ func TestAConsoleEndsWhenItsClientReadsNothingWhileTheGuestPrints(t *testing.T) 
 }
 
 func TestAConsoleTakesNoOversizedMessages(t *testing.T) {
-	c := openConsoles(t, 0)
+	c := openConsoles(t, api.Options{})
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)

@@ -23,6 +23,7 @@ type logins struct {
 	mu    sync.Mutex
 	brake access.Brake
 	turns chan struct{}
+	now   func() time.Time
 }
 
 // sources are what wrong logins are counted by: the address, and what it tries of one user, which another user's login from there does not forgive.
@@ -33,7 +34,7 @@ func (l *logins) wait(from, user string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, source := range sources(from, user) {
-		if wait := l.brake.Wait(source, time.Now()); wait > 0 {
+		if wait := l.brake.Wait(source, l.now()); wait > 0 {
 			return model.Errorf(model.ErrForbidden, "too many wrong passwords: wait %d seconds", int(wait.Seconds())+1)
 		}
 	}
@@ -53,7 +54,7 @@ func (l *logins) ended(from, user string, err error) {
 		if err == nil {
 			l.brake.Right(source)
 		} else {
-			l.brake.Wrong(source, time.Now())
+			l.brake.Wrong(source, l.now())
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // settled is a book that nobody changes.
@@ -35,6 +36,13 @@ func (settled) ChangeBook(context.Context, func(*access.Book) error) error {
 type person struct {
 	name string
 	has  []string
+	// privilege is the one that this person has alone or lacks alone; "" for the others.
+	privilege string
+}
+
+// concerns reports whether the route's checks name the privilege that sets p apart.
+func (p person) concerns(asked api.Asked) bool {
+	return strings.Contains(asked.Schema, p.privilege) || slices.Contains(asked.Own, p.privilege)
 }
 
 // crowd has a person for each single privilege, one for each that has all others, one without any, and one who has everything on things that no request is about.
@@ -44,8 +52,8 @@ func crowd(t *testing.T) ([]person, *access.Book) {
 	empty, _ := access.Parse(nil)
 	all := slices.Sorted(maps.Keys(empty.Roles[access.Administrator]))
 	for i, p := range all {
-		people = append(people, person{"only" + strconv.Itoa(i) + "@pve", []string{p}},
-			person{"without" + strconv.Itoa(i) + "@pve", slices.DeleteFunc(slices.Clone(all), func(other string) bool { return other == p })})
+		people = append(people, person{"only" + strconv.Itoa(i) + "@pve", []string{p}, p},
+			person{"without" + strconv.Itoa(i) + "@pve", slices.DeleteFunc(slices.Clone(all), func(other string) bool { return other == p }), p})
 	}
 	lines := "user:joe@pve:1:\ngroup:others:elsewhere@pve:\n"
 	for _, path := range strings.Fields("/vms/999 /storage/other /nodes/n9 /pool/other /access/groups/others /access/realm/pam /sdn/zones/other") {
@@ -65,6 +73,8 @@ func crowd(t *testing.T) ([]person, *access.Book) {
 	return people, &access.Book{Config: c}
 }
 
+var placeholder = regexp.MustCompile(`\{[^}]*\}`)
+
 // request fills a pattern with things that the fake has.
 func request(pattern string) (method, path string, form map[string]string) {
 	method, path, _ = strings.Cut(pattern, " ")
@@ -76,7 +86,7 @@ func request(pattern string) (method, path string, form map[string]string) {
 		"PUT /access/password": {"userid": "joe@pve"}, "POST /pools": {"poolid": "p1"}, "PUT /pools": {"poolid": "p1"}, "DELETE /pools": {"poolid": "p1"},
 		"POST /nodes/{node}/qemu": {"vmid": "200"},
 	}[pattern]
-	return method, regexp.MustCompile(`\{[^}]*\}`).ReplaceAllString(path, "x1"), form
+	return method, placeholder.ReplaceAllString(path, "x1"), form
 }
 
 // grants says what a check of the schema means. It knows nothing of core/access, so that one finds the other's mistakes.
@@ -162,6 +172,15 @@ func knock(srv http.Handler, user, pattern string) *httptest.ResponseRecorder {
 
 // Every route is asked by a stranger and by everybody of the crowd.
 func TestNoRouteAnswersWithoutTheRightThatItNeeds(t *testing.T) {
+	t.Run("privileges that the route names", func(t *testing.T) { askEveryRoute(t, true) })
+	t.Run("other privileges", func(t *testing.T) {
+		testutil.Slow(t, "sends a request for every pair of route and privilege")
+		askEveryRoute(t, false)
+	})
+}
+
+// askEveryRoute sends each route's request as the people whom it concerns, or as all others.
+func askEveryRoute(t *testing.T, concerned bool) {
 	f := apitest.New()
 	people, book := crowd(t)
 	backend := f.Backend()
@@ -174,11 +193,14 @@ func TestNoRouteAnswersWithoutTheRightThatItNeeds(t *testing.T) {
 		}
 		_, _, form := request(pattern)
 		for _, p := range people {
-			before, got := len(f.Calls()), knock(srv, p.name, pattern)
+			if p.concerns(asked) != concerned {
+				continue
+			}
+			before, got := f.CallCount(), knock(srv, p.name, pattern)
 			requests++
 			refused, may := got.Code == http.StatusForbidden, mayAsk(t, asked, form, p)
 			switch {
-			case !may && (!refused || len(f.Calls()) > before):
+			case !may && (!refused || f.CallCount() > before):
 				open++
 				t.Errorf("%s answers %s with %d, who has %q", pattern, p.name, got.Code, p.has)
 			case may && refused && !asked.Further:

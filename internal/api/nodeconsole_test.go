@@ -11,6 +11,7 @@ import (
 
 	"github.com/coder/websocket"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 )
 
@@ -20,7 +21,7 @@ func nodeAddress(node string, of map[string]any) string {
 
 // root is logged in at once; whoever else may open a node's console is asked who he is there.
 func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
-	c := openConsoles(t, 0)
+	c := openConsoles(t, api.Options{})
 	cookie, csrf := login(t, c.front, "root@pam", apitest.HostPassword)
 	c.n2.Console = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
@@ -58,7 +59,7 @@ func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 }
 
 func TestANodesConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
-	c := openConsoles(t, 0)
+	c := openConsoles(t, api.Options{})
 	if r := ask(t, c.front, "POST /nodes/n2/termproxy", as("joe")); r.status != "403 Permission check failed (/nodes/n2, Sys.Console)" {
 		t.Errorf("who may not asks for a ticket: %s", r.status)
 	}

@@ -42,7 +42,7 @@ func newWorld(t *testing.T) *world {
 	handler = exampleop.SetupServer(w.provider.URL, store, nil, false, op.WithAllowInsecure(), op.WithLogger(slog.New(slog.DiscardHandler)))
 	b := w.fake.Backend()
 	b.OpenID = openid.New()
-	w.node = httptest.NewTLSServer(api.NewServer(b, api.Options{}))
+	w.node = httptest.NewTLSServer(api.NewServer(b, api.StopLoginClock(api.Options{})))
 	t.Cleanup(w.node.Close)
 	return w
 }

@@ -32,6 +32,11 @@ type Options struct {
 	Local func(*http.Request) bool
 	// ConsolePatience is how long a console's client may be without an answer; 0 is 30 s.
 	ConsolePatience time.Duration
+
+	// Tests shorten these without shortening every other console timeout; 0 is ConsolePatience.
+	consoleLoginTimeout, consoleCheckInterval time.Duration
+	// loginClock replaces time.Now for login throttling, in tests.
+	loginClock func() time.Time
 }
 
 type localKey struct{}
@@ -79,7 +84,10 @@ func NewServer(b Backend, opts Options) http.Handler {
 		s.opts.Local = isLocal
 	}
 	s.root, _ = access.Parse(nil)
-	s.logins.turns = make(chan struct{}, loginsAtOnce)
+	s.logins.turns, s.logins.now = make(chan struct{}, loginsAtOnce), time.Now
+	if s.opts.loginClock != nil {
+		s.logins.now = s.opts.loginClock
+	}
 	s.turns.all, s.polls.all = make(chan struct{}, longAnswers), make(chan struct{}, longAnswers)
 	s.schema = schema.Load()
 	s.routes = s.table()

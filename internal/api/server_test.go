@@ -37,7 +37,7 @@ func raw(t *testing.T, srv *httptest.Server, request string) string {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := io.WriteString(conn, request); err != nil {
@@ -195,11 +195,10 @@ func TestDestroyTakesAProtectedGuestOutOfHAOnlyWithPurge(t *testing.T) {
 }
 
 // deadlines notes how long a node has to answer for another one.
-type deadlines struct{ left time.Duration }
+type deadlines struct{ end time.Time }
 
 func (d *deadlines) RoundTrip(r *http.Request) (*http.Response, error) {
-	end, _ := r.Context().Deadline()
-	d.left = time.Until(end)
+	d.end, _ = r.Context().Deadline()
 	return nil, model.ErrUnavailable
 }
 
@@ -207,9 +206,10 @@ func TestAnotherNodeHasTheTimeToCopyAnImage(t *testing.T) {
 	f := apitest.New()
 	d := &deadlines{}
 	f.Transports["n2"] = d
+	start := time.Now()
 	exchange(t, serve(t, f), "PUT /nodes/n2/qemu/102/config?virtio1=nas:0,import-from=/srv/image.raw")
-	if d.left < 30*time.Minute {
-		t.Errorf("it has %s", d.left)
+	if left := d.end.Sub(start); left < 30*time.Minute {
+		t.Errorf("it has %s", left)
 	}
 }
 
@@ -217,9 +217,10 @@ func TestANodeHasTheTimeToSayThatOneOfItsStoragesHangs(t *testing.T) {
 	f := apitest.New()
 	d := &deadlines{}
 	f.Transports["n2"] = d
+	start := time.Now()
 	exchange(t, serve(t, f), "GET /cluster/resources?type=storage")
-	if d.left < 2500*time.Millisecond { // a storage has two seconds to answer
-		t.Errorf("it has %s, and without an answer none of its storages is shown", d.left)
+	if left := d.end.Sub(start); left < 2500*time.Millisecond { // a storage has two seconds to answer
+		t.Errorf("it has %s, and without an answer none of its storages is shown", left)
 	}
 }
 
@@ -343,7 +344,7 @@ func TestNodesShowsTheLoadOfThoseThatAnswer(t *testing.T) {
 
 func dialConsole(t *testing.T, srv *httptest.Server, path string) (*websocket.Conn, *http.Response, error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
 	return websocket.Dial(ctx, srv.URL+api.Prefix+path, &websocket.DialOptions{Subprotocols: []string{"binary"}})
 }

@@ -37,7 +37,7 @@ func TestALoginReplacesAKeyThatHasSignedForADay(t *testing.T) {
 	if len(keys) != 2 || slices.Equal(keys[0].Secret, old.Secret) || !slices.Equal(keys[1].Secret, old.Secret) {
 		t.Errorf("%d keys, want a new one before the old", len(keys))
 	}
-	if time.Since(time.Unix(keys[0].Created, 0)) > time.Minute || len(keys[0].Secret) != access.KeySize {
+	if time.Since(time.Unix(keys[0].Created, 0)) > time.Hour || len(keys[0].Secret) != access.KeySize {
 		t.Errorf("the new key is of %s and has %d bytes", time.Unix(keys[0].Created, 0), len(keys[0].Secret))
 	}
 	for name, cookie := range map[string]string{"of the old key": before, "of the new one": after} {

@@ -204,6 +204,13 @@ func (f *Fake) Calls() []string {
 	return append([]string(nil), f.calls...)
 }
 
+// CallCount is len(Calls()) without the copy.
+func (f *Fake) CallCount() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.calls)
+}
+
 // Change runs fn while no request reads the fake.
 func (f *Fake) Change(fn func()) {
 	f.mu.Lock()
