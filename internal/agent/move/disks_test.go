@@ -185,24 +185,8 @@ func strikeAll(t *testing.T, kind func(f func(w *world)) func(w *world), points 
 		t.Fatal("these are too few")
 	}
 	full := fault{"the target's storage gets full", func(w *world, _ context.CancelFunc) { w.room.BreakCopies() }, false}
-	for _, f := range append(faults(), full) {
-		if strings.Contains(f.name, "loses power") {
-			continue
-		}
-		t.Run(f.name, func(t *testing.T) {
-			struck, tried := 0, 0
-			for i := 0; i < len(points); i += everyPoint {
-				tried++
-				if sufferIn(t, pace, f, points[i], kind) {
-					struck++
-				}
-			}
-			t.Logf("struck at %d of %d points", struck, tried)
-			if struck < tried*8/10 {
-				t.Errorf("the fault struck at %d of %d points only", struck, tried)
-			}
-		})
-	}
+	all := slices.DeleteFunc(append(faults(), full), func(f fault) bool { return strings.Contains(f.name, "loses power") })
+	sweep(t, pace, all, points, kind)
 }
 
 // Ceph takes a process that was killed for one that still has the image.

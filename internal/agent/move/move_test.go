@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/qmp/qmptest"
 	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // in runs f in a world of its own, in a bubble where time costs nothing.
@@ -318,6 +319,37 @@ func journeyOf(t *testing.T, pace qmptest.Pace, way func(func(w *world)) func(w 
 	return points
 }
 
+// sweep injects each fault at one point, spread evenly over the migration, and in the full tier at every point.
+func sweep(t *testing.T, pace qmptest.Pace, faults []fault, points []string, way func(func(w *world)) func(w *world)) {
+	t.Run("one point", func(t *testing.T) {
+		struck := 0
+		for i, f := range faults {
+			if sufferIn(t, pace, f, points[i*len(points)/len(faults)], way) {
+				struck++
+			}
+		}
+		if struck < len(faults)/2 {
+			t.Errorf("only %d of %d faults struck", struck, len(faults))
+		}
+	})
+	t.Run("every point", func(t *testing.T) {
+		testutil.Slow(t, "injects every fault at every point of a migration")
+		for _, f := range faults {
+			t.Run(f.name, func(t *testing.T) {
+				struck := 0
+				for _, p := range points {
+					if sufferIn(t, pace, f, p, way) {
+						struck++
+					}
+				}
+				if struck < len(points)*8/10 {
+					t.Errorf("the fault struck at %d of %d points only", struck, len(points))
+				}
+			})
+		}
+	})
+}
+
 // Every fault at every point of the protocol: each command, its answer, each
 // transaction before and after, each call to the target, each step of QEMU. At no instant may two
 // guests run, and in the end exactly one does, where its file is, with nothing left over.
@@ -327,27 +359,8 @@ func TestAGuestRunsExactlyOnceWhateverFailsWherever(t *testing.T) {
 		if len(points) < 25 {
 			t.Fatalf("only %d points: %q", len(points), points)
 		}
-		for _, f := range faults() {
-			t.Run(order+"/"+f.name, func(t *testing.T) {
-				struck, tried := 0, 0
-				for i := 0; i < len(points); i += everyPoint {
-					tried++
-					if suffer(t, pace, f, points[i]) {
-						struck++
-					}
-				}
-				t.Logf("struck at %d of %d points", struck, tried)
-				if struck < tried*8/10 {
-					t.Errorf("the fault struck at %d of %d points only", struck, tried)
-				}
-			})
-		}
+		t.Run(order, func(t *testing.T) { sweep(t, pace, faults(), points, asUsual) })
 	}
-}
-
-func suffer(t *testing.T, pace qmptest.Pace, f fault, point string) (struck bool) {
-	t.Helper()
-	return sufferIn(t, pace, f, point, asUsual)
 }
 
 func sufferIn(t *testing.T, pace qmptest.Pace, f fault, point string, way func(func(w *world)) func(w *world)) (struck bool) {

@@ -121,21 +121,7 @@ func TestAGuestRunsExactlyOnceWhateverFailsInPostcopy(t *testing.T) {
 	for name, pace := range map[string]qmptest.Pace{"leaps": leaping(), "converges": paces()["target first"]} {
 		points := journeyOf(t, pace, postcopy)
 		lost := fault{"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.room.Snap() }, true}
-		for _, f := range append(faults(), lost) {
-			t.Run(name+"/"+f.name, func(t *testing.T) {
-				struck, tried := 0, 0
-				for i := 0; i < len(points); i += everyPoint {
-					tried++
-					if sufferIn(t, pace, f, points[i], postcopy) {
-						struck++
-					}
-				}
-				t.Logf("struck at %d of %d points", struck, tried)
-				if struck < tried*8/10 {
-					t.Errorf("the fault struck at %d of %d points only", struck, tried)
-				}
-			})
-		}
+		t.Run(name, func(t *testing.T) { sweep(t, pace, append(faults(), lost), points, postcopy) })
 	}
 }
 

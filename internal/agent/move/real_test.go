@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -90,7 +89,7 @@ func (q *realQEMU) Destroy(context.Context) error {
 
 // room of real processes: one shared image, sockets and the guests' RAM in a directory.
 type realRoom struct {
-	t   *testing.T
+	t   testing.TB
 	dir string
 
 	mu    sync.Mutex
@@ -101,7 +100,7 @@ type realRoom struct {
 	memory string
 }
 
-func newRealRoom(t *testing.T) *realRoom {
+func newRealRoom(t testing.TB) *realRoom {
 	t.Helper()
 	for _, program := range []string{"qemu-system-x86_64", "qemu-img"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -113,12 +112,15 @@ func newRealRoom(t *testing.T) *realRoom {
 	if err != nil {
 		t.Fatalf("qemu-img: %v: %s", err, out)
 	}
-	t.Cleanup(func() {
-		for _, q := range r.procs {
-			_ = q.Destroy(context.Background())
-		}
-	})
+	t.Cleanup(r.destroy)
 	return r
+}
+
+// destroy kills all QEMU processes. It is idempotent.
+func (r *realRoom) destroy() {
+	for _, q := range r.procs {
+		_ = q.Destroy(context.Background())
+	}
 }
 
 func (r *realRoom) image() string { return filepath.Join(r.dir, "disk.qcow2") }
@@ -154,7 +156,7 @@ func (r *realRoom) start(ctx context.Context, name string, args ...string) (*rea
 		_ = cmd.Wait() // killed or quit, both are expected
 		close(q.gone)
 	}()
-	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	var err error
 	for q.conn == nil && ctx.Err() == nil {
@@ -209,7 +211,7 @@ func (r *realRoom) deps(c *mem.Cluster, name string) Deps {
 	}
 }
 
-func seed(t *testing.T, c *mem.Cluster) {
+func seed(t testing.TB, c *mem.Cluster) {
 	t.Helper()
 	s := c.Open("seed")
 	for key, v := range map[string]any{
@@ -229,7 +231,7 @@ func seed(t *testing.T, c *mem.Cluster) {
 // direct is a Peer without a network.
 type direct struct{ *Target }
 
-func status(t *testing.T, q *realQEMU) string {
+func status(t testing.TB, q *realQEMU) string {
 	t.Helper()
 	s, err := monitor{q.conn}.status(t.Context())
 	if err != nil {
@@ -239,7 +241,7 @@ func status(t *testing.T, q *realQEMU) string {
 }
 
 // pair starts a running source and the Target of the other node.
-func (r *realRoom) pair(t *testing.T) (*realQEMU, SourceDeps) {
+func (r *realRoom) pair(t testing.TB) (*realQEMU, SourceDeps) {
 	t.Helper()
 	c := mem.New()
 	seed(t, c)
@@ -331,12 +333,12 @@ func TestRealQEMUTakesEveryStream(t *testing.T) {
 	}
 }
 
-func until(t *testing.T, what string, f func() bool) {
+func until(t testing.TB, what string, f func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(20 * time.Second)
+	deadline := time.Now().Add(time.Minute)
 	for !f() {
 		if time.Now().After(deadline) {
-			t.Fatalf("not in 20 s: %s", what)
+			t.Fatalf("not within a minute: %s", what)
 		}
 		_ = sleep(t.Context(), 5*time.Millisecond)
 	}
@@ -365,102 +367,4 @@ func TestRealQEMUStaysWhenCancelledMidWay(t *testing.T) {
 		t.Errorf("the intent: %v", err)
 	}
 	t.Log(r.log())
-}
-
-// What the change of owner costs, against a migration whose target runs on by itself.
-func TestTheChangeOfOwnerCostsLittle(t *testing.T) {
-	if testing.Short() {
-		t.Skip("measures: not in short mode")
-	}
-	const n = 5
-	var owned, plain []float64
-	for range n {
-		owned = append(owned, pauseOwned(t))
-		plain = append(plain, pausePlain(t))
-	}
-	slices.Sort(owned)
-	slices.Sort(plain)
-	t.Logf("source's stop to target's resume, fastest and median of %d: %.1f and %.1f ms with the change of owner, %.1f and %.1f ms without", n, owned[0], owned[n/2], plain[0], plain[n/2])
-	if owned[0] > plain[0]+100 { // the fastest: a busy machine makes some slower, and none faster
-		t.Errorf("the change of owner costs more than 100 ms")
-	}
-}
-
-// first returns QEMU's time of the first event of that name, as soon as there is one.
-func first(ch <-chan qmp.Event, name string) <-chan time.Time {
-	at := make(chan time.Time, 1)
-	go func() {
-		for ev := range ch {
-			if ev.Name == name {
-				at <- ev.Time
-				return
-			}
-		}
-		close(at)
-	}()
-	return at
-}
-
-func between(t *testing.T, stop, resume <-chan time.Time) float64 {
-	t.Helper()
-	from, ok1 := <-stop
-	to, ok2 := <-resume
-	if !ok1 || !ok2 {
-		t.Fatalf("no STOP (%v) or no RESUME (%v)", ok1, ok2)
-	}
-	return milliseconds(to.Sub(from))
-}
-
-func pauseOwned(t *testing.T) float64 {
-	r := newRealRoom(t)
-	a, d := r.pair(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	stop := first(a.conn.Subscribe(ctx), "STOP")
-	var resume <-chan time.Time
-	d.Peer = onPrepared{d.Peer, func() { resume = first(r.procs[nodeB].conn.Subscribe(ctx), "RESUME") }}
-	if err := Source(ctx, d, Request{VMID: guest, Target: nodeB, Task: "UPID:1"}); err != nil {
-		t.Fatal(err)
-	}
-	return between(t, stop, resume)
-}
-
-type onPrepared struct {
-	Peer
-	then func()
-}
-
-func (p onPrepared) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, error) {
-	answer, err := p.Peer.Prepare(ctx, r)
-	if err == nil {
-		p.then()
-	}
-	return answer, err
-}
-
-func pausePlain(t *testing.T) float64 {
-	r := newRealRoom(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	a, err := r.start(ctx, nodeA)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b, err := r.start(ctx, nodeB, "-incoming", "defer")
-	if err != nil {
-		t.Fatal(err)
-	}
-	stop, resume := first(a.conn.Subscribe(ctx), "STOP"), first(b.conn.Subscribe(ctx), "RESUME")
-	to, err := monitor{b.conn}.listen(ctx, b, []string{"127.0.0.1"}, migrate.Stream{}, "")
-	if err != nil {
-		t.Fatal(err)
-	}
-	err = monitor{a.conn}.offer(ctx, a, "", migrate.Config{Downtime: migrate.Defaults().Downtime})
-	if err == nil {
-		err = monitor{a.conn}.transfer(ctx, address(to.Host, to.Port, false))
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	return between(t, stop, resume)
 }

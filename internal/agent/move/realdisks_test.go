@@ -15,6 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func (q *realQEMU) PutDiskKeys(_ context.Context, text string) (string, error) {
@@ -117,6 +118,7 @@ func TestRealQEMUTakesItsDiskAlong(t *testing.T) {
 // A target that is silent while its connections stand holds nobody up: neither who cancels nor the guest, whose writes wait for it. Nor does a guest that resets its devices
 // then: QEMU waits for the disk's copy, and hears nothing meanwhile.
 func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
+	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
 	for name, does := range map[string]func(ctx context.Context, guest monitor, cancel func()) error{
 		"the user cancels": func(_ context.Context, _ monitor, cancel func()) error {
 			cancel()

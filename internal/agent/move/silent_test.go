@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/store"
 	"sauh.dev/sauh/internal/store/mem"
 	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // wire is the network between a source and its target. After some bytes it is silent: the connections stand, and nothing comes over any more.
@@ -102,6 +103,7 @@ func (r *realRoom) fill() {
 
 // While QEMU sends the last part of the memory the guest stands still and QEMU answers nothing. A target that falls silent in that moment must not keep it there.
 func TestRealQEMUGoesOnWhenTheTargetFallsSilentInTheSwitchover(t *testing.T) {
+	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
 	for name, s := range map[string]migrate.Stream{"in the clear": {}, "encrypted": migrate.Defaults().Stream} {
 		t.Run(name, func(t *testing.T) {
 			r := newRealRoom(t)
@@ -130,6 +132,7 @@ func TestRealQEMUGoesOnWhenTheTargetFallsSilentInTheSwitchover(t *testing.T) {
 
 // The agent dies meanwhile. QEMU answers nobody who connects to its monitor now, so the next agent has to free it without a word.
 func TestRealQEMUGoesOnWhenItsAgentDiesAndTheTargetFallsSilentInTheSwitchover(t *testing.T) {
+	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
 	r := newRealRoom(t)
 	r.fill()
 	a, d := r.pair(t)
