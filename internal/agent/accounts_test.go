@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -52,20 +53,22 @@ func TestAChangeOfUsersIsKnownHereAtOnceAndLeavesOtherFilesAlone(t *testing.T) {
 }
 
 func TestARefusedChangeOfUsersChangesNothing(t *testing.T) {
-	a, st := newAccounts(t)
-	no := errors.New("no")
-	if err := a.ChangeBook(t.Context(), func(b *access.Book) error { delete(b.Users, access.Root); return no }); !errors.Is(err, no) {
-		t.Errorf("got %v", err)
-	}
-	st.setQuorum(false)
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	if err := a.ChangeBook(ctx, func(*access.Book) error { return nil }); !errors.Is(err, model.ErrNoQuorum) {
-		t.Errorf("without a quorum: %v", err)
-	}
-	if b, err := a.Book(); err != nil || b.Users[access.Root] == nil {
-		t.Errorf("who may do what is not known without a quorum: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		a, st := newAccounts(t)
+		no := errors.New("no")
+		if err := a.ChangeBook(t.Context(), func(b *access.Book) error { delete(b.Users, access.Root); return no }); !errors.Is(err, no) {
+			t.Errorf("got %v", err)
+		}
+		st.setQuorum(false)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := a.ChangeBook(ctx, func(*access.Book) error { return nil }); !errors.Is(err, model.ErrNoQuorum) {
+			t.Errorf("without a quorum: %v", err)
+		}
+		if b, err := a.Book(); err != nil || b.Users[access.Root] == nil {
+			t.Errorf("who may do what is not known without a quorum: %v", err)
+		}
+	})
 }
 
 func TestAFileOfSecretsThatCannotBeReadLetsNobodyInAndIsNotQuoted(t *testing.T) {

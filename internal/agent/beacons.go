@@ -24,15 +24,16 @@ import (
 // beacons tells the other members which guests run here and listens to them: for a guest that runs twice, and for how long each
 // member has been silent. It is a beacon.Source.
 type beacons struct {
-	node   string
-	log    *slog.Logger
-	mirror *mirror.Mirror
-	roster roster
-	procs  *procs
-	lease  leaseholder
-	sender atomic.Pointer[beacon.Beacon] // nil until it runs
-	why    atomic.Pointer[string]        // why it does not run, nil if it does
-	wg     sync.WaitGroup
+	node    string
+	log     *slog.Logger
+	mirror  *mirror.Mirror
+	roster  roster
+	procs   *procs
+	lease   leaseholder
+	timeout time.Duration                 // of the status queries to QEMU: lookLimit, except in tests
+	sender  atomic.Pointer[beacon.Beacon] // nil until it runs
+	why     atomic.Pointer[string]        // why it does not run, nil if it does
+	wg      sync.WaitGroup
 
 	mu   sync.Mutex
 	mute map[model.VMID]time.Time // those whose QEMU did not answer in time are not asked before; guarded by mu
@@ -145,7 +146,7 @@ func (b *beacons) alarms() []api.HAAlarm {
 // Running implements beacon.Source: each QEMU says itself whether it runs its guest, and its word counts for a while (see runsWord). One that
 // is frozen, waits for a migration or does not answer at once is left out.
 func (b *beacons) Running(ctx context.Context) []beacon.Guest {
-	ctx, cancel := context.WithTimeout(ctx, lookLimit)
+	ctx, cancel := context.WithTimeout(ctx, b.timeout)
 	defer cancel()
 	epoch, _ := b.lease.Valid()
 	snap := b.mirror.Snapshot()

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -40,9 +41,12 @@ func TestAnAgentThatStopsDoesNotWaitForAGuestThatCatchesUp(t *testing.T) {
 	n := newNode(t)
 	n.runsAs(aRunningGuest())
 	n.m.cancel()
-	start := time.Now()
-	n.m.arrivals.catchUp(n.m.procs.get(100))
-	if took := time.Since(start); took >= catchingUp {
-		t.Errorf("it took %v", took)
-	}
+	p, arrivals := n.m.procs.get(100), n.m.arrivals
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		arrivals.catchUp(p)
+		if took := time.Since(start); took > 0 {
+			t.Errorf("it waited for %v", took)
+		}
+	})
 }

@@ -12,7 +12,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -46,31 +45,25 @@ func crowdNode(i int) string { return "n" + strconv.Itoa(i) }
 // newCrowd has so many nodes and guests, and a store in memory. Two of three guests run.
 func newCrowd(b testing.TB, nodes, guests int) *crowded {
 	b.Helper()
-	return crowdOf(newNodeOf(b, crowdAgent(b)), nodes, guests)
-}
-
-func crowdAgent(b testing.TB) *Agent {
-	b.Helper()
-	a := newAgentAt(b)
-	a.opts.Lease = lease.DefaultParams()
-	return a
+	return crowdOf(newNode(b), nodes, guests)
 }
 
 // newCrowdOnEtcd keeps all that in the agent's own member of the store, as a node does.
 func newCrowdOnEtcd(b testing.TB, nodes, guests int) *crowded {
 	b.Helper()
-	a := crowdAgent(b)
-	dir := b.TempDir()
+	a := newAgentAt(b)
+	a.opts.Lease = lease.DefaultParams()
+	dir, address := b.TempDir(), []string{loopback(b)}
 	ca, err := certs.NewCA("crowd", time.Now())
 	must(b, err)
-	pair, err := ca.Issue("n1", []string{"127.0.0.1"}, time.Now())
+	pair, err := ca.Issue("n1", address, time.Now())
 	must(b, err)
 	files := etcd.TLSFiles{CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
 	must(b, os.WriteFile(files.CA, certs.EncodeCert(ca.Cert), 0o600))
 	must(b, pair.Save(files.Cert, files.Key))
 	server, err := etcd.Start(b.Context(), etcd.Config{
-		Name: "n1", DataDir: filepath.Join(dir, "etcd"), Addresses: []string{"127.0.0.1"}, TLS: files, Token: "crowd",
-		Initial: map[string][]string{"n1": etcd.PeerURLs([]string{"127.0.0.1"}, 0)},
+		Name: "n1", DataDir: filepath.Join(dir, "etcd"), Addresses: address, TLS: files, Token: "crowd",
+		Initial: map[string][]string{"n1": etcd.PeerURLs(address, 0)},
 	})
 	must(b, err)
 	b.Cleanup(func() { _ = server.Close() })
@@ -203,113 +196,6 @@ func (c *crowded) others(nodes, guests int) (end func()) {
 		others.transports[crowdNode(i)].tr.DialTLSContext = dial
 	}
 	return func() { cancel(); wg.Wait(); srv.Close() }
-}
-
-// get asks for all resources as a program that watches the cluster does, and returns how long the whole answer took and its length.
-func (c *crowded) get(client *http.Client) (time.Duration, int, error) {
-	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, c.srv.URL+"/api2/json/cluster/resources", nil)
-	if err != nil {
-		return 0, 0, err
-	}
-	req.Header.Set("Authorization", "PVEAPIToken=mon@pve!tk="+crowdSecret)
-	req.Header.Set("Accept-Encoding", "gzip") // as most programs do; to unpack it is their own business
-	begun := time.Now()
-	resp, err := client.Do(req)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer resp.Body.Close()
-	n, err := io.Copy(io.Discard, resp.Body)
-	if err == nil && resp.StatusCode != http.StatusOK {
-		err = fmt.Errorf("the answer is %s", resp.Status)
-	}
-	return time.Since(begun), int(n), err
-}
-
-func at(times []time.Duration, part float64) time.Duration {
-	slices.Sort(times)
-	return times[min(int(part*float64(len(times))), len(times)-1)]
-}
-
-// peakMiB is the most memory that this process had: the agent with its store, the simulated nodes and the clients.
-func peakMiB(b testing.TB) float64 {
-	b.Helper()
-	text, err := os.ReadFile("/proc/self/status")
-	must(b, err)
-	m := regexp.MustCompile(`VmHWM:\s+(\d+) kB`).FindSubmatch(text)
-	kib, err := strconv.ParseFloat(string(m[1]), 64)
-	must(b, err)
-	return kib / 1024
-}
-
-// One client asks once a second, so nobody else's answer can be his; then also right after a guest was changed. See docs/api-measured.md.
-func BenchmarkResourcesOfALargeCluster(b *testing.B) {
-	c := newCrowdOnEtcd(b, 256, 20000)
-	client := c.srv.Client()
-	_, n, err := c.get(client)
-	must(b, err)
-	var times []time.Duration
-	for b.Loop() {
-		time.Sleep(time.Second)
-		took, _, err := c.get(client)
-		must(b, err)
-		times = append(times, took)
-	}
-	var changed []time.Duration
-	for i := range len(times) {
-		time.Sleep(time.Second)
-		c.put(model.GuestConfigKey("n2", 100000), fmt.Sprintf("name: new-%d\nmemory: 512\n", i))
-		took, _, err := c.get(client)
-		must(b, err)
-		changed = append(changed, took)
-	}
-	b.ReportMetric(0, "ns/op") // it waits most of the time
-	b.ReportMetric(float64(at(changed, 0.5).Microseconds())/1000, "p50-changed-ms")
-	b.ReportMetric(float64(at(times, 0.5).Microseconds())/1000, "p50-ms")
-	b.ReportMetric(float64(at(times, 0.99).Microseconds())/1000, "p99-ms")
-	b.ReportMetric(float64(n)/(1<<20), "MiB/answer")
-	b.ReportMetric(peakMiB(b), "peak-MiB")
-}
-
-// So many clients each ask once a second, each over a connection of its own.
-func BenchmarkManyClientsPoll(b *testing.B) {
-	const clients = 200
-	c := newCrowd(b, 3, 100)
-	var mu sync.Mutex
-	var times []time.Duration
-	failed, first := 0, error(nil)
-	all := make([]*http.Client, clients)
-	for i := range all {
-		tr, _ := c.srv.Client().Transport.(*http.Transport)
-		all[i] = &http.Client{Transport: tr.Clone()}
-		_, _, err := c.get(all[i]) // connects
-		must(b, err)
-	}
-	for b.Loop() { // a second
-		var wg sync.WaitGroup
-		begun := time.Now()
-		for i, client := range all {
-			wg.Go(func() {
-				time.Sleep(time.Second * time.Duration(i) / clients)
-				took, _, err := c.get(client)
-				mu.Lock()
-				defer mu.Unlock()
-				if times = append(times, took); err != nil {
-					failed, first = failed+1, err
-				}
-			})
-		}
-		wg.Wait()
-		time.Sleep(time.Second - time.Since(begun))
-	}
-	if failed > 0 {
-		b.Errorf("%d of %d failed, such as: %v", failed, len(times), first)
-	}
-	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(float64(at(times, 0.5).Microseconds())/1000, "p50-ms")
-	b.ReportMetric(float64(at(times, 0.99).Microseconds())/1000, "p99-ms")
-	b.ReportMetric(float64(failed), "errors")
-	b.ReportMetric(peakMiB(b), "peak-MiB")
 }
 
 // resourcesOf is the answer, by id.

@@ -48,7 +48,11 @@ func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 	}))
 	c.grant("/pool/web", "some@pve", "PVEAuditor")
 	kept, _ := c.m.roles.Guests.(guests)
-	for step := range 100 {
+	steps := 100
+	if testing.Short() { // each step builds a whole API server
+		steps = 30
+	}
+	for step := range steps {
 		what := c.change()
 		fresh := c.m.roles
 		old := kept.inventory
@@ -162,6 +166,11 @@ func (c *changing) runs(node string, id model.VMID, g *model.Guest) {
 	c.says(node, list)
 }
 
+var (
+	netinField = regexp.MustCompile(`"netin":\d+`)
+	vmidField  = regexp.MustCompile(`"vmid":(\d+)`)
+)
+
 // guestsSeen are the rows that a user gets, but for what changes all the time.
 func (c *changing) guestsSeen(h http.Handler, user, encoding string) []string {
 	c.t.Helper()
@@ -186,7 +195,7 @@ func (c *changing) guestsSeen(h http.Handler, user, encoding string) []string {
 	must(c.t, json.Unmarshal(b, &answer))
 	rows := []string{}
 	for _, row := range answer.Data {
-		rows = append(rows, regexp.MustCompile(`"netin":\d+`).ReplaceAllString(string(row), ""))
+		rows = append(rows, netinField.ReplaceAllString(string(row), ""))
 	}
 	return rows
 }
@@ -194,7 +203,7 @@ func (c *changing) guestsSeen(h http.Handler, user, encoding string) []string {
 func vmids(rows []string) []string {
 	out := []string{}
 	for _, row := range rows {
-		out = append(out, regexp.MustCompile(`"vmid":(\d+)`).FindStringSubmatch(row)[1])
+		out = append(out, vmidField.FindStringSubmatch(row)[1])
 	}
 	slices.Sort(out)
 	return out

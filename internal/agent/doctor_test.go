@@ -9,6 +9,8 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"regexp"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -42,6 +44,7 @@ func TestAMemberExaminesItself(t *testing.T) {
 }
 
 func TestAMachineWithoutAnAgentIsExaminedAsFarAsItIsKnown(t *testing.T) {
+	qemuThatEnds(t) // a real one would boot to probe the accelerator
 	a := newAgentAt(t)
 	must(t, os.Remove(a.opts.Paths.Config))
 	unknown := Examine(t.Context(), a.opts)
@@ -69,7 +72,11 @@ func TestWhoAsksWhileAnExaminationLastsIsToldItsResult(t *testing.T) {
 	go func() { done <- c.Examine(t.Context()) }()
 	<-begun
 	go func() { done <- c.Examine(t.Context()) }()
-	time.Sleep(500 * time.Millisecond) // the second one asks
+	stacks := make([]byte, 1<<20)
+	waiting := regexp.MustCompile(`Mutex\)\.Lock\(.*\n.*\n.*\(\*checkup\)\.Examine`)
+	eventually(t, "the second caller waits for the lock", func() bool { // synctest cannot wait for a mutex
+		return waiting.Match(stacks[:runtime.Stack(stacks, true)])
+	})
 	close(end)
 	if a, b := <-done, <-done; a.Name != "n1" || b.Name != "n1" || looks.Load() != 1 {
 		t.Errorf("%d examinations", looks.Load())

@@ -2,13 +2,12 @@ package agent
 
 import (
 	"crypto/tls"
-	"errors"
 	"io"
 	"net"
 	"net/http"
 	"path/filepath"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -27,7 +26,9 @@ func (n *node) secured() (address string, client *tls.Config) {
 	n.m.server.GetCertificate = n.m.own.For
 	var lc net.ListenConfig
 	ln := must1(lc.Listen(n.t.Context(), "tcp", "127.0.0.1:0"))(n.t)
-	n.m.serveOn(ln, n.a.httpServer())
+	srv := n.a.httpServer()
+	srv.ReadHeaderTimeout = time.Hour // only the connection limit closes a silent connection
+	n.m.serveOn(ln, srv)
 	return ln.Addr().String(), &tls.Config{InsecureSkipVerify: true, MinVersion: tls.VersionTLS13}
 }
 
@@ -51,28 +52,18 @@ func TestAThousandConnectionsThatSendNothingKeepNobodyOut(t *testing.T) {
 		defer silent[i].Close()
 		if i%100 == 99 { // somebody comes, asks, and goes
 			transport := &http.Transport{TLSClientConfig: secure}
-			ask(&http.Client{Transport: transport, Timeout: 30 * time.Second})
+			ask(&http.Client{Transport: transport, Timeout: time.Minute})
 			transport.CloseIdleConnections()
 		}
 	}
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	kept := 0
+	var closed atomic.Int32
 	for _, c := range silent {
-		wg.Go(func() {
-			must(t, c.SetReadDeadline(time.Now().Add(500*time.Millisecond)))
-			var late net.Error
-			if _, err := c.Read(make([]byte, 1)); errors.As(err, &late) && late.Timeout() {
-				mu.Lock()
-				defer mu.Unlock()
-				kept++
-			}
-		})
+		go func() {
+			_, _ = c.Read(make([]byte, 1))
+			closed.Add(1)
+		}()
 	}
-	wg.Wait()
-	if kept > mostWaiting {
-		t.Errorf("%d connections are kept, want at most %d", kept, mostWaiting)
-	}
+	eventually(t, "the excess is closed", func() bool { return len(silent)-int(closed.Load()) <= mostWaiting })
 }
 
 func TestAHeadOfARequestIsNoPlaceForMegabytes(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/task"
@@ -39,14 +40,16 @@ func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
 
 // An import may leave such a lock, and no task will ever take it out.
 func TestADrainDoesNotWaitForAGuestThatIsLockedForGood(t *testing.T) {
-	n := askedNode(t, 100)
-	n.put(model.GuestConfigKey("n1", 100), "memory: 1024\nlock: backup\n")
-	n.runs(100)
-	e := n.m.roles.Emptying.(*emptying)
-	picture := e.picture() // in which the others are heard of
-	e.picture = func() ha.Picture { return picture }
-	err := n.run(e.tasks.Start(t.Context(), "migrateall", "n1", func(ctx context.Context, task *task.Task) error { return e.send(ctx, 100, task) }))
-	if err == nil || !strings.Contains(err.Error(), "VM is locked (backup)") {
-		t.Error(err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := askedNode(t, 100)
+		n.put(model.GuestConfigKey("n1", 100), "memory: 1024\nlock: backup\n")
+		n.runs(100)
+		e := n.m.roles.Emptying.(*emptying)
+		picture := e.picture() // in which the others are heard of
+		e.picture = func() ha.Picture { return picture }
+		err := n.run(e.tasks.Start(t.Context(), "migrateall", "n1", func(ctx context.Context, task *task.Task) error { return e.send(ctx, 100, task) }))
+		if err == nil || !strings.Contains(err.Error(), "VM is locked (backup)") {
+			t.Error(err)
+		}
+	})
 }

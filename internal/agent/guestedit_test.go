@@ -170,12 +170,11 @@ func TestANewVolumeIsInTheFileThoughWhoeverAskedHasLeft(t *testing.T) {
 func TestWhoeverIsToldOfAChangeFindsIt(t *testing.T) {
 	c := mem.New()
 	st := newTestStore(c)
-	st.watch = func(ctx context.Context) chan store.Batch {
-		_, revision, _ := st.List(ctx, "", store.Local)
+	st.watch = func(ctx context.Context, from int64) chan store.Batch {
 		late := make(chan store.Batch)
 		go func() {
 			defer close(late)
-			for b := range st.Store.Watch(ctx, "", revision+1) {
+			for b := range st.Store.Watch(ctx, "", from) {
 				<-time.After(20 * time.Millisecond)
 				select {
 				case late <- b:

@@ -51,12 +51,12 @@ func TestAGuestIsImportedWithItsFileAsItIs(t *testing.T) {
 	}
 
 	for file, want := range map[string]string{
-		"memory: much\n":                                                `memory`,
-		"scsi0: ceph:vm-201-disk-0\n":                                   "scsi0: storage 'ceph' does not exist",
-		"scsi0: nas:200/vm-200-disk-0.raw\n":                            "scsi0: volume nas:200/vm-200-disk-0.raw is also scsi0 of guest 200 on n1",
-		"name: a\n\n[before]\n" + strings.Repeat("#x\n", mostOfGuest/3): "128 is the limit",
-		"lock: rollback\nparent: before\n\n[before]\nmemory: 256\n":     "its file does not say to which: repeat the rollback or run `qm unlock 201` there first",
-		"net0: virtio=BC:24:11:00:00:01,bridge=vmbr77\n":                "net0: bridge 'vmbr77' does not exist on node n1",
+		"memory: much\n":                     `memory`,
+		"scsi0: ceph:vm-201-disk-0\n":        "scsi0: storage 'ceph' does not exist",
+		"scsi0: nas:200/vm-200-disk-0.raw\n": "scsi0: volume nas:200/vm-200-disk-0.raw is also scsi0 of guest 200 on n1",
+		"name: a\n\n[before]\n" + strings.Repeat("#"+strings.Repeat("x", 1022)+"\n", mostOfGuest>>10): "128 is the limit",
+		"lock: rollback\nparent: before\n\n[before]\nmemory: 256\n":                                   "its file does not say to which: repeat the rollback or run `qm unlock 201` there first",
+		"net0: virtio=BC:24:11:00:00:01,bridge=vmbr77\n":                                              "net0: bridge 'vmbr77' does not exist on node n1",
 	} {
 		if got := problems(201, file); !strings.Contains(got, want) {
 			t.Errorf("%q: %s", file, got)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -448,12 +447,12 @@ func TestAViewDoesNotWaitForAGuardThatHangs(t *testing.T) {
 	g := n.startGuard()
 	must(t, n.m.live.Protect(t.Context(), lease.Group{Name: "100"}))
 	n.runs(100)
-	hang := make(chan struct{})
-	g.answers(func(guardCall) error { <-hang; return nil })
-	defer close(hang)
-	start := time.Now()
-	if v := n.m.worker.view(); !v.Processes[100].Guarded || time.Since(start) > 200*time.Millisecond {
-		t.Errorf("after %v the worker sees %+v", time.Since(start), v.Processes)
+	g.answers(func(c guardCall) error {
+		t.Errorf("the view depends on a %s request to the guard", c.Op)
+		return nil
+	})
+	if v := n.m.worker.view(); !v.Processes[100].Guarded {
+		t.Errorf("the worker sees %+v", v.Processes)
 	}
 }
 
@@ -559,9 +558,9 @@ func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
 			n.runsAs(aRunningGuest())
 			p := n.m.procs.get(100)
 			p.incoming.Store(c.incoming)
+			kill := n.fakeCgroup("100", "cgroup.kill", "")
 			if c.frozen {
-				must(t, os.MkdirAll(n.paths.cgroupOf("100"), 0o700))
-				must(t, os.WriteFile(filepath.Join(n.paths.cgroupOf("100"), "cgroup.events"), []byte("populated 1\nfrozen 1\n"), 0o600))
+				n.fakeCgroup("100", "cgroup.events", "populated 1\nfrozen 1\n")
 			}
 			room := qmptest.NewRoom()
 			t.Cleanup(room.Close)
@@ -574,9 +573,12 @@ func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
 			n.m.worker.found = func(id model.VMID, owner string, started time.Time) {
 				alarms = append(alarms, fmt.Sprint(id, " of ", owner, " ", started.Equal(p.Facts().Started)))
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), 2*strayLimit)
-			defer cancel()
-			_, _ = n.m.worker.do(ctx, ha.Discard{VMID: 100}) // there is no cgroup by which it could be killed
+			ctx, cancel := context.WithCancel(t.Context())
+			var wg sync.WaitGroup
+			wg.Go(func() { _, _ = n.m.worker.do(ctx, ha.Discard{VMID: 100}) }) // waits: the fake cgroup kills nothing
+			eventually(t, "the kill is ordered", func() bool { return len(must1(os.ReadFile(kill))(t)) > 0 })
+			cancel()
+			wg.Wait()
 			var want []string
 			if c.want {
 				want = []string{"100 of n2 true"}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -617,21 +618,23 @@ func TestAMajorityLimitsHowManyNodesMayFail(t *testing.T) {
 }
 
 func TestWithoutAQuorumNothingIsChangedAndTheStatusIsShown(t *testing.T) {
-	n := askedNode(t, 100)
-	n.st.setQuorum(false)
-	b := n.m.roles
-	for what, err := range map[string]error{
-		"set": b.HA.HASet(t.Context(), "vm:100", set("comment", "x")), "stop": b.Services.StopService(t.Context(), "vm:100", 0),
-		"maintenance": b.Nodes.Maintenance(t.Context(), "n2", true), "fence": b.Fencing.SetFenceFile(t.Context(), "", ""),
-		"options": b.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")),
-	} {
-		if !errors.Is(err, model.ErrNoQuorum) {
-			t.Errorf("%s: %v", what, err)
+	synctest.Test(t, func(t *testing.T) {
+		n := askedNode(t, 100)
+		n.st.setQuorum(false)
+		b := n.m.roles
+		for what, err := range map[string]error{
+			"set": b.HA.HASet(t.Context(), "vm:100", set("comment", "x")), "stop": b.Services.StopService(t.Context(), "vm:100", 0),
+			"maintenance": b.Nodes.Maintenance(t.Context(), "n2", true), "fence": b.Fencing.SetFenceFile(t.Context(), "", ""),
+			"options": b.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")),
+		} {
+			if !errors.Is(err, model.ErrNoQuorum) {
+				t.Errorf("%s: %v", what, err)
+			}
 		}
-	}
-	if st, err := b.HA.HAStatus(t.Context()); err != nil || st.Quorate || len(st.Services) != 1 {
-		t.Errorf("%+v, %v", st, err)
-	}
+		if st, err := b.HA.HAStatus(t.Context()); err != nil || st.Quorate || len(st.Services) != 1 {
+			t.Errorf("%+v, %v", st, err)
+		}
+	})
 }
 
 func TestRemovingAMethodDeletesItsPasswordUnlessAnotherOneUsesIt(t *testing.T) {

@@ -37,8 +37,25 @@ func (n *endingNode) diary() []string {
 	return append([]string(nil), n.did...)
 }
 
-func newEndingNode(t *testing.T) *endingNode {
-	n := &endingNode{node: haNode(t)}
+func newEndingNode(t *testing.T) *endingNode { return endingNodeOf(t, haNode(t)) }
+
+// shortTakeover replaces the hour for which a node with testLease would wait without a quorum.
+const shortTakeover = 1500 * time.Millisecond
+
+// newIsolatedEndingNode is an endingNode that has just lost its quorum.
+func newIsolatedEndingNode(t *testing.T) *endingNode {
+	base := haNode(t)
+	base.m.worker.params.TakeAfter = shortTakeover
+	n := endingNodeOf(t, base)
+	n.m.worker.mu.Lock()
+	n.m.worker.leave = leave{}
+	n.m.worker.mu.Unlock()
+	n.st.setQuorum(false)
+	return n
+}
+
+func endingNodeOf(t *testing.T, base *node) *endingNode {
+	n := &endingNode{node: base}
 	n.startGuard()
 	n.put(haResourcesKey, "vm: 100\n\tstate stopped\n")
 	n.put(model.GuestConfigKey("n1", 300), "memory: 16\n")
@@ -376,7 +393,7 @@ func TestAMembershipThatEndsWaitsForNoDrain(t *testing.T) {
 	go func() { n.m.ending.wait(); close(over) }()
 	select {
 	case <-over:
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("the drain goes on")
 	}
 }
@@ -395,27 +412,22 @@ func TestNoGuestIsTakenForAnOrdinaryOneWhileNobodyKnows(t *testing.T) {
 
 // Without a quorum the word cannot be written, and the lease cannot be given back: it ends by itself.
 func TestANodeWithoutAQuorumEndsWhenItsLeaseIsOver(t *testing.T) {
-	n := newEndingNode(t)
-	n.m.worker.mu.Lock()
-	n.m.worker.leave = leave{}
-	n.m.worker.mu.Unlock()
-	n.st.setQuorum(false)
 	start := time.Now()
+	n := newIsolatedEndingNode(t)
 	must(t, n.m.ending.DrainNode(t.Context(), false))
-	if took := time.Since(start); took < shortLease().TakeAfter()-time.Second || n.live().Left {
+	if took := time.Since(start); took < shortTakeover || n.live().Left {
 		t.Errorf("after %v, left %v", took, n.live().Left)
 	}
 }
 
 // The word is committed, and then the node is cut off: no view ever shows it the revision of its own word.
 func TestANodeThatLosesTheQuorumAfterItsWordEndsAllTheSame(t *testing.T) {
-	n := newEndingNode(t)
-	n.st.setQuorum(false)
+	n := newIsolatedEndingNode(t)
 	upid, err := n.a.tasks.Start(t.Context(), "nodeshutdown", "n1", func(ctx context.Context, task *task.Task) error {
 		return n.m.ending.awaitWorker(ctx, 1<<40, false, task)
 	})
 	must(t, err)
-	ctx, cancel := context.WithTimeout(t.Context(), shortLease().TakeAfter()+10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	must(t, n.a.tasks.Wait(ctx, upid))
 }

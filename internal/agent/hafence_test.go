@@ -424,26 +424,23 @@ func TestAStorageServesANodeAgainSoonAfterItIsBack(t *testing.T) {
 	t.Setenv("PATH", programs+":"+os.Getenv("PATH"))
 	n.put(fenceCfgKey, "ceph: blocklist\n\tstorages fast\n")
 	n.put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1,"fenced":true}`)
-	f.active.Store(true)
-	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan struct{})
-	go func() { f.readmit(ctx); close(ended) }()
-	defer func() { cancel(); <-ended }()
 	served := func() bool {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		return f.freed["n2"] == 5
 	}
-	time.Sleep(releaseLook / 2)
-	if served() {
+	if f.release(t.Context()); served() {
 		t.Error("a node that is fenced is served")
 	}
-	for back, seq := time.Now(), 2; !served(); seq++ {
-		if time.Since(back) > 5*time.Second {
-			t.Fatal("it is not served 5 s after it came back")
-		}
-		n.put(model.LivePrefix+"n2", fmt.Sprintf(`{"boot_id":"b","epoch":4,"seq":%d}`, seq))
-		time.Sleep(releaseLook / 10)
+	n.put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":4,"seq":2}`)
+	f.active.Store(true)
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan struct{})
+	go func() { f.readmit(ctx); close(ended) }()
+	defer func() { cancel(); <-ended }()
+	eventually(t, "the node is served", served)
+	if releaseLook > 5*time.Second {
+		t.Errorf("a node that is back waits up to %v for its storage, want at most 5s", releaseLook)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -322,24 +323,26 @@ func TestWhatFailsForTheNodesSakeIsNotTheGuestsFault(t *testing.T) {
 
 // Nothing in the store tells of a quorum or a lease that comes back.
 func TestAQuorumThatReturnsHasManagerAndWorkerLook(t *testing.T) {
-	n := haNode(t)
-	n.m.wg.Go(func() { n.m.watchAble(n.m.ctx) })
-	drained := func(c chan struct{}) bool {
-		select {
-		case <-c:
-			return true
-		default:
-			return false
+	synctest.Test(t, func(t *testing.T) {
+		n := haNode(t)
+		n.m.wg.Go(func() { n.m.watchAble(n.m.ctx) })
+		drained := func(c chan struct{}) bool {
+			select {
+			case <-c:
+				return true
+			default:
+				return false
+			}
 		}
-	}
-	for _, quorum := range []bool{false, true} {
-		eventually(t, "it is quiet", func() bool { return !drained(n.m.kicked) && !drained(n.m.quorum) })
-		<-time.After(3 * ablePace)
-		drained(n.m.kicked)
-		drained(n.m.quorum)
-		n.st.setQuorum(quorum)
-		eventually(t, "both look", func() bool { return len(n.m.kicked) == 1 && len(n.m.quorum) == 1 })
-	}
+		for _, quorum := range []bool{false, true} {
+			eventually(t, "it is quiet", func() bool { return !drained(n.m.kicked) && !drained(n.m.quorum) })
+			<-time.After(3 * ablePace)
+			drained(n.m.kicked)
+			drained(n.m.quorum)
+			n.st.setQuorum(quorum)
+			eventually(t, "both look", func() bool { return len(n.m.kicked) == 1 && len(n.m.quorum) == 1 })
+		}
+	})
 }
 
 func TestThePolicyOfAnEmptyFileIsProxmoxVEs(t *testing.T) {

@@ -96,7 +96,7 @@ func TestAStartThatFailsForTheGuestsSakeEndsItsTask(t *testing.T) {
 // awaitEnd waits for a task that ends with an error of these words.
 func (n *node) awaitEnd(upid, words string) {
 	n.t.Helper()
-	ctx, cancel := context.WithTimeout(n.t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(n.t.Context(), time.Minute)
 	defer cancel()
 	if err := n.a.tasks.Wait(ctx, upid); err == nil || !strings.Contains(err.Error(), words) {
 		n.t.Errorf("%s ended with %v, want %q", upid, err, words)

@@ -32,12 +32,12 @@ type testStore struct {
 	members   []etcd.Member
 	nextID    int
 	noQuorum  bool
-	addLost   bool                                   // AddLearner does it and answers addErr
-	addErr    error                                  // AddLearner's answer
-	beforeTxn func(store.Txn) error                  // sees each transaction first; its error is the answer
-	watch     func(context.Context) chan store.Batch // takes the place of the next Watch
-	promote   chan struct{}                          // closed: learners may vote
-	removed   chan struct{}                          // closed: the others took this node out
+	addLost   bool                                                   // AddLearner does it and answers addErr
+	addErr    error                                                  // AddLearner's answer
+	beforeTxn func(store.Txn) error                                  // sees each transaction first; its error is the answer
+	watch     func(ctx context.Context, from int64) chan store.Batch // takes the place of the next Watch
+	promote   chan struct{}                                          // closed: learners may vote
+	removed   chan struct{}                                          // closed: the others took this node out
 }
 
 var _ memberStore = (*testStore)(nil)
@@ -73,7 +73,7 @@ func (s *testStore) Watch(ctx context.Context, prefix string, from int64) <-chan
 	s.watch = nil
 	s.mu.Unlock()
 	if w != nil {
-		return w(ctx)
+		return w(ctx, from)
 	}
 	return s.Store.Watch(ctx, prefix, from)
 }
@@ -171,11 +171,11 @@ type otherView interface {
 	Close() error
 }
 
-// shortLease has renewals that a test can wait for.
-func shortLease() lease.Params {
+// testLease renews often, and outlasts every test: on a slow machine no lease expires and no node becomes suspect.
+func testLease() lease.Params {
 	return lease.Params{
-		Lease: 4 * time.Second, Renew: 20 * time.Millisecond, Watchdog: 2 * time.Second,
-		FreezeMargin: time.Second, InFlight: 100 * time.Millisecond, ClockErrorPPM: 1000,
+		Lease: time.Hour, Renew: 20 * time.Millisecond, Watchdog: time.Minute,
+		FreezeMargin: time.Minute, InFlight: 100 * time.Millisecond, ClockErrorPPM: 1000,
 	}
 }
 
@@ -187,7 +187,7 @@ func newAgentAt(t testing.TB) *Agent {
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	p := Paths{Config: filepath.Join(dir, "agent.json"), State: filepath.Join(dir, "state"), Run: filepath.Join(dir, "run"), CgroupRoot: filepath.Join(dir, "cg")}
 	must(t, os.WriteFile(p.Config, []byte(`{"node":"n1","mgmt":"10.0.0.1","cluster":"10.0.1.1","bridge":"vmbr0"}`), 0o600))
-	a, err := newAgent(t.Context(), Options{Paths: p, Lease: shortLease(), Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	a, err := newAgent(t.Context(), Options{Paths: p, Lease: testLease(), Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	must(t, err)
 	a.host.version, a.host.accel = "10.0.2", qemu.Accel{Name: qemu.TCG}
 	close(a.host.probed)
@@ -351,6 +351,16 @@ func (n *node) runs(id model.VMID) (ended func()) {
 	return ended
 }
 
+// fakeCgroup writes a file into a plain directory that stands in for a guest's cgroup, and returns its path.
+func (n *node) fakeCgroup(id, name, text string) string {
+	n.t.Helper()
+	dir := n.paths.cgroupOf(id)
+	must(n.t, os.MkdirAll(dir, 0o700))
+	must(n.t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	n.t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return filepath.Join(dir, name)
+}
+
 // guardCall is a request to the guard.
 type guardCall struct {
 	Op         string       `json:"op"`
@@ -455,7 +465,7 @@ func (g *fakeGuard) calls(ops ...string) []guardCall {
 // eventually polls something real.
 func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); !ok(); <-time.After(2 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !ok(); <-time.After(2 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("still not: %s", what)
 		}

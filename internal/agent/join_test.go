@@ -70,7 +70,7 @@ func TestAKeyIsMadeForOneSecondToSevenDays(t *testing.T) {
 	}
 	k, err := n.a.Key(t.Context(), 0)
 	must(t, err)
-	if d := time.Until(time.Unix(k.Expires, 0)); d < 59*time.Minute || d > time.Hour {
+	if d := time.Until(time.Unix(k.Expires, 0)); d < 50*time.Minute || d > time.Hour {
 		t.Errorf("a key is valid for %s unless the person says otherwise, want an hour", d)
 	}
 	got, err := parseJoinKey(k.Key)

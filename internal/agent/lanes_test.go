@@ -91,7 +91,7 @@ func TestAGuestThatTwoSendHasItsTurnWhenOneGivesUp(t *testing.T) {
 	select {
 	case err := <-other.done:
 		must(t, err)
-	case <-time.After(20 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("the other waits for ever")
 	}
 	if l.has(100) || l.has(101) {

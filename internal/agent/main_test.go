@@ -20,7 +20,7 @@ func TestMain(m *testing.M) {
 	etcd.TunePeers()
 	code := m.Run()
 	left := processesWith(mark)
-	for until := time.Now().Add(5 * time.Second); len(left) > 0 && time.Now().Before(until); left = processesWith(mark) {
+	for until := time.Now().Add(time.Minute); len(left) > 0 && time.Now().Before(until); left = processesWith(mark) {
 		time.Sleep(50 * time.Millisecond) // one that is being killed
 	}
 	if len(left) > 0 {

@@ -23,7 +23,7 @@ import (
 )
 
 // loopback returns an address on which nothing of this machine listens at etcd's port.
-func loopback(t *testing.T) string {
+func loopback(t testing.TB) string {
 	t.Helper()
 	for range 20 {
 		addr := fmt.Sprintf("127.%d.%d.%d", 64+rand.IntN(64), rand.IntN(256), 1+rand.IntN(250))

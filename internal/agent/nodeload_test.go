@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -403,40 +404,44 @@ func (r *room) where(id model.VMID) (string, store.KV) {
 }
 
 func TestABusyGuestLeavesALoadedNodeAndNothingGoesBackAndForth(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	noise := rand.New(rand.NewPCG(seed, 0))
-	r := startRoom(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})
-	busy := map[model.VMID]float64{100: 2, 101: 1, 102: 0.8, 103: 1.4}
-	noisy := func(id model.VMID) float64 { return busy[id] * (0.7 + 0.6*noise.Float64()) }
-	r.run(50*time.Second, noisy)
-	if len(r.moves) > 0 {
-		t.Errorf("before the imbalance lasted: %v", r.moves)
-	}
-	r.run(time.Hour, noisy)
-	if diff := cmp.Diff([]string{"vm:101 n1 n2"}, r.moves); diff != "" {
-		t.Error(diff)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		seed := rand.Uint64()
+		t.Logf("seed %d", seed)
+		noise := rand.New(rand.NewPCG(seed, 0))
+		r := startRoom(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})
+		busy := map[model.VMID]float64{100: 2, 101: 1, 102: 0.8, 103: 1.4}
+		noisy := func(id model.VMID) float64 { return busy[id] * (0.7 + 0.6*noise.Float64()) }
+		r.run(50*time.Second, noisy)
+		if len(r.moves) > 0 {
+			t.Errorf("before the imbalance lasted: %v", r.moves)
+		}
+		r.run(time.Hour, noisy)
+		if diff := cmp.Diff([]string{"vm:101 n1 n2"}, r.moves); diff != "" {
+			t.Error(diff)
+		}
+	})
 }
 
 func TestAnIdleClusterStaysAsItIs(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	noise := rand.New(rand.NewPCG(seed, 0))
-	r := startRoom(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})
-	spikes := map[model.VMID]int{}
-	r.run(time.Hour, func(id model.VMID) float64 { // a job for a quarter of a minute, once in a while
-		if spikes[id]--; noise.IntN(120) == 0 {
-			spikes[id] = 3
+	synctest.Test(t, func(t *testing.T) {
+		seed := rand.Uint64()
+		t.Logf("seed %d", seed)
+		noise := rand.New(rand.NewPCG(seed, 0))
+		r := startRoom(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})
+		spikes := map[model.VMID]int{}
+		r.run(time.Hour, func(id model.VMID) float64 { // a job for a quarter of a minute, once in a while
+			if spikes[id]--; noise.IntN(120) == 0 {
+				spikes[id] = 3
+			}
+			if spikes[id] > 0 {
+				return 1
+			}
+			return 0.02 * noise.Float64()
+		})
+		if len(r.moves) > 0 {
+			t.Errorf("moved for nothing: %v", r.moves)
 		}
-		if spikes[id] > 0 {
-			return 1
-		}
-		return 0.02 * noise.Float64()
 	})
-	if len(r.moves) > 0 {
-		t.Errorf("moved for nothing: %v", r.moves)
-	}
 }
 
 // The run directory is in the node's memory.

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -113,7 +115,7 @@ func TestNobodyWaitsForANodeThatTakesNothing(t *testing.T) {
 		if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "node n2 is silent, and did not take own:100/vm-100-disk-0.raw") {
 			t.Errorf("it ended with %v", err)
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("it is sent for ever")
 	}
 }
@@ -124,16 +126,30 @@ func (endless) Read(b []byte) (int, error) { return len(b), nil }
 
 func TestWhoSendsMayReadForLongAndWhoTakesMayWriteForLong(t *testing.T) {
 	const patience = time.Second
-	p := newNode(t).receiver(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body)
-		time.Sleep(2 * patience)
-		_, _ = io.WriteString(w, "{}")
+	n := newNode(t)
+	n.put(model.NodePrefix+"n2", string(mustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		go func() { // the receiver
+			defer far.Close()
+			r, err := http.ReadRequest(bufio.NewReader(far))
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			_, _ = io.Copy(io.Discard, r.Body)
+			time.Sleep(2 * patience)
+			_, _ = io.WriteString(far, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}")
+		}()
+		p := newPeers("n1", n.a.log, n.m.roster, &tls.Config{})
+		rt := must1(p.RoundTripper("n2"))(t)
+		rt.(*http.Transport).DialTLSContext = func(context.Context, string, string) (net.Conn, error) { return near, nil }
+		_, err := streamPeer[struct{}](t.Context(), p, "n2", volumePath, nil, "it", patience, func(w io.Writer) error {
+			time.Sleep(2 * patience)
+			_, err := io.WriteString(w, "something")
+			time.Sleep(2 * patience)
+			return err
+		})
+		must(t, err)
 	})
-	_, err := streamPeer[struct{}](t.Context(), p, "n2", volumePath, nil, "it", patience, func(w io.Writer) error {
-		time.Sleep(2 * patience)
-		_, err := io.WriteString(w, "something")
-		time.Sleep(2 * patience)
-		return err
-	})
-	must(t, err)
 }

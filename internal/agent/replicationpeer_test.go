@@ -68,7 +68,7 @@ func TestACycleEndsWhatItsNodeStillSendsOfAnEarlierOne(t *testing.T) {
 		}
 		free()
 	}()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if there, err := r.lineages(ctx, "n2", replicaRequest{VMID: 300, Volumes: []string{diskOf300}}); err != nil || !there[diskOf300].Replica {
 		t.Errorf("the node's next cycle hears %v: %v", there, err)

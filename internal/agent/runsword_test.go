@@ -1,9 +1,7 @@
 package agent
 
 import (
-	"errors"
 	"os"
-	"path/filepath"
 	"testing"
 	"time"
 
@@ -32,9 +30,10 @@ func TestAWordThatSomethingCrossedDoesNotCount(t *testing.T) {
 func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
 	n, _, _ := startNode(t)
 	const runs = "populated 1\nfrozen 0\n"
-	events := filepath.Join(n.paths.cgroupOf("100"), "cgroup.events")
-	must(t, errors.Join(os.MkdirAll(filepath.Dir(events), 0o755), os.WriteFile(events, []byte(runs), 0o600)))
+	events := n.fakeCgroup("100", "cgroup.events", runs)
+	defer os.Remove(events) // or the cleanup would wait for the cgroup to become empty
 	q := n.machineOf(true)
+	n.m.beacons.timeout = time.Minute
 	looks := func(count int, kernel string) (asked int, claimed bool) {
 		t.Helper()
 		must(t, os.WriteFile(events, []byte(kernel), 0o600))

@@ -404,7 +404,7 @@ func (n *node) realGuard() *guard.Client {
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	cfg := guard.Config{
-		Socket: n.paths.guardSocket(), Watchdog: guard.NoWatchdog, CgroupRoot: dir, Params: shortLease(), Log: n.a.log,
+		Socket: n.paths.guardSocket(), Watchdog: guard.NoWatchdog, CgroupRoot: dir, Params: testLease(), Log: n.a.log,
 		Reset: func() error { t.Error("the guard resets the machine"); return nil },
 	}
 	go func() { ended <- guard.Run(ctx, cfg) }()
@@ -412,7 +412,7 @@ func (n *node) realGuard() *guard.Client {
 	eventually(t, "the guard answers", func() bool { c, err = guard.Dial(t.Context(), cfg.Socket); return err == nil })
 	t.Cleanup(func() {
 		n.close()
-		within, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		within, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if err := c.Fence(within, math.MaxUint64); err != nil {
 			t.Error(err)

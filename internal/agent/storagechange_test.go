@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
@@ -214,16 +213,18 @@ exit 1
 func TestStoragesThatHangHoldUpNoOther(t *testing.T) {
 	n := newNode(t)
 	bin := t.TempDir()
-	must(t, os.WriteFile(filepath.Join(bin, "ceph"), []byte("#!/bin/sh\nexec sleep 30\n"), 0o700))
+	// Each call hangs, and records whether all four were running at the same time.
+	script := "#!/bin/sh\ncd " + bin + "\necho $$ >>pids\n" +
+		"[ $(wc -l <pids) -ge 4 ] && kill -0 $(cat pids) && : >overlap\nexec sleep 600\n"
+	must(t, os.WriteFile(filepath.Join(bin, "ceph"), []byte(script), 0o700))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	n.storage("nas", "")
 	n.put(storageCfgKey, rbdStorages("one", "two", "three", "four")+n.get(storageCfgKey))
 	n.follow()
-	began := time.Now()
 	list, err := n.m.roles.Storages.ListStorages(t.Context())
 	must(t, err)
-	if took := time.Since(began); took > 6*time.Second { // each has two seconds
-		t.Errorf("four storages that hang took %s", took)
+	if _, err := os.Stat(filepath.Join(bin, "overlap")); err != nil {
+		t.Errorf("the four storages were not queried concurrently: %v", err)
 	}
 	for _, s := range list {
 		if s.Active != (s.Storage == "nas") {

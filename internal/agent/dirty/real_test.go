@@ -108,7 +108,7 @@ func (r *room) boot() {
 		r.t.Fatal(err)
 	}
 	r.guest = &machine{cmd: cmd}
-	for deadline := time.Now().Add(20 * time.Second); r.guest.Conn == nil; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); r.guest.Conn == nil; time.Sleep(10 * time.Millisecond) {
 		if r.guest.Conn, err = qmp.Dial(r.t.Context(), socket); err != nil && time.Now().After(deadline) {
 			r.t.Fatal(err)
 		}
@@ -341,13 +341,11 @@ func TestACycleTakesTheTimeOfItsRate(t *testing.T) {
 func TestASlowCycleEndsWhenItIsTold(t *testing.T) {
 	r := newRoom(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 32M")
-	r.rate = 100
+	r.rate = 1 // byte per second: a cycle that ignores the cancellation hangs
 	ctx, end := context.WithCancel(t.Context())
 	time.AfterFunc(500*time.Millisecond, end)
-	began := time.Now()
-	_, err := r.work().Run(ctx)
-	if took := time.Since(began); !errors.Is(err, context.Canceled) || took > 5*time.Second {
-		t.Errorf("it ended after %v: %v", took, err)
+	if _, err := r.work().Run(ctx); !errors.Is(err, context.Canceled) {
+		t.Errorf("it ended with %v", err)
 	}
 	r.rate = 0
 	if err := r.disk().Release(t.Context()); err != nil || !r.synced() {

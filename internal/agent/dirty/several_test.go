@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/dirty"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const diskSize = 4 << 20
@@ -90,6 +91,7 @@ func TestCopiesOfSeveralDisksAreOfOneMoment(t *testing.T) {
 }
 
 func TestACopyThatBreaksOffBetweenTwoDisksLeavesTheLastWholeSet(t *testing.T) {
+	testutil.Slow(t, "runs many replication cycles of three disks with QEMU and qemu-nbd")
 	r := newBusy(t)
 	r.synced()
 	breakOff := func() {
@@ -120,6 +122,7 @@ func TestACopyThatBreaksOffBetweenTwoDisksLeavesTheLastWholeSet(t *testing.T) {
 }
 
 func TestAMomentThatCannotBeHadLeavesTheGuestAsItWas(t *testing.T) {
+	testutil.Slow(t, "runs many replication cycles of three disks with QEMU and qemu-nbd")
 	r := newBusy(t)
 	r.synced()
 	var all []dirty.Volume

@@ -226,7 +226,7 @@ func (b *bench) stop(id model.VMID) {
 func (b *bench) stopAll() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	for _, p := range b.running {
 		if err := errors.Join(p.Kill(ctx), p.Cleanup(), p.Close()); err != nil {

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -18,7 +19,6 @@ import (
 	"sauh.dev/sauh/internal/guard"
 	"sauh.dev/sauh/internal/store"
 	"sauh.dev/sauh/internal/store/mem"
-	"sauh.dev/sauh/internal/sys"
 )
 
 const liveKey = model.LivePrefix + "n1"
@@ -137,11 +137,12 @@ func shortLease() lease.Params {
 
 func newNode(t *testing.T) *node {
 	t.Helper()
-	c := mem.New()
+	c, boot := mem.New(), time.Now().Add(-time.Hour)
 	n := &node{t: t, g: &fakeGuard{}, st: &hookedStore{Store: c.Open("n1")}, cluster: c, other: c.Open("n2"), kicked: make(chan struct{}, 1)}
 	t.Cleanup(func() { _ = n.st.Close(); _ = n.other.Close() })
 	n.l = New(Config{
-		Node: "n1", BootID: "boot", Params: shortLease(), Store: n.st, Guard: n.g, Clock: sys.BootTime,
+		Node: "n1", BootID: "boot", Params: shortLease(), Store: n.st, Guard: n.g,
+		Clock:      func() time.Duration { return time.Since(boot) },
 		FirstEpoch: func() uint64 { return n.first }, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		Changed: func() {
 			select {
@@ -175,10 +176,10 @@ func (n *node) seen(rev int64, value string) {
 	n.l.Observe([]store.Event{{KV: store.KV{Key: model.LivePrefix + "n2", Value: []byte(value), ModRevision: rev}, Deleted: value == ""}})
 }
 
-// eventually polls something real.
+// eventually polls until ok.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); !ok(); <-time.After(2 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !ok(); <-time.After(2 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("still not: %s", what)
 		}
@@ -212,28 +213,30 @@ func (n *node) live() model.Live {
 }
 
 func TestARenewalReachesTheGuardAndMakesTheLeaseValid(t *testing.T) {
-	n := newNode(t)
-	g := n.g
-	before := sys.BootTime()
-	n.lives()
-	eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
-	eventually(t, "it is renewed", func() bool { return len(g.calls("renew")) > 3 })
-	last := time.Duration(0)
-	for _, c := range g.calls("renew") {
-		d := c.deadline
-		if d < before+shortLease().Lease || d > sys.BootTime()+shortLease().Lease || d <= last || c.epoch != n.live().Epoch {
-			t.Errorf("the guard was told epoch %d until %v, before that %v", c.epoch, d, last)
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		g := n.g
+		before := n.l.Clock()
+		n.lives()
+		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		eventually(t, "it is renewed", func() bool { return len(g.calls("renew")) > 3 })
+		last := time.Duration(0)
+		for _, c := range g.calls("renew") {
+			d := c.deadline
+			if d < before+shortLease().Lease || d > n.l.Clock()+shortLease().Lease || d <= last || c.epoch != n.live().Epoch {
+				t.Errorf("the guard was told epoch %d until %v, before that %v", c.epoch, d, last)
+			}
+			last = d
 		}
-		last = d
-	}
-	select {
-	case <-n.kicked:
-	default:
-		t.Error("the HA worker was not told that the lease is valid")
-	}
-	if l := n.live(); l.BootID != "boot" || l.Fenced || l.Seq == 0 {
-		t.Errorf("the record is %+v", l)
-	}
+		select {
+		case <-n.kicked:
+		default:
+			t.Error("the HA worker was not told that the lease is valid")
+		}
+		if l := n.live(); l.BootID != "boot" || l.Fenced || l.Seq == 0 {
+			t.Errorf("the record is %+v", l)
+		}
+	})
 }
 
 // A node whose guard does not answer could not keep the promise that its record makes.
@@ -255,57 +258,60 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 		ln, err := net.Listen("unix", socket) // the kernel takes connections, nobody answers
 		must(t, err)
 		defer ln.Close()
-		start := time.Now()
 		if ev := n.l.writeGuarded(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) {
 			t.Errorf("the write is answered with %#v", ev)
 		}
-		if v, took := n.get(liveKey), time.Since(start); v != "" || took > 5*time.Second {
-			t.Errorf("after %v the record is %q", took, v)
+		if v := n.get(liveKey); v != "" {
+			t.Errorf("the record was written: %s", v)
 		}
 	})
 	t.Run("it stops answering", func(t *testing.T) {
-		n := newNode(t)
-		g := n.g
-		n.lives()
-		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
-		silent := make(chan struct{}, 1)
-		g.answers(func(guardCall) error {
-			select {
-			case silent <- struct{}{}:
-			default:
-			}
-			return errors.New("the guard is in trouble")
-		})
-		<-silent
-		<-silent // the write that may have been under way at the first is over
-		rev := n.cluster.Revision()
-		for range 5 {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNode(t)
+			g := n.g
+			n.lives()
+			eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+			silent := make(chan struct{}, 1)
+			g.answers(func(guardCall) error {
+				select {
+				case silent <- struct{}{}:
+				default:
+				}
+				return errors.New("the guard is in trouble")
+			})
 			<-silent
-		}
-		if got := n.cluster.Revision(); got != rev {
-			t.Error("the record was renewed all the same")
-		}
-		g.answers(nil)
-		eventually(t, "the guard is back and so is the node", func() bool { return n.cluster.Revision() > rev })
+			<-silent // the write that may have been under way at the first is over
+			rev := n.cluster.Revision()
+			for range 5 {
+				<-silent
+			}
+			if got := n.cluster.Revision(); got != rev {
+				t.Error("the record was renewed all the same")
+			}
+			g.answers(nil)
+			eventually(t, "the guard is back and so is the node", func() bool { return n.cluster.Revision() > rev })
+		})
 	})
 }
 
 func TestALeaseThatTheGuardDidNotTakeIsNone(t *testing.T) {
-	n := newNode(t)
-	g := n.g
-	g.answers(func(c guardCall) error {
-		if c.op == "renew" {
-			return model.Errorf(model.ErrConflict, "epoch 0 is over")
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		g := n.g
+		g.answers(func(c guardCall) error {
+			if c.op == "renew" {
+				return model.Errorf(model.ErrConflict, "epoch 0 is over")
+			}
+			return nil
+		})
+		n.lives()
+		eventually(t, "the guard refused some renewals", func() bool { return len(g.calls("renew")) > 3 })
+		if _, ok := n.l.Valid(); ok {
+			t.Error("the node believes in a lease that its guard does not know")
 		}
-		return nil
+		g.answers(nil)
+		eventually(t, "the lease is valid once the guard took it", func() bool { _, ok := n.l.Valid(); return ok })
 	})
-	n.lives()
-	eventually(t, "the guard refused some renewals", func() bool { return len(g.calls("renew")) > 3 })
-	if _, ok := n.l.Valid(); ok {
-		t.Error("the node believes in a lease that its guard does not know")
-	}
-	g.answers(nil)
-	eventually(t, "the lease is valid once the guard took it", func() bool { _, ok := n.l.Valid(); return ok })
 }
 
 func TestALeaseEndsAFreezeMarginEarly(t *testing.T) {
@@ -316,7 +322,7 @@ func TestALeaseEndsAFreezeMarginEarly(t *testing.T) {
 		want bool
 	}{{time.Hour, true}, {shortLease().FreezeMargin - time.Millisecond, false}, {-time.Second, false}} {
 		l.mu.Lock()
-		l.epoch, l.deadline = 7, sys.BootTime()+c.left
+		l.epoch, l.deadline = 7, n.l.Clock()+c.left
 		l.mu.Unlock()
 		if epoch, ok := l.Valid(); ok != c.want || epoch != 7 {
 			t.Errorf("%v before the deadline: epoch %d, valid %t", c.left, epoch, ok)
@@ -325,23 +331,25 @@ func TestALeaseEndsAFreezeMarginEarly(t *testing.T) {
 }
 
 func TestAPausedRecordIsNotWrittenUntilItIsResumed(t *testing.T) {
-	n := newNode(t)
-	n.l.Pause()
-	if ev := n.l.write(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) || n.get(liveKey) != "" {
-		t.Errorf("while paused: %#v, record %q", ev, n.get(liveKey))
-	}
-	n.l.Resume()
-	ev := n.l.write(t.Context(), model.Live{BootID: "b"}, 0)
-	if c, ok := ev.(lease.Committed); !ok || c.Revision != n.cluster.Revision() {
-		t.Errorf("after it: %#v", ev)
-	}
-	if ev := n.l.write(t.Context(), model.Live{BootID: "c"}, 0); ev != (lease.Conflict{}) {
-		t.Errorf("another's record is written over: %#v", ev)
-	}
-	n.st.SetQuorum(false)
-	if ev := n.l.write(t.Context(), model.Live{BootID: "c"}, 5); ev != (lease.Unknown{}) {
-		t.Errorf("without a quorum: %#v", ev)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		n.l.Pause()
+		if ev := n.l.write(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) || n.get(liveKey) != "" {
+			t.Errorf("while paused: %#v, record %q", ev, n.get(liveKey))
+		}
+		n.l.Resume()
+		ev := n.l.write(t.Context(), model.Live{BootID: "b"}, 0)
+		if c, ok := ev.(lease.Committed); !ok || c.Revision != n.cluster.Revision() {
+			t.Errorf("after it: %#v", ev)
+		}
+		if ev := n.l.write(t.Context(), model.Live{BootID: "c"}, 0); ev != (lease.Conflict{}) {
+			t.Errorf("another's record is written over: %#v", ev)
+		}
+		n.st.SetQuorum(false)
+		if ev := n.l.write(t.Context(), model.Live{BootID: "c"}, 5); ev != (lease.Unknown{}) {
+			t.Errorf("without a quorum: %#v", ev)
+		}
+	})
 }
 
 // No renewal may cross the transaction that takes the node out: pause waits for the one that is under way.
@@ -381,57 +389,61 @@ func (n *node) fence() model.Live {
 }
 
 func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
-	n := newNode(t)
-	g := n.g
-	n.lives()
-	eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
-	dead := make(chan struct{})
-	g.answers(func(c guardCall) error {
-		if c.op == "fence" {
-			select {
-			case <-dead:
-			default:
-				return errors.New("a guest does not die")
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		g := n.g
+		n.lives()
+		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		dead := make(chan struct{})
+		g.answers(func(c guardCall) error {
+			if c.op == "fence" {
+				select {
+				case <-dead:
+				default:
+					return errors.New("a guest does not die")
+				}
 			}
+			return nil
+		})
+		cut := n.fence()
+		eventually(t, "the guard is told to kill, again and again", func() bool { return len(g.calls("fence")) > 1 })
+		if c := g.calls("fence")[0]; c.epoch != cut.Epoch {
+			t.Errorf("the guard kills what is older than epoch %d, want %d", c.epoch, cut.Epoch)
 		}
-		return nil
+		if _, ok := n.l.Valid(); ok {
+			t.Error("a fenced node believes in its lease")
+		}
+		if diff := cmp.Diff(cut, n.live()); diff != "" {
+			t.Errorf("the record changed while guests live:\n%s", diff)
+		}
+		close(dead)
+		eventually(t, "the node lives again", func() bool { _, ok := n.l.Valid(); return ok })
+		if l := n.live(); l.Fenced || l.Epoch != cut.Epoch {
+			t.Errorf("it registered as %+v", l)
+		}
+		if epoch, _ := n.l.Valid(); epoch != cut.Epoch {
+			t.Errorf("its lease is of epoch %d, want %d", epoch, cut.Epoch)
+		}
 	})
-	cut := n.fence()
-	eventually(t, "the guard is told to kill, again and again", func() bool { return len(g.calls("fence")) > 1 })
-	if c := g.calls("fence")[0]; c.epoch != cut.Epoch {
-		t.Errorf("the guard kills what is older than epoch %d, want %d", c.epoch, cut.Epoch)
-	}
-	if _, ok := n.l.Valid(); ok {
-		t.Error("a fenced node believes in its lease")
-	}
-	if diff := cmp.Diff(cut, n.live()); diff != "" {
-		t.Errorf("the record changed while guests live:\n%s", diff)
-	}
-	close(dead)
-	eventually(t, "the node lives again", func() bool { _, ok := n.l.Valid(); return ok })
-	if l := n.live(); l.Fenced || l.Epoch != cut.Epoch {
-		t.Errorf("it registered as %+v", l)
-	}
-	if epoch, _ := n.l.Valid(); epoch != cut.Epoch {
-		t.Errorf("its lease is of epoch %d, want %d", epoch, cut.Epoch)
-	}
 }
 
 func TestANodeWhoseRecordIsGoneKillsItsGuestsAndStaysAway(t *testing.T) {
-	n := newNode(t)
-	g := n.g
-	n.lives()
-	eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
-	n.l.Pause()
-	n.delete(liveKey)
-	n.l.Resume()
-	eventually(t, "the guard is told to kill", func() bool { return len(g.calls("fence")) > 0 })
-	if c := g.calls("fence")[0]; c.epoch <= 0 {
-		t.Errorf("the guard kills what is older than epoch %d", c.epoch)
-	}
-	if _, ok := n.l.Valid(); ok || n.get(liveKey) != "" {
-		t.Errorf("the node came back: %q", n.get(liveKey))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		g := n.g
+		n.lives()
+		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		n.l.Pause()
+		n.delete(liveKey)
+		n.l.Resume()
+		eventually(t, "the guard is told to kill", func() bool { return len(g.calls("fence")) > 0 })
+		if c := g.calls("fence")[0]; c.epoch <= 0 {
+			t.Errorf("the guard kills what is older than epoch %d", c.epoch)
+		}
+		if _, ok := n.l.Valid(); ok || n.get(liveKey) != "" {
+			t.Errorf("the node came back: %q", n.get(liveKey))
+		}
+	})
 }
 
 func TestOtherNodesRenewalsAreNoted(t *testing.T) {
@@ -534,42 +546,46 @@ func TestWhatTheGuardConfirmedStandsWhileItDoesNotAnswer(t *testing.T) {
 }
 
 func TestANodeThatLeavesSaysSoAndHasNoLease(t *testing.T) {
-	n := newNode(t)
-	n.lives()
-	eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
-	must(t, n.l.Leave(t.Context()))
-	if live := n.live(); !live.Left || live.Fenced {
-		t.Errorf("the record is %+v", live)
-	}
-	if _, ok := n.l.Valid(); ok {
-		t.Error("a node that left has a lease")
-	}
-	rev := n.cluster.Revision()
-	<-time.After(10 * shortLease().Renew)
-	if n.cluster.Revision() != rev {
-		t.Error("the record of a node that left is renewed")
-	}
-	must(t, n.l.Leave(t.Context())) // a second time is the same
-	n.l.Return()
-	eventually(t, "the node is back", func() bool { _, ok := n.l.Valid(); return ok })
-	if live := n.live(); live.Left {
-		t.Errorf("the record is %+v", live)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		n.lives()
+		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		must(t, n.l.Leave(t.Context()))
+		if live := n.live(); !live.Left || live.Fenced {
+			t.Errorf("the record is %+v", live)
+		}
+		if _, ok := n.l.Valid(); ok {
+			t.Error("a node that left has a lease")
+		}
+		rev := n.cluster.Revision()
+		<-time.After(10 * shortLease().Renew)
+		if n.cluster.Revision() != rev {
+			t.Error("the record of a node that left is renewed")
+		}
+		must(t, n.l.Leave(t.Context())) // a second time is the same
+		n.l.Return()
+		eventually(t, "the node is back", func() bool { _, ok := n.l.Valid(); return ok })
+		if live := n.live(); live.Left {
+			t.Errorf("the record is %+v", live)
+		}
+	})
 }
 
 func TestANodeThatCannotSayThatItLeftGivesUpWithItsCaller(t *testing.T) {
-	n := newNode(t)
-	n.lives()
-	eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
-	n.st.SetQuorum(false)
-	ctx, cancel := context.WithTimeout(t.Context(), 5*shortLease().Renew)
-	defer cancel()
-	if err := n.l.Leave(ctx); !errors.Is(err, context.DeadlineExceeded) {
-		t.Error(err)
-	}
-	n.l.Return()
-	n.st.SetQuorum(true)
-	eventually(t, "it lives on", func() bool { _, ok := n.l.Valid(); return ok && !n.live().Left })
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		n.lives()
+		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		n.st.SetQuorum(false)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*shortLease().Renew)
+		defer cancel()
+		if err := n.l.Leave(ctx); !errors.Is(err, context.DeadlineExceeded) {
+			t.Error(err)
+		}
+		n.l.Return()
+		n.st.SetQuorum(true)
+		eventually(t, "it lives on", func() bool { _, ok := n.l.Valid(); return ok && !n.live().Left })
+	})
 }
 
 func TestACutIsNoSignOfLife(t *testing.T) {

@@ -50,7 +50,7 @@ func must(t *testing.T, err error) {
 // eventually polls something real.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); !ok(); <-time.After(time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !ok(); <-time.After(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("still not: %s", what)
 		}
@@ -255,7 +255,7 @@ func TestRenewalsAreNoChange(t *testing.T) {
 	told := func(want bool) bool {
 		limit := 50 * time.Millisecond
 		if want {
-			limit = 10 * time.Second
+			limit = time.Minute
 		}
 		select {
 		case <-changes:

@@ -65,7 +65,7 @@ func (ts *List) ended(t *testing.T, upid string) model.Task {
 	must(t, err)
 	select {
 	case <-tk.done:
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("the task does not end")
 	}
 	rec, err := ts.Task(t.Context(), upid)
@@ -206,7 +206,7 @@ func TestTheLogOfATaskOutlivesAnAgentThatIsKilled(t *testing.T) {
 		return nil
 	})
 	file := linesFile(ts.file(upid))
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
 		if text, _ := os.ReadFile(file); strings.Contains(string(text), "half") && strings.HasSuffix(string(text), "\n") {
 			break
 		}

@@ -1,0 +1,197 @@
+package agent
+
+import (
+	"compress/gzip"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// get requests all resources from a server, and returns the duration and the length of the response.
+func (c *crowded) get(client *http.Client, server string) (time.Duration, int, error) {
+	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, server+"/api2/json/cluster/resources", nil)
+	if err != nil {
+		return 0, 0, err
+	}
+	req.Header.Set("Authorization", "PVEAPIToken=mon@pve!tk="+crowdSecret)
+	req.Header.Set("Accept-Encoding", "gzip") // as most programs do; to unpack it is their own business
+	begun := time.Now()
+	resp, err := client.Do(req)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer resp.Body.Close()
+	n, err := io.Copy(io.Discard, resp.Body)
+	if err == nil && resp.StatusCode != http.StatusOK {
+		err = fmt.Errorf("the answer is %s", resp.Status)
+	}
+	return time.Since(begun), int(n), err
+}
+
+func at(times []time.Duration, part float64) time.Duration {
+	slices.Sort(times)
+	return times[min(int(part*float64(len(times))), len(times)-1)]
+}
+
+// peakMiB is the most memory that this process had: the agent with its store, the simulated nodes and the clients.
+func peakMiB(b testing.TB) float64 {
+	b.Helper()
+	text, err := os.ReadFile("/proc/self/status")
+	must(b, err)
+	m := regexp.MustCompile(`VmHWM:\s+(\d+) kB`).FindSubmatch(text)
+	kib, err := strconv.ParseFloat(string(m[1]), 64)
+	must(b, err)
+	return kib / 1024
+}
+
+// resetPeak makes peakMiB forget earlier benchmarks.
+func resetPeak(b *testing.B) {
+	b.Helper()
+	debug.FreeOSMemory()
+	must(b, os.WriteFile("/proc/self/clear_refs", []byte("5"), 0o200))
+}
+
+// leastSamples is how many seconds a benchmark polls for, however short -benchtime is.
+const leastSamples = 5
+
+// compressionTime is how long this machine takes to compress the whole resource list once.
+func (c *crowded) compressionTime() time.Duration {
+	list := mustJSON(c.resourcesOf())
+	var times []time.Duration
+	for range leastSamples {
+		start := time.Now()
+		z := gzip.NewWriter(io.Discard)
+		must1(z.Write(list))(c.t)
+		must(c.t, z.Close())
+		times = append(times, time.Since(start))
+	}
+	return at(times, 0.5)
+}
+
+// One client polls once a second, so it shares no response with another; then right after a guest was changed. Either
+// response must be faster than compressing the list. See docs/api-measured.md.
+func BenchmarkResourcesOfALargeCluster(b *testing.B) {
+	const mostMiB = 400
+	resetPeak(b)
+	c := newCrowdOnEtcd(b, 256, 20000)
+	client := c.srv.Client()
+	_, n, err := c.get(client, c.srv.URL)
+	must(b, err)
+	get := func() time.Duration {
+		took, _, err := c.get(client, c.srv.URL)
+		must(b, err)
+		return took
+	}
+	var times, changed []time.Duration
+	poll := func() {
+		time.Sleep(time.Second)
+		times = append(times, get())
+	}
+	for b.Loop() {
+		poll()
+	}
+	for len(times) < leastSamples {
+		poll()
+	}
+	for i := range len(times) {
+		time.Sleep(time.Second)
+		c.put(model.GuestConfigKey("n2", 100000), fmt.Sprintf("name: new-%d\nmemory: 512\n", i))
+		changed = append(changed, get())
+	}
+	peak := peakMiB(b) // before the baseline allocates
+	baseline := c.compressionTime()
+	b.ReportMetric(0, "ns/op") // it waits most of the time
+	b.ReportMetric(at(changed, 0.5).Seconds()*1000, "p50-changed-ms")
+	b.ReportMetric(at(times, 0.5).Seconds()*1000, "p50-ms")
+	b.ReportMetric(at(times, 0.99).Seconds()*1000, "p99-ms")
+	b.ReportMetric(baseline.Seconds()*1000, "baseline-ms")
+	b.ReportMetric(float64(n)/(1<<20), "MiB/answer")
+	b.ReportMetric(peak, "peak-MiB")
+	if max(at(times, 0.5), at(changed, 0.5)) > baseline {
+		b.Errorf("median %v, after a change %v; want at most the %v that compressing the list takes",
+			at(times, 0.5), at(changed, 0.5), baseline)
+	}
+	if peak > mostMiB {
+		b.Errorf("peak memory is %.0f MiB, want at most %d", peak, mostMiB)
+	}
+}
+
+// pollers are 200 clients of a server, each with its own connection.
+type pollers struct {
+	*crowded
+	server  string
+	clients [200]*http.Client
+
+	mu    sync.Mutex
+	times []time.Duration
+}
+
+func (c *crowded) pollersOf(server *httptest.Server) *pollers {
+	p := &pollers{crowded: c, server: server.URL}
+	for i := range p.clients {
+		tr, _ := server.Client().Transport.(*http.Transport)
+		p.clients[i] = &http.Client{Transport: tr.Clone()}
+		_, _, err := c.get(p.clients[i], p.server) // connects
+		must(c.t, err)
+	}
+	return p
+}
+
+// poll has every client send one request, spread over a second.
+func (p *pollers) poll() {
+	var wg sync.WaitGroup
+	for i, client := range p.clients {
+		wg.Go(func() {
+			time.Sleep(time.Second * time.Duration(i+1) / time.Duration(len(p.clients)))
+			took, _, err := p.get(client, p.server)
+			if err != nil {
+				p.t.Error(err)
+			}
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.times = append(p.times, took)
+		})
+	}
+	wg.Wait()
+}
+
+// 200 clients poll once a second. No request may fail, and the 99th percentile may be at most 200 ms above that of a
+// server that does no work.
+func BenchmarkManyClientsPoll(b *testing.B) {
+	resetPeak(b)
+	c := newCrowd(b, 3, 100)
+	agent := c.pollersOf(c.srv)
+	for b.Loop() {
+		agent.poll()
+	}
+	for len(agent.times) < leastSamples*len(agent.clients) {
+		agent.poll()
+	}
+	peak := peakMiB(b)
+	empty := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer empty.Close()
+	idle := c.pollersOf(empty)
+	for range leastSamples {
+		idle.poll()
+	}
+	p99, baseline := at(agent.times, 0.99), at(idle.times, 0.99)
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(at(agent.times, 0.5).Seconds()*1000, "p50-ms")
+	b.ReportMetric(p99.Seconds()*1000, "p99-ms")
+	b.ReportMetric(baseline.Seconds()*1000, "baseline-p99-ms")
+	b.ReportMetric(peak, "peak-MiB")
+	if p99 > baseline+200*time.Millisecond {
+		b.Errorf("the 99th percentile is %v, and %v without any work; want at most 200ms more", p99, baseline)
+	}
+}
