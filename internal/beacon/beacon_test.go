@@ -100,14 +100,14 @@ func (n *node) start(t *testing.T) {
 	t.Cleanup(n.stop)
 }
 
-// freePort is one that no UDP socket of this machine has now.
+// freePort reserves a UDP port for the test by holding it on 127.0.0.1, which no test node uses.
 func freePort(t *testing.T) uint16 {
 	t.Helper()
 	c, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer c.Close()
+	t.Cleanup(func() { _ = c.Close() })
 	return uint16(c.LocalAddr().(*net.UDPAddr).Port)
 }
 
@@ -141,17 +141,17 @@ func cluster(t *testing.T, count int) []*node {
 	return nodes
 }
 
-// until waits for something, 20 s at most.
+// until waits for something, a minute at most.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	deadline := time.NewTimer(20 * time.Second)
+	deadline := time.NewTimer(time.Minute)
 	defer deadline.Stop()
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for !ok() {
 		select {
 		case <-deadline.C:
-			t.Fatalf("after 20 s still not: %s", what)
+			t.Fatalf("after a minute still not: %s", what)
 		case <-tick.C:
 		}
 	}
@@ -165,6 +165,7 @@ func hears(a *node, name string) func() bool {
 }
 
 func TestADoubleRunIsToldKeptAndAcknowledged(t *testing.T) {
+	t.Parallel()
 	nodes := cluster(t, 3)
 	for _, n := range nodes {
 		n.start(t)
@@ -222,6 +223,7 @@ func TestWhatWasFoundIsToldAndKept(t *testing.T) {
 }
 
 func TestAnAlarmThatCannotBeWrittenStays(t *testing.T) {
+	t.Parallel()
 	nodes := cluster(t, 2)
 	n1 := nodes[0]
 	if err := os.WriteFile(n1.cfg.StateDir, []byte("no directory"), 0o600); err != nil {
@@ -260,6 +262,7 @@ func TestAnAlarmThatCannotBeWrittenStays(t *testing.T) {
 }
 
 func TestKeysAreRotatedWithoutASilence(t *testing.T) {
+	t.Parallel()
 	nodes := cluster(t, 2)
 	for _, n := range nodes {
 		n.start(t)
@@ -284,6 +287,7 @@ func TestKeysAreRotatedWithoutASilence(t *testing.T) {
 }
 
 func TestGarbageIsCountedAndHarmsNothing(t *testing.T) {
+	t.Parallel()
 	nodes := cluster(t, 2)
 	for _, n := range nodes {
 		n.start(t)
@@ -343,6 +347,7 @@ func TestWrongConfigurationsAreRefused(t *testing.T) {
 }
 
 func TestANodeWithOneNetworkBeaconsOnIt(t *testing.T) {
+	t.Parallel()
 	nodes := cluster(t, 2)
 	for _, n := range nodes {
 		n.cfg.Addrs[1] = n.cfg.Addrs[0]

@@ -149,6 +149,7 @@ func cable(t *testing.T, dev string, network int, a, b *process) {
 }
 
 func TestACutNetworkShowsAndComesBack(t *testing.T) {
+	t.Parallel()
 	if os.Getuid() != 0 {
 		t.Skip("needs root for network namespaces")
 	}
@@ -195,6 +196,7 @@ func TestACutNetworkShowsAndComesBack(t *testing.T) {
 }
 
 func TestADatagramThatTakesTheOtherNetworksInterfaceIsNotHeard(t *testing.T) {
+	t.Parallel()
 	if os.Getuid() != 0 {
 		t.Skip("needs root for network namespaces")
 	}

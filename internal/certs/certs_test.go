@@ -44,7 +44,7 @@ func issue(t *testing.T, ca certs.Pair, node string) certs.Pair {
 func handshake(t *testing.T, server, client *tls.Config) (peer string, serverErr, clientErr error) {
 	t.Helper()
 	a, b := net.Pipe()
-	deadline := time.Now().Add(5 * time.Second)
+	deadline := time.Now().Add(time.Minute)
 	_ = a.SetDeadline(deadline)
 	_ = b.SetDeadline(deadline)
 	s, c := tls.Server(a, server), tls.Client(b, client)

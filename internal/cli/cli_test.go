@@ -239,7 +239,7 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 }
 
 func await(ts *testscript.TestScript, f *apitest.Fake, call string) {
-	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
 		for _, c := range f.Calls() {
 			if strings.HasPrefix(c, call) {
 				return

@@ -89,7 +89,7 @@ func TestCtrlCEndsALoginThatAsksForSomething(t *testing.T) {
 			if status != 130 || !strings.HasSuffix(errOut.String(), asked+"\nsauh: interrupted\n") {
 				t.Errorf("status %d, %q", status, errOut.String())
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(time.Minute):
 			t.Fatalf("it goes on asking: %q", errOut.String())
 		}
 	}

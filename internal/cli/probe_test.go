@@ -33,8 +33,18 @@ func TestAProbeWritesItsFileUntilItIsStopped(t *testing.T) {
 	}
 	defer conn.Close()
 	file := filepath.Join(t.TempDir(), "echo.jsonl")
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
+	go func() { // stops the probe once it has recorded three samples
+		defer cancel()
+		for ctx.Err() == nil {
+			text, _ := os.ReadFile(file)
+			if series, _ := probe.ReadEcho(bytes.NewReader(text)); len(series) >= 3 {
+				return
+			}
+			time.Sleep(10 * time.Millisecond)
+		}
+	}()
 	if _, err := execute(ctx, ProbeCommand(), "echo", "--target", conn.LocalAddr().String(), "--out", file, "--timeout", "10ms"); err != nil {
 		t.Fatal(err)
 	}

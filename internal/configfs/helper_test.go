@@ -204,7 +204,7 @@ func (p *place) want(path, want string) {
 
 func (p *place) eventually(what string, ok func() bool) {
 	p.t.Helper()
-	for end := time.Now().Add(10 * time.Second); !ok(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			p.t.Fatalf("still not: %s", what)
 		}

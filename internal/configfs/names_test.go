@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -68,7 +69,16 @@ func BenchmarkRead(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	b.Logf("%s", out)
+	m := regexp.MustCompile(`([\d.]+) µs-p50`).FindSubmatch(out)
+	if m == nil {
+		b.Fatalf("the reading process reported no median:\n%s", out)
+	}
+	median, err := strconv.ParseFloat(string(m[1]), 64)
+	if err != nil {
+		b.Fatal(err)
+	}
+	b.ReportMetric(0, "ns/op") // it would be the run time of the whole child process
+	b.ReportMetric(median, "µs-p50")
 }
 
 func chase(t *testing.T, dir string) {

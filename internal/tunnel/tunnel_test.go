@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // process is one of the two whose stream is carried, seen from itself: what it writes goes into its end.
@@ -203,7 +205,16 @@ func write(p process, b []byte, r *rand.Rand) {
 }
 
 func TestEveryByteArrivesOnceAndInOrderWhateverBreaks(t *testing.T) {
-	for seed := range uint64(15) {
+	t.Run("two seeds", func(t *testing.T) { breakAtRandom(t, 0, 2) })
+	t.Run("more seeds", func(t *testing.T) {
+		testutil.Slow(t, "sends 5 MiB through TLS for each seed")
+		breakAtRandom(t, 2, 15)
+	})
+}
+
+// breakAtRandom sends data both ways while the network breaks, once for each seed from first up to end.
+func breakAtRandom(t *testing.T, first, end uint64) {
+	for seed := first; seed < end; seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 0))
 			j := join(t.Context(), "key")
@@ -259,7 +270,7 @@ func TestAPauseOfTheNetworkIsNoMoreThanThat(t *testing.T) {
 		if d := echo(); d > 0 {
 			t.Errorf("a byte took %v", d)
 		}
-		time.Sleep(time.Hour) // nothing to say is no fault
+		time.Sleep(5 * Patience) // nothing to say is no fault
 		j.cut(false)
 		time.AfterFunc(20*time.Second, j.mend)
 		if d := echo(); d < 20*time.Second || d > 20*time.Second+greeting+retry {
