@@ -3,10 +3,12 @@ package agent
 import (
 	"encoding/json"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -111,7 +113,11 @@ func TestTheNodeMeasuresItself(t *testing.T) {
 	if got["memtotal"] != float64(float32(total)) || got["memused"] <= 0 || got["memused"] >= got["memtotal"] || got["roottotal"] <= 0 || got["maxcpu"] < 1 {
 		t.Errorf("%v", got)
 	}
-	for _, name := range []string{"cpu", "iowait", "loadavg", "netin", "netout", "swaptotal"} {
+	names := []string{"cpu", "iowait", "loadavg", "swaptotal"}
+	if slices.ContainsFunc(must1(net.Interfaces())(t), func(i net.Interface) bool { return isCard(i.Name) }) {
+		names = append(names, "netin", "netout") // a machine without a wired NIC has none
+	}
+	for _, name := range names {
 		if v, ok := got[name]; !ok || v < 0 {
 			t.Errorf("%s is %v, %t", name, v, ok)
 		}
