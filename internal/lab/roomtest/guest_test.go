@@ -173,7 +173,7 @@ func (g *guest) name() string { return "probe" + g.id.String() }
 // disk puts a probe image of the guest's own on the NAS and returns its path in the nodes. Address and name are filled in.
 func (g *guest) disk(c image.Config) string {
 	g.r.t.Helper()
-	src, err := g.r.probeImage(g.r.t.Context())
+	src, err := probeImage()
 	if err != nil {
 		g.r.t.Fatal(err)
 	}

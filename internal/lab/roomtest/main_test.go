@@ -105,7 +105,6 @@ type world struct {
 	profile string   // flag of `cluster create`; "" is the default
 	sampler *sampler
 	netns   *os.File // of the room itself: its probes reach guests and nodes
-	image   string   // of the probe guest; "" until it is needed
 
 	mu   sync.Mutex
 	apis map[string]nodeAPI // by node; guarded by mu
@@ -171,18 +170,14 @@ func (w *world) close() {
 	}
 }
 
-// probeImage is the image that guests get a copy of.
-func (w *world) probeImage(ctx context.Context) (string, error) {
-	if w.image != "" {
-		return w.image, nil
-	}
+// probeImage returns the image that guests get a copy of. It is looked up once, because that runs apt-cache.
+var probeImage = sync.OnceValues(func() (string, error) {
 	guest, err := binary("SAUH_GUEST_BIN", "sauh-guest")
 	if err != nil {
 		return "", err
 	}
-	w.image, err = image.Build(ctx, image.Options{Guest: guest})
-	return w.image, err
-}
+	return image.Build(context.Background(), image.Options{Guest: guest})
+})
 
 // wall is the date of a moment of CLOCK_BOOTTIME, on which the probes and the kernel's process times stand.
 func wall(at time.Duration) time.Time { return time.Now().Add(at - probe.Now()) }
