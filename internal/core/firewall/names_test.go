@@ -5,9 +5,10 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
-	"runtime"
 	"strings"
 	"testing"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestTheNarrowestEntryOfASetSaysWhatIsSo(t *testing.T) {
@@ -50,14 +51,13 @@ func allocatedFor(t *testing.T, rules int) uint64 {
 		t.Fatal(err)
 	}
 	cluster := &File{Options: map[string]string{"enable": "1"}}
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	if err := Check(cluster, f); err != nil {
-		t.Fatal(err)
-	}
-	Ruleset(cluster, []Guest{{VMID: 100, File: f, Cards: []Card{{Name: "net0", Tap: "tap100i0"}, {Name: "net1", Tap: "tap100i1"}}}}, InBridge)
-	runtime.ReadMemStats(&after)
-	return after.TotalAlloc - before.TotalAlloc
+	cards := []Card{{Name: "net0", Tap: "tap100i0"}, {Name: "net1", Tap: "tap100i1"}}
+	return testutil.Allocated(func() {
+		if err := Check(cluster, f); err != nil {
+			t.Fatal(err)
+		}
+		Ruleset(cluster, []Guest{{VMID: 100, File: f, Cards: cards}}, InBridge)
+	})
 }
 
 // Every change of any firewall waits while a node makes its rules. Allocated bytes measure that work on any machine.

@@ -155,13 +155,13 @@ func (g *Guest) Args() string { return g.value("args", "") }
 
 // Description is the text for people, of which nothing blank at the end counts.
 func (g *Guest) Description() string {
-	text := ""
+	var text strings.Builder
 	for _, l := range g.lines {
 		if l.comment {
-			text += l.value + "\n"
+			text.WriteString(l.value + "\n")
 		}
 	}
-	return strings.TrimRight(text, " \t\r\n")
+	return strings.TrimRight(text.String(), " \t\r\n")
 }
 
 // Tags are the words that a person sorts guests by.

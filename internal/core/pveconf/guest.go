@@ -110,10 +110,12 @@ func atLine(err error, key string, n int) error {
 
 // parseSections keeps everything from the first section on as it is.
 func (g *Guest) parseSections(lines []string, before int) error {
+	var text strings.Builder // of the last section
 	for i, raw := range lines {
 		m := sectionLine.FindStringSubmatch(strings.TrimRight(raw, "\r\n"))
 		if m == nil {
-			g.sections[len(g.sections)-1].Text += raw
+			text.WriteString(raw)
+			g.sections[len(g.sections)-1].Text = text.String()
 			continue
 		}
 		for _, s := range g.sections {
@@ -122,6 +124,7 @@ func (g *Guest) parseSections(lines []string, before int) error {
 			}
 		}
 		g.sections = append(g.sections, GuestSection{Name: m[1], head: raw, line: before + i + 1})
+		text.Reset()
 	}
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const web = `#The web server%3A ask Jane
@@ -311,4 +312,22 @@ func TestEveryDescriptionComesBackAsItWas(t *testing.T) {
 			t.Fatalf("(-set +read):\n%s", diff)
 		}
 	})
+}
+
+func TestTheCostOfAGuestFileGrowsLinearlyWithItsLines(t *testing.T) {
+	cost := func(lines int) uint64 {
+		comments := strings.Repeat("#x\n", lines)
+		return testutil.Allocated(func() {
+			g, err := pveconf.ParseGuest([]byte(comments + "[first]\n" + comments))
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := strings.Count(g.Description(), "x"); got != lines {
+				t.Errorf("the description has %d lines, want %d", got, lines)
+			}
+		})
+	}
+	if few, many := cost(1000), cost(16_000); many > 40*few {
+		t.Errorf("1,000 lines allocate %d bytes and 16,000 lines %d", few, many)
+	}
 }
