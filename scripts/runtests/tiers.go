@@ -49,13 +49,15 @@ func planTier(src source, tier string, areas []string) (plan, error) {
 	case len(areas) > 0:
 		return plan{}, fmt.Errorf("make %s has no areas: use make test-full AREA=%s", tier, strings.Join(areas, ","))
 	case tier == "check":
-		return plan{[]step{pureStep(src, "-short")}, "all tests that need root, programs or the network (make test)"}, nil
+		pure := goTest("pure tests", src.where(isPure).dirs(), "-short")
+		return plan{[]step{pure}, "all tests that need root, programs or the network (make test)"}, nil
 	}
 	lab := src.where(isLabTest)
 	core := lab.where(func(f testFile) bool {
 		return slices.ContainsFunc(f.tests, func(name string) bool { return slices.Contains(coreTests(), name) })
 	})
-	steps := append(unitSteps(src, "-short"), simulation(300), labStep("core lab tests", core, coreTests()))
+	// The CLI tests start a process for each of about a thousand commands; the full tier runs them with the race detector.
+	steps := append(unitSteps(src, []string{"cli"}, "-short"), simulation(300), labStep("core lab tests", core, coreTests()))
 	return plan{steps, fmt.Sprintf("%d lab tests (make test-full)", len(lab.tests())-len(coreTests()))}, nil
 }
 
@@ -83,7 +85,8 @@ func choose(all []area, names []string) (plan, error) {
 }
 
 func fullAreas(src source) []area {
-	all := []area{{"unit", unitSteps(src)}, {"sim", []step{simulation(10_000)}}}
+	// The complete fault sweeps of agent/move are too slow for the race detector; make test runs a sample with it.
+	all := []area{{"unit", unitSteps(src, []string{"agent/move"})}, {"sim", []step{simulation(10_000)}}}
 	for _, a := range labAreas() {
 		files := src.where(a.has)
 		s := labStep("lab tests: "+a.name, files, files.tests())
@@ -110,18 +113,17 @@ func benchAreas(src source) []area {
 	return all
 }
 
-// unitSteps runs each package once: with the race detector, unless it is pure.
-func unitSteps(src source, flags ...string) []step {
-	dirs := src.where(func(f testFile) bool { return isUnitTest(f) && !isPure(f) }).dirs()
+// unitSteps runs each package once: with the race detector, unless it is pure or one of plain.
+func unitSteps(src source, plain []string, flags ...string) []step {
+	impure := src.where(func(f testFile) bool { return isUnitTest(f) && !isPure(f) })
 	// More packages at once than two cores: these tests spend much of their time waiting for processes and timers.
-	race := goTest("unit tests with the race detector", dirs, append(flags, "-race", "-p", "4", "-timeout", "30m")...)
+	parallel := slices.Concat(flags, []string{"-p", "4", "-timeout", "1h"})
+	unraced := src.where(func(f testFile) bool { return isPure(f) || isUnitTest(f) && f.in(plain...) })
+	raced := impure.where(func(f testFile) bool { return !f.in(plain...) })
+	race := goTest("unit tests with the race detector", raced.dirs(), append(parallel, "-race")...)
 	sim := goTest("simulator workers with the race detector", []string{"./internal/sim"}, "-race", "-run", only(simulatorRaceTest))
 	race.env, sim.env = []string{"CGO_ENABLED=1"}, []string{"CGO_ENABLED=1"}
-	return []step{pureStep(src, flags...), race, sim}
-}
-
-func pureStep(src source, flags ...string) step {
-	return goTest("pure tests", src.where(isPure).dirs(), append(flags, "-timeout", "30m")...)
+	return []step{goTest("unit tests without the race detector", unraced.dirs(), parallel...), race, sim}
 }
 
 func simulation(runs int) step {
