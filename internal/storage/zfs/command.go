@@ -18,7 +18,7 @@ type runner func(ctx context.Context, in io.Reader, out io.Writer, argv ...strin
 // zfs runs `zfs args…` and returns what it printed.
 func (d *Driver) zfs(ctx context.Context, args ...string) (string, error) {
 	var out bytes.Buffer
-	err := d.run(ctx, nil, &out, append([]string{"zfs"}, args...)...)
+	err := d.command(ctx, nil, &out, args...)
 	return out.String(), d.translate(err)
 }
 

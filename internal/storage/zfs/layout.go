@@ -45,7 +45,7 @@ func (d *Driver) system(ctx context.Context) (layout, error) {
 		return d.layout, nil
 	}
 	var out strings.Builder
-	err := d.run(ctx, nil, &out, "zfs", "version")
+	err := d.command(ctx, nil, &out, "version")
 	var failed *storage.ToolError
 	switch {
 	case strings.HasPrefix(out.String(), "zfs-"): // also if it goes on to complain that its module is not loaded
@@ -231,7 +231,7 @@ func (f files) mount(ctx context.Context, x dataset) error {
 	if !filepath.IsAbs(x.mountpoint) || f.cfg.Mountpoint != "" && filepath.Dir(x.mountpoint) != f.cfg.Mountpoint {
 		return storage.Away("storage %s is not available: ZFS mounts %s on %q: correct that with `zfs set mountpoint=… %s`, or `mountpoint` in storage.cfg", f.cfg.Name, x.name, x.mountpoint, f.cfg.Pool)
 	}
-	done, err := f.cfg.Turns.Take(ctx, "mount") // what lies above must be mounted first
+	done, err := f.cfg.Turns.Take(ctx, mountTurn) // what lies above must be mounted first
 	if err != nil {
 		return f.translate(err)
 	}
@@ -308,13 +308,7 @@ func (f files) detach(ctx context.Context, x dataset) error {
 	} else if err == nil { // else there is no file, which must not keep the dataset from being destroyed
 		release()
 	}
-	return f.whenFree(ctx, func() error {
-		_, err := f.zfs(ctx, "unmount", x.name)
-		if err != nil && strings.Contains(err.Error(), "not currently mounted") { // somebody was faster
-			return nil
-		}
-		return err
-	})
+	return f.whenFree(ctx, func() error { return f.unmount(ctx, x) })
 }
 
 func (f files) settle(ctx context.Context, name string) error {

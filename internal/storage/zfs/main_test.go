@@ -167,13 +167,13 @@ func secondNode(t *testing.T) *Driver {
 	return driver(t, Config{Name: "store", Pool: "far"})
 }
 
-// secondDaemon starts another zfs-fuse, and returns a driver on it.
-func secondDaemon(t *testing.T) *Driver {
+// secondDaemon starts another zfs-fuse with additional environment variables, and returns a driver on it.
+func secondDaemon(t *testing.T, env ...string) *Driver {
 	t.Helper()
 	// Its pool has another name, since ZFS tells mounts apart by that alone.
 	dir := filepath.Join(scratch, fmt.Sprintf("far%x", time.Now().UnixNano()))
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(os.Environ(), peer+"="+dir)
+	cmd.Env = append(append(os.Environ(), env...), peer+"="+dir)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS}
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -203,8 +203,14 @@ func place(t *testing.T, options ...string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
+		mounts, _ := os.ReadFile("/proc/self/mounts")
+		for line := range strings.Lines(string(mounts)) {
+			if f := strings.Fields(line); strings.HasPrefix(f[0], name+"/") && os.Getenv(machine) == "" {
+				_ = unmountDir(t, f[1]) // `zfs destroy` reports what stays mounted
+			}
+		}
 		err := errors.New("not tried")
-		for end := time.Now().Add(10 * time.Second); err != nil && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+		for end := time.Now().Add(time.Minute); err != nil && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 			err = command("zfs", "destroy", "-r", name)
 		}
 		if err != nil {

@@ -59,7 +59,7 @@ func (d *Driver) SendRest(ctx context.Context, volid, part string, w io.Writer) 
 func (d *Driver) readToken(ctx context.Context, token string) parcel {
 	p := parcel{Zvol: true, Rest: true}
 	var out strings.Builder
-	_ = d.run(ctx, nil, &out, "zfs", "send", "-n", "-v", "-t", token) // it fails if a snapshot is gone, which the caller finds out
+	_ = d.command(ctx, nil, &out, "send", "-n", "-v", "-t", token) // it fails if a snapshot is gone, which the caller finds out
 	for line := range strings.Lines(out.String()) {
 		property, value, _ := strings.Cut(strings.TrimSpace(line), " = ")
 		guid, err := strconv.ParseUint(value, 0, 64)

@@ -95,13 +95,13 @@ func (d *Driver) send(ctx context.Context, to io.Writer, p parcel, args ...strin
 	if err := w.piece(head); err != nil {
 		return err
 	}
-	args = append([]string{"zfs", "send"}, args...)
+	args = append([]string{"send"}, args...)
 	if p.Zvol {
-		err = d.run(ctx, nil, w, args...)
+		err = d.command(ctx, nil, w, args...)
 	} else {
 		// zfs-fuse never lets go of a snapshot, until it is restarted, if it could not send all since that.
 		patient := &patientWriter{ctx: ctx, to: w}
-		err = cmp.Or(d.run(context.WithoutCancel(ctx), nil, patient, args...), patient.err)
+		err = cmp.Or(d.command(context.WithoutCancel(ctx), nil, patient, args...), patient.err)
 	}
 	switch {
 	case w.err != nil: // whoever reads knows better than ZFS what was wrong
@@ -158,7 +158,7 @@ func (d *Driver) receive(ctx context.Context, p parcel, content *joined, args ..
 	if _, zvol := l.(zvols); zvol != p.Zvol {
 		return model.Invalidf("volume", "one node has OpenZFS and the other zfs-fuse, which keep disks in different ways: copy the volume, by `sauh vm disk move` to a storage that both have")
 	}
-	err = d.run(ctx, content, nil, append([]string{"zfs", "receive"}, args...)...)
+	err = d.command(ctx, content, nil, append([]string{"receive"}, args...)...)
 	if _, rest := io.Copy(io.Discard, content); rest != nil { // then it is the reason of the other error
 		return errBroken()
 	}

@@ -35,7 +35,7 @@ type Config struct {
 	Mountpoint string
 	// Waits, if there are any, keep a pool that hangs from being asked again and again.
 	Waits *storage.Waits
-	// Turns are for those who mount. Drivers that live at once on a node share them; nil gives this one its own.
+	// Turns order mounts and unmounts. Drivers that live at once on a node share them; nil gives this one its own.
 	Turns *storage.Turns
 }
 

@@ -1,0 +1,78 @@
+package zfs
+
+import (
+	"context"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// zfs-fuse releases a dataset after `zfs unmount` has returned, and then closes the dataset's descriptor of /dev/fuse
+// twice. If the daemon is preempted in between and a command connects, the connection gets the same number and the
+// second close drops it: the command dies of SIGPIPE or reports a nonsensical error, with unknown effect. So no command
+// starts from the beginning of an unmount until the daemon has finished it.
+
+// Turns that the drivers of a node share. A caller that needs both takes mountTurn first.
+const (
+	mountTurn   = "mount"
+	unmountTurn = "zfs-fuse unmount"
+)
+
+// command runs `zfs args…` as soon as no unmount is in progress.
+func (d *Driver) command(ctx context.Context, in io.Reader, out io.Writer, args ...string) error {
+	done, err := d.cfg.Turns.Take(ctx, unmountTurn)
+	if err != nil {
+		return err
+	}
+	done()
+	return d.run(ctx, in, out, append([]string{"zfs"}, args...)...)
+}
+
+// unmount unmounts a dataset of zfs-fuse and waits until the daemon has released it. It is idempotent.
+func (d *Driver) unmount(ctx context.Context, x dataset) error {
+	for _, turn := range []string{mountTurn, unmountTurn} { // a mount opens /dev/fuse, which could get the number too
+		done, err := d.cfg.Turns.Take(ctx, turn)
+		if err != nil {
+			return d.translate(err)
+		}
+		defer done()
+	}
+	channels := fuseChannels()
+	err := d.translate(d.run(ctx, nil, io.Discard, "zfs", "unmount", x.name))
+	if err != nil {
+		if strings.Contains(err.Error(), "not currently mounted") {
+			return nil
+		}
+		return err
+	}
+	// The first close is visible in /proc, unless the daemon is in another PID namespace or the mount was a dead one.
+	for end := time.Now().Add(settling); len(channels) > 0 && time.Now().Before(end); time.Sleep(time.Millisecond) {
+		if slices.ContainsFunc(channels, func(link string) bool { return !isFuseChannel(link) }) {
+			break
+		}
+	}
+	// The daemon serves no file system request between the two closes, so any reply shows that the second is over.
+	_ = syscall.Statfs(filepath.Dir(x.mountpoint), &syscall.Statfs_t{})
+	return nil
+}
+
+// fuseChannels lists the links in /proc to the descriptors of /dev/fuse that zfs-fuse holds, one per mounted dataset.
+func fuseChannels() (links []string) {
+	names, _ := filepath.Glob("/proc/[0-9]*/comm") // the patterns are valid
+	for _, name := range names {
+		if comm, _ := os.ReadFile(name); string(comm) == "zfs-fuse\n" {
+			all, _ := filepath.Glob(filepath.Join(filepath.Dir(name), "fd", "*"))
+			links = append(links, slices.DeleteFunc(all, func(link string) bool { return !isFuseChannel(link) })...)
+		}
+	}
+	return links
+}
+
+func isFuseChannel(link string) bool {
+	target, _ := os.Readlink(link)
+	return target == "/dev/fuse"
+}

@@ -1,0 +1,30 @@
+package zfs
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+)
+
+func TestCommandsSurviveADaemonThatIsPreemptedDuringAnUnmount(t *testing.T) {
+	needZFS(t)
+	if os.Getenv(machine) != "" {
+		t.Skip("applies to zfs-fuse only")
+	}
+	if _, err := exec.LookPath("gcc"); err != nil {
+		t.Skip("needs gcc")
+	}
+	library := filepath.Join(t.TempDir(), "slowclose.so")
+	must(t, command("gcc", "-shared", "-fPIC", "-o", library, "testdata/slowclose.c"))
+	j := &job{t: t, id: "100-0", near: node(t), far: secondDaemon(t, "LD_PRELOAD="+library)}
+	_, err := j.near.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB})
+	must(t, err)
+	for pattern := 1; pattern <= 3; pattern++ { // reading the replica mounts it, and each cycle unmounts it
+		j.write(pattern)
+		j.copied(pattern == 1, pattern)
+	}
+}
