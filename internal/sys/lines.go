@@ -7,9 +7,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"os/exec"
+	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -22,14 +27,26 @@ const (
 func Lines(ctx context.Context, say func(line string), argv ...string) error {
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	out := &lineWriter{say: say}
-	cmd.Stdout, cmd.Stderr = out, out // one writer: it is never called twice at a time
+	r, w, err := os.Pipe()
+	if err != nil {
+		return fmt.Errorf("%s: %w", argv[0], err)
+	}
+	defer r.Close()
+	defer w.Close()
+	cmd.Stdout, cmd.Stderr = w, w
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = 100 * time.Millisecond // what stays in the background may hold the pipe
-	err := cmd.Run()
+	var reading sync.WaitGroup
+	reading.Go(func() { _, _ = io.Copy(out, r) }) // until the deadline below
+	err = cmd.Run()
+	// A background process may hold the pipe open, so only what the pipe contains now is still read.
+	_ = r.SetReadDeadline(time.Now())
+	reading.Wait()
+	_ = r.SetReadDeadline(time.Time{})
+	_, _ = io.CopyN(out, r, unread(r))
 	out.flush()
 	switch {
-	case err == nil, errors.Is(err, exec.ErrWaitDelay) && ctx.Err() == nil:
+	case err == nil:
 		return nil
 	case ctx.Err() != nil:
 		return fmt.Errorf("%s: %w", argv[0], context.Cause(ctx))
@@ -37,6 +54,15 @@ func Lines(ctx context.Context, say func(line string), argv ...string) error {
 		return fmt.Errorf("%s: %w", argv[0], ErrNoProgram)
 	}
 	return fmt.Errorf("%s: %w", argv[0], err)
+}
+
+// unread returns the number of bytes in a pipe, 0 if that is unknown.
+func unread(pipe *os.File) int64 {
+	var n uint32
+	if raw, err := pipe.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { n, _ = unix.IoctlGetUint32(int(fd), unix.TIOCINQ) })
+	}
+	return int64(n)
 }
 
 // lineWriter cuts what is written to it into lines.

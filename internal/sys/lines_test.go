@@ -3,7 +3,11 @@ package sys_test
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -26,18 +30,40 @@ func TestEachLineOfAProgramIsTold(t *testing.T) {
 }
 
 func TestWhatAProgramLeavesInTheBackgroundIsNotWaitedFor(t *testing.T) {
-	start := time.Now()
-	got, err := lines(t.Context(), "sleep 20 & echo done")
-	if took := time.Since(start); err != nil || took > 10*time.Second || !cmp.Equal(got, []string{"done"}) {
-		t.Errorf("%v %v after %s", got, err, took)
+	got, err := lines(t.Context(), "(sleep 120; echo late) & echo $$")
+	if err != nil || len(got) != 1 {
+		t.Fatalf("got %q, %v; want only the shell's line", got, err)
+	}
+	group, err := strconv.Atoi(got[0])
+	must(t, err)
+	must(t, syscall.Kill(-group, syscall.SIGKILL)) // fails unless the background process is still running
+}
+
+func TestASlowReaderMissesNoLine(t *testing.T) {
+	read := filepath.Join(t.TempDir(), "read")
+	var got []string
+	err := sys.Lines(t.Context(), func(line string) {
+		if got = append(got, line); line == "one" {
+			_ = os.WriteFile(read, nil, 0o600)
+			time.Sleep(300 * time.Millisecond) // the program exits meanwhile
+		}
+	}, "sh", "-c", `echo one; until [ -e "$0" ]; do sleep 0.01; done; echo two`, read)
+	if diff := cmp.Diff([]string{"one", "two"}, got); diff != "" || err != nil {
+		t.Errorf("%v (-want +got):\n%s", err, diff)
+	}
+}
+
+func TestAProgramThatNeverStopsPrintingEndsWithTheContext(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	if err := sys.Lines(ctx, func(string) { cancel() }, "yes"); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want the context's error", err)
 	}
 }
 
 func TestAProgramThatTalksWithoutEndFillsNoMemory(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	got, err := lines(ctx, "yes")
-	if !errors.Is(err, context.DeadlineExceeded) || len(got) != 1001 {
+	got, err := lines(t.Context(), "yes | head -n 100000")
+	if err != nil || len(got) != 1001 {
 		t.Errorf("%d lines, %v", len(got), err)
 	}
 	got, err = lines(t.Context(), "head -c 5000 /dev/zero")
