@@ -76,7 +76,7 @@ func TestAClientAsksHowTheClusterIs(t *testing.T) {
 func TestAnObjectLiesWhereCephPutsIt(t *testing.T) {
 	conf := cluster.Get(t).Nodes[0].Conf()
 	var pgs ceph.PGs
-	for until := time.Now().Add(time.Minute); ; time.Sleep(time.Second) { // the test before this one may have ended the manager
+	for until := time.Now().Add(time.Minute); ; time.Sleep(time.Second) { // a manager that has just started has no list yet
 		number, nerr := ceph.Ask(t.Context(), conf, "osd", "pool", "get", "rbd", "pg_num")
 		answer, err := ceph.Ask(t.Context(), conf, "pg", "ls-by-pool", "rbd")
 		if err = errors.Join(nerr, err); err == nil {

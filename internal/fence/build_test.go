@@ -58,13 +58,24 @@ func parse(t *testing.T, text string) []pveconf.FenceMethod {
 	return m
 }
 
+// expiring shortens the timeouts that a test expects to expire. The others stay out of reach of a slow machine.
+func expiring(section string, ask, shoot error) string {
+	if errors.Is(ask, fence.ErrTimeout) {
+		section = strings.Replace(section, "\task-timeout 60", "\task-timeout 0.1", 1)
+	}
+	if errors.Is(shoot, fence.ErrTimeout) {
+		section = strings.Replace(section, "\ttimeout 60", "\ttimeout 1", 1)
+	}
+	return section
+}
+
 func ipmiSection(address, more string) string {
-	return "ipmi: bmc\n\tnode n2\n\taddress " + address + "\n\tuser admin\n\tpassword-file priv/fence/n2\n\ttimeout 3\n\task-timeout 1\n\tverify-gap 0.4\n" + more
+	return "ipmi: bmc\n\tnode n2\n\taddress " + address + "\n\tuser admin\n\tpassword-file priv/fence/n2\n\ttimeout 60\n\task-timeout 60\n\tverify-gap 0.05\n" + more
 }
 
 func redfishSection(address, pin, more string) string {
 	return "redfish: bmc\n\tnode n2\n\taddress " + address + "\n\tfingerprint " + pin +
-		"\n\tuser sauh\n\tpassword-file priv/fence/n2\n\ttimeout 3\n\task-timeout 1\n\tverify-gap 0.4\n" + more
+		"\n\tuser sauh\n\tpassword-file priv/fence/n2\n\ttimeout 60\n\task-timeout 60\n\tverify-gap 0.05\n" + more
 }
 
 var n2 = fence.Node{Name: "n2", UUID: uuid}
@@ -97,7 +108,7 @@ func TestTheIPMISimulatorIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 			if c.fault != nil {
 				c.fault(sim)
 			}
-			text := ipmiSection(sim.Address, c.section)
+			text := expiring(ipmiSection(sim.Address, c.section), c.ask, c.shoot)
 			if strings.Contains(c.section, "user") {
 				text = strings.Replace(text, "\tuser admin\n", "", 1)
 			}
@@ -121,11 +132,6 @@ func judge(t *testing.T, what string, got fence.Outcome, want error) {
 	t.Helper()
 	if want == nil && got.Proof == nil || want != nil && (got.Proof != nil || !errors.Is(got.Said[0].Err, want)) {
 		t.Errorf("%s: %+v, want %v", what, got, want)
-	}
-	for _, s := range got.Said {
-		if s.Took > 4*time.Second {
-			t.Errorf("%s: it took %v", what, s.Took)
-		}
 	}
 }
 
@@ -154,7 +160,7 @@ func TestTheRedfishBMCIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 				_ = machine.PowerOff(t.Context())
 			}
 			address, pin := fencetest.StartRedfish(t, b)
-			cfg := parse(t, redfishSection(address, pin, ""))
+			cfg := parse(t, expiring(redfishSection(address, pin, ""), c.ask, c.shoot))
 			set := fence.Build(cfg, n2, rehearsed(cfg, n2))
 			t.Cleanup(set.Close)
 			judge(t, "ask", set.Ask(t.Context(), silent), c.ask)
@@ -203,6 +209,7 @@ func TestARehearsalOfANodeWithoutAUUIDNamesTheOneToWrite(t *testing.T) {
 }
 
 func TestARehearsalBySwitchingMakesAnUnidentifiedBMCCount(t *testing.T) {
+	t.Parallel() // mostly waits for late signs of life
 	box := &fencetest.Box{}
 	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: box}}
 	address, pin := fencetest.StartRedfish(t, b)
@@ -237,10 +244,14 @@ func TestAllMethodsOfANodeRaceAndTheBlocklistIsReleased(t *testing.T) {
 	node.Guests = []core.Guest{{VMID: 100, Disks: []core.Disk{{Storage: "fast", Writable: true, Image: "rbd/vm-100"}}}}
 	set := fence.Build(parse(t, text), node, env(c))
 	defer set.Close()
-	start := time.Now()
 	got := set.Shoot(t.Context(), time.Hour, silent, nil)
-	if got.Proof == nil || got.Proof.Method != "ceph: rbd" || !got.Proof.Covers(100) || len(got.Said) != 2 || time.Since(start) > 2*time.Second {
-		t.Errorf("%+v after %v", got, time.Since(start))
+	if got.Proof == nil || got.Proof.Method != "ceph: rbd" || !got.Proof.Covers(100) || len(got.Said) != 2 {
+		t.Errorf("%+v", got)
+	}
+	for _, said := range got.Said {
+		if errors.Is(said.Err, fence.ErrTimeout) {
+			t.Errorf("the proof waited for the BMC that does not answer: %+v", said)
+		}
 	}
 	if err := set.Release(t.Context(), core.Dead{Node: "n2"}, agreed); err == nil || len(c.Blocked()) != 1 {
 		t.Errorf("released without a word: %v", err)

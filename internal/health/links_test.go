@@ -50,7 +50,7 @@ func TestTheCardsOfABridgeAreSeenAndGuestsTapsAreNone(t *testing.T) {
 		wanted := map[string]core.Bridge{"vmbr0": {There: true, Up: true, Cards: []core.Card{there}}, "vmbr1": {There: true}, "vmbr2": {}}
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
-		for late := time.After(5 * time.Second); ; { // the kernel's word follows the carrier after up to a second
+		for late := time.After(time.Minute); ; { // the kernel's word follows the carrier after up to a second
 			got, err := Bridges([]string{"vmbr0", "vmbr1", "vmbr2"})
 			diff := cmp.Diff(wanted, got)
 			if diff == "" && err == nil {

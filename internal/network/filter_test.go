@@ -70,10 +70,10 @@ func run(t *testing.T, command string) {
 	}
 }
 
-const (
-	patience = 300 * time.Millisecond
-	chunk    = 1 << 16
-)
+const chunk = 1 << 16
+
+// traffic reports whether something gets through the firewall within the timeout.
+type traffic func(timeout time.Duration) bool
 
 // listen serves TCP: each connection gets back what it sends.
 func (b *box) listen(port int) {
@@ -107,28 +107,37 @@ func (b *box) listen(port int) {
 }
 
 // dial connects to another box; nil if it does not answer.
-func (b *box) dial(to *box, port int) (c net.Conn) {
-	b.t.Helper()
-	b.do(func() { c, _ = net.DialTimeout("tcp4", fmt.Sprintf("%s:%d", to.ip, port), patience) })
+func (b *box) dial(to *box, port int) net.Conn { return b.dialWithin(to, port, time.Minute) }
+
+func (b *box) reaches(to *box, port int) traffic {
+	return func(timeout time.Duration) bool { return b.dialWithin(to, port, timeout) != nil }
+}
+
+func (b *box) dialWithin(to *box, port int, timeout time.Duration) (c net.Conn) {
+	b.do(func() { c, _ = net.DialTimeout("tcp4", fmt.Sprintf("%s:%d", to.ip, port), timeout) })
 	if c != nil {
 		b.t.Cleanup(func() { _ = c.Close() })
 	}
 	return c
 }
 
-func answers(c net.Conn) bool {
-	_ = c.SetDeadline(time.Now().Add(patience))
-	_, _ = c.Write([]byte("x"))
-	n, _ := c.Read(make([]byte, 10))
-	return n > 0
+func answers(c net.Conn) traffic {
+	return func(timeout time.Duration) bool {
+		_ = c.SetDeadline(time.Now().Add(timeout))
+		_, _ = c.Write([]byte("x"))
+		n, _ := c.Read(make([]byte, 10))
+		return n > 0
+	}
 }
 
-func (b *box) pings(to *box) (ok bool) {
+func (b *box) pings(to *box) traffic {
 	for _, x := range []*box{to, b} { // else the kernel waits a second for the answer to a question that other rules have dropped
 		x.do(func() { run(b.t, "neigh flush dev eth0") })
 	}
-	b.do(func() { ok = exec.Command("ping", "-c1", "-w2", to.ip).Run() == nil })
-	return ok
+	return func(timeout time.Duration) (ok bool) {
+		b.do(func() { ok = exec.Command("ping", "-c1", "-W", fmt.Sprint(timeout.Seconds()), to.ip).Run() == nil })
+		return ok
+	}
 }
 
 func parsed(t *testing.T, kind firewall.Kind, text string) *firewall.File {
@@ -177,9 +186,14 @@ func (r *room) set(cluster, guest string) {
 	}}))
 }
 
-func (r *room) want(what string, got, want bool) {
+// want gives what should get through all the time it needs, and waits only briefly for what should not.
+func (r *room) want(what string, try traffic, want bool) {
 	r.t.Helper()
-	if got != want {
+	timeout := 300 * time.Millisecond
+	if want {
+		timeout = time.Minute
+	}
+	if got := try(timeout); got != want {
 		r.t.Errorf("%s: %v, want %v", what, got, want)
 	}
 }
@@ -188,27 +202,27 @@ func TestAGuestIsReachedOnlyAsItsRulesSay(t *testing.T) {
 	r := newRoom(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set("", on)
-	r.want("the cluster's firewall is off, port 80", r.other.dial(r.guest, 80) != nil, true)
+	r.want("the cluster's firewall is off, port 80", r.other.reaches(r.guest, 80), true)
 	before := r.other.dial(r.guest, 80)
 	r.set(on, "[RULES]\nIN DROP\n")
-	r.want("the guest's firewall is off, port 80", r.other.dial(r.guest, 80) != nil, true)
+	r.want("the guest's firewall is off, port 80", r.other.reaches(r.guest, 80), true)
 
 	r.set(on, on+"log_level_in: info\n[RULES]\nIN SSH(ACCEPT) -log info\n")
-	r.want("port 22, which a rule allows", r.other.dial(r.guest, 22) != nil, true)
-	r.want("port 80, which none does", r.other.dial(r.guest, 80) != nil, false)
+	r.want("port 22, which a rule allows", r.other.reaches(r.guest, 22), true)
+	r.want("port 80, which none does", r.other.reaches(r.guest, 80), false)
 	r.want("a ping", r.other.pings(r.guest), false)
 	r.want("a ping from the guest", r.guest.pings(r.other), true)
-	r.want("a connection that the guest begins", r.guest.dial(r.other, 80) != nil, true)
-	r.want("port 80 of a card without firewall=1", r.other.dial(r.plain, 80) != nil, true)
-	r.want("port 80 of the guest from there", r.plain.dial(r.guest, 80) != nil, false)
+	r.want("a connection that the guest begins", r.guest.reaches(r.other, 80), true)
+	r.want("port 80 of a card without firewall=1", r.other.reaches(r.plain, 80), true)
+	r.want("port 80 of the guest from there", r.plain.reaches(r.guest, 80), false)
 
 	old := r.other.dial(r.guest, 22)
 	r.set(on, on+"policy_out: DROP\n")
-	r.want("port 22 when no rule allows it any more", r.other.dial(r.guest, 22) != nil, false)
+	r.want("port 22 when no rule allows it any more", r.other.reaches(r.guest, 22), false)
 	r.want("a ping from the guest with policy_out DROP", r.guest.pings(r.other), false)
 	r.want("a connection that began before", answers(old), true)
 	r.set("", on)
-	r.want("port 80 when the cluster's firewall is off again", r.other.dial(r.guest, 80) != nil, true)
+	r.want("port 80 when the cluster's firewall is off again", r.other.reaches(r.guest, 80), true)
 	r.want("a connection from before there was a firewall", answers(before), true)
 	if out, _ := exec.Command("nft", "list", "tables").Output(); strings.Contains(string(out), "sauh") {
 		t.Errorf("tables are left:\n%s", out)
@@ -241,7 +255,7 @@ func TestConnectionsOfAGuestThatArrivesGoOn(t *testing.T) {
 	r.arrived = true
 	r.set(on, on+"policy_out: DROP\n")
 	r.want("the connection", answers(c), true)
-	r.want("a new one", r.other.dial(r.guest, 80) != nil, false)
+	r.want("a new one", r.other.reaches(r.guest, 80), false)
 	r.arrived = false
 	r.set(on, on+"policy_out: DROP\n")
 	r.want("the connection later", answers(c), true)
@@ -257,8 +271,8 @@ func TestConnectionsInAVLANAreKnown(t *testing.T) {
 		VMID: 100, File: parsed(t, firewall.OfGuest, on),
 		Cards: []firewall.Card{{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01", Tagged: true}},
 	}}))
-	r.want("a connection that the guest begins", r.guest.dial(r.other, 80) != nil, true)
-	r.want("one that it does not", r.other.dial(r.guest, 80) != nil, false)
+	r.want("a connection that the guest begins", r.guest.reaches(r.other, 80), true)
+	r.want("one that it does not", r.other.reaches(r.guest, 80), false)
 	r.want("a ping", r.other.pings(r.guest), false)
 	must(t, r.filter.Set(t.Context(), parsed(t, firewall.OfCluster, on), []firewall.Guest{{
 		VMID: 100, File: parsed(t, firewall.OfGuest, on+"[RULES]\nIN Ping(ACCEPT)\n"),
@@ -273,7 +287,7 @@ func TestConnectionsOfAGuestThatComesBackGoOn(t *testing.T) {
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set(on, on)
 	c := r.guest.dial(r.other, 80)
-	if c == nil || !answers(c) {
+	if c == nil || !answers(c)(time.Minute) {
 		t.Fatal("no connection")
 	}
 	r.set(on, on+"policy_in: ACCEPT\n")
@@ -300,5 +314,5 @@ func TestRulesThatSomebodyElseTookAwayComeBack(t *testing.T) {
 	}
 	r.filter.seen = time.Time{} // as after a while
 	r.set(on, on)
-	r.want("port 80, which no rule allows", r.other.dial(r.guest, 80) != nil, false)
+	r.want("port 80, which no rule allows", r.other.reaches(r.guest, 80), false)
 }

@@ -51,21 +51,21 @@ func TestAnEchoTellsHowLongPacketsMayBe(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.2")
 	from, to := netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("10.9.0.2")
 	for _, size := range []int{64, 1399, 1400} {
-		if took, err := Echo(soon(t, 5*time.Second), from, to, size); err != nil || took <= 0 {
+		if took, err := Echo(soon(t, time.Minute), from, to, size); err != nil || took <= 0 {
 			t.Errorf("%d bytes: %s, %v", size, took, err)
 		}
 	}
 	if _, err := Echo(soon(t, 300*time.Millisecond), from, to, 1500); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("longer than the other end takes: %v", err)
 	}
-	if _, err := Echo(soon(t, time.Second), from, to, 1501); !errors.Is(err, unix.EMSGSIZE) {
+	if _, err := Echo(soon(t, time.Minute), from, to, 1501); !errors.Is(err, unix.EMSGSIZE) {
 		t.Errorf("longer than this end takes: %v", err)
 	}
 }
 
 func TestAnotherMachineWithTheSameAddressIsFound(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.1")
-	hw, err := Rival(soon(t, 5*time.Second), netip.MustParseAddr("10.9.0.1"))
+	hw, err := Rival(soon(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
 	if err != nil || len(hw) != 6 {
 		t.Errorf("%s %v", hw, err)
 	}
@@ -73,7 +73,7 @@ func TestAnotherMachineWithTheSameAddressIsFound(t *testing.T) {
 
 func TestAnAddressThatIsThisMachinesAloneHasNoRival(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.2")
-	hw, err := Rival(soon(t, 5*time.Second), netip.MustParseAddr("10.9.0.1"))
+	hw, err := Rival(soon(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
 	if err != nil || hw != nil {
 		t.Errorf("%s %v", hw, err)
 	}

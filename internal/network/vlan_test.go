@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,6 +16,33 @@ import (
 
 // tapEnd is a guest's end of a tap.
 type tapEnd struct{ *os.File }
+
+// queued returns the packets that have arrived, without waiting for more.
+func (c tapEnd) queued(t *testing.T) (packets [][]byte) {
+	t.Helper()
+	raw, err := c.SyscallConn()
+	must(t, err)
+	must(t, raw.Control(func(fd uintptr) {
+		for {
+			buf := make([]byte, 2048)
+			n, err := unix.Read(int(fd), buf)
+			if err != nil {
+				return
+			}
+			packets = append(packets, buf[:n])
+		}
+	}))
+	return packets
+}
+
+// gather calls collect until it returns true, and once more a little later for packets that should not arrive.
+func gather(collect func() (enough bool)) {
+	for end := time.Now().Add(time.Minute); !collect() && time.Now().Before(end); {
+		time.Sleep(time.Millisecond)
+	}
+	time.Sleep(30 * time.Millisecond)
+	collect()
+}
 
 func (n *cards) add(t Tap) tapEnd {
 	n.t.Helper()
@@ -29,9 +57,9 @@ func (n *cards) add(t Tap) tapEnd {
 	c := tapEnd{os.NewFile(uintptr(fd), t.Name)}
 	n.t.Cleanup(func() { _ = c.Close() })
 	n.all = append(n.all, c)
-	for start := time.Now(); portState(n.t, t.Name) != forwarding; {
-		if time.Since(start) > time.Second {
-			n.t.Fatalf("%s does not forward after a second", t.Name)
+	for start := time.Now(); portState(n.t, t.Name) != forwarding; time.Sleep(time.Millisecond) {
+		if time.Since(start) > time.Minute {
+			n.t.Fatalf("%s does not forward after a minute", t.Name)
 		}
 	}
 	return c
@@ -56,31 +84,28 @@ func packet(tag int) []byte {
 	return append(b, make([]byte, 100)...)
 }
 
-// hear lists who hears what a card sends, "b" or with a tag "b:5".
-func (n *cards) hear(from tapEnd, tag int) string {
+// wantHeard checks who receives a packet that a NIC sends: "b", or "b:5" with a tag, in the order of creation.
+func (n *cards) wantHeard(from tapEnd, tag int, want string) {
 	n.t.Helper()
 	_, err := from.Write(packet(tag))
 	must(n.t, err)
-	var out []string
-	for _, c := range n.all {
-		if c == from {
-			continue
-		}
-		buf := make([]byte, 2048)
-		for {
-			must(n.t, c.SetReadDeadline(time.Now().Add(30*time.Millisecond)))
-			if _, err := c.Read(buf); err != nil {
-				break
-			}
-			switch kind := binary.BigEndian.Uint16(buf[12:]); {
-			case kind == mine:
-				out = append(out, c.Name())
-			case kind == 0x8100 && binary.BigEndian.Uint16(buf[16:]) == mine:
-				out = append(out, fmt.Sprintf("%s:%d", c.Name(), binary.BigEndian.Uint16(buf[14:])&0xfff))
+	heard := make([][]string, len(n.all))
+	gather(func() bool {
+		for i, c := range n.all {
+			for _, p := range c.queued(n.t) {
+				switch kind := binary.BigEndian.Uint16(p[12:]); {
+				case kind == mine:
+					heard[i] = append(heard[i], c.Name())
+				case kind == 0x8100 && binary.BigEndian.Uint16(p[16:]) == mine:
+					heard[i] = append(heard[i], fmt.Sprintf("%s:%d", c.Name(), binary.BigEndian.Uint16(p[14:])&0xfff))
+				}
 			}
 		}
+		return len(slices.Concat(heard...)) >= len(strings.Fields(want))
+	})
+	if got := strings.Join(slices.Concat(heard...), " "); got != want {
+		n.t.Errorf("%s sends with tag %d: %q hear it, want %q", from.Name(), tag, got, want)
 	}
-	return strings.Join(out, " ")
 }
 
 func TestACardIsInItsVLANAlone(t *testing.T) {
@@ -106,15 +131,11 @@ func TestACardIsInItsVLANAlone(t *testing.T) {
 		{trunk, 6, ""},
 		{trunk, 0, "plain"},
 	} {
-		if got := n.hear(c.from, c.tag); got != c.want {
-			t.Errorf("%s sends with tag %d: %q hear it, want %q", c.from.Name(), c.tag, got, c.want)
-		}
+		n.wantHeard(c.from, c.tag, c.want)
 	}
 	// A change holds while the card is in use.
 	must(t, EnsureTap(t.Context(), Tap{Name: "seven", Bridge: "vmbr0"}))
-	if got, want := n.hear(plain, 0), "seven trunk"; got != want {
-		t.Errorf("after its tag was taken away: %q hear it, want %q", got, want)
-	}
+	n.wantHeard(plain, 0, "seven trunk")
 }
 
 func TestACardIsAsFastAsItsRate(t *testing.T) {
@@ -129,17 +150,13 @@ func TestACardIsAsFastAsItsRate(t *testing.T) {
 		_, err := from.Write(long)
 		must(t, err)
 	}
-	most := burst + int(1_000_000*time.Since(start).Seconds())
-	passed := 0
-	for buf := make([]byte, 2048); ; {
-		must(t, other.SetReadDeadline(time.Now().Add(time.Second))) // a test that waits for a processor must not take that for silence
-		n, err := other.Read(buf)
-		if err != nil {
-			break
-		}
-		passed += n
-	}
-	if passed > most || passed < 1_000_000-2*len(long) {
+	least, passed := 1_000_000-2*len(long), 0
+	most := burst + int(1_000_000*time.Since(start).Seconds()) // grows with the time taken, so slowness cannot break it
+	gather(func() bool {
+		passed += len(slices.Concat(other.queued(t)...))
+		return passed >= least
+	})
+	if passed > most || passed < least {
 		t.Errorf("%d bytes passed, want from a million to %d", passed, most)
 	}
 }
@@ -170,7 +187,6 @@ func TestABridgeThatFiltersKeepsVLANsApart(t *testing.T) {
 	n := &cards{t: t}
 	five, plain := n.add(Tap{Name: "five", Tag: 5}), n.add(Tap{Name: "plain"})
 	n.add(Tap{Name: "also5", Tag: 5})
-	if got, want := n.hear(five, 0)+"; "+n.hear(plain, 0), "plain:5 also5; "; got != want {
-		t.Errorf("%q, want %q", got, want)
-	}
+	n.wantHeard(five, 0, "plain:5 also5")
+	n.wantHeard(plain, 0, "")
 }

@@ -102,12 +102,14 @@ func TestADirectoryWithoutEndIsGivenUp(t *testing.T) {
 		cookie += uint64(len(all))
 		return names(cookie, 0, all...)
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	const left = 10_000 // names until the limit, which counts all listings of a connection
+	f.listed.Store(maxNames - left)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if _, err := f.ReadDir(ctx, "/"); !errors.Is(err, errEndless) {
 		t.Errorf("ReadDir: %v", err)
 	}
-	if cookie > 2*maxNames {
+	if cookie < left || cookie > 2*left {
 		t.Errorf("after %d names", cookie)
 	}
 }
@@ -164,9 +166,13 @@ func TestNoAnswerBreaksTheClient(t *testing.T) {
 		}
 		return x
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	for i := range 5000 {
+	rounds := 5000
+	if testing.Short() {
+		rounds = 300
+	}
+	for i := range rounds {
 		name := fmt.Sprintf("a/%d", i)
 		_, _ = f.ReadDir(ctx, name)
 		_, _ = f.Stat(ctx, name)

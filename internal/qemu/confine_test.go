@@ -104,14 +104,22 @@ func (target) perf() error {
 	return err
 }
 
-// TestAttempts is the process that tries: a test below runs it, with targets in its environment.
-func TestAttempts(t *testing.T) {
-	var a target
-	if json.Unmarshal([]byte(os.Getenv("SAUH_TARGET")), &a) != nil {
-		t.Skip("run by TestAConfinedProcessGetsNowhere")
+// targetVariable, in its environment, makes this test program the process that tries to reach the target it describes.
+const targetVariable = "SAUH_TARGET"
+
+func TestMain(m *testing.M) {
+	text := os.Getenv(targetVariable)
+	if text == "" {
+		os.Exit(m.Run())
 	}
-	if err := a.mayDoItsWork(); err != nil {
-		t.Fatal(err)
+	var a target
+	err := json.Unmarshal([]byte(text), &a)
+	if err == nil {
+		err = a.mayDoItsWork()
+	}
+	if err != nil {
+		fmt.Println(err)
+		os.Exit(1)
 	}
 	for name, try := range a.attempts() {
 		if err := try(); err == nil {
@@ -146,8 +154,8 @@ func (a target) attack(t *testing.T, user uint32) (succeeded []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command("/proc/self/fd/3", "-test.run=^TestAttempts$")
-	cmd.Env = append(os.Environ(), "SAUH_TARGET="+string(text))
+	cmd := exec.Command("/proc/self/fd/3")
+	cmd.Env = append(os.Environ(), targetVariable+"="+string(text))
 	cmd.ExtraFiles = []*os.File{self}
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr, cmd.Dir = &out, &out, "/"

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
@@ -93,6 +92,7 @@ func TestWhatQEMURefusesLeavesTheMachineAsItWas(t *testing.T) {
 }
 
 func TestADeviceThatIsNotReleasedStaysAndIsClearedAwayLater(t *testing.T) {
+	t.Parallel() // mostly waits for releaseTimeout
 	b := newBench(t)
 	s := b.spec(100)
 	s.Machine = withLayout("pc")
@@ -110,7 +110,7 @@ func TestADeviceThatIsNotReleasedStaysAndIsClearedAwayLater(t *testing.T) {
 		t.Error("the disk is forgotten while the machine has it")
 	}
 	qmptest.Eject(t, p.Spec().SpareSocket())
-	eventually(t, 10*time.Second, "the device is gone", func() bool {
+	eventually(t, "the device is gone", func() bool {
 		there, err := p.devices(t.Context())
 		return err == nil && !slices.Contains(there, "virtio1")
 	})

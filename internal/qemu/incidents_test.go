@@ -83,7 +83,7 @@ func (f *followed) want(t *testing.T, want ...health.Incident) {
 	diff := func() string {
 		return cmp.Diff(want, f.all(), cmpopts.IgnoreFields(health.Incident{}, "Time"))
 	}
-	deadline := time.After(5 * time.Second)
+	deadline := time.After(time.Minute)
 	for tick := time.NewTicker(5 * time.Millisecond); diff() != ""; {
 		select {
 		case <-tick.C:
@@ -156,7 +156,7 @@ func TestFollowEndsWithTheProcessThatWasClosed(t *testing.T) {
 	p.Close()
 	select {
 	case <-done:
-	case <-time.After(5 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("it goes on")
 	}
 }

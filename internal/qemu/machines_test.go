@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // machines are the configurations in testdata/machines, by name.
@@ -125,6 +126,7 @@ func (thisNode) Machine(ctx context.Context, name string) (string, error) {
 // QEMU takes each argument of the golden files, and each command that follows the start; and what it makes of them on another
 // node takes the machine's state.
 func TestEachConfigurationStartsAndMoves(t *testing.T) {
+	testutil.Slow(t, "starts and migrates a virtual machine for each golden configuration")
 	if !inNetwork(t) {
 		return
 	}

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -30,9 +29,9 @@ func moveOneImage(t *testing.T, mode os.FileMode) {
 		t.Fatal(err)
 	}
 	there := b
-	there.runDir = t.TempDir()
-	if len(there.runDir) > 80 {
-		t.Skip("needs a temporary directory with a short name")
+	there.runDir = filepath.Join(b.runDir, "there")
+	if err := os.Mkdir(there.runDir, 0o711); err != nil {
+		t.Fatal(err)
 	}
 	spec := there.spec(100)
 	spec.Incoming = true
@@ -74,7 +73,7 @@ func move(t *testing.T, source, target *Process) {
 	if err := source.Execute(t.Context(), "migrate", uri, nil); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 30*time.Second, "the source has sent everything", func() bool {
+	eventually(t, "the source has sent everything", func() bool {
 		var m struct {
 			Status string `json:"status"`
 			Error  string `json:"error-desc"`
@@ -84,7 +83,7 @@ func move(t *testing.T, source, target *Process) {
 		}
 		return m.Status == "completed"
 	})
-	eventually(t, 5*time.Second, "the target has received everything and waits", func() bool {
+	eventually(t, "the target has received everything and waits", func() bool {
 		s, err := target.Status(t.Context())
 		return err == nil && !s.Running && s.Status != "inmigrate"
 	})
@@ -116,7 +115,7 @@ func TestADiskMovesToALongerVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	waited := false
-	eventually(t, 10*time.Second, "the disk is copied", func() bool {
+	eventually(t, "the disk is copied", func() bool {
 		job, err := p.MoveJob(t.Context())
 		waited = waited || job.Status == Following
 		return err == nil && job.Status == "ready"

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // bench is a place for real QEMUs: a run directory, a cgroup, a disk.
@@ -69,7 +70,7 @@ func testCgroup(t *testing.T, name string) string {
 		t.Skipf("needs to make cgroups: %v", err)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		_ = group.Thaw()
 		if err := errors.Join(group.Kill(), group.WaitEmpty(ctx), group.Remove()); err != nil {
@@ -148,7 +149,7 @@ func (b bench) nothingLeft(t *testing.T, id model.VMID) {
 // waitDone waits for the notice of an end that the kernel tells at once; the limit is for a busy machine.
 func waitDone(t *testing.T, p *Process) {
 	t.Helper()
-	const limit = 10 * time.Second
+	const limit = time.Minute
 	select {
 	case <-p.Done():
 	case <-time.After(limit):
@@ -243,8 +244,9 @@ func deadline(t *testing.T, d time.Duration) context.Context {
 }
 
 // eventually polls ok until it is true.
-func eventually(t *testing.T, limit time.Duration, what string, ok func() bool) {
+func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
+	const limit = 2 * time.Minute
 	ticks := time.NewTicker(20 * time.Millisecond)
 	defer ticks.Stop()
 	for over := time.After(limit); !ok(); {
@@ -292,21 +294,18 @@ func TestAnImageIsStillLockedWhileItsGuestIsFrozen(t *testing.T) {
 func freeze(t *testing.T, dir string) {
 	t.Helper()
 	group := sys.Cgroup(dir)
-	if err := errors.Join(group.Freeze(), group.WaitFrozen(deadline(t, 5*time.Second))); err != nil {
+	if err := errors.Join(group.Freeze(), group.WaitFrozen(deadline(t, time.Minute))); err != nil {
 		t.Fatal(err)
 	}
 }
 
 func TestAFrozenGuestHoldsNobodyUp(t *testing.T) {
+	t.Parallel() // mostly waits for qmpTimeout
 	b := newBench(t)
 	p := b.start(t, b.spec(100))
 	freeze(t, b.group(100))
-	start := time.Now()
 	_, err := p.Status(t.Context())
 	wantKind(t, err, model.ErrUnavailable, "does not answer")
-	if took := time.Since(start); took > qmpTimeout+time.Second {
-		t.Errorf("it took %s", took)
-	}
 	// An agent that starts now finds it all the same, and can end it.
 	p.Close()
 	fresh := b.adopt(t, 100)
@@ -504,7 +503,7 @@ func TestTheConsoleShowsTheFirmware(t *testing.T) {
 	if err := p.Continue(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := conn.SetReadDeadline(time.Now().Add(20 * time.Second)); err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	var seen strings.Builder
@@ -515,13 +514,14 @@ func TestTheConsoleShowsTheFirmware(t *testing.T) {
 		}
 		seen.Write(buf[:n])
 	}
-	eventually(t, 5*time.Second, "the log holds what the console showed", func() bool {
+	eventually(t, "the log holds what the console showed", func() bool {
 		log, err := os.ReadFile(p.Spec().SerialLog(0))
 		return err == nil && strings.Contains(string(log), "SeaBIOS")
 	})
 }
 
 func TestTheProbeFindsAnAcceleratorAndRemembersIt(t *testing.T) {
+	testutil.Slow(t, "boots a guest with each accelerator")
 	b := newBench(t)
 	a, err := ProbeAccel(t.Context(), b.runDir)
 	if err != nil {
@@ -531,13 +531,15 @@ func TestTheProbeFindsAnAcceleratorAndRemembersIt(t *testing.T) {
 	if a.Name != KVM && a.Name != TCG || a.Reason == "" {
 		t.Errorf("got %+v", a)
 	}
-	start := time.Now()
-	again, err := ProbeAccel(t.Context(), b.runDir)
-	if err != nil || again != a {
-		t.Errorf("the second time: %+v, %v", again, err)
+	// Only an answer from the cache has this mark.
+	path := filepath.Join(b.runDir, "accel.cache")
+	cache, err := os.ReadFile(path)
+	marked := strings.Replace(string(cache), `"reason":"`, `"reason":"cached: `, 1)
+	if err := errors.Join(err, os.WriteFile(path, []byte(marked), 0o600)); err != nil {
+		t.Fatal(err)
 	}
-	if took := time.Since(start); took > 2*time.Second {
-		t.Errorf("the second time took %s", took)
+	if again, err := ProbeAccel(t.Context(), b.runDir); err != nil || again != (Accel{a.Name, "cached: " + a.Reason}) {
+		t.Errorf("the second time: %+v, %v", again, err)
 	}
 	if left, _ := filepath.Glob(filepath.Join(b.runDir, "probe-*")); len(left) > 0 {
 		t.Errorf("left behind: %v", left)

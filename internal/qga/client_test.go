@@ -299,7 +299,7 @@ func TestFilesAreReadAndWrittenInPieces(t *testing.T) {
 				Data []byte `json:"buf-b64"`
 			}
 			_ = json.Unmarshal(args, &w)
-			n := min(len(w.Data), 300_000) // a short write
+			n := min(len(w.Data), 700_000) // a short write
 			file = append(file, w.Data[:n]...)
 			return map[string]int{"count": n}, nil
 		})
@@ -311,19 +311,19 @@ func TestFilesAreReadAndWrittenInPieces(t *testing.T) {
 			at = end
 			return map[string]any{"count": len(data), "buf-b64": data, "eof": at == len(file)}, nil
 		})
-		want := bytes.Repeat([]byte("0123456789"), 250_000)
-		must(t, c.WriteFile(t.Context(), "/f", want[:1_000_000], false))
-		must(t, c.WriteFile(t.Context(), "/f", want[1_000_000:], true))
+		want := bytes.Repeat([]byte("0123456789"), 120_000) // a little more than one piece
+		must(t, c.WriteFile(t.Context(), "/f", want[:100_000], false))
+		must(t, c.WriteFile(t.Context(), "/f", want[100_000:], true))
 		if diff := cmp.Diff([]string{"w", "a"}, modes); diff != "" {
 			t.Error(diff)
 		}
-		for limit, more := range map[int]bool{len(want): false, len(want) + 1: false, 1_500_000: true} {
+		for limit, more := range map[int]bool{len(want): false, len(want) + 1: false, 1_100_000: true} {
 			got, gotMore, err := c.ReadFile(t.Context(), "/f", 0, limit)
 			if err != nil || gotMore != more || !bytes.Equal(got, want[:min(limit, len(want))]) {
 				t.Errorf("limit %d: %d bytes, more %v, %v", limit, len(got), gotMore, err)
 			}
 		}
-		if got, _, err := c.ReadFile(t.Context(), "/f", 2_000_003, 5); err != nil || string(got) != "34567" {
+		if got, _, err := c.ReadFile(t.Context(), "/f", 1_000_003, 5); err != nil || string(got) != "34567" {
 			t.Errorf("from an offset: %q %v", got, err)
 		}
 		if open != 0 {

@@ -29,7 +29,7 @@ func realAgent(t *testing.T) *qga.Client {
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait(); _ = os.RemoveAll(dir) })
 	c := qga.Open(socket)
-	for deadline := time.Now().Add(10 * time.Second); ; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
 		if err = c.Ping(t.Context()); err == nil {
 			return c
 		}
@@ -63,14 +63,14 @@ func TestTheRealAgentIsUnderstood(t *testing.T) {
 func TestTheRealAgentMovesFiles(t *testing.T) {
 	c := realAgent(t)
 	file := filepath.Join(t.TempDir(), "f")
-	want := bytes.Repeat([]byte("0123456789"), 250_000)
-	must(t, c.WriteFile(t.Context(), file, want[:1_500_000], false))
-	must(t, c.WriteFile(t.Context(), file, want[1_500_000:], true))
+	want := bytes.Repeat([]byte("0123456789"), 120_000) // a little more than one piece
+	must(t, c.WriteFile(t.Context(), file, want[:1_100_000], false))
+	must(t, c.WriteFile(t.Context(), file, want[1_100_000:], true))
 	got, more, err := c.ReadFile(t.Context(), file, 0, len(want))
 	if err != nil || more || !bytes.Equal(got, want) {
 		t.Errorf("%d bytes, more %v, %v", len(got), more, err)
 	}
-	got, more, err = c.ReadFile(t.Context(), file, 1_999_998, 4)
+	got, more, err = c.ReadFile(t.Context(), file, 999_998, 4)
 	if err != nil || !more || string(got) != "8901" {
 		t.Errorf("%q, more %v, %v", got, more, err)
 	}

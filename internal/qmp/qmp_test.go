@@ -486,24 +486,28 @@ func TestARecordedSessionParsesTheSameHoweverItIsSplit(t *testing.T) {
 	if n := strings.Count(recorded, "\n"); n != 500 {
 		t.Fatalf("the session has %d lines", n)
 	}
-	// In its middle, a message of 1 MiB and the command that asked for it.
-	big, err := json.Marshal(map[string]any{"id": 900001, "return": strings.Repeat("Größe\n", 1<<20/6)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	recorded = renumber(t, recorded, big)
-	whole := parse(t, recorded, func() int { return 1 << 30 })
-	if n := len(whole); n < 290 {
-		t.Fatalf("only %d things understood", n)
-	}
 	rnd := rand.New(rand.NewPCG(1, 2))
-	for name, size := range map[string]func() int{
-		"bytes":  func() int { return 1 },
-		"lines":  func() int { return 80 },
-		"random": func() int { return 1 + rnd.IntN(5000) },
+	for name, c := range map[string]struct {
+		size    func() int
+		longest int // bytes in the longest message; 64 KiB is a common limit of line readers
+	}{
+		"bytes":  {func() int { return 1 }, 70 << 10},
+		"lines":  {func() int { return 80 }, 70 << 10},
+		"random": {func() int { return 1 + rnd.IntN(5000) }, 1 << 20},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if diff := cmp.Diff(whole, parse(t, recorded, size)); diff != "" {
+			// In the middle of the session, a long message and the command that asked for it.
+			const word = "Größe\n"
+			big, err := json.Marshal(map[string]any{"id": 900001, "return": strings.Repeat(word, c.longest/len(word))})
+			if err != nil {
+				t.Fatal(err)
+			}
+			recorded := renumber(t, recorded, big)
+			whole := parse(t, recorded, func() int { return 1 << 30 })
+			if n := len(whole); n < 290 {
+				t.Fatalf("only %d things understood", n)
+			}
+			if diff := cmp.Diff(whole, parse(t, recorded, c.size)); diff != "" {
 				t.Error(diff)
 			}
 		})

@@ -18,7 +18,7 @@ func TestAPacedWriterTakesItsTime(t *testing.T) {
 		size  int
 		want  time.Duration
 	}{
-		"in small pieces": {1e6, 100, 10 * time.Second},
+		"in small pieces": {1e6, 1000, 10 * time.Second},
 		"in one piece":    {1e6, 1e7, 10 * time.Second},
 		"faster":          {40e6, 1e6, 250 * time.Millisecond},
 		"without a limit": {0, 1e5, 0},

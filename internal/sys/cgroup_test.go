@@ -32,7 +32,7 @@ func newCgroup(t *testing.T) sys.Cgroup {
 	}
 	c := sys.Cgroup(dir)
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if err := errors.Join(c.Kill(), c.WaitEmpty(ctx), c.Remove()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			t.Error(err)
@@ -72,7 +72,7 @@ func size(file string) int64 {
 func grows(t *testing.T, file string) {
 	t.Helper()
 	before := size(file)
-	for end := time.Now().Add(5 * time.Second); size(file) <= before; <-time.After(5 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); size(file) <= before; <-time.After(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%s does not grow", file)
 		}
@@ -106,7 +106,7 @@ func TestAFrozenCgroupStandsStillAndGoesOnWhenThawed(t *testing.T) {
 	c := newCgroup(t)
 	file := startCounter(t, c)
 	must(t, c.Freeze())
-	must(t, c.WaitFrozen(within(t, 5*time.Second)))
+	must(t, c.WaitFrozen(within(t, time.Minute)))
 	rests(t, file)
 	must(t, c.Thaw())
 	grows(t, file)
@@ -119,15 +119,15 @@ func TestKillEndsAFrozenCgroupAndRemoveThenWorks(t *testing.T) {
 	c := newCgroup(t)
 	startCounter(t, c)
 	must(t, c.Freeze())
-	must(t, c.WaitFrozen(within(t, 5*time.Second)))
+	must(t, c.WaitFrozen(within(t, time.Minute)))
 	if err := c.Remove(); !errors.Is(err, syscall.EBUSY) {
 		t.Errorf("removing a populated cgroup: %v, want EBUSY", err)
 	}
 	must(t, c.Kill())
-	must(t, c.WaitEmpty(within(t, 5*time.Second)))
+	must(t, c.WaitEmpty(within(t, time.Minute)))
 	must(t, c.Remove())
 	must(t, c.Remove())
-	must(t, c.WaitEmpty(within(t, time.Second)))
+	must(t, c.WaitEmpty(within(t, time.Minute)))
 	if err := c.Freeze(); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("freezing a cgroup that is gone: %v, want fs.ErrNotExist", err)
 	}
@@ -136,12 +136,12 @@ func TestKillEndsAFrozenCgroupAndRemoveThenWorks(t *testing.T) {
 func TestAnEmptyCgroupIsFrozenAndSoIsWhoEntersIt(t *testing.T) {
 	c := newCgroup(t)
 	must(t, c.Freeze())
-	must(t, c.WaitFrozen(within(t, time.Second)))
+	must(t, c.WaitFrozen(within(t, time.Minute)))
 	cmd := exec.Command("sleep", "60")
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	must(t, c.Add(cmd.Process.Pid))
-	must(t, c.WaitFrozen(within(t, 5*time.Second)))
+	must(t, c.WaitFrozen(within(t, time.Minute)))
 	if got, err := c.Procs(); err != nil || fmt.Sprint(got) != fmt.Sprint([]int{cmd.Process.Pid}) {
 		t.Errorf("Procs() = %v, %v", got, err)
 	}
@@ -183,7 +183,7 @@ func TestACgroupCountsTheProcessorTimeOfWhatIsBelowIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	startCounter(t, below)
-	for end := time.Now().Add(10 * time.Second); ; <-time.After(time.Millisecond) {
+	for end := time.Now().Add(time.Minute); ; <-time.After(time.Millisecond) {
 		used, err := c.CPUTime()
 		if err != nil {
 			t.Fatal(err)
@@ -237,7 +237,7 @@ func TestAWatchdogThatIsNoneIsRefused(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "watchdog")
 	must(t, os.WriteFile(file, nil, 0o600))
 	for path, want := range map[string]string{file: "WDIOC_GETSUPPORT", file + "x": "no such file"} {
-		if _, err := sys.OpenWatchdog(path, 5*time.Second); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := sys.OpenWatchdog(path, time.Minute); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("OpenWatchdog(%s) = %v, want %q", path, err, want)
 		}
 	}

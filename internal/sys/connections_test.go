@@ -60,7 +60,7 @@ func TestTheConnectionsOfAProcessToOnePeerAreBroken(t *testing.T) {
 		t.Fatalf("%d connections were broken, %v", n, err)
 	}
 	for i, want := range []error{io.EOF, os.ErrDeadlineExceeded} {
-		_ = conns[i].SetReadDeadline(time.Now().Add(200 * time.Millisecond))
+		_ = conns[i].SetReadDeadline(time.Now().Add([]time.Duration{time.Minute, 200 * time.Millisecond}[i]))
 		if _, err := conns[i].Read(make([]byte, 1)); !errors.Is(err, want) {
 			t.Errorf("connection %d: %v, want %v", i, err, want)
 		}
@@ -100,7 +100,7 @@ func TestWhatAProcessHasWrittenIsForgottenWithIt(t *testing.T) {
 			}
 		}
 		_, _ = cmd.Process.Kill(), cmd.Wait()
-		_ = conn.SetReadDeadline(time.Now().Add(10 * time.Second))
+		_ = conn.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := io.Copy(io.Discard, conn); errors.Is(err, unix.ECONNRESET) != forget {
 			t.Errorf("forgotten: %v, and the other side reads until %v", forget, err)
 		}

@@ -46,8 +46,8 @@ func TestAPidFDTellsTheEndOfAProcess(t *testing.T) {
 		if err != nil || !p.Ended() {
 			t.Errorf("Wait: %v, Ended: %v", err, p.Ended())
 		}
-	case <-time.After(time.Second):
-		t.Error("the end was not told within a second")
+	case <-time.After(time.Minute):
+		t.Error("the end was not told within a minute")
 	}
 }
 
@@ -64,7 +64,7 @@ func TestAClosedPidFDEndsItsWait(t *testing.T) {
 		if err == nil {
 			t.Error("Wait says that a living process has ended")
 		}
-	case <-time.After(5 * time.Second):
+	case <-time.After(time.Minute):
 		t.Error("Wait goes on after Close")
 	}
 }

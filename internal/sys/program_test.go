@@ -3,7 +3,11 @@ package sys_test
 import (
 	"context"
 	"errors"
+	"io"
+	"os"
+	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -27,11 +31,27 @@ func TestAProgramThatFailsIsAnErrorWithItsComplaint(t *testing.T) {
 }
 
 func TestAProgramThatHangsIsKilledWithAllThatItStarted(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+	// The program and its child hold a FIFO open, so it reaches its end only when both have exited.
+	fifo := filepath.Join(t.TempDir(), "fifo")
+	must(t, syscall.Mkfifo(fifo, 0o600))
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	start := time.Now()
-	_, err := sys.Output(ctx, "sh", "-c", "sleep 100 & sleep 100")
-	if took := time.Since(start); !errors.Is(err, context.DeadlineExceeded) || took > 2*time.Second {
-		t.Errorf("%v after %v", err, took)
+	returned := make(chan error, 1)
+	go func() {
+		_, err := sys.Output(ctx, "sh", "-c", `exec >"$0"; sleep 1000 & echo; sleep 1000`, fifo)
+		returned <- err
+	}()
+	held, err := os.Open(fifo)
+	must(t, err)
+	defer held.Close()
+	must(t, held.SetReadDeadline(time.Now().Add(time.Minute)))
+	_, err = held.Read(make([]byte, 1))
+	must(t, err)
+	cancel()
+	if _, err := io.ReadAll(held); err != nil {
+		t.Fatalf("a process is still running: %v", err)
+	}
+	if err := <-returned; !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want the context's error", err)
 	}
 }

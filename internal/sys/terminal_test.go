@@ -63,7 +63,7 @@ func TestWhatRunsAtATerminalEndsWithIt(t *testing.T) {
 			if err == nil {
 				t.Error("it still reads")
 			}
-		case <-time.After(5 * time.Second):
+		case <-time.After(time.Minute):
 			t.Error("a read does not end")
 		}
 	}

@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // programs are those without which there is no cluster, or nobody who uses it.
@@ -42,9 +43,10 @@ type Lazy struct {
 	reaper *reaper
 }
 
-// Get returns the cluster when it is healthy and has the pool "rbd".
+// Get returns the cluster when it is healthy and has the pool "rbd". It skips the test under `go test -short`.
 func (l *Lazy) Get(t testing.TB) *Runner {
 	t.Helper()
+	testutil.Slow(t, "starts a Ceph cluster")
 	if os.Getuid() != 0 {
 		t.Skip("needs root")
 	}
@@ -58,8 +60,8 @@ func (l *Lazy) Get(t testing.TB) *Runner {
 	return l.runner
 }
 
-// startup is how long a cluster may take to be healthy, several times what it takes on a machine with nothing else to do.
-const startup = 90 * time.Second
+// startup is how long a cluster may take to be healthy: far more than the 11 to 19 s of an idle machine.
+const startup = 5 * time.Minute
 
 func (l *Lazy) start() error {
 	ctx, cancel := context.WithTimeout(context.Background(), startup)

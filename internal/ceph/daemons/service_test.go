@@ -27,7 +27,7 @@ func TestADaemonRunsAsSoonAsItWasStarted(t *testing.T) {
 	t.Setenv("PATH", programs+":"+os.Getenv("PATH"))
 	g, d := groups{dir}, Daemon{"mgr", "test"}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if err := g.stop(ctx, d); err != nil {
 			t.Error(err)

@@ -60,7 +60,7 @@ func StartIPMISim(t *testing.T, guid string) *IPMISim {
 			t.Logf("ipmi_sim said:\n%s", text)
 		}
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	if err := bmc.PingRMCP(ctx, s.Address); err != nil {
 		t.Fatal(err)

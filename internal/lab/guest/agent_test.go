@@ -62,14 +62,14 @@ func TestTheGuestAgentGoesSilentWhenToldTo(t *testing.T) {
 	g := newGuest(t)
 	c := talk(t, g, func() {})
 	for _, silent := range []bool{true, false} {
-		path := "/agent?silent=0"
+		path, timeout := "/agent?silent=0", time.Minute
 		if silent {
-			path = "/agent?silent=1"
+			path, timeout = "/agent?silent=1", 200*time.Millisecond
 		}
 		if w := get(t, g, path); w.Code != http.StatusOK {
 			t.Fatalf("%d %s", w.Code, w.Body)
 		}
-		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		if err := c.Ping(ctx); errors.Is(err, qga.ErrSilent) != silent || !silent && err != nil {
 			t.Errorf("silent %v: %v", silent, err)
 		}

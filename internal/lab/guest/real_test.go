@@ -23,10 +23,11 @@ import (
 	"sauh.dev/sauh/internal/qga"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
-// bootLimit is for a boot under TCG on a machine that builds something at the same time; an idle one needs 4 s.
-const bootLimit = 60 * time.Second
+// hangLimit ends a wait for something that will not happen. A boot under TCG takes 4 to 15 s.
+const hangLimit = 3 * time.Minute
 
 // real is a probe guest in a real QEMU.
 type real struct {
@@ -86,7 +87,7 @@ func makeCgroup(t *testing.T, name string) string {
 			t.Skipf("needs to make cgroups: %v", err)
 		}
 		t.Cleanup(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+			ctx, cancel := context.WithTimeout(context.Background(), hangLimit)
 			defer cancel()
 			if err := errors.Join(group.Kill(), group.WaitEmpty(ctx), group.Remove()); err != nil {
 				t.Errorf("end the test's processes: %v", err)
@@ -111,9 +112,7 @@ func freePort(t *testing.T) int {
 
 func bootReal(t *testing.T) *real {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("boots a guest four times")
-	}
+	testutil.Slow(t, "boots a guest four times")
 	if os.Getuid() != 0 {
 		t.Skip("needs root")
 	}
@@ -173,18 +172,18 @@ func bootReal(t *testing.T) *real {
 }
 
 // await polls until ok.
-func (r *real) await(limit time.Duration, what string, ok func() bool) {
+func (r *real) await(what string, ok func() bool) {
 	r.t.Helper()
 	start := time.Now()
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
-	for over := time.After(limit); !ok(); {
+	for over := time.After(hangLimit); !ok(); {
 		select {
 		case <-tick.C:
 		case <-over:
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			r.t.Fatalf("not within %s: %s; QEMU told %+v", limit, what, r.seen)
+			r.t.Fatalf("not within %s: %s; QEMU told %+v", hangLimit, what, r.seen)
 		}
 	}
 	r.t.Logf("%s after %s", what, time.Since(start).Round(10*time.Millisecond))
@@ -212,7 +211,7 @@ func (r *real) told(k health.IncidentKind) bool {
 // order asks the guest for something over HTTP.
 func (r *real) order(path string) {
 	r.t.Helper()
-	ctx, cancel := context.WithTimeout(r.t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(r.t.Context(), hangLimit)
 	defer cancel()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, r.http+path, nil)
 	if err != nil {
@@ -251,7 +250,7 @@ func (r *real) must(err error) {
 
 func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	r := bootReal(t)
-	r.await(bootLimit, "the agent in the guest answers", r.answers)
+	r.await("the agent in the guest answers", r.answers)
 	info, err := r.qga.Info(t.Context())
 	if err != nil || info.Version != "sauh-guest" {
 		t.Errorf("%+v %v", info, err)
@@ -260,7 +259,7 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 		t.Errorf("%q %v", s, err)
 	}
 
-	r.await(10*time.Second, "the watch has its first answer", func() bool { return r.is(health.Condition{Answers: true}) })
+	r.await("the watch has its first answer", func() bool { return r.is(health.Condition{Answers: true}) })
 
 	r.order("/agent?silent=1")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -268,37 +267,37 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	if err := r.qga.Ping(ctx); !errors.Is(err, qga.ErrSilent) {
 		t.Errorf("silent: %v", err)
 	}
-	r.await(20*time.Second, "the silent guest is sick", func() bool { return r.is(health.Condition{Answers: true, Sick: health.SickSilent}) })
+	r.await("the silent guest is sick", func() bool { return r.is(health.Condition{Answers: true, Sick: health.SickSilent}) })
 	r.order("/agent?silent=0")
-	r.await(10*time.Second, "it answers again", r.answers)
+	r.await("it answers again", r.answers)
 
-	r.await(10*time.Second, "it is well again", func() bool { return r.is(health.Condition{Answers: true}) })
+	r.await("it is well again", func() bool { return r.is(health.Condition{Answers: true}) })
 
 	r.order("/panic")
-	r.await(10*time.Second, "the panic is seen", func() bool { return r.told(health.Panicked) })
-	r.await(bootLimit, "the guest resets itself, as without the device", func() bool { return r.told(health.Reset) })
-	r.await(bootLimit, "it answers after its reset", r.answers)
+	r.await("the panic is seen", func() bool { return r.told(health.Panicked) })
+	r.await("the guest resets itself, as without the device", func() bool { return r.told(health.Reset) })
+	r.await("it answers after its reset", r.answers)
 
 	r.must(r.p.PauseOnPanic(t.Context(), true))
 	r.order("/panic")
-	r.await(10*time.Second, "it stands still after a panic", func() bool { return r.status() == "guest-panicked" })
-	if !r.is(health.Condition{Answers: true, Sick: health.SickPanicked}) && !r.is(health.Condition{Sick: health.SickPanicked}) {
-		t.Error("the panicked guest is not sick")
-	}
+	r.await("it stands still after a panic", func() bool { return r.status() == "guest-panicked" })
+	r.await("the panicked guest is sick", func() bool {
+		return r.is(health.Condition{Answers: true, Sick: health.SickPanicked}) || r.is(health.Condition{Sick: health.SickPanicked})
+	})
 	r.must(r.p.Reset(t.Context()))
-	r.await(bootLimit, "it answers after a reset from outside", r.answers)
-	r.await(10*time.Second, "it is well after the reset", func() bool { return r.is(health.Condition{Answers: true}) })
+	r.await("it answers after a reset from outside", r.answers)
+	r.await("it is well after the reset", func() bool { return r.is(health.Condition{Answers: true}) })
 
 	r.order("/hang")
-	r.await(10*time.Second, "a guest that hangs is silent", func() bool { return !r.answers() })
+	r.await("a guest that hangs is silent", func() bool { return !r.answers() })
 	if s := r.status(); s != "running" {
 		t.Errorf("to QEMU a guest that hangs is %s", s)
 	}
 	r.must(r.p.Reset(t.Context()))
-	r.await(bootLimit, "it answers after it hung", r.answers)
+	r.await("it answers after it hung", r.answers)
 
 	r.must(r.qga.Shutdown(t.Context(), qga.PowerOff))
-	ctx, cancel = context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel = context.WithTimeout(t.Context(), hangLimit)
 	defer cancel()
 	r.must(r.p.Wait(ctx))
 }

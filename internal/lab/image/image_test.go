@@ -18,6 +18,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"sauh.dev/sauh/internal/lab/guest"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // entries reads the names, modes and contents back out of an archive.
@@ -129,7 +130,7 @@ func TestACopyKeepsContentAndHoles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	const size = 64 << 20
+	const size = 8 << 20
 	_, err = f.WriteAt([]byte("middle"), size/2)
 	if err := errors.Join(err, f.Truncate(size), f.Close()); err != nil {
 		t.Fatal(err)
@@ -207,6 +208,7 @@ func TestAMissingGuestProgramIsNamed(t *testing.T) {
 }
 
 func TestABuiltImageIsFoundAgain(t *testing.T) {
+	testutil.Slow(t, "downloads a kernel and builds a bootable image")
 	user, err := os.UserCacheDir()
 	if err != nil {
 		t.Skip(err)

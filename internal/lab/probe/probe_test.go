@@ -91,9 +91,12 @@ func TestAnEchoProbesFileTellsTheSameAsItsSeries(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	go func() { // answers two of three
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	go func() { // answers two of three, and ends the probe after 100
+		defer cancel()
 		buf := make([]byte, 64)
-		for i := 0; ; i++ {
+		for i := range 100 {
 			n, from, err := conn.ReadFrom(buf)
 			if err != nil {
 				return
@@ -105,8 +108,6 @@ func TestAnEchoProbesFileTellsTheSameAsItsSeries(t *testing.T) {
 	}()
 	var out bytes.Buffer
 	e := NewEcho(EchoConfig{Target: conn.LocalAddr().String(), Interval: ms, Timeout: 5 * ms}, &out)
-	ctx, cancel := context.WithTimeout(t.Context(), 2000*ms)
-	defer cancel()
 	sum, err := e.Run(ctx)
 	if err != nil {
 		t.Fatal(err)
@@ -118,7 +119,7 @@ func TestAnEchoProbesFileTellsTheSameAsItsSeries(t *testing.T) {
 	if diff := cmp.Diff(e.Series(), got); diff != "" {
 		t.Errorf("(-series +file):\n%s", diff)
 	}
-	if sum.Gaps.Sent < 30 || sum.Gaps.Lost < sum.Gaps.Sent/4 {
+	if sum.Gaps.Sent < 100 || sum.Gaps.Lost < sum.Gaps.Sent/4 {
 		t.Errorf("summary %+v", sum)
 	}
 }
@@ -146,7 +147,7 @@ func serveHTTP(t *testing.T, h http.HandlerFunc) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := &http.Server{Handler: h, ReadHeaderTimeout: time.Second}
+	srv := &http.Server{Handler: h, ReadHeaderTimeout: time.Minute}
 	go func() { _ = srv.Serve(ln) }()
 	t.Cleanup(func() { _ = srv.Close() })
 	return ln.Addr().String()
@@ -291,10 +292,10 @@ func whole(ln net.Listener) net.Listener { return ln }
 // runLedger runs a ledger probe until it has n acknowledgements and returns its history.
 func runLedger(t *testing.T, target string, n int) (History, LedgerSummary) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	out := &stopper{n: n, stop: cancel}
-	sum, err := NewLedger(LedgerConfig{Target: target, Interval: ms / 10, Run: 77}, out).Run(ctx)
+	sum, err := NewLedger(LedgerConfig{Target: target, Interval: ms / 10, Timeout: time.Minute, Run: 77}, out).Run(ctx)
 	if err != nil {
 		t.Fatal(err)
 	}

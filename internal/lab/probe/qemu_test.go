@@ -19,6 +19,7 @@ import (
 
 	"sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // The tests with a real guest run in a network namespace of their own, which
@@ -37,9 +38,7 @@ func inNamespace(t *testing.T) (disk string, inside bool) {
 	if disk := os.Getenv(insideEnv); disk != "" {
 		return disk, true
 	}
-	if testing.Short() {
-		t.Skip("boots virtual machines")
-	}
+	testutil.Slow(t, "boots virtual machines")
 	if os.Geteuid() != 0 {
 		t.Skip("needs root for a network namespace")
 	}
@@ -206,7 +205,7 @@ func dialUnix(t *testing.T, path string) net.Conn {
 // poll waits until ready says so, long enough for a guest that boots on a busy machine.
 func poll(t *testing.T, what string, ready func() bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()

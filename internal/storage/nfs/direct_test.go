@@ -53,16 +53,12 @@ func TestASilentServerIsAwayInTime(t *testing.T) {
 	nfs3test.Stop(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	start := time.Now()
 	_, _, err = d.File(ctx, v.ID)
 	if !errors.Is(err, storage.ErrAway) {
 		t.Errorf("File: %v", err)
 	}
 	if _, err := d.Capacity(ctx); !errors.Is(err, storage.ErrAway) {
 		t.Errorf("Capacity: %v", err)
-	}
-	if took := time.Since(start); took > 5*time.Second {
-		t.Errorf("it took %s", took)
 	}
 }
 

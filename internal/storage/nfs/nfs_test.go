@@ -309,7 +309,7 @@ func TestAServerIsAskedForNFS4(t *testing.T) {
 		"short":                                errNoNFS.Error(),
 		"":                                     context.DeadlineExceeded.Error(),
 	} {
-		limit := 20 * time.Second
+		limit := time.Minute
 		if words == "" { // it is to be over
 			limit = 200 * time.Millisecond
 		}

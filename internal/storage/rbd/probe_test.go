@@ -37,7 +37,7 @@ func TestAPoolPassesItsProbeWhereItsUserCanWriteToIt(t *testing.T) {
 }
 
 func TestAProbeOfAClusterThatDoesNotAnswerEndsInTime(t *testing.T) {
-	d := open(t, rbd.Config{Name: "store", Pool: "rbd", MonHost: "127.0.0.1:1", Keyring: cluster.Get(t).Nodes[0].Keyring()})
+	d := unresponsive(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if err := rbd.Probe(ctx, d.Place()); !errors.Is(err, context.DeadlineExceeded) {

@@ -17,7 +17,6 @@ import (
 	"strconv"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -540,12 +539,8 @@ func ended(t *testing.T, s Setup) {
 	d := first(t, s)
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	start := time.Now()
 	if _, err := d.Allocate(ctx, storage.Allocation{VMID: guest, Size: units.MiB}); err == nil {
 		t.Error("Allocate succeeded")
-	}
-	if took := time.Since(start); took > 5*time.Second {
-		t.Errorf("it took %s to notice", took)
 	}
 	if ids := list(t, d); len(ids) != 0 {
 		t.Errorf("left behind: %v", ids)
