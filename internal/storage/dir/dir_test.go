@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/storagetest"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func open(t *testing.T, cfg dir.Config) *dir.Driver {
@@ -67,6 +68,7 @@ func TestDirPassesTheSuiteOnTheDisk(t *testing.T) {
 }
 
 func TestDirPassesTheSuiteInMemory(t *testing.T) {
+	testutil.Slow(t, "repeats the suite on another file system")
 	storagetest.Run(t, suite(func(t *testing.T) string { return tmpfs(t, "200m") }))
 }
 
@@ -91,6 +93,8 @@ func btrfs(t *testing.T) string {
 }
 
 func TestDirPassesTheSuiteWhereFilesShareBlocks(t *testing.T) {
+	testutil.Slow(t, "repeats the suite on another file system")
+	btrfs(t) // skips once instead of in every subtest
 	s := suite(btrfs)
 	s.Small, s.Gone = nil, nil
 	storagetest.Run(t, s)

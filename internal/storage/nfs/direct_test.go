@@ -31,6 +31,14 @@ func direct(t *testing.T, export string) *Direct {
 	return d
 }
 
+// rounds is how often a test repeats a race: all of them in the full tier, a fifth otherwise.
+func rounds(all int) int {
+	if testing.Short() {
+		return all / 5
+	}
+	return all
+}
+
 func TestWithoutTheKernel(t *testing.T) {
 	storagetest.Run(t, storagetest.Setup{
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
@@ -196,7 +204,7 @@ func TestAnImageOfACDIsTakenWholeOrNotAtAll(t *testing.T) {
 // There is no lock of a base that who clones it and who deletes it could hold in turn.
 func TestABaseIsNotDeletedBelowAClone(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
-	for range 15 {
+	for range rounds(15) {
 		v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20})
 		if err != nil {
 			t.Fatal(err)

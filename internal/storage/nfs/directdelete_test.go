@@ -205,7 +205,7 @@ func TestAnImageThatIsAbandonedGoesWithItsName(t *testing.T) {
 // Wherever the caller's time ends, the volume is there, as what it was or as a base, and the next try comes to an end.
 func TestABaseIsMadeAndDeletedInSeveralTries(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
-	for range 5 {
+	for range rounds(5) {
 		v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20})
 		if err != nil {
 			t.Fatal(err)

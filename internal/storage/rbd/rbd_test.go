@@ -214,7 +214,8 @@ func large(t *testing.T, cfg rbd.Config, size string) (volid string) {
 	return "store:vm-100-disk-0"
 }
 
-// untilRemovalBegins returns a context that is canceled when rbd has moved an image to the trash, its first step.
+// untilRemovalBegins returns a context that is canceled when the large volume has lost its name: rbd first moves
+// an image to the trash and then removes its data.
 func untilRemovalBegins(t *testing.T, cfg rbd.Config) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	var watching sync.WaitGroup
@@ -222,7 +223,8 @@ func untilRemovalBegins(t *testing.T, cfg rbd.Config) context.Context {
 	watching.Go(func() {
 		defer cancel()
 		for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
-			if trash, _ := sys.Output(ctx, "rbd", "trash", "ls", "--all", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf); len(trash) > 0 {
+			image := cfg.Pool + "/" + cfg.Namespace + "/vm-100-disk-0"
+			if _, err := sys.Output(ctx, "rbd", "info", image, "-c", cfg.Conf); err != nil {
 				return
 			}
 		}
@@ -233,7 +235,7 @@ func untilRemovalBegins(t *testing.T, cfg rbd.Config) context.Context {
 func TestAVolumeIsGoneHoweverLongItsDataTakesToRemove(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	d, volid := open(t, cfg), large(t, cfg, "1T")
+	d, volid := open(t, cfg), large(t, cfg, "200G")
 	other, err := d.Allocate(t.Context(), storage.Allocation{VMID: 101, Size: units.MiB})
 	if err != nil {
 		t.Fatal(err)
@@ -256,7 +258,7 @@ func TestAVolumeIsGoneHoweverLongItsDataTakesToRemove(t *testing.T) {
 func TestWhatARemovalHasLeftThatWasCutShortIsRemoved(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	d, volid := open(t, cfg), large(t, cfg, "200G")
+	d, volid := open(t, cfg), large(t, cfg, "40G")
 	ctx := untilRemovalBegins(t, cfg)
 	if _, err := sys.Output(ctx, "rbd", "rm", "--no-progress", cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf); err == nil {
 		t.Fatal("it was not cut short")

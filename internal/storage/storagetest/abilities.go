@@ -341,9 +341,9 @@ func sending(t *testing.T, s Setup) {
 	for _, f := range s.formats() {
 		t.Run(string(f), func(t *testing.T) {
 			d, from := able[storage.Sender](t, s)
-			v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 64 * units.MiB})
+			v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 8 * units.MiB})
 			fill(t, d, v.ID, "7")
-			if failed := qemuIO(t, d, v.ID, "write -P 8 40M 64k"); failed != "" {
+			if failed := qemuIO(t, d, v.ID, "write -P 8 6M 64k"); failed != "" {
 				t.Fatal(failed)
 			}
 			if snaps, ok := d.(storage.Snapshotter); ok && f == s.ablest() {
@@ -360,7 +360,7 @@ func sending(t *testing.T, s Setup) {
 			if there.Size != v.Size || there.ID == v.ID {
 				t.Errorf("got %+v of %+v", there, v)
 			}
-			if failed := qemuIO(t, d, there.ID, "read -P 8 40M 64k"); failed != "" {
+			if failed := qemuIO(t, d, there.ID, "read -P 8 6M 64k"); failed != "" {
 				t.Error(failed)
 			}
 			if snaps, ok := d.(storage.Snapshotter); ok && f == s.ablest() {

@@ -56,10 +56,10 @@ func keeping(t *testing.T, on func(t *testing.T) storage.Driver, test func(t *te
 
 func (s Setup) first(t *testing.T) storage.Driver { return first(t, s) }
 
-// contentOf is a file as large as the image of a small CD, and its checksum.
+// contentOf is a file that takes more than one write of 1 MiB, and its checksum.
 func contentOf(seed uint64) ([]byte, fetch.Checksum) {
 	random := rand.NewChaCha8([32]byte{byte(seed)})
-	content := make([]byte, 3*units.MiB+2048)
+	content := make([]byte, units.MiB+2048)
 	_, _ = random.Read(content)
 	sum := sha256.Sum256(content)
 	return content, fetch.Checksum{Algorithm: "sha256", Value: hex.EncodeToString(sum[:])}

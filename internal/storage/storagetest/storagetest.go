@@ -271,7 +271,7 @@ func notFound(t *testing.T, s Setup) {
 
 // concurrent and oneName use both drivers, as two nodes would.
 func concurrent(t *testing.T, s Setup) {
-	const each = 10
+	each := racers()
 	var ids []string
 	race(t, s, each, storage.Allocation{VMID: guest, Format: storage.Raw, Size: units.MiB}, func(v storage.Volume, err error) {
 		if err != nil {
@@ -287,7 +287,7 @@ func concurrent(t *testing.T, s Setup) {
 
 func oneName(t *testing.T, s Setup) {
 	won := 0
-	race(t, s, 10, storage.Allocation{VMID: guest, Name: "vm-100-only", Format: storage.Raw, Size: units.MiB}, func(_ storage.Volume, err error) {
+	race(t, s, racers(), storage.Allocation{VMID: guest, Name: "vm-100-only", Format: storage.Raw, Size: units.MiB}, func(_ storage.Volume, err error) {
 		if err == nil {
 			won++
 		} else {
@@ -297,6 +297,14 @@ func oneName(t *testing.T, s Setup) {
 	if won != 1 {
 		t.Errorf("%d allocations of one name succeeded, want 1", won)
 	}
+}
+
+// racers is how many allocations each of two drivers makes at once.
+func racers() int {
+	if testing.Short() {
+		return 3
+	}
+	return 10
 }
 
 // race allocates each times on each of two drivers and hands the results to got, one at a time.

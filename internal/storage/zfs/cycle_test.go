@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // Whole cycles of replication between real pools. What a cycle decides is tried in agent/replicate, with storages that are nothing but lists; here is what ZFS makes of it.
@@ -127,6 +128,7 @@ func (j *job) marks(d *Driver) (jobs string) {
 }
 
 func TestACycleTakesTheTimeOfItsRate(t *testing.T) {
+	testutil.Slow(t, "sends at a limited rate in real time")
 	j := newJob(t)
 	j.rate = 4e6
 	for n, size := range []int{6, 3} { // MiB: all, and what has changed
@@ -187,6 +189,7 @@ func (j *job) newest(d *Driver) string {
 
 // Somebody destroys a copy and puts another disk in its place, whose snapshots have the same names.
 func TestACopyThatWasReplacedByHandIsNoBaseForChanges(t *testing.T) {
+	testutil.Slow(t, "runs many replication cycles on real pools")
 	j, other := newJob(t), node(t)
 	j.write(1)
 	j.copied(true, 1)
@@ -211,6 +214,7 @@ func TestACopyThatWasReplacedByHandIsNoBaseForChanges(t *testing.T) {
 }
 
 func TestADiskThatWentBackIsCopiedAsItIsNow(t *testing.T) {
+	testutil.Slow(t, "runs many replication cycles on real pools")
 	j, ctx := newJob(t), t.Context()
 	j.write(1)
 	must(t, j.near.Snapshot(ctx, replicated, "old"))
@@ -251,6 +255,7 @@ func cut(run runner) runner {
 }
 
 func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
+	testutil.Slow(t, "runs many replication cycles on real pools")
 	j := newJob(t)
 	must(t, j.near.Resize(t.Context(), replicated, 40*units.MiB, false))
 	for _, property := range []string{"quota=16M", "compression=off"} { // OpenZFS would make next to nothing of it

@@ -130,7 +130,7 @@ func (z *openZFS) do(in io.Reader, out io.Writer, verb string, args []string, na
 	case verb == "receive" && slices.Contains(args, "-s"):
 		return z.receive(in, name, slices.Contains(args, "-F"))
 	case verb == "send":
-		w := gzip.NewWriter(out)
+		w, _ := gzip.NewWriterLevel(out, gzip.BestSpeed)
 		_ = errors.Join(gob.NewEncoder(w).Encode(v.Snaps), w.Close())
 	case verb == "receive":
 		var snaps []*zvol

@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // qemuIO runs a command on a volume and returns what speaks against it.
@@ -63,6 +64,7 @@ func replicateTo(t *testing.T, from *Driver, volid string, to *Driver, as, since
 }
 
 func TestAVolumeIsReplicatedAndComesBack(t *testing.T) {
+	testutil.Slow(t, "runs many replication cycles between two daemons")
 	near, far := driver(t, Config{Name: "store", Pool: pool}), secondNode(t)
 	ctx := t.Context()
 	v, err := near.Allocate(ctx, storage.Allocation{VMID: 100, Size: 8 * units.MiB})

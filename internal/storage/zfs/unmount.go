@@ -50,10 +50,9 @@ func (d *Driver) unmount(ctx context.Context, x dataset) error {
 		return err
 	}
 	// The first close is visible in /proc, unless the daemon is in another PID namespace or the mount was a dead one.
-	for end := time.Now().Add(settling); len(channels) > 0 && time.Now().Before(end); time.Sleep(time.Millisecond) {
-		if slices.ContainsFunc(channels, func(link string) bool { return !isFuseChannel(link) }) {
-			break
-		}
+	end := time.Now().Add(settling)
+	for len(channels) > 0 && !slices.ContainsFunc(channels, notFuse) && time.Now().Before(end) {
+		time.Sleep(settling / 1000)
 	}
 	// The daemon serves no file system request between the two closes, so any reply shows that the second is over.
 	_ = syscall.Statfs(filepath.Dir(x.mountpoint), &syscall.Statfs_t{})
@@ -66,13 +65,13 @@ func fuseChannels() (links []string) {
 	for _, name := range names {
 		if comm, _ := os.ReadFile(name); string(comm) == "zfs-fuse\n" {
 			all, _ := filepath.Glob(filepath.Join(filepath.Dir(name), "fd", "*"))
-			links = append(links, slices.DeleteFunc(all, func(link string) bool { return !isFuseChannel(link) })...)
+			links = append(links, slices.DeleteFunc(all, notFuse)...)
 		}
 	}
 	return links
 }
 
-func isFuseChannel(link string) bool {
+func notFuse(link string) bool {
 	target, _ := os.Readlink(link)
-	return target == "/dev/fuse"
+	return target != "/dev/fuse"
 }
