@@ -122,7 +122,8 @@ func unitSteps(src source, plain []string, flags ...string) []step {
 	raced := impure.where(func(f testFile) bool { return !f.in(plain...) })
 	race := goTest("unit tests with the race detector", raced.dirs(), append(parallel, "-race")...)
 	sim := goTest("simulator workers with the race detector", []string{"./internal/sim"}, "-race", "-run", only(simulatorRaceTest))
-	race.env, sim.env = []string{"CGO_ENABLED=1"}, []string{"CGO_ENABLED=1"}
+	race.env = []string{"CGO_ENABLED=1", "GORACE=atexit_sleep_ms=0"} // by default each process sleeps 1 s when it exits
+	sim.env = race.env
 	return []step{goTest("unit tests without the race detector", unraced.dirs(), parallel...), race, sim}
 }
 

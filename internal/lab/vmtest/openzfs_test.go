@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/lab/image"
 )
 
-// ofTheFuse are tests of storage/zfs that concern zfs-fuse alone, the stand-in for what is real here, and one that needs 200 MiB of random bytes, which take minutes.
+// ofTheFuse are tests of storage/zfs that concern zfs-fuse alone, the stand-in for what is real here, and one that needs many random bytes, which are slow there.
 const ofTheFuse = "TestAPoolThatHangs|TestVolumesAreThereAgain|TestAPoolThatIsMountedElsewhere|TestZvolsPassTheSuite|TestOpenZFSIsToldWhatToDo|TestAnImportThatIsStopped"
 
 // The tests of storage/zfs run in a machine whose kernel has OpenZFS.
