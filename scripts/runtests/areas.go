@@ -45,7 +45,12 @@ func lab(names ...string) []string {
 // coreTests are the lab tests of `make test`.
 func coreTests() []string {
 	return []string{
-		"TestAClusterIsMadeJoinedLeftAndJoinedAgain",
+		"TestThreeNodesFormACluster",
+		"TestWithoutAQuorumReadsWorkAndWritesAreRefused",
+		"TestAGuestMovesWhileItRuns",
+		"TestANodeThatHangsIsShotByItsBMC",
+		"TestAGuestOnCephOutlivesItsNode",
+		"TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid",
 	}
 }
 
