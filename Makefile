@@ -27,6 +27,17 @@ build: ## bin/sauh and bin/sauh-guest
 demo: setup build ## three nodes, six moves, two power cuts, a table (root)
 	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
 
+.PHONY: up down
+up: ## a three-node cluster to try things on (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
+	@scripts/prerequisites.sh "$$STORAGE" "$$API_PORT"
+	@scripts/setup.sh up "$$STORAGE"
+	@$(MAKE) --no-print-directory build
+	@bin/sauh lab quickstart $${STORAGE:+--storage "$$STORAGE"} $${API_PORT:+--port "$$API_PORT"}
+
+LAB_FILES = $(wildcard /var/lib/sauh-lab/room /run/sauh-lab/room.json)
+down: $(if $(LAB_FILES),$(if $(wildcard bin/sauh),,build)) ## remove that cluster with all its guests (root)
+	@$(if $(LAB_FILES),bin/sauh lab down,echo "there is no lab: nothing to remove")
+
 test: setup-storages check room ## everything: check, then the real thing in the machine room (root)
 	@echo "make test: all passed"
 

@@ -4,6 +4,7 @@
 #
 #   setup.sh run       what a node, the machine room and the tests need (apt)
 #   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the tests run for real (apt)
+#   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
 #   setup.sh lint      the linter, into ~/.cache/sauh/tools (Go module proxy, a few minutes once)
 set -eu
 cd "$(dirname "$0")/.."
@@ -65,20 +66,39 @@ run() {
 	say "done: $(qemu-system-x86_64 --version | head -n 1)"
 }
 
-# Who has OpenZFS keeps it: the package zfs-fuse would take its place.
-storages() {
-	want='ceph-mon ceph-mgr ceph-osd ceph-common lvm2 thin-provisioning-tools nfs-ganesha-vfs rpcbind'
-	command -v zfs >/dev/null || want="$want zfs-fuse"
-	want=$(missing $want)
-	block=$(missing qemu-block-extra)
-	[ -n "$want$block" ] || return 0
+CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
+NFS='nfs-ganesha-vfs rpcbind'
+
+# install_missing PACKAGE... installs those that are missing.
+install_missing() {
+	want=$(missing "$@")
+	[ -n "$want" ] || return 0
 	export DEBIAN_FRONTEND=noninteractive
-	say "installing for the tests of storages: $want$block"
-	if [ -n "$want" ]; then apt-get install -y -qq --no-install-recommends $want >/dev/null; fi
-	if [ -n "$block" ]; then # as new as QEMU itself
-		[ "$(. /etc/os-release; echo "${VERSION_ID:-}")" != 12 ] || from='-t bookworm-backports'
-		apt-get install -y -qq --no-install-recommends ${from:-} $block >/dev/null
-	fi
+	say "installing: $want"
+	apt-get update -qq || say "apt-get update reported errors; going on with the lists that are there"
+	from=
+	# QEMU's drivers for Ceph and NFS must be as new as QEMU itself.
+	if [ "$*" = qemu-block-extra ] && [ "${VERSION_ID:-}" = 12 ]; then from='-t bookworm-backports'; fi
+	apt-get install -y -qq --no-install-recommends $from $want >/dev/null
+}
+
+# Who has OpenZFS keeps it: the package zfs-fuse would take its place.
+install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
+
+storages() {
+	install_missing $CEPH $NFS lvm2 thin-provisioning-tools
+	install_zfs
+	install_missing qemu-block-extra
+}
+
+up() {
+	case "$1" in
+	'' | dir) install_missing curl ;;
+	zfs) install_missing curl; install_zfs ;;
+	ceph) install_missing curl $CEPH; install_missing qemu-block-extra ;;
+	nfs) install_missing curl $NFS; install_missing qemu-block-extra ;;
+	*) die "unknown storage '$1': use dir, zfs, ceph or nfs" ;;
+	esac
 }
 
 lint() {
@@ -92,7 +112,8 @@ lint() {
 
 case "${1:-run}" in
 run) run ;;
-storages) run && storages ;;
+storages) run; storages ;;
+up) run; up "${2:-}" ;;
 lint) lint ;;
-*) die "unknown part '$1': use run, storages or lint" ;;
+*) die "unknown part '$1': use run, storages, up or lint" ;;
 esac

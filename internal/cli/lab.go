@@ -24,7 +24,7 @@ func LabCommand() *cobra.Command {
 	name := cmd.PersistentFlags().String("name", lab.DefaultName, "name of the room")
 	cmd.AddCommand(
 		labUp(name), labDown(name), labStatus(name), labExec(name),
-		labPower(name), labLink(name), labBMC(name), labPartition(name), labInternal(),
+		labPower(name), labLink(name), labBMC(name), labPartition(name), labQuickstart(name), labInternal(),
 	)
 	return cmd
 }
@@ -41,9 +41,6 @@ func labUp(name *string) *cobra.Command {
 				return usageError(cmd, "--nodes is at least 1, not %d", config.Nodes)
 			}
 			config.Name = *name
-			if config.Nodes < 1 {
-				return usageError(cmd, "--nodes is at least 1, not %d", config.Nodes)
-			}
 			for _, s := range units {
 				u, err := lab.ParseUnit(s)
 				if err != nil {
@@ -130,6 +127,9 @@ func printRoom(w io.Writer, st lab.Status) error {
 	for _, n := range st.Nodes {
 		if n.Why != "" {
 			fmt.Fprintf(w, "%s is %s: %s\n", n.Node, n.Power, n.Why)
+		}
+		if n.Forward != "" {
+			fmt.Fprintf(w, "%s has its API at https://%s\n", n.Node, n.Forward)
 		}
 		for _, r := range n.Resets {
 			fmt.Fprintf(w, "%s was reset at %s: %s\n", n.Node, r.At.Format(time.TimeOnly), r.Why)

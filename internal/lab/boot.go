@@ -37,6 +37,9 @@ func runInit(specFile, ready *os.File) error {
 		return err
 	}
 	reaper := sys.NewReaper()
+	if err := runNodeBootScript(reaper); err != nil {
+		return err
+	}
 	units, err := startUnits(spec.Units, reaper)
 	if err != nil {
 		return err
@@ -127,6 +130,10 @@ func setUpMounts(spec bootSpec) error {
 		return err
 	}
 	if err := makeDevices(filepath.Join(root, "dev")); err != nil {
+		return err
+	}
+	// systemd creates it on a real node, and zfs-fuse exits silently without it.
+	if err := os.Mkdir(filepath.Join(root, "run/lock"), 0o755); err != nil {
 		return err
 	}
 	if err := writeNames(root, spec); err != nil {

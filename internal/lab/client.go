@@ -95,6 +95,13 @@ func (r *Room) Dir() string { return r.dir }
 // NAS is the directory on the host that every node sees as /srv/nas.
 func (r *Room) NAS() string { return nasPath(r.dir) }
 
+// SetupDir is a directory on the host for the files of a program that sets the lab up. It is kept and removed with the
+// nodes' data, and nodes do not see it.
+func (r *Room) SetupDir() string { return setupPath(r.dir) }
+
+// StateDir is the directory on the host that a node sees as /var/lib/sauh.
+func (r *Room) StateDir(node string) string { return filepath.Join(nodesPath(r.dir), node, "lib") }
+
 // Log is the directory on the host that a node sees as /var/log/sauh.
 func (r *Room) Log(node string) string { return filepath.Join(nodesPath(r.dir), node, "log") }
 

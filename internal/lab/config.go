@@ -178,6 +178,7 @@ func logPath(dir string) string      { return filepath.Join(dir, "room.log") }
 func binaryPath(dir string) string   { return filepath.Join(dir, "sauh") }
 func nasPath(dir string) string      { return filepath.Join(dir, "nas") }
 func nodesPath(dir string) string    { return filepath.Join(dir, "nodes") }
+func setupPath(dir string) string    { return filepath.Join(dir, "setup") }
 func runPath(dir string) string      { return filepath.Join(dir, "run") }
 func cgroupName(name string) string  { return "sauh-lab-" + name }
 func pointerPath(name string) string { return filepath.Join("/run/sauh-lab", name+".json") }

@@ -31,6 +31,7 @@ type supervisor struct {
 	switches *switches
 	nodes    []*node
 	since    time.Time
+	forwards forwarder
 	// background has what ends with the room's context: the servers of the BMCs, and the orders that they carry out.
 	background *sync.WaitGroup
 }
@@ -78,6 +79,10 @@ func runSupervisor(dir string, ready *os.File) error {
 	}
 	for _, n := range s.nodes {
 		wg.Go(func() { n.run(ctx) })
+	}
+	script := filepath.Join(setupPath(dir), bootScriptName)
+	if err := runBootScript(s.reaper, script, filepath.Join(s.cgroup, RoomName, sessionSlice), os.Stderr); err != nil {
+		s.log.Print(err)
 	}
 	if err := s.bootAll(ctx); err != nil {
 		return err
@@ -180,10 +185,12 @@ func (s *supervisor) answer(ctx context.Context, c *net.UnixConn) {
 	// A client writes its line at once; the time bounds one that does not.
 	_ = c.SetReadDeadline(time.Now().Add(5 * time.Second))
 	var req request
-	if err := json.NewDecoder(c).Decode(&req); err != nil {
+	var err error
+	if req.files, err = receive(c, &req); err != nil {
 		return
 	}
 	resp, files, err := s.handle(ctx, req)
+	sys.CloseAll(req.files)
 	if err != nil {
 		resp = errorResponse(err)
 	}
@@ -203,6 +210,11 @@ func (s *supervisor) handle(ctx context.Context, req request) (response, []*os.F
 		return response{}, nil, s.switches.heal()
 	case "partition":
 		return response{}, nil, s.partition(req.Partition)
+	case "forward":
+		if len(req.files) > len(s.nodes) {
+			return response{}, nil, model.Invalidf("forward", "%d listeners for %d nodes", len(req.files), len(s.nodes))
+		}
+		return response{}, nil, s.forwards.replace(ctx, s.background, req.files)
 	case "exec":
 		files, err := s.openNode(ctx, req.Node)
 		return response{}, files, err
@@ -217,6 +229,8 @@ func (s *supervisor) handle(ctx context.Context, req request) (response, []*os.F
 		return response{Power: &res}, nil, err
 	case "link":
 		return response{}, nil, n.link(ctx, req.Network, req.Up)
+	case "refresh":
+		return response{}, nil, n.refreshRoot(ctx)
 	case "bmc":
 		return response{}, nil, n.setBMC(ctx, req.Fault)
 	case "chassis":
@@ -229,7 +243,9 @@ func (s *supervisor) handle(ctx context.Context, req request) (response, []*os.F
 func (s *supervisor) status() Status {
 	st := Status{Name: s.config.Name, Dir: s.config.Dir, Since: s.since, Drops: s.switches.dropped()}
 	for _, n := range s.nodes {
-		st.Nodes = append(st.Nodes, n.report())
+		node := n.report()
+		node.Forward = s.forwards.address(n.index)
+		st.Nodes = append(st.Nodes, node)
 	}
 	return st
 }

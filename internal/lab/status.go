@@ -89,6 +89,8 @@ type NodeStatus struct {
 	MgmtAddress    string `json:"mgmt_address"`
 	ClusterAddress string `json:"cluster_address"`
 	Watchdog       string `json:"watchdog"`
+	// Forward is the address on the host that leads to the node's API port; see Room.Forward.
+	Forward string `json:"forward,omitempty"`
 	// BMC is the machine's management controller; it has power of its own.
 	BMC *BMCStatus `json:"bmc,omitempty"`
 	// PID is the node's init and PIDs its processes, both as the host numbers them.

@@ -56,6 +56,27 @@ func Up(ctx context.Context, c Config) (*Room, error) {
 	return r, nil
 }
 
+// Restart is Up for a lab that [Open] cannot reach: it was never created, has crashed, or ended with a reboot of the
+// host. What still runs of it is killed. An earlier lab of that name keeps its data, directory and number of nodes.
+func Restart(ctx context.Context, c Config) (*Room, error) {
+	c, err := c.complete()
+	if err != nil {
+		return nil, err
+	}
+	p, err := readPointer(c.Name)
+	if err != nil {
+		return nil, err
+	}
+	var saved Config
+	if text, err := os.ReadFile(configPath(p.Dir)); err == nil && json.Unmarshal(text, &saved) == nil {
+		c.Dir, c.Nodes = p.Dir, saved.Nodes
+	}
+	if _, err := Down(ctx, c.Name, true); err != nil {
+		return nil, err
+	}
+	return Up(ctx, c)
+}
+
 // checkHost refuses a machine that cannot hold a room, naming what it lacks.
 func checkHost(c Config) error {
 	if err := needRoot(); err != nil {
@@ -176,10 +197,14 @@ func (r *Room) prepareDir(c Config) error {
 	if err := writeJSON(configPath(r.dir), c); err != nil {
 		return err
 	}
-	for _, dir := range []string{nasPath(r.dir), nodesPath(r.dir), runPath(r.dir)} {
+	for _, dir := range []string{nasPath(r.dir), nodesPath(r.dir), runPath(r.dir), setupPath(r.dir)} {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return err
 		}
+	}
+	// A reboot of the host leaves the socket file behind.
+	if err := remove(controlPath(r.dir)); err != nil {
+		return err
 	}
 	// A copy, so that a new build does not change a room that runs.
 	if err := copyFile(binaryPath(r.dir), c.Binary, 0o755); err != nil {

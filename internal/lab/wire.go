@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -12,19 +13,23 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/sys"
 )
 
 // One request and one response a connection, each a line of JSON. The response
 // to "exec" carries file descriptors: the namespaces and the cgroup to enter.
+// The request "forward" carries listening sockets.
 
 type request struct {
-	Op        string      `json:"op"` // status, power, link, bmc, chassis, partition, heal, exec
+	Op        string      `json:"op"` // status, power, link, bmc, chassis, partition, heal, exec, forward, refresh
 	Node      string      `json:"node,omitempty"`
 	Action    PowerAction `json:"action,omitempty"`
 	Network   Network     `json:"network,omitempty"`
 	Up        bool        `json:"up,omitempty"`
 	Partition *Partition  `json:"partition,omitempty"`
 	Fault     BMCFault    `json:"fault,omitempty"`
+
+	files []*os.File
 }
 
 type response struct {
@@ -57,14 +62,11 @@ func call(ctx context.Context, dir string, req request) (response, []*os.File, e
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })()
-	line, err := json.Marshal(req)
-	if err != nil {
+	if err := send(c.(*net.UnixConn), req, req.files); err != nil {
 		return response{}, nil, err
 	}
-	if _, err := c.Write(append(line, '\n')); err != nil {
-		return response{}, nil, err
-	}
-	resp, files, err := receive(c.(*net.UnixConn))
+	var resp response
+	files, err := receive(c.(*net.UnixConn), &resp)
 	if err == nil {
 		return resp, files, nil
 	}
@@ -74,22 +76,22 @@ func call(ctx context.Context, dir string, req request) (response, []*os.File, e
 	return response{}, nil, fmt.Errorf("%s %s: no answer from the room: %w", req.Op, req.Node, err)
 }
 
-func receive(c *net.UnixConn) (response, []*os.File, error) {
-	buf, oob := make([]byte, 4096), make([]byte, 256)
+// receive reads one message and the files that came with it. The caller closes the files.
+func receive(c *net.UnixConn, message any) ([]*os.File, error) {
+	buf, oob := make([]byte, 4096), make([]byte, unix.CmsgSpace(4*MaxNodes))
 	n, oobn, _, _, err := c.ReadMsgUnix(buf, oob)
 	if err != nil {
-		return response{}, nil, err
-	}
-	rest, err := io.ReadAll(c)
-	if err != nil {
-		return response{}, nil, err
-	}
-	var resp response
-	if err := json.Unmarshal(append(buf[:n], rest...), &resp); err != nil {
-		return response{}, nil, fmt.Errorf("read answer: %w", err)
+		return nil, err
 	}
 	files, err := parseFiles(oob[:oobn])
-	return resp, files, err
+	if err != nil {
+		return nil, err
+	}
+	if err := json.NewDecoder(io.MultiReader(bytes.NewReader(buf[:n]), c)).Decode(message); err != nil {
+		sys.CloseAll(files)
+		return nil, fmt.Errorf("read message: %w", err)
+	}
+	return files, nil
 }
 
 func parseFiles(oob []byte) ([]*os.File, error) {
@@ -111,8 +113,8 @@ func parseFiles(oob []byte) ([]*os.File, error) {
 	return files, nil
 }
 
-func send(c *net.UnixConn, resp response, files []*os.File) error {
-	line, err := json.Marshal(resp)
+func send(c *net.UnixConn, message any, files []*os.File) error {
+	line, err := json.Marshal(message)
 	if err != nil {
 		return err
 	}

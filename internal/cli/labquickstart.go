@@ -1,0 +1,43 @@
+package cli
+
+import (
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/lab/quickstart"
+)
+
+// labQuickstart is what `make up` runs.
+func labQuickstart(name *string) *cobra.Command {
+	var o quickstart.Options
+	cmd := &cobra.Command{
+		Use:   "quickstart",
+		Short: "Start a three-node cluster with storage, fence devices and a running HA guest",
+		Long: "Start a lab, form a cluster of its three nodes, add a storage and the BMCs, start an HA guest, and forward each\n" +
+			"node's API to a port of 127.0.0.1. Running it again completes what is missing, powers on the nodes, clears injected\n" +
+			"faults and prints the login again. It never deletes guests or disks. 'sauh lab down' removes everything.",
+		Example: "  sudo sauh lab quickstart\n  sudo sauh lab quickstart --storage ceph --port 9006",
+		Args:    takes(),
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if cmd.Flags().Changed("port") && (o.Port < 1 || o.Port > 65533) {
+				return usageError(cmd, "--port is the first of three ports, from 1 to 65533, not %d", o.Port)
+			}
+			if err := quickstart.CheckStorage(o.Storage); err != nil {
+				return usageError(cmd, "%v", err)
+			}
+			if o.GuestBinary == "" {
+				if o.GuestBinary, err = besideProgram("sauh-guest"); err != nil {
+					return err
+				}
+			}
+			o.Name, o.Program, o.Out = *name, os.Args[0], cmd.OutOrStdout()
+			return quickstart.Run(cmd.Context(), o)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&o.Storage, "storage", "", "back end of the guest: dir, zfs, ceph or nfs (default: the last one used, or dir)")
+	f.IntVar(&o.Port, "port", 0, "first of three ports on 127.0.0.1 (default: those of the running lab, or 8006)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "the probe guest's program (default: sauh-guest beside this program)")
+	return cmd
+}

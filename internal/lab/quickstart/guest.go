@@ -1,0 +1,210 @@
+package quickstart
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/image"
+)
+
+const (
+	// nodeNAS is where nodes see the lab's shared directory.
+	nodeNAS = "/srv/nas"
+	// A probe guest's ID is also the last part of its address; the lab's own is .254.
+	firstGuestID, lastGuestID model.VMID = 100, 253
+	// replicationSchedule bounds what a failover on ZFS loses.
+	replicationSchedule = "every 15s"
+)
+
+func guestAddress(id model.VMID) string { return "10.10.1." + id.String() }
+
+func (s *setup) guestName() string { return "probe-" + s.backend.name }
+
+// addGuest returns when the back end's probe guest runs under HA, can fail over and answers.
+func (s *setup) addGuest(ctx context.Context) error {
+	s.progress("starting the HA guest %s", s.guestName())
+	if err := s.ensure(ctx, "create the guest", firstNode(), s.createGuest); err != nil {
+		return err
+	}
+	if s.backend.replicated {
+		if err := s.ensure(ctx, "replicate the guest", firstNode(), s.replicateGuest); err != nil {
+			return err
+		}
+	}
+	if err := s.ensure(ctx, "start the guest", firstNode(), s.startGuest); err != nil {
+		return err
+	}
+	return s.retry(ctx, "reach the guest", func(ctx context.Context) error {
+		address := guestAddress(s.guest.VMID)
+		if s.lab.Exec(ctx, lab.RoomName, "ping", "-c1", "-W1", address).Run() != nil {
+			return fmt.Errorf("%s does not answer a ping", address)
+		}
+		return nil
+	})
+}
+
+// chooseGuest returns the ID of the probe guest and whether it exists. recorded is the ID from an earlier run, or 0; the
+// user may have given it to another guest since. A locked guest may still be being created and have no name.
+func chooseGuest(guests []model.Guest, recorded model.VMID, name string) (id model.VMID, exists bool, err error) {
+	used := map[model.VMID]bool{}
+	for _, g := range guests {
+		if g.VMID == recorded && (g.Name == name || g.Name == "" && g.Lock != "") {
+			return g.VMID, true, nil
+		}
+		used[g.VMID] = true
+	}
+	for id := firstGuestID; id <= lastGuestID; id++ {
+		if !used[id] {
+			return id, false, nil
+		}
+	}
+	return 0, false, fmt.Errorf("all guest IDs from %d to %d are in use: destroy one", firstGuestID, lastGuestID)
+}
+
+func (s *setup) createGuest(ctx context.Context, c *client.Client) error {
+	guests, err := c.Guests(ctx)
+	if err != nil {
+		return err
+	}
+	recorded := s.state.Guests[s.backend.name]
+	if slices.ContainsFunc(guests, func(g model.Guest) bool { return g.VMID == recorded && g.Status == "unknown" }) {
+		return fmt.Errorf("the status of guest %d is unknown", recorded)
+	}
+	id, exists, err := chooseGuest(guests, recorded, s.guestName())
+	if err != nil {
+		return permanentError{err}
+	}
+	source := s.guestName() + ".raw"
+	if !exists {
+		s.state.Guests[s.backend.name] = id
+		if err := s.saveState(); err != nil {
+			return permanentError{err}
+		}
+		if err := s.importGuest(ctx, c, id, source); err != nil {
+			return err
+		}
+	}
+	if s.guest, err = c.Guest(ctx, id); err != nil {
+		return err
+	}
+	if s.guest.Lock != "" {
+		return fmt.Errorf("guest %d is locked (%s)", id, s.guest.Lock)
+	}
+	return os.RemoveAll(filepath.Join(s.lab.NAS(), source))
+}
+
+// importGuest creates the guest from a copy of the probe image, which it writes to source in the shared directory.
+func (s *setup) importGuest(ctx context.Context, c *client.Client, id model.VMID, source string) error {
+	file := filepath.Join(s.lab.NAS(), source)
+	config := image.Config{
+		IP:       netip.MustParsePrefix(guestAddress(id) + "/24"),
+		Gateway:  netip.MustParseAddr(lab.RoomAddress),
+		Hostname: s.guestName(),
+	}
+	if err := errors.Join(os.RemoveAll(file), image.Copy(file, s.image), image.Personalize(file, config)); err != nil {
+		return permanentError{err}
+	}
+	disk := fmt.Sprintf("%s:0,format=%s,import-from=%s/%s", s.backend.storage, s.backend.format, nodeNAS, source)
+	task, err := c.CreateGuest(ctx, firstNode(), api.CreateGuestRequest{VMID: id, Start: true, Params: map[string]string{
+		"name": s.guestName(), "memory": "256", "virtio0": disk, "net0": "virtio,bridge=vmbr0",
+		"serial0": "socket", "vga": "serial0",
+	}})
+	if err != nil {
+		return err
+	}
+	return c.WaitTask(ctx, task, nil, nil)
+}
+
+// replicateGuest gives the guest a job to each other node and succeeds when both replicas are current.
+func (s *setup) replicateGuest(ctx context.Context, c *client.Client) (err error) {
+	if s.guest, err = c.Guest(ctx, s.guest.VMID); err != nil {
+		return err
+	}
+	jobs, err := c.Replications(ctx)
+	if err != nil {
+		return err
+	}
+	jobs = slices.DeleteFunc(jobs, func(j api.Replication) bool { return j.Guest != s.guest.VMID })
+	for _, target := range nodeNames() {
+		hasJob := slices.ContainsFunc(jobs, func(j api.Replication) bool { return j.Target == target })
+		// After a failover a job points at the guest's own node until it has reversed; it must not get a twin.
+		if target == s.guest.Node || hasJob || len(jobs) >= nodeCount-1 {
+			continue
+		}
+		number := 0
+		for _, j := range jobs {
+			number = max(number, j.Number+1)
+		}
+		job := api.Replication{ID: fmt.Sprintf("%d-%d", s.guest.VMID, number), Number: number, Target: target}
+		settings := map[string]string{"target": target, "schedule": replicationSchedule}
+		if err := c.AddReplication(ctx, job.ID, settings); err != nil {
+			return err
+		}
+		jobs = append(jobs, job)
+	}
+	for _, j := range jobs {
+		if j.Needless || j.Values["disable"] == "1" || j.State.Sync != 0 && j.Values["schedule"] != replicationSchedule {
+			continue // the user has changed it
+		}
+		// HA overestimates the age of a replica from before the node's boot, because lab nodes share the host's uptime.
+		if j.State.BootID != s.node(s.guest.Node).BootID || j.State.Target != j.Target || j.State.Failures > 0 {
+			return fmt.Errorf("job %s: %s", j.ID, cmp.Or(j.State.Error, j.Rests, "its sync has not finished"))
+		}
+	}
+	return nil
+}
+
+// startGuest makes the guest an HA resource in the state "started" and succeeds when it runs.
+func (s *setup) startGuest(ctx context.Context, c *client.Client) error {
+	sid := s.guest.VMID.SID()
+	st, err := c.HAStatus(ctx)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(st.Services, func(r api.HAResource) bool { return r.SID == sid })
+	if i < 0 {
+		return cmp.Or(c.HAAdd(ctx, api.HAResource{SID: sid, State: "started"}), errors.New("it was just added to HA"))
+	}
+	resource := st.Services[i]
+	if resource.State != "started" {
+		if err := c.HASet(ctx, sid, api.Edit{Set: map[string]string{"state": "started"}}); err != nil {
+			return err
+		}
+	}
+	if resource.Status == "error" {
+		return permanentError{fmt.Errorf("HA has given up on %s (%s): fix the cause and reset it with `%s`",
+			sid, resource.Reason, s.command("exec %s -- sauh ha set %s --state disabled", firstNode(), sid))}
+	}
+	if s.guest, err = c.Guest(ctx, s.guest.VMID); err != nil {
+		return err
+	}
+	if resource.Status != "started" || s.guest.Status != "running" {
+		return fmt.Errorf("it is %s, and its HA status is %s %s", s.guest.Status, resource.Status, resource.Reason)
+	}
+	s.target = migrationTarget(st.Nodes, s.guest.Node)
+	return nil
+}
+
+// migrationTarget is another node than home, if possible one that is not in maintenance.
+func migrationTarget(nodes []api.HANodeStatus, home string) (target string) {
+	for _, n := range nodes {
+		if n.Node == home {
+			continue
+		}
+		if n.Mode == "" {
+			return n.Node
+		}
+		target = n.Node
+	}
+	return target
+}

@@ -1,0 +1,264 @@
+// Package quickstart turns a lab into a cluster that is ready to use: three nodes, a storage, tested fence devices, a
+// login, the API on the host's loopback and a running HA guest. It is `sauh lab quickstart` and `make up`.
+//
+// It measures nothing (that is lab/demo) and configures the nodes only through their public API.
+//
+// Invariant: every step looks at what exists and adds what is missing, so a run can be interrupted anywhere and
+// repeated, and no step deletes a guest or a disk. Start reading with [Run].
+package quickstart
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"syscall"
+	"time"
+
+	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/image"
+)
+
+// Options say what to set up.
+type Options struct {
+	// Name is the lab's name.
+	Name string
+	// Storage is dir, zfs, ceph or nfs. "" is that of the previous run, or dir.
+	Storage string
+	// Port is the first of three ports on 127.0.0.1. 0 keeps those of a running lab, or is lab.APIPort.
+	Port int
+	// GuestBinary is the path of sauh-guest.
+	GuestBinary string
+	// Program is how the user calls sauh, for the commands that are printed.
+	Program string
+	// Out receives the progress and the summary.
+	Out io.Writer
+}
+
+const (
+	nodeCount = 3
+	// stepTimeout is a hang guard: steps take seconds, and up to a minute on a busy machine without KVM.
+	stepTimeout = 5 * time.Minute
+	// pollInterval keeps waiting cheap on a machine that is busy emulating guests.
+	pollInterval = 250 * time.Millisecond
+	// reportInterval is how often a step that has to wait prints the reason.
+	reportInterval = 20 * time.Second
+)
+
+// setup is one run.
+type setup struct {
+	Options
+	lab     *lab.Room
+	nodes   []lab.NodeStatus
+	state   state
+	backend backend
+	image   string // of the probe guest, in the cache
+
+	guest         model.Guest
+	target        string // a node that the guest can migrate to
+	passwordWorks bool
+}
+
+// Run creates or completes the cluster and prints how to use it. It needs root. After an error the lab stays as far as
+// it got, and another Run continues there.
+func Run(ctx context.Context, o Options) error {
+	s := &setup{Options: o}
+	if err := checkPrograms(o.Storage); err != nil {
+		return err
+	}
+	lock, err := lockLab(ctx, o.Name)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if err := s.startLab(ctx); err != nil {
+		return err
+	}
+	for _, step := range []func(context.Context) error{
+		s.clearFaults, s.formCluster, s.addLogin, s.addFenceDevices, s.addStorages, s.addGuest,
+	} {
+		if err := step(ctx); err != nil {
+			return fmt.Errorf("%w; the lab is still running (logs: %s): run the command again to continue",
+				err, s.lab.Log("*"))
+		}
+	}
+	s.printSummary()
+	return nil
+}
+
+// lockLab keeps two runs for one lab apart. An abstract socket is released with its process and leaves no file.
+func lockLab(ctx context.Context, name string) (io.Closer, error) {
+	var lc net.ListenConfig
+	l, err := lc.Listen(ctx, "unix", fmt.Sprintf("@sauh-lab-quickstart-%.40s", name))
+	if errors.Is(err, syscall.EADDRINUSE) {
+		return nil, model.Errorf(model.ErrConflict, "another process is setting up lab %s: wait until it has finished", name)
+	}
+	return l, err
+}
+
+// startLab opens or starts the lab and forwards its ports. Whatever the host can refuse comes before the lab is created.
+func (s *setup) startLab(ctx context.Context) error {
+	var err error
+	s.lab, err = lab.Open(ctx, s.Name)
+	if err != nil && !errors.Is(err, model.ErrNotFound) && !errors.Is(err, model.ErrUnavailable) {
+		return err
+	}
+	listeners, err := s.listen(ctx)
+	if err != nil {
+		return err
+	}
+	defer listeners.Close()
+	s.progress("preparing the probe guest's image")
+	if s.image, err = image.Build(ctx, image.Options{Guest: s.GuestBinary}); err != nil {
+		return err
+	}
+	if s.lab == nil {
+		s.progress("starting lab %s", s.Name)
+		if s.lab, err = lab.Restart(ctx, lab.Config{Name: s.Name, Nodes: nodeCount}); err != nil {
+			return err
+		}
+		if err := s.readNodes(ctx); err != nil {
+			return err
+		}
+	}
+	if listeners != nil {
+		if err := s.lab.Forward(ctx, listeners); err != nil {
+			return fmt.Errorf("forward the API ports: %w; stop the lab with `%s` and run the command again",
+				err, s.command("down --keep-data"))
+		}
+	}
+	return s.loadState()
+}
+
+// listen reserves the host's ports. It returns nil if the lab already forwards the right ones.
+func (s *setup) listen(ctx context.Context) (lab.Listeners, error) {
+	current := 0
+	if s.lab != nil {
+		if err := s.readNodes(ctx); err != nil {
+			return nil, err
+		}
+		if addr, err := netip.ParseAddrPort(s.nodes[0].Forward); err == nil {
+			current = int(addr.Port())
+		}
+	}
+	port := cmp.Or(s.Port, current, lab.APIPort)
+	if port == current {
+		return nil, nil
+	}
+	if current != 0 && max(port-current, current-port) < nodeCount { // the lab itself holds some of the new ports
+		if err := s.lab.Forward(ctx, nil); err != nil {
+			return nil, err
+		}
+	}
+	listeners, err := lab.ListenLoopback(port, nodeCount)
+	if errors.Is(err, model.ErrConflict) {
+		return nil, fmt.Errorf("%w: stop the program that uses it, or choose the first of three free ports with --port "+
+			"(make up API_PORT=...)", err)
+	}
+	return listeners, err
+}
+
+func (s *setup) readNodes(ctx context.Context) error {
+	st, err := s.lab.Status(ctx)
+	if err != nil {
+		return err
+	}
+	if len(st.Nodes) != nodeCount {
+		return model.Errorf(model.ErrConflict, "lab %s has %d nodes instead of %d: remove it with `%s`, or choose another "+
+			"--name", s.Name, len(st.Nodes), nodeCount, s.command("down"))
+	}
+	s.nodes = st.Nodes
+	return nil
+}
+
+// on calls f with a client for the local socket of a node's agent. The socket is reached through the node's init, which
+// is another process after each boot.
+func (s *setup) on(ctx context.Context, node string, f func(*client.Client) error) error {
+	if err := s.readNodes(ctx); err != nil {
+		return err
+	}
+	n := s.node(node)
+	if n.PID == 0 {
+		return fmt.Errorf("%s is off", node)
+	}
+	c := client.New(client.Options{Socket: fmt.Sprintf("/proc/%d/root%s", n.PID, client.DefaultSocket)})
+	defer c.Close()
+	if err := f(c); err != nil {
+		return fmt.Errorf("%s: %w", node, err)
+	}
+	return nil
+}
+
+func (s *setup) node(name string) lab.NodeStatus {
+	for _, n := range s.nodes {
+		if n.Node == name {
+			return n
+		}
+	}
+	return lab.NodeStatus{}
+}
+
+func nodeNames() []string { return []string{lab.NodeName(1), lab.NodeName(2), lab.NodeName(3)} }
+
+// firstNode creates the cluster and takes the requests that any node could take.
+func firstNode() string { return lab.NodeName(1) }
+
+// ensure repeats an idempotent step on a node until it succeeds.
+func (s *setup) ensure(ctx context.Context, what, node string, step func(context.Context, *client.Client) error) error {
+	return s.retry(ctx, what, func(ctx context.Context) error {
+		return s.on(ctx, node, func(c *client.Client) error { return step(ctx, c) })
+	})
+}
+
+// permanentError is an error that waiting does not fix.
+type permanentError struct{ error }
+
+func (e permanentError) Unwrap() error { return e.error }
+
+// retry calls try until it succeeds, fails with a permanentError, or stepTimeout has passed.
+func (s *setup) retry(ctx context.Context, what string, try func(context.Context) error) error {
+	limited, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	var reason error
+	reported := time.Now()
+	for {
+		err := try(limited)
+		switch {
+		case err == nil:
+			return nil
+		case errors.As(err, &permanentError{}):
+			return fmt.Errorf("%s: %w", what, err)
+		case reason == nil || limited.Err() == nil: // an attempt that was cut short says less than the one before
+			reason = err
+		}
+		select {
+		case <-limited.Done():
+		case <-time.After(pollInterval):
+		}
+		switch {
+		case ctx.Err() != nil:
+			return fmt.Errorf("%s: %w", what, ctx.Err())
+		case limited.Err() != nil:
+			return fmt.Errorf("%s: timed out after %v: %w", what, stepTimeout, reason)
+		case time.Since(reported) >= reportInterval:
+			s.progress("  still waiting to %s: %v", what, reason)
+			reported = time.Now()
+		}
+	}
+}
+
+func (s *setup) progress(format string, args ...any) { fmt.Fprintf(s.Out, format+"\n", args...) }
+
+// command is a `sauh lab` command line for this lab that the user can paste.
+func (s *setup) command(format string, args ...any) string {
+	line := "sudo " + s.Program + " lab "
+	if s.Name != lab.DefaultName {
+		line += "--name " + s.Name + " "
+	}
+	return line + fmt.Sprintf(format, args...)
+}

@@ -1,0 +1,54 @@
+package quickstart
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/sys"
+)
+
+// state is what a later run cannot read from the cluster. It is saved before the cluster is changed, for root only.
+type state struct {
+	Password string `json:"password"`
+	// Storage is the back end that was chosen last.
+	Storage string `json:"storage"`
+	// Guests has the probe guest of each back end.
+	Guests map[string]model.VMID `json:"guests"`
+}
+
+func (s *setup) statePath() string { return filepath.Join(s.lab.SetupDir(), "quickstart.json") }
+
+// loadState reads the state, completes it and selects the back end.
+func (s *setup) loadState() error {
+	text, err := os.ReadFile(s.statePath())
+	if err == nil {
+		err = json.Unmarshal(text, &s.state)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("read %s: %w; delete the file and run the command again", s.statePath(), err)
+	}
+	s.state.Password = cmp.Or(s.state.Password, rand.Text())
+	s.state.Storage = cmp.Or(s.Storage, s.state.Storage)
+	if s.state.Guests == nil {
+		s.state.Guests = map[string]model.VMID{}
+	}
+	if s.backend, err = findBackend(s.state.Storage); err != nil {
+		return err
+	}
+	return s.saveState()
+}
+
+func (s *setup) saveState() error {
+	text, err := json.MarshalIndent(s.state, "", "  ")
+	if err != nil {
+		return err
+	}
+	return sys.WriteFile(s.statePath(), append(text, '\n'))
+}

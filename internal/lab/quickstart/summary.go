@@ -1,0 +1,50 @@
+package quickstart
+
+import (
+	"fmt"
+
+	"sauh.dev/sauh/internal/lab"
+)
+
+// printSummary prints the addresses, the login and three things to try. The commands can be pasted in this order.
+func (s *setup) printSummary() {
+	id, home := s.guest.VMID, s.guest.Node
+	s.progress("\nThe cluster is ready.\n")
+	for _, n := range s.nodes {
+		s.progress("  %-8s https://%s", n.Node, n.Forward)
+	}
+	password := s.state.Password
+	if s.passwordWorks {
+		s.progress("  login    %s, password %s", adminUser, password)
+	} else {
+		password = "YOUR_PASSWORD"
+		s.progress("  login    %s with the password that you set; to reset it: %s",
+			adminUser, s.command("exec %s -- sauh user password %s", home, adminUser))
+	}
+	s.progress("  storage  %s: %s", s.backend.storage, s.backend.about)
+	s.progress("  guest    %d (%s) runs on %s under HA, at %s inside the lab", id, s.guest.Name, home, guestAddress(id))
+	remove := s.command("down")
+	if s.Name == lab.DefaultName {
+		remove = "sudo make down"
+	}
+	fmt.Fprintf(s.Out, `
+Three things to try:
+
+  1. Migrate the running guest:
+     %s
+
+  2. Cut the power of its new node, see HA recover the guest, and power the node on again:
+     %s
+     sleep 15; %s
+     %s
+
+  3. Log in to the API from this machine:
+     echo 'username=%s&password=%s' |
+       curl -sS --cacert %s -d @- https://%s/api2/json/access/ticket
+
+To remove the lab with all its guests: %s
+`,
+		s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target),
+		s.command("power %s off", s.target), s.command("exec %s -- sauh ha status", home), s.command("power %s on", s.target),
+		adminUser, password, s.caPath(), s.node(home).Forward, remove)
+}
