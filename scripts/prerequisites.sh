@@ -8,7 +8,8 @@ cd "$(dirname "$0")/.."
 GO=${GO:-go}
 PATH=$PATH:/usr/sbin:/sbin
 storage=${1:-dir}
-port=${2:-8006}
+port_given=${2:-}
+port=${port_given:-8006}
 problems=
 
 problem() { problems="$problems  - $*
@@ -67,6 +68,11 @@ check_storage() {
 	esac
 }
 
+# lab_ports prints the ports that the running lab forwards.
+lab_ports() {
+	/var/lib/sauh-lab/room/sauh lab status -o json 2>/dev/null | sed -n 's/.*"forward": *"127.0.0.1:\([0-9]*\)".*/\1/p'
+}
+
 check_ports() {
 	case "$port" in
 	0* | *[!0-9]* | ??????*) first=0 ;;
@@ -76,9 +82,13 @@ check_ports() {
 		problem "API_PORT=$port is not the first of three ports: use a number from 1 to 65533"
 		return
 	fi
-	# A running lab holds its own ports; `sauh lab quickstart` tells them from those of other programs.
-	[ ! -e /run/sauh-lab/room.json ] || return 0
+	# Only root can ask a running lab which ports are its own.
+	[ "$(id -u)" = 0 ] || [ ! -e /run/sauh-lab/room.json ] || return 0
+	# Without API_PORT, a running lab keeps the ports that it has.
+	held=$(lab_ports)
+	[ -z "$held" ] || [ -n "$port_given" ] || return 0
 	for p in "$first" $((first + 1)) $((first + 2)); do
+		if echo "$held" | grep -qx "$p"; then continue; fi
 		# A socket that listens (state 0A) on 127.0.0.1 or on all addresses.
 		if grep -Eqs "^ *[0-9]+: (0100007F|0+):$(printf %04X "$p") [0:]+ 0A " /proc/net/tcp /proc/net/tcp6; then
 			problem "port $p is in use: stop its program ('ss -ltnp sport = $p' names it)," \

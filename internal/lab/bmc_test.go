@@ -22,7 +22,7 @@ import (
 )
 
 // tryFence is what an agent does, in a node: it prints what came of each method.
-func tryFence(what, node, password string) error {
+func tryFence(what, node, password, timeout string) error {
 	text, err := io.ReadAll(os.Stdin)
 	if err != nil {
 		return err
@@ -30,6 +30,13 @@ func tryFence(what, node, password string) error {
 	cfg, err := pveconf.ParseFence(text)
 	if err != nil {
 		return err
+	}
+	limit, err := time.ParseDuration(timeout)
+	if err != nil {
+		return err
+	}
+	for i := range cfg {
+		cfg[i].Timeout, cfg[i].AskTimeout = limit, limit
 	}
 	set := fence.Build(cfg, fence.Node{Name: node}, fence.Env{
 		Secret: func(string) (string, error) { return password, nil }, Now: sys.BootTime, Wall: time.Now,
@@ -59,7 +66,12 @@ func fenceFrom(t *testing.T, r *Room, typ, from, what, node string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := r.Exec(t.Context(), from, "sauh", "helper", "fence", what, node, nodeStatus(t, r, node).BMC.Password)
+	// A BMC that can answer gets all the time it needs; waiting long for one that cannot proves nothing more.
+	st, timeout := nodeStatus(t, r, node), "2m"
+	if f := st.BMC.Fault; f == bmc.Hang || f == bmc.Dead || f == bmc.Tied && st.Power == StateOff {
+		timeout = "700ms"
+	}
+	cmd := r.Exec(t.Context(), from, "sauh", "helper", "fence", what, node, st.BMC.Password, timeout)
 	cmd.Stdin = strings.NewReader(cfg)
 	out, err := cmd.Output()
 	if err != nil {
@@ -73,6 +85,7 @@ func fenceFrom(t *testing.T, r *Room, typ, from, what, node string) string {
 }
 
 func TestANodesBMCSwitchesItFromAnotherNodeAndItsFaultsProveNothing(t *testing.T) {
+	t.Parallel()
 	for _, typ := range []string{pveconf.FenceRedfish, pveconf.FenceIPMI} {
 		t.Run(typ, func(t *testing.T) {
 			t.Parallel()

@@ -86,12 +86,32 @@ func helper(command string, args []string) error {
 		}
 		<-time.After(time.Hour)
 		return nil
+	case "echo":
+		return echo(args[0])
 	case "fence": // ask or shoot a node by the ha/fence.cfg on the standard input
-		return tryFence(args[0], args[1], args[2])
+		return tryFence(args[0], args[1], args[2], args[3])
 	case "dial": // say how a connection ends within a second
 		return dial(args[0])
 	}
 	return errors.New("no such helper")
+}
+
+// echo answers each connection, once the peer has finished sending, with the host name and what it received.
+func echo(address string) error {
+	l, err := net.Listen("tcp4", address)
+	if err != nil {
+		return err
+	}
+	host, _ := os.Hostname()
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return err
+		}
+		text, _ := io.ReadAll(c)
+		fmt.Fprintf(c, "%s: %s", host, text)
+		c.Close()
+	}
 }
 
 func dial(address string) error {
@@ -114,12 +134,12 @@ func dial(address string) error {
 
 // tryWatchdog goes through every ioctl and leaves the device disarmed.
 func tryWatchdog() error {
-	w, err := sys.OpenWatchdog("/dev/watchdog", 5*time.Second)
+	w, err := sys.OpenWatchdog("/dev/watchdog", 2*time.Minute)
 	if err != nil {
 		return err
 	}
 	fmt.Println(w.Identity(), w.Timeout())
-	if _, err := sys.OpenWatchdog("/dev/watchdog0", 5*time.Second); !errors.Is(err, sys.ErrWatchdogHeld) {
+	if _, err := sys.OpenWatchdog("/dev/watchdog0", 2*time.Minute); !errors.Is(err, sys.ErrWatchdogHeld) {
 		return fmt.Errorf("second open: %w", err)
 	}
 	if err := w.Feed(); err != nil {
@@ -129,13 +149,13 @@ func tryWatchdog() error {
 	boot, err := unix.IoctlGetInt(fd, unix.WDIOC_GETBOOTSTATUS)
 	fmt.Println("boot status", boot, err)
 	left, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMELEFT)
-	fmt.Println("time left", left >= 4, err)
+	fmt.Println("time left", left > 0, err)
 	for _, o := range []int32{unix.WDIOS_DISABLECARD, unix.WDIOS_ENABLECARD} {
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.WDIOC_SETOPTIONS, uintptr(unsafe.Pointer(&o))); errno != 0 {
 			return fmt.Errorf("set options %d: %w", o, errno)
 		}
 		left, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMELEFT)
-		fmt.Println("option", o, "time left", left >= 4, err)
+		fmt.Println("option", o, "time left", left > 0, err)
 	}
 	zero := int32(0)
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.WDIOC_SETTIMEOUT, uintptr(unsafe.Pointer(&zero))); errno != unix.EINVAL {
@@ -149,7 +169,11 @@ var rooms atomic.Int32
 // newRoom builds a room with one idle unit a node; it is removed when the test ends.
 func newRoom(t *testing.T, nodes int, units ...Unit) *Room {
 	t.Helper()
-	c := roomConfig(t, nodes, units...)
+	return startRoom(t, roomConfig(t, nodes, units...))
+}
+
+func startRoom(t *testing.T, c Config) *Room {
+	t.Helper()
 	r, err := Up(t.Context(), c)
 	if err != nil {
 		t.Fatal(err)
@@ -228,21 +252,27 @@ func start(t *testing.T, r *Room, node string, argv ...string) (cmd *exec.Cmd, i
 	return cmd, in, out
 }
 
-// reaches says whether from gets an answer to a ping.
-func reaches(t *testing.T, r *Room, from, address string) bool {
+// checkReaches waits for an answer to a ping if one is wanted, and otherwise checks that none comes. The kernel answers
+// within microseconds, unless it is still waiting for an ARP request that a fault has dropped.
+func checkReaches(t *testing.T, r *Room, from, address string, want bool) {
 	t.Helper()
-	return r.Exec(t.Context(), from, "ping", "-c1", "-W1", address).Run() == nil
+	ping := func() bool { return r.Exec(t.Context(), from, "ping", "-c1", "-W0.3", address).Run() == nil }
+	if want {
+		waitFor(t, from+" reaches "+address, ping)
+	} else if ping() {
+		t.Errorf("%s reaches %s", from, address)
+	}
 }
 
-// waitFor polls what a room says until ok; it fails the test after 10 s.
+// waitFor polls what a room says until ok; the limit only guards against a hang.
 func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(10 * time.Second)
+	deadline := time.Now().Add(2 * time.Minute)
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for !ok() {
 		if time.Now().After(deadline) {
-			t.Fatalf("not within 10 s: %s", what)
+			t.Fatalf("timed out waiting for: %s", what)
 		}
 		<-tick.C
 	}

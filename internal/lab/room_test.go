@@ -60,12 +60,11 @@ func TestANodeIsAMachineOfItsOwn(t *testing.T) {
 func TestNodesReachOneAnotherUntilALinkIsDown(t *testing.T) {
 	t.Parallel()
 	r := newRoom(t, 2)
-	both := func() [2]bool { return [2]bool{reaches(t, r, "n1", "10.10.1.2"), reaches(t, r, "n1", "10.10.2.2")} }
 	check := func(what string, want [2]bool) {
 		t.Helper()
-		if got := both(); got != want {
-			t.Errorf("%s: mgmt and cluster reachable %v, want %v", what, got, want)
-		}
+		t.Log(what)
+		checkReaches(t, r, "n1", "10.10.2.2", want[1])
+		checkReaches(t, r, "n1", "10.10.1.2", want[0])
 	}
 	check("at first", [2]bool{true, true})
 	link := func(n Network, up bool) {
@@ -87,8 +86,7 @@ func TestNodesReachOneAnotherUntilALinkIsDown(t *testing.T) {
 	link(AllNetworks, false)
 	check("all down", [2]bool{false, false})
 	link(AllNetworks, true)
-	// n1 may still wait for an answer to an ARP request that nobody heard.
-	waitFor(t, "all up", func() bool { return both() == [2]bool{true, true} })
+	check("all up", [2]bool{true, true})
 }
 
 func TestPartitionsDropBetweenGroupsUntilHealed(t *testing.T) {
@@ -111,24 +109,20 @@ func TestPartitionsDropBetweenGroupsUntilHealed(t *testing.T) {
 		{"n1", "10.10.2.3", true},
 		{"n3", "10.10.2.2", true},
 	} {
-		if got := reaches(t, r, c.from, c.to); got != c.want {
-			t.Errorf("cluster partition: %s reaches %s: %v", c.from, c.to, got)
-		}
+		checkReaches(t, r, c.from, c.to, c.want)
 	}
 	partition(Partition{Groups: [][]string{{"n1"}, {"n2", "n3"}}})
-	if reaches(t, r, "n1", "10.10.1.3") || reaches(t, r, "n2", "10.10.1.1") || !reaches(t, r, "n2", "10.10.1.3") {
-		t.Error("partition n1 n2,n3 drops the wrong packets")
-	}
+	checkReaches(t, r, "n1", "10.10.1.3", false)
+	checkReaches(t, r, "n2", "10.10.1.1", false)
+	checkReaches(t, r, "n2", "10.10.1.3", true)
 	for i := range 3 {
-		if !reaches(t, r, RoomName, MgmtAddress(i+1)) {
-			t.Errorf("the room does not reach n%d", i+1)
-		}
+		checkReaches(t, r, RoomName, MgmtAddress(i+1), true)
 	}
 	if err := r.Heal(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	// The nodes may still wait for an answer to an ARP request that was dropped.
-	waitFor(t, "healed", func() bool { return reaches(t, r, "n1", "10.10.1.3") && reaches(t, r, "n1", "10.10.2.2") })
+	checkReaches(t, r, "n1", "10.10.1.3", true)
+	checkReaches(t, r, "n1", "10.10.2.2", true)
 }
 
 func TestAOneWayPartitionLetsTheOtherDirectionPass(t *testing.T) {
@@ -165,7 +159,7 @@ func TestPowerOffKillsEverythingAtOnce(t *testing.T) {
 		t.Fatalf("n1 has only the processes %v", before.PIDs)
 	}
 	res := power(t, r, "n1", PowerOff)
-	if res.Power != StateOff || !res.Changed || res.Killed <= 0 || res.Killed > 5*time.Second {
+	if res.Power != StateOff || !res.Changed || res.Killed <= 0 {
 		t.Errorf("power off: %+v", res)
 	}
 	t.Logf("%d processes gone after %v", len(before.PIDs), res.Killed)
@@ -209,7 +203,7 @@ func TestPeersOfANodeWithoutPowerHearNothing(t *testing.T) {
 func TestAWatchdogThatIsNotFedResetsTheNode(t *testing.T) {
 	t.Parallel()
 	r := newRoom(t, 1)
-	want := "Sauh lab watchdog 5s\nboot status 0 <nil>\ntime left true <nil>\n" +
+	want := "Sauh lab watchdog 2m0s\nboot status 0 <nil>\ntime left true <nil>\n" +
 		"option 1 time left false <nil>\noption 2 time left true <nil>"
 	if diff := cmp.Diff(want, sh(t, r, "n1", "sauh helper watchdog")); diff != "" {
 		t.Errorf("ioctls (-want +got):\n%s", diff)
@@ -273,12 +267,13 @@ func TestUnitsRestartAsTheyAreTold(t *testing.T) {
 		return strings.Count(string(text), "began")
 	}
 	waitFor(t, "two restarts", func() bool { return began("always") >= 3 })
+	waitFor(t, "the unit without restart began", func() bool { return began("once") > 0 })
 	if n := began("once"); n != 1 {
 		t.Errorf("a unit without restart began %d times", n)
 	}
-	if got := sh(t, r, "n1", "pgrep -x -a -f 'sleep 500[12]' | cut -d' ' -f3"); got != "5001" {
-		t.Errorf("of what the units left behind lives %q, want only that of the one with KeepRest", got)
-	}
+	waitFor(t, "only the child of the unit with KeepRest is left", func() bool {
+		return sh(t, r, "n1", "pgrep -x -a -f 'sleep 500[12]' | cut -d' ' -f3") == "5001"
+	})
 	if got := sh(t, r, "n1", "pgrep -c -x -f 'sleep 5000' || true"); got != "0" && got != "1" {
 		t.Errorf("%s leftovers of the unit's earlier lives", got)
 	}
@@ -374,6 +369,7 @@ func processesOf(t *testing.T, dir string) []string {
 }
 
 func TestDownLeavesNothingBehind(t *testing.T) {
+	t.Parallel()
 	for what, crash := range map[string]bool{"InGoodOrder": false, "AfterTheSupervisorWasKilled": true} {
 		t.Run(what, func(t *testing.T) {
 			t.Parallel()

@@ -1,0 +1,143 @@
+package quickstart
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+func TestTheProbeGuestNeverTakesAUsersID(t *testing.T) {
+	for what, c := range map[string]struct {
+		guests   []model.Guest
+		recorded model.VMID
+		want     model.VMID
+		exists   bool
+	}{
+		"empty cluster":    {nil, 0, 100, false},
+		"created earlier":  {[]model.Guest{{VMID: 101, Name: "probe"}}, 101, 101, true},
+		"being created":    {[]model.Guest{{VMID: 100, Lock: "create"}}, 100, 100, true},
+		"destroyed":        {nil, 100, 100, false},
+		"ID reused":        {[]model.Guest{{VMID: 100, Name: "mine"}, {VMID: 101}}, 100, 102, false},
+		"same name, other": {[]model.Guest{{VMID: 100, Name: "probe"}}, 0, 101, false},
+	} {
+		id, exists, err := chooseGuest(c.guests, c.recorded, "probe")
+		if id != c.want || exists != c.exists || err != nil {
+			t.Errorf("%s: got %d, %v, %v; want %d, %v", what, id, exists, err, c.want, c.exists)
+		}
+	}
+	var all []model.Guest
+	for id := firstGuestID; id <= lastGuestID; id++ {
+		all = append(all, model.Guest{VMID: id})
+	}
+	if id, _, err := chooseGuest(all, 0, "probe"); err == nil {
+		t.Errorf("got ID %d although all addresses are taken", id)
+	}
+}
+
+func TestTheSuggestedTargetIsNotInMaintenance(t *testing.T) {
+	nodes := []api.HANodeStatus{{Node: "n1"}, {Node: "n2", Mode: "maintenance"}, {Node: "n3"}}
+	if got := migrationTarget(nodes, "n1"); got != "n3" {
+		t.Errorf("got %s, want n3", got)
+	}
+}
+
+func TestAStepThatTimesOutReportsItsLastRealReason(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		s := &setup{Options: Options{Out: &out}}
+		began, noQuorum := time.Now(), errors.New("no quorum")
+		err := s.retry(t.Context(), "join", func(ctx context.Context) error {
+			if time.Since(began) < time.Minute {
+				return noQuorum
+			}
+			<-ctx.Done()
+			return ctx.Err()
+		})
+		if !errors.Is(err, noQuorum) || time.Since(began) != stepTimeout {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+		if !strings.Contains(out.String(), "still waiting to join: no quorum") {
+			t.Errorf("the progress is %q", out.String())
+		}
+	})
+}
+
+func TestAStepIsNotRepeatedAfterAPermanentErrorOrAnInterrupt(t *testing.T) {
+	interrupted, cancel := context.WithCancel(t.Context())
+	cancel()
+	for _, c := range []struct {
+		ctx        context.Context
+		fail, want error
+	}{
+		{t.Context(), fmt.Errorf("n1: %w", permanentError{model.ErrExists}), model.ErrExists},
+		{interrupted, model.ErrBusy, context.Canceled},
+	} {
+		calls := 0
+		err := (&setup{}).retry(c.ctx, "step", func(context.Context) error { calls++; return c.fail })
+		if !errors.Is(err, c.want) || calls != 1 {
+			t.Errorf("got %v after %d calls, want %v", err, calls, c.want)
+		}
+	}
+}
+
+func TestOnlyOneRunSetsUpALab(t *testing.T) {
+	name := "test-" + strconv.Itoa(os.Getpid())
+	lock, err := lockLab(t.Context(), name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	if _, err := lockLab(t.Context(), name); !errors.Is(err, model.ErrConflict) {
+		t.Errorf("second lock: %v", err)
+	}
+}
+
+func TestAllMissingPackagesAreNamedAtOnce(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	err := Run(t.Context(), Options{Storage: "nfs"})
+	for _, want := range []string{"qemu-system-x86", "nfs-ganesha-vfs", "rpcbind", "scripts/setup.sh up nfs"} {
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want it to name %s", err, want)
+		}
+	}
+}
+
+func TestThePrerequisiteScriptNamesEveryProblem(t *testing.T) {
+	oldGo := filepath.Join(t.TempDir(), "go")
+	if err := os.WriteFile(oldGo, []byte("#!/bin/sh\necho go1.9.7\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	check := func(t *testing.T, goCommand, storage, port string, want ...string) {
+		cmd := exec.CommandContext(t.Context(), "../../../scripts/prerequisites.sh", storage, port)
+		cmd.Env = append(os.Environ(), "GO="+goCommand)
+		out, err := cmd.CombinedOutput()
+		for _, w := range want {
+			if err == nil || !strings.Contains(string(out), w) {
+				t.Errorf("got %v and\n%s\nwant a failure with %q", err, out, w)
+			}
+		}
+	}
+	check(t, oldGo, "lvm", "80x", "Go 1.9.7 is too old", "STORAGE=lvm is not", "API_PORT=80x is not")
+	check(t, "no-such-go", "", "65534", "Go is not installed", "API_PORT=65534 is not")
+	t.Run("PortInUse", func(t *testing.T) {
+		l, err := net.Listen("tcp4", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer l.Close()
+		port := l.Addr().(*net.TCPAddr).Port
+		check(t, oldGo, "", strconv.Itoa(port-2), fmt.Sprintf("port %d is in use", port))
+	})
+}
