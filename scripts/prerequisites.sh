@@ -32,7 +32,8 @@ check_go() {
 }
 
 check_system() {
-	[ "$(uname -sm)" = 'Linux x86_64' ] || problem "this is $(uname -sm): use Linux on x86_64, for example in a virtual machine"
+	[ "$(uname -sm)" = 'Linux x86_64' ] ||
+		problem "this is $(uname -sm): use Linux on x86_64, for example in a virtual machine"
 	[ ! -r /etc/os-release ] || . /etc/os-release
 	if [ "${ID:-}" != debian ] || older "${VERSION_ID:-12}" 12; then
 		problem "this is ${PRETTY_NAME:-an unknown system}, and packages and the guest's kernel come from Debian:" \

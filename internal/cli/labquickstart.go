@@ -14,9 +14,10 @@ func labQuickstart(name *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "quickstart",
 		Short: "Start a three-node cluster with storage, fence devices and a running HA guest",
-		Long: "Start a lab, form a cluster of its three nodes, add a storage and the BMCs, start an HA guest, and forward each\n" +
-			"node's API to a port of 127.0.0.1. Running it again completes what is missing, powers on the nodes, clears injected\n" +
-			"faults and prints the login again. It never deletes guests or disks. 'sauh lab down' removes everything.",
+		Long: "Start a lab, form a cluster of its three nodes, add a storage and the BMCs, start an HA guest, and\n" +
+			"forward each node's API to a port of 127.0.0.1. Running it again completes what is missing, powers on\n" +
+			"the nodes, clears injected faults and prints the login again. It never deletes guests or disks.\n" +
+			"'sauh lab down' removes everything.",
 		Example: "  sudo sauh lab quickstart\n  sudo sauh lab quickstart --storage ceph --port 9006",
 		Args:    takes(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -36,7 +37,7 @@ func labQuickstart(name *string) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.Storage, "storage", "", "back end of the guest: dir, zfs, ceph or nfs (default: the last one used, or dir)")
+	f.StringVar(&o.Storage, "storage", "", "dir, zfs, ceph or nfs (default: the last one used, or dir)")
 	f.IntVar(&o.Port, "port", 0, "first of three ports on 127.0.0.1 (default: those of the running lab, or 8006)")
 	f.StringVar(&o.GuestBinary, "guest-binary", "", "the probe guest's program (default: sauh-guest beside this program)")
 	return cmd

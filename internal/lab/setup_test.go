@@ -87,7 +87,8 @@ func TestBootScriptsRunNowAndBeforeTheUnitsOfEachBoot(t *testing.T) {
 	if err := r.SetBootScript(t.Context(), RoomName, "echo lab >>"+file); err != nil {
 		t.Fatal(err)
 	}
-	err := r.SetBootScript(t.Context(), "n1", "sleep 4714 >/dev/null 2>&1 & echo node >>/srv/nas/order; echo broken; exit 3")
+	script := "sleep 4714 >/dev/null 2>&1 & echo node >>/srv/nas/order; echo broken; exit 3"
+	err := r.SetBootScript(t.Context(), "n1", script)
 	if err == nil || !strings.Contains(err.Error(), "broken") {
 		t.Errorf("a script that fails: %v", err)
 	}

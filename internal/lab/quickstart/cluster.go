@@ -13,7 +13,11 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-const clusterName = "lab"
+const (
+	clusterName = "lab"
+	// joinTimeout is far beyond the 5 s that the store needs to admit a voter.
+	joinTimeout = 2 * time.Minute
+)
 
 // clearFaults undoes what the user has injected: the remaining steps need all nodes.
 func (s *setup) clearFaults(ctx context.Context) error {
@@ -90,12 +94,15 @@ func (s *setup) join(ctx context.Context, c *client.Client, member string) error
 	if err != nil || info.ClusterMember {
 		return err
 	}
+	// Ctrl-C waits for this step: a join that is cancelled halfway can leave a voter that never votes.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), joinTimeout)
+	defer cancel()
 	if member == "" {
 		return c.CreateCluster(ctx, api.CreateClusterRequest{Name: clusterName})
 	}
 	var key api.JoinKey
 	err = s.on(ctx, member, func(c *client.Client) (err error) {
-		key, err = c.ClusterKey(ctx, stepTimeout+time.Minute)
+		key, err = c.ClusterKey(ctx, joinTimeout)
 		return err
 	})
 	if err != nil {

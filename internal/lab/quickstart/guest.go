@@ -53,8 +53,8 @@ func (s *setup) addGuest(ctx context.Context) error {
 	})
 }
 
-// chooseGuest returns the ID of the probe guest and whether it exists. recorded is the ID from an earlier run, or 0; the
-// user may have given it to another guest since. A locked guest may still be being created and have no name.
+// chooseGuest returns the ID of the probe guest and whether it exists. recorded is the ID from an earlier run, or 0;
+// the user may have given it to another guest since. A locked guest may still be being created and have no name.
 func chooseGuest(guests []model.Guest, recorded model.VMID, name string) (id model.VMID, exists bool, err error) {
 	used := map[model.VMID]bool{}
 	for _, g := range guests {

@@ -5,8 +5,8 @@ serving && exit
 LOG=$(dirname "$0")/ganesha.log
 export LOG
 mkdir -p "$EXPORT"
-# The lab shares the host's file systems, so the server gets a private /run and /var/lib/nfs. With a PID namespace of its
-# own, rpcbind ends when the server does.
+# The lab shares the host's file systems, so the server gets a private /run and /var/lib/nfs. With a PID namespace of
+# its own, rpcbind ends when the server does.
 setsid unshare --mount --pid --fork --mount-proc sh -eu >>"$LOG" 2>&1 <<'SERVER' &
 mount -t tmpfs run /run
 mount -t tmpfs state /var/lib/nfs

@@ -101,7 +101,7 @@ func lockLab(ctx context.Context, name string) (io.Closer, error) {
 	return l, err
 }
 
-// startLab opens or starts the lab and forwards its ports. Whatever the host can refuse comes before the lab is created.
+// startLab opens or starts the lab and forwards its ports. The steps that can fail on the host come first.
 func (s *setup) startLab(ctx context.Context) error {
 	var err error
 	s.lab, err = lab.Open(ctx, s.Name)

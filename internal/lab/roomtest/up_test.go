@@ -236,7 +236,9 @@ func (u *upLab) tryPrintedCommands(storage string) {
 }
 
 func TestMakeUpGivesAClusterThatSurvivesPowerCycles(t *testing.T) {
-	for _, c := range []struct{ backend, storage string }{{"dir", "nas"}, {"zfs", "tank"}, {"nfs", "nfs"}, {"ceph", "ceph"}} {
+	for _, c := range []struct{ backend, storage string }{
+		{"dir", "nas"}, {"zfs", "tank"}, {"nfs", "nfs"}, {"ceph", "ceph"},
+	} {
 		t.Run(c.backend, func(t *testing.T) {
 			testutil.Slow(t, "builds a cluster of its own and boots its guest three times")
 			u := newUpLab(t, c.backend)
