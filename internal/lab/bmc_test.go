@@ -67,7 +67,7 @@ func fenceFrom(t *testing.T, r *Room, typ, from, what, node string) string {
 		t.Fatal(err)
 	}
 	// A BMC that can answer gets all the time it needs; waiting long for one that cannot proves nothing more.
-	st, timeout := nodeStatus(t, r, node), "2m"
+	st, timeout := nodeStatus(t, r, node), "1m"
 	if f := st.BMC.Fault; f == bmc.Hang || f == bmc.Dead || f == bmc.Tied && st.Power == StateOff {
 		timeout = "700ms"
 	}

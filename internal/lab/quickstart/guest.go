@@ -152,6 +152,7 @@ func (s *setup) replicateGuest(ctx context.Context, c *client.Client) (err error
 		}
 		jobs = append(jobs, job)
 	}
+	s.jobs = jobs
 	for _, j := range jobs {
 		if j.Needless || j.Values["disable"] == "1" || j.State.Sync != 0 && j.Values["schedule"] != replicationSchedule {
 			continue // the user has changed it

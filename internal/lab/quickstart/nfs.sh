@@ -20,7 +20,7 @@ EXPORT {
 }
 END
 rpcbind
-ganesha.nfsd -F -f /run/ganesha/conf -L "$LOG" -p /run/ganesha/pid </dev/null
+ganesha.nfsd -F -f /run/ganesha/conf -N NIV_WARN -L "$LOG" -p /run/ganesha/pid </dev/null
 SERVER
 for _ in $(seq 600); do
 	serving && exit

@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/client"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
@@ -60,7 +61,8 @@ type setup struct {
 	image   string // of the probe guest, in the cache
 
 	guest         model.Guest
-	target        string // a node that the guest can migrate to
+	target        string            // a node that the guest can migrate to
+	jobs          []api.Replication // of the guest
 	passwordWorks bool
 }
 

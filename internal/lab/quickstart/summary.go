@@ -23,6 +23,14 @@ func (s *setup) printSummary() {
 	}
 	s.progress("  storage  %s: %s", s.backend.storage, s.backend.about)
 	s.progress("  guest    %d (%s) runs on %s under HA, at %s inside the lab", id, s.guest.Name, home, guestAddress(id))
+	migrate := s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target)
+	for _, j := range s.jobs {
+		// The job reverses with the migration, and HA can use its replica only after the next sync. A request is
+		// refused while a sync is running.
+		if j.Target == s.target && j.Rests == "" {
+			migrate += "\n     until " + s.command("exec %s -- sauh replication run %s", home, j.ID) + "; do sleep 2; done"
+		}
+	}
 	remove := s.command("down")
 	if s.Name == lab.DefaultName {
 		remove = "sudo make down"
@@ -44,7 +52,7 @@ Three things to try:
 
 To remove the lab with all its guests: %s
 `,
-		s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target),
+		migrate,
 		s.command("power %s off", s.target), s.command("exec %s -- sauh ha status", home), s.command("power %s on", s.target),
 		adminUser, password, s.caPath(), s.node(home).Forward, remove)
 }

@@ -204,7 +204,9 @@ func (u *upLab) tryPrintedCommands(storage string) {
 		u.t.Errorf("the guest's disk is not on %s:\n%s", storage, config)
 	}
 	u.shell(u.find(`sudo (.* vm migrate .*)`))
-	u.awaitGuest(id, target)
+	if storage == "tank" {
+		u.shell(strings.Replace(u.find(`(until .*)`), "sudo ", "", 1))
+	}
 	u.shell(u.find(`sudo (.* power n\d off)`))
 	u.awaitGuest(id, slices.DeleteFunc([]string{"n1", "n2", "n3"}, func(n string) bool { return n == target })...)
 	u.shell(u.find(`sudo (.* ha status)`))
