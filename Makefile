@@ -1,4 +1,4 @@
-# Sauh. The two commands for everybody: sudo make demo, sudo make test.
+# Sauh. The commands for everybody: sudo make demo, sudo make up, sudo make test.
 
 # sudo drops /usr/local/go/bin from PATH, so look there too.
 GO := $(or $(shell command -v go 2>/dev/null),$(wildcard /usr/local/go/bin/go),go)
@@ -14,7 +14,7 @@ COMMIT  := $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 VERSION := $(shell cat VERSION)
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build demo test test-full bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
+.PHONY: help build demo up down test test-full bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
 
 help: ## what can be made
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -26,6 +26,16 @@ build: ## bin/sauh and bin/sauh-guest
 
 demo: setup build ## three nodes, six moves, two power cuts, a table (root)
 	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
+
+up: ## a three-node cluster to try things on (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
+	@scripts/prerequisites.sh "$$STORAGE" "$$API_PORT"
+	@scripts/setup.sh up "$$STORAGE"
+	@$(MAKE) --no-print-directory build
+	@bin/sauh lab quickstart $${STORAGE:+--storage "$$STORAGE"} $${API_PORT:+--port "$$API_PORT"}
+
+LAB_FILES = $(wildcard /var/lib/sauh-lab/room /run/sauh-lab/room.json)
+down: $(if $(LAB_FILES),$(if $(wildcard bin/sauh),,build)) ## remove that cluster with all its guests (root)
+	@$(if $(LAB_FILES),bin/sauh lab down,echo "there is no lab: nothing to remove")
 
 # scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
 RUNTESTS = $(GO) tool runtests
