@@ -5,6 +5,7 @@
 #   setup.sh run       what a node, the machine room and the tests need (apt)
 #   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the tests run for real (apt)
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
+#   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
 #   setup.sh lint      the linter, into ~/.cache/sauh/tools (Go module proxy, a few minutes once)
 set -eu
 cd "$(dirname "$0")/.."
@@ -86,7 +87,7 @@ install_missing() {
 install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
 
 storages() {
-	install_missing $CEPH $NFS lvm2 thin-provisioning-tools
+	install_missing $CEPH $NFS lvm2 thin-provisioning-tools btrfs-progs curl
 	install_zfs
 	install_missing qemu-block-extra
 }
@@ -114,6 +115,7 @@ case "${1:-run}" in
 run) run ;;
 storages) run; storages ;;
 up) run; up "${2:-}" ;;
+images) run; install_missing mmdebstrap ;;
 lint) lint ;;
-*) die "unknown part '$1': use run, storages, up or lint" ;;
+*) die "unknown part '$1': use run, storages, up, images or lint" ;;
 esac
