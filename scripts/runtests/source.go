@@ -88,6 +88,8 @@ func requiredTags(expr constraint.Expr) []string {
 	switch e := expr.(type) {
 	case *constraint.AndExpr:
 		return append(requiredTags(e.X), requiredTags(e.Y)...)
+	case *constraint.OrExpr:
+		return requiredTags(e.X) // the first alternative says which tier runs the file's tests
 	case *constraint.TagExpr:
 		if e.Tag != "linux" && e.Tag != "race" {
 			return []string{e.Tag}

@@ -113,7 +113,10 @@ func TestMeasureSpeedTargets(t *testing.T) {
 		{"ZFS replica", TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid, limits{"loss overstated": 4*p.Renew + b.stall}},
 		{"NFS", TestAGuestOnNFSOutlivesItsNode, limits{elsewhere: byLease + election}},
 		{"NFS unreachable", TestCutOwnersOnNFSNeverWriteAgain, limits{elsewhere: pathLoss + b.start}},
-		{"Ceph", TestAGuestOnCephOutlivesItsNode, limits{elsewhere: byLease + election, "old QEMU refused": 2*p.Lease + b.stall}},
+		{"Ceph", TestAGuestOnCephOutlivesItsNode, limits{elsewhere: byLease + election}},
+		{"Ceph and a hung node", TestCephRefusesAHungNodeAndServesOneThatReturned, limits{
+			elsewhere: byLease + election, "old QEMU refused": 2*p.Lease + b.stall,
+		}},
 		{"Ceph unreachable", TestAGuestLeavesTheNodeThatAloneCannotReachCeph, limits{elsewhere: pathLoss + b.start}},
 		{"Ceph without its leader", TestAGuestOutlivesTheNodeThatLeadsItsCeph, limits{"guest stall": cephStall + b.stall}},
 	} {
