@@ -66,6 +66,8 @@ func (m *membership) admit(ctx context.Context, r joinRequest, now time.Time) (j
 	if d := now.Sub(time.Unix(0, r.Time)); d > maxClockDifference || d < -maxClockDifference {
 		return joinReply{}, model.Errorf(model.ErrInvalid, "the clock of %s is off by %.1f s against %s: at most %s is allowed; set it (for example with chrony) and join again", r.Node.Name, -d.Seconds(), m.node, maxClockDifference)
 	}
+	m.admitting.Lock()
+	defer m.admitting.Unlock()
 	cluster, err := m.st.Get(ctx, model.ClusterKey, store.Linearizable)
 	if err != nil {
 		return joinReply{}, writeError("admit "+r.Node.Name, err)

@@ -33,6 +33,7 @@ type membership struct {
 	leaving       *atomic.Bool    // nothing may come here any more
 	ctx           context.Context //nolint:containedctx // its life, which a join outlasts its request by
 	wg            sync.WaitGroup  // joins under way
+	admitting     sync.Mutex      // lets nodes that ask at the same time in one after the other
 }
 
 // renewal is what writes this node's liveness record.

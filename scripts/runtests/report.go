@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -172,14 +171,20 @@ func (r *report) end(err error) {
 	case len(r.failed) > r.before.failed:
 	case err == nil && !r.step.events:
 		r.passed++
-	case err == nil && counted == 0:
-		err = errors.New("no test ran")
-		fallthrough
 	case err != nil:
-		r.failed = append(r.failed, result{id{pkg: r.step.name}, r.unclaimed.String() + err.Error() + "\n"})
+		r.failStep(err.Error())
+	case counted == 0:
+		r.failStep("no test ran")
+	case r.done < r.step.total:
+		r.failStep(fmt.Sprintf("only %d of %d ran", r.done, r.step.total))
 	}
 	r.times = append(r.times, fmt.Sprintf("%6s  %s: %s", clock(time.Since(r.began)), r.step.name,
 		counts(r.passed-r.before.passed, len(r.failed)-r.before.failed, len(r.skipped)-r.before.skipped)))
+}
+
+// failStep records a failure that no test accounts for.
+func (r *report) failStep(why string) {
+	r.failed = append(r.failed, result{id{pkg: r.step.name}, r.unclaimed.String() + why + "\n"})
 }
 
 // remind names what is running if nothing was printed for a while.

@@ -91,6 +91,14 @@ func TestAFailedCommandFailsTheRunAndLaterStepsStillRun(t *testing.T) {
 	}
 }
 
+func TestALabStepFailsIfASelectedTestDidNotRun(t *testing.T) {
+	const events = `{"Action":"pass","Package":"m","Test":"TestA"}`
+	got, ok := outcome(t.Context(), step{name: "lab", argv: []string{"echo", events}, events: true, perTest: true, total: 2})
+	if ok || !strings.Contains(got, "only 1 of 2 ran") {
+		t.Errorf("passed: %v\n%s", ok, got)
+	}
+}
+
 func TestAnInterruptedRunFailsAndStartsNoFurtherStep(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -90,7 +89,9 @@ func (r *room) BuildCluster() {
 	r.t.Helper()
 	r.AgentsAnswer(r.names...)
 	r.Must("n1", strings.TrimSpace("cluster create rt "+r.profile))
-	r.joinAll()
+	for _, n := range r.names[1:] {
+		r.Must(n, "cluster join "+r.JoinKey("n1"))
+	}
 	r.Must("n1", "storage add dir nas --path /srv/nas --shared --late-writes no")
 	for _, n := range r.names {
 		r.Eventually(n+" knows how it can run guests", patience, func() error {
@@ -100,29 +101,6 @@ func (r *room) BuildCluster() {
 			}
 			return err
 		})
-	}
-}
-
-// joinAll joins the other nodes to the cluster of n1. They join concurrently because etcd accepts no further member for
-// five seconds after one got its vote.
-func (r *room) joinAll() {
-	r.t.Helper()
-	var joins []*exec.Cmd
-	for _, n := range r.names[1:] {
-		joins = append(joins, r.Exec(r.ctx(patience), n, "sauh", "cluster", "join", r.JoinKey("n1")))
-	}
-	errs := make([]error, len(joins))
-	var wg sync.WaitGroup
-	for i, join := range joins {
-		wg.Go(func() {
-			if out, err := join.CombinedOutput(); err != nil {
-				errs[i] = fmt.Errorf("join %s: %w: %s", r.names[i+1], err, out)
-			}
-		})
-	}
-	wg.Wait()
-	if err := errors.Join(errs...); err != nil {
-		r.t.Fatal(err)
 	}
 }
 

@@ -151,7 +151,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("start store: %w", err)
 	}
-	e, err := embed.StartEtcd(ec)
+	e, err := startEtcd(ctx, ec)
 	if err != nil {
 		return nil, fmt.Errorf("start store in %s: %w", cfg.DataDir, err)
 	}

@@ -301,3 +301,35 @@ func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionO
 		t.Errorf("the late attempt was applied (error %v)", err)
 	}
 }
+
+func TestAMemberJoinsAlthoughAnotherWasAddedSinceItGotTheMemberList(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.start(t, 0)
+	first := c.servers[0]
+	eventually(t, "a leader", first.Quorate)
+	add := func(cfg Config) (id string) {
+		changeMembers(t, "add "+cfg.Name, func() (err error) {
+			id, err = first.AddLearner(t.Context(), cfg.Name, PeerURLs(cfg.Addresses, cfg.PeerPort))
+			return err
+		})
+		return id
+	}
+	cfg := c.config(t, 1)
+	id := add(cfg)
+	members, err := first.Members(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	add(c.config(t, 2))
+	cfg.Existing, cfg.Initial = true, InitialMembers(members, cfg.Name, PeerURLs(cfg.Addresses, cfg.PeerPort))
+	s, err := Start(t.Context(), cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.configs, c.servers = append(c.configs, cfg), append(c.servers, s)
+	changeMembers(t, "promote the learner", func() error { return first.Promote(t.Context(), id) })
+	if s.MemberID() != id {
+		t.Errorf("the new member has the id %s, want %s", s.MemberID(), id)
+	}
+}
