@@ -71,7 +71,8 @@ check_storage() {
 
 # lab_ports prints the ports that the running lab forwards.
 lab_ports() {
-	/var/lib/sauh-lab/room/sauh lab status -o json 2>/dev/null | sed -n 's/.*"forward": *"127.0.0.1:\([0-9]*\)".*/\1/p'
+	timeout 30 /var/lib/sauh-lab/room/sauh lab status -o json 2>/dev/null |
+		sed -n 's/.*"forward": *"127.0.0.1:\([0-9]*\)".*/\1/p'
 }
 
 check_ports() {

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 
 	"github.com/vishvananda/netlink"
 
@@ -99,7 +100,7 @@ func (s *switches) unplug(node string) error {
 		if err == nil {
 			err = netlink.LinkDel(link)
 		}
-		if err != nil {
+		if err != nil && !errors.Is(err, syscall.ENODEV) { // the kernel removes them too, with the node's namespace
 			return fmt.Errorf("remove port %s: %w", portName(node, n), err)
 		}
 	}
@@ -117,7 +118,7 @@ func (s *switches) set(node string, n Network, up bool) error {
 	} else if err == nil {
 		err = netlink.LinkSetDown(link)
 	}
-	if err != nil {
+	if err != nil && !errors.Is(err, syscall.ENODEV) {
 		return fmt.Errorf("switch port %s: %w", portName(node, n), err)
 	}
 	return nil

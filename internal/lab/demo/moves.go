@@ -188,7 +188,7 @@ func awaitMove(ctx context.Context, c *client.Client, upid string) (downtime tim
 }
 
 func (d *demo) tellPair(n int, p report.Migration) {
-	d.tell("move %d of %d: %s → %s  %s by Sauh, %s by hand", n+1, moves, p.Sauh.From, p.Sauh.To, sayMove(p.Sauh), sayMove(p.Hand))
+	d.tell("migration %d of %d: %s → %s  %s by Sauh, %s by bare QMP", n+1, moves, p.Sauh.From, p.Sauh.To, sayMove(p.Sauh), sayMove(p.Hand))
 }
 
 func sayMove(m report.Move) string {

@@ -103,11 +103,22 @@ func lockLab(ctx context.Context, name string) (io.Closer, error) {
 	return l, err
 }
 
+// openTimeout is far longer than a lab needs to report its status, even on a busy machine.
+const openTimeout = 30 * time.Second
+
 // startLab opens or starts the lab and forwards its ports. The steps that can fail on the host come first.
 func (s *setup) startLab(ctx context.Context) error {
+	opening, cancel := context.WithTimeout(ctx, openTimeout)
+	defer cancel()
 	var err error
-	s.lab, err = lab.Open(ctx, s.Name)
-	if err != nil && !errors.Is(err, model.ErrNotFound) && !errors.Is(err, model.ErrUnavailable) {
+	s.lab, err = lab.Open(opening, s.Name)
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case err != nil && opening.Err() != nil: // its guests may be running, so it is not restarted without being asked
+		return fmt.Errorf("lab %s did not respond within %v: stop it with `%s` and run the command again",
+			s.Name, openTimeout, s.command("down --keep-data"))
+	case err != nil && !errors.Is(err, model.ErrNotFound) && !errors.Is(err, model.ErrUnavailable):
 		return err
 	}
 	listeners, err := s.listen(ctx)
@@ -152,17 +163,32 @@ func (s *setup) listen(ctx context.Context) (lab.Listeners, error) {
 	if port == current {
 		return nil, nil
 	}
-	if current != 0 && max(port-current, current-port) < nodeCount { // the lab itself holds some of the new ports
-		if err := s.lab.Forward(ctx, nil); err != nil {
-			return nil, err
-		}
-	}
-	listeners, err := lab.ListenLoopback(port, nodeCount)
+	listeners, err := s.listenInsteadOf(ctx, current, port)
 	if errors.Is(err, model.ErrConflict) {
 		return nil, fmt.Errorf("%w: stop the program that uses it, or choose the first of three free ports with --port "+
 			"(make up API_PORT=...)", err)
 	}
 	return listeners, err
+}
+
+// listenInsteadOf listens on the ports from port on. If the lab itself holds some of them, it gives its ports up, but
+// only once the others are known to be free.
+func (s *setup) listenInsteadOf(ctx context.Context, current, port int) (lab.Listeners, error) {
+	if shift := max(port-current, current-port); current != 0 && shift < nodeCount {
+		first := port
+		if port > current {
+			first = current + nodeCount
+		}
+		others, err := lab.ListenLoopback(first, shift)
+		if err != nil {
+			return nil, err
+		}
+		others.Close()
+		if err := s.lab.Forward(ctx, nil); err != nil {
+			return nil, err
+		}
+	}
+	return lab.ListenLoopback(port, nodeCount)
 }
 
 func (s *setup) readNodes(ctx context.Context) error {

@@ -119,7 +119,8 @@ func (r *room) fenceByBlocklist() {
 	r.Rehearsed()
 }
 
-// The power is cut as soon as HA reports the guest as started: from then on it must be recoverable.
+// The power is cut as soon as HA reports the guest as started: from then on it must be recoverable. Whether the
+// blocklist or the lease fences the node first depends on the machine; the next test shows that Ceph refuses the node.
 func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
 	r := open(t)
 	r.startCeph()

@@ -49,7 +49,7 @@ func newUpLab(t *testing.T, kind string) *upLab {
 	}
 	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", roomPrefix, os.Getpid(), kind)}
 	for u.port = 20000 + os.Getpid()%10000; ; u.port += 3 { // below the ports that the kernel assigns
-		ls, err := lab.ListenLoopback(u.port, 3)
+		ls, err := lab.ListenLoopback(u.port, 4) // one more, for a change of ports
 		if ls.Close(); err == nil {
 			break
 		} else if !errors.Is(err, model.ErrConflict) {
@@ -286,6 +286,11 @@ func TestMakeUpCompletesWhatExistsAndKeepsTheUsersWork(t *testing.T) {
 	}
 	if now := u.lab("exec n3 -- sauh vm config 101"); now != mine {
 		t.Errorf("the user's guest changed from\n%s\nto\n%s", mine, now)
+	}
+	u.port++ // a range that overlaps the lab's own
+	u.up("")
+	if want := fmt.Sprintf("https://127.0.0.1:%d", u.port+2); !strings.Contains(u.summary, want) {
+		t.Errorf("after a change of ports the summary lacks %s:\n%s", want, u.summary)
 	}
 	u.down()
 }

@@ -49,14 +49,29 @@ func (d *Driver) unmount(ctx context.Context, x dataset) error {
 		}
 		return err
 	}
+	awaitRelease(channels, filepath.Dir(x.mountpoint))
+	return nil
+}
+
+// awaitRelease waits until the daemon is past both closes, but at most settling for each, because all commands of the
+// node wait meanwhile. channels are those that it had before the unmount, and parent is a directory that it still serves.
+func awaitRelease(channels []string, parent string) {
 	// The first close is visible in /proc, unless the daemon is in another PID namespace or the mount was a dead one.
 	end := time.Now().Add(settling)
 	for len(channels) > 0 && !slices.ContainsFunc(channels, notFuse) && time.Now().Before(end) {
 		time.Sleep(settling / 1000)
 	}
 	// The daemon serves no file system request between the two closes, so any reply shows that the second is over.
-	_ = syscall.Statfs(filepath.Dir(x.mountpoint), &syscall.Statfs_t{})
-	return nil
+	// The call cannot be interrupted: if the daemon hangs, the goroutine ends when it resumes or exits.
+	replied := make(chan struct{})
+	go func() {
+		_ = syscall.Statfs(parent, &syscall.Statfs_t{})
+		close(replied)
+	}()
+	select {
+	case <-replied:
+	case <-time.After(settling):
+	}
 }
 
 // fuseChannels lists the links in /proc to the descriptors of /dev/fuse that zfs-fuse holds, one per mounted dataset.
