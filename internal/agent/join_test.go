@@ -235,7 +235,7 @@ func TestASixthNodeIsRefused(t *testing.T) {
 	}
 }
 
-// Both joins have read the same list of nodes before either writes.
+// Two members each admit a node, and both have read the same list of nodes before either writes.
 func TestOfTwoJoinsAtOnceOneStartsOver(t *testing.T) {
 	n := newNode(t)
 	now := time.Now()
@@ -251,8 +251,14 @@ func TestOfTwoJoinsAtOnceOneStartsOver(t *testing.T) {
 	})
 	errs := make([]error, 2)
 	var wg sync.WaitGroup
-	for i, r := range requests {
-		wg.Go(func() { _, errs[i] = n.m.membership.admit(t.Context(), r, now) })
+	one := n.m.membership
+	other := &membership{
+		node: one.node, cluster: one.cluster, log: one.log, st: one.st, roster: one.roster, quorate: one.quorate,
+		leaving: one.leaving, ctx: t.Context(),
+	}
+	t.Cleanup(other.wait)
+	for i, m := range []*membership{one, other} {
+		wg.Go(func() { _, errs[i] = m.admit(t.Context(), requests[i], now) })
 	}
 	wg.Wait()
 	n.st.onTxn(nil)
