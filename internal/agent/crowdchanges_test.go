@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // changing is a cluster in which anything may change between two looks at it.
@@ -32,7 +33,7 @@ type changing struct {
 // The list keeps what did not change. After each of many changes it has to be what a server says that has kept nothing, for each who asks.
 func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 	const nodes, count = 4, 40
-	seed := uint64(time.Now().UnixNano())
+	seed := testutil.Seed(t)
 	c := &changing{newCrowd(t, nodes, count), rand.New(rand.NewPCG(seed, 0)), map[model.VMID]string{}}
 	for i := range count {
 		c.where[model.MinVMID+model.VMID(i)] = crowdNode(1 + i%nodes)

@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/qemu"
 	"sauh.dev/sauh/internal/store"
 	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // machine3 is a node whose cgroups are files of the test's, with the shell that measures it.
@@ -405,7 +406,7 @@ func (r *room) where(id model.VMID) (string, store.KV) {
 
 func TestABusyGuestLeavesALoadedNodeAndNothingGoesBackAndForth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		seed := rand.Uint64()
+		seed := testutil.Seed(t)
 		t.Logf("seed %d", seed)
 		noise := rand.New(rand.NewPCG(seed, 0))
 		r := startRoom(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})
@@ -424,7 +425,7 @@ func TestABusyGuestLeavesALoadedNodeAndNothingGoesBackAndForth(t *testing.T) {
 
 func TestAnIdleClusterStaysAsItIs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		seed := rand.Uint64()
+		seed := testutil.Seed(t)
 		t.Logf("seed %d", seed)
 		noise := rand.New(rand.NewPCG(seed, 0))
 		r := startRoom(t, map[string][]model.VMID{"n1": {100, 101}, "n2": {102}, "n3": {103}})

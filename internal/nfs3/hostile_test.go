@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // against is a client of a server that answers each call as answer says, from the status on.
@@ -153,7 +155,7 @@ func TestWhatIsRemovedMeanwhileDoesNotExist(t *testing.T) {
 }
 
 func TestNoAnswerBreaksTheClient(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0)) //nolint:gosec // no secret
 	f := against(t, func(procedure uint32, _ []byte) xdr {

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/qga"
 	"sauh.dev/sauh/internal/qga/qgatest"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // bubble runs f on simulated time with a fake agent.
@@ -107,7 +108,7 @@ func TestALateAnswerIsNeverTakenForAnother(t *testing.T) {
 }
 
 func TestNoRubbishBeforeTheAnswerConfuses(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	pieces := []string{"\xff", "\n", "{", "}", `{"return": 7}`, `{"return": {}}`, "\xff\xff", `"`, strings.Repeat("x", 5000), `{"error":{"class":"X","desc":"y"}}`}

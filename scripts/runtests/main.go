@@ -2,7 +2,7 @@
 // for each skip and a short account of each failure. It installs and builds nothing, and it never repeats a test.
 //
 //	runtests check          pure tests
-//	runtests test           all unit tests with -short, a short simulation and the core lab tests
+//	runtests test           unit tests but the slow ones, a short simulation and the core lab tests
 //	runtests full [AREA...] everything, or the given areas
 //	runtests bench [AREA...] speed and memory targets
 //

@@ -49,7 +49,7 @@ func planTier(src source, tier string, areas []string) (plan, error) {
 	case len(areas) > 0:
 		return plan{}, fmt.Errorf("make %s has no areas: use make test-full AREA=%s", tier, strings.Join(areas, ","))
 	case tier == "check":
-		pure := goTest("pure tests", src.where(isPure).dirs(), "-short")
+		pure := goTest("pure tests", src.where(isPure).dirs())
 		return plan{[]step{pure}, "all tests that need root, programs or the network (make test)"}, nil
 	}
 	lab := src.where(isLabTest)
@@ -113,14 +113,15 @@ func benchAreas(src source) []area {
 	return all
 }
 
-// unitSteps runs each package once: with the race detector, unless it is pure or one of plain.
-func unitSteps(src source, plain []string, flags ...string) []step {
+// unitSteps runs each package once: with the race detector, unless it is pure or one of plain. Only the race
+// step has slow tests to leave out; in the other, -short would silently reduce the number of cases that rapid tries.
+func unitSteps(src source, plain []string, raceFlags ...string) []step {
 	impure := src.where(func(f testFile) bool { return isUnitTest(f) && !isPure(f) })
 	// More packages at once than two cores: these tests spend much of their time waiting for processes and timers.
-	parallel := slices.Concat(flags, []string{"-p", "4", "-timeout", "1h"})
+	parallel := []string{"-p", "4", "-timeout", "1h"}
 	unraced := src.where(func(f testFile) bool { return isPure(f) || isUnitTest(f) && f.in(plain...) })
 	raced := impure.where(func(f testFile) bool { return !f.in(plain...) })
-	race := goTest("unit tests with the race detector", raced.dirs(), append(parallel, "-race")...)
+	race := goTest("unit tests with the race detector", raced.dirs(), slices.Concat(parallel, raceFlags, []string{"-race"})...)
 	sim := goTest("simulator workers with the race detector", []string{"./internal/sim"}, "-race", "-run", only(simulatorRaceTest))
 	race.env = []string{"CGO_ENABLED=1", "GORACE=atexit_sleep_ms=0"} // by default each process sleeps 1 s when it exits
 	sim.env = race.env

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/store"
 	"sauh.dev/sauh/internal/store/mem"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // faulty is a store with a place for a broken watch.
@@ -98,7 +99,7 @@ func (m *Mirror) reaches(t *testing.T, rev int64) {
 
 func TestTheMirrorEqualsTheStoreUnderConcurrentWrites(t *testing.T) {
 	m, _, other := startMirror(t, nil)
-	seed := rand.Uint64()
+	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	var wg sync.WaitGroup
 	for w := range 4 {
@@ -345,7 +346,7 @@ func TestAValueIsDecodedOnceARevision(t *testing.T) {
 
 // The table against a map, with old tables kept and looked at again.
 func TestATableIsASortedMapThatNeverChanges(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	want := map[string]int64{}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // stage is a storage and the time.
@@ -200,7 +202,7 @@ func TestTimeInWhichThisProgramStoodStillIsNoSilence(t *testing.T) {
 
 // However probes and guests behave: a storage is lost only with a reason, and none is lost or back sooner than the parameters say.
 func TestAStorageNeverFlapsFasterThanItMay(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for range 200 {

@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // roundTrip checks what holds for any text: it is refused with a line of it, or printed byte for byte; and after a
@@ -70,7 +71,7 @@ func FuzzParseGuest(f *testing.F) {
 
 // The same over real files with a few random changes, which go test runs each time.
 func TestChangedFilesAreRefusedOrPrintedByteForByte(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	files := corpus(t)

@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/fence/fencetest"
 	"sauh.dev/sauh/internal/fence/ipmi"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const (
@@ -151,7 +152,7 @@ func TestAnAnswerThatIsLateIsNotTakenForAnother(t *testing.T) {
 func TestDatagramsThatAreNotAuthenticAreDropped(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	relay := fencetest.StartRelay(t, sim.Address)
-	seed := uint64(time.Now().UnixNano())
+	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 1))
 	ctx, cancel := context.WithCancel(within(t, time.Minute))
@@ -207,7 +208,7 @@ func TestABMCThatDoesNotKnowThePasswordIsToldNothingOfIt(t *testing.T) {
 func TestABMCThatSaysNonsenseIsAnError(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	relay := fencetest.StartRelay(t, sim.Address)
-	seed := uint64(time.Now().UnixNano())
+	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 2))
 	relay.Answers(func(b []byte) [][]byte {

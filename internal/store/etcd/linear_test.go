@@ -21,6 +21,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // serving has a node answer clients' operations through its store, on a socket in the file system, which no network fault touches.
@@ -282,7 +283,7 @@ func TestTheStoresHistoryIsLinearizableWhileMembersAreKilledPausedAndCutOff(t *t
 	r := newRoom(t)
 	seed, err := strconv.ParseUint(os.Getenv(historySeed), 10, 64)
 	if err != nil {
-		seed = rand.Uint64()
+		seed = testutil.Seed(t)
 	}
 	t.Logf("%s=%d", historySeed, seed)
 	rng := rand.New(rand.NewPCG(seed, 0))

@@ -1,0 +1,9 @@
+package place_test
+
+import (
+	"testing"
+
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestMain(m *testing.M) { testutil.RunWithRapidSeed(m) }

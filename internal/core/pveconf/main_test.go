@@ -1,0 +1,9 @@
+package pveconf_test
+
+import (
+	"testing"
+
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestMain(m *testing.M) { testutil.RunWithRapidSeed(m) }
