@@ -146,6 +146,9 @@ func (f *failovers) copied(ctx context.Context, g guestFile, own []pveconf.Disk,
 		return nil, model.Errorf(model.ErrNotFound, "node %s has no copies of the disks of guest %s that it could go on from: %s", f.node, g.id, cmp.Or(why, "name the target of its replication job, see `sauh replication list`"))
 	}
 	c := all[i]
+	// The task holds the guest's lock, so a storage that hangs must end it with an error.
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(c.volumes))*storageDeadline)
+	defer cancel()
 	if _, err := f.replicas.keeper.Common(ctx, c.Job.ID, c.volumes); err != nil {
 		return nil, err
 	}

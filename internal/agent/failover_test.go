@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -201,6 +202,29 @@ func TestAGuestStaysWhileItMayRunWhereItWas(t *testing.T) {
 			}
 		})
 	}
+}
+
+// hanging is a storage that never responds.
+type hanging struct{ replicate.Storage }
+
+func (hanging) Lineage(ctx context.Context, _ string) (storage.Lineage, error) {
+	<-ctx.Done()
+	return storage.Lineage{}, ctx.Err()
+}
+
+func TestAFailoverFailsIfTheStorageOfTheReplicasHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, _, _ := lostNode(t)
+		n.m.failovers.replicas.keeper.Storages = func() (map[string]replicate.Storage, error) {
+			return map[string]replicate.Storage{"tank": hanging{}}, nil
+		}
+		if err := n.failover(api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v, want a timeout", err)
+		}
+		if n.get(model.GuestConfigKey("n2", 300)) == "" {
+			t.Error("the guest was moved")
+		}
+	})
 }
 
 func TestAPersonsWordStandsForTheProofAndForTheLoss(t *testing.T) {

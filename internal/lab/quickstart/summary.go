@@ -28,7 +28,8 @@ func (s *setup) printSummary() {
 		// The job reverses with the migration, and HA can use its replica only after the next sync. A request is
 		// refused while a sync is running.
 		if j.Target == s.target && j.Rests == "" {
-			migrate += "\n     until " + s.command("exec %s -- sauh replication run %s", home, j.ID) + "; do sleep 2; done"
+			migrate += "\n     # Sync the replica, waiting if a sync is running. A failover loses the writes since the last sync." +
+				"\n     until " + s.command("exec %s -- sauh replication run %s", home, j.ID) + "; do sleep 2; done"
 		}
 	}
 	remove := s.command("down")

@@ -446,6 +446,8 @@ func (r *room) printLogs() {
 			continue
 		}
 		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
+		// While a peer is off, etcd's warnings would push everything else out.
+		lines = slices.DeleteFunc(lines, func(l string) bool { return strings.Contains(l, " level=WARN ") && strings.Contains(l, " from=etcd") })
 		lines = lines[max(0, len(lines)-tailLines):]
 		r.t.Logf("%s:\n%s", strings.TrimPrefix(f, r.Dir()+"/"), strings.Join(lines, "\n"))
 	}
