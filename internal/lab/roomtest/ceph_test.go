@@ -34,16 +34,20 @@ func (n storageNode) Output(ctx context.Context, argv ...string) ([]byte, error)
 func (n storageNode) Start(log string, argv ...string) (cephtest.Process, error) {
 	line := fmt.Sprintf("setsid %s </dev/null >>%s 2>&1 & echo $!", strings.Join(argv, " "), log)
 	pid, err := n.Output(context.Background(), "sh", "-c", line)
-	return inNode{n, strings.TrimSpace(string(pid))}, err
+	return inNode{n, strings.TrimSpace(string(pid)), n.r.initOf(n.name)}, err
 }
 
 type inNode struct {
 	storageNode
-	pid string
+	pid  string
+	init int // identifies the boot in which pid was valid
 }
 
 // Kill implements cephtest.Process. Whatever died with its node is dead already.
 func (p inNode) Kill() {
+	if p.r.initOf(p.name) != p.init {
+		return // after a reboot the pid belongs to another process
+	}
 	_, _ = p.Output(context.Background(), "sh", "-c", "kill -9 "+p.pid+"; while kill -0 "+p.pid+" 2>/dev/null; do sleep 0.05; done")
 }
 
