@@ -76,40 +76,40 @@ room: build ## the lab areas of test-full that take minutes each (root)
 	@$(RUNTESTS) full cluster guests migration ha fencing replication storage ceph up kernel
 
 os-test: setup setup-images build ## a real operating system: Debian 12 as a guest, and as a node under systemd (root; twenty minutes at the first time)
-	$(GO) test -tags 'room os' -timeout 45m -count=1 -v -run '^TestDebian' ./internal/lab/roomtest
-	$(GO) test -tags 'room os' -timeout 30m -count=1 -v -run '^TestSystemd' ./internal/lab/vmtest
+	$(GO) test -tags 'room os' -timeout 45m -count=1 -v -run '^TestDebian' ./test/lab
+	$(GO) test -tags 'room os' -timeout 30m -count=1 -v -run '^TestSystemd' ./test/vm
 
 clients-test: build ## what others wrote for Proxmox VE speaks to a machine room (root); docs/clients.md
-	$(GO) test -tags 'room clients' -timeout 30m -count=1 -v -run '^TestOthersClients$$' ./internal/lab/roomtest
+	$(GO) test -tags 'room clients' -timeout 30m -count=1 -v -run '^TestOthersClients$$' ./test/lab
 
 ha-measure: build ## recovery times in machine rooms, and a table (root); HA_FLAGS='--only suspicion,power-off --runs 3 --quick'
-	$(GO) test -tags 'room measure' -timeout 4h -count=1 -v -run '^TestMeasureHighAvailability$$' ./internal/lab/roomtest -args $(HA_FLAGS)
+	$(GO) test -tags 'room measure' -timeout 4h -count=1 -v -run '^TestMeasureHighAvailability$$' ./test/lab -args $(HA_FLAGS)
 
 api-measure: ## how long lists take that many programs ask for, in a large cluster and by many clients
 	$(GO) test -run '^$$' -bench '^Benchmark(ResourcesOfALargeCluster|ManyClientsPoll)$$' -benchtime 10x ./internal/agent
 
 node-measure: build ## what an agent costs at rest with 20 guests, and what ten equal guests share of their memory (root)
-	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasure(AnAgentAtRest|WhatTenEqualGuestsShare)$$' ./internal/lab/roomtest
+	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasure(AnAgentAtRest|WhatTenEqualGuestsShare)$$' ./test/lab
 
 clients-measure: build ## how long 200 programs wait that ask a machine room of three nodes each second for all resources (root)
-	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureManyClients$$' ./internal/lab/roomtest
+	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureManyClients$$' ./test/lab
 
 files-measure: build ## how fast the configuration's files are in a machine room (root)
-	$(GO) test -tags 'room measure' -count=1 -v -run '^TestMeasureFiles$$' ./internal/lab/roomtest
+	$(GO) test -tags 'room measure' -count=1 -v -run '^TestMeasureFiles$$' ./test/lab
 
 copies-measure: build ## how long a copy of an image in a directory takes, and how old it gets while the guest writes (root)
-	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureCopiesOfImages$$' ./internal/lab/roomtest
+	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureCopiesOfImages$$' ./test/lab
 
 migrate-break: build ## strikes live migrations with every fault in every phase (root)
-	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuestSurvivesEveryBlowToItsMigration$$' ./internal/lab/roomtest
+	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuestSurvivesEveryBlowToItsMigration$$' ./test/lab
 
 storage-break: build ## hung owners, moves between all back ends, Ceph without its leader, guests on the kernel's NFS and LVM (root)
-	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^(TestHungOwners|TestCutOwners|TestAGuestMovesFromEachBackEnd|TestAGuestOutlivesTheNodeThatLeadsItsCeph)' ./internal/lab/roomtest
-	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuest' ./internal/lab/vmtest
+	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^(TestHungOwners|TestCutOwners|TestAGuestMovesFromEachBackEnd|TestAGuestOutlivesTheNodeThatLeadsItsCeph)' ./test/lab
+	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuest' ./test/vm
 
 openzfs-test: setup build ## the ZFS driver and a guest with OpenZFS, in virtual machines (root; builds OpenZFS at the first time: half an hour)
 	SAUH_OPENZFS=$$(scripts/openzfs.sh) && export SAUH_OPENZFS && \
-	$(GO) test -tags 'room openzfs' -timeout 30m -count=1 -v -run '^(TestTheZFSDriver|TestAGuestRunsFromZvols)' ./internal/lab/vmtest
+	$(GO) test -tags 'room openzfs' -timeout 30m -count=1 -v -run '^(TestTheZFSDriver|TestAGuestRunsFromZvols)' ./test/vm
 
 fmt: setup-lint ## format the code
 	$(CACHE)/tools/golangci-lint fmt

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Makes OpenZFS for the tests of internal/lab/vmtest, on Debian 12: builds its modules for the kernel that their virtual machines boot, and puts its
+# Makes OpenZFS for the tests of test/vm, on Debian 12: builds its modules for the kernel that their virtual machines boot, and puts its
 # programs and udev beside them. Nothing is installed. The first time takes a quarter of an hour or more on two cores; one that was stopped goes on where it was.
 # Prints the directory, in which are modules/ and root/.
 set -eu

@@ -21,11 +21,11 @@ import (
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/cli"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/guard"
-	"sauh.dev/sauh/internal/store/etcd"
+	"sauh.dev/sauh/internal/ha/guard"
 )
 
 // Set by the linker, which can set nothing but globals: -X main.version=… -X main.commit=…

@@ -7,10 +7,10 @@ import (
 	"sync"
 
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // accounts keeps who may do what among the configuration files. It implements api.Access.

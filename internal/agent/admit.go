@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
-	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/store/etcd"
 )
 
 // awaitVote waits until the cluster made this node a voter: this very one, for a store that catches up shows the records of an

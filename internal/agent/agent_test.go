@@ -8,7 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/guard"
+	"sauh.dev/sauh/internal/ha/guard"
 )
 
 func TestAMemberThatIsStartingIsNoFreshNode(t *testing.T) {

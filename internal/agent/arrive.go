@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // recoverAgain is how long an interrupted migration that could not be settled rests before the next try.

@@ -13,12 +13,12 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/beacon"
 	corebeacon "sauh.dev/sauh/internal/core/beacon"
 	"sauh.dev/sauh/internal/core/doctor"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // beacons tells the other members which guests run here and listens to them: for a guest that runs twice, and for how long each

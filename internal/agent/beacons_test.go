@@ -6,8 +6,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/beacon"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ha/beacon"
 )
 
 func TestBeaconsGoToEveryMemberUnderTheClustersSecret(t *testing.T) {

@@ -8,9 +8,9 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 func (n *node) addPool(name string) {

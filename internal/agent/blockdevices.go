@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // BlockDevices implements api.Surroundings.

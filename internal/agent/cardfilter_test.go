@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // filters has the node's filter note in words what it wants of the kernel, and answer with err.

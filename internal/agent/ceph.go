@@ -17,8 +17,8 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 // The cluster's files of Ceph in the store, where Proxmox VE has them: ceph.conf, and the keyrings in priv.

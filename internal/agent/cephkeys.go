@@ -11,9 +11,9 @@ import (
 
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/store"
 )
 
 // On a storage of the cluster's own Ceph whose user is daemons.NodeUsers, each node opens its guests' disks as a user of its own, which may use the pools of such storages that the node has, and

@@ -16,9 +16,9 @@ import (
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/rbd"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // CreateCephPool implements api.Ceph.

@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/core/iso9660"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // resolvConf says whom this node asks for names, and so do guests that are not told otherwise.

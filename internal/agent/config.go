@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/guard"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Config is /etc/sauh/agent.json, written by an administrator or an installer.

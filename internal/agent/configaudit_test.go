@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/configfs"
+	"sauh.dev/sauh/internal/cluster/configfs"
 )
 
 func TestWhatIsWrittenByAFileIsInTheLogOfChanges(t *testing.T) {

@@ -9,18 +9,18 @@ import (
 	"unicode"
 
 	"sauh.dev/sauh/internal/agent/mirror"
-	"sauh.dev/sauh/internal/configfs"
+	"sauh.dev/sauh/internal/cluster/configfs"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/store"
 )
 
 // fileDeadline bounds a change that somebody makes by a file: whoever waits for close(2) cannot give up.
 const fileDeadline = 10 * time.Second
 
 // configFiles changes the configuration for those who write files; it implements configfs.Changer. What is refused stands in
-// internal/configfs/DESIGN.md, and is what the API refuses.
+// internal/cluster/configfs/DESIGN.md, and is what the API refuses.
 type configFiles struct {
 	haFiles
 	node     string

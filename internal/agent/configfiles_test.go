@@ -13,11 +13,11 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/configfs"
+	"sauh.dev/sauh/internal/cluster/configfs"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 const conf100 = "nodes/n1/qemu-server/100.conf"

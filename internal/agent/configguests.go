@@ -11,11 +11,11 @@ import (
 
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/configfs"
+	"sauh.dev/sauh/internal/cluster/configfs"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/store"
 )
 
 // writtenGuests does what somebody wants who writes the files of this node's guests.

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/configfs"
+	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"

@@ -17,11 +17,11 @@ import (
 
 	corememory "sauh.dev/sauh/internal/core/memory"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// These need cgroups with controllers, and a machine of their own with one processor: internal/lab/vmtest boots it. A guest is any process in a guest's cgroup here.
+// These need cgroups with controllers, and a machine of their own with one processor: test/vm boots it. A guest is any process in a guest's cgroup here.
 
 const cgroups = "/sys/fs/cgroup"
 

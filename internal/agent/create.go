@@ -16,12 +16,12 @@ import (
 
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
-	"sauh.dev/sauh/internal/qemu"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // creation makes guests and destroys them, with their volumes.

@@ -9,11 +9,11 @@ import (
 
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/store"
 )
 
 // mayDestroy refuses to destroy a guest that runs, is an HA resource and not to be purged, is protected from it, or has a volume that another guest has, too.

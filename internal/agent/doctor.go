@@ -9,13 +9,13 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/doctor"
 	"sauh.dev/sauh/internal/ceph"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/doctor"
-	"sauh.dev/sauh/internal/guard"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // checkup implements api.Doctor. There is one examination at a time, and whoever asks while it lasts is told its result.

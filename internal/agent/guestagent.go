@@ -10,7 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qga"
+	"sauh.dev/sauh/internal/vm/qga"
 )
 
 // guestAgents speaks with the agents inside this node's guests; it implements api.GuestAgent. Each guest has one client, which everybody

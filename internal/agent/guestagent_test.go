@@ -9,9 +9,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qga"
-	"sauh.dev/sauh/internal/qga/qgatest"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qga"
+	"sauh.dev/sauh/internal/vm/qga/qgatest"
 )
 
 // inhabited gives guest 100 a process with a port for the guest agent, and an agent in it.

@@ -14,11 +14,11 @@ import (
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/store"
 )
 
 // guestDisks offers what package disks does as tasks; it implements api.GuestSnapshots and api.GuestDisks.

@@ -15,10 +15,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/store/mem"
 )
 
 func TestADiskOfAGuestThatExistsGetsANewVolume(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // carryDeadline bounds the time in which a machine that runs takes a change: a guest may release several devices one after the other.

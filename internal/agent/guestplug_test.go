@@ -13,9 +13,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qmp"
-	"sauh.dev/sauh/internal/qmp/qmptest"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 // machine starts guest 100 in a real QEMU, with a guard.

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // towards is the machine s one step nearer to the processors or the memory that conf says, the device by which it differs, "" if there is

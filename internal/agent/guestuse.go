@@ -8,8 +8,8 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/network"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // cpuMeter is how many processors a guest uses, by the last two readings of its counter. The zero value is ready.

@@ -9,11 +9,11 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/fence"
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/ha/fence"
 )
 
 // fenceDrivers are the ways to fence a node as ha/fence.cfg configures them; *fencing is one.

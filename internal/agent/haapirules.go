@@ -7,11 +7,11 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rules"
-	"sauh.dev/sauh/internal/store"
 )
 
 // haRules are ha/rules.cfg, and ha/groups.cfg to read. It implements api.HARules.

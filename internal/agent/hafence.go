@@ -14,13 +14,13 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/fence"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/ha/fence"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 const fenceCfgKey = model.ConfigPrefix + "ha/fence.cfg"

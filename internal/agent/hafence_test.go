@@ -17,16 +17,16 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/mirror"
-	"sauh.dev/sauh/internal/beacon"
+	"sauh.dev/sauh/internal/cluster/store"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/fence"
-	"sauh.dev/sauh/internal/fence/fencetest"
-	"sauh.dev/sauh/internal/fence/fencetest/bmc"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/ha/fence"
+	"sauh.dev/sauh/internal/ha/fence/fencetest"
+	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 const n2UUID = "11111111-2222-4333-8444-555555555555"

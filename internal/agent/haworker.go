@@ -12,10 +12,10 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/store"
 )
 
 // shutdownPatience is how long a guest that is asked to shut down has if nobody says otherwise.

@@ -14,14 +14,14 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/guard"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/store/etcd"
-	"sauh.dev/sauh/internal/store/mem"
+	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // testStore is a store in memory with a list of its keepers, and places for faults.

@@ -13,11 +13,11 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // hooks run the scripts that guests name in hookscript: on this node, as root, with the guest's number and the phase as arguments, as in

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/cpu"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // hostInfo is what this machine is and measures of itself.

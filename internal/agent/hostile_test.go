@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 // An image of a CD that one guest could write would be what others install from.

@@ -13,7 +13,7 @@ import (
 	"net/http"
 	"time"
 
-	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
 )
 

@@ -14,10 +14,10 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/store/etcd"
 )
 
 func testKey() joinKey {

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/store/etcd"
 )
 
 // How a node leaves. Once the first step is taken the node's own agent takes the others, whatever becomes of who asked for

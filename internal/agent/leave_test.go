@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/store/etcd"
 )
 
 // ofTwo is a member n1 of a cluster that n2 belongs to, too, with its membership on the disk.

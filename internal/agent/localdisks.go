@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // travelling lists the disks of a guest that runs which only this node has, each with the storage that it goes to: to, or "" for the one of the same

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/core/cloudinit"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // The node is both sides of the move here, one after the other.

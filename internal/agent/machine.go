@@ -10,11 +10,11 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/network"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // thisMachine is what can be found out of the hardware and the kernel; what cannot is left out.

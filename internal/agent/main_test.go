@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/store/etcd"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
 )
 
 // TestMain fails the package if a QEMU that a test has started lives on.

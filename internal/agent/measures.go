@@ -18,8 +18,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rrd"
-	"sauh.dev/sauh/internal/network"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 const (

@@ -15,11 +15,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/mirror"
-	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/store/etcd"
-	"sauh.dev/sauh/internal/store/mem"
 )
 
 // loopback returns an address on which nothing of this machine listens at etcd's port.

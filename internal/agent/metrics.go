@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // metric is a field of a reading as Prometheus gets it.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // monitors speak with QEMU in a person's place; it implements api.Monitor.

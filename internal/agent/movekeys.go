@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"sauh.dev/sauh/internal/agent/move"
-	"sauh.dev/sauh/internal/qmp"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // keysLabel marks what QEMU was handed for the secret of a migration's stream.

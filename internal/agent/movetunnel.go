@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/sys"
-	"sauh.dev/sauh/internal/tunnel"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/tunnel"
 )
 
 // Connect implements move.QEMU.

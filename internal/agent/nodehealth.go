@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/health"
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/ha/health"
 )
 
 // nodeHealth watches what guests need, and tells the manager in ha/health/<node> what is lost. It also watches

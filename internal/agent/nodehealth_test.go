@@ -13,9 +13,9 @@ import (
 	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/health"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qmp/qmptest"
+	"sauh.dev/sauh/internal/ha/health"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 // feel makes the node's health what a test wants; what is lost is doubted, too.

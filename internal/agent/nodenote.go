@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/store"
 )
 
 // nodeNotes implements api.NodeNotes. The file has the form of a guest's, as in Proxmox VE; what else stands there stays and means nothing.

@@ -12,8 +12,8 @@ import (
 
 	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/health"
-	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/ha/health"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // panicNotes keep, beside a guest's other files, that its kernel has panicked and was not reset since: QEMU tells of it once, and an agent

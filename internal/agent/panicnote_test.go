@@ -11,8 +11,8 @@ import (
 
 	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qmp/qmptest"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 // leadsTo has calls to node go to a server, which is closed at the test's end.

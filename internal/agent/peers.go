@@ -17,9 +17,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
-	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/network"
+	"sauh.dev/sauh/internal/host/network"
 )
 
 // peers reaches the other members' agents and answers them; it implements api.Peers.

@@ -11,10 +11,10 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qga"
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/vm/qga"
 )
 
 // operations also implements api.Power.

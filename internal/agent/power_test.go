@@ -16,11 +16,11 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qga"
-	"sauh.dev/sauh/internal/qga/qgatest"
-	"sauh.dev/sauh/internal/qmp"
-	"sauh.dev/sauh/internal/qmp/qmptest"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qga"
+	"sauh.dev/sauh/internal/vm/qga/qgatest"
+	"sauh.dev/sauh/internal/vm/qmp"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 // machineOf runs guest 100 as a process that does nothing, with a monitor that behaves like QEMU's: it ends when QEMU is told to quit, and when its

@@ -16,10 +16,10 @@ import (
 	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/network"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qga"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qga"
 )
 
 // procs are the QEMU processes of this node.

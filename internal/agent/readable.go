@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/store"
 )
 
 // A configuration file may come from elsewhere, and not be readable. What it said before stays in force: the manager keeps the last content

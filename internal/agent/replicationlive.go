@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // scratcher is a storage that does not know what has changed in its volumes. The QEMU of a guest that runs does, and keeps beside the volume what the guest

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/replicate"
-	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )

@@ -7,7 +7,7 @@ import (
 	"os"
 	"strings"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // resolverFile is where the C library and Go look whom to ask for names.

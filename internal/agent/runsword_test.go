@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/qmp/qmptest"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 func TestAWordThatSomethingCrossedDoesNotCount(t *testing.T) {

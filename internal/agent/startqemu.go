@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"io/fs"
 
-	"sauh.dev/sauh/internal/network"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // sayer is told, in the manner of fmt.Printf, what whoever starts a guest should know.

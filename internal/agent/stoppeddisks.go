@@ -15,13 +15,13 @@ import (
 
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/task"
-	"sauh.dev/sauh/internal/certs"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/store"
 )
 
 // resting lists the volumes of a guest that does not run which only this node has, each with the storage that it goes to.

@@ -7,7 +7,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp/qmptest"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 // The guest does not listen to its power button, so it would be stopped hard after a minute.

@@ -8,12 +8,12 @@ import (
 
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
-	"sauh.dev/sauh/internal/fetch"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/fetch"
 	"sauh.dev/sauh/internal/storage/nfs"
-	"sauh.dev/sauh/internal/store"
 )
 
 // storageFiles brings files to this node's storages; it implements api.StorageFiles.

@@ -15,18 +15,18 @@ import (
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/lvm"
 	"sauh.dev/sauh/internal/storage/nfs"
 	"sauh.dev/sauh/internal/storage/rbd"
 	"sauh.dev/sauh/internal/storage/zfs"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // storages are the cluster's storages as this node uses them; it implements api.Storages.

@@ -8,8 +8,8 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 // taskNews tells the cluster in task/<node> which of this node's tasks have begun and ended, so that whoever follows events hears of it on any node. Each

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/console"
+	"sauh.dev/sauh/internal/api/console"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 )

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"time"
 
-	"sauh.dev/sauh/internal/console"
+	"sauh.dev/sauh/internal/api/console"
 	"sauh.dev/sauh/internal/core/access"
 )
 

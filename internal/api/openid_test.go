@@ -18,8 +18,8 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/openid"
 	"sauh.dev/sauh/internal/core/access"
-	"sauh.dev/sauh/internal/openid"
 )
 
 // back is where the browser comes back to, and where a web interface would read the code and the state.

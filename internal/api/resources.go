@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/api/recent"
 	"sauh.dev/sauh/internal/core/access"
-	"sauh.dev/sauh/internal/recent"
 )
 
 // lookout keeps what there is in the cluster for those who look all the time: what the nodes said last, and answers as they are sent.

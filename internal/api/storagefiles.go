@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/fetch"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/fetch"
 )
 
 // StorageFiles brings files to storages that this node reaches: images of CDs, and of disks to import.

@@ -8,7 +8,7 @@ import (
 	"regexp"
 	"strings"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // DefaultConf is where clients of Ceph look for their configuration.

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/cephtest"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 var cluster = cephtest.Lazy{Nodes: 3}

@@ -10,7 +10,7 @@ import (
 	"net/url"
 	"time"
 
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 )
 
 // loginPort is where a browser comes back to that logs in for `sauh login`. It is not any free one, because providers want to know the address before.

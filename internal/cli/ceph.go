@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/ceph"
-	"sauh.dev/sauh/internal/client"
 	"sauh.dev/sauh/internal/core/units"
 )
 

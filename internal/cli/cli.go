@@ -1,5 +1,5 @@
 // Package cli is the command line: one file per noun, each command a thin wrapper of one or two
-// methods of internal/client that prints tables, JSON or YAML. Commands known from Proxmox VE are a table of its API's methods, see [pveCommand].
+// methods of internal/api/client that prints tables, JSON or YAML. Commands known from Proxmox VE are a table of its API's methods, see [pveCommand].
 //
 // It knows no agent and no guard: main passes those in. Invariants: what a command was asked for goes to
 // standard output; an error is one sentence on standard error and exit status 1; usage is never dumped on an
@@ -27,7 +27,7 @@ import (
 	"github.com/spf13/pflag"
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 )

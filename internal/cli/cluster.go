@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 )
 
 func (m *Main) clusterCommand() *cobra.Command {

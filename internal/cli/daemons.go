@@ -9,14 +9,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"sauh.dev/sauh/internal/configfs"
-	"sauh.dev/sauh/internal/guard"
-	"sauh.dev/sauh/internal/health"
+	"sauh.dev/sauh/internal/cluster/configfs"
+	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/ha/health"
+	"sauh.dev/sauh/internal/host/tunnel"
 	"sauh.dev/sauh/internal/storage/lvm"
 	"sauh.dev/sauh/internal/storage/nfs"
 	"sauh.dev/sauh/internal/storage/rbd"
 	"sauh.dev/sauh/internal/storage/zfs"
-	"sauh.dev/sauh/internal/tunnel"
 )
 
 func (m *Main) versionCommand() *cobra.Command {

@@ -10,11 +10,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	examine "sauh.dev/sauh/internal/agent/doctor"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
-	examine "sauh.dev/sauh/internal/doctor"
 )
 
 // The exit statuses of `sauh doctor` when something is wrong. 1 is for an examination that failed.

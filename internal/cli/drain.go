@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 )
 
 func (m *Main) nodeDrain() *cobra.Command {

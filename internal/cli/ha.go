@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 )
 
 const haStates = "started (or enabled), stopped, disabled or ignored"

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 )

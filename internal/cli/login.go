@@ -19,7 +19,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 )
 
 // apiPort is where nodes listen for everybody.

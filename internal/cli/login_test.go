@@ -18,7 +18,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/access"
 )
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"sauh.dev/sauh/internal/osimage"
+	"sauh.dev/sauh/internal/vm/osimage"
 )
 
 // imageCommand is `sauh image`. It speaks to no agent: images are built on any Debian machine.

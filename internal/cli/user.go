@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 )
 
 func (m *Main) userCommand() *cobra.Command {

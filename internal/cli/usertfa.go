@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/access"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
 )
 

@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/fence/fencetest/bmc"
+	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
 )
 
 // BMCUser is the user of every BMC of a room; the password is in BMCStatus.

@@ -16,9 +16,9 @@ import (
 	core "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/fence"
-	"sauh.dev/sauh/internal/fence/fencetest/bmc"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/ha/fence"
+	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // tryFence is what an agent does, in a node: it prints what came of each method.

@@ -12,8 +12,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab/watchdog"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // runInit is pid 1 of a node. It says on ready when the node is set up, runs the

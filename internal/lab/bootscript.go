@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // nodeBootScript is where a node sees its boot script.

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // killTimeout is far beyond the milliseconds that a kill takes; what is left then hangs in the kernel.

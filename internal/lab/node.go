@@ -18,8 +18,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab/watchdog"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // node is one machine. Its goroutine (run) alone switches its power and links;

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/fence/fencetest/bmc"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 func TestANodeIsAMachineOfItsOwn(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // exchange sends a text, closes its side of the connection and returns all that comes back.

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // upTimeout bounds how long a room may take to come up: all nodes boot at once, in about a second.

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // One request and one response a connection, each a line of JSON. The response

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// guardDaemon is the guard's process around lease.Guard; see internal/guard.
+// guardDaemon is the guard's process around lease.Guard; see internal/ha/guard.
 type guardDaemon struct {
 	n          *node
 	state      lease.Guard
@@ -23,7 +23,7 @@ type fenceCall struct {
 	reply func(error)
 }
 
-// The guard's times; see internal/guard and internal/agent.
+// The guard's times; see internal/ha/guard and internal/agent.
 const (
 	localWay      = 60 * time.Microsecond
 	pillPace      = 250 * time.Millisecond

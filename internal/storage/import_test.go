@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 func TestAFileThatEndsWithinASectorIsNoImage(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"os"
 	"syscall"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // QEMU locks bytes 100 to 104 of an image for what it does with it and 200 to 204 for what it does not let others do (block/file-posix.c), those of a

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Volumes that are being made on a node's own back end have a passing name which says whose they are: sauh-part-<process>-<its start>-<random>. What a

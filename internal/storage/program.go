@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // ToolError is how a program failed that a driver ran.

@@ -26,10 +26,10 @@ func labAreas() []labArea {
 		{"storage", "", lab("compare", "nfs", "storage*")},
 		{"ceph", "", lab("ceph*")},
 		{"up", "", lab("up")},
-		{"kernel", "", []string{"vmtest/*"}},
+		{"kernel", "", []string{"vm/*"}},
 		{"clients", "clients", []string{"*/*"}},
 		{"migrate-break", "breaks", lab("migrate_all")},
-		{"storage-break", "breaks", append(lab("backends", "cephlead", "cut_all", "hung_all"), "vmtest/guests")},
+		{"storage-break", "breaks", append(lab("backends", "cephlead", "cut_all", "hung_all"), "vm/guests")},
 		{"os", "os", []string{"*/*"}},
 		{"openzfs", "openzfs", []string{"*/*"}},
 	}
@@ -37,7 +37,7 @@ func labAreas() []labArea {
 
 func lab(names ...string) []string {
 	for i, name := range names {
-		names[i] = "roomtest/" + name
+		names[i] = "lab/" + name
 	}
 	return names
 }
@@ -71,7 +71,7 @@ func isUnitTest(f testFile) bool { return len(f.tags) == 0 }
 
 // isPure reports whether the file tests code without I/O or goroutines, which needs neither root nor the race detector.
 func isPure(f testFile) bool {
-	return isUnitTest(f) && (f.in("core", "sim", "archtest") || f.dir == "./scripts/runtests")
+	return isUnitTest(f) && (f.in("core", "sim", "testutil") || f.dir == "./scripts/runtests")
 }
 
 // simulatorRaceTest exercises the simulator's workers, the only goroutines in the pure packages.

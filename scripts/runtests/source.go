@@ -15,7 +15,7 @@ import (
 
 // testFile is what the tiers need to know about one _test.go file.
 type testFile struct {
-	dir, name  string   // "./internal/lab/roomtest", "ha"
+	dir, name  string   // "./test/lab", "ha"
 	tags       []string // build tags that the file requires
 	tests      []string
 	benchmarks []string

@@ -51,7 +51,7 @@ func TestEveryTestRunsOnceInTheFullTierOrInTheBenchmarks(t *testing.T) {
 	full, bench := mustPlan(t, src, "full"), mustPlan(t, src, "bench")
 	for _, f := range src {
 		if f.tagged("vm") {
-			continue // the tests in vmtest build these and run them inside a virtual machine
+			continue // the tests in test/vm build these and run them inside a virtual machine
 		}
 		for _, test := range f.tests {
 			want := 1

@@ -18,9 +18,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/nbd"
-	"sauh.dev/sauh/internal/qmp"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // QEMU is a guest's; see qemu.Process.

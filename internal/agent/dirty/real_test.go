@@ -18,9 +18,9 @@ import (
 	"sauh.dev/sauh/internal/agent/dirty"
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // machine is a qemu-system-x86_64 with one disk; its guest does nothing by itself.

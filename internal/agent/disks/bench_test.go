@@ -15,10 +15,10 @@ import (
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // bench has the service on real storages and real QEMUs, with files in memory. Its guests run no further than their firmware.

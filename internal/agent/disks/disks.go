@@ -8,9 +8,9 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qmp"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // The locks that operations of this package leave in a guest's file while they work, by Proxmox VE's names.

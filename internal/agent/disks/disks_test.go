@@ -14,9 +14,9 @@ import (
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 func (b *bench) snapshot(id model.VMID, name string, memory bool) {

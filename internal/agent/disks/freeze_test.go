@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qga"
-	"sauh.dev/sauh/internal/qga/qgatest"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qga"
+	"sauh.dev/sauh/internal/vm/qga/qgatest"
 )
 
 // withAgent is a machine of which only the way to its guest's agent is known.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qmp"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // machine gives what is asked of a running QEMU names. Its questions last as long as ctx allows.

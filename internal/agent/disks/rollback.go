@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qemu"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // CheckRollback says at once what speaks against going back to a snapshot: above all that a disk has it no more.

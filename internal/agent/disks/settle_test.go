@@ -10,11 +10,11 @@ import (
 
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qga/qgatest"
-	"sauh.dev/sauh/internal/qmp"
-	"sauh.dev/sauh/internal/qmp/qmptest"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qga/qgatest"
+	"sauh.dev/sauh/internal/vm/qmp"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 // fakeGuest runs in a fake QEMU; nobody starts or ends it.

@@ -8,8 +8,8 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qga"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qga"
 )
 
 // SnapshotRequest asks for a snapshot.

@@ -17,9 +17,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 // kept is how many events are remembered at least: as many as if each guest of a large cluster moved once.

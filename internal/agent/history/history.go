@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/rrd"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 const (

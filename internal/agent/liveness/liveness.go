@@ -18,10 +18,10 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/guard"
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/ha/guard"
 )
 
 // guardDeadline bounds one question to the guard, which answers in microseconds

@@ -21,8 +21,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 // again is how long a watch that broke off rests before the store is listed anew.

@@ -9,7 +9,7 @@ import (
 	"log/slog"
 	"strings"
 
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/cluster/store"
 )
 
 // Snapshot is the store at one revision. It is a value that stands still; the zero value is empty, at revision 0.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/cluster/store"
 )
 
 // chunk is how many entries stand together. A change copies one chunk and the list of them: of 60,000 keys

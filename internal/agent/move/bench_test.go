@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/migrate"
-	"sauh.dev/sauh/internal/qmp"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // BenchmarkChangeOfOwner compares the downtime of a migration with that of a bare QEMU migration, whose target resumes

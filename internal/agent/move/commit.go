@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 // errGone: the guest's memory is on the source alone.

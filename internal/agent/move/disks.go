@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/qmp"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // Disk is one that only the source's node has. The target makes an empty one like it, which the source's QEMU fills while the guest writes.

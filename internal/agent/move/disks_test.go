@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // ownDisks is a world in which each node has a disk for itself.

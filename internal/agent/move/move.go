@@ -18,10 +18,10 @@ import (
 	"net/netip"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp"
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // ErrAbandoned is what a migration ends with when its agent is being stopped:

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 // observer tells one side what the store says: the intent's fate, the other

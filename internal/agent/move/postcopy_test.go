@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/migrate"
-	"sauh.dev/sauh/internal/qmp/qmptest"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 // leaping is the pace of a guest that writes as fast as its memory is copied.

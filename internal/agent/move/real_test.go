@@ -17,12 +17,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/store/mem"
-	"sauh.dev/sauh/internal/tunnel"
+	"sauh.dev/sauh/internal/host/tunnel"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // realQEMU is a qemu-system-x86_64 of this test.

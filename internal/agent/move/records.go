@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 func intentKey(id model.VMID) string { return model.IntentPrefix + id.String() }

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"net/netip"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/store"
 )
 
 // Recover settles what an agent before this one left of a migration of the guest,

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp"
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // settling is one run of migrate.Resolve to its end.

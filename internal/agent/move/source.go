@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp"
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // failure is a migration's end that is not the one wished for.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/migrate"
-	"sauh.dev/sauh/internal/qmp"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // keysID is the id of QEMU's object that holds the key of a stream.

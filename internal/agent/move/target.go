@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp"
-	"sauh.dev/sauh/internal/store"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // Target receives guests on this node. Its methods are safe for concurrent use.

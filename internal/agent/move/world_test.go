@@ -14,12 +14,12 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/qmp"
-	"sauh.dev/sauh/internal/qmp/qmptest"
-	"sauh.dev/sauh/internal/store"
-	"sauh.dev/sauh/internal/store/mem"
+	"sauh.dev/sauh/internal/vm/qmp"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 const (

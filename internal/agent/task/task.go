@@ -26,8 +26,8 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // kept bounds how many ended tasks a node remembers; Proxmox VE keeps about as many in its active list.

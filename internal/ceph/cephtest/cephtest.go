@@ -22,7 +22,7 @@ import (
 
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/core/units"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/testutil"
 )
 

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/ceph"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Host is where a node's programs run: this machine, or a node's namespaces on it.

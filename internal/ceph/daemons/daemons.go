@@ -24,7 +24,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/ceph"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // checkBlank refuses a device that holds something: a file system, a table of partitions, a part of a RAID, of LVM, of ZFS, or another OSD.

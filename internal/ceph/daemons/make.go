@@ -15,7 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/core/units"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Mon describes a monitor.

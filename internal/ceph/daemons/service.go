@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // service runs daemons in the background, where they outlive this process.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Whoever looks after the daemons would start a second one otherwise.

@@ -12,6 +12,6 @@
 //   - nothing is concluded from what was not said: a lost datagram, a missing guest or a silent node never is evidence;
 //   - what a datagram says is used only if it was made after this node began to listen, and once.
 //
-// Start reading with DESIGN.md beside internal/beacon, then [Claim], [Recorder] (what a node says of itself) and
+// Start reading with DESIGN.md beside internal/ha/beacon, then [Claim], [Recorder] (what a node says of itself) and
 // [Detector] (what it makes of what the others say).
 package beacon

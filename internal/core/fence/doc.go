@@ -4,8 +4,8 @@
 //
 // It is pure: it reads no clock, asks no BMC and starts no goroutine. All times
 // are on the CLOCK_BOOTTIME of the machine that asks. The drivers and the race
-// between them are in internal/fence; why no fault of a BMC makes
-// anything worse than the lease stands in internal/fence/DESIGN.md.
+// between them are in internal/ha/fence; why no fault of a BMC makes
+// anything worse than the lease stands in internal/ha/fence/DESIGN.md.
 //
 // Invariant: what is doubtful is no proof. A proof that is refused costs the rest of the
 // lease and nothing else. Start reading with [Judge], then [Proof].

@@ -1,5 +1,5 @@
 // Package firewall is what a cluster's and a guest's firewall files say, in Proxmox VE's format, and the nftables ruleset that
-// a node makes of them. It reads no files and runs no programs: internal/agent gives it both files, internal/network hands the
+// a node makes of them. It reads no files and runs no programs: internal/agent gives it both files, internal/host/network hands the
 // ruleset to the kernel.
 //
 // Invariants: what [Parse] has passed and [Check] found complete always compiles; a line that is not understood, or that asks for what

@@ -1,7 +1,7 @@
 // Package health decides what is well and what is not: a storage and a network as one node sees them, and a guest whose QEMU
 // runs. It takes in what was observed and when, and says lost or back, down or up, silent or panicked, with the reason.
 //
-// It is pure: it probes nothing, reads no clock and starts nothing (internal/health does), and decides nothing about what is
+// It is pure: it probes nothing, reads no clock and starts nothing (internal/ha/health does), and decides nothing about what is
 // done with a sick guest (that is internal/core/ha). Clocks are none of its business.
 //
 // Invariants: nothing is called lost or silent for time in which this program itself did not run, because then it was

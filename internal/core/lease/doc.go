@@ -4,7 +4,7 @@
 //
 // It is pure: it reads no clock, opens no file and starts no goroutine. All
 // times are durations on the CLOCK_BOOTTIME of the machine that asks; times of two machines are
-// never compared. It does not talk to the store, the guard process or the kernel: the agent and internal/guard
+// never compared. It does not talk to the store, the guard process or the kernel: the agent and internal/ha/guard
 // carry out its actions and tell it what came of them.
 //
 // Invariants:

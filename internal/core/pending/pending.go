@@ -1,7 +1,7 @@
 // Package pending decides what a change of a guest's configuration does now and what waits for its next start: it writes
 // changes into the section [PENDING] of the guest's file, and moves them up when they hold.
 //
-// It is pure: it knows files, not machines. What of a change a machine that runs can take is found out by internal/qemu, and
+// It is pure: it knows files, not machines. What of a change a machine that runs can take is found out by internal/vm/qemu, and
 // internal/agent carries it out.
 //
 // Invariants: the upper part of a file says what the machine has that runs; no edit forgets a volume, for what no key names

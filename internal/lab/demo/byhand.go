@@ -16,10 +16,10 @@ import (
 
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/lab"
-	"sauh.dev/sauh/internal/network"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qmp"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // byHandDir holds the sockets of the guest that no agent knows.

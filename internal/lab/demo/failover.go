@@ -10,11 +10,11 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/probe"
 	"sauh.dev/sauh/internal/lab/report"
-	"sauh.dev/sauh/internal/sys"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
 )

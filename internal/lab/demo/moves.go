@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/lab/probe"
 	"sauh.dev/sauh/internal/lab/report"
 )

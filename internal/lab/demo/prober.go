@@ -16,9 +16,9 @@ import (
 	"syscall"
 	"time"
 
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/probe"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // prober is a `sauh lab probe …` that runs in the room's own network, and its record.

@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/qga"
+	"sauh.dev/sauh/internal/vm/qga"
 )
 
 const (

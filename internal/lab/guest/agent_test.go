@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/qga"
+	"sauh.dev/sauh/internal/vm/qga"
 )
 
 // talk connects a host to the guest's agent.

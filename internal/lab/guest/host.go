@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // MountHost gives a machine the programs of its host, whose /usr QEMU shows to it as "usr" by 9p, and a /tmp in memory. It needs the modules of 9p.

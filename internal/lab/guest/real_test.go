@@ -17,13 +17,13 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/health"
-	watcher "sauh.dev/sauh/internal/health"
+	watcher "sauh.dev/sauh/internal/ha/health"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab/image"
-	"sauh.dev/sauh/internal/qemu"
-	"sauh.dev/sauh/internal/qga"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qga"
 )
 
 // hangLimit ends a wait for something that will not happen. A boot under TCG takes 4 to 15 s.

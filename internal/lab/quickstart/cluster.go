@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/client"
-	"sauh.dev/sauh/internal/fence/fencetest/bmc"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
 	"sauh.dev/sauh/internal/lab"
 )
 

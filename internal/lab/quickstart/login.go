@@ -10,8 +10,8 @@ import (
 	"path/filepath"
 	"slices"
 
-	"sauh.dev/sauh/internal/client"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // adminUser is the name that `sauh cluster create` uses, too.

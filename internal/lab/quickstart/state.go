@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // state is what a later run cannot read from the cluster. It is saved before the cluster is changed, for root only.

@@ -13,7 +13,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/client"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
 )

@@ -22,8 +22,8 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // Config is one directory storage, as storage.cfg describes it.

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/nbd"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nbd"
 )
 
 // served is an image that qemu-nbd has open for this process alone. qemu-nbd ends with the connection, so also if this process is killed.

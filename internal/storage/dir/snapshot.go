@@ -15,8 +15,8 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // Snapshots of a qcow2 image are inside it, so that one file is one volume: it is listed, moved, locked and deleted as a whole, a snapshot in the middle goes

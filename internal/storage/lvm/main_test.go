@@ -64,7 +64,7 @@ func needLVM(t *testing.T) {
 		t.Skip("needs root")
 	}
 	if err := storage.Run(t.Context(), nil, nil, "dmsetup", "version"); err != nil {
-		t.Skipf("this machine has no device-mapper (%v): internal/lab/vmtest runs these tests in a virtual machine", err)
+		t.Skipf("this machine has no device-mapper (%v): test/vm runs these tests in a virtual machine", err)
 	}
 	if err := storage.Run(t.Context(), nil, nil, "lvm", "version"); err != nil {
 		t.Skipf("needs lvm2: %v", err)

@@ -10,8 +10,8 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // What Send writes are images: the snapshots of a volume, the oldest first, and then the volume itself. Each begins with its size and the length of its name, 8 bytes

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // again is how long to wait for another one that is mounting.

@@ -11,9 +11,9 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
-	"sauh.dev/sauh/internal/nfs3"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
 // Direct is an NFS storage that is not mounted: QEMU and qemu-img open its images by QEMU's own client, and the rest is done by package nfs3. The files are those of

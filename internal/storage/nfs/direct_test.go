@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/nfs3/nfs3test"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nfs3/nfs3test"
 	"sauh.dev/sauh/internal/storage/storagetest"
 )
 

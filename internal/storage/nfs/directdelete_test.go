@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/nfs3"
-	"sauh.dev/sauh/internal/nfs3/nfs3test"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/storage/nfs3"
+	"sauh.dev/sauh/internal/storage/nfs3/nfs3test"
 	"sauh.dev/sauh/internal/storage/storagetest"
 )
 

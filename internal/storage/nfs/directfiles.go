@@ -8,8 +8,8 @@ import (
 	"path"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/nfs3"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
 // CheckFile implements storage.Keeper, for images of CDs alone.

@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/nfs3"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
 // on is the path below the export, as nfs3 takes it.

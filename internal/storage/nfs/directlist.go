@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/nfs3"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
 // List returns the volumes in the order of guest and name, then what people have brought.

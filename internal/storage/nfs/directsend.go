@@ -5,9 +5,9 @@ import (
 	"io"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/nfs3"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
 // Send implements storage.Sender, for volumes of guests that the caller knows to be off. What it writes package dir takes as well.

@@ -13,8 +13,8 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
-	"sauh.dev/sauh/internal/nfs3"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
 // Snapshots are those of package dir: inside a qcow2 image, and copies beside a small raw one, such as a guest's UEFI settings.

@@ -7,11 +7,11 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/nfs3/nfs3test"
-	"sauh.dev/sauh/internal/qemu"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nfs"
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/storage/nfs3/nfs3test"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // A guest's QEMU is a user of its own, who has nothing on the server, and opens the image as package qemu describes it.

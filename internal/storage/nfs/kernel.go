@@ -8,7 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"sauh.dev/sauh/internal/sys"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // system is what this package uses of this node; the tests have another.

@@ -18,8 +18,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 const here = "30 25 0:27 / /mnt/pve/nas rw,relatime - nfs4 10.0.0.9:/srv/nas rw,vers=4.2,hard,addr=10.0.0.9\n"

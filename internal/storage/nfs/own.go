@@ -10,8 +10,8 @@ import (
 	"strings"
 	"syscall"
 
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // What this package has mounted it notes, one file a mount point, in a directory that goes with the node's boot as the mounts do. Only what stands there is ever

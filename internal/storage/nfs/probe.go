@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/nfs3"
+	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
 // probeLimit ends a probe of a silent server, so that the next one asks anew. Package health counts a storage as lost by its own times.

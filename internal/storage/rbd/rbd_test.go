@@ -18,10 +18,10 @@ import (
 	"sauh.dev/sauh/internal/ceph/cephtest"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/rbd"
 	"sauh.dev/sauh/internal/storage/storagetest"
-	"sauh.dev/sauh/internal/sys"
 )
 
 var (

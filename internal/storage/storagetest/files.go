@@ -23,8 +23,8 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
-	"sauh.dev/sauh/internal/fetch"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/fetch"
 )
 
 // brought are files that people bring, one for each content.

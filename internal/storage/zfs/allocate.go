@@ -10,8 +10,8 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // Allocate implements storage.Driver. What could never be filled is refused (ErrNoSpace), also where volumes are sparse.

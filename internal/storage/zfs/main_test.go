@@ -18,8 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/sys"
 )
 
 // The tests run in a process of their own that is the first of a pid namespace and has its own mounts: its zfs-fuse, its pools and all files are
@@ -27,7 +27,7 @@ import (
 const (
 	peer    = "SAUH_ZFS_PEER"    // set for a second daemon there
 	inside  = "SAUH_ZFS_TEST"    // set there
-	machine = "SAUH_ZFS_MACHINE" // set in a virtual machine of internal/lab/vmtest, whose kernel has OpenZFS and a pool
+	machine = "SAUH_ZFS_MACHINE" // set in a virtual machine of test/vm, whose kernel has OpenZFS and a pool
 	lacking = "SAUH_ZFS_LACKS"
 	scratch = "/mnt" // where its files are, in memory
 	pool    = "tank"

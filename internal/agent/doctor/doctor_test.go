@@ -1,0 +1,151 @@
+package doctor
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/cluster/certs"
+	core "sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/ha/health"
+)
+
+// probedDir, in its environment, makes this test program the child that tries that directory.
+const probedDir = "SAUH_DOCTOR_TEST_DIR"
+
+func TestMain(m *testing.M) {
+	if dir := os.Getenv(probedDir); dir != "" {
+		if health.Serve(os.Stdin, os.Stdout, func(context.Context) error { return health.ProbeDir(dir, "doctor") }) != nil {
+			os.Exit(1)
+		}
+		os.Exit(0)
+	}
+	os.Exit(m.Run())
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestAnExaminationEndsInTimeAndSaysWhatItCouldNotLookAt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began, hangs := time.Now(), make(chan struct{})
+		n := Examine(t.Context(), Limit, []Look{
+			{"the disk", func(context.Context) (func(*core.Node), error) { <-hangs; return nil, nil }},
+			{"the clock", func(context.Context) (func(*core.Node), error) { return nil, errors.New("there is none") }},
+			{"the merging of memory", func(context.Context) (func(*core.Node), error) {
+				return func(n *core.Node) { n.KSM = &core.KSM{There: true} }, nil
+			}},
+		})
+		want := core.Node{KSM: &core.KSM{There: true}, Unseen: []core.Unseen{{What: "the disk", Why: "no answer within 6s"}, {What: "the clock", Why: "there is none"}}}
+		if diff := cmp.Diff(want, n); diff != "" {
+			t.Error(diff)
+		}
+		if took := time.Since(began); took > Limit+time.Second {
+			t.Errorf("it took %s", took)
+		}
+		close(hangs)
+	})
+}
+
+func TestChronySaysWhetherItHasASource(t *testing.T) {
+	for report, want := range map[string]core.Clock{
+		"C0A80001,192.168.0.1,3,1767323045.1,0.000001,0.000002,0.00001,-7.1,0.0,0.02,0.001,0.0005,64.2,Normal\n": {By: "chrony", Kept: true, Says: "normal"},
+		"7F7F0101,,0,0.0,0.0,0.0,0.0,0.0,0.0,0.0,1.0,1.0,0.0,Not synchronised\n":                                 {By: "chrony", Says: "not synchronised"},
+	} {
+		if diff := cmp.Diff(want, chrony(report)); diff != "" {
+			t.Error(diff)
+		}
+	}
+}
+
+func TestACertificateIsCheckedAsOthersDo(t *testing.T) {
+	dir := t.TempDir()
+	m := Machine{Peer: Peer{Name: "n1"}, CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
+	seen := func() core.Certificate {
+		t.Helper()
+		note, err := m.certificate(t.Context())
+		must(t, err)
+		var n core.Node
+		note(&n)
+		return n.Certificates[0]
+	}
+	if c := seen(); c.Bad == "" {
+		t.Errorf("there is none, and it is said to be well: %+v", c)
+	}
+	ca, err := certs.NewCA("demo", time.Now())
+	must(t, err)
+	own, err := ca.Issue("n1", []string{"10.0.0.1"}, time.Now())
+	must(t, err)
+	must(t, own.Save(m.Cert, m.Key))
+	must(t, os.WriteFile(m.CA, certs.EncodeCert(ca.Cert), 0o600))
+	if c := seen(); c.Bad != "" || !c.Ends.Equal(own.Cert.NotAfter) {
+		t.Errorf("a good one: %+v", c)
+	}
+	other, err := certs.NewCA("other", time.Now())
+	must(t, err)
+	must(t, os.WriteFile(m.CA, certs.EncodeCert(other.Cert), 0o600))
+	if c := seen(); c.Bad == "" {
+		t.Errorf("one of another CA: %+v", c)
+	}
+}
+
+func TestACertificateForBrowsersIsLookedAtWhereThereIsOne(t *testing.T) {
+	m := Machine{Own: filepath.Join(t.TempDir(), "own.pem")}
+	seen := func() []core.Certificate {
+		t.Helper()
+		note, err := m.ownCertificate(t.Context())
+		must(t, err)
+		var n core.Node
+		note(&n)
+		return n.Certificates
+	}
+	if got := seen(); got != nil {
+		t.Errorf("nobody gave the node one: %+v", got)
+	}
+	ca, err := certs.NewCA("authority", time.Now())
+	must(t, err)
+	pair, err := ca.Issue("cloud.example.org", nil, time.Now())
+	must(t, err)
+	key, err := certs.EncodeKey(pair.Key)
+	must(t, err)
+	must(t, os.WriteFile(m.Own, append(key, certs.EncodeCert(pair.Cert)...), 0o600))
+	if diff := cmp.Diff([]core.Certificate{{Name: m.Own, Own: true, Ends: pair.Cert.NotAfter}}, seen()); diff != "" {
+		t.Error(diff)
+	}
+	must(t, os.WriteFile(m.Own, key, 0o600))
+	if got := seen(); len(got) != 1 || got[0].Bad == "" || !got[0].Own {
+		t.Errorf("it cannot be read: %+v", got)
+	}
+}
+
+func TestADiskIsTriedByAChild(t *testing.T) {
+	self, err := os.Executable()
+	must(t, err)
+	dir := t.TempDir()
+	m := Machine{State: dir, Probe: []string{"/usr/bin/env", probedDir + "=" + dir, self}, Lock: filepath.Join(t.TempDir(), "lock")}
+	seen := func() core.Disk {
+		t.Helper()
+		note, err := m.disk(t.Context())
+		must(t, err)
+		var n core.Node
+		note(&n)
+		return n.Disks[0]
+	}
+	if d := seen(); d.Failed != "" || d.Took <= 0 || d.Total <= 0 || d.Name != dir {
+		t.Errorf("%+v", d)
+	}
+	m.Probe = []string{"/usr/bin/env", "false"}
+	if d := seen(); d.Failed == "" {
+		t.Errorf("the child ended at once, and the disk is said to be well: %+v", d)
+	}
+}

@@ -1,0 +1,219 @@
+package configfs
+
+import (
+	"context"
+	"iter"
+	"log/slog"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+const shortPatience = 500 * time.Millisecond
+
+// memory is a store of which each change shows at once, and a judge who refuses what has "bad" in it.
+type memory struct {
+	mu       sync.Mutex
+	revision int64
+	keys     map[string]store.KV
+	quorum   bool
+	renamed  []string
+	journal  *Journal
+	puts     int
+}
+
+// moment is the memory at one revision.
+type moment struct {
+	keys     map[string]store.KV
+	revision int64
+}
+
+func (m moment) Get(key string) (store.KV, bool) { kv, ok := m.keys[key]; return kv, ok }
+func (m moment) Revision() int64                 { return m.revision }
+func (m moment) All(prefix string) iter.Seq[store.KV] {
+	return func(yield func(store.KV) bool) {
+		for _, key := range slices.Sorted(maps.Keys(m.keys)) {
+			if strings.HasPrefix(key, prefix) && !yield(m.keys[key]) {
+				return
+			}
+		}
+	}
+}
+
+func (m *memory) snapshot() Snapshot {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return moment{maps.Clone(m.keys), m.revision}
+}
+
+// set writes a key as another node would.
+func (m *memory) set(key, value string) int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.change(store.Event{KV: store.KV{Key: key, Value: []byte(value)}})
+}
+
+func (m *memory) change(e store.Event) int64 {
+	m.revision++
+	e.ModRevision, e.CreateRevision = m.revision, m.revision
+	if old, ok := m.keys[e.Key]; ok {
+		e.CreateRevision = old.CreateRevision
+	}
+	m.journal.Observe(time.Now(), []store.Event{e, {KV: store.KV{Key: model.AppliedPrefix + "n1/1", ModRevision: m.revision}}})
+	if delete(m.keys, e.Key); !e.Deleted {
+		m.keys[e.Key] = e.KV
+	}
+	return m.revision
+}
+
+// changes are how often a file was put, and which were renamed.
+func (m *memory) changes() (puts int, renamed []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.puts, slices.Clone(m.renamed)
+}
+
+func (m *memory) Put(_ context.Context, path string, data []byte, over int64) (int64, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.puts++
+	key := model.ConfigPrefix + path
+	switch {
+	case !m.quorum:
+		return 0, model.Errorf(model.ErrNoQuorum, "no quorum")
+	case strings.Contains(string(data), "bad"):
+		return 0, &model.InvalidError{Param: "word", Line: 1, Msg: "it is bad"}
+	case over != Any && m.keys[key].ModRevision != over:
+		return 0, model.Errorf(model.ErrConflict, "someone else changed it")
+	}
+	return m.change(store.Event{KV: store.KV{Key: key, Value: data}}), nil
+}
+
+func (m *memory) Delete(_ context.Context, path string, over int64) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	key := model.ConfigPrefix + path
+	if strings.Contains(string(m.keys[key].Value), "used") {
+		return model.Errorf(model.ErrBusy, "somebody needs it")
+	}
+	if over != Any && m.keys[key].ModRevision != over {
+		return model.Errorf(model.ErrConflict, "someone else changed it")
+	}
+	m.change(store.Event{KV: store.KV{Key: key}, Deleted: true})
+	return nil
+}
+
+func (m *memory) Rename(_ context.Context, from, to string) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if strings.HasSuffix(from, ".cfg") {
+		return ErrCopy
+	}
+	m.renamed = append(m.renamed, from+" "+to)
+	kv := m.keys[model.ConfigPrefix+from]
+	m.change(store.Event{KV: store.KV{Key: model.ConfigPrefix + to, Value: kv.Value}})
+	m.change(store.Event{KV: kv, Deleted: true})
+	return nil
+}
+
+// place is a mounted configuration, in a cluster of n1 and n2.
+type place struct {
+	t testing.TB
+	*memory
+	dir    string
+	config Config
+}
+
+func mounting(t testing.TB, unmounter ...string) *place {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("mounting needs root")
+	}
+	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil {
+		t.Skip("no FUSE here:", err)
+	} else {
+		f.Close()
+	}
+	p := &place{t: t, dir: filepath.Join(t.TempDir(), "cluster"), memory: &memory{keys: map[string]store.KV{}, quorum: true, journal: NewJournal(time.Now())}}
+	p.set("node/n1", `{"name":"n1","id":1,"mgmt":"10.0.0.1"}`)
+	p.set("node/n2", `{"name":"n2","id":2,"mgmt":"10.0.0.2"}`)
+	p.config = Config{
+		Node: "n1", Cluster: "test", Local: filepath.Join(t.TempDir(), "local"), Snapshot: p.snapshot, Changer: p.memory, Journal: p.journal,
+		Quorate: func() bool { p.mu.Lock(); defer p.mu.Unlock(); return p.quorum },
+		Online:  func(node string) bool { return node == "n1" }, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() { Serve(ctx, p.dir, unmounter, p.config) })
+	t.Cleanup(func() { cancel(); wg.Wait() })
+	p.eventually("it is mounted", func() bool { _, err := p.try("test -e .version"); return err == nil })
+	return p
+}
+
+// try runs a line of sh in the mount. Files are touched by children alone: this process serves them.
+func (p *place) try(line string) (string, error) {
+	p.t.Helper()
+	ctx, cancel := context.WithTimeout(p.t.Context(), time.Minute)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "sh", "-c", `cd "$0" && `+line, p.dir)
+	cmd.Env = append(os.Environ(), "HOME="+p.config.Local, "LC_ALL=C")
+	out, err := cmd.CombinedOutput()
+	return string(out), err
+}
+
+func (p *place) sh(line string) string {
+	p.t.Helper()
+	out, err := p.try(line)
+	if err != nil {
+		p.t.Fatalf("%s: %v\n%s", line, err, out)
+	}
+	return out
+}
+
+func (p *place) refused(line, want string) {
+	p.t.Helper()
+	if out, err := p.try(line); err == nil || !strings.Contains(out, want) {
+		p.t.Errorf("%s: %v, want %q in\n%s", line, err, want, out)
+	}
+}
+
+// get is what the store has, "none" for no such file.
+func (p *place) get(path string) string {
+	kv, ok := p.snapshot().Get(model.ConfigPrefix + path)
+	if !ok {
+		return "none"
+	}
+	return string(kv.Value)
+}
+
+func (p *place) want(path, want string) {
+	p.t.Helper()
+	if got := p.get(path); got != want {
+		p.t.Errorf("%s is %q, want %q", path, got, want)
+	}
+}
+
+func (p *place) eventually(what string, ok func() bool) {
+	p.t.Helper()
+	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(5 * time.Millisecond) {
+		if time.Now().After(end) {
+			p.t.Fatalf("still not: %s", what)
+		}
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,319 @@
+package etcd
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// room is three members with two links each, on two switches.
+type room struct {
+	wire    *netlink.Handle // into the namespace of the switches
+	wireFD  netns.NsHandle
+	ca      certs.Pair
+	initial map[string][]string
+	nodes   []*roomNode
+}
+
+type roomNode struct {
+	*process
+	cfg Config
+}
+
+// newRoom returns a cluster whose members are not started yet.
+func newRoom(t *testing.T) *room {
+	t.Helper()
+	testutil.Slow(t, "runs three etcd processes through network faults in real time")
+	t.Parallel() // two at a time on two cores: most of the time a room waits
+	return makeRoom(t)
+}
+
+func makeRoom(t testing.TB) *room {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("needs root to create network namespaces")
+	}
+	ca, err := certs.NewCA("room", time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := &room{ca: ca, initial: map[string][]string{}}
+	sw := startProcess(t, roleSwitch, "switch")
+	if _, err := fmt.Fprintln(sw.in, "br1 br2"); err != nil {
+		t.Fatal(err)
+	}
+	if err := sw.out.Decode(&struct{}{}); err != nil {
+		t.Fatalf("make the switches: %v", err)
+	}
+	r.wireFD, r.wire = enter(t, sw)
+	for i := range 3 {
+		cfg := r.config(t, i)
+		r.initial[cfg.Name] = PeerURLs(cfg.Addresses, 0)
+		r.nodes = append(r.nodes, &roomNode{cfg: cfg})
+	}
+	for _, n := range r.nodes {
+		n.cfg.Initial = r.initial
+		r.power(t, n)
+	}
+	return r
+}
+
+func (r *room) config(t testing.TB, i int) Config {
+	t.Helper()
+	name, dir := fmt.Sprintf("n%d", i+1), t.TempDir()
+	addresses := []string{fmt.Sprintf("10.10.1.%d", i+1), fmt.Sprintf("10.10.2.%d", i+1)}
+	return Config{
+		Name: name, DataDir: filepath.Join(dir, "etcd"), Addresses: addresses, Token: "room",
+		TLS: writeCerts(t, r.ca, dir, name, addresses),
+	}
+}
+
+// enter returns a handle into a process' network namespace.
+func enter(t testing.TB, p *process) (netns.NsHandle, *netlink.Handle) {
+	t.Helper()
+	fd, err := netns.GetFromPid(p.cmd.Process.Pid)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = fd.Close() })
+	h, err := netlink.NewHandleAt(fd)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(h.Close)
+	return fd, h
+}
+
+// power makes the node's process, its links and its multipath endpoints. The member is not started yet.
+func (r *room) power(t testing.TB, n *roomNode) {
+	t.Helper()
+	n.process = startProcess(t, roleNode, n.cfg.Name)
+	fd, h := enter(t, n.process)
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatalf("wire %s: %v", n.cfg.Name, err)
+		}
+	}
+	up(t, h, "lo")
+	for k, address := range n.cfg.Addresses {
+		port, eth := fmt.Sprintf("s%d%s", k+1, n.cfg.Name), fmt.Sprintf("e%d", k+1)
+		if old, err := r.wire.LinkByName(port); err == nil { // the kernel has not taken the dead node's away yet
+			_ = r.wire.LinkDel(old)
+		}
+		bridge, err := r.wire.LinkByName(fmt.Sprintf("br%d", k+1))
+		check(err)
+		attrs := netlink.NewLinkAttrs()
+		attrs.Name, attrs.MasterIndex = port, bridge.Attrs().Index
+		check(r.wire.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: eth, PeerNamespace: netlink.NsFd(fd)}))
+		up(t, r.wire, port)
+		up(t, h, eth)
+		link, err := h.LinkByName(eth)
+		check(err)
+		addr, err := netlink.ParseAddr(address + "/24")
+		check(err)
+		check(h.AddrAdd(link, addr))
+	}
+	var addrs []netip.Addr
+	for _, a := range n.cfg.Addresses {
+		addrs = append(addrs, netip.MustParseAddr(a))
+	}
+	n.must(t, nodeCommand{Multipath: addrs})
+}
+
+func up(t testing.TB, h *netlink.Handle, name string) {
+	t.Helper()
+	link, err := h.LinkByName(name)
+	if err == nil {
+		err = h.LinkSetUp(link)
+	}
+	if err != nil {
+		t.Fatalf("bring %s up: %v", name, err)
+	}
+}
+
+// silence takes every port out of switch k, or puts it back: no packet passes, and no card loses its carrier.
+func (r *room) silence(t testing.TB, k int, silent bool) {
+	t.Helper()
+	bridge, err := r.wire.LinkByName(fmt.Sprintf("br%d", k))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, n := range r.nodes {
+		port, err := r.wire.LinkByName(fmt.Sprintf("s%d%s", k, n.cfg.Name))
+		if err == nil && silent {
+			err = r.wire.LinkSetNoMaster(port)
+		} else if err == nil {
+			err = r.wire.LinkSetMaster(port, bridge)
+		}
+		if err != nil {
+			t.Fatalf("switch %d: %v", k, err)
+		}
+	}
+}
+
+// cut takes every port of switch k (1 or 2) down, or up again.
+func (r *room) cut(t testing.TB, k int, down bool) {
+	t.Helper()
+	for _, n := range r.nodes {
+		name := fmt.Sprintf("s%d%s", k, n.cfg.Name)
+		link, err := r.wire.LinkByName(name)
+		if err != nil {
+			continue // the node is off
+		}
+		if down {
+			err = r.wire.LinkSetDown(link)
+		} else {
+			err = r.wire.LinkSetUp(link)
+		}
+		if err != nil {
+			t.Fatalf("switch %d: %s: %v", k, name, err)
+		}
+	}
+}
+
+// start starts all members at once, and waits until each has written: from then on all know the term.
+func (r *room) start(t testing.TB) {
+	t.Helper()
+	var wg sync.WaitGroup
+	for _, n := range r.nodes {
+		wg.Go(func() {
+			if _, err := n.do(nodeCommand{Start: &n.cfg}); err != nil {
+				t.Errorf("start %s: %v", n.cfg.Name, err)
+			}
+		})
+	}
+	wg.Wait()
+	r.allWrite(t)
+}
+
+// allWrite waits until every member has committed a write.
+func (r *room) allWrite(t testing.TB) {
+	t.Helper()
+	for _, n := range r.nodes {
+		n.writes(t)
+	}
+}
+
+// writes waits until the member commits a write.
+func (n *roomNode) writes(t testing.TB) {
+	t.Helper()
+	eventually(t, "a write by "+n.cfg.Name, func() bool {
+		all := n.must(t, nodeCommand{Puts: 10 * time.Millisecond}).Puts
+		return len(all) > 0 && all[len(all)-1].Error == ""
+	})
+}
+
+// quorate waits until all running members know the same leader, and returns it with its term.
+func (r *room) quorate(t testing.TB) (string, uint64) {
+	t.Helper()
+	var leader string
+	var term uint64
+	eventually(t, "a leader that all members know", func() bool {
+		seen := map[string]uint64{}
+		for _, n := range r.nodes {
+			if n.cmd.ProcessState == nil {
+				answer := n.must(t, nodeCommand{})
+				seen[answer.Leader] = max(seen[answer.Leader], answer.Term)
+			}
+		}
+		leader = slices.Collect(maps.Keys(seen))[0]
+		term = seen[leader]
+		return len(seen) == 1 && leader != ""
+	})
+	return leader, term
+}
+
+// wait lets real time pass in the machine room.
+func wait(d time.Duration) { <-time.After(d) }
+
+// switchFault breaks switch k, or repairs it.
+type switchFault func(r *room, t testing.TB, k int, broken bool)
+
+// faultTime is how long a switch stays broken: longer than PeerSilence and an election take.
+const faultTime = 3 * time.Second
+
+// BenchmarkSwitchFailure checks how long writes stall, and that no election takes place.
+func TestEveryMemberKeepsWritingWhileEitherSwitchIsBroken(t *testing.T) {
+	for name, fault := range map[string]switchFault{"links down": (*room).cut, "links up": (*room).silence} {
+		t.Run(name, func(t *testing.T) {
+			r := newRoom(t)
+			r.start(t)
+			for k := 1; k <= 2; k++ {
+				fault(r, t, k, true)
+				r.allWrite(t)
+				wait(faultTime) // connections that depend on the broken switch have timed out
+				r.allWrite(t)
+				fault(r, t, k, false)
+				r.quorate(t)
+			}
+			for _, n := range r.nodes {
+				counters := n.must(t, nodeCommand{Counters: true}).Netstat
+				if counters["MPJoinAckRx"] == "" && counters["MPJoinSynAckRx"] == "" {
+					t.Errorf("no connection of %s had a second path: %v", n.cfg.Name, counters)
+				}
+			}
+		})
+	}
+}
+
+func TestAMemberThatRestartsWhileOneNetworkIsCutTakesPartAgain(t *testing.T) {
+	r := newRoom(t)
+	r.start(t)
+	for k := 1; k <= 2; k++ {
+		leader, _ := r.quorate(t)
+		i := slices.IndexFunc(r.nodes, func(n *roomNode) bool { return n.cfg.Name != leader })
+		n := r.nodes[i]
+		n.kill()
+		r.cut(t, k, true)
+		r.power(t, n)
+		r.cut(t, k, true) // the new port too
+		start := time.Now()
+		n.must(t, nodeCommand{Start: &n.cfg})
+		t.Logf("network %d cut: %s started in %v", k, n.cfg.Name, time.Since(start).Round(time.Millisecond))
+		n.writes(t)
+		t.Logf("network %d cut: %s wrote %v after its start", k, n.cfg.Name, time.Since(start).Round(time.Millisecond))
+		r.cut(t, k, false)
+		r.quorate(t)
+	}
+}
+
+// roles returns the current leader and the other members.
+func (r *room) roles(t testing.TB) (leader *roomNode, followers []*roomNode) {
+	t.Helper()
+	name, _ := r.quorate(t)
+	i := slices.IndexFunc(r.nodes, func(n *roomNode) bool { return n.cfg.Name == name })
+	return r.nodes[i], slices.Delete(slices.Clone(r.nodes), i, i+1)
+}
+
+func TestWritesResumeAfterTheLeaderDied(t *testing.T) {
+	r := newRoom(t)
+	r.start(t)
+	leader, followers := r.roles(t)
+	leader.kill()
+	for _, n := range followers {
+		n.writes(t)
+	}
+}
+
+func TestTheLeadershipCanBeTransferred(t *testing.T) {
+	r := newRoom(t)
+	r.start(t)
+	leader, _ := r.roles(t)
+	if now := leader.must(t, nodeCommand{Transfer: true}).Leader; now == leader.cfg.Name {
+		t.Errorf("the leader is still %s", now)
+	}
+	r.allWrite(t)
+}

@@ -1,4 +1,0 @@
-// Package lvm has a guest run from volumes of LVM, in a virtual machine whose kernel has device-mapper: few kernels of build machines have it.
-//
-// It has no code but tests, under the build tag vm; internal/lab/vmtest builds and boots them. The driver's own tests are in storage/lvm. Start reading with guest_test.go.
-package lvm

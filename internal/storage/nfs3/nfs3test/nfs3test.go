@@ -1,0 +1,185 @@
+// Package nfs3test gives the tests of a package a real NFS server: nfs-ganesha, in namespaces that end with the tests.
+//
+// The tests themselves run there, too, since clients ask for the server's ports at port 111 of its address. Start reading with [Main].
+package nfs3test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// Server is the address of the server.
+const Server = "127.0.0.1"
+
+const (
+	inside  = "SAUH_NFS_TEST"  // set in the tests' namespaces
+	lacking = "SAUH_NFS_LACKS" // why there is no server
+	scratch = "/mnt"           // where all files are, in memory
+	large   = scratch + "/nas"
+	small   = scratch + "/small"
+)
+
+const configuration = `NFS_CORE_PARAM { Protocols = 3; }
+NFSV4 { Graceless = true; RecoveryBackend = fs; }
+EXPORT { Export_Id = 1; Path = /mnt/nas; Pseudo = /mnt/nas; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys; FSAL { Name = VFS; } }
+EXPORT { Export_Id = 2; Path = /mnt/small; Pseudo = /mnt/small; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys; FSAL { Name = VFS; } }
+EXPORT { Export_Id = 3; Path = /mnt/closed; Pseudo = /mnt/closed; Access_Type = RO; Sectype = sys; FSAL { Name = VFS; } }
+`
+
+// Main is what a package's TestMain calls in place of m.Run. Where there can be no server, tests run without one.
+func Main(m *testing.M) int {
+	if os.Getenv(inside) != "" {
+		if err := serve(); err != nil {
+			fmt.Fprintln(os.Stderr, "start nfs-ganesha:", err)
+			return 1
+		}
+		return m.Run()
+	}
+	if why := lacks(); why != "" {
+		_ = os.Setenv(lacking, why) // fails for no such name
+		return m.Run()
+	}
+	runtime.LockOSThread() // the signal below comes when the thread ends
+	cmd := exec.CommandContext(context.Background(), os.Args[0], os.Args[1:]...)
+	cmd.Env = append(os.Environ(), inside+"=1", "TMPDIR="+scratch+"/tmp")
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
+	err := cmd.Run()
+	var ended *exec.ExitError
+	if err != nil && !errors.As(err, &ended) {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return cmd.ProcessState.ExitCode()
+}
+
+// lacks says what the machine has not.
+func lacks() string {
+	if os.Getuid() != 0 {
+		return "needs root"
+	}
+	for _, program := range []string{"ganesha.nfsd", "rpcbind", "rpcinfo", "ip", "qemu-img", "qemu-io"} {
+		if _, err := exec.LookPath(program); err != nil {
+			return "needs " + program
+		}
+	}
+	return ""
+}
+
+// serve hides what the machine has in the places that the server uses, and starts it.
+func serve() error {
+	err := sys.PrivateMounts()
+	for _, m := range []sys.Mount{
+		{Type: "proc", Target: "/proc"},
+		{Type: "tmpfs", Target: "/run"},
+		{Type: "tmpfs", Target: "/var/lib/nfs"},
+		{Type: "tmpfs", Target: scratch},
+		{Type: "tmpfs", Target: small, Data: "size=16M"},
+	} {
+		m.Source = m.Type // the server reads the list of mounts, where nothing may be empty
+		err = cmp.Or(err, m.Do())
+	}
+	for _, dir := range []string{"/run/rpcbind", "/run/ganesha", "/var/lib/nfs/ganesha", large, scratch + "/closed", scratch + "/tmp"} {
+		err = cmp.Or(err, os.MkdirAll(dir, 0o755))
+	}
+	err = cmp.Or(err, os.WriteFile("/run/ganesha/conf", []byte(configuration), 0o600), exec.CommandContext(context.Background(), "ip", "link", "set", "lo", "up").Run())
+	if err != nil {
+		return err
+	}
+	if err := exec.CommandContext(context.Background(), "rpcbind").Run(); err != nil { // which goes on by itself
+		return fmt.Errorf("rpcbind: %w", err)
+	}
+	if err := exec.CommandContext(context.Background(), "ganesha.nfsd", "-F", "-f", "/run/ganesha/conf", "-L", "/run/ganesha/log", "-p", "/run/ganesha/pid").Start(); err != nil {
+		return err
+	}
+	answers := func(program string) bool {
+		return exec.CommandContext(context.Background(), "rpcinfo", "-t", Server, program, "3").Run() == nil
+	}
+	for end := time.Now().Add(time.Minute); !answers("nfs") || !answers("mountd"); time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(end) {
+			log, _ := os.ReadFile("/run/ganesha/log")
+			return fmt.Errorf("it does not answer: %s", log)
+		}
+	}
+	return nil
+}
+
+// Need skips a test that has no server.
+func Need(t *testing.T) {
+	t.Helper()
+	if why := os.Getenv(lacking); why != "" {
+		t.Skip(why)
+	}
+}
+
+// Export is an empty directory that the server exports, where the tests see it as well.
+func Export(t *testing.T) string {
+	t.Helper()
+	Need(t)
+	dir, err := os.MkdirTemp(large, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	return dir
+}
+
+// Small is an export of 16 MiB, emptied.
+func Small(t *testing.T) string {
+	t.Helper()
+	Need(t)
+	files, err := filepath.Glob(small + "/*")
+	for _, f := range files {
+		err = cmp.Or(err, os.RemoveAll(f))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return small
+}
+
+// Closed is an export that nobody may write to.
+func Closed(t *testing.T) string {
+	t.Helper()
+	Need(t)
+	return scratch + "/closed"
+}
+
+// Stop has the server stand still until the test ends: it accepts connections and does not answer.
+func Stop(t *testing.T) {
+	t.Helper()
+	Need(t)
+	text, err := os.ReadFile("/run/ganesha/pid")
+	var pid int
+	if err == nil {
+		_, err = fmt.Sscan(string(text), &pid)
+	}
+	if err = cmp.Or(err, unix.Kill(pid, unix.SIGSTOP)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = unix.Kill(pid, unix.SIGCONT) })
+	for state := ""; state != "T"; time.Sleep(time.Millisecond) { // each of its threads
+		state = "T"
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
+		for _, file := range threads {
+			text, _ := os.ReadFile(file)
+			if _, rest, _ := strings.Cut(string(text), ") "); !strings.HasPrefix(rest, "T") {
+				state = rest
+			}
+		}
+	}
+}

@@ -1,0 +1,231 @@
+package qemu
+
+import (
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/vm/qmp"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
+)
+
+const pluggable = "cores: 2\nsockets: 2\nhotplug: cpu,memory\nnuma: 1\nkvm: 0\n"
+
+// walk changes s step by step and returns the devices by which the steps differ.
+func walk(t *testing.T, s Spec, step func(Spec) (Spec, string, error)) (Spec, []string) {
+	t.Helper()
+	var ids []string
+	for {
+		next, id, err := step(s)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if id == "" {
+			return s, ids
+		}
+		if way := s.WayTo(next, id); way != Exchange {
+			t.Fatalf("%s: way %d", id, way)
+		}
+		s, ids = next, append(ids, id)
+	}
+}
+
+// A machine that grew is the one that starts with the same configuration, whatever it was before.
+func TestAMachineThatGrewIsTheOneThatStartsSo(t *testing.T) {
+	small, err := fromText(t, pluggable+"vcpus: 1\nmemory: 1024\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	big, err := fromText(t, pluggable+"memory: 2560\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, cpus := walk(t, small, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(4) })
+	s, modules := walk(t, s, func(s Spec) (Spec, string, error) { return s.TowardsMemory(2560) })
+	if diff := cmp.Diff(big, s); diff != "" {
+		t.Errorf("grown (-want +got):\n%s", diff)
+	}
+	if diff := cmp.Diff([]string{"cpu2", "cpu3", "cpu4", "dimm0", "dimm1", "dimm2"}, append(cpus, modules...)); diff != "" {
+		t.Errorf("plugged in (-want +got):\n%s", diff)
+	}
+	s, modules = walk(t, s, func(s Spec) (Spec, string, error) { return s.TowardsMemory(1024) })
+	s, cpus = walk(t, s, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(1) })
+	if diff := cmp.Diff(small, s); diff != "" {
+		t.Errorf("shrunk again (-want +got):\n%s", diff)
+	}
+	if diff := cmp.Diff([]string{"dimm2", "dimm1", "dimm0", "cpu4", "cpu3", "cpu2"}, append(modules, cpus...)); diff != "" {
+		t.Errorf("plugged out (-want +got):\n%s", diff)
+	}
+}
+
+func TestModulesGetLargerWithTheMemory(t *testing.T) {
+	for mib, want := range map[int64]int{1024: 0, 1536: 1, 1024 + 32*512: 32, 1024 + 32*512 + 1024: 33, 1024 + 32*512 + 32*1024 + 2048: 65} {
+		if n, size := modulesFor(mib); n != want || size != mib {
+			t.Errorf("%d MiB: %d modules, %d MiB", mib, n, size)
+		}
+	}
+}
+
+func TestSizesThatCannotBeAreRefusedWhenTheyAreSet(t *testing.T) {
+	for text, want := range map[string]string{
+		"vcpus: 3\ncores: 2\n":                    "vcpus: 3 processors are more than the 2",
+		pluggable + "memory: 512\n":               "512 MiB are too little for it: use 1024 or more",
+		pluggable + "memory: 1300\n":              "1300 MiB are no whole number of modules: use 1024 or 1536",
+		pluggable + "memory: 1048576\n":           "its processor can have 524288 MiB at most",
+		pluggable + "numa0: cpus=0-3\n":           "does not go with numa0",
+		pluggable + "hugepages: 1024\n":           "does not go with hugepages",
+		pluggable + "acpi: 0\n":                   "without acpi",
+		pluggable + "memory: 2048\n":              "",
+		"hotplug: memory\nmemory: 300\n":          "", // without numa nothing is plugged
+		pluggable + "cpu: host\n":                 "512 MiB are too little",
+		pluggable + "cpu: host\nmemory: 262144\n": "at most",
+	} {
+		g, err := pveconf.ParseGuest([]byte(text))
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = CheckSizes(g)
+		if (err == nil) != (want == "") || err != nil && (!errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want)) {
+			t.Errorf("%q: %v, want %q", text, err, want)
+		}
+	}
+}
+
+func TestAMachineThatWasNotMadeForItSaysSo(t *testing.T) {
+	s, err := fromText(t, "cores: 4\nvcpus: 2\nmemory: 1024\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, _, err := s.TowardsCPUs(3); err == nil || !strings.Contains(err.Error(), "without cpu in hotplug") {
+		t.Errorf("processors: %v", err)
+	}
+	if _, _, err := s.TowardsMemory(2048); err == nil || !strings.Contains(err.Error(), "without memory in hotplug") {
+		t.Errorf("memory: %v", err)
+	}
+	if _, id, err := s.TowardsCPUs(2); id != "" || err != nil {
+		t.Errorf("what it has already: %q %v", id, err)
+	}
+}
+
+// A memory that was saved before processors and memory were plugged fits the machine of that time.
+func TestAMemoryOfAnOlderVersionGetsItsMachine(t *testing.T) {
+	const sizes = "machine: pc-i440fx-9.2\ncores: 2\nsockets: 2\nvcpus: 3\nnuma: 1\nmemory: 2048\n"
+	then, err := fromText(t, sizes)
+	if err != nil {
+		t.Fatal(err)
+	}
+	now, err := fromText(t, sizes+"hotplug: cpu,memory\n")
+	if err != nil {
+		t.Fatal(err)
+	}
+	got, err := now.ForMemory(t.Context(), then.Machine, then.CPU, node1{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	then.Incoming, then.Paused = true, true
+	if diff := cmp.Diff(Argv(then), Argv(got)); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
+	}
+}
+
+// sizesOf is what QEMU says of the machine's processors and modules.
+func sizesOf(t *testing.T, p *Process) string {
+	t.Helper()
+	var cpus []struct {
+		Props map[string]int `json:"props"`
+	}
+	var modules []struct {
+		Data map[string]any `json:"data"`
+	}
+	if err := errors.Join(p.Execute(t.Context(), "query-cpus-fast", nil, &cpus), p.Execute(t.Context(), "query-memory-devices", nil, &modules)); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range modules {
+		delete(m.Data, "hotplugged") // the one thing that a start does not do
+	}
+	text, err := json.Marshal([]any{cpus, modules})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// A real QEMU, without a system in it: the machine grows, moves as it is then, and shrinks there.
+func TestAMachineGrowsMovesAndShrinks(t *testing.T) {
+	b := newBench(t)
+	g, err := pveconf.ParseGuest([]byte(pluggable + "vcpus: 1\nmemory: 1024\nvirtio0: nas:100/a.raw\nscsi1: nas:100/b.raw\nscsihw: virtio-scsi-pci\nvga: none\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, err := FromConfig(t.Context(), 100, g, b.runDir, TCG, thisNode{t, b.runDir})
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.Paused = true
+	p, err := Start(t.Context(), s, b.group(100))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { kill(t, p) })
+	change := func(p *Process, step func(Spec) (Spec, string, error)) {
+		t.Helper()
+		for {
+			next, id, err := step(p.Spec())
+			if err != nil {
+				t.Fatal(err)
+			}
+			if id == "" {
+				return
+			}
+			if err := p.Change(t.Context(), next, id); err != nil {
+				t.Fatalf("%s: %v", id, err)
+			}
+		}
+	}
+	change(p, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(3) })
+	change(p, func(s Spec) (Spec, string, error) { return s.TowardsMemory(2048) })
+	if agrees, err := p.Agrees(t.Context()); !agrees || err != nil {
+		t.Errorf("the machine is not what is noted: %v", err)
+	}
+	has := sizesOf(t, p)
+	there := elsewhere(t, b, p.Spec())
+	if diff := cmp.Diff(has, sizesOf(t, there)); diff != "" {
+		t.Errorf("the target (-source +target):\n%s", diff)
+	}
+	move(t, p, there)
+	if err := p.Quit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	qmptest.Eject(t, there.Spec().SpareSocket())
+	change(there, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(1) })
+	change(there, func(s Spec) (Spec, string, error) { return s.TowardsMemory(1024) })
+	devices, err := there.devices(t.Context())
+	if err != nil || slices.ContainsFunc(devices, func(d string) bool { return strings.HasPrefix(d, "cpu") || strings.HasPrefix(d, "dimm") }) {
+		t.Errorf("it still has %v %v", devices, err)
+	}
+}
+
+func TestTheSystemsAnswerToARequestIsUnderstood(t *testing.T) {
+	for _, c := range []struct {
+		name, data string
+		want       answer
+	}{
+		{"DEVICE_DELETED", `{"device":"dimm0","path":"/machine/peripheral/dimm0"}`, yes},
+		{"DEVICE_DELETED", `{"device":"dimm1"}`, nothing},
+		{"DEVICE_UNPLUG_GUEST_ERROR", `{"device":"dimm0"}`, no},
+		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":1}}`, no},
+		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":132}}`, nothing},
+		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":1,"status":1}}`, nothing},
+		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm1","slot":"0","slot-type":"DIMM","source":3,"status":1}}`, nothing},
+	} {
+		if got := released(qmp.Event{Name: c.name, Data: json.RawMessage(c.data)}, "dimm0"); got != c.want {
+			t.Errorf("%s %s: %d, want %d", c.name, c.data, got, c.want)
+		}
+	}
+}

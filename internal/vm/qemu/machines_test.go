@@ -1,0 +1,299 @@
+package qemu
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/api/console"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// machines are the configurations in testdata/machines, by name.
+func machines(t *testing.T) map[string]*pveconf.Guest {
+	t.Helper()
+	files, err := filepath.Glob("testdata/machines/*.conf")
+	if err != nil || len(files) == 0 {
+		t.Fatal("no configurations", err)
+	}
+	all := map[string]*pveconf.Guest{}
+	for _, f := range files {
+		text, err := os.ReadFile(f)
+		if err != nil {
+			t.Fatal(err)
+		}
+		g, err := pveconf.ParseGuest(text)
+		if err != nil {
+			t.Fatalf("%s: %v", f, err)
+		}
+		all[strings.TrimSuffix(filepath.Base(f), ".conf")] = g
+	}
+	return all
+}
+
+func TestConfigurationsBecomeTheCommandLinesOfTheGoldenFiles(t *testing.T) {
+	for name, g := range machines(t) {
+		for _, accel := range []string{TCG, KVM} {
+			if accel == KVM && name != "windows" && name != "imported" {
+				continue
+			}
+			t.Run(name+" "+accel, func(t *testing.T) {
+				s, err := FromConfig(t.Context(), 100, g, "/run/sauh/qemu", accel, node1{})
+				if err != nil {
+					t.Fatal(err)
+				}
+				golden(t, "machines/"+name+"."+accel, oneOptionALine(Argv(s))+commands(t, s)+notes(s))
+				text, err := json.Marshal(s)
+				if err != nil {
+					t.Fatal(err)
+				}
+				back := Spec{Notes: s.Notes}
+				if err := json.Unmarshal(text, &back); err != nil {
+					t.Fatal(err)
+				}
+				if diff := cmp.Diff(s, back); diff != "" {
+					t.Errorf("the Spec is another one after it was written down:\n%s", diff)
+				}
+			})
+		}
+	}
+}
+
+func commands(t *testing.T, s Spec) string {
+	t.Helper()
+	var b strings.Builder
+	for _, c := range s.Settings() {
+		args, err := json.Marshal(c.Args)
+		if err != nil {
+			t.Fatal(err)
+		}
+		b.WriteString("then " + c.Name + " " + string(args) + "\n")
+	}
+	return b.String()
+}
+
+func notes(s Spec) string {
+	if len(s.Notes) == 0 {
+		return ""
+	}
+	return "note " + strings.Join(s.Notes, "\nnote ") + "\n"
+}
+
+// thisNode resolves volumes to new images in a directory.
+type thisNode struct {
+	t   *testing.T
+	dir string
+}
+
+func (n thisNode) File(_ context.Context, volid string) (string, storage.Format, error) {
+	path, format := filepath.Join(n.dir, filepath.Base(volid)), storage.Raw
+	if strings.HasSuffix(path, ".qcow2") {
+		format = storage.QCOW2
+	}
+	if _, err := os.Stat(path); err == nil {
+		return path, format, nil
+	}
+	out, err := exec.Command("qemu-img", "create", "-q", "-f", string(format), path, "16M").CombinedOutput()
+	if err != nil {
+		return "", "", errors.New(string(out))
+	}
+	return path, format, nil
+}
+
+func (thisNode) Direct(path string) bool   { return ProbeDirect(path) }
+func (thisNode) Host() Host                { h := ProbeHost(); h.Nested = "vmx"; return h }
+func (thisNode) MTU(string) int            { return 1500 }
+func (thisNode) CommonCPU(string) []string { return nil }
+func (thisNode) Machine(ctx context.Context, name string) (string, error) {
+	return ResolveMachine(ctx, name)
+}
+
+// QEMU takes each argument of the golden files, and each command that follows the start; and what it makes of them on another
+// node takes the machine's state.
+func TestEachConfigurationStartsAndMoves(t *testing.T) {
+	testutil.Slow(t, "starts and migrates a virtual machine for each golden configuration")
+	if !inNetwork(t) {
+		return
+	}
+	b := newBench(t)
+	for name, g := range machines(t) {
+		t.Run(name, func(t *testing.T) {
+			s, err := FromConfig(t.Context(), 100, g, b.runDir, TCG, thisNode{t, b.runDir})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if s.Firmware != "" {
+				if _, err := os.Stat(s.Firmware); err != nil {
+					t.Skip("needs the package ovmf: ", err)
+				}
+			}
+			// Less than they ask for: nothing runs in it.
+			if len(s.NUMA) == 0 {
+				s.MemoryMiB = 128
+			}
+			s.Paused = true
+			networkOf(t, s)
+			p, err := Start(t.Context(), s, b.group(100))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer kill(t, p)
+			if s.Display {
+				greets(t, s)
+			}
+			there := elsewhere(t, b, s)
+			move(t, p, there)
+			for _, p := range []*Process{p, there} {
+				if err := errors.Join(p.Quit(t.Context()), p.Cleanup()); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+}
+
+// elsewhere is the process that waits for the guest that runs as s, as on another node.
+func elsewhere(t *testing.T, b bench, s Spec) *Process {
+	t.Helper()
+	dir := filepath.Join(b.runDir, "there")
+	to, err := Relocate(t.Context(), s, dir, TCG, thisNode{t, b.runDir})
+	if err != nil {
+		t.Fatal(err)
+	}
+	to.NICs = slices.Clone(to.NICs)
+	for i := range to.NICs {
+		if to.NICs[i].Tap != "" {
+			to.NICs[i].Tap += "b"
+		}
+	}
+	networkOf(t, to)
+	group := filepath.Join(b.cgroup, "there")
+	if err := sys.Cgroup(group).Create(); err != nil {
+		t.Fatal(err)
+	}
+	p, err := Start(t.Context(), to, group)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { kill(t, p) })
+	return p
+}
+
+// kill leaves nothing of a process that a test may have left.
+func kill(t *testing.T, p *Process) {
+	t.Helper()
+	if err := errors.Join(p.Kill(context.WithoutCancel(t.Context())), p.Cleanup(), p.Close()); err != nil {
+		t.Error(err)
+	}
+}
+
+// greets tries that a VNC server is behind a socket.
+func greets(t *testing.T, s Spec) {
+	t.Helper()
+	conn, err := Console(t.Context(), s.RunDir, s.VMID, "display")
+	if err != nil {
+		t.Error(err)
+		return
+	}
+	defer conn.Close()
+	if err := console.AskDisplay(conn); err != nil {
+		t.Errorf("the display: %v", err)
+	}
+}
+
+// inNetwork runs the test once more, in a process with a network of its own, and returns true there.
+func inNetwork(t *testing.T) bool {
+	t.Helper()
+	const mark = "SAUH_TEST_NETWORK"
+	if os.Getenv(mark) != "" {
+		return true
+	}
+	if os.Geteuid() != 0 {
+		t.Skip("needs root to make a network")
+	}
+	again := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
+	again.Env = append(os.Environ(), mark+"=1")
+	again.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
+	out, err := again.CombinedOutput()
+	if t.Logf("%s", out); err != nil {
+		t.Fatal(err)
+	}
+	return false
+}
+
+// networkOf makes what the cards of s are connected to.
+func networkOf(t *testing.T, s Spec) {
+	t.Helper()
+	ip := func(args ...string) {
+		t.Helper()
+		if out, err := exec.Command("ip", args...).CombinedOutput(); err != nil {
+			t.Fatalf("ip %v: %v %s", args, err, out)
+		}
+	}
+	ip("link", "set", "lo", "up")
+	if _, err := net.InterfaceByName("vmbr0"); err != nil {
+		ip("link", "add", "vmbr0", "type", "bridge")
+	}
+	for _, n := range s.NICs {
+		if n.Tap != "" {
+			args := []string{"tuntap", "add", n.Tap, "mode", "tap", "user", fmt.Sprint(s.User), "group", fmt.Sprint(s.User), "vnet_hdr"}
+			if n.Queues > 1 {
+				args = append(args, "multi_queue")
+			}
+			ip(args...)
+			t.Cleanup(func() { _ = exec.Command("ip", "link", "del", n.Tap).Run() })
+		}
+	}
+}
+
+func TestWhatIsNotDoneIsToldAtTheStart(t *testing.T) {
+	for text, want := range map[string]string{
+		"vga: qxl\n":                    "vga: qxl is for the protocol SPICE",
+		"scsi0: nas:100/x,iothread=1\n": "scsi0: iothread has no effect on this controller",
+		"scsi0: nas:100/x,queues=2\nscsihw: virtio-scsi-pci\n":  "scsi0: queues has no effect on this controller",
+		"net0: e1000=BC:24:11:00:00:01,bridge=vmbr0,queues=2\n": "net0: queues has no effect on this card",
+		"virtio0: nas:100/x,aio=native,cache=writeback\n":       "virtio0: aio=native does not work there",
+		"bios: ovmf\n":          "efidisk0 is missing",
+		"audio0: device=AC97\n": "audio0: driver=spice",
+	} {
+		s, err := fromText(t, text)
+		if err != nil || !strings.Contains(strings.Join(s.Notes, "\n"), want) {
+			t.Errorf("%q: %q %v, want %q", text, s.Notes, err, want)
+		}
+	}
+}
+
+func TestWhatCannotBeTogetherIsRefused(t *testing.T) {
+	for text, want := range map[string]string{
+		"vcpus: 3\ncores: 2\n":                                   "vcpus: 3 processors are more than the 2",
+		"machine: pc,viommu=intel\n":                             "machine: viommu=intel needs a q35 machine",
+		"memory: 513\nhugepages: 2\n":                            "hugepages: 513 MiB",
+		"memory: 513\nnuma: 1\nsockets: 2\n":                     "numa: 513 MiB",
+		"memory: 512\nnuma: 1\nnuma0: cpus=0,memory=256\n":       "numa0: the numa nodes have 256 MiB together and the guest has 512",
+		"memory: 512\nnuma: 1\nnuma1: cpus=0,memory=512\n":       "numa1: there is no numa0",
+		"virtio0: nas:100/x,mbps=1,mbps_rd=1\n":                  "virtio0: mbps is a limit for reads and writes together",
+		"virtio0: nas:100/x,iops=10,iops_max=5\n":                "virtio0: iops_max must be more than iops",
+		"net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,mtu=9000\n": "net0: mtu=9000 is more than the 1500 of bridge vmbr0",
+		"net0: virtio=BC:24:11:00:00:01,tag=5\n":                 "net0: the card is on no bridge",
+	} {
+		_, err := fromText(t, text)
+		if !errors.Is(err, model.ErrInvalid) || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("%q: %v, want %q", text, err, want)
+		}
+	}
+}

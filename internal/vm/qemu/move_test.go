@@ -1,0 +1,138 @@
+package qemu
+
+import (
+	"errors"
+	"net"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// The image's lock goes with the guest: both processes have it open, and only
+// the one that runs holds it.
+func TestAGuestMovesBetweenTwoProcessesWithOneImage(t *testing.T) {
+	t.Run("opened by name", func(t *testing.T) { moveOneImage(t, 0o711) })
+	t.Run("inherited", func(t *testing.T) { moveOneImage(t, 0o700) })
+}
+
+func moveOneImage(t *testing.T, mode os.FileMode) {
+	b := newBench(t)
+	if err := os.Chmod(b.runDir, mode); err != nil {
+		t.Fatal(err)
+	}
+	source := b.start(t, b.spec(100))
+	if err := source.Continue(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	there := b
+	there.runDir = filepath.Join(b.runDir, "there")
+	if err := os.Mkdir(there.runDir, 0o711); err != nil {
+		t.Fatal(err)
+	}
+	spec := there.spec(100)
+	spec.Incoming = true
+	group := filepath.Join(b.cgroup, "target")
+	if err := sys.Cgroup(group).Create(); err != nil {
+		t.Fatal(err)
+	}
+	target, err := Start(t.Context(), spec, group)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { target.Close() })
+	move(t, source, target)
+	if err := target.Continue(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if err := source.Quit(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if s, err := target.Status(t.Context()); err != nil || !s.Running {
+		t.Errorf("status of the target %+v, %v", s, err)
+	}
+	_, err = Start(t.Context(), b.spec(101), b.group(101))
+	wantKind(t, err, model.ErrBusy, "in use")
+}
+
+// move sends a guest's memory to the process that waits for it.
+func move(t *testing.T, source, target *Process) {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	uri := map[string]any{"uri": "tcp:" + l.Addr().String()}
+	l.Close()
+	if err := target.Execute(t.Context(), "migrate-incoming", uri, nil); err != nil {
+		t.Fatal(err)
+	}
+	if err := source.Execute(t.Context(), "migrate", uri, nil); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the source has sent everything", func() bool {
+		var m struct {
+			Status string `json:"status"`
+			Error  string `json:"error-desc"`
+		}
+		if err := source.Execute(t.Context(), "query-migrate", nil, &m); err != nil || m.Status == "failed" {
+			t.Fatal("the migration failed: ", m.Error, err)
+		}
+		return m.Status == "completed"
+	})
+	eventually(t, "the target has received everything and waits", func() bool {
+		s, err := target.Status(t.Context())
+		return err == nil && !s.Running && s.Status != "inmigrate"
+	})
+}
+
+func sizeOf(t *testing.T, p *Process, node string) int64 {
+	t.Helper()
+	conn, err := p.QMP(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	size, err := NodeSize(t.Context(), conn, node)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return size
+}
+
+// A volume group and ZFS round sizes up.
+func TestADiskMovesToALongerVolume(t *testing.T) {
+	b := newBench(t)
+	p := b.start(t, b.spec(100))
+	longer := filepath.Join(b.runDir, "longer.raw")
+	if err := errors.Join(os.WriteFile(longer, nil, 0o600), os.Truncate(longer, 20<<20)); err != nil {
+		t.Fatal(err)
+	}
+	to := p.Spec().Disks[0].At("store:longer", longer, storage.Raw)
+	if err := p.BeginMove(t.Context(), to); err != nil {
+		t.Fatal(err)
+	}
+	waited := false
+	eventually(t, "the disk is copied", func() bool {
+		job, err := p.MoveJob(t.Context())
+		waited = waited || job.Status == Following
+		return err == nil && job.Status == "ready"
+	})
+	if late, err := p.followsLate(t.Context()); err != nil || waited != late {
+		t.Errorf("the guest waits for the new image only at the end: %v, want %v, %v", waited, late, err)
+	}
+	if err := p.HoldMove(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if exchanged, err := p.EndMove(t.Context()); !exchanged || err != nil {
+		t.Fatal(exchanged, err)
+	}
+	if got := sizeOf(t, p, to.Node()); got != 20<<20 {
+		t.Errorf("the guest has %d bytes of it", got)
+	}
+	if err := p.Execute(t.Context(), "block_resize", map[string]any{"node-name": to.Node(), "size": 24 << 20}, nil); err != nil {
+		t.Errorf("it does not grow: %v", err)
+	}
+}

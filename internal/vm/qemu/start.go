@@ -1,0 +1,282 @@
+package qemu
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// startTimeout bounds the time from exec to the answer of QEMU's monitor.
+// It opens images and allocates memory then; a dead storage makes it hang.
+const startTimeout = 30 * time.Second
+
+// maxSocketPath is the kernel's limit for the path of a Unix socket, its final zero included.
+const maxSocketPath = 108
+
+// state is the content of <vmid>.json. PID 0 means that the start is not over.
+type state struct {
+	Spec  Spec  `json:"spec"`
+	Facts Facts `json:"facts"`
+	// Changing is the device that a QMP command was to change when this was written; see Look.
+	Changing string `json:"changing,omitempty"`
+	Move     *Move  `json:"move,omitempty"`
+	// Cloned: a clone of the guest while it runs may have left something in the machine.
+	Cloned bool `json:"cloned,omitempty"`
+}
+
+// Start runs QEMU detached: in a session of its own, as the guest's user with no way back, inside
+// cgroupDir from its first instruction. It lives on when this process ends. The cgroup is this guest's alone and must exist: for a protected guest the
+// guard made it, and one that the guard has removed again means that the guest may not run. When it returns,
+// QEMU has opened its disks and its monitor answers; with Spec.Paused or Spec.Incoming the guest does not run yet.
+//
+// The error is a sentence. model.ErrBusy (storage.ErrInUse is the same): the guest runs here
+// already, or an image or interface is in use by another process. model.ErrNotFound: an image, a bridge
+// or a tap does not exist. On every error nothing runs, and no file but the lock and the serial port's log is left.
+func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	if err := checkHost(s); err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(s.RunDir, 0o700); err != nil {
+		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
+	}
+	lock, err := lockGuest(s.RunDir, s.VMID)
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Close()
+	if err := clearOld(ctx, s.RunDir, s.VMID, cgroupDir); err != nil {
+		return nil, err
+	}
+	p, err := launch(ctx, s, cgroupDir)
+	if err != nil {
+		return nil, undo(ctx, s, cgroupDir, err)
+	}
+	if err := errors.Join(p.serveDisplay(ctx), p.apply(ctx, s.Settings())); err != nil {
+		err = undo(ctx, s, cgroupDir, err)
+		// Its watch collects it, and must not end before.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
+		defer cancel()
+		_ = p.Wait(ctx)
+		_ = p.Close()
+		return nil, err
+	}
+	return p, nil
+}
+
+// undo kills what a start that went wrong has begun. A cgroup that was there
+// before stays: the guard may have put its mark on it.
+func undo(ctx context.Context, s Spec, cgroupDir string, cause error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
+	defer cancel()
+	if err := killCgroup(ctx, cgroupDir); err != nil {
+		return errors.Join(cause, fmt.Errorf("clean up after it: %w", err))
+	}
+	if err := removeFiles(s.RunDir, s.VMID); err != nil {
+		return errors.Join(cause, err)
+	}
+	return cause
+}
+
+// checkHost refuses early, and with clearer words than QEMU's, what cannot work.
+func checkHost(s Spec) error {
+	if longest := s.SerialSocket(0); len(longest) >= maxSocketPath {
+		return model.Invalidf("run directory", "%s is too long for the path of a socket: use a shorter directory", s.RunDir)
+	}
+	if err := CheckFiles(s); err != nil {
+		return err
+	}
+	for _, n := range s.NICs {
+		if n.Bridge == "" {
+			continue
+		}
+		if _, err := net.InterfaceByName(n.Bridge); err != nil {
+			return model.Errorf(model.ErrNotFound, "%s: this node has no bridge %s: create it, or change %s of guest %s", n.ID, n.Bridge, n.ID, s.VMID)
+		}
+		if _, err := net.InterfaceByName(n.Tap); err != nil {
+			return model.Errorf(model.ErrNotFound, "%s: the interface %s does not exist: it must be made and put on bridge %s before the guest starts", n.ID, n.Tap, n.Bridge)
+		}
+	}
+	return nil
+}
+
+// CheckFiles says which of the programs, firmware and images that a guest starts with this node lacks. It can be asked while the guest runs.
+func CheckFiles(s Spec) error {
+	if _, err := os.Stat(s.Firmware); s.Firmware != "" && err != nil {
+		return model.Errorf(model.ErrUnavailable, "this node has no UEFI firmware %s for guest %s: install the package ovmf", s.Firmware, s.VMID)
+	}
+	if _, err := exec.LookPath(Emulator); s.hasDisk(tpmState) && err != nil {
+		return noEmulator(s.VMID)
+	}
+	for _, d := range s.Disks {
+		if isRemote(d.Path) && d.TPM != "" {
+			return model.Errorf(model.ErrUnavailable, "%s: the state of a TPM is a file: move it to a storage that this node has files of, which Ceph and an NFS server that it does not mount are not", d.ID)
+		}
+		if d.Empty() || isRemote(d.Path) { // whose driver has just found it
+			continue
+		}
+		if _, err := os.Stat(d.Path); errors.Is(err, fs.ErrNotExist) {
+			return model.Errorf(model.ErrNotFound, "%s: the disk image %s does not exist: restore it, or take %s out of guest %s", d.ID, d.Path, d.ID, s.VMID)
+		} else if storage.IsAway(err) {
+			return storage.Away("%s: the disk image %s cannot be reached: %v", d.ID, d.Path, err)
+		} else if err != nil {
+			return model.Errorf(model.ErrUnavailable, "%s: the disk image %s cannot be read: %v", d.ID, d.Path, err)
+		}
+	}
+	return nil
+}
+
+// lockGuest keeps two starts of one guest on this node apart.
+func lockGuest(runDir string, id model.VMID) (*os.File, error) {
+	lock, err := sys.TryLockFile(runFile(runDir, id, suffixLock))
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return nil, model.Errorf(model.ErrBusy, "guest %s is being started or found by another task: try again", id)
+	} else if err != nil {
+		return nil, fmt.Errorf("start guest %s: %w", id, err)
+	}
+	return lock, nil
+}
+
+// clearOld refuses a second process and removes the traces of an ended one.
+func clearOld(ctx context.Context, runDir string, id model.VMID, cgroupDir string) error {
+	p, _, err := adopt(ctx, runDir, id)
+	if err == nil {
+		defer func() { _ = p.Close() }()
+		return model.Errorf(model.ErrBusy, "guest %s is running already as process %d", id, p.PID())
+	}
+	if !errors.Is(err, model.ErrNotFound) {
+		return err
+	}
+	if populated, err := sys.Cgroup(cgroupDir).Populated(); err == nil && populated {
+		return model.Errorf(model.ErrBusy, "the cgroup %s of guest %s holds processes that nobody started as this guest: end them first", cgroupDir, id)
+	}
+	if frozen, err := sys.Cgroup(cgroupDir).Frozen(); err == nil && frozen {
+		return model.Errorf(model.ErrUnavailable, "guest %s cannot start: its cgroup is frozen, because this node's lease is over", id)
+	}
+	return nil
+}
+
+func writeState(st state) error {
+	text, err := json.MarshalIndent(st, "", "  ")
+	if err != nil {
+		return fmt.Errorf("write state of guest %s: %w", st.Spec.VMID, err)
+	}
+	path := runFile(st.Spec.RunDir, st.Spec.VMID, suffixState)
+	// Renamed into place: an agent that dies meanwhile leaves the old state or the new one.
+	if err := os.WriteFile(path+".new", append(text, '\n'), 0o600); err != nil {
+		return fmt.Errorf("write state of guest %s: %w", st.Spec.VMID, err)
+	}
+	if err := os.Rename(path+".new", path); err != nil {
+		return fmt.Errorf("write state of guest %s: %w", st.Spec.VMID, err)
+	}
+	return nil
+}
+
+// List returns the guests that have a process here, or the traces of one, by id.
+// A directory that does not exist holds none.
+func List(runDir string) ([]model.VMID, error) {
+	entries, err := os.ReadDir(runDir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, fmt.Errorf("list guests in %s: %w", runDir, err)
+	}
+	var ids []model.VMID
+	for _, e := range entries {
+		if num, ok := strings.CutSuffix(e.Name(), "."+suffixState); ok {
+			if id, err := model.ParseVMID(num); err == nil {
+				ids = append(ids, id)
+			}
+		}
+	}
+	slices.Sort(ids)
+	return ids, nil
+}
+
+// Adopt finds the QEMU process of a guest that an earlier agent started. It does
+// not talk to QEMU, so it works on a frozen one too. A guest that does not run gives
+// model.ErrNotFound; its files and cgroup are removed then, and what a start that was cut short left is killed.
+func Adopt(ctx context.Context, runDir string, id model.VMID) (*Process, error) {
+	if _, err := os.Stat(filepath.Join(runDir, id.String()+"."+suffixState)); errors.Is(err, fs.ErrNotExist) {
+		return nil, notRunning(id)
+	}
+	lock, err := lockGuest(runDir, id)
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Close()
+	p, group, err := adopt(ctx, runDir, id)
+	if errors.Is(err, model.ErrNotFound) && group != "" {
+		if err := sys.Cgroup(group).Remove(); err != nil {
+			return nil, fmt.Errorf("find guest %s: %w", id, err)
+		}
+	}
+	return p, err
+}
+
+func notRunning(id model.VMID) error {
+	return model.Errorf(model.ErrNotFound, "guest %s does not run on this node", id)
+}
+
+// adopt does Adopt's work; the guest's lock is held. group is the cgroup of a
+// guest that does not run any more. It is emptied, and left for the caller to remove.
+func adopt(ctx context.Context, runDir string, id model.VMID) (p *Process, group string, err error) {
+	text, err := os.ReadFile(runFile(runDir, id, suffixState))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, "", notRunning(id)
+	} else if err != nil {
+		return nil, "", fmt.Errorf("find guest %s: %w", id, err)
+	}
+	var st state
+	if err := json.Unmarshal(text, &st); err != nil {
+		return nil, "", fmt.Errorf("find guest %s: read its state: %w", id, err)
+	}
+	st.Spec.RunDir = runDir
+	if same, err := identify(st); err != nil {
+		return nil, "", fmt.Errorf("find guest %s: %w", id, err)
+	} else if same {
+		p, err := watch(st, nil, nil)
+		if err == nil || !errors.Is(err, os.ErrProcessDone) {
+			return p, "", err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, killTimeout)
+	defer cancel()
+	if err := killCgroup(ctx, st.Facts.Cgroup); err != nil {
+		return nil, "", fmt.Errorf("find guest %s: end what is left of it: %w", id, err)
+	}
+	if err := removeFiles(runDir, id); err != nil {
+		return nil, "", err
+	}
+	return nil, st.Facts.Cgroup, notRunning(id)
+}
+
+// identify reports whether the process of st still runs. Without a pid the agent died at the moment at which it started
+// QEMU, which nobody was told of.
+func identify(st state) (bool, error) {
+	bootID, err := sys.BootID()
+	if err != nil || bootID != st.Facts.BootID || st.Facts.PID == 0 {
+		return false, err
+	}
+	ticks, err := sys.ProcessStart(st.Facts.PID)
+	if errors.Is(err, os.ErrProcessDone) {
+		return false, nil
+	}
+	return err == nil && ticks == st.Facts.StartTicks, err
+}

@@ -1,0 +1,153 @@
+package qemu
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// A guest's TPM is a program of its own, which writes what it keeps into a volume of the guest. It runs in the guest's cgroup, so whoever freezes or
+// kills the guest freezes or kills it too, and as the guest's user.
+//
+// In a live migration QEMU sends all that the TPM keeps with the memory, and the target's TPM writes it down before the guest changes hands. So that one has a volume of its own: if
+// the guest does not arrive, what the source's TPM wrote since is still there.
+
+// Emulator is that program, looked up in PATH.
+const Emulator = "swtpm"
+
+const (
+	tpmSocket = "tpm-socket"
+	// TPMStateSize is the size of a TPM's volume in bytes, as in Proxmox VE.
+	TPMStateSize = 4 << 20
+	// QEMU's locks of an image are of these bytes (block/file-posix.c).
+	imageLockStart, imageLockBytes = 100, 200
+	// tpmGrace is how long the TPM may take to end after its guest, and othersGrace whatever else belongs to that; they take milliseconds.
+	tpmGrace, othersGrace = 2 * time.Second, 100 * time.Millisecond
+)
+
+// addTPM finds the volume of the TPM.
+func (s *Spec) addTPM(ctx context.Context, g *pveconf.Guest, r Resolver) error {
+	t, ok := g.TPMState()
+	if !ok {
+		return nil
+	}
+	d := Disk{ID: tpmState, Volume: t.Volume, TPM: cmp.Or(t.Version, "v1.2")}
+	if err := d.find(ctx, pveconf.Disk{Key: tpmState, Volume: t.Volume, Format: t.Format, Cache: "writeback"}, r); err != nil {
+		return err
+	}
+	if d.Format != storage.Raw {
+		return model.Invalidf(tpmState, "%s is %s, and a TPM writes raw alone: turn it back with `sauh vm disk move %s %s --format raw`", t.Volume, d.Format, s.VMID, tpmState)
+	}
+	s.Disks = append(s.Disks, d)
+	return nil
+}
+
+// tpm are the arguments for the TPM. Start adds the descriptor of the socket.
+func (s Spec) tpm() []string {
+	if !s.hasDisk(tpmState) {
+		return nil
+	}
+	return []string{
+		"-chardev", "socket,id=" + tpmSocket,
+		"-tpmdev", "emulator,id=tpm,chardev=" + tpmSocket,
+		"-device", "tpm-tis,id=tpm0,tpmdev=tpm",
+	}
+}
+
+// startTPM starts the TPM of s, if it has one. It ends when QEMU's end of their socket is closed; given gets that.
+func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, given *handover) (*exec.Cmd, error) {
+	d, ok := s.Disk(tpmState)
+	if !ok {
+		return nil, nil
+	}
+	binary, err := exec.LookPath(Emulator)
+	if err != nil {
+		return nil, noEmulator(s.VMID)
+	}
+	state, err := sys.OpenDisk(ctx, d.Path, os.O_RDWR)
+	if err != nil {
+		return nil, fmt.Errorf("%s of guest %s: %w", tpmState, s.VMID, err)
+	}
+	defer state.Close()
+	if s.User != 0 {
+		own(state, s.User)
+	}
+	// As QEMU locks an image that it writes. The lock is the open file's, which the TPM inherits and keeps until it ends.
+	if err := sys.TryLockRange(state, imageLockStart, imageLockBytes); err != nil {
+		return nil, model.Errorf(storage.ErrInUse, "%s of guest %s is in use by another process: end that one first (%v)", tpmState, s.VMID, err)
+	}
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("%s of guest %s: make a socket: %w", tpmState, s.VMID, err)
+	}
+	given.tpm = os.NewFile(uintptr(ends[0]), tpmSocket)
+	control := os.NewFile(uintptr(ends[1]), tpmSocket)
+	defer control.Close()
+	args := []string{
+		"socket", "--ctrl", fmt.Sprintf("type=unixio,clientfd=%d", firstInherited), "--terminate",
+		"--tpmstate", fmt.Sprintf("backend-uri=file:///proc/self/fd/%d", firstInherited+1), // any path, with commas too
+	}
+	if d.TPM == "v2.0" {
+		args = append(args, "--tpm2")
+	}
+	cmd := exec.CommandContext(context.WithoutCancel(ctx), binary, args...)
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", said, said, []*os.File{control, state}
+	if err := (sys.Confinement{Cgroup: cgroupDir, User: s.User}).Start(cmd); err != nil {
+		return nil, fmt.Errorf("start the TPM of guest %s: %w", s.VMID, err)
+	}
+	return cmd, nil
+}
+
+// CheckEmulator says why this node can run no TPM.
+func CheckEmulator() error {
+	if _, err := exec.LookPath(Emulator); err != nil {
+		return model.Errorf(model.ErrUnavailable, "it has no %s for the guest's TPM: install the package swtpm there", Emulator)
+	}
+	return nil
+}
+
+// CheckStorage refuses a storage for a disk that could not be used there: the state of a TPM is a file that its program opens.
+func CheckStorage(key, name string, d storage.Driver) error {
+	if _, fileless := d.(storage.Fileless); fileless && key == tpmState {
+		return model.Invalidf(key, "the state of a TPM is a file, and this node has none of storage '%s': choose another storage for it", name)
+	}
+	return nil
+}
+
+func noEmulator(id model.VMID) error {
+	return model.Errorf(model.ErrUnavailable, "this node has no %s for the TPM of guest %s: install the package swtpm", Emulator, id)
+}
+
+// endOthers returns when nothing is left of a guest whose QEMU has ended: its TPM writes nothing any more, and nobody carries its memory. What does not end by itself is killed, and gone
+// when its storage answers.
+func (p *Process) endOthers() {
+	grace := othersGrace
+	if p.Spec().hasDisk(tpmState) {
+		grace = tpmGrace
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), grace)
+	defer cancel()
+	group := sys.Cgroup(p.facts.Cgroup)
+	if err := group.WaitEmpty(ctx); errors.Is(err, context.DeadlineExceeded) {
+		ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
+		defer cancel()
+		_ = killCgroup(ctx, p.facts.Cgroup) // Cleanup meets what is left
+	}
+}
+
+// saysTPM reports whether a line is what the TPM says whenever it begins or ends.
+func saysTPM(line string) bool {
+	return strings.HasPrefix(line, Emulator+": ") && (strings.HasSuffix(line, "disconnected") || strings.HasSuffix(line, "as new linear NVRAM store"))
+}

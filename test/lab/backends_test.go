@@ -1,0 +1,55 @@
+//go:build room && breaks
+
+package labtest
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+// A guest that writes moves from node to node and from each back end to each, itself included, by the commands that the manual names. A shared storage keeps its
+// disk where it is during the move; what a node has alone goes along, into the other's storage of the same or of another name.
+func TestAGuestMovesFromEachBackEndToEach(t *testing.T) {
+	r := open(t)
+	r.ownStorage()
+	r.startZFS("n1")
+	r.startZFS("n2")
+	r.Must("n1", "storage add zfspool tank --pool tank --nodes n1,n2")
+	r.startCeph()
+	r.startNFS("n3", neverAway)
+	shared := map[string]bool{"nas": true, "fast": true, "vms": true}
+	g, here, there, from := r.Guest(155).On("n1"), "n1", "n2", "nas"
+	boot := g.MustAnswer(patience).BootID
+	moveDisk := func(to string) { r.Must(here, "vm disk move 155 virtio0 --delete --storage "+to) }
+	// Each pair of neighbours is there once.
+	for _, to := range strings.Fields("nas own nas tank nas fast nas vms own own tank own fast own vms tank tank fast tank vms fast fast vms vms nas") {
+		l, began := g.Ledger(), time.Now()
+		how := "vm migrate 155 --online --to " + there
+		if !shared[from] && shared[to] {
+			moveDisk(to)
+		} else if !shared[from] && from != to {
+			how += " --targetstorage " + to
+		}
+		r.Must("n3", how)
+		here, there = there, here
+		if shared[from] && from != to {
+			moveDisk(to)
+		}
+		took := time.Since(began)
+		l.MustGoOn(patience)
+		if conf := r.Must("n3", "vm config 155").out; !strings.Contains(conf, "virtio0: "+to+":") {
+			t.Errorf("after the move from %s to %s its configuration is\n%s", from, to, conf)
+		}
+		g.MustOnlyBeOn(here)
+		if now := g.MustAnswer(patience).BootID; now != boot {
+			t.Errorf("it booted again between %s and %s", from, to)
+		}
+		sum := l.MustBeWhole()
+		t.Logf("%s → %s: %.1f s, longest write %.0f ms", from, to, took.Seconds(), sum.LongestMS)
+		from = to
+	}
+	r.Must(here, "vm stop 155")
+	r.Must(here, "vm destroy 155") // with what stayed on Ceph as unused
+	r.Must("n1", "storage remove tank")
+}

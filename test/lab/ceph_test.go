@@ -1,0 +1,191 @@
+//go:build room
+
+package labtest
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/ceph/cephtest"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/units"
+)
+
+// cephDir has a node's part of Ceph, in each node under the same name.
+const cephDir = "/var/lib/sauh/ceph"
+
+// storageNode runs programs of Ceph in a node of the room.
+type storageNode struct {
+	r    *room
+	name string
+}
+
+func (n storageNode) Output(ctx context.Context, argv ...string) ([]byte, error) {
+	return n.r.Exec(ctx, n.name, argv...).Output()
+}
+
+func (n storageNode) Start(log string, argv ...string) (cephtest.Process, error) {
+	line := fmt.Sprintf("setsid %s </dev/null >>%s 2>&1 & echo $!", strings.Join(argv, " "), log)
+	pid, err := n.Output(context.Background(), "sh", "-c", line)
+	return inNode{n, strings.TrimSpace(string(pid)), n.r.initOf(n.name)}, err
+}
+
+type inNode struct {
+	storageNode
+	pid  string
+	init int // identifies the boot in which pid was valid
+}
+
+// Kill implements cephtest.Process. Whatever died with its node is dead already.
+func (p inNode) Kill() {
+	if p.r.initOf(p.name) != p.init {
+		return // after a reboot the pid belongs to another process
+	}
+	_, _ = p.Output(context.Background(), "sh", "-c", "kill -9 "+p.pid+"; while kill -0 "+p.pid+" 2>/dev/null; do sleep 0.05; done")
+}
+
+// startCeph gives the room a cluster of Ceph on all nodes, with the pool rbd and the storage "fast" on it.
+func (r *room) startCeph() *cephtest.Runner {
+	r.t.Helper()
+	var nodes []cephtest.Node
+	for i, name := range r.names {
+		nodes = append(nodes, cephtest.Node{
+			Name: name, Address: netip.MustParseAddr(fmt.Sprintf("10.10.2.%d", i+1)), Dir: cephDir,
+			OSDs: []cephtest.OSD{{ID: i, UUID: ceph.NewUUID(), Size: 4 * units.GiB}},
+		})
+	}
+	cluster := cephtest.New(nodes, len(nodes))
+	run := cephtest.NewRunner(cluster, func(n cephtest.Node) cephtest.Host { return storageNode{r, n.Name} })
+	ctx := r.ctx(patience)
+	for _, n := range nodes {
+		r.insideOf(n.Name, func() error { return cephtest.NewRunner(cluster, nil).Create(ctx, n) })
+		r.Shell(n.Name, "mkdir -p /etc/ceph && cp "+n.Conf()+" /etc/ceph/ceph.conf && cp "+n.Keyring()+" /etc/ceph/ceph.client.admin.keyring")
+	}
+	if err := run.StartNew(ctx); err != nil {
+		r.t.Fatal(err)
+	}
+	if err := run.CreatePool(ctx, cephtest.Pool{Name: "rbd", PGs: 16, Size: 3, MinSize: 2}); err != nil {
+		r.t.Fatal(err)
+	}
+	if err := run.Await(ctx, ceph.Status.Ready); err != nil {
+		r.t.Fatal(err)
+	}
+	r.Must("n1", "storage add rbd fast --late-writes no") // or a node that hangs is reset, and its part of Ceph with it
+	return run
+}
+
+// cephPorts are those of its monitors and of its other daemons.
+const cephPorts = "3300, 6789, 6800-7300"
+
+// The node's own monitor and OSD are cut off with its guests. Nobody moves when all nodes have lost one another's.
+func TestAGuestLeavesTheNodeThatAloneCannotReachCeph(t *testing.T) {
+	r := open(t)
+	r.startCeph()
+	g := r.onCeph(157, "n3")
+	g.Protected().losesPath(cephPorts)
+
+	old, l := g.QEMU(), g.Ledger()
+	var back []func()
+	for _, n := range r.names {
+		back = append(back, r.cutPath(n, cephPorts))
+	}
+	r.waitOut(40 * time.Second)
+	for _, mend := range back {
+		mend()
+	}
+	r.AllWell()
+	if now := g.QEMU(); now.pid != old.pid {
+		t.Errorf("it was restarted: %v, before %v", &now, &old)
+	}
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+}
+
+// onCeph creates a guest on the storage of startCeph.
+func (r *room) onCeph(id model.VMID, node string) *guest {
+	r.t.Helper()
+	g := r.Guest(id)
+	g.storage = "fast"
+	return g.On(node)
+}
+
+// fenceByBlocklist configures the Ceph blocklist as the fencing method of all nodes.
+func (r *room) fenceByBlocklist() {
+	r.t.Helper()
+	r.Must("n1", "ha fence set ceph blocklist storages=fast")
+	r.Rehearsed()
+}
+
+// The power is cut as soon as HA reports the guest as started: from then on it must be recoverable. Whether the
+// blocklist or the lease fences the node first depends on the machine; the next test shows that Ceph refuses the node.
+func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
+	r := open(t)
+	r.startCeph()
+	r.fenceByBlocklist()
+	lost := r.otherThan(r.Cluster("n1").Manager, "n1")
+	g := r.onCeph(145, "n1")
+	l := g.Ledger()
+	g.Migrate("n1", lost, true)
+	l.MustGoOn(patience)
+	g.Protected()
+	since := r.PowerOff(lost)
+	g.MustStartElsewhere(lost, since)
+	r.managersLog(since, "ceph: blocklist shoots "+lost)
+	g.MustAnswer(patience)
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+}
+
+// A node that the blocklist fenced uses Ceph again when it returns. When it then hangs, Ceph alone keeps its old QEMU
+// from writing.
+func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
+	r := open(t)
+	run := r.startCeph()
+	r.fenceByBlocklist()
+	owner := r.otherThan(r.Cluster("n1").Manager, "n1") // n1 runs the test's Ceph commands
+	g := r.Guest(145).On(owner)
+	l := g.Ledger()
+	r.Must("n1", "vm disk move 145 virtio0 --delete --storage fast")
+	l.MustGoOn(patience)
+	g.Protected()
+	other := g.MustStartElsewhere(owner, r.PowerOff(owner)).node
+	g.MustAnswer(patience)
+	r.PowerOn(owner)
+	i := slices.IndexFunc(run.Nodes, func(n cephtest.Node) bool { return n.Name == owner })
+	for _, d := range run.Daemons(run.Nodes[i]) {
+		run.Stop(d)
+		if err := run.Start(d); err != nil {
+			t.Error(path.Base(d.Dir()), err)
+		}
+	}
+	r.AllWell()
+	if err := run.Await(r.ctx(patience), ceph.Status.Ready); err != nil {
+		t.Fatal(err)
+	}
+	r.Eventually(owner+" reaches Ceph", patience, func() error { return r.Exec(r.ctx(attempt), owner, "rbd", "ls").Run() })
+	r.AllWell()
+	g.Migrate(other, owner, true)
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+
+	free := r.onCeph(146, owner) // HA does not recover it, and Ceph refuses its node all the same
+	own, was := free.Ledger(), free.QEMU()
+	r.hang(owner, byRefusal, g)
+	own.MustGoOn(patience)
+	own.MustBeWhole()
+	if now := free.QEMU(); now.pid == was.pid {
+		t.Error("the guest whose disk Ceph had refused was not restarted")
+	}
+	r.Must("n1", "vm disk move 146 virtio0 --delete --storage nas")
+	r.Must("n1", "ha remove vm:145")
+	r.Must("n1", "vm disk move 145 virtio0 --delete --storage nas")
+	l.MustBeWhole()
+	r.Must("n1", "storage remove fast") // refused if a volume is left
+}

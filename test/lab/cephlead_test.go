@@ -1,0 +1,56 @@
+//go:build room && (breaks || measure)
+
+package labtest
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+)
+
+// cephLeader brings the active manager to the node of the leading monitor and returns that.
+func (r *room) cephLeader() (leader string) {
+	r.t.Helper()
+	r.Eventually("one node leads Ceph", patience, func() error {
+		var monitors struct {
+			Leader string `json:"quorum_leader_name"`
+		}
+		var managers struct {
+			Active string `json:"active_name"`
+		}
+		err := errors.Join(
+			json.Unmarshal([]byte(r.Shell("n1", "ceph --format json quorum_status")), &monitors),
+			json.Unmarshal([]byte(r.Shell("n1", "ceph --format json mgr stat")), &managers))
+		if err == nil && managers.Active != monitors.Leader {
+			r.Shell("n1", "ceph mgr fail")
+			err = fmt.Errorf("monitor %s, manager %s", monitors.Leader, managers.Active)
+		}
+		leader = monitors.Leader
+		return err
+	})
+	return leader
+}
+
+func TestAGuestOutlivesTheNodeThatLeadsItsCeph(t *testing.T) {
+	r := open(t)
+	r.ownCeph("led", "")
+	g := r.Guest(156).On("n1")
+	r.Must("n1", "vm disk move 156 virtio0 --delete --storage led")
+	for range 3 {
+		lost := r.cephLeader()
+		here := r.otherThan(lost)
+		g.On(here)
+		l := g.Ledger()
+		r.PowerOff(lost)
+		r.Throughout(20*time.Second, "Ceph is without its leader", nil)
+		l.MustGoOn(patience)
+		r.PowerOn(lost)
+		r.Eventually("Ceph is whole again", patience, func() error { return r.cephWhole(here) })
+		r.Record("guest stall", stallOf(l.MustBeWhole()))
+		r.AllWell()
+	}
+	r.Must("n1", "vm stop 156")
+	r.Must("n1", "vm destroy 156")
+}

@@ -1,0 +1,257 @@
+//go:build room
+
+package labtest
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/ceph"
+)
+
+// cephWhole says what is wrong with Ceph as a node sees it.
+func (r *room) cephWhole(node string) error {
+	answer, err := r.API(node).CephStatus(r.ctx(patience))
+	if err != nil {
+		return err
+	}
+	s, err := ceph.ParseStatus(answer)
+	if err == nil && !s.Ready() {
+		err = errors.New(s.String())
+	}
+	return err
+}
+
+const setUpCeph = "ceph setup --osd /var/lib/ceph/disk --osd-size 4G --small --pool "
+
+// ownCeph gives the room a Ceph by Sauh's own command, with a storage on it. more are flags of that command.
+func (r *room) ownCeph(storage, more string) {
+	r.t.Helper()
+	began := time.Now()
+	r.Must("n1", setUpCeph+storage+more)
+	r.t.Logf("Ceph is healthy after %s", time.Since(began).Round(time.Millisecond))
+}
+
+// purgeCeph removes what ownCeph created.
+func (r *room) purgeCeph(storage string) {
+	r.t.Helper()
+	r.AllWell()
+	r.Must("n1", "storage remove "+storage)
+	r.Must("n1", "ceph purge --destroy-all-data")
+}
+
+// cephMemory is what the daemons of Ceph on a node have in RAM, in MiB; what several share counts once.
+func (r *room) cephMemory(node string) int {
+	r.t.Helper()
+	out := r.Shell(node, `for p in $(cat /sys/fs/cgroup/sauh/ceph/*/cgroup.procs); do cat /proc/$p/smaps_rollup; done | awk '/^Pss:/ {n += $2} END {print int(n / 1024)}'`)
+	mib, err := strconv.Atoi(strings.TrimSpace(out))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return mib
+}
+
+// One command makes it; an agent's end and a node's do not harm it; a guest's disk lies on it.
+func TestOneCommandMakesACephThatLosesANodeAndTakesItBack(t *testing.T) {
+	r := open(t)
+	r.Refused("n1", "ceph status", "no configuration of Ceph", "sauh ceph setup")
+	r.Refused("n1", "ceph mon create", "no Ceph of its own yet")
+	r.ownCeph("own", "")
+	total := 0
+	for _, n := range r.names {
+		total += r.cephMemory(n)
+	}
+	t.Logf("its daemons have %d MiB", total)
+	r.Refused("n2", "ceph setup --osd /var/lib/ceph/other --osd-size 4G", "has a Ceph already")
+	r.Refused("n2", "ceph purge --destroy-all-data", "storage own is on this Ceph")
+
+	g := r.Guest(146).On("n1")
+	l := g.Ledger()
+	r.nodesGetKeysUnder(l)
+	r.Must("n1", "vm disk move 146 virtio0 --delete --storage own")
+	r.Must("n1", "ceph pool destroy early --remove-storages")
+	l.MustGoOn(patience)
+	g.Migrate("n1", "n2", true) // each opens the disk with its own key
+	l.MustGoOn(patience)
+	r.Shell("n1", "ceph auth rm client.sauh.node.n3 && ceph auth get-or-create client.sauh.node.n9") // a node that is no member
+	r.Shell("n3", "! rbd --id sauh.node.n3 ls own 2>/dev/null")
+	l.MustGoOn(patience)
+
+	daemons := func() string { return r.Shell("n3", "cat /sys/fs/cgroup/sauh/ceph/*/cgroup.procs") }
+	before := daemons()
+	r.Signal("n3", "sauh-agent", 9)
+	r.AgentsAnswer("n3")
+	r.AllWell()
+	if now := daemons(); now != before {
+		t.Errorf("the end of the agent ended Ceph's daemons: %q, before %q", now, before)
+	}
+	r.Eventually("n3 has a new key, and one that is no member has none", patience, func() error {
+		if out := r.Shell("n3", "rbd --id sauh.node.n3 ls own 2>&1 | grep -v ^sauh-health$; ceph auth ls 2>/dev/null | grep sauh.node.n9 || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
+			return errors.New(out)
+		}
+		return nil
+	})
+	r.PowerOff("n3")
+	l.MustGoOn(patience)
+	r.PowerOn("n3")
+	took := r.Eventually("Ceph is whole again", patience, func() error { return r.cephWhole("n1") })
+	t.Logf("whole %s after its node was switched on", took.Round(time.Millisecond))
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+	r.Must("n2", "api put /nodes/n2/ceph/pool/own size=2")
+	r.Eventually("the pool has two copies", patience, func() error {
+		if out := r.Must("n1", "ceph pool list").out; !strings.Contains(strings.Join(strings.Fields(out), " "), " own 2 2 ") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	r.Must("n1", "vm disk move 146 virtio0 --delete --storage nas")
+	r.purgeCeph("own")
+}
+
+// nodesGetKeysUnder has a pool that all nodes open with one key, as an earlier version made them, opened with each node's own while a guest runs on it.
+func (r *room) nodesGetKeysUnder(l *ledger) {
+	r.t.Helper()
+	r.Must("n1", "ceph pool create early --pgs 8 --no-storage")
+	r.Must("n1", "storage add rbd early --pool early")
+	r.Must("n1", "vm disk move 146 virtio0 --delete --storage early")
+	r.Refused("n1", "storage set early --username nobody", "of a storage without guests' disks alone")
+	r.Must("n1", "storage set early --username sauh.nodes")
+	r.Eventually("n2 has a key for it", patience, func() error {
+		if out := r.Shell("n2", "rbd --id sauh.node.n2 ls early 2>&1 | grep -v ^sauh-health$ || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
+			return errors.New(out)
+		}
+		return nil
+	})
+	l.MustGoOn(patience)
+	for _, move := range [][]string{{"n1", "n2"}, {"n2", "n1"}} {
+		l.g.Migrate(move[0], move[1], true)
+		l.MustGoOn(patience)
+	}
+	r.Refused("n1", "storage set early --delete username", "of a storage without guests' disks alone")
+}
+
+// loopDevice gives a node a disk of 4 GiB on a file, until the end of the test.
+func (r *room) loopDevice(node string) string {
+	r.t.Helper()
+	file := filepath.Join(r.t.TempDir(), "disk")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		r.t.Fatal(err)
+	}
+	if err := os.Truncate(file, 4<<30); err != nil {
+		r.t.Fatal(err)
+	}
+	out, err := exec.Command("losetup", "--find", "--show", file).Output()
+	if err != nil {
+		r.t.Skip("needs a loop device: ", err)
+	}
+	device := strings.TrimSpace(string(out))
+	r.t.Cleanup(func() { _ = exec.Command("losetup", "--detach", device).Run() })
+	number, err := strconv.Atoi(strings.TrimPrefix(device, "/dev/loop"))
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.Shell(node, fmt.Sprintf("mknod /dev/sdx b 7 %d", number))
+	return "/dev/sdx"
+}
+
+// Everything that is there can be added, moved, removed and made again.
+func TestAPersonLooksAfterCeph(t *testing.T) {
+	r := open(t)
+	device := r.loopDevice("n1")
+	r.Shell("n3", "echo precious >/var/lib/ceph/disk")
+	r.Refused("n1", setUpCeph+"own", "nothing was made: n3: /var/lib/ceph/disk exists and is no disk")
+	r.Shell("n3", "rm /var/lib/ceph/disk")
+	r.Must("n1", "node label n3 --rack r3") // its first OSD finds its place by it
+	r.Must("n1", "ceph init --small")       // as far as a setup that broke off may have come
+	r.Must("n1", "ceph mon create")
+	r.ownCeph("own", " --resume")
+	whole := func(what string) {
+		t.Helper()
+		t.Logf("%s: whole after %s", what, r.Eventually("Ceph is whole after "+what, patience, func() error { return r.cephWhole("n1") }).Round(time.Millisecond))
+	}
+
+	// A node has a key of its own, which opens the pools of its storages alone.
+	r.Must("n2", "ceph pool create other --pgs 8 --no-storage")
+	r.Refused("n1", "storage add rbd wrong --pool nowhere", "nowhere")
+	r.Shell("n3", "rbd --id sauh.node.n3 ls own && ! rbd --id sauh.node.n3 ls other 2>/dev/null && ! ls /etc/ceph/*sauh.node.n1*")
+	r.Refused("n1", "ceph pool destroy nowhere", "there is no pool nowhere: there is ")
+	r.Refused("n1", "ceph pool destroy own", "storage own is on pool own")
+	r.Must("n1", "ceph pool destroy other")
+
+	volume := strings.TrimSpace(r.Must("n1", "storage alloc own 150 64M").out)
+	r.Shell("n1", "rbd bench --io-type write --io-size 4M --io-total 64M own/vm-150-disk-0 >/dev/null")
+	r.Refused("n1", "ceph where nas:150/vm-150-disk-0.raw", "is on no storage of this Ceph")
+	r.Refused("n1", "node label n1 --rack n2", "cannot name a rack in Ceph")
+	r.Must("n1", "node label n1 --rack r1")
+	r.Must("n1", "ceph crush rack n2 r2")
+	whole("racks")
+	r.Must("n1", "ceph restart --node n2")
+	whole("a restart")
+	if rule := r.Shell("n1", "ceph osd pool get own crush_rule"); rule != "crush_rule: sauh-racks" {
+		t.Errorf("copies are spread by %q", rule)
+	}
+	where := r.Must("n3", "ceph where "+volume).out
+	for i, n := range r.names {
+		if !regexp.MustCompile(fmt.Sprintf(`(?m)^osd\.\d +%s +r%d +16 `, n, i+1)).MatchString(where) {
+			t.Errorf("16 objects have no copy each in rack r%d on %s:\n%s", i+1, n, where)
+		}
+	}
+	r.Must("n1", "storage free "+volume)
+
+	r.Shell("n1", "mkswap "+device)
+	r.Refused("n1", "ceph osd create "+device, "/dev/sdx has data on it (swap)", "wipefs --all /dev/sdx")
+	r.Shell("n1", "wipefs --all "+device)
+	r.Must("n1", "ceph osd create "+device)
+	whole("a fourth OSD")
+	id := strings.TrimSpace(r.Shell("n1", "ls /var/lib/ceph/sauh | grep osd.3"))
+	r.Refused("n2", "ceph osd destroy "+id, "node n2 has no osd.3")
+	r.Must("n1", "ceph osd out 3")
+	whole("an OSD out")
+	r.Must("n1", "ceph osd destroy 3 --cleanup")
+	if left := r.Shell("n1", "wipefs --noheadings "+device); left != "" {
+		t.Errorf("the disk of an OSD that is no more has %q on it", left)
+	}
+
+	for _, kind := range []string{"mgr", "mon"} {
+		r.Must("n1", "ceph "+kind+" destroy --node n3")
+		r.Refused("n1", "ceph "+kind+" destroy --node n3", "node n3 has no "+kind+".n3")
+		r.Must("n1", "ceph "+kind+" create --node n3")
+		r.Refused("n1", "ceph "+kind+" create --node n3", "node n3 has "+kind+".n3 already")
+	}
+	whole("a new manager and a new monitor")
+
+	r.Refused("n1", "ceph forget n3", "node n3 has daemons of Ceph that run")
+	r.PowerOff("n3")
+	r.Eventually("Ceph has forgotten n3", patience, func() error {
+		if out := r.Sauh("n1", "ceph forget n3"); out.code != 0 {
+			return errors.New(out.err)
+		}
+		return nil
+	})
+	if left := r.Shell("n1", "ceph osd tree; ceph mon dump; ceph auth ls; cat /etc/ceph/ceph.conf"); regexp.MustCompile(`host n3|mon\.n3|mgr\.n3|10\.10\.2\.3`).MatchString(left) {
+		t.Errorf("Ceph still knows n3:\n%s", left)
+	}
+	if rule := r.Shell("n1", "ceph osd pool get own crush_rule"); rule != "crush_rule: replicated_rule" {
+		t.Errorf("with two racks copies are spread by %q", rule)
+	}
+	r.PowerOn("n3")
+	r.AgentsAnswer("n3")
+	for _, kind := range []string{"osd", "mgr", "mon"} { // it is back after all
+		name := strings.TrimPrefix(strings.TrimSpace(r.Shell("n3", "ls /var/lib/ceph/sauh | grep ^"+kind)), kind+".")
+		if kind != "osd" {
+			name = ""
+		}
+		r.Must("n1", "ceph "+kind+" destroy "+name+" --node n3")
+	}
+	r.purgeCeph("own")
+	r.Must("n1", "node label n1 --rack=")
+}

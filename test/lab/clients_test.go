@@ -1,0 +1,98 @@
+//go:build room && clients
+
+package labtest
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// The suites of others take these for granted: one node named pve, which is at 127.0.0.1, and this password of root's.
+const rootsPassword = "Enter123!"
+
+// suite is a package of tests that others wrote for Proxmox VE, or that we wrote with their libraries.
+type suite struct {
+	pkg  string
+	skip string // a regular expression: docs/clients.md says why
+}
+
+func suites() []suite {
+	const telmate = "github.com/Telmate/proxmox-api-go/test/api/"
+	const telmateCLI = "github.com/Telmate/proxmox-api-go/test/cli/"
+	return []suite{
+		{telmate + "Connection", ""},
+		{telmate + "Authentication", ""},
+		{telmate + "ApiToken", ""},
+		{telmate + "User", ""},
+		{telmate + "Group", ""},
+		{telmate + "Pool", ""},
+		{telmate + "Snapshot", ""},
+		{telmateCLI + "Nodes", ""},
+		{telmateCLI + "Users", "^Test_User_[01]_|_Cleanup$"},
+		{telmateCLI + "Group", "^Test_Group_[01]_|_Cleanup$|_Get_Members_"},
+		{telmateCLI + "Storage", "_0_|_Full$|^Test_Storage_(CephFS|GlusterFS|ISCSI|PBS|RBD|SMB|ZFSoverISCSI)_"},
+		{"github.com/luthermonson/go-proxmox/tests/integration", "^(TestNode_Appliances|TestNode_DownloadAppliance|TestNode_TermProxy|TestNode_VncProxy)$"},
+		{".", ""},
+	}
+}
+
+// TestOthersClients runs the suites on the node itself, where they look for it.
+func TestOthersClients(t *testing.T) {
+	r := fresh(t, "clients", 1)
+	r.Must("n1", "cluster create clients --node-name pve")
+	r.onNode("chpasswd <<<root:" + rootsPassword)
+	r.onNode("mkdir -p /var/lib/vz /var/lib/vz2")
+	r.Must("n1", "storage add dir local --path /var/lib/vz --content images,iso,import,snippets")
+	r.Must("n1", "storage add dir other-storage --path /var/lib/vz2")
+	r.Eventually("the node knows how it can run guests", patience, func() error {
+		in, err := r.API("n1").NodeInfo(r.ctx(patience), "pve")
+		if err == nil && in.Accel == "" {
+			err = errors.New(in.AccelReason)
+		}
+		return err
+	})
+	r.Must("n1", "vm create 900 --name display --memory 64 --start") // whose display a suite looks at
+	for _, s := range suites() {
+		t.Run(s.pkg, func(t *testing.T) { r.runs(t, s) })
+	}
+}
+
+// onNode runs a line of a shell on the node.
+func (r *room) onNode(line string) {
+	r.t.Helper()
+	if out, err := r.Exec(r.t.Context(), "n1", "bash", "-c", line).CombinedOutput(); err != nil {
+		r.t.Fatalf("%s: %v\n%s", line, err, out)
+	}
+}
+
+// runs builds a suite's tests on this machine and runs them on the node.
+func (r *room) runs(t *testing.T, s suite) {
+	name := strings.ReplaceAll(strings.Trim(s.pkg, "."), "/", "-") + ".test"
+	build := exec.CommandContext(t.Context(), "go", "test", "-tags", "clients", "-c", "-o", filepath.Join(r.NAS(), name), s.pkg)
+	build.Dir = filepath.Join("..", "clients")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build: %v\n%s", err, out)
+	}
+	line := []string{
+		"env", "PROXMOX_URL=https://127.0.0.1:8006/api2/json", "PROXMOX_USERNAME=root@pam", "PROXMOX_PASSWORD=" + rootsPassword,
+		"PROXMOX_NODE_NAME=pve", "PROXMOX_NODE_STORAGE=local", "PROXMOX_VNC_VMID=900",
+		"/srv/nas/" + name, "-test.v", "-test.parallel", "1", "-test.timeout", "20m",
+	}
+	if s.skip != "" {
+		line = append(line, "-test.skip", s.skip)
+	}
+	out, err := r.Exec(t.Context(), "n1", line...).CombinedOutput()
+	for result := range strings.Lines(string(out)) {
+		if strings.HasPrefix(result, "--- ") {
+			t.Log(strings.TrimSpace(result))
+		}
+	}
+	if err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
+}

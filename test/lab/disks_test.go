@@ -1,0 +1,71 @@
+//go:build room
+
+package labtest
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+)
+
+// WithSnapshots gives the guest a disk that can have them.
+func (g *guest) WithSnapshots() *guest {
+	g.diskOptions = "format=qcow2,"
+	return g
+}
+
+func TestAGuestGoesBackToItsMemoryOnAnotherNode(t *testing.T) {
+	r := open(t)
+	g := r.Guest(140).WithSnapshots().On("n1")
+	r.Must("n1", "vm snapshot 140 live --vmstate")
+	kept := g.MustAnswer(patience)
+	g.Migrate("n1", "n2", true)
+	r.Refused("n1", "vm disk move 140 virtio0 --storage nas", "same storage")
+	g.DirtyOver(1, 1) // a setting that exists only in the guest's memory
+	before := g.MustAnswer(patience)
+	r.Must("n1", "vm rollback 140 live")
+	after := g.MustAnswer(patience)
+	if after.BootID != kept.BootID || before.DirtyMiB != 1 || after.DirtyMiB != kept.DirtyMiB {
+		t.Errorf("the guest does not go on from its memory: %+v before, %+v after", before, after)
+	}
+	r.Must("n1", "vm snapshots delete 140 live")
+	g.MustAnswer(patience)
+}
+
+// A snapshot that dies with its node leaves a lock; the node that takes the guest over ends what was begun.
+func TestAGuestIsTakenOverInTheMiddleOfASnapshot(t *testing.T) {
+	r := open(t)
+	g := r.Guest(141).WithSnapshots().On("n2").Protected()
+	g.DirtyOver(128, busy) // its memory takes a while
+	r.Must("n1", "vm snapshot 141 broken --vmstate --no-wait")
+	lock := func() string {
+		conf, err := r.API("n1").StoredConfig(r.ctx(patience), "n1", g.id)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return conf.Values["lock"]
+	}
+	for end := time.Now().Add(patience); lock() != "snapshot" && time.Now().Before(end); time.Sleep(time.Millisecond) {
+	}
+	r.PowerOff("n2")
+	if got := lock(); got != "snapshot" {
+		t.Errorf("the guest has the lock %q: the snapshot was over before the power was cut", got)
+	}
+	r.Eventually("guest 141 runs on another node", patience, func() error {
+		row, err := g.Find()
+		if err == nil && (row.Node == "n2" || row.Status != "running") {
+			err = fmt.Errorf("it is %s on %s", row.Status, row.Node)
+		}
+		return err
+	})
+	g.MustAnswer(patience)
+	r.Eventually("guest 141 has no lock", patience, func() error {
+		conf, err := r.API("n1").StoredConfig(r.ctx(patience), "n1", g.id)
+		if lock := conf.Values["lock"]; err == nil && lock != "" {
+			err = errors.New(lock)
+		}
+		return err
+	})
+	r.Must("n1", "vm snapshot 141 whole")
+}

@@ -1,0 +1,101 @@
+//go:build room
+
+package labtest
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// CD is what the guest reads from its CD.
+func (g *guest) CD() string {
+	g.r.t.Helper()
+	var cd []byte
+	g.r.Eventually(fmt.Sprintf("guest %s reads its CD", g.id), patience, func() error {
+		return g.fetch("/cd", func(body io.Reader) (err error) { cd, err = io.ReadAll(body); return err })
+	})
+	return string(cd)
+}
+
+// TPM is what the guest's TPM keeps on the NAS. There is one volume of it, whatever the guest went through.
+func (g *guest) TPM() string {
+	g.r.t.Helper()
+	files, _ := filepath.Glob(filepath.Join(g.r.NAS(), "images", g.id.String(), "*")) // the pattern is right
+	var states []string
+	for _, file := range files {
+		if info, err := os.Stat(file); err != nil || info.Size() > qemu.TPMStateSize {
+			continue
+		}
+		state, err := os.ReadFile(file)
+		if err != nil {
+			g.r.t.Fatal(err)
+		}
+		states = append(states, string(state))
+	}
+	if len(states) != 1 || strings.Trim(states[0], "\x00") == "" {
+		g.r.t.Fatalf("guest %s has %d states of a TPM among %q", g.id, len(states), files)
+	}
+	return states[0]
+}
+
+func TestADrainedNodeIsEmptyWhileGuestsAreMadeElsewhere(t *testing.T) {
+	r := open(t)
+	r.ownStorage()
+	told := r.Guest(103)
+	told.params = map[string]string{"scsihw": "virtio-scsi-pci", "scsi9": "own:cloudinit", "ciuser": "ann", "tpmstate0": "nas:1,version=v2.0"}
+	guests := []*guest{r.Guest(101).On("n2"), r.Guest(102).On("n2"), told.On("n1")}
+	cd, tpm := told.CD(), told.TPM()
+	if !strings.Contains(cd, "user: ann") {
+		t.Fatalf("guest 103 reads %q", cd)
+	}
+	r.Must("n1", "vm set 103 --set ciuser=bob") // is for its next start
+	told.Migrate("n1", "n2", true)
+	told.Protected()
+	boots := map[model.VMID]string{}
+	for _, g := range guests {
+		boots[g.id] = g.MustAnswer(patience).BootID
+	}
+	r.Must("n1", "vm disk move 102 virtio0 --delete --storage own") // goes along
+	begin := time.Now()
+	upid, err := r.API("n1").EmptyNode(r.ctx(patience), "n2", api.EmptyOptions{Parallel: 2})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Guest(104).On("n3")
+	if err := r.API("n1").WaitTask(r.ctx(patience), upid, func(line string) { t.Log(line) }, nil); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("empty after %v", time.Since(begin).Round(time.Millisecond))
+	for _, g := range guests {
+		row, err := g.Find()
+		if err != nil || row.Node == "n2" || row.Status != "running" {
+			t.Errorf("guest %s: %+v, %v", g.id, row, err)
+		}
+		if now := g.MustAnswer(patience).BootID; now != boots[g.id] {
+			t.Errorf("guest %s was restarted", g.id)
+		}
+	}
+	told.On("n1")
+	if now := told.CD(); now != cd {
+		t.Errorf("guest 103 reads %d bytes after its moves, not the %d that it read before", len(now), len(cd))
+	}
+	if told.TPM() != tpm {
+		t.Error("the TPM of guest 103 does not keep what it kept before its moves")
+	}
+	for _, n := range r.names[1:] {
+		if left := r.Shell(n, "find /var/lib/sauh/own -name 'vm-103-*'"); left != "" {
+			t.Errorf("guest 103 has left on %s: %s", n, left)
+		}
+	}
+	r.Must("n1", "ha maintenance off n2")
+	r.Refused("n1", fmt.Sprintf("node drain %s", "n9"), "n9")
+}

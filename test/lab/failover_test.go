@@ -1,0 +1,191 @@
+//go:build room
+
+package labtest
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/lab/probe"
+)
+
+// againZFS starts the zfs-fuse of a node that was switched off, with the pool that startZFS made.
+func (r *room) againZFS(node string) {
+	r.t.Helper()
+	r.Shell(node, `mkdir -p /run/zfs /run/lock/zfs /etc/zfs && : >/etc/zfs/zfsrc; rm -f /var/lib/zfs/zpool.cache
+		setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 &
+		until zpool list >/dev/null 2>&1; do kill -0 $! || exit; sleep 0.1; done
+		zpool import -f -d /var/lib/sauh tank`)
+}
+
+// failedOver waits until a guest has gone on from a copy, and ok likes the record of it.
+func (r *room) failedOver(node string, g *guest, within time.Duration, ok func(api.Failover) bool) (f api.Failover) {
+	r.t.Helper()
+	r.Eventually(fmt.Sprintf("guest %d is taken over as it has to be", g.id), within, func() error {
+		all, err := r.API(node).Failovers(r.ctx(patience))
+		i := slices.IndexFunc(all, func(f api.Failover) bool { return f.Guest == g.id })
+		if err != nil || i < 0 {
+			return fmt.Errorf("%+v: %w", all, err)
+		}
+		if f = all[i]; f.Snapshot == "" || !ok(f) {
+			return fmt.Errorf("%+v", f)
+		}
+		return nil
+	})
+	return f
+}
+
+// MustBeWholeUntil demands that every record is there which was acknowledged before a moment. It says how many of the others are lost, and for how long the guest
+// had acknowledged such.
+func (l *ledger) MustBeWholeUntil(moment time.Time) (lost int, span time.Duration) {
+	t := l.g.r.t
+	t.Helper()
+	until := probe.Now() - time.Since(moment)
+	var all probe.History
+	if err := all.ReadHistory(bytes.NewReader(l.out.text.Bytes())); err != nil {
+		t.Fatal(err)
+	}
+	before := all
+	before.Acks = slices.DeleteFunc(slices.Clone(all.Acks), func(a probe.LedgerLine) bool { return a.At > until })
+	read := func(h probe.History) (v probe.Verdict) {
+		l.g.r.Eventually("the ledger can be read", patience, func() error {
+			return l.g.r.inNetwork(func() (err error) {
+				v, err = probe.Verify(l.g.r.ctx(patience), l.g.ip, h)
+				return err
+			})
+		})
+		return v
+	}
+	if v := read(before); !v.OK() || v.Acknowledged == 0 {
+		t.Errorf("of what was acknowledged before the copy's moment: %+v", v)
+	}
+	v := read(all)
+	if v.Wrong != 0 || v.Twice != 0 || !v.Chain.OK() {
+		t.Errorf("the guest has a mixture: %+v", v)
+	}
+	return v.Lost, all.Acks[len(all.Acks)-1].At - until
+}
+
+func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
+	r := open(t)
+	r.startZFS("n1")
+	r.startZFS("n2")
+	r.Must("n3", "storage add zfspool tank --pool tank --nodes n1,n2")
+	g := r.Guest(147).On("n1")
+	r.Must("n1", "vm disk move 147 virtio0 --delete --storage tank")
+	r.Refused("n1", "ha add vm:147", "replicate it first")
+	r.Must("n3", "replication add 147 --to n2 --schedule "+notSoon())
+	first := r.SyncedAfter("147-0", 0)
+	g.Protected()
+	l := g.Ledger()
+	r.SyncNow("n3", "147-0")
+	r.Throughout(2*time.Second, "the guest writes what will be lost", nil)
+	l.MustGoOn(patience)
+
+	cut := r.PowerOff("n1")
+	_, _ = l.running.Stop()
+	f := r.failedOver("n3", g, patience, func(api.Failover) bool { return true })
+	g.MustBe("running", "n2", patience)
+	took := time.Since(cut)
+	g.MustAnswer(patience)
+	answered := time.Since(cut)
+	lost, span := l.MustBeWholeUntil(replicate.Moment(f.Snapshot))
+	t.Logf("runs %.1f s after the cut, answers after %.1f s; %d of %d acknowledged records are lost, those of the last %.1f s; Sauh says %.1f s",
+		took.Seconds(), answered.Seconds(), lost, l.Acknowledged(), span.Seconds(), f.Lost)
+	// The reported loss is an upper bound that cannot reach beyond the recovery itself.
+	said := time.Duration(f.Lost * float64(time.Second))
+	if lost == 0 || span > said || replicate.Moment(f.Snapshot).Add(said).After(cut.Add(took)) {
+		t.Errorf("%v are lost, and Sauh says %v", span, said)
+	}
+	r.Record("loss overstated", said-span)
+	t.Log(r.Must("n3", "replication status").out)
+
+	next := g.Ledger()
+	r.PowerOn("n1")
+	r.againZFS("n1")
+	f = r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
+	if len(f.Kept) != 1 || f.Kept[0].Bytes <= 0 {
+		t.Errorf("n1 keeps %+v", f.Kept)
+	}
+	r.TurnedTo("147-0", "n2", "n1")
+	back := r.SyncedAfter("147-0", 0)
+	if back.Bytes*4 > first.Bytes {
+		t.Errorf("it sent %d bytes, and the whole disk was %d", back.Bytes, first.Bytes)
+	}
+	r.SyncNow("n3", "147-0")
+	t.Log(r.Must("n3", "replication status").out)
+	t.Log(r.Must("n3", "replication list").out)
+	if made := r.Must("n3", "storage content tank --node n1").out; !strings.Contains(made, f.Kept[0].Volume) || !strings.Contains(made, "tank:vm-147-disk-0") {
+		t.Errorf("n1 has\n%s", made)
+	}
+	next.MustBeWhole()
+	g.MustOnlyBeOn("n2")
+	r.endReplicated(g)
+}
+
+// TurnedTo waits until a job has copied from one node to the other, which had the guest before.
+func (r *room) TurnedTo(job, from, to string) {
+	r.t.Helper()
+	r.Eventually("replication has turned round", patience, func() error {
+		j, err := r.job(job)
+		if err == nil && (j.Source != from || j.Target != to || j.State.Source != from || j.State.Sync == 0) {
+			err = fmt.Errorf("%+v", j)
+		}
+		return err
+	})
+}
+
+// endReplicated removes a guest with its job, and the storage.
+func (r *room) endReplicated(g *guest) {
+	r.t.Helper()
+	r.Sauh("n3", "ha remove "+g.id.SID())
+	r.Must("n3", fmt.Sprintf("replication remove %s-0 --force", g.id))
+	r.Must("n3", "vm stop "+g.id.String())
+	r.Must("n3", "vm destroy "+g.id.String())
+	r.Must("n3", "storage remove tank")
+}
+
+func TestAPersonBringsAGuestBackFromItsCopies(t *testing.T) {
+	r := open(t)
+	r.startZFS("n1")
+	r.startZFS("n2")
+	r.Must("n3", "storage add zfspool tank --pool tank --nodes n1,n2")
+	g := r.Guest(148).On("n1")
+	r.Must("n1", "vm disk move 148 virtio0 --delete --storage tank")
+	l := g.Ledger()
+	r.Must("n1", "replication add 148 --to n2 --max-loss 1 --schedule "+notSoon())
+	r.SyncedAfter("148-0", 0)
+	r.Refused("n3", "vm failover 148 --to n2", "is online")
+	r.Throughout(3*time.Second, "the guest writes what will be lost", nil)
+	r.PowerOff("n1")
+	_, _ = l.running.Stop()
+	r.Eventually("n1 is known to be silent", patience, func() error {
+		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "may still run guest 148") {
+			return fmt.Errorf("%s", a)
+		}
+		return nil
+	})
+	r.Refused("n3", "vm failover 148 --to n2", "would be lost, and replication job 148-0 allows 1s")
+	r.Eventually("its lease is over", patience, func() error {
+		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "go and switch it off, then say --node-is-off") {
+			return fmt.Errorf("%s", a)
+		}
+		return nil
+	})
+	t.Log(r.Must("n3", "vm failover 148 --to n2 --accept-loss --node-is-off --start"))
+	g.MustBe("running", "n2", patience)
+	g.MustAnswer(patience)
+	f := r.failedOver("n3", g, patience, func(api.Failover) bool { return true })
+	lost, span := l.MustBeWholeUntil(replicate.Moment(f.Snapshot))
+	t.Logf("%d records of the last %.1f s are lost; Sauh says %.1f s", lost, span.Seconds(), f.Lost)
+	r.PowerOn("n1")
+	r.againZFS("n1")
+	r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
+	r.endReplicated(g)
+}

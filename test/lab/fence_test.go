@@ -1,0 +1,143 @@
+//go:build room
+
+package labtest
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/lab"
+)
+
+func TestAStoppedAgentsGuestIsFrozenBeforeAnyoneTakesItOver(t *testing.T) {
+	r := open(t)
+	g := r.Guest(100).On("n3").Protected()
+	old, epoch := g.QEMU(), r.epoch("n3")
+	l := g.Ledger()
+	since := r.Signal("n3", agentUnit, syscall.SIGSTOP)
+	g.MustStartElsewhere("n3", since)
+	frozen := r.Logged("n3", guardUnit, since, "guest is now frozen", "guest=100")
+	cut := r.MustBeFencedByLease("n3", since)
+	r.Record("guest frozen", frozen.Sub(since))
+	if !frozen.Before(cut) {
+		t.Errorf("the guest was frozen at %v and the node cut off at %v", frozen, cut)
+	}
+	g.MustAnswer(patience)
+	r.Signal("n3", agentUnit, syscall.SIGCONT)
+	r.AllWell()
+	if now := r.epoch("n3"); now != epoch+1 {
+		t.Errorf("n3 joined again with epoch %d, want %d", now, epoch+1)
+	}
+	g.MustHaveMovedOnce(since, old)
+	l.MustBeWhole()
+}
+
+// managersLog waits until an agent has logged a line with all words, and returns when the first one did.
+func (r *room) managersLog(since time.Time, words ...string) time.Time {
+	r.t.Helper()
+	return r.firstOfAgents(since, words...).at
+}
+
+// firstOfAgents is managersLog with the whole line.
+func (r *room) firstOfAgents(since time.Time, words ...string) entry {
+	r.t.Helper()
+	var found []entry
+	r.Eventually(fmt.Sprintf("an agent logs %q", words), patience, func() error {
+		for _, n := range r.names {
+			if e, ok := first(r.LogOf(n, agentUnit, since), words...); ok {
+				found = append(found, e)
+			}
+		}
+		if len(found) == 0 {
+			return errors.New("none has")
+		}
+		return nil
+	})
+	return slices.MinFunc(found, func(a, b entry) int { return a.at.Compare(b.at) })
+}
+
+// MustHaveEndedBefore demands that a process of the guest is gone and was not seen alive after a moment.
+func (g *guest) MustHaveEndedBefore(old process, moment time.Time) {
+	g.r.t.Helper()
+	g.MustBeRidOf(old)
+	for _, p := range g.Processes(moment) {
+		if p.pid == old.pid {
+			g.r.t.Errorf("%v was still there at %v", &p, moment)
+		}
+	}
+}
+
+// MustHaveMovedOnce demands that the guest runs on another node than its process old did, and that old was frozen
+// before the new one started, was never thawed, and is gone.
+func (g *guest) MustHaveMovedOnce(since time.Time, old process) {
+	t := g.r.t
+	t.Helper()
+	g.MustBeRidOf(old)
+	now := g.QEMU()
+	if now.node == old.node {
+		t.Errorf("the process is %v, and was %v", &now, &old)
+	}
+	for _, p := range g.Processes(since) {
+		t.Logf("process %v", &p)
+		if p.pid != old.pid {
+			continue
+		}
+		if !p.thawedAt.IsZero() {
+			t.Errorf("%v was thawed", &p)
+		}
+		// The new process cannot open the image until the guard has read the fence marker and killed the old one.
+		g.r.Record("old QEMU killed", p.last.Sub(now.started))
+	}
+	log := g.r.LogOf(old.node, guardUnit, since)
+	frozen, ok := first(log, "guest is now frozen", "guest="+g.id.String())
+	if !ok {
+		t.Errorf("the guard of %s froze nothing", old.node)
+	}
+	if !frozen.at.Before(now.started) {
+		t.Errorf("%v was frozen at %v, after %v started", &old, frozen.at, &now)
+	}
+	g.r.NeverLogged(old.node, guardUnit, frozen.at, "guest is now running", "guest="+g.id.String())
+}
+
+func TestANodeWhoseGuardDiesIsResetByTheWatchdog(t *testing.T) {
+	guardIsGone(t, syscall.SIGKILL)
+}
+
+func TestANodeWhoseGuardHangsIsResetByTheWatchdog(t *testing.T) {
+	guardIsGone(t, syscall.SIGSTOP)
+}
+
+// guardIsGone ends or stops the guard: the watchdog resets the node before the guest is started again.
+func guardIsGone(t *testing.T, sig syscall.Signal) {
+	r := open(t)
+	g := r.Guest(100).On("n2").Protected()
+	old, l := g.QEMU(), g.Ledger()
+	since := r.Signal("n2", guardUnit, sig)
+	var reset lab.ResetRecord
+	r.Eventually("n2 is reset", patience, func() error {
+		n := r.Node("n2")
+		if len(n.Resets) == 0 {
+			return fmt.Errorf("it is %s, %s", n.Power, n.Watchdog)
+		}
+		reset = n.Resets[0]
+		return nil
+	})
+	if want := fmt.Sprintf("watchdog: not fed for %v", lease.GuardParams().Watchdog); reset.Why != want {
+		t.Errorf("n2 was reset because of %q, want %q", reset.Why, want)
+	}
+	r.Record("node reset", reset.At.Sub(since))
+	g.StartedAgain(since)
+	g.MustAnswer(patience)
+	r.AllWell()
+	now := g.QEMU()
+	if !reset.At.Before(now.started) {
+		t.Errorf("%v started before the reset at %v", &now, reset.At)
+	}
+	g.MustHaveEndedBefore(old, now.started)
+	l.MustBeWhole()
+}

@@ -1,0 +1,93 @@
+//go:build room
+
+package labtest
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+)
+
+// MustHave waits until the guest's own kernel uses so many processors and about so much memory.
+func (g *guest) MustHave(cpus, mib int) {
+	g.r.t.Helper()
+	g.r.Eventually(fmt.Sprintf("guest %d uses %d processors and %d MiB", g.id, cpus, mib), patience, func() error {
+		st, err := g.Stats()
+		if err == nil && (st.CPUs != cpus || st.MemoryMiB > mib || st.MemoryMiB < mib-mib/5) { // the kernel keeps some
+			err = fmt.Errorf("it has %d and %d MiB", st.CPUs, st.MemoryMiB)
+		}
+		return err
+	})
+}
+
+// sizes is what the guest's QEMU says of its processors and modules of memory.
+func (g *guest) sizes() string {
+	g.r.t.Helper()
+	var lines []string
+	for _, what := range []string{"hotpluggable-cpus", "memory-devices"} {
+		for line := range strings.Lines(g.r.Must("n3", "vm monitor "+g.id.String()+" info "+what).out) {
+			if !strings.Contains(line, "hotplugged:") { // on the target nothing was: it is started with them
+				lines = append(lines, strings.TrimSpace(line))
+			}
+		}
+	}
+	return strings.Join(lines, "\n")
+}
+
+func TestAGuestGrowsMovesAndShrinksWhileItRuns(t *testing.T) {
+	r := open(t)
+	g := r.Guest(142)
+	g.params = map[string]string{"cores": "3", "vcpus": "1", "hotplug": "cpu,disk,memory,network", "numa": "1", "memory": "1024", "machine": "q35"}
+	g.WithSnapshots().On("n1")
+	g.MustHave(1, 1024)
+	r.Must("n1", "vm set 142 --vcpus 2 --memory 1536")
+	g.MustHave(2, 1536)
+	r.Must("n1", "vm snapshot 142 grown --vmstate")
+	boot := g.MustAnswer(patience).BootID
+	has := g.sizes()
+	if !strings.Contains(has, "cpu2") || !strings.Contains(has, "dimm0") {
+		t.Fatalf("the machine has\n%s", has)
+	}
+	for _, way := range [][2]string{{"n1", "n2"}, {"n2", "n1"}} {
+		g.Migrate(way[0], way[1], true)
+		g.MustHave(2, 1536)
+		if diff := cmp.Diff(has, g.sizes()); diff != "" {
+			t.Errorf("on %s (-before +after):\n%s", way[1], diff)
+		}
+	}
+	r.Must("n1", "vm set 142 --vcpus 3")
+	g.MustHave(3, 1536)
+	r.Must("n1", "vm set 142 --vcpus 1 --memory 1024")
+	g.MustHave(1, 1024)
+	r.Must("n1", "vm rollback 142 grown")
+	g.MustHave(2, 1536)
+	if now := g.MustAnswer(patience).BootID; now != boot {
+		t.Errorf("the guest booted on its way: %s, was %s", now, boot)
+	}
+}
+
+// No node of the room is short of memory, so a guest without shares stands for one that has to give: the same look asks both.
+func TestAGuestGivesMemoryBackAndGetsItAgain(t *testing.T) {
+	r := open(t)
+	g := r.Guest(143)
+	g.params = map[string]string{"memory": "640", "balloon": "256"}
+	g.On("n1")
+	g.MustHave(1, 640)
+	r.Must("n1", "vm set 143 --set shares=0")
+	g.MustHave(1, 256)
+	r.Eventually("its status says so", patience, func() error {
+		if out := r.Must("n2", "vm status 143").out; !strings.Contains(out, "256.0 MiB left by its balloon") {
+			return errors.New(out)
+		}
+		return nil
+	})
+	r.Must("n1", "vm set 143 --balloon 448")
+	g.MustHave(1, 448)
+	g.Migrate("n1", "n2", true)
+	g.MustHave(1, 448)
+	r.Must("n1", "vm set 143 --delete balloon")
+	g.MustHave(1, 640)
+}

@@ -1,0 +1,106 @@
+//go:build room
+
+package labtest
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/lease"
+)
+
+func TestAGuestWhoseNodeLosesPowerComesBackElsewhere(t *testing.T) {
+	r := open(t)
+	lost := r.otherThan(r.Cluster("n1").Manager, r.Cluster("n1").Leader)
+	g := r.Guest(100).On(lost).Protected()
+	failover(r, g, lost)
+}
+
+func TestAGuestComesBackWhenManagerAndLeaderAreLostWithItsNode(t *testing.T) {
+	r := open(t)
+	lost := r.makeManagerLead()
+	g := r.Guest(100).On(lost).Protected()
+	if st := r.Cluster("n1"); st.Manager != lost || st.Leader != lost {
+		t.Fatalf("manager %s and leader %s are not both on %s", st.Manager, st.Leader, lost)
+	}
+	failover(r, g, lost)
+}
+
+// failover cuts the power of the guest's node and demands that the guest is recovered elsewhere after the node's lease
+// has expired, with every acknowledged write.
+func failover(r *room, g *guest, lost string) {
+	t := r.t
+	old, boot, l := g.QEMU(), g.MustAnswer(patience).BootID, g.Ledger()
+	since := r.PowerOff(lost)
+	started := g.MustStartElsewhere(lost, since)
+	r.MustBeFencedByLease(lost, since)
+	if took := started.started.Sub(since); took < lease.DefaultParams().Lease/2 { // its last renewals may have been late
+		t.Errorf("the guest was taken over after %v, before the lease of its node was over", took)
+	}
+	if g.MustAnswer(patience).BootID == boot {
+		t.Error("the guest answers with the old boot id")
+	}
+	l.MustGoOn(patience)
+	r.PowerOn(lost)
+	r.AllWell()
+	if now := g.QEMU(); now.pid != started.pid || now.node == lost {
+		t.Errorf("after %s came back the guest's process is %v, it was %v", lost, &now, &started)
+	}
+	g.MustHaveEndedBefore(old, started.started)
+	l.MustBeWhole()
+}
+
+func TestAQEMUOfAProtectedGuestThatDiesIsStartedAgain(t *testing.T) {
+	r := open(t)
+	g := r.Guest(100).On("n2").Protected()
+	old, l := g.QEMU(), g.Ledger()
+	since := g.Kill()
+	r.Eventually("it runs again", patience, func() error {
+		for _, p := range r.sampler.alive(g.id) {
+			if p.pid != old.pid && p.node == "n2" {
+				return nil
+			}
+		}
+		return fmt.Errorf("%v", g.Processes(since))
+	})
+	r.Record("QEMU exit noticed", r.Logged("n2", agentUnit, since, "guest ended", "vmid=100").Sub(since))
+	g.MustAnswer(patience)
+	l.MustBeWhole()
+}
+
+// otherThan is a node that is none of these.
+func (r *room) otherThan(names ...string) string {
+	r.t.Helper()
+	for _, n := range r.names {
+		if !slices.Contains(names, n) {
+			return n
+		}
+	}
+	r.t.Fatal("no node is left")
+	return ""
+}
+
+// makeManagerLead makes the HA manager's node the leader of the store, and returns it. In a new cluster it already is.
+// Otherwise the election is decided in advance: Raft never elects a member that lacks a committed write.
+func (r *room) makeManagerLead() string {
+	r.t.Helper()
+	st := r.Cluster("n1")
+	if st.Manager == st.Leader {
+		return st.Manager
+	}
+	behind := r.otherThan(st.Manager, st.Leader)
+	r.PowerOff(behind)
+	r.JoinKey(st.Manager) // a write
+	r.PowerOff(st.Leader)
+	r.PowerOn(behind)
+	r.Eventually(st.Manager+" leads the store", patience, func() error {
+		if leader := r.Cluster(st.Manager).Leader; leader != st.Manager {
+			return fmt.Errorf("the leader is %q", leader)
+		}
+		return nil
+	})
+	r.PowerOn(st.Leader)
+	r.AllWell()
+	return st.Manager
+}

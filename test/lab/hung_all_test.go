@@ -1,0 +1,61 @@
+//go:build room && breaks
+
+package labtest
+
+import (
+	"flag"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+var hungRounds = flag.Int("rounds", 5, "how often the node of four guests hangs")
+
+func fourGuests() []model.VMID { return []model.VMID{151, 152, 153, 154} }
+
+// Twenty owners on a shared directory, five nodes of four.
+func TestHungOwnersOnADirectoryNeverWriteAgain(t *testing.T) {
+	r := open(t)
+	owner := ""
+	for range *hungRounds {
+		var guests []*guest
+		owner, guests = r.together(owner, fourGuests()...)
+		r.hang(owner, byLock, guests...)
+	}
+}
+
+// The same on Ceph, where nothing but its refusal of the node holds them.
+func TestHungOwnersOnCephNeverWriteAgain(t *testing.T) {
+	r := open(t)
+	r.startCeph()
+	r.Must("n1", "ha fence set ceph blocklist storages=fast")
+	r.Rehearsed()
+	for _, id := range fourGuests() {
+		r.Guest(id).On("n1")
+		r.Must("n1", "vm disk move "+id.String()+" virtio0 --delete --storage fast")
+	}
+	owner := ""
+	for range *hungRounds {
+		var guests []*guest
+		owner, guests = r.together(owner, fourGuests()...)
+		r.hang(owner, byRefusal, guests...)
+	}
+	for _, id := range fourGuests() {
+		r.Must("n1", "ha remove "+id.SID())
+		r.Must("n1", "vm stop "+id.String())
+		r.Must("n1", "vm destroy "+id.String())
+	}
+}
+
+// together brings protected guests to one node, another than the last one.
+func (r *room) together(last string, ids ...model.VMID) (owner string, all []*guest) {
+	r.t.Helper()
+	owner = r.otherThan(last, r.Cluster("n1").Manager)
+	for _, id := range ids {
+		all = append(all, r.Guest(id).On(owner))
+	}
+	for _, g := range all {
+		g.Protected()
+	}
+	return owner, all
+}

@@ -1,0 +1,183 @@
+//go:build room
+
+package labtest
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/lab/probe"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// roomPrefix begins the names of all rooms that these tests build.
+const roomPrefix = "rt-"
+
+func TestMain(m *testing.M) { os.Exit(run(m)) }
+
+func run(m *testing.M) int {
+	if len(os.Args) == 5 && os.Args[1] == "fence" {
+		return fenceHere(os.Args[2], os.Args[3], os.Args[4])
+	}
+	if len(os.Args) == 4 && os.Args[1] == "files" {
+		return filesHere(os.Args[2], os.Args[3])
+	}
+	if os.Geteuid() != 0 {
+		fmt.Fprintln(os.Stderr, "the room's tests need root")
+		return 1
+	}
+	if err := removeStale(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	interrupted := make(chan os.Signal, 1)
+	signal.Notify(interrupted, syscall.SIGINT, syscall.SIGTERM)
+	go func() {
+		<-interrupted
+		_ = removeOwn()
+		os.Exit(1)
+	}()
+	code := m.Run()
+	if err := removeOwn(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return 1
+	}
+	return code
+}
+
+// removeStale removes the rooms of test runs that ended without doing so.
+func removeStale() error {
+	return removeRooms(func(pid int) bool { return syscall.Kill(pid, 0) != nil })
+}
+
+func removeOwn() error { return removeRooms(func(pid int) bool { return pid == os.Getpid() }) }
+
+// removeRooms removes the rooms of those test processes that chosen picks.
+func removeRooms(chosen func(pid int) bool) error {
+	files, err := filepath.Glob("/run/sauh-lab/" + roomPrefix + "*.json")
+	if err != nil {
+		return err
+	}
+	for _, f := range files {
+		name := strings.TrimSuffix(filepath.Base(f), ".json")
+		number, _, _ := strings.Cut(strings.TrimPrefix(name, roomPrefix), "-")
+		if pid, err := strconv.Atoi(number); err != nil || !chosen(pid) {
+			continue
+		}
+		if _, err := lab.Down(context.Background(), name, false); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// binary finds a program that `make build` made.
+func binary(env, name string) (string, error) {
+	path := os.Getenv(env)
+	if path == "" {
+		path = filepath.Join("..", "..", "bin", name)
+	}
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return "", err
+	}
+	if _, err := os.Stat(path); err != nil {
+		return "", fmt.Errorf("%w: run `make build` first, or set %s", err, env)
+	}
+	return path, nil
+}
+
+// world is a machine room with what watches it.
+type world struct {
+	*lab.Room
+	names   []string // of the nodes
+	profile string   // flag of `cluster create`; "" is the default
+	sampler *sampler
+	netns   *os.File // of the room itself: its probes reach guests and nodes
+
+	mu   sync.Mutex
+	apis map[string]nodeAPI // by node; guarded by mu
+}
+
+// raise builds a room of n nodes; kind tells it from the others of this process.
+func raise(ctx context.Context, kind string, n int) (*world, error) {
+	sauh, err := binary("SAUH_BIN", "sauh")
+	if err != nil {
+		return nil, err
+	}
+	units, err := nodeUnits(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// Not in a node's private directories, and short: sockets are below it.
+	name := fmt.Sprintf("%s%d-%s", roomPrefix, os.Getpid(), kind)
+	r, err := lab.Up(ctx, lab.Config{Name: name, Nodes: n, Binary: sauh, Units: units})
+	if err != nil {
+		return nil, err
+	}
+	st, err := r.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", st.PID))
+	if err != nil {
+		return nil, err
+	}
+	w := &world{Room: r, netns: ns, apis: map[string]nodeAPI{}}
+	for i := range n {
+		w.names = append(w.names, lab.NodeName(i+1))
+	}
+	w.sampler = newSampler(r, n)
+	return w, nil
+}
+
+// nodeUnits returns the services of a node. If the host has a /dev/kvm that does not work, the nodes do not get it:
+// otherwise each agent would spend five CPU seconds on finding that out, after every boot of its node.
+func nodeUnits(ctx context.Context) ([]lab.Unit, error) {
+	accel, err := qemu.ProbeAccel(ctx, image.DefaultCacheDir)
+	if err != nil {
+		return nil, err
+	}
+	units := lab.DefaultUnits()
+	for i, u := range units {
+		if u.Name == agentUnit && accel.Name != qemu.KVM {
+			units[i].Argv = append([]string{"sh", "-c", `rm -f /dev/kvm && exec "$@"`, "sh"}, u.Argv...)
+		}
+	}
+	return units, nil
+}
+
+// close ends the sampler and removes the room.
+func (w *world) close() {
+	w.sampler.stop()
+	_ = w.netns.Close()
+	for _, a := range w.apis {
+		a.Close()
+	}
+	if _, err := w.Down(context.Background(), false); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+	}
+}
+
+// probeImage returns the image that guests get a copy of. It is looked up once, because that runs apt-cache.
+var probeImage = sync.OnceValues(func() (string, error) {
+	guest, err := binary("SAUH_GUEST_BIN", "sauh-guest")
+	if err != nil {
+		return "", err
+	}
+	return image.Build(context.Background(), image.Options{Guest: guest})
+})
+
+// wall is the date of a moment of CLOCK_BOOTTIME, on which the probes and the kernel's process times stand.
+func wall(at time.Duration) time.Time { return time.Now().Add(at - probe.Now()) }

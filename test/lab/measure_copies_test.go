@@ -1,0 +1,148 @@
+//go:build room && measure
+
+package labtest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// unusedMiB of a guest's disk, from there on, is never touched by the guest itself.
+const unusedMiB = 512
+
+// deviceWriter writes to a guest's disk as the guest does, through its device.
+type deviceWriter struct {
+	g    *guest
+	conn *qmp.Conn
+	next int
+}
+
+func (g *guest) DeviceWriter(node string) *deviceWriter {
+	t := g.r.t
+	t.Helper()
+	run := fmt.Sprintf("/proc/%d/root/run/sauh/qemu", g.r.initOf(node))
+	conn, err := qmp.Dial(t.Context(), qemu.Spec{VMID: g.id, RunDir: run}.SpareSocket())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	return &deviceWriter{g: g, conn: conn}
+}
+
+// MiB writes the next one, round and round in the disk's unused part.
+func (w *deviceWriter) MiB(ctx context.Context) error {
+	var said string
+	line := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio0/virtio-backend "write -P %d %dM 1M"`, 1+w.next/unusedMiB%250, unusedMiB+w.next%unusedMiB)
+	w.next++
+	err := w.conn.Execute(ctx, "human-monitor-command", map[string]string{"command-line": line}, &said)
+	if err == nil && strings.Contains(said, "rror") {
+		err = errors.New(said)
+	}
+	return err
+}
+
+// How long a copy of an image in a directory takes, and how old it gets while the guest writes.
+func TestMeasureCopiesOfImages(t *testing.T) {
+	const (
+		cycles = 11
+		most   = time.Second
+		span   = 30 * time.Second
+		rate   = 5 // MiB a second
+		oldest = 5 * time.Second
+	)
+	r := open(t)
+	r.ownStorage()
+	g := r.Guest(149).On("n1")
+	g.MustAnswer(patience)
+	r.Must("n1", "vm disk move 149 virtio0 --delete --storage own --format qcow2")
+	r.Must("n1", "vm disk resize 149 virtio0 1G")
+	w := g.DeviceWriter("n1")
+	if err := r.API("n1").AddReplication(r.ctx(patience), "149-0", map[string]string{"target": "n2", "schedule": "daily"}); err != nil {
+		t.Fatal(err)
+	}
+	r.SyncedAfter("149-0", 0)
+
+	var took, commands []time.Duration
+	for range cycles {
+		if err := w.MiB(r.ctx(patience)); err != nil {
+			t.Fatal(err)
+		}
+		began := time.Now()
+		g.task(func(ctx context.Context, c *client.Client) (string, error) {
+			return c.RunReplication(ctx, "n1", "149-0")
+		})
+		commands = append(commands, time.Since(began))
+		j, err := r.job("149-0")
+		if err != nil || j.State.Bytes > 2<<20 {
+			t.Fatalf("%+v, %v", j.State, err)
+		}
+		took = append(took, time.Duration(j.State.Seconds*float64(time.Second)))
+	}
+	slices.Sort(took)
+	slices.Sort(commands)
+	t.Logf("1 MiB of 1 GiB: a cycle takes %v (%v to %v), the command %v; target %v", took[cycles/2], took[0], took[cycles-1], commands[cycles/2].Round(time.Millisecond), most)
+	if took[cycles/2] > most {
+		t.Error("a cycle takes too long")
+	}
+
+	r.Must("n1", "replication remove 149-0 --keep")
+	r.Eventually("the job is removed", patience, func() error {
+		if _, err := r.job("149-0"); err == nil {
+			return errors.New("it is there")
+		}
+		return nil
+	})
+	if err := r.API("n1").AddReplication(r.ctx(patience), "149-0", map[string]string{"target": "n2", "schedule": "every 1s"}); err != nil {
+		t.Fatal(err)
+	}
+	r.SyncedAfter("149-0", r.SyncedAfter("149-0", 0).Sync)
+	ages, synced := r.age(w, rate, span)
+	slices.Sort(ages)
+	t.Logf("%d MiB/s: the copy is %v old at the median, %v at most; %d cycles in %v; target %v",
+		rate, ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond), synced, span, oldest)
+	if ages[len(ages)-1] > oldest {
+		t.Error("the copy gets too old")
+	}
+	r.Must("n1", "replication remove 149-0 --force")
+	r.Must("n1", "vm stop 149")
+	r.Must("n1", "vm destroy 149")
+}
+
+// age writes rate MiB a second for a while and looks with each how old the copy is of which the cluster knows.
+func (r *room) age(w *deviceWriter, rate int, span time.Duration) (ages []time.Duration, synced int) {
+	r.t.Helper()
+	begin, before := time.Now(), w.next
+	var last api.Replication
+	tick := time.NewTicker(time.Second / time.Duration(rate))
+	defer tick.Stop()
+	for time.Since(begin) < span {
+		<-tick.C
+		if err := w.MiB(r.ctx(patience)); err != nil {
+			r.t.Fatal(err)
+		}
+		j, err := r.job("149-0")
+		if err != nil || j.State.Error != "" {
+			r.t.Fatalf("%+v, %v", j.State, err)
+		}
+		if j.State.Clock != last.State.Clock {
+			synced++
+			last = j
+		}
+		ages = append(ages, sys.BootTime()-time.Duration(j.State.Clock)*time.Microsecond) // the room's nodes have one boot clock
+	}
+	if wrote := float64(w.next-before) / time.Since(begin).Seconds(); wrote < float64(rate)*0.9 {
+		r.t.Logf("the machine is busy: only %.1f MiB/s were written", wrote)
+	}
+	return ages, synced
+}

@@ -1,0 +1,77 @@
+//go:build room && measure
+
+package labtest
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+)
+
+// TestMeasureFiles holds the configuration's files to their targets, beside what the disk and the network take in the same run.
+func TestMeasureFiles(t *testing.T) {
+	r := open(t)
+	self, err := os.ReadFile("/proc/self/exe")
+	if err == nil {
+		err = os.WriteFile(filepath.Join(r.NAS(), "files"), self, 0o755)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	peer := net.JoinHostPort(statusOf(t, r.world, "n2").ClusterAddress, "8006")
+	do := func(node, what string) []time.Duration {
+		out, err := r.Exec(t.Context(), node, "/srv/nas/files", "files", what, peer).Output()
+		var took []time.Duration
+		if err == nil {
+			err = json.Unmarshal(out, &took)
+		}
+		if err != nil {
+			t.Errorf("%s on %s: %v", what, node, err)
+			return []time.Duration{0}
+		}
+		return took
+	}
+	row := func(what string, took, limit time.Duration) {
+		verdict := "pass"
+		switch {
+		case limit == 0:
+			verdict = ""
+		case took > limit || took == 0:
+			verdict = "FAIL"
+			t.Fail()
+		}
+		fmt.Printf("%-50s %10v  target %8v  %s\n", what, took.Round(time.Microsecond), limit, verdict)
+	}
+	at := func(of []time.Duration, q float64) time.Duration {
+		return slices.Sorted(slices.Values(of))[int(q*float64(len(of)-1))]
+	}
+
+	row("fdatasync of 1 KiB, p50", at(do("n1", "fdatasync"), 0.5), 0)
+	row("a TCP connection to another node, p50", at(do("n1", "connect"), 0.5), 0)
+	write := do("n1", "write")
+	row("write and close 1 KiB, p50", at(write, 0.5), 4*time.Millisecond)
+	row("write and close 1 KiB, p99", at(write, 0.99), 25*time.Millisecond)
+	row("write another file and rename it, p50", at(do("n1", "rename"), 0.5), 6*time.Millisecond)
+	row("a read of a file system that does nothing, p50", at(do("n1", "floor"), 0.5), 0)
+	row("read, p50", at(do("n1", "read"), 0.5), 50*time.Microsecond)
+	row("from one write to the next, 8 writers", do("n1", "eight")[0], time.Second/900)
+
+	r.Shell("n1", "echo 0 >"+measured)
+	seen := make(chan []time.Duration)
+	go func() { seen <- do("n2", "follow") }()
+	marked, followed := do("n1", "mark"), <-seen
+	var late []time.Duration
+	for i := range min(len(marked), len(followed)) {
+		late = append(late, max(time.Microsecond, followed[i]-marked[i])) // it may be seen before the writer knows
+	}
+	row("visible on another node after that, p99", at(late, 0.99), 10*time.Millisecond)
+
+	go func() { seen <- do("n1", "refused") }()
+	r.Cut("n1")
+	row("the longest write until there is no quorum", slices.Max(<-seen), time.Second)
+}

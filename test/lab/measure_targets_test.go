@@ -1,0 +1,125 @@
+//go:build room && measure
+
+package labtest
+
+import (
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/lease"
+)
+
+// baseline is what this machine needs without any fault.
+type baseline struct {
+	command time.Duration // for a command that reads the cluster's status
+	start   time.Duration // for `vm start`
+	stall   time.Duration // between two acknowledged writes of a guest, at most
+}
+
+func measureBaseline(t *testing.T) (b baseline) {
+	r := open(t)
+	g := r.Guest(100).On("n2")
+	l := g.Ledger()
+	for range 20 {
+		b.command = max(b.command, r.Must("n1", "cluster status").took)
+	}
+	r.waitOut(5 * time.Second)
+	b.stall = stallOf(l.MustBeWhole())
+	for range 3 {
+		r.Must("n1", "vm stop 100")
+		b.start = max(b.start, r.Must("n1", "vm start 100").took)
+	}
+	t.Logf("baseline: command %v, start %v, stall %v", b.command, b.start, b.stall)
+	return b
+}
+
+// limits are upper bounds for the figures that a functional test records, by name.
+type limits map[string]time.Duration
+
+// mustMeet runs a functional test and compares its figures with their limits.
+func (l limits) mustMeet(t *testing.T, test func(*testing.T)) {
+	clear(figures)
+	test(t)
+	for _, name := range slices.Sorted(maps.Keys(l)) {
+		got, recorded := figures[name]
+		got, limit := got.Round(time.Millisecond), l[name].Round(time.Millisecond)
+		switch {
+		case !recorded:
+			t.Errorf("the test did not record %q", name)
+		case got > limit:
+			t.Errorf("%s: %v, limit %v: missed", name, got, limit)
+		default:
+			t.Logf("%s: %v, limit %v", name, got, limit)
+		}
+	}
+}
+
+// TestMeasureSpeedTargets has the limits of the durations that the functional tests only record. Each is a configured
+// or documented time plus the baseline of this run. TestMeasureHighAvailability has the failovers by lease and Redfish.
+func TestMeasureSpeedTargets(t *testing.T) {
+	var b baseline
+	if !t.Run("baseline", func(t *testing.T) { b = measureBaseline(t) }) {
+		return
+	}
+	if b == (baseline{}) {
+		t.Fatal("the limits need the baseline: select it too, as in -run 'TestMeasureSpeedTargets/(baseline|migration)'")
+	}
+	const (
+		elsewhere = "QEMU started elsewhere"
+		downtime  = time.Second      // the users' limit for a migration
+		election  = 2 * time.Second  // the longest time in which the store replaces its leader
+		pathLoss  = 30 * time.Second // the manual's limit for a guest whose node has lost its storage
+		cephStall = 8 * time.Second  // while Ceph loses its leading monitor, its active manager and an OSD at once
+	)
+	p, h := lease.DefaultParams(), ha.DefaultParams()
+	recovery := p.Renew + 2*b.start // from the moment at which a node may be fenced
+	byLease, frozen := p.TakeAfter()+recovery, p.Lease
+	for _, c := range []struct {
+		name string
+		test func(*testing.T)
+		want limits
+	}{
+		{"migration", TestAGuestMovesWhileItRuns, limits{"downtime": downtime + b.stall}},
+		{"migration by post-copy", TestAGuestThatWritesTooFastArrivesByPostcopy, limits{"downtime": 3*downtime + b.stall}},
+		{"migration over both networks", TestAMoveOverBothNetworksOutlivesACutOne, limits{"copy resumed": 3*p.Renew + b.stall}},
+		{"migration to an offline node", TestAMoveThatCannotBeIsRefusedAndChangesNothing, limits{"migration refused": p.Renew + b.command}},
+		{"quorum loss", TestWithoutAQuorumReadsWorkAndWritesAreRefused, limits{
+			"write refused": 3*p.Renew/2 + b.command, "guest frozen": frozen, "guest stall": 2*p.Renew + b.stall,
+			"writes accepted again": p.Lease/2 + b.command,
+		}},
+		{"agent restart", TestGuestsRunOnWithoutTheirAgentAndAreAdopted, limits{
+			"guest adopted": 2*p.Renew + b.command, "guest stall": p.Renew + b.stall,
+		}},
+		{"QEMU exit", TestTheEndOfAQEMUIsNoticed, limits{"QEMU exit noticed": p.Renew + b.command}},
+		{"QEMU exit under HA", TestAQEMUOfAProtectedGuestThatDiesIsStartedAgain, limits{"QEMU exit noticed": p.Renew + b.command}},
+		{"stopped agent", TestAStoppedAgentsGuestIsFrozenBeforeAnyoneTakesItOver, limits{
+			"guest frozen": frozen, elsewhere: byLease, "old QEMU killed": p.Renew + b.command,
+		}},
+		{"stopped agent and QEMU", TestAHungOwnerThatWakesWritesNothingToAnImageThatHasAnotherOne, limits{elsewhere: byLease}},
+		{"killed guard", TestANodeWhoseGuardDiesIsResetByTheWatchdog, limits{"node reset": lease.GuardParams().Watchdog + b.start}},
+		{"stopped guard", TestANodeWhoseGuardHangsIsResetByTheWatchdog, limits{"node reset": lease.GuardParams().Watchdog + b.start}},
+		{"shutdown", TestAShutdownFailsOverWithoutWaitingForTheLease, limits{elsewhere: p.Lease/2 + b.start}},
+		{"IPMI reports off", TestANodeWithoutPowerIsTakenOverOnTheWordOfItsIPMI, limits{elsewhere: h.Ask + h.Confirm + p.Renew + recovery}},
+		{"IPMI and a stopped agent", TestANodeWhoseAgentHangsIsShotByIPMI, limits{elsewhere: h.FenceDelay + h.Confirm + recovery}},
+		{"IPMI and cut cables", TestANodeWithoutCablesIsShotByIPMI, limits{elsewhere: h.FenceDelay + h.Confirm + recovery}},
+		{"IPMI hangs", TestAnIPMIThatHangsLeavesTheLease, limits{elsewhere: byLease}},
+		{"Redfish hangs", TestABMCThatHangsLeavesTheLease, limits{elsewhere: byLease}},
+		{"full storage", TestAGuestWaitsWhileItsStorageIsFull, limits{
+			"guest resumed": p.Lease + b.stall, "guest stall": p.Lease/2 + b.stall,
+		}},
+		{"ZFS replica", TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid, limits{"loss overstated": 4*p.Renew + b.stall}},
+		{"NFS", TestAGuestOnNFSOutlivesItsNode, limits{elsewhere: byLease + election}},
+		{"NFS unreachable", TestCutOwnersOnNFSNeverWriteAgain, limits{elsewhere: pathLoss + b.start}},
+		{"Ceph", TestAGuestOnCephOutlivesItsNode, limits{elsewhere: byLease + election}},
+		{"Ceph and a hung node", TestCephRefusesAHungNodeAndServesOneThatReturned, limits{
+			elsewhere: byLease + election, "old QEMU refused": 2*p.Lease + b.stall,
+		}},
+		{"Ceph unreachable", TestAGuestLeavesTheNodeThatAloneCannotReachCeph, limits{elsewhere: pathLoss + b.start}},
+		{"Ceph without its leader", TestAGuestOutlivesTheNodeThatLeadsItsCeph, limits{"guest stall": cephStall + b.stall}},
+	} {
+		t.Run(c.name, func(t *testing.T) { c.want.mustMeet(t, c.test) })
+	}
+}

@@ -1,0 +1,205 @@
+//go:build room
+
+package labtest
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// slow keeps a copy of a guest under way for seconds, in KiB a second.
+const slow = 20_000
+
+// crawl is a bandwidth in KiB a second at which a migration stays in pre-copy until the test changes its parameters.
+const crawl = 256
+
+// catch begins a migration and returns it when it is in the phase. It stays there until letGo, because a process that
+// it needs is stopped. Only the phases "disks" and "postcopy" last by themselves, because of the bandwidth limit.
+func (b blow) catch(g *guest) *migration {
+	g.r.t.Helper()
+	how := api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Downtime: 300 * time.Millisecond}
+	switch b.phase {
+	case "postcopy": // with more left than goes over before the switch
+		g.DirtyOver(128, busy)
+		how.Convergence, how.Downtime = "postcopy", 50*time.Millisecond
+	case "switchover": // with more left than the socket buffers hold
+		g.Dirty(busy)
+		how.BandwidthKiB, how.Compression = crawl, "none"
+	case "ownership":
+		how.BandwidthKiB = crawl
+	case "precopy":
+		g.Dirty(busy)
+		how.BandwidthKiB = crawl
+	case "prepare":
+		g.Dirty(busy)
+		defer g.r.stopIncomingQEMUs(how.Target)()
+	default:
+		g.Dirty(busy)
+	}
+	m := g.Begin("n1", how)
+	switch b.phase {
+	case "prepare":
+		m.holdPreparing()
+	case "precopy":
+		m.holdCopying()
+	case "switchover":
+		m.holdSwitching()
+	case "ownership":
+		m.holdOwning()
+	case "postcopy":
+		m.awaitData(b.phase)
+		m.r.sampler.leave(g.id, m.from)
+	default:
+		m.awaitData(b.phase)
+	}
+	g.r.t.Logf("%s: the migration is in phase %s: %s", clock(), b.phase, b.fault)
+	return m
+}
+
+// awaitData waits until the migration is in a phase and has transferred something.
+func (m *migration) awaitData(phase string) {
+	m.r.t.Helper()
+	m.progress(func(p model.MigrationProgress) bool { return p.Phase == phase && p.TransferredBytes > 0 })
+}
+
+// stopIncomingQEMUs makes each QEMU that is to receive a guest on a node stop itself before it does anything, by a
+// script of the same name that comes first in the node's PATH.
+func (r *room) stopIncomingQEMUs(node string) (undo func()) {
+	r.t.Helper()
+	script := "/usr/local/bin/" + qemu.Binary
+	r.Shell(node, fmt.Sprintf(`real=$(command -v %[1]s) && cat >%[2]s <<END && chmod 755 %[2]s
+#!/bin/sh
+case "\$*" in *-incoming*) kill -STOP \$\$ ;; esac
+exec $real "\$@"
+END`, qemu.Binary, script))
+	return func() { r.Shell(node, "rm "+script) }
+}
+
+// holdPreparing waits until the QEMU that is to receive the guest has stopped itself.
+func (m *migration) holdPreparing() {
+	m.r.t.Helper()
+	m.r.Eventually("the target's QEMU is stopped", patience, func() error {
+		for _, pid := range m.qemus(m.to) {
+			if stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)); err == nil && strings.Contains(string(stat), ") T ") {
+				m.r.stopped = append(m.r.stopped, pid)
+				return nil
+			}
+		}
+		return errors.New("there is none")
+	})
+}
+
+// holdCopying stops the target's QEMU during pre-copy.
+func (m *migration) holdCopying() {
+	m.r.t.Helper()
+	m.awaitData("precopy")
+	source := m.source()
+	defer source.Close()
+	m.freeze()
+	m.set(source, "max-bandwidth", slow<<10)
+}
+
+// holdSwitching stops the target's QEMU and then allows the source so long a downtime that it pauses the guest at once.
+// The rest of the memory cannot be delivered.
+func (m *migration) holdSwitching() {
+	m.r.t.Helper()
+	const longestDowntimeMS = 2_000_000 // that QEMU accepts
+	m.awaitData("precopy")
+	source := m.source()
+	defer source.Close()
+	events := source.Subscribe(m.r.ctx(patience))
+	m.freeze()
+	m.set(source, "downtime-limit", longestDowntimeMS)
+	for ev := range events {
+		if ev.Name == "STOP" {
+			return
+		}
+	}
+	m.r.t.Fatal("the source did not pause the guest")
+}
+
+// holdOwning stops the target's agent, which is what ends the phase, and lets the memory arrive.
+func (m *migration) holdOwning() {
+	m.r.t.Helper()
+	m.awaitData("precopy")
+	source := m.source()
+	defer source.Close()
+	m.r.Signal(m.to, agentUnit, syscall.SIGSTOP)
+	m.set(source, "max-bandwidth", 0)
+	m.progress(func(p model.MigrationProgress) bool { return p.Phase == "ownership" })
+}
+
+// source connects to the QEMU that sends the guest. The caller closes the connection.
+func (m *migration) source() *qmp.Conn {
+	m.r.t.Helper()
+	conn, err := m.g.monitor(m.r.ctx(patience), m.from)
+	if err != nil {
+		m.r.t.Fatal(err)
+	}
+	return conn
+}
+
+// set changes a parameter of the running migration.
+func (m *migration) set(source *qmp.Conn, name string, value int) {
+	m.r.t.Helper()
+	if err := source.Execute(m.r.ctx(patience), "migrate-set-parameters", map[string]int{name: value}, nil); err != nil {
+		m.r.t.Fatal(err)
+	}
+}
+
+// freeze stops all QEMUs of the guest on the target.
+func (m *migration) freeze() {
+	m.r.stopped = append(m.r.stopped, m.qemus(m.to)...)
+	m.signal(m.to, syscall.SIGSTOP)
+}
+
+// letGo lets everything go on that was stopped, if it still lives.
+func (m *migration) letGo() {
+	for _, pid := range m.r.stopped {
+		_ = syscall.Kill(pid, syscall.SIGCONT)
+	}
+	m.r.stopped = nil
+}
+
+// qemus are the guest's on a node at this moment, those included that have just been started.
+func (m *migration) qemus(node string) (pids []int) {
+	all, _ := m.g.cgroup(node).Procs() // none without a cgroup
+	for _, pid := range all {
+		if isQEMU(pid) {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+func (m *migration) task() (model.Task, error) {
+	return m.r.API(m.from).Task(m.r.ctx(patience), m.upid)
+}
+
+// reach waits for a progress report that fits; there is none if the migration ends before.
+func (m *migration) reach(fits func(model.MigrationProgress) bool) (last model.Task, ok bool) {
+	tick := time.NewTicker(10 * time.Millisecond)
+	defer tick.Stop()
+	for begin := time.Now(); time.Since(begin) < patience; <-tick.C {
+		task, err := m.task()
+		if err != nil {
+			continue
+		}
+		if last = task; task.Progress != nil && fits(*task.Progress) {
+			return task, true
+		}
+		if task.End != 0 {
+			break
+		}
+	}
+	return last, false
+}

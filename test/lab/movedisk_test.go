@@ -1,0 +1,116 @@
+//go:build room
+
+package labtest
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/api"
+)
+
+// ownStorage gives each node a directory of its own as the storage "own".
+func (r *room) ownStorage() {
+	r.t.Helper()
+	for _, n := range r.names {
+		r.Shell(n, "mkdir -p /var/lib/sauh/own")
+	}
+	r.Must("n1", "storage add dir own --path /var/lib/sauh/own")
+}
+
+func TestADiskMovesWhileItsGuestWritesToIt(t *testing.T) {
+	r := open(t)
+	r.ownStorage()
+	g := r.Guest(142).On("n1")
+	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	for _, to := range []string{"own --format qcow2", "nas --format raw"} {
+		r.Must("n1", "vm disk move 142 virtio0 --delete --storage "+to)
+		l.MustGoOn(patience)
+		name, _, _ := strings.Cut(to, " ")
+		if conf := r.Must("n1", "vm config 142").out; !strings.Contains(conf, name+":142/") || strings.Contains(conf, "unused") {
+			t.Errorf("after the move to %s its configuration is\n%s", to, conf)
+		}
+	}
+	if now := g.MustAnswer(patience).BootID; now != boot {
+		t.Error("the guest booted again")
+	}
+	l.MustBeWhole()
+}
+
+func TestAGuestMovesWithADiskThatOnlyItsNodeHas(t *testing.T) {
+	r := open(t)
+	r.ownStorage()
+	g := r.Guest(142).On("n1")
+	r.Must("n1", "vm disk move 142 virtio0 --delete --storage own")
+	r.Shell("n1", "cd /var/lib/sauh/own/images/142; echo kept >vm-142-disk-7.raw; truncate -s 1M vm-142-disk-7.raw")
+	r.Must("n1", "vm disk rescan 142")
+	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	r.Must("n3", "vm migrate 142 --to n2 --online --bwlimit 200000")
+	r.unusedIsWhole("n2")
+	l.MustGoOn(patience)
+	g.MustOnlyBeOn("n2")
+	if left := r.Shell("n1", "ls /var/lib/sauh/own/images/142 2>/dev/null || true"); left != "" {
+		t.Errorf("n1 still has %s", left)
+	}
+	if now := g.MustAnswer(patience).BootID; now != boot {
+		t.Error("the guest booted again")
+	}
+	l.MustBeWhole()
+	r.Must("n2", "vm stop 142")
+	r.Must("n2", "vm migrate 142 --to n3") // off, its disk goes along, too
+	r.unusedIsWhole("n3")
+	r.Must("n3", "vm start 142")
+	g.MustAnswer(patience)
+	l.verify()
+}
+
+func TestAMoveThatIsCancelledLeavesNoUnusedVolumeAtItsTarget(t *testing.T) {
+	const images = "/var/lib/sauh/own/images/142"
+	r := open(t)
+	r.ownStorage()
+	g := r.Guest(142).On("n1")
+	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	r.Shell("n1", "mkdir -p "+images+"; cd "+images+"; echo kept >vm-142-disk-7.raw; truncate -s 1M vm-142-disk-7.raw; head -c 40M /dev/urandom >vm-142-disk-8.raw")
+	r.Must("n1", "vm disk rescan 142")
+	r.Must("n1", "vm disk move 142 virtio0 --delete --storage own") // else the others stay
+	sums := "sha256sum " + images + "/vm-142-disk-[78].raw"
+	had := r.Shell("n1", sums)
+	m := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: 2000})
+	there := func() string { return r.Shell("n2", "ls -A "+images+" 2>/dev/null || true") }
+	r.Eventually("the first volume is there and the second on its way", patience, func() error {
+		if all := strings.Fields(there()); len(all) < 2 {
+			return fmt.Errorf("n2 has %q", all)
+		}
+		return nil
+	})
+	if err := r.API("n1").CancelTask(r.ctx(patience), m.upid); err != nil {
+		t.Error(err)
+	}
+	r.Eventually("n2 has none of them", patience, func() error {
+		if all := there(); all != "" {
+			return fmt.Errorf("it has %q", all)
+		}
+		return nil
+	})
+	if has := r.Shell("n1", sums); has != had {
+		t.Errorf("n1 has\n%s\nand had\n%s", has, had)
+	}
+	l.MustGoOn(patience)
+	g.MustOnlyBeOn("n1")
+	if now := g.MustAnswer(patience).BootID; now != boot {
+		t.Error("the guest booted again")
+	}
+	l.MustBeWhole()
+}
+
+// unusedIsWhole checks that the unused volume of guest 142 came to a node with what it has.
+func (r *room) unusedIsWhole(node string) {
+	r.t.Helper()
+	conf := r.Must(node, "vm config 142").out
+	_, volume, _ := strings.Cut(conf, "unused0: own:")
+	volume, _, _ = strings.Cut(volume, "\n")
+	if got := r.Shell(node, "head -c 4 /var/lib/sauh/own/images/"+volume); got != "kept" {
+		r.t.Errorf("the unused volume on %s has %q; the configuration is\n%s", node, got, conf)
+	}
+}

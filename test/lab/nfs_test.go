@@ -1,0 +1,62 @@
+//go:build room
+
+package labtest
+
+import (
+	"slices"
+	"testing"
+
+	"sauh.dev/sauh/internal/lab"
+)
+
+// neverAway is for a server that is never away: nothing is on its way for long then, and a node that hangs need not be reset.
+const neverAway = " --late-writes no"
+
+// startNFS has a node serve NFS, and adds the storage vms on it. The nodes have no kernel that mounts it: their QEMUs open the images by themselves.
+func (r *room) startNFS(server, options string) {
+	r.t.Helper()
+	r.Shell(server, `mkdir -p /run/rpcbind /run/ganesha /var/lib/nfs/ganesha /srv/nas/vms
+		cat >/run/ganesha/conf <<END
+NFS_CORE_PARAM { Protocols = 3; }
+NFSV4 { Graceless = true; RecoveryBackend = fs; }
+EXPORT { Export_Id = 1; Path = /srv/nas; Pseudo = /srv/nas; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys; FSAL { Name = VFS; } }
+END
+		rpcbind && setsid ganesha.nfsd -F -f /run/ganesha/conf -L /run/ganesha/log -p /run/ganesha/pid </dev/null >/dev/null 2>&1 &
+		for i in $(seq 1000); do rpcinfo -t 127.0.0.1 nfs 3 >/dev/null 2>&1 && exit; sleep 0.1; done
+		tail -n 5 /run/ganesha/log >&2; exit 1`)
+	address := lab.ClusterAddress(slices.Index(r.names, server) + 1)
+	r.Must("n1", "storage add nfs vms --server "+address+" --export /srv/nas/vms --client qemu"+options)
+}
+
+// Nothing but the lease and the guard keeps two writers of an image on NFS apart: neither the server nor QEMU's client knows locks.
+func TestAGuestOnNFSOutlivesItsNode(t *testing.T) {
+	r := open(t)
+	st := r.Cluster("n1")
+	lost := r.otherThan(st.Manager, st.Leader)
+	r.startNFS(st.Leader, neverAway)
+	g := r.Guest(147).On(lost)
+	l := g.Ledger()
+	r.Must("n1", "vm disk move 147 virtio0 --delete --storage vms --format qcow2")
+	l.MustGoOn(patience)
+	r.Must("n1", "vm snapshot 147 before")
+	r.Must("n1", "vm clone 147 148 --snapname before")
+	r.Must("n1", "vm destroy 148")
+	r.Must("n1", "vm snapshots delete 147 before")
+	to := r.otherThan(lost, st.Leader)
+	g.Migrate(lost, to, true)
+	g.Migrate(to, lost, true)
+	l.MustGoOn(patience)
+	g.Protected()
+	since := r.PowerOff(lost)
+	g.MustStartElsewhere(lost, since)
+	g.MustAnswer(patience)
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+	r.PowerOn(lost)
+	r.AllWell()
+	r.hang(g.QEMU().node, byGuard, g)
+	r.Must("n1", "ha remove vm:147")
+	r.Must("n1", "vm disk move 147 virtio0 --delete --storage nas")
+	l.MustBeWhole()
+	r.Must("n1", "storage remove vms")
+}

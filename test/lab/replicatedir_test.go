@@ -1,0 +1,74 @@
+//go:build room
+
+package labtest
+
+import (
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/api"
+)
+
+func TestAGuestWithAnImageInADirectoryGoesOnFromItsCopy(t *testing.T) {
+	r := open(t)
+	r.ownStorage()
+	g := r.Guest(149).On("n1")
+	boot := g.MustAnswer(patience).BootID
+	r.Must("n1", "vm disk move 149 virtio0 --delete --storage own --format qcow2")
+	l := g.Ledger()
+	if err := r.API("n3").AddReplication(r.ctx(patience), "149-0", map[string]string{"target": "n2", "schedule": "every 5s"}); err != nil {
+		t.Fatal(err)
+	}
+	first := r.SyncedAfter("149-0", 0)
+	r.Signal("n1", agentUnit, syscall.SIGKILL)
+	next := r.SyncedAfter("149-0", r.SyncedAfter("149-0", first.Sync).Sync)
+	if next.Bytes*4 > first.Bytes {
+		t.Errorf("a later cycle sent %d bytes, and the first %d", next.Bytes, first.Bytes)
+	}
+	l.MustGoOn(patience)
+	if now := g.MustAnswer(patience).BootID; now != boot {
+		t.Error("the guest booted again")
+	}
+	g.Protected()
+	r.SyncedAfter("149-0", next.Sync)
+
+	if f := g.cutFromItsCopy(l); len(f.Kept) != 1 || !strings.HasPrefix(f.Kept[0].Volume, "own:149/vm-149-lost-") {
+		t.Errorf("n1 keeps %+v", f.Kept)
+	}
+
+	r.Sauh("n3", "ha remove "+g.id.SID())
+	r.Must("n3", "replication remove 149-0 --force")
+	r.Must("n3", "vm stop 149")
+	r.Must("n3", "vm destroy 149")
+}
+
+// cutFromItsCopy cuts off n1, where a protected guest runs that is replicated to n2 and writes a ledger: it lives on, writes until its lease is over, and comes back with a disk of its own.
+func (g *guest) cutFromItsCopy(l *ledger) (f api.Failover) {
+	r := g.r
+	r.t.Helper()
+	r.Cut("n1")
+	_, _ = l.running.Stop()
+	f = r.failedOver("n3", g, patience, func(api.Failover) bool { return true })
+	r.Eventually("it runs on n2", patience, func() error { // n1 says what it knew when it was cut off
+		row, err := g.FindAt("n3")
+		if err == nil && (row.Node != "n2" || row.Status != "running") {
+			err = fmt.Errorf("it is %s on %s", row.Status, row.Node)
+		}
+		return err
+	})
+	g.MustAnswer(patience)
+	lost, span := l.MustBeWholeUntil(replicate.Moment(f.Snapshot))
+	r.t.Logf("%d records of the last %.1f s are lost; Sauh says %.1f s", lost, span.Seconds(), f.Lost)
+
+	after := g.Ledger()
+	r.Plug("n1")
+	f = r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
+	r.TurnedTo(g.id.String()+"-0", "n2", "n1")
+	r.t.Log(r.Must("n3", "replication list").out)
+	after.MustBeWhole()
+	g.MustOnlyBeOn("n2")
+	return f
+}

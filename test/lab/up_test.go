@@ -1,0 +1,296 @@
+//go:build room
+
+package labtest
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// upLab is a lab that a test uses as the user of `make up` does: through commands and the host's ports.
+type upLab struct {
+	t        *testing.T
+	sauh     string
+	name     string
+	port     int
+	summary  string // of the last quickstart
+	password string
+}
+
+// upHangGuard bounds one command or one wait.
+const upHangGuard = 6 * time.Minute
+
+func newUpLab(t *testing.T, kind string) *upLab {
+	t.Helper()
+	sauh, err := binary("SAUH_BIN", "sauh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", roomPrefix, os.Getpid(), kind)}
+	for u.port = 20000 + os.Getpid()%10000; ; u.port += 3 { // below the ports that the kernel assigns
+		ls, err := lab.ListenLoopback(u.port, 4) // one more, for a change of ports
+		if ls.Close(); err == nil {
+			break
+		} else if !errors.Is(err, model.ErrConflict) {
+			t.Fatal(err)
+		}
+	}
+	t.Cleanup(func() {
+		if t.Failed() {
+			logs, _ := filepath.Glob(u.path("nodes/*/log/*.log"))
+			out, _ := exec.Command("tail", append([]string{"-n", "25", u.path("room.log")}, logs...)...).CombinedOutput()
+			t.Logf("%s", out)
+		}
+		if _, err := lab.Down(context.Background(), u.name, false); err != nil {
+			t.Error(err)
+		}
+	})
+	return u
+}
+
+func (u *upLab) path(file string) string { return filepath.Join(lab.StateRoot, u.name, file) }
+
+// shell runs a command line, which must succeed.
+func (u *upLab) shell(line string) string {
+	u.t.Helper()
+	ctx, cancel := context.WithTimeout(u.t.Context(), upHangGuard)
+	defer cancel()
+	began := time.Now()
+	out, err := exec.CommandContext(ctx, "sh", "-c", line).CombinedOutput()
+	if err != nil {
+		u.t.Fatalf("%s: %v\n%s", line, err, out)
+	}
+	u.t.Logf("%.1f s: %s", time.Since(began).Seconds(), line)
+	return string(out)
+}
+
+func (u *upLab) lab(args string) string {
+	u.t.Helper()
+	return u.shell(u.sauh + " lab --name " + u.name + " " + args)
+}
+
+// find returns the first group of pattern in the summary.
+func (u *upLab) find(pattern string) string {
+	u.t.Helper()
+	m := regexp.MustCompile(pattern).FindStringSubmatch(u.summary)
+	if m == nil {
+		u.t.Fatalf("the summary does not match %s:\n%s", pattern, u.summary)
+	}
+	return m[1]
+}
+
+// up runs quickstart and checks that the password never changes.
+func (u *upLab) up(flags string) {
+	u.t.Helper()
+	guest, err := binary("SAUH_GUEST_BIN", "sauh-guest")
+	if err != nil {
+		u.t.Fatal(err)
+	}
+	u.summary = u.lab(fmt.Sprintf("quickstart --guest-binary %s --port %d %s", guest, u.port, flags))
+	password := u.find(`admin@pve, password (\S+)`)
+	if u.password != "" && password != u.password {
+		u.t.Errorf("the password changed from %s to %s", u.password, password)
+	}
+	u.password = password
+}
+
+// api logs in at the address that the summary gives for a node, and verifies the certificate.
+func (u *upLab) api(ctx context.Context, node string, f func(*client.Client) error) error {
+	ca, err := os.ReadFile(u.find(`--cacert (\S+)`))
+	if err != nil {
+		return err
+	}
+	o := client.Options{URL: u.find(node + ` +(https://127\.0\.0\.1:\d+)`), TLS: &tls.Config{RootCAs: x509.NewCertPool()}}
+	o.TLS.RootCAs.AppendCertsFromPEM(ca)
+	anonymous := client.New(o)
+	defer anonymous.Close()
+	if o.Header, _, err = anonymous.Login(ctx, "admin@pve", u.password, ""); err != nil {
+		return err
+	}
+	c := client.New(o)
+	defer c.Close()
+	return f(c)
+}
+
+func (u *upLab) await(what, node string, check func(context.Context, *client.Client) error) {
+	u.t.Helper()
+	ctx, cancel := context.WithTimeout(u.t.Context(), upHangGuard/2)
+	defer cancel()
+	began := time.Now()
+	for reason := error(nil); ; time.Sleep(500 * time.Millisecond) {
+		err := u.api(ctx, node, func(c *client.Client) error { return check(ctx, c) })
+		if err == nil {
+			u.t.Logf("%.1f s: %s", time.Since(began).Seconds(), what)
+			return
+		}
+		if ctx.Err() != nil {
+			u.t.Fatalf("%s: %v", what, errors.Join(reason, err))
+		}
+		reason = err
+	}
+}
+
+// awaitGuest waits until the guest runs under HA on one of these nodes and answers.
+func (u *upLab) awaitGuest(id model.VMID, nodes ...string) {
+	u.t.Helper()
+	u.await(fmt.Sprintf("guest %d runs on %v", id, nodes), nodes[0], func(ctx context.Context, c *client.Client) error {
+		g, err := c.Guest(ctx, id)
+		if err != nil || g.Status != "running" || g.HA != "started" || g.Lock != "" || !slices.Contains(nodes, g.Node) {
+			return errors.Join(err, fmt.Errorf("it is %+v", g))
+		}
+		ping := []string{"lab", "--name", u.name, "exec", "room", "--", "ping", "-c1", "-W1", "10.10.1." + id.String()}
+		return exec.CommandContext(ctx, u.sauh, ping...).Run()
+	})
+}
+
+// rebootHost leaves what a reboot of the host leaves: the lab's directory.
+func (u *upLab) rebootHost() {
+	u.t.Helper()
+	root, err := sys.Cgroup2Root()
+	if err != nil {
+		u.t.Fatal(err)
+	}
+	all := sys.Cgroup(filepath.Join(root, "sauh-lab-"+u.name))
+	err = errors.Join(all.Kill(), all.WaitEmpty(u.t.Context()), all.Remove(), os.Remove("/run/sauh-lab/"+u.name+".json"))
+	if err != nil {
+		u.t.Fatal(err)
+	}
+}
+
+func (u *upLab) down() {
+	u.t.Helper()
+	u.lab("down")
+	if _, err := os.Stat(u.path("")); !errors.Is(err, fs.ErrNotExist) {
+		u.t.Errorf("the lab's directory after down: %v", err)
+	}
+	for i := range 3 {
+		if c, err := net.Dial("tcp4", "127.0.0.1:"+strconv.Itoa(u.port+i)); err == nil {
+			c.Close()
+			u.t.Errorf("port %d is open after down", u.port+i)
+		}
+	}
+}
+
+// tryPrintedCommands runs the summary's commands, and then uses the storage of the node that was powered off.
+func (u *upLab) tryPrintedCommands(storage string) {
+	u.t.Helper()
+	id, err := model.ParseVMID(u.find(`guest +(\d+) `))
+	if err != nil {
+		u.t.Fatal(err)
+	}
+	home, target := u.find(`runs on (n\d)`), u.find(`--to (n\d)`)
+	if config := u.lab("exec n1 -- sauh vm config " + id.String()); !strings.Contains(config, "virtio0: "+storage+":") {
+		u.t.Errorf("the guest's disk is not on %s:\n%s", storage, config)
+	}
+	u.shell(u.find(`sudo (.* vm migrate .*)`))
+	if storage == "tank" {
+		u.shell(strings.Replace(u.find(`(until .*)`), "sudo ", "", 1))
+	}
+	u.shell(u.find(`sudo (.* power n\d off)`))
+	u.awaitGuest(id, slices.DeleteFunc([]string{"n1", "n2", "n3"}, func(n string) bool { return n == target })...)
+	u.shell(u.find(`sudo (.* ha status)`))
+	u.shell(u.find(`sudo (.* power n\d on)`))
+	if _, err := exec.LookPath("curl"); err != nil {
+		u.t.Log("curl is not installed: the third command is not run")
+	} else if answer := u.shell(u.find(`(echo .*\n.*)`)); !strings.Contains(answer, `"ticket"`) {
+		u.t.Errorf("the login returns %s", answer)
+	}
+	u.await(storage+" is back on "+target, target, func(ctx context.Context, c *client.Client) error {
+		list, err := c.Storages(ctx, target)
+		if !slices.ContainsFunc(list, func(s api.StorageInfo) bool { return s.Storage == storage && s.Active }) {
+			return errors.Join(err, fmt.Errorf("it has %+v", list))
+		}
+		st, err := c.HAStatus(ctx)
+		if slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.State != "online" || n.Lost != "" }) {
+			return fmt.Errorf("the nodes are %+v", st.Nodes)
+		}
+		jobs, jobsErr := c.Replications(ctx)
+		for _, j := range jobs { // the old disk is set aside before a job reverses
+			if j.Rests != "" || j.State.Source != j.Source || j.State.Target != j.Target {
+				return fmt.Errorf("job %+v", j)
+			}
+		}
+		return errors.Join(err, jobsErr)
+	})
+	u.lab(fmt.Sprintf("exec %s -- sauh vm migrate %d --to %s --online", home, id, target))
+	u.awaitGuest(id, target)
+}
+
+func TestMakeUpGivesAClusterThatSurvivesPowerCycles(t *testing.T) {
+	for _, c := range []struct{ backend, storage string }{
+		{"dir", "nas"}, {"zfs", "tank"}, {"nfs", "nfs"}, {"ceph", "ceph"},
+	} {
+		t.Run(c.backend, func(t *testing.T) {
+			testutil.Slow(t, "builds a cluster of its own and boots its guest three times")
+			u := newUpLab(t, c.backend)
+			u.up("--storage " + c.backend)
+			if methods := u.lab("exec n1 -- sauh ha fence list"); strings.Count(methods, "redfish") != 3 {
+				t.Errorf("the fence methods are\n%s", methods)
+			}
+			u.tryPrintedCommands(c.storage)
+			u.rebootHost()
+			u.up("")
+			if guest := u.find(`guest +(\d+ \S+)`); guest != "100 (probe-"+c.backend+")" {
+				t.Errorf("after a reboot of the host the guest is %s", guest)
+			}
+			u.down()
+		})
+	}
+}
+
+func TestMakeUpCompletesWhatExistsAndKeepsTheUsersWork(t *testing.T) {
+	testutil.Slow(t, "builds a cluster of its own and boots two guests")
+	u := newUpLab(t, "again")
+	u.lab("up")
+	u.up("")
+	if fi, err := os.Stat(u.path("setup/quickstart.json")); err != nil || fi.Mode().Perm() != 0o600 {
+		t.Errorf("the file with the password: %v, %v", fi, err)
+	}
+	u.lab("exec n1 -- sauh vm create 101 --name mine --memory 64 --virtio0 nas:1")
+	mine := u.lab("exec n1 -- sauh vm config 101")
+	u.lab("exec n1 -- sauh ha fence remove n2-bmc")
+	u.lab("exec n1 -- sauh ha remove vm:100")
+	u.lab("bmc n2 dead")
+	u.lab("power n3 off")
+	u.lab("link n3 all down")
+	u.lab("partition n3 n1,n2")
+	u.up("")
+	u.awaitGuest(100, "n1")
+	if methods := u.lab("exec n1 -- sauh ha fence list"); strings.Count(methods, "rehearsed") != 3 {
+		t.Errorf("the fence methods are\n%s", methods)
+	}
+	u.up("--storage nfs")
+	if guest := u.find(`guest +(\d+ \S+)`); guest != "102 (probe-nfs)" {
+		t.Errorf("the guest on the added storage is %s", guest)
+	}
+	if now := u.lab("exec n3 -- sauh vm config 101"); now != mine {
+		t.Errorf("the user's guest changed from\n%s\nto\n%s", mine, now)
+	}
+	u.port++ // a range that overlaps the lab's own
+	u.up("")
+	if want := fmt.Sprintf("https://127.0.0.1:%d", u.port+2); !strings.Contains(u.summary, want) {
+		t.Errorf("after a change of ports the summary lacks %s:\n%s", want, u.summary)
+	}
+	u.down()
+}

@@ -1,0 +1,52 @@
+//go:build room
+
+package labtest
+
+import (
+	"strings"
+	"testing"
+)
+
+// startZFS gives a node a pool "tank" in a file, served by a zfs-fuse of its own.
+func (r *room) startZFS(node string) {
+	r.t.Helper()
+	r.Shell(node, `mkdir -p /run/zfs /run/lock/zfs /var/lib/zfs /etc/zfs && : >/etc/zfs/zfsrc
+		setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 &
+		until zpool list >/dev/null 2>&1; do kill -0 $! || exit; sleep 0.1; done
+		truncate -s 2G /var/lib/sauh/tank.img && zpool create -f -m /tank tank /var/lib/sauh/tank.img && zfs set atime=off tank`)
+}
+
+func TestAGuestLivesInPoolsOfZFS(t *testing.T) {
+	r := open(t)
+	r.Refused("n1", "storage add zfspool tank --pool tank --nodes n1,n2", "zfs")
+	r.startZFS("n1")
+	r.startZFS("n2")
+	r.Must("n1", "storage add zfspool tank --pool tank --nodes n1,n2")
+	g := r.Guest(143).WithSnapshots().On("n1") // on qcow2, which a pool does not have
+	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	r.Must("n1", "vm disk move 143 virtio0 --delete --storage tank")
+	l.MustGoOn(patience)
+	r.Must("n1", "vm snapshot 143 before")
+	r.Must("n1", "vm clone 143 144 --snapname before")
+	r.Must("n1", "vm snapshot 143 after")
+	r.Refused("n1", "vm rollback 143 before", "delete after first")
+	l.MustGoOn(patience) // the guest was not ended for nothing
+	r.Must("n1", "vm snapshots delete 143 after")
+	r.Must("n1", "vm snapshots delete 143 before")
+	if made := r.Must("n1", "storage content tank").out; !strings.Contains(made, "tank:vm-143-disk-0") || !strings.Contains(made, "tank:vm-144-disk-0") {
+		t.Errorf("the pool has\n%s", made)
+	}
+	r.Must("n1", "vm destroy 144")
+	r.Must("n3", "vm migrate 143 --to n2 --online") // each node has a pool of its own, so the disk goes along
+	l.MustGoOn(patience)
+	g.MustOnlyBeOn("n2")
+	if left := r.Must("n1", "storage content tank").out; strings.Contains(left, "vm-143") {
+		t.Errorf("n1 still has\n%s", left)
+	}
+	if now := g.MustAnswer(patience).BootID; now != boot {
+		t.Error("the guest booted again")
+	}
+	r.Must("n2", "vm disk move 143 virtio0 --delete --storage nas")
+	l.MustBeWhole()
+	r.Must("n1", "storage remove tank")
+}

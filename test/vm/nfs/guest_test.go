@@ -1,0 +1,56 @@
+//go:build vm
+
+package nfs
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/test/vm/nested"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestAGuestStandsStillWhileItsServerIsAwayAndLosesNothing(t *testing.T) {
+	l := newLine(t)
+	d := open(t, fresh(t), "port="+l.port)
+	v, err := d.Import(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw}, nested.Image(t))
+	must(t, err)
+	disk, _, err := d.File(t.Context(), v.ID)
+	must(t, err)
+	g := nested.Start(t, disk)
+	t.Logf("the guest writes after %v", g.More(t, 1))
+	off := func() { must(t, stopServer()) }
+	on := func() { must(t, errors.Join(exportAll(), runServer())) }
+	for _, away := range []struct {
+		how      string
+		last     time.Duration
+		from, to func()
+	}{
+		{"is silent", 10 * time.Second, l.cut.Lock, l.cut.Unlock},
+		{"is silent", time.Minute, l.cut.Lock, l.cut.Unlock},
+		{"is off", 10 * time.Second, off, on},
+		{"is off", time.Minute, off, on},
+	} {
+		g.More(t, 100)
+		away.from()
+		<-time.After(time.Second) // what was under way
+		before := g.Acknowledged()
+		<-time.After(away.last - time.Second)
+		if now := g.Acknowledged(); now > before+1 { // the guest may be late in reporting its last record
+			t.Errorf("%d records were acknowledged while the server %s", now-before, away.how)
+		}
+		away.to()
+		t.Logf("the server %s for %v: the guest writes %v after its return", away.how, away.last, g.More(t, 1).Round(time.Millisecond))
+	}
+	g.More(t, 100)
+	g.Stop(t)
+	nested.MustHave(t, disk, g.Acknowledged())
+}

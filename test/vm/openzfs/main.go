@@ -1,0 +1,121 @@
+// Command openzfs is pid 1 of a machine whose kernel has OpenZFS: it loads that, starts udev, makes the pool tank, and runs the program of tests that lies beside it.
+//
+// It does nothing outside of a virtual machine; test/vm builds and boots it. What it needs scripts/openzfs.sh has made.
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/lab/guest"
+)
+
+// made is where the machine sees the directory of scripts/openzfs.sh.
+const made = "/openzfs"
+
+func main() {
+	if os.Getpid() != 1 {
+		fmt.Fprintln(os.Stderr, "this is the init of a virtual machine of test/vm and does nothing here")
+		os.Exit(1)
+	}
+	code := 0
+	if err := run(context.Background()); err != nil {
+		fmt.Println(err)
+		code = 1
+	}
+	fmt.Println("VM ended", code)
+	guest.PowerOff()
+}
+
+func run(ctx context.Context) error {
+	if err := boot(); err != nil {
+		return fmt.Errorf("boot: %w", err)
+	}
+	if err := startUdev(ctx); err != nil {
+		return fmt.Errorf("start udev: %w", err)
+	}
+	if err := makePool(ctx); err != nil {
+		return fmt.Errorf("make a pool: %w", err)
+	}
+	if err := os.Setenv("SAUH_ZFS_MACHINE", "1"); err != nil { // storage/zfs's tests ask for it
+		return err
+	}
+	return command(ctx, "/tests", os.Args[1:]...)
+}
+
+func command(ctx context.Context, name string, args ...string) error {
+	cmd := exec.CommandContext(ctx, name, args...)
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stdout
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return nil
+}
+
+func boot() error {
+	if err := errors.Join(guest.MountAll(), guest.LoadModules(guest.ModuleDir), guest.MountHost()); err != nil {
+		return err
+	}
+	err := sys.MountAll([]sys.Mount{
+		{Source: "openzfs", Target: made, Type: "9p", Data: "trans=virtio,version=9p2000.L,msize=512000,cache=loose"},
+		{Source: "tmpfs", Target: "/run", Type: "tmpfs"},
+		{Source: "cgroup2", Target: "/sys/fs/cgroup", Type: "cgroup2"},
+	})
+	if err != nil {
+		return err
+	}
+	root := made + "/root"
+	return errors.Join(
+		guest.LoadModules(made+"/modules"),
+		os.WriteFile("/sys/module/zfs/parameters/zfs_arc_max", []byte("134217728"), 0),
+		os.Symlink("/proc/self/mounts", "/etc/mtab"),
+		os.Setenv("PATH", root+"/sbin:"+os.Getenv("PATH")), // before zfs-fuse's, if the host has that
+		os.Setenv("LD_LIBRARY_PATH", root+"/lib/x86_64-linux-gnu:"+root+"/usr/lib/x86_64-linux-gnu/systemd"),
+	)
+}
+
+// startUdev has the real one show zvols in /dev/zvol: it also opens each new one, as on every node.
+func startUdev(ctx context.Context) error {
+	const rules = "/run/udev/rules.d"
+	if err := os.MkdirAll(rules, 0o755); err != nil {
+		return err
+	}
+	for _, name := range []string{"60-block.rules", "60-persistent-storage.rules", "60-zvol.rules"} {
+		text, err := os.ReadFile(filepath.Join(made, "root/lib/udev/rules.d", name))
+		if err != nil {
+			return err
+		}
+		text = []byte(strings.ReplaceAll(string(text), "/lib/udev/zvol_id", made+"/root/lib/udev/zvol_id"))
+		if err := os.WriteFile(filepath.Join(rules, name), text, 0o644); err != nil {
+			return err
+		}
+	}
+	udev := exec.CommandContext(ctx, made+"/root/bin/udevadm")
+	udev.Args[0] = "systemd-udevd" // one program is both
+	udev.Stdout, udev.Stderr = os.Stdout, os.Stdout
+	if err := udev.Start(); err != nil {
+		return err
+	}
+	for end := time.Now().Add(5 * time.Minute); ; time.Sleep(100 * time.Millisecond) {
+		if _, err := os.Stat("/run/udev/control"); err == nil {
+			return nil
+		} else if time.Now().After(end) {
+			return err
+		}
+	}
+}
+
+func makePool(ctx context.Context) error {
+	const disk = "/tmp/tank"
+	if err := errors.Join(os.WriteFile(disk, nil, 0o600), os.Truncate(disk, 1<<30)); err != nil {
+		return err
+	}
+	return command(ctx, "zpool", "create", "-f", "-m", "none", "tank", disk)
+}

@@ -1,0 +1,185 @@
+//go:build vm
+
+package zvol
+
+import (
+	"bytes"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/zfs"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/test/vm/nested"
+)
+
+func must(t *testing.T, errs ...error) {
+	t.Helper()
+	for _, err := range errs {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// driver is the storage "store" of a node with that pool. Both nodes' storages have one name.
+func driver(t *testing.T, pool string) *zfs.Driver {
+	t.Helper()
+	d, err := zfs.New(zfs.Config{Name: "store", Pool: pool, Sparse: true})
+	must(t, err)
+	return d
+}
+
+// otherNode has a pool of its own.
+func otherNode(t *testing.T) *zfs.Driver {
+	t.Helper()
+	const disk = "/tmp/far"
+	must(t, os.WriteFile(disk, nil, 0o600), os.Truncate(disk, 1<<30))
+	if out, err := exec.CommandContext(t.Context(), "zpool", "create", "-f", "-m", "none", "far", disk).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return driver(t, "far")
+}
+
+func file(t *testing.T, d storage.Driver, volid string) (path string) {
+	t.Helper()
+	path, _, err := d.File(t.Context(), volid)
+	must(t, err)
+	return path
+}
+
+// replicate brings the other node's copy from one snapshot to the next.
+func replicate(t *testing.T, near, far *zfs.Driver, volid, from, to string) {
+	t.Helper()
+	var wire bytes.Buffer
+	must(t, near.Snapshot(t.Context(), volid, to), near.SendSince(t.Context(), volid, from, to, &wire))
+	t.Logf("%d bytes since %q", wire.Len(), from)
+	must(t, far.ReceiveInto(t.Context(), volid, &wire))
+}
+
+// grow makes the disk of a guest larger that runs, as the agent does.
+func grow(t *testing.T, d *zfs.Driver, volid string, g *nested.Guest, size int64) {
+	t.Helper()
+	must(t, d.Resize(t.Context(), volid, size, true))
+	node := g.Spec().Disks[0].Node()
+	must(t, g.Execute(t.Context(), "block_resize", map[string]any{"node-name": node, "size": size}, nil))
+	var nodes []struct {
+		Name  string `json:"node-name"`
+		Image struct {
+			Size int64 `json:"virtual-size"`
+		} `json:"image"`
+	}
+	must(t, g.Execute(t.Context(), "query-named-block-nodes", nil, &nodes))
+	for _, n := range nodes {
+		if n.Name == node && n.Image.Size != size {
+			t.Errorf("the guest sees %d bytes, want %d", n.Image.Size, size)
+		}
+	}
+}
+
+func sizeOf(t *testing.T, d storage.Driver, volid string) int64 {
+	t.Helper()
+	all, err := d.List(t.Context())
+	must(t, err)
+	for _, v := range all {
+		if v.ID == volid {
+			return v.Size
+		}
+	}
+	t.Fatalf("%s is not in %v", volid, all)
+	return 0
+}
+
+func TestAGuestRunsFromZvols(t *testing.T) {
+	near, far, ctx := driver(t, "tank"), otherNode(t), t.Context()
+	v, err := near.Import(ctx, storage.Allocation{VMID: 100}, nested.Image(t))
+	must(t, err)
+	g := nested.Start(t, file(t, near, v.ID))
+	t.Logf("the guest writes after %v", g.More(t, 1))
+	g.More(t, 100)
+	replicate(t, near, far, v.ID, "", "one")
+	g.More(t, 100)
+	before := g.Acknowledged()
+	replicate(t, near, far, v.ID, "one", "two")
+	grow(t, near, v.ID, g, nested.DiskSize+32*units.MiB)
+	g.More(t, 100)
+	if err := near.Rollback(ctx, v.ID, "two"); err == nil {
+		t.Error("the disk of a guest that runs went back to a snapshot")
+	}
+	g.Stop(t)
+	nested.MustHave(t, file(t, near, v.ID), g.Acknowledged())
+
+	if _, err := nested.TryStart(t, file(t, far, v.ID)); err == nil || !strings.Contains(err.Error(), "read-only") {
+		t.Errorf("a guest on what is still a copy: %v", err)
+	}
+	must(t, far.Promote(ctx, v.ID))
+	nested.MustHave(t, file(t, far, v.ID), before)
+
+	must(t, near.Rollback(ctx, v.ID, "two"))
+	nested.MustHave(t, file(t, near, v.ID), before)
+	if size := sizeOf(t, near, v.ID); size != nested.DiskSize {
+		t.Errorf("the snapshot's disk had %d bytes, and %d after it went back there", nested.DiskSize, size)
+	}
+	g = nested.Start(t, file(t, near, v.ID))
+	g.More(t, 100)
+	g.Stop(t)
+	nested.MustHave(t, file(t, near, v.ID), max(before, g.Acknowledged()))
+}
+
+func TestADiskMovesToAnotherZvolWhileItsGuestWrites(t *testing.T) {
+	d, ctx := driver(t, "tank"), t.Context()
+	from, err := d.Import(ctx, storage.Allocation{VMID: 100}, nested.Image(t))
+	must(t, err)
+	to, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: from.Size})
+	must(t, err)
+	g := nested.Start(t, file(t, d, from.ID))
+	g.More(t, 100)
+	must(t, g.BeginMove(ctx, g.Spec().Disks[0].At(to.ID, file(t, d, to.ID), to.Format)))
+	for job := (qemu.Job{}); job.Status != "ready"; <-time.After(100 * time.Millisecond) {
+		job, err = g.MoveJob(ctx)
+		must(t, err)
+		if job.Error != "" {
+			t.Fatal(job.Error)
+		}
+	}
+	g.More(t, 100)
+	must(t, g.HoldMove(ctx))
+	_, err = g.EndMove(ctx)
+	must(t, err)
+	must(t, d.Delete(ctx, from.ID)) // nobody has it open any more
+	g.More(t, 100)
+	g.Stop(t)
+	nested.MustHave(t, file(t, d, to.ID), g.Acknowledged())
+}
+
+// Who makes or removes a pool has a lock of all pools meanwhile, and who makes a volume has it for moments. OpenZFS refuses to open a disk that nobody has open if it does
+// not get that lock in time. That is a second; here it is less, so that it happens nearly always.
+func TestAGuestStartsWhilePoolsComeAndGo(t *testing.T) {
+	d := driver(t, "tank")
+	v, err := d.Import(t.Context(), storage.Allocation{VMID: 100}, nested.Image(t))
+	must(t, err, os.WriteFile("/sys/module/zfs/parameters/zvol_open_timeout_ms", []byte("1"), 0))
+	path := file(t, d, v.ID)
+	for range 12 {
+		others := exec.CommandContext(t.Context(), "sh", "-c", "truncate -s 100M /tmp/p$$; while :; do zpool create -f -m none p$$ /tmp/p$$; zpool destroy p$$; done")
+		must(t, others.Start())
+		defer func() { _, _ = others.Process.Kill(), others.Wait() }()
+	}
+	for refused := 0; refused < 10; <-time.After(10 * time.Millisecond) {
+		if f, err := os.Open(path); err == nil {
+			f.Close()
+		} else if refused++; !strings.Contains(err.Error(), "errno 512") {
+			t.Fatal(err)
+		}
+	}
+	for range 3 {
+		g := nested.Start(t, path)
+		if !g.Spec().Disks[0].Direct {
+			t.Error("the guest was given the page cache")
+		}
+		g.Stop(t)
+	}
+}
