@@ -13,22 +13,24 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// accounts keeps who may do what among the configuration files. It implements api.Access.
-type accounts struct {
+// accountsDeps are the dependencies of [accounts].
+type accountsDeps struct {
 	st     store.Store
 	mirror *mirror.Mirror
+}
+
+// accounts keeps who may do what among the configuration files. It implements api.Access.
+type accounts struct {
+	accountsDeps
 
 	mu        sync.Mutex
 	book      *access.Book // guarded by mu
 	revisions []int64      // guarded by mu; of the files that book was read from
 }
 
-func bookKeys() []string {
-	var keys []string
-	for _, path := range access.Files() {
-		keys = append(keys, model.ConfigPrefix+path)
-	}
-	return keys
+// newAccounts returns a new [accounts]. It starts nothing.
+func newAccounts(d accountsDeps) *accounts {
+	return &accounts{accountsDeps: d}
 }
 
 // Book implements api.Access. The files are read anew when one of them changed.

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func newAccounts(t *testing.T) (*accounts, *testStore) {
+func openAccounts(t *testing.T) (*accounts, *testStore) {
 	t.Helper()
 	st := newTestStore(mem.New())
 	m := mirror.New(st, slog.New(slog.DiscardHandler), nil)
@@ -25,11 +25,11 @@ func newAccounts(t *testing.T) (*accounts, *testStore) {
 	go func() { defer close(done); m.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-done })
 	<-m.Loaded()
-	return &accounts{st: st, mirror: m}, st
+	return newAccounts(accountsDeps{st: st, mirror: m}), st
 }
 
 func TestAChangeOfUsersIsKnownHereAtOnceAndLeavesOtherFilesAlone(t *testing.T) {
-	a, st := newAccounts(t)
+	a, st := openAccounts(t)
 	const token = "priv/token.cfg"
 	odd := []byte("# by hand\nroot@pam!old 1234\n")
 	if _, err := st.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: model.ConfigPrefix + token}}, Then: []store.Op{store.Put(model.ConfigPrefix+token, odd)}}); err != nil {
@@ -54,7 +54,7 @@ func TestAChangeOfUsersIsKnownHereAtOnceAndLeavesOtherFilesAlone(t *testing.T) {
 
 func TestARefusedChangeOfUsersChangesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, st := newAccounts(t)
+		a, st := openAccounts(t)
 		no := errors.New("no")
 		if err := a.ChangeBook(t.Context(), func(b *access.Book) error { delete(b.Users, access.Root); return no }); !errors.Is(err, no) {
 			t.Errorf("got %v", err)
@@ -72,7 +72,7 @@ func TestARefusedChangeOfUsersChangesNothing(t *testing.T) {
 }
 
 func TestAFileOfSecretsThatCannotBeReadLetsNobodyInAndIsNotQuoted(t *testing.T) {
-	a, st := newAccounts(t)
+	a, st := openAccounts(t)
 	key := model.ConfigPrefix + "priv/tfa.cfg"
 	if _, err := st.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, []byte("{secret"))}}); err != nil {
 		t.Fatal(err)
@@ -83,7 +83,7 @@ func TestAFileOfSecretsThatCannotBeReadLetsNobodyInAndIsNotQuoted(t *testing.T) 
 }
 
 func TestTheNextGuestOfANumberHasNobodysRights(t *testing.T) {
-	a, st := newAccounts(t)
+	a, st := openAccounts(t)
 	err := a.ChangeBook(t.Context(), func(b *access.Book) error {
 		return errors.Join(b.AddUser("ada@pve", access.User{Enabled: true}, nil),
 			b.Grant(b.Rights(access.Root), access.Granting{Path: "/vms/100", Users: []string{"ada@pve"}, Roles: []string{"PVEVMAdmin"}}))
@@ -106,7 +106,7 @@ func TestTheNextGuestOfANumberHasNobodysRights(t *testing.T) {
 }
 
 func TestTheNextChangeHidesTheSecretsThatAnEarlierVersionLeftInDomainsCfg(t *testing.T) {
-	a, st := newAccounts(t)
+	a, st := openAccounts(t)
 	domains, hidden := model.ConfigPrefix+"domains.cfg", model.ConfigPrefix+"priv/realm/openid.cfg"
 	const old = "openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n"
 	if _, err := st.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: domains}}, Then: []store.Op{store.Put(domains, []byte(old))}}); err != nil {

@@ -48,7 +48,7 @@ func (m *membership) catchUp(ctx context.Context) error {
 	if err != nil {
 		return writeError("catch up with the cluster", err)
 	}
-	return m.roster.mirror.Await(ctx, rev)
+	return m.mirror.Await(ctx, rev)
 }
 
 // admit is the member's side of a join. Every refusal comes before anything was changed.

@@ -2,14 +2,11 @@ package agent
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/http"
 	"os"
-	"path/filepath"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -23,9 +20,6 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
-
-// apiPort is the port of the API, as in Proxmox VE.
-const apiPort = "8006"
 
 // agentNice puts the agent before all guests where no cpu controller does (the unit's CPUWeight does it under systemd): it needs little, and
 // without it protected guests are frozen.
@@ -93,7 +87,7 @@ func newAgent(ctx context.Context, opts Options) (*Agent, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the boot id: %w", err)
 	}
-	a := &Agent{opts: opts, cfg: cfg, log: opts.Log, boot: boot, host: &hostInfo{probed: make(chan struct{})}, fatal: make(chan error, 1)}
+	a := &Agent{opts: opts, cfg: cfg, log: opts.Log, boot: boot, host: newHostInfo(), fatal: make(chan error, 1)}
 	a.tasks, err = task.Open(ctx, opts.Paths.tasks(), a.nodeName, opts.Log)
 	if err != nil {
 		return nil, err
@@ -164,57 +158,6 @@ func (a *Agent) leaseOf(c model.Cluster) (lease.Params, error) {
 		return p, fmt.Errorf("lease of cluster %s: %w", c.Name, err)
 	}
 	return p, nil
-}
-
-// What a client may cost before anybody knows who it is. The longest requests without a body have a console's ticket in their address, and
-// some 2 KiB of cookies.
-const (
-	headTime    = 10 * time.Second // also that of the TLS handshake
-	idleTime    = 2 * time.Minute  // longer than other members keep theirs
-	longestHead = 64 << 10
-)
-
-func (a *Agent) httpServer() *http.Server {
-	return &http.Server{
-		Handler:           http.HandlerFunc(a.serveAPI),
-		ReadHeaderTimeout: headTime,
-		IdleTimeout:       idleTime,
-		MaxHeaderBytes:    longestHead,
-		ConnState:         newDoor().watch,
-		ErrorLog:          slog.NewLogLogger(a.log.Handler(), slog.LevelDebug),
-		TLSNextProto:      map[string]func(*http.Server, *tls.Conn, http.Handler){}, // HTTP/1.1 only, as the API's clients expect
-	}
-}
-
-// serveAPI answers as the member that this node is, or as a node that is none.
-func (a *Agent) serveAPI(w http.ResponseWriter, r *http.Request) {
-	if m := a.current.Load(); m != nil {
-		m.handler.ServeHTTP(w, r)
-		return
-	}
-	a.alone.ServeHTTP(w, r)
-}
-
-// listenUnix makes the root-only socket, replacing one that a dead agent left.
-func listenUnix(ctx context.Context, path string) (net.Listener, error) {
-	dialer := net.Dialer{Timeout: time.Second}
-	if c, err := dialer.DialContext(ctx, "unix", path); err == nil {
-		c.Close()
-		return nil, fmt.Errorf("another agent answers on %s: stop it first", path)
-	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("replace %s: %w", path, err)
-	}
-	var lc net.ListenConfig
-	ln, err := lc.Listen(ctx, "unix", path)
-	if err != nil {
-		return nil, fmt.Errorf("listen: %w", err)
-	}
-	if err := os.Chmod(path, 0o600); err != nil {
-		ln.Close()
-		return nil, fmt.Errorf("listen on %s: %w", filepath.Base(path), err)
-	}
-	return ln, nil
 }
 
 // mounts are the directories where the configuration is shown as files.

@@ -14,45 +14,54 @@ import (
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/core/cpu"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // recoverAgain is how long an interrupted migration that could not be settled rests before the next try.
 const recoverAgain = 2 * time.Second
 
-// arrivals are the migrations of guests to this node, and what became of those that an earlier agent left.
-type arrivals struct {
+// arrivalsDeps are the dependencies of [arrivals].
+type arrivalsDeps struct {
 	*moving
-	log     *slog.Logger
-	listen  []string // this node's addresses, that in the cluster network first
-	peers   *peers
-	files   guestFiles
-	mirror  *mirror.Mirror
-	quorate func() bool
-	locks   *guestLocks
-	starter *starter
-	moves   *move.Target
+	keeper    replicate.Keeper
+	log       *slog.Logger
+	addresses []netip.Addr // this node's addresses, that in the cluster network first
+	peers     *peers
+	files     guestFiles
+	mirror    *mirror.Mirror
+	quorate   func() bool
+	locks     *guestLocks
+	paths     Paths
+	lease     leaseholder
+	protector *protector
+	memory    *nodeMemory
 	// replicas are the copies of other nodes' disks here.
 	replicas *replicas
-	leaving  atomic.Bool     // nothing may come here any more
+	leaving  *atomic.Bool    // nothing may come here any more
 	ctx      context.Context //nolint:containedctx // the life of the membership
-	wg       sync.WaitGroup
+}
+
+// arrivals are the migrations of guests to this node, and what became of those that an earlier agent left.
+type arrivals struct {
+	arrivalsDeps
+
+	moves *move.Target
+	wg    sync.WaitGroup
 
 	mu       sync.Mutex
 	arriving map[model.VMID]func() // unlocks guests that are being received; guarded by mu
 }
 
-// newArrivals completes a, which listens on the first of this node's addresses.
-func newArrivals(a *arrivals, addresses []netip.Addr) *arrivals {
-	a.arriving = map[model.VMID]func(){}
-	for _, addr := range addresses {
-		a.listen = append(a.listen, addr.String())
-	}
+// newArrivals returns a new [arrivals]. It starts nothing.
+func newArrivals(d arrivalsDeps) *arrivals {
+	a := &arrivals{arrivalsDeps: d, arriving: map[model.VMID]func(){}}
 	a.moves = move.NewTarget(a.targetDeps())
 	return a
 }
@@ -64,15 +73,19 @@ func (a *arrivals) wait() {
 }
 
 func (a *arrivals) targetDeps() move.TargetDeps {
+	var listen []string
+	for _, addr := range a.addresses {
+		listen = append(listen, addr.String())
+	}
 	return move.TargetDeps{
 		Deps: a.deps(func(id model.VMID, line string) {
 			a.log.Info("migration: "+line, "vmid", id)
 		}),
-		Listen:  a.listen,
+		Listen:  listen,
 		Address: func(network string) (string, error) { return addressIn(a.node, network) },
 		Peer:    func(node string) move.Peer { return movePeer{a.peers, node} },
 		BreakConnections: func(id model.VMID, peers []netip.AddrPort) error {
-			if p := a.procs.get(id); p != nil {
+			if p := vmOf(a.procs.get(id)); p != nil {
 				return p.Process.BreakConnections(peers)
 			}
 			return nil
@@ -92,8 +105,8 @@ func (a *arrivals) startIncoming(ctx context.Context, r move.StartRequest) (move
 	if err != nil {
 		return nil, fmt.Errorf("configuration of guest %s: %w", r.VMID, err)
 	}
-	at := a.starter.term()
-	set, err := a.starter.storages.read(ctx)
+	at := a.protector.term()
+	set, err := a.storages.read(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -101,30 +114,30 @@ func (a *arrivals) startIncoming(ctx context.Context, r move.StartRequest) (move
 	if err != nil {
 		return nil, err
 	}
-	spec, err := a.starter.arriving(ctx, r.VMID, machine, set)
+	spec, err := a.runtime.arriving(ctx, r.VMID, machine, set)
 	if err != nil {
 		return nil, err
 	}
 	if err := asLong(ctx, spec, r, set); err != nil {
 		return nil, err
 	}
-	admitted, err := a.starter.memory.admit(r.VMID, spec.MemoryMiB)
+	admitted, err := a.memory.admit(r.VMID, spec.MemoryMiB)
 	if err != nil {
 		return nil, err
 	}
 	defer admitted()
 	disks := append(conf.Disks(), disksOf(spec)...)
-	if err := a.starter.prepareGroup(ctx, r.VMID, disks, set, r.Protected, at); err != nil {
+	if err := a.protector.prepareGroup(ctx, r.VMID, disks, set, r.Protected, at); err != nil {
 		return nil, err
 	}
-	p, err := a.starter.startQEMU(ctx, spec, func(format string, args ...any) {
+	p, err := a.runtime.startQEMU(ctx, spec, sys.Cgroup(a.paths.cgroupOf(r.VMID.String())), func(format string, args ...any) {
 		a.log.Warn(fmt.Sprintf(format, args...), "vmid", r.VMID)
 	})
 	if err != nil {
-		a.starter.dropGroup(context.WithoutCancel(ctx), r.VMID, r.Protected)
+		a.protector.dropGroup(context.WithoutCancel(ctx), r.VMID, r.Protected)
 		return nil, err
 	}
-	a.procs.add(r.VMID, newProc(p, true))
+	a.procs.add(r.VMID, p)
 	return a.find(ctx, r.VMID)
 }
 
@@ -137,21 +150,21 @@ func (a *arrivals) protectIncoming(ctx context.Context, id model.VMID) error {
 	if f.err != nil {
 		return f.err
 	}
-	at := a.starter.term()
-	set, err := a.starter.storages.read(ctx)
+	at := a.protector.term()
+	set, err := a.storages.read(ctx)
 	if err != nil {
 		return err
 	}
-	return a.starter.protect(ctx, id, f.conf, set, at)
+	return a.protector.protect(ctx, id, f.conf, set, at)
 }
 
 // readyFor says why a guest must not go on here now. From here on it stands still, so it goes before others; not earlier, since its
 // process would take the processors from guests that run, itself at the source among them.
 func (a *arrivals) readyFor(_ context.Context, id model.VMID) error {
-	if _, ok := a.starter.lease.Valid(); !ok {
+	if _, ok := a.lease.Valid(); !ok {
 		return model.Errorf(model.ErrUnavailable, "%s holds no valid lease, so guest %s may not run there", a.node, id)
 	}
-	if p := a.procs.get(id); p != nil {
+	if p := vmOf(a.procs.get(id)); p != nil {
 		a.prefer(p.Process, qemu.First)
 	}
 	return nil
@@ -159,7 +172,7 @@ func (a *arrivals) readyFor(_ context.Context, id model.VMID) error {
 
 // continued: from now on the process is like any other, although some of its memory may still be elsewhere.
 func (a *arrivals) continued(id model.VMID) {
-	if p := a.procs.get(id); p != nil && p.incoming.Swap(false) { // also if its user had paused it before
+	if p := vmOf(a.procs.get(id)); p != nil && p.entry.incoming.Swap(false) { // also if its user had paused it before
 		a.wg.Go(func() { a.catchUp(p) })
 	}
 }
@@ -239,11 +252,11 @@ const readyPatience = 5 * time.Second
 
 // awaitReady says why no guest can run here, once that has been so for a while.
 func (a *arrivals) awaitReady(ctx context.Context) string {
-	if a.starter.host.awaitAccel(ctx) != nil {
+	if a.host.awaitAccel(ctx) != nil {
 		return "it is still looking for an accelerator"
 	}
 	for end := time.Now().Add(readyPatience); ; sleep(ctx, readyPatience/100) {
-		_, leased := a.starter.lease.Valid()
+		_, leased := a.lease.Valid()
 		quorate := a.quorate()
 		over := ctx.Err() != nil || time.Now().After(end)
 		switch {
@@ -279,7 +292,7 @@ func (a *arrivals) check(ctx context.Context, peer string, r checkRequest) (stru
 	if !a.hasLeft(ctx, r.VMID) {
 		return refuse("a process of that guest is there")
 	}
-	set, err := a.starter.storages.read(ctx)
+	set, err := a.storages.read(ctx)
 	if err != nil {
 		return none, err
 	}
@@ -297,7 +310,7 @@ func (a *arrivals) check(ctx context.Context, peer string, r checkRequest) (stru
 		if err := a.checkDisks(r.Disks, set); err != nil {
 			return refuse("%v", err)
 		}
-		spec, err := a.starter.spec(ctx, r.VMID, confWithout(conf, r.Disks), set)
+		spec, err := a.runtime.spec(ctx, r.VMID, confWithout(conf, r.Disks), set)
 		if err == nil && asleep != nil {
 			err = a.wakes(ctx, peer, *asleep, spec, set)
 		}
@@ -313,24 +326,24 @@ func (a *arrivals) check(ctx context.Context, peer string, r checkRequest) (stru
 	if err != nil {
 		return none, err
 	}
-	spec, err := a.starter.arriving(ctx, r.VMID, machine, set)
+	spec, err := a.runtime.arriving(ctx, r.VMID, machine, set)
 	if err != nil {
 		return refuse("%v", err)
 	}
 	if err := a.carries(r, spec.Accel); err != nil {
 		return refuse("%v", err)
 	}
-	if offers := a.starter.host.offers(spec.Accel); offers != nil {
+	if offers := a.host.offers(spec.Accel); offers != nil {
 		if lacks := cpu.Lacking(r.CPU, offers); len(lacks) > 0 {
 			return refuse("its processors lack %s, which the guest uses: switch the guest off and on with cpu: sauh, which every node offers, or move it while it is off", strings.Join(lacks, ", "))
 		}
 	}
-	admitted, err := a.starter.memory.admit(r.VMID, spec.MemoryMiB)
+	admitted, err := a.memory.admit(r.VMID, spec.MemoryMiB)
 	if err != nil {
 		return refuse("%v", err)
 	}
 	admitted() // the guest comes with the next question
-	if err := a.starter.memory.holds(spec, r.InUse); err != nil {
+	if err := a.memory.holds(spec.MemoryMiB, spec.HugePagesMiB, r.InUse); err != nil {
 		return refuse("%v", err)
 	}
 	return none, nil
@@ -339,7 +352,7 @@ func (a *arrivals) check(ctx context.Context, peer string, r checkRequest) (stru
 // wakes says why a guest that sleeps at peer could not go on here from its memory.
 func (a *arrivals) wakes(ctx context.Context, peer string, m disks.Memory, spec qemu.Spec, set storageSet) error {
 	there := roster{a.mirror}
-	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, resolver{set, a.starter.host, there}); err != nil {
+	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, resolver{set, a.host, there}); err != nil {
 		return err
 	}
 	if typ, _, _ := strings.Cut(m.CPU, ","); typ != "host" { // which needs KVM, and is whatever the node has
@@ -349,7 +362,7 @@ func (a *arrivals) wakes(ctx context.Context, peer string, m disks.Memory, spec 
 		return errors.New("it sleeps with cpu: host, which needs KVM: wake it where it is, and shut it down before it moves")
 	}
 	from, err := there.node(peer)
-	offers := a.starter.host.offers(spec.Accel)
+	offers := a.host.offers(spec.Accel)
 	if err != nil || offers == nil {
 		return err
 	}
@@ -361,7 +374,7 @@ func (a *arrivals) wakes(ctx context.Context, peer string, m disks.Memory, spec 
 
 // carries says why the memory cannot come the way that the source wants.
 func (a *arrivals) carries(r checkRequest, accel string) error {
-	_, version, err := a.starter.host.qemu()
+	_, version, err := a.host.qemu()
 	if err == nil {
 		err = qemu.SupportsMigration(accel, version)
 	}
@@ -425,8 +438,8 @@ func (a *arrivals) settle(ctx context.Context, id model.VMID) {
 				if err == nil {
 					a.log.Info("interrupted migration settled", "vmid", id, "verdict", v)
 				}
-				if p := a.procs.get(id); p != nil {
-					p.incoming.Store(a.procs.neverRan(ctx, id, p.Process))
+				if p := vmOf(a.procs.get(id)); p != nil {
+					p.entry.incoming.Store(a.runtime.neverRan(ctx, id, p.Process))
 				}
 				return
 			}
@@ -440,4 +453,16 @@ func (a *arrivals) settle(ctx context.Context, id model.VMID) {
 func (a *arrivals) intents() map[model.VMID]ha.Intent {
 	all, _ := intentsIn(a.mirror.Snapshot())
 	return all
+}
+
+// register serves the requests of migration sources.
+func (a *arrivals) register(p *peers) {
+	answer(p, "peer/migrate/check", a.check)
+	answer(p, "peer/"+adoptPath, a.adopt)
+	answer(p, "peer/migrate/prepare", a.prepare)
+	p.handleStream(volumePath, a.take)
+	answer(p, "peer/migrate/abort", a.abort)
+	answer(p, "peer/migrate/busy", a.busy)
+	answer(p, "peer/migrate/confirm", a.confirm)
+	answer(p, "peer/migrate/panicked", a.panicked)
 }

@@ -2,13 +2,16 @@ package agent
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/move"
@@ -65,7 +68,7 @@ func TestAGuestArrivesAsItRunsAndNotAsItsFileSays(t *testing.T) {
 	}
 	args, err := os.ReadFile(filepath.Join(bin, "args"))
 	must(t, err)
-	path, _, err := must1(n.m.starter.storages.driver("nas"))(t).File(t.Context(), volume)
+	path, _, err := must1(n.m.storages.driver("nas"))(t).File(t.Context(), volume)
 	must(t, err)
 	for _, want := range []string{"size=48M", "cpus=2,", path, "-incoming defer", "-S"} {
 		if !strings.Contains(string(args), want) {
@@ -104,10 +107,10 @@ func TestADiskThatOnlyTheProcessHasTiesAGuestToItsNode(t *testing.T) {
 }
 
 func TestAGuestArrivesWhereWhatItUsesHasRoom(t *testing.T) {
-	m := &nodeMemory{
+	m := newNodeMemory(nodeMemoryDeps{
 		total:     func() (int64, int64, error) { return 8 << 30, 1 << 30, nil },
 		freePages: func(size int64) (int64, error) { return (512 << 20) / size, nil },
-	}
+	})
 	for _, c := range []struct {
 		memory, huge, inUse int64
 		want                string
@@ -119,7 +122,7 @@ func TestAGuestArrivesWhereWhatItUsesHasRoom(t *testing.T) {
 		{512, 2, 1, ""},
 		{514, 2, 1, "it has 256 free pages of 2 MiB and the guest needs 257: reserve more there (/sys/kernel/mm/hugepages)"},
 	} {
-		err := m.holds(qemu.Spec{MemoryMiB: c.memory, HugePagesMiB: c.huge}, c.inUse)
+		err := m.holds(c.memory, c.huge, c.inUse)
 		if got := fmt.Sprint(err); got != c.want && (err != nil || c.want != "") {
 			t.Errorf("%+v: %v", c, err)
 		}
@@ -166,9 +169,7 @@ func TestATargetNamesTheFeaturesThatItsProcessorsLack(t *testing.T) {
 	n, _, _ := startNode(t)
 	n.leased(1)
 	runs := aRunningGuest()
-	n.a.host.mu.Lock()
-	n.a.host.accel.Name, n.a.host.features = runs.Accel, []string{"aes", "avx"}
-	n.a.host.mu.Unlock()
+	n.a.host.setProbed(qemu.Accel{Name: runs.Accel}, qemu.Host{}, []string{"aes", "avx"})
 	r := checkRequest{VMID: 100, Running: true, Machine: mustJSON(runs), CPU: []string{"aes", "avx", "avx2", "bmi2"}}
 	_, err := n.m.arrivals.check(t.Context(), "n2", r)
 	if err == nil || !strings.Contains(err.Error(), "its processors lack avx2, bmi2, which the guest uses") {
@@ -196,9 +197,7 @@ func TestAGuestSleepsWhereItCanWake(t *testing.T) {
 		{qemu.KVM, "pc-i440fx-10.0", "host,enforce", []string{"aes"}, "it sleeps with cpu: host, and the processors here lack avx: "},
 		{qemu.KVM, "pc-i440fx-10.0", "host,enforce", []string{"aes", "avx", "avx2"}, ""},
 	} {
-		n.a.host.mu.Lock()
-		n.a.host.accel.Name, n.a.host.features = c.accel, c.features
-		n.a.host.mu.Unlock()
+		n.a.host.setProbed(qemu.Accel{Name: c.accel}, qemu.Host{}, c.features)
 		file := "lock: suspended\nmemory: 32\nrunningcpu: " + c.cpu + "\nrunningmachine: " + c.machine + "\nvmstate: nas:100/vm-100-state-suspend.raw\n"
 		_, err := n.m.arrivals.check(t.Context(), "n2", checkRequest{VMID: 100, Config: []byte(file)})
 		if c.want == "" {
@@ -214,7 +213,106 @@ func TestAGuestComesBackWhileItsOldProcessEnds(t *testing.T) {
 	n.leased(1)
 	n.runsAs(aRunningGuest())
 	old := n.m.procs.get(100)
-	time.AfterFunc(200*time.Millisecond, func() { _ = syscall.Kill(old.PID(), syscall.SIGKILL) })
+	time.AfterFunc(200*time.Millisecond, func() { _ = syscall.Kill(old.Info().PID, syscall.SIGKILL) })
 	_, err := n.m.arrivals.check(t.Context(), "n2", checkRequest{VMID: 100, Running: true, Machine: mustJSON(aRunningGuest())})
 	must(t, err)
+}
+
+func TestAnAgentThatStopsDoesNotWaitForAGuestThatCatchesUp(t *testing.T) {
+	n := newNode(t)
+	n.runsAs(aRunningGuest())
+	n.m.cancel()
+	p, arrivals := vmOf(n.m.procs.get(100)), n.m.arrivals
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		arrivals.catchUp(p)
+		if took := time.Since(start); took > 0 {
+			t.Errorf("it waited for %v", took)
+		}
+	})
+}
+
+// A node of 8 GiB on which a guest of 4 GiB runs is asked for 4 GiB more, by a start, by a migration, and for a guest that grows.
+func TestMemoryThatOthersHaveIsRefusedInTheSameWordsEverywhere(t *testing.T) {
+	n, _, d := startNode(t)
+	n.leased(1)
+	n.m.memory.total = func() (int64, int64, error) { return 8 << 30, 8 << 30, nil }
+	other := aRunningGuest()
+	other.VMID, other.MemoryMiB = 101, 4096
+	n.put(model.GuestConfigKey("n1", 101), "memory: 512\n") // for its next start
+	n.runsAs(other)
+	file := "memory: 4096\n"
+	n.put(model.GuestConfigKey("n1", 100), file)
+	d.take()
+
+	const why = "n1 has 3072 MiB free of 8192 MiB (4096 MiB configured, 1024 MiB reserved), the guest needs 4096 MiB"
+	arriving := aRunningGuest()
+	arriving.MemoryMiB = 4096
+	r := checkRequest{VMID: 100, Config: []byte(file), Running: true, Machine: mustJSON(arriving)}
+	asked := map[string]func() error{
+		"a start":     func() error { return n.start(100) },
+		"a migration": func() error { _, err := n.m.arrivals.check(t.Context(), "n2", r); return err },
+		"more memory": func() error { _, err := n.m.memory.admit(100, 4096); return err },
+	}
+	for what, ask := range asked {
+		if err := ask(); err == nil || !strings.Contains(err.Error(), why) || !strings.Contains(err.Error(), "memory-overcommit") {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	if did := d.take(); len(did) > 0 {
+		t.Errorf("what was refused did something: %v", did)
+	}
+	release, err := n.m.memory.admit(101, 7168)
+	if err != nil {
+		t.Fatalf("a guest's own memory counts against it: %v", err)
+	}
+	release()
+	n.put(datacenterKey, "memory-overcommit: 150\n")
+	n.follow()
+	if err := n.start(100); err == nil || !slices.Contains(d.take(), "qemu") {
+		t.Errorf("with over-commit QEMU was not run: %v", err)
+	}
+	release, err = n.m.memory.admit(102, 4096)
+	must(t, err)
+	if _, err := n.m.memory.admit(103, 4096); err == nil {
+		t.Error("two starts at once were given the same memory")
+	}
+	release()
+	if _, err := n.m.memory.admit(103, 4096); err != nil {
+		t.Errorf("the memory of a start that is over: %v", err)
+	}
+}
+
+// A process of which only broken traces are there may run: nobody may take the guest for stopped.
+func TestAGuestThatCannotBeAdoptedIsUnknownUntilItIs(t *testing.T) {
+	n, _, d := startNode(t)
+	n.put(haResourcesKey, "vm: 100\n\tstate stopped\n")
+	state := filepath.Join(n.paths.qemuRun(), "100.json")
+	must(t, os.WriteFile(state, []byte("{broken"), 0o600))
+	n.m.procs.adoptAll(t.Context())
+	row, err := n.m.roles.Guests.Get(t.Context(), 100)
+	if err != nil || row.Status != "unknown" || !strings.Contains(row.Reason, "it is not known whether guest 100 runs here") {
+		t.Fatalf("the guest is %+v: %v", row, err)
+	}
+	d.take()
+	for what, err := range map[string]error{
+		"start": n.start(100), "stop": n.run(n.m.roles.Power.Stop(t.Context(), 100, api.PowerRequest{})), "destroy": n.destroyGuest(100),
+		"migrate": n.run(n.m.roles.Guests.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true})),
+	} {
+		if err == nil || what == "start" && !errors.Is(err, model.ErrUnavailable) {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	if _, err := n.m.arrivals.find(t.Context(), 100); !errors.Is(err, model.ErrUnavailable) {
+		t.Errorf("a migration takes the process for gone: %v", err)
+	}
+	if lines := d.take(); len(lines) > 0 {
+		t.Errorf("something was done: %v", lines)
+	}
+	must(t, os.Remove(state))
+	n.m.arrivals.resolveInterrupted(n.m.ctx)
+	eventually(t, "it is found out that it does not run", func() bool {
+		row, err := n.m.roles.Guests.Get(t.Context(), 100)
+		return err == nil && row.Status == "stopped" && len(n.m.worker.locks.holders()) == 0
+	})
 }

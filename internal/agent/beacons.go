@@ -21,22 +21,34 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// beacons tells the other members which guests run here and listens to them: for a guest that runs twice, and for how long each
-// member has been silent. It is a beacon.Source.
-type beacons struct {
+// beaconsDeps are the dependencies of [beacons].
+type beaconsDeps struct {
 	node    string
+	locks   *guestLocks
 	log     *slog.Logger
 	mirror  *mirror.Mirror
 	roster  roster
 	procs   *procs
 	lease   leaseholder
-	timeout time.Duration                 // of the status queries to QEMU: lookLimit, except in tests
-	sender  atomic.Pointer[beacon.Beacon] // nil until it runs
-	why     atomic.Pointer[string]        // why it does not run, nil if it does
-	wg      sync.WaitGroup
+	timeout time.Duration // of the status queries to QEMU: lookLimit, except in tests
+}
+
+// beacons tells the other members which guests run here and listens to them: for a guest that runs twice, and for how long each
+// member has been silent. It is a beacon.Source.
+type beacons struct {
+	beaconsDeps
+
+	sender atomic.Pointer[beacon.Beacon] // nil until it runs
+	why    atomic.Pointer[string]        // why it does not run, nil if it does
+	wg     sync.WaitGroup
 
 	mu   sync.Mutex
 	mute map[model.VMID]time.Time // those whose QEMU did not answer in time are not asked before; guarded by mu
+}
+
+// newBeacons returns a new [beacons]. It starts nothing.
+func newBeacons(d beaconsDeps) *beacons {
+	return &beacons{beaconsDeps: d, mute: map[model.VMID]time.Time{}}
 }
 
 const (
@@ -165,7 +177,7 @@ func (b *beacons) Running(ctx context.Context) []beacon.Guest {
 		if p.incoming.Load() || b.resting(id) || known && !awake {
 			continue
 		}
-		if _, moves := snap.Get(model.IntentPrefix + id.String()); known && !moves && !b.procs.busy(id) && p.word.counts(now) {
+		if _, moves := snap.Get(model.IntentPrefix + id.String()); known && !moves && !b.locks.isHeld(id) && p.word.counts(now) {
 			claim(id)
 			continue
 		}
@@ -175,7 +187,7 @@ func (b *beacons) Running(ctx context.Context) []beacon.Guest {
 			if err != nil {
 				b.rest(id)
 			}
-			if err == nil && s.Status == "running" {
+			if err == nil && s == StatusRunning {
 				heard(now)
 				claim(id)
 			}

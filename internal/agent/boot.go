@@ -106,8 +106,8 @@ func (o *operations) startAtBoot(ctx context.Context, id model.VMID) {
 const endPatience = 3 * time.Minute
 
 // stopAtEnd ends a guest because its node does: by a shutdown and, when that takes too long, hard.
-func (o *operations) stopAtEnd(ctx context.Context, id model.VMID, p *proc, logf func(string, ...any)) error {
-	o.starter.hooks.stopping(ctx, id, logf)
+func (o *operations) stopAtEnd(ctx context.Context, id model.VMID, p *process, logf func(string, ...any)) error {
+	o.hooks.stopping(ctx, id, logf)
 	if err := p.stop(ctx, ha.Stop{VMID: id, Timeout: o.patienceFor(id, 0, endPatience)}, logf); err != nil {
 		return err
 	}

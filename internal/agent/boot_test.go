@@ -45,28 +45,10 @@ func TestGuestsStartAtBootInTheirOrderAndWaitForOneAnother(t *testing.T) {
 	})
 }
 
-func TestGuestsEndInTheOppositeOrder(t *testing.T) {
+func TestAGuestsStartupOptionSetsItsShutdownTimeout(t *testing.T) {
 	n, _, _ := startNode(t)
-	n.put(model.GuestConfigKey("n1", 100), "startup: order=1\n")
 	n.put(model.GuestConfigKey("n1", 101), "startup: order=2,down=7\n")
 	n.put(model.GuestConfigKey("n1", 102), "startup: order=2\n")
-	n.put(model.GuestConfigKey("n1", 103), "memory: 32\n")
-	for _, id := range []model.VMID{100, 101, 102, 103} {
-		n.runs(id)
-	}
-	for _, want := range [][]model.VMID{{103}, {101, 102}, {100}} {
-		last := n.m.ending.last(everyGuest())
-		for _, id := range want {
-			if last[id] == nil || len(last) != len(want) {
-				t.Fatalf("now end %v, want %v", last, want)
-			}
-		}
-		n.m.procs.mu.Lock()
-		for id := range last {
-			delete(n.m.procs.all, id)
-		}
-		n.m.procs.mu.Unlock()
-	}
 	if got := n.m.operations.rank(999); got != math.MaxInt64 {
 		t.Errorf("a guest without a file has the rank %d", got)
 	}

@@ -19,14 +19,6 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// The firewall's files.
-const (
-	firewallPrefix     = model.ConfigPrefix + "firewall/"
-	clusterFirewallKey = firewallPrefix + "cluster.fw"
-)
-
-func guestFirewallKey(id model.VMID) string { return firewallPrefix + id.String() + ".fw" }
-
 // parseFirewallKey is the guest whose firewall's file a key is.
 func parseFirewallKey(key string) (id model.VMID, ok bool) {
 	name, below := strings.CutPrefix(key, firewallPrefix)
@@ -35,19 +27,29 @@ func parseFirewallKey(key string) (id model.VMID, ok bool) {
 	return id, below && isFile && err == nil
 }
 
-// cardFilter has this node's kernel filter the cards of its guests as the files say, and of those that come, so that the rules are there before a guest is.
-type cardFilter struct {
+// cardFilterDeps are the dependencies of [cardFilter].
+type cardFilterDeps struct {
 	node   string
 	log    *slog.Logger
 	st     store.Store
 	mirror *mirror.Mirror
 	// set is network.Filter.Set.
 	set func(ctx context.Context, cluster *firewall.File, guests []firewall.Guest) error
+}
+
+// cardFilter has this node's kernel filter the cards of its guests as the files say, and of those that come, so that the rules are there before a guest is.
+type cardFilter struct {
+	cardFilterDeps
 
 	mu      sync.Mutex
 	arrived map[model.VMID]time.Time       // when guests that are here came from other nodes, for as long as it matters; guarded by mu
 	cards   map[model.VMID][]firewall.Card // that the file said when it could be read last; guarded by mu
 	said    string                         // what was logged last; guarded by mu
+}
+
+// newCardFilter returns a new [cardFilter]. It starts nothing.
+func newCardFilter(d cardFilterDeps) *cardFilter {
+	return &cardFilter{cardFilterDeps: d, cards: map[model.VMID][]firewall.Card{}}
 }
 
 const (

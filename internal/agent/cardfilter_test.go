@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -11,13 +10,12 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // filters has the node's filter note in words what it wants of the kernel, and answer with err.
 func (n *node) filters(err *error) *string {
 	said := new(string)
-	n.m.starter.filter.set = func(_ context.Context, cluster *firewall.File, guests []firewall.Guest) error {
+	n.m.filter.set = func(_ context.Context, cluster *firewall.File, guests []firewall.Guest) error {
 		var b strings.Builder
 		for _, g := range firewall.Filtered(cluster, guests) {
 			fmt.Fprintf(&b, "%s", g.VMID)
@@ -57,13 +55,13 @@ func TestTheCardsWithAFirewallAreFilteredAsTheFilesSay(t *testing.T) {
 		{on, "100 tap100i0 on vmbr0 tap100i2 on vmbr1\n101 tap101i0 on vmbr0 closed\n"},
 	} {
 		n.put(clusterFirewallKey, c.cluster)
-		must(t, n.m.starter.filter.ready(t.Context(), 100))
+		must(t, n.m.filter.ready(t.Context(), 100))
 		if *wanted != c.want {
 			t.Errorf("with cluster.fw\n%sit is\n%swant\n%s", c.cluster, *wanted, c.want)
 		}
 	}
 	n.put(model.GuestConfigKey("n1", 100), "cores: many\n")
-	must(t, n.m.starter.filter.ready(t.Context(), 101))
+	must(t, n.m.filter.ready(t.Context(), 101))
 	if want := "100 tap100i0 on vmbr0 tap100i2 on vmbr1\n101 tap101i0 on vmbr0 closed\n"; *wanted != want {
 		t.Errorf("with a guest's file that cannot be read it is\n%swant\n%s", *wanted, want)
 	}
@@ -79,7 +77,7 @@ func TestTheRulesAreThereBeforeAGuestThatMoves(t *testing.T) {
 	n.put(guestFirewallKey(100), on)
 	look := func(what, want string) {
 		t.Helper()
-		must(t, n.m.starter.filter.ready(t.Context(), 100))
+		must(t, n.m.filter.ready(t.Context(), 100))
 		if *wanted != want {
 			t.Errorf("%s: %q, want %q", what, *wanted, want)
 		}
@@ -97,28 +95,8 @@ func TestTheRulesAreThereBeforeAGuestThatMoves(t *testing.T) {
 	n.put(model.GuestConfigKey("n1", 100), card)
 	n.delete(intent)
 	look("when it is here", "100 tap100i0 on vmbr0 arrived\n")
-	n.m.starter.filter.arrived[100] = time.Now().Add(-arrivalLasts)
+	n.m.filter.arrived[100] = time.Now().Add(-arrivalLasts)
 	look("later", "100 tap100i0 on vmbr0\n")
-}
-
-func TestAGuestDoesNotStartWhereItsCardsCannotBeFiltered(t *testing.T) {
-	n, _, _ := startNode(t)
-	fails := errors.New("the kernel cannot")
-	n.filters(&fails)
-	n.put(model.GuestConfigKey("n1", 100), "memory: 32\nnet0: virtio=BC:24:11:00:00:01,bridge=lo,firewall=1\n")
-	for _, c := range []struct{ cluster, want string }{
-		{"[OPTIONS]\nenable: 1\n", "guest 100 has cards with firewall=1: the kernel cannot"},
-		{"[OPTIONS]\nenable: perhaps\n", "enable"},
-		{"", "lo is a "}, // the next reason
-	} {
-		n.put(clusterFirewallKey, c.cluster)
-		n.put(guestFirewallKey(100), "[OPTIONS]\nenable: 1\n")
-		card := qemu.NIC{ID: "net0", Bridge: "lo", Tap: "tap100i0"}
-		err := n.m.starter.makeTap(t.Context(), qemu.Spec{VMID: 100}, card)
-		if err == nil || !strings.Contains(err.Error(), c.want) {
-			t.Errorf("with cluster.fw %q: %v", c.cluster, err)
-		}
-	}
 }
 
 func TestAGuestsRulesGoWithItAndComeWithItsClone(t *testing.T) {

@@ -36,8 +36,8 @@ const (
 	cephPatience = 3 * time.Minute
 )
 
-// cephNode is this node's part of the cluster's Ceph; it implements api.Ceph and api.CephNode.
-type cephNode struct {
+// cephNodeDeps are the dependencies of [cephNode].
+type cephNodeDeps struct {
 	node     string
 	roster   roster
 	log      *slog.Logger
@@ -47,11 +47,21 @@ type cephNode struct {
 	storages *storages
 	keeper   *daemons.Keeper
 	fencing  *haFencing
+}
+
+// cephNode is this node's part of the cluster's Ceph; it implements api.Ceph and api.CephNode.
+type cephNode struct {
+	cephNodeDeps
 
 	keys nodeKeys
 
 	mu     sync.Mutex
 	placed int64 // the store's revision of what is in /etc/ceph; guarded by mu
+}
+
+// newCephNode returns a new [cephNode]. It starts nothing.
+func newCephNode(d cephNodeDeps) *cephNode {
+	return &cephNode{cephNodeDeps: d}
 }
 
 // place writes the files as they were at a revision, unless a later one is there: the mirror may be behind.

@@ -39,19 +39,6 @@ func (k *nodeKeys) with(id string, more []string) (all []string, lacks bool) {
 	return all, len(all) > len(had)
 }
 
-// usesNodeKeys reports whether a storage is opened with each node's own key.
-func usesNodeKeys(s pveconf.Storage) bool {
-	return s.Type == storageRBD && s.Monitors == "" && s.User == daemons.NodeUsers
-}
-
-// cephUser is the user of Ceph by which a node opens a storage.
-func cephUser(s pveconf.Storage, node string) string {
-	if usesNodeKeys(s) {
-		return daemons.NodeUser(node)
-	}
-	return s.User
-}
-
 // nodeRights are the capabilities that a node's user needs for OSDs and managers. No guest has a disk on a storage that is left out: while one has, nobody can disable a storage, take it from its nodes or have
 // it opened by another user.
 func nodeRights(all []pveconf.Storage, node string) (out []string) {

@@ -149,14 +149,6 @@ func (c *cephNode) addPoolStorage(ctx context.Context, pool string) error {
 	return err
 }
 
-// isPool says whether a storage is the pool of that name on the cluster's own Ceph, as this or an earlier version makes it.
-func (s *storages) isPool(name string) bool {
-	set, err := s.known()
-	return err == nil && slices.ContainsFunc(set.all, func(x pveconf.Storage) bool {
-		return x.ID == name && x.Type == storageRBD && x.Monitors == "" && x.Pool == name && x.Namespace == "" && (x.User == daemons.NodeUsers || x.User == daemons.PoolUser(name))
-	})
-}
-
 // cephPool is a pool as Ceph has it.
 type cephPool struct {
 	Name    string `json:"pool_name"`

@@ -2,8 +2,6 @@ package agent
 
 import (
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -15,7 +13,7 @@ func TestAnAgentThatStopsRenewsItsLeaseToTheEndAndWaitsForNoStorageThatHangs(t *
 	eventually(t, "the node lives", func() bool { return n.get(model.LivePrefix+"n1") != "" })
 	hangs, closed := make(chan struct{}), make(chan struct{})
 	defer func() { close(hangs); <-closed }()
-	n.m.starter.wg.Go(func() { <-hangs })
+	n.m.protector.wg.Go(func() { <-hangs })
 	seen := make(chan struct{})
 	n.m.wg.Go(func() { <-seen }) // what else there is to end lasts until the renewals are seen
 	go func() { defer close(closed); n.m.close() }()
@@ -35,18 +33,4 @@ func TestAnAgentThatStopsRenewsItsLeaseToTheEndAndWaitsForNoStorageThatHangs(t *
 		}
 	})
 	must(t, n.other.Close())
-}
-
-func TestAnAgentThatStopsDoesNotWaitForAGuestThatCatchesUp(t *testing.T) {
-	n := newNode(t)
-	n.runsAs(aRunningGuest())
-	n.m.cancel()
-	p, arrivals := n.m.procs.get(100), n.m.arrivals
-	synctest.Test(t, func(t *testing.T) {
-		start := time.Now()
-		arrivals.catchUp(p)
-		if took := time.Since(start); took > 0 {
-			t.Errorf("it waited for %v", took)
-		}
-	})
 }

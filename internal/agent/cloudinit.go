@@ -83,7 +83,7 @@ func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Key, err)
 	}
-	file, format, err := resolver{set: set}.File(ctx, d.Volume)
+	file, format, err := set.file(ctx, d.Volume)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Key, err)
 	}
@@ -94,7 +94,7 @@ func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set
 }
 
 // readMedia reads what a guest that runs finds on the disks that it only reads, by their volumes. What its configuration says by now may be something else.
-func (s *starter) readMedia(ctx context.Context, id model.VMID, disks []move.Disk, set storageSet) (map[string][]byte, error) {
+func (s *vmRuntime) readMedia(ctx context.Context, id model.VMID, disks []move.Disk, set storageSet) (map[string][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, storageDeadline)
 	defer cancel()
 	out := map[string][]byte{}
@@ -102,7 +102,7 @@ func (s *starter) readMedia(ctx context.Context, id model.VMID, disks []move.Dis
 		if !d.Medium {
 			continue
 		}
-		file, format, err := resolver{set: set}.File(ctx, d.Volume)
+		file, format, err := set.file(ctx, d.Volume)
 		if err != nil {
 			return nil, err
 		}
@@ -117,7 +117,7 @@ func (s *starter) readMedia(ctx context.Context, id model.VMID, disks []move.Dis
 }
 
 // passing is a file for what a guest's cloud-init reads, on its way to or from the drive. Whoever uses it holds the guest's lock.
-func (s *starter) passing(id model.VMID) string {
+func (s *vmRuntime) passing(id model.VMID) string {
 	return filepath.Join(s.paths.qemuRun(), id.String()+".cloudinit")
 }
 
@@ -200,3 +200,6 @@ func hashPassword(password, ostype string) string {
 	_, _ = rand.Read(salt[:]) // crypto/rand never fails on Linux
 	return crypt.SHA512(password, crypt.Salt(salt[:]))
 }
+
+// emptyDrive is a drive without a medium, in a guest's file.
+const emptyDrive = "none,media=cdrom"

@@ -102,7 +102,7 @@ func TestACloudInitDriveTiesNoGuestToItsNode(t *testing.T) {
 		t.Error(diff)
 	}
 	n.follow()
-	all, err := readCluster(n.m.mirror.Snapshot(), n.m.book)
+	all, err := readCluster(n.m.mirror.Snapshot(), n.m.worker.book)
 	must(t, err)
 	if seen := haGuests(n.m.mirror.Snapshot(), all, "n1")[0]; seen.Local != "" || !slices.Equal(seen.Storages, []string{"nas"}) {
 		t.Errorf("HA sees %+v", seen)

@@ -7,10 +7,18 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// cloudInits shows what this node's guests are told by their cloud-init drives; it implements api.CloudInit.
-type cloudInits struct {
+// cloudInitsDeps are the dependencies of [cloudInits].
+type cloudInitsDeps struct {
 	files guestFiles
 	procs *procs
+}
+
+// cloudInits shows what this node's guests are told by their cloud-init drives; it implements api.CloudInit.
+type cloudInits struct{ cloudInitsDeps }
+
+// newCloudInits returns a new [cloudInits]. It starts nothing.
+func newCloudInits(d cloudInitsDeps) *cloudInits {
+	return &cloudInits{cloudInitsDeps: d}
 }
 
 // CloudInitRows implements api.CloudInit.
@@ -20,7 +28,7 @@ func (c *cloudInits) CloudInitRows(_ context.Context, id model.VMID) ([]cloudini
 		return nil, err
 	}
 	var told map[string]string
-	if p := c.procs.get(id); p != nil {
+	if p := vmOf(c.procs.get(id)); p != nil {
 		told = p.Spec().CloudInit
 	}
 	return cloudinit.Rows(f.conf, told), nil

@@ -14,18 +14,11 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
-	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/cpu"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/sys"
-)
-
-// Keys of the cluster CA among the configuration files, as Proxmox VE keeps its own.
-const (
-	caCertKey = model.ConfigPrefix + "priv/sauh-ca.pem"
-	caKeyKey  = model.ConfigPrefix + "priv/sauh-ca.key"
 )
 
 // Version implements api.Cluster.
@@ -279,10 +272,6 @@ func (a *Agent) wipeMembership() {
 			a.log.Error("membership not wiped", "path", path, "err", err)
 		}
 	}
-}
-
-func peerURLs(n model.Node) []string {
-	return etcd.PeerURLs([]string{n.Cluster, n.Mgmt}, etcd.DefaultPeerPort)
 }
 
 // configVersion is the highest revision of a configuration file.

@@ -19,21 +19,29 @@ import (
 // fileDeadline bounds a change that somebody makes by a file: whoever waits for close(2) cannot give up.
 const fileDeadline = 10 * time.Second
 
-// configFiles changes the configuration for those who write files; it implements configfs.Changer. What is refused stands in
-// internal/cluster/configfs/DESIGN.md, and is what the API refuses.
-type configFiles struct {
+// configFilesDeps are the dependencies of [configFiles].
+type configFilesDeps struct {
 	haFiles
 	node     string
 	log      *slog.Logger
 	st       store.Store
 	mirror   *mirror.Mirror
+	roster   roster
 	peers    *peers
 	standing func() error // why nothing is to be changed through this node
 	online   func(node string) bool
 	guests   *writtenGuests
-
 	storages *storages
 	copies   *replication
+}
+
+// configFiles changes the configuration for those who write files; it implements configfs.Changer. What is refused stands in
+// internal/cluster/configfs/DESIGN.md, and is what the API refuses.
+type configFiles struct{ configFilesDeps }
+
+// newConfigFiles returns a new [configFiles]. It starts nothing.
+func newConfigFiles(d configFilesDeps) *configFiles {
+	return &configFiles{configFilesDeps: d}
 }
 
 // haFiles changes the files of HA.
@@ -196,4 +204,38 @@ func (c *configFiles) settled(ctx context.Context, key string, old, next []byte)
 			c.resources.forget(ctx, model.HACommandPrefix+r.SID())
 		}
 	}
+}
+
+// changeGuest has the node do it under whose path the file is: it knows whether the guest runs, and has its lock.
+func (c *configFiles) changeGuest(ctx context.Context, node string, r guestFileChange) (revision int64, err error) {
+	if revision, err = c.askOwner(ctx, node, r); err != nil {
+		return 0, err
+	}
+	if revision == 0 { // several transactions
+		if _, revision, err = c.st.List(ctx, model.ClusterKey, store.Linearizable); err != nil {
+			return 0, writeError("read guest "+r.VMID.String()+" again", err)
+		}
+	}
+	c.follow(ctx, revision)
+	kv, _ := c.mirror.Snapshot().Get(model.GuestConfigKey(node, r.VMID))
+	return kv.ModRevision, nil
+}
+
+func (c *configFiles) askOwner(ctx context.Context, node string, r guestFileChange) (revision int64, err error) {
+	if node == c.node {
+		return c.guests.change(ctx, r)
+	}
+	// A node that is cut off says so at once, and does not wait for the other.
+	if _, err := read(ctx, c.st, model.ClusterKey); err != nil {
+		return 0, writeError("write the file of guest "+r.VMID.String(), err)
+	}
+	if _, err := c.roster.node(node); err == nil && !c.online(node) {
+		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline: switch it on, or have another node take its guest with `sauh vm failover %s --to %s`", node, r.VMID, c.node)
+	}
+	return callPeer[int64](ctx, c.peers, node, "config/guest", r)
+}
+
+// register serves the requests of nodes on which the configuration of one of this node's guests was written.
+func (c *configFiles) register(p *peers) {
+	answer(p, "peer/config/guest", func(ctx context.Context, _ string, r guestFileChange) (int64, error) { return c.guests.change(ctx, r) })
 }

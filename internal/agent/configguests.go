@@ -18,14 +18,22 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// writtenGuests does what somebody wants who writes the files of this node's guests.
-type writtenGuests struct {
+// writtenGuestsDeps are the dependencies of [writtenGuests].
+type writtenGuestsDeps struct {
 	edits    *edits
 	imports  *guestImports
-	moves    *departures
+	migrate  func(ctx context.Context, id model.VMID, r api.MigrateRequest) (upid string, err error)
 	tasks    *task.List
 	mayEnd   func(ctx context.Context, id model.VMID, purge bool) error // refuses to delete a guest that is replicated
 	storages *storages
+}
+
+// writtenGuests does what somebody wants who writes the files of this node's guests.
+type writtenGuests struct{ writtenGuestsDeps }
+
+// newWrittenGuests returns a new [writtenGuests]. It starts nothing.
+func newWrittenGuests(d writtenGuestsDeps) *writtenGuests {
+	return &writtenGuests{writtenGuestsDeps: d}
 }
 
 // guestFileChange is one change of a guest's file.
@@ -37,35 +45,6 @@ type guestFileChange struct {
 	// Delete, of the file at revision Over if that is above 0, and To, the node that gets the guest, are wanted instead.
 	Delete bool   `json:"delete,omitempty"`
 	To     string `json:"to,omitempty"`
-}
-
-// changeGuest has the node do it under whose path the file is: it knows whether the guest runs, and has its lock.
-func (c *configFiles) changeGuest(ctx context.Context, node string, r guestFileChange) (revision int64, err error) {
-	if revision, err = c.askOwner(ctx, node, r); err != nil {
-		return 0, err
-	}
-	if revision == 0 { // several transactions
-		if _, revision, err = c.st.List(ctx, model.ClusterKey, store.Linearizable); err != nil {
-			return 0, writeError("read guest "+r.VMID.String()+" again", err)
-		}
-	}
-	c.follow(ctx, revision)
-	kv, _ := c.mirror.Snapshot().Get(model.GuestConfigKey(node, r.VMID))
-	return kv.ModRevision, nil
-}
-
-func (c *configFiles) askOwner(ctx context.Context, node string, r guestFileChange) (revision int64, err error) {
-	if node == c.node {
-		return c.guests.change(ctx, r)
-	}
-	// A node that is cut off says so at once, and does not wait for the other.
-	if _, err := read(ctx, c.st, model.ClusterKey); err != nil {
-		return 0, writeError("write the file of guest "+r.VMID.String(), err)
-	}
-	if _, err := c.peers.roster.node(node); err == nil && !c.online(node) {
-		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline: switch it on, or have another node take its guest with `sauh vm failover %s --to %s`", node, r.VMID, c.node)
-	}
-	return callPeer[int64](ctx, c.peers, node, "config/guest", r)
 }
 
 // change returns the revision at which it was done, 0 if nobody knows.
@@ -97,7 +76,7 @@ func (w *writtenGuests) give(ctx context.Context, id model.VMID, target string) 
 	if why := set.localReason(f.conf.Disks()); why != "" {
 		return model.Errorf(model.ErrBusy, "%s: move guest %s with its disks by `sauh vm migrate %s --to %s`", why, id, id, target)
 	}
-	upid, err := w.moves.Migrate(ctx, id, api.MigrateRequest{Target: target})
+	upid, err := w.migrate(ctx, id, api.MigrateRequest{Target: target})
 	if err != nil {
 		return err
 	}
@@ -168,7 +147,7 @@ func (w *writtenGuests) write(ctx context.Context, r guestFileChange) (int64, er
 	if err != nil || len(j.free) == 0 {
 		return rev, writeError(what, err)
 	}
-	if err := x.creation.freeVolumes(ctx, id, j.free, w.logf(id)); err != nil { // the file is written, and names them as unused
+	if err := x.volumes.freeVolumes(ctx, id, j.free, w.logf(id)); err != nil { // the file is written, and names them as unused
 		x.log.Warn("a guest's file was written, and not all is done", "vmid", id, "err", err)
 	}
 	return 0, nil
@@ -246,7 +225,7 @@ func (w *writtenGuests) namesMachine(id model.VMID, conf *pveconf.Guest) error {
 	if p == nil {
 		return nil
 	}
-	for _, d := range disksOf(p.Spec()) {
+	for _, d := range p.Info().Disks {
 		if madeFor(id, d.Volume) && !conf.Names(d.Volume) {
 			return model.Errorf(model.ErrBusy, "guest %s runs with %s as %s: name it in the file, and take it out afterwards", id, d.Volume, d.Key)
 		}
@@ -265,10 +244,10 @@ func (w *writtenGuests) volumesFree(ctx context.Context, id model.VMID, conf, wa
 		if slices.Contains(had, volume) || pveconf.IsCloudInit(volume) {
 			continue
 		}
-		if user := w.edits.creation.userOf(volume, id); user != "" {
+		if user := w.edits.volumes.userOf(volume, id); user != "" {
 			return model.Errorf(model.ErrBusy, "volume %s is %s", volume, user)
 		}
-		if _, _, err := (resolver{set: set}).File(ctx, volume); err != nil {
+		if _, _, err := set.file(ctx, volume); err != nil {
 			return model.Errorf(model.ErrInvalid, "volume %s cannot be used: %v", volume, err)
 		}
 	}

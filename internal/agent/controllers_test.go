@@ -28,7 +28,7 @@ const cgroups = "/sys/fs/cgroup"
 // heldNode is a node whose guests are weighed, with a cgroup for each of them.
 func heldNode(t *testing.T, guests ...model.VMID) *nodeMemory {
 	t.Helper()
-	n := &nodeMemory{paths: Paths{CgroupRoot: cgroups}, log: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	n := newNodeMemory(nodeMemoryDeps{paths: Paths{CgroupRoot: cgroups}, log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	n.weigh()
 	for _, id := range guests {
 		held(t, sys.Cgroup(n.paths.cgroupOf(id.String())))
@@ -123,7 +123,7 @@ func TestTheKernelSlowsAGuestDownThatTakesTooMuchMemoryAndEndsItIfThatDoesNotHel
 	n := heldNode(t, 100)
 	group := sys.Cgroup(n.paths.cgroupOf("100"))
 	const eats = "exec tail /dev/zero" // looks for the end of a line that has none
-	must(t, n.bound(qemu.Spec{VMID: 100}, 0))
+	must(t, boundMemory(group, qemu.Spec{VMID: 100}, 0))
 	want := corememory.BoundOf(0, false)
 	greedy := runIn(t, group, eats)
 	for happened(t, group, "high") == 0 {

@@ -24,15 +24,23 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// creation makes guests and destroys them, with their volumes.
-type creation struct {
+// creationDeps are the dependencies of [creation].
+type creationDeps struct {
 	node     string
 	log      *slog.Logger
 	st       store.Store
 	host     *hostInfo
 	storages *storages
-	starter  *starter
+	volumes  *volumes
 	procs    *procs
+}
+
+// creation makes guests and destroys them, with their volumes.
+type creation struct{ creationDeps }
+
+// newCreation returns a new [creation]. It starts nothing.
+func newCreation(d creationDeps) *creation {
+	return &creation{creationDeps: d}
 }
 
 // newGuest is a configuration and the volumes that are to be made for it.
@@ -283,7 +291,7 @@ func noteBoot(conf *pveconf.Guest) error {
 // a late commit is always possible, the volumes are kept: a guest without its disks is worse than a volume without a guest.
 func (c *creation) createdAfterAll(ctx context.Context, id model.VMID, want []byte, made []storage.Volume, t *task.Task) error {
 	var kv store.KV
-	err := retryNoQuorum(ctx, startDeadline, func() (err error) {
+	err := retryNoQuorum(ctx, quorumPatience, func() (err error) {
 		kv, err = c.st.Get(ctx, model.GuestConfigKey(c.node, id), store.Linearizable)
 		return err
 	})

@@ -56,7 +56,7 @@ func (n *node) conf(id model.VMID) map[string]string {
 // volumes lists the names of what a storage holds.
 func (n *node) volumes(name string) []string {
 	n.t.Helper()
-	d, err := n.m.starter.storages.driver(name)
+	d, err := n.m.storages.driver(name)
 	must(n.t, err)
 	vols, err := d.List(n.t.Context())
 	must(n.t, err)
@@ -78,7 +78,7 @@ func TestAGuestIsCreatedWithItsVolumes(t *testing.T) {
 	needsQemuImg(t)
 	n := newNode(t)
 	dir := n.storage("nas", "\tshared 1\n")
-	d, err := n.m.starter.storages.driver("nas")
+	d, err := n.m.storages.driver("nas")
 	must(t, err)
 	existing, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-old", Size: 1 << 20})
 	must(t, err)
@@ -227,7 +227,7 @@ func TestAGuestWithUEFIGetsADiskForTheVariablesOfItsFirmware(t *testing.T) {
 	if got, want := n.conf(100)["efidisk0"], "nas:100/vm-100-disk-0.raw,efitype=4m,pre-enrolled-keys=1,size=528K"; got != want {
 		t.Errorf("efidisk0 is %s, want %s", got, want)
 	}
-	d, err := n.m.starter.storages.driver("nas")
+	d, err := n.m.storages.driver("nas")
 	must(t, err)
 	path, _, err := d.File(t.Context(), "nas:100/vm-100-disk-0.raw")
 	must(t, err)
@@ -509,7 +509,7 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 	refused(t, n.destroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.raw of guest 100 is also virtio1 of guest 241 on n2: detach it there first")
 	stays()
 	n.delete(model.GuestConfigKey("n2", 241))
-	path, _, err := must1(n.m.starter.storages.driver("nas"))(t).File(t.Context(), volume)
+	path, _, err := must1(n.m.storages.driver("nas"))(t).File(t.Context(), volume)
 	must(t, err)
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	must(t, err)
@@ -553,7 +553,7 @@ func TestDestroyLooksAgainUnderTheLock(t *testing.T) {
 			n.put(key, "name: mine\n")
 			undo := change()
 			upid, err := n.a.tasks.Start(t.Context(), "qmdestroy", "100", func(ctx context.Context, tk *task.Task) error {
-				return n.m.operations.creation.destroy(ctx, 100, false, tk)
+				return n.m.creation.destroy(ctx, 100, false, tk)
 			})
 			must(t, err)
 			if err := n.a.tasks.Wait(t.Context(), upid); !errors.Is(err, model.ErrBusy) {
@@ -602,7 +602,8 @@ func TestDestroyDeletesTheGuestsOwnVolumesAlone(t *testing.T) {
 // Whether anything can run guests is known some seconds after an agent's start, and QEMU may not be installed at all.
 func TestAGuestIsPlannedWhereNoneCanRunYet(t *testing.T) {
 	for version, want := range map[string]string{"10.0.2": "creation-qemu=10.0.2,ctime=", "": "ctime="} {
-		c := creation{host: &hostInfo{version: version}}
+		c := newCreation(creationDeps{host: newHostInfo()})
+		c.host.setVersion(version, nil)
 		plan, err := c.planGuest(t.Context(), api.CreateGuestRequest{VMID: 100})
 		if err != nil {
 			t.Fatal(err)

@@ -190,10 +190,8 @@ func (c *crowded) others(nodes, guests int) (end func()) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", srv.Listener.Addr().String())
 	}
 	for i := 2; i <= nodes; i++ {
-		_, err := others.transport(crowdNode(i))
-		must(c.t, err)
-		others.transports[crowdNode(i)].tr.DialContext = dial
-		others.transports[crowdNode(i)].tr.DialTLSContext = dial
+		tr := must1(others.RoundTripper(crowdNode(i)))(c.t).(*http.Transport)
+		tr.DialContext, tr.DialTLSContext = dial, dial
 	}
 	return func() { cancel(); wg.Wait(); srv.Close() }
 }

@@ -56,10 +56,7 @@ func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 	for step := range steps {
 		what := c.change()
 		fresh := c.m.roles
-		old := kept.inventory
-		fresh.Guests = guests{&inventory{
-			node: old.node, paths: old.paths, log: old.log, files: old.files, resources: old.resources, roster: old.roster, live: old.live, procs: old.procs, peers: old.peers,
-		}, kept.operations, kept.departures}
+		fresh.Guests = guests{newInventory(kept.inventory.inventoryDeps), kept.provisioner, kept.departures}
 		anew := api.NewServer(fresh, api.Options{})
 		for _, user := range users {
 			got, want := c.guestsSeen(c.m.handler, user, "gzip"), c.guestsSeen(anew, user, "")

@@ -25,14 +25,17 @@ const (
 // guest's QEMU runs on, and all that the guest reads or writes hangs. HA's guests were ended when their node was cut off, others were not.
 type cutOff struct {
 	*operations
-	looks map[*proc]int // in a row in which one of the process's images was watched by nobody
+	looks map[*process]int // in a row in which one of the process's images was watched by nobody
 }
+
+// restartCutOff restarts, until ctx is done, the guests that have lost their Ceph disks because this node was blocklisted.
+func (o *operations) restartCutOff(ctx context.Context) { (&cutOff{operations: o}).run(ctx) }
 
 // run looks after each time that the manager has Ceph serve this node again, until all is well.
 func (c *cutOff) run(ctx context.Context) {
 	seen := int64(0)
 	for ctx.Err() == nil {
-		rec, err := mirror.Get[int64](c.resources.mirror.Snapshot(), model.HAServedPrefix+c.node)
+		rec, err := mirror.Get[int64](c.mirror.Snapshot(), model.HAServedPrefix+c.node)
 		if err == nil && rec.Revision != seen && c.quorate() && c.allWell(ctx) {
 			seen = rec.Revision
 		}
@@ -42,7 +45,7 @@ func (c *cutOff) run(ctx context.Context) {
 
 // allWell looks at all guests, and starts those anew that are lost. It is false while one may be.
 func (c *cutOff) allWell(ctx context.Context) bool {
-	well, looks := true, map[*proc]int{}
+	well, looks := true, map[*process]int{}
 	for id, p := range c.procs.list() {
 		lost, err := c.givenUp(ctx, p)
 		if err != nil {
@@ -65,18 +68,18 @@ func (c *cutOff) allWell(ctx context.Context) bool {
 }
 
 // givenUp reports whether nobody watches an image that the process has open to write.
-func (c *cutOff) givenUp(ctx context.Context, p *proc) (bool, error) {
+func (c *cutOff) givenUp(ctx context.Context, p *process) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, storageDeadline)
 	defer cancel()
 	if p.incoming.Load() {
 		return false, nil
 	}
-	for _, d := range p.Spec().Disks {
+	for _, d := range p.Info().Disks {
 		name, ok := volumeStorage(d.Volume)
-		if !ok || d.ReadOnly || d.CDROM {
+		if !ok || d.ReadOnly {
 			continue
 		}
-		drv, err := c.creation.storages.driver(name)
+		drv, err := c.storages.driver(name)
 		if err != nil {
 			continue // it is not this node's any more
 		}
@@ -94,7 +97,7 @@ func (c *cutOff) givenUp(ctx context.Context, p *proc) (bool, error) {
 }
 
 // anew ends a guest's process and starts the guest, as after a power cut.
-func (c *cutOff) anew(ctx context.Context, id model.VMID, p *proc) error {
+func (c *cutOff) anew(ctx context.Context, id model.VMID, p *process) error {
 	file, err := c.files.own(id)
 	if err != nil {
 		return err
@@ -107,7 +110,7 @@ func (c *cutOff) anew(ctx context.Context, id model.VMID, p *proc) error {
 			return nil
 		}
 		t.Logf("Ceph refused this node while it was silent, and the guest's disks have not answered since: it starts anew, as after a power cut")
-		if err := p.Kill(ctx); err != nil {
+		if err := p.kill(ctx); err != nil {
 			return err
 		}
 		if err := p.waitCleaned(ctx); err != nil || c.resources.states()[id] == pveconf.HAStarted {

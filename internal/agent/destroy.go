@@ -24,7 +24,7 @@ func (c *creation) mayDestroy(ctx context.Context, id model.VMID, purge bool) (o
 	if c.procs.get(id) != nil {
 		return ownership{}, nil, model.Errorf(model.ErrBusy, "VM %s is running - destroy failed: stop it first", id)
 	}
-	o, err := c.starter.readOwnership(ctx, id, c.node)
+	o, err := readOwnership(ctx, c.st, c.storages, model.VM, id, c.node)
 	if err != nil {
 		return o, nil, err
 	}
@@ -43,7 +43,7 @@ func (c *creation) mayDestroy(ctx context.Context, id model.VMID, purge bool) (o
 		return o, nil, model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
 	}
 	for _, volume := range ownVolumes(id, conf) {
-		if user := c.userOf(volume, id); user != "" {
+		if user := c.volumes.userOf(volume, id); user != "" {
 			return o, nil, model.Errorf(model.ErrBusy, "volume %s of guest %s is also %s: detach it there first", volume, id, user)
 		}
 		if err := c.checkUnused(ctx, volume); errors.Is(err, storage.ErrInUse) {
@@ -66,21 +66,6 @@ func (c *creation) checkUnused(ctx context.Context, volume string) error {
 	ctx, cancel := context.WithTimeout(ctx, storageDeadline)
 	defer cancel()
 	return checker.CheckUnused(ctx, volume)
-}
-
-// userOf says which other guest than id has the volume, by its file or by its process on this node: "virtio0 of guest 101 on n2".
-func (c *creation) userOf(volume string, id model.VMID) string {
-	if user := c.storages.userOf(volume, id); user != "" {
-		return user
-	}
-	for other, p := range c.procs.list() {
-		for _, d := range p.Spec().Disks {
-			if other != id && d.Volume == volume {
-				return fmt.Sprintf("%s of guest %s, which runs with it on %s", d.ID, other, c.node)
-			}
-		}
-	}
-	return ""
 }
 
 // forget deletes a guest's file and what else says that there is the guest, and returns what the file said. Its volumes stay. also are
@@ -156,7 +141,7 @@ func (c *creation) destroy(ctx context.Context, id model.VMID, lost bool, t *tas
 	var errs []error
 	for _, volume := range ownVolumes(id, conf) {
 		t.Logf("delete volume %s", volume)
-		if err := c.deleteVolume(ctx, volume); err != nil && !errors.Is(err, storage.ErrNotFound) {
+		if err := c.volumes.deleteVolume(ctx, volume); err != nil && !errors.Is(err, storage.ErrNotFound) {
 			errs = append(errs, fmt.Errorf("guest %s is deleted, and its volume %s is left (%w): delete it with `sauh storage free %s`", id, volume, err, volume))
 		}
 	}
@@ -183,7 +168,7 @@ func (c *creation) searchLeft(ctx context.Context, id model.VMID, remove bool, t
 		}
 		for _, v := range volumes {
 			switch {
-			case v.VMID != id || v.Content == storage.ISO || c.userOf(v.ID, id) != "":
+			case v.VMID != id || v.Content == storage.ISO || c.volumes.userOf(v.ID, id) != "":
 			case remove:
 				t.Logf("delete volume %s, which the configuration did not name", v.ID)
 				if err := drv.Delete(ctx, v.ID); err != nil && !errors.Is(err, storage.ErrNotFound) {

@@ -105,7 +105,7 @@ func (m *member) examine(ctx context.Context, a *Agent, stores *storages, others
 	}
 	n := doctor.Examine(ctx, doctor.Limit, append(looks, machine.Looks()...))
 	n.Name, n.Agent, n.Member = m.name, true, true
-	if cut := m.health.state().Networks; len(cut) > 0 {
+	if cut := m.health.current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason
 	}
 	return n
@@ -123,15 +123,6 @@ func (o Options) machine(self doctor.Peer, member bool) doctor.Machine {
 		m.CA, m.Cert, m.Key, m.Own = p.caCert(), p.nodeCert(), p.nodeKey(), p.ownCert()
 	}
 	return m
-}
-
-// known is what the agent found when it started.
-func (h *hostInfo) known(ctx context.Context) (string, qemu.Accel, error) {
-	if err := h.awaitAccel(ctx); err != nil {
-		return "", qemu.Accel{}, err
-	}
-	accel, version, err := h.qemu()
-	return version, accel, err
 }
 
 // machineLooks are at what guests need of the machine; found says which QEMU and accelerator there are.
@@ -187,8 +178,8 @@ func (m *member) lookAtStorages(ctx context.Context, stores *storages) (func(*co
 	if err != nil {
 		return nil, err
 	}
-	lost, usual := map[string]string{}, m.health.watch.Usual()
-	for _, f := range m.health.state().Storages {
+	lost, usual := map[string]string{}, m.health.usual()
+	for _, f := range m.health.current().Storages {
 		lost[f.Name] = f.Reason
 	}
 	var out []core.Storage

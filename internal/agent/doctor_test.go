@@ -122,7 +122,7 @@ func TestTheClockOfAnotherNodeIsCompared(t *testing.T) {
 		fmt.Fprintf(w, `{"data":%d}`, time.Now().Add(time.Hour).UnixNano())
 	}))
 	t.Cleanup(server.Close)
-	p := newPeers("n1", n.a.log, n.m.roster, &tls.Config{})
+	p := n.peers(&tls.Config{})
 	rt, err := p.RoundTripper("n2")
 	must(t, err)
 	tr := rt.(*http.Transport)

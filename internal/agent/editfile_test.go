@@ -216,7 +216,7 @@ func TestAConfigurationThatCannotBeReadIsReportedWithItsLine(t *testing.T) {
 
 func TestAGuestHasOneOperationAtATime(t *testing.T) {
 	told := 0
-	l := newGuestLocks(func() { told++ })
+	l := newGuestLocks(guestLocksDeps{released: func() { told++ }})
 	unlock, err := l.tryLock(100, "start")
 	must(t, err)
 	_, err = l.tryLock(100, "stop")

@@ -19,10 +19,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// emptying has all guests that run here leave while they run. It puts the node into maintenance, by which HA moves its resources and sends
-// nobody here, and moves the others itself; all of them go by the same lanes.
-type emptying struct {
+// emptyingDeps are the dependencies of [emptying].
+type emptyingDeps struct {
 	node     string
+	roster   roster
+	live     observer
+	locks    *guestLocks
 	lanes    *lanes
 	procs    *procs
 	moves    *departures
@@ -30,8 +32,19 @@ type emptying struct {
 	picture  func() ha.Picture
 	managed  func() (func(model.VMID) bool, error)
 	maintain func(ctx context.Context, node string, on bool) error
+}
+
+// emptying has all guests that run here leave while they run. It puts the node into maintenance, by which HA moves its resources and sends
+// nobody here, and moves the others itself; all of them go by the same lanes.
+type emptying struct {
+	emptyingDeps
 
 	busy atomic.Bool
+}
+
+// newEmptying returns a new [emptying]. It starts nothing.
+func newEmptying(d emptyingDeps) *emptying {
+	return &emptying{emptyingDeps: d}
 }
 
 const (
@@ -49,7 +62,7 @@ const (
 
 // Empty implements api.Emptying.
 func (e *emptying) Empty(ctx context.Context, o api.EmptyOptions) (string, error) {
-	if !slices.ContainsFunc(e.moves.roster.nodes(), func(n model.Node) bool { return n.Name != e.node && e.moves.live.Online(n.Name) }) {
+	if !slices.ContainsFunc(e.roster.nodes(), func(n model.Node) bool { return n.Name != e.node && e.live.Online(n.Name) }) {
 		return "", model.Errorf(model.ErrUnavailable, "no other node is online to which the guests of %s could go", e.node)
 	}
 	if !e.busy.CompareAndSwap(false, true) {
@@ -79,7 +92,7 @@ func (e *emptying) run(ctx context.Context, b drain.Budget, t *task.Task) error 
 	defer wg.Wait()
 	defer cancel()
 	stays := &stayers{why: map[model.VMID]string{}}
-	begun := map[model.VMID]*proc{}
+	begun := map[model.VMID]*process{}
 	var left map[model.VMID]string
 	sent := make(chan struct{}, 1)
 	for since := time.Now(); ctx.Err() == nil; awaitSent(ctx, sent) {
@@ -189,7 +202,7 @@ func (e *emptying) send(ctx context.Context, id model.VMID, t *task.Task) error 
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case errors.Is(err, model.ErrBusy) && idle < 2:
-			if idle++; e.moves.tasks.locks.holders()[id] != "" {
+			if idle++; e.locks.holders()[id] != "" {
 				idle = 0
 			}
 			sleep(ctx, busyPace) // something is being done with it, which comes first

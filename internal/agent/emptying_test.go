@@ -13,7 +13,8 @@ import (
 )
 
 func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
-	e := &emptying{lanes: newLanes(nil)}
+	n := newNode(t)
+	e := newEmptying(emptyingDeps{lanes: n.m.lanes})
 	stuck := map[model.VMID]string{100: "its disk is on n1 alone", 101: "n3 has no room"}
 	waits := map[model.VMID]string{100: "its disk is on n1 alone", 102: ""}
 	for _, c := range []struct {
@@ -27,7 +28,8 @@ func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
 			t.Errorf("%v, unchanged for %v: over %v", c.left, c.unchanged, got)
 		}
 	}
-	e.lanes.moving[102] = &traveller{}
+	n.runs(102)
+	defer must1(e.lanes.enter(t.Context(), 102, func(context.Context) error { return nil }))(t)()
 	if e.over(waits, time.Hour) {
 		t.Error("a drain ended while a guest was on its way")
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -50,7 +49,7 @@ func (f *failovers) all() map[string]mirror.Record[model.Failover] {
 func (f *failovers) run(ctx context.Context) {
 	next, failures := map[string]time.Time{}, map[string]int{}
 	for ctx.Err() == nil {
-		if _, valid := f.starter.lease.Valid(); valid && f.quorate() {
+		if _, valid := f.lease.Valid(); valid && f.quorate() {
 			for key, rec := range f.all() {
 				id, lost, ok := model.ParseFailoverKey(model.FailoverPrefix + key)
 				if !ok || time.Now().Before(next[key]) {
@@ -98,7 +97,7 @@ func (f *failovers) follow(ctx context.Context, id model.VMID, lost string, rec 
 // giveBack returns a guest that cannot go on from its copies here to the node that it was lost with, and that is back: its disks there have everything. Otherwise it would
 // run nowhere, and nobody could move it.
 func (f *failovers) giveBack(ctx context.Context, id model.VMID, lost string, rec mirror.Record[model.Failover]) error {
-	_, useless := f.replicas.keeper.Common(ctx, rec.Value.Job, rec.Value.Volumes)
+	_, useless := f.keeper.Common(ctx, rec.Value.Job, rec.Value.Volumes)
 	if useless == nil {
 		return nil // its next start goes on from them
 	}
@@ -107,7 +106,7 @@ func (f *failovers) giveBack(ctx context.Context, id model.VMID, lost string, re
 		if err := f.procs.absent(id); err != nil {
 			return err
 		}
-		o, err := f.starter.readOwnership(ctx, id, f.node)
+		o, err := readOwnership(ctx, f.st, f.storages, model.VM, id, f.node)
 		if err != nil {
 			return err
 		}
@@ -169,7 +168,7 @@ func (f *failovers) setAside(ctx context.Context, id model.VMID, rec mirror.Reco
 	if f.procs.absent(id) != nil {
 		return nil // it is being ended
 	}
-	there, err := f.replicas.keeper.Lineages(ctx, rec.Value.Volumes)
+	there, err := f.keeper.Lineages(ctx, rec.Value.Volumes)
 	if err != nil {
 		return err // their pool is not there, say: that is no task yet
 	}
@@ -182,7 +181,7 @@ func (f *failovers) setAside(ctx context.Context, id model.VMID, rec mirror.Reco
 		defer free()
 		t.Logf("guest %s went on from a copy on node %s, as it was at %s", id, rec.Value.To, replicate.Moment(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
 		next := rec.Value
-		kept, err := f.replicas.keeper.SetAside(ctx, next, gone, t.Logf)
+		kept, err := f.keeper.SetAside(ctx, next, gone, t.Logf)
 		if err != nil {
 			return err
 		}
@@ -209,7 +208,7 @@ func (f *failovers) forget(ctx context.Context, id model.VMID, rec mirror.Record
 			volumes = append(volumes, k.Volume)
 		}
 	}
-	there, err := f.replicas.keeper.Lineages(ctx, volumes)
+	there, err := f.keeper.Lineages(ctx, volumes)
 	if err != nil {
 		return err
 	}
@@ -261,13 +260,4 @@ func (f *failovers) Failovers(context.Context) ([]api.Failover, error) {
 	}
 	slices.SortFunc(out, func(a, b api.Failover) int { return cmp.Or(cmp.Compare(a.Guest, b.Guest), cmp.Compare(a.From, b.From)) })
 	return out, nil
-}
-
-// unsettled says why nobody may change the copies of a guest here: there are none yet, but what this node had when it was lost.
-func unsettled(s mirror.Snapshot, id model.VMID, node string) error {
-	rec, err := mirror.Get[model.Failover](s, model.FailoverKey(id, node))
-	if err != nil || rec.Revision == 0 || rec.Value.Settled {
-		return err
-	}
-	return fmt.Errorf("node %s was lost with guest %s: %w", node, id, model.Errorf(model.ErrBusy, "its disks are set aside first"))
 }

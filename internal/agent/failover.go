@@ -27,10 +27,10 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// failovers bring guests of lost nodes to this one by a person's word, and have those that come by HA's go on from the copies of their disks. The protocol is in
-// agent/replicate/DESIGN.md.
-type failovers struct {
+// failoversDeps are the dependencies of [failovers].
+type failoversDeps struct {
 	node      string
+	keeper    replicate.Keeper
 	log       *slog.Logger
 	st        store.Store
 	mirror    *mirror.Mirror
@@ -44,11 +44,24 @@ type failovers struct {
 	tasks     guestTasks
 	procs     *procs
 	starter   *starter
+	lease     leaseholder
 	replicas  *replicas
-	asking    sync.Mutex // held while the methods of a node are asked: each answers one at a time, and all guests of the node are brought at once
 	// vanish is how long a disk must not have been there to be gone: a pool that is just being imported is there before its volumes are.
-	vanish  time.Duration
+	vanish time.Duration
+}
+
+// failovers bring guests of lost nodes to this one by a person's word, and have those that come by HA's go on from the copies of their disks. The protocol is in
+// agent/replicate/DESIGN.md.
+type failovers struct {
+	failoversDeps
+
+	asking  sync.Mutex           // held while the methods of a node are asked: each answers one at a time, and all guests of the node are brought at once
 	missing map[string]time.Time // by key of the record: since when a disk of it is; run's alone
+}
+
+// newFailovers returns a new [failovers]. It starts nothing.
+func newFailovers(d failoversDeps) *failovers {
+	return &failovers{failoversDeps: d, missing: map[string]time.Time{}}
 }
 
 // copyDeadline bounds what is done with copies before a guest starts from them.
@@ -149,7 +162,7 @@ func (f *failovers) copied(ctx context.Context, g guestFile, own []pveconf.Disk,
 	// The task holds the guest's lock, so a storage that hangs must end it with an error.
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(c.volumes))*storageDeadline)
 	defer cancel()
-	if _, err := f.replicas.keeper.Common(ctx, c.Job.ID, c.volumes); err != nil {
+	if _, err := f.keeper.Common(ctx, c.Job.ID, c.volumes); err != nil {
 		return nil, err
 	}
 	logf("the copies are as the guest was at %s; what it wrote after that is lost, at most %v of it, or more if it ran on while nobody heard of node %s",
@@ -302,9 +315,6 @@ func fileElsewhere(file []byte, a ha.Move, all []pveconf.Storage, uncopied []str
 	return conf.Bytes(), left, nil
 }
 
-// emptyDrive is a drive without a medium, in a guest's file.
-const emptyDrive = "none,media=cdrom"
-
 // leaveBehind takes out of a guest's file what only the lost node has: CDs, unused volumes, disks that waited for the next start, and those whose keys are in uncopied. It returns the
 // lines as they were.
 func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) (left map[string]string, err error) {
@@ -415,7 +425,7 @@ func (f *failovers) adoptFrom(ctx context.Context, id model.VMID, key string, re
 	}
 	defer free()
 	next := rec.Value
-	if next.Snapshot, err = f.replicas.keeper.Adopt(ctx, next.Job, next.Volumes); err != nil {
+	if next.Snapshot, err = f.keeper.Adopt(ctx, next.Job, next.Volumes); err != nil {
 		return err
 	}
 	_, err = f.st.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, mustJSON(next))}})
@@ -425,4 +435,33 @@ func (f *failovers) adoptFrom(ctx context.Context, id model.VMID, key string, re
 	logf("WARN: guest %s goes on from its disks as they were at %s: at most %.1f s of what it wrote are lost, or more if it ran on while nobody heard of its node",
 		id, replicate.Moment(next.Snapshot).UTC().Format("2006-01-02 15:04:05.000"), next.Lost)
 	return nil
+}
+
+// moveFile takes a guest from a node that was cut off, without what only that node has: see leaveBehind. What speaks against it is store.ErrConflict.
+func moveFile(ctx context.Context, st store.Store, a ha.Move, uncopied []string, logf func(string, ...any)) (int64, error) {
+	from := model.GuestConfigKey(a.From, a.VMID)
+	file, err := fileToMove(ctx, st, from)
+	if err != nil {
+		return 0, err
+	}
+	all, err := readInForce(ctx, st, storageCfgKey, pveconf.ParseStorages)
+	if err != nil {
+		return 0, err
+	}
+	file, left, err := fileElsewhere(file, a, all, uncopied, logf)
+	if err != nil {
+		return 0, fmt.Errorf("take guest %s over: %w", a.VMID, err)
+	}
+	ops := []store.Op{
+		store.Delete(from), store.Put(model.GuestConfigKey(a.To, a.VMID), file),
+		store.Put(model.ProtectedPrefix+a.VMID.String(), mustJSON(model.Protected{Node: a.To})),
+	}
+	if a.Copy != nil {
+		next := a.Copy.Failover
+		next.At, next.Left = time.Now().Unix(), left
+		ops = append(ops, store.Put(model.FailoverKey(a.VMID, a.From), mustJSON(next)))
+	} else if len(left) > 0 {
+		ops = append(ops, store.Put(model.LeftKey(a.VMID, a.From), mustJSON(left)))
+	}
+	return transact(ctx, st, a.Compares(), ops...)
 }

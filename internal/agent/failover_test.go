@@ -5,8 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"net/http"
-	"net/http/httptest"
 	"slices"
 	"strings"
 	"testing"
@@ -106,7 +104,8 @@ func lostNode(t *testing.T) (*node, *lastSeen, *kept) {
 	k := &kept{volumes: map[string]storage.Lineage{diskOf300: {Replica: true, Marks: []storage.Mark{{Snapshot: "rep_300-0_1000", ID: "a"}}}}}
 	f := n.m.failovers
 	f.live, f.takeAfter, f.vanish = h, 0, 0
-	f.replicas.keeper.Storages = func() (map[string]replicate.Storage, error) { return map[string]replicate.Storage{"tank": k}, nil }
+	f.keeper.Storages = func() (map[string]replicate.Storage, error) { return map[string]replicate.Storage{"tank": k}, nil }
+	f.replicas.keeper = f.keeper
 	return n, h, k
 }
 
@@ -215,7 +214,7 @@ func (hanging) Lineage(ctx context.Context, _ string) (storage.Lineage, error) {
 func TestAFailoverFailsIfTheStorageOfTheReplicasHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _, _ := lostNode(t)
-		n.m.failovers.replicas.keeper.Storages = func() (map[string]replicate.Storage, error) {
+		n.m.failovers.keeper.Storages = func() (map[string]replicate.Storage, error) {
 			return map[string]replicate.Storage{"tank": hanging{}}, nil
 		}
 		if err := n.failover(api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}); !errors.Is(err, context.DeadlineExceeded) {
@@ -331,7 +330,7 @@ func TestANewGuestIsNotTakenForTheOneThatWasLost(t *testing.T) {
 	}
 	n.delete(replicationCfgKey)
 	n.follow()
-	_, err := n.m.operations.creation.forget(t.Context(), 300)
+	_, err := n.m.creation.forget(t.Context(), 300)
 	must(t, err)
 	if got := n.get(model.FailoverKey(300, "n2")); got != "" {
 		t.Errorf("the next guest 300 would be given to n2: %s", got)
@@ -371,7 +370,7 @@ func TestHAKnowsTheCopiesThatAreNewEnough(t *testing.T) {
 
 func (n *node) clusterRecords() clusterRecords {
 	n.t.Helper()
-	c, err := readCluster(n.m.mirror.Snapshot(), n.m.book)
+	c, err := readCluster(n.m.mirror.Snapshot(), n.m.worker.book)
 	must(n.t, err)
 	return c
 }
@@ -397,14 +396,14 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 	f := n.failoverRecord("n1")
 	f.Snapshot = "rep_300-0_1000"
 	n.put(model.FailoverKey(300, "n1"), string(mustJSON(f)))
-	there := n.m.failovers.replicas.keeper.Storages
+	there := n.m.failovers.keeper.Storages
 	tasks := func() int { all, _ := n.a.tasks.ListTasks(t.Context()); return len(all) }
 	before := tasks()
-	n.m.failovers.replicas.keeper.Storages = func() (map[string]replicate.Storage, error) { return nil, errors.New("no pool") }
+	n.m.failovers.keeper.Storages = func() (map[string]replicate.Storage, error) { return nil, errors.New("no pool") }
 	if err := n.m.failovers.follow(t.Context(), 300, "n1", n.m.failovers.all()["300/n1"]); err == nil || tasks() != before {
 		t.Errorf("%v; a task was started that can only fail", err)
 	}
-	n.m.failovers.replicas.keeper.Storages = there
+	n.m.failovers.keeper.Storages = there
 	n.put(model.GuestConfigKey("n2", 300), "memory: 256\n") // whose disk has moved
 	refused(t, n.m.roles.Storages.RemoveStorage(t.Context(), "tank"), model.ErrBusy, "storage 'tank' holds tank:vm-300-disk-0, which node n1 has not set aside since it was lost with guest 300: switch that node on, or take it out with `sauh cluster remove n1`")
 	follow()
@@ -454,32 +453,6 @@ func TestAJobTurnsRoundWhenTheLostNodeIsBack(t *testing.T) {
 	must(t, n.m.failovers.follow(t.Context(), 300, "n2", n.m.failovers.all()["300/n2"]))
 	if got := n.get(model.FailoverKey(300, "n2")); got != "" {
 		t.Errorf("disks of a node that is no member any more are reported: %s", got)
-	}
-}
-
-// What a node without power was sending has no end: nobody tells the target that it is gone.
-func TestAGuestDoesNotWaitForWhatItsLostNodeWasSending(t *testing.T) {
-	n, _, _ := lostNode(t)
-	r := n.m.failovers.replicas
-	ended := make(chan error, 1)
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { ended <- r.receive(w, req, "n2") }))
-	defer srv.Close()
-	body, send := io.Pipe()
-	defer send.Close()
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+"?vmid=300&volume="+diskOf300, body)
-	must(t, err)
-	go func() {
-		if resp, err := http.DefaultClient.Do(req); err == nil {
-			resp.Body.Close()
-		}
-	}()
-	_, err = io.WriteString(send, "half of it")
-	must(t, err)
-	eventually(t, "it is being received", func() bool { r.mu.Lock(); defer r.mu.Unlock(); return len(r.held) == 1 })
-	n.put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
-	must(t, n.failover(api.FailoverRequest{}))
-	if err := <-ended; err == nil {
-		t.Error("half of the changes were taken for all")
 	}
 }
 

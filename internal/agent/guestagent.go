@@ -13,14 +13,22 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// guestAgents speaks with the agents inside this node's guests; it implements api.GuestAgent. Each guest has one client, which everybody
-// shares: calls to one guest wait for one another, and nobody waits for another guest.
-type guestAgents struct {
+// guestAgentsDeps are the dependencies of [guestAgents].
+type guestAgentsDeps struct {
 	files guestFiles
 	procs *procs
 	// leaveStopped is operations.leaveStopped.
 	leaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
 	log          *slog.Logger
+}
+
+// guestAgents speaks with the agents inside this node's guests; it implements api.GuestAgent. Each guest has one client, which everybody
+// shares: calls to one guest wait for one another, and nobody waits for another guest.
+type guestAgents struct{ guestAgentsDeps }
+
+// newGuestAgents returns a new [guestAgents]. It starts nothing.
+func newGuestAgents(d guestAgentsDeps) *guestAgents {
+	return &guestAgents{guestAgentsDeps: d}
 }
 
 const (
@@ -44,7 +52,7 @@ func (g *guestAgents) agentOf(ctx context.Context, id model.VMID) (*qga.Client, 
 	if err := g.procs.unadopted(id); err != nil {
 		return nil, err
 	}
-	p := g.procs.get(id)
+	p := vmOf(g.procs.get(id))
 	switch {
 	case p == nil:
 		return nil, model.Errorf(model.ErrBusy, "VM %s is not running", id)

@@ -2,11 +2,9 @@ package agent
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,17 +13,17 @@ import (
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
-	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 )
 
-// guestDisks offers what package disks does as tasks; it implements api.GuestSnapshots and api.GuestDisks.
-type guestDisks struct {
+// guestDisksDeps are the dependencies of [guestDisks].
+type guestDisksDeps struct {
 	node      string
 	log       *slog.Logger
 	files     guestFiles
+	roster    roster
 	st        store.Store
 	quorate   func() bool
 	procs     *procs
@@ -39,165 +37,12 @@ type guestDisks struct {
 	leaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
 }
 
-// newDisks makes the service on this node's guests and storages.
-func newDisks(node string, st store.Store, s *starter) *disks.Service {
-	return &disks.Service{
-		Files: diskFiles{node, st}, Guests: diskGuests{s}, Storage: s.storages.driver, UserOf: s.storages.userOf, Now: time.Now, NewUUID: newUUID, NewMAC: newMAC,
-		Shared: func(name string) bool {
-			set, err := s.storages.known()
-			return err == nil && slices.ContainsFunc(set.all, func(x pveconf.Storage) bool { return x.ID == name && x.Shared })
-		},
-	}
-}
+// guestDisks offers what package disks does as tasks; it implements api.GuestSnapshots and api.GuestDisks.
+type guestDisks struct{ guestDisksDeps }
 
-// newMAC is an address of the range that Proxmox VE uses.
-func newMAC() string {
-	var b [3]byte
-	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux
-	return fmt.Sprintf("BC:24:11:%02X:%02X:%02X", b[0], b[1], b[2])
-}
-
-// diskFiles implements disks.Files.
-type diskFiles struct {
-	node string
-	st   store.Store
-}
-
-// Read implements disks.Files.
-func (f diskFiles) Read(ctx context.Context, id model.VMID) (*pveconf.Guest, error) {
-	kv, err := f.st.Get(ctx, model.GuestConfigKey(f.node, id), store.Linearizable)
-	if errors.Is(err, store.ErrNotFound) {
-		return nil, noGuest(id)
-	}
-	if err != nil {
-		return nil, writeError("look up guest "+id.String(), err)
-	}
-	return pveconf.ParseGuest(kv.Value)
-}
-
-// Edit implements disks.Files. It waits for a quorum for a while: much was done before, and would have to go back.
-func (f diskFiles) Edit(ctx context.Context, id model.VMID, what string, change func(*pveconf.Guest) error) error {
-	return retryNoQuorum(ctx, startDeadline, func() error {
-		return editFile(ctx, f.st, what+" of guest "+id.String(), model.GuestConfigKey(f.node, id), func(old []byte) ([]byte, error) {
-			if len(old) == 0 {
-				return nil, noGuest(id)
-			}
-			conf, err := pveconf.ParseGuest(old)
-			if err == nil {
-				err = change(conf)
-			}
-			if err != nil {
-				return nil, err
-			}
-			return conf.Bytes(), nil
-		})
-	})
-}
-
-// Create implements disks.Files.
-func (f diskFiles) Create(ctx context.Context, id, like model.VMID, conf *pveconf.Guest, pool string) error {
-	_, err := newborn{node: f.node, id: id, file: conf.Bytes(), pool: pool, like: like}.bear(ctx, f.st)
-	return err
-}
-
-// Remove implements disks.Files.
-func (f diskFiles) Remove(ctx context.Context, id model.VMID) error {
-	keys := []string{model.GuestConfigKey(f.node, id), model.VMIDPrefix + id.String(), bookKeys()[0], guestFirewallKey(id)}
-	return retryNoQuorum(ctx, startDeadline, func() error {
-		return editKeys(ctx, f.st, "remove guest "+id.String(), keys, func(old [][]byte) ([][]byte, error) {
-			if c, _ := access.Parse(old[2]); c.ForgetGuest(id) {
-				return [][]byte{nil, nil, c.Print(), nil}, nil
-			}
-			return [][]byte{nil, nil, old[2], nil}, nil
-		})
-	})
-}
-
-// diskGuests implements disks.Guests.
-type diskGuests struct{ starter *starter }
-
-// Process implements disks.Guests.
-func (g diskGuests) Process(id model.VMID) (disks.Process, error) {
-	if err := g.starter.procs.unadopted(id); err != nil {
-		return nil, err
-	}
-	if p := g.starter.procs.get(id); p != nil {
-		return diskProcess{p}, nil
-	}
-	return nil, nil
-}
-
-// Start implements disks.Guests.
-func (g diskGuests) Start(ctx context.Context, id model.VMID, from *disks.Memory, logf disks.Logf) error {
-	return g.starter.start(ctx, startRequest{id: id, from: from, log: logf})
-}
-
-// Guard implements disks.Guests.
-func (g diskGuests) Guard(ctx context.Context, id model.VMID) error {
-	s := g.starter
-	if !s.guard.Guarded()[id.String()] {
-		return nil
-	}
-	conf, err := diskFiles{s.node, s.st}.Read(ctx, id)
-	if err != nil {
-		return err
-	}
-	set, err := s.storages.read(ctx)
-	if err != nil {
-		return err
-	}
-	return s.protect(ctx, id, conf, set, s.term())
-}
-
-// diskProcess implements disks.Process.
-type diskProcess struct{ *proc }
-
-// End implements disks.Process.
-func (p diskProcess) End(ctx context.Context) error {
-	if err := p.endNow(ctx); err != nil {
-		return err
-	}
-	return p.waitCleaned(ctx)
-}
-
-// goOn has a process that waits take over a memory, and run.
-func (s *starter) goOn(ctx context.Context, id model.VMID, from disks.Memory, suspended bool, logf disks.Logf) error {
-	p := s.procs.get(id)
-	if p == nil {
-		return model.Errorf(model.ErrUnavailable, "guest %s ended before it had its memory", id)
-	}
-	err := s.disks.Load(ctx, diskProcess{p}, from, logf)
-	switch {
-	case err != nil:
-	case suspended:
-		err = s.disks.Resume(ctx, id, diskProcess{p}, logf)
-	default:
-		err = p.Continue(ctx)
-	}
-	if err != nil {
-		end, cancel := context.WithTimeout(context.WithoutCancel(ctx), storageDeadline)
-		defer cancel()
-		return errors.Join(err, diskProcess{p}.End(end))
-	}
-	p.incoming.Store(false)
-	return nil
-}
-
-// settleDisks ends what an operation on the guest's disks has left that broke off, and returns what the store says then. The caller of the
-// start holds the guest's lock, so nobody works on it; a QEMU that a fenced node has frozen may still hold an image.
-func (s *starter) settleDisks(ctx context.Context, r startRequest, o ownership) (ownership, error) {
-	conf, err := pveconf.ParseGuest(o.conf.Value)
-	if err != nil || !disks.Unsettled(conf, false) {
-		return o, nil //nolint:nilerr // the start says it better
-	}
-	s.writePills(ctx, conf, o.storages, r.pills)
-	if err := s.disks.Settle(ctx, r.id, r.log); err != nil {
-		if errors.Is(err, storage.ErrInUse) {
-			return o, &lockedError{err}
-		}
-		return o, err
-	}
-	return s.readOwnership(ctx, r.id, s.node)
+// newGuestDisks returns a new [guestDisks]. It starts nothing.
+func newGuestDisks(d guestDisksDeps) *guestDisks {
+	return &guestDisks{guestDisksDeps: d}
 }
 
 // settlePace is how often locks are looked for under which nobody works.
@@ -226,7 +71,7 @@ func (g *guestDisks) settleAll(ctx context.Context) {
 			if s.busy.Load() {
 				continue
 			}
-			p := g.procs.get(f.id)
+			p := vmOf(g.procs.get(f.id))
 			if p != nil && (p.Moving() != nil || p.Cloned()) { // it, or its file systems, may stand still
 				s.next, s.patience = time.Time{}, 0
 			} else if !disks.Unsettled(f.conf, p != nil) {
@@ -450,7 +295,7 @@ func (g *guestDisks) mayGo(ctx context.Context, id model.VMID, r api.CloneReques
 	if r.Target == "" || r.Target == g.node {
 		return nil
 	}
-	if _, err := g.moves.roster.node(r.Target); err != nil {
+	if _, err := g.roster.node(r.Target); err != nil {
 		return model.Invalidf("target", "%v", err)
 	}
 	f, err := g.files.readable(id)
@@ -475,7 +320,7 @@ func (g *guestDisks) mayGo(ctx context.Context, id model.VMID, r api.CloneReques
 		if !g.disks.Shared(name) {
 			return model.Invalidf("target", "can't clone VM to node '%s': %s would be on storage %s, which is not shared", r.Target, d.Key, name)
 		}
-		if _, err := (storageSet{r.Target, set.all, set.local}).driver(name); err != nil {
+		if _, err := set.on(r.Target).driver(name); err != nil {
 			return model.Invalidf("target", "%s: %v", d.Key, err)
 		}
 	}
@@ -563,13 +408,4 @@ func (g *guestDisks) Rescan(ctx context.Context, id model.VMID) ([]string, error
 		names = append(names, s.ID)
 	}
 	return g.disks.Rescan(ctx, id, names)
-}
-
-// keptDisks are the memories and former disks that snapshots and a suspended guest need, as far as they say where these are.
-func keptDisks(conf *pveconf.Guest) []pveconf.Disk {
-	var out []pveconf.Disk
-	for _, volume := range conf.KeptVolumes() {
-		out = append(out, pveconf.Disk{Key: volume, Volume: volume})
-	}
-	return out
 }

@@ -19,9 +19,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// edits changes the configurations of this node's guests; it implements api.GuestEdits. The order of its steps, and what each
-// crash in between leaves, stands in internal/core/pending/DESIGN.md.
-type edits struct {
+// editsDeps are the dependencies of [edits].
+type editsDeps struct {
 	node     string
 	log      *slog.Logger
 	st       store.Store
@@ -29,8 +28,20 @@ type edits struct {
 	procs    *procs
 	tasks    guestTasks
 	creation *creation
+	storages *storages
+	volumes  *volumes
+	hotplug  *hotplug
 	// resources say which guests are HA's.
 	resources *resources
+}
+
+// edits changes the configurations of this node's guests; it implements api.GuestEdits. The order of its steps, and what each
+// crash in between leaves, stands in internal/core/pending/DESIGN.md.
+type edits struct{ editsDeps }
+
+// newEdits returns a new [edits]. It starts nothing.
+func newEdits(d editsDeps) *edits {
+	return &edits{editsDeps: d}
 }
 
 // EditGuest implements api.GuestEdits.
@@ -92,15 +103,15 @@ func (x *edits) edit(ctx context.Context, id model.VMID, e api.GuestEdit, logf f
 		x.creation.deleteVolumes(ctx, made)
 		return err
 	}
-	p := x.procs.get(id)
+	p := vmOf(x.procs.get(id))
 	if p == nil {
-		return x.creation.freeVolumes(ctx, id, free, logf)
+		return x.volumes.freeVolumes(ctx, id, free, logf)
 	}
-	more, err := x.carry(ctx, id, p, editedKeys(e), logf)
+	more, err := x.hotplug.carry(ctx, id, p, editedKeys(e), logf)
 	if err != nil {
 		more = append(more, x.orphans(ctx, id, made)...)
 	}
-	return errors.Join(err, x.creation.freeVolumes(ctx, id, append(free, more...), logf))
+	return errors.Join(err, x.volumes.freeVolumes(ctx, id, append(free, more...), logf))
 }
 
 // editedKeys are those of which an edit says something about the machine.
@@ -117,25 +128,13 @@ func editedKeys(e api.GuestEdit) []string {
 
 // orphans are the volumes that were made for a change which was not to be.
 func (x *edits) orphans(ctx context.Context, id model.VMID, made []storage.Volume) (ids []string) {
-	conf, err := x.readGuest(ctx, id)
+	conf, err := readGuest(ctx, x.st, x.node, id)
 	for _, v := range made {
 		if err == nil && pending.UsedBy(conf, v.ID) == "" {
 			ids = append(ids, v.ID)
 		}
 	}
 	return ids
-}
-
-// applyAll moves everything that waits up.
-func applyAll(id model.VMID, conf *pveconf.Guest) (free []string, err error) {
-	keys, err := pending.Keys(conf)
-	if err != nil {
-		return nil, err
-	}
-	had := conf.Unused()
-	free, err = pending.Apply(conf, keys...)
-	pending.KeepOwn(conf, id, had)
-	return free, err
 }
 
 // noteEdit checks an edit against a guest's file and writes it there as what waits. free are volumes to be deleted.
@@ -221,7 +220,7 @@ func (x *edits) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes []
 	if x.resources.states()[id] == "" {
 		return nil
 	}
-	set, err := x.creation.storages.known()
+	set, err := x.storages.known()
 	if err != nil {
 		return err
 	}
@@ -240,7 +239,7 @@ func (x *edits) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes []
 	tied := func(disks []pveconf.Disk) string {
 		return set.localReason(needed(slices.DeleteFunc(disks, func(d pveconf.Disk) bool { // a CD is in for a while, and `sauh ha status` says what it costs
 			name, _ := volumeStorage(d.Volume)
-			return d.CDROM || !d.NoReplicate && x.creation.storages.copiesFrom(id, name) != ""
+			return d.CDROM || !d.NoReplicate && x.storages.copiesFrom(id, name) != ""
 		}), set.all))
 	}
 	why := tied(disks)
@@ -315,70 +314,4 @@ func (x *edits) makeVolumes(ctx context.Context, volumes []newVolume, e *api.Gue
 		e.Set[v.key] = v.value(vol)
 	}
 	return made, nil
-}
-
-// freeVolumes deletes volumes that a guest's file names as unused[n], then those keys. A volume that something else needs stays, and
-// one that was made for another guest is only forgotten.
-func (c *creation) freeVolumes(ctx context.Context, id model.VMID, volumes []string, logf func(string, ...any)) error {
-	var errs []error
-	for _, volume := range volumes {
-		if err := c.freeVolume(ctx, id, volume); err != nil {
-			errs = append(errs, fmt.Errorf("volume %s is not deleted: %w", volume, err))
-			continue
-		}
-		logf("volume %s is deleted", volume)
-	}
-	return errors.Join(errs...)
-}
-
-func (c *creation) freeVolume(ctx context.Context, id model.VMID, volume string) error {
-	key := model.GuestConfigKey(c.node, id)
-	kv, err := read(ctx, c.st, key)
-	if err != nil {
-		return writeError("look up guest "+id.String(), err)
-	}
-	conf, err := pveconf.ParseGuest(kv.Value)
-	if err != nil {
-		return err
-	}
-	user := pending.UsedBy(conf, volume)
-	if p := c.procs.get(id); user == "" && p != nil && slices.ContainsFunc(disksOf(p.Spec()), func(d pveconf.Disk) bool { return d.Volume == volume }) {
-		user = "the machine that runs"
-	}
-	if user != "" {
-		return model.Errorf(model.ErrBusy, "%s of the guest needs it", user)
-	}
-	if madeFor(id, volume) { // another's is only forgotten
-		if user := c.userOf(volume, id); user != "" {
-			return model.Errorf(model.ErrBusy, "it is also %s", user)
-		}
-		if err := c.deleteVolume(ctx, volume); err != nil && !errors.Is(err, storage.ErrNotFound) {
-			return err
-		}
-	}
-	return editFile(ctx, c.st, "forget volume "+volume, key, func(old []byte) ([]byte, error) {
-		conf, err := pveconf.ParseGuest(old)
-		if err != nil {
-			return nil, err
-		}
-		conf.DropUnused(volume)
-		return conf.Bytes(), nil
-	})
-}
-
-func (c *creation) deleteVolume(ctx context.Context, volume string) error {
-	name, _ := volumeStorage(volume)
-	drv, err := c.storages.driver(name)
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, storageDeadline)
-	defer cancel()
-	return drv.Delete(ctx, volume)
-}
-
-// madeFor reports whether a volume was made for the guest itself, by its name.
-func madeFor(id model.VMID, volume string) bool {
-	owner, ok := pveconf.OwnerOf(volume)
-	return ok && owner == id && !storage.IsForAll(volume)
 }

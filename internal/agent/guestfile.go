@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"slices"
 	"sort"
 	"strings"
@@ -8,7 +9,9 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // guestFile is a guest's file as the mirror has it.
@@ -154,4 +157,37 @@ func volumesOf(disks []pveconf.Disk, all []pveconf.Storage) (storages []string, 
 		}
 	}
 	return storages, local
+}
+
+// readGuest reads the configuration of one of a node's guests linearizably.
+func readGuest(ctx context.Context, st store.Store, node string, id model.VMID) (*pveconf.Guest, error) {
+	kv, err := read(ctx, st, model.GuestConfigKey(node, id))
+	if err != nil {
+		return nil, writeError("look up guest "+id.String(), err)
+	}
+	return pveconf.ParseGuest(kv.Value)
+}
+
+// volumeStorage is the storage's name in a volume id; ok is false for a path.
+func volumeStorage(volid string) (string, bool) {
+	name, _, ok := strings.Cut(volid, ":")
+	return name, ok && !strings.HasPrefix(volid, "/")
+}
+
+// madeFor reports whether a volume was made for the guest itself, by its name.
+func madeFor(id model.VMID, volume string) bool {
+	owner, ok := pveconf.OwnerOf(volume)
+	return ok && owner == id && !storage.IsForAll(volume)
+}
+
+// applyAll moves everything that waits up.
+func applyAll(id model.VMID, conf *pveconf.Guest) (free []string, err error) {
+	keys, err := pending.Keys(conf)
+	if err != nil {
+		return nil, err
+	}
+	had := conf.Unused()
+	free, err = pending.Apply(conf, keys...)
+	pending.KeepOwn(conf, id, had)
+	return free, err
 }

@@ -6,16 +6,29 @@ import (
 
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// guestImports takes over guests whose files and disks are there already; it implements api.GuestImport.
-type guestImports struct {
+// guestImportsDeps are the dependencies of [guestImports].
+type guestImportsDeps struct {
 	files    guestFiles
 	locks    *guestLocks
-	creation *creation
+	node     string
+	st       store.Store
+	storages *storages
+	volumes  *volumes
+	runtime  *vmRuntime
+}
+
+// guestImports takes over guests whose files and disks are there already; it implements api.GuestImport.
+type guestImports struct{ guestImportsDeps }
+
+// newGuestImports returns a new [guestImports]. It starts nothing.
+func newGuestImports(d guestImportsDeps) *guestImports {
+	return &guestImports{guestImportsDeps: d}
 }
 
 // CheckImport implements api.GuestImport.
@@ -40,7 +53,7 @@ func (g *guestImports) CheckImport(ctx context.Context, id model.VMID, file []by
 	if f, err := g.files.owner(id); err == nil {
 		check.Problems = append(check.Problems, fmt.Sprintf("guest %s exists already, on node %s", id, f.node))
 	}
-	set, err := g.creation.storages.known()
+	set, err := g.storages.known()
 	if err != nil {
 		return check, err
 	}
@@ -62,9 +75,9 @@ func (g *guestImports) missingDisks(ctx context.Context, id model.VMID, conf *pv
 		}
 		_, err := set.driver(name)
 		if err == nil && !d.CloudInit() { // which is made anew
-			_, _, err = resolver{set: set}.File(ctx, d.Volume)
+			_, _, err = set.file(ctx, d.Volume)
 		}
-		if user := g.creation.userOf(d.Volume, id); err == nil && user != "" && !d.CDROM {
+		if user := g.volumes.userOf(d.Volume, id); err == nil && user != "" && !d.CDROM {
 			err = fmt.Errorf("volume %s is also %s", d.Volume, user)
 		}
 		if err != nil {
@@ -85,7 +98,7 @@ func (g *guestImports) couldStart(ctx context.Context, id model.VMID, conf *pvec
 			return err
 		}
 	}
-	_, err = g.creation.starter.spec(ctx, id, next, set)
+	_, err = g.runtime.spec(ctx, id, next, set)
 	return err
 }
 
@@ -103,6 +116,6 @@ func (g *guestImports) ImportGuest(ctx context.Context, id model.VMID, file []by
 	if len(check.Problems) > 0 {
 		return model.Errorf(model.ErrInvalid, "guest %s is not imported: %s", id, check.Problems[0])
 	}
-	_, err = newborn{node: g.creation.node, id: id, file: file}.bear(ctx, g.creation.st)
+	_, err = newborn{node: g.node, id: id, file: file}.bear(ctx, g.st)
 	return err
 }

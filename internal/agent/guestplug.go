@@ -5,14 +5,38 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
+
+// hotplugDeps are the dependencies of [hotplug].
+type hotplugDeps struct {
+	node      string
+	log       *slog.Logger
+	st        store.Store
+	files     guestFiles
+	locks     *guestLocks
+	storages  *storages
+	runtime   *vmRuntime
+	protector *protector
+	memory    *nodeMemory
+	volumes   *volumes
+}
+
+// hotplug applies configuration changes to running virtual machines.
+type hotplug struct{ hotplugDeps }
+
+// newHotplug returns a new [hotplug]. It starts nothing.
+func newHotplug(d hotplugDeps) *hotplug {
+	return &hotplug{hotplugDeps: d}
+}
 
 // carryDeadline bounds the time in which a machine that runs takes a change: a guest may release several devices one after the other.
 const carryDeadline = time.Minute
@@ -26,11 +50,11 @@ type carried struct {
 
 // carry has the machine that runs take what waits for the given keys, as far as it can now, and writes that into the guest's file. The
 // rest goes on waiting. free are volumes to be deleted. The caller holds the guest's lock.
-func (x *edits) carry(ctx context.Context, id model.VMID, p *proc, keys []string, logf func(string, ...any)) (free []string, err error) {
+func (x *hotplug) carry(ctx context.Context, id model.VMID, p *proc, keys []string, logf func(string, ...any)) (free []string, err error) {
 	// Whoever asked may leave; what is begun is brought to an end.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), carryDeadline)
 	defer cancel()
-	conf, err := x.readGuest(ctx, id)
+	conf, err := readGuest(ctx, x.st, x.node, id)
 	if err != nil {
 		return nil, err
 	}
@@ -94,16 +118,8 @@ func isPlugged(key string) bool {
 	return isDevice(key) || part == pending.CPUs || part == pending.Memory
 }
 
-func (x *edits) readGuest(ctx context.Context, id model.VMID) (*pveconf.Guest, error) {
-	kv, err := read(ctx, x.st, model.GuestConfigKey(x.node, id))
-	if err != nil {
-		return nil, writeError("look up guest "+id.String(), err)
-	}
-	return pveconf.ParseGuest(kv.Value)
-}
-
 // note writes into a guest's file what became of its changes.
-func (x *edits) note(ctx context.Context, id model.VMID, p *proc, c carried) (free []string, err error) {
+func (x *hotplug) note(ctx context.Context, id model.VMID, p *proc, c carried) (free []string, err error) {
 	if len(c.taken)+len(c.refused) == 0 && !c.resized {
 		return nil, nil
 	}
@@ -129,7 +145,7 @@ func (x *edits) note(ctx context.Context, id model.VMID, p *proc, c carried) (fr
 }
 
 // change has a machine that runs take what waits for one key, and reports whether it has it. Errors as [qemu.Process.Change].
-func (x *edits) change(ctx context.Context, id model.VMID, p *proc, conf *pveconf.Guest, key string) (taken bool, err error) {
+func (x *hotplug) change(ctx context.Context, id model.VMID, p *proc, conf *pveconf.Guest, key string) (taken bool, err error) {
 	next := conf.Clone()
 	if _, err := pending.Apply(next, key); err != nil {
 		return false, err
@@ -155,13 +171,13 @@ func (x *edits) change(ctx context.Context, id model.VMID, p *proc, conf *pvecon
 	}
 }
 
-func (x *edits) changeDevice(ctx context.Context, id model.VMID, p *proc, conf *pveconf.Guest, key string, pluggable bool) (taken bool, err error) {
-	set, err := x.creation.storages.read(ctx)
+func (x *hotplug) changeDevice(ctx context.Context, id model.VMID, p *proc, conf *pveconf.Guest, key string, pluggable bool) (taken bool, err error) {
+	set, err := x.storages.read(ctx)
 	if err != nil {
 		return false, err
 	}
 	now := p.Spec()
-	next, err := machineWith(ctx, now, conf, key, resolver{set, x.creation.host, roster{x.creation.storages.mirror}})
+	next, err := machineWith(ctx, now, conf, key, x.runtime.resolver(set))
 	if err != nil {
 		return false, err
 	}
@@ -208,7 +224,7 @@ func machineWith(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key st
 }
 
 // takeOut takes a device out of the machine, and its tap out of the node.
-func (x *edits) takeOut(ctx context.Context, p *proc, key string) error {
+func (x *hotplug) takeOut(ctx context.Context, p *proc, key string) error {
 	now := p.Spec()
 	if err := p.Change(ctx, now.Without(key), key); err != nil {
 		return err
@@ -217,7 +233,7 @@ func (x *edits) takeOut(ctx context.Context, p *proc, key string) error {
 	return nil
 }
 
-func (x *edits) forgetTap(ctx context.Context, s qemu.Spec, key string) {
+func (x *hotplug) forgetTap(ctx context.Context, s qemu.Spec, key string) {
 	if n, ok := s.NIC(key); ok {
 		removeTaps(ctx, x.log, qemu.Spec{NICs: []qemu.NIC{n}})
 	}
@@ -225,23 +241,22 @@ func (x *edits) forgetTap(ctx context.Context, s qemu.Spec, key string) {
 
 // prepare makes what the node must have for a disk or card of the machine next: the guard knows the storages that the guest writes to, and the
 // card's tap is where it belongs.
-func (x *edits) prepare(ctx context.Context, id model.VMID, conf *pveconf.Guest, next qemu.Spec, key string, set storageSet) error {
-	starter := x.creation.starter
+func (x *hotplug) prepare(ctx context.Context, id model.VMID, conf *pveconf.Guest, next qemu.Spec, key string, set storageSet) error {
 	n, isCard := next.NIC(key)
 	if !isCard {
-		if !starter.guard.Guarded()[id.String()] {
+		if !x.protector.guards(id) {
 			return nil
 		}
-		return starter.protect(ctx, id, conf, set, starter.term())
+		return x.protector.protect(ctx, id, conf, set, x.protector.term())
 	}
-	if err := starter.bridgeThere(ctx, key, n.Bridge); err != nil || n.Tap == "" {
+	if err := x.runtime.bridgeThere(ctx, key, n.Bridge); err != nil || n.Tap == "" {
 		return err
 	}
-	return starter.makeTap(ctx, next, n)
+	return x.runtime.makeTap(ctx, next, n)
 }
 
 // putBack gives the machine the device key again that it had as old, if that was taken out for another one.
-func (x *edits) putBack(ctx context.Context, p *proc, old qemu.Spec, key string) error {
+func (x *hotplug) putBack(ctx context.Context, p *proc, old qemu.Spec, key string) error {
 	now := p.Spec()
 	_, hasDisk := now.Disk(key)
 	_, hasCard := now.NIC(key)
@@ -250,7 +265,7 @@ func (x *edits) putBack(ctx context.Context, p *proc, old qemu.Spec, key string)
 	}
 	x.forgetTap(ctx, old, key)
 	if n, ok := old.NIC(key); ok && n.Tap != "" {
-		if err := x.creation.starter.makeTap(ctx, old, n); err != nil {
+		if err := x.runtime.makeTap(ctx, old, n); err != nil {
 			return err
 		}
 	}
@@ -258,7 +273,7 @@ func (x *edits) putBack(ctx context.Context, p *proc, old qemu.Spec, key string)
 }
 
 // settle brings the machine that runs, what is known of it and the guest's file into agreement about what has happened. It plugs nothing.
-func (x *edits) settle(ctx context.Context, id model.VMID, p *proc) error {
+func (x *hotplug) settle(ctx context.Context, id model.VMID, p *proc) error {
 	before := p.Spec()
 	if err := p.Look(ctx); err != nil {
 		return err
@@ -269,7 +284,7 @@ func (x *edits) settle(ctx context.Context, id model.VMID, p *proc) error {
 			x.forgetTap(ctx, before, n.ID)
 		}
 	}
-	conf, err := x.readGuest(ctx, id)
+	conf, err := readGuest(ctx, x.st, x.node, id)
 	if err != nil {
 		return err
 	}
@@ -289,13 +304,13 @@ func (x *edits) settle(ctx context.Context, id model.VMID, p *proc) error {
 	if err != nil {
 		return err
 	}
-	return x.creation.freeVolumes(ctx, id, free, func(format string, args ...any) {
+	return x.volumes.freeVolumes(ctx, id, free, func(format string, args ...any) {
 		x.log.Info("guest changed: "+fmt.Sprintf(format, args...), "vmid", id)
 	})
 }
 
 // has reports whether the machine now has what waits for a key already.
-func (x *edits) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string) (bool, error) {
+func (x *hotplug) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string) (bool, error) {
 	next := conf.Clone()
 	_, err := pending.Apply(next, key)
 	switch {
@@ -312,16 +327,16 @@ func (x *edits) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key
 		_, left, err := towards(now, next, pending.PartOf(key))
 		return err == nil && left == "", nil
 	}
-	set, err := x.creation.storages.read(ctx)
+	set, err := x.storages.read(ctx)
 	if err != nil {
 		return false, err
 	}
-	s, err := machineWith(ctx, now, next, key, resolver{set, x.creation.host, roster{x.creation.storages.mirror}})
+	s, err := machineWith(ctx, now, next, key, x.runtime.resolver(set))
 	return err == nil && now.WayTo(s, key) == qemu.Same, nil
 }
 
 // follow settles what an earlier agent left, and what the guest does later than it was asked to, until ctx is done.
-func (x *edits) follow(ctx context.Context, id model.VMID, p *proc) {
+func (x *hotplug) follow(ctx context.Context, id model.VMID, p *proc) {
 	f, err := x.files.own(id)
 	left := err == nil && len(f.conf.Sections()) > 0 // perhaps changes that the machine has already
 	for ctx.Err() == nil {
@@ -342,12 +357,12 @@ func (x *edits) follow(ctx context.Context, id model.VMID, p *proc) {
 const followPause = time.Second
 
 // trySettle settles if there is a reason to: then alone it takes the guest's lock, which people would find taken.
-func (x *edits) trySettle(ctx context.Context, id model.VMID, p *proc, must bool) (left bool) {
+func (x *hotplug) trySettle(ctx context.Context, id model.VMID, p *proc, must bool) (left bool) {
 	for ctx.Err() == nil {
 		if agrees, err := p.Agrees(ctx); err != nil || agrees && !must {
 			return must
 		}
-		unlock, err := x.tasks.locks.tryLock(id, noting)
+		unlock, err := x.locks.tryLock(id, noting)
 		if err == nil {
 			err = x.settle(ctx, id, p)
 			unlock()

@@ -27,9 +27,9 @@ func (n *node) machine(conf string) *proc {
 	}
 	n.lives()
 	n.put(model.GuestConfigKey("n1", 100), conf)
-	eventually(n.t, "the lease is valid", func() bool { _, ok := n.m.starter.lease.Valid(); return ok })
+	eventually(n.t, "the lease is valid", func() bool { _, ok := n.m.protector.lease.Valid(); return ok })
 	must(n.t, n.start(100))
-	return n.m.procs.get(100)
+	return vmOf(n.m.procs.get(100))
 }
 
 func TestAMachineThatRunsTakesADiskAndReleasesIt(t *testing.T) {
@@ -159,7 +159,7 @@ func TestTheShareOfTheProcessorsChangesWhileAGuestRuns(t *testing.T) {
 	runs := aRunningGuest()
 	runs.CPULimit = 1
 	n.runsAs(runs)
-	p := n.m.procs.get(100)
+	p := vmOf(n.m.procs.get(100))
 
 	must(t, n.set("", "", "cpulimit", "2.5"))
 	if got := n.get(key); !strings.HasSuffix(got, "[PENDING]\ncpulimit: 2.5\n") || p.Spec().CPULimit != 1 {
@@ -184,12 +184,32 @@ func TestTheShareOfTheProcessorsChangesWhileAGuestRuns(t *testing.T) {
 	for line, want := range map[string]bool{"cpulimit: 2.5": true, "cpuunits: 300": true, "cpulimit: 3": false, "delete: cpuunits": false} {
 		left := must1(pveconf.ParseGuest([]byte(conf + "\n[PENDING]\n" + line + "\n")))(t) // by an agent that ended before it wrote the file
 		waits := must1(pending.Keys(left))(t)
-		if has, err := n.m.roles.Edits.(*edits).has(t.Context(), p.Spec(), left, waits[0]); has != want || err != nil {
+		if has, err := n.m.hotplug.has(t.Context(), p.Spec(), left, waits[0]); has != want || err != nil {
 			t.Errorf("the machine has %s: %v, %v", line, has, err)
 		}
 	}
 	must(t, n.set("", "cpulimit"))
 	if got := string(must1(os.ReadFile(filepath.Join(group, "cpu.max")))(t)); got != "max 100000" {
 		t.Errorf("without a limit cpu.max says %q", got)
+	}
+}
+
+func TestAGuestDoesNotStartWhereItsCardsCannotBeFiltered(t *testing.T) {
+	n, _, _ := startNode(t)
+	fails := errors.New("the kernel cannot")
+	n.filters(&fails)
+	n.put(model.GuestConfigKey("n1", 100), "memory: 32\nnet0: virtio=BC:24:11:00:00:01,bridge=lo,firewall=1\n")
+	for _, c := range []struct{ cluster, want string }{
+		{"[OPTIONS]\nenable: 1\n", "guest 100 has cards with firewall=1: the kernel cannot"},
+		{"[OPTIONS]\nenable: perhaps\n", "enable"},
+		{"", "lo is a "}, // the next reason
+	} {
+		n.put(clusterFirewallKey, c.cluster)
+		n.put(guestFirewallKey(100), "[OPTIONS]\nenable: 1\n")
+		card := qemu.NIC{ID: "net0", Bridge: "lo", Tap: "tap100i0"}
+		err := n.m.runtime.makeTap(t.Context(), qemu.Spec{VMID: 100}, card)
+		if err == nil || !strings.Contains(err.Error(), c.want) {
+			t.Errorf("with cluster.fw %q: %v", c.cluster, err)
+		}
 	}
 }

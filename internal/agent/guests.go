@@ -4,95 +4,38 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"time"
 
-	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// guests is all that can be done with guests; it implements api.Guests.
-type guests struct {
-	*inventory
-	*operations
-	*departures
-}
-
-// operations are what a person asks of this node's guests. Each takes the guest's lock, most as a task.
-type operations struct {
-	node      string
-	paths     Paths
-	boot      string // boot id
-	log       *slog.Logger
-	st        store.Store
-	quorate   func() bool
-	files     guestFiles
-	resources *resources
-	procs     *procs
-	tasks     guestTasks
-	starter   *starter
-	creation  *creation
-	// awaits says whether a guest starts by HA's word alone.
-	awaits func(model.VMID) bool
-	// unprotect is haResources.HARemove.
+// provisionerDeps are the dependencies of [provisioner].
+type provisionerDeps struct {
+	quorate  func() bool
+	files    guestFiles
+	tasks    guestTasks
+	creation *creation
+	starter  *starter
+	// unprotect removes an HA resource.
 	unprotect func(ctx context.Context, sid string, purge bool) error
-	// endCopies is replication.beforeDestroy.
+	// endCopies removes the guest's replication jobs if purge is set, and otherwise fails if there are any.
 	endCopies func(ctx context.Context, id model.VMID, purge bool) error
-	// forget is measures.forget.
+	// forget deletes the guest's metrics history.
 	forget func(model.VMID)
 }
 
-// guestTasks are tasks that hold the lock of the guest they work on.
-type guestTasks struct {
-	locks  *guestLocks
-	list   *task.List
-	st     store.Store
-	mirror *mirror.Mirror
-}
+// provisioner creates and destroys this node's virtual machines, as tasks.
+type provisioner struct{ provisionerDeps }
 
-// start runs f as a task that holds the guest's lock.
-func (g guestTasks) start(ctx context.Context, typ string, id model.VMID, what string, f func(context.Context, *task.Task) error) (string, error) {
-	unlock, err := g.locks.tryLock(id, what)
-	if err != nil {
-		return "", err
-	}
-	upid, err := g.list.Start(ctx, typ, id.String(), func(ctx context.Context, t *task.Task) error {
-		defer unlock()
-		defer g.follow(ctx)
-		return f(ctx, t)
-	})
-	if err != nil {
-		unlock()
-	}
-	return upid, err
-}
-
-// followPatience is how long a task or an answer waits for this node's copy of the store: it takes milliseconds if the store follows at all.
-const followPatience = time.Second
-
-// follow returns when this node's lists show what a task or a request has written: who sees its end looks there at once.
-func (g guestTasks) follow(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), followPatience)
-	defer cancel()
-	if _, revision, err := g.st.List(ctx, model.VMIDPrefix+"0", store.Local); err == nil { // there is no such key, the revision counts
-		_ = g.mirror.Await(ctx, revision) // the lists follow later
-	}
-}
-
-// requestState changes what is asked of an HA resource, if it is from at present.
-func (o *operations) requestState(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
-	if o.resources.states()[id] != from {
-		return nil
-	}
-	return o.resources.request(ctx, id, from, to)
+// newProvisioner returns a new [provisioner]. It starts nothing.
+func newProvisioner(d provisionerDeps) *provisioner {
+	return &provisioner{provisionerDeps: d}
 }
 
 // Destroy implements api.Guests.
-func (o *operations) Destroy(ctx context.Context, id model.VMID, r api.DestroyRequest) (string, error) {
+func (o *provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyRequest) (string, error) {
 	if err := o.files.refuse(id, o.quorate()); err != nil {
 		return "", err
 	}
@@ -119,7 +62,7 @@ func (o *operations) Destroy(ctx context.Context, id model.VMID, r api.DestroyRe
 }
 
 // purge takes a guest out of replication and high availability if nothing else speaks against its end. The caller holds its lock: what is refused changes nothing.
-func (o *operations) purge(ctx context.Context, id model.VMID) error {
+func (o *provisioner) purge(ctx context.Context, id model.VMID) error {
 	if _, _, err := o.creation.mayDestroy(ctx, id, true); err != nil {
 		return err
 	}
@@ -134,7 +77,7 @@ func (o *operations) purge(ctx context.Context, id model.VMID) error {
 
 // Create implements api.Guests: everything that can be refused is refused
 // before a volume is made, and the volumes go again when the rest fails.
-func (o *operations) Create(ctx context.Context, r api.CreateGuestRequest) (string, error) {
+func (o *provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (string, error) {
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID {
 		return "", model.Invalidf("vmid", "%s is not a guest id: use a number from %d to %d", r.VMID, model.MinVMID, model.MaxVMID)
 	}

@@ -8,6 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -22,7 +23,7 @@ func towards(s qemu.Spec, conf *pveconf.Guest, part pending.Part) (next qemu.Spe
 
 // resize plugs processors or memory in or out, one device after the other, until the machine has what conf says, and reports whether it has. Where that
 // fails the machine keeps what it has by then. More memory is refused as a start would be. Errors as [qemu.Process.Change].
-func (x *edits) resize(ctx context.Context, p *proc, conf *pveconf.Guest, part pending.Part) (done bool, err error) {
+func (x *hotplug) resize(ctx context.Context, p *proc, conf *pveconf.Guest, part pending.Part) (done bool, err error) {
 	if _, id, err := towards(p.Spec(), conf, part); err != nil || id == "" {
 		return err == nil, nil //nolint:nilerr // it waits, and whyLater says why
 	}
@@ -45,21 +46,22 @@ func (x *edits) resize(ctx context.Context, p *proc, conf *pveconf.Guest, part p
 }
 
 // allowMemory lets the guest's process have so much memory as its machine will have, if the node has it. release ends what was for the change alone.
-func (x *edits) allowMemory(p *proc, mib int64) (release func(), err error) {
-	s, node := p.Spec(), x.creation.starter.memory
+func (x *hotplug) allowMemory(p *proc, mib int64) (release func(), err error) {
+	s := p.Spec()
+	group := sys.Cgroup(x.runtime.paths.cgroupOf(s.VMID.String()))
 	admitted := func() {}
 	if mib > s.MemoryMiB {
-		if admitted, err = node.admit(s.VMID, mib); err != nil {
+		if admitted, err = x.memory.admit(s.VMID, mib); err != nil {
 			return nil, model.Errorf(model.ErrBusy, "%v", err) // to let it wait would keep the guest from its next start
 		}
-		if err := node.bound(s, mib); err != nil {
+		if err := boundMemory(group, s, mib); err != nil {
 			admitted()
 			return nil, err
 		}
 	}
 	return func() {
 		admitted()
-		if err := node.bound(s, p.Spec().MemoryMiB); err != nil {
+		if err := boundMemory(group, s, p.Spec().MemoryMiB); err != nil {
 			x.log.Warn("the bound of a guest's memory is not as it should be", "vmid", s.VMID, "err", err)
 		}
 	}, nil

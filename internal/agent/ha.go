@@ -118,29 +118,6 @@ func (mc machine) carryOut(ctx context.Context, a ha.Action, results chan<- ha.E
 	}
 }
 
-// lockedError marks a start that another holder of the image's lock prevented.
-type lockedError struct{ error }
-
-func (e *lockedError) Unwrap() error { return e.error }
-
-// configLockedError marks a start that the lock in the guest's file prevented.
-type configLockedError struct{ error }
-
-func (e *configLockedError) Unwrap() error { return e.error }
-
-// unreadyError marks what failed for the node's sake, whatever the guest: it is repeated and not counted.
-type unreadyError struct{ error }
-
-func (e *unreadyError) Unwrap() error { return e.error }
-
-// unready marks an error of the guard: it does not answer, the lease is too short for it, the watchdog is not armed yet.
-func unready(err error) error {
-	if errors.Is(err, model.ErrUnavailable) {
-		return &unreadyError{err}
-	}
-	return err
-}
-
 // awayError marks a start that failed because a storage of the guest is away. A migration's target may say the same of itself.
 type awayError struct{ error }
 

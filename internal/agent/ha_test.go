@@ -321,7 +321,7 @@ func TestAGuestThatOnlyItsNodeCanRunSaysWhy(t *testing.T) {
 	} {
 		conf, err := pveconf.ParseGuest([]byte(disks))
 		must(t, err)
-		set, err := n.m.starter.storages.known()
+		set, err := n.m.storages.known()
 		must(t, err)
 		if got := set.localReason(conf.Disks()); got != want {
 			t.Errorf("%q: %q, want %q", disks, got, want)
@@ -568,10 +568,10 @@ func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
 			q.Handle("query-status", func(json.RawMessage) (any, error) {
 				return map[string]any{"status": c.status, "running": c.status == "running"}, nil
 			})
-			must(t, q.Listen(t.Context(), p.Spec().QMPSocket()))
+			must(t, q.Listen(t.Context(), vmOf(p).Spec().QMPSocket()))
 			var alarms []string
 			n.m.worker.found = func(id model.VMID, owner string, started time.Time) {
-				alarms = append(alarms, fmt.Sprint(id, " of ", owner, " ", started.Equal(p.Facts().Started)))
+				alarms = append(alarms, fmt.Sprint(id, " of ", owner, " ", started.Equal(p.Info().Started)))
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			var wg sync.WaitGroup

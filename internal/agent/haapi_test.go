@@ -303,7 +303,7 @@ func TestACommandIsARecordAndOneThatRulesForbidIsNone(t *testing.T) {
 func TestAMoveThatWaitsForItsNodeSaysSo(t *testing.T) {
 	n := askedNode(t, 100)
 	p := func() ha.Picture {
-		return (&haServices{sight: sight{"n2", n.m.manager.params, n.m.manager.view}}).picture()
+		return (newHaServices(haServicesDeps{sight: sight{"n2", n.m.manager.params, n.m.manager.view}})).picture()
 	}
 	if why := p().Frozen(100); why != "" {
 		t.Errorf("got %q", why)

@@ -27,14 +27,24 @@ func (s sight) picture() ha.Picture { return s.of(s.view()) }
 
 func (s sight) of(v ha.View) ha.Picture { return ha.Look(s.node, s.params, v) }
 
-// haServices is what a person wants done with guests that are HA resources. It implements api.HAServices.
-type haServices struct {
+// haServicesDeps are the dependencies of [haServices].
+type haServicesDeps struct {
 	*resources
+	st     store.Store
+	roster roster
 	sight
 }
 
-// haNodes is what a person wants of nodes and of the cluster. It implements api.HANodes.
-type haNodes struct {
+// haServices is what a person wants done with guests that are HA resources. It implements api.HAServices.
+type haServices struct{ haServicesDeps }
+
+// newHaServices returns a new [haServices]. It starts nothing.
+func newHaServices(d haServicesDeps) *haServices {
+	return &haServices{haServicesDeps: d}
+}
+
+// haNodesDeps are the dependencies of [haNodes].
+type haNodesDeps struct {
 	st     store.Store
 	roster roster
 	// end begins the orderly end of this node.
@@ -45,20 +55,12 @@ type haNodes struct {
 	racked func(ctx context.Context, node, rack string) error
 }
 
-// resource is the id of a guest that is an HA resource.
-func (h *resources) resource(sid string) (model.VMID, error) {
-	id, err := pveconf.ParseSID(sid)
-	if err != nil {
-		return 0, err
-	}
-	all, err := h.known()
-	if err != nil {
-		return 0, err
-	}
-	if findResource(all, id) < 0 {
-		return 0, noResource(id)
-	}
-	return id, nil
+// haNodes is what a person wants of nodes and of the cluster. It implements api.HANodes.
+type haNodes struct{ haNodesDeps }
+
+// newHaNodes returns a new [haNodes]. It starts nothing.
+func newHaNodes(d haNodesDeps) *haNodes {
+	return &haNodes{haNodesDeps: d}
 }
 
 // Move implements api.HAServices. The manager judges the wish anew when it acts on it.

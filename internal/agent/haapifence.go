@@ -9,6 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/cluster/store"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/model"
@@ -24,12 +25,20 @@ type fenceDrivers interface {
 	rehearse(ctx context.Context, node string, switching bool) ([]corefence.Rehearsal, error)
 }
 
-// haFencing is ha/fence.cfg and what is behind it. It implements api.HAFencing.
-type haFencing struct {
+// haFencingDeps are the dependencies of [haFencing].
+type haFencingDeps struct {
 	st      store.Store
 	mirror  *mirror.Mirror
 	roster  roster
 	drivers fenceDrivers
+}
+
+// haFencing is ha/fence.cfg and what is behind it. It implements api.HAFencing.
+type haFencing struct{ haFencingDeps }
+
+// newHaFencing returns a new [haFencing]. It starts nothing.
+func newHaFencing(d haFencingDeps) *haFencing {
+	return &haFencing{haFencingDeps: d}
 }
 
 const fenceSecretKey = model.ConfigPrefix + "priv/fence/"
@@ -291,4 +300,35 @@ func (h *haFencing) awaitRehearsals(ctx context.Context, node string, results []
 		}
 		sleep(ctx, 10*time.Millisecond)
 	}
+}
+
+// cephMethod is what the method by the cluster's own Ceph is called, where nobody made one before.
+const cephMethod = "blocklist"
+
+// coverCeph has the cluster's own Ceph refuse what a lost node still writes to a storage there, and returns the method's name. A method by that Ceph that is there already
+// stays as it is, with the storage added.
+func (h *haFencing) coverCeph(ctx context.Context, storage string) (name string, err error) {
+	err = editSections(ctx, h.st, h.fenceEdit("have Ceph refuse a lost node on storage "+storage, "", func(f *pveconf.SectionFile) error {
+		for i, s := range f.Sections {
+			m, err := pveconf.FenceFromSection(s)
+			if err != nil {
+				return err
+			}
+			if m.Type != pveconf.FenceCeph || m.Conf != ceph.DefaultConf {
+				continue
+			}
+			if name = m.Name(); !slices.Contains(m.Storages, storage) {
+				f.Sections[i] = s.With("storages", strings.Join(append(m.Storages, storage), ","))
+			}
+			return nil
+		}
+		id := cephMethod
+		for findSection(*f, "", id) >= 0 { // somebody's BMC
+			id += "-ceph"
+		}
+		made := pveconf.Section{Type: pveconf.FenceCeph, ID: id}.With("storages", storage)
+		f.Sections, name = append(f.Sections, made), made.Type+": "+made.ID
+		return nil
+	}))
+	return name, err
 }

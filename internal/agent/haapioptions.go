@@ -13,11 +13,19 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// haOptions are the lines of datacenter.cfg that work. It implements api.DatacenterOptions.
-type haOptions struct {
+// haOptionsDeps are the dependencies of [haOptions].
+type haOptionsDeps struct {
 	st     store.Store
 	mirror *mirror.Mirror
 	roster roster
+}
+
+// haOptions are the lines of datacenter.cfg that work. It implements api.DatacenterOptions.
+type haOptions struct{ haOptionsDeps }
+
+// newHaOptions returns a new [haOptions]. It starts nothing.
+func newHaOptions(d haOptionsDeps) *haOptions {
+	return &haOptions{haOptionsDeps: d}
 }
 
 // Options implements api.DatacenterOptions.

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"strings"
@@ -14,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// haRules are ha/rules.cfg, and ha/groups.cfg to read. It implements api.HARules.
-type haRules struct {
+// haRulesDeps are the dependencies of [haRules].
+type haRulesDeps struct {
 	st     store.Store
 	mirror *mirror.Mirror
 	roster roster
@@ -23,6 +24,14 @@ type haRules struct {
 	known func() ([]pveconf.HAResource, error)
 	// view says which rules have no effect.
 	view func() ha.View
+}
+
+// haRules are ha/rules.cfg, and ha/groups.cfg to read. It implements api.HARules.
+type haRules struct{ haRulesDeps }
+
+// newHaRules returns a new [haRules]. It starts nothing.
+func newHaRules(d haRulesDeps) *haRules {
+	return &haRules{haRulesDeps: d}
 }
 
 // Rules implements api.HARules.
@@ -130,16 +139,6 @@ func (h *haRules) ruleSection(s pveconf.Section, e api.Edit) (pveconf.Section, e
 		return s, h.knownNodes(r.Nodes)
 	}
 	return s, nil
-}
-
-func without(m map[string]string, key string) map[string]string {
-	out := map[string]string{}
-	for k, v := range m {
-		if k != key {
-			out[k] = v
-		}
-	}
-	return out
 }
 
 func (h *haRules) knownResources(named []string) error {
@@ -250,4 +249,30 @@ func (h *haRules) purgeRules(ctx context.Context, sid string) error {
 		f.Sections = left
 		return nil
 	})
+}
+
+// judge refuses a new contradiction, and a rule about what is not there.
+func (h *haRules) judge(old, next []byte) error {
+	all, err := pveconf.ParseHARules(next)
+	if err != nil {
+		return err
+	}
+	before, err := pveconf.ParseHARules(old)
+	if err != nil {
+		old = []byte{}
+	}
+	for _, r := range all {
+		if slices.ContainsFunc(before, func(b pveconf.HARule) bool {
+			return b.Section.ID == r.Section.ID && bytes.Equal(sectionText(b.Section), sectionText(r.Section))
+		}) {
+			continue
+		}
+		if err := h.knownResources(r.Resources); err != nil {
+			return err
+		}
+		if err := h.knownNodes(r.Nodes); err != nil {
+			return err
+		}
+	}
+	return h.checkRules(old, next)
 }

@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// haStatus is how guests and nodes are. With haResources it implements api.HA.
-type haStatus struct {
+// haStatusDeps are the dependencies of [haStatus].
+type haStatusDeps struct {
 	sight
 	mirror     *mirror.Mirror
 	roster     roster
@@ -27,6 +27,14 @@ type haStatus struct {
 	configured *haResources
 	// methods are those by which a node can be fenced.
 	methods func(node string) ([]api.HAFenceMethod, error)
+}
+
+// haStatus is how guests and nodes are. With haResources it implements api.HA.
+type haStatus struct{ haStatusDeps }
+
+// newHaStatus returns a new [haStatus]. It starts nothing.
+func newHaStatus(d haStatusDeps) *haStatus {
+	return &haStatus{haStatusDeps: d}
 }
 
 // HAStatus implements api.HA. It answers without quorum, and with files that cannot be read.

@@ -21,10 +21,10 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// ending is this node's orderly end: it says so in the store before anything stops, its guests leave or stop by the policy
-// of datacenter.cfg, and then the node leaves, so that nobody need wait for its lease. An end of the agent alone is none: guests run on.
-type ending struct {
+// endingDeps are the dependencies of [ending].
+type endingDeps struct {
 	ctx     context.Context // the membership's: whatever is under way ends with it
+	mirror  *mirror.Mirror
 	node    string
 	boot    string // boot id
 	log     *slog.Logger
@@ -47,15 +47,25 @@ type ending struct {
 	// rank is a guest's place in the order in which guests start: those of the highest end first, and the next when they are gone.
 	rank func(id model.VMID) int64
 	// stop ends a guest's process.
-	stop func(ctx context.Context, id model.VMID, p *proc, logf func(string, ...any)) error
-
+	stop func(ctx context.Context, id model.VMID, p *process, logf func(string, ...any)) error
 	// noteFile is where an end that is under way is written down, for the next agent.
 	noteFile string
+}
+
+// ending is this node's orderly end: it says so in the store before anything stops, its guests leave or stop by the policy
+// of datacenter.cfg, and then the node leaves, so that nobody need wait for its lease. An end of the agent alone is none: guests run on.
+type ending struct {
+	endingDeps
 
 	mu   sync.Mutex
 	upid string         // the task that ends the node, or has ended it; "" for none. guarded by mu
 	todo endNote        // what that has still to do, as it is in noteFile; guarded by mu
 	wg   sync.WaitGroup // the tasks too
+}
+
+// newEnding returns a new [ending]. It starts nothing.
+func newEnding(d endingDeps) *ending {
+	return &ending{endingDeps: d}
 }
 
 // leaver has this node's liveness record say that it left in order; *liveness.Liveness is one.
@@ -202,14 +212,14 @@ func (e *ending) isEnd(upid string) bool {
 func (e *ending) drain(ctx context.Context, end ha.NodeEnd, t *task.Task) error {
 	e.log.Info("this node ends in order", "end", end)
 	e.closing(true)
-	e.worker.alone.Store(false)
+	e.worker.setAlone(false)
 	rev, lonely := e.announce(ctx, end, t)
 	e.giveUpCopies(ctx, t)
 	ordinary := make(chan error, 1)
 	e.wg.Go(func() {
 		err := e.stopAll(ctx, t, e.ordinary)
 		if err == nil { // an end that was taken back stops no protected guest
-			e.worker.alone.Store(true)
+			e.worker.setAlone(true)
 		}
 		ordinary <- err
 	})
@@ -217,7 +227,7 @@ func (e *ending) drain(ctx context.Context, end ha.NodeEnd, t *task.Task) error 
 	if err := errors.Join(err, <-ordinary); err != nil {
 		return err
 	}
-	e.starter.closed.Store(true)
+	e.starter.refuseStarts(true)
 	if err := e.stopAll(ctx, t, everyGuest); err != nil {
 		return err
 	}
@@ -338,15 +348,15 @@ func (e *ending) stopAll(ctx context.Context, t *task.Task, which func() func(mo
 }
 
 // last are the processes of the highest rank among those that are concerned.
-func (e *ending) last(concerned func(model.VMID) bool) map[model.VMID]*proc {
-	out, highest := map[model.VMID]*proc{}, int64(-1)
+func (e *ending) last(concerned func(model.VMID) bool) map[model.VMID]*process {
+	out, highest := map[model.VMID]*process{}, int64(-1)
 	for id, p := range e.procs.list() {
 		if !concerned(id) {
 			continue
 		}
 		switch rank := e.rank(id); {
 		case rank > highest:
-			highest, out = rank, map[model.VMID]*proc{id: p}
+			highest, out = rank, map[model.VMID]*process{id: p}
 		case rank == highest:
 			out[id] = p
 		}
@@ -374,7 +384,7 @@ func (e *ending) serveAgain(upid string) {
 	}
 	e.upid = ""
 	e.strike()
-	e.starter.closed.Store(false)
+	e.starter.refuseStarts(false)
 	e.closing(false)
 	e.live.Return()
 	e.wg.Go(e.forget)

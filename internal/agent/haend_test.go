@@ -47,9 +47,7 @@ func newIsolatedEndingNode(t *testing.T) *endingNode {
 	base := haNode(t)
 	base.m.worker.params.TakeAfter = shortTakeover
 	n := endingNodeOf(t, base)
-	n.m.worker.mu.Lock()
-	n.m.worker.leave = leave{}
-	n.m.worker.mu.Unlock()
+	eventually(t, "the worker has seen the lease", func() bool { return !n.m.worker.mayLeave().lonely })
 	n.st.setQuorum(false)
 	return n
 }
@@ -61,7 +59,7 @@ func endingNodeOf(t *testing.T, base *node) *endingNode {
 	n.put(model.GuestConfigKey("n1", 300), "memory: 16\n")
 	n.ended = n.runs(300)
 	e := n.m.ending
-	e.stop = func(context.Context, model.VMID, *proc, func(string, ...any)) error {
+	e.stop = func(context.Context, model.VMID, *process, func(string, ...any)) error {
 		if n.get(model.HANodePrefix+"n1") == "" {
 			n.note("a guest is stopped before the cluster knows why")
 		}
@@ -111,7 +109,7 @@ func TestANodeThatEndsSaysSoFirstAndLeavesLast(t *testing.T) {
 func TestHAKeepsItsGuestsRunningUntilTheOrdinaryOnesAreGone(t *testing.T) {
 	n := newEndingNode(t)
 	stop := n.m.ending.stop
-	n.m.ending.stop = func(ctx context.Context, id model.VMID, p *proc, logf func(string, ...any)) error {
+	n.m.ending.stop = func(ctx context.Context, id model.VMID, p *process, logf func(string, ...any)) error {
 		eventually(t, "the worker knows that the node ends", func() bool { return n.m.worker.view().NodeMode.Ends != "" })
 		if !n.m.worker.view().OthersRun {
 			t.Error("HA's guests would be stopped while an ordinary one shuts down")
@@ -169,11 +167,11 @@ func (n *endingNode) nextAgent(boot string) *ending {
 	must(n.t, err)
 	n.m.arrivals.leaving.Store(false)
 	ctx, cancel := context.WithCancel(n.m.ctx)
-	next := &ending{
-		ctx: ctx, node: "n1", boot: boot, log: old.log, st: old.st, worker: old.worker, procs: old.procs, locks: old.locks, tasks: tasks,
+	next := newEnding(endingDeps{
+		ctx: ctx, node: "n1", boot: boot, log: old.log, st: old.st, mirror: old.mirror, worker: old.worker, procs: old.procs, locks: old.locks, tasks: tasks,
 		starter: old.starter, live: old.live, closing: old.closing, kick: old.kick, power: old.power, rank: old.rank, stop: old.stop,
 		goesDown: old.goesDown, patience: old.patience, noteFile: old.noteFile,
-	}
+	})
 	n.t.Cleanup(func() { cancel(); tasks.Stop(move.ErrAbandoned); next.wait() })
 	return next
 }
@@ -288,14 +286,14 @@ func TestTheWordOfAnEndStaysUntilTheNodeIsRegisteredAgain(t *testing.T) {
 	for _, left := range []model.Live{{BootID: "b1", Epoch: 1, Left: true}, {BootID: "b2", Epoch: 2, Fenced: true, By: "n1"}} {
 		n.put(live, string(mustJSON(left)))
 		ctx, cancel := context.WithTimeout(t.Context(), 3*endPace)
-		(&ending{ctx: ctx, node: "n7", boot: "b2", st: n.st}).forget()
+		(newEnding(endingDeps{ctx: ctx, node: "n7", boot: "b2", st: n.st})).forget()
 		cancel()
 		if n.get(key) == "" {
 			t.Errorf("nothing says any more how the node ends while its record is %+v", left)
 		}
 	}
 	n.put(live, string(mustJSON(model.Live{BootID: "b2", Epoch: 3})))
-	(&ending{ctx: t.Context(), node: "n7", boot: "b2", st: n.st}).forget()
+	(newEnding(endingDeps{ctx: t.Context(), node: "n7", boot: "b2", st: n.st})).forget()
 	if got := n.get(key); got != "" {
 		t.Errorf("it still says %s", got)
 	}
@@ -304,7 +302,7 @@ func TestTheWordOfAnEndStaysUntilTheNodeIsRegisteredAgain(t *testing.T) {
 // serves: the node is as if nobody had ended it.
 func (n *endingNode) serves() bool {
 	_, valid := n.m.live.Valid()
-	return valid && !n.live().Left && n.get(model.HANodePrefix+"n1") == "" && !n.m.starter.closed.Load() && !n.m.arrivals.leaving.Load()
+	return valid && !n.live().Left && n.get(model.HANodePrefix+"n1") == "" && n.m.starter.open() == nil && !n.m.arrivals.leaving.Load()
 }
 
 // An agent that starts without a quorum tries to delete the word of its life before until it can, and by then the node may be ending.
@@ -442,5 +440,27 @@ func TestANodeThatEndsDoesNotWaitForCopiesOfDisks(t *testing.T) {
 	must(t, n.m.ending.DrainNode(t.Context(), false))
 	if err := n.a.tasks.Wait(t.Context(), upid); !errors.Is(err, context.Canceled) {
 		t.Errorf("the clone ended with %v", err)
+	}
+}
+
+func TestGuestsEndInTheOppositeOrder(t *testing.T) {
+	n, _, _ := startNode(t)
+	n.put(model.GuestConfigKey("n1", 100), "startup: order=1\n")
+	n.put(model.GuestConfigKey("n1", 101), "startup: order=2,down=7\n")
+	n.put(model.GuestConfigKey("n1", 102), "startup: order=2\n")
+	n.put(model.GuestConfigKey("n1", 103), "memory: 32\n")
+	for _, id := range []model.VMID{100, 101, 102, 103} {
+		n.runs(id)
+	}
+	for _, want := range [][]model.VMID{{103}, {101, 102}, {100}} {
+		last := n.m.ending.last(everyGuest())
+		for _, id := range want {
+			if last[id] == nil || len(last) != len(want) {
+				t.Fatalf("now end %v, want %v", last, want)
+			}
+		}
+		for id := range last {
+			n.m.procs.set(id, nil)
+		}
 	}
 }

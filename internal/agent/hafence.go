@@ -21,13 +21,11 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ha/fence"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
 )
 
-const fenceCfgKey = model.ConfigPrefix + "ha/fence.cfg"
-
-// fencing has the methods of ha/fence.cfg asked and fired when the manager says so, and rehearses them while nothing is wrong. What an answer proves,
-// and for how long, is the manager's to say.
-type fencing struct {
+// fencingDeps are the dependencies of [fencing].
+type fencingDeps struct {
 	node   string
 	log    *slog.Logger
 	st     store.Store
@@ -36,7 +34,14 @@ type fencing struct {
 	// beacon is when the last one of a node arrived.
 	beacon  func(node string) (corefence.Sign, bool)
 	quorate func() bool
-	active  atomic.Bool // this node's manager is the one that decides
+}
+
+// fencing has the methods of ha/fence.cfg asked and fired when the manager says so, and rehearses them while nothing is wrong. What an answer proves,
+// and for how long, is the manager's to say.
+type fencing struct {
+	fencingDeps
+
+	active atomic.Bool // this node's manager is the one that decides
 
 	wg sync.WaitGroup
 	mu sync.Mutex
@@ -45,6 +50,14 @@ type fencing struct {
 	said  map[string]saying   // by node and method: what it said last
 	freed map[string]uint64   // by node: the epoch up to which the storage serves it again
 	busy  map[string]bool     // nodes that are being shot, or served again: never both at once
+}
+
+// newFencing returns a new [fencing]. It starts nothing.
+func newFencing(d fencingDeps) *fencing {
+	return &fencing{
+		fencingDeps: d, sets: map[setKey]builtSet{}, said: map[string]saying{},
+		freed: map[string]uint64{}, busy: map[string]bool{},
+	}
 }
 
 // saying is what a method said, and when it was logged.
@@ -75,11 +88,6 @@ type setKey struct{ node, method, purpose string }
 type builtSet struct {
 	*fence.Set
 	from string
-}
-
-func newFencing(f *fencing) *fencing {
-	f.sets, f.said, f.freed, f.busy = map[setKey]builtSet{}, map[string]saying{}, map[string]uint64{}, map[string]bool{}
-	return f
 }
 
 // wait returns when nothing of it runs any more.
@@ -685,3 +693,32 @@ func (f *fencing) serve(ctx context.Context, snap mirror.Snapshot, node string, 
 		f.log.Warn("the storage does not serve a node yet that is back: it is told again until it does", "node", node, "err", err)
 	}
 }
+
+// disksToFence are a guest's disks as fencing by their storage knows them.
+func disksToFence(conf *pveconf.Guest, storages []pveconf.Storage) []corefence.Disk {
+	var out []corefence.Disk
+	for _, d := range conf.Disks() {
+		name, image, _ := strings.Cut(d.Volume, ":")
+		disk := corefence.Disk{Storage: name, Writable: !d.ReadOnly && !d.CDROM}
+		if i := slices.IndexFunc(storages, func(s pveconf.Storage) bool { return s.ID == name && s.Type == storageRBD }); i >= 0 {
+			disk.Image = rbdImage(storages[i].Section, image)
+		}
+		out = append(out, disk)
+	}
+	return out
+}
+
+// rbdImage is the name by which the program rbd knows an image: pool/name, or pool/namespace/name.
+func rbdImage(s pveconf.Section, image string) string {
+	parts := []string{"rbd", storage.BaseName(image)} // a clone's name may have its base's before it; and the pool where the line names none, as in Proxmox VE
+	if pool, ok := s.Get("pool"); ok {
+		parts[0] = pool
+	}
+	if namespace, ok := s.Get("namespace"); ok {
+		parts = slices.Insert(parts, 1, namespace)
+	}
+	return strings.Join(parts, "/")
+}
+
+// setActive reports to the fencer whether this node is the active HA manager.
+func (f *fencing) setActive(active bool) { f.active.Store(active) }

@@ -491,7 +491,7 @@ func TestANodeOfWhichNoBeaconsAreHeardIsAmongTheProblems(t *testing.T) {
 
 func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
 	var log strings.Builder
-	f := newFencing(&fencing{log: slog.New(slog.NewTextHandler(&log, nil))})
+	f := newFencing(fencingDeps{log: slog.New(slog.NewTextHandler(&log, nil))})
 	lines := func(why string, err error, want int) {
 		t.Helper()
 		log.Reset()

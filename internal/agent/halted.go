@@ -36,7 +36,7 @@ func (h *nodeHealth) halted(ctx context.Context, id model.VMID, p *proc, failed 
 
 // tryAgain continues the guest if it stands still for an I/O error, and says whether it did, as far as is known.
 func (h *nodeHealth) tryAgain(ctx context.Context, id model.VMID, p *proc) (still bool) {
-	if h.held(id) != "" || h.settled(id, p) != nil {
+	if h.held(id) != "" || h.settled(id, p.entry) != nil {
 		return true // whoever has it in hand may need it to stand still
 	}
 	s, err := p.Status(ctx)

@@ -5,17 +5,19 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/load"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/place"
 )
 
-// haManager is the shell of ha.State: it shows it the cluster and carries its decisions out, each by one transaction.
-type haManager struct {
+// haManagerDeps are the dependencies of [haManager].
+type haManagerDeps struct {
 	node    string
 	log     *slog.Logger
 	st      store.Store
@@ -26,6 +28,14 @@ type haManager struct {
 	fencing *fencing
 	params  ha.Params
 	kicked  <-chan struct{} // has an element after the quorum came or went
+}
+
+// haManager is the shell of ha.State: it shows it the cluster and carries its decisions out, each by one transaction.
+type haManager struct{ haManagerDeps }
+
+// newHaManager returns a new [haManager]. It starts nothing.
+func newHaManager(d haManagerDeps) *haManager {
+	return &haManager{haManagerDeps: d}
 }
 
 // watcher knows how other nodes are, and whether this one has a lease.
@@ -42,7 +52,7 @@ func (m *haManager) run(ctx context.Context) {
 	machine{
 		step: func(now time.Duration, ev ha.Event) (actions []ha.Action) {
 			s, actions = s.Step(now, ev)
-			m.fencing.active.Store(s.Active())
+			m.fencing.setActive(s.Active())
 			return actions
 		},
 		view:  func() ha.Event { return m.view() },
@@ -120,15 +130,6 @@ func (m *haManager) do(ctx context.Context, a ha.Action) (int64, error) {
 	return 0, fmt.Errorf("the manager cannot do %T", a)
 }
 
-// transact writes what an action says, comparing what it says and nothing else.
-func transact(ctx context.Context, st store.Store, compares []ha.Compare, ops ...store.Op) (int64, error) {
-	t := store.Txn{Then: ops}
-	for _, c := range compares {
-		t.If = append(t.If, store.Cond{Key: c.Key, Revision: c.Revision})
-	}
-	return st.Txn(ctx, t)
-}
-
 // setStatus writes a status, and deletes the command that it acts on.
 func setStatus(ctx context.Context, st store.Store, a ha.SetStatus) (int64, error) {
 	compares := a.Compares()
@@ -139,40 +140,52 @@ func setStatus(ctx context.Context, st store.Store, a ha.SetStatus) (int64, erro
 	return transact(ctx, st, compares, ops...)
 }
 
-// fileToMove reads the guest's file that is to stand under another path; one that is not there any more is a conflict.
-func fileToMove(ctx context.Context, st store.Store, key string) ([]byte, error) {
-	kv, err := st.Get(ctx, key, store.Linearizable)
-	if errors.Is(err, store.ErrNotFound) {
-		return nil, store.ErrConflict
+// idle lists, by node, the guests that do not run as their node says. What a node says counts while it is there, in the boot in which it said it.
+func (m *haManager) idle(snap mirror.Snapshot, c clusterRecords) map[string][]model.VMID {
+	told, _ := mirror.List[ha.NodeIdle](snap, model.HAIdlePrefix) // of what cannot be read all guests may run
+	out := map[string][]model.VMID{}
+	for node, r := range told {
+		live := c.live[node].Value
+		if r.Value.BootID != "" && r.Value.BootID == live.BootID && !live.Fenced && !live.Left && (node == m.node || m.live.Online(node)) {
+			out[node] = r.Value.Guests
+		}
 	}
-	return kv.Value, err
+	return out
 }
 
-// moveFile takes a guest from a node that was cut off, without what only that node has: see leaveBehind. What speaks against it is store.ErrConflict.
-func moveFile(ctx context.Context, st store.Store, a ha.Move, uncopied []string, logf func(string, ...any)) (int64, error) {
-	from := model.GuestConfigKey(a.From, a.VMID)
-	file, err := fileToMove(ctx, st, from)
-	if err != nil {
-		return 0, err
+// measured is what is known of the nodes' loads, if the guests are placed by it. A node that is silent is not known.
+func (m *haManager) measured(snap mirror.Snapshot, c clusterRecords, guests []ha.Guest) load.Known {
+	if c.policy.Placing != place.Dynamic {
+		return load.Known{}
 	}
-	all, err := readInForce(ctx, st, storageCfgKey, pveconf.ParseStorages)
-	if err != nil {
-		return 0, err
+	told, _ := mirror.List[load.Record](snap, model.HALoadPrefix) // what cannot be read was not measured
+	records := map[string]load.Record{}
+	for node, r := range told {
+		if (node == m.node || m.live.Online(node)) && r.Value.Counts(c.live[node].Value) {
+			records[node] = r.Value
+		}
 	}
-	file, left, err := fileElsewhere(file, a, all, uncopied, logf)
-	if err != nil {
-		return 0, fmt.Errorf("take guest %s over: %w", a.VMID, err)
+	owner := make(map[model.VMID]string, len(guests))
+	for _, g := range guests {
+		owner[g.VMID] = g.Node
 	}
-	ops := []store.Op{
-		store.Delete(from), store.Put(model.GuestConfigKey(a.To, a.VMID), file),
-		store.Put(model.ProtectedPrefix+a.VMID.String(), mustJSON(model.Protected{Node: a.To})),
+	return load.Assign(records, owner)
+}
+
+// rest fills in which guests do not run.
+func rest(guests []ha.Guest, idle map[string][]model.VMID) {
+	for i := range guests {
+		g := &guests[i]
+		g.Idle = g.Idle || slices.Contains(idle[g.Node], g.VMID)
 	}
-	if a.Copy != nil {
-		next := a.Copy.Failover
-		next.At, next.Left = time.Now().Unix(), left
-		ops = append(ops, store.Put(model.FailoverKey(a.VMID, a.From), mustJSON(next)))
-	} else if len(left) > 0 {
-		ops = append(ops, store.Put(model.LeftKey(a.VMID, a.From), mustJSON(left)))
+}
+
+// measure fills in what is known of the guests' loads.
+func measure(guests []ha.Guest, k load.Known) {
+	for i := range guests {
+		g := &guests[i]
+		u, known := k.Guests[g.VMID]
+		_, told := k.Nodes[g.Node]
+		g.Load, g.Unmeasured = ha.Load(u), told && !known
 	}
-	return transact(ctx, st, a.Compares(), ops...)
 }

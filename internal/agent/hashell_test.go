@@ -233,15 +233,11 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	ended := n.runs(100)
 	refused("it runs", good)
 	ended()
-	n.m.procs.mu.Lock()
-	n.m.procs.lost[100] = errors.New("its monitor does not answer")
-	n.m.procs.mu.Unlock()
+	n.m.procs.setUnknown(100, errors.New("its monitor does not answer"))
 	if _, err := n.m.worker.do(t.Context(), good); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("nobody knows whether it runs: %v", err)
 	}
-	n.m.procs.mu.Lock()
-	delete(n.m.procs.lost, 100)
-	n.m.procs.mu.Unlock()
+	n.m.procs.setUnknown(100, nil)
 	g := n.startGuard()
 	g.has(lease.GroupStatus{Group: lease.Group{Name: "100"}, State: lease.Killing})
 	must(t, n.m.live.Refresh(t.Context()))
@@ -315,7 +311,7 @@ func TestWhatFailsForTheNodesSakeIsNotTheGuestsFault(t *testing.T) {
 	if _, err := n.m.worker.do(t.Context(), ha.Start{VMID: 100}); failKind(err) != ha.FailAway {
 		t.Errorf("a start from a storage that is not there: %v", err)
 	}
-	n.m.starter.closed.Store(true)
+	n.m.starter.refuseStarts(true)
 	if _, err := n.m.worker.do(t.Context(), ha.Start{VMID: 100}); failKind(err) != ha.FailUnready {
 		t.Errorf("a start on a node that goes down: %v", err)
 	}

@@ -2,12 +2,17 @@ package agent
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -114,4 +119,48 @@ func TestHAsAttemptsToStartAGuestEndWithTheMembership(t *testing.T) {
 	end()
 	n.m.worker.run(ctx)
 	n.awaitEnd(n.hastarts()[0].UPID, "locked")
+}
+
+// The worker tries such a start again soon: the node that was fenced may hold the lock yet.
+func TestALockedImageIsToldFromOtherFailures(t *testing.T) {
+	if kind := failKind(fmt.Errorf("task: %w", &lockedError{model.Errorf(model.ErrBusy, "in use")})); kind != ha.FailLocked {
+		t.Errorf("a locked image is %v", kind)
+	}
+	n, _, _ := startNode(t)
+	must(t, os.WriteFile(filepath.Join(strings.Split(os.Getenv("PATH"), ":")[0], "says"),
+		[]byte("qemu-system-x86_64: -blockdev x: Failed to get \"write\" lock\nIs another process using the image [/x]?\n"), 0o600))
+	if err := n.start(100); failKind(err) != ha.FailLocked {
+		t.Errorf("QEMU's own words for a locked image: %v", err)
+	}
+}
+
+// acknowledge, as the worker does it for a guest that runs or does not run when it becomes an HA resource.
+func TestTheWorkerAcknowledgesAfterTheGuardConfirmed(t *testing.T) {
+	n, _, d := startNode(t)
+	n.put(haResourcesKey, "vm: 100\n")
+	n.leased(7)
+	kv, _ := n.m.mirror.Snapshot().Get(model.GuestConfigKey("n1", 100))
+	ack := ha.Acknowledge{VMID: 100, Node: "n1", ConfigRevision: kv.ModRevision}
+	stale := ack
+	stale.ConfigRevision--
+	if _, err := n.m.worker.do(t.Context(), stale); !errors.Is(err, store.ErrConflict) || n.get(model.ProtectedPrefix+"100") != "" {
+		t.Errorf("of another file: %v", err)
+	}
+	d.take()
+	n.runs(100)
+	_, err := n.m.worker.do(t.Context(), ack)
+	must(t, err)
+	if diff := cmp.Diff([]string{"guard protect", "write protected/100"}, d.take()); diff != "" {
+		t.Error(diff)
+	}
+	if !n.m.live.Guarded()["100"] || n.get(model.ProtectedPrefix+"100") != `{"node":"n1"}` {
+		t.Error("the guest does not count as guarded")
+	}
+	written := ack
+	written.Written = true
+	_, err = n.m.worker.do(t.Context(), written)
+	must(t, err)
+	if diff := cmp.Diff([]string{"guard protect"}, d.take()); diff != "" {
+		t.Error(diff)
+	}
 }

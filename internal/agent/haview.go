@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -13,7 +12,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rules"
-	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -151,94 +149,4 @@ func addCopies(s mirror.Snapshot, c clusterRecords, conf *pveconf.Guest, g *ha.G
 	r.Shared = slices.DeleteFunc(slices.Clone(g.Storages), func(name string) bool {
 		return slices.ContainsFunc(c.storages, func(s pveconf.Storage) bool { return s.ID == name && !s.Shared })
 	})
-}
-
-// storagesOnRBD names the storages that are RBD.
-func storagesOnRBD(storages []pveconf.Storage) []string {
-	var out []string
-	for _, s := range storages {
-		if s.Type == storageRBD {
-			out = append(out, s.ID)
-		}
-	}
-	return out
-}
-
-// storageRBD is the type of Ceph's block devices in storage.cfg.
-const storageRBD = "rbd"
-
-// disksToFence are a guest's disks as fencing by their storage knows them.
-func disksToFence(conf *pveconf.Guest, storages []pveconf.Storage) []corefence.Disk {
-	var out []corefence.Disk
-	for _, d := range conf.Disks() {
-		name, image, _ := strings.Cut(d.Volume, ":")
-		disk := corefence.Disk{Storage: name, Writable: !d.ReadOnly && !d.CDROM}
-		if i := slices.IndexFunc(storages, func(s pveconf.Storage) bool { return s.ID == name && s.Type == storageRBD }); i >= 0 {
-			disk.Image = rbdImage(storages[i].Section, image)
-		}
-		out = append(out, disk)
-	}
-	return out
-}
-
-// rbdImage is the name by which the program rbd knows an image: pool/name, or pool/namespace/name.
-func rbdImage(s pveconf.Section, image string) string {
-	parts := []string{"rbd", storage.BaseName(image)} // a clone's name may have its base's before it; and the pool where the line names none, as in Proxmox VE
-	if pool, ok := s.Get("pool"); ok {
-		parts[0] = pool
-	}
-	if namespace, ok := s.Get("namespace"); ok {
-		parts = slices.Insert(parts, 1, namespace)
-	}
-	return strings.Join(parts, "/")
-}
-
-// byVMID lists the JSON records under prefix by guest. An error names the records that cannot be read.
-func byVMID[T, U any](s mirror.Snapshot, prefix string, f func(mirror.Record[T]) U) (map[model.VMID]U, error) {
-	out := map[model.VMID]U{}
-	all, err := mirror.List[T](s, prefix)
-	for key, rec := range all {
-		if id, perr := model.ParseVMID(key); perr == nil {
-			out[id] = f(rec)
-		}
-	}
-	return out, err
-}
-
-func protectedIn(s mirror.Snapshot) (map[model.VMID]ha.Protected, error) {
-	return byVMID(s, model.ProtectedPrefix, func(r mirror.Record[model.Protected]) ha.Protected {
-		return ha.Protected{Protected: r.Value, Revision: r.Revision}
-	})
-}
-
-func intentsIn(s mirror.Snapshot) (map[model.VMID]ha.Intent, error) {
-	return byVMID(s, model.IntentPrefix, func(r mirror.Record[model.Intent]) ha.Intent {
-		return ha.Intent{Intent: r.Value, Revision: r.Revision}
-	})
-}
-
-// statusesIn lists what HA last said. Nothing is decided by it alone, so one that cannot be read is an empty one: it is written over.
-func statusesIn(s mirror.Snapshot) map[model.VMID]ha.StatusRecord {
-	out := map[model.VMID]ha.StatusRecord{}
-	prefix := model.HAStatusPrefix + "vm:"
-	for kv := range s.All(prefix) {
-		r, _ := mirror.Get[ha.Status](s, kv.Key) // what cannot be read is in the log
-		if id, err := model.ParseVMID(strings.TrimPrefix(kv.Key, prefix)); err == nil {
-			out[id] = ha.StatusRecord{Status: r.Value, Revision: r.Revision}
-		}
-	}
-	return out
-}
-
-// commandsIn lists what persons want done once. One that cannot be read is one of no known kind, which is refused and deleted.
-func commandsIn(s mirror.Snapshot) map[model.VMID]ha.CommandRecord {
-	out := map[model.VMID]ha.CommandRecord{}
-	prefix := model.HACommandPrefix + "vm:"
-	for kv := range s.All(prefix) {
-		r, _ := mirror.Get[ha.Command](s, kv.Key)
-		if id, err := model.ParseVMID(strings.TrimPrefix(kv.Key, prefix)); err == nil {
-			out[id] = ha.CommandRecord{Command: r.Value, Revision: r.Revision}
-		}
-	}
-	return out
 }

@@ -18,37 +18,49 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// shutdownPatience is how long a guest that is asked to shut down has if nobody says otherwise.
-const shutdownPatience = time.Minute
+// haWorkerDeps are the dependencies of [haWorker].
+type haWorkerDeps struct {
+	node      string
+	boot      string // boot id
+	log       *slog.Logger
+	st        store.Store
+	quorate   func() bool
+	mirror    *mirror.Mirror
+	files     guestFiles
+	lease     leaseholder
+	guard     groupGuard
+	procs     *procs
+	locks     *guestLocks
+	tasks     *task.List
+	starter   *starter
+	protector *protector
+	storages  *storages
+	hooks     *hooks
+	lanes     *lanes
+	moves     *departures
+	book      *rulebook
+	params    ha.Params
+	kicked    <-chan struct{} // has an element after something of this node changed
+	// found raises the alarm about a QEMU, started then, that runs a guest of owner's here.
+	found func(id model.VMID, owner string, started time.Time)
+}
 
 // haWorker is the shell of ha.Worker: it shows it this node's guests and does with them what it says.
 type haWorker struct {
-	node    string
-	boot    string // boot id
-	log     *slog.Logger
-	st      store.Store
-	quorate func() bool
-	mirror  *mirror.Mirror
-	files   guestFiles
-	lease   leaseholder
-	guard   groupGuard
-	procs   *procs
-	locks   *guestLocks
-	tasks   *task.List
-	starter *starter
-	starts  *startSeries
-	moves   *departures
-	book    *rulebook
-	params  ha.Params
-	kicked  <-chan struct{} // has an element after something of this node changed
-	// found raises the alarm about a QEMU, started then, that runs a guest of owner's here.
-	found func(id model.VMID, owner string, started time.Time)
+	haWorkerDeps
+
+	starts *startSeries
 
 	// alone: this node ends, and nothing runs on it any more but HA resources.
 	alone atomic.Bool
 
 	mu    sync.Mutex
 	leave leave // guarded by mu
+}
+
+// newHaWorker returns a new [haWorker]. It starts nothing.
+func newHaWorker(d haWorkerDeps) *haWorker {
+	return &haWorker{haWorkerDeps: d, starts: newStartSeries(d.tasks)}
 }
 
 // leave says whether a node that ends in order has nothing left to wait for, as of a view.
@@ -102,7 +114,7 @@ func (w *haWorker) mayLeave() leave {
 func (w *haWorker) feedEnds(state ha.Worker, now time.Duration, actions *[]ha.Action) ha.Worker {
 	for {
 		select {
-		case gone := <-w.procs.gone:
+		case gone := <-w.procs.exits():
 			var more []ha.Action
 			state, more = state.Step(now, gone)
 			for _, a := range more {
@@ -201,17 +213,17 @@ func (w *haWorker) underLock(id model.VMID, what string, f func() (int64, error)
 }
 
 func (w *haWorker) doAcknowledge(ctx context.Context, a ha.Acknowledge) (int64, error) {
-	at := w.starter.term()
+	at := w.protector.term()
 	f, err := w.files.readable(a.VMID)
 	if err != nil {
 		return 0, err
 	}
 	if w.procs.get(a.VMID) != nil {
-		set, err := w.starter.storages.read(ctx)
+		set, err := w.storages.read(ctx)
 		if err != nil {
 			return 0, err
 		}
-		if err := w.starter.protect(ctx, a.VMID, f.conf, set, at); err != nil {
+		if err := w.protector.protect(ctx, a.VMID, f.conf, set, at); err != nil {
 			return 0, err
 		}
 	}
@@ -255,7 +267,7 @@ func (w *haWorker) doStop(ctx context.Context, a ha.Stop) error {
 		t.Logf("%s", a.Why())
 		ctx, release := w.whileStopWanted(ctx, a.VMID)
 		defer release()
-		w.starter.hooks.stopping(ctx, a.VMID, t.Logf)
+		w.hooks.stopping(ctx, a.VMID, t.Logf)
 		if err := p.stop(ctx, a, t.Logf); err != nil {
 			return err
 		}
@@ -265,26 +277,6 @@ func (w *haWorker) doStop(ctx context.Context, a ha.Stop) error {
 		return err
 	}
 	return w.tasks.Wait(ctx, upid)
-}
-
-// stop ends the guest as HA wants it ended.
-func (p *proc) stop(ctx context.Context, a ha.Stop, logf func(string, ...any)) error {
-	if a.Hard {
-		return p.endNow(ctx)
-	}
-	if p.paused(ctx) {
-		logf("it is paused and would not hear that it is to shut down: stopping it")
-		return p.endNow(ctx)
-	}
-	err := p.shutdown(ctx, a.Timeout)
-	if err == nil {
-		return nil
-	}
-	if ctx.Err() != nil {
-		return context.Cause(ctx) // nobody wants it any more, or the agent ends: no reason to cut the guest's power
-	}
-	logf("%v: stopping it", err)
-	return p.endNow(ctx)
 }
 
 // resetDeadline bounds the question to QEMU.
@@ -297,7 +289,11 @@ func (w *haWorker) doReset(ctx context.Context, a ha.Reset) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, resetDeadline)
 	defer cancel()
-	if err := p.Execute(ctx, "system_reset", nil, nil); err != nil {
+	c, err := p.control()
+	if err == nil {
+		err = c.Reset(ctx)
+	}
+	if err != nil {
 		return fmt.Errorf("reset guest %s: %w", a.VMID, err)
 	}
 	return nil
@@ -336,7 +332,7 @@ func (w *haWorker) doMigrate(ctx context.Context, a ha.Migrate) error {
 	if err == nil && f.node == a.Target {
 		return nil
 	}
-	leave, err := w.moves.lanes.enter(ctx, a.VMID, still)
+	leave, err := w.lanes.enter(ctx, a.VMID, still)
 	if err != nil {
 		return err
 	}
@@ -371,7 +367,7 @@ func (w *haWorker) doDiscard(ctx context.Context, a ha.Discard) error {
 	if !mine {
 		w.judgeStray(ctx, a.VMID, p)
 	}
-	if err := p.Kill(ctx); err != nil {
+	if err := p.kill(ctx); err != nil {
 		return err
 	}
 	return p.waitCleaned(ctx)
@@ -382,7 +378,7 @@ const strayLimit = 500 * time.Millisecond
 
 // judgeStray raises the alarm about a QEMU that is to be killed if it runs a guest that its owner may have run at the same time. What is
 // frozen, waits for a migration or has migrated away has not; and an owner waits while the guest's record names this node.
-func (w *haWorker) judgeStray(ctx context.Context, id model.VMID, p *proc) {
+func (w *haWorker) judgeStray(ctx context.Context, id model.VMID, p *process) {
 	f, err := w.files.owner(id)
 	if err != nil || f.node == w.node || p.incoming.Load() || w.procs.frozen(id) {
 		return
@@ -396,8 +392,8 @@ func (w *haWorker) judgeStray(ctx context.Context, id model.VMID, p *proc) {
 	switch {
 	case err != nil:
 		w.log.Warn("a guest's QEMU is killed that does not say whether it ran, and is not frozen", "vmid", id, "owner", f.node, "err", err)
-	case s.Status == "running":
-		w.found(id, f.node, p.Facts().Started)
+	case s == StatusRunning:
+		w.found(id, f.node, p.Info().Started)
 	}
 }
 
@@ -408,3 +404,6 @@ func (w *haWorker) holds(ctx context.Context, id model.VMID) bool {
 	held, err := mirror.Read[model.Protected](ctx, w.st, model.ProtectedPrefix+id.String())
 	return err == nil && held.Value.Node == w.node
 }
+
+// setAlone reports to the worker whether only HA resources still run on this node while it shuts down.
+func (w *haWorker) setAlone(alone bool) { w.alone.Store(alone) }

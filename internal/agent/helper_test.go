@@ -3,6 +3,7 @@ package agent
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"log/slog"
@@ -189,8 +190,8 @@ func newAgentAt(t testing.TB) *Agent {
 	must(t, os.WriteFile(p.Config, []byte(`{"node":"n1","mgmt":"10.0.0.1","cluster":"10.0.1.1","bridge":"vmbr0"}`), 0o600))
 	a, err := newAgent(t.Context(), Options{Paths: p, Lease: testLease(), Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	must(t, err)
-	a.host.version, a.host.accel = "10.0.2", qemu.Accel{Name: qemu.TCG}
-	close(a.host.probed)
+	a.host.setVersion("10.0.2", nil)
+	a.host.setProbed(qemu.Accel{Name: qemu.TCG}, qemu.Host{}, nil)
 	t.Cleanup(func() { a.tasks.Stop(errors.New("the test ends")) })
 	return a
 }
@@ -215,7 +216,7 @@ func (n *node) founds(st memberStore) {
 	must(n.t, err)
 	n.m = newTestMember(n.a, st, certs.Fingerprint(ca.Cert))
 	n.lease = &heldLease{real: n.m.live}
-	n.m.starter.lease, n.m.worker.lease = n.lease, n.lease
+	n.m.protector.lease, n.m.worker.lease, n.m.arrivals.lease, n.m.failovers.lease = n.lease, n.lease, n.lease, n.lease
 	n.t.Cleanup(n.close)
 	must(n.t, n.m.membership.seed(n.t.Context(), n.m.cluster, model.Node{Name: "n1", ID: 1, Votes: 1, Mgmt: "10.0.0.1", Cluster: "10.0.1.1"}, ca))
 	n.follows()
@@ -339,13 +340,9 @@ func (l *heldLease) Valid() (uint64, bool) {
 
 // runs makes the node believe that the guest runs here, until the function returned is called.
 func (n *node) runs(id model.VMID) (ended func()) {
-	n.m.procs.mu.Lock()
-	n.m.procs.all[id] = newProc(&qemu.Process{}, false)
-	n.m.procs.mu.Unlock()
+	n.m.procs.set(id, newProc(&qemu.Process{}, false, n.m.log).entry)
 	ended = func() {
-		n.m.procs.mu.Lock()
-		defer n.m.procs.mu.Unlock()
-		delete(n.m.procs.all, id)
+		n.m.procs.set(id, nil)
 	}
 	n.t.Cleanup(ended)
 	return ended
@@ -542,4 +539,9 @@ func must1[T any](v T, err error) func(testing.TB) T {
 		must(t, err)
 		return v
 	}
+}
+
+// peers returns a peer client of the node that uses these TLS settings.
+func (n *node) peers(config *tls.Config) *peers {
+	return newPeers(peersDeps{node: "n1", log: n.a.log, mirror: n.m.mirror, roster: n.m.roster, tlsClient: config})
 }

@@ -4,24 +4,15 @@ import (
 	"context"
 	"time"
 
+	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/units"
 )
-
-// historyRequest has what was measured of a guest that has moved, as [history.Book.Copy] gives it.
-type historyRequest struct {
-	VMID    model.VMID `json:"vmid"`
-	History []byte     `json:"history"`
-}
-
-// maxHistory is three times what a guest's history has when all its steps are full.
-const maxHistory = 2 << 20
 
 // handHistory gives target what was measured here of a guest that is there already, so that the guest never waits for it. A history is no reason for a move to
 // fail: if it is not taken it stays here for a day, for a guest that comes back.
 func (d *departures) handHistory(ctx context.Context, id model.VMID, target string, say func(format string, args ...any)) {
 	name := guestHistory(id)
-	data, err := d.measures.book.Copy(time.Now(), name)
+	data, err := d.history.Copy(time.Now(), name)
 	if err == nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tellLimit)
 		defer cancel()
@@ -31,14 +22,42 @@ func (d *departures) handHistory(ctx context.Context, id model.VMID, target stri
 		say("NOTE: the guest's history begins anew on %s: %v", target, err)
 		return
 	}
-	d.measures.book.Forget(name)
+	d.history.Forget(name)
 }
 
-// takeHistory goes on with what another node has measured of a guest. Whether the guest is here is not asked, because this node may not have heard of it yet: a
-// history that nobody wants goes after a day.
-func (m *measures) takeHistory(_ context.Context, _ string, r historyRequest) (struct{}, error) {
-	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID || len(r.History) > maxHistory {
-		return struct{}{}, model.Invalidf("history", "that is no guest's history: %s of guest %s", units.FormatBytes(int64(len(r.History))), r.VMID)
+// panickedRequest tells the node that a guest has migrated to that its kernel panicked before, and was not reset since. QEMU has told the source alone.
+type panickedRequest struct {
+	VMID model.VMID `json:"vmid"`
+}
+
+// tellLimit bounds the telling. Whom it does not reach takes the guest for well.
+const tellLimit = 5 * time.Second
+
+// handOver tells target what is known of a guest that has gone there, whose process p has ended here: until it stood still everything that its
+// QEMU said was heard, whenever in the migration that was.
+func (d *departures) handOver(ctx context.Context, id model.VMID, p *proc, target string, say func(format string, args ...any)) {
+	if p.entry.health().Sick != corehealth.SickPanicked {
+		return
 	}
-	return struct{}{}, m.book.Take(time.Now(), guestHistory(r.VMID), r.History)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tellLimit)
+	defer cancel()
+	if _, err := callPeer[struct{}](ctx, d.peers, target, "migrate/panicked", panickedRequest{id}); err != nil {
+		say("%s does not know that the guest's kernel has panicked, and will not reset it: %v", target, err)
+		return
+	}
+	say("%s knows that the guest's kernel has panicked", target)
+}
+
+// panicked takes in what the source of a guest that has arrived here has seen. A process that did not arrive is another one.
+func (a *arrivals) panicked(_ context.Context, peer string, r panickedRequest) (struct{}, error) {
+	p := vmOf(a.procs.get(r.VMID))
+	if p == nil || !p.Spec().Incoming {
+		return struct{}{}, model.Errorf(model.ErrNotFound, "no process of guest %s is on %s that came from another node", r.VMID, a.node)
+	}
+	a.log.Warn("a guest has arrived whose kernel has panicked", "vmid", r.VMID, "from", peer)
+	select {
+	case p.panicked <- struct{}{}:
+	default: // the token of an earlier word is still there
+	}
+	return struct{}{}, nil
 }

@@ -2,7 +2,6 @@ package agent
 
 import (
 	"encoding/json"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -17,9 +16,9 @@ import (
 
 func TestWhatWasMeasuredOfAGuestGoesWithIt(t *testing.T) {
 	n := newNode(t)
-	d := n.m.roles.Guests.(guests).departures
+	d := n.m.departures
 	d.live = allOnline{}
-	here, there := n.m.measures, &measures{book: history.Open(t.TempDir(), n.a.log)}
+	here, there := n.m.measures, newMeasures(measuresDeps{book: history.Open(t.TempDir(), n.a.log)})
 	answers := func(knows bool) http.HandlerFunc {
 		return func(w http.ResponseWriter, r *http.Request) {
 			if strings.HasSuffix(r.URL.Path, "/peer/migrate/history") {
@@ -71,31 +70,6 @@ func TestWhatWasMeasuredOfAGuestGoesWithIt(t *testing.T) {
 		}
 		if left, came := measured(here, id), measured(there, id); all == 0 || left+came != all || (came > 0) != c.goes {
 			t.Errorf("of %d rows %d are left and %d came to %s", all, left, came, c.target)
-		}
-	}
-}
-
-func TestTheLongestHistoryIsTakenAndNothingLonger(t *testing.T) {
-	from, to := &measures{book: history.Open(t.TempDir(), nil)}, &measures{book: history.Open(t.TempDir(), nil)}
-	values, at := map[string]float64{}, time.Unix(0, 0)
-	steps := slices.SortedFunc(maps.Values(rrd.Frames()), func(a, b rrd.Frame) int { return int(b.Step - a.Step) })
-	for _, f := range steps {
-		for i := range f.Rows {
-			for _, name := range []string{"cpu", "maxcpu", "mem", "maxmem", "memhost", "maxdisk", "netin", "netout", "diskread", "diskwrite"} {
-				values[name] = 1 / float64(i+len(values)+2)
-			}
-			from.book.Add(at, "qemu/100", values)
-			at = at.Add(time.Duration(f.Step) * time.Second)
-		}
-	}
-	data, err := from.book.Copy(at, "qemu/100")
-	must(t, err)
-	if _, err := to.takeHistory(t.Context(), "n2", historyRequest{100, data}); err != nil || len(data) < maxHistory/4 || len(data) > maxHistory/2 {
-		t.Errorf("%d bytes: %v", len(data), err)
-	}
-	for _, r := range []historyRequest{{100, append(data, make([]byte, maxHistory)...)}, {0, data}, {100, data[:len(data)/2]}} {
-		if _, err := to.takeHistory(t.Context(), "n2", r); err == nil {
-			t.Errorf("%d bytes of guest %s are taken", len(r.History), r.VMID)
 		}
 	}
 }

@@ -20,17 +20,28 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// hooks run the scripts that guests name in hookscript: on this node, as root, with the guest's number and the phase as arguments, as in
-// Proxmox VE. One script of a guest runs at a time, so what the end of a guest cleans up is clean before it starts again.
-type hooks struct {
+// hooksDeps are the dependencies of [hooks].
+type hooksDeps struct {
 	log      *slog.Logger
 	files    guestFiles
 	storages *storages
+	st       store.Store
 	// usable is executable, which waits as long as the script's storage hangs.
 	usable func(path string) error
+}
+
+// hooks run the scripts that guests name in hookscript: on this node, as root, with the guest's number and the phase as arguments, as in
+// Proxmox VE. One script of a guest runs at a time, so what the end of a guest cleans up is clean before it starts again.
+type hooks struct {
+	hooksDeps
 
 	mu   sync.Mutex
 	turn map[model.VMID]chan struct{} // holds a token while a script of the guest runs; guarded by mu
+}
+
+// newHooks returns a new [hooks]. It starts nothing.
+func newHooks(d hooksDeps) *hooks {
+	return &hooks{hooksDeps: d, turn: map[model.VMID]chan struct{}{}}
 }
 
 // The phases.
@@ -112,7 +123,7 @@ func (h *hooks) script(ctx context.Context, volume, phase string) (string, error
 		ctx, cancel = context.WithTimeout(ctx, lookPatience)
 		defer cancel()
 	}
-	return storage.WithinOne(ctx, &h.storages.local.waits, from+" hookscript", func() (string, error) { return path, h.usable(path) }, func(cause error) error {
+	return storage.WithinOne(ctx, h.storages.waits(), from+" hookscript", func() (string, error) { return path, h.usable(path) }, func(cause error) error {
 		return storage.Away("storage '%s' does not show the script: %v", from, cause)
 	})
 }
@@ -157,7 +168,7 @@ func (h *hooks) ended(ctx context.Context, id model.VMID) {
 	}
 	look, cancel := context.WithTimeout(ctx, ownerPatience)
 	defer cancel()
-	if _, err := h.storages.st.Get(look, model.GuestConfigKey(f.node, id), store.Linearizable); errors.Is(err, store.ErrNotFound) {
+	if _, err := h.st.Get(look, model.GuestConfigKey(f.node, id), store.Linearizable); errors.Is(err, store.ErrNotFound) {
 		return
 	}
 	logf := func(format string, args ...any) { h.log.Info(fmt.Sprintf(format, args...), "vmid", id) }

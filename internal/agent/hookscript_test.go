@@ -56,7 +56,7 @@ func TestAScriptWhoseStorageHangsKeepsNoGuestFromItsEnd(t *testing.T) {
 	hangs := make(chan struct{})
 	defer close(hangs)
 	looks := make(chan struct{}, 2)
-	n.m.starter.hooks.usable = func(string) error {
+	n.m.hooks.usable = func(string) error {
 		looks <- struct{}{}
 		<-hangs
 		return nil

@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"os"
 	"runtime"
-	"strconv"
 	"strings"
 	"sync"
 
@@ -34,11 +32,11 @@ type hostInfo struct {
 
 // probeAccel finds out what accelerator really boots something here.
 func (h *hostInfo) probeAccel(ctx context.Context, cache string, log *slog.Logger) {
-	defer close(h.probed)
 	can := qemu.ProbeHost()
 	accel, err := qemu.ProbeAccel(ctx, cache)
 	if err != nil {
 		log.Error("no accelerator works: guests cannot be started here", "err", err)
+		h.setProbed(qemu.Accel{}, qemu.Host{}, nil)
 		return
 	}
 	log.Info("accelerator found", "accel", accel.Name, "reason", accel.Reason)
@@ -46,9 +44,19 @@ func (h *hostInfo) probeAccel(ctx context.Context, cache string, log *slog.Logge
 	if err != nil {
 		log.Warn("guests with cpu: sauh get no more than "+cpu.Floor, "err", err)
 	}
+	h.setProbed(accel, can, features)
+}
+
+// setProbed records the result of the probe and wakes those who wait for it. A zero accel means that none works.
+func (h *hostInfo) setProbed(accel qemu.Accel, can qemu.Host, features []string) {
 	h.mu.Lock()
+	defer h.mu.Unlock()
 	h.accel, h.can, h.features = accel, can, features
-	h.mu.Unlock()
+	select {
+	case <-h.probed:
+	default:
+		close(h.probed)
+	}
 }
 
 // awaitAccel returns when the search for an accelerator is over. It takes some seconds after an agent's start, which is
@@ -154,53 +162,14 @@ func (h *hostInfo) cpuLocked() float64 {
 	return float64(busy) / float64(total)
 }
 
-// ticks are what all processors have spent since the boot, in hundredths of a second.
-type ticks struct{ busy, waiting, total uint64 }
-
-func readTicks() (ticks, error) {
-	data, err := os.ReadFile("/proc/stat")
-	if err != nil {
-		return ticks{}, fmt.Errorf("measure the processors: %w", err)
+// known is what the agent found when it started.
+func (h *hostInfo) known(ctx context.Context) (string, qemu.Accel, error) {
+	if err := h.awaitAccel(ctx); err != nil {
+		return "", qemu.Accel{}, err
 	}
-	line, _, _ := strings.Cut(string(data), "\n")
-	var t ticks
-	for i, f := range strings.Fields(line)[1:] {
-		v, err := strconv.ParseUint(f, 10, 64)
-		if err != nil || i > 7 { // guest time is in user time already
-			break
-		}
-		t.total += v
-		switch i {
-		case 3: // idle
-		case 4:
-			t.waiting += v
-		default:
-			t.busy += v
-		}
-	}
-	return t, nil
+	accel, version, err := h.qemu()
+	return version, accel, err
 }
 
-// memory returns the machine's total and available bytes.
-func memory() (total, available int64, err error) {
-	m, err := meminfo()
-	return m["MemTotal"], m["MemAvailable"], err
-}
-
-// meminfo is what the kernel tells of the machine's memory, in bytes, by the names in /proc/meminfo.
-func meminfo() (map[string]int64, error) {
-	data, err := os.ReadFile("/proc/meminfo")
-	if err != nil {
-		return nil, fmt.Errorf("measure memory: %w", err)
-	}
-	out := map[string]int64{}
-	for line := range strings.Lines(string(data)) {
-		f := strings.Fields(line)
-		if len(f) < 3 { // a number of pages
-			continue
-		}
-		kib, _ := strconv.ParseInt(f[1], 10, 64)
-		out[strings.TrimSuffix(f[0], ":")] = kib << 10
-	}
-	return out, nil
-}
+// newHostInfo returns a host whose accelerator has not been probed yet.
+func newHostInfo() *hostInfo { return &hostInfo{probed: make(chan struct{})} }

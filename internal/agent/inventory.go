@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
@@ -18,9 +19,10 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// inventory shows the guests: what their files say, and what the nodes that own them see.
-type inventory struct {
+// inventoryDeps are the dependencies of [inventory].
+type inventoryDeps struct {
 	node      string
+	mirror    *mirror.Mirror
 	paths     Paths
 	log       *slog.Logger
 	files     guestFiles
@@ -29,7 +31,18 @@ type inventory struct {
 	live      observer
 	procs     *procs
 	peers     *peers
-	known     atomic.Pointer[[]*nodeFiles] // as knownFiles last returned them
+}
+
+// inventory shows the guests: what their files say, and what the nodes that own them see.
+type inventory struct {
+	inventoryDeps
+
+	known atomic.Pointer[[]*nodeFiles] // as knownFiles last returned them
+}
+
+// newInventory returns a new [inventory]. It starts nothing.
+func newInventory(d inventoryDeps) *inventory {
+	return &inventory{inventoryDeps: d}
 }
 
 // List implements api.Guests. Nodes that do not answer within a second leave their guests "unknown".
@@ -114,28 +127,12 @@ func (v *inventory) statusOf(ctx context.Context, f guestFile) model.Guest {
 		}
 		return row
 	}
-	row.Status, row.PID, row.Machine = "running", p.PID(), p.Spec().Machine
-	if s := p.Spec(); s.MemoryMiB > 0 { // what runs, which the file may not say any more
-		row.MemoryMiB, row.CPUs = s.MemoryMiB, s.CPUs()
-	}
-	row.Uptime = int64(time.Since(p.Facts().Started).Seconds())
+	info := p.Info()
+	row.Status, row.PID, row.Uptime = "running", info.PID, int64(time.Since(info.Started).Seconds())
 	row.Use = p.use()
 	row.Frozen = v.procs.frozen(f.id)
-	if row.Frozen {
-		row.QMPStatus = "frozen"
-		return row
-	}
-	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
-	defer cancel()
-	if s, err := p.Status(ctx); err == nil {
-		row.QMPStatus = s.Status
-		row.Use.DiskRead, row.Use.DiskWrite, _ = p.diskTraffic(ctx) // 0 if it does not say
-		if p.Spec().HasBalloon() {
-			row.BalloonMiB, _ = p.Balloon(ctx) // 0 if it does not say
-		}
-		if c, err := p.QMP(ctx); err == nil {
-			row.QEMU = c.Version().String()
-		}
+	if vm := vmOf(p); vm != nil {
+		vm.describe(ctx, &row)
 	}
 	return row
 }
@@ -178,7 +175,7 @@ func (v *inventory) Config(_ context.Context, id model.VMID) (api.GuestConfig, e
 		return api.GuestConfig{}, f.err
 	}
 	rows, err := pending.Rows(f.conf)
-	if p := v.procs.get(id); p != nil {
+	if p := vmOf(v.procs.get(id)); p != nil {
 		for i := range rows {
 			if rows[i].Waits() {
 				rows[i].Why = whyLater(p.Spec(), f.conf, rows[i].Key)

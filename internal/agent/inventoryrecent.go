@@ -35,11 +35,11 @@ type nodeRows struct {
 }
 
 // Changed implements api.Guests.
-func (v *inventory) Changed() int64 { return v.files.mirror.Snapshot().Changed() }
+func (v *inventory) Changed() int64 { return v.mirror.Snapshot().Changed() }
 
 // Hear implements api.Guests.
 func (v *inventory) Hear(ctx context.Context) func(context.Context) []*api.GuestRows {
-	revision := v.files.mirror.Snapshot().Revision()
+	revision := v.mirror.Snapshot().Revision()
 	heard := map[string]*nodeGuests{}
 	for _, f := range v.knownFiles() {
 		heard[f.node] = &nodeGuests{}
@@ -98,7 +98,7 @@ func byID(g model.Guest, id model.VMID) int { return int(g.VMID) - int(id) }
 
 // knownFiles has each node that has guests. It reads those files alone that changed since it was last asked for.
 func (v *inventory) knownFiles() []*nodeFiles {
-	snap := v.files.mirror.Snapshot()
+	snap := v.mirror.Snapshot()
 	var now []*nodeFiles
 	for kv := range snap.All(model.ConfigPrefix + "nodes/") { // a node's keys stand together
 		node, _, ok := model.ParseGuestConfigKey(kv.Key)

@@ -17,13 +17,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// joinLimit is how long a node may take from the answer to its request until it
-// is a voter; after it the member that answered takes everything back.
-const joinLimit = 60 * time.Second
-
-// maxVoters is the largest number of nodes in this version: each is a voter.
-const maxVoters = 5
-
 // Join implements api.Cluster: this machine asks a member to be let in. When
 // it fails nothing is left here, and the member takes its side back.
 func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {

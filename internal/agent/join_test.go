@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -252,10 +253,10 @@ func TestOfTwoJoinsAtOnceOneStartsOver(t *testing.T) {
 	errs := make([]error, 2)
 	var wg sync.WaitGroup
 	one := n.m.membership
-	other := &membership{
+	other := newMembership(membershipDeps{
 		node: one.node, cluster: one.cluster, log: one.log, st: one.st, roster: one.roster, quorate: one.quorate,
-		leaving: one.leaving, ctx: t.Context(),
-	}
+		mirror: n.m.mirror, leaving: one.leaving, ctx: t.Context(),
+	})
 	t.Cleanup(other.wait)
 	for i, m := range []*membership{one, other} {
 		wg.Go(func() { _, errs[i] = m.admit(t.Context(), requests[i], now) })
@@ -435,5 +436,25 @@ func TestAVoteIsRecordedAlthoughTheRecordChangesMeanwhile(t *testing.T) {
 	})
 	if members, _ := n.st.Members(t.Context()); len(members) != 2 {
 		t.Errorf("the store's members are %v", members)
+	}
+}
+
+func TestAMemberThatIsStartingIsNoFreshNode(t *testing.T) {
+	a := newAgentAt(t)
+	p := a.opts.Paths
+	must(t, os.MkdirAll(p.storeData(), 0o700))
+	must(t, saveJSON(p.membership(), Membership{Node: model.Node{Name: "n1"}, Cluster: model.Cluster{Name: "test"}}))
+	const want = "this node is a member of cluster test, and its agent is just starting or stopping: try again in a moment"
+	c := a
+	_, err := c.Status(t.Context())
+	refused(t, err, model.ErrUnavailable, want)
+	refused(t, c.Create(t.Context(), api.CreateClusterRequest{Name: "other"}), model.ErrUnavailable, want)
+	refused(t, c.Join(t.Context(), testKey().encode(), ""), model.ErrUnavailable, want)
+	refused(t, c.Leave(t.Context(), ""), model.ErrUnavailable, want)
+	if _, err := os.Stat(p.storeData()); err != nil {
+		t.Errorf("the store's data: %v", err)
+	}
+	if n := a.examine(t.Context()); !n.Starting || !n.Member {
+		t.Errorf("it is examined as %+v", n)
 	}
 }

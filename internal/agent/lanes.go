@@ -12,9 +12,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
+// lanesDeps are the dependencies of [lanes].
+type lanesDeps struct {
+	procs *procs
+}
+
 // lanes let guests leave this node while they run in an order and within a budget, whoever sends them. Only a person who names one guest does not wait.
 type lanes struct {
-	procs *procs
+	lanesDeps
 
 	mu     sync.Mutex
 	budget drain.Budget
@@ -22,15 +27,18 @@ type lanes struct {
 	waiting, moving map[model.VMID]*traveller
 }
 
+// newLanes returns a new [lanes]. It starts nothing.
+func newLanes(d lanesDeps) *lanes {
+	return &lanes{
+		lanesDeps: d, budget: drain.DefaultBudget(), waiting: map[model.VMID]*traveller{}, moving: map[model.VMID]*traveller{},
+	}
+}
+
 // traveller is a guest that leaves, whoever sends it.
 type traveller struct {
 	drain.Guest
 	turn    chan struct{}
 	senders int // who have entered and not left; guarded by lanes.mu
-}
-
-func newLanes(p *procs) *lanes {
-	return &lanes{procs: p, budget: drain.DefaultBudget(), waiting: map[model.VMID]*traveller{}, moving: map[model.VMID]*traveller{}}
 }
 
 // use sets the budget for all that have not begun.
@@ -53,7 +61,7 @@ const stillPace = time.Second
 
 // enter returns when it is the guest's turn. Then leave must be called when its move is over. still ends the waiting by its error.
 func (l *lanes) enter(ctx context.Context, id model.VMID, still func(context.Context) error) (leave func(), err error) {
-	p := l.procs.get(id)
+	p := vmOf(l.procs.get(id))
 	if p == nil {
 		return func() {}, nil // whoever moves it will find that out
 	}

@@ -17,7 +17,7 @@ func TestGuestsThatLeaveWaitForTheirTurn(t *testing.T) {
 		s.VMID = id
 		n.runsAs(s)
 	}
-	l := newLanes(n.m.procs)
+	l := newLanes(lanesDeps{procs: n.m.procs})
 	l.use(drain.Budget{Parallel: 1, BandwidthMiB: 100})
 	wanted := func(context.Context) error { return nil }
 	first, err := l.enter(t.Context(), 100, wanted)
@@ -57,7 +57,7 @@ func TestAGuestThatTwoSendHasItsTurnWhenOneGivesUp(t *testing.T) {
 		s.VMID = id
 		n.runsAs(s)
 	}
-	l := newLanes(n.m.procs)
+	l := newLanes(lanesDeps{procs: n.m.procs})
 	l.use(drain.Budget{Parallel: 1})
 	wanted := func(context.Context) error { return nil }
 	first, err := l.enter(t.Context(), 100, wanted)

@@ -33,71 +33,13 @@ import (
 // leaveAgain is how long a step that failed rests before it is tried again.
 const leaveAgain = time.Second
 
-// Leave implements api.Cluster.
-func (a *Agent) Leave(ctx context.Context, destroy string) error {
-	a.joining.Lock()
-	m, err := a.member()
-	if err != nil {
-		a.joining.Unlock()
-		return err
-	}
-	done := make(chan error, 1)
-	a.wg.Go(func() {
-		defer a.joining.Unlock()
-		err := m.membership.mark(m.ctx, destroy)
-		if err == nil {
-			err = a.takeOut(m)
-		}
-		done <- err
-	})
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// takeOut completes the leaving of a node that is marked, or of which the records are gone.
-func (a *Agent) takeOut(m *member) error {
-	how, err := m.membership.takeOut(m.ctx)
-	if err != nil {
-		return err
-	}
-	a.dissolve(m, how)
-	return nil
-}
-
-// watchLeaving completes what an earlier agent, or another node's `cluster remove`, has begun.
-func (a *Agent) watchLeaving(m *member) {
-	changed, stop := m.mirror.Subscribe()
-	defer stop()
-	for m.ctx.Err() == nil {
-		if m.membership.standing() == nil {
-			select {
-			case <-changed:
-			case <-m.ctx.Done():
-			}
-			continue
-		}
-		a.joining.Lock() // nobody else takes it out meanwhile
-		if a.current.Load() == m {
-			if err := a.takeOut(m); err != nil && !errors.Is(err, errStays) && m.ctx.Err() == nil {
-				a.log.Warn("this node is not out of the cluster yet", "err", err)
-			}
-		}
-		a.joining.Unlock()
-		sleep(m.ctx, leaveAgain)
-	}
-}
-
 // errStays: the node's record stands and is not marked.
 var errStays = errors.New("this node is a member and stays one")
 
 // standing says why nothing may be changed through this node, nil while it is a member that stays. It asks the mirror: what a
 // change rests on is compared by its own transaction.
 func (m *membership) standing() error {
-	rec, err := mirror.Get[model.Node](m.roster.mirror.Snapshot(), model.NodePrefix+m.node)
+	rec, err := mirror.Get[model.Node](m.mirror.Snapshot(), model.NodePrefix+m.node)
 	switch {
 	case err != nil: // it is in the log, and says nothing of leaving
 		return nil

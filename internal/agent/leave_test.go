@@ -52,7 +52,7 @@ func (n *node) isOut() {
 }
 
 // marked writes a record that says n1 is leaving.
-func (n *node) marked() {
+func marked(n *node) {
 	self := model.Node{Name: "n1", ID: 1, Votes: 1, MemberID: "1", Leaving: true}
 	n.put(model.NodePrefix+"n1", string(mustJSON(self)))
 }
@@ -70,10 +70,10 @@ func TestALeaveGoesOnWithoutItsClient(t *testing.T) {
 // What a crash after the mark, and one after the deletion of the records, leaves is completed by the next agent.
 func TestALeaveThatBrokeOffIsCompleted(t *testing.T) {
 	for name, crash := range map[string]func(*node){
-		"after the mark":              (*node).marked,
+		"after the mark":              marked,
 		"after the records' deletion": func(n *node) { n.delete(model.NodePrefix + "n1") },
 		"and the others have no quorum": func(n *node) {
-			n.marked()
+			marked(n)
 			n.st.setQuorum(false)
 			time.AfterFunc(1500*time.Millisecond, func() { n.st.setQuorum(true) })
 		},
@@ -148,7 +148,7 @@ func TestNothingIsChangedThroughANodeThatIsOutOrOnItsWay(t *testing.T) {
 	if !slices.ContainsFunc(n.m.manager.view().Members, isTarget("n1", rev)) {
 		t.Error("HA does not know the node as a target")
 	}
-	n.marked()
+	marked(n)
 	leaving := "n1 is leaving cluster test: nothing can be changed through it; `sauh cluster leave` waits until it is out"
 	refused(t, n.m.roles.ReadOnly(), model.ErrUnavailable, leaving)
 	_, err := n.m.membership.admit(t.Context(), request, now)
@@ -209,7 +209,7 @@ func isTarget(name string, liveRevision int64) func(ha.Member) bool {
 // A node that was removed while it was off can see an earlier leave of its own when it comes back: nobody here has left.
 func TestANodeThatWasRemovedDoesNotSayThatItLeft(t *testing.T) {
 	n := ofTwo(t)
-	n.marked()
+	marked(n)
 	n.st.setQuorum(false)
 	n.st.removed = make(chan struct{})
 	close(n.st.removed)

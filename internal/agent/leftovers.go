@@ -22,19 +22,29 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
+// leftoversDeps are the dependencies of [leftovers].
+type leftoversDeps struct {
+	dir, node string
+	log       *slog.Logger
+	st        store.Store
+	storages  *storages
+	locks     *guestLocks
+}
+
 // leftovers are volumes of storages that only this node has, and of which there are two while their guest moves: the source notes its own before
 // a move, and unused ones after it (leave), the target those that it makes. One rule holds for both, whatever ended when: such a volume is its guest's as long as the guest's file is under this
 // node's path and names it. Otherwise nobody can ever use it, and it is deleted, or becomes a copy again if it was noted with the moment of one (leftCopy). What the guest went on without when this node was lost is kept. While a migration is under way nothing is decided.
 //
 // The notes are files that outlast a boot.
 type leftovers struct {
-	dir, node string
-	log       *slog.Logger
-	st        store.Store
-	storages  *storages
-	locks     *guestLocks
+	leftoversDeps
 
 	mu sync.Mutex // held while a note is read and written
+}
+
+// newLeftovers returns a new [leftovers]. It starts nothing.
+func newLeftovers(d leftoversDeps) *leftovers {
+	return &leftovers{leftoversDeps: d}
 }
 
 func (l *leftovers) file(id model.VMID) string { return filepath.Join(l.dir, id.String()+".json") }

@@ -35,7 +35,7 @@ func TestAVolumeIsKeptAsLongAsItsGuestIsHereAndNamesIt(t *testing.T) {
 			for key, value := range c.store {
 				n.put(key, value)
 			}
-			l := n.m.arrivals.leftovers
+			l := n.m.leftovers
 			must(t, l.add(100, volume))
 			must(t, l.clear(t.Context(), 100, t.Logf))
 			if _, err := os.Stat(file); (err == nil) != c.stays {
@@ -51,12 +51,12 @@ func TestAVolumeIsKeptAsLongAsItsGuestIsHereAndNamesIt(t *testing.T) {
 func TestDisksThatChangeBeforeAMoveEndIt(t *testing.T) {
 	n := newNode(t)
 	n.storage("own", "")
-	d := n.m.roles.Guests.(guests).departures
+	d := n.m.departures
 	file := model.GuestConfigKey("n1", 100)
 	n.put(file, "virtio0: own:100/vm-100-disk-0.raw\n")
 	f, err := d.files.readable(100)
 	must(t, err)
-	set, err := d.starter.storages.known()
+	set, err := d.storages.known()
 	must(t, err)
 	along, err := d.disksAlong(t.Context(), f, nil, set, "")
 	must(t, err)

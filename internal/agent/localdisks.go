@@ -219,7 +219,7 @@ func (a *arrivals) checkDisks(disks []move.Disk, set storageSet) error {
 
 // allocate makes the volumes for the disks of a guest that arrives.
 func (a *arrivals) allocate(ctx context.Context, id model.VMID, disks []move.Disk, content map[string][]byte) (map[string]string, error) {
-	set, err := a.starter.storages.read(ctx)
+	set, err := a.storages.read(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -263,7 +263,7 @@ func (a *arrivals) allocateOne(ctx context.Context, id model.VMID, d move.Disk, 
 	if err != nil {
 		return "", err
 	}
-	return v.ID, qemu.WriteImage(ctx, file, format, content, a.starter.passing(id))
+	return v.ID, qemu.WriteImage(ctx, file, format, content, a.runtime.passing(id))
 }
 
 // leave notes the disks that leave with a guest, for whoever clears up after it. It is called before the move, and once more when the guest has left: unused volumes are noted only then, because a guest that

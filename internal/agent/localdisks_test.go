@@ -26,7 +26,7 @@ func TestAGuestThatRunsTakesAlongWhatItsCloudInitWasTold(t *testing.T) {
 	n.storage("nas", "\tshared 1\n")
 	n.storage("own", "")
 	const volume = "own:100/vm-100-cloudinit.qcow2"
-	drv := must1(n.m.starter.storages.driver("own"))(t)
+	drv := must1(n.m.storages.driver("own"))(t)
 	write := func(id, text string) {
 		t.Helper()
 		file, format, err := drv.File(t.Context(), id)
@@ -42,16 +42,16 @@ func TestAGuestThatRunsTakesAlongWhatItsCloudInitWasTold(t *testing.T) {
 		qemu.Disk{ID: "scsi0", Volume: "nas:100/vm-100-disk-0.raw", Format: storage.Raw},
 		qemu.Disk{ID: "scsi9", Volume: volume, Format: storage.QCOW2, CDROM: true, ReadOnly: true},
 	))
-	d := n.m.roles.Guests.(guests).departures
+	d := n.m.departures
 	f := must1(d.files.readable(100))(t)
-	set := must1(d.starter.storages.known())(t)
-	along, err := d.disksAlong(t.Context(), f, n.m.procs.get(100), set, "")
+	set := must1(d.storages.known())(t)
+	along, err := d.disksAlong(t.Context(), f, vmOf(n.m.procs.get(100)), set, "")
 	must(t, err)
 	want := []move.Disk{{Node: along[0].Node, Volume: volume, Storage: "own", Format: "qcow2", Size: cloudinit.DriveSize, Medium: true}}
 	if diff := cmp.Diff(want, along); diff != "" || len(move.Written(along)) > 0 {
 		t.Fatal(diff)
 	}
-	content, err := d.starter.readMedia(t.Context(), 100, along, set)
+	content, err := d.runtime.readMedia(t.Context(), 100, along, set)
 	must(t, err)
 
 	n.delete(model.GuestConfigKey("n1", 100))
@@ -64,7 +64,7 @@ func TestAGuestThatRunsTakesAlongWhatItsCloudInitWasTold(t *testing.T) {
 		if made[volume] != volume {
 			t.Errorf("it is %s now", made[volume])
 		}
-		if got := must1(d.starter.readMedia(t.Context(), 100, along, set))(t)[volume]; string(got) != told {
+		if got := must1(d.runtime.readMedia(t.Context(), 100, along, set))(t)[volume]; string(got) != told {
 			t.Errorf("the drive has %d bytes, and had %d", len(got), len(told))
 		}
 	}
@@ -81,9 +81,9 @@ func TestATPMGetsAVolumeOfItsOwnWhereverItsGuestGoes(t *testing.T) {
 	file := "memory: 32\ntpmstate0: " + volume + ",version=v2.0\n"
 	n.put(model.GuestConfigKey("n1", 100), file)
 	n.runsAs(aRunningGuest(qemu.Disk{ID: "tpmstate0", Volume: volume, Format: storage.Raw, TPM: "v2.0"}))
-	d, a := n.m.roles.Guests.(guests).departures, n.m.arrivals
-	set := must1(d.starter.storages.known())(t)
-	along, err := d.disksAlong(t.Context(), must1(d.files.readable(100))(t), n.m.procs.get(100), set, "")
+	d, a := n.m.departures, n.m.arrivals
+	set := must1(d.storages.known())(t)
+	along, err := d.disksAlong(t.Context(), must1(d.files.readable(100))(t), vmOf(n.m.procs.get(100)), set, "")
 	must(t, err)
 	want := []move.Disk{{Node: along[0].Node, Volume: volume, Storage: "nas", Format: "raw", Size: qemu.TPMStateSize, State: true}}
 	if diff := cmp.Diff(want, along); diff != "" || len(move.Written(along)) > 0 {
@@ -117,8 +117,8 @@ func TestAGuestWithSnapshotsOfItsTPMStaysWhileItRuns(t *testing.T) {
 	const state = "tpmstate0: nas:100/vm-100-disk-1.raw,version=v2.0\n"
 	n.put(model.GuestConfigKey("n1", 100), state+"\n[one]\nsnaptime: 1\n"+state)
 	n.runsAs(aRunningGuest(qemu.Disk{ID: "tpmstate0", Volume: "nas:100/vm-100-disk-1.raw", Format: storage.Raw, TPM: "v2.0"}))
-	d := n.m.roles.Guests.(guests).departures
-	_, err := d.disksAlong(t.Context(), must1(d.files.readable(100))(t), n.m.procs.get(100), must1(d.starter.storages.known())(t), "")
+	d := n.m.departures
+	_, err := d.disksAlong(t.Context(), must1(d.files.readable(100))(t), vmOf(n.m.procs.get(100)), must1(d.storages.known())(t), "")
 	refused(t, err, model.ErrBusy, "guest 100 cannot move while it runs: its TPM gets another volume then, and its snapshots have the state in this one: delete its snapshots, or shut it down and move it then")
 }
 
@@ -128,11 +128,11 @@ func TestAGuestTakesAlongTheUnusedVolumesThatOnlyItsNodeHas(t *testing.T) {
 	n.storage("own", "")
 	disk, unused := n.allocate("own", 100), n.allocate("own", 100)
 	shared := "scsi0: nas:100/vm-100-disk-0.raw\nunused0: " + unused + "\nunused1: nas:100/vm-100-disk-1.raw\nunused2: " + n.allocate("own", 101) + "\n"
-	d := n.m.roles.Guests.(guests).departures
+	d := n.m.departures
 	along := func(file string) []move.Disk {
 		t.Helper()
 		n.put(model.GuestConfigKey("n1", 100), file)
-		return must1(d.disksAlong(t.Context(), must1(d.files.readable(100))(t), n.m.procs.get(100), must1(d.starter.storages.known())(t), ""))(t)
+		return must1(d.disksAlong(t.Context(), must1(d.files.readable(100))(t), vmOf(n.m.procs.get(100)), must1(d.storages.known())(t), ""))(t)
 	}
 	idle := move.Disk{Volume: unused, Storage: "own", Format: "raw", Idle: true}
 	if diff := cmp.Diff([]move.Disk{{Volume: disk, Storage: "own", Format: "raw"}, idle}, along("scsi1: "+disk+"\n"+shared)); diff != "" {
@@ -151,10 +151,10 @@ func TestVolumesThatNobodyHasOpenGoToStoragesOfTheirOwnKindAlone(t *testing.T) {
 	n := newNode(t)
 	n.put(storageCfgKey, "lvm: thick\n\tvgname a\n\tcontent images\n\nlvmthin: thin\n\tvgname b\n\tthinpool p\n\tcontent images\n\nzfspool: tank\n\tpool tank\n\tcontent images\n\n"+
 		"dir: own\n\tpath /own\n\tcontent images\n\ndir: more\n\tpath /more\n\tcontent images\n")
-	d := n.m.roles.Guests.(guests).departures
+	d := n.m.departures
 	moves := func(key, from, to string) error {
 		n.put(model.GuestConfigKey("n1", 100), "scsi1: "+to+":vm-100-disk-1\n"+key+": "+from+":vm-100-disk-0\n")
-		_, err := d.disksAlong(t.Context(), must1(d.files.readable(100))(t), nil, must1(d.starter.storages.known())(t), to)
+		_, err := d.disksAlong(t.Context(), must1(d.files.readable(100))(t), nil, must1(d.storages.known())(t), to)
 		return err
 	}
 	for _, pair := range [][2]string{{"thick", "thin"}, {"thin", "thick"}, {"own", "more"}, {"tank", "tank"}} {
@@ -171,7 +171,7 @@ func TestVolumesThatNobodyHasOpenGoToStoragesOfTheirOwnKindAlone(t *testing.T) {
 func TestACloneMovesBeforeItsFirstStart(t *testing.T) {
 	n := newNode(t)
 	n.storage("own", "")
-	d := n.m.roles.Guests.(guests).departures
+	d := n.m.departures
 	d.live = allOnline{}
 	const volume = "own:100/vm-100-cloudinit.raw"
 	n.leadsTo(d.peers, "n9", func(w http.ResponseWriter, r *http.Request) {
@@ -200,9 +200,9 @@ func TestADiskThatWaitsForTheNextStartIsNotForgottenElsewhere(t *testing.T) {
 	waits := n.allocate("own", 100)
 	n.put(model.GuestConfigKey("n1", 100), shared+"\n\n[PENDING]\nsata1: "+waits+"\nide2: own:100/vm-100-cloudinit.qcow2,media=cdrom\n")
 	n.follow()
-	d := n.m.roles.Guests.(guests).departures
+	d := n.m.departures
 	along := func() ([]move.Disk, error) {
-		return d.disksAlong(t.Context(), must1(d.files.readable(100))(t), n.m.procs.get(100), must1(d.starter.storages.known())(t), "")
+		return d.disksAlong(t.Context(), must1(d.files.readable(100))(t), vmOf(n.m.procs.get(100)), must1(d.storages.known())(t), "")
 	}
 	if diff := cmp.Diff([]move.Disk{{Volume: waits, Storage: "own", Format: "raw"}}, must1(along())(t)); diff != "" {
 		t.Errorf("while it is off: %s", diff)
@@ -222,7 +222,7 @@ func TestAnUnusedVolumeStaysUntilItsGuestHasLeftWithACopy(t *testing.T) {
 	n.storage("own", "")
 	unused := n.allocate("own", 100)
 	n.put(model.GuestConfigKey("n3", 100), "unused0: "+unused+"\n")
-	d, along := n.m.roles.Guests.(guests).departures, []move.Disk{{Volume: unused, Storage: "own", Format: "raw", Idle: true}}
+	d, along := n.m.departures, []move.Disk{{Volume: unused, Storage: "own", Format: "raw", Idle: true}}
 	must(t, d.leave(100, along, false))
 	must(t, d.leftovers.clear(t.Context(), 100, t.Logf))
 	if got := n.volumes("own"); len(got) != 1 {
@@ -239,11 +239,11 @@ func TestAGuestIsToldWhichCDKeepsItFromMoving(t *testing.T) {
 	n := newNode(t)
 	n.storage("nas", "\tshared 1\n")
 	n.storage("own", "")
-	d := n.m.roles.Guests.(guests).departures
+	d := n.m.departures
 	moves := func(file string) error {
 		t.Helper()
 		n.put(model.GuestConfigKey("n1", 100), file)
-		_, err := d.disksAlong(t.Context(), must1(d.files.readable(100))(t), n.m.procs.get(100), must1(d.starter.storages.known())(t), "")
+		_, err := d.disksAlong(t.Context(), must1(d.files.readable(100))(t), vmOf(n.m.procs.get(100)), must1(d.storages.known())(t), "")
 		return err
 	}
 	const inDrive = "ide2: own:iso/a.iso,media=cdrom\n"
@@ -259,7 +259,7 @@ func TestAGuestSeesNoMoreOfALongerVolumeThanItHad(t *testing.T) {
 	n := newNode(t)
 	n.storage("own", "")
 	volume := n.allocate("own", 100)
-	set := must1(n.m.arrivals.starter.storages.known())(t)
+	set := must1(n.m.storages.known())(t)
 	disk := qemu.Disk{ID: "virtio0", Volume: volume, Format: storage.Raw}
 	length := must1(lengthOf(t.Context(), disk, set))(t)
 	for had, want := range map[int64]int64{length: 0, length - 512: length - 512} {

@@ -9,19 +9,26 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// guestLocks serialises the operations on each guest of this node.
-type guestLocks struct {
+// guestLocksDeps are the dependencies of [guestLocks].
+type guestLocksDeps struct {
 	// released is told after each unlock.
 	released func()
 	// before ends what is done beside the guest's operations and would disturb them; nil for nothing.
 	before func(id model.VMID)
+}
+
+// guestLocks serialises the operations on each guest of this node.
+type guestLocks struct {
+	guestLocksDeps
+
 	mu     sync.Mutex
 	held   map[model.VMID]string // what holds it; guarded by mu
 	clones map[model.VMID]int    // how many hold it as cloning; guarded by mu
 }
 
-func newGuestLocks(released func()) *guestLocks {
-	return &guestLocks{released: released, held: map[model.VMID]string{}, clones: map[model.VMID]int{}}
+// newGuestLocks returns a new [guestLocks]. It starts nothing.
+func newGuestLocks(d guestLocksDeps) *guestLocks {
+	return &guestLocks{guestLocksDeps: d, held: map[model.VMID]string{}, clones: map[model.VMID]int{}}
 }
 
 // What holds a guest for a moment, so that others wait for it: nobody has asked for it, or programs ask for the next thing at once.
@@ -84,4 +91,11 @@ func (l *guestLocks) holders() map[model.VMID]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return maps.Clone(l.held)
+}
+
+// isHeld reports whether an operation holds the guest's lock.
+func (l *guestLocks) isHeld(id model.VMID) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.held[id] != ""
 }

@@ -11,7 +11,7 @@ import (
 
 func TestOperationsWaitForWhatNobodyHasAskedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newGuestLocks(func() {})
+		l := newGuestLocks(guestLocksDeps{released: func() {}})
 		for _, tt := range []struct {
 			holder string
 			held   time.Duration
@@ -42,7 +42,7 @@ func TestOperationsWaitForWhatNobodyHasAskedFor(t *testing.T) {
 }
 
 func TestClonesOfAGuestThatIsOffShareItsLock(t *testing.T) {
-	l := newGuestLocks(func() {})
+	l := newGuestLocks(guestLocksDeps{released: func() {}})
 	busy := func(what string) {
 		t.Helper()
 		if _, err := l.tryLock(100, what); !errors.Is(err, model.ErrBusy) {

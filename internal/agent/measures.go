@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rrd"
+	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -41,21 +42,32 @@ type measured struct {
 	counters map[string]float64
 }
 
-// measures reads what this node, its guests and its storages use, and keeps it. It implements api.Measurements.
-type measures struct {
+// measuresDeps are the dependencies of [measures].
+type measuresDeps struct {
 	log      *slog.Logger
 	version  string
+	paths    Paths
 	files    guestFiles
 	procs    *procs
 	storages *storages
 	quorate  func() bool
 	book     *history.Book
+}
+
+// measures reads what this node, its guests and its storages use, and keeps it. It implements api.Measurements.
+type measures struct {
+	measuresDeps
 
 	rates map[string]*rrd.Rates // by the names of histories; run's own
 
 	mu    sync.Mutex
 	last  []measured        // guarded by mu
 	space []api.StorageInfo // as the storages said last; guarded by mu
+}
+
+// newMeasures returns a new [measures]. It starts nothing.
+func newMeasures(d measuresDeps) *measures {
+	return &measures{measuresDeps: d}
 }
 
 // run measures until ctx is done.
@@ -215,7 +227,7 @@ func (m *measures) guests(ctx context.Context, cards map[string]network.Bytes) [
 	var wg sync.WaitGroup
 	for i, f := range files {
 		out[i] = measured{name: guestHistory(f.id), labels: []string{f.id.String(), f.conf.Name()}}
-		if p := m.procs.get(f.id); p != nil {
+		if p := vmOf(m.procs.get(f.id)); p != nil {
 			out[i].gauges = map[string]float64{"maxdisk": float64(bootDiskSize(f.conf))}
 			wg.Go(func() { m.measureGuest(ctx, &out[i], f.id, p, cards) })
 		}
@@ -232,7 +244,7 @@ func (m *measures) measureGuest(ctx context.Context, x *measured, id model.VMID,
 	if bytes, err := sys.ProcessMemory(p.PID()); err == nil {
 		x.gauges["memhost"], x.gauges["mem"] = float64(bytes), float64(min(bytes, size))
 	}
-	if used, err := sys.Cgroup(m.procs.paths.cgroupOf(id.String())).CPUTime(); err == nil {
+	if used, err := sys.Cgroup(m.paths.cgroupOf(id.String())).CPUTime(); err == nil {
 		x.counters["cpu"] = used.Seconds()
 	}
 	for _, n := range spec.NICs {
@@ -241,7 +253,7 @@ func (m *measures) measureGuest(ctx context.Context, x *measured, id model.VMID,
 			x.counters["netout"] += float64(b.Received)
 		}
 	}
-	if awake, known := p.awake(); known && !awake {
+	if awake, known := p.entry.awake(); known && !awake {
 		return // a frozen QEMU says nothing
 	}
 	ctx, cancel := context.WithTimeout(ctx, diskPatience)
@@ -288,3 +300,21 @@ func (m *measures) StorageHistory(storage string, f rrd.Frame, greatest bool) ([
 }
 
 func (m *measures) forget(id model.VMID) { m.book.Forget(guestHistory(id)) }
+
+// historyRequest has what was measured of a guest that has moved, as [history.Book.Copy] gives it.
+type historyRequest struct {
+	VMID    model.VMID `json:"vmid"`
+	History []byte     `json:"history"`
+}
+
+// maxHistory is three times what a guest's history has when all its steps are full.
+const maxHistory = 2 << 20
+
+// takeHistory goes on with what another node has measured of a guest. Whether the guest is here is not asked, because this node may not have heard of it yet: a
+// history that nobody wants goes after a day.
+func (m *measures) takeHistory(_ context.Context, _ string, r historyRequest) (struct{}, error) {
+	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID || len(r.History) > maxHistory {
+		return struct{}{}, model.Invalidf("history", "that is no guest's history: %s of guest %s", units.FormatBytes(int64(len(r.History))), r.VMID)
+	}
+	return struct{}{}, m.book.Take(time.Now(), guestHistory(r.VMID), r.History)
+}

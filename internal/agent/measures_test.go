@@ -3,6 +3,7 @@ package agent
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/agent/history"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/rrd"
@@ -45,14 +47,10 @@ func (m *meter) last(name string) map[string]float64 {
 
 // frozenGuest runs a guest whose cgroup is a directory of files, and says that it stands still.
 func (m *meter) frozenGuest(id model.VMID) (spend func(time.Duration)) {
-	m.runs(id)
 	dir := m.paths.cgroupOf(id.String())
 	must(m.t, os.MkdirAll(dir, 0o700))
 	must(m.t, os.WriteFile(filepath.Join(dir, "cgroup.events"), []byte("populated 1\nfrozen 1\n"), 0o600))
-	look, err := sys.Cgroup(dir).Look()
-	must(m.t, err)
-	m.t.Cleanup(look.Close)
-	m.m.procs.get(id).look = look
+	m.runs(id)
 	return func(d time.Duration) {
 		must(m.t, os.WriteFile(filepath.Join(dir, "cpu.stat"), fmt.Appendf(nil, "usage_usec %d\n", d.Microseconds()), 0o600))
 	}
@@ -96,7 +94,7 @@ func TestWhileAGuestIsOffItsHistoryHasAGap(t *testing.T) {
 	if got := m.last("qemu/100"); got["maxdisk"] != 2<<30 {
 		t.Errorf("while it runs: %v", got)
 	}
-	delete(m.m.procs.all, 100)
+	m.m.procs.set(100, nil)
 	m.look()
 	if got := m.last("qemu/100"); got != nil {
 		t.Errorf("after it ended: %v", got)
@@ -232,5 +230,30 @@ func TestAGuestsDisksAreMeasured(t *testing.T) {
 	must(t, json.NewDecoder(resp.Body).Decode(&answer))
 	if len(answer.Data) != 60 || answer.Data[0]["time"] == 0 {
 		t.Errorf("%s: %v", resp.Status, answer.Data)
+	}
+}
+
+func TestTheLongestHistoryIsTakenAndNothingLonger(t *testing.T) {
+	from, to := newMeasures(measuresDeps{book: history.Open(t.TempDir(), nil)}), newMeasures(measuresDeps{book: history.Open(t.TempDir(), nil)})
+	values, at := map[string]float64{}, time.Unix(0, 0)
+	steps := slices.SortedFunc(maps.Values(rrd.Frames()), func(a, b rrd.Frame) int { return int(b.Step - a.Step) })
+	for _, f := range steps {
+		for i := range f.Rows {
+			for _, name := range []string{"cpu", "maxcpu", "mem", "maxmem", "memhost", "maxdisk", "netin", "netout", "diskread", "diskwrite"} {
+				values[name] = 1 / float64(i+len(values)+2)
+			}
+			from.book.Add(at, "qemu/100", values)
+			at = at.Add(time.Duration(f.Step) * time.Second)
+		}
+	}
+	data, err := from.book.Copy(at, "qemu/100")
+	must(t, err)
+	if _, err := to.takeHistory(t.Context(), "n2", historyRequest{100, data}); err != nil || len(data) < maxHistory/4 || len(data) > maxHistory/2 {
+		t.Errorf("%d bytes: %v", len(data), err)
+	}
+	for _, r := range []historyRequest{{100, append(data, make([]byte, maxHistory)...)}, {0, data}, {100, data[:len(data)/2]}} {
+		if _, err := to.takeHistory(t.Context(), "n2", r); err == nil {
+			t.Errorf("%d bytes of guest %s are taken", len(r.History), r.VMID)
+		}
 	}
 }

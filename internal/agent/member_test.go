@@ -102,7 +102,7 @@ func TestTheFirstRecordsAreWrittenThoughTheAnswersAreLost(t *testing.T) {
 		st := newTestStore(mem.New())
 		defer st.Close()
 		st.LoseNextAnswers(5) // more than one call repeats by itself
-		m := &membership{st: st}
+		m := newMembership(membershipDeps{st: st})
 		ca, err := certs.NewCA("lab", time.Now())
 		must(t, err)
 		must(t, m.seed(t.Context(), model.Cluster{Name: "lab", UUID: "u"}, model.Node{Name: "n1", ID: 1}, ca))

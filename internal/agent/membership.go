@@ -11,16 +11,18 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// membership says who belongs to the cluster and changes it: the first records, join keys, and nodes that come (admit.go) and
-// go (leave.go, which has the order of the steps and what a crash between two of them leaves).
-type membership struct {
+// membershipDeps are the dependencies of [membership].
+type membershipDeps struct {
 	node          string
+	mirror        *mirror.Mirror
 	cluster       model.Cluster
 	caFingerprint string
 	log           *slog.Logger
@@ -32,8 +34,20 @@ type membership struct {
 	quorate       func() bool
 	leaving       *atomic.Bool    // nothing may come here any more
 	ctx           context.Context //nolint:containedctx // its life, which a join outlasts its request by
-	wg            sync.WaitGroup  // joins under way
-	admitting     sync.Mutex      // lets nodes that ask at the same time in one after the other
+}
+
+// membership says who belongs to the cluster and changes it: the first records, join keys, and nodes that come (admit.go) and
+// go (leave.go, which has the order of the steps and what a crash between two of them leaves).
+type membership struct {
+	membershipDeps
+
+	wg        sync.WaitGroup // joins under way
+	admitting sync.Mutex     // lets nodes that ask at the same time in one after the other
+}
+
+// newMembership returns a new [membership]. It starts nothing.
+func newMembership(d membershipDeps) *membership {
+	return &membership{membershipDeps: d}
 }
 
 // renewal is what writes this node's liveness record.
@@ -156,3 +170,44 @@ func (m *membership) memberID(ctx context.Context, node string) (string, error) 
 	}
 	return "", nil
 }
+
+// memberStore is this node's store as the membership uses it: the cluster's
+// memory, and the part in keeping it. *etcd.Server is one; its methods say what they do.
+type memberStore interface {
+	store.Store
+	storeMembers
+	Quorate() bool
+	LeaderName() string
+	TransferLeadership(ctx context.Context) error
+	Done() <-chan struct{}
+	Err() error
+	Close() error
+}
+
+// storeMembers says and changes who keeps the store.
+type storeMembers interface {
+	MemberID() string
+	Members(ctx context.Context) ([]etcd.Member, error)
+	AddLearner(ctx context.Context, name string, peerURLs []string) (id string, err error)
+	Promote(ctx context.Context, id string) error
+	RemoveMember(ctx context.Context, id string) error
+}
+
+func peerURLs(n model.Node) []string {
+	return etcd.PeerURLs([]string{n.Cluster, n.Mgmt}, etcd.DefaultPeerPort)
+}
+
+// joinLimit is how long a node may take from the answer to its request until it
+// is a voter; after it the member that answered takes everything back.
+const joinLimit = 60 * time.Second
+
+// maxVoters is the largest number of nodes in this version: each is a voter.
+const maxVoters = 5
+
+// outcome says how a membership ended.
+type outcome string
+
+const (
+	hasLeft    outcome = "left cluster"             // by itself
+	wasRemoved outcome = "was removed from cluster" // by another node
+)

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/history"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/task"
@@ -22,11 +23,14 @@ import (
 
 // moving is what both sides of a migration on this node share.
 type moving struct {
-	node   string
-	dir    string // notes and QEMU's sockets
-	st     store.Store
-	procs  *procs
-	claims *move.Claims
+	node     string
+	dir      string // notes and QEMU's sockets
+	st       store.Store
+	procs    *procs
+	storages *storages
+	host     *hostInfo
+	runtime  *vmRuntime
+	claims   *move.Claims
 	// leftovers are the volumes of guests that move with their disks.
 	leftovers *leftovers
 }
@@ -46,7 +50,7 @@ func (q moveQEMU) Destroy(ctx context.Context) error {
 	if err := q.Kill(ctx); err != nil {
 		return err
 	}
-	if err := q.waitCleaned(ctx); err != nil {
+	if err := q.entry.waitCleaned(ctx); err != nil {
 		return err
 	}
 	return q.DropKeys(ctx)
@@ -64,7 +68,7 @@ func (m *moving) find(ctx context.Context, id model.VMID) (move.QEMU, error) {
 	if err := m.procs.unadopted(id); err != nil {
 		return nil, err
 	}
-	p := m.procs.get(id)
+	p := vmOf(m.procs.get(id))
 	if p == nil {
 		return nil, model.Errorf(model.ErrNotFound, "guest %s does not run on %s", id, m.node)
 	}
@@ -75,8 +79,8 @@ func (m *moving) find(ctx context.Context, id model.VMID) (move.QEMU, error) {
 	return moveQEMU{p, conn}, nil
 }
 
-// departures are the migrations of this node's guests to others.
-type departures struct {
+// departuresDeps are the dependencies of [departures].
+type departuresDeps struct {
 	*moving
 	files   guestFiles
 	roster  roster
@@ -84,15 +88,22 @@ type departures struct {
 	mirror  *mirror.Mirror
 	live    observer
 	tasks   guestTasks
-	starter *starter
 	peers   *peers
 	// lanes order those that HA or a drain sends.
 	lanes *lanes
 	// copies knows which nodes have copies of guests' disks.
-	copies   *replication
-	measures *measures
+	copies  *replication
+	history *history.Book
 	// allowed says why a person may not move a guest.
 	allowed func(node string, id model.VMID) error
+}
+
+// departures are the migrations of this node's guests to others.
+type departures struct{ departuresDeps }
+
+// newDepartures returns a new [departures]. It starts nothing.
+func newDepartures(d departuresDeps) *departures {
+	return &departures{departuresDeps: d}
 }
 
 // movePeer is a target's agent, seen from here.
@@ -166,14 +177,14 @@ func (d *departures) migrate(ctx context.Context, id model.VMID, r api.MigrateRe
 	if lock := f.conf.Lock(); lock != "" && lock != disks.LockSuspended {
 		return "", model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
 	}
-	p := d.procs.get(id)
+	p := vmOf(d.procs.get(id))
 	if p != nil && !r.Online {
 		return "", model.Invalidf("online", "can't migrate running VM without --online")
 	}
 	if p != nil && p.Moving() != nil {
 		return "", model.Errorf(model.ErrBusy, "%s of guest %s is on its way to another storage: wait until it is there", p.Moving().To.ID, id)
 	}
-	set, err := d.starter.storages.known()
+	set, err := d.storages.known()
 	if err != nil {
 		return "", err
 	}
@@ -245,7 +256,7 @@ func (d *departures) disksAlong(ctx context.Context, f guestFile, p *proc, set s
 		along, err = travelling(ctx, f.conf, p.Spec(), set, to)
 	}
 	for _, x := range along { // whoever clears up after the move deletes it here
-		if user := d.starter.storages.userOf(x.Volume, f.id); user != "" {
+		if user := d.storages.userOf(x.Volume, f.id); user != "" {
 			return nil, model.Errorf(model.ErrBusy, "guest %s cannot take %s along: it is %s as well, so take it out of one of the two first", f.id, x.Volume, user)
 		}
 	}
@@ -260,7 +271,7 @@ func (d *departures) stillAlong(ctx context.Context, f guestFile, p *proc, to st
 		return f, err
 	}
 	f.conf = conf
-	set, err := d.starter.storages.known()
+	set, err := d.storages.known()
 	if err != nil {
 		return f, err
 	}
@@ -285,7 +296,7 @@ func (d *departures) config(r api.MigrateRequest, f guestFile, p *proc, to model
 	if p == nil { // its memory does not move
 		return moveConfig(r, f.conf, wanted, false, nil)
 	}
-	old := qemu.SupportsPostcopy(d.starter.host.qemuVersion())
+	old := qemu.SupportsPostcopy(d.host.qemuVersion())
 	if old == nil && to.QEMU != "" { // a node without one says so itself when it is asked
 		old = qemu.SupportsPostcopy(to.QEMU)
 	}
@@ -307,11 +318,11 @@ func (d *departures) migrateOnline(ctx context.Context, f guestFile, p *proc, ta
 	var free func()
 	check.Disks, free = d.bringCopies(ctx, f, p, target, check.Disks, t)
 	defer free()
-	set, err := d.starter.storages.known()
+	set, err := d.storages.known()
 	if err != nil {
 		return err
 	}
-	content, err := d.starter.readMedia(ctx, id, check.Disks, set)
+	content, err := d.runtime.readMedia(ctx, id, check.Disks, set)
 	if err != nil {
 		return err
 	}
@@ -362,7 +373,7 @@ func (d *departures) moveFile(ctx context.Context, id model.VMID, target string,
 	if d.procs.get(id) != nil {
 		return model.Errorf(model.ErrBusy, "guest %s was started meanwhile: move it with --online", id)
 	}
-	o, err := d.starter.readOwnership(ctx, id, d.node)
+	o, err := readOwnership(ctx, d.st, d.storages, model.VM, id, d.node)
 	if err != nil {
 		return err
 	}
@@ -412,7 +423,7 @@ func (d *departures) checkRequest(ctx context.Context, f guestFile, p *proc) (r 
 	r = checkRequest{VMID: f.id, Config: f.raw}
 	if p != nil {
 		s := p.Spec()
-		r.Running, r.Machine, r.Accel, r.QEMU = true, mustJSON(s), s.Accel, d.starter.host.qemuVersion()
+		r.Running, r.Machine, r.Accel, r.QEMU = true, mustJSON(s), s.Accel, d.host.qemuVersion()
 		resident, merr := sys.ProcessMemory(p.PID())
 		swapped, serr := sys.ProcessSwap(p.PID())
 		if merr == nil && serr == nil { // else the target counts all that the guest may use

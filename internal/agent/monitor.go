@@ -11,22 +11,32 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
+// monitorsDeps are the dependencies of [monitors].
+type monitorsDeps struct {
+	files guestFiles
+	procs *procs
+	locks *guestLocks
+}
+
 // monitors speak with QEMU in a person's place; it implements api.Monitor.
-type monitors struct {
-	operations *operations
+type monitors struct{ monitorsDeps }
+
+// newMonitors returns a new [monitors]. It starts nothing.
+func newMonitors(d monitorsDeps) *monitors {
+	return &monitors{monitorsDeps: d}
 }
 
 // monitorLimit bounds a command of a person's: some write the guest's memory.
 const monitorLimit = 2 * time.Minute
 
 func (m *monitors) proc(id model.VMID) (*proc, error) {
-	if _, err := m.operations.files.own(id); err != nil {
+	if _, err := m.files.own(id); err != nil {
 		return nil, err
 	}
-	if err := m.operations.procs.unadopted(id); err != nil {
+	if err := m.procs.unadopted(id); err != nil {
 		return nil, err
 	}
-	p := m.operations.procs.get(id)
+	p := vmOf(m.procs.get(id))
 	if p == nil {
 		return nil, model.Errorf(model.ErrBusy, "VM %s not running", id)
 	}
@@ -80,12 +90,12 @@ func (m *monitors) Monitor(ctx context.Context, id model.VMID, line string) (str
 	case strings.HasPrefix(verb, "migrate"):
 		return "", model.Invalidf("command", "QEMU alone knows nothing of the cluster: `sauh vm migrate %s` moves the guest", id)
 	case verb != "info" && verb != "help" && verb != "?":
-		release, err := m.operations.tasks.locks.tryLock(id, "a monitor command")
+		release, err := m.locks.tryLock(id, "a monitor command")
 		if err != nil {
 			return "", err
 		}
 		defer release()
-		if err := m.operations.settled(id, p); err != nil {
+		if err := notMigrating(m.files, id, p.entry); err != nil {
 			return "", err
 		}
 	}

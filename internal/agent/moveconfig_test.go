@@ -75,7 +75,7 @@ func TestPostcopyForAllKeepsNoGuestFromMovingThatCannotDoIt(t *testing.T) {
 	n.put(datacenterKey, "convergence: postcopy\n")
 	n.runs(100)
 	n.follow()
-	moves, p := n.m.roles.Emptying.(*emptying).moves, n.m.procs.get(100)
+	moves, p := n.m.departures, vmOf(n.m.procs.get(100))
 	f, err := moves.files.own(100)
 	must(t, err)
 	disks, to := []move.Disk{{Volume: "own:100/vm-100-disk-0.raw"}}, model.Node{QEMU: "10.0.2"}

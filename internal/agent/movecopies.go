@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"slices"
 	"strings"
 	"time"
@@ -17,15 +16,6 @@ import (
 )
 
 // A guest that moves to a node which has copies of its disks goes on with these; what it leaves behind becomes the copies. agent/replicate/DESIGN.md says how.
-
-const (
-	// copyPatience is how long a move waits for a cycle that is under way.
-	copyPatience = 30 * time.Second
-	// shortCycle is one in which a guest writes so little that no further one is worth its time.
-	shortCycle = 2 * time.Second
-	// cyclesAtMost bounds those before a move.
-	cyclesAtMost = 3
-)
 
 // bringCopies brings the copies that target has of a guest's disks up to date, and returns the disks with the moment that it has of each. p is the guest's process or nil. Until free is called no other
 // cycle touches them. Without usable copies the disks come back as they were, and are sent whole.
@@ -49,7 +39,7 @@ func (d *departures) bringCopies(ctx context.Context, f guestFile, p *proc, targ
 	unclaim, err := d.copies.await(ctx, job)
 	if err == nil {
 		free = unclaim
-		with, err = d.copies.bring(ctx, job, p, copied, t.Logf)
+		with, err = d.bring(ctx, job, p, copied, t.Logf)
 	}
 	if err == nil && d.copies.live(f.id) { // an image does not go back to what it was
 		err = d.copies.unusable(ctx, job)
@@ -59,70 +49,6 @@ func (d *departures) bringCopies(ctx context.Context, f guestFile, p *proc, targ
 		return disks, free
 	}
 	return append(with, others...), free
-}
-
-// toward is the job whose target has copies of a guest's disks.
-func (r *replication) toward(f guestFile, target string, disks []move.Disk) (pveconf.Replication, bool) {
-	jobs, err := r.jobs()
-	snapshots, err2 := f.conf.Snapshots()
-	if err != nil || err2 != nil || len(disks) == 0 || len(snapshots) > 0 { // a copy does not have the guest's own snapshots
-		return pveconf.Replication{}, false
-	}
-	i := slices.IndexFunc(jobs, func(j pveconf.Replication) bool {
-		return j.Guest == f.id && j.Target == target && j.Remove == "" && !j.Disable
-	})
-	if i < 0 {
-		return pveconf.Replication{}, false
-	}
-	s := r.state(jobs[i].ID)
-	return jobs[i], s.Source == r.node && s.Sync != 0 && !slices.ContainsFunc(disks, func(x move.Disk) bool {
-		name, _ := volumeStorage(x.Volume)
-		return x.Storage != name || !slices.Contains(s.Volumes, x.Volume)
-	})
-}
-
-// await claims a job's guest as soon as no cycle works on it.
-func (r *replication) await(ctx context.Context, job pveconf.Replication) (free func(), err error) {
-	ctx, cancel := context.WithTimeout(ctx, copyPatience)
-	defer cancel()
-	for {
-		if free, err = r.claim(job); err == nil || ctx.Err() != nil {
-			return free, err
-		}
-		sleep(ctx, 100*time.Millisecond)
-	}
-}
-
-// bring runs cycles until what is written in one is little. The caller holds the guest's lock and has claimed it.
-func (r *replication) bring(ctx context.Context, job pveconf.Replication, p *proc, disks []move.Disk, logf func(string, ...any)) ([]move.Disk, error) {
-	disks = slices.Clone(disks)
-	for range cyclesAtMost {
-		began := time.Now()
-		if p != nil {
-			if err := noteWrites(ctx, p, disks); err != nil {
-				return nil, err
-			}
-		}
-		at, err := r.cycle(ctx, job, true, logf)
-		if err != nil {
-			return nil, err
-		}
-		for i := range disks {
-			disks[i].Since = replicate.SnapshotAt(job.ID, at)
-		}
-		if p == nil || time.Since(began) < shortCycle {
-			break
-		}
-	}
-	return disks, nil
-}
-
-func noteWrites(ctx context.Context, p *proc, disks []move.Disk) error {
-	conn, err := p.Process.QMP(ctx)
-	if err != nil {
-		return err
-	}
-	return move.NoteWrites(ctx, moveQEMU{p, conn}, disks)
 }
 
 // forgetWrites ends what noteWrites began, in a guest that has stayed.
@@ -159,13 +85,13 @@ func (a *arrivals) adoptCopy(ctx context.Context, id model.VMID, x move.Disk) (s
 		return "", err
 	}
 	defer free()
-	if err := a.replicas.keeper.At(ctx, x.Volume, x.Since); err != nil {
+	if err := a.keeper.At(ctx, x.Volume, x.Since); err != nil {
 		return "", err
 	}
 	if err := a.leftovers.add(id, leftCopy(x)); err != nil {
 		return "", err
 	}
-	return x.Volume, a.replicas.keeper.Own(ctx, x.Volume)
+	return x.Volume, a.keeper.Own(ctx, x.Volume)
 }
 
 // copyRequest has a target take the copy of a disk for a guest that is off.
@@ -209,61 +135,40 @@ func (d *departures) hand(ctx context.Context, id model.VMID, target string, x m
 	return callPeer[string](ctx, d.peers, target, adoptPath, copyRequest{id, x})
 }
 
-// turned is a job whose guest has moved to the job's target and left copies where it was: these are the ones to keep up from now on.
-func (r *replication) turned(ctx context.Context, job pveconf.Replication) {
-	s := r.state(job.ID)
-	if s.Source == "" || s.Source == r.node || job.Remove != "" {
-		return
-	}
-	if _, err := r.roster.node(s.Source); err != nil {
-		return
-	}
-	if _, there := r.mirror.Snapshot().Get(model.FailoverKey(job.Guest, s.Source)); there {
-		return // that one turns it when the old disks are set aside
-	}
-	jobs, err := r.jobs()
-	if err != nil || slices.ContainsFunc(jobs, func(j pveconf.Replication) bool { return j.Guest == job.Guest && j.Target == s.Source }) {
-		return
-	}
-	volumes, _, err := r.volumes(job)
-	if err != nil {
-		return
-	}
-	if slices.ContainsFunc(volumes, func(v string) bool { return !slices.Contains(s.Volumes, v) }) {
-		if s.Sync != 0 { // back where it was the guest may have other disks by the names of these
-			err = r.unusable(ctx, job)
-		}
-		if err != nil {
-			r.log.Warn("copies of what a guest has no more are still taken for its disks", "job", job.ID, "err", err)
-		}
-		return
-	}
-	if err := turnJob(ctx, r.st, job.ID, r.node, s.Source); err != nil && !errors.Is(err, model.ErrConflict) {
-		r.log.Warn("a replication does not turn round", "job", job.ID, "err", err)
-	}
-}
-
-// turnJob makes a job that copied to one node copy to another.
-func turnJob(ctx context.Context, st store.Store, id, from, to string) error {
-	return editSectionsAnd(ctx, st, sectionEdit{
-		what: "turn replication job " + id + " round", key: replicationCfgKey,
-		check: func(_, next []byte) error { _, err := pveconf.ParseReplications(next); return err },
-		change: func(all *pveconf.SectionFile) error {
-			i := findSection(*all, "", id)
-			if i < 0 {
-				return noJob(id)
-			}
-			if target, _ := all.Sections[i].Get("target"); target != from {
-				return model.Errorf(model.ErrConflict, "job %s was changed meanwhile", id)
-			}
-			all.Sections[i] = all.Sections[i].With("target", to)
-			return nil
-		},
-	}, model.ReplicationPrefix+id, nil)
-}
-
 // splitLeft is the volume and the moment of what leftCopy noted.
 func splitLeft(noted string) (volume, snapshot string) {
 	volume, snapshot, _ = strings.Cut(noted, "@")
 	return volume, snapshot
+}
+
+func noteWrites(ctx context.Context, p *proc, disks []move.Disk) error {
+	conn, err := p.Process.QMP(ctx)
+	if err != nil {
+		return err
+	}
+	return move.NoteWrites(ctx, moveQEMU{p, conn}, disks)
+}
+
+// bring runs cycles until what is written in one is little. The caller holds the guest's lock and has claimed it.
+func (d *departures) bring(ctx context.Context, job pveconf.Replication, p *proc, disks []move.Disk, logf func(string, ...any)) ([]move.Disk, error) {
+	disks = slices.Clone(disks)
+	for range cyclesAtMost {
+		began := time.Now()
+		if p != nil {
+			if err := noteWrites(ctx, p, disks); err != nil {
+				return nil, err
+			}
+		}
+		at, err := d.copies.cycle(ctx, job, true, logf)
+		if err != nil {
+			return nil, err
+		}
+		for i := range disks {
+			disks[i].Since = replicate.SnapshotAt(job.ID, at)
+		}
+		if p == nil || time.Since(began) < shortCycle {
+			break
+		}
+	}
+	return disks, nil
 }

@@ -14,12 +14,20 @@ import (
 // balloonPace is the time between two looks at the guests' balloons: a guest needs some of it to give back what it was asked for.
 const balloonPace = 10 * time.Second
 
-// balloons takes memory back from guests while this node is short of it.
-type balloons struct {
+// balloonsDeps are the dependencies of [balloons].
+type balloonsDeps struct {
 	log    *slog.Logger
 	files  guestFiles
 	procs  *procs
 	memory func() (total, available int64, err error)
+}
+
+// balloons takes memory back from guests while this node is short of it.
+type balloons struct{ balloonsDeps }
+
+// newBalloons returns a new [balloons]. It starts nothing.
+func newBalloons(d balloonsDeps) *balloons {
+	return &balloons{balloonsDeps: d}
 }
 
 // run looks until ctx is done.
@@ -39,7 +47,7 @@ func (b *balloons) look(ctx context.Context) {
 	}
 	r := corememory.Reading{TotalMiB: total >> 20, AvailableMiB: available >> 20}
 	for id, mib := range corememory.Balloons(r, guests) {
-		if p := b.procs.get(id); p != nil {
+		if p := vmOf(b.procs.get(id)); p != nil {
 			err := p.SetBalloon(ctx, mib)
 			b.log.Debug("a guest's balloon is set", "vmid", id, "mib", mib, "available_mib", r.AvailableMiB, "err", err)
 		}
@@ -53,9 +61,10 @@ func (b *balloons) lenders(ctx context.Context) []corememory.Lender {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	var all []corememory.Lender
-	for id, p := range b.procs.list() {
+	for id, running := range b.procs.list() {
+		p := vmOf(running)
 		f, err := b.files.own(id)
-		if err != nil || f.err != nil || p.incoming.Load() || b.procs.frozen(id) {
+		if p == nil || err != nil || f.err != nil || running.incoming.Load() || b.procs.frozen(id) {
 			continue
 		}
 		wg.Go(func() {
@@ -88,7 +97,7 @@ func hasBalloon(conf *pveconf.Guest) bool {
 }
 
 // changeBalloon has a guest that runs have what conf says of its balloon, and reports whether it can: the device is there from the start or not at all.
-func (x *edits) changeBalloon(ctx context.Context, p *proc, conf *pveconf.Guest) (bool, error) {
+func (x *hotplug) changeBalloon(ctx context.Context, p *proc, conf *pveconf.Guest) (bool, error) {
 	s := p.Spec()
 	if hasBalloon(conf) != s.HasBalloon() {
 		return false, nil

@@ -18,9 +18,8 @@ import (
 	"sauh.dev/sauh/internal/ha/health"
 )
 
-// nodeHealth watches what guests need, and tells the manager in ha/health/<node> what is lost. It also watches
-// each guest's QEMU and guest agent, for the worker.
-type nodeHealth struct {
+// nodeHealthDeps are the dependencies of [nodeHealth].
+type nodeHealthDeps struct {
 	node   string
 	log    *slog.Logger
 	st     store.Store
@@ -36,18 +35,36 @@ type nodeHealth struct {
 	mark string
 	held func(model.VMID) string
 	// settled says why it is open on which node the guest goes on; nil if it is this one.
-	settled func(model.VMID, *proc) error
+	settled func(model.VMID, *process) error
 	retry   time.Duration // retryPace
 	kick    func()
 	// full is told of a guest that stands still because its storage has no space; nil for nobody. It does not block.
-	full   func(model.VMID)
+	full  func(model.VMID)
+	notes panicNotes
+	clock func() time.Duration
+}
+
+// nodeHealth watches what guests need, and tells the manager in ha/health/<node> what is lost. It also watches
+// each guest's QEMU and guest agent, for the worker.
+type nodeHealth struct {
+	nodeHealthDeps
+
 	watch  *health.Node
-	notes  panicNotes
 	state  func() health.State // watch's
 	doubts func() []string     // likewise
 	back   func() []string     // likewise: what is lost and may be back
-	clock  func() time.Duration
-	alone  time.Duration // when it was last seen that this node could not reach the cluster, on clock
+	alone  time.Duration       // when it was last seen that this node could not reach the cluster, on clock
+}
+
+// newNodeHealth returns a new [nodeHealth]. It starts nothing.
+func newNodeHealth(d nodeHealthDeps) *nodeHealth {
+	watch := health.New(health.Config{
+		Params: corehealth.DefaultParams(), Look: health.Bridges, Log: d.log.With("part", "health"), Changed: func(health.State) {},
+		Open: func(t health.Target) health.Prober {
+			return health.NewChild(t.Command, filepath.Join(d.run, t.Name+".probe"))
+		},
+	})
+	return &nodeHealth{nodeHealthDeps: d, watch: watch, state: watch.State, doubts: watch.Doubts, back: watch.Returning}
 }
 
 const (
@@ -59,17 +76,6 @@ const (
 	healthAfter = 15 * time.Second
 	healthAlone = 2 * time.Second
 )
-
-func newNodeHealth(h *nodeHealth) *nodeHealth {
-	h.watch = health.New(health.Config{
-		Params: corehealth.DefaultParams(), Look: health.Bridges, Log: h.log.With("part", "health"), Changed: func(health.State) {},
-		Open: func(t health.Target) health.Prober {
-			return health.NewChild(t.Command, filepath.Join(h.run, t.Name+".probe"))
-		},
-	})
-	h.state, h.doubts, h.back = h.watch.State, h.watch.Doubts, h.watch.Returning
-	return h
-}
 
 // start watches until ctx is done.
 func (h *nodeHealth) start(ctx context.Context) {
@@ -206,7 +212,7 @@ func (h *nodeHealth) guest(ctx context.Context, id model.VMID, p *proc) {
 	g := health.Guest{
 		Params: corehealth.DefaultParams(), QEMU: remembering{stirring{p}, h.notes.has(id, p.Facts()), p.panicked}, Held: func() string { return h.held(id) },
 		Changed: func(c corehealth.Condition) {
-			p.condition.Store(&c)
+			p.entry.condition.Store(&c)
 			if c.Sick != corehealth.Well {
 				h.log.Warn("a guest is sick", "vmid", id, "sick", c.Sick, "why", c.Reason)
 			}
@@ -225,3 +231,9 @@ func (h *nodeHealth) guest(ctx context.Context, id model.VMID, p *proc) {
 		_ = h.notes.set(id, p.Facts(), false) // what stays behind is about a process that is no more
 	}
 }
+
+// current returns the storages and networks that this node has lost.
+func (h *nodeHealth) current() health.State { return h.state() }
+
+// usual returns the usual probe latency of each storage.
+func (h *nodeHealth) usual() map[string]time.Duration { return h.watch.Usual() }

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"testing"
 	"time"
@@ -74,7 +75,7 @@ func TestAnAgentThatStartsKeepsWhatIsOnRecordAsLost(t *testing.T) {
 	n.put(model.GuestConfigKey("n1", 100), "virtio0: nas:100/a.raw\n")
 	key := model.HAHealthPrefix + "n1"
 	n.put(key, string(mustJSON(ha.NodeHealth{Lost: []string{"nas"}})))
-	h := newNodeHealth(n.m.health)
+	h := newNodeHealth(n.m.health.nodeHealthDeps)
 	targets, bridges, err := h.wanted()
 	must(t, err)
 	h.watch.Set(targets, bridges)
@@ -100,7 +101,7 @@ func TestWhatAnyGuestUsesIsWatchedAndTheBridgesOfThisNodes(t *testing.T) {
 	var got []string
 	for _, target := range targets {
 		got = append(got, fmt.Sprintf("%s lost %v", target.Name, target.Lost))
-		if len(target.Command) != 5 || target.Command[4] != n.m.starter.pillName("n1") {
+		if len(target.Command) != 5 || target.Command[4] != n.m.protector.pillName("n1") {
 			t.Errorf("%+v", target)
 		}
 	}
@@ -156,7 +157,7 @@ func (n *node) watched(id model.VMID) (p *proc, stop func()) {
 	n.t.Helper()
 	q, err := qemu.Adopt(n.t.Context(), n.paths.qemuRun(), id)
 	must(n.t, err)
-	p = newProc(q, false)
+	p = newProc(q, false, n.a.log)
 	ctx, cancel := context.WithCancel(n.t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); n.m.health.guest(ctx, id, p) }()
@@ -171,10 +172,12 @@ func TestAPanicIsKnownToTheNextAgentUntilTheGuestIsReset(t *testing.T) {
 	room := qmptest.NewRoom()
 	t.Cleanup(room.Close)
 	q := room.Start("n1")
-	must(t, q.Listen(t.Context(), n.m.procs.get(100).Spec().QMPSocket()))
+	must(t, q.Listen(t.Context(), vmOf(n.m.procs.get(100)).Spec().QMPSocket()))
 
 	p, stop := n.watched(100)
-	sick := func(want corehealth.Sickness) func() bool { return func() bool { return p.health().Sick == want } }
+	sick := func(want corehealth.Sickness) func() bool {
+		return func() bool { return p.entry.health().Sick == want }
+	}
 	eventually(t, "it is seen that the guest has panicked", func() bool {
 		q.Event("GUEST_PANICKED", map[string]string{"action": "run"})
 		return sick(corehealth.SickPanicked)()
@@ -204,7 +207,7 @@ func (heardOf) Online(string) bool                     { return true }
 func (h heardOf) Renewed(string) (time.Duration, bool) { return time.Duration(h), h >= 0 }
 
 func TestANodeThatWasCutOffIsNotSureOfItsCables(t *testing.T) {
-	h := &nodeHealth{node: "n1"}
+	h := newNodeHealth(nodeHealthDeps{node: "n1", log: slog.Default()})
 	at := func(now, renewed time.Duration) bool {
 		h.clock, h.live = func() time.Duration { return now }, heardOf(renewed)
 		return h.sure()
@@ -244,7 +247,7 @@ func TestAStorageThatIsLostAndAnswersAgainIsToldAsThat(t *testing.T) {
 }
 
 func TestStoragesOfEachKindHaveAPlaceToProbe(t *testing.T) {
-	s := &storages{node: "n1"}
+	s := newStorages(storagesDeps{node: "n1"})
 	for _, c := range []struct{ section, want string }{
 		{"dir: store\n\tpath /srv/a\n", "/srv/a"},
 		{"zfspool: store\n\tpool tank/vms\n", "zfs:tank"},

@@ -13,15 +13,23 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// nodeIdle tells the manager in ha/idle/<node> which of this node's guests do not run, so that their memory keeps no HA guest away. HA resources
-// are not among them: ha/service says more of those.
-type nodeIdle struct {
+// nodeIdleDeps are the dependencies of [nodeIdle].
+type nodeIdleDeps struct {
 	node, boot string
 	log        *slog.Logger
 	st         store.Store
 	mirror     *mirror.Mirror
 	procs      *procs
 	locks      *guestLocks
+}
+
+// nodeIdle tells the manager in ha/idle/<node> which of this node's guests do not run, so that their memory keeps no HA guest away. HA resources
+// are not among them: ha/service says more of those.
+type nodeIdle struct{ nodeIdleDeps }
+
+// newNodeIdle returns a new [nodeIdle]. It starts nothing.
+func newNodeIdle(d nodeIdleDeps) *nodeIdle {
+	return &nodeIdle{nodeIdleDeps: d}
 }
 
 // idlePace is how often it is looked who runs: a guest that is started counts again no later.
@@ -72,25 +80,4 @@ func (i *nodeIdle) idle(snap mirror.Snapshot, resources map[model.VMID]pveconf.H
 	}
 	slices.Sort(out)
 	return out
-}
-
-// idle lists, by node, the guests that do not run as their node says. What a node says counts while it is there, in the boot in which it said it.
-func (m *haManager) idle(snap mirror.Snapshot, c clusterRecords) map[string][]model.VMID {
-	told, _ := mirror.List[ha.NodeIdle](snap, model.HAIdlePrefix) // of what cannot be read all guests may run
-	out := map[string][]model.VMID{}
-	for node, r := range told {
-		live := c.live[node].Value
-		if r.Value.BootID != "" && r.Value.BootID == live.BootID && !live.Fenced && !live.Left && (node == m.node || m.live.Online(node)) {
-			out[node] = r.Value.Guests
-		}
-	}
-	return out
-}
-
-// rest fills in which guests do not run.
-func rest(guests []ha.Guest, idle map[string][]model.VMID) {
-	for i := range guests {
-		g := &guests[i]
-		g.Idle = g.Idle || slices.Contains(idle[g.Node], g.VMID)
-	}
 }

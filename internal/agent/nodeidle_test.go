@@ -40,9 +40,9 @@ func TestANodeTellsWhichGuestsOutsideHADoNotRun(t *testing.T) {
 	must(t, err)
 	tells("one that is being started", 100)
 	unlock()
-	n.m.procs.lost[101] = model.ErrUnavailable
+	n.m.procs.setUnknown(101, model.ErrUnavailable)
 	tells("one of which it is not known whether it runs", 100)
-	delete(n.m.procs.lost, 101)
+	n.m.procs.setUnknown(101, nil)
 	n.put(haResourcesKey, "vm: 101\n\tstate stopped\n")
 	tells("an HA resource", 100)
 	n.put(haResourcesKey, "vm: 101\n\tstate ignored\n")

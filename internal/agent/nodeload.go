@@ -7,7 +7,6 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/cluster/store"
-	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/load"
 	corememory "sauh.dev/sauh/internal/core/memory"
 	"sauh.dev/sauh/internal/core/model"
@@ -15,12 +14,13 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// nodeLoad measures what this node and its guests use, and tells it in ha/load/<node> where the guests are placed by it.
-type nodeLoad struct {
+// nodeLoadDeps are the dependencies of [nodeLoad].
+type nodeLoadDeps struct {
 	node, boot string
 	log        *slog.Logger
 	st         store.Store
 	mirror     *mirror.Mirror
+	paths      Paths
 	procs      *procs
 	// machine is the cgroup of all that runs here.
 	machine sys.Cgroup
@@ -28,10 +28,20 @@ type nodeLoad struct {
 	clock   func() time.Duration
 	// merge is told of the memory that is left; nil for nobody.
 	merge func(corememory.Reading)
+}
+
+// nodeLoad measures what this node and its guests use, and tells it in ha/load/<node> where the guests are placed by it.
+type nodeLoad struct {
+	nodeLoadDeps
 
 	meter  load.Meter
 	before map[model.VMID]load.Use // what guests that are on their way to this node use where they are
 	failed bool                    // the last reading
+}
+
+// newNodeLoad returns a new [nodeLoad]. It starts nothing.
+func newNodeLoad(d nodeLoadDeps) *nodeLoad {
+	return &nodeLoad{nodeLoadDeps: d}
 }
 
 // start measures until ctx is done.
@@ -45,7 +55,11 @@ func (l *nodeLoad) start(ctx context.Context) {
 // look reads the counters once, and tells what is worth telling.
 func (l *nodeLoad) look(ctx context.Context) {
 	for id, p := range l.procs.list() {
-		if err := p.TrimLogs(); err != nil {
+		vm := vmOf(p)
+		if vm == nil {
+			continue
+		}
+		if err := vm.TrimLogs(); err != nil {
 			l.log.Warn("what a guest prints may fill the node's memory", "vmid", id, "err", err)
 		}
 	}
@@ -106,7 +120,7 @@ func (l *nodeLoad) read(snap mirror.Snapshot) (load.Reading, error) {
 			}
 			continue
 		}
-		group := sys.Cgroup(l.procs.paths.cgroupOf(id.String()))
+		group := sys.Cgroup(l.paths.cgroupOf(id.String()))
 		cpu, err := group.CPUTime()
 		pids, perr := group.Procs()
 		if err != nil || perr != nil {
@@ -133,33 +147,4 @@ func used(snap mirror.Snapshot, id model.VMID) (load.Use, bool) {
 	there, _ := mirror.Get[load.Record](snap, model.HALoadPrefix+intent.Value.Source) // a guess at most
 	u, ok := there.Value.Guests[id]
 	return u, ok
-}
-
-// measured is what is known of the nodes' loads, if the guests are placed by it. A node that is silent is not known.
-func (m *haManager) measured(snap mirror.Snapshot, c clusterRecords, guests []ha.Guest) load.Known {
-	if c.policy.Placing != place.Dynamic {
-		return load.Known{}
-	}
-	told, _ := mirror.List[load.Record](snap, model.HALoadPrefix) // what cannot be read was not measured
-	records := map[string]load.Record{}
-	for node, r := range told {
-		if (node == m.node || m.live.Online(node)) && r.Value.Counts(c.live[node].Value) {
-			records[node] = r.Value
-		}
-	}
-	owner := make(map[model.VMID]string, len(guests))
-	for _, g := range guests {
-		owner[g.VMID] = g.Node
-	}
-	return load.Assign(records, owner)
-}
-
-// measure fills in what is known of the guests' loads.
-func measure(guests []ha.Guest, k load.Known) {
-	for i := range guests {
-		g := &guests[i]
-		u, known := k.Guests[g.VMID]
-		_, told := k.Nodes[g.Node]
-		g.Load, g.Unmeasured = ha.Load(u), told && !known
-	}
 }

@@ -42,12 +42,12 @@ type machine3 struct {
 func (n *node) measuredNode(name string) *machine3 {
 	n.t.Helper()
 	m := &machine3{t: n.t, dir: n.t.TempDir(), now: time.Hour, mib: 1024, used: map[model.VMID]time.Duration{}}
-	m.l = &nodeLoad{
+	m.l = newNodeLoad(nodeLoadDeps{
 		node: name, boot: "boot-" + name, log: slog.New(slog.NewTextHandler(io.Discard, nil)), st: n.st.Store, mirror: n.m.mirror,
-		procs:   newProcs(&procs{paths: Paths{CgroupRoot: m.dir, Run: m.dir}, log: n.a.log}),
+		procs: newProcs(procsDeps{log: n.a.log}), paths: Paths{CgroupRoot: m.dir, Run: m.dir},
 		machine: sys.Cgroup(m.dir), memory: func() (int64, int64, error) { return 8 << 30, 8<<30 - m.mib<<20, nil },
 		clock: func() time.Duration { return m.now },
-	}
+	})
 	return m
 }
 
@@ -65,13 +65,13 @@ func (m *machine3) pass(host float64, guests map[model.VMID]float64) {
 	m.cpu += time.Duration(host * float64(load.Pace))
 	for id := range m.l.procs.list() {
 		if _, ok := guests[id]; !ok {
-			delete(m.l.procs.all, id)
+			m.l.procs.set(id, nil)
 			delete(m.used, id)
 		}
 	}
 	for id, cpus := range guests {
 		if m.l.procs.get(id) == nil {
-			m.l.procs.all[id] = newProc(&qemu.Process{}, false)
+			m.l.procs.set(id, newProc(&qemu.Process{}, false, m.l.log).entry)
 		}
 		used := time.Duration(cpus * float64(load.Pace))
 		m.used[id] += used
@@ -131,7 +131,7 @@ func TestTheMemoryOfAGuestIsThatOfItsProcesses(t *testing.T) {
 	if got, is := r.Guests[100].MemoryMiB, bytes>>20; got < is/2 || got > is {
 		t.Errorf("got %d MiB, the process has %d", got, is)
 	}
-	m.l.procs.all[200] = newProc(&qemu.Process{}, false) // its cgroup is gone
+	m.l.procs.set(200, newProc(&qemu.Process{}, false, m.l.log).entry) // its cgroup is gone
 	if r, err := m.l.read(n.m.mirror.Snapshot()); err != nil || len(r.Guests) != 1 {
 		t.Errorf("%+v, %v", r, err)
 	}

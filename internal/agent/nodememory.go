@@ -1,9 +1,7 @@
 package agent
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"path/filepath"
 	"sync"
@@ -14,15 +12,14 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // guestsWeight is the share of the processors that all guests have together, beside the 100 of systemd's slices: the agent renews the
 // lease and the storage's programs serve the guests, so both go first when everybody wants to run. See also packaging/systemd.
 const guestsWeight = 20
 
-// nodeMemory lets guests have this node's memory.
-type nodeMemory struct {
+// nodeMemoryDeps are the dependencies of [nodeMemory].
+type nodeMemoryDeps struct {
 	node   string
 	paths  Paths
 	log    *slog.Logger
@@ -32,11 +29,21 @@ type nodeMemory struct {
 	// freePages is the number of huge pages of that many bytes that are reserved and free.
 	freePages func(size int64) (int64, error)
 	ksm       sys.KSM
+}
+
+// nodeMemory lets guests have this node's memory.
+type nodeMemory struct {
+	nodeMemoryDeps
 
 	mu     sync.Mutex
 	coming map[model.VMID]int64 // admitted, and perhaps not among the processes yet; guarded by mu
 	merged corememory.Merging   // this and the next: of the goroutine that measures
 	looked bool                 // whether the kernel merged before this agent was there
+}
+
+// newNodeMemory returns a new [nodeMemory]. It starts nothing.
+func newNodeMemory(d nodeMemoryDeps) *nodeMemory {
+	return &nodeMemory{nodeMemoryDeps: d, coming: map[model.VMID]int64{}}
 }
 
 // admit says why a guest must not have so much memory here, beside those that run, or keeps it for the guest until release is called, by when
@@ -68,11 +75,11 @@ func (n *nodeMemory) admit(id model.VMID, needMiB int64) (release func(), err er
 }
 
 // holds says why the memory that a running guest brings along, inUse bytes of it or all if that is 0, has no place here at the moment.
-func (n *nodeMemory) holds(s qemu.Spec, inUse int64) error {
-	if s.HugePagesMiB > 0 {
-		free, err := n.freePages(s.HugePagesMiB << 20)
-		if need := s.MemoryMiB / s.HugePagesMiB; err == nil && free < need {
-			err = fmt.Errorf("it has %d free pages of %d MiB and the guest needs %d: reserve more there (/sys/kernel/mm/hugepages)", free, s.HugePagesMiB, need)
+func (n *nodeMemory) holds(memoryMiB, hugePagesMiB, inUse int64) error {
+	if hugePagesMiB > 0 {
+		free, err := n.freePages(hugePagesMiB << 20)
+		if need := memoryMiB / hugePagesMiB; err == nil && free < need {
+			err = fmt.Errorf("it has %d free pages of %d MiB and the guest needs %d: reserve more there (/sys/kernel/mm/hugepages)", free, hugePagesMiB, need)
 		}
 		return err
 	}
@@ -80,7 +87,7 @@ func (n *nodeMemory) holds(s qemu.Spec, inUse int64) error {
 	if err != nil {
 		return err
 	}
-	need := s.MemoryMiB
+	need := memoryMiB
 	if inUse > 0 {
 		need = min(need, inUse>>20)
 	}
@@ -97,7 +104,7 @@ func (n *nodeMemory) configuredLocked(snap mirror.Snapshot, but model.VMID) int6
 		guests[id] = mib
 	}
 	for id, p := range n.procs.list() {
-		guests[id] = max(guests[id], p.Spec().MemoryMiB, n.written(snap, id))
+		guests[id] = max(guests[id], p.Info().MemoryMiB, n.written(snap, id))
 	}
 	delete(guests, but)
 	sum := int64(0)
@@ -133,16 +140,6 @@ func (n *nodeMemory) weigh() {
 	if err != nil {
 		n.log.Warn("guests can take processors and memory from this node's own programs", "err", err)
 	}
-}
-
-// bound keeps a guest's process from taking more memory than it can need. Its cgroup must be there. It is called again when the guest gets more.
-func (n *nodeMemory) bound(s qemu.Spec, mib int64) error {
-	b := corememory.BoundOf(mib, s.Accel == qemu.TCG)
-	err := sys.Cgroup(n.paths.cgroupOf(s.VMID.String())).BoundMemory(b.Slowed<<20, b.Ended<<20)
-	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		return nil // weigh has said that there is no such controller
-	}
-	return fmt.Errorf("bound the memory of guest %s: %w", s.VMID, err)
 }
 
 // merge has the kernel merge equal pages as hard as the memory that is left asks for.

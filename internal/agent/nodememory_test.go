@@ -3,68 +3,14 @@ package agent
 import (
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	corememory "sauh.dev/sauh/internal/core/memory"
-	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
-
-// A node of 8 GiB on which a guest of 4 GiB runs is asked for 4 GiB more, by a start, by a migration, and for a guest that grows.
-func TestMemoryThatOthersHaveIsRefusedInTheSameWordsEverywhere(t *testing.T) {
-	n, _, d := startNode(t)
-	n.leased(1)
-	n.m.memory.total = func() (int64, int64, error) { return 8 << 30, 8 << 30, nil }
-	other := aRunningGuest()
-	other.VMID, other.MemoryMiB = 101, 4096
-	n.put(model.GuestConfigKey("n1", 101), "memory: 512\n") // for its next start
-	n.runsAs(other)
-	file := "memory: 4096\n"
-	n.put(model.GuestConfigKey("n1", 100), file)
-	d.take()
-
-	const why = "n1 has 3072 MiB free of 8192 MiB (4096 MiB configured, 1024 MiB reserved), the guest needs 4096 MiB"
-	arriving := aRunningGuest()
-	arriving.MemoryMiB = 4096
-	r := checkRequest{VMID: 100, Config: []byte(file), Running: true, Machine: mustJSON(arriving)}
-	asked := map[string]func() error{
-		"a start":     func() error { return n.start(100) },
-		"a migration": func() error { _, err := n.m.arrivals.check(t.Context(), "n2", r); return err },
-		"more memory": func() error { _, err := n.m.memory.admit(100, 4096); return err },
-	}
-	for what, ask := range asked {
-		if err := ask(); err == nil || !strings.Contains(err.Error(), why) || !strings.Contains(err.Error(), "memory-overcommit") {
-			t.Errorf("%s: %v", what, err)
-		}
-	}
-	if did := d.take(); len(did) > 0 {
-		t.Errorf("what was refused did something: %v", did)
-	}
-	release, err := n.m.memory.admit(101, 7168)
-	if err != nil {
-		t.Fatalf("a guest's own memory counts against it: %v", err)
-	}
-	release()
-	n.put(datacenterKey, "memory-overcommit: 150\n")
-	n.follow()
-	if err := n.start(100); err == nil || !slices.Contains(d.take(), "qemu") {
-		t.Errorf("with over-commit QEMU was not run: %v", err)
-	}
-	release, err = n.m.memory.admit(102, 4096)
-	must(t, err)
-	if _, err := n.m.memory.admit(103, 4096); err == nil {
-		t.Error("two starts at once were given the same memory")
-	}
-	release()
-	if _, err := n.m.memory.admit(103, 4096); err != nil {
-		t.Errorf("the memory of a start that is over: %v", err)
-	}
-}
 
 func TestGuestsAreWeighedAndBoundedWhereCgroupsCan(t *testing.T) {
 	n := newNode(t)
@@ -78,12 +24,12 @@ func TestGuestsAreWeighedAndBoundedWhereCgroupsCan(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(dir, "cpu.weight"), nil, 0o600))
 	}
 	spec := qemu.Spec{VMID: 100, Accel: qemu.KVM, MemoryMiB: 1024}
-	must(t, n.m.memory.bound(spec, 1024)) // no controller, no error
+	must(t, boundMemory(sys.Cgroup(guest), spec, 1024)) // no controller, no error
 	for _, name := range []string{"memory.max", "memory.high"} {
 		must(t, os.WriteFile(filepath.Join(guest, name), nil, 0o600))
 	}
 	n.m.memory.weigh()
-	must(t, n.m.memory.bound(spec, 1024))
+	must(t, boundMemory(sys.Cgroup(guest), spec, 1024))
 	got := map[string]string{}
 	for _, name := range []string{"cpu.weight", "guests/cgroup.subtree_control", "guests/100/memory.high", "guests/100/memory.max"} {
 		text, err := os.ReadFile(filepath.Join(root, "sauh", name))

@@ -9,11 +9,19 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// nodeNotes implements api.NodeNotes. The file has the form of a guest's, as in Proxmox VE; what else stands there stays and means nothing.
-type nodeNotes struct {
+// nodeNotesDeps are the dependencies of [nodeNotes].
+type nodeNotesDeps struct {
 	node   string
 	st     store.Store
 	mirror *mirror.Mirror
+}
+
+// nodeNotes implements api.NodeNotes. The file has the form of a guest's, as in Proxmox VE; what else stands there stays and means nothing.
+type nodeNotes struct{ nodeNotesDeps }
+
+// newNodeNotes returns a new [nodeNotes]. It starts nothing.
+func newNodeNotes(d nodeNotesDeps) *nodeNotes {
+	return &nodeNotes{nodeNotesDeps: d}
 }
 
 func (n *nodeNotes) key() string { return model.ConfigPrefix + "nodes/" + n.node + "/config" }

@@ -21,34 +21,34 @@ func (n *node) leadsTo(p *peers, name string, h http.HandlerFunc) {
 	n.put(model.NodePrefix+name, string(mustJSON(model.Node{Name: name, ID: 9})))
 	srv := httptest.NewTLSServer(h)
 	n.t.Cleanup(srv.Close)
-	tr := srv.Client().Transport.(*http.Transport).Clone()
+	p.tlsClient = srv.Client().Transport.(*http.Transport).TLSClientConfig
+	tr := must1(p.RoundTripper(name))(n.t).(*http.Transport)
 	tr.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", srv.Listener.Addr().String())
 	}
 	tr.TLSClientConfig.ServerName = "example.com" // whom the server's certificate names
-	p.transports[name] = connections{of: "   0", tr: tr}
 }
 
 // The panic comes while the memory is copied, after the target was asked: its QEMU never hears of it.
 func TestTheTargetLearnsWhenTheGuestHasPanickedOnItsWay(t *testing.T) {
 	n, _, _ := startNode(t)
 	var asked []string
-	peers := newPeers("n1", n.a.log, n.m.roster, nil)
+	peers := n.peers(nil)
 	n.leadsTo(peers, "n9", func(w http.ResponseWriter, r *http.Request) {
 		var body [64]byte
 		k, _ := r.Body.Read(body[:])
 		asked = append(asked, r.URL.Path+" "+string(body[:k]))
 		_, _ = w.Write([]byte("{}"))
 	})
-	d := &departures{peers: peers}
-	p := newProc(&qemu.Process{}, false)
+	d := newDepartures(departuresDeps{peers: peers})
+	p := newProc(&qemu.Process{}, false, n.a.log)
 	var log []string
 	say := func(format string, args ...any) { log = append(log, fmt.Sprintf(format, args...)) }
 	d.handOver(t.Context(), 100, p, "n9", say)
 	if len(asked)+len(log) != 0 {
 		t.Errorf("a guest that is well is spoken of: %q, %q", asked, log)
 	}
-	p.condition.Store(&corehealth.Condition{Sick: corehealth.SickPanicked})
+	p.entry.condition.Store(&corehealth.Condition{Sick: corehealth.SickPanicked})
 	d.handOver(t.Context(), 100, p, "n9", say)
 	d.handOver(t.Context(), 100, p, "n8", say)
 	if want := "/api2/json/sauh/peer/migrate/panicked {\"vmid\":100}"; len(asked) != 1 || asked[0] != want {
@@ -74,12 +74,12 @@ func TestAGuestThatPanickedWhereItCameFromIsSickHere(t *testing.T) {
 
 	spec.Incoming = true
 	n.runsAs(spec)
-	p := n.m.procs.get(100)
+	p := vmOf(n.m.procs.get(100))
 	must(t, room.Start("n1").Listen(t.Context(), p.Spec().QMPSocket()))
 	done := make(chan struct{})
 	n.m.wg.Go(func() { defer close(done); n.m.health.guest(n.m.ctx, 100, p) })
 	must(t, told())
-	eventually(t, "it is sick", func() bool { return p.health().Sick == corehealth.SickPanicked })
+	eventually(t, "it is sick", func() bool { return p.entry.health().Sick == corehealth.SickPanicked })
 	n.m.cancel()
 	<-done
 }

@@ -22,27 +22,35 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// peers reaches the other members' agents and answers them; it implements api.Peers.
-type peers struct {
+// peersDeps are the dependencies of [peers].
+type peersDeps struct {
 	node      string
+	mirror    *mirror.Mirror
 	log       *slog.Logger
 	roster    roster
 	tlsClient *tls.Config
-	dialer    network.Dialer
-	mux       *http.ServeMux
+}
+
+// peers reaches the other members' agents and answers them; it implements api.Peers.
+type peers struct {
+	peersDeps
+
+	dialer network.Dialer
+	mux    *http.ServeMux
 
 	mu         sync.Mutex
 	transports map[string]connections // guarded by mu
+}
+
+// newPeers returns a new [peers]. It starts nothing.
+func newPeers(d peersDeps) *peers {
+	return &peers{peersDeps: d, mux: http.NewServeMux(), transports: map[string]connections{}}
 }
 
 // connections are those to one life of a member at its addresses.
 type connections struct {
 	of string
 	tr *http.Transport
-}
-
-func newPeers(node string, log *slog.Logger, r roster, tlsClient *tls.Config) *peers {
-	return &peers{node: node, log: log, roster: r, tlsClient: tlsClient, mux: http.NewServeMux(), transports: map[string]connections{}}
 }
 
 // LocalNode implements api.Peers.
@@ -211,7 +219,7 @@ func (p *peers) transport(node string) (http.RoundTripper, error) {
 	if err != nil {
 		return nil, err
 	}
-	live, err := mirror.Get[model.Live](p.roster.mirror.Snapshot(), model.LivePrefix+node)
+	live, err := mirror.Get[model.Live](p.mirror.Snapshot(), model.LivePrefix+node)
 	if err != nil {
 		live.Value = model.Live{} // what cannot be read is one life
 	}
@@ -241,3 +249,11 @@ func (p *peers) transport(node string) (http.RoundTripper, error) {
 	p.transports[node] = connections{of, tr}
 	return tr, nil
 }
+
+// handleStream serves the requests that other nodes send to path with Stream.
+func (p *peers) handleStream(path string, h http.HandlerFunc) {
+	p.mux.HandleFunc("POST /api2/json/sauh/peer/"+path, h)
+}
+
+// apiPort is the port of the API, as in Proxmox VE.
+const apiPort = "8006"

@@ -18,7 +18,7 @@ import (
 )
 
 // reaches has a server answer for node n2.
-func (p *peers) reaches(t testing.TB, server *httptest.Server) http.RoundTripper {
+func reaches(t testing.TB, p *peers, server *httptest.Server) http.RoundTripper {
 	t.Helper()
 	rt, err := p.RoundTripper("n2")
 	must(t, err)
@@ -47,10 +47,10 @@ func TestConnectionsToAPeersLifeBeforeAreGivenUp(t *testing.T) {
 	}
 	server.StartTLS()
 	t.Cleanup(server.Close)
-	p := newPeers("n1", n.a.log, n.m.roster, &tls.Config{})
+	p := n.peers(&tls.Config{})
 	ask := func() {
 		t.Helper()
-		rt := p.reaches(t, server)
+		rt := reaches(t, p, server)
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "https://n2/", nil)
 		must(t, err)
 		resp, err := rt.RoundTrip(req)
@@ -80,7 +80,7 @@ func TestANodeIsNotBlamedForWhoGaveUpAsking(t *testing.T) {
 	n.put(model.NodePrefix+"n2", string(mustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, err := callPeer[struct{}](ctx, newPeers("n1", n.a.log, n.m.roster, &tls.Config{}), "n2", "guests", struct{}{})
+	_, err := callPeer[struct{}](ctx, n.peers(&tls.Config{}), "n2", "guests", struct{}{})
 	if !errors.Is(err, context.Canceled) || errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("answered with %v", err)
 	}
@@ -92,8 +92,8 @@ func (n *node) receiver(f http.HandlerFunc) *peers {
 	n.put(model.NodePrefix+"n2", string(mustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	server := httptest.NewTLSServer(f)
 	n.t.Cleanup(server.Close)
-	p := newPeers("n1", n.a.log, n.m.roster, &tls.Config{})
-	p.reaches(n.t, server)
+	p := n.peers(&tls.Config{})
+	reaches(n.t, p, server)
 	return p
 }
 
@@ -104,7 +104,7 @@ func TestNobodyWaitsForANodeThatTakesNothing(t *testing.T) {
 	defer close(over)
 	ended := make(chan error, 1)
 	go func() {
-		_, err := streamPeer[struct{}](t.Context(), p, "n2", volumePath, nil, "own:100/vm-100-disk-0.raw", 100*time.Millisecond, func(w io.Writer) error {
+		_, err := streamPeer[struct{}](t.Context(), p, "n2", "volume", nil, "own:100/vm-100-disk-0.raw", 100*time.Millisecond, func(w io.Writer) error {
 			_, err := io.Copy(w, endless{})
 			return err
 		})
@@ -141,10 +141,10 @@ func TestWhoSendsMayReadForLongAndWhoTakesMayWriteForLong(t *testing.T) {
 			time.Sleep(2 * patience)
 			_, _ = io.WriteString(far, "HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}")
 		}()
-		p := newPeers("n1", n.a.log, n.m.roster, &tls.Config{})
+		p := n.peers(&tls.Config{})
 		rt := must1(p.RoundTripper("n2"))(t)
 		rt.(*http.Transport).DialTLSContext = func(context.Context, string, string) (net.Conn, error) { return near, nil }
-		_, err := streamPeer[struct{}](t.Context(), p, "n2", volumePath, nil, "it", patience, func(w io.Writer) error {
+		_, err := streamPeer[struct{}](t.Context(), p, "n2", "volume", nil, "it", patience, func(w io.Writer) error {
 			time.Sleep(2 * patience)
 			_, err := io.WriteString(w, "something")
 			time.Sleep(2 * patience)

@@ -3,8 +3,8 @@ package agent
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"log/slog"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/disks"
@@ -14,21 +14,40 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// operations also implements api.Power.
+// operationsDeps are the dependencies of [operations].
+type operationsDeps struct {
+	node      string
+	paths     Paths
+	boot      string // boot id
+	log       *slog.Logger
+	st        store.Store
+	mirror    *mirror.Mirror
+	quorate   func() bool
+	files     guestFiles
+	resources *resources
+	storages  *storages
+	procs     *procs
+	tasks     guestTasks
+	hooks     *hooks
+	starter   *starter
+	// awaits reports whether only the HA manager may decide to start the guest.
+	awaits func(model.VMID) bool
+}
+
+// operations starts, stops, resets and pauses this node's guests. Each operation holds the guest's lock, most as a task.
+type operations struct{ operationsDeps }
+
+// newOperations returns a new [operations]. It starts nothing.
+func newOperations(d operationsDeps) *operations {
+	return &operations{operationsDeps: d}
+}
+
 var _ api.Power = (*operations)(nil)
 
-const (
-	// quitPatience is how long QEMU has to end by itself before it is killed.
-	quitPatience = 3 * time.Second
-	// askPatience is how long a guest agent has to say that it will shut the guest down, and strangerPatience one that has not answered
-	// anybody since the guest's start.
-	askPatience, strangerPatience = 5 * time.Second, 2 * time.Second
-	// overrulePatience is how long a shutdown that was cancelled has to let go of the guest.
-	overrulePatience = 10 * time.Second
-)
+// overrulePatience is how long a shutdown that was cancelled has to let go of the guest.
+const overrulePatience = 10 * time.Second
 
 // Start implements api.Power.
 func (o *operations) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
@@ -42,7 +61,7 @@ func (o *operations) Start(ctx context.Context, id model.VMID, r api.PowerReques
 		return "", err
 	}
 	return o.tasks.start(ctx, "qmstart", id, "start", func(ctx context.Context, t *task.Task) error {
-		if err := o.requestState(ctx, id, pveconf.HAStopped, pveconf.HAStarted); err != nil {
+		if err := o.resources.requestState(ctx, id, pveconf.HAStopped, pveconf.HAStarted); err != nil {
 			return err
 		}
 		if !o.awaits(id) {
@@ -60,8 +79,8 @@ func (o *operations) Stop(ctx context.Context, id model.VMID, r api.PowerRequest
 			return "", err
 		}
 	}
-	return o.end(ctx, "qmstop", id, r, func(ctx context.Context, p *proc, _ *task.Task) error {
-		return p.endWithin(ctx, cmp.Or(r.Timeout, quitPatience))
+	return o.end(ctx, "qmstop", id, r, func(ctx context.Context, p *process, _ *task.Task) error {
+		return p.Stop(ctx, cmp.Or(r.Timeout, quitPatience))
 	})
 }
 
@@ -98,8 +117,8 @@ func (o *operations) Shutdown(ctx context.Context, id model.VMID, r api.PowerReq
 		return o.Stop(ctx, id, api.PowerRequest{SkipLock: r.SkipLock})
 	}
 	patience := o.patienceFor(id, r.Timeout, shutdownPatience)
-	return o.end(ctx, "qmshutdown", id, r, func(ctx context.Context, p *proc, t *task.Task) error {
-		err := p.shutdown(ctx, patience)
+	return o.end(ctx, "qmshutdown", id, r, func(ctx context.Context, p *process, t *task.Task) error {
+		err := p.Shutdown(ctx, patience)
 		if err != nil && r.Force && ctx.Err() == nil {
 			t.Logf("%v: stopping it", err)
 			return p.endNow(ctx)
@@ -138,8 +157,8 @@ func (o *operations) Reboot(ctx context.Context, id model.VMID, r api.PowerReque
 	}
 	patience := o.patienceFor(id, r.Timeout, shutdownPatience)
 	return o.tasks.start(ctx, "qmreboot", id, "reboot", func(ctx context.Context, t *task.Task) error {
-		o.starter.hooks.stopping(ctx, id, t.Logf)
-		if err := p.shutdown(ctx, patience); err != nil {
+		o.hooks.stopping(ctx, id, t.Logf)
+		if err := p.Shutdown(ctx, patience); err != nil {
 			return err
 		}
 		if err := p.waitCleaned(ctx); err != nil {
@@ -155,7 +174,7 @@ func (o *operations) Reboot(ctx context.Context, id model.VMID, r api.PowerReque
 }
 
 // running is the process of a guest of this node that may be touched now.
-func (o *operations) running(id model.VMID, r api.PowerRequest) (*proc, error) {
+func (o *operations) running(id model.VMID, r api.PowerRequest) (*process, error) {
 	f, err := o.files.own(id)
 	if err != nil {
 		return nil, err
@@ -180,28 +199,27 @@ func notLocked(conf *pveconf.Guest, r api.PowerRequest) error {
 	return nil
 }
 
-// touch runs f on a running guest as a task.
-func (o *operations) touch(ctx context.Context, typ string, id model.VMID, what string, r api.PowerRequest, f func(context.Context, *proc) error) (string, error) {
+// touch runs one of a running guest's reset and pause operations as a task.
+func (o *operations) touch(ctx context.Context, typ string, id model.VMID, what string, r api.PowerRequest, f func(context.Context, *process, controller) error) (string, error) {
 	p, err := o.running(id, r)
 	if err != nil {
 		return "", err
 	}
-	return o.tasks.start(ctx, typ, id, what, func(ctx context.Context, _ *task.Task) error { return f(ctx, p) })
+	c, err := p.control()
+	if err != nil {
+		return "", err
+	}
+	return o.tasks.start(ctx, typ, id, what, func(ctx context.Context, _ *task.Task) error { return f(ctx, p, c) })
 }
 
 // Reset implements api.Power.
 func (o *operations) Reset(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	return o.touch(ctx, "qmreset", id, "reset", r, func(ctx context.Context, p *proc) error { return p.Reset(ctx) })
+	return o.touch(ctx, "qmreset", id, "reset", r, func(ctx context.Context, _ *process, c controller) error { return c.Reset(ctx) })
 }
 
 // Suspend implements api.Power. For HA the guest runs all the time: its process is there, and its silence does not count.
 func (o *operations) Suspend(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	return o.touch(ctx, "qmsuspend", id, "suspend", r, func(ctx context.Context, p *proc) error {
-		if s, err := p.Status(ctx); err == nil && s.Status == "io-error" { // QEMU would say yes and forget it
-			return model.Errorf(model.ErrBusy, "guest %s stands still for an I/O error of its disk, and goes on by itself when its storage takes what it writes", id)
-		}
-		return p.Execute(ctx, "stop", nil, nil)
-	})
+	return o.touch(ctx, "qmsuspend", id, "suspend", r, func(ctx context.Context, _ *process, c controller) error { return c.Pause(ctx) })
 }
 
 // Resume implements api.Power.
@@ -209,42 +227,17 @@ func (o *operations) Resume(ctx context.Context, id model.VMID, r api.PowerReque
 	if f, err := o.files.own(id); err == nil && f.conf.Lock() == disks.LockSuspended {
 		return o.Start(ctx, id, r)
 	}
-	return o.touch(ctx, "qmresume", id, "resume", r, func(ctx context.Context, p *proc) error {
-		if err := o.settled(id, p); err != nil {
+	return o.touch(ctx, "qmresume", id, "resume", r, func(ctx context.Context, p *process, c controller) error {
+		if err := notMigrating(o.files, id, p); err != nil {
 			return err
 		}
-		s, err := p.Status(ctx)
-		if err != nil {
-			return err
-		}
-		switch s.Status {
-		case "running":
-			return nil
-		case "suspended": // by itself
-			return p.Execute(ctx, "system_wakeup", nil, nil)
-		case "paused", "prelaunch", "io-error", "watchdog", "debug":
-			return p.Continue(ctx)
-		}
-		return model.Errorf(model.ErrBusy, "guest %s cannot go on: QEMU says that it is %q; `sauh vm reset %s` has it boot anew", id, s.Status, id)
+		return c.Resume(ctx)
 	})
-}
-
-// settled refuses a guest of which it is open on which node it goes on: there, and here, two of it could run. Without a quorum
-// nobody can decide that, so what this node knows is enough.
-func (o *operations) settled(id model.VMID, p *proc) error {
-	if _, err := o.files.own(id); err != nil {
-		return err
-	}
-	intent, err := mirror.Get[model.Intent](o.files.mirror.Snapshot(), model.IntentPrefix+id.String())
-	if err != nil || intent.Revision != 0 || p.incoming.Load() {
-		return model.Errorf(model.ErrBusy, "guest %s is in a migration: wait until that has ended", id)
-	}
-	return nil
 }
 
 // end runs f on a guest that is running; an HA resource is asked to stay stopped first.
 // Ending a guest changes nothing in the store, so an unprotected one can be ended without a quorum.
-func (o *operations) end(ctx context.Context, typ string, id model.VMID, r api.PowerRequest, f func(context.Context, *proc, *task.Task) error) (string, error) {
+func (o *operations) end(ctx context.Context, typ string, id model.VMID, r api.PowerRequest, f func(context.Context, *process, *task.Task) error) (string, error) {
 	file, err := o.files.own(id)
 	if err != nil {
 		return "", err
@@ -271,7 +264,7 @@ func (o *operations) end(ctx context.Context, typ string, id model.VMID, r api.P
 			if p == nil {
 				return nil
 			}
-			o.starter.hooks.stopping(ctx, id, t.Logf)
+			o.hooks.stopping(ctx, id, t.Logf)
 			if err := f(ctx, p, t); err != nil {
 				return err
 			}
@@ -283,7 +276,7 @@ func (o *operations) end(ctx context.Context, typ string, id model.VMID, r api.P
 // leaveStopped runs end, by which a guest ends, after HA was asked not to start it again. A guest that runs on all the same is HA's to keep running again.
 func (o *operations) leaveStopped(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error {
 	wanted := o.resources.states()[id] == pveconf.HAStarted
-	if err := o.requestState(ctx, id, pveconf.HAStarted, pveconf.HAStopped); err != nil {
+	if err := o.resources.requestState(ctx, id, pveconf.HAStarted, pveconf.HAStopped); err != nil {
 		return err
 	}
 	err := end()
@@ -304,7 +297,7 @@ func (o *operations) wantedAgain(ctx context.Context, id model.VMID, logf func(s
 	if err == nil {
 		var now store.KV
 		if now, err = read(ctx, o.st, haResourcesKey); err == nil {
-			err = o.resources.mirror.Await(ctx, now.ModRevision)
+			err = o.mirror.Await(ctx, now.ModRevision)
 		}
 	}
 	if err != nil {
@@ -312,69 +305,4 @@ func (o *operations) wantedAgain(ctx context.Context, id model.VMID, logf func(s
 		return
 	}
 	logf("HA keeps it running, and starts it again if it ends after all")
-}
-
-// waitCleaned returns when the ended guest's network, group and files are gone.
-func (p *proc) waitCleaned(ctx context.Context) error {
-	select {
-	case <-p.cleaned:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// endNow quits QEMU, and kills it when that does not help.
-func (p *proc) endNow(ctx context.Context) error { return p.endWithin(ctx, quitPatience) }
-
-func (p *proc) endWithin(ctx context.Context, patience time.Duration) error {
-	qctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	if err := p.Quit(qctx); err == nil {
-		return nil
-	}
-	return p.Kill(ctx)
-}
-
-// paused: somebody holds the guest, so it would not hear a wish to shut down before it goes on.
-func (p *proc) paused(ctx context.Context) bool {
-	s, err := p.Status(ctx)
-	return err == nil && s.Status == "paused"
-}
-
-// shutdown asks the guest to end and waits for that; 0 is shutdownPatience. The agent is asked first, where there is one: a power
-// button may be configured to do something else. When half of the time is over the button is pressed all the same.
-func (p *proc) shutdown(ctx context.Context, timeout time.Duration) error {
-	timeout = cmp.Or(timeout, shutdownPatience)
-	wctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	if p.asksAgent(wctx) {
-		half, cancel := context.WithTimeout(wctx, timeout/2)
-		err := p.Wait(half)
-		cancel()
-		if err == nil {
-			return nil
-		}
-	}
-	if err := p.Powerdown(ctx); err != nil && !errors.Is(err, model.ErrNotFound) { // it has just ended
-		return err
-	}
-	if err := p.Wait(wctx); err != nil {
-		return fmt.Errorf("the guest did not shut down within %s: it may not listen to its power button", timeout)
-	}
-	return nil
-}
-
-// asksAgent reports whether the guest agent took the wish to shut down.
-func (p *proc) asksAgent(ctx context.Context) bool {
-	if p.agent == nil {
-		return false
-	}
-	patience := strangerPatience
-	if p.health().Answers {
-		patience = askPatience
-	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	return p.agent.Shutdown(ctx, qga.PowerOff) == nil
 }

@@ -46,7 +46,7 @@ func (n *node) machineOf(obeys bool) *qmptest.QEMU {
 }
 
 // end ends the process that stands for a guest's.
-func (n *node) end(id model.VMID) { _ = syscall.Kill(n.m.procs.get(id).PID(), syscall.SIGKILL) }
+func (n *node) end(id model.VMID) { _ = syscall.Kill(n.m.procs.get(id).Info().PID, syscall.SIGKILL) }
 
 // asked are the commands that concern the guest's life.
 func asked(q *qmptest.QEMU) []string {
@@ -182,7 +182,7 @@ func TestARebootEndsTheGuestAndStartsItWithWhatWaited(t *testing.T) {
 	if got := n.get(model.GuestConfigKey("n1", 100)); got != "memory: 48\n" {
 		t.Errorf("the file is %q", got)
 	}
-	if gone := <-n.m.procs.gone; !gone.Busy {
+	if gone := <-n.m.procs.exits(); !gone.Busy {
 		t.Error("HA takes it for a crash")
 	}
 }

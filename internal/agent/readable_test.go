@@ -27,7 +27,7 @@ func TestWhatAFileSaidBeforeStaysInForceAlsoAfterARestart(t *testing.T) {
 	if len(got.storages) != len(want.storages) || got.policy.Shutdown != "freeze" {
 		t.Errorf("got %d storages and %+v", len(got.storages), got.policy)
 	}
-	set, err := n.m.starter.storages.read(t.Context())
+	set, err := n.m.storages.read(t.Context())
 	if err != nil || len(set.all) != len(want.storages) {
 		t.Errorf("a start finds %d storages: %v", len(set.all), err)
 	}

@@ -20,8 +20,6 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-const replicationCfgKey = model.ConfigPrefix + "replication.cfg"
-
 const (
 	// replicationPace is how often is looked for jobs that are due.
 	replicationPace = time.Second
@@ -31,8 +29,8 @@ const (
 	replicationsAtOnce = 3
 )
 
-// replication runs the jobs of replication.cfg whose guests this node has.
-type replication struct {
+// replicationDeps are the dependencies of [replication].
+type replicationDeps struct {
 	node     string
 	boot     string // boot id
 	log      *slog.Logger
@@ -47,12 +45,22 @@ type replication struct {
 	procs    *procs
 	peers    *peers
 	replicas *replicas
-	views    views
+	views    *views
+}
+
+// replication runs the jobs of replication.cfg whose guests this node has.
+type replication struct {
+	replicationDeps
 
 	wg      sync.WaitGroup
 	mu      sync.Mutex
 	running map[model.VMID]string // the job that works on a guest; guarded by mu
 	logs    map[string][]string   // what each job's last cycle said; guarded by mu
+}
+
+// newReplication returns a new [replication]. It starts nothing.
+func newReplication(d replicationDeps) *replication {
+	return &replication{replicationDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{}}
 }
 
 func (r *replication) jobs() ([]pveconf.Replication, error) {
@@ -352,7 +360,7 @@ func replicated(job pveconf.Replication, conf *pveconf.Guest, set storageSet) (v
 		if left[d.Key] || set.localReason([]pveconf.Disk{{Key: d.Key, Volume: d.Value}}) == "" {
 			continue
 		}
-		drv, err := storageSet{job.Target, set.all, set.local}.driver(name)
+		drv, err := set.on(job.Target).driver(name)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -458,23 +466,4 @@ func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []s
 		return s.keepLive(ctx, all, name)
 	}
 	return s.disks.Keep(ctx, id, volumes, name, nil)
-}
-
-// replicaStorages are those of this node that can have replicas.
-func (s *storages) replicaStorages() (map[string]replicate.Storage, error) {
-	set, err := s.known()
-	if err != nil {
-		return nil, err
-	}
-	out := map[string]replicate.Storage{}
-	for _, x := range set.all {
-		drv, err := set.driver(x.ID)
-		if err != nil {
-			continue // it is not for this node
-		}
-		if can, ok := drv.(replicate.Storage); ok && !drv.Features().Shared {
-			out[x.ID] = can
-		}
-	}
-	return out, nil
 }

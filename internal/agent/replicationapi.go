@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"slices"
@@ -228,4 +229,24 @@ func (r *replication) ReplicationLog(_ context.Context, id string) ([]string, er
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.logs[id]), nil
+}
+
+// judge passes jobs that could be added one by one.
+func (r *replication) judge(old, next []byte) error {
+	all, err := pveconf.ParseReplications(next)
+	if err != nil {
+		return err
+	}
+	before, _ := pveconf.ParseReplications(old) // one that cannot be read copies nothing
+	for _, job := range all {
+		if slices.ContainsFunc(before, func(b pveconf.Replication) bool {
+			return b.ID == job.ID && bytes.Equal(sectionText(b.Section), sectionText(job.Section))
+		}) {
+			continue
+		}
+		if _, err := r.section(job.Section, api.Edit{}); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -112,7 +112,7 @@ func (s *replicaSource) live(volume string, on replicate.Storage, beside scratch
 		s.busy = true
 		return nil, err
 	}
-	p := s.procs.get(s.guest)
+	p := vmOf(s.procs.get(s.guest))
 	if p == nil {
 		s.busy = true
 		return nil, isOff(s.guest)
@@ -176,7 +176,7 @@ func (s *replicaSource) keepLive(ctx context.Context, all liveVolumes, name stri
 			gone = s.releaseLive(context.WithoutCancel(ctx), v) && gone
 		}
 		ended(gone)
-		if p := s.procs.get(s.guest); p == nil || !p.Running() {
+		if p := vmOf(s.procs.get(s.guest)); p == nil || !p.Running() {
 			s.busy = true // it went off by itself
 		}
 	}

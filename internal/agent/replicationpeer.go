@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
@@ -29,14 +30,26 @@ type replicaRequest struct {
 	Keep    replicate.Keep `json:"keep"`
 }
 
-// replicas answers the nodes whose guests' disks are copied here.
-type replicas struct {
+// replicasDeps are the dependencies of [replicas].
+type replicasDeps struct {
+	node   string
+	mirror *mirror.Mirror
 	files  guestFiles
 	keeper replicate.Keeper
 	ctx    context.Context //nolint:containedctx // its life, which what a copy is brought up to date with outlasts its request by
+}
+
+// replicas answers the nodes whose guests' disks are copied here.
+type replicas struct {
+	replicasDeps
 
 	mu   sync.Mutex
 	held map[model.VMID]holder // who changes a guest's replicas; guarded by mu
+}
+
+// newReplicas returns a new [replicas]. It starts nothing.
+func newReplicas(d replicasDeps) *replicas {
+	return &replicas{replicasDeps: d, held: map[model.VMID]holder{}}
 }
 
 // holder has a guest's replicas in hand. end breaks off what comes from another node, nil for what does not wait for one.
@@ -85,7 +98,7 @@ func (r *replicas) hold(ctx context.Context, id model.VMID, seize bool, end func
 // may refuses a node that does not have the guest: it may not know yet that the guest has moved.
 func (r *replicas) may(peer string, id model.VMID) error {
 	if f, err := r.files.owner(id); err == nil && f.node == peer {
-		return unsettled(r.files.mirror.Snapshot(), id, r.files.node)
+		return unsettled(r.mirror.Snapshot(), id, r.node)
 	}
 	return model.Errorf(model.ErrConflict, "guest %s is not on node %s any more", id, peer)
 }
@@ -196,4 +209,11 @@ func (w *countingWriter) Write(b []byte) (int, error) {
 	*w.wrote += int64(n)
 	storage.Progress(w.ctx, *w.wrote, 0)
 	return n, err
+}
+
+// register serves the requests of replication sources.
+func (r *replicas) register(p *peers) {
+	answer(p, "peer/"+replicaLineages, r.lineages)
+	answer(p, "peer/"+replicaTidy, r.tidy)
+	p.handleStream(replicaTake, r.take)
 }

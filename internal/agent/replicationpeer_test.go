@@ -5,10 +5,12 @@ import (
 	"errors"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"testing"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -90,5 +92,31 @@ func TestACycleTellsHowMuchItHasSent(t *testing.T) {
 	}
 	if told != 10 || to.bytes != 10 {
 		t.Errorf("of 10 bytes %d were told, and %d counted", told, to.bytes)
+	}
+}
+
+// What a node without power was sending has no end: nobody tells the target that it is gone.
+func TestAGuestDoesNotWaitForWhatItsLostNodeWasSending(t *testing.T) {
+	n, _, _ := lostNode(t)
+	r := n.m.failovers.replicas
+	ended := make(chan error, 1)
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { ended <- r.receive(w, req, "n2") }))
+	defer srv.Close()
+	body, send := io.Pipe()
+	defer send.Close()
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+"?vmid=300&volume="+diskOf300, body)
+	must(t, err)
+	go func() {
+		if resp, err := http.DefaultClient.Do(req); err == nil {
+			resp.Body.Close()
+		}
+	}()
+	_, err = io.WriteString(send, "half of it")
+	must(t, err)
+	eventually(t, "it is being received", func() bool { r.mu.Lock(); defer r.mu.Unlock(); return len(r.held) == 1 })
+	n.put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	must(t, n.failover(api.FailoverRequest{}))
+	if err := <-ended; err == nil {
+		t.Error("half of the changes were taken for all")
 	}
 }

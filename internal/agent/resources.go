@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -13,16 +12,20 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
+// resourcesDeps are the dependencies of [resources].
+type resourcesDeps struct {
+	st      store.Store
+	mirror  *mirror.Mirror
+	live    observer
+	quorate func() bool
+}
+
 // resources are the HA resources as they are configured.
-type resources struct {
-	log      *slog.Logger
-	st       store.Store
-	mirror   *mirror.Mirror
-	roster   roster
-	files    guestFiles
-	storages *storages
-	live     observer
-	quorate  func() bool
+type resources struct{ resourcesDeps }
+
+// newResources returns a new [resources]. It starts nothing.
+func newResources(d resourcesDeps) *resources {
+	return &resources{resourcesDeps: d}
 }
 
 // observer knows what was heard of the other nodes.
@@ -30,8 +33,6 @@ type observer interface {
 	Online(node string) bool
 	Verdict(node string) (v lease.Verdict, silence time.Duration)
 }
-
-const haResourcesKey = model.ConfigPrefix + "ha/resources.cfg"
 
 // known is ha/resources.cfg as the mirror has it.
 func (h *resources) known() ([]pveconf.HAResource, error) {
@@ -84,4 +85,28 @@ func (h *resources) request(ctx context.Context, id model.VMID, from, to pveconf
 
 func noResource(id model.VMID) error {
 	return model.Errorf(model.ErrNotFound, "no such resource 'vm:%s'", id)
+}
+
+// requestState changes what is asked of an HA resource, if it is from at present.
+func (h *resources) requestState(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
+	if h.states()[id] != from {
+		return nil
+	}
+	return h.request(ctx, id, from, to)
+}
+
+// resource is the id of a guest that is an HA resource.
+func (h *resources) resource(sid string) (model.VMID, error) {
+	id, err := pveconf.ParseSID(sid)
+	if err != nil {
+		return 0, err
+	}
+	all, err := h.known()
+	if err != nil {
+		return 0, err
+	}
+	if findResource(all, id) < 0 {
+		return 0, noResource(id)
+	}
+	return id, nil
 }

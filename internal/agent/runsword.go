@@ -1,11 +1,8 @@
 package agent
 
 import (
-	"context"
 	"sync"
 	"time"
-
-	corehealth "sauh.dev/sauh/internal/core/health"
 )
 
 // wordLasts is how long a QEMU's word that it runs its guest counts, if it tells of nothing else meanwhile. The beacons look four times a second, and to ask
@@ -47,15 +44,4 @@ func (w *runsWord) stir() {
 	defer w.mu.Unlock()
 	w.turn++
 	w.until = 0
-}
-
-// stirring follows a guest, and voids its QEMU's word with everything that happens to it.
-type stirring struct{ *proc }
-
-// Follow implements health.Follower.
-func (s stirring) Follow(ctx context.Context, tell func(corehealth.Incident)) {
-	s.Process.Follow(ctx, func(i corehealth.Incident) {
-		s.word.stir()
-		tell(i)
-	})
 }

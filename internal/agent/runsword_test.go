@@ -26,6 +26,16 @@ func TestAWordThatSomethingCrossedDoesNotCount(t *testing.T) {
 	}
 }
 
+// asks counts how often a QEMU was asked whether its guest runs. Others ask it other things.
+func asks(q *qmptest.QEMU) (n int) {
+	for _, c := range q.Commands() {
+		if c == "query-status" {
+			n++
+		}
+	}
+	return n
+}
+
 // A guest of which nothing else was heard is asked now and then; one that may not run any more, or with which something is being done, each time.
 func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
 	n, _, _ := startNode(t)
@@ -61,19 +71,9 @@ func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
 	}
 	unlock()
 	p := n.m.procs.get(100)
-	must(t, p.Execute(t.Context(), "stop", nil, nil))
+	must(t, vmOf(p).Execute(t.Context(), "stop", nil, nil))
 	eventually(t, "the word does not count any more", func() bool { return !p.word.counts(sys.BootTime()) })
 	if _, claimed := looks(1, runs); claimed {
 		t.Error("it stands still and is claimed")
 	}
-}
-
-// asks counts how often a QEMU was asked whether its guest runs. Others ask it other things.
-func asks(q *qmptest.QEMU) (n int) {
-	for _, c := range q.Commands() {
-		if c == "query-status" {
-			n++
-		}
-	}
-	return n
 }

@@ -181,9 +181,9 @@ func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
 	}
 	want := lease.Group{Name: "100", Cgroup: n.paths.cgroupOf("100"), Epoch: 7, OnDeadline: lease.FreezeGroup}
 	for _, name := range []string{"nas", "safe"} {
-		drv, err := n.m.starter.storages.driver(name)
+		drv, err := n.m.storages.driver(name)
 		must(t, err)
-		want.Pills = append(want.Pills, drv.Pill(n.m.starter.pillName("n1")))
+		want.Pills = append(want.Pills, drv.Pill(n.m.protector.pillName("n1")))
 	}
 	if diff := cmp.Diff(&want, g.calls("protect")[0].Group); diff != "" {
 		t.Error(diff)
@@ -208,7 +208,7 @@ func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
 
 func (n *node) allocate(name string, id model.VMID) string {
 	n.t.Helper()
-	drv, err := n.m.starter.storages.driver(name)
+	drv, err := n.m.storages.driver(name)
 	must(n.t, err)
 	v, err := drv.Allocate(n.t.Context(), storage.Allocation{VMID: id, Size: 1 << 20})
 	must(n.t, err)
@@ -281,14 +281,14 @@ func TestAGuestThatOnlyThisNodeCanRunIsNotProtected(t *testing.T) {
 
 func TestAStartWaitsForTheAccelerator(t *testing.T) {
 	n, _, d := startNode(t)
-	n.m.starter.host = &hostInfo{probed: make(chan struct{}), version: "10.0.2", accel: qemu.Accel{Name: qemu.TCG}}
+	n.m.runtime.host = newHostInfo()
+	n.m.runtime.host.setVersion("10.0.2", nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := n.m.starter.start(ctx, startRequest{id: 100, log: t.Logf}); !errors.Is(err, context.DeadlineExceeded) || len(d.take()) > 0 {
 		t.Error(err)
 	}
-	n.m.starter.host = &hostInfo{probed: n.m.starter.host.probed, version: "10.0.2"}
-	close(n.m.starter.host.probed)
+	n.m.runtime.host.setProbed(qemu.Accel{}, qemu.Host{}, nil)
 	if err := n.start(100); !errors.Is(err, model.ErrUnavailable) || len(d.take()) > 0 {
 		t.Errorf("without one: %v", err)
 	}
@@ -306,10 +306,10 @@ func TestPillsAreWrittenToEachSharedStorageBeforeTheStart(t *testing.T) {
 	}
 	got := map[string]uint64{}
 	for _, name := range []string{"nas", "two", "unused"} {
-		drv, err := n.m.starter.storages.driver(name)
+		drv, err := n.m.storages.driver(name)
 		must(t, err)
 		for _, node := range []string{"n1", "n2", "n3"} {
-			data, err := os.ReadFile(drv.Pill(n.m.starter.pillName(node)))
+			data, err := os.ReadFile(drv.Pill(n.m.protector.pillName(node)))
 			if epoch, ok := lease.ParsePill(data); err == nil && ok {
 				got[name+" "+node] = epoch
 			}
@@ -317,19 +317,6 @@ func TestPillsAreWrittenToEachSharedStorageBeforeTheStart(t *testing.T) {
 	}
 	if diff := cmp.Diff(map[string]uint64{"nas n2": 4, "nas n3": 9, "two n2": 4, "two n3": 9}, got); diff != "" {
 		t.Error(diff)
-	}
-}
-
-// The worker tries such a start again soon: the node that was fenced may hold the lock yet.
-func TestALockedImageIsToldFromOtherFailures(t *testing.T) {
-	if kind := failKind(fmt.Errorf("task: %w", &lockedError{model.Errorf(model.ErrBusy, "in use")})); kind != ha.FailLocked {
-		t.Errorf("a locked image is %v", kind)
-	}
-	n, _, _ := startNode(t)
-	must(t, os.WriteFile(filepath.Join(strings.Split(os.Getenv("PATH"), ":")[0], "says"),
-		[]byte("qemu-system-x86_64: -blockdev x: Failed to get \"write\" lock\nIs another process using the image [/x]?\n"), 0o600))
-	if err := n.start(100); failKind(err) != ha.FailLocked {
-		t.Errorf("QEMU's own words for a locked image: %v", err)
 	}
 }
 
@@ -354,37 +341,6 @@ func TestStartAtBootStartsOnceAndOnlyWhatIsToBeStarted(t *testing.T) {
 	}
 }
 
-// acknowledge, as the worker does it for a guest that runs or does not run when it becomes an HA resource.
-func TestTheWorkerAcknowledgesAfterTheGuardConfirmed(t *testing.T) {
-	n, _, d := startNode(t)
-	n.put(haResourcesKey, "vm: 100\n")
-	n.leased(7)
-	kv, _ := n.m.mirror.Snapshot().Get(model.GuestConfigKey("n1", 100))
-	ack := ha.Acknowledge{VMID: 100, Node: "n1", ConfigRevision: kv.ModRevision}
-	stale := ack
-	stale.ConfigRevision--
-	if _, err := n.m.worker.do(t.Context(), stale); !errors.Is(err, store.ErrConflict) || n.get(model.ProtectedPrefix+"100") != "" {
-		t.Errorf("of another file: %v", err)
-	}
-	d.take()
-	n.runs(100)
-	_, err := n.m.worker.do(t.Context(), ack)
-	must(t, err)
-	if diff := cmp.Diff([]string{"guard protect", "write protected/100"}, d.take()); diff != "" {
-		t.Error(diff)
-	}
-	if !n.m.live.Guarded()["100"] || n.get(model.ProtectedPrefix+"100") != `{"node":"n1"}` {
-		t.Error("the guest does not count as guarded")
-	}
-	written := ack
-	written.Written = true
-	_, err = n.m.worker.do(t.Context(), written)
-	must(t, err)
-	if diff := cmp.Diff([]string{"guard protect"}, d.take()); diff != "" {
-		t.Error(diff)
-	}
-}
-
 // realGuard runs a guard in this process over a cgroup tree of its own.
 func (n *node) realGuard() *guard.Client {
 	t := n.t
@@ -401,6 +357,7 @@ func (n *node) realGuard() *guard.Client {
 		t.Skip("needs a writable cgroup v2:", err)
 	}
 	n.paths.CgroupRoot, n.m.starter.paths.CgroupRoot, n.m.procs.paths.CgroupRoot = dir, dir, dir
+	n.m.protector.paths, n.m.runtime.paths, n.m.arrivals.paths, n.m.measures.paths, n.m.load.paths = n.paths, n.paths, n.paths, n.paths, n.paths
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	cfg := guard.Config{
@@ -436,11 +393,11 @@ func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 	n.lives()
 	n.put(model.GuestConfigKey("n1", 100), "memory: 16\nkvm: 0\n")
 	n.put(haResourcesKey, "vm: 100\n")
-	eventually(t, "the lease is valid", func() bool { _, ok := n.m.starter.lease.Valid(); return ok })
+	eventually(t, "the lease is valid", func() bool { _, ok := n.m.protector.lease.Valid(); return ok })
 	must(t, n.start(100))
 	p := n.m.procs.get(100)
-	if pids, err := sys.Cgroup(n.paths.cgroupOf("100")).Procs(); err != nil || !slices.Contains(pids, p.PID()) {
-		t.Errorf("QEMU %d is not in the group, which holds %v: %v", p.PID(), pids, err)
+	if pids, err := sys.Cgroup(n.paths.cgroupOf("100")).Procs(); err != nil || !slices.Contains(pids, p.Info().PID) {
+		t.Errorf("QEMU %d is not in the group, which holds %v: %v", p.Info().PID, pids, err)
 	}
 	s, err := c.Status(t.Context())
 	must(t, err)
@@ -450,7 +407,7 @@ func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 	n.follow()
 	row, err := n.m.roles.Guests.Get(t.Context(), 100)
 	must(t, err)
-	if row.Status != "running" || row.QMPStatus != "running" || row.PID != p.PID() || row.Frozen {
+	if row.Status != "running" || row.QMPStatus != "running" || row.PID != p.Info().PID || row.Frozen {
 		t.Errorf("the guest is %+v", row)
 	}
 	cut := n.fence() // another node cuts this one off: the guest dies before the node lives again
@@ -462,7 +419,7 @@ func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 	if s, err = c.Status(t.Context()); err != nil || len(s.Groups) != 0 {
 		t.Errorf("the guard still has %v: %v", s.Groups, err)
 	}
-	eventually(t, "the lease is valid", func() bool { _, ok := n.m.starter.lease.Valid(); return ok })
+	eventually(t, "the lease is valid", func() bool { _, ok := n.m.protector.lease.Valid(); return ok })
 	must(t, n.start(100))
 	must(t, n.run(n.m.roles.Power.Stop(t.Context(), 100, api.PowerRequest{})))
 	if n.m.procs.get(100) != nil {
@@ -477,15 +434,15 @@ func TestAStartUsesTheEpochFromBeforeItReadWhoseTheGuestIs(t *testing.T) {
 	n.put(model.GuestConfigKey("n1", 100), "memory: 32\nvirtio0: "+n.allocate("nas", 100)+"\n")
 	n.put(haResourcesKey, "vm: 100\n")
 	n.leased(3)
-	epoch, ok := n.m.starter.lease.Valid()
-	o, err := n.m.starter.readOwnership(t.Context(), 100, "n1")
+	epoch, ok := n.m.protector.lease.Valid()
+	o, err := readOwnership(t.Context(), n.st, n.m.storages, model.VM, 100, "n1")
 	must(t, err)
 	n.leased(4) // fenced and back
 	conf, err := pveconf.ParseGuest(o.conf.Value)
 	must(t, err)
-	spec, err := n.m.starter.spec(t.Context(), 100, conf, o.storages)
+	plan, err := n.m.runtime.Plan(t.Context(), 100, conf, o.storages, nil)
 	must(t, err)
-	_ = n.m.starter.launch(t.Context(), conf, spec, o, term{epoch, ok}, t.Logf)
+	_ = n.m.starter.launch(t.Context(), 100, planned{conf: conf, plan: plan}, o, term{epoch, ok}, t.Logf)
 	if got := g.calls("protect")[0].Group.Epoch; got != 3 {
 		t.Errorf("the guard was asked to take the guest under epoch %d, want 3, which it refuses", got)
 	}
@@ -495,16 +452,16 @@ func TestAStartUsesTheEpochFromBeforeItReadWhoseTheGuestIs(t *testing.T) {
 func TestEveryNodeNameHasAPillOfItsOwn(t *testing.T) {
 	n := newNode(t)
 	n.storage("nas", "\tshared 1\n")
-	drv, err := n.m.starter.storages.driver("nas")
+	drv, err := n.m.storages.driver("nas")
 	must(t, err)
 	seen := map[string]string{}
 	for range 2 {
-		n.m.starter.cluster = newUUID()
+		n.m.protector.cluster = newUUID()
 		for _, name := range []string{"n1", "n2", strings.Repeat("n", 63), strings.Repeat("n", 62) + "1"} {
 			if model.ValidateNodeName(name) != nil {
 				t.Fatalf("%s is no name", name)
 			}
-			pill, whose := drv.Pill(n.m.starter.pillName(name)), n.m.starter.cluster+" "+name
+			pill, whose := drv.Pill(n.m.protector.pillName(name)), n.m.protector.cluster+" "+name
 			if pill == "" || seen[pill] != "" {
 				t.Errorf("the pill of %s is %q, which is that of %q too", whose, pill, seen[pill])
 			}
@@ -523,12 +480,10 @@ func TestAFailedStartLeavesARunningGuestUnderTheGuard(t *testing.T) {
 	n.lives()
 	n.put(model.GuestConfigKey("n1", 100), "memory: 16\nkvm: 0\n")
 	n.put(haResourcesKey, "vm: 100\n")
-	eventually(t, "the lease is valid", func() bool { _, ok := n.m.starter.lease.Valid(); return ok })
+	eventually(t, "the lease is valid", func() bool { _, ok := n.m.protector.lease.Valid(); return ok })
 	must(t, n.start(100))
 	p := n.m.procs.get(100)
-	n.m.procs.mu.Lock()
-	delete(n.m.procs.all, 100)
-	n.m.procs.mu.Unlock()
+	n.m.procs.set(100, nil)
 	if err := n.start(100); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "running already") {
 		t.Errorf("a second QEMU: %v", err)
 	}
@@ -538,7 +493,7 @@ func TestAFailedStartLeavesARunningGuestUnderTheGuard(t *testing.T) {
 	if !p.Running() {
 		t.Error("the guest does not run any more")
 	}
-	must(t, p.Kill(t.Context()))
+	must(t, p.kill(t.Context()))
 	must(t, p.waitCleaned(t.Context()))
 	if s, err := c.Status(t.Context()); err != nil || len(s.Groups) != 0 {
 		t.Errorf("after its end the guard has %v: %v", s.Groups, err)
@@ -553,7 +508,7 @@ func TestAStartReadsTheStoragesFromTheMajority(t *testing.T) {
 	n.put(model.GuestConfigKey("n1", 100), "virtio0: "+n.allocate("nfs", 100)+"\n")
 	n.put(haResourcesKey, "vm: 100\n")
 	n.leased(7)
-	n.m.starter.storages.mirror = mirror.New(n.st, n.a.log, nil) // it has seen nothing yet
+	n.m.storages.mirror = mirror.New(n.st, n.a.log, nil) // it has seen nothing yet
 	_ = n.start(100)
 	calls := g.calls("protect")
 	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.Pills) != 1 {
@@ -573,40 +528,6 @@ func TestWhatAnOptionAsksForAndTheGuestDoesNotGetIsNamed(t *testing.T) {
 	if !slices.Contains(log, "NOTE: agent: fstrim_cloned_disks=1 is kept but has no effect in this version") {
 		t.Errorf("the log is %q", log)
 	}
-}
-
-// A process of which only broken traces are there may run: nobody may take the guest for stopped.
-func TestAGuestThatCannotBeAdoptedIsUnknownUntilItIs(t *testing.T) {
-	n, _, d := startNode(t)
-	n.put(haResourcesKey, "vm: 100\n\tstate stopped\n")
-	state := filepath.Join(n.paths.qemuRun(), "100.json")
-	must(t, os.WriteFile(state, []byte("{broken"), 0o600))
-	n.m.procs.adoptAll(t.Context())
-	row, err := n.m.roles.Guests.Get(t.Context(), 100)
-	if err != nil || row.Status != "unknown" || !strings.Contains(row.Reason, "it is not known whether guest 100 runs here") {
-		t.Fatalf("the guest is %+v: %v", row, err)
-	}
-	d.take()
-	for what, err := range map[string]error{
-		"start": n.start(100), "stop": n.run(n.m.roles.Power.Stop(t.Context(), 100, api.PowerRequest{})), "destroy": n.destroyGuest(100),
-		"migrate": n.run(n.m.roles.Guests.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true})),
-	} {
-		if err == nil || what == "start" && !errors.Is(err, model.ErrUnavailable) {
-			t.Errorf("%s: %v", what, err)
-		}
-	}
-	if _, err := n.m.arrivals.find(t.Context(), 100); !errors.Is(err, model.ErrUnavailable) {
-		t.Errorf("a migration takes the process for gone: %v", err)
-	}
-	if lines := d.take(); len(lines) > 0 {
-		t.Errorf("something was done: %v", lines)
-	}
-	must(t, os.Remove(state))
-	n.m.arrivals.resolveInterrupted(n.m.ctx)
-	eventually(t, "it is found out that it does not run", func() bool {
-		row, err := n.m.roles.Guests.Get(t.Context(), 100)
-		return err == nil && row.Status == "stopped" && len(n.m.worker.locks.holders()) == 0
-	})
 }
 
 // Its file does not matter to the process that runs.

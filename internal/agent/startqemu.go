@@ -5,19 +5,18 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 
+	corememory "sauh.dev/sauh/internal/core/memory"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// sayer is told, in the manner of fmt.Printf, what whoever starts a guest should know.
-type sayer func(format string, args ...any)
-
 // startQEMU makes the taps, starts the process and gives it its share of the processors; nothing is left when it fails. What the guest asks
 // for and can run without is no error: it is said.
-func (s *starter) startQEMU(ctx context.Context, spec qemu.Spec, say sayer) (*qemu.Process, error) {
-	if err := s.memory.bound(spec, spec.MemoryMiB); err != nil {
+func (s *vmRuntime) startQEMU(ctx context.Context, spec qemu.Spec, group sys.Cgroup, say sayer) (*process, error) {
+	if err := boundMemory(group, spec, spec.MemoryMiB); err != nil {
 		return nil, err
 	}
 	for _, n := range spec.NICs {
@@ -26,7 +25,6 @@ func (s *starter) startQEMU(ctx context.Context, spec qemu.Spec, say sayer) (*qe
 			return nil, fmt.Errorf("%s: %w", n.ID, err)
 		}
 	}
-	group := sys.Cgroup(s.paths.cgroupOf(spec.VMID.String()))
 	shareProcessors(group, spec, say)
 	p, err := qemu.Start(ctx, spec, string(group))
 	if err != nil {
@@ -38,11 +36,11 @@ func (s *starter) startQEMU(ctx context.Context, spec qemu.Spec, say sayer) (*qe
 			say("WARN: affinity: the guest runs on all processors: %v", err)
 		}
 	}
-	return p, nil
+	return newProc(p, spec.Incoming, s.log).entry, nil
 }
 
 // makeTap makes the node's end of a card of the guest's that is on a bridge. What is to be filtered there is, from the first packet on.
-func (s *starter) makeTap(ctx context.Context, spec qemu.Spec, n qemu.NIC) error {
+func (s *vmRuntime) makeTap(ctx context.Context, spec qemu.Spec, n qemu.NIC) error {
 	if n.Tap == "" {
 		return nil
 	}
@@ -68,4 +66,25 @@ func shareProcessors(group sys.Cgroup, spec qemu.Spec, say sayer) {
 	if err != nil {
 		say("WARN: cpulimit and cpuunits have no effect: %v", err)
 	}
+}
+
+func removeTaps(ctx context.Context, log *slog.Logger, s qemu.Spec) {
+	for _, n := range s.NICs {
+		if n.Tap == "" {
+			continue
+		}
+		if err := network.RemoveTap(ctx, n.Tap); err != nil {
+			log.Warn("tap not removed", "tap", n.Tap, "err", err)
+		}
+	}
+}
+
+// boundMemory keeps a guest's process from taking more memory than it can need. Its cgroup must be there. It is called again when the guest gets more.
+func boundMemory(group sys.Cgroup, s qemu.Spec, mib int64) error {
+	b := corememory.BoundOf(mib, s.Accel == qemu.TCG)
+	err := group.BoundMemory(b.Slowed<<20, b.Ended<<20)
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		return nil // weigh has said that there is no such controller
+	}
+	return fmt.Errorf("bound the memory of guest %s: %w", s.VMID, err)
 }

@@ -88,26 +88,6 @@ func sameStream(set storageSet, from, to string, id model.VMID, d pveconf.Disk) 
 	return model.Invalidf("targetstorage", "%s (%s) cannot come along to storage '%s', which is of another kind: %s", d.Key, d.Volume, to, first)
 }
 
-// clears reports that a storage overwrites a volume before it takes what comes.
-func (s storageSet) clears(name string) bool {
-	return slices.ContainsFunc(s.all, func(x pveconf.Storage) bool { return x.ID == name && x.Type == "lvm" })
-}
-
-// streamOf names what the driver of a storage sends to other nodes, and takes from them. All that are directories have the same.
-func (s storageSet) streamOf(name string) string {
-	i := slices.IndexFunc(s.all, func(x pveconf.Storage) bool { return x.ID == name })
-	if i < 0 {
-		return "" // whoever opens it says so
-	}
-	switch typ := s.all[i].Type; typ {
-	case "lvm", "lvmthin":
-		return "lvm"
-	case "zfspool", storageRBD:
-		return typ
-	}
-	return "dir"
-}
-
 // confWithout is a configuration without the disks given, which the target does not have yet.
 func confWithout(conf *pveconf.Guest, disks []move.Disk) *pveconf.Guest {
 	conf = conf.Clone()
@@ -123,7 +103,7 @@ func confWithout(conf *pveconf.Guest, disks []move.Disk) *pveconf.Guest {
 // leftovers' rule decides which of the two copies of each volume stays.
 func (d *departures) migrateStopped(ctx context.Context, f guestFile, target string, how migrate.Config, disks []move.Disk, t *task.Task) error {
 	id := f.id
-	set, err := d.starter.storages.known()
+	set, err := d.storages.known()
 	if err == nil {
 		err = haveCloudInit(ctx, id, f.conf, set) // a clone that has never started names a volume that its start would make
 	}
@@ -176,7 +156,7 @@ const volumePath = "migrate/volume"
 // send copies a volume to another node and returns its id there.
 func (d *departures) send(ctx context.Context, id model.VMID, target string, x move.Disk, bandwidth int64) (string, error) {
 	name, _ := volumeStorage(x.Volume)
-	drv, err := d.starter.storages.driver(name)
+	drv, err := d.storages.driver(name)
 	if err != nil {
 		return "", err
 	}
@@ -186,7 +166,7 @@ func (d *departures) send(ctx context.Context, id model.VMID, target string, x m
 	}
 	q := url.Values{"vmid": {id.String()}, "storage": {x.Storage}, "format": {x.Format}, "name": {keptName(x.Volume)}}
 	patience := replicaPatience
-	if set, err := d.starter.storages.known(); err != nil {
+	if set, err := d.storages.known(); err != nil {
 		return "", err
 	} else if set.clears(x.Storage) {
 		patience = clearPatience
@@ -226,7 +206,7 @@ func (a *arrivals) receive(r *http.Request) (string, error) {
 	if err := a.expects(r.Context(), peer, id); err != nil {
 		return "", err
 	}
-	set, err := a.starter.storages.read(r.Context())
+	set, err := a.storages.read(r.Context())
 	if err != nil {
 		return "", err
 	}

@@ -26,7 +26,7 @@ func TestAStopThatIsNotWantedAnyMoreEndsAndTheGuestRunsOn(t *testing.T) {
 			pressed := make(chan struct{})
 			q := room.Start("n1")
 			q.Handle("system_powerdown", func(json.RawMessage) (any, error) { close(pressed); return struct{}{}, nil })
-			must(t, q.Listen(t.Context(), n.m.procs.get(100).Spec().QMPSocket()))
+			must(t, q.Listen(t.Context(), vmOf(n.m.procs.get(100)).Spec().QMPSocket()))
 			answer := make(chan error, 1)
 			go func() {
 				_, err := n.m.worker.do(t.Context(), ha.Stop{VMID: 100, Reason: "the requested state is disabled"})

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -117,4 +118,44 @@ func sameVolumes(old, next pveconf.Storage) bool {
 	holds := slices.Contains(old.Content, storage.Images)
 	old.Blocksize, old.Sparse, old.SafeRemove, old.Content, old.Section = next.Blocksize, next.Sparse, next.SafeRemove, next.Content, next.Section
 	return reflect.DeepEqual(old, next) && (!holds || slices.Contains(next.Content, storage.Images))
+}
+
+// judge refuses to take away a storage on which a guest has a volume, and to change more of it than a command may. One that is new, or changed, must be one that
+// could be added.
+func (s *storages) judge(ctx context.Context, old, next []byte) error {
+	all, err := pveconf.ParseStorages(next)
+	if err != nil {
+		return err
+	}
+	before, _ := pveconf.ParseStorages(old) // a file that cannot be read has no storages that anybody uses
+	same := func(a, b pveconf.Storage) bool {
+		return a.ID == b.ID && bytes.Equal(sectionText(a.Section), sectionText(b.Section))
+	}
+	for i, add := range all {
+		if slices.ContainsFunc(before, func(s pveconf.Storage) bool { return same(s, add) }) {
+			continue
+		}
+		stays := slices.ContainsFunc(before, func(was pveconf.Storage) bool { return was.ID == add.ID && !moves(was, add) })
+		if err := s.answers(ctx, add, !stays); err != nil {
+			return err
+		}
+		if stays {
+			continue
+		}
+		if err := besideOthers(add, slices.Concat(all[:i], all[i+1:])); err != nil {
+			return err
+		}
+		if err := s.ownDirectory(ctx, add, all); err != nil {
+			return err
+		}
+	}
+	for _, was := range before {
+		if slices.ContainsFunc(all, func(s pveconf.Storage) bool { return same(s, was) || s.ID == was.ID && sameVolumes(was, s) }) {
+			continue
+		}
+		if err := s.unused(ctx, was.ID); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -232,3 +232,24 @@ func TestStoragesThatHangHoldUpNoOther(t *testing.T) {
 		}
 	}
 }
+
+func TestAStorageGetsTheNodesKeysWhileGuestsHaveDisksOnIt(t *testing.T) {
+	parse := func(more string) pveconf.Storage {
+		t.Helper()
+		all, err := pveconf.ParseStorages([]byte("rbd: vms\n\tpool vms\n\tcontent images\n" + more))
+		must(t, err)
+		return all[0]
+	}
+	nodes := parse("\tusername sauh.nodes\n")
+	for _, old := range []string{"", "\tusername sauh-vms\n"} {
+		if !sameVolumes(parse(old), nodes) {
+			t.Errorf("with %q before it is refused", old)
+		}
+		if sameVolumes(nodes, parse(old)) {
+			t.Errorf("a running guest's key may lose its rights: %q is taken", old)
+		}
+	}
+	if sameVolumes(parse("\tmonhost 10.0.0.1\n"), nodes) {
+		t.Error("another Ceph has other disks")
+	}
+}

@@ -16,10 +16,18 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs"
 )
 
-// storageFiles brings files to this node's storages; it implements api.StorageFiles.
-type storageFiles struct {
+// storageFilesDeps are the dependencies of [storageFiles].
+type storageFilesDeps struct {
 	storages *storages
 	tasks    *task.List
+}
+
+// storageFiles brings files to this node's storages; it implements api.StorageFiles.
+type storageFiles struct{ storageFilesDeps }
+
+// newStorageFiles returns a new [storageFiles]. It starts nothing.
+func newStorageFiles(d storageFilesDeps) *storageFiles {
+	return &storageFiles{storageFilesDeps: d}
 }
 
 func (s *storageFiles) keeper(name string) (storage.Keeper, error) {

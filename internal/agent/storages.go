@@ -29,26 +29,38 @@ import (
 	"sauh.dev/sauh/internal/storage/zfs"
 )
 
-// storages are the cluster's storages as this node uses them; it implements api.Storages.
-type storages struct {
+const (
+	// storageDeadline bounds each question to a storage.
+	storageDeadline = 10 * time.Second
+	// importPatience is how long the copy of an image may stand still. qemu-img tells of each hundredth: that of 16 TiB takes an hour and a half at 30 MiB/s.
+	importPatience = 2 * time.Hour
+)
+
+// storagesDeps are the dependencies of [storages].
+type storagesDeps struct {
 	node    string
 	st      store.Store
 	mirror  *mirror.Mirror
 	files   guestFiles
 	quorate func() bool
 	tasks   *task.List
-	local   storageLocal
+	// mounts is the directory that records which exports the agent has mounted.
+	mounts string
 	// admit makes ready what a storage needs before it is tried; nil for nothing.
 	admit func(ctx context.Context, s pveconf.Storage) error
 }
 
-const (
-	storageCfgKey = model.ConfigPrefix + "storage.cfg"
-	// storageDeadline bounds each question to a storage.
-	storageDeadline = 10 * time.Second
-	// importPatience is how long the copy of an image may stand still. qemu-img tells of each hundredth: that of 16 TiB takes an hour and a half at 30 MiB/s.
-	importPatience = 2 * time.Hour
-)
+// storages are the cluster's storages as this node uses them; it implements api.Storages.
+type storages struct {
+	storagesDeps
+
+	local storageLocal
+}
+
+// newStorages returns a new [storages]. It starts nothing.
+func newStorages(d storagesDeps) *storages {
+	return &storages{storagesDeps: d, local: storageLocal{mounts: d.mounts}}
+}
 
 // storageSet is storage.cfg at one revision, on one node.
 type storageSet struct {
@@ -157,12 +169,6 @@ func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.D
 		})
 	}
 	return dir.New(dir.Config{Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint, Waits: &local.waits})
-}
-
-// volumeStorage is the storage's name in a volume id; ok is false for a path.
-func volumeStorage(volid string) (string, bool) {
-	name, _, ok := strings.Cut(volid, ":")
-	return name, ok && !strings.HasPrefix(volid, "/")
 }
 
 // ListStorages implements api.Storages.
@@ -614,3 +620,30 @@ func (s *storages) forgetUnused(ctx context.Context, volid string) error {
 	}
 	return nil
 }
+
+// file returns the path that a guest opens for a volume, and its format.
+func (s storageSet) file(ctx context.Context, volid string) (string, storage.Format, error) {
+	name, ok := volumeStorage(volid)
+	if !ok {
+		return "", "", model.Invalidf("volume", "%q is not a volume id", volid)
+	}
+	d, err := s.driver(name)
+	if err != nil {
+		return "", "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, storageDeadline)
+	defer cancel()
+	return d.File(ctx, volid)
+}
+
+// shared reports whether a storage exists and is shared between the nodes.
+func (s *storages) shared(name string) bool {
+	set, err := s.known()
+	return err == nil && slices.ContainsFunc(set.all, func(x pveconf.Storage) bool { return x.ID == name && x.Shared })
+}
+
+// on returns the same storages as another node sees them.
+func (s storageSet) on(node string) storageSet { return storageSet{node, s.all, s.local} }
+
+// waits tracks the operations of this node that hang on a storage.
+func (s *storages) waits() *storage.Waits { return &s.local.waits }

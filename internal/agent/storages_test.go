@@ -18,7 +18,7 @@ func TestAVolumeIsDeletedUnlessAGuestNeedsItOnThisNode(t *testing.T) {
 	n.put(model.GuestConfigKey("n2", 101), "virtio0: "+other+"\nvirtio1: "+shared+"\n")
 	refuses := func(volume, why string) {
 		t.Helper()
-		_, err := n.m.starter.storages.DeleteVolume(t.Context(), volume)
+		_, err := n.m.storages.DeleteVolume(t.Context(), volume)
 		refused(t, err, model.ErrBusy, why)
 	}
 	refuses(mine, "volume "+mine+" is virtio0 of guest 100 on n1: detach it first")
@@ -40,15 +40,15 @@ func TestAVolumeIsDeletedUnlessAGuestNeedsItOnThisNode(t *testing.T) {
 	n.put(model.GuestConfigKey("n2", 101), "memory: much\nvirtio1: "+shared+"\n")
 	refuses(shared, "volume "+shared+" is named in the file of guest 101 on n2, which cannot be read: detach it first")
 	n.follow()
-	refused(t, n.m.starter.storages.RemoveStorage(t.Context(), "nas"), model.ErrBusy, "storage 'nas' is named in the file of guest 101 on n2, which cannot be read: mend that first")
+	refused(t, n.m.storages.RemoveStorage(t.Context(), "nas"), model.ErrBusy, "storage 'nas' is named in the file of guest 101 on n2, which cannot be read: mend that first")
 
 	unused := n.allocate("disks", 100)
 	n.put(model.GuestConfigKey("n1", 100), "virtio0: "+mine+"\nunused0: "+unused+"\n")
-	must(t, n.run(n.m.starter.storages.DeleteVolume(t.Context(), unused)))
+	must(t, n.run(n.m.storages.DeleteVolume(t.Context(), unused)))
 	if got, want := n.get(model.GuestConfigKey("n1", 100)), "virtio0: "+mine+"\n"; got != want {
 		t.Errorf("the guest's file says\n%s", got)
 	}
-	must(t, n.run(n.m.starter.storages.DeleteVolume(t.Context(), other)))
+	must(t, n.run(n.m.storages.DeleteVolume(t.Context(), other)))
 	if left, err := os.ReadDir(filepath.Dir(mark)); err == nil && len(left) > 0 && strings.Contains(left[0].Name(), "disk") {
 		t.Errorf("there is still %v", left)
 	}

@@ -12,15 +12,26 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// taskNews tells the cluster in task/<node> which of this node's tasks have begun and ended, so that whoever follows events hears of it on any node. Each
-// record takes the place of the last one: it is for those who see it come.
-type taskNews struct {
+// taskNewsDeps are the dependencies of [taskNews].
+type taskNewsDeps struct {
 	node   string
 	log    *slog.Logger
 	st     store.Store
 	mirror *mirror.Mirror
 	tasks  *task.List
-	told   map[string]bool // by UPID, whether the end was told, too
+}
+
+// taskNews tells the cluster in task/<node> which of this node's tasks have begun and ended, so that whoever follows events hears of it on any node. Each
+// record takes the place of the last one: it is for those who see it come.
+type taskNews struct {
+	taskNewsDeps
+
+	told map[string]bool // by UPID, whether the end was told, too
+}
+
+// newTaskNews returns a new [taskNews]. It starts nothing.
+func newTaskNews(d taskNewsDeps) *taskNews {
+	return &taskNews{taskNewsDeps: d}
 }
 
 const (

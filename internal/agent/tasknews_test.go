@@ -20,7 +20,7 @@ func TestTheClusterHearsWhichTasksBeganAndEnded(t *testing.T) {
 	}
 	old := started(nil)
 	must(t, n.a.tasks.Wait(t.Context(), old))
-	news := &taskNews{node: "n1", log: n.a.log, st: n.m.st, mirror: n.m.mirror, tasks: n.a.tasks}
+	news := newTaskNews(taskNewsDeps{node: "n1", log: n.a.log, st: n.m.st, mirror: n.m.mirror, tasks: n.a.tasks})
 	news.runner(t.Context())
 	tells := func(want ...model.TaskNews) {
 		t.Helper()

@@ -1,9 +1,6 @@
 package model
 
-import (
-	"fmt"
-	"strings"
-)
+import "strings"
 
 // Keys of the store. Configuration files stand under ConfigPrefix with the path
 // that Proxmox VE gives them; everything else is JSON of the type named.
@@ -52,12 +49,10 @@ type Manager struct {
 }
 
 // GuestConfigPath is the path of a guest's file; it says which node owns the guest.
-func GuestConfigPath(node string, id VMID) string {
-	return fmt.Sprintf("nodes/%s/qemu-server/%d.conf", node, id)
-}
+func GuestConfigPath(node string, id VMID) string { return VM.ConfigPath(node, id) }
 
 // GuestConfigKey is the store's key of a guest's file.
-func GuestConfigKey(node string, id VMID) string { return ConfigPrefix + GuestConfigPath(node, id) }
+func GuestConfigKey(node string, id VMID) string { return VM.ConfigKey(node, id) }
 
 // ParseGuestConfigKey is the inverse of GuestConfigKey; ok is false for other keys.
 func ParseGuestConfigKey(key string) (node string, id VMID, ok bool) {
@@ -65,7 +60,7 @@ func ParseGuestConfigKey(key string) (node string, id VMID, ok bool) {
 	if !found {
 		return "", 0, false
 	}
-	node, rest, found = strings.Cut(rest, "/qemu-server/")
+	node, rest, found = strings.Cut(rest, "/"+string(VM)+"/")
 	num, conf := strings.CutSuffix(rest, ".conf")
 	if !found || !conf {
 		return "", 0, false

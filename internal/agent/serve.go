@@ -1,0 +1,110 @@
+package agent
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/cluster/certs"
+)
+
+// endServer lets requests end for a moment, and then ends them.
+func (m *member) endServer(s *http.Server) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.ctx), time.Second)
+	defer cancel()
+	if err := s.Shutdown(ctx); err != nil {
+		_ = s.Close() // whoever still waits sees the connection end
+	}
+}
+
+// serve opens the API to the members and to who wants to join, on both addresses, and to programs on the node itself, which look for it at localhost.
+func (m *member) serve(newServer func() *http.Server) error {
+	for _, addr := range append(slices.Clone(m.addresses), netip.AddrFrom4([4]byte{127, 0, 0, 1})) {
+		var lc net.ListenConfig
+		ln, err := lc.Listen(m.ctx, "tcp", net.JoinHostPort(addr.String(), apiPort))
+		if err != nil {
+			return fmt.Errorf("serve the API: %w", err)
+		}
+		m.serveOn(ln, newServer())
+	}
+	return nil
+}
+
+func (m *member) serveOn(ln net.Listener, srv *http.Server) {
+	m.servers = append(m.servers, srv)
+	m.wg.Go(func() {
+		if err := srv.Serve(tls.NewListener(ln, m.server)); !errors.Is(err, http.ErrServerClosed) {
+			m.log.Error("the API stopped", "address", ln.Addr(), "err", err)
+		}
+	})
+}
+
+// verifyMember refuses the certificate of a node that is no member any more.
+// Who shows none may still ask to join.
+func (m *member) verifyMember(cs tls.ConnectionState) error {
+	if name := certs.PeerName(&cs); name != "" {
+		_, err := m.roster.node(name)
+		return err
+	}
+	return nil
+}
+
+// What a client may cost before anybody knows who it is. The longest requests without a body have a console's ticket in their address, and
+// some 2 KiB of cookies.
+const (
+	headTime    = 10 * time.Second // also that of the TLS handshake
+	idleTime    = 2 * time.Minute  // longer than other members keep theirs
+	longestHead = 64 << 10
+)
+
+func (a *Agent) httpServer() *http.Server {
+	return &http.Server{
+		Handler:           http.HandlerFunc(a.serveAPI),
+		ReadHeaderTimeout: headTime,
+		IdleTimeout:       idleTime,
+		MaxHeaderBytes:    longestHead,
+		ConnState:         newDoor().watch,
+		ErrorLog:          slog.NewLogLogger(a.log.Handler(), slog.LevelDebug),
+		TLSNextProto:      map[string]func(*http.Server, *tls.Conn, http.Handler){}, // HTTP/1.1 only, as the API's clients expect
+	}
+}
+
+// serveAPI answers as the member that this node is, or as a node that is none.
+func (a *Agent) serveAPI(w http.ResponseWriter, r *http.Request) {
+	if m := a.current.Load(); m != nil {
+		m.handler.ServeHTTP(w, r)
+		return
+	}
+	a.alone.ServeHTTP(w, r)
+}
+
+// listenUnix makes the root-only socket, replacing one that a dead agent left.
+func listenUnix(ctx context.Context, path string) (net.Listener, error) {
+	dialer := net.Dialer{Timeout: time.Second}
+	if c, err := dialer.DialContext(ctx, "unix", path); err == nil {
+		c.Close()
+		return nil, fmt.Errorf("another agent answers on %s: stop it first", path)
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return nil, fmt.Errorf("replace %s: %w", path, err)
+	}
+	var lc net.ListenConfig
+	ln, err := lc.Listen(ctx, "unix", path)
+	if err != nil {
+		return nil, fmt.Errorf("listen: %w", err)
+	}
+	if err := os.Chmod(path, 0o600); err != nil {
+		ln.Close()
+		return nil, fmt.Errorf("listen on %s: %w", filepath.Base(path), err)
+	}
+	return ln, nil
+}
