@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/ha/fence"
 	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // tryFence is what an agent does, in a node: it prints what came of each method.
@@ -165,12 +166,12 @@ func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
 		}
 	}
 	_ = r.Exec(t.Context(), "n2", "sauh", "helper", "poweroff").Run()
-	waitFor(t, "off", func() bool { return nodeStatus(t, r, "n2").Power == StateOff })
+	testutil.Eventually(t, "off", func() bool { return nodeStatus(t, r, "n2").Power == StateOff })
 	says("powered itself off", "proof")
 	power(t, r, "n2", PowerOn)
 	says("switched on by hand", on)
 	_ = r.Exec(t.Context(), "n2", "sauh", "helper", "reboot").Run()
-	waitFor(t, "booted again", func() bool { return nodeStatus(t, r, "n2").Boots == 3 })
+	testutil.Eventually(t, "booted again", func() bool { return nodeStatus(t, r, "n2").Boots == 3 })
 	says("rebooted itself", on)
 	setFault(t, r, "n2", "lie")
 	says("a liar", "proof") // which is what the rehearsals of a cluster are for
@@ -181,7 +182,7 @@ func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
 	if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "shoot", "n2"); got != "proof" {
 		t.Errorf("shot by one that says off too early: %s", got)
 	}
-	waitFor(t, "off in the end", func() bool { return nodeStatus(t, r, "n2").Power == StateOff })
+	testutil.Eventually(t, "off in the end", func() bool { return nodeStatus(t, r, "n2").Power == StateOff })
 	setFault(t, r, "n2", "none")
 	chassis := func(words ...string) (string, error) { return runChassis(t.Context(), r.Dir(), "n2", words) }
 	if _, err := chassis("set", "power", "1"); err != nil || nodeStatus(t, r, "n2").Power != StateOn {

@@ -2,17 +2,14 @@ package lab
 
 import (
 	"errors"
-	"flag"
-	"os"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
-
-var update = flag.Bool("update", false, "write the golden files anew")
 
 func TestTheRulesDropExactlyThePartition(t *testing.T) {
 	for name, p := range map[string]Partition{
@@ -31,24 +28,8 @@ func TestTheRulesDropExactlyThePartition(t *testing.T) {
 					set[d] = true
 				}
 			}
-			golden(t, "testdata/"+name+".nft", ruleset(sortDrops(set)))
+			golden.Check(t, "testdata/"+name+".nft", ruleset(sortDrops(set)))
 		})
-	}
-}
-
-func golden(t *testing.T, path, got string) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", path, diff)
 	}
 }
 

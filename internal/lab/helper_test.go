@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // The test binary is the sauh of the rooms that it builds: it also plays the
@@ -258,23 +259,9 @@ func checkReaches(t *testing.T, r *Room, from, address string, want bool) {
 	t.Helper()
 	ping := func() bool { return r.Exec(t.Context(), from, "ping", "-c1", "-W0.3", address).Run() == nil }
 	if want {
-		waitFor(t, from+" reaches "+address, ping)
+		testutil.Eventually(t, from+" reaches "+address, ping)
 	} else if ping() {
 		t.Errorf("%s reaches %s", from, address)
-	}
-}
-
-// waitFor polls what a room says until ok; the limit only guards against a hang.
-func waitFor(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(2 * time.Minute)
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for: %s", what)
-		}
-		<-tick.C
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestANodeIsAMachineOfItsOwn(t *testing.T) {
@@ -220,7 +221,7 @@ func TestAWatchdogThatIsNotFedResetsTheNode(t *testing.T) {
 	if took := time.Since(began); took < 900*time.Millisecond {
 		t.Errorf("reset after %v, the timeout is 1 s", took)
 	}
-	waitFor(t, "booted again", func() bool { return nodeStatus(t, r, "n1").Boots == 2 })
+	testutil.Eventually(t, "booted again", func() bool { return nodeStatus(t, r, "n1").Boots == 2 })
 	after := nodeStatus(t, r, "n1")
 	if len(after.Resets) != 1 || after.Resets[0].Why != "watchdog: not fed for 1s" || after.BootID == before.BootID {
 		t.Errorf("after the reset: %+v", after)
@@ -242,13 +243,13 @@ func TestANodeRebootsItselfAndPowersItselfOff(t *testing.T) {
 	t.Parallel()
 	r := newRoom(t, 1)
 	_ = r.Exec(t.Context(), "n1", "sauh", "helper", "reboot").Run()
-	waitFor(t, "booted again", func() bool { return nodeStatus(t, r, "n1").Boots == 2 })
+	testutil.Eventually(t, "booted again", func() bool { return nodeStatus(t, r, "n1").Boots == 2 })
 	n := nodeStatus(t, r, "n1")
 	if len(n.Resets) != 1 || n.Resets[0].Why != "rebooted itself" || n.Power != StateOn {
 		t.Errorf("after a reboot: %+v", n)
 	}
 	_ = r.Exec(t.Context(), "n1", "sauh", "helper", "poweroff").Run()
-	waitFor(t, "off", func() bool { return nodeStatus(t, r, "n1").Power == StateOff })
+	testutil.Eventually(t, "off", func() bool { return nodeStatus(t, r, "n1").Power == StateOff })
 	if n := nodeStatus(t, r, "n1"); n.Why != "powered itself off" || len(n.Resets) != 1 {
 		t.Errorf("after a power off: %+v", n)
 	}
@@ -266,12 +267,12 @@ func TestUnitsRestartAsTheyAreTold(t *testing.T) {
 		text, _ := os.ReadFile(filepath.Join(r.Log("n1"), unit+".log"))
 		return strings.Count(string(text), "began")
 	}
-	waitFor(t, "two restarts", func() bool { return began("always") >= 3 })
-	waitFor(t, "the unit without restart began", func() bool { return began("once") > 0 })
+	testutil.Eventually(t, "two restarts", func() bool { return began("always") >= 3 })
+	testutil.Eventually(t, "the unit without restart began", func() bool { return began("once") > 0 })
 	if n := began("once"); n != 1 {
 		t.Errorf("a unit without restart began %d times", n)
 	}
-	waitFor(t, "only the child of the unit with KeepRest is left", func() bool {
+	testutil.Eventually(t, "only the child of the unit with KeepRest is left", func() bool {
 		return sh(t, r, "n1", "pgrep -x -a -f 'sleep 500[12]' | cut -d' ' -f3") == "5001"
 	})
 	if got := sh(t, r, "n1", "pgrep -c -x -f 'sleep 5000' || true"); got != "0" && got != "1" {
@@ -307,7 +308,7 @@ func TestExecPassesStreamsAndStatus(t *testing.T) {
 		t.Fatal(err)
 	}
 	count := func() string { return sh(t, r, "n1", "pgrep -c -x -f 'sleep 4713' || true") }
-	waitFor(t, "started", func() bool { return count() == "1" })
+	testutil.Eventually(t, "started", func() bool { return count() == "1" })
 	cancel()
 	_ = cmd.Wait()
 	if got := count(); got != "0" {
@@ -395,7 +396,7 @@ func TestDownLeavesNothingBehind(t *testing.T) {
 				if err := unix.Kill(st.PID, unix.SIGKILL); err != nil {
 					t.Fatal(err)
 				}
-				waitFor(t, "crashed", func() bool { _, err := r.Status(t.Context()); return err != nil })
+				testutil.Eventually(t, "crashed", func() bool { _, err := r.Status(t.Context()); return err != nil })
 				if _, err := Open(t.Context(), c.Name); !errors.Is(err, model.ErrUnavailable) {
 					t.Errorf("open a crashed room: %v", err)
 				}

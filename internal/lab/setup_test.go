@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // exchange sends a text, closes its side of the connection and returns all that comes back.
@@ -48,7 +49,7 @@ func TestAForwardedPortLeadsToItsNodeUntilTheLabEnds(t *testing.T) {
 	answers := func(node string) {
 		t.Helper()
 		address := nodeStatus(t, r, node).Forward
-		waitFor(t, node+" answers", func() bool { return exchange(t, address, "hello") == node+": hello" })
+		testutil.Eventually(t, node+" answers", func() bool { return exchange(t, address, "hello") == node+": hello" })
 	}
 	answers("n1")
 	answers("n2")
@@ -61,7 +62,7 @@ func TestAForwardedPortLeadsToItsNodeUntilTheLabEnds(t *testing.T) {
 	if _, err := r.Down(t.Context(), false); err != nil {
 		t.Fatal(err)
 	}
-	waitFor(t, "the port is free", func() bool {
+	testutil.Eventually(t, "the port is free", func() bool {
 		again, err := ListenLoopback(port, 1)
 		again.Close()
 		return err == nil
@@ -75,7 +76,7 @@ func TestBootScriptsRunNowAndBeforeTheUnitsOfEachBoot(t *testing.T) {
 	file := filepath.Join(r.NAS(), "order")
 	order := func(want string) {
 		t.Helper()
-		waitFor(t, want, func() bool {
+		testutil.Eventually(t, want, func() bool {
 			text, _ := os.ReadFile(file)
 			return strings.Join(strings.Fields(string(text)), " ") == want
 		})
@@ -95,7 +96,7 @@ func TestBootScriptsRunNowAndBeforeTheUnitsOfEachBoot(t *testing.T) {
 	order("lab node")
 	power(t, r, "n1", PowerCycle)
 	order("node unit")
-	waitFor(t, "its daemon runs", func() bool { return sh(t, r, "n1", "pgrep -c -x -f 'sleep 4714' || true") == "1" })
+	testutil.Eventually(t, "its daemon runs", func() bool { return sh(t, r, "n1", "pgrep -c -x -f 'sleep 4714' || true") == "1" })
 	if got := sh(t, r, "n1", "cat /var/log/sauh/lab-boot.log"); !strings.Contains(got, "exit status 3") {
 		t.Errorf("the log of the script: %s", got)
 	}

@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // patience is the hang guard of every wait and request. It is not a speed target: it exceeds the two minutes that users
@@ -389,19 +390,10 @@ const pollPace = 50 * time.Millisecond
 func (r *room) Eventually(what string, within time.Duration, ok func() error) time.Duration {
 	r.t.Helper()
 	begin := time.Now()
-	tick := time.NewTicker(pollPace)
-	defer tick.Stop()
-	for {
-		err := ok()
-		took := time.Since(begin)
-		if err == nil {
-			return took
-		}
-		if took > within {
-			r.t.Fatalf("%s: not within %v: %s: %v", clock(), within, what, err)
-		}
-		<-tick.C
+	if err := testutil.Poll(pollPace, within, ok); err != nil {
+		r.t.Fatalf("%s: %s: %v", clock(), what, err)
 	}
+	return time.Since(begin)
 }
 
 // Throughout looks for the time d and ends the test when ok does not hold. With a nil ok it is the length of a fault.

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -108,10 +109,11 @@ func (r *room) boot() {
 		r.t.Fatal(err)
 	}
 	r.guest = &machine{cmd: cmd}
-	for deadline := time.Now().Add(time.Minute); r.guest.Conn == nil; time.Sleep(10 * time.Millisecond) {
-		if r.guest.Conn, err = qmp.Dial(r.t.Context(), socket); err != nil && time.Now().After(deadline) {
-			r.t.Fatal(err)
-		}
+	if err := testutil.Poll(10*time.Millisecond, testutil.Timeout, func() (err error) {
+		r.guest.Conn, err = qmp.Dial(r.t.Context(), socket)
+		return err
+	}); err != nil {
+		r.t.Fatal(err)
 	}
 	r.t.Cleanup(r.guest.kill)
 }

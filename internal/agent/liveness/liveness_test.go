@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const liveKey = model.LivePrefix + "n1"
@@ -176,16 +177,6 @@ func (n *node) seen(rev int64, value string) {
 	n.l.Observe([]store.Event{{KV: store.KV{Key: model.LivePrefix + "n2", Value: []byte(value), ModRevision: rev}, Deleted: value == ""}})
 }
 
-// eventually polls until ok.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); !ok(); <-time.After(2 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("still not: %s", what)
-		}
-	}
-}
-
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
@@ -218,8 +209,8 @@ func TestARenewalReachesTheGuardAndMakesTheLeaseValid(t *testing.T) {
 		g := n.g
 		before := n.l.Clock()
 		n.lives()
-		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
-		eventually(t, "it is renewed", func() bool { return len(g.calls("renew")) > 3 })
+		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "it is renewed", func() bool { return len(g.calls("renew")) > 3 })
 		last := time.Duration(0)
 		for _, c := range g.calls("renew") {
 			d := c.deadline
@@ -270,7 +261,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 			n := newNode(t)
 			g := n.g
 			n.lives()
-			eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+			testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 			silent := make(chan struct{}, 1)
 			g.answers(func(guardCall) error {
 				select {
@@ -289,7 +280,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 				t.Error("the record was renewed all the same")
 			}
 			g.answers(nil)
-			eventually(t, "the guard is back and so is the node", func() bool { return n.cluster.Revision() > rev })
+			testutil.Eventually(t, "the guard is back and so is the node", func() bool { return n.cluster.Revision() > rev })
 		})
 	})
 }
@@ -305,12 +296,12 @@ func TestALeaseThatTheGuardDidNotTakeIsNone(t *testing.T) {
 			return nil
 		})
 		n.lives()
-		eventually(t, "the guard refused some renewals", func() bool { return len(g.calls("renew")) > 3 })
+		testutil.Eventually(t, "the guard refused some renewals", func() bool { return len(g.calls("renew")) > 3 })
 		if _, ok := n.l.Valid(); ok {
 			t.Error("the node believes in a lease that its guard does not know")
 		}
 		g.answers(nil)
-		eventually(t, "the lease is valid once the guard took it", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the lease is valid once the guard took it", func() bool { _, ok := n.l.Valid(); return ok })
 	})
 }
 
@@ -393,7 +384,7 @@ func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
 		n := newNode(t)
 		g := n.g
 		n.lives()
-		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		dead := make(chan struct{})
 		g.answers(func(c guardCall) error {
 			if c.op == "fence" {
@@ -406,7 +397,7 @@ func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
 			return nil
 		})
 		cut := n.fence()
-		eventually(t, "the guard is told to kill, again and again", func() bool { return len(g.calls("fence")) > 1 })
+		testutil.Eventually(t, "the guard is told to kill, again and again", func() bool { return len(g.calls("fence")) > 1 })
 		if c := g.calls("fence")[0]; c.epoch != cut.Epoch {
 			t.Errorf("the guard kills what is older than epoch %d, want %d", c.epoch, cut.Epoch)
 		}
@@ -417,7 +408,7 @@ func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
 			t.Errorf("the record changed while guests live:\n%s", diff)
 		}
 		close(dead)
-		eventually(t, "the node lives again", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the node lives again", func() bool { _, ok := n.l.Valid(); return ok })
 		if l := n.live(); l.Fenced || l.Epoch != cut.Epoch {
 			t.Errorf("it registered as %+v", l)
 		}
@@ -432,11 +423,11 @@ func TestANodeWhoseRecordIsGoneKillsItsGuestsAndStaysAway(t *testing.T) {
 		n := newNode(t)
 		g := n.g
 		n.lives()
-		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		n.l.Pause()
 		n.delete(liveKey)
 		n.l.Resume()
-		eventually(t, "the guard is told to kill", func() bool { return len(g.calls("fence")) > 0 })
+		testutil.Eventually(t, "the guard is told to kill", func() bool { return len(g.calls("fence")) > 0 })
 		if c := g.calls("fence")[0]; c.epoch <= 0 {
 			t.Errorf("the guard kills what is older than epoch %d", c.epoch)
 		}
@@ -491,7 +482,7 @@ func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 			g.mu.Unlock()
 			n.first = 5
 			n.lives()
-			eventually(t, "the node registered", func() bool { return n.get(liveKey) != "" })
+			testutil.Eventually(t, "the node registered", func() bool { return n.get(liveKey) != "" })
 			if got, want := n.live().Epoch, max(known+1, 5); got != want {
 				t.Errorf("the first epoch is %d, want %d", got, want)
 			}
@@ -549,7 +540,7 @@ func TestANodeThatLeavesSaysSoAndHasNoLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.lives()
-		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		must(t, n.l.Leave(t.Context()))
 		if live := n.live(); !live.Left || live.Fenced {
 			t.Errorf("the record is %+v", live)
@@ -564,7 +555,7 @@ func TestANodeThatLeavesSaysSoAndHasNoLease(t *testing.T) {
 		}
 		must(t, n.l.Leave(t.Context())) // a second time is the same
 		n.l.Return()
-		eventually(t, "the node is back", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the node is back", func() bool { _, ok := n.l.Valid(); return ok })
 		if live := n.live(); live.Left {
 			t.Errorf("the record is %+v", live)
 		}
@@ -575,7 +566,7 @@ func TestANodeThatCannotSayThatItLeftGivesUpWithItsCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.lives()
-		eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
+		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		n.st.SetQuorum(false)
 		ctx, cancel := context.WithTimeout(t.Context(), 5*shortLease().Renew)
 		defer cancel()
@@ -584,7 +575,7 @@ func TestANodeThatCannotSayThatItLeftGivesUpWithItsCaller(t *testing.T) {
 		}
 		n.l.Return()
 		n.st.SetQuorum(true)
-		eventually(t, "it lives on", func() bool { _, ok := n.l.Valid(); return ok && !n.live().Left })
+		testutil.Eventually(t, "it lives on", func() bool { _, ok := n.l.Valid(); return ok && !n.live().Left })
 	})
 }
 

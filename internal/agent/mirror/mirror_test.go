@@ -48,16 +48,6 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// eventually polls something real.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); !ok(); <-time.After(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("still not: %s", what)
-		}
-	}
-}
-
 // startMirror follows a new cluster; the other view writes to it.
 func startMirror(t *testing.T, onBatch func([]store.Event), prepare ...func(*faulty)) (*Mirror, *faulty, *mem.Store) {
 	t.Helper()
@@ -94,7 +84,7 @@ func put(t *testing.T, st store.Store, pairs ...string) int64 {
 
 func (m *Mirror) reaches(t *testing.T, rev int64) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("the mirror is at revision %d", rev), func() bool { return m.Snapshot().Revision() >= rev })
+	testutil.Eventually(t, fmt.Sprintf("the mirror is at revision %d", rev), func() bool { return m.Snapshot().Revision() >= rev })
 }
 
 func TestTheMirrorEqualsTheStoreUnderConcurrentWrites(t *testing.T) {

@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/tunnel"
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -272,7 +273,7 @@ func TestRealQEMUMovesWithItsImageLock(t *testing.T) {
 		t.Fatalf("%v\n%s", err, r.log())
 	}
 	<-a.gone
-	until(t, "the target runs", func() bool { return status(t, r.procs[nodeB]) == "running" })
+	testutil.Eventually(t, "the target runs", func() bool { return status(t, r.procs[nodeB]) == "running" })
 	if !r.locked() {
 		t.Error("the target holds no image lock")
 	}
@@ -298,7 +299,7 @@ func TestRealQEMUCanChangeTheDisksOfAPausedGuestThatHasMoved(t *testing.T) {
 	}
 	<-a.gone
 	b := r.procs[nodeB]
-	until(t, "the target has the image", r.locked)
+	testutil.Eventually(t, "the target has the image", r.locked)
 	if err := b.conn.Execute(t.Context(), "blockdev-snapshot-delete-internal-sync", snapshot, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -325,22 +326,11 @@ func TestRealQEMUTakesEveryStream(t *testing.T) {
 			if err := Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1"}); err != nil {
 				t.Fatalf("%v\n%s", err, r.log())
 			}
-			until(t, "the target runs", func() bool { return status(t, r.procs[nodeB]) == "running" })
+			testutil.Eventually(t, "the target runs", func() bool { return status(t, r.procs[nodeB]) == "running" })
 			if len(rounds) == 0 || rounds[0].Pages == 0 || rounds[0].Bytes == 0 {
 				t.Errorf("rounds: %+v", rounds)
 			}
 		})
-	}
-}
-
-func until(t testing.TB, what string, f func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(time.Minute)
-	for !f() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within a minute: %s", what)
-		}
-		_ = sleep(t.Context(), 5*time.Millisecond)
 	}
 }
 

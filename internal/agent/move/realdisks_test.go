@@ -98,7 +98,7 @@ func TestRealQEMUTakesItsDiskAlong(t *testing.T) {
 				t.Fatalf("%v\n%s", err, r.log())
 			}
 			b := r.procs[nodeB]
-			until(t, "the target runs", func() bool { return status(t, b) == "running" })
+			testutil.Eventually(t, "the target runs", func() bool { return status(t, b) == "running" })
 			write(t, b, 3, 16)
 			if err := b.Destroy(t.Context()); err != nil {
 				t.Fatal(err)
@@ -145,7 +145,7 @@ func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
 			go func() {
 				ended <- Source(ctx, d, Request{VMID: guest, Target: nodeB, Task: "UPID:1", Disks: []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2"}}})
 			}()
-			until(t, "a disk is copied", func() bool {
+			testutil.Eventually(t, "a disk is copied", func() bool {
 				all, err := monitor{a.conn}.copies(t.Context())
 				return err == nil && len(all) == 1 && all[0].Done > 0
 			})
@@ -212,7 +212,7 @@ func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
 		t.Fatalf("%v\n%s", err, r.log())
 	}
 	b := r.procs[nodeB]
-	until(t, "the target runs", func() bool { return status(t, b) == "running" })
+	testutil.Eventually(t, "the target runs", func() bool { return status(t, b) == "running" })
 	if err := b.Destroy(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -142,7 +142,7 @@ func TestRealQEMUGoesOnWhenItsAgentDiesAndTheTargetFallsSilentInTheSwitchover(t 
 	d.Config.Bandwidth, d.Config.Downtime, d.Config.SwitchoverLimit = 5<<20, time.Minute, time.Minute
 	ended := make(chan error, 1)
 	go func() { ended <- Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1"}) }()
-	until(t, "the target is silent and so is QEMU", func() bool {
+	testutil.Eventually(t, "the target is silent and so is QEMU", func() bool {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		_, err := monitor{a.conn}.status(ctx)

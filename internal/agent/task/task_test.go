@@ -16,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func openTasks(t *testing.T, dir string) *List {
@@ -206,12 +207,10 @@ func TestTheLogOfATaskOutlivesAnAgentThatIsKilled(t *testing.T) {
 		return nil
 	})
 	file := linesFile(ts.file(upid))
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
-		if text, _ := os.ReadFile(file); strings.Contains(string(text), "half") && strings.HasSuffix(string(text), "\n") {
-			break
-		}
-		<-time.After(5 * time.Millisecond)
-	}
+	testutil.Eventually(t, "the line is in the file", func() bool {
+		text, _ := os.ReadFile(file)
+		return strings.Contains(string(text), "half") && strings.HasSuffix(string(text), "\n")
+	})
 	f, err := os.OpenFile(file, os.O_APPEND|os.O_WRONLY, 0)
 	must(t, err)
 	_, err = f.WriteString(`"half a li`)

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestTheConfigurationIsReadAsFiles(t *testing.T) {
@@ -56,7 +57,7 @@ func TestWhatIsWrittenIsCommittedOnceWhenTheFileIsClosed(t *testing.T) {
 	p.sh("truncate -s 2 notes")
 	p.want("notes", "ne")
 	p.sh("touch empty && cat empty && : >notes")
-	p.eventually("both are empty", func() bool { return p.get("empty") == "" && p.get("notes") == "" })
+	testutil.Eventually(p.t, "both are empty", func() bool { return p.get("empty") == "" && p.get("notes") == "" })
 	p.sh("rm notes")
 	p.want("notes", "none")
 	p.refused("head -c 600000 /dev/zero >large", "File too large")
@@ -98,7 +99,7 @@ func TestAFileThatSomebodyElseChangedIsNotPatched(t *testing.T) {
 	var said strings.Builder
 	cmd.Stderr = &said
 	must(t, cmd.Start())
-	p.eventually("dd has opened it", func() bool {
+	testutil.Eventually(p.t, "dd has opened it", func() bool {
 		out, _ := exec.Command("readlink", "/proc/"+strconv.Itoa(cmd.Process.Pid)+"/fd/1").Output()
 		return strings.Contains(string(out), "a.cfg")
 	})
@@ -167,16 +168,16 @@ func TestWhatGitWritesAnewIsNeverGone(t *testing.T) {
 	p.sh("git add c.cfg && git commit -qm empty")
 	p.set("config/c.cfg", "three\n")
 	p.sh("git checkout -q c.cfg")
-	p.eventually("what git has empty is empty", func() bool { return p.get("c.cfg") == "" })
+	testutil.Eventually(p.t, "what git has empty is empty", func() bool { return p.get("c.cfg") == "" })
 	if log := p.sh("cat .clusterlog"); strings.Contains(log, "deleted") {
 		t.Errorf("it was gone for a moment: %s", log)
 	}
 	if got := p.sh("git rm -q a.cfg b.cfg c.cfg && ls"); got != "firewall\nha\nlocal\nnodes\npriv\nqemu-server\n" {
 		t.Errorf("after git rm there are %s", got)
 	}
-	p.eventually("b.cfg is deleted", func() bool { return p.get("b.cfg") == "none" })
-	p.eventually("a.cfg is kept, and the reason told", func() bool { return strings.Contains(p.sh("cat .errors"), "a.cfg: somebody needs it") })
-	p.eventually("a.cfg shows again", func() bool { _, err := p.try("test -e a.cfg"); return err == nil })
+	testutil.Eventually(p.t, "b.cfg is deleted", func() bool { return p.get("b.cfg") == "none" })
+	testutil.Eventually(p.t, "a.cfg is kept, and the reason told", func() bool { return strings.Contains(p.sh("cat .errors"), "a.cfg: somebody needs it") })
+	testutil.Eventually(p.t, "a.cfg shows again", func() bool { _, err := p.try("test -e a.cfg"); return err == nil })
 }
 
 func TestAGuestIsRenamedByTheChanger(t *testing.T) {
@@ -222,7 +223,7 @@ func TestAMountWhoseAgentIsSilentIsTakenAwayAndComesBack(t *testing.T) {
 	before, err := sys.MountedOn(p.dir)
 	must(t, err)
 	// The agent beats once a second, which is longer than the patience of this test's process.
-	p.eventually("it is another mount", func() bool {
+	testutil.Eventually(p.t, "it is another mount", func() bool {
 		now, err := sys.MountedOn(p.dir)
 		return err == nil && now.Source != "" && now.Source != before.Source
 	})

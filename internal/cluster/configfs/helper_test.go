@@ -16,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const shortPatience = 500 * time.Millisecond
@@ -155,7 +156,7 @@ func mounting(t testing.TB, unmounter ...string) *place {
 	var wg sync.WaitGroup
 	wg.Go(func() { Serve(ctx, p.dir, unmounter, p.config) })
 	t.Cleanup(func() { cancel(); wg.Wait() })
-	p.eventually("it is mounted", func() bool { _, err := p.try("test -e .version"); return err == nil })
+	testutil.Eventually(p.t, "it is mounted", func() bool { _, err := p.try("test -e .version"); return err == nil })
 	return p
 }
 
@@ -199,15 +200,6 @@ func (p *place) want(path, want string) {
 	p.t.Helper()
 	if got := p.get(path); got != want {
 		p.t.Errorf("%s is %q, want %q", path, got, want)
-	}
-}
-
-func (p *place) eventually(what string, ok func() bool) {
-	p.t.Helper()
-	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			p.t.Fatalf("still not: %s", what)
-		}
 	}
 }
 

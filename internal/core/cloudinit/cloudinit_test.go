@@ -2,7 +2,6 @@ package cloudinit_test
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,9 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/cloudinit"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
-
-var update = flag.Bool("update", false, "write the golden files anew")
 
 func guest(t *testing.T, conf string) cloudinit.Guest {
 	t.Helper()
@@ -47,24 +45,8 @@ func TestTheDriveSaysWhatTheConfigurationAsks(t *testing.T) {
 			for _, f := range files {
 				fmt.Fprintf(&b, "-- %s --\n%s", f.Path, f.Data)
 			}
-			golden(t, strings.TrimSuffix(file, ".conf")+".golden", b.String())
+			golden.Check(t, strings.TrimSuffix(file, ".conf")+".golden", b.String())
 		})
-	}
-}
-
-func golden(t *testing.T, file, got string) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", file, diff)
 	}
 }
 

@@ -1,7 +1,6 @@
 package firewall_test
 
 import (
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,9 +10,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/firewall"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
-
-var update = flag.Bool("update", false, "write the golden files anew")
 
 // cards are those of guest 100 in the tests.
 func cards() []firewall.Card {
@@ -36,22 +34,6 @@ func read(t *testing.T, kind firewall.Kind, path string) *firewall.File {
 	return f
 }
 
-func golden(t *testing.T, file, got string) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got), -update writes it anew:\n%s", file, diff)
-	}
-}
-
 func TestAGuestsFileBecomesARuleset(t *testing.T) {
 	cluster := read(t, firewall.OfCluster, "testdata/cluster.fw")
 	files, err := filepath.Glob("testdata/guest-*.fw")
@@ -68,9 +50,9 @@ func TestAGuestsFileBecomesARuleset(t *testing.T) {
 		got := "# " + "the file as it is printed\n" + string(f.Bytes()) +
 			"# in a kernel that follows connections in bridges\n" + firewall.Ruleset(cluster, guests, firewall.InBridge) +
 			"# in another one\n" + firewall.Ruleset(cluster, guests, firewall.ByMark)
-		golden(t, strings.TrimSuffix(file, ".fw")+".golden", got)
+		golden.Check(t, strings.TrimSuffix(file, ".fw")+".golden", got)
 	}
-	golden(t, "testdata/cluster.golden", string(cluster.Bytes()))
+	golden.Check(t, "testdata/cluster.golden", string(cluster.Bytes()))
 }
 
 func TestWhatIsPrintedSaysTheSame(t *testing.T) {
@@ -115,7 +97,7 @@ func TestALineThatIsNotUnderstoodIsRefusedWithASentence(t *testing.T) {
 			t.Errorf("this passes:\n%s", block)
 		}
 	}
-	golden(t, "testdata/wrong.golden", b.String())
+	golden.Check(t, "testdata/wrong.golden", b.String())
 }
 
 func TestNothingIsFilteredUnlessClusterAndGuestAndCardSaySo(t *testing.T) {

@@ -2,7 +2,6 @@ package pveconf_test
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -15,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
 
 // corpus returns the files of testdata/guests by name.
@@ -105,28 +105,6 @@ func TestAChangeTouchesItsLineAlone(t *testing.T) {
 	}
 }
 
-func updating() bool {
-	f := flag.Lookup("update")
-	return f != nil && f.Value.String() == "true"
-}
-
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if updating() {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", path, diff)
-	}
-}
-
 // What has no effect is named, of every file.
 func TestAStartNamesWhatHasNoEffect(t *testing.T) {
 	var b strings.Builder
@@ -143,7 +121,7 @@ func TestAStartNamesWhatHasNoEffect(t *testing.T) {
 			fmt.Fprintf(&b, "    %s\n", what)
 		}
 	}
-	golden(t, "noeffect.golden", b.String())
+	golden.Check(t, "testdata/noeffect.golden", b.String())
 }
 
 // testdata/malformed.txt has one wrong line in each line; the golden file says how it is refused, with its number in a
@@ -175,5 +153,5 @@ func TestMalformedValuesAreRefusedWithWhatIsAllowed(t *testing.T) {
 	if n < 60 {
 		t.Errorf("only %d lines", n)
 	}
-	golden(t, "malformed.golden", b.String())
+	golden.Check(t, "testdata/malformed.golden", b.String())
 }

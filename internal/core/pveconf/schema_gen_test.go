@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/json"
-	goflag "flag"
 	"fmt"
 	"go/format"
 	"maps"
@@ -13,10 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
-
-var update = goflag.Bool("update", false, "write the files that the tests compare with")
 
 // SAUH_PVE_SCHEMA names a file with one JSON object for each method of Proxmox VE's API.
 const schemaVariable = "SAUH_PVE_SCHEMA"
@@ -207,19 +204,7 @@ func TestTheTableSaysWhatTheSchemaSays(t *testing.T) {
 	if path == "" {
 		t.Skip("needs the Proxmox VE API schema, which is not distributed with Sauh: set " + schemaVariable)
 	}
-	want := generate(t, readSchema(t, path))
-	if *update {
-		if err := os.WriteFile("schema_gen.go", want, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	got, err := os.ReadFile("schema_gen.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), string(got)); diff != "" {
-		t.Errorf("run this test with -update (-schema +table):\n%s", diff)
-	}
+	golden.Check(t, "schema_gen.go", string(generate(t, readSchema(t, path))))
 }
 
 // Every name of a form in the tables has its form, or values of it would not be checked.

@@ -4,5 +4,5 @@
 // (`zcat` shows them), which TestTheFactsAreThoseOfTheSchema writes. Invariant: a refusal has the words that Proxmox VE has for it, because clients
 // look for them. Property strings, and formats that [Param.Check] does not know, are left to whoever uses the value. Start reading with [Load].
 //
-//go:generate env SAUH_UPDATE=1 go test -count=1 -run TestTheFactsAreThoseOfTheSchema .
+//go:generate go test -count=1 -run TestTheFactsAreThoseOfTheSchema . -update
 package schema

@@ -17,6 +17,8 @@ import (
 	"testing"
 
 	gocmp "github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/testutil/golden"
 )
 
 // schemaVariable names a file with one JSON object for each method of Proxmox VE's API.
@@ -54,7 +56,7 @@ func TestTheFactsAreThoseOfTheSchema(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := facts(t, file)
-	if os.Getenv("SAUH_UPDATE") != "" {
+	if golden.Updating() {
 		packed = pack(t, want)
 		if err := os.WriteFile("methods.txt.gz", packed, 0o644); err != nil {
 			t.Fatal(err)

@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/beacon"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // source is what a node in a test says of itself.
@@ -141,22 +142,6 @@ func cluster(t *testing.T, count int) []*node {
 	return nodes
 }
 
-// until waits for something, a minute at most.
-func until(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(time.Minute)
-	defer deadline.Stop()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		select {
-		case <-deadline.C:
-			t.Fatalf("after a minute still not: %s", what)
-		case <-tick.C:
-		}
-	}
-}
-
 func hears(a *node, name string) func() bool {
 	return func() bool {
 		s, ok := a.Heard(name)
@@ -170,12 +155,12 @@ func TestADoubleRunIsToldKeptAndAcknowledged(t *testing.T) {
 	for _, n := range nodes {
 		n.start(t)
 	}
-	until(t, "n1 hears n2 on both networks", hears(nodes[0], "n2"))
-	until(t, "n3 hears n2 on both networks", hears(nodes[2], "n2"))
+	testutil.Eventually(t, "n1 hears n2 on both networks", hears(nodes[0], "n2"))
+	testutil.Eventually(t, "n3 hears n2 on both networks", hears(nodes[2], "n2"))
 	nodes[0].run(100, 101)
 	nodes[1].run(100, 102)
 	for _, n := range nodes { // who takes part, and who only hears of it
-		until(t, n.cfg.Node+" tells of the double run", func() bool { return len(n.told()) == 1 })
+		testutil.Eventually(t, n.cfg.Node+" tells of the double run", func() bool { return len(n.told()) == 1 })
 	}
 	n3 := nodes[2]
 	a := n3.told()[0]
@@ -190,8 +175,8 @@ func TestADoubleRunIsToldKeptAndAcknowledged(t *testing.T) {
 	if told := n3.told(); len(told) != 1 || told[0].ID != a.ID || !told[0].At.Equal(a.At) {
 		t.Fatalf("told after a restart: %+v", told)
 	}
-	until(t, "n3 hears n1 after its restart", hears(n3, "n1"))
-	until(t, "n1 hears n3 after its restart", hears(nodes[0], "n3"))
+	testutil.Eventually(t, "n3 hears n1 after its restart", hears(n3, "n1"))
+	testutil.Eventually(t, "n1 hears n3 after its restart", hears(nodes[0], "n3"))
 	if err := n3.Acknowledge("nothing"); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("acknowledge what is not there: %v", err)
 	}
@@ -242,11 +227,11 @@ func TestAnAlarmThatCannotBeWrittenStays(t *testing.T) {
 	if err := os.WriteFile(n1.cfg.StateDir, []byte("no directory"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "n1 hears n2", hears(n1, "n2"))
+	testutil.Eventually(t, "n1 hears n2", hears(n1, "n2"))
 	for _, n := range nodes {
 		n.run(100)
 	}
-	until(t, "n1 tells of the double run though it cannot write", func() bool { return len(n1.told()) == 1 })
+	testutil.Eventually(t, "n1 tells of the double run though it cannot write", func() bool { return len(n1.told()) == 1 })
 	nodes[1].run()
 	if err := n1.Acknowledge(n1.told()[0].ID); err == nil || len(n1.Alarms()) != 1 {
 		t.Errorf("acknowledged with %v; %d alarms stay", err, len(n1.Alarms()))
@@ -254,7 +239,7 @@ func TestAnAlarmThatCannotBeWrittenStays(t *testing.T) {
 	if err := os.Remove(n1.cfg.StateDir); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the alarm is written when that is possible again", func() bool {
+	testutil.Eventually(t, "the alarm is written when that is possible again", func() bool {
 		data, err := os.ReadFile(filepath.Join(n1.cfg.StateDir, "double-runs.json"))
 		var alarms []beacon.Alarm
 		return err == nil && json.Unmarshal(data, &alarms) == nil && len(alarms) == 1
@@ -267,12 +252,12 @@ func TestKeysAreRotatedWithoutASilence(t *testing.T) {
 	for _, n := range nodes {
 		n.start(t)
 	}
-	until(t, "n1 hears n2", hears(nodes[0], "n2"))
+	testutil.Eventually(t, "n1 hears n2", hears(nodes[0], "n2"))
 	for _, ids := range [][]uint32{{1, 2}, {2, 1}, {2}} { // accepted, put first, the old one dropped
 		for _, n := range nodes {
 			n.setKeys(ids...)
 			seen := n.Counters().Accepted
-			until(t, "datagrams after the change", func() bool { return n.Counters().Accepted > seen+2 })
+			testutil.Eventually(t, "datagrams after the change", func() bool { return n.Counters().Accepted > seen+2 })
 		}
 	}
 	for _, n := range nodes {
@@ -281,9 +266,9 @@ func TestKeysAreRotatedWithoutASilence(t *testing.T) {
 		}
 	}
 	nodes[1].setKeys(3)
-	until(t, "n1 counts datagrams of a key that it has not", func() bool { return nodes[0].Counters().UnknownKey > 0 })
+	testutil.Eventually(t, "n1 counts datagrams of a key that it has not", func() bool { return nodes[0].Counters().UnknownKey > 0 })
 	nodes[1].setKeys()
-	until(t, "n2 says that it has no key", func() bool { return strings.Contains(nodes[1].Networks()[0].Err, "no key") })
+	testutil.Eventually(t, "n2 says that it has no key", func() bool { return strings.Contains(nodes[1].Networks()[0].Err, "no key") })
 }
 
 func TestGarbageIsCountedAndHarmsNothing(t *testing.T) {
@@ -292,7 +277,7 @@ func TestGarbageIsCountedAndHarmsNothing(t *testing.T) {
 	for _, n := range nodes {
 		n.start(t)
 	}
-	until(t, "n1 hears n2", hears(nodes[0], "n2"))
+	testutil.Eventually(t, "n1 hears n2", hears(nodes[0], "n2"))
 	conn, err := net.Dial("udp", netip.AddrPortFrom(nodes[0].cfg.Addrs[0], nodes[0].cfg.Port).String())
 	if err != nil {
 		t.Fatal(err)
@@ -304,11 +289,11 @@ func TestGarbageIsCountedAndHarmsNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	until(t, "n1 counts them", func() bool {
+	testutil.Eventually(t, "n1 counts them", func() bool {
 		c := nodes[0].Counters()
 		return c.Malformed == 3 && c.Forged == 1
 	})
-	until(t, "n1 hears n2", hears(nodes[0], "n2"))
+	testutil.Eventually(t, "n1 hears n2", hears(nodes[0], "n2"))
 }
 
 func TestAPortThatIsTakenIsRefusedByName(t *testing.T) {
@@ -355,7 +340,7 @@ func TestANodeWithOneNetworkBeaconsOnIt(t *testing.T) {
 		n.members[0].Addrs[1], n.members[1].Addrs[1] = n.members[0].Addrs[0], netip.Addr{}
 		n.start(t)
 	}
-	until(t, "n1 hears n2", func() bool {
+	testutil.Eventually(t, "n1 hears n2", func() bool {
 		s, _ := nodes[0].Heard("n2")
 		return s.Ever && s.Any < time.Second
 	})

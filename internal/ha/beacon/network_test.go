@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const childVariable = "SAUH_BEACON_TEST_NODE"
@@ -168,28 +169,28 @@ func TestACutNetworkShowsAndComesBack(t *testing.T) {
 			return r.Heard.Ever && r.Heard.Networks[network] < time.Second
 		}
 	}
-	until(t, "n1 hears n2 on management", fresh(0))
-	until(t, "n1 hears n2 on cluster", fresh(1))
+	testutil.Eventually(t, "n1 hears n2 on management", fresh(0))
+	testutil.Eventually(t, "n1 hears n2 on cluster", fresh(1))
 
 	ring, err := n2.ns.LinkByName("xring")
 	check(t, err)
 	check(t, n2.ns.LinkSetDown(ring))
-	until(t, "n1 shows that the cluster network is silent", func() bool {
+	testutil.Eventually(t, "n1 shows that the cluster network is silent", func() bool {
 		r := n1.ask(t)
 		return r.Heard.Networks[1] > 2*time.Second && r.Heard.Any < time.Second && r.Heard.Networks[0] < time.Second
 	})
-	until(t, "n2 says that it cannot send", func() bool { return n2.ask(t).Networks[1].Err != "" })
+	testutil.Eventually(t, "n2 says that it cannot send", func() bool { return n2.ask(t).Networks[1].Err != "" })
 	check(t, n2.ns.LinkSetUp(ring))
-	until(t, "n1 hears n2 on cluster again", fresh(1))
+	testutil.Eventually(t, "n1 hears n2 on cluster again", fresh(1))
 
 	// The whole interface goes, and with it the address; another one comes.
 	check(t, n2.ns.LinkDel(ring))
-	until(t, "both say that their address is gone", func() bool {
+	testutil.Eventually(t, "both say that their address is gone", func() bool {
 		a, b := n1.ask(t).Networks[1], n2.ask(t).Networks[1]
 		return !a.Listening && !b.Listening && strings.Contains(a.Err, "no interface of this node has the address 10.9.2.1")
 	})
 	cable(t, "ring2", 1, n1, n2)
-	until(t, "n1 hears n2 on the new interface", func() bool {
+	testutil.Eventually(t, "n1 hears n2 on the new interface", func() bool {
 		s := n1.ask(t).Networks[1]
 		return s.Listening && s.Err == "" && fresh(1)()
 	})
@@ -217,9 +218,9 @@ func TestADatagramThatTakesTheOtherNetworksInterfaceIsNotHeard(t *testing.T) {
 		_, err = io.WriteString(p.in, "start\n")
 		check(t, err)
 	}
-	until(t, "n1 hears n2 on management", func() bool {
+	testutil.Eventually(t, "n1 hears n2 on management", func() bool {
 		r := n1.ask(t)
 		return r.Heard.Ever && r.Heard.Networks[0] < time.Second
 	})
-	until(t, "four seconds pass", func() bool { return n1.ask(t).Heard.Networks[1] > 4*time.Second })
+	testutil.Eventually(t, "four seconds pass", func() bool { return n1.ask(t).Heard.Networks[1] > 4*time.Second })
 }

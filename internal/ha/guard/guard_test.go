@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestGuestIsFrozenBeforeTheDeadlineAndThawedWhenTheSameEpochIsRenewed(t *testing.T) {
@@ -21,7 +22,7 @@ func TestGuestIsFrozenBeforeTheDeadlineAndThawedWhenTheSameEpochIsRenewed(t *tes
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
 	file, _ := startGuest(t, r.root, "100")
 	r.clock.toFreeze(t)
-	eventually(t, "frozen", func() bool { return r.state("100") == lease.Frozen })
+	testutil.Eventually(t, "frozen", func() bool { return r.state("100") == lease.Frozen })
 	rests(t, file)
 	r.keepsFeeding()
 	rests(t, file)
@@ -39,7 +40,7 @@ func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
 	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the cgroup is still there: %v", err)
 	}
-	eventually(t, "the process is gone", func() bool { return cmd.Process.Signal(syscall.Signal(0)) != nil })
+	testutil.Eventually(t, "the process is gone", func() bool { return cmd.Process.Signal(syscall.Signal(0)) != nil })
 	rests(t, file)
 	must(t, r.client.Fence(t.Context(), 2)) // twice is once
 	if err := r.client.Renew(t.Context(), 1, r.clock.now()+time.Second); !errors.Is(err, model.ErrConflict) {
@@ -61,9 +62,9 @@ func TestAFrozenGuestIsKilledByAPillOnItsStorage(t *testing.T) {
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1, pill, pill+".missing")))
 	startGuest(t, r.root, "100")
 	r.clock.toFreeze(t)
-	eventually(t, "frozen", func() bool { return r.state("100") == lease.Frozen })
+	testutil.Eventually(t, "frozen", func() bool { return r.state("100") == lease.Frozen })
 	must(t, os.WriteFile(pill, lease.FormatPill(2), 0o600))
-	eventually(t, "dead", func() bool { return r.state("100") == "" })
+	testutil.Eventually(t, "dead", func() bool { return r.state("100") == "" })
 	if s, _ := r.client.Status(t.Context()); s.Epoch != 2 || s.Leased {
 		t.Errorf("status after the pill: %+v", s)
 	}
@@ -75,7 +76,7 @@ func TestANewerEpochKillsWhatTheOlderOneLeft(t *testing.T) {
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
 	startGuest(t, r.root, "100")
 	r.renew(2)
-	eventually(t, "dead", func() bool { return r.state("100") == "" })
+	testutil.Eventually(t, "dead", func() bool { return r.state("100") == "" })
 }
 
 func TestGuardDoesNotStopWhileAGuestIsProtected(t *testing.T) {
@@ -83,7 +84,7 @@ func TestGuardDoesNotStopWhileAGuestIsProtected(t *testing.T) {
 	r.renew(1)
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
 	r.stop()
-	eventually(t, "it says that it is stopping", func() bool {
+	testutil.Eventually(t, "it says that it is stopping", func() bool {
 		s, err := r.client.Status(t.Context())
 		return err == nil && s.Stopping
 	})
@@ -214,7 +215,7 @@ func TestStatusWithoutAWatchdogSaysSo(t *testing.T) {
 		ended <- Run(ctx, Config{Socket: socket, CgroupRoot: root, Watchdog: NoWatchdog, Reset: func() error { return nil }})
 	}()
 	var s Status
-	eventually(t, "it answers", func() (ok bool) {
+	testutil.Eventually(t, "it answers", func() (ok bool) {
 		c, err := Dial(t.Context(), socket)
 		if err == nil {
 			s, err = c.Status(t.Context())

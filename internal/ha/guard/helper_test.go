@@ -19,6 +19,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // roleEnv makes the test binary, started again, a guard, a holder or an agent.
@@ -233,14 +234,14 @@ func startRig(t *testing.T) *rig {
 	r.client = &Client{socket: socket}
 	t.Cleanup(func() {
 		cancel()
-		_ = r.client.Fence(within(t, hangTimeout), math.MaxUint64)
+		_ = r.client.Fence(testutil.Context(t, hangTimeout), math.MaxUint64)
 		select {
 		case <-r.ended:
 		case <-time.After(hangTimeout):
 			t.Error("the guard does not end")
 		}
 	})
-	eventually(t, "the watchdog is armed", func() bool {
+	testutil.Eventually(t, "the watchdog is armed", func() bool {
 		s, err := r.client.Status(t.Context())
 		return err == nil && s.Grade == GradeSoftware
 	})
@@ -259,7 +260,7 @@ func (r *rig) keepsFeeding() {
 	for range 3 {
 		feeds := r.dog.count()
 		r.clock.set(r.t, r.clock.now()+shortParams().Watchdog/10)
-		eventually(r.t, "the watchdog is fed", func() bool { return r.dog.count() > feeds })
+		testutil.Eventually(r.t, "the watchdog is fed", func() bool { return r.dog.count() > feeds })
 	}
 }
 
@@ -312,7 +313,7 @@ func size(file string) int64 {
 func grows(t *testing.T, file string) {
 	t.Helper()
 	before := size(file)
-	eventually(t, "the guest runs", func() bool { return size(file) > before })
+	testutil.Eventually(t, "the guest runs", func() bool { return size(file) > before })
 }
 
 func rests(t *testing.T, file string) {
@@ -322,23 +323,6 @@ func rests(t *testing.T, file string) {
 	if after := size(file); after != before {
 		t.Fatalf("the guest runs: its file grew from %d to %d bytes", before, after)
 	}
-}
-
-// eventually polls less often than the guard checks on a freeze or kill (10 ms): while the clock is stopped, each
-// request restarts the guard's timer.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(hangTimeout); !ok(); <-time.After(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("still not: %s", what)
-		}
-	}
-}
-
-func within(t *testing.T, d time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), d)
-	t.Cleanup(cancel)
-	return ctx
 }
 
 func must(t *testing.T, err error) {
@@ -362,7 +346,7 @@ func spawn(t *testing.T, role string, rc roleConfig, files ...*os.File) *exec.Cm
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 		if role == "guard" {
-			eventually(t, "no holder is left", func() bool { return !dismiss(rc.Socket) })
+			testutil.Eventually(t, "no holder is left", func() bool { return !dismiss(rc.Socket) })
 		}
 	})
 	return cmd

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func newRoleConfig(t *testing.T) roleConfig {
@@ -30,7 +31,7 @@ func startProcess(t *testing.T, rc roleConfig, files ...*os.File) (*Client, *os.
 	t.Helper()
 	cmd := spawn(t, "guard", rc, files...)
 	var c *Client
-	eventually(t, "the guard's process answers", func() (ok bool) {
+	testutil.Eventually(t, "the guard's process answers", func() (ok bool) {
 		var err error
 		c, err = Dial(t.Context(), rc.Socket)
 		if err != nil {
@@ -46,22 +47,22 @@ func TestAnAgentThatStandsStillHasItsGuestsFrozenAndThawedWhenItGoesOn(t *testin
 	rc := newRoleConfig(t)
 	c, _ := startProcess(t, rc)
 	agent := spawn(t, "agent", rc)
-	eventually(t, "protected", func() bool { return c.Protect(t.Context(), testGroup("100", 7)) == nil })
+	testutil.Eventually(t, "protected", func() bool { return c.Protect(t.Context(), testGroup("100", 7)) == nil })
 	file, _ := startGuest(t, rc.CgroupRoot, "100")
 
 	suspend(t, agent.Process)
 	rc.Clock.toFreeze(t)
-	eventually(t, "frozen", func() bool { return stateOf(t, c, "100") == lease.Frozen })
+	testutil.Eventually(t, "frozen", func() bool { return stateOf(t, c, "100") == lease.Frozen })
 	rests(t, file)
 	must(t, agent.Process.Signal(syscall.SIGCONT))
-	eventually(t, "thawed", func() bool { return stateOf(t, c, "100") == lease.Running })
+	testutil.Eventually(t, "thawed", func() bool { return stateOf(t, c, "100") == lease.Running })
 	grows(t, file)
 
 	// The guard outlives its agent and takes the next one.
 	must(t, agent.Process.Kill())
 	_ = agent.Wait()
 	rc.Clock.toFreeze(t)
-	eventually(t, "frozen again", func() bool { return stateOf(t, c, "100") == lease.Frozen })
+	testutil.Eventually(t, "frozen again", func() bool { return stateOf(t, c, "100") == lease.Frozen })
 	spawn(t, "agent", rc)
 	grows(t, file)
 }
@@ -82,12 +83,12 @@ func TestAGuardThatStandsStillHasFedNothingPastTheDeadline(t *testing.T) {
 	defer reader.Close()
 	c, process := startProcess(t, rc, writer)
 	writer.Close()
-	eventually(t, "fed", func() bool { return lastFeed(t, rc.Feeds) > 0 })
+	testutil.Eventually(t, "fed", func() bool { return lastFeed(t, rc.Feeds) > 0 })
 	deadline := rc.Clock.now() + shortParams().Lease
 	must(t, c.Renew(t.Context(), 7, deadline))
 	must(t, c.Protect(t.Context(), testGroup("100", 7)))
 	startGuest(t, rc.CgroupRoot, "100")
-	eventually(t, "the holder listens", func() bool { _, err := os.Stat(holderSocket(rc.Socket)); return err == nil })
+	testutil.Eventually(t, "the holder listens", func() bool { _, err := os.Stat(holderSocket(rc.Socket)); return err == nil })
 	for now := rc.Clock.now(); now < deadline-shortParams().FreezeMargin; now += 50 * time.Millisecond {
 		rc.Clock.set(t, now)
 		must(t, c.Renew(t.Context(), 7, deadline)) // extends nothing; the guard does what is due before it answers
@@ -107,13 +108,13 @@ func TestAKilledGuardDoesNotCloseTheWatchdogAndTheNextOneFreezesWhatItFinds(t *t
 	defer reader.Close()
 	c, process := startProcess(t, rc, writer)
 	writer.Close()
-	eventually(t, "fed", func() bool { return lastFeed(t, rc.Feeds) > 0 })
+	testutil.Eventually(t, "fed", func() bool { return lastFeed(t, rc.Feeds) > 0 })
 	must(t, c.Renew(t.Context(), 7, rc.Clock.now()+shortParams().Lease))
 	must(t, c.Protect(t.Context(), testGroup("100", 7)))
 	file, _ := startGuest(t, rc.CgroupRoot, "100")
 	must(t, os.MkdirAll(filepath.Join(GuestsDir(rc.CgroupRoot), "200"), 0o755))
 	free, _ := startGuest(t, rc.CgroupRoot, "200") // never protected
-	eventually(t, "the holder listens", func() bool { _, err := os.Stat(holderSocket(rc.Socket)); return err == nil })
+	testutil.Eventually(t, "the holder listens", func() bool { _, err := os.Stat(holderSocket(rc.Socket)); return err == nil })
 
 	must(t, process.Kill())
 	_, _ = process.Wait()
@@ -124,16 +125,16 @@ func TestAKilledGuardDoesNotCloseTheWatchdogAndTheNextOneFreezesWhatItFinds(t *t
 	must(t, err)
 	defer second.Close()
 	c, next := startProcess(t, rc, second)
-	eventually(t, "frozen", func() bool { return stateOf(t, c, "100") == lease.Frozen })
+	testutil.Eventually(t, "frozen", func() bool { return stateOf(t, c, "100") == lease.Frozen })
 	rests(t, file)
 	grows(t, free)
-	eventually(t, "the first holder is gone", func() bool { return !pipeHeld(t, reader) })
+	testutil.Eventually(t, "the first holder is gone", func() bool { return !pipeHeld(t, reader) })
 	must(t, c.Renew(t.Context(), 7, rc.Clock.now()+shortParams().Lease))
 	grows(t, file)
 
 	// The guard is told to stop, twice: it refuses, and obeys when the guest is dead.
 	must(t, next.Signal(syscall.SIGTERM))
-	eventually(t, "stopping", func() bool { s, err := c.Status(t.Context()); return err == nil && s.Stopping })
+	testutil.Eventually(t, "stopping", func() bool { s, err := c.Status(t.Context()); return err == nil && s.Stopping })
 	must(t, next.Signal(syscall.SIGTERM))
 	grows(t, free)
 	must(t, c.Fence(t.Context(), 8))

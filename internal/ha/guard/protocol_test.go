@@ -19,6 +19,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func itoa(n int) string { return strconv.Itoa(n) }
@@ -114,7 +115,7 @@ func TestAClientThatAsksWithoutEndKeepsTheGuardFromNothing(t *testing.T) {
 	})
 	r.keepsFeeding()
 	r.clock.toFreeze(t)
-	eventually(t, "the guard freezes the guest", func() bool { return r.state("100") != lease.Running })
+	testutil.Eventually(t, "the guard freezes the guest", func() bool { return r.state("100") != lease.Running })
 }
 
 func TestOnlyRootMayTalkToTheGuard(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	core "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
 	drivers "sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // childDir, in its environment, makes this test program a child that probes that directory.
@@ -236,12 +237,11 @@ func TestAProbeLeavesNoProgramBehind(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() { asked <- c.Probe(ctx) }()
 		pid := 0
-		for start := time.Now(); pid == 0; time.Sleep(time.Millisecond) {
+		testutil.Eventually(t, "a program is started", func() bool {
 			text, _ := os.ReadFile(file)
-			if _, err := fmt.Sscanln(string(text), &pid); err != nil && time.Since(start) > time.Minute {
-				t.Fatal("no program was started")
-			}
-		}
+			_, err := fmt.Sscanln(string(text), &pid)
+			return err == nil
+		})
 		other := child(t, runs+file, lock)
 		if err := other.Probe(t.Context()); err == nil || !strings.Contains(err.Error(), "still hangs") {
 			t.Errorf("a second one beside it: %v", err)

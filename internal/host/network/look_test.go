@@ -10,6 +10,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // neighbours has this thread in one namespace with an interface eth0 that is connected to another one's. Both have the addresses given, with /24; the
@@ -40,32 +42,25 @@ func neighbours(t *testing.T, here, there string) {
 	must(t, netns.Set(home))
 }
 
-func soon(t *testing.T, d time.Duration) context.Context {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), d)
-	t.Cleanup(cancel)
-	return ctx
-}
-
 func TestAnEchoTellsHowLongPacketsMayBe(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.2")
 	from, to := netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("10.9.0.2")
 	for _, size := range []int{64, 1399, 1400} {
-		if took, err := Echo(soon(t, time.Minute), from, to, size); err != nil || took <= 0 {
+		if took, err := Echo(testutil.Context(t, time.Minute), from, to, size); err != nil || took <= 0 {
 			t.Errorf("%d bytes: %s, %v", size, took, err)
 		}
 	}
-	if _, err := Echo(soon(t, 300*time.Millisecond), from, to, 1500); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := Echo(testutil.Context(t, 300*time.Millisecond), from, to, 1500); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("longer than the other end takes: %v", err)
 	}
-	if _, err := Echo(soon(t, time.Minute), from, to, 1501); !errors.Is(err, unix.EMSGSIZE) {
+	if _, err := Echo(testutil.Context(t, time.Minute), from, to, 1501); !errors.Is(err, unix.EMSGSIZE) {
 		t.Errorf("longer than this end takes: %v", err)
 	}
 }
 
 func TestAnotherMachineWithTheSameAddressIsFound(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.1")
-	hw, err := Rival(soon(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
+	hw, err := Rival(testutil.Context(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
 	if err != nil || len(hw) != 6 {
 		t.Errorf("%s %v", hw, err)
 	}
@@ -73,7 +68,7 @@ func TestAnotherMachineWithTheSameAddressIsFound(t *testing.T) {
 
 func TestAnAddressThatIsThisMachinesAloneHasNoRival(t *testing.T) {
 	neighbours(t, "10.9.0.1", "10.9.0.2")
-	hw, err := Rival(soon(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
+	hw, err := Rival(testutil.Context(t, time.Minute), netip.MustParseAddr("10.9.0.1"))
 	if err != nil || hw != nil {
 		t.Errorf("%s %v", hw, err)
 	}

@@ -12,6 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // tapEnd is a guest's end of a tap.
@@ -57,11 +59,7 @@ func (n *cards) add(t Tap) tapEnd {
 	c := tapEnd{os.NewFile(uintptr(fd), t.Name)}
 	n.t.Cleanup(func() { _ = c.Close() })
 	n.all = append(n.all, c)
-	for start := time.Now(); portState(n.t, t.Name) != forwarding; time.Sleep(time.Millisecond) {
-		if time.Since(start) > time.Minute {
-			n.t.Fatalf("%s does not forward after a minute", t.Name)
-		}
-	}
+	testutil.Eventually(n.t, t.Name+" forwards", func() bool { return portState(n.t, t.Name) == forwarding })
 	return c
 }
 

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // newCgroup makes a cgroup that the test's end kills and removes.
@@ -72,11 +73,7 @@ func size(file string) int64 {
 func grows(t *testing.T, file string) {
 	t.Helper()
 	before := size(file)
-	for end := time.Now().Add(time.Minute); size(file) <= before; <-time.After(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("%s does not grow", file)
-		}
-	}
+	testutil.Eventually(t, file+" grows", func() bool { return size(file) > before })
 }
 
 // rests checks that the file stays as it is for a while.
@@ -87,12 +84,6 @@ func rests(t *testing.T, file string) {
 	if after := size(file); after != before {
 		t.Fatalf("%s grew from %d to %d bytes", file, before, after)
 	}
-}
-
-func within(t *testing.T, d time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), d)
-	t.Cleanup(cancel)
-	return ctx
 }
 
 func must(t *testing.T, err error) {
@@ -106,7 +97,7 @@ func TestAFrozenCgroupStandsStillAndGoesOnWhenThawed(t *testing.T) {
 	c := newCgroup(t)
 	file := startCounter(t, c)
 	must(t, c.Freeze())
-	must(t, c.WaitFrozen(within(t, time.Minute)))
+	must(t, c.WaitFrozen(testutil.Context(t, time.Minute)))
 	rests(t, file)
 	must(t, c.Thaw())
 	grows(t, file)
@@ -119,15 +110,15 @@ func TestKillEndsAFrozenCgroupAndRemoveThenWorks(t *testing.T) {
 	c := newCgroup(t)
 	startCounter(t, c)
 	must(t, c.Freeze())
-	must(t, c.WaitFrozen(within(t, time.Minute)))
+	must(t, c.WaitFrozen(testutil.Context(t, time.Minute)))
 	if err := c.Remove(); !errors.Is(err, syscall.EBUSY) {
 		t.Errorf("removing a populated cgroup: %v, want EBUSY", err)
 	}
 	must(t, c.Kill())
-	must(t, c.WaitEmpty(within(t, time.Minute)))
+	must(t, c.WaitEmpty(testutil.Context(t, time.Minute)))
 	must(t, c.Remove())
 	must(t, c.Remove())
-	must(t, c.WaitEmpty(within(t, time.Minute)))
+	must(t, c.WaitEmpty(testutil.Context(t, time.Minute)))
 	if err := c.Freeze(); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("freezing a cgroup that is gone: %v, want fs.ErrNotExist", err)
 	}
@@ -136,12 +127,12 @@ func TestKillEndsAFrozenCgroupAndRemoveThenWorks(t *testing.T) {
 func TestAnEmptyCgroupIsFrozenAndSoIsWhoEntersIt(t *testing.T) {
 	c := newCgroup(t)
 	must(t, c.Freeze())
-	must(t, c.WaitFrozen(within(t, time.Minute)))
+	must(t, c.WaitFrozen(testutil.Context(t, time.Minute)))
 	cmd := exec.Command("sleep", "60")
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	must(t, c.Add(cmd.Process.Pid))
-	must(t, c.WaitFrozen(within(t, time.Minute)))
+	must(t, c.WaitFrozen(testutil.Context(t, time.Minute)))
 	if got, err := c.Procs(); err != nil || fmt.Sprint(got) != fmt.Sprint([]int{cmd.Process.Pid}) {
 		t.Errorf("Procs() = %v, %v", got, err)
 	}
@@ -150,7 +141,7 @@ func TestAnEmptyCgroupIsFrozenAndSoIsWhoEntersIt(t *testing.T) {
 func TestWaitEndsWithItsContext(t *testing.T) {
 	c := newCgroup(t)
 	startCounter(t, c)
-	if err := c.WaitEmpty(within(t, 60*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
+	if err := c.WaitEmpty(testutil.Context(t, 60*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("WaitEmpty of a populated cgroup = %v", err)
 	}
 }
@@ -183,18 +174,13 @@ func TestACgroupCountsTheProcessorTimeOfWhatIsBelowIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	startCounter(t, below)
-	for end := time.Now().Add(time.Minute); ; <-time.After(time.Millisecond) {
+	testutil.Eventually(t, "the cgroup has used CPU time", func() bool {
 		used, err := c.CPUTime()
 		if err != nil {
 			t.Fatal(err)
 		}
-		if used > 0 {
-			break
-		}
-		if time.Now().After(end) {
-			t.Fatal("it has used nothing")
-		}
-	}
+		return used > 0
+	})
 	if _, err := sys.Cgroup(filepath.Join(string(c), "none")).CPUTime(); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a cgroup that is not there: %v", err)
 	}

@@ -175,16 +175,16 @@ func bootReal(t *testing.T) *real {
 func (r *real) await(what string, ok func() bool) {
 	r.t.Helper()
 	start := time.Now()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for over := time.After(hangLimit); !ok(); {
-		select {
-		case <-tick.C:
-		case <-over:
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			r.t.Fatalf("not within %s: %s; QEMU told %+v", hangLimit, what, r.seen)
+	err := testutil.Poll(50*time.Millisecond, hangLimit, func() error {
+		if ok() {
+			return nil
 		}
+		return errors.New(what)
+	})
+	if err != nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.t.Fatalf("%v; QEMU told %+v", err, r.seen)
 	}
 	r.t.Logf("%s after %s", what, time.Since(start).Round(10*time.Millisecond))
 }

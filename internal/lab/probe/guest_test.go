@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 	"sauh.dev/sauh/internal/lab/probe"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // httpGet returns what the guest answers.
@@ -40,7 +41,7 @@ func httpGet(t *testing.T, path string) []byte {
 func acknowledged(t *testing.T, history *lockedBuffer, n int) {
 	t.Helper()
 	before := history.count(`"kind":"ack"`)
-	poll(t, "ledger acknowledges", func() bool { return history.count(`"kind":"ack"`) >= before+n })
+	testutil.Eventually(t, "ledger acknowledges", func() bool { return history.count(`"kind":"ack"`) >= before+n })
 }
 
 func verify(t *testing.T, history *lockedBuffer) probe.Verdict {
@@ -68,7 +69,7 @@ func TestAGuestAnswersOnAllItsServices(t *testing.T) {
 
 	echo := probe.NewEcho(probe.EchoConfig{Target: guestIP}, nil)
 	running := probe.Start(t.Context(), echo.Run)
-	poll(t, "answers to 95 of 100 echoes", func() bool {
+	testutil.Eventually(t, "answers to 95 of 100 echoes", func() bool {
 		series := echo.Series() // the echo service is a process that may still be starting
 		first := slices.IndexFunc(series, func(s probe.Sample) bool { return s.Recv != 0 })
 		return first >= 0 && len(series) >= first+100 && probe.Gaps(series[first:first+100], 0, probe.Now()).Lost <= 5
@@ -81,7 +82,7 @@ func TestAGuestAnswersOnAllItsServices(t *testing.T) {
 
 	seconds := &lockedBuffer{}
 	streaming := probe.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, seconds).Run)
-	poll(t, "three seconds of the stream", func() bool { return seconds.count(`"kind":"second"`) >= 3 })
+	testutil.Eventually(t, "three seconds of the stream", func() bool { return seconds.count(`"kind":"second"`) >= 3 })
 	stream, err := streaming.Stop()
 	if err != nil || stream.Broken || stream.Wrong != 0 || stream.Chunks == 0 {
 		t.Errorf("stream: %+v, %v", stream, err)
@@ -211,7 +212,7 @@ func TestAGuestLivesThroughMigrationsByHand(t *testing.T) {
 		m, info = migrate(t, m, disk, fmt.Sprintf("tap%d", (i+1)%2))
 		to := probe.Now()
 		acknowledged(t, history, 100)
-		poll(t, "an echo after the migration", func() bool { _, ok := probe.FirstAnswer(echo.Series(), to); return ok })
+		testutil.Eventually(t, "an echo after the migration", func() bool { _, ok := probe.FirstAnswer(echo.Series(), to); return ok })
 		gap := probe.Gaps(echo.Series(), from, to)
 		if gap.Open {
 			t.Errorf("gap of the echo: %+v", gap)
@@ -258,7 +259,7 @@ func migrate(t *testing.T, source *machine, disk, tap string) (*machine, map[str
 	})
 	source.qmp.do(t, "migrate", map[string]any{"uri": "unix:" + socket})
 	var info map[string]any
-	poll(t, "migration completes", func() bool {
+	testutil.Eventually(t, "migration completes", func() bool {
 		info = source.qmp.do(t, "query-migrate", nil)
 		if status := info["status"]; status == "failed" || status == "cancelled" {
 			t.Fatalf("migration %s", status)

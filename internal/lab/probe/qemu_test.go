@@ -175,7 +175,7 @@ func (m *machine) readSerial() {
 // saw waits until the serial port printed text.
 func (m *machine) saw(t *testing.T, text string) {
 	t.Helper()
-	poll(t, "serial port prints "+text, func() bool { return strings.Contains(m.printed(), text) })
+	testutil.Eventually(t, "serial port prints "+text, func() bool { return strings.Contains(m.printed(), text) })
 }
 
 func (m *machine) printed() string {
@@ -193,29 +193,13 @@ func (m *machine) kill() {
 func dialUnix(t *testing.T, path string) net.Conn {
 	t.Helper()
 	var conn net.Conn
-	poll(t, "QEMU opens "+path, func() bool {
+	testutil.Eventually(t, "QEMU opens "+path, func() bool {
 		var err error
 		conn, err = (&net.Dialer{}).DialContext(t.Context(), "unix", path)
 		return err == nil
 	})
 	t.Cleanup(func() { _ = conn.Close() })
 	return conn
-}
-
-// poll waits until ready says so, long enough for a guest that boots on a busy machine.
-func poll(t *testing.T, what string, ready func() bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
-	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !ready() {
-		select {
-		case <-ctx.Done():
-			t.Fatalf("waited in vain: %s", what)
-		case <-tick.C:
-		}
-	}
 }
 
 // qmp is as much of QEMU's protocol as these tests need.

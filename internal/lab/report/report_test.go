@@ -5,37 +5,16 @@ import (
 	"encoding/json"
 	"encoding/xml"
 	"errors"
-	"flag"
 	"io"
-	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/testutil/golden"
 )
-
-var update = flag.Bool("update", false, "write the golden files")
-
-// golden compares got with a file below testdata.
-func golden(t *testing.T, name string, got []byte) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, got, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), string(got)); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", name, diff)
-	}
-}
 
 func sec(v float64) time.Duration { return time.Duration(v * float64(time.Second)) }
 
@@ -153,7 +132,7 @@ func TestTheSummaryOfARunThatPassed(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	golden(t, "good.json", got)
+	golden.Check(t, "testdata/good.json", string(got))
 }
 
 func TestTheSummaryOfARunThatFailedHasNullForWhatIsMissing(t *testing.T) {
@@ -161,7 +140,7 @@ func TestTheSummaryOfARunThatFailedHasNullForWhatIsMissing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	golden(t, "bad.json", got)
+	golden.Check(t, "testdata/bad.json", string(got))
 }
 
 func TestTheSummaryOfNothingIsAFailureWithEmptyLists(t *testing.T) {
@@ -212,7 +191,7 @@ func TestLedgersAddUpOverGuestsAndNotOverChecks(t *testing.T) {
 }
 
 func TestThePageOfARunThatPassed(t *testing.T) {
-	golden(t, "good.html", render(t, good()))
+	golden.Check(t, "testdata/good.html", string(render(t, good())))
 }
 
 // Every kind of run, whole or with parts missing, gives a page that stands by itself.

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/lvm"
 	"sauh.dev/sauh/internal/storage/storagetest"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func open(t *testing.T, cfg lvm.Config) storage.Driver {
@@ -133,20 +134,20 @@ func allocate(t *testing.T, d storage.Driver, size int64) (volid, path string) {
 	return v.ID, path
 }
 
-// eventually waits until the volume group has all of its space again.
-func eventually(t *testing.T, d storage.Driver, available int64) {
+// awaitFreeSpace waits until the volume group has all of its space again.
+func awaitFreeSpace(t *testing.T, d storage.Driver, available int64) {
 	t.Helper()
-	for end := time.Now().Add(time.Minute); ; <-time.After(100 * time.Millisecond) {
+	if err := testutil.Poll(100*time.Millisecond, testutil.Timeout, func() error {
 		c, err := d.Capacity(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if c.Available == available {
-			return
+		if c.Available != available {
+			return fmt.Errorf("%d bytes are free, want %d", c.Available, available)
 		}
-		if time.Now().After(end) {
-			t.Fatalf("%d bytes are free, want %d", c.Available, available)
-		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
 	}
 }
 
@@ -168,7 +169,7 @@ func TestWhatIsRemovedSafelyIsReadByNobody(t *testing.T) {
 	if vs, err := d.List(t.Context()); err != nil || len(vs) != 0 {
 		t.Errorf("after Delete there are %v, %v", vs, err)
 	}
-	eventually(t, d, before.Available)
+	awaitFreeSpace(t, d, before.Available)
 	// What a process left that died in the middle of it.
 	id, path = allocate(t, d, 4*units.MiB)
 	if head, err := os.ReadFile(path); err != nil || strings.Trim(string(head), "\x00") != "" {
@@ -176,11 +177,11 @@ func TestWhatIsRemovedSafelyIsReadByNobody(t *testing.T) {
 	}
 	must(t, "lvrename", g, storage.BaseName(id), "del-vm-100-disk-0-"+rand.Text())
 	id, _ = allocate(t, d, units.MiB)
-	eventually(t, d, before.Available-units.MiB)
+	awaitFreeSpace(t, d, before.Available-units.MiB)
 	if err := d.Delete(t.Context(), id); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, d, before.Available)
+	awaitFreeSpace(t, d, before.Available)
 }
 
 func TestARollbackThatWasCutShortIsDoneAgain(t *testing.T) {

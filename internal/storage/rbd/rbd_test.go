@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/rbd"
 	"sauh.dev/sauh/internal/storage/storagetest"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 var (
@@ -196,14 +197,13 @@ func TestWhatDoesNotBecomeAVolumeIsRemoved(t *testing.T) {
 	if _, err := open(t, cfg).Receive(t.Context(), storage.Allocation{VMID: 100}, strings.NewReader("rbd image v2\n")); err == nil {
 		t.Fatal("a beginning was taken for a volume")
 	}
-	for end := time.Now().Add(time.Minute); ; time.Sleep(200 * time.Millisecond) {
-		left := output(t, "rbd", "ls", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf)
-		if left == "" {
-			return
+	if err := testutil.Poll(200*time.Millisecond, testutil.Timeout, func() error {
+		if left := output(t, "rbd", "ls", cfg.Pool+"/"+cfg.Namespace, "-c", cfg.Conf); left != "" {
+			return fmt.Errorf("there is still %s", left)
 		}
-		if time.Now().After(end) {
-			t.Fatalf("there is still %s", left)
-		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
 	}
 }
 

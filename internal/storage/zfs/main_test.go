@@ -20,6 +20,7 @@ import (
 
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // The tests run in a process of their own that is the first of a pid namespace and has its own mounts: its zfs-fuse, its pools and all files are
@@ -139,12 +140,7 @@ func startDaemon() error {
 		return err
 	}
 	zfsFuse = cmd.Process
-	for end := time.Now().Add(time.Minute); exec.Command("zfs", "list").Run() != nil; time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
-			return errors.New("it does not answer")
-		}
-	}
-	return nil
+	return testutil.Poll(50*time.Millisecond, time.Minute, func() error { return exec.Command("zfs", "list").Run() })
 }
 
 func command(argv ...string) error {
@@ -209,10 +205,7 @@ func place(t *testing.T, options ...string) string {
 				_ = unmountDir(t, f[1]) // `zfs destroy` reports what stays mounted
 			}
 		}
-		err := errors.New("not tried")
-		for end := time.Now().Add(time.Minute); err != nil && time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-			err = command("zfs", "destroy", "-r", name)
-		}
+		err := testutil.Poll(10*time.Millisecond, time.Minute, func() error { return command("zfs", "destroy", "-r", name) })
 		if err != nil {
 			t.Error(err)
 		}

@@ -15,13 +15,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/storagetest"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // openZFS stands in for the program `zfs` of OpenZFS 2.3, whose kernel module cannot be had everywhere: it takes the commands that were tried on the
@@ -324,11 +324,8 @@ func TestAZvolThatUdevHasForgottenIsFound(t *testing.T) {
 	if is, err := zvolAt(device); err != nil || is != d.full("vm-100-disk-0") {
 		t.Errorf("%s is %s, %v", device, is, err)
 	}
-	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) { // udev was asked to look again
-		if _, err := os.Stat(named); err == nil {
-			return
-		} else if time.Now().After(end) {
-			t.Fatal(err)
-		}
-	}
+	testutil.Eventually(t, "udev has created "+named, func() bool {
+		_, err := os.Stat(named)
+		return err == nil
+	})
 }

@@ -3,6 +3,7 @@ package zfs
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/storagetest"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // turns are shared by all drivers, as they are on a node: most of them use the same daemon.
@@ -176,15 +178,15 @@ func TestAnImportThatIsStoppedLeavesNothing(t *testing.T) {
 	if _, err := d.Import(ctx, storage.Allocation{VMID: 100}, image); !errors.Is(err, storage.ErrUnavailable) {
 		t.Fatalf("got %v", err)
 	}
-	for end := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+	if err := testutil.Poll(50*time.Millisecond, testutil.Timeout, func() error {
 		all, err := d.look(t.Context())
 		must(t, err)
-		if len(all) == 1 {
-			return
+		if len(all) != 1 {
+			return fmt.Errorf("left behind: %v", all[1:])
 		}
-		if time.Now().After(end) {
-			t.Fatalf("left behind: %v", all[1:])
-		}
+		return nil
+	}); err != nil {
+		t.Fatal(err)
 	}
 }
 

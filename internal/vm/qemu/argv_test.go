@@ -1,35 +1,14 @@
 package qemu
 
 import (
-	"flag"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
-
-var update = flag.Bool("update", false, "write the golden files anew")
-
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name+".golden")
-	if *update {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", path, diff)
-	}
-}
 
 func smallSpec() Spec {
 	return Spec{
@@ -70,7 +49,7 @@ func fullSpec() Spec {
 
 func TestArgvIsWhatTheGoldenFilesSay(t *testing.T) {
 	for name, s := range map[string]Spec{"small": smallSpec(), "disks": diskSpec(), "full": fullSpec()} {
-		t.Run(name, func(t *testing.T) { golden(t, name, oneOptionALine(Argv(s))) })
+		t.Run(name, func(t *testing.T) { golden.Check(t, "testdata/"+name+".golden", oneOptionALine(Argv(s))) })
 	}
 }
 

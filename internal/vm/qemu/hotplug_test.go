@@ -13,6 +13,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
@@ -110,7 +111,7 @@ func TestADeviceThatIsNotReleasedStaysAndIsClearedAwayLater(t *testing.T) {
 		t.Error("the disk is forgotten while the machine has it")
 	}
 	qmptest.Eject(t, p.Spec().SpareSocket())
-	eventually(t, "the device is gone", func() bool {
+	testutil.Eventually(t, "the device is gone", func() bool {
 		there, err := p.devices(t.Context())
 		return err == nil && !slices.Contains(there, "virtio1")
 	})

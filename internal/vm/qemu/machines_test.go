@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
 
 // machines are the configurations in testdata/machines, by name.
@@ -57,7 +58,7 @@ func TestConfigurationsBecomeTheCommandLinesOfTheGoldenFiles(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				golden(t, "machines/"+name+"."+accel, oneOptionALine(Argv(s))+commands(t, s)+notes(s))
+				golden.Check(t, "testdata/machines/"+name+"."+accel+".golden", oneOptionALine(Argv(s))+commands(t, s)+notes(s))
 				text, err := json.Marshal(s)
 				if err != nil {
 					t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // The image's lock goes with the guest: both processes have it open, and only
@@ -73,7 +74,7 @@ func move(t *testing.T, source, target *Process) {
 	if err := source.Execute(t.Context(), "migrate", uri, nil); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the source has sent everything", func() bool {
+	testutil.Eventually(t, "the source has sent everything", func() bool {
 		var m struct {
 			Status string `json:"status"`
 			Error  string `json:"error-desc"`
@@ -83,7 +84,7 @@ func move(t *testing.T, source, target *Process) {
 		}
 		return m.Status == "completed"
 	})
-	eventually(t, "the target has received everything and waits", func() bool {
+	testutil.Eventually(t, "the target has received everything and waits", func() bool {
 		s, err := target.Status(t.Context())
 		return err == nil && !s.Running && s.Status != "inmigrate"
 	})
@@ -115,7 +116,7 @@ func TestADiskMovesToALongerVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	waited := false
-	eventually(t, "the disk is copied", func() bool {
+	testutil.Eventually(t, "the disk is copied", func() bool {
 		job, err := p.MoveJob(t.Context())
 		waited = waited || job.Status == Following
 		return err == nil && job.Status == "ready"

@@ -243,21 +243,6 @@ func deadline(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-// eventually polls ok until it is true.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	const limit = 2 * time.Minute
-	ticks := time.NewTicker(20 * time.Millisecond)
-	defer ticks.Stop()
-	for over := time.After(limit); !ok(); {
-		select {
-		case <-ticks.C:
-		case <-over:
-			t.Fatalf("not within %s: %s", limit, what)
-		}
-	}
-}
-
 func TestASecondStartOfAGuestIsBusy(t *testing.T) {
 	b := newBench(t)
 	p := b.start(t, b.spec(100))
@@ -514,7 +499,7 @@ func TestTheConsoleShowsTheFirmware(t *testing.T) {
 		}
 		seen.Write(buf[:n])
 	}
-	eventually(t, "the log holds what the console showed", func() bool {
+	testutil.Eventually(t, "the log holds what the console showed", func() bool {
 		log, err := os.ReadFile(p.Spec().SerialLog(0))
 		return err == nil && strings.Contains(string(log), "SeaBIOS")
 	})

@@ -5,6 +5,8 @@ import (
 	"image"
 	"image/png"
 	"testing"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // The firmware shows text of 80 × 25 letters, each of 9 × 16 points.
@@ -14,7 +16,7 @@ func TestAPictureIsAsLargeAsTheDisplay(t *testing.T) {
 	s.Display, s.Paused = true, false
 	s.Devices = append(s.Devices, Part{KindDevice, Argument{{"driver", "VGA"}, {"id", "vga"}}})
 	p := b.start(t, s)
-	eventually(t, "the picture is one of 720 × 400 points", func() bool {
+	testutil.Eventually(t, "the picture is one of 720 × 400 points", func() bool {
 		picture, err := p.Screenshot(t.Context())
 		if err != nil {
 			t.Fatal(err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
@@ -29,14 +30,12 @@ func realAgent(t *testing.T) *qga.Client {
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait(); _ = os.RemoveAll(dir) })
 	c := qga.Open(socket)
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
-		if err = c.Ping(t.Context()); err == nil {
-			return c
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%v: %s", err, says.String())
-		}
+	if err := testutil.Poll(10*time.Millisecond, testutil.Timeout, func() error {
+		return c.Ping(t.Context())
+	}); err != nil {
+		t.Fatalf("%v: %s", err, says.String())
 	}
+	return c
 }
 
 func TestTheRealAgentIsUnderstood(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -21,11 +20,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/testutil/golden"
 	"sauh.dev/sauh/internal/vm/qmp"
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
-
-var update = flag.Bool("update", false, "record testdata anew")
 
 func fake(t *testing.T) *qmptest.QEMU {
 	t.Helper()
@@ -475,7 +473,7 @@ func parse(t *testing.T, recorded string, size func() int) (transcript []string)
 }
 
 func TestARecordedSessionParsesTheSameHoweverItIsSplit(t *testing.T) {
-	if *update {
+	if golden.Updating() {
 		record(t)
 	}
 	b, err := os.ReadFile(session)

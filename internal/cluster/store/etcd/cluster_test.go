@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // hangTimeout ends a wait for something that never happens.
@@ -168,24 +169,11 @@ func (c *testCluster) Compact(t *testing.T, revision int64) {
 	}
 }
 
-// eventually polls until ok.
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(hangTimeout)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %v: %s", hangTimeout, what)
-		}
-		timer := time.NewTimer(5 * time.Millisecond)
-		<-timer.C
-	}
-}
-
 // changeMembers calls change until the cluster is in a state to accept it. On a busy machine the members may be in an
 // election, or may not have been connected for long enough when RemoveMember stops waiting.
 func changeMembers(t *testing.T, what string, change func() error) {
 	t.Helper()
-	eventually(t, what, func() bool {
+	testutil.Eventually(t, what, func() bool {
 		start := time.Now()
 		err := change()
 		waited := errors.Is(err, model.ErrBusy) && time.Since(start) >= healthWait

@@ -317,7 +317,7 @@ func TestTheStoresHistoryIsLinearizableWhileMembersAreKilledPausedAndCutOff(t *t
 	cancel()
 	wg.Wait()
 	for _, key := range keys {
-		eventually(t, "a read of "+key, func() bool { return !clients[0].ask(asked{Key: key, Read: true}).Unknown })
+		testutil.Eventually(t, "a read of "+key, func() bool { return !clients[0].ask(asked{Key: key, Read: true}).Unknown })
 	}
 	var h history
 	for _, c := range clients {

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // join adds a member to a running cluster as the agent does.
@@ -77,17 +78,17 @@ func TestAClusterGrowsFromOneToThreeAndAMemberCanBeTakenOut(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)
-	eventually(t, "a leader", c.servers[0].Quorate)
+	testutil.Eventually(t, "a leader", c.servers[0].Quorate)
 	start := time.Now()
 	for range 2 {
 		s := c.join(t)
 		t.Logf("%s joined %v after the beginning", s.name, time.Since(start).Round(time.Millisecond))
-		eventually(t, "a write by the new member", func() bool {
+		testutil.Eventually(t, "a write by the new member", func() bool {
 			_, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "by/" + s.name}}, Then: []store.Op{store.Put("by/"+s.name, nil)}})
 			return err == nil
 		})
 	}
-	eventually(t, "three voters", func() bool { return names(t, c.servers[2]) == "n1, n2, n3" })
+	testutil.Eventually(t, "three voters", func() bool { return names(t, c.servers[2]) == "n1, n2, n3" })
 	if _, err := c.servers[0].AddLearner(t.Context(), "n2", []string{"https://127.0.0.9:2380"}); !errors.Is(err, model.ErrExists) {
 		t.Errorf("AddLearner of a name that is taken: error %v, want ErrExists", err)
 	}
@@ -118,14 +119,14 @@ func TestAClusterGrowsFromOneToThreeAndAMemberCanBeTakenOut(t *testing.T) {
 	if _, err := c.servers[2].Get(t.Context(), "by/n2", store.Local); !errors.Is(err, store.ErrClosed) {
 		t.Errorf("Get on it: error %v, want ErrClosed", err)
 	}
-	eventually(t, "two voters", func() bool { return names(t, c.servers[0]) == "n1, n2" })
+	testutil.Eventually(t, "two voters", func() bool { return names(t, c.servers[0]) == "n1, n2" })
 }
 
 func TestAMemberKeepsItsDataAndIdentityOverARestart(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 1)
 	c.start(t, 0)
-	eventually(t, "a write", func() bool {
+	testutil.Eventually(t, "a write", func() bool {
 		_, err := c.servers[0].Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k"}}, Then: []store.Op{store.Put("k", []byte("v"))}})
 		return err == nil
 	})
@@ -138,7 +139,7 @@ func TestAMemberKeepsItsDataAndIdentityOverARestart(t *testing.T) {
 		t.Errorf("after the restart: value %q, error %v, member %s; want v and %s", kv.Value, err, c.servers[0].MemberID(), id)
 	}
 	// The slots that the earlier life wrote are in the way of no write.
-	eventually(t, "a write after the restart", func() bool {
+	testutil.Eventually(t, "a write after the restart", func() bool {
 		_, err := c.servers[0].Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k2"}}, Then: []store.Op{store.Put("k2", nil)}})
 		return err == nil
 	})
@@ -243,7 +244,7 @@ func TestALateDuplicateIsNotAppliedAgain(t *testing.T) {
 	c := newCluster(t, 1)
 	c.start(t, 0)
 	s := c.servers[0]
-	eventually(t, "a leader", s.Quorate)
+	testutil.Eventually(t, "a leader", s.Quorate)
 	// Every attempt is sent once more, later, as a network does that delivers late.
 	var sent []etcdTxn
 	plain := s.commit
@@ -276,7 +277,7 @@ func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionO
 	c := newCluster(t, 1)
 	c.start(t, 0)
 	s := c.servers[0]
-	eventually(t, "a leader", s.Quorate)
+	testutil.Eventually(t, "a leader", s.Quorate)
 	s.slots = make(chan *slot, 1)
 	s.slots <- &slot{key: model.AppliedPrefix + "n1/0"}
 	put := func(key string) store.Txn {
@@ -307,7 +308,7 @@ func TestAMemberJoinsAlthoughAnotherWasAddedSinceItGotTheMemberList(t *testing.T
 	c := newCluster(t, 1)
 	c.start(t, 0)
 	first := c.servers[0]
-	eventually(t, "a leader", first.Quorate)
+	testutil.Eventually(t, "a leader", first.Quorate)
 	add := func(cfg Config) (id string) {
 		changeMembers(t, "add "+cfg.Name, func() (err error) {
 			id, err = first.AddLearner(t.Context(), cfg.Name, PeerURLs(cfg.Addresses, cfg.PeerPort))

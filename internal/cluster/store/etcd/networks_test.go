@@ -210,7 +210,7 @@ func (r *room) allWrite(t testing.TB) {
 // writes waits until the member commits a write.
 func (n *roomNode) writes(t testing.TB) {
 	t.Helper()
-	eventually(t, "a write by "+n.cfg.Name, func() bool {
+	testutil.Eventually(t, "a write by "+n.cfg.Name, func() bool {
 		all := n.must(t, nodeCommand{Puts: 10 * time.Millisecond}).Puts
 		return len(all) > 0 && all[len(all)-1].Error == ""
 	})
@@ -221,7 +221,7 @@ func (r *room) quorate(t testing.TB) (string, uint64) {
 	t.Helper()
 	var leader string
 	var term uint64
-	eventually(t, "a leader that all members know", func() bool {
+	testutil.Eventually(t, "a leader that all members know", func() bool {
 		seen := map[string]uint64{}
 		for _, n := range r.nodes {
 			if n.cmd.ProcessState == nil {

@@ -4,16 +4,18 @@ import (
 	"errors"
 	"testing"
 	"time"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestAMemberThatWasRemovedWhileItWasOffLearnsItWhenItIsBack(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.start(t, 0, 1, 2)
-	eventually(t, "a leader", c.servers[0].Quorate)
+	testutil.Eventually(t, "a leader", c.servers[0].Quorate)
 	id := c.servers[2].MemberID()
 	c.stop(t, 2)
-	eventually(t, "a leader among the others", c.servers[0].Quorate)
+	testutil.Eventually(t, "a leader among the others", c.servers[0].Quorate)
 	changeMembers(t, "remove n3", func() error { return c.servers[0].RemoveMember(t.Context(), id) })
 	c.start(t, 2)
 	select {
@@ -31,7 +33,7 @@ func TestAMemberCanRemoveItself(t *testing.T) {
 	c := newCluster(t, 3)
 	c.start(t, 0, 1, 2)
 	for i := range 3 {
-		eventually(t, "a leader", c.servers[i].Quorate)
+		testutil.Eventually(t, "a leader", c.servers[i].Quorate)
 	}
 	s := c.servers[2]
 	if s.Leader() == s.MemberID() {
@@ -40,5 +42,5 @@ func TestAMemberCanRemoveItself(t *testing.T) {
 		}
 	}
 	changeMembers(t, "remove n3", func() error { return s.RemoveMember(t.Context(), s.MemberID()) })
-	eventually(t, "two voters", func() bool { return names(t, c.servers[0]) == "n1, n2" })
+	testutil.Eventually(t, "two voters", func() bool { return names(t, c.servers[0]) == "n1, n2" })
 }

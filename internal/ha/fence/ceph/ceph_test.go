@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/fence/ceph"
 	"sauh.dev/sauh/internal/ha/fence/fencetest"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func disk(image string) fence.Disk { return fence.Disk{Storage: "fast", Writable: true, Image: image} }
@@ -44,12 +45,6 @@ func setUp(t *testing.T) (*fencetest.Ceph, ceph.Config) {
 	}
 }
 
-func within(t *testing.T, d time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), d)
-	t.Cleanup(cancel)
-	return ctx
-}
-
 func TestANodeIsRefusedByItsAddressesAndTheGuestsThatThatCoversAreNamed(t *testing.T) {
 	c, cfg := setUp(t)
 	b := ceph.New(cfg)
@@ -58,7 +53,7 @@ func TestANodeIsRefusedByItsAddressesAndTheGuestsThatThatCoversAreNamed(t *testi
 	}
 	want := fence.Evidence{Refusal: &fence.Refusal{At: 42 * time.Second, Guests: []model.VMID{100, 101}}}
 	for range 2 {
-		ev, err := b.Shoot(within(t, time.Minute))
+		ev, err := b.Shoot(testutil.Context(t, time.Minute))
 		if diff := cmp.Diff(want, ev); diff != "" || err != nil {
 			t.Errorf("%v (-want +got):\n%s", err, diff)
 		}
@@ -96,7 +91,7 @@ func TestAnEntryOfOneClientIsNoRefusalOfTheNode(t *testing.T) {
 func TestWhatIsNotListedAfterwardsIsNotVerified(t *testing.T) {
 	c, cfg := setUp(t)
 	c.Fault("forget")
-	if ev, err := ceph.New(cfg).Shoot(within(t, time.Minute)); !errors.Is(err, fence.ErrNotVerified) {
+	if ev, err := ceph.New(cfg).Shoot(testutil.Context(t, time.Minute)); !errors.Is(err, fence.ErrNotVerified) {
 		t.Errorf("%+v, %v", ev, err)
 	}
 }
@@ -104,13 +99,13 @@ func TestWhatIsNotListedAfterwardsIsNotVerified(t *testing.T) {
 func TestAClusterThatRefusesOrHangsProvesNothing(t *testing.T) {
 	c, cfg := setUp(t)
 	c.Fault("fail")
-	if ev, err := ceph.New(cfg).Shoot(within(t, time.Minute)); err == nil || ev.Refusal != nil {
+	if ev, err := ceph.New(cfg).Shoot(testutil.Context(t, time.Minute)); err == nil || ev.Refusal != nil {
 		t.Errorf("%+v, %v", ev, err)
 	}
 	for _, fault := range []string{"hang", "rbd-hang"} {
 		c, cfg := setUp(t)
 		c.Fault(fault)
-		ev, err := ceph.New(cfg).Shoot(within(t, 500*time.Millisecond))
+		ev, err := ceph.New(cfg).Shoot(testutil.Context(t, 500*time.Millisecond))
 		if !errors.Is(err, context.DeadlineExceeded) || ev.Refusal != nil {
 			t.Errorf("%s: %+v, %v", fault, ev, err)
 		}
@@ -132,7 +127,7 @@ func agreed(context.Context) error { return nil }
 func TestEntriesAreTakenBackOnlyOnceTheGuestsAreDeadAndOnlyOurs(t *testing.T) {
 	c, cfg := setUp(t)
 	b := ceph.New(cfg)
-	if _, err := b.Shoot(within(t, time.Minute)); err != nil {
+	if _, err := b.Shoot(testutil.Context(t, time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	c.Block("10.77.0.12", ceph.Expiry) // another node
@@ -160,7 +155,7 @@ func TestEntriesAreTakenBackOnlyOnceTheGuestsAreDeadAndOnlyOurs(t *testing.T) {
 func TestARehearsalTriesTheListAndLeavesNothing(t *testing.T) {
 	c, cfg := setUp(t)
 	cfg.Guests = cfg.Guests[:2]
-	if err := ceph.New(cfg).Rehearse(within(t, time.Minute)); err != nil {
+	if err := ceph.New(cfg).Rehearse(testutil.Context(t, time.Minute)); err != nil {
 		t.Error(err)
 	}
 	if diff := cmp.Diff([]string{}, c.Blocked(), cmpopts.EquateEmpty()); diff != "" {
@@ -179,7 +174,7 @@ func TestARehearsalNamesTheAddressFromWhichANodeSpeaksToCephWhereNobodyRefusesIt
 		c.Image("rbd/vm-100", from100+":0/1000")
 		c.Image("rbd/vm-101a", from101+":0/1001")
 		c.Image("rbd/vm-101b", from101+":0/1002")
-		return ceph.New(cfg).Rehearse(within(t, time.Minute))
+		return ceph.New(cfg).Rehearse(testutil.Context(t, time.Minute))
 	}
 	err := open("10.0.3.1", "10.0.3.1")
 	if !errors.Is(err, ceph.ErrElsewhere) || !strings.Contains(err.Error(), "from 10.0.3.1, and the node's addresses in the cluster are 10.10.1.1 and 10.77.0.11") {

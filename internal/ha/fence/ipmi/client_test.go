@@ -21,12 +21,6 @@ const (
 
 func now() time.Duration { return time.Duration(time.Now().UnixNano()) }
 
-func within(t *testing.T, d time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), d)
-	t.Cleanup(cancel)
-	return ctx
-}
-
 func clientOf(s *fencetest.IPMISim, address string, cipher int) *ipmi.Client {
 	return ipmi.New(ipmi.Config{Address: address, User: s.User, Password: s.Password, Cipher: cipher, Now: now, Resend: 100 * time.Millisecond})
 }
@@ -35,7 +29,7 @@ func anybody(string) error { return nil }
 
 func mustBe(t *testing.T, c *ipmi.Client, want fence.PowerState) {
 	t.Helper()
-	r, err := c.Status(within(t, time.Minute))
+	r, err := c.Status(testutil.Context(t, time.Minute))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -48,25 +42,25 @@ func TestTheSimulatorIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	c := clientOf(sim, sim.Address, 0)
 	mustBe(t, c, fence.On)
-	if err := c.PowerOff(within(t, time.Minute), anybody); err != nil {
+	if err := c.PowerOff(testutil.Context(t, time.Minute), anybody); err != nil {
 		t.Fatal(err)
 	}
 	mustBe(t, c, fence.Off)
 	if sim.Power() {
 		t.Error("the chassis still has power")
 	}
-	if err := c.PowerOff(within(t, time.Minute), anybody); err != nil {
+	if err := c.PowerOff(testutil.Context(t, time.Minute), anybody); err != nil {
 		t.Errorf("a machine that is off: %v", err)
 	}
 }
 
 func TestASuiteThatTheBMCDoesNotHaveIsRefusedAndTheOtherTaken(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid) // has cipher suite 3, not 17
-	if _, err := clientOf(sim, sim.Address, ipmi.CipherSHA256).Status(within(t, time.Minute)); err == nil || errors.Is(err, context.DeadlineExceeded) {
+	if _, err := clientOf(sim, sim.Address, ipmi.CipherSHA256).Status(testutil.Context(t, time.Minute)); err == nil || errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("suite 17: %v", err)
 	}
 	mustBe(t, clientOf(sim, sim.Address, 0), fence.On)
-	if _, err := clientOf(sim, sim.Address, 1).Status(within(t, time.Minute)); err == nil {
+	if _, err := clientOf(sim, sim.Address, 1).Status(testutil.Context(t, time.Minute)); err == nil {
 		t.Error("suite 1 encrypts nothing and was taken")
 	}
 }
@@ -75,7 +69,7 @@ func TestAWrongPasswordOrUserIsErrAuth(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	for _, who := range [][2]string{{sim.User, "wrong"}, {"nobody", sim.Password}, {sim.User, "a password of more than twenty characters"}} {
 		c := ipmi.New(ipmi.Config{Address: sim.Address, User: who[0], Password: who[1], Now: now})
-		if _, err := c.Status(within(t, time.Minute)); !errors.Is(err, ipmi.ErrAuth) {
+		if _, err := c.Status(testutil.Context(t, time.Minute)); !errors.Is(err, ipmi.ErrAuth) {
 			t.Errorf("%q: %v", who, err)
 		}
 	}
@@ -86,7 +80,7 @@ func TestAWrongPasswordOrUserIsErrAuth(t *testing.T) {
 
 func TestABMCOfAnotherMachineIsNotTold(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
-	err := clientOf(sim, sim.Address, 0).PowerOff(within(t, time.Minute), func(uuid string) error {
+	err := clientOf(sim, sim.Address, 0).PowerOff(testutil.Context(t, time.Minute), func(uuid string) error {
 		if uuid != guidText {
 			t.Errorf("got %q", uuid)
 		}
@@ -100,7 +94,7 @@ func TestABMCOfAnotherMachineIsNotTold(t *testing.T) {
 func TestABlackHoleCostsItsDeadlineAndNothingMore(t *testing.T) {
 	hole := fencetest.StartRelay(t, "")
 	c := ipmi.New(ipmi.Config{Address: hole.Address, User: "u", Password: "p", Now: now, Resend: time.Hour})
-	if _, err := c.Status(within(t, 300*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := c.Status(testutil.Context(t, 300*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("got %v, want the context's error", err)
 	}
 }
@@ -155,7 +149,7 @@ func TestDatagramsThatAreNotAuthenticAreDropped(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 1))
-	ctx, cancel := context.WithCancel(within(t, time.Minute))
+	ctx, cancel := context.WithCancel(testutil.Context(t, time.Minute))
 	defer cancel()
 	forging := false
 	relay.Answers(func(b []byte) [][]byte {
@@ -198,7 +192,7 @@ func TestABMCThatDoesNotKnowThePasswordIsToldNothingOfIt(t *testing.T) {
 		told = told || b[5] == 0x14 // RAKP 3: ours
 		return [][]byte{b}
 	})
-	_, err := clientOf(sim, relay.Address, 3).Status(within(t, time.Minute))
+	_, err := clientOf(sim, relay.Address, 3).Status(testutil.Context(t, time.Minute))
 	relay.Asked(nil)
 	if !errors.Is(err, ipmi.ErrAuth) || told {
 		t.Errorf("%v, told %v", err, told)
@@ -218,7 +212,7 @@ func TestABMCThatSaysNonsenseIsAnError(t *testing.T) {
 		return [][]byte{b[:random.IntN(len(b)+1)]}
 	})
 	for range 20 {
-		r, err := clientOf(sim, relay.Address, 3).Status(within(t, 50*time.Millisecond))
+		r, err := clientOf(sim, relay.Address, 3).Status(testutil.Context(t, 50*time.Millisecond))
 		if err == nil && r.Power != fence.On {
 			t.Errorf("got %+v", r)
 		}

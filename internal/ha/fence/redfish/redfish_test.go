@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/ha/fence/fencetest"
 	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
 	"sauh.dev/sauh/internal/ha/fence/redfish"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const (
@@ -20,12 +21,6 @@ const (
 )
 
 func now() time.Duration { return time.Duration(time.Now().UnixNano()) }
-
-func within(t *testing.T, d time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), d)
-	t.Cleanup(cancel)
-	return ctx
-}
 
 // rig is a BMC with a machine, and a configuration that fits it.
 type rig struct {
@@ -51,11 +46,11 @@ func TestTheMachineIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
 			r.cfg.Session, r.cfg.System = session, system
 			c := redfish.New(r.cfg)
 			for _, want := range []fence.PowerState{fence.On, fence.Off} {
-				got, err := c.Status(within(t, time.Minute))
+				got, err := c.Status(testutil.Context(t, time.Minute))
 				if err != nil || got.Power != want || got.UUID != uuid || got.Asked == 0 || got.Answered < got.Asked {
 					t.Errorf("got %+v, %v, want %s", got, err, want)
 				}
-				if err := c.PowerOff(within(t, time.Minute), anybody); err != nil {
+				if err := c.PowerOff(testutil.Context(t, time.Minute), anybody); err != nil {
 					t.Error(err)
 				}
 			}
@@ -74,10 +69,10 @@ func TestAWrongPasswordIsErrAuthAndSwitchesNothing(t *testing.T) {
 		r := newRig(t)
 		r.cfg.Password, r.cfg.Session = "wrong", session
 		c := redfish.New(r.cfg)
-		if _, err := c.Status(within(t, time.Minute)); !errors.Is(err, redfish.ErrAuth) {
+		if _, err := c.Status(testutil.Context(t, time.Minute)); !errors.Is(err, redfish.ErrAuth) {
 			t.Error(err)
 		}
-		if err := c.PowerOff(within(t, time.Minute), anybody); !errors.Is(err, redfish.ErrAuth) || r.machine.Orders() != 0 {
+		if err := c.PowerOff(testutil.Context(t, time.Minute), anybody); !errors.Is(err, redfish.ErrAuth) || r.machine.Orders() != 0 {
 			t.Errorf("%v, %d orders", err, r.machine.Orders())
 		}
 	}
@@ -87,7 +82,7 @@ func TestAnotherCertificateIsRefusedBeforeThePasswordIsSent(t *testing.T) {
 	asked := false
 	address, _ := serve(t, func(http.ResponseWriter, *http.Request) { asked = true })
 	c := redfish.New(redfish.Config{Address: address, User: "u", Password: "p", Fingerprint: strings.Repeat("ab", 32), Now: now})
-	if _, err := c.Status(within(t, time.Minute)); !errors.Is(err, redfish.ErrCertificate) || asked {
+	if _, err := c.Status(testutil.Context(t, time.Minute)); !errors.Is(err, redfish.ErrCertificate) || asked {
 		t.Errorf("%v, asked %v", err, asked)
 	}
 }
@@ -95,7 +90,7 @@ func TestAnotherCertificateIsRefusedBeforeThePasswordIsSent(t *testing.T) {
 func TestABMCOfAnotherMachineIsNotTold(t *testing.T) {
 	r := newRig(t)
 	r.bmc.SetFault(bmc.Wrong)
-	err := redfish.New(r.cfg).PowerOff(within(t, time.Minute), func(got string) error {
+	err := redfish.New(r.cfg).PowerOff(testutil.Context(t, time.Minute), func(got string) error {
 		if got != other {
 			t.Errorf("got %q", got)
 		}
@@ -110,7 +105,7 @@ func TestABMCThatHangsOrIsLateCostsItsDeadline(t *testing.T) {
 	for _, f := range []bmc.Fault{bmc.Hang, bmc.Late, bmc.Dead} {
 		r := newRig(t)
 		r.bmc.SetFault(f)
-		_, err := redfish.New(r.cfg).Status(within(t, 300*time.Millisecond))
+		_, err := redfish.New(r.cfg).Status(testutil.Context(t, 300*time.Millisecond))
 		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("%s: %v", f, err)
 		}
@@ -129,7 +124,7 @@ func TestWhatIsNotOnOrOffIsUnknown(t *testing.T) {
 	} {
 		address, pin := serve(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte(body)) })
 		c := redfish.New(redfish.Config{Address: address, Fingerprint: pin, System: "/redfish/v1/Systems/1", Now: now})
-		if got, err := c.Status(within(t, time.Minute)); err != nil || got.Power != want {
+		if got, err := c.Status(testutil.Context(t, time.Minute)); err != nil || got.Power != want {
 			t.Errorf("%s: %v, %v", body, got.Power, err)
 		}
 	}
@@ -154,7 +149,7 @@ func TestAnswersThatAreNoRedfishAreErrors(t *testing.T) {
 	} {
 		address, pin := serve(t, h)
 		c := redfish.New(redfish.Config{Address: address, Fingerprint: pin, Now: now})
-		if got, err := c.Status(within(t, time.Minute)); err == nil {
+		if got, err := c.Status(testutil.Context(t, time.Minute)); err == nil {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
