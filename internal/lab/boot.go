@@ -12,6 +12,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/moby/sys/mountinfo"
+
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab/watchdog"
 )
@@ -204,18 +206,17 @@ func nodeMounts(spec bootSpec) []sys.Mount {
 }
 
 // hostLayers are the mount points of the host whose files nodes see: its root
-// and every other file system on a disk or network, from /proc/self/mountinfo.
-func hostLayers(mountinfo string) []string {
+// and every other file system on a disk or network.
+func hostLayers(mounts []*mountinfo.Info) []string {
 	disks := " ext2 ext3 ext4 xfs btrfs zfs f2fs bcachefs overlay nfs nfs4 virtiofs 9p "
 	layers := []string{"/"}
-	for line := range strings.Lines(mountinfo) {
-		before, after, _ := strings.Cut(line, " - ")
-		f, g := strings.Fields(before), strings.Fields(after)
-		if len(f) < 5 || len(g) == 0 || f[4] == "/" || strings.ContainsAny(f[4], `\,:`) {
+	for _, m := range mounts {
+		// These characters would need escaping in the options of an overlay mount.
+		if m.Mountpoint == "/" || strings.ContainsAny(m.Mountpoint, " \t\n\\,:") {
 			continue
 		}
-		if strings.Contains(disks, " "+g[0]+" ") && !private(f[4]) {
-			layers = append(layers, f[4])
+		if strings.Contains(disks, " "+m.FSType+" ") && !private(m.Mountpoint) {
+			layers = append(layers, m.Mountpoint)
 		}
 	}
 	return layers

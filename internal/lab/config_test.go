@@ -7,6 +7,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/moby/sys/mountinfo"
+
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil/golden"
 )
@@ -34,7 +36,7 @@ func TestTheRulesDropExactlyThePartition(t *testing.T) {
 }
 
 func TestANodeSeesTheHostsDisksAndNothingElseOfIt(t *testing.T) {
-	mountinfo := strings.Join([]string{
+	table := strings.Join([]string{
 		"27 1 254:0 / / rw,relatime - ext4 /dev/vda rw",
 		"22 27 0:21 / /proc rw - proc proc rw",
 		"23 27 0:22 / /sys rw - sysfs sysfs rw",
@@ -45,7 +47,11 @@ func TestANodeSeesTheHostsDisksAndNothingElseOfIt(t *testing.T) {
 		`43 27 254:3 / /mnt/a\040b rw - ext4 /dev/vdd rw`,
 		"44 27 0:50 / /home rw - nfs4 server:/home rw",
 	}, "\n")
-	if diff := cmp.Diff([]string{"/", "/var", "/home"}, hostLayers(mountinfo)); diff != "" {
+	mounts, err := mountinfo.GetMountsFromReader(strings.NewReader(table), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff([]string{"/", "/var", "/home"}, hostLayers(mounts)); diff != "" {
 		t.Errorf("layers (-want +got):\n%s", diff)
 	}
 }

@@ -16,6 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/moby/sys/mountinfo"
+
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -107,11 +109,11 @@ func newSupervisor(dir string) (*supervisor, error) {
 		return nil, fmt.Errorf("read %s: %w", configPath(dir), err)
 	}
 	s.cgroup = filepath.Join(roomCgroups, cgroupName(s.config.Name))
-	info, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(nil)
 	if err != nil {
 		return nil, err
 	}
-	s.layers = hostLayers(string(info))
+	s.layers = hostLayers(mounts)
 	return s, nil
 }
 

@@ -102,17 +102,11 @@ func newBench(t *testing.T) *bench {
 
 func cgroupRoot(t *testing.T) string {
 	t.Helper()
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	root, err := sys.Cgroup2Root()
 	if err != nil {
-		t.Fatal(err)
+		t.Skipf("needs cgroup v2: %v", err)
 	}
-	for line := range strings.Lines(string(mounts)) {
-		if f := strings.Fields(line); strings.Contains(line, " - cgroup2 ") && len(f) > 4 && f[3] == "/" {
-			return f[4]
-		}
-	}
-	t.Skip("needs cgroup v2")
-	return ""
+	return root
 }
 
 // guest makes a guest with disks, each a format on the storage nas, of 1 MiB, whose first bytes are 1.

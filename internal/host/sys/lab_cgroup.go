@@ -11,19 +11,19 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/moby/sys/mountinfo"
 )
 
 // Cgroup2Root is where the host has cgroup v2 mounted, from /proc/self/mountinfo.
 func Cgroup2Root() (string, error) {
-	text, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(mountinfo.FSTypeFilter("cgroup2"))
 	if err != nil {
 		return "", err
 	}
-	for line := range strings.Lines(string(text)) {
-		before, after, _ := strings.Cut(line, " - ")
-		f := strings.Fields(before)
-		if len(f) > 4 && f[3] == "/" && strings.HasPrefix(after, "cgroup2 ") {
-			return f[4], nil
+	for _, m := range mounts {
+		if m.Root == "/" {
+			return m.Mountpoint, nil
 		}
 	}
 	return "", errors.New("cgroup v2 is not mounted: mount it with `mount -t cgroup2 none /sys/fs/cgroup`")
@@ -97,15 +97,13 @@ func JoinCgroup(dir string) error {
 // hierarchy, if there is one: below it a kernel with RT_GROUP_SCHED refuses
 // real-time scheduling to groups without a share of it.
 func LeaveCPUCgroupV1() error {
-	text, err := os.ReadFile("/proc/self/mountinfo")
+	mounts, err := mountinfo.GetMounts(mountinfo.FSTypeFilter("cgroup"))
 	if err != nil {
 		return err
 	}
-	for line := range strings.Lines(string(text)) {
-		before, after, _ := strings.Cut(line, " - ")
-		f, g := strings.Fields(before), strings.Fields(after)
-		if len(f) > 4 && len(g) > 2 && g[0] == "cgroup" && slices.Contains(strings.Split(g[2], ","), "cpu") {
-			return JoinCgroup(f[4])
+	for _, m := range mounts {
+		if slices.Contains(strings.Split(m.VFSOptions, ","), "cpu") {
+			return JoinCgroup(m.Mountpoint)
 		}
 	}
 	return nil

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 
+	"github.com/moby/sys/mountinfo"
 	"golang.org/x/sys/unix"
 )
 
@@ -167,17 +167,14 @@ type MountPoint struct {
 	Source string // what mount(2) was told
 }
 
-// MountedOn says what is mounted on a directory. It does not touch it.
+// MountedOn returns what is mounted on a directory, whose path must be clean and free of symbolic links. It only reads
+// the mount table, so unlike mountinfo.Mounted it does not block on an unresponsive NFS or FUSE server.
 func MountedOn(path string) (m MountPoint, err error) {
-	table, err := os.ReadFile("/proc/self/mountinfo")
-	if err != nil {
-		return m, err
-	}
-	for entry := range strings.Lines(string(table)) {
-		place, what, _ := strings.Cut(entry, " - ")
-		if f, g := strings.Fields(place), strings.Fields(what); len(f) > 4 && len(g) > 1 && f[4] == path {
-			m = MountPoint{g[0], g[1]} // the last one hides the others
+	mounts, err := mountinfo.GetMounts(nil)
+	for _, entry := range mounts {
+		if entry.Mountpoint == path {
+			m = MountPoint{entry.FSType, entry.Source} // the last one hides the others
 		}
 	}
-	return m, nil
+	return m, err
 }

@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -73,30 +72,22 @@ func buildDisk(t *testing.T, dir string) string {
 // makeCgroup makes a cgroup and ends what is in it after the test.
 func makeCgroup(t *testing.T, name string) string {
 	t.Helper()
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	root, err := sys.Cgroup2Root()
 	if err != nil {
-		t.Fatal(err)
+		t.Skipf("needs cgroup v2: %v", err)
 	}
-	for line := range strings.Lines(string(mounts)) {
-		f := strings.Fields(line)
-		if !strings.Contains(line, " - cgroup2 ") || len(f) < 5 || f[3] != "/" {
-			continue
-		}
-		group := sys.Cgroup(filepath.Join(f[4], name))
-		if err := group.Create(); err != nil {
-			t.Skipf("needs to make cgroups: %v", err)
-		}
-		t.Cleanup(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), hangLimit)
-			defer cancel()
-			if err := errors.Join(group.Kill(), group.WaitEmpty(ctx), group.Remove()); err != nil {
-				t.Errorf("end the test's processes: %v", err)
-			}
-		})
-		return string(group)
+	group := sys.Cgroup(filepath.Join(root, name))
+	if err := group.Create(); err != nil {
+		t.Skipf("needs to make cgroups: %v", err)
 	}
-	t.Skip("needs cgroup v2")
-	return ""
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), hangLimit)
+		defer cancel()
+		if err := errors.Join(group.Kill(), group.WaitEmpty(ctx), group.Remove()); err != nil {
+			t.Errorf("end the test's processes: %v", err)
+		}
+	})
+	return string(group)
 }
 
 // freePort is a TCP port of loopback that nobody uses at the moment.

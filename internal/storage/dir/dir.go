@@ -156,22 +156,12 @@ func (d *Driver) unavailable(err error) error {
 // isMountpoint looks in the kernel's list, because a bind mount has the same
 // device number as what is around it.
 func isMountpoint(path string) (bool, error) {
-	text, err := os.ReadFile("/proc/self/mountinfo")
-	if err != nil {
-		return false, err
-	}
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return false, err
 	}
-	// The kernel writes these characters in octal.
-	escaped := strings.NewReplacer(`\`, `\134`, " ", `\040`, "\t", `\011`, "\n", `\012`).Replace(real)
-	for line := range strings.Lines(string(text)) {
-		if f := strings.Fields(line); len(f) > 4 && f[4] == escaped {
-			return true, nil
-		}
-	}
-	return false, nil
+	m, err := sys.MountedOn(real)
+	return m != sys.MountPoint{}, err
 }
 
 // opened is split for what QEMU or qemu-img is to open as it is. Images to be imported are not: whoever brought one may have written anything into its header.

@@ -55,11 +55,11 @@ func (d *Driver) Activate(ctx context.Context) error {
 
 // look says what is mounted; anything but the export is an error.
 func (d *Driver) look() (m mounted, there bool, err error) {
-	text, err := d.system.Mounts()
+	table, err := d.system.Mounts()
 	if err != nil {
 		return m, false, storage.Away("storage %s: see what is mounted: %v", d.cfg.Name, err)
 	}
-	m, there = mountedOn(text, d.place())
+	m, there = mountedOn(table, d.place())
 	if there && !m.is(d.source) {
 		return m, true, storage.Away("storage %s is not available: %s is mounted on %s, and not %s: unmount it, or give the storage another path", d.cfg.Name, m, d.cfg.Path, d.source)
 	}

@@ -8,13 +8,15 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/moby/sys/mountinfo"
+
 	"sauh.dev/sauh/internal/host/sys"
 )
 
 // system is what this package uses of this node; the tests have another.
 type system interface {
-	// Mounts is the content of /proc/self/mountinfo.
-	Mounts() (string, error)
+	// Mounts returns the mount table. It touches no mount, so it does not block on an unresponsive server.
+	Mounts() ([]*mountinfo.Info, error)
 	// Resolve gives a server's address.
 	Resolve(ctx context.Context, server string) (string, error)
 	// Ping asks the NFS server at an address, "10.0.0.9:2049", whether it is there.
@@ -28,9 +30,8 @@ type system interface {
 
 type kernel struct{}
 
-func (kernel) Mounts() (string, error) {
-	text, err := os.ReadFile("/proc/self/mountinfo")
-	return string(text), err
+func (kernel) Mounts() ([]*mountinfo.Info, error) {
+	return mountinfo.GetMounts(nil)
 }
 
 func (kernel) Resolve(ctx context.Context, server string) (string, error) {

@@ -17,6 +17,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/moby/sys/mountinfo"
+
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
@@ -45,10 +47,10 @@ func (f *fake) Unmount(string) error {
 	return f.inUse
 }
 
-func (f *fake) Mounts() (string, error) {
+func (f *fake) Mounts() ([]*mountinfo.Info, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.table, nil
+	return mountinfo.GetMountsFromReader(strings.NewReader(f.table), nil)
 }
 
 func (f *fake) Resolve(_ context.Context, server string) (string, error) {
@@ -203,8 +205,12 @@ func TestEachRefusalSaysWhatToDo(t *testing.T) {
 }
 
 func TestAMountPointIsFoundAsTheKernelWritesIt(t *testing.T) {
-	table := "1 1 0:2 / / rw - rootfs rootfs rw\nrubbish\n" +
+	text := "1 1 0:2 / / rw - rootfs rootfs rw\n" +
 		`30 25 0:27 / /mnt/a\040b\134c rw,nosuid shared:5 master:1 - nfs4 nas:/srv/x\040y rw,addr=fe80::1` + "\n"
+	table, err := (&fake{table: text}).Mounts()
+	if err != nil {
+		t.Fatal(err)
+	}
 	m, found := mountedOn(table, `/mnt/a b\c`)
 	if !found || !m.is("nas:/srv/x y") || m.address() != "fe80::1" {
 		t.Errorf("%+v, %v", m, found)

@@ -18,6 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/moby/sys/mountinfo"
+
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
@@ -199,10 +201,10 @@ func place(t *testing.T, options ...string) string {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		mounts, _ := os.ReadFile("/proc/self/mounts")
-		for line := range strings.Lines(string(mounts)) {
-			if f := strings.Fields(line); strings.HasPrefix(f[0], name+"/") && os.Getenv(machine) == "" {
-				_ = unmountDir(t, f[1]) // `zfs destroy` reports what stays mounted
+		mounts, _ := mountinfo.GetMounts(nil)
+		for _, m := range mounts {
+			if strings.HasPrefix(m.Source, name+"/") && os.Getenv(machine) == "" {
+				_ = unmountDir(t, m.Mountpoint) // `zfs destroy` reports what stays mounted
 			}
 		}
 		err := testutil.Poll(10*time.Millisecond, time.Minute, func() error { return command("zfs", "destroy", "-r", name) })

@@ -52,18 +52,9 @@ func newBench(t *testing.T) bench {
 // testCgroup makes a cgroup, and ends what is in it after the test.
 func testCgroup(t *testing.T, name string) string {
 	t.Helper()
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	root, err := sys.Cgroup2Root()
 	if err != nil {
-		t.Fatal(err)
-	}
-	root := ""
-	for line := range strings.Lines(string(mounts)) {
-		if f := strings.Fields(line); strings.Contains(line, " - cgroup2 ") && len(f) > 4 && f[3] == "/" {
-			root = f[4]
-		}
-	}
-	if root == "" {
-		t.Skip("needs cgroup v2")
+		t.Skipf("needs cgroup v2: %v", err)
 	}
 	group := sys.Cgroup(filepath.Join(root, name))
 	if err := group.Create(); err != nil {

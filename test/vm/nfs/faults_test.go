@@ -17,6 +17,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/moby/sys/mountinfo"
+
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nfs"
@@ -72,8 +74,8 @@ func TestManyWhoMountAtOnceMountOnce(t *testing.T) {
 		}
 	}
 	wg.Wait()
-	text, err := os.ReadFile("/proc/self/mountinfo")
-	if n := strings.Count(string(text), " "+path+" "); n != 1 || err != nil {
+	mounts, err := mountinfo.GetMounts(func(m *mountinfo.Info) (skip, stop bool) { return m.Mountpoint != path, false })
+	if n := len(mounts); n != 1 || err != nil {
 		t.Errorf("mounted %d times, %v", n, err)
 	}
 }
