@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // DirNotes keeps notes as files <vmid>.move in a directory.
@@ -24,11 +25,7 @@ func (d DirNotes) Save(id model.VMID, n Note) error {
 	if err != nil {
 		return fmt.Errorf("save migration note of guest %s: %w", id, err)
 	}
-	tmp := d.file(id) + ".new"
-	if err := os.WriteFile(tmp, b, 0o600); err != nil {
-		return fmt.Errorf("save migration note of guest %s: %w", id, err)
-	}
-	if err := os.Rename(tmp, d.file(id)); err != nil {
+	if err := sys.WriteFile(d.file(id), b); err != nil {
 		return fmt.Errorf("save migration note of guest %s: %w", id, err)
 	}
 	return nil

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -135,20 +134,8 @@ func saveAlarms(file string, alarms []Alarm) error {
 	if err != nil {
 		return fmt.Errorf("encode alarms: %w", err)
 	}
-	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+	if err := sys.WriteFile(file, append(data, '\n')); err != nil {
 		return fmt.Errorf("write alarms: %w", err)
-	}
-	tmp, err := os.CreateTemp(filepath.Dir(file), ".double-runs-*")
-	if err != nil {
-		return fmt.Errorf("write alarms: %w", err)
-	}
-	defer os.Remove(tmp.Name()) //nolint:errcheck // gone when the rename succeeded
-	_, err = tmp.Write(append(data, '\n'))
-	if err = errors.Join(err, tmp.Sync(), tmp.Close()); err == nil {
-		err = os.Rename(tmp.Name(), file)
-	}
-	if err != nil {
-		return fmt.Errorf("write alarms %s: %w", file, err)
 	}
 	return nil
 }

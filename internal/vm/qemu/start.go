@@ -178,11 +178,7 @@ func writeState(st state) error {
 		return fmt.Errorf("write state of guest %s: %w", st.Spec.VMID, err)
 	}
 	path := runFile(st.Spec.RunDir, st.Spec.VMID, suffixState)
-	// Renamed into place: an agent that dies meanwhile leaves the old state or the new one.
-	if err := os.WriteFile(path+".new", append(text, '\n'), 0o600); err != nil {
-		return fmt.Errorf("write state of guest %s: %w", st.Spec.VMID, err)
-	}
-	if err := os.Rename(path+".new", path); err != nil {
+	if err := sys.WriteFile(path, append(text, '\n')); err != nil {
 		return fmt.Errorf("write state of guest %s: %w", st.Spec.VMID, err)
 	}
 	return nil
