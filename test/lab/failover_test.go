@@ -15,15 +15,6 @@ import (
 	"sauh.dev/sauh/internal/lab/probe"
 )
 
-// againZFS starts the zfs-fuse of a node that was switched off, with the pool that startZFS made.
-func (r *room) againZFS(node string) {
-	r.t.Helper()
-	r.Shell(node, `mkdir -p /run/zfs /run/lock/zfs /etc/zfs && : >/etc/zfs/zfsrc; rm -f /var/lib/zfs/zpool.cache
-		setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 &
-		until zpool list >/dev/null 2>&1; do kill -0 $! || exit; sleep 0.1; done
-		zpool import -f -d /var/lib/sauh tank`)
-}
-
 // failedOver waits until a guest has gone on from a copy, and ok likes the record of it.
 func (r *room) failedOver(node string, g *guest, within time.Duration, ok func(api.Failover) bool) (f api.Failover) {
 	r.t.Helper()
@@ -108,7 +99,7 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 
 	next := g.Ledger()
 	r.PowerOn("n1")
-	r.againZFS("n1")
+	r.startZFS("n1")
 	f = r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
 	if len(f.Kept) != 1 || f.Kept[0].Bytes <= 0 {
 		t.Errorf("n1 keeps %+v", f.Kept)
@@ -185,7 +176,7 @@ func TestAPersonBringsAGuestBackFromItsCopies(t *testing.T) {
 	lost, span := l.MustBeWholeUntil(replicate.Moment(f.Snapshot))
 	t.Logf("%d records of the last %.1f s are lost; Sauh says %.1f s", lost, span.Seconds(), f.Lost)
 	r.PowerOn("n1")
-	r.againZFS("n1")
+	r.startZFS("n1")
 	r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
 	r.endReplicated(g)
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
 // neverAway is for a server that is never away: nothing is on its way for long then, and a node that hangs need not be reset.
@@ -15,17 +16,9 @@ const neverAway = " --late-writes no"
 // startNFS has a node serve NFS, and adds the storage vms on it. The nodes have no kernel that mounts it: their QEMUs open the images by themselves.
 func (r *room) startNFS(server, options string) {
 	r.t.Helper()
-	r.Shell(server, `mkdir -p /run/rpcbind /run/ganesha /var/lib/nfs/ganesha /srv/nas/vms
-		cat >/run/ganesha/conf <<END
-NFS_CORE_PARAM { Protocols = 3; }
-NFSV4 { Graceless = true; RecoveryBackend = fs; }
-EXPORT { Export_Id = 1; Path = /srv/nas; Pseudo = /srv/nas; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys; FSAL { Name = VFS; } }
-END
-		rpcbind && setsid ganesha.nfsd -F -f /run/ganesha/conf -L /run/ganesha/log -p /run/ganesha/pid </dev/null >/dev/null 2>&1 &
-		for i in $(seq 1000); do rpcinfo -t 127.0.0.1 nfs 3 >/dev/null 2>&1 && exit; sleep 0.1; done
-		tail -n 5 /run/ganesha/log >&2; exit 1`)
+	r.Shell(server, provision.NFSScript)
 	address := lab.ClusterAddress(slices.Index(r.names, server) + 1)
-	r.Must("n1", "storage add nfs vms --server "+address+" --export /srv/nas/vms --client qemu"+options)
+	r.Must("n1", "storage add nfs vms --server "+address+" --export "+provision.NFSExport+" --client qemu"+options)
 }
 
 // Nothing but the lease and the guard keeps two writers of an image on NFS apart: neither the server nor QEMU's client knows locks.

@@ -4,13 +4,13 @@ package labtest
 
 import (
 	"fmt"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
 // Fenced configures the room's BMCs by Redfish in the cluster, and waits until they are rehearsed.
@@ -19,18 +19,7 @@ func (r *room) Fenced() { r.t.Helper(); r.FencedBy(pveconf.FenceRedfish) }
 // FencedBy is Fenced with a choice of Redfish or IPMI.
 func (r *room) FencedBy(typ string) {
 	r.t.Helper()
-	text, err := r.FenceConfig(r.ctx(patience), typ)
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	c := r.API("n1")
-	for _, n := range r.names {
-		name := strings.TrimPrefix(lab.BMCPasswordFile, "priv/fence/") + "-" + n
-		if err := c.SetFenceSecret(r.ctx(patience), name, r.Node(n).BMC.Password); err != nil {
-			r.t.Fatal(err)
-		}
-	}
-	if err := c.SetFenceFile(r.ctx(patience), text, ""); err != nil {
+	if err := provision.SetFenceDevices(r.ctx(patience), r.Room, r.API("n1"), typ); err != nil {
 		r.t.Fatal(err)
 	}
 	r.Rehearsed()

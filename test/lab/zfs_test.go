@@ -5,15 +5,14 @@ package labtest
 import (
 	"strings"
 	"testing"
+
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
-// startZFS gives a node a pool "tank" in a file, served by a zfs-fuse of its own.
+// startZFS gives a node a pool "tank" in a file, served by its own zfs-fuse. After a power loss it imports that pool.
 func (r *room) startZFS(node string) {
 	r.t.Helper()
-	r.Shell(node, `mkdir -p /run/zfs /run/lock/zfs /var/lib/zfs /etc/zfs && : >/etc/zfs/zfsrc
-		setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 &
-		until zpool list >/dev/null 2>&1; do kill -0 $! || exit; sleep 0.1; done
-		truncate -s 2G /var/lib/sauh/tank.img && zpool create -f -m /tank tank /var/lib/sauh/tank.img && zfs set atime=off tank`)
+	r.Shell(node, provision.ZFSScript)
 }
 
 func TestAGuestLivesInPoolsOfZFS(t *testing.T) {

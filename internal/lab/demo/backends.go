@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
 // backend is a storage that is compared.
@@ -70,13 +71,6 @@ func (c *comparison) startLocal(ctx context.Context) error {
 	return err
 }
 
-// zfsScript gives a node a pool "tank" in a file, served by a zfs-fuse of its own; after a power cut it has the same pool again.
-const zfsScript = `mkdir -p /run/zfs /run/lock/zfs /var/lib/zfs /etc/zfs && : >/etc/zfs/zfsrc && rm -f /var/lib/zfs/zpool.cache
-setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 &
-for i in $(seq 100); do zpool list >/dev/null 2>&1 && break; sleep 0.1; done
-if [ -e /var/lib/sauh/tank.img ]; then exec zpool import -f -d /var/lib/sauh tank; fi
-truncate -s 2G /var/lib/sauh/tank.img && zpool create -f -m /tank tank /var/lib/sauh/tank.img && zfs set atime=off tank`
-
 func (c *comparison) startZFS(ctx context.Context) error {
 	if err := needs("zfs-fuse", "zfs-fuse"); err != nil {
 		if _, real := exec.LookPath("zfs"); real == nil {
@@ -94,7 +88,7 @@ func (c *comparison) startZFS(ctx context.Context) error {
 }
 
 func (c *comparison) startPool(ctx context.Context, node string) error {
-	_, err := c.output(ctx, node, "sh", "-c", zfsScript)
+	_, err := c.output(ctx, node, "sh", "-c", provision.ZFSScript)
 	return err
 }
 
@@ -128,16 +122,7 @@ func (c *comparison) fenceByCeph(ctx context.Context) error {
 		return err
 	}
 	return await(ctx, "the rehearsal of fencing by Ceph", cephLimit, 500*time.Millisecond, func(ctx context.Context) error {
-		methods, err := on.FenceMethods(ctx)
-		if err == nil && len(methods) != len(c.run.Nodes) {
-			err = fmt.Errorf("there are %d methods", len(methods))
-		}
-		for _, m := range methods {
-			if m.Grade != "rehearsed" {
-				err = fmt.Errorf("%s is %s: %s", m.Method, m.Grade, m.Reason)
-			}
-		}
-		return err
+		return provision.CheckFenceDevices(ctx, on, len(c.run.Nodes))
 	})
 }
 

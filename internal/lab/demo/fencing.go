@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -14,7 +13,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/provision"
 	"sauh.dev/sauh/internal/lab/report"
 )
 
@@ -23,27 +22,13 @@ import (
 func (d *demo) addFenceDevices(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, memberLimit)
 	defer cancel()
-	config, err := d.room.FenceConfig(ctx, pveconf.FenceRedfish)
-	if err != nil {
+	if err := provision.SetFenceDevices(ctx, d.room, d.machines.on(d.run.Nodes[0]), pveconf.FenceRedfish); err != nil {
 		return err
 	}
-	st, err := d.room.Status(ctx)
-	if err != nil {
+	if err := d.awaitFenceDevices(ctx, len(d.run.Nodes)); err != nil {
 		return err
 	}
-	c := d.machines.on(d.run.Nodes[0])
-	for _, n := range st.Nodes {
-		if err := c.SetFenceSecret(ctx, path.Base(lab.BMCPasswordFile)+"-"+n.Node, n.BMC.Password); err != nil {
-			return fmt.Errorf("store the BMC password of %s: %w", n.Node, err)
-		}
-	}
-	if err := c.SetFenceFile(ctx, config, ""); err != nil {
-		return err
-	}
-	if err := d.awaitFenceDevices(ctx, len(st.Nodes)); err != nil {
-		return err
-	}
-	d.tell("%d Redfish BMCs are configured as fence devices and tested", len(st.Nodes))
+	d.tell("%d Redfish BMCs are configured as fence devices and tested", len(d.run.Nodes))
 	return nil
 }
 
@@ -61,17 +46,8 @@ func (d *demo) removeFenceDevices(ctx context.Context) error {
 func (d *demo) awaitFenceDevices(ctx context.Context, want int) error {
 	return await(ctx, "the fence devices", agentLimit, 200*time.Millisecond, func(ctx context.Context) error {
 		for _, n := range d.run.Nodes {
-			methods, err := d.machines.on(n).FenceMethods(ctx)
-			if err != nil {
-				return err
-			}
-			if len(methods) != want {
-				return fmt.Errorf("%s lists %d instead of %d", n, len(methods), want)
-			}
-			for _, m := range methods {
-				if m.Grade != "rehearsed" {
-					return fmt.Errorf("%s is %s: %s", m.Method, m.Grade, m.Reason)
-				}
+			if err := provision.CheckFenceDevices(ctx, d.machines.on(n), want); err != nil {
+				return fmt.Errorf("%s: %w", n, err)
 			}
 		}
 		return nil

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
 // machines reaches the nodes' agents by the socket that a person on the node would use. A node's files are
@@ -95,18 +96,11 @@ func (m *machines) status(ctx context.Context, node string) (api.ClusterStatus, 
 // complete says whether node sees a cluster of all machines, quorate and with a leader and a manager; why not otherwise.
 func (m *machines) complete(ctx context.Context, node string) error {
 	st, err := m.status(ctx, node)
-	switch {
-	case err != nil:
-		return fmt.Errorf("%s: %w", node, err)
-	case !st.Quorate || st.Leader == "" || st.Manager == "":
-		return fmt.Errorf("%s: quorate %v, leader %q, manager %q", node, st.Quorate, st.Leader, st.Manager)
-	case len(st.Nodes) != len(m.names()):
-		return fmt.Errorf("%s sees %d nodes", node, len(st.Nodes))
+	if err == nil {
+		err = provision.CheckCluster(st, len(m.names()))
 	}
-	for _, n := range st.Nodes {
-		if !n.Online || n.Fenced {
-			return fmt.Errorf("%s sees %s: online %v, fenced %v", node, n.Name, n.Online, n.Fenced)
-		}
+	if err != nil {
+		return fmt.Errorf("%s: %w", node, err)
 	}
 	return nil
 }

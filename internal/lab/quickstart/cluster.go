@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
 const (
@@ -114,18 +115,11 @@ func (s *setup) join(ctx context.Context, c *client.Client, member string) error
 // nodeReady says why a node does not see a complete cluster or cannot run HA guests yet.
 func nodeReady(ctx context.Context, c *client.Client) error {
 	st, err := c.ClusterStatus(ctx)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case len(st.Nodes) != nodeCount:
-		return fmt.Errorf("its cluster %s has %d nodes", st.Name, len(st.Nodes))
-	case !st.Quorate || st.Leader == "" || st.Manager == "":
-		return errors.New("the cluster has no quorum or no HA manager")
 	}
-	for _, n := range st.Nodes {
-		if !n.Online || n.Fenced {
-			return fmt.Errorf("%s is not online", n.Name)
-		}
+	if err := provision.CheckCluster(st, nodeCount); err != nil {
+		return err
 	}
 	info, err := c.NodeInfo(ctx, client.LocalNode)
 	switch {
