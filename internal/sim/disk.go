@@ -8,11 +8,10 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// storage is what disks stand on, reachable from every node or, with local set, from one.
+// storage is what disks stand on, reachable from every node.
 type storage struct {
-	s     *sim
-	name  string
-	local *node
+	s    *sim
+	name string
 	// lateWrites: what a node has handed to the network may arrive long after its process was frozen or died,
 	// as long as the node's kernel lives. Such a storage says so, and its guests' nodes are reset at the deadline.
 	lateWrites bool
@@ -27,7 +26,7 @@ type storage struct {
 }
 
 func (st *storage) reachable(n *node) bool {
-	return n.machine.up && st.cut[n.i] == 0 && (st.local == nil || st.local == n)
+	return n.machine.up && st.cut[n.i] == 0
 }
 
 // storage finds a storage by its name, or the pill's path, which is the same here.
@@ -57,7 +56,6 @@ type guest struct {
 	failMoves    int
 	failsOn      string // starts fail there alone; "" for everywhere
 	wontStop     bool
-	startTime    time.Duration
 	downAt       time.Duration // when it stopped running; 0 while it runs
 	strike       *moveStrike   // a fault that waits for a phase of a migration
 	movesAllowed int           // by people; each allows one

@@ -29,23 +29,16 @@ type Summary struct {
 
 // Many says which lives to live.
 type Many struct {
-	First   uint64
-	Seeds   int // 0: until ctx is done
-	Workers int
-	// Stop ends at the first broken rule.
-	Stop     bool
+	First    uint64
+	Seeds    int // 0: until ctx is done
+	Workers  int
 	Mutation string
 	// Now is the wall clock, for the report.
 	Now func() time.Time
-	// Progress, if not nil, is told of each life, by one goroutine at a time.
-	Progress func(Result)
 }
 
-// Live lives them, each seed by itself, several at a time, and returns when all are done or ctx is. Broken lives are in the order of their seeds
-// as far as Stop lets.
+// Live lives them, each seed by itself, several at a time, and returns when all are done or ctx is. Broken lives are in the order of their seeds.
 func (m Many) Live(ctx context.Context) Summary {
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
 	// A life is 10 MB of garbage and a heap of one: collecting it seldom costs nothing but that.
 	defer debug.SetGCPercent(debug.SetGCPercent(800))
 	sum := Summary{First: m.First, Injected: map[Kind]int{}}
@@ -59,12 +52,6 @@ func (m Many) Live(ctx context.Context) Summary {
 				r := Run(Options{Seed: seed, Mutation: m.Mutation})
 				mu.Lock()
 				sum.add(r)
-				if m.Progress != nil {
-					m.Progress(r)
-				}
-				if r.Violation != nil && m.Stop {
-					stop()
-				}
 				mu.Unlock()
 			}
 		})

@@ -134,14 +134,14 @@ func (a *agent) launch(id model.VMID, o ownership, at term, done func(error)) {
 	p, _ := o.protected.val.(model.Protected)
 	mine := o.protected.mod != 0 && p.Node == a.node.name
 	g := a.s.guest(id)
-	protect := mine || o.state != "" && g.storage.local == nil
+	protect := mine || o.state != ""
 	a.prepareGroup(g, protect, at, func(err error) {
 		if err != nil {
 			done(err)
 			return
 		}
 		start := func() {
-			a.s.after(a.s.rng.between(startLeast, startMost)+g.startTime, &a.node.agentProc, func() { a.exec(g, protect, false, done) })
+			a.s.after(a.s.rng.between(startLeast, startMost), &a.node.agentProc, func() { a.exec(g, protect, false, done) })
 		}
 		if !protect || mine {
 			start()

@@ -219,9 +219,6 @@ func (v *views) guest(node string, id model.VMID, rec record) {
 			VMID: id, Node: node, Revision: rec.mod, MemoryMiB: conf.memoryMiB, CPUs: conf.cpus, Storages: g.storageList(),
 			Kind: g.kind(), Lock: conf.lock, NoLive: g.noLive(), RBD: g.storage.rbd,
 		}
-		if g.storage.local != nil {
-			hg.Local = conf.storage
-		}
 		v.guests = setGuest(v.guests, hg)
 		if node == v.self {
 			v.own = setGuest(v.own, hg)

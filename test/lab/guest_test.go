@@ -27,6 +27,7 @@ import (
 	labguest "sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/lab/probe"
+	"sauh.dev/sauh/internal/lab/probe/probetest"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -312,7 +313,7 @@ func (g *guest) MustAnswer(within time.Duration) (st labguest.Stats) {
 type ledger struct {
 	g       *guest
 	out     history
-	running *probe.Running[probe.LedgerSummary]
+	running *probetest.Running[probe.LedgerSummary]
 }
 
 // history is what a ledger's client wrote down.
@@ -365,8 +366,8 @@ func (g *guest) Ledger() *ledger {
 }
 
 // startIn runs a probe in the room's network until it is stopped, at the latest when the test ends.
-func startIn[S any](r *room, run func(context.Context) (S, error)) *probe.Running[S] {
-	running := probe.Start(r.t.Context(), func(ctx context.Context) (sum S, err error) {
+func startIn[S any](r *room, run func(context.Context) (S, error)) *probetest.Running[S] {
+	running := probetest.Start(r.t.Context(), func(ctx context.Context) (sum S, err error) {
 		err = r.inNetwork(func() (err error) {
 			sum, err = run(ctx)
 			return err

@@ -49,7 +49,7 @@ type row struct {
 // measurement is one use of `make ha-measure`.
 type measurement struct {
 	rows    []row
-	timings map[string]*report.Timing
+	timings map[string]*Timing
 	run     report.Run
 	seed    uint64
 	rand    *rand.Rand // of what each run does at random
@@ -62,7 +62,7 @@ type measurement struct {
 const tooOften = 3
 
 func TestMeasureHighAvailability(t *testing.T) {
-	m := &measurement{timings: map[string]*report.Timing{}, seed: *measureSeed}
+	m := &measurement{timings: map[string]*Timing{}, seed: *measureSeed}
 	if m.seed == 0 {
 		m.seed = rand.Uint64()
 	}
@@ -106,7 +106,7 @@ func (m *measurement) make(t *testing.T, rw row) {
 	if *measureRuns > 0 {
 		runs = *measureRuns
 	}
-	tm := &report.Timing{
+	tm := &Timing{
 		Name: rw.name, What: rw.what, Limit: rw.limit, Extra: rw.base != "", Base: m.timings[rw.base], Conditions: rw.conditions, Runs: runs,
 	}
 	m.timings[rw.name] = tm
@@ -131,7 +131,7 @@ func (m *measurement) make(t *testing.T, rw row) {
 }
 
 // once makes one run in the row's room.
-func (m *measurement) once(t *testing.T, rw row, tm *report.Timing) {
+func (m *measurement) once(t *testing.T, rw row, tm *Timing) {
 	r := m.enter(t, rw.setup)
 	r.AllWell()
 	r.began = time.Now()
@@ -219,7 +219,7 @@ func (m *measurement) keepLogs(name string) string {
 // report writes summary.json and prints the table.
 func (m *measurement) report() error {
 	m.run.Length, m.run.Host.LoadEnd = time.Since(m.run.Begin), report.LoadAverage()
-	var table []*report.Timing
+	var table []*Timing
 	for _, rw := range m.rows {
 		tm := m.timings[rw.name]
 		table = append(table, tm)
@@ -241,7 +241,7 @@ func (m *measurement) report() error {
 		return err
 	}
 	fmt.Println()
-	if err := report.PrintTimings(os.Stdout, table); err != nil {
+	if err := PrintTimings(os.Stdout, table); err != nil {
 		return err
 	}
 	fmt.Printf("\nseed %d, load %.1f to %.1f, %v\nsummary  %s\n", m.seed, m.run.Host.LoadBegin, m.run.Host.LoadEnd, m.run.Length.Round(time.Second), file)

@@ -1,12 +1,15 @@
-package report
+package labtest
 
 import (
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"sauh.dev/sauh/internal/lab/report"
 )
 
 // Timing is one row of a table of measurements: a time that was taken in several runs.
@@ -24,7 +27,7 @@ type Timing struct {
 	Values []time.Duration
 	Runs   int
 	// Failures are runs that met a condition not, or came to no value.
-	Failures []Failure
+	Failures []report.Failure
 }
 
 // Median is the middle of the values, of an even number the mean of the two in the middle; false without any.
@@ -72,18 +75,18 @@ func (t *Timing) Target() string {
 }
 
 // Parameter is the row in the form of summary.json.
-func (t *Timing) Parameter() Parameter {
-	p := Parameter{Name: t.Name, Target: t.Target(), Unit: "s", What: t.What, Pass: t.Pass()}
-	median := Check{Name: fmt.Sprintf("median of %d runs", len(t.Values)), Unit: "s", Target: t.Target(), Pass: p.Pass, Values: []float64{}}
+func (t *Timing) Parameter() report.Parameter {
+	p := report.Parameter{Name: t.Name, Target: t.Target(), Unit: "s", What: t.What, Pass: t.Pass()}
+	median := report.Check{Name: fmt.Sprintf("median of %d runs", len(t.Values)), Unit: "s", Target: t.Target(), Pass: p.Pass, Values: []float64{}}
 	for _, v := range t.Values {
-		median.Values = append(median.Values, *seconds(v, true))
+		median.Values = append(median.Values, *rounded(v))
 	}
 	if m, ok := t.Median(); ok {
-		median.Measured = seconds(m, true)
+		median.Measured = rounded(m)
 		median.Note = fmt.Sprintf("longest %.2f s", slices.Max(t.Values).Seconds())
 	}
 	p.Measured = median.Measured
-	p.Checks = []Check{median, {
+	p.Checks = []report.Check{median, {
 		Name: "runs that failed", Target: "0", Unit: "", Measured: number(len(t.Failures)), Pass: len(t.Failures) == 0 && len(t.Values) >= t.Runs,
 	}}
 	return p
@@ -121,4 +124,10 @@ func PrintTimings(w io.Writer, rows []*Timing) error {
 		}
 	}
 	return nil
+}
+
+// rounded returns d in seconds with two decimals, like the other times in summary.json.
+func rounded(d time.Duration) *float64 {
+	v := math.Round(d.Seconds()*100) / 100
+	return &v
 }

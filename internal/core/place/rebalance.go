@@ -91,12 +91,6 @@ type option struct {
 	imbalance float64
 }
 
-// Rebalance returns at most params.Moves bundles to move, best first, none if the balance is good enough. It does not look at
-// Hold and Cooldown: see [Balancer].
-func (p *Planner) Rebalance(params BalanceParams) []Move {
-	return p.rebalance(params, params.Moves, func(string, string, string) bool { return false })
-}
-
 // rebalance returns at most n bundles, each move counting for the next; vetoed are not tried.
 func (p *Planner) rebalance(params BalanceParams, n int, veto func(sid, from, to string) bool) []Move {
 	t := p.trial()

@@ -221,17 +221,8 @@ func (g *Guest) Drives() []Disk { return each(g, ParseDisk, "virtio", "scsi", "s
 // Nets lists net[n] by number.
 func (g *Guest) Nets() []Net { return each(g, ParseNet, "net") }
 
-// USBs lists usb[n] by number.
-func (g *Guest) USBs() []USB { return each(g, ParseUSB, "usb") }
-
-// HostPCIs lists hostpci[n] by number.
-func (g *Guest) HostPCIs() []HostPCI { return each(g, ParseHostPCI, "hostpci") }
-
 // NUMANodes lists numa[n] by number.
 func (g *Guest) NUMANodes() []NUMANode { return each(g, ParseNUMANode, "numa") }
-
-// VirtioFS lists virtiofs[n] by number.
-func (g *Guest) VirtioFS() []VirtioFS { return each(g, ParseVirtioFS, "virtiofs") }
 
 // Serials lists the keys serial[n] by number.
 func (g *Guest) Serials() []string { return g.numbered("serial") }
@@ -258,12 +249,6 @@ func (g *Guest) Watchdog() (w Watchdog, ok bool) { return one(g, "watchdog", Par
 
 // Audio is the sound card; ok is false without one.
 func (g *Guest) Audio() (a Audio, ok bool) { return one(g, "audio0", ParseAudio) }
-
-// SPICE are the extensions of the display's protocol; ok is false without a line.
-func (g *Guest) SPICE() (s SPICE, ok bool) { return one(g, "spice_enhancements", ParseSPICE) }
-
-// IVSHMem is memory shared with the node; ok is false without a line.
-func (g *Guest) IVSHMem() (m IVSHMem, ok bool) { return one(g, "ivshmem", ParseIVSHMem) }
 
 // Startup is the order in which the node's guests start; ok is false without a line.
 func (g *Guest) Startup() (s Startup, ok bool) { return one(g, "startup", ParseStartup) }

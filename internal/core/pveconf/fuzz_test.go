@@ -53,7 +53,7 @@ func roundTrip(t *testing.T, text string) (accepted bool) {
 // useEverything calls what reads a configuration, which must not panic.
 func useEverything(g *pveconf.Guest) {
 	_, _, _, _ = g.Drives(), g.Nets(), g.BootOrder(), pveconf.Unsupported(g)
-	_, _, _, _ = g.USBs(), g.HostPCIs(), g.NUMANodes(), g.VirtioFS()
+	_ = g.NUMANodes()
 	_, _, _, _ = g.CloudInit(), g.SMBIOS(), g.CPU(), g.AgentOptions()
 	_, _ = g.Snapshots()
 	_, _ = g.Pending()

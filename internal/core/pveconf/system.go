@@ -84,12 +84,6 @@ type Audio struct {
 	Driver string // "spice" or "none"
 }
 
-// SPICE is spice_enhancements.
-type SPICE struct {
-	FolderSharing  bool
-	VideoStreaming string // "off", "all", "filter"
-}
-
 // Startup is the order and the pace in which a node's guests start and, backwards, end.
 type Startup struct {
 	Order       int64 // -1 without one, which is after those with one
@@ -186,15 +180,6 @@ func ParseAudio(value string) (Audio, error) {
 		return Audio{}, err
 	}
 	return Audio{os.text("device"), os.text("driver")}, nil
-}
-
-// ParseSPICE reads the value of spice_enhancements.
-func ParseSPICE(value string) (SPICE, error) {
-	os, err := readChecked("spice_enhancements", value)
-	if err != nil {
-		return SPICE{}, err
-	}
-	return SPICE{os.flag("foldersharing"), os.text("videostreaming")}, nil
 }
 
 // ParseStartup reads the value of startup.

@@ -120,12 +120,9 @@ func TestAWindowsGuestIsReadWhole(t *testing.T) {
 	same(t, "RNG", pveconf.RNG{Source: "/dev/urandom", MaxBytes: 1024, PeriodMS: 1000}, rng)
 	audio, _ := g.Audio()
 	same(t, "Audio", pveconf.Audio{Device: "ich9-intel-hda", Driver: "spice"}, audio)
-	spice, _ := g.SPICE()
-	same(t, "SPICE", pveconf.SPICE{FolderSharing: true, VideoStreaming: "all"}, spice)
 	same(t, "VGA", pveconf.VGA{Type: "qxl2", MemoryMiB: 64, Clipboard: "vnc"}, g.VGA())
 	same(t, "CPU", pveconf.CPU{Type: "host", Flags: []string{"+hv-evmcs", "+hv-tlbflush", "-pcid"}, Hidden: true, HVVendorID: "proxmox", PhysBits: "host"}, g.CPU())
 	same(t, "Machine", pveconf.Machine{Type: "pc-q35-9.0", VIOMMU: "virtio", AWBits: 48, EnableS3: "0", EnableS4: "0"}, g.MachineOptions())
-	same(t, "USBs", []pveconf.USB{{Key: "usb0", SPICE: true, USB3: true}}, g.USBs())
 	same(t, "Hotplug", []string{"disk", "network", "usb"}, g.Hotplug())
 	same(t, "BIOS", "ovmf", g.BIOS())
 	same(t, "Agent", pveconf.Agent{Enabled: true, FreezeFS: true, Type: "virtio"}, g.AgentOptions())
@@ -137,17 +134,6 @@ func TestAWindowsGuestIsReadWhole(t *testing.T) {
 
 func TestHardwareOfTheNodeIsReadWhole(t *testing.T) {
 	g := guest(t, "passthrough")
-	same(t, "HostPCIs", []pveconf.HostPCI{
-		{Key: "hostpci0", Addresses: []string{"0000:01:00"}, Driver: "vfio", PCIe: true, XVGA: true, ROMFile: "vbios.bin"},
-		{Key: "hostpci1", Mapping: "gpu", Driver: "vfio", MDev: "nvidia-63", NoROMBar: true},
-		{
-			Key: "hostpci2", Addresses: []string{"0000:02:00.0", "0000:02:00.1"}, Driver: "keep",
-			VendorID: "0x10de", DeviceID: "0x1234", SubVendorID: "0x8086", SubDeviceID: "0xabcd",
-		},
-	}, g.HostPCIs())
-	same(t, "USBs", []pveconf.USB{
-		{Key: "usb0", VendorID: "046d", ProductID: "c52b"}, {Key: "usb1", Port: "1-1.4", USB3: true}, {Key: "usb2", Mapping: "dongle"},
-	}, g.USBs())
 	same(t, "NUMANodes", []pveconf.NUMANode{
 		{Key: "numa0", CPUs: []pveconf.Range{{First: 0, Last: 3}}, MemoryMiB: 16384, HostNodes: []pveconf.Range{{}}, Policy: "bind"},
 		{
@@ -155,12 +141,6 @@ func TestHardwareOfTheNodeIsReadWhole(t *testing.T) {
 			HostNodes: []pveconf.Range{{First: 1, Last: 1}}, Policy: "preferred",
 		},
 	}, g.NUMANodes())
-	same(t, "VirtioFS", []pveconf.VirtioFS{
-		{Key: "virtiofs0", DirID: "share", Cache: "always", DirectIO: true, ExposeACL: true},
-		{Key: "virtiofs1", DirID: "data", Cache: "auto", ExposeXAttrs: true},
-	}, g.VirtioFS())
-	mem, _ := g.IVSHMem()
-	same(t, "IVSHMem", pveconf.IVSHMem{SizeMiB: 32, Name: "looking-glass"}, mem)
 	watchdog, _ := g.Watchdog()
 	same(t, "Watchdog", pveconf.Watchdog{Model: "i6300esb", Action: "reset"}, watchdog)
 	affinity, err := pveconf.ParseAffinity("0,2,4-7")

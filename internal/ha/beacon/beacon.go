@@ -267,17 +267,3 @@ func (b *Beacon) Heard(node string) (s Silence, ok bool) {
 	defer b.mu.Unlock()
 	return b.detector.Silence(sys.BootTime(), node)
 }
-
-// Counters returns what was counted so far.
-func (b *Beacon) Counters() Counters {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	c := b.counters
-	c.Counters = b.detector.Counters()
-	return c
-}
-
-// Networks says how both networks are.
-func (b *Beacon) Networks() [2]NetworkStatus {
-	return [2]NetworkStatus{b.links[core.Management].status(), b.links[core.Cluster].status()}
-}

@@ -25,15 +25,6 @@ const (
 	sendWithin = core.SampleEvery / 2
 )
 
-// NetworkStatus is how this node listens on a network.
-type NetworkStatus struct {
-	Network core.Network
-	Addr    netip.Addr // not valid: the network is not used
-	// Listening: there is a socket. Err says why not, or why nothing can be sent.
-	Listening bool
-	Err       string
-}
-
 // link is a network: the socket bound to its address and to the interface that has it.
 type link struct {
 	b       *Beacon
@@ -184,16 +175,6 @@ func (l *link) setErr(err error) {
 	case err == nil && was != nil:
 		l.b.cfg.Log.Info("beacons pass again", "network", l.network, "address", l.addr)
 	}
-}
-
-func (l *link) status() NetworkStatus {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	s := NetworkStatus{Network: l.network, Addr: l.addr, Listening: l.conn != nil && !isClosed(l.ended)}
-	if l.err != nil {
-		s.Err = l.err.Error()
-	}
-	return s
 }
 
 func isClosed(ch <-chan struct{}) bool {

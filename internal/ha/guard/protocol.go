@@ -70,17 +70,6 @@ const (
 	GradeNone     = "none"     // a guard that hangs protects nothing
 )
 
-// Frozen lists the groups that are frozen or about to be.
-func (s Status) Frozen() []string {
-	var names []string
-	for _, g := range s.Groups {
-		if g.State == lease.Frozen || g.State == lease.Freezing {
-			names = append(names, g.Name)
-		}
-	}
-	return names
-}
-
 func refuse(err error) response { return response{Error: err.Error(), Kind: model.KindOf(err)} }
 
 func (r response) err() error {

@@ -15,8 +15,6 @@ const DefaultStagger = 200 * time.Millisecond
 
 // Dialer connects to a host that has several addresses. The zero value works. It is safe for concurrent use.
 type Dialer struct {
-	// Stagger is the time between the starts of two attempts; 0 means DefaultStagger.
-	Stagger time.Duration
 	// Dial makes one attempt; nil means net.Dialer, which uses multipath TCP if the program has it on.
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
@@ -28,7 +26,7 @@ type attempt struct {
 }
 
 // DialAny connects to the first of addrs ("host:port") that answers. It starts with the first one and goes on to
-// the next after Stagger, or at once when an attempt fails; connections that come second are closed. All attempts
+// the next after DefaultStagger, or at once when an attempt fails; connections that come second are closed. All attempts
 // have ended when it returns, or end with ctx's deadline in the background of a success.
 // Errors: the context's, model.ErrUnavailable with each address' reason.
 func (d *Dialer) DialAny(ctx context.Context, network string, addrs []string) (net.Conn, error) {
@@ -48,7 +46,7 @@ func (d *Dialer) DialAny(ctx context.Context, network string, addrs []string) (n
 		}()
 	}
 	start()
-	timer := time.NewTimer(d.stagger())
+	timer := time.NewTimer(DefaultStagger)
 	defer timer.Stop()
 	var errs []error
 	for {
@@ -56,7 +54,7 @@ func (d *Dialer) DialAny(ctx context.Context, network string, addrs []string) (n
 		case <-timer.C:
 			if next < len(addrs) {
 				start()
-				timer.Reset(d.stagger())
+				timer.Reset(DefaultStagger)
 			}
 		case r := <-results:
 			pending--
@@ -68,7 +66,7 @@ func (d *Dialer) DialAny(ctx context.Context, network string, addrs []string) (n
 			errs = append(errs, r.err)
 			if next < len(addrs) {
 				start()
-				timer.Reset(d.stagger())
+				timer.Reset(DefaultStagger)
 			} else if pending == 0 {
 				return nil, unreachable(ctx, errs)
 			}
@@ -90,13 +88,6 @@ func unreachable(ctx context.Context, errs []error) error {
 		return err
 	}
 	return model.Errorf(model.ErrUnavailable, "connect: %v", errors.Join(errs...))
-}
-
-func (d *Dialer) stagger() time.Duration {
-	if d.Stagger > 0 {
-		return d.Stagger
-	}
-	return DefaultStagger
 }
 
 func (d *Dialer) dial(ctx context.Context, network, addr string) (net.Conn, error) {

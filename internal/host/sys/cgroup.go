@@ -52,7 +52,7 @@ func (c Cgroup) Remove() error {
 }
 
 // Freeze tells the kernel to freeze every process of the cgroup, and those that
-// enter it later. It does not wait: see Frozen and WaitFrozen.
+// enter it later. It does not wait: see Frozen.
 func (c Cgroup) Freeze() error { return c.write("cgroup.freeze", "1") }
 
 // Thaw lets the processes of a frozen cgroup run again.
@@ -87,9 +87,6 @@ func (c Cgroup) Procs() ([]int, error) {
 
 // Add moves a process into the cgroup.
 func (c Cgroup) Add(pid int) error { return c.write("cgroup.procs", strconv.Itoa(pid)) }
-
-// WaitFrozen waits until the kernel confirms that the cgroup is frozen, or ctx is done.
-func (c Cgroup) WaitFrozen(ctx context.Context) error { return c.wait(ctx, c.Frozen) }
 
 // WaitEmpty waits until no living process is in the cgroup, or ctx is done. A
 // cgroup that does not exist, or is removed meanwhile, is empty.

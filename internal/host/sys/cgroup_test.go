@@ -97,7 +97,7 @@ func TestAFrozenCgroupStandsStillAndGoesOnWhenThawed(t *testing.T) {
 	c := newCgroup(t)
 	file := startCounter(t, c)
 	must(t, c.Freeze())
-	must(t, c.WaitFrozen(testutil.Context(t, time.Minute)))
+	awaitFrozen(t, c)
 	rests(t, file)
 	must(t, c.Thaw())
 	grows(t, file)
@@ -110,7 +110,7 @@ func TestKillEndsAFrozenCgroupAndRemoveThenWorks(t *testing.T) {
 	c := newCgroup(t)
 	startCounter(t, c)
 	must(t, c.Freeze())
-	must(t, c.WaitFrozen(testutil.Context(t, time.Minute)))
+	awaitFrozen(t, c)
 	if err := c.Remove(); !errors.Is(err, syscall.EBUSY) {
 		t.Errorf("removing a populated cgroup: %v, want EBUSY", err)
 	}
@@ -127,12 +127,12 @@ func TestKillEndsAFrozenCgroupAndRemoveThenWorks(t *testing.T) {
 func TestAnEmptyCgroupIsFrozenAndSoIsWhoEntersIt(t *testing.T) {
 	c := newCgroup(t)
 	must(t, c.Freeze())
-	must(t, c.WaitFrozen(testutil.Context(t, time.Minute)))
+	awaitFrozen(t, c)
 	cmd := exec.Command("sleep", "60")
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	must(t, c.Add(cmd.Process.Pid))
-	must(t, c.WaitFrozen(testutil.Context(t, time.Minute)))
+	awaitFrozen(t, c)
 	if got, err := c.Procs(); err != nil || fmt.Sprint(got) != fmt.Sprint([]int{cmd.Process.Pid}) {
 		t.Errorf("Procs() = %v, %v", got, err)
 	}
@@ -230,4 +230,13 @@ func TestAWatchdogThatIsNoneIsRefused(t *testing.T) {
 	if _, err := sys.OpenWatchdog(file, 1500*time.Millisecond); err == nil {
 		t.Error("a timeout of 1.5 s was accepted")
 	}
+}
+
+func awaitFrozen(t *testing.T, c sys.Cgroup) {
+	t.Helper()
+	testutil.Eventually(t, "the cgroup is frozen", func() bool {
+		frozen, err := c.Frozen()
+		must(t, err)
+		return frozen
+	})
 }

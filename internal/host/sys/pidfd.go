@@ -56,21 +56,5 @@ func readable(fd int) bool {
 	return err == nil && n == 1
 }
 
-// Signal sends sig. A process that has ended gives os.ErrProcessDone.
-func (p *PidFD) Signal(sig unix.Signal) error {
-	raw, err := p.file.SyscallConn()
-	if err != nil {
-		return err
-	}
-	var sent error
-	if err := raw.Control(func(fd uintptr) { sent = unix.PidfdSendSignal(int(fd), sig, nil, 0) }); err != nil {
-		return err
-	}
-	if errors.Is(sent, unix.ESRCH) {
-		return os.ErrProcessDone
-	}
-	return sent
-}
-
 // Close ends a Wait that is going on.
 func (p *PidFD) Close() error { return p.file.Close() }

@@ -38,7 +38,7 @@ func TestAPidFDTellsTheEndOfAProcess(t *testing.T) {
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- p.Wait() }()
-	if err := p.Signal(unix.SIGKILL); err != nil {
+	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	select {

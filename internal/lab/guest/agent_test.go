@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -39,11 +40,11 @@ func TestTheGuestAgentAnswers(t *testing.T) {
 		t.Errorf("%+v %v", info, err)
 	}
 	for _, command := range []string{"guest-sync", "guest-sync-delimited", "guest-ping", "guest-shutdown", "guest-fsfreeze-status"} {
-		if !info.Supports(command) {
+		if !slices.ContainsFunc(info.Commands, func(c qga.Command) bool { return c.Name == command && c.Enabled }) {
 			t.Errorf("%s is not among its commands", command)
 		}
 	}
-	if s, err := c.FreezeStatus(t.Context()); s != qga.Thawed || err != nil {
+	if s, err := qga.Ask[string](t.Context(), c, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
 		t.Errorf("%q %v", s, err)
 	}
 	if err := c.Shutdown(t.Context(), qga.PowerOff); err != nil || off.Load() != 1 {

@@ -246,7 +246,7 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	if err != nil || info.Version != "sauh-guest" {
 		t.Errorf("%+v %v", info, err)
 	}
-	if s, err := r.qga.FreezeStatus(t.Context()); s != qga.Thawed || err != nil {
+	if s, err := qga.Ask[string](t.Context(), r.qga, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
 		t.Errorf("%q %v", s, err)
 	}
 
@@ -269,7 +269,7 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	r.await("the guest resets itself, as without the device", func() bool { return r.told(health.Reset) })
 	r.await("it answers after its reset", r.answers)
 
-	r.must(r.p.PauseOnPanic(t.Context(), true))
+	r.must(r.p.Execute(t.Context(), "set-action", map[string]string{"panic": "pause"}, nil))
 	r.order("/panic")
 	r.await("it stands still after a panic", func() bool { return r.status() == "guest-panicked" })
 	r.await("the panicked guest is sick", func() bool {

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 	"sauh.dev/sauh/internal/lab/probe"
+	"sauh.dev/sauh/internal/lab/probe/probetest"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -68,7 +69,7 @@ func TestAGuestAnswersOnAllItsServices(t *testing.T) {
 	command(t, "ping", "-c", "3", "-i", "0.2", "-W", "60", guestIP)
 
 	echo := probe.NewEcho(probe.EchoConfig{Target: guestIP}, nil)
-	running := probe.Start(t.Context(), echo.Run)
+	running := probetest.Start(t.Context(), echo.Run)
 	testutil.Eventually(t, "answers to 95 of 100 echoes", func() bool {
 		series := echo.Series() // the echo service is a process that may still be starting
 		first := slices.IndexFunc(series, func(s probe.Sample) bool { return s.Recv != 0 })
@@ -81,7 +82,7 @@ func TestAGuestAnswersOnAllItsServices(t *testing.T) {
 	t.Logf("echo: %+v", sum)
 
 	seconds := &lockedBuffer{}
-	streaming := probe.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, seconds).Run)
+	streaming := probetest.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, seconds).Run)
 	testutil.Eventually(t, "three seconds of the stream", func() bool { return seconds.count(`"kind":"second"`) >= 3 })
 	stream, err := streaming.Stop()
 	if err != nil || stream.Broken || stream.Wrong != 0 || stream.Chunks == 0 {
@@ -139,7 +140,7 @@ func TestALedgerLosesNothingWhenItsGuestIsKilledAndTamperingIsFound(t *testing.T
 	makeNetwork(t, "tap1")
 	m := bootGuest(t, disk, "tap1")
 	history := &lockedBuffer{}
-	client := probe.Start(t.Context(), probe.NewLedger(probe.LedgerConfig{
+	client := probetest.Start(t.Context(), probe.NewLedger(probe.LedgerConfig{
 		Target: guestIP, Interval: 2 * time.Millisecond, Timeout: time.Second,
 	}, history).Run)
 
@@ -197,10 +198,10 @@ func TestAGuestLivesThroughMigrationsByHand(t *testing.T) {
 	m := bootGuest(t, disk, "tap0")
 	history := &lockedBuffer{}
 	echo := probe.NewEcho(probe.EchoConfig{Target: guestIP}, nil)
-	echoing := probe.Start(t.Context(), echo.Run)
-	writing := probe.Start(t.Context(), probe.NewLedger(probe.LedgerConfig{Target: guestIP, Timeout: time.Minute}, history).Run)
-	streaming := probe.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, nil).Run)
-	loading := probe.Start(t.Context(), probe.NewDownload(probe.DownloadConfig{
+	echoing := probetest.Start(t.Context(), echo.Run)
+	writing := probetest.Start(t.Context(), probe.NewLedger(probe.LedgerConfig{Target: guestIP, Timeout: time.Minute}, history).Run)
+	streaming := probetest.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, nil).Run)
+	loading := probetest.Start(t.Context(), probe.NewDownload(probe.DownloadConfig{
 		Target: guestIP, File: guest.File{MiB: 8, Seed: 1}, Rate: 1 << 20,
 	}, nil).Run)
 

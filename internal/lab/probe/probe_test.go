@@ -18,6 +18,7 @@ import (
 
 	"sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/guest/ledger"
+	"sauh.dev/sauh/internal/lab/probe/probetest"
 )
 
 const ms = time.Millisecond
@@ -462,7 +463,7 @@ func TestAHistoryThatWasCutOffIsReadAsFarAsItGoes(t *testing.T) {
 }
 
 func TestStopEndsAProbeAndReturnsItsSummary(t *testing.T) {
-	r := Start(t.Context(), func(ctx context.Context) (int, error) {
+	r := probetest.Start(t.Context(), func(ctx context.Context) (int, error) {
 		<-ctx.Done()
 		return 7, nil
 	})

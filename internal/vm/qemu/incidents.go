@@ -132,17 +132,6 @@ func (p *Process) onDisk(i health.Incident, places ...string) health.Incident {
 	return i
 }
 
-// PauseOnPanic says what QEMU does when the guest's kernel panics: hold it, so that its state "guest-panicked" is there to be
-// seen until somebody resets it, whoever missed the event; or nothing, as it is at each start: then what the guest does
-// about it goes its way. It is not part of what migrates.
-func (p *Process) PauseOnPanic(ctx context.Context, pause bool) error {
-	action := "none"
-	if pause {
-		action = "pause"
-	}
-	return p.Execute(ctx, "set-action", map[string]string{"panic": action}, nil)
-}
-
 // Reset has the guest boot anew, as the reset button does: what it had not written out is lost. A guest that stands still because
 // something went wrong with it (panic, I/O error, its watchdog) runs afterwards; one that was paused stays paused. model.ErrBusy:
 // it is migrating, or has migrated. Other errors as Execute.

@@ -205,11 +205,6 @@ func TestARealGuestIsResetAndTellsOfIt(t *testing.T) {
 	p := b.start(t, s)
 	f := follow(t, p)
 	f.want(t, health.Incident{Kind: health.StatusKnown, Status: "running"})
-	for _, pause := range []bool{true, false} {
-		if err := p.PauseOnPanic(t.Context(), pause); err != nil {
-			t.Fatal(err)
-		}
-	}
 	if err := p.Reset(t.Context()); err != nil {
 		t.Fatal(err)
 	}

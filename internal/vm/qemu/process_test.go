@@ -270,9 +270,13 @@ func TestAnImageIsStillLockedWhileItsGuestIsFrozen(t *testing.T) {
 func freeze(t *testing.T, dir string) {
 	t.Helper()
 	group := sys.Cgroup(dir)
-	if err := errors.Join(group.Freeze(), group.WaitFrozen(deadline(t, time.Minute))); err != nil {
+	if err := group.Freeze(); err != nil {
 		t.Fatal(err)
 	}
+	testutil.Eventually(t, "the cgroup is frozen", func() bool {
+		frozen, err := group.Frozen()
+		return frozen && err == nil
+	})
 }
 
 func TestAFrozenGuestHoldsNobodyUp(t *testing.T) {

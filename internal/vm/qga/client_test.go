@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -44,7 +45,7 @@ func TestAnAgentThatIsWellAnswers(t *testing.T) {
 	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		must(t, c.Ping(t.Context()))
 		info, err := c.Info(t.Context())
-		if err != nil || info.Version != "fake" || !info.Supports("guest-ping") || info.Supports("guest-fly") {
+		if err != nil || info.Version != "fake" || !supports(info, "guest-ping") || supports(info, "guest-fly") {
 			t.Errorf("%+v %v", info, err)
 		}
 		if diff := cmp.Diff([]string{"guest-ping"}, a.Commands()); diff != "" {
@@ -167,7 +168,7 @@ func TestARefusalIsTheAgentsOwnWords(t *testing.T) {
 		if !errors.As(err, &refusal) || err.Error() != "guest-exec: no such program" {
 			t.Errorf("got %v", err)
 		}
-		if _, err := c.OSInfo(t.Context()); !errors.As(err, &refusal) || refusal.Class != "CommandNotFound" {
+		if err := c.Call(t.Context(), "guest-get-osinfo", nil, nil); !errors.As(err, &refusal) || refusal.Class != "CommandNotFound" {
 			t.Errorf("an unknown command: %v", err)
 		}
 	})
@@ -233,11 +234,11 @@ func TestFileSystemsAreFrozenAndThawed(t *testing.T) {
 		})
 		a.Handle("guest-fsfreeze-thaw", func(json.RawMessage) (any, error) { state = qga.Thawed; return 2, nil })
 		n, err := c.Freeze(t.Context())
-		if s, _ := c.FreezeStatus(t.Context()); err != nil || n != 2 || s != qga.Frozen {
+		if s, _ := qga.Ask[string](t.Context(), c, "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Frozen {
 			t.Errorf("%d %q %v", n, s, err)
 		}
 		n, err = c.Thaw(t.Context())
-		if s, _ := c.FreezeStatus(t.Context()); err != nil || n != 2 || s != qga.Thawed {
+		if s, _ := qga.Ask[string](t.Context(), c, "guest-fsfreeze-status", nil); err != nil || n != 2 || s != qga.Thawed {
 			t.Errorf("%d %q %v", n, s, err)
 		}
 	})
@@ -260,15 +261,9 @@ func TestAProgramRunsInsideTheGuest(t *testing.T) {
 			return map[string]any{"exited": true, "exitcode": 3, "out-data": base64.StdEncoding.EncodeToString([]byte("hi"))}, nil
 		})
 		p := qga.Program{Path: "/bin/cat", Args: []string{"-"}, Input: []byte("hi"), Capture: true}
-		got, err := c.Run(t.Context(), p)
+		got, err := run(t, c, p)
 		if diff := cmp.Diff(qga.ExecStatus{Exited: true, ExitCode: 3, Out: []byte("hi")}, got); diff != "" || err != nil || polls != 3 {
 			t.Errorf("%v %s", err, diff)
-		}
-		polls = -1000
-		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-		defer cancel()
-		if _, err := c.Run(ctx, p); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("a program that goes on: %v", err)
 		}
 	})
 }
@@ -350,17 +345,29 @@ func TestAddressesAndSystemAreReadAsAgentsWriteThem(t *testing.T) {
 			return json.RawMessage(`[{"name":"lo","ip-addresses":[{"ip-address-type":"ipv4","ip-address":"127.0.0.1","prefix":8}]},
 				{"name":"eth0","hardware-address":"bc:24:11:00:00:01","statistics":{"tx-bytes":1}}]`), nil
 		})
-		a.Handle("guest-get-osinfo", func(json.RawMessage) (any, error) {
-			return json.RawMessage(`{"id":"debian","pretty-name":"Debian GNU/Linux 12 (bookworm)","machine":"x86_64"}`), nil
-		})
 		ifs, err := c.Interfaces(t.Context())
 		want := []qga.Interface{{Name: "lo", Addresses: []qga.Address{{IP: "127.0.0.1", Type: "ipv4", Prefix: 8}}}, {Name: "eth0", MAC: "bc:24:11:00:00:01"}}
 		if diff := cmp.Diff(want, ifs); diff != "" || err != nil {
 			t.Errorf("%v %s", err, diff)
 		}
-		os, err := c.OSInfo(t.Context())
-		if diff := cmp.Diff(qga.OSInfo{ID: "debian", PrettyName: "Debian GNU/Linux 12 (bookworm)", Machine: "x86_64"}, os); diff != "" || err != nil {
-			t.Errorf("%v %s", err, diff)
-		}
 	})
+}
+
+// supports reports whether the agent lists a command as enabled.
+func supports(info qga.Info, command string) bool {
+	return slices.ContainsFunc(info.Commands, func(c qga.Command) bool { return c.Name == command && c.Enabled })
+}
+
+// run starts a program in the guest and waits until it exits.
+func run(t *testing.T, c *qga.Client, p qga.Program) (s qga.ExecStatus, err error) {
+	t.Helper()
+	pid, err := c.Exec(t.Context(), p)
+	if err != nil {
+		return s, err
+	}
+	testutil.Eventually(t, p.Path+" has exited", func() bool {
+		s, err = c.ExecStatus(t.Context(), pid)
+		return s.Exited || err != nil
+	})
+	return s, err
 }

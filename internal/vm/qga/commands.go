@@ -15,8 +15,6 @@ const (
 	refusalTime = time.Second
 	// chunk is how much of a file is moved by one command, in bytes.
 	chunk = 1 << 20
-	// pollFirst and pollMax: how often a program inside the guest is asked whether it has ended.
-	pollFirst, pollMax = 20 * time.Millisecond, time.Second
 )
 
 // Ping returns nil if the agent answers. Errors as Call.
@@ -33,16 +31,6 @@ type Command struct {
 	Name    string `json:"name"`
 	Enabled bool   `json:"enabled"`
 	Answers bool   `json:"success-response"` // or says nothing when it succeeds
-}
-
-// Supports reports whether the agent knows a command and may carry it out now.
-func (i Info) Supports(command string) bool {
-	for _, c := range i.Commands {
-		if c.Name == command {
-			return c.Enabled
-		}
-	}
-	return false
 }
 
 // Info asks the agent for its version and commands.
@@ -97,33 +85,11 @@ func (c *Client) Interfaces(ctx context.Context) ([]Interface, error) {
 	return Ask[[]Interface](ctx, c, "guest-network-get-interfaces", nil)
 }
 
-// OSInfo is the guest's operating system, each field as it names itself.
-type OSInfo struct {
-	ID            string `json:"id,omitempty"`
-	Name          string `json:"name,omitempty"`
-	PrettyName    string `json:"pretty-name,omitempty"`
-	Version       string `json:"version,omitempty"`
-	VersionID     string `json:"version-id,omitempty"`
-	KernelRelease string `json:"kernel-release,omitempty"`
-	KernelVersion string `json:"kernel-version,omitempty"`
-	Machine       string `json:"machine,omitempty"`
-}
-
-// OSInfo asks what runs in the guest.
-func (c *Client) OSInfo(ctx context.Context) (OSInfo, error) {
-	return Ask[OSInfo](ctx, c, "guest-get-osinfo", nil)
-}
-
 // The states of a guest's file systems.
 const (
 	Thawed = "thawed"
 	Frozen = "frozen"
 )
-
-// FreezeStatus is Thawed or Frozen.
-func (c *Client) FreezeStatus(ctx context.Context) (string, error) {
-	return Ask[string](ctx, c, "guest-fsfreeze-status", nil)
-}
 
 // Freeze writes out and freezes the guest's file systems, and returns how many. It takes at most a minute, however
 // long ctx lasts. After an error, Thaw: the guest may have frozen them all the same, late.
@@ -173,23 +139,6 @@ func (c *Client) Exec(ctx context.Context, p Program) (int, error) {
 // ExecStatus asks what became of the program pid. An agent forgets one that has ended once it has told so.
 func (c *Client) ExecStatus(ctx context.Context, pid int) (ExecStatus, error) {
 	return Ask[ExecStatus](ctx, c, "guest-exec-status", map[string]int{"pid": pid})
-}
-
-// Run is Exec and the wait for the program's end, as long as ctx lasts. When ctx ends the program goes on inside the guest.
-func (c *Client) Run(ctx context.Context, p Program) (ExecStatus, error) {
-	pid, err := c.Exec(ctx, p)
-	for wait := pollFirst; err == nil; wait = min(2*wait, pollMax) {
-		var s ExecStatus
-		if s, err = c.ExecStatus(ctx, pid); err != nil || s.Exited {
-			return s, err
-		}
-		select {
-		case <-ctx.Done():
-			err = fmt.Errorf("wait for %s inside the guest: %w", p.Path, ctx.Err())
-		case <-time.After(wait):
-		}
-	}
-	return ExecStatus{}, err
 }
 
 // SetPassword sets the password of a user of the guest. With crypted it is in the form of crypt(3).

@@ -41,16 +41,13 @@ func realAgent(t *testing.T) *qga.Client {
 func TestTheRealAgentIsUnderstood(t *testing.T) {
 	c := realAgent(t)
 	info, err := c.Info(t.Context())
-	if err != nil || !info.Supports("guest-exec") {
+	if err != nil || !supports(info, "guest-exec") {
 		t.Errorf("%+v %v", info, err)
-	}
-	if os, err := c.OSInfo(t.Context()); err != nil || os.PrettyName == "" {
-		t.Errorf("%+v %v", os, err)
 	}
 	if all, err := c.Interfaces(t.Context()); err != nil || len(all) == 0 {
 		t.Errorf("%+v %v", all, err)
 	}
-	got, err := c.Run(t.Context(), qga.Program{Path: "/bin/sh", Args: []string{"-c", "cat; echo no >&2; exit 3"}, Input: []byte("yes"), Capture: true})
+	got, err := run(t, c, qga.Program{Path: "/bin/sh", Args: []string{"-c", "cat; echo no >&2; exit 3"}, Input: []byte("yes"), Capture: true})
 	if diff := cmp.Diff(qga.ExecStatus{Exited: true, ExitCode: 3, Out: []byte("yes"), Err: []byte("no\n")}, got); diff != "" || err != nil {
 		t.Errorf("%v %s", err, diff)
 	}

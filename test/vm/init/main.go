@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab/guest"
+	"sauh.dev/sauh/internal/lab/guest/guesttest"
 )
 
 const (
@@ -120,7 +121,7 @@ func run(ctx context.Context) error {
 
 // tests runs the program of tests that lies beside this one, with the arguments that the kernel was given behind "--".
 func tests(ctx context.Context) error {
-	if err := errors.Join(mounts(), guest.LoadModules(guest.ModuleDir), guest.MountHost()); err != nil {
+	if err := errors.Join(mounts(), guest.LoadModules(guest.ModuleDir), guesttest.MountHost()); err != nil {
 		return err
 	}
 	cmd := exec.CommandContext(ctx, "/tests", os.Args[1:]...)

@@ -15,6 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab/guest"
+	"sauh.dev/sauh/internal/lab/guest/guesttest"
 )
 
 // made is where the machine sees the directory of scripts/openzfs.sh.
@@ -60,7 +61,7 @@ func command(ctx context.Context, name string, args ...string) error {
 }
 
 func boot() error {
-	if err := errors.Join(guest.MountAll(), guest.LoadModules(guest.ModuleDir), guest.MountHost()); err != nil {
+	if err := errors.Join(guest.MountAll(), guest.LoadModules(guest.ModuleDir), guesttest.MountHost()); err != nil {
 		return err
 	}
 	err := sys.MountAll([]sys.Mount{

@@ -193,3 +193,12 @@ func (w testWriter) Write(p []byte) (int, error) {
 	}
 	return len(p), nil
 }
+
+// Leader is the member id of the leader that this member knows, "" without one.
+func (s *Server) Leader() string {
+	lead := s.etcd.Server.Leader()
+	if lead == 0 {
+		return ""
+	}
+	return lead.String()
+}

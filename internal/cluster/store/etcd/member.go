@@ -30,15 +30,6 @@ type Member struct {
 // MemberID is this member's number in hexadecimal.
 func (s *Server) MemberID() string { return s.etcd.Server.MemberID().String() }
 
-// Leader is the member id of the leader that this member knows, "" without one.
-func (s *Server) Leader() string {
-	lead := s.etcd.Server.Leader()
-	if lead == 0 {
-		return ""
-	}
-	return lead.String()
-}
-
 // LeaderName is the name of that leader, "" without one.
 func (s *Server) LeaderName() string {
 	if m := s.etcd.Server.Cluster().Member(s.etcd.Server.Leader()); m != nil {
@@ -50,9 +41,6 @@ func (s *Server) LeaderName() string {
 // Quorate reports whether this member knows a leader. It follows a loss within
 // two election timeouts (2 s).
 func (s *Server) Quorate() bool { return s.etcd.Server.Leader() != 0 && s.ctx.Err() == nil }
-
-// Term is raft's: it rises with every election.
-func (s *Server) Term() uint64 { return s.etcd.Server.Term() }
 
 // Members lists the members by name as this one knows them, also without quorum.
 func (s *Server) Members(ctx context.Context) ([]Member, error) {

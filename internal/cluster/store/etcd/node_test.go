@@ -300,3 +300,6 @@ func (p *process) must(t testing.TB, cmd nodeCommand) nodeAnswer {
 	}
 	return answer
 }
+
+// Term is raft's: it rises with every election.
+func (s *Server) Term() uint64 { return s.etcd.Server.Term() }

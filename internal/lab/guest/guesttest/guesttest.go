@@ -1,4 +1,5 @@
-package guest
+// Package guesttest prepares a virtual machine in which tests run as process 1, using the programs of the host.
+package guesttest
 
 import (
 	"errors"

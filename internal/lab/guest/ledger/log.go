@@ -56,9 +56,6 @@ func Open(dev Device, size int64, boot BootID, now func() time.Time, buf []byte)
 // Last is the number of the last record, 0 for an empty ledger.
 func (l *Log) Last() uint64 { return l.next - 1 }
 
-// Slots is how many records fit.
-func (l *Log) Slots() uint64 { return l.slots }
-
 // Append writes one record and returns when it is on stable storage. After an
 // error nothing is acknowledged and the same number is used again. Errors: ErrFull.
 func (l *Log) Append(payload []byte) (Receipt, error) {
