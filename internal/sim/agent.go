@@ -401,9 +401,6 @@ func (a *agent) noteLive(rec record) {
 		a.observer.Forget(name)
 		return
 	}
-	if a.node.old {
-		live.Covers = ""
-	}
 	at := a.node.local()
 	if a.s.mut == mutArrivalBackdated {
 		at -= 4 * time.Second

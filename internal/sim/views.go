@@ -45,7 +45,6 @@ type nodeRecord struct {
 	health   ha.NodeHealth
 	history  ha.History
 	histRev  int64
-	level    int
 }
 
 // views is an agent's copy of the store as the core reads it. Maps and slices that the core got are never changed: each change makes a
@@ -164,8 +163,7 @@ func (v *views) changed(rec record) {
 		c, _ := rec.val.(ha.Command)
 		v.commands = put(v.commands, vmid(rest), ha.CommandRecord{Command: c, Revision: rec.mod}, there)
 	case model.NodePrefix:
-		n, _ := rec.val.(model.Node)
-		v.node(rest).revision, v.node(rest).level = rec.mod, n.Level
+		v.node(rest).revision = rec.mod
 		v.members = maps.Clone(v.members)
 		v.members[rest] = rec.mod
 	case model.HARequestPrefix:
@@ -276,7 +274,7 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 	n, now := a.s.nodeNamed(r.name), a.node.local()
 	m := ha.Member{
 		Name: r.name, Revision: r.revision, MemoryMiB: n.spec.memoryMiB, CPUs: n.spec.cpus, Storages: n.spec.storages,
-		Request: r.request, Mode: r.mode, Health: r.health, History: r.history, HistoryRevision: r.histRev, Level: r.level,
+		Request: r.request, Mode: r.mode, Health: r.health, History: r.history, HistoryRevision: r.histRev,
 	}
 	live, rev, known := a.observer.Live(r.name)
 	if !known {

@@ -145,23 +145,6 @@ func TestWhatNoProcessHasOpenIsSentFirst(t *testing.T) {
 	}))
 }
 
-func TestAGuestStaysIfTheTargetWouldForgetItsUnusedVolumes(t *testing.T) {
-	in(t, idleDisks(func(w *world) {
-		w.earlier = true
-		w.migrate(w.ctx)
-		if err := <-w.result; err == nil || !strings.Contains(err.Error(), "the agent of n2 is of an earlier version, and takes no unused volumes of a guest that runs: upgrade it, or delete them first") {
-			t.Error(err)
-		}
-		time.Sleep(3 * time.Second)
-		if err := w.verify(false); err != nil {
-			t.Error(err)
-		}
-		if got := w.room.Running(); !slices.Equal(got, []string{nodeA}) {
-			t.Errorf("runs on %q", got)
-		}
-	}))
-}
-
 func TestNoGuestIsLostWhateverFailsWhereverWhileWhatNoProcessHasOpenMoves(t *testing.T) {
 	strikeAll(t, idleDisks, []string{"send #1", "prepare #1", "prepare answer #1", "n2 start #1", "n1 received #1", "n2 txn #1"})
 }

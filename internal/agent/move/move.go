@@ -108,7 +108,8 @@ type PrepareAnswer struct {
 	DisksPort string `json:"disks_port,omitempty"`
 	// Addresses are those of QEMU.Accept, in post-copy, instead of Host and Port.
 	Addresses []string `json:"addresses,omitempty"`
-	// Sent is how many of PrepareRequest.Sent the guest will have there. An agent of an earlier version knows of none.
+	// Sent is how many of PrepareRequest.Sent the guest will have there. A source of the first release
+	// refuses to migrate if it differs.
 	Sent int `json:"sent,omitempty"`
 }
 

@@ -3,8 +3,6 @@ package move
 import (
 	"context"
 	"time"
-
-	"sauh.dev/sauh/internal/core/model"
 )
 
 // breath is as long as QEMU sleeps at most when it keeps to a limit of bandwidth.
@@ -47,8 +45,5 @@ func (m monitor) accept(ctx context.Context, q QEMU, hosts []string, key string)
 
 // connect is the address for migrate of a stream that outlives broken connections.
 func (s *source) connect(ctx context.Context) (map[string]any, error) {
-	if len(s.to.Addresses) == 0 {
-		return nil, model.Errorf(model.ErrUnavailable, "the agent of %s is of an earlier version, and takes no guest by post-copy from this one: upgrade it, or choose another convergence", s.Target)
-	}
 	return handed(streamSocket), s.qemu.Connect(ctx, streamSocket, s.key, s.to.Addresses)
 }

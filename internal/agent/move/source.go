@@ -394,9 +394,6 @@ func (s *source) prepare() error {
 	if err != nil {
 		return err
 	}
-	if s.to.Sent != len(sent) { // its guest would name volumes that are not there
-		return model.Errorf(model.ErrUnavailable, "the agent of %s is of an earlier version, and takes no unused volumes of a guest that runs: upgrade it, or delete them first", s.Target)
-	}
 	s.log(s.VMID, fmt.Sprintf("%s is ready for the guest after %d ms", s.Target, time.Since(asked).Milliseconds()))
 	if line := s.onePath(); line != "" {
 		s.log(s.VMID, line)

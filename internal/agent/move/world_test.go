@@ -51,7 +51,6 @@ type world struct {
 	boots   int
 	lines   []string
 	rpcCut  bool
-	earlier bool // the target's agent is of a version that knows of no unused volumes
 	config  migrate.Config
 	conf    string // the guest's file at first
 	disks   []Disk // those that each node has for itself
@@ -413,9 +412,6 @@ func (p peer) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, err
 	t, err := p.reach()
 	if err != nil {
 		return PrepareAnswer{}, err
-	}
-	if p.w.earlier {
-		r.Sent = nil
 	}
 	answer, err := t.Prepare(ctx, r)
 	p.w.point("prepare answer")

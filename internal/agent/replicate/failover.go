@@ -34,7 +34,7 @@ func Missing(job pveconf.Replication, s model.ReplicationState, node string, dis
 		return "nothing was copied yet"
 	case s.Source != node:
 		return "the copies are of what node " + s.Source + " had"
-	case s.Target != "" && s.Target != job.Target: // an earlier version did not note it
+	case s.Target != job.Target:
 		return "the copies are on node " + s.Target + " still, and none on " + job.Target
 	}
 	for _, d := range disks {

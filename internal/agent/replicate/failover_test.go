@@ -200,7 +200,6 @@ func TestCopiesStandInForAGuestsDisksOnlyIfTheyAreItsOwn(t *testing.T) {
 		{job, model.ReplicationState{}, "n1", "scsi0: tank:a", "nothing was copied"},
 		{gone, synced, "n1", "scsi0: tank:a", "removed"},
 		{changed, synced, "n1", "scsi0: tank:a", "on node n2 still, and none on n3"},
-		{job, model.ReplicationState{Source: "n1", Sync: 1, Volumes: []string{"tank:a"}}, "n1", "scsi1: tank:a", ""}, // by an earlier version
 	} {
 		conf, err := pveconf.ParseGuest([]byte(tt.disks))
 		if err != nil {

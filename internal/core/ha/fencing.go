@@ -212,7 +212,7 @@ func (d *decision) proof(n *node) (best proven, refused []model.VMID) {
 	}
 	for _, m := range n.Fencing {
 		t := q.methods[m.Name]
-		if t == nil || !t.proved || !m.Rehearsed || m.Blocklist && !d.coversKnown() {
+		if t == nil || !t.proved || !m.Rehearsed {
 			continue
 		}
 		if best.method == "" || best.blocklist && !m.Blocklist {
@@ -223,16 +223,6 @@ func (d *decision) proof(n *node) (best proven, refused []model.VMID) {
 		}
 	}
 	return best, refused
-}
-
-// coversKnown: no member's agent would take a cut that is about some guests for one about all, if it became the manager.
-func (d *decision) coversKnown() bool {
-	for _, m := range d.view.Members {
-		if m.LiveRevision != 0 && m.Level < KnowsCovers {
-			return false
-		}
-	}
-	return true
 }
 
 // inquire asks about the nodes that are silent, and shoots those that keep guests from coming back.
@@ -295,9 +285,6 @@ func (d *decision) give(a Action) bool {
 // that stood still.
 func (d *decision) shootable(n *node, m FenceMethod, t *testimony, lost []placed) bool {
 	if t.shot || !n.Beacons || n.Live.Fenced && n.Live.Covers == "" || len(lost) == 0 || !m.helps(lost) {
-		return false
-	}
-	if m.Blocklist && !d.coversKnown() {
 		return false
 	}
 	if n.heard < d.p.FenceDelay {

@@ -268,17 +268,6 @@ func TestANewManagerReadsFromTheCutWhomABlocklistCovers(t *testing.T) {
 	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "wake 3s")
 }
 
-// An older agent that becomes the manager would take every guest of a node that was cut off for some.
-func TestABlocklistIsNotUsedWhileAMemberDoesNotKnowWhatACutCovers(t *testing.T) {
-	d := fenceTalk(t, ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true})
-	d.v.Guests[0].RBD = true
-	d.member("n2").Level = 0
-	d.quiet(7 * second)
-	d.view("wake 7.1s")
-	d.member("n2").Level = ha.Level
-	d.view("shoot n3 ceph", "wake 7.1s")
-}
-
 func TestASignOfLifeAfterAShotWasGivenOutVoidsWhatComesOfIt(t *testing.T) {
 	ceph := ha.FenceMethod{Name: "ceph", Blocklist: true, Rehearsed: true}
 	t.Run("a renewal", func(t *testing.T) {

@@ -147,18 +147,13 @@ type Member struct {
 	Level int
 }
 
-// Level is what this version knows of the records, and says in node/<name>.
-//
-// From KnowsCovers on it knows Live.Covers, whose absence would not be safe: to an older agent each cut is about all guests. So nothing is done on a blocklist alone while a
-// member does not know it.
-//
-// From ProbesCeph on it tells whether it has lost a storage on Ceph. An older agent says nothing of a fault that all share, and would be taken for one that has the storage, so nobody
-// tells it while a member does not.
-const (
-	KnowsCovers = 1
-	ProbesCeph  = 2
-	Level       = ProbesCeph
-)
+// Level is the feature level that this version publishes in node/<name>. Every release has at least level 2. It must
+// still be published: a node of the first release does not fence by blocklist or report lost Ceph storage while a member
+// has a lower level.
+const Level = 2
+
+// ProbesCeph is the level from which an agent reports a lost Ceph storage.
+const ProbesCeph = 2
 
 // Load is what was measured, lossy and a few seconds old. The zero value is "not known".
 type Load struct {

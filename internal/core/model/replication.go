@@ -16,7 +16,7 @@ type ReplicationState struct {
 	Clock  uint64 `json:"clock,omitempty"`
 	// Volumes are those that the target has as they were at Sync.
 	Volumes []string `json:"volumes,omitempty"`
-	// Keys are what the guest's file called each of Volumes then: a volume's name is another disk's once the guest has moved. An earlier version did not note them.
+	// Keys are what the guest's file called each of Volumes then: a volume's name is another disk's once the guest has moved.
 	Keys []string `json:"keys,omitempty"`
 	// Failures is how many cycles have failed one after the other, Error why the last one did.
 	Failures int    `json:"failures,omitempty"`
