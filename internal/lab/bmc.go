@@ -246,6 +246,9 @@ func (r *Room) FenceConfig(ctx context.Context, types ...string) (string, error)
 func fenceConfig(st Status, types ...string) (string, error) {
 	var methods []pveconf.FenceMethod
 	for _, n := range st.Nodes {
+		if n.BMC == nil {
+			return "", model.Errorf(model.ErrUnavailable, "room %q has no BMCs: its sauh is another version", st.Name)
+		}
 		chosen := types
 		if len(chosen) == 0 {
 			chosen = n.BMC.types()
