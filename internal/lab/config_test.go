@@ -2,17 +2,16 @@ package lab
 
 import (
 	"errors"
-	"flag"
-	"os"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/core/model"
-)
+	"github.com/moby/sys/mountinfo"
 
-var update = flag.Bool("update", false, "write the golden files anew")
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil/golden"
+)
 
 func TestTheRulesDropExactlyThePartition(t *testing.T) {
 	for name, p := range map[string]Partition{
@@ -31,29 +30,13 @@ func TestTheRulesDropExactlyThePartition(t *testing.T) {
 					set[d] = true
 				}
 			}
-			golden(t, "testdata/"+name+".nft", ruleset(sortDrops(set)))
+			golden.Check(t, "testdata/"+name+".nft", ruleset(sortDrops(set)))
 		})
 	}
 }
 
-func golden(t *testing.T, path, got string) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", path, diff)
-	}
-}
-
 func TestANodeSeesTheHostsDisksAndNothingElseOfIt(t *testing.T) {
-	mountinfo := strings.Join([]string{
+	table := strings.Join([]string{
 		"27 1 254:0 / / rw,relatime - ext4 /dev/vda rw",
 		"22 27 0:21 / /proc rw - proc proc rw",
 		"23 27 0:22 / /sys rw - sysfs sysfs rw",
@@ -64,7 +47,11 @@ func TestANodeSeesTheHostsDisksAndNothingElseOfIt(t *testing.T) {
 		`43 27 254:3 / /mnt/a\040b rw - ext4 /dev/vdd rw`,
 		"44 27 0:50 / /home rw - nfs4 server:/home rw",
 	}, "\n")
-	if diff := cmp.Diff([]string{"/", "/var", "/home"}, hostLayers(mountinfo)); diff != "" {
+	mounts, err := mountinfo.GetMountsFromReader(strings.NewReader(table), nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff([]string{"/", "/var", "/home"}, hostLayers(mounts)); diff != "" {
 		t.Errorf("layers (-want +got):\n%s", diff)
 	}
 }

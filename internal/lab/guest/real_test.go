@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -73,30 +72,22 @@ func buildDisk(t *testing.T, dir string) string {
 // makeCgroup makes a cgroup and ends what is in it after the test.
 func makeCgroup(t *testing.T, name string) string {
 	t.Helper()
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	root, err := sys.Cgroup2Root()
 	if err != nil {
-		t.Fatal(err)
+		t.Skipf("needs cgroup v2: %v", err)
 	}
-	for line := range strings.Lines(string(mounts)) {
-		f := strings.Fields(line)
-		if !strings.Contains(line, " - cgroup2 ") || len(f) < 5 || f[3] != "/" {
-			continue
-		}
-		group := sys.Cgroup(filepath.Join(f[4], name))
-		if err := group.Create(); err != nil {
-			t.Skipf("needs to make cgroups: %v", err)
-		}
-		t.Cleanup(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), hangLimit)
-			defer cancel()
-			if err := errors.Join(group.Kill(), group.WaitEmpty(ctx), group.Remove()); err != nil {
-				t.Errorf("end the test's processes: %v", err)
-			}
-		})
-		return string(group)
+	group := sys.Cgroup(filepath.Join(root, name))
+	if err := group.Create(); err != nil {
+		t.Skipf("needs to make cgroups: %v", err)
 	}
-	t.Skip("needs cgroup v2")
-	return ""
+	t.Cleanup(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), hangLimit)
+		defer cancel()
+		if err := errors.Join(group.Kill(), group.WaitEmpty(ctx), group.Remove()); err != nil {
+			t.Errorf("end the test's processes: %v", err)
+		}
+	})
+	return string(group)
 }
 
 // freePort is a TCP port of loopback that nobody uses at the moment.
@@ -175,16 +166,16 @@ func bootReal(t *testing.T) *real {
 func (r *real) await(what string, ok func() bool) {
 	r.t.Helper()
 	start := time.Now()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for over := time.After(hangLimit); !ok(); {
-		select {
-		case <-tick.C:
-		case <-over:
-			r.mu.Lock()
-			defer r.mu.Unlock()
-			r.t.Fatalf("not within %s: %s; QEMU told %+v", hangLimit, what, r.seen)
+	err := testutil.Poll(50*time.Millisecond, hangLimit, func() error {
+		if ok() {
+			return nil
 		}
+		return errors.New(what)
+	})
+	if err != nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.t.Fatalf("%v; QEMU told %+v", err, r.seen)
 	}
 	r.t.Logf("%s after %s", what, time.Since(start).Round(10*time.Millisecond))
 }
@@ -255,7 +246,7 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	if err != nil || info.Version != "sauh-guest" {
 		t.Errorf("%+v %v", info, err)
 	}
-	if s, err := r.qga.FreezeStatus(t.Context()); s != qga.Thawed || err != nil {
+	if s, err := qga.Ask[string](t.Context(), r.qga, "guest-fsfreeze-status", nil); s != qga.Thawed || err != nil {
 		t.Errorf("%q %v", s, err)
 	}
 
@@ -278,7 +269,7 @@ func TestARealProbeGuestAnswersFallsIllAndIsReset(t *testing.T) {
 	r.await("the guest resets itself, as without the device", func() bool { return r.told(health.Reset) })
 	r.await("it answers after its reset", r.answers)
 
-	r.must(r.p.PauseOnPanic(t.Context(), true))
+	r.must(r.p.Execute(t.Context(), "set-action", map[string]string{"panic": "pause"}, nil))
 	r.order("/panic")
 	r.await("it stands still after a panic", func() bool { return r.status() == "guest-panicked" })
 	r.await("the panicked guest is sick", func() bool {

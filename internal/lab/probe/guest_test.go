@@ -15,6 +15,8 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 	"sauh.dev/sauh/internal/lab/probe"
+	"sauh.dev/sauh/internal/lab/probe/probetest"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // httpGet returns what the guest answers.
@@ -40,7 +42,7 @@ func httpGet(t *testing.T, path string) []byte {
 func acknowledged(t *testing.T, history *lockedBuffer, n int) {
 	t.Helper()
 	before := history.count(`"kind":"ack"`)
-	poll(t, "ledger acknowledges", func() bool { return history.count(`"kind":"ack"`) >= before+n })
+	testutil.Eventually(t, "ledger acknowledges", func() bool { return history.count(`"kind":"ack"`) >= before+n })
 }
 
 func verify(t *testing.T, history *lockedBuffer) probe.Verdict {
@@ -67,8 +69,8 @@ func TestAGuestAnswersOnAllItsServices(t *testing.T) {
 	command(t, "ping", "-c", "3", "-i", "0.2", "-W", "60", guestIP)
 
 	echo := probe.NewEcho(probe.EchoConfig{Target: guestIP}, nil)
-	running := probe.Start(t.Context(), echo.Run)
-	poll(t, "answers to 95 of 100 echoes", func() bool {
+	running := probetest.Start(t.Context(), echo.Run)
+	testutil.Eventually(t, "answers to 95 of 100 echoes", func() bool {
 		series := echo.Series() // the echo service is a process that may still be starting
 		first := slices.IndexFunc(series, func(s probe.Sample) bool { return s.Recv != 0 })
 		return first >= 0 && len(series) >= first+100 && probe.Gaps(series[first:first+100], 0, probe.Now()).Lost <= 5
@@ -80,8 +82,8 @@ func TestAGuestAnswersOnAllItsServices(t *testing.T) {
 	t.Logf("echo: %+v", sum)
 
 	seconds := &lockedBuffer{}
-	streaming := probe.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, seconds).Run)
-	poll(t, "three seconds of the stream", func() bool { return seconds.count(`"kind":"second"`) >= 3 })
+	streaming := probetest.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, seconds).Run)
+	testutil.Eventually(t, "three seconds of the stream", func() bool { return seconds.count(`"kind":"second"`) >= 3 })
 	stream, err := streaming.Stop()
 	if err != nil || stream.Broken || stream.Wrong != 0 || stream.Chunks == 0 {
 		t.Errorf("stream: %+v, %v", stream, err)
@@ -138,7 +140,7 @@ func TestALedgerLosesNothingWhenItsGuestIsKilledAndTamperingIsFound(t *testing.T
 	makeNetwork(t, "tap1")
 	m := bootGuest(t, disk, "tap1")
 	history := &lockedBuffer{}
-	client := probe.Start(t.Context(), probe.NewLedger(probe.LedgerConfig{
+	client := probetest.Start(t.Context(), probe.NewLedger(probe.LedgerConfig{
 		Target: guestIP, Interval: 2 * time.Millisecond, Timeout: time.Second,
 	}, history).Run)
 
@@ -196,10 +198,10 @@ func TestAGuestLivesThroughMigrationsByHand(t *testing.T) {
 	m := bootGuest(t, disk, "tap0")
 	history := &lockedBuffer{}
 	echo := probe.NewEcho(probe.EchoConfig{Target: guestIP}, nil)
-	echoing := probe.Start(t.Context(), echo.Run)
-	writing := probe.Start(t.Context(), probe.NewLedger(probe.LedgerConfig{Target: guestIP, Timeout: time.Minute}, history).Run)
-	streaming := probe.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, nil).Run)
-	loading := probe.Start(t.Context(), probe.NewDownload(probe.DownloadConfig{
+	echoing := probetest.Start(t.Context(), echo.Run)
+	writing := probetest.Start(t.Context(), probe.NewLedger(probe.LedgerConfig{Target: guestIP, Timeout: time.Minute}, history).Run)
+	streaming := probetest.Start(t.Context(), probe.NewStream(probe.StreamConfig{Target: guestIP}, nil).Run)
+	loading := probetest.Start(t.Context(), probe.NewDownload(probe.DownloadConfig{
 		Target: guestIP, File: guest.File{MiB: 8, Seed: 1}, Rate: 1 << 20,
 	}, nil).Run)
 
@@ -211,7 +213,7 @@ func TestAGuestLivesThroughMigrationsByHand(t *testing.T) {
 		m, info = migrate(t, m, disk, fmt.Sprintf("tap%d", (i+1)%2))
 		to := probe.Now()
 		acknowledged(t, history, 100)
-		poll(t, "an echo after the migration", func() bool { _, ok := probe.FirstAnswer(echo.Series(), to); return ok })
+		testutil.Eventually(t, "an echo after the migration", func() bool { _, ok := probe.FirstAnswer(echo.Series(), to); return ok })
 		gap := probe.Gaps(echo.Series(), from, to)
 		if gap.Open {
 			t.Errorf("gap of the echo: %+v", gap)
@@ -258,7 +260,7 @@ func migrate(t *testing.T, source *machine, disk, tap string) (*machine, map[str
 	})
 	source.qmp.do(t, "migrate", map[string]any{"uri": "unix:" + socket})
 	var info map[string]any
-	poll(t, "migration completes", func() bool {
+	testutil.Eventually(t, "migration completes", func() bool {
 		info = source.qmp.do(t, "query-migrate", nil)
 		if status := info["status"]; status == "failed" || status == "cancelled" {
 			t.Fatalf("migration %s", status)

@@ -52,18 +52,9 @@ func newBench(t *testing.T) bench {
 // testCgroup makes a cgroup, and ends what is in it after the test.
 func testCgroup(t *testing.T, name string) string {
 	t.Helper()
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	root, err := sys.Cgroup2Root()
 	if err != nil {
-		t.Fatal(err)
-	}
-	root := ""
-	for line := range strings.Lines(string(mounts)) {
-		if f := strings.Fields(line); strings.Contains(line, " - cgroup2 ") && len(f) > 4 && f[3] == "/" {
-			root = f[4]
-		}
-	}
-	if root == "" {
-		t.Skip("needs cgroup v2")
+		t.Skipf("needs cgroup v2: %v", err)
 	}
 	group := sys.Cgroup(filepath.Join(root, name))
 	if err := group.Create(); err != nil {
@@ -243,21 +234,6 @@ func deadline(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-// eventually polls ok until it is true.
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	const limit = 2 * time.Minute
-	ticks := time.NewTicker(20 * time.Millisecond)
-	defer ticks.Stop()
-	for over := time.After(limit); !ok(); {
-		select {
-		case <-ticks.C:
-		case <-over:
-			t.Fatalf("not within %s: %s", limit, what)
-		}
-	}
-}
-
 func TestASecondStartOfAGuestIsBusy(t *testing.T) {
 	b := newBench(t)
 	p := b.start(t, b.spec(100))
@@ -294,9 +270,13 @@ func TestAnImageIsStillLockedWhileItsGuestIsFrozen(t *testing.T) {
 func freeze(t *testing.T, dir string) {
 	t.Helper()
 	group := sys.Cgroup(dir)
-	if err := errors.Join(group.Freeze(), group.WaitFrozen(deadline(t, time.Minute))); err != nil {
+	if err := group.Freeze(); err != nil {
 		t.Fatal(err)
 	}
+	testutil.Eventually(t, "the cgroup is frozen", func() bool {
+		frozen, err := group.Frozen()
+		return frozen && err == nil
+	})
 }
 
 func TestAFrozenGuestHoldsNobodyUp(t *testing.T) {
@@ -514,7 +494,7 @@ func TestTheConsoleShowsTheFirmware(t *testing.T) {
 		}
 		seen.Write(buf[:n])
 	}
-	eventually(t, "the log holds what the console showed", func() bool {
+	testutil.Eventually(t, "the log holds what the console showed", func() bool {
 		log, err := os.ReadFile(p.Spec().SerialLog(0))
 		return err == nil && strings.Contains(string(log), "SeaBIOS")
 	})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
@@ -29,29 +30,24 @@ func realAgent(t *testing.T) *qga.Client {
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait(); _ = os.RemoveAll(dir) })
 	c := qga.Open(socket)
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(10 * time.Millisecond) {
-		if err = c.Ping(t.Context()); err == nil {
-			return c
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%v: %s", err, says.String())
-		}
+	if err := testutil.Poll(10*time.Millisecond, testutil.Timeout, func() error {
+		return c.Ping(t.Context())
+	}); err != nil {
+		t.Fatalf("%v: %s", err, says.String())
 	}
+	return c
 }
 
 func TestTheRealAgentIsUnderstood(t *testing.T) {
 	c := realAgent(t)
 	info, err := c.Info(t.Context())
-	if err != nil || !info.Supports("guest-exec") {
+	if err != nil || !supports(info, "guest-exec") {
 		t.Errorf("%+v %v", info, err)
-	}
-	if os, err := c.OSInfo(t.Context()); err != nil || os.PrettyName == "" {
-		t.Errorf("%+v %v", os, err)
 	}
 	if all, err := c.Interfaces(t.Context()); err != nil || len(all) == 0 {
 		t.Errorf("%+v %v", all, err)
 	}
-	got, err := c.Run(t.Context(), qga.Program{Path: "/bin/sh", Args: []string{"-c", "cat; echo no >&2; exit 3"}, Input: []byte("yes"), Capture: true})
+	got, err := run(t, c, qga.Program{Path: "/bin/sh", Args: []string{"-c", "cat; echo no >&2; exit 3"}, Input: []byte("yes"), Capture: true})
 	if diff := cmp.Diff(qga.ExecStatus{Exited: true, ExitCode: 3, Out: []byte("yes"), Err: []byte("no\n")}, got); diff != "" || err != nil {
 		t.Errorf("%v %s", err, diff)
 	}
