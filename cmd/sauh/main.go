@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/cli"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/doctor"
@@ -40,7 +41,7 @@ func run() int {
 	defer stop()
 	context.AfterFunc(ctx, stop) // a second signal ends the program at once
 	v := buildVersion()
-	o := agent.Options{Paths: agent.DefaultPaths(), Version: v, Probe: []string{"/proc/self/exe", "agent", "probe"}, Unmount: []string{"/proc/self/exe", "agent", "unmount"}}
+	o := agent.Options{Paths: nodeconfig.DefaultPaths(), Version: v, Probe: []string{"/proc/self/exe", "agent", "probe"}, Unmount: []string{"/proc/self/exe", "agent", "unmount"}}
 	m := &cli.Main{
 		Name: filepath.Base(os.Args[0]), Version: v,
 		Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr,

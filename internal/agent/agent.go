@@ -12,7 +12,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/lease"
@@ -31,7 +33,7 @@ const timerSlack = time.Millisecond
 
 // Options of an agent.
 type Options struct {
-	Paths   Paths // the zero value is DefaultPaths
+	Paths   nodeconfig.Paths // the zero value is DefaultPaths
 	Version model.Version
 	Lease   lease.Params // the zero value leaves it to the cluster's profile
 	Log     *slog.Logger
@@ -44,41 +46,41 @@ type Options struct {
 // Agent is a node's agent. It serves the API on the local socket from its
 // start, and everything else while the node is a member of a cluster. It implements api.Cluster; a member has the other roles.
 type Agent struct {
-	opts  Options
-	cfg   Config
-	log   *slog.Logger
-	tasks *task.List
-	host  *hostInfo
-	boot  string       // boot id
-	alone http.Handler // the API of a node that is no member
+	Opts   Options
+	Cfg    nodeconfig.Config
+	Log    *slog.Logger
+	Tasks  *task.List
+	Host   *hostinfo.Host
+	BootID string       // boot id
+	alone  http.Handler // the API of a node that is no member
 
 	joining sync.Mutex // held by Create, Join and Leave
-	current atomic.Pointer[member]
+	Current atomic.Pointer[Member]
 	fatal   chan error // what the agent cannot go on with
 	wg      sync.WaitGroup
 }
 
 // Run is the agent of this node until ctx is done.
 func Run(ctx context.Context, opts Options) error {
-	if opts.Paths == (Paths{}) {
-		opts.Paths = DefaultPaths()
+	if opts.Paths == (nodeconfig.Paths{}) {
+		opts.Paths = nodeconfig.DefaultPaths()
 	}
 	if opts.Log == nil {
 		opts.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))
 	}
-	a, err := newAgent(ctx, opts)
+	a, err := New(ctx, opts)
 	if err != nil {
 		return err
 	}
 	return a.run(ctx)
 }
 
-func newAgent(ctx context.Context, opts Options) (*Agent, error) {
-	cfg, err := loadConfig(opts.Paths.Config)
+func New(ctx context.Context, opts Options) (*Agent, error) {
+	cfg, err := nodeconfig.LoadConfig(opts.Paths.Config)
 	if err != nil {
 		return nil, err
 	}
-	for _, dir := range []string{opts.Paths.State, opts.Paths.Run, opts.Paths.qemuRun()} {
+	for _, dir := range []string{opts.Paths.State, opts.Paths.Run, opts.Paths.QEMURun()} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, fmt.Errorf("agent directories: %w", err)
 		}
@@ -87,53 +89,53 @@ func newAgent(ctx context.Context, opts Options) (*Agent, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the boot id: %w", err)
 	}
-	a := &Agent{opts: opts, cfg: cfg, log: opts.Log, boot: boot, host: newHostInfo(), fatal: make(chan error, 1)}
-	a.tasks, err = task.Open(ctx, opts.Paths.tasks(), a.nodeName, opts.Log)
+	a := &Agent{Opts: opts, Cfg: cfg, Log: opts.Log, BootID: boot, Host: hostinfo.New(), fatal: make(chan error, 1)}
+	a.Tasks, err = task.Open(ctx, opts.Paths.Tasks(), a.nodeName, opts.Log)
 	if err != nil {
 		return nil, err
 	}
-	if ms, err := loadMembership(opts.Paths.membership()); err == nil && ms == nil {
+	if ms, err := nodeconfig.LoadMembership(opts.Paths.Membership()); err == nil && ms == nil {
 		a.wipeMembership() // what an agent that ended while it wiped, or joined, has left; nobody can join yet
 	}
-	a.alone = api.NewServer(api.Backend{Cluster: a, Tasks: a.tasks, Doctor: &checkup{look: a.examine}, Absent: a.noMember}, api.Options{Logger: opts.Log})
+	a.alone = api.NewServer(api.Backend{Cluster: a, Tasks: a.Tasks, Doctor: &checkup{Look: a.examine}, Absent: a.noMember}, api.Options{Logger: opts.Log})
 	return a, nil
 }
 
 // run serves the local socket, starts the membership that is recorded, and
 // stops both in order when ctx is done. Guests run on.
 func (a *Agent) run(ctx context.Context) error {
-	ln, err := listenUnix(ctx, a.opts.Paths.apiSocket())
+	ln, err := listenUnix(ctx, a.Opts.Paths.APISocket())
 	if err != nil {
 		return err
 	}
 	if err := sys.SetSessionNice(os.Getpid(), agentNice); err != nil {
-		a.log.Warn("guests compete with the agent for the processors as equals", "err", err)
+		a.Log.Warn("guests compete with the agent for the processors as equals", "err", err)
 	}
 	if err := sys.SetTimerSlack(timerSlack); err != nil {
-		a.log.Warn("the agent costs more while nothing happens than it needs to", "err", err)
+		a.Log.Warn("the agent costs more while nothing happens than it needs to", "err", err)
 	}
 	srv := a.httpServer()
 	srv.ConnContext = api.LocalConnContext
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(ln) }()
-	a.host.setVersion(qemu.QEMUVersion(ctx))
-	ms, err := loadMembership(a.opts.Paths.membership())
+	a.Host.SetVersion(qemu.QEMUVersion(ctx))
+	ms, err := nodeconfig.LoadMembership(a.Opts.Paths.Membership())
 	if err == nil && ms != nil {
 		err = a.startMember(ctx, ms)
 	}
 	if err != nil {
 		_ = srv.Close()
-		a.log.Debug("the local API stopped", "err", <-served)
+		a.Log.Debug("the local API stopped", "err", <-served)
 		return err
 	}
-	a.wg.Go(func() { a.host.probeAccel(ctx, a.opts.Paths.State, a.log) })
-	a.log.Info("agent is up", "node", a.nodeName(), "member", ms != nil, "boot", a.boot, "go", runtime.Version())
+	a.wg.Go(func() { a.Host.ProbeAccel(ctx, a.Opts.Paths.State, a.Log) })
+	a.Log.Info("agent is up", "node", a.nodeName(), "member", ms != nil, "boot", a.BootID, "go", runtime.Version())
 	select {
 	case <-ctx.Done():
 	case err = <-served:
 	case err = <-a.fatal:
 	}
-	a.tasks.Stop(move.ErrAbandoned)
+	a.Tasks.Stop(move.ErrAbandoned)
 	a.stopMember()
 	stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
@@ -147,7 +149,7 @@ func (a *Agent) run(ctx context.Context) error {
 
 // leaseOf returns the times of the lease in a cluster. An agent that does not know its profile must not guess.
 func (a *Agent) leaseOf(c model.Cluster) (lease.Params, error) {
-	p, err := a.opts.Lease, error(nil)
+	p, err := a.Opts.Lease, error(nil)
 	if p == (lease.Params{}) {
 		p, err = lease.Profile(c.HAProfile)
 	}
@@ -162,23 +164,23 @@ func (a *Agent) leaseOf(c model.Cluster) (lease.Params, error) {
 
 // mounts are the directories where the configuration is shown as files.
 func (a *Agent) mounts() []string {
-	if a.cfg.Mounts == nil && a.opts.Paths.Files != "" {
-		return []string{a.opts.Paths.Files}
+	if a.Cfg.Mounts == nil && a.Opts.Paths.Files != "" {
+		return []string{a.Opts.Paths.Files}
 	}
-	return a.cfg.Mounts
+	return a.Cfg.Mounts
 }
 
 // nodeName is the name in the cluster, or the configured one before that.
 func (a *Agent) nodeName() string {
-	if m := a.current.Load(); m != nil {
-		return m.name
+	if m := a.Current.Load(); m != nil {
+		return m.Name
 	}
-	return a.cfg.Node
+	return a.Cfg.Node
 }
 
 // member returns what runs while this node belongs to a cluster.
-func (a *Agent) member() (*member, error) {
-	if m := a.current.Load(); m != nil {
+func (a *Agent) member() (*Member, error) {
+	if m := a.Current.Load(); m != nil {
 		return m, nil
 	}
 	return nil, a.noMember()
@@ -195,7 +197,7 @@ func (a *Agent) noMember() error {
 // refuseWhileStarting tells a node that belongs to no cluster from one whose membership is recorded and does not run: its
 // agent is starting or stopping.
 func (a *Agent) refuseWhileStarting() error {
-	ms, err := loadMembership(a.opts.Paths.membership())
+	ms, err := nodeconfig.LoadMembership(a.Opts.Paths.Membership())
 	if err != nil {
 		return fmt.Errorf("read this node's membership: %w", err)
 	}

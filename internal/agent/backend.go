@@ -4,6 +4,19 @@ import (
 	"context"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/accounts"
+	"sauh.dev/sauh/internal/agent/configfiles"
+	"sauh.dev/sauh/internal/agent/haadmin"
+	"sauh.dev/sauh/internal/agent/hacontrol"
+	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/inventory"
+	"sauh.dev/sauh/internal/agent/maintenance"
+	"sauh.dev/sauh/internal/agent/membership"
+	"sauh.dev/sauh/internal/agent/migration"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/provision"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/openid"
 	core "sauh.dev/sauh/internal/core/doctor"
@@ -14,80 +27,80 @@ import (
 
 // guests implements api.Guests.
 type guests struct {
-	*inventory
-	*provisioner
-	*departures
+	*inventory.Inventory
+	*provision.Provisioner
+	*migration.Source
 }
 
 // backend assigns a component to each role of the API.
-func (m *member) backend(a *Agent, times lease.Params) api.Backend {
-	files, seen := m.haFiles, sight{m.name, haParams(times), m.manager.view}
-	nodes := newHaNodes(haNodesDeps{
-		st: m.st, roster: m.roster, end: m.ending.EndNode, drain: m.ending.DrainNode, racked: m.ceph.labelled,
+func (m *Member) backend(a *Agent, times lease.Params) api.Backend {
+	files, seen := m.HAFiles, haadmin.ManagerView{Node: m.Name, Params: hacontrol.Params(times), View: m.Manager.View}
+	nodes := haadmin.NewNodes(haadmin.NodesDeps{
+		Store: m.Store, Roster: m.Roster, End: m.Shutdown.EndNode, Drain: m.Shutdown.DrainNode, RackChanged: m.Ceph.RackChanged,
 	})
 	return api.Backend{
 		Cluster:      a,
-		Follow:       m.tasks.follow,
-		Tasks:        a.tasks,
-		Peers:        m.peers,
-		ReadOnly:     m.membership.standing,
-		Events:       m.events,
-		Access:       newAccounts(accountsDeps{st: m.st, mirror: m.mirror}),
+		Follow:       m.Tasks.AwaitCache,
+		Tasks:        a.Tasks,
+		Peers:        m.Peers,
+		ReadOnly:     m.Membership.Writable,
+		Events:       m.Events,
+		Access:       accounts.New(accounts.Deps{Store: m.Store, Mirror: m.Mirror}),
 		OpenID:       openid.New(),
 		Login:        func(user string) (api.Terminal, error) { return sys.Login(user) },
-		Surroundings: surroundings{a.opts.Paths, m.own},
-		Notes:        newNodeNotes(nodeNotesDeps{node: m.name, st: m.st, mirror: m.mirror}),
-		Measurements: m.measures,
-		Doctor:       &checkup{look: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.storages, m.peers) }},
+		Surroundings: hostinfo.Settings{Paths: a.Opts.Paths, Own: m.Own},
+		Notes:        hostinfo.NewNotes(hostinfo.NotesDeps{Node: m.Name, Store: m.Store, Mirror: m.Mirror}),
+		Measurements: m.Metrics,
+		Doctor:       &checkup{Look: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
 
-		Guests:    guests{m.inventory, m.provisioner, m.departures},
-		Power:     m.operations,
-		Import:    m.imports,
-		Edits:     m.edits,
-		Snapshots: m.disks,
-		Disks:     m.disks,
-		Firewalls: firewalls{m.files},
-		Monitor:   newMonitors(monitorsDeps{files: m.guestFiles, procs: m.procs, locks: m.tasks.locks}),
-		CloudInit: newCloudInits(cloudInitsDeps{files: m.guestFiles, procs: m.procs}),
-		Agent: newGuestAgents(guestAgentsDeps{
-			files: m.guestFiles, procs: m.procs, leaveStopped: m.operations.leaveStopped, log: m.log,
+		Guests:    guests{m.Inventory, m.Provisioner, m.MigrationSource},
+		Power:     m.Power,
+		Import:    m.Importer,
+		Edits:     m.Editor,
+		Snapshots: m.Disks,
+		Disks:     m.Disks,
+		Firewalls: configfiles.Firewalls{Service: m.ConfigFiles},
+		Monitor:   qemuvm.NewMonitors(qemuvm.MonitorsDeps{Files: m.Guests, Processes: m.Processes, Locks: m.Tasks.Locks}),
+		CloudInit: qemuvm.NewCloudInits(qemuvm.CloudInitsDeps{Files: m.Guests, Processes: m.Processes}),
+		Agent: qemuvm.NewGuestAgents(qemuvm.GuestAgentsDeps{
+			Files: m.Guests, Processes: m.Processes, LeaveStopped: m.Power.LeaveStopped, Log: m.Log,
 		}),
 
-		Storages:     m.storages,
-		Files:        newStorageFiles(storageFilesDeps{storages: m.storages, tasks: a.tasks}),
-		Ceph:         m.ceph,
-		CephNode:     m.ceph,
-		Replications: m.copies,
-		Failovers:    m.failovers,
+		Storages:     m.Storages,
+		Files:        storages.NewFiles(storages.FilesDeps{Storages: m.Storages, Tasks: a.Tasks}),
+		Ceph:         m.Ceph,
+		CephNode:     m.Ceph,
+		Replications: m.Replication,
+		Failovers:    m.Failovers,
 
-		HA: haView{files.resources, newHaStatus(haStatusDeps{
-			sight: seen, mirror: m.mirror, roster: m.roster, live: m.live, quorate: m.st.Quorate, beacons: m.beacons,
-			configured: files.resources, methods: files.fencing.methodsOf,
+		HA: haadmin.View{ResourceService: files.Resources, Status: haadmin.NewStatus(haadmin.StatusDeps{
+			ManagerView: seen, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate, Heartbeats: m.Heartbeats,
+			Configured: files.Resources, Methods: files.Fencing.MethodsOf,
 		})},
-		Rules:    files.rules,
-		Fencing:  files.fencing,
-		Alarms:   m.beacons,
+		Rules:    files.Rules,
+		Fencing:  files.Fencing,
+		Alarms:   m.Heartbeats,
 		Nodes:    nodes,
-		Services: newHaServices(haServicesDeps{resources: m.resources, st: m.st, roster: m.roster, sight: seen}),
-		Options:  newHaOptions(haOptionsDeps{st: m.st, mirror: m.mirror, roster: m.roster}),
-		Emptying: newEmptying(emptyingDeps{
-			node: m.name, roster: m.roster, live: m.live, locks: m.tasks.locks, lanes: m.lanes, procs: m.procs,
-			moves: m.departures, tasks: a.tasks, picture: seen.picture, managed: m.worker.resources, maintain: nodes.Maintenance,
+		Services: haadmin.NewServices(haadmin.ServicesDeps{Resources: m.Resources, Store: m.Store, Roster: m.Roster, ManagerView: seen}),
+		Options:  haadmin.NewOptions(haadmin.OptionsDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster}),
+		Emptying: maintenance.NewDrain(maintenance.DrainDeps{
+			Node: m.Name, Roster: m.Roster, Liveness: m.Liveness, Locks: m.Tasks.Locks, Queue: m.Queue, Processes: m.Processes,
+			Migrations: m.MigrationSource, Tasks: a.Tasks, Picture: seen.Picture, Managed: m.Worker.Resources, Maintain: nodes.Maintenance,
 		}),
 	}
 }
 
 // registerPeers assigns a component to each request that other nodes send.
-func (m *member) registerPeers() {
-	answer(m.peers, joinPath, func(ctx context.Context, _ string, r joinRequest) (joinReply, error) {
-		return m.membership.admit(ctx, r, time.Now())
+func (m *Member) registerPeers() {
+	peer.Handle(m.Peers, peer.JoinPath, func(ctx context.Context, _ string, r membership.JoinRequest) (membership.JoinReply, error) {
+		return m.Membership.Admit(ctx, r, time.Now())
 	})
-	answer(m.peers, "peer/"+clockPath, func(context.Context, string, struct{}) (int64, error) { return time.Now().UnixNano(), nil })
-	answer(m.peers, "peer/migrate/history", m.measures.takeHistory)
-	answer(m.peers, "peer/guests", func(ctx context.Context, _ string, _ struct{}) ([]model.Guest, error) {
-		return m.inventory.ListLocal(ctx)
+	peer.Handle(m.Peers, "peer/"+clockPath, func(context.Context, string, struct{}) (int64, error) { return time.Now().UnixNano(), nil })
+	peer.Handle(m.Peers, "peer/migrate/history", m.Metrics.ReceiveHistory)
+	peer.Handle(m.Peers, "peer/guests", func(ctx context.Context, _ string, _ struct{}) ([]model.Guest, error) {
+		return m.Inventory.ListLocal(ctx)
 	})
-	m.arrivals.register(m.peers)
-	m.replicas.register(m.peers)
-	m.files.register(m.peers)
+	m.MigrationTarget.Register(m.Peers)
+	m.Replicas.Register(m.Peers)
+	m.ConfigFiles.Register(m.Peers)
 }

@@ -11,7 +11,10 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/cpu"
@@ -22,19 +25,19 @@ import (
 )
 
 // Version implements api.Cluster.
-func (a *Agent) Version() model.Version { return a.opts.Version }
+func (a *Agent) Version() model.Version { return a.Opts.Version }
 
 // Info implements api.Cluster.
 func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
-	info, err := a.host.info()
+	info, err := a.Host.Info()
 	if err != nil {
 		return info, err
 	}
-	info.Node, info.Version, info.AgentPID = a.nodeName(), a.opts.Version.Version, os.Getpid()
-	if m := a.current.Load(); m != nil {
+	info.Node, info.Version, info.AgentPID = a.nodeName(), a.Opts.Version.Version, os.Getpid()
+	if m := a.Current.Load(); m != nil {
 		info.ClusterMember = true
-		info.Guard = guardStatus(m.live.Status())
-		info.CommonCPU = m.roster.commonCPU(info.Accel)
+		info.Guard = guardStatus(m.Liveness.Status())
+		info.CommonCPU = m.Roster.CommonCPU(info.Accel)
 		info.CommonLevel = cpu.Level(info.CommonCPU)
 	} else {
 		info.Guard = a.askGuard(ctx)
@@ -46,7 +49,7 @@ func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
 func (a *Agent) askGuard(ctx context.Context) api.GuardStatus {
 	ctx, cancel := context.WithTimeout(ctx, guardAnswer)
 	defer cancel()
-	return guardStatus(guard.New(a.opts.Paths.guardSocket()).Status(ctx))
+	return guardStatus(guard.New(a.Opts.Paths.GuardSocket()).Status(ctx))
 }
 
 // guardAnswer is how long a person waits for what the guard says; it takes microseconds.
@@ -75,7 +78,7 @@ func (a *Agent) Nodes(context.Context) ([]model.Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	return m.roster.nodes(), nil
+	return m.Roster.Nodes(), nil
 }
 
 // Status implements api.Cluster. It answers without quorum.
@@ -84,17 +87,17 @@ func (a *Agent) Status(context.Context) (api.ClusterStatus, error) {
 	if err != nil {
 		return api.ClusterStatus{}, err
 	}
-	snap := m.mirror.Snapshot()
+	snap := m.Mirror.Snapshot()
 	manager, _ := mirror.Get[model.Manager](snap, model.ManagerKey) // what cannot be read is not shown
 	s := api.ClusterStatus{
-		Name: m.cluster.Name, UUID: m.cluster.UUID, Local: m.name, Quorate: m.st.Quorate(),
-		Leader: m.st.LeaderName(), Manager: manager.Value.Node, ConfigVersion: configVersion(snap),
+		Name: m.Cluster.Name, UUID: m.Cluster.UUID, Local: m.Name, Quorate: m.Store.Quorate(),
+		Leader: m.Store.LeaderName(), Manager: manager.Value.Node, ConfigVersion: configVersion(snap),
 	}
-	for _, n := range m.roster.nodes() {
+	for _, n := range m.Roster.Nodes() {
 		row := api.NodeStatus{Node: n}
 		if l, err := mirror.Get[model.Live](snap, model.LivePrefix+n.Name); err == nil && l.Revision != 0 {
 			row.Epoch, row.Fenced = l.Value.Epoch, l.Value.Fenced
-			row.Online = n.Name == m.name || m.live.Online(n.Name)
+			row.Online = n.Name == m.Name || m.Liveness.Online(n.Name)
 			if row.Online {
 				row.OnlineSince = l.Value.Online
 			}
@@ -128,7 +131,7 @@ func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
 	}
 	node.ID, node.Votes = 1, 1
 	now := time.Now()
-	cluster := model.Cluster{Name: r.Name, UUID: newUUID(), Created: now.Unix(), HAProfile: r.HAProfile}
+	cluster := model.Cluster{Name: r.Name, UUID: state.NewUUID(), Created: now.Unix(), HAProfile: r.HAProfile}
 	ca, err := certs.NewCA(r.Name, now)
 	if err != nil {
 		return fmt.Errorf("make the cluster's CA: %w", err)
@@ -142,22 +145,22 @@ func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
 	if err := a.issueOwnCert(ca, node, now); err != nil {
 		return err
 	}
-	ms := &Membership{Node: node, Cluster: cluster, Initial: map[string][]string{node.Name: peerURLs(node)}}
+	ms := &nodeconfig.Membership{Node: node, Cluster: cluster, Initial: map[string][]string{node.Name: membership.PeerURLs(node)}}
 	m, err := a.openMember(ctx, ms)
 	if err != nil {
 		return fmt.Errorf("start the cluster: %w", err)
 	}
-	if err := m.membership.seed(ctx, cluster, node, ca); err != nil {
-		m.close()
+	if err := m.Membership.Bootstrap(ctx, cluster, node, ca); err != nil {
+		m.Close()
 		return fmt.Errorf("write the first records: %w", err)
 	}
-	if err := m.membership.catchUp(ctx); err != nil {
-		m.close()
+	if err := m.Membership.CatchUp(ctx); err != nil {
+		m.Close()
 		return err
 	}
 	ms.Existing = true
-	if err := saveJSON(a.opts.Paths.membership(), ms); err != nil {
-		m.close()
+	if err := nodeconfig.SaveJSON(a.Opts.Paths.Membership(), ms); err != nil {
+		m.Close()
 		return err
 	}
 	if err := a.activate(m); err != nil {
@@ -173,7 +176,7 @@ func (a *Agent) Key(ctx context.Context, valid time.Duration) (api.JoinKey, erro
 	if err != nil {
 		return api.JoinKey{}, err
 	}
-	return m.membership.key(ctx, valid)
+	return m.Membership.NewJoinKey(ctx, valid)
 }
 
 // Remove implements api.Cluster.
@@ -182,31 +185,31 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 	if err != nil {
 		return err
 	}
-	if node == m.name {
+	if node == m.Name {
 		return model.Invalidf("node", "%s is this node: use `sauh cluster leave`", node)
 	}
-	if _, err := m.roster.node(node); err != nil {
+	if _, err := m.Roster.Node(node); err != nil {
 		// An earlier try may have got as far as the records; the store's voters are still to be changed then.
-		if id, merr := m.membership.memberID(ctx, node); merr != nil || id == "" {
+		if id, merr := m.Membership.MemberID(ctx, node); merr != nil || id == "" {
 			return err
 		}
 	}
-	if m.live.Online(node) {
+	if m.Liveness.Online(node) {
 		return model.Errorf(model.ErrBusy, "%s is online: run `sauh cluster leave` on it, or switch it off first", node)
 	}
-	return m.membership.dropNode(ctx, node)
+	return m.Membership.DropNode(ctx, node)
 }
 
 func (a *Agent) refuseIfMember() error {
-	if m := a.current.Load(); m != nil {
-		return model.Errorf(model.ErrExists, "this node is already a member of cluster %s as %s: leave it first with `sauh cluster leave`", m.cluster.Name, m.name)
+	if m := a.Current.Load(); m != nil {
+		return model.Errorf(model.ErrExists, "this node is already a member of cluster %s as %s: leave it first with `sauh cluster leave`", m.Cluster.Name, m.Name)
 	}
 	return a.refuseWhileStarting() // or the store of a membership that is about to run would be wiped
 }
 
 // selfNode describes this machine as a node.
 func (a *Agent) selfNode(ctx context.Context, name, mgmt, cluster string) (model.Node, error) {
-	n := model.Node{Name: a.cfg.Node, Mgmt: a.cfg.Mgmt, Cluster: a.cfg.Cluster, Joined: time.Now().Unix(), Version: a.opts.Version.Version}
+	n := model.Node{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster, Joined: time.Now().Unix(), Version: a.Opts.Version.Version}
 	if name != "" {
 		n.Name = name
 	}
@@ -224,10 +227,10 @@ func (a *Agent) selfNode(ctx context.Context, name, mgmt, cluster string) (model
 			return n, model.Invalidf(param, "%q is not an IP address", addr)
 		}
 		if err := localAddress(ctx, addr); err != nil {
-			return n, model.Invalidf(param, "%s is not an address of this machine: set it on an interface first, or correct %s", addr, a.opts.Paths.Config)
+			return n, model.Invalidf(param, "%s is not an address of this machine: set it on an interface first, or correct %s", addr, a.Opts.Paths.Config)
 		}
 	}
-	a.host.describe(&n)
+	a.Host.Describe(&n)
 	return n, nil
 }
 
@@ -257,19 +260,19 @@ func (a *Agent) issueOwnCert(ca certs.Pair, n model.Node, now time.Time) error {
 }
 
 func (a *Agent) saveCerts(pair certs.Pair, ca *x509.Certificate) error {
-	p := a.opts.Paths
-	if err := os.MkdirAll(filepath.Dir(p.caCert()), 0o700); err != nil {
+	p := a.Opts.Paths
+	if err := os.MkdirAll(filepath.Dir(p.CACert()), 0o700); err != nil {
 		return fmt.Errorf("certificate directory: %w", err)
 	}
-	return errors.Join(pair.Save(p.nodeCert(), p.nodeKey()), sys.WriteFile(p.caCert(), certs.EncodeCert(ca)))
+	return errors.Join(pair.Save(p.NodeCert(), p.NodeKey()), sys.WriteFile(p.CACert(), certs.EncodeCert(ca)))
 }
 
 // wipeMembership removes everything that made this machine a member.
 func (a *Agent) wipeMembership() {
-	p := a.opts.Paths
-	for _, path := range []string{p.membership(), p.storeData(), filepath.Dir(p.caCert()), p.ending(), p.histories(), p.localFiles(), p.leftovers()} {
+	p := a.Opts.Paths
+	for _, path := range []string{p.Membership(), p.StoreData(), filepath.Dir(p.CACert()), p.ShutdownState(), p.Histories(), p.LocalFiles(), p.Leftovers()} {
 		if err := os.RemoveAll(path); err != nil {
-			a.log.Error("membership not wiped", "path", path, "err", err)
+			a.Log.Error("membership not wiped", "path", path, "err", err)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package agent
+package agent_test
 
 import (
 	"compress/gzip"
@@ -15,12 +15,14 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // get requests all resources from a server, and returns the duration and the length of the response.
 func (c *crowded) get(client *http.Client, server string) (time.Duration, int, error) {
-	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, server+"/api2/json/cluster/resources", nil)
+	req, err := http.NewRequestWithContext(c.T.Context(), http.MethodGet, server+"/api2/json/cluster/resources", nil)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -48,10 +50,10 @@ func at(times []time.Duration, part float64) time.Duration {
 func peakMiB(b testing.TB) float64 {
 	b.Helper()
 	text, err := os.ReadFile("/proc/self/status")
-	must(b, err)
+	testutil.Must(b, err)
 	m := regexp.MustCompile(`VmHWM:\s+(\d+) kB`).FindSubmatch(text)
 	kib, err := strconv.ParseFloat(string(m[1]), 64)
-	must(b, err)
+	testutil.Must(b, err)
 	return kib / 1024
 }
 
@@ -59,7 +61,7 @@ func peakMiB(b testing.TB) float64 {
 func resetPeak(b *testing.B) {
 	b.Helper()
 	debug.FreeOSMemory()
-	must(b, os.WriteFile("/proc/self/clear_refs", []byte("5"), 0o200))
+	testutil.Must(b, os.WriteFile("/proc/self/clear_refs", []byte("5"), 0o200))
 }
 
 // leastSamples is how many seconds a benchmark polls for, however short -benchtime is.
@@ -67,13 +69,13 @@ const leastSamples = 5
 
 // compressionTime is how long this machine takes to compress the whole resource list once.
 func (c *crowded) compressionTime() time.Duration {
-	list := mustJSON(c.resourcesOf())
+	list := state.MustJSON(c.resourcesOf())
 	var times []time.Duration
 	for range leastSamples {
 		start := time.Now()
 		z := gzip.NewWriter(io.Discard)
-		must1(z.Write(list))(c.t)
-		must(c.t, z.Close())
+		testutil.Value(z.Write(list))(c.T)
+		testutil.Must(c.T, z.Close())
 		times = append(times, time.Since(start))
 	}
 	return at(times, 0.5)
@@ -87,10 +89,10 @@ func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 	c := newCrowdOnEtcd(b, 256, 20000)
 	client := c.srv.Client()
 	_, n, err := c.get(client, c.srv.URL)
-	must(b, err)
+	testutil.Must(b, err)
 	get := func() time.Duration {
 		took, _, err := c.get(client, c.srv.URL)
-		must(b, err)
+		testutil.Must(b, err)
 		return took
 	}
 	var times, changed []time.Duration
@@ -106,7 +108,7 @@ func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 	}
 	for i := range len(times) {
 		time.Sleep(time.Second)
-		c.put(model.GuestConfigKey("n2", 100000), fmt.Sprintf("name: new-%d\nmemory: 512\n", i))
+		c.Put(model.GuestConfigKey("n2", 100000), fmt.Sprintf("name: new-%d\nmemory: 512\n", i))
 		changed = append(changed, get())
 	}
 	peak := peakMiB(b) // before the baseline allocates
@@ -143,7 +145,7 @@ func (c *crowded) pollersOf(server *httptest.Server) *pollers {
 		tr, _ := server.Client().Transport.(*http.Transport)
 		p.clients[i] = &http.Client{Transport: tr.Clone()}
 		_, _, err := c.get(p.clients[i], p.server) // connects
-		must(c.t, err)
+		testutil.Must(c.T, err)
 	}
 	return p
 }
@@ -156,7 +158,7 @@ func (p *pollers) poll() {
 			time.Sleep(time.Second * time.Duration(i+1) / time.Duration(len(p.clients)))
 			took, _, err := p.get(client, p.server)
 			if err != nil {
-				p.t.Error(err)
+				p.T.Error(err)
 			}
 			p.mu.Lock()
 			defer p.mu.Unlock()

@@ -1,4 +1,4 @@
-package agent
+package agent_test
 
 import (
 	"bytes"
@@ -19,6 +19,9 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -27,11 +30,12 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // crowded is an agent in a cluster whose other nodes are simulated: their records are renewed each second, and one server answers for all of them.
 type crowded struct {
-	*node
+	*agenttest.Node
 	srv *httptest.Server
 
 	mu   sync.Mutex
@@ -45,38 +49,38 @@ func crowdNode(i int) string { return "n" + strconv.Itoa(i) }
 // newCrowd has so many nodes and guests, and a store in memory. Two of three guests run.
 func newCrowd(b testing.TB, nodes, guests int) *crowded {
 	b.Helper()
-	return crowdOf(newNode(b), nodes, guests)
+	return crowdOf(agenttest.NewNode(b), nodes, guests)
 }
 
 // newCrowdOnEtcd keeps all that in the agent's own member of the store, as a node does.
 func newCrowdOnEtcd(b testing.TB, nodes, guests int) *crowded {
 	b.Helper()
-	a := newAgentAt(b)
-	a.opts.Lease = lease.DefaultParams()
+	a := agenttest.NewAgentAt(b)
+	a.Opts.Lease = lease.DefaultParams()
 	dir, address := b.TempDir(), []string{loopback(b)}
 	ca, err := certs.NewCA("crowd", time.Now())
-	must(b, err)
+	testutil.Must(b, err)
 	pair, err := ca.Issue("n1", address, time.Now())
-	must(b, err)
+	testutil.Must(b, err)
 	files := etcd.TLSFiles{CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
-	must(b, os.WriteFile(files.CA, certs.EncodeCert(ca.Cert), 0o600))
-	must(b, pair.Save(files.Cert, files.Key))
+	testutil.Must(b, os.WriteFile(files.CA, certs.EncodeCert(ca.Cert), 0o600))
+	testutil.Must(b, pair.Save(files.Cert, files.Key))
 	server, err := etcd.Start(b.Context(), etcd.Config{
 		Name: "n1", DataDir: filepath.Join(dir, "etcd"), Addresses: address, TLS: files, Token: "crowd",
 		Initial: map[string][]string{"n1": etcd.PeerURLs(address, 0)},
 	})
-	must(b, err)
+	testutil.Must(b, err)
 	b.Cleanup(func() { _ = server.Close() })
 	<-server.Ready()
-	n := &node{t: b, a: a, other: server, paths: a.opts.Paths}
-	n.founds(server)
+	n := &agenttest.Node{T: b, Agent: a, Other: server, Paths: a.Opts.Paths}
+	n.Bootstrap(server)
 	return crowdOf(n, nodes, guests)
 }
 
-func crowdOf(n *node, nodes, guests int) *crowded {
-	b := n.t
+func crowdOf(n *agenttest.Node, nodes, guests int) *crowded {
+	b := n.T
 	b.Helper()
-	c := &crowded{node: n}
+	c := &crowded{Node: n}
 	var ops []store.Op
 	write := func(key, value string) {
 		if ops = append(ops, store.Put(key, []byte(value))); len(ops) == 100 {
@@ -85,7 +89,7 @@ func crowdOf(n *node, nodes, guests int) *crowded {
 		}
 	}
 	for i := 2; i <= nodes; i++ {
-		write(model.NodePrefix+crowdNode(i), string(mustJSON(model.Node{Name: crowdNode(i), ID: i, Mgmt: "10.0.0.1", Cluster: "10.0.1.1", Joined: 1})))
+		write(model.NodePrefix+crowdNode(i), string(state.MustJSON(model.Node{Name: crowdNode(i), ID: i, Mgmt: "10.0.0.1", Cluster: "10.0.1.1", Joined: 1})))
 	}
 	for i := range guests {
 		id := model.MinVMID + model.VMID(i)
@@ -95,34 +99,34 @@ func crowdOf(n *node, nodes, guests int) *crowded {
 	}
 	c.commit(ops)
 	b.Cleanup(c.others(nodes, guests))
-	must(b, c.m.roles.Access.ChangeBook(b.Context(), func(book *access.Book) error {
+	testutil.Must(b, c.Member.Backend.Access.ChangeBook(b.Context(), func(book *access.Book) error {
 		book.Users["mon@pve"] = &access.User{Enabled: true, Tokens: map[string]*access.Token{"tk": {}}}
 		book.Secrets["mon@pve!tk"] = access.HashToken(crowdSecret)
 		return book.Grant(book.Rights(access.Root), access.Granting{Path: "/", Users: []string{"mon@pve"}, Roles: []string{"PVEAuditor"}, Propagate: true})
 	}))
-	c.follow()
-	c.srv = httptest.NewTLSServer(c.m.handler)
+	c.Sync()
+	c.srv = httptest.NewTLSServer(c.Member.Handler)
 	b.Cleanup(c.srv.Close)
 	return c
 }
 
 func (c *crowded) commit(ops []store.Op) {
-	c.t.Helper()
+	c.T.Helper()
 	txn := store.Txn{Then: ops}
-	ctx := context.WithoutCancel(c.t.Context())
+	ctx := context.WithoutCancel(c.T.Context())
 	for _, op := range ops {
-		kv, _ := read(ctx, c.other, op.Key)
+		kv, _ := state.Read(ctx, c.Other, op.Key)
 		txn.If = append(txn.If, store.Cond{Key: op.Key, Revision: kv.ModRevision})
 	}
-	_, err := c.other.Txn(ctx, txn)
-	must(c.t, err)
+	_, err := c.Other.Txn(ctx, txn)
+	testutil.Must(c.T, err)
 }
 
 // says is what a node answers from now on when it is asked for its guests.
 func (c *crowded) says(node string, guests []model.Guest) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.said[node+" guests"] = mustJSON(peerAnswer[[]model.Guest]{Data: guests})
+	c.said[node+" guests"] = state.MustJSON(peer.Response[[]model.Guest]{Data: guests})
 }
 
 // others has the other nodes live until it is ended.
@@ -144,8 +148,8 @@ func (c *crowded) others(nodes, guests int) (end func()) {
 	for i := 2; i <= nodes; i++ {
 		n := crowdNode(i)
 		c.says(n, running[n])
-		c.said[n+" info"] = mustJSON(map[string]any{"data": api.NodeInfo{Node: n, UptimeSec: 86400, CPU: 0.4, CPUs: 64, MemoryTotal: 1 << 39, MemoryUsed: 1 << 38}})
-		c.said[n+" storage"] = mustJSON(map[string]any{"data": []api.StorageInfo{
+		c.said[n+" info"] = state.MustJSON(map[string]any{"data": api.NodeInfo{Node: n, UptimeSec: 86400, CPU: 0.4, CPUs: 64, MemoryTotal: 1 << 39, MemoryUsed: 1 << 38}})
+		c.said[n+" storage"] = state.MustJSON(map[string]any{"data": []api.StorageInfo{
 			{Storage: "ceph", Type: "rbd", Content: "images", Shared: true, Active: true, Capacity: space}, {Storage: "local", Type: "dir", Content: "iso", Active: true, Capacity: space},
 		}})
 	}
@@ -165,9 +169,9 @@ func (c *crowded) others(nodes, guests int) (end func()) {
 		}), 8) { // each node writes for itself; some do so at once
 			var ops []store.Op
 			for _, i := range batch {
-				ops = append(ops, store.Put(model.LivePrefix+crowdNode(i), mustJSON(model.Live{BootID: "b", Epoch: 1, Seq: seq, Online: 1})))
+				ops = append(ops, store.Put(model.LivePrefix+crowdNode(i), state.MustJSON(model.Live{BootID: "b", Epoch: 1, Seq: seq, Online: 1})))
 			}
-			if ctx.Err() == nil && c.t.Context().Err() == nil {
+			if ctx.Err() == nil && c.T.Context().Err() == nil {
 				c.commit(ops)
 			}
 		}
@@ -183,14 +187,14 @@ func (c *crowded) others(nodes, guests int) (end func()) {
 			}
 		}
 	})
-	c.follow()
-	others, _ := c.m.roles.Peers.(*peers)
-	others.tlsClient = &tls.Config{MinVersion: tls.VersionTLS13} // for none: the connections are made by dial
+	c.Sync()
+	others, _ := c.Member.Backend.Peers.(*peer.Client)
+	others.TLS = &tls.Config{MinVersion: tls.VersionTLS13} // for none: the connections are made by dial
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", srv.Listener.Addr().String())
 	}
 	for i := 2; i <= nodes; i++ {
-		tr := must1(others.RoundTripper(crowdNode(i)))(c.t).(*http.Transport)
+		tr := testutil.Value(others.RoundTripper(crowdNode(i)))(c.T).(*http.Transport)
 		tr.DialContext, tr.DialTLSContext = dial, dial
 	}
 	return func() { cancel(); wg.Wait(); srv.Close() }
@@ -198,15 +202,15 @@ func (c *crowded) others(nodes, guests int) (end func()) {
 
 // resourcesOf is the answer, by id.
 func (c *crowded) resourcesOf() map[string]map[string]any {
-	c.t.Helper()
-	req, err := http.NewRequestWithContext(c.t.Context(), http.MethodGet, c.srv.URL+"/api2/json/cluster/resources", nil)
-	must(c.t, err)
+	c.T.Helper()
+	req, err := http.NewRequestWithContext(c.T.Context(), http.MethodGet, c.srv.URL+"/api2/json/cluster/resources", nil)
+	testutil.Must(c.T, err)
 	req.Header.Set("Authorization", "PVEAPIToken=mon@pve!tk="+crowdSecret)
 	resp, err := c.srv.Client().Do(req)
-	must(c.t, err)
+	testutil.Must(c.T, err)
 	defer resp.Body.Close()
 	var answer struct{ Data []map[string]any }
-	must(c.t, json.NewDecoder(resp.Body).Decode(&answer))
+	testutil.Must(c.T, json.NewDecoder(resp.Body).Decode(&answer))
 	out := map[string]map[string]any{}
 	for _, o := range answer.Data {
 		id, _ := o["id"].(string)
@@ -230,11 +234,11 @@ func TestWhoLooksOftenSeesWhatIsConfiguredAtOnce(t *testing.T) {
 	want("at first", "qemu/100", map[string]any{"node": "n1", "status": "stopped"})
 	want("at first", "node/n3", map[string]any{"status": "online", "maxcpu": 64})
 	want("at first", "storage/n3/ceph", map[string]any{"shared": 1, "status": "available"})
-	c.put(model.GuestConfigKey("n1", 200), "name: new\nmemory: 512\n")
+	c.Put(model.GuestConfigKey("n1", 200), "name: new\nmemory: 512\n")
 	want("after it was made", "qemu/200", map[string]any{"node": "n1", "status": "stopped", "name": "new", "maxmem": float64(512 << 20)})
-	c.delete(model.GuestConfigKey("n1", 200))
+	c.Delete(model.GuestConfigKey("n1", 200))
 	want("after it was destroyed", "qemu/200", map[string]any{"node": nil})
-	must(t, c.m.roles.Access.ChangeBook(t.Context(), func(b *access.Book) error {
+	testutil.Must(t, c.Member.Backend.Access.ChangeBook(t.Context(), func(b *access.Book) error {
 		return b.Grant(b.Rights(access.Root), access.Granting{Path: "/vms/104", Users: []string{"mon@pve"}, Roles: []string{"NoAccess"}, Propagate: true})
 	}))
 	want("after he lost his rights", "qemu/104", map[string]any{"node": nil})

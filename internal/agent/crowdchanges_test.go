@@ -1,4 +1,4 @@
-package agent
+package agent_test
 
 import (
 	"compress/gzip"
@@ -16,6 +16,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/agent"
+	"sauh.dev/sauh/internal/agent/inventory"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
@@ -39,7 +43,7 @@ func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 		c.where[model.MinVMID+model.VMID(i)] = crowdNode(1 + i%nodes)
 	}
 	users := []string{"mon@pve!tk", "some@pve!tk", "few@pve!tk"}
-	must(t, c.m.roles.Access.ChangeBook(t.Context(), func(b *access.Book) error {
+	testutil.Must(t, c.Member.Backend.Access.ChangeBook(t.Context(), func(b *access.Book) error {
 		for _, user := range users[1:] {
 			name, _, _ := strings.Cut(user, "!")
 			b.Users[name] = &access.User{Enabled: true, Tokens: map[string]*access.Token{"tk": {}}}
@@ -48,18 +52,18 @@ func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 		return b.AddPool("web", "")
 	}))
 	c.grant("/pool/web", "some@pve", "PVEAuditor")
-	kept, _ := c.m.roles.Guests.(guests)
+	kept, _ := c.Member.Backend.Guests.(agent.Guests)
 	steps := 100
 	if testing.Short() { // each step builds a whole API server
 		steps = 30
 	}
 	for step := range steps {
 		what := c.change()
-		fresh := c.m.roles
-		fresh.Guests = guests{newInventory(kept.inventory.inventoryDeps), kept.provisioner, kept.departures}
+		fresh := c.Member.Backend
+		fresh.Guests = agent.Guests{Inventory: inventory.New(kept.Inventory.Deps), Provisioner: kept.Provisioner, Source: kept.Source}
 		anew := api.NewServer(fresh, api.Options{})
 		for _, user := range users {
-			got, want := c.guestsSeen(c.m.handler, user, "gzip"), c.guestsSeen(anew, user, "")
+			got, want := c.guestsSeen(c.Member.Handler, user, "gzip"), c.guestsSeen(anew, user, "")
 			if diff := cmp.Diff(want, got); diff != "" {
 				t.Fatalf("seed %d, step %d: %s sees after %s (-anew +kept):\n%s", seed, step, user, what, diff)
 			}
@@ -83,16 +87,16 @@ func (c *changing) change() string {
 	switch c.IntN(9) {
 	case 0:
 		c.runs(node, id, &model.Guest{VMID: id, Node: node, Name: "new", Status: "running", PID: 7, MemoryMiB: 512, Uptime: c.Int64N(1e6)})
-		c.put(model.GuestConfigKey(node, id), file)
+		c.Put(model.GuestConfigKey(node, id), file)
 		return fmt.Sprintf("guest %s on %s was changed", id, node)
 	case 1:
 		id = all[len(all)-1] + 1 + model.VMID(c.IntN(3))
-		c.put(model.GuestConfigKey(other, id), file)
+		c.Put(model.GuestConfigKey(other, id), file)
 		c.where[id] = other
 		return fmt.Sprintf("guest %s was made on %s", id, other)
 	case 2:
 		c.runs(node, id, nil)
-		c.delete(model.GuestConfigKey(node, id))
+		c.Delete(model.GuestConfigKey(node, id))
 		delete(c.where, id)
 		return fmt.Sprintf("guest %s on %s was destroyed", id, node)
 	case 3:
@@ -102,11 +106,11 @@ func (c *changing) change() string {
 		c.runs(node, id, nil)
 		c.runs(other, id, &model.Guest{VMID: id, Node: other, Name: "moved", Status: "running", PID: 8})
 		c.commit([]store.Op{store.Delete(model.GuestConfigKey(node, id)), store.Put(model.GuestConfigKey(other, id), []byte(file))})
-		c.follow()
+		c.Sync()
 		c.where[id] = other
 		return fmt.Sprintf("guest %s moved from %s to %s", id, node, other)
 	case 4:
-		c.put(haResourcesKey, fmt.Sprintf("vm: %s\n\tstate %s\n", id, []string{"started", "stopped"}[c.IntN(2)]))
+		c.Put(state.HAResourcesKey, fmt.Sprintf("vm: %s\n\tstate %s\n", id, []string{"started", "stopped"}[c.IntN(2)]))
 		return fmt.Sprintf("HA has guest %s alone", id)
 	case 5:
 		c.book(func(b *access.Book) error {
@@ -135,12 +139,12 @@ func (c *changing) change() string {
 }
 
 func (c *changing) book(f func(*access.Book) error) {
-	c.t.Helper()
-	must(c.t, c.m.roles.Access.ChangeBook(c.t.Context(), f))
+	c.T.Helper()
+	testutil.Must(c.T, c.Member.Backend.Access.ChangeBook(c.T.Context(), f))
 }
 
 func (c *changing) grant(path, user, role string) {
-	c.t.Helper()
+	c.T.Helper()
 	c.book(func(b *access.Book) error {
 		return b.Grant(b.Rights(access.Root), access.Granting{Path: path, Users: []string{user}, Roles: []string{role}, Propagate: true})
 	})
@@ -148,15 +152,15 @@ func (c *changing) grant(path, user, role string) {
 
 // runs has a node say of one guest that it is g, nil for nothing.
 func (c *changing) runs(node string, id model.VMID, g *model.Guest) {
-	c.t.Helper()
+	c.T.Helper()
 	c.mu.Lock()
 	text := c.said[node+" guests"]
 	c.mu.Unlock()
 	if text == nil {
 		return // this node, where nothing runs
 	}
-	var said peerAnswer[[]model.Guest]
-	must(c.t, json.Unmarshal(text, &said))
+	var said peer.Response[[]model.Guest]
+	testutil.Must(c.T, json.Unmarshal(text, &said))
 	list := slices.DeleteFunc(said.Data, func(g model.Guest) bool { return g.VMID == id })
 	if g != nil {
 		list = append(list, *g)
@@ -171,8 +175,8 @@ var (
 
 // guestsSeen are the rows that a user gets, but for what changes all the time.
 func (c *changing) guestsSeen(h http.Handler, user, encoding string) []string {
-	c.t.Helper()
-	r := httptest.NewRequestWithContext(c.t.Context(), http.MethodGet, "https://n1/api2/json/cluster/resources?type=vm", http.NoBody)
+	c.T.Helper()
+	r := httptest.NewRequestWithContext(c.T.Context(), http.MethodGet, "https://n1/api2/json/cluster/resources?type=vm", http.NoBody)
 	r.Header.Set("Authorization", "PVEAPIToken="+user+"="+crowdSecret)
 	r.Header.Set("Accept-Encoding", encoding)
 	w := httptest.NewRecorder()
@@ -180,17 +184,17 @@ func (c *changing) guestsSeen(h http.Handler, user, encoding string) []string {
 	body := io.Reader(w.Body)
 	if w.Header().Get("Content-Encoding") == "gzip" {
 		z, err := gzip.NewReader(w.Body)
-		must(c.t, err)
+		testutil.Must(c.T, err)
 		z.Multistream(false) // as many clients
 		body = z
 	}
 	b, err := io.ReadAll(body)
-	must(c.t, err)
+	testutil.Must(c.T, err)
 	if w.Code != http.StatusOK || w.Body.Len() > 0 {
-		c.t.Fatalf("the answer is %d %s, and %d bytes are behind it", w.Code, b, w.Body.Len())
+		c.T.Fatalf("the answer is %d %s, and %d bytes are behind it", w.Code, b, w.Body.Len())
 	}
 	var answer struct{ Data []json.RawMessage }
-	must(c.t, json.Unmarshal(b, &answer))
+	testutil.Must(c.T, json.Unmarshal(b, &answer))
 	rows := []string{}
 	for _, row := range answer.Data {
 		rows = append(rows, netinField.ReplaceAllString(string(row), ""))
@@ -208,9 +212,9 @@ func vmids(rows []string) []string {
 }
 
 func (c *changing) mayBeSeen(user string) []string {
-	c.t.Helper()
-	book, err := c.m.roles.Access.Book()
-	must(c.t, err)
+	c.T.Helper()
+	book, err := c.Member.Backend.Access.Book()
+	testutil.Must(c.T, err)
 	out := []string{}
 	for id := range c.where {
 		if book.Rights(user).Has("/vms/"+id.String(), "VM.Audit") {

@@ -9,7 +9,11 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/doctor"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/ceph"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
@@ -20,7 +24,7 @@ import (
 
 // checkup implements api.Doctor. There is one examination at a time, and whoever asks while it lasts is told its result.
 type checkup struct {
-	look func(context.Context) core.Node
+	Look func(context.Context) core.Node
 
 	mu   sync.Mutex
 	last core.Node // guarded by mu, as is done
@@ -35,7 +39,7 @@ func (c *checkup) Examine(ctx context.Context) core.Node {
 	if !c.done.Before(asked) {
 		return c.last
 	}
-	n := c.look(ctx)
+	n := c.Look(ctx)
 	if ctx.Err() == nil { // else who asked gave up, and it is not whole
 		c.last, c.done = n, time.Now()
 	}
@@ -44,8 +48,8 @@ func (c *checkup) Examine(ctx context.Context) core.Node {
 
 // Examine looks at this machine while no agent runs on it.
 func Examine(ctx context.Context, o Options) core.Node {
-	cfg, err := loadConfig(o.Paths.Config)
-	ms, merr := loadMembership(o.Paths.membership())
+	cfg, err := nodeconfig.LoadConfig(o.Paths.Config)
+	ms, merr := nodeconfig.LoadMembership(o.Paths.Membership())
 	self := doctor.Peer{Name: cfg.Node, Mgmt: cfg.Mgmt, Cluster: cfg.Cluster}
 	if ms != nil {
 		self = peerOf(ms.Node)
@@ -71,8 +75,8 @@ func Examine(ctx context.Context, o Options) core.Node {
 
 // examine is for a node that is no member.
 func (a *Agent) examine(ctx context.Context) core.Node {
-	self := doctor.Peer{Name: a.cfg.Node, Mgmt: a.cfg.Mgmt, Cluster: a.cfg.Cluster}
-	n := doctor.Examine(ctx, doctor.Limit, append(a.opts.machineLooks(a.host.known), a.opts.machine(self, false).Looks()...))
+	self := doctor.Peer{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster}
+	n := doctor.Examine(ctx, doctor.Limit, append(a.Opts.machineLooks(a.Host.AwaitQEMU), a.Opts.machine(self, false).Looks()...))
 	n.Name, n.Agent = self.Name, true
 	if errors.Is(a.refuseWhileStarting(), model.ErrUnavailable) {
 		n.Member, n.Starting = true, true
@@ -81,20 +85,20 @@ func (a *Agent) examine(ctx context.Context) core.Node {
 }
 
 // examine looks at a member, and from it at the others that are there.
-func (m *member) examine(ctx context.Context, a *Agent, stores *storages, others *peers) core.Node {
-	self, err := m.roster.node(m.name)
+func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service, others *peer.Client) core.Node {
+	self, err := m.Roster.Node(m.Name)
 	if err != nil {
-		self = model.Node{Name: m.name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[1].String()}
+		self = model.Node{Name: m.Name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[1].String()}
 	}
-	machine := a.opts.machine(peerOf(self), true)
-	looks := append(a.opts.machineLooks(a.host.known), doctor.Look{What: "the storages", Do: func(ctx context.Context) (func(*core.Node), error) {
+	machine := a.Opts.machine(peerOf(self), true)
+	looks := append(a.Opts.machineLooks(a.Host.AwaitQEMU), doctor.Look{What: "the storages", Do: func(ctx context.Context) (func(*core.Node), error) {
 		return m.lookAtStorages(ctx, stores)
 	}})
-	if _, ours := m.mirror.Snapshot().Get(cephConfKey); ours {
+	if _, ours := m.Mirror.Snapshot().Get(cephadmin.ConfKey); ours {
 		looks = append(looks, doctor.Look{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return lookAtCeph(ctx, ceph.DefaultConf) }})
 	}
-	for _, n := range m.roster.nodes() {
-		if n.Name == m.name || !m.live.Online(n.Name) {
+	for _, n := range m.Roster.Nodes() {
+		if n.Name == m.Name || !m.Liveness.Online(n.Name) {
 			continue
 		}
 		machine.Peers = append(machine.Peers, peerOf(n))
@@ -104,8 +108,8 @@ func (m *member) examine(ctx context.Context, a *Agent, stores *storages, others
 		}})
 	}
 	n := doctor.Examine(ctx, doctor.Limit, append(looks, machine.Looks()...))
-	n.Name, n.Agent, n.Member = m.name, true, true
-	if cut := m.health.current().Networks; len(cut) > 0 {
+	n.Name, n.Agent, n.Member = m.Name, true, true
+	if cut := m.Health.Current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason
 	}
 	return n
@@ -120,7 +124,7 @@ func (o Options) machine(self doctor.Peer, member bool) doctor.Machine {
 	p := o.Paths
 	m := doctor.Machine{Peer: self, State: p.State, Probe: o.Probe, Lock: filepath.Join(p.Run, "probe", "doctor.lock")}
 	if member {
-		m.CA, m.Cert, m.Key, m.Own = p.caCert(), p.nodeCert(), p.nodeKey(), p.ownCert()
+		m.CA, m.Cert, m.Key, m.Own = p.CACert(), p.NodeCert(), p.NodeKey(), p.OwnCert()
 	}
 	return m
 }
@@ -145,7 +149,7 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 			var s guard.Status
 			var err error
 			doctor.Patiently(ctx, func() bool {
-				s, err = guard.New(o.Paths.guardSocket()).Status(ctx)
+				s, err = guard.New(o.Paths.GuardSocket()).Status(ctx)
 				return errors.Is(err, model.ErrUnavailable)
 			})
 			if err != nil && !errors.Is(err, model.ErrUnavailable) {
@@ -165,21 +169,21 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 }
 
 // lookAtStorages lists those that this node is to use, with what is known of them since it probes them.
-func (m *member) lookAtStorages(ctx context.Context, stores *storages) (func(*core.Node), error) {
-	set, err := stores.known()
+func (m *Member) lookAtStorages(ctx context.Context, stores *storages.Service) (func(*core.Node), error) {
+	set, err := stores.Cached()
 	if err != nil {
 		return nil, err
 	}
 	ours := map[string]bool{}
-	for _, s := range set.all {
-		ours[s.ID] = !s.Disable && s.OnNode(m.name)
+	for _, s := range set.All {
+		ours[s.ID] = !s.Disable && s.OnNode(m.Name)
 	}
 	list, err := stores.ListStorages(ctx)
 	if err != nil {
 		return nil, err
 	}
-	lost, usual := map[string]string{}, m.health.usual()
-	for _, f := range m.health.current().Storages {
+	lost, usual := map[string]string{}, m.Health.Latencies()
+	for _, f := range m.Health.Current().Storages {
 		lost[f.Name] = f.Reason
 	}
 	var out []core.Storage
@@ -222,11 +226,11 @@ const (
 )
 
 // offset compares the clock of another node with this one's.
-func offset(ctx context.Context, others *peers, node string) (core.Offset, error) {
+func offset(ctx context.Context, others *peer.Client, node string) (core.Offset, error) {
 	var best core.Offset
 	for i := range clockTries {
 		began := time.Now()
-		theirs, err := callPeer[int64](ctx, others, node, clockPath, struct{}{})
+		theirs, err := peer.Call[int64](ctx, others, node, clockPath, struct{}{})
 		if err != nil {
 			return best, fmt.Errorf("ask for it: %w", err)
 		}

@@ -1,4 +1,4 @@
-package agent
+package agent_test
 
 import (
 	"context"
@@ -18,15 +18,19 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/agent"
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/ceph"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestAMemberExaminesItself(t *testing.T) {
-	n, _, _ := startNode(t)
-	n.storage("nas", "\tshared 1\n")
-	got := n.m.roles.Doctor.Examine(t.Context())
+	n, _, _ := agenttest.NewStartNode(t)
+	n.Storage("nas", "\tshared 1\n")
+	got := n.Member.Backend.Doctor.Examine(t.Context())
 	if got.Name != "n1" || !got.Agent || !got.Member || got.QEMU == nil || got.QEMU.Version != "10.0.2" || got.Guard == nil || !got.Guard.Answers {
 		t.Errorf("%+v", got)
 	}
@@ -44,16 +48,16 @@ func TestAMemberExaminesItself(t *testing.T) {
 }
 
 func TestAMachineWithoutAnAgentIsExaminedAsFarAsItIsKnown(t *testing.T) {
-	qemuThatEnds(t) // a real one would boot to probe the accelerator
-	a := newAgentAt(t)
-	must(t, os.Remove(a.opts.Paths.Config))
-	unknown := Examine(t.Context(), a.opts)
+	agenttest.ExitingQEMU(t) // a real one would boot to probe the accelerator
+	a := agenttest.NewAgentAt(t)
+	testutil.Must(t, os.Remove(a.Opts.Paths.Config))
+	unknown := agent.Examine(t.Context(), a.Opts)
 	if unknown.Agent || unknown.Member || unknown.Guard == nil || unknown.Guard.Answers || len(unknown.Unseen) == 0 ||
 		!strings.HasPrefix(unknown.Unseen[len(unknown.Unseen)-1].Why, "no configuration at ") {
 		t.Errorf("%+v", unknown)
 	}
-	must(t, os.WriteFile(a.opts.Paths.Config, []byte(`{"node": "n1", "mgmt": "10.0.0.1", "cluster": "10.0.1.1"}`), 0o600))
-	if known := Examine(t.Context(), a.opts); known.Name != "n1" || known.Agent || len(known.Addresses) != 2 {
+	testutil.Must(t, os.WriteFile(a.Opts.Paths.Config, []byte(`{"node": "n1", "mgmt": "10.0.0.1", "cluster": "10.0.1.1"}`), 0o600))
+	if known := agent.Examine(t.Context(), a.Opts); known.Name != "n1" || known.Agent || len(known.Addresses) != 2 {
 		t.Errorf("%+v", known)
 	}
 }
@@ -61,7 +65,7 @@ func TestAMachineWithoutAnAgentIsExaminedAsFarAsItIsKnown(t *testing.T) {
 func TestWhoAsksWhileAnExaminationLastsIsToldItsResult(t *testing.T) {
 	var looks atomic.Int32
 	begun, end := make(chan struct{}), make(chan struct{})
-	c := &checkup{look: func(context.Context) core.Node {
+	c := &agent.Checkup{Look: func(context.Context) core.Node {
 		if looks.Add(1) == 1 {
 			close(begun)
 			<-end
@@ -74,7 +78,7 @@ func TestWhoAsksWhileAnExaminationLastsIsToldItsResult(t *testing.T) {
 	go func() { done <- c.Examine(t.Context()) }()
 	stacks := make([]byte, 1<<20)
 	waiting := regexp.MustCompile(`Mutex\)\.Lock\(.*\n.*\n.*\(\*checkup\)\.Examine`)
-	eventually(t, "the second caller waits for the lock", func() bool { // synctest cannot wait for a mutex
+	testutil.Eventually(t, "the second caller waits for the lock", func() bool { // synctest cannot wait for a mutex
 		return waiting.Match(stacks[:runtime.Stack(stacks, true)])
 	})
 	close(end)
@@ -89,16 +93,16 @@ func TestWhoAsksWhileAnExaminationLastsIsToldItsResult(t *testing.T) {
 func TestCephIsAskedHowItIs(t *testing.T) {
 	dir := t.TempDir()
 	conf, program := filepath.Join(dir, "ceph.conf"), filepath.Join(dir, "ceph")
-	must(t, os.WriteFile(conf, nil, 0o600))
+	testutil.Must(t, os.WriteFile(conf, nil, 0o600))
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	for script, want := range map[string]*core.Ceph{
 		`echo '{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}}}}}'`: {Health: "HEALTH_WARN", Reasons: []string{"1 osds down"}},
 		`echo "RADOS timed out" >&2; exit 1`:          {Reasons: []string{ceph.ErrSilent.Error()}},
 		`echo "RADOS permission denied" >&2; exit 13`: nil, // which is nothing about Ceph's health
 	} {
-		must(t, os.WriteFile(program, []byte("#!/bin/sh\n"+script+"\n"), 0o700))
+		testutil.Must(t, os.WriteFile(program, []byte("#!/bin/sh\n"+script+"\n"), 0o700))
 		var n core.Node
-		note, err := lookAtCeph(t.Context(), conf)
+		note, err := agent.LookAtCeph(t.Context(), conf)
 		if err == nil {
 			note(&n)
 		}
@@ -107,8 +111,8 @@ func TestCephIsAskedHowItIs(t *testing.T) {
 		}
 	}
 	t.Setenv("PATH", t.TempDir())
-	note, err := lookAtCeph(t.Context(), conf)
-	must(t, err)
+	note, err := agent.LookAtCeph(t.Context(), conf)
+	testutil.Must(t, err)
 	var n core.Node
 	if note(&n); n.Ceph != nil {
 		t.Errorf("a node without Ceph's programs: %+v", n.Ceph)
@@ -116,21 +120,21 @@ func TestCephIsAskedHowItIs(t *testing.T) {
 }
 
 func TestTheClockOfAnotherNodeIsCompared(t *testing.T) {
-	n := newNode(t)
-	n.put(model.NodePrefix+"n2", string(mustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
+	n := agenttest.NewNode(t)
+	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 	server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintf(w, `{"data":%d}`, time.Now().Add(time.Hour).UnixNano())
 	}))
 	t.Cleanup(server.Close)
-	p := n.peers(&tls.Config{})
+	p := n.Peers(&tls.Config{})
 	rt, err := p.RoundTripper("n2")
-	must(t, err)
+	testutil.Must(t, err)
 	tr := rt.(*http.Transport)
 	tr.TLSClientConfig = &tls.Config{InsecureSkipVerify: true}
 	tr.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "tcp", server.Listener.Addr().String())
 	}
-	o, err := offset(t.Context(), p, "n2")
+	o, err := agent.Offset(t.Context(), p, "n2")
 	if err != nil || o.Node != "n2" || (o.Ahead-time.Hour).Abs() > o.Within || o.Within <= 0 {
 		t.Errorf("%+v %v", o, err)
 	}

@@ -13,6 +13,10 @@ import (
 	"net/http"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/membership"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -25,7 +29,7 @@ func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 	if err := a.refuseIfMember(); err != nil {
 		return err
 	}
-	k, err := parseJoinKey(joinKeyText)
+	k, err := membership.ParseJoinKey(joinKeyText)
 	if err != nil {
 		return err
 	}
@@ -37,7 +41,7 @@ func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 	if err != nil {
 		return fmt.Errorf("make a key: %w", err)
 	}
-	reply, err := askToJoin(ctx, k, joinRequest{ID: k.ID, Secret: k.Secret, Node: self, CSR: string(csr)})
+	reply, err := askToJoin(ctx, k, membership.JoinRequest{ID: k.ID, Secret: k.Secret, Node: self, CSR: string(csr)})
 	if err != nil {
 		return err
 	}
@@ -50,23 +54,23 @@ func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 	if err := a.keepCerts(reply, key); err != nil {
 		return err
 	}
-	ms := &Membership{Node: reply.Node, Cluster: reply.Cluster, Initial: reply.Initial, Existing: true}
+	ms := &nodeconfig.Membership{Node: reply.Node, Cluster: reply.Cluster, Initial: reply.Initial, Existing: true}
 	m, err := a.openMember(ctx, ms)
 	if err != nil {
 		return fmt.Errorf("start as a member of %s: %w", reply.Cluster.Name, err)
 	}
-	if err := m.membership.awaitVote(ctx); err != nil {
-		m.close()
+	if err := m.Membership.AwaitVote(ctx); err != nil {
+		m.Close()
 		return fmt.Errorf("join %s: %w: nothing was changed here; look at the cluster's side with `sauh cluster status` and try again with a new key", reply.Cluster.Name, err)
 	}
-	err = m.membership.catchUp(ctx)
+	err = m.Membership.CatchUp(ctx)
 	if err == nil {
-		err = saveJSON(a.opts.Paths.membership(), ms)
+		err = nodeconfig.SaveJSON(a.Opts.Paths.Membership(), ms)
 	}
 	if err == nil {
 		err = a.activate(m) // closes m when it fails
 	} else {
-		m.close()
+		m.Close()
 	}
 	if err != nil {
 		return fmt.Errorf("%w: this node is a voter of %s already and cannot serve it: run `sauh cluster remove %s` on a member", err, reply.Cluster.Name, self.Name)
@@ -76,7 +80,7 @@ func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 }
 
 // keepCerts writes the certificates that the cluster sent.
-func (a *Agent) keepCerts(reply joinReply, key *ecdsa.PrivateKey) error {
+func (a *Agent) keepCerts(reply membership.JoinReply, key *ecdsa.PrivateKey) error {
 	ca, err := certs.ParseCert([]byte(reply.CA))
 	if err != nil {
 		return fmt.Errorf("the cluster's CA: %w", err)
@@ -90,7 +94,7 @@ func (a *Agent) keepCerts(reply joinReply, key *ecdsa.PrivateKey) error {
 
 // askToJoin sends the request to each address of the key until a member
 // answers. A refusal is final; only a member that does not answer is passed over.
-func askToJoin(ctx context.Context, k joinKey, r joinRequest) (joinReply, error) {
+func askToJoin(ctx context.Context, k membership.JoinKey, r membership.JoinRequest) (membership.JoinReply, error) {
 	var last error
 	for _, addr := range k.Addresses {
 		if !reachable(ctx, addr) {
@@ -107,7 +111,7 @@ func askToJoin(ctx context.Context, k joinKey, r joinRequest) (joinReply, error)
 		}
 		last = err
 	}
-	return joinReply{}, model.Errorf(model.ErrUnavailable, "no member of cluster %s could be asked: %v: is the network up, and the cluster at these addresses? If so, make a new key with `sauh cluster key` on a member", k.Cluster, last)
+	return membership.JoinReply{}, model.Errorf(model.ErrUnavailable, "no member of cluster %s could be asked: %v: is the network up, and the cluster at these addresses? If so, make a new key with `sauh cluster key` on a member", k.Cluster, last)
 }
 
 func reachable(ctx context.Context, addr string) bool {
@@ -125,10 +129,10 @@ type refusal struct{ error }
 
 func (r *refusal) Unwrap() error { return r.error }
 
-func postJoin(ctx context.Context, fingerprint, addr string, r joinRequest) (joinReply, error) {
+func postJoin(ctx context.Context, fingerprint, addr string, r membership.JoinRequest) (membership.JoinReply, error) {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
-		return joinReply{}, model.Invalidf("key", "the join key is damaged: %v: copy it again", err)
+		return membership.JoinReply{}, model.Invalidf("key", "the join key is damaged: %v: copy it again", err)
 	}
 	tr := &http.Transport{
 		TLSClientConfig: certs.ClientByFingerprint(fingerprint, host, nil),
@@ -137,22 +141,22 @@ func postJoin(ctx context.Context, fingerprint, addr string, r joinRequest) (joi
 	defer tr.CloseIdleConnections()
 	client := &http.Client{Transport: tr, Timeout: 20 * time.Second}
 	r.Time = time.Now().UnixNano()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+addr+"/api2/json/sauh/join", bytes.NewReader(mustJSON(r)))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+addr+"/api2/json/sauh/join", bytes.NewReader(state.MustJSON(r)))
 	if err != nil {
-		return joinReply{}, err
+		return membership.JoinReply{}, err
 	}
 	req.Header.Set("Content-Type", "application/json")
 	resp, err := client.Do(req)
 	if err != nil {
-		return joinReply{}, err
+		return membership.JoinReply{}, err
 	}
 	defer resp.Body.Close()
-	var out peerAnswer[joinReply]
+	var out peer.Response[membership.JoinReply]
 	if err := json.NewDecoder(io.LimitReader(resp.Body, 1<<20)).Decode(&out); err != nil {
-		return joinReply{}, fmt.Errorf("%s: %w", addr, err)
+		return membership.JoinReply{}, fmt.Errorf("%s: %w", addr, err)
 	}
 	if out.Error != "" {
-		return joinReply{}, &refusal{model.FromKind(out.Kind, out.Error)}
+		return membership.JoinReply{}, &refusal{model.FromKind(out.Kind, out.Error)}
 	}
 	return out.Data, nil
 }

@@ -1,4 +1,4 @@
-package agent
+package agent_test
 
 import (
 	"context"
@@ -10,80 +10,85 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/membership"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // ofTwo is a member n1 of a cluster that n2 belongs to, too, with its membership on the disk.
-func ofTwo(t *testing.T) *node {
+func ofTwo(t *testing.T) *agenttest.Node {
 	t.Helper()
-	n := newNode(t)
-	n.startGuard()
-	n.put(model.NodePrefix+"n2", string(mustJSON(model.Node{Name: "n2", ID: 2, Votes: 1})))
-	n.st.members = append(n.st.members, etcd.Member{ID: "2", Name: "n2"})
-	must(t, saveJSON(n.paths.membership(), Membership{Node: model.Node{Name: "n1"}, Cluster: n.m.cluster}))
+	n := agenttest.NewNode(t)
+	n.StartGuard()
+	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1})))
+	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{ID: "2", Name: "n2"})
+	testutil.Must(t, nodeconfig.SaveJSON(n.Paths.Membership(), nodeconfig.Membership{Node: model.Node{Name: "n1"}, Cluster: n.Member.Cluster}))
 	return n
 }
 
 // isOut waits until nothing of the membership is left, and checks that the others are complete.
-func (n *node) isOut() {
-	n.t.Helper()
-	eventually(n.t, "the node is out", func() bool { return n.a.current.Load() == nil })
-	n.a.joining.Lock() // whoever took it out has wiped by now
-	defer n.a.joining.Unlock()
-	n.closed = true
-	d := n.dump()
+func isOut(n *agenttest.Node) {
+	n.T.Helper()
+	testutil.Eventually(n.T, "the node is out", func() bool { return n.Agent.Current.Load() == nil })
+	n.Agent.Joining().Lock() // whoever took it out has wiped by now
+	defer n.Agent.Joining().Unlock()
+	n.Closed = true
+	d := n.Dump()
 	for _, key := range []string{model.NodePrefix + "n1", model.LivePrefix + "n1"} {
 		if v, there := d.Keys[key]; there {
-			n.t.Errorf("%s is left: %s", key, v)
+			n.T.Errorf("%s is left: %s", key, v)
 		}
 	}
 	if _, there := d.Keys[model.NodePrefix+"n2"]; !there || len(d.Members) != 1 || d.Members[0].Name != "n2" {
-		n.t.Errorf("the others have %v, the store's members are %v", d.Keys, d.Members)
+		n.T.Errorf("the others have %v, the store's members are %v", d.Keys, d.Members)
 	}
-	if _, err := os.Stat(n.paths.membership()); !errors.Is(err, os.ErrNotExist) {
-		n.t.Errorf("the membership is still on the disk: %v", err)
+	if _, err := os.Stat(n.Paths.Membership()); !errors.Is(err, os.ErrNotExist) {
+		n.T.Errorf("the membership is still on the disk: %v", err)
 	}
-	if err := n.a.noMember(); !strings.Contains(err.Error(), "this node belongs to no cluster (it left cluster test at 20") {
-		n.t.Errorf("nobody is told how that came: %v", err)
+	if err := n.Agent.NoMember(); !strings.Contains(err.Error(), "this node belongs to no cluster (it left cluster test at 20") {
+		n.T.Errorf("nobody is told how that came: %v", err)
 	}
 }
 
 // marked writes a record that says n1 is leaving.
-func marked(n *node) {
+func marked(n *agenttest.Node) {
 	self := model.Node{Name: "n1", ID: 1, Votes: 1, MemberID: "1", Leaving: true}
-	n.put(model.NodePrefix+"n1", string(mustJSON(self)))
+	n.Put(model.NodePrefix+"n1", string(state.MustJSON(self)))
 }
 
 func TestALeaveGoesOnWithoutItsClient(t *testing.T) {
 	n := ofTwo(t)
 	ctx, hangUp := context.WithCancel(t.Context())
-	n.st.onTxn(func(store.Txn) error { hangUp(); return nil }) // as the first write of all begins
-	if err := n.a.Leave(ctx, ""); !errors.Is(err, context.Canceled) {
+	n.Store.OnTxn(func(store.Txn) error { hangUp(); return nil }) // as the first write of all begins
+	if err := n.Agent.Leave(ctx, ""); !errors.Is(err, context.Canceled) {
 		t.Errorf("the client was answered with %v", err)
 	}
-	n.isOut()
+	isOut(n)
 }
 
 // What a crash after the mark, and one after the deletion of the records, leaves is completed by the next agent.
 func TestALeaveThatBrokeOffIsCompleted(t *testing.T) {
-	for name, crash := range map[string]func(*node){
+	for name, crash := range map[string]func(*agenttest.Node){
 		"after the mark":              marked,
-		"after the records' deletion": func(n *node) { n.delete(model.NodePrefix + "n1") },
-		"and the others have no quorum": func(n *node) {
+		"after the records' deletion": func(n *agenttest.Node) { n.Delete(model.NodePrefix + "n1") },
+		"and the others have no quorum": func(n *agenttest.Node) {
 			marked(n)
-			n.st.setQuorum(false)
-			time.AfterFunc(1500*time.Millisecond, func() { n.st.setQuorum(true) })
+			n.Store.SetQuorate(false)
+			time.AfterFunc(1500*time.Millisecond, func() { n.Store.SetQuorate(true) })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := ofTwo(t)
 			crash(n)
 			var wg sync.WaitGroup
-			wg.Go(func() { n.a.watchLeaving(n.m) })
-			n.isOut()
+			wg.Go(func() { n.Agent.WatchLeaving(n.Member) })
+			isOut(n)
 			wg.Wait()
 		})
 	}
@@ -91,7 +96,7 @@ func TestALeaveThatBrokeOffIsCompleted(t *testing.T) {
 
 func TestAMemberThatStaysIsNotTakenOut(t *testing.T) {
 	n := ofTwo(t)
-	if _, err := n.m.membership.takeOut(t.Context()); !errors.Is(err, errStays) || n.m.arrivals.leaving.Load() {
+	if _, err := n.Member.Membership.CompleteLeave(t.Context()); !errors.Is(err, membership.ErrStays) || n.Member.MigrationTarget.Leaving.Load() {
 		t.Error(err)
 	}
 }
@@ -100,39 +105,39 @@ func TestAMemberThatStaysIsNotTakenOut(t *testing.T) {
 func TestAGuestThatCameBeforeTheMarkKeepsTheNode(t *testing.T) {
 	n := ofTwo(t)
 	first := true
-	n.st.onTxn(func(store.Txn) error {
+	n.Store.OnTxn(func(store.Txn) error {
 		if first {
 			first = false
-			putKey(t, n.other, model.GuestConfigKey("n1", 100), "name: arrived\n")
+			agenttest.PutKey(t, n.Other, model.GuestConfigKey("n1", 100), "name: arrived\n")
 		}
 		return nil
 	})
-	err := n.a.Leave(t.Context(), "")
-	refused(t, err, model.ErrBusy, "this node got a guest while it was about to leave, and stays a member: migrate or destroy guest 100 first")
-	n.follow()
-	if n.m.membership.standing() != nil || n.m.arrivals.leaving.Load() || n.a.current.Load() == nil {
-		t.Errorf("it is not the member that it was: %v", n.m.membership.standing())
+	err := n.Agent.Leave(t.Context(), "")
+	testutil.WantError(t, err, model.ErrBusy, "this node got a guest while it was about to leave, and stays a member: migrate or destroy guest 100 first")
+	n.Sync()
+	if n.Member.Membership.Writable() != nil || n.Member.MigrationTarget.Leaving.Load() || n.Agent.Current.Load() == nil {
+		t.Errorf("it is not the member that it was: %v", n.Member.Membership.Writable())
 	}
 }
 
 func TestOfTwoNodesThatLeaveAtOnceOneStays(t *testing.T) {
 	n := ofTwo(t)
-	n.put(model.NodePrefix+"n2", string(mustJSON(model.Node{Name: "n2", ID: 2, Leaving: true})))
-	if err := n.a.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) {
+	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Leaving: true})))
+	if err := n.Agent.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) {
 		t.Error(err)
 	}
 	// The other's mark comes between this one's look and its write.
-	n.put(model.NodePrefix+"n2", string(mustJSON(model.Node{Name: "n2", ID: 2})))
+	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	first := true
-	n.st.onTxn(func(store.Txn) error {
+	n.Store.OnTxn(func(store.Txn) error {
 		if first {
 			first = false
-			putKey(t, n.other, model.ClusterKey, n.get(model.ClusterKey))
-			putKey(t, n.other, model.NodePrefix+"n2", string(mustJSON(model.Node{Name: "n2", ID: 2, Leaving: true})))
+			agenttest.PutKey(t, n.Other, model.ClusterKey, n.Get(model.ClusterKey))
+			agenttest.PutKey(t, n.Other, model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Leaving: true})))
 		}
 		return nil
 	})
-	if err := n.a.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) {
+	if err := n.Agent.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) {
 		t.Error(err)
 	}
 }
@@ -140,64 +145,64 @@ func TestOfTwoNodesThatLeaveAtOnceOneStays(t *testing.T) {
 func TestNothingIsChangedThroughANodeThatIsOutOrOnItsWay(t *testing.T) {
 	n := ofTwo(t)
 	now := time.Now()
-	request := n.request(3, now)
-	if n.m.roles.ReadOnly() != nil {
-		t.Error(n.m.roles.ReadOnly())
+	request := n.JoinRequest(3, now)
+	if n.Member.Backend.ReadOnly() != nil {
+		t.Error(n.Member.Backend.ReadOnly())
 	}
-	rev := n.put(model.LivePrefix+"n1", `{"boot_id":"b","epoch":1}`)
-	if !slices.ContainsFunc(n.m.manager.view().Members, isTarget("n1", rev)) {
+	rev := n.Put(model.LivePrefix+"n1", `{"boot_id":"b","epoch":1}`)
+	if !slices.ContainsFunc(n.Member.Manager.View().Members, isTarget("n1", rev)) {
 		t.Error("HA does not know the node as a target")
 	}
 	marked(n)
 	leaving := "n1 is leaving cluster test: nothing can be changed through it; `sauh cluster leave` waits until it is out"
-	refused(t, n.m.roles.ReadOnly(), model.ErrUnavailable, leaving)
-	_, err := n.m.membership.admit(t.Context(), request, now)
-	refused(t, err, model.ErrUnavailable, leaving)
-	if targets := n.m.manager.view().Members; !slices.ContainsFunc(targets, isTarget("n1", 0)) {
+	testutil.WantError(t, n.Member.Backend.ReadOnly(), model.ErrUnavailable, leaving)
+	_, err := n.Member.Membership.Admit(t.Context(), request, now)
+	testutil.WantError(t, err, model.ErrUnavailable, leaving)
+	if targets := n.Member.Manager.View().Members; !slices.ContainsFunc(targets, isTarget("n1", 0)) {
 		t.Errorf("HA may still move guests here: %+v", targets)
 	}
-	n.delete(model.NodePrefix + "n1")
-	refused(t, n.m.roles.ReadOnly(), model.ErrUnavailable, "n1 is no member of cluster test any more and takes itself out: nothing can be changed through it")
+	n.Delete(model.NodePrefix + "n1")
+	testutil.WantError(t, n.Member.Backend.ReadOnly(), model.ErrUnavailable, "n1 is no member of cluster test any more and takes itself out: nothing can be changed through it")
 }
 
 func TestTheLastNodeEndsItsClusterByName(t *testing.T) {
 	n := ofTwo(t)
-	end := func(name string) error { return n.a.Leave(t.Context(), name) }
-	refused(t, end("test"), model.ErrBusy, "cluster test has other nodes (n2): run `sauh cluster leave` on each of them first")
-	n.delete(model.NodePrefix + "n2")
-	refused(t, end("other"), model.ErrInvalid, "clustername: this node's cluster is test, not other")
-	n.put(model.GuestConfigKey("n1", 100), "name: mine\n")
-	refused(t, end("test"), model.ErrBusy, "n1 still owns guests (100): migrate or destroy them first")
-	n.delete(model.GuestConfigKey("n1", 100))
-	must(t, end("test"))
-	n.closed = true
-	if _, err := os.Stat(n.paths.membership()); !errors.Is(err, os.ErrNotExist) || n.a.current.Load() != nil {
+	end := func(name string) error { return n.Agent.Leave(t.Context(), name) }
+	testutil.WantError(t, end("test"), model.ErrBusy, "cluster test has other nodes (n2): run `sauh cluster leave` on each of them first")
+	n.Delete(model.NodePrefix + "n2")
+	testutil.WantError(t, end("other"), model.ErrInvalid, "clustername: this node's cluster is test, not other")
+	n.Put(model.GuestConfigKey("n1", 100), "name: mine\n")
+	testutil.WantError(t, end("test"), model.ErrBusy, "n1 still owns guests (100): migrate or destroy them first")
+	n.Delete(model.GuestConfigKey("n1", 100))
+	testutil.Must(t, end("test"))
+	n.Closed = true
+	if _, err := os.Stat(n.Paths.Membership()); !errors.Is(err, os.ErrNotExist) || n.Agent.Current.Load() != nil {
 		t.Errorf("the membership is still there: %v", err)
 	}
 }
 
 // A store that catches up shows the past first.
 func TestAVoteOfAnEarlierMembershipIsNone(t *testing.T) {
-	n := newNode(t)
+	n := agenttest.NewNode(t)
 	old := model.Node{Name: "n1", ID: 1, Votes: 1, MemberID: "of old"}
-	n.put(model.NodePrefix+"n1", string(mustJSON(old)))
+	n.Put(model.NodePrefix+"n1", string(state.MustJSON(old)))
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
-	if err := n.m.membership.awaitVote(ctx); err == nil {
+	if err := n.Member.Membership.AwaitVote(ctx); err == nil {
 		t.Error("the node took its old record for its vote")
 	}
-	old.MemberID = n.st.MemberID()
-	n.put(model.NodePrefix+"n1", string(mustJSON(old)))
-	must(t, n.m.membership.awaitVote(t.Context()))
+	old.MemberID = n.Store.MemberID()
+	n.Put(model.NodePrefix+"n1", string(state.MustJSON(old)))
+	testutil.Must(t, n.Member.Membership.AwaitVote(t.Context()))
 }
 
 func TestANodeThatJoinedHasCaughtUp(t *testing.T) {
-	n := newNode(t)
+	n := agenttest.NewNode(t)
 	for i := range 50 {
-		putKey(t, n.other, model.GuestConfigKey("n2", model.VMID(100+i)), "name: x\n")
+		agenttest.PutKey(t, n.Other, model.GuestConfigKey("n2", model.VMID(100+i)), "name: x\n")
 	}
-	must(t, n.m.membership.catchUp(t.Context()))
-	if got := len(n.m.membership.files.of("n2")); got != 50 {
+	testutil.Must(t, n.Member.Membership.CatchUp(t.Context()))
+	if got := len(n.Member.Membership.Files.Of("n2")); got != 50 {
 		t.Errorf("the mirror shows %d of 50 guests", got)
 	}
 }
@@ -210,11 +215,11 @@ func isTarget(name string, liveRevision int64) func(ha.Member) bool {
 func TestANodeThatWasRemovedDoesNotSayThatItLeft(t *testing.T) {
 	n := ofTwo(t)
 	marked(n)
-	n.st.setQuorum(false)
-	n.st.removed = make(chan struct{})
-	close(n.st.removed)
-	how, err := n.m.membership.takeOut(t.Context())
-	if how != wasRemoved || err != nil {
+	n.Store.SetQuorate(false)
+	n.Store.Removed = make(chan struct{})
+	close(n.Store.Removed)
+	how, err := n.Member.Membership.CompleteLeave(t.Context())
+	if how != membership.Removed || err != nil {
 		t.Errorf("it says that it %s, %v", how, err)
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/membership"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -23,7 +25,7 @@ func (a *Agent) Leave(ctx context.Context, destroy string) error {
 	done := make(chan error, 1)
 	a.wg.Go(func() {
 		defer a.joining.Unlock()
-		err := m.membership.mark(m.ctx, destroy)
+		err := m.Membership.MarkLeaving(m.Ctx, destroy)
 		if err == nil {
 			err = a.takeOut(m)
 		}
@@ -38,8 +40,8 @@ func (a *Agent) Leave(ctx context.Context, destroy string) error {
 }
 
 // takeOut completes the leaving of a node that is marked, or of which the records are gone.
-func (a *Agent) takeOut(m *member) error {
-	how, err := m.membership.takeOut(m.ctx)
+func (a *Agent) takeOut(m *Member) error {
+	how, err := m.Membership.CompleteLeave(m.Ctx)
 	if err != nil {
 		return err
 	}
@@ -48,40 +50,40 @@ func (a *Agent) takeOut(m *member) error {
 }
 
 // watchLeaving completes what an earlier agent, or another node's `cluster remove`, has begun.
-func (a *Agent) watchLeaving(m *member) {
-	changed, stop := m.mirror.Subscribe()
+func (a *Agent) watchLeaving(m *Member) {
+	changed, stop := m.Mirror.Subscribe()
 	defer stop()
-	for m.ctx.Err() == nil {
-		if m.membership.standing() == nil {
+	for m.Ctx.Err() == nil {
+		if m.Membership.Writable() == nil {
 			select {
 			case <-changed:
-			case <-m.ctx.Done():
+			case <-m.Ctx.Done():
 			}
 			continue
 		}
 		a.joining.Lock() // nobody else takes it out meanwhile
-		if a.current.Load() == m {
-			if err := a.takeOut(m); err != nil && !errors.Is(err, errStays) && m.ctx.Err() == nil {
-				a.log.Warn("this node is not out of the cluster yet", "err", err)
+		if a.Current.Load() == m {
+			if err := a.takeOut(m); err != nil && !errors.Is(err, membership.ErrStays) && m.Ctx.Err() == nil {
+				a.Log.Warn("this node is not out of the cluster yet", "err", err)
 			}
 		}
 		a.joining.Unlock()
-		sleep(m.ctx, leaveAgain)
+		state.Sleep(m.Ctx, membership.LeaveRetry)
 	}
 }
 
 // watchMembership notices that the cluster removed this node.
-func (a *Agent) watchMembership(m *member) {
+func (a *Agent) watchMembership(m *Member) {
 	select {
-	case <-m.ctx.Done():
+	case <-m.Ctx.Done():
 		return
-	case <-m.st.Done():
+	case <-m.Store.Done():
 	}
-	if err := m.st.Err(); errors.Is(err, etcd.ErrRemoved) {
+	if err := m.Store.Err(); errors.Is(err, etcd.ErrRemoved) {
 		a.joining.Lock()
 		defer a.joining.Unlock()
-		if a.current.Load() == m {
-			a.dissolve(m, wasRemoved)
+		if a.Current.Load() == m {
+			a.dissolve(m, membership.Removed)
 		}
 	} else if err != nil {
 		// Without its store the node cannot renew: the guard does what is needed, and a restart begins anew.
@@ -93,29 +95,29 @@ func (a *Agent) watchMembership(m *member) {
 }
 
 // dissolve ends a membership for good, unless the agent is ending it already: then the next one does.
-func (a *Agent) dissolve(m *member, how outcome) {
-	if !a.current.CompareAndSwap(m, nil) {
+func (a *Agent) dissolve(m *Member, how membership.Outcome) {
+	if !a.Current.CompareAndSwap(m, nil) {
 		return
 	}
-	m.live.KillAll(context.WithoutCancel(m.ctx))
+	m.Liveness.KillAll(context.WithoutCancel(m.Ctx))
 	m.endLease()
-	m.close()
+	m.Close()
 	a.wipeMembership()
-	a.noteEnd(how, m.cluster.Name)
+	a.noteEnd(how, m.Cluster.Name)
 }
 
 // noteEnd keeps how the last membership ended, for whoever wonders why this node has none.
-func (a *Agent) noteEnd(how outcome, cluster string) {
-	a.log.Warn(fmt.Sprintf("this node %s %s", how, cluster))
+func (a *Agent) noteEnd(how membership.Outcome, cluster string) {
+	a.Log.Warn(fmt.Sprintf("this node %s %s", how, cluster))
 	line := fmt.Sprintf("%s %s at %s\n", how, cluster, time.Now().UTC().Format("2006-01-02 15:04:05 UTC"))
-	if err := sys.WriteFile(a.opts.Paths.former(), []byte(line)); err != nil {
-		a.log.Warn("the end of the membership is not noted", "err", err)
+	if err := sys.WriteFile(a.Opts.Paths.FormerMembership(), []byte(line)); err != nil {
+		a.Log.Warn("the end of the membership is not noted", "err", err)
 	}
 }
 
 // former says how the last membership ended, "" if there was none.
 func (a *Agent) former() string {
-	line, err := os.ReadFile(a.opts.Paths.former())
+	line, err := os.ReadFile(a.Opts.Paths.FormerMembership())
 	if err != nil {
 		return ""
 	}

@@ -10,11 +10,34 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cephadmin"
+	"sauh.dev/sauh/internal/agent/configfiles"
+	"sauh.dev/sauh/internal/agent/diskadmin"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/events"
+	"sauh.dev/sauh/internal/agent/failover"
+	"sauh.dev/sauh/internal/agent/fencing"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/hacontrol"
 	"sauh.dev/sauh/internal/agent/history"
+	"sauh.dev/sauh/internal/agent/inventory"
+	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/liveness"
+	"sauh.dev/sauh/internal/agent/maintenance"
+	"sauh.dev/sauh/internal/agent/membership"
+	"sauh.dev/sauh/internal/agent/metrics"
+	"sauh.dev/sauh/internal/agent/migration"
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/nicfilter"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/nodestatus"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/provision"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/tasklog"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/configfs"
@@ -23,104 +46,104 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// member is all that runs while this node belongs to a cluster. It only makes the parts, starts them and ends them;
-// who is given what stands in wire. openMember starts the store and the mirror, activate the rest; close stops
-// everything but the guests.
-type member struct {
-	identity
-	log *slog.Logger
-	st  memberStore
+// Member holds the components that run while this node belongs to a cluster. [Member.Wire] creates them, openMember
+// starts the store and its cache, activate starts the rest, and [Member.Close] stops everything except the guests.
+// The fields are exported for the test fixture in agenttest; no component knows about Member.
+type Member struct {
+	Identity
+	Log   *slog.Logger
+	Store membership.Store
 
 	// The cluster's state.
-	mirror     *mirror.Mirror
-	roster     roster
-	guestFiles guestFiles
-	live       *liveness.Liveness
-	journal    *configfs.Journal
-	events     *events.Journal
-	peers      *peers
-	membership *membership
-	storages   *storages
-	files      *configFiles
+	Mirror      *mirror.Mirror
+	Roster      state.Roster
+	Guests      state.Guests
+	Liveness    *liveness.Liveness
+	Journal     *configfs.Journal
+	Events      *events.Journal
+	Peers       *peer.Client
+	Membership  *membership.Service
+	Storages    *storages.Service
+	ConfigFiles *configfiles.Service
 
 	// Running guests.
-	views      *views
-	tasks      guestTasks
-	resources  *resources
-	hooks      *hooks
-	filter     *cardFilter
-	runtime    *vmRuntime
-	procs      *procs
-	memory     *nodeMemory
-	protector  *protector
-	volumes    *volumes
-	diskOps    *disks.Service
-	starter    *starter
-	hotplug    *hotplug
-	balloons   *balloons
-	history    *history.Book
-	measures   *measures
-	inventory  *inventory
-	operations *operations
+	ActiveSyncs *replication.ActiveSyncs
+	Tasks       guest.Tasks
+	Resources   *guest.Resources
+	Hooks       *guest.Hooks
+	Filter      *nicfilter.Filter
+	Runtime     *qemuvm.Runtime
+	Processes   *guest.Table
+	Memory      *guest.Memory
+	Protector   *guest.Protector
+	Volumes     *guest.Volumes
+	DiskOps     *disks.Service
+	Starter     *lifecycle.Starter
+	Hotplug     *qemuvm.Hotplug
+	Balloons    *qemuvm.Balloons
+	History     *history.Book
+	Metrics     *metrics.Collector
+	Inventory   *inventory.Inventory
+	Power       *lifecycle.Power
 
 	// Changing and moving guests.
-	creation    *creation
-	edits       *edits
-	imports     *guestImports
-	provisioner *provisioner
-	disks       *guestDisks
-	replicas    *replicas
-	copies      *replication
-	leftovers   *leftovers
-	lanes       *lanes
-	arrivals    *arrivals
-	departures  *departures
+	Creator         *provision.Creator
+	Editor          *provision.Editor
+	Importer        *provision.Importer
+	Provisioner     *provision.Provisioner
+	Disks           *diskadmin.Service
+	Replicas        *replication.Replicas
+	Replication     *replication.Scheduler
+	Leftovers       *migration.Leftovers
+	Queue           *migration.Queue
+	MigrationTarget *migration.Target
+	MigrationSource *migration.Source
 	// leaving is set while the node leaves the cluster or shuts down: it accepts no migrations then.
 	leaving atomic.Bool
 
 	// High availability.
-	beacons   *beacons
-	health    *nodeHealth
-	load      *nodeLoad
-	idle      *nodeIdle
-	fencing   *fencing
-	manager   *haManager
-	worker    *haWorker
-	ending    *ending
-	failovers *failovers
-	haFiles   haFiles
-	ceph      *cephNode
+	Heartbeats *fencing.Heartbeats
+	Health     *nodestatus.Health
+	Load       *nodestatus.Load
+	Idle       *nodestatus.Idle
+	Fencing    *fencing.Fencer
+	Manager    *hacontrol.Manager
+	Worker     *hacontrol.Worker
+	Shutdown   *maintenance.Shutdown
+	Failovers  *failover.Service
+	HAFiles    configfiles.HA
+	Ceph       *cephadmin.Service
 
-	roles   api.Backend
-	handler http.Handler  // the API with these roles
-	kicked  chan struct{} // has an element after something of this node changed that the worker looks at
-	quorum  chan struct{} // has an element after the quorum came or went, for the manager
+	Backend api.Backend
+	Handler http.Handler  // the API with these roles
+	Woken   chan struct{} // has an element after something of this node changed that the worker looks at
+	Quorum  chan struct{} // has an element after the quorum came or went, for the manager
 	servers []*http.Server
-	own     *certs.Own
+	Own     *certs.Own
 
-	ctx    context.Context //nolint:containedctx // the life of the membership, shorter than the process'
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	Ctx    context.Context //nolint:containedctx // the life of the membership, shorter than the process'
+	Cancel context.CancelFunc
+	Wg     sync.WaitGroup
 	// endLease ends the renewals, which outlive ctx: see close.
 	endLease func()
 }
 
-// newMember is a member of which nothing runs and nothing is made yet.
-func newMember(id identity, log *slog.Logger) *member {
-	m := &member{identity: id, log: log, endLease: func() {}, kicked: make(chan struct{}, 1), quorum: make(chan struct{}, 1)}
-	m.ctx, m.cancel = context.WithCancel(context.Background())
+// NewMember is a member of which nothing runs and nothing is made yet.
+func NewMember(id Identity, log *slog.Logger) *Member {
+	m := &Member{Identity: id, Log: log, endLease: func() {}, Woken: make(chan struct{}, 1), Quorum: make(chan struct{}, 1)}
+	m.Ctx, m.Cancel = context.WithCancel(context.Background())
 	return m
 }
 
 // firstEpoch is above the epochs of every earlier membership of this name: it is when the node's record was made.
-func (m *member) firstEpoch() uint64 {
-	kv, _ := m.mirror.Snapshot().Get(model.NodePrefix + m.name)
+func (m *Member) firstEpoch() uint64 {
+	kv, _ := m.Mirror.Snapshot().Get(model.NodePrefix + m.Name)
 	return uint64(kv.CreateRevision)
 }
 
 // openMember starts this node's store with the certificates that are on disk, and follows it.
-func (a *Agent) openMember(ctx context.Context, ms *Membership) (*member, error) {
-	p := a.opts.Paths
+func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Member, error) {
+	p := a.Opts.Paths
 	times, err := a.leaseOf(ms.Cluster)
 	if err != nil {
 		return nil, err
@@ -129,50 +152,50 @@ func (a *Agent) openMember(ctx context.Context, ms *Membership) (*member, error)
 	if err != nil {
 		return nil, err
 	}
-	m := newMember(id, a.log)
+	m := NewMember(id, a.Log)
 	// Sockets take their times over when they are made, so this comes before the store listens.
 	if err := network.EnableMultipath(ctx, m.addresses); err != nil {
-		a.log.Warn("connections cannot use both networks yet", "err", err)
+		a.Log.Warn("connections cannot use both networks yet", "err", err)
 	}
-	m.wg.Go(func() {
-		if err := network.KeepMultipath(m.ctx, m.addresses, a.log.With("part", "network")); err != nil {
-			a.log.Warn("the two networks are not used together: a cut link interrupts connections", "err", err)
+	m.Wg.Go(func() {
+		if err := network.KeepMultipath(m.Ctx, m.addresses, a.Log.With("part", "network")); err != nil {
+			a.Log.Warn("the two networks are not used together: a cut link interrupts connections", "err", err)
 		}
 	})
 	st, err := etcd.Start(ctx, etcd.Config{
-		Name: m.name, DataDir: p.storeData(), Addresses: []string{ms.Node.Cluster, ms.Node.Mgmt},
-		TLS: etcd.TLSFiles{CA: p.caCert(), Cert: p.nodeCert(), Key: p.nodeKey()}, Token: ms.Cluster.UUID,
-		Initial: ms.Initial, Existing: ms.Existing, Logger: a.log.With("part", "store"),
+		Name: m.Name, DataDir: p.StoreData(), Addresses: []string{ms.Node.Cluster, ms.Node.Mgmt},
+		TLS: etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()}, Token: ms.Cluster.UUID,
+		Initial: ms.Initial, Existing: ms.Existing, Logger: a.Log.With("part", "store"),
 	})
 	if err != nil {
-		m.cancel()
-		m.wg.Wait()
+		m.Cancel()
+		m.Wg.Wait()
 		return nil, err
 	}
-	m.wire(a, st, times)
-	m.server.VerifyConnection, m.server.GetCertificate = m.verifyMember, m.own.For
-	m.wg.Go(func() { m.mirror.Run(m.ctx) })
+	m.Wire(a, st, times)
+	m.Server.VerifyConnection, m.Server.GetCertificate = m.verifyMember, m.Own.For
+	m.Wg.Go(func() { m.Mirror.Run(m.Ctx) })
 	select {
-	case <-m.mirror.Loaded():
+	case <-m.Mirror.Loaded():
 		return m, nil
-	case <-m.st.Done():
-		err = fmt.Errorf("the store ended: %w", m.st.Err())
+	case <-m.Store.Done():
+		err = fmt.Errorf("the store ended: %w", m.Store.Err())
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
-	m.close()
+	m.Close()
 	return nil, err
 }
 
 // kick makes the HA worker look again.
-func (m *member) kick() {
-	nudge(m.kicked)
+func (m *Member) kick() {
+	nudge(m.Woken)
 }
 
 // leaseChanged makes manager and worker look again.
-func (m *member) leaseChanged() {
+func (m *Member) leaseChanged() {
 	m.kick()
-	nudge(m.quorum)
+	nudge(m.Quorum)
 }
 
 func nudge(c chan<- struct{}) {
@@ -182,28 +205,28 @@ func nudge(c chan<- struct{}) {
 	}
 }
 
-// ablePace is how soon it is noticed that the quorum or the lease came or went, of which nothing in the store tells.
-const ablePace = 100 * time.Millisecond
+// AblePace is how soon it is noticed that the quorum or the lease came or went, of which nothing in the store tells.
+const AblePace = 100 * time.Millisecond
 
-// watchAble has manager and worker look when that happens.
-func (m *member) watchAble(ctx context.Context) {
+// WatchAble has manager and worker look when that happens.
+func (m *Member) WatchAble(ctx context.Context) {
 	var quorate, leased bool
 	for ctx.Err() == nil {
-		_, valid := m.live.Valid()
-		if q := m.st.Quorate(); q != quorate || valid != leased {
+		_, valid := m.Liveness.Valid()
+		if q := m.Store.Quorate(); q != quorate || valid != leased {
 			quorate, leased = q, valid
 			m.leaseChanged()
 		}
-		sleep(ctx, ablePace)
+		state.Sleep(ctx, AblePace)
 	}
 }
 
 // startMember runs the membership that was recorded at an earlier start. A node that was removed while it was off is none after it.
-func (a *Agent) startMember(ctx context.Context, ms *Membership) error {
+func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) error {
 	m, err := a.openMember(ctx, ms)
 	if errors.Is(err, etcd.ErrRemoved) {
 		a.wipeMembership()
-		a.noteEnd(wasRemoved, ms.Cluster.Name)
+		a.noteEnd(membership.Removed, ms.Cluster.Name)
 		return nil
 	}
 	if err != nil {
@@ -213,89 +236,89 @@ func (a *Agent) startMember(ctx context.Context, ms *Membership) error {
 }
 
 // activate starts what a member does: adopt its guests, renew its lease, serve its peers, mind HA.
-func (a *Agent) activate(m *member) error {
-	m.memory.weigh()
-	m.procs.adoptAll(m.ctx)
+func (a *Agent) activate(m *Member) error {
+	m.Memory.SetupCgroups()
+	m.Processes.AdoptAll(m.Ctx)
 	if err := m.serve(a.httpServer); err != nil {
-		m.close()
+		m.Close()
 		return err
 	}
-	m.arrivals.resolveInterrupted(m.ctx)
-	m.ending.goOn() // before the worker: an end that goes on starts no guest
-	m.startLease()
-	m.wg.Go(func() { m.disks.settleAll(m.ctx) })
-	m.wg.Go(func() { m.leftovers.run(m.ctx) })
-	m.wg.Go(func() { m.manager.run(m.ctx) })
-	m.wg.Go(func() { m.manager.keepReadable(m.ctx) })
-	m.wg.Go(func() { m.worker.run(m.ctx) })
-	m.wg.Go(func() { m.watchAble(m.ctx) })
-	m.wg.Go(func() { m.fencing.run(m.ctx) })
-	m.wg.Go(func() { m.fencing.readmit(m.ctx) })
-	m.wg.Go(func() { m.operations.restartCutOff(m.ctx) })
-	m.wg.Go(func() { m.health.start(m.ctx) })
-	m.wg.Go(func() { m.load.start(m.ctx) })
-	m.wg.Go(func() { m.measures.run(m.ctx) })
-	m.wg.Go(func() { m.balloons.run(m.ctx) })
-	m.wg.Go(func() { m.filter.run(m.ctx) })
-	m.wg.Go(func() { m.copies.run(m.ctx) })
-	m.wg.Go(func() { m.ceph.run(m.ctx) })
-	m.wg.Go(func() { m.ceph.keepKeys(m.ctx) })
-	m.wg.Go(func() { m.storages.leaveMounts(m.ctx, m.log) })
-	m.wg.Go(func() { m.failovers.run(m.ctx) })
-	m.wg.Go(func() { m.idle.start(m.ctx) })
-	m.wg.Go(newTaskNews(taskNewsDeps{node: m.name, log: m.log, st: m.st, mirror: m.mirror, tasks: a.tasks}).runner(m.ctx))
-	m.mountConfig(a)
-	m.beacons.start(m.ctx, a.boot, a.opts.Paths.State, m.addresses)
-	m.wg.Go(func() { m.publishSelf(m.ctx, a.opts.Version.Version, a.host) })
-	m.wg.Go(func() { m.operations.startOnBoot(m.ctx) })
-	a.current.Store(m)
+	m.MigrationTarget.ResolveInterrupted(m.Ctx)
+	m.Shutdown.Resume() // before the worker: an end that goes on starts no guest
+	m.StartLease()
+	m.Wg.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
+	m.Wg.Go(func() { m.Leftovers.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Manager.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Manager.KeepReadable(m.Ctx) })
+	m.Wg.Go(func() { m.Worker.Run(m.Ctx) })
+	m.Wg.Go(func() { m.WatchAble(m.Ctx) })
+	m.Wg.Go(func() { m.Fencing.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Fencing.Readmit(m.Ctx) })
+	m.Wg.Go(func() { m.Power.RestartBlocklisted(m.Ctx) })
+	m.Wg.Go(func() { m.Health.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Load.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Metrics.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Balloons.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Filter.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Replication.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Ceph.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Ceph.KeepKeys(m.Ctx) })
+	m.Wg.Go(func() { m.Storages.UnmountRemoved(m.Ctx, m.Log) })
+	m.Wg.Go(func() { m.Failovers.Run(m.Ctx) })
+	m.Wg.Go(func() { m.Idle.Run(m.Ctx) })
+	m.Wg.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks}).Runner(m.Ctx))
+	m.MountConfig(a)
+	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
+	m.Wg.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Version, a.Host) })
+	m.Wg.Go(func() { m.Power.StartOnBoot(m.Ctx) })
+	a.Current.Store(m)
 	a.wg.Go(func() { a.watchMembership(m) })
 	a.wg.Go(func() { a.watchLeaving(m) })
 	return nil
 }
 
-// mountConfig shows the configuration as files where this node's agent.json wants it.
-func (m *member) mountConfig(a *Agent) {
+// MountConfig shows the configuration as files where this node's agent.json wants it.
+func (m *Member) MountConfig(a *Agent) {
 	shown := configfs.Config{
-		Node: m.name, Cluster: m.cluster.Name, Local: a.opts.Paths.localFiles(), Snapshot: func() configfs.Snapshot { return m.mirror.Snapshot() },
-		Changer: m.files, Quorate: m.st.Quorate, Online: m.live.Online, Journal: m.journal, Log: m.log.With("part", "files"),
+		Node: m.Name, Cluster: m.Cluster.Name, Local: a.Opts.Paths.LocalFiles(), Snapshot: func() configfs.Snapshot { return m.Mirror.Snapshot() },
+		Changer: m.ConfigFiles, Quorate: m.Store.Quorate, Online: m.Liveness.Online, Journal: m.Journal, Log: m.Log.With("part", "files"),
 	}
 	for _, dir := range a.mounts() {
-		m.wg.Go(func() { configfs.Serve(m.ctx, dir, a.opts.Unmount, shown) })
+		m.Wg.Go(func() { configfs.Serve(m.Ctx, dir, a.Opts.Unmount, shown) })
 	}
 }
 
 // stopMember ends the membership's routines at the agent's end; guests run on.
 func (a *Agent) stopMember() {
-	if m := a.current.Swap(nil); m != nil {
-		m.close()
+	if m := a.Current.Swap(nil); m != nil {
+		m.Close()
 	}
 }
 
-// startLease renews the lease until endLease, which waits for the end of the last renewal.
-func (m *member) startLease() {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(m.ctx))
+// StartLease renews the lease until endLease, which waits for the end of the last renewal.
+func (m *Member) StartLease() {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(m.Ctx))
 	var wg sync.WaitGroup
-	wg.Go(func() { m.live.Run(ctx) })
+	wg.Go(func() { m.Liveness.Run(ctx) })
 	m.endLease = func() { cancel(); wg.Wait() }
 }
 
-// close renews the lease until all else has ended: a storage that hangs may hold that up for longer than the lease lasts, and the guests run on.
-func (m *member) close() {
-	m.cancel()
+// Close renews the lease until all else has ended: a storage that hangs may hold that up for longer than the lease lasts, and the guests run on.
+func (m *Member) Close() {
+	m.Cancel()
 	for _, s := range m.servers {
 		m.endServer(s)
 	}
-	m.arrivals.wait()
-	m.membership.wait()
-	m.wg.Wait()
-	m.ending.wait()
-	m.fencing.wait()
-	m.beacons.wait()
-	m.protector.wait()
-	m.procs.release()
+	m.MigrationTarget.Wait()
+	m.Membership.Wait()
+	m.Wg.Wait()
+	m.Shutdown.Wait()
+	m.Fencing.Wait()
+	m.Heartbeats.Wait()
+	m.Protector.Wait()
+	m.Processes.Release()
 	m.endLease()
-	if err := m.st.Close(); err != nil {
-		m.log.Warn("store not closed in order", "err", err)
+	if err := m.Store.Close(); err != nil {
+		m.Log.Warn("store not closed in order", "err", err)
 	}
 }

@@ -14,12 +14,13 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/cluster/certs"
 )
 
 // endServer lets requests end for a moment, and then ends them.
-func (m *member) endServer(s *http.Server) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.ctx), time.Second)
+func (m *Member) endServer(s *http.Server) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), time.Second)
 	defer cancel()
 	if err := s.Shutdown(ctx); err != nil {
 		_ = s.Close() // whoever still waits sees the connection end
@@ -27,32 +28,32 @@ func (m *member) endServer(s *http.Server) {
 }
 
 // serve opens the API to the members and to who wants to join, on both addresses, and to programs on the node itself, which look for it at localhost.
-func (m *member) serve(newServer func() *http.Server) error {
+func (m *Member) serve(newServer func() *http.Server) error {
 	for _, addr := range append(slices.Clone(m.addresses), netip.AddrFrom4([4]byte{127, 0, 0, 1})) {
 		var lc net.ListenConfig
-		ln, err := lc.Listen(m.ctx, "tcp", net.JoinHostPort(addr.String(), apiPort))
+		ln, err := lc.Listen(m.Ctx, "tcp", net.JoinHostPort(addr.String(), peer.APIPort))
 		if err != nil {
 			return fmt.Errorf("serve the API: %w", err)
 		}
-		m.serveOn(ln, newServer())
+		m.ServeOn(ln, newServer())
 	}
 	return nil
 }
 
-func (m *member) serveOn(ln net.Listener, srv *http.Server) {
+func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	m.servers = append(m.servers, srv)
-	m.wg.Go(func() {
-		if err := srv.Serve(tls.NewListener(ln, m.server)); !errors.Is(err, http.ErrServerClosed) {
-			m.log.Error("the API stopped", "address", ln.Addr(), "err", err)
+	m.Wg.Go(func() {
+		if err := srv.Serve(tls.NewListener(ln, m.Server)); !errors.Is(err, http.ErrServerClosed) {
+			m.Log.Error("the API stopped", "address", ln.Addr(), "err", err)
 		}
 	})
 }
 
 // verifyMember refuses the certificate of a node that is no member any more.
 // Who shows none may still ask to join.
-func (m *member) verifyMember(cs tls.ConnectionState) error {
+func (m *Member) verifyMember(cs tls.ConnectionState) error {
 	if name := certs.PeerName(&cs); name != "" {
-		_, err := m.roster.node(name)
+		_, err := m.Roster.Node(name)
 		return err
 	}
 	return nil
@@ -72,16 +73,16 @@ func (a *Agent) httpServer() *http.Server {
 		ReadHeaderTimeout: headTime,
 		IdleTimeout:       idleTime,
 		MaxHeaderBytes:    longestHead,
-		ConnState:         newDoor().watch,
-		ErrorLog:          slog.NewLogLogger(a.log.Handler(), slog.LevelDebug),
+		ConnState:         newConnLimiter().watch,
+		ErrorLog:          slog.NewLogLogger(a.Log.Handler(), slog.LevelDebug),
 		TLSNextProto:      map[string]func(*http.Server, *tls.Conn, http.Handler){}, // HTTP/1.1 only, as the API's clients expect
 	}
 }
 
 // serveAPI answers as the member that this node is, or as a node that is none.
 func (a *Agent) serveAPI(w http.ResponseWriter, r *http.Request) {
-	if m := a.current.Load(); m != nil {
-		m.handler.ServeHTTP(w, r)
+	if m := a.Current.Load(); m != nil {
+		m.Handler.ServeHTTP(w, r)
 		return
 	}
 	a.alone.ServeHTTP(w, r)

@@ -6,13 +6,30 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cephadmin"
+	"sauh.dev/sauh/internal/agent/configfiles"
+	"sauh.dev/sauh/internal/agent/diskadmin"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/events"
+	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/history"
+	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/inventory"
+	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/liveness"
+	"sauh.dev/sauh/internal/agent/membership"
+	"sauh.dev/sauh/internal/agent/metrics"
+	"sauh.dev/sauh/internal/agent/migration"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/nicfilter"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/provision"
+	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/cluster/configfs"
@@ -25,13 +42,13 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// wire creates all components on an open store, each from those before it. Nothing runs yet.
+// Wire creates all components on an open store, each from those before it. Nothing runs yet.
 //
 // Four dependencies point the other way: the storages check new Ceph storages, the process table starts the watchers
 // of a guest, a rollback starts its guest, and a start adopts replicas. They are closures over m, which are not
 // called before wire has returned.
-func (m *member) wire(a *Agent, st memberStore, times lease.Params) {
-	m.st, m.own = st, m.ownCertificate(a.opts.Paths)
+func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
+	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
 	m.wireState(a, times)
 	m.wireStartPath(a)
 	m.wireGuests(a)
@@ -40,177 +57,177 @@ func (m *member) wire(a *Agent, st memberStore, times lease.Params) {
 	m.wireHA(a, times)
 	m.wireConfiguration(a)
 	m.registerPeers()
-	m.roles = m.backend(a, times)
-	m.handler = api.NewServer(m.roles, api.Options{Logger: m.log})
+	m.Backend = m.backend(a, times)
+	m.Handler = api.NewServer(m.Backend, api.Options{Logger: m.Log})
 }
 
 // wireState creates the lease, the cache of the store and the components that only read and write the store.
-func (m *member) wireState(a *Agent, times lease.Params) {
-	m.live = liveness.New(liveness.Config{
-		Node: m.name, BootID: a.boot, Params: times, Store: m.st, Guard: guard.New(a.opts.Paths.guardSocket()),
-		Clock: sys.BootTime, FirstEpoch: m.firstEpoch, Changed: m.leaseChanged, Log: m.log,
+func (m *Member) wireState(a *Agent, times lease.Params) {
+	m.Liveness = liveness.New(liveness.Config{
+		Node: m.Name, BootID: a.BootID, Params: times, Store: m.Store, Guard: guard.New(a.Opts.Paths.GuardSocket()),
+		Clock: sys.BootTime, FirstEpoch: m.firstEpoch, Changed: m.leaseChanged, Log: m.Log,
 	})
-	m.journal, m.events = configfs.NewJournal(time.Now()), events.New(m.ctx.Done())
-	m.mirror = mirror.New(m.st, m.log, func(batch []store.Event) {
-		m.live.Observe(batch)
-		m.journal.Observe(time.Now(), batch)
-		m.events.Observe(time.Now(), batch)
+	m.Journal, m.Events = configfs.NewJournal(time.Now()), events.New(m.Ctx.Done())
+	m.Mirror = mirror.New(m.Store, m.Log, func(batch []store.Event) {
+		m.Liveness.Observe(batch)
+		m.Journal.Observe(time.Now(), batch)
+		m.Events.Observe(time.Now(), batch)
 	})
-	m.roster, m.guestFiles = roster{m.mirror}, guestFiles{node: m.name, mirror: m.mirror}
-	m.peers = newPeers(peersDeps{node: m.name, log: m.log, mirror: m.mirror, roster: m.roster, tlsClient: m.client})
-	m.storages = newStorages(storagesDeps{
-		node: m.name, st: m.st, mirror: m.mirror, files: m.guestFiles, quorate: m.st.Quorate, tasks: a.tasks,
-		mounts: a.opts.Paths.mounts(),
-		admit:  func(ctx context.Context, s pveconf.Storage) error { return m.ceph.admit(ctx, s) },
+	m.Roster, m.Guests = state.Roster{Mirror: m.Mirror}, state.Guests{Node: m.Name, Mirror: m.Mirror}
+	m.Peers = peer.New(peer.Deps{Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, TLS: m.client})
+	m.Storages = storages.New(storages.Deps{
+		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
+		Mounts: a.Opts.Paths.Mounts(),
+		Admit:  func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
 	})
-	m.views = new(views)
-	locks := newGuestLocks(guestLocksDeps{released: m.kick, before: m.views.giveWay})
-	m.tasks = guestTasks{locks: locks, list: a.tasks, st: m.st, mirror: m.mirror}
-	m.resources = newResources(resourcesDeps{st: m.st, mirror: m.mirror, live: m.live, quorate: m.st.Quorate})
-	m.membership = newMembership(membershipDeps{
-		node: m.name, cluster: m.cluster, caFingerprint: m.caFingerprint, log: m.log, st: m.st, mirror: m.mirror,
-		roster: m.roster, files: m.guestFiles, locks: locks, live: m.live, quorate: m.st.Quorate, leaving: &m.leaving,
-		ctx: m.ctx,
+	m.ActiveSyncs = new(replication.ActiveSyncs)
+	locks := guest.NewLocks(guest.LocksDeps{Released: m.kick, Before: m.ActiveSyncs.Cancel})
+	m.Tasks = guest.Tasks{Locks: locks, List: a.Tasks, Store: m.Store, Mirror: m.Mirror}
+	m.Resources = guest.NewResources(guest.ResourcesDeps{Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Quorate: m.Store.Quorate})
+	m.Membership = membership.New(membership.Deps{
+		Node: m.Name, Cluster: m.Cluster, CAFingerprint: m.CAFingerprint, Log: m.Log, Store: m.Store, Mirror: m.Mirror,
+		Roster: m.Roster, Files: m.Guests, Locks: locks, Liveness: m.Liveness, Quorate: m.Store.Quorate, Leaving: &m.leaving,
+		Ctx: m.Ctx,
 	})
 }
 
 // wireStartPath creates the runtimes, the process table and the starter above them.
-func (m *member) wireStartPath(a *Agent) {
-	paths := a.opts.Paths
-	m.hooks = newHooks(hooksDeps{log: m.log, st: m.st, files: m.guestFiles, storages: m.storages, usable: executable})
-	m.filter = newCardFilter(cardFilterDeps{node: m.name, log: m.log, st: m.st, mirror: m.mirror, set: new(network.Filter).Set})
-	m.runtime = newVmRuntime(vmRuntimeDeps{node: m.name, paths: paths, log: m.log, host: a.host, roster: m.roster, filter: m.filter})
-	runtimes := []guestRuntime{m.runtime}
-	m.procs = newProcs(procsDeps{
-		paths: paths, log: m.log, guard: m.live, runtimes: runtimes, changed: m.kick, busy: m.tasks.locks.isHeld,
-		after: m.hooks.ended, watch: m.watchGuest,
+func (m *Member) wireStartPath(a *Agent) {
+	paths := a.Opts.Paths
+	m.Hooks = guest.NewHooks(guest.HooksDeps{Log: m.Log, Store: m.Store, Files: m.Guests, Storages: m.Storages, Usable: guest.Executable})
+	m.Filter = nicfilter.New(nicfilter.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Set: new(network.Filter).Set})
+	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, Filter: m.Filter})
+	runtimes := []guest.Runtime{m.Runtime}
+	m.Processes = guest.NewTable(guest.TableDeps{
+		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.kick, Busy: m.Tasks.Locks.IsHeld,
+		After: m.Hooks.PostStop, Watch: m.watchGuest,
 	})
-	m.memory = newNodeMemory(nodeMemoryDeps{
-		node: m.name, paths: paths, log: m.log, mirror: m.mirror, procs: m.procs, total: memory,
-		freePages: sys.FreeHugePages, ksm: sys.DefaultKSM,
+	m.Memory = guest.NewMemory(guest.MemoryDeps{
+		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Mirror, Processes: m.Processes, Total: hostinfo.Memory,
+		FreePages: sys.FreeHugePages, KSM: sys.DefaultKSM,
 	})
-	m.protector = newProtector(protectorDeps{
-		node: m.name, cluster: m.cluster.UUID, paths: paths, log: m.log, st: m.st, lease: m.live, guard: m.live, procs: m.procs,
+	m.Protector = guest.NewProtector(guest.ProtectorDeps{
+		Node: m.Name, Cluster: m.Cluster.UUID, Paths: paths, Log: m.Log, Store: m.Store, Lease: m.Liveness, Guard: m.Liveness, Processes: m.Processes,
 	})
-	m.volumes = newVolumes(volumesDeps{node: m.name, st: m.st, storages: m.storages, procs: m.procs})
-	files := diskFiles{m.name, m.st}
-	m.diskOps = &disks.Service{
-		Files: files, Storage: m.storages.driver, UserOf: m.storages.userOf, Shared: m.storages.shared,
-		Now: time.Now, NewUUID: newUUID, NewMAC: newMAC,
-		Guests: newDiskGuests(diskGuestsDeps{
-			files: files, storages: m.storages, procs: m.procs, protector: m.protector,
-			startGuest: func(ctx context.Context, id model.VMID, from *disks.Memory, logf disks.Logf) error {
-				return m.starter.start(ctx, startRequest{id: id, from: from, log: logf})
+	m.Volumes = guest.NewVolumes(guest.VolumesDeps{Node: m.Name, Store: m.Store, Storages: m.Storages, Processes: m.Processes})
+	files := state.GuestEditor{Node: m.Name, Store: m.Store}
+	m.DiskOps = &disks.Service{
+		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
+		Now: time.Now, NewUUID: state.NewUUID, NewMAC: state.NewMAC,
+		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
+			Files: files, Storages: m.Storages, Processes: m.Processes, Protector: m.Protector,
+			StartGuest: func(ctx context.Context, id model.VMID, from *disks.Memory, logf disks.Logf) error {
+				return m.Starter.Start(ctx, lifecycle.Request{ID: id, From: from, Log: logf})
 			},
 		}),
 	}
-	m.starter = newStarter(starterDeps{
-		node: m.name, paths: paths, st: m.st, storages: m.storages, runtimes: runtimes, protector: m.protector,
-		procs: m.procs, memory: m.memory, volumes: m.volumes, disks: vmDisks{m.diskOps, m.procs}, hooks: m.hooks,
-		adopt: func(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
-			return m.failovers.adopt(ctx, id, logf)
+	m.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
+		Node: m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: runtimes, Protector: m.Protector,
+		Processes: m.Processes, Memory: m.Memory, Volumes: m.Volumes, Disks: qemuvm.Disks{Service: m.DiskOps, Processes: m.Processes}, Hooks: m.Hooks,
+		Adopt: func(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
+			return m.Failovers.Adopt(ctx, id, logf)
 		},
 	})
 }
 
 // watchGuest follows a guest's health and devices until it exits or ctx is done.
-func (m *member) watchGuest(ctx context.Context, id model.VMID, p *process) {
-	vm := vmOf(p)
+func (m *Member) watchGuest(ctx context.Context, id model.VMID, p *guest.Process) {
+	vm := qemuvm.Of(p)
 	if vm == nil {
 		return
 	}
 	var wg sync.WaitGroup
-	wg.Go(func() { m.health.guest(ctx, id, vm) })
-	wg.Go(func() { m.hotplug.follow(ctx, id, vm) })
+	wg.Go(func() { m.Health.WatchGuest(ctx, id, vm) })
+	wg.Go(func() { m.Hotplug.Follow(ctx, id, vm) })
 	wg.Wait()
 }
 
 // wireGuests creates the components that list, measure, create and edit guests.
-func (m *member) wireGuests(a *Agent) {
-	paths := a.opts.Paths
-	m.inventory = newInventory(inventoryDeps{
-		node: m.name, paths: paths, log: m.log, mirror: m.mirror, files: m.guestFiles, resources: m.resources,
-		roster: m.roster, live: m.live, procs: m.procs, peers: m.peers,
+func (m *Member) wireGuests(a *Agent) {
+	paths := a.Opts.Paths
+	m.Inventory = inventory.New(inventory.Deps{
+		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Mirror, Files: m.Guests, Resources: m.Resources,
+		Roster: m.Roster, Liveness: m.Liveness, Processes: m.Processes, Peers: m.Peers,
 	})
-	m.history = history.Open(paths.histories(), m.log)
-	m.measures = newMeasures(measuresDeps{
-		log: m.log, version: a.opts.Version.Version, paths: paths, files: m.guestFiles, procs: m.procs,
-		storages: m.storages, quorate: m.st.Quorate, book: m.history,
+	m.History = history.Open(paths.Histories(), m.Log)
+	m.Metrics = metrics.New(metrics.Deps{
+		Log: m.Log, Version: a.Opts.Version.Version, Paths: paths, Files: m.Guests, Processes: m.Processes,
+		Storages: m.Storages, Quorate: m.Store.Quorate, History: m.History,
 	})
-	m.balloons = newBalloons(balloonsDeps{log: m.log, files: m.guestFiles, procs: m.procs, memory: memory})
-	m.hotplug = newHotplug(hotplugDeps{
-		node: m.name, log: m.log, st: m.st, files: m.guestFiles, locks: m.tasks.locks, storages: m.storages,
-		runtime: m.runtime, protector: m.protector, memory: m.memory, volumes: m.volumes,
+	m.Balloons = qemuvm.NewBalloons(qemuvm.BalloonsDeps{Log: m.Log, Files: m.Guests, Processes: m.Processes, Memory: hostinfo.Memory})
+	m.Hotplug = qemuvm.NewHotplug(qemuvm.HotplugDeps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages,
+		Runtime: m.Runtime, Protector: m.Protector, Memory: m.Memory, Volumes: m.Volumes,
 	})
-	m.creation = newCreation(creationDeps{
-		node: m.name, log: m.log, st: m.st, host: a.host, storages: m.storages, volumes: m.volumes, procs: m.procs,
+	m.Creator = provision.NewCreator(provision.CreatorDeps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes, Processes: m.Processes,
 	})
-	m.edits = newEdits(editsDeps{
-		node: m.name, log: m.log, st: m.st, files: m.guestFiles, procs: m.procs, tasks: m.tasks, creation: m.creation,
-		storages: m.storages, volumes: m.volumes, hotplug: m.hotplug, resources: m.resources,
+	m.Editor = provision.NewEditor(provision.EditorDeps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks, Creator: m.Creator,
+		Storages: m.Storages, Volumes: m.Volumes, Hotplug: m.Hotplug, Resources: m.Resources,
 	})
-	m.imports = newGuestImports(guestImportsDeps{
-		node: m.name, st: m.st, files: m.guestFiles, locks: m.tasks.locks, storages: m.storages, volumes: m.volumes,
-		runtime: m.runtime,
+	m.Importer = provision.NewImporter(provision.ImporterDeps{
+		Node: m.Name, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages, Volumes: m.Volumes,
+		Runtime: m.Runtime,
 	})
 }
 
 // wireMigration creates both sides of replication and of migration.
-func (m *member) wireMigration(a *Agent) {
-	paths := a.opts.Paths
-	m.replicas = newReplicas(replicasDeps{
-		ctx: m.ctx, node: m.name, mirror: m.mirror, files: m.guestFiles, keeper: m.replicaKeeper(),
+func (m *Member) wireMigration(a *Agent) {
+	paths := a.Opts.Paths
+	m.Replicas = replication.NewReplicas(replication.ReplicasDeps{
+		Ctx: m.Ctx, Node: m.Name, Mirror: m.Mirror, Files: m.Guests, Keeper: m.replicaKeeper(),
 	})
-	m.copies = newReplication(replicationDeps{
-		node: m.name, boot: a.boot, log: m.log, st: m.st, mirror: m.mirror, roster: m.roster, files: m.guestFiles,
-		storages: m.storages, quorate: m.st.Quorate, tasks: m.tasks, disks: m.diskOps, procs: m.procs, peers: m.peers,
-		replicas: m.replicas, views: m.views,
+	m.Replication = replication.NewScheduler(replication.SchedulerDeps{
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Files: m.Guests,
+		Storages: m.Storages, Quorate: m.Store.Quorate, Tasks: m.Tasks, Disks: m.DiskOps, Processes: m.Processes, Peers: m.Peers,
+		Replicas: m.Replicas, Views: m.ActiveSyncs,
 	})
-	m.leftovers = newLeftovers(leftoversDeps{
-		dir: paths.leftovers(), node: m.name, log: m.log, st: m.st, storages: m.storages, locks: m.tasks.locks,
+	m.Leftovers = migration.NewLeftovers(migration.LeftoversDeps{
+		Dir: paths.Leftovers(), Node: m.Name, Log: m.Log, Store: m.Store, Storages: m.Storages, Locks: m.Tasks.Locks,
 	})
-	m.lanes = newLanes(lanesDeps{procs: m.procs})
-	both := &moving{
-		node: m.name, dir: paths.qemuRun(), st: m.st, procs: m.procs, storages: m.storages, host: a.host,
-		runtime: m.runtime, claims: &move.Claims{}, leftovers: m.leftovers,
+	m.Queue = migration.NewQueue(migration.QueueDeps{Processes: m.Processes})
+	both := &migration.Shared{
+		Node: m.Name, Dir: paths.QEMURun(), Store: m.Store, Processes: m.Processes, Storages: m.Storages, Host: a.Host,
+		Runtime: m.Runtime, Claims: &move.Claims{}, Leftovers: m.Leftovers,
 	}
-	m.arrivals = newArrivals(arrivalsDeps{
-		moving: both, log: m.log, addresses: m.addresses, peers: m.peers, files: m.guestFiles, mirror: m.mirror,
-		quorate: m.st.Quorate, locks: m.tasks.locks, paths: paths, lease: m.live, protector: m.protector,
-		memory: m.memory, replicas: m.replicas, keeper: m.replicaKeeper(), leaving: &m.leaving, ctx: m.ctx,
+	m.MigrationTarget = migration.NewTarget(migration.TargetDeps{
+		Shared: both, Log: m.Log, Addresses: m.addresses, Peers: m.Peers, Files: m.Guests, Mirror: m.Mirror,
+		Quorate: m.Store.Quorate, Locks: m.Tasks.Locks, Paths: paths, Lease: m.Liveness, Protector: m.Protector,
+		Memory: m.Memory, Replicas: m.Replicas, Keeper: m.replicaKeeper(), Leaving: &m.leaving, Ctx: m.Ctx,
 	})
-	m.departures = newDepartures(departuresDeps{
-		moving: both, files: m.guestFiles, roster: m.roster, quorate: m.st.Quorate, mirror: m.mirror, live: m.live,
-		tasks: m.tasks, peers: m.peers, allowed: m.resources.notFrozen, lanes: m.lanes, copies: m.copies, history: m.history,
+	m.MigrationSource = migration.NewSource(migration.SourceDeps{
+		Shared: both, Files: m.Guests, Roster: m.Roster, Quorate: m.Store.Quorate, Mirror: m.Mirror, Liveness: m.Liveness,
+		Tasks: m.Tasks, Peers: m.Peers, Allowed: m.Resources.CheckNotFrozen, Queue: m.Queue, Replication: m.Replication, History: m.History,
 	})
 }
 
 // wireConfiguration creates the components that change guests and the cluster's configuration on request.
-func (m *member) wireConfiguration(a *Agent) {
-	m.provisioner = newProvisioner(provisionerDeps{
-		quorate: m.st.Quorate, files: m.guestFiles, tasks: m.tasks, creation: m.creation, starter: m.starter,
-		unprotect: m.haFiles.resources.HARemove, endCopies: m.copies.beforeDestroy, forget: m.measures.forget,
+func (m *Member) wireConfiguration(a *Agent) {
+	m.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
+		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Creator: m.Creator, Starter: m.Starter,
+		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy, Forget: m.Metrics.Forget,
 	})
-	m.disks = newGuestDisks(guestDisksDeps{
-		node: m.name, log: m.log, files: m.guestFiles, roster: m.roster, st: m.st, quorate: m.st.Quorate, procs: m.procs,
-		tasks: m.tasks, resources: m.resources, storages: m.storages, disks: m.diskOps, moves: m.departures,
-		edits: m.edits, leaveStopped: m.operations.leaveStopped,
+	m.Disks = diskadmin.New(diskadmin.Deps{
+		Node: m.Name, Log: m.Log, Files: m.Guests, Roster: m.Roster, Store: m.Store, Quorate: m.Store.Quorate, Processes: m.Processes,
+		Tasks: m.Tasks, Resources: m.Resources, Storages: m.Storages, Disks: m.DiskOps, Migrations: m.MigrationSource,
+		Editor: m.Editor, LeaveStopped: m.Power.LeaveStopped,
 	})
-	cephLog := m.log.With("part", "ceph")
-	m.ceph = newCephNode(cephNodeDeps{
-		node: m.name, roster: m.roster, log: cephLog, st: m.st, mirror: m.mirror, tasks: a.tasks, storages: m.storages,
-		keeper: daemons.New(m.name, filepath.Join(a.opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog), fencing: m.haFiles.fencing,
+	cephLog := m.Log.With("part", "ceph")
+	m.Ceph = cephadmin.New(cephadmin.Deps{
+		Node: m.Name, Roster: m.Roster, Log: cephLog, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Storages: m.Storages,
+		Keeper: daemons.New(m.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog), Fencing: m.HAFiles.Fencing,
 	})
-	m.files = newConfigFiles(configFilesDeps{
-		haFiles: m.haFiles, node: m.name, log: m.log, st: m.st, mirror: m.mirror, roster: m.roster, peers: m.peers,
-		standing: m.membership.standing, online: m.live.Online, storages: m.storages, copies: m.copies,
-		guests: newWrittenGuests(writtenGuestsDeps{
-			edits: m.edits, imports: m.imports, migrate: m.departures.Migrate, tasks: a.tasks,
-			mayEnd: m.copies.beforeDestroy, storages: m.storages,
+	m.ConfigFiles = configfiles.New(configfiles.Deps{
+		HA: m.HAFiles, Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,
+		Writable: m.Membership.Writable, Online: m.Liveness.Online, Storages: m.Storages, Replication: m.Replication,
+		Guests: provision.NewFileWriter(provision.FileWriterDeps{
+			Editor: m.Editor, Importer: m.Importer, Migrate: m.MigrationSource.Migrate, Tasks: a.Tasks,
+			MayDelete: m.Replication.BeforeDestroy, Storages: m.Storages,
 		}),
 	})
 }
 
-func (m *member) replicaKeeper() replicate.Keeper {
-	return replicate.Keeper{Storages: m.storages.replicaStorages}
+func (m *Member) replicaKeeper() replicate.Keeper {
+	return replicate.Keeper{Storages: m.Storages.ReplicaStorages}
 }

@@ -4,85 +4,96 @@ import (
 	"path/filepath"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/configfiles"
+	"sauh.dev/sauh/internal/agent/failover"
+	"sauh.dev/sauh/internal/agent/fencing"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/haadmin"
+	"sauh.dev/sauh/internal/agent/hacontrol"
+	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/lifecycle"
+	"sauh.dev/sauh/internal/agent/maintenance"
+	"sauh.dev/sauh/internal/agent/nodestatus"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
 // wireFencing creates the components that detect and fence failed nodes, and those that report on this one.
-func (m *member) wireFencing(a *Agent, times lease.Params) {
-	paths := a.opts.Paths
-	m.beacons = newBeacons(beaconsDeps{
-		node: m.name, log: m.log, mirror: m.mirror, roster: m.roster, procs: m.procs, locks: m.tasks.locks, lease: m.live,
-		timeout: lookLimit,
+func (m *Member) wireFencing(a *Agent, times lease.Params) {
+	paths := a.Opts.Paths
+	m.Heartbeats = fencing.NewHeartbeats(fencing.HeartbeatsDeps{
+		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Processes: m.Processes, Locks: m.Tasks.Locks, Lease: m.Liveness,
+		Timeout: fencing.QueryTimeout,
 	})
-	m.fencing = newFencing(fencingDeps{
-		node: m.name, log: m.log, st: m.st, mirror: m.mirror, live: m.live, beacon: m.beacons.heard, quorate: m.st.Quorate,
+	m.Fencing = fencing.NewFencer(fencing.FencerDeps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Heartbeat: m.Heartbeats.LastSeen, Quorate: m.Store.Quorate,
 	})
-	m.failovers = newFailovers(failoversDeps{
-		node: m.name, log: m.log, st: m.st, mirror: m.mirror, files: m.guestFiles, storages: m.storages,
-		quorate: m.st.Quorate, live: m.live, lease: m.live, fencing: m.fencing, tasks: m.tasks, procs: m.procs,
-		starter: m.starter, replicas: m.replicas, keeper: m.replicaKeeper(), resources: m.resources,
-		takeAfter: times.TakeAfter(), vanish: time.Minute,
+	m.Failovers = failover.New(failover.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
+		Quorate: m.Store.Quorate, Liveness: m.Liveness, Lease: m.Liveness, Fencing: m.Fencing, Tasks: m.Tasks, Processes: m.Processes,
+		Starter: m.Starter, Replicas: m.Replicas, Keeper: m.replicaKeeper(), Resources: m.Resources,
+		TakeAfter: times.TakeAfter(), VanishAfter: time.Minute,
 	})
-	m.health = newNodeHealth(nodeHealthDeps{
-		node: m.name, log: m.log, st: m.st, mirror: m.mirror, live: m.live, clock: sys.BootTime, bridge: a.cfg.Bridge,
-		run: filepath.Join(paths.Run, "probe"), command: a.opts.Probe, place: m.storages.place,
-		mark: m.protector.pillName(m.name), held: m.held, kick: m.kick, retry: retryPace,
-		settled: func(id model.VMID, p *process) error { return notMigrating(m.guestFiles, id, p) },
-		notes:   panicNotes{paths.qemuRun()}, full: m.views.crowd,
+	m.Health = nodestatus.NewHealth(nodestatus.HealthDeps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Clock: sys.BootTime, Bridge: a.Cfg.Bridge,
+		ProbeDir: filepath.Join(paths.Run, "probe"), Command: a.Opts.Probe, Place: m.Storages.Place,
+		Mark: m.Protector.MarkerName(m.Name), Held: m.held, Wake: m.kick, Retry: nodestatus.RetryInterval,
+		Settled: func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(m.Guests, id, p) },
+		Panics:  nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.ActiveSyncs.OutOfSpace,
 	})
-	m.load = newNodeLoad(nodeLoadDeps{
-		node: m.name, boot: a.boot, log: m.log, st: m.st, mirror: m.mirror, paths: paths, procs: m.procs,
-		machine: sys.Cgroup(paths.CgroupRoot), memory: memory, clock: sys.BootTime, merge: m.memory.merge,
+	m.Load = nodestatus.NewLoad(nodestatus.LoadDeps{
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Paths: paths, Processes: m.Processes,
+		Machine: sys.Cgroup(paths.CgroupRoot), Memory: hostinfo.Memory, Clock: sys.BootTime, Merge: m.Memory.TuneKSM,
 	})
-	m.idle = newNodeIdle(nodeIdleDeps{
-		node: m.name, boot: a.boot, log: m.log, st: m.st, mirror: m.mirror, procs: m.procs, locks: m.tasks.locks,
+	m.Idle = nodestatus.NewIdle(nodestatus.IdleDeps{
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Processes: m.Processes, Locks: m.Tasks.Locks,
 	})
 }
 
 // held returns why a guest is not expected to respond: it is frozen, or an operation holds its lock.
-func (m *member) held(id model.VMID) string {
-	if what := m.tasks.locks.holders()[id]; what != "" {
+func (m *Member) held(id model.VMID) string {
+	if what := m.Tasks.Locks.Holders()[id]; what != "" {
 		return what
 	}
-	if m.procs.frozen(id) {
+	if m.Processes.Frozen(id) {
 		return "frozen"
 	}
 	return ""
 }
 
 // wireHA creates the HA manager and worker, and the components that depend on them.
-func (m *member) wireHA(a *Agent, times lease.Params) {
-	book, params := new(rulebook), haParams(times)
-	m.manager = newHaManager(haManagerDeps{
-		node: m.name, log: m.log, st: m.st, quorate: m.st.Quorate, mirror: m.mirror, live: m.live, book: book,
-		fencing: m.fencing, params: params, kicked: m.quorum,
+func (m *Member) wireHA(a *Agent, times lease.Params) {
+	book, params := new(state.RuleCache), hacontrol.Params(times)
+	m.Manager = hacontrol.NewManager(hacontrol.ManagerDeps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror, Liveness: m.Liveness, Rules: book,
+		Fencing: m.Fencing, Params: params, Woken: m.Quorum,
 	})
-	m.worker = newHaWorker(haWorkerDeps{
-		node: m.name, boot: a.boot, log: m.log, st: m.st, quorate: m.st.Quorate, mirror: m.mirror, files: m.guestFiles,
-		lease: m.live, guard: m.live, procs: m.procs, locks: m.tasks.locks, tasks: a.tasks, starter: m.starter,
-		protector: m.protector, storages: m.storages, hooks: m.hooks, lanes: m.lanes, moves: m.departures, book: book,
-		params: params, kicked: m.kicked, found: m.beacons.found,
+	m.Worker = hacontrol.NewWorker(hacontrol.WorkerDeps{
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror, Files: m.Guests,
+		Lease: m.Liveness, Guard: m.Liveness, Processes: m.Processes, Locks: m.Tasks.Locks, Tasks: a.Tasks, Starter: m.Starter,
+		Protector: m.Protector, Storages: m.Storages, Hooks: m.Hooks, Queue: m.Queue, Migrations: m.MigrationSource, Rules: book,
+		Params: params, Woken: m.Woken, ReportStray: m.Heartbeats.ReportStray,
 	})
-	m.operations = newOperations(operationsDeps{
-		node: m.name, paths: a.opts.Paths, boot: a.boot, log: m.log, st: m.st, mirror: m.mirror, quorate: m.st.Quorate,
-		files: m.guestFiles, resources: m.resources, storages: m.storages, procs: m.procs, tasks: m.tasks, hooks: m.hooks,
-		starter: m.starter, awaits: m.worker.awaits,
+	m.Power = lifecycle.NewPower(lifecycle.PowerDeps{
+		Node: m.Name, Paths: a.Opts.Paths, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Quorate: m.Store.Quorate,
+		Files: m.Guests, Resources: m.Resources, Storages: m.Storages, Processes: m.Processes, Tasks: m.Tasks, Hooks: m.Hooks,
+		Starter: m.Starter, AwaitsManager: m.Worker.AwaitsManager,
 	})
-	m.ending = newEnding(endingDeps{
-		ctx: m.ctx, node: m.name, boot: a.boot, log: m.log, st: m.st, mirror: m.mirror, worker: m.worker, procs: m.procs,
-		locks: m.tasks.locks, tasks: a.tasks, starter: m.starter, live: m.live, closing: m.leaving.Store, kick: m.kick,
-		power: endMachine, rank: m.operations.rank, stop: m.operations.stopAtEnd, goesDown: machineGoesDown,
-		patience: standPatience, noteFile: a.opts.Paths.ending(),
+	m.Shutdown = maintenance.NewShutdown(maintenance.ShutdownDeps{
+		Ctx: m.Ctx, Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Worker: m.Worker, Processes: m.Processes,
+		Locks: m.Tasks.Locks, Tasks: a.Tasks, Starter: m.Starter, Liveness: m.Liveness, RefuseMigrations: m.leaving.Store, Wake: m.kick,
+		Power: maintenance.PowerOff, Rank: m.Power.StartRank, Stop: m.Power.StopForShutdown, ShuttingDown: maintenance.MachineShuttingDown,
+		Timeout: maintenance.RecoveryTimeout, StateFile: a.Opts.Paths.ShutdownState(),
 	})
-	rules := newHaRules(haRulesDeps{st: m.st, mirror: m.mirror, roster: m.roster, known: m.resources.known, view: m.manager.view})
-	m.haFiles = haFiles{
-		rules:   rules,
-		fencing: newHaFencing(haFencingDeps{st: m.st, mirror: m.mirror, roster: m.roster, drivers: m.fencing}),
-		resources: newHaResources(haResourcesDeps{
-			resources: m.resources, log: m.log, st: m.st, mirror: m.mirror, files: m.guestFiles, storages: m.storages,
-			purge: rules.purgeRules,
+	rules := haadmin.NewRules(haadmin.RulesDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Known: m.Resources.List, View: m.Manager.View})
+	m.HAFiles = configfiles.HA{
+		Rules:   rules,
+		Fencing: haadmin.NewFenceDevices(haadmin.FenceDevicesDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Drivers: m.Fencing}),
+		Resources: haadmin.NewResourceService(haadmin.ResourceServiceDeps{
+			Resources: m.Resources, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
+			Purge: rules.PurgeRules,
 		}),
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
 func TestADiskIsExportedAsItIsOrWasAndOverNothing(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)

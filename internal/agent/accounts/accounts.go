@@ -1,0 +1,123 @@
+package accounts
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Store  store.Store
+	Mirror *mirror.Mirror
+}
+
+// Service keeps who may do what among the configuration files. It implements api.Access.
+type Service struct {
+	Deps
+
+	mu        sync.Mutex
+	book      *access.Book // guarded by mu
+	revisions []int64      // guarded by mu; of the files that book was read from
+}
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	return &Service{Deps: d}
+}
+
+// Book implements api.Access. The files are read anew when one of them changed.
+func (a *Service) Book() (*access.Book, error) {
+	snap := a.Mirror.Snapshot()
+	var files [][]byte
+	var revisions []int64
+	for _, key := range state.AccessKeys() {
+		kv, _ := snap.Get(key)
+		files, revisions = append(files, kv.Value), append(revisions, kv.ModRevision)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.book != nil && slices.Equal(a.revisions, revisions) {
+		return a.book, nil
+	}
+	book, err := access.ReadBook(files)
+	if err != nil {
+		return nil, err
+	}
+	a.book, a.revisions = book, revisions
+	return book, nil
+}
+
+// ChangeBook implements api.Access. This node knows the change when it returns, so that whoever was just given a ticket can use it.
+func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) error {
+	err := state.EditKeys(ctx, a.Store, "change who may do what", state.AccessKeys(), func(old [][]byte) ([][]byte, error) {
+		book, err := access.ReadBook(old)
+		if err != nil {
+			return nil, err
+		}
+		before := book.Print()
+		if err := f(book); err != nil {
+			return nil, err
+		}
+		book.Realms.HideKeys()
+		next := book.Print()
+		for i := range next {
+			if bytes.Equal(next[i], before[i]) {
+				next[i] = old[i] // with the lines that mean nothing to us, too
+			}
+		}
+		return next, nil
+	})
+	if err != nil {
+		return err
+	}
+	return state.AwaitCached(ctx, a.Store, a.Mirror, state.AccessKeys()[0])
+}
+
+// HostPassword implements api.Access.
+func (a *Service) HostPassword(ctx context.Context, name, password string) error {
+	return sys.CheckPassword(ctx, name, password)
+}
+
+// ValidateFile refuses what would be passed over, or keep everybody out, in the file of that number among [access.Files].
+func ValidateFile(number int, old, next []byte) error {
+	if slices.Contains([]string{"domains.cfg", "priv/realm/openid.cfg"}, access.Files()[number]) {
+		_, err := access.ParseRealms(next)
+		return err
+	}
+	if number == 0 {
+		_, before := access.Parse(old)
+		_, now := access.Parse(next)
+		if len(now) > len(before) {
+			return model.Errorf(model.ErrInvalid, "%s", now[len(now)-1])
+		}
+		return nil
+	}
+	files := make([][]byte, len(state.AccessKeys()))
+	files[number] = next
+	if _, err := access.ReadBook(files); err != nil {
+		return model.Errorf(model.ErrInvalid, "%s", err)
+	}
+	return nil
+}
+
+// RemovePermissions adds to txn that nobody has rights on a guest any more, or the next one of that number would begin with them.
+func RemovePermissions(ctx context.Context, st store.Store, id model.VMID, txn *store.Txn) error {
+	kv, err := state.Read(ctx, st, state.AccessKeys()[0])
+	if err != nil {
+		return state.WriteError("take guest "+id.String()+" out of user.cfg", err)
+	}
+	if c, _ := access.Parse(kv.Value); c.ForgetGuest(id) {
+		txn.If = append(txn.If, store.Cond{Key: kv.Key, Revision: kv.ModRevision})
+		txn.Then = append(txn.Then, store.Put(kv.Key, c.Print()))
+	}
+	return nil
+}

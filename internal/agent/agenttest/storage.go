@@ -1,0 +1,25 @@
+package agenttest
+
+import (
+	"fmt"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/state"
+)
+
+// RBDStorages is a storage.cfg with storages on the cluster's own Ceph.
+func RBDStorages(names ...string) string {
+	var b strings.Builder
+	for _, name := range names {
+		b.WriteString("rbd: " + name + "\n\tpool " + name + "\n\tcontent images\n\n")
+	}
+	return b.String()
+}
+
+// StorageFor configures a directory for some contents and returns it.
+func (n *Node) StorageFor(name, content string) string {
+	n.T.Helper()
+	dir := n.T.TempDir()
+	n.Put(state.StorageCfgKey, fmt.Sprintf("dir: %s\n\tpath %s\n\tcontent %s\n", name, dir, content))
+	return dir
+}

@@ -1,0 +1,83 @@
+package configfiles
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/accounts"
+	"sauh.dev/sauh/internal/agent/cephadmin"
+	"sauh.dev/sauh/internal/agent/haadmin"
+	"sauh.dev/sauh/internal/agent/nicfilter"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/cluster/configfs"
+	"sauh.dev/sauh/internal/core/firewall"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// fileRule judges a configuration file that was written by hand; a file that is not there is empty. What it said before is not judged again.
+type fileRule func(ctx context.Context, old, next []byte) error
+
+// rule is that of a path, nil for a file that nothing reads.
+func (c *Service) rule(path string) fileRule {
+	key := model.ConfigPrefix + path
+	plain := func(check func(old, next []byte) error) fileRule {
+		return func(_ context.Context, old, next []byte) error { return check(old, next) }
+	}
+	_, isGuestFirewall := nicfilter.ParseKey(key)
+	switch {
+	case key == state.StorageCfgKey:
+		return c.Storages.ValidateFile
+	case key == state.HAResourcesKey:
+		return plain(c.Resources.ValidateFile)
+	case key == state.HARulesKey:
+		return plain(c.Rules.ValidateFile)
+	case key == state.HAGroupsKey:
+		return plain(func(_, next []byte) error { _, err := pveconf.ParseHAGroups(next); return err })
+	case key == state.FenceCfgKey:
+		return plain(c.Fencing.ValidateFile)
+	case strings.HasPrefix(key, haadmin.FenceSecretKey):
+		return plain(func(_, next []byte) error {
+			_, err := haadmin.SecretFile(strings.TrimPrefix(key, haadmin.FenceSecretKey), string(next))
+			return err
+		})
+	case key == state.ClusterFirewallKey:
+		return plain(func(_, next []byte) error { return nicfilter.ValidateCluster(c.Mirror.Snapshot(), next) })
+	case isGuestFirewall:
+		return plain(func(_, next []byte) error { return nicfilter.ValidateGuest(c.Mirror.Snapshot(), next) })
+	case strings.HasPrefix(key, model.ConfigPrefix+"nodes/") && strings.HasSuffix(key, "/host.fw"):
+		return plain(func(_, next []byte) error {
+			if len(next) == 0 {
+				return nil
+			}
+			return firewall.NodesUnfiltered()
+		})
+	case key == state.DatacenterKey:
+		return plain(judgeDatacenter)
+	case key == state.ReplicationCfgKey:
+		return plain(c.Replication.ValidateFile)
+	case key == cephadmin.ConfKey:
+		return plain(cephadmin.ValidateConf)
+	case slices.Contains(state.AccessKeys(), key):
+		return plain(func(old, next []byte) error {
+			return accounts.ValidateFile(slices.Index(state.AccessKeys(), key), old, next)
+		})
+	case key == state.CACertKey, key == state.CAKeyKey, strings.HasPrefix(key, cephadmin.PrivPrefix+"ceph."):
+		return plain(func(_, _ []byte) error { return model.Errorf(configfs.ErrFixed, "Sauh alone changes this file") })
+	}
+	return nil
+}
+
+// judgeDatacenter refuses lines that could not be read when they are needed. Those of Proxmox VE that have no effect here stay.
+func judgeDatacenter(_, next []byte) error {
+	d, err := pveconf.ParseDatacenter(next)
+	if err != nil {
+		return err
+	}
+	if _, err := d.HA(); err != nil {
+		return err
+	}
+	_, err = d.Migration()
+	return err
+}

@@ -1,0 +1,49 @@
+package agent
+
+import (
+	"container/list"
+	"crypto/tls"
+	"net"
+	"net/http"
+	"sync"
+)
+
+// mostWaiting is how many connections one address of the node keeps that are in the middle of no request. Each costs some 30 KiB; a browser has six.
+const mostWaiting = 512
+
+// connLimiter keeps those who connect and send nothing from taking the place of others: the one that has waited longest has to go.
+type connLimiter struct {
+	mu      sync.Mutex
+	waiting map[net.Conn]*list.Element // guarded by mu
+	order   *list.List                 // of net.Conn, the oldest first; guarded by mu
+}
+
+func newConnLimiter() *connLimiter {
+	return &connLimiter{waiting: map[net.Conn]*list.Element{}, order: list.New()}
+}
+
+// watch is the ConnState of an http.Server. A connection is new until the whole head of its first request was read.
+func (d *connLimiter) watch(c net.Conn, state http.ConnState) {
+	secure, ok := c.(*tls.Conn)
+	if !ok {
+		return // the socket that root alone can open
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if e := d.waiting[c]; e != nil {
+		d.order.Remove(e)
+		delete(d.waiting, c)
+	}
+	if state != http.StateNew && (state != http.StateIdle || isMember(secure)) {
+		return
+	}
+	d.waiting[c] = d.order.PushBack(c)
+	if oldest := d.order.Front(); d.order.Len() > mostWaiting {
+		d.order.Remove(oldest)
+		delete(d.waiting, oldest.Value.(net.Conn))
+		_ = oldest.Value.(*tls.Conn).NetConn().Close() // without a goodbye, for which this would wait
+	}
+}
+
+// isMember is asked of connections that have carried a request, so their handshake is over.
+func isMember(c *tls.Conn) bool { return len(c.ConnectionState().VerifiedChains) > 0 }

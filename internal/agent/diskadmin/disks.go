@@ -1,0 +1,417 @@
+package diskadmin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/migration"
+	"sauh.dev/sauh/internal/agent/provision"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node       string
+	Log        *slog.Logger
+	Files      state.Guests
+	Roster     state.Roster
+	Store      store.Store
+	Quorate    func() bool
+	Processes  *guest.Table
+	Tasks      guest.Tasks
+	Resources  *guest.Resources
+	Storages   *storages.Service
+	Disks      *disks.Service
+	Migrations *migration.Source
+	Editor     *provision.Editor
+	// LeaveStopped is operations.leaveStopped.
+	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
+}
+
+// Service offers what package disks does as tasks; it implements api.GuestSnapshots and api.GuestDisks.
+type Service struct{ Deps }
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	return &Service{Deps: d}
+}
+
+// settlePace is how often locks are looked for under which nobody works.
+const settlePace = 10 * time.Second
+
+// settling is how it goes with one guest. While it is busy the other fields are those of who works on it.
+type settling struct {
+	busy     atomic.Bool
+	next     time.Time
+	patience time.Duration
+}
+
+// RecoverInterrupted settles what earlier agents have left, and what could not be taken back at once: all guests beside each other, since a QEMU or a storage may hang.
+// It tries each guest less and less often.
+func (g *Service) RecoverInterrupted(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	all := map[model.VMID]*settling{}
+	for ctx.Err() == nil {
+		for _, f := range g.Files.List() {
+			s := all[f.ID]
+			if s == nil {
+				s = &settling{}
+				all[f.ID] = s
+			}
+			if s.busy.Load() {
+				continue
+			}
+			p := qemuvm.Of(g.Processes.Get(f.ID))
+			if p != nil && (p.Moving() != nil || p.Cloned()) { // it, or its file systems, may stand still
+				s.next, s.patience = time.Time{}, 0
+			} else if !disks.Unsettled(f.Config, p != nil) {
+				continue
+			}
+			if f.Node != g.Node || time.Now().Before(s.next) {
+				continue
+			}
+			s.busy.Store(true)
+			wg.Go(func() {
+				defer s.busy.Store(false)
+				if err := g.settle(ctx, f.ID); err != nil {
+					g.Log.Warn("an operation that broke off is not settled yet", "vmid", f.ID, "err", err)
+					s.patience = min(max(2*s.patience, settlePace), time.Hour)
+					s.next = time.Now().Add(s.patience)
+				}
+			})
+		}
+		state.Sleep(ctx, settlePace)
+	}
+}
+
+func (g *Service) settle(ctx context.Context, id model.VMID) error {
+	unlock, err := g.Tasks.Locks.TryLock(id, "settling an operation that broke off")
+	if err != nil {
+		return nil //nolint:nilerr // somebody works on it
+	}
+	defer unlock()
+	return g.Disks.Settle(ctx, id, func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
+}
+
+// begin starts a task on a guest after check has found nothing against it.
+func (g *Service) begin(ctx context.Context, typ string, id model.VMID, what string, check func() error, f func(context.Context, *task.Task) error) (string, error) {
+	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
+		return "", err
+	}
+	if err := check(); err != nil {
+		return "", err
+	}
+	return g.Tasks.Start(ctx, typ, id, what, f)
+}
+
+// Snapshots implements api.GuestSnapshots.
+func (g *Service) Snapshots(_ context.Context, id model.VMID) ([]api.Snapshot, api.Snapshot, error) {
+	f, err := g.Files.Readable(id)
+	if err != nil {
+		return nil, api.Snapshot{}, err
+	}
+	all, err := f.Config.Snapshots()
+	if err != nil {
+		return nil, api.Snapshot{}, err
+	}
+	var out []api.Snapshot
+	for _, s := range all {
+		out = append(out, api.Snapshot{
+			Name: s.Name, Description: s.Config.Description(), Parent: s.Parent, Time: s.Time.Unix(), Memory: s.VMState != "", State: s.State,
+		})
+	}
+	return out, api.Snapshot{Name: "current", Description: "You are here!", Parent: f.Config.Parent()}, nil
+}
+
+// SnapshotConfig implements api.GuestSnapshots.
+func (g *Service) SnapshotConfig(_ context.Context, id model.VMID, name string) (map[string]string, error) {
+	f, err := g.Files.Readable(id)
+	if err != nil {
+		return nil, err
+	}
+	s, ok, err := f.Config.Snapshot(name)
+	if err == nil && !ok {
+		err = pveconf.NoSnapshot(name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.Config.Values(), nil
+}
+
+// DescribeSnapshot implements api.GuestSnapshots.
+func (g *Service) DescribeSnapshot(ctx context.Context, id model.VMID, name, description string) error {
+	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
+		return err
+	}
+	unlock, err := g.Tasks.Locks.TryLock(id, "describing a snapshot")
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return g.Disks.Files.Edit(ctx, id, "describe a snapshot", func(conf *pveconf.Guest) error {
+		return conf.EditSnapshot(name, func(snap *pveconf.Guest) error {
+			if description == "" {
+				snap.Delete("description")
+				return nil
+			}
+			return snap.Set("description", description)
+		})
+	})
+}
+
+// CreateSnapshot implements api.GuestSnapshots.
+func (g *Service) CreateSnapshot(ctx context.Context, id model.VMID, r api.SnapshotRequest) (string, error) {
+	want := disks.SnapshotRequest(r)
+	return g.begin(ctx, "qmsnapshot", id, "snapshot", func() error { return g.Disks.CheckSnapshot(ctx, id, want) },
+		func(ctx context.Context, t *task.Task) error { return g.Disks.Snapshot(ctx, id, want, t.Logf) })
+}
+
+// DeleteSnapshot implements api.GuestSnapshots.
+func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string, force bool) (string, error) {
+	check := func() error {
+		if err := g.Disks.CheckDelete(ctx, id, name); !errors.Is(err, model.ErrNotFound) {
+			return err
+		}
+		return nil // clients look for that in the end of a task
+	}
+	return g.begin(ctx, "qmdelsnapshot", id, "deletion of a snapshot", check,
+		func(ctx context.Context, t *task.Task) error {
+			return g.Disks.DeleteSnapshot(ctx, id, name, force, t.Logf)
+		})
+}
+
+// Rollback implements api.GuestSnapshots. An HA resource that is to run is started by HA afterwards, whatever start says.
+func (g *Service) Rollback(ctx context.Context, id model.VMID, name string, start bool) (string, error) {
+	return g.begin(ctx, "qmrollback", id, "rollback", func() error {
+		return errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckRollback(ctx, id, name))
+	}, func(ctx context.Context, t *task.Task) error { return g.Disks.Rollback(ctx, id, name, start, t.Logf) })
+}
+
+// ResizeDisk implements api.GuestDisks.
+func (g *Service) ResizeDisk(ctx context.Context, id model.VMID, disk, size, digest string) (string, error) {
+	want, err := disks.ParseSize(size)
+	if err != nil {
+		return "", err
+	}
+	return g.begin(ctx, "resize", id, guest.LockResize, func() error {
+		_, _, err := g.Disks.CheckResize(ctx, id, disk, want)
+		return errors.Join(g.sameDigest(id, digest), err)
+	}, func(ctx context.Context, t *task.Task) error { return g.Disks.Resize(ctx, id, disk, want, t.Logf) })
+}
+
+// sameDigest refuses a change that was decided by an older file.
+func (g *Service) sameDigest(id model.VMID, digest string) error {
+	f, err := g.Files.Readable(id)
+	if err != nil {
+		return err
+	}
+	return pveconf.CheckDigest(f.Raw, digest)
+}
+
+// MoveDisk implements api.GuestDisks.
+func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskRequest) (string, error) {
+	want := disks.MoveRequest{Disk: r.Disk, Storage: r.Storage, Format: storage.Format(r.Format), Delete: r.Delete}
+	check := func() error {
+		return errors.Join(g.sameDigest(id, r.Digest), g.Disks.CheckMove(ctx, id, want), g.staysInReach(id, r.Storage))
+	}
+	if r.Check {
+		return "", check()
+	}
+	return g.begin(ctx, "qmmove", id, "moving "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
+		err := g.Disks.Move(ctx, id, want, t.Logf)
+		if job := g.Storages.ReplicationOf(id, r.Storage); err == nil && job != "" && !g.Disks.Shared(r.Storage) && g.Resources.States()[id] != "" {
+			t.Logf("NOTE: no other node has a copy of %s before the next sync, so HA cannot take guest %s over: `sauh replication run %s` makes one now", r.Disk, id, job)
+		}
+		return err
+	})
+}
+
+// ExportDisk implements api.GuestDisks.
+func (g *Service) ExportDisk(ctx context.Context, id model.VMID, r api.ExportDiskRequest) (string, error) {
+	want := disks.ExportRequest(r)
+	return g.begin(ctx, "qmexport", id, "export of "+r.Disk, func() error { return g.Disks.CheckExport(ctx, id, want) },
+		func(ctx context.Context, t *task.Task) error { return g.Disks.Export(ctx, id, want, t.Logf) })
+}
+
+// staysInReach refuses to bring a disk of an HA resource to a storage that only this node has, and from which nobody copies it: nobody could take the guest over.
+func (g *Service) staysInReach(id model.VMID, to string) error {
+	if to == "" || g.Disks.Shared(to) || g.Resources.States()[id] == "" || g.Storages.ReplicationOf(id, to) != "" {
+		return nil
+	}
+	return model.Invalidf("storage", "guest %s is an HA resource, and no other node could start it from storage %s, which is not shared: choose one that is, replicate the guest, or run `sauh ha remove %s` first",
+		id, to, id.SID())
+}
+
+// Clone implements api.GuestDisks. A template never changes, so any number of its clones are made at once.
+func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) (string, error) {
+	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
+		return "", err
+	}
+	if f, err := g.Files.Owner(r.NewID); err == nil {
+		return "", model.Errorf(model.ErrExists, "unable to create VM %s - VM %s already exists on node '%s'", r.NewID, r.NewID, f.Node)
+	}
+	want := disks.CloneRequest{NewID: r.NewID, Pool: r.Pool, Full: r.Full, Linked: r.Linked, Snapshot: r.Snapshot, Storage: r.Storage, Format: storage.Format(r.Format), Set: map[string]string{}}
+	for key, value := range map[string]string{"name": r.Name, "description": r.Description} {
+		if value != "" {
+			want.Set[key] = value
+		}
+	}
+	if err := g.Disks.CheckClone(ctx, id, want); err != nil {
+		return "", err
+	}
+	if err := g.mayGo(ctx, id, r); err != nil {
+		return "", err
+	}
+	free, err := g.lockBoth(id, r.NewID)
+	if err != nil {
+		return "", err
+	}
+	upid, err := g.Tasks.List.Start(ctx, "qmclone", id.String(), func(ctx context.Context, t *task.Task) error {
+		defer free()
+		if err := g.Disks.Clone(ctx, id, want, t.Logf); err != nil || r.Target == "" || r.Target == g.Node {
+			return err
+		}
+		return g.Migrations.MigrateOffline(ctx, r.NewID, r.Target, t)
+	})
+	if err != nil {
+		free()
+	}
+	return upid, err
+}
+
+// mayGo refuses a clone for another node that would be on a storage which that one does not have, or that it cannot take.
+func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) error {
+	if r.Target == "" || r.Target == g.Node {
+		return nil
+	}
+	if _, err := g.Roster.Node(r.Target); err != nil {
+		return model.Invalidf("target", "%v", err)
+	}
+	f, err := g.Files.Readable(id)
+	if err != nil {
+		return err
+	}
+	set, err := g.Storages.Cached()
+	if err != nil {
+		return err
+	}
+	from := f.Config
+	if snap, ok, _ := from.Snapshot(r.Snapshot); ok {
+		from = snap.Config
+	}
+	clone := from.Likeness()
+	for _, d := range from.OwnDisks() {
+		clone.Delete(d.Key) // it is yet to be made
+		name, _ := state.VolumeStorage(d.Value)
+		if r.Storage != "" {
+			name = r.Storage
+		}
+		if !g.Disks.Shared(name) {
+			return model.Invalidf("target", "can't clone VM to node '%s': %s would be on storage %s, which is not shared", r.Target, d.Key, name)
+		}
+		if _, err := set.On(r.Target).Driver(name); err != nil {
+			return model.Invalidf("target", "%s: %v", d.Key, err)
+		}
+	}
+	for _, d := range clone.Disks() {
+		clone.Delete(d.Key) // a CD can be taken out, and what cloud-init reads is made anew
+	}
+	if err := g.Migrations.CheckTarget(r.Target); err != nil {
+		return err
+	}
+	return g.Migrations.AskTarget(ctx, r.Target, migration.CheckRequest{VMID: r.NewID, Config: clone.Bytes()})
+}
+
+// lockBoth takes the lock of a guest that is cloned, unless it is a template, and that of the clone. Clones of a guest that is off share its lock.
+func (g *Service) lockBoth(id, clone model.VMID) (free func(), err error) {
+	to, err := g.Tasks.Locks.TryLock(clone, "clone of "+id.String())
+	if err != nil {
+		return nil, err
+	}
+	if f, err := g.Files.Readable(id); err == nil && f.Config.Template() {
+		return to, nil
+	}
+	from, err := g.Tasks.Locks.TryLock(id, guest.LockClone)
+	if err == nil && (g.Processes.Get(id) != nil || g.Processes.Unknown(id) != nil) { // asked under the lock: nobody starts it now
+		from()
+		from, err = g.Tasks.Locks.TryLock(id, "clone while it runs")
+	}
+	if err != nil {
+		to()
+		return nil, err
+	}
+	return func() { from(); to() }, nil // not a named result: the function would call itself
+}
+
+// MakeTemplate implements api.GuestDisks.
+func (g *Service) MakeTemplate(ctx context.Context, id model.VMID, disk string) (string, error) {
+	return g.begin(ctx, "qmtemplate", id, "template", func() error { return errors.Join(g.noResource(id), g.Disks.CheckTemplate(ctx, id)) },
+		func(ctx context.Context, t *task.Task) error {
+			if err := g.Editor.EditLocked(ctx, id, api.GuestEdit{}, t.Logf); err != nil { // what waits for the next start holds now: a template has none
+				return err
+			}
+			return g.Disks.Template(ctx, id, disk, t.Logf)
+		})
+}
+
+// noResource refuses what HA would fight against.
+func (g *Service) noResource(id model.VMID) error {
+	if g.Resources.States()[id] != "" {
+		return model.Errorf(model.ErrBusy, "guest %s is an HA resource: run `sauh ha remove vm:%s` first", id, id)
+	}
+	return nil
+}
+
+// SuspendToDisk implements api.GuestDisks. An HA resource is asked to stay stopped first, or HA would start it again.
+func (g *Service) SuspendToDisk(ctx context.Context, id model.VMID, where string) (string, error) {
+	return g.begin(ctx, "qmsuspend", id, "suspending to disk", func() error {
+		return errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckSuspend(ctx, id))
+	}, func(ctx context.Context, t *task.Task) error {
+		return g.LeaveStopped(ctx, id, t.Logf, func() error { return g.Disks.Suspend(ctx, id, where, t.Logf) })
+	})
+}
+
+// Unlock implements api.GuestDisks.
+func (g *Service) Unlock(ctx context.Context, id model.VMID) (string, error) {
+	return g.begin(ctx, "qmunlock", id, "unlock", func() error { return nil }, func(ctx context.Context, t *task.Task) error {
+		return g.Disks.Unlock(ctx, id, t.Logf)
+	})
+}
+
+// Rescan implements api.GuestDisks.
+func (g *Service) Rescan(ctx context.Context, id model.VMID) ([]string, error) {
+	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
+		return nil, err
+	}
+	unlock, err := g.Tasks.Locks.TryLock(id, "rescan")
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	set, err := g.Storages.Cached()
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	for _, s := range set.All {
+		names = append(names, s.ID)
+	}
+	return g.Disks.Rescan(ctx, id, names)
+}

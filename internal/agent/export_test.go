@@ -1,0 +1,42 @@
+package agent
+
+import (
+	"context"
+	"net/http"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+func (a *Agent) Examine(ctx context.Context) doctor.Node { return a.examine(ctx) }
+
+func (a *Agent) HTTPServer() *http.Server { return a.httpServer() }
+
+func (a *Agent) IssueOwnCert(ca certs.Pair, n model.Node, now time.Time) error {
+	return a.issueOwnCert(ca, n, now)
+}
+
+func (x *Agent) Joining() *sync.Mutex { return &x.joining }
+
+func (a *Agent) Member() (*Member, error) { return a.member() }
+
+func (a *Agent) NoMember() error { return a.noMember() }
+
+func (a *Agent) WatchLeaving(m *Member) { a.watchLeaving(m) }
+
+type Checkup = checkup
+
+type Guests = guests
+
+const LongestHead = longestHead
+
+var LookAtCeph = lookAtCeph
+
+const MostWaiting = mostWaiting
+
+var Offset = offset

@@ -1,0 +1,475 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/fencing"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/lifecycle"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/provision"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	corefence "sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node      string
+	Keeper    replicate.Keeper
+	Log       *slog.Logger
+	Store     store.Store
+	Mirror    *mirror.Mirror
+	Files     state.Guests
+	Storages  *storages.Service
+	Resources *guest.Resources
+	Quorate   func() bool
+	Liveness  guest.Observer
+	Fencing   *fencing.Fencer
+	TakeAfter time.Duration // lease.Params.TakeAfter
+	Tasks     guest.Tasks
+	Processes *guest.Table
+	Starter   *lifecycle.Starter
+	Lease     guest.Lease
+	Replicas  *replication.Replicas
+	// VanishAfter is how long a disk must not have been there to be gone: a pool that is just being imported is there before its volumes are.
+	VanishAfter time.Duration
+}
+
+// Service bring guests of lost nodes to this one by a person's word, and have those that come by HA's go on from the copies of their disks. The protocol is in
+// agent/replicate/DESIGN.md.
+type Service struct {
+	Deps
+
+	asking  sync.Mutex           // held while the methods of a node are asked: each answers one at a time, and all guests of the node are brought at once
+	missing map[string]time.Time // by key of the record: since when a disk of it is; run's alone
+}
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	return &Service{Deps: d, missing: map[string]time.Time{}}
+}
+
+// copyDeadline bounds what is done with copies before a guest starts from them.
+const copyDeadline = 10 * time.Minute
+
+// Failover implements api.Failovers.
+func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverRequest) (string, error) {
+	g, err := f.Files.Owner(id)
+	if err == nil {
+		err = g.Err
+	}
+	switch {
+	case err != nil:
+		return "", err
+	case g.Node == f.Node:
+		return "", model.Errorf(model.ErrBusy, "guest %s is on node %s already: start it by `sauh vm start %s`", id, f.Node, id)
+	case f.Liveness.Online(g.Node):
+		return "", model.Errorf(model.ErrBusy, "node %s, which has guest %s, is online: move the guest by `sauh vm migrate %s --to %s`", g.Node, id, id, f.Node)
+	case !f.Quorate():
+		return "", state.WriteError("take guest "+id.String()+" over", store.ErrNoQuorum)
+	}
+	return f.Tasks.Start(ctx, "failover", id, "failover", func(ctx context.Context, t *task.Task) error {
+		if err := f.take(ctx, t, g, r); err != nil {
+			return err
+		}
+		state := f.Resources.States()[id]
+		if state == pveconf.HAStarted {
+			t.Logf("guest %s is an HA resource: HA starts it here", id)
+			return nil // which needs the lock that this task has
+		}
+		if r.Start && (state == "" || state == pveconf.HAIgnored) {
+			return f.Starter.Start(ctx, lifecycle.Request{ID: id, Log: t.Logf})
+		}
+		ctx, cancel := context.WithTimeout(ctx, copyDeadline)
+		defer cancel()
+		return f.Adopt(ctx, id, t.Logf)
+	})
+}
+
+// take brings the file of a lost node's guest here.
+func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.FailoverRequest) error {
+	copied, uncopied, err := f.weigh(ctx, g, r.AcceptLoss, t.Logf)
+	if err != nil {
+		return err
+	}
+	move, err := f.gone(ctx, g, r.NodeIsOff, t.Logf)
+	if err != nil {
+		return err
+	}
+	move.Copy = copied
+	revision, err := MoveConfig(ctx, f.Store, move, uncopied, t.Logf)
+	if errors.Is(err, store.ErrConflict) {
+		return model.Errorf(model.ErrConflict, "guest %s is not taken over: node %s is back, or somebody else has changed the guest: look at `sauh vm list`", g.ID, g.Node)
+	}
+	if err != nil {
+		return state.WriteError("take guest "+g.ID.String()+" over", err)
+	}
+	t.Logf("guest %s is on node %s now", g.ID, f.Node)
+	return f.Mirror.Await(ctx, revision)
+}
+
+// weigh finds the copies of what only the lost node has, nil if there is no such thing, and says how much is lost by them. The guest goes on without the disks whose keys are in uncopied.
+func (f *Service) weigh(ctx context.Context, g state.Guest, accept bool, logf func(string, ...any)) (copied *ha.Copy, uncopied []string, err error) {
+	set, err := f.Storages.Read(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	uncopied = f.uncopied(g, LocalDisks(g.Config, set.All))
+	if len(uncopied) > 0 && !accept {
+		return nil, nil, model.Errorf(model.ErrInvalid, "only node %s has %s of guest %s: bring the node back, or say --accept-loss to go on without",
+			g.Node, strings.Join(uncopied, ", "), g.ID)
+	}
+	conf := g.Config.Clone()
+	if _, err := leaveBehind(conf, set.All, uncopied); err != nil {
+		return nil, nil, err
+	}
+	for _, name := range set.NamesOf(conf.Disks()) {
+		if _, err := set.Driver(name); err != nil {
+			return nil, nil, err
+		}
+	}
+	own := LocalDisks(conf, set.All)
+	if len(own) == 0 {
+		return nil, uncopied, nil
+	}
+	copied, err = f.copied(ctx, g, own, accept, logf)
+	return copied, uncopied, err
+}
+
+// copied are the copies here of disks that only the lost node has, if no more is lost by them than may be.
+func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk, accept bool, logf func(string, ...any)) (*ha.Copy, error) {
+	all, why := ReplicasOf(f.Mirror.Snapshot(), g.ID, g.Node, own, time.Now())
+	i := slices.IndexFunc(all, func(c VerifiedReplicas) bool { return c.Job.Target == f.Node })
+	if i < 0 {
+		return nil, model.Errorf(model.ErrNotFound, "node %s has no copies of the disks of guest %s that it could go on from: %s", f.Node, g.ID, cmp.Or(why, "name the target of its replication job, see `sauh replication list`"))
+	}
+	c := all[i]
+	// The task holds the guest's lock, so a storage that hangs must end it with an error.
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(c.volumes))*storages.Timeout)
+	defer cancel()
+	if _, err := f.Keeper.Common(ctx, c.Job.ID, c.volumes); err != nil {
+		return nil, err
+	}
+	logf("the copies are as the guest was at %s; what it wrote after that is lost, at most %v of it, or more if it ran on while nobody heard of node %s",
+		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime), c.Lost.Round(time.Millisecond), g.Node)
+	if c.Lost > c.Bound && !accept {
+		return nil, model.Errorf(model.ErrInvalid, "up to %v of what guest %s wrote would be lost, and replication job %s allows %v: bring node %s back, or say --accept-loss",
+			c.Lost.Round(time.Second), g.ID, c.Job.ID, c.Bound.Round(time.Second), g.Node)
+	}
+	return c.Replicas(), nil
+}
+
+// gone makes sure that the guest does not run on its node any more, cuts that off, and returns the move that this allows.
+func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(string, ...any)) (m ha.Move, err error) {
+	v, silent := f.Liveness.Verdict(g.Node)
+	if !v.May {
+		return m, model.Errorf(model.ErrBusy, "node %s may still run guest %s: %s: try again in a moment", g.Node, g.ID, v.Reason)
+	}
+	logf("node %s: %s", g.Node, v.Reason)
+	live, revision := v.Live, v.Revision
+	if !live.Fenced && !live.Left {
+		live = lease.Cut(live, f.Node)
+		key := model.LivePrefix + g.Node
+		revision, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live))}})
+		if errors.Is(err, store.ErrConflict) {
+			return m, model.Errorf(model.ErrConflict, "node %s was heard of just now: guest %s stays there", g.Node, g.ID)
+		}
+		if err != nil {
+			return m, state.WriteError("cut node "+g.Node+" off", err)
+		}
+	}
+	prot, err := mirror.Read[model.Protected](ctx, f.Store, model.ProtectedPrefix+g.ID.String())
+	if err != nil {
+		return m, state.WriteError("look up guest "+g.ID.String(), err)
+	}
+	guarded := prot.Value.Node == g.Node && (live.CoversGuest(g.ID) || silent >= f.TakeAfter)
+	if !live.Left && !guarded {
+		if err := f.PoweredOff(ctx, g, word, logf); err != nil {
+			return m, err
+		}
+	}
+	to, err := mirror.Read[model.Node](ctx, f.Store, model.NodePrefix+f.Node)
+	return ha.Move{
+		VMID: g.ID, From: g.Node, To: f.Node, LiveRevision: revision, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision, ToRevision: to.Revision,
+		DropLock: ha.DeadLock(g.Config.Lock()),
+	}, err
+}
+
+// PoweredOff says why a node that is silent may still run a guest that was under no guard: only without power it cannot.
+func (f *Service) PoweredOff(ctx context.Context, g state.Guest, word bool, logf func(string, ...any)) error {
+	signs := func() []corefence.Sign { return f.Fencing.Signs(g.Node) }
+	f.asking.Lock()
+	out := f.Fencing.Set(f.Mirror.Snapshot(), fencing.SetKey{Node: g.Node, Method: "", Purpose: "failover"}).Ask(ctx, signs)
+	f.asking.Unlock()
+	if out.Proof != nil && out.Proof.Kind == corefence.Power {
+		logf("%s proves that node %s has no power", out.Proof.Method, g.Node)
+		return nil
+	}
+	var said []string
+	for _, s := range out.Said {
+		if fencing.IsRefusal(s.Err) && !fencing.IsBlocklist(s.Method) {
+			return model.Errorf(model.ErrBusy, "node %s may still run guest %s, which was under no guard there: %s says: %v: switch the node off", g.Node, g.ID, s.Method, s.Err)
+		}
+		said = append(said, fmt.Sprintf("%s: %s", s.Method, s.Reason))
+	}
+	for _, s := range signs() {
+		if ago := sys.BootTime() - s.At; ago < f.TakeAfter {
+			return model.Errorf(model.ErrBusy, "node %s may still run guest %s, which was under no guard there: the node was heard of %v ago: switch it off", g.Node, g.ID, ago.Round(time.Millisecond))
+		}
+	}
+	if !word {
+		return model.Errorf(model.ErrBusy, "node %s may still run guest %s, which was under no guard there, and nothing proves that the node has no power%s: go and switch it off, then say --node-is-off",
+			g.Node, g.ID, strings.Join(append([]string{""}, said...), "; "))
+	}
+	logf("a person says that node %s has no power", g.Node)
+	return nil
+}
+
+// LocalDisks lists the disks that only a guest's node has, but for what the guest does without elsewhere: CDs, and what cloud-init reads, which is written anew.
+func LocalDisks(conf *pveconf.Guest, all []pveconf.Storage) []pveconf.Disk {
+	var out []pveconf.Disk
+	for _, d := range conf.Disks() {
+		if _, local := state.VolumesOf([]pveconf.Disk{d}, all); local != "" && !d.CloudInit() && !d.CDROM && !d.Shared {
+			out = append(out, d)
+		}
+	}
+	return out
+}
+
+// uncopied lists, by their keys, the disks among own of which this node can have no copy: they are left out of replication, or came after the last sync. There are none if the
+// guest could not boot without them, or would have no disk left.
+func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
+	s := f.Mirror.Snapshot()
+	jobs, _ := mirror.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications) // ReplicasOf says what is wrong with it
+	copied := map[string]bool{}
+	for _, job := range jobs.Value {
+		state, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
+		for _, d := range own {
+			if job.Guest == g.ID && job.Target == f.Node && replicate.Missing(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
+				copied[d.Key] = true
+			}
+		}
+	}
+	for _, d := range own {
+		never := d.NoReplicate || strings.HasPrefix(d.Volume, "/")
+		if !copied[d.Key] && (never || len(copied) > 0) {
+			keys = append(keys, d.Key)
+		}
+	}
+	disks := slices.DeleteFunc(g.Config.Drives(), func(d pveconf.Disk) bool { return d.CDROM })
+	boots := slices.DeleteFunc(g.Config.Boots(), func(key string) bool {
+		return !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return d.Key == key })
+	})
+	if len(boots) > 0 && slices.Contains(keys, boots[0]) || !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return !slices.Contains(keys, d.Key) }) {
+		return nil
+	}
+	return keys
+}
+
+// fileElsewhere is the file of a guest that moves from a lost node, and the lines of it that hold there alone. One that cannot be read moves as it is.
+func fileElsewhere(file []byte, a ha.Move, all []pveconf.Storage, uncopied []string, logf func(string, ...any)) (next []byte, left map[string]string, err error) {
+	conf, err := pveconf.ParseGuest(file)
+	if err != nil {
+		return file, nil, nil //nolint:nilerr // as said above
+	}
+	if left, err = leaveBehind(conf, all, uncopied); err != nil {
+		return nil, nil, err
+	}
+	for _, key := range slices.Sorted(maps.Keys(left)) {
+		kind := "NOTE"
+		if slices.Contains(uncopied, key) {
+			kind = "WARN"
+		}
+		logf("%s: guest %s goes on without %s, which only node %s has: %s", kind, a.VMID, key, a.From, left[key])
+	}
+	lock := conf.Lock()
+	memory, _ := conf.Get("vmstate")
+	_, there := state.VolumesOf([]pveconf.Disk{{Volume: memory}}, all)
+	asleep := lock == disks.LockSuspended && (a.Copy != nil || there != "") // its memory is newer than a copy of its disks, or lost as well
+	if asleep {
+		logf("WARN: guest %s starts anew and not from its memory (%s), which does not fit its disks or is on node %s alone", a.VMID, memory, a.From)
+		maps.Copy(left, disks.DropMemory(conf))
+	}
+	back := a.Copy != nil && lock == disks.LockRollback // a copy has none of the guest's snapshots to go back to
+	if back || asleep {
+		left["lock"] = lock
+	}
+	if back || asleep || a.DropLock {
+		conf.Delete("lock")
+	}
+	return conf.Bytes(), left, nil
+}
+
+// leaveBehind takes out of a guest's file what only the lost node has: CDs, unused volumes, disks that waited for the next start, and those whose keys are in uncopied. It returns the
+// lines as they were.
+func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) (left map[string]string, err error) {
+	left = map[string]string{}
+	for _, d := range append(conf.Disks(), provision.UnusedDisks(conf)...) {
+		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
+		value, _ := conf.Get(d.Key)
+		switch {
+		case local == "" || d.CloudInit():
+			continue
+		case d.CDROM:
+			err = errors.Join(err, conf.Set(d.Key, qemuvm.EmptyDrive))
+		case strings.HasPrefix(d.Key, "unused") || slices.Contains(uncopied, d.Key):
+			conf.Delete(d.Key)
+		default:
+			continue
+		}
+		left[d.Key] = value
+	}
+	next, unread := conf.Pending()
+	if unread != nil {
+		return left, err // the guest's start will say so
+	}
+	taken := func(key string) bool { _, has := conf.Get(key); return has || left[key] != "" }
+	for _, d := range next.Set.Disks() {
+		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
+		if local == "" || d.CloudInit() || d.Shared || slices.ContainsFunc(conf.Disks(), func(has pveconf.Disk) bool { return has.Volume == d.Volume }) {
+			continue
+		}
+		key := d.Key
+		value, _ := next.Set.Get(key)
+		for n := 0; taken(key); n++ { // by what it was to replace
+			key, value = "unused"+strconv.Itoa(n), d.Volume
+		}
+		left[key] = value
+		next.Set.Delete(d.Key)
+	}
+	conf.SetPending(next)
+	return left, err
+}
+
+// VerifiedReplicas are copies that a guest can go on from, and the revision of the record that says so.
+type VerifiedReplicas struct {
+	replicate.Copy
+	revision int64
+	volumes  []string
+	before   mirror.Record[model.Failover] // of the same node, when it was lost before
+}
+
+func (c VerifiedReplicas) Replicas() *ha.Copy {
+	return &ha.Copy{Node: c.Job.Target, Revision: c.revision, Replaces: c.before.Revision, Failover: model.Failover{
+		To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(), Kept: c.before.Value.Kept,
+	}}
+}
+
+// ReplicasOf lists the jobs whose copies can stand in for disks of a guest that node had, the least loss first; why says what is wrong with the others.
+func ReplicasOf(s mirror.Snapshot, id model.VMID, node string, own []pveconf.Disk, now time.Time) (out []VerifiedReplicas, why string) {
+	jobs, err := mirror.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
+	if err != nil {
+		return nil, state.InFile(state.ReplicationCfgKey, err).Error()
+	}
+	live, _ := mirror.Get[model.Live](s, model.LivePrefix+node)
+	before, _ := mirror.Get[model.Failover](s, model.FailoverKey(id, node))
+	var volumes []string
+	for _, d := range own {
+		volumes = append(volumes, d.Volume)
+	}
+	for _, job := range jobs.Value {
+		if job.Guest != id {
+			continue
+		}
+		state, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // one that cannot be read proves nothing
+		if missing := replicate.Missing(job, state.Value, node, own); missing != "" {
+			why = strings.TrimPrefix(why+"; ", "; ") + job.ID + ": " + missing
+			continue
+		}
+		out = append(out, VerifiedReplicas{replicate.CopyOf(job, state.Value, live.Value, now), state.Revision, volumes, before})
+	}
+	slices.SortStableFunc(out, func(a, b VerifiedReplicas) int { return cmp.Compare(a.Lost, b.Lost) })
+	return out, why
+}
+
+// Adopt has a guest that was taken over go on from its copies here. It changes nothing once that is done, and for all other guests. The caller holds the guest's lock.
+func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
+	kvs, _, err := f.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
+	if err != nil {
+		return state.WriteError("look up guest "+id.String(), err)
+	}
+	for _, kv := range kvs {
+		rec, err := mirror.Read[model.Failover](ctx, f.Store, kv.Key)
+		if err != nil {
+			return state.WriteError("look up guest "+id.String(), err)
+		}
+		if rec.Value.To != f.Node || rec.Value.Snapshot != "" {
+			continue
+		}
+		if err := f.adoptFrom(ctx, id, kv.Key, rec, logf); err != nil {
+			return fmt.Errorf("go on from the copies of guest %s: %w", id, err)
+		}
+	}
+	return nil
+}
+
+func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec mirror.Record[model.Failover], logf func(string, ...any)) error {
+	free, err := f.Replicas.Seize(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer free()
+	next := rec.Value
+	if next.Snapshot, err = f.Keeper.Adopt(ctx, next.Job, next.Volumes); err != nil {
+		return err
+	}
+	_, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(next))}})
+	if err != nil {
+		return state.WriteError("note it", err)
+	}
+	logf("WARN: guest %s goes on from its disks as they were at %s: at most %.1f s of what it wrote are lost, or more if it ran on while nobody heard of its node",
+		id, replicate.Moment(next.Snapshot).UTC().Format("2006-01-02 15:04:05.000"), next.Lost)
+	return nil
+}
+
+// MoveConfig takes a guest from a node that was cut off, without what only that node has: see leaveBehind. What speaks against it is store.ErrConflict.
+func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []string, logf func(string, ...any)) (int64, error) {
+	from := model.GuestConfigKey(a.From, a.VMID)
+	file, err := state.ReadForMove(ctx, st, from)
+	if err != nil {
+		return 0, err
+	}
+	all, err := state.ReadEffective(ctx, st, state.StorageCfgKey, pveconf.ParseStorages)
+	if err != nil {
+		return 0, err
+	}
+	file, left, err := fileElsewhere(file, a, all, uncopied, logf)
+	if err != nil {
+		return 0, fmt.Errorf("take guest %s over: %w", a.VMID, err)
+	}
+	ops := []store.Op{
+		store.Delete(from), store.Put(model.GuestConfigKey(a.To, a.VMID), file),
+		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})),
+	}
+	if a.Copy != nil {
+		next := a.Copy.Failover
+		next.At, next.Left = time.Now().Unix(), left
+		ops = append(ops, store.Put(model.FailoverKey(a.VMID, a.From), state.MustJSON(next)))
+	} else if len(left) > 0 {
+		ops = append(ops, store.Put(model.LeftKey(a.VMID, a.From), state.MustJSON(left)))
+	}
+	return state.Transact(ctx, st, a.Compares(), ops...)
+}

@@ -1,0 +1,101 @@
+package guest
+
+import (
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// LocksDeps are the dependencies of [Locks].
+type LocksDeps struct {
+	// Released is told after each unlock.
+	Released func()
+	// Before ends what is done beside the guest's operations and would disturb them; nil for nothing.
+	Before func(id model.VMID)
+}
+
+// Locks serialises the operations on each guest of this node.
+type Locks struct {
+	LocksDeps
+
+	mu     sync.Mutex
+	held   map[model.VMID]string // what holds it; guarded by mu
+	clones map[model.VMID]int    // how many hold it as cloning; guarded by mu
+}
+
+// NewLocks returns a new [Locks]. It starts nothing.
+func NewLocks(d LocksDeps) *Locks {
+	return &Locks{LocksDeps: d, held: map[model.VMID]string{}, clones: map[model.VMID]int{}}
+}
+
+// What holds a guest for a moment, so that others wait for it: nobody has asked for it, or programs ask for the next thing at once.
+const (
+	LockReplication = "replication"
+	LockDeviceSync  = "noting what the machine has"
+	LockUnprotect   = "HA: end protection"
+	LockCleanup     = "clearing up after a migration"
+	LockConfig      = "changing its configuration"
+	LockResize      = "resizing a disk"
+	moment          = 3 * time.Second
+)
+
+// LockClone holds a guest that is off and is cloned. Clones only read it, so any number of them share the lock, and nothing else has it before the last has ended.
+const LockClone = "clone"
+
+// TryLock takes the guest's lock for an operation, or says which one has it.
+func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
+	for end := time.Now().Add(moment); ; time.Sleep(moment / 200) {
+		unlock, by := l.take(id, what)
+		if unlock != nil {
+			if l.Before != nil && what != LockReplication {
+				l.Before(id)
+			}
+			return unlock, nil
+		}
+		if !slices.Contains([]string{LockReplication, LockDeviceSync, LockUnprotect, LockCleanup, LockConfig, LockResize}, by) || time.Now().After(end) {
+			return nil, model.Errorf(model.ErrBusy, "guest %s is busy (%s): wait until that is done", id, by)
+		}
+	}
+}
+
+// take returns nil and what has the lock if it is not free.
+func (l *Locks) take(id model.VMID, what string) (unlock func(), by string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if by, ok := l.held[id]; ok && (by != LockClone || what != LockClone) {
+		return nil, by
+	}
+	l.held[id] = what
+	if what == LockClone {
+		l.clones[id]++
+	}
+	return func() {
+		l.mu.Lock()
+		if what == LockClone {
+			l.clones[id]--
+		}
+		if l.clones[id] == 0 {
+			delete(l.held, id)
+			delete(l.clones, id)
+		}
+		l.mu.Unlock()
+		l.Released()
+	}, ""
+}
+
+// Holders maps each locked guest to what holds it.
+func (l *Locks) Holders() map[model.VMID]string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return maps.Clone(l.held)
+}
+
+// IsHeld reports whether an operation holds the guest's lock.
+func (l *Locks) IsHeld(id model.VMID) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.held[id] != ""
+}

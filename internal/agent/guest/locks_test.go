@@ -1,0 +1,68 @@
+package guest
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestOperationsWaitForWhatNobodyHasAskedFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := NewLocks(LocksDeps{Released: func() {}})
+		for _, tt := range []struct {
+			holder string
+			held   time.Duration
+			want   error
+		}{
+			{LockReplication, time.Second, nil},
+			{LockCleanup, time.Second, nil},
+			{LockDeviceSync, time.Second, nil},
+			{LockUnprotect, time.Second, nil},
+			{LockReplication, time.Minute, model.ErrBusy},
+			{"destroy", time.Second, model.ErrBusy},
+		} {
+			unlock, err := l.TryLock(100, tt.holder)
+			if err != nil {
+				t.Fatal(err)
+			}
+			time.AfterFunc(tt.held, unlock)
+			mine, err := l.TryLock(100, "start")
+			if !errors.Is(err, tt.want) {
+				t.Errorf("%s for %v: %v", tt.holder, tt.held, err)
+			}
+			if err == nil {
+				mine()
+			}
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
+func TestClonesOfAGuestThatIsOffShareItsLock(t *testing.T) {
+	l := NewLocks(LocksDeps{Released: func() {}})
+	busy := func(what string) {
+		t.Helper()
+		if _, err := l.TryLock(100, what); !errors.Is(err, model.ErrBusy) {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	first, err := l.TryLock(100, LockClone)
+	testutil.Must(t, err)
+	second, err := l.TryLock(100, LockClone)
+	testutil.Must(t, err)
+	busy("start")
+	first()
+	busy("start")
+	second()
+	start, err := l.TryLock(100, "start")
+	testutil.Must(t, err)
+	busy(LockClone)
+	start()
+	if got := l.Holders(); len(got) != 0 {
+		t.Errorf("it is still held: %v", got)
+	}
+}

@@ -1,0 +1,50 @@
+package guest
+
+import (
+	"context"
+	"errors"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Ownership is what the store says of a guest, read linearizably.
+type Ownership struct {
+	Config    store.KV // this node's file
+	Protected mirror.Record[model.Protected]
+	Intent    mirror.Record[model.Intent]
+	State     pveconf.HAState // "" for a guest that is no HA resource
+	Storages  storages.Set
+}
+
+// ReadOwnership reads everything that decides whether this node may start a
+// guest. owner is under whose path the file must be.
+func ReadOwnership(ctx context.Context, st store.Store, stores *storages.Service, kind model.GuestKind, id model.VMID, owner string) (Ownership, error) {
+	var o Ownership
+	what := "look up guest " + id.String()
+	kv, err := st.Get(ctx, kind.ConfigKey(owner, id), store.Linearizable)
+	if errors.Is(err, store.ErrNotFound) {
+		return o, model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: the guest is not on %s", kind.ConfigPath(owner, id), owner)
+	}
+	if err != nil {
+		return o, state.WriteError(what, err)
+	}
+	o.Config = kv
+	if o.Protected, err = mirror.Read[model.Protected](ctx, st, model.ProtectedPrefix+id.String()); err != nil {
+		return o, state.WriteError(what, err)
+	}
+	if o.Intent, err = mirror.Read[model.Intent](ctx, st, model.IntentPrefix+id.String()); err != nil {
+		return o, state.WriteError(what, err)
+	}
+	all, err := state.ReadEffective(ctx, st, state.HAResourcesKey, pveconf.ParseHAResources)
+	if err != nil {
+		return o, state.WriteError(what, err)
+	}
+	o.State = StatesOf(all)[id]
+	o.Storages, err = stores.Read(ctx)
+	return o, err
+}

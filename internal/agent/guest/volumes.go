@@ -1,0 +1,107 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// VolumesDeps are the dependencies of [Volumes].
+type VolumesDeps struct {
+	Node      string
+	Store     store.Store
+	Storages  *storages.Service
+	Processes *Table
+}
+
+// Volumes deletes the volumes that this node's guests no longer use.
+type Volumes struct{ VolumesDeps }
+
+// NewVolumes returns a new [Volumes]. It starts nothing.
+func NewVolumes(d VolumesDeps) *Volumes {
+	return &Volumes{VolumesDeps: d}
+}
+
+// Free deletes volumes that a guest's file names as unused[n], then those keys. A volume that something else needs stays, and
+// one that was made for another guest is only forgotten.
+func (c *Volumes) Free(ctx context.Context, id model.VMID, volumes []string, logf func(string, ...any)) error {
+	var errs []error
+	for _, volume := range volumes {
+		if err := c.freeVolume(ctx, id, volume); err != nil {
+			errs = append(errs, fmt.Errorf("volume %s is not deleted: %w", volume, err))
+			continue
+		}
+		logf("volume %s is deleted", volume)
+	}
+	return errors.Join(errs...)
+}
+
+func (c *Volumes) freeVolume(ctx context.Context, id model.VMID, volume string) error {
+	key := model.GuestConfigKey(c.Node, id)
+	kv, err := state.Read(ctx, c.Store, key)
+	if err != nil {
+		return state.WriteError("look up guest "+id.String(), err)
+	}
+	conf, err := pveconf.ParseGuest(kv.Value)
+	if err != nil {
+		return err
+	}
+	user := pending.UsedBy(conf, volume)
+	if p := c.Processes.Get(id); user == "" && p != nil && slices.ContainsFunc(p.Info().Disks, func(d Disk) bool { return d.Volume == volume }) {
+		user = "the machine that runs"
+	}
+	if user != "" {
+		return model.Errorf(model.ErrBusy, "%s of the guest needs it", user)
+	}
+	if state.OwnsVolume(id, volume) { // another's is only forgotten
+		if user := c.UserOf(volume, id); user != "" {
+			return model.Errorf(model.ErrBusy, "it is also %s", user)
+		}
+		if err := c.Delete(ctx, volume); err != nil && !errors.Is(err, storage.ErrNotFound) {
+			return err
+		}
+	}
+	return state.EditFile(ctx, c.Store, "forget volume "+volume, key, func(old []byte) ([]byte, error) {
+		conf, err := pveconf.ParseGuest(old)
+		if err != nil {
+			return nil, err
+		}
+		conf.DropUnused(volume)
+		return conf.Bytes(), nil
+	})
+}
+
+func (c *Volumes) Delete(ctx context.Context, volume string) error {
+	name, _ := state.VolumeStorage(volume)
+	drv, err := c.Storages.Driver(name)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	defer cancel()
+	return drv.Delete(ctx, volume)
+}
+
+// UserOf says which other guest than id has the volume, by its file or by its process on this node: "virtio0 of guest 101 on n2".
+func (c *Volumes) UserOf(volume string, id model.VMID) string {
+	if user := c.Storages.UserOf(volume, id); user != "" {
+		return user
+	}
+	for other, p := range c.Processes.List() {
+		for _, d := range p.Info().Disks {
+			if other != id && d.Volume == volume {
+				return fmt.Sprintf("%s of guest %s, which runs with it on %s", d.Key, other, c.Node)
+			}
+		}
+	}
+	return ""
+}

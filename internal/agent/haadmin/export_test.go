@@ -1,0 +1,7 @@
+package haadmin
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+var MayFail = mayFail
+
+var NodeState = nodeState

@@ -1,0 +1,127 @@
+package haadmin
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// OptionsDeps are the dependencies of [Options].
+type OptionsDeps struct {
+	Store  store.Store
+	Mirror *mirror.Mirror
+	Roster state.Roster
+}
+
+// Options are the lines of datacenter.cfg that work. It implements api.DatacenterOptions.
+type Options struct{ OptionsDeps }
+
+// NewOptions returns a new [Options]. It starts nothing.
+func NewOptions(d OptionsDeps) *Options {
+	return &Options{OptionsDeps: d}
+}
+
+// Options implements api.DatacenterOptions.
+func (h *Options) Options(context.Context) (map[string]string, string, error) {
+	d, digest, err := state.DecodeConfig(h.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
+	if err != nil {
+		return nil, "", err
+	}
+	out := map[string]string{}
+	for _, key := range d.Keys() {
+		out[key], _, _ = d.Get(key)
+	}
+	return out, digest, nil
+}
+
+// judgeOption says what is wrong with a line, and which parts of it would have no effect.
+func judgeOption(key, value string) error {
+	alone := (pveconf.Datacenter{}).With(key, value)
+	if _, err := alone.HA(); err != nil {
+		return err
+	}
+	if _, err := alone.Migration(); err != nil {
+		return err
+	}
+	for part := range strings.SplitSeq(value, ",") {
+		name, _, _ := strings.Cut(part, "=")
+		if key == "bwlimit" && name != "migration" && name != "default" {
+			return model.Invalidf(key, "%s has no effect in this version: only migration and default have", name)
+		}
+	}
+	return nil
+}
+
+// SetOptions implements api.DatacenterOptions. Keys without effect are refused; those that are in the file already stay.
+func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
+	for _, key := range append(state.SortedKeys(e.Set), e.Delete...) {
+		if !slices.Contains(api.OptionKeys(), key) {
+			return model.Invalidf(key, "has no effect in this version: only %s have", strings.Join(api.OptionKeys(), ", "))
+		}
+	}
+	return state.EditFile(ctx, h.Store, "change datacenter.cfg", state.DatacenterKey, func(old []byte) ([]byte, error) {
+		if err := pveconf.CheckDigest(old, e.Digest); err != nil {
+			return nil, err
+		}
+		d, err := pveconf.ParseDatacenter(old)
+		if err != nil {
+			return nil, state.InFile(state.DatacenterKey, err)
+		}
+		for _, key := range e.Delete {
+			d = d.With(key, "")
+		}
+		for _, key := range state.SortedKeys(e.Set) {
+			if strings.ContainsAny(e.Set[key], "\r\n") || strings.TrimSpace(e.Set[key]) == "" {
+				return nil, model.Invalidf(key, "must be one line that is not empty: delete it to have the default")
+			}
+			// Alone it has no line that the person could mean.
+			if err := judgeOption(key, e.Set[key]); err != nil {
+				var wrong *model.InvalidError
+				if errors.As(err, &wrong) {
+					return nil, model.Invalidf(wrong.Param, "%s", wrong.Msg)
+				}
+				return nil, err
+			}
+			d = d.With(key, e.Set[key])
+		}
+		hd, err := d.HA()
+		if err != nil {
+			return nil, state.InFile(state.DatacenterKey, err)
+		}
+		if _, asked := e.Set[tolerateKey]; asked {
+			err = mayFail(h.Roster.Nodes(), hd.Tolerate)
+		}
+		return d.Print(), err
+	})
+}
+
+const tolerateKey = "failures-to-tolerate"
+
+// mayFail refuses more failures than leave a majority, whichever nodes fail: no room for guests could make up for that.
+func mayFail(nodes []model.Node, wanted int) error {
+	votes, left := make([]int, 0, len(nodes)), 0
+	for _, n := range nodes {
+		votes, left = append(votes, n.Votes), left+n.Votes
+	}
+	slices.Sort(votes)
+	quorum, most := left/2+1, 0
+	for _, v := range slices.Backward(votes) {
+		if left -= v; left < quorum {
+			break
+		}
+		most++
+	}
+	if wanted <= most {
+		return nil
+	}
+	return model.Invalidf(tolerateKey, "with %d nodes there is no majority left after more than %d failures: use at most %d, or let more nodes join first",
+		len(nodes), most, most)
+}

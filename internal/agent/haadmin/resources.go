@@ -1,0 +1,293 @@
+package haadmin
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/failover"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// High availability as a person sees and changes it has one part for each interface of the API: files are edited under their digest, wishes
+// are records that the manager and the workers read, and what is shown comes from the mirror. None of them decides anything.
+
+// ResourceServiceDeps are the dependencies of [ResourceService].
+type ResourceServiceDeps struct {
+	*guest.Resources
+	Log      *slog.Logger
+	Store    store.Store
+	Mirror   *mirror.Mirror
+	Files    state.Guests
+	Storages *storages.Service
+	// Purge takes a resource that is none any more out of the rules.
+	Purge func(ctx context.Context, sid string) error
+}
+
+// ResourceService is ha/resources.cfg. With Status it implements api.HA.
+type ResourceService struct{ ResourceServiceDeps }
+
+// NewResourceService returns a new [ResourceService]. It starts nothing.
+func NewResourceService(d ResourceServiceDeps) *ResourceService {
+	return &ResourceService{ResourceServiceDeps: d}
+}
+
+// View is what is protected, and how it is. It implements api.HA.
+type View struct {
+	*ResourceService
+	*Status
+}
+
+// HAResources implements api.HA.
+func (h *ResourceService) HAResources(context.Context) ([]api.HAResource, error) {
+	all, digest, err := state.DecodeConfig(h.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
+	if err != nil {
+		return nil, err
+	}
+	out := make([]api.HAResource, 0, len(all))
+	for _, r := range all {
+		row := api.HAResource{
+			SID: r.SID(), State: string(r.State), Comment: r.Comment, Digest: digest, MaxRestart: r.MaxRestart, MaxRelocate: r.MaxRelocate,
+			Failback: r.Failback, Rebalance: r.AutoRebalance, Values: state.APISection(r.Section).Values,
+		}
+		delete(row.Values, "state")
+		delete(row.Values, "comment")
+		out = append(out, row)
+	}
+	return out, nil
+}
+
+// replicated: other nodes have copies of all that only the guest's node has.
+func (h *ResourceService) replicated(f state.Guest, set storages.Set) bool {
+	own := failover.LocalDisks(f.Config, set.All)
+	all, _ := failover.ReplicasOf(h.Mirror.Snapshot(), f.ID, f.Node, own, time.Now())
+	return len(own) > 0 && len(all) > 0
+}
+
+// HAAdd implements api.HA.
+func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
+	id, err := pveconf.ParseSID(r.SID)
+	if err != nil {
+		return err
+	}
+	f, err := h.mayProtect(id)
+	if err != nil {
+		return err
+	}
+	e := api.Edit{Set: map[string]string{"state": "started"}}
+	for k, v := range r.Values {
+		e.Set[k] = v
+	}
+	if r.State != "" && r.State != "enabled" {
+		e.Set["state"] = r.State
+	}
+	if r.Comment != "" {
+		e.Set["comment"] = r.Comment
+	}
+	what := "add " + r.SID
+	edit := resourcesEdit(what, "", func(file *pveconf.SectionFile) error {
+		if state.FindSection(*file, "vm", id.String()) >= 0 {
+			return model.Errorf(model.ErrExists, "resource ID 'vm:%s' already defined: change it with `sauh ha set`", id)
+		}
+		s := pveconf.Section{Type: "vm", ID: id.String()}
+		err := state.ApplyEdit(&s, e, pveconf.HAResourceFromSection)
+		file.Sections = append(file.Sections, s)
+		return err
+	})
+	err = state.EditKeys(ctx, h.Store, what, []string{state.HAResourcesKey, model.GuestConfigKey(f.Node, id)}, func(old [][]byte) ([][]byte, error) {
+		if len(old[1]) == 0 { // it was destroyed or moved a moment ago
+			return nil, state.WriteError(what, store.ErrConflict)
+		}
+		next, err := edit.Apply(old[0])
+		return [][]byte{next, old[1]}, err
+	})
+	if err == nil {
+		h.Log.Info("HA resource added", "vmid", id, "node", f.Node)
+	}
+	return err
+}
+
+// mayProtect refuses a guest that no other node could start.
+func (h *ResourceService) mayProtect(id model.VMID) (state.Guest, error) {
+	f, err := h.Files.Owner(id)
+	if err == nil {
+		err = f.Err
+	}
+	if err != nil {
+		return f, err
+	}
+	set, err := h.Storages.Cached()
+	if err != nil {
+		return f, err
+	}
+	if why := set.LocalReason(state.RequiredDisks(state.DisksWithPending(f.Config), set.All)); why != "" && !h.replicated(f, set) {
+		return f, model.Invalidf("sid", "vm:%s cannot be protected: %s, and no other node could start it: replicate it first, by `sauh replication add`, or move the disk", id, why)
+	}
+	return f, nil
+}
+
+func (h *ResourceService) editResources(ctx context.Context, what, digest string, change func(*pveconf.SectionFile) error) error {
+	return state.EditSections(ctx, h.Store, resourcesEdit(what, digest, change))
+}
+
+func resourcesEdit(what, digest string, change func(*pveconf.SectionFile) error) state.SectionEdit {
+	return state.SectionEdit{What: what, Key: state.HAResourcesKey, Digest: digest, Change: change, Check: checkResources}
+}
+
+// checkResources refuses resources that would wait for one another, or for what nobody starts.
+func checkResources(old, next []byte) error {
+	all, err := pveconf.ParseHAResources(next)
+	if err != nil || old == nil {
+		return err
+	}
+	after := map[model.VMID][]model.VMID{}
+	for _, r := range all {
+		for _, a := range r.After {
+			after[r.VMID] = append(after[r.VMID], a.VMID)
+			if guest.FindResource(all, a.VMID) < 0 {
+				return model.Invalidf("after", "%s waits for %s, which is no HA resource: add that with `sauh ha add` first", r.SID(), a.VMID.SID())
+			}
+		}
+	}
+	for _, r := range all {
+		if circle := circleFrom(after, r.VMID); circle != nil {
+			return model.Invalidf("after", "they would wait for each other: %s", sids(circle, " after "))
+		}
+	}
+	return nil
+}
+
+// circleFrom is the shortest way by which a resource waits for itself, nil if it does not.
+func circleFrom(after map[model.VMID][]model.VMID, from model.VMID) []model.VMID {
+	queue := [][]model.VMID{{from}}
+	seen := map[model.VMID]bool{}
+	for len(queue) > 0 {
+		way := queue[0]
+		queue = queue[1:]
+		for _, next := range after[way[len(way)-1]] {
+			longer := append(slices.Clone(way), next)
+			if next == from {
+				return longer
+			}
+			if !seen[next] {
+				seen[next] = true
+				queue = append(queue, longer)
+			}
+		}
+	}
+	return nil
+}
+
+func sids(ids []model.VMID, between string) string {
+	words := make([]string, len(ids))
+	for i, id := range ids {
+		words[i] = id.SID()
+	}
+	return strings.Join(words, between)
+}
+
+// HASet implements api.HA.
+func (h *ResourceService) HASet(ctx context.Context, sid string, e api.Edit) error {
+	id, err := pveconf.ParseSID(sid)
+	if err != nil {
+		return err
+	}
+	if e.Set["state"] == "enabled" {
+		e.Set["state"] = "started"
+	}
+	return h.editResources(ctx, "change "+sid, e.Digest, func(file *pveconf.SectionFile) error {
+		i := state.FindSection(*file, "vm", id.String())
+		if i < 0 {
+			return guest.NoResource(id)
+		}
+		return state.ApplyEdit(&file.Sections[i], e, pveconf.HAResourceFromSection)
+	})
+}
+
+// HARemove implements api.HA. The guest runs on, unprotected.
+func (h *ResourceService) HARemove(ctx context.Context, sid string, purge bool) error {
+	id, err := pveconf.ParseSID(sid)
+	if err != nil {
+		return err
+	}
+	err = h.editResources(ctx, "remove "+sid, "", func(file *pveconf.SectionFile) error {
+		i := state.FindSection(*file, "vm", id.String())
+		if i < 0 {
+			return guest.NoResource(id)
+		}
+		file.Sections = slices.Delete(file.Sections, i, i+1)
+		return stopWaitingFor(file, id)
+	})
+	if err != nil {
+		return err
+	}
+	h.Forget(ctx, model.HAStatusPrefix+id.SID())
+	h.Forget(ctx, model.HACommandPrefix+id.SID())
+	if purge {
+		return h.Purge(ctx, id.SID())
+	}
+	return nil
+}
+
+// stopWaitingFor takes a resource that is gone out of the lists of those that start after it.
+func stopWaitingFor(file *pveconf.SectionFile, id model.VMID) error {
+	for i, s := range file.Sections {
+		r, err := pveconf.HAResourceFromSection(s)
+		if err != nil {
+			return err
+		}
+		var words []string
+		for _, a := range r.After {
+			if a.VMID != id {
+				words = append(words, a.String())
+			}
+		}
+		switch {
+		case len(words) == len(r.After):
+		case len(words) == 0:
+			file.Sections[i] = s.Without("after")
+		default:
+			file.Sections[i] = s.With("after", strings.Join(words, ","))
+		}
+	}
+	return nil
+}
+
+// Forget deletes a record of a resource that is none any more; left behind it would only mislead.
+func (h *ResourceService) Forget(ctx context.Context, key string) {
+	kv, err := h.Store.Get(ctx, key, store.Linearizable)
+	if err != nil {
+		return // there is none, or no quorum
+	}
+	_, err = h.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)}})
+	if err != nil {
+		h.Log.Info("an HA record is left behind", "key", key, "err", err)
+	}
+}
+
+// ValidateFile passes what could be added resource by resource.
+func (h *ResourceService) ValidateFile(old, next []byte) error {
+	all, err := pveconf.ParseHAResources(next)
+	if err != nil {
+		return err
+	}
+	before, _ := pveconf.ParseHAResources(old) // what cannot be read protects nobody
+	for _, r := range all {
+		if r.Unsupported != "" || guest.FindResource(before, r.VMID) >= 0 {
+			continue
+		}
+		if _, err := h.mayProtect(r.VMID); err != nil {
+			return err
+		}
+	}
+	return checkResources(old, next)
+}

@@ -1,0 +1,175 @@
+package hostinfo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"runtime"
+	"strings"
+	"sync"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/cpu"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// Host is what this machine is and measures of itself.
+type Host struct {
+	probed chan struct{} // closed when the search for an accelerator is over, also in vain
+
+	mu      sync.Mutex
+	version string // QEMU's; guarded by mu
+	can     qemu.Host
+	accel   qemu.Accel
+	// features are what guests can have of cpu.Features; nil if QEMU does not tell.
+	features []string
+	last     Ticks // at the last question; guarded by mu
+}
+
+// ProbeAccel finds out what accelerator really boots something here.
+func (h *Host) ProbeAccel(ctx context.Context, cache string, log *slog.Logger) {
+	can := qemu.ProbeHost()
+	accel, err := qemu.ProbeAccel(ctx, cache)
+	if err != nil {
+		log.Error("no accelerator works: guests cannot be started here", "err", err)
+		h.SetProbed(qemu.Accel{}, qemu.Host{}, nil)
+		return
+	}
+	log.Info("accelerator found", "accel", accel.Name, "reason", accel.Reason)
+	features, err := qemu.OfferedFeatures(ctx, accel.Name)
+	if err != nil {
+		log.Warn("guests with cpu: sauh get no more than "+cpu.Floor, "err", err)
+	}
+	h.SetProbed(accel, can, features)
+}
+
+// SetProbed records the result of the probe and wakes those who wait for it. A zero accel means that none works.
+func (h *Host) SetProbed(accel qemu.Accel, can qemu.Host, features []string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.accel, h.can, h.features = accel, can, features
+	select {
+	case <-h.probed:
+	default:
+		close(h.probed)
+	}
+}
+
+// AwaitAccel returns when the search for an accelerator is over. It takes some seconds after an agent's start, which is
+// when the guests of a node that was reset are to be started.
+func (h *Host) AwaitAccel(ctx context.Context) error {
+	select {
+	case <-h.probed:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("wait for an accelerator to be found: %w", ctx.Err())
+	}
+}
+
+// SetVersion notes QEMU's version; without one no guest can be started here.
+func (h *Host) SetVersion(v string, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if err == nil {
+		h.version = v
+	}
+}
+
+// QEMU returns the accelerator and QEMU's version, or why no guest can run here.
+func (h *Host) QEMU() (qemu.Accel, string, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.version == "" {
+		return h.accel, "", model.Errorf(model.ErrUnavailable, "qemu-system-x86_64 is not installed on this node")
+	}
+	if h.accel.Name == "" {
+		return h.accel, h.version, model.Errorf(model.ErrUnavailable, "this node has not found a working accelerator yet: try again in a few seconds, or look at the agent's log")
+	}
+	return h.accel, h.version, nil
+}
+
+// CPUFeatures returns what guests can have of cpu.Features under accel; nil if that is not known.
+func (h *Host) CPUFeatures(accel string) []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if accel != h.accel.Name {
+		return nil
+	}
+	return h.features
+}
+
+// QEMUVersion is QEMU's, "" if it is not installed. It is known before it is known what can run guests.
+func (h *Host) QEMUVersion() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.version
+}
+
+// Capabilities are what the node can do for guests beside its accelerator.
+func (h *Host) Capabilities() qemu.Host {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.can
+}
+
+// Describe fills in what a node's record says of the machine.
+func (h *Host) Describe(n *model.Node) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	n.CPUs, n.QEMU, n.Accel = runtime.NumCPU(), h.version, h.accel.Name
+	n.CPUFeatures = strings.Join(h.features, " ")
+	if total, _, err := Memory(); err == nil {
+		n.MemoryMiB = total >> 20
+	}
+	if uuid, err := sys.SystemUUID(); err == nil {
+		n.UUID = uuid
+	}
+}
+
+func (h *Host) Info() (api.NodeInfo, error) {
+	total, available, err := Memory()
+	if err != nil {
+		return api.NodeInfo{}, err
+	}
+	merged, err := sys.DefaultKSM.Read()
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return api.NodeInfo{}, err
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return api.NodeInfo{
+		UptimeSec: int64(sys.BootTime().Seconds()), CPU: h.cpuLocked(), CPUs: runtime.NumCPU(),
+		MemoryTotal: total, MemoryUsed: total - available, Merging: api.Merging(merged),
+		Machine: thisMachine(), QEMU: h.version, Accel: h.accel.Name, AccelReason: h.accel.Reason, CPUFeatures: h.features, CPULevel: cpu.Level(h.features),
+	}, nil
+}
+
+// cpuLocked returns the busy fraction of all cores since the last question.
+func (h *Host) cpuLocked() float64 {
+	now, err := ReadTicks()
+	if err != nil {
+		return 0
+	}
+	busy, total := now.Busy-h.last.Busy, now.total-h.last.total
+	h.last = now
+	if total == 0 {
+		return 0
+	}
+	return float64(busy) / float64(total)
+}
+
+// AwaitQEMU is what the agent found when it started.
+func (h *Host) AwaitQEMU(ctx context.Context) (string, qemu.Accel, error) {
+	if err := h.AwaitAccel(ctx); err != nil {
+		return "", qemu.Accel{}, err
+	}
+	accel, version, err := h.QEMU()
+	return version, accel, err
+}
+
+// New returns a host whose accelerator has not been probed yet.
+func New() *Host { return &Host{probed: make(chan struct{})} }

@@ -1,0 +1,59 @@
+package hostinfo
+
+import (
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+)
+
+// Ticks are what all processors have spent since the boot, in hundredths of a second.
+type Ticks struct{ Busy, Waiting, total uint64 }
+
+func ReadTicks() (Ticks, error) {
+	data, err := os.ReadFile("/proc/stat")
+	if err != nil {
+		return Ticks{}, fmt.Errorf("measure the processors: %w", err)
+	}
+	line, _, _ := strings.Cut(string(data), "\n")
+	var t Ticks
+	for i, f := range strings.Fields(line)[1:] {
+		v, err := strconv.ParseUint(f, 10, 64)
+		if err != nil || i > 7 { // guest time is in user time already
+			break
+		}
+		t.total += v
+		switch i {
+		case 3: // idle
+		case 4:
+			t.Waiting += v
+		default:
+			t.Busy += v
+		}
+	}
+	return t, nil
+}
+
+// Memory returns the machine's total and available bytes.
+func Memory() (total, available int64, err error) {
+	m, err := Meminfo()
+	return m["MemTotal"], m["MemAvailable"], err
+}
+
+// Meminfo is what the kernel tells of the machine's memory, in bytes, by the names in /proc/meminfo.
+func Meminfo() (map[string]int64, error) {
+	data, err := os.ReadFile("/proc/meminfo")
+	if err != nil {
+		return nil, fmt.Errorf("measure memory: %w", err)
+	}
+	out := map[string]int64{}
+	for line := range strings.Lines(string(data)) {
+		f := strings.Fields(line)
+		if len(f) < 3 { // a number of pages
+			continue
+		}
+		kib, _ := strconv.ParseInt(f[1], 10, 64)
+		out[strings.TrimSuffix(f[0], ":")] = kib << 10
+	}
+	return out, nil
+}

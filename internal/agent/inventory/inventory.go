@@ -1,0 +1,202 @@
+package inventory
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// Deps are the dependencies of [Inventory].
+type Deps struct {
+	Node      string
+	Mirror    *mirror.Mirror
+	Paths     nodeconfig.Paths
+	Log       *slog.Logger
+	Files     state.Guests
+	Resources *guest.Resources
+	Roster    state.Roster
+	Liveness  guest.Observer
+	Processes *guest.Table
+	Peers     *peer.Client
+}
+
+// Inventory shows the guests: what their files say, and what the nodes that own them see.
+type Inventory struct {
+	Deps
+
+	known atomic.Pointer[[]*nodeFiles] // as knownFiles last returned them
+}
+
+// New returns a new [Inventory]. It starts nothing.
+func New(d Deps) *Inventory {
+	return &Inventory{Deps: d}
+}
+
+// List implements api.Guests. Nodes that do not answer within a second leave their guests "unknown".
+func (v *Inventory) List(ctx context.Context) ([]model.Guest, error) {
+	var all []model.Guest
+	for _, rows := range v.Hear(ctx)(ctx) {
+		all = append(all, rows.Guests...)
+	}
+	slices.SortFunc(all, func(a, b model.Guest) int { return byID(a, b.VMID) })
+	return all, nil
+}
+
+func rowOf(f state.Guest) model.Guest {
+	return model.Guest{
+		VMID: f.ID, Node: f.Node, Name: f.Config.Name(), Status: "unknown", Lock: f.Config.Lock(),
+		MemoryMiB: f.Config.MemoryMiB(), CPUs: cmp.Or(f.Config.VCPUs(), f.Config.Cores()*f.Config.Sockets()),
+		Tags: strings.Join(f.Config.Tags(), ";"), Template: f.Config.Template(), Agent: f.Config.Agent(), DiskSize: guest.BootDiskSize(f.Config),
+	}
+}
+
+// askStatuses asks those online nodes that concern for their guests, at the same time. Those that do not answer are missing.
+func (v *Inventory) askStatuses(ctx context.Context, concern func(node string) bool) map[string][]model.Guest {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	out := map[string][]model.Guest{}
+	for _, n := range v.Roster.Nodes() {
+		if !concern(n.Name) || n.Name != v.Node && !v.Liveness.Online(n.Name) {
+			continue
+		}
+		wg.Go(func() {
+			rows, err := v.statusesOf(ctx, n.Name)
+			if err != nil {
+				v.Log.Debug("guests of a node not known", "node", n.Name, "err", err)
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			out[n.Name] = rows
+		})
+	}
+	wg.Wait()
+	return out
+}
+
+func (v *Inventory) statusesOf(ctx context.Context, node string) ([]model.Guest, error) {
+	if node == v.Node {
+		return v.localGuests(ctx), nil
+	}
+	return peer.Call[[]model.Guest](ctx, v.Peers, node, "guests", struct{}{})
+}
+
+// ListLocal implements api.Guests.
+func (v *Inventory) ListLocal(ctx context.Context) ([]model.Guest, error) {
+	return v.localGuests(ctx), nil
+}
+
+func (v *Inventory) localGuests(ctx context.Context) []model.Guest {
+	states := v.Resources.States()
+	files := v.Files.Local()
+	rows := make([]model.Guest, len(files))
+	var wg sync.WaitGroup
+	for i, f := range files {
+		wg.Go(func() { // a QEMU that hangs holds nobody else up
+			rows[i] = v.statusOf(ctx, f)
+			rows[i].HA = string(states[f.ID])
+		})
+	}
+	wg.Wait()
+	return rows
+}
+
+// statusOf asks the guest's QEMU, if there is one here.
+func (v *Inventory) statusOf(ctx context.Context, f state.Guest) model.Guest {
+	row := rowOf(f)
+	row.Status = "stopped"
+	p := v.Processes.Get(f.ID)
+	if p == nil {
+		if err := v.Processes.Unknown(f.ID); err != nil {
+			row.Status, row.Reason = "unknown", err.Error()
+		}
+		return row
+	}
+	info := p.Info()
+	row.Status, row.PID, row.Uptime = "running", info.PID, int64(time.Since(info.Started).Seconds())
+	row.Use = p.Usage()
+	row.Frozen = v.Processes.Frozen(f.ID)
+	if vm := qemuvm.Of(p); vm != nil {
+		vm.Describe(ctx, &row)
+	}
+	return row
+}
+
+// Owner implements api.Guests.
+func (v *Inventory) Owner(_ context.Context, id model.VMID) (string, error) {
+	f, err := v.Files.Owner(id)
+	return f.Node, err
+}
+
+// NextID implements api.Guests.
+func (v *Inventory) NextID(context.Context) (model.VMID, error) {
+	next := model.MinVMID
+	for _, f := range v.Files.List() {
+		if f.ID == next {
+			next++
+		}
+	}
+	return next, nil
+}
+
+// Get implements api.Guests.
+func (v *Inventory) Get(ctx context.Context, id model.VMID) (model.Guest, error) {
+	f, err := v.Files.Own(id)
+	if err != nil {
+		return model.Guest{}, err
+	}
+	row := v.statusOf(ctx, f)
+	row.HA = string(v.Resources.States()[id])
+	return row, nil
+}
+
+// Config implements api.Guests.
+func (v *Inventory) Config(_ context.Context, id model.VMID) (api.GuestConfig, error) {
+	f, err := v.Files.Owner(id)
+	if err != nil {
+		return api.GuestConfig{}, err
+	}
+	if f.Err != nil {
+		return api.GuestConfig{}, f.Err
+	}
+	rows, err := pending.Rows(f.Config)
+	if p := qemuvm.Of(v.Processes.Get(id)); p != nil {
+		for i := range rows {
+			if rows[i].Waits() {
+				rows[i].Why = qemuvm.PendingReason(p.Spec(), f.Config, rows[i].Key)
+			}
+		}
+	}
+	return api.GuestConfig{Values: f.Config.Values(), Keys: f.Config.Keys(), Digest: pveconf.Digest(f.Raw), Node: f.Node, Rows: rows}, err
+}
+
+// Console implements api.Guests.
+func (v *Inventory) Console(ctx context.Context, id model.VMID, port string) (io.ReadWriteCloser, error) {
+	if _, err := v.Files.Own(id); err != nil {
+		return nil, err
+	}
+	if v.Processes.Get(id) == nil && v.Processes.Unknown(id) == nil {
+		return nil, model.Errorf(model.ErrNotFound, "guest %s is stopped and has no console: start it with `sauh vm start %s`", id, id)
+	}
+	return qemu.Console(ctx, v.Paths.QEMURun(), id, port)
+}

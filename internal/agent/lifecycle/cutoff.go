@@ -1,0 +1,125 @@
+package lifecycle
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/rbd"
+)
+
+const (
+	// cutOffPace is how often the images of this node's guests are looked at after Ceph had refused the node.
+	cutOffPace = 10 * time.Second
+	// cutOffLooks is after how many looks in a row nobody will watch an image again: a client of Ceph that is well comes back within seconds.
+	cutOffLooks = 3
+)
+
+// cutOff starts guests anew whose disks never answer again. A client that Ceph has refused once gives its images up for good, also when it is served again: the
+// guest's QEMU runs on, and all that the guest reads or writes hangs. HA's guests were ended when their node was cut off, others were not.
+type cutOff struct {
+	*Power
+	looks map[*guest.Process]int // in a row in which one of the process's images was watched by nobody
+}
+
+// RestartBlocklisted restarts, until ctx is done, the guests that have lost their Ceph disks because this node was blocklisted.
+func (o *Power) RestartBlocklisted(ctx context.Context) { (&cutOff{Power: o}).run(ctx) }
+
+// run looks after each time that the manager has Ceph serve this node again, until all is well.
+func (c *cutOff) run(ctx context.Context) {
+	seen := int64(0)
+	for ctx.Err() == nil {
+		rec, err := mirror.Get[int64](c.Mirror.Snapshot(), model.HAServedPrefix+c.Node)
+		if err == nil && rec.Revision != seen && c.Quorate() && c.allWell(ctx) {
+			seen = rec.Revision
+		}
+		state.Sleep(ctx, cutOffPace)
+	}
+}
+
+// allWell looks at all guests, and starts those anew that are lost. It is false while one may be.
+func (c *cutOff) allWell(ctx context.Context) bool {
+	well, looks := true, map[*guest.Process]int{}
+	for id, p := range c.Processes.List() {
+		lost, err := c.givenUp(ctx, p)
+		if err != nil {
+			well = false
+			continue
+		}
+		if !lost {
+			continue
+		}
+		well, looks[p] = false, c.looks[p]+1
+		if looks[p] < cutOffLooks {
+			continue
+		}
+		if err := c.anew(ctx, id, p); err != nil {
+			c.Log.Warn("a guest whose disks are cut off from Ceph does not start anew yet", "vmid", id, "err", err)
+		}
+	}
+	c.looks = looks
+	return well
+}
+
+// givenUp reports whether nobody watches an image that the process has open to write.
+func (c *cutOff) givenUp(ctx context.Context, p *guest.Process) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	defer cancel()
+	if p.Incoming.Load() {
+		return false, nil
+	}
+	for _, d := range p.Info().Disks {
+		name, ok := state.VolumeStorage(d.Volume)
+		if !ok || d.ReadOnly {
+			continue
+		}
+		drv, err := c.Storages.Driver(name)
+		if err != nil {
+			continue // it is not this node's any more
+		}
+		images, ok := drv.(*rbd.Driver)
+		if !ok {
+			continue
+		}
+		switch watched, err := images.Watched(ctx, d.Volume); {
+		case errors.Is(err, storage.ErrNotFound):
+		case err != nil || !watched:
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+// anew ends a guest's process and starts the guest, as after a power cut.
+func (c *cutOff) anew(ctx context.Context, id model.VMID, p *guest.Process) error {
+	file, err := c.Files.Own(id)
+	if err != nil {
+		return err
+	}
+	if err := notLocked(file.Config, api.PowerRequest{}); err != nil {
+		return err
+	}
+	_, err = c.Tasks.Start(ctx, "qmstart", id, "start", func(ctx context.Context, t *task.Task) error {
+		if c.Processes.Get(id) != p {
+			return nil
+		}
+		t.Logf("Ceph refused this node while it was silent, and the guest's disks have not answered since: it starts anew, as after a power cut")
+		if err := p.Kill(ctx); err != nil {
+			return err
+		}
+		if err := p.WaitCleaned(ctx); err != nil || c.Resources.States()[id] == pveconf.HAStarted {
+			return err // HA starts it
+		}
+		return c.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
+	})
+	return err
+}

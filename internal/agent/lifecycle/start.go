@@ -1,0 +1,320 @@
+package lifecycle
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// StarterDeps are the dependencies of [Starter].
+type StarterDeps struct {
+	Node      string
+	Paths     nodeconfig.Paths
+	Store     store.Store
+	Storages  *storages.Service
+	Runtimes  []guest.Runtime
+	Protector *guest.Protector
+	Processes *guest.Table
+	Memory    *guest.Memory
+	Volumes   *guest.Volumes
+	Disks     diskRecovery
+	Hooks     *guest.Hooks
+	// Adopt turns the replicas of a guest that has failed over to this node into its disks.
+	Adopt func(ctx context.Context, id model.VMID, logf func(string, ...any)) error
+}
+
+// Starter is the only path that leads to a running guest. It takes no guest lock: its callers hold it.
+type Starter struct {
+	StarterDeps
+
+	closed atomic.Bool // the node ends in order and its guests are gone: none starts any more
+}
+
+// NewStarter returns a new [Starter]. It starts nothing.
+func NewStarter(d StarterDeps) *Starter {
+	return &Starter{StarterDeps: d}
+}
+
+// diskRecovery is what a start needs from the disk operations.
+type diskRecovery interface {
+	// Settle completes or undoes a disk operation that was interrupted.
+	Settle(ctx context.Context, id model.VMID, logf disks.Logf) error
+	// Restore loads saved memory into a guest that waits for it, and resumes the guest.
+	Restore(ctx context.Context, id model.VMID, from disks.Memory, hibernated bool, logf disks.Logf) error
+}
+
+// RefuseStarts makes all starts fail, or allows them again. A node refuses them while it shuts down.
+func (s *Starter) RefuseStarts(refuse bool) { s.closed.Store(refuse) }
+
+// lookUp finds the guest's configuration under this node's path, and with it the runtime of its kind.
+func (s *Starter) lookUp(ctx context.Context, id model.VMID) (guest.Runtime, guest.Ownership, error) {
+	var missing error
+	for _, rt := range s.Runtimes {
+		o, err := guest.ReadOwnership(ctx, s.Store, s.Storages, rt.Kind(), id, s.Node)
+		if !errors.Is(err, model.ErrNotFound) {
+			return rt, o, err
+		}
+		missing = cmp.Or(missing, err)
+	}
+	return nil, guest.Ownership{}, missing
+}
+
+// CheckOpen says why no guest may start here any more.
+func (s *Starter) CheckOpen() error {
+	if s.closed.Load() {
+		return &guest.NotReadyError{Err: model.Errorf(model.ErrUnavailable, "node %s is going down: no guest starts there any more", s.Node)}
+	}
+	return nil
+}
+
+// Request says which guest to start and in what way.
+type Request struct {
+	ID model.VMID
+	// HAOnly: give up unless the requested state is still started.
+	HAOnly bool
+	// Markers are written first: the guest was taken over from these nodes.
+	Markers []ha.Pill
+	// skipLock goes past the lock in the guest's file.
+	skipLock bool
+	// admitted is shown the configuration of a guest against whose start nothing speaks; its error ends the start.
+	admitted func(conf *pveconf.Guest) error
+	// From is the memory that the guest goes on from; nil boots it, unless it is suspended.
+	From *disks.Memory
+	Log  func(format string, args ...any)
+}
+
+// ErrNotWanted: what the start rested on is no longer so.
+var ErrNotWanted = model.Errorf(model.ErrConflict, "the guest is not to be started here any more")
+
+// errHook ends the first look at a guest that has a script to run before it starts.
+var errHook = errors.New("the guest has a hookscript")
+
+// Start is the one way to a running guest: the script that the guest names for it, if any, and startOnce. What speaks against the
+// start is looked for before the script and again after it: it takes time, and may change something. The caller holds the guest's lock.
+func (s *Starter) Start(ctx context.Context, r Request) error {
+	var conf *pveconf.Guest
+	first := r
+	first.admitted = func(c *pveconf.Guest) error {
+		if c.HookScript() == "" {
+			return nil
+		}
+		conf = c.Clone()
+		return errHook
+	}
+	err := s.startOnce(ctx, first)
+	if !errors.Is(err, errHook) {
+		return err
+	}
+	if err := s.Hooks.Run(ctx, r.ID, conf, guest.PreStart, r.Log); err != nil {
+		return fmt.Errorf("the guest is not started: %w", err)
+	}
+	if err := s.startOnce(ctx, r); err != nil {
+		return err
+	}
+	if err := s.Hooks.Run(ctx, r.ID, conf, guest.PostStart, r.Log); err != nil {
+		r.Log("WARN: %v", err)
+	}
+	return nil
+}
+
+// startOnce is the last part of start, and nobody else calls it: the guest's file is under this node's
+// path, no migration has it, and if it is protected the guard has it first, which takes a
+// valid lease with the current epoch. The caller holds the guest's lock.
+func (s *Starter) startOnce(whole context.Context, r Request) error {
+	ctx, cancel := context.WithTimeout(whole, startDeadline)
+	defer cancel()
+	if err := s.CheckOpen(); err != nil {
+		return err
+	}
+	if p := s.Processes.Get(r.ID); p != nil {
+		return model.Errorf(model.ErrBusy, "guest %s runs already (pid %d)", r.ID, p.Info().PID)
+	}
+	if err := s.Processes.Unknown(r.ID); err != nil {
+		return guest.NotReady(err)
+	}
+	for _, rt := range s.Runtimes {
+		if err := rt.Ready(ctx); err != nil {
+			return err
+		}
+	}
+	// The epoch first: if the node is fenced after this, the guard refuses it, so what is read below still holds
+	// when the guard has taken the guest.
+	at := s.Protector.Term()
+	rt, o, err := s.lookUp(ctx, r.ID)
+	if err != nil {
+		return err
+	}
+	if o.Intent.Revision != 0 {
+		return model.Errorf(model.ErrBusy, "guest %s is being migrated from %s to %s", r.ID, o.Intent.Value.Source, o.Intent.Value.Target)
+	}
+	if r.HAOnly && o.State != pveconf.HAStarted {
+		return ErrNotWanted
+	}
+	if err := s.Adopt(whole, r.ID, r.Log); err != nil {
+		return err
+	}
+	if o, err = s.settleDisks(whole, r, o); err != nil {
+		return err
+	}
+	p, err := s.plan(ctx, rt, r, o)
+	if err != nil {
+		return err
+	}
+	admitted, err := s.Memory.Admit(r.ID, p.Plan.MemoryMiB())
+	if err != nil {
+		return err
+	}
+	defer admitted()
+	if err := s.commit(ctx, r.ID, p.Config, &o.Config); err != nil {
+		return err
+	}
+	defer func() {
+		if err := s.Volumes.Free(ctx, r.ID, p.free, r.Log); err != nil {
+			r.Log("WARN: %v", err)
+		}
+	}()
+	for _, key := range pveconf.Unsupported(p.Config) {
+		r.Log("NOTE: %s is kept but has no effect in this version", key)
+	}
+	for _, note := range p.Plan.Notes() {
+		r.Log("NOTE: %s", note)
+	}
+	s.Protector.WriteMarkers(ctx, p.Config, o.Storages, r.Markers)
+	if err := s.launch(ctx, r.ID, p, o, at, r.Log); err != nil || p.from == nil {
+		return err
+	}
+	return s.Disks.Restore(whole, r.ID, *p.from, p.asleep, r.Log)
+}
+
+// planned is what a guest starts as, with all that waited for it applied.
+type planned struct {
+	Config *pveconf.Guest
+	Plan   guest.Plan
+	free   []string // volumes that are to be deleted
+	// from is the memory that it goes on from, nil if it boots; asleep if it was suspended with it.
+	from   *disks.Memory
+	asleep bool
+}
+
+// plan finds that out, and refuses what speaks against it.
+func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest.Ownership) (p planned, err error) {
+	if p.Config, err = pveconf.ParseGuest(o.Config.Value); err != nil {
+		return p, fmt.Errorf("%s: %w", rt.Kind().ConfigPath(s.Node, r.ID), err)
+	}
+	asleep := disks.Suspended(p.Config)
+	if lock := p.Config.Lock(); lock != "" && asleep == nil && !r.skipLock {
+		return p, &guest.ConfigLockedError{Err: model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)}
+	}
+	p.from, p.asleep = cmp.Or(r.From, asleep), asleep != nil
+	if p.from == nil { // what waits is not in the machine that a memory fits
+		if p.free, err = state.ApplyPending(r.ID, p.Config); err != nil {
+			return p, err
+		}
+	}
+	if r.admitted != nil {
+		if err := r.admitted(p.Config); err != nil {
+			return p, err
+		}
+	}
+	p.Plan, err = rt.Plan(ctx, r.ID, p.Config, o.Storages, p.from)
+	return p, err
+}
+
+// startable says why a guest that runs could not start again as it is configured now, as far as that can be known.
+func (s *Starter) startable(ctx context.Context, id model.VMID) error {
+	if err := s.CheckOpen(); err != nil {
+		return err
+	}
+	rt, o, err := s.lookUp(ctx, id)
+	if err != nil {
+		return err
+	}
+	p, err := s.plan(ctx, rt, Request{ID: id}, o)
+	if err != nil {
+		return err
+	}
+	admitted, err := s.Memory.Admit(id, p.Plan.MemoryMiB())
+	if err != nil {
+		return err
+	}
+	admitted() // its start asks again
+	return p.Plan.Check()
+}
+
+// commit writes the file with what waited for this start, if anything did: from now on it says what the machine has. A configuration
+// with which the guest cannot start never gets here, so that the change can still be reverted.
+func (s *Starter) commit(ctx context.Context, id model.VMID, conf *pveconf.Guest, file *store.KV) error {
+	next := conf.Bytes()
+	if bytes.Equal(next, file.Value) {
+		return nil
+	}
+	rev, err := s.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: file.Key, Revision: file.ModRevision}}, Then: []store.Op{store.Put(file.Key, next)}})
+	if err != nil {
+		return state.WriteError("apply what waits for the start of guest "+id.String(), err)
+	}
+	file.Value, file.ModRevision = next, rev
+	return nil
+}
+
+// launch protects the guest if it must be, and has the runtime start it. at is the lease from before o was read.
+func (s *Starter) launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, say guest.Logf) error {
+	conf := p.Config
+	mine := o.Protected.Revision != 0 && o.Protected.Value.Node == s.Node
+	protect := mine || o.State != "" && o.Storages.LocalReason(state.RequiredDisks(conf.Disks(), o.Storages.All)) == ""
+	if err := s.Protector.CreateCgroup(ctx, id, conf.Disks(), o.Storages, protect, at); err != nil {
+		return err
+	}
+	if protect && !mine {
+		if _, err := s.Protector.Acknowledge(ctx, id, o.Protected.Revision, o.Config); err != nil {
+			s.Protector.RemoveCgroup(ctx, id, protect)
+			return err
+		}
+	}
+	started, err := p.Plan.Start(ctx, sys.Cgroup(s.Paths.CgroupOf(id.String())), say)
+	if err != nil {
+		s.Protector.RemoveCgroup(context.WithoutCancel(ctx), id, protect)
+		if errors.Is(err, storage.ErrInUse) {
+			return &guest.LockedError{Err: err}
+		}
+		return err
+	}
+	s.Processes.Add(id, started)
+	return nil
+}
+
+// settleDisks ends what an operation on the guest's disks has left that broke off, and returns what the store says then. The caller of the
+// start holds the guest's lock, so nobody works on it; a QEMU that a fenced node has frozen may still hold an image.
+func (s *Starter) settleDisks(ctx context.Context, r Request, o guest.Ownership) (guest.Ownership, error) {
+	conf, err := pveconf.ParseGuest(o.Config.Value)
+	if err != nil || !disks.Unsettled(conf, false) {
+		return o, nil //nolint:nilerr // the start says it better
+	}
+	s.Protector.WriteMarkers(ctx, conf, o.Storages, r.Markers)
+	if err := s.Disks.Settle(ctx, r.ID, r.Log); err != nil {
+		if errors.Is(err, storage.ErrInUse) {
+			return o, &guest.LockedError{Err: err}
+		}
+		return o, err
+	}
+	_, o, err = s.lookUp(ctx, r.ID)
+	return o, err
+}
+
+// startDeadline bounds a start from the first check to QEMU's answer.
+const startDeadline = 40 * time.Second

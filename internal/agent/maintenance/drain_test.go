@@ -1,0 +1,60 @@
+package maintenance_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/maintenance"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
+	n := agenttest.NewNode(t)
+	e := maintenance.NewDrain(maintenance.DrainDeps{Queue: n.Member.Queue})
+	stuck := map[model.VMID]string{100: "its disk is on n1 alone", 101: "n3 has no room"}
+	waits := map[model.VMID]string{100: "its disk is on n1 alone", 102: ""}
+	for _, c := range []struct {
+		left      map[model.VMID]string
+		unchanged time.Duration
+		want      bool
+	}{
+		{stuck, maintenance.Settled, false}, {stuck, maintenance.Settled + 1, true}, {waits, maintenance.Settled + 1, false}, {waits, maintenance.Unmoved + 1, true},
+	} {
+		if got := e.Over(c.left, c.unchanged); got != c.want {
+			t.Errorf("%v, unchanged for %v: over %v", c.left, c.unchanged, got)
+		}
+	}
+	n.AddRunning(102)
+	defer testutil.Value(e.Queue.Enter(t.Context(), 102, func(context.Context) error { return nil }))(t)()
+	if e.Over(waits, time.Hour) {
+		t.Error("a drain ended while a guest was on its way")
+	}
+	for _, want := range []string{"2 of its guests stay on n1, which is in maintenance: guest 100: its disk is on n1 alone; guest 102: HA does not move it", "vm:102"} {
+		if err := maintenance.Staying("n1", waits); !strings.Contains(err.Error(), want) {
+			t.Errorf("%v\nlacks %s", err, want)
+		}
+	}
+}
+
+// An import may leave such a lock, and no task will ever take it out.
+func TestADrainDoesNotWaitForAGuestThatIsLockedForGood(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := agenttest.NewAPINode(t, 100)
+		n.Put(model.GuestConfigKey("n1", 100), "memory: 1024\nlock: backup\n")
+		n.AddRunning(100)
+		e := n.Member.Backend.Emptying.(*maintenance.Drain)
+		picture := e.Picture() // in which the others are heard of
+		e.Picture = func() ha.Picture { return picture }
+		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 100, task) }))
+		if err == nil || !strings.Contains(err.Error(), "VM is locked (backup)") {
+			t.Error(err)
+		}
+	})
+}

@@ -1,0 +1,70 @@
+package membership_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/membership"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestAJoinKeyComesBackAsItWas(t *testing.T) {
+	want := agenttest.TestKey()
+	got, err := membership.ParseJoinKey(" " + want.Encode() + "\n")
+	testutil.Must(t, err)
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestAKeyEndsAtItsSecond(t *testing.T) {
+	n := agenttest.NewNode(t)
+	r := n.JoinRequest(2, time.Now())
+	rec, err := mirror.Read[membership.JoinSecret](t.Context(), n.Store, model.JoinPrefix+r.ID)
+	testutil.Must(t, err)
+	end := time.Unix(rec.Value.Expires, 0)
+	r.Time = end.UnixNano()
+	before := n.Dump()
+	_, err = n.Member.Membership.Admit(t.Context(), r, end)
+	testutil.WantError(t, err, model.ErrInvalid, "the join key expired at "+end.UTC().Format("2006-01-02 15:04:05 UTC")+": make a new one with `sauh cluster key` on a member")
+	if diff := cmp.Diff(before, n.Dump()); diff != "" {
+		t.Error(diff)
+	}
+	if _, err := n.Member.Membership.Admit(t.Context(), r, end.Add(-time.Nanosecond)); err != nil {
+		t.Errorf("a moment before its end the key is refused: %v", err)
+	}
+}
+
+func TestWhatIsNoJoinKeyIsRefused(t *testing.T) {
+	whole := agenttest.TestKey().Encode()
+	without := func(change func(*membership.JoinKey)) string {
+		k := agenttest.TestKey()
+		change(&k)
+		return k.Encode()
+	}
+	for name, text := range map[string]string{
+		"nothing":        "",
+		"another prefix": strings.Replace(whole, membership.JoinKeyPrefix, "sauh2-", 1),
+		"no prefix":      strings.TrimPrefix(whole, membership.JoinKeyPrefix),
+		"cut off":        whole[:len(whole)-9],
+		"a foreign sign": whole[:20] + "!" + whole[21:],
+		"no JSON":        membership.JoinKeyPrefix + "QUJD",
+		"no id":          without(func(k *membership.JoinKey) { k.ID = "" }),
+		"no secret":      without(func(k *membership.JoinKey) { k.Secret = "" }),
+		"no address":     without(func(k *membership.JoinKey) { k.Addresses = nil }),
+	} {
+		t.Run(name, func(t *testing.T) {
+			k, err := membership.ParseJoinKey(text)
+			testutil.WantError(t, err, model.ErrInvalid, "key: this is not a join key: copy the whole line that `sauh cluster key` printed on a member, it begins with sauh1-")
+			if diff := cmp.Diff(membership.JoinKey{}, k); diff != "" {
+				t.Error(diff)
+			}
+		})
+	}
+}

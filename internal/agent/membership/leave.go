@@ -1,0 +1,248 @@
+package membership
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// How a node leaves. Once the first step is taken the node's own agent takes the others, whatever becomes of who asked for
+// it; an agent that ends in between leaves them to the next one (watchLeaving).
+//
+//  1. Nothing may arrive here, and no guest is being worked on.
+//  2. The mark: the node's record says Leaving, by a transaction that compares and writes the cluster's record too, so that
+//     two nodes cannot both count on the other to stay. From now on the node's API refuses changes, and whoever would
+//     bring a guest here compares the record and fails.
+//  3. The guests' files are listed. One that came before the mark takes the mark back: the node stays.
+//  4. The node's records are deleted. It is a member no more; the others refuse its certificate.
+//  5. The store takes it out of its members.
+//  6. What protected guests there are is killed, and the membership is wiped from the disk, its file first.
+//
+// A crash before 2 has changed nothing. After 2 or 4 the next agent finds the record leaving or gone and goes on from there;
+// after 5 its store says that it was removed, and it wipes. The last node of a cluster goes from 3 to 6.
+
+// LeaveRetry is how long a step that failed rests before it is tried again.
+const LeaveRetry = time.Second
+
+// ErrStays: the node's record stands and is not marked.
+var ErrStays = errors.New("this node is a member and stays one")
+
+// Writable says why nothing may be changed through this node, nil while it is a member that stays. It asks the mirror: what a
+// change rests on is compared by its own transaction.
+func (m *Service) Writable() error {
+	rec, err := mirror.Get[model.Node](m.Mirror.Snapshot(), model.NodePrefix+m.Node)
+	switch {
+	case err != nil: // it is in the log, and says nothing of leaving
+		return nil
+	case rec.Revision == 0:
+		return model.Errorf(model.ErrUnavailable, "%s is no member of cluster %s any more and takes itself out: nothing can be changed through it", m.Node, m.Cluster.Name)
+	case rec.Value.Leaving:
+		return model.Errorf(model.ErrUnavailable, "%s is leaving cluster %s: nothing can be changed through it; `sauh cluster leave` waits until it is out", m.Node, m.Cluster.Name)
+	}
+	return nil
+}
+
+// MarkLeaving takes the steps 1 and 2. destroy is the name of the cluster if it shall end with this node, else "".
+func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
+	m.Leaving.Store(true)
+	defer func() {
+		if err != nil {
+			m.Leaving.Store(false)
+		}
+	}()
+	if destroy != "" && destroy != m.Cluster.Name {
+		return model.Invalidf("clustername", "this node's cluster is %s, not %s", m.Cluster.Name, destroy)
+	}
+	if busy := m.Locks.Holders(); len(busy) > 0 {
+		return model.Errorf(model.ErrBusy, "guests are being worked on here (%v): wait until that is done", busy)
+	}
+	if ids := m.Files.Of(m.Node); len(ids) > 0 {
+		return m.ownsGuests(m.Node, ids)
+	}
+	for range 5 {
+		err = m.markOnce(ctx, destroy != "")
+		if !errors.Is(err, store.ErrConflict) {
+			break
+		}
+	}
+	if errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrNoQuorum) {
+		return state.WriteError("leave the cluster", err)
+	}
+	return err
+}
+
+func (m *Service) ownsGuests(node string, ids []model.VMID) error {
+	return model.Errorf(model.ErrBusy, "%s still owns guests (%s): migrate or destroy them first", node, state.JoinIDs(ids))
+}
+
+func (m *Service) markOnce(ctx context.Context, last bool) error {
+	cluster, err := m.Store.Get(ctx, model.ClusterKey, store.Linearizable)
+	if err != nil {
+		return err
+	}
+	self, others, err := m.readNodes(ctx)
+	if err != nil || self.Revision == 0 || self.Value.Leaving {
+		return err
+	}
+	staying := slices.DeleteFunc(slices.Clone(others), func(n model.Node) bool { return n.Leaving })
+	switch {
+	case last && len(others) > 0:
+		return model.Errorf(model.ErrBusy, "cluster %s has other nodes (%s): run `sauh cluster leave` on each of them first", m.Cluster.Name, nodeNames(others))
+	case !last && len(staying) == 0:
+		return model.Errorf(model.ErrBusy, "%s is the last node of cluster %s: there is nobody left to keep it; `sauh cluster destroy %s` ends it for good", m.Node, m.Cluster.Name, m.Cluster.Name)
+	}
+	self.Value.Leaving = true
+	key := model.NodePrefix + m.Node
+	_, err = m.Store.Txn(ctx, store.Txn{
+		If:   []store.Cond{{Key: key, Revision: self.Revision}, {Key: model.ClusterKey, Revision: cluster.ModRevision}},
+		Then: []store.Op{store.Put(key, state.MustJSON(self.Value)), store.Put(model.ClusterKey, cluster.Value)},
+	})
+	return err
+}
+
+func nodeNames(nodes []model.Node) string {
+	names := make([]string, len(nodes))
+	for i, n := range nodes {
+		names[i] = n.Name
+	}
+	return strings.Join(names, ", ")
+}
+
+// readNodes reads this node's record and the others', linearizably.
+func (m *Service) readNodes(ctx context.Context) (self mirror.Record[model.Node], others []model.Node, err error) {
+	kvs, _, err := m.Store.List(ctx, model.NodePrefix, store.Linearizable)
+	if err != nil {
+		return self, nil, err
+	}
+	for _, kv := range kvs {
+		var n model.Node
+		if err := json.Unmarshal(kv.Value, &n); err != nil {
+			return self, nil, fmt.Errorf("read %s: %w", kv.Key, err)
+		}
+		if n.Name == m.Node {
+			self = mirror.Record[model.Node]{Value: n, Revision: kv.ModRevision}
+		} else {
+			others = append(others, n)
+		}
+	}
+	return self, others, nil
+}
+
+// CompleteLeave takes the steps 3 to 5, again and again until they are done: nothing but a guest that is here after all, or the end
+// of ctx, stops it. ErrStays if there is nothing to do. A node whose store starts can see itself leaving in what was written before it
+// joined again: if it finds no way to leave because the others have removed it, then that is how it ended.
+func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
+	m.Leaving.Store(true)
+	how, told := Removed, false
+	for {
+		dropped, err := m.takeOutOnce(ctx)
+		if dropped {
+			how = hasLeft
+		}
+		switch {
+		case err == nil, errors.Is(err, etcd.ErrRemoved):
+			return how, nil
+		case errors.Is(err, ErrStays), errors.Is(err, errOwner):
+			m.Leaving.Store(false)
+			return "", err
+		case m.removed():
+			return how, nil
+		case ctx.Err() != nil:
+			return "", fmt.Errorf("leave the cluster: %w", err)
+		}
+		if !told {
+			m.Log.Warn("this node is leaving and cannot go on yet", "err", err)
+		}
+		told = true
+		state.Sleep(ctx, LeaveRetry)
+	}
+}
+
+// removed reports whether the store ended because the others took this node out.
+func (m *Service) removed() bool {
+	select {
+	case <-m.Store.Done():
+		return errors.Is(m.Store.Err(), etcd.ErrRemoved)
+	default:
+		return false
+	}
+}
+
+// errOwner: a guest is here, so the node stays.
+var errOwner = model.Errorf(model.ErrBusy, "this node got a guest while it was about to leave, and stays a member")
+
+// takeOutOnce tries the steps 3 to 5; dropped: it came to the deletion of the records.
+func (m *Service) takeOutOnce(ctx context.Context) (dropped bool, err error) {
+	self, others, err := m.readNodes(ctx)
+	if err != nil {
+		return false, err
+	}
+	if self.Revision != 0 && !self.Value.Leaving {
+		return false, ErrStays
+	}
+	if busy := m.Locks.Holders(); len(busy) > 0 {
+		return false, model.Errorf(model.ErrBusy, "guests are being worked on here (%v)", busy)
+	}
+	ids, err := m.guestsHere(ctx, len(others) == 0)
+	if err != nil {
+		return false, err
+	}
+	if len(ids) > 0 && self.Revision != 0 {
+		if err := m.unmark(ctx, self); err != nil {
+			return false, err
+		}
+		return false, fmt.Errorf("%w: migrate or destroy guest %s first", errOwner, state.JoinIDs(ids))
+	}
+	if len(others) == 0 {
+		return true, nil
+	}
+	return true, m.dropSelf(ctx)
+}
+
+// guestsHere lists the guests under this node's path, or under any.
+func (m *Service) guestsHere(ctx context.Context, anywhere bool) ([]model.VMID, error) {
+	prefix := model.ConfigPrefix + "nodes/"
+	if !anywhere {
+		prefix += m.Node + "/"
+	}
+	kvs, _, err := m.Store.List(ctx, prefix, store.Linearizable)
+	var ids []model.VMID
+	for _, kv := range kvs {
+		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+			ids = append(ids, id)
+		}
+	}
+	return ids, err
+}
+
+func (m *Service) unmark(ctx context.Context, self mirror.Record[model.Node]) error {
+	self.Value.Leaving = false
+	key := model.NodePrefix + m.Node
+	_, err := m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: self.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(self.Value))}})
+	return err
+}
+
+// dropSelf takes the steps 4 and 5.
+func (m *Service) dropSelf(ctx context.Context) error {
+	m.Liveness.Pause() // no renewal may cross the transaction below
+	defer m.Liveness.Resume()
+	if m.Store.LeaderName() == m.Node {
+		if err := m.Store.TransferLeadership(ctx); err != nil {
+			m.Log.Warn("leadership not handed over before leaving", "err", err)
+		}
+	}
+	if err := m.deleteRecords(ctx, m.Node); err != nil {
+		return err
+	}
+	return m.Store.RemoveMember(ctx, m.Store.MemberID())
+}

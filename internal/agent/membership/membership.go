@@ -1,0 +1,216 @@
+package membership
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node          string
+	Mirror        *mirror.Mirror
+	Cluster       model.Cluster
+	CAFingerprint string
+	Log           *slog.Logger
+	Store         Store
+	Roster        state.Roster
+	Files         state.Guests
+	Locks         *guest.Locks
+	Liveness      renewal
+	Quorate       func() bool
+	Leaving       *atomic.Bool    // nothing may come here any more
+	Ctx           context.Context //nolint:containedctx // its life, which a join outlasts its request by
+}
+
+// Service says who belongs to the cluster and changes it: the first records, join keys, and nodes that come (admit.go) and
+// go (leave.go, which has the order of the steps and what a crash between two of them leaves).
+type Service struct {
+	Deps
+
+	wg        sync.WaitGroup // joins under way
+	admitting sync.Mutex     // lets nodes that ask at the same time in one after the other
+}
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	return &Service{Deps: d}
+}
+
+// renewal is what writes this node's liveness record.
+type renewal interface {
+	Pause()
+	Resume()
+}
+
+// Wait returns when no join is under way; they end with ctx.
+func (m *Service) Wait() { m.wg.Wait() }
+
+// NewJoinKey makes a one-time join key.
+func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.JoinKey, error) {
+	if valid == 0 {
+		valid = time.Hour
+	}
+	if valid < time.Second || valid > 7*24*time.Hour {
+		return api.JoinKey{}, model.Invalidf("valid", "%s is not a time for which a key can be valid: use one second to seven days", valid)
+	}
+	secret, stored := newSecret()
+	stored.Expires, stored.By = time.Now().Add(valid).Unix(), m.Node
+	k := JoinKey{Cluster: m.Cluster.Name, Fingerprint: m.CAFingerprint, ID: state.NewUUID(), Secret: secret, Expires: stored.Expires}
+	for _, n := range m.Roster.Nodes() {
+		k.Addresses = append(k.Addresses, net.JoinHostPort(n.Mgmt, peer.APIPort), net.JoinHostPort(n.Cluster, peer.APIPort))
+	}
+	key := model.JoinPrefix + k.ID
+	_, err := m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, state.MustJSON(stored))}})
+	if err != nil {
+		return api.JoinKey{}, state.WriteError("make a join key", err)
+	}
+	return api.JoinKey{Key: k.Encode(), Fingerprint: k.Fingerprint, Addresses: k.Addresses, Expires: k.Expires}, nil
+}
+
+// Bootstrap writes what a new cluster begins with.
+func (m *Service) Bootstrap(ctx context.Context, cluster model.Cluster, node model.Node, ca certs.Pair) error {
+	node.MemberID = m.Store.MemberID()
+	keyPEM, err := certs.EncodeKey(ca.Key)
+	if err != nil {
+		return err
+	}
+	values := map[string][]byte{
+		model.ClusterKey:                   state.MustJSON(cluster),
+		model.NodePrefix + node.Name:       state.MustJSON(node),
+		state.CACertKey:                    certs.EncodeCert(ca.Cert),
+		state.CAKeyKey:                     keyPEM,
+		model.ConfigPrefix + "storage.cfg": {},
+	}
+	var t store.Txn
+	for k, v := range values {
+		t.If = append(t.If, store.Cond{Key: k})
+		t.Then = append(t.Then, store.Put(k, v))
+	}
+	// A fresh store has to elect itself before it takes a write.
+	tried := false
+	return state.RetryNoQuorum(ctx, 15*time.Second, func() error {
+		_, err := m.Store.Txn(ctx, t)
+		if tried && errors.Is(err, store.ErrConflict) { // an attempt whose answer was lost may have written them
+			have, err := state.Read(ctx, m.Store, model.ClusterKey)
+			if err != nil || bytes.Equal(have.Value, values[model.ClusterKey]) {
+				return err
+			}
+		}
+		tried = true
+		return err
+	})
+}
+
+// DropNode takes another node, which is off and has no guests, out of the store's membership and deletes its records.
+func (m *Service) DropNode(ctx context.Context, node string) error {
+	if !m.Quorate() { // what is known here of its guests may be old
+		return state.WriteError("remove "+node, store.ErrNoQuorum)
+	}
+	if ids := m.Files.Of(node); len(ids) > 0 {
+		return m.ownsGuests(node, ids)
+	}
+	if err := m.deleteRecords(ctx, node); err != nil {
+		return state.WriteError("remove "+node, err)
+	}
+	id, err := m.MemberID(ctx, node)
+	if err != nil || id == "" {
+		return err
+	}
+	if err := m.Store.RemoveMember(ctx, id); err != nil {
+		return fmt.Errorf("%s is out of the cluster, but not yet out of the store's voters (run the command again): %w", node, err)
+	}
+	return nil
+}
+
+// deleteRecords deletes what says that node is a member, unless it changes meanwhile.
+func (m *Service) deleteRecords(ctx context.Context, node string) error {
+	var t store.Txn
+	for _, key := range []string{model.NodePrefix + node, model.LivePrefix + node} {
+		kv, err := m.Store.Get(ctx, key, store.Linearizable)
+		if errors.Is(err, store.ErrNotFound) {
+			t.If = append(t.If, store.Cond{Key: key})
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		t.If = append(t.If, store.Cond{Key: key, Revision: kv.ModRevision})
+		t.Then = append(t.Then, store.Delete(key))
+	}
+	if len(t.Then) == 0 {
+		return nil
+	}
+	_, err := m.Store.Txn(ctx, t)
+	return err
+}
+
+func (m *Service) MemberID(ctx context.Context, node string) (string, error) {
+	members, err := m.Store.Members(ctx)
+	if err != nil {
+		return "", state.WriteError("look up "+node, err)
+	}
+	for _, x := range members {
+		if x.Name == node {
+			return x.ID, nil
+		}
+	}
+	return "", nil
+}
+
+// Store is this node's store as the membership uses it: the cluster's
+// memory, and the part in keeping it. *etcd.Server is one; its methods say what they do.
+type Store interface {
+	store.Store
+	storeMembers
+	Quorate() bool
+	LeaderName() string
+	TransferLeadership(ctx context.Context) error
+	Done() <-chan struct{}
+	Err() error
+	Close() error
+}
+
+// storeMembers says and changes who keeps the store.
+type storeMembers interface {
+	MemberID() string
+	Members(ctx context.Context) ([]etcd.Member, error)
+	AddLearner(ctx context.Context, name string, peerURLs []string) (id string, err error)
+	Promote(ctx context.Context, id string) error
+	RemoveMember(ctx context.Context, id string) error
+}
+
+func PeerURLs(n model.Node) []string {
+	return etcd.PeerURLs([]string{n.Cluster, n.Mgmt}, etcd.DefaultPeerPort)
+}
+
+// joinLimit is how long a node may take from the answer to its request until it
+// is a voter; after it the member that answered takes everything back.
+const joinLimit = 60 * time.Second
+
+// maxVoters is the largest number of nodes in this version: each is a voter.
+const maxVoters = 5
+
+// Outcome says how a membership ended.
+type Outcome string
+
+const (
+	hasLeft Outcome = "left cluster"             // by itself
+	Removed Outcome = "was removed from cluster" // by another node
+)

@@ -1,0 +1,136 @@
+package migration
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"strconv"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// moveConfig is how a guest is moved: by what the person says now, else by the guest's file, else by datacenter.cfg, else as usual. disks: it runs and
+// takes disks along. old is why the two nodes cannot do post-copy, nil if they can. instead is what the task's log has to say of a wish of datacenter.cfg
+// that cannot be, "" if there is none.
+func moveConfig(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration, disks bool, old error) (c migrate.Config, instead string, err error) {
+	c = migrate.Defaults()
+	c.Disks = disks
+	c.Bandwidth = bandwidth(r, guest, dc)
+	c.Stream.Secure = !dc.Insecure
+	if r.Type != "" {
+		c.Stream.Secure = r.Type == "secure"
+	}
+	c.Stream.Network = dc.Network
+	if r.Network != "" {
+		c.Stream.Network = r.Network
+	}
+	c.Stream.MPTCP = dc.Multipath
+	if r.Multipath != "" {
+		c.Stream.MPTCP = r.Multipath == "1"
+	}
+	c.Stream = withChannels(c.Stream, r)
+	c, instead, err = withConvergence(c, r, dc, old)
+	return allowPause(c, r, guest), instead, err
+}
+
+// withConvergence adds what is done for a guest that writes too fast. Post-copy could lose a source with disks that the target needs, and an old QEMU
+// cannot do it: then it is refused if the person asks for it, and the guest gets the usual if only datacenter.cfg does, which must not keep drains and
+// HA from moving it.
+func withConvergence(c migrate.Config, r api.MigrateRequest, dc pveconf.DatacenterMigration, old error) (_ migrate.Config, instead string, err error) {
+	if r.Convergence != "" {
+		c.Converge = migrate.Policy(r.Convergence)
+	} else if dc.Convergence != "" && r.Channels == 0 && r.Compression == "" { // somebody who asks for these does not mean post-copy
+		c.Converge = migrate.Policy(dc.Convergence)
+	}
+	switch {
+	case c.Converge != migrate.Postcopy:
+		return c, "", nil
+	case c.Disks && r.Convergence == "":
+		c.Converge = migrate.Throttle
+		return c, "convergence: the guest's disks move along, so it is slowed down if it writes too fast, and not moved by post-copy as datacenter.cfg says", nil
+	case old != nil && r.Convergence == "":
+		c.Converge = migrate.Throttle
+		return c, fmt.Sprintf("WARN: convergence: the guest is slowed down if it writes too fast, and not moved by post-copy as datacenter.cfg says: %v", old), nil
+	case old != nil:
+		return c, "", model.Invalidf("convergence", "%v: choose throttle or none", old)
+	case c.Disks:
+		return c, "", model.Invalidf("convergence", "a guest whose disks move along cannot use post-copy: choose throttle or none")
+	case r.Channels != 0 || r.Compression == "zstd":
+		return c, "", model.Invalidf("convergence", "post-copy has one connection and no compression: leave out channels and compression, or choose another convergence")
+	}
+	c.Stream.Postcopy, c.Stream.Channels, c.Stream.Compression = true, 0, ""
+	return c, "", nil
+}
+
+// withChannels adds the connections beside the first and what is done to what they carry. They are there for what encryption costs, so a copy in the clear has none
+// unless somebody asks: it was as fast as bare QEMU's without, and a fifth slower with them.
+func withChannels(s migrate.Stream, r api.MigrateRequest) migrate.Stream {
+	usual := s.Channels
+	if !s.Secure {
+		s.Channels, s.Compression = 0, ""
+	}
+	switch r.Compression {
+	case "zstd":
+		s.Channels, s.Compression = usual, r.Compression
+	case "none":
+		s.Compression = ""
+	}
+	if r.Channels != 0 {
+		s.Channels = r.Channels
+	}
+	return s
+}
+
+// bandwidth is the limit of a copy in bytes a second, 0 for none. The guest's own holds in any case, as in Proxmox VE.
+func bandwidth(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration) int64 {
+	limit := dc.LimitKiB << 10
+	if r.BandwidthKiB != 0 {
+		limit = max(r.BandwidthKiB, 0) << 10
+	}
+	text, _ := guest.Get("migrate_speed")
+	speed, _ := strconv.ParseInt(text, 10, 64) // MB/s; the file was checked
+	speed = min(speed, 1<<30) << 20
+	if speed > 0 && (limit == 0 || speed < limit) {
+		return speed
+	}
+	return limit
+}
+
+// pauses is how much longer than a pause that somebody asks for the limits are that go with it.
+const pauses = 5
+
+func allowPause(c migrate.Config, r api.MigrateRequest, guest *pveconf.Guest) migrate.Config {
+	pause := r.Downtime
+	if text, ok := guest.Get("migrate_downtime"); ok && pause == 0 {
+		seconds, _ := strconv.ParseFloat(text, 64)
+		pause = time.Duration(min(seconds, time.Hour.Seconds()) * float64(time.Second))
+	}
+	if pause > 0 {
+		c.Downtime = pause
+		c.MaxDowntime = max(c.MaxDowntime, pause)
+		c.SwitchoverLimit = max(c.SwitchoverLimit, pauses*pause)
+	}
+	return c
+}
+
+// addressIn is this node's address in a network in CIDR form.
+func addressIn(node, network string) (string, error) {
+	want, err := netip.ParsePrefix(network)
+	if err != nil {
+		return "", pveconf.ValidateNetwork("migration_network", network)
+	}
+	all, err := net.InterfaceAddrs()
+	if err != nil {
+		return "", err
+	}
+	for _, a := range all {
+		if p, err := netip.ParsePrefix(a.String()); err == nil && want.Contains(p.Addr()) {
+			return p.Addr().String(), nil
+		}
+	}
+	return "", model.Errorf(model.ErrUnavailable, "node %s has no address in the migration network %s", node, network)
+}

@@ -1,0 +1,259 @@
+package migration
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// LeftoversDeps are the dependencies of [Leftovers].
+type LeftoversDeps struct {
+	Dir, Node string
+	Log       *slog.Logger
+	Store     store.Store
+	Storages  *storages.Service
+	Locks     *guest.Locks
+}
+
+// Leftovers are volumes of storages that only this node has, and of which there are two while their guest moves: the source notes its own before
+// a move, and unused ones after it (leave), the target those that it makes. One rule holds for both, whatever ended when: such a volume is its guest's as long as the guest's file is under this
+// node's path and names it. Otherwise nobody can ever use it, and it is deleted, or becomes a copy again if it was noted with the moment of one (leftCopy). What the guest went on without when this node was lost is kept. While a migration is under way nothing is decided.
+//
+// The notes are files that outlast a boot.
+type Leftovers struct {
+	LeftoversDeps
+
+	mu sync.Mutex // held while a note is read and written
+}
+
+// NewLeftovers returns a new [Leftovers]. It starts nothing.
+func NewLeftovers(d LeftoversDeps) *Leftovers {
+	return &Leftovers{LeftoversDeps: d}
+}
+
+func (l *Leftovers) file(id model.VMID) string { return filepath.Join(l.Dir, id.String()+".json") }
+
+// volumes are those noted for a guest.
+func (l *Leftovers) volumes(id model.VMID) (all []string, err error) {
+	text, err := os.ReadFile(l.file(id))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(text, &all)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("volumes that guest %s may have left: %w", id, err)
+	}
+	return all, nil
+}
+
+// add notes a volume. Whoever does holds the guest's lock.
+func (l *Leftovers) add(id model.VMID, volume string) error {
+	return l.edit(id, func(all []string) []string {
+		if slices.Contains(all, volume) {
+			return all
+		}
+		return append(all, volume)
+	})
+}
+
+func (l *Leftovers) edit(id model.VMID, f func([]string) []string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	all, err := l.volumes(id)
+	if err != nil {
+		return err
+	}
+	if all = f(all); len(all) == 0 {
+		if err := os.Remove(l.file(id)); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		return nil
+	}
+	if err := os.MkdirAll(l.Dir, 0o700); err != nil {
+		return err
+	}
+	return writeSynced(l.file(id), state.MustJSON(all))
+}
+
+// writeSynced replaces a file by a whole one that is on the disk.
+func writeSynced(path string, text []byte) error {
+	f, err := os.OpenFile(path+".new", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(text)
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return err
+	}
+	return os.Rename(path+".new", path)
+}
+
+// clear deletes what a guest has left here, and forgets what it still has. The caller holds the guest's lock.
+func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
+	all, err := l.volumes(id)
+	if err != nil || len(all) == 0 {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
+	defer cancel()
+	if _, err := l.Store.Get(ctx, model.IntentPrefix+id.String(), store.Linearizable); !errors.Is(err, store.ErrNotFound) {
+		return err // it is moving
+	}
+	conf, err := state.GuestEditor{Node: l.Node, Store: l.Store}.Read(ctx, id)
+	if err != nil && !errors.Is(err, model.ErrNotFound) {
+		return err
+	}
+	lost, err := mirror.Read[model.Failover](ctx, l.Store, model.FailoverKey(id, l.Node))
+	if err != nil {
+		return err
+	}
+	left, err := mirror.Read[map[string]string](ctx, l.Store, model.LeftKey(id, l.Node))
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, noted := range all {
+		volume, _ := splitLeft(noted)
+		// The guest did not take it along but went on from a copy when this node was lost: it has more than any other, and failovers.setAside keeps it.
+		newest := conf == nil && (!lost.Value.Settled && slices.Contains(lost.Value.Volumes, volume) || isLeft(lost.Value.Left, volume) || isLeft(left.Value, volume))
+		if newest {
+			logf("%s is kept: the guest went on without what was written there last", volume)
+		} else if err := l.settle(ctx, id, conf, noted, logf); err != nil {
+			errs = append(errs, fmt.Errorf("%s is left over: %w", noted, err))
+			continue
+		}
+		errs = append(errs, l.edit(id, func(all []string) []string {
+			return slices.DeleteFunc(all, func(v string) bool { return v == noted })
+		}))
+	}
+	return errors.Join(errs...)
+}
+
+// isLeft reports whether a volume is in one of the lines that a guest went on without.
+func isLeft(lines map[string]string, volume string) bool {
+	for _, line := range lines {
+		if named, _, _ := strings.Cut(line, ","); named == volume {
+			return true
+		}
+	}
+	return false
+}
+
+// settle deletes a volume, or makes it a copy again, unless conf, the guest's file on this node or nil, names it, or another guest's does.
+func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Guest, noted string, logf func(string, ...any)) error {
+	volume, moment := splitLeft(noted)
+	if conf != nil && conf.Names(volume) || l.Storages.UserOf(volume, id) != "" {
+		return nil
+	}
+	name, _ := state.VolumeStorage(volume)
+	drv, err := l.Storages.Driver(name)
+	if err != nil {
+		return err
+	}
+	if state := moment == leftState; state {
+		moment = ""
+		if named, err := l.namedAnywhere(ctx, id, volume); err != nil || named {
+			return err
+		}
+	} else if drv.Features().Shared { // since it was noted: another node may use it by now
+		return nil
+	}
+	if moment != "" {
+		err := replicate.Keeper{Storages: l.Storages.ReplicaStorages}.Return(ctx, volume, moment)
+		if err == nil {
+			logf("%s is a copy of the guest's disk from now on", volume)
+		}
+		if !errors.Is(err, storage.ErrNotFound) {
+			return err
+		}
+	}
+	err = drv.Delete(ctx, volume)
+	if err == nil {
+		logf("%s is deleted: the guest has another one in its place", volume)
+	}
+	if errors.Is(err, storage.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// namedAnywhere reports whether the guest's file names a volume, whichever node has it.
+func (l *Leftovers) namedAnywhere(ctx context.Context, id model.VMID, volume string) (bool, error) {
+	all, _, err := l.Store.List(ctx, model.ConfigPrefix+"nodes/", store.Linearizable)
+	if err != nil {
+		return false, err
+	}
+	for _, kv := range all {
+		if _, owner, ok := model.ParseGuestConfigKey(kv.Key); !ok || owner != id {
+			continue
+		}
+		conf, err := pveconf.ParseGuest(kv.Value)
+		if err != nil || conf.Names(volume) {
+			return true, err
+		}
+	}
+	return false, nil
+}
+
+// Run clears what could not be cleared at once, until ctx ends.
+func (l *Leftovers) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		files, _ := filepath.Glob(filepath.Join(l.Dir, "*.json")) // the pattern is right
+		for _, f := range files {
+			id, err := model.ParseVMID(filepath.Base(f[:len(f)-len(".json")]))
+			if err != nil {
+				continue
+			}
+			unlock, err := l.Locks.TryLock(id, guest.LockCleanup)
+			if err != nil {
+				continue // it may be moving
+			}
+			err = l.clear(ctx, id, func(format string, args ...any) { l.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
+			unlock()
+			if err != nil && ctx.Err() == nil {
+				l.Log.Warn("volumes of a guest that moved are left over", "vmid", id, "err", err)
+			}
+		}
+		l.forget(ctx)
+		state.Sleep(ctx, leftoversPace)
+	}
+}
+
+// forget ends the records of what guests left here that nothing asks for any more.
+func (l *Leftovers) forget(ctx context.Context) {
+	all, _, _ := l.Store.List(ctx, model.LeftPrefix, store.Local) // the next round asks again
+	for _, kv := range all {
+		num, lost, _ := strings.Cut(strings.TrimPrefix(kv.Key, model.LeftPrefix), "/")
+		id, err := model.ParseVMID(num)
+		if err != nil || lost != l.Node {
+			continue
+		}
+		if noted, err := l.volumes(id); err == nil && len(noted) == 0 {
+			_, _ = l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: kv.Key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(kv.Key)}})
+		}
+	}
+}
+
+// leftoversPace is how often that is tried.
+const leftoversPace = 10 * time.Second

@@ -1,0 +1,77 @@
+package migration_test
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestAVolumeIsKeptAsLongAsItsGuestIsHereAndNamesIt(t *testing.T) {
+	const volume = "own:100/vm-100-disk-0.raw"
+	here, there, intent := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100), model.IntentPrefix+"100"
+	for name, c := range map[string]struct {
+		store       map[string]string
+		stays, open bool // the volume; its note
+	}{
+		"the guest moved here, or stayed": {map[string]string{here: "virtio0: " + volume + "\n"}, true, false},
+		"a snapshot has it":               {map[string]string{here: "memory: 32\n\n[one]\nvirtio0: " + volume + "\n"}, true, false},
+		"the guest is elsewhere":          {map[string]string{there: "virtio0: " + volume + "\n"}, false, false},
+		"the guest came back without it":  {map[string]string{here: "virtio0: own:100/vm-100-disk-1.raw\n"}, false, false},
+		"the guest is gone":               {nil, false, false},
+		"another guest has it":            {map[string]string{model.GuestConfigKey("n1", 101): "virtio0: " + volume + "\n"}, true, false},
+		"the guest went on from a copy":   {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"]}`}, true, false},
+		"it did so long ago":              {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"],"settled":true}`}, false, false},
+		"the guest went on without it":    {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","settled":true,"left":{"virtio1":"` + volume + `,size=1G"}}`}, true, false},
+		"it left it and has no copies":    {map[string]string{there: "memory: 32\n", model.LeftKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`}, true, false},
+		"it is on its way":                {map[string]string{there: "memory: 32\n", intent: `{"vmid":100,"source":"n2","target":"n1"}`}, true, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := agenttest.NewNode(t)
+			file := filepath.Join(n.Storage("own", ""), "images", "100", "vm-100-disk-0.raw")
+			testutil.Must(t, os.MkdirAll(filepath.Dir(file), 0o755))
+			testutil.Must(t, os.WriteFile(file, make([]byte, 512), 0o600))
+			for key, value := range c.store {
+				n.Put(key, value)
+			}
+			l := n.Member.Leftovers
+			testutil.Must(t, l.Add(100, volume))
+			testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+			if _, err := os.Stat(file); (err == nil) != c.stays {
+				t.Errorf("the volume: %v", err)
+			}
+			if all, err := l.Volumes(100); err != nil || (len(all) > 0) != c.open {
+				t.Errorf("noted are %q, %v", all, err)
+			}
+		})
+	}
+}
+
+func TestDisksThatChangeBeforeAMoveEndIt(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Storage("own", "")
+	d := n.Member.MigrationSource
+	file := model.GuestConfigKey("n1", 100)
+	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\n")
+	f, err := d.Files.Readable(100)
+	testutil.Must(t, err)
+	set, err := d.Storages.Cached()
+	testutil.Must(t, err)
+	along, err := d.DisksAlong(t.Context(), f, nil, set, "")
+	testutil.Must(t, err)
+	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\n\n[one]\nvirtio0: own:100/vm-100-disk-0.raw\nsnaptime: 1\n")
+	now, err := d.StillAlong(t.Context(), f, nil, "", along)
+	testutil.Must(t, err)
+	if all, err := now.Config.Snapshots(); err != nil || len(all) != 1 { // else the guest would go on from a copy, which has none
+		t.Errorf("a snapshot that was made meanwhile is not seen: %v, %v", all, err)
+	}
+	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\nvirtio1: own:100/vm-100-disk-1.raw\n")
+	_, err = d.StillAlong(t.Context(), f, nil, "", along)
+	testutil.WantError(t, err, model.ErrBusy, "the disks of guest 100 were changed at this moment: try again")
+	n.Put(model.GuestConfigKey("n1", 101), "virtio0: own:100/vm-100-disk-0.raw\n")
+	_, err = d.DisksAlong(t.Context(), f, nil, set, "")
+	testutil.WantError(t, err, model.ErrBusy, "guest 100 cannot take own:100/vm-100-disk-0.raw along: it is virtio0 of guest 101 on n1 as well, so take it out of one of the two first")
+}

@@ -1,0 +1,179 @@
+package migration
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// A guest that moves to a node which has copies of its disks goes on with these; what it leaves behind becomes the copies. agent/replicate/DESIGN.md says how.
+
+// bringCopies brings the copies that target has of a guest's disks up to date, and returns the disks with the moment that it has of each. p is the guest's process or nil. Until free is called no other
+// cycle touches them. Without usable copies the disks come back as they were, and are sent whole.
+func (d *Source) bringCopies(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, disks []move.Disk, t *task.Task) (with []move.Disk, free func()) {
+	free = func() {}
+	var copied, others []move.Disk // which nobody copies: what cloud-init reads, and unused volumes
+	for _, x := range disks {
+		switch {
+		case x.State: // it leaves its copy behind, and all copies or none are used
+			return disks, free
+		case pveconf.IsCloudInit(x.Volume), x.Idle:
+			others = append(others, x)
+		default:
+			copied = append(copied, x)
+		}
+	}
+	job, ok := d.Replication.JobFor(f, target, copied)
+	if !ok {
+		return disks, free
+	}
+	unclaim, err := d.Replication.AwaitClaim(ctx, job)
+	if err == nil {
+		free = unclaim
+		with, err = d.bring(ctx, job, p, copied, t.Logf)
+	}
+	if err == nil && d.Replication.Live(f.ID) { // an image does not go back to what it was
+		err = d.Replication.Invalidate(ctx, job)
+	}
+	if err != nil {
+		t.Logf("WARN: the copies on node %s are not used, so the disks are sent whole: %v", target, err)
+		return disks, free
+	}
+	return append(with, others...), free
+}
+
+// forgetWrites ends what noteWrites began, in a guest that has stayed.
+func forgetWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk, logf func(string, ...any)) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
+	defer cancel()
+	conn, err := p.Process.QMP(ctx)
+	if err == nil {
+		err = move.ForgetWrites(ctx, moveQEMU{p, conn}, disks)
+	}
+	if err != nil {
+		logf("WARN: QEMU goes on noting what the guest writes: %v", err)
+	}
+}
+
+// leftCopy is how a volume is noted that becomes a copy again, or stays one, if it is not its guest's own: with the moment to which it goes back.
+func leftCopy(x move.Disk) string {
+	if x.State {
+		return x.Volume + "@" + leftState
+	}
+	if x.Since == "" {
+		return x.Volume
+	}
+	return x.Volume + "@" + x.Since
+}
+
+// leftState is noted with the state of a TPM, which may lie on a shared storage; no snapshot is called so.
+const leftState = "!tpm"
+
+// adoptCopy makes a guest's disk of the copy that is here.
+func (a *Target) adoptCopy(ctx context.Context, id model.VMID, x move.Disk) (string, error) {
+	free, err := a.Replicas.Claim(ctx, id)
+	if err != nil {
+		return "", err
+	}
+	defer free()
+	if err := a.Keeper.At(ctx, x.Volume, x.Since); err != nil {
+		return "", err
+	}
+	if err := a.Leftovers.add(id, leftCopy(x)); err != nil {
+		return "", err
+	}
+	return x.Volume, a.Keeper.Own(ctx, x.Volume)
+}
+
+// copyRequest has a target take the copy of a disk for a guest that is off.
+type copyRequest struct {
+	VMID model.VMID `json:"vmid"`
+	Disk move.Disk  `json:"disk"`
+}
+
+const adoptPath = "migrate/copy"
+
+// adopt answers departures.hand.
+func (a *Target) adopt(ctx context.Context, peer string, r copyRequest) (string, error) {
+	if err := a.expects(ctx, peer, r.VMID); err != nil {
+		return "", err
+	}
+	return a.adoptCopy(ctx, r.VMID, r.Disk)
+}
+
+// expects refuses a node that is not moving a guest here.
+func (a *Target) expects(ctx context.Context, peer string, id model.VMID) error {
+	kv, err := a.Store.Get(ctx, model.IntentPrefix+id.String(), store.Linearizable)
+	var in model.Intent
+	if err == nil {
+		err = json.Unmarshal(kv.Value, &in)
+	}
+	if err != nil || in.Source != peer || in.Target != a.Node {
+		return model.Errorf(model.ErrConflict, "guest %s is not being moved here", id)
+	}
+	return nil
+}
+
+// hand gives a volume of a guest that is off to the target, which may have a copy of it, and returns its id there.
+func (d *Source) hand(ctx context.Context, id model.VMID, target string, x move.Disk, bandwidth int64, t *task.Task) (string, error) {
+	if x.Since == "" {
+		t.Logf("%s is copied to storage %s of %s", x.Volume, x.Storage, target)
+		return d.send(ctx, id, target, x, bandwidth)
+	}
+	t.Logf("%s takes the place of its copy on %s", x.Volume, target)
+	ctx, cancel := context.WithTimeout(ctx, replication.ReplicaTimeout)
+	defer cancel()
+	return peer.Call[string](ctx, d.Peers, target, adoptPath, copyRequest{id, x})
+}
+
+// splitLeft is the volume and the moment of what leftCopy noted.
+func splitLeft(noted string) (volume, snapshot string) {
+	volume, snapshot, _ = strings.Cut(noted, "@")
+	return volume, snapshot
+}
+
+func noteWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk) error {
+	conn, err := p.Process.QMP(ctx)
+	if err != nil {
+		return err
+	}
+	return move.NoteWrites(ctx, moveQEMU{p, conn}, disks)
+}
+
+// bring runs cycles until what is written in one is little. The caller holds the guest's lock and has claimed it.
+func (d *Source) bring(ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []move.Disk, logf func(string, ...any)) ([]move.Disk, error) {
+	disks = slices.Clone(disks)
+	for range replication.MaxSyncs {
+		began := time.Now()
+		if p != nil {
+			if err := noteWrites(ctx, p, disks); err != nil {
+				return nil, err
+			}
+		}
+		at, err := d.Replication.Sync(ctx, job, true, logf)
+		if err != nil {
+			return nil, err
+		}
+		for i := range disks {
+			disks[i].Since = replicate.SnapshotAt(job.ID, at)
+		}
+		if p == nil || time.Since(began) < replication.ShortSync {
+			break
+		}
+	}
+	return disks, nil
+}

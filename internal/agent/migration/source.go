@@ -1,0 +1,465 @@
+package migration
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/history"
+	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// Shared is what both sides of a migration on this node share.
+type Shared struct {
+	Node      string
+	Dir       string // notes and QEMU's sockets
+	Store     store.Store
+	Processes *guest.Table
+	Storages  *storages.Service
+	Host      *hostinfo.Host
+	Runtime   *qemuvm.Runtime
+	Claims    *move.Claims
+	// Leftovers are the volumes of guests that move with their disks.
+	Leftovers *Leftovers
+}
+
+// moveQEMU lends a process to the migration.
+type moveQEMU struct {
+	*qemuvm.VM
+	conn *qmp.Conn
+}
+
+// QMP implements move.QEMU.
+func (q moveQEMU) QMP() *qmp.Conn { return q.conn }
+
+// Destroy implements move.QEMU. What ends here must not take the processors from what goes on: the memory of a guest takes a while to be given back.
+func (q moveQEMU) Destroy(ctx context.Context) error {
+	_ = q.SetPrecedence(qemu.Last) // it ends all the same
+	if err := q.Kill(ctx); err != nil {
+		return err
+	}
+	if err := q.Entry.WaitCleaned(ctx); err != nil {
+		return err
+	}
+	return q.DropKeys(ctx)
+}
+
+// deps is what both sides of a migration on this node need.
+func (m *Shared) deps(log func(model.VMID, string)) move.Deps {
+	return move.Deps{
+		Node: m.Node, Store: m.Store, Notes: move.DirNotes{Dir: m.Dir}, Claims: m.Claims, Config: migrate.Defaults(),
+		Log: log, Find: m.find,
+	}
+}
+
+func (m *Shared) find(ctx context.Context, id model.VMID) (move.QEMU, error) {
+	if err := m.Processes.Unknown(id); err != nil {
+		return nil, err
+	}
+	p := qemuvm.Of(m.Processes.Get(id))
+	if p == nil {
+		return nil, model.Errorf(model.ErrNotFound, "guest %s does not run on %s", id, m.Node)
+	}
+	conn, err := p.Process.QMP(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return moveQEMU{p, conn}, nil
+}
+
+// SourceDeps are the dependencies of [Source].
+type SourceDeps struct {
+	*Shared
+	Files    state.Guests
+	Roster   state.Roster
+	Quorate  func() bool
+	Mirror   *mirror.Mirror
+	Liveness guest.Observer
+	Tasks    guest.Tasks
+	Peers    *peer.Client
+	// Queue order those that HA or a drain sends.
+	Queue *Queue
+	// Replication knows which nodes have copies of guests' disks.
+	Replication *replication.Scheduler
+	History     *history.Book
+	// Allowed says why a person may not move a guest.
+	Allowed func(node string, id model.VMID) error
+}
+
+// Source are the migrations of this node's guests to others.
+type Source struct{ SourceDeps }
+
+// NewSource returns a new [Source]. It starts nothing.
+func NewSource(d SourceDeps) *Source {
+	return &Source{SourceDeps: d}
+}
+
+// movePeer is a target's agent, seen from here.
+type movePeer struct {
+	peers *peer.Client
+	node  string
+}
+
+// Prepare implements move.Peer.
+func (p movePeer) Prepare(ctx context.Context, r move.PrepareRequest) (move.PrepareAnswer, error) {
+	return peer.Call[move.PrepareAnswer](ctx, p.peers, p.node, "migrate/prepare", r)
+}
+
+// Abort implements move.Peer.
+func (p movePeer) Abort(ctx context.Context, r move.AbortRequest) error {
+	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/abort", r)
+	return err
+}
+
+// Confirm implements move.Peer.
+func (p movePeer) Confirm(ctx context.Context, r move.ConfirmRequest) error {
+	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/confirm", r)
+	return err
+}
+
+// Busy implements move.Peer.
+func (p movePeer) Busy(ctx context.Context, r move.BusyRequest) (bool, error) {
+	return peer.Call[bool](ctx, p.peers, p.node, "migrate/busy", r)
+}
+
+// Migrate implements api.Guests.
+func (d *Source) Migrate(ctx context.Context, id model.VMID, r api.MigrateRequest) (string, error) {
+	if err := d.Allowed(d.Node, id); err != nil {
+		return "", err
+	}
+	if err := d.CheckTarget(r.Target); err != nil {
+		return "", err
+	}
+	return d.Begin(ctx, id, r, func(context.Context, *task.Task) error { return nil })
+}
+
+// CheckTarget refuses a node to which nobody is to bring guests.
+func (d *Source) CheckTarget(target string) error {
+	asked, err := mirror.Get[ha.NodeRequest](d.Mirror.Snapshot(), model.HARequestPrefix+target)
+	if err == nil && asked.Value.Maintenance {
+		return model.Errorf(model.ErrBusy, "node %s is in maintenance and takes no guests: choose another one, or run `sauh ha maintenance off %s`", target, target)
+	}
+	return nil
+}
+
+// Begin begins a migration; its task runs first with the guest's lock, and ends the migration with an error.
+func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest, first func(context.Context, *task.Task) error) (string, error) {
+	target := r.Target
+	f, err := d.Files.Readable(id)
+	if err != nil {
+		return "", err
+	}
+	if !d.Quorate() {
+		return "", state.WriteError("guest "+id.String(), store.ErrNoQuorum)
+	}
+	if target == d.Node {
+		return "", model.Invalidf("target", "guest %s is on %s already", id, target)
+	}
+	to, err := d.Roster.Node(target)
+	if err != nil {
+		return "", model.Invalidf("target", "%v", err)
+	}
+	if err := d.Processes.Unknown(id); err != nil {
+		return "", err
+	}
+	if lock := f.Config.Lock(); lock != "" && lock != disks.LockSuspended {
+		return "", model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
+	}
+	p := qemuvm.Of(d.Processes.Get(id))
+	if p != nil && !r.Online {
+		return "", model.Invalidf("online", "can't migrate running VM without --online")
+	}
+	if p != nil && p.Moving() != nil {
+		return "", model.Errorf(model.ErrBusy, "%s of guest %s is on its way to another storage: wait until it is there", p.Moving().To.ID, id)
+	}
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return "", err
+	}
+	along, err := d.disksAlong(ctx, f, p, set, r.TargetStorage)
+	if err != nil {
+		return "", err
+	}
+	if err := d.online(target); err != nil {
+		return "", err
+	}
+	how, instead, err := d.config(r, f, p, to, along)
+	if err != nil {
+		return "", err
+	}
+	check, err := d.checkRequest(ctx, f, p)
+	if err != nil {
+		return "", err
+	}
+	check.Stream, check.Disks = how.Stream, along
+	if err := d.AskTarget(ctx, target, check); err != nil {
+		return "", err
+	}
+	return d.Tasks.Start(ctx, "qmigrate", id, "migration to "+target, func(ctx context.Context, t *task.Task) error {
+		if err := first(ctx, t); err != nil {
+			return err
+		}
+		f, err := d.stillAlong(ctx, f, p, r.TargetStorage, along)
+		switch {
+		case err != nil:
+		case p == nil && len(along) > 0:
+			err = d.migrateStopped(ctx, f, target, how, along, t)
+		case p == nil:
+			err = d.MigrateOffline(ctx, id, target, t)
+		default:
+			if instead != "" {
+				t.Logf("%s", instead)
+			}
+			err = d.migrateOnline(ctx, f, p, target, how, check, t)
+		}
+		if err == nil {
+			d.handHistory(ctx, id, target, t.Logf)
+		}
+		return err
+	})
+}
+
+// disksAlong are the disks that only this node has and that move with the guest; see travelling. Unused volumes keep no guest waiting whose other disks stay where they are.
+func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]move.Disk, error) {
+	all, tpm := append(state.DisksWithPending(f.Config), storages.SnapshotDisks(f.Config)...), false
+	if p != nil {
+		all = append(all, qemuvm.DisksOf(p.Spec())...)
+		tpm = slices.ContainsFunc(p.Spec().Disks, func(d qemu.Disk) bool { return d.TPM != "" })
+	}
+	if err := cdStays(f.ID, all, set); err != nil {
+		return nil, err
+	}
+	local := set.LocalReason(all)
+	switch {
+	case local == "" && to != "":
+		return nil, model.Invalidf("targetstorage", "all disks of guest %s are on shared storages, where they stay: leave it out", f.ID)
+	case local == "" && !tpm:
+		return nil, nil
+	}
+	var along []move.Disk
+	var err error
+	if p == nil {
+		along, err = resting(f.ID, f.Config, set, to)
+	} else {
+		along, err = travelling(ctx, f.Config, p.Spec(), set, to)
+	}
+	for _, x := range along { // whoever clears up after the move deletes it here
+		if user := d.Storages.UserOf(x.Volume, f.ID); user != "" {
+			return nil, model.Errorf(model.ErrBusy, "guest %s cannot take %s along: it is %s as well, so take it out of one of the two first", f.ID, x.Volume, user)
+		}
+	}
+	return along, err
+}
+
+// stillAlong returns a guest's file as it is now that its lock is held: somebody may have made a snapshot since f was read. It refuses to go on with along if the guest's disks are
+// others by now.
+func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []move.Disk) (state.Guest, error) {
+	conf, err := state.GuestEditor{Node: d.Node, Store: d.Store}.Read(ctx, f.ID)
+	if err != nil {
+		return f, err
+	}
+	f.Config = conf
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return f, err
+	}
+	now, err := d.disksAlong(ctx, f, p, set, to)
+	if err == nil && !slices.Equal(now, along) {
+		err = model.Errorf(model.ErrBusy, "the disks of guest %s were changed at this moment: try again", f.ID)
+	}
+	return f, err
+}
+
+// config is how the guest is moved to a node, with the disks along, by the process p or, if that is nil, while it is off; instead is moveConfig's.
+// What cannot be read in datacenter.cfg is said rather than passed over: it may ask for more than is usual.
+func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to model.Node, along []move.Disk) (how migrate.Config, instead string, err error) {
+	dc, _, err := state.DecodeConfig(d.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
+	if err != nil {
+		return migrate.Config{}, "", err
+	}
+	wanted, err := dc.Migration()
+	if err != nil {
+		return migrate.Config{}, "", state.InFile(state.DatacenterKey, err)
+	}
+	if p == nil { // its memory does not move
+		return moveConfig(r, f.Config, wanted, false, nil)
+	}
+	old := qemu.SupportsPostcopy(d.Host.QEMUVersion())
+	if old == nil && to.QEMU != "" { // a node without one says so itself when it is asked
+		old = qemu.SupportsPostcopy(to.QEMU)
+	}
+	return moveConfig(r, f.Config, wanted, len(move.Written(along)) > 0, old)
+}
+
+func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, check CheckRequest, t *task.Task) error {
+	id := f.ID
+	// It arrives with the devices that it has at this moment.
+	if err := p.Look(ctx); err != nil {
+		return err
+	}
+	check.Machine = state.MustJSON(p.Spec())
+	deps := d.deps(func(_ model.VMID, line string) { t.Logf("%s", line) })
+	deps.Config = how
+	if share := d.Queue.shareMiB() << 20; share > 0 && (how.Bandwidth == 0 || share < how.Bandwidth) {
+		deps.Config.Bandwidth = share
+	}
+	var free func()
+	check.Disks, free = d.bringCopies(ctx, f, p, target, check.Disks, t)
+	defer free()
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return err
+	}
+	content, err := d.Runtime.ReadMedia(ctx, id, check.Disks, set)
+	if err != nil {
+		return err
+	}
+	if err := d.leave(id, check.Disks, false); err != nil {
+		return err
+	}
+	err = move.Source(ctx, move.SourceDeps{
+		Deps:     deps,
+		Peer:     movePeer{d.Peers, target},
+		Stopping: t.Stopping(),
+		Check:    func(ctx context.Context, _ move.Request) error { return d.AskTarget(ctx, target, check) },
+		Send: func(ctx context.Context, x move.Disk) (string, error) {
+			return d.hand(ctx, id, target, x, deps.Config.Bandwidth, t)
+		},
+		Progress: t.Progress,
+	}, move.Request{VMID: id, Target: target, Task: t.UPID(), Machine: check.Machine, Disks: check.Disks, Content: content})
+	if err != nil && slices.ContainsFunc(check.Disks, func(x move.Disk) bool { return x.Since != "" }) {
+		forgetWrites(ctx, p, check.Disks, t.Logf)
+	}
+	if err == nil {
+		if left := d.leave(id, check.Disks, true); left != nil {
+			t.Logf("WARN: unused volumes stay here as well: %v", left)
+		}
+	}
+	if !errors.Is(err, move.ErrAbandoned) {
+		if left := d.Leftovers.clear(ctx, id, t.Logf); left != nil {
+			t.Logf("NOTE: %v; it is tried again", left)
+		}
+	}
+	if err == nil {
+		d.handOver(ctx, id, p, target, t.Logf)
+	}
+	return err
+}
+
+// MigrateOffline moves the file of a guest that does not run.
+func (d *Source) MigrateOffline(ctx context.Context, id model.VMID, target string, t *task.Task) error {
+	if err := d.moveFile(ctx, id, target, 0, nil); err != nil {
+		return err
+	}
+	t.Logf("guest %s does not run: its file is now %s's", id, target)
+	return nil
+}
+
+// moveFile gives a guest that does not run to another node. intent is the revision of the one that announces it, 0 for none, and volumes are the
+// new names of those that came along.
+func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, intent int64, volumes map[string]string) error {
+	if d.Processes.Get(id) != nil {
+		return model.Errorf(model.ErrBusy, "guest %s was started meanwhile: move it with --online", id)
+	}
+	o, err := guest.ReadOwnership(ctx, d.Store, d.Storages, model.VM, id, d.Node)
+	if err != nil {
+		return err
+	}
+	node, err := d.Store.Get(ctx, model.NodePrefix+target, store.Linearizable)
+	if err != nil {
+		return state.WriteError("migrate guest "+id.String(), err)
+	}
+	to, protected := model.GuestConfigKey(target, id), model.ProtectedPrefix+id.String()
+	txn := store.Txn{
+		If: []store.Cond{
+			{Key: o.Config.Key, Revision: o.Config.ModRevision},
+			{Key: to},
+			{Key: model.IntentPrefix + id.String(), Revision: intent},
+			{Key: protected, Revision: o.Protected.Revision},
+			{Key: model.NodePrefix + target, Revision: node.ModRevision},
+		},
+		Then: []store.Op{store.Delete(o.Config.Key), store.Put(to, pveconf.RenameVolumes(o.Config.Value, volumes))},
+	}
+	if intent != 0 {
+		txn.Then = append(txn.Then, store.Delete(model.IntentPrefix+id.String()))
+	}
+	if o.Protected.Revision != 0 {
+		txn.Then = append(txn.Then, store.Put(protected, state.MustJSON(model.Protected{Node: target})))
+	}
+	if _, err := d.Store.Txn(ctx, txn); err != nil {
+		return state.WriteError("migrate guest "+id.String(), err)
+	}
+	return nil
+}
+
+// CheckRequest asks a target whether it can take a guest.
+type CheckRequest struct {
+	VMID    model.VMID     `json:"vmid"`
+	Config  []byte         `json:"config"`
+	Running bool           `json:"running"`
+	Machine []byte         `json:"machine,omitempty"` // the running QEMU's own qemu.Spec, in JSON
+	Accel   string         `json:"accel,omitempty"`   // of the running QEMU
+	QEMU    string         `json:"qemu,omitempty"`    // the source's version
+	CPU     []string       `json:"cpu,omitempty"`     // what the guest's processors have of cpu.Features
+	Stream  migrate.Stream `json:"stream"`
+	Disks   []move.Disk    `json:"disks,omitempty"` // that come along
+	// InUse is what the guest's process has of the source's memory and swap space, in bytes; 0 if that is not known. Huge pages do not count.
+	InUse int64 `json:"in_use,omitempty"`
+}
+
+func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) (r CheckRequest, err error) {
+	r = CheckRequest{VMID: f.ID, Config: f.Raw}
+	if p != nil {
+		s := p.Spec()
+		r.Running, r.Machine, r.Accel, r.QEMU = true, state.MustJSON(s), s.Accel, d.Host.QEMUVersion()
+		resident, merr := sys.ProcessMemory(p.PID())
+		swapped, serr := sys.ProcessSwap(p.PID())
+		if merr == nil && serr == nil { // else the target counts all that the guest may use
+			r.InUse = resident + swapped
+		}
+		r.CPU, err = p.CPUFeatures(ctx)
+	}
+	return r, err
+}
+
+func (d *Source) online(target string) error {
+	if !d.Liveness.Online(target) {
+		return model.Errorf(model.ErrUnavailable, "node %s is not online: choose one that `sauh cluster status` shows online", target)
+	}
+	return nil
+}
+
+// AskTarget has the target check, and refuses one that is not there.
+func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) error {
+	if err := d.online(target); err != nil {
+		return err
+	}
+	if r.Running {
+		if err := qemu.SupportsMigration(r.Accel, r.QEMU); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	defer cancel()
+	_, err := peer.Call[struct{}](ctx, d.Peers, target, "migrate/check", r)
+	return err
+}

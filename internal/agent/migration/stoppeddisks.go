@@ -1,0 +1,238 @@
+package migration
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/provision"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// resting lists the volumes of a guest that does not run which only this node has, each with the storage that it goes to.
+func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to string) ([]move.Disk, error) {
+	var out []move.Disk
+	for _, d := range append(state.DisksWithPending(conf), storages.SnapshotDisks(conf)...) {
+		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+			continue
+		}
+		one, err := parcel(id, d, set, to)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, one)
+	}
+	return withUnused(id, conf, set, to, out)
+}
+
+// withUnused adds the guest's own unused volumes that only this node has to the disks that move with it.
+func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to string, along []move.Disk) ([]move.Disk, error) {
+	conf = conf.Clone()
+	pending.KeepOwn(conf, id, nil)
+	for _, d := range provision.UnusedDisks(conf) {
+		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(along, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+			continue
+		}
+		one, err := parcel(id, d, set, to)
+		if err != nil {
+			return nil, err
+		}
+		one.Idle = true
+		along = append(along, one)
+	}
+	return along, nil
+}
+
+// parcel is a volume that no process has open on its way to the storage to, or "" for the one of the same name.
+func parcel(id model.VMID, d pveconf.Disk, set storages.Set, to string) (move.Disk, error) {
+	name, ok := state.VolumeStorage(d.Volume)
+	if !ok || storage.IsBase(d.Volume) || !strings.HasPrefix(storage.BaseName(d.Volume), "vm-") {
+		return move.Disk{}, model.Errorf(model.ErrBusy, "guest %s cannot move: %s is %s, which cannot come along", id, d.Key, d.Volume)
+	}
+	to = cmp.Or(to, name)
+	if err := cmp.Or(ownStorage(set, to, d.Key), sameStream(set, name, to, id, d)); err != nil {
+		return move.Disk{}, err
+	}
+	return move.Disk{Volume: d.Volume, Storage: to, Format: strings.TrimPrefix(path.Ext(d.Volume), ".")}, nil
+}
+
+// sameStream refuses a volume the way to a storage that does not understand what its own one sends.
+func sameStream(set storages.Set, from, to string, id model.VMID, d pveconf.Disk) error {
+	if set.StreamOf(from) == set.StreamOf(to) {
+		return nil
+	}
+	first := fmt.Sprintf("bring it to a storage of that kind first, with `sauh vm disk move %s %s`", id, d.Key)
+	switch {
+	case d.CloudInit():
+		first = fmt.Sprintf("make it there, with `sauh vm set %s --%s %s:cloudinit`", id, d.Key, to)
+	case strings.Contains(d.Key, ":"):
+		first = "delete the snapshots that need it first"
+	case strings.HasPrefix(d.Key, "unused"):
+		first = fmt.Sprintf("delete it first, with `sauh vm set %s --delete %s`, or attach it and move it", id, d.Key)
+	}
+	return model.Invalidf("targetstorage", "%s (%s) cannot come along to storage '%s', which is of another kind: %s", d.Key, d.Volume, to, first)
+}
+
+// confWithout is a configuration without the disks given, which the target does not have yet.
+func confWithout(conf *pveconf.Guest, disks []move.Disk) *pveconf.Guest {
+	conf = conf.Clone()
+	for _, d := range conf.Disks() {
+		if slices.ContainsFunc(disks, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+			conf.Delete(d.Key)
+		}
+	}
+	return conf
+}
+
+// migrateStopped moves a guest that does not run with volumes that only this node has. The intent keeps it from being started meanwhile, and the
+// leftovers' rule decides which of the two copies of each volume stays.
+func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target string, how migrate.Config, disks []move.Disk, t *task.Task) error {
+	id := f.ID
+	set, err := d.Storages.Cached()
+	if err == nil {
+		err = qemuvm.EnsureCloudInit(ctx, id, f.Config, set) // a clone that has never started names a volume that its start would make
+	}
+	if err != nil {
+		return err
+	}
+	disks, free := d.bringCopies(ctx, f, nil, target, disks, t)
+	defer free()
+	if err := d.leave(id, disks, false); err != nil {
+		return err
+	}
+	deps := d.deps(func(model.VMID, string) {})
+	rev, err := deps.Announce(ctx, move.Request{VMID: id, Target: target, Task: t.UPID()})
+	if err != nil {
+		return err
+	}
+	volumes := map[string]string{}
+	for _, x := range disks {
+		if volumes[x.Volume], err = d.hand(ctx, id, target, x, how.Bandwidth, t); err != nil {
+			break
+		}
+	}
+	if err == nil {
+		err = d.moveFile(ctx, id, target, rev, volumes)
+	}
+	late, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
+	defer cancel()
+	if err != nil {
+		if back := deps.Withdraw(late, id, rev); back != nil && !errors.Is(back, store.ErrConflict) {
+			t.Logf("WARN: the guest cannot be started until this is over: %v", back) // an agent that sees the intent takes it back
+		}
+	}
+	if err == nil {
+		if left := d.leave(id, disks, true); left != nil {
+			t.Logf("WARN: unused volumes stay here as well: %v", left)
+		}
+	}
+	if left := d.Leftovers.clear(late, id, t.Logf); left != nil {
+		t.Logf("NOTE: %v; it is tried again", left)
+	}
+	if err == nil {
+		t.Logf("guest %s does not run: its file and its disks are now %s's", id, target)
+	}
+	return err
+}
+
+// volumePath is where an agent takes a volume.
+const volumePath = "migrate/volume"
+
+// send copies a volume to another node and returns its id there.
+func (d *Source) send(ctx context.Context, id model.VMID, target string, x move.Disk, bandwidth int64) (string, error) {
+	name, _ := state.VolumeStorage(x.Volume)
+	drv, err := d.Storages.Driver(name)
+	if err != nil {
+		return "", err
+	}
+	from, ok := drv.(storage.Sender)
+	if !ok {
+		return "", model.Errorf(model.ErrInvalid, "volumes of storage %s cannot go to other nodes: move %s to another storage first", name, x.Volume)
+	}
+	q := url.Values{"vmid": {id.String()}, "storage": {x.Storage}, "format": {x.Format}, "name": {keptName(x.Volume)}}
+	patience := replication.ReplicaTimeout
+	if set, err := d.Storages.Cached(); err != nil {
+		return "", err
+	} else if set.Wipes(x.Storage) {
+		patience = peer.WipeTimeout
+	}
+	return peer.Stream[string](ctx, d.Peers, target, volumePath, q, x.Volume, patience, func(w io.Writer) error {
+		return from.Send(ctx, x.Volume, storage.Paced(ctx, w, bandwidth))
+	})
+}
+
+// keptName is what of a volume's name says what it is for, "" for a disk, which is numbered anew.
+func keptName(volume string) string {
+	name := storage.BaseName(volume)
+	if strings.Contains(name, "-disk-") {
+		return ""
+	}
+	return name
+}
+
+// take answers send.
+func (a *Target) take(w http.ResponseWriter, r *http.Request) {
+	var out peer.Response[string]
+	volume, err := a.receive(r)
+	if out.Data = volume; err != nil {
+		a.Log.Info("a volume was not taken", "from", r.RemoteAddr, "err", err)
+		out.Kind, out.Error = model.KindOf(err), err.Error()
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(out) // the caller notices a broken answer itself
+}
+
+func (a *Target) receive(r *http.Request) (string, error) {
+	peer, q := certs.PeerName(r.TLS), r.URL.Query()
+	id, err := model.ParseVMID(q.Get("vmid"))
+	if err != nil {
+		return "", err
+	}
+	if err := a.expects(r.Context(), peer, id); err != nil {
+		return "", err
+	}
+	set, err := a.Storages.Read(r.Context())
+	if err != nil {
+		return "", err
+	}
+	drv, err := set.Driver(q.Get("storage"))
+	if err != nil {
+		return "", err
+	}
+	into, ok := drv.(storage.Sender)
+	if !ok {
+		return "", model.Errorf(model.ErrInvalid, "storage '%s' takes no volumes of other nodes", q.Get("storage"))
+	}
+	if pveconf.IsCloudInit(q.Get("storage") + ":" + q.Get("name")) {
+		if err := qemuvm.DropCloudInit(r.Context(), id, drv); err != nil {
+			return "", err
+		}
+	}
+	format := storage.FormatOn(drv, storage.Format(q.Get("format")))
+	v, err := into.Receive(r.Context(), storage.Allocation{VMID: id, Name: q.Get("name"), Format: format}, r.Body)
+	if err != nil {
+		return "", fmt.Errorf("take a volume of guest %s: %w", id, err)
+	}
+	return v.ID, a.Leftovers.add(id, v.ID)
+}

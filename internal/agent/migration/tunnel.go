@@ -1,0 +1,65 @@
+package migration
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/tunnel"
+)
+
+// Connect implements move.QEMU.
+func (q moveQEMU) Connect(ctx context.Context, name, key string, addresses []string) error {
+	return q.tunnel(ctx, name, tunnel.Order{Key: []byte(key), Addresses: addresses}, nil)
+}
+
+// Accept implements move.QEMU.
+func (q moveQEMU) Accept(ctx context.Context, name, key string, hosts []string) ([]string, error) {
+	var addresses []string
+	var listeners []*os.File
+	defer func() { sys.CloseAll(listeners) }()
+	for _, host := range hosts {
+		f, address, err := listening(ctx, host)
+		if err != nil {
+			return nil, fmt.Errorf("listen for a guest's memory: %w", err)
+		}
+		addresses, listeners = append(addresses, address), append(listeners, f)
+	}
+	return addresses, q.tunnel(ctx, name, tunnel.Order{Key: []byte(key)}, listeners)
+}
+
+// listening is a socket that listens at a free port of host.
+func listening(ctx context.Context, host string) (*os.File, string, error) {
+	var lc net.ListenConfig
+	l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
+	if err != nil {
+		return nil, "", err
+	}
+	defer l.Close()
+	f, err := l.(*net.TCPListener).File()
+	return f, l.Addr().String(), err
+}
+
+// tunnel starts an end for the guest. It is no part of this agent, because the guest needs it when the agent is gone.
+func (q moveQEMU) tunnel(ctx context.Context, name string, o tunnel.Order, listeners []*os.File) error {
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return fmt.Errorf("make a socket for a guest's memory: %w", err)
+	}
+	theirs, local := os.NewFile(uintptr(ends[0]), name), os.NewFile(uintptr(ends[1]), name)
+	defer theirs.Close()
+	defer local.Close()
+	files, err := tunnel.Files(o, local, listeners)
+	if err != nil {
+		return err
+	}
+	defer files[0].Close()
+	if err := q.RunBeside(files, "agent", "tunnel"); err != nil {
+		return err
+	}
+	return q.GiveSocket(ctx, theirs, name)
+}

@@ -1,0 +1,13 @@
+package nicfilter
+
+import (
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+const ArrivalLasts = arrivalLasts
+
+func (x *Filter) Arrived() *map[model.VMID]time.Time { return &x.arrived }

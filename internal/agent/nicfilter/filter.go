@@ -1,0 +1,237 @@
+package nicfilter
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/firewall"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// ParseKey is the guest whose firewall's file a key is.
+func ParseKey(key string) (id model.VMID, ok bool) {
+	name, below := strings.CutPrefix(key, state.FirewallPrefix)
+	name, isFile := strings.CutSuffix(name, ".fw")
+	id, err := model.ParseVMID(name)
+	return id, below && isFile && err == nil
+}
+
+// Deps are the dependencies of [Filter].
+type Deps struct {
+	Node   string
+	Log    *slog.Logger
+	Store  store.Store
+	Mirror *mirror.Mirror
+	// Set is network.Filter.Set.
+	Set func(ctx context.Context, cluster *firewall.File, guests []firewall.Guest) error
+}
+
+// Filter has this node's kernel filter the cards of its guests as the files say, and of those that come, so that the rules are there before a guest is.
+type Filter struct {
+	Deps
+
+	mu      sync.Mutex
+	arrived map[model.VMID]time.Time       // when guests that are here came from other nodes, for as long as it matters; guarded by mu
+	cards   map[model.VMID][]firewall.Card // that the file said when it could be read last; guarded by mu
+	said    string                         // what was logged last; guarded by mu
+}
+
+// New returns a new [Filter]. It starts nothing.
+func New(d Deps) *Filter {
+	return &Filter{Deps: d, cards: map[model.VMID][]firewall.Card{}}
+}
+
+const (
+	// arrivalLasts is how long what belongs to a connection that another node has let begin may become known here.
+	arrivalLasts = 10 * time.Minute
+	// filterPace is how often it is seen to that the kernel still filters.
+	filterPace = 10 * time.Second
+)
+
+// Run keeps the kernel's rules as they are wanted until ctx is done.
+func (f *Filter) Run(ctx context.Context) {
+	changed, stop := f.Mirror.Subscribe()
+	defer stop()
+	for ctx.Err() == nil {
+		_, _ = f.apply(ctx) // it is logged, and tried again
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-time.After(filterPace):
+		}
+	}
+}
+
+// Ready returns when the cards of a guest are filtered as the store says at this moment, or says why they cannot be.
+func (f *Filter) Ready(ctx context.Context, id model.VMID) error {
+	if err := state.AwaitCached(ctx, f.Store, f.Mirror, state.ClusterFirewallKey); err != nil {
+		return err
+	}
+	filtered, err := f.apply(ctx)
+	if err == nil || !slices.ContainsFunc(filtered, func(g firewall.Guest) bool { return g.VMID == id }) {
+		return nil
+	}
+	return fmt.Errorf("guest %s has cards with firewall=1: %w", id, err)
+}
+
+// apply returns the guests whose cards are to be filtered.
+func (f *Filter) apply(ctx context.Context) (filtered []firewall.Guest, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	s := f.Mirror.Snapshot()
+	cluster, err := clusterFirewall(s)
+	var unreadable error
+	if err != nil || cluster.Options["enable"] == "1" {
+		filtered, unreadable = f.guests(s, cluster)
+	}
+	if err == nil {
+		err = f.Set(ctx, cluster, filtered)
+	}
+	f.say(cmp.Or(err, unreadable))
+	return filtered, err
+}
+
+// say logs what is wrong, once.
+func (f *Filter) say(wrong error) {
+	said := ""
+	if wrong != nil {
+		said = wrong.Error()
+	}
+	if said != f.said && said != "" {
+		f.Log.Warn("guests' cards are not filtered as they should be", "err", said)
+	}
+	f.said = said
+}
+
+// guests are those that have cards with firewall=1. One whose rules cannot be read is closed, and unreadable says why.
+func (f *Filter) guests(s mirror.Snapshot, cluster *firewall.File) (out []firewall.Guest, unreadable error) {
+	for _, g := range f.here(s) {
+		if g.Err == nil {
+			f.cards[g.ID] = filteredCards(g.ID, g.Config)
+		}
+		next := firewall.Guest{VMID: g.ID, Cards: f.cards[g.ID], Arrived: !f.arrived[g.ID].IsZero()}
+		if len(next.Cards) == 0 {
+			continue
+		}
+		file, err := guestFirewall(s, g.ID)
+		if err == nil && file.Options["enable"] != "1" {
+			continue
+		}
+		if err == nil {
+			err = firewall.Check(cluster, file)
+		}
+		if err != nil {
+			unreadable, file = fmt.Errorf("guest %s gets no new connections: %w", g.ID, err), nil
+		}
+		next.File = file
+		out = append(out, next)
+	}
+	return out, unreadable
+}
+
+// here are the files of this node's guests, and of those that are on their way to it.
+func (f *Filter) here(s mirror.Snapshot) []state.Guest {
+	all, arrived := state.GuestsBelow(s, f.Node+"/"), map[model.VMID]time.Time{}
+	for _, g := range all {
+		if at, ok := f.arrived[g.ID]; ok && time.Since(at) < arrivalLasts {
+			arrived[g.ID] = at
+		}
+	}
+	coming, _ := state.IntentsIn(s) // one that cannot be read brings nobody
+	for id, in := range coming {
+		key := model.GuestConfigKey(in.Source, id)
+		if kv, ok := s.Get(key); ok && in.Target == f.Node {
+			all, arrived[id] = append(all, state.GuestOf(s, key, kv.Value, in.Source, id)), time.Now()
+		}
+	}
+	f.arrived = arrived
+	return all
+}
+
+// filteredCards are the cards with firewall=1, those included that wait to be plugged in.
+func filteredCards(id model.VMID, conf *pveconf.Guest) []firewall.Card {
+	all := conf.Nets()
+	if next, err := pending.Merged(conf); err == nil {
+		for _, n := range next.Nets() {
+			if !slices.ContainsFunc(all, func(has pveconf.Net) bool { return has.Key == n.Key }) {
+				all = append(all, n)
+			}
+		}
+	}
+	var out []firewall.Card
+	for _, n := range all {
+		if _, i, ok := pveconf.SplitIndex(n.Key); ok && n.Firewall && n.Bridge != "" {
+			out = append(out, firewall.Card{Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC, Tagged: n.Tag > 0 || n.Trunks != nil})
+		}
+	}
+	return out
+}
+
+// clusterFirewall is what cluster.fw says; nobody changes it.
+func clusterFirewall(s mirror.Snapshot) (*firewall.File, error) {
+	return ParseFile(s, state.ClusterFirewallKey, firewall.OfCluster)
+}
+
+// guestFirewall is what a guest's file says; nobody changes it.
+func guestFirewall(s mirror.Snapshot, id model.VMID) (*firewall.File, error) {
+	return ParseFile(s, state.GuestFirewallKey(id), firewall.OfGuest)
+}
+
+func ParseFile(s mirror.Snapshot, key string, kind firewall.Kind) (*firewall.File, error) {
+	r, err := mirror.Decode(s, key, func(data []byte) (*firewall.File, error) { return firewall.Parse(kind, data) })
+	if r.Value == nil {
+		r.Value = &firewall.File{}
+	}
+	return r.Value, err
+}
+
+// ValidateCluster refuses to take away what a guest's rules name.
+func ValidateCluster(s mirror.Snapshot, next []byte) error {
+	cluster, err := firewall.Parse(firewall.OfCluster, next)
+	if err == nil {
+		err = firewall.Check(cluster, nil)
+	}
+	if err != nil {
+		return err
+	}
+	now, _ := clusterFirewall(s) // of one that cannot be read nothing is missed
+	for kv := range s.All(state.FirewallPrefix) {
+		id, ok := ParseKey(kv.Key)
+		if !ok {
+			continue
+		}
+		if guest, err := guestFirewall(s, id); err != nil || firewall.Check(now, guest) != nil {
+			continue
+		} else if err := firewall.Check(cluster, guest); err != nil {
+			return model.Errorf(model.ErrBusy, "%s would miss something: %v", strings.TrimPrefix(kv.Key, model.ConfigPrefix), err)
+		}
+	}
+	return nil
+}
+
+func ValidateGuest(s mirror.Snapshot, next []byte) error {
+	if len(next) > state.MaxGuestBytes {
+		return model.Invalidf("firewall", "it would have %d KiB, and %d is the limit: put what guests share into cluster.fw", len(next)>>10, state.MaxGuestBytes>>10)
+	}
+	guest, err := firewall.Parse(firewall.OfGuest, next)
+	if err != nil {
+		return err
+	}
+	cluster, err := clusterFirewall(s)
+	if err != nil {
+		return err
+	}
+	return firewall.Check(cluster, guest)
+}

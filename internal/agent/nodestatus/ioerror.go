@@ -1,0 +1,73 @@
+package nodestatus
+
+import (
+	"context"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/state"
+	corehealth "sauh.dev/sauh/internal/core/health"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// RetryInterval is the time after which a guest that stands still for an I/O error makes its request again. Each time costs QEMU one
+// request, and a person who made room on a full storage waits no longer than this.
+const RetryInterval = 5 * time.Second
+
+// halted has a guest that stands still for an I/O error go on once its storage takes what it writes: QEMU keeps the request that failed and makes it
+// again when the guest is continued. Each error is a token in failed. It ends with ctx.
+func (h *Health) halted(ctx context.Context, id model.VMID, p *qemuvm.VM, failed <-chan struct{}) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-failed:
+		}
+		for still := true; still; {
+			state.Sleep(ctx, h.Retry)
+			if ctx.Err() != nil {
+				return
+			}
+			still = h.tryAgain(ctx, id, p)
+		}
+		if p.Halted.Swap(false) {
+			h.Log.Info("a guest goes on after an I/O error", "vmid", id)
+		}
+	}
+}
+
+// tryAgain continues the guest if it stands still for an I/O error, and says whether it did, as far as is known.
+func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (still bool) {
+	if h.Held(id) != "" || h.Settled(id, p.Entry) != nil {
+		return true // whoever has it in hand may need it to stand still
+	}
+	s, err := p.Status(ctx)
+	if err != nil || s.Status != "io-error" {
+		return err != nil
+	}
+	if err := p.Continue(ctx); err != nil {
+		h.Log.Warn("a guest that stands still for an I/O error cannot be continued", "vmid", id, "err", err)
+	}
+	return true // the next look tells
+}
+
+// ioError takes in that a request of a guest's disk failed. The errors of requests that were made again are no news.
+func (h *Health) ioError(id model.VMID, p *qemuvm.VM, i corehealth.Incident, failed chan<- struct{}) {
+	stands := i.Action == "stop"
+	if again := stands && p.Halted.Swap(true); !again {
+		h.Log.Warn("a guest's disk has an error", "vmid", id, "disk", i.Disk, "volume", i.Volume, "why", i.Reason, "action", i.Action)
+	}
+	if name, ok := state.VolumeStorage(i.Volume); ok && !i.NoSpace {
+		h.watch.GuestError(name, id.String(), i.Reason)
+	}
+	if !stands {
+		return
+	}
+	if i.NoSpace && h.NoSpace != nil {
+		h.NoSpace(id)
+	}
+	select {
+	case failed <- struct{}{}:
+	default: // it is looked after already
+	}
+}

@@ -1,0 +1,63 @@
+package nodestatus_test
+
+import (
+	"encoding/json"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// What failed for want of room is made again until there is some, and not while it is open where the guest goes on.
+func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	n.Member.Processes.Watch = nil
+	n.Member.Health.Retry = time.Millisecond
+	q := n.MachineOf(true)
+	var full atomic.Bool
+	full.Store(true)
+	var tries atomic.Int32
+	state := func() string {
+		if full.Load() || tries.Load() == 0 {
+			return "io-error"
+		}
+		return "running"
+	}
+	fails := func() {
+		q.Event("BLOCK_IO_ERROR", map[string]any{"qom-path": "/machine/peripheral/virtio0/virtio-backend", "operation": "write", "action": "stop", "nospace": true, "reason": "No space left on device"})
+	}
+	q.Handle("query-status", func(json.RawMessage) (any, error) {
+		return map[string]any{"status": state(), "running": state() == "running"}, nil
+	})
+	q.Handle("query-block", func(json.RawMessage) (any, error) {
+		return []map[string]any{{"qdev": "/machine/peripheral/virtio0/virtio-backend", "io-status": "nospace"}}, nil
+	})
+	q.Handle("cont", func(json.RawMessage) (any, error) {
+		if tries.Add(1); full.Load() {
+			fails()
+		}
+		return nil, nil
+	})
+	n.Put(model.IntentPrefix+"100", `{"vmid":100,"source":"n1","target":"n2"}`)
+	p, stop := watched(n, 100)
+	defer stop()
+	testutil.Eventually(t, "it is seen that the guest stands still", p.Halted.Load)
+	testutil.WantError(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})), model.ErrBusy, "guest 100 stands still for an I/O error of its disk, and goes on by itself when its storage takes what it writes")
+	if slices.Contains(q.Commands(), "cont") {
+		t.Error("a guest that migrates was continued")
+	}
+	n.Delete(model.IntentPrefix + "100")
+	testutil.Eventually(t, "its request is made again and again", func() bool { return tries.Load() > 2 })
+	full.Store(false)
+	testutil.Eventually(t, "it goes on", func() bool { return !p.Halted.Load() })
+	done := tries.Load()
+	<-time.After(20 * n.Member.Health.Retry)
+	if now := tries.Load(); now != done {
+		t.Errorf("a guest that runs was continued %d times more", now-done)
+	}
+}

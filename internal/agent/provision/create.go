@@ -1,0 +1,345 @@
+package provision
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math"
+	"os"
+	"sort"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// CreatorDeps are the dependencies of [Creator].
+type CreatorDeps struct {
+	Node      string
+	Log       *slog.Logger
+	Store     store.Store
+	Host      *hostinfo.Host
+	Storages  *storages.Service
+	Volumes   *guest.Volumes
+	Processes *guest.Table
+}
+
+// Creator makes guests and destroys them, with their volumes.
+type Creator struct{ CreatorDeps }
+
+// NewCreator returns a new [Creator]. It starts nothing.
+func NewCreator(d CreatorDeps) *Creator {
+	return &Creator{CreatorDeps: d}
+}
+
+// newGuest is a configuration and the volumes that are to be made for it.
+type newGuest struct {
+	Config  *pveconf.Guest
+	volumes []newVolume
+	pool    string // "" for none
+}
+
+type newVolume struct {
+	key     string // "virtio0"
+	storage string
+	file    string // image to copy, "" for an empty volume
+	alloc   storage.Allocation
+	props   pveconf.Props
+}
+
+// planGuest checks the parameters of a new guest and finds out what is to be made.
+func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {
+	if err := asKept(r.Params); err != nil {
+		return nil, err
+	}
+	plan := &newGuest{Config: &pveconf.Guest{}, pool: r.Pool}
+	keys := make([]string, 0, len(r.Params))
+	for k := range r.Params {
+		keys = append(keys, k)
+	}
+	sort.Strings(keys)
+	for _, k := range keys {
+		v := r.Params[k]
+		family, _, indexed := pveconf.SplitIndex(k)
+		var err error
+		switch {
+		case indexed && family == "net":
+			if v, err = withMAC(k, v); err == nil {
+				err = plan.Config.Set(k, v)
+			}
+		case isDiskKey(k):
+			if err = c.planDisk(ctx, plan, r.VMID, k, v); err == nil {
+				err = attach(plan.Config, k)
+			}
+		case k == "cipassword":
+			err = plan.Config.Set(k, qemuvm.HashPassword(v, r.Params["ostype"]))
+		case pveconf.IsNone(k, v):
+		default:
+			err = plan.Config.Set(k, v)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	meta := fmt.Sprintf("ctime=%d", time.Now().Unix())
+	if v := c.Host.QEMUVersion(); v != "" {
+		meta = "creation-qemu=" + v + "," + meta
+	}
+	for _, id := range [][2]string{{"smbios1", "uuid=" + state.NewUUID()}, {"vmgenid", state.NewUUID()}} {
+		if _, ok := plan.Config.Get(id[0]); ok {
+			continue
+		}
+		if err := plan.Config.Set(id[0], id[1]); err != nil {
+			return nil, err
+		}
+	}
+	if err := plan.Config.Set("meta", meta); err != nil {
+		return nil, err
+	}
+	planned := plan.Config.Clone()
+	for _, v := range plan.volumes {
+		if err := planned.Set(v.key, "none"); err != nil { // any value: it will be there
+			return nil, err
+		}
+	}
+	if err := state.CheckGuestSize(r.VMID, planned.Bytes()); err != nil {
+		return nil, err
+	}
+	asked := maps.Clone(r.Params)
+	delete(asked, "boot") // as in Proxmox VE, what a new guest boots from may come later; a change of boot looks for it
+	return plan, refuseValues(ctx, planned, asked)
+}
+
+// maxGiB is where a size in bytes does not fit into 63 bits any more.
+const maxGiB = 1 << 33
+
+// planDisk understands <storage>:<GiB>[,format=…][,import-from=FILE] beside the volumes there are.
+func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, key, value string) error {
+	disk, err := pveconf.ParseDisk(key, value)
+	if err != nil {
+		return err
+	}
+	name, isVolume := state.VolumeStorage(disk.Volume)
+	if !isVolume && disk.ImportFrom != "" {
+		return model.Invalidf(key, "an image is copied into a new volume: write STORAGE:0,import-from=%s", disk.ImportFrom)
+	}
+	if !isVolume {
+		return plan.Config.Set(key, value)
+	}
+	drv, err := c.Storages.Driver(name)
+	if err != nil {
+		return model.Invalidf(key, "%v", err)
+	}
+	if err := qemu.CheckStorage(key, name, drv); err != nil {
+		return err
+	}
+	size := strings.TrimPrefix(disk.Volume, name+":")
+	if size == "cloudinit" {
+		v := newVolume{key: key, storage: name, props: disk.Props.Set("media", "cdrom"), alloc: qemuvm.CloudInitVolume(id, storage.Format(disk.Format))}
+		plan.volumes = append(plan.volumes, v)
+		return nil
+	}
+	if _, err := units.ParseBytes(size); err == nil && strings.Trim(size, "0123456789.") != "" {
+		return model.Invalidf(key, "the size of a new volume is a number of GiB: write %s:4 for 4 GiB, not %s", name, disk.Volume)
+	}
+	gib, err := strconv.ParseFloat(size, 64)
+	if err != nil { // the name of a volume
+		ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+		defer cancel()
+		if _, _, err := drv.File(ctx, disk.Volume); err != nil {
+			return model.Invalidf(key, "%v", err)
+		}
+		return plan.Config.Set(key, c.withSize(ctx, disk))
+	}
+	if gib < 0 || gib >= maxGiB || math.IsNaN(gib) || gib == 0 && disk.ImportFrom == "" {
+		return model.Invalidf(key, "a new volume needs a size: write %s:4 for 4 GiB, or %s:0,import-from=FILE", name, name)
+	}
+	if disk.CDROM {
+		return model.Invalidf(key, "a CD drive takes an image that is there, %s:iso/NAME.iso, or none", name)
+	}
+	file, err := c.Storages.ImageFile(ctx, disk.ImportFrom)
+	if err != nil {
+		return model.Invalidf(key, "%v", err)
+	}
+	v := newVolume{key: key, storage: name, file: file, props: disk.Props}
+	v.alloc = storage.Allocation{VMID: id, Format: importedAs(drv, disk), Size: int64(gib * (1 << 30))}
+	if key == "efidisk0" && v.file == "" {
+		v.alloc.Size = 0 // that of the file, whatever was asked for
+		if v.file, err = firmwareVariables(value); err != nil {
+			return err
+		}
+	}
+	if key == "tpmstate0" && v.file == "" {
+		v.alloc.Size = qemu.TPMStateSize // whatever was asked for
+		if v.alloc.Format == storage.QCOW2 {
+			return model.Invalidf(key, "the state of a TPM is raw: leave the format out")
+		}
+		v.alloc.Format = storage.Raw
+	}
+	plan.volumes = append(plan.volumes, v)
+	return nil
+}
+
+// withSize is the value of a disk or CD that is there, with its size, which programs expect as Proxmox VE writes it. Where its storage does not tell, it is left out.
+func (c *Creator) withSize(ctx context.Context, disk pveconf.Disk) string {
+	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	defer cancel()
+	props := disk.Props
+	name, _ := state.VolumeStorage(disk.Volume)
+	if drv, err := c.Storages.Driver(name); err == nil {
+		if from, ok := drv.(storage.Copier); ok {
+			if src, release, err := from.Source(ctx, disk.Volume, ""); err == nil {
+				release()
+				props = props.Set("size", units.FormatSize(src.Size))
+			}
+		}
+	}
+	return props.Print(pveconf.DiskFormat())
+}
+
+// importedAs is the format of a new disk on drv, "" for that of the storage. As in Proxmox VE, an image that a storage has keeps its own if nobody says another, and a file
+// of the node does not.
+func importedAs(drv storage.Driver, d pveconf.Disk) storage.Format {
+	if _, kept := state.VolumeStorage(d.ImportFrom); kept && d.Format == "" && d.Key != "tpmstate0" {
+		return storage.FormatOn(drv, storage.FormatOf(d.ImportFrom, ""))
+	}
+	return storage.Format(d.Format)
+}
+
+// firmwareVariables is the file that a new efidisk0 is a copy of.
+func firmwareVariables(value string) (string, error) {
+	d, err := pveconf.ParseEFIDisk(value)
+	if err != nil {
+		return "", err
+	}
+	file := qemu.VariablesTemplate(d)
+	if _, err := os.Stat(file); err != nil {
+		return "", model.Errorf(model.ErrUnavailable, "efidisk0: this node has no %s: install the package ovmf", file)
+	}
+	return file, nil
+}
+
+// value is the disk's value in the configuration when its volume was made. As in Proxmox VE, an empty one has the size there that it was asked to have, in whole
+// KiB: programs compare the two. What its storage made may be a little larger.
+func (v newVolume) value(vol storage.Volume) string {
+	size := vol.Size
+	if v.file == "" {
+		size = storage.RoundUp(v.alloc.Size, units.KiB)
+	}
+	return v.props.Without("import-from", "format").Set("file", vol.ID).Set("size", units.FormatSize(size)).Print(pveconf.DiskFormat())
+}
+
+func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *task.Task) (err error) {
+	for _, key := range pveconf.Unsupported(plan.Config) {
+		t.Logf("NOTE: %s is kept but has no effect in this version", key)
+	}
+	var made []storage.Volume
+	defer func() {
+		var keep *keepVolumes
+		if err != nil && !errors.As(err, &keep) {
+			c.deleteVolumes(ctx, made)
+		}
+	}()
+	for _, v := range plan.volumes {
+		vol, err := c.makeVolume(ctx, v)
+		if err != nil {
+			return fmt.Errorf("%s: %w", v.key, err)
+		}
+		made = append(made, vol)
+		t.Logf("%s: created volume %s of %d bytes", v.key, vol.ID, vol.Size)
+		if err := plan.Config.Set(v.key, v.value(vol)); err != nil {
+			return err
+		}
+	}
+	if err := noteBoot(plan.Config); err != nil {
+		return err
+	}
+	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has its volumes
+	unknown, err := state.NewGuest{Node: c.Node, ID: id, File: plan.Config.Bytes(), Pool: plan.pool}.Commit(ctx, c.Store)
+	if unknown {
+		return c.createdAfterAll(ctx, id, plan.Config.Bytes(), made, t)
+	}
+	return err
+}
+
+// noteBoot gives a new guest the order that Proxmox VE would note, unless it was given one.
+func noteBoot(conf *pveconf.Guest) error {
+	for _, key := range []string{"boot", "bootdisk"} {
+		if _, given := conf.Get(key); given {
+			return nil
+		}
+	}
+	order := conf.FirstBoots()
+	if len(order) == 0 {
+		return conf.Set("boot", pveconf.NoBoot)
+	}
+	return conf.Set("boot", "order="+strings.Join(order, ";"))
+}
+
+// createdAfterAll finds out whether a transaction whose answer was lost was committed. While nobody knows, and
+// a late commit is always possible, the volumes are kept: a guest without its disks is worse than a volume without a guest.
+func (c *Creator) createdAfterAll(ctx context.Context, id model.VMID, want []byte, made []storage.Volume, t *task.Task) error {
+	var kv store.KV
+	err := state.RetryNoQuorum(ctx, state.QuorumTimeout, func() (err error) {
+		kv, err = c.Store.Get(ctx, model.GuestConfigKey(c.Node, id), store.Linearizable)
+		return err
+	})
+	if err == nil && bytes.Equal(kv.Value, want) {
+		return nil
+	}
+	for _, v := range made {
+		t.Logf("WARN: volume %s is kept: it is not certain that guest %s was not created", v.ID, id)
+	}
+	return &keepVolumes{state.WriteError("create guest "+id.String(), store.ErrNoQuorum)}
+}
+
+// keepVolumes marks an error after which the volumes must not be touched any more.
+type keepVolumes struct{ error }
+
+func (e *keepVolumes) Unwrap() error { return e.error }
+
+func (c *Creator) makeVolume(ctx context.Context, v newVolume) (storage.Volume, error) {
+	drv, err := c.Storages.Driver(v.storage)
+	if err != nil {
+		return storage.Volume{}, err
+	}
+	if v.file != "" {
+		ctx, cancel := storage.WhileAdvancing(ctx, storages.ImportTimeout)
+		defer cancel()
+		return drv.Import(ctx, v.alloc, v.file)
+	}
+	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	defer cancel()
+	return drv.Allocate(ctx, v.alloc)
+}
+
+func (c *Creator) deleteVolumes(ctx context.Context, vols []storage.Volume) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
+	defer cancel()
+	for _, v := range vols {
+		name, _ := state.VolumeStorage(v.ID)
+		drv, err := c.Storages.Driver(name)
+		if err == nil {
+			err = drv.Delete(ctx, v.ID)
+		}
+		if err != nil {
+			c.Log.Warn("volume of a guest that was not created is left", "volume", v.ID, "err", err)
+		}
+	}
+}

@@ -1,0 +1,206 @@
+package provision
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/accounts"
+	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// mayDestroy refuses to destroy a guest that runs, is an HA resource and not to be purged, is protected from it, or has a volume that another guest has, too.
+func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, purge bool) (guest.Ownership, *pveconf.Guest, error) {
+	if err := c.Processes.Unknown(id); err != nil {
+		return guest.Ownership{}, nil, err
+	}
+	if c.Processes.Get(id) != nil {
+		return guest.Ownership{}, nil, model.Errorf(model.ErrBusy, "VM %s is running - destroy failed: stop it first", id)
+	}
+	o, err := guest.ReadOwnership(ctx, c.Store, c.Storages, model.VM, id, c.Node)
+	if err != nil {
+		return o, nil, err
+	}
+	if o.State != "" && !purge {
+		return o, nil, model.Errorf(model.ErrBusy,
+			"unable to remove VM %s - used in HA resources and purge parameter not set: `sauh vm destroy %s --purge` takes it out of them, too", id, id)
+	}
+	conf, err := pveconf.ParseGuest(o.Config.Value)
+	if err != nil {
+		return o, nil, err
+	}
+	if conf.Protection() {
+		return o, nil, model.Errorf(model.ErrBusy, "can't remove VM %s - protection mode enabled", id)
+	}
+	if lock := conf.Lock(); lock != "" && lock != disks.LockSuspended {
+		return o, nil, model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
+	}
+	for _, volume := range ownVolumes(id, conf) {
+		if user := c.Volumes.UserOf(volume, id); user != "" {
+			return o, nil, model.Errorf(model.ErrBusy, "volume %s of guest %s is also %s: detach it there first", volume, id, user)
+		}
+		if err := c.checkUnused(ctx, volume); errors.Is(err, storage.ErrInUse) {
+			return o, nil, err // any other error is the volume's own, and must not keep a guest for ever
+		}
+	}
+	return o, conf, nil
+}
+
+func (c *Creator) checkUnused(ctx context.Context, volume string) error {
+	name, _ := state.VolumeStorage(volume)
+	drv, err := c.Storages.Driver(name)
+	if err != nil {
+		return err
+	}
+	checker, ok := drv.(storage.UseChecker)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	defer cancel()
+	return checker.CheckUnused(ctx, volume)
+}
+
+// Forget deletes a guest's file and what else says that there is the guest, and returns what the file said. Its volumes stay. also are
+// more keys that go with it. The caller holds the guest's lock.
+func (c *Creator) Forget(ctx context.Context, id model.VMID, also ...string) (conf *pveconf.Guest, err error) {
+	for range state.EditTries { // somebody may change HA's resources for another guest
+		if conf, err = c.forgetOnce(ctx, id, also); !errors.Is(err, store.ErrConflict) {
+			break
+		}
+	}
+	return conf, err
+}
+
+func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, also []string) (*pveconf.Guest, error) {
+	resources, err := state.Read(ctx, c.Store, state.HAResourcesKey) // first: the guest is none in this file, or the transaction fails
+	if err != nil {
+		return nil, state.WriteError("destroy guest "+id.String(), err)
+	}
+	o, conf, err := c.mayDestroy(ctx, id, false)
+	if err != nil {
+		return nil, err
+	}
+	txn := store.Txn{
+		If: []store.Cond{
+			{Key: resources.Key, Revision: resources.ModRevision},
+			{Key: o.Config.Key, Revision: o.Config.ModRevision},
+			{Key: model.IntentPrefix + id.String()},
+			{Key: model.ProtectedPrefix + id.String(), Revision: o.Protected.Revision},
+		},
+		Then: []store.Op{store.Delete(o.Config.Key)},
+	}
+	if o.Protected.Revision != 0 {
+		txn.Then = append(txn.Then, store.Delete(model.ProtectedPrefix+id.String()))
+	}
+	for _, key := range append(also, model.VMIDPrefix+id.String(), model.HAStatusPrefix+id.SID()) {
+		if kv, err := c.Store.Get(ctx, key, store.Linearizable); err == nil {
+			txn.If = append(txn.If, store.Cond{Key: key, Revision: kv.ModRevision})
+			txn.Then = append(txn.Then, store.Delete(key))
+		}
+	}
+	if err := forgetFailovers(ctx, c.Store, id, &txn); err != nil {
+		return nil, err
+	}
+	if err := accounts.RemovePermissions(ctx, c.Store, id, &txn); err != nil {
+		return nil, err
+	}
+	_, err = c.Store.Txn(ctx, txn)
+	return conf, state.WriteError("destroy guest "+id.String(), err)
+}
+
+// forgetFailovers deletes what says that a guest is yet to go on from copies: the next one of its number is not.
+func forgetFailovers(ctx context.Context, st store.Store, id model.VMID, txn *store.Txn) error {
+	kvs, _, err := st.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
+	if err != nil {
+		return state.WriteError("destroy guest "+id.String(), err)
+	}
+	for _, kv := range kvs {
+		var f model.Failover
+		if json.Unmarshal(kv.Value, &f) == nil && f.Snapshot == "" {
+			txn.If = append(txn.If, store.Cond{Key: kv.Key, Revision: kv.ModRevision})
+			txn.Then = append(txn.Then, store.Delete(kv.Key))
+		}
+	}
+	return nil
+}
+
+// destroy deletes the file first, so that nobody starts the guest any more, then its volumes. The caller holds the guest's lock.
+func (c *Creator) destroy(ctx context.Context, id model.VMID, lost bool, t *task.Task) error {
+	conf, err := c.Forget(ctx, id, state.GuestFirewallKey(id))
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, volume := range ownVolumes(id, conf) {
+		t.Logf("delete volume %s", volume)
+		if err := c.Volumes.Delete(ctx, volume); err != nil && !errors.Is(err, storage.ErrNotFound) {
+			errs = append(errs, fmt.Errorf("guest %s is deleted, and its volume %s is left (%w): delete it with `sauh storage free %s`", id, volume, err, volume))
+		}
+	}
+	return errors.Join(append(errs, c.searchLeft(ctx, id, lost, t))...)
+}
+
+// searchLeft names the volumes made for a guest that its file did not name, or deletes them.
+func (c *Creator) searchLeft(ctx context.Context, id model.VMID, remove bool, t *task.Task) error {
+	set, err := c.Storages.Cached()
+	if err != nil {
+		return nil //nolint:nilerr // nothing is lost by not knowing
+	}
+	var errs []error
+	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	defer cancel()
+	for _, s := range set.All {
+		drv, err := set.Driver(s.ID)
+		if err != nil {
+			continue
+		}
+		volumes, err := drv.List(ctx)
+		if err != nil {
+			t.Logf("storage %s was not searched for more volumes of the guest: %v", s.ID, err)
+		}
+		for _, v := range volumes {
+			switch {
+			case v.VMID != id || v.Content == storage.ISO || c.Volumes.UserOf(v.ID, id) != "":
+			case remove:
+				t.Logf("delete volume %s, which the configuration did not name", v.ID)
+				if err := drv.Delete(ctx, v.ID); err != nil && !errors.Is(err, storage.ErrNotFound) {
+					errs = append(errs, fmt.Errorf("volume %s is left: %w", v.ID, err))
+				}
+			default:
+				t.Logf("WARN: volume %s was made for guest %s and its configuration did not name it, so it stays: delete it with `sauh storage free %s`", v.ID, id, v.ID)
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// ownVolumes lists the volumes in a configuration, those of snapshots, waiting and detached ones included, that were made for the guest itself.
+func ownVolumes(id model.VMID, conf *pveconf.Guest) []string {
+	all := append(pending.Volumes(conf), conf.KeptVolumes()...)
+	slices.Sort(all)
+	return slices.DeleteFunc(slices.Compact(all), func(volume string) bool { return !state.OwnsVolume(id, volume) })
+}
+
+// UnusedDisks are the detached volumes of a configuration.
+func UnusedDisks(conf *pveconf.Guest) []pveconf.Disk {
+	var out []pveconf.Disk
+	for _, key := range conf.Keys() {
+		if family, _, ok := pveconf.SplitIndex(key); ok && family == "unused" {
+			volume, _ := conf.Get(key)
+			out = append(out, pveconf.Disk{Key: key, Volume: volume})
+		}
+	}
+	return out
+}

@@ -1,0 +1,321 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// EditorDeps are the dependencies of [Editor].
+type EditorDeps struct {
+	Node      string
+	Log       *slog.Logger
+	Store     store.Store
+	Files     state.Guests
+	Processes *guest.Table
+	Tasks     guest.Tasks
+	Creator   *Creator
+	Storages  *storages.Service
+	Volumes   *guest.Volumes
+	Hotplug   *qemuvm.Hotplug
+	// Resources say which guests are HA's.
+	Resources *guest.Resources
+}
+
+// Editor changes the configurations of this node's guests; it implements api.GuestEdits. The order of its steps, and what each
+// crash in between leaves, stands in internal/core/pending/DESIGN.md.
+type Editor struct{ EditorDeps }
+
+// NewEditor returns a new [Editor]. It starts nothing.
+func NewEditor(d EditorDeps) *Editor {
+	return &Editor{EditorDeps: d}
+}
+
+// EditGuest implements api.GuestEdits.
+func (x *Editor) EditGuest(ctx context.Context, id model.VMID, e api.GuestEdit) error {
+	if _, err := x.Files.Own(id); err != nil {
+		return err
+	}
+	unlock, err := x.Tasks.Locks.TryLock(id, guest.LockConfig)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return x.EditLocked(ctx, id, e, func(format string, args ...any) {
+		x.Log.Info("guest changed: "+fmt.Sprintf(format, args...), "vmid", id)
+	})
+}
+
+// BeginEdit implements api.GuestEdits. What is wrong with the edit itself is said at once.
+func (x *Editor) BeginEdit(ctx context.Context, id model.VMID, e api.GuestEdit) (string, error) {
+	if _, err := x.Files.Own(id); err != nil {
+		return "", err
+	}
+	if _, err := x.plan(ctx, id, e); err != nil {
+		return "", err
+	}
+	return x.Tasks.Start(ctx, "qmconfig", id, guest.LockConfig, func(ctx context.Context, t *task.Task) error {
+		return x.EditLocked(ctx, id, e, t.Logf)
+	})
+}
+
+// EditLocked does it all; the caller holds the guest's lock.
+func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit, logf func(string, ...any)) error {
+	volumes, err := x.plan(ctx, id, e)
+	if err != nil {
+		return err
+	}
+	made, err := x.makeVolumes(ctx, volumes, &e, logf)
+	if err != nil {
+		return err
+	}
+	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has the volumes
+	running := x.Processes.Get(id) != nil || x.Processes.Unknown(id) != nil
+	var free []string
+	err = state.EditFile(ctx, x.Store, "change guest "+id.String(), model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
+		conf, asked, err := noteEdit(ctx, id, old, e)
+		if err != nil {
+			return nil, err
+		}
+		if free = asked; !running {
+			asked, err = state.ApplyPending(id, conf)
+			free = append(free, asked...)
+		}
+		return conf.Bytes(), err
+	})
+	switch {
+	case errors.Is(err, model.ErrNoQuorum) && len(made) > 0: // it may have been written
+		return fmt.Errorf("%w; the volume %s was made and is kept", err, made[0].ID)
+	case err != nil:
+		x.Creator.deleteVolumes(ctx, made)
+		return err
+	}
+	p := qemuvm.Of(x.Processes.Get(id))
+	if p == nil {
+		return x.Volumes.Free(ctx, id, free, logf)
+	}
+	more, err := x.Hotplug.Apply(ctx, id, p, editedKeys(e), logf)
+	if err != nil {
+		more = append(more, x.orphans(ctx, id, made)...)
+	}
+	return errors.Join(err, x.Volumes.Free(ctx, id, append(free, more...), logf))
+}
+
+// editedKeys are those of which an edit says something about the machine.
+func editedKeys(e api.GuestEdit) []string {
+	keys := make([]string, 0, len(e.Set)+len(e.Delete))
+	for key := range e.Set {
+		keys = append(keys, pveconf.Canonical(key))
+	}
+	for _, key := range e.Delete {
+		keys = append(keys, pveconf.Canonical(key))
+	}
+	return keys
+}
+
+// orphans are the volumes that were made for a change which was not to be.
+func (x *Editor) orphans(ctx context.Context, id model.VMID, made []storage.Volume) (ids []string) {
+	conf, err := state.ReadGuest(ctx, x.Store, x.Node, id)
+	for _, v := range made {
+		if err == nil && pending.UsedBy(conf, v.ID) == "" {
+			ids = append(ids, v.ID)
+		}
+	}
+	return ids
+}
+
+// noteEdit checks an edit against a guest's file and writes it there as what waits. free are volumes to be deleted.
+func noteEdit(ctx context.Context, id model.VMID, file []byte, e api.GuestEdit) (conf *pveconf.Guest, free []string, err error) {
+	if err := pveconf.CheckDigest(file, e.Digest); err != nil {
+		return nil, nil, err
+	}
+	if len(file) == 0 {
+		return nil, nil, state.NoGuest(id)
+	}
+	if conf, err = pveconf.ParseGuest(file); err != nil {
+		return nil, nil, err
+	}
+	if lock := conf.Lock(); lock != "" && !e.SkipLock {
+		return nil, nil, model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
+	}
+	had := conf.Unused()
+	if free, err = pending.Note(conf, e.Edit); err != nil {
+		return nil, nil, err
+	}
+	pending.KeepOwn(conf, id, had)
+	next, err := pending.Merged(conf)
+	if err != nil {
+		return nil, nil, err
+	}
+	return conf, free, refuseValues(ctx, next, e.Set)
+}
+
+// plan finds out which volumes an edit asks for, and refuses what can be refused before one is made. A card of the edit without an
+// address gets one, and keys get the name that files have.
+func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]newVolume, error) {
+	kv, err := state.Read(ctx, x.Store, model.GuestConfigKey(x.Node, id))
+	if err != nil {
+		return nil, state.WriteError("change guest "+id.String(), err)
+	}
+	old, err := pveconf.ParseGuest(kv.Value)
+	if err != nil {
+		return nil, err
+	}
+	if err := asKept(e.Set); err != nil {
+		return nil, err
+	}
+	plan := &newGuest{Config: &pveconf.Guest{}}
+	for _, key := range slices.Sorted(maps.Keys(e.Set)) {
+		family, _, _ := pveconf.SplitIndex(key)
+		switch {
+		case family == "net":
+			if e.Set[key], err = withMAC(key, e.Set[key]); err != nil {
+				return nil, err
+			}
+		case key == "cipassword":
+			ostype, set := e.Set["ostype"]
+			if !set {
+				ostype = old.OSType()
+			}
+			e.Set[key] = qemuvm.HashPassword(e.Set[key], ostype)
+		case isDiskKey(key) && names(old, e.Set[key]):
+			e.Set[key] = x.keepSize(ctx, old, key, e.Set[key])
+		case isDiskKey(key):
+			if err := x.Creator.planDisk(ctx, plan, id, key, e.Set[key]); err != nil {
+				return nil, err
+			}
+			if value, there := plan.Config.Get(key); there {
+				e.Set[key] = value
+			}
+		}
+	}
+	dry := e
+	dry.Set = maps.Clone(e.Set)
+	for _, v := range plan.volumes {
+		dry.Set[v.key] = "none" // any value: it will be there
+	}
+	next, _, err := noteEdit(ctx, id, kv.Value, dry)
+	if err == nil {
+		err = x.staysInReach(id, old, next, plan.volumes)
+	}
+	return plan.volumes, err
+}
+
+// staysInReach refuses a change from old to next, with the volumes that are to be made, that ties an HA resource to this node: nobody could take it over. One that is tied
+// already has copies elsewhere, or no protection to lose.
+func (x *Editor) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes []newVolume) error {
+	if x.Resources.States()[id] == "" {
+		return nil
+	}
+	set, err := x.Storages.Cached()
+	if err != nil {
+		return err
+	}
+	old, err1 := pending.Merged(old)
+	next, err2 := pending.Merged(next)
+	if err := errors.Join(err1, err2); err != nil {
+		return err
+	}
+	disks := next.Disks()
+	for _, v := range volumes {
+		if v.alloc.Name == "" { // else cloud-init reads it, and it is made anew elsewhere
+			replicate, given := v.props.Get("replicate")
+			disks = append(disks, pveconf.Disk{Key: v.key, Volume: v.storage + ":", NoReplicate: given && replicate == "0"})
+		}
+	}
+	tied := func(disks []pveconf.Disk) string {
+		return set.LocalReason(state.RequiredDisks(slices.DeleteFunc(disks, func(d pveconf.Disk) bool { // a CD is in for a while, and `sauh ha status` says what it costs
+			name, _ := state.VolumeStorage(d.Volume)
+			return d.CDROM || !d.NoReplicate && x.Storages.ReplicationOf(id, name) != ""
+		}), set.All))
+	}
+	why := tied(disks)
+	if why == "" || tied(old.Disks()) != "" {
+		return nil
+	}
+	return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and no other node could start it: %s: choose a shared storage, replicate the guest, or run `sauh ha remove %s` first", id, why, id.SID())
+}
+
+// asKept gives keys and values the one spelling that files have, and an id to who has one made.
+func asKept(set map[string]string) error {
+	if err := oneNameEach(set); err != nil {
+		return err
+	}
+	for key, value := range set {
+		if set[key] = pveconf.Spelt(key, value); key == "vmgenid" && value == "1" {
+			set[key] = state.NewUUID()
+		}
+	}
+	return nil
+}
+
+// oneNameEach gives keys that have two names, as cdrom is ide2, the one that files have: what is asked of a key must be asked of each name. An image for cdrom need not say that it is one.
+func oneNameEach(set map[string]string) error {
+	for _, key := range slices.Collect(maps.Keys(set)) {
+		name := pveconf.Canonical(key)
+		if name == key {
+			continue
+		}
+		if _, both := set[name]; both {
+			return model.Invalidf(key, "it is another name of %s, which is set as well: leave one of them out", name)
+		}
+		if set[name] = set[key]; key == "cdrom" && !strings.Contains(set[key], ",media=") {
+			set[name] += ",media=cdrom"
+		}
+		delete(set, key)
+	}
+	return nil
+}
+
+// names reports whether the value of a disk is a volume that the guest's file names already: its storage need not answer then.
+func names(conf *pveconf.Guest, value string) bool {
+	d, err := pveconf.ParseDisk("scsi0", value)
+	return err == nil && slices.Contains(pending.Volumes(conf), d.Volume)
+}
+
+// keepSize is the value of a disk with the size that the guest's file has for its volume, else its storage, if the value names none: clients that change an option leave it out, and read it back.
+func (x *Editor) keepSize(ctx context.Context, conf *pveconf.Guest, key, value string) string {
+	d, err := pveconf.ParseDisk(key, value)
+	if err != nil || d.Size != 0 {
+		return value
+	}
+	for _, have := range conf.Disks() {
+		if have.Volume == d.Volume && have.Size != 0 {
+			return d.Props.Set("size", units.FormatSize(have.Size)).Print(pveconf.DiskFormat())
+		}
+	}
+	return x.Creator.withSize(ctx, d)
+}
+
+// makeVolumes makes new volumes and writes them into the edit; all of them, or none.
+func (x *Editor) makeVolumes(ctx context.Context, volumes []newVolume, e *api.GuestEdit, logf func(string, ...any)) (made []storage.Volume, err error) {
+	e.Set = maps.Clone(e.Set)
+	for _, v := range volumes {
+		vol, err := x.Creator.makeVolume(ctx, v)
+		if err != nil {
+			x.Creator.deleteVolumes(ctx, made)
+			return nil, fmt.Errorf("%s: %w", v.key, err)
+		}
+		made = append(made, vol)
+		logf("%s: created volume %s of %d bytes", v.key, vol.ID, vol.Size)
+		e.Set[v.key] = v.value(vol)
+	}
+	return made, nil
+}

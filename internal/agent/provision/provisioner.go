@@ -1,0 +1,109 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/lifecycle"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// ProvisionerDeps are the dependencies of [Provisioner].
+type ProvisionerDeps struct {
+	Quorate func() bool
+	Files   state.Guests
+	Tasks   guest.Tasks
+	Creator *Creator
+	Starter *lifecycle.Starter
+	// Unprotect removes an HA resource.
+	Unprotect func(ctx context.Context, sid string, purge bool) error
+	// RemoveReplication removes the guest's replication jobs if purge is set, and otherwise fails if there are any.
+	RemoveReplication func(ctx context.Context, id model.VMID, purge bool) error
+	// Forget deletes the guest's metrics history.
+	Forget func(model.VMID)
+}
+
+// Provisioner creates and destroys this node's virtual machines, as tasks.
+type Provisioner struct{ ProvisionerDeps }
+
+// NewProvisioner returns a new [Provisioner]. It starts nothing.
+func NewProvisioner(d ProvisionerDeps) *Provisioner {
+	return &Provisioner{ProvisionerDeps: d}
+}
+
+// Destroy implements api.Guests.
+func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyRequest) (string, error) {
+	if err := o.Files.CheckWritable(id, o.Quorate()); err != nil {
+		return "", err
+	}
+	if _, _, err := o.Creator.mayDestroy(ctx, id, r.Purge); err != nil {
+		return "", err
+	}
+	if !r.Purge {
+		if err := o.RemoveReplication(ctx, id, false); err != nil {
+			return "", err
+		}
+	}
+	return o.Tasks.Start(ctx, "qmdestroy", id, "destroy", func(ctx context.Context, t *task.Task) error {
+		if r.Purge {
+			if err := o.purge(ctx, id); err != nil {
+				return err
+			}
+		}
+		if err := o.Creator.destroy(ctx, id, r.Lost, t); err != nil {
+			return err
+		}
+		o.Forget(id) // the next guest of this number is another one
+		return nil
+	})
+}
+
+// purge takes a guest out of replication and high availability if nothing else speaks against its end. The caller holds its lock: what is refused changes nothing.
+func (o *Provisioner) purge(ctx context.Context, id model.VMID) error {
+	if _, _, err := o.Creator.mayDestroy(ctx, id, true); err != nil {
+		return err
+	}
+	if err := o.RemoveReplication(ctx, id, true); err != nil {
+		return err
+	}
+	if err := o.Unprotect(ctx, id.SID(), true); err != nil && !errors.Is(err, model.ErrNotFound) {
+		return err
+	}
+	return nil
+}
+
+// Create implements api.Guests: everything that can be refused is refused
+// before a volume is made, and the volumes go again when the rest fails.
+func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (string, error) {
+	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID {
+		return "", model.Invalidf("vmid", "%s is not a guest id: use a number from %d to %d", r.VMID, model.MinVMID, model.MaxVMID)
+	}
+	if f, err := o.Files.Owner(r.VMID); err == nil {
+		return "", model.Errorf(model.ErrExists, "unable to create VM %s - VM %s already exists on node '%s'", r.VMID, r.VMID, f.Node)
+	}
+	if !o.Quorate() {
+		return "", state.WriteError("create guest "+r.VMID.String(), store.ErrNoQuorum)
+	}
+	plan, err := o.Creator.planGuest(ctx, r)
+	if err != nil {
+		return "", err
+	}
+	return o.Tasks.Start(ctx, "qmcreate", r.VMID, "create", func(ctx context.Context, t *task.Task) error {
+		if err := o.Creator.create(ctx, r.VMID, plan, t); err != nil {
+			return err
+		}
+		if !r.Start {
+			return nil
+		}
+		if err := o.Starter.Start(ctx, lifecycle.Request{ID: r.VMID, Log: t.Logf}); err != nil {
+			return fmt.Errorf("it was created and stays, but does not start: %w", err)
+		}
+		return nil
+	})
+}

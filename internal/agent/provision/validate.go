@@ -1,0 +1,59 @@
+package provision
+
+import (
+	"context"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// What follows is asked of values that somebody sets now. A file that has others stays readable: it may come from elsewhere.
+
+var tag = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.+-]*$`)
+
+// refuseValues refuses values that could have no good effect, by the first key. conf is the configuration with them in it.
+func refuseValues(ctx context.Context, conf *pveconf.Guest, set map[string]string) error {
+	for _, key := range slices.Sorted(maps.Keys(set)) {
+		if err := refuseValue(ctx, conf, key, set[key]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) error {
+	switch {
+	case isDiskKey(key):
+		if d, err := pveconf.ParseDisk(key, value); err == nil && !d.CDROM && storage.IsForAll(d.Volume) {
+			return model.Invalidf(key, "%s is an image that other guests read, too, and no disk to write: add media=cdrom", d.Volume)
+		}
+	case strings.HasPrefix(key, "unused") && storage.IsForAll(value):
+		return model.Invalidf(key, "%s is an image for all guests and no disk of this one", value)
+	case key == "lock" && value == disks.LockRollback: // an order to whoever finds it
+		return model.Invalidf(key, "the guest's disks would go back to the snapshot that is its parent: use `sauh vm rollback`")
+	case key == "tags":
+		for _, t := range pveconf.SplitList(value) {
+			if !tag.MatchString(t) {
+				return model.Invalidf(key, "%q is not a tag: use letters, digits, '_', '-', '+' and '.'; several are separated by ';'", t)
+			}
+		}
+	case key == "cpu":
+		return qemu.KnowsCPU(ctx, conf.CPU())
+	case slices.Contains(strings.Fields("acpi cores hotplug hugepages memory numa smp sockets vcpus"), key):
+		return qemu.CheckSizes(conf)
+	case key == "boot":
+		for _, device := range conf.BootOrder() {
+			if !slices.Contains(conf.Keys(), device) {
+				return model.Invalidf(key, "the guest has no %s to boot from", device)
+			}
+		}
+	}
+	return nil
+}

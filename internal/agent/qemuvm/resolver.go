@@ -1,0 +1,41 @@
+package qemuvm
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// Resolver answers qemu.FromConfig's questions from this node's storages and the nodes' records.
+type Resolver struct {
+	Set    storages.Set
+	Info   *hostinfo.Host
+	Roster state.Roster
+}
+
+// CommonCPU implements qemu.Resolver.
+func (r Resolver) CommonCPU(accel string) []string { return r.Roster.CommonCPU(accel) }
+
+// File implements qemu.Resolver.
+func (r Resolver) File(ctx context.Context, volid string) (string, storage.Format, error) {
+	return r.Set.File(ctx, volid)
+}
+
+// Direct implements qemu.Resolver.
+func (r Resolver) Direct(path string) bool { return qemu.ProbeDirect(path) }
+
+// Machine implements qemu.Resolver.
+func (r Resolver) Machine(ctx context.Context, name string) (string, error) {
+	return qemu.ResolveMachine(ctx, name)
+}
+
+// Host implements qemu.Resolver.
+func (r Resolver) Host() qemu.Host { return r.Info.Capabilities() }
+
+// MTU implements qemu.Resolver.
+func (r Resolver) MTU(bridge string) int { return network.MTU(bridge) }

@@ -1,0 +1,237 @@
+package qemuvm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	corehealth "sauh.dev/sauh/internal/core/health"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qga"
+)
+
+// VM is a running QEMU virtual machine.
+type VM struct {
+	*qemu.Process
+	// Entry is the machine's entry in the process table.
+	Entry *guest.Process
+	// Agent is shared by all users of the guest agent; nil if the guest has no port for one.
+	Agent *qga.Client
+
+	PanickedAtSource chan struct{} // holds one token when the node from which it came says that it has panicked
+	Halted           atomic.Bool   // stands still for an I/O error, of which the log has told
+}
+
+// NewVM wraps a QEMU process and creates its entry for the process table.
+func NewVM(p *qemu.Process, incoming bool, log *slog.Logger) *VM {
+	vm := &VM{Process: p, PanickedAtSource: make(chan struct{}, 1)}
+	vm.Entry = guest.NewProcess(vmInstance{vm, log}, incoming)
+	if s := p.Spec(); s.GuestAgent {
+		vm.Agent = qga.Open(s.AgentSocket())
+	}
+	return vm
+}
+
+// Of returns the virtual machine behind p. It returns nil if p is nil or another kind of guest.
+func Of(p *guest.Process) *VM {
+	if p == nil {
+		return nil
+	}
+	i, _ := p.Instance.(vmInstance)
+	return i.vm
+}
+
+// vmInstance implements the instance and controller interfaces for QEMU.
+type vmInstance struct {
+	vm  *VM
+	log *slog.Logger
+}
+
+var _ guest.Controller = vmInstance{}
+
+func (i vmInstance) Running() bool { return i.vm.Running() }
+
+func (i vmInstance) Done() <-chan struct{} { return i.vm.Done() }
+
+func (i vmInstance) Close() error { return i.vm.Close() }
+
+func (i vmInstance) Reset(ctx context.Context) error { return i.vm.Reset(ctx) }
+
+func (i vmInstance) Info() guest.Info {
+	s := i.vm.Spec()
+	info := guest.Info{PID: i.vm.PID(), Started: i.vm.Facts().Started, MemoryMiB: s.MemoryMiB}
+	for _, d := range s.Disks {
+		info.Disks = append(info.Disks, guest.Disk{Key: d.ID, Volume: d.Volume, ReadOnly: d.ReadOnly || d.CDROM})
+	}
+	if m := i.vm.Moving(); m != nil {
+		info.MovingTo = &pveconf.Disk{Key: m.To.ID, Volume: m.To.Volume}
+	}
+	for _, n := range s.NICs {
+		if n.Tap != "" {
+			info.HostNICs = append(info.HostNICs, n.Tap)
+		}
+	}
+	return info
+}
+
+func (i vmInstance) Status(ctx context.Context) (string, error) {
+	s, err := i.vm.Status(ctx)
+	return s.Status, err
+}
+
+func (i vmInstance) Shutdown(ctx context.Context, timeout time.Duration) error {
+	return i.vm.shutdown(ctx, timeout)
+}
+
+func (i vmInstance) Stop(ctx context.Context, grace time.Duration) error {
+	if grace > 0 {
+		quit, cancel := context.WithTimeout(ctx, grace)
+		defer cancel()
+		if err := i.vm.Quit(quit); err == nil {
+			return nil
+		}
+	}
+	return i.vm.Kill(ctx)
+}
+
+func (i vmInstance) Cleanup(ctx context.Context) error {
+	removeTaps(ctx, i.log, i.vm.Spec())
+	return i.vm.Cleanup()
+}
+
+func (i vmInstance) Pause(ctx context.Context) error {
+	if s, err := i.vm.Status(ctx); err == nil && s.Status == "io-error" { // QEMU would say yes and forget it
+		return model.Errorf(model.ErrBusy, "guest %s stands still for an I/O error of its disk, and goes on by itself when its storage takes what it writes", i.vm.Spec().VMID)
+	}
+	return i.vm.Execute(ctx, "stop", nil, nil)
+}
+
+func (i vmInstance) Resume(ctx context.Context) error {
+	s, err := i.vm.Status(ctx)
+	if err != nil {
+		return err
+	}
+	switch s.Status {
+	case "running":
+		return nil
+	case "suspended": // by itself
+		return i.vm.Execute(ctx, "system_wakeup", nil, nil)
+	case "paused", "prelaunch", "io-error", "watchdog", "debug":
+		return i.vm.Continue(ctx)
+	}
+	id := i.vm.Spec().VMID
+	return model.Errorf(model.ErrBusy, "guest %s cannot go on: QEMU says that it is %q; `sauh vm reset %s` has it boot anew", id, s.Status, id)
+}
+
+// askPatience is how long a guest agent has to say that it will shut the guest down, and strangerPatience one that has not answered
+// anybody since the guest's start.
+const askPatience, strangerPatience = 5 * time.Second, 2 * time.Second
+
+// DisksOf are the disks of a machine, as far as they say where it writes.
+func DisksOf(s qemu.Spec) []pveconf.Disk {
+	out := make([]pveconf.Disk, len(s.Disks))
+	for i, d := range s.Disks {
+		out[i] = pveconf.Disk{Key: d.ID, Volume: d.Volume}
+	}
+	return out
+}
+
+// shutdown asks the guest to end and waits for that. The agent is asked first, where there is one: a power
+// button may be configured to do something else. When half of the time is over the button is pressed all the same.
+func (p *VM) shutdown(ctx context.Context, timeout time.Duration) error {
+	wctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if p.asksAgent(wctx) {
+		half, cancel := context.WithTimeout(wctx, timeout/2)
+		err := p.Wait(half)
+		cancel()
+		if err == nil {
+			return nil
+		}
+	}
+	if err := p.Powerdown(ctx); err != nil && !errors.Is(err, model.ErrNotFound) { // it has just ended
+		return err
+	}
+	if err := p.Wait(wctx); err != nil {
+		return fmt.Errorf("the guest did not shut down within %s: it may not listen to its power button", timeout)
+	}
+	return nil
+}
+
+// asksAgent reports whether the guest agent took the wish to shut down.
+func (p *VM) asksAgent(ctx context.Context) bool {
+	if p.Agent == nil {
+		return false
+	}
+	patience := strangerPatience
+	if p.Entry.Health().Answers {
+		patience = askPatience
+	}
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	return p.Agent.Shutdown(ctx, qga.PowerOff) == nil
+}
+
+// DiskTraffic is what the guest has read and written in all, in bytes.
+func (p *VM) DiskTraffic(ctx context.Context) (read, written int64, err error) {
+	var disks []struct {
+		Device string `json:"qdev"` // "" for what serves no device, such as the target of a copy
+		Stats  struct {
+			Read    int64 `json:"rd_bytes"`
+			Written int64 `json:"wr_bytes"`
+		} `json:"stats"`
+	}
+	if err := p.Execute(ctx, "query-blockstats", nil, &disks); err != nil {
+		return 0, 0, err
+	}
+	for _, d := range disks {
+		if d.Device != "" {
+			read, written = read+d.Stats.Read, written+d.Stats.Written
+		}
+	}
+	return read, written, nil
+}
+
+// Follower follows a guest, and voids its QEMU's word with everything that happens to it.
+type Follower struct{ *VM }
+
+// Follow implements health.Follower.
+func (s Follower) Follow(ctx context.Context, tell func(corehealth.Incident)) {
+	s.Process.Follow(ctx, func(i corehealth.Incident) {
+		s.Entry.RunState.Invalidate()
+		tell(i)
+	})
+}
+
+// Describe adds to a guest's status what only QEMU knows. It does not query a frozen guest.
+func (p *VM) Describe(ctx context.Context, row *model.Guest) {
+	spec := p.Spec()
+	row.Machine = spec.Machine
+	if spec.MemoryMiB > 0 { // what runs, which the file may not say any more
+		row.MemoryMiB, row.CPUs = spec.MemoryMiB, spec.CPUs()
+	}
+	if row.Frozen {
+		row.QMPStatus = "frozen"
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+	defer cancel()
+	s, err := p.Status(ctx)
+	if err != nil {
+		return
+	}
+	row.QMPStatus = s.Status
+	row.Use.DiskRead, row.Use.DiskWrite, _ = p.DiskTraffic(ctx) // 0 if it does not say
+	if spec.HasBalloon() {
+		row.BalloonMiB, _ = p.Balloon(ctx) // 0 if it does not say
+	}
+	if c, err := p.QMP(ctx); err == nil {
+		row.QEMU = c.Version().String()
+	}
+}

@@ -1,0 +1,59 @@
+package replication
+
+import (
+	"context"
+	"net/http"
+	"sync"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+var ErrFull = errFull
+
+var ErrWanted = errWanted
+
+var Failed = failed
+
+type ReplicaRequest = replicaRequest
+
+type ReplicaTarget = replicaTarget
+
+func (x *Replicas) Held() *map[model.VMID]holder { return &x.held }
+
+func (r *Replicas) Hold(ctx context.Context, id model.VMID, seize bool, end func()) (func(), error) {
+	return r.hold(ctx, id, seize, end)
+}
+
+func (r *Replicas) Lineages(ctx context.Context, peer string, q replicaRequest) (map[string]storage.Lineage, error) {
+	return r.lineages(ctx, peer, q)
+}
+
+func (x *Replicas) Mu() *sync.Mutex { return &x.mu }
+
+func (r *Replicas) Receive(w http.ResponseWriter, req *http.Request, peer string) error {
+	return r.receive(w, req, peer)
+}
+
+func (r *Replicas) Tidy(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
+	return r.tidy(ctx, peer, q)
+}
+
+func (r *Scheduler) Rests(job pveconf.Replication) string { return r.rests(job) }
+
+func (r *Scheduler) StartIfDue(ctx context.Context, job pveconf.Replication) { r.startIfDue(ctx, job) }
+
+func (r *Scheduler) Volumes(job pveconf.Replication) ([]string, []string, error) {
+	return r.volumes(job)
+}
+
+func (x *Scheduler) Wg() *sync.WaitGroup { return &x.wg }
+
+func (v *ActiveSyncs) Begin(id model.VMID, end context.CancelCauseFunc) func(gone bool) {
+	return v.begin(id, end)
+}
+
+func (v *ActiveSyncs) Settled(id model.VMID) bool { return v.settled(id) }

@@ -1,0 +1,473 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/dirty"
+	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+const (
+	// Interval is how often is looked for jobs that are due.
+	Interval = time.Second
+	// replicationPatience is how long a cycle may send nothing: zeroes are read and not sent, and the target has lastPatience in the end.
+	replicationPatience = 2 * time.Hour
+	// replicationsAtOnce bounds the cycles of a node: more would only share its disks and its network.
+	replicationsAtOnce = 3
+)
+
+// SchedulerDeps are the dependencies of [Scheduler].
+type SchedulerDeps struct {
+	Node      string
+	BootID    string // boot id
+	Log       *slog.Logger
+	Store     store.Store
+	Mirror    *mirror.Mirror
+	Roster    state.Roster
+	Files     state.Guests
+	Storages  *storages.Service
+	Quorate   func() bool
+	Tasks     guest.Tasks
+	Disks     *disks.Service
+	Processes *guest.Table
+	Peers     *peer.Client
+	Replicas  *Replicas
+	Views     *ActiveSyncs
+}
+
+// Scheduler runs the jobs of replication.cfg whose guests this node has.
+type Scheduler struct {
+	SchedulerDeps
+
+	wg      sync.WaitGroup
+	mu      sync.Mutex
+	running map[model.VMID]string // the job that works on a guest; guarded by mu
+	logs    map[string][]string   // what each job's last cycle said; guarded by mu
+}
+
+// NewScheduler returns a new [Scheduler]. It starts nothing.
+func NewScheduler(d SchedulerDeps) *Scheduler {
+	return &Scheduler{SchedulerDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{}}
+}
+
+func (r *Scheduler) Jobs() ([]pveconf.Replication, error) {
+	rec, err := mirror.Decode(r.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	return rec.Value, err
+}
+
+func (r *Scheduler) State(id string) model.ReplicationState {
+	rec, _ := mirror.Get[model.ReplicationState](r.Mirror.Snapshot(), model.ReplicationPrefix+id) // one that cannot be read is written anew
+	return rec.Value
+}
+
+// Run starts what is due until ctx ends, and waits for it.
+func (r *Scheduler) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		if jobs, err := r.Jobs(); err == nil && r.Quorate() {
+			for _, job := range jobs {
+				r.startIfDue(ctx, job)
+			}
+		}
+		state.Sleep(ctx, Interval)
+	}
+	r.wg.Wait()
+}
+
+func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
+	if !r.mine(job) {
+		return
+	}
+	if r.Live(job.Guest) && !r.Views.settled(job.Guest) {
+		r.endLeft(ctx, job)
+		return
+	}
+	if job.Target == r.Node && job.Remove == "" {
+		r.turned(ctx, job)
+		return
+	}
+	if job.Remove == "" && r.rests(job) != "" {
+		return
+	}
+	now, state := time.Now(), r.State(job.ID)
+	if job.Remove != "" && state.Failures == 0 {
+		state.Try = 0 // it does not wait for its schedule
+	}
+	if next := replicate.Next(job, state, r.Node, now); next.IsZero() || next.After(now) {
+		return
+	}
+	free, err := r.claim(job)
+	if err != nil {
+		return
+	}
+	r.wg.Go(func() {
+		defer free()
+		_, _ = r.Sync(ctx, job, false, r.logf(job.ID)) // it is noted
+	})
+}
+
+// mine reports whether a job is this node's: it has the guest. Of a guest that is no more, the target removes the replicas.
+func (r *Scheduler) mine(job pveconf.Replication) bool {
+	f, err := r.Files.Owner(job.Guest)
+	if errors.Is(err, model.ErrNotFound) {
+		return job.Remove != "" && job.Target == r.Node
+	}
+	return err == nil && f.Node == r.Node
+}
+
+// rests says why a job does not run, "" if it does.
+func (r *Scheduler) rests(job pveconf.Replication) string {
+	f, err := r.Files.Owner(job.Guest)
+	switch {
+	case job.Remove != "":
+		return "it is being removed"
+	case err != nil:
+		return fmt.Sprintf("guest %s does not exist: remove the job", job.Guest)
+	case job.Disable:
+		return "it is disabled"
+	case f.Node == job.Target:
+		return fmt.Sprintf("guest %s is on its target %s: it goes on when the guest is elsewhere", job.Guest, job.Target)
+	case r.needless(job):
+		return fmt.Sprintf("%v any more: end the job by `sauh replication remove %s`", nothingToCopy(job), job.ID)
+	case f.Node == r.Node && r.Live(job.Guest) && r.Processes.Get(job.Guest) == nil:
+		return isOff(job.Guest).Error()
+	}
+	return ""
+}
+
+// needless reports whether a job has nothing to copy any more: its guest's disks have gone to storages that all nodes see, or are left out.
+func (r *Scheduler) needless(job pveconf.Replication) bool {
+	_, _, err := r.volumes(job)
+	var nothing needlessError
+	return errors.As(err, &nothing)
+}
+
+// claim lets one job at a time work on a guest.
+func (r *Scheduler) claim(job pveconf.Replication) (free func(), err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if by, ok := r.running[job.Guest]; ok {
+		return nil, model.Errorf(model.ErrBusy, "guest %s is being replicated (%s): wait until that is done", job.Guest, by)
+	}
+	if len(r.running) >= replicationsAtOnce {
+		return nil, model.Errorf(model.ErrBusy, "node %s replicates %d guests already: try again in a moment", r.Node, len(r.running))
+	}
+	r.running[job.Guest], r.logs[job.ID] = job.ID, nil
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.running, job.Guest)
+	}, nil
+}
+
+// logf keeps what a cycle says for those who ask.
+func (r *Scheduler) logf(id string) func(string, ...any) {
+	return func(format string, args ...any) {
+		line := fmt.Sprintf(format, args...)
+		r.Log.Debug(line, "job", id)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.logs[id] = append(r.logs[id], time.Now().UTC().Format("2006-01-02 15:04:05 ")+line)
+	}
+}
+
+// Sync does what is due of a job, notes how it went, and returns the moment that the target has. The caller has claimed the guest; locked says that it holds the guest's lock as well.
+func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any)) (at time.Time, err error) {
+	untold := storage.WithProgress(ctx, func(int64, int64) {}) // a task would show a part of nobody knows how much
+	working, cancel := storage.WhileAdvancing(untold, replicationPatience)
+	defer cancel()
+	if job.Remove != "" {
+		err := r.remove(working, job, logf)
+		if err != nil {
+			r.note(ctx, job, failed(r.State(job.ID), r.Node, time.Now(), err))
+		}
+		return at, err
+	}
+	began, to := time.Now(), &replicaTarget{Peers: r.Peers, Node: job.Target}
+	volumes, keys, err := r.volumes(job)
+	if err == nil {
+		var busy bool
+		if at, busy, err = r.copyOnce(working, job, locked, volumes, to, logf); busy {
+			return at, err
+		}
+	}
+	if err != nil {
+		logf("it failed: %v", err)
+		r.Log.Warn("a guest was not replicated", "job", job.ID, "err", err)
+		r.note(ctx, job, failed(r.State(job.ID), r.Node, began, err))
+		return at, err
+	}
+	took := time.Since(began)
+	logf("node %s has the guest's disks as they were at %s: %d bytes in %.1f s", job.Target, at.UTC().Format("15:04:05"), to.Bytes, took.Seconds())
+	r.note(ctx, job, model.ReplicationState{
+		Source: r.Node, Target: job.Target, Try: began.Unix(), Sync: at.Unix(), Seconds: took.Seconds(), Bytes: to.Bytes, Volumes: volumes, Keys: keys,
+		BootID: r.BootID, Clock: uint64((sys.BootTime() - time.Since(at)).Microseconds()), //nolint:gosec // after the boot
+	})
+	return at, nil
+}
+
+// copyOnce brings a target up to date. busy says that nothing has failed but that the guest was not free, or went off: it is done as soon as that is over.
+func (r *Scheduler) copyOnce(ctx context.Context, job pveconf.Replication, locked bool, volumes []string, to replicate.Far, logf func(string, ...any)) (at time.Time, busy bool, err error) {
+	reading, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	source := &replicaSource{Scheduler: r, guest: job.Guest, locked: locked, end: end, release: func() {}, states: map[string]*dirty.State{}}
+	at, err = replicate.Cycle{
+		Job: job.ID, Guest: job.Guest, Volumes: volumes, Near: source, Far: to, Rate: int64(job.Rate * 1e6), Now: time.Now, Logf: logf,
+	}.Run(reading)
+	source.release()
+	why := context.Cause(reading)
+	if err != nil && why != nil && !errors.Is(why, context.Canceled) {
+		err = why
+	}
+	return at, err != nil && (source.busy || errors.Is(err, errWanted)), err
+}
+
+// failed is how a job went whose cycle on a node broke off. The copies are of what the guest had on the node of its last cycle, whose names may be other disks' on this one.
+func failed(s model.ReplicationState, node string, began time.Time, err error) model.ReplicationState {
+	if s.Source != node {
+		s = model.ReplicationState{Target: s.Target}
+	}
+	s.Source, s.Try, s.Failures, s.Error = node, began.Unix(), s.Failures+1, err.Error()
+	return s
+}
+
+// Invalidate notes that a job has no copies to go on from, although there are volumes: they are about to be written. The next cycle makes them anew, at once.
+func (r *Scheduler) Invalidate(ctx context.Context, job pveconf.Replication) error {
+	s := r.State(job.ID)
+	next := model.ReplicationState{Source: s.Source, Target: s.Target, Volumes: s.Volumes}
+	return state.EditRecord(ctx, r.Store, "note replication "+job.ID, model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(next), nil })
+}
+
+// note records how a job went, unless the guest has left: then its new node does.
+func (r *Scheduler) note(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
+	if ctx.Err() != nil && errors.Is(ctx.Err(), context.Canceled) || !r.mine(job) {
+		return // the agent ends: nothing has failed
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
+	defer cancel()
+	err := state.RetryNoQuorum(ctx, storages.Timeout, func() error {
+		return state.EditRecord(ctx, r.Store, "note replication "+job.ID, model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(s), nil })
+	})
+	if err != nil {
+		r.Log.Warn("how a replication went is not noted", "job", job.ID, "err", err)
+	}
+}
+
+// remove ends a job: its snapshots, its replicas unless they are to stay, and then its entry.
+func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf func(string, ...any)) error {
+	if job.Target == r.Node {
+		free, err := r.Replicas.Seize(ctx, job.Guest)
+		if err != nil {
+			return err
+		}
+		defer free()
+		if err := r.adopted(ctx, job.Guest); err != nil {
+			return err
+		}
+	}
+	if f, err := r.Files.Owner(job.Guest); err == nil && f.Node == r.Node {
+		c := replicate.Cycle{Job: job.ID, Guest: job.Guest, Near: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf}
+		for _, d := range f.Config.OwnDisks() {
+			if _, err := c.Near.Storage(d.Value); err == nil {
+				c.Volumes = append(c.Volumes, d.Value)
+			}
+		}
+		if err := c.Forget(ctx); err != nil {
+			logf("WARN: a snapshot of the job is left on %s: %v", r.Node, err)
+		}
+	}
+	if job.Remove == pveconf.RemoveFull {
+		if err := r.discard(ctx, job); err != nil {
+			return fmt.Errorf("remove the copies on node %s: %w", job.Target, err)
+		}
+	}
+	return r.drop(ctx, job.ID)
+}
+
+// adopted refuses to touch the copies here from which a guest is to go on, and has not yet: they are all that it has.
+func (r *Scheduler) adopted(ctx context.Context, id model.VMID) error {
+	if _, err := r.Files.Owner(id); errors.Is(err, model.ErrNotFound) {
+		return nil
+	}
+	kvs, _, err := r.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
+	if err != nil {
+		return state.WriteError("look up guest "+id.String(), err)
+	}
+	for _, kv := range kvs {
+		f, err := mirror.Read[model.Failover](ctx, r.Store, kv.Key)
+		if err != nil {
+			return state.WriteError("look up guest "+id.String(), err)
+		}
+		if f.Value.To == r.Node && f.Value.Snapshot == "" {
+			return model.Errorf(model.ErrBusy, "guest %s goes on from the copies on node %s when it starts, and has no other disks: start it once", id, r.Node)
+		}
+	}
+	return nil
+}
+
+// discard deletes all replicas of a job's guest on its target. A target that is no node any more has none.
+func (r *Scheduler) discard(ctx context.Context, job pveconf.Replication) error {
+	if job.Target == r.Node {
+		return r.Replicas.Keeper.Tidy(ctx, job.Guest, replicate.Keep{Job: job.ID})
+	}
+	if _, err := r.Roster.Node(job.Target); errors.Is(err, model.ErrNotFound) {
+		return nil
+	}
+	return (&replicaTarget{Peers: r.Peers, Node: job.Target}).Tidy(ctx, job.Guest, replicate.Keep{Job: job.ID})
+}
+
+// volumes are those of a job's guest that only its node has, and their keys in its file.
+func (r *Scheduler) volumes(job pveconf.Replication) (volumes, keys []string, err error) {
+	f, err := r.Files.Owner(job.Guest)
+	if err == nil {
+		err = f.Err
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	set, err := r.Storages.Cached()
+	if err != nil {
+		return nil, nil, err
+	}
+	return replicated(job, f.Config, set)
+}
+
+// replicated lists them, or says why one cannot be replicated.
+func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) (volumes, keys []string, err error) {
+	if conf.Template() {
+		return nil, nil, model.Errorf(model.ErrInvalid, "guest %s is a template, which never changes: copy it once, by `sauh vm clone`", job.Guest)
+	}
+	left := leftOut(conf)
+	for _, d := range conf.Drives() {
+		if strings.HasPrefix(d.Volume, "/") && !d.CDROM && !left[d.Key] {
+			return nil, nil, cannotReplicate(job, d.Key, "it is the file "+d.Volume)
+		}
+	}
+	for _, d := range conf.OwnDisks() {
+		name, _ := state.VolumeStorage(d.Value)
+		if left[d.Key] || set.LocalReason([]pveconf.Disk{{Key: d.Key, Volume: d.Value}}) == "" {
+			continue
+		}
+		drv, err := set.On(job.Target).Driver(name)
+		if err != nil {
+			return nil, nil, err
+		}
+		if _, ok := drv.(replicate.Storage); !ok {
+			return nil, nil, cannotReplicate(job, d.Key, "storage "+name+" cannot send what has changed")
+		}
+		if _, live := drv.(scratcher); live && d.Key == "efidisk0" && conf.BIOS() != "ovmf" {
+			return nil, nil, model.Errorf(model.ErrInvalid, "guest %s cannot be replicated: efidisk0 is in a directory, and without `bios: ovmf` nobody knows what changes in it: set that, or delete efidisk0", job.Guest)
+		}
+		volumes, keys = append(volumes, d.Value), append(keys, d.Key)
+	}
+	if len(volumes) == 0 {
+		return nil, nil, nothingToCopy(job)
+	}
+	return volumes, keys, nil
+}
+
+// leftOut has the keys of a guest's disks that nobody copies.
+func leftOut(conf *pveconf.Guest) map[string]bool {
+	out := map[string]bool{}
+	for _, d := range conf.Drives() {
+		out[d.Key] = d.NoReplicate || d.Shared
+	}
+	return out
+}
+
+// needlessError: a job has nothing to copy.
+type needlessError struct{ error }
+
+func (e needlessError) Unwrap() error { return e.error }
+
+func nothingToCopy(job pveconf.Replication) error {
+	return needlessError{model.Errorf(model.ErrInvalid, "guest %s has no disk that only its node has: there is nothing to replicate", job.Guest)}
+}
+
+func cannotReplicate(job pveconf.Replication, key, why string) error {
+	return model.Errorf(model.ErrInvalid, "guest %s cannot be replicated: %s: %s: move %s to a ZFS pool by `sauh vm disk move`, or leave it out by replicate=0", job.Guest, key, why, key)
+}
+
+// BeforeDestroy refuses the end of a guest that is replicated, or has its jobs removed first.
+func (r *Scheduler) BeforeDestroy(ctx context.Context, id model.VMID, purge bool) error {
+	jobs, err := r.Jobs()
+	if err != nil {
+		return state.InFile(state.ReplicationCfgKey, err)
+	}
+	for _, job := range jobs {
+		switch {
+		case job.Guest != id || job.Remove != "":
+		case !purge:
+			return model.Errorf(model.ErrBusy, "guest %s is replicated to node %s: run `sauh replication remove %s` first", id, job.Target, job.ID)
+		default:
+			if err := r.RemoveReplication(ctx, job.ID, false, false); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// replicaSource implements replicate.Near by this node.
+type replicaSource struct {
+	*Scheduler
+	guest   model.VMID
+	locked  bool                    // the caller has the guest's lock
+	busy    bool                    // the guest was
+	end     context.CancelCauseFunc // of the cycle
+	release func()                  // of what is kept for the cycle
+	states  map[string]*dirty.State // what was read of TPMs, by volume
+}
+
+// Storage implements replicate.Near.
+func (s *replicaSource) Storage(volume string) (replicate.Storage, error) {
+	name, _ := state.VolumeStorage(volume)
+	drv, err := s.Storages.Driver(name)
+	if err != nil {
+		return nil, err
+	}
+	can, ok := drv.(replicate.Storage)
+	if !ok {
+		return nil, model.Errorf(model.ErrInvalid, "storage %s cannot send what has changed", name)
+	}
+	if beside, ok := drv.(scratcher); ok {
+		return s.live(volume, can, beside)
+	}
+	return can, nil
+}
+
+// Snapshot implements replicate.Near.
+func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []string, name string) error {
+	if !s.locked {
+		unlock, err := s.Tasks.Locks.TryLock(id, guest.LockReplication)
+		if err != nil {
+			s.busy = true
+			return err
+		}
+		defer unlock()
+	}
+	all, err := s.sort(volumes)
+	if err != nil {
+		return err
+	}
+	if len(all.disks)+len(all.states) > 0 {
+		return s.keepLive(ctx, all, name)
+	}
+	return s.Disks.Keep(ctx, id, volumes, name, nil)
+}

@@ -1,0 +1,121 @@
+package replication_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// due does what the loop of the jobs does once, and waits for it.
+func due(n *agenttest.Node) {
+	n.T.Helper()
+	jobs, err := n.Member.Replication.Jobs()
+	testutil.Must(n.T, err)
+	for _, job := range jobs {
+		n.Member.Replication.StartIfDue(n.T.Context(), job)
+	}
+	n.Member.Replication.Wg().Wait()
+	n.Sync()
+}
+
+const removed300 = "local: 300-0\n\ttarget n1\n\tremove_job full\n"
+
+func TestTheTargetRemovesTheCopiesOfAGuestThatIsGone(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	n.Delete(model.GuestConfigKey("n2", 300))
+	n.Put(state.ReplicationCfgKey, removed300)
+	due(n)
+	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") || len(k.Volumes) != 0 {
+		t.Errorf("the job is still there (%q), or its copies are: %v", left, k.Volumes)
+	}
+}
+
+func TestAJobIsRemovedWhileItsGuestIsOnItsTarget(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	k.Broken = errors.New("the pool hangs")
+	if err := n.Failover(api.FailoverRequest{}); err == nil {
+		t.Fatal("the copies were adopted")
+	}
+	k.Volumes[agenttest.DiskOf300] = storage.Lineage{Replica: true, Marks: k.Volumes[agenttest.DiskOf300].Marks}
+	n.Put(state.ReplicationCfgKey, removed300)
+	due(n)
+	if state := n.Member.Replication.State("300-0"); len(k.Volumes) != 1 || !strings.Contains(state.Error, "start it once") {
+		t.Fatalf("the copies are all that the guest has, and there is %v: %+v", k.Volumes, state)
+	}
+	k.Broken = nil
+	testutil.Must(t, n.Member.Failovers.Adopt(t.Context(), 300, t.Logf))
+	n.Delete(model.ReplicationPrefix + "300-0") // which makes it due at once
+	due(n)
+	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") || len(k.Volumes) != 1 {
+		t.Errorf("the job is still there (%q), or the guest's disk is not: %v", left, k.Volumes)
+	}
+}
+
+func TestARemovalDoesNotWaitForThePauseAfterAFailure(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Delete(model.GuestConfigKey("n2", 300))
+	n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(model.ReplicationState{Try: time.Now().Unix(), Sync: 1, Failures: 9, Error: "the pool hangs"})))
+	testutil.Must(t, n.Member.Replication.RemoveReplication(t.Context(), "300-0", false, false))
+	n.Sync()
+	if s := n.Member.Replication.State("300-0"); s.Failures != 0 || s.Sync != 1 {
+		t.Errorf("the copies that there are are not known any more, or a pause is: %+v", s)
+	}
+	due(n)
+	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") {
+		t.Errorf("the job is still there: %q", left)
+	}
+}
+
+func TestAJobWithNothingToCopyRestsAndSaysHowToEndIt(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Put(state.StorageCfgKey, "dir: nas\n\tpath /nas\n\tshared 1\n\tcontent images\nzfspool: tank\n\tpool tank\n\tcontent images\n")
+	n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n")
+	for volume, want := range map[string]string{
+		"nas:100/vm-100-disk-0.raw": "guest 100 has no disk that only its node has: there is nothing to replicate any more: end the job by `sauh replication remove 100-0`",
+		"tank:vm-100-disk-0":        "",
+	} {
+		n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nvirtio0: "+volume+"\n")
+		all, _, err := n.Member.Replication.Replications(t.Context())
+		if testutil.Must(t, err); len(all) != 1 || all[0].Rests != want || all[0].Needless != (want != "") {
+			t.Errorf("with %s: %+v", volume, all)
+		}
+	}
+}
+
+// Its disks have the names there that others had where it was, so a guest that went on from these copies would have them in the wrong places.
+func TestCopiesOfWhatAGuestHadElsewhereStandInForNothingAfterACycleThatFailed(t *testing.T) {
+	old := model.ReplicationState{Source: "n2", Target: "n3", Try: 1, Sync: 1, Volumes: []string{agenttest.DiskOf300}, Failures: 7}
+	now := time.Unix(1000, 0)
+	want := model.ReplicationState{Source: "n1", Target: "n3", Try: 1000, Failures: 1, Error: "the pool hangs"}
+	if diff := cmp.Diff(want, replication.Failed(old, "n1", now, errors.New("the pool hangs"))); diff != "" {
+		t.Error(diff)
+	}
+	if got := replication.Failed(old, "n2", now, errors.New("the pool hangs")); got.Sync != 1 || got.Failures != 8 {
+		t.Errorf("what was copied before is forgotten: %+v", got)
+	}
+}
+
+func TestCopiesAreForgottenWhileTheirGuestIsOnTheirNodeWithOtherDisks(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Delete(model.GuestConfigKey("n2", 300))
+	n.Put(model.GuestConfigKey("n1", 300), "virtio0: tank:vm-300-disk-1\n")
+	due(n)
+	if s := n.Member.Replication.State("300-0"); s.Sync != 0 || s.Source != "n2" {
+		t.Errorf("back on n2 it could go on from them: %+v", s)
+	}
+	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n1") {
+		t.Errorf("the job turned round: %s", jobs)
+	}
+}

@@ -1,0 +1,193 @@
+package state
+
+import (
+	"context"
+	"slices"
+	"sort"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Guest is a guest's file as the mirror has it.
+type Guest struct {
+	ID     model.VMID
+	Node   string
+	Config *pveconf.Guest // shared: nobody changes it; empty if the file cannot be read
+	Err    error          // why it cannot be read
+	Raw    []byte
+	// Revision is the file's, to be compared.
+	Revision int64
+}
+
+// Guests reads the guests' files from the mirror.
+type Guests struct {
+	Node   string // this node
+	Mirror *mirror.Mirror
+}
+
+// List returns all guests' files by id. One that cannot be read still says who owns the guest.
+func (f Guests) List() []Guest { return GuestsIn(f.Mirror.Snapshot()) }
+
+// Local is list of this node's guests alone.
+func (f Guests) Local() []Guest { return GuestsBelow(f.Mirror.Snapshot(), f.Node+"/") }
+
+func GuestsIn(s mirror.Snapshot) []Guest { return GuestsBelow(s, "") }
+
+func GuestsBelow(s mirror.Snapshot, path string) []Guest {
+	var out []Guest
+	for kv := range s.All(model.ConfigPrefix + "nodes/" + path) {
+		if node, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+			out = append(out, GuestOf(s, kv.Key, kv.Value, node, id))
+		}
+	}
+	sort.Slice(out, func(i, j int) bool { return out[i].ID < out[j].ID })
+	return out
+}
+
+func GuestOf(s mirror.Snapshot, key string, raw []byte, node string, id model.VMID) Guest {
+	r, err := mirror.Decode(s, key, pveconf.ParseGuest)
+	if err != nil {
+		r.Value = &pveconf.Guest{}
+	}
+	return Guest{ID: id, Node: node, Config: r.Value, Err: err, Raw: raw, Revision: r.Revision}
+}
+
+// Owner says under whose path a guest's file is.
+func (f Guests) Owner(id model.VMID) (Guest, error) {
+	s := f.Mirror.Snapshot()
+	for kv := range s.All(model.ConfigPrefix + "nodes/") {
+		if node, got, ok := model.ParseGuestConfigKey(kv.Key); ok && got == id {
+			return GuestOf(s, kv.Key, kv.Value, node, id), nil
+		}
+	}
+	return Guest{}, NoGuest(id)
+}
+
+func NoGuest(id model.VMID) error {
+	return model.Errorf(model.ErrNotFound, "guest %s does not exist: `sauh vm list` shows the guests there are", id)
+}
+
+// Own is owner for a guest that must be this node's. Its file may be one that cannot be read.
+func (f Guests) Own(id model.VMID) (Guest, error) {
+	g, err := f.Owner(id)
+	if err == nil && g.Node != f.Node {
+		err = model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: guest %s is on node %s", model.GuestConfigPath(f.Node, id), id, g.Node)
+	}
+	return g, err
+}
+
+// Readable is own for a guest whose configuration is needed.
+func (f Guests) Readable(id model.VMID) (Guest, error) {
+	g, err := f.Own(id)
+	if err == nil {
+		err = g.Err
+	}
+	return g, err
+}
+
+// CheckWritable says why nothing that needs a quorum can be done with a guest here.
+func (f Guests) CheckWritable(id model.VMID, quorate bool) error {
+	if _, err := f.Readable(id); err != nil {
+		return err
+	}
+	if !quorate {
+		return WriteError("guest "+id.String(), store.ErrNoQuorum)
+	}
+	return nil
+}
+
+// Of lists the guests under a node's path.
+func (f Guests) Of(node string) []model.VMID {
+	var out []model.VMID
+	for kv := range f.Mirror.Snapshot().All(model.ConfigPrefix + "nodes/" + node + "/") {
+		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+			out = append(out, id)
+		}
+	}
+	return out
+}
+
+func JoinIDs(ids []model.VMID) string {
+	words := make([]string, len(ids))
+	for i, id := range ids {
+		words[i] = id.String()
+	}
+	return strings.Join(words, ", ")
+}
+
+// DisksWithPending are the disks of a guest and those that it gets at its next start, wherever that is, but for what cloud-init reads, which is made there.
+func DisksWithPending(conf *pveconf.Guest) []pveconf.Disk {
+	p, err := conf.Pending()
+	if err != nil {
+		return conf.Disks() // it cannot start
+	}
+	return append(conf.Disks(), slices.DeleteFunc(p.Set.Disks(), pveconf.Disk.CloudInit)...)
+}
+
+// RequiredDisks are the disks without which no node can run the guest. What cloud-init reads is written anew at each start, so a drive for it on a storage that only one node has does not tie
+// the guest there.
+func RequiredDisks(disks []pveconf.Disk, all []pveconf.Storage) []pveconf.Disk {
+	return slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool {
+		_, local := VolumesOf([]pveconf.Disk{d}, all)
+		return local != "" && d.CloudInit()
+	})
+}
+
+// VolumesOf splits disks into the storages they are on and, in
+// local, one that no other node has ("" if there is none).
+func VolumesOf(disks []pveconf.Disk, all []pveconf.Storage) (storages []string, local string) {
+	for _, d := range disks {
+		if d.Volume == "none" {
+			continue // a drive without a medium
+		}
+		name, ok := VolumeStorage(d.Volume)
+		if !ok {
+			local = d.Key + " is the file " + d.Volume
+			continue
+		}
+		storages = append(storages, name)
+		if i := slices.IndexFunc(all, func(s pveconf.Storage) bool { return s.ID == name }); i >= 0 && !all[i].Shared {
+			local = d.Key + " is on storage " + name + ", which is not shared"
+		}
+	}
+	return storages, local
+}
+
+// ReadGuest reads the configuration of one of a node's guests linearizably.
+func ReadGuest(ctx context.Context, st store.Store, node string, id model.VMID) (*pveconf.Guest, error) {
+	kv, err := Read(ctx, st, model.GuestConfigKey(node, id))
+	if err != nil {
+		return nil, WriteError("look up guest "+id.String(), err)
+	}
+	return pveconf.ParseGuest(kv.Value)
+}
+
+// VolumeStorage is the storage's name in a volume id; ok is false for a path.
+func VolumeStorage(volid string) (string, bool) {
+	name, _, ok := strings.Cut(volid, ":")
+	return name, ok && !strings.HasPrefix(volid, "/")
+}
+
+// OwnsVolume reports whether a volume was made for the guest itself, by its name.
+func OwnsVolume(id model.VMID, volume string) bool {
+	owner, ok := pveconf.OwnerOf(volume)
+	return ok && owner == id && !storage.IsForAll(volume)
+}
+
+// ApplyPending moves everything that waits up.
+func ApplyPending(id model.VMID, conf *pveconf.Guest) (free []string, err error) {
+	keys, err := pending.Keys(conf)
+	if err != nil {
+		return nil, err
+	}
+	had := conf.Unused()
+	free, err = pending.Apply(conf, keys...)
+	pending.KeepOwn(conf, id, had)
+	return free, err
+}

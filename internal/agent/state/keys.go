@@ -1,0 +1,36 @@
+package state
+
+import (
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Keys of the cluster CA among the configuration files, as Proxmox VE keeps its own.
+const (
+	CACertKey = model.ConfigPrefix + "priv/sauh-ca.pem"
+	CAKeyKey  = model.ConfigPrefix + "priv/sauh-ca.key"
+)
+
+const HAResourcesKey = model.ConfigPrefix + "ha/resources.cfg"
+
+const StorageCfgKey = model.ConfigPrefix + "storage.cfg"
+
+const FenceCfgKey = model.ConfigPrefix + "ha/fence.cfg"
+
+const ReplicationCfgKey = model.ConfigPrefix + "replication.cfg"
+
+func AccessKeys() []string {
+	var keys []string
+	for _, path := range access.Files() {
+		keys = append(keys, model.ConfigPrefix+path)
+	}
+	return keys
+}
+
+// The firewall's files.
+const (
+	FirewallPrefix     = model.ConfigPrefix + "firewall/"
+	ClusterFirewallKey = FirewallPrefix + "cluster.fw"
+)
+
+func GuestFirewallKey(id model.VMID) string { return FirewallPrefix + id.String() + ".fw" }

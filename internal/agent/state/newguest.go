@@ -1,0 +1,102 @@
+package state
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// NewGuest is a guest that is nobody's yet.
+type NewGuest struct {
+	Node string // that gets it
+	ID   model.VMID
+	File []byte
+	Pool string // "" for none
+	// like is the guest whose firewall's rules it gets, 0 for none: then it has those that were written for it before.
+	like model.VMID
+}
+
+// birthPatience is how long a guest is kept out of its pool by others that are put into one at the same moment.
+const birthPatience = 30 * time.Second
+
+// Commit gives a node its guest, and the pool's users theirs, in one transaction: nobody sees it without the rights that it is to have. unknown says that
+// the answer was lost, so that it may be there. Errors: model.ErrExists, model.ErrNotFound for a pool that is not there.
+func (n NewGuest) Commit(ctx context.Context, st store.Store) (unknown bool, err error) {
+	for end := time.Now().Add(birthPatience); ; {
+		txn, err := n.txn(ctx, st)
+		if err != nil {
+			return false, err
+		}
+		_, err = st.Txn(ctx, txn)
+		if n.Pool != "" && errors.Is(err, store.ErrConflict) && time.Now().Before(end) && n.free(ctx, st) {
+			continue // somebody else changed user.cfg
+		}
+		return errors.Is(err, store.ErrNoQuorum), n.said(err)
+	}
+}
+
+func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
+	node, err := st.Get(ctx, model.NodePrefix+n.Node, store.Linearizable)
+	if err != nil {
+		return store.Txn{}, n.said(err)
+	}
+	number, key := model.VMIDPrefix+n.ID.String(), model.GuestConfigKey(n.Node, n.ID)
+	txn := store.Txn{
+		If:   []store.Cond{{Key: number}, {Key: key}, {Key: model.NodePrefix + n.Node, Revision: node.ModRevision}},
+		Then: []store.Op{store.Put(number, []byte(n.Node)), store.Put(key, n.File)},
+	}
+	if err := n.withFirewall(ctx, st, &txn); err != nil || n.Pool == "" {
+		return txn, err
+	}
+	users, err := Read(ctx, st, AccessKeys()[0])
+	if err != nil {
+		return txn, n.said(err)
+	}
+	c, _ := access.Parse(users.Value)
+	if c.PoolOf(n.ID) == n.Pool { // the number was put there before there was a guest
+		return txn, nil
+	}
+	if err := c.AddToPool(n.Pool, []model.VMID{n.ID}, nil, false); err != nil {
+		return txn, err
+	}
+	txn.If = append(txn.If, store.Cond{Key: users.Key, Revision: users.ModRevision})
+	txn.Then = append(txn.Then, store.Put(users.Key, c.Print()))
+	return txn, nil
+}
+
+func (n NewGuest) withFirewall(ctx context.Context, st store.Store, txn *store.Txn) error {
+	if n.like == 0 {
+		return nil
+	}
+	from, err := Read(ctx, st, GuestFirewallKey(n.like))
+	if err != nil {
+		return n.said(err)
+	}
+	old, err := Read(ctx, st, GuestFirewallKey(n.ID))
+	if err != nil || from.ModRevision+old.ModRevision == 0 {
+		return n.said(err)
+	}
+	op := store.Put(old.Key, from.Value)
+	if from.ModRevision == 0 {
+		op = store.Delete(old.Key)
+	}
+	txn.If, txn.Then = append(txn.If, store.Cond{Key: old.Key, Revision: old.ModRevision}), append(txn.Then, op)
+	return nil
+}
+
+// free says that the number is still nobody's.
+func (n NewGuest) free(ctx context.Context, st store.Store) bool {
+	kv, err := Read(ctx, st, model.VMIDPrefix+n.ID.String())
+	return err == nil && kv.ModRevision == 0
+}
+
+func (n NewGuest) said(err error) error {
+	if errors.Is(err, store.ErrConflict) {
+		return model.Errorf(model.ErrExists, "unable to create VM %s - VM %s already exists", n.ID, n.ID)
+	}
+	return WriteError("create guest "+n.ID.String(), err)
+}

@@ -1,0 +1,48 @@
+package state
+
+import (
+	"sort"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/core/cpu"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Roster says who the members are, as the mirror has it.
+type Roster struct{ Mirror *mirror.Mirror }
+
+// Nodes lists the members by number. What cannot be read is in the log and not in the list.
+func (r Roster) Nodes() []model.Node {
+	records, _ := mirror.List[model.Node](r.Mirror.Snapshot(), model.NodePrefix)
+	out := make([]model.Node, 0, len(records))
+	for _, rec := range records {
+		out = append(out, rec.Value)
+	}
+	sort.Slice(out, func(i, j int) bool { return out[i].ID < out[j].ID })
+	return out
+}
+
+// CommonCPU is what guests under accel can have on every node to which they can move.
+func (r Roster) CommonCPU(accel string) []string {
+	var offers []cpu.Node
+	for _, n := range r.Nodes() {
+		offers = append(offers, cpu.Node{Accel: n.Accel, Features: strings.Fields(n.CPUFeatures)})
+	}
+	return cpu.Baseline(accel, offers)
+}
+
+func (r Roster) Node(name string) (model.Node, error) {
+	rec, err := mirror.Get[model.Node](r.Mirror.Snapshot(), model.NodePrefix+name)
+	if err != nil {
+		return model.Node{}, err
+	}
+	if rec.Revision == 0 {
+		var names []string
+		for _, n := range r.Nodes() {
+			names = append(names, n.Name)
+		}
+		return model.Node{}, model.Errorf(model.ErrNotFound, "node '%s' does not exist: the nodes are %s", name, strings.Join(names, ", "))
+	}
+	return rec.Value, nil
+}

@@ -1,0 +1,162 @@
+package storages
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// ChangeStorage implements api.Storages.
+func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageChange) error {
+	if err := checkContent(c.Set); err != nil {
+		return err
+	}
+	set, err := s.Read(ctx)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(set.All, func(x pveconf.Storage) bool { return x.ID == name })
+	if i < 0 {
+		return model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
+	}
+	old := set.All[i]
+	next, err := changed(old, c)
+	if err != nil {
+		return err
+	}
+	if err := s.mayMove(ctx, old, next); err != nil { // before anything is waited for
+		return err
+	}
+	if !next.Disable {
+		if err := s.answers(ctx, next, moves(old, next)); err != nil {
+			return err
+		}
+	}
+	if moves(old, next) {
+		if err := s.ownDirectory(ctx, next, set.All); err != nil {
+			return err
+		}
+	}
+	return s.exchange(ctx, old, next, c.Digest)
+}
+
+// exchange writes what a storage is like from now on.
+func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, digest string) error {
+	err := state.EditFile(ctx, s.Store, "change storage "+old.ID, state.StorageCfgKey, func(file []byte) ([]byte, error) {
+		if err := pveconf.CheckDigest(file, digest); err != nil {
+			return nil, err
+		}
+		all, err := pveconf.ParseStorages(file)
+		if err != nil {
+			return nil, err
+		}
+		i := slices.IndexFunc(all, func(x pveconf.Storage) bool { return x.ID == old.ID })
+		if i < 0 || !maps.Equal(keysOf(all[i]), keysOf(old)) {
+			return nil, model.Errorf(model.ErrConflict, "storage '%s' was changed by somebody else at the same time: look at it, and try again", old.ID)
+		}
+		all = slices.Delete(all, i, i+1)
+		if moves(old, next) {
+			if err := besideOthers(next, all); err != nil {
+				return nil, err
+			}
+		}
+		if err := s.mayMove(ctx, old, next); err != nil { // a guest may have been made since
+			return nil, err
+		}
+		return pveconf.PrintStorages(slices.Insert(all, i, next))
+	})
+	if err != nil {
+		return err
+	}
+	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
+}
+
+// mayMove refuses to have a storage's volumes elsewhere while a guest has one there.
+func (s *Service) mayMove(ctx context.Context, old, next pveconf.Storage) error {
+	if sameVolumes(old, next) {
+		return nil
+	}
+	if err := s.unused(ctx, old.ID); err != nil {
+		return fmt.Errorf("this can be changed of a storage without guests' disks alone: %w", err)
+	}
+	return nil
+}
+
+// moves says whether a storage may have another one's volumes after a change. Two that had the same before can still be changed in all else, and be disabled.
+func moves(old, next pveconf.Storage) bool { return !next.Disable && !sameVolumes(old, next) }
+
+// changed is a storage after a change of its section.
+func changed(old pveconf.Storage, c api.StorageChange) (pveconf.Storage, error) {
+	sec := old.Section
+	keys := slices.Sorted(maps.Keys(c.Set))
+	if err := pveconf.CheckStorageKeys(old.Type, append(slices.Clone(c.Delete), keys...)); err != nil {
+		return old, err
+	}
+	for _, k := range c.Delete {
+		if _, both := c.Set[k]; both {
+			return old, model.Invalidf("delete", "%s is both set and deleted: do one of them", k)
+		}
+		sec = sec.Without(k)
+	}
+	return pveconf.StorageFromSection(state.WithoutLines(withKeys(sec, keys, c.Set)))
+}
+
+// sameVolumes says whether the disks that are there stay where they are, for the same nodes and under the same protection: whether no more changes than what
+// new volumes are like, and what else may lie there. A guest that runs goes on as the user of Ceph that has opened its disks, so these can be the nodes' own from its next start on.
+func sameVolumes(old, next pveconf.Storage) bool {
+	if UsesNodeKeys(next) {
+		old.User = next.User
+	}
+	holds := slices.Contains(old.Content, storage.Images)
+	old.Blocksize, old.Sparse, old.SafeRemove, old.Content, old.Section = next.Blocksize, next.Sparse, next.SafeRemove, next.Content, next.Section
+	return reflect.DeepEqual(old, next) && (!holds || slices.Contains(next.Content, storage.Images))
+}
+
+// ValidateFile refuses to take away a storage on which a guest has a volume, and to change more of it than a command may. One that is new, or changed, must be one that
+// could be added.
+func (s *Service) ValidateFile(ctx context.Context, old, next []byte) error {
+	all, err := pveconf.ParseStorages(next)
+	if err != nil {
+		return err
+	}
+	before, _ := pveconf.ParseStorages(old) // a file that cannot be read has no storages that anybody uses
+	same := func(a, b pveconf.Storage) bool {
+		return a.ID == b.ID && bytes.Equal(state.SectionText(a.Section), state.SectionText(b.Section))
+	}
+	for i, add := range all {
+		if slices.ContainsFunc(before, func(s pveconf.Storage) bool { return same(s, add) }) {
+			continue
+		}
+		stays := slices.ContainsFunc(before, func(was pveconf.Storage) bool { return was.ID == add.ID && !moves(was, add) })
+		if err := s.answers(ctx, add, !stays); err != nil {
+			return err
+		}
+		if stays {
+			continue
+		}
+		if err := besideOthers(add, slices.Concat(all[:i], all[i+1:])); err != nil {
+			return err
+		}
+		if err := s.ownDirectory(ctx, add, all); err != nil {
+			return err
+		}
+	}
+	for _, was := range before {
+		if slices.ContainsFunc(all, func(s pveconf.Storage) bool { return same(s, was) || s.ID == was.ID && sameVolumes(was, s) }) {
+			continue
+		}
+		if err := s.unused(ctx, was.ID); err != nil {
+			return err
+		}
+	}
+	return nil
+}

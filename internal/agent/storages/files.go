@@ -1,0 +1,171 @@
+package storages
+
+import (
+	"context"
+	"io"
+	"strings"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/fetch"
+	"sauh.dev/sauh/internal/storage/nfs"
+)
+
+// FilesDeps are the dependencies of [Files].
+type FilesDeps struct {
+	Storages *Service
+	Tasks    *task.List
+}
+
+// Files brings files to this node's storages; it implements api.StorageFiles.
+type Files struct{ FilesDeps }
+
+// NewFiles returns a new [Files]. It starts nothing.
+func NewFiles(d FilesDeps) *Files {
+	return &Files{FilesDeps: d}
+}
+
+func (s *Files) keeper(name string) (storage.Keeper, error) {
+	d, err := s.Storages.Driver(name)
+	if err != nil {
+		return nil, err
+	}
+	if !s.Storages.Quorate() {
+		return nil, state.WriteError("bring a file to "+name, store.ErrNoQuorum)
+	}
+	k, ok := d.(storage.Keeper)
+	if !ok {
+		return nil, model.Errorf(model.ErrInvalid, "storage '%s' takes no files: use one of the type dir or nfs", name)
+	}
+	return k, nil
+}
+
+// CheckFile implements api.StorageFiles.
+func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) error {
+	k, err := s.keeper(name)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	return k.CheckFile(ctx, f)
+}
+
+// Upload implements api.StorageFiles.
+func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader) (string, error) {
+	if err := s.CheckFile(ctx, name, f); err != nil {
+		return "", err
+	}
+	checked, err := sum.Reader(r)
+	if err != nil {
+		return "", err
+	}
+	read := &drained{r: checked, done: make(chan struct{})}
+	upid, err := s.Tasks.Start(ctx, "imgcopy", name, func(ctx context.Context, t *task.Task) error {
+		defer read.end()
+		return s.receive(ctx, name, f, sum, read, t)
+	})
+	if err != nil {
+		return "", err
+	}
+	select {
+	case <-read.done:
+	case <-ctx.Done(): // then reading fails, too
+	}
+	return upid, nil
+}
+
+func (s *Files) receive(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader, t *task.Task) error {
+	k, err := s.keeper(name)
+	if err != nil {
+		return err
+	}
+	t.Logf("%s for the content %s", f.Name, f.Content)
+	v, err := k.ReceiveFile(ctx, f, storage.Counted(ctx, r, f.Size))
+	if err != nil {
+		return err
+	}
+	if sum.Algorithm != "" {
+		t.Logf("the %s checksum is right", sum.Algorithm)
+	}
+	t.Logf("%s has %s", v.ID, units.FormatBytes(v.Used))
+	return nil
+}
+
+// drained closes done when nobody reads r any more.
+type drained struct {
+	r    io.Reader
+	once sync.Once
+	done chan struct{}
+}
+
+func (d *drained) Read(p []byte) (int, error) {
+	n, err := d.r.Read(p)
+	if err != nil {
+		d.end()
+	}
+	return n, err
+}
+
+func (d *drained) end() { d.once.Do(func() { close(d.done) }) }
+
+// Download implements api.StorageFiles.
+func (s *Files) Download(ctx context.Context, name string, f storage.File, sum api.Checksum, from api.Source) (string, error) {
+	if err := from.Check(); err != nil {
+		return "", err
+	}
+	if _, err := sum.Reader(nil); err != nil {
+		return "", err
+	}
+	if err := s.CheckFile(ctx, name, f); err != nil {
+		return "", err
+	}
+	return s.Tasks.Start(ctx, "download", name, func(ctx context.Context, t *task.Task) error {
+		t.Logf("fetching %s", from)
+		body, size, err := fetch.Open(ctx, from)
+		if err != nil {
+			return err
+		}
+		defer body.Close()
+		f.Size = size
+		checked, err := sum.Reader(body)
+		if err != nil {
+			return err
+		}
+		return s.receive(ctx, name, f, sum, checked, t)
+	})
+}
+
+// AskSource implements api.StorageFiles.
+func (s *Files) AskSource(ctx context.Context, from api.Source) (api.SourceInfo, error) {
+	return fetch.Ask(ctx, from)
+}
+
+// ImageFile is the file of an image to be imported, which is given by its path, or as a storage's: "nas:import/x.ova/disk.vmdk".
+func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
+	name, isVolume := state.VolumeStorage(image)
+	if !isVolume {
+		return image, nil
+	}
+	d, err := s.Driver(name)
+	if err != nil {
+		return "", err
+	}
+	if _, unmounted := d.(*nfs.Direct); unmounted && !storage.IsImport(image) { // which says so itself
+		return "", model.Invalidf("import-from", "%s is on a server that this node does not mount, and nobody would notice a guest that writes it meanwhile: clone its guest, or export the disk to a file first, by `sauh vm disk export`", image)
+	}
+	volid, member, in := strings.Cut(image, ".ova/")
+	if in {
+		volid, member = volid+".ova", "/"+member
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	file, err := pathOf(ctx, d, volid)
+	return file + member, err
+}

@@ -1,0 +1,650 @@
+package storages
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/storage/lvm"
+	"sauh.dev/sauh/internal/storage/nfs"
+	"sauh.dev/sauh/internal/storage/rbd"
+	"sauh.dev/sauh/internal/storage/zfs"
+)
+
+const (
+	// Timeout bounds each question to a storage.
+	Timeout = 10 * time.Second
+	// ImportTimeout is how long the copy of an image may stand still. qemu-img tells of each hundredth: that of 16 TiB takes an hour and a half at 30 MiB/s.
+	ImportTimeout = 2 * time.Hour
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node    string
+	Store   store.Store
+	Mirror  *mirror.Mirror
+	Files   state.Guests
+	Quorate func() bool
+	Tasks   *task.List
+	// Mounts is the directory that records which exports the agent has mounted.
+	Mounts string
+	// Admit makes ready what a storage needs before it is tried; nil for nothing.
+	Admit func(ctx context.Context, s pveconf.Storage) error
+}
+
+// Service are the cluster's storages as this node uses them; it implements api.Storages.
+type Service struct {
+	Deps
+
+	local storageLocal
+}
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	return &Service{Deps: d, local: storageLocal{mounts: d.Mounts}}
+}
+
+// Set is storage.cfg at one revision, on one node.
+type Set struct {
+	Node  string
+	All   []pveconf.Storage
+	local *storageLocal
+}
+
+// storageLocal is what this node remembers of its storages beside their drivers, which are made for each use.
+type storageLocal struct {
+	waits  storage.Waits
+	turns  storage.Turns
+	mounts string // directory with the notes of what was mounted
+	nfs    struct {
+		once  sync.Once
+		known bool
+	}
+}
+
+// mountsNFS says whether this node's kernel has a client of NFS, which is asked once: it may load a module for it.
+func (l *storageLocal) mountsNFS() bool {
+	l.nfs.once.Do(func() { l.nfs.known = sys.KnowsFileSystem("nfs4") })
+	return l.nfs.known
+}
+
+// Place is where a probe finds a storage on this node: a directory, or what its driver calls it. "" if it cannot be opened as it is configured.
+func (s *Service) Place(x pveconf.Storage) string {
+	if d, err := openStorage(x, s.Node, &s.local); err == nil {
+		if p, ok := d.(storage.Probed); ok {
+			return p.Place()
+		}
+	}
+	return x.Path
+}
+
+// Cached is storage.cfg as the mirror has it.
+func (s *Service) Cached() (Set, error) {
+	r, err := mirror.Decode(s.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+	return Set{s.Node, r.Value, &s.local}, err
+}
+
+// Read is storage.cfg, read linearizably: for whoever decides whether and how a guest is guarded.
+func (s *Service) Read(ctx context.Context) (Set, error) {
+	all, err := state.ReadEffective(ctx, s.Store, state.StorageCfgKey, pveconf.ParseStorages)
+	if err != nil {
+		return Set{}, state.WriteError("read storage.cfg", err)
+	}
+	return Set{s.Node, all, &s.local}, nil
+}
+
+// Driver opens a storage that this node may use.
+func (s Set) Driver(name string) (storage.Driver, error) {
+	for _, x := range s.All {
+		if x.ID == name {
+			return openStorage(x, s.Node, s.local)
+		}
+	}
+	return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
+}
+
+// NamesOf names the storages of disks, each once, in order.
+func (s Set) NamesOf(disks []pveconf.Disk) []string {
+	names, _ := state.VolumesOf(disks, s.All)
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// LocalReason says which of the disks ties a guest to its node, "" for none.
+func (s Set) LocalReason(disks []pveconf.Disk) string {
+	_, local := state.VolumesOf(disks, s.All)
+	return local
+}
+
+// Driver opens a storage that the mirror knows and this node may use.
+func (s *Service) Driver(name string) (storage.Driver, error) {
+	set, err := s.Cached()
+	if err != nil {
+		return nil, err
+	}
+	return set.Driver(name)
+}
+
+func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.Driver, error) {
+	switch {
+	case s.Unsupported != "":
+		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: %s", s.ID, s.Unsupported)
+	case s.Disable:
+		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' is disabled", s.ID)
+	case !s.OnNode(node):
+		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' is not for node %s (it is for %s)", s.ID, node, strings.Join(s.Nodes, ", "))
+	}
+	switch s.Type {
+	case "nfs":
+		return nfs.Open(nfs.Config{
+			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client, LateWrites: s.LateWrites, Content: s.Content,
+			Waits: &local.waits, Notes: local.mounts,
+		}, local.mountsNFS)
+	case "zfspool":
+		return zfs.New(zfs.Config{Name: s.ID, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content, Waits: &local.waits, Turns: &local.turns})
+	case "lvm", "lvmthin":
+		return lvm.New(lvm.Config{Name: s.ID, Group: s.Group, Node: node, ThinPool: s.ThinPool, SafeRemove: s.SafeRemove, Content: s.Content, Waits: &local.waits})
+	case TypeRBD:
+		return rbd.New(rbd.Config{
+			Name: s.ID, Pool: s.Pool, Namespace: s.Namespace, User: CephUser(s, node), MonHost: s.Monitors, LateWrites: s.LateWrites, Content: s.Content,
+			Turns: &local.turns,
+		})
+	}
+	return dir.New(dir.Config{Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint, Waits: &local.waits})
+}
+
+// ListStorages implements api.Storages.
+func (s *Service) ListStorages(ctx context.Context) ([]api.StorageInfo, error) {
+	set, err := s.Cached()
+	if err != nil {
+		return nil, err
+	}
+	file, _ := s.Mirror.Snapshot().Get(state.StorageCfgKey)
+	digest := pveconf.Digest(file.Value)
+	out := make([]api.StorageInfo, len(set.All))
+	var wg sync.WaitGroup
+	for i, st := range set.All { // at once: one that hangs holds up no other
+		wg.Go(func() {
+			out[i] = s.Info(ctx, st)
+			out[i].Digest = digest
+		})
+	}
+	wg.Wait()
+	return out, nil
+}
+
+// Info asks a storage for its space, for two seconds.
+func (s *Service) Info(ctx context.Context, st pveconf.Storage) api.StorageInfo {
+	info := api.StorageInfo{Storage: st.ID, Type: st.Type, Path: st.Path, Content: strings.Join(st.Content, ","), Shared: st.Shared, LateWrites: st.LateWrites, Keys: keysOf(st), Skipped: !st.OnNode(s.Node)}
+	d, err := openStorage(st, s.Node, &s.local)
+	if err == nil {
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
+		info.Capacity, err = d.Capacity(ctx)
+	}
+	if info.Active = err == nil; err != nil {
+		info.Reason = err.Error()
+	}
+	return info
+}
+
+// keysOf are the keys of a storage's section.
+func keysOf(st pveconf.Storage) map[string]string {
+	keys := map[string]string{}
+	for _, o := range st.Section.Options {
+		keys[o.Key] = o.Value
+	}
+	return keys
+}
+
+// AddStorage implements api.Storages.
+func (s *Service) AddStorage(ctx context.Context, name string, params map[string]string) error {
+	if err := pveconf.ValidateStorageID(name); err != nil {
+		return err
+	}
+	if err := checkContent(params); err != nil {
+		return err
+	}
+	sec := pveconf.Section{Type: params["type"], ID: name}
+	keys := make([]string, 0, len(params))
+	for k := range params {
+		if k != "type" && k != "storage" {
+			keys = append(keys, k)
+		}
+	}
+	slices.Sort(keys)
+	if err := pveconf.CheckStorageKeys(sec.Type, keys); err != nil {
+		return err
+	}
+	add, err := pveconf.StorageFromSection(withKeys(sec, keys, params))
+	if err != nil {
+		return err
+	}
+	set, err := s.Read(ctx)
+	if err != nil {
+		return err
+	}
+	if err := besideOthers(add, set.All); err != nil { // before anything is waited for
+		return err
+	}
+	if err := s.answers(ctx, add, true); err != nil {
+		return err
+	}
+	if err := s.ownDirectory(ctx, add, set.All); err != nil {
+		return err
+	}
+	return s.edit(ctx, "add storage "+name, func(all []pveconf.Storage) ([]pveconf.Storage, error) {
+		return append(all, add), besideOthers(add, all)
+	})
+}
+
+// withKeys is a section with the values of keys. What is empty is not written: to Proxmox VE an empty value is none, and there are clients that always name all nodes, or "".
+func withKeys(sec pveconf.Section, keys []string, values map[string]string) pveconf.Section {
+	for _, k := range keys {
+		if values[k] == "" {
+			sec = sec.Without(k)
+		} else {
+			sec = sec.With(k, values[k])
+		}
+	}
+	return sec
+}
+
+// checkContent refuses what storage.cfg cannot say. Which words there are StorageFromSection knows: they are those of Proxmox VE, and what a storage holds of which Sauh
+// has none is kept for whoever asks.
+func checkContent(params map[string]string) error {
+	if content, given := params["content"]; given && len(pveconf.SplitList(content)) == 0 {
+		return model.Invalidf("content", "it is empty: write none for a storage that holds nothing")
+	}
+	return nil
+}
+
+// VolumePath implements api.Storages.
+func (s *Service) VolumePath(ctx context.Context, volid string) (string, error) {
+	name, _ := state.VolumeStorage(volid)
+	d, err := s.Driver(name)
+	if err != nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	return pathOf(ctx, d, volid)
+}
+
+// pathOf is where a volume is, or an image to be imported, which no QEMU may open.
+func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error) {
+	if k, ok := d.(storage.Keeper); ok && storage.IsImport(volid) {
+		return k.FileToImport(ctx, volid)
+	}
+	path, _, err := d.File(ctx, volid)
+	return path, err
+}
+
+// answers refuses a storage that no node could use, or that this one should have and cannot reach, or cannot write to where that is to be tried.
+func (s *Service) answers(ctx context.Context, add pveconf.Storage, writing bool) error {
+	if add.Unsupported != "" {
+		return model.Invalidf("type", "storage type %q cannot be used: %s", add.Type, add.Unsupported)
+	}
+	d, err := openStorage(add, s.Node, &s.local)
+	switch {
+	case err != nil && add.OnNode(s.Node):
+		return err
+	case err != nil:
+		return nil // it is another node's
+	}
+	if s.Admit != nil && add.OnNode(s.Node) {
+		if err := s.Admit(ctx, add); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	_, err = d.Capacity(ctx)
+	if t, ok := d.(storage.Tried); ok && err == nil && writing {
+		err = t.TryWriting(ctx)
+	}
+	return err
+}
+
+// besideOthers refuses a storage with the name or the volumes of another.
+func besideOthers(add pveconf.Storage, all []pveconf.Storage) error {
+	for _, x := range all {
+		if x.ID == add.ID {
+			return model.Errorf(model.ErrExists, "create storage failed: storage ID '%s' already defined", add.ID)
+		}
+		if key, what := sameData(x, add); key != "" {
+			return model.Invalidf(key, "storage %s has %s already, and a volume must have one name", x.ID, what)
+		}
+	}
+	return nil
+}
+
+// sameData says by which key two storages have the same volumes, and where these are; "" if by none. What lies on a server is the same from whichever node.
+func sameData(x, add pveconf.Storage) (key, what string) {
+	meet := sameNodes(x.Nodes, add.Nodes)
+	switch {
+	case meet && x.Path != "" && add.Path != "" && path.Clean(x.Path) == path.Clean(add.Path):
+		return "path", "the directory " + x.Path
+	case x.Export != "" && add.Export != "" && path.Clean(x.Export) == path.Clean(add.Export) && strings.EqualFold(x.Server, add.Server):
+		return "export", "the export " + x.Server + ":" + x.Export
+	case meet && x.Group != "" && x.Group == add.Group && x.ThinPool == add.ThinPool:
+		return "vgname", "the volumes of " + strings.TrimSuffix(x.Group+"/"+x.ThinPool, "/")
+	case x.Pool != "" && x.Type == add.Type && x.Pool == add.Pool && x.Namespace == add.Namespace && (meet || x.Shared && x.Monitors == add.Monitors):
+		return "pool", "the pool " + strings.TrimSuffix(x.Pool+"/"+x.Namespace, "/")
+	}
+	return "", ""
+}
+
+// ownDirectory refuses a storage whose directory another one has by another path, as this node sees it: through a link, or mounted twice. One that does not answer
+// is passed over.
+func (s *Service) ownDirectory(ctx context.Context, add pveconf.Storage, all []pveconf.Storage) error {
+	stat := func(x pveconf.Storage) os.FileInfo {
+		if x.Path == "" || !x.OnNode(s.Node) {
+			return nil
+		}
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
+		info, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(x.Path) }, func(cause error) error { return cause })
+		if err != nil {
+			return nil
+		}
+		return info
+	}
+	here := stat(add)
+	if here == nil {
+		return nil
+	}
+	for _, x := range all {
+		if x.ID == add.ID || x.Path == add.Path { // besideOthers sees the latter
+			continue
+		}
+		if there := stat(x); there != nil && os.SameFile(here, there) {
+			return model.Invalidf("path", "%s is the directory %s, which storage %s has already, and a volume must have one name", add.Path, x.Path, x.ID)
+		}
+	}
+	return nil
+}
+
+// sameNodes reports whether two lists of nodes, of which an empty one means all, have one in common.
+func sameNodes(a, b []string) bool {
+	return len(a) == 0 || len(b) == 0 || slices.ContainsFunc(a, func(n string) bool { return slices.Contains(b, n) })
+}
+
+// RemoveStorage implements api.Storages: the entry goes with the rights on it, or the next storage of that name would begin with them; the data stays.
+func (s *Service) RemoveStorage(ctx context.Context, name string) error {
+	remove := func(all []pveconf.Storage) ([]pveconf.Storage, error) {
+		i := slices.IndexFunc(all, func(x pveconf.Storage) bool { return x.ID == name })
+		if i < 0 {
+			return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
+		}
+		return slices.Delete(all, i, i+1), s.unused(ctx, name)
+	}
+	err := state.EditKeys(ctx, s.Store, "remove storage "+name, []string{state.StorageCfgKey, state.FenceCfgKey, state.AccessKeys()[0]}, func(old [][]byte) ([][]byte, error) {
+		next, err := editedStorages(old[0], remove)
+		rest := withoutStorage(old[1], name)
+		if err == nil && len(fenceNames(rest)) < len(fenceNames(old[1])) {
+			err = s.nobodyRefused(name)
+		}
+		users := old[2]
+		if c, _ := access.Parse(users); c.ForgetStorage(name) {
+			users = c.Print()
+		}
+		return [][]byte{next, rest, users}, err
+	})
+	if err != nil {
+		return err
+	}
+	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
+}
+
+// unused refuses a storage on which a guest has a volume by now, or a script that its node runs: another storage of that name would have others. Whoever changes one
+// asks last, when nothing is left to wait for.
+func (s *Service) unused(ctx context.Context, name string) error {
+	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
+		return err
+	}
+	for _, g := range s.Files.List() {
+		if g.Err != nil && bytes.Contains(g.Raw, []byte(name+":")) {
+			return model.Errorf(model.ErrBusy, "storage '%s' is named in the file of guest %s on %s, which cannot be read: mend that first", name, g.ID, g.Node)
+		}
+		for _, snippet := range pending.Snippets(g.Config) {
+			if st, _ := state.VolumeStorage(snippet); st == name {
+				return model.Errorf(model.ErrBusy, "storage '%s' holds %s, which guest %s or a snapshot of it names as hookscript or in cicustom: take it out there first", name, snippet, g.ID)
+			}
+		}
+		for _, volume := range append(pending.Volumes(g.Config), g.Config.KeptVolumes()...) {
+			if st, _ := state.VolumeStorage(volume); st == name {
+				return model.Errorf(model.ErrBusy, "storage '%s' holds volume %s of guest %s: move or destroy that first", name, volume, g.ID)
+			}
+		}
+	}
+	return s.nothingLost(name)
+}
+
+// nothingLost refuses a storage on which a lost node has disks that are yet to be set aside, of a guest that went on elsewhere.
+func (s *Service) nothingLost(name string) error {
+	all, err := mirror.List[model.Failover](s.Mirror.Snapshot(), model.FailoverPrefix)
+	for key, rec := range all {
+		for _, volume := range rec.Value.Volumes {
+			if st, _ := state.VolumeStorage(volume); st == name && !rec.Value.Settled {
+				id, node, _ := model.ParseFailoverKey(model.FailoverPrefix + key)
+				return model.Errorf(model.ErrBusy, "storage '%[1]s' holds %[2]s, which node %[3]s has not set aside since it was lost with guest %[4]s: switch that node on, or take it out with `sauh cluster remove %[3]s`", name, volume, node, id)
+			}
+		}
+	}
+	return err
+}
+
+func (s *Service) edit(ctx context.Context, what string, f func([]pveconf.Storage) ([]pveconf.Storage, error)) error {
+	err := state.EditFile(ctx, s.Store, what, state.StorageCfgKey, func(old []byte) ([]byte, error) {
+		return editedStorages(old, f)
+	})
+	if err != nil {
+		return err
+	}
+	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
+}
+
+// editedStorages is storage.cfg after a change; it may be empty, and stays.
+func editedStorages(old []byte, f func([]pveconf.Storage) ([]pveconf.Storage, error)) ([]byte, error) {
+	all, err := pveconf.ParseStorages(old)
+	if err != nil {
+		return nil, err
+	}
+	if all, err = f(all); err != nil {
+		return nil, err
+	}
+	next, err := pveconf.PrintStorages(all)
+	if next == nil {
+		next = []byte{}
+	}
+	return next, err
+}
+
+// Content implements api.Storages.
+func (s *Service) Content(ctx context.Context, name string) ([]storage.Volume, error) {
+	d, err := s.Driver(name)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	return d.List(ctx)
+}
+
+// AllocateVolume implements api.Storages.
+func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.Allocation) (storage.Volume, error) {
+	d, err := s.Driver(name)
+	if err != nil {
+		return storage.Volume{}, err
+	}
+	if !s.Quorate() {
+		return storage.Volume{}, state.WriteError("allocate a volume on "+name, store.ErrNoQuorum)
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	return d.Allocate(ctx, a)
+}
+
+// UserOf says which guest's file needs a volume that this node sees, now, from its next start on or in a snapshot: "virtio0 of guest 101 on n2"; "" for
+// none but except's. On a storage that is not shared another node's guests have volumes of their own.
+func (s *Service) UserOf(volid string, except model.VMID) string {
+	set, _ := s.Cached() // if it cannot be read, each may be shared
+	here := set.LocalReason([]pveconf.Disk{{Volume: volid}}) != ""
+	for _, g := range s.Files.List() {
+		if g.ID == except || here && g.Node != s.Node || !bytes.Contains(g.Raw, []byte(storage.BaseName(volid))) {
+			continue
+		}
+		if g.Err != nil {
+			return fmt.Sprintf("named in the file of guest %s on %s, which cannot be read", g.ID, g.Node)
+		}
+		if key := pending.UsedBy(g.Config, volid); key != "" {
+			return fmt.Sprintf("%s of guest %s on %s", key, g.ID, g.Node)
+		}
+	}
+	return ""
+}
+
+// ReplicationOf is a replication job whose copies HA may use, and that can copy a guest's disks from a storage; "" for none.
+func (s *Service) ReplicationOf(id model.VMID, name string) string {
+	set, err := s.Cached()
+	jobs, err2 := mirror.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	if err != nil || err2 != nil {
+		return ""
+	}
+	for _, job := range jobs.Value {
+		if job.Guest != id || job.Target == s.Node || job.Disable || job.Remove != "" || job.MaxLoss == 0 {
+			continue
+		}
+		drv, err := Set{job.Target, set.All, set.local}.Driver(name)
+		if _, can := drv.(replicate.Storage); err == nil && can {
+			return job.ID
+		}
+	}
+	return ""
+}
+
+// neededElsewhere refuses to delete a volume that a guest of another node needs here: a replica, a disk that is arriving, or one that is yet to be set aside.
+func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid string) error {
+	snap := s.Mirror.Snapshot()
+	jobs, err := mirror.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
+	if err != nil {
+		return state.InFile(state.ReplicationCfgKey, err)
+	}
+	for _, j := range jobs.Value {
+		if j.Target != s.Node || j.Remove != "" || !state.OwnsVolume(j.Guest, volid) {
+			continue
+		}
+		if r, ok := d.(storage.Replicator); ok {
+			if l, err := r.Lineage(ctx, volid); err == nil && l.Replica {
+				return model.Errorf(model.ErrBusy, "volume %s is the copy of replication job %s: `sauh replication remove %s` deletes it", volid, j.ID, j.ID)
+			}
+		}
+	}
+	for _, g := range s.Files.List() {
+		if !state.OwnsVolume(g.ID, volid) {
+			continue
+		}
+		if _, moves := snap.Get(model.IntentPrefix + g.ID.String()); moves {
+			return model.Errorf(model.ErrBusy, "guest %s is being migrated: wait until it has arrived", g.ID)
+		}
+		return state.FailoverPending(snap, g.ID, s.Node)
+	}
+	return nil
+}
+
+// DeleteVolume implements api.Storages. A volume that a guest needs is refused.
+func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error) {
+	name, ok := state.VolumeStorage(volid)
+	if !ok {
+		return "", model.Invalidf("volume", "%q is not a volume id: use <storage>:<name> as `sauh storage content` prints it", volid)
+	}
+	if user := s.UserOf(volid, 0); user != "" {
+		return "", model.Errorf(model.ErrBusy, "volume %s is %s: detach it first", volid, user)
+	}
+	if !s.Quorate() {
+		return "", state.WriteError("delete "+volid, store.ErrNoQuorum)
+	}
+	d, err := s.Driver(name)
+	if err != nil {
+		return "", err
+	}
+	asking, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	if err := s.neededElsewhere(asking, d, volid); err != nil {
+		return "", err
+	}
+	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
+		t.Logf("delete volume %s", volid)
+		ctx, cancel := context.WithTimeout(ctx, Timeout)
+		defer cancel()
+		if err := d.Delete(ctx, volid); err != nil {
+			return err
+		}
+		return s.forgetUnused(ctx, volid)
+	})
+}
+
+// forgetUnused takes a volume that is gone out of the files of this node's guests.
+func (s *Service) forgetUnused(ctx context.Context, volid string) error {
+	names := func(p pveconf.Prop) bool { return p.Value == volid }
+	for _, g := range s.Files.List() {
+		if g.Node != s.Node || !slices.ContainsFunc(g.Config.Unused(), names) {
+			continue
+		}
+		err := state.GuestEditor{Node: s.Node, Store: s.Store}.Edit(ctx, g.ID, "forget "+volid, func(conf *pveconf.Guest) error {
+			conf.DropUnused(volid)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// File returns the path that a guest opens for a volume, and its format.
+func (s Set) File(ctx context.Context, volid string) (string, storage.Format, error) {
+	name, ok := state.VolumeStorage(volid)
+	if !ok {
+		return "", "", model.Invalidf("volume", "%q is not a volume id", volid)
+	}
+	d, err := s.Driver(name)
+	if err != nil {
+		return "", "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	return d.File(ctx, volid)
+}
+
+// Shared reports whether a storage exists and is shared between the nodes.
+func (s *Service) Shared(name string) bool {
+	set, err := s.Cached()
+	return err == nil && slices.ContainsFunc(set.All, func(x pveconf.Storage) bool { return x.ID == name && x.Shared })
+}
+
+// On returns the same storages as another node sees them.
+func (s Set) On(node string) Set { return Set{node, s.All, s.local} }
+
+// Waits tracks the operations of this node that hang on a storage.
+func (s *Service) Waits() *storage.Waits { return &s.local.waits }

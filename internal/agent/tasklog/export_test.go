@@ -1,0 +1,7 @@
+package tasklog
+
+import "context"
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+func (n *Publisher) Tell(ctx context.Context) bool { return n.tell(ctx) }
