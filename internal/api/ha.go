@@ -2,279 +2,306 @@ package api
 
 import (
 	"context"
-	"math"
-	"strconv"
-	"strings"
+	"time"
 
-	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/doctor"
 )
 
-func (s *server) haRoutes() []route {
-	all := append(s.haResourceRoutes(), s.haRuleRoutes()...)
-	all = append(all, s.haStatusRoutes()...)
-	all = append(all, s.haControlRoutes()...)
-	all = append(all, s.emptyingRoutes()...)
-	all = append(all, s.haFenceRoutes()...)
-	return append(all, s.optionRoutes()...)
+// What the server needs of high availability, one interface a noun. All of it concerns the whole cluster, except
+// HANodes.EndNode and what HAFencing asks of a BMC, which this node does itself.
+
+// Section is one entry of a configuration file such as ha/rules.cfg, as it stands there.
+type Section struct {
+	Type   string            `json:"type"`
+	ID     string            `json:"id"`
+	Values map[string]string `json:"values"`
 }
 
-func (s *server) haResourceRoutes() []route {
-	// group is there to be refused by name: Proxmox VE 9 has rules instead.
-	keys := []param{
-		oneOf("state", "started", "stopped", "enabled", "disabled", "ignored"), text("comment"), integer("max_restart", 0, math.MaxInt32),
-		integer("max_relocate", 0, math.MaxInt32), flag("failback"), flag("auto-rebalance"), text("group"),
-		text("order"), text("after"), text("reset-on"),
-	}
-	change := append([]param{text("delete"), text("digest")}, keys...)
-	return []route{
-		here("GET /cluster/ha", s.index("/cluster/ha")),
-		here("GET /cluster/ha/resources", s.haList, oneOf("type", "ct", "vm")),
-		here("POST /cluster/ha/resources", s.haAdd, append([]param{required(text("sid")), oneOf("type", "ct", "vm")}, keys...)...),
-		here("GET /cluster/ha/resources/{sid}", s.haGet),
-		here("PUT /cluster/ha/resources/{sid}", s.haSet, change...),
-		here("DELETE /cluster/ha/resources/{sid}", s.haRemove, flag("purge")),
-		here("POST /cluster/ha/resources/{sid}/migrate", s.haMove("migrate"), required(text("node"))),
-		here("POST /cluster/ha/resources/{sid}/relocate", s.haMove("relocate"), required(text("node"))),
-	}
+// Sections are a file of them.
+type Sections struct {
+	List   []Section `json:"list"`
+	Digest string    `json:"digest"` // SHA-1 of the file, hexadecimal
+	// Dropped says of rules by their ID why they have no effect.
+	Dropped map[string]string `json:"dropped,omitempty"`
 }
 
-// parseSID reads "vm:100" or "100".
-func parseSID(s string) (string, error) {
-	id, err := pveconf.ParseSID(s)
-	if err != nil {
-		return "", invalidParam("sid", "invalid format - unable to parse resource ID '%s'; use vm:<vmid>", s)
-	}
-	return id.SID(), nil
+// Edit changes one entry, or a file of lines "key: value".
+type Edit struct {
+	Set    map[string]string
+	Delete []string
+	// Digest is that of the file which the change is meant for; "" skips the check. Another one is ErrConflict.
+	Digest string
 }
 
-func (s *server) haResource(ctx context.Context, sid string) (HAResource, error) {
-	list, err := s.b.HA.HAResources(ctx)
-	if err != nil {
-		return HAResource{}, err
-	}
-	for _, r := range list {
-		if r.SID == sid {
-			return r, nil
-		}
-	}
-	return HAResource{}, notFoundf("no such resource '%s'", sid)
+// HAResource is a guest that is protected.
+type HAResource struct {
+	SID     string `json:"sid"`   // "vm:100"
+	State   string `json:"state"` // requested: started, stopped, disabled, ignored
+	Comment string `json:"comment,omitempty"`
+	// Values are the other keys of its section: max_restart, max_relocate, failback, auto-rebalance, order, after, reset-on.
+	Values map[string]string `json:"values,omitempty"`
+	// Digest is that of ha/resources.cfg.
+	Digest string `json:"digest,omitempty"`
+	// What is: filled in by HAStatus.
+	Node   string `json:"node,omitempty"`
+	Status string `json:"status,omitempty"` // started, stopped, starting, fence, recovery, migrate, error …
+	Reason string `json:"reason,omitempty"`
+	Target string `json:"target,omitempty"` // of migrate and relocate
+	// The settings in effect: filled in by HAStatus, and by the client of what is configured.
+	MaxRestart  int  `json:"max_restart"`
+	MaxRelocate int  `json:"max_relocate"`
+	Failback    bool `json:"failback"`
+	Rebalance   bool `json:"auto_rebalance"`
 }
 
-// haRow has what stands in the file, and the requested state always.
-func haRow(r HAResource) obj {
-	o := typed(r.Values, "max_restart", "max_relocate", "failback", "auto-rebalance", "order")
-	o["sid"], o["state"] = r.SID, r.State
-	o["type"], _, _ = strings.Cut(r.SID, ":")
-	if r.Comment != "" {
-		o["comment"] = r.Comment
-	}
-	if r.Digest != "" {
-		o["digest"] = r.Digest
-	}
-	return o
+// HAStatus is what `ha status` prints.
+type HAStatus struct {
+	// Alarms are what nobody may overlook: a guest that runs twice. The server collects them from all nodes that answer.
+	Alarms []HAAlarm `json:"alarms"`
+	// Problems are configuration files that cannot be read, by which nothing is decided, rules without effect, and nodes of which no beacons are heard.
+	Problems []doctor.Complaint `json:"problems,omitempty"`
+	// Local is the node that answers. Without a majority its own state is suspect, too, because it can tell nobody that it is there.
+	Local   string `json:"local,omitempty"`
+	Manager string `json:"manager"`
+	Quorate bool   `json:"quorate"`
+	// Disarm is "freeze" or "ignore" while the cluster is disarmed, until Until (Unix seconds; 0 is for good).
+	Disarm   string         `json:"disarm,omitempty"`
+	Until    int64          `json:"until,omitempty"`
+	Nodes    []HANodeStatus `json:"nodes"`
+	Services []HAResource   `json:"services"`
+	// Tolerance is missing where nobody can say it now.
+	Tolerance *HATolerance `json:"tolerance,omitempty"`
 }
 
-// typed are the values of a section; those named are numbers, and true and false count as such.
-func typed(values map[string]string, numbers ...string) obj {
-	o := obj{}
-	for k, v := range values {
-		o[k] = v
-		for _, n := range numbers {
-			if n == k {
-				o[k] = numberOf(v)
-			}
-		}
-	}
-	return o
+// HAAlarm is something that must never happen and was seen.
+type HAAlarm struct {
+	SID  string `json:"sid"`
+	Unix int64  `json:"unix"` // when it was seen first
+	Text string `json:"text"` // a sentence: what was seen, and what to do
+	// SeenBy are the nodes that saw it, the first of which says Text.
+	SeenBy []string `json:"seen_by,omitempty"`
 }
 
-// numberOf reads a number, or one of Proxmox VE's spellings of true and false; a key that stands alone is true.
-func numberOf(v string) any {
-	switch strings.ToLower(v) {
-	case "", "yes", "on", "true":
-		return 1
-	case "no", "off", "false":
-		return 0
-	}
-	if n, err := strconv.Atoi(v); err == nil {
-		return n
-	}
-	return v
+// HANodeStatus is a node as the node that answers sees it.
+type HANodeStatus struct {
+	Node      string `json:"node"`
+	State     string `json:"state"` // online, suspect, fenced, left
+	Epoch     uint64 `json:"epoch"`
+	SilenceMS int64  `json:"silence_ms"` // since the last renewal arrived here
+	// Mode is maintenance, restart, reboot or shutdown while the node is in that, or ends so; "" else.
+	Mode string `json:"mode,omitempty"`
+	// Disarm is "freeze" or "ignore" while this one node is disarmed, until Until.
+	Disarm string `json:"disarm,omitempty"`
+	Until  int64  `json:"until,omitempty"`
+	// Quarantine is why the node is no target although it is there, Lost what it lost (storages, the guests' network); "" for nothing.
+	Quarantine string `json:"quarantine,omitempty"`
+	Lost       string `json:"lost,omitempty"`
+	Rack       string `json:"rack,omitempty"`
+	Site       string `json:"site,omitempty"`
+	// Load is missing where guests are not placed by measured load, and of a node that is not online.
+	Load *HALoad `json:"load,omitempty"`
+	// Fencing are the methods of ha/fence.cfg for this node; the lease is always there besides.
+	Fencing []HAFenceMethod `json:"fencing,omitempty"`
 }
 
-func (s *server) haList(ctx context.Context, c *call) (any, error) {
-	list, err := s.b.HA.HAResources(ctx)
-	if err != nil {
-		return nil, err
-	}
-	out := []obj{}
-	for _, r := range list {
-		if row := haRow(r); c.args["type"] == "" || c.args["type"] == row["type"] {
-			out = append(out, row)
-		}
-	}
-	return out, nil
+// HALoad is what is used of a node, its guests included, as an average of about the last minute.
+type HALoad struct {
+	// Measured: the node has told what still counts. While one node online has not, guests are placed by what is configured.
+	Measured     bool    `json:"measured"`
+	CPU          float64 `json:"cpu"` // processors: 1.5 is one and a half
+	CPUs         int     `json:"cpus"`
+	MemoryMiB    int64   `json:"memory_mib"`
+	MaxMemoryMiB int64   `json:"max_memory_mib"`
 }
 
-func (s *server) haGet(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
-	if err != nil {
-		return nil, err
-	}
-	r, err := s.haResource(ctx, sid)
-	if err != nil {
-		return nil, err
-	}
-	return haRow(r), nil
+// HAFenceMethod is a way to prove a node dead sooner than the lease does.
+type HAFenceMethod struct {
+	Method string `json:"method"` // "redfish: n2-bmc"
+	Node   string `json:"node"`
+	// Grade is rehearsed, untried, unidentified or worthless; Reason says why it is worthless.
+	Grade  string `json:"grade"`
+	Reason string `json:"reason,omitempty"`
+	// Tried is when it was rehearsed last, Unix seconds, 0 for never; Failed why that failed; Switched whether the node was switched off by it.
+	Tried    int64  `json:"tried,omitempty"`
+	Failed   string `json:"failed,omitempty"`
+	Switched bool   `json:"switched,omitempty"`
+	TookMS   int64  `json:"took_ms,omitempty"`
 }
 
-// requestedState reads the state; "enabled" is an old name of "started".
-func requestedState(a args, def string) string {
-	switch st := a["state"]; st {
-	case "":
-		return def
-	case "enabled":
-		return "started"
-	default:
-		return st
-	}
+// HATolerance is how many nodes may fail.
+type HATolerance struct {
+	// Nodes may fail, whichever they are, and every protected guest comes back. If not Exact, more were not tried.
+	Nodes int  `json:"nodes"`
+	Exact bool `json:"exact"`
+	// Failed are the first nodes found whose loss is too much, Lost the guests that would not come back then.
+	Failed []string      `json:"failed,omitempty"`
+	Lost   []HAPlacement `json:"lost,omitempty"`
+	// Quorum: guests would find places, but one node more would take the majority, and nothing would be decided.
+	Quorum bool `json:"quorum,omitempty"`
+	// Wanted is failures-to-tolerate of datacenter.cfg; Warn: a start that breaks it is allowed with a word.
+	Wanted int  `json:"wanted,omitempty"`
+	Warn   bool `json:"warn,omitempty"`
 }
 
-// groupsAreRules refuses the form that preceded rules.
-func groupsAreRules(param string) error {
-	return invalidParam(param, "HA groups have been replaced by rules: make a node-affinity rule with 'sauh ha rules add' or POST /cluster/ha/rules")
+// HAPlacement is where a guest would go, To "" for nowhere, and why.
+type HAPlacement struct {
+	SID    string `json:"sid"`
+	From   string `json:"from"`
+	To     string `json:"to,omitempty"`
+	Reason string `json:"reason"`
 }
 
-// settings are the keys of a section among the arguments; those named are none.
-func settings(a args, not ...string) map[string]string {
-	out := map[string]string{}
-	for k, v := range a {
-		out[k] = v
-	}
-	for _, k := range not {
-		delete(out, k)
-	}
-	return out
+// HAPlan is what would happen if nodes were lost at once.
+type HAPlan struct {
+	Lost []string `json:"lost"`
+	// Moves are the protected guests of the nodes lost, in the order in which they would be placed.
+	Moves []HAPlacement `json:"moves"`
+	// Down are guests that nobody would bring back, and why: they are not protected, or are not to run.
+	Down []HAPlacement `json:"down"`
+	// Quorate: the nodes that are left are enough to decide anything.
+	Quorate bool `json:"quorate"`
 }
 
-// edit reads what a PUT changes. Only keys of the section can be deleted.
-func edit(a args, keys []string, not ...string) (Edit, error) {
-	e := Edit{Set: settings(a, append([]string{"delete", "digest"}, not...)...), Delete: pveconf.SplitList(a["delete"]), Digest: a["digest"]}
-	for _, key := range e.Delete {
-		known := false
-		for _, k := range keys {
-			known = known || k == key
-		}
-		if _, both := e.Set[key]; !known || both {
-			if both {
-				return e, invalidParam("delete", "unable to set and delete '%s' at the same time", key)
-			}
-			return e, invalidParam("delete", "unknown setting '%s'", key)
-		}
-	}
-	return e, nil
+// HAExplanation is all that is known of why a guest is where and as it is.
+type HAExplanation struct {
+	HAResource
+	Since int64 `json:"since,omitempty"` // of Status, Unix seconds
+	// Hold says why it may not start, "" if it may. Failures, Tried, MoveFailures and Away are counted since it last ran or stayed.
+	Hold         string   `json:"hold,omitempty"`
+	Failures     int      `json:"failures,omitempty"`
+	Tried        []string `json:"tried,omitempty"`
+	MoveFailures int      `json:"move_failures,omitempty"`
+	Away         string   `json:"away,omitempty"` // the node in maintenance to which it returns
+	// Protected: its node's guard has it. Command is one that waits to be carried out.
+	Protected bool   `json:"protected"`
+	Command   string `json:"command,omitempty"`
+	// Rules are those that name it, as sentences.
+	Rules []string `json:"rules,omitempty"`
+	// Nodes says of each node whether it could take the guest, as if its own were lost.
+	Nodes []HAVerdict `json:"nodes"`
+	// Log are the last decisions, the newest last.
+	Log []HADecision `json:"log"`
 }
 
-// checkLists refuses a list of nothing but separators. One that is empty is none, which is another thing.
-func checkLists(a args, keys ...string) error {
-	for _, k := range keys {
-		if strings.TrimSpace(a[k]) != "" && len(pveconf.SplitList(a[k])) == 0 {
-			return invalidParam(k, "'%s' names nothing: separate words by commas, or leave it out", a[k])
-		}
-	}
-	return nil
+// HAVerdict is what the placement thinks of a node.
+type HAVerdict struct {
+	Node   string `json:"node"`
+	OK     bool   `json:"ok"`
+	Chosen bool   `json:"chosen,omitempty"`
+	Reason string `json:"reason"`
 }
 
-func resourceKeys() []string {
-	return []string{"state", "comment", "max_restart", "max_relocate", "failback", "auto-rebalance", "group", "order", "after", "reset-on"}
+// HADecision is one line of a service's history.
+type HADecision struct {
+	Unix   int64  `json:"unix"`
+	By     string `json:"by"`
+	State  string `json:"state"`
+	Node   string `json:"node"`
+	Target string `json:"target,omitempty"`
+	Reason string `json:"reason,omitempty"`
 }
 
-func (s *server) haAdd(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
-	if err != nil {
-		return nil, err
-	}
-	if c.args["type"] == "ct" {
-		return nil, invalidParam("type", "types does not match: '%s' is a vm", sid)
-	}
-	if c.args.has("group") {
-		return nil, groupsAreRules("group")
-	}
-	if err := checkLists(c.args, "after", "reset-on"); err != nil {
-		return nil, err
-	}
-	r := HAResource{
-		SID: sid, State: requestedState(c.args, "started"), Comment: c.args["comment"],
-		Values: settings(c.args, "sid", "type", "state", "comment"),
-	}
-	for _, key := range []string{"after", "reset-on"} { // an empty one is none
-		if strings.TrimSpace(r.Values[key]) == "" {
-			delete(r.Values, key)
-		}
-	}
-	return nil, s.b.HA.HAAdd(ctx, r)
+// HA is what is protected.
+type HA interface {
+	HAResources(ctx context.Context) ([]HAResource, error)
+	// HAAdd protects a guest: SID, State, Comment and Values count. ErrExists if it is.
+	HAAdd(ctx context.Context, r HAResource) error
+	HASet(ctx context.Context, sid string, e Edit) error
+	// HARemove protects it no longer; with purge the rules forget it too, and one that is left empty goes.
+	HARemove(ctx context.Context, sid string, purge bool) error
+	HAStatus(ctx context.Context) (HAStatus, error)
+	HAExplain(ctx context.Context, sid string) (HAExplanation, error)
+	// HAWhatIf plans the loss of nodes with the planner that would be used.
+	HAWhatIf(ctx context.Context, nodes []string) (HAPlan, error)
 }
 
-func (s *server) haSet(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
-	if err != nil {
-		return nil, err
-	}
-	if c.args.has("group") {
-		return nil, groupsAreRules("group")
-	}
-	if err := checkLists(c.args, "after", "reset-on"); err != nil {
-		return nil, err
-	}
-	e, err := edit(c.args, resourceKeys(), "sid")
-	if err != nil {
-		return nil, err
-	}
-	if e.Set["state"] == "enabled" {
-		e.Set["state"] = "started"
-	}
-	for _, key := range []string{"comment", "after", "reset-on"} { // an empty one is none
-		if v, ok := e.Set[key]; ok && strings.TrimSpace(v) == "" {
-			delete(e.Set, key)
-			e.Delete = append(e.Delete, key)
-		}
-	}
-	return nil, s.b.HA.HASet(ctx, sid, e)
+// HAAlarms are those that this node's double-run detector raised. They stay until a person acknowledges them.
+type HAAlarms interface {
+	Alarms(ctx context.Context) ([]HAAlarm, error)
+	// AcknowledgeAlarms ends this node's alarms about a guest. A guest that goes on running twice raises another.
+	AcknowledgeAlarms(ctx context.Context, sid string) error
 }
 
-func (s *server) haRemove(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
-	if err != nil {
-		return nil, err
-	}
-	purge := !c.args.has("purge") || c.args.bool("purge")
-	return nil, s.b.HA.HARemove(ctx, sid, purge)
+// HARules are ha/rules.cfg, and ha/groups.cfg to read. A file that would contradict itself is refused with ErrInvalid.
+type HARules interface {
+	Rules(ctx context.Context) (Sections, error)
+	AddRule(ctx context.Context, rule Section) error
+	SetRule(ctx context.Context, id string, e Edit) error
+	RemoveRule(ctx context.Context, id string) error
+	Groups(ctx context.Context) (Sections, error)
 }
 
-// haMove asks that a guest go elsewhere. Where rules forbid it the answer names those in its way, and nothing was asked.
-func (s *server) haMove(kind string) handler {
-	return func(ctx context.Context, c *call) (any, error) {
-		sid, err := parseSID(c.args["sid"])
-		if err != nil {
-			return nil, err
-		}
-		if _, err := s.haResource(ctx, sid); err != nil {
-			return nil, err
-		}
-		m, err := s.b.Services.Move(ctx, sid, kind, c.args["node"])
-		if err != nil {
-			return nil, err
-		}
-		o := obj{"sid": m.SID, "requested-node": m.Node}
-		if len(m.With) > 0 {
-			o["comigrated-resources"] = m.With
-		}
-		if m.Waits != "" {
-			o["waits"] = m.Waits
-		}
-		if len(m.Blocking) > 0 {
-			o["blocking-resources"] = m.Blocking
-		}
-		return o, nil
-	}
+// HAMove is the answer to the wish that a guest move.
+type HAMove struct {
+	SID  string `json:"sid"`
+	Node string `json:"node"`
+	// With go along, because a rule keeps them together.
+	With []string `json:"with,omitempty"`
+	// Waits says why it goes only later, "" if it does not wait.
+	Waits string `json:"waits,omitempty"`
+	// Blocking are why it cannot be; then nothing was asked for.
+	Blocking []HABlocking `json:"blocking,omitempty"`
+}
+
+// HABlocking is a resource that keeps another from going somewhere.
+type HABlocking struct {
+	SID   string `json:"sid"`
+	Cause string `json:"cause"` // node-affinity or resource-affinity
+}
+
+// HADisarm takes guests out of HA for a time.
+type HADisarm struct {
+	Mode string        // freeze or ignore
+	Node string        // "" for the whole cluster
+	For  time.Duration // whole seconds; 0 is until it is armed again
+}
+
+// HAServices is what a person wants done with guests.
+type HAServices interface {
+	// Move asks that a guest go to node: while it runs (kind "migrate") or by a stop and a start ("relocate").
+	Move(ctx context.Context, sid, kind, node string) (HAMove, error)
+	// StopService asks that a guest be stopped and stay so; after timeout it is stopped hard.
+	StopService(ctx context.Context, sid string, timeout time.Duration) error
+}
+
+// HANodes is what a person wants of nodes, and of the cluster.
+type HANodes interface {
+	Maintenance(ctx context.Context, node string, on bool) error
+	Disarm(ctx context.Context, d HADisarm) error
+	// Arm ends it, of one node or, with "", of the cluster.
+	Arm(ctx context.Context, node string) error
+	// Label says in which rack and site a node stands; nil leaves it.
+	Label(ctx context.Context, node string, rack, site *string) error
+	// EndNode ends this node in order: its guests leave by the policy of datacenter.cfg, then it goes down. It returns when that has begun.
+	EndNode(ctx context.Context, reboot bool) error
+	// DrainNode ends this node as EndNode does, but leaves the machine to the caller: it returns when that may go down.
+	DrainNode(ctx context.Context, reboot bool) error
+}
+
+// HAFenceFile is ha/fence.cfg.
+type HAFenceFile struct {
+	Text   string `json:"text"`
+	Digest string `json:"digest"`
+}
+
+// HAFencing is ha/fence.cfg and what is behind it.
+type HAFencing interface {
+	FenceFile(ctx context.Context) (HAFenceFile, error)
+	// SetFenceFile replaces the file; digest as in Edit.
+	SetFenceFile(ctx context.Context, text, digest string) error
+	// SetFenceMethod changes one section, or makes it where Section.Type is set and there is none. A secret that is not "" becomes its password
+	// and its password-file in the same step; without one the password-file that is set must be there.
+	SetFenceMethod(ctx context.Context, s Section, e Edit, secret string) error
+	RemoveFenceMethod(ctx context.Context, id string) error
+	// SetFenceSecret writes a password to priv/fence/<name>; "" deletes it. Nobody can read it back.
+	SetFenceSecret(ctx context.Context, name, secret string) error
+	FenceMethods(ctx context.Context) ([]HAFenceMethod, error)
+	// FenceTest tries the methods of a node that is there and notes how it went. With switching the node, which must be empty, is really switched off.
+	FenceTest(ctx context.Context, node string, switching bool) ([]HAFenceMethod, error)
+}
+
+// DatacenterOptions are the lines of datacenter.cfg that work.
+type DatacenterOptions interface {
+	Options(ctx context.Context) (values map[string]string, digest string, err error)
+	SetOptions(ctx context.Context, e Edit) error
 }
