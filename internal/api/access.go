@@ -23,3 +23,18 @@ type OpenID interface {
 	// Claims is what the provider says of whom it gave the code; nothing of it is checked against users.
 	Claims(ctx context.Context, r access.Realm, back, code string, l access.OpenIDLogin) (map[string]any, error)
 }
+
+type userKey struct{}
+
+// WithUser says for which user or token something is done. The server does so for every request; tasks carry the name.
+func WithUser(ctx context.Context, id string) context.Context {
+	return context.WithValue(ctx, userKey{}, id)
+}
+
+// UserOf is for whom something is done: root@pam where the agent does it of its own accord.
+func UserOf(ctx context.Context) string {
+	if id, _ := ctx.Value(userKey{}).(string); id != "" {
+		return id
+	}
+	return access.Root
+}

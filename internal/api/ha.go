@@ -7,32 +7,6 @@ import (
 	"sauh.dev/sauh/internal/core/doctor"
 )
 
-// What the server needs of high availability, one interface a noun. All of it concerns the whole cluster, except
-// HANodes.EndNode and what HAFencing asks of a BMC, which this node does itself.
-
-// Section is one entry of a configuration file such as ha/rules.cfg, as it stands there.
-type Section struct {
-	Type   string            `json:"type"`
-	ID     string            `json:"id"`
-	Values map[string]string `json:"values"`
-}
-
-// Sections are a file of them.
-type Sections struct {
-	List   []Section `json:"list"`
-	Digest string    `json:"digest"` // SHA-1 of the file, hexadecimal
-	// Dropped says of rules by their ID why they have no effect.
-	Dropped map[string]string `json:"dropped,omitempty"`
-}
-
-// Edit changes one entry, or a file of lines "key: value".
-type Edit struct {
-	Set    map[string]string
-	Delete []string
-	// Digest is that of the file which the change is meant for; "" skips the check. Another one is ErrConflict.
-	Digest string
-}
-
 // HAResource is a guest that is protected.
 type HAResource struct {
 	SID     string `json:"sid"`   // "vm:100"
@@ -300,8 +274,16 @@ type HAFencing interface {
 	FenceTest(ctx context.Context, node string, switching bool) ([]HAFenceMethod, error)
 }
 
-// DatacenterOptions are the lines of datacenter.cfg that work.
-type DatacenterOptions interface {
-	Options(ctx context.Context) (values map[string]string, digest string, err error)
-	SetOptions(ctx context.Context, e Edit) error
+// EmptyOptions bound what the guests that leave a node take together.
+type EmptyOptions struct {
+	Parallel     int   // moves at once
+	MemoryMiB    int64 // of guests that move at once; 0 is no bound
+	BandwidthMiB int64 // a second; 0 is no bound
+}
+
+// Emptying has the guests of a node leave while they run.
+type Emptying interface {
+	// Empty puts this node into maintenance and moves all that runs here to others. The task ends when nothing runs here any more, or
+	// names what stays.
+	Empty(ctx context.Context, o EmptyOptions) (upid string, err error)
 }

@@ -8,13 +8,14 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 )
 
 // World is a backend and what is known to be in it.
 type World struct {
-	Backend api.Backend
+	Backend server.Backend
 	Own     model.VMID // a guest of this node that has a configuration and can be started, whether or not it runs then
 	Other   model.VMID // a guest of a node that does not answer
 	Free    model.VMID // no guest
@@ -123,7 +124,7 @@ func testNoGuest(t *testing.T, w World) {
 }
 
 // disksOf are the tasks on the disks of a guest.
-func disksOf(b api.Backend) map[string]func(context.Context, model.VMID) (string, error) {
+func disksOf(b server.Backend) map[string]func(context.Context, model.VMID) (string, error) {
 	return map[string]func(context.Context, model.VMID) (string, error){
 		"CreateSnapshot": func(ctx context.Context, id model.VMID) (string, error) {
 			return b.Snapshots.CreateSnapshot(ctx, id, api.SnapshotRequest{Name: "one"})

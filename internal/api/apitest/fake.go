@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
@@ -169,8 +170,8 @@ func New() *Fake {
 }
 
 // Backend are the fake's roles.
-func (f *Fake) Backend() api.Backend {
-	return api.Backend{
+func (f *Fake) Backend() server.Backend {
+	return server.Backend{
 		Cluster: clusterRole{f}, Tasks: tasksRole{f}, Storages: storagesRole{f}, Files: filesRole{f}, Peers: peersRole{f},
 		Guests:       guestsRole{f},
 		Agent:        agentRole{f},

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -32,7 +33,7 @@ func dial(t *testing.T, handler http.Handler) *client.Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	srv := &httptest.Server{Listener: ln, Config: &http.Server{Handler: handler, ConnContext: api.LocalConnContext}}
+	srv := &httptest.Server{Listener: ln, Config: &http.Server{Handler: handler, ConnContext: server.LocalConnContext}}
 	srv.Start()
 	t.Cleanup(srv.Close)
 	c := client.New(client.Options{Socket: socket})
@@ -41,7 +42,7 @@ func dial(t *testing.T, handler http.Handler) *client.Client {
 }
 
 func agent(t *testing.T, f *apitest.Fake) *client.Client {
-	return dial(t, api.NewServer(f.Backend(), api.Options{}))
+	return dial(t, server.New(f.Backend(), server.Options{}))
 }
 
 func TestWhatTheBackendSaysArrivesUnchanged(t *testing.T) {
@@ -131,7 +132,7 @@ func TestARefusalWithParametersNamesThemAll(t *testing.T) {
 }
 
 func TestARefusalWithoutABodyIsThePhraseOfTheStatusLine(t *testing.T) {
-	c := dial(t, api.NewServer(apitest.New().Backend(), api.Options{Local: func(*http.Request) bool { return false }}))
+	c := dial(t, server.New(apitest.New().Backend(), server.Options{Local: func(*http.Request) bool { return false }}))
 	_, err := c.ClusterStatus(t.Context())
 	want := &client.Error{Status: 401, Message: "No ticket"}
 	var got *client.Error
@@ -265,7 +266,7 @@ func TestHAArrivesUnchangedInBothDirections(t *testing.T) {
 
 func TestWaitTaskOutlastsAShortSilence(t *testing.T) {
 	f := apitest.New()
-	inner := api.NewServer(f.Backend(), api.Options{})
+	inner := server.New(f.Backend(), server.Options{})
 	var asked atomic.Int32 // the client repeats what broke off, on another connection
 	c := dial(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.Contains(r.URL.Path, "/tasks/") && asked.Add(1) <= 3 {
@@ -299,7 +300,7 @@ func TestTheConsoleEndsInOrderWhenTheGuestEnds(t *testing.T) {
 
 func TestOverHTTPSTheURLAndTheTransportAreUsed(t *testing.T) {
 	f := apitest.New()
-	srv := httptest.NewTLSServer(api.NewServer(f.Backend(), api.Options{Local: func(*http.Request) bool { return true }}))
+	srv := httptest.NewTLSServer(server.New(f.Backend(), server.Options{Local: func(*http.Request) bool { return true }}))
 	t.Cleanup(srv.Close)
 	c := client.New(client.Options{URL: srv.URL + "/", TLS: srv.Client().Transport.(*http.Transport).TLSClientConfig})
 	defer c.Close()

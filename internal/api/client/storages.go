@@ -57,8 +57,8 @@ func (c *Client) AllocateVolume(ctx context.Context, node, name string, a storag
 // DeleteVolume deletes a volume, "<storage>:<name>", and returns when it is gone. Its errors are also those of WaitTask.
 func (c *Client) DeleteVolume(ctx context.Context, node, volid string) error {
 	name, _, _ := strings.Cut(volid, ":")
-	upid := "" // of an earlier version, which answers when it is gone
-	if err := c.del(ctx, contentPath(node, name)+"/"+esc(volid), nil, &upid); err != nil || upid == "" {
+	var upid string
+	if err := c.del(ctx, contentPath(node, name)+"/"+esc(volid), nil, &upid); err != nil {
 		return err
 	}
 	return c.WaitTask(ctx, upid, nil, nil)

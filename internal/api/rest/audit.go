@@ -1,4 +1,4 @@
-package api
+package rest
 
 import (
 	"errors"
@@ -24,39 +24,39 @@ func untold() []string {
 	}
 }
 
-// tellable: the log may have the parameter's value.
-func (rt *route) tellable(name string) bool {
+// LogsValue reports whether the audit log may contain the value of the parameter.
+func (rt *Route) LogsValue(name string) bool {
 	if name == "content" { // of a guest's file here, what a storage takes there
-		return !strings.HasSuffix(rt.pattern(), "/agent/file-write")
+		return !strings.HasSuffix(rt.Pattern(), "/agent/file-write")
 	}
 	return !slices.Contains(untold(), name)
 }
 
-// note writes down who changed what, or was not let, and how it ended.
-func (s *server) note(c *call, r *http.Request, err error) {
+// Audit logs the user, the request and its result. Only streaming GET routes call it; the server logs all changes.
+func (c *Call) Audit(r *http.Request, err error) {
 	result := "OK"
 	if err != nil {
-		result = asAPIError(err).phrase()
+		result = AsError(err).Phrase()
 	}
-	s.log.Info("audit", "user", c.asker(err), "from", c.from, "method", r.Method, "path", r.URL.Path, "result", result, slog.GroupAttrs("with", c.told...))
+	c.server.log.Info("audit", "user", c.asker(err), "from", c.From, "method", r.Method, "path", r.URL.Path, "result", result, slog.GroupAttrs("with", c.LogAttrs...))
 }
 
 // asker is "" for who has shown nothing that is valid.
-func (c *call) asker(err error) string {
-	var e *apiError
+func (c *Call) asker(err error) string {
+	var e *Error
 	switch {
-	case c.who != nil:
-		return c.who.ID()
+	case c.Who != nil:
+		return c.Who.ID()
 	case errors.As(err, &e):
 		return e.by
 	}
-	return c.loggedIn
+	return c.LoggedIn
 }
 
 // tell is what the log has of a request's parameters besides those of its path: their values, and the names of those whose values it must not have. Who need not
 // log in may have put a secret anywhere, and so may who misspells a name.
-func (rt *route) tell(a args, vars map[string]string) []slog.Attr {
-	if (rt.needs.check == access.Anybody{}) {
+func (rt *Route) tell(a Args, vars map[string]string) []slog.Attr {
+	if (rt.Permission.Check == access.Anybody{}) {
 		return nil
 	}
 	var out []slog.Attr
@@ -64,11 +64,11 @@ func (rt *route) tell(a args, vars map[string]string) []slog.Attr {
 	for _, name := range slices.Sorted(maps.Keys(a)) {
 		value := a[name]
 		_, inPath := vars[name]
-		_, known := rt.params.find(name)
+		_, known := rt.Params.find(name)
 		switch {
 		case inPath || !known:
 			continue
-		case !rt.tellable(name):
+		case !rt.LogsValue(name):
 			hidden = append(hidden, name)
 			continue
 		case len(value) > longestTold:

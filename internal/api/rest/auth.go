@@ -1,6 +1,9 @@
-package api
+package rest
 
 import (
+	"context"
+	"crypto/rand"
+	"errors"
 	"net"
 	"net/http"
 	"net/netip"
@@ -8,7 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 // Headers by which a member that passes a request on says for whom, and from where it came. They count only with a member's certificate.
@@ -22,22 +27,22 @@ const csrfHeader = "CSRFPreventionToken"
 
 // notLoggedIn is an answer whose whole content is its phrase, as clients expect.
 func notLoggedIn(why string) error {
-	return &apiError{status: http.StatusUnauthorized, message: why, noBody: true}
+	return &Error{status: http.StatusUnauthorized, message: why, noBody: true}
 }
 
 // isMember says that a request came over the socket that root alone can open, or from somebody with a certificate of the cluster's CA.
-func (s *server) isMember(r *http.Request) bool {
-	return s.opts.Local(r) || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
+func (s *Server) isMember(r *http.Request) bool {
+	return s.cfg.Local(r) || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
 }
 
 // asker gives the rights of who sent a request. Whoever shows nothing, or what is not valid, gets an error.
-func (s *server) asker(r *http.Request, path []string) (*access.Rights, error) {
+func (s *Server) asker(r *http.Request, path []string) (*access.Rights, error) {
 	if s.isMember(r) {
 		named := r.Header.Values(userHeader)
-		if s.opts.Local(r) || len(named) == 0 || named[0] == access.Root {
+		if s.cfg.Local(r) || len(named) == 0 || named[0] == access.Root {
 			return s.root.Rights(access.Root), nil // also when the files of users cannot be read
 		}
-		book, err := s.book()
+		book, err := LoadBook(s.cfg.Access)
 		if err != nil {
 			return nil, err
 		}
@@ -56,12 +61,12 @@ func (s *server) asker(r *http.Request, path []string) (*access.Rights, error) {
 	return nil, notLoggedIn("No ticket")
 }
 
-// book is an error on a node that has none, because it is no member.
-func (s *server) book() (*access.Book, error) {
-	if s.b.Access == nil {
+// LoadBook returns the users and permissions, or a 401 error if accounts is nil because the node is not a member.
+func LoadBook(accounts api.Access) (*access.Book, error) {
+	if accounts == nil {
 		return nil, notLoggedIn("No ticket")
 	}
-	return s.b.Access.Book()
+	return accounts.Book()
 }
 
 const (
@@ -90,8 +95,8 @@ func decoded(s string) string {
 	return s
 }
 
-func (s *server) byTicket(r *http.Request, path []string, ticket string) (*access.Rights, error) {
-	book, err := s.book()
+func (s *Server) byTicket(r *http.Request, path []string, ticket string) (*access.Rights, error) {
+	book, err := LoadBook(s.cfg.Access)
 	if err != nil {
 		return nil, err
 	}
@@ -109,7 +114,7 @@ func (s *server) byTicket(r *http.Request, path []string, ticket string) (*acces
 		return book.Rights(user), nil // it asks for a ticket of its own, which another site's page does not know
 	}
 	if !free || http.NewCrossOriginProtection().Check(asPost(r)) != nil {
-		return nil, &apiError{status: http.StatusUnauthorized, message: "Permission denied - invalid csrf token", noBody: true, by: user}
+		return nil, &Error{status: http.StatusUnauthorized, message: "Permission denied - invalid csrf token", noBody: true, by: user}
 	}
 	return book.Rights(user), nil
 }
@@ -126,8 +131,8 @@ func asPost(r *http.Request) *http.Request {
 	return post
 }
 
-func (s *server) byToken(credentials string) (*access.Rights, error) {
-	book, err := s.book()
+func (s *Server) byToken(credentials string) (*access.Rights, error) {
+	book, err := LoadBook(s.cfg.Access)
 	if err != nil {
 		return nil, err
 	}
@@ -139,8 +144,8 @@ func (s *server) byToken(credentials string) (*access.Rights, error) {
 }
 
 // cameFrom is the address that a request comes from in the end. Of IPv6 it is the network, whose addresses one customer has all.
-func (s *server) cameFrom(r *http.Request) string {
-	if s.opts.Local(r) {
+func (s *Server) cameFrom(r *http.Request) string {
+	if s.cfg.Local(r) {
 		return "local"
 	}
 	if from := r.Header.Get(fromHeader); from != "" && s.isMember(r) {
@@ -157,4 +162,55 @@ func (s *server) cameFrom(r *http.Request) string {
 		}
 	}
 	return addr.String()
+}
+
+// SigningKeys returns the ticket signing keys and rotates them when due. Without quorum the old keys stay in use.
+func SigningKeys(ctx context.Context, accounts api.Access) (access.Keys, error) {
+	book, err := LoadBook(accounts)
+	if err != nil || !book.Keys.Due(time.Now()) {
+		return keysOf(book), err
+	}
+	var keys access.Keys
+	err = accounts.ChangeBook(ctx, func(b *access.Book) error {
+		if now := time.Now(); b.Keys.Due(now) {
+			secret := make([]byte, access.KeySize)
+			_, _ = rand.Read(secret) // never fails
+			b.Keys = b.Keys.Rotate(now, secret)
+		}
+		keys = b.Keys
+		return nil
+	})
+	if errors.Is(err, model.ErrNoQuorum) && len(book.Keys) > 0 {
+		return book.Keys, nil
+	}
+	return keys, err
+}
+
+func keysOf(b *access.Book) access.Keys {
+	if b == nil {
+		return nil
+	}
+	return b.Keys
+}
+
+// CurrentRights authenticates the user of a long-running request again and returns the user's current permissions.
+func (c *Call) CurrentRights() (*access.Rights, error) {
+	if c.Who.ID() == access.Root {
+		return c.Who, nil
+	}
+	book, err := LoadBook(c.server.cfg.Access)
+	if err != nil {
+		return nil, err
+	}
+	if err := book.MayLogIn(c.Who.ID(), time.Now()); err != nil {
+		return nil, err
+	}
+	now := book.Credential(c.Who.ID())
+	if c.credential == nil {
+		c.credential = &now
+	}
+	if *c.credential != now { // whoever began with a stolen one is to end with it
+		return nil, notLoggedIn("log in again: the password or the token's secret was changed")
+	}
+	return book.Rights(c.Who.ID()), nil
 }

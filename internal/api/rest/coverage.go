@@ -1,4 +1,4 @@
-package api
+package rest
 
 import (
 	"context"
@@ -7,43 +7,27 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/schema"
 )
 
-// Coverage says what of Proxmox VE's API there is.
-type Coverage struct {
-	Version string          `json:"version"` // of the Proxmox VE whose API is compared with
-	Built   []CoveredMethod `json:"built"`
-	Missing []CoveredMethod `json:"missing"`
-}
-
-// CoveredMethod is one method of one path.
-type CoveredMethod struct {
-	Method string `json:"method"`
-	Path   string `json:"path"`
-	// Lacks are parameters of Proxmox VE that only their default is accepted of, More those that Sauh has beyond it. Both are for what is built.
-	Lacks []string `json:"lacks,omitempty"`
-	More  []string `json:"more,omitempty"`
-}
-
-func (s *server) coverageRoutes() []route {
-	return []route{
-		here("GET /sauh/coverage", func(context.Context, *call) (any, error) { return coverage(s.schema, s.routes), nil }),
-	}
+// ServeCoverage answers with the methods of the Proxmox VE API that the server does and does not implement.
+func ServeCoverage(_ context.Context, c *Call) (any, error) {
+	return coverage(c.server.table.schema, c.server.table.Routes), nil
 }
 
 // coverage compares the schema, whose order it keeps, with the routes.
-func coverage(all *schema.API, routes []route) Coverage {
-	built := map[*schema.Method]*route{}
+func coverage(all *schema.API, routes []Route) api.Coverage {
+	built := map[*schema.Method]*Route{}
 	for i := range routes {
-		built[routes[i].params.method] = &routes[i]
+		built[routes[i].Params.Method] = &routes[i]
 	}
-	c := Coverage{Version: schema.Version, Built: []CoveredMethod{}, Missing: []CoveredMethod{}}
+	c := api.Coverage{Version: schema.Version, Built: []api.CoveredMethod{}, Missing: []api.CoveredMethod{}}
 	for _, m := range all.Methods {
 		method, path, _ := strings.Cut(m.Name, " ")
-		one := CoveredMethod{Method: method, Path: path}
+		one := api.CoveredMethod{Method: method, Path: path}
 		if rt := built[m]; rt != nil {
-			one.Lacks, one.More = rt.params.differences()
+			one.Lacks, one.More = rt.Params.differences()
 			c.Built = append(c.Built, one)
 		} else {
 			c.Missing = append(c.Missing, one)
@@ -53,26 +37,26 @@ func coverage(all *schema.API, routes []route) Coverage {
 }
 
 // differences names the parameters that only one of Proxmox VE and Sauh has.
-func (sp spec) differences() (lacks, more []string) {
-	for _, p := range sp.method.Params {
+func (sp Spec) differences() (lacks, more []string) {
+	for _, p := range sp.Method.Params {
 		// The first of a family of devices stands for all of them.
 		if own, ok := sp.find(strings.Replace(p.Name, "[n]", "0", 1)); !ok || own.refused {
 			lacks = append(lacks, p.Name)
 		}
 	}
 	own := map[string]bool{}
-	for _, p := range sp.params {
-		if sp.method.Param(p.name) == nil {
-			own[p.name] = true
+	for _, p := range sp.Params {
+		if sp.Method.Param(p.Name) == nil {
+			own[p.Name] = true
 		}
 	}
 	return lacks, slices.Sorted(maps.Keys(own))
 }
 
 // notImplemented begins with Proxmox VE's words, and names the method if there it is one.
-func (s *server) notImplemented(method string, path []string) error {
-	e := errorf(http.StatusNotImplemented, "Method '%s /%s' not implemented", method, joinPath(path))
-	if m := s.schema.Find(method, path); m != nil {
+func (s *Server) notImplemented(method string, path []string) error {
+	e := Errorf(http.StatusNotImplemented, "Method '%s /%s' not implemented", method, joinPath(path))
+	if m := s.table.schema.Find(method, path); m != nil {
 		e.message += ": Sauh does not have Proxmox VE's " + m.Name + " yet"
 	}
 	return e

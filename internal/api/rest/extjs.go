@@ -1,4 +1,4 @@
-package api
+package rest
 
 import (
 	"bytes"
@@ -33,7 +33,7 @@ func succeeded(b []byte) []byte {
 	return slices.Concat(bytes.TrimSuffix(b, []byte("}")), []byte(`,"success":1}`))
 }
 
-// upstreamExtjs gives another node's answer that form: all nodes, older ones too, are asked below Prefix.
+// upstreamExtjs gives another node's answer that form: nodes are always asked below api.Prefix.
 func upstreamExtjs(resp *http.Response) error {
 	if resp.StatusCode != http.StatusOK || !strings.HasPrefix(resp.Header.Get("Content-Type"), "application/json") {
 		return nil

@@ -1,4 +1,4 @@
-package api
+package rest
 
 import (
 	"context"
@@ -16,14 +16,17 @@ const (
 	turnPatience   = 10 * time.Second
 )
 
-// turns are for long answers. The zero value is not usable: all has longAnswers places.
-type turns struct {
+// Limiter bounds the number of large responses in progress, for the node and for each user. Use [NewLimiter].
+type Limiter struct {
 	all chan struct{}
 	own sync.Map // by user, a channel with longAnswersOne places
 }
 
+// NewLimiter returns a Limiter with no responses in progress.
+func NewLimiter() *Limiter { return &Limiter{all: make(chan struct{}, longAnswers)} }
+
 // enter waits for a turn, and returns how to give it back. Errors: model.ErrBusy.
-func (t *turns) enter(ctx context.Context, id string) (leave func(), err error) {
+func (t *Limiter) enter(ctx context.Context, id string) (leave func(), err error) {
 	if owner, _, isToken := access.SplitToken(id); isToken {
 		id = owner
 	}

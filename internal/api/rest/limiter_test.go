@@ -1,4 +1,4 @@
-package api
+package rest
 
 import (
 	"errors"
@@ -10,7 +10,7 @@ import (
 
 func TestOneUsersLongAnswersKeepNobodyElseWaiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		all := turns{all: make(chan struct{}, longAnswers)}
+		all := NewLimiter()
 		var last func()
 		for _, c := range []struct {
 			who  string

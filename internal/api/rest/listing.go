@@ -1,4 +1,4 @@
-package api
+package rest
 
 import (
 	"bytes"
@@ -9,16 +9,17 @@ import (
 	"sync"
 )
 
-// passage is a part of an answer that may stand in many. It never changes.
-type passage struct {
-	plain  []byte
+// Fragment is an immutable, precompressed part of a JSON list that many responses can share.
+type Fragment struct {
+	Plain  []byte
 	packed []byte // whole blocks of a deflate stream, which refer to nothing before them
 }
 
-// packer makes passages. The zero value is ready, and safe for concurrent use.
-type packer struct{ writers sync.Pool } // a new one has to clear more than half a megabyte
+// Compressor creates fragments. The zero value is ready to use, and safe for concurrent use.
+type Compressor struct{ writers sync.Pool } // a new one has to clear more than half a megabyte
 
-func (p *packer) passage(plain []byte) *passage {
+// Fragment compresses plain, which must not be modified afterwards.
+func (p *Compressor) Fragment(plain []byte) *Fragment {
 	var out bytes.Buffer
 	z, _ := p.writers.Get().(*flate.Writer)
 	if z == nil {
@@ -28,22 +29,22 @@ func (p *packer) passage(plain []byte) *passage {
 	_, _ = z.Write(plain) // into memory
 	_ = z.Flush()
 	p.writers.Put(z)
-	return &passage{plain, slices.Clone(out.Bytes())}
+	return &Fragment{plain, slices.Clone(out.Bytes())}
 }
 
-// listing is an answer with a list whose rows stand in passages.
-type listing struct {
-	passages      []*passage
+// Listing is a list response assembled from fragments. A [Handler] can return it.
+type Listing struct {
+	passages      []*Fragment
 	length        int // of plain
 	plain, packed func() []byte
 }
 
-// listOf puts an answer together, plain or packed when somebody first wants it so.
-func listOf(rows []*passage) *listing {
-	l := &listing{passages: []*passage{stored(`{"data":[`)}}
+// NewListing returns a response made of rows. Its plain and compressed forms are each built on first use.
+func NewListing(rows []*Fragment) *Listing {
+	l := &Listing{passages: []*Fragment{stored(`{"data":[`)}}
 	comma := stored(",")
 	for _, t := range rows {
-		if len(t.plain) == 0 {
+		if len(t.Plain) == 0 {
 			continue
 		}
 		if len(l.passages) > 1 {
@@ -53,30 +54,30 @@ func listOf(rows []*passage) *listing {
 	}
 	l.passages = append(l.passages, stored("]}"))
 	for _, t := range l.passages {
-		l.length += len(t.plain)
+		l.length += len(t.Plain)
 	}
 	l.plain, l.packed = sync.OnceValue(l.joined), sync.OnceValue(l.gzipped)
 	return l
 }
 
 // stored is a short text that is not worth compressing: RFC 1951, 3.2.4.
-func stored(s string) *passage {
-	return &passage{[]byte(s), append([]byte{0, byte(len(s)), 0, ^byte(len(s)), 0xff}, s...)}
+func stored(s string) *Fragment {
+	return &Fragment{[]byte(s), append([]byte{0, byte(len(s)), 0, ^byte(len(s)), 0xff}, s...)}
 }
 
-func (l *listing) joined() []byte {
+func (l *Listing) joined() []byte {
 	out := make([]byte, 0, l.length)
 	for _, t := range l.passages {
-		out = append(out, t.plain...)
+		out = append(out, t.Plain...)
 	}
 	return out
 }
 
 // gzipped is one member of RFC 1952, since many clients read no more than the first: a head, the passages, an empty last block, and the checksum.
-func (l *listing) gzipped() []byte {
+func (l *Listing) gzipped() []byte {
 	out, sum := []byte{0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 4, 255}, uint32(0)
 	for _, t := range l.passages {
-		out, sum = append(out, t.packed...), crc32.Update(sum, crc32.IEEETable, t.plain)
+		out, sum = append(out, t.packed...), crc32.Update(sum, crc32.IEEETable, t.Plain)
 	}
 	out = append(out, 1, 0, 0, 0xff, 0xff)
 	return binary.LittleEndian.AppendUint32(binary.LittleEndian.AppendUint32(out, sum), uint32(l.length))

@@ -1,4 +1,4 @@
-package api
+package rest
 
 import (
 	"bytes"
@@ -9,102 +9,124 @@ import (
 	"mime"
 	"net/http"
 	"net/url"
-	"regexp"
 	"strconv"
 	"strings"
 	"unicode/utf8"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/schema"
 )
 
-// paramKind is the type that a parameter must have.
-type paramKind int
+// Kind is the type of a parameter.
+type Kind int
 
 const (
-	kindText paramKind = iota
-	kindInt
-	kindNumber
-	kindBool
-	// kindList keeps its elements apart: its value is a JSON array of strings.
-	kindList
+	KindText Kind = iota
+	KindInt
+	KindNumber
+	KindBool
+	// KindList keeps its elements apart: its value is a JSON array of strings.
+	KindList
 )
 
-// param describes one parameter. The texts of refusals are those of Proxmox VE.
-type param struct {
-	name     string
-	kind     paramKind
+// Param describes one parameter of a route. Validation errors use the wording of Proxmox VE.
+type Param struct {
+	Name     string
+	Kind     Kind
 	required bool
 	enum     []string
 	min, max int64 // of integers
 	most     int   // characters of a text; 0 for any number
 	ours     bool
-	refused  bool // see refused
+	refused  bool // see Unsupported
 }
 
-// spec is what a route accepts; everything else is refused. What Proxmox VE says of a parameter holds besides what is said here.
-type spec struct {
-	params    []param
+// Spec lists the parameters that a route accepts; others are rejected. The Proxmox VE schema applies in addition.
+type Spec struct {
+	Params    []Param
 	guestKeys bool
-	method    *schema.Method // nil for what is beyond Proxmox VE
+	Method    *schema.Method // nil for what is beyond Proxmox VE
 }
 
-func text(name string) param { return param{name: name} }
-func flag(name string) param { return param{name: name, kind: kindBool} }
-func oneOf(name string, enum ...string) param {
-	return param{name: name, enum: enum}
+// Text is a string parameter.
+func Text(name string) Param { return Param{Name: name} }
+
+// Flag is a boolean parameter, written as 0 or 1.
+func Flag(name string) Param { return Param{Name: name, Kind: KindBool} }
+
+// Number is a floating-point parameter.
+func Number(name string) Param { return Param{Name: name, Kind: KindNumber} }
+
+// OneOf is a string parameter with a fixed set of values.
+func OneOf(name string, enum ...string) Param {
+	return Param{Name: name, enum: enum}
 }
 
-func list(name string) param { return param{name: name, kind: kindList} }
+// List is a parameter that can be repeated; read it with [Args.List].
+func List(name string) Param { return Param{Name: name, Kind: KindList} }
 
-// short is a text of at most so many characters.
-func short(name string, most int) param { return param{name: name, most: most} }
+// MaxText is a string parameter of limited length, counted in characters.
+func MaxText(name string, most int) Param { return Param{Name: name, most: most} }
 
-func integer(name string, min, max int64) param {
-	return param{name: name, kind: kindInt, min: min, max: max}
-}
-func count(name string) param { return integer(name, 0, math.MaxInt64) }
-func vmidParam() param {
-	return integer("vmid", int64(model.MinVMID), int64(model.MaxVMID))
+// Integer is an integer parameter from min to max, inclusive.
+func Integer(name string, min, max int64) Param {
+	return Param{Name: name, Kind: KindInt, min: min, max: max}
 }
 
-// ours is a parameter of Proxmox VE that its schema does not decide: it may be left out here, or have other values, or the backend says better what is wrong.
-func ours(p param) param {
+// Count is a non-negative integer parameter.
+func Count(name string) Param { return Integer(name, 0, math.MaxInt64) }
+
+// VMID is the parameter "vmid", a guest ID.
+func VMID() Param {
+	return Integer("vmid", int64(model.MinVMID), int64(model.MaxVMID))
+}
+
+// NoSchema exempts a parameter from the Proxmox VE schema, because Sauh accepts other values or the backend validates
+// it.
+func NoSchema(p Param) Param {
 	p.ours = true
 	return p
 }
 
-// refused is a parameter of Proxmox VE that the route refuses with a sentence of its own, so that it counts as lacking.
-func refused(p param) param {
+// Unsupported marks a Proxmox VE parameter that the handler rejects itself. The coverage report lists it as missing.
+func Unsupported(p Param) Param {
 	p.refused = true
 	return p
 }
 
-func required(p param) param {
+// Required marks a parameter as mandatory.
+func Required(p Param) Param {
 	p.required = true
 	return p
 }
 
-// args are checked parameters: integers parse, booleans are "0" or "1".
-type args map[string]string
+// Args are the validated parameters of a request: integers parse, and booleans are "0" or "1".
+type Args map[string]string
 
-func (a args) has(name string) bool { _, ok := a[name]; return ok }
-func (a args) bool(name string) bool {
+// Has reports whether the parameter was given.
+func (a Args) Has(name string) bool { _, ok := a[name]; return ok }
+
+// Bool reports whether the parameter is set to 1.
+func (a Args) Bool(name string) bool {
 	return a[name] == "1"
 }
 
-func (a args) int(name string, def int64) int64 {
+// Int returns an integer parameter, or def if it is missing.
+func (a Args) Int(name string, def int64) int64 {
 	n, err := strconv.ParseInt(a[name], 10, 64)
 	if err != nil {
 		return def
 	}
 	return n
 }
-func (a args) vmid() model.VMID { return model.VMID(a.int("vmid", 0)) }
 
-// list gives the elements of a kindList.
-func (a args) list(name string) []string {
+// VMID returns the parameter "vmid".
+func (a Args) VMID() model.VMID { return model.VMID(a.Int("vmid", 0)) }
+
+// List returns the elements of a [List] parameter.
+func (a Args) List(name string) []string {
 	var out []string
 	_ = json.Unmarshal([]byte(a[name]), &out) // joined made it
 	return out
@@ -112,8 +134,8 @@ func (a args) list(name string) []string {
 
 // readArgs collects the parameters of the path, the query and the body; they are not checked yet. A parameter that stands in two of
 // them must have one value.
-func readArgs(r *http.Request, vars map[string]string, sp spec) (args, error) {
-	a := args{}
+func readArgs(r *http.Request, vars map[string]string, sp Spec) (Args, error) {
+	a := Args{}
 	for k, v := range vars {
 		a[k] = v
 	}
@@ -133,14 +155,14 @@ func readArgs(r *http.Request, vars map[string]string, sp spec) (args, error) {
 				return nil, err
 			}
 			if old, twice := a[k]; twice && old != v {
-				return nil, invalidParam(k, "duplicate parameter (already defined in URI) with conflicting values!")
+				return nil, InvalidParam(k, "duplicate parameter (already defined in URI) with conflicting values!")
 			}
 			a[k] = v
 		}
 	}
 	for name, value := range a {
 		// Rights are looked up by the text, so a number must have one alone: 100, and not +100 or 0100.
-		if p, _ := sp.find(name); p.kind == kindInt {
+		if p, _ := sp.find(name); p.Kind == KindInt {
 			if n, err := strconv.ParseInt(value, 10, 64); err == nil {
 				a[name] = strconv.FormatInt(n, 10)
 			}
@@ -150,10 +172,10 @@ func readArgs(r *http.Request, vars map[string]string, sp spec) (args, error) {
 }
 
 // joined is a parameter that may have been given as several values: a list of them, or one text with commas where that is a list, too.
-func (sp spec) joined(name string, values []string) (string, error) {
-	if p, _ := sp.find(name); p.kind != kindList {
+func (sp Spec) joined(name string, values []string) (string, error) {
+	if p, _ := sp.find(name); p.Kind != KindList {
 		if known := sp.known(name); known != nil && len(values) != 1 && !known.List && !known.TextList() {
-			return "", invalidParam(name, "%s", known.WrongType())
+			return "", InvalidParam(name, "%s", known.WrongType())
 		}
 		return strings.Join(values, ","), nil
 	}
@@ -165,29 +187,29 @@ func (sp spec) joined(name string, values []string) (string, error) {
 }
 
 // known is what Proxmox VE says of a parameter, nil if that is nothing or does not hold here.
-func (sp spec) known(name string) *schema.Param {
-	if p, _ := sp.find(name); p.ours || sp.method == nil {
+func (sp Spec) known(name string) *schema.Param {
+	if p, _ := sp.find(name); p.ours || sp.Method == nil {
 		return nil
 	}
 	if _, _, numbered := pveconf.SplitIndex(name); numbered && sp.guestKeys && !pveconf.Settable(name) {
 		return nil // net99: the schema does not say how many there can be
 	}
-	return sp.method.Param(name)
+	return sp.Method.Param(name)
 }
 
 func readBody(r *http.Request) (map[string][]string, error) {
 	if r.Method == http.MethodGet || r.Method == http.MethodDelete {
 		if r.ContentLength != 0 {
-			return nil, errorf(http.StatusNotImplemented, "Unexpected content for method '%s'", r.Method)
+			return nil, Errorf(http.StatusNotImplemented, "Unexpected content for method '%s'", r.Method)
 		}
 		return nil, nil
 	}
-	b, err := io.ReadAll(io.LimitReader(r.Body, maxBody+1))
+	b, err := io.ReadAll(io.LimitReader(r.Body, MaxBody+1))
 	if err != nil {
-		return nil, errorf(http.StatusBadRequest, "read the request's body: %v", err)
+		return nil, Errorf(http.StatusBadRequest, "read the request's body: %v", err)
 	}
-	if len(b) > maxBody {
-		return nil, errorf(http.StatusNotImplemented, "for data too large: the body of a request has at most %d KiB", maxBody>>10)
+	if len(b) > MaxBody {
+		return nil, Errorf(http.StatusNotImplemented, "for data too large: the body of a request has at most %d KiB", MaxBody>>10)
 	}
 	header := r.Header.Get("Content-Type")
 	ctype, _, err := mime.ParseMediaType(header)
@@ -199,14 +221,14 @@ func readBody(r *http.Request) (map[string][]string, error) {
 	case len(b) == 0:
 		return nil, nil
 	}
-	return nil, errorf(http.StatusVariantAlsoNegotiates, "upload 'Content-Type '%s' not implemented", header)
+	return nil, Errorf(http.StatusVariantAlsoNegotiates, "upload 'Content-Type '%s' not implemented", header)
 }
 
 // parseForm reads key=value pairs separated by & or ;. A repeated key has several values.
 func parseForm(s string) (map[string][]string, error) {
 	values, err := url.ParseQuery(strings.ReplaceAll(s, ";", "&"))
 	if err != nil {
-		return nil, errorf(http.StatusBadRequest, "the parameters are not form-encoded: %v", err)
+		return nil, Errorf(http.StatusBadRequest, "the parameters are not form-encoded: %v", err)
 	}
 	return values, nil
 }
@@ -219,7 +241,7 @@ func parseJSON(b []byte) (map[string][]string, error) {
 	dec.UseNumber()
 	var m map[string]any
 	if err := dec.Decode(&m); err != nil {
-		return nil, errorf(http.StatusBadRequest, "the body is not a JSON object: %v", err)
+		return nil, Errorf(http.StatusBadRequest, "the body is not a JSON object: %v", err)
 	}
 	a := map[string][]string{}
 	for k, v := range m {
@@ -234,7 +256,7 @@ func parseJSON(b []byte) (map[string][]string, error) {
 		for _, e := range all {
 			s, ok := scalar(e)
 			if !ok {
-				return nil, invalidParam(k, "type check ('string') failed - got an object")
+				return nil, InvalidParam(k, "type check ('string') failed - got an object")
 			}
 			a[k] = append(a[k], s)
 		}
@@ -260,8 +282,9 @@ func scalar(v any) (s string, ok bool) {
 	return "", false
 }
 
-// check returns what is wrong, by parameter. A parameter that Sauh does not have is taken out of a if its value is the default.
-func (sp spec) check(a args) map[string]string {
+// Check validates a and returns the errors by parameter. It removes unsupported parameters that have their default
+// value.
+func (sp Spec) Check(a Args) map[string]string {
 	errs := map[string]string{}
 	sp.checkMissing(a, errs)
 	for name, value := range a {
@@ -291,52 +314,52 @@ func set(errs map[string]string, name, wrong string) {
 	}
 }
 
-func (sp spec) checkMissing(a args, errs map[string]string) {
+func (sp Spec) checkMissing(a Args, errs map[string]string) {
 	const missing = "property is missing and it is not optional"
-	for _, p := range sp.params {
-		if p.required && !a.has(p.name) {
-			errs[p.name] = missing
+	for _, p := range sp.Params {
+		if p.required && !a.Has(p.Name) {
+			errs[p.Name] = missing
 		}
 	}
-	if sp.method == nil {
+	if sp.Method == nil {
 		return
 	}
-	for _, p := range sp.method.Params {
-		if !p.Optional && !a.has(p.Name) && sp.known(p.Name) != nil {
+	for _, p := range sp.Method.Params {
+		if !p.Optional && !a.Has(p.Name) && sp.known(p.Name) != nil {
 			errs[p.Name] = missing
 		}
 	}
 }
 
 // checkKnown asks Proxmox VE's schema about a parameter that is given.
-func (sp spec) checkKnown(known *schema.Param, name string, a args, errs map[string]string) {
-	if other := known.Requires; other != "" && !a.has(other) {
+func (sp Spec) checkKnown(known *schema.Param, name string, a Args, errs map[string]string) {
+	if other := known.Requires; other != "" && !a.Has(other) {
 		errs[other] = fmt.Sprintf("missing property - '%s' requires this property", name)
 	}
 	if !known.List {
 		set(errs, name, known.Check(a[name]))
 		return
 	}
-	for i, element := range a.list(name) {
+	for i, element := range a.List(name) {
 		set(errs, fmt.Sprintf("%s[%d]", name, i), known.Check(element))
 	}
 }
 
-func (sp spec) find(name string) (param, bool) {
-	for _, p := range sp.params {
-		if p.name == name {
+func (sp Spec) find(name string) (Param, bool) {
+	for _, p := range sp.Params {
+		if p.Name == name {
 			return p, true
 		}
 	}
 	if sp.guestKeys && pveconf.Settable(name) {
-		return text(name), true // what it must be, the schema says
+		return Text(name), true // what it must be, the schema says
 	}
-	return param{}, false
+	return Param{}, false
 }
 
-func (p param) check(value string) string {
-	switch p.kind {
-	case kindInt:
+func (p Param) check(value string) string {
+	switch p.Kind {
+	case KindInt:
 		n, err := strconv.ParseInt(value, 10, 64)
 		switch {
 		case err != nil:
@@ -346,23 +369,23 @@ func (p param) check(value string) string {
 		case n > p.max:
 			return fmt.Sprintf("value must have a maximum value of %d", p.max)
 		}
-	case kindNumber:
+	case KindNumber:
 		if n, err := strconv.ParseFloat(value, 64); err != nil || math.IsNaN(n) || math.IsInf(n, 0) {
 			return fmt.Sprintf("type check ('number') failed - got '%s'", value)
 		}
-	case kindBool:
+	case KindBool:
 		if value != "0" && value != "1" {
 			return fmt.Sprintf("type check ('boolean') failed - got '%s': write 1 or 0", value)
 		}
-	case kindText:
+	case KindText:
 		return p.checkText(value)
-	case kindList:
+	case KindList:
 	}
 	return ""
 }
 
-func (p param) checkText(value string) string {
-	if p.name == "node" && value != localhost && model.ValidateNodeName(value) != nil {
+func (p Param) checkText(value string) string {
+	if p.Name == "node" && value != Localhost && model.ValidateNodeName(value) != nil {
 		return "invalid format - value does not look like a valid node name"
 	}
 	if p.most > 0 && utf8.RuneCountInString(value) > p.most {
@@ -379,19 +402,40 @@ func (p param) checkText(value string) string {
 	return fmt.Sprintf("value '%s' does not have a value in the enumeration '%s'", value, strings.Join(p.enum, ", "))
 }
 
-// parseSize reads the size of a volume: KiB, or with the suffix M or G.
-func parseSize(s string) (int64, error) {
-	m := regexp.MustCompile(`^([0-9]{1,12})([MG]?)$`).FindStringSubmatch(s)
-	if m == nil {
-		return 0, invalidParam("size", "value does not match the regex pattern")
+// Settings returns a copy of a without the named parameters.
+func Settings(a Args, not ...string) map[string]string {
+	out := map[string]string{}
+	for k, v := range a {
+		out[k] = v
 	}
-	n, err := strconv.ParseInt(m[1], 10, 64)
-	if err != nil {
-		return 0, invalidParam("size", "value does not match the regex pattern")
+	for _, k := range not {
+		delete(out, k)
 	}
-	shift := map[string]uint{"": 10, "M": 20, "G": 30}[m[2]]
-	if n > math.MaxInt64>>shift {
-		return 0, invalidParam("size", "'%s' is more than any storage holds", s)
-	}
-	return n << shift, nil
+	return out
 }
+
+// ParseEdit reads the changes of a PUT request to a configuration section. Only the given keys can be deleted; not
+// names parameters that are not settings.
+func ParseEdit(a Args, keys []string, not ...string) (api.Edit, error) {
+	e := api.Edit{
+		Set:    Settings(a, append([]string{"delete", "digest"}, not...)...),
+		Delete: pveconf.SplitList(a["delete"]), Digest: a["digest"],
+	}
+	for _, key := range e.Delete {
+		known := false
+		for _, k := range keys {
+			known = known || k == key
+		}
+		if _, both := e.Set[key]; !known || both {
+			if both {
+				return e, InvalidParam("delete", "unable to set and delete '%s' at the same time", key)
+			}
+			return e, InvalidParam("delete", "unknown setting '%s'", key)
+		}
+	}
+	return e, nil
+}
+
+// Comment is the parameter "comment" of objects in user.cfg. Its length is limited as in Proxmox VE, because any user
+// can write one.
+func Comment() Param { return MaxText("comment", 2048) }

@@ -1,4 +1,4 @@
-package api
+package rest
 
 import (
 	"context"
@@ -10,40 +10,44 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/schema"
 )
 
-// call is one request after its parameters were checked.
-type call struct {
-	args args
-	node string // this node's name, as answers and error texts print it
-	from string // the address that the request came from
-	who  *access.Rights
-	told []slog.Attr // what the log has of the parameters
-	// loggedIn is who has just logged in by this request, "" for nobody.
-	loggedIn string
+// Call is one request. A handler receives it after permissions and parameters were checked.
+type Call struct {
+	Args     Args
+	Node     string // this node's name, as answers and error texts print it
+	From     string // the address that the request came from
+	Who      *access.Rights
+	LogAttrs []slog.Attr // the parameters as they appear in the audit log
+	// LoggedIn is the user whom this request has just logged in, for the audit log; "" for none.
+	LoggedIn string
 	// credential of who, when a request that lasts was first looked at; nil before.
 	credential *string
+	server     *Server
 }
 
-// route is one method of one path.
-type route struct {
-	method   string
-	segments []string // "{name}" matches one segment, "{name...}" the rest
-	onNode   bool     // {node} says where the request is carried out
-	always   bool     // also while nothing may be changed
-	params   spec
-	needs    permission
-	// mayToo says what else speaks against it, nil if nothing can.
-	mayToo func(c *call) error
-	// fileBody: the body is a file, which stream reads; do and the parameters' check see what else there is.
-	fileBody bool
+// Route is one method of one path.
+type Route struct {
+	Method     string
+	segments   []string // "{name}" matches one segment, "{name...}" the rest
+	onNode     bool     // {node} says where the request is carried out
+	always     bool     // also while nothing may be changed
+	memberOnly bool     // see MemberOnly
+	allParams  bool     // see WithSchemaParams
+	Params     Spec
+	Permission Permission
+	// Condition is a further permission check that depends on parameter values; nil for none.
+	Condition func(c *Call) error
+	// FileBody means that the body is a file, which Stream reads. Parameters then come from the URL only.
+	FileBody bool
 	// patience is how long another node may take to answer, 0 for forwardTimeout.
 	patience time.Duration
 	// turns: a guest decides how long the answer is, so there are only a few at once. nil for all others.
-	turns *turns
-	do    func(ctx context.Context, c *call) (any, error)
-	// stream, instead of do, answers by itself; an error means that nothing was written.
-	stream func(w http.ResponseWriter, r *http.Request, c *call) error
+	turns *Limiter
+	do    func(ctx context.Context, c *Call) (any, error)
+	// Stream, if set, replaces the handler and writes the response itself. It returns an error only if it wrote nothing.
+	Stream func(w http.ResponseWriter, r *http.Request, c *Call) error
 }
 
 // splitPath cuts a path at its slashes; empty segments do not count.
@@ -53,12 +57,11 @@ func splitPath(p string) []string {
 
 func joinPath(path []string) string { return strings.Join(path, "/") }
 
-// match finds the route of a path. Literal segments win because the table lists
-// them before the variable ones.
-func (s *server) match(method string, path []string) (*route, map[string]string) {
-	for i := range s.routes {
-		rt := &s.routes[i]
-		if rt.method != method {
+// match finds the route of a path. The first match in the table wins.
+func (s *Server) match(method string, path []string) (*Route, map[string]string) {
+	for i := range s.table.Routes {
+		rt := &s.table.Routes[i]
+		if rt.Method != method {
 			continue
 		}
 		if vars, ok := matchSegments(rt.segments, path); ok {
@@ -89,72 +92,73 @@ func matchSegments(segments, path []string) (map[string]string, bool) {
 	return vars, len(path) == len(segments)
 }
 
-type handler = func(ctx context.Context, c *call) (any, error)
+// Handler answers a request with the value of the response's "data" field, or with an error.
+type Handler = func(ctx context.Context, c *Call) (any, error)
 
-// here is a route that every node answers for itself or for the whole cluster.
-func here(pattern string, do handler, params ...param) route {
+// Handle returns a route that the receiving node answers. The pattern has the form "GET /pools/{poolid}".
+func Handle(pattern string, do Handler, params ...Param) Route {
 	method, path, _ := strings.Cut(pattern, " ")
-	rt := route{method: method, segments: splitPath(path), do: do, params: spec{params: params}}
-	rt.params.params = append(rt.params.params, pathParams(rt.segments)...)
+	rt := Route{Method: method, segments: splitPath(path), do: do, Params: Spec{Params: params}}
+	rt.Params.Params = append(rt.Params.Params, pathParams(rt.segments)...)
 	return rt
 }
 
-// onNode is a route that the node named in the path answers.
-func onNode(pattern string, do handler, params ...param) route {
-	rt := here(pattern, do, params...)
+// OnNode returns a route that is forwarded to the node named by {node} in its path.
+func OnNode(pattern string, do Handler, params ...Param) Route {
+	rt := Handle(pattern, do, params...)
 	rt.onNode = true
 	return rt
 }
 
-// always is a route that a node serves also while nothing may be changed through it.
-func always(rt route) route {
+// AllowReadOnly marks a route as available while the node refuses changes.
+func AllowReadOnly(rt Route) Route {
 	rt.always = true
 	return rt
 }
 
-// patient is a route whose answer may take so long.
-func patient(limit time.Duration, rt route) route {
+// WithTimeout sets how long another node may take to answer the forwarded route.
+func WithTimeout(limit time.Duration, rt Route) Route {
 	rt.patience = limit
 	return rt
 }
 
-// long is a route whose answer is as long as a guest makes it.
-func long(t *turns, rt route) route {
+// WithLimiter limits concurrent requests of a route whose response size is controlled by a guest.
+func WithLimiter(t *Limiter, rt Route) Route {
 	rt.turns = t
 	return rt
 }
 
-// withGuestKeys also admits every key of a guest's configuration.
-func withGuestKeys(rt route) route {
-	rt.params.guestKeys = true
+// WithGuestKeys makes a route accept every key of a guest configuration as a parameter.
+func WithGuestKeys(rt Route) Route {
+	rt.Params.guestKeys = true
 	return rt
 }
 
-// index lists what is below a path, for clients that look what there is.
-func (s *server) index(path string) handler {
+// Index returns a handler that lists the path segments directly below path.
+func Index(path string) Handler {
 	at := splitPath(path)
-	return func(ctx context.Context, c *call) (any, error) {
-		if c.args.has("vmid") {
-			if _, err := s.owned(ctx, c); err != nil {
+	return func(ctx context.Context, c *Call) (any, error) {
+		if c.Args.Has("vmid") {
+			if _, err := c.server.cfg.Owned(ctx, c); err != nil {
 				return nil, err
 			}
 		}
 		below := map[string]bool{}
-		for _, rt := range s.routes {
+		for _, rt := range c.server.table.Routes {
 			if n := len(at); len(rt.segments) > n && slices.Equal(rt.segments[:n], at) && !strings.HasPrefix(rt.segments[n], "{") {
 				below[rt.segments[n]] = true
 			}
 		}
-		out := []obj{}
+		out := []Object{}
 		for _, name := range slices.Sorted(maps.Keys(below)) {
-			out = append(out, obj{"id": name, "name": name, "subdir": name})
+			out = append(out, Object{"id": name, "name": name, "subdir": name})
 		}
 		return out, nil
 	}
 }
 
-func pathParams(segments []string) []param {
-	var out []param
+func pathParams(segments []string) []Param {
+	var out []Param
 	for _, seg := range segments {
 		name, isVar := strings.CutPrefix(strings.TrimSuffix(seg, "}"), "{")
 		if !isVar {
@@ -162,64 +166,51 @@ func pathParams(segments []string) []param {
 		}
 		switch name = strings.TrimSuffix(name, "..."); name {
 		case "vmid":
-			out = append(out, required(vmidParam()))
+			out = append(out, Required(VMID()))
 		default:
-			out = append(out, required(text(name)))
+			out = append(out, Required(Text(name)))
 		}
 	}
 	return out
 }
 
-// table lists every route. What Sauh has beyond Proxmox VE stands under /sauh.
-func (s *server) table() []route {
-	all := slices.Concat(s.clusterRoutes(), s.nodeRoutes(), s.coverageRoutes())
-	all = append(all, s.taskRoutes()...)
-	all = append(all, s.doctorRoutes()...)
-	roles := [][]route{
-		s.guestRoutes(),
-		s.powerRoutes(),
-		s.monitorRoutes(),
-		s.agentRoutes(),
-		s.cloudInitRoutes(),
-		s.guestConfigRoutes(),
-		s.guestImportRoutes(),
-		s.guestDiskRoutes(),
-		s.storageRoutes(),
-		s.storageFileRoutes(),
-		s.haRoutes(),
-		s.replicationRoutes(),
-		s.cephRoutes(),
-		s.failoverRoutes(),
-		s.accessRoutes(),
-		s.factorRoutes(),
-		s.poolRoutes(),
-		s.measurementRoutes(),
-		s.eventRoutes(),
-		s.firewallRoutes(),
-		s.noneRoutes(),
-		s.surroundingsRoutes(),
-		s.noteRoutes(),
-		s.nodeConsoleRoutes(),
-	}
-	for _, role := range roles {
-		for _, rt := range role {
-			all = append(all, s.ofMember(rt))
-		}
-	}
-	own, more := ownChecks(), further()
-	for i := range all {
-		name := all[i].pattern()
-		all[i].params.method = s.schema.Method(name)
-		all[i].mayToo = more[name]
-		all[i].needs = permissionOf(all[i].params.method, own[name])
-	}
-	return all
+// MemberOnly marks a route that fails with [Config.Absent] on a node that is not a cluster member.
+func MemberOnly(rt Route) Route {
+	rt.memberOnly = true
+	return rt
 }
 
-// ofMember is a route that only a member can answer; elsewhere its answer is why not.
-func (s *server) ofMember(rt route) route {
-	if s.b.Absent != nil {
-		rt.do, rt.stream = func(context.Context, *call) (any, error) { return nil, s.b.Absent() }, nil
-	}
+// WithSchemaParams makes a route accept every parameter of its method in the Proxmox VE schema. If its path has {node},
+// that node answers.
+func WithSchemaParams(rt Route) Route {
+	rt.onNode, rt.allParams = slices.Contains(rt.segments, "{node}"), true
 	return rt
+}
+
+// Table holds all routes of a server, each bound to its method in the Proxmox VE schema and to its permission check.
+type Table struct {
+	Routes []Route
+	schema *schema.API
+}
+
+// NewTable binds routes, which are matched in the given order. Both maps are keyed by [Route.Pattern]: checks replace
+// the permission check of the schema, and conditions are evaluated in addition to it for all users except root.
+func NewTable(routes []Route, checks map[string]access.Check, conditions map[string]func(*Call) error) *Table {
+	t := &Table{Routes: routes, schema: schema.Load()}
+	for i := range routes {
+		rt := &routes[i]
+		name := rt.Pattern()
+		rt.Params.Method = t.schema.Method(name)
+		rt.Condition = conditions[name]
+		rt.Permission = permissionOf(rt.Params.Method, checks[name])
+		if !rt.allParams {
+			continue
+		}
+		for _, p := range rt.Params.Method.Params {
+			if _, inPath := rt.Params.find(p.Name); !inPath {
+				rt.Params.Params = append(rt.Params.Params, Text(p.Name))
+			}
+		}
+	}
+	return t
 }

@@ -1,4 +1,4 @@
-package api
+package rest
 
 import (
 	"bytes"
@@ -7,105 +7,87 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"strconv"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/access"
-	"sauh.dev/sauh/internal/core/schema"
 )
 
-// Prefix stands before every path of the API.
-const Prefix = "/api2/json"
-
-// maxBody bounds what is read of one request, as in Proxmox VE: a guest's
+// MaxBody bounds what is read of one request, as in Proxmox VE: a guest's
 // configuration is a few kilobytes. A file that is uploaded has no bound.
-const maxBody = 512 << 10
-
-// Options of a server. The zero value is usable.
-type Options struct {
-	// Logger gets one line for each answer of 500 and above; nil discards them.
-	Logger *slog.Logger
-	// Local says that a request came over the unix socket that only root can open,
-	// and so needs no certificate. nil asks the mark that [LocalConnContext] leaves.
-	Local func(*http.Request) bool
-	// ConsolePatience is how long a console's client may be without an answer; 0 is 30 s.
-	ConsolePatience time.Duration
-
-	// Tests shorten these without shortening every other console timeout; 0 is ConsolePatience.
-	consoleLoginTimeout, consoleCheckInterval time.Duration
-	// loginClock replaces time.Now for login throttling, in tests.
-	loginClock func() time.Time
-}
+const MaxBody = 512 << 10
 
 type localKey struct{}
 
-// LocalConnContext marks connections of a unix socket as local. Set it as ConnContext of
-// the http.Server that serves the handler; the socket's file mode decides who may connect.
-func LocalConnContext(ctx context.Context, c net.Conn) context.Context {
-	if _, unix := c.(*net.UnixConn); unix {
-		return context.WithValue(ctx, localKey{}, true)
-	}
-	return ctx
-}
+// WithLocal marks the context of a connection that only root can open. Its requests need no credentials.
+func WithLocal(ctx context.Context) context.Context { return context.WithValue(ctx, localKey{}, true) }
 
 func isLocal(r *http.Request) bool {
 	local, _ := r.Context().Value(localKey{}).(bool)
 	return local
 }
 
-// server is the handler. All that lasts is asked of the backend.
-type server struct {
-	b      Backend
-	opts   Options
-	log    *slog.Logger
-	routes []route
-	schema *schema.API
-	root   *access.Config // for root on the socket and for members, who need no user.cfg
-	logins logins
-	turns  turns // for what is read once
-	polls  turns // for what is asked for again and again: it does not wait for those
-
-	followers followers
-	lookout   lookout
+// Config is what a [Server] needs to authenticate, forward and answer requests.
+type Config struct {
+	// Access and Peers are nil on a node that is not a cluster member.
+	Access api.Access
+	Peers  api.Peers
+	// Owned is used by [Index] for paths below a guest.
+	Owned OwnerCheck
+	// Cluster tells whether an unreachable node is known to be offline.
+	Cluster api.Cluster
+	// ReadOnly returns the reason why changes are refused, or nil. It may be nil.
+	ReadOnly func() error
+	// Absent returns the error for [MemberOnly] routes. It is nil on a cluster member.
+	Absent func() error
+	// Follow waits until this node's reads reflect its writes. It may be nil.
+	Follow func(ctx context.Context)
+	// Logger receives the audit log and server errors.
+	Logger *slog.Logger
+	// Local reports whether a request came over root's Unix socket. If nil, the mark of [WithLocal] decides.
+	Local func(*http.Request) bool
+	// WriteTimeout bounds each write of a forwarded response.
+	WriteTimeout time.Duration
 }
 
-// NewServer returns the handler of the whole API, to be served over HTTP/1.1 only
-// (HTTP/2 has no place for the reason phrase that clients read errors from). It
-// trusts local sockets and TLS clients whose certificate was verified; everybody
-// else logs in, or joins with a key.
-func NewServer(b Backend, opts Options) http.Handler {
-	s := &server{b: b, opts: opts, log: opts.Logger}
-	if s.log == nil {
-		s.log = slog.New(slog.DiscardHandler)
+// Server authenticates, authorizes, forwards and answers API requests. It is safe for concurrent use.
+type Server struct {
+	cfg     Config
+	table   *Table
+	members *Members
+	log     *slog.Logger
+	root    *access.Config // for root on the socket and for members, who need no user.cfg
+}
+
+// NewServer returns a server for the routes of table, which it takes over.
+func NewServer(cfg Config, table *Table) *Server {
+	if cfg.Local == nil {
+		cfg.Local = isLocal
 	}
-	if s.opts.Local == nil {
-		s.opts.Local = isLocal
-	}
+	s := &Server{cfg: cfg, table: table, members: NewMembers(cfg.Peers), log: cfg.Logger}
 	s.root, _ = access.Parse(nil)
-	s.logins.turns, s.logins.now = make(chan struct{}, loginsAtOnce), time.Now
-	if s.opts.loginClock != nil {
-		s.logins.now = s.opts.loginClock
+	for i := range table.Routes {
+		if rt := &table.Routes[i]; rt.memberOnly && cfg.Absent != nil {
+			rt.do, rt.Stream = func(context.Context, *Call) (any, error) { return nil, cfg.Absent() }, nil
+		}
 	}
-	s.turns.all, s.polls.all = make(chan struct{}, longAnswers), make(chan struct{}, longAnswers)
-	s.schema = schema.Load()
-	s.routes = s.table()
 	return s
 }
 
 // ServeHTTP answers one request: who asks, which route, here or on another node, with
 // which parameters.
-func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	path := splitPath(r.URL.Path)
-	if len(path) == 1 && path[0] == metricsPath {
-		path = splitPath(Prefix + "/sauh/" + metricsPath)
+	if len(path) == 1 && path[0] == MetricsPath {
+		path = splitPath(api.Prefix + "/sauh/" + MetricsPath)
 	}
 	if len(path) >= 2 && path[0] == "api2" && path[1] == "extjs" {
 		r, path[1] = extjsAsJSON(r), "json"
 	}
 	if len(path) < 2 || path[0] != "api2" || path[1] != "json" {
-		s.fail(w, r, errorf(http.StatusNotFound, "no such file '%s'", r.URL.Path))
+		s.fail(w, r, Errorf(http.StatusNotFound, "no such file '%s'", r.URL.Path))
 		return
 	}
 	path = path[2:]
@@ -115,12 +97,12 @@ func (s *server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			s.fail(w, r, notLoggedIn("No ticket"))
 			return
 		}
-		if s.b.Peers != nil {
+		if s.cfg.Peers != nil {
 			if !s.isMember(r) {
 				r.Body = http.MaxBytesReader(w, r.Body, strangersBody)
 				readSoon(w, r)
 			}
-			s.b.Peers.Handler().ServeHTTP(w, r)
+			s.cfg.Peers.Handler().ServeHTTP(w, r)
 			return
 		}
 	}
@@ -137,38 +119,38 @@ func isPeerPath(path []string) bool {
 	return isJoinPath(path) || len(path) >= 2 && path[0] == "sauh" && path[1] == "peer"
 }
 
-func (s *server) dispatch(w http.ResponseWriter, r *http.Request, path []string) error {
+func (s *Server) dispatch(w http.ResponseWriter, r *http.Request, path []string) error {
 	switch r.Method {
 	case http.MethodGet, http.MethodPost, http.MethodPut, http.MethodDelete:
 	default:
-		return errorf(http.StatusNotImplemented, "method '%s' not available", r.Method)
+		return Errorf(http.StatusNotImplemented, "method '%s' not available", r.Method)
 	}
-	c := &call{from: s.cameFrom(r)}
+	c := &Call{From: s.cameFrom(r), server: s}
 	err := s.answer(w, r, path, c)
 	// Another node notes what it carries out; strangers are not to fill the log.
-	if r.Method != http.MethodGet && (c.args != nil || err != nil && c.asker(err) != "") {
-		s.note(c, r, err)
+	if r.Method != http.MethodGet && (c.Args != nil || err != nil && c.asker(err) != "") {
+		c.Audit(r, err)
 	}
 	return err
 }
 
 // answer fills c as far as it comes; the parameters are there from when this node carries it out.
-func (s *server) answer(w http.ResponseWriter, r *http.Request, path []string, c *call) error {
+func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c *Call) error {
 	rt, vars := s.match(r.Method, path)
 	who, err := s.asker(r, path)
-	if err != nil && !(rt != nil && rt.needs.check == access.Anybody{}) {
+	if err != nil && !(rt != nil && rt.Permission.Check == access.Anybody{}) {
 		return err
 	}
 	if err != nil {
 		r.Body = http.MaxBytesReader(w, r.Body, strangersBody)
 	}
-	c.who = who
+	c.Who = who
 	r.Body = &steady{r.Body, http.NewResponseController(w)}
 	if rt == nil {
 		return s.notImplemented(r.Method, path)
 	}
-	if r.Method != http.MethodGet && !rt.always && s.b.ReadOnly != nil {
-		if err := s.b.ReadOnly(); err != nil {
+	if r.Method != http.MethodGet && !rt.always && s.cfg.ReadOnly != nil {
+		if err := s.cfg.ReadOnly(); err != nil {
 			return err
 		}
 	}
@@ -178,65 +160,56 @@ func (s *server) answer(w http.ResponseWriter, r *http.Request, path []string, c
 		}
 	}
 	plain := r
-	if rt.fileBody {
+	if rt.FileBody {
 		plain = r.WithContext(r.Context())
 		plain.Body = http.NoBody
 	} else {
 		readSoon(w, r)
 	}
-	a, err := readArgs(plain, vars, rt.params)
+	a, err := readArgs(plain, vars, rt.Params)
 	if err != nil {
 		return err
 	}
-	c.args, c.node, c.told = a, s.localName(vars["node"]), rt.tell(a, vars)
+	c.Args, c.Node, c.LogAttrs = a, s.members.LocalName(vars["node"]), rt.tell(a, vars)
 	return s.carryOut(w, r, rt, c)
 }
 
 // carryOut asks whether c is allowed, and does it.
-func (s *server) carryOut(w http.ResponseWriter, r *http.Request, rt *route, c *call) error {
+func (s *Server) carryOut(w http.ResponseWriter, r *http.Request, rt *Route, c *Call) error {
 	if err := rt.allow(c); err != nil {
 		return err
 	}
-	if c.who != nil { // in place: who refuses a file marks r.Body as read
-		*r = *r.WithContext(WithUser(r.Context(), c.who.ID()))
+	if c.Who != nil { // in place: who refuses a file marks r.Body as read
+		*r = *r.WithContext(api.WithUser(r.Context(), c.Who.ID()))
 	}
-	if errs := rt.params.check(c.args); len(errs) > 0 {
-		return invalid(errs)
+	if errs := rt.Params.Check(c.Args); len(errs) > 0 {
+		return InvalidParams(errs)
 	}
-	if rt.stream != nil {
-		return rt.stream(w, r, c)
+	if rt.Stream != nil {
+		return rt.Stream(w, r, c)
 	}
 	if rt.turns != nil {
-		leave, err := rt.turns.enter(r.Context(), c.who.ID())
+		leave, err := rt.turns.enter(r.Context(), c.Who.ID())
 		if err != nil {
 			return err
 		}
 		defer leave()
 	}
 	data, err := rt.do(r.Context(), c)
-	if r.Method != http.MethodGet && s.b.Follow != nil {
-		s.b.Follow(r.Context())
+	if r.Method != http.MethodGet && s.cfg.Follow != nil {
+		s.cfg.Follow(r.Context())
 	}
 	if err != nil {
 		return err
 	}
-	return s.reply(w, r, data)
+	return Reply(w, r, data)
 }
 
-func (s *server) forwardOr(w http.ResponseWriter, r *http.Request, who *access.Rights, target string, patience time.Duration, err error) error {
+func (s *Server) forwardOr(w http.ResponseWriter, r *http.Request, who *access.Rights, target string, patience time.Duration, err error) error {
 	if err != nil {
 		return err
 	}
 	return s.forward(w, r, who, target, patience)
-}
-
-// localName is the name to print for this node: its own, or the one it was
-// addressed by while it has none.
-func (s *server) localName(addressed string) string {
-	if s.b.Peers != nil && s.b.Peers.LocalNode() != "" {
-		return s.b.Peers.LocalNode()
-	}
-	return addressed
 }
 
 // withTotal is data with the number of all entries beside it.
@@ -245,8 +218,12 @@ type withTotal struct {
 	total int
 }
 
-func (s *server) reply(w http.ResponseWriter, r *http.Request, data any) error {
-	if a, ok := data.(*ready); ok && !wantsExtjs(r) {
+// WithTotal wraps one page of a list, so that the response also has the total number of entries.
+func WithTotal(data any, total int) any { return withTotal{data, total} }
+
+// Reply writes a successful response. Only streaming routes call it; for others the server does.
+func Reply(w http.ResponseWriter, r *http.Request, data any) error {
+	if a, ok := data.(*Listing); ok && !wantsExtjs(r) {
 		send(w, packed(w.Header(), r, a.length, a.plain, a.packed))
 		return nil
 	}
@@ -262,14 +239,14 @@ func (s *server) reply(w http.ResponseWriter, r *http.Request, data any) error {
 }
 
 func encoded(data any) ([]byte, error) {
-	if a, ok := data.(*ready); ok {
+	if a, ok := data.(*Listing); ok {
 		return a.plain(), nil
 	}
 	body := map[string]any{"data": data}
 	if t, ok := data.(withTotal); ok {
 		body["data"], body["total"] = t.data, t.total
 	}
-	return marshal(body)
+	return Marshal(body)
 }
 
 func send(w http.ResponseWriter, b []byte) {
@@ -278,8 +255,8 @@ func send(w http.ResponseWriter, b []byte) {
 	_, _ = w.Write(b)                                                              // an error here means that the client has gone
 }
 
-// marshal prints < and > as they are, as Proxmox VE does.
-func marshal(v any) ([]byte, error) {
+// Marshal encodes v as JSON without escaping < and >, as Proxmox VE does.
+func Marshal(v any) ([]byte, error) {
 	var b bytes.Buffer
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
@@ -297,11 +274,11 @@ func setHeaders(h http.Header, length int) {
 }
 
 // fail answers with an error. Nothing may have been written before.
-func (s *server) fail(w http.ResponseWriter, r *http.Request, err error) {
+func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
 	if errors.Is(err, context.Canceled) && r.Context().Err() != nil {
 		return // the client has gone
 	}
-	e := asAPIError(err)
+	e := AsError(err)
 	if e.status >= http.StatusInternalServerError {
 		s.log.Debug("request refused", "method", r.Method, "path", r.URL.Path, "status", e.status, "err", e.message)
 	}
@@ -312,12 +289,12 @@ func (s *server) fail(w http.ResponseWriter, r *http.Request, err error) {
 // it and nowhere else. net/http cannot do that, so the connection is taken over,
 // written by hand and closed; where it cannot be taken over (HTTP/2, a test's
 // recorder) the phrase is the standard one.
-func writeError(w http.ResponseWriter, r *http.Request, e *apiError) {
+func writeError(w http.ResponseWriter, r *http.Request, e *Error) {
 	// A connection closed with unread bytes is reset, and a reset may overtake the answer.
 	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(errorWriteTimeout)) // a recorder has none
-	_, err := io.CopyN(io.Discard, bare(r.Body), maxBody)
+	_, err := io.CopyN(io.Discard, bare(r.Body), MaxBody)
 	unread := !errors.Is(err, io.EOF)
-	status, phrase, body := e.status, e.phrase(), e.body()
+	status, phrase, body := e.status, e.Phrase(), e.body()
 	if wantsExtjs(r) && !e.noBody {
 		status, phrase, body = http.StatusOK, "OK", e.extjsBody()
 	}
@@ -327,8 +304,8 @@ func writeError(w http.ResponseWriter, r *http.Request, e *apiError) {
 		h.Del("Content-Type")
 	}
 	h.Set("Connection", "close")
-	if e.kind != "" {
-		h.Set(KindHeader, e.kind)
+	if e.Kind != "" {
+		h.Set(api.KindHeader, e.Kind)
 	}
 	conn, buf, err := http.NewResponseController(w).Hijack()
 	if err != nil {
@@ -350,9 +327,12 @@ func writeError(w http.ResponseWriter, r *http.Request, e *apiError) {
 	_ = buf.Flush()
 	if c, ok := conn.(interface{ CloseWrite() error }); ok && unread { // of a body that was refused for its length
 		_ = c.CloseWrite()
-		_, _ = io.CopyN(io.Discard, buf, maxBody)
+		_, _ = io.CopyN(io.Discard, buf, MaxBody)
 	}
 }
 
 // errorWriteTimeout bounds the writing of an error to a client that does not read.
 const errorWriteTimeout = 10 * time.Second
+
+// MetricsPath is where Prometheus looks, outside of the API.
+const MetricsPath = "metrics"

@@ -1,8 +1,10 @@
-package api
+package rest
 
 import (
+	"bufio"
 	"bytes"
 	"io"
+	"net"
 	"net/http"
 	"time"
 )
@@ -27,7 +29,7 @@ func readSoon(w http.ResponseWriter, r *http.Request) {
 	conn := http.NewResponseController(w)
 	_ = conn.SetReadDeadline(time.Now().Add(bodyTime)) // a recorder has none
 	body := bare(r.Body)
-	b, err := io.ReadAll(io.LimitReader(body, maxBody+1))
+	b, err := io.ReadAll(io.LimitReader(body, MaxBody+1))
 	if err == nil {
 		_ = conn.SetReadDeadline(time.Time{}) // or the request would end then
 	}
@@ -65,4 +67,41 @@ func (s *steady) Read(p []byte) (int, error) {
 	n, err := s.ReadCloser.Read(p)
 	_ = s.conn.SetReadDeadline(time.Time{})
 	return n, err
+}
+
+// bounded passes a connection on whose client must read within patience.
+type bounded struct {
+	http.ResponseWriter
+	patience time.Duration
+}
+
+// WithWriteTimeout returns a writer on which each write fails if the client does not read within timeout.
+func WithWriteTimeout(w http.ResponseWriter, timeout time.Duration) http.ResponseWriter {
+	return bounded{w, timeout}
+}
+
+// Unwrap is for http.ResponseController.
+func (w bounded) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w bounded) Write(p []byte) (int, error) {
+	_ = http.NewResponseController(w.ResponseWriter).SetWriteDeadline(time.Now().Add(w.patience)) // a recorder has none
+	return w.ResponseWriter.Write(p)
+}
+
+// Hijack is for httputil.ReverseProxy.
+func (w bounded) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	conn, buffered, err := http.NewResponseController(w.ResponseWriter).Hijack()
+	return boundedConn{conn, w.patience}, buffered, err
+}
+
+type boundedConn struct {
+	net.Conn
+	patience time.Duration
+}
+
+func (c boundedConn) Write(p []byte) (int, error) {
+	if err := c.SetWriteDeadline(time.Now().Add(c.patience)); err != nil {
+		return 0, err
+	}
+	return c.Conn.Write(p)
 }

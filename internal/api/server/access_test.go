@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"context"
@@ -18,6 +18,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -39,8 +40,8 @@ func office(t *testing.T, lines string) (*httptest.Server, *apitest.Fake, *strin
 			f.Book.Secrets[id+"!"+name] = access.HashToken(tokenSecret)
 		}
 	}
-	opts := api.StopLoginClock(api.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
-	srv := httptest.NewTLSServer(api.NewServer(f.Backend(), opts))
+	opts := server.StopLoginClock(server.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
+	srv := httptest.NewTLSServer(server.New(f.Backend(), opts))
 	t.Cleanup(srv.Close)
 	return srv, f, log
 }
@@ -288,7 +289,7 @@ func TestWhoGivesUpWaitingForHisTurnHasNotGuessed(t *testing.T) {
 	b := f.Backend()
 	host := slowHost{b.Access, make(chan struct{}), make(chan struct{})}
 	b.Access = host
-	srv := api.NewServer(b, api.StopLoginClock(api.Options{}))
+	srv := server.New(b, server.StopLoginClock(server.Options{}))
 	logIn := func(ctx context.Context, user, password string) int {
 		form := url.Values{"username": {user}, "password": {password}}.Encode()
 		w := httptest.NewRecorder()

@@ -1,10 +1,10 @@
-package api_test
+package server_test
 
 import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -52,7 +52,7 @@ func TestTheLogOfChangesSaysWhoLoggedIn(t *testing.T) {
 
 // A new parameter is told unless it is in untold: whoever writes this file with -update looks whether it may have a secret in it.
 func TestTheParametersThatTheLogHasAreKnown(t *testing.T) {
-	golden(t, "testdata/audit.txt", api.ToldParameters())
+	golden(t, "testdata/audit.txt", server.ToldParameters())
 }
 
 func TestTheLogOfChangesHasWhatWasRefused(t *testing.T) {

@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"encoding/json"
@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/api/apitest"
 )
 
-// `go test ./internal/api -run TheDocument -update` writes it.
+// `go test ./internal/api/server -run TheDocument -update` writes it.
 func TestTheDocumentOfWhatIsBuiltIsTrue(t *testing.T) {
 	srv := serve(t, apitest.New())
 	resp, err := http.Get(srv.URL + api.Prefix + "/sauh/coverage")
@@ -28,7 +28,7 @@ func TestTheDocumentOfWhatIsBuiltIsTrue(t *testing.T) {
 	if err := json.Unmarshal(b, &answer); err != nil {
 		t.Fatal(err)
 	}
-	golden(t, "../../docs/api-coverage.md", document(answer.Data))
+	golden(t, "../../../docs/api-coverage.md", document(answer.Data))
 }
 
 func document(c api.Coverage) string {

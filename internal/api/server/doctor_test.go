@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"net/http"
@@ -8,6 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -46,10 +47,10 @@ func TestAGuestThatNoJobCopiesIsNamed(t *testing.T) {
 func TestANodeThatIsNoMemberIsExaminedAlone(t *testing.T) {
 	f := apitest.New()
 	f.Seen = doctor.Node{Name: "n1", Agent: true}
-	h := api.NewServer(api.Backend{
+	h := server.New(server.Backend{
 		Cluster: f.Backend().Cluster, Tasks: f.Backend().Tasks, Doctor: f.Backend().Doctor,
 		Absent: func() error { return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster") },
-	}, api.Options{Local: func(*http.Request) bool { return true }})
+	}, server.Options{Local: func(*http.Request) bool { return true }})
 	for _, path := range []string{"/sauh/doctor", "/sauh/nodes/localhost/doctor"} {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("GET", api.Prefix+path, nil))

@@ -1,4 +1,4 @@
-package api
+package server
 
 import (
 	"maps"
@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/access"
-	"sauh.dev/sauh/internal/core/schema"
 )
 
 // ConsoleLoginTimeout returns options that shorten only the time a console's client has to log in.
@@ -24,19 +24,19 @@ func StopLoginClock(o Options) Options {
 	return o
 }
 
-func allRoutes() []route { return (&server{schema: schema.Load()}).table() }
+func allRoutes() []rest.Route { return table(Backend{}, Options{}.withDefaults()).Routes }
 
 // ToldParameters has all parameters of what changes something by whether the log has their values.
 func ToldParameters() string {
 	told, hidden := map[string]bool{}, map[string]bool{}
 	for _, rt := range allRoutes() {
-		for _, p := range rt.params.params {
+		for _, p := range rt.Params.Params {
 			switch {
-			case rt.method == http.MethodGet || rt.needs.check == access.Anybody{}:
-			case rt.tellable(p.name):
-				told[p.name] = true
+			case rt.Method == http.MethodGet || rt.Permission.Check == access.Anybody{}:
+			case rt.LogsValue(p.Name):
+				told[p.Name] = true
 			default:
-				hidden[p.name] = true
+				hidden[p.Name] = true
 			}
 		}
 	}
@@ -61,11 +61,11 @@ const (
 func AskedByRoute() map[string]Asked {
 	own, out := ownChecks(), map[string]Asked{}
 	for _, rt := range allRoutes() {
-		a := Asked{Further: rt.mayToo != nil}
-		if rt.params.method != nil {
-			a.Schema = rt.params.method.Permissions
+		a := Asked{Further: rt.Condition != nil}
+		if rt.Params.Method != nil {
+			a.Schema = rt.Params.Method.Permissions
 		}
-		switch c := own[rt.pattern()].(type) {
+		switch c := own[rt.Pattern()].(type) {
 		case access.Needs:
 			a.Own = c.Privileges
 		case access.AnyOf: // the others hang on a parameter
@@ -75,7 +75,7 @@ func AskedByRoute() map[string]Asked {
 		case access.RootOnly:
 			a.Own = []string{RootOnly}
 		}
-		out[rt.pattern()] = a
+		out[rt.Pattern()] = a
 	}
 	return out
 }

@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"fmt"
@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 )
 
 // extjs sends METHOD PATH [BODY] below /api2/extjs and gives status and body.
@@ -56,7 +56,7 @@ func TestBelowExtjsTheBodySaysWhetherItWentWell(t *testing.T) {
 
 // By this status a web interface knows that it has to ask for a password.
 func TestBelowExtjsWhoHasNotLoggedInGets401(t *testing.T) {
-	srv := httptest.NewServer(api.NewServer(apitest.New().Backend(), api.Options{}))
+	srv := httptest.NewServer(server.New(apitest.New().Backend(), server.Options{}))
 	t.Cleanup(srv.Close)
 	if got := extjs(t, srv, "GET /version"); got != "401 No ticket " {
 		t.Errorf("got %q", got)

@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"flag"
@@ -15,6 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -26,9 +27,9 @@ func serve(t *testing.T, f *apitest.Fake) *httptest.Server {
 	return serveBackend(t, f.Backend())
 }
 
-func serveBackend(t *testing.T, b api.Backend) *httptest.Server {
+func serveBackend(t *testing.T, b server.Backend) *httptest.Server {
 	t.Helper()
-	srv := httptest.NewServer(api.NewServer(b, api.Options{Local: func(*http.Request) bool { return true }}))
+	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }}))
 	t.Cleanup(srv.Close)
 	return srv
 }

@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"bufio"
@@ -21,6 +21,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -44,7 +45,7 @@ func (l lines) Write(p []byte) (int, error) {
 const mayLook = joe + "user:eve@pve:1:\ntoken:eve@pve!all:0:0:\nacl:1:/vms/102:eve@pve:PVEVMUser:\nuser:max@pve:1:\ntoken:max@pve!all:0:0:\nacl:1:/vms/102:max@pve:PVEAuditor:\n" +
 	"user:sam@pve:1:\ntoken:sam@pve!all:0:0:\nacl:1:/nodes/n2:sam@pve:PVESysAdmin:\n"
 
-func openConsoles(t *testing.T, opts api.Options) *consoles {
+func openConsoles(t *testing.T, opts server.Options) *consoles {
 	t.Helper()
 	front, n1, _ := office(t, mayLook)
 	c := &consoles{t: t, front: front, n2: apitest.New(), log: make(lines, 100)}
@@ -52,7 +53,7 @@ func openConsoles(t *testing.T, opts api.Options) *consoles {
 	ours, pool := newCA(t), x509.NewCertPool()
 	pool.AddCert(ours.cert)
 	opts.Logger = slog.New(slog.NewTextHandler(c.log, nil))
-	back := httptest.NewUnstartedServer(api.NewServer(c.n2.Backend(), opts))
+	back := httptest.NewUnstartedServer(server.New(c.n2.Backend(), opts))
 	back.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: pool, Certificates: []tls.Certificate{ours.issue(t, "n2")}}
 	back.StartTLS()
 	t.Cleanup(back.Close)
@@ -131,7 +132,7 @@ func logIn(t *testing.T, conn io.ReadWriter, password string) {
 }
 
 func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
-	c := openConsoles(t, api.Options{})
+	c := openConsoles(t, server.Options{})
 	c.n2.Display = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
 		_, _ = io.WriteString(port, "a picture after "+line)
@@ -169,7 +170,7 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 }
 
 func TestAWrongPasswordShowsNoDisplay(t *testing.T) {
-	c := openConsoles(t, api.Options{})
+	c := openConsoles(t, server.Options{})
 	ws, status := c.dial(address("102", c.proxy("vncproxy", as("joe"))), as("joe"))
 	if ws == nil {
 		t.Fatal(status)
@@ -184,7 +185,7 @@ func TestAWrongPasswordShowsNoDisplay(t *testing.T) {
 }
 
 func TestATerminalTalksToTheSerialPort(t *testing.T) {
-	c := openConsoles(t, api.Options{})
+	c := openConsoles(t, server.Options{})
 	c.n2.Console = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
 		_, _ = io.WriteString(port, "you typed "+line)
@@ -216,7 +217,7 @@ func TestATerminalTalksToTheSerialPort(t *testing.T) {
 }
 
 func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
-	c := openConsoles(t, api.Options{})
+	c := openConsoles(t, server.Options{})
 	data := c.proxy("termproxy", as("joe"))
 	ws, status := c.dial(address("102", data), as("joe"))
 	if ws == nil {
@@ -230,7 +231,7 @@ func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
 }
 
 func TestAConsoleThatIsNotThereIsRefusedBeforeItsWebSocket(t *testing.T) {
-	c := openConsoles(t, api.Options{})
+	c := openConsoles(t, server.Options{})
 	for line, want := range map[string]string{
 		"999/vncproxy":               "500 Configuration file 'nodes/n2/qemu-server/999.conf' does not exist",
 		"102/termproxy serial=com1":  "400 Parameter verification failed.",
@@ -250,7 +251,7 @@ func TestAConsoleThatIsNotThereIsRefusedBeforeItsWebSocket(t *testing.T) {
 }
 
 func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
-	c := openConsoles(t, api.Options{})
+	c := openConsoles(t, server.Options{})
 	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("max")); r.status != "403 Permission check failed (/vms/102, VM.Console)" {
 		t.Errorf("who may not asks for a ticket: %s", r.status)
 	}
@@ -293,7 +294,7 @@ func (frozen) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, 
 func TestADisplayThatSaysNothingIsNotWaitedFor(t *testing.T) {
 	b := apitest.New().Backend()
 	b.Guests = frozen{b.Guests}
-	srv := httptest.NewServer(api.NewServer(b, api.Options{Local: func(*http.Request) bool { return true }, ConsolePatience: 10 * time.Millisecond}))
+	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }, ConsolePatience: 10 * time.Millisecond}))
 	defer srv.Close()
 	if r := ask(t, srv, "POST /nodes/n1/qemu/100/vncproxy"); r.status != "500 the display of VM 100 cannot be seen: no answer within 10ms" {
 		t.Errorf("got %s", r.status)
@@ -316,7 +317,7 @@ func ends(t *testing.T, ws *websocket.Conn) error {
 }
 
 func TestAConsoleEndsWithTheRightToIt(t *testing.T) {
-	c := openConsoles(t, api.ConsoleCheckInterval(10*time.Millisecond))
+	c := openConsoles(t, server.ConsoleCheckInterval(10*time.Millisecond))
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)
@@ -329,7 +330,7 @@ func TestAConsoleEndsWithTheRightToIt(t *testing.T) {
 }
 
 func TestAConsoleEndsWithWhatItWasOpenedWith(t *testing.T) {
-	c := openConsoles(t, api.ConsoleCheckInterval(10*time.Millisecond))
+	c := openConsoles(t, server.ConsoleCheckInterval(10*time.Millisecond))
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)
@@ -342,7 +343,7 @@ func TestAConsoleEndsWithWhatItWasOpenedWith(t *testing.T) {
 }
 
 func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
-	c := openConsoles(t, api.ConsoleLoginTimeout(10*time.Millisecond))
+	c := openConsoles(t, server.ConsoleLoginTimeout(10*time.Millisecond))
 	for _, what := range []string{"vncproxy", "termproxy"} {
 		ws, status := c.dial(address("102", c.proxy(what, as("joe"))), as("joe"))
 		if ws == nil {
@@ -353,7 +354,7 @@ func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
 		}
 	}
 	c.n2.Wait()
-	c = openConsoles(t, api.Options{ConsolePatience: 50 * time.Millisecond})
+	c = openConsoles(t, server.Options{ConsolePatience: 50 * time.Millisecond})
 	if _, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe")); status != "101 Switching Protocols" {
 		t.Fatal(status)
 	}
@@ -361,7 +362,7 @@ func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
 }
 
 func TestAConsoleEndsWhenItsClientReadsNothingWhileTheGuestPrints(t *testing.T) {
-	c := openConsoles(t, api.Options{ConsolePatience: 200 * time.Millisecond})
+	c := openConsoles(t, server.Options{ConsolePatience: 200 * time.Millisecond})
 	c.n2.Console = func(port net.Conn) {
 		for line := []byte(strings.Repeat("and so on ", 10000)); ; {
 			if _, err := port.Write(line); err != nil {
@@ -376,7 +377,7 @@ func TestAConsoleEndsWhenItsClientReadsNothingWhileTheGuestPrints(t *testing.T) 
 }
 
 func TestAConsoleTakesNoOversizedMessages(t *testing.T) {
-	c := openConsoles(t, api.Options{})
+	c := openConsoles(t, server.Options{})
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)

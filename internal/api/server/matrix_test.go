@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -41,7 +42,7 @@ type person struct {
 }
 
 // concerns reports whether the route's checks name the privilege that sets p apart.
-func (p person) concerns(asked api.Asked) bool {
+func (p person) concerns(asked server.Asked) bool {
 	return strings.Contains(asked.Schema, p.privilege) || slices.Contains(asked.Own, p.privilege)
 }
 
@@ -119,13 +120,13 @@ func grants(t *testing.T, check []any, form map[string]string, has func(any) boo
 }
 
 // mayAsk says who may send a request, by the schema and by what Sauh says of itself.
-func mayAsk(t *testing.T, asked api.Asked, form map[string]string, p person) bool {
+func mayAsk(t *testing.T, asked server.Asked, form map[string]string, p person) bool {
 	t.Helper()
 	has := func(privilege any) bool {
 		return slices.ContainsFunc(p.has, func(h string) bool { return any(h) == privilege })
 	}
 	for _, privilege := range asked.Own {
-		if privilege != api.LoggedIn && !has(privilege) {
+		if privilege != server.LoggedIn && !has(privilege) {
 			return false
 		}
 	}
@@ -185,9 +186,9 @@ func askEveryRoute(t *testing.T, concerned bool) {
 	people, book := crowd(t)
 	backend := f.Backend()
 	backend.Access = settled{backend.Access, book}
-	srv := api.NewServer(backend, api.Options{})
+	srv := server.New(backend, server.Options{})
 	requests, open := 0, 0
-	for pattern, asked := range api.AskedByRoute() {
+	for pattern, asked := range server.AskedByRoute() {
 		if got := knock(srv, "", pattern).Code; got != http.StatusUnauthorized && asked.Schema != `{"user":"world"}` {
 			t.Errorf("%s answers a stranger with %d", pattern, got)
 		}

@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"bufio"
@@ -11,8 +11,8 @@ import (
 
 	"github.com/coder/websocket"
 
-	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 )
 
 func nodeAddress(node string, of map[string]any) string {
@@ -21,7 +21,7 @@ func nodeAddress(node string, of map[string]any) string {
 
 // root is logged in at once; whoever else may open a node's console is asked who he is there.
 func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
-	c := openConsoles(t, api.Options{})
+	c := openConsoles(t, server.Options{})
 	cookie, csrf := login(t, c.front, "root@pam", apitest.HostPassword)
 	c.n2.Console = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
@@ -59,7 +59,7 @@ func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 }
 
 func TestANodesConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
-	c := openConsoles(t, api.Options{})
+	c := openConsoles(t, server.Options{})
 	if r := ask(t, c.front, "POST /nodes/n2/termproxy", as("joe")); r.status != "403 Permission check failed (/nodes/n2, Sys.Console)" {
 		t.Errorf("who may not asks for a ticket: %s", r.status)
 	}

@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"encoding/json"
@@ -16,9 +16,9 @@ import (
 	"github.com/zitadel/oidc/v3/example/server/storage"
 	"github.com/zitadel/oidc/v3/pkg/op"
 
-	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/openid"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 )
 
@@ -42,7 +42,7 @@ func newWorld(t *testing.T) *world {
 	handler = exampleop.SetupServer(w.provider.URL, store, nil, false, op.WithAllowInsecure(), op.WithLogger(slog.New(slog.DiscardHandler)))
 	b := w.fake.Backend()
 	b.OpenID = openid.New()
-	w.node = httptest.NewTLSServer(api.NewServer(b, api.StopLoginClock(api.Options{})))
+	w.node = httptest.NewTLSServer(server.New(b, server.StopLoginClock(server.Options{})))
 	t.Cleanup(w.node.Close)
 	return w
 }

@@ -1,41 +1,13 @@
-package api
+package server
 
 import (
-	"maps"
-	"net/http"
 	"strings"
 
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/guest"
+	"sauh.dev/sauh/internal/api/server/storage"
 	"sauh.dev/sauh/internal/core/access"
-	"sauh.dev/sauh/internal/core/schema"
 )
-
-// pattern is a route as the schema writes it: "GET /nodes/{node}/qemu".
-func (rt route) pattern() string {
-	return rt.method + " /" + strings.ReplaceAll(joinPath(rt.segments), "...}", "}")
-}
-
-// permission is what a route needs. Without one it is root's alone.
-type permission struct {
-	check access.Check
-	// noToken: tokens may not do this, whatever their rights are.
-	noToken bool
-}
-
-// permissionOf is what Proxmox VE asks for a method, unless own has a check for the route. m is nil for what is beyond Proxmox VE.
-func permissionOf(m *schema.Method, own access.Check) permission {
-	p := permission{check: own, noToken: m != nil && m.NoToken}
-	switch {
-	case own != nil:
-	case m == nil:
-		p.check = access.RootOnly{}
-	default:
-		var err error
-		if p.check, err = access.ParseCheck([]byte(m.Permissions)); err != nil {
-			panic(m.Name + ": " + err.Error()) // the schema is generated, and a test makes all routes
-		}
-	}
-	return p
-}
 
 func needs(path string, privileges ...string) access.Check {
 	return access.Needs{Path: path, Privileges: privileges}
@@ -94,11 +66,11 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh/nodes/{node}/qemu/{vmid}/screenshot":           needs("/vms/{vmid}", "VM.Console"),
 		"GET /sauh/nodes/{node}/qemu/{vmid}/agent/exec-status":    needs("/vms/{vmid}", "VM.GuestAgent.Unrestricted"),
 		"POST /sauh/nodes/{node}/qemu/{vmid}/agent/file-write":    needs("/vms/{vmid}", "VM.GuestAgent.FileWrite"),
-		"POST /nodes/{node}/qemu":                                 access.AnyOf{needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate")}, // and mayCreate
+		"POST /nodes/{node}/qemu":                                 access.AnyOf{needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate")}, // and guest.MayCreate
 		"GET /nodes/{node}/storage/{storage}/content/{volume}":    needs("/storage/{storage}", "Datastore.Audit"),                           // and what seenVolumes leaves
 		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": needs("/storage/{storage}", "Datastore.Allocate"),
 		"DELETE /sauh/token":                                      access.LoggedIn{},
-		"GET /sauh/guests":                                        access.LoggedIn{}, // and seenGuests
+		"GET /sauh/guests":                                        access.LoggedIn{}, // and render.VisibleGuests
 		"GET /sauh/tasks":                                         access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks":                            access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks/{upid}":                     access.LoggedIn{}, // and checkUPID
@@ -119,48 +91,26 @@ func ownChecks() map[string]access.Check {
 }
 
 // further are conditions that hang on what exactly is asked for.
-func further() map[string]func(*call) error {
-	const guest = " /nodes/{node}/qemu/{vmid}/"
-	return map[string]func(*call) error{
-		"GET /cluster/replication/{id}":             (*call).maySeeReplication,
-		"GET /nodes/{node}/replication/{id}":        (*call).maySeeReplication,
-		"GET /nodes/{node}/replication/{id}/status": (*call).maySeeReplication,
-		"GET /nodes/{node}/replication/{id}/log":    (*call).maySeeReplication,
+func further() map[string]func(*rest.Call) error {
+	const vm = " /nodes/{node}/qemu/{vmid}/"
+	return map[string]func(*rest.Call) error{
+		"GET /cluster/replication/{id}":             storage.MaySeeReplication,
+		"GET /nodes/{node}/replication/{id}":        storage.MaySeeReplication,
+		"GET /nodes/{node}/replication/{id}/status": storage.MaySeeReplication,
+		"GET /nodes/{node}/replication/{id}/log":    storage.MaySeeReplication,
 
-		"POST /storage":              (*call).mayPlaceStorage,
-		"PUT /storage/{storage}":     (*call).mayPlaceStorage,
-		"POST /nodes/{node}/qemu":    (*call).mayCreate,
-		"PUT" + guest + "config":     (*call).mayConfigure,
-		"POST" + guest + "config":    (*call).mayConfigure,
-		"PUT" + guest + "unlink":     (*call).mayConfigure,
-		"POST" + guest + "clone":     (*call).mayMakeClone,
-		"POST" + guest + "move_disk": (*call).mayUseStorage,
-		"POST" + guest + "migrate":   (*call).mayMigrate,
-		"POST" + guest + "monitor":   (*call).mayCommand,
+		"POST /storage":           storage.MaySetLocation,
+		"PUT /storage/{storage}":  storage.MaySetLocation,
+		"POST /nodes/{node}/qemu": guest.MayCreate,
+		"PUT" + vm + "config":     guest.MayConfigure,
+		"POST" + vm + "config":    guest.MayConfigure,
+		"PUT" + vm + "unlink":     guest.MayConfigure,
+		"POST" + vm + "clone":     guest.MayMakeClone,
+		"POST" + vm + "move_disk": guest.MayUseStorage,
+		"POST" + vm + "migrate":   guest.MayMigrate,
+		"POST" + vm + "monitor":   guest.MayRunMonitorCommand,
 
-		"POST" + guest + "status/suspend":               (*call).mayKeepMemory,
-		"POST" + guest + "snapshot/{snapname}/rollback": (*call).mayRollBack,
+		"POST" + vm + "status/suspend":               guest.MayHibernate,
+		"POST" + vm + "snapshot/{snapname}/rollback": guest.MayRollBack,
 	}
-}
-
-// allow returns nil if the asker may send this request.
-func (rt *route) allow(c *call) error {
-	if c.who == nil {
-		return access.Allow(rt.needs.check, nil, c.args)
-	}
-	check := rt.needs.check
-	_, _, isToken := access.SplitToken(c.who.ID())
-	// Who could give root a token or another password would be root.
-	overRoot := c.args["userid"] == access.Root && rt.method != http.MethodGet
-	if isToken && rt.needs.noToken || c.args.bool("skiplock") || overRoot {
-		check = access.RootOnly{}
-	}
-	params := maps.Clone(c.args)
-	if _, onNode := params["node"]; onNode {
-		params["node"] = c.node // it may have been called localhost
-	}
-	if err := access.Allow(check, c.who, params); err != nil || rt.mayToo == nil || c.who.ID() == access.Root {
-		return err
-	}
-	return rt.mayToo(c)
 }

@@ -1,4 +1,4 @@
-package api
+package server
 
 import (
 	"strings"
@@ -73,20 +73,20 @@ GET /access/openid
 func TestNoRouteIsOpenByMistake(t *testing.T) {
 	own := ownChecks()
 	for _, rt := range allRoutes() {
-		p := rt.needs
+		p := rt.Permission
 		switch {
-		case rt.params.method != nil:
-		case !strings.Contains(rt.pattern(), " /sauh/"):
-			t.Errorf("%s is no method of Proxmox VE: what is Sauh's own stands below /sauh", rt.pattern())
-		case own[rt.pattern()] == nil:
-			t.Errorf("%s is Sauh's own: say in ownChecks what it needs", rt.pattern())
+		case rt.Params.Method != nil:
+		case !strings.Contains(rt.Pattern(), " /sauh/"):
+			t.Errorf("%s is no method of Proxmox VE: what is Sauh's own stands below /sauh", rt.Pattern())
+		case own[rt.Pattern()] == nil:
+			t.Errorf("%s is Sauh's own: say in ownChecks what it needs", rt.Pattern())
 		}
-		_, anybody := p.check.(access.Anybody)
-		if anybody && !strings.Contains("GET /access/domains GET /access/ticket POST /access/ticket POST /access/openid/auth-url POST /access/openid/login", rt.pattern()) {
-			t.Errorf("%s is open to everybody", rt.pattern())
+		_, anybody := p.Check.(access.Anybody)
+		if anybody && !strings.Contains("GET /access/domains GET /access/ticket POST /access/ticket POST /access/openid/auth-url POST /access/openid/login", rt.Pattern()) {
+			t.Errorf("%s is open to everybody", rt.Pattern())
 		}
-		if _, all := p.check.(access.LoggedIn); all && !strings.Contains(decidedByHandlers, rt.pattern()+"\n") {
-			t.Errorf("%s is open to everybody who is logged in, and nobody has looked whether it may be", rt.pattern())
+		if _, all := p.Check.(access.LoggedIn); all && !strings.Contains(decidedByHandlers, rt.Pattern()+"\n") {
+			t.Errorf("%s is open to everybody who is logged in, and nobody has looked whether it may be", rt.Pattern())
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"bufio"
@@ -26,6 +26,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -432,8 +433,8 @@ func TestOnTCPOnlyACertificateOfTheClusterOpensMoreThanTheJoinPath(t *testing.T)
 	ours, theirs := newCA(t), newCA(t)
 	f := apitest.New()
 	f.PeerHandler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, "peer "+r.URL.Path) })
-	srv := httptest.NewUnstartedServer(api.NewServer(f.Backend(), api.Options{}))
-	srv.Config.ConnContext = api.LocalConnContext
+	srv := httptest.NewUnstartedServer(server.New(f.Backend(), server.Options{}))
+	srv.Config.ConnContext = server.LocalConnContext
 	srv.Config.ErrorLog = nil
 	pool := x509.NewCertPool()
 	pool.AddCert(ours.cert)
@@ -482,8 +483,8 @@ func TestOnTCPOnlyACertificateOfTheClusterOpensMoreThanTheJoinPath(t *testing.T)
 }
 
 func TestPlainTCPIsRefusedAndTheUnixSocketIsNot(t *testing.T) {
-	srv := httptest.NewUnstartedServer(api.NewServer(apitest.New().Backend(), api.Options{}))
-	srv.Config.ConnContext = api.LocalConnContext
+	srv := httptest.NewUnstartedServer(server.New(apitest.New().Backend(), server.Options{}))
+	srv.Config.ConnContext = server.LocalConnContext
 	srv.Start()
 	t.Cleanup(srv.Close)
 	if got := raw(t, srv, "GET /api2/json/version HTTP/1.1\r\nHost: x\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 401 No ticket\r\n") {
@@ -512,11 +513,11 @@ func TestPlainTCPIsRefusedAndTheUnixSocketIsNot(t *testing.T) {
 // A node that is no member has none of the roles behind these paths; its answer says why, whatever is asked.
 func TestANodeThatIsNoMemberSaysSo(t *testing.T) {
 	f := apitest.New()
-	b := api.Backend{
+	b := server.Backend{
 		Cluster: f.Backend().Cluster, Tasks: f.Backend().Tasks,
 		Absent: func() error { return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster") },
 	}
-	h := api.NewServer(b, api.Options{Local: func(*http.Request) bool { return true }})
+	h := server.New(b, server.Options{Local: func(*http.Request) bool { return true }})
 	for _, c := range []struct{ method, path string }{
 		{"GET", "/cluster/nextid"},
 		{"GET", "/cluster/resources"},
@@ -548,7 +549,7 @@ func TestAMemberThatMayChangeNothingShowsEverythingAndLeaves(t *testing.T) {
 	f := apitest.New()
 	b := f.Backend()
 	b.ReadOnly = func() error { return model.Errorf(model.ErrUnavailable, "n1 is leaving") }
-	h := api.NewServer(b, api.Options{Local: func(*http.Request) bool { return true }})
+	h := server.New(b, server.Options{Local: func(*http.Request) bool { return true }})
 	ask := func(method, path string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest(method, api.Prefix+path, nil))

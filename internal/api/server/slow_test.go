@@ -1,4 +1,4 @@
-package api_test
+package server_test
 
 import (
 	"bufio"
@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -30,7 +30,7 @@ func (p pipes) Addr() net.Addr { return &net.UnixAddr{} }
 
 // client connects to a server that ends with the bubble.
 func (p pipes) client(t *testing.T, f *apitest.Fake) net.Conn {
-	srv := &http.Server{Handler: api.NewServer(f.Backend(), api.Options{Local: func(*http.Request) bool { return true }})}
+	srv := &http.Server{Handler: server.New(f.Backend(), server.Options{Local: func(*http.Request) bool { return true }})}
 	go srv.Serve(p)
 	near, far := net.Pipe()
 	p <- far

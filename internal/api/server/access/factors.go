@@ -1,4 +1,4 @@
-package api
+package access
 
 import (
 	"context"
@@ -7,92 +7,88 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/access"
-	"sauh.dev/sauh/internal/core/model"
 )
 
-func (s *server) factorRoutes() []route {
-	password := short("password", 64)
-	return []route{
-		here("GET /access/tfa", s.factorsOfAll),
-		here("GET /access/tfa/{userid}", func(_ context.Context, c *call) (any, error) {
-			book, _, err := s.asked(c)
+// Factors serves the second factors of users.
+type Factors struct {
+	accounts api.Access
+	confirm  ConfirmFunc
+}
+
+// NewFactors returns a handler that uses the given dependencies.
+func NewFactors(accounts api.Access, confirm ConfirmFunc) *Factors {
+	return &Factors{accounts: accounts, confirm: confirm}
+}
+
+// Routes returns the routes that h serves.
+func (h *Factors) Routes() []rest.Route {
+	password := rest.MaxText("password", 64)
+	return []rest.Route{
+		rest.Handle("GET /access/tfa", h.factorsOfAll),
+		rest.Handle("GET /access/tfa/{userid}", func(_ context.Context, c *rest.Call) (any, error) {
+			book, _, err := asked(h.accounts, c)
 			if err != nil {
 				return nil, err
 			}
-			return factorRows(book.Factors[c.args["userid"]]), nil
+			return factorRows(book.Factors[c.Args["userid"]]), nil
 		}),
-		here("POST /access/tfa/{userid}", s.factorAdd, required(oneOf("type", "totp", "recovery")), short("description", 255), short("totp", 2048), short("value", 64), password),
-		here("DELETE /access/tfa/{userid}/{id}", s.factorRemove, password),
-		here("PUT /access/users/{userid}/unlock-tfa", s.factorUnlock),
+		rest.Handle("POST /access/tfa/{userid}", h.factorAdd, rest.Required(rest.OneOf("type", "totp", "recovery")),
+			rest.MaxText("description", 255), rest.MaxText("totp", 2048), rest.MaxText("value", 64), password),
+		rest.Handle("DELETE /access/tfa/{userid}/{id}", h.factorRemove, password),
+		rest.Handle("PUT /access/users/{userid}/unlock-tfa", h.factorUnlock),
 	}
 }
 
 // factorRows say what there is, without any secret.
-func factorRows(u *access.UserFactors) []obj {
-	out := []obj{}
+func factorRows(u *access.UserFactors) []rest.Object {
+	out := []rest.Object{}
 	if u == nil {
 		return out
 	}
 	for _, e := range u.TOTP {
-		out = append(out, obj{"type": "totp", "id": e.ID, "description": e.Description, "created": e.Created, "enable": b01(!e.Disabled)})
+		out = append(out, rest.Object{
+			"type": "totp", "id": e.ID, "description": e.Description, "created": e.Created,
+			"enable": rest.Bit(!e.Disabled),
+		})
 	}
 	if u.Recovery != nil {
-		out = append(out, obj{"type": "recovery", "id": "recovery", "description": "", "created": u.Recovery.Created, "enable": 1})
+		out = append(out, rest.Object{
+			"type": "recovery", "id": "recovery", "description": "",
+			"created": u.Recovery.Created, "enable": 1,
+		})
 	}
 	return out
 }
 
-func (s *server) factorsOfAll(_ context.Context, c *call) (any, error) {
-	book, err := s.b.Access.Book()
+func (h *Factors) factorsOfAll(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	all, some := c.who.NeedAny("/access/groups", "User.Modify", "Sys.Audit") == nil, c.who.UsersWith("User.Modify", "Sys.Audit")
-	out := []obj{}
+	all, some := c.Who.NeedAny("/access/groups", "User.Modify", "Sys.Audit") == nil, c.Who.UsersWith("User.Modify", "Sys.Audit")
+	out := []rest.Object{}
 	for _, id := range slices.Sorted(maps.Keys(book.Factors)) {
-		if all || id == c.who.ID() || slices.Contains(some, id) {
-			out = append(out, obj{"userid": id, "entries": factorRows(book.Factors[id])})
+		if all || id == c.Who.ID() || slices.Contains(some, id) {
+			out = append(out, rest.Object{"userid": id, "entries": factorRows(book.Factors[id])})
 		}
 	}
 	return out, nil
 }
 
-// confirm asks everybody but root for his own password: a ticket that was found somewhere must not become an account.
-func (s *server) confirm(ctx context.Context, c *call, param string) error {
-	if c.who.ID() == access.Root {
-		return nil
-	}
-	if !c.args.has(param) {
-		return invalidParam(param, "password is required to modify user")
-	}
-	user := c.who.ID()
-	if err := s.logins.wait(c.from, user); err != nil {
-		return err
-	}
-	book, err := s.b.Access.Book()
-	if err != nil {
-		return err
-	}
-	err = s.password(ctx, c.from, book, user, c.args[param])
-	s.logins.ended(c.from, user, err)
-	if err != nil {
-		return model.Errorf(model.ErrForbidden, "your own password is wrong")
-	}
-	return nil
-}
-
 // factorAdd tells recovery keys once.
-func (s *server) factorAdd(ctx context.Context, c *call) (any, error) {
-	if err := s.confirm(ctx, c, "password"); err != nil {
+func (h *Factors) factorAdd(ctx context.Context, c *rest.Call) (any, error) {
+	if err := h.confirm(ctx, c, "password"); err != nil {
 		return nil, err
 	}
-	user, now, answer := c.args["userid"], time.Now(), obj{}
-	return answer, s.b.Access.ChangeBook(ctx, func(b *access.Book) error {
+	user, now, answer := c.Args["userid"], time.Now(), rest.Object{}
+	return answer, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
 		if _, err := b.User(user); err != nil {
 			return err
 		}
-		if c.args["type"] == "recovery" {
+		if c.Args["type"] == "recovery" {
 			var random [10][10]byte
 			for i := range random {
 				_, _ = rand.Read(random[i][:]) // never fails
@@ -100,24 +96,24 @@ func (s *server) factorAdd(ctx context.Context, c *call) (any, error) {
 			answer["id"], answer["recovery"] = "recovery", b.Factors.AddRecovery(user, random, now)
 			return nil
 		}
-		e := access.TOTPEntry{ID: newSecret(), Description: c.args["description"], Created: now.Unix(), URI: c.args["totp"]}
+		e := access.TOTPEntry{ID: newSecret(), Description: c.Args["description"], Created: now.Unix(), URI: c.Args["totp"]}
 		answer["id"] = e.ID
-		return b.Factors.AddTOTP(user, e, c.args["value"], now)
+		return b.Factors.AddTOTP(user, e, c.Args["value"], now)
 	})
 }
 
-func (s *server) factorRemove(ctx context.Context, c *call) (any, error) {
-	if err := s.confirm(ctx, c, "password"); err != nil {
+func (h *Factors) factorRemove(ctx context.Context, c *rest.Call) (any, error) {
+	if err := h.confirm(ctx, c, "password"); err != nil {
 		return nil, err
 	}
-	return nil, s.b.Access.ChangeBook(ctx, func(b *access.Book) error { return b.Factors.Remove(c.args["userid"], c.args["id"]) })
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.Factors.Remove(c.Args["userid"], c.Args["id"]) })
 }
 
-func (s *server) factorUnlock(ctx context.Context, c *call) (any, error) {
+func (h *Factors) factorUnlock(ctx context.Context, c *rest.Call) (any, error) {
 	was := false
-	err := s.b.Access.ChangeBook(ctx, func(b *access.Book) error {
-		was = b.Factors.Unlock(c.args["userid"])
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		was = b.Factors.Unlock(c.Args["userid"])
 		return nil
 	})
-	return b01(was), err
+	return rest.Bit(was), err
 }

@@ -1,8 +1,7 @@
-package api
+package access
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"log/slog"
 	"net/http"
@@ -10,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -24,6 +25,10 @@ type logins struct {
 	brake access.Brake
 	turns chan struct{}
 	now   func() time.Time
+}
+
+func newLogins(now func() time.Time) *logins {
+	return &logins{turns: make(chan struct{}, loginsAtOnce), now: now}
 }
 
 // sources are what wrong logins are counted by: the address, and what it tries of one user, which another user's login from there does not forgive.
@@ -59,96 +64,127 @@ func (l *logins) ended(from, user string, err error) {
 	}
 }
 
-func (s *server) loginRoutes() []route {
-	return []route{
-		here("GET /access/ticket", func(context.Context, *call) (any, error) { return nil, nil }),
-		here("POST /access/ticket", s.login, required(short("username", 64)), short("realm", 32), required(text("password")), text("otp"), text("tfa-challenge"),
-			short("path", 64), short("privs", 64), flag("new-format")),
-		here("DELETE /sauh/token", s.giveUpToken),
+// Login serves password and OpenID Connect logins, and throttles failed attempts.
+type Login struct {
+	accounts api.Access
+	cluster  api.Cluster
+	openID   api.OpenID
+	logins   *logins
+	log      *slog.Logger
+}
+
+// NewLogin returns the login handler. now is the clock for throttling; log receives the reasons for failed logins.
+func NewLogin(
+	accounts api.Access,
+	cluster api.Cluster,
+	openID api.OpenID,
+	now func() time.Time,
+	log *slog.Logger,
+) *Login {
+	return &Login{accounts: accounts, cluster: cluster, openID: openID, logins: newLogins(now), log: log}
+}
+
+// Routes returns the routes that h serves.
+func (h *Login) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /access/ticket", func(context.Context, *rest.Call) (any, error) { return nil, nil }),
+		rest.Handle("POST /access/ticket", h.login, rest.Required(rest.MaxText("username", 64)),
+			rest.MaxText("realm", 32), rest.Required(rest.Text("password")), rest.Text("otp"),
+			rest.Text("tfa-challenge"),
+			rest.MaxText("path", 64), rest.MaxText("privs", 64), rest.Flag("new-format")),
+		rest.Handle("DELETE /sauh/token", h.giveUpToken),
+		rest.Handle("GET /access/openid", rest.Index("/access/openid")),
+		rest.Handle("POST /access/openid/auth-url", h.openIDBegin, rest.Required(rest.Text("realm")),
+			rest.Required(rest.MaxText("redirect-url", 255))),
+		rest.Handle("POST /access/openid/login", h.openIDLogin, rest.Required(rest.MaxText("code", 4096)),
+			rest.Required(rest.MaxText("redirect-url", 255)), rest.Required(rest.MaxText("state", 1024))),
 	}
 }
 
 // login answers every failure alike, so that nobody learns which users there are. The reason is in the log.
-func (s *server) login(ctx context.Context, c *call) (any, error) {
-	user := c.args["username"]
-	if realm := c.args["realm"]; realm != "" {
+func (h *Login) login(ctx context.Context, c *rest.Call) (any, error) {
+	user := c.Args["username"]
+	if realm := c.Args["realm"]; realm != "" {
 		user += "@" + realm
 	}
-	answer, err := s.tryLogin(ctx, c, user)
+	answer, err := h.tryLogin(ctx, c, user)
 	if err != nil {
-		s.log.Warn("login refused", "user", user, "from", c.from, "why", err)
-		return nil, errorf(http.StatusUnauthorized, "authentication failure")
+		h.log.Warn("login refused", "user", user, "from", c.From, "why", err)
+		return nil, rest.Errorf(http.StatusUnauthorized, "authentication failure")
 	}
 	return answer, nil
 }
 
-func (s *server) tryLogin(ctx context.Context, c *call, user string) (any, error) {
-	if err := s.logins.wait(c.from, user); err != nil {
+func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, error) {
+	if err := h.logins.wait(c.From, user); err != nil {
 		return nil, err
 	}
-	keys, err := s.signingKeys(ctx)
+	keys, err := rest.SigningKeys(ctx, h.accounts)
 	if err != nil {
 		return nil, err
 	}
-	book, err := s.book()
+	book, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return nil, err
 	}
 	now, challenge := time.Now(), access.Challenge{}
 	missing := false
-	if again := c.args["tfa-challenge"]; again != "" {
+	if again := c.Args["tfa-challenge"]; again != "" {
 		if err = keys.VerifyChallenge(again, user, now); err == nil {
-			err = s.secondFactor(ctx, user, c.args["password"])
+			err = h.secondFactor(ctx, user, c.Args["password"])
 		}
-	} else if err = s.firstFactor(ctx, c.from, book, user, c.args["password"]); err == nil && !isTicket(c.args["password"]) {
+	} else if err = h.firstFactor(ctx, c.From, book, user, c.Args["password"]); err == nil && !isTicket(c.Args["password"]) {
 		challenge, missing = book.Factors.Challenge(user)
-		if otp := c.args["otp"]; missing && otp != "" {
-			missing, err = false, s.secondFactor(ctx, user, otp)
+		if otp := c.Args["otp"]; missing && otp != "" {
+			missing, err = false, h.secondFactor(ctx, user, otp)
 		}
 	}
 	if err == nil {
 		err = book.MayLogIn(user, now)
 	}
-	s.logins.ended(c.from, user, err)
+	h.logins.ended(c.From, user, err)
 	if err != nil {
 		return nil, err
 	}
-	c.loggedIn = user
+	c.LoggedIn = user
 	if missing {
-		c.told = append(c.told, slog.Bool("second-factor-missing", true))
-		return obj{"username": user, "ticket": keys.ChallengeTicket(user, challenge, now), "CSRFPreventionToken": keys.CSRF(user, now), "NeedTFA": 1}, nil
+		c.LogAttrs = append(c.LogAttrs, slog.Bool("second-factor-missing", true))
+		return rest.Object{
+			"username": user, "ticket": keys.ChallengeTicket(user, challenge, now),
+			"CSRFPreventionToken": keys.CSRF(user, now), "NeedTFA": 1,
+		}, nil
 	}
 	rights := book.Rights(user)
-	if path := c.args["path"]; path != "" {
-		return obj{"username": user}, rights.Need(path, pveconf.SplitList(c.args["privs"])...)
+	if path := c.Args["path"]; path != "" {
+		return rest.Object{"username": user}, rights.Need(path, pveconf.SplitList(c.Args["privs"])...)
 	}
-	return s.ticket(ctx, rights, keys.Ticket(user, book.Password(user), now), keys.CSRF(user, now)), nil
+	return h.ticket(ctx, rights, keys.Ticket(user, book.Password(user), now), keys.CSRF(user, now)), nil
 }
 
 // giveUpToken deletes the token that asks for it. Proxmox VE lets no token do that.
-func (s *server) giveUpToken(ctx context.Context, c *call) (any, error) {
-	id := c.who.ID()
+func (h *Login) giveUpToken(ctx context.Context, c *rest.Call) (any, error) {
+	id := c.Who.ID()
 	if _, _, isToken := access.SplitToken(id); !isToken {
-		return nil, errorf(http.StatusBadRequest, "%s did not log in with a token", id)
+		return nil, rest.Errorf(http.StatusBadRequest, "%s did not log in with a token", id)
 	}
-	return nil, s.b.Access.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveToken(id) })
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveToken(id) })
 }
 
-func (s *server) ticket(ctx context.Context, rights *access.Rights, ticket, csrf string) obj {
-	caps := obj{}
+func (h *Login) ticket(ctx context.Context, rights *access.Rights, ticket, csrf string) rest.Object {
+	caps := rest.Object{}
 	for part, privileges := range rights.Capabilities() {
 		caps[part] = ones(privileges)
 	}
-	answer := obj{"username": rights.ID(), "ticket": ticket, "CSRFPreventionToken": csrf, "cap": caps}
-	if st, err := s.b.Cluster.Status(ctx); err == nil && rights.Has("/", "Sys.Audit") {
+	answer := rest.Object{"username": rights.ID(), "ticket": ticket, "CSRFPreventionToken": csrf, "cap": caps}
+	if st, err := h.cluster.Status(ctx); err == nil && rights.Has("/", "Sys.Audit") {
 		answer["clustername"] = st.Name
 	}
 	return answer
 }
 
 // ones prints a set as Proxmox VE does.
-func ones(set map[string]bool) obj {
-	out := obj{}
+func ones(set map[string]bool) rest.Object {
+	out := rest.Object{}
 	for k := range set {
 		out[k] = 1
 	}
@@ -158,7 +194,7 @@ func ones(set map[string]bool) obj {
 func isTicket(password string) bool { return strings.HasPrefix(password, "PVE:") }
 
 // firstFactor returns nil if the password is that of the user, or a ticket of his. Root's ticket stands for everybody's.
-func (s *server) firstFactor(ctx context.Context, from string, book *access.Book, user, password string) error {
+func (h *Login) firstFactor(ctx context.Context, from string, book *access.Book, user, password string) error {
 	if isTicket(password) {
 		of, err := book.Keys.Verify(password, book.Password, time.Now())
 		if err == nil && (of == user || of == access.Root) {
@@ -166,23 +202,23 @@ func (s *server) firstFactor(ctx context.Context, from string, book *access.Book
 		}
 		return access.ErrTicket
 	}
-	return s.password(ctx, from, book, user, password)
+	return h.password(ctx, from, book, user, password)
 }
 
 // password does the same work for a user who does not exist.
-func (s *server) password(ctx context.Context, from string, book *access.Book, user, password string) error {
+func (h *Login) password(ctx context.Context, from string, book *access.Book, user, password string) error {
 	select {
-	case s.logins.turns <- struct{}{}:
-		defer func() { <-s.logins.turns }()
+	case h.logins.turns <- struct{}{}:
+		defer func() { <-h.logins.turns }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := s.logins.wait(from, user); err != nil { // others from there were wrong while this one waited for its turn
+	if err := h.logins.wait(from, user); err != nil { // others from there were wrong while this one waited for its turn
 		return err
 	}
 	name, realm, _ := access.SplitUser(user)
 	if _, err := book.User(user); err == nil && realm == "pam" {
-		return s.b.Access.HostPassword(ctx, name, password)
+		return h.accounts.HostPassword(ctx, name, password)
 	}
 	hash := ""
 	if realm == "pve" {
@@ -195,9 +231,9 @@ func (s *server) password(ctx context.Context, from string, book *access.Book, u
 }
 
 // secondFactor takes the answer only once it is written down that it was used.
-func (s *server) secondFactor(ctx context.Context, user, answer string) error {
+func (h *Login) secondFactor(ctx context.Context, user, answer string) error {
 	var wrong error
-	err := s.b.Access.ChangeBook(ctx, func(b *access.Book) error {
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
 		wrong = b.Factors.Answer(user, answer, time.Now())
 		return nil
 	})
@@ -207,31 +243,30 @@ func (s *server) secondFactor(ctx context.Context, user, answer string) error {
 	return err
 }
 
-// signingKeys makes a new key when it is time for one. Without a quorum the old one signs on.
-func (s *server) signingKeys(ctx context.Context) (access.Keys, error) {
-	book, err := s.book()
-	if err != nil || !book.Keys.Due(time.Now()) {
-		return keysOf(book), err
-	}
-	var keys access.Keys
-	err = s.b.Access.ChangeBook(ctx, func(b *access.Book) error {
-		if now := time.Now(); b.Keys.Due(now) {
-			secret := make([]byte, access.KeySize)
-			_, _ = rand.Read(secret) // never fails
-			b.Keys = b.Keys.Rotate(now, secret)
-		}
-		keys = b.Keys
-		return nil
-	})
-	if errors.Is(err, model.ErrNoQuorum) && len(book.Keys) > 0 {
-		return book.Keys, nil
-	}
-	return keys, err
-}
+// ConfirmFunc checks the user's own password before a sensitive change; see [Login.Confirm].
+type ConfirmFunc func(ctx context.Context, c *rest.Call, param string) error
 
-func keysOf(b *access.Book) access.Keys {
-	if b == nil {
+// Confirm requires everyone except root to give their own password in the named parameter, so that a stolen ticket
+// cannot be used to take over an account.
+func (h *Login) Confirm(ctx context.Context, c *rest.Call, param string) error {
+	if c.Who.ID() == access.Root {
 		return nil
 	}
-	return b.Keys
+	if !c.Args.Has(param) {
+		return rest.InvalidParam(param, "password is required to modify user")
+	}
+	user := c.Who.ID()
+	if err := h.logins.wait(c.From, user); err != nil {
+		return err
+	}
+	book, err := h.accounts.Book()
+	if err != nil {
+		return err
+	}
+	err = h.password(ctx, c.From, book, user, c.Args[param])
+	h.logins.ended(c.From, user, err)
+	if err != nil {
+		return model.Errorf(model.ErrForbidden, "your own password is wrong")
+	}
+	return nil
 }

@@ -1,69 +1,90 @@
-package api
+package access
 
 import (
 	"context"
 	"maps"
 	"slices"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (s *server) rightsRoutes() []route {
-	change := func(f func(b *access.Book, c *call) error) handler {
-		return func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Access.ChangeBook(ctx, func(b *access.Book) error { return f(b, c) })
+// Roles serves roles, groups and access control lists.
+type Roles struct {
+	accounts api.Access
+}
+
+// NewRoles returns a handler that uses the given dependencies.
+func NewRoles(accounts api.Access) *Roles {
+	return &Roles{accounts: accounts}
+}
+
+// Routes returns the routes that h serves.
+func (h *Roles) Routes() []rest.Route {
+	change := func(f func(b *access.Book, c *rest.Call) error) rest.Handler {
+		return func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return f(b, c) })
 		}
 	}
-	return []route{
-		here("GET /access/permissions", s.effective, text("userid"), text("path")),
-		here("GET /access/acl", s.aclList),
-		here("PUT /access/acl", change(grant), required(text("path")), required(text("roles")), text("users"), text("groups"), text("tokens"), flag("propagate"), flag("delete")),
-		here("GET /access/groups", s.userGroupList),
-		here("POST /access/groups", change(func(b *access.Book, c *call) error { return b.AddGroup(c.args["groupid"], c.args["comment"]) }), required(text("groupid")), comment()),
-		here("GET /access/groups/{groupid}", s.userGroupGet),
-		here("PUT /access/groups/{groupid}", change(func(b *access.Book, c *call) error {
-			g := b.Groups[c.args["groupid"]]
+	return []rest.Route{
+		rest.Handle("GET /access/permissions", h.effective, rest.Text("userid"), rest.Text("path")),
+		rest.Handle("GET /access/acl", h.aclList),
+		rest.Handle("PUT /access/acl", change(grant), rest.Required(rest.Text("path")),
+			rest.Required(rest.Text("roles")), rest.Text("users"), rest.Text("groups"), rest.Text("tokens"),
+			rest.Flag("propagate"), rest.Flag("delete")),
+		rest.Handle("GET /access/groups", h.userGroupList),
+		rest.Handle("POST /access/groups", change(func(b *access.Book, c *rest.Call) error {
+			return b.AddGroup(c.Args["groupid"], c.Args["comment"])
+		}), rest.Required(rest.Text("groupid")), rest.Comment()),
+		rest.Handle("GET /access/groups/{groupid}", h.userGroupGet),
+		rest.Handle("PUT /access/groups/{groupid}", change(func(b *access.Book, c *rest.Call) error {
+			g := b.Groups[c.Args["groupid"]]
 			if g == nil {
-				return noGroup(c.args["groupid"])
+				return noGroup(c.Args["groupid"])
 			}
-			g.Comment = c.args["comment"]
+			g.Comment = c.Args["comment"]
 			return nil
-		}), comment()),
-		here("DELETE /access/groups/{groupid}", change(func(b *access.Book, c *call) error { return b.RemoveGroup(c.args["groupid"]) })),
-		here("GET /access/roles", s.roleList),
-		here("POST /access/roles", change(func(b *access.Book, c *call) error {
-			return b.SetRole(c.args["roleid"], pveconf.SplitList(c.args["privs"]), true, false)
-		}), required(text("roleid")), text("privs")),
-		here("GET /access/roles/{roleid}", s.roleGet),
-		here("PUT /access/roles/{roleid}", change(func(b *access.Book, c *call) error {
-			return b.SetRole(c.args["roleid"], pveconf.SplitList(c.args["privs"]), false, c.args.bool("append"))
-		}), text("privs"), flag("append")),
-		here("DELETE /access/roles/{roleid}", change(func(b *access.Book, c *call) error { return b.RemoveRole(c.args["roleid"]) })),
+		}), rest.Comment()),
+		rest.Handle("DELETE /access/groups/{groupid}", change(func(b *access.Book, c *rest.Call) error {
+			return b.RemoveGroup(c.Args["groupid"])
+		})),
+		rest.Handle("GET /access/roles", h.roleList),
+		rest.Handle("POST /access/roles", change(func(b *access.Book, c *rest.Call) error {
+			return b.SetRole(c.Args["roleid"], pveconf.SplitList(c.Args["privs"]), true, false)
+		}), rest.Required(rest.Text("roleid")), rest.Text("privs")),
+		rest.Handle("GET /access/roles/{roleid}", h.roleGet),
+		rest.Handle("PUT /access/roles/{roleid}", change(func(b *access.Book, c *rest.Call) error {
+			return b.SetRole(c.Args["roleid"], pveconf.SplitList(c.Args["privs"]), false, c.Args.Bool("append"))
+		}), rest.Text("privs"), rest.Flag("append")),
+		rest.Handle("DELETE /access/roles/{roleid}", change(func(b *access.Book, c *rest.Call) error {
+			return b.RemoveRole(c.Args["roleid"])
+		})),
 	}
 }
 
-func noGroup(name string) error { return notFoundf("group '%s' does not exist", name) }
+func noGroup(name string) error { return rest.NotFoundf("group '%s' does not exist", name) }
 
 // effective shows the rights of the asker or his tokens, and those of others to who may look at them.
-func (s *server) effective(_ context.Context, c *call) (any, error) {
-	id := c.who.ID()
-	if c.args.has("userid") {
-		id = c.args["userid"]
+func (h *Roles) effective(_ context.Context, c *rest.Call) (any, error) {
+	id := c.Who.ID()
+	if c.Args.Has("userid") {
+		id = c.Args["userid"]
 	}
 	owner, _, _ := access.SplitToken(id)
-	if id != c.who.ID() && owner != c.who.ID() {
-		if err := c.who.Need("/access", "Sys.Audit"); err != nil {
+	if id != c.Who.ID() && owner != c.Who.ID() {
+		if err := c.Who.Need("/access", "Sys.Audit"); err != nil {
 			return nil, err
 		}
 	}
-	book, err := s.b.Access.Book()
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	r, out := book.Rights(id), obj{}
-	if path := c.args["path"]; path != "" {
+	r, out := book.Rights(id), rest.Object{}
+	if path := c.Args["path"]; path != "" {
 		out[path] = numbered(r.On(path))
 		return out, nil
 	}
@@ -74,23 +95,23 @@ func (s *server) effective(_ context.Context, c *call) (any, error) {
 }
 
 // numbered prints whether each privilege also holds further down.
-func numbered(grants access.Grants) obj {
-	out := obj{}
+func numbered(grants access.Grants) rest.Object {
+	out := rest.Object{}
 	for p, propagate := range grants {
-		out[p] = b01(propagate)
+		out[p] = rest.Bit(propagate)
 	}
 	return out
 }
 
 // aclList shows the entries of paths on which the asker may change them.
-func (s *server) aclList(_ context.Context, c *call) (any, error) {
-	book, err := s.b.Access.Book()
+func (h *Roles) aclList(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	out, all := []obj{}, c.who.Has("/access", "Sys.Audit")
+	out, all := []rest.Object{}, c.Who.Has("/access", "Sys.Audit")
 	for _, path := range slices.Sorted(maps.Keys(book.ACL)) {
-		if !all && c.who.MayGrant(path) != nil {
+		if !all && c.Who.MayGrant(path) != nil {
 			continue
 		}
 		e := book.ACL[path]
@@ -100,7 +121,10 @@ func (s *server) aclList(_ context.Context, c *call) (any, error) {
 		}{{"user", e.Users}, {"group", e.Groups}, {"token", e.Tokens}} {
 			for _, id := range slices.Sorted(maps.Keys(kind.grants)) {
 				for _, role := range slices.Sorted(maps.Keys(kind.grants[id])) {
-					out = append(out, obj{"path": path, "type": kind.name, "ugid": id, "roleid": role, "propagate": b01(kind.grants[id][role])})
+					out = append(out, rest.Object{
+						"path": path, "type": kind.name, "ugid": id, "roleid": role,
+						"propagate": rest.Bit(kind.grants[id][role]),
+					})
 				}
 			}
 		}
@@ -108,66 +132,70 @@ func (s *server) aclList(_ context.Context, c *call) (any, error) {
 	return out, nil
 }
 
-func grant(b *access.Book, c *call) error {
-	return b.Grant(b.Rights(c.who.ID()), access.Granting{
-		Path: c.args["path"], Roles: pveconf.SplitList(c.args["roles"]), Users: pveconf.SplitList(c.args["users"]), Groups: pveconf.SplitList(c.args["groups"]), Tokens: pveconf.SplitList(c.args["tokens"]),
-		Propagate: !c.args.has("propagate") || c.args.bool("propagate"), Remove: c.args.bool("delete"),
+func grant(b *access.Book, c *rest.Call) error {
+	return b.Grant(b.Rights(c.Who.ID()), access.Granting{
+		Path: c.Args["path"], Roles: pveconf.SplitList(c.Args["roles"]), Users: pveconf.SplitList(c.Args["users"]), Groups: pveconf.SplitList(c.Args["groups"]), Tokens: pveconf.SplitList(c.Args["tokens"]),
+		Propagate: !c.Args.Has("propagate") || c.Args.Bool("propagate"), Remove: c.Args.Bool("delete"),
 	})
 }
 
-func (s *server) userGroupList(_ context.Context, c *call) (any, error) {
-	book, err := s.b.Access.Book()
+func (h *Roles) userGroupList(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for _, name := range slices.Sorted(maps.Keys(book.Groups)) {
-		if c.who.NeedAny("/access/groups/"+name, "User.Modify", "Sys.Audit", "Group.Allocate") != nil {
+		if c.Who.NeedAny("/access/groups/"+name, "User.Modify", "Sys.Audit", "Group.Allocate") != nil {
 			continue
 		}
 		g := book.Groups[name]
 		members := slices.Sorted(maps.Keys(g.Members))
-		o := obj{"groupid": name, "users": commas(members)}
-		put(o, "comment", g.Comment)
+		o := rest.Object{"groupid": name, "users": rest.JoinList(members)}
+		rest.SetNonEmpty(o, "comment", g.Comment)
 		out = append(out, o)
 	}
 	return out, nil
 }
 
-func (s *server) userGroupGet(_ context.Context, c *call) (any, error) {
-	book, err := s.b.Access.Book()
+func (h *Roles) userGroupGet(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	g := book.Groups[c.args["groupid"]]
+	g := book.Groups[c.Args["groupid"]]
 	if g == nil {
-		return nil, noGroup(c.args["groupid"])
+		return nil, noGroup(c.Args["groupid"])
 	}
-	o := obj{"members": append([]string{}, slices.Sorted(maps.Keys(g.Members))...)}
-	put(o, "comment", g.Comment)
+	o := rest.Object{"members": append([]string{}, slices.Sorted(maps.Keys(g.Members))...)}
+	rest.SetNonEmpty(o, "comment", g.Comment)
 	return o, nil
 }
 
-func (s *server) roleList(context.Context, *call) (any, error) {
-	book, err := s.b.Access.Book()
+func (h *Roles) roleList(context.Context, *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for _, name := range slices.Sorted(maps.Keys(book.Roles)) {
-		out = append(out, obj{"roleid": name, "privs": commas(slices.Sorted(maps.Keys(book.Roles[name]))), "special": b01(access.IsBuiltin(name))})
+		out = append(out, rest.Object{
+			"roleid":  name,
+			"privs":   rest.JoinList(slices.Sorted(maps.Keys(book.Roles[name]))),
+			"special": rest.Bit(access.IsBuiltin(name)),
+		})
 	}
 	return out, nil
 }
 
-func (s *server) roleGet(_ context.Context, c *call) (any, error) {
-	book, err := s.b.Access.Book()
+func (h *Roles) roleGet(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	role := book.Roles[c.args["roleid"]]
+	role := book.Roles[c.Args["roleid"]]
 	if role == nil {
-		return nil, model.Errorf(model.ErrNotFound, "role '%s' does not exist", c.args["roleid"])
+		return nil, model.Errorf(model.ErrNotFound, "role '%s' does not exist", c.Args["roleid"])
 	}
 	return ones(role), nil
 }

@@ -1,4 +1,4 @@
-package api
+package access
 
 import (
 	"context"
@@ -9,79 +9,87 @@ import (
 	"strconv"
 	"strings"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (s *server) accessRoutes() []route {
-	person := []param{flag("enable"), count("expire"), short("firstname", 1024), short("lastname", 1024), short("email", 254), comment(), short("keys", 4096), text("groups")}
-	token := []param{comment(), count("expire"), flag("privsep")}
+// Users serves users, their passwords and their API tokens.
+type Users struct {
+	accounts api.Access
+	confirm  ConfirmFunc
+}
+
+// NewUsers returns a handler that uses the given dependencies.
+func NewUsers(accounts api.Access, confirm ConfirmFunc) *Users {
+	return &Users{accounts: accounts, confirm: confirm}
+}
+
+// Routes returns the routes that h serves.
+func (h *Users) Routes() []rest.Route {
+	person := []rest.Param{
+		rest.Flag("enable"), rest.Count("expire"), rest.MaxText("firstname", 1024),
+		rest.MaxText("lastname", 1024), rest.MaxText("email", 254), rest.Comment(), rest.MaxText("keys", 4096),
+		rest.Text("groups"),
+	}
+	token := []rest.Param{rest.Comment(), rest.Count("expire"), rest.Flag("privsep")}
 	user, tokens := "/access/users/{userid}", "/access/users/{userid}/token"
-	routes := []route{
-		here("GET /access", s.index("/access")),
-		here("GET /access/users", s.userList, flag("enabled"), flag("full")),
-		here("POST /access/users", s.userAdd, append([]param{required(short("userid", 64)), text("password")}, person...)...),
-		here("GET "+user, s.userGet),
-		here("PUT "+user, s.userSet, append([]param{flag("append")}, person...)...),
-		here("DELETE "+user, func(ctx context.Context, c *call) (any, error) {
-			err := s.b.Access.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveUser(c.args["userid"]) })
+	return []rest.Route{
+		rest.Handle("GET /access", rest.Index("/access")),
+		rest.Handle("GET /access/users", h.userList, rest.Flag("enabled"), rest.Flag("full")),
+		rest.Handle("POST /access/users", h.userAdd,
+			append([]rest.Param{rest.Required(rest.MaxText("userid", 64)), rest.Text("password")}, person...)...),
+		rest.Handle("GET "+user, h.userGet),
+		rest.Handle("PUT "+user, h.userSet, append([]rest.Param{rest.Flag("append")}, person...)...),
+		rest.Handle("DELETE "+user, func(ctx context.Context, c *rest.Call) (any, error) {
+			err := h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveUser(c.Args["userid"]) })
 			if errors.Is(err, model.ErrNotFound) {
 				err = nil // a user who is not there was deleted: so does Proxmox VE see it
 			}
 			return nil, err
 		}),
-		here("PUT /access/password", s.setPassword, required(short("userid", 64)), required(text("password")), short("confirmation-password", 64)),
-		here("GET "+tokens, s.tokenList),
-		here("GET "+tokens+"/{tokenid}", s.tokenGet),
-		here("POST "+tokens+"/{tokenid}", s.tokenAdd, token...),
-		here("PUT "+tokens+"/{tokenid}", s.tokenSet, append([]param{flag("regenerate"), text("delete")}, token...)...),
-		here("DELETE "+tokens+"/{tokenid}", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Access.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveToken(c.token()) })
+		rest.Handle("PUT /access/password", h.setPassword, rest.Required(rest.MaxText("userid", 64)),
+			rest.Required(rest.Text("password")), rest.MaxText("confirmation-password", 64)),
+		rest.Handle("GET "+tokens, h.tokenList),
+		rest.Handle("GET "+tokens+"/{tokenid}", h.tokenGet),
+		rest.Handle("POST "+tokens+"/{tokenid}", h.tokenAdd, token...),
+		rest.Handle("PUT "+tokens+"/{tokenid}", h.tokenSet,
+			append([]rest.Param{rest.Flag("regenerate"), rest.Text("delete")}, token...)...),
+		rest.Handle("DELETE "+tokens+"/{tokenid}", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveToken(tokenID(c)) })
 		}),
 	}
-	return slices.Concat(s.loginRoutes(), s.realmRoutes(), routes, s.rightsRoutes())
 }
 
-// comment is as long as in Proxmox VE: whoever can log in can write some, into a file that everybody's rights stand in.
-func comment() param { return short("comment", 2048) }
-
-func commas(list []string) string { return strings.Join(list, ",") }
-
-// put sets what is not empty: clients take a key that is there for a value.
-func put(o obj, key, value string) {
-	if value != "" {
-		o[key] = value
-	}
-}
-
-func userRow(u *access.User) obj {
-	o := obj{"enable": b01(u.Enabled), "expire": u.Expire}
+func userRow(u *access.User) rest.Object {
+	o := rest.Object{"enable": rest.Bit(u.Enabled), "expire": u.Expire}
 	for key, v := range map[string]string{"firstname": u.FirstName, "lastname": u.LastName, "email": u.Email, "comment": u.Comment, "keys": u.Keys} {
-		put(o, key, v)
+		rest.SetNonEmpty(o, key, v)
 	}
 	return o
 }
 
-func tokenRow(t *access.Token) obj {
-	o := obj{"expire": t.Expire, "privsep": b01(t.Separate)}
-	put(o, "comment", t.Comment)
+func tokenRow(t *access.Token) rest.Object {
+	o := rest.Object{"expire": t.Expire, "privsep": rest.Bit(t.Separate)}
+	rest.SetNonEmpty(o, "comment", t.Comment)
 	return o
 }
 
 // userList shows those whom the asker may see, and himself.
-func (s *server) userList(_ context.Context, c *call) (any, error) {
-	book, err := s.b.Access.Book()
+func (h *Users) userList(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
 	privileges := []string{"User.Modify", "Sys.Audit"}
-	all := c.who.NeedAny("/access/groups", privileges...) == nil
-	some := c.who.UsersWith(privileges...)
-	out := []obj{}
+	all := c.Who.NeedAny("/access/groups", privileges...) == nil
+	some := c.Who.UsersWith(privileges...)
+	out := []rest.Object{}
 	for _, id := range slices.Sorted(maps.Keys(book.Users)) {
 		u := book.Users[id]
-		if !all && id != c.who.ID() && !slices.Contains(some, id) || c.args.has("enabled") && c.args.bool("enabled") != u.Enabled {
+		if !all && id != c.Who.ID() && !slices.Contains(some, id) || c.Args.Has("enabled") && c.Args.Bool("enabled") != u.Enabled {
 			continue
 		}
 		o := userRow(u)
@@ -90,7 +98,7 @@ func (s *server) userList(_ context.Context, c *call) (any, error) {
 		if r, err := book.Realms.Realm(realm); err == nil {
 			o["realm-type"] = r.Type
 		}
-		if c.args.bool("full") {
+		if c.Args.Bool("full") {
 			o["groups"], o["tokens"] = strings.Join(book.GroupsOf(id), ","), tokenRows(u)
 		}
 		out = append(out, o)
@@ -98,8 +106,8 @@ func (s *server) userList(_ context.Context, c *call) (any, error) {
 	return out, nil
 }
 
-func tokenRows(u *access.User) []obj {
-	out := []obj{}
+func tokenRows(u *access.User) []rest.Object {
+	out := []rest.Object{}
 	for _, name := range slices.Sorted(maps.Keys(u.Tokens)) {
 		o := tokenRow(u.Tokens[name])
 		o["tokenid"] = name
@@ -109,74 +117,75 @@ func tokenRows(u *access.User) []obj {
 }
 
 // asked finds the user whom the path names.
-func (s *server) asked(c *call) (*access.Book, *access.User, error) {
-	book, err := s.b.Access.Book()
+func asked(accounts api.Access, c *rest.Call) (*access.Book, *access.User, error) {
+	book, err := accounts.Book()
 	if err != nil {
 		return nil, nil, err
 	}
-	u, err := book.User(c.args["userid"])
+	u, err := book.User(c.Args["userid"])
 	return book, u, err
 }
 
-func (s *server) userGet(_ context.Context, c *call) (any, error) {
-	book, u, err := s.asked(c)
+func (h *Users) userGet(_ context.Context, c *rest.Call) (any, error) {
+	book, u, err := asked(h.accounts, c)
 	if err != nil {
 		return nil, err
 	}
-	o, tokens := userRow(u), obj{}
+	o, tokens := userRow(u), rest.Object{}
 	for name, t := range u.Tokens {
 		tokens[name] = tokenRow(t)
 	}
-	o["tokens"], o["groups"] = tokens, append([]string{}, book.GroupsOf(c.args["userid"])...)
+	o["tokens"], o["groups"] = tokens, append([]string{}, book.GroupsOf(c.Args["userid"])...)
 	return o, nil
 }
 
 // applyTo sets what was given.
-func applyTo(u *access.User, a args) {
-	if a.has("enable") {
-		u.Enabled = a.bool("enable")
+func applyTo(u *access.User, a rest.Args) {
+	if a.Has("enable") {
+		u.Enabled = a.Bool("enable")
 	}
-	u.Expire = a.int("expire", u.Expire)
+	u.Expire = a.Int("expire", u.Expire)
 	for key, field := range map[string]*string{"firstname": &u.FirstName, "lastname": &u.LastName, "email": &u.Email, "comment": &u.Comment, "keys": &u.Keys} {
-		if a.has(key) {
+		if a.Has(key) {
 			*field = a[key]
 		}
 	}
 }
 
-func (s *server) userAdd(ctx context.Context, c *call) (any, error) {
-	id, hash := c.args["userid"], ""
+func (h *Users) userAdd(ctx context.Context, c *rest.Call) (any, error) {
+	id, hash := c.Args["userid"], ""
 	name, realm, _ := access.SplitUser(id)
-	book, err := s.b.Access.Book()
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
 	if _, err := book.Realms.Realm(realm); err != nil {
-		return nil, invalidParam("userid", "'%s' is in no realm that there is: write name@pve for a user of the cluster, or name@pam for one of the node's operating system", id)
+		return nil, rest.InvalidParam("userid",
+			"'%s' is in no realm that there is: write name@pve for a user of the cluster, or name@pam for one of the node's operating system", id)
 	}
-	if c.args.has("password") {
+	if c.Args.Has("password") {
 		var err error
-		if hash, err = newHash(realm, c.args["password"]); err != nil {
+		if hash, err = newHash(realm, c.Args["password"]); err != nil {
 			return nil, err
 		}
 	}
-	return nil, s.b.Access.ChangeBook(ctx, func(b *access.Book) error {
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
 		u := access.User{Enabled: true}
-		applyTo(&u, c.args)
+		applyTo(&u, c.Args)
 		if hash != "" {
 			b.Passwords[name] = hash
 		}
-		return b.AddUser(id, u, pveconf.SplitList(c.args["groups"]))
+		return b.AddUser(id, u, pveconf.SplitList(c.Args["groups"]))
 	})
 }
 
-func (s *server) userSet(ctx context.Context, c *call) (any, error) {
-	id := c.args["userid"]
-	return nil, s.b.Access.ChangeBook(ctx, func(b *access.Book) error {
-		if err := b.ChangeUser(id, func(u *access.User) { applyTo(u, c.args) }); err != nil || !c.args.has("groups") {
+func (h *Users) userSet(ctx context.Context, c *rest.Call) (any, error) {
+	id := c.Args["userid"]
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		if err := b.ChangeUser(id, func(u *access.User) { applyTo(u, c.Args) }); err != nil || !c.Args.Has("groups") {
 			return err
 		}
-		return b.Join(id, pveconf.SplitList(c.args["groups"]), c.args.bool("append"))
+		return b.Join(id, pveconf.SplitList(c.Args["groups"]), c.Args.Bool("append"))
 	})
 }
 
@@ -184,53 +193,55 @@ func (s *server) userSet(ctx context.Context, c *call) (any, error) {
 func newHash(realm, password string) (string, error) {
 	switch {
 	case realm == "pam":
-		return "", invalidParam("password", "the passwords of the realm %s are the node's own: set it there with 'passwd'", realm)
+		return "", rest.InvalidParam("password",
+			"the passwords of the realm %s are the node's own: set it there with 'passwd'", realm)
 	case realm != "pve":
-		return "", invalidParam("password", "the users of the realm %s log in at its provider, which has their passwords", realm)
+		return "", rest.InvalidParam("password",
+			"the users of the realm %s log in at its provider, which has their passwords", realm)
 	case len(password) < access.MinPassword:
-		return "", invalidParam("password", "value must be at least %d characters long", access.MinPassword)
+		return "", rest.InvalidParam("password", "value must be at least %d characters long", access.MinPassword)
 	case len(password) > access.MaxPassword:
-		return "", invalidParam("password", "value may only be %d characters long", access.MaxPassword)
+		return "", rest.InvalidParam("password", "value may only be %d characters long", access.MaxPassword)
 	}
 	salt := make([]byte, access.SaltSize)
 	_, _ = rand.Read(salt) // never fails
 	return access.HashPassword(password, salt), nil
 }
 
-func (s *server) setPassword(ctx context.Context, c *call) (any, error) {
-	id := c.args["userid"]
+func (h *Users) setPassword(ctx context.Context, c *rest.Call) (any, error) {
+	id := c.Args["userid"]
 	name, realm, _ := access.SplitUser(id)
-	if err := s.confirm(ctx, c, "confirmation-password"); err != nil {
+	if err := h.confirm(ctx, c, "confirmation-password"); err != nil {
 		return nil, err
 	}
-	hash, err := newHash(realm, c.args["password"])
+	hash, err := newHash(realm, c.Args["password"])
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.b.Access.ChangeBook(ctx, func(b *access.Book) error {
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
 		_, err := b.User(id)
 		b.Passwords[name] = hash
 		return err
 	})
 }
 
-// token is the full name of the token that the path names.
-func (c *call) token() string { return c.args["userid"] + "!" + c.args["tokenid"] }
+// tokenID is the full name of the token that the path names.
+func tokenID(c *rest.Call) string { return c.Args["userid"] + "!" + c.Args["tokenid"] }
 
-func (s *server) tokenList(_ context.Context, c *call) (any, error) {
-	_, u, err := s.asked(c)
+func (h *Users) tokenList(_ context.Context, c *rest.Call) (any, error) {
+	_, u, err := asked(h.accounts, c)
 	if err != nil {
 		return nil, err
 	}
 	return tokenRows(u), nil
 }
 
-func (s *server) tokenGet(_ context.Context, c *call) (any, error) {
-	book, err := s.b.Access.Book()
+func (h *Users) tokenGet(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	t, err := book.Token(c.token())
+	t, err := book.Token(tokenID(c))
 	if err != nil {
 		return nil, err
 	}
@@ -244,10 +255,10 @@ func newSecret() string {
 }
 
 // tokenAdd is the only time that a token's secret is told.
-func (s *server) tokenAdd(ctx context.Context, c *call) (any, error) {
-	id, secret := c.token(), newSecret()
-	t := access.Token{Expire: c.args.int("expire", 0), Comment: c.args["comment"], Separate: !c.args.has("privsep") || c.args.bool("privsep")}
-	err := s.b.Access.ChangeBook(ctx, func(b *access.Book) error {
+func (h *Users) tokenAdd(ctx context.Context, c *rest.Call) (any, error) {
+	id, secret := tokenID(c), newSecret()
+	t := access.Token{Expire: c.Args.Int("expire", 0), Comment: c.Args["comment"], Separate: !c.Args.Has("privsep") || c.Args.Bool("privsep")}
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
 		b.Secrets[id] = access.HashToken(secret)
 		return b.AddToken(id, t)
 	})
@@ -255,31 +266,31 @@ func (s *server) tokenAdd(ctx context.Context, c *call) (any, error) {
 		return nil, err
 	}
 	info := tokenRow(&t)
-	info["expire"], info["privsep"] = strconv.FormatInt(t.Expire, 10), strconv.Itoa(b01(t.Separate))
-	return obj{"full-tokenid": id, "value": secret, "info": info}, nil
+	info["expire"], info["privsep"] = strconv.FormatInt(t.Expire, 10), strconv.Itoa(rest.Bit(t.Separate))
+	return rest.Object{"full-tokenid": id, "value": secret, "info": info}, nil
 }
 
-func (s *server) tokenSet(ctx context.Context, c *call) (any, error) {
-	id, secret, answer := c.token(), "", obj{}
-	if c.args.bool("regenerate") {
+func (h *Users) tokenSet(ctx context.Context, c *rest.Call) (any, error) {
+	id, secret, answer := tokenID(c), "", rest.Object{}
+	if c.Args.Bool("regenerate") {
 		secret = newSecret()
 	}
-	for _, key := range pveconf.SplitList(c.args["delete"]) {
+	for _, key := range pveconf.SplitList(c.Args["delete"]) {
 		if key != "comment" {
-			return nil, invalidParam("delete", "unknown option '%s'", key)
+			return nil, rest.InvalidParam("delete", "unknown option '%s'", key)
 		}
 	}
-	err := s.b.Access.ChangeBook(ctx, func(b *access.Book) error {
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
 		t, err := b.Token(id)
 		if err != nil {
 			return err
 		}
-		t.Expire = c.args.int("expire", t.Expire)
-		if c.args.has("privsep") {
-			t.Separate = c.args.bool("privsep")
+		t.Expire = c.Args.Int("expire", t.Expire)
+		if c.Args.Has("privsep") {
+			t.Separate = c.Args.Bool("privsep")
 		}
-		if c.args.has("comment") || c.args.has("delete") {
-			err = b.CommentToken(id, c.args["comment"])
+		if c.Args.Has("comment") || c.Args.Has("delete") {
+			err = b.CommentToken(id, c.Args["comment"])
 		}
 		if secret != "" {
 			b.Secrets[id] = access.HashToken(secret)

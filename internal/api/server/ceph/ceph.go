@@ -1,145 +1,107 @@
-package api
+package ceph
 
 import (
 	"context"
-	"encoding/json"
 	"slices"
 
-	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Ceph is the cluster of Ceph that this node is a client of.
-type Ceph interface {
-	// AskCeph is what `ceph` says to a question such as "osd", "tree", in its own JSON. ErrUnavailable.
-	AskCeph(ctx context.Context, question ...string) (json.RawMessage, error)
-	// CephSpread says on which OSDs the objects of a volume lie. ErrNotFound, ErrInvalid if it is not in Ceph.
-	CephSpread(ctx context.Context, volid string) ([]ceph.Share, error)
-	// CephConf is the cluster's ceph.conf. ErrNotFound if the cluster has no Ceph of its own.
-	CephConf(ctx context.Context) (string, error)
-	// SetCephConf changes it; daemons read it when they start. ErrInvalid.
-	SetCephConf(ctx context.Context, text string) error
-	// SetCephOSD has an OSD take data again, or give all that it has to the others. ErrNotFound.
-	SetCephOSD(ctx context.Context, id int, in bool) error
-	// SetCephRack says in which rack a node is, "" for none, and has copies lie in different racks as soon as there are enough.
-	SetCephRack(ctx context.Context, node, rack string) error
-	// ForgetCephNode takes the OSDs, the manager and the monitor of a node out of Ceph that is lost for good. It refuses one of which something runs, and, without
-	// force, one that has data which is nowhere else.
-	ForgetCephNode(ctx context.Context, node string, force bool) (upid string, err error)
-	CreateCephPool(ctx context.Context, p CephPool) (upid string, err error)
-	// SetCephPool changes the sizes of a pool that are not 0.
-	SetCephPool(ctx context.Context, p CephPool) (upid string, err error)
-	// DestroyCephPool removes a pool with its data, and with storages those on it. ErrBusy while a storage is on it, and, without force, while it has images.
-	DestroyCephPool(ctx context.Context, name string, storages, force bool) (upid string, err error)
+// Handler serves the Ceph cluster's status, daemons and pools.
+type Handler struct {
+	cluster api.Ceph
+	node    api.CephNode
 }
 
-// CephNode is this node's part in a cluster of Ceph that Sauh keeps. What ends with a task's id goes on in the background.
-type CephNode interface {
-	// InitCeph begins a cluster: its configuration and its first keys. ErrExists, ErrInvalid, ErrUnavailable if programs are missing.
-	InitCeph(ctx context.Context, r CephInit) error
-	// CreateCephDaemon makes this node's monitor ("mon") or manager ("mgr"), of which it can have one each.
-	CreateCephDaemon(ctx context.Context, kind string) (upid string, err error)
-	// DestroyCephDaemon removes it, but no monitor without which the others would have no majority.
-	DestroyCephDaemon(ctx context.Context, kind string) (upid string, err error)
-	// CheckCephOSD says what speaks against CreateCephOSD, and makes nothing.
-	CheckCephOSD(ctx context.Context, path string, size int64) error
-	// CreateCephOSD takes a device, or makes a file of size bytes; a size of 0 is for devices.
-	CreateCephOSD(ctx context.Context, path string, size int64) (upid string, err error)
-	// DestroyCephOSD removes one of this node, and with wipe what is on its device. force does so even if the data has no other copies.
-	DestroyCephOSD(ctx context.Context, id int, wipe, force bool) (upid string, err error)
-	// RestartCeph ends this node's daemons and starts them again, one after the other.
-	RestartCeph(ctx context.Context) (upid string, err error)
-	// PurgeCeph removes the cluster's configuration and keys, and all of Ceph that this node has, data included. ErrBusy while a storage is on it.
-	PurgeCeph(ctx context.Context) (upid string, err error)
+// New returns a handler that uses the given dependencies.
+func New(cluster api.Ceph, node api.CephNode) *Handler {
+	return &Handler{cluster: cluster, node: node}
 }
 
-// CephInit describes a new cluster of Ceph.
-type CephInit struct {
-	Network        string // of monitors and clients, such as 10.0.2.0/24; "" is the nodes' cluster network
-	ClusterNetwork string // of the copies between OSDs; "" is Network
-	Size, MinSize  int    // see CephPool
-	Small          bool   // managers and OSDs with little memory
-}
-
-// CephPool is a pool for guests' disks.
-type CephPool struct {
-	Name    string
-	Size    int  // copies, each on another node
-	MinSize int  // copies without which nothing is written
-	PGs     int  // parts that it is spread by, a power of 2
-	Storage bool // make it a storage of the same name as well
-}
-
-func (s *server) cephRoutes() []route {
+// Routes returns the routes that h serves.
+func (h *Handler) Routes() []rest.Route {
 	const at = "/nodes/{node}/ceph/"
-	size, minSize := integer("size", 1, 7), integer("min_size", 1, 7)
-	return slices.Concat(s.cephAnswers(at), []route{
-		here("PUT /sauh/ceph/conf", func(ctx context.Context, c *call) (any, error) { return nil, s.b.Ceph.SetCephConf(ctx, c.args["text"]) }, required(text("text"))),
-		here("PUT /sauh/ceph/rack", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Ceph.SetCephRack(ctx, c.args["node"], c.args["rack"])
-		}, required(text("node")), text("rack")),
-		here("POST /sauh/ceph/forget", func(ctx context.Context, c *call) (any, error) {
-			return s.b.Ceph.ForgetCephNode(ctx, c.args["node"], c.args.bool("force"))
-		}, required(text("node")), flag("force")),
-		onNode("DELETE /sauh"+at, func(ctx context.Context, _ *call) (any, error) { return s.b.CephNode.PurgeCeph(ctx) }),
-		onNode("GET /sauh"+at+"place", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.CephNode.CheckCephOSD(ctx, c.args["dev"], c.args.int("size", 0))
-		}, required(text("dev")), count("size")),
-		onNode("POST "+at+"restart", func(ctx context.Context, _ *call) (any, error) { return s.b.CephNode.RestartCeph(ctx) }),
-		onNode("POST "+at+"init", s.cephInit, text("network"), text("cluster-network"), size, minSize, flag("small")),
-		onNode("POST "+at+"mon/{monid}", s.ownDaemon("mon", "monid", CephNode.CreateCephDaemon)),
-		onNode("DELETE "+at+"mon/{monid}", s.ownDaemon("mon", "monid", CephNode.DestroyCephDaemon)),
-		onNode("POST "+at+"mgr/{id}", s.ownDaemon("mgr", "id", CephNode.CreateCephDaemon)),
-		onNode("DELETE "+at+"mgr/{id}", s.ownDaemon("mgr", "id", CephNode.DestroyCephDaemon)),
-		onNode("POST "+at+"osd", func(ctx context.Context, c *call) (any, error) {
-			return s.b.CephNode.CreateCephOSD(ctx, c.args["dev"], c.args.int("size", 0))
-		}, required(text("dev")), count("size")),
-		onNode("POST "+at+"osd/{osdid}/in", s.cephOSDIn(true), count("osdid")),
-		onNode("POST "+at+"osd/{osdid}/out", s.cephOSDIn(false), count("osdid")),
-		onNode("DELETE "+at+"osd/{osdid}", func(ctx context.Context, c *call) (any, error) {
-			return s.b.CephNode.DestroyCephOSD(ctx, int(c.args.int("osdid", -1)), c.args.bool("cleanup"), c.args.bool("force"))
-		}, count("osdid"), flag("cleanup"), flag("force")),
-		onNode("POST "+at+"pool", s.cephPoolCreate, required(text("name")), size, minSize, integer("pg_num", 1, 32768), flag("add_storages"),
-			oneOf("pg_autoscale_mode", "off")),
-		onNode("PUT "+at+"pool/{name}", func(ctx context.Context, c *call) (any, error) {
-			p := CephPool{Name: c.args["name"], Size: int(c.args.int("size", 0)), MinSize: int(c.args.int("min_size", 0)), PGs: int(c.args.int("pg_num", 0))}
+	size, minSize := rest.Integer("size", 1, 7), rest.Integer("min_size", 1, 7)
+	return slices.Concat(h.cephAnswers(at), []rest.Route{
+		rest.Handle("PUT /sauh/ceph/conf", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.cluster.SetCephConf(ctx, c.Args["text"])
+		}, rest.Required(rest.Text("text"))),
+		rest.Handle("PUT /sauh/ceph/rack", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.cluster.SetCephRack(ctx, c.Args["node"], c.Args["rack"])
+		}, rest.Required(rest.Text("node")), rest.Text("rack")),
+		rest.Handle("POST /sauh/ceph/forget", func(ctx context.Context, c *rest.Call) (any, error) {
+			return h.cluster.ForgetCephNode(ctx, c.Args["node"], c.Args.Bool("force"))
+		}, rest.Required(rest.Text("node")), rest.Flag("force")),
+		rest.OnNode("DELETE /sauh"+at, func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.node.PurgeCeph(ctx)
+		}),
+		rest.OnNode("GET /sauh"+at+"place", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.node.CheckCephOSD(ctx, c.Args["dev"], c.Args.Int("size", 0))
+		}, rest.Required(rest.Text("dev")), rest.Count("size")),
+		rest.OnNode("POST "+at+"restart", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.node.RestartCeph(ctx)
+		}),
+		rest.OnNode("POST "+at+"init", h.cephInit, rest.Text("network"), rest.Text("cluster-network"), size, minSize,
+			rest.Flag("small")),
+		rest.OnNode("POST "+at+"mon/{monid}", h.ownDaemon("mon", "monid", api.CephNode.CreateCephDaemon)),
+		rest.OnNode("DELETE "+at+"mon/{monid}", h.ownDaemon("mon", "monid", api.CephNode.DestroyCephDaemon)),
+		rest.OnNode("POST "+at+"mgr/{id}", h.ownDaemon("mgr", "id", api.CephNode.CreateCephDaemon)),
+		rest.OnNode("DELETE "+at+"mgr/{id}", h.ownDaemon("mgr", "id", api.CephNode.DestroyCephDaemon)),
+		rest.OnNode("POST "+at+"osd", func(ctx context.Context, c *rest.Call) (any, error) {
+			return h.node.CreateCephOSD(ctx, c.Args["dev"], c.Args.Int("size", 0))
+		}, rest.Required(rest.Text("dev")), rest.Count("size")),
+		rest.OnNode("POST "+at+"osd/{osdid}/in", h.cephOSDIn(true), rest.Count("osdid")),
+		rest.OnNode("POST "+at+"osd/{osdid}/out", h.cephOSDIn(false), rest.Count("osdid")),
+		rest.OnNode("DELETE "+at+"osd/{osdid}", func(ctx context.Context, c *rest.Call) (any, error) {
+			return h.node.DestroyCephOSD(ctx, int(c.Args.Int("osdid", -1)), c.Args.Bool("cleanup"), c.Args.Bool("force"))
+		}, rest.Count("osdid"), rest.Flag("cleanup"), rest.Flag("force")),
+		rest.OnNode("POST "+at+"pool", h.cephPoolCreate, rest.Required(rest.Text("name")), size, minSize,
+			rest.Integer("pg_num", 1, 32768), rest.Flag("add_storages"),
+			rest.OneOf("pg_autoscale_mode", "off")),
+		rest.OnNode("PUT "+at+"pool/{name}", func(ctx context.Context, c *rest.Call) (any, error) {
+			p := api.CephPool{
+				Name: c.Args["name"], Size: int(c.Args.Int("size", 0)),
+				MinSize: int(c.Args.Int("min_size", 0)), PGs: int(c.Args.Int("pg_num", 0)),
+			}
 			if p.Size == 0 && p.MinSize == 0 && p.PGs == 0 {
 				return nil, model.Invalidf("size", "nothing to change: give size, min_size or pg_num")
 			}
-			return s.b.Ceph.SetCephPool(ctx, p)
-		}, size, minSize, integer("pg_num", 1, 32768)),
-		onNode("DELETE "+at+"pool/{name}", func(ctx context.Context, c *call) (any, error) {
-			return s.b.Ceph.DestroyCephPool(ctx, c.args["name"], c.args.bool("remove_storages"), c.args.bool("force"))
-		}, flag("force"), flag("remove_storages")),
+			return h.cluster.SetCephPool(ctx, p)
+		}, size, minSize, rest.Integer("pg_num", 1, 32768)),
+		rest.OnNode("DELETE "+at+"pool/{name}", func(ctx context.Context, c *rest.Call) (any, error) {
+			return h.cluster.DestroyCephPool(ctx, c.Args["name"], c.Args.Bool("remove_storages"), c.Args.Bool("force"))
+		}, rest.Flag("force"), rest.Flag("remove_storages")),
 	})
 }
 
-func (s *server) cephOSDIn(in bool) handler {
-	return func(ctx context.Context, c *call) (any, error) {
-		return nil, s.b.Ceph.SetCephOSD(ctx, int(c.args.int("osdid", -1)), in)
+func (h *Handler) cephOSDIn(in bool) rest.Handler {
+	return func(ctx context.Context, c *rest.Call) (any, error) {
+		return nil, h.cluster.SetCephOSD(ctx, int(c.Args.Int("osdid", -1)), in)
 	}
 }
 
-func (s *server) cephInit(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.CephNode.InitCeph(ctx, CephInit{
-		Network: c.args["network"], ClusterNetwork: c.args["cluster-network"], Size: int(c.args.int("size", 3)), MinSize: int(c.args.int("min_size", 2)),
-		Small: c.args.bool("small"),
+func (h *Handler) cephInit(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.node.InitCeph(ctx, api.CephInit{
+		Network: c.Args["network"], ClusterNetwork: c.Args["cluster-network"], Size: int(c.Args.Int("size", 3)), MinSize: int(c.Args.Int("min_size", 2)),
+		Small: c.Args.Bool("small"),
 	})
 }
 
 // ownDaemon makes or removes a node's one daemon of a kind, which has the node's name.
-func (s *server) ownDaemon(kind, param string, do func(CephNode, context.Context, string) (string, error)) handler {
-	return func(ctx context.Context, c *call) (any, error) {
-		if name := c.args[param]; name != c.node {
-			return nil, model.Invalidf(param, "monitors and managers are called like their node: use %s, not %s", c.node, name)
+func (h *Handler) ownDaemon(kind, param string, do func(api.CephNode, context.Context, string) (string, error)) rest.Handler {
+	return func(ctx context.Context, c *rest.Call) (any, error) {
+		if name := c.Args[param]; name != c.Node {
+			return nil, model.Invalidf(param, "monitors and managers are called like their node: use %s, not %s", c.Node, name)
 		}
-		return do(s.b.CephNode, ctx, kind)
+		return do(h.node, ctx, kind)
 	}
 }
 
-func (s *server) cephPoolCreate(ctx context.Context, c *call) (any, error) {
-	return s.b.Ceph.CreateCephPool(ctx, CephPool{
-		Name: c.args["name"], Size: int(c.args.int("size", 3)), MinSize: int(c.args.int("min_size", 2)), PGs: int(c.args.int("pg_num", 32)),
-		Storage: c.args.bool("add_storages"),
+func (h *Handler) cephPoolCreate(ctx context.Context, c *rest.Call) (any, error) {
+	return h.cluster.CreateCephPool(ctx, api.CephPool{
+		Name: c.Args["name"], Size: int(c.Args.Int("size", 3)), MinSize: int(c.Args.Int("min_size", 2)), PGs: int(c.Args.Int("pg_num", 32)),
+		Storage: c.Args.Bool("add_storages"),
 	})
 }

@@ -1,4 +1,4 @@
-package api
+package ceph
 
 import (
 	"context"
@@ -6,34 +6,38 @@ import (
 	"slices"
 	"strconv"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/ceph"
 )
 
 // cephAnswers are the routes that only tell, in Proxmox VE's form or, where that is Ceph's, in Ceph's.
-func (s *server) cephAnswers(at string) []route {
-	ask := func(question ...string) handler {
-		return func(ctx context.Context, _ *call) (any, error) { return s.b.Ceph.AskCeph(ctx, question...) }
+func (h *Handler) cephAnswers(at string) []rest.Route {
+	ask := func(question ...string) rest.Handler {
+		return func(ctx context.Context, _ *rest.Call) (any, error) { return h.cluster.AskCeph(ctx, question...) }
 	}
-	return []route{
-		here("GET /cluster/ceph/status", ask("status")),
-		onNode("GET "+at+"status", ask("status")),
-		here("GET /sauh/ceph/health", ask("health", "detail")),
-		here("GET /sauh/ceph/tree", ask("osd", "tree")),
-		here("GET /sauh/ceph/pools", ask("osd", "pool", "ls", "detail")),
-		here("GET /sauh/ceph/where", func(ctx context.Context, c *call) (any, error) {
-			return orEmpty(s.b.Ceph.CephSpread(ctx, c.args["volume"]))
-		}, required(text("volume"))),
-		onNode("GET "+at+"cfg/raw", func(ctx context.Context, _ *call) (any, error) { return s.b.Ceph.CephConf(ctx) }),
-		onNode("GET "+at+"osd", s.cephOSDs),
-		onNode("GET "+at+"mon", s.cephMons),
-		onNode("GET "+at+"mgr", s.cephMgrs),
-		onNode("GET "+at+"pool", s.cephPools),
+	return []rest.Route{
+		rest.Handle("GET /cluster/ceph/status", ask("status")),
+		rest.OnNode("GET "+at+"status", ask("status")),
+		rest.Handle("GET /sauh/ceph/health", ask("health", "detail")),
+		rest.Handle("GET /sauh/ceph/tree", ask("osd", "tree")),
+		rest.Handle("GET /sauh/ceph/pools", ask("osd", "pool", "ls", "detail")),
+		rest.Handle("GET /sauh/ceph/where", func(ctx context.Context, c *rest.Call) (any, error) {
+			return rest.OrEmpty(h.cluster.CephSpread(ctx, c.Args["volume"]))
+		}, rest.Required(rest.Text("volume"))),
+		rest.OnNode("GET "+at+"cfg/raw", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.cluster.CephConf(ctx)
+		}),
+		rest.OnNode("GET "+at+"osd", h.cephOSDs),
+		rest.OnNode("GET "+at+"mon", h.cephMons),
+		rest.OnNode("GET "+at+"mgr", h.cephMgrs),
+		rest.OnNode("GET "+at+"pool", h.cephPools),
 	}
 }
 
 // askCeph reads the answer to a question.
-func askCeph[T any](ctx context.Context, s *server, question ...string) (answer T, err error) {
-	text, err := s.b.Ceph.AskCeph(ctx, question...)
+func askCeph[T any](ctx context.Context, cluster api.Ceph, question ...string) (answer T, err error) {
+	text, err := cluster.AskCeph(ctx, question...)
 	if err == nil {
 		err = json.Unmarshal(text, &answer)
 	}
@@ -41,8 +45,8 @@ func askCeph[T any](ctx context.Context, s *server, question ...string) (answer 
 }
 
 // cephOSDs is the tree of places.
-func (s *server) cephOSDs(ctx context.Context, _ *call) (any, error) {
-	text, err := s.b.Ceph.AskCeph(ctx, "osd", "tree")
+func (h *Handler) cephOSDs(ctx context.Context, _ *rest.Call) (any, error) {
+	text, err := h.cluster.AskCeph(ctx, "osd", "tree")
 	if err != nil {
 		return nil, err
 	}
@@ -50,16 +54,19 @@ func (s *server) cephOSDs(ctx context.Context, _ *call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	var below func(ids []int, host string) []obj
-	below = func(ids []int, host string) []obj {
-		out := []obj{}
+	var below func(ids []int, host string) []rest.Object
+	below = func(ids []int, host string) []rest.Object {
+		out := []rest.Object{}
 		for _, p := range tree {
 			if !slices.Contains(ids, p.ID) {
 				continue
 			}
-			o := obj{"id": strconv.Itoa(p.ID), "name": p.Name, "type": p.Type, "leaf": b01(p.Type == "osd")}
+			o := rest.Object{
+				"id": strconv.Itoa(p.ID), "name": p.Name, "type": p.Type,
+				"leaf": rest.Bit(p.Type == "osd"),
+			}
 			if p.Type == "osd" {
-				o["status"], o["in"], o["host"], o["crush_weight"], o["reweight"] = p.Status, b01(p.Reweight > 0), host, p.Weight, p.Reweight
+				o["status"], o["in"], o["host"], o["crush_weight"], o["reweight"] = p.Status, rest.Bit(p.Reweight > 0), host, p.Weight, p.Reweight
 			} else {
 				at := host
 				if p.Type == "host" {
@@ -77,10 +84,10 @@ func (s *server) cephOSDs(ctx context.Context, _ *call) (any, error) {
 			roots = append(roots, p.ID)
 		}
 	}
-	return obj{"root": obj{"leaf": 0, "children": below(roots, "")}}, nil
+	return rest.Object{"root": rest.Object{"leaf": 0, "children": below(roots, "")}}, nil
 }
 
-func (s *server) cephMons(ctx context.Context, _ *call) (any, error) {
+func (h *Handler) cephMons(ctx context.Context, _ *rest.Call) (any, error) {
 	q, err := askCeph[struct {
 		Names  []string `json:"quorum_names"`
 		Monmap struct {
@@ -89,35 +96,38 @@ func (s *server) cephMons(ctx context.Context, _ *call) (any, error) {
 				Rank       int
 			}
 		}
-	}](ctx, s, "quorum_status")
-	out := []obj{}
+	}](ctx, h.cluster, "quorum_status")
+	out := []rest.Object{}
 	for _, m := range q.Monmap.Mons {
 		in := slices.Contains(q.Names, m.Name)
 		state := "unknown"
 		if in {
 			state = "running"
 		}
-		out = append(out, obj{"name": m.Name, "host": m.Name, "addr": m.Addr, "rank": m.Rank, "quorum": b01(in), "state": state})
+		out = append(out, rest.Object{
+			"name": m.Name, "host": m.Name, "addr": m.Addr, "rank": m.Rank,
+			"quorum": rest.Bit(in), "state": state,
+		})
 	}
 	return out, err
 }
 
-func (s *server) cephMgrs(ctx context.Context, _ *call) (any, error) {
+func (h *Handler) cephMgrs(ctx context.Context, _ *rest.Call) (any, error) {
 	m, err := askCeph[struct {
 		Active   string `json:"active_name"`
 		Standbys []struct{ Name string }
-	}](ctx, s, "mgr", "dump")
-	out := []obj{}
+	}](ctx, h.cluster, "mgr", "dump")
+	out := []rest.Object{}
 	if m.Active != "" {
-		out = append(out, obj{"name": m.Active, "host": m.Active, "state": "active"})
+		out = append(out, rest.Object{"name": m.Active, "host": m.Active, "state": "active"})
 	}
 	for _, b := range m.Standbys {
-		out = append(out, obj{"name": b.Name, "host": b.Name, "state": "standby"})
+		out = append(out, rest.Object{"name": b.Name, "host": b.Name, "state": "standby"})
 	}
 	return out, err
 }
 
-func (s *server) cephPools(ctx context.Context, _ *call) (any, error) {
+func (h *Handler) cephPools(ctx context.Context, _ *rest.Call) (any, error) {
 	pools, err := askCeph[[]struct {
 		ID      int    `json:"pool_id"`
 		Name    string `json:"pool_name"`
@@ -126,7 +136,7 @@ func (s *server) cephPools(ctx context.Context, _ *call) (any, error) {
 		PGs     int             `json:"pg_num"`
 		Scale   string          `json:"pg_autoscale_mode"`
 		Uses    json.RawMessage `json:"application_metadata"`
-	}](ctx, s, "osd", "pool", "ls", "detail")
+	}](ctx, h.cluster, "osd", "pool", "ls", "detail")
 	if err != nil {
 		return nil, err
 	}
@@ -138,10 +148,10 @@ func (s *server) cephPools(ctx context.Context, _ *call) (any, error) {
 				Percent float64 `json:"percent_used"`
 			}
 		}
-	}](ctx, s, "df")
-	out := []obj{}
+	}](ctx, h.cluster, "df")
+	out := []rest.Object{}
 	for _, p := range pools {
-		o := obj{
+		o := rest.Object{
 			"pool": p.ID, "pool_name": p.Name, "size": p.Size, "min_size": p.MinSize, "pg_num": p.PGs, "pg_autoscale_mode": p.Scale, "type": "replicated",
 			"application_metadata": p.Uses, "bytes_used": 0, "percent_used": 0,
 		}

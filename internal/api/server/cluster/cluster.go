@@ -1,42 +1,52 @@
-package api
+package cluster
 
 import (
 	"context"
-	"encoding/hex"
 	"net"
-	"sort"
 	"strconv"
 	"strings"
 	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 )
 
-// Level is the level of the Proxmox VE API that this server speaks. Clients switch
-// features by it, so it is not Sauh's own version, which stands beside it.
-const (
-	LevelRelease = "9.1"
-	LevelVersion = "9.1.4"
-)
+// Membership serves the cluster's status and version, and adds and removes nodes.
+type Membership struct {
+	cluster api.Cluster
+	guests  api.Guests
+}
 
-// obj is a JSON object in the making.
-type obj = map[string]any
+// NewMembership returns a handler that uses the given dependencies.
+func NewMembership(cluster api.Cluster, guests api.Guests) *Membership {
+	return &Membership{cluster: cluster, guests: guests}
+}
 
-func (s *server) clusterRoutes() []route {
-	return []route{
-		here("GET /version", s.version),
-		here("GET /cluster", s.index("/cluster")),
-		here("GET /cluster/status", s.clusterStatus),
-		here("POST /cluster/config", s.clusterCreate, ours(required(text("clustername"))), text("nodename"), text("link0"), text("link1"), text("ha-profile")),
-		here("GET /cluster/config/nodes", s.clusterConfigNodes),
-		here("DELETE /cluster/config/nodes/{node}", s.clusterRemove),
-		s.ofMember(here("GET /cluster/resources", s.resources, oneOf("type", "vm", "storage", "node", "sdn"))),
-		s.ofMember(here("GET /cluster/nextid", s.nextID, vmidParam())),
-		here("GET /sauh/cluster/status", func(ctx context.Context, _ *call) (any, error) { return s.b.Cluster.Status(ctx) }),
-		here("POST /sauh/cluster/key", s.clusterKey, integer("valid", 1, int64(maxKeyValid/time.Second))),
-		here("POST /sauh/cluster/join", s.clusterJoin, required(text("key")), text("nodename")),
-		always(here("POST /sauh/cluster/leave", func(ctx context.Context, _ *call) (any, error) { return nil, s.b.Cluster.Leave(ctx, "") })),
-		always(here("POST /sauh/cluster/destroy", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Cluster.Leave(ctx, c.args["clustername"])
-		}, required(text("clustername")))),
+// Routes returns the routes that h serves.
+func (h *Membership) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /version", h.version),
+		rest.OnNode("GET /nodes/{node}/version", h.version),
+		rest.Handle("GET /cluster", rest.Index("/cluster")),
+		rest.Handle("GET /cluster/status", h.clusterStatus),
+		rest.Handle("POST /cluster/config", h.clusterCreate, rest.NoSchema(rest.Required(rest.Text("clustername"))),
+			rest.Text("nodename"), rest.Text("link0"), rest.Text("link1"), rest.Text("ha-profile")),
+		rest.Handle("GET /cluster/config/nodes", h.clusterConfigNodes),
+		rest.Handle("DELETE /cluster/config/nodes/{node}", h.clusterRemove),
+		rest.MemberOnly(rest.Handle("GET /cluster/nextid", h.nextID, rest.VMID())),
+		rest.Handle("GET /sauh/cluster/status", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.cluster.Status(ctx)
+		}),
+		rest.Handle("POST /sauh/cluster/key", h.clusterKey, rest.Integer("valid", 1, int64(maxKeyValid/time.Second))),
+		rest.Handle("POST /sauh/cluster/join", h.clusterJoin, rest.Required(rest.Text("key")), rest.Text("nodename")),
+		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/leave",
+			func(ctx context.Context, _ *rest.Call) (any, error) {
+				return nil, h.cluster.Leave(ctx, "")
+			})),
+		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/destroy",
+			func(ctx context.Context, c *rest.Call) (any, error) {
+				return nil, h.cluster.Leave(ctx, c.Args["clustername"])
+			}, rest.Required(rest.Text("clustername")))),
 	}
 }
 
@@ -46,9 +56,12 @@ const (
 	maxKeyValid     = 7 * 24 * time.Hour
 )
 
-func (s *server) version(context.Context, *call) (any, error) {
-	v := s.b.Cluster.Version()
-	return obj{"release": LevelRelease, "version": LevelVersion, "repoid": repoID(v.Commit), "sauh": v.Version, "go": v.Go}, nil
+func (h *Membership) version(context.Context, *rest.Call) (any, error) {
+	v := h.cluster.Version()
+	return rest.Object{
+		"release": api.LevelRelease, "version": api.LevelVersion, "repoid": repoID(v.Commit),
+		"sauh": v.Version, "go": v.Go,
+	}, nil
 }
 
 // repoID is the commit in the form of Proxmox VE's repoid: hexadecimal, short.
@@ -63,50 +76,43 @@ func repoID(commit string) string {
 	return id
 }
 
-func b01(b bool) int {
-	if b {
-		return 1
-	}
-	return 0
-}
-
 // clusterStatus has the cluster first, because clients take entry 0 for it.
-func (s *server) clusterStatus(ctx context.Context, _ *call) (any, error) {
-	st, err := s.b.Cluster.Status(ctx)
+func (h *Membership) clusterStatus(ctx context.Context, _ *rest.Call) (any, error) {
+	st, err := h.cluster.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{{
+	out := []rest.Object{{
 		"type": "cluster", "id": "cluster", "name": st.Name, "nodes": len(st.Nodes),
-		"quorate": b01(st.Quorate), "version": st.ConfigVersion,
+		"quorate": rest.Bit(st.Quorate), "version": st.ConfigVersion,
 	}}
 	for _, n := range st.Nodes {
-		out = append(out, obj{
+		out = append(out, rest.Object{
 			"type": "node", "id": "node/" + n.Name, "name": n.Name, "nodeid": n.ID, "ip": n.Mgmt,
-			"online": b01(n.Online), "local": b01(n.Name == st.Local), "level": "",
+			"online": rest.Bit(n.Online), "local": rest.Bit(n.Name == st.Local), "level": "",
 		})
 	}
 	return out, nil
 }
 
-func (s *server) clusterCreate(ctx context.Context, c *call) (any, error) {
-	mgmt, err := linkAddress(c.args, "link0")
+func (h *Membership) clusterCreate(ctx context.Context, c *rest.Call) (any, error) {
+	mgmt, err := linkAddress(c.Args, "link0")
 	if err != nil {
 		return nil, err
 	}
-	cluster, err := linkAddress(c.args, "link1")
+	cluster, err := linkAddress(c.Args, "link1")
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.b.Cluster.Create(ctx, CreateClusterRequest{
-		Name: c.args["clustername"], NodeName: c.args["nodename"], Mgmt: mgmt, Cluster: cluster, HAProfile: c.args["ha-profile"],
+	return nil, h.cluster.Create(ctx, api.CreateClusterRequest{
+		Name: c.Args["clustername"], NodeName: c.Args["nodename"], Mgmt: mgmt, Cluster: cluster, HAProfile: c.Args["ha-profile"],
 	})
 }
 
 // linkAddress reads "10.0.0.1" or "address=10.0.0.1"; the rest of the property string
 // concerns corosync, which there is none of.
-func linkAddress(a args, name string) (string, error) {
-	if !a.has(name) {
+func linkAddress(a rest.Args, name string) (string, error) {
+	if !a.Has(name) {
 		return "", nil
 	}
 	addr := ""
@@ -118,23 +124,23 @@ func linkAddress(a args, name string) (string, error) {
 		case key == "address":
 			addr = value
 		default:
-			return "", invalidParam(name, "'%s' is not known here: give the address alone", key)
+			return "", rest.InvalidParam(name, "'%s' is not known here: give the address alone", key)
 		}
 	}
 	if net.ParseIP(addr) == nil {
-		return "", invalidParam(name, "'%s' is not an IP address", addr)
+		return "", rest.InvalidParam(name, "'%s' is not an IP address", addr)
 	}
 	return addr, nil
 }
 
-func (s *server) clusterConfigNodes(ctx context.Context, _ *call) (any, error) {
-	nodes, err := s.b.Cluster.Nodes(ctx)
+func (h *Membership) clusterConfigNodes(ctx context.Context, _ *rest.Call) (any, error) {
+	nodes, err := h.cluster.Nodes(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for _, n := range nodes {
-		out = append(out, obj{
+		out = append(out, rest.Object{
 			"node": n.Name, "name": n.Name, "nodeid": strconv.Itoa(n.ID), "quorum_votes": strconv.Itoa(n.Votes),
 			"ring0_addr": n.Mgmt, "ring1_addr": n.Cluster,
 		})
@@ -142,144 +148,28 @@ func (s *server) clusterConfigNodes(ctx context.Context, _ *call) (any, error) {
 	return out, nil
 }
 
-func (s *server) clusterRemove(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Cluster.Remove(ctx, c.args["node"])
+func (h *Membership) clusterRemove(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.cluster.Remove(ctx, c.Args["node"])
 }
 
-func (s *server) clusterKey(ctx context.Context, c *call) (any, error) {
-	valid := time.Duration(c.args.int("valid", int64(defaultKeyValid/time.Second))) * time.Second
-	return s.b.Cluster.Key(ctx, valid)
+func (h *Membership) clusterKey(ctx context.Context, c *rest.Call) (any, error) {
+	valid := time.Duration(c.Args.Int("valid", int64(defaultKeyValid/time.Second))) * time.Second
+	return h.cluster.Key(ctx, valid)
 }
 
-func (s *server) clusterJoin(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Cluster.Join(ctx, c.args["key"], c.args["nodename"])
+func (h *Membership) clusterJoin(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.cluster.Join(ctx, c.Args["key"], c.Args["nodename"])
 }
 
 // nextID prints a string although the schema says integer: so does Proxmox VE, and clients decode it as such.
-func (s *server) nextID(ctx context.Context, c *call) (any, error) {
-	if !c.args.has("vmid") {
-		id, err := s.b.Guests.NextID(ctx)
+func (h *Membership) nextID(ctx context.Context, c *rest.Call) (any, error) {
+	if !c.Args.Has("vmid") {
+		id, err := h.guests.NextID(ctx)
 		return id.String(), err
 	}
-	id := c.args.vmid()
-	if _, err := s.b.Guests.Owner(ctx, id); err == nil {
-		return nil, invalidParam("vmid", "VM %d already exists", id)
+	id := c.Args.VMID()
+	if _, err := h.guests.Owner(ctx, id); err == nil {
+		return nil, rest.InvalidParam("vmid", "VM %d already exists", id)
 	}
 	return id.String(), nil
-}
-
-// answering are the nodes that are worth asking: those online, and this one, which needs no network.
-func answering(st ClusterStatus) []string {
-	var names []string
-	for _, n := range st.Nodes {
-		if n.Online || n.Name == st.Local {
-			names = append(names, n.Name)
-		}
-	}
-	return names
-}
-
-func (s *server) storageResources(ctx context.Context, c *call, st ClusterStatus) []obj {
-	return storageRows(c, s.askStorages(ctx, st))
-}
-
-func (s *server) askStorages(ctx context.Context, st ClusterStatus) map[string][]StorageInfo {
-	return askAllWithin(ctx, storagesTimeout, s, answering(st), func(node string) string { return "/sauh/nodes/" + node + "/storage" }, s.b.Storages.ListStorages)
-}
-
-func storageRows(c *call, lists map[string][]StorageInfo) []obj {
-	out := []obj{}
-	for node, list := range lists {
-		for _, si := range seenStorages(c, list) {
-			o := obj{
-				"id": "storage/" + node + "/" + si.Storage, "type": "storage", "storage": si.Storage, "node": node,
-				"plugintype": si.Type, "content": si.Content, "shared": b01(si.Shared),
-				"disk": si.Used, "maxdisk": si.Total, "status": "available",
-			}
-			if !si.Active {
-				o["status"] = "unknown"
-			}
-			out = append(out, o)
-		}
-	}
-	sort.Slice(out, func(i, j int) bool { return out[i]["id"].(string) < out[j]["id"].(string) })
-	return out
-}
-
-func (s *server) nodeRoutes() []route {
-	return []route{
-		here("GET /nodes", s.nodes),
-		onNode("GET /nodes/{node}/status", s.nodeStatus),
-		onNode("GET /nodes/{node}/version", s.version),
-		onNode("GET /sauh/nodes/{node}/info", func(ctx context.Context, _ *call) (any, error) { return s.b.Cluster.Info(ctx) }),
-	}
-}
-
-func (s *server) nodes(ctx context.Context, c *call) (any, error) {
-	st, err := s.b.Cluster.Status(ctx)
-	if err != nil {
-		return nil, err
-	}
-	rows := s.nodeList(ctx, c, st)
-	for i, n := range st.Nodes {
-		if sum, err := hex.DecodeString(n.Certificate); err == nil && len(sum) > 0 {
-			rows[i]["ssl_fingerprint"] = byColons(sum)
-		}
-	}
-	return rows, nil
-}
-
-// nodeList has one row a node.
-func (s *server) nodeList(ctx context.Context, c *call, st ClusterStatus) []obj {
-	return nodeRows(c, st, s.askInfos(ctx, st))
-}
-
-func (s *server) askInfos(ctx context.Context, st ClusterStatus) map[string]NodeInfo {
-	return askAll(ctx, s, answering(st), func(node string) string { return "/sauh/nodes/" + node + "/info" }, s.b.Cluster.Info)
-}
-
-// nodeRows: what only the node itself can measure is missing for one that does not answer, and for who may not see it.
-func nodeRows(c *call, st ClusterStatus, infos map[string]NodeInfo) []obj {
-	out := []obj{}
-	for _, n := range st.Nodes {
-		o := obj{"node": n.Name, "id": "node/" + n.Name, "type": "node", "status": "offline", "level": ""}
-		if n.Online {
-			o["status"] = "online"
-		}
-		if in, ok := infos[n.Name]; ok && c.who.Has("/nodes/"+n.Name, "Sys.Audit") {
-			o["cpu"], o["maxcpu"], o["uptime"] = in.CPU, in.CPUs, in.UptimeSec
-			o["mem"], o["maxmem"] = in.MemoryUsed, in.MemoryTotal
-			o["disk"], o["maxdisk"] = in.Machine.Root.Used, in.Machine.Root.Total
-		}
-		out = append(out, o)
-	}
-	return out
-}
-
-func (s *server) nodeStatus(ctx context.Context, _ *call) (any, error) {
-	in, err := s.b.Cluster.Info(ctx)
-	if err != nil {
-		return nil, err
-	}
-	m := in.Machine
-	boot := "legacy-bios"
-	if m.EFI {
-		boot = "efi"
-	}
-	hvm := "0"
-	if in.Accel == "kvm" {
-		hvm = "1"
-	}
-	return obj{
-		"cpu": in.CPU, "uptime": in.UptimeSec, "loadavg": m.Load,
-		"cpuinfo":        obj{"cpus": in.CPUs, "cores": m.Cores, "sockets": m.Sockets, "model": m.Processor, "mhz": m.MHz, "hvm": hvm},
-		"memory":         obj{"total": in.MemoryTotal, "used": in.MemoryUsed, "free": in.MemoryTotal - in.MemoryUsed, "available": in.MemoryTotal - in.MemoryUsed},
-		"swap":           obj{"total": m.Swap.Total, "used": m.Swap.Used, "free": m.Swap.Available},
-		"rootfs":         obj{"total": m.Root.Total, "used": m.Root.Used, "avail": m.Root.Available, "free": m.Root.Total - m.Root.Used},
-		"ksm":            obj{"shared": in.Merging.Saved},
-		"pveversion":     "sauh/" + in.Version,
-		"kversion":       "Linux " + m.Kernel + " " + m.KernelOf,
-		"current-kernel": obj{"sysname": "Linux", "release": m.Kernel, "version": m.KernelOf, "machine": "x86_64"},
-		"boot-info":      obj{"mode": boot},
-	}, nil
 }

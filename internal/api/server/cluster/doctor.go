@@ -1,4 +1,4 @@
-package api
+package cluster
 
 import (
 	"context"
@@ -6,67 +6,94 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/doctor"
 )
-
-// Doctor looks at this node.
-type Doctor interface {
-	// Examine returns within some seconds, whatever hangs.
-	Examine(ctx context.Context) doctor.Node
-}
-
-// Examination is what is wrong with a node or the cluster.
-type Examination struct {
-	Findings []doctor.Finding `json:"findings"` // the worst first
-	// Nodes is what the nodes saw that were looked at.
-	Nodes []doctor.Node `json:"nodes"`
-}
 
 // examineTimeout is more than a node takes that has a disk or a neighbour that hangs.
 const examineTimeout = 10 * time.Second
 
-func (s *server) doctorRoutes() []route {
-	return []route{
-		here("GET /sauh/doctor", s.examineAll, text("node")),
-		onNode("GET /sauh/nodes/{node}/doctor", func(ctx context.Context, _ *call) (any, error) { return s.examineSelf(ctx) }),
+// Doctor serves the health checks of nodes and of the cluster.
+type Doctor struct {
+	checks       api.Doctor
+	cluster      api.Cluster
+	replications api.Replications
+	absent       func() error
+	members      *rest.Members
+	haStatus     func(context.Context) (api.HAStatus, error)
+}
+
+// NewDoctor returns the health check handler. absent is nil on a cluster member, and otherwise explains why this node
+// is not one.
+func NewDoctor(
+	checks api.Doctor,
+	cluster api.Cluster,
+	replications api.Replications,
+	absent func() error,
+	members *rest.Members,
+	haStatus func(context.Context) (api.HAStatus, error),
+) *Doctor {
+	return &Doctor{
+		checks:       checks,
+		cluster:      cluster,
+		replications: replications,
+		absent:       absent,
+		members:      members,
+		haStatus:     haStatus,
 	}
 }
 
-func (s *server) examineSelf(ctx context.Context) (Examination, error) {
-	return judged(doctor.Facts{Nodes: []doctor.Node{s.b.Doctor.Examine(ctx)}}), nil
+// Routes returns the routes that h serves.
+func (h *Doctor) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /sauh/doctor", h.examineAll, rest.Text("node")),
+		rest.OnNode("GET /sauh/nodes/{node}/doctor", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.examineSelf(ctx)
+		}),
+	}
 }
 
-func judged(f doctor.Facts) Examination {
+func (h *Doctor) examineSelf(ctx context.Context) (api.Examination, error) {
+	return judged(doctor.Facts{Nodes: []doctor.Node{h.checks.Examine(ctx)}}), nil
+}
+
+func judged(f doctor.Facts) api.Examination {
 	f.Now = time.Now()
-	return Examination{Findings: append([]doctor.Finding{}, doctor.Judge(f)...), Nodes: append([]doctor.Node{}, f.Nodes...)}
+	return api.Examination{
+		Findings: append([]doctor.Finding{}, doctor.Judge(f)...),
+		Nodes:    append([]doctor.Node{}, f.Nodes...),
+	}
 }
 
 // examineAll has all nodes look at themselves, and judges what they saw together: that of two clocks one is wrong no node can tell alone.
 // With a node that one alone does, and if it does not answer, this node says what it knows of it.
-func (s *server) examineAll(ctx context.Context, c *call) (any, error) {
-	node := c.args["node"]
+func (h *Doctor) examineAll(ctx context.Context, c *rest.Call) (any, error) {
+	node := c.Args["node"]
 	switch {
-	case s.b.Absent != nil && (node == "" || node == localhost):
-		return s.examineSelf(ctx)
-	case s.b.Absent != nil:
-		return nil, s.b.Absent()
-	case node == localhost:
-		node = s.localName(node)
+	case h.absent != nil && (node == "" || node == rest.Localhost):
+		return h.examineSelf(ctx)
+	case h.absent != nil:
+		return nil, h.absent()
+	case node == rest.Localhost:
+		node = h.members.LocalName(node)
 	}
-	st, err := s.b.Cluster.Status(ctx)
+	st, err := h.cluster.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
-	f := doctor.Facts{Cluster: s.clusterFacts(ctx, st)}
+	f := doctor.Facts{Cluster: h.clusterFacts(ctx, st)}
 	if node != "" {
 		other := func(name string) bool { return name != node }
-		st.Nodes = slices.DeleteFunc(slices.Clone(st.Nodes), func(n NodeStatus) bool { return other(n.Name) })
+		st.Nodes = slices.DeleteFunc(slices.Clone(st.Nodes), func(n api.NodeStatus) bool { return other(n.Name) })
 		if len(st.Nodes) == 0 {
-			return nil, notFoundf("no such cluster node '%s'", node)
+			return nil, rest.NotFoundf("no such cluster node '%s'", node)
 		}
 		f.Cluster = &doctor.Cluster{Quorate: true, Members: slices.DeleteFunc(f.Cluster.Members, func(m doctor.Member) bool { return other(m.Name) })}
 	}
-	looked := askAllWithin(ctx, examineTimeout, s, answering(st), func(node string) string { return "/sauh/nodes/" + node + "/doctor" }, s.examineSelf)
+	looked := rest.AskAllWithin(ctx, examineTimeout, h.members, rest.Reachable(st), func(node string) string {
+		return "/sauh/nodes/" + node + "/doctor"
+	}, h.examineSelf)
 	for _, n := range st.Nodes {
 		f.Nodes = append(f.Nodes, looked[n.Name].Nodes...)
 	}
@@ -74,9 +101,9 @@ func (s *server) examineAll(ctx context.Context, c *call) (any, error) {
 }
 
 // clusterFacts is what this node knows of the cluster without asking anybody but for alarms.
-func (s *server) clusterFacts(ctx context.Context, st ClusterStatus) *doctor.Cluster {
+func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor.Cluster {
 	c := &doctor.Cluster{Quorate: st.Quorate, Votes: st.ExpectedVotes, Online: st.TotalVotes, Quorum: st.Quorum}
-	ha, err := s.haStatus(ctx)
+	ha, err := h.haStatus(ctx)
 	if err != nil {
 		c.Unseen = append(c.Unseen, doctor.Unseen{What: "high availability", Why: err.Error()})
 	}
@@ -90,7 +117,7 @@ func (s *server) clusterFacts(ctx context.Context, st ClusterStatus) *doctor.Clu
 	for _, a := range ha.Alarms {
 		c.Alarms = append(c.Alarms, a.SID+": "+a.Text)
 	}
-	of := map[string]HANodeStatus{}
+	of := map[string]api.HANodeStatus{}
 	for _, n := range ha.Nodes {
 		of[n.Node] = n
 		for _, m := range n.Fencing {
@@ -104,18 +131,18 @@ func (s *server) clusterFacts(ctx context.Context, st ClusterStatus) *doctor.Clu
 			Unproven: err == nil && len(h.Fencing) == 0,
 		})
 	}
-	c.Copies = s.copies(ctx, c)
+	c.Copies = h.copies(ctx, c)
 	return c
 }
 
 // copies are the replication jobs that do not rest, those that have nothing to do any more, and those that rest on their own target while no other job copies the guest.
-func (s *server) copies(ctx context.Context, c *doctor.Cluster) (out []doctor.Copy) {
-	all, _, err := s.b.Replications.Replications(ctx)
+func (h *Doctor) copies(ctx context.Context, c *doctor.Cluster) (out []doctor.Copy) {
+	all, _, err := h.replications.Replications(ctx)
 	if err != nil {
 		c.Unseen = append(c.Unseen, doctor.Unseen{What: "the copies on other nodes", Why: err.Error()})
 	}
 	for _, r := range all {
-		copied := func(o Replication) bool { return o.Guest == r.Guest && o.Rests == "" }
+		copied := func(o api.Replication) bool { return o.Guest == r.Guest && o.Rests == "" }
 		wanted := !r.Needless && r.Values["disable"] != "1" && r.Values["remove_job"] == ""
 		if r.Source == r.Target && wanted && !slices.ContainsFunc(all, copied) {
 			why := fmt.Sprintf("guest %s is there itself: have another node keep copies by 'sauh replication add %s --to NODE'", r.Guest, r.Guest)

@@ -1,23 +1,12 @@
-package api
+package cluster
 
 import (
 	"context"
 	"strings"
-)
 
-// OptionKeys are the keys of datacenter.cfg that work.
-func OptionKeys() []string {
-	return []string{
-		"ha",
-		"crs",
-		"failures-to-tolerate",
-		"memory-overcommit",
-		"migration",
-		"convergence",
-		"multipath",
-		"bwlimit",
-	}
-}
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+)
 
 // foreignOptions are keys that Proxmox VE has and that have no effect here: they are refused by name rather than as unknown.
 func foreignOptions() []string {
@@ -25,27 +14,38 @@ func foreignOptions() []string {
 		"migration_unsecure next-id notify registered-tags replication tag-style u2f user-tag-access webauthn")
 }
 
-func (s *server) optionRoutes() []route {
-	params := []param{text("delete"), text("digest")}
-	for _, k := range OptionKeys() {
-		params = append(params, text(k))
+// Options serves the datacenter options.
+type Options struct {
+	datacenter api.DatacenterOptions
+}
+
+// NewOptions returns a handler that uses the given dependencies.
+func NewOptions(datacenter api.DatacenterOptions) *Options {
+	return &Options{datacenter: datacenter}
+}
+
+// Routes returns the routes that h serves.
+func (h *Options) Routes() []rest.Route {
+	params := []rest.Param{rest.Text("delete"), rest.Text("digest")}
+	for _, k := range api.OptionKeys() {
+		params = append(params, rest.Text(k))
 	}
 	for _, k := range foreignOptions() {
-		params = append(params, refused(text(k)))
+		params = append(params, rest.Unsupported(rest.Text(k)))
 	}
-	return []route{
-		here("GET /cluster/options", s.options),
-		here("PUT /cluster/options", s.optionsSet, params...),
+	return []rest.Route{
+		rest.Handle("GET /cluster/options", h.options),
+		rest.Handle("PUT /cluster/options", h.optionsSet, params...),
 	}
 }
 
 // options has what consists of parts taken apart, as Proxmox VE does.
-func (s *server) options(ctx context.Context, _ *call) (any, error) {
-	values, digest, err := s.b.Options.Options(ctx)
+func (h *Options) options(ctx context.Context, _ *rest.Call) (any, error) {
+	values, digest, err := h.datacenter.Options(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := obj{"digest": digest}
+	out := rest.Object{"digest": digest}
 	for k, v := range values {
 		out[k] = v
 		if k == "ha" || k == "crs" || k == "migration" {
@@ -57,7 +57,7 @@ func (s *server) options(ctx context.Context, _ *call) (any, error) {
 
 // apart is a property string as an object; its flags are numbers.
 func apart(v string) any {
-	o := obj{}
+	o := rest.Object{}
 	for part := range strings.SplitSeq(v, ",") {
 		key, value, ok := strings.Cut(part, "=")
 		if !ok && (part == "secure" || part == "insecure") { // the one part that may stand without its key
@@ -69,21 +69,22 @@ func apart(v string) any {
 		o[key] = value
 		if key == "ha-auto-rebalance" || key == "ha-rebalance-on-start" || strings.HasSuffix(key, "-threshold") ||
 			strings.HasSuffix(key, "-margin") || strings.HasSuffix(key, "-duration") {
-			o[key] = numberOf(value)
+			o[key] = rest.NumberOf(value)
 		}
 	}
 	return o
 }
 
-func (s *server) optionsSet(ctx context.Context, c *call) (any, error) {
+func (h *Options) optionsSet(ctx context.Context, c *rest.Call) (any, error) {
 	for _, k := range foreignOptions() {
-		if c.args.has(k) {
-			return nil, invalidParam(k, "has no effect in this version, so it is refused: only %s have", strings.Join(OptionKeys(), ", "))
+		if c.Args.Has(k) {
+			return nil, rest.InvalidParam(k, "has no effect in this version, so it is refused: only %s have",
+				strings.Join(api.OptionKeys(), ", "))
 		}
 	}
-	e, err := edit(c.args, OptionKeys())
+	e, err := rest.ParseEdit(c.Args, api.OptionKeys())
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.b.Options.SetOptions(ctx, e)
+	return nil, h.datacenter.SetOptions(ctx, e)
 }

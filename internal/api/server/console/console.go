@@ -1,7 +1,6 @@
-package api
+package console
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +12,8 @@ import (
 
 	"github.com/coder/websocket"
 
-	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 )
 
 const (
@@ -21,35 +21,75 @@ const (
 	consoleProtocol = "binary"
 	// maxMessage bounds what a console's client sends at a time, as in Proxmox VE.
 	maxMessage = 128 << 10
-	// consolePatience is how long a console's client may take to log in, to read what it is sent, and to answer the question whether it is
-	// still there, which it is asked as often.
-	consolePatience = 30 * time.Second
 )
 
-func (s *server) consoleRoute() route {
-	rt := onNode("GET /sauh/nodes/{node}/qemu/{vmid}/console", nil)
-	rt.stream = func(w http.ResponseWriter, r *http.Request, c *call) error {
-		return s.guestConsole(w, r, c, "serial0", func(client *socket) (io.Reader, error) { return client, nil })
+// Timeouts bound how long a console waits for its client. All must be positive.
+type Timeouts struct {
+	// Idle is how long the client may take to read output or to answer a ping.
+	Idle time.Duration
+	// Login is how long the client may take to log in.
+	Login time.Duration
+	// Check is the interval at which the client is pinged and its permissions are checked again.
+	Check time.Duration
+}
+
+// Handler serves console tickets and WebSocket connections for guests and nodes.
+type Handler struct {
+	accounts api.Access
+	guests   api.Guests
+	login    func(user string) (api.Terminal, error)
+	owned    rest.OwnerCheck
+	timeouts Timeouts
+}
+
+// New returns the console handler. login opens a terminal on this node for a user, or with a login prompt for "".
+func New(
+	accounts api.Access,
+	guests api.Guests,
+	login func(user string) (api.Terminal, error),
+	owned rest.OwnerCheck,
+	timeouts Timeouts,
+) *Handler {
+	return &Handler{accounts: accounts, guests: guests, login: login, owned: owned, timeouts: timeouts}
+}
+
+// Routes returns the routes that h serves.
+func (h *Handler) Routes() []rest.Route {
+	return append([]rest.Route{
+		h.consoleRoute(),
+		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/vncproxy", h.vncProxy, rest.Flag("websocket"),
+			rest.Flag("generate-password"))),
+		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/termproxy", h.termProxy,
+			rest.OneOf("serial", guestPorts()[1:]...))),
+		h.vncWebsocketRoute(),
+	}, h.nodeConsoleRoutes()...)
+}
+
+func (h *Handler) consoleRoute() rest.Route {
+	rt := rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/console", nil)
+	rt.Stream = func(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
+		return h.guestConsole(w, r, c, "serial0", func(client *socket) (io.Reader, error) { return client, nil })
 	}
 	return rt
 }
 
 // guestConsole is console of a port of a guest.
-func (s *server) guestConsole(w http.ResponseWriter, r *http.Request, c *call, name string, begin func(*socket) (io.Reader, error)) error {
-	id, err := s.owned(r.Context(), c)
+func (h *Handler) guestConsole(w http.ResponseWriter, r *http.Request, c *rest.Call, name string, begin func(*socket) (io.Reader, error)) error {
+	id, err := h.owned(r.Context(), c)
 	if err != nil {
 		return err
 	}
 	if r.Header.Get("Upgrade") == "" {
-		return errorf(http.StatusBadRequest, "the console of VM %d is a websocket: use 'sauh vm console %d'", id, id)
+		return rest.Errorf(http.StatusBadRequest, "the console of VM %d is a websocket: use 'sauh vm console %d'", id,
+			id)
 	}
-	return s.console(w, r, c, func() (io.ReadWriteCloser, error) { return s.openPort(r.Context(), id, name) }, begin)
+	return h.console(w, r, c, func() (io.ReadWriteCloser, error) { return h.openPort(r.Context(), id, name) }, begin)
 }
 
 // console joins a websocket and what open opens until either side ends, or the user may not any more. begin sees to it that the client is one that
 // may, and gives what it types.
-func (s *server) console(w http.ResponseWriter, r *http.Request, c *call, open func() (io.ReadWriteCloser, error), begin func(*socket) (io.Reader, error)) error {
-	if err := s.mayStill(c); err != nil { // which notes what it is asked with
+func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, open func() (io.ReadWriteCloser, error), begin func(*socket) (io.Reader, error)) error {
+	if err := mayStill(c); err != nil { // which notes what it is asked with
 		return err
 	}
 	port, err := open()
@@ -57,13 +97,13 @@ func (s *server) console(w http.ResponseWriter, r *http.Request, c *call, open f
 		return err
 	}
 	defer port.Close()
-	client, err := s.accept(w, r)
+	client, err := accept(w, r, h.timeouts.Idle)
 	if err != nil { // accept has answered
 		return nil
 	}
-	s.note(c, r, nil)
+	c.Audit(r, nil)
 	var input io.Reader
-	timeout := cmp.Or(s.opts.consoleLoginTimeout, s.patience())
+	timeout := h.timeouts.Login
 	err = within(timeout, func() { client.end(errors.New("you did not log in in time")) }, func() (err error) {
 		input, err = begin(client)
 		return err
@@ -74,7 +114,7 @@ func (s *server) console(w http.ResponseWriter, r *http.Request, c *call, open f
 	}
 	done := make(chan struct{})
 	var wg sync.WaitGroup
-	wg.Go(func() { s.watch(client, c, done) })
+	wg.Go(func() { h.watch(client, c, done) })
 	join(struct {
 		io.Reader
 		io.WriteCloser
@@ -85,8 +125,8 @@ func (s *server) console(w http.ResponseWriter, r *http.Request, c *call, open f
 }
 
 // watch ends a console whose client does not answer, or whose user has lost the right to it.
-func (s *server) watch(client *socket, c *call, done <-chan struct{}) {
-	tick := time.NewTicker(cmp.Or(s.opts.consoleCheckInterval, s.patience()))
+func (h *Handler) watch(client *socket, c *rest.Call, done <-chan struct{}) {
+	tick := time.NewTicker(h.timeouts.Check)
 	defer tick.Stop()
 	for {
 		select {
@@ -94,7 +134,7 @@ func (s *server) watch(client *socket, c *call, done <-chan struct{}) {
 			return
 		case <-tick.C:
 		}
-		if err := s.mayStill(c); err != nil {
+		if err := mayStill(c); err != nil {
 			client.end(err)
 			return
 		}
@@ -106,8 +146,8 @@ func (s *server) watch(client *socket, c *call, done <-chan struct{}) {
 }
 
 // mayStill asks for the right to a console anew, by what the node knows now.
-func (s *server) mayStill(c *call) error {
-	who, err := s.still(c)
+func mayStill(c *rest.Call) error {
+	who, err := c.CurrentRights()
 	if err != nil {
 		return err
 	}
@@ -115,42 +155,11 @@ func (s *server) mayStill(c *call) error {
 }
 
 // consolePath is whose console is asked for, as in access control lists, and what one must be allowed there.
-func consolePath(c *call) (path, privilege string) {
-	if c.args.has("vmid") {
-		return guestPath(c), "VM.Console"
+func consolePath(c *rest.Call) (path, privilege string) {
+	if c.Args.Has("vmid") {
+		return rest.GuestPath(c), "VM.Console"
 	}
-	return "/nodes/" + c.node, "Sys.Console"
-}
-
-// still is what the asker of a request that lasts may now.
-func (s *server) still(c *call) (*access.Rights, error) {
-	if c.who.ID() == access.Root {
-		return c.who, nil
-	}
-	book, err := s.book()
-	if err != nil {
-		return nil, err
-	}
-	if err := book.MayLogIn(c.who.ID(), time.Now()); err != nil {
-		return nil, err
-	}
-	now := book.Credential(c.who.ID())
-	if c.credential == nil {
-		c.credential = &now
-	}
-	if *c.credential != now { // whoever began with a stolen one is to end with it
-		return nil, notLoggedIn("log in again: the password or the token's secret was changed")
-	}
-	return book.Rights(c.who.ID()), nil
-}
-
-func guestPath(c *call) string { return "/vms/" + c.args.vmid().String() }
-
-func (s *server) patience() time.Duration {
-	if s.opts.ConsolePatience > 0 {
-		return s.opts.ConsolePatience
-	}
-	return consolePatience
+	return "/nodes/" + c.Node, "Sys.Console"
 }
 
 // within calls f, and end, which has to end f, if that takes longer than limit.
@@ -171,7 +180,7 @@ type socket struct {
 }
 
 // accept makes the request a websocket, or answers why not.
-func (s *server) accept(w http.ResponseWriter, r *http.Request) (*socket, error) {
+func accept(w http.ResponseWriter, r *http.Request, patience time.Duration) (*socket, error) {
 	ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{
 		Subprotocols:       []string{consoleProtocol},
 		InsecureSkipVerify: true, // asker has looked which page it comes from; a request that was passed on names another host
@@ -181,7 +190,7 @@ func (s *server) accept(w http.ResponseWriter, r *http.Request) (*socket, error)
 	}
 	ws.SetReadLimit(maxMessage)
 	// The request's context ends with the connection only while net/http owns it.
-	return &socket{ctx: context.WithoutCancel(r.Context()), ws: ws, patience: s.patience()}, nil
+	return &socket{ctx: context.WithoutCancel(r.Context()), ws: ws, patience: patience}, nil
 }
 
 func (k *socket) Read(p []byte) (int, error) {

@@ -1,112 +1,117 @@
-package api
+package firewall
 
 import (
 	"context"
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
-
-// Firewalls are the files by which guests' cards are filtered. The cluster's has the number 0.
-type Firewalls interface {
-	// Firewall is what a file says, which nobody changes.
-	Firewall(id model.VMID) (f *firewall.File, digest string, err error)
-	// EditFirewall has change, which may be called several times, change what a file says. Errors: model.ErrConflict if it has another digest, "" for
-	// any, model.ErrInvalid, and model.ErrBusy for what another file names.
-	EditFirewall(ctx context.Context, id model.VMID, digest string, change func(*firewall.File) error) error
-}
 
 // wall is a firewall file during a request.
 type wall struct {
 	*firewall.File
 	kind   firewall.Kind
 	digest string
-	args   args
+	args   rest.Args
 }
 
-// firewallRoutes have the parameters of Proxmox VE's schema, all of them. Rules for nodes, in /cluster/firewall/rules and below /nodes/{node}/firewall, are not made.
-func (s *server) firewallRoutes() []route {
-	out := []route{
-		here("GET /cluster/firewall/macros", macros),
-		s.readFirewall("/cluster/firewall/groups", wall.groups),
-		s.editFirewall("POST /cluster/firewall/groups", wall.addGroup),
-		s.editFirewall("DELETE /cluster/firewall/groups/{group}", wall.removeGroup),
+// Handler serves the firewall configuration of the cluster and of guests.
+type Handler struct {
+	firewalls api.Firewalls
+	owned     rest.OwnerCheck
+}
+
+// New returns a handler that uses the given dependencies.
+func New(firewalls api.Firewalls, owned rest.OwnerCheck) *Handler {
+	return &Handler{firewalls: firewalls, owned: owned}
+}
+
+// Routes returns the firewall routes, which accept all parameters of the Proxmox VE schema. Rules for nodes, in
+// /cluster/firewall/rules and below /nodes/{node}/firewall, are not implemented.
+func (h *Handler) Routes() []rest.Route {
+	out := []rest.Route{
+		rest.Handle("GET /cluster/firewall/macros", macros),
+		h.readFirewall("/cluster/firewall/groups", wall.groups),
+		h.editFirewall("POST /cluster/firewall/groups", wall.addGroup),
+		h.editFirewall("DELETE /cluster/firewall/groups/{group}", wall.removeGroup),
 	}
 	for _, path := range []string{"/cluster/firewall/groups/{group}", "/nodes/{node}/qemu/{vmid}/firewall/rules"} {
-		out = append(out, s.readFirewall(path, wall.rules), s.editFirewall("POST "+path, wall.addRule),
-			s.readFirewall(path+"/{pos}", wall.rule), s.editFirewall("PUT "+path+"/{pos}", wall.changeRule), s.editFirewall("DELETE "+path+"/{pos}", wall.removeRule))
+		out = append(out, h.readFirewall(path, wall.rules), h.editFirewall("POST "+path, wall.addRule),
+			h.readFirewall(path+"/{pos}", wall.rule), h.editFirewall("PUT "+path+"/{pos}", wall.changeRule), h.editFirewall("DELETE "+path+"/{pos}", wall.removeRule))
 	}
 	for _, path := range []string{"/cluster/firewall", "/nodes/{node}/qemu/{vmid}/firewall"} {
 		aliases, sets := path+"/aliases", path+"/ipset"
-		out = append(out, s.withAll(here("GET "+path, s.index(path))),
-			s.readFirewall(path+"/options", wall.options), s.editFirewall("PUT "+path+"/options", wall.setOptions), s.readFirewall(path+"/refs", wall.refs),
+		out = append(out, rest.WithSchemaParams(rest.Handle("GET "+path, rest.Index(path))),
+			h.readFirewall(path+"/options", wall.options), h.editFirewall("PUT "+path+"/options", wall.setOptions), h.readFirewall(path+"/refs", wall.refs),
 
-			s.readFirewall(aliases, wall.aliases), s.editFirewall("POST "+aliases, wall.addAlias),
-			s.readFirewall(aliases+"/{name}", wall.alias), s.editFirewall("PUT "+aliases+"/{name}", wall.changeAlias), s.editFirewall("DELETE "+aliases+"/{name}", wall.removeAlias),
+			h.readFirewall(aliases, wall.aliases), h.editFirewall("POST "+aliases, wall.addAlias),
+			h.readFirewall(aliases+"/{name}", wall.alias), h.editFirewall("PUT "+aliases+"/{name}", wall.changeAlias), h.editFirewall("DELETE "+aliases+"/{name}", wall.removeAlias),
 
-			s.readFirewall(sets, wall.sets), s.editFirewall("POST "+sets, wall.addSet),
-			s.readFirewall(sets+"/{name}", wall.entries), s.editFirewall("POST "+sets+"/{name}", wall.addEntry), s.editFirewall("DELETE "+sets+"/{name}", wall.removeSet),
-			s.readFirewall(sets+"/{name}/{cidr...}", wall.entry), s.editFirewall("PUT "+sets+"/{name}/{cidr...}", wall.changeEntry),
-			s.editFirewall("DELETE "+sets+"/{name}/{cidr...}", wall.removeEntry))
+			h.readFirewall(sets, wall.sets), h.editFirewall("POST "+sets, wall.addSet),
+			h.readFirewall(sets+"/{name}", wall.entries), h.editFirewall("POST "+sets+"/{name}", wall.addEntry), h.editFirewall("DELETE "+sets+"/{name}", wall.removeSet),
+			h.readFirewall(sets+"/{name}/{cidr...}", wall.entry), h.editFirewall("PUT "+sets+"/{name}/{cidr...}", wall.changeEntry),
+			h.editFirewall("DELETE "+sets+"/{name}/{cidr...}", wall.removeEntry))
 	}
 	return out
 }
 
-func (s *server) readFirewall(path string, do func(wall) (any, error)) route {
-	return s.withAll(here("GET "+path, func(ctx context.Context, c *call) (any, error) {
-		id, kind, err := s.firewallOf(ctx, c)
+func (h *Handler) readFirewall(path string, do func(wall) (any, error)) rest.Route {
+	return rest.WithSchemaParams(rest.Handle("GET "+path, func(ctx context.Context, c *rest.Call) (any, error) {
+		id, kind, err := h.firewallOf(ctx, c)
 		if err != nil {
 			return nil, err
 		}
-		f, digest, err := s.b.Firewalls.Firewall(id)
+		f, digest, err := h.firewalls.Firewall(id)
 		if err != nil {
 			return nil, err
 		}
-		return do(wall{f, kind, digest, c.args})
+		return do(wall{f, kind, digest, c.Args})
 	}))
 }
 
-func (s *server) editFirewall(pattern string, do func(wall) error) route {
-	return s.withAll(here(pattern, func(ctx context.Context, c *call) (any, error) {
-		id, kind, err := s.firewallOf(ctx, c)
+func (h *Handler) editFirewall(pattern string, do func(wall) error) rest.Route {
+	return rest.WithSchemaParams(rest.Handle(pattern, func(ctx context.Context, c *rest.Call) (any, error) {
+		id, kind, err := h.firewallOf(ctx, c)
 		if err != nil {
 			return nil, err
 		}
-		return nil, s.b.Firewalls.EditFirewall(ctx, id, c.args["digest"], func(f *firewall.File) error { return do(wall{File: f, kind: kind, args: c.args}) })
+		return nil, h.firewalls.EditFirewall(ctx, id, c.Args["digest"], func(f *firewall.File) error { return do(wall{File: f, kind: kind, args: c.Args}) })
 	}))
 }
 
 // firewallOf is the guest that a request is about, and 0 for the cluster.
-func (s *server) firewallOf(ctx context.Context, c *call) (model.VMID, firewall.Kind, error) {
-	if !c.args.has("vmid") {
+func (h *Handler) firewallOf(ctx context.Context, c *rest.Call) (model.VMID, firewall.Kind, error) {
+	if !c.Args.Has("vmid") {
 		return 0, firewall.OfCluster, nil
 	}
-	id, err := s.owned(ctx, c)
+	id, err := h.owned(ctx, c)
 	return id, firewall.OfGuest, err
 }
 
 // row is an object of a list, each of which has the digest.
-func (w wall) row(comment string, o obj) obj {
-	put(o, "comment", comment)
+func (w wall) row(comment string, o rest.Object) rest.Object {
+	rest.SetNonEmpty(o, "comment", comment)
 	o["digest"] = w.digest
 	return o
 }
 
-func macros(context.Context, *call) (any, error) {
-	out := []obj{}
+func macros(context.Context, *rest.Call) (any, error) {
+	out := []rest.Object{}
 	for _, m := range firewall.Macros() {
-		out = append(out, obj{"macro": m.Name, "descr": m.Description})
+		out = append(out, rest.Object{"macro": m.Name, "descr": m.Description})
 	}
 	return out, nil
 }
 
 func (w wall) options() (any, error) {
-	out := obj{"enable": 0, "digest": w.digest}
+	out := rest.Object{"enable": 0, "digest": w.digest}
 	for key, value := range w.Options {
-		out[key] = numberOf(value)
+		out[key] = rest.NumberOf(value)
 	}
 	return out, nil
 }
@@ -115,7 +120,7 @@ func (w wall) setOptions() error {
 	for _, key := range pveconf.SplitList(w.args["delete"]) {
 		delete(w.Options, key)
 	}
-	for key, value := range settings(w.args, "delete", "digest", "node", "vmid") {
+	for key, value := range rest.Settings(w.args, "delete", "digest", "node", "vmid") {
 		if key == "enable" && value != "0" {
 			value = "1" // the cluster's is a number
 		}
@@ -128,14 +133,17 @@ func (w wall) setOptions() error {
 
 // refs are the names that a rule here can have.
 func (w wall) refs() (any, error) {
-	out, scope := []obj{}, "dc/"
+	out, scope := []rest.Object{}, "dc/"
 	if w.kind == firewall.OfGuest {
 		scope = "guest/"
 	}
 	add := func(kind, sign, name, comment string) {
 		if want := w.args["type"]; want == "" || want == kind {
-			o := obj{"type": kind, "name": name, "ref": sign + scope + name, "scope": strings.TrimSuffix(scope, "/")}
-			put(o, "comment", comment)
+			o := rest.Object{
+				"type": kind, "name": name, "ref": sign + scope + name,
+				"scope": strings.TrimSuffix(scope, "/"),
+			}
+			rest.SetNonEmpty(o, "comment", comment)
 			out = append(out, o)
 		}
 	}
@@ -149,9 +157,9 @@ func (w wall) refs() (any, error) {
 }
 
 func (w wall) aliases() (any, error) {
-	out := []obj{}
+	out := []rest.Object{}
 	for _, a := range w.Aliases {
-		out = append(out, w.row(a.Comment, obj{"name": a.Name, "cidr": a.CIDR}))
+		out = append(out, w.row(a.Comment, rest.Object{"name": a.Name, "cidr": a.CIDR}))
 	}
 	return out, nil
 }
@@ -163,16 +171,16 @@ func (w wall) addAlias() error {
 func (w wall) alias() (any, error) {
 	i := w.Alias(w.args["name"])
 	if i < 0 {
-		return nil, invalidParam("name", "no such alias")
+		return nil, rest.InvalidParam("name", "no such alias")
 	}
 	a := w.Aliases[i]
-	return w.row(a.Comment, obj{"name": a.Name, "cidr": a.CIDR}), nil
+	return w.row(a.Comment, rest.Object{"name": a.Name, "cidr": a.CIDR}), nil
 }
 
 func (w wall) changeAlias() error {
 	i := w.Alias(w.args["name"])
 	if i < 0 {
-		return invalidParam("name", "no such alias")
+		return rest.InvalidParam("name", "no such alias")
 	}
 	name := w.Aliases[i].Name
 	if w.args["rename"] != "" {

@@ -1,16 +1,17 @@
-package api
+package firewall
 
 import (
 	"net/http"
 	"slices"
 
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/firewall"
 )
 
 func (w wall) sets() (any, error) {
-	out := []obj{}
+	out := []rest.Object{}
 	for _, set := range w.Sets {
-		out = append(out, w.row(set.Comment, obj{"name": set.Name}))
+		out = append(out, w.row(set.Comment, rest.Object{"name": set.Name}))
 	}
 	return out, nil
 }
@@ -21,9 +22,9 @@ func (w wall) addSet() error {
 	if old := w.args["rename"]; old != "" {
 		i := w.Set(old)
 		if i < 0 {
-			return invalidParam("name", "IPSet '%s' does not exist", old)
+			return rest.InvalidParam("name", "IPSet '%s' does not exist", old)
 		}
-		if next.Entries = w.Sets[i].Entries; !w.args.has("comment") {
+		if next.Entries = w.Sets[i].Entries; !w.args.Has("comment") {
 			next.Comment = w.Sets[i].Comment
 		}
 		w.Sets = slices.Delete(w.Sets, i, i+1)
@@ -35,7 +36,7 @@ func (w wall) addSet() error {
 func (w wall) set() (*firewall.Set, error) {
 	i := w.Set(w.args["name"])
 	if i < 0 {
-		return nil, notFoundf("no such IPSet '%s'", w.args["name"])
+		return nil, rest.NotFoundf("no such IPSet '%s'", w.args["name"])
 	}
 	return &w.Sets[i], nil
 }
@@ -45,8 +46,8 @@ func (w wall) removeSet() error {
 	if err != nil {
 		return err
 	}
-	if len(set.Entries) > 0 && !w.args.bool("force") {
-		return errorf(http.StatusInternalServerError, "IPSet '%s' is not empty", set.Name)
+	if len(set.Entries) > 0 && !w.args.Bool("force") {
+		return rest.Errorf(http.StatusInternalServerError, "IPSet '%s' is not empty", set.Name)
 	}
 	i := w.Set(set.Name)
 	w.Sets = slices.Delete(w.Sets, i, i+1)
@@ -58,15 +59,15 @@ func (w wall) entries() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for _, e := range set.Entries {
 		out = append(out, w.entryRow(e))
 	}
 	return out, nil
 }
 
-func (w wall) entryRow(e firewall.Entry) obj {
-	o := w.row(e.Comment, obj{"cidr": e.CIDR})
+func (w wall) entryRow(e firewall.Entry) rest.Object {
+	o := w.row(e.Comment, rest.Object{"cidr": e.CIDR})
 	if e.Not {
 		o["nomatch"] = 1
 	}
@@ -79,7 +80,7 @@ func (w wall) addEntry() error {
 	if err != nil {
 		return err
 	}
-	if err := set.Add(firewall.Entry{CIDR: w.args["cidr"], Not: w.args.bool("nomatch"), Comment: w.args["comment"]}); err != nil {
+	if err := set.Add(firewall.Entry{CIDR: w.args["cidr"], Not: w.args.Bool("nomatch"), Comment: w.args["comment"]}); err != nil {
 		return err
 	}
 	last := len(set.Entries) - 1
@@ -93,7 +94,7 @@ func (w wall) found() (set *firewall.Set, i int, err error) {
 		return nil, 0, err
 	}
 	if i = set.Find(w.args["cidr"]); i < 0 {
-		return nil, 0, invalidParam("cidr", "no such IP/Network")
+		return nil, 0, rest.InvalidParam("cidr", "no such IP/Network")
 	}
 	return set, i, nil
 }
@@ -111,7 +112,7 @@ func (w wall) changeEntry() error {
 	if err != nil {
 		return err
 	}
-	next := firewall.Entry{CIDR: set.Entries[i].CIDR, Not: w.args.bool("nomatch"), Comment: w.args["comment"]}
+	next := firewall.Entry{CIDR: set.Entries[i].CIDR, Not: w.args.Bool("nomatch"), Comment: w.args["comment"]}
 	set.Entries = slices.Delete(set.Entries, i, i+1)
 	if err := set.Add(next); err != nil {
 		return err

@@ -1,18 +1,19 @@
-package api
+package firewall
 
 import (
 	"net/http"
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 func (w wall) groups() (any, error) {
-	out := []obj{}
+	out := []rest.Object{}
 	for _, g := range w.Groups {
-		out = append(out, w.row(g.Comment, obj{"group": g.Name}))
+		out = append(out, w.row(g.Comment, rest.Object{"group": g.Name}))
 	}
 	return out, nil
 }
@@ -23,9 +24,9 @@ func (w wall) addGroup() error {
 	if old := w.args["rename"]; old != "" {
 		i := w.Group(old)
 		if i < 0 {
-			return invalidParam("group", "Security group '%s' does not exist", old)
+			return rest.InvalidParam("group", "Security group '%s' does not exist", old)
 		}
-		if next.Rules = w.Groups[i].Rules; !w.args.has("comment") {
+		if next.Rules = w.Groups[i].Rules; !w.args.Has("comment") {
 			next.Comment = w.Groups[i].Comment
 		}
 		w.Groups = slices.Delete(w.Groups, i, i+1)
@@ -39,7 +40,7 @@ func (w wall) removeGroup() error {
 		return err
 	}
 	if len(*rules) > 0 {
-		return errorf(http.StatusInternalServerError, "Security group '%s' is not empty", w.args["group"])
+		return rest.Errorf(http.StatusInternalServerError, "Security group '%s' is not empty", w.args["group"])
 	}
 	i := w.Group(w.args["group"])
 	w.Groups = slices.Delete(w.Groups, i, i+1)
@@ -54,7 +55,7 @@ func (w wall) list() (*[]firewall.Rule, error) {
 	}
 	i := w.Group(name)
 	if i < 0 {
-		return nil, notFoundf("no such security group '%s'", name)
+		return nil, rest.NotFoundf("no such security group '%s'", name)
 	}
 	return &w.Groups[i].Rules, nil
 }
@@ -64,7 +65,7 @@ func (w wall) rules() (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for i, r := range *rules {
 		out = append(out, w.ruleRow(i, r))
 	}
@@ -74,10 +75,10 @@ func (w wall) rules() (any, error) {
 // ruleTexts are the fields of a rule that are texts.
 const ruleTexts = "type action macro iface source dest proto dport sport icmp-type log comment"
 
-func (w wall) ruleRow(i int, r firewall.Rule) obj {
-	o := obj{"pos": i, "enable": b01(!r.Disabled), "digest": w.digest}
+func (w wall) ruleRow(i int, r firewall.Rule) rest.Object {
+	o := rest.Object{"pos": i, "enable": rest.Bit(!r.Disabled), "digest": w.digest}
 	for name := range strings.FieldsSeq(ruleTexts) {
-		put(o, name, *r.Field(name))
+		rest.SetNonEmpty(o, name, *r.Field(name))
 	}
 	return o
 }
@@ -87,8 +88,8 @@ func (w wall) at() (rules *[]firewall.Rule, i int, err error) {
 	if rules, err = w.list(); err != nil {
 		return nil, 0, err
 	}
-	if i = int(w.args.int("pos", -1)); i < 0 || i >= len(*rules) {
-		return nil, 0, notFoundf("no rule at position %s", w.args["pos"])
+	if i = int(w.args.Int("pos", -1)); i < 0 || i >= len(*rules) {
+		return nil, 0, rest.NotFoundf("no rule at position %s", w.args["pos"])
 	}
 	return rules, i, nil
 }
@@ -103,7 +104,7 @@ func (w wall) rule() (any, error) {
 
 // fill gives a rule what the request has; an empty value, and a dash, take one away.
 func (w wall) fill(r *firewall.Rule) error {
-	if w.args.has("enable") {
+	if w.args.Has("enable") {
 		r.Disabled = w.args["enable"] == "0"
 	}
 	for name := range strings.FieldsSeq(ruleTexts) {
@@ -119,7 +120,7 @@ func (w wall) fill(r *firewall.Rule) error {
 		case name == "enable":
 			r.Disabled = true
 		case field == nil || name == "type" || name == "action":
-			return invalidParam("delete", "no such property '%s', or one that a rule must have", name)
+			return rest.InvalidParam("delete", "no such property '%s', or one that a rule must have", name)
 		default:
 			*field = ""
 		}
@@ -146,10 +147,10 @@ func (w wall) changeRule() error {
 	if err != nil {
 		return err
 	}
-	if !w.args.has("moveto") {
+	if !w.args.Has("moveto") {
 		return w.fill(&(*rules)[i])
 	}
-	r, to := (*rules)[i], int(min(w.args.int("moveto", 0), int64(len(*rules))))
+	r, to := (*rules)[i], int(min(w.args.Int("moveto", 0), int64(len(*rules))))
 	if *rules = slices.Delete(*rules, i, i+1); to > i {
 		to-- // it goes before the rule that was there
 	}

@@ -1,9 +1,8 @@
-package api
+package guest
 
 import (
 	"context"
 	"encoding/base64"
-	"encoding/json"
 	"maps"
 	"math"
 	"slices"
@@ -11,38 +10,9 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 )
-
-// GuestAgent speaks with the QEMU guest agent inside a guest of this node. Nothing that comes from there is to be trusted. An
-// agent that is not configured, or does not answer, is an error with the words of Proxmox VE.
-type GuestAgent interface {
-	// AgentCommand carries out a command that has no arguments ("ping", without QEMU's "guest-"), and returns its answer as it came. What
-	// the agent refuses is an answer too, {"error": {"class", "desc"}}, as in Proxmox VE.
-	AgentCommand(ctx context.Context, id model.VMID, command string) (json.RawMessage, error)
-	// AgentExec starts a program inside the guest, argv[0], and returns its number there.
-	AgentExec(ctx context.Context, id model.VMID, argv []string, input []byte) (pid int, err error)
-	// AgentExecStatus says what became of it; the agent tells the end of a program once.
-	AgentExecStatus(ctx context.Context, id model.VMID, pid int) (ExecStatus, error)
-	// AgentReadFile returns at most count bytes from offset on, and whether there is more.
-	AgentReadFile(ctx context.Context, id model.VMID, path string, offset int64, count int) (data []byte, more bool, err error)
-	// AgentWriteFile makes or replaces a file, or adds to its end.
-	AgentWriteFile(ctx context.Context, id model.VMID, path string, data []byte, add bool) error
-	// AgentSetPassword sets a user's password; crypted is one in the form of crypt(3).
-	AgentSetPassword(ctx context.Context, id model.VMID, user, password string, crypted bool) error
-}
-
-// ExecStatus is what became of a program inside a guest.
-type ExecStatus struct {
-	Exited bool `json:"exited"`
-	Code   int  `json:"exitcode"`
-	Signal int  `json:"signal,omitempty"` // that ended it, 0 for none
-	// Out and Err are what it printed; OutCut and ErrCut say that the agent kept only a part.
-	Out    []byte `json:"out-data,omitempty"`
-	Err    []byte `json:"err-data,omitempty"`
-	OutCut bool   `json:"out-truncated,omitempty"`
-	ErrCut bool   `json:"err-truncated,omitempty"`
-}
 
 // Limits of Proxmox VE, in characters but for the first, which is in bytes.
 const (
@@ -72,94 +42,117 @@ func agentCommands() map[string]string {
 	return m
 }
 
-func (s *server) agentRoutes() []route {
+// Agent serves the commands of the QEMU guest agent.
+type Agent struct {
+	agent api.GuestAgent
+	polls *rest.Limiter
+	reads *rest.Limiter
+	owned rest.OwnerCheck
+}
+
+// NewAgent returns the guest agent handler. polls limits exec-status requests, and reads limits file reads.
+func NewAgent(agent api.GuestAgent, polls, reads *rest.Limiter, owned rest.OwnerCheck) *Agent {
+	return &Agent{agent: agent, polls: polls, reads: reads, owned: owned}
+}
+
+// Routes returns the routes that h serves.
+func (h *Agent) Routes() []rest.Route {
 	const base = "/nodes/{node}/qemu/{vmid}/agent"
 	commands := agentCommands()
-	file := required(text("file"))
-	routes := []route{
-		onNode("GET "+base, s.agentIndex),
-		patient(agentPatience, onNode("POST "+base, s.agentCommand, required(oneOf("command", slices.Sorted(maps.Keys(commands))...)))),
-		onNode("POST "+base+"/exec", s.agentExec, required(list("command")), short("input-data", maxAgentInput)),
-		long(&s.polls, onNode("GET "+base+"/exec-status", s.agentExecStatus, required(count("pid")))),
-		long(&s.turns, onNode("GET "+base+"/file-read", s.agentFileRead, file, integer("count", 1, maxAgentRead), count("offset"), flag("decode"))),
-		onNode("POST "+base+"/file-write", s.agentFileWrite, file, required(short("content", maxAgentWrite)), flag("encode")),
-		onNode("POST "+base+"/set-user-password", s.agentSetPassword, required(text("username")),
-			required(short("password", maxAgentPassword)), flag("crypted")),
-		long(&s.polls, onNode("GET /sauh"+base+"/exec-status", s.agentExecExact, required(count("pid")))),
-		onNode("POST /sauh"+base+"/file-write", s.agentFileAdd, file, required(short("content", maxAgentAdd)), flag("append")),
+	file := rest.Required(rest.Text("file"))
+	routes := []rest.Route{
+		rest.OnNode("GET "+base, h.agentIndex),
+		rest.WithTimeout(agentPatience, rest.OnNode("POST "+base, h.agentCommand,
+			rest.Required(rest.OneOf("command", slices.Sorted(maps.Keys(commands))...)))),
+		rest.OnNode("POST "+base+"/exec", h.agentExec, rest.Required(rest.List("command")),
+			rest.MaxText("input-data", maxAgentInput)),
+		rest.WithLimiter(h.polls, rest.OnNode("GET "+base+"/exec-status", h.agentExecStatus,
+			rest.Required(rest.Count("pid")))),
+		rest.WithLimiter(h.reads, rest.OnNode("GET "+base+"/file-read", h.agentFileRead, file,
+			rest.Integer("count", 1, maxAgentRead), rest.Count("offset"), rest.Flag("decode"))),
+		rest.OnNode("POST "+base+"/file-write", h.agentFileWrite, file,
+			rest.Required(rest.MaxText("content", maxAgentWrite)), rest.Flag("encode")),
+		rest.OnNode("POST "+base+"/set-user-password", h.agentSetPassword, rest.Required(rest.Text("username")),
+			rest.Required(rest.MaxText("password", maxAgentPassword)), rest.Flag("crypted")),
+		rest.WithLimiter(h.polls, rest.OnNode("GET /sauh"+base+"/exec-status", h.agentExecExact,
+			rest.Required(rest.Count("pid")))),
+		rest.OnNode("POST /sauh"+base+"/file-write", h.agentFileAdd, file,
+			rest.Required(rest.MaxText("content", maxAgentAdd)), rest.Flag("append")),
 	}
 	for _, name := range slices.Sorted(maps.Keys(commands)) {
-		routes = append(routes, patient(agentPatience, onNode(commands[name]+" "+base+"/"+name, func(ctx context.Context, c *call) (any, error) {
-			return s.askAgent(ctx, c, name)
-		})))
+		routes = append(routes, rest.WithTimeout(agentPatience,
+			rest.OnNode(commands[name]+" "+base+"/"+name, func(ctx context.Context, c *rest.Call) (any, error) {
+				return h.askAgent(ctx, c, name)
+			})))
 	}
 	return routes
 }
 
-func (s *server) agentIndex(ctx context.Context, c *call) (any, error) {
-	if _, err := s.owned(ctx, c); err != nil {
+func (h *Agent) agentIndex(ctx context.Context, c *rest.Call) (any, error) {
+	if _, err := h.owned(ctx, c); err != nil {
 		return nil, err
 	}
 	all := agentCommands()
 	for _, name := range []string{"exec", "exec-status", "file-read", "file-write", "set-user-password"} {
 		all[name] = ""
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		out = append(out, obj{"name": name})
+		out = append(out, rest.Object{"name": name})
 	}
 	return out, nil
 }
 
-func (s *server) agentCommand(ctx context.Context, c *call) (any, error) {
-	return s.askAgent(ctx, c, c.args["command"])
+func (h *Agent) agentCommand(ctx context.Context, c *rest.Call) (any, error) {
+	return h.askAgent(ctx, c, c.Args["command"])
 }
 
-func (s *server) askAgent(ctx context.Context, c *call, command string) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Agent) askAgent(ctx context.Context, c *rest.Call, command string) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	answer, err := s.b.Agent.AgentCommand(ctx, id, command)
-	return obj{"result": answer}, err
+	answer, err := h.agent.AgentCommand(ctx, id, command)
+	return rest.Object{"result": answer}, err
 }
 
-func (s *server) agentExec(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Agent) agentExec(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	argv := c.args.list("command")
+	argv := c.Args.List("command")
 	if len(argv) == 0 || argv[0] == "" {
-		return nil, invalidParam("command", "a program is needed: its path, and after it one element for each argument")
+		return nil, rest.InvalidParam("command",
+			"a program is needed: its path, and after it one element for each argument")
 	}
 	var input []byte
-	if c.args.has("input-data") {
-		input = []byte(c.args["input-data"])
+	if c.Args.Has("input-data") {
+		input = []byte(c.Args["input-data"])
 	}
-	pid, err := s.b.Agent.AgentExec(ctx, id, argv, input)
-	return obj{"pid": pid}, err
+	pid, err := h.agent.AgentExec(ctx, id, argv, input)
+	return rest.Object{"pid": pid}, err
 }
 
-func (s *server) execStatus(ctx context.Context, c *call) (ExecStatus, error) {
-	id, err := s.owned(ctx, c)
+func (h *Agent) execStatus(ctx context.Context, c *rest.Call) (api.ExecStatus, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
-		return ExecStatus{}, err
+		return api.ExecStatus{}, err
 	}
-	pid := c.args.int("pid", 0)
+	pid := c.Args.Int("pid", 0)
 	if pid > math.MaxInt32 {
-		return ExecStatus{}, invalidParam("pid", "%d is no process: 'exec' says which number it has", pid)
+		return api.ExecStatus{}, rest.InvalidParam("pid", "%d is no process: 'exec' says which number it has", pid)
 	}
-	return s.b.Agent.AgentExecStatus(ctx, id, int(pid))
+	return h.agent.AgentExecStatus(ctx, id, int(pid))
 }
 
 // agentExecStatus prints only what there is, as clients expect.
-func (s *server) agentExecStatus(ctx context.Context, c *call) (any, error) {
-	st, err := s.execStatus(ctx, c)
+func (h *Agent) agentExecStatus(ctx context.Context, c *rest.Call) (any, error) {
+	st, err := h.execStatus(ctx, c)
 	if err != nil || !st.Exited {
-		return obj{"exited": 0}, err
+		return rest.Object{"exited": 0}, err
 	}
-	out := obj{"exited": 1}
+	out := rest.Object{"exited": 1}
 	if st.Signal != 0 {
 		out["signal"] = st.Signal
 	} else {
@@ -179,8 +172,8 @@ func (s *server) agentExecStatus(ctx context.Context, c *call) (any, error) {
 }
 
 // agentExecExact gives the output as it was printed, in base64.
-func (s *server) agentExecExact(ctx context.Context, c *call) (any, error) {
-	return s.execStatus(ctx, c)
+func (h *Agent) agentExecExact(ctx context.Context, c *rest.Call) (any, error) {
+	return h.execStatus(ctx, c)
 }
 
 // asText puts what a program printed into a JSON string: text as it is, anything else with one character a byte.
@@ -200,17 +193,17 @@ func asBytes(data []byte) string {
 	return string(chars)
 }
 
-func (s *server) agentFileRead(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Agent) agentFileRead(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	data, more, err := s.b.Agent.AgentReadFile(ctx, id, c.args["file"], c.args.int("offset", 0), int(c.args.int("count", maxAgentRead)))
+	data, more, err := h.agent.AgentReadFile(ctx, id, c.Args["file"], c.Args.Int("offset", 0), int(c.Args.Int("count", maxAgentRead)))
 	if err != nil {
 		return nil, err
 	}
-	out := obj{"content": asBytes(data), "bytes-read": len(data)}
-	if c.args.has("decode") && !c.args.bool("decode") {
+	out := rest.Object{"content": asBytes(data), "bytes-read": len(data)}
+	if c.Args.Has("decode") && !c.Args.Bool("decode") {
 		out["content"] = base64.StdEncoding.EncodeToString(data)
 	}
 	if more {
@@ -219,34 +212,35 @@ func (s *server) agentFileRead(ctx context.Context, c *call) (any, error) {
 	return out, nil
 }
 
-func (s *server) agentFileWrite(ctx context.Context, c *call) (any, error) {
-	encoded := c.args.has("encode") && !c.args.bool("encode")
-	return nil, s.writeFile(ctx, c, encoded, false)
+func (h *Agent) agentFileWrite(ctx context.Context, c *rest.Call) (any, error) {
+	encoded := c.Args.Has("encode") && !c.Args.Bool("encode")
+	return nil, h.writeFile(ctx, c, encoded, false)
 }
 
 // agentFileAdd is for files that are longer than Proxmox VE's path takes.
-func (s *server) agentFileAdd(ctx context.Context, c *call) (any, error) {
-	return nil, s.writeFile(ctx, c, true, c.args.bool("append"))
+func (h *Agent) agentFileAdd(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.writeFile(ctx, c, true, c.Args.Bool("append"))
 }
 
-func (s *server) writeFile(ctx context.Context, c *call, encoded, add bool) error {
-	id, err := s.owned(ctx, c)
+func (h *Agent) writeFile(ctx context.Context, c *rest.Call, encoded, add bool) error {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return err
 	}
-	data := []byte(c.args["content"])
+	data := []byte(c.Args["content"])
 	if encoded {
-		if data, err = base64.StdEncoding.DecodeString(c.args["content"]); err != nil {
-			return invalidParam("content", "it is not base64: %v", err)
+		if data, err = base64.StdEncoding.DecodeString(c.Args["content"]); err != nil {
+			return rest.InvalidParam("content", "it is not base64: %v", err)
 		}
 	}
-	return s.b.Agent.AgentWriteFile(ctx, id, c.args["file"], data, add)
+	return h.agent.AgentWriteFile(ctx, id, c.Args["file"], data, add)
 }
 
-func (s *server) agentSetPassword(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Agent) agentSetPassword(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return obj{"result": obj{}}, s.b.Agent.AgentSetPassword(ctx, id, c.args["username"], c.args["password"], c.args.bool("crypted"))
+	return rest.Object{"result": rest.Object{}}, h.agent.AgentSetPassword(ctx, id, c.Args["username"],
+		c.Args["password"], c.Args.Bool("crypted"))
 }

@@ -1,40 +1,42 @@
-package api
+package guest
 
 import (
 	"context"
 
-	"sauh.dev/sauh/internal/core/cloudinit"
-	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 )
 
-// CloudInit shows what guests of this node are told by the drive that their cloud-init reads.
-type CloudInit interface {
-	// CloudInitRows compares what a guest that runs was told with its configuration, by key.
-	CloudInitRows(ctx context.Context, id model.VMID) ([]cloudinit.Row, error)
-	// CloudInitText is one of the texts made from the configuration: "user", "network" or "meta".
-	CloudInitText(ctx context.Context, id model.VMID, kind string) (string, error)
-	// RemakeCloudInit has the drive say what the configuration says. Each start does that, so a guest that runs is refused.
-	RemakeCloudInit(ctx context.Context, id model.VMID) error
+// CloudInit serves the cloud-init drives of guests.
+type CloudInit struct {
+	cloudInit api.CloudInit
+	owned     rest.OwnerCheck
 }
 
-func (s *server) cloudInitRoutes() []route {
+// NewCloudInit returns a handler that uses the given dependencies.
+func NewCloudInit(cloudInit api.CloudInit, owned rest.OwnerCheck) *CloudInit {
+	return &CloudInit{cloudInit: cloudInit, owned: owned}
+}
+
+// Routes returns the routes that h serves.
+func (h *CloudInit) Routes() []rest.Route {
 	const base = "/nodes/{node}/qemu/{vmid}/cloudinit"
-	return []route{
-		onNode("GET "+base, s.cloudInitRows),
-		onNode("PUT "+base, s.cloudInitRemake),
-		onNode("GET "+base+"/dump", s.cloudInitText, required(oneOf("type", "user", "network", "meta"))),
+	return []rest.Route{
+		rest.OnNode("GET "+base, h.cloudInitRows),
+		rest.OnNode("PUT "+base, h.cloudInitRemake),
+		rest.OnNode("GET "+base+"/dump", h.cloudInitText, rest.Required(rest.OneOf("type", "user", "network", "meta"))),
 	}
 }
 
-func (s *server) cloudInitRows(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *CloudInit) cloudInitRows(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	rows, err := s.b.CloudInit.CloudInitRows(ctx, id)
-	out := []obj{}
+	rows, err := h.cloudInit.CloudInitRows(ctx, id)
+	out := []rest.Object{}
 	for _, r := range rows {
-		o := obj{"key": r.Key}
+		o := rest.Object{"key": r.Key}
 		if r.Value != "" {
 			o["value"] = r.Value
 		}
@@ -49,18 +51,18 @@ func (s *server) cloudInitRows(ctx context.Context, c *call) (any, error) {
 	return out, err
 }
 
-func (s *server) cloudInitRemake(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *CloudInit) cloudInitRemake(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.b.CloudInit.RemakeCloudInit(ctx, id)
+	return nil, h.cloudInit.RemakeCloudInit(ctx, id)
 }
 
-func (s *server) cloudInitText(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *CloudInit) cloudInitText(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return s.b.CloudInit.CloudInitText(ctx, id, c.args["type"])
+	return h.cloudInit.CloudInitText(ctx, id, c.Args["type"])
 }

@@ -1,4 +1,4 @@
-package api
+package guest
 
 import (
 	"context"
@@ -12,6 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/cloudinit"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
@@ -21,42 +23,69 @@ import (
 // editPatience is for a change of a guest on another node: an image may be copied for it, and a guest that runs has to release devices.
 const editPatience = time.Hour
 
-func (s *server) guestConfigRoutes() []route {
-	edit := []param{text("delete"), text("revert"), flag("force"), flag("skiplock"), text("digest")}
-	return []route{
-		here("GET /sauh/guests/{vmid}/config", s.guestStored),
-		onNode("GET /nodes/{node}/qemu/{vmid}/config", s.guestConfig, flag("current"), text("snapshot")),
-		onNode("GET /nodes/{node}/qemu/{vmid}/pending", s.guestPending),
-		patient(editPatience, withGuestKeys(onNode("PUT /nodes/{node}/qemu/{vmid}/config", s.guestEdit, edit...))),
-		withGuestKeys(onNode("POST /nodes/{node}/qemu/{vmid}/config", s.guestBeginEdit, append(edit, integer("background_delay", 1, 30))...)),
-		patient(editPatience, onNode("PUT /nodes/{node}/qemu/{vmid}/unlink", s.guestUnlink, required(text("idlist")), flag("force"))),
+// Config serves guest configurations and their pending changes.
+type Config struct {
+	snapshots api.GuestSnapshots
+	guests    api.Guests
+	edits     api.GuestEdits
+	tasks     api.Tasks
+	owned     rest.OwnerCheck
+}
+
+// NewConfig returns a handler that uses the given dependencies.
+func NewConfig(
+	snapshots api.GuestSnapshots,
+	guests api.Guests,
+	edits api.GuestEdits,
+	tasks api.Tasks,
+	owned rest.OwnerCheck,
+) *Config {
+	return &Config{snapshots: snapshots, guests: guests, edits: edits, tasks: tasks, owned: owned}
+}
+
+// Routes returns the routes that h serves.
+func (h *Config) Routes() []rest.Route {
+	edit := []rest.Param{
+		rest.Text("delete"), rest.Text("revert"), rest.Flag("force"), rest.Flag("skiplock"),
+		rest.Text("digest"),
+	}
+	return []rest.Route{
+		rest.Handle("GET /sauh/guests/{vmid}/config", h.guestStored),
+		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/config", h.guestConfig, rest.Flag("current"), rest.Text("snapshot")),
+		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/pending", h.guestPending),
+		rest.WithTimeout(editPatience, rest.WithGuestKeys(rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/config",
+			h.guestEdit, edit...))),
+		rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/config", h.guestBeginEdit,
+			append(edit, rest.Integer("background_delay", 1, 30))...)),
+		rest.WithTimeout(editPatience, rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/unlink", h.guestUnlink,
+			rest.Required(rest.Text("idlist")), rest.Flag("force"))),
 	}
 }
 
 // guestConfig is the configuration that the guest has from its next start on or, with current, now.
-func (s *server) guestConfig(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Config) guestConfig(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	if snap := c.args["snapshot"]; snap != "" {
-		return s.keptConfig(ctx, id, snap)
+	if snap := c.Args["snapshot"]; snap != "" {
+		return keptConfig(ctx, h.snapshots, id, snap)
 	}
-	return s.storedConfig(ctx, id, c.args.bool("current"))
+	return h.storedConfig(ctx, id, c.Args.Bool("current"))
 }
 
 // guestStored is any guest's configuration as this node's copy of the store has it, also while its node is off.
-func (s *server) guestStored(ctx context.Context, c *call) (any, error) {
-	return s.storedConfig(ctx, c.args.vmid(), false)
+func (h *Config) guestStored(ctx context.Context, c *rest.Call) (any, error) {
+	return h.storedConfig(ctx, c.Args.VMID(), false)
 }
 
 // storedConfig prints numbers and booleans as JSON numbers, everything else as strings.
-func (s *server) storedConfig(ctx context.Context, id model.VMID, current bool) (any, error) {
-	cfg, err := s.b.Guests.Config(ctx, id)
+func (h *Config) storedConfig(ctx context.Context, id model.VMID, current bool) (any, error) {
+	cfg, err := h.guests.Config(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	out := obj{"digest": cfg.Digest}
+	out := rest.Object{"digest": cfg.Digest}
 	for k, v := range cfg.Values {
 		out[k] = typedValue(k, v)
 	}
@@ -92,19 +121,19 @@ func typedValue(key, value string) any {
 }
 
 // guestPending lists each key with its value and, where something waits for the next start, that.
-func (s *server) guestPending(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Config) guestPending(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	cfg, err := s.b.Guests.Config(ctx, id)
+	cfg, err := h.guests.Config(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	rows := slices.SortedFunc(slices.Values(cfg.Rows), func(a, b pending.Row) int { return strings.Compare(a.Key, b.Key) })
-	out := []obj{{"key": "digest", "value": cfg.Digest}}
+	out := []rest.Object{{"key": "digest", "value": cfg.Digest}}
 	for _, r := range rows {
-		o := obj{"key": r.Key}
+		o := rest.Object{"key": r.Key}
 		if r.Value != "" {
 			o["value"] = typedValue(r.Key, r.Value)
 		}
@@ -125,106 +154,74 @@ func (s *server) guestPending(ctx context.Context, c *call) (any, error) {
 	return out, nil
 }
 
-func (s *server) guestEdit(ctx context.Context, c *call) (any, error) {
-	id, e, err := s.readEdit(ctx, c)
+func (h *Config) guestEdit(ctx context.Context, c *rest.Call) (any, error) {
+	id, e, err := h.readEdit(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return nil, editError(s.b.Edits.EditGuest(ctx, id, e))
+	return nil, editError(h.edits.EditGuest(ctx, id, e))
 }
 
-func (s *server) guestBeginEdit(ctx context.Context, c *call) (any, error) {
-	id, e, err := s.readEdit(ctx, c)
+func (h *Config) guestBeginEdit(ctx context.Context, c *rest.Call) (any, error) {
+	id, e, err := h.readEdit(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	upid, err := s.b.Edits.BeginEdit(ctx, id, e)
+	upid, err := h.edits.BeginEdit(ctx, id, e)
 	if err != nil {
 		return nil, editError(err)
 	}
-	return s.unlessDone(ctx, c, upid, "background_delay", fmt.Sprintf("failed to update VM %d: ", id))
-}
-
-// unlessDone answers with a task, or with nothing if that ended well within the seconds that the parameter delay says. The refusal of one that did not begins with failed.
-func (s *server) unlessDone(ctx context.Context, c *call, upid, delay, failed string) (any, error) {
-	if !c.args.has(delay) {
-		return upid, nil
-	}
-	late, cancel := context.WithTimeout(ctx, time.Duration(c.args.int(delay, 1))*time.Second)
-	defer cancel()
-	t, err := s.endOf(late, upid)
-	switch {
-	case err != nil || t.End == 0:
-		return upid, nil //nolint:nilerr // it goes on, and who looks the task up will see
-	case model.TaskFailed(t.ExitStatus):
-		return nil, errorf(http.StatusInternalServerError, "%s%s", failed, t.ExitStatus)
-	}
-	return nil, nil
-}
-
-// endOf looks at a task until it ended or ctx is done.
-func (s *server) endOf(ctx context.Context, upid string) (model.Task, error) {
-	again := time.NewTicker(100 * time.Millisecond)
-	defer again.Stop()
-	for {
-		t, err := s.b.Tasks.Task(ctx, upid)
-		if err != nil || t.End != 0 {
-			return t, err
-		}
-		select {
-		case <-again.C:
-		case <-ctx.Done():
-			return t, nil
-		}
-	}
+	return rest.AwaitTask(ctx, h.tasks, c, upid, "background_delay", fmt.Sprintf("failed to update VM %d: ", id))
 }
 
 // guestUnlink takes disks away: their volumes are kept as unused[n], and deleted with force or when they are that already.
-func (s *server) guestUnlink(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Config) guestUnlink(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	keys, err := keyList("idlist", c.args["idlist"], nil)
+	keys, err := keyList("idlist", c.Args["idlist"], nil)
 	if err != nil {
 		return nil, err
 	}
-	return nil, editError(s.b.Edits.EditGuest(ctx, id, GuestEdit{Edit: pending.Edit{Delete: keys, Force: c.args.bool("force")}}))
+	return nil, editError(h.edits.EditGuest(ctx, id,
+		api.GuestEdit{Edit: pending.Edit{Delete: keys, Force: c.Args.Bool("force")}}))
 }
 
-func (s *server) readEdit(ctx context.Context, c *call) (model.VMID, GuestEdit, error) {
-	id, err := s.owned(ctx, c)
+func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.GuestEdit, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
-		return id, GuestEdit{}, err
+		return id, api.GuestEdit{}, err
 	}
-	e := GuestEdit{
-		Edit:   pending.Edit{Set: map[string]string{}, Force: c.args.bool("force")},
-		Digest: c.args["digest"], SkipLock: c.args.bool("skiplock"),
+	e := api.GuestEdit{
+		Edit:   pending.Edit{Set: map[string]string{}, Force: c.Args.Bool("force")},
+		Digest: c.Args["digest"], SkipLock: c.Args.Bool("skiplock"),
 	}
-	for k, v := range c.args {
+	for k, v := range c.Args {
 		if pveconf.Settable(k) {
 			e.Set[k] = v
 		}
 	}
-	if err := s.mayReplace(ctx, c, e.Set); err != nil {
+	if err := h.mayReplace(ctx, c, e.Set); err != nil {
 		return id, e, err
 	}
-	if e.Delete, err = keyList("delete", c.args["delete"], e.Set); err != nil {
+	if e.Delete, err = keyList("delete", c.Args["delete"], e.Set); err != nil {
 		return id, e, err
 	}
-	if e.Revert, err = keyList("revert", c.args["revert"], e.Set); err != nil {
+	if e.Revert, err = keyList("revert", c.Args["revert"], e.Set); err != nil {
 		return id, e, err
 	}
 	for _, k := range e.Revert {
 		if slices.Contains(e.Delete, k) {
-			return id, e, invalidParam("revert", "you can't use '-delete %s' and '-revert %s' at the same time", k, k)
+			return id, e, rest.InvalidParam("revert", "you can't use '-delete %s' and '-revert %s' at the same time",
+				k, k)
 		}
 	}
-	if c.args.has("force") && !c.args.has("delete") {
-		return id, e, invalidParam("delete", "missing property - 'force' requires this property")
+	if c.Args.Has("force") && !c.Args.Has("delete") {
+		return id, e, rest.InvalidParam("delete", "missing property - 'force' requires this property")
 	}
 	if len(e.Set) == 0 && len(e.Delete) == 0 && len(e.Revert) == 0 {
-		return id, e, errorf(http.StatusInternalServerError, "no options specified")
+		return id, e, rest.Errorf(http.StatusInternalServerError, "no options specified")
 	}
 	return id, e, nil
 }
@@ -234,10 +231,10 @@ func keyList(param, list string, set map[string]string) ([]string, error) {
 	keys := pveconf.SplitList(list)
 	for _, k := range keys {
 		if !pveconf.Settable(k) {
-			return nil, invalidParam(param, "unknown setting '%s'", k)
+			return nil, rest.InvalidParam(param, "unknown setting '%s'", k)
 		}
 		if _, both := set[k]; both {
-			return nil, invalidParam(param, "you can't use '%s' and -%s %s at the same time", k, param, k)
+			return nil, rest.InvalidParam(param, "you can't use '%s' and -%s %s at the same time", k, param, k)
 		}
 	}
 	sort.Strings(keys)
@@ -249,7 +246,8 @@ func editError(err error) error {
 	if !errors.Is(err, model.ErrConflict) {
 		return err
 	}
-	e := errorf(http.StatusInternalServerError, "detected modified configuration - file changed by other user? Try again.")
-	e.kind = KindOf(model.ErrConflict)
+	e := rest.Errorf(http.StatusInternalServerError,
+		"detected modified configuration - file changed by other user? Try again.")
+	e.Kind = api.KindOf(model.ErrConflict)
 	return e
 }

@@ -1,4 +1,4 @@
-package api
+package guest
 
 import (
 	"cmp"
@@ -7,217 +7,264 @@ import (
 	"path/filepath"
 	"strings"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func (s *server) guestDiskRoutes() []route {
-	guest := func(method, rest string) string { return method + " /nodes/{node}/qemu/{vmid}/" + rest }
-	own := func(method, rest string) string { return method + " /sauh/nodes/{node}/qemu/{vmid}/" + rest }
-	return []route{
-		onNode(guest("GET", "snapshot"), s.snapshotList),
-		onNode(guest("POST", "snapshot"), s.snapshotCreate, required(text("snapname")), text("description"), flag("vmstate")),
-		onNode(guest("GET", "snapshot/{snapname}"), s.snapshotIndex),
-		onNode(guest("DELETE", "snapshot/{snapname}"), s.snapshotDelete, flag("force")),
-		onNode(guest("GET", "snapshot/{snapname}/config"), s.snapshotConfig),
-		onNode(guest("PUT", "snapshot/{snapname}/config"), s.snapshotDescribe, text("description")),
-		onNode(guest("POST", "snapshot/{snapname}/rollback"), s.snapshotRollback, flag("start")),
-		onNode(guest("POST", "clone"), s.clone, required(integer("newid", int64(model.MinVMID), int64(model.MaxVMID))), text("name"), text("description"),
-			flag("full"), text("snapname"), text("storage"), oneOf("format", "raw", "qcow2", "vmdk"), text("target"), text("pool"), refused(count("bwlimit"))),
-		onNode(guest("POST", "template"), s.template, text("disk")),
-		onNode(guest("PUT", "resize"), s.resize, required(text("disk")), required(text("size")), text("digest"), refused(flag("skiplock"))),
-		onNode(guest("POST", "move_disk"), s.moveDisk, required(text("disk")), text("storage"), oneOf("format", "raw", "qcow2", "vmdk"), flag("delete"),
-			text("digest"), ours(flag("check")), refused(count("bwlimit")), refused(count("target-vmid")), refused(text("target-disk")), refused(text("target-digest"))),
-		onNode(own("POST", "unlock"), s.unlock),
-		onNode(own("POST", "rescan"), s.rescan),
-		onNode(own("POST", "export"), s.exportDisk, required(text("disk")), required(text("file")), oneOf("format", "raw", "qcow2", "vmdk"), text("snapshot")),
+// Disks serves snapshots, clones and disk operations.
+type Disks struct {
+	snapshots api.GuestSnapshots
+	guests    api.Guests
+	accounts  api.Access
+	storages  api.Storages
+	disks     api.GuestDisks
+	owned     rest.OwnerCheck
+}
+
+// NewDisks returns a handler that uses the given dependencies.
+func NewDisks(
+	snapshots api.GuestSnapshots,
+	guests api.Guests,
+	accounts api.Access,
+	storages api.Storages,
+	disks api.GuestDisks,
+	owned rest.OwnerCheck,
+) *Disks {
+	return &Disks{
+		snapshots: snapshots,
+		guests:    guests,
+		accounts:  accounts,
+		storages:  storages,
+		disks:     disks,
+		owned:     owned,
+	}
+}
+
+// Routes returns the routes that h serves.
+func (h *Disks) Routes() []rest.Route {
+	guest := func(method, path string) string { return method + " /nodes/{node}/qemu/{vmid}/" + path }
+	own := func(method, path string) string { return method + " /sauh/nodes/{node}/qemu/{vmid}/" + path }
+	return []rest.Route{
+		rest.OnNode(guest("GET", "snapshot"), h.snapshotList),
+		rest.OnNode(guest("POST", "snapshot"), h.snapshotCreate, rest.Required(rest.Text("snapname")),
+			rest.Text("description"), rest.Flag("vmstate")),
+		rest.OnNode(guest("GET", "snapshot/{snapname}"), h.snapshotIndex),
+		rest.OnNode(guest("DELETE", "snapshot/{snapname}"), h.snapshotDelete, rest.Flag("force")),
+		rest.OnNode(guest("GET", "snapshot/{snapname}/config"), h.snapshotConfig),
+		rest.OnNode(guest("PUT", "snapshot/{snapname}/config"), h.snapshotDescribe, rest.Text("description")),
+		rest.OnNode(guest("POST", "snapshot/{snapname}/rollback"), h.snapshotRollback, rest.Flag("start")),
+		rest.OnNode(guest("POST", "clone"), h.clone,
+			rest.Required(rest.Integer("newid", int64(model.MinVMID), int64(model.MaxVMID))), rest.Text("name"),
+			rest.Text("description"),
+			rest.Flag("full"), rest.Text("snapname"), rest.Text("storage"),
+			rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Text("target"), rest.Text("pool"),
+			rest.Unsupported(rest.Count("bwlimit"))),
+		rest.OnNode(guest("POST", "template"), h.template, rest.Text("disk")),
+		rest.OnNode(guest("PUT", "resize"), h.resize, rest.Required(rest.Text("disk")),
+			rest.Required(rest.Text("size")), rest.Text("digest"), rest.Unsupported(rest.Flag("skiplock"))),
+		rest.OnNode(guest("POST", "move_disk"), h.moveDisk, rest.Required(rest.Text("disk")), rest.Text("storage"),
+			rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Flag("delete"),
+			rest.Text("digest"), rest.NoSchema(rest.Flag("check")), rest.Unsupported(rest.Count("bwlimit")),
+			rest.Unsupported(rest.Count("target-vmid")), rest.Unsupported(rest.Text("target-disk")),
+			rest.Unsupported(rest.Text("target-digest"))),
+		rest.OnNode(own("POST", "unlock"), h.unlock),
+		rest.OnNode(own("POST", "rescan"), h.rescan),
+		rest.OnNode(own("POST", "export"), h.exportDisk, rest.Required(rest.Text("disk")),
+			rest.Required(rest.Text("file")), rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Text("snapshot")),
 	}
 }
 
 // onOwned calls f for a guest of this node.
-func (s *server) onOwned(ctx context.Context, c *call, f func(id model.VMID) (string, error)) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Disks) onOwned(ctx context.Context, c *rest.Call, f func(id model.VMID) (string, error)) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	upid, err := f(id)
 	if errors.Is(err, model.ErrConflict) {
-		return nil, asAPIError(err)
+		return nil, rest.AsError(err)
 	}
 	return upid, err
 }
 
 // snapshotList ends with the guest as it is now, as clients expect.
-func (s *server) snapshotList(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Disks) snapshotList(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	all, now, err := s.b.Snapshots.Snapshots(ctx, id)
+	all, now, err := h.snapshots.Snapshots(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for _, snap := range all {
 		o := snapshotRow(snap)
-		o["snaptime"], o["vmstate"] = snap.Time, b01(snap.Memory)
+		o["snaptime"], o["vmstate"] = snap.Time, rest.Bit(snap.Memory)
 		if snap.State != "" {
 			o["snapstate"] = snap.State
 		}
 		out = append(out, o)
 	}
 	current := snapshotRow(now)
-	g, err := s.b.Guests.Get(ctx, id)
+	g, err := h.guests.Get(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	cfg, err := s.b.Guests.Config(ctx, id)
+	cfg, err := h.guests.Config(ctx, id)
 	if err != nil {
 		return nil, err
 	}
-	current["running"], current["digest"] = b01(g.Status == "running"), cfg.Digest
+	current["running"], current["digest"] = rest.Bit(g.Status == "running"), cfg.Digest
 	return append(out, current), nil
 }
 
-func snapshotRow(snap Snapshot) obj {
-	o := obj{"name": snap.Name, "description": snap.Description}
+func snapshotRow(snap api.Snapshot) rest.Object {
+	o := rest.Object{"name": snap.Name, "description": snap.Description}
 	if snap.Parent != "" {
 		o["parent"] = snap.Parent
 	}
 	return o
 }
 
-func (s *server) snapshotCreate(ctx context.Context, c *call) (any, error) {
-	return s.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		return s.b.Snapshots.CreateSnapshot(ctx, id, SnapshotRequest{c.args["snapname"], c.args["description"], c.args.bool("vmstate")})
+func (h *Disks) snapshotCreate(ctx context.Context, c *rest.Call) (any, error) {
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		return h.snapshots.CreateSnapshot(ctx, id, api.SnapshotRequest{
+			Name: c.Args["snapname"], Description: c.Args["description"], Memory: c.Args.Bool("vmstate"),
+		})
 	})
 }
 
-func (s *server) snapshotIndex(ctx context.Context, c *call) (any, error) {
-	if _, err := s.owned(ctx, c); err != nil {
+func (h *Disks) snapshotIndex(ctx context.Context, c *rest.Call) (any, error) {
+	if _, err := h.owned(ctx, c); err != nil {
 		return nil, err
 	}
-	return []obj{{"cmd": "rollback"}, {"cmd": "config"}}, nil
+	return []rest.Object{{"cmd": "rollback"}, {"cmd": "config"}}, nil
 }
 
-func (s *server) snapshotDelete(ctx context.Context, c *call) (any, error) {
-	return s.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		return s.b.Snapshots.DeleteSnapshot(ctx, id, c.args["snapname"], c.args.bool("force"))
+func (h *Disks) snapshotDelete(ctx context.Context, c *rest.Call) (any, error) {
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		return h.snapshots.DeleteSnapshot(ctx, id, c.Args["snapname"], c.Args.Bool("force"))
 	})
 }
 
-func (s *server) snapshotConfig(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Disks) snapshotConfig(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return s.keptConfig(ctx, id, c.args["snapname"])
+	return keptConfig(ctx, h.snapshots, id, c.Args["snapname"])
 }
 
 // keptConfig is the configuration that a snapshot keeps.
-func (s *server) keptConfig(ctx context.Context, id model.VMID, name string) (any, error) {
-	values, err := s.b.Snapshots.SnapshotConfig(ctx, id, name)
+func keptConfig(ctx context.Context, snapshots api.GuestSnapshots, id model.VMID, name string) (any, error) {
+	values, err := snapshots.SnapshotConfig(ctx, id, name)
 	if err != nil {
 		return nil, err
 	}
-	out := obj{}
+	out := rest.Object{}
 	for k, v := range values {
 		out[k] = typedValue(k, v)
 	}
 	return out, nil
 }
 
-func (s *server) snapshotDescribe(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Disks) snapshotDescribe(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.b.Snapshots.DescribeSnapshot(ctx, id, c.args["snapname"], c.args["description"])
+	return nil, h.snapshots.DescribeSnapshot(ctx, id, c.Args["snapname"], c.Args["description"])
 }
 
-func (s *server) snapshotRollback(ctx context.Context, c *call) (any, error) {
-	return s.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		return s.b.Snapshots.Rollback(ctx, id, c.args["snapname"], c.args.bool("start"))
+func (h *Disks) snapshotRollback(ctx context.Context, c *rest.Call) (any, error) {
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		return h.snapshots.Rollback(ctx, id, c.Args["snapname"], c.Args.Bool("start"))
 	})
 }
 
 // unmade refuses parameters that would have no effect.
-func unmade(a args, why map[string]string) error {
+func unmade(a rest.Args, why map[string]string) error {
 	for name, text := range why {
-		if a.has(name) && a[name] != "0" && a[name] != "" {
-			return invalidParam(name, "%s", text)
+		if a.Has(name) && a[name] != "0" && a[name] != "" {
+			return rest.InvalidParam(name, "%s", text)
 		}
 	}
 	return nil
 }
 
-func (s *server) clone(ctx context.Context, c *call) (any, error) {
-	if err := s.poolThere(c); err != nil {
+func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
+	if err := poolThere(h.accounts, c); err != nil {
 		return nil, err
 	}
-	if err := unmade(c.args, map[string]string{
+	if err := unmade(c.Args, map[string]string{
 		"bwlimit": "copies cannot be slowed down in this version: leave it out",
 	}); err != nil {
 		return nil, err
 	}
-	return s.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		if err := s.mayClone(ctx, c, id); err != nil {
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		if err := h.mayClone(ctx, c, id); err != nil {
 			return "", err
 		}
-		if err := s.nothingLeft(ctx, c, model.VMID(c.args.int("newid", 0))); err != nil {
+		if err := nothingLeft(ctx, h.storages, c, model.VMID(c.Args.Int("newid", 0))); err != nil {
 			return "", err
 		}
-		return s.b.Disks.Clone(ctx, id, CloneRequest{
-			NewID: model.VMID(c.args.int("newid", 0)), Name: c.args["name"], Description: c.args["description"], Full: c.args.bool("full"), Linked: c.args["full"] != "" && !c.args.bool("full"),
-			Snapshot: c.args["snapname"], Storage: c.args["storage"], Format: c.args["format"], Target: c.args["target"], Pool: c.args["pool"],
+		return h.disks.Clone(ctx, id, api.CloneRequest{
+			NewID: model.VMID(c.Args.Int("newid", 0)), Name: c.Args["name"], Description: c.Args["description"], Full: c.Args.Bool("full"), Linked: c.Args["full"] != "" && !c.Args.Bool("full"),
+			Snapshot: c.Args["snapname"], Storage: c.Args["storage"], Format: c.Args["format"], Target: c.Args["target"], Pool: c.Args["pool"],
 		})
 	})
 }
 
-func (s *server) template(ctx context.Context, c *call) (any, error) {
-	return s.onOwned(ctx, c, func(id model.VMID) (string, error) { return s.b.Disks.MakeTemplate(ctx, id, c.args["disk"]) })
+func (h *Disks) template(ctx context.Context, c *rest.Call) (any, error) {
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) { return h.disks.MakeTemplate(ctx, id, c.Args["disk"]) })
 }
 
-func (s *server) resize(ctx context.Context, c *call) (any, error) {
-	if err := unmade(c.args, map[string]string{"skiplock": "the disks of a guest that is locked are being worked on: wait, or unlock it first"}); err != nil {
+func (h *Disks) resize(ctx context.Context, c *rest.Call) (any, error) {
+	if err := unmade(c.Args, map[string]string{"skiplock": "the disks of a guest that is locked are being worked on: wait, or unlock it first"}); err != nil {
 		return nil, err
 	}
-	return s.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		cfg, err := s.b.Guests.Config(ctx, id)
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		cfg, err := h.guests.Config(ctx, id)
 		if err != nil {
 			return "", err
 		}
-		if err := c.mayTakeSpace(c.args["disk"], cfg.Values[c.args["disk"]]); err != nil {
+		if err := mayTakeSpace(c, c.Args["disk"], cfg.Values[c.Args["disk"]]); err != nil {
 			return "", err
 		}
-		return s.b.Disks.ResizeDisk(ctx, id, c.args["disk"], c.args["size"], c.args["digest"])
+		return h.disks.ResizeDisk(ctx, id, c.Args["disk"], c.Args["size"], c.Args["digest"])
 	})
 }
 
-func (s *server) moveDisk(ctx context.Context, c *call) (any, error) {
+func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
 	const other = "a disk cannot be given to another guest in this version"
-	if err := unmade(c.args, map[string]string{
+	if err := unmade(c.Args, map[string]string{
 		"target-vmid": other, "target-disk": other, "target-digest": other, "bwlimit": "copies cannot be slowed down in this version: leave it out",
 	}); err != nil {
 		return nil, err
 	}
-	return s.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		return s.b.Disks.MoveDisk(ctx, id, MoveDiskRequest{
-			Disk: c.args["disk"], Storage: c.args["storage"], Format: c.args["format"], Delete: c.args.bool("delete"), Digest: c.args["digest"], Check: c.args.bool("check"),
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		return h.disks.MoveDisk(ctx, id, api.MoveDiskRequest{
+			Disk: c.Args["disk"], Storage: c.Args["storage"], Format: c.Args["format"], Delete: c.Args.Bool("delete"), Digest: c.Args["digest"], Check: c.Args.Bool("check"),
 		})
 	})
 }
 
-func (s *server) unlock(ctx context.Context, c *call) (any, error) {
-	return s.onOwned(ctx, c, func(id model.VMID) (string, error) { return s.b.Disks.Unlock(ctx, id) })
+func (h *Disks) unlock(ctx context.Context, c *rest.Call) (any, error) {
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) { return h.disks.Unlock(ctx, id) })
 }
 
-func (s *server) exportDisk(ctx context.Context, c *call) (any, error) {
-	format, err := exportFormat(c.args["file"], c.args["format"])
+func (h *Disks) exportDisk(ctx context.Context, c *rest.Call) (any, error) {
+	format, err := exportFormat(c.Args["file"], c.Args["format"])
 	if err != nil {
 		return nil, err
 	}
-	return s.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		return s.b.Disks.ExportDisk(ctx, id, ExportDiskRequest{Disk: c.args["disk"], Snapshot: c.args["snapshot"], File: c.args["file"], Format: format})
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		return h.disks.ExportDisk(ctx, id, api.ExportDiskRequest{
+			Disk: c.Args["disk"], Snapshot: c.Args["snapshot"],
+			File: c.Args["file"], Format: format,
+		})
 	})
 }
 
@@ -228,17 +275,17 @@ func exportFormat(file, given string) (string, error) {
 	named := map[string]string{".raw": "raw", ".img": "raw", ".qcow2": "qcow2", ".vmdk": "vmdk"}[strings.ToLower(ending)]
 	switch {
 	case named == "" && given == "":
-		return "", invalidParam("format", "the name of %s does not say which format it is to have: end it with .raw, .img, .qcow2 or .vmdk, or give the format", file)
+		return "", rest.InvalidParam("format", "the name of %s does not say which format it is to have: end it with .raw, .img, .qcow2 or .vmdk, or give the format", file)
 	case named != "" && given != "" && named != given:
-		return "", invalidParam("format", "%s would be %s under a name that ends with %s: leave the format out, or choose another name", file, given, ending)
+		return "", rest.InvalidParam("format", "%s would be %s under a name that ends with %s: leave the format out, or choose another name", file, given, ending)
 	}
 	return cmp.Or(given, named), nil
 }
 
-func (s *server) rescan(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Disks) rescan(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return orEmpty(s.b.Disks.Rescan(ctx, id))
+	return rest.OrEmpty(h.disks.Rescan(ctx, id))
 }

@@ -1,71 +1,61 @@
-package api
+package guest
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"math"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (s *server) guestRoutes() []route {
-	return []route{
-		here("GET /sauh/guests", func(ctx context.Context, c *call) (any, error) {
-			all, err := s.b.Guests.List(ctx)
-			return orEmpty(seenGuests(c, all), err)
+// Lifecycle serves the listing, creation, migration and destruction of guests.
+type Lifecycle struct {
+	guests   api.Guests
+	accounts api.Access
+	storages api.Storages
+	owned    rest.OwnerCheck
+	findHA   func(ctx context.Context, sid string) (api.HAResource, error)
+}
+
+// NewLifecycle returns the lifecycle handler. findHA returns a guest's HA resource, or model.ErrNotFound.
+func NewLifecycle(
+	guests api.Guests,
+	accounts api.Access,
+	storages api.Storages,
+	owned rest.OwnerCheck,
+	findHA func(ctx context.Context, sid string) (api.HAResource, error),
+) *Lifecycle {
+	return &Lifecycle{guests: guests, accounts: accounts, storages: storages, owned: owned, findHA: findHA}
+}
+
+// Routes returns the routes that h serves.
+func (h *Lifecycle) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /sauh/guests", func(ctx context.Context, c *rest.Call) (any, error) {
+			all, err := h.guests.List(ctx)
+			return rest.OrEmpty(render.VisibleGuests(c, all), err)
 		}),
-		onNode("GET /nodes/{node}/qemu", s.guestList, flag("full")),
-		withGuestKeys(onNode("POST /nodes/{node}/qemu", s.guestCreate, required(vmidParam()), flag("start"), text("pool"))),
-		onNode("GET /nodes/{node}/qemu/{vmid}", s.index("/nodes/{node}/qemu/{vmid}")),
-		onNode("DELETE /nodes/{node}/qemu/{vmid}", s.guestDestroy, flag("purge"), flag("destroy-unreferenced-disks")),
-		onNode("GET /nodes/{node}/qemu/{vmid}/status/current", s.guestStatus),
-		s.migrateRoute(),
-		s.consoleRoute(),
-		always(onNode("POST /nodes/{node}/qemu/{vmid}/vncproxy", s.vncProxy, flag("websocket"), flag("generate-password"))),
-		always(onNode("POST /nodes/{node}/qemu/{vmid}/termproxy", s.termProxy, oneOf("serial", guestPorts()[1:]...))),
-		s.vncWebsocketRoute(),
+		rest.OnNode("GET /nodes/{node}/qemu", h.guestList, rest.Flag("full")),
+		rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu", h.guestCreate, rest.Required(rest.VMID()),
+			rest.Flag("start"), rest.Text("pool"))),
+		rest.OnNode("GET /nodes/{node}/qemu/{vmid}", rest.Index("/nodes/{node}/qemu/{vmid}")),
+		rest.OnNode("DELETE /nodes/{node}/qemu/{vmid}", h.guestDestroy, rest.Flag("purge"),
+			rest.Flag("destroy-unreferenced-disks")),
+		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/status/current", h.guestStatus),
+		h.migrateRoute(),
 	}
 }
 
-// orEmpty turns a nil slice into one that prints as [].
-func orEmpty[T any](list []T, err error) (any, error) {
-	if list == nil {
-		list = []T{}
-	}
-	return list, err
-}
-
-// noConfig is the text by which clients know that a guest is not there (any more).
-func noConfig(node string, id model.VMID) error {
-	return notFoundf("Configuration file '%s' does not exist", model.GuestConfigPath(node, id))
-}
-
-// owned checks that the guest is this node's, so that a guest that moved away is
-// reported the same way as one that never was.
-func (s *server) owned(ctx context.Context, c *call) (model.VMID, error) {
-	id := c.args.vmid()
-	owner, err := s.b.Guests.Owner(ctx, id)
-	if errors.Is(err, model.ErrNotFound) {
-		return id, noConfig(c.node, id)
-	}
-	if err != nil {
-		return id, err
-	}
-	if s.b.Peers != nil && owner != s.b.Peers.LocalNode() {
-		return id, noConfig(c.node, id)
-	}
-	return id, nil
-}
-
-func (s *server) guestList(ctx context.Context, c *call) (any, error) {
-	guests, err := s.b.Guests.ListLocal(ctx)
+func (h *Lifecycle) guestList(ctx context.Context, c *rest.Call) (any, error) {
+	guests, err := h.guests.ListLocal(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
-	for _, g := range seenGuests(c, guests) {
+	out := []rest.Object{}
+	for _, g := range render.VisibleGuests(c, guests) {
 		out = append(out, guestRow(g))
 	}
 	return out, nil
@@ -73,14 +63,16 @@ func (s *server) guestList(ctx context.Context, c *call) (any, error) {
 
 // guestRow is what all lists say of a guest. Clients expect the figures of one that does not run too, and of the words those alone that
 // there are.
-func guestRow(g model.Guest) obj {
-	o := obj{
+func guestRow(g model.Guest) rest.Object {
+	o := rest.Object{
 		"vmid": g.VMID, "status": g.Status, "cpus": g.CPUs, "maxmem": g.MemoryMiB << 20, "uptime": g.Uptime,
-		"cpu": share(g.Use.CPU, g.CPUs), "mem": min(g.Use.Memory, g.MemoryMiB<<20), "disk": 0, "maxdisk": g.DiskSize,
+		"cpu": render.CPUShare(g.Use.CPU, g.CPUs), "mem": min(g.Use.Memory, g.MemoryMiB<<20), "disk": 0,
+		"maxdisk":  g.DiskSize,
 		"diskread": g.Use.DiskRead, "diskwrite": g.Use.DiskWrite, "netin": g.Use.NetIn, "netout": g.Use.NetOut,
 	}
 	for key, v := range map[string]string{
-		"name": shownName(g), "qmpstatus": g.QMPStatus, "lock": g.Lock, "hastate": g.HA, "reason": g.Reason, "tags": g.Tags, "running-machine": g.Machine, "running-qemu": g.QEMU,
+		"name": render.GuestName(g), "qmpstatus": g.QMPStatus, "lock": g.Lock, "hastate": g.HA, "reason": g.Reason,
+		"tags": g.Tags, "running-machine": g.Machine, "running-qemu": g.QEMU,
 	} {
 		if v != "" {
 			o[key] = v
@@ -104,48 +96,46 @@ func guestRow(g model.Guest) obj {
 	return o
 }
 
-// shownName is what a guest is called wherever its state is told: one without a name by its number, as in Proxmox VE.
-func shownName(g model.Guest) string { return cmp.Or(g.Name, "VM "+g.VMID.String()) }
-
-// share is the part of a guest's processors that is in use, 0 to 1 and now and then a little more.
-func share(used float64, processors int) float64 {
-	return math.Round(used/float64(max(processors, 1))*1e4) / 1e4
-}
-
-func (s *server) guestCreate(ctx context.Context, c *call) (any, error) {
-	id := c.args.vmid()
-	if owner, err := s.b.Guests.Owner(ctx, id); err == nil {
+func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) {
+	id := c.Args.VMID()
+	if owner, err := h.guests.Owner(ctx, id); err == nil {
 		return nil, model.Errorf(model.ErrExists, "unable to create VM %d - VM %d already exists on node '%s'", id, id, owner)
 	}
-	if err := s.poolThere(c); err != nil {
+	if err := poolThere(h.accounts, c); err != nil {
 		return nil, err
 	}
-	if err := s.nothingLeft(ctx, c, id); err != nil {
+	if err := nothingLeft(ctx, h.storages, c, id); err != nil {
 		return nil, err
 	}
 	params := map[string]string{}
-	for k, v := range c.args {
+	for k, v := range c.Args {
 		if pveconf.Settable(k) {
 			params[k] = v
 		}
 	}
-	return s.b.Guests.Create(ctx, CreateGuestRequest{VMID: id, Params: params, Start: c.args.bool("start"), Pool: c.args["pool"]})
+	return h.guests.Create(ctx, api.CreateGuestRequest{
+		VMID: id, Params: params, Start: c.Args.Bool("start"),
+		Pool: c.Args["pool"],
+	})
 }
 
-func (s *server) guestDestroy(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Lifecycle) guestDestroy(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return s.b.Guests.Destroy(ctx, id, DestroyRequest{Purge: c.args.bool("purge"), Lost: c.args.bool("destroy-unreferenced-disks")})
+	return h.guests.Destroy(ctx, id, api.DestroyRequest{
+		Purge: c.Args.Bool("purge"),
+		Lost:  c.Args.Bool("destroy-unreferenced-disks"),
+	})
 }
 
-func (s *server) guestStatus(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Lifecycle) guestStatus(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	g, err := s.b.Guests.Get(ctx, id)
+	g, err := h.guests.Get(ctx, id)
 	if err != nil {
 		return nil, err
 	}
@@ -154,11 +144,11 @@ func (s *server) guestStatus(ctx context.Context, c *call) (any, error) {
 	if g.Agent {
 		o["agent"] = 1
 	}
-	ha := obj{"managed": 0}
-	r, err := s.haResource(ctx, id.SID())
+	ha := rest.Object{"managed": 0}
+	r, err := h.findHA(ctx, id.SID())
 	switch {
 	case err == nil:
-		ha = obj{"managed": 1, "state": r.State}
+		ha = rest.Object{"managed": 1, "state": r.State}
 	case !errors.Is(err, model.ErrNotFound):
 		return nil, err
 	}

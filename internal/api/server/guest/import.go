@@ -1,34 +1,31 @@
-package api
+package guest
 
 import (
 	"context"
 
-	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 )
 
-// GuestImport takes over guests whose files and disks are there already.
-type GuestImport interface {
-	// CheckImport says what would become of a guest on this node that has this file. It changes nothing.
-	CheckImport(ctx context.Context, id model.VMID, file []byte) (ImportCheck, error)
-	// ImportGuest makes the file this node's, as it is. It refuses what CheckImport has a problem with.
-	ImportGuest(ctx context.Context, id model.VMID, file []byte) error
+// Import serves the import of guests whose disks already exist.
+type Import struct {
+	imports api.GuestImport
 }
 
-// ImportCheck is what speaks against a guest, and what it would not have.
-type ImportCheck struct {
-	Problems []string       `json:"problems"` // sentences; with one the guest cannot be imported
-	Losses   []pveconf.Loss `json:"losses"`
+// NewImport returns a handler that uses the given dependencies.
+func NewImport(imports api.GuestImport) *Import {
+	return &Import{imports: imports}
 }
 
-func (s *server) guestImportRoutes() []route {
+// Routes returns the routes that h serves.
+func (h *Import) Routes() []rest.Route {
 	const path = "/sauh/nodes/{node}/import/{vmid}"
-	return []route{
-		onNode("POST "+path+"/check", func(ctx context.Context, c *call) (any, error) {
-			return s.b.Import.CheckImport(ctx, c.args.vmid(), []byte(c.args["config"]))
-		}, required(text("config"))),
-		onNode("POST "+path, func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Import.ImportGuest(ctx, c.args.vmid(), []byte(c.args["config"]))
-		}, required(text("config"))),
+	return []rest.Route{
+		rest.OnNode("POST "+path+"/check", func(ctx context.Context, c *rest.Call) (any, error) {
+			return h.imports.CheckImport(ctx, c.Args.VMID(), []byte(c.Args["config"]))
+		}, rest.Required(rest.Text("config"))),
+		rest.OnNode("POST "+path, func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.imports.ImportGuest(ctx, c.Args.VMID(), []byte(c.Args["config"]))
+		}, rest.Required(rest.Text("config"))),
 	}
 }

@@ -1,57 +1,62 @@
-package api
+package guest
 
 import (
 	"context"
 	"strings"
 
-	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 )
 
-// Monitor speaks with the QEMU of a guest of this node, in a person's place.
-type Monitor interface {
-	// SendKeys presses keys together and lets them go, "ctrl", "alt", "delete", by QEMU's names.
-	SendKeys(ctx context.Context, id model.VMID, keys []string) error
-	// Screenshot is what the guest's first display shows, as a PNG.
-	Screenshot(ctx context.Context, id model.VMID) ([]byte, error)
-	// Monitor carries out a line of QEMU's own command language and returns what that prints.
-	Monitor(ctx context.Context, id model.VMID, line string) (string, error)
+// Monitor serves the QEMU monitor, key presses and screenshots.
+type Monitor struct {
+	monitor api.Monitor
+	reads   *rest.Limiter
+	owned   rest.OwnerCheck
 }
 
-func (s *server) monitorRoutes() []route {
-	return []route{
-		onNode("PUT /nodes/{node}/qemu/{vmid}/sendkey", s.guestSendKey, required(text("key")), flag("skiplock")),
-		onNode("POST /nodes/{node}/qemu/{vmid}/monitor", s.guestMonitor, required(text("command"))),
-		long(&s.turns, onNode("GET /sauh/nodes/{node}/qemu/{vmid}/screenshot", s.guestScreenshot)),
+// NewMonitor returns a handler that uses the given dependencies.
+func NewMonitor(monitor api.Monitor, reads *rest.Limiter, owned rest.OwnerCheck) *Monitor {
+	return &Monitor{monitor: monitor, reads: reads, owned: owned}
+}
+
+// Routes returns the routes that h serves.
+func (h *Monitor) Routes() []rest.Route {
+	return []rest.Route{
+		rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/sendkey", h.guestSendKey, rest.Required(rest.Text("key")),
+			rest.Flag("skiplock")),
+		rest.OnNode("POST /nodes/{node}/qemu/{vmid}/monitor", h.guestMonitor, rest.Required(rest.Text("command"))),
+		rest.WithLimiter(h.reads, rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/screenshot", h.guestScreenshot)),
 	}
 }
 
-func (s *server) guestSendKey(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Monitor) guestSendKey(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	keys := splitKeys(c.args["key"])
+	keys := splitKeys(c.Args["key"])
 	if keys == nil {
-		return nil, invalidParam("key", "%q is no key: write ret, or several that are pressed together as ctrl-alt-delete", c.args["key"])
+		return nil, rest.InvalidParam("key", "%q is no key: write ret, or several that are pressed together as ctrl-alt-delete", c.Args["key"])
 	}
-	return nil, s.b.Monitor.SendKeys(ctx, id, keys)
+	return nil, h.monitor.SendKeys(ctx, id, keys)
 }
 
-func (s *server) guestMonitor(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Monitor) guestMonitor(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return s.b.Monitor.Monitor(ctx, id, c.args["command"])
+	return h.monitor.Monitor(ctx, id, c.Args["command"])
 }
 
-func (s *server) guestScreenshot(ctx context.Context, c *call) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Monitor) guestScreenshot(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	png, err := s.b.Monitor.Screenshot(ctx, id)
-	return obj{"png": png}, err
+	png, err := h.monitor.Screenshot(ctx, id)
+	return rest.Object{"png": png}, err
 }
 
 // splitKeys takes "ctrl-alt-delete" apart; nil if a part is missing.

@@ -1,12 +1,15 @@
-package api
+package guest
 
 import (
 	"context"
+	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -33,57 +36,57 @@ func keyPrivileges() map[string]string {
 	return out
 }
 
-// mayConfigure says whether the asker may set these keys of a guest that is there, besides what the route needs. It is stricter than Proxmox VE where that would take
-// a look into storages.
-func (c *call) mayConfigure() error { return c.maySet("") }
+// MayConfigure checks the privileges for the keys that a request changes in an existing guest. It is stricter than
+// Proxmox VE where that would inspect storages.
+func MayConfigure(c *rest.Call) error { return maySet(c, "") }
 
-// mayCreate is the same for a guest that does not exist yet. Who puts it into a pool may set what he may set of the pool's guests.
-func (c *call) mayCreate() error {
-	if err := c.mayFill(); err != nil {
+// MayCreate checks the privileges for the keys of a new guest. Privileges on the pool that it is added to count.
+func MayCreate(c *rest.Call) error {
+	if err := mayFill(c); err != nil {
 		return err
 	}
-	if c.args.bool("start") {
-		if err := c.needOnGuest(c.args["pool"], "VM.PowerMgmt"); err != nil {
+	if c.Args.Bool("start") {
+		if err := needOnGuest(c, c.Args["pool"], "VM.PowerMgmt"); err != nil {
 			return err
 		}
 	}
-	return c.maySet(c.args["pool"])
+	return maySet(c, c.Args["pool"])
 }
 
-// mayRollBack: the guest's older state is one thing, to switch it on another.
-func (c *call) mayRollBack() error {
-	if !c.args.bool("start") {
+// MayRollBack requires the power privilege if a rollback also starts the guest.
+func MayRollBack(c *rest.Call) error {
+	if !c.Args.Bool("start") {
 		return nil
 	}
-	return c.who.Need(guestPath(c), "VM.PowerMgmt")
+	return c.Who.Need(rest.GuestPath(c), "VM.PowerMgmt")
 }
 
 // mayFill: a pool's users get rights on what is put into it, and who looks after it finds the guest there.
-func (c *call) mayFill() error {
-	if !c.args.has("pool") {
+func mayFill(c *rest.Call) error {
+	if !c.Args.Has("pool") {
 		return nil
 	}
-	return c.who.NeedAny("/pool/"+c.args["pool"], "VM.Allocate", "Pool.Allocate")
+	return c.Who.NeedAny("/pool/"+c.Args["pool"], "VM.Allocate", "Pool.Allocate")
 }
 
 // maySet says whether the asker may set the keys that are given. pool is the one that a new guest gets into.
-func (c *call) maySet(pool string) error {
-	if c.who.ID() == access.Root {
+func maySet(c *rest.Call, pool string) error {
+	if c.Who.ID() == access.Root {
 		return nil
 	}
-	id, known := c.args.vmid(), keyPrivileges()
+	id, known := c.Args.VMID(), keyPrivileges()
 	owner := id
-	if pool != "" && !c.who.Has(guestPath(c), "VM.Allocate") {
+	if pool != "" && !c.Who.Has(rest.GuestPath(c), "VM.Allocate") {
 		owner = 0 // what an earlier guest of that number has left is none of the asker's
 	}
 	changed := map[string]string{}
-	for k, v := range c.args {
+	for k, v := range c.Args {
 		if pveconf.Settable(k) {
 			changed[k] = v
 		}
 	}
 	for _, list := range []string{"delete", "revert", "idlist"} {
-		for _, k := range pveconf.SplitList(c.args[list]) {
+		for _, k := range pveconf.SplitList(c.Args[list]) {
 			if _, set := changed[k]; !set {
 				changed[k] = ""
 			}
@@ -100,15 +103,15 @@ func (c *call) maySet(pool string) error {
 		case isCDROM(k, v):
 			privilege = "VM.Config.CDROM"
 		}
-		if err := c.needOnGuest(pool, privilege); err != nil {
+		if err := needOnGuest(c, pool, privilege); err != nil {
 			return err
 		}
 		if base == "startup" { // the node's other guests wait for this one
-			if err := c.who.Need("/", "Sys.Modify"); err != nil {
+			if err := c.Who.Need("/", "Sys.Modify"); err != nil {
 				return err
 			}
 		}
-		if err := c.mayUse(owner, base, v); err != nil {
+		if err := mayUse(c, owner, base, v); err != nil {
 			return err
 		}
 	}
@@ -116,11 +119,11 @@ func (c *call) maySet(pool string) error {
 }
 
 // needOnGuest asks for a privilege on the guest, or for a new one on the pool that it gets into, if that is not "".
-func (c *call) needOnGuest(pool, privilege string) error {
-	if pool != "" && c.who.Has("/pool/"+pool, privilege) {
+func needOnGuest(c *rest.Call, pool, privilege string) error {
+	if pool != "" && c.Who.Has("/pool/"+pool, privilege) {
 		return nil
 	}
-	return c.who.Need(guestPath(c), privilege)
+	return c.Who.Need(rest.GuestPath(c), privilege)
 }
 
 func rootOnly(key string) error {
@@ -140,15 +143,15 @@ func isCDROM(key, value string) bool {
 }
 
 // mayReplace: a CD in a disk's place takes the disk away, which is more than to change CDs.
-func (s *server) mayReplace(ctx context.Context, c *call, set map[string]string) error {
-	if c.who.ID() == access.Root || c.who.Has(guestPath(c), "VM.Config.Disk") {
+func (h *Config) mayReplace(ctx context.Context, c *rest.Call, set map[string]string) error {
+	if c.Who.ID() == access.Root || c.Who.Has(rest.GuestPath(c), "VM.Config.Disk") {
 		return nil
 	}
 	for k, v := range set {
 		if !isCDROM(k, v) {
 			continue
 		}
-		old, err := s.b.Guests.Config(ctx, c.args.vmid())
+		old, err := h.guests.Config(ctx, c.Args.VMID())
 		if err != nil {
 			return err
 		}
@@ -160,29 +163,29 @@ func (s *server) mayReplace(ctx context.Context, c *call, set map[string]string)
 			}
 		}
 		if slices.ContainsFunc(there, func(v string) bool { return v != "" && !isCDROM(key, v) }) {
-			return c.who.Need(guestPath(c), "VM.Config.Disk")
+			return c.Who.Need(rest.GuestPath(c), "VM.Config.Disk")
 		}
 	}
 	return nil
 }
 
-// mayMakeClone is what can be said of a clone without a look at the guest; the rest is mayClone's.
-func (c *call) mayMakeClone() error {
-	if err := c.mayFill(); err != nil || c.args["storage"] == "" {
+// MayMakeClone checks the target pool and storage of a clone. The handler checks what depends on the source guest.
+func MayMakeClone(c *rest.Call) error {
+	if err := mayFill(c); err != nil || c.Args["storage"] == "" {
 		return err
 	}
-	return c.mayUseStorage()
+	return MayUseStorage(c)
 }
 
 // mayClone: the clone has the original's cards, on the same bridges, and its disks where those of the original are, unless a storage is named.
-func (s *server) mayClone(ctx context.Context, c *call, id model.VMID) error {
-	if c.who.ID() == access.Root {
+func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error {
+	if c.Who.ID() == access.Root {
 		return nil
 	}
 	var values map[string]string
-	cfg, err := s.b.Guests.Config(ctx, id)
-	if values = cfg.Values; c.args["snapname"] != "" {
-		values, err = s.b.Snapshots.SnapshotConfig(ctx, id, c.args["snapname"])
+	cfg, err := h.guests.Config(ctx, id)
+	if values = cfg.Values; c.Args["snapname"] != "" {
+		values, err = h.snapshots.SnapshotConfig(ctx, id, c.Args["snapname"])
 	}
 	if err != nil {
 		return err
@@ -192,9 +195,9 @@ func (s *server) mayClone(ctx context.Context, c *call, id model.VMID) error {
 		err := error(nil)
 		switch base {
 		case "net":
-			err = c.mayConnect(v)
+			err = mayConnect(c, v)
 		case "efidisk", "ide", "sata", "scsi", "tpmstate", "virtio":
-			err = c.mayTakeSpace(k, v)
+			err = mayTakeSpace(c, k, v)
 		}
 		if err != nil {
 			return err
@@ -204,21 +207,21 @@ func (s *server) mayClone(ctx context.Context, c *call, id model.VMID) error {
 }
 
 // mayTakeSpace is for a disk that grows, and for one that a clone gets on the same storage.
-func (c *call) mayTakeSpace(key, value string) error {
+func mayTakeSpace(c *rest.Call, key, value string) error {
 	on, name, ok := strings.Cut(value, ":")
-	if !ok || c.args["storage"] != "" || isCDROM(key, value) && !strings.Contains(name, "cloudinit") {
+	if !ok || c.Args["storage"] != "" || isCDROM(key, value) && !strings.Contains(name, "cloudinit") {
 		return nil
 	}
-	return c.who.Need("/storage/"+on, "Datastore.AllocateSpace")
+	return c.Who.Need("/storage/"+on, "Datastore.AllocateSpace")
 }
 
 // mayUse looks at what a value refers to outside of the guest: volumes, snippets and bridges.
-func (c *call) mayUse(id model.VMID, base, value string) error {
+func mayUse(c *rest.Call, id model.VMID, base, value string) error {
 	switch base {
 	case "net":
-		return c.mayConnect(value)
+		return mayConnect(c, value)
 	case "cicustom":
-		return c.mayTell(value)
+		return mayTell(c, value)
 	case "efidisk", "ide", "sata", "scsi", "tpmstate", "unused", "virtio", "cdrom":
 		for part := range strings.SplitSeq(value, ",") {
 			key, volume, named := strings.Cut(part, "=")
@@ -228,7 +231,7 @@ func (c *call) mayUse(id model.VMID, base, value string) error {
 			case key != "file" && key != "volume" && key != "import-from":
 				continue
 			}
-			if err := c.mayVolume(id, volume); err != nil {
+			if err := mayVolume(c, id, volume); err != nil {
 				return err
 			}
 		}
@@ -237,7 +240,7 @@ func (c *call) mayUse(id model.VMID, base, value string) error {
 }
 
 // mayTell asks for the storages of the snippets that cicustom names: the guest reads them.
-func (c *call) mayTell(value string) error {
+func mayTell(c *rest.Call, value string) error {
 	if value == "" {
 		return nil
 	}
@@ -247,7 +250,7 @@ func (c *call) mayTell(value string) error {
 	}
 	for _, volume := range []string{custom.Meta, custom.Network, custom.User, custom.Vendor} {
 		if on, _, _ := strings.Cut(volume, ":"); on != "" {
-			if err := c.who.NeedAny("/storage/"+on, "Datastore.AllocateSpace", "Datastore.Audit"); err != nil {
+			if err := c.Who.NeedAny("/storage/"+on, "Datastore.AllocateSpace", "Datastore.Audit"); err != nil {
 				return err
 			}
 		}
@@ -255,11 +258,8 @@ func (c *call) mayTell(value string) error {
 	return nil
 }
 
-// localBridges is above the bridges that guests can be on.
-const localBridges = "/sdn/zones/localnetwork"
-
 // mayConnect asks for the VLANs that a card is in, or else for the whole bridge: without a tag of its own a card is in the network that has none. A card without a bridge gets the node's usual one, whose name only the node knows.
-func (c *call) mayConnect(card string) error {
+func mayConnect(c *rest.Call, card string) error {
 	if card == "" {
 		return nil
 	}
@@ -267,13 +267,13 @@ func (c *call) mayConnect(card string) error {
 	if err != nil {
 		return err
 	}
-	bridge := strings.TrimSuffix(localBridges+"/"+net.Bridge, "/")
+	bridge := strings.TrimSuffix(rest.LocalBridges+"/"+net.Bridge, "/")
 	if net.Bridge == "" || net.Tag == 0 {
-		return c.who.Need(bridge, "SDN.Use")
+		return c.Who.Need(bridge, "SDN.Use")
 	}
 	for _, r := range append(net.Trunks, pveconf.Range{First: net.Tag, Last: net.Tag}) { // trunks have each VLAN once, however often it was written
 		for id := r.First; id <= min(r.Last, maxVLAN); id++ {
-			if err := c.who.Need(bridge+"/"+strconv.Itoa(id), "SDN.Use"); err != nil {
+			if err := c.Who.Need(bridge+"/"+strconv.Itoa(id), "SDN.Use"); err != nil {
 				return err
 			}
 		}
@@ -302,12 +302,12 @@ func ownerOf(name string) string {
 
 // mayVolume says whether a guest may get a volume: a new one, one that is its own, or a CD or image for all. Another's disk takes the right to
 // change that guest's disks, too, or to manage the storage.
-func (c *call) mayVolume(id model.VMID, volume string) error {
+func mayVolume(c *rest.Call, id model.VMID, volume string) error {
 	switch volume {
 	case "", "none":
 		return nil
 	case "cdrom": // the node's own drive
-		return c.who.Need("/", "Sys.Console")
+		return c.Who.Need("/", "Sys.Console")
 	}
 	on, name, ok := strings.Cut(volume, ":")
 	if !ok || strings.HasPrefix(volume, "/") {
@@ -319,92 +319,97 @@ func (c *call) mayVolume(id model.VMID, volume string) error {
 	case owner == id.String():
 		return nil
 	case newVolume.MatchString(name):
-		return c.who.Need(path, "Datastore.AllocateSpace")
+		return c.Who.Need(path, "Datastore.AllocateSpace")
 	case readable.MatchString(name):
-		return c.who.NeedAny(path, "Datastore.AllocateSpace", "Datastore.Audit")
-	case owner == "" || c.who.Has(path, "Datastore.Allocate"):
-		return c.who.Need(path, "Datastore.Allocate")
+		return c.Who.NeedAny(path, "Datastore.AllocateSpace", "Datastore.Audit")
+	case owner == "" || c.Who.Has(path, "Datastore.Allocate"):
+		return c.Who.Need(path, "Datastore.Allocate")
 	}
-	if err := c.who.Need(path, "Datastore.Audit"); err != nil {
+	if err := c.Who.Need(path, "Datastore.Audit"); err != nil {
 		return err
 	}
-	return c.who.Need("/vms/"+owner, "VM.Config.Disk")
+	return c.Who.Need("/vms/"+owner, "VM.Config.Disk")
 }
 
-// mayPlaceStorage is stricter than Proxmox VE. Root on every node opens the images of a directory or an NFS server, and runs the scripts there: whoever chose the
-// place, and could change files while they are looked at, would be root.
-func (c *call) mayPlaceStorage() error {
-	deleted := pveconf.SplitList(c.args["delete"])
-	for _, key := range []string{"path", "server", "export", "options"} {
-		if c.args.has(key) || slices.Contains(deleted, key) {
-			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' of a storage)", key)
-		}
-	}
-	return nil
-}
-
-// mayUseStorage is for what writes a guest's disks to a storage. Without a name that can be any.
-func (c *call) mayUseStorage() error {
-	if other := c.args["target-vmid"]; other != "" {
-		if err := c.who.Need("/vms/"+other, "VM.Config.Disk"); err != nil {
+// MayUseStorage checks the privilege to allocate disks on the target storage or, if none is named, on all storages.
+func MayUseStorage(c *rest.Call) error {
+	if other := c.Args["target-vmid"]; other != "" {
+		if err := c.Who.Need("/vms/"+other, "VM.Config.Disk"); err != nil {
 			return err
 		}
 	}
-	return c.who.Need("/storage/"+c.args["storage"], "Datastore.AllocateSpace")
+	return c.Who.Need("/storage/"+c.Args["storage"], "Datastore.AllocateSpace")
 }
 
-// mayKeepMemory: to sleep on a disk takes one, and not only the power button.
-func (c *call) mayKeepMemory() error {
-	if !c.args.bool("todisk") {
+// MayHibernate requires disk and storage privileges if a suspend writes the guest's memory to disk.
+func MayHibernate(c *rest.Call) error {
+	if !c.Args.Bool("todisk") {
 		return nil
 	}
-	if err := c.who.Need(guestPath(c), "VM.Config.Disk"); err != nil || c.args["statestorage"] == "" {
+	if err := c.Who.Need(rest.GuestPath(c), "VM.Config.Disk"); err != nil || c.Args["statestorage"] == "" {
 		return err
 	}
-	return c.who.Need("/storage/"+c.args["statestorage"], "Datastore.AllocateSpace")
+	return c.Who.Need("/storage/"+c.Args["statestorage"], "Datastore.AllocateSpace")
 }
 
-// mayMigrate: how the memory travels is root's business, and to another storage disks go if the asker may change them, and put some there.
-func (c *call) mayMigrate() error {
+// MayMigrate reserves the transport options for root, and checks the privileges to move disks to another storage.
+func MayMigrate(c *rest.Call) error {
 	for _, key := range []string{"force", "migration_type", "migration_network"} {
-		if c.args.has(key) {
+		if c.Args.Has(key) {
 			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can use '%s')", key)
 		}
 	}
-	if to := c.args["targetstorage"]; to != "" && to != "1" {
-		if err := c.who.Need(guestPath(c), "VM.Config.Disk"); err != nil {
+	if to := c.Args["targetstorage"]; to != "" && to != "1" {
+		if err := c.Who.Need(rest.GuestPath(c), "VM.Config.Disk"); err != nil {
 			return err
 		}
-		return c.who.Need("/storage/"+to, "Datastore.AllocateSpace")
+		return c.Who.Need("/storage/"+to, "Datastore.AllocateSpace")
 	}
 	return nil
 }
 
-// mayCommand: but for questions, QEMU's own commands reach files of the node.
-func (c *call) mayCommand() error {
-	first, _, _ := strings.Cut(strings.TrimSpace(c.args["command"]), " ")
-	if first == "info" || first == "help" || c.who.ID() == access.Root {
+// MayRunMonitorCommand reserves QEMU monitor commands other than info and help for root: they can access the node's
+// files.
+func MayRunMonitorCommand(c *rest.Call) error {
+	first, _, _ := strings.Cut(strings.TrimSpace(c.Args["command"]), " ")
+	if first == "info" || first == "help" || c.Who.ID() == access.Root {
 		return nil
 	}
 	return model.Errorf(model.ErrForbidden, "Permission check failed (only root can give commands other than info and help)")
 }
 
-// seenGuests are those that the asker may see.
-func seenGuests(c *call, guests []model.Guest) []model.Guest {
-	return slices.DeleteFunc(slices.Clone(guests), func(g model.Guest) bool { return !c.who.Has("/vms/"+g.VMID.String(), "VM.Audit") })
+// poolThere refuses a pool that is not there: who may fill pools would make guests outside of all with it.
+func poolThere(accounts api.Access, c *rest.Call) error {
+	if !c.Args.Has("pool") {
+		return nil
+	}
+	book, err := accounts.Book()
+	if err == nil {
+		_, err = book.Pool(c.Args["pool"])
+	}
+	return err
 }
 
-// seenStorages are those that the asker may see or use.
-func seenStorages(c *call, list []StorageInfo) []StorageInfo {
-	return slices.DeleteFunc(slices.Clone(list), func(si StorageInfo) bool {
-		return c.who.NeedAny("/storage/"+si.Storage, "Datastore.Audit", "Datastore.AllocateSpace") != nil
-	})
-}
-
-// seenVolumes leaves out the disks of guests that the asker may not see.
-func seenVolumes(c *call, list []storage.Volume) []storage.Volume {
-	all := c.who.Has("/storage/"+c.args["storage"], "Datastore.Allocate")
-	return slices.DeleteFunc(slices.Clone(list), func(v storage.Volume) bool {
-		return !all && v.VMID != 0 && !c.who.Has("/vms/"+v.VMID.String(), "VM.Audit")
-	})
+// nothingLeft refuses a number of which volumes are there to who makes a guest by the right on a pool alone: with the guest they would be his.
+func nothingLeft(ctx context.Context, storages api.Storages, c *rest.Call, id model.VMID) error {
+	if c.Who.Has("/vms/"+id.String(), "VM.Allocate") {
+		return nil
+	}
+	list, err := storages.ListStorages(ctx)
+	if err != nil {
+		return err
+	}
+	for _, st := range list {
+		if st.Skipped {
+			continue
+		}
+		volumes, err := storages.Content(ctx, st.Storage)
+		if err != nil {
+			return fmt.Errorf("look for volumes of an earlier guest %s: %w", id, err)
+		}
+		if slices.ContainsFunc(volumes, func(v storage.Volume) bool { return v.VMID == id }) {
+			return model.Errorf(model.ErrForbidden, "storage '%s' has volumes of an earlier guest %s: choose another number", st.Storage, id)
+		}
+	}
+	return nil
 }

@@ -1,81 +1,72 @@
-package api
+package guest
 
 import (
 	"context"
 	"math"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// PowerRequest says how a guest is switched. The zero value is the usual way.
-type PowerRequest struct {
-	// Timeout is how long the guest has to shut down, or with Stop its QEMU to end by itself; 0 is what its configuration says, or else a minute.
-	Timeout time.Duration
-	// Force has Shutdown stop the guest when the time is over, or at once if it is paused.
-	Force bool
-	// Overrule has Stop end the shutdowns of the guest that are under way.
-	Overrule bool
-	// SkipLock goes past the lock in the guest's configuration.
-	SkipLock bool
+// Power serves the power operations of guests.
+type Power struct {
+	disks api.GuestDisks
+	power api.Power
+	owned rest.OwnerCheck
 }
 
-// Power switches guests of this node. Each method returns the id of the task that does it.
-type Power interface {
-	Start(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Shutdown asks the guest to end, by its agent if it has one, or else by its power button.
-	Shutdown(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Stop ends the guest as if its power was cut.
-	Stop(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Reboot is a shutdown and a start, so that what was configured meanwhile takes effect.
-	Reboot(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Reset presses the reset button: the guest boots anew in the same process.
-	Reset(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	// Suspend holds the guest with all that is in its memory; Resume has it go on.
-	Suspend(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
-	Resume(ctx context.Context, id model.VMID, r PowerRequest) (upid string, err error)
+// NewPower returns a handler that uses the given dependencies.
+func NewPower(disks api.GuestDisks, power api.Power, owned rest.OwnerCheck) *Power {
+	return &Power{disks: disks, power: power, owned: owned}
 }
 
-func (s *server) powerRoutes() []route {
+// Routes returns the routes that h serves.
+func (h *Power) Routes() []rest.Route {
 	const base = "/nodes/{node}/qemu/{vmid}/status"
-	timeout, skip := integer("timeout", 0, int64(math.MaxInt64/time.Second)), flag("skiplock")
-	routes := []route{onNode("GET "+base, s.index(base))}
-	for verb, more := range map[string][]param{
-		"start": {timeout, skip}, "stop": {timeout, skip, flag("overrule-shutdown"), flag("keepActive")},
-		"shutdown": {timeout, skip, flag("forceStop"), flag("keepActive")}, "reboot": {timeout}, "reset": {skip},
-		"suspend": {skip, flag("todisk"), text("statestorage")}, "resume": {skip, flag("nocheck")},
+	timeout, skip := rest.Integer("timeout", 0, int64(math.MaxInt64/time.Second)), rest.Flag("skiplock")
+	routes := []rest.Route{rest.OnNode("GET "+base, rest.Index(base))}
+	for verb, more := range map[string][]rest.Param{
+		"start": {timeout, skip}, "stop": {timeout, skip, rest.Flag("overrule-shutdown"), rest.Flag("keepActive")},
+		"shutdown": {timeout, skip, rest.Flag("forceStop"), rest.Flag("keepActive")}, "reboot": {timeout},
+		"reset":   {skip},
+		"suspend": {skip, rest.Flag("todisk"), rest.Text("statestorage")}, "resume": {skip, rest.Flag("nocheck")},
 	} {
-		routes = append(routes, onNode("POST "+base+"/"+verb, func(ctx context.Context, c *call) (any, error) { return s.switchGuest(ctx, c, verb) }, more...))
+		routes = append(routes, rest.OnNode("POST "+base+"/"+verb,
+			func(ctx context.Context, c *rest.Call) (any, error) {
+				return h.switchGuest(ctx, c, verb)
+			}, more...))
 	}
 	return routes
 }
 
 // switchGuest does to a guest what verb says.
-func (s *server) switchGuest(ctx context.Context, c *call, verb string) (any, error) {
-	id, err := s.owned(ctx, c)
+func (h *Power) switchGuest(ctx context.Context, c *rest.Call, verb string) (any, error) {
+	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	for _, name := range []string{"keepActive", "nocheck"} {
-		if c.args.bool(name) {
-			return nil, invalidParam(name, "this version does not have it")
+		if c.Args.Bool(name) {
+			return nil, rest.InvalidParam(name, "this version does not have it")
 		}
 	}
-	toDisk := c.args.bool("todisk")
+	toDisk := c.Args.Bool("todisk")
 	switch {
-	case c.args["statestorage"] != "" && !toDisk:
-		return nil, invalidParam("statestorage", "it is for todisk alone")
-	case toDisk && c.args.bool("skiplock"):
-		return nil, invalidParam("skiplock", "a guest that is locked cannot sleep on a disk: unlock it first")
+	case c.Args["statestorage"] != "" && !toDisk:
+		return nil, rest.InvalidParam("statestorage", "it is for todisk alone")
+	case toDisk && c.Args.Bool("skiplock"):
+		return nil, rest.InvalidParam("skiplock", "a guest that is locked cannot sleep on a disk: unlock it first")
 	case toDisk:
-		return s.b.Disks.SuspendToDisk(ctx, id, c.args["statestorage"])
+		return h.disks.SuspendToDisk(ctx, id, c.Args["statestorage"])
 	}
-	p := s.b.Power
-	do := map[string]func(context.Context, model.VMID, PowerRequest) (string, error){
+	p := h.power
+	do := map[string]func(context.Context, model.VMID, api.PowerRequest) (string, error){
 		"start": p.Start, "stop": p.Stop, "shutdown": p.Shutdown, "reboot": p.Reboot, "reset": p.Reset, "suspend": p.Suspend, "resume": p.Resume,
 	}[verb]
-	return do(ctx, id, PowerRequest{
-		Timeout: time.Duration(c.args.int("timeout", 0)) * time.Second, Force: c.args.bool("forceStop"),
-		Overrule: c.args.bool("overrule-shutdown"), SkipLock: c.args.bool("skiplock"),
+	return do(ctx, id, api.PowerRequest{
+		Timeout: time.Duration(c.Args.Int("timeout", 0)) * time.Second, Force: c.Args.Bool("forceStop"),
+		Overrule: c.Args.Bool("overrule-shutdown"), SkipLock: c.Args.Bool("skiplock"),
 	})
 }

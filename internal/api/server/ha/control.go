@@ -1,8 +1,11 @@
-package api
+package ha
 
 import (
 	"context"
 	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 )
 
 // Limits of what a person can ask for.
@@ -11,71 +14,82 @@ const (
 	maxDisarm = 30 * 24 * time.Hour
 )
 
-func (s *server) haControlRoutes() []route {
+// Control serves maintenance mode, disarming, node labels and node shutdown.
+type Control struct {
+	nodes    api.HANodes
+	services api.HAServices
+	members  *rest.Members
+}
+
+// NewControl returns a handler that uses the given dependencies.
+func NewControl(nodes api.HANodes, services api.HAServices, members *rest.Members) *Control {
+	return &Control{nodes: nodes, services: services, members: members}
+}
+
+// Routes returns the routes that h serves.
+func (h *Control) Routes() []rest.Route {
 	modes := []string{"freeze", "ignore"}
-	disarm := integer("for", 1, int64(maxDisarm/time.Second))
-	return []route{
-		here("POST /cluster/ha/status/arm-ha", func(ctx context.Context, _ *call) (any, error) { return nil, s.b.Nodes.Arm(ctx, "") }),
-		here("POST /cluster/ha/status/disarm-ha", s.haDisarm, required(oneOf("resource-mode", modes...)), disarm),
-		here("POST /sauh/ha/resources/{sid}/stop", s.haStop, required(integer("timeout", 0, int64(maxStop/time.Second)))),
-		here("PUT /sauh/ha/nodes/{node}/maintenance", s.haMaintenance(true)),
-		here("DELETE /sauh/ha/nodes/{node}/maintenance", s.haMaintenance(false)),
-		here("PUT /sauh/ha/nodes/{node}/disarm", s.haDisarm, required(oneOf("resource-mode", modes...)), disarm),
-		here("DELETE /sauh/ha/nodes/{node}/disarm", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Nodes.Arm(ctx, s.named(c))
+	disarm := rest.Integer("for", 1, int64(maxDisarm/time.Second))
+	return []rest.Route{
+		rest.Handle("POST /cluster/ha/status/arm-ha", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return nil, h.nodes.Arm(ctx, "")
 		}),
-		here("PUT /sauh/ha/nodes/{node}/labels", s.haLabel, text("rack"), text("site")),
-		onNode("POST /nodes/{node}/status", s.nodeCommand, required(oneOf("command", "reboot", "shutdown"))),
-		here("POST /sauh/drain", s.drain, flag("reboot")),
+		rest.Handle("POST /cluster/ha/status/disarm-ha", h.haDisarm,
+			rest.Required(rest.OneOf("resource-mode", modes...)), disarm),
+		rest.Handle("POST /sauh/ha/resources/{sid}/stop", h.haStop,
+			rest.Required(rest.Integer("timeout", 0, int64(maxStop/time.Second)))),
+		rest.Handle("PUT /sauh/ha/nodes/{node}/maintenance", h.haMaintenance(true)),
+		rest.Handle("DELETE /sauh/ha/nodes/{node}/maintenance", h.haMaintenance(false)),
+		rest.Handle("PUT /sauh/ha/nodes/{node}/disarm", h.haDisarm,
+			rest.Required(rest.OneOf("resource-mode", modes...)), disarm),
+		rest.Handle("DELETE /sauh/ha/nodes/{node}/disarm", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.nodes.Arm(ctx, h.members.Named(c))
+		}),
+		rest.Handle("PUT /sauh/ha/nodes/{node}/labels", h.haLabel, rest.Text("rack"), rest.Text("site")),
+		rest.OnNode("POST /nodes/{node}/status", h.nodeCommand,
+			rest.Required(rest.OneOf("command", "reboot", "shutdown"))),
+		rest.Handle("POST /sauh/drain", h.drain, rest.Flag("reboot")),
 	}
 }
 
-// named is the node of the path; localhost is the one that was asked.
-func (s *server) named(c *call) string {
-	if c.args["node"] == localhost {
-		return s.localName("")
-	}
-	return c.args["node"]
-}
-
-func (s *server) haDisarm(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Nodes.Disarm(ctx, HADisarm{
-		Mode: c.args["resource-mode"], Node: s.named(c), For: time.Duration(c.args.int("for", 0)) * time.Second,
+func (h *Control) haDisarm(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.nodes.Disarm(ctx, api.HADisarm{
+		Mode: c.Args["resource-mode"], Node: h.members.Named(c), For: time.Duration(c.Args.Int("for", 0)) * time.Second,
 	})
 }
 
 // haStop has no default for the time that the guest gets: one that was forgotten must not cut its power.
-func (s *server) haStop(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
+func (h *Control) haStop(ctx context.Context, c *rest.Call) (any, error) {
+	sid, err := parseSID(c.Args["sid"])
 	if err != nil {
 		return nil, err
 	}
-	timeout := time.Duration(c.args.int("timeout", 0)) * time.Second
-	return nil, s.b.Services.StopService(ctx, sid, timeout)
+	timeout := time.Duration(c.Args.Int("timeout", 0)) * time.Second
+	return nil, h.services.StopService(ctx, sid, timeout)
 }
 
-func (s *server) haMaintenance(on bool) handler {
-	return func(ctx context.Context, c *call) (any, error) {
-		return nil, s.b.Nodes.Maintenance(ctx, s.named(c), on)
+func (h *Control) haMaintenance(on bool) rest.Handler {
+	return func(ctx context.Context, c *rest.Call) (any, error) {
+		return nil, h.nodes.Maintenance(ctx, h.members.Named(c), on)
 	}
 }
 
-func (s *server) haLabel(ctx context.Context, c *call) (any, error) {
+func (h *Control) haLabel(ctx context.Context, c *rest.Call) (any, error) {
 	var rack, site *string
-	if v, ok := c.args["rack"]; ok {
+	if v, ok := c.Args["rack"]; ok {
 		rack = &v
 	}
-	if v, ok := c.args["site"]; ok {
+	if v, ok := c.Args["site"]; ok {
 		site = &v
 	}
-	return nil, s.b.Nodes.Label(ctx, s.named(c), rack, site)
+	return nil, h.nodes.Label(ctx, h.members.Named(c), rack, site)
 }
 
-func (s *server) nodeCommand(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Nodes.EndNode(ctx, c.args["command"] == "reboot")
+func (h *Control) nodeCommand(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.nodes.EndNode(ctx, c.Args["command"] == "reboot")
 }
 
 // drain answers when this node's machine may go down, which may take as long as its guests' moves.
-func (s *server) drain(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Nodes.DrainNode(ctx, c.args.bool("reboot"))
+func (h *Control) drain(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.nodes.DrainNode(ctx, c.Args.Bool("reboot"))
 }

@@ -1,61 +1,80 @@
-package api
+package ha
 
 import (
 	"context"
 	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 )
 
-func (s *server) haFenceRoutes() []route {
-	keys := append(fenceParams(), text("delete"), text("digest"), text("secret"), oneOf("type", "ipmi", "redfish", "ceph"))
-	return []route{
-		here("GET /sauh/ha/fence", s.fenceFile),
-		here("PUT /sauh/ha/fence", s.fenceFileSet, required(text("config")), text("digest")),
-		here("GET /sauh/ha/fence/methods", func(ctx context.Context, _ *call) (any, error) { return orEmpty(s.b.Fencing.FenceMethods(ctx)) }),
-		here("PUT /sauh/ha/fence/methods/{method}", s.fenceSet, keys...),
-		here("DELETE /sauh/ha/fence/methods/{method}", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Fencing.RemoveFenceMethod(ctx, c.args["method"])
+// Fencing serves fence devices and their tests.
+type Fencing struct {
+	fencing api.HAFencing
+	members *rest.Members
+}
+
+// NewFencing returns a handler that uses the given dependencies.
+func NewFencing(fencing api.HAFencing, members *rest.Members) *Fencing {
+	return &Fencing{fencing: fencing, members: members}
+}
+
+// Routes returns the routes that h serves.
+func (h *Fencing) Routes() []rest.Route {
+	keys := append(fenceParams(), rest.Text("delete"), rest.Text("digest"), rest.Text("secret"),
+		rest.OneOf("type", "ipmi", "redfish", "ceph"))
+	return []rest.Route{
+		rest.Handle("GET /sauh/ha/fence", h.fenceFile),
+		rest.Handle("PUT /sauh/ha/fence", h.fenceFileSet, rest.Required(rest.Text("config")), rest.Text("digest")),
+		rest.Handle("GET /sauh/ha/fence/methods", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return rest.OrEmpty(h.fencing.FenceMethods(ctx))
 		}),
-		here("PUT /sauh/ha/fence/secrets/{name}", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Fencing.SetFenceSecret(ctx, c.args["name"], c.args["secret"])
-		}, required(text("secret"))),
-		here("DELETE /sauh/ha/fence/secrets/{name}", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Fencing.SetFenceSecret(ctx, c.args["name"], "")
+		rest.Handle("PUT /sauh/ha/fence/methods/{method}", h.fenceSet, keys...),
+		rest.Handle("DELETE /sauh/ha/fence/methods/{method}", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.fencing.RemoveFenceMethod(ctx, c.Args["method"])
 		}),
-		here("POST /sauh/ha/fence-test/{node}", s.fenceTest, flag("switch")),
+		rest.Handle("PUT /sauh/ha/fence/secrets/{name}", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.fencing.SetFenceSecret(ctx, c.Args["name"], c.Args["secret"])
+		}, rest.Required(rest.Text("secret"))),
+		rest.Handle("DELETE /sauh/ha/fence/secrets/{name}", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.fencing.SetFenceSecret(ctx, c.Args["name"], "")
+		}),
+		rest.Handle("POST /sauh/ha/fence-test/{node}", h.fenceTest, rest.Flag("switch")),
 	}
 }
 
 // fenceParams are the keys of a method; which of them one of its type has, the backend says.
-func fenceParams() []param {
-	var out []param
+func fenceParams() []rest.Param {
+	var out []rest.Param
 	for _, k := range strings.Fields("node nodes address user password-file uuid verify-gap cipher fingerprint system auth storages conf " +
 		"order delay timeout ask-timeout disable comment") {
-		out = append(out, text(k))
+		out = append(out, rest.Text(k))
 	}
 	return out
 }
 
-func (s *server) fenceFile(ctx context.Context, _ *call) (any, error) {
-	return s.b.Fencing.FenceFile(ctx)
+func (h *Fencing) fenceFile(ctx context.Context, _ *rest.Call) (any, error) {
+	return h.fencing.FenceFile(ctx)
 }
 
-func (s *server) fenceFileSet(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Fencing.SetFenceFile(ctx, c.args["config"], c.args["digest"])
+func (h *Fencing) fenceFileSet(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.fencing.SetFenceFile(ctx, c.Args["config"], c.Args["digest"])
 }
 
-func (s *server) fenceSet(ctx context.Context, c *call) (any, error) {
+func (h *Fencing) fenceSet(ctx context.Context, c *rest.Call) (any, error) {
 	var keys []string
 	for _, p := range fenceParams() {
-		keys = append(keys, p.name)
+		keys = append(keys, p.Name)
 	}
-	e, err := edit(c.args, keys, "method", "type", "secret")
+	e, err := rest.ParseEdit(c.Args, keys, "method", "type", "secret")
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.b.Fencing.SetFenceMethod(ctx, Section{Type: c.args["type"], ID: c.args["method"]}, e, c.args["secret"])
+	return nil, h.fencing.SetFenceMethod(ctx, api.Section{Type: c.Args["type"], ID: c.Args["method"]}, e,
+		c.Args["secret"])
 }
 
-func (s *server) fenceTest(ctx context.Context, c *call) (any, error) {
-	list, err := s.b.Fencing.FenceTest(ctx, s.named(c), c.args.bool("switch"))
-	return orEmpty(list, err)
+func (h *Fencing) fenceTest(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.fencing.FenceTest(ctx, h.members.Named(c), c.Args.Bool("switch"))
+	return rest.OrEmpty(list, err)
 }

@@ -1,40 +1,48 @@
-package api
+package ha
 
 import (
 	"context"
 	"math"
-	"strconv"
 	"strings"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (s *server) haRoutes() []route {
-	all := append(s.haResourceRoutes(), s.haRuleRoutes()...)
-	all = append(all, s.haStatusRoutes()...)
-	all = append(all, s.haControlRoutes()...)
-	all = append(all, s.emptyingRoutes()...)
-	all = append(all, s.haFenceRoutes()...)
-	return append(all, s.optionRoutes()...)
+// Resources serves HA resources.
+type Resources struct {
+	ha       api.HA
+	services api.HAServices
 }
 
-func (s *server) haResourceRoutes() []route {
+// NewResources returns a handler that uses the given dependencies.
+func NewResources(ha api.HA, services api.HAServices) *Resources {
+	return &Resources{ha: ha, services: services}
+}
+
+// Routes returns the routes that h serves.
+func (h *Resources) Routes() []rest.Route {
 	// group is there to be refused by name: Proxmox VE 9 has rules instead.
-	keys := []param{
-		oneOf("state", "started", "stopped", "enabled", "disabled", "ignored"), text("comment"), integer("max_restart", 0, math.MaxInt32),
-		integer("max_relocate", 0, math.MaxInt32), flag("failback"), flag("auto-rebalance"), text("group"),
-		text("order"), text("after"), text("reset-on"),
+	keys := []rest.Param{
+		rest.OneOf("state", "started", "stopped", "enabled", "disabled", "ignored"), rest.Text("comment"),
+		rest.Integer("max_restart", 0, math.MaxInt32),
+		rest.Integer("max_relocate", 0, math.MaxInt32), rest.Flag("failback"), rest.Flag("auto-rebalance"),
+		rest.Text("group"),
+		rest.Text("order"), rest.Text("after"), rest.Text("reset-on"),
 	}
-	change := append([]param{text("delete"), text("digest")}, keys...)
-	return []route{
-		here("GET /cluster/ha", s.index("/cluster/ha")),
-		here("GET /cluster/ha/resources", s.haList, oneOf("type", "ct", "vm")),
-		here("POST /cluster/ha/resources", s.haAdd, append([]param{required(text("sid")), oneOf("type", "ct", "vm")}, keys...)...),
-		here("GET /cluster/ha/resources/{sid}", s.haGet),
-		here("PUT /cluster/ha/resources/{sid}", s.haSet, change...),
-		here("DELETE /cluster/ha/resources/{sid}", s.haRemove, flag("purge")),
-		here("POST /cluster/ha/resources/{sid}/migrate", s.haMove("migrate"), required(text("node"))),
-		here("POST /cluster/ha/resources/{sid}/relocate", s.haMove("relocate"), required(text("node"))),
+	change := append([]rest.Param{rest.Text("delete"), rest.Text("digest")}, keys...)
+	return []rest.Route{
+		rest.Handle("GET /cluster/ha", rest.Index("/cluster/ha")),
+		rest.Handle("GET /cluster/ha/resources", h.haList, rest.OneOf("type", "ct", "vm")),
+		rest.Handle("POST /cluster/ha/resources", h.haAdd,
+			append([]rest.Param{rest.Required(rest.Text("sid")), rest.OneOf("type", "ct", "vm")}, keys...)...),
+		rest.Handle("GET /cluster/ha/resources/{sid}", h.haGet),
+		rest.Handle("PUT /cluster/ha/resources/{sid}", h.haSet, change...),
+		rest.Handle("DELETE /cluster/ha/resources/{sid}", h.haRemove, rest.Flag("purge")),
+		rest.Handle("POST /cluster/ha/resources/{sid}/migrate", h.haMove("migrate"), rest.Required(rest.Text("node"))),
+		rest.Handle("POST /cluster/ha/resources/{sid}/relocate", h.haMove("relocate"),
+			rest.Required(rest.Text("node"))),
 	}
 }
 
@@ -42,27 +50,28 @@ func (s *server) haResourceRoutes() []route {
 func parseSID(s string) (string, error) {
 	id, err := pveconf.ParseSID(s)
 	if err != nil {
-		return "", invalidParam("sid", "invalid format - unable to parse resource ID '%s'; use vm:<vmid>", s)
+		return "", rest.InvalidParam("sid", "invalid format - unable to parse resource ID '%s'; use vm:<vmid>", s)
 	}
 	return id.SID(), nil
 }
 
-func (s *server) haResource(ctx context.Context, sid string) (HAResource, error) {
-	list, err := s.b.HA.HAResources(ctx)
+// Find returns the HA resource with the given ID, or an error that is model.ErrNotFound.
+func (h *Resources) Find(ctx context.Context, sid string) (api.HAResource, error) {
+	list, err := h.ha.HAResources(ctx)
 	if err != nil {
-		return HAResource{}, err
+		return api.HAResource{}, err
 	}
 	for _, r := range list {
 		if r.SID == sid {
 			return r, nil
 		}
 	}
-	return HAResource{}, notFoundf("no such resource '%s'", sid)
+	return api.HAResource{}, rest.NotFoundf("no such resource '%s'", sid)
 }
 
 // haRow has what stands in the file, and the requested state always.
-func haRow(r HAResource) obj {
-	o := typed(r.Values, "max_restart", "max_relocate", "failback", "auto-rebalance", "order")
+func haRow(r api.HAResource) rest.Object {
+	o := rest.SectionObject(r.Values, "max_restart", "max_relocate", "failback", "auto-rebalance", "order")
 	o["sid"], o["state"] = r.SID, r.State
 	o["type"], _, _ = strings.Cut(r.SID, ":")
 	if r.Comment != "" {
@@ -74,54 +83,26 @@ func haRow(r HAResource) obj {
 	return o
 }
 
-// typed are the values of a section; those named are numbers, and true and false count as such.
-func typed(values map[string]string, numbers ...string) obj {
-	o := obj{}
-	for k, v := range values {
-		o[k] = v
-		for _, n := range numbers {
-			if n == k {
-				o[k] = numberOf(v)
-			}
-		}
-	}
-	return o
-}
-
-// numberOf reads a number, or one of Proxmox VE's spellings of true and false; a key that stands alone is true.
-func numberOf(v string) any {
-	switch strings.ToLower(v) {
-	case "", "yes", "on", "true":
-		return 1
-	case "no", "off", "false":
-		return 0
-	}
-	if n, err := strconv.Atoi(v); err == nil {
-		return n
-	}
-	return v
-}
-
-func (s *server) haList(ctx context.Context, c *call) (any, error) {
-	list, err := s.b.HA.HAResources(ctx)
+func (h *Resources) haList(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.ha.HAResources(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for _, r := range list {
-		if row := haRow(r); c.args["type"] == "" || c.args["type"] == row["type"] {
+		if row := haRow(r); c.Args["type"] == "" || c.Args["type"] == row["type"] {
 			out = append(out, row)
 		}
 	}
 	return out, nil
 }
 
-func (s *server) haGet(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
+func (h *Resources) haGet(ctx context.Context, c *rest.Call) (any, error) {
+	sid, err := parseSID(c.Args["sid"])
 	if err != nil {
 		return nil, err
 	}
-	r, err := s.haResource(ctx, sid)
+	r, err := h.Find(ctx, sid)
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +110,7 @@ func (s *server) haGet(ctx context.Context, c *call) (any, error) {
 }
 
 // requestedState reads the state; "enabled" is an old name of "started".
-func requestedState(a args, def string) string {
+func requestedState(a rest.Args, def string) string {
 	switch st := a["state"]; st {
 	case "":
 		return def
@@ -142,44 +123,14 @@ func requestedState(a args, def string) string {
 
 // groupsAreRules refuses the form that preceded rules.
 func groupsAreRules(param string) error {
-	return invalidParam(param, "HA groups have been replaced by rules: make a node-affinity rule with 'sauh ha rules add' or POST /cluster/ha/rules")
-}
-
-// settings are the keys of a section among the arguments; those named are none.
-func settings(a args, not ...string) map[string]string {
-	out := map[string]string{}
-	for k, v := range a {
-		out[k] = v
-	}
-	for _, k := range not {
-		delete(out, k)
-	}
-	return out
-}
-
-// edit reads what a PUT changes. Only keys of the section can be deleted.
-func edit(a args, keys []string, not ...string) (Edit, error) {
-	e := Edit{Set: settings(a, append([]string{"delete", "digest"}, not...)...), Delete: pveconf.SplitList(a["delete"]), Digest: a["digest"]}
-	for _, key := range e.Delete {
-		known := false
-		for _, k := range keys {
-			known = known || k == key
-		}
-		if _, both := e.Set[key]; !known || both {
-			if both {
-				return e, invalidParam("delete", "unable to set and delete '%s' at the same time", key)
-			}
-			return e, invalidParam("delete", "unknown setting '%s'", key)
-		}
-	}
-	return e, nil
+	return rest.InvalidParam(param, "HA groups have been replaced by rules: make a node-affinity rule with 'sauh ha rules add' or POST /cluster/ha/rules")
 }
 
 // checkLists refuses a list of nothing but separators. One that is empty is none, which is another thing.
-func checkLists(a args, keys ...string) error {
+func checkLists(a rest.Args, keys ...string) error {
 	for _, k := range keys {
 		if strings.TrimSpace(a[k]) != "" && len(pveconf.SplitList(a[k])) == 0 {
-			return invalidParam(k, "'%s' names nothing: separate words by commas, or leave it out", a[k])
+			return rest.InvalidParam(k, "'%s' names nothing: separate words by commas, or leave it out", a[k])
 		}
 	}
 	return nil
@@ -189,44 +140,44 @@ func resourceKeys() []string {
 	return []string{"state", "comment", "max_restart", "max_relocate", "failback", "auto-rebalance", "group", "order", "after", "reset-on"}
 }
 
-func (s *server) haAdd(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
+func (h *Resources) haAdd(ctx context.Context, c *rest.Call) (any, error) {
+	sid, err := parseSID(c.Args["sid"])
 	if err != nil {
 		return nil, err
 	}
-	if c.args["type"] == "ct" {
-		return nil, invalidParam("type", "types does not match: '%s' is a vm", sid)
+	if c.Args["type"] == "ct" {
+		return nil, rest.InvalidParam("type", "types does not match: '%s' is a vm", sid)
 	}
-	if c.args.has("group") {
+	if c.Args.Has("group") {
 		return nil, groupsAreRules("group")
 	}
-	if err := checkLists(c.args, "after", "reset-on"); err != nil {
+	if err := checkLists(c.Args, "after", "reset-on"); err != nil {
 		return nil, err
 	}
-	r := HAResource{
-		SID: sid, State: requestedState(c.args, "started"), Comment: c.args["comment"],
-		Values: settings(c.args, "sid", "type", "state", "comment"),
+	r := api.HAResource{
+		SID: sid, State: requestedState(c.Args, "started"), Comment: c.Args["comment"],
+		Values: rest.Settings(c.Args, "sid", "type", "state", "comment"),
 	}
 	for _, key := range []string{"after", "reset-on"} { // an empty one is none
 		if strings.TrimSpace(r.Values[key]) == "" {
 			delete(r.Values, key)
 		}
 	}
-	return nil, s.b.HA.HAAdd(ctx, r)
+	return nil, h.ha.HAAdd(ctx, r)
 }
 
-func (s *server) haSet(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
+func (h *Resources) haSet(ctx context.Context, c *rest.Call) (any, error) {
+	sid, err := parseSID(c.Args["sid"])
 	if err != nil {
 		return nil, err
 	}
-	if c.args.has("group") {
+	if c.Args.Has("group") {
 		return nil, groupsAreRules("group")
 	}
-	if err := checkLists(c.args, "after", "reset-on"); err != nil {
+	if err := checkLists(c.Args, "after", "reset-on"); err != nil {
 		return nil, err
 	}
-	e, err := edit(c.args, resourceKeys(), "sid")
+	e, err := rest.ParseEdit(c.Args, resourceKeys(), "sid")
 	if err != nil {
 		return nil, err
 	}
@@ -239,33 +190,33 @@ func (s *server) haSet(ctx context.Context, c *call) (any, error) {
 			e.Delete = append(e.Delete, key)
 		}
 	}
-	return nil, s.b.HA.HASet(ctx, sid, e)
+	return nil, h.ha.HASet(ctx, sid, e)
 }
 
-func (s *server) haRemove(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
+func (h *Resources) haRemove(ctx context.Context, c *rest.Call) (any, error) {
+	sid, err := parseSID(c.Args["sid"])
 	if err != nil {
 		return nil, err
 	}
-	purge := !c.args.has("purge") || c.args.bool("purge")
-	return nil, s.b.HA.HARemove(ctx, sid, purge)
+	purge := !c.Args.Has("purge") || c.Args.Bool("purge")
+	return nil, h.ha.HARemove(ctx, sid, purge)
 }
 
 // haMove asks that a guest go elsewhere. Where rules forbid it the answer names those in its way, and nothing was asked.
-func (s *server) haMove(kind string) handler {
-	return func(ctx context.Context, c *call) (any, error) {
-		sid, err := parseSID(c.args["sid"])
+func (h *Resources) haMove(kind string) rest.Handler {
+	return func(ctx context.Context, c *rest.Call) (any, error) {
+		sid, err := parseSID(c.Args["sid"])
 		if err != nil {
 			return nil, err
 		}
-		if _, err := s.haResource(ctx, sid); err != nil {
+		if _, err := h.Find(ctx, sid); err != nil {
 			return nil, err
 		}
-		m, err := s.b.Services.Move(ctx, sid, kind, c.args["node"])
+		m, err := h.services.Move(ctx, sid, kind, c.Args["node"])
 		if err != nil {
 			return nil, err
 		}
-		o := obj{"sid": m.SID, "requested-node": m.Node}
+		o := rest.Object{"sid": m.SID, "requested-node": m.Node}
 		if len(m.With) > 0 {
 			o["comigrated-resources"] = m.With
 		}

@@ -1,36 +1,60 @@
-package api
+package ha
 
 import (
 	"context"
 	"slices"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (s *server) haRuleRoutes() []route {
-	kinds := oneOf("type", "node-affinity", "resource-affinity")
-	keys := []param{
-		oneOf("affinity", "positive", "negative"), text("comment"), flag("disable"), text("nodes"), flag("strict"),
-		oneOf("domain", "node", "rack", "site"), integer("weight", 1, 1000),
+// Rules serves HA rules, and legacy HA groups for reading.
+type Rules struct {
+	rules api.HARules
+}
+
+// NewRules returns a handler that uses the given dependencies.
+func NewRules(rules api.HARules) *Rules {
+	return &Rules{rules: rules}
+}
+
+// Routes returns the routes that h serves.
+func (h *Rules) Routes() []rest.Route {
+	kinds := rest.OneOf("type", "node-affinity", "resource-affinity")
+	keys := []rest.Param{
+		rest.OneOf("affinity", "positive", "negative"), rest.Text("comment"), rest.Flag("disable"), rest.Text("nodes"),
+		rest.Flag("strict"),
+		rest.OneOf("domain", "node", "rack", "site"), rest.Integer("weight", 1, 1000),
 	}
-	return []route{
-		here("GET /cluster/ha/rules", s.ruleList, kinds, text("resource")),
-		here("POST /cluster/ha/rules", s.ruleAdd, append([]param{required(text("rule")), required(kinds), required(text("resources"))}, keys...)...),
-		here("GET /cluster/ha/rules/{rule}", s.ruleGet),
-		here("PUT /cluster/ha/rules/{rule}", s.ruleSet, append([]param{ours(kinds), text("resources"), text("delete"), text("digest")}, keys...)...),
-		here("DELETE /cluster/ha/rules/{rule}", s.ruleRemove),
-		here("GET /cluster/ha/groups", s.groupList),
-		here("POST /cluster/ha/groups", s.groupRefused, groupParams("group", "comment", "nodes", "nofailback", "restricted", "type")...),
-		here("GET /cluster/ha/groups/{group}", s.groupGet),
-		here("PUT /cluster/ha/groups/{group}", s.groupRefused, groupParams("comment", "nodes", "nofailback", "restricted", "delete", "digest")...),
-		here("DELETE /cluster/ha/groups/{group}", s.groupRefused),
+	return []rest.Route{
+		rest.Handle("GET /cluster/ha/rules", h.ruleList, kinds, rest.Text("resource")),
+		rest.Handle("POST /cluster/ha/rules", h.ruleAdd,
+			append([]rest.Param{
+				rest.Required(rest.Text("rule")), rest.Required(kinds),
+				rest.Required(rest.Text("resources")),
+			}, keys...)...),
+		rest.Handle("GET /cluster/ha/rules/{rule}", h.ruleGet),
+		rest.Handle("PUT /cluster/ha/rules/{rule}", h.ruleSet,
+			append([]rest.Param{
+				rest.NoSchema(kinds), rest.Text("resources"), rest.Text("delete"),
+				rest.Text("digest"),
+			}, keys...)...),
+		rest.Handle("DELETE /cluster/ha/rules/{rule}", h.ruleRemove),
+		rest.Handle("GET /cluster/ha/groups", h.groupList),
+		rest.Handle("POST /cluster/ha/groups", h.groupRefused,
+			groupParams("group", "comment", "nodes", "nofailback", "restricted", "type")...),
+		rest.Handle("GET /cluster/ha/groups/{group}", h.groupGet),
+		rest.Handle("PUT /cluster/ha/groups/{group}", h.groupRefused,
+			groupParams("comment", "nodes", "nofailback", "restricted", "delete", "digest")...),
+		rest.Handle("DELETE /cluster/ha/groups/{group}", h.groupRefused),
 	}
 }
 
-func groupParams(names ...string) []param {
-	var out []param
+func groupParams(names ...string) []rest.Param {
+	var out []rest.Param
 	for _, n := range names {
-		out = append(out, text(n))
+		out = append(out, rest.Text(n))
 	}
 	return out
 }
@@ -40,111 +64,114 @@ func ruleKeys() []string {
 }
 
 // ruleRow is a rule; whether it is strict is always said, because the two types differ in what nothing means.
-func ruleRow(all Sections, i int) obj {
+func ruleRow(all api.Sections, i int) rest.Object {
 	r := all.List[i]
-	o := typed(r.Values, "strict", "disable", "weight")
+	o := rest.SectionObject(r.Values, "strict", "disable", "weight")
 	o["rule"], o["type"], o["order"], o["digest"] = r.ID, r.Type, i+1, all.Digest
 	if why := all.Dropped[r.ID]; why != "" {
-		o["errors"] = obj{"resources": why}
+		o["errors"] = rest.Object{"resources": why}
 	}
 	if _, ok := o["strict"]; !ok {
-		o["strict"] = b01(r.Type == "resource-affinity")
+		o["strict"] = rest.Bit(r.Type == "resource-affinity")
 	}
 	for _, list := range []string{"resources", "nodes"} {
 		if v, ok := r.Values[list]; ok {
-			o[list] = commas(pveconf.SplitList(v))
+			o[list] = rest.JoinList(pveconf.SplitList(v))
 		}
 	}
 	return o
 }
 
-func (s *server) ruleList(ctx context.Context, c *call) (any, error) {
-	all, err := s.b.Rules.Rules(ctx)
+func (h *Rules) ruleList(ctx context.Context, c *rest.Call) (any, error) {
+	all, err := h.rules.Rules(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for i, r := range all.List {
-		about := !c.args.has("resource") || slices.Contains(pveconf.SplitList(r.Values["resources"]), c.args["resource"])
-		if about && (c.args["type"] == "" || c.args["type"] == r.Type) {
+		about := !c.Args.Has("resource") || slices.Contains(pveconf.SplitList(r.Values["resources"]), c.Args["resource"])
+		if about && (c.Args["type"] == "" || c.Args["type"] == r.Type) {
 			out = append(out, ruleRow(all, i))
 		}
 	}
 	return out, nil
 }
 
-func (s *server) ruleGet(ctx context.Context, c *call) (any, error) {
-	all, err := s.b.Rules.Rules(ctx)
+func (h *Rules) ruleGet(ctx context.Context, c *rest.Call) (any, error) {
+	all, err := h.rules.Rules(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for i, r := range all.List {
-		if r.ID == c.args["rule"] {
+		if r.ID == c.Args["rule"] {
 			return ruleRow(all, i), nil
 		}
 	}
-	return nil, notFoundf("no such ha rule '%s'", c.args["rule"])
+	return nil, rest.NotFoundf("no such ha rule '%s'", c.Args["rule"])
 }
 
-func (s *server) ruleAdd(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Rules.AddRule(ctx, Section{Type: c.args["type"], ID: c.args["rule"], Values: settings(c.args, "rule", "type")})
+func (h *Rules) ruleAdd(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.rules.AddRule(ctx, api.Section{
+		Type: c.Args["type"], ID: c.Args["rule"],
+		Values: rest.Settings(c.Args, "rule", "type"),
+	})
 }
 
-func (s *server) ruleSet(ctx context.Context, c *call) (any, error) {
-	id := c.args["rule"]
-	if c.args.has("type") {
-		all, err := s.b.Rules.Rules(ctx)
+func (h *Rules) ruleSet(ctx context.Context, c *rest.Call) (any, error) {
+	id := c.Args["rule"]
+	if c.Args.Has("type") {
+		all, err := h.rules.Rules(ctx)
 		if err != nil {
 			return nil, err
 		}
 		for _, r := range all.List {
-			if r.ID == id && r.Type != c.args["type"] {
-				return nil, invalidParam("type", "types does not match: '%s' is a %s rule", id, r.Type)
+			if r.ID == id && r.Type != c.Args["type"] {
+				return nil, rest.InvalidParam("type", "types does not match: '%s' is a %s rule", id, r.Type)
 			}
 		}
 	}
-	e, err := edit(c.args, ruleKeys(), "rule", "type")
+	e, err := rest.ParseEdit(c.Args, ruleKeys(), "rule", "type")
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.b.Rules.SetRule(ctx, id, e)
+	return nil, h.rules.SetRule(ctx, id, e)
 }
 
-func (s *server) ruleRemove(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Rules.RemoveRule(ctx, c.args["rule"])
+func (h *Rules) ruleRemove(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.rules.RemoveRule(ctx, c.Args["rule"])
 }
 
-func groupRow(g Section, digest string) obj {
-	o := typed(g.Values, "restricted", "nofailback")
+func groupRow(g api.Section, digest string) rest.Object {
+	o := rest.SectionObject(g.Values, "restricted", "nofailback")
 	o["group"], o["type"], o["digest"] = g.ID, "group", digest
 	return o
 }
 
-func (s *server) groupList(ctx context.Context, _ *call) (any, error) {
-	all, err := s.b.Rules.Groups(ctx)
+func (h *Rules) groupList(ctx context.Context, _ *rest.Call) (any, error) {
+	all, err := h.rules.Groups(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for _, g := range all.List {
 		out = append(out, groupRow(g, all.Digest))
 	}
 	return out, nil
 }
 
-func (s *server) groupGet(ctx context.Context, c *call) (any, error) {
-	all, err := s.b.Rules.Groups(ctx)
+func (h *Rules) groupGet(ctx context.Context, c *rest.Call) (any, error) {
+	all, err := h.rules.Groups(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for _, g := range all.List {
-		if g.ID == c.args["group"] {
+		if g.ID == c.Args["group"] {
 			return groupRow(g, all.Digest), nil
 		}
 	}
-	return nil, notFoundf("no such ha group '%s'", c.args["group"])
+	return nil, rest.NotFoundf("no such ha group '%s'", c.Args["group"])
 }
 
-func (s *server) groupRefused(context.Context, *call) (any, error) {
+func (h *Rules) groupRefused(context.Context, *rest.Call) (any, error) {
 	return nil, groupsAreRules("group")
 }

@@ -1,4 +1,4 @@
-package api
+package ha
 
 import (
 	"context"
@@ -8,43 +8,65 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (s *server) haStatusRoutes() []route {
-	return []route{
-		here("GET /cluster/ha/status", s.index("/cluster/ha/status")),
-		here("GET /cluster/ha/status/current", s.haCurrent),
-		here("GET /cluster/ha/status/manager_status", s.haManagerStatus),
-		here("GET /sauh/ha/status", func(ctx context.Context, _ *call) (any, error) { return s.haStatus(ctx) }),
-		onNode("GET /sauh/nodes/{node}/ha/alarms", func(ctx context.Context, _ *call) (any, error) { return orEmpty(s.b.Alarms.Alarms(ctx)) }),
-		onNode("DELETE /sauh/nodes/{node}/ha/alarms/{sid}", s.acknowledge),
-		here("GET /sauh/ha/explain/{sid}", s.haExplain),
-		here("GET /sauh/ha/what-if", s.haWhatIf, required(text("nodes"))),
+// Status serves the HA status, alarms and placement explanations.
+type Status struct {
+	alarms  api.HAAlarms
+	ha      api.HA
+	cluster api.Cluster
+	members *rest.Members
+}
+
+// NewStatus returns a handler that uses the given dependencies.
+func NewStatus(alarms api.HAAlarms, ha api.HA, cluster api.Cluster, members *rest.Members) *Status {
+	return &Status{alarms: alarms, ha: ha, cluster: cluster, members: members}
+}
+
+// Routes returns the routes that h serves.
+func (h *Status) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /cluster/ha/status", rest.Index("/cluster/ha/status")),
+		rest.Handle("GET /cluster/ha/status/current", h.haCurrent),
+		rest.Handle("GET /cluster/ha/status/manager_status", h.haManagerStatus),
+		rest.Handle("GET /sauh/ha/status", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.Current(ctx)
+		}),
+		rest.OnNode("GET /sauh/nodes/{node}/ha/alarms", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return rest.OrEmpty(h.alarms.Alarms(ctx))
+		}),
+		rest.OnNode("DELETE /sauh/nodes/{node}/ha/alarms/{sid}", h.acknowledge),
+		rest.Handle("GET /sauh/ha/explain/{sid}", h.haExplain),
+		rest.Handle("GET /sauh/ha/what-if", h.haWhatIf, rest.Required(rest.Text("nodes"))),
 	}
 }
 
-// haStatus is the backend's with the alarms of all nodes that answer.
-func (s *server) haStatus(ctx context.Context) (HAStatus, error) {
-	st, err := s.b.HA.HAStatus(ctx)
+// Current returns the HA status with the alarms of all nodes that answer.
+func (h *Status) Current(ctx context.Context) (api.HAStatus, error) {
+	st, err := h.ha.HAStatus(ctx)
 	if err != nil {
 		return st, err
 	}
-	cluster, err := s.b.Cluster.Status(ctx)
+	cluster, err := h.cluster.Status(ctx)
 	if err != nil {
 		return st, err
 	}
-	byNode := askAll(ctx, s, answering(cluster), func(node string) string { return "/sauh/nodes/" + node + "/ha/alarms" }, s.b.Alarms.Alarms)
+	byNode := rest.AskAll(ctx, h.members, rest.Reachable(cluster), func(node string) string {
+		return "/sauh/nodes/" + node + "/ha/alarms"
+	}, h.alarms.Alarms)
 	st.Alarms = mergeAlarms(byNode)
 	return st, nil
 }
 
 // mergeAlarms has one alarm a guest, that of the first node by name, with all that saw it.
-func mergeAlarms(byNode map[string][]HAAlarm) []HAAlarm {
-	out := []HAAlarm{}
+func mergeAlarms(byNode map[string][]api.HAAlarm) []api.HAAlarm {
+	out := []api.HAAlarm{}
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {
 		for _, a := range byNode[node] {
-			i := slices.IndexFunc(out, func(o HAAlarm) bool { return o.SID == a.SID })
+			i := slices.IndexFunc(out, func(o api.HAAlarm) bool { return o.SID == a.SID })
 			if i < 0 {
 				a.SeenBy, i = nil, len(out)
 				out = append(out, a)
@@ -54,31 +76,31 @@ func mergeAlarms(byNode map[string][]HAAlarm) []HAAlarm {
 			}
 		}
 	}
-	slices.SortFunc(out, func(a, b HAAlarm) int { return strings.Compare(a.SID, b.SID) })
+	slices.SortFunc(out, func(a, b api.HAAlarm) int { return strings.Compare(a.SID, b.SID) })
 	return out
 }
 
-func (s *server) acknowledge(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
+func (h *Status) acknowledge(ctx context.Context, c *rest.Call) (any, error) {
+	sid, err := parseSID(c.Args["sid"])
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.b.Alarms.AcknowledgeAlarms(ctx, sid)
+	return nil, h.alarms.AcknowledgeAlarms(ctx, sid)
 }
 
 // haCurrent has the order of Proxmox VE: quorum, master, one lrm a node, the services. What Proxmox VE has no row for, the alarms,
 // comes last: clients take the first rows for what they know.
-func (s *server) haCurrent(ctx context.Context, _ *call) (any, error) {
-	st, err := s.haStatus(ctx)
+func (h *Status) haCurrent(ctx context.Context, _ *rest.Call) (any, error) {
+	st, err := h.Current(ctx)
 	if err != nil {
 		return nil, err
 	}
 	now := time.Now()
-	out := append([]obj{s.quorumRow(st)}, masterRow(st, now)...)
+	out := append([]rest.Object{h.quorumRow(st)}, masterRow(st, now)...)
 	out = append(out, fencingRow(st))
 	for _, n := range st.Nodes {
 		heard := now.Add(-time.Duration(n.SilenceMS) * time.Millisecond)
-		out = append(out, obj{
+		out = append(out, rest.Object{
 			"id": "lrm:" + n.Node, "type": "lrm", "node": n.Node, "timestamp": heard.Unix(),
 			"status": fmt.Sprintf("%s (%s, %s)", n.Node, lrmState(n, st.Disarm), heard.Format(time.ANSIC)),
 		})
@@ -87,48 +109,55 @@ func (s *server) haCurrent(ctx context.Context, _ *call) (any, error) {
 		out = append(out, serviceRow(r))
 	}
 	for _, a := range st.Alarms {
-		out = append(out, obj{"id": "alarm:" + a.SID, "type": "alarm", "sid": a.SID, "node": "", "timestamp": a.Unix, "status": a.Text})
+		out = append(out, rest.Object{
+			"id": "alarm:" + a.SID, "type": "alarm", "sid": a.SID, "node": "",
+			"timestamp": a.Unix, "status": a.Text,
+		})
 	}
 	return out, nil
 }
 
-func (s *server) quorumRow(st HAStatus) obj {
-	o := obj{"id": "quorum", "type": "quorum", "node": s.localName(""), "quorate": b01(st.Quorate), "status": "OK"}
+func (h *Status) quorumRow(st api.HAStatus) rest.Object {
+	o := rest.Object{
+		"id": "quorum", "type": "quorum", "node": h.members.LocalName(""),
+		"quorate": rest.Bit(st.Quorate), "status": "OK",
+	}
 	if !st.Quorate {
-		o["status"] = "No quorum on node '" + s.localName("") + "'!"
+		o["status"] = "No quorum on node '" + h.members.LocalName("") + "'!"
 	}
 	return o
 }
 
-func masterRow(st HAStatus, now time.Time) []obj {
+func masterRow(st api.HAStatus, now time.Time) []rest.Object {
 	if st.Manager == "" {
 		return nil
 	}
-	return []obj{{
+	return []rest.Object{{
 		"id": "master", "type": "master", "node": st.Manager, "timestamp": now.Unix(),
 		"status": fmt.Sprintf("%s (active, %s)", st.Manager, now.Format(time.ANSIC)),
 	}}
 }
 
 // fencingRow says whether the cluster is armed.
-func fencingRow(st HAStatus) obj {
-	o := obj{"id": "fencing", "type": "fencing", "node": st.Manager, "armed-state": "armed", "status": "armed"}
+func fencingRow(st api.HAStatus) rest.Object {
+	o := rest.Object{"id": "fencing", "type": "fencing", "node": st.Manager, "armed-state": "armed", "status": "armed"}
 	if st.Disarm != "" {
 		o["armed-state"], o["resource_mode"], o["status"] = "disarmed", st.Disarm, "disarmed (resource mode: "+st.Disarm+")"
 	}
 	return o
 }
 
-func serviceRow(r HAResource) obj {
-	return obj{
+func serviceRow(r api.HAResource) rest.Object {
+	return rest.Object{
 		"id": "service:" + r.SID, "type": "service", "sid": r.SID, "node": r.Node, "state": r.Status, "request_state": r.State,
 		"crm_state": r.Status, "status": fmt.Sprintf("%s (%s, %s)", r.SID, r.Node, r.Status),
-		"max_restart": r.MaxRestart, "max_relocate": r.MaxRelocate, "failback": b01(r.Failback), "auto-rebalance": b01(r.Rebalance),
+		"max_restart": r.MaxRestart, "max_relocate": r.MaxRelocate, "failback": rest.Bit(r.Failback),
+		"auto-rebalance": rest.Bit(r.Rebalance),
 	}
 }
 
 // lrmState says a node's state in the words of Proxmox VE.
-func lrmState(n HANodeStatus, disarm string) string {
+func lrmState(n api.HANodeStatus, disarm string) string {
 	switch {
 	case n.State == "suspect":
 		return "old timestamp - dead?"
@@ -146,7 +175,7 @@ func lrmState(n HANodeStatus, disarm string) string {
 	return "active"
 }
 
-func nodeWord(n HANodeStatus) string {
+func nodeWord(n api.HANodeStatus) string {
 	switch {
 	case n.State == "online" && n.Mode == "maintenance":
 		return "maintenance"
@@ -160,47 +189,47 @@ func nodeWord(n HANodeStatus) string {
 	return "unknown"
 }
 
-func (s *server) haManagerStatus(ctx context.Context, _ *call) (any, error) {
-	st, err := s.b.HA.HAStatus(ctx)
+func (h *Status) haManagerStatus(ctx context.Context, _ *rest.Call) (any, error) {
+	st, err := h.ha.HAStatus(ctx)
 	if err != nil {
 		return nil, err
 	}
 	now := time.Now()
-	nodes, services, lrms := obj{}, obj{}, obj{}
+	nodes, services, lrms := rest.Object{}, rest.Object{}, rest.Object{}
 	for _, n := range st.Nodes {
 		nodes[n.Node] = nodeWord(n)
 		mode := "active"
 		if n.Mode != "" {
 			mode = n.Mode
 		}
-		lrms[n.Node] = obj{
+		lrms[n.Node] = rest.Object{
 			"mode": mode, "state": lrmState(n, st.Disarm), "timestamp": now.Add(-time.Duration(n.SilenceMS) * time.Millisecond).Unix(),
 		}
 	}
 	for _, r := range st.Services {
-		o := obj{"node": r.Node, "state": r.Status}
+		o := rest.Object{"node": r.Node, "state": r.Status}
 		if r.Target != "" {
 			o["target"] = r.Target
 		}
 		services[r.SID] = o
 	}
-	return obj{
-		"quorum":     obj{"node": s.localName(""), "quorate": b01(st.Quorate)},
+	return rest.Object{
+		"quorum":     rest.Object{"node": h.members.LocalName(""), "quorate": rest.Bit(st.Quorate)},
 		"lrm_status": lrms,
-		"manager_status": obj{
+		"manager_status": rest.Object{
 			"master_node": st.Manager, "node_status": nodes, "service_status": services, "timestamp": now.Unix(),
 		},
 	}, nil
 }
 
-func (s *server) haExplain(ctx context.Context, c *call) (any, error) {
-	sid, err := parseSID(c.args["sid"])
+func (h *Status) haExplain(ctx context.Context, c *rest.Call) (any, error) {
+	sid, err := parseSID(c.Args["sid"])
 	if err != nil {
 		return nil, err
 	}
-	return s.b.HA.HAExplain(ctx, sid)
+	return h.ha.HAExplain(ctx, sid)
 }
 
-func (s *server) haWhatIf(ctx context.Context, c *call) (any, error) {
-	return s.b.HA.HAWhatIf(ctx, pveconf.SplitList(c.args["nodes"]))
+func (h *Status) haWhatIf(ctx context.Context, c *rest.Call) (any, error) {
+	return h.ha.HAWhatIf(ctx, pveconf.SplitList(c.Args["nodes"]))
 }

@@ -1,32 +1,28 @@
-package api
+package inventory
 
 import (
 	"bytes"
 	"encoding/json"
 	"slices"
-	"sync/atomic"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 )
-
-// GuestRows are the guests of one node. Where nothing differs a list has the same value as the list before, so that what was made of it once stays with it.
-type GuestRows struct {
-	Guests []model.Guest // nobody changes them
-	lines  atomic.Pointer[guestLines]
-}
 
 // guestLines is what lists of all kinds of things say of some guests.
 type guestLines struct {
 	guests []model.Guest
 	pools  []string // of each guest
 	ends   []int    // of each guest's line in all
-	all    *passage
+	all    *rest.Fragment
 }
 
 // written gives the lines of g, for guests that are in these pools.
-func (g *GuestRows) written(p *packer, pools map[model.VMID]string) *guestLines {
-	if last := g.lines.Load(); last != nil && last.pooledAs(pools) {
+func written(g *api.GuestRows, p *rest.Compressor, pools map[model.VMID]string) *guestLines {
+	if last, _ := g.Encoded.Load().(*guestLines); last != nil && last.pooledAs(pools) {
 		return last
 	}
 	l := &guestLines{guests: g.Guests}
@@ -41,8 +37,8 @@ func (g *GuestRows) written(p *packer, pools map[model.VMID]string) *guestLines 
 		l.pools, l.ends = append(l.pools, r.Pool), append(l.ends, b.Len())
 		b.WriteByte(',')
 	}
-	l.all = p.passage(slices.Clone(bytes.TrimSuffix(b.Bytes(), []byte(","))))
-	g.lines.Store(l)
+	l.all = p.Fragment(slices.Clone(bytes.TrimSuffix(b.Bytes(), []byte(","))))
+	g.Encoded.Store(l)
 	return l
 }
 
@@ -56,19 +52,19 @@ func (l *guestLines) pooledAs(pools map[model.VMID]string) bool {
 }
 
 // seenBy are the lines of those guests that who may see.
-func (l *guestLines) seenBy(p *packer, who *access.Rights) *passage {
+func (l *guestLines) seenBy(p *rest.Compressor, who *access.Rights) *rest.Fragment {
 	var lines [][]byte
 	begin := 0
 	for i, end := range l.ends {
 		if who.Has("/vms/"+l.guests[i].VMID.String(), "VM.Audit") {
-			lines = append(lines, l.all.plain[begin:end])
+			lines = append(lines, l.all.Plain[begin:end])
 		}
 		begin = end + 1
 	}
 	if len(lines) == len(l.ends) {
 		return l.all
 	}
-	return p.passage(bytes.Join(lines, []byte(",")))
+	return p.Fragment(bytes.Join(lines, []byte(",")))
 }
 
 // guestResource is what lists of all kinds of things say of a guest. It is no obj because there can be many thousands in an answer.
@@ -106,8 +102,10 @@ type guestResource struct {
 // resourceOf has the figures of guestRow.
 func resourceOf(g model.Guest) *guestResource {
 	r := &guestResource{
-		ID: "qemu/" + g.VMID.String(), Type: "qemu", VMID: int(g.VMID), Node: g.Node, Name: shownName(g), Status: g.Status, Lock: g.Lock, HAState: g.HA, Reason: g.Reason, Tags: g.Tags,
-		Machine: g.Machine, QEMU: g.QEMU, Template: b01(g.Template), Frozen: b01(g.Frozen), Uptime: g.Uptime, MaxCPU: g.CPUs, CPU: share(g.Use.CPU, g.CPUs),
+		ID: "qemu/" + g.VMID.String(), Type: "qemu", VMID: int(g.VMID), Node: g.Node, Name: render.GuestName(g),
+		Status: g.Status, Lock: g.Lock, HAState: g.HA, Reason: g.Reason, Tags: g.Tags,
+		Machine: g.Machine, QEMU: g.QEMU, Template: rest.Bit(g.Template), Frozen: rest.Bit(g.Frozen), Uptime: g.Uptime,
+		MaxCPU: g.CPUs, CPU: render.CPUShare(g.Use.CPU, g.CPUs),
 		MaxMem: g.MemoryMiB << 20, Mem: min(g.Use.Memory, g.MemoryMiB<<20), Balloon: g.BalloonMiB << 20, MaxDisk: g.DiskSize,
 		DiskRead: g.Use.DiskRead, DiskWrite: g.Use.DiskWrite, NetIn: g.Use.NetIn, NetOut: g.Use.NetOut,
 	}

@@ -1,4 +1,4 @@
-package api
+package inventory
 
 import (
 	"bytes"
@@ -8,16 +8,50 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/recent"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
 	"sauh.dev/sauh/internal/core/access"
 )
 
+// Resources serves the cluster-wide lists of guests, nodes and storages, and caches them.
+type Resources struct {
+	cluster  api.Cluster
+	accounts api.Access
+	guests   api.Guests
+	storages api.Storages
+	members  *rest.Members
+	lookout  lookout
+}
+
+// NewResources returns a handler that uses the given dependencies.
+func NewResources(
+	cluster api.Cluster,
+	accounts api.Access,
+	guests api.Guests,
+	storages api.Storages,
+	members *rest.Members,
+) *Resources {
+	return &Resources{cluster: cluster, accounts: accounts, guests: guests, storages: storages, members: members}
+}
+
+// Routes returns the routes that h serves.
+func (h *Resources) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /nodes", h.nodes),
+		rest.MemberOnly(rest.Handle("GET /cluster/resources", h.resources,
+			rest.OneOf("type", "vm", "storage", "node", "sdn"))),
+		rest.MemberOnly(rest.Handle("GET /cluster/backup-info/not-backed-up", h.notBackedUp)),
+	}
+}
+
 // lookout keeps what there is in the cluster for those who look all the time: what the nodes said last, and answers as they are sent.
 type lookout struct {
-	guests   recent.Answer[func(context.Context) []*GuestRows]
-	infos    recent.Answer[map[string]NodeInfo]
-	storages recent.Answer[map[string][]StorageInfo]
-	packer   packer
+	guests   recent.Answer[func(context.Context) []*api.GuestRows]
+	infos    recent.Answer[map[string]api.NodeInfo]
+	storages recent.Answer[map[string][]api.StorageInfo]
+	packer   rest.Compressor
 
 	mu      sync.Mutex
 	answers map[viewer]*view // guarded by mu
@@ -31,13 +65,13 @@ type view struct {
 	recent.Answer[*ready]
 	asked time.Time // guarded by lookout.mu
 	// seen is what the viewer may see of the guests in his last answer. It belongs to whoever makes the next one: one at a time does.
-	seen map[*guestLines]*passage
+	seen map[*guestLines]*rest.Fragment
 	book *access.Book // by which seen was decided
 }
 
 // ready is an answer as it is sent; who asked for it first has lent his rights to the question. It holds as long as what is configured, and who may do what, is the same.
 type ready struct {
-	*listing
+	list    *rest.Listing
 	changed int64
 	book    *access.Book
 }
@@ -61,48 +95,53 @@ func (l *lookout) of(who viewer) *view {
 func anyAnswer[T any](T) bool { return true }
 
 // resources has the guests, nodes and storages that the asker may see. Programs ask for it each second, and each would have every node asked.
-func (s *server) resources(ctx context.Context, c *call) (any, error) {
-	book, err := s.b.Access.Book()
+func (h *Resources) resources(ctx context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
 	if err != nil {
 		return nil, err
 	}
-	changed := s.b.Guests.Changed()
+	changed := h.guests.Changed()
 	holds := func(a *ready) bool { return a.changed == changed && a.book == book }
-	v := s.lookout.of(viewer{c.who.ID(), c.args["type"]})
-	return v.Get(ctx, holds, func(ctx context.Context) (*ready, error) {
-		var passages []*passage
-		now := &call{args: c.args, node: c.node, who: book.Rights(c.who.ID())} // not those that he had when he began to ask
-		if want := c.args["type"]; want == "" || want == "vm" {
-			guests, err := s.recentGuests(ctx)
+	v := h.lookout.of(viewer{c.Who.ID(), c.Args["type"]})
+	answer, err := v.Get(ctx, holds, func(ctx context.Context) (*ready, error) {
+		var passages []*rest.Fragment
+		now := &rest.Call{Args: c.Args, Node: c.Node, Who: book.Rights(c.Who.ID())} // not those that he had when he began to ask
+		if want := c.Args["type"]; want == "" || want == "vm" {
+			guests, err := h.recentGuests(ctx)
 			if err != nil {
 				return nil, err
 			}
-			passages = v.of(guests, &s.lookout.packer, now.who, book)
+			passages = v.of(guests, &h.lookout.packer, now.Who, book)
 		}
-		rows, err := s.resourceRows(ctx, now, book)
+		rows, err := h.resourceRows(ctx, now, book)
 		if err != nil {
 			return nil, err
 		}
-		rest, err := marshal(rows)
+		others, err := rest.Marshal(rows)
 		if len(rows) > 0 {
-			passages = append(passages, s.lookout.packer.passage(bytes.Trim(rest, "[]")))
+			passages = append(passages, h.lookout.packer.Fragment(bytes.Trim(others, "[]")))
 		}
-		return &ready{listOf(passages), changed, book}, err
+		return &ready{rest.NewListing(passages), changed, book}, err
 	})
+	if err != nil {
+		return nil, err
+	}
+	return answer.list, nil
 }
 
 // recentGuests are all guests, as they were heard of up to some seconds ago.
-func (s *server) recentGuests(ctx context.Context) ([]*GuestRows, error) {
-	list, err := s.lookout.guests.Get(ctx, anyAnswer, func(ctx context.Context) (func(context.Context) []*GuestRows, error) {
-		list := s.b.Guests.Hear(ctx)
-		if book, err := s.b.Access.Book(); err == nil {
-			pools := book.PoolsByGuest()
-			for _, g := range list(ctx) {
-				g.written(&s.lookout.packer, pools) // now, when nobody waits for it
+func (h *Resources) recentGuests(ctx context.Context) ([]*api.GuestRows, error) {
+	list, err := h.lookout.guests.Get(ctx, anyAnswer,
+		func(ctx context.Context) (func(context.Context) []*api.GuestRows, error) {
+			list := h.guests.Hear(ctx)
+			if book, err := h.accounts.Book(); err == nil {
+				pools := book.PoolsByGuest()
+				for _, g := range list(ctx) {
+					written(g, &h.lookout.packer, pools) // now, when nobody waits for it
+				}
 			}
-		}
-		return list, nil
-	})
+			return list, nil
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -110,14 +149,14 @@ func (s *server) recentGuests(ctx context.Context) ([]*GuestRows, error) {
 }
 
 // of is what who may see of the guests. What he saw of lines that are the same he sees again, as long as the book is.
-func (v *view) of(guests []*GuestRows, p *packer, who *access.Rights, book *access.Book) []*passage {
+func (v *view) of(guests []*api.GuestRows, p *rest.Compressor, who *access.Rights, book *access.Book) []*rest.Fragment {
 	if v.book != book {
 		v.seen, v.book = nil, book
 	}
-	var out []*passage
-	pools, seen := book.PoolsByGuest(), map[*guestLines]*passage{}
+	var out []*rest.Fragment
+	pools, seen := book.PoolsByGuest(), map[*guestLines]*rest.Fragment{}
 	for _, g := range guests {
-		lines := g.written(p, pools)
+		lines := written(g, p, pools)
 		t, known := v.seen[lines]
 		if !known {
 			t = lines.seenBy(p, who)
@@ -129,28 +168,33 @@ func (v *view) of(guests []*GuestRows, p *packer, who *access.Rights, book *acce
 }
 
 // resourceRows are the pools, nodes and storages.
-func (s *server) resourceRows(ctx context.Context, c *call, book *access.Book) ([]obj, error) {
-	want := c.args["type"]
-	var out []obj
+func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, book *access.Book) ([]rest.Object, error) {
+	want := c.Args["type"]
+	var out []rest.Object
 	if want == "" {
 		out = poolResources(c, book)
 	}
 	if want != "" && want != "node" && want != "storage" {
 		return out, nil
 	}
-	st, err := s.b.Cluster.Status(ctx)
+	st, err := h.cluster.Status(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if want != "storage" {
-		infos, err := s.lookout.infos.Get(ctx, anyAnswer, func(ctx context.Context) (map[string]NodeInfo, error) { return s.askInfos(ctx, st), nil })
+		infos, err := h.lookout.infos.Get(ctx, anyAnswer, func(ctx context.Context) (map[string]api.NodeInfo, error) {
+			return h.askInfos(ctx, st), nil
+		})
 		if err != nil {
 			return nil, err
 		}
 		out = append(out, nodeRows(c, st, infos)...)
 	}
 	if want != "node" {
-		lists, err := s.lookout.storages.Get(ctx, anyAnswer, func(ctx context.Context) (map[string][]StorageInfo, error) { return s.askStorages(ctx, st), nil })
+		lists, err := h.lookout.storages.Get(ctx, anyAnswer,
+			func(ctx context.Context) (map[string][]api.StorageInfo, error) {
+				return askStorages(ctx, h.members, h.storages, st), nil
+			})
 		if err != nil {
 			return nil, err
 		}
@@ -159,21 +203,29 @@ func (s *server) resourceRows(ctx context.Context, c *call, book *access.Book) (
 	return out, nil
 }
 
-// usedStorages leaves out the storages that are not for the node that tells of them. In pools they stay: whoever compares a pool with what he put there would miss them.
-func usedStorages(lists map[string][]StorageInfo) map[string][]StorageInfo {
-	used := make(map[string][]StorageInfo, len(lists))
-	for node, list := range lists {
-		used[node] = slices.DeleteFunc(slices.Clone(list), func(si StorageInfo) bool { return !si.isFor(node) })
-	}
-	return used
-}
-
-func poolResources(c *call, book *access.Book) []obj {
-	var out []obj
+func poolResources(c *rest.Call, book *access.Book) []rest.Object {
+	var out []rest.Object
 	for _, name := range slices.Sorted(maps.Keys(book.Pools)) {
-		if c.who.Has("/pool/"+name, "Pool.Audit") {
-			out = append(out, obj{"id": "/pool/" + name, "type": "pool", "pool": name})
+		if c.Who.Has("/pool/"+name, "Pool.Audit") {
+			out = append(out, rest.Object{"id": "/pool/" + name, "type": "pool", "pool": name})
 		}
 	}
 	return out
+}
+
+// notBackedUp are all guests, since there are no backup jobs.
+func (h *Resources) notBackedUp(ctx context.Context, c *rest.Call) (any, error) {
+	guests, err := h.recentGuests(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := []rest.Object{}
+	for _, rows := range guests {
+		for _, g := range render.VisibleGuests(c, rows.Guests) {
+			o := rest.Object{"vmid": g.VMID, "type": "qemu"}
+			rest.SetNonEmpty(o, "name", g.Name)
+			out = append(out, o)
+		}
+	}
+	return out, nil
 }

@@ -1,63 +1,62 @@
-package api
+package metrics
 
 import (
 	"context"
 	"math"
 	"net/http"
 
-	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/rrd"
 )
 
-// Measurements are what this node measured of itself, its guests and its storages.
-type Measurements interface {
-	// NodeHistory gives the steps of a frame: averages, or the greatest values. What was never measured has steps without values.
-	NodeHistory(f rrd.Frame, greatest bool) []rrd.Row
-	GuestHistory(id model.VMID, f rrd.Frame, greatest bool) []rrd.Row
-	// StorageHistory gives model.ErrNotFound for a storage that is not configured.
-	StorageHistory(storage string, f rrd.Frame, greatest bool) ([]rrd.Row, error)
-	// Metrics serves what was measured last in the text format of Prometheus.
-	Metrics() http.Handler
+// Handler serves Prometheus metrics and the history of nodes, guests and storages.
+type Handler struct {
+	measurements api.Measurements
+	owned        rest.OwnerCheck
 }
 
-// metricsPath is where Prometheus looks, outside of the API.
-const metricsPath = "metrics"
+// New returns a handler that uses the given dependencies.
+func New(measurements api.Measurements, owned rest.OwnerCheck) *Handler {
+	return &Handler{measurements: measurements, owned: owned}
+}
 
-func (s *server) measurementRoutes() []route {
-	metrics := here("GET /sauh/"+metricsPath, nil)
-	metrics.stream = func(w http.ResponseWriter, r *http.Request, _ *call) error {
-		s.b.Measurements.Metrics().ServeHTTP(w, r)
+// Routes returns the routes that h serves.
+func (h *Handler) Routes() []rest.Route {
+	metrics := rest.Handle("GET /sauh/"+rest.MetricsPath, nil)
+	metrics.Stream = func(w http.ResponseWriter, r *http.Request, _ *rest.Call) error {
+		h.measurements.Metrics().ServeHTTP(w, r)
 		return nil
 	}
-	history := func(path string, do func(ctx context.Context, c *call, f rrd.Frame, greatest bool) ([]rrd.Row, error), more ...string) route {
-		frames := oneOf("timeframe", append([]string{"hour", "day", "week", "month", "year"}, more...)...)
-		return onNode("GET /nodes/{node}"+path+"/rrddata", func(ctx context.Context, c *call) (any, error) {
-			rows, err := do(ctx, c, rrd.Frames()[c.args["timeframe"]], c.args["cf"] == "MAX")
+	history := func(path string, do func(ctx context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error), more ...string) rest.Route {
+		frames := rest.OneOf("timeframe", append([]string{"hour", "day", "week", "month", "year"}, more...)...)
+		return rest.OnNode("GET /nodes/{node}"+path+"/rrddata", func(ctx context.Context, c *rest.Call) (any, error) {
+			rows, err := do(ctx, c, rrd.Frames()[c.Args["timeframe"]], c.Args["cf"] == "MAX")
 			return historyRows(rows), err
-		}, ours(required(frames)), oneOf("cf", "AVERAGE", "MAX"))
+		}, rest.NoSchema(rest.Required(frames)), rest.OneOf("cf", "AVERAGE", "MAX"))
 	}
-	return []route{
+	return []rest.Route{
 		metrics,
-		history("", func(_ context.Context, _ *call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
-			return s.b.Measurements.NodeHistory(f, greatest), nil
+		history("", func(_ context.Context, _ *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
+			return h.measurements.NodeHistory(f, greatest), nil
 		}, "decade", "minute"),
-		history("/qemu/{vmid}", func(ctx context.Context, c *call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
-			id, err := s.owned(ctx, c)
+		history("/qemu/{vmid}", func(ctx context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
+			id, err := h.owned(ctx, c)
 			if err != nil {
 				return nil, err
 			}
-			return s.b.Measurements.GuestHistory(id, f, greatest), nil
+			return h.measurements.GuestHistory(id, f, greatest), nil
 		}, "minute"),
-		history("/storage/{storage}", func(_ context.Context, c *call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
-			return s.b.Measurements.StorageHistory(c.args["storage"], f, greatest)
+		history("/storage/{storage}", func(_ context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
+			return h.measurements.StorageHistory(c.Args["storage"], f, greatest)
 		}, "minute"),
 	}
 }
 
-func historyRows(rows []rrd.Row) []obj {
-	out := make([]obj, len(rows))
+func historyRows(rows []rrd.Row) []rest.Object {
+	out := make([]rest.Object, len(rows))
 	for i, r := range rows {
-		o := obj{"time": r.At}
+		o := rest.Object{"time": r.At}
 		for name, v := range r.Values {
 			if o[name] = float32(v); v == math.Trunc(v) && math.Abs(v) < 1<<53 {
 				o[name] = int64(v)

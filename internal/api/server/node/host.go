@@ -1,4 +1,4 @@
-package api
+package node
 
 import (
 	"context"
@@ -6,87 +6,74 @@ import (
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/pem"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
 )
 
-// Interface is a network interface of a node.
-type Interface struct {
-	Name      string
-	Kind      string // "eth", "bridge", "bond" or "vlan"
-	Up        bool
-	MTU       int
-	Addresses []netip.Prefix
-	Leased    bool // by a DHCP server
-	Gateways  []netip.Addr
-	Ports     []string // of a bridge or a bond
-	Filters   bool     // a bridge that keeps VLANs apart
-	Tag       int      // of a VLAN
-	Parent    string
-	Mode      string // of a bond
+// Host serves a node's network interfaces, DNS settings, block devices and certificates.
+type Host struct {
+	surroundings api.Surroundings
 }
 
-// Surroundings are what a node finds around it and Sauh does not change by itself.
-type Surroundings interface {
-	// Interfaces are sorted by name.
-	Interfaces(ctx context.Context) ([]Interface, error)
-	// Resolver is whom the node asks for names, and the domain that it looks in first.
-	Resolver() (servers []string, search string, err error)
-	// SetResolver changes both at once; "" is no domain.
-	SetResolver(servers []string, search string) error
-	// BlockDevices are the node's disks, sorted by path, each with its partitions.
-	BlockDevices(ctx context.Context) ([]BlockDevice, error)
-	// Certificate is what the node shows at port 8006, and OwnCertificate what it shows there to who asks for it by a name that stands in that; nil for none.
-	Certificate() (*x509.Certificate, error)
-	OwnCertificate() *x509.Certificate
-	// SetOwnCertificate takes a chain and a key as PEM; "" is the key that is there.
-	SetOwnCertificate(chain, key string) error
-	RemoveOwnCertificate() error
+// NewHost returns a handler that uses the given dependencies.
+func NewHost(surroundings api.Surroundings) *Host {
+	return &Host{surroundings: surroundings}
 }
 
-func (s *server) surroundingsRoutes() []route {
-	return []route{
-		onNode("GET /nodes/{node}/network", s.interfaces,
-			oneOf("type", "bridge", "bond", "eth", "alias", "vlan", "fabric", "OVSBridge", "OVSBond", "OVSPort", "OVSIntPort", "vnet", "any_bridge", "any_local_bridge", "include_sdn")),
-		onNode("GET /nodes/{node}/network/{iface}", s.oneInterface),
-		onNode("GET /nodes/{node}/dns", s.resolver),
-		onNode("PUT /nodes/{node}/dns", s.setResolver, text("search"), text("dns1"), text("dns2"), text("dns3")),
-		onNode("GET /nodes/{node}/disks/list", s.blockDevices, flag("include-partitions"), flag("skipsmart"), oneOf("type", "unused", "journal_disks")),
-		onNode("GET /nodes/{node}/certificates/info", s.certificates),
-		onNode("POST /nodes/{node}/certificates/custom", s.setCertificate, required(text("certificates")), text("key"), flag("force"), flag("restart")),
-		onNode("DELETE /nodes/{node}/certificates/custom", func(context.Context, *call) (any, error) {
-			return nil, s.b.Surroundings.RemoveOwnCertificate()
-		}, flag("restart")),
-		onNode("GET /nodes/{node}/subscription", func(context.Context, *call) (any, error) {
-			return obj{"status": "notfound", "message": "There is no subscription key, and Sauh needs none"}, nil
+// Routes returns the routes that h serves.
+func (h *Host) Routes() []rest.Route {
+	return []rest.Route{
+		rest.OnNode("GET /nodes/{node}/network", h.interfaces,
+			rest.OneOf("type", "bridge", "bond", "eth", "alias", "vlan", "fabric", "OVSBridge", "OVSBond", "OVSPort",
+				"OVSIntPort", "vnet", "any_bridge", "any_local_bridge", "include_sdn")),
+		rest.OnNode("GET /nodes/{node}/network/{iface}", h.oneInterface),
+		rest.OnNode("GET /nodes/{node}/dns", h.resolver),
+		rest.OnNode("PUT /nodes/{node}/dns", h.setResolver, rest.Text("search"), rest.Text("dns1"), rest.Text("dns2"),
+			rest.Text("dns3")),
+		rest.OnNode("GET /nodes/{node}/disks/list", h.blockDevices, rest.Flag("include-partitions"),
+			rest.Flag("skipsmart"), rest.OneOf("type", "unused", "journal_disks")),
+		rest.OnNode("GET /nodes/{node}/certificates/info", h.certificates),
+		rest.OnNode("POST /nodes/{node}/certificates/custom", h.setCertificate,
+			rest.Required(rest.Text("certificates")), rest.Text("key"), rest.Flag("force"), rest.Flag("restart")),
+		rest.OnNode("DELETE /nodes/{node}/certificates/custom", func(context.Context, *rest.Call) (any, error) {
+			return nil, h.surroundings.RemoveOwnCertificate()
+		}, rest.Flag("restart")),
+		rest.OnNode("GET /nodes/{node}/subscription", func(context.Context, *rest.Call) (any, error) {
+			return rest.Object{
+				"status":  "notfound",
+				"message": "There is no subscription key, and Sauh needs none",
+			}, nil
 		}),
 	}
 }
 
 // interfaces shows those who may not look at the node the bridges that their guests can be on.
-func (s *server) interfaces(ctx context.Context, c *call) (any, error) {
-	list, err := s.b.Surroundings.Interfaces(ctx)
+func (h *Host) interfaces(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.surroundings.Interfaces(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out, all := []obj{}, c.who.Has("/nodes/"+c.node, "Sys.Audit")
+	out, all := []rest.Object{}, c.Who.Has("/nodes/"+c.Node, "Sys.Audit")
 	for _, i := range list {
-		switch want := c.args["type"]; {
-		case !i.is(want):
+		switch want := c.Args["type"]; {
+		case !hasType(i, want):
 		case all:
 			out = append(out, interfaceRow(i))
-		case i.Kind == "bridge" && c.who.NeedAny(localBridges+"/"+i.Name, "SDN.Use", "SDN.Audit") == nil:
-			out = append(out, obj{"iface": i.Name, "type": i.Kind, "active": b01(i.Up)})
+		case i.Kind == "bridge" && c.Who.NeedAny(rest.LocalBridges+"/"+i.Name, "SDN.Use", "SDN.Audit") == nil:
+			out = append(out, rest.Object{"iface": i.Name, "type": i.Kind, "active": rest.Bit(i.Up)})
 		}
 	}
 	return out, nil
 }
 
-// is says whether an interface is of a type that a list is asked for.
-func (i Interface) is(want string) bool {
+// hasType says whether an interface is of a type that a list is asked for.
+func hasType(i api.Interface, want string) bool {
 	switch want {
 	case "", "include_sdn":
 		return true
@@ -96,21 +83,24 @@ func (i Interface) is(want string) bool {
 	return i.Kind == want
 }
 
-func (s *server) oneInterface(ctx context.Context, c *call) (any, error) {
-	list, err := s.b.Surroundings.Interfaces(ctx)
+func (h *Host) oneInterface(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.surroundings.Interfaces(ctx)
 	if err != nil {
 		return nil, err
 	}
-	i := slices.IndexFunc(list, func(i Interface) bool { return i.Name == c.args["iface"] })
+	i := slices.IndexFunc(list, func(i api.Interface) bool { return i.Name == c.Args["iface"] })
 	if i < 0 {
-		return nil, invalidParam("iface", "interface does not exist")
+		return nil, rest.InvalidParam("iface", "interface does not exist")
 	}
 	return interfaceRow(list[i]), nil
 }
 
 // interfaceRow has the words of /etc/network/interfaces, as far as the kernel knows what they say.
-func interfaceRow(i Interface) obj {
-	o := obj{"iface": i.Name, "type": i.Kind, "method": "manual", "method6": "manual", "mtu": strconv.Itoa(i.MTU), "families": []string{"inet"}}
+func interfaceRow(i api.Interface) rest.Object {
+	o := rest.Object{
+		"iface": i.Name, "type": i.Kind, "method": "manual", "method6": "manual",
+		"mtu": strconv.Itoa(i.MTU), "families": []string{"inet"},
+	}
 	if i.Up {
 		o["active"] = 1
 	}
@@ -154,13 +144,13 @@ func family(a netip.Addr) string {
 	return ""
 }
 
-func (s *server) resolver(context.Context, *call) (any, error) {
-	servers, search, err := s.b.Surroundings.Resolver()
+func (h *Host) resolver(context.Context, *rest.Call) (any, error) {
+	servers, search, err := h.surroundings.Resolver()
 	if err != nil {
 		return nil, err
 	}
-	o := obj{}
-	put(o, "search", search)
+	o := rest.Object{}
+	rest.SetNonEmpty(o, "search", search)
 	for i, server := range servers[:min(3, len(servers))] {
 		o["dns"+strconv.Itoa(i+1)] = server
 	}
@@ -168,29 +158,29 @@ func (s *server) resolver(context.Context, *call) (any, error) {
 }
 
 // setResolver takes away what is left out, as Proxmox VE does.
-func (s *server) setResolver(_ context.Context, c *call) (any, error) {
-	domains := strings.FieldsFunc(c.args["search"], func(r rune) bool { return r == ' ' })
+func (h *Host) setResolver(_ context.Context, c *rest.Call) (any, error) {
+	domains := strings.FieldsFunc(c.Args["search"], func(r rune) bool { return r == ' ' })
 	for _, d := range domains {
 		if strings.Trim(strings.ToLower(d), "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
-			return nil, invalidParam("search", "%q is not a domain: write example.org", d)
+			return nil, rest.InvalidParam("search", "%q is not a domain: write example.org", d)
 		}
 	}
 	var servers []string
 	for _, name := range []string{"dns1", "dns2", "dns3"} {
-		if server := c.args[name]; server != "" {
+		if server := c.Args[name]; server != "" {
 			servers = append(servers, server)
 		}
 	}
-	return nil, s.b.Surroundings.SetResolver(servers, strings.Join(domains, " "))
+	return nil, h.surroundings.SetResolver(servers, strings.Join(domains, " "))
 }
 
-func (s *server) certificates(context.Context, *call) (any, error) {
-	cert, err := s.b.Surroundings.Certificate()
+func (h *Host) certificates(context.Context, *rest.Call) (any, error) {
+	cert, err := h.surroundings.Certificate()
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{certificateRow("pve-ssl.pem", cert)}
-	if own := s.b.Surroundings.OwnCertificate(); own != nil {
+	out := []rest.Object{certificateRow("pve-ssl.pem", cert)}
+	if own := h.surroundings.OwnCertificate(); own != nil {
 		out = append(out, certificateRow(ownCertificate, own))
 	}
 	return out, nil
@@ -200,29 +190,27 @@ func (s *server) certificates(context.Context, *call) (any, error) {
 const ownCertificate = "pveproxy-ssl.pem"
 
 // setCertificate needs no restart: the next client sees it.
-func (s *server) setCertificate(_ context.Context, c *call) (any, error) {
-	if s.b.Surroundings.OwnCertificate() != nil && !c.args.bool("force") {
-		return nil, invalidParam("force", "this node has a certificate of its own already: say force to replace it")
+func (h *Host) setCertificate(_ context.Context, c *rest.Call) (any, error) {
+	if h.surroundings.OwnCertificate() != nil && !c.Args.Bool("force") {
+		return nil, rest.InvalidParam("force", "this node has a certificate of its own already: say force to replace it")
 	}
-	if err := s.b.Surroundings.SetOwnCertificate(c.args["certificates"], c.args["key"]); err != nil {
+	if err := h.surroundings.SetOwnCertificate(c.Args["certificates"], c.Args["key"]); err != nil {
 		return nil, err
 	}
-	return certificateRow(ownCertificate, s.b.Surroundings.OwnCertificate()), nil
+	return certificateRow(ownCertificate, h.surroundings.OwnCertificate()), nil
 }
 
-// byColons is a fingerprint as people compare it.
-func byColons(sum []byte) string { return strings.ReplaceAll(fmt.Sprintf("% X", sum), " ", ":") }
-
-func certificateRow(file string, cert *x509.Certificate) obj {
+func certificateRow(file string, cert *x509.Certificate) rest.Object {
 	names := append([]string{}, cert.DNSNames...)
 	for _, ip := range cert.IPAddresses {
 		names = append(names, ip.String())
 	}
 	sum := sha256.Sum256(cert.Raw)
-	o := obj{
+	o := rest.Object{
 		"filename": file, "subject": cert.Subject.String(), "issuer": cert.Issuer.String(), "san": names,
 		"notbefore": cert.NotBefore.Unix(), "notafter": cert.NotAfter.Unix(),
-		"fingerprint": byColons(sum[:]), "pem": string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})),
+		"fingerprint": render.Fingerprint(sum[:]),
+		"pem":         string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})),
 	}
 	if key, ok := cert.PublicKey.(*ecdsa.PublicKey); ok {
 		o["public-key-type"], o["public-key-bits"] = "id-ecPublicKey", key.Curve.Params().BitSize

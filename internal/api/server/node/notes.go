@@ -1,43 +1,49 @@
-package api
+package node
 
 import (
 	"context"
 	"slices"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// NodeNotes is what people write down about this node.
-type NodeNotes interface {
-	// NodeNote gives the text, and the digest of the file that it is in.
-	NodeNote() (text, digest string, err error)
-	// SetNodeNote changes it; "" takes it away, and a digest of another file is ErrConflict.
-	SetNodeNote(ctx context.Context, text, digest string) error
+// Notes serves a node's description.
+type Notes struct {
+	notes api.NodeNotes
 }
 
-func (s *server) noteRoutes() []route {
-	return []route{
-		onNode("GET /nodes/{node}/config", func(_ context.Context, c *call) (any, error) {
-			text, digest, err := s.b.Notes.NodeNote()
-			o := obj{"digest": digest}
-			if property := c.args["property"]; property == "" || property == "all" || property == "description" {
-				put(o, "description", text)
+// NewNotes returns a handler that uses the given dependencies.
+func NewNotes(notes api.NodeNotes) *Notes {
+	return &Notes{notes: notes}
+}
+
+// Routes returns the routes that h serves.
+func (h *Notes) Routes() []rest.Route {
+	return []rest.Route{
+		rest.OnNode("GET /nodes/{node}/config", func(_ context.Context, c *rest.Call) (any, error) {
+			text, digest, err := h.notes.NodeNote()
+			o := rest.Object{"digest": digest}
+			if property := c.Args["property"]; property == "" || property == "all" || property == "description" {
+				rest.SetNonEmpty(o, "description", text)
 			}
 			return o, err
-		}, text("property")),
-		onNode("PUT /nodes/{node}/config", s.setNote, text("description"), text("delete"), text("digest")),
+		}, rest.Text("property")),
+		rest.OnNode("PUT /nodes/{node}/config", h.setNote, rest.Text("description"), rest.Text("delete"),
+			rest.Text("digest")),
 	}
 }
 
-func (s *server) setNote(ctx context.Context, c *call) (any, error) {
-	gone := pveconf.SplitList(c.args["delete"])
+func (h *Notes) setNote(ctx context.Context, c *rest.Call) (any, error) {
+	gone := pveconf.SplitList(c.Args["delete"])
 	switch i := slices.IndexFunc(gone, func(key string) bool { return key != "description" }); {
 	case i >= 0:
-		return nil, invalidParam("delete", "'%s' is nothing that a node has here: its description is all", gone[i])
-	case len(gone) > 0 && c.args.has("description"):
-		return nil, invalidParam("delete", "description is both set and deleted: do one of them")
-	case len(gone) == 0 && !c.args.has("description"):
+		return nil, rest.InvalidParam("delete", "'%s' is nothing that a node has here: its description is all", gone[i])
+	case len(gone) > 0 && c.Args.Has("description"):
+		return nil, rest.InvalidParam("delete", "description is both set and deleted: do one of them")
+	case len(gone) == 0 && !c.Args.Has("description"):
 		return nil, nil
 	}
-	return nil, s.b.Notes.SetNodeNote(ctx, c.args["description"], c.args["digest"])
+	return nil, h.notes.SetNodeNote(ctx, c.Args["description"], c.Args["digest"])
 }

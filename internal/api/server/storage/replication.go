@@ -1,46 +1,70 @@
-package api
+package storage
 
 import (
 	"context"
 	"strconv"
 	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 )
 
-func (s *server) replicationRoutes() []route {
-	keys := []param{short("comment", 4096), flag("disable"), {name: "max-loss", kind: kindNumber}, {name: "rate", kind: kindNumber}, short("schedule", 128)}
-	return []route{
-		here("GET /cluster/replication", s.replicationList),
-		here("POST /cluster/replication", s.replicationAdd, append([]param{required(text("id")), required(oneOf("type", "local")), required(text("target")), text("source")}, keys...)...),
-		here("GET /cluster/replication/{id}", s.replicationGet),
-		here("PUT /cluster/replication/{id}", s.replicationSet, append([]param{text("delete"), text("digest")}, keys...)...),
-		here("DELETE /cluster/replication/{id}", s.replicationRemove, flag("keep"), flag("force")),
-		here("GET /sauh/replication", func(ctx context.Context, _ *call) (any, error) {
-			all, _, err := s.b.Replications.Replications(ctx)
-			return orEmpty(all, err)
+// Replication serves replication jobs.
+type Replication struct {
+	replications api.Replications
+}
+
+// NewReplication returns a handler that uses the given dependencies.
+func NewReplication(replications api.Replications) *Replication {
+	return &Replication{replications: replications}
+}
+
+// Routes returns the routes that h serves.
+func (h *Replication) Routes() []rest.Route {
+	keys := []rest.Param{
+		rest.MaxText("comment", 4096), rest.Flag("disable"), rest.Number("max-loss"),
+		rest.Number("rate"), rest.MaxText("schedule", 128),
+	}
+	return []rest.Route{
+		rest.Handle("GET /cluster/replication", h.replicationList),
+		rest.Handle("POST /cluster/replication", h.replicationAdd,
+			append([]rest.Param{
+				rest.Required(rest.Text("id")), rest.Required(rest.OneOf("type", "local")),
+				rest.Required(rest.Text("target")), rest.Text("source"),
+			}, keys...)...),
+		rest.Handle("GET /cluster/replication/{id}", h.replicationGet),
+		rest.Handle("PUT /cluster/replication/{id}", h.replicationSet,
+			append([]rest.Param{rest.Text("delete"), rest.Text("digest")}, keys...)...),
+		rest.Handle("DELETE /cluster/replication/{id}", h.replicationRemove, rest.Flag("keep"), rest.Flag("force")),
+		rest.Handle("GET /sauh/replication", func(ctx context.Context, _ *rest.Call) (any, error) {
+			all, _, err := h.replications.Replications(ctx)
+			return rest.OrEmpty(all, err)
 		}),
-		onNode("GET /nodes/{node}/replication", s.replicationStates, vmidParamNamed("guest")),
-		onNode("GET /nodes/{node}/replication/{id}", func(context.Context, *call) (any, error) {
-			return []obj{{"name": "schedule_now"}, {"name": "log"}, {"name": "status"}}, nil
+		rest.OnNode("GET /nodes/{node}/replication", h.replicationStates, vmidParamNamed("guest")),
+		rest.OnNode("GET /nodes/{node}/replication/{id}", func(context.Context, *rest.Call) (any, error) {
+			return []rest.Object{{"name": "schedule_now"}, {"name": "log"}, {"name": "status"}}, nil
 		}),
-		onNode("GET /nodes/{node}/replication/{id}/status", s.replicationState),
-		onNode("GET /nodes/{node}/replication/{id}/log", s.replicationLog, count("start"), count("limit")),
-		onNode("POST /nodes/{node}/replication/{id}/schedule_now", func(ctx context.Context, c *call) (any, error) {
-			return s.b.Replications.RunReplication(ctx, c.args["id"])
-		}),
+		rest.OnNode("GET /nodes/{node}/replication/{id}/status", h.replicationState),
+		rest.OnNode("GET /nodes/{node}/replication/{id}/log", h.replicationLog, rest.Count("start"),
+			rest.Count("limit")),
+		rest.OnNode("POST /nodes/{node}/replication/{id}/schedule_now",
+			func(ctx context.Context, c *rest.Call) (any, error) {
+				return h.replications.RunReplication(ctx, c.Args["id"])
+			}),
 	}
 }
 
-func vmidParamNamed(name string) param {
-	p := vmidParam()
-	p.name = name
+func vmidParamNamed(name string) rest.Param {
+	p := rest.VMID()
+	p.Name = name
 	return p
 }
 
-func noReplication(id string) error { return notFoundf("no such replication job '%s'", id) }
+func noReplication(id string) error { return rest.NotFoundf("no such replication job '%s'", id) }
 
 // replicationRow is a job as its file has it.
-func replicationRow(r Replication) obj {
-	o := typed(r.Values, "disable")
+func replicationRow(r api.Replication) rest.Object {
+	o := rest.SectionObject(r.Values, "disable")
 	for _, key := range []string{"rate", "max-loss"} {
 		if n, err := strconv.ParseFloat(r.Values[key], 64); err == nil {
 			o[key] = n
@@ -54,7 +78,7 @@ func replicationRow(r Replication) obj {
 }
 
 // stateRow is the job with how it goes.
-func stateRow(r Replication) obj {
+func stateRow(r api.Replication) rest.Object {
 	o := replicationRow(r)
 	o["vmtype"], o["last_sync"], o["last_try"], o["fail_count"], o["duration"] = "qemu", r.State.Sync, r.State.Try, r.State.Failures, r.State.Seconds
 	o["next_sync"], o["bytes"] = r.Next, r.State.Bytes
@@ -67,38 +91,38 @@ func stateRow(r Replication) obj {
 	return o
 }
 
-// maySeeReplication is for one job, whose id begins with its guest's number.
-func (c *call) maySeeReplication() error {
-	guest, _, _ := strings.Cut(c.args["id"], "-")
-	return c.who.Need("/vms/"+guest, "VM.Audit")
+// MaySeeReplication checks the privilege to see a replication job, whose ID starts with the guest's ID.
+func MaySeeReplication(c *rest.Call) error {
+	guest, _, _ := strings.Cut(c.Args["id"], "-")
+	return c.Who.Need("/vms/"+guest, "VM.Audit")
 }
 
-func (s *server) replicationList(ctx context.Context, c *call) (any, error) {
-	all, _, err := s.b.Replications.Replications(ctx)
-	out := []obj{}
+func (h *Replication) replicationList(ctx context.Context, c *rest.Call) (any, error) {
+	all, _, err := h.replications.Replications(ctx)
+	out := []rest.Object{}
 	for _, r := range all {
-		if c.who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
+		if c.Who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
 			out = append(out, replicationRow(r))
 		}
 	}
 	return out, err
 }
 
-func (s *server) findReplication(ctx context.Context, id string) (Replication, string, error) {
-	all, digest, err := s.b.Replications.Replications(ctx)
+func (h *Replication) findReplication(ctx context.Context, id string) (api.Replication, string, error) {
+	all, digest, err := h.replications.Replications(ctx)
 	if err != nil {
-		return Replication{}, "", err
+		return api.Replication{}, "", err
 	}
 	for _, r := range all {
 		if r.ID == id {
 			return r, digest, nil
 		}
 	}
-	return Replication{}, "", noReplication(id)
+	return api.Replication{}, "", noReplication(id)
 }
 
-func (s *server) replicationGet(ctx context.Context, c *call) (any, error) {
-	r, digest, err := s.findReplication(ctx, c.args["id"])
+func (h *Replication) replicationGet(ctx context.Context, c *rest.Call) (any, error) {
+	r, digest, err := h.findReplication(ctx, c.Args["id"])
 	if err != nil {
 		return nil, err
 	}
@@ -107,50 +131,50 @@ func (s *server) replicationGet(ctx context.Context, c *call) (any, error) {
 	return o, nil
 }
 
-func (s *server) replicationAdd(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Replications.AddReplication(ctx, c.args["id"], settings(c.args, "id", "type"))
+func (h *Replication) replicationAdd(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.replications.AddReplication(ctx, c.Args["id"], rest.Settings(c.Args, "id", "type"))
 }
 
-func (s *server) replicationSet(ctx context.Context, c *call) (any, error) {
-	e, err := edit(c.args, []string{"comment", "disable", "max-loss", "rate", "schedule"}, "id")
+func (h *Replication) replicationSet(ctx context.Context, c *rest.Call) (any, error) {
+	e, err := rest.ParseEdit(c.Args, []string{"comment", "disable", "max-loss", "rate", "schedule"}, "id")
 	if err != nil {
 		return nil, err
 	}
-	return nil, s.b.Replications.SetReplication(ctx, c.args["id"], e)
+	return nil, h.replications.SetReplication(ctx, c.Args["id"], e)
 }
 
-func (s *server) replicationRemove(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Replications.RemoveReplication(ctx, c.args["id"], c.args.bool("keep"), c.args.bool("force"))
+func (h *Replication) replicationRemove(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.replications.RemoveReplication(ctx, c.Args["id"], c.Args.Bool("keep"), c.Args.Bool("force"))
 }
 
 // replicationStates are the jobs of the node's guests that the asker may see.
-func (s *server) replicationStates(ctx context.Context, c *call) (any, error) {
-	all, _, err := s.b.Replications.Replications(ctx)
-	out := []obj{}
+func (h *Replication) replicationStates(ctx context.Context, c *rest.Call) (any, error) {
+	all, _, err := h.replications.Replications(ctx)
+	out := []rest.Object{}
 	for _, r := range all {
-		if r.Source == c.node && (!c.args.has("guest") || c.args.int("guest", 0) == int64(r.Guest)) && c.who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
+		if r.Source == c.Node && (!c.Args.Has("guest") || c.Args.Int("guest", 0) == int64(r.Guest)) && c.Who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
 			out = append(out, stateRow(r))
 		}
 	}
 	return out, err
 }
 
-func (s *server) replicationState(ctx context.Context, c *call) (any, error) {
-	r, _, err := s.findReplication(ctx, c.args["id"])
+func (h *Replication) replicationState(ctx context.Context, c *rest.Call) (any, error) {
+	r, _, err := h.findReplication(ctx, c.Args["id"])
 	if err != nil {
 		return nil, err
 	}
 	return stateRow(r), nil
 }
 
-func (s *server) replicationLog(ctx context.Context, c *call) (any, error) {
-	lines, err := s.b.Replications.ReplicationLog(ctx, c.args["id"])
-	out := []LogLine{}
-	start, limit := int(c.args.int("start", 0)), int(c.args.int("limit", 0))
+func (h *Replication) replicationLog(ctx context.Context, c *rest.Call) (any, error) {
+	lines, err := h.replications.ReplicationLog(ctx, c.Args["id"])
+	out := []api.LogLine{}
+	start, limit := int(c.Args.Int("start", 0)), int(c.Args.Int("limit", 0))
 	for i, text := range lines {
 		if i >= start && (limit == 0 || i < start+limit) {
-			out = append(out, LogLine{N: i + 1, T: text})
+			out = append(out, api.LogLine{N: i + 1, T: text})
 		}
 	}
-	return withTotal{out, len(lines)}, err
+	return rest.WithTotal(out, len(lines)), err
 }

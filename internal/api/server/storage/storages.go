@@ -1,55 +1,81 @@
-package api
+package storage
 
 import (
 	"context"
+	"math"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 )
 
-func (s *server) storageRoutes() []route {
+// Storages serves storage definitions and their volumes.
+type Storages struct {
+	storages api.Storages
+	tasks    api.Tasks
+}
+
+// NewStorages returns a handler that uses the given dependencies.
+func NewStorages(storages api.Storages, tasks api.Tasks) *Storages {
+	return &Storages{storages: storages, tasks: tasks}
+}
+
+// Routes returns the routes that h serves.
+func (h *Storages) Routes() []rest.Route {
 	content := func(method string) string { return method + " /nodes/{node}/storage/{storage}/content" }
-	changeable := []param{
-		text("content"), text("nodes"), flag("disable"), oneOf("late-writes", "yes", "no"), flag("shared"), text("is_mountpoint"), text("server"), text("options"), ours(oneOf("client", "kernel", "qemu")),
-		text("pool"), text("blocksize"), flag("sparse"), flag("saferemove"), text("namespace"), text("monhost"), text("username"),
-		ours(oneOf("prune-backups", keepAll)),
+	changeable := []rest.Param{
+		rest.Text("content"), rest.Text("nodes"), rest.Flag("disable"), rest.OneOf("late-writes", "yes", "no"),
+		rest.Flag("shared"), rest.Text("is_mountpoint"), rest.Text("server"), rest.Text("options"),
+		rest.NoSchema(rest.OneOf("client", "kernel", "qemu")),
+		rest.Text("pool"), rest.Text("blocksize"), rest.Flag("sparse"), rest.Flag("saferemove"),
+		rest.Text("namespace"), rest.Text("monhost"), rest.Text("username"),
+		rest.NoSchema(rest.OneOf("prune-backups", keepAll)),
 	}
-	fixed := []param{
-		required(text("storage")), required(oneOf("type", "dir", "nfs", "zfspool", "lvm", "lvmthin", "rbd")), text("path"), text("export"), text("vgname"), text("thinpool"),
+	fixed := []rest.Param{
+		rest.Required(rest.Text("storage")), rest.Required(rest.OneOf("type", "dir", "nfs", "zfspool", "lvm",
+			"lvmthin", "rbd")), rest.Text("path"), rest.Text("export"), rest.Text("vgname"), rest.Text("thinpool"),
 	}
-	return []route{
-		here("GET /storage", s.storageConfig, text("type")),
-		here("POST /storage", s.storageAdd, slices.Concat(fixed, changeable)...),
-		here("GET /storage/{storage}", s.storageGet),
-		here("PUT /storage/{storage}", s.storageSet, append([]param{text("delete"), text("digest")}, changeable...)...),
-		here("DELETE /storage/{storage}", s.storageRemove),
-		onNode("GET /nodes/{node}/storage", s.storageList, text("storage"), text("content"), flag("enabled"), flag("format")),
-		onNode("GET /nodes/{node}/storage/{storage}/status", s.storageStatus),
-		onNode("GET /sauh/nodes/{node}/storage", func(ctx context.Context, _ *call) (any, error) {
-			return orEmpty(s.b.Storages.ListStorages(ctx))
+	return []rest.Route{
+		rest.Handle("GET /storage", h.storageConfig, rest.Text("type")),
+		rest.Handle("POST /storage", h.storageAdd, slices.Concat(fixed, changeable)...),
+		rest.Handle("GET /storage/{storage}", h.storageGet),
+		rest.Handle("PUT /storage/{storage}", h.storageSet,
+			append([]rest.Param{rest.Text("delete"), rest.Text("digest")}, changeable...)...),
+		rest.Handle("DELETE /storage/{storage}", h.storageRemove),
+		rest.OnNode("GET /nodes/{node}/storage", h.storageList, rest.Text("storage"), rest.Text("content"),
+			rest.Flag("enabled"), rest.Flag("format")),
+		rest.OnNode("GET /nodes/{node}/storage/{storage}/status", h.storageStatus),
+		rest.OnNode("GET /sauh/nodes/{node}/storage", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return rest.OrEmpty(h.storages.ListStorages(ctx))
 		}),
-		onNode(content("GET"), s.content, text("content"), vmidParam()),
-		onNode(content("GET")+"/{volume...}", s.volume),
-		onNode(content("POST"), s.allocate, ours(text("filename")), required(text("size")), required(vmidParam()), oneOf("format", "raw", "qcow2")),
-		onNode(content("DELETE")+"/{volume...}", s.free, integer("delay", 1, 30)),
+		rest.OnNode(content("GET"), h.content, rest.Text("content"), rest.VMID()),
+		rest.OnNode(content("GET")+"/{volume...}", h.volume),
+		rest.OnNode(content("POST"), h.allocate, rest.NoSchema(rest.Text("filename")),
+			rest.Required(rest.Text("size")), rest.Required(rest.VMID()), rest.OneOf("format", "raw", "qcow2")),
+		rest.OnNode(content("DELETE")+"/{volume...}", h.free, rest.Integer("delay", 1, 30)),
 	}
 }
 
 // keepAll is what is true of the backups here: there are none, and none goes. Some clients always say so.
 const keepAll = "keep-all=1"
 
-func noStorage(name string) error { return notFoundf("storage '%s' does not exist", name) }
+func noStorage(name string) error { return rest.NotFoundf("storage '%s' does not exist", name) }
 
-func (s *server) storageConfig(ctx context.Context, c *call) (any, error) {
-	list, err := s.b.Storages.ListStorages(ctx)
+func (h *Storages) storageConfig(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.storages.ListStorages(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
-	for _, si := range seenStorages(c, list) {
-		if c.args.has("type") && c.args["type"] != si.Type {
+	out := []rest.Object{}
+	for _, si := range render.VisibleStorages(c, list) {
+		if c.Args.Has("type") && c.Args["type"] != si.Type {
 			continue
 		}
 		out = append(out, storageSection(si))
@@ -58,124 +84,112 @@ func (s *server) storageConfig(ctx context.Context, c *call) (any, error) {
 }
 
 // storageSection is a storage as storage.cfg has it, with what it does not say and every client asks for.
-func storageSection(si StorageInfo) obj {
-	o := obj{}
+func storageSection(si api.StorageInfo) rest.Object {
+	o := rest.Object{}
 	for key, value := range si.Keys {
 		switch key {
 		case "disable", "saferemove", "sparse":
-			o[key] = b01(isOn(value))
+			o[key] = rest.Bit(render.IsOn(value))
 		default:
 			o[key] = value
 		}
 	}
-	o["storage"], o["type"], o["content"], o["shared"] = si.Storage, si.Type, si.Content, b01(si.Shared)
-	put(o, "path", si.Path)
-	put(o, "digest", si.Digest)
+	o["storage"], o["type"], o["content"], o["shared"] = si.Storage, si.Type, si.Content, rest.Bit(si.Shared)
+	rest.SetNonEmpty(o, "path", si.Path)
+	rest.SetNonEmpty(o, "digest", si.Digest)
 	return o
 }
 
 // oneStorage finds a storage as this node sees it, or returns missing.
-func (s *server) oneStorage(ctx context.Context, name string, missing error) (StorageInfo, error) {
-	list, err := s.b.Storages.ListStorages(ctx)
+func (h *Storages) oneStorage(ctx context.Context, name string, missing error) (api.StorageInfo, error) {
+	list, err := h.storages.ListStorages(ctx)
 	if err != nil {
-		return StorageInfo{}, err
+		return api.StorageInfo{}, err
 	}
-	i := slices.IndexFunc(list, func(si StorageInfo) bool { return si.Storage == name })
+	i := slices.IndexFunc(list, func(si api.StorageInfo) bool { return si.Storage == name })
 	if i < 0 {
-		return StorageInfo{}, missing
+		return api.StorageInfo{}, missing
 	}
 	return list[i], nil
 }
 
-func (s *server) storageGet(ctx context.Context, c *call) (any, error) {
-	si, err := s.oneStorage(ctx, c.args["storage"], noStorage(c.args["storage"]))
+func (h *Storages) storageGet(ctx context.Context, c *rest.Call) (any, error) {
+	si, err := h.oneStorage(ctx, c.Args["storage"], noStorage(c.Args["storage"]))
 	if err != nil {
 		return nil, err
 	}
 	return storageSection(si), nil
 }
 
-func (s *server) storageSet(ctx context.Context, c *call) (any, error) {
-	name := c.args["storage"]
-	change := StorageChange{Set: map[string]string{}, Delete: pveconf.SplitList(c.args["delete"]), Digest: c.args["digest"]}
-	for k, v := range c.args {
+func (h *Storages) storageSet(ctx context.Context, c *rest.Call) (any, error) {
+	name := c.Args["storage"]
+	change := api.StorageChange{
+		Set: map[string]string{}, Delete: pveconf.SplitList(c.Args["delete"]),
+		Digest: c.Args["digest"],
+	}
+	for k, v := range c.Args {
 		switch k {
 		case "storage", "delete", "digest", "prune-backups":
 		default:
 			change.Set[k] = v
 		}
 	}
-	if err := s.b.Storages.ChangeStorage(ctx, name, change); err != nil {
+	if err := h.storages.ChangeStorage(ctx, name, change); err != nil {
 		return nil, err
 	}
-	si, err := s.oneStorage(ctx, name, noStorage(name))
-	return obj{"storage": name, "type": si.Type}, err
+	si, err := h.oneStorage(ctx, name, noStorage(name))
+	return rest.Object{"storage": name, "type": si.Type}, err
 }
 
-func (s *server) storageAdd(ctx context.Context, c *call) (any, error) {
-	name := c.args["storage"]
+func (h *Storages) storageAdd(ctx context.Context, c *rest.Call) (any, error) {
+	name := c.Args["storage"]
 	params := map[string]string{}
-	for k, v := range c.args {
+	for k, v := range c.Args {
 		if k != "storage" && k != "prune-backups" {
 			params[k] = v
 		}
 	}
-	if err := s.b.Storages.AddStorage(ctx, name, params); err != nil {
+	if err := h.storages.AddStorage(ctx, name, params); err != nil {
 		return nil, err
 	}
-	return obj{"storage": name, "type": c.args["type"]}, nil
+	return rest.Object{"storage": name, "type": c.Args["type"]}, nil
 }
 
-func (s *server) storageRemove(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Storages.RemoveStorage(ctx, c.args["storage"])
-}
-
-// isOn reads a flag of storage.cfg, where Proxmox VE writes the key alone.
-func isOn(value string) bool {
-	return !slices.Contains([]string{"0", "no", "off", "false"}, strings.ToLower(value))
-}
-
-func (si StorageInfo) disabled() bool {
-	value, there := si.Keys["disable"]
-	return there && isOn(value)
-}
-
-// isFor says whether node is meant to use the storage, whether it can or not.
-func (si StorageInfo) isFor(node string) bool {
-	nodes := pveconf.SplitList(si.Keys["nodes"])
-	return !si.disabled() && (len(nodes) == 0 || slices.Contains(nodes, node))
+func (h *Storages) storageRemove(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.storages.RemoveStorage(ctx, c.Args["storage"])
 }
 
 // wantsStorage says whether a node's list is to have the storage. As in Proxmox VE, one that is not for the node is left out when a content is asked for, and with enabled those that no
 // node uses.
-func wantsStorage(c *call, si StorageInfo) bool {
+func wantsStorage(c *rest.Call, si api.StorageInfo) bool {
 	switch {
-	case c.args.has("storage") && c.args["storage"] != si.Storage:
+	case c.Args.Has("storage") && c.Args["storage"] != si.Storage:
 		return false
-	case c.args.has("content") && !(si.isFor(c.node) && hasContent(si.Content, c.args["content"])):
+	case c.Args.Has("content") && !(render.StorageEnabledOn(si, c.Node) && hasContent(si.Content, c.Args["content"])):
 		return false
 	}
-	return !c.args.bool("enabled") || !si.disabled()
+	return !c.Args.Bool("enabled") || !render.StorageDisabled(si)
 }
 
 // storageList shows what this node sees of each storage.
-func (s *server) storageList(ctx context.Context, c *call) (any, error) {
-	list, err := s.b.Storages.ListStorages(ctx)
+func (h *Storages) storageList(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.storages.ListStorages(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
-	for _, si := range seenStorages(c, list) {
+	out := []rest.Object{}
+	for _, si := range render.VisibleStorages(c, list) {
 		if !wantsStorage(c, si) {
 			continue
 		}
-		o := storageState(si, c.node)
+		o := storageState(si, c.Node)
 		o["storage"] = si.Storage
 		if si.Total > 0 {
 			o["used_fraction"] = float64(si.Used) / float64(si.Total)
 		}
-		if formats := diskFormats(si.Type); c.args.bool("format") && formats != nil && si.isFor(c.node) {
-			o["formats"] = obj{"supported": formats, "default": formats[0]}
+		if formats := diskFormats(si.Type); c.Args.Bool("format") && formats != nil &&
+			render.StorageEnabledOn(si, c.Node) {
+			o["formats"] = rest.Object{"supported": formats, "default": formats[0]}
 		}
 		out = append(out, o)
 	}
@@ -193,19 +207,20 @@ func diskFormats(kind string) []storage.Format {
 	return nil
 }
 
-func storageState(si StorageInfo, node string) obj {
-	return obj{
-		"type": si.Type, "content": si.Content, "shared": b01(si.Shared), "enabled": b01(si.isFor(node)),
-		"active": b01(si.Active), "total": si.Total, "used": si.Used, "avail": si.Available,
+func storageState(si api.StorageInfo, node string) rest.Object {
+	return rest.Object{
+		"type": si.Type, "content": si.Content, "shared": rest.Bit(si.Shared),
+		"enabled": rest.Bit(render.StorageEnabledOn(si, node)),
+		"active":  rest.Bit(si.Active), "total": si.Total, "used": si.Used, "avail": si.Available,
 	}
 }
 
-func (s *server) storageStatus(ctx context.Context, c *call) (any, error) {
-	si, err := s.oneStorage(ctx, c.args["storage"], invalidParam("storage", "No such storage."))
+func (h *Storages) storageStatus(ctx context.Context, c *rest.Call) (any, error) {
+	si, err := h.oneStorage(ctx, c.Args["storage"], rest.InvalidParam("storage", "No such storage."))
 	if err != nil {
 		return nil, err
 	}
-	return storageState(si, c.node), nil
+	return storageState(si, c.Node), nil
 }
 
 func hasContent(have, want string) bool {
@@ -219,15 +234,15 @@ func hasContent(have, want string) bool {
 	return false
 }
 
-func (s *server) content(ctx context.Context, c *call) (any, error) {
-	name := c.args["storage"]
-	vols, err := s.b.Storages.Content(ctx, name)
+func (h *Storages) content(ctx context.Context, c *rest.Call) (any, error) {
+	name := c.Args["storage"]
+	vols, err := h.storages.Content(ctx, name)
 	if err != nil {
 		return nil, err
 	}
-	out := []obj{}
+	out := []rest.Object{}
 	for _, v := range seenVolumes(c, vols) {
-		if c.args.has("content") && !hasContent(v.Content, c.args["content"]) || c.args.has("vmid") && v.VMID != c.args.vmid() {
+		if c.Args.Has("content") && !hasContent(v.Content, c.Args["content"]) || c.Args.Has("vmid") && v.VMID != c.Args.VMID() {
 			continue
 		}
 		out = append(out, volumeRow(v))
@@ -236,8 +251,8 @@ func (s *server) content(ctx context.Context, c *call) (any, error) {
 }
 
 // volumeRow calls the format of a CD's image what Proxmox VE calls it.
-func volumeRow(v storage.Volume) obj {
-	o := obj{"volid": v.ID, "format": string(v.Format), "size": v.Size, "used": v.Used, "content": v.Content}
+func volumeRow(v storage.Volume) rest.Object {
+	o := rest.Object{"volid": v.ID, "format": string(v.Format), "size": v.Size, "used": v.Used, "content": v.Content}
 	if v.Content == storage.ISO {
 		o["format"] = "iso"
 	}
@@ -254,14 +269,14 @@ func volumeRow(v storage.Volume) obj {
 }
 
 // allocate answers with the volume's id at once, not with a task: so does Proxmox VE.
-func (s *server) allocate(ctx context.Context, c *call) (any, error) {
-	size, err := parseSize(c.args["size"])
+func (h *Storages) allocate(ctx context.Context, c *rest.Call) (any, error) {
+	size, err := parseSize(c.Args["size"])
 	if err != nil {
 		return nil, err
 	}
-	name := c.args["storage"]
-	v, err := s.b.Storages.AllocateVolume(ctx, name, storage.Allocation{
-		VMID: c.args.vmid(), Name: c.args["filename"], Format: storage.Format(c.args["format"]), Size: size,
+	name := c.Args["storage"]
+	v, err := h.storages.AllocateVolume(ctx, name, storage.Allocation{
+		VMID: c.Args.VMID(), Name: c.Args["filename"], Format: storage.Format(c.Args["format"]), Size: size,
 	})
 	if err != nil {
 		return nil, err
@@ -270,49 +285,87 @@ func (s *server) allocate(ctx context.Context, c *call) (any, error) {
 }
 
 // volumeID is the volume in the path, which may be written with its storage or without.
-func volumeID(c *call) (string, error) {
-	name, volume := c.args["storage"], c.args["volume"]
+func volumeID(c *rest.Call) (string, error) {
+	name, volume := c.Args["storage"], c.Args["volume"]
 	store, _, full := strings.Cut(volume, ":")
 	if !full {
 		return name + ":" + volume, nil
 	}
 	if store != name {
-		return "", invalidParam("volume", "volume '%s' is not on storage '%s'", volume, name)
+		return "", rest.InvalidParam("volume", "volume '%s' is not on storage '%s'", volume, name)
 	}
 	return volume, nil
 }
 
-func (s *server) volume(ctx context.Context, c *call) (any, error) {
-	name := c.args["storage"]
+func (h *Storages) volume(ctx context.Context, c *rest.Call) (any, error) {
+	name := c.Args["storage"]
 	id, err := volumeID(c)
 	if err != nil {
 		return nil, err
 	}
-	all, err := s.b.Storages.Content(ctx, name)
+	all, err := h.storages.Content(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	all = seenVolumes(c, all)
 	i := slices.IndexFunc(all, func(v storage.Volume) bool { return v.ID == id })
 	if i < 0 {
-		return nil, notFoundf("volume '%s' does not exist", id)
+		return nil, rest.NotFoundf("volume '%s' does not exist", id)
 	}
-	path, err := s.b.Storages.VolumePath(ctx, id)
+	path, err := h.storages.VolumePath(ctx, id)
 	if err != nil {
 		return nil, err
 	}
 	row := volumeRow(all[i])
-	return obj{"path": path, "size": row["size"], "used": row["used"], "format": row["format"]}, nil
+	return rest.Object{"path": path, "size": row["size"], "used": row["used"], "format": row["format"]}, nil
 }
 
-func (s *server) free(ctx context.Context, c *call) (any, error) {
+func (h *Storages) free(ctx context.Context, c *rest.Call) (any, error) {
 	volume, err := volumeID(c)
 	if err != nil {
 		return nil, err
 	}
-	upid, err := s.b.Storages.DeleteVolume(ctx, volume)
+	upid, err := h.storages.DeleteVolume(ctx, volume)
 	if err != nil {
 		return nil, err
 	}
-	return s.unlessDone(ctx, c, upid, "delay", "")
+	return rest.AwaitTask(ctx, h.tasks, c, upid, "delay", "")
+}
+
+// MaySetLocation reserves the path, server, export and mount options of a storage for root. This is stricter than
+// Proxmox VE: root opens the images and runs the scripts there on every node, so whoever controls the location could
+// become root.
+func MaySetLocation(c *rest.Call) error {
+	deleted := pveconf.SplitList(c.Args["delete"])
+	for _, key := range []string{"path", "server", "export", "options"} {
+		if c.Args.Has(key) || slices.Contains(deleted, key) {
+			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' of a storage)", key)
+		}
+	}
+	return nil
+}
+
+// seenVolumes leaves out the disks of guests that the asker may not see.
+func seenVolumes(c *rest.Call, list []storage.Volume) []storage.Volume {
+	all := c.Who.Has("/storage/"+c.Args["storage"], "Datastore.Allocate")
+	return slices.DeleteFunc(slices.Clone(list), func(v storage.Volume) bool {
+		return !all && v.VMID != 0 && !c.Who.Has("/vms/"+v.VMID.String(), "VM.Audit")
+	})
+}
+
+// parseSize reads the size of a volume: KiB, or with the suffix M or G.
+func parseSize(s string) (int64, error) {
+	m := regexp.MustCompile(`^([0-9]{1,12})([MG]?)$`).FindStringSubmatch(s)
+	if m == nil {
+		return 0, rest.InvalidParam("size", "value does not match the regex pattern")
+	}
+	n, err := strconv.ParseInt(m[1], 10, 64)
+	if err != nil {
+		return 0, rest.InvalidParam("size", "value does not match the regex pattern")
+	}
+	shift := map[string]uint{"": 10, "M": 20, "G": 30}[m[2]]
+	if n > math.MaxInt64>>shift {
+		return 0, rest.InvalidParam("size", "'%s' is more than any storage holds", s)
+	}
+	return n << shift, nil
 }

@@ -1,4 +1,4 @@
-package api
+package task
 
 import (
 	"cmp"
@@ -10,24 +10,43 @@ import (
 	"strconv"
 	"strings"
 
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func (s *server) taskRoutes() []route {
-	return []route{
-		onNode("GET /nodes/{node}/tasks", s.taskList, count("start"), count("limit"), flag("errors"), vmidParam(), text("typefilter"),
-			text("userfilter"), count("since"), count("until"), oneOf("source", "archive", "active", "all")),
-		s.ofMember(here("GET /cluster/tasks", s.clusterTasks)),
-		s.ofMember(here("GET /cluster/log", s.clusterLog, integer("max", 1, math.MaxInt64))),
-		onNode("GET /nodes/{node}/tasks/{upid}/status", s.taskStatus),
-		onNode("GET /nodes/{node}/tasks/{upid}/log", s.taskLog, count("start"), count("limit")),
-		onNode("DELETE /nodes/{node}/tasks/{upid}", s.taskCancel),
-		s.ofMember(here("GET /sauh/tasks", s.allTasks)),
-		onNode("GET /sauh/nodes/{node}/tasks", func(ctx context.Context, c *call) (any, error) {
-			tasks, err := s.b.Tasks.ListTasks(ctx)
-			return orEmpty(s.seenTasks(c, c.node, tasks), err)
+// Handler serves tasks, their logs and the cluster log.
+type Handler struct {
+	tasks   api.Tasks
+	cluster api.Cluster
+	members *rest.Members
+}
+
+// New returns a handler that uses the given dependencies.
+func New(tasks api.Tasks, cluster api.Cluster, members *rest.Members) *Handler {
+	return &Handler{tasks: tasks, cluster: cluster, members: members}
+}
+
+// Routes returns the routes that h serves.
+func (h *Handler) Routes() []rest.Route {
+	return []rest.Route{
+		rest.OnNode("GET /nodes/{node}/tasks", h.taskList, rest.Count("start"), rest.Count("limit"),
+			rest.Flag("errors"), rest.VMID(), rest.Text("typefilter"),
+			rest.Text("userfilter"), rest.Count("since"), rest.Count("until"),
+			rest.OneOf("source", "archive", "active", "all")),
+		rest.MemberOnly(rest.Handle("GET /cluster/tasks", h.clusterTasks)),
+		rest.MemberOnly(rest.Handle("GET /cluster/log", h.clusterLog, rest.Integer("max", 1, math.MaxInt64))),
+		rest.OnNode("GET /nodes/{node}/tasks/{upid}/status", h.taskStatus),
+		rest.OnNode("GET /nodes/{node}/tasks/{upid}/log", h.taskLog, rest.Count("start"), rest.Count("limit")),
+		rest.OnNode("DELETE /nodes/{node}/tasks/{upid}", h.taskCancel),
+		rest.MemberOnly(rest.Handle("GET /sauh/tasks", h.allTasks)),
+		rest.OnNode("GET /sauh/nodes/{node}/tasks", func(ctx context.Context, c *rest.Call) (any, error) {
+			tasks, err := h.tasks.ListTasks(ctx)
+			return rest.OrEmpty(seenTasks(c, c.Node, tasks), err)
 		}),
-		onNode("GET /sauh/nodes/{node}/tasks/{upid}", func(ctx context.Context, c *call) (any, error) { return s.task(ctx, c) }),
+		rest.OnNode("GET /sauh/nodes/{node}/tasks/{upid}", func(ctx context.Context, c *rest.Call) (any, error) {
+			return h.task(ctx, c)
+		}),
 	}
 }
 
@@ -50,73 +69,69 @@ func parseUPID(upid string) (upidFields, bool) {
 	return upidFields{pid, pstart}, true
 }
 
-func taskRow(t model.Task) obj {
+func taskRow(t model.Task) rest.Object {
 	f, _ := parseUPID(t.UPID)
-	return obj{
+	return rest.Object{
 		"upid": t.UPID, "node": t.Node, "type": t.Type, "id": t.ID, "user": t.User,
 		"pid": f.pid, "pstart": f.pstart, "starttime": t.Start,
 	}
 }
 
 // taskList prints the newest first.
-func (s *server) taskList(ctx context.Context, c *call) (any, error) {
-	tasks, err := s.b.Tasks.ListTasks(ctx)
+func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
+	tasks, err := h.tasks.ListTasks(ctx)
 	if err != nil {
 		return nil, err
 	}
 	slices.SortStableFunc(tasks, newestFirst)
-	rows := []obj{}
+	rows := []rest.Object{}
 	for _, t := range tasks {
-		if !wantTask(t, c.args) || s.mayTask(c, t.UPID, "Sys.Audit") != nil {
+		if !wantTask(t, c.Args) || mayTask(c, t.UPID, "Sys.Audit") != nil {
 			continue
 		}
 		rows = append(rows, listedTask(t))
 	}
 	total := len(rows)
-	rows = rows[min(c.args.int("start", 0), int64(total)):]
-	if limit := c.args.int("limit", defaultLimit); limit > 0 && limit < int64(len(rows)) {
+	rows = rows[min(c.Args.Int("start", 0), int64(total)):]
+	if limit := c.Args.Int("limit", defaultLimit); limit > 0 && limit < int64(len(rows)) {
 		rows = rows[:limit]
 	}
-	return withTotal{rows, total}, nil
+	return rest.WithTotal(rows, total), nil
 }
 
 // tasksOfAll has those of all nodes that answer, as far as the asker may see them; silent are the nodes that should answer, too.
-func (s *server) tasksOfAll(ctx context.Context, c *call) (all map[string][]model.Task, silent []string, err error) {
-	st, err := s.b.Cluster.Status(ctx)
+func (h *Handler) tasksOfAll(ctx context.Context, c *rest.Call) (all map[string][]model.Task, silent []string, err error) {
+	st, err := h.cluster.Status(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	all = askAll(ctx, s, answering(st), func(node string) string { return "/sauh/nodes/" + node + "/tasks" }, s.b.Tasks.ListTasks)
-	for _, node := range answering(st) {
+	all = rest.AskAll(ctx, h.members, rest.Reachable(st), func(node string) string {
+		return "/sauh/nodes/" + node + "/tasks"
+	}, h.tasks.ListTasks)
+	for _, node := range rest.Reachable(st) {
 		tasks, ok := all[node]
 		if !ok {
 			silent = append(silent, node)
 			continue
 		}
-		all[node] = s.seenTasks(c, node, tasks)
+		all[node] = seenTasks(c, node, tasks)
 	}
 	return all, silent, nil
 }
 
 // seenTasks leaves those that the asker began himself or may see on their node.
-func (s *server) seenTasks(c *call, node string, tasks []model.Task) []model.Task {
+func seenTasks(c *rest.Call, node string, tasks []model.Task) []model.Task {
 	return slices.DeleteFunc(tasks, func(t model.Task) bool {
-		return s.mayTask(&call{who: c.who, node: node}, t.UPID, "Sys.Audit") != nil
+		return mayTask(&rest.Call{Who: c.Who, Node: node}, t.UPID, "Sys.Audit") != nil
 	})
 }
 
-// TaskList has the tasks of all nodes but the silent ones, the newest first.
-type TaskList struct {
-	Tasks  []model.Task `json:"tasks"`
-	Silent []string     `json:"silent,omitempty"`
-}
-
-func (s *server) allTasks(ctx context.Context, c *call) (any, error) {
-	all, silent, err := s.tasksOfAll(ctx, c)
+func (h *Handler) allTasks(ctx context.Context, c *rest.Call) (any, error) {
+	all, silent, err := h.tasksOfAll(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	list := TaskList{Tasks: []model.Task{}, Silent: silent}
+	list := api.TaskList{Tasks: []model.Task{}, Silent: silent}
 	for _, tasks := range all {
 		list.Tasks = append(list.Tasks, tasks...)
 	}
@@ -128,19 +143,19 @@ func (s *server) allTasks(ctx context.Context, c *call) (any, error) {
 const newestOfEach = 25
 
 // clusterTasks has the newest tasks of all nodes that answer, as far as the asker may see them.
-func (s *server) clusterTasks(ctx context.Context, c *call) (any, error) {
-	all, _, err := s.tasksOfAll(ctx, c)
+func (h *Handler) clusterTasks(ctx context.Context, c *rest.Call) (any, error) {
+	all, _, err := h.tasksOfAll(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	rows := []obj{}
+	rows := []rest.Object{}
 	for _, tasks := range all {
 		slices.SortStableFunc(tasks, newestFirst)
 		for _, t := range tasks[:min(newestOfEach, len(tasks))] {
 			rows = append(rows, listedTask(t))
 		}
 	}
-	slices.SortFunc(rows, func(a, b obj) int {
+	slices.SortFunc(rows, func(a, b rest.Object) int {
 		return cmp.Or(cmp.Compare(b["starttime"].(int64), a["starttime"].(int64)), cmp.Compare(a["upid"].(string), b["upid"].(string)))
 	})
 	return rows, nil
@@ -149,7 +164,7 @@ func (s *server) clusterTasks(ctx context.Context, c *call) (any, error) {
 func newestFirst(a, b model.Task) int { return cmp.Compare(b.Start, a.Start) }
 
 // listedTask has an end if there was one.
-func listedTask(t model.Task) obj {
+func listedTask(t model.Task) rest.Object {
 	o := taskRow(t)
 	if t.End != 0 {
 		o["endtime"], o["status"] = t.End, t.ExitStatus
@@ -157,17 +172,17 @@ func listedTask(t model.Task) obj {
 	return o
 }
 
-func wantTask(t model.Task, a args) bool {
+func wantTask(t model.Task, a rest.Args) bool {
 	source, running := a["source"], t.End == 0
 	switch {
 	case source == "active" && !running:
 	case source != "active" && source != "all" && running: // archive is the default
-	case a.bool("errors") && (running || !model.TaskFailed(t.ExitStatus)):
-	case a.has("vmid") && t.ID != a["vmid"]:
-	case a.has("typefilter") && t.Type != a["typefilter"]:
-	case a.has("userfilter") && !strings.Contains(t.User, a["userfilter"]):
-	case a.has("since") && t.Start < a.int("since", 0):
-	case a.has("until") && t.Start > a.int("until", 0):
+	case a.Bool("errors") && (running || !model.TaskFailed(t.ExitStatus)):
+	case a.Has("vmid") && t.ID != a["vmid"]:
+	case a.Has("typefilter") && t.Type != a["typefilter"]:
+	case a.Has("userfilter") && !strings.Contains(t.User, a["userfilter"]):
+	case a.Has("since") && t.Start < a.Int("since", 0):
+	case a.Has("until") && t.Start > a.Int("until", 0):
 	default:
 		return true
 	}
@@ -176,34 +191,34 @@ func wantTask(t model.Task, a args) bool {
 
 // noTask is status 400, which clients take for "not known yet, ask again".
 func noTask() error {
-	e := invalidParam("upid", "no such task")
-	e.kind = KindOf(model.ErrNotFound)
+	e := rest.InvalidParam("upid", "no such task")
+	e.Kind = api.KindOf(model.ErrNotFound)
 	return e
 }
 
 // checkUPID gives the task that the path names, if the asker began it himself or has privilege on the node.
-func (s *server) checkUPID(c *call, privilege string) (string, error) {
-	upid := c.args["upid"]
+func checkUPID(c *rest.Call, privilege string) (string, error) {
+	upid := c.Args["upid"]
 	if _, ok := parseUPID(upid); !ok {
-		return "", invalidParam("upid", "unable to parse worker upid '%s'", upid)
+		return "", rest.InvalidParam("upid", "unable to parse worker upid '%s'", upid)
 	}
-	return upid, s.mayTask(c, upid, privilege)
+	return upid, mayTask(c, upid, privilege)
 }
 
-func (s *server) task(ctx context.Context, c *call) (model.Task, error) {
-	upid, err := s.checkUPID(c, "Sys.Audit")
+func (h *Handler) task(ctx context.Context, c *rest.Call) (model.Task, error) {
+	upid, err := checkUPID(c, "Sys.Audit")
 	if err != nil {
 		return model.Task{}, err
 	}
-	t, err := s.b.Tasks.Task(ctx, upid)
+	t, err := h.tasks.Task(ctx, upid)
 	if errors.Is(err, model.ErrNotFound) {
 		return t, noTask()
 	}
 	return t, err
 }
 
-func (s *server) taskStatus(ctx context.Context, c *call) (any, error) {
-	t, err := s.task(ctx, c)
+func (h *Handler) taskStatus(ctx context.Context, c *rest.Call) (any, error) {
+	t, err := h.task(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -216,13 +231,13 @@ func (s *server) taskStatus(ctx context.Context, c *call) (any, error) {
 }
 
 // taskLog is never empty: a client gives up when it is, three times in a row.
-func (s *server) taskLog(ctx context.Context, c *call) (any, error) {
-	upid, err := s.checkUPID(c, "Sys.Audit")
+func (h *Handler) taskLog(ctx context.Context, c *rest.Call) (any, error) {
+	upid, err := checkUPID(c, "Sys.Audit")
 	if err != nil {
 		return nil, err
 	}
-	start, limit := int(c.args.int("start", 0)), int(c.args.int("limit", defaultLimit))
-	lines, total, err := s.b.Tasks.TaskLog(ctx, upid, start, limit)
+	start, limit := int(c.Args.Int("start", 0)), int(c.Args.Int("limit", defaultLimit))
+	lines, total, err := h.tasks.TaskLog(ctx, upid, start, limit)
 	if errors.Is(err, model.ErrNotFound) {
 		return nil, noTask()
 	}
@@ -230,22 +245,31 @@ func (s *server) taskLog(ctx context.Context, c *call) (any, error) {
 		return nil, err
 	}
 	if total == 0 {
-		return withTotal{[]LogLine{{N: 1, T: "no content"}}, 1}, nil
+		return rest.WithTotal([]api.LogLine{{N: 1, T: "no content"}}, 1), nil
 	}
 	if lines == nil {
-		lines = []LogLine{}
+		lines = []api.LogLine{}
 	}
-	return withTotal{lines, total}, nil
+	return rest.WithTotal(lines, total), nil
 }
 
-func (s *server) taskCancel(ctx context.Context, c *call) (any, error) {
-	upid, err := s.checkUPID(c, "Sys.Modify")
+func (h *Handler) taskCancel(ctx context.Context, c *rest.Call) (any, error) {
+	upid, err := checkUPID(c, "Sys.Modify")
 	if err != nil {
 		return nil, err
 	}
-	err = s.b.Tasks.CancelTask(ctx, upid)
+	err = h.tasks.CancelTask(ctx, upid)
 	if errors.Is(err, model.ErrNotFound) {
 		return nil, noTask()
 	}
 	return nil, err
+}
+
+// mayTask returns nil if who began the task himself, or has privilege on its node. A user may also see what his tokens began.
+// The task's id says who began it, and nobody finds a task by an id that has another name in it.
+func mayTask(c *rest.Call, upid, privilege string) error {
+	if rest.StartedTask(c.Who, upid) {
+		return nil
+	}
+	return c.Who.Need("/nodes/"+c.Node, privilege)
 }

@@ -1,13 +1,11 @@
-package api
+package unsupported
 
 import (
 	"context"
-	"slices"
 	"strings"
-)
 
-// Of some things that Proxmox VE has Sauh has none: containers, firewalls of nodes, virtual networks, backups, names for the nodes' devices, and what goes with them. Clients that read them
-// before they do anything else find that there are none. Who would make one is answered with 501.
+	"sauh.dev/sauh/internal/api/rest"
+)
 
 // emptyLists are lists of such things; whatever they are filtered by, they are empty.
 const emptyLists = `/nodes/{node}/lxc
@@ -43,57 +41,33 @@ const absent = `/nodes/{node}/lxc/{vmid}/config Configuration file 'nodes/{node}
 /cluster/acme/plugins/{id} ACME plugin '{id}' does not exist
 /cluster/metrics/server/{id} status server entry '{id}' does not exist`
 
-func (s *server) noneRoutes() []route {
-	out := []route{
-		here("GET /cluster/backup-info/not-backed-up", s.notBackedUp),
-		here("GET /cluster/config/qdevice", func(context.Context, *call) (any, error) { return obj{}, nil }),
-		s.none("/nodes/{node}/firewall/options", func(*call) (any, error) { return obj{"enable": 0}, nil }),
+// Routes returns the read-only routes of unsupported features.
+func Routes() []rest.Route {
+	out := []rest.Route{
+		rest.Handle("GET /cluster/config/qdevice", func(context.Context, *rest.Call) (any, error) {
+			return rest.Object{}, nil
+		}),
+		none("/nodes/{node}/firewall/options", func(*rest.Call) (any, error) { return rest.Object{"enable": 0}, nil }),
 	}
 	for path := range strings.SplitSeq(emptyLists, "\n") {
-		out = append(out, s.none(path, func(*call) (any, error) { return []obj{}, nil }))
+		out = append(out, none(path, func(*rest.Call) (any, error) { return []rest.Object{}, nil }))
 	}
 	for line := range strings.SplitSeq(absent, "\n") {
 		path, text, _ := strings.Cut(line, " ")
-		out = append(out, s.none(path, func(c *call) (any, error) {
-			said := strings.ReplaceAll(text, "{node}", c.node)
-			for name, value := range c.args {
+		out = append(out, none(path, func(c *rest.Call) (any, error) {
+			said := strings.ReplaceAll(text, "{node}", c.Node)
+			for name, value := range c.Args {
 				said = strings.ReplaceAll(said, "{"+name+"}", value)
 			}
-			return nil, notFoundf("%s", said)
+			return nil, rest.NotFoundf("%s", said)
 		}))
 	}
 	return out
 }
 
-// notBackedUp are all guests, since there are no backup jobs.
-func (s *server) notBackedUp(ctx context.Context, c *call) (any, error) {
-	guests, err := s.recentGuests(ctx)
-	if err != nil {
-		return nil, err
-	}
-	out := []obj{}
-	for _, rows := range guests {
-		for _, g := range seenGuests(c, rows.Guests) {
-			o := obj{"vmid": g.VMID, "type": "qemu"}
-			put(o, "name", g.Name)
-			out = append(out, o)
-		}
-	}
-	return out, nil
-}
-
 // none is the route that reads path, with every parameter that Proxmox VE has there.
-func (s *server) none(path string, answer func(*call) (any, error)) route {
-	return s.withAll(here("GET "+path, func(_ context.Context, c *call) (any, error) { return answer(c) }))
-}
-
-// withAll gives a method of Proxmox VE every parameter that it has there. What concerns a node is answered by it.
-func (s *server) withAll(rt route) route {
-	rt.onNode = slices.Contains(rt.segments, "{node}")
-	for _, p := range s.schema.Method(rt.pattern()).Params {
-		if _, inPath := rt.params.find(p.Name); !inPath {
-			rt.params.params = append(rt.params.params, text(p.Name))
-		}
-	}
-	return rt
+func none(path string, answer func(*rest.Call) (any, error)) rest.Route {
+	return rest.WithSchemaParams(rest.Handle("GET "+path, func(_ context.Context, c *rest.Call) (any, error) {
+		return answer(c)
+	}))
 }

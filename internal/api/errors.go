@@ -1,0 +1,52 @@
+package api
+
+import (
+	"errors"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// KindHeader carries the kind of an error, so that Sauh's own client can tell one
+// status 500 from another. Its values are those of [KindOf].
+const KindHeader = "Sauh-Error"
+
+// StatusUnreachable is the status of a request whose node does not answer, as in Proxmox VE.
+const StatusUnreachable = 595
+
+// KindOf names the sentinel of core/model that err is, for the header; "" if it is none.
+func KindOf(err error) string {
+	for _, k := range kinds() {
+		if errors.Is(err, k.err) {
+			return k.name
+		}
+	}
+	return ""
+}
+
+// ErrorOfKind is the inverse of KindOf; nil for an unknown name.
+func ErrorOfKind(name string) error {
+	for _, k := range kinds() {
+		if k.name == name {
+			return k.err
+		}
+	}
+	return nil
+}
+
+type kind struct {
+	name string
+	err  error
+}
+
+func kinds() []kind {
+	return []kind{
+		{"invalid", model.ErrInvalid},
+		{"not-found", model.ErrNotFound},
+		{"exists", model.ErrExists},
+		{"no-quorum", model.ErrNoQuorum},
+		{"conflict", model.ErrConflict},
+		{"busy", model.ErrBusy},
+		{"forbidden", model.ErrForbidden},
+		{"unavailable", model.ErrUnavailable},
+	}
+}

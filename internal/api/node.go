@@ -1,0 +1,127 @@
+package api
+
+import (
+	"context"
+	"crypto/x509"
+	"io"
+	"net/netip"
+
+	"sauh.dev/sauh/internal/storage"
+)
+
+// GuardStatus is what a node knows of its own fencing guard.
+type GuardStatus struct {
+	Connected   bool     `json:"connected"`
+	Epoch       uint64   `json:"epoch"`
+	LeaseMS     int64    `json:"lease_ms"` // until the deadline; negative when it passed
+	Frozen      []string `json:"frozen,omitempty"`
+	Watchdog    string   `json:"watchdog"`
+	WatchdogSec int      `json:"watchdog_timeout_s,omitempty"`
+}
+
+// Merging is what a node's kernel tells of equal pages that guests have and that it keeps once (KSM).
+type Merging struct {
+	Active bool  `json:"active"`
+	Saved  int64 `json:"saved"` // bytes that would be needed more
+	Kept   int64 `json:"kept"`  // bytes that stand for them
+	Passes int64 `json:"passes"`
+}
+
+// Machine is what a node runs on.
+type Machine struct {
+	Processor string           `json:"processor"` // its model
+	MHz       string           `json:"mhz"`
+	Sockets   int              `json:"sockets"`
+	Cores     int              `json:"cores"` // of each socket
+	Load      []string         `json:"load"`  // processes that run or wait, averages of 1, 5 and 15 minutes
+	Kernel    string           `json:"kernel"`
+	KernelOf  string           `json:"kernel_of"` // when and how the kernel was built
+	EFI       bool             `json:"efi"`
+	Root      storage.Capacity `json:"root"` // the file system of /
+	Swap      storage.Capacity `json:"swap"`
+}
+
+// NodeInfo is what a node measures of itself.
+type NodeInfo struct {
+	Node          string      `json:"node"`
+	UptimeSec     int64       `json:"uptime"`
+	CPU           float64     `json:"cpu"` // fraction of all cores busy since the last question
+	CPUs          int         `json:"cpus"`
+	MemoryTotal   int64       `json:"memory_total"` // bytes
+	MemoryUsed    int64       `json:"memory_used"`
+	Merging       Merging     `json:"merging"`
+	Version       string      `json:"version"`
+	QEMU          string      `json:"qemu"`
+	Accel         string      `json:"accel"`
+	AccelReason   string      `json:"accel_reason,omitempty"`
+	AgentPID      int         `json:"agent_pid"`
+	Guard         GuardStatus `json:"guard"`
+	ClusterMember bool        `json:"cluster_member"`
+	// CPUFeatures are what guests can have here of those that nodes compare, CommonCPU what they can have on every node. A level is the
+	// highest model of Proxmox VE's with which they have all of it, "x86-64-v3" say; "" for less than the least.
+	CPUFeatures []string `json:"cpu_features"`
+	CPULevel    string   `json:"cpu_level"`
+	CommonCPU   []string `json:"common_cpu,omitempty"`
+	CommonLevel string   `json:"common_level,omitempty"`
+	Machine     Machine  `json:"machine"`
+}
+
+// Interface is a network interface of a node.
+type Interface struct {
+	Name      string
+	Kind      string // "eth", "bridge", "bond" or "vlan"
+	Up        bool
+	MTU       int
+	Addresses []netip.Prefix
+	Leased    bool // by a DHCP server
+	Gateways  []netip.Addr
+	Ports     []string // of a bridge or a bond
+	Filters   bool     // a bridge that keeps VLANs apart
+	Tag       int      // of a VLAN
+	Parent    string
+	Mode      string // of a bond
+}
+
+// Surroundings are what a node finds around it and Sauh does not change by itself.
+type Surroundings interface {
+	// Interfaces are sorted by name.
+	Interfaces(ctx context.Context) ([]Interface, error)
+	// Resolver is whom the node asks for names, and the domain that it looks in first.
+	Resolver() (servers []string, search string, err error)
+	// SetResolver changes both at once; "" is no domain.
+	SetResolver(servers []string, search string) error
+	// BlockDevices are the node's disks, sorted by path, each with its partitions.
+	BlockDevices(ctx context.Context) ([]BlockDevice, error)
+	// Certificate is what the node shows at port 8006, and OwnCertificate what it shows there to who asks for it by a name that stands in that; nil for none.
+	Certificate() (*x509.Certificate, error)
+	OwnCertificate() *x509.Certificate
+	// SetOwnCertificate takes a chain and a key as PEM; "" is the key that is there.
+	SetOwnCertificate(chain, key string) error
+	RemoveOwnCertificate() error
+}
+
+// BlockDevice is a disk of a node, or a partition of one.
+type BlockDevice struct {
+	Path, Parent               string // Parent is a partition's disk
+	Size                       int64  // bytes
+	Model, Vendor, Serial, WWN string // "" is unknown
+	Rotates, GPT               bool
+	Mounted                    bool   // itself, and not a partition of it
+	Use                        string // what is on it, such as "LVM", "ext4" or "partitions"; "" for nothing
+	Partitions                 []BlockDevice
+}
+
+// NodeNotes is what people write down about this node.
+type NodeNotes interface {
+	// NodeNote gives the text, and the digest of the file that it is in.
+	NodeNote() (text, digest string, err error)
+	// SetNodeNote changes it; "" takes it away, and a digest of another file is ErrConflict.
+	SetNodeNote(ctx context.Context, text, digest string) error
+}
+
+// Terminal is a login at a node.
+type Terminal interface {
+	io.ReadWriteCloser
+	// Resize tells the size of the window, in characters.
+	Resize(columns, rows uint16) error
+}

@@ -1,0 +1,103 @@
+package rest
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/http"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/schema"
+)
+
+// Pattern returns the route as the schema names it: "GET /nodes/{node}/qemu".
+func (rt Route) Pattern() string {
+	return rt.Method + " /" + strings.ReplaceAll(joinPath(rt.segments), "...}", "}")
+}
+
+// Permission is what a route requires of the user.
+type Permission struct {
+	Check access.Check
+	// noToken: tokens may not do this, whatever their rights are.
+	noToken bool
+}
+
+// permissionOf is what Proxmox VE asks for a method, unless own has a check for the route. m is nil for what is beyond Proxmox VE.
+func permissionOf(m *schema.Method, own access.Check) Permission {
+	p := Permission{Check: own, noToken: m != nil && m.NoToken}
+	switch {
+	case own != nil:
+	case m == nil:
+		p.Check = access.RootOnly{}
+	default:
+		var err error
+		if p.Check, err = access.ParseCheck([]byte(m.Permissions)); err != nil {
+			panic(m.Name + ": " + err.Error()) // the schema is generated, and a test makes all routes
+		}
+	}
+	return p
+}
+
+// allow returns nil if the asker may send this request.
+func (rt *Route) allow(c *Call) error {
+	if c.Who == nil {
+		return access.Allow(rt.Permission.Check, nil, c.Args)
+	}
+	check := rt.Permission.Check
+	_, _, isToken := access.SplitToken(c.Who.ID())
+	// Who could give root a token or another password would be root.
+	overRoot := c.Args["userid"] == access.Root && rt.Method != http.MethodGet
+	if isToken && rt.Permission.noToken || c.Args.Bool("skiplock") || overRoot {
+		check = access.RootOnly{}
+	}
+	params := maps.Clone(c.Args)
+	if _, onNode := params["node"]; onNode {
+		params["node"] = c.Node // it may have been called localhost
+	}
+	if err := access.Allow(check, c.Who, params); err != nil || rt.Condition == nil || c.Who.ID() == access.Root {
+		return err
+	}
+	return rt.Condition(c)
+}
+
+// noConfig is the text by which clients know that a guest is not there (any more).
+func noConfig(node string, id model.VMID) error {
+	return NotFoundf("Configuration file '%s' does not exist", model.GuestConfigPath(node, id))
+}
+
+// OwnerCheck returns the ID of the guest that the request names, or an error if the guest is not on this node.
+type OwnerCheck func(ctx context.Context, c *Call) (model.VMID, error)
+
+// NewOwnerCheck returns a check that reports a guest on another node like one that does not exist.
+func NewOwnerCheck(guests api.Guests, peers api.Peers) OwnerCheck {
+	return func(ctx context.Context, c *Call) (model.VMID, error) {
+		id := c.Args.VMID()
+		owner, err := guests.Owner(ctx, id)
+		if errors.Is(err, model.ErrNotFound) {
+			return id, noConfig(c.Node, id)
+		}
+		if err != nil {
+			return id, err
+		}
+		if peers != nil && owner != peers.LocalNode() {
+			return id, noConfig(c.Node, id)
+		}
+		return id, nil
+	}
+}
+
+// StartedTask reports whether the user, or one of the user's tokens, started the task.
+func StartedTask(who *access.Rights, upid string) bool {
+	by := model.UserOfTask(upid)
+	owner, _, _ := access.SplitToken(by)
+	return by != "" && (by == who.ID() || owner == who.ID())
+}
+
+// GuestPath returns the ACL path of the guest that the request names.
+func GuestPath(c *Call) string { return "/vms/" + c.Args.VMID().String() }
+
+// LocalBridges is the ACL path above the bridges that guests can be attached to.
+const LocalBridges = "/sdn/zones/localnetwork"

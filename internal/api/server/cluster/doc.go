@@ -1,0 +1,3 @@
+// Package cluster serves the cluster-wide endpoints for membership, datacenter options, health checks and the event
+// stream.
+package cluster

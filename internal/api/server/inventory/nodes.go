@@ -1,0 +1,53 @@
+package inventory
+
+import (
+	"context"
+	"encoding/hex"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
+)
+
+func (h *Resources) nodes(ctx context.Context, c *rest.Call) (any, error) {
+	st, err := h.cluster.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	rows := h.nodeList(ctx, c, st)
+	for i, n := range st.Nodes {
+		if sum, err := hex.DecodeString(n.Certificate); err == nil && len(sum) > 0 {
+			rows[i]["ssl_fingerprint"] = render.Fingerprint(sum)
+		}
+	}
+	return rows, nil
+}
+
+// nodeList has one row a node.
+func (h *Resources) nodeList(ctx context.Context, c *rest.Call, st api.ClusterStatus) []rest.Object {
+	return nodeRows(c, st, h.askInfos(ctx, st))
+}
+
+func (h *Resources) askInfos(ctx context.Context, st api.ClusterStatus) map[string]api.NodeInfo {
+	return rest.AskAll(ctx, h.members, rest.Reachable(st), func(node string) string {
+		return "/sauh/nodes/" + node + "/info"
+	}, h.cluster.Info)
+}
+
+// nodeRows: what only the node itself can measure is missing for one that does not answer, and for who may not see it.
+func nodeRows(c *rest.Call, st api.ClusterStatus, infos map[string]api.NodeInfo) []rest.Object {
+	out := []rest.Object{}
+	for _, n := range st.Nodes {
+		o := rest.Object{"node": n.Name, "id": "node/" + n.Name, "type": "node", "status": "offline", "level": ""}
+		if n.Online {
+			o["status"] = "online"
+		}
+		if in, ok := infos[n.Name]; ok && c.Who.Has("/nodes/"+n.Name, "Sys.Audit") {
+			o["cpu"], o["maxcpu"], o["uptime"] = in.CPU, in.CPUs, in.UptimeSec
+			o["mem"], o["maxmem"] = in.MemoryUsed, in.MemoryTotal
+			o["disk"], o["maxdisk"] = in.Machine.Root.Used, in.Machine.Root.Total
+		}
+		out = append(out, o)
+	}
+	return out
+}

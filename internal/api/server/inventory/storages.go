@@ -1,0 +1,55 @@
+package inventory
+
+import (
+	"context"
+	"slices"
+	"sort"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
+)
+
+func storageResources(ctx context.Context, members *rest.Members, storages api.Storages, c *rest.Call, st api.ClusterStatus) []rest.Object {
+	return storageRows(c, askStorages(ctx, members, storages, st))
+}
+
+func askStorages(ctx context.Context, members *rest.Members, storages api.Storages, st api.ClusterStatus) map[string][]api.StorageInfo {
+	return rest.AskAllWithin(ctx, storagesTimeout, members, rest.Reachable(st), func(node string) string {
+		return "/sauh/nodes/" + node + "/storage"
+	}, storages.ListStorages)
+}
+
+func storageRows(c *rest.Call, lists map[string][]api.StorageInfo) []rest.Object {
+	out := []rest.Object{}
+	for node, list := range lists {
+		for _, si := range render.VisibleStorages(c, list) {
+			o := rest.Object{
+				"id": "storage/" + node + "/" + si.Storage, "type": "storage", "storage": si.Storage, "node": node,
+				"plugintype": si.Type, "content": si.Content, "shared": rest.Bit(si.Shared),
+				"disk": si.Used, "maxdisk": si.Total, "status": "available",
+			}
+			if !si.Active {
+				o["status"] = "unknown"
+			}
+			out = append(out, o)
+		}
+	}
+	sort.Slice(out, func(i, j int) bool { return out[i]["id"].(string) < out[j]["id"].(string) })
+	return out
+}
+
+// usedStorages leaves out the storages that are not for the node that tells of them. In pools they stay: whoever compares a pool with what he put there would miss them.
+func usedStorages(lists map[string][]api.StorageInfo) map[string][]api.StorageInfo {
+	used := make(map[string][]api.StorageInfo, len(lists))
+	for node, list := range lists {
+		used[node] = slices.DeleteFunc(slices.Clone(list), func(si api.StorageInfo) bool {
+			return !render.StorageEnabledOn(si, node)
+		})
+	}
+	return used
+}
+
+// storagesTimeout is askTimeout for nodes' storages: more than the 2.3 s that a node takes to say that one of them does not answer.
+const storagesTimeout = 3 * time.Second

@@ -1,0 +1,94 @@
+package server
+
+import (
+	"cmp"
+	"slices"
+
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/access"
+	"sauh.dev/sauh/internal/api/server/ceph"
+	"sauh.dev/sauh/internal/api/server/cluster"
+	"sauh.dev/sauh/internal/api/server/console"
+	"sauh.dev/sauh/internal/api/server/firewall"
+	"sauh.dev/sauh/internal/api/server/guest"
+	"sauh.dev/sauh/internal/api/server/ha"
+	"sauh.dev/sauh/internal/api/server/inventory"
+	"sauh.dev/sauh/internal/api/server/metrics"
+	"sauh.dev/sauh/internal/api/server/node"
+	"sauh.dev/sauh/internal/api/server/storage"
+	"sauh.dev/sauh/internal/api/server/task"
+	"sauh.dev/sauh/internal/api/server/unsupported"
+)
+
+// table builds the handler groups and lists every route. The first route that matches a request answers it. Endpoints
+// that Proxmox VE does not have are below /sauh.
+func table(b Backend, opts Options) *rest.Table {
+	var (
+		members     = rest.NewMembers(b.Peers)
+		owned       = rest.NewOwnerCheck(b.Guests, b.Peers)
+		haResources = ha.NewResources(b.HA, b.Services)
+		haStatus    = ha.NewStatus(b.Alarms, b.HA, b.Cluster, members)
+		login       = access.NewLogin(b.Access, b.Cluster, b.OpenID, opts.loginClock, opts.Logger)
+		// Polling has its own limiter, so that it does not wait for downloads of files and screenshots.
+		reads, polls    = rest.NewLimiter(), rest.NewLimiter()
+		consoleTimeouts = console.Timeouts{
+			Idle:  opts.ConsolePatience,
+			Login: cmp.Or(opts.consoleLoginTimeout, opts.ConsolePatience),
+			Check: cmp.Or(opts.consoleCheckInterval, opts.ConsolePatience),
+		}
+	)
+
+	// These groups also serve a node that is not a cluster member, except for the routes they mark as rest.MemberOnly.
+	routes := slices.Concat(
+		cluster.NewMembership(b.Cluster, b.Guests).Routes(),
+		cluster.NewDoctor(b.Doctor, b.Cluster, b.Replications, b.Absent, members, haStatus.Current).Routes(),
+		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, members).Routes(),
+		node.NewStatus(b.Cluster).Routes(),
+		task.New(b.Tasks, b.Cluster, members).Routes(),
+		[]rest.Route{rest.Handle("GET /sauh/coverage", rest.ServeCoverage)},
+	)
+
+	memberOnly := slices.Concat(
+		guest.NewLifecycle(b.Guests, b.Access, b.Storages, owned, haResources.Find).Routes(),
+		guest.NewPower(b.Disks, b.Power, owned).Routes(),
+		guest.NewMonitor(b.Monitor, reads, owned).Routes(),
+		guest.NewAgent(b.Agent, polls, reads, owned).Routes(),
+		guest.NewCloudInit(b.CloudInit, owned).Routes(),
+		guest.NewConfig(b.Snapshots, b.Guests, b.Edits, b.Tasks, owned).Routes(),
+		guest.NewImport(b.Import).Routes(),
+		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, owned).Routes(),
+		console.New(b.Access, b.Guests, b.Login, owned, consoleTimeouts).Routes(),
+
+		storage.NewStorages(b.Storages, b.Tasks).Routes(),
+		storage.NewFiles(b.Files).Routes(),
+		storage.NewReplication(b.Replications).Routes(),
+		ceph.New(b.Ceph, b.CephNode).Routes(),
+
+		haResources.Routes(),
+		haStatus.Routes(),
+		ha.NewRules(b.Rules).Routes(),
+		ha.NewControl(b.Nodes, b.Services, members).Routes(),
+		ha.NewDrain(b.Emptying).Routes(),
+		ha.NewFencing(b.Fencing, members).Routes(),
+		ha.NewFailover(b.Failovers).Routes(),
+
+		login.Routes(),
+		access.NewRealms(b.Access).Routes(),
+		access.NewUsers(b.Access, login.Confirm).Routes(),
+		access.NewRoles(b.Access).Routes(),
+		access.NewFactors(b.Access, login.Confirm).Routes(),
+		inventory.NewPools(b.Access, b.Guests, b.Cluster, b.Storages, members).Routes(),
+
+		cluster.NewOptions(b.Options).Routes(),
+		cluster.NewEvents(b.Events, opts.ConsolePatience).Routes(),
+		node.NewHost(b.Surroundings).Routes(),
+		node.NewNotes(b.Notes).Routes(),
+		metrics.New(b.Measurements, owned).Routes(),
+		firewall.New(b.Firewalls, owned).Routes(),
+		unsupported.Routes(),
+	)
+	for _, rt := range memberOnly {
+		routes = append(routes, rest.MemberOnly(rt))
+	}
+	return rest.NewTable(routes, ownChecks(), further())
+}

@@ -1,0 +1,2 @@
+// Package task serves the endpoints that list, follow and cancel tasks, and the cluster log derived from them.
+package task
