@@ -17,7 +17,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/task"
-	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
@@ -101,7 +101,7 @@ func newAgent(ctx context.Context, opts Options) (*Agent, error) {
 	if ms, err := loadMembership(opts.Paths.membership()); err == nil && ms == nil {
 		a.wipeMembership() // what an agent that ended while it wiped, or joined, has left; nobody can join yet
 	}
-	a.alone = api.NewServer(api.Backend{Cluster: a, Tasks: a.tasks, Doctor: &checkup{look: a.examine}, Absent: a.noMember}, api.Options{Logger: opts.Log})
+	a.alone = server.New(server.Backend{Cluster: a, Tasks: a.tasks, Doctor: &checkup{look: a.examine}, Absent: a.noMember}, server.Options{Logger: opts.Log})
 	return a, nil
 }
 
@@ -119,7 +119,7 @@ func (a *Agent) run(ctx context.Context) error {
 		a.log.Warn("the agent costs more while nothing happens than it needs to", "err", err)
 	}
 	srv := a.httpServer()
-	srv.ConnContext = api.LocalConnContext
+	srv.ConnContext = server.LocalConnContext
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(ln) }()
 	a.host.setVersion(qemu.QEMUVersion(ctx))

@@ -16,7 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
@@ -60,7 +60,7 @@ func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 		fresh.Guests = guests{&inventory{
 			node: old.node, paths: old.paths, log: old.log, files: old.files, resources: old.resources, roster: old.roster, live: old.live, procs: old.procs, peers: old.peers,
 		}, kept.operations, kept.departures}
-		anew := api.NewServer(fresh, api.Options{})
+		anew := server.New(fresh, server.Options{})
 		for _, user := range users {
 			got, want := c.guestsSeen(c.m.handler, user, "gzip"), c.guestsSeen(anew, user, "")
 			if diff := cmp.Diff(want, got); diff != "" {

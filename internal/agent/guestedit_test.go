@@ -15,6 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/model"
@@ -190,7 +191,7 @@ func TestWhoeverIsToldOfAChangeFindsIt(t *testing.T) {
 	n.founds(st)
 	n.put(model.GuestConfigKey("n1", 100), "name: web\n\n[snap]\nsnaptime: 1\n")
 	n.put(haResourcesKey, "vm: 100\n\tstate started\n")
-	h := api.NewServer(n.m.roles, api.Options{Local: func(*http.Request) bool { return true }})
+	h := server.New(n.m.roles, server.Options{Local: func(*http.Request) bool { return true }})
 	ask := func(method, path, body string) string {
 		t.Helper()
 		r := httptest.NewRequest(method, api.Prefix+path, strings.NewReader(body))

@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/rrd"
 	"sauh.dev/sauh/internal/host/sys"
@@ -221,7 +222,7 @@ func TestAGuestsDisksAreMeasured(t *testing.T) {
 		t.Errorf("process %d has %v", p.PID(), got)
 	}
 
-	srv := httptest.NewServer(api.NewServer(n.m.roles, api.Options{Local: func(*http.Request) bool { return true }}))
+	srv := httptest.NewServer(server.New(n.m.roles, server.Options{Local: func(*http.Request) bool { return true }}))
 	defer srv.Close()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+"/api2/json/nodes/n1/qemu/100/rrddata?timeframe=hour", nil)
 	must(t, err)

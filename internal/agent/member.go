@@ -25,6 +25,7 @@ import (
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/openid"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/configfs"
@@ -95,7 +96,7 @@ type member struct {
 	measures   *measures
 	journal    *configfs.Journal
 	files      *configFiles
-	roles      api.Backend
+	roles      server.Backend
 	handler    http.Handler  // the API with these roles
 	kicked     chan struct{} // has an element after something of this node changed that the worker looks at
 	quorum     chan struct{} // has an element after the quorum came or went, for the manager
@@ -233,7 +234,7 @@ func (m *member) wire(a *Agent, st memberStore, times lease.Params) {
 		disks: m.starter.disks, moves: leaving, edits: changes, leaveStopped: m.operations.leaveStopped,
 	}
 	m.wireFailovers(files, tasks, stores, res, times)
-	m.roles = api.Backend{
+	m.roles = server.Backend{
 		Follow: tasks.follow, Cluster: a, Tasks: a.tasks, Storages: stores, Files: &storageFiles{storages: stores, tasks: a.tasks}, Peers: others, ReadOnly: m.membership.standing, Guests: guests{seen, m.operations, leaving},
 		Power:     m.operations,
 		Monitor:   &monitors{m.operations},
@@ -261,7 +262,7 @@ func (m *member) wire(a *Agent, st memberStore, times lease.Params) {
 	})
 	m.roles.Firewalls = firewalls{m.files}
 	m.roles.Doctor = &checkup{look: func(ctx context.Context) core.Node { return m.examine(ctx, a, stores, others) }}
-	m.handler = api.NewServer(m.roles, api.Options{Logger: log})
+	m.handler = server.New(m.roles, server.Options{Logger: log})
 }
 
 // wireFailovers makes what takes guests over from lost nodes.

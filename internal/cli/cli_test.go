@@ -23,6 +23,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
@@ -94,13 +95,13 @@ func setup(env *testscript.Env) error {
 		return err
 	}
 	f := apitest.New()
-	srv := &http.Server{Handler: api.NewServer(f.Backend(), api.Options{}), ConnContext: api.LocalConnContext}
+	srv := &http.Server{Handler: server.New(f.Backend(), server.Options{}), ConnContext: server.LocalConnContext}
 	served := make(chan struct{})
 	go func() {
 		defer close(served)
 		_ = srv.Serve(ln)
 	}()
-	remote := httptest.NewUnstartedServer(api.NewServer(f.Backend(), api.Options{}))
+	remote := httptest.NewUnstartedServer(server.New(f.Backend(), server.Options{}))
 	remote.Config.ErrorLog = log.New(io.Discard, "", 0) // of certificates that were not trusted
 	remote.StartTLS()
 	env.Defer(remote.Close)

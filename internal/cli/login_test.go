@@ -16,14 +16,14 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 )
 
 func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
-	srv := httptest.NewUnstartedServer(api.NewServer(apitest.New().Backend(), api.Options{}))
+	srv := httptest.NewUnstartedServer(server.New(apitest.New().Backend(), server.Options{}))
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()
@@ -57,7 +57,7 @@ func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
 }
 
 func TestCtrlCEndsALoginThatAsksForSomething(t *testing.T) {
-	srv := httptest.NewUnstartedServer(api.NewServer(apitest.New().Backend(), api.Options{}))
+	srv := httptest.NewUnstartedServer(server.New(apitest.New().Backend(), server.Options{}))
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()
@@ -132,7 +132,7 @@ func (s *screenText) String() string {
 
 func TestWhoLogsInWithABrowserIsLoggedInOnTheCommandLine(t *testing.T) {
 	f := apitest.New()
-	srv := httptest.NewUnstartedServer(api.NewServer(f.Backend(), api.Options{}))
+	srv := httptest.NewUnstartedServer(server.New(f.Backend(), server.Options{}))
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()

@@ -19,6 +19,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -31,7 +32,7 @@ func agentOf(t *testing.T, h http.Handler, delay time.Duration) (m *Main, out, e
 		t.Fatal(err)
 	}
 	socket, listening := filepath.Join(dir, "api.sock"), make(chan struct{})
-	srv := &http.Server{Handler: h, ConnContext: api.LocalConnContext}
+	srv := &http.Server{Handler: h, ConnContext: server.LocalConnContext}
 	time.AfterFunc(delay, func() {
 		defer close(listening)
 		ln, err := net.Listen("unix", socket)
@@ -57,7 +58,7 @@ func agentOf(t *testing.T, h http.Handler, delay time.Duration) (m *Main, out, e
 }
 
 func TestAnAgentThatIsStartingIsWaitedFor(t *testing.T) {
-	m, out, errOut := agentOf(t, api.NewServer(apitest.New().Backend(), api.Options{}), 300*time.Millisecond)
+	m, out, errOut := agentOf(t, server.New(apitest.New().Backend(), server.Options{}), 300*time.Millisecond)
 	m.Examine = func(context.Context) doctor.Node { return doctor.Node{Name: "n1"} }
 	if status := m.Run(t.Context(), []string{"doctor"}); status != 3 || strings.Contains(out.String(), "agent-down") {
 		t.Errorf("status %d, %s%s", status, out, errOut)
@@ -67,11 +68,11 @@ func TestAnAgentThatIsStartingIsWaitedFor(t *testing.T) {
 func TestAnAgentThatTakesItsPlaceInTheClusterIsWaitedFor(t *testing.T) {
 	b := apitest.New().Backend()
 	var asked atomic.Int32
-	h := api.NewServer(b, api.Options{})
-	absent := api.NewServer(api.Backend{Cluster: b.Cluster, Tasks: b.Tasks, Doctor: b.Doctor, Absent: func() error {
+	h := server.New(b, server.Options{})
+	absent := server.New(server.Backend{Cluster: b.Cluster, Tasks: b.Tasks, Doctor: b.Doctor, Absent: func() error {
 		asked.Add(1)
 		return model.Errorf(model.ErrUnavailable, "its agent is just starting")
-	}}, api.Options{})
+	}}, server.Options{})
 	m, out, errOut := agentOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if asked.Load() < 2 {
 			absent.ServeHTTP(w, r)
@@ -102,7 +103,7 @@ func (quiet) Done() <-chan struct{} { return nil }
 func TestCtrlCIsTheOrdinaryEndOfEvents(t *testing.T) {
 	b, asked := apitest.New().Backend(), make(chan struct{}, 1)
 	b.Events = quiet{b.Events, asked}
-	m, _, errOut := agentOf(t, api.NewServer(b, api.Options{}), 0)
+	m, _, errOut := agentOf(t, server.New(b, server.Options{}), 0)
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()
 	ended := make(chan int)
@@ -127,7 +128,7 @@ func TestAtATerminalAPersonIsAsked(t *testing.T) {
 		{"cluster join", "KEY\n", "key that 'sauh cluster key' printed: \n", 0, []string{"Cluster.Join KEY"}},
 	} {
 		f := apitest.New()
-		m, _, errOut := agentOf(t, api.NewServer(f.Backend(), api.Options{}), 0)
+		m, _, errOut := agentOf(t, server.New(f.Backend(), server.Options{}), 0)
 		master, slave := openPTY(t)
 		if _, err := master.WriteString(c.typed); err != nil {
 			t.Fatal(err)
@@ -147,7 +148,7 @@ func TestAtATerminalAPersonIsAsked(t *testing.T) {
 }
 
 func TestTheListOfRolesFitsOnATerminal(t *testing.T) {
-	m, out, errOut := agentOf(t, api.NewServer(apitest.New().Backend(), api.Options{}), 0)
+	m, out, errOut := agentOf(t, server.New(apitest.New().Backend(), server.Options{}), 0)
 	if m.Run(t.Context(), []string{"role", "list"}) != 0 {
 		t.Fatal(errOut)
 	}

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 )
 
@@ -45,7 +45,7 @@ func TestAnAuthenticatorAppIsAddedByTheCodeThatItShows(t *testing.T) {
 		t.Fatal(err)
 	}
 	f := apitest.New()
-	srv := &http.Server{Handler: api.NewServer(f.Backend(), api.Options{}), ConnContext: api.LocalConnContext}
+	srv := &http.Server{Handler: server.New(f.Backend(), server.Options{}), ConnContext: server.LocalConnContext}
 	go func() { _ = srv.Serve(ln) }()
 	defer srv.Close()
 	run := func(args ...string) (int, string) {
