@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/openid"
+	"sauh.dev/sauh/internal/api/server"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
@@ -33,12 +34,12 @@ type guests struct {
 }
 
 // backend assigns a component to each role of the API.
-func (m *Member) backend(a *Agent, times lease.Params) api.Backend {
+func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 	files, seen := m.HAFiles, haadmin.ManagerView{Node: m.Name, Params: hacontrol.Params(times), View: m.Manager.View}
 	nodes := haadmin.NewNodes(haadmin.NodesDeps{
 		Store: m.Store, Roster: m.Roster, End: m.Shutdown.EndNode, Drain: m.Shutdown.DrainNode, RackChanged: m.Ceph.RackChanged,
 	})
-	return api.Backend{
+	return server.Backend{
 		Cluster:      a,
 		Follow:       m.Tasks.AwaitCache,
 		Tasks:        a.Tasks,

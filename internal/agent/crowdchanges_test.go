@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/agent/inventory"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/state"
-	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
@@ -61,7 +61,7 @@ func TestAListThatKeepsWhatDidNotChangeIsTheListMadeAnew(t *testing.T) {
 		what := c.change()
 		fresh := c.Member.Backend
 		fresh.Guests = agent.Guests{Inventory: inventory.New(kept.Inventory.Deps), Provisioner: kept.Provisioner, Source: kept.Source}
-		anew := api.NewServer(fresh, api.Options{})
+		anew := server.New(fresh, server.Options{})
 		for _, user := range users {
 			got, want := c.guestsSeen(c.Member.Handler, user, "gzip"), c.guestsSeen(anew, user, "")
 			if diff := cmp.Diff(want, got); diff != "" {

@@ -38,7 +38,7 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/tasklog"
-	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
@@ -114,7 +114,7 @@ type Member struct {
 	HAFiles    configfiles.HA
 	Ceph       *cephadmin.Service
 
-	Backend api.Backend
+	Backend server.Backend
 	Handler http.Handler  // the API with these roles
 	Woken   chan struct{} // has an element after something of this node changed that the worker looks at
 	Quorum  chan struct{} // has an element after the quorum came or went, for the manager

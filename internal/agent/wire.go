@@ -30,7 +30,7 @@ import (
 	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
-	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -58,7 +58,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.wireConfiguration(a)
 	m.registerPeers()
 	m.Backend = m.backend(a, times)
-	m.Handler = api.NewServer(m.Backend, api.Options{Logger: m.Log})
+	m.Handler = server.New(m.Backend, server.Options{Logger: m.Log})
 }
 
 // wireState creates the lease, the cache of the store and the components that only read and write the store.

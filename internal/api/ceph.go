@@ -3,10 +3,8 @@ package api
 import (
 	"context"
 	"encoding/json"
-	"slices"
 
 	"sauh.dev/sauh/internal/ceph"
-	"sauh.dev/sauh/internal/core/model"
 )
 
 // Ceph is the cluster of Ceph that this node is a client of.
@@ -68,78 +66,4 @@ type CephPool struct {
 	MinSize int  // copies without which nothing is written
 	PGs     int  // parts that it is spread by, a power of 2
 	Storage bool // make it a storage of the same name as well
-}
-
-func (s *server) cephRoutes() []route {
-	const at = "/nodes/{node}/ceph/"
-	size, minSize := integer("size", 1, 7), integer("min_size", 1, 7)
-	return slices.Concat(s.cephAnswers(at), []route{
-		here("PUT /sauh/ceph/conf", func(ctx context.Context, c *call) (any, error) { return nil, s.b.Ceph.SetCephConf(ctx, c.args["text"]) }, required(text("text"))),
-		here("PUT /sauh/ceph/rack", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.Ceph.SetCephRack(ctx, c.args["node"], c.args["rack"])
-		}, required(text("node")), text("rack")),
-		here("POST /sauh/ceph/forget", func(ctx context.Context, c *call) (any, error) {
-			return s.b.Ceph.ForgetCephNode(ctx, c.args["node"], c.args.bool("force"))
-		}, required(text("node")), flag("force")),
-		onNode("DELETE /sauh"+at, func(ctx context.Context, _ *call) (any, error) { return s.b.CephNode.PurgeCeph(ctx) }),
-		onNode("GET /sauh"+at+"place", func(ctx context.Context, c *call) (any, error) {
-			return nil, s.b.CephNode.CheckCephOSD(ctx, c.args["dev"], c.args.int("size", 0))
-		}, required(text("dev")), count("size")),
-		onNode("POST "+at+"restart", func(ctx context.Context, _ *call) (any, error) { return s.b.CephNode.RestartCeph(ctx) }),
-		onNode("POST "+at+"init", s.cephInit, text("network"), text("cluster-network"), size, minSize, flag("small")),
-		onNode("POST "+at+"mon/{monid}", s.ownDaemon("mon", "monid", CephNode.CreateCephDaemon)),
-		onNode("DELETE "+at+"mon/{monid}", s.ownDaemon("mon", "monid", CephNode.DestroyCephDaemon)),
-		onNode("POST "+at+"mgr/{id}", s.ownDaemon("mgr", "id", CephNode.CreateCephDaemon)),
-		onNode("DELETE "+at+"mgr/{id}", s.ownDaemon("mgr", "id", CephNode.DestroyCephDaemon)),
-		onNode("POST "+at+"osd", func(ctx context.Context, c *call) (any, error) {
-			return s.b.CephNode.CreateCephOSD(ctx, c.args["dev"], c.args.int("size", 0))
-		}, required(text("dev")), count("size")),
-		onNode("POST "+at+"osd/{osdid}/in", s.cephOSDIn(true), count("osdid")),
-		onNode("POST "+at+"osd/{osdid}/out", s.cephOSDIn(false), count("osdid")),
-		onNode("DELETE "+at+"osd/{osdid}", func(ctx context.Context, c *call) (any, error) {
-			return s.b.CephNode.DestroyCephOSD(ctx, int(c.args.int("osdid", -1)), c.args.bool("cleanup"), c.args.bool("force"))
-		}, count("osdid"), flag("cleanup"), flag("force")),
-		onNode("POST "+at+"pool", s.cephPoolCreate, required(text("name")), size, minSize, integer("pg_num", 1, 32768), flag("add_storages"),
-			oneOf("pg_autoscale_mode", "off")),
-		onNode("PUT "+at+"pool/{name}", func(ctx context.Context, c *call) (any, error) {
-			p := CephPool{Name: c.args["name"], Size: int(c.args.int("size", 0)), MinSize: int(c.args.int("min_size", 0)), PGs: int(c.args.int("pg_num", 0))}
-			if p.Size == 0 && p.MinSize == 0 && p.PGs == 0 {
-				return nil, model.Invalidf("size", "nothing to change: give size, min_size or pg_num")
-			}
-			return s.b.Ceph.SetCephPool(ctx, p)
-		}, size, minSize, integer("pg_num", 1, 32768)),
-		onNode("DELETE "+at+"pool/{name}", func(ctx context.Context, c *call) (any, error) {
-			return s.b.Ceph.DestroyCephPool(ctx, c.args["name"], c.args.bool("remove_storages"), c.args.bool("force"))
-		}, flag("force"), flag("remove_storages")),
-	})
-}
-
-func (s *server) cephOSDIn(in bool) handler {
-	return func(ctx context.Context, c *call) (any, error) {
-		return nil, s.b.Ceph.SetCephOSD(ctx, int(c.args.int("osdid", -1)), in)
-	}
-}
-
-func (s *server) cephInit(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.CephNode.InitCeph(ctx, CephInit{
-		Network: c.args["network"], ClusterNetwork: c.args["cluster-network"], Size: int(c.args.int("size", 3)), MinSize: int(c.args.int("min_size", 2)),
-		Small: c.args.bool("small"),
-	})
-}
-
-// ownDaemon makes or removes a node's one daemon of a kind, which has the node's name.
-func (s *server) ownDaemon(kind, param string, do func(CephNode, context.Context, string) (string, error)) handler {
-	return func(ctx context.Context, c *call) (any, error) {
-		if name := c.args[param]; name != c.node {
-			return nil, model.Invalidf(param, "monitors and managers are called like their node: use %s, not %s", c.node, name)
-		}
-		return do(s.b.CephNode, ctx, kind)
-	}
-}
-
-func (s *server) cephPoolCreate(ctx context.Context, c *call) (any, error) {
-	return s.b.Ceph.CreateCephPool(ctx, CephPool{
-		Name: c.args["name"], Size: int(c.args.int("size", 3)), MinSize: int(c.args.int("min_size", 2)), PGs: int(c.args.int("pg_num", 32)),
-		Storage: c.args.bool("add_storages"),
-	})
 }

@@ -2,155 +2,65 @@ package api
 
 import (
 	"context"
-	"strconv"
-	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
 )
 
-func (s *server) replicationRoutes() []route {
-	keys := []param{short("comment", 4096), flag("disable"), {name: "max-loss", kind: kindNumber}, {name: "rate", kind: kindNumber}, short("schedule", 128)}
-	return []route{
-		here("GET /cluster/replication", s.replicationList),
-		here("POST /cluster/replication", s.replicationAdd, append([]param{required(text("id")), required(oneOf("type", "local")), required(text("target")), text("source")}, keys...)...),
-		here("GET /cluster/replication/{id}", s.replicationGet),
-		here("PUT /cluster/replication/{id}", s.replicationSet, append([]param{text("delete"), text("digest")}, keys...)...),
-		here("DELETE /cluster/replication/{id}", s.replicationRemove, flag("keep"), flag("force")),
-		here("GET /sauh/replication", func(ctx context.Context, _ *call) (any, error) {
-			all, _, err := s.b.Replications.Replications(ctx)
-			return orEmpty(all, err)
-		}),
-		onNode("GET /nodes/{node}/replication", s.replicationStates, vmidParamNamed("guest")),
-		onNode("GET /nodes/{node}/replication/{id}", func(context.Context, *call) (any, error) {
-			return []obj{{"name": "schedule_now"}, {"name": "log"}, {"name": "status"}}, nil
-		}),
-		onNode("GET /nodes/{node}/replication/{id}/status", s.replicationState),
-		onNode("GET /nodes/{node}/replication/{id}/log", s.replicationLog, count("start"), count("limit")),
-		onNode("POST /nodes/{node}/replication/{id}/schedule_now", func(ctx context.Context, c *call) (any, error) {
-			return s.b.Replications.RunReplication(ctx, c.args["id"])
-		}),
-	}
+// Replication is a job that keeps copies of a guest's disks on another node, and how it goes.
+type Replication struct {
+	ID     string            `json:"id"` // "100-0"
+	Guest  model.VMID        `json:"guest"`
+	Number int               `json:"jobnum"`
+	Source string            `json:"source"` // the node that has the guest, "" if there is none
+	Target string            `json:"target"`
+	Values map[string]string `json:"values"` // the other keys of its section
+	// Rests says why it does not run, "" if it does.
+	Rests string `json:"rests,omitempty"`
+	// Needless: it has nothing to copy any more, and rests.
+	Needless bool `json:"needless,omitempty"`
+	// Next is when it runs next, in Unix seconds; 0 for never.
+	Next int64 `json:"next_sync,omitempty"`
+	// Running: it does now.
+	Running bool                   `json:"running,omitempty"`
+	State   model.ReplicationState `json:"state"`
 }
 
-func vmidParamNamed(name string) param {
-	p := vmidParam()
-	p.name = name
-	return p
+// Replications configures and runs replication jobs.
+type Replications interface {
+	// Replications lists all jobs; digest is that of replication.cfg.
+	Replications(ctx context.Context) (all []Replication, digest string, err error)
+	// AddReplication takes the keys of replication.cfg. ErrExists.
+	AddReplication(ctx context.Context, id string, values map[string]string) error
+	SetReplication(ctx context.Context, id string, e Edit) error
+	// RemoveReplication has the guest's node end a job, with its snapshots and, unless keep is set, the copies. With force only the entry goes, at once.
+	RemoveReplication(ctx context.Context, id string, keep, force bool) error
+	// RunReplication runs a job of this node's now.
+	RunReplication(ctx context.Context, id string) (upid string, err error)
+	// ReplicationLog is what the last cycle of a job of this node's said.
+	ReplicationLog(ctx context.Context, id string) ([]string, error)
 }
 
-func noReplication(id string) error { return notFoundf("no such replication job '%s'", id) }
-
-// replicationRow is a job as its file has it.
-func replicationRow(r Replication) obj {
-	o := typed(r.Values, "disable")
-	for _, key := range []string{"rate", "max-loss"} {
-		if n, err := strconv.ParseFloat(r.Values[key], 64); err == nil {
-			o[key] = n
-		}
-	}
-	o["id"], o["type"], o["guest"], o["jobnum"], o["target"] = r.ID, "local", r.Guest, r.Number, r.Target
-	if r.Source != "" {
-		o["source"] = r.Source
-	}
-	return o
+// FailoverRequest is what a person says when a guest is to be taken from a node that is lost.
+type FailoverRequest struct {
+	// AcceptLoss: also if more is lost than its replication job allows, and without the disks that have no copy.
+	AcceptLoss bool
+	// NodeIsOff: the person has seen that the lost node has no power.
+	NodeIsOff bool
+	// Start the guest when it is here. HA starts its resources in any case.
+	Start bool
 }
 
-// stateRow is the job with how it goes.
-func stateRow(r Replication) obj {
-	o := replicationRow(r)
-	o["vmtype"], o["last_sync"], o["last_try"], o["fail_count"], o["duration"] = "qemu", r.State.Sync, r.State.Try, r.State.Failures, r.State.Seconds
-	o["next_sync"], o["bytes"] = r.Next, r.State.Bytes
-	if r.State.Error != "" {
-		o["error"] = r.State.Error
-	}
-	if r.Rests != "" {
-		o["rests"] = r.Rests
-	}
-	return o
+// Failover is a guest that went on from copies of its disks.
+type Failover struct {
+	Guest model.VMID `json:"guest"`
+	From  string     `json:"from"` // the node that was lost
+	model.Failover
 }
 
-// maySeeReplication is for one job, whose id begins with its guest's number.
-func (c *call) maySeeReplication() error {
-	guest, _, _ := strings.Cut(c.args["id"], "-")
-	return c.who.Need("/vms/"+guest, "VM.Audit")
-}
-
-func (s *server) replicationList(ctx context.Context, c *call) (any, error) {
-	all, _, err := s.b.Replications.Replications(ctx)
-	out := []obj{}
-	for _, r := range all {
-		if c.who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
-			out = append(out, replicationRow(r))
-		}
-	}
-	return out, err
-}
-
-func (s *server) findReplication(ctx context.Context, id string) (Replication, string, error) {
-	all, digest, err := s.b.Replications.Replications(ctx)
-	if err != nil {
-		return Replication{}, "", err
-	}
-	for _, r := range all {
-		if r.ID == id {
-			return r, digest, nil
-		}
-	}
-	return Replication{}, "", noReplication(id)
-}
-
-func (s *server) replicationGet(ctx context.Context, c *call) (any, error) {
-	r, digest, err := s.findReplication(ctx, c.args["id"])
-	if err != nil {
-		return nil, err
-	}
-	o := replicationRow(r)
-	o["digest"] = digest
-	return o, nil
-}
-
-func (s *server) replicationAdd(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Replications.AddReplication(ctx, c.args["id"], settings(c.args, "id", "type"))
-}
-
-func (s *server) replicationSet(ctx context.Context, c *call) (any, error) {
-	e, err := edit(c.args, []string{"comment", "disable", "max-loss", "rate", "schedule"}, "id")
-	if err != nil {
-		return nil, err
-	}
-	return nil, s.b.Replications.SetReplication(ctx, c.args["id"], e)
-}
-
-func (s *server) replicationRemove(ctx context.Context, c *call) (any, error) {
-	return nil, s.b.Replications.RemoveReplication(ctx, c.args["id"], c.args.bool("keep"), c.args.bool("force"))
-}
-
-// replicationStates are the jobs of the node's guests that the asker may see.
-func (s *server) replicationStates(ctx context.Context, c *call) (any, error) {
-	all, _, err := s.b.Replications.Replications(ctx)
-	out := []obj{}
-	for _, r := range all {
-		if r.Source == c.node && (!c.args.has("guest") || c.args.int("guest", 0) == int64(r.Guest)) && c.who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
-			out = append(out, stateRow(r))
-		}
-	}
-	return out, err
-}
-
-func (s *server) replicationState(ctx context.Context, c *call) (any, error) {
-	r, _, err := s.findReplication(ctx, c.args["id"])
-	if err != nil {
-		return nil, err
-	}
-	return stateRow(r), nil
-}
-
-func (s *server) replicationLog(ctx context.Context, c *call) (any, error) {
-	lines, err := s.b.Replications.ReplicationLog(ctx, c.args["id"])
-	out := []LogLine{}
-	start, limit := int(c.args.int("start", 0)), int(c.args.int("limit", 0))
-	for i, text := range lines {
-		if i >= start && (limit == 0 || i < start+limit) {
-			out = append(out, LogLine{N: i + 1, T: text})
-		}
-	}
-	return withTotal{out, len(lines)}, err
+// Failovers bring guests back whose node is lost.
+type Failovers interface {
+	// Failover takes a guest of another node to this one. The task fails, and nothing is changed, while the other node may still run it.
+	Failover(ctx context.Context, id model.VMID, r FailoverRequest) (upid string, err error)
+	// Failovers lists the guests that went on from copies, as long as what they had at the end on the lost node is there, or not looked for yet.
+	Failovers(ctx context.Context) ([]Failover, error)
 }

@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/agent/metrics"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/rrd"
 	"sauh.dev/sauh/internal/host/sys"
@@ -224,7 +225,7 @@ func TestAGuestsDisksAreMeasured(t *testing.T) {
 		t.Errorf("process %d has %v", p.PID(), got)
 	}
 
-	srv := httptest.NewServer(api.NewServer(n.Member.Backend, api.Options{Local: func(*http.Request) bool { return true }}))
+	srv := httptest.NewServer(server.New(n.Member.Backend, server.Options{Local: func(*http.Request) bool { return true }}))
 	defer srv.Close()
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+"/api2/json/nodes/n1/qemu/100/rrddata?timeframe=hour", nil)
 	testutil.Must(t, err)

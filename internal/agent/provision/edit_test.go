@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/model"
@@ -193,7 +194,7 @@ func TestWhoeverIsToldOfAChangeFindsIt(t *testing.T) {
 	n.Bootstrap(st)
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\n\n[snap]\nsnaptime: 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
-	h := api.NewServer(n.Member.Backend, api.Options{Local: func(*http.Request) bool { return true }})
+	h := server.New(n.Member.Backend, server.Options{Local: func(*http.Request) bool { return true }})
 	ask := func(method, path, body string) string {
 		t.Helper()
 		r := httptest.NewRequest(method, api.Prefix+path, strings.NewReader(body))

@@ -1,0 +1,63 @@
+package rest
+
+import (
+	"context"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/schema"
+)
+
+// ServeCoverage answers with the methods of the Proxmox VE API that the server does and does not implement.
+func ServeCoverage(_ context.Context, c *Call) (any, error) {
+	return coverage(c.server.table.schema, c.server.table.Routes), nil
+}
+
+// coverage compares the schema, whose order it keeps, with the routes.
+func coverage(all *schema.API, routes []Route) api.Coverage {
+	built := map[*schema.Method]*Route{}
+	for i := range routes {
+		built[routes[i].Params.Method] = &routes[i]
+	}
+	c := api.Coverage{Version: schema.Version, Built: []api.CoveredMethod{}, Missing: []api.CoveredMethod{}}
+	for _, m := range all.Methods {
+		method, path, _ := strings.Cut(m.Name, " ")
+		one := api.CoveredMethod{Method: method, Path: path}
+		if rt := built[m]; rt != nil {
+			one.Lacks, one.More = rt.Params.differences()
+			c.Built = append(c.Built, one)
+		} else {
+			c.Missing = append(c.Missing, one)
+		}
+	}
+	return c
+}
+
+// differences names the parameters that only one of Proxmox VE and Sauh has.
+func (sp Spec) differences() (lacks, more []string) {
+	for _, p := range sp.Method.Params {
+		// The first of a family of devices stands for all of them.
+		if own, ok := sp.find(strings.Replace(p.Name, "[n]", "0", 1)); !ok || own.refused {
+			lacks = append(lacks, p.Name)
+		}
+	}
+	own := map[string]bool{}
+	for _, p := range sp.Params {
+		if sp.Method.Param(p.Name) == nil {
+			own[p.Name] = true
+		}
+	}
+	return lacks, slices.Sorted(maps.Keys(own))
+}
+
+// notImplemented begins with Proxmox VE's words, and names the method if there it is one.
+func (s *Server) notImplemented(method string, path []string) error {
+	e := Errorf(http.StatusNotImplemented, "Method '%s /%s' not implemented", method, joinPath(path))
+	if m := s.table.schema.Find(method, path); m != nil {
+		e.message += ": Sauh does not have Proxmox VE's " + m.Name + " yet"
+	}
+	return e
+}

@@ -1,0 +1,338 @@
+package rest
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"log/slog"
+	"net/http"
+	"strconv"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/access"
+)
+
+// MaxBody bounds what is read of one request, as in Proxmox VE: a guest's
+// configuration is a few kilobytes. A file that is uploaded has no bound.
+const MaxBody = 512 << 10
+
+type localKey struct{}
+
+// WithLocal marks the context of a connection that only root can open. Its requests need no credentials.
+func WithLocal(ctx context.Context) context.Context { return context.WithValue(ctx, localKey{}, true) }
+
+func isLocal(r *http.Request) bool {
+	local, _ := r.Context().Value(localKey{}).(bool)
+	return local
+}
+
+// Config is what a [Server] needs to authenticate, forward and answer requests.
+type Config struct {
+	// Access and Peers are nil on a node that is not a cluster member.
+	Access api.Access
+	Peers  api.Peers
+	// Owned is used by [Index] for paths below a guest.
+	Owned OwnerCheck
+	// Cluster tells whether an unreachable node is known to be offline.
+	Cluster api.Cluster
+	// ReadOnly returns the reason why changes are refused, or nil. It may be nil.
+	ReadOnly func() error
+	// Absent returns the error for [MemberOnly] routes. It is nil on a cluster member.
+	Absent func() error
+	// Follow waits until this node's reads reflect its writes. It may be nil.
+	Follow func(ctx context.Context)
+	// Logger receives the audit log and server errors.
+	Logger *slog.Logger
+	// Local reports whether a request came over root's Unix socket. If nil, the mark of [WithLocal] decides.
+	Local func(*http.Request) bool
+	// WriteTimeout bounds each write of a forwarded response.
+	WriteTimeout time.Duration
+}
+
+// Server authenticates, authorizes, forwards and answers API requests. It is safe for concurrent use.
+type Server struct {
+	cfg     Config
+	table   *Table
+	members *Members
+	log     *slog.Logger
+	root    *access.Config // for root on the socket and for members, who need no user.cfg
+}
+
+// NewServer returns a server for the routes of table, which it takes over.
+func NewServer(cfg Config, table *Table) *Server {
+	if cfg.Local == nil {
+		cfg.Local = isLocal
+	}
+	s := &Server{cfg: cfg, table: table, members: NewMembers(cfg.Peers), log: cfg.Logger}
+	s.root, _ = access.Parse(nil)
+	for i := range table.Routes {
+		if rt := &table.Routes[i]; rt.memberOnly && cfg.Absent != nil {
+			rt.do, rt.Stream = func(context.Context, *Call) (any, error) { return nil, cfg.Absent() }, nil
+		}
+	}
+	return s
+}
+
+// ServeHTTP answers one request: who asks, which route, here or on another node, with
+// which parameters.
+func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	path := splitPath(r.URL.Path)
+	if len(path) == 1 && path[0] == MetricsPath {
+		path = splitPath(api.Prefix + "/sauh/" + MetricsPath)
+	}
+	if len(path) >= 2 && path[0] == "api2" && path[1] == "extjs" {
+		r, path[1] = extjsAsJSON(r), "json"
+	}
+	if len(path) < 2 || path[0] != "api2" || path[1] != "json" {
+		s.fail(w, r, Errorf(http.StatusNotFound, "no such file '%s'", r.URL.Path))
+		return
+	}
+	path = path[2:]
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Time{}) // that of the connection's last answer
+	if isPeerPath(path) {
+		if !s.isMember(r) && !(r.TLS != nil && isJoinPath(path)) {
+			s.fail(w, r, notLoggedIn("No ticket"))
+			return
+		}
+		if s.cfg.Peers != nil {
+			if !s.isMember(r) {
+				r.Body = http.MaxBytesReader(w, r.Body, strangersBody)
+				readSoon(w, r)
+			}
+			s.cfg.Peers.Handler().ServeHTTP(w, r)
+			return
+		}
+	}
+	if err := s.dispatch(w, r, path); err != nil {
+		s.fail(w, r, err)
+	}
+}
+
+func isJoinPath(path []string) bool {
+	return len(path) == 2 && path[0] == "sauh" && path[1] == "join"
+}
+
+func isPeerPath(path []string) bool {
+	return isJoinPath(path) || len(path) >= 2 && path[0] == "sauh" && path[1] == "peer"
+}
+
+func (s *Server) dispatch(w http.ResponseWriter, r *http.Request, path []string) error {
+	switch r.Method {
+	case http.MethodGet, http.MethodPost, http.MethodPut, http.MethodDelete:
+	default:
+		return Errorf(http.StatusNotImplemented, "method '%s' not available", r.Method)
+	}
+	c := &Call{From: s.cameFrom(r), server: s}
+	err := s.answer(w, r, path, c)
+	// Another node notes what it carries out; strangers are not to fill the log.
+	if r.Method != http.MethodGet && (c.Args != nil || err != nil && c.asker(err) != "") {
+		c.Audit(r, err)
+	}
+	return err
+}
+
+// answer fills c as far as it comes; the parameters are there from when this node carries it out.
+func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c *Call) error {
+	rt, vars := s.match(r.Method, path)
+	who, err := s.asker(r, path)
+	if err != nil && !(rt != nil && rt.Permission.Check == access.Anybody{}) {
+		return err
+	}
+	if err != nil {
+		r.Body = http.MaxBytesReader(w, r.Body, strangersBody)
+	}
+	c.Who = who
+	r.Body = &steady{r.Body, http.NewResponseController(w)}
+	if rt == nil {
+		return s.notImplemented(r.Method, path)
+	}
+	if r.Method != http.MethodGet && !rt.always && s.cfg.ReadOnly != nil {
+		if err := s.cfg.ReadOnly(); err != nil {
+			return err
+		}
+	}
+	if rt.onNode {
+		if target, remote, err := s.remote(r, vars["node"]); err != nil || remote {
+			return s.forwardOr(w, r, who, target, rt.patience, err)
+		}
+	}
+	plain := r
+	if rt.FileBody {
+		plain = r.WithContext(r.Context())
+		plain.Body = http.NoBody
+	} else {
+		readSoon(w, r)
+	}
+	a, err := readArgs(plain, vars, rt.Params)
+	if err != nil {
+		return err
+	}
+	c.Args, c.Node, c.LogAttrs = a, s.members.LocalName(vars["node"]), rt.tell(a, vars)
+	return s.carryOut(w, r, rt, c)
+}
+
+// carryOut asks whether c is allowed, and does it.
+func (s *Server) carryOut(w http.ResponseWriter, r *http.Request, rt *Route, c *Call) error {
+	if err := rt.allow(c); err != nil {
+		return err
+	}
+	if c.Who != nil { // in place: who refuses a file marks r.Body as read
+		*r = *r.WithContext(api.WithUser(r.Context(), c.Who.ID()))
+	}
+	if errs := rt.Params.Check(c.Args); len(errs) > 0 {
+		return InvalidParams(errs)
+	}
+	if rt.Stream != nil {
+		return rt.Stream(w, r, c)
+	}
+	if rt.turns != nil {
+		leave, err := rt.turns.enter(r.Context(), c.Who.ID())
+		if err != nil {
+			return err
+		}
+		defer leave()
+	}
+	data, err := rt.do(r.Context(), c)
+	if r.Method != http.MethodGet && s.cfg.Follow != nil {
+		s.cfg.Follow(r.Context())
+	}
+	if err != nil {
+		return err
+	}
+	return Reply(w, r, data)
+}
+
+func (s *Server) forwardOr(w http.ResponseWriter, r *http.Request, who *access.Rights, target string, patience time.Duration, err error) error {
+	if err != nil {
+		return err
+	}
+	return s.forward(w, r, who, target, patience)
+}
+
+// withTotal is data with the number of all entries beside it.
+type withTotal struct {
+	data  any
+	total int
+}
+
+// WithTotal wraps one page of a list, so that the response also has the total number of entries.
+func WithTotal(data any, total int) any { return withTotal{data, total} }
+
+// Reply writes a successful response. Only streaming routes call it; for others the server does.
+func Reply(w http.ResponseWriter, r *http.Request, data any) error {
+	if a, ok := data.(*Listing); ok && !wantsExtjs(r) {
+		send(w, packed(w.Header(), r, a.length, a.plain, a.packed))
+		return nil
+	}
+	b, err := encoded(data)
+	if err != nil {
+		return err
+	}
+	if wantsExtjs(r) {
+		b = succeeded(b)
+	}
+	send(w, packed(w.Header(), r, len(b), func() []byte { return b }, func() []byte { return gzipped(b) }))
+	return nil
+}
+
+func encoded(data any) ([]byte, error) {
+	if a, ok := data.(*Listing); ok {
+		return a.plain(), nil
+	}
+	body := map[string]any{"data": data}
+	if t, ok := data.(withTotal); ok {
+		body["data"], body["total"] = t.data, t.total
+	}
+	return Marshal(body)
+}
+
+func send(w http.ResponseWriter, b []byte) {
+	setHeaders(w.Header(), len(b))
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(answerTime)) // a recorder has none
+	_, _ = w.Write(b)                                                              // an error here means that the client has gone
+}
+
+// Marshal encodes v as JSON without escaping < and >, as Proxmox VE does.
+func Marshal(v any) ([]byte, error) {
+	var b bytes.Buffer
+	enc := json.NewEncoder(&b)
+	enc.SetEscapeHTML(false)
+	err := enc.Encode(v)
+	return bytes.TrimRight(b.Bytes(), "\n"), err
+}
+
+func setHeaders(h http.Header, length int) {
+	h.Set("Content-Type", "application/json;charset=UTF-8")
+	h.Set("Content-Length", strconv.Itoa(length))
+	h.Set("Cache-Control", "max-age=0")
+	h.Set("Pragma", "no-cache")
+	h.Set("Expires", time.Now().UTC().Format(http.TimeFormat))
+	h.Set("Server", "pve-api-daemon/3.0")
+}
+
+// fail answers with an error. Nothing may have been written before.
+func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
+	if errors.Is(err, context.Canceled) && r.Context().Err() != nil {
+		return // the client has gone
+	}
+	e := AsError(err)
+	if e.status >= http.StatusInternalServerError {
+		s.log.Debug("request refused", "method", r.Method, "path", r.URL.Path, "status", e.status, "err", e.message)
+	}
+	writeError(w, r, e)
+}
+
+// writeError sends e with its text in the status line, where many clients look for
+// it and nowhere else. net/http cannot do that, so the connection is taken over,
+// written by hand and closed; where it cannot be taken over (HTTP/2, a test's
+// recorder) the phrase is the standard one.
+func writeError(w http.ResponseWriter, r *http.Request, e *Error) {
+	// A connection closed with unread bytes is reset, and a reset may overtake the answer.
+	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(errorWriteTimeout)) // a recorder has none
+	_, err := io.CopyN(io.Discard, bare(r.Body), MaxBody)
+	unread := !errors.Is(err, io.EOF)
+	status, phrase, body := e.status, e.Phrase(), e.body()
+	if wantsExtjs(r) && !e.noBody {
+		status, phrase, body = http.StatusOK, "OK", e.extjsBody()
+	}
+	h := w.Header()
+	setHeaders(h, len(body))
+	if e.noBody {
+		h.Del("Content-Type")
+	}
+	h.Set("Connection", "close")
+	if e.Kind != "" {
+		h.Set(api.KindHeader, e.Kind)
+	}
+	conn, buf, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		w.WriteHeader(status)
+		_, _ = w.Write(body)
+		return
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(errorWriteTimeout))
+	var out bytes.Buffer
+	out.WriteString("HTTP/1.1 " + strconv.Itoa(status) + " " + phrase + "\r\n")
+	h.Set("Date", time.Now().UTC().Format(http.TimeFormat))
+	_ = h.Write(&out)
+	out.WriteString("\r\n")
+	if r.Method != http.MethodHead {
+		out.Write(body)
+	}
+	_, _ = buf.Write(out.Bytes())
+	_ = buf.Flush()
+	if c, ok := conn.(interface{ CloseWrite() error }); ok && unread { // of a body that was refused for its length
+		_ = c.CloseWrite()
+		_, _ = io.CopyN(io.Discard, buf, MaxBody)
+	}
+}
+
+// errorWriteTimeout bounds the writing of an error to a client that does not read.
+const errorWriteTimeout = 10 * time.Second
+
+// MetricsPath is where Prometheus looks, outside of the API.
+const MetricsPath = "metrics"

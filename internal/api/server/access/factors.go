@@ -1,0 +1,119 @@
+package access
+
+import (
+	"context"
+	"crypto/rand"
+	"maps"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+)
+
+// Factors serves the second factors of users.
+type Factors struct {
+	accounts api.Access
+	confirm  ConfirmFunc
+}
+
+// NewFactors returns a handler that uses the given dependencies.
+func NewFactors(accounts api.Access, confirm ConfirmFunc) *Factors {
+	return &Factors{accounts: accounts, confirm: confirm}
+}
+
+// Routes returns the routes that h serves.
+func (h *Factors) Routes() []rest.Route {
+	password := rest.MaxText("password", 64)
+	return []rest.Route{
+		rest.Handle("GET /access/tfa", h.factorsOfAll),
+		rest.Handle("GET /access/tfa/{userid}", func(_ context.Context, c *rest.Call) (any, error) {
+			book, _, err := asked(h.accounts, c)
+			if err != nil {
+				return nil, err
+			}
+			return factorRows(book.Factors[c.Args["userid"]]), nil
+		}),
+		rest.Handle("POST /access/tfa/{userid}", h.factorAdd, rest.Required(rest.OneOf("type", "totp", "recovery")),
+			rest.MaxText("description", 255), rest.MaxText("totp", 2048), rest.MaxText("value", 64), password),
+		rest.Handle("DELETE /access/tfa/{userid}/{id}", h.factorRemove, password),
+		rest.Handle("PUT /access/users/{userid}/unlock-tfa", h.factorUnlock),
+	}
+}
+
+// factorRows say what there is, without any secret.
+func factorRows(u *access.UserFactors) []rest.Object {
+	out := []rest.Object{}
+	if u == nil {
+		return out
+	}
+	for _, e := range u.TOTP {
+		out = append(out, rest.Object{
+			"type": "totp", "id": e.ID, "description": e.Description, "created": e.Created,
+			"enable": rest.Bit(!e.Disabled),
+		})
+	}
+	if u.Recovery != nil {
+		out = append(out, rest.Object{
+			"type": "recovery", "id": "recovery", "description": "",
+			"created": u.Recovery.Created, "enable": 1,
+		})
+	}
+	return out
+}
+
+func (h *Factors) factorsOfAll(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
+	if err != nil {
+		return nil, err
+	}
+	all, some := c.Who.NeedAny("/access/groups", "User.Modify", "Sys.Audit") == nil, c.Who.UsersWith("User.Modify", "Sys.Audit")
+	out := []rest.Object{}
+	for _, id := range slices.Sorted(maps.Keys(book.Factors)) {
+		if all || id == c.Who.ID() || slices.Contains(some, id) {
+			out = append(out, rest.Object{"userid": id, "entries": factorRows(book.Factors[id])})
+		}
+	}
+	return out, nil
+}
+
+// factorAdd tells recovery keys once.
+func (h *Factors) factorAdd(ctx context.Context, c *rest.Call) (any, error) {
+	if err := h.confirm(ctx, c, "password"); err != nil {
+		return nil, err
+	}
+	user, now, answer := c.Args["userid"], time.Now(), rest.Object{}
+	return answer, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		if _, err := b.User(user); err != nil {
+			return err
+		}
+		if c.Args["type"] == "recovery" {
+			var random [10][10]byte
+			for i := range random {
+				_, _ = rand.Read(random[i][:]) // never fails
+			}
+			answer["id"], answer["recovery"] = "recovery", b.Factors.AddRecovery(user, random, now)
+			return nil
+		}
+		e := access.TOTPEntry{ID: newSecret(), Description: c.Args["description"], Created: now.Unix(), URI: c.Args["totp"]}
+		answer["id"] = e.ID
+		return b.Factors.AddTOTP(user, e, c.Args["value"], now)
+	})
+}
+
+func (h *Factors) factorRemove(ctx context.Context, c *rest.Call) (any, error) {
+	if err := h.confirm(ctx, c, "password"); err != nil {
+		return nil, err
+	}
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.Factors.Remove(c.Args["userid"], c.Args["id"]) })
+}
+
+func (h *Factors) factorUnlock(ctx context.Context, c *rest.Call) (any, error) {
+	was := false
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		was = b.Factors.Unlock(c.Args["userid"])
+		return nil
+	})
+	return rest.Bit(was), err
+}

@@ -1,0 +1,272 @@
+package access
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// loginsAtOnce bounds the memory and the processors that strangers can have a node spend on passwords.
+const loginsAtOnce = 2
+
+// logins slows down who guesses.
+type logins struct {
+	mu    sync.Mutex
+	brake access.Brake
+	turns chan struct{}
+	now   func() time.Time
+}
+
+func newLogins(now func() time.Time) *logins {
+	return &logins{turns: make(chan struct{}, loginsAtOnce), now: now}
+}
+
+// sources are what wrong logins are counted by: the address, and what it tries of one user, which another user's login from there does not forgive.
+func sources(from, user string) [2]string { return [2]string{from, from + " " + user} }
+
+// wait returns an error while nothing from there counts.
+func (l *logins) wait(from, user string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, source := range sources(from, user) {
+		if wait := l.brake.Wait(source, l.now()); wait > 0 {
+			return model.Errorf(model.ErrForbidden, "too many wrong passwords: wait %d seconds", int(wait.Seconds())+1)
+		}
+	}
+	return nil
+}
+
+// ended counts a login by how it ended. One that failed for a reason that says nothing of who tried counts neither for nor against him.
+func (l *logins) ended(from, user string, err error) {
+	for _, nobodysFault := range []error{model.ErrNoQuorum, context.Canceled, context.DeadlineExceeded} {
+		if errors.Is(err, nobodysFault) {
+			return
+		}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, source := range sources(from, user) {
+		if err == nil {
+			l.brake.Right(source)
+		} else {
+			l.brake.Wrong(source, l.now())
+		}
+	}
+}
+
+// Login serves password and OpenID Connect logins, and throttles failed attempts.
+type Login struct {
+	accounts api.Access
+	cluster  api.Cluster
+	openID   api.OpenID
+	logins   *logins
+	log      *slog.Logger
+}
+
+// NewLogin returns the login handler. now is the clock for throttling; log receives the reasons for failed logins.
+func NewLogin(
+	accounts api.Access,
+	cluster api.Cluster,
+	openID api.OpenID,
+	now func() time.Time,
+	log *slog.Logger,
+) *Login {
+	return &Login{accounts: accounts, cluster: cluster, openID: openID, logins: newLogins(now), log: log}
+}
+
+// Routes returns the routes that h serves.
+func (h *Login) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /access/ticket", func(context.Context, *rest.Call) (any, error) { return nil, nil }),
+		rest.Handle("POST /access/ticket", h.login, rest.Required(rest.MaxText("username", 64)),
+			rest.MaxText("realm", 32), rest.Required(rest.Text("password")), rest.Text("otp"),
+			rest.Text("tfa-challenge"),
+			rest.MaxText("path", 64), rest.MaxText("privs", 64), rest.Flag("new-format")),
+		rest.Handle("DELETE /sauh/token", h.giveUpToken),
+		rest.Handle("GET /access/openid", rest.Index("/access/openid")),
+		rest.Handle("POST /access/openid/auth-url", h.openIDBegin, rest.Required(rest.Text("realm")),
+			rest.Required(rest.MaxText("redirect-url", 255))),
+		rest.Handle("POST /access/openid/login", h.openIDLogin, rest.Required(rest.MaxText("code", 4096)),
+			rest.Required(rest.MaxText("redirect-url", 255)), rest.Required(rest.MaxText("state", 1024))),
+	}
+}
+
+// login answers every failure alike, so that nobody learns which users there are. The reason is in the log.
+func (h *Login) login(ctx context.Context, c *rest.Call) (any, error) {
+	user := c.Args["username"]
+	if realm := c.Args["realm"]; realm != "" {
+		user += "@" + realm
+	}
+	answer, err := h.tryLogin(ctx, c, user)
+	if err != nil {
+		h.log.Warn("login refused", "user", user, "from", c.From, "why", err)
+		return nil, rest.Errorf(http.StatusUnauthorized, "authentication failure")
+	}
+	return answer, nil
+}
+
+func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, error) {
+	if err := h.logins.wait(c.From, user); err != nil {
+		return nil, err
+	}
+	keys, err := rest.SigningKeys(ctx, h.accounts)
+	if err != nil {
+		return nil, err
+	}
+	book, err := rest.LoadBook(h.accounts)
+	if err != nil {
+		return nil, err
+	}
+	now, challenge := time.Now(), access.Challenge{}
+	missing := false
+	if again := c.Args["tfa-challenge"]; again != "" {
+		if err = keys.VerifyChallenge(again, user, now); err == nil {
+			err = h.secondFactor(ctx, user, c.Args["password"])
+		}
+	} else if err = h.firstFactor(ctx, c.From, book, user, c.Args["password"]); err == nil && !isTicket(c.Args["password"]) {
+		challenge, missing = book.Factors.Challenge(user)
+		if otp := c.Args["otp"]; missing && otp != "" {
+			missing, err = false, h.secondFactor(ctx, user, otp)
+		}
+	}
+	if err == nil {
+		err = book.MayLogIn(user, now)
+	}
+	h.logins.ended(c.From, user, err)
+	if err != nil {
+		return nil, err
+	}
+	c.LoggedIn = user
+	if missing {
+		c.LogAttrs = append(c.LogAttrs, slog.Bool("second-factor-missing", true))
+		return rest.Object{
+			"username": user, "ticket": keys.ChallengeTicket(user, challenge, now),
+			"CSRFPreventionToken": keys.CSRF(user, now), "NeedTFA": 1,
+		}, nil
+	}
+	rights := book.Rights(user)
+	if path := c.Args["path"]; path != "" {
+		return rest.Object{"username": user}, rights.Need(path, pveconf.SplitList(c.Args["privs"])...)
+	}
+	return h.ticket(ctx, rights, keys.Ticket(user, book.Password(user), now), keys.CSRF(user, now)), nil
+}
+
+// giveUpToken deletes the token that asks for it. Proxmox VE lets no token do that.
+func (h *Login) giveUpToken(ctx context.Context, c *rest.Call) (any, error) {
+	id := c.Who.ID()
+	if _, _, isToken := access.SplitToken(id); !isToken {
+		return nil, rest.Errorf(http.StatusBadRequest, "%s did not log in with a token", id)
+	}
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveToken(id) })
+}
+
+func (h *Login) ticket(ctx context.Context, rights *access.Rights, ticket, csrf string) rest.Object {
+	caps := rest.Object{}
+	for part, privileges := range rights.Capabilities() {
+		caps[part] = ones(privileges)
+	}
+	answer := rest.Object{"username": rights.ID(), "ticket": ticket, "CSRFPreventionToken": csrf, "cap": caps}
+	if st, err := h.cluster.Status(ctx); err == nil && rights.Has("/", "Sys.Audit") {
+		answer["clustername"] = st.Name
+	}
+	return answer
+}
+
+// ones prints a set as Proxmox VE does.
+func ones(set map[string]bool) rest.Object {
+	out := rest.Object{}
+	for k := range set {
+		out[k] = 1
+	}
+	return out
+}
+
+func isTicket(password string) bool { return strings.HasPrefix(password, "PVE:") }
+
+// firstFactor returns nil if the password is that of the user, or a ticket of his. Root's ticket stands for everybody's.
+func (h *Login) firstFactor(ctx context.Context, from string, book *access.Book, user, password string) error {
+	if isTicket(password) {
+		of, err := book.Keys.Verify(password, book.Password, time.Now())
+		if err == nil && (of == user || of == access.Root) {
+			return book.MayLogIn(of, time.Now())
+		}
+		return access.ErrTicket
+	}
+	return h.password(ctx, from, book, user, password)
+}
+
+// password does the same work for a user who does not exist.
+func (h *Login) password(ctx context.Context, from string, book *access.Book, user, password string) error {
+	select {
+	case h.logins.turns <- struct{}{}:
+		defer func() { <-h.logins.turns }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := h.logins.wait(from, user); err != nil { // others from there were wrong while this one waited for its turn
+		return err
+	}
+	name, realm, _ := access.SplitUser(user)
+	if _, err := book.User(user); err == nil && realm == "pam" {
+		return h.accounts.HostPassword(ctx, name, password)
+	}
+	hash := ""
+	if realm == "pve" {
+		hash = book.Passwords[name]
+	}
+	if !access.VerifyPassword(hash, password) {
+		return errors.New("wrong password")
+	}
+	return nil
+}
+
+// secondFactor takes the answer only once it is written down that it was used.
+func (h *Login) secondFactor(ctx context.Context, user, answer string) error {
+	var wrong error
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		wrong = b.Factors.Answer(user, answer, time.Now())
+		return nil
+	})
+	if wrong != nil { // also where that could not be written down
+		return wrong
+	}
+	return err
+}
+
+// ConfirmFunc checks the user's own password before a sensitive change; see [Login.Confirm].
+type ConfirmFunc func(ctx context.Context, c *rest.Call, param string) error
+
+// Confirm requires everyone except root to give their own password in the named parameter, so that a stolen ticket
+// cannot be used to take over an account.
+func (h *Login) Confirm(ctx context.Context, c *rest.Call, param string) error {
+	if c.Who.ID() == access.Root {
+		return nil
+	}
+	if !c.Args.Has(param) {
+		return rest.InvalidParam(param, "password is required to modify user")
+	}
+	user := c.Who.ID()
+	if err := h.logins.wait(c.From, user); err != nil {
+		return err
+	}
+	book, err := h.accounts.Book()
+	if err != nil {
+		return err
+	}
+	err = h.password(ctx, c.From, book, user, c.Args[param])
+	h.logins.ended(c.From, user, err)
+	if err != nil {
+		return model.Errorf(model.ErrForbidden, "your own password is wrong")
+	}
+	return nil
+}

@@ -1,0 +1,305 @@
+package access
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Users serves users, their passwords and their API tokens.
+type Users struct {
+	accounts api.Access
+	confirm  ConfirmFunc
+}
+
+// NewUsers returns a handler that uses the given dependencies.
+func NewUsers(accounts api.Access, confirm ConfirmFunc) *Users {
+	return &Users{accounts: accounts, confirm: confirm}
+}
+
+// Routes returns the routes that h serves.
+func (h *Users) Routes() []rest.Route {
+	person := []rest.Param{
+		rest.Flag("enable"), rest.Count("expire"), rest.MaxText("firstname", 1024),
+		rest.MaxText("lastname", 1024), rest.MaxText("email", 254), rest.Comment(), rest.MaxText("keys", 4096),
+		rest.Text("groups"),
+	}
+	token := []rest.Param{rest.Comment(), rest.Count("expire"), rest.Flag("privsep")}
+	user, tokens := "/access/users/{userid}", "/access/users/{userid}/token"
+	return []rest.Route{
+		rest.Handle("GET /access", rest.Index("/access")),
+		rest.Handle("GET /access/users", h.userList, rest.Flag("enabled"), rest.Flag("full")),
+		rest.Handle("POST /access/users", h.userAdd,
+			append([]rest.Param{rest.Required(rest.MaxText("userid", 64)), rest.Text("password")}, person...)...),
+		rest.Handle("GET "+user, h.userGet),
+		rest.Handle("PUT "+user, h.userSet, append([]rest.Param{rest.Flag("append")}, person...)...),
+		rest.Handle("DELETE "+user, func(ctx context.Context, c *rest.Call) (any, error) {
+			err := h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveUser(c.Args["userid"]) })
+			if errors.Is(err, model.ErrNotFound) {
+				err = nil // a user who is not there was deleted: so does Proxmox VE see it
+			}
+			return nil, err
+		}),
+		rest.Handle("PUT /access/password", h.setPassword, rest.Required(rest.MaxText("userid", 64)),
+			rest.Required(rest.Text("password")), rest.MaxText("confirmation-password", 64)),
+		rest.Handle("GET "+tokens, h.tokenList),
+		rest.Handle("GET "+tokens+"/{tokenid}", h.tokenGet),
+		rest.Handle("POST "+tokens+"/{tokenid}", h.tokenAdd, token...),
+		rest.Handle("PUT "+tokens+"/{tokenid}", h.tokenSet,
+			append([]rest.Param{rest.Flag("regenerate"), rest.Text("delete")}, token...)...),
+		rest.Handle("DELETE "+tokens+"/{tokenid}", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemoveToken(tokenID(c)) })
+		}),
+	}
+}
+
+func userRow(u *access.User) rest.Object {
+	o := rest.Object{"enable": rest.Bit(u.Enabled), "expire": u.Expire}
+	for key, v := range map[string]string{"firstname": u.FirstName, "lastname": u.LastName, "email": u.Email, "comment": u.Comment, "keys": u.Keys} {
+		rest.SetNonEmpty(o, key, v)
+	}
+	return o
+}
+
+func tokenRow(t *access.Token) rest.Object {
+	o := rest.Object{"expire": t.Expire, "privsep": rest.Bit(t.Separate)}
+	rest.SetNonEmpty(o, "comment", t.Comment)
+	return o
+}
+
+// userList shows those whom the asker may see, and himself.
+func (h *Users) userList(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
+	if err != nil {
+		return nil, err
+	}
+	privileges := []string{"User.Modify", "Sys.Audit"}
+	all := c.Who.NeedAny("/access/groups", privileges...) == nil
+	some := c.Who.UsersWith(privileges...)
+	out := []rest.Object{}
+	for _, id := range slices.Sorted(maps.Keys(book.Users)) {
+		u := book.Users[id]
+		if !all && id != c.Who.ID() && !slices.Contains(some, id) || c.Args.Has("enabled") && c.Args.Bool("enabled") != u.Enabled {
+			continue
+		}
+		o := userRow(u)
+		_, realm, _ := access.SplitUser(id)
+		o["userid"] = id
+		if r, err := book.Realms.Realm(realm); err == nil {
+			o["realm-type"] = r.Type
+		}
+		if c.Args.Bool("full") {
+			o["groups"], o["tokens"] = strings.Join(book.GroupsOf(id), ","), tokenRows(u)
+		}
+		out = append(out, o)
+	}
+	return out, nil
+}
+
+func tokenRows(u *access.User) []rest.Object {
+	out := []rest.Object{}
+	for _, name := range slices.Sorted(maps.Keys(u.Tokens)) {
+		o := tokenRow(u.Tokens[name])
+		o["tokenid"] = name
+		out = append(out, o)
+	}
+	return out
+}
+
+// asked finds the user whom the path names.
+func asked(accounts api.Access, c *rest.Call) (*access.Book, *access.User, error) {
+	book, err := accounts.Book()
+	if err != nil {
+		return nil, nil, err
+	}
+	u, err := book.User(c.Args["userid"])
+	return book, u, err
+}
+
+func (h *Users) userGet(_ context.Context, c *rest.Call) (any, error) {
+	book, u, err := asked(h.accounts, c)
+	if err != nil {
+		return nil, err
+	}
+	o, tokens := userRow(u), rest.Object{}
+	for name, t := range u.Tokens {
+		tokens[name] = tokenRow(t)
+	}
+	o["tokens"], o["groups"] = tokens, append([]string{}, book.GroupsOf(c.Args["userid"])...)
+	return o, nil
+}
+
+// applyTo sets what was given.
+func applyTo(u *access.User, a rest.Args) {
+	if a.Has("enable") {
+		u.Enabled = a.Bool("enable")
+	}
+	u.Expire = a.Int("expire", u.Expire)
+	for key, field := range map[string]*string{"firstname": &u.FirstName, "lastname": &u.LastName, "email": &u.Email, "comment": &u.Comment, "keys": &u.Keys} {
+		if a.Has(key) {
+			*field = a[key]
+		}
+	}
+}
+
+func (h *Users) userAdd(ctx context.Context, c *rest.Call) (any, error) {
+	id, hash := c.Args["userid"], ""
+	name, realm, _ := access.SplitUser(id)
+	book, err := h.accounts.Book()
+	if err != nil {
+		return nil, err
+	}
+	if _, err := book.Realms.Realm(realm); err != nil {
+		return nil, rest.InvalidParam("userid",
+			"'%s' is in no realm that there is: write name@pve for a user of the cluster, or name@pam for one of the node's operating system", id)
+	}
+	if c.Args.Has("password") {
+		var err error
+		if hash, err = newHash(realm, c.Args["password"]); err != nil {
+			return nil, err
+		}
+	}
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		u := access.User{Enabled: true}
+		applyTo(&u, c.Args)
+		if hash != "" {
+			b.Passwords[name] = hash
+		}
+		return b.AddUser(id, u, pveconf.SplitList(c.Args["groups"]))
+	})
+}
+
+func (h *Users) userSet(ctx context.Context, c *rest.Call) (any, error) {
+	id := c.Args["userid"]
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		if err := b.ChangeUser(id, func(u *access.User) { applyTo(u, c.Args) }); err != nil || !c.Args.Has("groups") {
+			return err
+		}
+		return b.Join(id, pveconf.SplitList(c.Args["groups"]), c.Args.Bool("append"))
+	})
+}
+
+// newHash is what is kept of a new password.
+func newHash(realm, password string) (string, error) {
+	switch {
+	case realm == "pam":
+		return "", rest.InvalidParam("password",
+			"the passwords of the realm %s are the node's own: set it there with 'passwd'", realm)
+	case realm != "pve":
+		return "", rest.InvalidParam("password",
+			"the users of the realm %s log in at its provider, which has their passwords", realm)
+	case len(password) < access.MinPassword:
+		return "", rest.InvalidParam("password", "value must be at least %d characters long", access.MinPassword)
+	case len(password) > access.MaxPassword:
+		return "", rest.InvalidParam("password", "value may only be %d characters long", access.MaxPassword)
+	}
+	salt := make([]byte, access.SaltSize)
+	_, _ = rand.Read(salt) // never fails
+	return access.HashPassword(password, salt), nil
+}
+
+func (h *Users) setPassword(ctx context.Context, c *rest.Call) (any, error) {
+	id := c.Args["userid"]
+	name, realm, _ := access.SplitUser(id)
+	if err := h.confirm(ctx, c, "confirmation-password"); err != nil {
+		return nil, err
+	}
+	hash, err := newHash(realm, c.Args["password"])
+	if err != nil {
+		return nil, err
+	}
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		_, err := b.User(id)
+		b.Passwords[name] = hash
+		return err
+	})
+}
+
+// tokenID is the full name of the token that the path names.
+func tokenID(c *rest.Call) string { return c.Args["userid"] + "!" + c.Args["tokenid"] }
+
+func (h *Users) tokenList(_ context.Context, c *rest.Call) (any, error) {
+	_, u, err := asked(h.accounts, c)
+	if err != nil {
+		return nil, err
+	}
+	return tokenRows(u), nil
+}
+
+func (h *Users) tokenGet(_ context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
+	if err != nil {
+		return nil, err
+	}
+	t, err := book.Token(tokenID(c))
+	if err != nil {
+		return nil, err
+	}
+	return tokenRow(t), nil
+}
+
+func newSecret() string {
+	var b [16]byte
+	_, _ = rand.Read(b[:]) // never fails
+	return access.TokenSecret(b)
+}
+
+// tokenAdd is the only time that a token's secret is told.
+func (h *Users) tokenAdd(ctx context.Context, c *rest.Call) (any, error) {
+	id, secret := tokenID(c), newSecret()
+	t := access.Token{Expire: c.Args.Int("expire", 0), Comment: c.Args["comment"], Separate: !c.Args.Has("privsep") || c.Args.Bool("privsep")}
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		b.Secrets[id] = access.HashToken(secret)
+		return b.AddToken(id, t)
+	})
+	if err != nil {
+		return nil, err
+	}
+	info := tokenRow(&t)
+	info["expire"], info["privsep"] = strconv.FormatInt(t.Expire, 10), strconv.Itoa(rest.Bit(t.Separate))
+	return rest.Object{"full-tokenid": id, "value": secret, "info": info}, nil
+}
+
+func (h *Users) tokenSet(ctx context.Context, c *rest.Call) (any, error) {
+	id, secret, answer := tokenID(c), "", rest.Object{}
+	if c.Args.Bool("regenerate") {
+		secret = newSecret()
+	}
+	for _, key := range pveconf.SplitList(c.Args["delete"]) {
+		if key != "comment" {
+			return nil, rest.InvalidParam("delete", "unknown option '%s'", key)
+		}
+	}
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		t, err := b.Token(id)
+		if err != nil {
+			return err
+		}
+		t.Expire = c.Args.Int("expire", t.Expire)
+		if c.Args.Has("privsep") {
+			t.Separate = c.Args.Bool("privsep")
+		}
+		if c.Args.Has("comment") || c.Args.Has("delete") {
+			err = b.CommentToken(id, c.Args["comment"])
+		}
+		if secret != "" {
+			b.Secrets[id] = access.HashToken(secret)
+		}
+		answer = tokenRow(t)
+		return err
+	})
+	if secret != "" {
+		answer["value"], answer["full-tokenid"] = secret, id
+	}
+	return answer, err
+}

@@ -1,0 +1,56 @@
+package server
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/api"
+)
+
+// Backend is the agent as the server sees it: one field a role, so that a test fakes only what it needs.
+type Backend struct {
+	// ReadOnly says why nothing may be changed through this node, and returns nil while it may. nil always allows it.
+	ReadOnly func() error
+	// Absent says why all but Cluster, Tasks and Doctor are nil: this node is no member. It is nil on a member.
+	Absent func() error
+	// Follow returns when what this node answers shows what it has written: whoever changed something looks there at once. nil: it always does.
+	Follow    func(ctx context.Context)
+	Cluster   api.Cluster
+	Guests    api.Guests
+	Monitor   api.Monitor
+	Power     api.Power
+	Agent     api.GuestAgent
+	CloudInit api.CloudInit
+	Edits     api.GuestEdits
+	Import    api.GuestImport
+	Tasks     api.Tasks
+	Doctor    api.Doctor
+	Storages  api.Storages
+	Files     api.StorageFiles
+	// Snapshots and Disks concern all disks of a guest.
+	Snapshots api.GuestSnapshots
+	Disks     api.GuestDisks
+	HA        api.HA
+	Alarms    api.HAAlarms
+	Rules     api.HARules
+	Services  api.HAServices
+	Nodes     api.HANodes
+	Emptying  api.Emptying
+	Fencing   api.HAFencing
+	Options   api.DatacenterOptions
+	Peers     api.Peers
+	// Replications are the jobs that copy guests' disks to other nodes.
+	Replications api.Replications
+	Ceph         api.Ceph
+	CephNode     api.CephNode
+	Failovers    api.Failovers
+	// Access is nil on a node that is no member: root alone can use it, over its socket.
+	Access       api.Access
+	OpenID       api.OpenID
+	Measurements api.Measurements
+	Events       api.Events
+	Surroundings api.Surroundings
+	Notes        api.NodeNotes
+	Firewalls    api.Firewalls
+	// Login lets somebody log in to this node: user without being asked, or whoever gives his name and password if that is "".
+	Login func(user string) (api.Terminal, error)
+}

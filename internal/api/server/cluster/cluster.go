@@ -1,0 +1,175 @@
+package cluster
+
+import (
+	"context"
+	"net"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+)
+
+// Membership serves the cluster's status and version, and adds and removes nodes.
+type Membership struct {
+	cluster api.Cluster
+	guests  api.Guests
+}
+
+// NewMembership returns a handler that uses the given dependencies.
+func NewMembership(cluster api.Cluster, guests api.Guests) *Membership {
+	return &Membership{cluster: cluster, guests: guests}
+}
+
+// Routes returns the routes that h serves.
+func (h *Membership) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /version", h.version),
+		rest.OnNode("GET /nodes/{node}/version", h.version),
+		rest.Handle("GET /cluster", rest.Index("/cluster")),
+		rest.Handle("GET /cluster/status", h.clusterStatus),
+		rest.Handle("POST /cluster/config", h.clusterCreate, rest.NoSchema(rest.Required(rest.Text("clustername"))),
+			rest.Text("nodename"), rest.Text("link0"), rest.Text("link1"), rest.Text("ha-profile")),
+		rest.Handle("GET /cluster/config/nodes", h.clusterConfigNodes),
+		rest.Handle("DELETE /cluster/config/nodes/{node}", h.clusterRemove),
+		rest.MemberOnly(rest.Handle("GET /cluster/nextid", h.nextID, rest.VMID())),
+		rest.Handle("GET /sauh/cluster/status", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.cluster.Status(ctx)
+		}),
+		rest.Handle("POST /sauh/cluster/key", h.clusterKey, rest.Integer("valid", 1, int64(maxKeyValid/time.Second))),
+		rest.Handle("POST /sauh/cluster/join", h.clusterJoin, rest.Required(rest.Text("key")), rest.Text("nodename")),
+		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/leave",
+			func(ctx context.Context, _ *rest.Call) (any, error) {
+				return nil, h.cluster.Leave(ctx, "")
+			})),
+		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/destroy",
+			func(ctx context.Context, c *rest.Call) (any, error) {
+				return nil, h.cluster.Leave(ctx, c.Args["clustername"])
+			}, rest.Required(rest.Text("clustername")))),
+	}
+}
+
+// A join key lives an hour if nobody says otherwise, and a week at most: it is a secret that gets forgotten in terminals.
+const (
+	defaultKeyValid = time.Hour
+	maxKeyValid     = 7 * 24 * time.Hour
+)
+
+func (h *Membership) version(context.Context, *rest.Call) (any, error) {
+	v := h.cluster.Version()
+	return rest.Object{
+		"release": api.LevelRelease, "version": api.LevelVersion, "repoid": repoID(v.Commit),
+		"sauh": v.Version, "go": v.Go,
+	}, nil
+}
+
+// repoID is the commit in the form of Proxmox VE's repoid: hexadecimal, short.
+func repoID(commit string) string {
+	id := strings.TrimLeft(commit, " ")
+	if len(id) > 16 {
+		id = id[:16]
+	}
+	if id == "" || strings.Trim(id, "0123456789abcdef") != "" {
+		return "00000000"
+	}
+	return id
+}
+
+// clusterStatus has the cluster first, because clients take entry 0 for it.
+func (h *Membership) clusterStatus(ctx context.Context, _ *rest.Call) (any, error) {
+	st, err := h.cluster.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := []rest.Object{{
+		"type": "cluster", "id": "cluster", "name": st.Name, "nodes": len(st.Nodes),
+		"quorate": rest.Bit(st.Quorate), "version": st.ConfigVersion,
+	}}
+	for _, n := range st.Nodes {
+		out = append(out, rest.Object{
+			"type": "node", "id": "node/" + n.Name, "name": n.Name, "nodeid": n.ID, "ip": n.Mgmt,
+			"online": rest.Bit(n.Online), "local": rest.Bit(n.Name == st.Local), "level": "",
+		})
+	}
+	return out, nil
+}
+
+func (h *Membership) clusterCreate(ctx context.Context, c *rest.Call) (any, error) {
+	mgmt, err := linkAddress(c.Args, "link0")
+	if err != nil {
+		return nil, err
+	}
+	cluster, err := linkAddress(c.Args, "link1")
+	if err != nil {
+		return nil, err
+	}
+	return nil, h.cluster.Create(ctx, api.CreateClusterRequest{
+		Name: c.Args["clustername"], NodeName: c.Args["nodename"], Mgmt: mgmt, Cluster: cluster, HAProfile: c.Args["ha-profile"],
+	})
+}
+
+// linkAddress reads "10.0.0.1" or "address=10.0.0.1"; the rest of the property string
+// concerns corosync, which there is none of.
+func linkAddress(a rest.Args, name string) (string, error) {
+	if !a.Has(name) {
+		return "", nil
+	}
+	addr := ""
+	for _, part := range strings.Split(a[name], ",") {
+		key, value, found := strings.Cut(part, "=")
+		switch {
+		case !found:
+			addr = key
+		case key == "address":
+			addr = value
+		default:
+			return "", rest.InvalidParam(name, "'%s' is not known here: give the address alone", key)
+		}
+	}
+	if net.ParseIP(addr) == nil {
+		return "", rest.InvalidParam(name, "'%s' is not an IP address", addr)
+	}
+	return addr, nil
+}
+
+func (h *Membership) clusterConfigNodes(ctx context.Context, _ *rest.Call) (any, error) {
+	nodes, err := h.cluster.Nodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := []rest.Object{}
+	for _, n := range nodes {
+		out = append(out, rest.Object{
+			"node": n.Name, "name": n.Name, "nodeid": strconv.Itoa(n.ID), "quorum_votes": strconv.Itoa(n.Votes),
+			"ring0_addr": n.Mgmt, "ring1_addr": n.Cluster,
+		})
+	}
+	return out, nil
+}
+
+func (h *Membership) clusterRemove(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.cluster.Remove(ctx, c.Args["node"])
+}
+
+func (h *Membership) clusterKey(ctx context.Context, c *rest.Call) (any, error) {
+	valid := time.Duration(c.Args.Int("valid", int64(defaultKeyValid/time.Second))) * time.Second
+	return h.cluster.Key(ctx, valid)
+}
+
+func (h *Membership) clusterJoin(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.cluster.Join(ctx, c.Args["key"], c.Args["nodename"])
+}
+
+// nextID prints a string although the schema says integer: so does Proxmox VE, and clients decode it as such.
+func (h *Membership) nextID(ctx context.Context, c *rest.Call) (any, error) {
+	if !c.Args.Has("vmid") {
+		id, err := h.guests.NextID(ctx)
+		return id.String(), err
+	}
+	id := c.Args.VMID()
+	if _, err := h.guests.Owner(ctx, id); err == nil {
+		return nil, rest.InvalidParam("vmid", "VM %d already exists", id)
+	}
+	return id.String(), nil
+}

@@ -1,0 +1,170 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/doctor"
+)
+
+// examineTimeout is more than a node takes that has a disk or a neighbour that hangs.
+const examineTimeout = 10 * time.Second
+
+// Doctor serves the health checks of nodes and of the cluster.
+type Doctor struct {
+	checks       api.Doctor
+	cluster      api.Cluster
+	replications api.Replications
+	absent       func() error
+	members      *rest.Members
+	haStatus     func(context.Context) (api.HAStatus, error)
+}
+
+// NewDoctor returns the health check handler. absent is nil on a cluster member, and otherwise explains why this node
+// is not one.
+func NewDoctor(
+	checks api.Doctor,
+	cluster api.Cluster,
+	replications api.Replications,
+	absent func() error,
+	members *rest.Members,
+	haStatus func(context.Context) (api.HAStatus, error),
+) *Doctor {
+	return &Doctor{
+		checks:       checks,
+		cluster:      cluster,
+		replications: replications,
+		absent:       absent,
+		members:      members,
+		haStatus:     haStatus,
+	}
+}
+
+// Routes returns the routes that h serves.
+func (h *Doctor) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /sauh/doctor", h.examineAll, rest.Text("node")),
+		rest.OnNode("GET /sauh/nodes/{node}/doctor", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.examineSelf(ctx)
+		}),
+	}
+}
+
+func (h *Doctor) examineSelf(ctx context.Context) (api.Examination, error) {
+	return judged(doctor.Facts{Nodes: []doctor.Node{h.checks.Examine(ctx)}}), nil
+}
+
+func judged(f doctor.Facts) api.Examination {
+	f.Now = time.Now()
+	return api.Examination{
+		Findings: append([]doctor.Finding{}, doctor.Judge(f)...),
+		Nodes:    append([]doctor.Node{}, f.Nodes...),
+	}
+}
+
+// examineAll has all nodes look at themselves, and judges what they saw together: that of two clocks one is wrong no node can tell alone.
+// With a node that one alone does, and if it does not answer, this node says what it knows of it.
+func (h *Doctor) examineAll(ctx context.Context, c *rest.Call) (any, error) {
+	node := c.Args["node"]
+	switch {
+	case h.absent != nil && (node == "" || node == rest.Localhost):
+		return h.examineSelf(ctx)
+	case h.absent != nil:
+		return nil, h.absent()
+	case node == rest.Localhost:
+		node = h.members.LocalName(node)
+	}
+	st, err := h.cluster.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	f := doctor.Facts{Cluster: h.clusterFacts(ctx, st)}
+	if node != "" {
+		other := func(name string) bool { return name != node }
+		st.Nodes = slices.DeleteFunc(slices.Clone(st.Nodes), func(n api.NodeStatus) bool { return other(n.Name) })
+		if len(st.Nodes) == 0 {
+			return nil, rest.NotFoundf("no such cluster node '%s'", node)
+		}
+		f.Cluster = &doctor.Cluster{Quorate: true, Members: slices.DeleteFunc(f.Cluster.Members, func(m doctor.Member) bool { return other(m.Name) })}
+	}
+	looked := rest.AskAllWithin(ctx, examineTimeout, h.members, rest.Reachable(st), func(node string) string {
+		return "/sauh/nodes/" + node + "/doctor"
+	}, h.examineSelf)
+	for _, n := range st.Nodes {
+		f.Nodes = append(f.Nodes, looked[n.Name].Nodes...)
+	}
+	return judged(f), nil
+}
+
+// clusterFacts is what this node knows of the cluster without asking anybody but for alarms.
+func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor.Cluster {
+	c := &doctor.Cluster{Quorate: st.Quorate, Votes: st.ExpectedVotes, Online: st.TotalVotes, Quorum: st.Quorum}
+	ha, err := h.haStatus(ctx)
+	if err != nil {
+		c.Unseen = append(c.Unseen, doctor.Unseen{What: "high availability", Why: err.Error()})
+	}
+	c.Problems = ha.Problems
+	if t := ha.Tolerance; t != nil {
+		c.Tolerance = &doctor.Tolerance{Nodes: t.Nodes, Wanted: t.Wanted, More: !t.Exact, Failed: t.Failed}
+		for _, l := range t.Lost {
+			c.Tolerance.Homeless = append(c.Tolerance.Homeless, l.SID)
+		}
+	}
+	for _, a := range ha.Alarms {
+		c.Alarms = append(c.Alarms, a.SID+": "+a.Text)
+	}
+	of := map[string]api.HANodeStatus{}
+	for _, n := range ha.Nodes {
+		of[n.Node] = n
+		for _, m := range n.Fencing {
+			c.Fencing = append(c.Fencing, doctor.Fencing{Node: m.Node, Method: m.Method, Grade: m.Grade, Reason: m.Reason})
+		}
+	}
+	for _, n := range st.Nodes {
+		h := of[n.Name]
+		c.Members = append(c.Members, doctor.Member{
+			Name: n.Name, Online: n.Online, Silence: time.Duration(h.SilenceMS) * time.Millisecond, Quarantine: h.Quarantine, Version: n.Version, QEMU: n.QEMU,
+			Unproven: err == nil && len(h.Fencing) == 0,
+		})
+	}
+	c.Copies = h.copies(ctx, c)
+	return c
+}
+
+// copies are the replication jobs that do not rest, those that have nothing to do any more, and those that rest on their own target while no other job copies the guest.
+func (h *Doctor) copies(ctx context.Context, c *doctor.Cluster) (out []doctor.Copy) {
+	all, _, err := h.replications.Replications(ctx)
+	if err != nil {
+		c.Unseen = append(c.Unseen, doctor.Unseen{What: "the copies on other nodes", Why: err.Error()})
+	}
+	for _, r := range all {
+		copied := func(o api.Replication) bool { return o.Guest == r.Guest && o.Rests == "" }
+		wanted := !r.Needless && r.Values["disable"] != "1" && r.Values["remove_job"] == ""
+		if r.Source == r.Target && wanted && !slices.ContainsFunc(all, copied) {
+			why := fmt.Sprintf("guest %s is there itself: have another node keep copies by 'sauh replication add %s --to NODE'", r.Guest, r.Guest)
+			out = append(out, doctor.Copy{Job: r.ID, From: r.Source, To: r.Target, Failed: why})
+			continue
+		}
+		if r.Rests != "" && !r.Needless {
+			continue
+		}
+		x := doctor.Copy{Job: r.ID, From: r.Source, To: r.Target, Needless: r.Needless, Synced: moment(r.State.Sync), Failed: r.State.Error}
+		if !r.Running {
+			x.Due = moment(r.Next)
+		}
+		out = append(out, x)
+	}
+	return out
+}
+
+// moment is zero for 0, which is never.
+func moment(unix int64) time.Time {
+	if unix == 0 {
+		return time.Time{}
+	}
+	return time.Unix(unix, 0)
+}

@@ -1,0 +1,271 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/coder/websocket"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+)
+
+const (
+	// consoleProtocol is the websocket subprotocol of raw bytes, the one that Proxmox VE's consoles use.
+	consoleProtocol = "binary"
+	// maxMessage bounds what a console's client sends at a time, as in Proxmox VE.
+	maxMessage = 128 << 10
+)
+
+// Timeouts bound how long a console waits for its client. All must be positive.
+type Timeouts struct {
+	// Idle is how long the client may take to read output or to answer a ping.
+	Idle time.Duration
+	// Login is how long the client may take to log in.
+	Login time.Duration
+	// Check is the interval at which the client is pinged and its permissions are checked again.
+	Check time.Duration
+}
+
+// Handler serves console tickets and WebSocket connections for guests and nodes.
+type Handler struct {
+	accounts api.Access
+	guests   api.Guests
+	login    func(user string) (api.Terminal, error)
+	owned    rest.OwnerCheck
+	timeouts Timeouts
+}
+
+// New returns the console handler. login opens a terminal on this node for a user, or with a login prompt for "".
+func New(
+	accounts api.Access,
+	guests api.Guests,
+	login func(user string) (api.Terminal, error),
+	owned rest.OwnerCheck,
+	timeouts Timeouts,
+) *Handler {
+	return &Handler{accounts: accounts, guests: guests, login: login, owned: owned, timeouts: timeouts}
+}
+
+// Routes returns the routes that h serves.
+func (h *Handler) Routes() []rest.Route {
+	return append([]rest.Route{
+		h.consoleRoute(),
+		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/vncproxy", h.vncProxy, rest.Flag("websocket"),
+			rest.Flag("generate-password"))),
+		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/termproxy", h.termProxy,
+			rest.OneOf("serial", guestPorts()[1:]...))),
+		h.vncWebsocketRoute(),
+	}, h.nodeConsoleRoutes()...)
+}
+
+func (h *Handler) consoleRoute() rest.Route {
+	rt := rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/console", nil)
+	rt.Stream = func(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
+		return h.guestConsole(w, r, c, "serial0", func(client *socket) (io.Reader, error) { return client, nil })
+	}
+	return rt
+}
+
+// guestConsole is console of a port of a guest.
+func (h *Handler) guestConsole(w http.ResponseWriter, r *http.Request, c *rest.Call, name string, begin func(*socket) (io.Reader, error)) error {
+	id, err := h.owned(r.Context(), c)
+	if err != nil {
+		return err
+	}
+	if r.Header.Get("Upgrade") == "" {
+		return rest.Errorf(http.StatusBadRequest, "the console of VM %d is a websocket: use 'sauh vm console %d'", id,
+			id)
+	}
+	return h.console(w, r, c, func() (io.ReadWriteCloser, error) { return h.openPort(r.Context(), id, name) }, begin)
+}
+
+// console joins a websocket and what open opens until either side ends, or the user may not any more. begin sees to it that the client is one that
+// may, and gives what it types.
+func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, open func() (io.ReadWriteCloser, error), begin func(*socket) (io.Reader, error)) error {
+	if err := mayStill(c); err != nil { // which notes what it is asked with
+		return err
+	}
+	port, err := open()
+	if err != nil {
+		return err
+	}
+	defer port.Close()
+	client, err := accept(w, r, h.timeouts.Idle)
+	if err != nil { // accept has answered
+		return nil
+	}
+	c.Audit(r, nil)
+	var input io.Reader
+	timeout := h.timeouts.Login
+	err = within(timeout, func() { client.end(errors.New("you did not log in in time")) }, func() (err error) {
+		input, err = begin(client)
+		return err
+	})
+	if err != nil {
+		client.end(err)
+		return nil
+	}
+	done := make(chan struct{})
+	var wg sync.WaitGroup
+	wg.Go(func() { h.watch(client, c, done) })
+	join(struct {
+		io.Reader
+		io.WriteCloser
+	}{telling{input, client}, client}, port)
+	close(done)
+	wg.Wait()
+	return nil
+}
+
+// watch ends a console whose client does not answer, or whose user has lost the right to it.
+func (h *Handler) watch(client *socket, c *rest.Call, done <-chan struct{}) {
+	tick := time.NewTicker(h.timeouts.Check)
+	defer tick.Stop()
+	for {
+		select {
+		case <-done:
+			return
+		case <-tick.C:
+		}
+		if err := mayStill(c); err != nil {
+			client.end(err)
+			return
+		}
+		if client.ping() != nil {
+			_ = client.ws.CloseNow()
+			return
+		}
+	}
+}
+
+// mayStill asks for the right to a console anew, by what the node knows now.
+func mayStill(c *rest.Call) error {
+	who, err := c.CurrentRights()
+	if err != nil {
+		return err
+	}
+	return who.Need(consolePath(c))
+}
+
+// consolePath is whose console is asked for, as in access control lists, and what one must be allowed there.
+func consolePath(c *rest.Call) (path, privilege string) {
+	if c.Args.Has("vmid") {
+		return rest.GuestPath(c), "VM.Console"
+	}
+	return "/nodes/" + c.Node, "Sys.Console"
+}
+
+// within calls f, and end, which has to end f, if that takes longer than limit.
+func within(limit time.Duration, end func(), f func() error) error {
+	late := time.AfterFunc(limit, end)
+	if err := f(); late.Stop() {
+		return err
+	}
+	return fmt.Errorf("no answer within %s", limit)
+}
+
+// socket is a websocket as a stream. What clients send may be text or binary: browsers send text where they type.
+type socket struct {
+	ctx      context.Context //nolint:containedctx // io.Reader and io.Writer have none
+	ws       *websocket.Conn
+	patience time.Duration
+	message  io.Reader // the one that is being read, nil between two
+}
+
+// accept makes the request a websocket, or answers why not.
+func accept(w http.ResponseWriter, r *http.Request, patience time.Duration) (*socket, error) {
+	ws, err := websocket.Accept(w, r, &websocket.AcceptOptions{
+		Subprotocols:       []string{consoleProtocol},
+		InsecureSkipVerify: true, // asker has looked which page it comes from; a request that was passed on names another host
+	})
+	if err != nil {
+		return nil, err
+	}
+	ws.SetReadLimit(maxMessage)
+	// The request's context ends with the connection only while net/http owns it.
+	return &socket{ctx: context.WithoutCancel(r.Context()), ws: ws, patience: patience}, nil
+}
+
+func (k *socket) Read(p []byte) (int, error) {
+	for {
+		if k.message == nil {
+			_, m, err := k.ws.Reader(k.ctx)
+			if err != nil {
+				return 0, err
+			}
+			k.message = m
+		}
+		n, err := k.message.Read(p)
+		if err != io.EOF {
+			return n, err
+		}
+		k.message = nil
+		if n > 0 {
+			return n, nil
+		}
+	}
+}
+
+func (k *socket) Write(p []byte) (int, error) {
+	ctx, cancel := context.WithTimeout(k.ctx, k.patience)
+	defer cancel()
+	return len(p), k.ws.Write(ctx, websocket.MessageBinary, p)
+}
+
+func (k *socket) ping() error {
+	ctx, cancel := context.WithTimeout(k.ctx, k.patience)
+	defer cancel()
+	return k.ws.Ping(ctx)
+}
+
+// telling tells the client why nothing more is taken from it.
+type telling struct {
+	io.Reader
+	client *socket
+}
+
+func (t telling) Read(p []byte) (int, error) {
+	n, err := t.Reader.Read(p)
+	if err != nil {
+		t.client.end(err) // does nothing if it was the client who ended
+	}
+	return n, err
+}
+
+// Close says goodbye and waits some seconds for the client to do the same.
+func (k *socket) Close() error { return k.ws.Close(websocket.StatusNormalClosure, "") }
+
+// maxReason is how long the reason of a websocket's end may be.
+const maxReason = 123
+
+// end closes the socket with the reason.
+func (k *socket) end(why error) {
+	reason := why.Error()
+	_ = k.ws.Close(websocket.StatusPolicyViolation, strings.ToValidUTF8(reason[:min(len(reason), maxReason)], ""))
+}
+
+// join copies both ways until one side ends, closes both and waits for both copies.
+func join(a, b io.ReadWriteCloser) {
+	var wg sync.WaitGroup
+	var once sync.Once
+	end := func() {
+		once.Do(func() {
+			_ = a.Close()
+			_ = b.Close()
+		})
+	}
+	for _, p := range [][2]io.ReadWriteCloser{{a, b}, {b, a}} {
+		wg.Go(func() {
+			defer end()
+			_, _ = io.Copy(p[0], p[1])
+		})
+	}
+	wg.Wait()
+}

@@ -1,0 +1,66 @@
+package console
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"io"
+	"net/http"
+	"strconv"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/console"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+)
+
+func (h *Handler) nodeConsoleRoutes() []rest.Route {
+	open := rest.OnNode("GET /nodes/{node}/vncwebsocket", nil,
+		rest.Required(rest.Integer("port", firstPort, firstPort+99)), rest.Required(rest.MaxText("vncticket", 512)))
+	open.Stream = h.nodeWebsocket
+	return []rest.Route{
+		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/termproxy", h.nodeTermProxy, rest.OneOf("cmd", "login"))),
+		open,
+	}
+}
+
+// nodeTermProxy gives a ticket for a login at the node.
+func (h *Handler) nodeTermProxy(ctx context.Context, c *rest.Call) (any, error) {
+	return h.ticketFor(ctx, c, firstPort)
+}
+
+// ticketFor gives a ticket for what has the port.
+func (h *Handler) ticketFor(ctx context.Context, c *rest.Call, port int) (rest.Object, error) {
+	keys, err := rest.SigningKeys(ctx, h.accounts)
+	if err != nil {
+		return nil, err
+	}
+	random := make([]byte, console.PasswordSize*3/4)
+	_, _ = rand.Read(random) // never fails
+	of := consoleOf(c, port)
+	ticket := keys.ConsoleTicket(of, base64.RawURLEncoding.EncodeToString(random), time.Now())
+	return rest.Object{"user": of.User, "ticket": ticket, "port": strconv.Itoa(of.Port), "cert": "", "upid": ""}, nil
+}
+
+// nodeWebsocket lets the holder of a ticket of nodeTermProxy log in. root has done so already; everybody else is asked for the name and the password of a user of the node.
+func (h *Handler) nodeWebsocket(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
+	if _, err := h.verifyConsole(c); err != nil {
+		return err
+	}
+	if r.Header.Get("Upgrade") == "" {
+		return rest.Errorf(http.StatusBadRequest, "the console of node %s is a websocket", c.Node)
+	}
+	user := ""
+	if c.Who.ID() == access.Root {
+		user = "root"
+	}
+	var terminal api.Terminal
+	open := func() (_ io.ReadWriteCloser, err error) {
+		terminal, err = h.login(user)
+		return terminal, err
+	}
+	return h.console(w, r, c, open, func(client *socket) (io.Reader, error) {
+		return console.ServeTerminal(client, c.Who.ID()+":"+c.Args["vncticket"], func(columns, rows uint16) { _ = terminal.Resize(columns, rows) })
+	})
+}

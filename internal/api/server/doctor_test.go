@@ -1,0 +1,61 @@
+package server_test
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// n2 answers, n3 does not.
+func TestDoctorEndpoints(t *testing.T) {
+	n1, n2, _ := pair(t)
+	n1.Seen.Guard = &doctor.Guard{Answers: true, Grade: "none"}
+	n2.Seen = doctor.Node{Name: "n2", Agent: true, Member: true, CutOff: "vmbr0: no carrier"}
+	transcript(t, "doctor", n1, `
+GET /sauh/doctor
+GET /sauh/doctor?node=n2
+GET /sauh/doctor?node=n3
+GET /sauh/doctor?node=n9
+GET /sauh/nodes/n1/doctor
+GET /sauh/nodes/n2/doctor
+GET /sauh/nodes/n3/doctor
+GET /sauh/nodes/n9/doctor
+`)
+}
+
+// Guest 101 is on the target of its only job, guest 102 has another one as well.
+func TestAGuestThatNoJobCopiesIsNamed(t *testing.T) {
+	n1, _, front := pair(t)
+	n1.Jobs = []api.Replication{
+		{ID: "101-0", Guest: 101, Source: "n2", Target: "n2", Rests: "it is there"},
+		{ID: "102-0", Guest: 102, Source: "n2", Target: "n2", Rests: "it is there"},
+		{ID: "102-1", Guest: 102, Source: "n2", Target: "n1"},
+	}
+	got := exchange(t, front, "GET /sauh/doctor")
+	if !strings.Contains(got, "job 101-0 to n2: guest 101 is there itself: have another node keep copies by 'sauh replication add 101 --to NODE'") || strings.Contains(got, "job 102") {
+		t.Error(got)
+	}
+}
+
+func TestANodeThatIsNoMemberIsExaminedAlone(t *testing.T) {
+	f := apitest.New()
+	f.Seen = doctor.Node{Name: "n1", Agent: true}
+	h := server.New(server.Backend{
+		Cluster: f.Backend().Cluster, Tasks: f.Backend().Tasks, Doctor: f.Backend().Doctor,
+		Absent: func() error { return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster") },
+	}, server.Options{Local: func(*http.Request) bool { return true }})
+	for _, path := range []string{"/sauh/doctor", "/sauh/nodes/localhost/doctor"} {
+		w := httptest.NewRecorder()
+		h.ServeHTTP(w, httptest.NewRequest("GET", api.Prefix+path, nil))
+		if want := `{"data":{"findings":[{"code":"no-cluster","severity":"note","nodes":["n1"],`; w.Code != http.StatusOK || !strings.HasPrefix(w.Body.String(), want) {
+			t.Errorf("%s: %d %s", path, w.Code, w.Body)
+		}
+	}
+}

@@ -1,0 +1,81 @@
+package server
+
+import (
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+)
+
+// ConsoleLoginTimeout returns options that shorten only the time a console's client has to log in.
+func ConsoleLoginTimeout(d time.Duration) Options { return Options{consoleLoginTimeout: d} }
+
+// ConsoleCheckInterval returns options that shorten only the interval between permission checks of an open console.
+func ConsoleCheckInterval(d time.Duration) Options { return Options{consoleCheckInterval: d} }
+
+// StopLoginClock makes the delay after failed logins last for the whole test, however slow the machine is.
+func StopLoginClock(o Options) Options {
+	now := time.Now()
+	o.loginClock = func() time.Time { return now }
+	return o
+}
+
+func allRoutes() []rest.Route { return table(Backend{}, Options{}.withDefaults()).Routes }
+
+// ToldParameters has all parameters of what changes something by whether the log has their values.
+func ToldParameters() string {
+	told, hidden := map[string]bool{}, map[string]bool{}
+	for _, rt := range allRoutes() {
+		for _, p := range rt.Params.Params {
+			switch {
+			case rt.Method == http.MethodGet || rt.Permission.Check == access.Anybody{}:
+			case rt.LogsValue(p.Name):
+				told[p.Name] = true
+			default:
+				hidden[p.Name] = true
+			}
+		}
+	}
+	list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), "\n") }
+	return "with their values, as are a guest's but cipassword and description:\n\n" + list(told) + "\n\nwith their names alone:\n\n" + list(hidden) + "\n"
+}
+
+// Asked is what a route asks of who sends a request.
+type Asked struct {
+	Schema  string   // the JSON of Proxmox VE's schema, "" for what is beyond it
+	Own     []string // privileges that Sauh asks for instead, or RootOnly or LoggedIn
+	Further bool     // more hangs on the parameters
+}
+
+// What there is in Own besides privileges.
+const (
+	RootOnly = "root"
+	LoggedIn = "all"
+)
+
+// AskedByRoute has all routes by their patterns.
+func AskedByRoute() map[string]Asked {
+	own, out := ownChecks(), map[string]Asked{}
+	for _, rt := range allRoutes() {
+		a := Asked{Further: rt.Condition != nil}
+		if rt.Params.Method != nil {
+			a.Schema = rt.Params.Method.Permissions
+		}
+		switch c := own[rt.Pattern()].(type) {
+		case access.Needs:
+			a.Own = c.Privileges
+		case access.AnyOf: // the others hang on a parameter
+			a.Own = c[0].(access.Needs).Privileges
+		case access.LoggedIn:
+			a.Own = []string{LoggedIn}
+		case access.RootOnly:
+			a.Own = []string{RootOnly}
+		}
+		out[rt.Pattern()] = a
+	}
+	return out
+}

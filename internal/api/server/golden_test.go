@@ -1,0 +1,479 @@
+package server_test
+
+import (
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+var update = flag.Bool("update", false, "write the golden files")
+
+// serve is a server whose clients all count as local.
+func serve(t *testing.T, f *apitest.Fake) *httptest.Server {
+	t.Helper()
+	return serveBackend(t, f.Backend())
+}
+
+func serveBackend(t *testing.T, b server.Backend) *httptest.Server {
+	t.Helper()
+	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }}))
+	t.Cleanup(srv.Close)
+	return srv
+}
+
+// exchange is one request as a line of a transcript: METHOD PATH [BODY].
+func exchange(t *testing.T, srv *httptest.Server, line string) string {
+	t.Helper()
+	method, rest, _ := strings.Cut(line, " ")
+	path, body, _ := strings.Cut(rest, " ")
+	req, err := http.NewRequestWithContext(t.Context(), method, srv.URL+api.Prefix+path, strings.NewReader(body))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if strings.HasPrefix(body, "{") {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	resp, err := http.DefaultClient.Do(req)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer resp.Body.Close()
+	b, err := io.ReadAll(resp.Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return fmt.Sprintf("> %s\n< %s\n< %s\n", line, resp.Status, strings.TrimSpace(string(b)))
+}
+
+// timeless replaces what depends on the moment.
+func timeless(s string) string {
+	s = regexp.MustCompile(`"timestamp":\d+`).ReplaceAllString(s, `"timestamp":0`)
+	return regexp.MustCompile(`\w{3} \w{3} [ \d]\d \d\d:\d\d:\d\d \d{4}`).ReplaceAllString(s, "DATE")
+}
+
+// Each file in testdata is a transcript: requests, answers, and at its end the changes that the backend was asked for.
+func transcript(t *testing.T, name string, f *apitest.Fake, lines string) {
+	t.Helper()
+	srv := serve(t, f)
+	var got strings.Builder
+	for line := range strings.Lines(strings.TrimSpace(lines)) {
+		got.WriteString(timeless(exchange(t, srv, strings.TrimSpace(line))))
+	}
+	for _, c := range f.Calls() {
+		got.WriteString("= " + c + "\n")
+	}
+	golden(t, "testdata/"+name+".golden", got.String())
+}
+
+func golden(t *testing.T, file, got string) {
+	t.Helper()
+	if *update {
+		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(string(want), got); diff != "" {
+		t.Errorf("%s differs (-want +got); write it with -update:\n%s", file, diff)
+	}
+}
+
+func TestClusterEndpoints(t *testing.T) {
+	transcript(t, "cluster", apitest.New(), `
+GET /version
+GET /cluster/status
+GET /sauh/cluster/status
+POST /cluster/config clustername=demo&nodename=n1&link0=10.10.1.1&link1=address=10.10.2.1
+POST /cluster/config {"clustername":"demo"}
+POST /cluster/config clustername=demo&ha-profile=fast
+POST /cluster/config nodename=n1
+POST /cluster/config clustername=demo&link0=nonsense
+POST /cluster/config clustername=demo&link0=10.0.0.1,priority=3
+POST /cluster/config clustername=demo&votes=1
+GET /cluster/config/nodes
+GET /cluster
+DELETE /cluster/config/nodes/n3
+DELETE /cluster/config/nodes/N_3
+GET /cluster/resources
+GET /cluster/resources?type=vm
+GET /cluster/resources?type=node
+GET /cluster/resources?type=storage
+GET /cluster/resources?type=sdn
+GET /cluster/resources?type=badcall
+GET /cluster/nextid
+GET /cluster/nextid?vmid=200
+GET /cluster/nextid?vmid=100
+GET /cluster/nextid?vmid=99
+GET /cluster/nextid?vmid=abc
+POST /sauh/cluster/key
+POST /sauh/cluster/key valid=600
+POST /sauh/cluster/key valid=0
+POST /sauh/cluster/join key=KEY&nodename=n4
+POST /sauh/cluster/join
+POST /sauh/cluster/leave
+POST /sauh/cluster/leave force=1
+`)
+}
+
+func TestNodeEndpoints(t *testing.T) {
+	transcript(t, "node", apitest.New(), `
+GET /nodes
+GET /nodes/n1/status
+GET /nodes/localhost/status
+GET /sauh/nodes/n1/info
+GET /nodes/n9/status
+GET /nodes/n2/status
+GET /nodes/UPPER/status
+GET /nodes/n1/status?x=1
+GET /nodes/n1/version
+GET /nodes/n1/network
+GET /nodes/n1/network?type=any_bridge
+GET /nodes/n1/network?type=vnet
+GET /nodes/n1/network?type=tap
+GET /nodes/n1/network/vmbr0
+GET /nodes/n1/network/vmbr9
+POST /nodes/n1/network iface=vmbr9&type=bridge
+GET /nodes/n1/dns
+PUT /nodes/n1/dns search=example.org&dns1=192.0.2.9&dns3=2001:db8::1
+PUT /nodes/n1/dns search=a.example%0Anameserver+192.0.2.66
+PUT /nodes/n1/dns search=a%3Bb
+PUT /nodes/n1/dns search=example.org&dns1=resolver
+PUT /nodes/n1/dns dns1=192.0.2.9
+GET /nodes/n1/disks/list
+GET /nodes/n1/disks/list?type=unused&include-partitions=1
+GET /nodes/n1/certificates/info
+POST /nodes/n1/certificates/custom certificates=chain&key=key
+POST /nodes/n1/certificates/custom certificates=chain
+POST /nodes/n1/certificates/custom certificates=newer&force=1
+GET /nodes/n1/certificates/info
+DELETE /nodes/n1/certificates/custom
+GET /nodes/n1/subscription
+GET /nodes/n1/config
+GET /nodes/n1/config?property=location
+PUT /nodes/n1/config description=upstairs
+PUT /nodes/n1/config delete=description
+PUT /nodes/n1/config delete=wakeonlan
+PUT /nodes/n1/config wakeonlan=aa:bb:cc:dd:ee:ff
+`)
+}
+
+func TestGuestAgentEndpoints(t *testing.T) {
+	f := apitest.New()
+	f.OS.Files["/etc/latin"] = "caf\xe9"
+	f.OS.Files["/etc/utf"] = "café"
+	transcript(t, "agent", f, `
+GET /nodes/n1/qemu/100/agent
+POST /nodes/n1/qemu/100/agent command=ping
+POST /nodes/n1/qemu/100/agent command=bogus
+POST /nodes/n1/qemu/100/agent/ping
+GET /nodes/n1/qemu/100/agent/ping
+GET /nodes/n1/qemu/100/agent/get-osinfo
+GET /nodes/n1/qemu/100/agent/get-vcpus
+POST /nodes/n1/qemu/100/agent/fsfreeze-status
+GET /nodes/n1/qemu/999/agent/get-osinfo
+POST /nodes/n1/qemu/100/agent/exec command=ls&command=-l&command=a,b
+POST /nodes/n1/qemu/100/agent/exec {"command":["ls","-l"],"input-data":"x"}
+POST /nodes/n1/qemu/100/agent/exec command=ls
+POST /nodes/n1/qemu/100/agent/exec {"command":[]}
+POST /nodes/n1/qemu/100/agent/exec
+GET /nodes/n1/qemu/100/agent/exec-status?pid=7
+GET /sauh/nodes/n1/qemu/100/agent/exec-status?pid=7
+GET /nodes/n1/qemu/100/agent/exec-status?pid=x
+GET /nodes/n1/qemu/100/agent/file-read?file=/etc/hostname
+GET /nodes/n1/qemu/100/agent/file-read?file=/etc/hostname&decode=0&offset=1&count=1
+GET /nodes/n1/qemu/100/agent/file-read?file=/etc/hostname&count=16777217
+GET /nodes/n1/qemu/100/agent/file-read?file=/etc/latin
+GET /nodes/n1/qemu/100/agent/file-read?file=/etc/utf
+GET /nodes/n1/qemu/100/agent/file-read?file=/nowhere
+POST /nodes/n1/qemu/100/agent/file-write file=/a&content=x%3Dy
+POST /nodes/n1/qemu/100/agent/file-write file=/a&content=eA==&encode=0
+POST /nodes/n1/qemu/100/agent/file-write file=/a&content=%25&encode=0
+POST /sauh/nodes/n1/qemu/100/agent/file-write file=/a&content=eA==&append=1
+POST /nodes/n1/qemu/100/agent/set-user-password username=root&password=secret
+POST /nodes/n1/qemu/100/agent/set-user-password username=root
+`)
+	f = apitest.New()
+	f.Fail["Agent.AgentCommand"] = model.Errorf(model.ErrUnavailable, "QEMU guest agent is not running")
+	transcript(t, "agentsilent", f, "POST /nodes/n1/qemu/100/agent/ping")
+}
+
+func TestCloudInitEndpoints(t *testing.T) {
+	f := apitest.New()
+	f.Configs[100].Values["cipassword"] = "$5$salt$hash"
+	f.Configs[100].Values["ciuser"] = "ann"
+	transcript(t, "cloudinit", f, `
+GET /nodes/n1/qemu/100/cloudinit
+GET /nodes/n1/qemu/100/cloudinit/dump?type=user
+GET /nodes/n1/qemu/100/cloudinit/dump?type=network
+GET /nodes/n1/qemu/100/cloudinit/dump
+GET /nodes/n1/qemu/100/cloudinit/dump?type=vendor
+PUT /nodes/n1/qemu/100/cloudinit
+GET /nodes/n1/qemu/999/cloudinit
+GET /nodes/n1/qemu/100/config
+`)
+}
+
+func TestImportEndpoints(t *testing.T) {
+	transcript(t, "import", apitest.New(), `
+POST /sauh/nodes/n1/import/200/check config=name:%20web%0Ahostpci0:%200000:01:00.0
+POST /sauh/nodes/n1/import/100/check config=name:%20web
+POST /sauh/nodes/n1/import/200/check config=nonsense
+POST /sauh/nodes/n1/import/200/check
+POST /sauh/nodes/n1/import/200 config=name:%20web%0A
+`)
+}
+
+func TestGuestEndpoints(t *testing.T) {
+	transcript(t, "guest", apitest.New(), `
+GET /sauh/guests
+GET /nodes/n1/qemu
+GET /nodes/n1/qemu?full=1
+GET /nodes/n1/qemu?full=true
+POST /nodes/n1/qemu vmid=200&name=new&memory=512&cores=2&virtio0=nas:1&net0=virtio,bridge=vmbr0&start=1
+POST /nodes/n1/qemu {"vmid":201,"cores":2,"onboot":true,"tags":["a","b"],"description":null}
+POST /nodes/n1/qemu vmid=100
+POST /nodes/n1/qemu name=x
+POST /nodes/n1/qemu vmid=200&cores=two&onboot=true&cpulimit=x&net99=y&virtio16=z&bogus=1
+POST /nodes/n1/qemu vmid=1000000000
+POST /nodes/n1/qemu?vmid=200 vmid=201
+POST /nodes/n1/qemu [1]
+POST /nodes/n1/qemu {"vmid":{"a":1}}
+POST /nodes/n1/qemu {broken
+GET /nodes/n1/qemu/100
+GET /nodes/n1/qemu/100/config
+GET /nodes/n1/qemu/100/config?current=1
+GET /nodes/n1/qemu/100/config?snapshot=s1
+GET /nodes/n1/qemu/102/config
+GET /nodes/n1/qemu/999/config
+GET /nodes/n1/qemu/abc/config
+PUT /nodes/n1/qemu/100/config memory=1024&delete=net1%3Bnet0&digest=da39a3ee5e6b4b0d3255bfef95601890afd80709
+POST /nodes/n1/qemu/100/config cores=4
+PUT /nodes/n1/qemu/100/config
+PUT /nodes/n1/qemu/100/config delete=bogus
+PUT /nodes/n1/qemu/100/config cores=1&delete=cores
+PUT /nodes/n1/qemu/100/config delete=virtio0&force=1
+GET /nodes/n1/qemu/100/pending
+GET /nodes/n1/qemu/100/config
+GET /nodes/n1/qemu/100/config?current=1
+PUT /nodes/n1/qemu/100/config revert=virtio0,cores&skiplock=1
+PUT /nodes/n1/qemu/100/config revert=bogus
+PUT /nodes/n1/qemu/100/config revert=cores&delete=cores
+PUT /nodes/n1/qemu/100/config cores=1&revert=cores
+PUT /nodes/n1/qemu/100/config cores=1&force=1
+POST /nodes/n1/qemu/100/config cores=4&background_delay=5
+PUT /nodes/n1/qemu/100/unlink idlist=virtio0,unused0&force=1
+PUT /nodes/n1/qemu/100/unlink idlist=wheels
+GET /nodes/n1/qemu/999/pending
+GET /nodes/n1/qemu/100/status/current
+GET /nodes//n1/qemu/101/status/current/
+GET /nodes/n1/qemu/999/status/current
+POST /nodes/n1/qemu/101/status/start
+POST /nodes/n1/qemu/101/status/start {}
+POST /nodes/n1/qemu/102/status/start
+POST /nodes/n1/qemu/100/status/stop timeout=5
+POST /nodes/n1/qemu/100/status/shutdown
+POST /nodes/n1/qemu/100/status/shutdown timeout=5&forceStop=1
+POST /nodes/n1/qemu/100/status/shutdown timeout=-1
+POST /nodes/n1/qemu/100/migrate target=n2&online=1
+POST /nodes/n1/qemu/100/migrate
+POST /nodes/n1/qemu/100/migrate target=n1
+POST /nodes/n1/qemu/100/migrate target=N_2
+POST /nodes/n1/qemu/100/migrate target=n2&online=maybe
+DELETE /nodes/n1/qemu/101?purge=1&destroy-unreferenced-disks=1
+DELETE /nodes/n1/qemu/100
+DELETE /nodes/n1/qemu/999
+DELETE /nodes/n1/qemu/101 purge=1
+GET /sauh/nodes/n1/qemu/100/console
+GET /sauh/nodes/n1/qemu/999/console
+`)
+}
+
+func TestTaskEndpoints(t *testing.T) {
+	f := apitest.New()
+	f.TaskFails["qmstop"] = "VM quit/powerdown failed"
+	const start, stop, mig = "UPID:n1:00001267:00000000:695735A5:qmstart:101:root@pam:", "UPID:n1:00001267:00000001:695735A6:qmstop:100:root@pam:",
+		"UPID:n1:00001267:00000002:695735A7:qmigrate:100:root@pam:"
+	const unknown = "UPID:n1:00001267:00000009:695735A5:qmstart:101:root@pam:"
+	transcript(t, "task", f, `
+POST /nodes/n1/qemu/101/status/start
+POST /nodes/n1/qemu/100/status/stop
+POST /nodes/n1/qemu/100/migrate target=n2&online=1
+GET /nodes/n1/tasks
+GET /cluster/tasks
+GET /nodes/n1/tasks?source=all&limit=2
+GET /nodes/n1/tasks?source=all&start=2
+GET /nodes/n1/tasks?source=active
+GET /nodes/n1/tasks?errors=1
+GET /nodes/n1/tasks?vmid=101
+GET /nodes/n1/tasks?typefilter=qmstop
+GET /nodes/n1/tasks?source=bogus
+GET /nodes/n1/tasks?start=99
+GET /nodes/n1/tasks/`+start+`/status
+GET /nodes/n1/tasks/`+strings.ReplaceAll(stop, ":", "%3A")+`/status
+GET /nodes/n1/tasks/`+mig+`/status
+GET /nodes/n1/tasks/`+unknown+`/status
+GET /nodes/n1/tasks/nonsense/status
+GET /nodes/n1/tasks/`+start+`/log
+GET /nodes/n1/tasks/`+start+`/log?start=1&limit=1
+GET /nodes/n1/tasks/`+start+`/log?start=-1
+GET /nodes/n1/tasks/`+unknown+`/log
+DELETE /nodes/n1/tasks/`+mig+`
+DELETE /nodes/n1/tasks/`+unknown+`
+GET /sauh/nodes/n1/tasks/`+mig+`
+GET /sauh/nodes/n1/tasks
+`)
+}
+
+func TestStorageEndpoints(t *testing.T) {
+	transcript(t, "storage", apitest.New(), `
+GET /storage
+GET /storage?type=nfs
+POST /storage storage=nas2&type=dir&path=/mnt/nas2&shared=1&content=images&late-writes=no
+POST /storage storage=nas2&type=zfs&path=/x
+POST /storage storage=nas2&type=dir
+POST /storage storage=nas2&type=dir&path=/x&late-writes=perhaps&shared=yes
+GET /storage/nas
+GET /storage/nope
+PUT /storage/nas content=images,iso&digest=da39a3ee5e6b4b0d3255bfef95601890afd80709
+PUT /storage/nas delete=nodes,disable
+PUT /storage/nas path=/mnt/other
+PUT /storage/nas prune-backups=keep-last=3
+PUT /storage/nas prune-backups=keep-all=1
+PUT /storage/nope content=images
+DELETE /storage/nas2
+GET /nodes/n1/storage/nas/status
+GET /nodes/n1/storage/nope/status
+GET /nodes/n1/storage/nas/content/nas:100/vm-100-disk-0.qcow2
+GET /nodes/n1/storage/nas/content/nas:iso/debian.iso
+GET /nodes/n1/storage
+GET /nodes/n1/storage?content=iso
+GET /nodes/n1/storage?enabled=1&format=1
+GET /sauh/nodes/n1/storage
+GET /nodes/n1/storage/nas/content
+GET /nodes/n1/storage/nas/content?vmid=101
+GET /nodes/n1/storage/nas/content?content=iso
+GET /nodes/n1/storage/nope/content
+POST /nodes/n1/storage/nas/content vmid=100&size=4G&format=qcow2&filename=vm-100-disk-1.qcow2
+POST /nodes/n1/storage/nas/content vmid=100&size=1024
+POST /nodes/n1/storage/nas/content vmid=100&size=4T
+POST /nodes/n1/storage/nas/content vmid=100&size=999999999999G
+POST /nodes/n1/storage/nas/content vmid=5&size=1G&format=vmdk
+POST /nodes/n1/storage/nas/content size=1G
+DELETE /nodes/n1/storage/nas/content/nas:100/vm-100-disk-0.qcow2
+DELETE /nodes/n1/storage/nas/content/nas%3A100%2Fvm-100-disk-0.qcow2
+DELETE /nodes/n1/storage/nas/content/100/vm-100-disk-0.qcow2?delay=5
+DELETE /nodes/n1/storage/nas/content/other:100/vm-100-disk-0.qcow2
+DELETE /nodes/n1/storage/nas/content
+POST /nodes/n1/storage/nas/download-url content=iso&filename=debian.iso&url=https://example.org/debian.iso&checksum=ab&checksum-algorithm=sha256
+POST /nodes/n1/storage/nas/download-url content=import&filename=debian.qcow2&url=https://example.org/x&verify-certificates=0
+POST /nodes/n1/storage/nas/download-url content=vztmpl&url=https://example.org/x
+POST /nodes/n1/storage/nas/download-url content=iso&filename=x.iso&url=https://example.org/x&checksum=ab
+POST /nodes/n1/storage/nas/download-url content=iso&filename=x.iso&url=https://example.org/x&compression=zst
+GET /nodes/n1/query-url-metadata?url=https://example.org/debian.iso
+POST /nodes/n1/storage/nas/upload content=iso&filename=x.iso
+`)
+}
+
+func TestFirewallEndpoints(t *testing.T) {
+	transcript(t, "firewall", apitest.New(), `
+GET /cluster/firewall
+GET /cluster/firewall/options
+PUT /cluster/firewall/options enable=1&log_ratelimit=enable=1,rate=5/second
+PUT /cluster/firewall/options policy_in=DROP
+GET /cluster/firewall/options
+PUT /cluster/firewall/options delete=log_ratelimit&digest=0000000000000000000000000000000000000000
+PUT /cluster/firewall/options delete=log_ratelimit
+POST /cluster/firewall/aliases name=office&cidr=192.0.2.0/24&comment=where people sit
+POST /cluster/firewall/aliases name=Office&cidr=192.0.2.0/24
+PUT /cluster/firewall/aliases/office cidr=198.51.100.0/24&rename=desk
+GET /cluster/firewall/aliases
+GET /cluster/firewall/aliases/office
+GET /cluster/firewall/aliases/desk
+POST /cluster/firewall/ipset name=friends
+POST /cluster/firewall/ipset/friends cidr=10.0.0.0/8
+POST /cluster/firewall/ipset/friends cidr=10.9.0.0/16&nomatch=1&comment=not they
+POST /cluster/firewall/ipset/friends cidr=10.0.0.0/8
+POST /cluster/firewall/ipset name=mates&rename=friends&comment=all of them
+GET /cluster/firewall/ipset
+GET /cluster/firewall/ipset/mates
+GET /cluster/firewall/ipset/mates/10.9.0.0%2F16
+PUT /cluster/firewall/ipset/mates/10.9.0.0/16 comment=they, too
+GET /cluster/firewall/ipset/mates/10.9.0.0%2F16
+DELETE /cluster/firewall/ipset/mates/10.9.0.0%2F16
+DELETE /cluster/firewall/ipset/mates
+GET /cluster/firewall/ipset/friends
+POST /cluster/firewall/groups group=web&comment=web servers
+POST /cluster/firewall/groups/web type=in&action=ACCEPT&macro=http&enable=1
+POST /cluster/firewall/groups/web type=in&action=ACCEPT&proto=tcp&dport=8080
+GET /cluster/firewall/groups
+GET /cluster/firewall/groups/web
+DELETE /cluster/firewall/groups/web
+GET /cluster/firewall/groups/db
+GET /cluster/firewall/refs
+GET /nodes/n1/qemu/100/firewall
+GET /nodes/n1/qemu/100/firewall/options
+PUT /nodes/n1/qemu/100/firewall/options enable=1&policy_out=REJECT&dhcp=0
+GET /nodes/n1/qemu/100/firewall/options
+POST /nodes/n1/qemu/100/firewall/aliases name=db&cidr=10.0.0.9
+POST /nodes/n1/qemu/100/firewall/ipset name=ipfilter-net0
+POST /nodes/n1/qemu/100/firewall/ipset/ipfilter-net0 cidr=10.0.0.1
+GET /nodes/n1/qemu/100/firewall/refs?type=ipset
+POST /nodes/n1/qemu/100/firewall/rules type=group&action=web&enable=1
+POST /nodes/n1/qemu/100/firewall/rules type=out&action=ACCEPT&dest=db&proto=tcp&dport=5432&enable=1&log=info
+POST /nodes/n1/qemu/100/firewall/rules type=in&action=ACCEPT&macro=Telepathy
+POST /nodes/n1/qemu/100/firewall/rules type=in&action=ACCEPT&source=nowhere
+PUT /nodes/n1/qemu/100/firewall/rules/0 moveto=2
+PUT /nodes/n1/qemu/100/firewall/rules/1 delete=log&comment=the shop's
+PUT /nodes/n1/qemu/100/firewall/rules/7 enable=0
+GET /nodes/n1/qemu/100/firewall/rules
+GET /nodes/n1/qemu/100/firewall/rules/1
+DELETE /nodes/n1/qemu/100/firewall/rules/0
+GET /nodes/n1/qemu/100/firewall/rules
+DELETE /nodes/n1/qemu/100/firewall/aliases/db
+GET /nodes/n1/qemu/999/firewall/rules
+GET /nodes/n1/qemu/100/firewall/log
+`)
+}
+
+func TestWhatThereIsNoneOf(t *testing.T) {
+	transcript(t, "none", apitest.New(), `
+GET /nodes/n1/lxc
+GET /nodes/n1/lxc/200/config
+GET /nodes/n1/lxc/200/status/current
+POST /nodes/n1/lxc vmid=200
+GET /cluster/firewall/rules
+POST /cluster/firewall/rules type=in&action=ACCEPT
+GET /nodes/n1/firewall/options
+GET /cluster/sdn/zones
+GET /cluster/sdn/vnets?pending=1&running=0
+GET /cluster/sdn/zones?type=bogus
+GET /cluster/sdn/zones/z1
+GET /cluster/sdn/vnets/v1/subnets
+POST /cluster/sdn/zones zone=z1&type=simple
+GET /cluster/backup
+GET /cluster/backup/nightly
+GET /cluster/acme/account
+GET /cluster/acme/plugins/dns
+GET /cluster/metrics/server/influx
+GET /cluster/backup-info/not-backed-up
+GET /cluster/config/qdevice
+GET /cluster/mapping/pci
+GET /cluster/mapping/pci/gpu
+`)
+}

@@ -1,0 +1,246 @@
+package guest
+
+import (
+	"context"
+	"encoding/base64"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+)
+
+// Limits of Proxmox VE, in characters but for the first, which is in bytes.
+const (
+	maxAgentRead     = 16 << 20
+	maxAgentWrite    = 60 << 10
+	maxAgentInput    = 64 << 10
+	maxAgentPassword = 1 << 10
+	// maxAgentAdd bounds the content of Sauh's own way to write a file, in base64, so that the form fits into a request.
+	maxAgentAdd = 384 << 10
+)
+
+// agentPatience is for commands that write out a guest's memory or visit all of its disks.
+const agentPatience = 11 * time.Minute
+
+// agentCommands maps the guest agent's commands without arguments to the methods that their paths take.
+func agentCommands() map[string]string {
+	m := map[string]string{}
+	for method, names := range map[string]string{
+		"GET": "get-fsinfo get-host-name get-memory-block-info get-memory-blocks get-osinfo get-time get-timezone get-users get-vcpus info " +
+			"network-get-interfaces",
+		"POST": "fsfreeze-freeze fsfreeze-status fsfreeze-thaw fstrim ping shutdown suspend-disk suspend-hybrid suspend-ram",
+	} {
+		for name := range strings.FieldsSeq(names) {
+			m[name] = method
+		}
+	}
+	return m
+}
+
+// Agent serves the commands of the QEMU guest agent.
+type Agent struct {
+	agent api.GuestAgent
+	polls *rest.Limiter
+	reads *rest.Limiter
+	owned rest.OwnerCheck
+}
+
+// NewAgent returns the guest agent handler. polls limits exec-status requests, and reads limits file reads.
+func NewAgent(agent api.GuestAgent, polls, reads *rest.Limiter, owned rest.OwnerCheck) *Agent {
+	return &Agent{agent: agent, polls: polls, reads: reads, owned: owned}
+}
+
+// Routes returns the routes that h serves.
+func (h *Agent) Routes() []rest.Route {
+	const base = "/nodes/{node}/qemu/{vmid}/agent"
+	commands := agentCommands()
+	file := rest.Required(rest.Text("file"))
+	routes := []rest.Route{
+		rest.OnNode("GET "+base, h.agentIndex),
+		rest.WithTimeout(agentPatience, rest.OnNode("POST "+base, h.agentCommand,
+			rest.Required(rest.OneOf("command", slices.Sorted(maps.Keys(commands))...)))),
+		rest.OnNode("POST "+base+"/exec", h.agentExec, rest.Required(rest.List("command")),
+			rest.MaxText("input-data", maxAgentInput)),
+		rest.WithLimiter(h.polls, rest.OnNode("GET "+base+"/exec-status", h.agentExecStatus,
+			rest.Required(rest.Count("pid")))),
+		rest.WithLimiter(h.reads, rest.OnNode("GET "+base+"/file-read", h.agentFileRead, file,
+			rest.Integer("count", 1, maxAgentRead), rest.Count("offset"), rest.Flag("decode"))),
+		rest.OnNode("POST "+base+"/file-write", h.agentFileWrite, file,
+			rest.Required(rest.MaxText("content", maxAgentWrite)), rest.Flag("encode")),
+		rest.OnNode("POST "+base+"/set-user-password", h.agentSetPassword, rest.Required(rest.Text("username")),
+			rest.Required(rest.MaxText("password", maxAgentPassword)), rest.Flag("crypted")),
+		rest.WithLimiter(h.polls, rest.OnNode("GET /sauh"+base+"/exec-status", h.agentExecExact,
+			rest.Required(rest.Count("pid")))),
+		rest.OnNode("POST /sauh"+base+"/file-write", h.agentFileAdd, file,
+			rest.Required(rest.MaxText("content", maxAgentAdd)), rest.Flag("append")),
+	}
+	for _, name := range slices.Sorted(maps.Keys(commands)) {
+		routes = append(routes, rest.WithTimeout(agentPatience,
+			rest.OnNode(commands[name]+" "+base+"/"+name, func(ctx context.Context, c *rest.Call) (any, error) {
+				return h.askAgent(ctx, c, name)
+			})))
+	}
+	return routes
+}
+
+func (h *Agent) agentIndex(ctx context.Context, c *rest.Call) (any, error) {
+	if _, err := h.owned(ctx, c); err != nil {
+		return nil, err
+	}
+	all := agentCommands()
+	for _, name := range []string{"exec", "exec-status", "file-read", "file-write", "set-user-password"} {
+		all[name] = ""
+	}
+	out := []rest.Object{}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		out = append(out, rest.Object{"name": name})
+	}
+	return out, nil
+}
+
+func (h *Agent) agentCommand(ctx context.Context, c *rest.Call) (any, error) {
+	return h.askAgent(ctx, c, c.Args["command"])
+}
+
+func (h *Agent) askAgent(ctx context.Context, c *rest.Call, command string) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	answer, err := h.agent.AgentCommand(ctx, id, command)
+	return rest.Object{"result": answer}, err
+}
+
+func (h *Agent) agentExec(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	argv := c.Args.List("command")
+	if len(argv) == 0 || argv[0] == "" {
+		return nil, rest.InvalidParam("command",
+			"a program is needed: its path, and after it one element for each argument")
+	}
+	var input []byte
+	if c.Args.Has("input-data") {
+		input = []byte(c.Args["input-data"])
+	}
+	pid, err := h.agent.AgentExec(ctx, id, argv, input)
+	return rest.Object{"pid": pid}, err
+}
+
+func (h *Agent) execStatus(ctx context.Context, c *rest.Call) (api.ExecStatus, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return api.ExecStatus{}, err
+	}
+	pid := c.Args.Int("pid", 0)
+	if pid > math.MaxInt32 {
+		return api.ExecStatus{}, rest.InvalidParam("pid", "%d is no process: 'exec' says which number it has", pid)
+	}
+	return h.agent.AgentExecStatus(ctx, id, int(pid))
+}
+
+// agentExecStatus prints only what there is, as clients expect.
+func (h *Agent) agentExecStatus(ctx context.Context, c *rest.Call) (any, error) {
+	st, err := h.execStatus(ctx, c)
+	if err != nil || !st.Exited {
+		return rest.Object{"exited": 0}, err
+	}
+	out := rest.Object{"exited": 1}
+	if st.Signal != 0 {
+		out["signal"] = st.Signal
+	} else {
+		out["exitcode"] = st.Code
+	}
+	for key, data := range map[string][]byte{"out-data": st.Out, "err-data": st.Err} {
+		if len(data) > 0 {
+			out[key] = asText(data)
+		}
+	}
+	for key, cut := range map[string]bool{"out-truncated": st.OutCut, "err-truncated": st.ErrCut} {
+		if cut {
+			out[key] = 1
+		}
+	}
+	return out, nil
+}
+
+// agentExecExact gives the output as it was printed, in base64.
+func (h *Agent) agentExecExact(ctx context.Context, c *rest.Call) (any, error) {
+	return h.execStatus(ctx, c)
+}
+
+// asText puts what a program printed into a JSON string: text as it is, anything else with one character a byte.
+func asText(data []byte) string {
+	if utf8.Valid(data) {
+		return string(data)
+	}
+	return asBytes(data)
+}
+
+// asBytes puts bytes into a JSON string with one character each, as Proxmox VE does with a file: clients make the file of them again, and could not tell text from the rest.
+func asBytes(data []byte) string {
+	chars := make([]rune, len(data))
+	for i, b := range data {
+		chars[i] = rune(b)
+	}
+	return string(chars)
+}
+
+func (h *Agent) agentFileRead(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	data, more, err := h.agent.AgentReadFile(ctx, id, c.Args["file"], c.Args.Int("offset", 0), int(c.Args.Int("count", maxAgentRead)))
+	if err != nil {
+		return nil, err
+	}
+	out := rest.Object{"content": asBytes(data), "bytes-read": len(data)}
+	if c.Args.Has("decode") && !c.Args.Bool("decode") {
+		out["content"] = base64.StdEncoding.EncodeToString(data)
+	}
+	if more {
+		out["truncated"] = 1
+	}
+	return out, nil
+}
+
+func (h *Agent) agentFileWrite(ctx context.Context, c *rest.Call) (any, error) {
+	encoded := c.Args.Has("encode") && !c.Args.Bool("encode")
+	return nil, h.writeFile(ctx, c, encoded, false)
+}
+
+// agentFileAdd is for files that are longer than Proxmox VE's path takes.
+func (h *Agent) agentFileAdd(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.writeFile(ctx, c, true, c.Args.Bool("append"))
+}
+
+func (h *Agent) writeFile(ctx context.Context, c *rest.Call, encoded, add bool) error {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return err
+	}
+	data := []byte(c.Args["content"])
+	if encoded {
+		if data, err = base64.StdEncoding.DecodeString(c.Args["content"]); err != nil {
+			return rest.InvalidParam("content", "it is not base64: %v", err)
+		}
+	}
+	return h.agent.AgentWriteFile(ctx, id, c.Args["file"], data, add)
+}
+
+func (h *Agent) agentSetPassword(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	return rest.Object{"result": rest.Object{}}, h.agent.AgentSetPassword(ctx, id, c.Args["username"],
+		c.Args["password"], c.Args.Bool("crypted"))
+}

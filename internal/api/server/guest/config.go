@@ -1,0 +1,253 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"net/http"
+	"slices"
+	"sort"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/cloudinit"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// editPatience is for a change of a guest on another node: an image may be copied for it, and a guest that runs has to release devices.
+const editPatience = time.Hour
+
+// Config serves guest configurations and their pending changes.
+type Config struct {
+	snapshots api.GuestSnapshots
+	guests    api.Guests
+	edits     api.GuestEdits
+	tasks     api.Tasks
+	owned     rest.OwnerCheck
+}
+
+// NewConfig returns a handler that uses the given dependencies.
+func NewConfig(
+	snapshots api.GuestSnapshots,
+	guests api.Guests,
+	edits api.GuestEdits,
+	tasks api.Tasks,
+	owned rest.OwnerCheck,
+) *Config {
+	return &Config{snapshots: snapshots, guests: guests, edits: edits, tasks: tasks, owned: owned}
+}
+
+// Routes returns the routes that h serves.
+func (h *Config) Routes() []rest.Route {
+	edit := []rest.Param{
+		rest.Text("delete"), rest.Text("revert"), rest.Flag("force"), rest.Flag("skiplock"),
+		rest.Text("digest"),
+	}
+	return []rest.Route{
+		rest.Handle("GET /sauh/guests/{vmid}/config", h.guestStored),
+		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/config", h.guestConfig, rest.Flag("current"), rest.Text("snapshot")),
+		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/pending", h.guestPending),
+		rest.WithTimeout(editPatience, rest.WithGuestKeys(rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/config",
+			h.guestEdit, edit...))),
+		rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/config", h.guestBeginEdit,
+			append(edit, rest.Integer("background_delay", 1, 30))...)),
+		rest.WithTimeout(editPatience, rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/unlink", h.guestUnlink,
+			rest.Required(rest.Text("idlist")), rest.Flag("force"))),
+	}
+}
+
+// guestConfig is the configuration that the guest has from its next start on or, with current, now.
+func (h *Config) guestConfig(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	if snap := c.Args["snapshot"]; snap != "" {
+		return keptConfig(ctx, h.snapshots, id, snap)
+	}
+	return h.storedConfig(ctx, id, c.Args.Bool("current"))
+}
+
+// guestStored is any guest's configuration as this node's copy of the store has it, also while its node is off.
+func (h *Config) guestStored(ctx context.Context, c *rest.Call) (any, error) {
+	return h.storedConfig(ctx, c.Args.VMID(), false)
+}
+
+// storedConfig prints numbers and booleans as JSON numbers, everything else as strings.
+func (h *Config) storedConfig(ctx context.Context, id model.VMID, current bool) (any, error) {
+	cfg, err := h.guests.Config(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	out := rest.Object{"digest": cfg.Digest}
+	for k, v := range cfg.Values {
+		out[k] = typedValue(k, v)
+	}
+	for _, r := range cfg.Rows {
+		switch {
+		case current || !r.Waits():
+		case r.Delete:
+			delete(out, r.Key)
+		default:
+			out[r.Key] = typedValue(r.Key, r.Pending)
+		}
+	}
+	if out["template"] == int64(0) {
+		delete(out, "template") // clients take any value for "is a template"
+	}
+	return out, nil
+}
+
+func typedValue(key, value string) any {
+	if key == "cipassword" {
+		return cloudinit.Hidden
+	}
+	if !pveconf.Numeric(key) {
+		return value
+	}
+	if n, err := strconv.ParseInt(value, 10, 64); err == nil {
+		return n
+	}
+	if n, err := strconv.ParseFloat(value, 64); err == nil && !math.IsNaN(n) && !math.IsInf(n, 0) {
+		return n
+	}
+	return value
+}
+
+// guestPending lists each key with its value and, where something waits for the next start, that.
+func (h *Config) guestPending(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := h.guests.Config(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	rows := slices.SortedFunc(slices.Values(cfg.Rows), func(a, b pending.Row) int { return strings.Compare(a.Key, b.Key) })
+	out := []rest.Object{{"key": "digest", "value": cfg.Digest}}
+	for _, r := range rows {
+		o := rest.Object{"key": r.Key}
+		if r.Value != "" {
+			o["value"] = typedValue(r.Key, r.Value)
+		}
+		if r.Pending != "" {
+			o["pending"] = typedValue(r.Key, r.Pending)
+		}
+		if r.Delete {
+			o["delete"] = 1
+		}
+		if r.Force {
+			o["delete"] = 2
+		}
+		if r.Why != "" { // Sauh's own key
+			o["why"] = r.Why
+		}
+		out = append(out, o)
+	}
+	return out, nil
+}
+
+func (h *Config) guestEdit(ctx context.Context, c *rest.Call) (any, error) {
+	id, e, err := h.readEdit(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	return nil, editError(h.edits.EditGuest(ctx, id, e))
+}
+
+func (h *Config) guestBeginEdit(ctx context.Context, c *rest.Call) (any, error) {
+	id, e, err := h.readEdit(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	upid, err := h.edits.BeginEdit(ctx, id, e)
+	if err != nil {
+		return nil, editError(err)
+	}
+	return rest.AwaitTask(ctx, h.tasks, c, upid, "background_delay", fmt.Sprintf("failed to update VM %d: ", id))
+}
+
+// guestUnlink takes disks away: their volumes are kept as unused[n], and deleted with force or when they are that already.
+func (h *Config) guestUnlink(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	keys, err := keyList("idlist", c.Args["idlist"], nil)
+	if err != nil {
+		return nil, err
+	}
+	return nil, editError(h.edits.EditGuest(ctx, id,
+		api.GuestEdit{Edit: pending.Edit{Delete: keys, Force: c.Args.Bool("force")}}))
+}
+
+func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.GuestEdit, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return id, api.GuestEdit{}, err
+	}
+	e := api.GuestEdit{
+		Edit:   pending.Edit{Set: map[string]string{}, Force: c.Args.Bool("force")},
+		Digest: c.Args["digest"], SkipLock: c.Args.Bool("skiplock"),
+	}
+	for k, v := range c.Args {
+		if pveconf.Settable(k) {
+			e.Set[k] = v
+		}
+	}
+	if err := h.mayReplace(ctx, c, e.Set); err != nil {
+		return id, e, err
+	}
+	if e.Delete, err = keyList("delete", c.Args["delete"], e.Set); err != nil {
+		return id, e, err
+	}
+	if e.Revert, err = keyList("revert", c.Args["revert"], e.Set); err != nil {
+		return id, e, err
+	}
+	for _, k := range e.Revert {
+		if slices.Contains(e.Delete, k) {
+			return id, e, rest.InvalidParam("revert", "you can't use '-delete %s' and '-revert %s' at the same time",
+				k, k)
+		}
+	}
+	if c.Args.Has("force") && !c.Args.Has("delete") {
+		return id, e, rest.InvalidParam("delete", "missing property - 'force' requires this property")
+	}
+	if len(e.Set) == 0 && len(e.Delete) == 0 && len(e.Revert) == 0 {
+		return id, e, rest.Errorf(http.StatusInternalServerError, "no options specified")
+	}
+	return id, e, nil
+}
+
+// keyList reads a list of keys.
+func keyList(param, list string, set map[string]string) ([]string, error) {
+	keys := pveconf.SplitList(list)
+	for _, k := range keys {
+		if !pveconf.Settable(k) {
+			return nil, rest.InvalidParam(param, "unknown setting '%s'", k)
+		}
+		if _, both := set[k]; both {
+			return nil, rest.InvalidParam(param, "you can't use '%s' and -%s %s at the same time", k, param, k)
+		}
+	}
+	sort.Strings(keys)
+	return keys, nil
+}
+
+// editError has the text that clients know for a file that somebody else changed.
+func editError(err error) error {
+	if !errors.Is(err, model.ErrConflict) {
+		return err
+	}
+	e := rest.Errorf(http.StatusInternalServerError,
+		"detected modified configuration - file changed by other user? Try again.")
+	e.Kind = api.KindOf(model.ErrConflict)
+	return e
+}

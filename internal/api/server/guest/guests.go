@@ -1,0 +1,157 @@
+package guest
+
+import (
+	"context"
+	"errors"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Lifecycle serves the listing, creation, migration and destruction of guests.
+type Lifecycle struct {
+	guests   api.Guests
+	accounts api.Access
+	storages api.Storages
+	owned    rest.OwnerCheck
+	findHA   func(ctx context.Context, sid string) (api.HAResource, error)
+}
+
+// NewLifecycle returns the lifecycle handler. findHA returns a guest's HA resource, or model.ErrNotFound.
+func NewLifecycle(
+	guests api.Guests,
+	accounts api.Access,
+	storages api.Storages,
+	owned rest.OwnerCheck,
+	findHA func(ctx context.Context, sid string) (api.HAResource, error),
+) *Lifecycle {
+	return &Lifecycle{guests: guests, accounts: accounts, storages: storages, owned: owned, findHA: findHA}
+}
+
+// Routes returns the routes that h serves.
+func (h *Lifecycle) Routes() []rest.Route {
+	return []rest.Route{
+		rest.Handle("GET /sauh/guests", func(ctx context.Context, c *rest.Call) (any, error) {
+			all, err := h.guests.List(ctx)
+			return rest.OrEmpty(render.VisibleGuests(c, all), err)
+		}),
+		rest.OnNode("GET /nodes/{node}/qemu", h.guestList, rest.Flag("full")),
+		rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu", h.guestCreate, rest.Required(rest.VMID()),
+			rest.Flag("start"), rest.Text("pool"))),
+		rest.OnNode("GET /nodes/{node}/qemu/{vmid}", rest.Index("/nodes/{node}/qemu/{vmid}")),
+		rest.OnNode("DELETE /nodes/{node}/qemu/{vmid}", h.guestDestroy, rest.Flag("purge"),
+			rest.Flag("destroy-unreferenced-disks")),
+		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/status/current", h.guestStatus),
+		h.migrateRoute(),
+	}
+}
+
+func (h *Lifecycle) guestList(ctx context.Context, c *rest.Call) (any, error) {
+	guests, err := h.guests.ListLocal(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := []rest.Object{}
+	for _, g := range render.VisibleGuests(c, guests) {
+		out = append(out, guestRow(g))
+	}
+	return out, nil
+}
+
+// guestRow is what all lists say of a guest. Clients expect the figures of one that does not run too, and of the words those alone that
+// there are.
+func guestRow(g model.Guest) rest.Object {
+	o := rest.Object{
+		"vmid": g.VMID, "status": g.Status, "cpus": g.CPUs, "maxmem": g.MemoryMiB << 20, "uptime": g.Uptime,
+		"cpu": render.CPUShare(g.Use.CPU, g.CPUs), "mem": min(g.Use.Memory, g.MemoryMiB<<20), "disk": 0,
+		"maxdisk":  g.DiskSize,
+		"diskread": g.Use.DiskRead, "diskwrite": g.Use.DiskWrite, "netin": g.Use.NetIn, "netout": g.Use.NetOut,
+	}
+	for key, v := range map[string]string{
+		"name": render.GuestName(g), "qmpstatus": g.QMPStatus, "lock": g.Lock, "hastate": g.HA, "reason": g.Reason,
+		"tags": g.Tags, "running-machine": g.Machine, "running-qemu": g.QEMU,
+	} {
+		if v != "" {
+			o[key] = v
+		}
+	}
+	if g.Status == "stopped" {
+		o["qmpstatus"] = "stopped"
+	}
+	if g.PID != 0 {
+		o["pid"], o["memhost"] = g.PID, g.Use.Memory
+	}
+	if g.BalloonMiB != 0 {
+		o["balloon"] = g.BalloonMiB << 20
+	}
+	if g.Template {
+		o["template"] = 1
+	}
+	if g.Frozen { // by the guard: Sauh's own key
+		o["frozen"] = 1
+	}
+	return o
+}
+
+func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) {
+	id := c.Args.VMID()
+	if owner, err := h.guests.Owner(ctx, id); err == nil {
+		return nil, model.Errorf(model.ErrExists, "unable to create VM %d - VM %d already exists on node '%s'", id, id, owner)
+	}
+	if err := poolThere(h.accounts, c); err != nil {
+		return nil, err
+	}
+	if err := nothingLeft(ctx, h.storages, c, id); err != nil {
+		return nil, err
+	}
+	params := map[string]string{}
+	for k, v := range c.Args {
+		if pveconf.Settable(k) {
+			params[k] = v
+		}
+	}
+	return h.guests.Create(ctx, api.CreateGuestRequest{
+		VMID: id, Params: params, Start: c.Args.Bool("start"),
+		Pool: c.Args["pool"],
+	})
+}
+
+func (h *Lifecycle) guestDestroy(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	return h.guests.Destroy(ctx, id, api.DestroyRequest{
+		Purge: c.Args.Bool("purge"),
+		Lost:  c.Args.Bool("destroy-unreferenced-disks"),
+	})
+}
+
+func (h *Lifecycle) guestStatus(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	g, err := h.guests.Get(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	o := guestRow(g)
+	delete(o, "hastate")
+	if g.Agent {
+		o["agent"] = 1
+	}
+	ha := rest.Object{"managed": 0}
+	r, err := h.findHA(ctx, id.SID())
+	switch {
+	case err == nil:
+		ha = rest.Object{"managed": 1, "state": r.State}
+	case !errors.Is(err, model.ErrNotFound):
+		return nil, err
+	}
+	o["ha"] = ha
+	return o, nil
+}

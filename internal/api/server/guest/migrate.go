@@ -1,0 +1,93 @@
+package guest
+
+import (
+	"context"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// maxChannels is QEMU's own bound.
+const maxChannels = 255
+
+// migrateRoute has the parameters of Proxmox VE, and from downtime on those that are Sauh's own. Three of them change nothing: a guest has no devices of its node,
+// which force is about, disks that the target cannot reach come along also without with-local-disks, and the firewall there lets
+// connections go on also without with-conntrack-state.
+func (h *Lifecycle) migrateRoute() rest.Route {
+	return rest.OnNode("POST /nodes/{node}/qemu/{vmid}/migrate", h.guestMigrate, rest.Required(rest.Text("target")),
+		rest.Flag("online"),
+		rest.Count("bwlimit"), rest.Flag("force"), rest.Text("migration_network"),
+		rest.OneOf("migration_type", "secure", "insecure"),
+		rest.Text("targetstorage"), rest.Flag("with-conntrack-state"), rest.Flag("with-local-disks"),
+		rest.Number("downtime"), rest.Integer("channels", 1, maxChannels), rest.OneOf("compression", "none", "zstd"),
+		rest.Flag("multipath"), rest.OneOf("convergence", "throttle", "postcopy", "none"))
+}
+
+func (h *Lifecycle) guestMigrate(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	r, err := migrateRequest(c.Args)
+	if err != nil {
+		return nil, err
+	}
+	if r.Target == c.Node {
+		return nil, rest.InvalidParam("target", "target is local node.")
+	}
+	return h.guests.Migrate(ctx, id, r)
+}
+
+func migrateRequest(a rest.Args) (api.MigrateRequest, error) {
+	r := api.MigrateRequest{
+		Target: a["target"], Online: a.Bool("online"), Type: a["migration_type"], Network: a["migration_network"],
+		Channels: int(a.Int("channels", 0)), Compression: a["compression"], Convergence: a["convergence"],
+	}
+	if a.Has("multipath") {
+		r.Multipath = map[bool]string{true: "1", false: "0"}[a.Bool("multipath")]
+	}
+	if a.Has("bwlimit") {
+		if r.BandwidthKiB = a.Int("bwlimit", 0); r.BandwidthKiB == 0 {
+			r.BandwidthKiB = api.NoLimit
+		}
+	}
+	if r.BandwidthKiB > math.MaxInt64>>10 {
+		return r, rest.InvalidParam("bwlimit", "is more than any network carries")
+	}
+	if model.ValidateNodeName(r.Target) != nil {
+		return r, rest.InvalidParam("target", "invalid format - value does not look like a valid node name")
+	}
+	if r.Network != "" {
+		if err := pveconf.ValidateNetwork("migration_network", r.Network); err != nil {
+			return r, err
+		}
+	}
+	if strings.ContainsAny(a["targetstorage"], ":,") {
+		return r, rest.InvalidParam("targetstorage", "must be the name of one storage, for all disks that come along")
+	}
+	if a["targetstorage"] != "1" { // which stands for the same names
+		r.TargetStorage = a["targetstorage"]
+	}
+	return withDowntime(r, a)
+}
+
+// maxDowntime is more than any connection survives.
+const maxDowntime = 60
+
+func withDowntime(r api.MigrateRequest, a rest.Args) (api.MigrateRequest, error) {
+	if !a.Has("downtime") {
+		return r, nil
+	}
+	seconds, err := strconv.ParseFloat(a["downtime"], 64)
+	if err != nil || seconds < 0.001 || seconds > maxDowntime {
+		return r, rest.InvalidParam("downtime", "must be a number of seconds from 0.001 to %d", maxDowntime)
+	}
+	r.Downtime = time.Duration(seconds * float64(time.Second))
+	return r, nil
+}

@@ -1,0 +1,71 @@
+package guest
+
+import (
+	"context"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+)
+
+// Monitor serves the QEMU monitor, key presses and screenshots.
+type Monitor struct {
+	monitor api.Monitor
+	reads   *rest.Limiter
+	owned   rest.OwnerCheck
+}
+
+// NewMonitor returns a handler that uses the given dependencies.
+func NewMonitor(monitor api.Monitor, reads *rest.Limiter, owned rest.OwnerCheck) *Monitor {
+	return &Monitor{monitor: monitor, reads: reads, owned: owned}
+}
+
+// Routes returns the routes that h serves.
+func (h *Monitor) Routes() []rest.Route {
+	return []rest.Route{
+		rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/sendkey", h.guestSendKey, rest.Required(rest.Text("key")),
+			rest.Flag("skiplock")),
+		rest.OnNode("POST /nodes/{node}/qemu/{vmid}/monitor", h.guestMonitor, rest.Required(rest.Text("command"))),
+		rest.WithLimiter(h.reads, rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/screenshot", h.guestScreenshot)),
+	}
+}
+
+func (h *Monitor) guestSendKey(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	keys := splitKeys(c.Args["key"])
+	if keys == nil {
+		return nil, rest.InvalidParam("key", "%q is no key: write ret, or several that are pressed together as ctrl-alt-delete", c.Args["key"])
+	}
+	return nil, h.monitor.SendKeys(ctx, id, keys)
+}
+
+func (h *Monitor) guestMonitor(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	return h.monitor.Monitor(ctx, id, c.Args["command"])
+}
+
+func (h *Monitor) guestScreenshot(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	png, err := h.monitor.Screenshot(ctx, id)
+	return rest.Object{"png": png}, err
+}
+
+// splitKeys takes "ctrl-alt-delete" apart; nil if a part is missing.
+func splitKeys(s string) []string {
+	keys := strings.Split(s, "-")
+	for _, k := range keys {
+		if k == "" {
+			return nil
+		}
+	}
+	return keys
+}

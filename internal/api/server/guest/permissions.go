@@ -1,0 +1,415 @@
+package guest
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// keyPrivileges are what it takes to change a key of a guest's configuration. What is not here is root's: it reaches the node itself.
+func keyPrivileges() map[string]string {
+	out := map[string]string{}
+	for privilege, keys := range map[string]string{
+		"VM.Config.CPU":       "cores cpu cpulimit cpuunits numa smp sockets vcpus",
+		"VM.Config.Memory":    "allow-ksm balloon memory shares",
+		"VM.Config.HWType":    "acpi audio hotplug kvm machine scsihw smbios tablet vga vmgenid watchdog",
+		"VM.Config.Options":   "agent autostart bios description keyboard localtime migrate_downtime migrate_speed name onboot ostype protection reboot startdate startup tags tdf template",
+		"VM.Config.Disk":      "boot bootdisk cdrom efidisk ide sata scsi tpmstate unused virtio",
+		"VM.Config.Network":   "net",
+		"VM.Config.Cloudinit": "cicustom cipassword citype ciupgrade ciuser ipconfig nameserver searchdomain sshkeys",
+		"VM.PowerMgmt":        "freeze",
+	} {
+		for _, k := range strings.Fields(keys) {
+			out[k] = privilege
+		}
+	}
+	return out
+}
+
+// MayConfigure checks the privileges for the keys that a request changes in an existing guest. It is stricter than
+// Proxmox VE where that would inspect storages.
+func MayConfigure(c *rest.Call) error { return maySet(c, "") }
+
+// MayCreate checks the privileges for the keys of a new guest. Privileges on the pool that it is added to count.
+func MayCreate(c *rest.Call) error {
+	if err := mayFill(c); err != nil {
+		return err
+	}
+	if c.Args.Bool("start") {
+		if err := needOnGuest(c, c.Args["pool"], "VM.PowerMgmt"); err != nil {
+			return err
+		}
+	}
+	return maySet(c, c.Args["pool"])
+}
+
+// MayRollBack requires the power privilege if a rollback also starts the guest.
+func MayRollBack(c *rest.Call) error {
+	if !c.Args.Bool("start") {
+		return nil
+	}
+	return c.Who.Need(rest.GuestPath(c), "VM.PowerMgmt")
+}
+
+// mayFill: a pool's users get rights on what is put into it, and who looks after it finds the guest there.
+func mayFill(c *rest.Call) error {
+	if !c.Args.Has("pool") {
+		return nil
+	}
+	return c.Who.NeedAny("/pool/"+c.Args["pool"], "VM.Allocate", "Pool.Allocate")
+}
+
+// maySet says whether the asker may set the keys that are given. pool is the one that a new guest gets into.
+func maySet(c *rest.Call, pool string) error {
+	if c.Who.ID() == access.Root {
+		return nil
+	}
+	id, known := c.Args.VMID(), keyPrivileges()
+	owner := id
+	if pool != "" && !c.Who.Has(rest.GuestPath(c), "VM.Allocate") {
+		owner = 0 // what an earlier guest of that number has left is none of the asker's
+	}
+	changed := map[string]string{}
+	for k, v := range c.Args {
+		if pveconf.Settable(k) {
+			changed[k] = v
+		}
+	}
+	for _, list := range []string{"delete", "revert", "idlist"} {
+		for _, k := range pveconf.SplitList(c.Args[list]) {
+			if _, set := changed[k]; !set {
+				changed[k] = ""
+			}
+		}
+	}
+	for k, v := range changed {
+		base, _, _ := pveconf.SplitIndex(k)
+		privilege := known[base]
+		switch {
+		case base == "serial" && (v == "socket" || v == ""):
+			privilege = "VM.Config.HWType"
+		case privilege == "":
+			return rootOnly(k)
+		case isCDROM(k, v):
+			privilege = "VM.Config.CDROM"
+		}
+		if err := needOnGuest(c, pool, privilege); err != nil {
+			return err
+		}
+		if base == "startup" { // the node's other guests wait for this one
+			if err := c.Who.Need("/", "Sys.Modify"); err != nil {
+				return err
+			}
+		}
+		if err := mayUse(c, owner, base, v); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// needOnGuest asks for a privilege on the guest, or for a new one on the pool that it gets into, if that is not "".
+func needOnGuest(c *rest.Call, pool, privilege string) error {
+	if pool != "" && c.Who.Has("/pool/"+pool, privilege) {
+		return nil
+	}
+	return c.Who.Need(rest.GuestPath(c), privilege)
+}
+
+func rootOnly(key string) error {
+	return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' config)", key)
+}
+
+// isCDROM reports whether a key's value is a drive for CDs.
+func isCDROM(key, value string) bool {
+	switch base, _, _ := pveconf.SplitIndex(key); base {
+	case "cdrom", "ide", "sata", "scsi", "virtio":
+		if base == "cdrom" && strings.Contains(value, ":iso/") && !strings.Contains(value, ",media=") {
+			return true
+		}
+		return strings.Contains(","+value+",", ",media=cdrom,") || value == "none"
+	}
+	return false
+}
+
+// mayReplace: a CD in a disk's place takes the disk away, which is more than to change CDs.
+func (h *Config) mayReplace(ctx context.Context, c *rest.Call, set map[string]string) error {
+	if c.Who.ID() == access.Root || c.Who.Has(rest.GuestPath(c), "VM.Config.Disk") {
+		return nil
+	}
+	for k, v := range set {
+		if !isCDROM(k, v) {
+			continue
+		}
+		old, err := h.guests.Config(ctx, c.Args.VMID())
+		if err != nil {
+			return err
+		}
+		key := pveconf.Canonical(k)
+		there := []string{old.Values[key]}
+		for _, r := range old.Rows {
+			if r.Key == key {
+				there = append(there, r.Value, r.Pending)
+			}
+		}
+		if slices.ContainsFunc(there, func(v string) bool { return v != "" && !isCDROM(key, v) }) {
+			return c.Who.Need(rest.GuestPath(c), "VM.Config.Disk")
+		}
+	}
+	return nil
+}
+
+// MayMakeClone checks the target pool and storage of a clone. The handler checks what depends on the source guest.
+func MayMakeClone(c *rest.Call) error {
+	if err := mayFill(c); err != nil || c.Args["storage"] == "" {
+		return err
+	}
+	return MayUseStorage(c)
+}
+
+// mayClone: the clone has the original's cards, on the same bridges, and its disks where those of the original are, unless a storage is named.
+func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error {
+	if c.Who.ID() == access.Root {
+		return nil
+	}
+	var values map[string]string
+	cfg, err := h.guests.Config(ctx, id)
+	if values = cfg.Values; c.Args["snapname"] != "" {
+		values, err = h.snapshots.SnapshotConfig(ctx, id, c.Args["snapname"])
+	}
+	if err != nil {
+		return err
+	}
+	for k, v := range values {
+		base, _, _ := pveconf.SplitIndex(k)
+		err := error(nil)
+		switch base {
+		case "net":
+			err = mayConnect(c, v)
+		case "efidisk", "ide", "sata", "scsi", "tpmstate", "virtio":
+			err = mayTakeSpace(c, k, v)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mayTakeSpace is for a disk that grows, and for one that a clone gets on the same storage.
+func mayTakeSpace(c *rest.Call, key, value string) error {
+	on, name, ok := strings.Cut(value, ":")
+	if !ok || c.Args["storage"] != "" || isCDROM(key, value) && !strings.Contains(name, "cloudinit") {
+		return nil
+	}
+	return c.Who.Need("/storage/"+on, "Datastore.AllocateSpace")
+}
+
+// mayUse looks at what a value refers to outside of the guest: volumes, snippets and bridges.
+func mayUse(c *rest.Call, id model.VMID, base, value string) error {
+	switch base {
+	case "net":
+		return mayConnect(c, value)
+	case "cicustom":
+		return mayTell(c, value)
+	case "efidisk", "ide", "sata", "scsi", "tpmstate", "unused", "virtio", "cdrom":
+		for part := range strings.SplitSeq(value, ",") {
+			key, volume, named := strings.Cut(part, "=")
+			switch {
+			case !named: // the volume, wherever it stands
+				volume = part
+			case key != "file" && key != "volume" && key != "import-from":
+				continue
+			}
+			if err := mayVolume(c, id, volume); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// mayTell asks for the storages of the snippets that cicustom names: the guest reads them.
+func mayTell(c *rest.Call, value string) error {
+	if value == "" {
+		return nil
+	}
+	custom, err := pveconf.ParseCICustom(value)
+	if err != nil {
+		return err
+	}
+	for _, volume := range []string{custom.Meta, custom.Network, custom.User, custom.Vendor} {
+		if on, _, _ := strings.Cut(volume, ":"); on != "" {
+			if err := c.Who.NeedAny("/storage/"+on, "Datastore.AllocateSpace", "Datastore.Audit"); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// mayConnect asks for the VLANs that a card is in, or else for the whole bridge: without a tag of its own a card is in the network that has none. A card without a bridge gets the node's usual one, whose name only the node knows.
+func mayConnect(c *rest.Call, card string) error {
+	if card == "" {
+		return nil
+	}
+	net, err := pveconf.ParseNet("net0", card)
+	if err != nil {
+		return err
+	}
+	bridge := strings.TrimSuffix(rest.LocalBridges+"/"+net.Bridge, "/")
+	if net.Bridge == "" || net.Tag == 0 {
+		return c.Who.Need(bridge, "SDN.Use")
+	}
+	for _, r := range append(net.Trunks, pveconf.Range{First: net.Tag, Last: net.Tag}) { // trunks have each VLAN once, however often it was written
+		for id := r.First; id <= min(r.Last, maxVLAN); id++ {
+			if err := c.Who.Need(bridge+"/"+strconv.Itoa(id), "SDN.Use"); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// maxVLAN is the last that there can be.
+const maxVLAN = 4094
+
+var (
+	newVolume = regexp.MustCompile(`^([0-9.]+|cloudinit)$`)
+	readable  = regexp.MustCompile(`^(iso/[^/]+|import/[^/]+(\.ova/[^/]+)?)$`) // also a disk in an OVA
+	// ownedDisk has the base of a clone, if it is one, the guest's directory, if the storage has those, and a name that says whose the disk is.
+	ownedDisk = regexp.MustCompile(`^(?:(?:[0-9]+/)?base-[0-9]+-[^/]+/)?(?:([0-9]+)/)?(?:vm|base)-([1-9][0-9]*)-[^/]+$`)
+)
+
+// ownerOf is the guest whose disk a volume is by its name behind the storage, "" for any other volume.
+func ownerOf(name string) string {
+	m := ownedDisk.FindStringSubmatch(name)
+	if m == nil || m[1] != "" && m[1] != m[2] {
+		return ""
+	}
+	return m[2]
+}
+
+// mayVolume says whether a guest may get a volume: a new one, one that is its own, or a CD or image for all. Another's disk takes the right to
+// change that guest's disks, too, or to manage the storage.
+func mayVolume(c *rest.Call, id model.VMID, volume string) error {
+	switch volume {
+	case "", "none":
+		return nil
+	case "cdrom": // the node's own drive
+		return c.Who.Need("/", "Sys.Console")
+	}
+	on, name, ok := strings.Cut(volume, ":")
+	if !ok || strings.HasPrefix(volume, "/") {
+		return model.Errorf(model.ErrForbidden, "Permission check failed (only root can pass arbitrary filesystem paths)")
+	}
+	path := "/storage/" + on
+	owner := ownerOf(name)
+	switch {
+	case owner == id.String():
+		return nil
+	case newVolume.MatchString(name):
+		return c.Who.Need(path, "Datastore.AllocateSpace")
+	case readable.MatchString(name):
+		return c.Who.NeedAny(path, "Datastore.AllocateSpace", "Datastore.Audit")
+	case owner == "" || c.Who.Has(path, "Datastore.Allocate"):
+		return c.Who.Need(path, "Datastore.Allocate")
+	}
+	if err := c.Who.Need(path, "Datastore.Audit"); err != nil {
+		return err
+	}
+	return c.Who.Need("/vms/"+owner, "VM.Config.Disk")
+}
+
+// MayUseStorage checks the privilege to allocate disks on the target storage or, if none is named, on all storages.
+func MayUseStorage(c *rest.Call) error {
+	if other := c.Args["target-vmid"]; other != "" {
+		if err := c.Who.Need("/vms/"+other, "VM.Config.Disk"); err != nil {
+			return err
+		}
+	}
+	return c.Who.Need("/storage/"+c.Args["storage"], "Datastore.AllocateSpace")
+}
+
+// MayHibernate requires disk and storage privileges if a suspend writes the guest's memory to disk.
+func MayHibernate(c *rest.Call) error {
+	if !c.Args.Bool("todisk") {
+		return nil
+	}
+	if err := c.Who.Need(rest.GuestPath(c), "VM.Config.Disk"); err != nil || c.Args["statestorage"] == "" {
+		return err
+	}
+	return c.Who.Need("/storage/"+c.Args["statestorage"], "Datastore.AllocateSpace")
+}
+
+// MayMigrate reserves the transport options for root, and checks the privileges to move disks to another storage.
+func MayMigrate(c *rest.Call) error {
+	for _, key := range []string{"force", "migration_type", "migration_network"} {
+		if c.Args.Has(key) {
+			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can use '%s')", key)
+		}
+	}
+	if to := c.Args["targetstorage"]; to != "" && to != "1" {
+		if err := c.Who.Need(rest.GuestPath(c), "VM.Config.Disk"); err != nil {
+			return err
+		}
+		return c.Who.Need("/storage/"+to, "Datastore.AllocateSpace")
+	}
+	return nil
+}
+
+// MayRunMonitorCommand reserves QEMU monitor commands other than info and help for root: they can access the node's
+// files.
+func MayRunMonitorCommand(c *rest.Call) error {
+	first, _, _ := strings.Cut(strings.TrimSpace(c.Args["command"]), " ")
+	if first == "info" || first == "help" || c.Who.ID() == access.Root {
+		return nil
+	}
+	return model.Errorf(model.ErrForbidden, "Permission check failed (only root can give commands other than info and help)")
+}
+
+// poolThere refuses a pool that is not there: who may fill pools would make guests outside of all with it.
+func poolThere(accounts api.Access, c *rest.Call) error {
+	if !c.Args.Has("pool") {
+		return nil
+	}
+	book, err := accounts.Book()
+	if err == nil {
+		_, err = book.Pool(c.Args["pool"])
+	}
+	return err
+}
+
+// nothingLeft refuses a number of which volumes are there to who makes a guest by the right on a pool alone: with the guest they would be his.
+func nothingLeft(ctx context.Context, storages api.Storages, c *rest.Call, id model.VMID) error {
+	if c.Who.Has("/vms/"+id.String(), "VM.Allocate") {
+		return nil
+	}
+	list, err := storages.ListStorages(ctx)
+	if err != nil {
+		return err
+	}
+	for _, st := range list {
+		if st.Skipped {
+			continue
+		}
+		volumes, err := storages.Content(ctx, st.Storage)
+		if err != nil {
+			return fmt.Errorf("look for volumes of an earlier guest %s: %w", id, err)
+		}
+		if slices.ContainsFunc(volumes, func(v storage.Volume) bool { return v.VMID == id }) {
+			return model.Errorf(model.ErrForbidden, "storage '%s' has volumes of an earlier guest %s: choose another number", st.Storage, id)
+		}
+	}
+	return nil
+}

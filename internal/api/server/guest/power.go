@@ -1,0 +1,72 @@
+package guest
+
+import (
+	"context"
+	"math"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Power serves the power operations of guests.
+type Power struct {
+	disks api.GuestDisks
+	power api.Power
+	owned rest.OwnerCheck
+}
+
+// NewPower returns a handler that uses the given dependencies.
+func NewPower(disks api.GuestDisks, power api.Power, owned rest.OwnerCheck) *Power {
+	return &Power{disks: disks, power: power, owned: owned}
+}
+
+// Routes returns the routes that h serves.
+func (h *Power) Routes() []rest.Route {
+	const base = "/nodes/{node}/qemu/{vmid}/status"
+	timeout, skip := rest.Integer("timeout", 0, int64(math.MaxInt64/time.Second)), rest.Flag("skiplock")
+	routes := []rest.Route{rest.OnNode("GET "+base, rest.Index(base))}
+	for verb, more := range map[string][]rest.Param{
+		"start": {timeout, skip}, "stop": {timeout, skip, rest.Flag("overrule-shutdown"), rest.Flag("keepActive")},
+		"shutdown": {timeout, skip, rest.Flag("forceStop"), rest.Flag("keepActive")}, "reboot": {timeout},
+		"reset":   {skip},
+		"suspend": {skip, rest.Flag("todisk"), rest.Text("statestorage")}, "resume": {skip, rest.Flag("nocheck")},
+	} {
+		routes = append(routes, rest.OnNode("POST "+base+"/"+verb,
+			func(ctx context.Context, c *rest.Call) (any, error) {
+				return h.switchGuest(ctx, c, verb)
+			}, more...))
+	}
+	return routes
+}
+
+// switchGuest does to a guest what verb says.
+func (h *Power) switchGuest(ctx context.Context, c *rest.Call, verb string) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range []string{"keepActive", "nocheck"} {
+		if c.Args.Bool(name) {
+			return nil, rest.InvalidParam(name, "this version does not have it")
+		}
+	}
+	toDisk := c.Args.Bool("todisk")
+	switch {
+	case c.Args["statestorage"] != "" && !toDisk:
+		return nil, rest.InvalidParam("statestorage", "it is for todisk alone")
+	case toDisk && c.Args.Bool("skiplock"):
+		return nil, rest.InvalidParam("skiplock", "a guest that is locked cannot sleep on a disk: unlock it first")
+	case toDisk:
+		return h.disks.SuspendToDisk(ctx, id, c.Args["statestorage"])
+	}
+	p := h.power
+	do := map[string]func(context.Context, model.VMID, api.PowerRequest) (string, error){
+		"start": p.Start, "stop": p.Stop, "shutdown": p.Shutdown, "reboot": p.Reboot, "reset": p.Reset, "suspend": p.Suspend, "resume": p.Resume,
+	}[verb]
+	return do(ctx, id, api.PowerRequest{
+		Timeout: time.Duration(c.Args.Int("timeout", 0)) * time.Second, Force: c.Args.Bool("forceStop"),
+		Overrule: c.Args.Bool("overrule-shutdown"), SkipLock: c.Args.Bool("skiplock"),
+	})
+}

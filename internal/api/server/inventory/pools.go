@@ -1,0 +1,158 @@
+package inventory
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Pools serves resource pools and their members.
+type Pools struct {
+	accounts api.Access
+	guests   api.Guests
+	cluster  api.Cluster
+	storages api.Storages
+	members  *rest.Members
+}
+
+// NewPools returns a handler that uses the given dependencies.
+func NewPools(
+	accounts api.Access,
+	guests api.Guests,
+	cluster api.Cluster,
+	storages api.Storages,
+	members *rest.Members,
+) *Pools {
+	return &Pools{accounts: accounts, guests: guests, cluster: cluster, storages: storages, members: members}
+}
+
+// Routes returns the routes that h serves.
+func (h *Pools) Routes() []rest.Route {
+	id, kind := rest.Required(rest.Text("poolid")), rest.OneOf("type", "qemu", "lxc", "storage")
+	change := []rest.Param{
+		rest.Comment(), rest.Text("vms"), rest.Text("storage"), rest.Flag("allow-move"),
+		rest.Flag("delete"),
+	}
+	remove := func(ctx context.Context, c *rest.Call) (any, error) {
+		return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemovePool(c.Args["poolid"]) })
+	}
+	return []rest.Route{
+		rest.Handle("GET /pools", h.poolList, rest.Text("poolid"), kind),
+		rest.Handle("POST /pools", func(ctx context.Context, c *rest.Call) (any, error) {
+			return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.AddPool(c.Args["poolid"], c.Args["comment"]) })
+		}, id, rest.Comment()),
+		rest.Handle("PUT /pools", h.poolSet, append([]rest.Param{id}, change...)...),
+		rest.Handle("DELETE /pools", remove, id),
+		rest.Handle("GET /pools/{poolid}", h.poolGet, kind),
+		rest.Handle("PUT /pools/{poolid}", h.poolSet, change...),
+		rest.Handle("DELETE /pools/{poolid}", remove),
+	}
+}
+
+// poolList shows the pools that the asker may see, and of one that is named the members, too.
+func (h *Pools) poolList(ctx context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
+	if err != nil {
+		return nil, err
+	}
+	if c.Args.Has("poolid") {
+		if err := c.Who.Need("/pool/"+c.Args["poolid"], "Pool.Audit"); err != nil {
+			return nil, err
+		}
+		o, err := h.poolGet(ctx, c)
+		return []any{o}, err
+	}
+	out := []rest.Object{}
+	for _, name := range slices.Sorted(maps.Keys(book.Pools)) {
+		if c.Who.Has("/pool/"+name, "Pool.Audit") {
+			o := rest.Object{"poolid": name}
+			rest.SetNonEmpty(o, "comment", book.Pools[name].Comment)
+			out = append(out, o)
+		}
+	}
+	return out, nil
+}
+
+func (h *Pools) poolGet(ctx context.Context, c *rest.Call) (any, error) {
+	book, err := h.accounts.Book()
+	if err != nil {
+		return nil, err
+	}
+	p, err := book.Pool(c.Args["poolid"])
+	if err != nil {
+		return nil, err
+	}
+	members, want := []any{}, c.Args["type"]
+	guests, err := h.guests.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, g := range guests {
+		if p.Guests[g.VMID] && (want == "" || want == "qemu") {
+			members = append(members, resourceOf(g))
+		}
+	}
+	if want == "" || want == "storage" {
+		st, err := h.cluster.Status(ctx)
+		if err != nil {
+			return nil, err
+		}
+		for _, o := range storageResources(ctx, h.members, h.storages, c, st) {
+			if name, _ := o["storage"].(string); p.Storages[name] {
+				members = append(members, o)
+			}
+		}
+	}
+	o := rest.Object{"poolid": c.Args["poolid"], "members": members}
+	rest.SetNonEmpty(o, "comment", p.Comment)
+	return o, nil
+}
+
+// poolSet puts guests and storages into a pool, or with delete takes them out. Who does it needs the right to grant on each: the pool's users get theirs there.
+func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
+	var guests []model.VMID
+	for _, w := range pveconf.SplitList(c.Args["vms"]) {
+		id, err := model.ParseVMID(w)
+		if err != nil {
+			return nil, rest.InvalidParam("vms", "'%s' is not a guest's number", w)
+		}
+		if err := c.Who.MayGrant("/vms/" + id.String()); err != nil {
+			return nil, err
+		}
+		guests = append(guests, id)
+	}
+	storages := pveconf.SplitList(c.Args["storage"])
+	for _, name := range storages {
+		if err := c.Who.MayGrant("/storage/" + name); err != nil {
+			return nil, err
+		}
+	}
+	name := c.Args["poolid"]
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		p, err := b.Pool(name)
+		if err != nil {
+			return err
+		}
+		for _, id := range guests { // one that comes from another pool takes that pool's users their rights
+			if other := b.PoolOf(id); other != "" && other != name {
+				if err := c.Who.MayGrant("/pool/" + other); err != nil {
+					return err
+				}
+			}
+		}
+		if c.Args.Has("comment") {
+			p.Comment = strings.TrimSpace(c.Args["comment"])
+		}
+		if c.Args.Bool("delete") {
+			return b.RemoveFromPool(name, guests, storages)
+		}
+		return b.AddToPool(name, guests, storages, c.Args.Bool("allow-move"))
+	})
+}

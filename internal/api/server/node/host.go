@@ -1,0 +1,219 @@
+package node
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/pem"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
+)
+
+// Host serves a node's network interfaces, DNS settings, block devices and certificates.
+type Host struct {
+	surroundings api.Surroundings
+}
+
+// NewHost returns a handler that uses the given dependencies.
+func NewHost(surroundings api.Surroundings) *Host {
+	return &Host{surroundings: surroundings}
+}
+
+// Routes returns the routes that h serves.
+func (h *Host) Routes() []rest.Route {
+	return []rest.Route{
+		rest.OnNode("GET /nodes/{node}/network", h.interfaces,
+			rest.OneOf("type", "bridge", "bond", "eth", "alias", "vlan", "fabric", "OVSBridge", "OVSBond", "OVSPort",
+				"OVSIntPort", "vnet", "any_bridge", "any_local_bridge", "include_sdn")),
+		rest.OnNode("GET /nodes/{node}/network/{iface}", h.oneInterface),
+		rest.OnNode("GET /nodes/{node}/dns", h.resolver),
+		rest.OnNode("PUT /nodes/{node}/dns", h.setResolver, rest.Text("search"), rest.Text("dns1"), rest.Text("dns2"),
+			rest.Text("dns3")),
+		rest.OnNode("GET /nodes/{node}/disks/list", h.blockDevices, rest.Flag("include-partitions"),
+			rest.Flag("skipsmart"), rest.OneOf("type", "unused", "journal_disks")),
+		rest.OnNode("GET /nodes/{node}/certificates/info", h.certificates),
+		rest.OnNode("POST /nodes/{node}/certificates/custom", h.setCertificate,
+			rest.Required(rest.Text("certificates")), rest.Text("key"), rest.Flag("force"), rest.Flag("restart")),
+		rest.OnNode("DELETE /nodes/{node}/certificates/custom", func(context.Context, *rest.Call) (any, error) {
+			return nil, h.surroundings.RemoveOwnCertificate()
+		}, rest.Flag("restart")),
+		rest.OnNode("GET /nodes/{node}/subscription", func(context.Context, *rest.Call) (any, error) {
+			return rest.Object{
+				"status":  "notfound",
+				"message": "There is no subscription key, and Sauh needs none",
+			}, nil
+		}),
+	}
+}
+
+// interfaces shows those who may not look at the node the bridges that their guests can be on.
+func (h *Host) interfaces(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.surroundings.Interfaces(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out, all := []rest.Object{}, c.Who.Has("/nodes/"+c.Node, "Sys.Audit")
+	for _, i := range list {
+		switch want := c.Args["type"]; {
+		case !hasType(i, want):
+		case all:
+			out = append(out, interfaceRow(i))
+		case i.Kind == "bridge" && c.Who.NeedAny(rest.LocalBridges+"/"+i.Name, "SDN.Use", "SDN.Audit") == nil:
+			out = append(out, rest.Object{"iface": i.Name, "type": i.Kind, "active": rest.Bit(i.Up)})
+		}
+	}
+	return out, nil
+}
+
+// hasType says whether an interface is of a type that a list is asked for.
+func hasType(i api.Interface, want string) bool {
+	switch want {
+	case "", "include_sdn":
+		return true
+	case "any_bridge", "any_local_bridge":
+		return i.Kind == "bridge"
+	}
+	return i.Kind == want
+}
+
+func (h *Host) oneInterface(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.surroundings.Interfaces(ctx)
+	if err != nil {
+		return nil, err
+	}
+	i := slices.IndexFunc(list, func(i api.Interface) bool { return i.Name == c.Args["iface"] })
+	if i < 0 {
+		return nil, rest.InvalidParam("iface", "interface does not exist")
+	}
+	return interfaceRow(list[i]), nil
+}
+
+// interfaceRow has the words of /etc/network/interfaces, as far as the kernel knows what they say.
+func interfaceRow(i api.Interface) rest.Object {
+	o := rest.Object{
+		"iface": i.Name, "type": i.Kind, "method": "manual", "method6": "manual",
+		"mtu": strconv.Itoa(i.MTU), "families": []string{"inet"},
+	}
+	if i.Up {
+		o["active"] = 1
+	}
+	for _, a := range i.Addresses {
+		six := family(a.Addr())
+		if o["address"+six] != nil {
+			continue // there is room for one
+		}
+		o["method"+six] = "static"
+		if i.Leased {
+			o["method"+six] = "dhcp"
+		}
+		o["address"+six], o["netmask"+six], o["cidr"+six] = a.Addr().String(), strconv.Itoa(a.Bits()), a.String()
+		if six != "" {
+			o["families"] = []string{"inet", "inet6"}
+		}
+	}
+	for _, g := range i.Gateways {
+		o["gateway"+family(g)] = g.String()
+	}
+	switch i.Kind {
+	case "eth":
+		o["exists"] = 1
+	case "bridge":
+		if o["bridge_ports"] = strings.Join(i.Ports, " "); i.Filters {
+			o["bridge_vlan_aware"] = 1
+		}
+	case "bond":
+		o["slaves"], o["bond_mode"] = strings.Join(i.Ports, " "), i.Mode
+	case "vlan":
+		o["vlan-id"], o["vlan-raw-device"] = strconv.Itoa(i.Tag), i.Parent
+	}
+	return o
+}
+
+// family ends the names of what concerns addresses of IPv6.
+func family(a netip.Addr) string {
+	if a.Is6() {
+		return "6"
+	}
+	return ""
+}
+
+func (h *Host) resolver(context.Context, *rest.Call) (any, error) {
+	servers, search, err := h.surroundings.Resolver()
+	if err != nil {
+		return nil, err
+	}
+	o := rest.Object{}
+	rest.SetNonEmpty(o, "search", search)
+	for i, server := range servers[:min(3, len(servers))] {
+		o["dns"+strconv.Itoa(i+1)] = server
+	}
+	return o, nil
+}
+
+// setResolver takes away what is left out, as Proxmox VE does.
+func (h *Host) setResolver(_ context.Context, c *rest.Call) (any, error) {
+	domains := strings.FieldsFunc(c.Args["search"], func(r rune) bool { return r == ' ' })
+	for _, d := range domains {
+		if strings.Trim(strings.ToLower(d), "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
+			return nil, rest.InvalidParam("search", "%q is not a domain: write example.org", d)
+		}
+	}
+	var servers []string
+	for _, name := range []string{"dns1", "dns2", "dns3"} {
+		if server := c.Args[name]; server != "" {
+			servers = append(servers, server)
+		}
+	}
+	return nil, h.surroundings.SetResolver(servers, strings.Join(domains, " "))
+}
+
+func (h *Host) certificates(context.Context, *rest.Call) (any, error) {
+	cert, err := h.surroundings.Certificate()
+	if err != nil {
+		return nil, err
+	}
+	out := []rest.Object{certificateRow("pve-ssl.pem", cert)}
+	if own := h.surroundings.OwnCertificate(); own != nil {
+		out = append(out, certificateRow(ownCertificate, own))
+	}
+	return out, nil
+}
+
+// ownCertificate is the file that Proxmox VE has it in.
+const ownCertificate = "pveproxy-ssl.pem"
+
+// setCertificate needs no restart: the next client sees it.
+func (h *Host) setCertificate(_ context.Context, c *rest.Call) (any, error) {
+	if h.surroundings.OwnCertificate() != nil && !c.Args.Bool("force") {
+		return nil, rest.InvalidParam("force", "this node has a certificate of its own already: say force to replace it")
+	}
+	if err := h.surroundings.SetOwnCertificate(c.Args["certificates"], c.Args["key"]); err != nil {
+		return nil, err
+	}
+	return certificateRow(ownCertificate, h.surroundings.OwnCertificate()), nil
+}
+
+func certificateRow(file string, cert *x509.Certificate) rest.Object {
+	names := append([]string{}, cert.DNSNames...)
+	for _, ip := range cert.IPAddresses {
+		names = append(names, ip.String())
+	}
+	sum := sha256.Sum256(cert.Raw)
+	o := rest.Object{
+		"filename": file, "subject": cert.Subject.String(), "issuer": cert.Issuer.String(), "san": names,
+		"notbefore": cert.NotBefore.Unix(), "notafter": cert.NotAfter.Unix(),
+		"fingerprint": render.Fingerprint(sum[:]),
+		"pem":         string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})),
+	}
+	if key, ok := cert.PublicKey.(*ecdsa.PublicKey); ok {
+		o["public-key-type"], o["public-key-bits"] = "id-ecPublicKey", key.Curve.Params().BitSize
+	}
+	return o
+}

@@ -1,0 +1,116 @@
+package server
+
+import (
+	"strings"
+
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/guest"
+	"sauh.dev/sauh/internal/api/server/storage"
+	"sauh.dev/sauh/internal/core/access"
+)
+
+func needs(path string, privileges ...string) access.Check {
+	return access.Needs{Path: path, Privileges: privileges}
+}
+
+// inPool is for new guests: who has the privilege on the pool that one gets into has it on the guest.
+func inPool(privilege string) access.Check {
+	return access.Needs{Path: "/pool/{pool}", Privileges: []string{privilege}, Param: "pool"}
+}
+
+// rootsOwn reach the machines themselves, or all of the cluster.
+const rootsOwn = `POST /sauh/cluster/key
+POST /sauh/cluster/join
+POST /sauh/cluster/leave
+POST /sauh/cluster/destroy
+POST /sauh/nodes/{node}/import/{vmid}
+POST /sauh/nodes/{node}/import/{vmid}/check
+POST /sauh/nodes/{node}/qemu/{vmid}/unlock
+POST /sauh/nodes/{node}/qemu/{vmid}/rescan
+POST /sauh/nodes/{node}/qemu/{vmid}/export
+POST /sauh/nodes/{node}/qemu/{vmid}/failover
+POST /sauh/drain
+POST /sauh/nodes/{node}/drain
+GET /sauh/ha/fence
+PUT /sauh/ha/fence
+GET /sauh/ha/fence/methods
+PUT /sauh/ha/fence/methods/{method}
+DELETE /sauh/ha/fence/methods/{method}
+PUT /sauh/ha/fence/secrets/{name}
+DELETE /sauh/ha/fence/secrets/{name}
+POST /sauh/ha/fence-test/{node}
+PUT /sauh/ceph/conf
+PUT /sauh/ceph/rack
+POST /sauh/ceph/forget
+GET /sauh/nodes/{node}/ceph/place
+DELETE /sauh/nodes/{node}/ceph`
+
+// ownChecks are for what Sauh has beyond Proxmox VE, and for requests of which the schema says that everybody may send them because the code
+// decides: these are decided here, or by the handler where a comment says so.
+func ownChecks() map[string]access.Check {
+	audit, guestAudit, replicate := needs("/", "Sys.Audit"), needs("/vms/{vmid}", "VM.Audit"), needs("/vms", "VM.Replicate")
+	checks := map[string]access.Check{
+		"GET /cluster/options":                                    audit,
+		"GET /sauh/coverage":                                      access.LoggedIn{},
+		"GET /sauh/events":                                        access.LoggedIn{}, // and maySee
+		"POST /cluster/replication":                               replicate,
+		"PUT /cluster/replication/{id}":                           replicate,
+		"DELETE /cluster/replication/{id}":                        replicate,
+		"POST /nodes/{node}/replication/{id}/schedule_now":        replicate,
+		"GET /nodes/{node}/qemu/{vmid}":                           guestAudit,
+		"GET /nodes/{node}/qemu/{vmid}/status":                    guestAudit,
+		"GET /nodes/{node}/qemu/{vmid}/agent":                     guestAudit,
+		"GET /nodes/{node}/qemu/{vmid}/snapshot/{snapname}":       guestAudit,
+		"GET /sauh/guests/{vmid}/config":                          guestAudit,
+		"GET /sauh/nodes/{node}/qemu/{vmid}/console":              needs("/vms/{vmid}", "VM.Console"),
+		"GET /sauh/nodes/{node}/qemu/{vmid}/screenshot":           needs("/vms/{vmid}", "VM.Console"),
+		"GET /sauh/nodes/{node}/qemu/{vmid}/agent/exec-status":    needs("/vms/{vmid}", "VM.GuestAgent.Unrestricted"),
+		"POST /sauh/nodes/{node}/qemu/{vmid}/agent/file-write":    needs("/vms/{vmid}", "VM.GuestAgent.FileWrite"),
+		"POST /nodes/{node}/qemu":                                 access.AnyOf{needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate")}, // and guest.MayCreate
+		"GET /nodes/{node}/storage/{storage}/content/{volume}":    needs("/storage/{storage}", "Datastore.Audit"),                           // and what seenVolumes leaves
+		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": needs("/storage/{storage}", "Datastore.Allocate"),
+		"DELETE /sauh/token":                                      access.LoggedIn{},
+		"GET /sauh/guests":                                        access.LoggedIn{}, // and render.VisibleGuests
+		"GET /sauh/tasks":                                         access.LoggedIn{}, // and seenTasks
+		"GET /sauh/nodes/{node}/tasks":                            access.LoggedIn{}, // and seenTasks
+		"GET /sauh/nodes/{node}/tasks/{upid}":                     access.LoggedIn{}, // and checkUPID
+	}
+	for _, path := range strings.Fields("/sauh/cluster/status /sauh/nodes/{node}/info /sauh/nodes/{node}/storage " +
+		"/sauh/ha/status /sauh/ha/explain/{sid} /sauh/ha/what-if /sauh/nodes/{node}/ha/alarms /sauh/replication " +
+		"/sauh/failovers /sauh/metrics /sauh/doctor /sauh/nodes/{node}/doctor /sauh/ceph/health /sauh/ceph/tree /sauh/ceph/pools /sauh/ceph/where") {
+		checks["GET "+path] = audit
+	}
+	for _, pattern := range strings.Split("POST /sauh/ha/resources/{sid}/stop,PUT /sauh/ha/nodes/{node}/maintenance,DELETE /sauh/ha/nodes/{node}/maintenance,"+
+		"PUT /sauh/ha/nodes/{node}/disarm,DELETE /sauh/ha/nodes/{node}/disarm,PUT /sauh/ha/nodes/{node}/labels,DELETE /sauh/nodes/{node}/ha/alarms/{sid}", ",") {
+		checks[pattern] = needs("/", "Sys.Console") // as the rest of high availability
+	}
+	for _, pattern := range strings.Split(rootsOwn, "\n") {
+		checks[pattern] = access.RootOnly{}
+	}
+	return checks
+}
+
+// further are conditions that hang on what exactly is asked for.
+func further() map[string]func(*rest.Call) error {
+	const vm = " /nodes/{node}/qemu/{vmid}/"
+	return map[string]func(*rest.Call) error{
+		"GET /cluster/replication/{id}":             storage.MaySeeReplication,
+		"GET /nodes/{node}/replication/{id}":        storage.MaySeeReplication,
+		"GET /nodes/{node}/replication/{id}/status": storage.MaySeeReplication,
+		"GET /nodes/{node}/replication/{id}/log":    storage.MaySeeReplication,
+
+		"POST /storage":           storage.MaySetLocation,
+		"PUT /storage/{storage}":  storage.MaySetLocation,
+		"POST /nodes/{node}/qemu": guest.MayCreate,
+		"PUT" + vm + "config":     guest.MayConfigure,
+		"POST" + vm + "config":    guest.MayConfigure,
+		"PUT" + vm + "unlink":     guest.MayConfigure,
+		"POST" + vm + "clone":     guest.MayMakeClone,
+		"POST" + vm + "move_disk": guest.MayUseStorage,
+		"POST" + vm + "migrate":   guest.MayMigrate,
+		"POST" + vm + "monitor":   guest.MayRunMonitorCommand,
+
+		"POST" + vm + "status/suspend":               guest.MayHibernate,
+		"POST" + vm + "snapshot/{snapname}/rollback": guest.MayRollBack,
+	}
+}

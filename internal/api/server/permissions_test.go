@@ -1,0 +1,92 @@
+package server
+
+import (
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/access"
+)
+
+// decidedByHandlers may be asked by everybody who is logged in: they show nothing that needs a right, or look at the rights themselves.
+const decidedByHandlers = `GET /version
+GET /cluster
+GET /cluster/tasks
+GET /cluster/log
+GET /cluster/mapping/dir
+GET /cluster/mapping/pci
+GET /cluster/mapping/usb
+GET /cluster/nextid
+GET /cluster/ha/status
+GET /cluster/replication
+GET /cluster/replication/{id}
+GET /cluster/resources
+GET /nodes
+GET /nodes/{node}/qemu
+GET /nodes/{node}/replication
+GET /nodes/{node}/replication/{id}
+GET /nodes/{node}/replication/{id}/status
+GET /nodes/{node}/replication/{id}/log
+GET /nodes/{node}/storage
+GET /nodes/{node}/tasks
+GET /nodes/{node}/tasks/{upid}/status
+GET /nodes/{node}/tasks/{upid}/log
+DELETE /nodes/{node}/tasks/{upid}
+GET /storage
+GET /sauh/coverage
+GET /sauh/events
+GET /sauh/guests
+GET /sauh/tasks
+GET /sauh/nodes/{node}/tasks
+GET /sauh/nodes/{node}/tasks/{upid}
+DELETE /sauh/token
+GET /pools
+GET /access
+GET /access/acl
+GET /access/groups
+GET /access/permissions
+GET /access/roles
+GET /access/roles/{roleid}
+GET /access/tfa
+GET /access/users
+GET /nodes/{node}/version
+GET /nodes/{node}/network
+GET /nodes/{node}/certificates/info
+GET /nodes/{node}/subscription
+GET /nodes/{node}/lxc
+GET /nodes/{node}/aplinfo
+GET /nodes/{node}/sdn/zones
+GET /cluster/firewall
+GET /cluster/firewall/groups
+GET /cluster/firewall/macros
+GET /nodes/{node}/qemu/{vmid}/firewall
+GET /cluster/sdn/controllers
+GET /cluster/sdn/dns
+GET /cluster/sdn/ipams
+GET /cluster/sdn/vnets
+GET /cluster/sdn/vnets/{vnet}
+GET /cluster/sdn/vnets/{vnet}/subnets
+GET /cluster/sdn/zones
+GET /cluster/acme/account
+GET /access/openid
+`
+
+func TestNoRouteIsOpenByMistake(t *testing.T) {
+	own := ownChecks()
+	for _, rt := range allRoutes() {
+		p := rt.Permission
+		switch {
+		case rt.Params.Method != nil:
+		case !strings.Contains(rt.Pattern(), " /sauh/"):
+			t.Errorf("%s is no method of Proxmox VE: what is Sauh's own stands below /sauh", rt.Pattern())
+		case own[rt.Pattern()] == nil:
+			t.Errorf("%s is Sauh's own: say in ownChecks what it needs", rt.Pattern())
+		}
+		_, anybody := p.Check.(access.Anybody)
+		if anybody && !strings.Contains("GET /access/domains GET /access/ticket POST /access/ticket POST /access/openid/auth-url POST /access/openid/login", rt.Pattern()) {
+			t.Errorf("%s is open to everybody", rt.Pattern())
+		}
+		if _, all := p.Check.(access.LoggedIn); all && !strings.Contains(decidedByHandlers, rt.Pattern()+"\n") {
+			t.Errorf("%s is open to everybody who is logged in, and nobody has looked whether it may be", rt.Pattern())
+		}
+	}
+}

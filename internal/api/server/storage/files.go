@@ -1,0 +1,222 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"mime"
+	"mime/multipart"
+	"net/http"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// uploadPatience bounds an upload that one node passes on to another: 100 GiB at 3 MiB/s.
+const uploadPatience = 10 * time.Hour
+
+// Files serves uploads and downloads to storages.
+type Files struct {
+	files api.StorageFiles
+}
+
+// NewFiles returns a handler that uses the given dependencies.
+func NewFiles(files api.StorageFiles) *Files {
+	return &Files{files: files}
+}
+
+// Routes returns the routes that h serves.
+func (h *Files) Routes() []rest.Route {
+	place := func(what string) string { return "POST /nodes/{node}/storage/{storage}/" + what }
+	upload := rest.WithTimeout(uploadPatience, rest.OnNode(place("upload"), nil, fileParams()...))
+	upload.Stream, upload.FileBody = h.upload, true
+	from := []rest.Param{rest.Required(rest.Text("url")), rest.Flag("verify-certificates")}
+	return []rest.Route{
+		upload,
+		rest.OnNode(place("download-url"), h.download,
+			append(append(fileParams(), from...), rest.Unsupported(rest.Text("compression")))...),
+		rest.OnNode("GET /nodes/{node}/query-url-metadata", h.askSource, from...),
+	}
+}
+
+// fileParams are optional here: of an upload they come with the file.
+func fileParams() []rest.Param {
+	return []rest.Param{
+		rest.NoSchema(rest.OneOf("content", storage.ISO, storage.Import)), rest.NoSchema(rest.MaxText("filename", 255)),
+		rest.Text("checksum"), rest.OneOf("checksum-algorithm", "md5", "sha1", "sha224", "sha256", "sha384", "sha512"),
+	}
+}
+
+// wantedFile is the file that parameters describe, when all are there.
+func wantedFile(a rest.Args) (f storage.File, sum api.Checksum, err error) {
+	errs := map[string]string{}
+	for _, name := range []string{"content", "filename"} {
+		if a[name] == "" {
+			errs[name] = "property is missing and it is not optional"
+		}
+	}
+	for name, needs := range map[string]string{"checksum": "checksum-algorithm", "checksum-algorithm": "checksum"} {
+		if a.Has(name) && !a.Has(needs) {
+			errs[needs] = "missing property - '" + name + "' requires this property"
+		}
+	}
+	if len(errs) > 0 {
+		return f, sum, rest.InvalidParams(errs)
+	}
+	return storage.File{Content: a["content"], Name: a["filename"]}, api.Checksum{
+		Algorithm: a["checksum-algorithm"],
+		Value:     a["checksum"],
+	}, nil
+}
+
+// upload takes a file as it comes. Parameters may stand in the address, too: then a client that waits for a 100 (Continue) is told what
+// speaks against the file before it sends it.
+func (h *Files) upload(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
+	if c.Args.Has("filename") {
+		if err := h.checkUpload(r, c.Args); err != nil {
+			if strings.EqualFold(r.Header.Get("Expect"), "100-continue") {
+				r.Body = http.NoBody // reading it would ask for the file
+			}
+			return afterBody(r, err)
+		}
+	}
+	upid, err := h.receive(r, c.Args)
+	if err != nil {
+		return afterBody(r, err)
+	}
+	_, _ = io.Copy(io.Discard, r.Body) // of a file that the task gave up
+	return rest.Reply(w, r, upid)
+}
+
+// afterBody is err once the client has sent all: many read no answer before.
+func afterBody(r *http.Request, err error) error {
+	_, _ = io.Copy(io.Discard, r.Body)
+	return err
+}
+
+func (h *Files) checkUpload(r *http.Request, a rest.Args) error {
+	f, _, err := wantedFile(a)
+	if err != nil {
+		return err
+	}
+	f.Size = max(0, r.ContentLength)
+	return h.files.CheckFile(r.Context(), a["storage"], f)
+}
+
+// receive reads the parameters that come before the file, and begins the task with it.
+func (h *Files) receive(r *http.Request, a rest.Args) (string, error) {
+	parts, err := r.MultipartReader()
+	if err != nil {
+		return "", rest.Errorf(http.StatusBadRequest,
+			"a file is sent as multipart/form-data, with the fields content and filename: %v", err)
+	}
+	sp := rest.Spec{Params: append(fileParams(), rest.Text("node"), rest.Text("storage"))}
+	for {
+		part, err := parts.NextPart()
+		if errors.Is(err, io.EOF) {
+			return "", rest.InvalidParam("filename", "no file was sent: it is the part of this name")
+		} else if err != nil {
+			return "", rest.Errorf(http.StatusBadRequest, "the upload broke off: %v", err)
+		}
+		value, isFile, err := partValue(part)
+		if err != nil {
+			return "", rest.Errorf(http.StatusBadRequest, "the upload broke off: %v", err)
+		}
+		name := part.FormName()
+		if old, twice := a[name]; twice && old != value {
+			return "", rest.InvalidParam(name, "duplicate parameter (already defined in URI) with conflicting values!")
+		}
+		a[name] = value
+		if errs := sp.Check(a); len(errs) > 0 {
+			return "", rest.InvalidParams(errs)
+		}
+		if !isFile {
+			continue
+		}
+		f, sum, err := wantedFile(a)
+		if err != nil {
+			return "", err
+		}
+		f.Size = max(0, r.ContentLength)
+		upid, err := h.files.Upload(r.Context(), a["storage"], f, sum, &lastPart{part, parts})
+		return upid, err
+	}
+}
+
+// partValue is a part's text, or the name of the file that it is. mime/multipart would cut a path off it, and a name with one is refused.
+func partValue(part *multipart.Part) (value string, isFile bool, err error) {
+	_, params, err := mime.ParseMediaType(part.Header.Get("Content-Disposition"))
+	if name, is := params["filename"]; is && err == nil {
+		return name, true, nil
+	}
+	b, err := io.ReadAll(io.LimitReader(part, rest.MaxBody))
+	return string(b), false, err
+}
+
+// lastPart gives a part of a body to its end, and an error if the body does not end there.
+type lastPart struct {
+	*multipart.Part
+	parts *multipart.Reader
+}
+
+func (l *lastPart) Read(p []byte) (int, error) {
+	n, err := l.Part.Read(p)
+	if !errors.Is(err, io.EOF) {
+		return n, brokenOff(err)
+	}
+	next, err := l.parts.NextPart()
+	if err == nil {
+		err = rest.InvalidParam(next.FormName(), "this came after the file: send the file last")
+	}
+	if errors.Is(err, io.EOF) {
+		return n, io.EOF
+	}
+	return n, brokenOff(err)
+}
+
+func brokenOff(err error) error {
+	if err == nil || api.KindOf(err) != "" {
+		return err
+	}
+	return model.Errorf(model.ErrUnavailable, "the upload broke off: %v", err)
+}
+
+func (h *Files) download(ctx context.Context, c *rest.Call) (any, error) {
+	if c.Args.Has("compression") {
+		return nil, rest.InvalidParam("compression",
+			"files are kept as they come: leave this out, and unpack what is compressed before")
+	}
+	f, sum, err := wantedFile(c.Args)
+	if err != nil {
+		return nil, err
+	}
+	upid, err := h.files.Download(ctx, c.Args["storage"], f, sum, sourceOf(c.Args))
+	return upid, err
+}
+
+func sourceOf(a rest.Args) api.Source {
+	return api.Source{URL: a["url"], AnyCertificate: cmp.Or(a["verify-certificates"], "1") == "0"}
+}
+
+func (h *Files) askSource(ctx context.Context, c *rest.Call) (any, error) {
+	info, err := h.files.AskSource(ctx, sourceOf(c.Args))
+	if err != nil {
+		return nil, err
+	}
+	o := rest.Object{}
+	if info.Name != "" {
+		o["filename"] = info.Name
+	}
+	if info.Type != "" {
+		o["mimetype"] = info.Type
+	}
+	if info.Size >= 0 {
+		o["size"] = info.Size
+	}
+	return o, nil
+}

@@ -1,0 +1,180 @@
+package storage
+
+import (
+	"context"
+	"strconv"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+)
+
+// Replication serves replication jobs.
+type Replication struct {
+	replications api.Replications
+}
+
+// NewReplication returns a handler that uses the given dependencies.
+func NewReplication(replications api.Replications) *Replication {
+	return &Replication{replications: replications}
+}
+
+// Routes returns the routes that h serves.
+func (h *Replication) Routes() []rest.Route {
+	keys := []rest.Param{
+		rest.MaxText("comment", 4096), rest.Flag("disable"), rest.Number("max-loss"),
+		rest.Number("rate"), rest.MaxText("schedule", 128),
+	}
+	return []rest.Route{
+		rest.Handle("GET /cluster/replication", h.replicationList),
+		rest.Handle("POST /cluster/replication", h.replicationAdd,
+			append([]rest.Param{
+				rest.Required(rest.Text("id")), rest.Required(rest.OneOf("type", "local")),
+				rest.Required(rest.Text("target")), rest.Text("source"),
+			}, keys...)...),
+		rest.Handle("GET /cluster/replication/{id}", h.replicationGet),
+		rest.Handle("PUT /cluster/replication/{id}", h.replicationSet,
+			append([]rest.Param{rest.Text("delete"), rest.Text("digest")}, keys...)...),
+		rest.Handle("DELETE /cluster/replication/{id}", h.replicationRemove, rest.Flag("keep"), rest.Flag("force")),
+		rest.Handle("GET /sauh/replication", func(ctx context.Context, _ *rest.Call) (any, error) {
+			all, _, err := h.replications.Replications(ctx)
+			return rest.OrEmpty(all, err)
+		}),
+		rest.OnNode("GET /nodes/{node}/replication", h.replicationStates, vmidParamNamed("guest")),
+		rest.OnNode("GET /nodes/{node}/replication/{id}", func(context.Context, *rest.Call) (any, error) {
+			return []rest.Object{{"name": "schedule_now"}, {"name": "log"}, {"name": "status"}}, nil
+		}),
+		rest.OnNode("GET /nodes/{node}/replication/{id}/status", h.replicationState),
+		rest.OnNode("GET /nodes/{node}/replication/{id}/log", h.replicationLog, rest.Count("start"),
+			rest.Count("limit")),
+		rest.OnNode("POST /nodes/{node}/replication/{id}/schedule_now",
+			func(ctx context.Context, c *rest.Call) (any, error) {
+				return h.replications.RunReplication(ctx, c.Args["id"])
+			}),
+	}
+}
+
+func vmidParamNamed(name string) rest.Param {
+	p := rest.VMID()
+	p.Name = name
+	return p
+}
+
+func noReplication(id string) error { return rest.NotFoundf("no such replication job '%s'", id) }
+
+// replicationRow is a job as its file has it.
+func replicationRow(r api.Replication) rest.Object {
+	o := rest.SectionObject(r.Values, "disable")
+	for _, key := range []string{"rate", "max-loss"} {
+		if n, err := strconv.ParseFloat(r.Values[key], 64); err == nil {
+			o[key] = n
+		}
+	}
+	o["id"], o["type"], o["guest"], o["jobnum"], o["target"] = r.ID, "local", r.Guest, r.Number, r.Target
+	if r.Source != "" {
+		o["source"] = r.Source
+	}
+	return o
+}
+
+// stateRow is the job with how it goes.
+func stateRow(r api.Replication) rest.Object {
+	o := replicationRow(r)
+	o["vmtype"], o["last_sync"], o["last_try"], o["fail_count"], o["duration"] = "qemu", r.State.Sync, r.State.Try, r.State.Failures, r.State.Seconds
+	o["next_sync"], o["bytes"] = r.Next, r.State.Bytes
+	if r.State.Error != "" {
+		o["error"] = r.State.Error
+	}
+	if r.Rests != "" {
+		o["rests"] = r.Rests
+	}
+	return o
+}
+
+// MaySeeReplication checks the privilege to see a replication job, whose ID starts with the guest's ID.
+func MaySeeReplication(c *rest.Call) error {
+	guest, _, _ := strings.Cut(c.Args["id"], "-")
+	return c.Who.Need("/vms/"+guest, "VM.Audit")
+}
+
+func (h *Replication) replicationList(ctx context.Context, c *rest.Call) (any, error) {
+	all, _, err := h.replications.Replications(ctx)
+	out := []rest.Object{}
+	for _, r := range all {
+		if c.Who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
+			out = append(out, replicationRow(r))
+		}
+	}
+	return out, err
+}
+
+func (h *Replication) findReplication(ctx context.Context, id string) (api.Replication, string, error) {
+	all, digest, err := h.replications.Replications(ctx)
+	if err != nil {
+		return api.Replication{}, "", err
+	}
+	for _, r := range all {
+		if r.ID == id {
+			return r, digest, nil
+		}
+	}
+	return api.Replication{}, "", noReplication(id)
+}
+
+func (h *Replication) replicationGet(ctx context.Context, c *rest.Call) (any, error) {
+	r, digest, err := h.findReplication(ctx, c.Args["id"])
+	if err != nil {
+		return nil, err
+	}
+	o := replicationRow(r)
+	o["digest"] = digest
+	return o, nil
+}
+
+func (h *Replication) replicationAdd(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.replications.AddReplication(ctx, c.Args["id"], rest.Settings(c.Args, "id", "type"))
+}
+
+func (h *Replication) replicationSet(ctx context.Context, c *rest.Call) (any, error) {
+	e, err := rest.ParseEdit(c.Args, []string{"comment", "disable", "max-loss", "rate", "schedule"}, "id")
+	if err != nil {
+		return nil, err
+	}
+	return nil, h.replications.SetReplication(ctx, c.Args["id"], e)
+}
+
+func (h *Replication) replicationRemove(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.replications.RemoveReplication(ctx, c.Args["id"], c.Args.Bool("keep"), c.Args.Bool("force"))
+}
+
+// replicationStates are the jobs of the node's guests that the asker may see.
+func (h *Replication) replicationStates(ctx context.Context, c *rest.Call) (any, error) {
+	all, _, err := h.replications.Replications(ctx)
+	out := []rest.Object{}
+	for _, r := range all {
+		if r.Source == c.Node && (!c.Args.Has("guest") || c.Args.Int("guest", 0) == int64(r.Guest)) && c.Who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
+			out = append(out, stateRow(r))
+		}
+	}
+	return out, err
+}
+
+func (h *Replication) replicationState(ctx context.Context, c *rest.Call) (any, error) {
+	r, _, err := h.findReplication(ctx, c.Args["id"])
+	if err != nil {
+		return nil, err
+	}
+	return stateRow(r), nil
+}
+
+func (h *Replication) replicationLog(ctx context.Context, c *rest.Call) (any, error) {
+	lines, err := h.replications.ReplicationLog(ctx, c.Args["id"])
+	out := []api.LogLine{}
+	start, limit := int(c.Args.Int("start", 0)), int(c.Args.Int("limit", 0))
+	for i, text := range lines {
+		if i >= start && (limit == 0 || i < start+limit) {
+			out = append(out, api.LogLine{N: i + 1, T: text})
+		}
+	}
+	return rest.WithTotal(out, len(lines)), err
+}

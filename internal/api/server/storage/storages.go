@@ -1,0 +1,371 @@
+package storage
+
+import (
+	"context"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Storages serves storage definitions and their volumes.
+type Storages struct {
+	storages api.Storages
+	tasks    api.Tasks
+}
+
+// NewStorages returns a handler that uses the given dependencies.
+func NewStorages(storages api.Storages, tasks api.Tasks) *Storages {
+	return &Storages{storages: storages, tasks: tasks}
+}
+
+// Routes returns the routes that h serves.
+func (h *Storages) Routes() []rest.Route {
+	content := func(method string) string { return method + " /nodes/{node}/storage/{storage}/content" }
+	changeable := []rest.Param{
+		rest.Text("content"), rest.Text("nodes"), rest.Flag("disable"), rest.OneOf("late-writes", "yes", "no"),
+		rest.Flag("shared"), rest.Text("is_mountpoint"), rest.Text("server"), rest.Text("options"),
+		rest.NoSchema(rest.OneOf("client", "kernel", "qemu")),
+		rest.Text("pool"), rest.Text("blocksize"), rest.Flag("sparse"), rest.Flag("saferemove"),
+		rest.Text("namespace"), rest.Text("monhost"), rest.Text("username"),
+		rest.NoSchema(rest.OneOf("prune-backups", keepAll)),
+	}
+	fixed := []rest.Param{
+		rest.Required(rest.Text("storage")), rest.Required(rest.OneOf("type", "dir", "nfs", "zfspool", "lvm",
+			"lvmthin", "rbd")), rest.Text("path"), rest.Text("export"), rest.Text("vgname"), rest.Text("thinpool"),
+	}
+	return []rest.Route{
+		rest.Handle("GET /storage", h.storageConfig, rest.Text("type")),
+		rest.Handle("POST /storage", h.storageAdd, slices.Concat(fixed, changeable)...),
+		rest.Handle("GET /storage/{storage}", h.storageGet),
+		rest.Handle("PUT /storage/{storage}", h.storageSet,
+			append([]rest.Param{rest.Text("delete"), rest.Text("digest")}, changeable...)...),
+		rest.Handle("DELETE /storage/{storage}", h.storageRemove),
+		rest.OnNode("GET /nodes/{node}/storage", h.storageList, rest.Text("storage"), rest.Text("content"),
+			rest.Flag("enabled"), rest.Flag("format")),
+		rest.OnNode("GET /nodes/{node}/storage/{storage}/status", h.storageStatus),
+		rest.OnNode("GET /sauh/nodes/{node}/storage", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return rest.OrEmpty(h.storages.ListStorages(ctx))
+		}),
+		rest.OnNode(content("GET"), h.content, rest.Text("content"), rest.VMID()),
+		rest.OnNode(content("GET")+"/{volume...}", h.volume),
+		rest.OnNode(content("POST"), h.allocate, rest.NoSchema(rest.Text("filename")),
+			rest.Required(rest.Text("size")), rest.Required(rest.VMID()), rest.OneOf("format", "raw", "qcow2")),
+		rest.OnNode(content("DELETE")+"/{volume...}", h.free, rest.Integer("delay", 1, 30)),
+	}
+}
+
+// keepAll is what is true of the backups here: there are none, and none goes. Some clients always say so.
+const keepAll = "keep-all=1"
+
+func noStorage(name string) error { return rest.NotFoundf("storage '%s' does not exist", name) }
+
+func (h *Storages) storageConfig(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.storages.ListStorages(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := []rest.Object{}
+	for _, si := range render.VisibleStorages(c, list) {
+		if c.Args.Has("type") && c.Args["type"] != si.Type {
+			continue
+		}
+		out = append(out, storageSection(si))
+	}
+	return out, nil
+}
+
+// storageSection is a storage as storage.cfg has it, with what it does not say and every client asks for.
+func storageSection(si api.StorageInfo) rest.Object {
+	o := rest.Object{}
+	for key, value := range si.Keys {
+		switch key {
+		case "disable", "saferemove", "sparse":
+			o[key] = rest.Bit(render.IsOn(value))
+		default:
+			o[key] = value
+		}
+	}
+	o["storage"], o["type"], o["content"], o["shared"] = si.Storage, si.Type, si.Content, rest.Bit(si.Shared)
+	rest.SetNonEmpty(o, "path", si.Path)
+	rest.SetNonEmpty(o, "digest", si.Digest)
+	return o
+}
+
+// oneStorage finds a storage as this node sees it, or returns missing.
+func (h *Storages) oneStorage(ctx context.Context, name string, missing error) (api.StorageInfo, error) {
+	list, err := h.storages.ListStorages(ctx)
+	if err != nil {
+		return api.StorageInfo{}, err
+	}
+	i := slices.IndexFunc(list, func(si api.StorageInfo) bool { return si.Storage == name })
+	if i < 0 {
+		return api.StorageInfo{}, missing
+	}
+	return list[i], nil
+}
+
+func (h *Storages) storageGet(ctx context.Context, c *rest.Call) (any, error) {
+	si, err := h.oneStorage(ctx, c.Args["storage"], noStorage(c.Args["storage"]))
+	if err != nil {
+		return nil, err
+	}
+	return storageSection(si), nil
+}
+
+func (h *Storages) storageSet(ctx context.Context, c *rest.Call) (any, error) {
+	name := c.Args["storage"]
+	change := api.StorageChange{
+		Set: map[string]string{}, Delete: pveconf.SplitList(c.Args["delete"]),
+		Digest: c.Args["digest"],
+	}
+	for k, v := range c.Args {
+		switch k {
+		case "storage", "delete", "digest", "prune-backups":
+		default:
+			change.Set[k] = v
+		}
+	}
+	if err := h.storages.ChangeStorage(ctx, name, change); err != nil {
+		return nil, err
+	}
+	si, err := h.oneStorage(ctx, name, noStorage(name))
+	return rest.Object{"storage": name, "type": si.Type}, err
+}
+
+func (h *Storages) storageAdd(ctx context.Context, c *rest.Call) (any, error) {
+	name := c.Args["storage"]
+	params := map[string]string{}
+	for k, v := range c.Args {
+		if k != "storage" && k != "prune-backups" {
+			params[k] = v
+		}
+	}
+	if err := h.storages.AddStorage(ctx, name, params); err != nil {
+		return nil, err
+	}
+	return rest.Object{"storage": name, "type": c.Args["type"]}, nil
+}
+
+func (h *Storages) storageRemove(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.storages.RemoveStorage(ctx, c.Args["storage"])
+}
+
+// wantsStorage says whether a node's list is to have the storage. As in Proxmox VE, one that is not for the node is left out when a content is asked for, and with enabled those that no
+// node uses.
+func wantsStorage(c *rest.Call, si api.StorageInfo) bool {
+	switch {
+	case c.Args.Has("storage") && c.Args["storage"] != si.Storage:
+		return false
+	case c.Args.Has("content") && !(render.StorageEnabledOn(si, c.Node) && hasContent(si.Content, c.Args["content"])):
+		return false
+	}
+	return !c.Args.Bool("enabled") || !render.StorageDisabled(si)
+}
+
+// storageList shows what this node sees of each storage.
+func (h *Storages) storageList(ctx context.Context, c *rest.Call) (any, error) {
+	list, err := h.storages.ListStorages(ctx)
+	if err != nil {
+		return nil, err
+	}
+	out := []rest.Object{}
+	for _, si := range render.VisibleStorages(c, list) {
+		if !wantsStorage(c, si) {
+			continue
+		}
+		o := storageState(si, c.Node)
+		o["storage"] = si.Storage
+		if si.Total > 0 {
+			o["used_fraction"] = float64(si.Used) / float64(si.Total)
+		}
+		if formats := diskFormats(si.Type); c.Args.Bool("format") && formats != nil &&
+			render.StorageEnabledOn(si, c.Node) {
+			o["formats"] = rest.Object{"supported": formats, "default": formats[0]}
+		}
+		out = append(out, o)
+	}
+	return out, nil
+}
+
+// diskFormats are those that new disks on a storage of the type can have, the one that they have by themselves first; nil for a type that Sauh does not use.
+func diskFormats(kind string) []storage.Format {
+	switch kind {
+	case "dir", "nfs":
+		return []storage.Format{storage.Raw, storage.QCOW2}
+	case "zfspool", "lvm", "lvmthin", "rbd":
+		return []storage.Format{storage.Raw}
+	}
+	return nil
+}
+
+func storageState(si api.StorageInfo, node string) rest.Object {
+	return rest.Object{
+		"type": si.Type, "content": si.Content, "shared": rest.Bit(si.Shared),
+		"enabled": rest.Bit(render.StorageEnabledOn(si, node)),
+		"active":  rest.Bit(si.Active), "total": si.Total, "used": si.Used, "avail": si.Available,
+	}
+}
+
+func (h *Storages) storageStatus(ctx context.Context, c *rest.Call) (any, error) {
+	si, err := h.oneStorage(ctx, c.Args["storage"], rest.InvalidParam("storage", "No such storage."))
+	if err != nil {
+		return nil, err
+	}
+	return storageState(si, c.Node), nil
+}
+
+func hasContent(have, want string) bool {
+	for _, w := range strings.Split(want, ",") {
+		for _, h := range strings.Split(have, ",") {
+			if h == w {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (h *Storages) content(ctx context.Context, c *rest.Call) (any, error) {
+	name := c.Args["storage"]
+	vols, err := h.storages.Content(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	out := []rest.Object{}
+	for _, v := range seenVolumes(c, vols) {
+		if c.Args.Has("content") && !hasContent(v.Content, c.Args["content"]) || c.Args.Has("vmid") && v.VMID != c.Args.VMID() {
+			continue
+		}
+		out = append(out, volumeRow(v))
+	}
+	return out, nil
+}
+
+// volumeRow calls the format of a CD's image what Proxmox VE calls it.
+func volumeRow(v storage.Volume) rest.Object {
+	o := rest.Object{"volid": v.ID, "format": string(v.Format), "size": v.Size, "used": v.Used, "content": v.Content}
+	if v.Content == storage.ISO {
+		o["format"] = "iso"
+	}
+	if v.VMID != 0 {
+		o["vmid"] = v.VMID
+	}
+	if v.Parent != "" {
+		o["parent"] = v.Parent
+	}
+	if v.Changed != 0 {
+		o["ctime"] = v.Changed
+	}
+	return o
+}
+
+// allocate answers with the volume's id at once, not with a task: so does Proxmox VE.
+func (h *Storages) allocate(ctx context.Context, c *rest.Call) (any, error) {
+	size, err := parseSize(c.Args["size"])
+	if err != nil {
+		return nil, err
+	}
+	name := c.Args["storage"]
+	v, err := h.storages.AllocateVolume(ctx, name, storage.Allocation{
+		VMID: c.Args.VMID(), Name: c.Args["filename"], Format: storage.Format(c.Args["format"]), Size: size,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return v.ID, nil
+}
+
+// volumeID is the volume in the path, which may be written with its storage or without.
+func volumeID(c *rest.Call) (string, error) {
+	name, volume := c.Args["storage"], c.Args["volume"]
+	store, _, full := strings.Cut(volume, ":")
+	if !full {
+		return name + ":" + volume, nil
+	}
+	if store != name {
+		return "", rest.InvalidParam("volume", "volume '%s' is not on storage '%s'", volume, name)
+	}
+	return volume, nil
+}
+
+func (h *Storages) volume(ctx context.Context, c *rest.Call) (any, error) {
+	name := c.Args["storage"]
+	id, err := volumeID(c)
+	if err != nil {
+		return nil, err
+	}
+	all, err := h.storages.Content(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	all = seenVolumes(c, all)
+	i := slices.IndexFunc(all, func(v storage.Volume) bool { return v.ID == id })
+	if i < 0 {
+		return nil, rest.NotFoundf("volume '%s' does not exist", id)
+	}
+	path, err := h.storages.VolumePath(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	row := volumeRow(all[i])
+	return rest.Object{"path": path, "size": row["size"], "used": row["used"], "format": row["format"]}, nil
+}
+
+func (h *Storages) free(ctx context.Context, c *rest.Call) (any, error) {
+	volume, err := volumeID(c)
+	if err != nil {
+		return nil, err
+	}
+	upid, err := h.storages.DeleteVolume(ctx, volume)
+	if err != nil {
+		return nil, err
+	}
+	return rest.AwaitTask(ctx, h.tasks, c, upid, "delay", "")
+}
+
+// MaySetLocation reserves the path, server, export and mount options of a storage for root. This is stricter than
+// Proxmox VE: root opens the images and runs the scripts there on every node, so whoever controls the location could
+// become root.
+func MaySetLocation(c *rest.Call) error {
+	deleted := pveconf.SplitList(c.Args["delete"])
+	for _, key := range []string{"path", "server", "export", "options"} {
+		if c.Args.Has(key) || slices.Contains(deleted, key) {
+			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' of a storage)", key)
+		}
+	}
+	return nil
+}
+
+// seenVolumes leaves out the disks of guests that the asker may not see.
+func seenVolumes(c *rest.Call, list []storage.Volume) []storage.Volume {
+	all := c.Who.Has("/storage/"+c.Args["storage"], "Datastore.Allocate")
+	return slices.DeleteFunc(slices.Clone(list), func(v storage.Volume) bool {
+		return !all && v.VMID != 0 && !c.Who.Has("/vms/"+v.VMID.String(), "VM.Audit")
+	})
+}
+
+// parseSize reads the size of a volume: KiB, or with the suffix M or G.
+func parseSize(s string) (int64, error) {
+	m := regexp.MustCompile(`^([0-9]{1,12})([MG]?)$`).FindStringSubmatch(s)
+	if m == nil {
+		return 0, rest.InvalidParam("size", "value does not match the regex pattern")
+	}
+	n, err := strconv.ParseInt(m[1], 10, 64)
+	if err != nil {
+		return 0, rest.InvalidParam("size", "value does not match the regex pattern")
+	}
+	shift := map[string]uint{"": 10, "M": 20, "G": 30}[m[2]]
+	if n > math.MaxInt64>>shift {
+		return 0, rest.InvalidParam("size", "'%s' is more than any storage holds", s)
+	}
+	return n << shift, nil
+}

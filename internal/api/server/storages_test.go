@@ -1,0 +1,72 @@
+package server_test
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/apitest"
+)
+
+func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
+	f := apitest.New()
+	f.Storages = append(f.Storages,
+		api.StorageInfo{Storage: "here", Type: "rbd", Content: "images", Active: true, Keys: map[string]string{"nodes": "n3,n1"}},
+		api.StorageInfo{Storage: "off", Type: "dir", Content: "images", Keys: map[string]string{"disable": ""}}, // as Proxmox VE writes it
+		api.StorageInfo{Storage: "there", Type: "dir", Content: "images", Keys: map[string]string{"nodes": "n2"}},
+	)
+	srv := serve(t, f)
+	for path, want := range map[string][]string{
+		"/cluster/resources?type=storage":               {"here", "nas"},
+		"/nodes/n1/storage":                             {"here enabled", "nas enabled", "off", "there"},
+		"/nodes/n1/storage?enabled=1":                   {"here enabled", "nas enabled", "there"},
+		"/nodes/n1/storage?content=images":              {"here enabled", "nas enabled"},
+		"/nodes/n1/storage?content=images&format=1":     {"here enabled raw of raw", "nas enabled raw of raw,qcow2"},
+		"/nodes/localhost/storage?storage=off&format=1": {"off"},
+	} {
+		var answer struct {
+			Data []struct {
+				Storage string
+				Enabled int
+				Formats struct {
+					Default   string
+					Supported []string
+				}
+			}
+		}
+		if err := json.Unmarshal([]byte(ask(t, srv, "GET "+path).body), &answer); err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for _, s := range answer.Data {
+			line := s.Storage
+			if s.Enabled == 1 {
+				line += " enabled"
+			}
+			if s.Formats.Default != "" {
+				line += " " + s.Formats.Default + " of " + strings.Join(s.Formats.Supported, ",")
+			}
+			got = append(got, line)
+		}
+		slices.Sort(got)
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", path, diff)
+		}
+	}
+	if r := ask(t, srv, "GET /storage/off"); r.data["disable"] != 1.0 {
+		t.Errorf("a disabled storage: %s", r.body)
+	}
+}
+
+// Libraries for Python send a list as a parameter that comes again and again.
+func TestListsOfANewStorageMayComeInPieces(t *testing.T) {
+	f := apitest.New()
+	r := ask(t, serve(t, f), "POST /storage storage=s1&type=dir&nodes=n1&nodes=n2&content=images&content=iso&path=/x")
+	if diff := cmp.Diff([]string{"Storages.AddStorage s1 content=images,iso nodes=n1,n2 path=/x type=dir"}, f.Calls()); diff != "" {
+		t.Errorf("%s: (-want +got):\n%s", r.body, diff)
+	}
+}

@@ -1,0 +1,275 @@
+package task
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Handler serves tasks, their logs and the cluster log.
+type Handler struct {
+	tasks   api.Tasks
+	cluster api.Cluster
+	members *rest.Members
+}
+
+// New returns a handler that uses the given dependencies.
+func New(tasks api.Tasks, cluster api.Cluster, members *rest.Members) *Handler {
+	return &Handler{tasks: tasks, cluster: cluster, members: members}
+}
+
+// Routes returns the routes that h serves.
+func (h *Handler) Routes() []rest.Route {
+	return []rest.Route{
+		rest.OnNode("GET /nodes/{node}/tasks", h.taskList, rest.Count("start"), rest.Count("limit"),
+			rest.Flag("errors"), rest.VMID(), rest.Text("typefilter"),
+			rest.Text("userfilter"), rest.Count("since"), rest.Count("until"),
+			rest.OneOf("source", "archive", "active", "all")),
+		rest.MemberOnly(rest.Handle("GET /cluster/tasks", h.clusterTasks)),
+		rest.MemberOnly(rest.Handle("GET /cluster/log", h.clusterLog, rest.Integer("max", 1, math.MaxInt64))),
+		rest.OnNode("GET /nodes/{node}/tasks/{upid}/status", h.taskStatus),
+		rest.OnNode("GET /nodes/{node}/tasks/{upid}/log", h.taskLog, rest.Count("start"), rest.Count("limit")),
+		rest.OnNode("DELETE /nodes/{node}/tasks/{upid}", h.taskCancel),
+		rest.MemberOnly(rest.Handle("GET /sauh/tasks", h.allTasks)),
+		rest.OnNode("GET /sauh/nodes/{node}/tasks", func(ctx context.Context, c *rest.Call) (any, error) {
+			tasks, err := h.tasks.ListTasks(ctx)
+			return rest.OrEmpty(seenTasks(c, c.Node, tasks), err)
+		}),
+		rest.OnNode("GET /sauh/nodes/{node}/tasks/{upid}", func(ctx context.Context, c *rest.Call) (any, error) {
+			return h.task(ctx, c)
+		}),
+	}
+}
+
+// defaultLimit is how many tasks or log lines come at a time if nobody asks for more, as in Proxmox VE.
+const defaultLimit = 50
+
+// upidFields are the numbers that a UPID carries.
+type upidFields struct {
+	pid, pstart int64
+}
+
+func parseUPID(upid string) (upidFields, bool) {
+	re := regexp.MustCompile(`^UPID:[a-zA-Z0-9](?:[a-zA-Z0-9-]*[a-zA-Z0-9])?:([0-9A-Fa-f]{8}):([0-9A-Fa-f]{8,9}):[0-9A-Fa-f]{8}:[^:\s/\x00-\x1f]+:[^:\s/\x00-\x1f]*:[^:\s/\x00-\x1f]+:$`)
+	m := re.FindStringSubmatch(upid)
+	if m == nil {
+		return upidFields{}, false
+	}
+	pid, _ := strconv.ParseInt(m[1], 16, 64) // the expression admits hexadecimal only
+	pstart, _ := strconv.ParseInt(m[2], 16, 64)
+	return upidFields{pid, pstart}, true
+}
+
+func taskRow(t model.Task) rest.Object {
+	f, _ := parseUPID(t.UPID)
+	return rest.Object{
+		"upid": t.UPID, "node": t.Node, "type": t.Type, "id": t.ID, "user": t.User,
+		"pid": f.pid, "pstart": f.pstart, "starttime": t.Start,
+	}
+}
+
+// taskList prints the newest first.
+func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
+	tasks, err := h.tasks.ListTasks(ctx)
+	if err != nil {
+		return nil, err
+	}
+	slices.SortStableFunc(tasks, newestFirst)
+	rows := []rest.Object{}
+	for _, t := range tasks {
+		if !wantTask(t, c.Args) || mayTask(c, t.UPID, "Sys.Audit") != nil {
+			continue
+		}
+		rows = append(rows, listedTask(t))
+	}
+	total := len(rows)
+	rows = rows[min(c.Args.Int("start", 0), int64(total)):]
+	if limit := c.Args.Int("limit", defaultLimit); limit > 0 && limit < int64(len(rows)) {
+		rows = rows[:limit]
+	}
+	return rest.WithTotal(rows, total), nil
+}
+
+// tasksOfAll has those of all nodes that answer, as far as the asker may see them; silent are the nodes that should answer, too.
+func (h *Handler) tasksOfAll(ctx context.Context, c *rest.Call) (all map[string][]model.Task, silent []string, err error) {
+	st, err := h.cluster.Status(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	all = rest.AskAll(ctx, h.members, rest.Reachable(st), func(node string) string {
+		return "/sauh/nodes/" + node + "/tasks"
+	}, h.tasks.ListTasks)
+	for _, node := range rest.Reachable(st) {
+		tasks, ok := all[node]
+		if !ok {
+			silent = append(silent, node)
+			continue
+		}
+		all[node] = seenTasks(c, node, tasks)
+	}
+	return all, silent, nil
+}
+
+// seenTasks leaves those that the asker began himself or may see on their node.
+func seenTasks(c *rest.Call, node string, tasks []model.Task) []model.Task {
+	return slices.DeleteFunc(tasks, func(t model.Task) bool {
+		return mayTask(&rest.Call{Who: c.Who, Node: node}, t.UPID, "Sys.Audit") != nil
+	})
+}
+
+func (h *Handler) allTasks(ctx context.Context, c *rest.Call) (any, error) {
+	all, silent, err := h.tasksOfAll(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	list := api.TaskList{Tasks: []model.Task{}, Silent: silent}
+	for _, tasks := range all {
+		list.Tasks = append(list.Tasks, tasks...)
+	}
+	slices.SortFunc(list.Tasks, func(a, b model.Task) int { return cmp.Or(newestFirst(a, b), cmp.Compare(a.UPID, b.UPID)) })
+	return list, nil
+}
+
+// newestOfEach is how many tasks of each node the cluster's list has: about as many as in Proxmox VE.
+const newestOfEach = 25
+
+// clusterTasks has the newest tasks of all nodes that answer, as far as the asker may see them.
+func (h *Handler) clusterTasks(ctx context.Context, c *rest.Call) (any, error) {
+	all, _, err := h.tasksOfAll(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	rows := []rest.Object{}
+	for _, tasks := range all {
+		slices.SortStableFunc(tasks, newestFirst)
+		for _, t := range tasks[:min(newestOfEach, len(tasks))] {
+			rows = append(rows, listedTask(t))
+		}
+	}
+	slices.SortFunc(rows, func(a, b rest.Object) int {
+		return cmp.Or(cmp.Compare(b["starttime"].(int64), a["starttime"].(int64)), cmp.Compare(a["upid"].(string), b["upid"].(string)))
+	})
+	return rows, nil
+}
+
+func newestFirst(a, b model.Task) int { return cmp.Compare(b.Start, a.Start) }
+
+// listedTask has an end if there was one.
+func listedTask(t model.Task) rest.Object {
+	o := taskRow(t)
+	if t.End != 0 {
+		o["endtime"], o["status"] = t.End, t.ExitStatus
+	}
+	return o
+}
+
+func wantTask(t model.Task, a rest.Args) bool {
+	source, running := a["source"], t.End == 0
+	switch {
+	case source == "active" && !running:
+	case source != "active" && source != "all" && running: // archive is the default
+	case a.Bool("errors") && (running || !model.TaskFailed(t.ExitStatus)):
+	case a.Has("vmid") && t.ID != a["vmid"]:
+	case a.Has("typefilter") && t.Type != a["typefilter"]:
+	case a.Has("userfilter") && !strings.Contains(t.User, a["userfilter"]):
+	case a.Has("since") && t.Start < a.Int("since", 0):
+	case a.Has("until") && t.Start > a.Int("until", 0):
+	default:
+		return true
+	}
+	return false
+}
+
+// noTask is status 400, which clients take for "not known yet, ask again".
+func noTask() error {
+	e := rest.InvalidParam("upid", "no such task")
+	e.Kind = api.KindOf(model.ErrNotFound)
+	return e
+}
+
+// checkUPID gives the task that the path names, if the asker began it himself or has privilege on the node.
+func checkUPID(c *rest.Call, privilege string) (string, error) {
+	upid := c.Args["upid"]
+	if _, ok := parseUPID(upid); !ok {
+		return "", rest.InvalidParam("upid", "unable to parse worker upid '%s'", upid)
+	}
+	return upid, mayTask(c, upid, privilege)
+}
+
+func (h *Handler) task(ctx context.Context, c *rest.Call) (model.Task, error) {
+	upid, err := checkUPID(c, "Sys.Audit")
+	if err != nil {
+		return model.Task{}, err
+	}
+	t, err := h.tasks.Task(ctx, upid)
+	if errors.Is(err, model.ErrNotFound) {
+		return t, noTask()
+	}
+	return t, err
+}
+
+func (h *Handler) taskStatus(ctx context.Context, c *rest.Call) (any, error) {
+	t, err := h.task(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	o := taskRow(t)
+	o["status"] = "running"
+	if t.End != 0 {
+		o["status"], o["exitstatus"] = "stopped", t.ExitStatus
+	}
+	return o, nil
+}
+
+// taskLog is never empty: a client gives up when it is, three times in a row.
+func (h *Handler) taskLog(ctx context.Context, c *rest.Call) (any, error) {
+	upid, err := checkUPID(c, "Sys.Audit")
+	if err != nil {
+		return nil, err
+	}
+	start, limit := int(c.Args.Int("start", 0)), int(c.Args.Int("limit", defaultLimit))
+	lines, total, err := h.tasks.TaskLog(ctx, upid, start, limit)
+	if errors.Is(err, model.ErrNotFound) {
+		return nil, noTask()
+	}
+	if err != nil {
+		return nil, err
+	}
+	if total == 0 {
+		return rest.WithTotal([]api.LogLine{{N: 1, T: "no content"}}, 1), nil
+	}
+	if lines == nil {
+		lines = []api.LogLine{}
+	}
+	return rest.WithTotal(lines, total), nil
+}
+
+func (h *Handler) taskCancel(ctx context.Context, c *rest.Call) (any, error) {
+	upid, err := checkUPID(c, "Sys.Modify")
+	if err != nil {
+		return nil, err
+	}
+	err = h.tasks.CancelTask(ctx, upid)
+	if errors.Is(err, model.ErrNotFound) {
+		return nil, noTask()
+	}
+	return nil, err
+}
+
+// mayTask returns nil if who began the task himself, or has privilege on its node. A user may also see what his tokens began.
+// The task's id says who began it, and nobody finds a task by an id that has another name in it.
+func mayTask(c *rest.Call, upid, privilege string) error {
+	if rest.StartedTask(c.Who, upid) {
+		return nil
+	}
+	return c.Who.Need("/nodes/"+c.Node, privilege)
+}

@@ -1,0 +1,73 @@
+package unsupported
+
+import (
+	"context"
+	"strings"
+
+	"sauh.dev/sauh/internal/api/rest"
+)
+
+// emptyLists are lists of such things; whatever they are filtered by, they are empty.
+const emptyLists = `/nodes/{node}/lxc
+/nodes/{node}/aplinfo
+/cluster/backup
+/cluster/mapping/dir
+/cluster/mapping/pci
+/cluster/mapping/usb
+/cluster/firewall/rules
+/nodes/{node}/firewall/rules
+/cluster/sdn/controllers
+/cluster/sdn/dns
+/cluster/sdn/ipams
+/cluster/sdn/vnets
+/cluster/sdn/zones
+/nodes/{node}/sdn/zones
+/cluster/acme/account
+/cluster/acme/plugins
+/cluster/metrics/server`
+
+// absent are single things of this kind, each with the words in which clients look for "does not exist".
+const absent = `/nodes/{node}/lxc/{vmid}/config Configuration file 'nodes/{node}/lxc/{vmid}.conf' does not exist
+/nodes/{node}/lxc/{vmid}/status/current Configuration file 'nodes/{node}/lxc/{vmid}.conf' does not exist
+/nodes/{node}/lxc/{vmid}/interfaces Configuration file 'nodes/{node}/lxc/{vmid}.conf' does not exist
+/cluster/backup/{id} backup job '{id}' does not exist
+/cluster/mapping/dir/{id} mapping '{id}' does not exist
+/cluster/mapping/pci/{id} mapping '{id}' does not exist
+/cluster/mapping/usb/{id} mapping '{id}' does not exist
+/cluster/sdn/vnets/{vnet} sdn '{vnet}' does not exist
+/cluster/sdn/vnets/{vnet}/subnets sdn '{vnet}' does not exist
+/cluster/sdn/zones/{zone} sdn '{zone}' does not exist
+/cluster/acme/account/{name} ACME account config file '{name}' does not exist
+/cluster/acme/plugins/{id} ACME plugin '{id}' does not exist
+/cluster/metrics/server/{id} status server entry '{id}' does not exist`
+
+// Routes returns the read-only routes of unsupported features.
+func Routes() []rest.Route {
+	out := []rest.Route{
+		rest.Handle("GET /cluster/config/qdevice", func(context.Context, *rest.Call) (any, error) {
+			return rest.Object{}, nil
+		}),
+		none("/nodes/{node}/firewall/options", func(*rest.Call) (any, error) { return rest.Object{"enable": 0}, nil }),
+	}
+	for path := range strings.SplitSeq(emptyLists, "\n") {
+		out = append(out, none(path, func(*rest.Call) (any, error) { return []rest.Object{}, nil }))
+	}
+	for line := range strings.SplitSeq(absent, "\n") {
+		path, text, _ := strings.Cut(line, " ")
+		out = append(out, none(path, func(c *rest.Call) (any, error) {
+			said := strings.ReplaceAll(text, "{node}", c.Node)
+			for name, value := range c.Args {
+				said = strings.ReplaceAll(said, "{"+name+"}", value)
+			}
+			return nil, rest.NotFoundf("%s", said)
+		}))
+	}
+	return out
+}
+
+// none is the route that reads path, with every parameter that Proxmox VE has there.
+func none(path string, answer func(*rest.Call) (any, error)) rest.Route {
+	return rest.WithSchemaParams(rest.Handle("GET "+path, func(_ context.Context, c *rest.Call) (any, error) {
+		return answer(c)
+	}))
+}
