@@ -51,7 +51,7 @@ func (n *node) startAgent() {
 		claim: map[model.VMID]bool{}, arriving: map[model.VMID]bool{},
 	}
 	n.agent = a
-	n.s.trace(n, "agent: starts")
+	n.s.trace(n, "agent: started")
 	n.s.store.topology()
 	if n.s.store.leader != nil && n.s.store.hears(n.s.store.leader, n) {
 		n.s.store.catchUp()
@@ -227,12 +227,12 @@ func (a *agent) liveDo(actions []lease.Action, answer lease.Event) {
 	case lease.Renew:
 		a.writeLive(act.Live, act.IfRevision, then)
 	case lease.Register:
-		a.s.trace(a.node, "agent: registers with epoch %d", act.Live.Epoch)
+		a.s.trace(a.node, "agent: registered with epoch %d", act.Live.Epoch)
 		a.writeLive(act.Live, act.IfRevision, then)
 	case lease.Extend:
 		a.extend(act, func() { then(nil) })
 	case lease.Fenced:
-		a.s.trace(a.node, "agent: was fenced with epoch %d", act.Epoch)
+		a.s.trace(a.node, "agent: was fenced in epoch %d", act.Epoch)
 		if a.s.mut == mutFencedIgnored {
 			then(lease.FencedHandled(act))
 			return

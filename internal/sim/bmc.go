@@ -46,7 +46,7 @@ func (a *agent) askFence(act ha.AskFence, done func(int64, error)) {
 			b = n.bmc.wrong
 		}
 		off := b.saysOff != 0
-		a.s.trace(a.node, "fence: the BMC of %s says off: %v", act.Node, off)
+		a.s.trace(a.node, "fence: the BMC of %s reports power off: %v", act.Node, off)
 		a.stepManager(ha.FenceResult{Action: act, Off: off})
 		a.stepManager(a.managerView())
 	})
@@ -68,7 +68,7 @@ func (a *agent) shoot(act ha.Shoot, done func(int64, error)) {
 		if n.bmc.lies > 0 {
 			n.bmc.saysOff = s.now
 		}
-		s.after(n.bmc.lies, nil, func() { n.powerOff("shot by " + a.node.name) })
+		s.after(n.bmc.lies, nil, func() { n.powerOff("fenced by " + a.node.name) })
 	})
 	s.after(600*time.Millisecond, &a.node.agentProc, func() { done(0, nil) })
 }

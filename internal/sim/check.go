@@ -68,7 +68,7 @@ func (c *checks) broken(r Rule, format string, args ...any) {
 		return
 	}
 	c.s.violation = &Violation{r, c.s.now, fmt.Sprintf(format, args...)}
-	c.s.trace(nil, "BROKEN %s", c.s.violation)
+	c.s.trace(nil, "VIOLATION %s", c.s.violation)
 }
 
 // wrote is told of each record that was committed.
@@ -92,7 +92,7 @@ func (c *checks) liveWritten(r *request, old, rec record) {
 	live, _ := rec.val.(model.Live)
 	was, _ := old.val.(model.Live)
 	if live.Epoch < was.Epoch {
-		c.broken(ruleEpoch, "the epoch of %s goes down from %d to %d", n.name, was.Epoch, live.Epoch)
+		c.broken(ruleEpoch, "the epoch of %s decreased from %d to %d", n.name, was.Epoch, live.Epoch)
 	}
 	if live.Fenced {
 		c.quietAt, c.quietBy = c.s.now, rec.key
@@ -101,11 +101,13 @@ func (c *checks) liveWritten(r *request, old, rec record) {
 	}
 	if r.a.node == n && live.BootID == r.a.bootID() {
 		if !n.guardProc.up && r.sent > n.guardDied+time.Millisecond {
-			c.broken(ruleGuardless, "%s renews, and its guard died at %.3fs", n.name, n.guardDied.Seconds())
+			c.broken(ruleGuardless, "%s renewed its lease although its guard died at %.3fs",
+				n.name, n.guardDied.Seconds())
 		}
 		for _, q := range n.qemus {
 			if was.Fenced && q.protect && q.proc.up && q.cg.mark != nil && q.cg.mark.Epoch < live.Epoch {
-				c.broken(ruleClean, "%s registers with epoch %d and %s of epoch %d is alive", n.name, live.Epoch, q, q.cg.mark.Epoch)
+				c.broken(ruleClean, "%s registered with epoch %d while %s from epoch %d is still alive",
+					n.name, live.Epoch, q, q.cg.mark.Epoch)
 			}
 		}
 		if live.Left {
@@ -130,7 +132,7 @@ func (c *checks) watchLease(n *node) {
 		if !c.leased(n) {
 			for _, q := range n.qemus {
 				if q.protect && q.writes() {
-					c.broken(ruleLease, "%s runs after the end of the lease of %s", q, n.name)
+					c.broken(ruleLease, "%s is running after the lease of %s expired", q, n.name)
 				}
 			}
 			return
@@ -151,19 +153,19 @@ func (c *checks) cut(n *node, was, live model.Live) {
 	if s.scenario != nil && !was.Left {
 		s.scenario.cut[n.name] = true
 	}
-	s.trace(n, "is cut off by %s with epoch %d", live.By, live.Epoch)
+	s.trace(n, "fenced by %s in epoch %d", live.By, live.Epoch)
 	if live.Epoch <= was.Epoch {
-		c.broken(ruleEpoch, "%s is cut off and keeps epoch %d", n.name, was.Epoch)
+		c.broken(ruleEpoch, "%s was fenced but kept epoch %d", n.name, was.Epoch)
 	}
 	if !was.Left && n.machine.up && n.agentProc.runs() && s.now-c.renewed[n.i] < 2*s.params.Renew {
-		c.broken(ruleNeedless, "%s is cut off although it renewed %v ago", n.name, s.now-c.renewed[n.i])
+		c.broken(ruleNeedless, "%s was fenced although it renewed its lease %v ago", n.name, s.now-c.renewed[n.i])
 	}
 	if why := s.endExcuses(n, was); why != "" && !s.nodeNamed(live.By).old {
-		c.broken(ruleNeedless, "%s is cut off, ended in order (%s), and %s", n.name, n.ended.how, why)
+		c.broken(ruleNeedless, "%s was fenced although it stopped cleanly (%s) and %s", n.name, n.ended.how, why)
 	}
 	for _, q := range n.qemus {
 		if q.protect && q.writes() && !q.g.storage.refuses(n, q.started) && live.CoversGuest(q.g.id) {
-			c.broken(ruleProof, "%s is cut off while %s writes", n.name, q)
+			c.broken(ruleProof, "%s was fenced while %s is still writing", n.name, q)
 		}
 	}
 }
@@ -191,7 +193,7 @@ func (c *checks) fileWritten(r *request, rec record) {
 		files -= boolInt(hasKey(s.store.data, model.GuestConfigKey(from, id)) && !after(r, from, rec.key))
 	}
 	if files != 1 {
-		c.broken(ruleTwoFiles, "%s has %d files", g.sid, files)
+		c.broken(ruleTwoFiles, "%s has %d configuration files", g.sid, files)
 	}
 	if rec.create != rec.mod {
 		return // an edit
@@ -225,10 +227,10 @@ func boolInt(b bool) int {
 func (c *checks) moved(r *request, g *guest, from, to string) {
 	s := c.s
 	s.result.Moves++
-	s.trace(s.nodeNamed(to), "owns %s, from %s, by %s", g.sid, from, r.a.node.name)
+	s.trace(s.nodeNamed(to), "took ownership of %s from %s, written by %s", g.sid, from, r.a.node.name)
 	for _, q := range g.qemus {
 		if q.n.name != to && q.writes() && !g.storage.refuses(q.n, q.started) {
-			c.broken(ruleProof, "%s goes to %s while %s writes", g.sid, to, q)
+			c.broken(ruleProof, "%s was moved to %s while %s is still writing", g.sid, to, q)
 		}
 	}
 	live, _ := s.store.data[model.LivePrefix+from].val.(model.Live)
@@ -249,7 +251,7 @@ func (c *checks) moved(r *request, g *guest, from, to string) {
 	case g.movesAllowed > 0:
 		g.movesAllowed--
 	default:
-		c.broken(ruleMove, "%s moves from %s to %s without a reason", g.sid, from, to)
+		c.broken(ruleMove, "%s was moved from %s to %s without a reason", g.sid, from, to)
 	}
 }
 
@@ -259,7 +261,7 @@ func (c *checks) acknowledged(rec record) {
 	p, _ := rec.val.(model.Protected)
 	for _, q := range c.s.guest(id).qemus {
 		if q.n.name == p.Node && q.cg.mark == nil && q.proc.up && c.s.mut != mutNoMark {
-			c.broken(ruleGuarded, "%s is acknowledged and not under the guard", q)
+			c.broken(ruleGuarded, "%s is acknowledged but not guarded", q)
 		}
 	}
 }
@@ -268,11 +270,11 @@ func (c *checks) acknowledged(rec record) {
 func (c *checks) runs(g *guest, q *qemu) {
 	s, n := c.s, q.n
 	if !hasKey(s.store.data, model.GuestConfigKey(n.name, g.id)) {
-		c.broken(ruleFile, "%s runs and its file is not on %s", q, n.name)
+		c.broken(ruleFile, "%s is running, but its configuration is not on %s", q, n.name)
 	}
 	p, _ := s.store.data[model.ProtectedPrefix+g.id.String()].val.(model.Protected)
 	if p.Node == n.name && !q.protect && q.cg.mark == nil {
-		c.broken(ruleGuarded, "%s runs, is acknowledged and not under the guard", q)
+		c.broken(ruleGuarded, "%s is running and acknowledged but not guarded", q)
 	}
 	if !q.protect {
 		return
@@ -280,16 +282,16 @@ func (c *checks) runs(g *guest, q *qemu) {
 	live, _ := s.store.data[model.LivePrefix+n.name].val.(model.Live)
 	switch {
 	case !c.leased(n):
-		c.broken(ruleLease, "%s runs and %s has no lease", q, n.name)
+		c.broken(ruleLease, "%s is running, but %s has no lease", q, n.name)
 	case q.cg.mark != nil && (live.Fenced || live.Epoch != q.cg.mark.Epoch):
-		c.broken(ruleLease, "%s runs with epoch %d and %s has %d", q, q.cg.mark.Epoch, n.name, live.Epoch)
+		c.broken(ruleLease, "%s is running with epoch %d, but %s has epoch %d", q, q.cg.mark.Epoch, n.name, live.Epoch)
 	}
 }
 
 // reset checks that a machine is only reset for a reason.
 func (c *checks) reset(n *node, why string) {
 	if len(c.s.plan.Faults) == 0 && c.s.scenario == nil {
-		c.broken(ruleReset, "%s is reset: %s", n.name, why)
+		c.broken(ruleReset, "%s was reset: %s", n.name, why)
 	}
 }
 
@@ -304,18 +306,18 @@ func (c *checks) rest() {
 				running++
 			}
 			if res.states[g.id] == pveconf.HAStarted && slices.Contains(g.resetOn(), q.sick) {
-				c.broken(ruleRest, "%s is %s and was to be reset", q, q.sick)
+				c.broken(ruleRest, "%s is %s and should have been reset", q, q.sick)
 			}
 		}
 		state := res.states[g.id]
 		switch {
 		case state == pveconf.HAStarted && running != 1 && !s.gaveUp(g) && !s.lostFor(g):
-			c.broken(ruleRest, "%s is to run and %d processes of it do; %s", g.sid, running, s.describe(g))
+			c.broken(ruleRest, "%s should be running but has %d running processes; %s", g.sid, running, s.describe(g))
 		case (state == pveconf.HAStopped || state == pveconf.HADisabled) && running != 0:
-			c.broken(ruleRest, "%s is to stand still and %d processes of it run", g.sid, running)
+			c.broken(ruleRest, "%s should be stopped but has %d running processes", g.sid, running)
 		}
 		if hasKey(s.store.data, model.IntentPrefix+g.id.String()) {
-			c.broken(ruleRest, "%s: a migration is not decided", g.sid)
+			c.broken(ruleRest, "%s: a migration is still unresolved", g.sid)
 		}
 	}
 }
@@ -343,18 +345,18 @@ func (c *checks) placed() {
 	a, b := where(s.guests[0]), where(s.guests[1])
 	switch {
 	case strings.HasSuffix(set.name, "apart") && a != "" && a == b:
-		c.broken(ruleRules, "vm:100 and vm:101 are to be apart and run on %s", a)
+		c.broken(ruleRules, "vm:100 and vm:101 must be kept apart but are both running on %s", a)
 	case strings.HasSuffix(set.name, "together") && a != "" && b != "" && a != b:
-		c.broken(ruleRules, "vm:100 and vm:101 are to be together and run on %s and %s", a, b)
+		c.broken(ruleRules, "vm:100 and vm:101 must be kept together but are running on %s and %s", a, b)
 	case strings.HasSuffix(set.name, "home") && a != "" && a != "n1" && a != "n2":
-		c.broken(ruleRules, "vm:100 is to run on n1 or n2 and runs on %s", a)
+		c.broken(ruleRules, "vm:100 must run on n1 or n2 but is running on %s", a)
 	}
 }
 
 // quiet checks that nothing changed in the last while.
 func (c *checks) quiet(since time.Duration) {
 	if c.quietAt > since {
-		c.broken(ruleQuiet, "%s is still written at %.1fs", c.quietBy, c.quietAt.Seconds())
+		c.broken(ruleQuiet, "%s is still being written at %.1fs", c.quietBy, c.quietAt.Seconds())
 	}
 }
 

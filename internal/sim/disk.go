@@ -87,7 +87,7 @@ func (g *guest) canWrite(q *qemu) {
 	}
 	for _, o := range g.qemus {
 		if o != q && o.writes() && !g.storage.refuses(o.n, o.started) {
-			g.s.check.broken(ruleOneWriter, "%s: %s and %s write its disk", g.sid, o, q)
+			g.s.check.broken(ruleOneWriter, "%s: both %s and %s are writing to its disk", g.sid, o, q)
 		}
 	}
 	switch {
@@ -95,7 +95,8 @@ func (g *guest) canWrite(q *qemu) {
 	case q.fresh: // it has read the disk after the last write of any other
 	case q.memoryOf == g.newest:
 	default:
-		g.s.check.broken(ruleOldMemory, "%s: %s goes on with old memory, %s wrote since", g.sid, q, g.newest)
+		g.s.check.broken(ruleOldMemory, "%s: %s resumed with stale memory after %s wrote to the disk",
+			g.sid, q, g.newest)
 	}
 	g.newest, q.fresh, q.memoryOf = q, false, nil
 	g.s.check.runs(g, q)
@@ -142,7 +143,7 @@ func (g *guest) arrives(q *qemu) {
 	}
 	g.s.result.LateWrites++
 	if g.newest != q {
-		g.s.check.broken(ruleLateWrite, "%s: a write of %s arrives after %s wrote", g.sid, q, g.newest)
+		g.s.check.broken(ruleLateWrite, "%s: a write from %s arrived after %s wrote to the disk", g.sid, q, g.newest)
 	}
 }
 

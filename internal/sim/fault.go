@@ -225,14 +225,14 @@ func (s *sim) strike(f *Fault, n *node, r *rng) (undo func()) {
 		n.crash()
 		return func() {
 			if n.crashed {
-				n.reset("somebody presses the button")
+				n.reset("manual reset")
 			}
 		}
 	case faultPower:
-		n.powerOff("power cut")
+		n.powerOff("power loss")
 		return func() { n.bootLater() }
 	case faultReboot:
-		n.reset("somebody presses the button")
+		n.reset("manual reset")
 	case faultAgentKill:
 		n.killAgent()
 		s.after(r.between(200*time.Millisecond, 5*time.Second), &n.machine, n.startAgent)
@@ -557,7 +557,7 @@ func (s *sim) owner(g *guest) *node {
 
 // heal ends everything that is still wrong.
 func (s *sim) heal() {
-	s.trace(nil, "all faults end")
+	s.trace(nil, "all faults cleared")
 	for i := range s.links {
 		s.links[i].loss, s.links[i].extra = 0, 0
 	}
@@ -572,7 +572,7 @@ func (s *sim) heal() {
 			n.bmc.on(s.now)
 			n.boot()
 		case !n.machine.up && n.crashed:
-			n.reset("somebody presses the button")
+			n.reset("manual reset")
 		}
 	}
 	s.store.duplicates = 0
@@ -613,7 +613,7 @@ func (s *sim) phase(q *qemu, p movePhase) {
 			}
 		}
 	}
-	s.trace(n, "FAULT strikes the migration of %s at phase %d", q.g.sid, p)
+	s.trace(n, "FAULT injected into the migration of %s in phase %d", q.g.sid, p)
 	length := min(st.length, max(0, s.plan.Over-s.now))
 	undo := func() {}
 	switch r.n(6) {
@@ -629,7 +629,7 @@ func (s *sim) phase(q *qemu, p movePhase) {
 	case 4:
 		n.loseAnswers += 1 + r.n(4)
 	default:
-		n.powerOff("power cut")
+		n.powerOff("power loss")
 		undo = n.bootLater
 	}
 	s.after(length, nil, undo)

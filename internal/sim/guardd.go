@@ -49,7 +49,7 @@ func (n *node) startGuard() {
 	}
 	g.state = lease.NewGuard(n.params(), n.spec.watchdog, n.local(), found)
 	n.guard = g
-	n.s.trace(n, "guard: starts, %d groups found", len(found))
+	n.s.trace(n, "guard: started, found %d groups", len(found))
 	_ = g.step(lease.Tick{})
 }
 
@@ -124,9 +124,9 @@ func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, pro
 			if cg == nil || cg.freeze() || n.s.mut == mutFreezeUnconfirmed {
 				done.Frozen = append(done.Frozen, a.Group.Name)
 			}
-			n.s.trace(n, "guard: freezes %s", a.Group.Name)
+			n.s.trace(n, "guard: freezing %s", a.Group.Name)
 		case lease.Thaw:
-			n.s.trace(n, "guard: thaws %s", a.Group.Name)
+			n.s.trace(n, "guard: thawing %s", a.Group.Name)
 			if cg := n.group(a.Group.Name); cg != nil {
 				cg.thaw()
 			}
@@ -159,7 +159,7 @@ func (g *guardDaemon) kill(gr lease.Group) bool {
 		cg.mark = nil
 		return true
 	}
-	n.s.trace(n, "guard: kills %s of epoch %d", gr.Name, gr.Epoch)
+	n.s.trace(n, "guard: killing %s from epoch %d", gr.Name, gr.Epoch)
 	cg.freeze()
 	cg.kill()
 	if n.s.mut == mutKillUnconfirmed {
@@ -231,7 +231,7 @@ func (g *guardDaemon) unprotect(name string) error {
 }
 
 // errGuard is what a caller gets when the guard does not answer.
-func errGuard() error { return model.Errorf(model.ErrUnavailable, "the guard does not answer") }
+func errGuard() error { return model.Errorf(model.ErrUnavailable, "the guard does not respond") }
 
 // ask has the guard do something; do must call reply exactly once, at once or later. done gets the answer
 // or, after the deadline, an error.

@@ -97,7 +97,7 @@ func (a *agent) stepManager(ev ha.Event) {
 		a.s.trace(a.node, "manager: %s", why(a, act))
 		a.doManager(act, func(rev int64, err error) {
 			if err != nil && a.s.tracing() {
-				a.s.trace(a.node, "manager: not done (%v): %s", err, act.Key())
+				a.s.trace(a.node, "manager: action failed (%v): %s", err, act.Key())
 			}
 			a.stepManager(outcome(act, rev, err))
 			a.stepManager(a.managerView())
@@ -158,7 +158,7 @@ func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 	case ha.Shoot:
 		a.shoot(act, done)
 	default:
-		panic("sim: the manager cannot do " + act.Key())
+		panic("sim: unsupported manager action " + act.Key())
 	}
 }
 
@@ -269,7 +269,7 @@ func (a *agent) stepWorker(ev ha.Event) {
 		a.s.trace(a.node, "worker: %s", why(a, act))
 		a.doWorker(act, func(rev int64, err error) {
 			if err != nil && a.s.tracing() {
-				a.s.trace(a.node, "worker: not done (%v): %s", err, act.Key())
+				a.s.trace(a.node, "worker: action failed (%v): %s", err, act.Key())
 			}
 			m.results = append(m.results, outcome(act, rev, err))
 			m.kick(a)
@@ -292,13 +292,14 @@ func (a *agent) doWorker(act ha.Action, done func(int64, error)) {
 	case ha.Acknowledge:
 		a.underLock(act.VMID, "HA: protect", done, func(done func(int64, error)) { a.doAcknowledge(act, done) })
 	case ha.Unacknowledge:
-		a.underLock(act.VMID, "HA: end protection", done, func(done func(int64, error)) { a.doUnacknowledge(act, done) })
+		a.underLock(act.VMID, "HA: unprotect", done, func(done func(int64, error)) { a.doUnacknowledge(act, done) })
 	case ha.Start:
 		a.underLock(act.VMID, "HA: start", done, func(done func(int64, error)) { a.doStart(act, done) })
 	case ha.Stop:
 		a.underLock(act.VMID, "HA: stop", done, func(done func(int64, error)) { a.doStop(act, done) })
 	case ha.Discard:
-		a.underLock(act.VMID, "HA: kill a leftover", done, func(done func(int64, error)) { a.doDiscard(act, done) })
+		a.underLock(act.VMID, "HA: kill leftover process",
+			done, func(done func(int64, error)) { a.doDiscard(act, done) })
 	case ha.Handover:
 		a.underLock(act.VMID, "HA: hand over", done, func(done func(int64, error)) { a.doHandover(act, done) })
 	case ha.Migrate:
@@ -306,7 +307,7 @@ func (a *agent) doWorker(act ha.Action, done func(int64, error)) {
 	case ha.Reset:
 		a.underLock(act.VMID, "HA: reset", done, func(done func(int64, error)) { a.doReset(act, done) })
 	default:
-		panic("sim: the worker cannot do " + act.Key())
+		panic("sim: unsupported worker action " + act.Key())
 	}
 }
 

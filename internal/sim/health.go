@@ -75,7 +75,7 @@ func (a *agent) tellHealth() {
 		val = nil
 	}
 	a.telling = true
-	a.s.trace(n, "agent: its health is %+v", want)
+	a.s.trace(n, "agent: health is %+v", want)
 	a.txn([]cond{{key, rec.mod}}, []op{{key, val}}, func(reply) {
 		a.s.after(time.Second, &n.agentProc, func() { // until the record says so
 			a.telling = false
@@ -133,8 +133,8 @@ func (a *agent) doReset(act ha.Reset, done func(int64, error)) {
 
 // guestReset checks that a guest is reset only for a reason.
 func (c *checks) guestReset(q *qemu) {
-	c.s.trace(q.n, "qemu: %s is reset", q)
+	c.s.trace(q.n, "qemu: %s was reset", q)
 	if q.sick == "" || !slices.Contains(q.g.resetOn(), q.sick) {
-		c.broken(ruleReset, "%s is reset and is %q", q, q.sick)
+		c.broken(ruleReset, "%s was reset although its health state is %q", q, q.sick)
 	}
 }

@@ -67,7 +67,7 @@ func (v *Verdict) settle(broken bool) {
 	}
 	for _, missing := range e.Differs {
 		if !slices.Contains(v.Differs, missing) {
-			v.Differs = append(v.Differs, "accepted as an exception, and this did not happen: "+missing)
+			v.Differs = append(v.Differs, "expected exception did not occur: "+missing)
 		}
 	}
 }
@@ -89,19 +89,20 @@ func (s *sim) judge(v *Verdict) {
 		node, state, running := s.final(g)
 		switch {
 		case !expected && state != "unmanaged":
-			v.differs("%s is %s and should be unmanaged", g.sid, state)
+			v.differs("%s is %s, expected unmanaged", g.sid, state)
 		case !expected:
 		case node != want.Node && running == want.Running && state == classOf(want.State) && strings.HasPrefix(sc.Expect.Class, "B"):
-			elsewhere = append(elsewhere, fmt.Sprintf("%s ends on %s; it should on %s", g.sid, node, want.Node))
+			elsewhere = append(elsewhere, fmt.Sprintf("%s ended up on %s, expected %s", g.sid, node, want.Node))
 		case node != want.Node || running != want.Running || state != classOf(want.State):
-			v.differs("%s ends %s on %s, running %v; it should %s on %s, running %v", g.sid, state, node, running, classOf(want.State), want.Node, want.Running)
+			v.differs("%s ended up %s on %s (running: %v), expected %s on %s (running: %v)",
+				g.sid, state, node, running, classOf(want.State), want.Node, want.Running)
 		}
 		most, ok := sc.Expect.MaxMoves[g.sid]
 		if sc.Inputs.Manager.Services[g.sid].Target != "" {
 			most++ // what an earlier manager had begun
 		}
 		if ok && len(g.moves) > most {
-			v.differs("%s moves %d times, at most %d are needed", g.sid, len(g.moves), most)
+			v.differs("%s moved %d times, expected at most %d", g.sid, len(g.moves), most)
 		}
 		s.judgeOutages(v, g)
 	}
@@ -113,7 +114,7 @@ func (s *sim) judge(v *Verdict) {
 	}
 	for _, name := range sc.Expect.NotFenced {
 		if sc.cut[name] {
-			v.differs("%s is fenced", name)
+			v.differs("%s was fenced", name)
 		}
 	}
 }
@@ -126,11 +127,11 @@ func (s *sim) judgeBalance(v *Verdict, elsewhere []string) {
 	ours := s.imbalance(func(g *guest) string { node, _, _ := s.final(g); return node })
 	theirs := s.imbalance(func(g *guest) string { return s.scenario.Outcome.Final[g.sid].Node })
 	if ours <= theirs+0.01 {
-		v.Balance = fmt.Sprintf("placed otherwise, imbalance %.2f, the reference's %.2f", ours, theirs)
+		v.Balance = fmt.Sprintf("different placement, imbalance %.2f (reference: %.2f)", ours, theirs)
 		return
 	}
 	for _, e := range elsewhere {
-		v.differs("%s (imbalance %.2f, the reference's %.2f)", e, ours, theirs)
+		v.differs("%s (imbalance %.2f, reference: %.2f)", e, ours, theirs)
 	}
 }
 
@@ -206,12 +207,12 @@ func (s *sim) judgeOutages(v *Verdict, g *guest) {
 	}
 	back := len(g.outages) == 0 || g.outages[len(g.outages)-1].to.Seconds() <= until
 	if ours > theirs+1 && ours > 3 && !back {
-		v.differs("%s is down for %.1f s, in the reference for %.0f", g.sid, ours, theirs)
+		v.differs("%s was down for %.1f s (reference: %.0f s)", g.sid, ours, theirs)
 	}
 	if recovery > 0 && len(g.outages) > 0 && !s.waits(g) {
 		v.Recovery = max(v.Recovery, int(100*longest/recovery))
 		if longest > 0.15*recovery {
-			v.differs("%s comes back after %.1f s, more than 15 %% of the reference's %.0f", g.sid, longest, recovery)
+			v.differs("%s recovered after %.1f s, more than 15 %% of the reference's %.0f s", g.sid, longest, recovery)
 		}
 	}
 }
@@ -238,20 +239,24 @@ func Exceptions() []Exception {
 	return []Exception{
 		{
 			"test-disarm-maintenance3",
-			"the reference's own record says node3, as ours; its final state names node1, where its simulator left a second run of vm:103",
-			[]string{"vm:103 ends started on node3, running true; it should started on node1, running true"},
+			"the reference's own status record says node3, which matches Sauh; " +
+				"its final state lists node1, where its simulator left a second instance of vm:103",
+			[]string{"vm:103 ended up started on node3 (running: true), expected started on node1 (running: true)"},
 		},
 		{
 			"test-service-command7",
-			"a record of an earlier manager names another node than the guest's file; the reference ends in error, ours follows the file, which alone says who owns a guest, and carries the command out",
-			[]string{"vm:103 ends started on node1, running true; it should failed on node2, running false"},
+			"a previous manager's record and the guest configuration name different nodes; the reference " +
+				"ends in the error state, whereas Sauh follows the configuration, which determines ownership, " +
+				"and executes the command",
+			[]string{"vm:103 ended up started on node1 (running: true), expected failed on node2 (running: false)"},
 		},
 		{
 			"test-shutdown-policy-migrate-fail1",
-			"fa:109 left its node for the reboot like vm:103; the reference forgets that because the first attempts failed, ours brings both home",
+			"like vm:103, fa:109 left its node for the reboot; the reference loses track of that because the " +
+				"first attempts failed, whereas Sauh moves both back",
 			[]string{
-				"fa:109 ends started on node3, running true; it should started on node1, running true",
-				"fa:109 moves 2 times, at most 1 are needed",
+				"fa:109 ended up started on node3 (running: true), expected started on node1 (running: true)",
+				"fa:109 moved 2 times, expected at most 1",
 			},
 		},
 	}

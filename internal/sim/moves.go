@@ -28,7 +28,7 @@ const (
 	recoverAgain   = 2 * time.Second
 )
 
-var errFenced = errors.New("this node was fenced since the migration began")
+var errFenced = errors.New("this node was fenced during the migration")
 
 // driver runs one of the machines: an event, what comes of it, the results, until nothing is left.
 type driver struct {
@@ -135,7 +135,7 @@ func (w *moveWatch) tick() {
 		case n.live.Fenced:
 			w.tell(migrate.Failed{Reason: "node " + w.other + " was fenced"})
 		case n.live.Epoch != w.epoch:
-			w.tell(migrate.Failed{Reason: "node " + w.other + " was fenced since the migration began"})
+			w.tell(migrate.Failed{Reason: "node " + w.other + " was fenced during the migration"})
 		}
 	}
 	if !w.over {
@@ -286,7 +286,7 @@ func (st *settling) once() {
 			return
 		}
 		if st.a.s.tracing() {
-			st.a.s.trace(st.a.node, "settle vm:%s as %s: %s: %s", st.id, st.note.role, d.Step, d.Reason)
+			st.a.s.trace(st.a.node, "reconcile vm:%s as %s: %s: %s", st.id, st.note.role, d.Step, d.Reason)
 		}
 		st.do(d.Step, rev, func(err error) {
 			if err == nil && d.Step != migrate.StepWait && d.Step != migrate.StepCancel && d.Step != migrate.StepBreak {
@@ -423,7 +423,7 @@ func (a *agent) settle(id model.VMID) {
 	if a.locks[id] != "" || a.claim[id] {
 		return
 	}
-	a.lock(id, "settling an interrupted migration")
+	a.lock(id, "reconciling an interrupted migration")
 	a.claim[id] = true
 	q := a.proc(id)
 	a.recall(id, q, func(n moveNote, found bool, err error) {
@@ -445,7 +445,7 @@ func (a *agent) settle(id model.VMID) {
 		st := &settling{a: a, id: id, note: n, q: q, grace: migrate.Defaults().OwnershipLimit, commit: &committer{a: a, id: id, note: n}}
 		st.done = func(v migrate.Verdict) {
 			if a.s.tracing() {
-				a.s.trace(a.node, "settled vm:%s: %s", id, v)
+				a.s.trace(a.node, "reconciled vm:%s: %s", id, v)
 			}
 			delete(a.node.notes, id)
 			if p := a.proc(id); p != nil {

@@ -246,7 +246,7 @@ func (r *sourceRun) settle(done func(migrate.Event)) {
 				answer(true)
 				return
 			}
-			run.feed(migrate.Abort{Reason: "the source gave up"})
+			run.feed(migrate.Abort{Reason: "the source aborted the migration"})
 			run.waiting = append(run.waiting, func() { answer(true) })
 		}, func(bool, bool) { end() })
 	}
@@ -424,7 +424,7 @@ func (t *targetRun) proceed(done func(migrate.Event)) {
 	went := false
 	a.command(q, qmpTimeout, func() { went = q.cont() }, func(ok bool) {
 		if !ok || !went {
-			done(migrate.Failed{Reason: "QEMU refuses"})
+			done(migrate.Failed{Reason: "QEMU rejected the command"})
 			return
 		}
 		done(migrate.Done{})

@@ -105,7 +105,7 @@ func (n *node) boot() {
 	n.clk = clock{boot: s.now, ppm: n.ppm}
 	n.dog.armed, n.dog.fed = false, 0
 	n.lagging = true
-	s.trace(n, "boots, boot %d", n.boots)
+	s.trace(n, "booting (boot %d)", n.boots)
 	if s.scenario != nil { // all at once, in the order of their names
 		s.after(500*time.Millisecond, &n.machine, n.startGuard)
 		s.after(time.Second, &n.machine, n.startAgent)
@@ -122,7 +122,7 @@ func (n *node) die(why string) {
 	if !n.machine.up {
 		return
 	}
-	s.trace(n, "dies: %s", why)
+	s.trace(n, "down: %s", why)
 	n.machine.end()
 	n.agentProc.end()
 	n.guardProc.end()
@@ -178,7 +178,7 @@ func (n *node) bootLater() {
 
 // crash is a kernel that stands still: nothing on the machine runs any more, and only the watchdog ends that.
 func (n *node) crash() {
-	n.die("the kernel crashed")
+	n.die("kernel crash")
 	n.crashed = true
 }
 
@@ -203,7 +203,7 @@ func (n *node) watchDog() {
 		switch {
 		case !n.dog.armed || n.dog.dead:
 		case n.s.now >= n.dog.fed+timeout+n.dog.late:
-			n.reset("the watchdog")
+			n.reset("watchdog reset")
 		default:
 			n.watchDog()
 		}

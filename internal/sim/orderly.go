@@ -30,13 +30,13 @@ type ending struct {
 func (n *node) endInOrder(how ha.NodeEnd) {
 	a := n.agent
 	if a == nil || !n.agentProc.runs() {
-		n.die("switched off")
+		n.die("powered off")
 		if how == ha.EndsReboot {
 			n.bootLater()
 		}
 		return
 	}
-	n.s.trace(n, "agent: ends in order: %s", how)
+	n.s.trace(n, "agent: stopping cleanly: %s", how)
 	n.ended = lastEnd{how: how, boot: a.bootID()}
 	a.end = &ending{a: a, how: how, begun: map[model.VMID]bool{}}
 	a.end.announce()
@@ -85,7 +85,7 @@ func (e *ending) stopAll() {
 	a := e.a
 	for _, q := range a.procs {
 		id := q.g.id
-		if e.begun[id] || !a.lock(id, "the node ends") {
+		if e.begun[id] || !a.lock(id, "node shutdown") {
 			continue
 		}
 		e.begun[id] = true
@@ -131,7 +131,7 @@ func (e *ending) down() {
 		wait = n.s.rng.between(0, 5*time.Second)
 	}
 	n.s.after(wait, &n.machine, func() {
-		n.powerOff("it ended in order")
+		n.powerOff("clean shutdown")
 		if e.how == ha.EndsReboot {
 			n.bootLater()
 		}

@@ -27,7 +27,7 @@ func (s *sim) personMoves(g *guest, r *rng) {
 		return
 	}
 	g.movesAllowed++
-	s.trace(n, "a person moves %s to %s", g.sid, target.name)
+	s.trace(n, "a user migrates %s to %s", g.sid, target.name)
 	a.migrate(g.id, target.name, func(error) { a.unlock(g.id) })
 }
 
@@ -68,7 +68,7 @@ func (s *sim) personWrites(f *Fault, g *guest, r *rng) {
 	if old == "" && f.Kind != faultPersonHA {
 		return
 	}
-	s.trace(a.node, "a person asks that %s be %q", g.sid, state)
+	s.trace(a.node, "a user sets the requested state of %s to %q", g.sid, state)
 	a.txn([]cond{{haResourcesKey, rec.mod}}, []op{{haResourcesKey, res.with(g.id, state, g.resource())}}, func(reply) {})
 }
 
@@ -99,7 +99,7 @@ func (s *sim) personCommands(f *Fault, g *guest, r *rng) {
 		g.movesAllowed++
 	}
 	ops[0].val = c
-	s.trace(a.node, "a person commands %s: %s %s", g.sid, c.Kind, c.Target)
+	s.trace(a.node, "a user issues a command for %s: %s %s", g.sid, c.Kind, c.Target)
 	a.txn(conds, ops, func(reply) {})
 }
 
@@ -117,6 +117,6 @@ func (s *sim) personRules(f *Fault, r *rng) {
 	if err != nil {
 		panic("sim: " + err.Error())
 	}
-	s.trace(a.node, "a person writes the rule %q", set.name)
+	s.trace(a.node, "a user sets rule %q", set.name)
 	a.txn([]cond{{haRulesKey, a.node.mirror[haRulesKey].mod}}, []op{{haRulesKey, set}}, func(reply) {})
 }

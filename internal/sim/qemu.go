@@ -114,7 +114,7 @@ func (q *qemu) run() {
 		return
 	}
 	q.state = "running"
-	q.n.s.trace(q.n, "qemu: %s runs", q)
+	q.n.s.trace(q.n, "qemu: %s is running", q)
 	if q.writes() {
 		q.g.canWrite(q)
 	}
@@ -162,7 +162,7 @@ func (q *qemu) end(why string) {
 	}
 	n := q.n
 	q.vanish(why != "quit")
-	n.s.trace(n, "qemu: %s ends: %s", q, why)
+	n.s.trace(n, "qemu: %s exited: %s", q, why)
 	for i, o := range n.qemus {
 		if o == q {
 			n.qemus = append(n.qemus[:i:i], n.qemus[i+1:]...)

@@ -26,7 +26,7 @@ func checkScenario(sc *Scenario, text json.RawMessage) error {
 		return model.Invalidf("scenario "+sc.Name, format, args...)
 	}
 	if sc.Name == "" {
-		return model.Invalidf("scenario", "one has no name")
+		return model.Invalidf("scenario", "a scenario has no name")
 	}
 	var parts map[string]json.RawMessage
 	if err := json.Unmarshal(text, &parts); err != nil {
@@ -44,15 +44,16 @@ func checkScenario(sc *Scenario, text json.RawMessage) error {
 		}
 		for _, k := range slices.Sorted(maps.Keys(keys)) {
 			if !slices.Contains(known, k) {
-				return refuse("there is no key %q: there are %s", strings.TrimPrefix(part+"."+k, "."), strings.Join(known, ", "))
+				return refuse("unknown key %q; valid keys: %s",
+					strings.TrimPrefix(part+"."+k, "."), strings.Join(known, ", "))
 			}
 		}
 	}
 	switch {
 	case len(sc.Inputs.Nodes) == 0:
-		return refuse("it has nothing to check: inputs.hardware_status must name the nodes")
+		return refuse("nothing to check; list the nodes in inputs.hardware_status")
 	case len(sc.Inputs.Services)+len(sc.Outcome.Final)+len(sc.Expect.NotFenced) == 0:
-		return refuse("it has nothing to check: give it guests in inputs.service_config, or nodes in expect.must_not_be_fenced")
+		return refuse("nothing to check; add guests to inputs.service_config, or nodes to expect.must_not_be_fenced")
 	}
 	return nil
 }

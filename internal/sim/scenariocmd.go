@@ -16,7 +16,7 @@ func (s *sim) command(text string) error {
 	w := strings.Fields(text)
 	s.trace(nil, "COMMAND %s", text)
 	if len(w) < 2 {
-		return fmt.Errorf("command %q is not known", text)
+		return fmt.Errorf("unknown command %q", text)
 	}
 	switch w[0] {
 	case "delay", "skip-round", "pve-manager-version":
@@ -26,7 +26,7 @@ func (s *sim) command(text string) error {
 	}
 	n := s.nodeNamed(w[1])
 	if n == nil {
-		return fmt.Errorf("command %q: there is no node %s", text, w[1])
+		return fmt.Errorf("command %q: node %s does not exist", text, w[1])
 	}
 	switch w[0] {
 	case "power":
@@ -48,7 +48,7 @@ func (s *sim) command(text string) error {
 			a.ha.changed(a)
 		}
 	default:
-		return fmt.Errorf("command %q is not known", text)
+		return fmt.Errorf("unknown command %q", text)
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func (s *sim) managerCommand(n *node, w []string) error {
 	case "arm-ha":
 		s.write(op{model.HAModeKey, ha.Mode{}})
 	default:
-		return fmt.Errorf("command \"crm %s %s\" is not known", n.name, strings.Join(w, " "))
+		return fmt.Errorf("unknown command \"crm %s %s\"", n.name, strings.Join(w, " "))
 	}
 	return nil
 }
@@ -145,7 +145,7 @@ func (s *sim) setState(g *guest, state pveconf.HAState, more ...op) {
 func (s *sim) serviceCommand(w []string) error {
 	text := strings.Join(w, " ")
 	if len(w) < 3 {
-		return fmt.Errorf("command %q is not known", text)
+		return fmt.Errorf("unknown command %q", text)
 	}
 	kind, id, err := splitSID(w[1])
 	if err != nil {
@@ -159,7 +159,7 @@ func (s *sim) serviceCommand(w []string) error {
 		return s.addService(kind, id, w[3:])
 	}
 	if g == nil {
-		return fmt.Errorf("command %q: there is no such service", text)
+		return fmt.Errorf("command %q: no such service", text)
 	}
 	key := model.HACommandPrefix + g.sid
 	switch w[2] {
@@ -186,7 +186,7 @@ func (s *sim) serviceCommand(w []string) error {
 		setDynamic(g, w[3:])
 		s.lookAnew()
 	default:
-		return fmt.Errorf("command %q is not known", text)
+		return fmt.Errorf("unknown command %q", text)
 	}
 	return nil
 }
@@ -203,7 +203,7 @@ func (s *sim) lookAnew() {
 // addService makes a service: NODE [STATE] [running].
 func (s *sim) addService(kind string, id model.VMID, w []string) error {
 	if len(w) == 0 {
-		return fmt.Errorf("service %s:%s add: a node is missing", kind, id)
+		return fmt.Errorf("service %s:%s add: no node specified", kind, id)
 	}
 	state := pveconf.HAStarted
 	if len(w) > 1 && w[1] != "enabled" {

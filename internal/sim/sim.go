@@ -341,11 +341,11 @@ func (s *sim) describe(g *guest) string {
 	var b strings.Builder
 	for _, n := range s.nodes {
 		if hasKey(s.store.data, model.GuestConfigKey(n.name, g.id)) {
-			fmt.Fprintf(&b, "its file is on %s (up %v)", n.name, n.machine.up)
+			fmt.Fprintf(&b, "its configuration is on %s (up: %v)", n.name, n.machine.up)
 		}
 	}
 	for _, q := range g.qemus {
-		fmt.Fprintf(&b, ", %s is %s, frozen %v", q, q.state, q.frozen)
+		fmt.Fprintf(&b, ", %s is %s (frozen: %v)", q, q.state, q.frozen)
 	}
 	if st, ok := s.store.data[model.HAStatusPrefix+g.sid].val.(ha.Status); ok {
 		fmt.Fprintf(&b, ", status %s on %s: %s", st.State, st.Node, st.Reason)
@@ -373,7 +373,7 @@ func (g *guest) storageList() []string { return []string{g.storage.name} }
 
 func (g *guest) noLive() string {
 	if g.kind() == "fa" {
-		return "it is of a type that cannot"
+		return "this guest type does not support live migration"
 	}
 	return ""
 }

@@ -25,7 +25,7 @@ type ownership struct {
 
 var (
 	errLocked = errors.New("another process has the image open")
-	errFailed = errors.New("QEMU does not start")
+	errFailed = errors.New("QEMU failed to start")
 )
 
 // readOwnership reads everything that decides whether this node may start a guest, one key after the other.

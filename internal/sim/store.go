@@ -107,7 +107,7 @@ func (st *store) topology() {
 		return
 	}
 	if st.leader != nil {
-		st.s.trace(st.leader, "store: leader without a majority")
+		st.s.trace(st.leader, "store: the leader has no quorum")
 		st.leader = nil
 		st.term++
 	}
@@ -130,7 +130,7 @@ func (st *store) elect() {
 			}
 			st.leader = n
 			st.term++
-			st.s.trace(n, "store: leads term %d", st.term)
+			st.s.trace(n, "store: elected leader for term %d", st.term)
 			st.resolveLimbo()
 			st.catchUp()
 			st.s.quorumKick()
@@ -145,7 +145,7 @@ func (st *store) resolveLimbo() {
 	st.limbo = nil
 	for _, r := range limbo {
 		if r.committed == 0 && st.s.rng.chance(50) {
-			st.s.trace(r.a.node, "store: a late proposal is decided")
+			st.s.trace(r.a.node, "store: a delayed proposal was resolved")
 			st.apply(r)
 		}
 	}
@@ -234,7 +234,7 @@ func (st *store) arrive(r *request, term int) {
 		if n.loseAnswers > 0 {
 			n.loseAnswers--
 			s.count(faultLostAnswer)
-			s.trace(n, "store: the answer is lost")
+			s.trace(n, "store: response lost")
 			// The connection broke: this client is told that nobody knows.
 			s.at(s.now+attemptTime, &n.agentProc, func() { r.done(reply{err: model.ErrNoQuorum}) })
 			return

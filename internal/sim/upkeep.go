@@ -65,14 +65,14 @@ func (s *sim) endNode(f *Fault, n *node, r *rng) {
 	}
 	over := min(s.now+max(f.For, endTime), max(s.plan.Over, s.now))
 	n.errand(over)
-	s.trace(n, "a person ends the node: %s, policy %s", how, s.shutdownPolicy())
+	s.trace(n, "a user stops the node: %s, policy %s", how, s.shutdownPolicy())
 	n.endInOrder(how)
 	in, dark, power := r.between(0, 6*time.Second), r.chance(50), r.chance(40)
 	switch {
 	case power:
 		s.after(in, nil, func() {
 			if n.boots == boots {
-				n.powerOff("power cut while it ends in order")
+				n.powerOff("power loss during a clean shutdown")
 				n.darken(dark)
 			}
 		})
@@ -86,7 +86,7 @@ func (s *sim) endNode(f *Fault, n *node, r *rng) {
 		switch {
 		case n.boots != boots:
 		case n.agent != nil && n.agent.end != nil:
-			n.reset("somebody presses the button")
+			n.reset("manual reset")
 		case !n.machine.up && how == ha.EndsShutdown && !power:
 			n.darken(dark && r.chance(30))
 		}
@@ -108,7 +108,7 @@ func (n *node) darken(dark bool) {
 	s := n.s
 	if dark && s.dark == nil && s.now < s.plan.Over+time.Second {
 		s.dark = n
-		s.trace(n, "stays without power")
+		s.trace(n, "remains powered off")
 	}
 }
 
@@ -133,9 +133,9 @@ func (s *sim) endExcuses(n *node, was model.Live) string {
 	case !was.Left || n.ended.boot != was.BootID:
 		return ""
 	case s.freezes(n.ended.how):
-		return "its guests wait for it"
+		return "its guests are waiting for it"
 	case n.ended.how == ha.EndsReboot && s.now-n.ended.left < s.haParams.RebootPatience*99/100:
-		return "it has just begun to reboot"
+		return "it has only just started rebooting"
 	}
 	return ""
 }

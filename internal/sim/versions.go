@@ -26,7 +26,7 @@ func (n *node) upgrade(r *rng) {
 		return
 	}
 	n.old = false
-	n.s.trace(n, "is upgraded")
+	n.s.trace(n, "upgraded")
 	n.killAgent()
 	n.s.after(r.between(500*time.Millisecond, 5*time.Second), &n.machine, n.startAgent)
 }

@@ -220,7 +220,7 @@ func (v *views) guest(node string, id model.VMID, rec record) {
 			Kind: g.kind(), Lock: conf.lock, NoLive: g.noLive(), RBD: g.storage.rbd,
 		}
 		if g.storage.local != nil {
-			hg.Local = conf.storage
+			hg.Local = "its disk is on storage " + conf.storage + ", which is not shared"
 		}
 		v.guests = setGuest(v.guests, hg)
 		if node == v.self {

@@ -95,7 +95,7 @@ func (c *Config) User(id string) (*User, error) {
 func (c *Config) Token(id string) (*Token, error) {
 	owner, name, ok := SplitToken(id)
 	if !ok {
-		return nil, model.Invalidf("tokenid", "'%s' is no token: write name@realm!token", id)
+		return nil, model.Invalidf("tokenid", "invalid token ID '%s'; use the form name@realm!token", id)
 	}
 	u, err := c.User(owner)
 	if err != nil {

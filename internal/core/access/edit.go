@@ -63,7 +63,7 @@ func (c *Config) Join(id string, groups []string, keep bool) error {
 // RemoveUser takes a user out with his tokens, memberships and rights, so that another one of that name begins with nothing.
 func (c *Config) RemoveUser(id string) error {
 	if id == Root {
-		return model.Invalidf("userid", "%s cannot be deleted: disable the user instead", Root)
+		return model.Invalidf("userid", "%s cannot be deleted; disable the user instead", Root)
 	}
 	u, err := c.User(id)
 	if err != nil {
@@ -84,7 +84,8 @@ const maxTokens = 100
 func (c *Config) AddToken(id string, t Token) error {
 	owner, name, ok := SplitToken(id)
 	if !ok {
-		return model.Invalidf("tokenid", "'%s' is no token's name: use a letter, then letters, digits, '.', '-' and '_'", id)
+		return model.Invalidf("tokenid",
+			"invalid token name '%s'; start with a letter, followed by letters, digits, '.', '-' or '_'", id)
 	}
 	u, err := c.User(owner)
 	if err != nil {
@@ -94,7 +95,8 @@ func (c *Config) AddToken(id string, t Token) error {
 		return model.Invalidf("tokenid", "Token already exists.")
 	}
 	if len(u.Tokens) >= maxTokens {
-		return model.Invalidf("tokenid", "'%s' has %d tokens, and no user can have more: remove one first", owner, maxTokens)
+		return model.Invalidf("tokenid", "user '%s' already has the maximum of %d tokens; remove one first",
+			owner, maxTokens)
 	}
 	u.Tokens[name] = &t
 	return u.checkComments()
@@ -120,7 +122,8 @@ func (u *User) checkComments() error {
 		sum += len(encode(t.Comment))
 	}
 	if sum > maxComments {
-		return model.Invalidf("comment", "the comments of a user's tokens have at most %d KiB together: write less", maxComments>>10)
+		return model.Invalidf("comment",
+			"the comments of a user's tokens are limited to %d KiB in total; use a shorter comment", maxComments>>10)
 	}
 	return nil
 }

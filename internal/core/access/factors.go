@@ -56,7 +56,7 @@ func ParseFactors(text []byte) (Factors, error) {
 		return f, nil
 	}
 	if json.Unmarshal(text, &f) != nil || f == nil {
-		return nil, errors.New("priv/tfa.cfg cannot be read") // without the reason, which may have a part of a secret
+		return nil, errors.New("cannot parse priv/tfa.cfg") // without the reason, which may have a part of a secret
 	}
 	return f, nil
 }
@@ -101,13 +101,14 @@ func (f Factors) Challenge(user string) (c Challenge, needed bool) {
 func (f Factors) Answer(user, answer string, now time.Time) error {
 	u := f[user]
 	if u == nil {
-		return errors.New("no second factor")
+		return errors.New("no second factor is configured")
 	}
 	if key, isKey := strings.CutPrefix(answer, "recovery:"); isKey {
 		return u.recover(strings.TrimSpace(key))
 	}
 	if u.Wrong >= maxWrongCodes {
-		return errors.New("locked after too many wrong codes: a recovery key or an administrator unlocks it")
+		return errors.New(
+			"locked after too many incorrect codes; use a recovery key or ask an administrator to unlock it")
 	}
 	for i := range u.TOTP {
 		e := &u.TOTP[i]
@@ -121,7 +122,7 @@ func (f Factors) Answer(user, answer string, now time.Time) error {
 		}
 	}
 	u.Wrong++
-	return errors.New("wrong code")
+	return errors.New("incorrect code")
 }
 
 func (u *UserFactors) recover(key string) error {
@@ -133,7 +134,7 @@ func (u *UserFactors) recover(key string) error {
 			}
 		}
 	}
-	return errors.New("wrong recovery key")
+	return errors.New("incorrect recovery key")
 }
 
 // AddTOTP adds an app whose address is uri. code proves that the app has the secret.
@@ -144,12 +145,13 @@ func (f Factors) AddTOTP(user string, e TOTPEntry, code string, now time.Time) e
 	}
 	period, ok := t.Check(code, now, 0)
 	if !ok {
-		return model.Invalidf("value", "is not the code that the app shows now")
+		return model.Invalidf("value", "does not match the current code of the authenticator app")
 	}
 	e.Used = period
 	u := f.of(user)
 	if len(u.TOTP) >= maxApps {
-		return model.Invalidf("totp", "'%s' has %d apps, and no user can have more: remove one first", user, maxApps)
+		return model.Invalidf("totp", "user '%s' already has the maximum of %d authenticator apps; remove one first",
+			user, maxApps)
 	}
 	u.TOTP = append(u.TOTP, e)
 	return nil

@@ -110,7 +110,7 @@ func TestWhoCanLogInFillsNoFile(t *testing.T) {
 			break
 		}
 	}
-	if err == nil || !strings.Contains(err.Error(), "at most 8 KiB together") {
+	if err == nil || !strings.Contains(err.Error(), "limited to 8 KiB in total") {
 		t.Errorf("a hundred tokens with long comments: %v", err)
 	}
 	c = parse(t, office)

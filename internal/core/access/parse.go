@@ -59,7 +59,7 @@ func (p *parser) read(line string) {
 	case "acl":
 		p.acl(f)
 	default:
-		p.warn("%q is no line of this file: it is passed over", line)
+		p.warn("ignoring invalid line %q", line)
 	}
 }
 
@@ -77,7 +77,7 @@ func isTrue(s string) bool { return s != "" && s != "0" }
 func (p *parser) user(f []string) {
 	expire, ok := expiry(f[2])
 	if _, _, valid := SplitUser(f[0]); !valid || !ok {
-		p.warn("user '%s' is passed over: its name or its expiry is not valid", f[0])
+		p.warn("ignoring user '%s': invalid name or expiry date", f[0])
 		return
 	}
 	u := newUser()
@@ -90,7 +90,7 @@ func (p *parser) token(f []string) {
 	user, name, valid := SplitToken(f[0])
 	expire, ok := expiry(f[1])
 	if !valid || !ok || p.Users[user] == nil {
-		p.warn("token '%s' is passed over: its name or its expiry is not valid, or its user does not exist", f[0])
+		p.warn("ignoring token '%s': invalid name or expiry date, or its user does not exist", f[0])
 		return
 	}
 	p.Users[user].Tokens[name] = &Token{Expire: expire, Separate: isTrue(f[2]), Comment: decode(f[3])}
@@ -98,7 +98,7 @@ func (p *parser) token(f []string) {
 
 func (p *parser) group(f []string) {
 	if !plainID.MatchString(f[0]) {
-		p.warn("group '%s' is passed over: its name is not valid", f[0])
+		p.warn("ignoring group '%s': invalid name", f[0])
 		return
 	}
 	g := p.Groups[f[0]]
@@ -111,7 +111,7 @@ func (p *parser) group(f []string) {
 	}
 	for _, user := range pveconf.SplitList(f[1]) {
 		if _, _, ok := SplitUser(user); !ok {
-			p.warn("member '%s' of group '%s' is passed over: it is no user", user, f[0])
+			p.warn("ignoring member '%s' of group '%s': no such user", user, f[0])
 			continue
 		}
 		g.Members[user] = true
@@ -120,7 +120,7 @@ func (p *parser) group(f []string) {
 
 func (p *parser) role(f []string) {
 	if !plainID.MatchString(f[0]) || IsBuiltin(f[0]) {
-		p.warn("role '%s' is passed over: its name is not valid, or taken by a built-in role", f[0])
+		p.warn("ignoring role '%s': the name is invalid or belongs to a built-in role", f[0])
 		return
 	}
 	if p.Roles[f[0]] == nil {
@@ -128,7 +128,7 @@ func (p *parser) role(f []string) {
 	}
 	for _, priv := range pveconf.SplitList(f[1]) {
 		if !p.Roles[Administrator][priv] {
-			p.warn("privilege '%s' of role '%s' is passed over: there is none of that name", priv, f[0])
+			p.warn("ignoring privilege '%s' of role '%s': no such privilege", priv, f[0])
 			continue
 		}
 		p.Roles[f[0]][priv] = true
@@ -137,7 +137,7 @@ func (p *parser) role(f []string) {
 
 func (p *parser) pool(f []string) {
 	if !poolID.MatchString(f[0]) {
-		p.warn("pool '%s' is passed over: its name is not valid", f[0])
+		p.warn("ignoring pool '%s': invalid name", f[0])
 		return
 	}
 	for name := f[0]; ; {
@@ -157,14 +157,14 @@ func (p *parser) pool(f []string) {
 	for _, w := range pveconf.SplitList(f[2]) {
 		id, err := model.ParseVMID(w)
 		if err != nil || p.pooled[id] {
-			p.warn("guest '%s' of pool '%s' is passed over: it is no guest's number, or in another pool already", w, f[0])
+			p.warn("ignoring guest '%s' of pool '%s': invalid guest ID, or already a member of another pool", w, f[0])
 			continue
 		}
 		pool.Guests[id], p.pooled[id] = true, true
 	}
 	for _, w := range pveconf.SplitList(f[3]) {
 		if !storageID.MatchString(w) {
-			p.warn("storage '%s' of pool '%s' is passed over: its name is not valid", w, f[0])
+			p.warn("ignoring storage '%s' of pool '%s': invalid name", w, f[0])
 			continue
 		}
 		pool.Storages[w] = true
@@ -174,17 +174,17 @@ func (p *parser) pool(f []string) {
 func (p *parser) acl(f []string) {
 	path, ok := NormalizePath(f[1])
 	if !ok {
-		p.warn("an entry for the path '%s' is passed over: the path is not valid", f[1])
+		p.warn("ignoring ACL entry for '%s': invalid path", f[1])
 		return
 	}
 	for _, role := range pveconf.SplitList(f[3]) {
 		if p.Roles[role] == nil {
-			p.warn("role '%s' for '%s' is passed over: it does not exist", role, path)
+			p.warn("ignoring role '%s' on '%s': the role does not exist", role, path)
 			continue
 		}
 		for _, who := range pveconf.SplitList(f[2]) {
 			if !p.grant(path, who, role, isTrue(f[0])) {
-				p.warn("'%s' for '%s' is passed over: it is no user, @group or token that exists", who, path)
+				p.warn("ignoring '%s' on '%s': no such user, @group or token", who, path)
 			}
 		}
 	}

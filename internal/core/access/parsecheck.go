@@ -29,7 +29,7 @@ func ParseCheck(text []byte) (Check, error) {
 func parseTest(text []byte) (Check, error) {
 	var parts []json.RawMessage
 	if err := json.Unmarshal(text, &parts); err != nil || len(parts) < 2 {
-		return nil, fmt.Errorf("%s is no test", text)
+		return nil, fmt.Errorf("%s is not a permission check", text)
 	}
 	var name string
 	_ = json.Unmarshal(parts[0], &name) // what is no text has no case below
@@ -61,7 +61,7 @@ func parseTest(text []byte) (Check, error) {
 		c := Grant{}
 		return c, readAll(parts[1:], &c.Path)
 	}
-	return nil, fmt.Errorf("%s is no test that is known", text)
+	return nil, fmt.Errorf("unknown permission check %s", text)
 }
 
 func parseSeveral(name string, parts []json.RawMessage) (Check, error) {
@@ -104,7 +104,7 @@ func parseOptions(parts []json.RawMessage) (map[string]string, error) {
 		case "any", "require_param", "groups_param":
 			out[name] = fmt.Sprint(value)
 		default:
-			return nil, fmt.Errorf("option %s is not known", name)
+			return nil, fmt.Errorf("unknown option %s", name)
 		}
 	}
 	return out, nil

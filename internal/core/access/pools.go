@@ -12,7 +12,7 @@ import (
 // AddPool makes an empty pool. The pool around it must be there.
 func (c *Config) AddPool(name, comment string) error {
 	if !poolID.MatchString(name) {
-		return model.Invalidf("poolid", "pool name '%s' contains invalid characters, or more than two slashes", name)
+		return model.Invalidf("poolid", "pool name '%s' contains invalid characters or more than two slashes", name)
 	}
 	if c.Pools[name] != nil {
 		return model.Errorf(model.ErrExists, "create pool failed: pool '%s' already exists", name)
@@ -79,7 +79,7 @@ func (c *Config) AddToPool(name string, guests []model.VMID, storages []string, 
 	}
 	for _, s := range storages {
 		if !storageID.MatchString(s) {
-			return model.Invalidf("storage", "'%s' is not a storage's name", s)
+			return model.Invalidf("storage", "invalid storage name '%s'", s)
 		}
 		if p.Storages[s] {
 			return model.Errorf(model.ErrExists, "Storage '%s' is already a pool member", s)

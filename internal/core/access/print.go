@@ -119,7 +119,7 @@ func encode(s string) string {
 // checkPlain refuses what cannot stand in a field as it is.
 func checkPlain(param, value string) error {
 	if strings.ContainsAny(value, ":\r\n") || strings.TrimSpace(value) != value {
-		return model.Invalidf(param, "must have no colon, no line break and no blanks around it")
+		return model.Invalidf(param, "must not contain colons, line breaks, or leading or trailing whitespace")
 	}
 	return nil
 }

@@ -47,7 +47,7 @@ func (r Realms) PrintKeys() []byte { return printed(r.keys) }
 func printed(f pveconf.SectionFile) []byte {
 	text, err := f.Print()
 	if err != nil {
-		panic("print the realms: " + err.Error()) // Set has tried it
+		panic("serialize realms: " + err.Error()) // Set has tried it
 	}
 	return text
 }
@@ -111,20 +111,26 @@ func (r Realms) Realm(name string) (Realm, error) {
 // Set puts a realm in place of the one of its name, or adds it. Only one is the default that login pages offer first.
 func (r *Realms) Set(x Realm) error {
 	if !realmID.MatchString(x.Name) {
-		return model.Invalidf("realm", "'%s' is no name of a realm: use a letter, then letters, digits, '.', '-' and '_'", x.Name)
+		return model.Invalidf("realm",
+			"invalid realm name '%s'; start with a letter, followed by letters, digits, '.', '-' or '_'", x.Name)
 	}
 	if x.Type == OpenID {
 		issuer, err := url.Parse(x.Options["issuer-url"])
 		if err != nil || issuer.Scheme != "https" && issuer.Scheme != "http" || issuer.Host == "" {
-			return model.Invalidf("issuer-url", "'%s' is no address of a provider: write https://…, without what it adds to it itself", x.Options["issuer-url"])
+			return model.Invalidf("issuer-url",
+				"invalid issuer URL '%s'; use the provider's base URL (https://…), without the /.well-known/… "+
+					"path", x.Options["issuer-url"])
 		}
 		if x.Options["client-id"] == "" {
-			return model.Invalidf("client-id", "is needed: the provider gives one to each program that asks it")
+			return model.Invalidf("client-id",
+				"is required; use the client ID that the provider assigned to this application")
 		}
 	}
 	for _, other := range r.All() {
 		if strings.HasSuffix(other.Name, "-"+x.Name) || strings.HasSuffix(x.Name, "-"+other.Name) {
-			return model.Invalidf("realm", "groups of '%s' could not be told from those of '%s': choose another name", x.Name, other.Name)
+			return model.Invalidf("realm",
+				"group names of realm '%s' would be ambiguous with those of realm '%s'; choose another name",
+				x.Name, other.Name)
 		}
 	}
 	s := pveconf.Section{Type: x.Type, ID: x.Name}
@@ -189,11 +195,14 @@ func (x Realm) Person(claims map[string]any) (Person, error) {
 		claim = "preferred_username"
 	}
 	if claim == "email" && claims["email_verified"] == false {
-		return Person{}, model.Errorf(model.ErrForbidden, "the provider of realm '%s' has not verified the address '%s', and anybody can write one down", x.Name, text(claim))
+		return Person{}, model.Errorf(model.ErrForbidden, "the provider of realm '%s' has not verified the email address '%s', "+
+			"so it cannot be used as an identity", x.Name, text(claim))
 	}
 	p := Person{ID: text(claim) + "@" + x.Name, FirstName: text("given_name"), LastName: text("family_name"), Email: text("email")}
 	if _, realm, ok := SplitUser(p.ID); !ok || realm != x.Name {
-		return p, model.Errorf(model.ErrForbidden, "the provider of realm '%s' gives '%s' as the claim '%s', which is no name that a user can have", x.Name, text(claim), claim)
+		return p, model.Errorf(model.ErrForbidden,
+			"the provider of realm '%s' returned '%s' for claim '%s', which is not a valid user name",
+			x.Name, text(claim), claim)
 	}
 	if checkPlain("email", p.Email) != nil {
 		p.Email = ""
@@ -217,7 +226,8 @@ func (b *Book) Welcome(x Realm, p Person) error {
 	yes := func(key string) bool { return x.Options[key] == "1" }
 	if b.Users[p.ID] == nil {
 		if !yes("autocreate") {
-			return model.Errorf(model.ErrForbidden, "user '%s' does not exist, and the realm '%s' makes none by itself", p.ID, x.Name)
+			return model.Errorf(model.ErrForbidden,
+				"user '%s' does not exist, and realm '%s' does not create users automatically", p.ID, x.Name)
 		}
 		if err := b.AddUser(p.ID, User{Enabled: true, FirstName: p.FirstName, LastName: p.LastName, Email: p.Email}, nil); err != nil {
 			return err

@@ -41,11 +41,11 @@ type Keys []Key
 func ParseKeys(text []byte) (Keys, error) {
 	var k Keys
 	if err := json.Unmarshal(text, &k); err != nil {
-		return nil, errors.New("the keys of tickets cannot be read") // without the text of err, which may have a part of them
+		return nil, errors.New("cannot parse the ticket signing keys") // without the text of err, which may have a part of them
 	}
 	for _, key := range k {
 		if len(key.Secret) != KeySize {
-			return nil, errors.New("the keys of tickets cannot be read: one has a wrong length")
+			return nil, errors.New("cannot parse the ticket signing keys: invalid key length")
 		}
 	}
 	return k, nil

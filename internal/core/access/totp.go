@@ -28,17 +28,17 @@ type TOTP struct {
 // ParseTOTP reads the address that apps take as a QR code, "otpauth://totp/Sauh:joe@pve?secret=…".
 func ParseTOTP(uri string) (TOTP, error) {
 	wrong := func(why string) (TOTP, error) {
-		return TOTP{}, model.Invalidf("totp", "is no otpauth://totp/ address: %s", why)
+		return TOTP{}, model.Invalidf("totp", "invalid otpauth://totp/ URI: %s", why)
 	}
 	u, err := url.Parse(uri)
 	if err != nil || u.Scheme != "otpauth" || u.Host != "totp" {
-		return wrong("begin it with otpauth://totp/") // without the address, which has the secret
+		return wrong("it must start with otpauth://totp/") // without the address, which has the secret
 	}
 	q := u.Query()
 	t := TOTP{Digits: 6, Period: 30, Algorithm: "SHA1"}
 	t.Secret, err = base32.StdEncoding.WithPadding(base32.NoPadding).DecodeString(strings.ToUpper(strings.TrimRight(q.Get("secret"), "=")))
 	if err != nil || len(t.Secret) < 10 {
-		return wrong("its secret must be base 32 of at least 80 bits")
+		return wrong("the secret must be Base32-encoded and at least 80 bits long")
 	}
 	if s := q.Get("digits"); s != "" {
 		t.Digits, err = strconv.Atoi(s)

@@ -52,15 +52,19 @@ func (a *Alarm) pair() pair { return pairOf(a.VMID, a.Runs[0].Node, a.Runs[1].No
 // String says what happened and what to do.
 func (a *Alarm) String() string {
 	if a.Found {
-		return fmt.Sprintf("guest %d ran on %s although it is %s's, so it may have run on both at the same time: check its disks, then acknowledge alarm %s (%s)",
+		return fmt.Sprintf(
+			"guest %d ran on %s although it belongs to %s, so it may have run on both nodes at the same time; "+
+				"check its disks, then acknowledge alarm %s (%s)",
 			a.VMID, a.Runs[0].Node, a.Runs[1].Node, a.ID, a.Evidence)
 	}
-	return fmt.Sprintf("guest %d ran on %s and %s at the same time: stop it on one of them at once, check its disks, then acknowledge alarm %s (%s)",
+	return fmt.Sprintf(
+		"guest %d ran on %s and %s at the same time; "+
+			"stop it on one node immediately, check its disks, then acknowledge alarm %s (%s)",
 		a.VMID, a.Runs[0].Node, a.Runs[1].Node, a.ID, a.Evidence)
 }
 
 func (a *Alarm) describe(now time.Duration) {
-	a.Evidence = fmt.Sprintf("%s; %s; both for at least %v, last %v ago",
+	a.Evidence = fmt.Sprintf("%s; %s; overlap of at least %v, last seen %v ago",
 		a.Runs[0].describe(now), a.Runs[1].describe(now), round(a.Overlap), round(now-a.Last))
 }
 
@@ -70,7 +74,7 @@ func (r Run) describe(now time.Duration) string {
 		s += fmt.Sprintf(" (clock ±%v)", round(r.Clock))
 	}
 	if r.Ended {
-		s += ", then not any more"
+		s += ", then stopped"
 	}
 	return s
 }

@@ -451,7 +451,9 @@ func (d *Detector) found(now time.Duration, f Found) []Alarm {
 	}
 	a := Alarm{
 		ID: alarmID(now, key), VMID: f.VMID, Runs: [2]Run{own, owner}, Raised: now, Last: now, Found: true,
-		Evidence: fmt.Sprintf("%s found a process that ran it, not frozen, %v after that was started, and ends it; epoch %d", d.self, round(now-f.Since), f.Epoch),
+		Evidence: fmt.Sprintf(
+			"%s found an unfrozen process of the guest %v after that process started and is killing it; epoch %d",
+			d.self, round(now-f.Since), f.Epoch),
 	}
 	d.alarms[key] = &a
 	d.counters.Alarms++

@@ -212,8 +212,8 @@ func TestAProcessThatWasFoundIsAnAlarmByItself(t *testing.T) {
 	if len(raised) != 1 || len(g.d.Alarms()) != 1 || len(g.d.Step(g.now, found)) != 0 {
 		t.Fatalf("raised %v, kept %v", raised, g.d.Alarms())
 	}
-	want := "guest 100 ran on n1 although it is n3's, so it may have run on both at the same time: check its disks, then acknowledge alarm 100-n1-n3-100000 " +
-		"(n1 found a process that ran it, not frozen, 2.2s after that was started, and ends it; epoch 4)"
+	want := "guest 100 ran on n1 although it belongs to n3, so it may have run on both nodes at the same time; check its disks, then acknowledge alarm 100-n1-n3-100000 " +
+		"(n1 found an unfrozen process of the guest 2.2s after that process started and is killing it; epoch 4)"
 	if got := raised[0].String(); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}

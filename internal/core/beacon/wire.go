@@ -29,9 +29,9 @@ const MinSecret = sha256.Size
 
 // Why a datagram was not read.
 var (
-	ErrMalformed  = errors.New("not a beacon")
-	ErrUnknownKey = errors.New("signed with a key that this node does not have")
-	ErrForged     = errors.New("the signature is wrong")
+	ErrMalformed  = errors.New("malformed heartbeat")
+	ErrUnknownKey = errors.New("signed with an unknown key")
+	ErrForged     = errors.New("invalid signature")
 )
 
 // Key is a secret of the cluster's and its number.
@@ -46,7 +46,7 @@ func Validate(node, boot string) error {
 		return err
 	}
 	if boot == "" || len(boot) > maxBoot {
-		return model.Invalidf("boot", "%q is not a boot id: it has 1 to %d characters", boot, maxBoot)
+		return model.Invalidf("boot", "invalid boot ID %q: must be 1 to %d characters long", boot, maxBoot)
 	}
 	return nil
 }
@@ -130,7 +130,7 @@ func decode(b []byte) (Message, error) {
 		m.Claims = append(m.Claims, r.claim(m.Sampled))
 	}
 	if r.bad || len(r.b) != 0 || m.Network >= networks || m.From == "" || m.Boot == "" || m.Sampled > m.Sent {
-		return Message{}, fmt.Errorf("signed, but cut or of another version: %w", ErrMalformed)
+		return Message{}, fmt.Errorf("correctly signed, but truncated or from another version: %w", ErrMalformed)
 	}
 	return m, nil
 }

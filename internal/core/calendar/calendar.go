@@ -127,7 +127,7 @@ func Parse(text string) (Event, error) {
 		words = strings.Fields(named()[words[0]])
 	}
 	if len(words) == 0 {
-		return Event{}, invalid("is empty: write */15, 22:30, mon..fri 8:00 or daily")
+		return Event{}, invalid("must not be empty; use a value such as */15, 22:30, mon..fri 8:00 or daily")
 	}
 	e := Event{seconds: field{{0, 0, 1}}, minutes: field{{0, 0, 1}}, hours: field{{0, 0, 1}}}
 	for _, part := range []struct {
@@ -142,7 +142,7 @@ func Parse(text string) (Event, error) {
 		}
 	}
 	if len(words) > 0 {
-		return Event{}, invalid("%q is not understood there: write days of the week, then a date, then a time, as in sat *-1..7 3:15", words[0])
+		return Event{}, invalid("unexpected %q; specify weekdays, date and time in that order, as in sat *-1..7 3:15", words[0])
 	}
 	return e, nil
 }
@@ -152,7 +152,7 @@ func invalid(format string, args ...any) error { return model.Invalidf("schedule
 func parseEvery(text string) (Event, error) {
 	d, err := time.ParseDuration(text)
 	if err != nil || d < shortest || d > longest {
-		return Event{}, invalid("%q is no such time: write every 10s, every 5m or every 2h, at least a second", text)
+		return Event{}, invalid("invalid interval %q; use at least one second, as in every 10s, every 5m or every 2h", text)
 	}
 	return Event{every: d}, nil
 }

@@ -29,7 +29,7 @@ func parseField(what, text string, low, high int, number func(string) (int, bool
 		if stepped {
 			n, err := strconv.Atoi(step)
 			if err != nil || n < 1 {
-				return nil, invalid("%q repeats by no number: write */15 or 8..18/2", part)
+				return nil, invalid("invalid repetition in %q; use a form such as */15 or 8..18/2", part)
 			}
 			s.step = n
 		}
@@ -37,7 +37,7 @@ func parseField(what, text string, low, high int, number func(string) (int, bool
 		var ok bool
 		if body != "*" {
 			if s.first, ok = number(first); !ok || s.first < low || s.first > high {
-				return nil, invalid("%q is no %s", first, what)
+				return nil, invalid("%q is not a valid %s", first, what)
 			}
 			if !ranged && !stepped {
 				s.last = s.first
@@ -45,10 +45,10 @@ func parseField(what, text string, low, high int, number func(string) (int, bool
 		}
 		if ranged {
 			if s.last, ok = number(last); !ok || s.last < low || s.last > high {
-				return nil, invalid("%q is no %s", last, what)
+				return nil, invalid("%q is not a valid %s", last, what)
 			}
 			if s.last < s.first {
-				return nil, invalid("%q ends before it begins: write the smaller %s first", part, what)
+				return nil, invalid("range %q ends before it starts; put the earlier %s first", part, what)
 			}
 		}
 		f = append(f, s)
@@ -77,7 +77,7 @@ func isTime(word string) bool     { return strings.ContainsAny(word[:1], "*01234
 
 func (e *Event) readWeekdays(text string) (err error) {
 	if strings.Contains(text, "/") {
-		return invalid("%q repeats days of the week: write those that you mean, as in mon,wed,fri", text)
+		return invalid("weekdays do not support repetition in %q; list the days, as in mon,wed,fri", text)
 	}
 	// Sunday may begin a range, and then it is the day before Monday.
 	number := weekday
@@ -97,7 +97,7 @@ func (e *Event) readWeekdays(text string) (err error) {
 func (e *Event) readDate(text string) (err error) {
 	parts := strings.Split(text, "-")
 	if len(parts) > 3 {
-		return invalid("%q is no date: write year-month-day, or month-day", text)
+		return invalid("invalid date %q; use year-month-day or month-day", text)
 	}
 	if len(parts) == 3 {
 		if e.years, err = parseField("year", parts[0], 1970, 9999, decimal); err != nil {
@@ -108,14 +108,14 @@ func (e *Event) readDate(text string) (err error) {
 	if e.months, err = parseField("month", parts[0], 1, 12, decimal); err != nil {
 		return err
 	}
-	e.days, err = parseField("day of a month", parts[1], 1, 31, decimal)
+	e.days, err = parseField("day of the month", parts[1], 1, 31, decimal)
 	return err
 }
 
 func (e *Event) readTime(text string) (err error) {
 	parts := strings.Split(text, ":")
 	if len(parts) > 3 {
-		return invalid("%q is no time: write hour:minute, or minutes alone, as in */15", text)
+		return invalid("invalid time %q; use hour:minute, or only minutes, as in */15", text)
 	}
 	e.hours = nil // minutes alone are those of every hour
 	if len(parts) > 1 {

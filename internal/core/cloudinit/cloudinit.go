@@ -80,7 +80,7 @@ func (g Guest) Format() string {
 // Files returns the label and the files of the drive.
 func (g Guest) Files(custom Custom) (label string, files []iso9660.File, err error) {
 	if n := len(custom.User) + len(custom.Network) + len(custom.Meta) + len(custom.Vendor); n > maxText {
-		return "", nil, model.Invalidf("cicustom", "the files have %d bytes together: %d is the limit", n, maxText)
+		return "", nil, model.Invalidf("cicustom", "the files total %d bytes; the limit is %d", n, maxText)
 	}
 	if g.Format() == OpenNebula {
 		return "CONTEXT", []iso9660.File{{Path: "context.sh", Data: []byte(g.context())}}, nil

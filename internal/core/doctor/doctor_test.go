@@ -82,31 +82,31 @@ func clusterSigns() []sign {
 			cluster(func(c *Cluster) { c.Unseen = []Unseen{} }),
 		},
 		{
-			NoQuorum, cluster(func(c *Cluster) { c.Quorate, c.Online = false, 1 }), "", "1 of 3 votes are there, and 2 are needed",
+			NoQuorum, cluster(func(c *Cluster) { c.Quorate, c.Online = false, 1 }), "", "1 of 3 votes present, 2 required",
 			cluster(func(c *Cluster) { c.Online = 2 }),
 		},
 		{
-			VotesTight, cluster(func(c *Cluster) { c.Online = 2 }), "", "2 of 3 votes are there, and 2 are needed",
+			VotesTight, cluster(func(c *Cluster) { c.Online = 2 }), "", "2 of 3 votes present, 2 required",
 			cluster(func(c *Cluster) { c.Votes, c.Online, c.Quorum = 1, 1, 1 }),
 		},
 		{
 			NoRoom, cluster(func(c *Cluster) {
 				c.Tolerance = &Tolerance{Failed: []string{"n1"}, Homeless: []string{"vm:100", "vm:101"}}
 			}), "",
-			"without n1 there is no place for vm:100 and vm:101",
+			"without n1, no node can take vm:100 and vm:101",
 			cluster(func(c *Cluster) {
 				c.Tolerance = &Tolerance{Nodes: 1, Failed: []string{"n1", "n2"}, Homeless: []string{"vm:100"}}
 			}),
 		},
 		{
-			NoRoom, cluster(func(c *Cluster) { c.Tolerance.Wanted = 2 }), "", "1 may be lost, and failures-to-tolerate asks for 2",
+			NoRoom, cluster(func(c *Cluster) { c.Tolerance.Wanted = 2 }), "", "tolerated node failures: 1, but failures-to-tolerate is 2",
 			cluster(func(c *Cluster) { c.Tolerance.Wanted, c.Tolerance.More = 2, true }),
 		},
 		{
 			NodeOff, func(f *Facts) {
 				f.Cluster.Members[2].Online, f.Cluster.Members[2].Silence, f.Nodes = false, 1500*time.Millisecond, f.Nodes[:2]
 			}, "n3",
-			"last heard of 2s ago", func(f *Facts) { f.Nodes = f.Nodes[:2] },
+			"last seen 2s ago", func(f *Facts) { f.Nodes = f.Nodes[:2] },
 		},
 		{
 			NodeSilent, func(f *Facts) { f.Nodes = f.Nodes[:2] }, "n3", "",
@@ -140,12 +140,12 @@ func clusterSigns() []sign {
 		},
 		{
 			CopiesLate, cluster(func(c *Cluster) { c.Copies[0].Due = now().Add(-lateCopy - time.Second) }), "n1",
-			"job 100-0 to n2: it should have run at 2026-03-01 11:49 UTC; they are of 2026-03-01 11:00 UTC",
+			"job 100-0 to n2: the sync was due at 2026-03-01 11:49 UTC; last synced at 2026-03-01 11:00 UTC",
 			cluster(func(c *Cluster) { c.Copies[0].Due = time.Time{} }),
 		},
 		{
 			CopiesLate, cluster(func(c *Cluster) { c.Copies[0].Failed, c.Copies[0].Synced = "n2 does not answer", time.Time{} }), "n1",
-			"job 100-0 to n2: n2 does not answer; there are none yet", cluster(func(c *Cluster) { c.Copies = nil }),
+			"job 100-0 to n2: n2 does not answer; never synced", cluster(func(c *Cluster) { c.Copies = nil }),
 		},
 		{
 			CopiesNeedless, cluster(func(c *Cluster) { c.Copies[0].Needless, c.Copies[0].Failed = true, "there is nothing to replicate" }), "n1", "job 100-0 to n2",
@@ -179,17 +179,17 @@ func togetherSigns() []sign {
 	return []sign{
 		{ClocksApart, ahead(-3 * time.Second), "n3", "the clock of n3 is 3s behind that of n1 and n2", ahead(clocksApart)},
 		{
-			PathDown, between(func(p *Path) { *p = Path{To: p.To, Network: p.Network, MTU: 9000, Lost: true} }), "n3", "between n3 and n1 and n2 in the cluster network",
+			PathDown, between(func(p *Path) { *p = Path{To: p.To, Network: p.Network, MTU: 9000, Lost: true} }), "n3", "between n3 and n1 and n2 on the cluster network",
 			between(func(*Path) {}),
 		},
 		{
 			PathMTU, between(func(p *Path) { p.Passes = 1500 }), "n3",
-			"between n3 and n1 and n2 in the cluster network: packets of 9000 bytes get lost, those of 1500 arrive",
+			"between n3 and n1 and n2 on the cluster network: packets of 9000 bytes are dropped, packets of 1500 bytes arrive",
 			between(func(p *Path) { p.MTU, p.Passes = 1500, 1500 }),
 		},
 		{
 			PathSlow, between(func(p *Path) { p.RoundTrip = 25 * time.Millisecond }), "n3",
-			"between n3 and n1 and n2 in the cluster network: 25ms there and back", between(func(p *Path) { p.RoundTrip = slowPath }),
+			"between n3 and n1 and n2 on the cluster network: 25ms round trip", between(func(p *Path) { p.RoundTrip = slowPath }),
 		},
 	}
 }
@@ -209,40 +209,40 @@ func machineSigns() []sign {
 			first(func(n *Node) { n.Unseen = []Unseen{} }),
 		},
 		{
-			ClockFree, first(func(n *Node) { n.Clock.Kept, n.Clock.Says = false, "not synchronised" }), "n1", "chrony says: not synchronised",
+			ClockFree, first(func(n *Node) { n.Clock.Kept, n.Clock.Says = false, "not synchronised" }), "n1", "chrony reports: not synchronised",
 			first(func(n *Node) { n.Clock = nil }),
 		},
 		{
 			NameWrong, first(func(n *Node) {
 				n.Names = append(n.Names, Name{"n2", []string{"127.0.1.1", "10.0.1.2"}, []string{"10.0.1.2"}})
 			}), "n1",
-			"n2 leads to 127.0.1.1; it has 10.0.1.2", first(func(n *Node) { n.Names = append(n.Names, Name{"n2", nil, []string{"10.0.1.2"}}) }),
+			"n2 resolves to 127.0.1.1; the node has 10.0.1.2", first(func(n *Node) { n.Names = append(n.Names, Name{"n2", nil, []string{"10.0.1.2"}}) }),
 		},
 		{NamesSilent, first(func(n *Node) { n.NamesSilent = "no answer" }), "n1", "no answer", first(func(n *Node) { n.Names = nil })},
 		{
 			AddressMissing, address(func(a *Address) { *a = Address{Network: a.Network, Address: a.Address} }), "n1",
-			"10.0.2.1 of the cluster network is on no interface", address(func(a *Address) { a.Subnet = "" }),
+			"10.0.2.1 (cluster network) is not assigned to any interface", address(func(a *Address) { a.Subnet = "" }),
 		},
-		{AddressTwice, address(func(a *Address) { a.Taken = "02:00:00:00:00:01" }), "n1", "10.0.2.1 is also that of the machine with the hardware address 02:00:00:00:00:01", address(func(a *Address) { a.Taken = "" })},
+		{AddressTwice, address(func(a *Address) { a.Taken = "02:00:00:00:00:01" }), "n1", "10.0.2.1 is also used by the machine with MAC address 02:00:00:00:00:01", address(func(a *Address) { a.Taken = "" })},
 		{LinkDown, address(func(a *Address) { a.Up = false }), "n1", "eth1 (cluster network)", address(func(a *Address) { a.Interface = "" })},
 		{OneNetwork, address(func(a *Address) { a.Subnet = "10.0.1.0/24" }), "n1", "both are in 10.0.1.0/24", first(func(n *Node) { n.Addresses[0].Subnet, n.Addresses[1].Subnet = "", "" })},
 		{OneNetwork, address(func(a *Address) { a.Interface = "vmbr0" }), "n1", "both are on vmbr0", first(func(n *Node) { n.Addresses[0].Interface, n.Addresses[1].Interface = "", "" })},
 		{DiskFails, disk(func(d *Disk) { d.Failed = "input/output error" }), "n1", "/var/lib/sauh: input/output error", disk(func(d *Disk) { d.Took = 0 })},
-		{DiskFull, disk(func(d *Disk) { d.Available = 2 << 30 }), "n1", "/var/lib/sauh: 2.0 GiB of 100.0 GiB are left", disk(func(d *Disk) { d.Available = 4 << 30 })},
-		{DiskFull, disk(func(d *Disk) { d.Total, d.Available = 1<<30, 200<<20 }), "n1", "/var/lib/sauh: 200.0 MiB of 1.0 GiB are left", disk(func(d *Disk) { d.Total, d.Available = 1<<30, fullState })},
-		{DiskFilling, disk(func(d *Disk) { d.Available = 9 << 30 }), "n1", "/var/lib/sauh: 9.0 GiB of 100.0 GiB are left", disk(func(d *Disk) { d.Available = 10 << 30 })},
-		{DiskSlow, disk(func(d *Disk) { d.Took = 123456 * time.Microsecond }), "n1", "/var/lib/sauh: 120ms for a block", disk(func(d *Disk) { d.Took = slowDisk })},
+		{DiskFull, disk(func(d *Disk) { d.Available = 2 << 30 }), "n1", "/var/lib/sauh: 2.0 GiB of 100.0 GiB free", disk(func(d *Disk) { d.Available = 4 << 30 })},
+		{DiskFull, disk(func(d *Disk) { d.Total, d.Available = 1<<30, 200<<20 }), "n1", "/var/lib/sauh: 200.0 MiB of 1.0 GiB free", disk(func(d *Disk) { d.Total, d.Available = 1<<30, fullState })},
+		{DiskFilling, disk(func(d *Disk) { d.Available = 9 << 30 }), "n1", "/var/lib/sauh: 9.0 GiB of 100.0 GiB free", disk(func(d *Disk) { d.Available = 10 << 30 })},
+		{DiskSlow, disk(func(d *Disk) { d.Took = 123456 * time.Microsecond }), "n1", "/var/lib/sauh: 120ms per block", disk(func(d *Disk) { d.Took = slowDisk })},
 		{CertificateBad, certificate(func(c *Certificate) { c.Bad = "not of this CA" }), "n1", "node.pem: not of this CA", certificate(func(*Certificate) {})},
 		{
-			CertificateAging, certificate(func(c *Certificate) { c.Ends = now().Add(24 * time.Hour) }), "n1", "node.pem: on 2026-03-02",
+			CertificateAging, certificate(func(c *Certificate) { c.Ends = now().Add(24 * time.Hour) }), "n1", "node.pem: expires on 2026-03-02",
 			certificate(func(c *Certificate) { c.Ends = now().Add(agingCertificate) }),
 		},
 		{
-			OwnCertBad, certificate(func(c *Certificate) { c.Own, c.Ends = true, now() }), "n1", "node.pem: it ended on 2026-03-01",
+			OwnCertBad, certificate(func(c *Certificate) { c.Own, c.Ends = true, now() }), "n1", "node.pem: expired on 2026-03-01",
 			certificate(func(c *Certificate) { c.Bad = "not of this CA" }),
 		},
 		{
-			OwnCertAging, certificate(func(c *Certificate) { c.Own, c.Ends = true, now().Add(24*time.Hour) }), "n1", "node.pem: on 2026-03-02",
+			OwnCertAging, certificate(func(c *Certificate) { c.Own, c.Ends = true, now().Add(24*time.Hour) }), "n1", "node.pem: expires on 2026-03-02",
 			certificate(func(c *Certificate) { c.Own, c.Ends = true, now().Add(agingOwn) }),
 		},
 	}

@@ -66,11 +66,12 @@ func (f *findings) node(n Node) {
 		f.add(n.Name, NotLookedAt, "%s: %s", u.What, u.Why)
 	}
 	if n.Clock != nil && !n.Clock.Kept {
-		f.add(n.Name, ClockFree, "%s says: %s", n.Clock.By, n.Clock.Says)
+		f.add(n.Name, ClockFree, "%s reports: %s", n.Clock.By, n.Clock.Says)
 	}
 	for _, name := range n.Names {
 		if wrong := strangers(n.Name, name); len(wrong) > 0 {
-			f.add(n.Name, NameWrong, "%s leads to %s; it has %s", name.Name, enumerate(wrong), enumerate(name.Known))
+			f.add(n.Name, NameWrong, "%s resolves to %s; the node has %s",
+				name.Name, enumerate(wrong), enumerate(name.Known))
 		}
 	}
 	if n.NamesSilent != "" {
@@ -91,13 +92,13 @@ func (f *findings) network(n Node) {
 	for i, a := range n.Addresses {
 		switch {
 		case a.Interface == "":
-			f.add(n.Name, AddressMissing, "%s of the %s network is on no interface", a.Address, a.Network)
+			f.add(n.Name, AddressMissing, "%s (%s network) is not assigned to any interface", a.Address, a.Network)
 			continue
 		case !a.Up:
 			f.add(n.Name, LinkDown, "%s (%s network)", a.Interface, a.Network)
 		}
 		if a.Taken != "" {
-			f.add(n.Name, AddressTwice, "%s is also that of the machine with the hardware address %s", a.Address, a.Taken)
+			f.add(n.Name, AddressTwice, "%s is also used by the machine with MAC address %s", a.Address, a.Taken)
 		}
 		for _, b := range n.Addresses[:i] {
 			switch {
@@ -156,12 +157,12 @@ func (f *findings) space(node, name string, left, total, need int64) {
 	case share >= fillingShare:
 		return
 	}
-	f.add(node, c, "%s: %s of %s are left", name, units.FormatBytes(left), units.FormatBytes(total))
+	f.add(node, c, "%s: %s of %s free", name, units.FormatBytes(left), units.FormatBytes(total))
 }
 
 func (f *findings) latency(node, name string, took time.Duration) {
 	if took > slowDisk {
-		f.add(node, DiskSlow, "%s: %s for a block", name, round(took))
+		f.add(node, DiskSlow, "%s: %s per block", name, round(took))
 	}
 }
 
@@ -209,9 +210,9 @@ func (f *findings) certificates(n Node, now time.Time) {
 		case c.Bad != "":
 			f.add(n.Name, bad, "%s: %s", c.Name, c.Bad)
 		case c.Own && left <= 0:
-			f.add(n.Name, bad, "%s: it ended on %s", c.Name, day)
+			f.add(n.Name, bad, "%s: expired on %s", c.Name, day)
 		case left < enough:
-			f.add(n.Name, aging, "%s: on %s", c.Name, day)
+			f.add(n.Name, aging, "%s: expires on %s", c.Name, day)
 		}
 	}
 }

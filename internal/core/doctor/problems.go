@@ -96,63 +96,293 @@ type Problem struct {
 // Problems are all that can be found, in the order in which findings of one severity are shown.
 func Problems() []Problem {
 	return []Problem{
-		{GuestTwice, Error, "A guest runs twice, or did.", "See 'sauh ha status'. When it runs once and its disks are checked: 'sauh ha acknowledge vm:VMID'."},
-		{NoQuorum, Error, "The cluster has no quorum: nothing can be changed, and no guest is brought back.", "Bring more nodes back: switch them on, or mend the network between them."},
-		{AgentDown, Error, "The agent of this node does not run.", "Start it with 'systemctl start sauh-agent'; 'journalctl -u sauh-agent' says why it ended. Until then the other nodes and the guests are not looked at."},
-		{NodeOff, Error, "A node is off or cut off.", "Switch it on, or mend its network. One that will not come back is taken out with 'sauh cluster remove NODE'."},
-		{NodeSilent, Error, "A node is heard of, and its agent does not answer.", "See 'journalctl -u sauh-agent' there, and run 'sauh doctor' on it."},
-		{AddressMissing, Error, "A node does not have the address that the cluster knows.", "Set the address on an interface, or correct /etc/sauh/agent.json on a node that is in no cluster."},
-		{AddressTwice, Error, "Another machine has a node's address, too.", "Find the machine by its hardware address and give it another one: connections reach either of the two by chance."},
-		{LinkDown, Error, "A network of a node has no link.", "Check cable, switch port and 'ip link'. The other network carries everything meanwhile."},
-		{PathDown, Error, "Nodes do not reach each other in one of the networks.", "Check cables, switch, VLAN, and that the firewall lets ICMP echo through. The other network carries everything meanwhile."},
-		{PathMTU, Error, "Large packets get lost between nodes.", "Set one MTU on the interfaces of all nodes in that network, and one at least as large on the switch. Migrations and the store hang otherwise."},
-		{DiskFails, Error, "A disk fails or does not answer.", "See 'dmesg' for errors of the disk. The agent ends when the store cannot write there."},
-		{DiskFull, Error, "A disk is full, or nearly.", "Delete something or enlarge it. Guests pause when their storage is full; the agent ends when the store cannot write."},
-		{StorageLost, Error, "A node cannot use a storage.", "Check what serves the storage and the way there; 'sauh storage list' on the node shows when it is back."},
-		{CephFails, Error, "Ceph does not answer, or says that data is in danger or cannot be reached.", "See 'sauh ceph status'. Bring back the nodes and disks that it misses."},
-		{GuestsCutOff, Error, "The guests' network of a node has no way out.", "Check the cable of the bridge's card and the switch port. Protected guests move away."},
-		{QEMUMissing, Error, "A node cannot start guests.", "Install qemu-system-x86 and restart the agent; its log says what else is missing."},
-		{GuardDown, Error, "The fencing guard does not answer: no protected guest can run there.", "Start it with 'systemctl start sauh-guard'."},
-		{CertificateBad, Error, "A node's certificate is not valid: others refuse its connections.", "Check the node's clock first. Otherwise take the node out with 'sauh cluster leave' and have it join again."},
-		{OwnCertBad, Error, "The certificate that somebody gave a node for its name in a domain is not valid: browsers warn of it.", "Get a new one, and set it with 'sauh node certificate set'. Members do not use it."},
-		{NotLookedAt, Warning, "Something could not be looked at, so it may or may not be well.", "Run 'sauh doctor' again; if it stays, look at it by hand."},
-		{AgentStarting, Warning, "The agent of this node is just starting or stopping: the other nodes and the guests were not looked at.", "Run 'sauh doctor' again in a moment; if it stays, 'journalctl -u sauh-agent' says what it waits for."},
-		{NodeQuarantined, Warning, "A node is there, and gets no guests.", "Find out why it was silent: its network, its load, its power. It ends by itself when the node behaves."},
-		{VotesTight, Warning, "The loss of one more node ends the quorum.", "Bring back the nodes that are off; a cluster of two needs a third."},
-		{NoRoom, Warning, "The cluster cannot take the loss of as many nodes as it should: guests would stay away.", "Add memory or nodes, or relax a rule; 'sauh ha what-if NODE' shows where each guest would go."},
-		{ConfigUnreadable, Warning, "A file of the configuration has a mistake: nothing that was changed in it since has an effect.", "Mend the line that it names; 'sauh ha status' shows when it is gone."},
-		{RuleIdle, Warning, "A rule for guests has no effect.", "Mend it with 'sauh ha rules set', or delete it with 'sauh ha rules remove'."},
-		{BeaconsOff, Warning, "A node sends and hears no beacons: it would not see a guest run twice.", "Mend what it names; the agent tries again by itself."},
-		{BeaconsUnheard, Warning, "A node does not hear the beacons of another: it has no proof when that one dies, and waits for its lease.", "Have firewalls and switches let the port through, in both networks."},
-		{ClocksApart, Warning, "The clocks of the nodes differ.", "Have chrony run on each node with the same servers: 'apt-get install chrony', then 'chronyc tracking'."},
-		{ClockFree, Warning, "Nothing keeps a node's clock right.", "Have chrony run with servers that it reaches: 'apt-get install chrony', then 'chronyc sources'."},
-		{NameWrong, Warning, "A node's name leads to an address that is not the node's.", "Correct /etc/hosts or the name server. Sauh itself uses addresses alone, but people, ssh and Ceph do not."},
-		{NamesSilent, Warning, "The name servers do not answer.", "Check /etc/resolv.conf. Downloads to storages need names."},
-		{OneNetwork, Warning, "Both addresses of a node are in one network: one fault takes both away.", "Give management and cluster a network each, with cards and switches of their own."},
-		{PathSlow, Warning, "Packets take long between nodes.", "Look for a busy or far link. Each change of the configuration takes several round trips."},
-		{DiskSlow, Warning, "A disk takes long to keep what is written.", "Use a disk with a write cache that survives a power cut, and keep busy guests off the disk of /var/lib/sauh."},
-		{DiskFilling, Warning, "A disk gets full.", "Delete something or enlarge it in time."},
-		{KVMMissing, Warning, "Guests are emulated, many times slower than with KVM.", "Switch virtualisation on in the firmware, and see that the module kvm_intel or kvm_amd is loaded."},
-		{QEMUOld, Warning, "Guests cannot move away from a node while they run.", "Install QEMU 8 or later, in Debian 12 from bookworm-backports."},
-		{GuardWeak, Warning, "The fencing guard lacks something.", "Mend what it names, and restart it while no protected guest runs there."},
-		{WatchdogNone, Warning, "No watchdog: a guard that hangs protects nothing.", "Load the machine's watchdog driver, or else softdog, in /etc/modules-load.d, and start the guard without '--watchdog none'."},
-		{BMCFails, Warning, "A node cannot be switched off by its BMC or storage: its guests come back only when the lease is over.", "Repair the method, then 'sauh ha fence test NODE'."},
 		{
-			CephFilling, Warning, "Ceph gets full. When a disk of it is full, every write waits in silence until there is room, and the guests with it.",
-			"Delete volumes, or add disks with 'sauh ceph osd create', in time. 'ceph osd df' shows how full each is.",
+			GuestTwice, Error,
+			"A guest is or was running on two nodes at the same time.",
+			"See 'sauh ha status'. " +
+				"When only one instance is running and you have checked its disks, run 'sauh ha acknowledge vm:VMID'.",
 		},
-		{CephWarns, Warning, "Ceph works, and warns of something.", "See 'sauh ceph status'. What it warns of while it copies data ends by itself."},
-		{CopiesLate, Warning, "The copies of a guest's disks are older than they should be: that much is lost with its node.", "Mend what it names, then 'sauh replication run JOB'."},
-		{VersionsDiffer, Warning, "The nodes run different versions of Sauh.", "Bring all to the newest."},
-		{QEMUsDiffer, Warning, "The nodes have different versions of QEMU.", "Bring all to the newest. A guest that was started by a newer one may not be able to move to an older one."},
-		{CertificateAging, Warning, "A node's certificate ends soon.", "Take the node out with 'sauh cluster leave' and have it join again before that day."},
-		{OwnCertAging, Warning, "The certificate that somebody gave a node for its name in a domain ends in a few days.", "Get a new one, and set it with 'sauh node certificate set'."},
-		{NoCluster, Note, "This node belongs to no cluster.", "Make one with 'sauh cluster create NAME', or join one with 'sauh cluster join KEY'."},
-		{CopiesNeedless, Note, "A replication job has nothing to copy any more: all nodes see the guest's disks, or they are left out.", "End it with 'sauh replication remove JOB'."},
-		{KSMMissing, Note, "The kernel cannot merge equal memory of guests.", "Nothing, if memory is plenty; otherwise use a kernel with CONFIG_KSM."},
-		{WatchdogSoft, Note, "The watchdog is a timer of the kernel: it covers a hung guard, not a hung kernel.", "Load the driver of the machine's own watchdog, if it has one."},
-		{BMCUntried, Note, "A way to switch a node off was never tried.", "Try it with 'sauh ha fence test NODE'."},
-		{FencingNone, Note, "Nothing can prove that a node is off: when it is lost, its guests come back only when its lease is over.", "If the node has a BMC, name it with 'sauh ha fence set'."},
+		{
+			NoQuorum, Error,
+			"The cluster has no quorum: the configuration cannot be changed, and guests are not recovered.",
+			"Bring more nodes online: power them on, or repair the network between them.",
+		},
+		{
+			AgentDown, Error,
+			"The agent is not running on this node.",
+			"Start it with 'systemctl start sauh-agent'; 'journalctl -u sauh-agent' shows why it stopped. " +
+				"Until then, other nodes and guests are not checked.",
+		},
+		{
+			NodeOff, Error,
+			"A node is offline or unreachable.",
+			"Power it on, or repair its network. If it will not return, remove it with 'sauh cluster remove NODE'.",
+		},
+		{
+			NodeSilent, Error,
+			"A node is online, but its agent does not respond.",
+			"On that node, check 'journalctl -u sauh-agent' and run 'sauh doctor'.",
+		},
+		{
+			AddressMissing, Error,
+			"A node does not have the address that is registered in the cluster.",
+			"Assign the address to an interface or, if the node is not in a cluster, correct /etc/sauh/agent.json.",
+		},
+		{
+			AddressTwice, Error,
+			"Another machine uses the same address as a node.",
+			"Find the machine by its MAC address and assign it a different IP address. " +
+				"Until then, connections may reach either machine.",
+		},
+		{
+			LinkDown, Error,
+			"A network interface of a node has no link.",
+			"Check the cable, the switch port and 'ip link'. In the meantime, the other network carries all traffic.",
+		},
+		{
+			PathDown, Error,
+			"Nodes cannot reach each other on one of the networks.",
+			"Check the cables, switch and VLAN, and that the firewall allows ICMP echo. " +
+				"In the meantime, the other network carries all traffic.",
+		},
+		{
+			PathMTU, Error,
+			"Large packets are dropped between nodes.",
+			"Set the same MTU on all nodes in that network, and at least that MTU on the switch. " +
+				"Otherwise migrations and the configuration store hang.",
+		},
+		{
+			DiskFails, Error,
+			"A disk is failing or unresponsive.",
+			"Check 'dmesg' for disk errors. The agent exits if the configuration store cannot write to the disk.",
+		},
+		{
+			DiskFull, Error,
+			"A disk is full or nearly full.",
+			"Free up space or enlarge the disk. " +
+				"Guests pause when their storage is full, and the agent exits if the configuration store cannot write.",
+		},
+		{
+			StorageLost, Error,
+			"A storage is unavailable on a node.",
+			"Check the storage server and the network path to it; " +
+				"'sauh storage list' on the node shows when it is available again.",
+		},
+		{
+			CephFails, Error,
+			"Ceph does not respond, or reports that data is at risk or unavailable.",
+			"See 'sauh ceph status'. Bring the missing nodes and disks back online.",
+		},
+		{
+			GuestsCutOff, Error,
+			"The guest network of a node has no uplink.",
+			"Check the cable of the bridge's NIC and the switch port. HA-managed guests are migrated to other nodes.",
+		},
+		{
+			QEMUMissing, Error,
+			"A node cannot start guests.",
+			"Install qemu-system-x86 and restart the agent; the agent log shows what else is missing.",
+		},
+		{
+			GuardDown, Error,
+			"The fencing guard does not respond: HA-managed guests cannot run on the node.",
+			"Start it with 'systemctl start sauh-guard'.",
+		},
+		{
+			CertificateBad, Error,
+			"A node's certificate is invalid: other nodes reject its connections.",
+			"Check the node's clock first. " +
+				"If it is correct, remove the node with 'sauh cluster leave' and join it again.",
+		},
+		{
+			OwnCertBad, Error,
+			"The custom certificate for a node's domain name is invalid: browsers show a warning.",
+			"Obtain a new certificate and install it with 'sauh node certificate set'. " +
+				"It is not used between cluster nodes.",
+		},
+		{
+			NotLookedAt, Warning,
+			"A check could not be completed, so its result is unknown.",
+			"Run 'sauh doctor' again. If the problem persists, check the item manually.",
+		},
+		{
+			AgentStarting, Warning,
+			"The agent on this node is starting or stopping: other nodes and guests were not checked.",
+			"Run 'sauh doctor' again shortly. " +
+				"If the problem persists, 'journalctl -u sauh-agent' shows what the agent is waiting for.",
+		},
+		{
+			NodeQuarantined, Warning,
+			"A node is online but quarantined: no guests are placed on it.",
+			"Check its network, load and power to find out why it was unresponsive. " +
+				"The quarantine ends automatically once the node is stable.",
+		},
+		{
+			VotesTight, Warning,
+			"The cluster loses quorum if one more node fails.",
+			"Bring offline nodes back online. A two-node cluster needs a third node.",
+		},
+		{
+			NoRoom, Warning,
+			"The cluster cannot tolerate the required number of node failures: some guests could not be recovered.",
+			"Add memory or nodes, or relax a rule; 'sauh ha what-if NODE' shows where each guest would be recovered.",
+		},
+		{
+			ConfigUnreadable, Warning,
+			"A configuration file contains an error: changes made to it since it was last valid have no effect.",
+			"Fix the reported line; 'sauh ha status' shows the error until it is fixed.",
+		},
+		{
+			RuleIdle, Warning,
+			"A placement rule has no effect.",
+			"Fix it with 'sauh ha rules set', or delete it with 'sauh ha rules remove'.",
+		},
+		{
+			BeaconsOff, Warning,
+			"A node is not sending or receiving heartbeats: it cannot detect a guest running on two nodes.",
+			"Fix the reported cause; the agent retries automatically.",
+		},
+		{
+			BeaconsUnheard, Warning,
+			"A node receives no heartbeats from another node: " +
+				"if that node fails, there is no proof of the failure, and recovery waits for its lease to expire.",
+			"Allow the port in the firewalls and switches of both networks.",
+		},
+		{
+			ClocksApart, Warning,
+			"The node clocks differ.",
+			"Run chrony with the same servers on every node: 'apt-get install chrony', then 'chronyc tracking'.",
+		},
+		{
+			ClockFree, Warning,
+			"A node's clock is not synchronized.",
+			"Run chrony with reachable servers: 'apt-get install chrony', then 'chronyc sources'.",
+		},
+		{
+			NameWrong, Warning,
+			"A node's name resolves to an address that the node does not have.",
+			"Correct /etc/hosts or the DNS server. " +
+				"Sauh itself uses only addresses, but users, SSH and Ceph rely on names.",
+		},
+		{
+			NamesSilent, Warning,
+			"The DNS servers do not respond.",
+			"Check /etc/resolv.conf. Downloads to a storage require name resolution.",
+		},
+		{
+			OneNetwork, Warning,
+			"Both addresses of a node are on the same network: a single failure makes both unreachable.",
+			"Use separate management and cluster networks, each with dedicated NICs and switches.",
+		},
+		{
+			PathSlow, Warning,
+			"Network latency between nodes is high.",
+			"Look for a congested or long-distance link. Every configuration change takes several round trips.",
+		},
+		{
+			DiskSlow, Warning,
+			"A disk has high write latency.",
+			"Use a disk with a power-loss-protected write cache, " +
+				"and keep I/O-heavy guests off the disk that holds /var/lib/sauh.",
+		},
+		{
+			DiskFilling, Warning,
+			"A disk is running out of space.",
+			"Free up space or enlarge the disk before it is full.",
+		},
+		{
+			KVMMissing, Warning,
+			"KVM is unavailable: guests are emulated, which is many times slower.",
+			"Enable virtualization in the firmware, and make sure that the kvm_intel or kvm_amd module is loaded.",
+		},
+		{
+			QEMUOld, Warning,
+			"Guests cannot be live-migrated from a node.",
+			"Install QEMU 8 or later (on Debian 12, from bookworm-backports).",
+		},
+		{
+			GuardWeak, Warning,
+			"The fencing guard is degraded.",
+			"Fix the reported cause, then restart the guard while no HA-managed guest is running on the node.",
+		},
+		{
+			WatchdogNone, Warning,
+			"No watchdog is in use: if the guard hangs, guests are not protected.",
+			"Load the hardware watchdog driver (or softdog) through /etc/modules-load.d, " +
+				"and start the guard without '--watchdog none'.",
+		},
+		{
+			BMCFails, Warning,
+			"A node cannot be fenced through its BMC or storage: " +
+				"its guests are recovered only after its lease expires.",
+			"Repair the fence device, then run 'sauh ha fence test NODE'.",
+		},
+		{
+			CephFilling, Warning,
+			"Ceph is running out of space. " +
+				"When an OSD is full, all writes block without an error until space is freed, and guests hang.",
+			"Delete volumes or add disks with 'sauh ceph osd create' before that happens; " +
+				"'ceph osd df' shows the usage of each OSD.",
+		},
+		{
+			CephWarns, Warning,
+			"Ceph is operational but reports a warning.",
+			"See 'sauh ceph status'. Warnings raised during recovery or rebalancing clear automatically.",
+		},
+		{
+			CopiesLate, Warning,
+			"A guest's replicas are out of date: if its node fails, all writes since the last sync are lost.",
+			"Fix the reported cause, then run 'sauh replication run JOB'.",
+		},
+		{
+			VersionsDiffer, Warning,
+			"The nodes run different versions of Sauh.",
+			"Upgrade all nodes to the latest version.",
+		},
+		{
+			QEMUsDiffer, Warning,
+			"The nodes run different versions of QEMU.",
+			"Upgrade all nodes to the latest version. " +
+				"A guest started on a newer QEMU may fail to migrate to an older one.",
+		},
+		{
+			CertificateAging, Warning,
+			"A node's certificate expires soon.",
+			"Before it expires, remove the node with 'sauh cluster leave' and join it again.",
+		},
+		{
+			OwnCertAging, Warning,
+			"The custom certificate for a node's domain name expires in a few days.",
+			"Obtain a new certificate and install it with 'sauh node certificate set'.",
+		},
+		{
+			NoCluster, Note,
+			"This node is not part of a cluster.",
+			"Create one with 'sauh cluster create NAME', or join one with 'sauh cluster join KEY'.",
+		},
+		{
+			CopiesNeedless, Note,
+			"A replication job has nothing left to replicate: " +
+				"the guest's disks are on shared storage or excluded from replication.",
+			"Remove it with 'sauh replication remove JOB'.",
+		},
+		{
+			KSMMissing, Note,
+			"The kernel does not support KSM, so identical guest memory pages are not shared.",
+			"No action is needed if there is enough memory. Otherwise, use a kernel with CONFIG_KSM.",
+		},
+		{
+			WatchdogSoft, Note,
+			"The watchdog is a software watchdog: it covers a hung guard, but not a hung kernel.",
+			"If the machine has a hardware watchdog, load its driver.",
+		},
+		{BMCUntried, Note, "A fence device has never been tested.", "Test it with 'sauh ha fence test NODE'."},
+		{
+			FencingNone, Note,
+			"A node has no fence device to confirm that it is off: " +
+				"if it fails, its guests are recovered only after its lease expires.",
+			"If the node has a BMC, configure it with 'sauh ha fence set'.",
+		},
 	}
 }
 

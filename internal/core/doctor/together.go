@@ -21,14 +21,14 @@ func (f *findings) cluster(c Cluster, looked []Node) {
 	}
 	switch {
 	case !c.Quorate:
-		f.add("", NoQuorum, "%d of %d votes are there, and %d are needed", c.Online, c.Votes, c.Quorum)
+		f.add("", NoQuorum, "%d of %d votes present, %d required", c.Online, c.Votes, c.Quorum)
 	case c.Votes > 1 && c.Online <= c.Quorum:
-		f.add("", VotesTight, "%d of %d votes are there, and %d are needed", c.Online, c.Votes, c.Quorum)
+		f.add("", VotesTight, "%d of %d votes present, %d required", c.Online, c.Votes, c.Quorum)
 	}
 	for _, m := range c.Members {
 		switch {
 		case !m.Online:
-			f.add(m.Name, NodeOff, "last heard of %s ago", m.Silence.Round(time.Second))
+			f.add(m.Name, NodeOff, "last seen %s ago", m.Silence.Round(time.Second))
 		case !slices.ContainsFunc(looked, func(n Node) bool { return n.Name == m.Name }):
 			f.add(m.Name, NodeSilent, "")
 		}
@@ -66,9 +66,9 @@ func (f *findings) tolerance(t Tolerance) {
 	switch {
 	case t.More:
 	case len(t.Homeless) > 0 && t.Nodes < max(t.Wanted, 1):
-		f.add("", NoRoom, "without %s there is no place for %s", enumerate(t.Failed), enumerate(t.Homeless))
+		f.add("", NoRoom, "without %s, no node can take %s", enumerate(t.Failed), enumerate(t.Homeless))
 	case t.Nodes < t.Wanted:
-		f.add("", NoRoom, "%d may be lost, and failures-to-tolerate asks for %d", t.Nodes, t.Wanted)
+		f.add("", NoRoom, "tolerated node failures: %d, but failures-to-tolerate is %d", t.Nodes, t.Wanted)
 	}
 }
 
@@ -80,14 +80,14 @@ func (f *findings) copies(all []Copy, now time.Time) {
 		}
 		why := c.Failed
 		if why == "" && !c.Due.IsZero() && now.Sub(c.Due) > lateCopy {
-			why = "it should have run at " + moment(c.Due)
+			why = "the sync was due at " + moment(c.Due)
 		}
 		if why == "" {
 			continue
 		}
-		last := "there are none yet"
+		last := "never synced"
 		if !c.Synced.IsZero() {
-			last = "they are of " + moment(c.Synced)
+			last = "last synced at " + moment(c.Synced)
 		}
 		f.add(c.From, CopiesLate, "job %s to %s: %s; %s", c.Job, c.To, why, last)
 	}
@@ -161,7 +161,7 @@ func (f *findings) paths(nodes []Node) {
 					of.what = lost(p)
 					short = append(short, of)
 				case p.RoundTrip > slowPath:
-					of.what = ": " + round(p.RoundTrip).String() + " there and back"
+					of.what = ": " + round(p.RoundTrip).String() + " round trip"
 					slow = append(slow, of)
 				}
 			}
@@ -174,9 +174,9 @@ func (f *findings) paths(nodes []Node) {
 
 // lost says how long packets may be on a path that loses those of this node's MTU.
 func lost(p Path) string {
-	s := fmt.Sprintf(": packets of %d bytes get lost", p.MTU)
+	s := fmt.Sprintf(": packets of %d bytes are dropped", p.MTU)
 	if p.Passes > 0 {
-		s += fmt.Sprintf(", those of %d arrive", p.Passes)
+		s += fmt.Sprintf(", packets of %d bytes arrive", p.Passes)
 	}
 	return s
 }
@@ -206,6 +206,6 @@ func (f *findings) blame(c Code, network string, pairs []pair) {
 			}
 			return in
 		})
-		f.add(worst, c, "between %s and %s in the %s network%s", worst, enumerate(with), network, what)
+		f.add(worst, c, "between %s and %s on the %s network%s", worst, enumerate(with), network, what)
 	}
 }

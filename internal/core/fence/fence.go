@@ -17,15 +17,15 @@ var (
 	// ErrNotOff: the node has power, or the device does not say.
 	ErrNotOff = errors.New("the node is not off")
 	// ErrNotVerified: "off" was read once, or twice without the gap between.
-	ErrNotVerified = errors.New("off was not read twice")
+	ErrNotVerified = errors.New("the power-off state was not confirmed by a second reading")
 	// ErrStranger: the device belongs to another machine.
 	ErrStranger = errors.New("the BMC belongs to another machine")
 	// ErrUnidentified: nobody can say whose device it is.
 	ErrUnidentified = errors.New("the BMC cannot be identified")
 	// ErrRehearsalFailed: the method's last rehearsal failed, or one that it needs was never made.
-	ErrRehearsalFailed = errors.New("the method is not rehearsed")
+	ErrRehearsalFailed = errors.New("the fence device has not passed a test")
 	// ErrAlive: something was heard of the node after the evidence.
-	ErrAlive = errors.New("the node was heard of afterwards")
+	ErrAlive = errors.New("the node showed signs of life afterwards")
 	// ErrNotCovered: the method can prove nothing about any guest of the node.
 	ErrNotCovered = errors.New("no guest is covered")
 )
@@ -125,25 +125,29 @@ func (m Method) Grade() (Grade, error) {
 	case m.Useless != "":
 		return Worthless, fmt.Errorf("%w: %s", ErrNotCovered, m.Useless)
 	case m.counts() && m.Rehearsal.Failed != "":
-		return Worthless, fmt.Errorf("%w: the last rehearsal failed: %s: %s", ErrRehearsalFailed, m.Rehearsal.Failed, m.remedy())
+		return Worthless, fmt.Errorf("%w: the last test failed: %s; %s",
+			ErrRehearsalFailed, m.Rehearsal.Failed, m.remedy())
 	case known && m.counts():
 		return Rehearsed, nil
 	case known:
 		return Untried, nil
 	case !m.AnyUUID:
-		return Worthless, fmt.Errorf("%w: the system UUID of %s is not known: write the one that the BMC names as uuid into ha/fence.cfg", ErrUnidentified, m.Node)
+		return Worthless, fmt.Errorf(
+			"%w: the system UUID of %s is unknown; set uuid in ha/fence.cfg to the UUID that the BMC reports",
+			ErrUnidentified, m.Node)
 	case m.counts() && m.Rehearsal.Switched:
 		return Unidentified, nil
 	}
-	return Worthless, fmt.Errorf("%w: with uuid any it counts only after a rehearsal that switched %s off", ErrRehearsalFailed, m.Node)
+	return Worthless, fmt.Errorf("%w: with uuid any, it is trusted only after a test that powers %s off",
+		ErrRehearsalFailed, m.Node)
 }
 
 // remedy says what makes a method count again whose rehearsal failed.
 func (m Method) remedy() string {
 	if m.Rehearsal.Refuted {
-		return "repair it and rehearse it by switching " + m.Node + " off"
+		return "repair the device and test it by powering " + m.Node + " off"
 	}
-	return "repair it and rehearse it again"
+	return "repair the device and test it again"
 }
 
 // How long off must last where nobody says otherwise. Power supplies hold for some 20 ms, but a BMC may
@@ -241,7 +245,7 @@ func Judge(m Method, ev Evidence, signs []Sign) (Proof, error) {
 	}
 	for _, s := range signs {
 		if p.VoidedBy(s) {
-			return Proof{}, fmt.Errorf("%w: a %s of %s arrived %v after it was said to be off", ErrAlive, s.Kind, m.Node, s.At-p.Since)
+			return Proof{}, fmt.Errorf("%w: a %s from %s arrived %v after it was reported off", ErrAlive, s.Kind, m.Node, s.At-p.Since)
 		}
 	}
 	return p, nil
@@ -249,10 +253,10 @@ func Judge(m Method, ev Evidence, signs []Sign) (Proof, error) {
 
 func (p *Proof) refused(r *Refusal) error {
 	if r == nil {
-		return fmt.Errorf("%w: the storage still serves %s", ErrNotOff, p.Node)
+		return fmt.Errorf("%w: %s can still access the storage", ErrNotOff, p.Node)
 	}
 	if len(r.Guests) == 0 {
-		return fmt.Errorf("%w: no guest of %s has all its writable disks there", ErrNotCovered, p.Node)
+		return fmt.Errorf("%w: no guest on %s has all its writable disks on that storage", ErrNotCovered, p.Node)
 	}
 	p.Since, p.Guests = r.At, slices.Clone(r.Guests)
 	return nil
@@ -262,7 +266,7 @@ func (p *Proof) refused(r *Refusal) error {
 // them are the gap apart.
 func (p *Proof) off(m Method, readings []Reading) error {
 	if len(readings) == 0 {
-		return fmt.Errorf("%w: nothing was read", ErrNotOff)
+		return fmt.Errorf("%w: the power state was not read", ErrNotOff)
 	}
 	for _, r := range readings {
 		if err := m.Identify(r.UUID); err != nil {
@@ -274,11 +278,11 @@ func (p *Proof) off(m Method, readings []Reading) error {
 		first--
 	}
 	if first == len(readings) {
-		return fmt.Errorf("%w: its power is %s", ErrNotOff, readings[len(readings)-1].Power)
+		return fmt.Errorf("%w: its power state is %s", ErrNotOff, readings[len(readings)-1].Power)
 	}
 	p.Since = readings[first].Asked
 	if p.Lasted = readings[len(readings)-1].Asked - readings[first].Answered; p.Lasted < m.OffFor() || first == len(readings)-1 {
-		return fmt.Errorf("%w: the second reading must come %v after the first", ErrNotVerified, m.OffFor())
+		return fmt.Errorf("%w: the readings must be at least %v apart", ErrNotVerified, m.OffFor())
 	}
 	return nil
 }
@@ -296,15 +300,19 @@ func (m Method) Identify(uuid string) error {
 	case m.Kind == Storage || m.AnyUUID && !ValidUUID(m.UUID):
 		return nil
 	case !ValidUUID(m.UUID) && ValidUUID(uuid):
-		return fmt.Errorf("%w: the system UUID of %s is not known, and it names %s: if it is the BMC of %s, set uuid=%s",
+		return fmt.Errorf(
+			"%w: the system UUID of %s is unknown, and the BMC reports %s; if this is the BMC of %s, set uuid=%s",
 			ErrUnidentified, m.Node, uuid, m.Node, uuid)
 	case !ValidUUID(m.UUID):
-		return fmt.Errorf("%w: the system UUID of %s is not known, and it names none: set uuid=any, which counts after a rehearsal that switches %s off",
+		return fmt.Errorf(
+			"%w: the system UUID of %s is unknown, and the BMC reports none; "+
+				"set uuid=any, which takes effect after a test that powers %s off",
 			ErrUnidentified, m.Node, m.Node)
 	case !ValidUUID(uuid):
-		return fmt.Errorf("%w: the BMC names no system UUID, %s has %s", ErrUnidentified, m.Node, m.UUID)
+		return fmt.Errorf("%w: the BMC reports no system UUID, but %s has %s", ErrUnidentified, m.Node, m.UUID)
 	case !SameSystem(m.UUID, uuid):
-		return fmt.Errorf("%w: it names the system UUID %s, %s has %s: compare address and cabling", ErrStranger, uuid, m.Node, m.UUID)
+		return fmt.Errorf("%w: it reports system UUID %s, but %s has %s; check the address and cabling",
+			ErrStranger, uuid, m.Node, m.UUID)
 	}
 	return nil
 }

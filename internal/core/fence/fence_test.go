@@ -202,8 +202,8 @@ func TestOnlyGuestsWhoseWritableDisksAreAllThereAreKeptFromWriting(t *testing.T)
 
 func TestWhatIsWorthNothingSaysWhatToDo(t *testing.T) {
 	for want, r := range map[string]fence.Rehearsal{
-		"the method is not rehearsed: the last rehearsal failed: it hangs: repair it and rehearse it again":              {Digest: "d1", At: 5, Failed: "it hangs"},
-		"the method is not rehearsed: the last rehearsal failed: it lies: repair it and rehearse it by switching n2 off": {Digest: "d1", At: 5, Failed: "it lies", Refuted: true},
+		"the fence device has not passed a test: the last test failed: it hangs; repair the device and test it again":             {Digest: "d1", At: 5, Failed: "it hangs"},
+		"the fence device has not passed a test: the last test failed: it lies; repair the device and test it by powering n2 off": {Digest: "d1", At: 5, Failed: "it lies", Refuted: true},
 	} {
 		m := bmc()
 		m.Rehearsal = r
@@ -217,9 +217,9 @@ func TestABMCWhoseNodeHasNoKnownUUIDSaysWhichToWrite(t *testing.T) {
 	m := bmc()
 	m.UUID = ""
 	for named, want := range map[string]string{
-		uuid: "the BMC cannot be identified: the system UUID of n2 is not known, and it names " + uuid + ": if it is the BMC of n2, set uuid=" + uuid,
-		"": "the BMC cannot be identified: the system UUID of n2 is not known, and it names none: set uuid=any, " +
-			"which counts after a rehearsal that switches n2 off",
+		uuid: "the BMC cannot be identified: the system UUID of n2 is unknown, and the BMC reports " + uuid + "; if this is the BMC of n2, set uuid=" + uuid,
+		"": "the BMC cannot be identified: the system UUID of n2 is unknown, and the BMC reports none; set uuid=any, " +
+			"which takes effect after a test that powers n2 off",
 	} {
 		if err := m.Identify(named); !errors.Is(err, fence.ErrUnidentified) || err.Error() != want {
 			t.Errorf("%q: %v, want %s", named, err, want)

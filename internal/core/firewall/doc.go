@@ -81,6 +81,8 @@ const (
 
 // NodesUnfiltered is the answer to rules for the nodes themselves.
 func NodesUnfiltered() error {
-	return model.Invalidf("rules", "these are rules for the nodes themselves, which Sauh does not filter: take them out, and use the nodes' own nftables; "+
-		"guests' rules stand in their own files, and those of several guests in a group")
+	return model.Invalidf("rules",
+		"these rules apply to the nodes, whose traffic Sauh does not filter; remove them and configure nftables "+
+			"on the nodes instead; put guest rules in the guest's firewall file, or in a security group to share "+
+			"them between guests")
 }

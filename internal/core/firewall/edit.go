@@ -22,7 +22,9 @@ func (f *File) SetOption(kind Kind, key, value string) error {
 		case kind == OfGuest && key == "policy_forward":
 			return noOption(kind, key)
 		case kind == OfCluster && ok && value != Accept:
-			return model.Invalidf(key, "in cluster.fw this is about the nodes themselves, which Sauh does not filter: use ACCEPT here, and %s in the guests' files", value)
+			return model.Invalidf(key,
+				"in cluster.fw, this option applies to the nodes, whose traffic Sauh does not filter; "+
+					"use ACCEPT here, and set %s in the guests' firewall files", value)
 		}
 	case "ebtables", "log_ratelimit":
 		if kind != OfCluster {
@@ -44,14 +46,14 @@ func (f *File) SetOption(kind Kind, key, value string) error {
 		return noOption(kind, key)
 	}
 	if !ok {
-		return model.Invalidf(key, "%q is none of its values: use %s", value, want)
+		return model.Invalidf(key, "invalid value %q; use %s", value, want)
 	}
 	f.Options[key] = value
 	return nil
 }
 
 func noOption(kind Kind, key string) error {
-	return model.Invalidf(key, "the firewall of %s has no such option here: take the line out", kind)
+	return model.Invalidf(key, "not a supported firewall option for %s; remove the line", kind)
 }
 
 // rateLimit bounds how many packets are logged.
@@ -110,13 +112,15 @@ func (f *File) Group(name string) int {
 // AddAlias adds one whose name is free. Errors: model.ErrInvalid.
 func (f *File) AddAlias(a Alias) error {
 	if !isName(a.Name) {
-		return model.Invalidf("name", "%q is no name of an alias: use a letter, then letters, digits, - and _", a.Name)
+		return model.Invalidf("name",
+			"invalid alias name %q; start with a letter, followed by letters, digits, '-' or '_'", a.Name)
 	}
 	if f.Alias(a.Name) >= 0 {
 		return model.Invalidf("name", "alias '%s' already exists", a.Name)
 	}
 	if _, ok := parseNetwork(a.CIDR); !ok {
-		return model.Invalidf("cidr", "%q is no address or network: use 10.0.0.1 or 10.0.0.0/8", a.CIDR)
+		return model.Invalidf("cidr", "invalid address or network %q; use a form such as 10.0.0.1 or 10.0.0.0/8",
+			a.CIDR)
 	}
 	a.Comment = oneLine(a.Comment)
 	f.Aliases = append(f.Aliases, a)
@@ -126,7 +130,8 @@ func (f *File) AddAlias(a Alias) error {
 // AddSet adds an empty one whose name is free. Errors: model.ErrInvalid.
 func (f *File) AddSet(s Set) error {
 	if !isName(s.Name) {
-		return model.Invalidf("name", "%q is no name of a set: use a letter, then letters, digits, - and _", s.Name)
+		return model.Invalidf("name",
+			"invalid IP set name %q; start with a letter, followed by letters, digits, '-' or '_'", s.Name)
 	}
 	if f.Set(s.Name) >= 0 {
 		return model.Invalidf("name", "IPSet '%s' already exists", s.Name)
@@ -142,7 +147,9 @@ const maxGroupName = 18
 // AddGroup adds one whose name is free. Errors: model.ErrInvalid.
 func (f *File) AddGroup(g Group) error {
 	if !isName(g.Name) || len(g.Name) > maxGroupName {
-		return model.Invalidf("group", "%q is no name of a group: use a letter, then letters, digits, - and _, %d at most", g.Name, maxGroupName)
+		return model.Invalidf("group",
+			"invalid security group name %q; start with a letter, followed by letters, digits, '-' or '_' (at "+
+				"most %d characters)", g.Name, maxGroupName)
 	}
 	if f.Group(g.Name) >= 0 {
 		return model.Invalidf("group", "Security group '%s' already exists", g.Name)
@@ -164,7 +171,7 @@ func (s *Set) Add(e Entry) error {
 	case isNetwork:
 		e.CIDR = p.Masked().String()
 	case err != nil || t.isSet || t.name == "":
-		return model.Invalidf("cidr", "%q is no address, network or alias", e.CIDR)
+		return model.Invalidf("cidr", "%q is not an address, network or alias", e.CIDR)
 	}
 	if s.Find(e.CIDR) >= 0 {
 		return model.Invalidf("cidr", "address '%s' already exists", e.CIDR)
@@ -199,7 +206,7 @@ func CheckRule(kind Kind, r *Rule) error {
 	r.Comment = oneLine(r.Comment)
 	for _, s := range []string{r.Action, r.Macro, r.Iface, r.Source, r.Dest, r.Proto, r.DPort, r.SPort, r.ICMPType, r.Log} {
 		if strings.ContainsAny(s, " \t\r\n#|") {
-			return model.Invalidf("rule", "%q has a character that no value of a rule has", s)
+			return model.Invalidf("rule", "%q contains a character that is not allowed in a rule", s)
 		}
 	}
 	if m, ok := findMacro(r.Macro); ok {

@@ -66,13 +66,15 @@ func (n names) rules(rules []Rule) error {
 		}
 		var invalid *model.InvalidError
 		if errors.As(err, &invalid) {
-			invalid.Msg += fmt.Sprintf(", which the rule `%s` names", r)
+			invalid.Msg += fmt.Sprintf(" in rule `%s`", r)
 		}
 		if err != nil {
 			return err
 		}
 		if named > mostAddresses {
-			return model.Invalidf("rules", "they name more than %d addresses, where those of a set count for each rule: name large sets once", mostAddresses)
+			return model.Invalidf("rules",
+				"the rules reference more than %d addresses (an IP set counts once for each rule that uses it); "+
+					"reference large IP sets only once", mostAddresses)
 		}
 	}
 	return nil

@@ -16,7 +16,7 @@ import (
 func Parse(kind Kind, data []byte) (*File, error) {
 	p := &parser{kind: kind, file: &File{Options: map[string]string{}}}
 	if !utf8.Valid(data) {
-		return nil, model.Invalidf("firewall", "this is no text in UTF-8")
+		return nil, model.Invalidf("firewall", "the file is not valid UTF-8 text")
 	}
 	n := 0
 	for line := range strings.Lines(string(data)) {
@@ -52,14 +52,14 @@ func (p *parser) line(line string) error {
 		key, value, ok := strings.Cut(line, ":")
 		key, value = strings.ToLower(strings.TrimSpace(key)), strings.TrimSpace(value)
 		if !ok {
-			return model.Invalidf(key, "an option is written as `name: value`")
+			return model.Invalidf(key, "invalid option line; use the form `name: value`")
 		}
 		return f.SetOption(p.kind, key, value)
 	case "aliases":
 		text, comment := splitComment(line)
 		words := strings.Fields(text)
 		if len(words) != 2 {
-			return model.Invalidf("alias", "an alias is written as `name address`, not as %q", text)
+			return model.Invalidf("alias", "expected `name address`, got %q", text)
 		}
 		return f.AddAlias(Alias{words[0], words[1], comment})
 	case "ipset":
@@ -78,7 +78,7 @@ func (p *parser) line(line string) error {
 		*rules = append(*rules, r)
 		return r.check(p.kind)
 	}
-	return model.Invalidf("section", "%q stands before the first section: write [OPTIONS] or [RULES] above it", line)
+	return model.Invalidf("section", "%q appears before the first section; add [OPTIONS] or [RULES] above it", line)
 }
 
 func (p *parser) begin(line string) error {
@@ -101,9 +101,12 @@ func (p *parser) begin(line string) error {
 		p.section = name
 		return p.file.AddGroup(Group{Name: what, Comment: comment})
 	case name == "group":
-		return model.Invalidf("group", "groups are kept in cluster.fw; a guest's rules name one with `GROUP %s`", what)
+		return model.Invalidf("group",
+			"security groups must be defined in cluster.fw; reference one in a guest's rules with `GROUP %s`", what)
 	}
-	return model.Invalidf("section", "%s is none: there are [OPTIONS], [ALIASES], [IPSET name], [group name] in cluster.fw, and [RULES] in a guest's file", text)
+	return model.Invalidf("section",
+		"unknown section %s; use [OPTIONS], [ALIASES], [IPSET name], [group name] (in cluster.fw) or [RULES] (in "+
+			"a guest's file)", text)
 }
 
 // splitComment takes what follows a # off.
@@ -142,7 +145,8 @@ func parseRule(line string) (Rule, error) {
 	text, r.Disabled = strings.CutPrefix(text, "|")
 	words := strings.Fields(text)
 	if len(words) < 2 {
-		return r, model.Invalidf("rule", "%q is no rule: write for example `IN SSH(ACCEPT) -source 10.0.0.0/8`", text)
+		return r, model.Invalidf("rule", "invalid rule %q; use a form such as `IN SSH(ACCEPT) -source 10.0.0.0/8`",
+			text)
 	}
 	r.Type, r.Action = strings.ToLower(words[0]), words[1]
 	if name, rest, ok := strings.Cut(r.Action, "("); ok && r.Type != "group" {
@@ -155,10 +159,11 @@ func parseRule(line string) (Rule, error) {
 		name, dashed := strings.CutPrefix(args[0], "-")
 		to := r.argument(strings.TrimPrefix(name, "-"))
 		if to == nil || !dashed {
-			return r, model.Invalidf(args[0], "no such argument of a rule: there are -i, -source, -dest, -p, -dport, -sport, -icmp-type and -log")
+			return r, model.Invalidf(args[0],
+				"unknown rule argument; use -i, -source, -dest, -p, -dport, -sport, -icmp-type or -log")
 		}
 		if len(args) == 1 || *to != "" {
-			return r, model.Invalidf(args[0], "takes one value, once")
+			return r, model.Invalidf(args[0], "requires one value and can be specified only once")
 		}
 		*to = args[1]
 	}
@@ -170,20 +175,25 @@ func (r *Rule) check(in Kind) error {
 	switch {
 	case r.Type == "group" && in == OfGuest:
 		if !isName(r.Action) {
-			return model.Invalidf("action", "%q is no name of a group", r.Action)
+			return model.Invalidf("action", "invalid security group name %q", r.Action)
 		}
 		if r.Source+r.Dest+r.Proto+r.DPort+r.SPort+r.ICMPType+r.Log != "" {
-			return model.Invalidf("type", "a rule that names a group takes -i alone: the rest stands in the group")
+			return model.Invalidf("type",
+				"a rule that references a security group accepts only -i; "+
+					"set all other arguments in the group's rules")
 		}
 		return r.checkIface(in)
 	case r.Type != "in" && r.Type != "out":
-		return model.Invalidf("type", "%q cannot stand here: use IN or OUT, and in a guest's rules GROUP with the name of one", strings.ToUpper(r.Type))
+		return model.Invalidf("type",
+			"%q is not allowed here; use IN or OUT or, in a guest's rules, GROUP followed by a security group "+
+				"name", strings.ToUpper(r.Type))
 	}
 	if !isVerdict(r.Action) {
-		return model.Invalidf("action", "%q is none: use ACCEPT, DROP or REJECT, after a macro in brackets", r.Action)
+		return model.Invalidf("action", "invalid action %q; use ACCEPT, DROP or REJECT (in parentheses after a macro)",
+			r.Action)
 	}
 	if r.Log != "" && !isLogLevel(r.Log) {
-		return model.Invalidf("log", "%q is none of %s", r.Log, logLevels)
+		return model.Invalidf("log", "invalid log level %q; use one of %s", r.Log, logLevels)
 	}
 	if _, err := parseTarget("source", r.Source); err != nil {
 		return err
@@ -202,9 +212,11 @@ func (r *Rule) checkIface(in Kind) error {
 	switch {
 	case r.Iface == "":
 	case in == OfCluster:
-		return model.Invalidf("iface", "rules of a group hold for every card: name the card where the group is used")
+		return model.Invalidf("iface",
+			"the rules of a security group apply to all NICs; "+
+				"specify the NIC in the rule that references the group")
 	case !isCard(r.Iface):
-		return model.Invalidf("iface", "%q is no card of a guest: use net0, net1, …", r.Iface)
+		return model.Invalidf("iface", "invalid guest NIC %q; use net0, net1, …", r.Iface)
 	}
 	return nil
 }
@@ -249,16 +261,18 @@ func parseTarget(param, s string) (target, error) {
 		return t, nil
 	}
 	if isSet || t.scope != "" {
-		return t, model.Invalidf(param, "%q is no name: a set is written as +name, an alias as name", s)
+		return t, model.Invalidf(param, "invalid name %q; use +name for an IP set, or name for an alias", s)
 	}
 	items := strings.Split(s, ",")
 	for _, item := range items {
 		one, ok := parseSpan(item)
 		if !ok {
-			return t, model.Invalidf(param, "%q is no address: use 10.0.0.1, 10.0.0.0/8, a range with -, a list with commas, an alias, or +set", item)
+			return t, model.Invalidf(param,
+				"invalid address %q; use 10.0.0.1, 10.0.0.0/8, a range with '-', a comma-separated list, an "+
+					"alias or +ipset", item)
 		}
 		if len(t.spans) > 0 && t.spans[0].v6() != one.v6() {
-			return t, model.Invalidf(param, "IPv4 and IPv6 are mixed: write a rule for each")
+			return t, model.Invalidf(param, "IPv4 and IPv6 addresses cannot be mixed; use a separate rule for each")
 		}
 		t.spans = append(t.spans, one)
 	}
@@ -281,7 +295,8 @@ func (r *Rule) packets() ([]packets, error) {
 	}
 	m, ok := findMacro(r.Macro)
 	if !ok {
-		return nil, model.Invalidf("macro", "there is none called %q: `sauh api get /cluster/firewall/macros` lists them", r.Macro)
+		return nil, model.Invalidf("macro",
+			"unknown macro %q; run `sauh api get /cluster/firewall/macros` to list the macros", r.Macro)
 	}
 	var out []packets
 	for part := range strings.SplitSeq(m.parts, " ") {
@@ -295,7 +310,8 @@ func (r *Rule) packets() ([]packets, error) {
 			{"proto", r.Proto, proto}, {"dport", r.DPort, dport}, {"sport", r.SPort, sport}, {"icmp-type", r.ICMPType, icmp},
 		} {
 			if c.given != "" && c.macros != "" && c.given != c.macros {
-				return nil, model.Invalidf(c.param, "the macro %s says that already: leave one of them out", m.Name)
+				return nil, model.Invalidf(c.param, "already set by macro %s; remove either the macro or this argument",
+					m.Name)
 			}
 		}
 		p, err := r.one(proto, cmp.Or(r.DPort, dport), cmp.Or(r.SPort, sport), cmp.Or(r.ICMPType, icmp))
@@ -314,7 +330,8 @@ func (r *Rule) one(proto, dport, sport, icmp string) (packets, error) {
 	p := packets{proto: -1}
 	if proto != "" {
 		if p.proto = protocol(proto); p.proto < 0 {
-			return p, model.Invalidf("proto", "%q is no protocol: use tcp, udp, icmp, another name or its number", proto)
+			return p, model.Invalidf("proto",
+				"unknown protocol %q; use a protocol name such as tcp, udp or icmp, or a protocol number", proto)
 		}
 	}
 	if p.proto == protoICMP || p.proto == protoICMPv6 {
@@ -323,26 +340,28 @@ func (r *Rule) one(proto, dport, sport, icmp string) (packets, error) {
 			p.family = 6
 		}
 		if icmp != "" && dport != "" || sport != "" {
-			return p, model.Invalidf("dport", "ICMP has no ports: use icmp-type")
+			return p, model.Invalidf("dport", "ICMP has no ports; use icmp-type")
 		}
 		if icmp = cmp.Or(icmp, dport); icmp == "" { // the type used to be kept as dport
 			return p, nil
 		}
 		var ok bool
 		if p.icmp, ok = icmpType(p.proto, icmp); !ok {
-			return p, model.Invalidf("icmp-type", "%s has no type %q: use echo-request, another name or a number", proto, icmp)
+			return p, model.Invalidf("icmp-type",
+				"unknown %s type %q; use a type name such as echo-request, or a number", proto, icmp)
 		}
 		return p, nil
 	}
 	if icmp != "" {
-		return p, model.Invalidf("icmp-type", "needs the protocol icmp or icmpv6")
+		return p, model.Invalidf("icmp-type", "requires protocol icmp or icmpv6")
 	}
 	if dport+sport != "" && !hasPorts(p.proto) {
-		return p, model.Invalidf("proto", "ports need a protocol that has them: tcp, udp, sctp, dccp or udplite")
+		return p, model.Invalidf("proto", "ports require protocol tcp, udp, sctp, dccp or udplite")
 	}
 	for param, list := range map[string]string{"dport": dport, "sport": sport} {
 		if list != "" && ports(list) == "" {
-			return p, model.Invalidf(param, "%q are no ports: use 22, 80:90, a list with commas, or names of common services", list)
+			return p, model.Invalidf(param,
+				"invalid port list %q; use 22, 80:90, a comma-separated list or common service names", list)
 		}
 	}
 	p.dport, p.sport = dport, sport

@@ -7,89 +7,89 @@ import (
 
 // macros are common services: name, what passes as protocol/destination ports/source ports, and a description. The names and ports are
 // those of Proxmox VE.
-const macros = `Amanda|udp/10080 tcp/10080|Amanda backups
+const macros = `Amanda|udp/10080 tcp/10080|Amanda backup
 Auth|tcp/113|Identification (ident)
 BGP|tcp/179|Border Gateway Protocol
 BitTorrent|tcp/6881:6889 udp/6881|BitTorrent up to version 3.1
-BitTorrent32|tcp/6881:6999 udp/6881|BitTorrent since version 3.2
-Ceph|tcp/6789 tcp/3300 tcp/6800:7300|Ceph's monitors, OSDs and metadata servers
+BitTorrent32|tcp/6881:6999 udp/6881|BitTorrent 3.2 and later
+Ceph|tcp/6789 tcp/3300 tcp/6800:7300|Ceph monitors, OSDs and metadata servers
 CVS|tcp/2401|CVS server
 Citrix|tcp/1494 udp/1604 tcp/2598|Citrix ICA
-DAAP|tcp/3689 udp/3689|Shared music (DAAP)
-DCC|tcp/6277|Checksums against spam (DCC)
+DAAP|tcp/3689 udp/3689|Music sharing (DAAP)
+DCC|tcp/6277|Distributed Checksum Clearinghouse spam filtering
 DHCPfwd|udp/67:68/67:68|Forwarded DHCP
 DHCPv6|6:udp/546:547/546:547|DHCP for IPv6
-DNS|udp/53 tcp/53|Domain names
-Distcc|tcp/3632|Distributed compiling
+DNS|udp/53 tcp/53|Domain Name System
+Distcc|tcp/3632|Distributed compilation (distcc)
 FTP|tcp/21|File transfer (FTP)
 Finger|tcp/79|Finger
 GNUnet|tcp/2086 udp/2086 tcp/1080 udp/1080|GNUnet
-GRE|47|Tunnels by GRE
+GRE|47|GRE tunnels
 Git|tcp/9418|Git server
 HKP|tcp/11371|OpenPGP key server
-HTTP|tcp/80|Web
-HTTPS|tcp/443|Web, encrypted
-ICPV2|udp/3130|Web caches among themselves
+HTTP|tcp/80|Web (HTTP)
+HTTPS|tcp/443|Web (HTTP over TLS)
+ICPV2|udp/3130|Internet Cache Protocol version 2
 ICQ|tcp/5190|ICQ
-IMAP|tcp/143|Mailboxes (IMAP)
-IMAPS|tcp/993|Mailboxes (IMAP), encrypted
-IPIP|94|Tunnels by IPIP
+IMAP|tcp/143|Mail access (IMAP)
+IMAPS|tcp/993|Mail access (IMAP over TLS)
+IPIP|94|IPIP tunnels
 IPsec|udp/500/500 50|IPsec
 IPsecah|udp/500/500 51|IPsec with authentication headers
-IPsecnat|udp/500 udp/4500 50|IPsec that crosses address translation
+IPsecnat|udp/500 udp/4500 50|IPsec with NAT traversal
 IRC|tcp/6667|Internet Relay Chat
-Jetdirect|tcp/9100|Printers (JetDirect)
-L2TP|udp/1701|Tunnels by L2TP
-LDAP|tcp/389|Directory (LDAP)
-LDAPS|tcp/636|Directory (LDAP), encrypted
-MDNS|udp/5353|Names by multicast
-MSNP|tcp/1863|Microsoft's messenger
+Jetdirect|tcp/9100|Printing (JetDirect)
+L2TP|udp/1701|L2TP tunnels
+LDAP|tcp/389|Directory service (LDAP)
+LDAPS|tcp/636|Directory service (LDAP over TLS)
+MDNS|udp/5353|Multicast DNS
+MSNP|tcp/1863|Microsoft Notification Protocol
 MSSQL|tcp/1433|Microsoft SQL Server
-Mail|tcp/25 tcp/465 tcp/587|Mail between servers and from its writers
+Mail|tcp/25 tcp/465 tcp/587|Mail transfer and submission (SMTP, SMTPS)
 Munin|tcp/4949|Munin
 MySQL|tcp/3306|MySQL and MariaDB
-NNTP|tcp/119|News
-NNTPS|tcp/563|News, encrypted
-NTP|udp/123|Time (NTP)
-NeighborDiscovery|icmpv6/router-solicitation icmpv6/router-advertisement icmpv6/neighbor-solicitation icmpv6/neighbor-advertisement|Neighbours and routers of IPv6
+NNTP|tcp/119|Usenet news (NNTP)
+NNTPS|tcp/563|Usenet news (NNTP over TLS)
+NTP|udp/123|Network Time Protocol
+NeighborDiscovery|icmpv6/router-solicitation icmpv6/router-advertisement icmpv6/neighbor-solicitation icmpv6/neighbor-advertisement|IPv6 neighbor and router discovery
 OSPF|89|Routing (OSPF)
 OpenVPN|udp/1194|OpenVPN
 PCA|udp/5632 tcp/5631|pcAnywhere
-PMG|tcp/8006|Web interface of Proxmox Mail Gateway
-POP3|tcp/110|Mailboxes (POP3)
-POP3S|tcp/995|Mailboxes (POP3), encrypted
-PPtP|47 tcp/1723|Tunnels by PPTP
+PMG|tcp/8006|Proxmox Mail Gateway web interface
+POP3|tcp/110|Mail access (POP3)
+POP3S|tcp/995|Mail access (POP3 over TLS)
+PPtP|47 tcp/1723|PPTP tunnels
 Ping|icmp/echo-request icmpv6/echo-request|Ping
 PostgreSQL|tcp/5432|PostgreSQL
-Printer|tcp/515|Printers (LPD)
+Printer|tcp/515|Printing (LPD)
 RDP|tcp/3389|Remote desktop (RDP)
 RIP|udp/520|Routing (RIP)
-RNDC|tcp/953|Control of BIND
-Razor|tcp/2703|Razor against spam
+RNDC|tcp/953|BIND remote management
+Razor|tcp/2703|Razor spam filtering
 Rdate|tcp/37|Time (rdate)
 Rsync|tcp/873|Rsync server
-SANE|tcp/6566|Scanners
-SMB|udp/135,445 udp/137:139 udp/1024:65535/137 tcp/135,139,445|Windows shares
-SMBswat|tcp/901|Samba's old web interface
-SMTP|tcp/25|Mail between servers
-SMTPS|tcp/465|Mail, encrypted
+SANE|tcp/6566|Network scanning (SANE)
+SMB|udp/135,445 udp/137:139 udp/1024:65535/137 tcp/135,139,445|Windows file sharing (SMB)
+SMBswat|tcp/901|Samba Web Administration Tool
+SMTP|tcp/25|Mail transfer (SMTP)
+SMTPS|tcp/465|Mail transfer (SMTP over TLS)
 SNMP|udp/161:162 tcp/161|Monitoring (SNMP)
 SPAMD|tcp/783|SpamAssassin
-SPICEproxy|tcp/3128|Proxmox VE's proxy for SPICE
+SPICEproxy|tcp/3128|Proxmox VE SPICE proxy
 SSH|tcp/22|Secure shell
 SVN|tcp/3690|Subversion server
 SixXS|tcp/3874 udp/3740 41 udp/5072,8374|SixXS
 Squid|tcp/3128|Squid
-Submission|tcp/587|Mail from its writers
+Submission|tcp/587|Mail submission
 Syslog|udp/514 tcp/514|Syslog
 TFTP|udp/69|Trivial file transfer
 Telnet|tcp/23|Telnet
-Telnets|tcp/992|Telnet, encrypted
+Telnets|tcp/992|Telnet over TLS
 Time|tcp/37|Time (RFC 868)
 Trcrt|udp/33434:33524 icmp/echo-request icmpv6/echo-request|Traceroute, up to 30 hops
 VNC|tcp/5900:5999|VNC, displays 0 to 99
-VNCL|tcp/5500|VNC viewers that listen
-Web|tcp/80 tcp/443|Web, encrypted or not
+VNCL|tcp/5500|VNC viewers in listening mode
+Web|tcp/80 tcp/443|Web (HTTP and HTTPS)
 Webcache|tcp/8080|Web caches and proxies on port 8080
 Webmin|tcp/10000|Webmin
 Whois|tcp/43|Whois`

@@ -52,9 +52,9 @@ type proven struct {
 
 func (p proven) sentence(node string) string {
 	if p.blocklist {
-		return p.method + " keeps " + node + " from the storage"
+		return p.method + " has blocked " + node + " from the storage"
 	}
-	return p.method + " says that " + node + " has no power"
+	return p.method + " reports that " + node + " is powered off"
 }
 
 // examine notes the signs of life in a view and forgets what they void.
@@ -260,14 +260,14 @@ func (d *decision) interrogate(n *node, q *inquest, lost []placed) {
 	if n.heard < d.p.FenceDelay {
 		d.wakeIn(d.p.FenceDelay - n.heard) // whatever comes of the questions, and however seldom they are
 	}
-	silent := fmt.Sprintf("it has not been heard of for %s", n.heard.Round(100*time.Millisecond))
+	silent := fmt.Sprintf("no heartbeat for %s", n.heard.Round(100*time.Millisecond))
 	for _, m := range n.Fencing {
 		if !m.Rehearsed {
 			continue
 		}
 		t := q.of(m.Name)
 		if d.shootable(n, m, t, lost) && d.inTurn(n, q, m, lost) {
-			if d.give(Shoot{n.Name, m.Name, m.Blocklist, n.LiveRevision, silent + ", and its guests are waiting"}) {
+			if d.give(Shoot{n.Name, m.Name, m.Blocklist, n.LiveRevision, silent + ", and its guests are waiting for recovery"}) {
 				t.shotAt = d.now
 			}
 		}

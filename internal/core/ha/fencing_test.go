@@ -86,7 +86,7 @@ func TestOffIsReadTwiceAndApart(t *testing.T) {
 	d.says3(true, "wake 2.5s")
 	d.quiet(2500 * time.Millisecond)
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
-	d.reason("cut n3", "n3 is cut off: ipmi says that n3 has no power")
+	d.reason("cut n3", "n3 is fenced: ipmi reports that n3 is powered off")
 }
 
 func TestAnOnBetweenTwoOffsBeginsAnew(t *testing.T) {
@@ -340,7 +340,7 @@ func TestAGuestThatNobodyGuardedComesBackByAProofOfPower(t *testing.T) {
 	m := d.member("n3")
 	m.Silence, m.Heard, m.MayTake = time.Minute, time.Minute, true
 	d.view("ask n3 ipmi", "status vm:100 recovery on n3")
-	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be taken over: not under guard on n3")
+	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: it was not guarded on n3")
 	d.says(ha.FenceResult{Action: d.given("ask n3"), Off: true, Lasted: second}, "wake 1ns")
 	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 0 node 1]")
 }

@@ -28,7 +28,7 @@ func (w *Worker) decide(now time.Duration) []Action {
 	}
 	for _, id := range slices.Sorted(maps.Keys(w.view.Processes)) {
 		if !mine[id] && !w.leaveAlone(id) {
-			w.act(&o, Discard{VMID: id, Reason: "its file is not under this node's path, and no migration brings it here"})
+			w.act(&o, Discard{VMID: id, Reason: "its configuration is not on this node, and there is no incoming migration"})
 		}
 	}
 	w.release(&o, mine)
@@ -72,7 +72,7 @@ func (w *Worker) release(o *outbox, mine map[model.VMID]bool) {
 	}
 	slices.Sort(left)
 	for _, id := range left {
-		w.act(o, Unacknowledge{id, w.view.Protected[id].Revision, "its file is not under this node's path any more"})
+		w.act(o, Unacknowledge{id, w.view.Protected[id].Revision, "its configuration is no longer on this node"})
 	}
 }
 
@@ -139,13 +139,13 @@ func (w *Worker) whyUnmanaged() string {
 	if w.disarmed() {
 		return "HA is disarmed"
 	}
-	return "it is no HA resource"
+	return "the guest is not an HA resource"
 }
 
 // end stops a guest because its node ends, when that waits for nobody else any more. The record stays: it says what to do after the boot, or elsewhere.
 func (w *Worker) end(o *outbox, g Guest, ends string) {
 	if _, runs := w.view.Processes[g.VMID]; runs && !w.view.OthersRun && w.view.Statuses[g.VMID].State != StatusError {
-		w.act(o, Stop{VMID: g.VMID, Kind: g.Kind, Reason: "its node ends in order (" + ends + ")"})
+		w.act(o, Stop{VMID: g.VMID, Kind: g.Kind, Reason: "the node is going down (" + ends + ")"})
 	}
 }
 
@@ -155,15 +155,15 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 	st := w.view.Statuses[g.VMID]
 	switch {
 	case runs && p.State == ProcessIncoming:
-		return Discard{g.VMID, true, "it waits for a migration that was decided otherwise"}
+		return Discard{g.VMID, true, "the process is waiting for a migration that is no longer in progress"}
 	case g.tied() && (prot.Node == w.self || prot.Revision == 0 && p.Guarded):
-		return Unacknowledge{g.VMID, prot.Revision, "only this node has " + g.Local}
+		return Unacknowledge{g.VMID, prot.Revision, "the guest is tied to this node because " + g.Local}
 	case !g.tied() && prot.Node != w.self && w.heldElsewhere(prot):
 		return nil // its worker gives it up first
 	case !g.tied() && prot.Node != w.self:
-		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, false, "it is an HA resource"}
+		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, false, "the guest is an HA resource"}
 	case !g.tied() && runs && !p.Guarded:
-		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, true, "its record stands, and the guard does not know it"}
+		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, true, "the guest is recorded as guarded, but the guard does not have it"}
 	case w.stuck(st, state):
 		return nil // until a person disables it
 	case w.wantsAway(st) && (state == pveconf.HAStarted || !runs):
@@ -173,7 +173,7 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 	case state != pveconf.HAStarted && runs:
 		return w.stop(g, state)
 	case runs && p.Sick != "" && slices.Contains(w.view.Config[g.VMID].ResetOn, p.Sick):
-		return Reset{g.VMID, g.Kind, "the guest is " + string(p.Sick)}
+		return Reset{g.VMID, g.Kind, "the guest's health state is " + string(p.Sick)}
 	}
 	return nil
 }
@@ -210,7 +210,7 @@ func (w *Worker) moveOn(o *outbox, g Guest, st StatusRecord, prot Protected, run
 	case runs && st.State == StatusMigrate:
 		return Migrate{g.VMID, g.Kind, st.Target, st.Revision, st.Reason}
 	case runs:
-		return Stop{VMID: g.VMID, Kind: g.Kind, Hard: w.lostDisks(g), Reason: "it is relocated to " + st.Target + ": " + st.Reason}
+		return Stop{VMID: g.VMID, Kind: g.Kind, Hard: w.lostDisks(g), Reason: "relocating to " + st.Target + ": " + st.Reason}
 	default:
 		return Handover{
 			VMID: g.VMID, Kind: g.Kind, From: w.self, To: st.Target, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision,
@@ -326,7 +326,7 @@ func (w *Worker) dependencies(o *outbox, g Guest) string {
 		name := sid(w.view.Config[dep.VMID].Kind, dep.VMID)
 		if st.State != StatusStarted && st.State != StatusMigrate {
 			delete(w.seen, dep.VMID)
-			return "it waits for " + name + " to run"
+			return "waiting for " + name + " to start"
 		}
 		since, ok := w.seen[dep.VMID]
 		if !ok {
@@ -335,10 +335,10 @@ func (w *Worker) dependencies(o *outbox, g Guest) string {
 		}
 		switch {
 		case dep.Answers && !st.Ready:
-			return "it waits for the agent of " + name
+			return "waiting for the guest agent of " + name
 		case o.now < since+dep.Delay:
 			o.wake(since + dep.Delay)
-			return "it waits for " + name + " to have run for " + dep.Delay.String()
+			return "waiting for " + name + " to have been running for " + dep.Delay.String()
 		}
 	}
 	return ""

@@ -14,13 +14,13 @@ import (
 func (p Picture) Leaves(id model.VMID, refused map[string]string) (node, why string) {
 	g := p.guest(id)
 	if g.VMID == 0 {
-		return "", "no such guest is known"
+		return "", "no such guest"
 	}
 	pl := p.d.placing()
 	r := pl.request(g, place.Request{})
 	r.Exclude = maps.Clone(pl.avoid)
 	maps.Copy(r.Exclude, refused)
-	r.Exclude[g.Node] = "it leaves it"
+	r.Exclude[g.Node] = "the guest is leaving that node"
 	node, verdicts := pl.planner.Choose(r) // of a guest that is replicated, a node with its copies
 	if node == "" && g.Local != "" {       // what is on storages that nodes do not share goes along, and whether the target takes it is asked there
 		r.Storages = slices.DeleteFunc(slices.Clone(r.Storages), func(s string) bool {

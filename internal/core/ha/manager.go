@@ -191,15 +191,16 @@ func (d *decision) managerGone() (why string, at time.Duration) {
 	m := d.nodes[name]
 	switch {
 	case d.view.ManagerRevision == 0:
-		return "there is none", 0
+		return "the cluster has no manager", 0
 	case m == nil || m.LiveRevision == 0:
-		return name + ", the last one, is no member of the cluster", 0
+		return name + ", the previous manager, is not a cluster member", 0
 	case m.Live.Fenced:
-		return name + ", the last one, is fenced", 0
+		return name + ", the previous manager, is fenced", 0
 	case m.Live.Left:
-		return name + ", the last one, has left", 0
+		return name + ", the previous manager, has stopped", 0
 	case m.silence >= d.p.Suspect:
-		return fmt.Sprintf("%s, the last one, has been silent for %s", name, m.silence.Round(100*time.Millisecond)), 0
+		return fmt.Sprintf("%s, the previous manager, has been unresponsive for %s",
+			name, m.silence.Round(100*time.Millisecond)), 0
 	default:
 		return "", d.now + d.p.Suspect - m.silence
 	}

@@ -23,13 +23,13 @@ func TestManagerCutsASilentNodeAndMovesItsGuests(t *testing.T) {
 	d.now = 11 * time.Second
 	d.silent("n3", 11*time.Second)
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3", "status vm:101 fence on n3")
-	d.reason("cut n3", "n3 is cut off: n3 was silent for a whole lease")
+	d.reason("cut n3", "n3 is fenced: n3 was silent for a whole lease")
 
 	d.now += 10 * time.Millisecond
 	d.done("cut n3", 1001) // the moves wait for a view that shows the cut
 	d.fenced("n3", 1001)
 	d.view("move vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]", "move vm:101 n3→n1 [live 1001 conf 101 prot 201 node 1]")
-	d.reason("move vm:100", "vm:100 moves from n3 to n2: n3 is fenced (epoch 5); n2 has 0 other guests and would have 12 % of its memory configured, the best of those possible")
+	d.reason("move vm:100", "vm:100 is recovered from n3 to n2: n3 is fenced (epoch 5); n2 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node")
 
 	d.done("move vm:100", 1002)
 	d.moved(100, "n2", 1002)
@@ -157,7 +157,7 @@ func TestManagerReportsAGuestThatIsNotUnderGuard(t *testing.T) {
 	d.silent("n3", time.Minute)
 	d.fenced("n3", 1001)
 	d.view("move vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]", "status vm:101 recovery on n3", "status vm:102 recovery on n3")
-	d.reason("status vm:101", "vm:101 is recovery: vm:101 cannot be taken over: not under guard on n3")
+	d.reason("status vm:101", "vm:101 is recovery: vm:101 cannot be recovered: it was not guarded on n3")
 }
 
 func TestManagerDoesNotCutForGuestsThatItCouldNotPlace(t *testing.T) {
@@ -166,9 +166,9 @@ func TestManagerDoesNotCutForGuestsThatItCouldNotPlace(t *testing.T) {
 	d.v.Guests[0].MemoryMiB = 20000
 	d.silent("n3", time.Minute)
 	d.view("status vm:100 recovery on n3")
-	d.reason("status vm:100", "vm:100 is recovery: no node can take it: "+
-		"n1 has 15360 MiB free of 16384 MiB (0 MiB configured, 1024 MiB reserved), the guest needs 20000 MiB; "+
-		"n2 has 15360 MiB free of 16384 MiB (0 MiB configured, 1024 MiB reserved), the guest needs 20000 MiB; n3 is silent")
+	d.reason("status vm:100", "vm:100 is recovery: no eligible node: "+
+		"n1 has 15360 MiB free of 16384 MiB (0 MiB configured, 1024 MiB reserved), but the guest needs 20000 MiB; "+
+		"n2 has 15360 MiB free of 16384 MiB (0 MiB configured, 1024 MiB reserved), but the guest needs 20000 MiB; n3 is unresponsive")
 }
 
 func TestManagerTriesAgainWhenAPlaceIsFound(t *testing.T) {
@@ -182,7 +182,7 @@ func TestManagerTriesAgainWhenAPlaceIsFound(t *testing.T) {
 	d.view() // the record is on its way: not written twice
 	d.v.Revision = 1002
 	d.v.Statuses[100] = ha.StatusRecord{Revision: 1002, Status: ha.Status{
-		State: ha.StatusRecovery, Node: "n3", Reason: "no node can take it: n1 has no storage nas; n2 has no storage nas; n3 is fenced",
+		State: ha.StatusRecovery, Node: "n3", Reason: "no eligible node: n1 has no storage nas; n2 has no storage nas; n3 is fenced",
 	}}
 	d.view() // and it says what it should
 	d.v.Members[1].Storages = []string{"nas"}
@@ -239,7 +239,7 @@ func TestManagerDecidesAMigrationWhoseSourceWasFenced(t *testing.T) {
 	d.done("cut n3", 1001)
 	d.fenced("n3", 1001)
 	d.view("clear intent vm:100 [intent 300]")
-	d.reason("clear intent", "the migration of vm:100 ends: its source n3 was fenced (epoch 5)")
+	d.reason("clear intent", "the migration of vm:100 is aborted: source node n3 was fenced (epoch 5)")
 	d.done("clear intent", 1002)
 	delete(d.v.Intents, 100)
 	d.v.Revision = 1002
@@ -265,7 +265,7 @@ func TestManagerDecidesAMigrationWhoseTargetWasFenced(t *testing.T) {
 	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 4}}
 	d.fenced("n3", 1001)
 	d.view("clear intent vm:100 [intent 300]", "wake 2s")
-	d.reason("clear intent", "the migration of vm:100 ends: its target n3 was fenced (epoch 5)")
+	d.reason("clear intent", "the migration of vm:100 is aborted: target node n3 was fenced (epoch 5)")
 }
 
 func TestManagerDecidesAMigrationWhoseTargetWasFencedAndCameBack(t *testing.T) {
@@ -289,7 +289,7 @@ func TestAgentTakesTheManagersKeyWhenItsNodeIsSilent(t *testing.T) {
 	d.view("wake 2s")
 	d.now = 2500 * time.Millisecond
 	d.says(ha.Tick{}, "take manager as n1 term 2 [manager 5]")
-	d.reason("take manager", "n1 becomes the HA manager: n3, the last one, has been silent for 3s")
+	d.reason("take manager", "n1 becomes the HA manager: n3, the previous manager, has been unresponsive for 3s")
 	// The new manager goes on at once: n3's lease is over, so it is cut.
 	d.now = 11 * time.Second
 	d.silent("n3", 11*time.Second)
@@ -330,10 +330,10 @@ func TestTheKeyIsTakenFromManagersThatCannotManage(t *testing.T) {
 		change func(d *managerTalk)
 		want   string
 	}{
-		{"no record", func(d *managerTalk) { d.v.Manager, d.v.ManagerRevision = model.Manager{}, 0 }, "n1 becomes the HA manager: there is none"},
-		{"removed", func(d *managerTalk) { d.v.Members = d.v.Members[:2] }, "n1 becomes the HA manager: n3, the last one, is no member of the cluster"},
-		{"fenced", func(d *managerTalk) { d.fenced("n3", 1000) }, "n1 becomes the HA manager: n3, the last one, is fenced"},
-		{"left", func(d *managerTalk) { d.member("n3").Live.Left = true }, "n1 becomes the HA manager: n3, the last one, has left"},
+		{"no record", func(d *managerTalk) { d.v.Manager, d.v.ManagerRevision = model.Manager{}, 0 }, "n1 becomes the HA manager: the cluster has no manager"},
+		{"removed", func(d *managerTalk) { d.v.Members = d.v.Members[:2] }, "n1 becomes the HA manager: n3, the previous manager, is not a cluster member"},
+		{"fenced", func(d *managerTalk) { d.fenced("n3", 1000) }, "n1 becomes the HA manager: n3, the previous manager, is fenced"},
+		{"left", func(d *managerTalk) { d.member("n3").Live.Left = true }, "n1 becomes the HA manager: n3, the previous manager, has stopped"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -351,7 +351,7 @@ func TestManagerReportsAGuestOfANodeThatWasRemoved(t *testing.T) {
 	d := talkToManager(t)
 	d.guest(100, "n9", pveconf.HAStarted)
 	d.view("status vm:100 recovery on n9")
-	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be taken over: n9 is no member of the cluster, so its file must be moved by hand")
+	d.reason("status vm:100", "vm:100 is recovery: vm:100 cannot be recovered: n9 is not a cluster member, so the guest configuration must be moved manually")
 }
 
 func TestManagerMovesNothingToNodesThatAreNotWell(t *testing.T) {
@@ -369,7 +369,7 @@ func TestManagerMovesTheGuestsOfANodeThatLeft(t *testing.T) {
 	d := talkToManager(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	m := d.member("n3")
-	m.Live.Left, m.MayTake, m.Why = true, true, "it left in good order, with no guest running"
+	m.Live.Left, m.MayTake, m.Why = true, true, "it stopped cleanly with no running guests"
 	d.view("cut n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 	cut := d.given("cut n3").(ha.Cut)
 	if want := (model.Live{BootID: "boot-n3", Epoch: 5, Seq: 7, Fenced: true, By: "n1"}); cut.NewLive != want {

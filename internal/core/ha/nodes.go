@@ -70,12 +70,12 @@ func (d *decision) freeze(n *node) {
 	case !n.Live.Left && (n.MayTake || n.silence >= d.p.Suspect):
 		// It fell silent before it was through: it crashed, and is asked about and waited for like every other.
 	case d.view.Policy.freezes(n.ends):
-		n.frozen = fmt.Sprintf("%s ends in order (%s), and its guests wait for it", n.Name, n.ends)
+		n.frozen = fmt.Sprintf("%s is going down for %s; its guests wait for it to return", n.Name, n.ends)
 		if n.Name != d.self && !n.Live.Left {
 			d.wakeIn(d.p.Suspect - n.silence)
 		}
 	case n.Live.Left && n.ends == EndsReboot && n.silence < d.p.RebootPatience:
-		n.frozen = fmt.Sprintf("%s reboots, and its guests wait for it for %s", n.Name, d.p.RebootPatience)
+		n.frozen = fmt.Sprintf("%s is rebooting; its guests wait up to %s for it to return", n.Name, d.p.RebootPatience)
 		d.wakeIn(d.p.RebootPatience - n.silence)
 	}
 }
@@ -123,17 +123,17 @@ func (d *decision) leaseOver(n *node) bool {
 func (d *decision) welcome(n *node) {
 	switch {
 	case n.Request.Maintenance:
-		n.leaving = n.Name + " is in maintenance"
+		n.leaving = n.Name + " is in maintenance mode"
 	case n.ends != "" && n.ends != EndsRestart && d.view.Policy.Shutdown == ShutdownMigrate:
-		n.leaving = fmt.Sprintf("%s ends in order (%s)", n.Name, n.ends)
+		n.leaving = fmt.Sprintf("%s is going down for %s", n.Name, n.ends)
 	case n.Health.NetworkDown != "":
-		n.leaving = fmt.Sprintf("the link of the guests' network %s of %s is down", n.Health.NetworkDown, n.Name)
+		n.leaving = fmt.Sprintf("the link of guest network %s on %s is down", n.Health.NetworkDown, n.Name)
 	}
 	switch {
 	case n.leaving != "":
 		n.shun = n.leaving
 	case n.ends != "":
-		n.shun = fmt.Sprintf("%s ends in order (%s)", n.Name, n.ends)
+		n.shun = fmt.Sprintf("%s is going down for %s", n.Name, n.ends)
 	case n.disarm != Armed:
 		n.shun = "HA is disarmed on " + n.Name
 	}
@@ -181,7 +181,7 @@ func (d *decision) noteSilences() {
 		h := append(slices.Clone(n.History.Silences), Silence{n.LiveRevision, d.view.Unix})
 		d.out.add(NoteHistory{
 			Node: name, Revision: n.HistoryRevision, History: History{h[max(0, len(h)-2*d.p.FlapCount):]},
-			Reason: fmt.Sprintf("nothing came for %s", n.silence.Round(100*time.Millisecond)),
+			Reason: fmt.Sprintf("no lease renewal for %s", n.silence.Round(100*time.Millisecond)),
 		})
 	}
 }

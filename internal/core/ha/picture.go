@@ -78,7 +78,7 @@ func (p Picture) Elsewhere(id model.VMID) (node string, verdicts []place.Verdict
 	pl := p.d.placing()
 	r := pl.request(g, place.Request{})
 	r.Exclude = maps.Clone(pl.avoid)
-	r.Exclude[g.Node] = "it is its node now"
+	r.Exclude[g.Node] = "it is the guest's current node"
 	return pl.planner.Choose(r)
 }
 
@@ -97,13 +97,13 @@ func (p Picture) Refusal(id model.VMID, c Command) (refusal string, with []strin
 	n := p.d.nodes[g.Node]
 	switch {
 	case !p.d.isHA(id):
-		return "it is no HA resource", nil
+		return "the guest is not an HA resource", nil
 	case n == nil:
-		return g.Node + " is no member of the cluster", nil
+		return g.Node + " is not a cluster member", nil
 	case n.disarm != Armed:
 		return "HA is disarmed", nil
 	case p.d.view.Statuses[id].State == StatusError:
-		return "the service is in error: disable it first", nil
+		return "the HA resource is in the error state; disable it first", nil
 	}
 	return p.d.refusal(n, &g, CommandRecord{Command: c})
 }

@@ -22,16 +22,16 @@ func TestAPictureRefusesWhatTheManagerWouldDrop(t *testing.T) {
 		target  string
 		want    string
 	}{
-		"where it is":   {func(*stage) {}, "n1", "it is on n1 already"},
-		"no member":     {func(*stage) {}, "n9", "n9 is no member of the cluster"},
+		"where it is":   {func(*stage) {}, "n1", "the guest is on n1 already"},
+		"no member":     {func(*stage) {}, "n9", "n9 is not a cluster member"},
 		"silent":        {func(s *stage) { s.die("n2"); s.run(4 * second) }, "n2", "n2 is not online"},
-		"maintenance":   {func(s *stage) { s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Maintenance: true}) }, "n2", "n2 is in maintenance"},
+		"maintenance":   {func(s *stage) { s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Maintenance: true}) }, "n2", "n2 is in maintenance mode"},
 		"disarmed":      {func(s *stage) { s.store.set(model.HAModeKey, ha.Mode{Disarm: ha.DisarmFreeze}) }, "n2", "HA is disarmed"},
-		"rule":          {func(s *stage) { s.ruled("node-affinity: rule\n\tresources vm:100\n\tnodes n1,n3\n\tstrict 1\n") }, "n2", "n2 is not among the nodes of rule rule"},
+		"rule":          {func(s *stage) { s.ruled("node-affinity: rule\n\tresources vm:100\n\tnodes n1,n3\n\tstrict 1\n") }, "n2", "n2 is not listed in rule rule"},
 		"nothing":       {func(*stage) {}, "n3", ""},
-		"no resource":   {func(s *stage) { delete(s.resources, 100) }, "n3", "it is no HA resource"},
-		"locked":        {func(s *stage) { g := s.guests[100]; g.Lock = "backup"; s.guests[100] = g }, "n3", "its configuration is locked (backup)"},
-		"local storage": {func(s *stage) { g := s.guests[100]; g.Local = "a disk"; s.guests[100] = g }, "n3", "only n1 has a disk"},
+		"no resource":   {func(s *stage) { delete(s.resources, 100) }, "n3", "the guest is not an HA resource"},
+		"locked":        {func(s *stage) { g := s.guests[100]; g.Lock = "backup"; s.guests[100] = g }, "n3", "the guest configuration is locked (backup)"},
+		"local storage": {func(s *stage) { g := s.guests[100]; g.Local = "scsi0 is the file /disk"; s.guests[100] = g }, "n3", "the guest is tied to n1 because scsi0 is the file /disk"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStage(t, "n1", "n2", "n3")
@@ -124,13 +124,13 @@ func TestAGuestWithADiskThatOnlyItsNodeHasLeavesWithIt(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	g := s.guests[100]
-	g.Local, g.Storages = "a disk", append(g.Storages, "own")
+	g.Local, g.Storages = "scsi0 is on storage own, which is not shared", append(g.Storages, "own")
 	s.guests[100] = g
 	s.run(second)
 	if node, why := s.picture().Leaves(100, map[string]string{"n2": "it is full"}); node != "n3" {
 		t.Errorf("it goes to %q: %s", node, why)
 	}
-	if why := s.picture().Stays(100); why != "a disk" {
+	if why := s.picture().Stays(100); why != g.Local {
 		t.Errorf("HA leaves it because of %q", why)
 	}
 }

@@ -48,7 +48,7 @@ func (p *placing) exclude() {
 		case n.shun != "":
 			p.shun[name], p.avoid[name] = n.shun, n.shun
 		case n.quarantined:
-			p.avoid[name] = "it was silent too often of late"
+			p.avoid[name] = "it is quarantined after being unresponsive too often"
 		}
 	}
 }
@@ -169,7 +169,7 @@ func (d *decision) target(g Guest, st StatusRecord) string {
 
 // copiesOf names what stands for the copies of a guest's disks: to the placement they are a storage that only their nodes have. It says
 // "n3 has no storage with copies of vm:100".
-func copiesOf(g *Guest) string { return "with copies of " + g.SID() }
+func copiesOf(g *Guest) string { return "with replicas of " + g.SID() }
 
 // needs are the storages that a node must have for the guest.
 func (d *decision) needs(g *Guest) []string {

@@ -23,7 +23,7 @@ func (d *decision) clearIntents() {
 		}{{"source", in.Source, in.SourceEpoch}, {"target", in.Target, in.TargetEpoch}} {
 			m := d.nodes[end.node]
 			if m != nil && m.LiveRevision != 0 && (m.Live.Fenced || m.Live.Epoch > end.epoch) {
-				d.out.add(ClearIntent{id, in.Revision, fmt.Sprintf("its %s %s was fenced (epoch %d)", end.role, end.node, m.Live.Epoch)})
+				d.out.add(ClearIntent{id, in.Revision, fmt.Sprintf("%s node %s was fenced (epoch %d)", end.role, end.node, m.Live.Epoch)})
 				break
 			}
 		}
@@ -105,7 +105,7 @@ func (d *decision) lostGuests(p *plan) []Guest {
 		}
 		switch {
 		case n == nil:
-			p.stuck = append(p.stuck, placed{guest: *g, reason: cannot(*g, "%s is no member of the cluster, so its file must be moved by hand", g.Node)})
+			p.stuck = append(p.stuck, placed{guest: *g, reason: cannot(*g, "%s is not a cluster member, so the guest configuration must be moved manually", g.Node)})
 		case n.LiveRevision == 0 || n.frozen != "" || n.disarm != Armed:
 		case state == pveconf.HAStopped && len(g.copies()) > 0:
 			// It loses nothing by waiting for its own disks, until it is to start.
@@ -180,7 +180,7 @@ func (d *decision) wanted(n *node, g Guest, p *plan) bool {
 	}
 	p.unguarded[n.Name] = true
 	if n.take {
-		p.stuck = append(p.stuck, placed{guest: g, reason: cannot(g, "not under guard on %s", g.Node)})
+		p.stuck = append(p.stuck, placed{guest: g, reason: cannot(g, "it was not guarded on %s", g.Node)})
 	}
 	return false
 }
@@ -191,12 +191,14 @@ func (d *decision) mayShoot(n *node) bool { return len(n.Fencing) > 0 && n.heard
 // keeps says why a guest waits for the disks that only its node has, "" if it need not. What ended in order is whole there: to go on from a copy would lose writes for
 // the sake of a machine that somebody has switched off.
 func (n *node) keeps(g *Guest) string {
-	only := "only " + g.Node + " has " + g.Local
+	only := "the guest is tied to " + g.Node + " because " + g.Local
 	switch {
 	case g.Local == "":
 		return ""
 	case len(g.copies()) > 0 && n.ends != "" && n.ends != EndsRestart:
-		return fmt.Sprintf("%s; %s ended in order (%s), so all is there that the guest wrote, and not in the copies: `sauh vm failover` takes them all the same", only, n.Name, n.ends)
+		return fmt.Sprintf(
+			"%s; %s was stopped cleanly (%s), so its disks hold writes that the replicas lack; "+
+				"to fail over to the replicas anyway, run `sauh vm failover`", only, n.Name, n.ends)
 	case len(g.copies()) > 0:
 		return ""
 	case g.Replicas != nil && g.Replicas.Why != "":
@@ -206,7 +208,7 @@ func (n *node) keeps(g *Guest) string {
 }
 
 func cannot(g Guest, format string, args ...any) string {
-	return g.SID() + " cannot be taken over: " + fmt.Sprintf(format, args...)
+	return g.SID() + " cannot be recovered: " + fmt.Sprintf(format, args...)
 }
 
 // moved: a Move of this very file is under way, or was carried out and the view does not show it yet.
@@ -228,7 +230,7 @@ func (d *decision) cut(n *node, guests []placed, holds string) {
 	switch {
 	case len(guests) > 0:
 	case holds != "" && n.covers == "":
-		why += ", and " + holds + " waits for it"
+		why += ", and " + holds + " is waiting for it to be fenced"
 	default:
 		return
 	}
@@ -237,7 +239,8 @@ func (d *decision) cut(n *node, guests []placed, holds string) {
 	d.out.add(Cut{n.Name, n.LiveRevision, live, why})
 	for _, g := range guests {
 		st := d.view.Statuses[g.guest.VMID].Status
-		st.State, st.Node, st.Target, st.Reason = StatusFence, n.Name, "", n.Name+" is being cut off, then the guest moves"
+		st.State, st.Node, st.Target, st.Reason = StatusFence, n.Name, "", n.Name+
+			" is being fenced; the guest is recovered afterwards"
 		d.set(g.guest, st, 0)
 	}
 }
@@ -276,7 +279,7 @@ func (d *decision) move(g placed) {
 	copies := g.guest.copies()
 	if i := slices.IndexFunc(copies, func(c Copy) bool { return c.Node == to.Name }); i >= 0 {
 		a.Copy = &copies[i]
-		a.Reason += fmt.Sprintf("; it goes on from a copy, and up to %.1f s of what it wrote are lost", a.Copy.Failover.Lost)
+		a.Reason += fmt.Sprintf("; failing over to a replica, so up to %.1f s of writes are lost", a.Copy.Failover.Lost)
 	}
 	d.out.add(a)
 }

@@ -40,9 +40,9 @@ func (w *Worker) moveBroken(t tries, old StatusRecord) string {
 	case t.moveFailed != "" && t.moveOf == old.Revision:
 		return t.moveFailed
 	case !member && w.view.Members != nil:
-		return old.Target + " is no member of the cluster"
+		return old.Target + " is not a cluster member"
 	case t.stops >= w.p.StopTries && old.State == StatusRelocate:
-		return "it could not be stopped: " + t.note
+		return "the guest could not be stopped: " + t.note
 	}
 	return ""
 }
@@ -112,9 +112,9 @@ func (w *Worker) reason(o *outbox, g Guest, t tries, st Status, old StatusRecord
 	case st.Hold != "":
 		return st.Hold
 	case g.tied():
-		return fmt.Sprintf("without protection: only %s has %s", w.self, g.Local)
+		return fmt.Sprintf("not protected by HA: the guest is tied to %s because %s", w.self, g.Local)
 	case w.view.Protected[g.VMID].Node != w.self && w.heldElsewhere(w.view.Protected[g.VMID]):
-		return "it waits until " + w.view.Protected[g.VMID].Node + " gives it up"
+		return "waiting for " + w.view.Protected[g.VMID].Node + " to release the guest"
 	case st.State == StatusStarting:
 		if why := w.dependencies(o, g); why != "" {
 			return why

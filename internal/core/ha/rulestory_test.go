@@ -361,7 +361,7 @@ func TestANodeThatEndsWithoutAQuorumIsWokenWhenItMayGo(t *testing.T) {
 		}
 	}
 	w, _ = w.Step(second, v)
-	if ok, why := w.MayLeave(5 * second); ok || why != "there is no quorum" {
+	if ok, why := w.MayLeave(5 * second); ok || why != "the cluster has no quorum" {
 		t.Errorf("got %v %q", ok, why)
 	}
 	if ok, _ := w.MayLeave(11520 * second / 1000); !ok {

@@ -104,9 +104,9 @@ func (d *decision) rest(g *Guest, st StatusRecord, how Disarm) {
 	switch {
 	case st.State == StatusError:
 	case how == DisarmIgnore:
-		d.rewrite(g, st, StatusIgnored, "HA is disarmed: as if it were no HA resource")
+		d.rewrite(g, st, StatusIgnored, "HA is disarmed; the guest is treated as not HA-managed")
 	default:
-		d.rewrite(g, st, StatusFreeze, "HA is disarmed: it stays as it is")
+		d.rewrite(g, st, StatusFreeze, "HA is disarmed; the guest is left in its current state")
 	}
 }
 
@@ -131,9 +131,9 @@ const maxShown = 256
 
 // failed minds a guest in error: nothing is done but what a person asks for by disabling it. The owner's worker does it, if it is there.
 func (d *decision) failed(n *node, g *Guest, st StatusRecord, state pveconf.HAState) {
-	d.drop(g, "the service is in error: disable it first")
+	d.drop(g, "the HA resource is in the error state; disable it first")
 	if state == pveconf.HADisabled && !n.online(d.p) {
-		d.set(*g, Status{State: StatusStopped, Node: g.Node, Reason: "it was in error and is disabled", Log: st.Log}, 0)
+		d.set(*g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled after an error", Log: st.Log}, 0)
 	}
 }
 
@@ -148,7 +148,7 @@ func (d *decision) drop(g *Guest, why string) {
 func (d *decision) strayCommands() {
 	for _, id := range slices.Sorted(maps.Keys(d.view.Commands)) {
 		if !d.isHA(id) {
-			d.out.add(DropCommand{VMID: id, Kind: d.view.Config[id].Kind, Revision: d.view.Commands[id].Revision, Reason: "it is no HA resource"})
+			d.out.add(DropCommand{VMID: id, Kind: d.view.Config[id].Kind, Revision: d.view.Commands[id].Revision, Reason: "the guest is not an HA resource"})
 		}
 	}
 }
@@ -161,7 +161,7 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 	case st.Target == g.Node:
 		return // it has arrived; its worker will say so
 	case to == nil:
-		why = st.Target + " is no member of the cluster any more"
+		why = st.Target + " is no longer a cluster member"
 	case !to.online(d.p):
 		why = st.Target + " is not online"
 	case to.shun != "":
@@ -176,7 +176,7 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 		return
 	}
 	next := st.Status
-	next.State, next.Target, next.Reason = StatusStarting, "", "it stays on "+g.Node+": "+why
+	next.State, next.Target, next.Reason = StatusStarting, "", "the guest stays on "+g.Node+": "+why
 	next.MoveFailures++
 	if k := len(next.Tried) - 1; k >= 0 && next.Tried[k] == g.Node { // it left because it did not start here, and no other was tried
 		next.Tried = slices.Clone(next.Tried[:k])
@@ -199,7 +199,7 @@ func (d *decision) command(n *node, g *Guest, st StatusRecord) bool {
 		return true
 	}
 	next := st.Status
-	next.State, next.Node, next.Target, next.Reason = StatusMigrate, g.Node, c.Target, "a person asked for it"
+	next.State, next.Node, next.Target, next.Reason = StatusMigrate, g.Node, c.Target, "requested by a user"
 	if c.Kind == CommandRelocate || !g.live() { // a guest that does not run is handed over by either word, and it may run by now whatever its record says
 		next.State = StatusRelocate
 	}
@@ -218,19 +218,19 @@ func (d *decision) refusal(n *node, g *Guest, c CommandRecord) (string, []string
 	to := d.nodes[c.Target]
 	switch {
 	case c.Kind != CommandMigrate && c.Kind != CommandRelocate:
-		return fmt.Sprintf("%q is no command that this version knows", c.Kind), nil
+		return fmt.Sprintf("command %q is not supported by this version", c.Kind), nil
 	case c.Target == g.Node:
-		return "it is on " + c.Target + " already", nil
+		return "the guest is on " + c.Target + " already", nil
 	case to == nil:
-		return c.Target + " is no member of the cluster", nil
+		return c.Target + " is not a cluster member", nil
 	case !to.online(d.p):
 		return c.Target + " is not online", nil
 	case to.shun != "":
 		return to.shun, nil
 	case g.Local != "":
-		return "only " + n.Name + " has " + g.Local, nil
+		return "the guest is tied to " + n.Name + " because " + g.Local, nil
 	case g.Lock != "":
-		return "its configuration is locked (" + g.Lock + ")", nil
+		return "the guest configuration is locked (" + g.Lock + ")", nil
 	}
 	return d.placing().planner.Check(g.SID(), c.Target)
 }
@@ -246,7 +246,7 @@ func (d *decision) along(g *Guest, with []string, target string) {
 		if _, migrating := d.view.Intents[o.VMID]; migrating || st.moving() && st.Node == o.Node || st.State == StatusError {
 			continue
 		}
-		d.send(o, st, target, "it goes where "+g.SID()+" goes, by rule")
+		d.send(o, st, target, "following "+g.SID()+" because of an affinity rule")
 	}
 }
 
@@ -293,7 +293,7 @@ func (d *decision) elsewhere(g *Guest, st StatusRecord) {
 	next.Failures = 0
 	if len(next.Tried) > conf.MaxRelocate {
 		next.State, next.Target = StatusError, ""
-		next.Reason = "it did not start on " + strings.Join(slices.Compact(slices.Clone(next.Tried)), ", ") + ", the last time because: " + st.Reason
+		next.Reason = "failed to start on " + strings.Join(slices.Compact(slices.Clone(next.Tried)), ", ") + "; last error: " + st.Reason
 		d.set(*g, next, 0)
 		return
 	}
@@ -302,12 +302,13 @@ func (d *decision) elsewhere(g *Guest, st StatusRecord) {
 		to, _ = d.placing().choose(*g, place.Request{Prefer: place.Next, Tried: next.Tried})
 	}
 	if to == "" || to == g.Node {
-		next.State, next.Target, next.Reason = StatusStarting, "", "no other node is left to try: it is tried here once more, because: "+st.Reason
+		next.State, next.Target, next.Reason = StatusStarting, "",
+			"no other node left to try, retrying on this node; last error: "+st.Reason
 		d.set(*g, next, 0)
 		return
 	}
 	_, with := d.placing().planner.Check(g.SID(), to)
-	next.State, next.Target, next.Reason = StatusRelocate, to, "it did not start on "+g.Node+": "+st.Reason
+	next.State, next.Target, next.Reason = StatusRelocate, to, "failed to start on "+g.Node+": "+st.Reason
 	d.set(*g, next, 0)
 	d.along(g, with, to)
 }
@@ -440,7 +441,8 @@ func (d *decision) queue(g *Guest, st StatusRecord) {
 		return
 	}
 	next := st.Status
-	next.Node, next.Target, next.State, next.Hold = g.Node, "", StatusStopped, "it waits until others are admitted"
+	next.Node, next.Target, next.State, next.Hold = g.Node, "", StatusStopped,
+		"waiting for other guests to be admitted first"
 	next.Reason = next.Hold
 	d.set(*g, next, 0)
 }
@@ -463,7 +465,7 @@ func (d *decision) destination(g *Guest, st StatusRecord) place.Move {
 
 func (d *decision) allow(g *Guest, st StatusRecord, m place.Move) {
 	next := st.Status
-	next.Node, next.Target, next.Hold, next.State, next.Reason = g.Node, "", "", StatusStarting, "it may start"
+	next.Node, next.Target, next.Hold, next.State, next.Reason = g.Node, "", "", StatusStarting, "admitted to start"
 	to := d.nodes[m.To]
 	if g.Local == "" && g.Lock == "" && m.To != "" && to.online(d.p) && to.shun == "" {
 		next.State, next.Target, next.Reason = StatusRelocate, m.To, m.Reason
@@ -494,7 +496,7 @@ func (d *decision) admit(g *Guest, next *Status) {
 	switch {
 	case why == "":
 	case pol.WarnOnly:
-		next.Reason += "; but " + why
+		next.Reason += "; warning: " + why
 		d.placing().planner.Place(r, on)
 	default:
 		next.Hold = why
@@ -523,7 +525,7 @@ func (d *decision) take(m place.Move) {
 		if from.leaving != "" {
 			why = from.leaving
 		} else if st.Away == m.To {
-			why = m.To + " is there again"
+			why = m.To + " is available again"
 		}
 		d.send(g, st, m.To, why)
 	}

@@ -74,7 +74,7 @@ func (n *node) doubts(g *Guest) string {
 	for _, all := range [][]string{n.Health.Doubt, n.Health.Returning} {
 		for _, s := range all {
 			if slices.Contains(g.Storages, s) {
-				return n.Name + " does not know whether it has the storage " + s
+				return n.Name + " has not confirmed access to storage " + s
 			}
 		}
 	}
@@ -83,7 +83,7 @@ func (n *node) doubts(g *Guest) string {
 
 // hasLost is the sentence about it.
 func (n *node) hasLost(g *Guest) string {
-	return n.Name + " has lost the storage " + strings.Join(n.lostOf(g), ", ")
+	return n.Name + " has lost access to storage " + strings.Join(n.lostOf(g), ", ")
 }
 
 // flee relocates a guest whose disks cannot be reached here to a node that is known to have them: one that has not lost them, although it has had
@@ -135,7 +135,7 @@ func (d *decision) stays(n *node, g *Guest, st StatusRecord, verdicts []place.Ve
 	}
 	why := n.hasLost(g) + ", and " + place.Explain(verdicts)
 	if !d.haven(g) {
-		why = "every node that may run it has lost the storage " + strings.Join(n.lostOf(g), ", ")
+		why = "all eligible nodes have lost access to storage " + strings.Join(n.lostOf(g), ", ")
 	}
 	d.rewrite(g, st, StatusStarted, why)
 }
@@ -149,11 +149,13 @@ func (d *decision) stranded(n *node, g *Guest, st StatusRecord) {
 	why := n.hasLost(g)
 	switch copies := g.copies(); {
 	case len(copies) > 0:
-		why += fmt.Sprintf("; if that is for good, switch %s off, and it goes on from its copies on %s", n.Name, copies[0].Node)
+		why += fmt.Sprintf(
+			"; if the loss is permanent, power off %s so that the guest fails over to its replicas on %s",
+			n.Name, copies[0].Node)
 	case g.Replicas != nil && g.Replicas.Why != "":
 		why += "; " + g.Replicas.Why
 	default:
-		why += ", and only " + n.Name + " has " + g.Local
+		why += ", and the guest is tied to " + n.Name + " because " + g.Local
 	}
 	d.rewrite(g, st, StatusStarted, why)
 }

@@ -71,7 +71,7 @@ func TestNobodyMovesWhenAllNodesLoseTheStorage(t *testing.T) {
 	s.happened()
 	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n3 started runs")
 	for id := range s.guests {
-		s.reason(id, "every node that may run it has lost the storage nas")
+		s.reason(id, "all eligible nodes have lost access to storage nas")
 	}
 	if n := len(s.status(102).Log); n > 4 {
 		t.Errorf("%d decisions: %+v", n, s.status(102).Log)
@@ -149,7 +149,7 @@ func TestAManagerThatIsNewWaitsItself(t *testing.T) {
 	d.now += ha.DefaultParams().FleeAfter
 	d.v.Revision++
 	d.view("status vm:100 relocate on n3", "wake 1m8s")
-	d.reason("status", "vm:100 is relocate: n3 has lost the storage nas")
+	d.reason("status", "vm:100 is relocate: n3 has lost access to storage nas")
 }
 
 func TestAMoveThatHasNotBegunIsTakenBackWhenItsTargetLosesTheStorageToo(t *testing.T) {
@@ -163,7 +163,7 @@ func TestAMoveThatHasNotBegunIsTakenBackWhenItsTargetLosesTheStorageToo(t *testi
 	d.now += 100 * time.Millisecond
 	d.v.Revision++
 	d.view("status vm:100 starting on n3", "wake 1m2.1s")
-	d.reason("status", "vm:100 is starting: it stays on n3: n1 has lost the storage nas")
+	d.reason("status", "vm:100 is starting: the guest stays on n3: n1 has lost access to storage nas")
 }
 
 // Where it goes because it did not start, no other node has been tried then.
@@ -213,7 +213,7 @@ func TestAGuestThatAStrictRuleKeepsFromTheNodesThatAreWellIsToldWhy(t *testing.T
 	s.loses("nas", "n2", "n3")
 	s.run(time.Minute)
 	s.happened()
-	s.reason(100, "n2 has lost the storage nas, and no node can take it: n1 is not among the nodes of rule rule; n2 has no storage nas; n3 has no storage nas")
+	s.reason(100, "n2 has lost access to storage nas, and no eligible node: n1 is not listed in rule rule; n2 has no storage nas; n3 has no storage nas")
 }
 
 // withoutNAS has each start on these nodes fail.
@@ -235,7 +235,7 @@ func TestAStartWithoutTheStorageIsRepeatedMoreAndMoreSeldomAndNeverCounted(t *te
 	s.loses("nas", "n1", "n2", "n3")
 	s.run(5 * time.Minute)
 	s.is("vm:100 n1 starting")
-	s.reason(100, "start waits: virtio0: storage nas is not available: stat /srv/nas: transport endpoint is not connected")
+	s.reason(100, "start postponed: virtio0: storage nas is not available: stat /srv/nas: transport endpoint is not connected")
 	if st := s.status(100); st.Failures != 0 || st.Tried != nil || len(s.log) > 18 {
 		t.Errorf("%+v %q", st, s.log)
 	}
@@ -289,7 +289,7 @@ func TestAGuestThatWasGivenUpIsInErrorForWhatItFailedAtAndNotForAStorage(t *test
 	s.fail = failStarts(100, -1)
 	s.run(30 * second)
 	s.is("vm:100 n1 error")
-	s.reason(100, "it did not start on n1, the last time because: start failed: no image") // tried twice, named once
+	s.reason(100, "failed to start on n1; last error: start failed: no image") // tried twice, named once
 }
 
 // All nodes were without it for twelve seconds or a little more, and only one of them for long enough to call it lost.
@@ -326,13 +326,13 @@ func TestAGuestWhoseOnlyDisksAreOnALostPoolStaysAndSaysWhatCanBeDone(t *testing.
 		copies *ha.Replicas
 		want   string
 	}{
-		{nil, "n3 has lost the storage nas, and only n3 has tank:vm-100-disk-0"},
-		{&ha.Replicas{Copies: []ha.Copy{{Node: "n2"}}}, "n3 has lost the storage nas; if that is for good, switch n3 off, and it goes on from its copies on n2"},
-		{&ha.Replicas{Why: "the copies on n2 are old"}, "n3 has lost the storage nas; the copies on n2 are old"},
+		{nil, "n3 has lost access to storage nas, and the guest is tied to n3 because scsi0 is on storage tank, which is not shared"},
+		{&ha.Replicas{Copies: []ha.Copy{{Node: "n2"}}}, "n3 has lost access to storage nas; if the loss is permanent, power off n3 so that the guest fails over to its replicas on n2"},
+		{&ha.Replicas{Why: "the copies on n2 are old"}, "n3 has lost access to storage nas; the copies on n2 are old"},
 	} {
 		d := talkToManager(t)
 		d.guest(100, "n3", pveconf.HAStarted)
-		d.v.Guests[0].Local, d.v.Guests[0].Replicas = "tank:vm-100-disk-0", c.copies
+		d.v.Guests[0].Local, d.v.Guests[0].Replicas = "scsi0 is on storage tank, which is not shared", c.copies
 		d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarted, Node: "n3"}, Revision: 300}
 		d.member("n3").Health = ha.NodeHealth{Lost: []string{"nas"}}
 		d.now = time.Minute

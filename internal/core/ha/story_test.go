@@ -32,7 +32,7 @@ func TestAStartIsRepeatedHereThenElsewhereThenTheGuestIsInError(t *testing.T) {
 		"start vm:100 attempt 1 on n1 failed", "start vm:100 attempt 2 on n1 failed", "vm:100 n1→n2",
 		"start vm:100 attempt 1 on n2 failed", "start vm:100 attempt 2 on n2 failed",
 	)
-	if want := "it did not start on n1, n2, the last time because: start failed: no image"; s.status(100).Reason != want {
+	if want := "failed to start on n1, n2; last error: start failed: no image"; s.status(100).Reason != want {
 		t.Errorf("got %q, want %q", s.status(100).Reason, want)
 	}
 	// It stays in error until a person disables it.
@@ -139,8 +139,8 @@ func TestACommandThatCannotBeCarriedOutIsRefusedWithTheReason(t *testing.T) {
 	s.run(second)
 	s.log = nil
 	for _, tt := range []struct{ target, want string }{
-		{"n1", "it is on n1 already"},
-		{"n9", "n9 is no member of the cluster"},
+		{"n1", "the guest is on n1 already"},
+		{"n9", "n9 is not a cluster member"},
 	} {
 		s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: tt.target})
 		s.run(second)
@@ -332,7 +332,7 @@ func TestALockedGuestIsTakenOverAndNotMovedByChoice(t *testing.T) {
 	s.run(second)
 	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n1"})
 	s.run(second)
-	s.happened("start vm:100 on n3", "refused vm:100: its configuration is locked (backup)")
+	s.happened("start vm:100 on n3", "refused vm:100: the guest configuration is locked (backup)")
 	s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 	s.run(5 * second)
 	s.is("vm:100 n3 started runs")
@@ -401,12 +401,12 @@ func TestGuestsStartInTheirOrderAndAfterWhatTheyNeed(t *testing.T) {
 	s.run(4 * second)
 	s.happened("start vm:102 on n1")
 	s.is("vm:100 n1 starting", "vm:101 n2 starting", "vm:102 n1 started runs")
-	if want := "it waits for vm:102 to have run for 5s"; s.status(101).Reason != want {
+	if want := "waiting for vm:102 to have been running for 5s"; s.status(101).Reason != want {
 		t.Errorf("got %q, want %q", s.status(101).Reason, want)
 	}
 	s.run(3 * second)
 	s.happened("start vm:101 on n2")
-	if want := "it waits for the agent of vm:101"; s.status(100).Reason != want {
+	if want := "waiting for the guest agent of vm:101"; s.status(100).Reason != want {
 		t.Errorf("got %q, want %q", s.status(100).Reason, want)
 	}
 	s.actor("n2").answers[101] = true
@@ -499,7 +499,7 @@ func TestServicesComeAndGoAtAnyMoment(t *testing.T) {
 	delete(s.resources, 100)
 	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n1"})
 	s.run(second)
-	s.happened("refused vm:100: it is no HA resource")
+	s.happened("refused vm:100: the guest is not an HA resource")
 }
 
 func TestTheRecordKeepsTheLastDecisionsWithTheirReasons(t *testing.T) {
@@ -514,7 +514,7 @@ func TestTheRecordKeepsTheLastDecisionsWithTheirReasons(t *testing.T) {
 		t.Fatalf("%d decisions, want %d", len(log), ha.MaxLog)
 	}
 	d := log[len(log)-2]
-	if d.State != ha.StatusMigrate || d.Target != "n1" || d.Reason != "a person asked for it" || d.By != "n1" || d.Unix == 0 {
+	if d.State != ha.StatusMigrate || d.Target != "n1" || d.Reason != "requested by a user" || d.By != "n1" || d.Unix == 0 {
 		t.Errorf("got %+v", d)
 	}
 }
@@ -530,7 +530,7 @@ func TestWhatIsTheNodesFaultIsNotCountedAgainstTheGuest(t *testing.T) {
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarting, Node: "n1"}, Revision: 1001}
 	d.view()
 	d.failed("start", ha.FailUnready, "the guard does not answer", "status vm:100 starting on n1", "wake 250ms")
-	if st := d.given("status").(ha.SetStatus).Status; st.Failures != 0 || st.Reason != "start waits: the guard does not answer" {
+	if st := d.given("status").(ha.SetStatus).Status; st.Failures != 0 || st.Reason != "start postponed: the guard does not answer" {
 		t.Errorf("got %+v", st)
 	}
 }
@@ -541,7 +541,7 @@ func TestANodeThatLeavesByMigrationWaitsForItsGuestsAndKeepsThemRunning(t *testi
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.guest(101, "n3", pveconf.HAStarted)
 	g := s.guests[101]
-	g.Local = "scsi0"
+	g.Local = "scsi0 is the file /disk"
 	s.guests[101] = g
 	g = s.guests[100]
 	g.NoLive = "it has a device of the host"
@@ -576,7 +576,7 @@ func TestAFileMovedByHandFromADeadNodeIsStartedWhenTheNodeIsCut(t *testing.T) {
 	s.store.set(model.GuestConfigKey("n1", 100), "conf")
 	s.run(5 * second)
 	s.is("vm:100 n1 starting")
-	if want := "it waits until n3 gives it up"; s.status(100).Reason != want {
+	if want := "waiting for n3 to release the guest"; s.status(100).Reason != want {
 		t.Errorf("got %q, want %q", s.status(100).Reason, want)
 	}
 	s.run(10 * second)

@@ -95,7 +95,7 @@ func (t *tries) ended(now time.Duration, p Params) {
 		t.attempts, t.failures = 0, 0
 	}
 	t.running = false
-	t.note, t.err = "its QEMU ended; it is started again", false
+	t.note, t.err = "the QEMU process exited; restarting the guest", false
 	t.fail(now, p)
 }
 
@@ -130,16 +130,16 @@ func verb(a Action) string {
 	case Stop:
 		return "stop"
 	case Acknowledge:
-		return "putting it under the guard"
+		return "registration with the guard"
 	case Unacknowledge:
-		return "taking it from the guard"
+		return "release from the guard"
 	case Migrate:
 		return "migration"
 	case Handover:
-		return "handing it over"
+		return "handover"
 	case Reset:
 		return "reset"
 	default:
-		return "killing its leftover QEMU"
+		return "cleanup of the leftover QEMU process"
 	}
 }

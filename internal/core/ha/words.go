@@ -60,17 +60,17 @@ func (a Migrate) Key() string { return "guest " + a.VMID.SID() }
 func (a Handover) Key() string { return "guest " + a.VMID.SID() }
 
 // Why implements Action.
-func (a AskFence) Why() string { return a.Method + " is asked about " + a.Node + ": " + a.Reason }
+func (a AskFence) Why() string { return a.Method + " is queried about " + a.Node + ": " + a.Reason }
 
 // Why implements Action.
-func (a Shoot) Why() string { return a.Method + " shoots " + a.Node + ": " + a.Reason }
+func (a Shoot) Why() string { return a.Method + " fences " + a.Node + ": " + a.Reason }
 
 // Why implements Action.
-func (a NoteHistory) Why() string { return a.Node + " was silent: " + a.Reason }
+func (a NoteHistory) Why() string { return a.Node + " was unresponsive: " + a.Reason }
 
 // Why implements Action.
 func (a DropCommand) Why() string {
-	return "the command for " + sid(a.Kind, a.VMID) + " is refused: " + a.Reason
+	return "the command for " + sid(a.Kind, a.VMID) + " is rejected: " + a.Reason
 }
 
 // Why implements Action.
@@ -87,15 +87,17 @@ func (a Handover) Why() string {
 }
 
 // Why implements Action.
-func (a Cut) Why() string { return a.Node + " is cut off: " + a.Reason }
+func (a Cut) Why() string { return a.Node + " is fenced: " + a.Reason }
 
 // Why implements Action.
 func (a Move) Why() string {
-	return sid(a.Kind, a.VMID) + " moves from " + a.From + " to " + a.To + ": " + a.Reason
+	return sid(a.Kind, a.VMID) + " is recovered from " + a.From + " to " + a.To + ": " + a.Reason
 }
 
 // Why implements Action.
-func (a ClearIntent) Why() string { return "the migration of " + a.VMID.SID() + " ends: " + a.Reason }
+func (a ClearIntent) Why() string {
+	return "the migration of " + a.VMID.SID() + " is aborted: " + a.Reason
+}
 
 // Why implements Action.
 func (a SetStatus) Why() string {
@@ -103,10 +105,10 @@ func (a SetStatus) Why() string {
 }
 
 // Why implements Action.
-func (a Acknowledge) Why() string { return a.VMID.SID() + " goes under the guard: " + a.Reason }
+func (a Acknowledge) Why() string { return a.VMID.SID() + " is registered with the guard: " + a.Reason }
 
 // Why implements Action.
-func (a Unacknowledge) Why() string { return a.VMID.SID() + " leaves the guard: " + a.Reason }
+func (a Unacknowledge) Why() string { return a.VMID.SID() + " is released from the guard: " + a.Reason }
 
 // Why implements Action.
 func (a Start) Why() string {
@@ -117,7 +119,7 @@ func (a Start) Why() string {
 func (a Stop) Why() string { return "stop " + sid(a.Kind, a.VMID) + ": " + a.Reason }
 
 // Why implements Action.
-func (a Discard) Why() string { return "kill the QEMU of " + a.VMID.SID() + ": " + a.Reason }
+func (a Discard) Why() string { return "kill the QEMU process of " + a.VMID.SID() + ": " + a.Reason }
 
 // Why implements Action.
 func (a Wake) Why() string { return "wait until " + a.At.String() }

@@ -132,15 +132,15 @@ func (w *Worker) failed(now time.Duration, ev ActionFailed) {
 			t.notBefore = now + t.linger(now, w.p.Retry)
 		case ev.Kind == FailUnready: // nothing is wrong with the guest: not counted
 			t.notBefore = now + t.linger(now, w.p.LockRetry)
-			t.note, t.err = verb(ev.Action)+" waits: "+ev.Reason, false
+			t.note, t.err = verb(ev.Action)+" postponed: "+ev.Reason, false
 		case ev.Kind == FailLocked && t.patient(now, w.p):
 			t.notBefore = now + w.lockWait(now, ev.Action, t)
-			t.note, t.err = "its image is still locked by another process; retrying", false
+			t.note, t.err = "the disk image is still locked by another process; retrying", false
 		case ev.Kind == FailConfigLocked && t.patient(now, w.p):
 			t.notBefore = now + t.linger(now, w.p.LockRetry)
-			t.note, t.err = verb(ev.Action)+" waits: "+ev.Reason, false
+			t.note, t.err = verb(ev.Action)+" postponed: "+ev.Reason, false
 		case w.withoutDisks(now, ev, aways, t): // as above; who waits for a storage waits longer
-			t.note, t.err = verb(ev.Action)+" waits: "+ev.Reason, false
+			t.note, t.err = verb(ev.Action)+" postponed: "+ev.Reason, false
 			t.notBefore, t.aways, t.away = now+w.awayWait(aways), aways+1, true
 		default:
 			t.vain = false
@@ -239,11 +239,11 @@ func (w *Worker) runs(id model.VMID) bool {
 // asks after each step; it then ends what HA does not care for, and its lease with it.
 func (w Worker) MayLeave(now time.Duration) (bool, string) {
 	if !w.ready {
-		return false, "it has not seen the cluster yet"
+		return false, "the cluster state has not been loaded yet"
 	}
 	if w.lonely {
 		if left := w.p.TakeAfter - (now - w.since); left > 0 {
-			return false, "there is no quorum"
+			return false, "the cluster has no quorum"
 		}
 		return true, ""
 	}
@@ -253,16 +253,16 @@ func (w Worker) MayLeave(now time.Duration) (bool, string) {
 			continue
 		}
 		if _, acting := w.ledger.flying["guest "+g.VMID.SID()]; acting || w.leaveAlone(g.VMID) {
-			return false, "something is being done with " + g.SID()
+			return false, "an operation is in progress on " + g.SID()
 		}
 		if w.mustLeave(g) {
-			return false, fmt.Sprintf("%s has not left yet", g.SID())
+			return false, fmt.Sprintf("%s has not left the node yet", g.SID())
 		}
 		if _, runs := w.view.Processes[g.VMID]; runs && w.view.Statuses[g.VMID].State != StatusError {
 			if w.view.OthersRun {
-				return false, "guests that are not protected have not shut down yet, and protected ones run until then"
+				return false, "guests without HA have not shut down yet; HA-managed guests keep running until they have"
 			}
-			return false, fmt.Sprintf("%s still runs", g.SID())
+			return false, fmt.Sprintf("%s is still running", g.SID())
 		}
 	}
 	return true, ""

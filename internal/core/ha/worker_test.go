@@ -142,7 +142,7 @@ func TestProtectedGuestsOfANodeThatEndsRunUntilTheOthersAreGone(t *testing.T) {
 	d.v.NodeMode, d.v.OthersRun = ha.NodeMode{Ends: ha.EndsReboot, BootID: "b"}, true
 	d.view()
 	w, _ := ha.NewWorker("n1", ha.DefaultParams()).Step(0, d.v)
-	if may, why := w.MayLeave(0); may || why != "guests that are not protected have not shut down yet, and protected ones run until then" {
+	if may, why := w.MayLeave(0); may || why != "guests without HA have not shut down yet; HA-managed guests keep running until they have" {
 		t.Errorf("got %v, %q", may, why)
 	}
 	d.v.OthersRun = false
@@ -164,7 +164,7 @@ func TestWorkerRestartsAGuestWhoseQEMUDiedAtOnce(t *testing.T) {
 	d.view()
 	d.now = time.Hour
 	d.ends(100, "start vm:100 attempt 1")
-	d.reason("start", "start vm:100, attempt 1: its QEMU ended; it is started again")
+	d.reason("start", "start vm:100, attempt 1: the QEMU process exited; restarting the guest")
 }
 
 func TestWorkerRestartsAGuestThatShutItselfDown(t *testing.T) {
@@ -402,11 +402,11 @@ func TestWorkerReportsAGuardThatFailsUntilItDoesNot(t *testing.T) {
 	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusStarting, Node: "n1"}, Revision: 900}
 	d.view("acknowledge vm:100 [prot 0 conf 100] written false")
 	d.failed("acknowledge", ha.FailOther, "no guard", "status vm:100 error on n1", "acknowledge vm:100 [prot 0 conf 100] written false")
-	d.reason("status", "vm:100 is error: putting it under the guard failed: no guard")
+	d.reason("status", "vm:100 is error: registration with the guard failed: no guard")
 	d.done("status", 1001)
 	d.done("acknowledge", 1002)
 	d.v.Revision, d.v.Protected[100] = 1002, ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: 1002}
-	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusError, Node: "n1", Reason: "putting it under the guard failed: no guard"}, Revision: 1001}
+	d.v.Statuses[100] = ha.StatusRecord{Status: ha.Status{State: ha.StatusError, Node: "n1", Reason: "registration with the guard failed: no guard"}, Revision: 1001}
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1")
 	d.reason("status", "vm:100 is starting: ")
 }
@@ -443,11 +443,11 @@ func TestWorkerDoesNotProtectAGuestThatOnlyThisNodeHas(t *testing.T) {
 	d := talkToWorker(t)
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)
-	d.v.Guests[0].Local = "local:100/vm-100-disk-0.qcow2"
+	d.v.Guests[0].Local = "scsi0 is on storage local, which is not shared"
 	d.v.Fenced["n3"] = 7
 	delete(d.v.Protected, 100)
 	d.view("status vm:100 starting on n1", "start vm:100 attempt 1")
-	d.reason("status", "vm:100 is starting: without protection: only n1 has local:100/vm-100-disk-0.qcow2")
+	d.reason("status", "vm:100 is starting: not protected by HA: the guest is tied to n1 because scsi0 is on storage local, which is not shared")
 	d.v.Protected[100] = ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: 200}
 	d.done("start", 0)
 	d.runs(100)

@@ -89,17 +89,17 @@ func (g *Guest) Observe(i Incident) {
 	case StatusKnown:
 		g.setRunning(i.Status == "running")
 		if i.Status == "guest-panicked" && g.panicked == "" {
-			g.panicked = "it stands still since its kernel panicked"
+			g.panicked = "the guest is paused after a kernel panic"
 		}
 	case Panicked:
-		g.panicked, g.hearsay = "its kernel panicked", false
+		g.panicked, g.hearsay = "the guest kernel panicked", false
 	case PanickedBefore:
 		if g.panicked == "" {
-			g.panicked, g.hearsay = "its kernel has panicked, as was seen before this agent was started", true
+			g.panicked, g.hearsay = "the guest kernel panicked (detected before this agent started)", true
 		}
 	case PanickedElsewhere:
 		if g.panicked == "" && g.boot == 0 && !g.answers {
-			g.panicked, g.hearsay = "its kernel has panicked, as the node has seen from which it came", true
+			g.panicked, g.hearsay = "the guest kernel panicked (detected on the node that it was migrated from)", true
 		}
 	case Reset:
 		g.panicked, g.answers, g.misses = "", false, 0
@@ -155,7 +155,8 @@ func (g *Guest) Condition() Condition {
 	case g.panicked != "":
 		c.Sick, c.Reason = SickPanicked, g.panicked
 	case g.answers && g.misses >= g.p.Misses:
-		c.Sick, c.Reason = SickSilent, fmt.Sprintf("its agent left %d questions in a row unanswered: %s", g.misses, g.missed)
+		c.Sick, c.Reason = SickSilent, fmt.Sprintf("the guest agent did not respond to %d consecutive requests: %s",
+			g.misses, g.missed)
 	}
 	return c
 }

@@ -53,7 +53,7 @@ func TestAStorageThatDoesNotAnswerIsLostAfterTwelveSeconds(t *testing.T) {
 	st.probe("")
 	st.s.Asked()
 	wantVerdict(t, st.pass(12*time.Second-1), Verdict{})
-	wantVerdict(t, st.pass(1), Verdict{true, "no answer for 12s"})
+	wantVerdict(t, st.pass(1), Verdict{true, "no response for 12s"})
 }
 
 func TestAStorageThatAnswersSlowlyIsNotLost(t *testing.T) {
@@ -74,7 +74,7 @@ func TestAStorageThatOnlyFailsIsLostAsSoonAsOneThatHangs(t *testing.T) {
 	for range 3 {
 		wantVerdict(t, st.probe("input/output error"), Verdict{})
 	}
-	wantVerdict(t, st.probe("read-only file system"), Verdict{true, "4 probes in a row failed: read-only file system"})
+	wantVerdict(t, st.probe("read-only file system"), Verdict{true, "4 consecutive probes failed: read-only file system"})
 }
 
 func TestAStorageThatFailsAndThenHangsHasGivenNoAnswerSinceItFailed(t *testing.T) {
@@ -83,7 +83,7 @@ func TestAStorageThatFailsAndThenHangsHasGivenNoAnswerSinceItFailed(t *testing.T
 	st.probe("input/output error")
 	st.s.Asked()
 	wantVerdict(t, st.pass(6*time.Second-1), Verdict{})
-	wantVerdict(t, st.pass(1), Verdict{true, "2 probes in a row failed: input/output error"})
+	wantVerdict(t, st.pass(1), Verdict{true, "2 consecutive probes failed: input/output error"})
 }
 
 // Whichever way nodes find a fault that they share, with guests there or without.
@@ -156,7 +156,7 @@ func TestErrorsOfThreeGuestsLoseAStorageWhoseProbesAreGood(t *testing.T) {
 	}
 	wantVerdict(t, st.probe(""), Verdict{})
 	st.s.GuestError("102", "Input/output error")
-	lost := Verdict{true, "I/O errors of guests 100, 101, 102: Input/output error"}
+	lost := Verdict{true, "I/O errors in guests 100, 101, 102: Input/output error"}
 	wantVerdict(t, st.probe(""), Verdict{})
 	wantVerdict(t, st.probe(""), lost)
 	wantVerdict(t, st.probe(""), lost)
@@ -183,7 +183,7 @@ func TestErrorsOfGuestsCountWithProbesThatFailNowAndThen(t *testing.T) {
 	wantVerdict(t, st.probe(""), Verdict{})
 	wantVerdict(t, st.probe("input/output error"), Verdict{
 		true,
-		"a probe failed: input/output error; I/O errors of guests 100, 101: Input/output error",
+		"a probe failed: input/output error; I/O errors in guests 100, 101: Input/output error",
 	})
 }
 
@@ -193,7 +193,7 @@ func TestTimeInWhichThisProgramStoodStillIsNoSilence(t *testing.T) {
 	st.now = st.now.Add(2 * time.Minute)
 	wantVerdict(t, st.pass(0), Verdict{})
 	wantVerdict(t, st.pass(9*time.Second), Verdict{})
-	wantVerdict(t, st.pass(time.Second), Verdict{true, "no answer for 12s"})
+	wantVerdict(t, st.pass(time.Second), Verdict{true, "no response for 12s"})
 
 	l, now := NewLink(DefaultParams()), st.now
 	l.Look(now, down())
@@ -261,7 +261,7 @@ func TestALinkIsDownAfterThreeSecondsAndUpAfterTen(t *testing.T) {
 	wantVerdict(t, watchLink(l, &now, down(), 3), Verdict{})
 	wantVerdict(t, watchLink(l, &now, up(), 1), Verdict{}) // a short break starts the count anew
 	wantVerdict(t, watchLink(l, &now, down(), 3), Verdict{})
-	lost := Verdict{true, "no network card has a link: eth0 is lowerlayerdown, eth1 is dormant"}
+	lost := Verdict{true, "no NIC has a link: eth0 is lowerlayerdown, eth1 is dormant"}
 	wantVerdict(t, watchLink(l, &now, down(), 1), lost)
 	wantVerdict(t, watchLink(l, &now, up(), 10), lost)
 	wantVerdict(t, watchLink(l, &now, down(), 1), lost)
@@ -271,9 +271,9 @@ func TestALinkIsDownAfterThreeSecondsAndUpAfterTen(t *testing.T) {
 
 func TestEachWayToLoseANetworkHasItsReason(t *testing.T) {
 	for want, b := range map[string]Bridge{
-		"the bridge is not there":              {},
-		"the bridge is switched off":           {There: true, Cards: up().Cards},
-		"the bridge has lost its network card": {There: true, Up: true},
+		"the bridge does not exist":   {},
+		"the bridge is down":          {There: true, Cards: up().Cards},
+		"the bridge has lost its NIC": {There: true, Up: true},
 	} {
 		l, now := NewLink(DefaultParams()), time.Unix(1_700_000_000, 0)
 		watchLink(l, &now, up(), 1)
@@ -324,7 +324,7 @@ func TestAGuestThatAnsweredOnceAndDoesNotAnyMoreIsSilent(t *testing.T) {
 	ask(g, 2, "timeout")
 	wantCondition(t, g, Condition{Answers: true})
 	ask(g, 1, "timeout")
-	wantCondition(t, g, Condition{true, SickSilent, "its agent left 3 questions in a row unanswered: timeout"})
+	wantCondition(t, g, Condition{true, SickSilent, "the guest agent did not respond to 3 consecutive requests: timeout"})
 	ask(g, 1, "")
 	wantCondition(t, g, Condition{Answers: true})
 }
@@ -398,14 +398,14 @@ func TestAPanickedGuestIsSickUntilItIsReset(t *testing.T) {
 	ask(g, 1, "")
 	g.Observe(Incident{Kind: Panicked, Action: "run"})
 	ask(g, 5, "timeout")
-	wantCondition(t, g, Condition{true, SickPanicked, "its kernel panicked"})
+	wantCondition(t, g, Condition{true, SickPanicked, "the guest kernel panicked"})
 	g.Observe(Incident{Kind: Reset})
 	wantCondition(t, g, Condition{})
 }
 
 func TestAPanicThatWasSeenBeforeCountsUntilTheGuestIsResetOrAnswers(t *testing.T) {
 	before := Incident{Kind: PanickedBefore}
-	want := Condition{Sick: SickPanicked, Reason: "its kernel has panicked, as was seen before this agent was started"}
+	want := Condition{Sick: SickPanicked, Reason: "the guest kernel panicked (detected before this agent started)"}
 	g := NewGuest(DefaultParams())
 	g.Observe(before)
 	g.Observe(Incident{Kind: StatusKnown, Status: "running"})
@@ -422,7 +422,7 @@ func TestAPanicThatWasSeenBeforeCountsUntilTheGuestIsResetOrAnswers(t *testing.T
 	g.Observe(before)
 	g.Observe(Incident{Kind: Panicked})
 	ask(g, 1, "") // from before the panic that was seen
-	wantCondition(t, g, Condition{true, SickPanicked, "its kernel panicked"})
+	wantCondition(t, g, Condition{true, SickPanicked, "the guest kernel panicked"})
 }
 
 func TestAPanicThatTheNodeBeforeSawCountsUnlessTheGuestHasLivedHereSince(t *testing.T) {
@@ -433,7 +433,7 @@ func TestAPanicThatTheNodeBeforeSawCountsUnlessTheGuestHasLivedHereSince(t *test
 		g.Observe(Incident{Kind: PanickedElsewhere})
 		return g
 	}
-	sick := Condition{Sick: SickPanicked, Reason: "its kernel has panicked, as the node has seen from which it came"}
+	sick := Condition{Sick: SickPanicked, Reason: "the guest kernel panicked (detected on the node that it was migrated from)"}
 	g := moved(func(*Guest) {})
 	wantCondition(t, g, sick)
 	g.Observe(Incident{Kind: Reset})
@@ -441,13 +441,13 @@ func TestAPanicThatTheNodeBeforeSawCountsUnlessTheGuestHasLivedHereSince(t *test
 
 	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Reset}) }), Condition{})
 	wantCondition(t, moved(func(g *Guest) { ask(g, 1, "") }), Condition{Answers: true})
-	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Panicked}) }), Condition{Sick: SickPanicked, Reason: "its kernel panicked"})
+	wantCondition(t, moved(func(g *Guest) { g.Observe(Incident{Kind: Panicked}) }), Condition{Sick: SickPanicked, Reason: "the guest kernel panicked"})
 }
 
 func TestAPanicThatNobodySawIsReadFromQEMUsStatus(t *testing.T) {
 	g := NewGuest(DefaultParams())
 	g.Observe(Incident{Kind: StatusKnown, Status: "guest-panicked"})
-	wantCondition(t, g, Condition{Sick: SickPanicked, Reason: "it stands still since its kernel panicked"})
+	wantCondition(t, g, Condition{Sick: SickPanicked, Reason: "the guest is paused after a kernel panic"})
 }
 
 func TestAnIOErrorIsNotTheGuestsSickness(t *testing.T) {

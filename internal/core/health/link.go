@@ -68,11 +68,11 @@ func (l *Link) complaint(b Bridge) string {
 	case !b.There && !l.wasThere:
 		return ""
 	case !b.There:
-		return "the bridge is not there"
+		return "the bridge does not exist"
 	case !b.Up:
-		return "the bridge is switched off"
+		return "the bridge is down"
 	case len(b.Cards) == 0 && l.hadCard:
-		return "the bridge has lost its network card"
+		return "the bridge has lost its NIC"
 	case len(b.Cards) == 0 || slices.ContainsFunc(b.Cards, func(c Card) bool { return c.Carries }):
 		return ""
 	}
@@ -80,5 +80,5 @@ func (l *Link) complaint(b Bridge) string {
 	for _, c := range b.Cards {
 		cards = append(cards, fmt.Sprintf("%s is %s", c.Name, c.State))
 	}
-	return "no network card has a link: " + strings.Join(cards, ", ")
+	return "no NIC has a link: " + strings.Join(cards, ", ")
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrUntried is of a probe that tells nothing of its storage: the node had no program for it, or no memory.
-var ErrUntried = errors.New("the storage was not tried")
+var ErrUntried = errors.New("the storage could not be probed")
 
 // Storage is one storage as this node sees it. It is not safe for concurrent use. Make it with [NewStorage].
 type Storage struct {
@@ -46,7 +46,7 @@ func NewStorage(p Params) *Storage { return &Storage{p: p, guests: map[string]io
 // LostStorage is one that was lost when it was last looked at, by this program or the one before it, and that nothing else is known of.
 func LostStorage(p Params) *Storage {
 	s := NewStorage(p)
-	s.verdict = Verdict{true, "it was lost before, and is not proved to be back"}
+	s.verdict = Verdict{true, "the storage was unavailable and has not been confirmed as available again"}
 	return s
 }
 
@@ -129,15 +129,16 @@ func (s *Storage) complaint() string {
 	var parts []string
 	switch {
 	case silent && s.failures == 0:
-		return fmt.Sprintf("no answer for %s", s.p.LostAfter)
+		return fmt.Sprintf("no response for %s", s.p.LostAfter)
 	case s.failures == 1:
 		parts = append(parts, "a probe failed: "+s.failure)
 	case s.failures > 1:
-		parts = append(parts, fmt.Sprintf("%d probes in a row failed: %s", s.failures, s.failure))
+		parts = append(parts, fmt.Sprintf("%d consecutive probes failed: %s", s.failures, s.failure))
 	}
 	if len(s.guests) > 0 {
 		names := slices.Sorted(maps.Keys(s.guests))
-		parts = append(parts, fmt.Sprintf("I/O errors of guests %s: %s", strings.Join(names, ", "), s.guests[names[0]].reason))
+		parts = append(parts, fmt.Sprintf("I/O errors in guests %s: %s",
+			strings.Join(names, ", "), s.guests[names[0]].reason))
 	}
 	return strings.Join(parts, "; ")
 }

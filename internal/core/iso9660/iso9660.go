@@ -35,7 +35,7 @@ const (
 // Image returns a CD with these files, in whole sectors. An error names the file that cannot be there.
 func Image(label string, files []File) ([]byte, error) {
 	if label == "" || len(label) > maxLabel {
-		return nil, fmt.Errorf("label %q of a CD: use 1 to %d characters", label, maxLabel)
+		return nil, fmt.Errorf("invalid ISO volume label %q; use 1 to %d characters", label, maxLabel)
 	}
 	root := newTree(files)
 	dirs := root.directories()
@@ -61,7 +61,7 @@ func Image(label string, files []File) ([]byte, error) {
 		copy(img[at*sector:], little)
 		copy(img[(at+1)*sector:], big)
 		if len(little) > sector {
-			return nil, fmt.Errorf("%d directories are too many for a small CD", len(dirs))
+			return nil, fmt.Errorf("too many directories (%d) for a generated ISO image", len(dirs))
 		}
 		copy(img[(firstDescriptor+i)*sector:], descriptor(label, names, next, at, len(little), root))
 	}
@@ -177,7 +177,7 @@ func writeTree(img []byte, dirs []*entry, names naming) error {
 			b = append(b, record(names.spell(e.name, e.entries != nil), e)...)
 		}
 		if len(b) > sector {
-			return fmt.Errorf("directory %q has too many files for a small CD", d.name)
+			return fmt.Errorf("directory %q has too many files for a generated ISO image", d.name)
 		}
 		copy(img[d.extent*sector:], b)
 	}

@@ -239,10 +239,12 @@ func (g *Guard) apply(now time.Duration, ev GuardEvent) error {
 
 func (g *Guard) renewed(now time.Duration, ev Renewal) error {
 	if ev.Epoch < g.floor {
-		return model.Errorf(model.ErrConflict, "the lease of epoch %d is refused: this node was fenced with epoch %d", ev.Epoch, g.floor)
+		return model.Errorf(model.ErrConflict, "lease of epoch %d rejected: this node was fenced in epoch %d",
+			ev.Epoch, g.floor)
 	}
 	if ev.Deadline > now+g.p.Lease {
-		return model.Invalidf("deadline", "it is %v away, further than a lease (%v)", ev.Deadline-now, g.p.Lease)
+		return model.Invalidf("deadline", "is %v away, which exceeds the lease duration (%v)",
+			ev.Deadline-now, g.p.Lease)
 	}
 	if !g.leased || ev.Epoch > g.epoch {
 		g.doom(now, ev.Epoch)
@@ -256,28 +258,32 @@ func (g *Guard) renewed(now time.Duration, ev Renewal) error {
 func (g *Guard) protect(now time.Duration, p Group) error {
 	switch {
 	case p.Name == "":
-		return model.Invalidf("name", "a group needs a name")
+		return model.Invalidf("name", "a group name is required")
 	case p.OnDeadline != FreezeGroup && p.OnDeadline != ResetMachine:
-		return model.Invalidf("on_deadline", "%q is unknown: use freeze or reset", p.OnDeadline)
+		return model.Invalidf("on_deadline", "unknown action %q; use freeze or reset", p.OnDeadline)
 	case g.resetFor != "":
-		return model.Errorf(model.ErrUnavailable, "guest %s cannot be protected: the machine is being reset: %s", p.Name, g.resetFor)
+		return model.Errorf(model.ErrUnavailable, "cannot protect guest %s: the node is being reset: %s",
+			p.Name, g.resetFor)
 	case g.watchdog && !g.opened:
-		return model.Errorf(model.ErrUnavailable, "guest %s cannot be protected: the watchdog is not armed yet", p.Name)
+		return model.Errorf(model.ErrUnavailable, "cannot protect guest %s: the watchdog is not armed yet", p.Name)
 	case !g.leased || now >= g.freezeAt():
-		return model.Errorf(model.ErrUnavailable, "guest %s cannot be protected: this node has no valid lease", p.Name)
+		return model.Errorf(model.ErrUnavailable, "cannot protect guest %s: this node has no valid lease", p.Name)
 	case p.Epoch != g.epoch:
-		return model.Errorf(model.ErrConflict, "guest %s cannot be protected with epoch %d: the lease is of epoch %d", p.Name, p.Epoch, g.epoch)
+		return model.Errorf(model.ErrConflict, "cannot protect guest %s in epoch %d: the lease belongs to epoch %d",
+			p.Name, p.Epoch, g.epoch)
 	case !g.mayRun(now):
-		return model.Errorf(model.ErrUnavailable, "guest %s cannot be protected: the lease is too short for the watchdog: try again in a second", p.Name)
+		return model.Errorf(model.ErrUnavailable,
+			"cannot protect guest %s: the remaining lease is too short for the watchdog; retry in a second", p.Name)
 	}
 	m := member{Group: p, state: Running, since: now}
 	if i, found := g.find(p.Name); found {
 		old := g.members[i]
 		if old.state == Killing {
-			return model.Errorf(model.ErrBusy, "guest %s cannot be protected: its processes of epoch %d are being killed", p.Name, old.Epoch)
+			return model.Errorf(model.ErrBusy,
+				"cannot protect guest %s: its processes from epoch %d are still being killed", p.Name, old.Epoch)
 		}
 		if old.Cgroup != p.Cgroup {
-			return model.Errorf(model.ErrExists, "guest %s is protected already, in cgroup %s", p.Name, old.Cgroup)
+			return model.Errorf(model.ErrExists, "guest %s is already protected in cgroup %s", p.Name, old.Cgroup)
 		}
 		m.state, m.since = old.state, old.since
 	}
@@ -291,7 +297,9 @@ func (g *Guard) unprotect(now time.Duration, name string) error {
 		return nil
 	}
 	if g.members[i].state != Running || !g.mayRun(now) {
-		return model.Errorf(model.ErrBusy, "guest %s cannot be released: it is %s; it is let go when the lease is renewed, or killed when the node was fenced",
+		return model.Errorf(model.ErrBusy,
+			"cannot release guest %s: it is %s; it resumes when the lease is renewed, or is killed if the node "+
+				"was fenced",
 			name, g.members[i].state)
 	}
 	g.members = slices.Delete(g.members, i, i+1)
@@ -380,14 +388,14 @@ func (g *Guard) condemn(now time.Duration) {
 		reason := ""
 		switch {
 		case m.state == Killing && now >= m.since+g.p.Watchdog:
-			reason = fmt.Sprintf("guest %s does not die", m.Name)
+			reason = fmt.Sprintf("guest %s cannot be killed", m.Name)
 		case m.state == Freezing && now >= m.since+g.p.confirmWithin():
-			reason = fmt.Sprintf("guest %s does not freeze", m.Name)
+			reason = fmt.Sprintf("guest %s cannot be frozen", m.Name)
 		case m.OnDeadline != ResetMachine || m.state == Killing:
 		case g.leased && now >= g.freezeAt():
-			reason = fmt.Sprintf("the lease ended, and writes of guest %s may be under way", m.Name)
+			reason = fmt.Sprintf("the lease expired, and guest %s may have writes in flight", m.Name)
 		case !g.leased && now >= m.since+g.p.Watchdog:
-			reason = fmt.Sprintf("no lease came, and writes of guest %s may be under way", m.Name)
+			reason = fmt.Sprintf("no lease was obtained, and guest %s may have writes in flight", m.Name)
 		}
 		if reason == "" {
 			continue

@@ -182,7 +182,7 @@ func TestAFreezeThatIsNotConfirmedEndsInAReset(t *testing.T) {
 	g := group("100", 3)
 	d.step(10*sec, lease.Tick{}, lease.Freeze{Group: g})
 	d.step(10*sec+749*ms, lease.Tick{}, lease.Freeze{Group: g})
-	reset := lease.Reset{Reason: "guest 100 does not freeze"}
+	reset := lease.Reset{Reason: "guest 100 cannot be frozen"}
 	d.step(10*sec+750*ms, lease.Tick{}, lease.Kill{Group: g}, reset)
 	d.step(10*sec+760*ms, lease.Tick{}, lease.Kill{Group: g})
 	// Nothing makes it feed again, a renewal and a late death included.
@@ -195,7 +195,7 @@ func TestAGroupThatDoesNotDieEndsInAReset(t *testing.T) {
 	g := group("100", 3)
 	d.step(2*sec, lease.FenceOrder{Epoch: 4}, lease.Kill{Group: g})
 	d.step(6999*ms, lease.Tick{}, lease.Kill{Group: g})
-	d.step(7*sec, lease.Tick{}, lease.Kill{Group: g}, lease.Reset{Reason: "guest 100 does not die"})
+	d.step(7*sec, lease.Tick{}, lease.Kill{Group: g}, lease.Reset{Reason: "guest 100 cannot be killed"})
 }
 
 func TestAGroupOfAStorageWithLateWritesResetsTheMachineAtTheDeadline(t *testing.T) {
@@ -206,7 +206,7 @@ func TestAGroupOfAStorageWithLateWritesResetsTheMachineAtTheDeadline(t *testing.
 	d.step(1*sec, lease.Renewal{Epoch: 3, Deadline: 11 * sec}, lease.Feed{})
 	d.step(1*sec, lease.ProtectGroup{Group: g})
 	d.step(10*sec, lease.Tick{}, lease.Kill{Group: g},
-		lease.Reset{Reason: "the lease ended, and writes of guest 100 may be under way"})
+		lease.Reset{Reason: "the lease expired, and guest 100 may have writes in flight"})
 	d.step(10*sec+10*ms, lease.Done{Dead: []string{"100"}})
 	d.refuse(10*sec+10*ms, lease.ProtectGroup{Group: g}, model.ErrUnavailable)
 }

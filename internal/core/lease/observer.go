@@ -109,9 +109,10 @@ func (o *Observer) absent(now time.Duration) (why string, wait time.Duration) {
 	case !ok:
 		return "", 0
 	case now-own.arrived >= grace:
-		return fmt.Sprintf("this node has renewed nothing itself for %v", round(now-own.arrived)), 0
+		return fmt.Sprintf("this node has not renewed its own lease for %v", round(now-own.arrived)), 0
 	case o.back != math.MinInt64 && now-o.back < grace:
-		return fmt.Sprintf("this node is back for %v of %v itself", round(now-o.back), round(grace)), grace - (now - o.back)
+		return fmt.Sprintf("this node has only been back for %v of the required %v",
+			round(now-o.back), round(grace)), grace - (now - o.back)
 	}
 	return "", 0
 }
@@ -121,25 +122,26 @@ func (o *Observer) absent(now time.Duration) (why string, wait time.Duration) {
 func (o *Observer) MayTake(node string, now time.Duration) Verdict {
 	n, ok := o.nodes[node]
 	if !ok {
-		return Verdict{Reason: "it has no liveness record that this node has seen"}
+		return Verdict{Reason: "this node has not seen a liveness record for it"}
 	}
 	v := Verdict{Live: n.live, Revision: n.revision, Present: o.Present(now)}
 	v.Silent = min(now-n.arrived, v.Present)
 	silence, need := now-n.arrived, o.p.TakeAfter()
 	switch {
 	case n.live.Fenced:
-		v.May, v.Reason = true, fmt.Sprintf("fenced by %s with epoch %d", n.live.By, n.live.Epoch)
+		v.May, v.Reason = true, fmt.Sprintf("fenced by %s in epoch %d", n.live.By, n.live.Epoch)
 	case n.live.Left:
-		v.May, v.Reason = true, "it left in good order, with no guest running"
+		v.May, v.Reason = true, "it stopped cleanly with no running guests"
 	case silence < need:
 		v.Wait = need - silence
-		v.Reason = fmt.Sprintf("silent for %v of %v", round(silence), round(need))
+		v.Reason = fmt.Sprintf("unresponsive for %v of the required %v", round(silence), round(need))
 	default:
 		if why, wait := o.absent(now); why != "" {
-			v.Wait, v.Reason = wait, fmt.Sprintf("silent for %v, but %s", round(silence), why)
+			v.Wait, v.Reason = wait, fmt.Sprintf("unresponsive for %v, but %s", round(silence), why)
 			return v
 		}
-		v.May, v.Reason = true, fmt.Sprintf("silent for %v, longer than its lease can last (%v)", round(silence), round(need))
+		v.May, v.Reason = true, fmt.Sprintf("unresponsive for %v, longer than its lease can last (%v)",
+			round(silence), round(need))
 	}
 	return v
 }

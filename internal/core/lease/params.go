@@ -51,7 +51,7 @@ func Profile(name string) (Params, error) {
 		// For a network that loses nothing for as long as this: a node that died is taken over after 5.51 s.
 		p.Lease, p.Renew, p.Watchdog = 5*time.Second, 250*time.Millisecond, 3*time.Second
 	default:
-		return Params{}, model.Invalidf("ha-profile", "%q is no profile: use default or fast", name)
+		return Params{}, model.Invalidf("ha-profile", "unknown profile %q; use default or fast", name)
 	}
 	return p, nil
 }
@@ -89,20 +89,29 @@ func (p Params) drift() time.Duration {
 func (p Params) Validate() error {
 	switch {
 	case p.Lease <= 0 || p.Renew <= 0 || p.Watchdog <= 0 || p.FreezeMargin <= 0:
-		return model.Invalidf("lease", "lease, renewal, watchdog and freeze margin must all be longer than 0")
+		return model.Invalidf("lease",
+			"the lease, renewal interval, watchdog timeout and freeze margin must all be greater than 0")
 	case p.Lease > time.Hour:
-		return model.Invalidf("lease", "a lease of %v is longer than an hour: nobody would wait that long for a failover", p.Lease)
+		return model.Invalidf("lease",
+			"a lease of %v exceeds the maximum of one hour and would delay recovery for too long", p.Lease)
 	case p.InFlight < 0:
-		return model.Invalidf("in-flight", "the time for writes in flight must not be negative, it is %v", p.InFlight)
+		return model.Invalidf("in-flight", "the allowance for in-flight writes must not be negative, got %v",
+			p.InFlight)
 	case p.ClockErrorPPM < 0 || p.ClockErrorPPM > 100_000:
-		return model.Invalidf("clock-error", "the clock error must be 0 to 100000 ppm, it is %d", p.ClockErrorPPM)
+		return model.Invalidf("clock-error", "the clock error must be between 0 and 100000 ppm, got %d",
+			p.ClockErrorPPM)
 	case p.Lease < 3*p.Renew:
-		return model.Invalidf("renew", "a lease of %v with a renewal every %v ends after two lost renewals: renew at least three times in a lease", p.Lease, p.Renew)
+		return model.Invalidf("renew",
+			"a lease of %v renewed every %v expires after two lost renewals; renew at least three times per lease",
+			p.Lease, p.Renew)
 	case p.Watchdog+p.FreezeMargin+2*p.Renew > p.Lease:
-		return model.Invalidf("watchdog", "watchdog %v, freeze margin %v and two renewals of %v do not fit in the lease of %v: "+
-			"the watchdog of a healthy node would go hungry", p.Watchdog, p.FreezeMargin, p.Renew, p.Lease)
+		return model.Invalidf("watchdog",
+			"watchdog timeout %v, freeze margin %v and two renewal intervals of %v exceed the lease of %v, so "+
+				"the watchdog could reset a healthy node", p.Watchdog, p.FreezeMargin, p.Renew, p.Lease)
 	case p.secondOrder() > p.InFlight:
-		return model.Invalidf("in-flight", "with a clock error of %d ppm a holder may outlast the taker's wait by %v: the time for writes in flight must be longer than that",
+		return model.Invalidf("in-flight",
+			"with a clock error of %d ppm, a lease can outlast the recovering node's wait by %v; "+
+				"the allowance for in-flight writes must be longer than that",
 			p.ClockErrorPPM, p.secondOrder())
 	}
 	return nil

@@ -84,7 +84,9 @@ func (s Source) converge(now time.Duration, p Pace) (Source, []Action) {
 
 func (s Source) allow(d time.Duration, p Pace) (Source, []Action) {
 	s.Downtime = d
-	line := report("the guest writes memory as fast as it is copied (%d MiB left after %d rounds): allowing a pause of %d ms",
+	line := report(
+		"the guest dirties memory as fast as it is copied (%d MiB left after %d rounds); "+
+			"raising the downtime limit to %d ms",
 		p.Left>>20, s.round-1, d.Milliseconds())
 	return s, []Action{line, SetDowntime{Downtime: d}}
 }
@@ -108,7 +110,9 @@ func (s Source) throttle(now time.Duration, p Pace) (Source, []Action) {
 		s.Throttle, s.throttled = steps[s.step], s.round
 		s.step++
 		actions := []Action{
-			report("the guest still writes memory as fast as it is copied (%d MiB left after %d rounds): slowing its processors down by %d %%",
+			report(
+				"the guest still dirties memory as fast as it is copied (%d MiB left after %d rounds); "+
+					"throttling its vCPUs by %d %%",
 				p.Left>>20, s.round-1, s.Throttle),
 			SetThrottle{Percent: s.Throttle},
 		}
@@ -120,6 +124,7 @@ func (s Source) throttle(now time.Duration, p Pace) (Source, []Action) {
 	case since < lastRounds:
 		return s, nil
 	}
-	return s.fail(now, fmt.Sprintf("the guest writes memory faster than the network carries it, even with its processors slowed down by %d %%: "+
-		"try again when it is less busy, or with post-copy", s.Throttle))
+	return s.fail(now, fmt.Sprintf(
+		"the guest dirties memory faster than the network can transfer it, even with its vCPUs throttled by %d "+
+			"%%; retry when it is less busy, or use post-copy", s.Throttle))
 }

@@ -50,7 +50,7 @@ func (s Source) mirrored(now time.Duration, m Mirrored) (Source, []Action) {
 		return s, nil
 	}
 	s, actions := s.transfer(now)
-	return s, append([]Action{report("the disks are copied: %.1f MiB; now what the guest writes goes to both", mib(m.Copied))}, actions...)
+	return s, append([]Action{report("disks copied (%.1f MiB); guest writes are now mirrored to both nodes", mib(m.Copied))}, actions...)
 }
 
 // copying reports that the guest writes to both sides.

@@ -267,7 +267,7 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{
 				99 * s,
 				Migration{Status: "postcopy-paused"},
-				"cleanup: Forsake{Reason:the connection to the target was lost before it had all of the guest's memory} Remove",
+				"cleanup: Forsake{Reason:the connection to the target was lost before it had received all guest memory} Remove",
 			},
 			{99 * s, Done{}, "done: Finish(false)"},
 		},
@@ -281,7 +281,7 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 			{
 				4 * s,
 				Migration{Status: "failed"},
-				"cleanup: Forsake{Reason:the connection to the target was lost before it had all of the guest's memory} Remove",
+				"cleanup: Forsake{Reason:the connection to the target was lost before it had received all guest memory} Remove",
 			},
 		},
 		"all was copied while the store could not be asked": {
@@ -290,11 +290,11 @@ func TestSourceDialoguesInPostcopy(t *testing.T) {
 		},
 		"QEMU dies with memory that is needed": {
 			{3 * s, Decided{Theirs}, "postcopy:"},
-			{4 * s, Gone{}, "done: Forsake{Reason:QEMU on the source ended before it had sent all of the guest's memory} Finish(false)"},
+			{4 * s, Gone{}, "done: Forsake{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
 		},
 		"QEMU dies before the store has decided": {
 			{3 * s, Gone{}, "ownership:"},
-			{3 * s, Decided{Theirs}, "done: Forsake{Reason:QEMU on the source ended before it had sent all of the guest's memory} Finish(false)"},
+			{3 * s, Decided{Theirs}, "done: Forsake{Reason:QEMU on the source exited before it had sent all guest memory} Finish(false)"},
 		},
 		"a cancel would cost the guest its memory": {
 			{3 * s, Cancel{}, "ownership:"},
@@ -616,12 +616,12 @@ func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t
 			{110 * time.Second, Tick{}, "settle: Settle"},
 		}},
 		// A copy that goes over slowly is looked at all the time; a QEMU that waits for the target answers nobody.
-		"QEMU does not answer": {begin, []talk{
+		"QEMU does not respond": {begin, []talk{
 			{6 * time.Second, Mirrored{}, "disks:"},
 			{10 * time.Second, Tick{}, "disks:"},
 			{11 * time.Second, Tick{}, "settle: Settle"},
 		}},
-		"QEMU does not answer while the memory follows": {ready, []talk{
+		"QEMU does not respond while the memory follows": {ready, []talk{
 			{4 * time.Second, Tick{}, "precopy:"},
 			{6 * time.Second, Tick{}, "settle: Brake Settle"},
 		}},

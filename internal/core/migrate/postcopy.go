@@ -12,8 +12,10 @@ func postcopying(status string) bool { return strings.HasPrefix(status, "postcop
 // leap switches to post-copy: the guest stands still from now on, and goes on at the target.
 func (s Source) leap(now time.Duration, p Pace) (Source, []Action) {
 	s.split = true
-	return s.enter(PhaseSwitchover, now, report("the guest writes memory as fast as it is copied (%d MiB left after %d rounds): "+
-		"it goes on at the target now and fetches the rest from here", p.Left>>20, s.round-1), Split{})
+	return s.enter(PhaseSwitchover, now, report(
+		"the guest dirties memory as fast as it is copied (%d MiB left after %d rounds); "+
+			"switching to post-copy: it resumes on the target and fetches the remaining memory from this node",
+		p.Left>>20, s.round-1), Split{})
 }
 
 // Resume is the state of a source whose guest runs on the target and fetches its memory from here, for an agent that finds it so.
@@ -41,20 +43,20 @@ func (s Source) serving(now time.Duration, ev Event) (Source, []Action) {
 		s.Reason = e.Reason
 		return s.enter(PhaseCleanup, now, Remove{})
 	case Cancel:
-		return s, []Action{report("too late to cancel: the guest runs on the target")}
+		return s, []Action{report("too late to cancel: the guest is running on the target")}
 	}
 	return s, nil
 }
 
 // forsake: the rest of the memory is lost with the process here.
 func (s Source) forsake() (Source, []Action) {
-	reason := "QEMU on the source ended before it had sent all of the guest's memory"
+	reason := "QEMU on the source exited before it had sent all guest memory"
 	s, actions := s.finish(false, reason+anew)
 	return s, append([]Action{Forsake{Reason: reason}}, actions...)
 }
 
 // anew is what becomes of a guest that has lost a part of its memory.
-const anew = ": the guest is started anew on the target"
+const anew = "; the guest is restarted on the target"
 
 func (s Source) served(now time.Duration, m Migration) (Source, []Action) {
 	switch m.Status {
@@ -62,7 +64,7 @@ func (s Source) served(now time.Duration, m Migration) (Source, []Action) {
 		s.Journal = s.Journal.End(now, PhasePostcopy)
 		return s.enter(PhaseCleanup, now, Remove{})
 	case "postcopy-paused", "failed": // the stream outlives a network that breaks, but not the loss of an end
-		s.Reason = "the connection to the target was lost before it had all of the guest's memory"
+		s.Reason = "the connection to the target was lost before it had received all guest memory"
 		return s.enter(PhaseCleanup, now, Forsake{Reason: s.Reason}, Remove{})
 	}
 	return s, nil
@@ -75,7 +77,7 @@ func (t Target) fetching(now time.Duration, ev Event) (Target, []Action) {
 		return t.fetched(now, e)
 	case Tick:
 		if now-max(t.since, t.heard) >= t.LostLimit {
-			return t.lose(now, fmt.Sprintf("QEMU has not answered for %s", t.LostLimit))
+			return t.lose(now, fmt.Sprintf("QEMU has not responded for %s", t.LostLimit))
 		}
 	case Frozen:
 		t.heard = now
@@ -84,7 +86,7 @@ func (t Target) fetching(now time.Duration, ev Event) (Target, []Action) {
 	case Failed:
 		return t.lose(now, e.Reason)
 	case Gone:
-		return t.finish(true, "QEMU ended while the guest fetched its memory")
+		return t.finish(true, "QEMU exited while the guest was fetching its memory")
 	}
 	return t, nil
 }
@@ -93,7 +95,7 @@ func (t Target) fetched(now time.Duration, m Migration) (Target, []Action) {
 	t.heard = now
 	switch m.Status {
 	case "completed":
-		return t.finish(true, "all of the guest's memory is here")
+		return t.finish(true, "all guest memory has been received")
 	case "postcopy-paused", "failed":
 		return t.lose(now, "the connection to the source was lost")
 	}
@@ -102,6 +104,6 @@ func (t Target) fetched(now time.Duration, m Migration) (Target, []Action) {
 
 // lose ends a guest that will never have its memory back. It is this node's own, so it can be started anew here.
 func (t Target) lose(now time.Duration, reason string) (Target, []Action) {
-	t.Reason = "the rest of the guest's memory is lost: " + reason
-	return t.enter(PhaseCleanup, now, report("%s; it has to be started anew", t.Reason), Remove{})
+	t.Reason = "the remaining guest memory is lost: " + reason
+	return t.enter(PhaseCleanup, now, report("%s; the guest must be restarted", t.Reason), Remove{})
 }

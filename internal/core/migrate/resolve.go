@@ -92,13 +92,13 @@ func Resolve(f Facts) Decision {
 	case f.Intent:
 		return resolveTarget(f)
 	case !f.Owner && f.QEMU == "":
-		return Decision{StepNothing, VerdictMoved, "the guest is another node's"}
+		return Decision{StepNothing, VerdictMoved, "the guest belongs to another node"}
 	case !f.Owner && f.Role == RoleSource && postcopying(f.Migration):
-		return Decision{StepNothing, VerdictSplit, "the guest is another node's and fetches its memory from here"}
+		return Decision{StepNothing, VerdictSplit, "the guest belongs to another node and is fetching its memory from this node"}
 	case !f.Owner:
-		return Decision{Step: StepDestroy, Reason: "the guest is another node's: its process here must never run again"}
+		return Decision{Step: StepDestroy, Reason: "the guest belongs to another node; its local process must never run again"}
 	case f.QEMU == "":
-		return Decision{StepNothing, VerdictStopped, "the guest is this node's and has no process"}
+		return Decision{StepNothing, VerdictStopped, "the guest belongs to this node and has no process"}
 	default:
 		return resolveOwn(f)
 	}
@@ -109,13 +109,13 @@ func Resolve(f Facts) Decision {
 func resolveSilent(f Facts) Decision {
 	switch {
 	case f.Intent && (f.Role == RoleSource || f.GiveUp || !f.Live):
-		return Decision{Step: StepRelease, Reason: "QEMU does not answer: the source keeps the guest"}
+		return Decision{Step: StepRelease, Reason: "QEMU does not respond; the guest stays on the source"}
 	case !f.Intent && !f.Owner && (f.Role == RoleTarget || !f.Word):
-		return Decision{Step: StepDestroy, Reason: "the guest is another node's: its silent process here must never run again"}
+		return Decision{Step: StepDestroy, Reason: "the guest belongs to another node; its unresponsive local process must never run again"}
 	case !f.Intent && f.Owner && f.Role == RoleSource:
-		return Decision{Step: StepBreak, Reason: "QEMU waits for the target and does not answer: breaking their connection"}
+		return Decision{Step: StepBreak, Reason: "QEMU is blocked on the target and does not respond; closing the migration connection"}
 	default:
-		return Decision{Step: StepWait, Reason: "QEMU does not answer"}
+		return Decision{Step: StepWait, Reason: "QEMU does not respond"}
 	}
 }
 
@@ -125,26 +125,26 @@ func resolveSource(f Facts) Decision {
 	arrived := f.Migration == "completed" && !f.Word || postcopying(f.Migration)
 	switch {
 	case arrived && f.QEMU != "" && f.Waited < f.Grace:
-		return Decision{Step: StepWait, Reason: "the target can take the guest: waiting for that"}
+		return Decision{Step: StepWait, Reason: "waiting for the target to take over the guest"}
 	default:
-		return Decision{Step: StepRelease, Reason: "the migration does not go on: the guest stays here"}
+		return Decision{Step: StepRelease, Reason: "the migration cannot continue; the guest stays on this node"}
 	}
 }
 
 func resolveTarget(f Facts) Decision {
 	switch {
 	case f.QEMU == "":
-		return Decision{Step: StepRelease, Reason: "no process waits for the guest here: the source keeps it"}
+		return Decision{Step: StepRelease, Reason: "this node has no process for the incoming guest; the guest stays on the source"}
 	case !f.Live:
-		return Decision{Step: StepRelease, Reason: "this node was fenced since: the source keeps the guest"}
+		return Decision{Step: StepRelease, Reason: "this node was fenced during the migration; the guest stays on the source"}
 	case f.Migration == "completed" && f.Word && !f.GiveUp:
-		return Decision{Step: StepWait, Reason: "the guest arrived: waiting for the source's word that it cannot go on there"}
+		return Decision{Step: StepWait, Reason: "the guest state was received; waiting for the source to confirm that it cannot resume the guest"}
 	case f.Migration == "completed" && !f.Word || postcopying(f.Migration):
-		return Decision{Step: StepCommit, Reason: "the guest arrived: it becomes this node's own"}
+		return Decision{Step: StepCommit, Reason: "the guest state was received; this node is taking ownership"}
 	case f.Migration == "failed" || f.Migration == "" || f.GiveUp:
-		return Decision{Step: StepRelease, Reason: "the guest did not arrive: the source keeps it"}
+		return Decision{Step: StepRelease, Reason: "the guest state was not received; the guest stays on the source"}
 	default:
-		return Decision{Step: StepWait, Reason: "the guest is still arriving"}
+		return Decision{Step: StepWait, Reason: "the guest state is still being received"}
 	}
 }
 
@@ -152,29 +152,29 @@ func resolveTarget(f Facts) Decision {
 func resolveOwn(f Facts) Decision {
 	switch {
 	case f.QEMU == "inmigrate":
-		return Decision{Step: StepDestroy, Reason: "a process that waits for a guest is left over"}
+		return Decision{Step: StepDestroy, Reason: "a process is left over from an incoming migration"}
 	case copying(f.Migration):
-		return Decision{Step: StepCancel, Reason: "the intent is gone: stopping the copy"}
+		return Decision{Step: StepCancel, Reason: "the migration record was removed; stopping the transfer"}
 	case f.Migration == "cancelling":
-		return Decision{Step: StepWait, Reason: "QEMU is stopping the copy"}
+		return Decision{Step: StepWait, Reason: "QEMU is stopping the transfer"}
 	case postcopying(f.Migration) && f.Role == RoleSource && f.QEMU != "running":
-		return Decision{Step: StepDestroy, Reason: "the guest was on its way by post-copy, and QEMU does not let it go on here"}
+		return Decision{Step: StepDestroy, Reason: "a post-copy migration had started, and QEMU cannot resume the guest on this node"}
 	case postcopying(f.Migration) && f.Proven && (f.QEMU == "running" || !f.WasRunning):
-		return Decision{StepNothing, VerdictSplit, "the guest runs here and fetches its memory from the source"}
+		return Decision{StepNothing, VerdictSplit, "the guest is running on this node and fetching its memory from the source"}
 	case f.QEMU == "running":
-		return Decision{StepNothing, VerdictHere, "the guest runs here"}
+		return Decision{StepNothing, VerdictHere, "the guest is running on this node"}
 	case f.Role == RoleTarget && f.Migration != "completed" && !postcopying(f.Migration):
-		return Decision{Step: StepDestroy, Reason: "the guest did not arrive whole"}
+		return Decision{Step: StepDestroy, Reason: "the guest state was not received completely"}
 	case !f.Proven && (f.QEMU == "postmigrate" || f.Role == RoleTarget || f.Word && f.Migration == "failed"): // a switch to post-copy can end so, too
-		return Decision{Step: StepDestroy, Reason: "another node may have run the guest since: the memory here is old"}
+		return Decision{Step: StepDestroy, Reason: "another node may have run the guest in the meantime; the local memory state is stale"}
 	case !f.WasRunning:
-		return Decision{StepNothing, VerdictHere, "the guest is here, paused as it was"}
+		return Decision{StepNothing, VerdictHere, "the guest is on this node and remains paused"}
 	case f.Refused >= maxRefused:
-		return Decision{Step: StepDestroy, Reason: "QEMU refuses to let the guest go on"}
+		return Decision{Step: StepDestroy, Reason: "QEMU refuses to resume the guest"}
 	case f.QEMU == "paused" || f.QEMU == "postmigrate" || f.QEMU == "finish-migrate":
-		return Decision{Step: StepResume, Reason: "the guest is this node's own: letting it go on"}
+		return Decision{Step: StepResume, Reason: "the guest belongs to this node; resuming it"}
 	default:
-		return Decision{StepNothing, VerdictHere, "the guest is here, " + f.QEMU}
+		return Decision{StepNothing, VerdictHere, "the guest is on this node in state " + f.QEMU}
 	}
 }
 

@@ -70,7 +70,7 @@ func (s Source) Step(now time.Duration, ev Event) (Source, []Action) {
 		if s.Phase != PhasePrecopy && s.Phase != PhaseDisks {
 			return s, nil
 		}
-		return s.fail(now, "the cluster lost its quorum, so the guest cannot change its node")
+		return s.fail(now, "the cluster lost quorum, so the guest cannot be transferred to another node")
 	case Gone:
 		return s.gone(now)
 	case Done:
@@ -124,7 +124,7 @@ func (s Source) fail(now time.Duration, reason string) (Source, []Action) {
 	if s.Phase == PhaseCheck || s.Phase == "" {
 		return s.finish(false, reason)
 	}
-	actions := []Action{report("giving the migration up: %s", reason), Settle{}}
+	actions := []Action{report("aborting the migration: %s", reason), Settle{}}
 	if s.Phase == PhasePrecopy {
 		// Without a quorum the intent cannot be deleted yet; the guest runs on here meanwhile.
 		actions = append([]Action{Brake{}}, actions...)
@@ -135,9 +135,10 @@ func (s Source) fail(now time.Duration, reason string) (Source, []Action) {
 func (s Source) cancel(now time.Duration) (Source, []Action) {
 	switch {
 	case s.split: // the guest can only go on at the target: giving up would cost it its memory
-		return s, []Action{report("too late to cancel: the guest is going on at the target")}
+		return s, []Action{report("too late to cancel: the guest is resuming on the target")}
 	case s.Phase == PhaseOwnership:
-		return s, []Action{report("too late to cancel: the memory is on the target, the store decides who goes on")}
+		return s, []Action{report("too late to cancel: the memory has been transferred, and the " +
+			"configuration store decides which node resumes the guest")}
 	}
 	return s.fail(now, "cancelled by the user")
 }
@@ -145,9 +146,9 @@ func (s Source) cancel(now time.Duration) (Source, []Action) {
 func (s Source) gone(now time.Duration) (Source, []Action) {
 	s.ended = true
 	if s.Phase == PhaseOwnership {
-		return s, []Action{report("QEMU on this node ended after the memory was sent; the target goes on")}
+		return s, []Action{report("QEMU on this node exited after the memory was sent; the target continues")}
 	}
-	return s.fail(now, "QEMU on this node ended during the migration")
+	return s.fail(now, "QEMU on this node exited during the migration")
 }
 
 func (s Source) progress(now time.Duration, p Progress) (Source, []Action) {
@@ -182,7 +183,7 @@ func (s Source) note(now time.Duration, p Progress) (Source, []Action) {
 	if ended == nil || ended.Round > loggedRounds && ended.Round%10 != 0 {
 		return s, nil
 	}
-	return s, []Action{report("round %d: %d pages, %.1f MiB in %d ms; the guest writes %.1f MiB/s",
+	return s, []Action{report("round %d: %d pages, %.1f MiB in %d ms; dirty rate %.1f MiB/s",
 		ended.Round, ended.Pages, mib(ended.Bytes), ended.MS, mib(ended.DirtyBytesPerSec))}
 }
 
@@ -222,7 +223,7 @@ func (s Source) migration(now time.Duration, m Migration) (Source, []Action) {
 	case postcopying(m.Status) && s.split:
 		return s.enter(PhaseOwnership, now)
 	case m.Status == "failed" || m.Status == "cancelled":
-		reason := "the copy of the memory broke off"
+		reason := "the memory transfer was interrupted"
 		if m.Reason != "" {
 			reason += ": " + m.Reason
 		}
@@ -249,11 +250,12 @@ func (s Source) decided(now time.Duration, f Fate) (Source, []Action) {
 	case f == Theirs && s.split && !s.copied && s.ended:
 		return s.forsake()
 	case f == Theirs && s.split && !s.copied:
-		return s.enter(PhasePostcopy, now, report("the guest runs on the target, which fetches the rest of its memory from here"))
+		return s.enter(PhasePostcopy, now, report(
+			"the guest is running on the target and fetching its remaining memory from this node"))
 	case f == Theirs:
 		return s.enter(PhaseCleanup, now, Remove{})
 	case f == Mine && s.Phase != PhaseIntent:
-		return s.fail(now, "the migration was called off on another node")
+		return s.fail(now, "the migration was cancelled on another node")
 	}
 	return s, nil
 }
@@ -275,19 +277,24 @@ func (s Source) tick(now time.Duration) (Source, []Action) {
 	switchover, ownership := s.limits()
 	switch {
 	case s.deaf(now):
-		return s.fail(now, fmt.Sprintf("QEMU on this node has not answered for %s, and may wait for the target to write to the disks: "+
-			"check the network to the target, and its storage", switchover))
+		return s.fail(now, fmt.Sprintf(
+			"QEMU on this node has not responded for %s and may be waiting for disk writes on the target; "+
+				"check the network to the target and its storage", switchover))
 	case s.disksStalled(now):
-		return s.fail(now, fmt.Sprintf("nothing of the disks could be copied for %s: check the network to the target, and its storage", s.diskLimit()))
+		return s.fail(now, fmt.Sprintf(
+			"the disk copy made no progress for %s; check the network to the target and its storage", s.diskLimit()))
 	case s.Phase == PhasePrecopy && s.round > 1 && spent >= limit: // all of the memory went once; until then StallLimit holds
-		return s.fail(now, fmt.Sprintf("the memory could not be copied within %s even with a pause of %d ms: "+
-			"the guest writes too fast, try again when it is less busy", limit, s.Downtime.Milliseconds()))
+		return s.fail(now, fmt.Sprintf(
+			"the memory could not be copied within %s, even with a downtime limit of %d ms: the guest dirties "+
+				"memory too fast; retry when it is less busy", limit, s.Downtime.Milliseconds()))
 	case s.Phase == PhasePrecopy && now-s.grew >= s.Config.StallLimit:
-		return s.fail(now, fmt.Sprintf("nothing could be copied for %s: check the network to the target", s.Config.StallLimit))
+		return s.fail(now, fmt.Sprintf("the transfer made no progress for %s; check the network to the target",
+			s.Config.StallLimit))
 	case s.Phase == PhaseSwitchover && spent >= switchover:
-		return s.fail(now, fmt.Sprintf("the last part of the memory did not arrive within %s: check the network to the target", switchover))
+		return s.fail(now, fmt.Sprintf(
+			"the final memory transfer did not complete within %s; check the network to the target", switchover))
 	case s.Phase == PhaseOwnership && spent >= ownership:
-		return s.fail(now, fmt.Sprintf("the target did not take the guest over within %s", ownership))
+		return s.fail(now, fmt.Sprintf("the target did not take over the guest within %s", ownership))
 	case s.Phase == PhaseOwnership:
 		return s.confirm(now, nil)
 	}
@@ -304,13 +311,14 @@ func (s Source) settling(now time.Duration, ev Event) (Source, []Action) {
 	case e.Verdict == VerdictMoved && s.split && !s.copied:
 		return s.forsake()
 	case e.Verdict == VerdictSplit:
-		return s.enter(PhasePostcopy, now, report("the guest runs on the target all the same (%s)", s.Reason))
+		return s.enter(PhasePostcopy, now, report("the guest is running on the target despite the error (%s)",
+			s.Reason))
 	case e.Verdict == VerdictMoved:
-		return s.finish(true, "the guest runs on the target ("+s.Reason+")")
+		return s.finish(true, "the guest is running on the target ("+s.Reason+")")
 	case e.Verdict == VerdictHere:
 		return s.finish(false, s.Reason+"; the guest stays on this node")
 	default:
-		return s.finish(false, s.Reason+"; the guest does not run any more")
+		return s.finish(false, s.Reason+"; the guest is no longer running")
 	}
 }
 
@@ -326,7 +334,7 @@ func (s Source) cleaning(ev Event) (Source, []Action) {
 	if s.Reason != "" {
 		return s.finish(false, s.Reason+anew+uncleaned)
 	}
-	return s.finish(true, "the guest runs on the target"+uncleaned)
+	return s.finish(true, "the guest is running on the target"+uncleaned)
 }
 
 func (s Source) finish(ok bool, reason string) (Source, []Action) {

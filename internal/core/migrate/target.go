@@ -51,7 +51,7 @@ func (t Target) Step(now time.Duration, ev Event) (Target, []Action) {
 	case Failed:
 		return t.fail(now, e.Reason)
 	case Gone:
-		return t.fail(now, "QEMU on the target ended during the migration")
+		return t.fail(now, "QEMU on the target exited during the migration")
 	case Abort:
 		return t.fail(now, e.Reason)
 	case Migration:
@@ -60,7 +60,7 @@ func (t Target) Step(now time.Duration, ev Event) (Target, []Action) {
 		return t.arrived(now)
 	case Decided:
 		if e.Fate != Pending {
-			return t.fail(now, "the source called the migration off")
+			return t.fail(now, "the source cancelled the migration")
 		}
 	case Tick:
 		return t.waiting(now)
@@ -77,7 +77,8 @@ func (t Target) waiting(now time.Duration) (Target, []Action) {
 	spent := now - t.since
 	switch {
 	case spent >= t.Limit+askPatience:
-		return t.fail(now, fmt.Sprintf("the memory did not arrive within %s, and the source is not at work on that any more", spent))
+		return t.fail(now, fmt.Sprintf("the memory was not received within %s, and the source is no longer sending it",
+			spent))
 	case spent >= t.Limit:
 		return t, []Action{Ask{}}
 	}
@@ -123,14 +124,14 @@ func (t Target) enter(p Phase, now time.Duration, actions ...Action) (Target, []
 
 func (t Target) fail(now time.Duration, reason string) (Target, []Action) {
 	t.Reason = reason
-	return t.enter(PhaseSettle, now, report("giving the migration up: %s", reason), Settle{})
+	return t.enter(PhaseSettle, now, report("aborting the migration: %s", reason), Settle{})
 }
 
 func (t Target) migration(now time.Duration, m Migration) (Target, []Action) {
 	if m.Status != "failed" && m.Status != "cancelled" {
 		return t.arrived(now)
 	}
-	reason := "the target could not load the guest"
+	reason := "the target could not load the guest state"
 	if m.Reason != "" {
 		reason += ": " + m.Reason
 	}
@@ -146,7 +147,7 @@ func (t Target) owning(now time.Duration, ev Event) (Target, []Action) {
 	case e.Fate == Mine:
 		return t.enter(PhaseCleanup, now, Continue{})
 	default:
-		return t.fail(now, "the source took the guest back")
+		return t.fail(now, "the source reclaimed the guest")
 	}
 }
 
@@ -165,10 +166,11 @@ func (t Target) starting(now time.Duration, ev Event) (Target, []Action) {
 		return u, append([]Action{Announce{}}, actions...)
 	case Failed:
 		if lost {
-			return t.finish(true, t.Reason+"; its process could not be ended: "+e.Reason)
+			return t.finish(true, t.Reason+"; its process could not be stopped: "+e.Reason)
 		}
 		t.Reason = e.Reason
-		return t.enter(PhaseSettle, now, report("the guest belongs to this node now but does not continue: %s", e.Reason), Settle{})
+		return t.enter(PhaseSettle, now, report("the guest now belongs to this node but could not be resumed: %s",
+			e.Reason), Settle{})
 	}
 	return t, nil
 }

@@ -28,7 +28,7 @@ const (
 func ParseVMID(s string) (VMID, error) {
 	n, err := strconv.Atoi(s)
 	if err != nil || VMID(n) < MinVMID || VMID(n) > MaxVMID || strconv.Itoa(n) != s {
-		return 0, Invalidf("vmid", "%q is not a guest id: use a number from %d to %d", s, MinVMID, MaxVMID)
+		return 0, Invalidf("vmid", "invalid guest ID %q; use a number from %d to %d", s, MinVMID, MaxVMID)
 	}
 	return VMID(n), nil
 }
@@ -44,7 +44,7 @@ var nodeName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 // ValidateNodeName reports whether s can name a node: a DNS label in lower case.
 func ValidateNodeName(s string) error {
 	if !nodeName.MatchString(s) {
-		return Invalidf("node", "%q is not a node name: use lower-case letters, digits and '-', at most 63 characters", s)
+		return Invalidf("node", "invalid node name %q; use at most 63 lowercase letters, digits and '-'", s)
 	}
 	return nil
 }

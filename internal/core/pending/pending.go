@@ -72,7 +72,8 @@ func noteDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (f
 		return nil, model.Invalidf(key, "no such option")
 	}
 	if isDrive(key) && g.Protection() {
-		return nil, model.Errorf(model.ErrBusy, "can't remove drive '%s' - protection mode enabled: delete the key protection first", key)
+		return nil, model.Errorf(model.ErrBusy,
+			"can't remove drive '%s' - protection mode enabled; remove the protection option first", key)
 	}
 	if v, ok := volumeAt(g, key); ok && isUnused(key) {
 		return []string{v.id}, nil // the key goes after the volume

@@ -276,8 +276,8 @@ func TestAnEditThatMustNotBeIsRefused(t *testing.T) {
 		{pending.Edit{Delete: []string{"wheels"}}, model.ErrInvalid, "wheels: no such option"},
 		{pending.Edit{Set: set("cores", "many")}, model.ErrInvalid, "cores:"},
 		{pending.Edit{Set: set("name", "-")}, model.ErrInvalid, "name:"},
-		{pending.Edit{Set: set("scsi0", "nas:100/a.raw")}, model.ErrInvalid, "scsi0: nas:100/a.raw is the guest's virtio0 already: a volume can be one disk only"},
-		{pending.Edit{Set: set("scsi0", "nas:1/n.raw", "scsi1", "nas:1/n.raw")}, model.ErrInvalid, "a volume can be one disk only"},
+		{pending.Edit{Set: set("scsi0", "nas:100/a.raw")}, model.ErrInvalid, "scsi0: nas:100/a.raw is already attached as virtio0; a volume can be attached only once"},
+		{pending.Edit{Set: set("scsi0", "nas:1/n.raw", "scsi1", "nas:1/n.raw")}, model.ErrInvalid, "a volume can be attached only once"},
 	} {
 		_, err := pending.Note(parse(t, before), c.edit)
 		if !errors.Is(err, c.kind) || !strings.Contains(err.Error(), c.want) {

@@ -136,7 +136,8 @@ func oneDiskEach(g *pveconf.Guest, set map[string]string) error {
 	for _, v := range all {
 		for _, o := range all {
 			if _, isNew := set[v.key]; isNew && o.id == v.id && o.key != v.key {
-				return model.Invalidf(v.key, "%s is the guest's %s already: a volume can be one disk only", v.id, o.key)
+				return model.Invalidf(v.key, "%s is already attached as %s; a volume can be attached only once",
+					v.id, o.key)
 			}
 		}
 	}

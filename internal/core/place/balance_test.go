@@ -171,8 +171,8 @@ func TestTheMoveThatHelpsMostIsMade(t *testing.T) {
 			got = append(got, m.SID+" "+m.To+": "+m.Reason)
 		}
 		want := []string{
-			"vm:1 n2: vm:1 to n2 lowers the imbalance from 1.41 to 0.94",
-			"vm:2 n3: vm:2 to n3 lowers the imbalance from 0.94 to 0.35",
+			"vm:1 n2: migrating vm:1 to n2 reduces the imbalance from 1.41 to 0.94",
+			"vm:2 n3: migrating vm:2 to n3 reduces the imbalance from 0.94 to 0.35",
 		}
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Errorf("method %d: moves differ (-want +got):\n%s", method, diff)

@@ -45,12 +45,12 @@ func (p *Planner) sorted() []int {
 func (p *Planner) because(q *query, d decision) string {
 	from, to := p.nodes[q.node].Name, p.nodes[d.node].Name
 	if d.node == q.home {
-		return fmt.Sprintf("%s is back, from where a maintenance drove %s", to, q.sid)
+		return fmt.Sprintf("%s is available again, and %s left it for maintenance", to, q.sid)
 	}
 	if p.nodes[q.node].State != Online || p.s.why[q.node].kind != fine || !p.s.allowed[q.node] {
-		return fmt.Sprintf("%s; %s is the best of those possible", p.why(q, q.node, d), to)
+		return fmt.Sprintf("%s; %s is the best eligible node", p.why(q, q.node, d), to)
 	}
-	return fmt.Sprintf("%s comes before %s in rule %s", to, from, q.rules.Affinity.Rule)
+	return fmt.Sprintf("%s has a higher priority than %s in rule %s", to, from, q.rules.Affinity.Rule)
 }
 
 // along names the partners of q that are not on n and not going there.
@@ -69,11 +69,11 @@ func (p *Planner) along(q *query, n int) []string {
 func (p *Planner) Check(sid, target string) (refusal string, with []string) {
 	i, ok := p.bySID[sid]
 	if !ok {
-		return sid + " is no guest of the cluster", nil
+		return sid + " is not a guest in this cluster", nil
 	}
 	n := p.index(target)
 	if n < 0 {
-		return target + " is no node of the cluster", nil
+		return target + " is not a node in this cluster", nil
 	}
 	q := p.query(p.guests[i].Request(Stay))
 	p.rulesOut(&q)

@@ -35,8 +35,9 @@ func (m Memory) Allows(total, configured, need int64) bool {
 func (m Memory) Refusal(node string, total, configured, need int64) string {
 	over := ""
 	if m.Percent > 100 {
-		over = fmt.Sprintf(", over-commit of %d %%", m.Percent)
+		over = fmt.Sprintf(", overcommit %d %%", m.Percent)
 	}
-	return fmt.Sprintf("%s has %d MiB free of %d MiB (%d MiB configured, %d MiB reserved%s), the guest needs %d MiB",
+	return fmt.Sprintf(
+		"%s has %d MiB free of %d MiB (%d MiB configured, %d MiB reserved%s), but the guest needs %d MiB",
 		node, max(m.FreeMiB(total, configured), 0), total, configured, m.ReserveMiB, over, need)
 }

@@ -20,7 +20,7 @@ func TestOverCommitGivesMemoryThatIsNotThere(t *testing.T) {
 			t.Errorf("%+v does not give %d MiB and not one more", c.policy, c.most)
 		}
 	}
-	want := "n2 has 10240 MiB free of 9216 MiB (2048 MiB configured, 1024 MiB reserved, over-commit of 150 %), the guest needs 10241 MiB"
+	want := "n2 has 10240 MiB free of 9216 MiB (2048 MiB configured, 1024 MiB reserved, overcommit 150 %), but the guest needs 10241 MiB"
 	if got := (place.Memory{ReserveMiB: 1024, Percent: 150}).Refusal("n2", 9216, 2048, 10241); got != want {
 		t.Errorf("got %q", got)
 	}

@@ -88,14 +88,16 @@ func (p *Planner) compared(q *query, n int) Verdict {
 	if nd.MemoryMiB > 0 {
 		v.LoadPercent = 100 * float64(used+q.memMiB) / float64(nd.MemoryMiB)
 	}
-	v.Reason = fmt.Sprintf("%s has %s and would have %.0f %% of its memory configured", nd.Name, otherGuests(v.Guests), v.LoadPercent)
+	v.Reason = fmt.Sprintf("%s has %s and would have %.0f %% of its memory allocated",
+		nd.Name, otherGuests(v.Guests), v.LoadPercent)
 	if p.mode != Basic {
 		v.Score = p.s.score[n]
 		cpu, mem := p.load(n)
-		v.Reason += fmt.Sprintf(" (%s: %.0f %% of cpu and %.0f %% of memory now, score %.2f)", p.mode, 100*cpu, 100*mem, v.Score)
+		v.Reason += fmt.Sprintf(" (%s: currently %.0f %% CPU and %.0f %% memory, score %.2f)",
+			p.mode, 100*cpu, 100*mem, v.Score)
 	}
 	if v.Penalty > 0 {
-		v.Reason += fmt.Sprintf(", breaking soft rules of weight %d", v.Penalty)
+		v.Reason += fmt.Sprintf(", violating non-strict rules with a total weight of %d", v.Penalty)
 	}
 	return v
 }
@@ -187,7 +189,7 @@ func Explain(verdicts []Verdict) string {
 	if v := verdicts[0]; v.Chosen && strings.HasSuffix(v.Reason, " already") {
 		return v.Reason
 	} else if v.Chosen {
-		return v.Reason + ", the best of those possible"
+		return v.Reason + ", which makes it the best eligible node"
 	}
 	const most = 8
 	reasons := make([]string, 0, most)
@@ -198,5 +200,5 @@ func Explain(verdicts []Verdict) string {
 		}
 		reasons = append(reasons, v.Reason)
 	}
-	return "no node can take it: " + strings.Join(reasons, "; ")
+	return "no eligible node: " + strings.Join(reasons, "; ")
 }

@@ -76,15 +76,15 @@ func TestEveryNodeThatIsRefusedGetsItsReason(t *testing.T) {
 	r := place.Request{VMID: 900, MemoryMiB: 2048, Storages: []string{"nas"}, Exclude: map[string]string{"kept": "it holds the copy"}}
 	got, verdicts := choose(r, c)
 	want := []place.Verdict{
-		{Node: "better", OK: true, Chosen: true, LoadPercent: 12.5, Reason: "better has 0 other guests and would have 12 % of its memory configured"},
-		{Node: "good", OK: true, LoadPercent: 37.5, Guests: 1, Reason: "good has 1 other guest and would have 38 % of its memory configured"},
+		{Node: "better", OK: true, Chosen: true, LoadPercent: 12.5, Reason: "better has 0 other guests and would have 12 % of its memory allocated"},
+		{Node: "good", OK: true, LoadPercent: 37.5, Guests: 1, Reason: "good has 1 other guest and would have 38 % of its memory allocated"},
 		{Node: "bare", Reason: "bare has no storage nas"},
 		{Node: "cut", Reason: "cut is fenced"},
-		{Node: "full", Reason: "full has 1024 MiB free of 16384 MiB (14336 MiB configured, 1024 MiB reserved), the guest needs 2048 MiB"},
+		{Node: "full", Reason: "full has 1024 MiB free of 16384 MiB (14336 MiB configured, 1024 MiB reserved), but the guest needs 2048 MiB"},
 		{Node: "kept", Reason: "kept is excluded: it holds the copy"},
-		{Node: "new", Reason: "new has not told how much memory it has"},
+		{Node: "new", Reason: "new has not reported its memory size"},
 		{Node: "off", Reason: "off is offline"},
-		{Node: "silent", Reason: "silent is silent"},
+		{Node: "silent", Reason: "silent is unresponsive"},
 	}
 	if got != "better" {
 		t.Errorf("chosen %q, want better", got)
@@ -132,14 +132,14 @@ func TestAPlanGoesOnAfterAGuestThatFindsNoPlace(t *testing.T) {
 	if plan[0].Node != "" || plan[1].Node != "n1" {
 		t.Errorf("got %q and %q, want none and n1", plan[0].Node, plan[1].Node)
 	}
-	if got, want := place.Explain(plan[0].Verdicts), "no node can take it: n1 has 2048 MiB free of 2048 MiB (0 MiB configured, 0 MiB reserved), the guest needs 4096 MiB"; got != want {
+	if got, want := place.Explain(plan[0].Verdicts), "no eligible node: n1 has 2048 MiB free of 2048 MiB (0 MiB configured, 0 MiB reserved), but the guest needs 4096 MiB"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
 func TestAChoiceIsExplained(t *testing.T) {
 	_, verdicts := choose(place.Request{VMID: 900, MemoryMiB: 1024}, place.Cluster{Nodes: []place.Node{node("n1")}})
-	if got, want := place.Explain(verdicts), "n1 has 0 other guests and would have 6 % of its memory configured, the best of those possible"; got != want {
+	if got, want := place.Explain(verdicts), "n1 has 0 other guests and would have 6 % of its memory allocated, which makes it the best eligible node"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	stay, verdicts := choose(place.Request{VMID: 900, MemoryMiB: 1024, Node: "n2", Prefer: place.Stay}, place.Cluster{Nodes: []place.Node{node("n1"), node("n2")}})

@@ -134,7 +134,8 @@ func (p *Planner) carryOut(o option, now float64) []Move {
 		p.remember(m)
 		out = append(out, Move{
 			SID: g.sid, From: p.nodes[from].Name, To: p.nodes[to].Name, With: slices.Delete(slices.Clone(sids), i, i+1),
-			Reason: fmt.Sprintf("%s to %s lowers the imbalance from %.2f to %.2f", strings.Join(sids, ", "), p.nodes[to].Name, now, o.imbalance),
+			Reason: fmt.Sprintf("migrating %s to %s reduces the imbalance from %.2f to %.2f",
+				strings.Join(sids, ", "), p.nodes[to].Name, now, o.imbalance),
 		})
 		p.settle(g, to)
 	}

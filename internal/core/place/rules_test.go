@@ -90,12 +90,12 @@ func TestWhereRulesSendAGuestWhoseNodeIsLost(t *testing.T) {
 		"the nodes of its affinity":                  {nodes, near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n2")}, "n2", ""},
 		"the highest priority that is there":         {off("n3"), near("near1", "vm:100", "n3:9,n2:5,n1:1"), []place.Guest{ha(101, "n2")}, "n2", ""},
 		"another node if the affinity is not strict": {off("n2"), near("near1", "vm:100", "n2"), nil, "n1", ""},
-		"none if it is strict":                       {off("n2"), near("near1", "vm:100", "n2", "strict 1"), nil, "", "n1 is not among the nodes of rule near1"},
+		"none if it is strict":                       {off("n2"), near("near1", "vm:100", "n2", "strict 1"), nil, "", "n1 is not listed in rule near1"},
 		"the next class if the highest has no room":  {nodes, near("near1", "vm:100", "n2"), []place.Guest{guest(101, "n2", 16000)}, "n1", ""},
 		"with those that it must be with":            {nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3"), ha(102, "n3"), ha(103, "n3")}, "n3", ""},
 		"with most of them":                          {nodes, with("with1", "vm:100,vm:101,vm:102,vm:103"), []place.Guest{ha(101, "n1"), ha(102, "n3"), ha(103, "n3")}, "n3", ""},
 		"where they are going":                       {nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3", target("n2"))}, "n2", ""},
-		"nowhere else, even if there is no room":     {nodes, with("with1", "vm:100,vm:101"), []place.Guest{guest(101, "n3", 16000)}, "", "those that must be with it are on n3, not on n1"},
+		"nowhere else, even if there is no room":     {nodes, with("with1", "vm:100,vm:101"), []place.Guest{guest(101, "n3", 16000)}, "", "the guests that it must stay with are on n3, not on n1"},
 		"away from those it must be apart from":      {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3")}, "n3", ""},
 		"away from where they go and come from":      {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", target("n2"))}, "n3", ""},
 		"not away from one that does not run":        {nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", idle)}, "n1", ""},
@@ -105,7 +105,7 @@ func TestWhereRulesSendAGuestWhoseNodeIsLost(t *testing.T) {
 			nodes, with("with1", "vm:100,vm:101") + apart("apart1", "vm:100,vm:102"),
 			[]place.Guest{ha(101, "n3"), ha(102, "n3")},
 			"",
-			"n3 has vm:102, and rule apart1 keeps the two apart",
+			"n3 hosts vm:102, and rule apart1 keeps the two guests apart",
 		},
 		"away from the partners of a partner's enemy": {
 			nodes, with("with1", "vm:100,vm:101") + with("with2", "vm:102,vm:103") + apart("apart1", "vm:101,vm:103"),
@@ -137,9 +137,9 @@ func TestFailureDomainsAreKept(t *testing.T) {
 		"together by rack":          {with("with1", "vm:100,vm:101", "domain rack"), "n3", "n3", ""},
 		"softly apart by rack":      {apart("apart1", "vm:100,vm:101", "domain rack", "strict 0"), "n2", "n3", ""},
 		"a partner counts too":      {with("with1", "vm:100,vm:102") + apart("apart1", "vm:102,vm:101", "domain rack"), "n1", "n3", ""},
-		"a node without a label":    {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2,n4", "strict 1"), "n1", "", "n4 has no label rack, and rule apart1 goes by it"},
-		"the rack is taken":         {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2", "strict 1"), "n1", "", "n2 shares its rack with a guest from which rule apart1 keeps it apart"},
-		"another rack than they in": {with("with1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n3", "strict 1"), "n1", "", "n3 is in another rack than those with which rule with1 keeps it"},
+		"a node without a label":    {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2,n4", "strict 1"), "n1", "", "n4 has no rack label, which rule apart1 requires"},
+		"the rack is taken":         {apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2", "strict 1"), "n1", "", "n2 is in the same rack as a guest that rule apart1 keeps apart from this one"},
+		"another rack than they in": {with("with1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n3", "strict 1"), "n1", "", "n3 is in a different rack from the guests that rule with1 keeps together with this one"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -272,12 +272,12 @@ func TestACommandIsChecked(t *testing.T) {
 		{"vm:100", "n2", "", []string{"vm:101", "vm:102"}},
 		{"vm:100", "n1", "", nil},
 		{"vm:104", "n3", "", nil}, // a wish is no obstacle
-		{"vm:100", "n3", "n3 has 2048 MiB free of 2048 MiB (0 MiB configured, 0 MiB reserved), the guest needs 3072 MiB", nil},
-		{"vm:104", "n2", "n2 has vm:103, and rule apart1 keeps the two apart", nil},
-		{"vm:105", "n2", "n2 is not among the nodes of rule near2", nil},
+		{"vm:100", "n3", "n3 has 2048 MiB free of 2048 MiB (0 MiB configured, 0 MiB reserved), but the guest needs 3072 MiB", nil},
+		{"vm:104", "n2", "n2 hosts vm:103, and rule apart1 keeps the two guests apart", nil},
+		{"vm:105", "n2", "n2 is not listed in rule near2", nil},
 		{"vm:100", "n4", "n4 is offline", nil},
-		{"vm:100", "n5", "n5 is no node of the cluster", nil},
-		{"vm:999", "n1", "vm:999 is no guest of the cluster", nil},
+		{"vm:100", "n5", "n5 is not a node in this cluster", nil},
+		{"vm:999", "n1", "vm:999 is not a guest in this cluster", nil},
 	}
 	p := place.NewPlanner(c)
 	for _, tt := range tests {

@@ -24,7 +24,7 @@ func (t Tolerance) String() string {
 	if !t.Exact {
 		least = "at least "
 	}
-	return "the cluster can take " + least + failures(t.Nodes)
+	return "the cluster can tolerate " + least + failures(t.Nodes)
 }
 
 func failures(n int) string {
@@ -184,7 +184,7 @@ func WhatIf(c Cluster, lost ...string) []Placement {
 func (p *Planner) Admit(r Request, node string, wanted int) (why string) {
 	best, verdicts := p.Choose(r)
 	if best == "" {
-		return fmt.Sprintf("%s finds no place: %s", r.Name(), Explain(verdicts))
+		return fmt.Sprintf("%s cannot be placed: %s", r.Name(), Explain(verdicts))
 	}
 	if node == "" {
 		node = best
@@ -209,15 +209,15 @@ func (p *Planner) Work() int { return p.work }
 
 // refuses says why r must not be on node.
 func (t Tolerance) refuses(r Request, node string, wanted int) string {
-	begin := fmt.Sprintf("with %s on %s the cluster could take %s, and failures-to-tolerate asks for %d: without %s, ",
+	begin := fmt.Sprintf("with %s on %s, the cluster could tolerate %s, but failures-to-tolerate is %d: without %s, ",
 		r.Name(), node, failures(t.Nodes), wanted, strings.Join(t.Failed, " and "))
 	if len(t.Unplaced) == 0 {
-		return begin + "no node would be left: lower failures-to-tolerate"
+		return begin + "no node would be left; lower failures-to-tolerate"
 	}
 	var names []string
 	for _, pl := range t.Unplaced {
 		names = append(names, pl.Request.Name())
 	}
-	return fmt.Sprintf("%s%s would not come back (%s): stop a guest, add memory, or lower failures-to-tolerate",
+	return fmt.Sprintf("%s%s could not be recovered (%s); stop a guest, add memory or lower failures-to-tolerate",
 		begin, strings.Join(names, ", "), Explain(t.Unplaced[0].Verdicts))
 }

@@ -25,7 +25,7 @@ func TestWhatIfSaysWhereGuestsWouldGoAndWhichWouldNot(t *testing.T) {
 	}
 	want := map[string]string{
 		"vm:100": "n2",
-		"vm:101": "no node can take it: n1 would be lost; n2 is not among the nodes of rule near1; n3 is not among the nodes of rule near1",
+		"vm:101": "no eligible node: n1 is assumed to have failed; n2 is not listed in rule near1; n3 is not listed in rule near1",
 		"vm:104": "n3", // it takes no memory until it starts
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -72,7 +72,7 @@ func TestTheFailuresThatAClusterCanTakeAreCounted(t *testing.T) {
 			}
 		})
 	}
-	if got := (place.Tolerance{Nodes: 1}).String(); got != "the cluster can take at least 1 node failure" {
+	if got := (place.Tolerance{Nodes: 1}).String(); got != "the cluster can tolerate at least 1 node failure" {
 		t.Errorf("got %q", got)
 	}
 }
@@ -90,9 +90,9 @@ func TestAStartThatTheClusterCouldNotTakeIsNotAdmitted(t *testing.T) {
 	}{
 		"it fits":                  {place.Request{VMID: 102, MemoryMiB: 2048}, 1, ""},
 		"nothing is asked for":     {big, 0, ""},
-		"more failures than nodes": {place.Request{VMID: 102, MemoryMiB: 100}, 2, "with vm:102 on n1 the cluster could take 1 node failure, and failures-to-tolerate asks for 2: without n1 and n2, no node would be left: lower failures-to-tolerate"},
-		"it does not":              {big, 1, "with vm:102 on n1 the cluster could take 0 node failures, and failures-to-tolerate asks for 1: without n1, vm:102 would not come back (no node can take it: n1 would be lost; n2 has 2048 MiB free of 4096 MiB (2048 MiB configured, 0 MiB reserved), the guest needs 2560 MiB): stop a guest, add memory, or lower failures-to-tolerate"},
-		"it finds no place":        {place.Request{VMID: 102, MemoryMiB: 4096}, 1, "vm:102 finds no place: no node can take it: n1 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), the guest needs 4096 MiB; n2 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), the guest needs 4096 MiB"},
+		"more failures than nodes": {place.Request{VMID: 102, MemoryMiB: 100}, 2, "with vm:102 on n1, the cluster could tolerate 1 node failure, but failures-to-tolerate is 2: without n1 and n2, no node would be left; lower failures-to-tolerate"},
+		"it does not":              {big, 1, "with vm:102 on n1, the cluster could tolerate 0 node failures, but failures-to-tolerate is 1: without n1, vm:102 could not be recovered (no eligible node: n1 is assumed to have failed; n2 has 2048 MiB free of 4096 MiB (2048 MiB configured, 0 MiB reserved), but the guest needs 2560 MiB); stop a guest, add memory or lower failures-to-tolerate"},
+		"it finds no place":        {place.Request{VMID: 102, MemoryMiB: 4096}, 1, "vm:102 cannot be placed: no eligible node: n1 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), but the guest needs 4096 MiB; n2 has 3072 MiB free of 4096 MiB (1024 MiB configured, 0 MiB reserved), but the guest needs 4096 MiB"},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {

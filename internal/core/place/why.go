@@ -34,18 +34,18 @@ func (p *Planner) why(q *query, n int, d decision) string {
 	switch nd.State {
 	case Online:
 	case Suspect:
-		return nd.Name + " is silent"
+		return nd.Name + " is unresponsive"
 	case Fenced:
 		return nd.Name + " is fenced"
 	case Maintenance:
-		return nd.Name + " is in maintenance"
+		return nd.Name + " is in maintenance mode"
 	case Lost:
-		return nd.Name + " would be lost"
+		return nd.Name + " is assumed to have failed"
 	default:
 		return nd.Name + " is offline"
 	}
 	if !d.stay && p.s.why[n].kind == fine && !p.s.allowed[n] {
-		return fmt.Sprintf("%s is not among the nodes of rule %s", nd.Name, q.rules.Affinity.Rule)
+		return fmt.Sprintf("%s is not listed in rule %s", nd.Name, q.rules.Affinity.Rule)
 	}
 	if r := p.s.why[n]; !d.stay && r.kind != fine {
 		return p.refusal(nd.Name, r)
@@ -54,37 +54,40 @@ func (p *Planner) why(q *query, n int, d decision) string {
 		return p.refusal(nd.Name, r)
 	}
 	if d.node >= 0 && q.rules != nil && q.rules.Affinity != nil && !d.stay {
-		return fmt.Sprintf("%s comes after %s in rule %s", nd.Name, p.nodes[d.node].Name, q.rules.Affinity.Rule)
+		return fmt.Sprintf("%s has a lower priority than %s in rule %s",
+			nd.Name, p.nodes[d.node].Name, q.rules.Affinity.Rule)
 	}
 	if d.stay {
-		return fmt.Sprintf("%s need not leave %s for %s", q.sid, p.nodes[d.node].Name, nd.Name)
+		return fmt.Sprintf("%s does not need to move from %s to %s", q.sid, p.nodes[d.node].Name, nd.Name)
 	}
-	return nd.Name + " is not of the highest class of nodes that are there"
+	return nd.Name + " is not in the highest-priority group of available nodes"
 }
 
 func (p *Planner) refusal(name string, r refusal) string {
 	switch r.kind {
 	case keptApart:
-		return fmt.Sprintf("%s has %s, and rule %s keeps the two apart", name, p.guests[r.guest].sid, r.rule)
+		return fmt.Sprintf("%s hosts %s, and rule %s keeps the two guests apart", name, p.guests[r.guest].sid, r.rule)
 	case keptTogether:
-		return fmt.Sprintf("those that must be with it are on %s, not on %s", p.nodes[r.node].Name, name)
+		return fmt.Sprintf("the guests that it must stay with are on %s, not on %s", p.nodes[r.node].Name, name)
 	case noLabel:
-		return fmt.Sprintf("%s has no label %s, and rule %s goes by it", name, r.text, r.rule)
+		return fmt.Sprintf("%s has no %s label, which rule %s requires", name, r.text, r.rule)
 	case domainTaken:
-		return fmt.Sprintf("%s shares its %s with a guest from which rule %s keeps it apart", name, r.text, r.rule)
+		return fmt.Sprintf("%s is in the same %s as a guest that rule %s keeps apart from this one",
+			name, r.text, r.rule)
 	case otherDomain:
-		return fmt.Sprintf("%s is in another %s than those with which rule %s keeps it", name, r.text, r.rule)
+		return fmt.Sprintf("%s is in a different %s from the guests that rule %s keeps together with this one",
+			name, r.text, r.rule)
 	case triedBefore:
-		return "its start failed on " + name
+		return "the guest failed to start on " + name
 	case excluded:
 		return name + " is excluded: " + r.text
 	case noStorage:
 		return name + " has no storage " + r.text
 	case noMemory:
-		return name + " has not told how much memory it has"
+		return name + " has not reported its memory size"
 	case full:
 		return p.c.Memory.Refusal(name, p.nodes[p.byName[name]].MemoryMiB, r.used, r.need)
 	default:
-		return name + " could take it"
+		return name + " is eligible"
 	}
 }

@@ -82,10 +82,10 @@ func ParseDatacenter(text []byte) (Datacenter, error) {
 		}
 		key, _, ok := datacenterLine(line)
 		if !ok {
-			return Datacenter{}, invalidLine(i+1, "line", "%q is no setting: write \"key: value\"", trimmed)
+			return Datacenter{}, invalidLine(i+1, "line", "invalid setting %q; use the form \"key: value\"", trimmed)
 		}
 		if at, twice := seen[key]; twice {
-			return Datacenter{}, invalidLine(i+1, key, "stands already in line %d: remove one of the two", at)
+			return Datacenter{}, invalidLine(i+1, key, "already set in line %d; remove one of the two", at)
 		}
 		seen[key] = i + 1
 	}
@@ -172,7 +172,7 @@ func (d Datacenter) HA() (DatacenterHA, error) {
 	}
 	if needs != "" && !auto {
 		_, line, _ := d.Get("crs")
-		return DatacenterHA{}, invalidLine(line, "crs", "%s needs ha-auto-rebalance beside it: write ha-auto-rebalance=1 or remove it", needs)
+		return DatacenterHA{}, invalidLine(line, "crs", "%s requires ha-auto-rebalance; add ha-auto-rebalance=1 or remove the option", needs)
 	}
 	return out, nil
 }
@@ -202,7 +202,7 @@ func (h *DatacenterHA) setTolerate(key, value string) error {
 	}
 	n, err := strconv.Atoi(value)
 	if err != nil || n < 0 || n > maxTolerate {
-		return model.Invalidf("failures-to-tolerate", "%q is not a number of nodes: use 0 to %d", value, maxTolerate)
+		return model.Invalidf("failures-to-tolerate", "invalid number of nodes %q; use 0 to %d", value, maxTolerate)
 	}
 	h.Tolerate = n
 	return nil
@@ -219,11 +219,13 @@ func (h *DatacenterHA) setMemory(key, value string) error {
 	n, err := strconv.Atoi(value)
 	switch {
 	case key == "reserve" && (err != nil || n < minReserveMiB || n > maxReserveMiB):
-		return model.Invalidf("memory-overcommit", "reserve=%s is not allowed: use %d to %d MiB", value, minReserveMiB, maxReserveMiB)
+		return model.Invalidf("memory-overcommit", "invalid value reserve=%s; use %d to %d MiB",
+			value, minReserveMiB, maxReserveMiB)
 	case key == "reserve":
 		h.ReserveMiB = int64(n)
 	case err != nil || n < 100 || n > maxOvercommit:
-		return model.Invalidf("memory-overcommit", "%q is not allowed: use 100 to %d percent of a node's memory", value, maxOvercommit)
+		return model.Invalidf("memory-overcommit", "invalid value %q; use 100 to %d (percent of a node's memory)",
+			value, maxOvercommit)
 	default:
 		h.MemoryPercent = n
 	}
@@ -292,20 +294,20 @@ func settingOf(param, key, value string, allowed ...string) error {
 	if slices.Contains(allowed, value) {
 		return nil
 	}
-	return model.Invalidf(param, "%s=%s is not allowed: use %s", key, value, strings.Join(allowed, ", "))
+	return model.Invalidf(param, "invalid value %s=%s; use %s", key, value, strings.Join(allowed, ", "))
 }
 
 func flag(param, key, value string) (bool, error) {
 	if v, err := parseBool(key, value); err == nil {
 		return v, nil
 	}
-	return false, model.Invalidf(param, "%s=%s is neither true nor false: use 1 or 0", key, value)
+	return false, model.Invalidf(param, "%s=%s is not a boolean; use 1 or 0", key, value)
 }
 
 func number(key, value string, most float64) (float64, error) {
 	v, err := strconv.ParseFloat(value, 64)
 	if err != nil || !(v >= 0 && v <= most) {
-		return 0, model.Invalidf("crs", "%s=%s is not allowed: use a number from 0 to %g", key, value, most)
+		return 0, model.Invalidf("crs", "invalid value %s=%s; use a number from 0 to %g", key, value, most)
 	}
 	return v, nil
 }

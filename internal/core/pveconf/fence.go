@@ -91,7 +91,8 @@ func ParseFence(text []byte) ([]FenceMethod, error) {
 		}
 		for _, o := range out {
 			if o.ID == m.ID {
-				return nil, invalidLine(s.Line, s.Type, "%s stands already in line %d: give one of the two another name", s.ID, o.Section.Line)
+				return nil, invalidLine(s.Line, s.Type, "%s is already defined in line %d; rename one of the two",
+					s.ID, o.Section.Line)
 			}
 		}
 		out = append(out, m)
@@ -119,13 +120,14 @@ func FenceFromSection(s Section) (FenceMethod, error) {
 	m := FenceMethod{Type: s.Type, ID: s.ID, Section: s}
 	keys := fenceKeys(s.Type)
 	if keys == nil {
-		m.Unsupported = "fencing by " + strconv.Quote(s.Type) + " is not supported by this version: only ipmi, redfish and ceph are"
+		m.Unsupported = "fence device type " + strconv.Quote(s.Type) +
+			" is not supported by this version; use ipmi, redfish or ceph"
 		return m, nil
 	}
 	for _, o := range s.Options {
 		// A key that is misspelt would silently be a method without it.
 		if !slices.Contains(keys, o.Key) {
-			return FenceMethod{}, invalidLine(o.Line, o.Key, "%s has no such key: use %s", s.Type, strings.Join(keys, ", "))
+			return FenceMethod{}, invalidLine(o.Line, o.Key, "not a valid option for type %s; use %s", s.Type, strings.Join(keys, ", "))
 		}
 	}
 	if err := m.readCommon(s); err != nil {
@@ -145,7 +147,8 @@ func (m *FenceMethod) readCommon(s Section) error {
 	var err error
 	if v, ok := s.Get("order"); ok {
 		if m.Order, err = strconv.Atoi(v); err != nil || m.Order < 0 || m.Order > 99 {
-			return s.invalid("order", "%q is not an order: use 0 to 99; methods with the same number race", v)
+			return s.invalid("order",
+				"invalid order %q; use 0 to 99 (fence devices with the same order run in parallel)", v)
 		}
 	}
 	if m.Delay, err = s.seconds("delay", 0, 0, time.Minute); err != nil {
@@ -167,22 +170,24 @@ func (m *FenceMethod) readCommon(s Section) error {
 func (m *FenceMethod) readBMC(s Section) error {
 	node, _ := s.Get("node")
 	if !nodeWord.MatchString(node) {
-		return s.invalid("node", "%q is not a node name: a BMC belongs to exactly one node, write \"node n2\"", node)
+		return s.invalid("node", "invalid node name %q; a BMC belongs to exactly one node, as in \"node n2\"", node)
 	}
 	m.Nodes = []string{node}
 	if err := m.readAddress(s); err != nil {
 		return err
 	}
 	if m.User, _ = s.Get("user"); m.User == "" {
-		return s.invalid("user", "%s needs a user", m.ID)
+		return s.invalid("user", "%s requires a user", m.ID)
 	}
 	m.PasswordFile, _ = s.Get("password-file")
 	if !strings.HasPrefix(m.PasswordFile, "priv/") || path.Clean(m.PasswordFile) != m.PasswordFile {
-		return s.invalid("password-file", "%q is not allowed: passwords stand in files of their own below priv/, such as priv/fence/%s", m.PasswordFile, m.ID)
+		return s.invalid("password-file",
+			"invalid password file %q; passwords must be stored in separate files under priv/, such as "+
+				"priv/fence/%s", m.PasswordFile, m.ID)
 	}
 	if v, ok := s.Get("uuid"); ok {
 		if m.UUID = strings.ToLower(v); m.UUID != "any" && !isUUID(m.UUID) {
-			return s.invalid("uuid", "%q is no system UUID: copy the one that the BMC names, or write any", v)
+			return s.invalid("uuid", "invalid system UUID %q; use the UUID that the BMC reports, or any", v)
 		}
 	}
 	var err error
@@ -190,7 +195,7 @@ func (m *FenceMethod) readBMC(s Section) error {
 		return err
 	}
 	if m.VerifyGap >= m.Timeout {
-		return s.invalid("verify-gap", "it must be shorter than the timeout of %v", m.Timeout)
+		return s.invalid("verify-gap", "must be shorter than the timeout of %v", m.Timeout)
 	}
 	if s.Type == FenceIPMI {
 		return m.readIPMI(s)
@@ -213,7 +218,8 @@ func (m *FenceMethod) readAddress(s Section) error {
 	}
 	n, err := strconv.Atoi(port)
 	if err != nil || n < 1 || n > 65535 || host == "" || strings.ContainsAny(host, "/@ []") {
-		return s.invalid("address", "%q is not an address: write a host or an IP address, with :port if it is not the usual one", v)
+		return s.invalid("address", "invalid address %q; use a host name or IP address, optionally followed by :port",
+			v)
 	}
 	if strings.Contains(host, ":") {
 		host = "[" + host + "]"
@@ -230,7 +236,8 @@ func (m *FenceMethod) readIPMI(s Section) error {
 	case v == "17":
 		m.Cipher = 17
 	default:
-		return s.invalid("cipher", "%q is not allowed: use 17 or 3, the suites that authenticate and encrypt", v)
+		return s.invalid("cipher", "invalid cipher suite %q; use 17 or 3, which provide authentication and encryption",
+			v)
 	}
 	return nil
 }
@@ -239,19 +246,21 @@ func (m *FenceMethod) readRedfish(s Section) error {
 	v, _ := s.Get("fingerprint")
 	digits := strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(strings.ToLower(v), "sha256:"), ":", ""))
 	if b, err := hex.DecodeString(digits); err != nil || len(b) != 32 {
-		return s.invalid("fingerprint", "%q is not the SHA-256 fingerprint of a certificate: `openssl x509 -noout -fingerprint -sha256` prints it", v)
+		return s.invalid("fingerprint",
+			"invalid SHA-256 certificate fingerprint %q; "+
+				"obtain it with `openssl x509 -noout -fingerprint -sha256`", v)
 	}
 	m.Fingerprint = digits
 	m.System, _ = s.Get("system")
 	if m.System != "" && (!strings.HasPrefix(m.System, "/redfish/") || path.Clean(m.System) != m.System) {
-		return s.invalid("system", "%q is not the path of a system: it looks like /redfish/v1/Systems/1", m.System)
+		return s.invalid("system", "invalid system path %q; use a path such as /redfish/v1/Systems/1", m.System)
 	}
 	switch v, ok := s.Get("auth"); {
 	case !ok, v == "basic":
 	case v == "session":
 		m.Session = true
 	default:
-		return s.invalid("auth", "%q is not allowed: use basic or session", v)
+		return s.invalid("auth", "invalid value %q; use basic or session", v)
 	}
 	return nil
 }
@@ -260,16 +269,16 @@ func (m *FenceMethod) readCeph(s Section) error {
 	m.Nodes = s.list("nodes")
 	for _, n := range m.Nodes {
 		if !nodeWord.MatchString(n) {
-			return s.invalid("nodes", "%q is not a node name: separate names by commas", n)
+			return s.invalid("nodes", "invalid node name %q; separate names with commas", n)
 		}
 	}
 	m.Storages = s.list("storages")
 	if len(m.Storages) == 0 {
-		return s.invalid("storages", "%s needs the storages that are on this Ceph: write their names, separated by commas", m.ID)
+		return s.invalid("storages", "%s requires a comma-separated list of the storages on this Ceph cluster", m.ID)
 	}
 	for _, id := range m.Storages {
 		if !storageID.MatchString(id) {
-			return s.invalid("storages", "%q is no storage name", id)
+			return s.invalid("storages", "invalid storage name %q", id)
 		}
 	}
 	m.Conf, _ = s.Get("conf")
@@ -284,7 +293,7 @@ func (m *FenceMethod) readCeph(s Section) error {
 		m.CephUser = strings.TrimPrefix(v, "client.")
 	}
 	if m.CephUser == "" || strings.HasPrefix(m.CephUser, "-") || strings.ContainsAny(m.CephUser, " \t") {
-		return s.invalid("user", "%q is no Ceph user", m.CephUser)
+		return s.invalid("user", "invalid Ceph user %q", m.CephUser)
 	}
 	return nil
 }
@@ -298,7 +307,7 @@ func (s Section) seconds(key string, absent, least, most time.Duration) (time.Du
 	f, err := strconv.ParseFloat(v, 64)
 	d := time.Duration(f * float64(time.Second))
 	if err != nil || !(f >= 0 && f <= 1e6) || d < least || d > most {
-		return 0, s.invalid(key, "%q is not allowed: write seconds, %v to %v", v, least.Seconds(), most.Seconds())
+		return 0, s.invalid(key, "invalid value %q; use %v to %v seconds", v, least.Seconds(), most.Seconds())
 	}
 	return d, nil
 }
@@ -317,7 +326,8 @@ func FenceNodes(methods []FenceMethod, known []string) error {
 				if m.Type == FenceCeph {
 					key = "nodes"
 				}
-				return m.Section.invalid(key, "node '%s' does not exist: the nodes are %s", n, strings.Join(known, ", "))
+				return m.Section.invalid(key, "node '%s' does not exist; available nodes: %s",
+					n, strings.Join(known, ", "))
 			}
 		}
 	}
@@ -329,7 +339,8 @@ func FenceStorages(methods []FenceMethod, known []string) error {
 	for _, m := range methods {
 		for _, s := range m.Storages {
 			if !slices.Contains(known, s) {
-				return m.Section.invalid("storages", "storage.cfg has no storage %q: it has %s", s, strings.Join(known, ", "))
+				return m.Section.invalid("storages", "storage %q does not exist in storage.cfg; available storages: %s",
+					s, strings.Join(known, ", "))
 			}
 		}
 	}

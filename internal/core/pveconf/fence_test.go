@@ -67,7 +67,7 @@ func TestFenceConfigIsRead(t *testing.T) {
 			Type: "ceph", ID: "rbd", Nodes: []string{"n1", "n2"}, Timeout: 20 * time.Second, AskTimeout: 5 * time.Second,
 			Disable: true, Storages: []string{"fast", "slow"}, Conf: "/etc/ceph/ceph.conf", CephUser: "admin",
 		},
-		{Type: "plug", ID: "strange", Unsupported: `fencing by "plug" is not supported by this version: only ipmi, redfish and ceph are`},
+		{Type: "plug", ID: "strange", Unsupported: `fence device type "plug" is not supported by this version; use ipmi, redfish or ceph`},
 	}
 	if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(pveconf.FenceMethod{}, "Section")); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -225,7 +225,7 @@ func TestAFenceMethodByAStorageThatIsNotThereIsRefused(t *testing.T) {
 		t.Error(err)
 	}
 	err = pveconf.FenceStorages(methods, []string{"nas", "fast"})
-	if want := `line 2: storages: storage.cfg has no storage "slow": it has nas, fast`; err == nil || err.Error() != want {
+	if want := `line 2: storages: storage "slow" does not exist in storage.cfg; available storages: nas, fast`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
@@ -239,7 +239,7 @@ func TestAFenceMethodOfANodeThatIsNotThereIsRefused(t *testing.T) {
 		t.Error(err)
 	}
 	err = pveconf.FenceNodes(methods, []string{"n1", "n2"})
-	if want := `line 12: node: node 'n3' does not exist: the nodes are n1, n2`; err == nil || err.Error() != want {
+	if want := `line 12: node: node 'n3' does not exist; available nodes: n1, n2`; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }

@@ -79,7 +79,7 @@ func (g *Guest) parseLine(raw string, n int) error {
 	if m == nil {
 		return &model.InvalidError{
 			Param: fmt.Sprintf("%.60q", text), Line: n,
-			Msg: `not a configuration line: write "key: value", "# description" or "[snapshot]"`,
+			Msg: `invalid configuration line; use "key: value", "# description" or "[snapshot]"`,
 		}
 	}
 	key, value := Canonical(m[1]), m[2]
@@ -88,7 +88,7 @@ func (g *Guest) parseLine(raw string, n int) error {
 		return nil
 	}
 	if i := g.find(key); i >= 0 {
-		return &model.InvalidError{Param: key, Line: n, Msg: fmt.Sprintf("given twice, first in line %d: keep one of them", g.lines[i].number)}
+		return &model.InvalidError{Param: key, Line: n, Msg: fmt.Sprintf("duplicate option, first set in line %d; remove one of the two", g.lines[i].number)}
 	}
 	if Known(key) {
 		if err := Validate(key, value); err != nil {
@@ -120,7 +120,7 @@ func (g *Guest) parseSections(lines []string, before int) error {
 		}
 		for _, s := range g.sections {
 			if strings.EqualFold(s.Name, m[1]) {
-				return &model.InvalidError{Param: "[" + m[1] + "]", Line: before + i + 1, Msg: "this section is there twice: keep one of them"}
+				return &model.InvalidError{Param: "[" + m[1] + "]", Line: before + i + 1, Msg: "duplicate section; remove one of the two"}
 			}
 		}
 		g.sections = append(g.sections, GuestSection{Name: m[1], head: raw, line: before + i + 1})
@@ -229,10 +229,10 @@ func (g *Guest) Set(key, value string) error {
 		value = NoBoot
 	}
 	if value == "" {
-		return model.Invalidf(key, "the value is empty: delete the key instead")
+		return model.Invalidf(key, "the value must not be empty; delete the option instead")
 	}
 	if strings.ContainsAny(value, "\r\n\x00") {
-		return model.Invalidf(key, "the value has a line break in it: write one line")
+		return model.Invalidf(key, "the value must not contain line breaks")
 	}
 	if err := Validate(key, value); err != nil {
 		return err

@@ -26,13 +26,13 @@ func lossOf(what string) string {
 	}
 	option, _, _ = strings.Cut(option, "=")
 	if !Known(key) {
-		return "no such key is known"
+		return "unknown option"
 	}
 	meaning := map[string]string{
-		"hostpci":   "the guest does not get the node's device",
-		"usb":       "the guest does not get the node's device",
-		"parallel":  "the guest does not get the node's device",
-		"virtiofs":  "the guest does not see the node's directory",
+		"hostpci":   "the host device is not passed through to the guest",
+		"usb":       "the host device is not passed through to the guest",
+		"parallel":  "the host device is not passed through to the guest",
+		"virtiofs":  "the host directory is not shared with the guest",
 		"amd-sev":   "the guest's memory is not encrypted",
 		"intel-tdx": "the guest's memory is not encrypted",
 	}
@@ -41,5 +41,5 @@ func lossOf(what string) string {
 			return m
 		}
 	}
-	return "kept, without effect"
+	return "kept, but has no effect"
 }

@@ -55,7 +55,7 @@ func (d Datacenter) Migration() (DatacenterMigration, error) {
 	err = d.props("bwlimit", limitKeys(), func(key, value string) (err error) {
 		limits[key], err = strconv.ParseInt(value, 10, 64)
 		if err != nil || limits[key] < 0 {
-			return model.Invalidf("bwlimit", "%s=%s is not a number of KiB a second: use 0 for no limit", key, value)
+			return model.Invalidf("bwlimit", "invalid rate %s=%s; use a number in KiB/s, or 0 for no limit", key, value)
 		}
 		return nil
 	})
@@ -69,7 +69,7 @@ func (d Datacenter) Migration() (DatacenterMigration, error) {
 // ValidateNetwork says what is wrong with a network in CIDR form.
 func ValidateNetwork(param, cidr string) error {
 	if _, err := netip.ParsePrefix(cidr); err != nil {
-		return model.Invalidf(param, "%q is not a network: write its address and the length of its prefix, such as 10.10.2.0/24", cidr)
+		return model.Invalidf(param, "invalid network %q; use CIDR notation, such as 10.10.2.0/24", cidr)
 	}
 	return nil
 }

@@ -33,11 +33,11 @@ func TestDatacenterSaysHowGuestsMigrate(t *testing.T) {
 		}
 	}
 	for text, want := range map[string]string{
-		"migration: open\n":                  "type=open is not allowed: use secure, insecure",
-		"migration: secure,network=10.1.1\n": `"10.1.1" is not a network`,
-		"convergence: hope\n":                "type=hope is not allowed: use throttle, postcopy, none",
-		"multipath: both\n":                  `"both" is neither yes nor no: write 1 or 0`,
-		"bwlimit: migration=fast\n":          "migration=fast is not a number of KiB a second",
+		"migration: open\n":                  "invalid value type=open; use secure, insecure",
+		"migration: secure,network=10.1.1\n": `invalid network "10.1.1"`,
+		"convergence: hope\n":                "invalid value type=hope; use throttle, postcopy, none",
+		"multipath: both\n":                  `"both" is not a boolean; use 1 or 0`,
+		"bwlimit: migration=fast\n":          "invalid rate migration=fast; use a number in KiB/s",
 	} {
 		d, err := pveconf.ParseDatacenter([]byte(text))
 		if err != nil {

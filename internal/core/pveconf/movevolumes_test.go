@@ -49,8 +49,8 @@ func TestLossesSayWhatTheyMean(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []pveconf.Loss{
-		{What: "hostpci0", Why: "the guest does not get the node's device"},
-		{What: "wings", Why: "no such key is known"},
+		{What: "hostpci0", Why: "the host device is not passed through to the guest"},
+		{What: "wings", Why: "unknown option"},
 	}
 	if diff := cmp.Diff(want, pveconf.Losses(g)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

@@ -143,7 +143,7 @@ func readOptions(key, value string) (options, error) {
 		o := &all[i]
 		v, set := ps.Get(o.name)
 		if o.required && !set {
-			return options{}, model.Invalidf(key, "%s is missing: %s", o.name, o.allowed())
+			return options{}, model.Invalidf(key, "%s is missing; %s", o.name, o.allowed())
 		}
 		if !set || o.aliasOf != "" {
 			continue

@@ -50,7 +50,7 @@ func ParseSections(text []byte) (SectionFile, error) {
 		switch {
 		case line == "":
 		case strings.ContainsRune(line, '\r'):
-			return SectionFile{}, invalidLine(i+1, "line", "has a carriage return inside: write one key and its value on each line")
+			return SectionFile{}, invalidLine(i+1, "line", "contains a carriage return; put one key and its value on each line")
 		case strings.HasPrefix(strings.TrimLeft(line, " \t"), "#"):
 			comments = append(comments, strings.TrimLeft(line, " \t"))
 		case line[0] == ' ' || line[0] == '\t':
@@ -72,11 +72,13 @@ func ParseSections(text []byte) (SectionFile, error) {
 func (f *SectionFile) addSection(comments []string, line string, n int) error {
 	m := sectionHeader.FindStringSubmatch(line)
 	if m == nil {
-		return invalidLine(n, "section", "%q is no section header: write \"type: id\", and indent the lines that belong to it", line)
+		return invalidLine(n, "section",
+			"invalid section header %q; use \"type: id\", and indent the lines that belong to the section", line)
 	}
 	s := Section{Comments: comments, Type: strings.ToLower(m[1]), ID: m[2], Line: n}
 	if i := slices.IndexFunc(f.Sections, func(o Section) bool { return o.Type == s.Type && o.ID == s.ID }); i >= 0 {
-		return invalidLine(n, "section", "%s: %s stands already in line %d: remove one of the two", s.Type, s.ID, f.Sections[i].Line)
+		return invalidLine(n, "section", "%s: %s is already defined in line %d; remove one of the two",
+			s.Type, s.ID, f.Sections[i].Line)
 	}
 	f.Sections = append(f.Sections, s)
 	return nil
@@ -89,14 +91,15 @@ func (f *SectionFile) addOption(comments []string, line string, n int) error {
 		key, value = trimmed[:i], strings.TrimLeft(trimmed[i:], " \t")
 	}
 	if len(f.Sections) == 0 {
-		return invalidLine(n, key, "stands before the first section: put a line such as \"dir: nas\" above it")
+		return invalidLine(n, key, "appears before the first section; add a header such as \"dir: nas\" above it")
 	}
 	if !optionKey.MatchString(key) {
-		return invalidLine(n, "key", "%q is no key: use a letter, then letters, digits, '-' and '_'", key)
+		return invalidLine(n, "key", "invalid key %q; start with a letter, followed by letters, digits, '-' or '_'",
+			key)
 	}
 	s := &f.Sections[len(f.Sections)-1]
 	if i := s.index(key); i >= 0 {
-		return invalidLine(n, key, "stands already in line %d: remove one of the two", s.Options[i].Line)
+		return invalidLine(n, key, "already set in line %d; remove one of the two", s.Options[i].Line)
 	}
 	s.Options = append(s.Options, Option{Comments: comments, Key: key, Value: value, Line: n})
 	return nil
@@ -127,7 +130,8 @@ func (f SectionFile) Print() ([]byte, error) {
 func (s Section) print(b *strings.Builder) error {
 	header := s.Type + ": " + s.ID
 	if !sectionHeader.MatchString(header) {
-		return model.Invalidf("section", "%q is no section header: type and id must be words without blanks", header)
+		return model.Invalidf("section",
+			"invalid section header %q: the type and ID must be single words without whitespace", header)
 	}
 	if err := printComments(b, "", s.Comments); err != nil {
 		return err
@@ -135,10 +139,11 @@ func (s Section) print(b *strings.Builder) error {
 	b.WriteString(header + "\n")
 	for _, o := range s.Options {
 		if !optionKey.MatchString(o.Key) {
-			return model.Invalidf("key", "%q is no key: use a letter, then letters, digits, '-' and '_'", o.Key)
+			return model.Invalidf("key", "invalid key %q; start with a letter, followed by letters, digits, '-' or '_'",
+				o.Key)
 		}
 		if strings.ContainsAny(o.Value, "\r\n") {
-			return model.Invalidf(o.Key, "must stand on one line")
+			return model.Invalidf(o.Key, "must not contain line breaks")
 		}
 		if err := printComments(b, "\t", o.Comments); err != nil {
 			return err
@@ -151,7 +156,7 @@ func (s Section) print(b *strings.Builder) error {
 func printComments(b *strings.Builder, indent string, comments []string) error {
 	for _, c := range comments {
 		if !strings.HasPrefix(c, "#") || strings.ContainsAny(c, "\r\n") {
-			return model.Invalidf("comment", "%q is no comment line: it must begin with '#' and stand on one line", c)
+			return model.Invalidf("comment", "invalid comment %q: must be a single line that starts with '#'", c)
 		}
 		b.WriteString(indent + c + "\n")
 	}
@@ -216,7 +221,7 @@ func (s Section) boolean(key string, absent bool) (bool, error) {
 	case "0", "no", "off", "false":
 		return false, nil
 	}
-	return false, s.invalid(key, "%q is neither true nor false: use 1 or 0", v)
+	return false, s.invalid(key, "%q is not a boolean; use 1 or 0", v)
 }
 
 // list reads words separated by commas, semicolons or blanks.

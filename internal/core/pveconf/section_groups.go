@@ -38,15 +38,15 @@ func groupFromSection(s Section) (g HAGroup, err error) {
 	g = HAGroup{ID: s.ID, Section: s}
 	switch {
 	case s.Type != "group":
-		return HAGroup{}, invalidLine(s.Line, "type", "%q is not allowed: only group is", s.Type)
+		return HAGroup{}, invalidLine(s.Line, "type", "invalid type %q; use group", s.Type)
 	case !configID.MatchString(s.ID):
-		return HAGroup{}, invalidLine(s.Line, "group", "%q is no name of a group: use at least two letters, digits, '-' and '_', a letter first", s.ID)
+		return HAGroup{}, invalidLine(s.Line, "group", "invalid group name %q; start with a letter, followed by one or more letters, digits, '-' or '_'", s.ID)
 	}
 	if g.Nodes, err = s.ruleNodes("nodes"); err != nil {
 		return HAGroup{}, err
 	}
 	if len(g.Nodes) == 0 {
-		return HAGroup{}, s.invalid("nodes", "group %s names no node: list some, such as n1:2,n2", s.ID)
+		return HAGroup{}, s.invalid("nodes", "group %s has no nodes; specify a list such as n1:2,n2", s.ID)
 	}
 	if g.Restricted, err = s.boolean("restricted", false); err != nil {
 		return HAGroup{}, err

@@ -75,7 +75,7 @@ func (r HAResource) SID() string { return r.Type + ":" + r.ID }
 func ParseSID(sid string) (model.VMID, error) {
 	id, err := model.ParseVMID(strings.TrimPrefix(sid, "vm:"))
 	if err != nil {
-		return 0, model.Invalidf("sid", "%q is no HA resource: use vm:<guest id>, such as vm:100", sid)
+		return 0, model.Invalidf("sid", "invalid HA resource ID %q; use vm:<guest ID>, such as vm:100", sid)
 	}
 	return id, nil
 }
@@ -103,13 +103,13 @@ func HAResourceFromSection(s Section) (HAResource, error) {
 	r := HAResource{Type: s.Type, ID: s.ID, Section: s}
 	var err error
 	if r.VMID, err = model.ParseVMID(s.ID); err != nil {
-		return HAResource{}, invalidLine(s.Line, s.Type, "%q is not a guest id: use a number from %d to %d", s.ID, model.MinVMID, model.MaxVMID)
+		return HAResource{}, invalidLine(s.Line, s.Type, "invalid guest ID %q; use a number from %d to %d", s.ID, model.MinVMID, model.MaxVMID)
 	}
 	if s.Type != "vm" {
-		r.Unsupported = fmt.Sprintf("resource type %q is not supported by this version: only vm is", s.Type)
+		r.Unsupported = fmt.Sprintf("resource type %q is not supported by this version; only vm is supported", s.Type)
 	}
 	if !haSID.MatchString(r.SID()) {
-		return HAResource{}, invalidLine(s.Line, "type", "%q is no type of HA resource: use lower-case letters, such as vm", s.Type)
+		return HAResource{}, invalidLine(s.Line, "type", "invalid HA resource type %q; use lowercase letters, such as vm", s.Type)
 	}
 	if r.State, err = haState(s); err != nil {
 		return HAResource{}, err
@@ -127,7 +127,7 @@ func HAResourceFromSection(s Section) (HAResource, error) {
 		return HAResource{}, err
 	}
 	if r.Group, _ = s.Get("group"); r.Group != "" && !configID.MatchString(r.Group) {
-		return HAResource{}, s.invalid("group", "%q is no name of a group: use at least two letters, digits, '-' and '_', a letter first", r.Group)
+		return HAResource{}, s.invalid("group", "invalid group name %q; start with a letter, followed by one or more letters, digits, '-' or '_'", r.Group)
 	}
 	r.Comment, _ = s.Get("comment")
 	return r, r.readOrder(s)
@@ -138,25 +138,27 @@ func (r *HAResource) readOrder(s Section) error {
 	if v, ok := s.Get("order"); ok {
 		var err error
 		if r.Order, err = strconv.Atoi(v); err != nil || r.Order < 1 || r.Order > maxOrder {
-			return s.invalid("order", "%q is not allowed: use 1 to %d; the lower one starts first", v, maxOrder)
+			return s.invalid("order", "invalid order %q; use 1 to %d (lower numbers start first)", v, maxOrder)
 		}
 	}
 	for _, w := range s.list("after") {
 		a, ok := parseAfter(w)
 		switch {
 		case !ok:
-			return s.invalid("after", "%q is not allowed: write vm:100 for a guest that must run, vm:100:agent for one whose agent must have answered, "+
-				"vm:100:30 for one that must have run for 30 s (at most %d)", w, int(maxAfter/time.Second))
+			return s.invalid("after",
+				"invalid dependency %q; use vm:100 to wait until that guest is running, vm:100:agent until its "+
+					"guest agent responds, or vm:100:30 until it has been running for 30 s (at most %d)",
+				w, int(maxAfter/time.Second))
 		case a.VMID == r.VMID:
 			return s.invalid("after", "%s cannot wait for itself", r.SID())
 		case slices.ContainsFunc(r.After, func(o HAAfter) bool { return o.VMID == a.VMID }):
-			return s.invalid("after", "%s stands there twice: remove one of the two", a.VMID.SID())
+			return s.invalid("after", "%s is listed twice; remove one of the two", a.VMID.SID())
 		}
 		r.After = append(r.After, a)
 	}
 	for _, w := range s.list("reset-on") {
 		if w != "panicked" && w != "silent" {
-			return s.invalid("reset-on", "%q is not allowed: use panicked, silent or both", w)
+			return s.invalid("reset-on", "invalid value %q; use panicked, silent or both", w)
 		}
 		r.ResetOn = append(r.ResetOn, w)
 	}
@@ -195,7 +197,7 @@ func haState(s Section) (HAState, error) {
 	}
 	states := []HAState{HAStarted, HAStopped, HADisabled, HAIgnored}
 	if !slices.Contains(states, HAState(v)) {
-		return "", s.invalid("state", "%q is not allowed: use started, stopped, disabled or ignored", v)
+		return "", s.invalid("state", "invalid state %q; use started, stopped, disabled or ignored", v)
 	}
 	return HAState(v), nil
 }
@@ -208,7 +210,7 @@ func (s Section) count(key string) (int, error) {
 	}
 	n, err := strconv.Atoi(v)
 	if err != nil || n < 0 {
-		return 0, s.invalid(key, "%q is not a number of tries: use 0 or more", v)
+		return 0, s.invalid(key, "invalid number of attempts %q; use 0 or more", v)
 	}
 	return n, nil
 }

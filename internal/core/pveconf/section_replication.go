@@ -67,7 +67,8 @@ var replicationID = regexp.MustCompile(`^([1-9][0-9]{2,8})-([0-9]{1,9})$`)
 func ParseReplicationID(id string) (guest model.VMID, number int, err error) {
 	m := replicationID.FindStringSubmatch(id)
 	if m == nil {
-		return 0, 0, model.Invalidf("id", "%q is no replication job: write the guest's id and a number, such as 100-0", id)
+		return 0, 0, model.Invalidf("id",
+			"invalid replication job ID %q; use the guest ID and a job number, such as 100-0", id)
 	}
 	guest, err = model.ParseVMID(m[1])
 	number, _ = strconv.Atoi(m[2]) // it has nine digits at most
@@ -89,7 +90,8 @@ func ParseReplications(text []byte) ([]Replication, error) {
 		}
 		key := r.Guest.String() + " " + r.Target
 		if old, twice := targets[key]; twice {
-			return nil, s.invalid("target", "guest %s has the job %s to node %s already: give this one another target", r.Guest, old.ID, r.Target)
+			return nil, s.invalid("target", "guest %s already has replication job %s to node %s; choose another target",
+				r.Guest, old.ID, r.Target)
 		}
 		targets[key] = r
 		out = append(out, r)
@@ -101,21 +103,22 @@ func ParseReplications(text []byte) ([]Replication, error) {
 func ReplicationFromSection(s Section) (r Replication, err error) {
 	r = Replication{ID: s.ID, Section: s}
 	if s.Type != "local" {
-		return r, invalidLine(s.Line, "type", "%q is no type of replication: write local", s.Type)
+		return r, invalidLine(s.Line, "type", "invalid replication type %q; use local", s.Type)
 	}
 	if r.Guest, r.Number, err = ParseReplicationID(s.ID); err != nil {
-		return r, invalidLine(s.Line, "id", "%q is no replication job: write the guest's id and a number, such as 100-0", s.ID)
+		return r, invalidLine(s.Line, "id",
+			"invalid replication job ID %q; use the guest ID and a job number, such as 100-0", s.ID)
 	}
 	r.Target, _ = s.Get("target")
 	if !nodeWord.MatchString(r.Target) {
-		return r, s.invalid("target", "job %s needs the name of the node that is to keep the copies", s.ID)
+		return r, s.invalid("target", "job %s requires the name of the target node", s.ID)
 	}
 	if r.Disable, err = s.boolean("disable", false); err != nil {
 		return r, err
 	}
 	if v, ok := s.Get("rate"); ok {
 		if r.Rate, err = strconv.ParseFloat(v, 64); err != nil || !(r.Rate >= 1 && r.Rate <= 1e6) {
-			return r, s.invalid("rate", "%q is no rate: write MB a second, at least 1", v)
+			return r, s.invalid("rate", "invalid rate %q; use a number in MB/s, at least 1", v)
 		}
 	}
 	if r.MaxLoss, err = s.seconds("max-loss", -1, 0, longestLoss); err != nil {
@@ -123,7 +126,7 @@ func ReplicationFromSection(s Section) (r Replication, err error) {
 	}
 	v, _ := s.Get("remove_job")
 	if r.Remove = RemoveReplication(v); v != "" && r.Remove != RemoveLocal && r.Remove != RemoveFull {
-		return r, s.invalid("remove_job", "%q is not allowed: use local or full", v)
+		return r, s.invalid("remove_job", "invalid value %q; use local or full", v)
 	}
 	if r.Comment, err = s.comment(); err != nil {
 		return r, err

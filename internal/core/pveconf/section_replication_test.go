@@ -48,16 +48,16 @@ func TestReplicationJobsAreReadTypedAndPrintedUnchanged(t *testing.T) {
 
 func TestAWrongReplicationJobIsNamedByLineAndSentence(t *testing.T) {
 	for name, tt := range map[string]struct{ text, want string }{
-		"type":     {"remote: 100-0\n\ttarget n2\n", `line 1: type: "remote" is no type of replication: write local`},
-		"id":       {"local: 100\n\ttarget n2\n", `line 1: id: "100" is no replication job: write the guest's id and a number, such as 100-0`},
-		"target":   {"\nlocal: 100-0\n", `line 2: target: job 100-0 needs the name of the node that is to keep the copies`},
-		"rate":     {"local: 100-0\n\ttarget n2\n\trate NaN\n", `line 3: rate: "NaN" is no rate: write MB a second, at least 1`},
-		"loss":     {"local: 100-0\n\ttarget n2\n\tmax-loss 1h\n", `line 3: max-loss: "1h" is not allowed: write seconds, 0 to 864000`},
-		"schedule": {"local: 100-0\n\ttarget n2\n\tschedule 25:00\n", `line 3: schedule: "25" is no hour`},
-		"remove":   {"local: 100-0\n\ttarget n2\n\tremove_job all\n", `line 3: remove_job: "all" is not allowed: use local or full`},
+		"type":     {"remote: 100-0\n\ttarget n2\n", `line 1: type: invalid replication type "remote"; use local`},
+		"id":       {"local: 100\n\ttarget n2\n", `line 1: id: invalid replication job ID "100"; use the guest ID and a job number, such as 100-0`},
+		"target":   {"\nlocal: 100-0\n", `line 2: target: job 100-0 requires the name of the target node`},
+		"rate":     {"local: 100-0\n\ttarget n2\n\trate NaN\n", `line 3: rate: invalid rate "NaN"; use a number in MB/s, at least 1`},
+		"loss":     {"local: 100-0\n\ttarget n2\n\tmax-loss 1h\n", `line 3: max-loss: invalid value "1h"; use 0 to 864000 seconds`},
+		"schedule": {"local: 100-0\n\ttarget n2\n\tschedule 25:00\n", `line 3: schedule: "25" is not a valid hour`},
+		"remove":   {"local: 100-0\n\ttarget n2\n\tremove_job all\n", `line 3: remove_job: invalid value "all"; use local or full`},
 		"twice": {
 			"local: 100-0\n\ttarget n2\nlocal: 100-1\n\ttarget n2\n",
-			`line 4: target: guest 100 has the job 100-0 to node n2 already: give this one another target`,
+			`line 4: target: guest 100 already has replication job 100-0 to node n2; choose another target`,
 		},
 	} {
 		if _, err := pveconf.ParseReplications([]byte(tt.text)); err == nil || err.Error() != tt.want {

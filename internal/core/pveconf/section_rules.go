@@ -86,7 +86,8 @@ func ParseHARules(text []byte) ([]HARule, error) {
 			return nil, err
 		}
 		if line, ok := lines[r.ID]; ok {
-			return nil, invalidLine(s.Line, "rule", "%s stands already in line %d: give one of the two another name", r.ID, line)
+			return nil, invalidLine(s.Line, "rule", "%s is already defined in line %d; rename one of the two",
+				r.ID, line)
 		}
 		lines[r.ID] = s.Line
 		out = append(out, r)
@@ -98,7 +99,7 @@ func ParseHARules(text []byte) ([]HARule, error) {
 func HARuleFromSection(s Section) (HARule, error) {
 	r := HARule{Type: RuleType(s.Type), ID: s.ID, Section: s}
 	if !configID.MatchString(s.ID) {
-		return HARule{}, invalidLine(s.Line, "rule", "%q is no name of a rule: use at least two letters, digits, '-' and '_', a letter first", s.ID)
+		return HARule{}, invalidLine(s.Line, "rule", "invalid rule name %q; start with a letter, followed by one or more letters, digits, '-' or '_'", s.ID)
 	}
 	if err := r.readCommon(s); err != nil {
 		return HARule{}, err
@@ -109,7 +110,7 @@ func HARuleFromSection(s Section) (HARule, error) {
 	case ResourceAffinity:
 		return r, r.readResourceAffinity(s)
 	}
-	return HARule{}, invalidLine(s.Line, "type", "%q is no type of rule: use node-affinity or resource-affinity", s.Type)
+	return HARule{}, invalidLine(s.Line, "type", "invalid rule type %q; use node-affinity or resource-affinity", s.Type)
 }
 
 func (r *HARule) readCommon(s Section) (err error) {
@@ -120,7 +121,7 @@ func (r *HARule) readCommon(s Section) (err error) {
 		return err
 	}
 	if len(r.Resources) == 0 {
-		return s.invalid("resources", "rule %s names no resource: list some, such as vm:100,vm:101", s.ID)
+		return s.invalid("resources", "rule %s has no resources; specify a list such as vm:100,vm:101", s.ID)
 	}
 	r.Comment, err = s.comment()
 	return err
@@ -134,7 +135,7 @@ func (r *HARule) readNodeAffinity(s Section) (err error) {
 		return err
 	}
 	if len(r.Nodes) == 0 {
-		return s.invalid("nodes", "rule %s names no node: list some, such as n1:2,n2", s.ID)
+		return s.invalid("nodes", "rule %s has no nodes; specify a list such as n1:2,n2", s.ID)
 	}
 	r.Strict, err = s.boolean("strict", false)
 	return err
@@ -147,7 +148,8 @@ func (r *HARule) readResourceAffinity(s Section) (err error) {
 	v, _ := s.Get("affinity")
 	r.Affinity = Affinity(v)
 	if r.Affinity != Positive && r.Affinity != Negative {
-		return s.invalid("affinity", "%q is not allowed: use positive to keep the resources together, negative to keep them apart", v)
+		return s.invalid("affinity",
+			"invalid value %q; use positive to keep the resources together, or negative to keep them apart", v)
 	}
 	if r.Strict, err = s.boolean("strict", true); err != nil {
 		return err
@@ -163,7 +165,7 @@ func (r *HARule) readResourceAffinity(s Section) (err error) {
 func (s Section) without(what string, keys ...string) error {
 	for _, k := range keys {
 		if _, ok := s.Get(k); ok {
-			return s.invalid(k, "%s has none: leave it out", what)
+			return s.invalid(k, "not supported by %s; remove the option", what)
 		}
 	}
 	return nil
@@ -177,7 +179,7 @@ func (s Section) domain() (Domain, error) {
 	if d := Domain(v); d == DomainNode || d == DomainRack || d == DomainSite {
 		return d, nil
 	}
-	return "", s.invalid("domain", "%q is not allowed: use node, rack or site", v)
+	return "", s.invalid("domain", "invalid value %q; use node, rack or site", v)
 }
 
 func (s Section) weight(strict bool) (int, error) {
@@ -188,11 +190,11 @@ func (s Section) weight(strict bool) (int, error) {
 	case !ok:
 		return DefaultWeight, nil
 	case strict:
-		return 0, s.invalid("weight", "a strict rule has none: leave it out, or add strict 0")
+		return 0, s.invalid("weight", "not supported by a strict rule; remove the option, or add strict 0")
 	}
 	n, err := strconv.Atoi(v)
 	if err != nil || n < 1 || n > MaxWeight {
-		return 0, s.invalid("weight", "%q is not a weight: use 1 to %d", v, MaxWeight)
+		return 0, s.invalid("weight", "invalid weight %q; use 1 to %d", v, MaxWeight)
 	}
 	return n, nil
 }
@@ -202,10 +204,10 @@ func (s Section) sids(key string) ([]string, error) {
 	words := s.list(key)
 	for i, w := range words {
 		if !haSID.MatchString(w) {
-			return nil, s.invalid(key, "%q is no HA resource: write its type and id, such as vm:100", w)
+			return nil, s.invalid(key, "invalid HA resource ID %q; use type:id, such as vm:100", w)
 		}
 		if slices.Contains(words[:i], w) {
-			return nil, s.invalid(key, "%s stands there twice: remove one of the two", w)
+			return nil, s.invalid(key, "%s is listed twice; remove one of the two", w)
 		}
 	}
 	return words, nil
@@ -218,16 +220,16 @@ func (s Section) ruleNodes(key string) ([]RuleNode, error) {
 		name, pri, has := strings.Cut(w, ":")
 		n := RuleNode{Name: name}
 		if err := model.ValidateNodeName(name); err != nil {
-			return nil, s.invalid(key, "%q is not a node: write its name, and a priority where you want one, such as n1:2", w)
+			return nil, s.invalid(key, "invalid node %q; use a node name with an optional priority, such as n1:2", w)
 		}
 		if has {
 			var err error
 			if n.Priority, err = strconv.Atoi(pri); err != nil || n.Priority < 0 || n.Priority > maxPriority {
-				return nil, s.invalid(key, "%q has no valid priority: use 0 to %d, such as n1:2", w, maxPriority)
+				return nil, s.invalid(key, "invalid priority in %q; use 0 to %d, such as n1:2", w, maxPriority)
 			}
 		}
 		if slices.ContainsFunc(out, func(o RuleNode) bool { return o.Name == name }) {
-			return nil, s.invalid(key, "%s stands there twice: remove one of the two", name)
+			return nil, s.invalid(key, "%s is listed twice; remove one of the two", name)
 		}
 		out = append(out, n)
 	}

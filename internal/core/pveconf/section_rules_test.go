@@ -65,24 +65,24 @@ func TestAWrongRuleIsNamedByLineAndSentence(t *testing.T) {
 	ra := "resource-affinity: r1\n\tresources vm:100,vm:101\n"
 	na := "node-affinity: r1\n\tresources vm:100\n"
 	tests := map[string]struct{ text, want string }{
-		"type":              {"group: r1\n\tresources vm:100\n", `line 1: type: "group" is no type of rule: use node-affinity or resource-affinity`},
-		"name":              {"node-affinity: 1\n", `line 1: rule: "1" is no name of a rule: use at least two letters, digits, '-' and '_', a letter first`},
-		"name twice":        {na + "\tnodes n1\nresource-affinity: r1\n\tresources vm:1,vm:2\n\taffinity positive\n", `line 4: rule: r1 stands already in line 1: give one of the two another name`},
-		"no resource":       {"node-affinity: r1\n\tnodes n1\n", `line 1: resources: rule r1 names no resource: list some, such as vm:100,vm:101`},
-		"resource":          {"node-affinity: r1\n\tresources 100\n", `line 2: resources: "100" is no HA resource: write its type and id, such as vm:100`},
-		"resource twice":    {"node-affinity: r1\n\tresources vm:1,vm:1\n", `line 2: resources: vm:1 stands there twice: remove one of the two`},
-		"no node":           {na, `line 1: nodes: rule r1 names no node: list some, such as n1:2,n2`},
-		"node":              {na + "\tnodes n_1\n", `line 3: nodes: "n_1" is not a node: write its name, and a priority where you want one, such as n1:2`},
-		"priority":          {na + "\tnodes n1:-1\n", `line 3: nodes: "n1:-1" has no valid priority: use 0 to 2147483647, such as n1:2`},
-		"node twice":        {na + "\tnodes n1:1,n1\n", `line 3: nodes: n1 stands there twice: remove one of the two`},
-		"strict":            {na + "\tnodes n1\n\tstrict perhaps\n", `line 4: strict: "perhaps" is neither true nor false: use 1 or 0`},
-		"affinity of nodes": {na + "\tnodes n1\n\taffinity positive\n", `line 4: affinity: a node-affinity rule has none: leave it out`},
-		"no affinity":       {ra, `line 1: affinity: "" is not allowed: use positive to keep the resources together, negative to keep them apart`},
-		"nodes of affinity": {ra + "\tnodes n1\n", `line 3: nodes: a resource-affinity rule has none: leave it out`},
-		"domain":            {ra + "\taffinity negative\n\tdomain room\n", `line 4: domain: "room" is not allowed: use node, rack or site`},
-		"weight of strict":  {ra + "\taffinity negative\n\tweight 5\n", `line 4: weight: a strict rule has none: leave it out, or add strict 0`},
-		"weight":            {ra + "\taffinity negative\n\tstrict 0\n\tweight 0\n", `line 5: weight: "0" is not a weight: use 1 to 1000`},
-		"comment":           {na + "\tnodes n1\n\tcomment " + strings.Repeat("x", 4097) + "\n", `line 4: comment: has 4097 characters: 4096 is the limit`},
+		"type":              {"group: r1\n\tresources vm:100\n", `line 1: type: invalid rule type "group"; use node-affinity or resource-affinity`},
+		"name":              {"node-affinity: 1\n", `line 1: rule: invalid rule name "1"; start with a letter, followed by one or more letters, digits, '-' or '_'`},
+		"name twice":        {na + "\tnodes n1\nresource-affinity: r1\n\tresources vm:1,vm:2\n\taffinity positive\n", `line 4: rule: r1 is already defined in line 1; rename one of the two`},
+		"no resource":       {"node-affinity: r1\n\tnodes n1\n", `line 1: resources: rule r1 has no resources; specify a list such as vm:100,vm:101`},
+		"resource":          {"node-affinity: r1\n\tresources 100\n", `line 2: resources: invalid HA resource ID "100"; use type:id, such as vm:100`},
+		"resource twice":    {"node-affinity: r1\n\tresources vm:1,vm:1\n", `line 2: resources: vm:1 is listed twice; remove one of the two`},
+		"no node":           {na, `line 1: nodes: rule r1 has no nodes; specify a list such as n1:2,n2`},
+		"node":              {na + "\tnodes n_1\n", `line 3: nodes: invalid node "n_1"; use a node name with an optional priority, such as n1:2`},
+		"priority":          {na + "\tnodes n1:-1\n", `line 3: nodes: invalid priority in "n1:-1"; use 0 to 2147483647, such as n1:2`},
+		"node twice":        {na + "\tnodes n1:1,n1\n", `line 3: nodes: n1 is listed twice; remove one of the two`},
+		"strict":            {na + "\tnodes n1\n\tstrict perhaps\n", `line 4: strict: "perhaps" is not a boolean; use 1 or 0`},
+		"affinity of nodes": {na + "\tnodes n1\n\taffinity positive\n", `line 4: affinity: not supported by a node-affinity rule; remove the option`},
+		"no affinity":       {ra, `line 1: affinity: invalid value ""; use positive to keep the resources together, or negative to keep them apart`},
+		"nodes of affinity": {ra + "\tnodes n1\n", `line 3: nodes: not supported by a resource-affinity rule; remove the option`},
+		"domain":            {ra + "\taffinity negative\n\tdomain room\n", `line 4: domain: invalid value "room"; use node, rack or site`},
+		"weight of strict":  {ra + "\taffinity negative\n\tweight 5\n", `line 4: weight: not supported by a strict rule; remove the option, or add strict 0`},
+		"weight":            {ra + "\taffinity negative\n\tstrict 0\n\tweight 0\n", `line 5: weight: invalid weight "0"; use 1 to 1000`},
+		"comment":           {na + "\tnodes n1\n\tcomment " + strings.Repeat("x", 4097) + "\n", `line 4: comment: is 4097 characters long; the limit is 4096`},
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -149,11 +149,11 @@ func TestGroupsBecomeRules(t *testing.T) {
 
 func TestAWrongGroupIsNamedByLineAndSentence(t *testing.T) {
 	for text, want := range map[string]string{
-		"vm: 100\n":   `line 1: type: "vm" is not allowed: only group is`,
-		"group: g\n":  `line 1: group: "g" is no name of a group: use at least two letters, digits, '-' and '_', a letter first`,
-		"group: gg\n": `line 1: nodes: group gg names no node: list some, such as n1:2,n2`,
-		"group: gg\n\tnodes n1\n\tnofailback x\n": `line 3: nofailback: "x" is neither true nor false: use 1 or 0`,
-		"group: gg\n\tnodes n1\n\trestricted x\n": `line 3: restricted: "x" is neither true nor false: use 1 or 0`,
+		"vm: 100\n":   `line 1: type: invalid type "vm"; use group`,
+		"group: g\n":  `line 1: group: invalid group name "g"; start with a letter, followed by one or more letters, digits, '-' or '_'`,
+		"group: gg\n": `line 1: nodes: group gg has no nodes; specify a list such as n1:2,n2`,
+		"group: gg\n\tnodes n1\n\tnofailback x\n": `line 3: nofailback: "x" is not a boolean; use 1 or 0`,
+		"group: gg\n\tnodes n1\n\trestricted x\n": `line 3: restricted: "x" is not a boolean; use 1 or 0`,
 	} {
 		if _, err := pveconf.ParseHAGroups([]byte(text)); err == nil || err.Error() != want {
 			t.Errorf("%q: got %v, want %s", text, err, want)
@@ -208,17 +208,17 @@ func TestAnEmptyDatacenterHasTheDefaults(t *testing.T) {
 
 func TestAWrongSettingOfTheDatacenterIsNamedByLineAndSentence(t *testing.T) {
 	for text, want := range map[string]string{
-		"a: b\nrubbish\n":                            `line 2: line: "rubbish" is no setting: write "key: value"`,
-		"a: b\na: c\n":                               `line 2: a: stands already in line 1: remove one of the two`,
-		"a: b\nha: shutdown_policy=pray\n":           `line 2: ha: shutdown_policy=pray is not allowed: use conditional, freeze, failover, migrate`,
-		"crs: ha=best\n":                             `line 1: crs: ha=best is not allowed: use basic, static, dynamic`,
-		"crs: ha-rebalance-on-start=perhaps\n":       `line 1: crs: ha-rebalance-on-start=perhaps is neither true nor false: use 1 or 0`,
-		"crs: ha-auto-rebalance-margin=5\n":          `line 1: crs: ha-auto-rebalance-margin needs ha-auto-rebalance beside it: write ha-auto-rebalance=1 or remove it`,
-		"crs: ha-auto-rebalance-threshold=101\n":     `line 1: crs: ha-auto-rebalance-threshold=101 is not allowed: use a number from 0 to 100`,
-		"crs: ha-auto-rebalance-hold-duration=NaN\n": `line 1: crs: ha-auto-rebalance-hold-duration=NaN is not allowed: use a number from 0 to 1.5768e+06`,
-		"crs: ha-auto-rebalance-method=dice\n":       `line 1: crs: ha-auto-rebalance-method=dice is not allowed: use bruteforce, topsis`,
-		"memory-overcommit: 80\n":                    `line 1: memory-overcommit: "80" is not allowed: use 100 to 1000 percent of a node's memory`,
-		"memory-overcommit: 100,reserve=0\n":         `line 1: memory-overcommit: reserve=0 is not allowed: use 256 to 16777216 MiB`,
+		"a: b\nrubbish\n":                            `line 2: line: invalid setting "rubbish"; use the form "key: value"`,
+		"a: b\na: c\n":                               `line 2: a: already set in line 1; remove one of the two`,
+		"a: b\nha: shutdown_policy=pray\n":           `line 2: ha: invalid value shutdown_policy=pray; use conditional, freeze, failover, migrate`,
+		"crs: ha=best\n":                             `line 1: crs: invalid value ha=best; use basic, static, dynamic`,
+		"crs: ha-rebalance-on-start=perhaps\n":       `line 1: crs: ha-rebalance-on-start=perhaps is not a boolean; use 1 or 0`,
+		"crs: ha-auto-rebalance-margin=5\n":          `line 1: crs: ha-auto-rebalance-margin requires ha-auto-rebalance; add ha-auto-rebalance=1 or remove the option`,
+		"crs: ha-auto-rebalance-threshold=101\n":     `line 1: crs: invalid value ha-auto-rebalance-threshold=101; use a number from 0 to 100`,
+		"crs: ha-auto-rebalance-hold-duration=NaN\n": `line 1: crs: invalid value ha-auto-rebalance-hold-duration=NaN; use a number from 0 to 1.5768e+06`,
+		"crs: ha-auto-rebalance-method=dice\n":       `line 1: crs: invalid value ha-auto-rebalance-method=dice; use bruteforce, topsis`,
+		"memory-overcommit: 80\n":                    `line 1: memory-overcommit: invalid value "80"; use 100 to 1000 (percent of a node's memory)`,
+		"memory-overcommit: 100,reserve=0\n":         `line 1: memory-overcommit: invalid value reserve=0; use 256 to 16777216 MiB`,
 		"crs: static\n":                              `line 1: crs: value without key, but schema does not define a default key: "static"`,
 	} {
 		d, err := pveconf.ParseDatacenter([]byte(text))

@@ -57,7 +57,9 @@ var (
 // ValidateStorageID reports whether id can name a storage.
 func ValidateStorageID(id string) error {
 	if !storageID.MatchString(id) {
-		return model.Invalidf("storage", "%q is no storage name: use at least two letters, digits, '-', '_' and '.', a letter first and no sign last", id)
+		return model.Invalidf("storage",
+			"invalid storage name %q; use at least two letters, digits, '-', '_' or '.', starting with a letter "+
+				"and ending with a letter or digit", id)
 	}
 	return nil
 }
@@ -78,7 +80,8 @@ func ParseStorages(text []byte) ([]Storage, error) {
 	var out []Storage
 	for _, s := range f.Sections {
 		if n, dup := lines[s.ID]; dup {
-			return nil, invalidLine(s.Line, "storage", "%s stands already in line %d: give one of the two another name", s.ID, n)
+			return nil, invalidLine(s.Line, "storage", "%s is already defined in line %d; rename one of the two",
+				s.ID, n)
 		}
 		lines[s.ID] = s.Line
 		st, err := StorageFromSection(s)
@@ -98,7 +101,8 @@ func StorageFromSection(s Section) (Storage, error) {
 	}
 	kind, ok := storageKinds()[s.Type]
 	if !ok {
-		st.Unsupported = fmt.Sprintf("storage type %q is not supported by this version: use one of dir, nfs, zfspool, lvm, lvmthin, rbd", s.Type)
+		st.Unsupported = fmt.Sprintf(
+			"storage type %q is not supported by this version; use one of dir, nfs, zfspool, lvm, lvmthin, rbd", s.Type)
 		return st, nil
 	}
 	if err := kind.read(&st); err != nil {
@@ -130,7 +134,8 @@ func CheckStorageKeys(kind string, keys []string) error {
 	known := append([]string{"content", "nodes", "disable", "late-writes"}, storageKinds()[kind].keys...)
 	for _, k := range keys {
 		if !slices.Contains(known, k) {
-			return model.Invalidf(k, "a storage of the type %s has no %s: use some of %s", kind, k, strings.Join(known, ", "))
+			return model.Invalidf(k, "storage type %s has no option %s; valid options: %s",
+				kind, k, strings.Join(known, ", "))
 		}
 	}
 	return nil
@@ -141,7 +146,7 @@ func (st *Storage) readDir() error {
 	s := st.Section
 	st.Path, _ = s.Get("path")
 	if !path.IsAbs(st.Path) {
-		return s.invalid("path", "storage %s needs an absolute path such as /mnt/nas", st.ID)
+		return s.invalid("path", "storage %s requires an absolute path, such as /mnt/nas", st.ID)
 	}
 	var err error
 	if st.Shared, err = s.boolean("shared", false); err != nil {
@@ -159,20 +164,23 @@ func (st *Storage) readNFS() error {
 	st.Export, _ = s.Get("export")
 	st.Options, _ = s.Get("options")
 	if st.Server == "" || strings.ContainsAny(st.Server, " /") {
-		return s.invalid("server", "storage %s needs the name or the address of its server", st.ID)
+		return s.invalid("server", "storage %s requires the host name or address of its server", st.ID)
 	}
 	if !path.IsAbs(st.Export) {
-		return s.invalid("export", "storage %s needs the path that its server exports, such as /srv/vms", st.ID)
+		return s.invalid("export", "storage %s requires the path that its server exports, such as /srv/vms", st.ID)
 	}
 	var ok bool
 	if st.Client, ok = s.Get("client"); ok && st.Client != "kernel" && st.Client != "qemu" {
-		return s.invalid("client", "%q is not allowed: use kernel to have the nodes mount storage %s, or qemu for QEMU's own NFS client", st.Client, st.ID)
+		return s.invalid("client",
+			"invalid value %q; use kernel to mount storage %s on the nodes, or qemu for QEMU's built-in NFS "+
+				"client", st.Client, st.ID)
 	}
 	if st.Path, ok = s.Get("path"); !ok {
 		st.Path = "/mnt/pve/" + st.ID
 	}
 	if !path.IsAbs(st.Path) {
-		return s.invalid("path", "%q is no absolute path: it is where the nodes mount storage %s", st.Path, st.ID)
+		return s.invalid("path", "%q is not an absolute path; specify the mount point of storage %s on the nodes",
+			st.Path, st.ID)
 	}
 	return nil
 }
@@ -180,7 +188,7 @@ func (st *Storage) readNFS() error {
 func (st *Storage) readZFS() error {
 	s := st.Section
 	if st.Pool, _ = s.Get("pool"); st.Pool == "" {
-		return s.invalid("pool", "storage %s needs the name of a pool or of a dataset in it, such as tank/vms", st.ID)
+		return s.invalid("pool", "storage %s requires the name of a ZFS pool or dataset, such as tank/vms", st.ID)
 	}
 	st.Blocksize, _ = s.Get("blocksize")
 	var err error
@@ -199,8 +207,9 @@ func (st *Storage) readLVM() error {
 		return err
 	}
 	if shared {
-		st.Unsupported = "two nodes that change one volume group at once destroy it, and this version has no lock for that: " +
-			"give each node a volume group of its own, or use Ceph or NFS"
+		st.Unsupported = "shared LVM is not supported: concurrent changes from two nodes corrupt a volume " +
+			"group, and this version has no lock to prevent them; " +
+			"use a separate volume group on each node, or use Ceph or NFS"
 	}
 	st.SafeRemove, err = s.boolean("saferemove", false)
 	return err
@@ -208,14 +217,14 @@ func (st *Storage) readLVM() error {
 
 func (st *Storage) readLVMThin() error {
 	if st.ThinPool, _ = st.Section.Get("thinpool"); st.ThinPool == "" {
-		return st.Section.invalid("thinpool", "storage %s needs the name of a thin pool, such as data", st.ID)
+		return st.Section.invalid("thinpool", "storage %s requires the name of a thin pool, such as data", st.ID)
 	}
 	return st.readGroup()
 }
 
 func (st *Storage) readGroup() error {
 	if st.Group, _ = st.Section.Get("vgname"); st.Group == "" {
-		return st.Section.invalid("vgname", "storage %s needs the name of a volume group, as `vgs` prints it", st.ID)
+		return st.Section.invalid("vgname", "storage %s requires the name of a volume group, as listed by `vgs`", st.ID)
 	}
 	return nil
 }
@@ -249,7 +258,7 @@ func (st *Storage) readCommon(holds []string) error {
 	st.Nodes = s.list("nodes")
 	for _, n := range st.Nodes {
 		if !nodeWord.MatchString(n) {
-			return s.invalid("nodes", "%q is not a node name: separate names by commas", n)
+			return s.invalid("nodes", "invalid node name %q; separate names with commas", n)
 		}
 	}
 	return nil
@@ -265,7 +274,9 @@ func lateWrites(s Section, shared bool) (bool, error) {
 	case v == "no":
 		return false, nil
 	default:
-		return false, s.invalid("late-writes", "%q is not allowed: use yes, or no if a write that a node sent can never arrive after the node's guests are dead", v)
+		return false, s.invalid("late-writes",
+			"invalid value %q; use yes, or no if a node's writes can never reach the storage after its guests "+
+				"have been killed", v)
 	}
 }
 
@@ -277,7 +288,7 @@ func mountpoint(s Section, dir string) (string, error) {
 	}
 	yes, err := s.boolean("is_mountpoint", false)
 	if err != nil {
-		return "", s.invalid("is_mountpoint", "%q is not allowed: use yes, no, or the path of the mount point", v)
+		return "", s.invalid("is_mountpoint", "invalid value %q; use yes, no or the path of the mount point", v)
 	}
 	if !yes {
 		return "", nil
@@ -293,7 +304,8 @@ func content(s Section, absent []string) ([]string, error) {
 	kinds := s.list("content")
 	for _, k := range kinds {
 		if !slices.Contains(storageContents(), k) {
-			return nil, s.invalid("content", "%q is not allowed: use %s", k, strings.Join(storageContents(), ", "))
+			return nil, s.invalid("content", "invalid content type %q; use %s",
+				k, strings.Join(storageContents(), ", "))
 		}
 	}
 	return kinds, nil

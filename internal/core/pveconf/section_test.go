@@ -122,28 +122,28 @@ func TestWrongLinesAreNamedByNumberAndSentence(t *testing.T) {
 		parse      func(string) error
 		want       string
 	}{
-		{"header", "dir: nas\n\tpath /a\nrubbish\n", storages, `line 3: section: "rubbish" is no section header: write "type: id", and indent the lines that belong to it`},
-		{"option first", "\tpath /a\n", storages, `line 1: path: stands before the first section: put a line such as "dir: nas" above it`},
-		{"option twice", "dir: nas\n\tpath /a\n\tpath /b\n", storages, `line 3: path: stands already in line 2: remove one of the two`},
-		{"key", "dir: nas\n\t=path /a\n", storages, `line 2: key: "=path" is no key: use a letter, then letters, digits, '-' and '_'`},
-		{"carriage return", "vm: 100\n\tcomment a\rb\n", resources, `line 2: line: has a carriage return inside: write one key and its value on each line`},
-		{"section twice", "vm: 100\n\nvm: 100\n", resources, `line 3: section: vm: 100 stands already in line 1: remove one of the two`},
-		{"storage twice", "dir: nas\n\tpath /a\nnfs: nas\n", storages, `line 3: storage: nas stands already in line 1: give one of the two another name`},
-		{"storage name", "dir: -nas\n\tpath /a\n", storages, `line 1: storage: "-nas" is no storage name: use at least two letters, digits, '-', '_' and '.', a letter first and no sign last`},
-		{"path missing", "# c\ndir: nas\n", storages, `line 2: path: storage nas needs an absolute path such as /mnt/nas`},
-		{"path relative", "dir: nas\n\tpath mnt\n", storages, `line 2: path: storage nas needs an absolute path such as /mnt/nas`},
-		{"boolean", "dir: nas\n\tpath /a\n\tshared maybe\n", storages, `line 3: shared: "maybe" is neither true nor false: use 1 or 0`},
-		{"content", "dir: nas\n\tpath /a\n\tcontent images,pictures\n", storages, `line 3: content: "pictures" is not allowed: use images, rootdir, vztmpl, iso, backup, snippets, import, none`},
-		{"nodes", "dir: nas\n\tpath /a\n\tnodes n1,N2\n", storages, `line 3: nodes: "N2" is not a node name: separate names by commas`},
-		{"late writes", "dir: nas\n\tpath /a\n\tlate-writes 1\n", storages, `line 3: late-writes: "1" is not allowed: use yes, or no if a write that a node sent can never arrive after the node's guests are dead`},
-		{"mount point", "dir: nas\n\tpath /a\n\tis_mountpoint mnt\n", storages, `line 3: is_mountpoint: "mnt" is not allowed: use yes, no, or the path of the mount point`},
-		{"NFS client", "nfs: nas\n\tserver 10.0.0.9\n\texport /vms\n\tclient fuse\n", storages, `line 4: client: "fuse" is not allowed: use kernel to have the nodes mount storage nas, or qemu for QEMU's own NFS client`},
-		{"guest id", "vm: 99\n", resources, `line 1: vm: "99" is not a guest id: use a number from 100 to 999999999`},
-		{"state", "vm: 100\n\tstate run\n", resources, `line 2: state: "run" is not allowed: use started, stopped, disabled or ignored`},
-		{"auto-rebalance", "ct: 100\n\tauto-rebalance maybe\n", resources, `line 2: auto-rebalance: "maybe" is neither true nor false: use 1 or 0`},
-		{"group", "vm: 100\n\tgroup 1\n", resources, `line 2: group: "1" is no name of a group: use at least two letters, digits, '-' and '_', a letter first`},
-		{"type", "v1: 100\n", resources, `line 1: type: "v1" is no type of HA resource: use lower-case letters, such as vm`},
-		{"count", "vm: 100\n\tmax_restart -1\n", resources, `line 2: max_restart: "-1" is not a number of tries: use 0 or more`},
+		{"header", "dir: nas\n\tpath /a\nrubbish\n", storages, `line 3: section: invalid section header "rubbish"; use "type: id", and indent the lines that belong to the section`},
+		{"option first", "\tpath /a\n", storages, `line 1: path: appears before the first section; add a header such as "dir: nas" above it`},
+		{"option twice", "dir: nas\n\tpath /a\n\tpath /b\n", storages, `line 3: path: already set in line 2; remove one of the two`},
+		{"key", "dir: nas\n\t=path /a\n", storages, `line 2: key: invalid key "=path"; start with a letter, followed by letters, digits, '-' or '_'`},
+		{"carriage return", "vm: 100\n\tcomment a\rb\n", resources, `line 2: line: contains a carriage return; put one key and its value on each line`},
+		{"section twice", "vm: 100\n\nvm: 100\n", resources, `line 3: section: vm: 100 is already defined in line 1; remove one of the two`},
+		{"storage twice", "dir: nas\n\tpath /a\nnfs: nas\n", storages, `line 3: storage: nas is already defined in line 1; rename one of the two`},
+		{"storage name", "dir: -nas\n\tpath /a\n", storages, `line 1: storage: invalid storage name "-nas"; use at least two letters, digits, '-', '_' or '.', starting with a letter and ending with a letter or digit`},
+		{"path missing", "# c\ndir: nas\n", storages, `line 2: path: storage nas requires an absolute path, such as /mnt/nas`},
+		{"path relative", "dir: nas\n\tpath mnt\n", storages, `line 2: path: storage nas requires an absolute path, such as /mnt/nas`},
+		{"boolean", "dir: nas\n\tpath /a\n\tshared maybe\n", storages, `line 3: shared: "maybe" is not a boolean; use 1 or 0`},
+		{"content", "dir: nas\n\tpath /a\n\tcontent images,pictures\n", storages, `line 3: content: invalid content type "pictures"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`},
+		{"nodes", "dir: nas\n\tpath /a\n\tnodes n1,N2\n", storages, `line 3: nodes: invalid node name "N2"; separate names with commas`},
+		{"late writes", "dir: nas\n\tpath /a\n\tlate-writes 1\n", storages, `line 3: late-writes: invalid value "1"; use yes, or no if a node's writes can never reach the storage after its guests have been killed`},
+		{"mount point", "dir: nas\n\tpath /a\n\tis_mountpoint mnt\n", storages, `line 3: is_mountpoint: invalid value "mnt"; use yes, no or the path of the mount point`},
+		{"NFS client", "nfs: nas\n\tserver 10.0.0.9\n\texport /vms\n\tclient fuse\n", storages, `line 4: client: invalid value "fuse"; use kernel to mount storage nas on the nodes, or qemu for QEMU's built-in NFS client`},
+		{"guest id", "vm: 99\n", resources, `line 1: vm: invalid guest ID "99"; use a number from 100 to 999999999`},
+		{"state", "vm: 100\n\tstate run\n", resources, `line 2: state: invalid state "run"; use started, stopped, disabled or ignored`},
+		{"auto-rebalance", "ct: 100\n\tauto-rebalance maybe\n", resources, `line 2: auto-rebalance: "maybe" is not a boolean; use 1 or 0`},
+		{"group", "vm: 100\n\tgroup 1\n", resources, `line 2: group: invalid group name "1"; start with a letter, followed by one or more letters, digits, '-' or '_'`},
+		{"type", "v1: 100\n", resources, `line 1: type: invalid HA resource type "v1"; use lowercase letters, such as vm`},
+		{"count", "vm: 100\n\tmax_restart -1\n", resources, `line 2: max_restart: invalid number of attempts "-1"; use 0 or more`},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -189,13 +189,13 @@ func TestStoragesAreReadTyped(t *testing.T) {
 			ID: "old", Type: "nfs", Path: "/mnt/pve/old", Server: "10.0.0.9", Export: "/vol1", Shared: true, LateWrites: true, Disable: true,
 			Content: []string{"images"},
 		},
-		{ID: "older", Type: "cifs", Unsupported: `storage type "cifs" is not supported by this version: use one of dir, nfs, zfspool, lvm, lvmthin, rbd`},
+		{ID: "older", Type: "cifs", Unsupported: `storage type "cifs" is not supported by this version; use one of dir, nfs, zfspool, lvm, lvmthin, rbd`},
 		{ID: "tank", Type: "zfspool", Pool: "tank/vms", Sparse: true, Content: []string{"images", "rootdir"}},
 		{ID: "local-lvm", Type: "lvmthin", Group: "pve", ThinPool: "data", Content: []string{"images", "rootdir"}},
 		{ID: "slow", Type: "lvm", Group: "slow", SafeRemove: true, Content: []string{"images"}},
 		{
 			ID: "san", Type: "lvm", Group: "san", Content: []string{"images"},
-			Unsupported: "two nodes that change one volume group at once destroy it, and this version has no lock for that: give each node a volume group of its own, or use Ceph or NFS",
+			Unsupported: "shared LVM is not supported: concurrent changes from two nodes corrupt a volume group, and this version has no lock to prevent them; use a separate volume group on each node, or use Ceph or NFS",
 		},
 		{ID: "fast", Type: "rbd", Pool: "rbd", Monitors: "10.10.2.1", Shared: true, LateWrites: true, Content: []string{"images"}, Nodes: []string{"n1"}},
 	}
@@ -308,7 +308,7 @@ func TestHAResourcesAreReadTyped(t *testing.T) {
 	want := []pveconf.HAResource{
 		{Type: "vm", ID: "100", VMID: 100, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true, AutoRebalance: true, Group: "prefer-n1", Comment: "the ledger's guest"},
 		{Type: "vm", ID: "101", VMID: 101, State: pveconf.HAStopped, MaxRestart: 3, MaxRelocate: 1},
-		{Type: "ct", ID: "102", VMID: 102, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true, AutoRebalance: true, Unsupported: `resource type "ct" is not supported by this version: only vm is`},
+		{Type: "ct", ID: "102", VMID: 102, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true, AutoRebalance: true, Unsupported: `resource type "ct" is not supported by this version; only vm is supported`},
 	}
 	if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(pveconf.HAResource{}, "Section")); diff != "" {
 		t.Errorf("resources differ (-want +got):\n%s", diff)
@@ -363,7 +363,7 @@ func TestNamesOfHAResourcesAreParsed(t *testing.T) {
 		}
 	}
 	_, err := pveconf.ParseSID("ct:100")
-	if err == nil || err.Error() != `sid: "ct:100" is no HA resource: use vm:<guest id>, such as vm:100` {
+	if err == nil || err.Error() != `sid: invalid HA resource ID "ct:100"; use vm:<guest ID>, such as vm:100` {
 		t.Errorf("ct:100: got %v", err)
 	}
 }

@@ -23,7 +23,7 @@ func (s Section) comment() (string, error) {
 	v, _ := s.Get("comment")
 	text := decodeText(v)
 	if n := len([]rune(text)); n > maxComment {
-		return "", s.invalid("comment", "has %d characters: %d is the limit", n, maxComment)
+		return "", s.invalid("comment", "is %d characters long; the limit is %d", n, maxComment)
 	}
 	return text, nil
 }

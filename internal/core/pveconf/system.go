@@ -227,7 +227,7 @@ func smbiosOf(os options) (SMBIOS, error) {
 		if os.flag("base64") {
 			decoded, err := base64.StdEncoding.DecodeString(p.Value)
 			if err != nil {
-				return SMBIOS{}, model.Invalidf("smbios1", "%s=%s is not base64, although base64=1", p.Key, p.Value)
+				return SMBIOS{}, model.Invalidf("smbios1", "%s=%s is not valid Base64, but base64=1 is set", p.Key, p.Value)
 			}
 			p.Value = string(decoded)
 		}

@@ -24,9 +24,10 @@ const (
 func ValidateSnapshotName(name string) error {
 	switch {
 	case !configID.MatchString(name) || len(name) > 40:
-		return model.Invalidf("snapname", "%q is not the name of a snapshot: use a letter, then letters, digits, '-' and '_', from 2 to 40 in all", name)
+		return model.Invalidf("snapname",
+			"invalid snapshot name %q; use 2 to 40 letters, digits, '-' or '_', starting with a letter", name)
 	case strings.EqualFold(name, pendingSection) || name == "current":
-		return model.Invalidf("snapname", "%q has a meaning of its own: take another name", name)
+		return model.Invalidf("snapname", "%q is a reserved name; choose another name", name)
 	}
 	return nil
 }

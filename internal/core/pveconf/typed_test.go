@@ -220,7 +220,7 @@ func TestABrokenSnapshotIsNamedWhenItIsNeeded(t *testing.T) {
 	if !errors.As(err, &invalid) || invalid.Line != 5 || !strings.Contains(err.Error(), "line 5: [old] memory: \"lots\" is not allowed") {
 		t.Errorf("got %v", err)
 	}
-	if _, err = parse(t, "[PENDING]\ndelete: nothing\n").Pending(); err == nil || !strings.Contains(err.Error(), "line 2: delete: \"nothing\" is no key") {
+	if _, err = parse(t, "[PENDING]\ndelete: nothing\n").Pending(); err == nil || !strings.Contains(err.Error(), "line 2: delete: \"nothing\" is not a guest configuration option") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -57,13 +57,13 @@ func together(key string, os options) error {
 		_, host := os.Get("host")
 		_, mapping := os.Get("mapping")
 		if host == mapping {
-			return model.Invalidf(key, "write either host, the device, or mapping, a name that stands for one")
+			return model.Invalidf(key, "specify either host (a device) or mapping (the name of a device mapping)")
 		}
 	case "ipconfig[n]":
 		for _, p := range [][2]string{{"gw", "ip"}, {"gw6", "ip6"}} {
 			gateway, has := os.Get(p[0])
 			if _, address := os.Get(p[1]); has && !address {
-				return model.Invalidf(key, "%s=%s is a gateway without an address: write %s too", p[0], gateway, p[1])
+				return model.Invalidf(key, "gateway %s=%s requires an address; also set %s", p[0], gateway, p[1])
 			}
 		}
 	case "boot":
@@ -78,7 +78,7 @@ func together(key string, os options) error {
 func diskTogether(key string, os options) error {
 	for name, limit := range map[string]int{"serial": 20, "model": 40} {
 		if n := len(decodeText(os.text(name))); n > limit {
-			return model.Invalidf(key, "%s has %d bytes: %d is the limit", name, n, limit)
+			return model.Invalidf(key, "%s is %d bytes long; the limit is %d", name, n, limit)
 		}
 	}
 	return nil
@@ -89,10 +89,10 @@ func bootTogether(key string, order []string) error {
 	for i, d := range order {
 		family, _, _ := SplitIndex(d)
 		if collapse(d) == d || !inList("virtio scsi sata ide net hostpci usb", family) {
-			return model.Invalidf(key, "%s is not a device to boot from: write order=virtio0;net0", quote(d))
+			return model.Invalidf(key, "%s is not a bootable device; use a form such as order=virtio0;net0", quote(d))
 		}
 		if slices.Contains(order[:i], d) {
-			return model.Invalidf(key, "%s stands in the order twice", d)
+			return model.Invalidf(key, "%s is listed twice in the boot order", d)
 		}
 	}
 	return nil
@@ -101,30 +101,30 @@ func bootTogether(key string, order []string) error {
 func unknownKey(key string) error {
 	if family, _, ok := SplitIndex(key); ok {
 		if limit, numbered := indexLimit(family); numbered {
-			return model.Invalidf(key, "there is no such device: use %s0 to %s%d", family, family, limit)
+			return model.Invalidf(key, "no such device; use %s0 to %s%d", family, family, limit)
 		}
 	}
-	return model.Invalidf(key, "a guest's configuration has no such key")
+	return model.Invalidf(key, "unknown guest configuration option")
 }
 
 // check refuses a value. name is that of an option whose name belongs into the message, "tag=5000"; without one the value
 // stands there in quotes.
 func (o *option) check(key, name, value string) error {
 	if n := len([]rune(value)); o.maxLen > 0 && n > o.maxLen {
-		return model.Invalidf(key, "%.60s has %d characters: %d is the limit", label(name, value), n, o.maxLen)
+		return model.Invalidf(key, "%.60s is %d characters long; the limit is %d", label(name, value), n, o.maxLen)
 	}
 	switch o.kind {
 	case kindBoolean:
 		if _, err := parseBool("", value); err != nil {
-			return model.Invalidf(key, "%s is neither yes nor no: write 1 or 0", label(name, value))
+			return model.Invalidf(key, "%s is not a boolean; use 1 or 0", label(name, value))
 		}
 	case kindInteger:
 		if n, ok := parseWhole(value); !ok || !o.inRange(float64(n)) {
-			return model.Invalidf(key, "%s is not allowed: %s", label(name, value), o.allowed())
+			return model.Invalidf(key, "%s is not allowed; %s", label(name, value), o.allowed())
 		}
 	case kindNumber:
 		if f, ok := parseDecimal(value); !ok || !o.inRange(f) {
-			return model.Invalidf(key, "%s is not allowed: %s", label(name, value), o.allowed())
+			return model.Invalidf(key, "%s is not allowed; %s", label(name, value), o.allowed())
 		}
 	case kindText:
 		return o.checkText(key, name, value)
@@ -135,7 +135,7 @@ func (o *option) check(key, name, value string) error {
 
 func (o *option) checkText(key, name, value string) error {
 	if o.enum != "" && !inList(o.enum, value) {
-		return model.Invalidf(key, "%s is not allowed: %s", label(name, value), o.allowed())
+		return model.Invalidf(key, "%s is not allowed; %s", label(name, value), o.allowed())
 	}
 	f, ok := formOf(o.form)
 	if !ok {
@@ -146,11 +146,11 @@ func (o *option) checkText(key, name, value string) error {
 	case !wrong:
 		return nil
 	case name == "":
-		return model.Invalidf(key, "%s is not %s: %s", quote(part), f.what, f.write)
+		return model.Invalidf(key, "%s is not %s; %s", quote(part), f.what, f.write)
 	case part != value:
-		return model.Invalidf(key, "%s: %s is not %s: %s", label(name, value), quote(part), f.what, f.write)
+		return model.Invalidf(key, "%s: %s is not %s; %s", label(name, value), quote(part), f.what, f.write)
 	}
-	return model.Invalidf(key, "%s is not %s: %s", label(name, value), f.what, f.write)
+	return model.Invalidf(key, "%s is not %s; %s", label(name, value), f.what, f.write)
 }
 
 // inList looks a value up in a list that is separated by blanks.
@@ -175,7 +175,7 @@ func (o *option) allowed() string {
 	f, formed := formOf(o.form)
 	switch {
 	case o.kind == kindBoolean:
-		return "write 1 or 0"
+		return "use 1 or 0"
 	case (o.kind == kindInteger || o.kind == kindNumber) && o.low == "":
 		return "use a " + what
 	case (o.kind == kindInteger || o.kind == kindNumber) && o.high == "":
@@ -187,7 +187,7 @@ func (o *option) allowed() string {
 	case formed:
 		return f.write
 	}
-	return "write it as " + o.name + "=TEXT"
+	return "use the form " + o.name + "=TEXT"
 }
 
 func (o *option) inRange(f float64) bool {
@@ -220,16 +220,16 @@ func parseBool(key, value string) (bool, error) {
 	case "0", "off", "no", "false":
 		return false, nil
 	}
-	return false, model.Invalidf(key, "%q is neither yes nor no: write 1 or 0", value)
+	return false, model.Invalidf(key, "%q is not a boolean; use 1 or 0", value)
 }
 
 func parseInt(key, value string, low, high int64) (int64, error) {
 	n, err := strconv.ParseInt(value, 10, 64)
 	if err != nil || n < low || n > high {
 		if high == math.MaxInt64 {
-			return 0, model.Invalidf(key, "%q is not allowed: use a whole number from %d", value, low)
+			return 0, model.Invalidf(key, "%q is not allowed; use a whole number of at least %d", value, low)
 		}
-		return 0, model.Invalidf(key, "%q is not allowed: use a whole number from %d to %d", value, low, high)
+		return 0, model.Invalidf(key, "%q is not allowed; use a whole number from %d to %d", value, low, high)
 	}
 	return n, nil
 }
@@ -249,7 +249,7 @@ func parseDecimal(value string) (float64, bool) {
 
 func parseSize(key, value string) (int64, error) {
 	if !diskSize.MatchString(value) {
-		return 0, model.Invalidf(key, "size=%s is not a size: write a number and K, M, G or T, such as 4G", value)
+		return 0, model.Invalidf(key, "size=%s is not a size; use a number followed by K, M, G or T, such as 4G", value)
 	}
 	n, err := units.ParseBytes(value)
 	if err != nil {

@@ -260,7 +260,7 @@ func (s *Series) UnmarshalBinary(data []byte) error {
 	}
 	same := func(a, b archive) bool { return a.Step == b.Step && a.Keep == b.Keep && b.whole(len(e.Names)) }
 	if !slices.EqualFunc(archives(), e.Archives, same) {
-		return errors.New("read measurements: they are of another form or damaged")
+		return errors.New("read measurements: unsupported format or corrupt data")
 	}
 	s.names, s.archives = e.Names, e.Archives
 	return nil

@@ -15,7 +15,8 @@ func (s *ruleset) tooFew(i int, r pveconf.HARule) []finding {
 	}
 	return []finding{{
 		rules: []int{i}, resources: r.Resources,
-		reason: fmt.Sprintf("rule %s is about %s alone, and %s affinity needs two resources", r.ID, r.Resources[0], r.Affinity),
+		reason: fmt.Sprintf("rule %s contains only %s, but %s affinity requires at least two resources",
+			r.ID, r.Resources[0], r.Affinity),
 	}}
 }
 
@@ -27,7 +28,8 @@ func (s *ruleset) tooMany(i int, r pveconf.HARule) []finding {
 	}
 	return []finding{{
 		rules: []int{i}, resources: r.Resources,
-		reason: fmt.Sprintf("rule %s keeps %d resources apart, and the cluster has %s", r.ID, len(r.Resources), count(len(domains), r.Domain)),
+		reason: fmt.Sprintf("rule %s keeps %d resources apart, but the cluster has only %s",
+			r.ID, len(r.Resources), count(len(domains), r.Domain)),
 	}}
 }
 
@@ -65,7 +67,8 @@ func (s *ruleset) twoAffinities() []finding {
 				}
 				f := &out[at]
 				f.resources = append(f.resources, sid)
-				f.reason = fmt.Sprintf("the rules %s and %s both say on which nodes %s %s", a.ID, s.rules[other].ID, words(f.resources), belongs(f.resources))
+				f.reason = fmt.Sprintf("rules %s and %s both specify on which nodes %s %s",
+					a.ID, s.rules[other].ID, words(f.resources), belongs(f.resources))
 			}
 		}
 	}
@@ -114,7 +117,7 @@ func (s *ruleset) disagree(from string, a int, path []int) finding {
 	})
 	return finding{
 		rules: set(append([]int{a, other}, path...)...), resources: pair(from, to),
-		reason: fmt.Sprintf("%s must share a node (%s), and %s says on which nodes %s belongs while %s says it of %s",
+		reason: fmt.Sprintf("%s must share a node (%s), but %s sets the node affinity of %s and %s sets that of %s",
 			words(pair(from, to)), s.named(path), s.named([]int{a}), from, s.named([]int{other}), to),
 	}
 }
@@ -139,7 +142,9 @@ func (s *ruleset) priorities(i int, r pveconf.HARule) []finding {
 	}
 	return []finding{{
 		rules: set(i, worst), drop: set(paired...), resources: []string{at},
-		reason: fmt.Sprintf("%s is in rule %s and in rule %s, which gives its nodes different priorities: resources that belong together or apart need nodes of one priority",
+		reason: fmt.Sprintf(
+			"%s is in rule %s and in rule %s, whose nodes have different priorities; "+
+				"resource affinity requires nodes of equal priority",
 			at, r.ID, s.rules[worst].ID),
 	}}
 }
@@ -168,7 +173,8 @@ func (s *ruleset) togetherAndApart(i int, r pveconf.HARule) []finding {
 		if best.rules == nil || len(path)+1 < len(best.rules) {
 			best = finding{
 				rules: set(append([]int{i}, path...)...), resources: pair(from, to),
-				reason: fmt.Sprintf("%s must be together (%s) and must not share a %s (rule %s)", words(pair(from, to)), s.named(path), r.Domain, r.ID),
+				reason: fmt.Sprintf("%s must be together (%s) but must not share a %s (rule %s)",
+					words(pair(from, to)), s.named(path), r.Domain, r.ID),
 			}
 		}
 	}
@@ -229,7 +235,7 @@ func (s *ruleset) crowded(i int, r pveconf.HARule) []finding {
 	}
 	slices.Sort(f.resources)
 	f.rules = set(f.rules...)
-	f.reason = fmt.Sprintf("rule %s keeps %s apart, and %s %s them to %s", r.ID, words(f.resources),
+	f.reason = fmt.Sprintf("rule %s keeps %s apart, but %s %s them to %s", r.ID, words(f.resources),
 		s.named(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })), confine(len(f.rules)-1), count(len(domains), r.Domain))
 	return []finding{f}
 }
@@ -361,7 +367,8 @@ func (s *ruleset) noCommonDomain(i int, r pveconf.HARule) []finding {
 	if len(f.rules) < 3 || len(common) > 0 {
 		return nil
 	}
-	f.reason = fmt.Sprintf("rule %s keeps %s in one %s, and %s leave them none in common", r.ID, words(f.resources), r.Domain,
+	f.reason = fmt.Sprintf("rule %s keeps %s in one %s, but %s leave them none in common",
+		r.ID, words(f.resources), r.Domain,
 		s.named(slices.DeleteFunc(slices.Clone(f.rules), func(o int) bool { return o == i })))
 	return []finding{f}
 }
@@ -375,7 +382,7 @@ func (s *ruleset) named(rules []int) string {
 	if len(ids) == 1 {
 		return "rule " + ids[0]
 	}
-	return "the rules " + words(ids)
+	return "rules " + words(ids)
 }
 
 // words joins names as a person would, and stops after eight.

@@ -61,7 +61,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"with1", "apart1"},
 				[]string{"vm:1", "vm:2"},
-				"vm:1 and vm:2 must be together (rule with1) and must not share a node (rule apart1)",
+				"vm:1 and vm:2 must be together (rule with1) but must not share a node (rule apart1)",
 			}},
 		},
 		"the shortest way together": {
@@ -69,7 +69,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"short1", "short2", "apart1"},
 				[]string{"vm:1", "vm:3"},
-				"vm:1 and vm:3 must be together (the rules short1 and short2) and must not share a node (rule apart1)",
+				"vm:1 and vm:3 must be together (rules short1 and short2) but must not share a node (rule apart1)",
 			}},
 		},
 		"on one node and in two racks": {
@@ -77,7 +77,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"with1", "apart1"},
 				[]string{"vm:1", "vm:2"},
-				"vm:1 and vm:2 must be together (rule with1) and must not share a rack (rule apart1)",
+				"vm:1 and vm:2 must be together (rule with1) but must not share a rack (rule apart1)",
 			}},
 		},
 		"in one rack and on two nodes is possible": {[]string{"with with1 vm:1,vm:2 rack", "apart apart1 vm:1,vm:2"}, nil},
@@ -88,7 +88,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"near1", "near2"},
 				[]string{"vm:1", "vm:2"},
-				"the rules near1 and near2 both say on which nodes vm:1 and vm:2 belong",
+				"rules near1 and near2 both specify on which nodes vm:1 and vm:2 belong",
 			}},
 		},
 		"two node affinities of one bundle": {
@@ -96,7 +96,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"near1", "with1", "with2", "near2"},
 				[]string{"vm:1", "vm:3"},
-				"vm:1 and vm:3 must share a node (the rules with1 and with2), and rule near1 says on which nodes vm:1 belongs while rule near2 says it of vm:3",
+				"vm:1 and vm:3 must share a node (rules with1 and with2), but rule near1 sets the node affinity of vm:1 and rule near2 sets that of vm:3",
 			}},
 		},
 		"more resources apart than nodes": {
@@ -104,7 +104,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"apart1"},
 				[]string{"vm:1", "vm:2", "vm:3", "vm:4"},
-				"rule apart1 keeps 4 resources apart, and the cluster has 3 nodes",
+				"rule apart1 keeps 4 resources apart, but the cluster has only 3 nodes",
 			}},
 		},
 		"a rack of the same name in another site is another rack": {
@@ -112,7 +112,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"apart1"},
 				[]string{"vm:1", "vm:2", "vm:3"},
-				"rule apart1 keeps 3 resources apart, and the cluster has 2 racks",
+				"rule apart1 keeps 3 resources apart, but the cluster has only 2 racks",
 			}},
 		},
 		"more resources apart than nodes allowed": {
@@ -120,7 +120,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"near1", "near2", "near3", "apart1"},
 				[]string{"vm:1", "vm:2", "vm:3"},
-				"rule apart1 keeps vm:1, vm:2 and vm:3 apart, and the rules near1, near2 and near3 confine them to 2 nodes",
+				"rule apart1 keeps vm:1, vm:2 and vm:3 apart, but rules near1, near2 and near3 confine them to 2 nodes",
 			}},
 		},
 		"confined by a partner's node affinity": {
@@ -128,7 +128,7 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"near1", "with1", "apart1"},
 				[]string{"vm:1", "vm:2"},
-				"rule apart1 keeps vm:1 and vm:2 apart, and the rules near1 and with1 confine them to 1 node",
+				"rule apart1 keeps vm:1 and vm:2 apart, but rules near1 and with1 confine them to 1 node",
 			}},
 		},
 		"priorities among resources that belong apart": {
@@ -136,19 +136,19 @@ func TestContradictionsAreNamedByTheirSmallestSetOfRules(t *testing.T) {
 			[]rules.Conflict{{
 				[]string{"near1", "apart1"},
 				[]string{"vm:1"},
-				"vm:1 is in rule apart1 and in rule near1, which gives its nodes different priorities: resources that belong together or apart need nodes of one priority",
+				"vm:1 is in rule apart1 and in rule near1, whose nodes have different priorities; resource affinity requires nodes of equal priority",
 			}},
 		},
 		"a rule for one resource": {
 			[]string{"with with1 vm:1"},
-			[]rules.Conflict{{[]string{"with1"}, []string{"vm:1"}, "rule with1 is about vm:1 alone, and positive affinity needs two resources"}},
+			[]rules.Conflict{{[]string{"with1"}, []string{"vm:1"}, "rule with1 contains only vm:1, but positive affinity requires at least two resources"}},
 		},
 		"no rack in common": {
 			[]string{"with with1 vm:1,vm:2 rack", "near near1 vm:1 n1 strict", "near near2 vm:2 n3 strict"},
 			[]rules.Conflict{{
 				[]string{"with1", "near1", "near2"},
 				[]string{"vm:1", "vm:2"},
-				"rule with1 keeps vm:1 and vm:2 in one rack, and the rules near1 and near2 leave them none in common",
+				"rule with1 keeps vm:1 and vm:2 in one rack, but rules near1 and near2 leave them none in common",
 			}},
 		},
 	}
@@ -170,7 +170,7 @@ func TestTheSmallestContradictionComesFirst(t *testing.T) {
 
 func TestARuleThatContradictsIsDroppedAndNamed(t *testing.T) {
 	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "apart apart1 vm:1,vm:2", "apart apart2 vm:1,vm:4", "apart off1 vm:1,vm:2 off"), three())
-	const why = "vm:1 and vm:2 must be together (rule with1) and must not share a node (rule apart1)"
+	const why = "vm:1 and vm:2 must be together (rule with1) but must not share a node (rule apart1)"
 	// with2 goes too, as it does in Proxmox VE: it is part of the bundle that cannot be
 	if diff := cmp.Diff([]rules.Dropped{{"with1", why}, {"with2", why}, {"apart1", why}}, s.Dropped()); diff != "" {
 		t.Errorf("dropped differs (-want +got):\n%s", diff)

@@ -61,7 +61,7 @@ func (p *Param) Describe() string {
 		out += " " + p.format
 	}
 	if p.List || p.formatList {
-		out += ", a list"
+		out += ", list"
 	}
 	if p.min != nil {
 		out += ", at least " + p.min.text
@@ -73,7 +73,7 @@ func (p *Param) Describe() string {
 	case p.HasDefault:
 		out += ", default " + p.Default
 	case !p.Optional:
-		out += ", needed"
+		out += ", required"
 	}
 	return out
 }

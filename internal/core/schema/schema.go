@@ -40,15 +40,15 @@ type Method struct {
 func Load() *API {
 	zip, err := gzip.NewReader(bytes.NewReader(packed))
 	if err != nil {
-		panic("the embedded schema: " + err.Error()) // generated and tested
+		panic("parse the embedded schema: " + err.Error()) // generated and tested
 	}
 	text, err := io.ReadAll(zip)
 	if err != nil {
-		panic("the embedded schema: " + err.Error())
+		panic("parse the embedded schema: " + err.Error())
 	}
 	api, err := parse(string(text))
 	if err != nil {
-		panic("the embedded schema: " + err.Error())
+		panic("parse the embedded schema: " + err.Error())
 	}
 	return api
 }
@@ -132,7 +132,7 @@ func parse(text string) (*API, error) {
 		}
 		name, permissions, ok := strings.Cut(line, "\t")
 		if !ok {
-			return nil, fmt.Errorf("%q is no method", line)
+			return nil, fmt.Errorf("invalid method line %q", line)
 		}
 		m := &Method{Name: name}
 		m.Permissions, m.NoToken = strings.CutPrefix(permissions, "no-token ")
@@ -149,14 +149,14 @@ func (p parser) param(line string) (*Param, error) {
 	}
 	fields := strings.Split(line, "\t")
 	if len(fields) < 2 {
-		return nil, fmt.Errorf("%q is no parameter", line)
+		return nil, fmt.Errorf("invalid parameter line %q", line)
 	}
 	out := &Param{}
 	out.Name, out.Optional = strings.CutSuffix(fields[0], "?")
 	kind, list := strings.CutPrefix(fields[1], "[]")
 	out.List, out.kind = list, kind
 	if !slices.Contains([]string{"string", "integer", "number", "boolean"}, kind) {
-		return nil, fmt.Errorf("%q has no type that is known", line)
+		return nil, fmt.Errorf("unknown type in line %q", line)
 	}
 	for _, fact := range fields[2:] {
 		if err := p.fact(out, fact); err != nil {
@@ -191,7 +191,7 @@ func (p parser) fact(to *Param, fact string) error {
 	case "requires":
 		to.Requires = value
 	default:
-		err = fmt.Errorf("no fact is called %q", key)
+		err = fmt.Errorf("unknown attribute %q", key)
 	}
 	return err
 }

@@ -41,7 +41,7 @@ func ParseBytes(s string) (int64, error) {
 	}
 	f, err := strconv.ParseFloat(num, 64)
 	if err != nil || !plain(num) {
-		return 0, model.Invalidf("size", "%q is not a size: write a number and K, M, G or T, such as 4G", s)
+		return 0, model.Invalidf("size", "invalid size %q; use a number followed by K, M, G or T, such as 4G", s)
 	}
 	if f*float64(unit) >= math.MaxInt64 {
 		return 0, tooBig(s)
@@ -50,7 +50,7 @@ func ParseBytes(s string) (int64, error) {
 }
 
 func tooBig(s string) error {
-	return model.Invalidf("size", "%q is more than can be counted: the limit is %d bytes", s, int64(math.MaxInt64))
+	return model.Invalidf("size", "size %q is too large; the limit is %d bytes", s, int64(math.MaxInt64))
 }
 
 // plain is true for digits with at most one point between them.
