@@ -1,11 +1,11 @@
-# Sauh. The commands for everybody: sudo make demo, sudo make up, sudo make test.
+# Sauh. The main commands are: sudo make demo, sudo make up, sudo make test.
 
 # sudo drops /usr/local/go/bin from PATH, so look there too.
 GO := $(or $(shell command -v go 2>/dev/null),$(wildcard /usr/local/go/bin/go),go)
 export GO
 export PATH := $(patsubst %/,%,$(dir $(GO))):$(PATH)
 export CGO_ENABLED ?= 0
-# Without the directory in what is compiled, all that is made here shares the build cache: programs, tests, and other checkouts.
+# With -trimpath, binaries, tests and other checkouts all share one build cache.
 export GOFLAGS := $(strip $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath)
 CACHE := $(or $(SAUH_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/sauh)
 export SAUH_CACHE := $(CACHE)
@@ -16,42 +16,42 @@ LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
 .PHONY: help build demo up down test test-full bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
 
-help: ## what can be made
+help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 17
 
-build: ## bin/sauh and bin/sauh-guest
+build: ## build bin/sauh and bin/sauh-guest
 	@command -v $(GO) >/dev/null || { echo "make: Go is not installed: https://go.dev/dl" >&2; exit 1; }
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/sauh ./cmd/sauh
 	$(GO) build -ldflags '-s -w' -o bin/sauh-guest ./cmd/sauh-guest
 
-demo: setup build ## three nodes, six moves, two power cuts, a table (root)
+demo: setup build ## run the demo: three nodes, six live migrations, two power cuts, and a report (root)
 	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
 
-up: ## a three-node cluster to try things on (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
+up: ## start a three-node test cluster (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
 	@scripts/prerequisites.sh "$$STORAGE" "$$API_PORT"
 	@scripts/setup.sh up "$$STORAGE"
 	@$(MAKE) --no-print-directory build
 	@bin/sauh lab quickstart $${STORAGE:+--storage "$$STORAGE"} $${API_PORT:+--port "$$API_PORT"}
 
 LAB_FILES = $(wildcard /var/lib/sauh-lab/room /run/sauh-lab/room.json)
-down: $(if $(LAB_FILES),$(if $(wildcard bin/sauh),,build)) ## remove that cluster with all its guests (root)
+down: $(if $(LAB_FILES),$(if $(wildcard bin/sauh),,build)) ## remove the test cluster and all its guests (root)
 	@$(if $(LAB_FILES),bin/sauh lab down,echo "there is no lab: nothing to remove")
 
 # scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
 RUNTESTS = $(GO) tool runtests
 
-check: lint ## lint and the pure tests; run it before a commit
+check: lint ## run the linters and the pure tests; use it before each commit
 	@$(RUNTESTS) check
 
-test: setup-storages build ## unit tests, a short simulation and the core lab tests with real QEMU (root)
+test: setup-storages build ## run the unit tests, a short simulation and the core lab tests with real QEMU (root)
 	@$(RUNTESTS) test
 
-test-full: ## all tests, or some areas: AREA=ha,ceph (root; hours)
+test-full: ## run all tests, or selected areas: AREA=ha,ceph (root; hours)
 	@$(RUNTESTS) -list full '$(AREA)' >/dev/null
 	@$(MAKE) --no-print-directory setup-storages setup-images build
 	@$(RUNTESTS) full '$(AREA)'
 
-bench: ## all speed and memory targets, or some areas: AREA=unit,migration (root; needs a quiet machine)
+bench: ## check all speed and memory targets, or selected areas: AREA=unit,migration (root; needs an idle machine)
 	@$(RUNTESTS) -list bench '$(AREA)' >/dev/null
 	@$(MAKE) --no-print-directory setup-storages build
 	@$(RUNTESTS) bench '$(AREA)'
@@ -63,58 +63,58 @@ lint: setup-lint ## check formatting and run the linters, also on code under bui
 unit:
 	@$(RUNTESTS) full unit
 
-sim: build ## 10,000 ten-minute lives of simulated clusters, each checked for two writers of one disk
+sim: build ## simulate 10,000 ten-minute cluster runs and check that no disk ever has two writers
 	bin/sauh sim --seeds 10000
 
-soak: build fuzz ## the same with new seeds for SECONDS (an hour), after fuzz
+soak: build fuzz ## run fuzz, then simulate with new seeds for SECONDS (default: one hour)
 	bin/sauh sim --seconds $(or $(SECONDS),3600) --first $(or $(FIRST),$(shell date +%s))
 
-fuzz: ## hostile input for every parser, a minute each (FUZZ_SECONDS)
+fuzz: ## fuzz every parser for FUZZ_SECONDS each (default: one minute)
 	scripts/fuzz.sh $(or $(FUZZ_SECONDS),60)
 
-room: build ## the lab areas of test-full that take minutes each (root)
+room: build ## run the lab areas of test-full that take minutes each (root)
 	@$(RUNTESTS) full cluster guests migration ha fencing replication storage ceph up kernel
 
-os-test: setup setup-images build ## a real operating system: Debian 12 as a guest, and as a node under systemd (root; twenty minutes at the first time)
+os-test: setup setup-images build ## test Debian 12 as a guest and as a node under systemd (root; the first run takes 20 minutes)
 	$(GO) test -tags 'room os' -timeout 45m -count=1 -v -run '^TestDebian' ./test/lab
 	$(GO) test -tags 'room os' -timeout 30m -count=1 -v -run '^TestSystemd' ./test/vm
 
-clients-test: build ## what others wrote for Proxmox VE speaks to a machine room (root); docs/clients.md
+clients-test: build ## test third-party Proxmox VE clients against a lab (root); see docs/how-to/clients.md
 	$(GO) test -tags 'room clients' -timeout 30m -count=1 -v -run '^TestOthersClients$$' ./test/lab
 
-ha-measure: build ## recovery times in machine rooms, and a table (root); HA_FLAGS='--only suspicion,power-off --runs 3 --quick'
+ha-measure: build ## measure HA recovery times (root); HA_FLAGS='--only suspicion,power-off --runs 3 --quick'
 	$(GO) test -tags 'room measure' -timeout 4h -count=1 -v -run '^TestMeasureHighAvailability$$' ./test/lab -args $(HA_FLAGS)
 
-api-measure: ## how long lists take that many programs ask for, in a large cluster and by many clients
+api-measure: ## measure the latency of API list requests in a large cluster and with many clients
 	$(GO) test -run '^$$' -bench '^Benchmark(ResourcesOfALargeCluster|ManyClientsPoll)$$' -benchtime 10x ./internal/agent
 
-node-measure: build ## what an agent costs at rest with 20 guests, and what ten equal guests share of their memory (root)
+node-measure: build ## measure an idle agent with 20 guests, and KSM savings with ten identical guests (root)
 	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasure(AnAgentAtRest|WhatTenEqualGuestsShare)$$' ./test/lab
 
-clients-measure: build ## how long 200 programs wait that ask a machine room of three nodes each second for all resources (root)
+clients-measure: build ## measure API latency with 200 clients polling a three-node lab every second (root)
 	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureManyClients$$' ./test/lab
 
-files-measure: build ## how fast the configuration's files are in a machine room (root)
+files-measure: build ## measure the speed of the configuration file system in a lab (root)
 	$(GO) test -tags 'room measure' -count=1 -v -run '^TestMeasureFiles$$' ./test/lab
 
-copies-measure: build ## how long a copy of an image in a directory takes, and how old it gets while the guest writes (root)
+copies-measure: build ## measure replication time and lag on directory storage while the guest writes (root)
 	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureCopiesOfImages$$' ./test/lab
 
-migrate-break: build ## strikes live migrations with every fault in every phase (root)
+migrate-break: build ## inject every fault into every phase of a live migration (root)
 	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuestSurvivesEveryBlowToItsMigration$$' ./test/lab
 
-storage-break: build ## hung owners, moves between all back ends, Ceph without its leader, guests on the kernel's NFS and LVM (root)
+storage-break: build ## test hung nodes, moves between all storage types, Ceph leader loss, kernel NFS and LVM (root)
 	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^(TestHungOwners|TestCutOwners|TestAGuestMovesFromEachBackEnd|TestAGuestOutlivesTheNodeThatLeadsItsCeph)' ./test/lab
 	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuest' ./test/vm
 
-openzfs-test: setup build ## the ZFS driver and a guest with OpenZFS, in virtual machines (root; builds OpenZFS at the first time: half an hour)
+openzfs-test: setup build ## test the ZFS driver and a guest on OpenZFS in VMs (root; the first run builds OpenZFS: 30 minutes)
 	SAUH_OPENZFS=$$(scripts/openzfs.sh) && export SAUH_OPENZFS && \
 	$(GO) test -tags 'room openzfs' -timeout 30m -count=1 -v -run '^(TestTheZFSDriver|TestAGuestRunsFromZvols)' ./test/vm
 
 fmt: setup-lint ## format the code
 	$(CACHE)/tools/golangci-lint fmt
 
-setup: ## install the programs that demo and test need (root)
+setup: ## install the packages that demo and test require (root)
 	@scripts/setup.sh run
 
 setup-storages: # Ceph, ZFS, LVM and an NFS server, for the tests and `sauh bench storage`
@@ -126,5 +126,5 @@ setup-images: # mmdebstrap, for `sauh image build`
 setup-lint:
 	@scripts/setup.sh lint
 
-clean: ## remove what was built
+clean: ## remove bin/ and out/
 	rm -rf bin out

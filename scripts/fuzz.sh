@@ -1,5 +1,6 @@
 #!/bin/bash
-# Gives every fuzz target SECONDS (a minute). What breaks one is kept in its package's testdata/fuzz, and go test tries it from then on.
+# Runs every fuzz target for SECONDS (default: 60). Failing inputs are saved in the package's testdata/fuzz, where
+# go test uses them as regression tests.
 set -euo pipefail
 seconds=${1:-60}
 failed=0

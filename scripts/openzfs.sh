@@ -1,7 +1,7 @@
 #!/bin/sh
-# Makes OpenZFS for the tests of test/vm, on Debian 12: builds its modules for the kernel that their virtual machines boot, and puts its
-# programs and udev beside them. Nothing is installed. The first time takes a quarter of an hour or more on two cores; one that was stopped goes on where it was.
-# Prints the directory, in which are modules/ and root/.
+# Builds OpenZFS for the tests in test/vm, on Debian 12: compiles the modules for the kernel that the test VMs boot, and
+# unpacks the ZFS tools and udev next to them. Nothing is installed. The first run takes 15 minutes or more on two
+# cores; an interrupted run resumes where it stopped. Prints the directory that contains modules/ and root/.
 set -eu
 CACHE=${1:-/var/cache/sauh/openzfs}
 
@@ -9,16 +9,16 @@ say() { printf 'openzfs: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 
 . /etc/os-release
-[ "${ID:-} ${VERSION_ID:-}" = 'debian 12' ] || die "this knows Debian 12; here is ${PRETTY_NAME:-another system}"
+[ "${ID:-} ${VERSION_ID:-}" = 'debian 12' ] || die "this script requires Debian 12, but this is ${PRETTY_NAME:-an unknown system}"
 release=$(apt-cache depends linux-image-amd64 | sed -n 's/.*Depends: linux-image-\([0-9].*\)/\1/p')
-[ -n "$release" ] || die "apt does not know the package linux-image-amd64: run apt-get update"
+[ -n "$release" ] || die "apt cannot find the package linux-image-amd64: run apt-get update"
 dir=$CACHE/$release
 if [ -e "$dir/modules/zfs.ko" ]; then
 	echo "$dir"
 	exit
 fi
 
-fetch() { # OpenZFS is in contrib, which the machine's own lists need not have
+fetch() { # OpenZFS is in contrib, which the host's package lists may not include
 	mkdir -p "$dir/apt/lists/partial" "$dir/apt/cache/archives/partial" "$dir/debs"
 	echo 'deb http://deb.debian.org/debian bookworm-backports contrib' >"$dir/apt/sources.list"
 	cat >"$dir/apt/conf" <<-END
@@ -37,23 +37,23 @@ fetch() { # OpenZFS is in contrib, which the machine's own lists need not have
 }
 
 configure() {
-	# The headers expect to be in /usr/src. Debug information would take half of the time.
+	# The headers expect to be in /usr/src. Debug information would double the build time.
 	echo "include $common/Makefile" >"$headers/Makefile"
 	sed -i '/^CONFIG_DEBUG_INFO/d' "$headers/include/config/auto.conf"
 	./configure --disable-dependency-tracking --prefix=/usr --with-config=kernel --with-linux="$common" --with-linux-obj="$headers" >"$dir/configure.log" 2>&1 ||
-		die "OpenZFS does not suit the kernel $release: see $dir/configure.log"
+		die "cannot configure OpenZFS for kernel $release: see $dir/configure.log"
 	touch "$dir/configured"
 }
 
-[ -e "$dir/fetched" ] || { say "downloading OpenZFS and the headers of $release"; (fetch) >&2; }
+[ -e "$dir/fetched" ] || { say "downloading OpenZFS and the headers for kernel $release"; (fetch) >&2; }
 headers=$dir/root/usr/src/linux-headers-$release
 common=$dir/root/usr/src/linux-headers-${release%-*}-common
 cd "$dir"/root/usr/src/zfs-*/
-[ -e "$dir/configured" ] || { say 'looking at the kernel (some minutes)'; configure; }
-say 'building the modules (some more)'
-make -j"$(nproc)" >"$dir/make.log" 2>&1 || die "the modules cannot be built: see $dir/make.log"
+[ -e "$dir/configured" ] || { say 'configuring OpenZFS (several minutes)'; configure; }
+say 'building the modules (several minutes)'
+make -j"$(nproc)" >"$dir/make.log" 2>&1 || die "cannot build the modules: see $dir/make.log"
 mkdir -p "$dir/modules"
-for module in spl zfs; do # zfs comes last: it says that all is there
+for module in spl zfs; do # zfs comes last: it marks the build as complete
 	strip --strip-debug -o "$dir/modules/$module.part" "module/$module.ko"
 	mv "$dir/modules/$module.part" "$dir/modules/$module.ko"
 done

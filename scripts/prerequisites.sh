@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks what `make up` needs and cannot install, and names everything that is missing. It changes nothing.
+# Checks the prerequisites that `make up` cannot install, and lists all that are missing. It changes nothing.
 #
 #   prerequisites.sh [STORAGE [API_PORT]]
 set -u
@@ -86,14 +86,14 @@ check_ports() {
 	fi
 	# Only root can ask a running lab which ports are its own.
 	[ "$(id -u)" = 0 ] || [ ! -e /run/sauh-lab/room.json ] || return 0
-	# Without API_PORT, a running lab keeps the ports that it has.
+	# Without API_PORT, a running lab keeps its current ports.
 	held=$(lab_ports)
 	[ -z "$held" ] || [ -n "$port_given" ] || return 0
 	for p in "$first" $((first + 1)) $((first + 2)); do
 		if echo "$held" | grep -qx "$p"; then continue; fi
 		# A socket that listens (state 0A) on 127.0.0.1 or on all addresses.
 		if grep -Eqs "^ *[0-9]+: (0100007F|0+):$(printf %04X "$p") [0:]+ 0A " /proc/net/tcp /proc/net/tcp6; then
-			problem "port $p is in use: stop its program ('ss -ltnp sport = $p' names it)," \
+			problem "port $p is in use: stop the process that uses it (see 'ss -ltnp sport = $p')," \
 				"or choose three other ports with API_PORT=$((first < 60000 ? first + 1000 : 8006))"
 		fi
 	done

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Installs what Sauh drives and what its tests need, on Debian 12. Can be run
-# again: what is there already is left alone. Says what it installs.
+# Installs the packages that Sauh and its tests require, on Debian 12, and prints what it installs. It is safe to run
+# again: installed packages are left alone.
 #
-#   setup.sh run       what a node, the machine room and the tests need (apt)
-#   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the tests run for real (apt)
+#   setup.sh run       packages for a node, the lab and the tests (apt)
+#   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the storage tests use (apt)
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
 #   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
 #   setup.sh lint      the linter, into ~/.cache/sauh/tools (Go module proxy, a few minutes once)
@@ -17,10 +17,10 @@ TOOLS=${SAUH_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sauh}/tools
 say() { printf 'setup: %s\n' "$*"; }
 die() { printf 'setup: %s\n' "$*" >&2; exit 1; }
 
-# From Debian 12 itself: compiler for the race detector, firewall, addresses, boot loader of the probe guest's image,
-# a simulated BMC (ipmi_sim), a guest agent to talk to, UEFI and TPMs for guests, tools that people use on the configuration's files.
+# From Debian 12: a compiler for the race detector, firewall and network tools, the probe guest's boot loader, a
+# simulated BMC (ipmi_sim), the guest agent, UEFI and TPM support, and tools for testing the configuration file system.
 BASE='gcc libc6-dev nftables iproute2 iputils-ping syslinux syslinux-common mtools e2fsprogs openipmi ca-certificates qemu-guest-agent ovmf swtpm rsync vim'
-# From bookworm-backports: QEMU 7.2 of Debian 12 corrupts guests that are migrated without KVM.
+# From bookworm-backports: Debian 12's QEMU 7.2 corrupts guests that are migrated without KVM.
 BACKPORTS='qemu-system-x86 qemu-utils'
 
 missing() {
@@ -35,23 +35,23 @@ qemu_major() {
 
 run() {
 	. /etc/os-release
-	[ "${ID:-}" = debian ] || die "this set-up knows Debian 12; here is ${PRETTY_NAME:-another system}: install by hand: $BASE $BACKPORTS (QEMU 10 or newer)"
-	[ "$(id -u)" = 0 ] || die "installing packages needs root: run it with sudo"
+	[ "${ID:-}" = debian ] || die "this script supports Debian 12, but this is ${PRETTY_NAME:-an unknown system}; install these packages manually: $BASE $BACKPORTS (QEMU 10 or newer)"
+	[ "$(id -u)" = 0 ] || die "installing packages requires root privileges: use sudo"
 	base=$(missing $BASE)
 	qemu=$(missing $BACKPORTS)
 	major=$(qemu_major)
 	if [ -n "$major" ] && [ "$major" -lt 10 ]; then qemu=$BACKPORTS; fi
 	if [ -z "$base$qemu" ]; then
-		say "all packages are there (QEMU $(qemu-system-x86_64 --version | sed -n '1s/.*version \([0-9.]*\).*/\1/p'))"
+		say "all packages are installed (QEMU $(qemu-system-x86_64 --version | sed -n '1s/.*version \([0-9.]*\).*/\1/p'))"
 		return
 	fi
 	if [ -n "$qemu" ] && [ "${VERSION_ID:-}" = 12 ] && ! grep -rqs 'bookworm-backports' /etc/apt/sources.list /etc/apt/sources.list.d; then
-		say "adding the source bookworm-backports in /etc/apt/sources.list.d/sauh-backports.list"
+		say "adding the bookworm-backports repository in /etc/apt/sources.list.d/sauh-backports.list"
 		echo 'deb http://deb.debian.org/debian bookworm-backports main' >/etc/apt/sources.list.d/sauh-backports.list
 	fi
 	export DEBIAN_FRONTEND=noninteractive
 	say "apt-get update"
-	apt-get update -qq || say "apt-get update reported errors; going on with the lists that are there"
+	apt-get update -qq || say "apt-get update reported errors; continuing with the existing package lists"
 	if [ -n "$base" ]; then
 		say "installing: $base"
 		apt-get install -y -qq --no-install-recommends $base >/dev/null
@@ -76,14 +76,14 @@ install_missing() {
 	[ -n "$want" ] || return 0
 	export DEBIAN_FRONTEND=noninteractive
 	say "installing: $want"
-	apt-get update -qq || say "apt-get update reported errors; going on with the lists that are there"
+	apt-get update -qq || say "apt-get update reported errors; continuing with the existing package lists"
 	from=
 	# QEMU's drivers for Ceph and NFS must be as new as QEMU itself.
 	if [ "$*" = qemu-block-extra ] && [ "${VERSION_ID:-}" = 12 ]; then from='-t bookworm-backports'; fi
 	apt-get install -y -qq --no-install-recommends $from $want >/dev/null
 }
 
-# Who has OpenZFS keeps it: the package zfs-fuse would take its place.
+# Keep an existing OpenZFS installation: the zfs-fuse package would replace it.
 install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
 
 storages() {
@@ -117,5 +117,5 @@ storages) run; storages ;;
 up) run; up "${2:-}" ;;
 images) run; install_missing mmdebstrap ;;
 lint) lint ;;
-*) die "unknown part '$1': use run, storages, up, images or lint" ;;
+*) die "unknown command '$1': use run, storages, up, images or lint" ;;
 esac
