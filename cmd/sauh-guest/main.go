@@ -19,7 +19,7 @@ func main() {
 		return
 	}
 	if os.Getpid() != 1 {
-		fmt.Fprintln(os.Stderr, "sauh-guest is the init of a probe guest and does nothing here: build an image with it by `sauh lab image build`")
+		fmt.Fprintln(os.Stderr, "sauh-guest only runs as the init process of a probe guest: run `sauh lab image build` to build an image that contains it")
 		os.Exit(1)
 	}
 	if err := guest.Run(context.Background()); err != nil {

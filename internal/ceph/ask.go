@@ -15,16 +15,17 @@ import (
 const DefaultConf = "/etc/ceph/ceph.conf"
 
 // ErrSilent means that no monitor answers, or most of them do not.
-var ErrSilent = errors.New("no monitor of Ceph answers: see whether its nodes are up")
+var ErrSilent = errors.New("no Ceph monitor is responding: check that the monitor nodes are up")
 
 // ErrNotInstalled means that this node has no `ceph`.
-var ErrNotInstalled = errors.New("Ceph's programs are not installed on this node: `sauh ceph install` does it")
+var ErrNotInstalled = errors.New("Ceph is not installed on this node: run `sauh ceph install`")
 
 // Ask runs a command of `ceph` on the cluster that the file at conf describes, and returns its answer as JSON. It takes the key of Ceph's admin, and
 // gives up when no monitor answers for five seconds; a cluster without a quorum it waits for until ctx ends. Errors: ErrSilent, ErrNotInstalled, and what Ceph itself says.
 func Ask(ctx context.Context, conf string, command ...string) ([]byte, error) {
 	if _, err := os.Stat(conf); errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("this node has no configuration of Ceph in %s: make a cluster with `sauh ceph setup`, or copy it there, with the admin's keyring, from a node of Ceph", conf)
+		return nil, fmt.Errorf("this node has no Ceph configuration in %s: create a Ceph cluster with `sauh ceph setup`, or copy "+
+			"the configuration and the admin keyring from a Ceph node", conf)
 	}
 	answer, err := sys.Output(ctx, append([]string{"ceph", "--conf", conf, "--connect-timeout", "5", "--format", "json"}, command...)...)
 	return answer, explain(err)
@@ -46,9 +47,10 @@ func explain(err error) error {
 	case errors.Is(err, context.DeadlineExceeded), strings.Contains(text, "RADOS timed out"):
 		return ErrSilent
 	case strings.Contains(text, "RADOS permission"), strings.Contains(text, "access denied"):
-		return errors.New("Ceph refuses the key in /etc/ceph/ceph.client.admin.keyring: it is another cluster's, or may not do this")
+		return errors.New("Ceph rejected the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another cluster or " +
+			"lacks the required capabilities")
 	case strings.Contains(text, "RADOS object not found"):
-		return errors.New("the key of Ceph's admin is missing: copy /etc/ceph/ceph.client.admin.keyring here from a node of Ceph")
+		return errors.New("the Ceph admin keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node")
 	case reason != nil:
 		return errors.New(strings.TrimSpace(reason[1]))
 	}

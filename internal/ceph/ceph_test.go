@@ -106,7 +106,7 @@ func TestAnObjectLiesWhereCephPutsIt(t *testing.T) {
 
 func TestANodeWithoutAConfigurationSaysWhatToCopy(t *testing.T) {
 	_, err := ceph.Ask(t.Context(), "/nowhere/ceph.conf", "status")
-	if err == nil || !strings.Contains(err.Error(), "no configuration of Ceph in /nowhere/ceph.conf: make a cluster with `sauh ceph setup`, or copy it there") {
+	if err == nil || !strings.Contains(err.Error(), "no Ceph configuration in /nowhere/ceph.conf: create a Ceph cluster with `sauh ceph setup`, or copy the configuration") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -6,19 +6,19 @@ type tuning struct{ name, value, why string }
 // timings let a guest's write wait some 6 s for a node that died, where Ceph's own let it wait 31 s. Measured together, not one by one.
 func timings() []tuning {
 	return []tuning{
-		{"osd_heartbeat_interval", "1", "OSDs ask one another every second, not every 6"},
-		{"osd_heartbeat_grace", "5", "and call one dead after 5 s, not 20; with machines that are loaded for longer, raise it"},
-		{"mon_osd_adjust_heartbeat_grace", "false", "else an OSD that was slow before gets longer each time"},
-		{"mon_osd_min_down_reporters", "2", "with three nodes there are no more to say it"},
-		{"osd_mon_report_interval", "1", "OSDs tell the monitors what changed after 1 s, not 5"},
-		{"mon_lease", "2", "how long a monitor answers without its leader, not 5 s"},
-		{"mon_election_timeout", "2", "how long an election waits for those that are silent, not 5 s"},
-		{"mon_tick_interval", "1", "how often monitors look, not every 5 s"},
-		{"paxos_propose_interval", "0.1", "a snapshot or an entry of the blocklist waits that long, not 1 s"},
-		{"mon_client_ping_timeout", "3", "clients leave a silent monitor after that, not 30 s"},
-		{"mon_client_hunt_interval", "1", "and try the next one after 1 s, not 3"},
-		{"objecter_timeout", "3", "clients ask for a new map when a write takes longer, not 10 s"},
-		{"osd_client_watch_timeout", "10", "an image counts as open that long after its QEMU was killed, not 30 s"},
+		{"osd_heartbeat_interval", "1", "OSD heartbeat interval in seconds (default: 6)"},
+		{"osd_heartbeat_grace", "5", "seconds until an unresponsive OSD is reported down (default: 20); increase this on heavily loaded nodes"},
+		{"mon_osd_adjust_heartbeat_grace", "false", "do not extend the grace period of OSDs that were slow before"},
+		{"mon_osd_min_down_reporters", "2", "a three-node cluster has only two other nodes that can report a failure"},
+		{"osd_mon_report_interval", "1", "seconds until OSDs report changes to the monitors (default: 5)"},
+		{"mon_lease", "2", "seconds for which a monitor serves requests without its leader (default: 5)"},
+		{"mon_election_timeout", "2", "seconds for which an election waits for unresponsive monitors (default: 5)"},
+		{"mon_tick_interval", "1", "monitor tick interval in seconds (default: 5)"},
+		{"paxos_propose_interval", "0.1", "delay in seconds before a snapshot or blocklist entry is committed (default: 1)"},
+		{"mon_client_ping_timeout", "3", "seconds until clients give up on an unresponsive monitor (default: 30)"},
+		{"mon_client_hunt_interval", "1", "seconds until clients try the next monitor (default: 3)"},
+		{"objecter_timeout", "3", "seconds until clients with a pending write request a new OSD map (default: 10)"},
+		{"osd_client_watch_timeout", "10", "seconds for which an image counts as open after its QEMU process was killed (default: 30)"},
 	}
 }
 
@@ -29,7 +29,7 @@ const unused = "alerts cephadm cli_api dashboard diskprediction_local influx ins
 // smallOSD keeps an OSD at some 300 MiB.
 func smallOSD() []tuning {
 	return []tuning{
-		{"bluestore_cache_autotune", "false", "what it aims at is 896 MiB at least"},
-		{"bluestore_cache_size", "67108864", "bytes: with that an OSD stays at some 300 MiB"},
+		{"bluestore_cache_autotune", "false", "autotuning uses at least 896 MiB"},
+		{"bluestore_cache_size", "67108864", "in bytes; keeps an OSD at about 300 MiB"},
 	}
 }

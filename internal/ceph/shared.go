@@ -42,15 +42,15 @@ func (s Shared) Text() string {
 		{"cluster_network", s.Private.String(), ""},
 		{"osd_pool_default_size", fmt.Sprint(s.Size), ""},
 		{"osd_pool_default_min_size", fmt.Sprint(s.MinSize), ""},
-		{"auth_allow_insecure_global_id_reclaim", "false", "clients of before 2021 are refused; otherwise Ceph warns"},
-		{"mon_osd_blocklist_default_expire", "315360000", "ten years: a QEMU that hangs longer than the entry lasts writes on over its successor's data"},
+		{"auth_allow_insecure_global_id_reclaim", "false", "reject clients from before 2021; Ceph reports a health warning otherwise"},
+		{"mon_osd_blocklist_default_expire", "315360000", "ten years: a hung QEMU process that outlasts its blocklist entry could overwrite the recovered guest's data"},
 	}, timings()...)...)
 	section("mon",
-		tuning{"mon_data_avail_warn", "5", "percent of the disk, which others fill as well"},
+		tuning{"mon_data_avail_warn", "5", "percentage of free space; the disk is shared with other services"},
 		tuning{"mon_data_avail_crit", "1", ""},
-		tuning{"mon_allow_pool_delete", "true", "`sauh ceph pool destroy` asks by itself"})
+		tuning{"mon_allow_pool_delete", "true", "`sauh ceph pool destroy` asks for confirmation itself"})
 	if s.Small {
-		section("mgr", tuning{"mgr_standby_modules", "false", "this and the next: half of a manager's memory"}, tuning{"mgr_disabled_modules", unused, ""})
+		section("mgr", tuning{"mgr_standby_modules", "false", "this option and the next halve the manager's memory usage"}, tuning{"mgr_disabled_modules", unused, ""})
 		section("osd", smallOSD()...)
 	}
 	return b.String()

@@ -61,9 +61,9 @@ func TestAnotherCephsConfigurationIsToldFromOurs(t *testing.T) {
 func TestWhatCephRefusesIsASentence(t *testing.T) {
 	for text, want := range map[string]string{
 		"ceph osd pool rm x: exit status 2: Error ENOENT: unrecognized pool 'x'\n":                  "unrecognized pool 'x'",
-		"ceph status: exit status 1: [errno 13] RADOS permission denied (error connecting)":         "Ceph refuses the key in /etc/ceph/ceph.client.admin.keyring: it is another cluster's, or may not do this",
+		"ceph status: exit status 1: [errno 13] RADOS permission denied (error connecting)":         "Ceph rejected the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another cluster or lacks the required capabilities",
 		"ceph status: exit status 1: [errno 110] RADOS timed out (error connecting to the cluster)": ErrSilent.Error(),
-		"ceph status: exit status 1: [errno 2] RADOS object not found (error connecting)":           "the key of Ceph's admin is missing: copy /etc/ceph/ceph.client.admin.keyring here from a node of Ceph",
+		"ceph status: exit status 1: [errno 2] RADOS object not found (error connecting)":           "the Ceph admin keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node",
 		"ceph status: exit status 9: what nobody has seen":                                          "ceph status: exit status 9: what nobody has seen",
 	} {
 		if got := explain(errors.New(text)); got.Error() != want {

@@ -30,7 +30,7 @@ func ParsePGs(number, answer []byte) (PGs, error) {
 		PGs int `json:"pg_num"`
 	}
 	if err := json.Unmarshal(number, &pool); err != nil {
-		return nil, fmt.Errorf("read how many placement groups there are: %w", err)
+		return nil, fmt.Errorf("parse placement group count: %w", err)
 	}
 	var all struct {
 		Stats []struct {
@@ -39,17 +39,17 @@ func ParsePGs(number, answer []byte) (PGs, error) {
 		} `json:"pg_stats"`
 	}
 	if err := json.Unmarshal(answer, &all); err != nil {
-		return nil, fmt.Errorf("read where placement groups are: %w", err)
+		return nil, fmt.Errorf("parse placement group mapping: %w", err)
 	}
 	if len(all.Stats) < pool.PGs {
-		return nil, model.Errorf(model.ErrUnavailable, "Ceph's manager knows %d of the pool's %d placement groups, because it has just begun: try again in some seconds", len(all.Stats), pool.PGs)
+		return nil, model.Errorf(model.ErrUnavailable, "the Ceph manager has just started and reports only %d of the pool's %d placement groups: retry in a few seconds", len(all.Stats), pool.PGs)
 	}
 	pgs := make(PGs, len(all.Stats))
 	for _, s := range all.Stats {
 		_, number, _ := strings.Cut(s.ID, ".")
 		n, err := strconv.ParseUint(number, 16, 32)
 		if err != nil || n >= uint64(len(pgs)) {
-			return nil, fmt.Errorf("read where placement groups are: %q is none of %d", s.ID, len(pgs))
+			return nil, fmt.Errorf("parse placement group mapping: %q is not one of the pool's %d placement groups", s.ID, len(pgs))
 		}
 		pgs[n] = s.Acting
 	}

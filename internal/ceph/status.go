@@ -56,7 +56,7 @@ func ParseStatus(answer []byte) (Status, error) {
 		Manager struct{ Available bool } `json:"mgrmap"`
 	}
 	if err := json.Unmarshal(answer, &raw); err != nil {
-		return Status{}, fmt.Errorf("read the status of Ceph: %w", err)
+		return Status{}, fmt.Errorf("parse Ceph status: %w", err)
 	}
 	s := Status{Health: raw.Health.Status, Quorum: raw.Quorum, OSDs: raw.OSDs.All, Up: raw.OSDs.Up, PGs: raw.PGs.All, Manager: raw.Manager.Available}
 	for _, p := range raw.PGs.States {

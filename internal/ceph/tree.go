@@ -24,7 +24,7 @@ type Tree []Place
 func ParseTree(answer []byte) (Tree, error) {
 	var t struct{ Nodes Tree }
 	if err := json.Unmarshal(answer, &t); err != nil {
-		return nil, fmt.Errorf("read where Ceph's OSDs are: %w", err)
+		return nil, fmt.Errorf("parse Ceph OSD tree: %w", err)
 	}
 	return t.Nodes, nil
 }

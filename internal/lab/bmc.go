@@ -88,11 +88,11 @@ func newController(n *node) (*controller, error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("make BMC of %s: %w", n.name, err)
+		return nil, fmt.Errorf("create BMC of %s: %w", n.name, err)
 	}
 	c.redfish = &bmc.Redfish{User: BMCUser, Password: c.Password, Controller: bmc.Controller{Machine: bmcMachine{n}}}
 	if c.ipmi, err = newIPMISim(n, c.address, c.Password); err != nil {
-		return nil, fmt.Errorf("make IPMI of %s: %w", n.name, err)
+		return nil, fmt.Errorf("create IPMI simulator of %s: %w", n.name, err)
 	}
 	return c, nil
 }
@@ -165,7 +165,7 @@ func (c *controller) setAddress(there bool) error {
 		err = nil
 	}
 	if err != nil {
-		return fmt.Errorf("address of the BMC of %s: %w", c.node.name, err)
+		return fmt.Errorf("set BMC address of %s: %w", c.node.name, err)
 	}
 	return nil
 }
@@ -186,7 +186,7 @@ func (c *controller) answers(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, simTimeout)
 	defer cancel()
 	if err := bmc.PingRMCP(ctx, c.ipmi.address); err != nil {
-		return fmt.Errorf("start IPMI of %s, see %s: %w", c.node.name, logPath(c.node.room.config.Dir), err)
+		return fmt.Errorf("start IPMI simulator of %s (see %s): %w", c.node.name, logPath(c.node.room.config.Dir), err)
 	}
 	return nil
 }
@@ -247,7 +247,7 @@ func fenceConfig(st Status, types ...string) (string, error) {
 	var methods []pveconf.FenceMethod
 	for _, n := range st.Nodes {
 		if n.BMC == nil {
-			return "", model.Errorf(model.ErrUnavailable, "room %q has no BMCs: its sauh is another version", st.Name)
+			return "", model.Errorf(model.ErrUnavailable, "lab %q has no BMCs: it was started by a different version of sauh", st.Name)
 		}
 		chosen := types
 		if len(chosen) == 0 {
@@ -266,8 +266,8 @@ func fenceConfig(st Status, types ...string) (string, error) {
 }
 
 // whyGap stands above the methods.
-const whyGap = "# verify-gap is short here because a BMC of the room says off when no process of its node is left, and not sooner.\n" +
-	"# Only its fault `early` (1 s) lies for longer. Do not copy it for a BMC that nobody has measured.\n"
+const whyGap = "# verify-gap is short because a lab BMC reports off only after all processes of its node have " +
+	"exited.\n# Only the `early` fault (1 s) misreports for longer. Do not use this value for a BMC that you have not measured.\n"
 
 // types are those of the methods that the BMC is good for.
 func (b *BMCStatus) types() []string {
@@ -285,11 +285,11 @@ func (b *BMCStatus) method(node, typ string) (pveconf.FenceMethod, error) {
 	case pveconf.FenceIPMI:
 		if b.IPMI == "" {
 			return m, model.Errorf(model.ErrUnavailable,
-				"the room was built without the program ipmi_sim: install it with `apt install openipmi` and build the room again")
+				"the lab was started without ipmi_sim: run `apt install openipmi` and recreate the lab")
 		}
 		m.ID, m.Address = node+"-ipmi", b.IPMI
 	default:
-		return m, model.Invalidf("type", "no BMC speaks %q: use redfish or ipmi", typ)
+		return m, model.Invalidf("type", "unsupported BMC protocol %q: use redfish or ipmi", typ)
 	}
 	m.Nodes, m.User, m.UUID = []string{node}, BMCUser, b.UUID
 	m.PasswordFile = BMCPasswordFile + "-" + node

@@ -105,13 +105,13 @@ func setFault(t *testing.T, r *Room, node string, f BMCFault) {
 }
 
 func switchByBMC(t *testing.T, r *Room, typ string) {
-	if got := fenceFrom(t, r, typ, "n1", "ask", "n2"); !strings.Contains(got, "power is on") {
+	if got := fenceFrom(t, r, typ, "n1", "ask", "n2"); !strings.Contains(got, "power state is on") {
 		t.Errorf("a node that is on: %s", got)
 	}
 	for _, c := range []struct {
 		fault BMCFault
 		want  string
-	}{{"hang", "did not answer in time"}, {"dead", "did not answer in time"}, {"wrong", "belongs to another machine"}} {
+	}{{"hang", "the fence method timed out"}, {"dead", "the fence method timed out"}, {"wrong", "belongs to another machine"}} {
 		setFault(t, r, "n2", c.fault)
 		for _, what := range []string{"ask", "shoot"} {
 			if got := fenceFrom(t, r, typ, "n1", what, "n2"); !strings.Contains(got, c.want) && !(c.fault == "dead" && strings.Contains(got, "no route")) {
@@ -140,7 +140,7 @@ func switchByBMC(t *testing.T, r *Room, typ string) {
 		t.Error("a BMC without power proved something")
 	}
 	power(t, r, "n2", PowerOn)
-	if got := fenceFrom(t, r, typ, "n3", "ask", "n2"); !strings.Contains(got, "power is on") {
+	if got := fenceFrom(t, r, typ, "n3", "ask", "n2"); !strings.Contains(got, "power state is on") {
 		t.Errorf("after power on: %s", got)
 	}
 	if err := r.BMC(t.Context(), "n2", "sleepy"); !errors.Is(err, model.ErrInvalid) {
@@ -157,7 +157,7 @@ func TestIPMISaysWhatPowerANodeReallyHasHoweverItLostIt(t *testing.T) {
 		t.Skip("needs the program ipmi_sim: install the package openipmi")
 	}
 	r := newRoom(t, 2)
-	const on = "power is on"
+	const on = "power state is on"
 	says := func(what, want string) {
 		t.Helper()
 		if got := fenceFrom(t, r, pveconf.FenceIPMI, "n1", "ask", "n2"); !strings.Contains(got, want) {

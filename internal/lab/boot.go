@@ -21,7 +21,7 @@ import (
 func runInit(specFile, ready *os.File) error {
 	var spec bootSpec
 	if err := json.NewDecoder(specFile).Decode(&spec); err != nil {
-		return fmt.Errorf("read what to boot: %w", err)
+		return fmt.Errorf("read boot configuration: %w", err)
 	}
 	_ = specFile.Close()
 	if err := unix.Sethostname([]byte(spec.Node)); err != nil {
@@ -99,7 +99,7 @@ func setUpNetwork(spec bootSpec) error {
 func setUpCgroups() error {
 	for _, name := range []string{initScope, systemSlice} {
 		if err := os.Mkdir(filepath.Join(roomCgroups, name), 0o755); err != nil {
-			return fmt.Errorf("make cgroup: %w", err)
+			return fmt.Errorf("create cgroup: %w", err)
 		}
 	}
 	if err := sys.JoinCgroup(filepath.Join(roomCgroups, initScope)); err != nil {

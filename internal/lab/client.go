@@ -65,11 +65,11 @@ func Open(ctx context.Context, name string) (*Room, error) {
 		return nil, err
 	}
 	if !exists(p.Cgroup) {
-		return nil, model.Errorf(model.ErrNotFound, "there is no room %q: start one with `sauh lab up --name %s`", name, name)
+		return nil, model.Errorf(model.ErrNotFound, "lab %q does not exist: start it with `sauh lab up --name %s`", name, name)
 	}
 	r := &Room{name: name, dir: p.Dir, cgroup: p.Cgroup}
 	if _, err := r.Status(ctx); err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "room %q does not answer (%v): remove it with `sauh lab down --name %s`", name, err, name)
+		return nil, model.Errorf(model.ErrUnavailable, "lab %q is not responding (%v): remove it with `sauh lab down --name %s`", name, err, name)
 	}
 	return r, nil
 }
@@ -81,7 +81,7 @@ func exists(path string) bool {
 
 func needRoot() error {
 	if os.Geteuid() != 0 {
-		return errors.New("the machine room needs root: run it with sudo")
+		return errors.New("the lab requires root privileges: use sudo")
 	}
 	return nil
 }

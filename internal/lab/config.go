@@ -68,7 +68,7 @@ func ParseUnit(s string) (Unit, error) {
 	name, once := strings.CutSuffix(name, "!")
 	argv := strings.Fields(line)
 	if !ok || !unitName.MatchString(name) || len(argv) == 0 {
-		return Unit{}, model.Invalidf("unit", "%q is not a unit: write name=command", s)
+		return Unit{}, model.Invalidf("unit", "%q is not a valid unit: use name=command", s)
 	}
 	return Unit{Name: name, Argv: argv, Restart: !once}, nil
 }
@@ -88,7 +88,7 @@ func ParseNetwork(s string) (Network, error) {
 	if n := Network(s); n == Mgmt || n == Cluster || n == AllNetworks {
 		return n, nil
 	}
-	return "", model.Invalidf("link", "%q is not a link: use mgmt, cluster or all", s)
+	return "", model.Invalidf("link", "unknown link %q: use mgmt, cluster or all", s)
 }
 
 func (n Network) each() []Network {
@@ -115,7 +115,7 @@ var (
 // validateName refuses names that would not do as a directory and a cgroup.
 func validateName(name string) error {
 	if !roomName.MatchString(name) {
-		return model.Invalidf("name", "%q cannot name a room: use lower-case letters, digits and '-', at most 20 characters", name)
+		return model.Invalidf("name", "%q is not a valid lab name: use lower-case letters, digits and '-', at most 20 characters", name)
 	}
 	return nil
 }
@@ -137,17 +137,17 @@ func (c Config) complete() (Config, error) {
 	}
 	// The address of a unix socket has room for 107 bytes.
 	if len(controlPath(c.Dir)) > 107 {
-		return c, model.Invalidf("dir", "%s is too long a path for a socket: use a shorter one", c.Dir)
+		return c, model.Invalidf("dir", "%s is too long for a socket path: use a shorter directory", c.Dir)
 	}
 	if c.Nodes == 0 {
 		c.Nodes = DefaultNodes
 	}
 	if c.Nodes < 1 || c.Nodes > MaxNodes {
-		return c, model.Invalidf("nodes", "%d is out of range: a room has 1 to %d nodes", c.Nodes, MaxNodes)
+		return c, model.Invalidf("nodes", "%d is out of range: a lab has 1 to %d nodes", c.Nodes, MaxNodes)
 	}
 	if c.Binary == "" {
 		if c.Binary, err = os.Executable(); err != nil {
-			return c, fmt.Errorf("find the running program: %w", err)
+			return c, fmt.Errorf("find the current executable: %w", err)
 		}
 	}
 	if c.Units == nil {
@@ -160,10 +160,10 @@ func validateUnits(units []Unit) error {
 	var names []string
 	for _, u := range units {
 		if !unitName.MatchString(u.Name) || len(u.Argv) == 0 {
-			return model.Invalidf("unit", "%q needs a name of lower-case letters, digits and '-' and a command", u.Name)
+			return model.Invalidf("unit", "unit %q requires a command and a name that consists of lower-case letters, digits and '-'", u.Name)
 		}
 		if slices.Contains(names, u.Name) {
-			return model.Invalidf("unit", "%q is named twice", u.Name)
+			return model.Invalidf("unit", "%q is specified twice", u.Name)
 		}
 		names = append(names, u.Name)
 	}

@@ -32,12 +32,12 @@ func Down(ctx context.Context, name string, keepData bool) ([]string, error) {
 	}
 	removed, err := removeCgroup(ctx, p.Cgroup)
 	if err != nil {
-		return removed, fmt.Errorf("stop room %q: %w", name, err)
+		return removed, fmt.Errorf("stop lab %q: %w", name, err)
 	}
 	more, err := removeDir(p.Dir, keepData)
 	removed = append(removed, more...)
 	if err != nil {
-		return removed, fmt.Errorf("remove room %q: %w", name, err)
+		return removed, fmt.Errorf("remove lab %q: %w", name, err)
 	}
 	return removed, errors.Join(remove(pointerPath(name)), removeIfEmpty(filepath.Dir(pointerPath(name))))
 }

@@ -28,7 +28,7 @@ func (r *Room) RunIn(ctx context.Context, node string, argv []string) (int, erro
 
 func runIn(ctx context.Context, dir, node string, argv []string) (int, error) {
 	if len(argv) == 0 {
-		return 0, errors.New("exec: no command: write `sauh lab exec NODE -- COMMAND`")
+		return 0, errors.New("exec: no command specified: use `sauh lab exec NODE -- COMMAND`")
 	}
 	resp, files, err := call(ctx, dir, request{Op: "exec", Node: node})
 	if err == nil {

@@ -39,7 +39,7 @@ func ListenLoopback(firstPort, count int) (Listeners, error) {
 	for port := firstPort; port < firstPort+count; port++ {
 		l, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
 		if errors.Is(err, syscall.EADDRINUSE) {
-			err = model.Errorf(model.ErrConflict, "port %d of 127.0.0.1 is in use", port)
+			err = model.Errorf(model.ErrConflict, "port %d on 127.0.0.1 is in use", port)
 		}
 		if err != nil {
 			all.Close()

@@ -43,7 +43,7 @@ func Internal(args []string) int {
 		fmt.Print(answer)
 		return 0
 	}
-	fmt.Fprintln(os.Stderr, "sauh lab internal: these commands are for the machine room itself; see `sauh lab --help`")
+	fmt.Fprintln(os.Stderr, "sauh lab internal: these commands are for internal use by the lab; see `sauh lab --help`")
 	return 1
 }
 

@@ -44,7 +44,7 @@ type ipmiSim struct {
 func newIPMISim(n *node, address, password string) (*ipmiSim, error) {
 	program, err := exec.LookPath(bmc.IPMISimProgram)
 	if errors.Is(err, exec.ErrNotFound) {
-		n.room.log.Printf("%s: no IPMI: the program %s is missing (package openipmi)", n.name, bmc.IPMISimProgram)
+		n.room.log.Printf("%s: IPMI is disabled: %s is not installed (package openipmi)", n.name, bmc.IPMISimProgram)
 		return nil, nil
 	} else if err != nil {
 		return nil, err
@@ -92,7 +92,7 @@ func (s *ipmiSim) kill() error {
 	select {
 	case <-s.ended:
 	case <-time.After(simTimeout):
-		return fmt.Errorf("kill %s of %s: it does not end", bmc.IPMISimProgram, s.node.name)
+		return fmt.Errorf("kill %s of %s: the process did not exit", bmc.IPMISimProgram, s.node.name)
 	}
 	s.pid, s.stopped = 0, false
 	return nil
@@ -165,7 +165,7 @@ func runChassis(ctx context.Context, dir, node string, words []string) (string, 
 	case "set reset 1":
 		req.Action = PowerReset
 	default:
-		return "", model.Errorf(model.ErrInvalid, "the chassis of %s cannot %q", node, line)
+		return "", model.Errorf(model.ErrInvalid, "the chassis of %s does not support %q", node, line)
 	}
 	resp, _, err := call(ctx, dir, req)
 	if err == nil {
@@ -199,7 +199,7 @@ func (c *controller) chassis(ctx context.Context, a PowerAction) (PowerResult, e
 	}
 	order, ok := map[PowerAction]bmc.Order{PowerOff: bmc.ForceOff, PowerOn: bmc.PowerOn, PowerReset: bmc.ForceRestart}[a]
 	if !ok {
-		return res, model.Errorf(model.ErrInvalid, "%q cannot be done to a chassis: use off, on or reset", a)
+		return res, model.Errorf(model.ErrInvalid, "unknown chassis action %q: use off, on or reset", a)
 	}
 	done := make(chan error, 2) // that it was taken, and that it was carried out
 	c.node.room.background.Go(func() { done <- c.redfish.Switch(ctx, order, func() { done <- nil }) })

@@ -83,7 +83,7 @@ func newNode(s *supervisor, index int) (*node, error) {
 		}
 	}
 	if _, err := watchdog.Mount(filepath.Join(n.runDir(), "dev"), n.device, n.sysrq); err != nil {
-		return nil, fmt.Errorf("make watchdog of %s: %w", n.name, err)
+		return nil, fmt.Errorf("create watchdog of %s: %w", n.name, err)
 	}
 	var err error
 	if n.bmc, err = newController(n); err != nil {
@@ -178,7 +178,7 @@ func (n *node) act(ctx context.Context, a PowerAction, res *PowerResult) error {
 			return nil
 		}
 	default:
-		return model.Errorf(model.ErrInvalid, "%q cannot be done to a node's power: use on, off, cycle, reset, shutdown or reboot", a)
+		return model.Errorf(model.ErrInvalid, "unknown power action %q: use on, off, cycle, reset, shutdown or reboot", a)
 	}
 	res.Changed = true
 	return n.boot(ctx, false, res)
@@ -194,7 +194,7 @@ func (n *node) end(ctx context.Context, reboot bool, res *PowerResult) error {
 		sig = unix.SIGINT
 	}
 	if err := unix.Kill(n.machine.pid, sig); err != nil {
-		return fmt.Errorf("end %s: %w", n.name, err)
+		return fmt.Errorf("shut down %s: %w", n.name, err)
 	}
 	limit := time.NewTimer(2*stopTimeout + bootTimeout)
 	defer limit.Stop()
@@ -204,7 +204,7 @@ func (n *node) end(ctx context.Context, reboot bool, res *PowerResult) error {
 		n.initEnded(ctx, st)
 		return nil
 	case <-limit.C:
-		return fmt.Errorf("end %s: its init does not stop the units, see its init.log", n.name)
+		return fmt.Errorf("shut down %s: its init did not stop the units; see its init.log", n.name)
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -232,7 +232,7 @@ func (n *node) clear(ctx context.Context, res *PowerResult) error {
 	select {
 	case <-n.machine.ended:
 	case <-wait.Done():
-		return fmt.Errorf("power off %s: its init does not end: %w", n.name, wait.Err())
+		return fmt.Errorf("power off %s: its init did not exit: %w", n.name, wait.Err())
 	}
 	if err := sys.Cgroup(n.cgroup()).WaitEmpty(wait); err != nil {
 		return fmt.Errorf("power off %s: %w", n.name, err)
@@ -285,7 +285,7 @@ func (n *node) initEnded(ctx context.Context, st unix.WaitStatus) {
 	case st.Signaled():
 		n.set(StateFailed, fmt.Sprintf("its init was killed by signal %d", st.Signal()))
 	default:
-		n.set(StateFailed, fmt.Sprintf("its init ended with status %d, see %s", st.ExitStatus(), logPath(n.room.config.Dir)))
+		n.set(StateFailed, fmt.Sprintf("its init exited with status %d, see %s", st.ExitStatus(), logPath(n.room.config.Dir)))
 	}
 }
 
@@ -378,7 +378,7 @@ func (n *node) tryBoot(ctx context.Context) error {
 	if err := json.NewEncoder(specW).Encode(spec); err != nil {
 		return err
 	}
-	if err := waitReady(ctx, readyR, bootTimeout, "its init ended, see "+logPath(n.room.config.Dir)); err != nil {
+	if err := waitReady(ctx, readyR, bootTimeout, "its init exited, see "+logPath(n.room.config.Dir)); err != nil {
 		return err
 	}
 	return n.plugIn()
@@ -470,7 +470,7 @@ func (n *node) link(ctx context.Context, network Network, up bool) error {
 // open returns the node's namespaces and the cgroup for a program; see openInside.
 func (n *node) open(ctx context.Context) ([]*os.File, error) {
 	var files []*os.File
-	err := model.Errorf(model.ErrUnavailable, "%s is off: switch it on with `sauh lab power %s on`", n.name, n.name)
+	err := model.Errorf(model.ErrUnavailable, "%s is powered off: run `sauh lab power %s on`", n.name, n.name)
 	doErr := n.do(ctx, func() {
 		if n.machine != nil {
 			files, err = openInside(n.machine.pid, filepath.Join(n.cgroup(), sessionSlice))

@@ -93,7 +93,7 @@ func runSupervisor(dir string, ready *os.File) error {
 		return err
 	}
 	_ = ready.Close()
-	s.log.Printf("room %s is up, %d nodes", s.config.Name, len(s.nodes))
+	s.log.Printf("lab %s is up, %d nodes", s.config.Name, len(s.nodes))
 	return s.serve(ctx, listener)
 }
 
@@ -117,7 +117,7 @@ func newSupervisor(dir string) (*supervisor, error) {
 
 func (s *supervisor) setUp() error {
 	if err := sys.LeaveCPUCgroupV1(); err != nil {
-		return fmt.Errorf("leave the cpu group of the caller: %w", err)
+		return fmt.Errorf("leave the caller's cpu cgroup: %w", err)
 	}
 	if err := sys.PrivateMounts(); err != nil {
 		return err
@@ -162,7 +162,7 @@ func (s *supervisor) node(name string) (*node, error) {
 			return n, nil
 		}
 	}
-	return nil, model.Errorf(model.ErrNotFound, "room %q has no node %q: its nodes are n1 to n%d", s.config.Name, name, len(s.nodes))
+	return nil, model.Errorf(model.ErrNotFound, "lab %q has no node %q: its nodes are n1 to n%d", s.config.Name, name, len(s.nodes))
 }
 
 func (s *supervisor) serve(ctx context.Context, l *net.UnixListener) error {
@@ -197,7 +197,7 @@ func (s *supervisor) answer(ctx context.Context, c *net.UnixConn) {
 	defer sys.CloseAll(files)
 	_ = c.SetWriteDeadline(time.Now().Add(5 * time.Second))
 	if err := send(c, resp, files); err != nil {
-		s.log.Printf("answer %s: %v", req.Op, err)
+		s.log.Printf("respond to %s: %v", req.Op, err)
 	}
 }
 
@@ -237,7 +237,7 @@ func (s *supervisor) handle(ctx context.Context, req request) (response, []*os.F
 		res, err := n.bmc.chassis(ctx, req.Action)
 		return response{Power: &res}, nil, err
 	}
-	return response{}, nil, model.Errorf(model.ErrInvalid, "the room knows no operation %q: its sauh is another version", req.Op)
+	return response{}, nil, model.Errorf(model.ErrInvalid, "the lab does not support operation %q: it was started by a different version of sauh", req.Op)
 }
 
 func (s *supervisor) status() Status {
@@ -280,7 +280,7 @@ func openInside(pid int, cgroup string) ([]*os.File, error) {
 
 func (s *supervisor) partition(p *Partition) error {
 	if p == nil {
-		return model.Errorf(model.ErrInvalid, "a partition needs groups")
+		return model.Errorf(model.ErrInvalid, "a partition requires node groups")
 	}
 	drops, err := p.drops(func(name string) error {
 		_, err := s.node(name)
@@ -300,7 +300,7 @@ func (p Partition) drops(known func(string) error) ([]Drop, error) {
 		}
 	}
 	if len(p.Groups) < 2 {
-		return nil, model.Invalidf("partition", "it needs two groups of nodes or more, for example n1 n2,n3")
+		return nil, model.Invalidf("partition", "at least two groups of nodes are required, for example n1 n2,n3")
 	}
 	var seen []string
 	for _, g := range p.Groups {
@@ -312,7 +312,7 @@ func (p Partition) drops(known func(string) error) ([]Drop, error) {
 				return nil, err
 			}
 			if slices.Contains(seen, name) {
-				return nil, model.Invalidf("partition", "%s is named twice", name)
+				return nil, model.Invalidf("partition", "%s is specified twice", name)
 			}
 			seen = append(seen, name)
 		}

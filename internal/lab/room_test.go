@@ -465,17 +465,17 @@ func TestUpRefusesAndChangesNothing(t *testing.T) {
 		says   string
 	}{
 		"a room of that name": {func(c *Config) { c.Name = r.Name() }, model.ErrExists, "already exists"},
-		"a bad name":          {func(c *Config) { c.Name = "../x" }, model.ErrInvalid, "cannot name a room"},
+		"a bad name":          {func(c *Config) { c.Name = "../x" }, model.ErrInvalid, "is not a valid lab name"},
 		"no nodes":            {func(c *Config) { c.Nodes = -1 }, model.ErrInvalid, "1 to 32 nodes"},
 		"too many nodes":      {func(c *Config) { c.Nodes = 33 }, model.ErrInvalid, "1 to 32 nodes"},
 		"a full directory":    {func(c *Config) { c.Dir = full }, model.ErrInvalid, "is not empty"},
 		"a long directory":    {func(c *Config) { c.Dir += strings.Repeat("x", 100) }, model.ErrInvalid, "too long"},
-		"no such binary":      {func(c *Config) { c.Binary = "/nonexistent" }, model.ErrInvalid, "is not a program"},
-		"a binary of its own": {func(c *Config) { c.Binary = "/bin/false" }, nil, "the supervisor ended"},
+		"no such binary":      {func(c *Config) { c.Binary = "/nonexistent" }, model.ErrInvalid, "is not an executable"},
+		"a binary of its own": {func(c *Config) { c.Binary = "/bin/false" }, nil, "the supervisor exited"},
 		"a missing unit": {func(c *Config) {
 			c.Units = []Unit{{Name: "x", Argv: []string{"no-such-program"}}}
 		}, nil, "boot n1: start x"},
-		"a unit named twice": {func(c *Config) { c.Units = append(c.Units, c.Units...) }, model.ErrInvalid, "named twice"},
+		"a unit named twice": {func(c *Config) { c.Units = append(c.Units, c.Units...) }, model.ErrInvalid, "specified twice"},
 	} {
 		conf := good
 		c.change(&conf)

@@ -77,14 +77,14 @@ func (s *switches) plug(node string, index, pid int) error {
 		veth.PeerHardwareAddr = hardwareAddress(n, index)
 		veth.PeerNamespace = netlink.NsPid(pid)
 		if err := netlink.LinkAdd(veth); err != nil {
-			return fmt.Errorf("make port %s: %w", attrs.Name, err)
+			return fmt.Errorf("create port %s: %w", attrs.Name, err)
 		}
 		bridge, err := netlink.LinkByName(string(n))
 		if err != nil {
 			return fmt.Errorf("find switch %s: %w", n, err)
 		}
 		if err := netlink.LinkSetMaster(veth, bridge); err != nil {
-			return fmt.Errorf("plug %s into switch %s: %w", attrs.Name, n, err)
+			return fmt.Errorf("attach %s to switch %s: %w", attrs.Name, n, err)
 		}
 	}
 	return nil
@@ -119,7 +119,7 @@ func (s *switches) set(node string, n Network, up bool) error {
 		err = netlink.LinkSetDown(link)
 	}
 	if err != nil && !errors.Is(err, syscall.ENODEV) {
-		return fmt.Errorf("switch port %s: %w", portName(node, n), err)
+		return fmt.Errorf("set link state of port %s: %w", portName(node, n), err)
 	}
 	return nil
 }
@@ -148,10 +148,10 @@ func (s *switches) heal() error {
 func (s *switches) apply(wanted map[Drop]bool) error {
 	path, err := exec.LookPath("nft")
 	if err != nil {
-		return errors.New("the program nft is missing: install it with `apt install nftables`")
+		return errors.New("nft is not installed: run `apt install nftables`")
 	}
 	if _, err := s.reaper.Output(path, []string{"nft", "-f", "-"}, ruleset(sortDrops(wanted))); err != nil {
-		return fmt.Errorf("set the switches' rules: %w", err)
+		return fmt.Errorf("apply switch rules: %w", err)
 	}
 	s.drops = wanted
 	return nil
@@ -215,7 +215,7 @@ func addBridge(name string, mac net.HardwareAddr) error {
 	snooping := false // no querier here: snooping would forget groups
 	bridge := &netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: &snooping}
 	if err := netlink.LinkAdd(bridge); err != nil {
-		return fmt.Errorf("make bridge %s: %w", name, err)
+		return fmt.Errorf("create bridge %s: %w", name, err)
 	}
 	for file, value := range map[string]string{"stp_state": "0", "forward_delay": "0"} {
 		if err := os.WriteFile(filepath.Join("/sys/class/net", name, "bridge", file), []byte(value), 0); err != nil {
@@ -236,7 +236,7 @@ func addAddress(name, address string) error {
 	}
 	addr := &netlink.Addr{IPNet: &net.IPNet{IP: net.ParseIP(address).To4(), Mask: net.CIDRMask(24, 32)}}
 	if err := netlink.AddrAdd(link, addr); err != nil {
-		return fmt.Errorf("give %s the address %s: %w", name, address, err)
+		return fmt.Errorf("configure %s with address %s: %w", name, address, err)
 	}
 	return nil
 }

@@ -110,7 +110,7 @@ func (u *units) end(reboot bool) {
 			u.log.Printf("%s did not stop within %v", unit.Name, stopTimeout)
 		}
 	}
-	u.log.Printf("the machine goes down: %v", sys.EndMachine(reboot))
+	u.log.Printf("shutting down: %v", sys.EndMachine(reboot))
 }
 
 // over notes the end of a unit's main process, and reports whether the unit is to be started again.
@@ -131,12 +131,12 @@ func (u *units) watch(ctx context.Context, unit Unit, ended <-chan unix.WaitStat
 		case <-ctx.Done():
 			return
 		case st := <-ended:
-			u.log.Printf("%s ended: %s", unit.Name, describe(st))
+			u.log.Printf("%s exited: %s", unit.Name, describe(st))
 		}
 		again := u.over(unit)
 		if !unit.KeepRest {
 			if err := clearUnit(ctx, sys.Cgroup(unitCgroup(unit))); err != nil {
-				u.log.Printf("clear the rest of %s: %v", unit.Name, err)
+				u.log.Printf("kill leftover processes of %s: %v", unit.Name, err)
 			}
 		}
 		if !again {
@@ -152,7 +152,7 @@ func (u *units) watch(ctx context.Context, unit Unit, ended <-chan unix.WaitStat
 		}
 		next, err := u.start(unit)
 		if err != nil {
-			u.log.Printf("start %s again: %v", unit.Name, err)
+			u.log.Printf("restart %s: %v", unit.Name, err)
 			next = replay(unix.WaitStatus(1 << 8)) // exit status 1: try again after the delay
 		}
 		ended = next

@@ -40,7 +40,7 @@ func Up(ctx context.Context, c Config) (*Room, error) {
 	}
 	r := &Room{name: c.Name, dir: c.Dir, cgroup: filepath.Join(root, cgroupName(c.Name))}
 	if exists(r.cgroup) {
-		return nil, model.Errorf(model.ErrExists, "room %q already exists: look at it with `sauh lab status --name %s` or remove it with `sauh lab down --name %s`", c.Name, c.Name, c.Name)
+		return nil, model.Errorf(model.ErrExists, "lab %q already exists: inspect it with `sauh lab status --name %s` or remove it with `sauh lab down --name %s`", c.Name, c.Name, c.Name)
 	}
 	hadData, err := checkDir(c.Dir)
 	if err != nil {
@@ -51,7 +51,7 @@ func Up(ctx context.Context, c Config) (*Room, error) {
 			return nil, err // another up was faster: leave its room alone
 		}
 		_, downErr := r.Down(context.WithoutCancel(ctx), hadData)
-		return nil, errors.Join(fmt.Errorf("start room %q: %w", c.Name, err), downErr)
+		return nil, errors.Join(fmt.Errorf("start lab %q: %w", c.Name, err), downErr)
 	}
 	return r, nil
 }
@@ -83,7 +83,7 @@ func checkHost(c Config) error {
 		return err
 	}
 	if _, err := exec.LookPath("nft"); err != nil {
-		return errors.New("the program nft is missing: install it with `apt install nftables`")
+		return errors.New("nft is not installed: run `apt install nftables`")
 	}
 	text, err := os.ReadFile("/proc/filesystems")
 	if err != nil {
@@ -91,11 +91,11 @@ func checkHost(c Config) error {
 	}
 	for _, name := range []string{"overlay", "fuse", "cgroup2"} {
 		if !strings.Contains(string(text), "\t"+name+"\n") {
-			return fmt.Errorf("this kernel has no %s file system: load it with `modprobe %s`", name, name)
+			return fmt.Errorf("this kernel does not support the %s file system: run `modprobe %s`", name, name)
 		}
 	}
 	if fi, err := os.Stat(c.Binary); err != nil || !fi.Mode().IsRegular() {
-		return model.Invalidf("binary", "%s is not a program", c.Binary)
+		return model.Invalidf("binary", "%s is not an executable", c.Binary)
 	}
 	return nil
 }
@@ -110,7 +110,7 @@ func checkDir(dir string) (hadData bool, err error) {
 		return false, err
 	}
 	if len(entries) > 0 && !exists(configPath(dir)) {
-		return false, model.Invalidf("dir", "%s is not empty and holds no room: name another directory", dir)
+		return false, model.Invalidf("dir", "%s is not empty and does not contain a lab: choose another directory", dir)
 	}
 	return len(entries) > 0, nil
 }
@@ -118,9 +118,9 @@ func checkDir(dir string) (hadData bool, err error) {
 // start makes the directories and the cgroup and starts the supervisor.
 func (r *Room) start(ctx context.Context, c Config) error {
 	if err := sys.MakeCgroup(r.cgroup); errors.Is(err, fs.ErrExist) {
-		return model.Errorf(model.ErrExists, "room %q already exists", c.Name)
+		return model.Errorf(model.ErrExists, "lab %q already exists", c.Name)
 	} else if err != nil {
-		return fmt.Errorf("make cgroup: %w", err)
+		return fmt.Errorf("create cgroup: %w", err)
 	}
 	if err := writeJSON(pointerPath(c.Name), pointer{Dir: c.Dir, Cgroup: r.cgroup}); err != nil {
 		return err
@@ -169,7 +169,7 @@ func (r *Room) supervise(ctx context.Context, cgroup *os.File) error {
 		return err
 	}
 	r.started = cmd.Process
-	return waitReady(ctx, ready, upTimeout, "the supervisor ended, see "+logPath(r.dir))
+	return waitReady(ctx, ready, upTimeout, "the supervisor exited, see "+logPath(r.dir))
 }
 
 // waitReady reads "ok" or a sentence about what went wrong from a pipe whose other end is a child.

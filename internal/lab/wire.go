@@ -73,7 +73,7 @@ func call(ctx context.Context, dir string, req request) (response, []*os.File, e
 	if ctx.Err() != nil {
 		err = ctx.Err()
 	}
-	return response{}, nil, fmt.Errorf("%s %s: no answer from the room: %w", req.Op, req.Node, err)
+	return response{}, nil, fmt.Errorf("%s %s: no response from the lab: %w", req.Op, req.Node, err)
 }
 
 // receive reads one message and the files that came with it. The caller closes the files.

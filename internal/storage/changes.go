@@ -104,7 +104,9 @@ func (c Changes) Parts(r io.Reader, f func(offset, length int64, content []byte)
 }
 
 func notWhole(err error) error {
-	return model.Errorf(ErrUnavailable, "the changes did not come whole: %v", err)
+	return model.Errorf(ErrUnavailable, "incomplete replication stream: %v", err)
 }
 
-func noChanges() error { return model.Invalidf("changes", "what comes is no image's changes") }
+func noChanges() error {
+	return model.Invalidf("changes", "the received data is not an image replication stream")
+}

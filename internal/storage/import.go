@@ -35,7 +35,7 @@ func InspectImport(ctx context.Context, file string) (Source, error) {
 		Used int64 `json:"actual-size"`
 	}
 	if err := json.Unmarshal(out.Bytes(), &info); err != nil {
-		return Source{}, model.Errorf(ErrUnavailable, "read what qemu-img says of %s: %v", file, err)
+		return Source{}, model.Errorf(ErrUnavailable, "parse qemu-img output for %s: %v", file, err)
 	}
 	src := Source{File: file, Format: format, Size: info.Size, Used: info.Used, Files: []string{file}}
 	if format == Raw {
@@ -47,7 +47,7 @@ func InspectImport(ctx context.Context, file string) (Source, error) {
 	case errors.As(err, &failed) && failed.Code == onlyLeaks:
 		err = nil
 	case errors.As(err, &failed) && !failed.Locked():
-		err = model.Invalidf("import-from", "the image %s is damaged or not whole: copy it again (%v)", file, err)
+		err = model.Invalidf("import-from", "image %s is corrupt or incomplete: copy it again (%v)", file, err)
 	}
 	return src, importError(file, err)
 }
@@ -60,7 +60,7 @@ func (e *ToolError) Locked() bool {
 func importError(file string, err error) error {
 	var failed *ToolError
 	if errors.As(err, &failed) && failed.Locked() {
-		return model.Errorf(ErrInUse, "the image %s is in use by another process: stop that first", file)
+		return model.Errorf(ErrInUse, "image %s is in use by another process: stop that process first", file)
 	}
 	return err
 }
@@ -71,21 +71,21 @@ func importFormat(file string) (Format, error) {
 	}
 	f, err := os.Open(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", model.Errorf(ErrNotFound, "the image %s does not exist on this node", file)
+		return "", model.Errorf(ErrNotFound, "image %s does not exist on this node", file)
 	} else if err != nil {
-		return "", model.Errorf(ErrUnavailable, "the image %s: %v", file, err)
+		return "", model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	}
 	defer f.Close()
 	head := make([]byte, 4)
 	if _, err := f.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
-		return "", model.Errorf(ErrUnavailable, "the image %s: %v", file, err)
+		return "", model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	}
 	if string(head) == qcow2Magic {
 		return QCOW2, HasOwnData(file, f)
 	}
 	size, err := f.Seek(0, io.SeekEnd)
 	if err != nil {
-		return "", model.Errorf(ErrUnavailable, "the image %s: %v", file, err)
+		return "", model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	}
 	return Raw, WholeSectors(file, size)
 }
@@ -96,7 +96,7 @@ func WholeSectors(file string, size int64) error {
 	if size > 0 && size%sector == 0 {
 		return nil
 	}
-	return model.Invalidf("import-from", "%s is no image of a disk: it has %d bytes, and a disk has whole sectors of %d; if it was one, copy it again", file, size, sector)
+	return model.Invalidf("import-from", "%s is not a disk image: its size of %d bytes is not a multiple of the sector size (%d); if it was truncated, copy it again", file, size, sector)
 }
 
 // HasOwnData refuses a qcow2 image to be imported that refers to other files, before qemu-img opens any. file is its name for people.
@@ -105,15 +105,15 @@ func HasOwnData(file string, image io.ReaderAt) error {
 	other := h.Backing
 	switch {
 	case errors.Is(err, ErrHeader):
-		return model.Invalidf("import-from", "the image %s is damaged or not whole: copy it again", file)
+		return model.Invalidf("import-from", "image %s is corrupt or incomplete: copy it again", file)
 	case err != nil:
-		return model.Errorf(ErrUnavailable, "the image %s: %v", file, err)
+		return model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	case h.DataElsewhere:
-		other = "with its data"
+		other = "external data file"
 	case other == "":
 		return nil
 	}
-	return model.Invalidf("import-from", "the image %s refers to another file (%s): flatten it first with qemu-img convert", file, other)
+	return model.Invalidf("import-from", "image %s refers to another file (%s): flatten it with `qemu-img convert` first", file, other)
 }
 
 // DataOf asks how many bytes of data an image has once it is unpacked: qcow2 may be compressed. That is measured as if another qcow2 were made of it,

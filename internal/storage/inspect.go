@@ -126,16 +126,16 @@ func qemuImgSays(ctx context.Context, args ...string) ([]byte, error) {
 func openImage(path string) (*os.File, int64, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, 0, model.Errorf(ErrNotFound, "the image %s does not exist on this node", path)
+		return nil, 0, model.Errorf(ErrNotFound, "image %s does not exist on this node", path)
 	} else if err != nil {
-		return nil, 0, model.Errorf(ErrUnavailable, "the image %s: %v", path, err)
+		return nil, 0, model.Errorf(ErrUnavailable, "image %s: %v", path, err)
 	}
 	if !info.Mode().IsRegular() {
 		return nil, 0, model.Invalidf("import-from", "%s is not a regular file", path)
 	}
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, 0, model.Errorf(ErrUnavailable, "the image %s: %v", path, err)
+		return nil, 0, model.Errorf(ErrUnavailable, "image %s: %v", path, err)
 	}
 	return f, info.Size(), nil
 }
@@ -154,7 +154,7 @@ func diskInArchive(f *os.File, path, member string) (data *io.SectionReader, at 
 			continue
 		}
 		if at, err = f.Seek(0, io.SeekCurrent); err != nil {
-			return nil, 0, "", model.Errorf(ErrUnavailable, "the image %s: %v", path, err)
+			return nil, 0, "", model.Errorf(ErrUnavailable, "image %s: %v", path, err)
 		}
 		disks = append(disks, h.Name)
 		data, name = io.NewSectionReader(f, at, h.Size), path+"/"+h.Name
@@ -163,11 +163,11 @@ func diskInArchive(f *os.File, path, member string) (data *io.SectionReader, at 
 	case len(disks) == 1:
 		return data, at, name, nil
 	case member != "":
-		return nil, 0, "", model.Errorf(ErrNotFound, "%s has no file %s", path, member)
+		return nil, 0, "", model.Errorf(ErrNotFound, "%s does not contain a file named %s", path, member)
 	case len(disks) == 0:
-		return nil, 0, "", model.Invalidf("import-from", "%s has no disk of the format vmdk", path)
+		return nil, 0, "", model.Invalidf("import-from", "%s does not contain a vmdk disk", path)
 	}
-	return nil, 0, "", model.Invalidf("import-from", "%s has the disks %s: import one after the other, as %s/%s", path, strings.Join(disks, ", "), path, disks[0])
+	return nil, 0, "", model.Invalidf("import-from", "%s contains several disks (%s): import them one at a time, for example as %s/%s", path, strings.Join(disks, ", "), path, disks[0])
 }
 
 // partOfFile is what qemu-img opens an image by that lies within a file.
@@ -187,9 +187,9 @@ type beginning struct {
 }
 
 func beginnings() []beginning {
-	const convert = ": turn it into qcow2 first, by qemu-img convert -O qcow2"
+	const convert = ": convert it with `qemu-img convert -O qcow2` first"
 	return []beginning{
-		{0, "QFI\xfb\x00\x00\x00\x01", "", "a qcow image of the first version" + convert},
+		{0, "QFI\xfb\x00\x00\x00\x01", "", "a qcow version 1 image" + convert},
 		{0, "QFI\xfb", string(QCOW2), ""},
 		{0, "KDMV", formatVMDK, ""},
 		{0, "COWD", formatVMDK, ""},
@@ -198,18 +198,18 @@ func beginnings() []beginning {
 		{0, "vhdxfile", "", "a VHDX image" + convert},
 		{0, "conectix", "", "a VHD image" + convert},
 		{0, "QED\x00", "", "a QED image" + convert},
-		{0, "WithoutFreeSpace", "", "an image of Parallels" + convert},
-		{0, "WithouFreSpacExt", "", "an image of Parallels" + convert},
-		{257, "ustar", "", "a tar archive: unpack it, and import the disk in it"},
-		{0, "PK\x03\x04", "", "a zip archive: unpack it, and import the disk in it"},
-		{0, "7z\xbc\xaf\x27\x1c", "", "a 7z archive: unpack it, and import the disk in it"},
-		{0, "\x1f\x8b\x08", "", "compressed: unpack it first, by gunzip"},
-		{0, "BZh", "", "compressed: unpack it first, by bunzip2"},
-		{0, "\xfd7zXZ\x00", "", "compressed: unpack it first, by unxz"},
-		{0, "\x28\xb5\x2f\xfd", "", "compressed: unpack it first, by unzstd"},
-		{0, "<?xml", "", "a text, such as the description of an appliance: import the disk beside it"},
-		{0, "<!DOCTYPE", "", "a web page: was something else downloaded than the image?"},
-		{0, "<html", "", "a web page: was something else downloaded than the image?"},
+		{0, "WithoutFreeSpace", "", "a Parallels image" + convert},
+		{0, "WithouFreSpacExt", "", "a Parallels image" + convert},
+		{257, "ustar", "", "a tar archive: extract it and import the disk image that it contains"},
+		{0, "PK\x03\x04", "", "a zip archive: extract it and import the disk image that it contains"},
+		{0, "7z\xbc\xaf\x27\x1c", "", "a 7z archive: extract it and import the disk image that it contains"},
+		{0, "\x1f\x8b\x08", "", "compressed: decompress it with gunzip first"},
+		{0, "BZh", "", "compressed: decompress it with bunzip2 first"},
+		{0, "\xfd7zXZ\x00", "", "compressed: decompress it with unxz first"},
+		{0, "\x28\xb5\x2f\xfd", "", "compressed: decompress it with unzstd first"},
+		{0, "<?xml", "", "an XML file, such as an OVF descriptor: import the accompanying disk image instead"},
+		{0, "<!DOCTYPE", "", "a web page: check that the download URL points to the image itself"},
+		{0, "<html", "", "a web page: check that the download URL points to the image itself"},
 	}
 }
 
@@ -217,7 +217,7 @@ func beginnings() []beginning {
 func formatOf(file string, data io.ReaderAt) (string, error) {
 	head := make([]byte, 512)
 	if _, err := data.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
-		return "", model.Errorf(ErrUnavailable, "the image %s: %v", file, err)
+		return "", model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	}
 	format := string(Raw)
 	for _, b := range beginnings() {
@@ -232,7 +232,7 @@ func formatOf(file string, data io.ReaderAt) (string, error) {
 	}
 	ext := strings.TrimPrefix(strings.ToLower(filepath.Ext(file)), ".")
 	if ext != format && slices.Contains([]string{string(QCOW2), formatVMDK, formatVDI, "vhd", "vhdx", "ova"}, ext) {
-		return "", model.Invalidf("import-from", "%s does not begin like a %s image: was it cut or damaged on its way, or is it one of another format with a wrong name?", file, ext)
+		return "", model.Invalidf("import-from", "%s does not have a %s header: the file is truncated or corrupt, or has the wrong extension", file, ext)
 	}
 	return format, nil
 }
@@ -248,20 +248,20 @@ const maxDescriptor = 1 << 20
 func checkExtents(file string, data *io.SectionReader, archive bool) error {
 	head := make([]byte, 20)
 	if _, err := data.ReadAt(head, 0); err != nil {
-		return model.Invalidf("import-from", "%s is too short for a vmdk image", file)
+		return model.Invalidf("import-from", "%s is too short to be a vmdk image", file)
 	}
 	if !bytes.HasPrefix(head, []byte("#")) {
 		if describesOthers(head) {
-			return model.Invalidf("import-from", "%s has no data of its own: import the disk that it describes", file)
+			return model.Invalidf("import-from", "%s is only a descriptor and contains no data: import the disk that it describes", file)
 		}
 		return nil
 	}
 	if archive {
-		return model.Invalidf("import-from", "%s has its data in other files of the archive: unpack that, and import it from there", file)
+		return model.Invalidf("import-from", "%s stores its data in other files in the archive: extract the archive and import the extracted disk", file)
 	}
 	text, err := io.ReadAll(io.NewSectionReader(data, 0, maxDescriptor))
 	if err != nil {
-		return model.Errorf(ErrUnavailable, "the image %s: %v", file, err)
+		return model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	}
 	for _, m := range extent.FindAllSubmatch(text, -1) {
 		if err := checkExtent(file, string(m[3]), string(m[1]), string(m[2]), string(m[4])); err != nil {
@@ -278,7 +278,7 @@ func checkExtent(file, name, sectors, kind, offset string) error {
 	}
 	info, err := os.Lstat(filepath.Join(filepath.Dir(file), name))
 	if err != nil || !info.Mode().IsRegular() {
-		return model.Errorf(ErrNotFound, "%s has its data in %s, which is not beside it: copy that, too", file, name)
+		return model.Errorf(ErrNotFound, "%s stores its data in %s, which is missing: copy that file to the same directory", file, name)
 	}
 	if kind != "FLAT" && kind != "VMFS" { // the others say themselves how long they are
 		return checkInner(file, name)
@@ -286,7 +286,7 @@ func checkExtent(file, name, sectors, kind, offset string) error {
 	length, _ := strconv.ParseInt(sectors, 10, 64)
 	from, _ := strconv.ParseInt(offset, 10, 64)
 	if info.Size()/512 < from+length {
-		return damaged(file, fmt.Sprintf("%s has %d of %d bytes", name, info.Size(), (from+length)*512))
+		return damaged(file, fmt.Sprintf("%s has only %d of %d bytes", name, info.Size(), (from+length)*512))
 	}
 	return nil
 }
@@ -295,12 +295,12 @@ func checkExtent(file, name, sectors, kind, offset string) error {
 func checkInner(file, name string) error {
 	f, err := os.Open(filepath.Join(filepath.Dir(file), name))
 	if err != nil {
-		return model.Errorf(ErrUnavailable, "the image %s: %v", file, err)
+		return model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	}
 	defer f.Close()
 	head := make([]byte, 20)
 	if _, err := f.ReadAt(head, 0); err != nil || describesOthers(head) {
-		return damaged(file, name+" has no data of its own")
+		return damaged(file, name+" is only a descriptor and contains no data")
 	}
 	return nil
 }
@@ -317,11 +317,11 @@ func ownExtent(file, name string) bool {
 }
 
 func refersTo(file, other string) error {
-	return model.Invalidf("import-from", "the image %s refers to another file (%s): flatten it first with qemu-img convert", file, other)
+	return model.Invalidf("import-from", "image %s refers to another file (%s): flatten it with `qemu-img convert` first", file, other)
 }
 
 func damaged(file, why string) error {
-	return model.Invalidf("import-from", "the image %s is damaged or not whole: %s: copy it again", file, why)
+	return model.Invalidf("import-from", "image %s is corrupt or incomplete: %s; copy it again", file, why)
 }
 
 // read asks qemu-img for what the image says of itself, and refuses one with data elsewhere.
@@ -330,14 +330,14 @@ func (i *image) read(ctx context.Context, file string) error {
 	var failed *ToolError
 	switch {
 	case errors.As(err, &failed) && failed.Locked():
-		return model.Errorf(ErrInUse, "the image %s is in use by another process: stop that first", file)
+		return model.Errorf(ErrInUse, "image %s is in use by another process: stop that process first", file)
 	case errors.As(err, &failed):
 		return damaged(file, failed.Reason())
 	case err != nil:
 		return err
 	}
 	if err := json.Unmarshal(out, i); err != nil {
-		return fmt.Errorf("read what qemu-img says of %s: %w", file, err)
+		return fmt.Errorf("parse qemu-img output for %s: %w", file, err)
 	}
 	if i.Backing != "" {
 		return refersTo(file, i.Backing)
@@ -367,7 +367,7 @@ func (i *image) checkWhole(ctx context.Context, file string, data *io.SectionRea
 	}
 	if i.Format == formatVDI { // of which qemu-img looks at the table alone
 		if want := vdiLength(data); data.Size() < want {
-			return damaged(file, fmt.Sprintf("it has %d of %d bytes", data.Size(), want))
+			return damaged(file, fmt.Sprintf("it has only %d of %d bytes", data.Size(), want))
 		}
 	}
 	_, err := qemuImgSays(ctx, "check", "-q", "-f", i.Format, i.file)

@@ -59,7 +59,7 @@ const (
 
 // BadSize is the error for a size that no volume can have.
 func BadSize(n int64) error {
-	return model.Invalidf("size", "%d bytes cannot be the size of a volume", n)
+	return model.Invalidf("size", "%d bytes is not a valid volume size", n)
 }
 
 // RoundUp returns the next multiple of unit.
@@ -74,7 +74,7 @@ var (
 // CheckID refuses what cannot name a storage.
 func CheckID(id string) error {
 	if !storageID.MatchString(id) {
-		return model.Invalidf("storage", "%q cannot name a storage: start with a letter, then letters, digits, '-', '_' and '.'", id)
+		return model.Invalidf("storage", "%q is not a valid storage ID: use a letter followed by letters, digits, '-', '_' and '.'", id)
 	}
 	return nil
 }
@@ -82,7 +82,7 @@ func CheckID(id string) error {
 // CheckSnapshot refuses what cannot name a snapshot that people see. Those of drivers begin with '_'.
 func CheckSnapshot(name string) error {
 	if !snapName.MatchString(name) {
-		return model.Invalidf("snapname", "%q is not the name of a snapshot: use a letter, then letters, digits, '-' and '_', at most 40 in all", name)
+		return model.Invalidf("snapname", "%q is not a valid snapshot name: use a letter followed by letters, digits, '-' and '_', at most 40 characters", name)
 	}
 	return nil
 }
@@ -90,7 +90,7 @@ func CheckSnapshot(name string) error {
 // MayHold refuses what the content of a storage, as storage.cfg has it, does not allow; nil allows images.
 func MayHold(id string, allowed []string, content string) error {
 	if allowed != nil && !slices.Contains(allowed, content) {
-		return model.Invalidf("content", "storage %s is not for %s: its content is %s", id, content, cmp.Or(strings.Join(allowed, ","), "none"))
+		return model.Invalidf("content", "storage %s does not allow content type %s: its content types are %s", id, content, cmp.Or(strings.Join(allowed, ","), "none"))
 	}
 	return nil
 }
@@ -107,7 +107,7 @@ func SplitBlock(id, volid string) (name string, vmid model.VMID, err error) {
 	}
 	m := blockName.FindStringSubmatch(name)
 	if m == nil {
-		return "", 0, model.Invalidf("volid", "%q is not the name of a volume: write %s:vm-100-disk-0", volid, id)
+		return "", 0, model.Invalidf("volid", "%q is not a valid volume ID: use the form %s:vm-100-disk-0", volid, id)
 	}
 	vmid, err = model.ParseVMID(m[1])
 	return name, vmid, err
@@ -119,10 +119,10 @@ func CheckBlock(id string, a Allocation) error {
 		return err
 	}
 	if a.Format != "" && a.Format != Raw {
-		return model.Invalidf("format", "%q is not supported by storage %s: leave it out, its volumes are raw", a.Format, id)
+		return model.Invalidf("format", "%q is not supported by storage %s, whose volumes are always raw: omit the format", a.Format, id)
 	}
 	if prefix := "vm-" + a.VMID.String() + "-"; a.Name != "" && (!strings.HasPrefix(a.Name, prefix) || !blockName.MatchString(a.Name)) {
-		return model.Invalidf("filename", "%q is not allowed: write %s and then letters, digits, '.', '-' and '_', such as %sdisk-0", a.Name, prefix, prefix)
+		return model.Invalidf("filename", "%q is not allowed: use %s followed by letters, digits, '.', '-' and '_', for example %sdisk-0", a.Name, prefix, prefix)
 	}
 	if a.Size < 0 || a.Size > MaxSize {
 		return BadSize(a.Size)

@@ -31,7 +31,7 @@ func WhileAdvancing(ctx context.Context, patience time.Duration) (below context.
 	above := ctx
 	ctx, end := context.WithCancelCause(ctx)
 	stall := time.AfterFunc(patience, func() {
-		end(model.Errorf(model.ErrUnavailable, "nothing was copied for %s: check the storages", patience))
+		end(model.Errorf(model.ErrUnavailable, "the copy made no progress for %s: check the source and target storage", patience))
 	})
 	var last atomic.Int64
 	below = WithProgress(ctx, func(done, total int64) {

@@ -21,7 +21,7 @@ type Header struct {
 const headerSize = 4096
 
 // ErrHeader is that of a header which QEMU never writes.
-var ErrHeader = errors.New("it is damaged")
+var ErrHeader = errors.New("the header is corrupt")
 
 // The numbers are those of QEMU's docs/interop/qcow2.txt; all are big-endian.
 const (

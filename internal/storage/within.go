@@ -63,7 +63,7 @@ func Within[T any](ctx context.Context, f func() (T, error), silent func(cause e
 // errHangs is why an operation was not begun.
 type errHangs struct{}
 
-func (errHangs) Error() string { return "an earlier call still waits for it" }
+func (errHangs) Error() string { return "an earlier request is still blocked" }
 
 // WithinOne is Within for one storage and kind of operation: while one hangs that nobody waits for any more, others are not begun, and are told at once.
 func WithinOne[T any](ctx context.Context, w *Waits, kind string, f func() (T, error), silent func(cause error) error) (T, error) {

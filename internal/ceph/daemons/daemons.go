@@ -77,7 +77,7 @@ func New(node, cgroup string, log *slog.Logger) *Keeper {
 func Installed() error {
 	for _, p := range []string{"ceph", "ceph-mon", "ceph-mgr", "ceph-osd", "monmaptool", "rbd"} {
 		if _, err := os.Stat("/usr/bin/" + p); err != nil {
-			return fmt.Errorf("%s is not installed on this node: run `sauh ceph install` here", p)
+			return fmt.Errorf("%s is not installed on this node: run `sauh ceph install` on it", p)
 		}
 	}
 	return nil
@@ -99,7 +99,7 @@ func KeyringOf(user string) string { return "ceph.client." + user + ".keyring" }
 func Place(files map[string][]byte) error {
 	there, err := os.ReadFile(filepath.Join(etc, Conf))
 	if err == nil && !ceph.IsShared(there) {
-		return fmt.Errorf("this node has the configuration of another Ceph in %s: move it away first, with the keyrings beside it", filepath.Join(etc, Conf))
+		return fmt.Errorf("this node has the configuration of another Ceph cluster in %s: move it and its keyrings elsewhere first", filepath.Join(etc, Conf))
 	}
 	ours, _ := filepath.Glob(filepath.Join(etc, KeyringOf(PoolUser("*")))) // the pattern is right
 	for _, file := range ours {
@@ -174,16 +174,16 @@ func (k *Keeper) ensure(ctx context.Context, d Daemon) {
 		return
 	}
 	k.tried[d] = time.Now()
-	k.log.Info("start a daemon of Ceph", "daemon", d.Name())
+	k.log.Info("starting Ceph daemon", "daemon", d.Name())
 	if err := k.service.start(ctx, d); err != nil {
-		k.log.Error("a daemon of Ceph does not start", "daemon", d.Name(), "err", err)
+		k.log.Error("cannot start Ceph daemon", "daemon", d.Name(), "err", err)
 	}
 }
 
 // begin claims d's directory. What an earlier creation left there, which a file beside the records tells, is removed.
 func (k *Keeper) begin(d Daemon) error {
 	if slices.Contains(k.List(), d) {
-		return fmt.Errorf("node %s has %s already", k.node, d.Name())
+		return fmt.Errorf("node %s already has %s", k.node, d.Name())
 	}
 	if err := makeDirs(k.lib, filepath.Join(k.lib, d.Kind), k.records, "/run/ceph", "/var/log/ceph"); err != nil {
 		return err
@@ -195,7 +195,7 @@ func (k *Keeper) begin(d Daemon) error {
 		}
 	}
 	if left, err := os.ReadDir(d.dir(k.lib)); err == nil && len(left) > 0 {
-		return fmt.Errorf("%s has data of a daemon that is not Sauh's: move it away", d.dir(k.lib))
+		return fmt.Errorf("%s contains data of a daemon that Sauh does not manage: move it elsewhere", d.dir(k.lib))
 	}
 	if err := os.WriteFile(begun, nil, 0o600); err != nil {
 		return err
@@ -295,7 +295,7 @@ func (k *Keeper) await(ctx context.Context, what string, ok func([]byte) bool, c
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s: it goes on trying by itself; if that takes long, see /var/log/ceph on this node", what)
+			return fmt.Errorf("%s: the daemon keeps retrying; if this persists, check /var/log/ceph on this node", what)
 		case <-time.After(askPace):
 		}
 	}

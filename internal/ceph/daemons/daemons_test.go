@@ -80,12 +80,12 @@ func TestWhatCannotBeAnOSDIsRefusedByName(t *testing.T) {
 		size int64
 		want string
 	}{
-		{"sdb", 0, "sdb is no whole path"},
-		{"/dev/no-such-disk", 0, "there is no device /dev/no-such-disk"},
+		{"sdb", 0, "sdb is not an absolute path"},
+		{"/dev/no-such-disk", 0, "device /dev/no-such-disk was not found"},
 		{file + "-new", 0, "--size"},
-		{file + "-new", 1 << 20, "at least, not 1.0 MiB"},
-		{file, 8 << 30, "exists and is no disk"},
-		{"/dev/null", 0, "exists and is no disk"},
+		{file + "-new", 1 << 20, ", got 1.0 MiB"},
+		{file, 8 << 30, "exists and is not a block device"},
+		{"/dev/null", 0, "exists and is not a block device"},
 	} {
 		if _, err := checkPlace(t.Context(), c.path, c.size); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s with %d bytes: %v, want %q", c.path, c.size, err, c.want)
@@ -107,7 +107,7 @@ func TestTheDaemonThatIsInTheWayOfANewOSDStays(t *testing.T) {
 		return []byte(`{"osdid":987654}`), nil
 	}
 	file := filepath.Join(t.TempDir(), "data")
-	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err == nil || !strings.Contains(err.Error(), "has osd.987654 already") {
+	if _, err := k.CreateOSD(t.Context(), file, 8<<30); err == nil || !strings.Contains(err.Error(), "already has osd.987654") {
 		t.Errorf("got %v", err)
 	}
 	if !f.running(t.Context(), there) || !slices.Contains(k.List(), there) {
@@ -196,7 +196,7 @@ func TestADiskThatHasOtherDataByNowIsNotErased(t *testing.T) {
 		if err := k.purge(t.Context(), d, func(format string, args ...any) { told += fmt.Sprintf(format, args...) }); err != nil || len(k.List()) != 0 {
 			t.Errorf("%s: %v, and %v is left", what, err, k.List())
 		}
-		if !strings.HasPrefix(told, "WARN: nothing is erased, because the data of osd.2 is not found: ") || !strings.Contains(told, file) {
+		if !strings.HasPrefix(told, "WARN: nothing was erased because the data of osd.2 was not found: ") || !strings.Contains(told, file) {
 			t.Errorf("%s: told %q", what, told)
 		}
 		if left, err := os.ReadFile(file); string(left) != text || (err != nil) != (text == "") {
@@ -272,7 +272,7 @@ func TestAMonitorThatIsInterruptedWhileItJoinsStaysAndIsAwaitedNextTime(t *testi
 			cancel() // the others have it in their list by now
 		}
 	}}).ask
-	if err := k.CreateMon(ctx, Mon{First: true, Address: netip.MustParseAddr("10.0.2.1")}); err == nil || !strings.Contains(err.Error(), "goes on trying") {
+	if err := k.CreateMon(ctx, Mon{First: true, Address: netip.MustParseAddr("10.0.2.1")}); err == nil || !strings.Contains(err.Error(), "keeps retrying") {
 		t.Errorf("got %v", err)
 	}
 	if d := (Daemon{"mon", "n1"}); !f.running(t.Context(), d) || !slices.Contains(k.List(), d) {
@@ -288,7 +288,7 @@ func TestAMonitorThatIsInterruptedWhileItJoinsStaysAndIsAwaitedNextTime(t *testi
 	if err := k.CreateMon(t.Context(), Mon{}); err != nil {
 		t.Errorf("the second time: %v", err)
 	}
-	if err := k.CreateMon(t.Context(), Mon{}); err == nil || !strings.Contains(err.Error(), "has mon.n1 already") {
+	if err := k.CreateMon(t.Context(), Mon{}); err == nil || !strings.Contains(err.Error(), "already has mon.n1") {
 		t.Errorf("when it is one of the quorum: %v", err)
 	}
 }
@@ -326,7 +326,7 @@ func TestAnOSDThatIsInterruptedWhileItComesUpStaysAndIsAwaitedNextTime(t *testin
 	}}
 	k.ask = c.ask
 	file := filepath.Join(t.TempDir(), "data")
-	if _, err := k.CreateOSD(ctx, file, 8<<30); err == nil || !strings.Contains(err.Error(), "goes on trying") {
+	if _, err := k.CreateOSD(ctx, file, 8<<30); err == nil || !strings.Contains(err.Error(), "keeps retrying") {
 		t.Errorf("got %v", err)
 	}
 	if !f.running(t.Context(), Daemon{"osd", "1"}) {

@@ -19,10 +19,10 @@ import (
 func checkBlank(ctx context.Context, device string) error {
 	out, err := sys.Output(ctx, "wipefs", "--noheadings", "--output", "TYPE", device)
 	if err != nil {
-		return fmt.Errorf("look for data on %s: %w", device, err)
+		return fmt.Errorf("check %s for existing data: %w", device, err)
 	}
 	if found := strings.Fields(string(out)); len(found) > 0 {
-		return fmt.Errorf("%s has data on it (%s): use another device, or, if nobody needs that data, erase it with `wipefs --all %s`",
+		return fmt.Errorf("%s contains data (%s): use another device, or erase it with `wipefs --all %s` if the data is no longer needed",
 			device, strings.Join(found, ", "), device)
 	}
 	return nil
@@ -51,7 +51,7 @@ func (k *Keeper) clear(ctx context.Context, d Daemon, wipe bool, logf func(strin
 	}
 	switch {
 	case err != nil:
-		logf("WARN: nothing is erased, because the data of %s is not found: %v", d.Name(), err)
+		logf("WARN: nothing was erased because the data of %s was not found: %v", d.Name(), err)
 		return nil
 	case file:
 		return os.Remove(path)
@@ -78,7 +78,7 @@ func holds(path, uuid string) error {
 		return err
 	}
 	if uuid == "" || string(begin) != label+uuid {
-		return fmt.Errorf("%s has other data, or none", path)
+		return fmt.Errorf("%s does not contain this OSD's data", path)
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func TestADeviceWithDataIsRefusedByNameAndNothingIsWritten(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := checkBlank(t.Context(), used); err == nil || !strings.Contains(err.Error(), used+" has data on it (swap)") {
+	if err := checkBlank(t.Context(), used); err == nil || !strings.Contains(err.Error(), used+" contains data (swap)") {
 		t.Errorf("got %v", err)
 	}
 	if after, err := os.ReadFile(used); err != nil || string(after) != string(before) {
@@ -51,7 +51,7 @@ func TestABlankDeviceIsTaken(t *testing.T) {
 
 func TestADeviceThatIsNotThereIsNamed(t *testing.T) {
 	missing := device(t, false) + "x"
-	if err := checkBlank(t.Context(), missing); err == nil || !strings.Contains(err.Error(), "look for data on "+missing) {
+	if err := checkBlank(t.Context(), missing); err == nil || !strings.Contains(err.Error(), "check "+missing+" for existing data") {
 		t.Errorf("got %v", err)
 	}
 }

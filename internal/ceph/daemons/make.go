@@ -78,11 +78,11 @@ func (k *Keeper) makeMon(ctx context.Context, d Daemon, m Mon) error {
 func (k *Keeper) ready(ctx context.Context, d Daemon) error {
 	switch d.Kind {
 	case "mon":
-		return k.await(ctx, d.Name()+" is not one of the quorum yet", func(answer []byte) bool { return slices.Contains(quorum(answer), k.node) }, "quorum_status")
+		return k.await(ctx, d.Name()+" has not joined the quorum yet", func(answer []byte) bool { return slices.Contains(quorum(answer), k.node) }, "quorum_status")
 	case "osd":
 		id, err := strconv.Atoi(d.ID)
 		if err != nil {
-			return fmt.Errorf("%s has no number", d.Name())
+			return fmt.Errorf("%s has no numeric ID", d.Name())
 		}
 		return k.await(ctx, d.Name()+" is not up yet", func(answer []byte) bool { return isUp(answer, id) }, "osd", "dump")
 	}
@@ -144,11 +144,11 @@ func (k *Keeper) DestroyMon(ctx context.Context) error {
 		Monmap struct{ Mons []struct{ Name string } }
 	}
 	if err := json.Unmarshal(answer, &q); err != nil {
-		return fmt.Errorf("read what Ceph says of its monitors: %w", err)
+		return fmt.Errorf("parse Ceph quorum status: %w", err)
 	}
 	left := slices.DeleteFunc(quorum(answer), func(n string) bool { return n == k.node })
 	if all := len(q.Monmap.Mons) - 1; len(left) <= all/2 {
-		return fmt.Errorf("without the monitor of %s there would be no majority, and Ceph would stand still: %d of the %d others run", k.node, len(left), all)
+		return fmt.Errorf("removing the monitor on %s would leave Ceph without quorum and block all I/O: only %d of the %d other monitors are running", k.node, len(left), all)
 	}
 	if _, err := k.ask(ctx, "mon", "remove", k.node); err != nil {
 		return err
@@ -158,7 +158,7 @@ func (k *Keeper) DestroyMon(ctx context.Context) error {
 
 func (k *Keeper) has(d Daemon) error {
 	if !slices.Contains(k.List(), d) {
-		return fmt.Errorf("node %s has no %s: `sauh ceph status` and `sauh ceph crush` show what is where", k.node, d.Name())
+		return fmt.Errorf("node %s has no %s: run `sauh ceph status` or `sauh ceph crush` to list the daemons of each node", k.node, d.Name())
 	}
 	return nil
 }
@@ -217,7 +217,7 @@ func ParseKey(name string, answer []byte) ([]byte, error) {
 		return nil, fmt.Errorf("read the key of %s: %w", name, err)
 	}
 	if len(keys) != 1 || keys[0].Key == "" {
-		return nil, fmt.Errorf("read the key of %s: Ceph's answer has none", name)
+		return nil, fmt.Errorf("read the key of %s: Ceph's response contains no key", name)
 	}
 	return fmt.Appendf(nil, "[%s]\n\tkey = %s\n", name, keys[0].Key), nil
 }
@@ -269,7 +269,7 @@ func (k *Keeper) CreateOSD(ctx context.Context, path string, size int64) (id int
 	}
 	var made struct{ OSDID int }
 	if err := json.Unmarshal(answer, &made); err != nil {
-		return 0, fmt.Errorf("read the number of the new OSD: %w", err)
+		return 0, fmt.Errorf("read the ID of the new OSD: %w", err)
 	}
 	d := Daemon{"osd", strconv.Itoa(made.OSDID)}
 	err = k.begin(d)
@@ -331,7 +331,7 @@ func (k *Keeper) undoBegun(ctx context.Context) error {
 			continue // the next attempt has the same name and clears it away
 		}
 		if err := k.undo(ctx, d); err != nil {
-			return fmt.Errorf("take back %s, which was begun and is not whole: %w", d.Name(), err)
+			return fmt.Errorf("clean up partially created %s: %w", d.Name(), err)
 		}
 	}
 	return nil
@@ -394,24 +394,24 @@ func CheckPlace(ctx context.Context, path string, size int64) error {
 // checkPlace refuses what cannot be an OSD's, and says whether path is to be a file.
 func checkPlace(ctx context.Context, path string, size int64) (file bool, err error) {
 	if !filepath.IsAbs(path) {
-		return false, fmt.Errorf("%s is no whole path: write /dev/sdb, or the path of a new file with its size", path)
+		return false, fmt.Errorf("%s is not an absolute path: specify a device such as /dev/sdb, or the path and size of a new file", path)
 	}
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, os.ErrNotExist) && strings.HasPrefix(path, "/dev/"):
-		return false, fmt.Errorf("there is no device %s on this node: `lsblk` shows those that there are", path)
+		return false, fmt.Errorf("device %s was not found on this node: run `lsblk` to list devices", path)
 	case errors.Is(err, os.ErrNotExist) && size == 0:
-		return false, fmt.Errorf("%s does not exist: name a device, or say how large a new file is to be with --size", path)
+		return false, fmt.Errorf("%s does not exist: specify a device, or use --size to create a file", path)
 	case errors.Is(err, os.ErrNotExist) && size < smallest:
-		return false, fmt.Errorf("an OSD needs %s at least, not %s", units.FormatBytes(smallest), units.FormatBytes(size))
+		return false, fmt.Errorf("an OSD requires at least %s, got %s", units.FormatBytes(smallest), units.FormatBytes(size))
 	case errors.Is(err, os.ErrNotExist):
 		return true, nil
 	case err != nil:
 		return false, err
 	case info.Mode()&os.ModeDevice == 0 || info.Mode()&os.ModeCharDevice != 0:
-		return false, fmt.Errorf("%s exists and is no disk: name a device, or a file that does not exist yet", path)
+		return false, fmt.Errorf("%s exists and is not a block device: specify a device, or a file that does not exist yet", path)
 	case size != 0:
-		return false, fmt.Errorf("%s is a device, and an OSD takes all of it: leave the size out", path)
+		return false, fmt.Errorf("%s is a device, and an OSD uses the whole device: omit the size", path)
 	}
 	return false, checkBlank(ctx, path)
 }
@@ -457,11 +457,12 @@ func (k *Keeper) DestroyOSD(ctx context.Context, id int, wipe, force bool, logf 
 		return err
 	}
 	if !known {
-		logf("NOTE: Ceph has forgotten the %s of this node, and an OSD of that number is another one: only what is left here is removed", d.Name())
+		logf("NOTE: this node's %s was already removed from Ceph, and any OSD with that ID is a different one: removing only the local data", d.Name())
 	}
 	if known && !force {
 		if _, err := k.ask(ctx, "osd", "safe-to-destroy", d.ID); err != nil {
-			return fmt.Errorf("%s has data that is needed (%w): take it out with `sauh ceph osd out %d`, and wait until its data is elsewhere; --force destroys it nevertheless", d.Name(), err, id)
+			return fmt.Errorf("%s still holds required data (%w): run `sauh ceph osd out %d` and wait for rebalancing to finish, "+
+				"or use --force to destroy it anyway", d.Name(), err, id)
 		}
 	}
 	k.mu.Lock() // nobody starts it again meanwhile, unless this fails
@@ -495,7 +496,7 @@ func (k *Keeper) known(ctx context.Context, d Daemon) (bool, error) {
 		}
 	}
 	if err := json.Unmarshal(answer, &dump); err != nil {
-		return false, fmt.Errorf("read Ceph's OSDs: %w", err)
+		return false, fmt.Errorf("read Ceph OSD list: %w", err)
 	}
 	for _, o := range dump.OSDs {
 		if strconv.Itoa(o.OSD) == d.ID {

@@ -213,7 +213,7 @@ func ParsePair(certPEM, keyPEM []byte) (Pair, error) {
 		return Pair{}, fmt.Errorf("parse private key: %w", err)
 	}
 	if !key.PublicKey.Equal(cert.PublicKey) {
-		return Pair{}, fmt.Errorf("%w: the key is not that of %s", ErrMismatch, cert.Subject.CommonName)
+		return Pair{}, fmt.Errorf("%w: the key does not belong to %s", ErrMismatch, cert.Subject.CommonName)
 	}
 	return Pair{Cert: cert, Key: key}, nil
 }

@@ -31,7 +31,7 @@ func LoadOwn(file string, cluster *x509.Certificate) (*Own, error) {
 		return o, nil
 	}
 	if err != nil {
-		return o, fmt.Errorf("load this node's own certificate: %w", err)
+		return o, fmt.Errorf("load this node's custom certificate: %w", err)
 	}
 	cert, err := tls.X509KeyPair(text, text)
 	if err != nil {
@@ -52,12 +52,12 @@ func (o *Own) Leaf() *x509.Certificate {
 // Set takes a chain, the node's certificate first, and its key, both as PEM, from now on. Without a key it is the present one's. ErrMismatch if they do not belong together.
 func (o *Own) Set(chain, key []byte) error {
 	if o.cluster == nil {
-		return errors.New("this node's certificate of the cluster cannot be read: look at the agent's log")
+		return errors.New("cannot read this node's cluster certificate: check the agent log")
 	}
 	if len(key) == 0 {
 		var err error
 		if key, err = os.ReadFile(o.file); err != nil {
-			return fmt.Errorf("%w: there is no key yet, so give one", ErrMismatch)
+			return fmt.Errorf("%w: no private key is stored yet, so you must provide one", ErrMismatch)
 		}
 	}
 	cert, err := tls.X509KeyPair(chain, key)
@@ -65,7 +65,8 @@ func (o *Own) Set(chain, key []byte) error {
 		return fmt.Errorf("%w: %w", ErrMismatch, err)
 	}
 	if !slices.ContainsFunc(cert.Leaf.DNSNames, func(name string) bool { return o.cluster.VerifyHostname(name) != nil }) {
-		return fmt.Errorf("%w: it is for no name but those that the cluster's certificate is for (%s), and nobody would ever see it: use one with a domain", ErrMismatch, strings.Join(o.cluster.DNSNames, ", "))
+		return fmt.Errorf("%w: it covers only names that the cluster certificate already covers (%s), so it would never be "+
+			"served: use a certificate with a domain name", ErrMismatch, strings.Join(o.cluster.DNSNames, ", "))
 	}
 	text, err := printOwn(cert)
 	if err != nil {
@@ -82,7 +83,7 @@ func (o *Own) Set(chain, key []byte) error {
 func printOwn(cert tls.Certificate) ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(cert.PrivateKey)
 	if err != nil {
-		return nil, fmt.Errorf("print a key: %w", err)
+		return nil, fmt.Errorf("encode key: %w", err)
 	}
 	text := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})
 	for _, c := range cert.Certificate {
@@ -94,7 +95,7 @@ func printOwn(cert tls.Certificate) ([]byte, error) {
 // Remove has the cluster's certificate shown to everybody again.
 func (o *Own) Remove() error {
 	if err := os.Remove(o.file); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove this node's own certificate: %w", err)
+		return fmt.Errorf("remove this node's custom certificate: %w", err)
 	}
 	o.cert.Store(nil)
 	return nil

@@ -55,7 +55,7 @@ func TestOnesOwnCertificateIsForWhoAsksByItsName(t *testing.T) {
 		return c.Leaf.Subject.CommonName
 	}
 	chain, key := bought(t, "cloud.example.org")
-	if err := o.Set(chain, nil); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "no key yet") {
+	if err := o.Set(chain, nil); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "no private key is stored yet") {
 		t.Error(err)
 	}
 	if err := o.Set(chain, key); err != nil {
@@ -70,7 +70,7 @@ func TestOnesOwnCertificateIsForWhoAsksByItsName(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if err := o.Set(bought(t, "n1")); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "use one with a domain") {
+	if err := o.Set(bought(t, "n1")); !errors.Is(err, certs.ErrMismatch) || !strings.Contains(err.Error(), "use a certificate with a domain name") {
 		t.Error(err)
 	}
 	later, err := certs.LoadOwn(file, cluster.Cert)

@@ -233,7 +233,7 @@ func TestAnotherFileSystemIsNotMountedOver(t *testing.T) {
 	dir := t.TempDir()
 	must(t, sys.Mount{Source: "none", Target: dir, Type: "tmpfs"}.Do())
 	_, err := mount(dir, p.config)
-	if err == nil || !strings.Contains(err.Error(), "a file system of the type tmpfs is mounted on "+dir) {
+	if err == nil || !strings.Contains(err.Error(), "a file system of type tmpfs is mounted on "+dir) {
 		t.Error(err)
 	}
 	must(t, sys.ForceUnmount(dir))

@@ -60,7 +60,7 @@ func (t *tree) made(s Snapshot, path string) []byte {
 func printJSON(v any) []byte {
 	text, err := json.MarshalIndent(v, "", " ")
 	if err != nil {
-		panic("encode a plain record: " + err.Error())
+		panic("encode record: " + err.Error())
 	}
 	return append(text, '\n')
 }

@@ -41,7 +41,7 @@ func Serve(ctx context.Context, dir string, unmounter []string, c Config) {
 		}
 		if err.Error() != said {
 			said = err.Error()
-			c.Log.Warn("the configuration is not mounted as files; nothing else needs them", "dir", dir, "err", err)
+			c.Log.Warn("cannot mount the configuration file system; other functions are not affected", "dir", dir, "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -62,7 +62,7 @@ func serveOnce(ctx context.Context, dir string, unmounter []string, c Config) er
 		return err
 	}
 	defer alive.Close()
-	c.Log.Info("the configuration is mounted", "dir", dir)
+	c.Log.Info("configuration file system mounted", "dir", dir)
 	tick := time.NewTicker(beat)
 	defer tick.Stop()
 	for {
@@ -70,7 +70,7 @@ func serveOnce(ctx context.Context, dir string, unmounter []string, c Config) er
 		case <-ctx.Done():
 			return nil
 		case <-m.ended:
-			c.Log.Warn("the mount of the configuration was taken away", "dir", dir)
+			c.Log.Warn("configuration file system was unmounted externally", "dir", dir)
 			return nil
 		case <-tick.C:
 			c.Snapshot() // what every reader needs: if this hangs, they do
@@ -89,7 +89,7 @@ type mounted struct {
 func mount(dir string, c Config) (*mounted, error) {
 	root, err := newTree(c)
 	if err != nil {
-		return nil, fmt.Errorf("make the directory for local files: %w", err)
+		return nil, fmt.Errorf("create directory for local files: %w", err)
 	}
 	switch there, err := sys.MountedOn(dir); {
 	case err != nil:
@@ -99,7 +99,7 @@ func mount(dir string, c Config) (*mounted, error) {
 			return nil, err
 		}
 	case there.Type != "":
-		return nil, fmt.Errorf("a file system of the type %s is mounted on %s: unmount it, or take the directory out of \"mounts\" in agent.json", there.Type, dir)
+		return nil, fmt.Errorf("a file system of type %s is mounted on %s: unmount it, or remove the directory from \"mounts\" in agent.json", there.Type, dir)
 	}
 	// Opened and mounted here, not by the library, which would let children inherit the file and wants fusermount.
 	dev, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)

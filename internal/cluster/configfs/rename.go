@@ -37,7 +37,7 @@ func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscal
 		return t.publish(ctx, from, to, over)
 	case isLocal(to):
 		// So editors make backups before they write a new file, and for that moment there would be no guest, no storage, no HA.
-		return t.refuse(from, fmt.Errorf("%w by renaming: it would be gone for a moment; copy it", ErrFixed))
+		return t.refuse(from, fmt.Errorf("%w by renaming, which would remove it temporarily: copy it instead", ErrFixed))
 	}
 	if _, revision, ok := t.content(from); !ok || revision == 0 {
 		return syscall.EXDEV // a directory, or a file that is just being made

@@ -21,9 +21,9 @@ import (
 
 var (
 	// ErrFixed: that cannot be done by a file.
-	ErrFixed = errors.New("it cannot be changed here")
+	ErrFixed = errors.New("this file cannot be changed")
 	// ErrCopy: the file cannot be renamed, but copied and deleted, which `mv` does upon it.
-	ErrCopy = errors.New("cannot be renamed: copy it and delete it")
+	ErrCopy = errors.New("cannot be renamed: copy it and delete the original")
 )
 
 // Snapshot is the store at one revision, as this node has it.
@@ -137,7 +137,7 @@ func (t *tree) refuse(path string, err error) syscall.Errno {
 	if errors.Is(err, ErrCopy) {
 		return syscall.EXDEV // nobody was refused anything yet
 	}
-	t.Log.Info("a change of the configuration was refused, for what .errors says", "file", path) // the error may quote a secret
+	t.Log.Info("configuration change rejected; see .errors for the reason", "file", path) // the error may quote a secret
 	t.Journal.refused(time.Now(), path, err)
 	return errnoOf(err)
 }
@@ -175,5 +175,5 @@ func (t *tree) writable(path string) syscall.Errno {
 	if t.Quorate() {
 		return 0
 	}
-	return t.refuse(path, model.Errorf(model.ErrNoQuorum, "no quorum: most of the cluster's nodes do not answer, so nothing can be changed now (see `sauh cluster status`)"))
+	return t.refuse(path, model.Errorf(model.ErrNoQuorum, "no quorum: a majority of the nodes is not responding, so the configuration is read-only (see `sauh cluster status`)"))
 }

@@ -38,7 +38,7 @@ func validateKey(key string) error {
 	case key == "":
 		return model.Invalidf("txn", "a key is empty")
 	case strings.HasPrefix(key, model.AppliedPrefix):
-		return model.Invalidf("txn", "key %q: keys under %q belong to the store itself", key, model.AppliedPrefix)
+		return model.Invalidf("txn", "key %q: keys under %q are reserved for the store", key, model.AppliedPrefix)
 	}
 	return nil
 }

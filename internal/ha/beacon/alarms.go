@@ -47,7 +47,7 @@ func (b *Beacon) Acknowledge(id string) error {
 	all := b.Alarms()
 	rest := slices.DeleteFunc(slices.Clone(all), func(a Alarm) bool { return a.ID == id })
 	if len(rest) == len(all) {
-		return model.Errorf(model.ErrNotFound, "alarm %q does not exist on %s, or was acknowledged before", id, b.cfg.Node)
+		return model.Errorf(model.ErrNotFound, "alarm %q does not exist on %s, or was already acknowledged", id, b.cfg.Node)
 	}
 	if err := saveAlarms(b.file, rest); err != nil {
 		return fmt.Errorf("acknowledge alarm %s: %w", id, err)
@@ -56,7 +56,7 @@ func (b *Beacon) Acknowledge(id string) error {
 	b.detector.Step(sys.BootTime(), core.Acknowledge{ID: id})
 	delete(b.at, id)
 	b.mu.Unlock()
-	b.cfg.Log.Warn("double run acknowledged", "alarm", id)
+	b.cfg.Log.Warn("double-run alarm acknowledged", "alarm", id)
 	return nil
 }
 
@@ -98,7 +98,7 @@ func (b *Beacon) save() {
 	defer b.saving.Unlock()
 	err := saveAlarms(b.file, b.Alarms())
 	if err != nil {
-		b.cfg.Log.Error("a double run is only known until this agent ends", "err", err)
+		b.cfg.Log.Error("cannot save double-run alarm; it will be lost when this agent stops", "err", err)
 	}
 	b.mu.Lock()
 	b.unsaved = err != nil
@@ -124,7 +124,7 @@ func loadAlarms(file string) ([]Alarm, error) {
 	}
 	var alarms []Alarm
 	if err := json.Unmarshal(data, &alarms); err != nil {
-		return nil, fmt.Errorf("read alarms: %s: %w: read it yourself, then move it away", file, err)
+		return nil, fmt.Errorf("read alarms: %s: %w; inspect the file, then move it elsewhere", file, err)
 	}
 	return alarms, nil
 }

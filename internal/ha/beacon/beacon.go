@@ -75,11 +75,11 @@ func (c Config) validate() error {
 	}
 	switch {
 	case !c.Addrs[core.Management].IsValid():
-		return model.Invalidf("mgmt", "beacons need the node's address in the management network")
+		return model.Invalidf("mgmt", "heartbeats require the node's address on the management network")
 	case c.StateDir == "":
-		return model.Invalidf("state-dir", "beacons need a directory for alarms")
+		return model.Invalidf("state-dir", "heartbeats require a directory for alarms")
 	case c.Source == nil || c.Log == nil:
-		return model.Invalidf("source", "beacons need a source and a log")
+		return model.Invalidf("source", "heartbeats require a source and a logger")
 	}
 	return nil
 }
@@ -118,7 +118,7 @@ type Beacon struct {
 // file of alarms says if it cannot be read. After an error nothing is left.
 func Start(ctx context.Context, cfg Config) (*Beacon, error) {
 	if err := cfg.validate(); err != nil {
-		return nil, fmt.Errorf("start beacons: %w", err)
+		return nil, fmt.Errorf("start heartbeats: %w", err)
 	}
 	if cfg.Port == 0 {
 		cfg.Port = DefaultPort
@@ -126,7 +126,7 @@ func Start(ctx context.Context, cfg Config) (*Beacon, error) {
 	b := &Beacon{cfg: cfg, file: filepath.Join(cfg.StateDir, "double-runs.json"), at: map[string]time.Time{}}
 	alarms, err := loadAlarms(b.file)
 	if err != nil {
-		return nil, fmt.Errorf("start beacons: %w", err)
+		return nil, fmt.Errorf("start heartbeats: %w", err)
 	}
 	now := sys.BootTime()
 	b.seq = uint64(now.Microseconds()) // above all that an earlier life of the agent used in this boot
@@ -145,7 +145,7 @@ func Start(ctx context.Context, cfg Config) (*Beacon, error) {
 	for _, l := range b.links {
 		if err := l.ensure(ctx); errors.Is(err, model.ErrBusy) {
 			b.close()
-			return nil, fmt.Errorf("start beacons: %w", err)
+			return nil, fmt.Errorf("start heartbeats: %w", err)
 		}
 	}
 	for _, a := range alarms {
@@ -231,7 +231,7 @@ func (b *Beacon) beat() {
 	m.Epoch = b.cfg.Source.Epoch()
 	for _, l := range b.links {
 		if len(keys) == 0 {
-			l.setErr(fmt.Errorf("send beacons: the cluster has no key of at least %d bytes", core.MinSecret))
+			l.setErr(fmt.Errorf("send heartbeats: the cluster key is missing or shorter than %d bytes", core.MinSecret))
 			continue
 		}
 		l.sendAll(m, members, keys[0])

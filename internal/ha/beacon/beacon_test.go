@@ -283,7 +283,7 @@ func TestKeysAreRotatedWithoutASilence(t *testing.T) {
 	nodes[1].setKeys(3)
 	until(t, "n1 counts datagrams of a key that it has not", func() bool { return nodes[0].Counters().UnknownKey > 0 })
 	nodes[1].setKeys()
-	until(t, "n2 says that it has no key", func() bool { return strings.Contains(nodes[1].Networks()[0].Err, "no key") })
+	until(t, "n2 says that it has no key", func() bool { return strings.Contains(nodes[1].Networks()[0].Err, "the cluster key is missing") })
 }
 
 func TestGarbageIsCountedAndHarmsNothing(t *testing.T) {

@@ -81,10 +81,10 @@ func (l *link) open(ctx context.Context, index int) error {
 	}}
 	pc, err := lc.ListenPacket(ctx, "udp", at.String())
 	if errors.Is(err, unix.EADDRINUSE) {
-		return model.Errorf(model.ErrBusy, "listen for beacons on %s/udp: another program has the port (a second agent?): end it", at)
+		return model.Errorf(model.ErrBusy, "listen for heartbeats on %s/udp: the port is in use by another process, possibly a second agent: stop that process", at)
 	}
 	if err != nil {
-		return fmt.Errorf("listen for beacons on %s/udp: %w", at, err)
+		return fmt.Errorf("listen for heartbeats on %s/udp: %w", at, err)
 	}
 	conn := pc.(*net.UDPConn)
 	_ = conn.SetReadBuffer(receiveBuffer) // a smaller one loses datagrams only when the agent is kept from running
@@ -108,7 +108,7 @@ func (l *link) read(conn *net.UDPConn) {
 			return
 		}
 		if err != nil {
-			l.setErr(fmt.Errorf("receive beacons on %s: %w", l.addr, err))
+			l.setErr(fmt.Errorf("receive heartbeats on %s: %w", l.addr, err))
 			return // ensure makes a new one
 		}
 		l.b.take(l.network, buf[:n])
@@ -167,7 +167,7 @@ func (l *link) send(conn *net.UDPConn, m core.Message, addr netip.Addr, key Key)
 	l.b.mu.Unlock()
 	m.Sent = sys.BootTime()
 	if _, err := conn.WriteToUDPAddrPort(core.Seal(m, key), netip.AddrPortFrom(addr, l.b.cfg.Port)); err != nil {
-		return fmt.Errorf("send beacons from %s: %w", l.addr, err)
+		return fmt.Errorf("send heartbeats from %s: %w", l.addr, err)
 	}
 	return nil
 }
@@ -180,9 +180,9 @@ func (l *link) setErr(err error) {
 	l.mu.Unlock()
 	switch {
 	case err != nil && was == nil:
-		l.b.cfg.Log.Warn("beacons do not pass", "network", l.network, "address", l.addr, "err", err)
+		l.b.cfg.Log.Warn("heartbeat link is down", "network", l.network, "address", l.addr, "err", err)
 	case err == nil && was != nil:
-		l.b.cfg.Log.Info("beacons pass again", "network", l.network, "address", l.addr)
+		l.b.cfg.Log.Info("heartbeat link is up again", "network", l.network, "address", l.addr)
 	}
 }
 
@@ -217,5 +217,5 @@ func interfaceOf(addr netip.Addr) (int, error) {
 			return a.LinkIndex, nil
 		}
 	}
-	return 0, model.Errorf(model.ErrUnavailable, "no interface of this node has the address %s", addr)
+	return 0, model.Errorf(model.ErrUnavailable, "no interface on this node has the address %s", addr)
 }

@@ -113,7 +113,7 @@ func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 			System: c.System, Session: c.Session, Now: env.Now,
 		})
 	default:
-		return m, fmt.Errorf("%s: this version has no driver for it", m.Name)
+		return m, fmt.Errorf("%s: this version has no driver for this fence method", m.Name)
 	}
 	m.Fencer = Power(bmc, m.Method)
 	return m, nil
@@ -121,7 +121,7 @@ func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 
 // NoRBD says of a method by Ceph why it has no effect.
 func NoRBD(storages []string) string {
-	return fmt.Sprintf("it has no effect, because none of its storages (%s) is an rbd storage that guests can use", strings.Join(storages, ", "))
+	return fmt.Sprintf("it has no effect because none of its storages (%s) is an rbd storage that guests can use", strings.Join(storages, ", "))
 }
 
 // broken is a method that could not be made.

@@ -187,7 +187,7 @@ func TestALiarIsFoundByItsRehearsalAndByWhatIsHeardOfTheNode(t *testing.T) {
 	alive := func() []core.Sign { return []core.Sign{{Kind: core.Beacon, At: e.Now()}} }
 	judge(t, "ask", set.Ask(t.Context(), alive), core.ErrAlive)
 	last := set.Rehearse(t.Context(), fence.Rehearsing{At: time.Now().Unix(), Signs: alive})[0]
-	if !strings.Contains(last.Failed, "must not be believed") {
+	if !strings.Contains(last.Failed, "is unreliable") {
 		t.Errorf("%+v", last)
 	}
 	e.Rehearsal = func(string) core.Rehearsal { return last }

@@ -126,7 +126,7 @@ func (p power) Rehearse(ctx context.Context) error {
 		return err
 	}
 	if r.Power != fence.On {
-		return fmt.Errorf("the BMC says that the power of %s is %s while it runs: it must not be believed", p.method.Node, r.Power)
+		return fmt.Errorf("the BMC reports the power of %s as %s although the node is running: the BMC is unreliable", p.method.Node, r.Power)
 	}
 	return nil
 }

@@ -74,13 +74,13 @@ type Signs func() []fence.Sign
 // Why a method brought nothing, beside the sentinels of core/fence.
 var (
 	// ErrBusy: its last use has not come back.
-	ErrBusy = errors.New("it has not come back from its last use")
+	ErrBusy = errors.New("the previous request to this fence method has not finished")
 	// ErrBeaten: another method was first.
-	ErrBeaten = errors.New("another method was first")
+	ErrBeaten = errors.New("another fence method succeeded first")
 	// ErrHeardOf: the node was heard of, or has been cut off by other proof, since the shot was decided.
-	ErrHeardOf = errors.New("the node was heard of again, or is cut off already")
+	ErrHeardOf = errors.New("the node is responding again or is already fenced")
 	// ErrTimeout: it did not come back within its time.
-	ErrTimeout = errors.New("it did not answer in time")
+	ErrTimeout = errors.New("the fence method timed out")
 )
 
 // NewSet makes a set; now is the clock of the agent that asks. guests are the node's: without them only a proof about the
@@ -175,7 +175,7 @@ func (s *Set) shootUnlessHeard(ctx context.Context, e *entry, begun time.Duratio
 func heardSince(begun time.Duration, signs Signs) error {
 	for _, sign := range signs() {
 		if sign.At >= begun {
-			return fmt.Errorf("%w: by a %s", ErrHeardOf, sign.Kind)
+			return fmt.Errorf("%w: activity detected (%s)", ErrHeardOf, sign.Kind)
 		}
 	}
 	return nil
@@ -405,7 +405,7 @@ func (s *Set) switchOff(ctx context.Context, e *entry, how Rehearsing, r *fence.
 			continue
 		}
 		if sign.At > verified+afterwards {
-			return fmt.Errorf("%w: a %s came %v after it was said to be off: it must not be believed", fence.ErrAlive, sign.Kind, sign.At-proof.Since)
+			return fmt.Errorf("%w: activity (%s) was detected %v after the node was reported off: the fence device is unreliable", fence.ErrAlive, sign.Kind, sign.At-proof.Since)
 		}
 		r.Early = max(r.Early, sign.At-proof.Since)
 	}

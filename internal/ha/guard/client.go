@@ -68,7 +68,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		return Status{}, err
 	}
 	if r.Status == nil {
-		return Status{}, fmt.Errorf("ask guard at %s for its status: it answered without one", c.socket)
+		return Status{}, fmt.Errorf("query guard at %s: the response contains no status", c.socket)
 	}
 	return *r.Status, nil
 }
@@ -82,9 +82,9 @@ func (c *Client) call(ctx context.Context, req request) (response, error) {
 		return r, r.err()
 	}
 	if ctx.Err() != nil {
-		return response{}, fmt.Errorf("%s at guard %s: %w", req.Op, c.socket, ctx.Err())
+		return response{}, fmt.Errorf("%s request to guard at %s: %w", req.Op, c.socket, ctx.Err())
 	}
-	return response{}, model.Errorf(model.ErrUnavailable, "the guard at %s does not answer: %v: start it with `sauh guard`", c.socket, err)
+	return response{}, model.Errorf(model.ErrUnavailable, "the guard at %s is not responding: %v; start it with `sauh guard`", c.socket, err)
 }
 
 func (c *Client) exchange(ctx context.Context, req request) (response, error) {
@@ -104,7 +104,7 @@ func (c *Client) exchange(ctx context.Context, req request) (response, error) {
 	}
 	answer, err := bufio.NewReader(conn).ReadBytes('\n')
 	if err != nil {
-		return response{}, errors.Join(errors.New("the connection ended before the answer"), err)
+		return response{}, errors.Join(errors.New("the connection closed before a response was received"), err)
 	}
 	var r response
 	if err := json.Unmarshal(answer, &r); err != nil {

@@ -92,7 +92,7 @@ func (c Config) withDefaults() Config {
 
 func (c Config) validate() error {
 	if c.Reset == nil {
-		return errors.New("run guard: no way to reset the machine was given")
+		return errors.New("run guard: no reset method is configured")
 	}
 	if err := c.Params.Validate(); err != nil {
 		return err

@@ -59,12 +59,12 @@ func (d *dog) open() error {
 		return err
 	}
 	if w.Timeout() != d.cfg.Params.Watchdog {
-		err := model.Invalidf("watchdog", "%s (%s) cannot be set to %v, it says %v: use another one", d.cfg.Watchdog, w.Identity(), d.cfg.Params.Watchdog, w.Timeout())
+		err := model.Invalidf("watchdog", "cannot set the timeout of %s (%s) to %v, it reports %v: use another watchdog device", d.cfg.Watchdog, w.Identity(), d.cfg.Params.Watchdog, w.Timeout())
 		return errors.Join(err, w.Disarm())
 	}
 	d.device = w
 	if w.CardReset() {
-		d.log.Warn("this boot follows a reset by the watchdog: the guard before it hung, died, or could not freeze a guest", "device", d.cfg.Watchdog)
+		d.log.Warn("the last reboot was a watchdog reset: the previous guard hung, crashed or could not freeze a guest", "device", d.cfg.Watchdog)
 	}
 	d.log.Info("watchdog armed", "device", d.cfg.Watchdog, "identity", w.Identity(), "timeout", w.Timeout())
 	d.hold()
@@ -80,7 +80,7 @@ func (d *dog) hold() {
 	p, err := sys.StartHolder(d.cfg.Holder, d.device.File())
 	if err != nil {
 		d.holderError = err
-		d.log.Error("the watchdog's holder cannot be started", "err", err)
+		d.log.Error("cannot start the watchdog holder process", "err", err)
 		return
 	}
 	d.holder = p
@@ -95,13 +95,13 @@ func (d *dog) hold() {
 func (d *dog) weak() []string {
 	switch {
 	case d.cfg.Watchdog == NoWatchdog:
-		return []string{"there is no watchdog: if the guard hangs or dies, protected guests run on past the deadline"}
+		return []string{"no watchdog: if the guard hangs or crashes, HA-managed guests keep running after the lease expires"}
 	case d.holderError != nil:
-		return []string{"the watchdog's holder cannot be started: " + d.holderError.Error()}
+		return []string{"cannot start the watchdog holder process: " + d.holderError.Error()}
 	case len(d.cfg.Holder) == 0:
-		return []string{"the watchdog has no holder: if the guard is killed, that feeds the watchdog once more"}
+		return []string{"the watchdog has no holder process: killing the guard would restart the watchdog timer once"}
 	case d.grade() == GradeSoftware:
-		return []string{"the watchdog is a timer of the kernel: it covers a guard that hangs, not a kernel that does; use a device"}
+		return []string{"software watchdog: it detects a hung guard but not a hung kernel; use a hardware watchdog"}
 	}
 	return nil
 }
@@ -171,7 +171,7 @@ func dismiss(socket string) bool {
 func Hold(socket string) error {
 	device := os.NewFile(3, "watchdog")
 	if _, err := device.Stat(); err != nil {
-		return errors.New("hold watchdog: it is not open as descriptor 3; only the guard starts a holder")
+		return errors.New("hold watchdog: file descriptor 3 is not an open watchdog; this command is for internal use by the guard")
 	}
 	sys.IgnoreSignals()
 	if err := sys.NeverOOM(); err != nil {

@@ -148,9 +148,9 @@ func TestProtectRefusesWhatItCannotGuard(t *testing.T) {
 	}
 	refuse(testGroup("100", 1), model.ErrUnavailable, "no valid lease")
 	r.renew(1)
-	refuse(testGroup("100", 2), model.ErrConflict, "the lease is of epoch 1")
-	refuse(testGroup("../100", 1), model.ErrInvalid, "cannot name a group")
-	refuse(testGroup("", 1), model.ErrInvalid, "cannot name a group")
+	refuse(testGroup("100", 2), model.ErrConflict, "the lease belongs to epoch 1")
+	refuse(testGroup("../100", 1), model.ErrInvalid, "is not a valid group name")
+	refuse(testGroup("", 1), model.ErrInvalid, "is not a valid group name")
 	refuse(lease.Group{Name: "100", Epoch: 1}, model.ErrInvalid, "use freeze or reset")
 	g := testGroup("100", 1)
 	g.Cgroup = "/sys/fs/cgroup/system.slice"
@@ -188,10 +188,10 @@ func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
 		want string
 	}{
 		{"a watchdog that is held", Config{CgroupRoot: root, Reset: noReset, open: open(held, 0)}, "held by another"},
-		{"a watchdog that cannot be set", Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)}, "cannot be set to 5s"},
-		{"no way to reset", Config{CgroupRoot: root}, "no way to reset"},
+		{"a watchdog that cannot be set", Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)}, "to 5s, it reports 1m0s"},
+		{"no way to reset", Config{CgroupRoot: root}, "no reset method"},
 		{"no cgroups", Config{CgroupRoot: t.TempDir(), Reset: noReset}, "not a cgroup v2 hierarchy"},
-		{"bad times", Config{CgroupRoot: root, Reset: noReset, Params: lease.Params{Lease: 1}}, "longer than 0"},
+		{"bad times", Config{CgroupRoot: root, Reset: noReset, Params: lease.Params{Lease: 1}}, "greater than 0"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -221,7 +221,7 @@ func TestStatusWithoutAWatchdogSaysSo(t *testing.T) {
 		}
 		return err == nil
 	})
-	if s.Grade != GradeNone || len(s.Weak) != 1 || !strings.Contains(s.Weak[0], "there is no watchdog") {
+	if s.Grade != GradeNone || len(s.Weak) != 1 || !strings.Contains(s.Weak[0], "no watchdog: ") {
 		t.Errorf("status: %+v", s)
 	}
 	cancel()

@@ -49,7 +49,7 @@ func Run(ctx context.Context, cfg Config) error {
 	l.dog.init(cfg)
 	defer l.dog.end()
 	for _, g := range found {
-		l.log.Warn("found a protected guest of an earlier guard: it stays frozen until the lease is renewed", "guest", g.Name, "epoch", g.Epoch)
+		l.log.Warn("found an HA-managed guest left by a previous guard; it stays frozen until the lease is renewed", "guest", g.Name, "epoch", g.Epoch)
 	}
 	return l.run(ctx)
 }
@@ -62,7 +62,7 @@ func scan(cfg Config) ([]lease.Group, error) {
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, fmt.Errorf("look for guests in %s: %w", dir, err)
+		return nil, fmt.Errorf("list guests in %s: %w", dir, err)
 	}
 	var found []lease.Group
 	for _, e := range entries {
@@ -158,11 +158,11 @@ func (l *loop) stop() {
 		names = append(names, g.Name)
 	}
 	if len(names) == 0 {
-		l.log.Info("stopping: no guest is protected")
+		l.log.Info("stopping: no HA-managed guests remain")
 		return
 	}
-	l.log.Error("told to stop and refused: guests are protected. The guard stops when the last of them was stopped or moved; "+
-		"if it is killed, the watchdog resets the machine", "guests", strings.Join(names, " "))
+	l.log.Error("stop deferred: HA-managed guests remain on this node; the guard exits when all of them have been "+
+		"stopped or migrated, and killing it triggers a watchdog reset", "guests", strings.Join(names, " "))
 }
 
 // step tells the machine ev and does what it says, until there is nothing left to
@@ -195,7 +195,7 @@ func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress b
 		case lease.Thaw:
 			err := sys.Cgroup(a.Group.Cgroup).Thaw()
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				l.log.Error("a guest cannot be thawed", "guest", a.Group.Name, "err", err)
+				l.log.Error("cannot thaw guest", "guest", a.Group.Name, "err", err)
 				l.thawFailed = append(l.thawFailed, a.Group.Name)
 			}
 		case lease.Kill:
@@ -203,9 +203,9 @@ func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress b
 				done.Dead = append(done.Dead, a.Group.Name)
 			}
 		case lease.Reset:
-			l.log.Error("resetting the machine", "reason", a.Reason)
+			l.log.Error("resetting the node", "reason", a.Reason)
 			if err := l.cfg.Reset(); err != nil {
-				l.log.Error("the machine cannot be reset from here; the watchdog, if any, is not fed any more", "err", err)
+				l.log.Error("cannot reset the node; no longer feeding the watchdog, if there is one", "err", err)
 			}
 		case lease.Feed:
 			err := l.dog.feed()
@@ -213,7 +213,7 @@ func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress b
 			if err != nil && !l.dog.isOpen() && len(l.state.Groups()) == 0 && !l.dog.retry() {
 				l.fatal = err
 			} else if err != nil {
-				l.log.Error("the watchdog is not fed", "err", err)
+				l.log.Error("cannot feed the watchdog", "err", err)
 			}
 		}
 	}
@@ -226,7 +226,7 @@ func (l *loop) freeze(g lease.Group) bool {
 	if err := c.Freeze(); errors.Is(err, fs.ErrNotExist) {
 		return true
 	} else if err != nil {
-		l.log.Error("a guest cannot be frozen", "guest", g.Name, "err", err)
+		l.log.Error("cannot freeze guest", "guest", g.Name, "err", err)
 		return false
 	}
 	frozen, err := c.Frozen()
@@ -239,7 +239,7 @@ func (l *loop) kill(g lease.Group) bool {
 	c := sys.Cgroup(g.Cgroup)
 	_ = c.Freeze()
 	if err := c.Kill(); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		l.log.Error("a guest cannot be killed", "guest", g.Name, "err", err)
+		l.log.Error("cannot kill guest", "guest", g.Name, "err", err)
 		return false
 	}
 	if populated, err := c.Populated(); populated || (err != nil && !errors.Is(err, fs.ErrNotExist)) {
@@ -262,9 +262,9 @@ func (l *loop) report(before lease.Guard) {
 	}
 	for name, state := range was {
 		if state == lease.Killing {
-			l.log.Info("guest is dead", "guest", name)
+			l.log.Info("guest was killed", "guest", name)
 		} else {
-			l.log.Info("guest is not protected any more", "guest", name)
+			l.log.Info("guest is no longer guarded", "guest", name)
 		}
 	}
 }
@@ -284,7 +284,7 @@ func (l *loop) answerFences() {
 // handle carries out one request.
 func (l *loop) handle(c call) {
 	if c.req.NotAfterNS != 0 && int64(l.cfg.now()) > c.req.NotAfterNS {
-		c.reply <- refuse(model.Errorf(model.ErrUnavailable, "the request came too late: its caller has given up"))
+		c.reply <- refuse(model.Errorf(model.ErrUnavailable, "the request expired: the caller is no longer waiting"))
 		return
 	}
 	var err error
@@ -296,7 +296,7 @@ func (l *loop) handle(c call) {
 	case "unprotect":
 		err = l.unprotect(c.req.Name)
 	case "fence":
-		l.log.Info("told that this node was fenced", "epoch", c.req.Epoch)
+		l.log.Info("notified that this node was fenced", "epoch", c.req.Epoch)
 		_ = l.step(lease.FenceOrder{Epoch: c.req.Epoch})
 		l.fences = append(l.fences, fence{epoch: c.req.Epoch, reply: c.reply})
 		return
@@ -317,10 +317,10 @@ var groupName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
 func (l *loop) protect(g lease.Group) error {
 	if l.stopping {
-		return model.Errorf(model.ErrUnavailable, "guest %s cannot be protected: the guard is stopping", g.Name)
+		return model.Errorf(model.ErrUnavailable, "cannot register guest %s: the guard is stopping", g.Name)
 	}
 	if !groupName.MatchString(g.Name) {
-		return model.Invalidf("name", "%q cannot name a group: use letters, digits, '.', '_' and '-'", g.Name)
+		return model.Invalidf("name", "%q is not a valid group name: use letters, digits, '.', '_' and '-'", g.Name)
 	}
 	want := filepath.Join(GuestsDir(l.cfg.CgroupRoot), g.Name)
 	if g.Cgroup == "" {
@@ -354,7 +354,7 @@ func (l *loop) markGroup(g lease.Group) error {
 
 func (l *loop) unprotect(name string) error {
 	if !groupName.MatchString(name) {
-		return model.Invalidf("name", "%q cannot name a group", name)
+		return model.Invalidf("name", "%q is not a valid group name", name)
 	}
 	if err := l.step(lease.UnprotectGroup{Name: name}); err != nil {
 		return err

@@ -33,8 +33,8 @@ func Main(ctx context.Context, cfg Config) error {
 		func() error { return sys.SetRealtime(priority) },
 	} {
 		if err := harden(); err != nil {
-			cfg.weak = append(cfg.weak, "the guard runs without it: "+err.Error())
-			cfg.Log.Warn("the guard runs without it", "err", err)
+			cfg.weak = append(cfg.weak, "the guard is running without a hardening measure: "+err.Error())
+			cfg.Log.Warn("the guard is running without a hardening measure", "err", err)
 		}
 	}
 	return Run(ctx, cfg)

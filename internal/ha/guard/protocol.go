@@ -94,20 +94,20 @@ func (r response) err() error {
 func parseRequest(line []byte) (request, error) {
 	var req request
 	if err := json.Unmarshal(line, &req); err != nil {
-		return request{}, model.Invalidf("request", "not a JSON object of the guard's protocol: %v", err)
+		return request{}, model.Invalidf("request", "not a valid guard protocol JSON object: %v", err)
 	}
 	switch req.Op {
 	case "renew", "fence", "status":
 	case "protect":
 		if req.Group == nil {
-			return request{}, model.Invalidf("group", "protect needs a group")
+			return request{}, model.Invalidf("group", "protect requires a group")
 		}
 	case "unprotect":
 		if req.Name == "" {
-			return request{}, model.Invalidf("name", "unprotect needs the name of a group")
+			return request{}, model.Invalidf("name", "unprotect requires a group name")
 		}
 	default:
-		return request{}, model.Invalidf("op", "%q is unknown: use renew, protect, unprotect, fence or status", req.Op)
+		return request{}, model.Invalidf("op", "unknown operation %q: use renew, protect, unprotect, fence or status", req.Op)
 	}
 	return req, nil
 }

@@ -43,7 +43,7 @@ func listen(ctx context.Context, path string, calls chan<- call) (*server, error
 	d := net.Dialer{Timeout: time.Second}
 	if conn, err := d.DialContext(ctx, "unix", path); err == nil {
 		_ = conn.Close()
-		return nil, model.Errorf(model.ErrExists, "another guard serves %s: only one may run on a node", path)
+		return nil, model.Errorf(model.ErrExists, "another guard is listening on %s: only one guard can run per node", path)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil { // the guard may be the first of the node's processes
 		return nil, fmt.Errorf("listen on %s: %w", path, err)
@@ -101,7 +101,7 @@ func (s *server) accept() {
 func (s *server) admit(conn *net.UnixConn) bool {
 	peer, err := sys.PeerOf(conn)
 	if err != nil || peer.UID != 0 {
-		answer(conn, response{Error: "only root may talk to the guard"})
+		answer(conn, response{Error: "only root can connect to the guard"})
 		return false
 	}
 	s.mu.Lock()

@@ -69,7 +69,7 @@ func (c *Child) Probe(ctx context.Context) error {
 
 // ended says that the child is of no use any more.
 func (c *Child) ended(err error) error {
-	return errors.Join(untried("ask the process that probes it, which ended", err), c.Close())
+	return errors.Join(untried("query the probe process, which has exited", err), c.Close())
 }
 
 // untried is of what went wrong on this node before its storage was asked for anything.
@@ -96,7 +96,7 @@ func (c *Child) Close() error {
 	p.wg.Wait()
 	if !over {
 		pid := p.os.Pid
-		return errors.Join(model.Errorf(model.ErrBusy, "process %d hangs on its storage", pid), p.os.Release())
+		return errors.Join(model.Errorf(model.ErrBusy, "process %d is blocked on storage I/O", pid), p.os.Release())
 	}
 	_, err := p.os.Wait() // returns at once; the status of a process that was killed tells nothing
 	return err
@@ -123,7 +123,7 @@ func start(command []string, lock string) (_ *process, err error) {
 	}
 	held, err := sys.TryLockFile(lock)
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, model.Errorf(model.ErrUnavailable, "a process that an earlier agent started to probe it still hangs (%s is locked)", lock)
+		return nil, model.Errorf(model.ErrUnavailable, "a probe process started by a previous agent is still blocked (%s is locked)", lock)
 	} else if err != nil {
 		return nil, untried("start the probe", err)
 	}

@@ -146,7 +146,7 @@ func TestAStorageThatHangsHoldsNobodyUp(t *testing.T) {
 	// As after a restart of the agent, while the child still hangs.
 	other := child(t, dir, lock)
 	err := other.Probe(t.Context())
-	if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "still hangs") || other.running != nil {
+	if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "still blocked") || other.running != nil {
 		t.Errorf("a second process for one storage: %v", err)
 	}
 	fail()
@@ -203,7 +203,7 @@ func TestTheDialogueIsAWordEach(t *testing.T) {
 		return nil
 	}
 	must(t, Serve(strings.NewReader("probe\nprobe\nprobe\n"), &out, probe))
-	want := "ok\nerror \"it is \\\"gone\\\"\\nfor good\"\nuntried \"the storage was not tried: no program\"\n"
+	want := "ok\nerror \"it is \\\"gone\\\"\\nfor good\"\nuntried \"the storage could not be probed: no program\"\n"
 	if diff := cmp.Diff(want, out.String()); diff != "" {
 		t.Error(diff)
 	}
@@ -211,9 +211,9 @@ func TestTheDialogueIsAWordEach(t *testing.T) {
 		"ok":                      "<nil>",
 		`error "it is \"gone\""`:  `it is "gone"`,
 		`untried "no memory"`:     "no memory",
-		"error it":                `the probe says "error it", which is no answer`,
-		"":                        `the probe says "", which is no answer`,
-		strings.Repeat("x", 1000): `the probe says "` + strings.Repeat("x", 80) + `", which is no answer`,
+		"error it":                `invalid response from the probe: "error it"`,
+		"":                        `invalid response from the probe: ""`,
+		strings.Repeat("x", 1000): `invalid response from the probe: "` + strings.Repeat("x", 80) + `"`,
 	} {
 		if got := fmt.Sprint(answered(line)); got != want {
 			t.Errorf("%q: %s, want %s", line, got, want)
@@ -243,7 +243,7 @@ func TestAProbeLeavesNoProgramBehind(t *testing.T) {
 			}
 		}
 		other := child(t, runs+file, lock)
-		if err := other.Probe(t.Context()); err == nil || !strings.Contains(err.Error(), "still hangs") {
+		if err := other.Probe(t.Context()); err == nil || !strings.Contains(err.Error(), "still blocked") {
 			t.Errorf("a second one beside it: %v", err)
 		}
 		cancel()

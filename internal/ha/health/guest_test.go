@@ -150,7 +150,7 @@ func TestAGuestThatResetsIsAskedAnew(t *testing.T) {
 		p.agent.Silence(false)
 		time.Sleep(10 * time.Second)
 		p.want(t, core.Condition{Answers: true},
-			core.Condition{Answers: true, Sick: core.SickPanicked, Reason: "its kernel panicked"},
+			core.Condition{Answers: true, Sick: core.SickPanicked, Reason: "the guest kernel panicked"},
 			core.Condition{}, core.Condition{Answers: true})
 	})
 }

@@ -50,7 +50,7 @@ func card(a *netlink.LinkAttrs) core.Card {
 	passes := a.OperState == netlink.OperUp || a.OperState == netlink.OperUnknown
 	c := core.Card{Name: a.Name, Carries: a.RawFlags&up == up && passes, State: a.OperState.String()}
 	if a.RawFlags&unix.IFF_UP == 0 {
-		c.State = "switched off"
+		c.State = "administratively down"
 	}
 	return c
 }

@@ -67,5 +67,5 @@ func TestTheCardsOfABridgeAreSeenAndGuestsTapsAreNone(t *testing.T) {
 	must(t, netlink.LinkSetUp(peer))
 	want(core.Card{Name: "eth0", Carries: true, State: "up"})
 	must(t, netlink.LinkSetDown(card))
-	want(core.Card{Name: "eth0", State: "switched off"})
+	want(core.Card{Name: "eth0", State: "administratively down"})
 }

@@ -252,7 +252,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 			return
 		}
 		if errors.Is(err, core.ErrUntried) {
-			n.c.Log.Warn("storage cannot be probed", "storage", s.target.Name, "err", err)
+			n.c.Log.Warn("cannot probe storage", "storage", s.target.Name, "err", err)
 			n.note(s.machine.Untried)
 			wait(ctx, n.c.Params.ProbeEvery, nil)
 			continue
@@ -261,7 +261,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		failure := ""
 		if err != nil {
 			failure = err.Error()
-			n.c.Log.Warn("storage fails its probe", "storage", s.target.Name, "err", err)
+			n.c.Log.Warn("storage probe failed", "storage", s.target.Name, "err", err)
 		}
 		n.note(func() {
 			s.machine.Answered(failure)
@@ -291,7 +291,7 @@ func wait(ctx context.Context, d time.Duration, wake <-chan struct{}) {
 // a second one from joining it.
 func (n *Node) end(t Target, p Prober) {
 	if err := p.Close(); err != nil {
-		n.c.Log.Warn("the probe of a storage is left behind", "storage", t.Name, "err", err)
+		n.c.Log.Warn("cannot stop storage probe", "storage", t.Name, "err", err)
 	}
 }
 
@@ -313,7 +313,7 @@ func (n *Node) look() {
 	n.mu.Unlock()
 	seen, err := n.c.Look(bridges)
 	if err != nil {
-		n.c.Log.Warn("the links of the guests' networks cannot be seen", "err", err) // and stay what they were
+		n.c.Log.Warn("cannot read the link state of the guest networks", "err", err) // and stay what they were
 	}
 	now := time.Now()
 	n.mu.Lock()

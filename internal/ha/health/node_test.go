@@ -121,7 +121,7 @@ func TestAStorageThatHangsIsLostInTimeAndComesBack(t *testing.T) {
 		wantState(t, n, State{})
 		w.do(func() { w.hangs["nas"] = true })
 		time.Sleep(16 * time.Second)
-		lost := State{Storages: []Finding{{"nas", "no answer for 12s"}}}
+		lost := State{Storages: []Finding{{"nas", "no response for 12s"}}}
 		wantState(t, n, lost)
 		time.Sleep(time.Hour)
 		w.do(func() { w.hangs["nas"] = false })
@@ -162,7 +162,7 @@ func TestAStorageThatFailsIsLost(t *testing.T) {
 		// Probes begin at any moment, so it was four of them or five.
 		st := n.State()
 		if len(st.Storages) != 1 || st.Storages[0].Name != "nas" ||
-			strings.TrimLeft(st.Storages[0].Reason, "45") != " probes in a row failed: input/output error" {
+			strings.TrimLeft(st.Storages[0].Reason, "45") != " consecutive probes failed: input/output error" {
 			t.Error(st)
 		}
 	})
@@ -273,7 +273,7 @@ func TestALinkThatGoesDownIsTold(t *testing.T) {
 		time.Sleep(time.Minute + time.Second) // between two probes
 		carries(false)
 		time.Sleep(5 * time.Second)
-		down := State{Networks: []Finding{{"vmbr0", "no network card has a link: eth0 is down"}}}
+		down := State{Networks: []Finding{{"vmbr0", "no NIC has a link: eth0 is down"}}}
 		wantState(t, n, down)
 		w.do(func() { w.lookErr = errors.New("no memory") })
 		carries(true)

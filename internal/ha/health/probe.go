@@ -50,7 +50,7 @@ func Serve(in io.Reader, out io.Writer, probe func(context.Context) error) error
 	}()
 	for line := range lines {
 		if line != question {
-			return fmt.Errorf("asked for %.40q: only %q is known", line, question)
+			return fmt.Errorf("unknown request %.40q: only %q is supported", line, question)
 		}
 		answer := goodWord
 		if err := probe(ctx); errors.Is(err, core.ErrUntried) {
@@ -59,7 +59,7 @@ func Serve(in io.Reader, out io.Writer, probe func(context.Context) error) error
 			answer = badWord + strconv.Quote(err.Error())
 		}
 		if _, err := fmt.Fprintln(out, answer); err != nil {
-			return fmt.Errorf("answer: %w", err)
+			return fmt.Errorf("write response: %w", err)
 		}
 	}
 	return questions.Err()
@@ -82,7 +82,7 @@ func ProbeDir(dir, name string) error {
 	path := filepath.Join(dir, ".sauh", "health", name)
 	wrote, got := buf[:probeSize], buf[probeSize:]
 	if _, err := rand.Read(wrote); err != nil {
-		return fmt.Errorf("make a block to write: %w", err)
+		return fmt.Errorf("generate test block: %w", err)
 	}
 	err = os.MkdirAll(filepath.Dir(path), 0o755)
 	if err == nil {
@@ -98,7 +98,7 @@ func ProbeDir(dir, name string) error {
 		return err
 	}
 	if !bytes.Equal(wrote, got) {
-		return &fs.PathError{Op: "read", Path: path, Err: errors.New("the storage gives back something else than was written")}
+		return &fs.PathError{Op: "read", Path: path, Err: errors.New("the data read back differs from the data written")}
 	}
 	return nil
 }
@@ -139,5 +139,5 @@ func answered(line string) error {
 	case word+" " == untriedWord:
 		return model.Errorf(core.ErrUntried, "%s", text)
 	}
-	return fmt.Errorf("the probe says %.80q, which is no answer", line)
+	return fmt.Errorf("invalid response from the probe: %.80q", line)
 }

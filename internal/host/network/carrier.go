@@ -43,7 +43,7 @@ func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) er
 	}
 	updates, done := make(chan netlink.LinkUpdate, 16), make(chan struct{})
 	if err := netlink.LinkSubscribe(updates, done); err != nil {
-		return fmt.Errorf("watch the carrier of interfaces: %w", err)
+		return fmt.Errorf("watch interface carrier: %w", err)
 	}
 	defer func() {
 		close(done)
@@ -62,7 +62,7 @@ func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) er
 		select {
 		case _, ok := <-notices:
 			if !ok {
-				log.Warn("the carrier of interfaces is only looked at now and then: the kernel's notices ended", "every", carrierCheck)
+				log.Warn("kernel link notifications stopped; polling interface carrier instead", "every", carrierCheck)
 				notices = nil
 			}
 		case <-settled:
@@ -124,11 +124,11 @@ func followCarriers(ctx context.Context, links []followed, now time.Time, log *s
 
 func logFollowed(log *slog.Logger, addr netip.Addr, from, to linkState, err error) linkState {
 	if err != nil {
-		log.Warn("multipath TCP does not follow the link", "address", addr, "error", err)
+		log.Warn("cannot update multipath TCP endpoint after link change", "address", addr, "error", err)
 		return from
 	}
 	if from != to {
-		log.Info("multipath TCP follows the link", "address", addr, "up", to == announced)
+		log.Info("updated multipath TCP endpoint after link change", "address", addr, "up", to == announced)
 	}
 	return to
 }
@@ -188,7 +188,7 @@ func withdraw(ctx context.Context, addr netip.Addr) error {
 	// The path that a connection began with has the id 0 whatever its address.
 	err = family.send(cmdDelAddr, endpoint{addr: addr.Unmap()})
 	if err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) { // what kernels say when there is none
-		return fmt.Errorf("close multipath TCP's first paths over %s: %w", addr, err)
+		return fmt.Errorf("close initial multipath TCP subflows on %s: %w", addr, err)
 	}
 	return nil
 }

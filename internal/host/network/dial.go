@@ -33,7 +33,7 @@ type attempt struct {
 // Errors: the context's, model.ErrUnavailable with each address' reason.
 func (d *Dialer) DialAny(ctx context.Context, network string, addrs []string) (net.Conn, error) {
 	if len(addrs) == 0 {
-		return nil, model.Errorf(model.ErrUnavailable, "connect: no address is known")
+		return nil, model.Errorf(model.ErrUnavailable, "connect: no known address")
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

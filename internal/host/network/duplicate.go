@@ -28,7 +28,7 @@ const ethARP = 14 + 28
 func Rival(ctx context.Context, addr netip.Addr) (net.HardwareAddr, error) {
 	hw, err := rival(ctx, addr)
 	if err != nil {
-		return nil, fmt.Errorf("look for another machine with the address %s: %w", addr, err)
+		return nil, fmt.Errorf("check for duplicate address %s: %w", addr, err)
 	}
 	return hw, nil
 }

@@ -27,7 +27,7 @@ const (
 func Echo(ctx context.Context, from, to netip.Addr, size int) (time.Duration, error) {
 	took, err := echo(ctx, from, to, size)
 	if err != nil {
-		return 0, fmt.Errorf("echo of %d bytes from %s: %w", size, to, err)
+		return 0, fmt.Errorf("ping with %d bytes to %s: %w", size, to, err)
 	}
 	return took, nil
 }

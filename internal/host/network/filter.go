@@ -42,7 +42,7 @@ func (f *Filter) Set(ctx context.Context, cluster *firewall.File, guests []firew
 	ctx, cancel := context.WithTimeout(ctx, nftPatience)
 	defer cancel()
 	if err := f.apply(ctx, cluster, firewall.Filtered(cluster, guests)); err != nil {
-		return fmt.Errorf("filter guests' cards: %w", err)
+		return fmt.Errorf("apply firewall rules to guest NICs: %w", err)
 	}
 	return nil
 }
@@ -80,7 +80,7 @@ func tableThere(ctx context.Context) (bool, error) {
 
 func nftError(err error) error {
 	if errors.Is(err, sys.ErrNoProgram) {
-		return model.Errorf(model.ErrUnavailable, "nft is missing on this node: apt install nftables")
+		return model.Errorf(model.ErrUnavailable, "nft is not installed on this node: run `apt install nftables`")
 	}
 	return err
 }
@@ -135,7 +135,7 @@ func tracking(ctx context.Context) (firewall.Tracking, error) {
 		return firewall.InBridge, nil
 	}
 	if _, err := os.Stat(bridgeSettings + "bridge-nf-call-iptables"); err != nil {
-		return 0, model.Errorf(model.ErrUnavailable, "the kernel does not follow connections in bridges: it needs the module nf_conntrack_bridge")
+		return 0, model.Errorf(model.ErrUnavailable, "the kernel does not support connection tracking on bridges: load the nf_conntrack_bridge module")
 	}
 	return firewall.ByMark, nil
 }
@@ -174,7 +174,7 @@ func showRouting(ctx context.Context, guests []firewall.Guest) error {
 			data.AddRtAttr(nl.IFLA_BR_NF_CALL_IP6TABLES, []byte{1})
 			req.AddData(info)
 			if _, err := req.Execute(unix.NETLINK_ROUTE, 0); err != nil {
-				return fmt.Errorf("follow connections in bridge %s: %w", c.Bridge, err)
+				return fmt.Errorf("enable connection tracking on bridge %s: %w", c.Bridge, err)
 			}
 		}
 	}

@@ -40,7 +40,7 @@ func setGate(tap netlink.Link, t Tap) error {
 	}}
 	if t.Tag == 0 && t.Trunks == nil && t.BytesPerSecond == 0 {
 		if err := netlink.QdiscDel(hooks); err != nil && !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EINVAL) {
-			return fmt.Errorf("take its gate away: %w", err)
+			return fmt.Errorf("remove VLAN and rate limit filter: %w", err)
 		}
 		return nil
 	}
@@ -56,7 +56,7 @@ func setGate(tap netlink.Link, t Tap) error {
 }
 
 func gateError(err error) error {
-	return model.Errorf(model.ErrUnavailable, "this node's kernel cannot keep VLANs apart or limit a rate: it needs the modules sch_ingress and cls_bpf (%v)", err)
+	return model.Errorf(model.ErrUnavailable, "this node's kernel does not support VLAN filtering or rate limits: the sch_ingress and cls_bpf modules are required (%v)", err)
 }
 
 func install(tap netlink.Link, t Tap, d direction) error {

@@ -12,9 +12,9 @@ import (
 )
 
 // ErrNoMultipath means that the kernel has no multipath TCP. Connections work, each over one network only.
-var ErrNoMultipath = errors.New("this kernel has no multipath TCP")
+var ErrNoMultipath = errors.New("this kernel does not support multipath TCP")
 
-var errNoInterface = errors.New("no interface of this node has this address")
+var errNoInterface = errors.New("no interface on this node has this address")
 
 // From linux/mptcp_pm.h (family "mptcp_pm", version 1).
 const (
@@ -78,7 +78,7 @@ func EnableMultipath(ctx context.Context, addrs []netip.Addr) error {
 	}
 	for _, a := range addrs {
 		if err := family.ensure(have, a.Unmap()); err != nil {
-			return fmt.Errorf("make %s a multipath endpoint: %w", a, err)
+			return fmt.Errorf("add multipath endpoint %s: %w", a, err)
 		}
 	}
 	return nil
@@ -99,12 +99,12 @@ func openMultipath(ctx context.Context) (multipath, error) {
 		return multipath{}, ErrNoMultipath
 	}
 	if err != nil {
-		return multipath{}, fmt.Errorf("look up the kernel's multipath TCP: %w", err)
+		return multipath{}, fmt.Errorf("query kernel multipath TCP support: %w", err)
 	}
 	for _, msg := range msgs {
 		attrs, err := nl.ParseRouteAttr(msg[nl.SizeofGenlmsg:])
 		if err != nil {
-			return multipath{}, fmt.Errorf("look up the kernel's multipath TCP: %w", err)
+			return multipath{}, fmt.Errorf("query kernel multipath TCP support: %w", err)
 		}
 		for _, a := range attrs {
 			if a.Attr.Type == nl.GENL_CTRL_ATTR_FAMILY_ID {

@@ -76,7 +76,7 @@ func isGone(err error) bool {
 
 func checkName(what, name string) error {
 	if name == "" || len(name) > maxNameLen {
-		return model.Invalidf(what, "%q is not an interface name: use 1 to %d characters", name, maxNameLen)
+		return model.Invalidf(what, "%q is not a valid interface name: use 1 to %d characters", name, maxNameLen)
 	}
 	return nil
 }

@@ -30,7 +30,7 @@ func PlaceOf(addr netip.Addr) (Place, error) {
 	}
 	link, err := netlink.LinkByIndex(int(index))
 	if err != nil {
-		return Place{}, fmt.Errorf("look at the interface of %s: %w", addr, err)
+		return Place{}, fmt.Errorf("look up the interface of %s: %w", addr, err)
 	}
 	p := Place{Interface: link.Attrs().Name, MTU: link.Attrs().MTU}
 	if p.Up, err = hasCarrier(addr); err != nil {

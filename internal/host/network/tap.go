@@ -30,7 +30,7 @@ type Tap struct {
 // model.ErrUnavailable if the node cannot keep VLANs apart or limit a rate. A card that is to be in a VLAN is never up outside of it.
 func EnsureTap(ctx context.Context, t Tap) error {
 	if err := ensureTap(ctx, t); err != nil {
-		return fmt.Errorf("make tap %s: %w", t.Name, err)
+		return fmt.Errorf("create tap %s: %w", t.Name, err)
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ type Bytes struct{ Received, Sent int64 }
 func AllTraffic() (map[string]Bytes, error) {
 	text, err := os.ReadFile("/proc/net/dev")
 	if err != nil {
-		return nil, fmt.Errorf("measure the network: %w", err)
+		return nil, fmt.Errorf("read network statistics: %w", err)
 	}
 	return parseTraffic(string(text)), nil
 }

@@ -44,11 +44,11 @@ func portVLANs(t Tap) []portVLAN {
 // setPortVLANs gives a port the VLANs of its card and takes all others away.
 func setPortVLANs(port netlink.Link, t Tap) error {
 	if err := netlink.BridgeVlanDelRange(port, 1, maxVLAN, false, false, false, false); err != nil && !errors.Is(err, unix.ENOENT) {
-		return fmt.Errorf("take it out of its VLANs: %w", err)
+		return fmt.Errorf("remove port from its VLANs: %w", err)
 	}
 	for _, v := range portVLANs(t) {
 		if err := netlink.BridgeVlanAddRange(port, uint16(v.First), uint16(v.Last), v.own, v.own, false, false); err != nil {
-			return fmt.Errorf("put it into VLANs %d to %d: %w", v.First, v.Last, err)
+			return fmt.Errorf("add port to VLANs %d to %d: %w", v.First, v.Last, err)
 		}
 	}
 	return nil

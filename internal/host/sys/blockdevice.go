@@ -33,9 +33,9 @@ const blkZName = 0x8100127d
 func ZvolName(f *os.File) (string, error) {
 	var name [256]byte
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), blkZName, uintptr(unsafe.Pointer(&name))); errno == unix.ENOTTY || errno == unix.EINVAL {
-		return "", fmt.Errorf("%s is no zvol: %w", f.Name(), errors.ErrUnsupported)
+		return "", fmt.Errorf("%s is not a zvol: %w", f.Name(), errors.ErrUnsupported)
 	} else if errno != 0 {
-		return "", fmt.Errorf("ask %s for its name: %w", f.Name(), errno)
+		return "", fmt.Errorf("read zvol name of %s: %w", f.Name(), errno)
 	}
 	return unix.ByteSliceToString(name[:]), nil
 }
@@ -60,7 +60,7 @@ func waitOut(ctx context.Context, open func() (*os.File, error)) (*os.File, erro
 			return f, err
 		}
 		if time.Now().After(end) || ctx.Err() != nil {
-			return nil, fmt.Errorf("OpenZFS lets nobody open a disk, because a lock of all its pools is taken: %w", syscall.ETIMEDOUT)
+			return nil, fmt.Errorf("cannot open zvols while OpenZFS holds its global pool lock: %w", syscall.ETIMEDOUT)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func BootTime() time.Duration {
 func BootID() (string, error) {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return "", fmt.Errorf("read boot id: %w", err)
+		return "", fmt.Errorf("read boot ID: %w", err)
 	}
 	return strings.TrimSpace(string(b)), nil
 }

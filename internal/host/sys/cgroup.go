@@ -190,18 +190,18 @@ func cgroupGone(err error) error {
 func (c Cgroup) CPUTime() (time.Duration, error) {
 	b, err := os.ReadFile(filepath.Join(string(c), "cpu.stat"))
 	if err != nil {
-		return 0, fmt.Errorf("read the processor time of cgroup %s: %w", c, cgroupGone(err))
+		return 0, fmt.Errorf("read CPU time of cgroup %s: %w", c, cgroupGone(err))
 	}
 	for line := range strings.Lines(string(b)) {
 		if name, value, ok := strings.Cut(strings.TrimSpace(line), " "); ok && name == "usage_usec" {
 			usec, err := strconv.ParseInt(value, 10, 64)
 			if err != nil {
-				return 0, fmt.Errorf("read the processor time of cgroup %s: %w", c, err)
+				return 0, fmt.Errorf("read CPU time of cgroup %s: %w", c, err)
 			}
 			return time.Duration(usec) * time.Microsecond, nil
 		}
 	}
-	return 0, fmt.Errorf("read the processor time of cgroup %s: no usage_usec in cpu.stat: cgroup v2 of Linux 5.8 or later is needed", c)
+	return 0, fmt.Errorf("read CPU time of cgroup %s: cpu.stat has no usage_usec; cgroup v2 on Linux 5.8 or later is required", c)
 }
 
 // event reads one of the flags in cgroup.events.
@@ -215,7 +215,7 @@ func (c Cgroup) event(key string) (bool, error) {
 			return value == "1", nil
 		}
 	}
-	return false, fmt.Errorf("read events of cgroup %s: no %q in it: cgroup v2 of Linux 5.2 or later is needed", c, key)
+	return false, fmt.Errorf("read events of cgroup %s: %q is missing; cgroup v2 on Linux 5.2 or later is required", c, key)
 }
 
 // wait evaluates done at each change of cgroup.events, which the kernel

@@ -23,7 +23,7 @@ type CgroupLook struct {
 func (c Cgroup) Look() (*CgroupLook, error) {
 	fd, err := unix.Open(filepath.Join(string(c), "cgroup.events"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("look at cgroup %s: %w", c, err)
+		return nil, fmt.Errorf("inspect cgroup %s: %w", c, err)
 	}
 	return &CgroupLook{group: c, fd: fd}, nil
 }
@@ -35,7 +35,7 @@ func (l *CgroupLook) Awake() (bool, error) {
 	defer l.mu.Unlock()
 	n, err := unix.Pread(l.fd, buf[:], 0)
 	if err != nil {
-		return false, fmt.Errorf("look at cgroup %s: %w", l.group, err)
+		return false, fmt.Errorf("inspect cgroup %s: %w", l.group, err)
 	}
 	return bytes.Contains(buf[:n], []byte("populated 1\n")) && bytes.Contains(buf[:n], []byte("frozen 0\n")), nil
 }

@@ -93,7 +93,7 @@ func (c Confinement) confineThread() error {
 		}
 	}
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("forbid new privileges: %w", err)
+		return fmt.Errorf("set no_new_privs: %w", err)
 	}
 	return c.filter().install()
 }
@@ -105,7 +105,7 @@ func OpenAs(user uint32, path string, flags int) (f *os.File, err error) {
 		// power over files away when the thread's user for files is another one.
 		for _, call := range [][3]uintptr{{unix.SYS_SETGROUPS}, {unix.SYS_SETFSGID, uintptr(user)}, {unix.SYS_SETFSUID, uintptr(user)}} {
 			if _, _, errno := unix.RawSyscall(call[0], call[1], call[2], 0); errno != 0 {
-				return fmt.Errorf("become user %d: %w", user, errno)
+				return fmt.Errorf("switch to user %d: %w", user, errno)
 			}
 		}
 		f, err = os.OpenFile(path, flags, 0)

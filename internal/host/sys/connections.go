@@ -44,7 +44,7 @@ func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) err
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return fmt.Errorf("look for the connections of process %d: %w", pid, err)
+		return fmt.Errorf("list connections of process %d: %w", pid, err)
 	}
 	raw, err := p.file.SyscallConn()
 	if err != nil {
@@ -62,7 +62,7 @@ func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) err
 		errs = append(errs, closed, failed)
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("change the connections of process %d: %w", pid, err)
+		return fmt.Errorf("modify connections of process %d: %w", pid, err)
 	}
 	return nil
 }

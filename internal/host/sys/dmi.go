@@ -17,7 +17,7 @@ func SystemUUID() (string, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	} else if err != nil {
-		return "", fmt.Errorf("read the system's UUID: %w", err)
+		return "", fmt.Errorf("read system UUID: %w", err)
 	}
 	return strings.ToLower(strings.TrimSpace(string(text))), nil
 }

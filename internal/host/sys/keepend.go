@@ -26,7 +26,7 @@ func KeepEnd(path string, bytes int64) error {
 		return nil
 	}
 	if err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, info.Size()-bytes); err != nil {
-		return fmt.Errorf("free the beginning of %s: %w", path, err)
+		return fmt.Errorf("deallocate the start of %s: %w", path, err)
 	}
 	return nil
 }

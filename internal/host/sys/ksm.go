@@ -33,7 +33,7 @@ func (k KSM) Set(pages int, rest time.Duration) error {
 
 func (k KSM) write(name string, value int64) error {
 	if err := os.WriteFile(filepath.Join(string(k), name), []byte(strconv.FormatInt(value, 10)), 0); err != nil {
-		return fmt.Errorf("set the merging of memory: %w", err)
+		return fmt.Errorf("configure KSM: %w", err)
 	}
 	return nil
 }
@@ -56,7 +56,7 @@ func (k KSM) Read() (KSMCounters, error) {
 			*to, err = strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
 		}
 		if err != nil {
-			return KSMCounters{}, fmt.Errorf("read what is merged: %w", err)
+			return KSMCounters{}, fmt.Errorf("read KSM counters: %w", err)
 		}
 	}
 	page := int64(os.Getpagesize())

@@ -105,7 +105,7 @@ func (r *Reaper) Output(path string, argv []string, input string) (string, error
 func memFile(name, content string) (*os.File, error) {
 	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("make a file in memory: %w", err)
+		return nil, fmt.Errorf("create in-memory file: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), name)
 	if _, err := f.WriteString(content); err != nil {

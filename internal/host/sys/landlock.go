@@ -39,7 +39,7 @@ func reachOnly(paths []string) error {
 	if errno == unix.ENOSYS || errno == unix.EOPNOTSUPP {
 		return fmt.Errorf("landlock: %w", errors.ErrUnsupported)
 	} else if errno != 0 {
-		return fmt.Errorf("landlock: make a set of rules: %w", errno)
+		return fmt.Errorf("landlock: create ruleset: %w", errno)
 	}
 	defer func() { _ = unix.Close(int(set)) }()
 	for _, path := range paths {
@@ -48,7 +48,7 @@ func reachOnly(paths []string) error {
 		}
 	}
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("forbid new privileges: %w", err)
+		return fmt.Errorf("set no_new_privs: %w", err)
 	}
 	if _, _, errno := unix.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, set, 0, 0); errno != 0 {
 		return fmt.Errorf("landlock: %w", errno)

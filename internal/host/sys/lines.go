@@ -91,7 +91,7 @@ func (w *lineWriter) flush() {
 		return
 	}
 	if w.said++; w.said > maxLines {
-		line = []byte("… and more, which is not kept")
+		line = []byte("… (further output discarded)")
 	}
 	w.say(string(line))
 }

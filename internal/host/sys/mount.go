@@ -121,7 +121,7 @@ func PivotRoot(root string) error {
 // Device makes a character device node with mode 0666.
 func Device(path string, major, minor uint32) error {
 	if err := unix.Mknod(path, unix.S_IFCHR|0o666, int(unix.Mkdev(major, minor))); err != nil {
-		return fmt.Errorf("make device %s: %w", path, err)
+		return fmt.Errorf("create device %s: %w", path, err)
 	}
 	return os.Chmod(path, 0o666)
 }
@@ -133,13 +133,13 @@ func CopyDevice(path, like string) error {
 	if err := unix.Stat(like, &st); errors.Is(err, unix.ENOENT) {
 		return nil
 	} else if err != nil {
-		return fmt.Errorf("look at device %s: %w", like, err)
+		return fmt.Errorf("stat device %s: %w", like, err)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
 	if err := unix.Mknod(path, st.Mode, int(st.Rdev)); err != nil {
-		return fmt.Errorf("make device %s: %w", path, err)
+		return fmt.Errorf("create device %s: %w", path, err)
 	}
 	return nil
 }

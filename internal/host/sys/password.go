@@ -29,13 +29,13 @@ func CheckPassword(ctx context.Context, name, password string) error {
 		switch err := cmd.Run(); {
 		case err == nil:
 		case ctx.Err() != nil:
-			return fmt.Errorf("check a password: %w", context.Cause(ctx))
+			return fmt.Errorf("check password: %w", context.Cause(ctx))
 		case errors.Is(err, exec.ErrNotFound):
 			return fmt.Errorf("unix_chkpwd: %w", ErrNoProgram)
 		case errors.As(err, &status):
 			return ErrPassword
 		default:
-			return fmt.Errorf("check a password: %w", err)
+			return fmt.Errorf("check password: %w", err)
 		}
 	}
 	return nil

@@ -40,15 +40,15 @@ func ProcessStart(pid int) (uint64, error) {
 func ProcessMemory(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 	if err != nil {
-		return 0, fmt.Errorf("read the memory of process %d: %w", pid, err)
+		return 0, fmt.Errorf("read memory usage of process %d: %w", pid, err)
 	}
 	f := strings.Fields(string(b))
 	if len(f) < 2 {
-		return 0, fmt.Errorf("read the memory of process %d: statm is %q", pid, b)
+		return 0, fmt.Errorf("read memory usage of process %d: unexpected statm content %q", pid, b)
 	}
 	pages, err := strconv.ParseInt(f[1], 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("read the memory of process %d: %w", pid, err)
+		return 0, fmt.Errorf("read memory usage of process %d: %w", pid, err)
 	}
 	return pages * int64(os.Getpagesize()), nil
 }
@@ -57,7 +57,7 @@ func ProcessMemory(pid int) (int64, error) {
 func ProcessSwap(pid int) (int64, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
-		return 0, fmt.Errorf("read the swap space of process %d: %w", pid, err)
+		return 0, fmt.Errorf("read swap usage of process %d: %w", pid, err)
 	}
 	for line := range strings.Lines(string(text)) {
 		if f := strings.Fields(line); len(f) == 3 && f[0] == "VmSwap:" {

@@ -27,7 +27,7 @@ func EndMachine(reboot bool) error {
 	}
 	unix.Sync()
 	if err := unix.Reboot(command); err != nil {
-		return fmt.Errorf("end the machine: %w", err)
+		return fmt.Errorf("shut down the machine: %w", err)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 // systems that cannot do it, or of two different ones, have unix.EOPNOTSUPP, EINVAL or EXDEV in their chain.
 func Reflink(dst, src *os.File) error {
 	if err := unix.IoctlFileClone(int(dst.Fd()), int(src.Fd())); err != nil {
-		return fmt.Errorf("share the blocks of %s: %w", src.Name(), err)
+		return fmt.Errorf("reflink %s: %w", src.Name(), err)
 	}
 	return nil
 }

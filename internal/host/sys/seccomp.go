@@ -111,7 +111,7 @@ func (f filter) install() error {
 	program := unix.SockFprog{Len: uint16(len(f)), Filter: &f[0]}
 	_, _, errno := unix.RawSyscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program)))
 	if errno != 0 {
-		return fmt.Errorf("filter system calls: %w", errno)
+		return fmt.Errorf("install seccomp filter: %w", errno)
 	}
 	return nil
 }

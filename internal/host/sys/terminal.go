@@ -27,7 +27,7 @@ const hangUp = 2 * time.Second
 func Login(user string) (*Terminal, error) {
 	path, err := exec.LookPath("login")
 	if err != nil {
-		return nil, fmt.Errorf("this machine has no program that lets people log in (Debian's package login): %w", err)
+		return nil, fmt.Errorf("the login program is not installed (Debian package login): %w", err)
 	}
 	argv := []string{path}
 	if user != "" {

@@ -62,7 +62,8 @@ func (w *Watchdog) setUp(seconds int32) error {
 	}
 	w.identity = string(bytes.TrimRight(info.Identity[:], "\x00"))
 	if info.Options&unix.WDIOF_MAGICCLOSE == 0 {
-		return fmt.Errorf("%q stops when its holder dies (no magic close), so it cannot guard anything: use another one", w.identity)
+		return fmt.Errorf("%q does not support magic close and stops when its holder exits, so it cannot be used for fencing: "+
+			"use another watchdog device", w.identity)
 	}
 	if err := w.ioctl(unix.WDIOC_SETTIMEOUT, unsafe.Pointer(&seconds)); err != nil {
 		return fmt.Errorf("WDIOC_SETTIMEOUT to %d s: %w", seconds, err)

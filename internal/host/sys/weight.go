@@ -19,7 +19,7 @@ func SetSessionNice(pid, nice int) error {
 		return nil
 	}
 	if err := os.WriteFile(fmt.Sprintf("/proc/%d/autogroup", pid), []byte(strconv.Itoa(nice)), 0); err != nil {
-		return fmt.Errorf("set the share of the session of process %d: %w", pid, err)
+		return fmt.Errorf("set session CPU priority of process %d: %w", pid, err)
 	}
 	return nil
 }
@@ -29,7 +29,7 @@ func SetSessionNice(pid, nice int) error {
 func (c Cgroup) Weight() (int, error) {
 	b, err := os.ReadFile(filepath.Join(string(c), "cpu.weight"))
 	if err != nil {
-		return 0, fmt.Errorf("read the weight of cgroup %s: %w", c, err)
+		return 0, fmt.Errorf("read CPU weight of cgroup %s: %w", c, err)
 	}
 	return strconv.Atoi(strings.TrimSpace(string(b)))
 }

@@ -47,7 +47,7 @@ func Main(ctx context.Context) error {
 	err := json.NewDecoder(told).Decode(&o)
 	told.Close()
 	if err != nil {
-		return fmt.Errorf("tunnel: this command is started by the agent alone: %w", err)
+		return fmt.Errorf("tunnel: this command is for internal use by the agent: %w", err)
 	}
 	f := os.NewFile(firstFile+1, "stream")
 	local, err := net.FileConn(f)

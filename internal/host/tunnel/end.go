@@ -26,7 +26,7 @@ const (
 )
 
 // ErrLost means that a part of the stream did not arrive, and never will.
-var ErrLost = errors.New("the connection to the other node is lost")
+var ErrLost = errors.New("lost the connection to the other node")
 
 // Connect carries what local reads and writes to the end that listens at the addresses ("host:port"), the best one first, and returns when both
 // processes have everything. It closes local. The error is ErrLost when nothing came through for Patience, or every address said that nobody listens there any more.
@@ -51,7 +51,7 @@ func Connect(ctx context.Context, local io.ReadWriteCloser, key []byte, addresse
 }
 
 // errGone: the other end's process is not there any more, because it listens as long as it lives.
-var errGone = errors.New("nobody listens there any more")
+var errGone = errors.New("the peer is no longer listening")
 
 // dialer makes a connection; first is the number of the address that it begins with.
 type dialer func(ctx context.Context, first int) (net.Conn, error)

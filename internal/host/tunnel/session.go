@@ -143,7 +143,7 @@ func (s *session) deliver() {
 func (s *session) carry(conn *tls.Conn) error {
 	if err := s.greet(conn); err != nil {
 		_ = conn.Close()
-		return fmt.Errorf("tunnel: begin: %w", err)
+		return fmt.Errorf("tunnel: start session: %w", err)
 	}
 	l := link{session: s, conn: conn}
 	var sending sync.WaitGroup
@@ -181,7 +181,7 @@ func (s *session) greet(conn *tls.Conn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if next < s.taken || next > s.taken+uint64(len(s.out)) {
-		return fmt.Errorf("the other end has %d frames, and this one sent %d to %d", next, s.taken, s.taken+uint64(len(s.out)))
+		return fmt.Errorf("the peer expects frame %d, outside the buffered range %d to %d", next, s.taken, s.taken+uint64(len(s.out)))
 	}
 	s.sent = next
 	s.change.Broadcast()
@@ -203,7 +203,7 @@ const (
 	idle       = 1<<32 - 1
 )
 
-var errProtocol = errors.New("the other end does not keep to the protocol")
+var errProtocol = errors.New("protocol violation by the peer")
 
 // send writes frames, and what was delivered here, until the connection breaks or everything is over.
 func (l *link) send() error {

@@ -37,25 +37,29 @@ func backends() []backend {
 	return []backend{
 		{
 			name: "local", title: "local", kind: "dir", storage: "own", format: "qcow2", measure: (*comparison).bySauh, prepare: (*comparison).startLocal,
-			goodFor: "Guests that may be down as long as their node is: nothing stands between them and the disk. A move to another node copies the whole disk.",
-			words:   map[string]string{"copy_s": "no copy", "failover_s": "not until the node is back", "lost": "everything"},
+			goodFor: "Guests that can be down for as long as their node is. They access the disk directly. Migration to " +
+				"another node copies the whole disk.",
+			words: map[string]string{"copy_s": "no replica", "failover_s": "only when the node returns", "lost": "everything"},
 		},
 		{
 			name: "zfs", title: "ZFS", kind: "zfspool", storage: "tank", format: "raw", measure: (*comparison).bySauh, prepare: (*comparison).startZFS,
 			daemons: []string{"zfs-fuse"}, replicated: true, survives: true,
-			goodFor: "Snapshots in no time and without a network, and copies on other nodes by a schedule: guests start elsewhere from the last copy, and what was written since is lost. Here one is made every 10 s.",
+			goodFor: "Instant local snapshots and scheduled replication to other nodes. After a node failure, guests " +
+				"restart from the latest replica, and writes since the last sync are lost. This benchmark syncs every 10 s.",
 		},
 		{
 			name: "nfs", title: "NFS", kind: "nfs", storage: "vms", format: "qcow2", measure: (*comparison).bySauh, prepare: (*comparison).startNFS,
 			daemons: []string{"ganesha.nfsd", "rpcbind"}, survives: true,
-			goodFor: "Three machines and a NAS, where Ceph is too much. Guests start elsewhere when a node is lost, and all stand still while the server is away.",
-			words:   map[string]string{"copy_s": "on the server"},
+			goodFor: "Three nodes and a NAS, when Ceph would be excessive. Guests restart on another node after a node " +
+				"failure, but all of them stall while the server is unavailable.",
+			words: map[string]string{"copy_s": "on the server"},
 		},
 		{
 			name: "ceph", title: "Ceph", kind: "rbd", storage: "fast", format: "raw", measure: (*comparison).bySauh, prepare: (*comparison).startCeph,
 			daemons: []string{"ceph-mon", "ceph-mgr", "ceph-osd"}, survives: true, last: true,
-			goodFor: "Guests that outlive any node and any disk without losing a write. Each write crosses the network to all copies, and the daemons want memory and processors on every node.",
-			words:   map[string]string{"copy_s": "always is"},
+			goodFor: "Guests that must survive the failure of any node or disk without losing a write. Every write " +
+				"crosses the network to all replicas, and the daemons use memory and CPU on every node.",
+			words: map[string]string{"copy_s": "synchronous"},
 		},
 	}
 }
@@ -80,7 +84,7 @@ truncate -s 2G /var/lib/sauh/tank.img && zpool create -f -m /tank tank /var/lib/
 func (c *comparison) startZFS(ctx context.Context) error {
 	if err := needs("zfs-fuse", "zfs-fuse"); err != nil {
 		if _, real := exec.LookPath("zfs"); real == nil {
-			return errors.New("nodes of the machine room need zfs-fuse, whose package would take the place of this machine's OpenZFS: leave ZFS out with --only")
+			return errors.New("lab nodes require zfs-fuse, whose package would replace this machine's OpenZFS: exclude ZFS with --only")
 		}
 		return err
 	}
@@ -101,7 +105,7 @@ func (c *comparison) startPool(ctx context.Context, node string) error {
 // needs says which package has a program that is not there.
 func needs(program, pkg string) error {
 	if _, err := exec.LookPath(program); err != nil {
-		return fmt.Errorf("%s is not there: apt-get install %s, or leave it out with --only", program, pkg)
+		return fmt.Errorf("%s is not installed: run `apt-get install %s`, or exclude this storage with --only", program, pkg)
 	}
 	return nil
 }
@@ -127,10 +131,10 @@ func (c *comparison) fenceByCeph(ctx context.Context) error {
 	if err := on.SetFenceMethod(ctx, "ceph", "blocklist", api.Edit{Set: map[string]string{"storages": "fast"}}, ""); err != nil {
 		return err
 	}
-	return await(ctx, "the rehearsal of fencing by Ceph", cephLimit, 500*time.Millisecond, func(ctx context.Context) error {
+	return await(ctx, "the Ceph fence method test", cephLimit, 500*time.Millisecond, func(ctx context.Context) error {
 		methods, err := on.FenceMethods(ctx)
 		if err == nil && len(methods) != len(c.run.Nodes) {
-			err = fmt.Errorf("there are %d methods", len(methods))
+			err = fmt.Errorf("found %d fence methods", len(methods))
 		}
 		for _, m := range methods {
 			if m.Grade != "rehearsed" {

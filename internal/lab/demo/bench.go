@@ -44,16 +44,16 @@ type measurement struct {
 // measurements in the order in which they are made.
 func measurements() []measurement {
 	under := func(name, what string, begin, end func(*bench, context.Context) error) measurement {
-		return measurement{name, "move a guest that " + what, func(b *bench, ctx context.Context) error { return b.compare(ctx, name, begin, end) }}
+		return measurement{name, "migrate a guest that " + what, func(b *bench, ctx context.Context) error { return b.compare(ctx, name, begin, end) }}
 	}
 	nothing := func(*bench, context.Context) error { return nil }
 	return []measurement{
 		under("idle", "is idle", nothing, nothing),
 		under("transfers", "streams and serves files", (*bench).beginTransfers, (*bench).endTransfers),
-		under("dirty-50", "writes to its memory, 50 MiB/s", dirty(50), dirty(0)),
-		under("dirty-200", "writes to its memory, 200 MiB/s", dirty(200), dirty(0)),
-		{"to-and-fro", fmt.Sprintf("move a guest %d times", longMoves), (*bench).goToAndFro},
-		{"drain", fmt.Sprintf("drain a node of %d guests", drained), (*bench).drain}, // last: the node stays in maintenance
+		under("dirty-50", "dirties memory at 50 MiB/s", dirty(50), dirty(0)),
+		under("dirty-200", "dirties memory at 200 MiB/s", dirty(200), dirty(0)),
+		{"to-and-fro", fmt.Sprintf("migrate a guest %d times", longMoves), (*bench).goToAndFro},
+		{"drain", fmt.Sprintf("drain a node with %d guests", drained), (*bench).drain}, // last: the node stays in maintenance
 	}
 }
 
@@ -78,11 +78,11 @@ type bench struct {
 func Bench(ctx context.Context, o BenchOptions) (r BenchResult, err error) {
 	for _, name := range o.Only {
 		if !slices.Contains(BenchNames(), name) {
-			return r, model.Invalidf("only", "there is no measurement %q; there are %s", name, strings.Join(BenchNames(), ", "))
+			return r, model.Invalidf("only", "unknown measurement %q: use %s", name, strings.Join(BenchNames(), ", "))
 		}
 	}
 	if o.Pairs < 1 {
-		return r, model.Invalidf("runs", "at least one move has to be made, not %d", o.Pairs)
+		return r, model.Invalidf("runs", "at least one run is required, got %d", o.Pairs)
 	}
 	if err := o.complete(); err != nil {
 		return r, err
@@ -99,12 +99,12 @@ func Bench(ctx context.Context, o BenchOptions) (r BenchResult, err error) {
 
 func (b *bench) story(only []string) []step {
 	steps := []step{
-		{"build the probe guest's image", b.buildImage, true},
-		{"bring up a machine room of three nodes", b.bringUp, true},
-		{"create a cluster on n1; n2 and n3 join it with a key", b.formCluster, true},
+		{"build the probe guest image", b.buildImage, true},
+		{"start a three-node lab", b.bringUp, true},
+		{"create a cluster on n1 and join n2 and n3 with a join key", b.formCluster, true},
 		{"add the shared storage nas", b.addStorage, true},
-		{"create guest 100 and start it", b.startMoving, true},
-		{"start guest 102, its twin without Sauh, by hand", b.startByHand, true},
+		{"create and start guest 100", b.startMoving, true},
+		{"start guest 102, an identical guest without Sauh, with bare QMP", b.startByHand, true},
 	}
 	for _, m := range measurements() {
 		if len(only) == 0 || slices.Contains(only, m.name) {
@@ -160,7 +160,7 @@ func (b *bench) compare(ctx context.Context, name string, begin, end func(*bench
 	for n := range b.pairs {
 		pair, sauhErr, handErr := b.movePair(ctx, n, at, to)
 		pairs, errs = append(pairs, pair), append(errs, sauhErr, handErr)
-		b.tell("%d of %d: %s by Sauh, %s by hand", n+1, b.pairs, sayMove(pair.Sauh), sayMove(pair.Hand))
+		b.tell("%d of %d: %s by Sauh, %s by bare QMP", n+1, b.pairs, sayMove(pair.Sauh), sayMove(pair.Hand))
 		if ctx.Err() != nil {
 			break
 		}
@@ -229,7 +229,7 @@ func (b *bench) goToAndFro(ctx context.Context) error {
 		m, err := b.measureMove(ctx, b.moving, at, to, b.moveBySauh)
 		if err != nil {
 			failed++
-			b.tell("move %d: %v", n, err)
+			b.tell("migration %d: %v", n, err)
 			if at, to, err = b.ends(ctx); err != nil {
 				return err
 			}
@@ -239,14 +239,14 @@ func (b *bench) goToAndFro(ctx context.Context) error {
 		if n%ledgerAfter != 0 {
 			continue
 		}
-		if err := b.checkLedger(ctx, b.moving, fmt.Sprintf("move %d", n)); err != nil {
+		if err := b.checkLedger(ctx, b.moving, fmt.Sprintf("migration %d", n)); err != nil {
 			return err
 		}
 		after = b.agentMemory()
 		if before == 0 {
 			before = after
 		}
-		b.tell("%d moves, %d failed; the agents hold %d MiB", n, failed, after>>20)
+		b.tell("%d migrations, %d failed; the agents use %d MiB", n, failed, after>>20)
 	}
 	b.result.Rows = append(b.result.Rows, judgeToAndFro(gaps, failed, b.run.Ledger, before, after)...)
 	return errors.Join(ctx.Err(), b.moving.ledger.stop())

@@ -72,7 +72,7 @@ func (b *bench) drain(ctx context.Context) error {
 		errs = append(errs, g.awaitAnswer(ctx, answerAfterMove))
 		gap = max(gap, probe.Gaps(g.echo.series(), b.clock.boot(begin), b.clock.boot(end+settle)).Longest)
 	}
-	b.tell("%d guests left %s in %s; one by one they came in %s", drained, c.worker, (end - begin).Round(time.Millisecond), single.Round(time.Millisecond))
+	b.tell("drained %d guests from %s in %s; migrating them there one at a time took %s", drained, c.worker, (end - begin).Round(time.Millisecond), single.Round(time.Millisecond))
 	b.result.Rows = append(b.result.Rows, judgeDrain(end-begin, single, gap)...)
 	return errors.Join(errs...)
 }
@@ -84,7 +84,7 @@ const drainParallel = 3
 func judgeDrain(took, single, gap time.Duration) []BenchRow {
 	workload := fmt.Sprintf("drain of %d guests", drained)
 	return []BenchRow{
-		{Workload: workload, What: "total time", Unit: "ms", Sauh: ms(took), Target: fmt.Sprintf("≤ %d ms, the sum of single moves", single.Milliseconds()), Pass: took <= single},
+		{Workload: workload, What: "total time", Unit: "ms", Sauh: ms(took), Target: fmt.Sprintf("≤ %d ms, the sum of the individual migrations", single.Milliseconds()), Pass: took <= single},
 		{Workload: workload, What: "longest gap", Unit: "ms", Sauh: ms(gap), Target: "< 1000 ms", Pass: gap < longestGap},
 	}
 }

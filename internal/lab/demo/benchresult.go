@@ -52,7 +52,7 @@ func compareTotals(workload string, pairs []report.Migration) BenchRow {
 
 // compareRuns compares medians. A move by Sauh that failed fails the row; one by hand that never ended is left out.
 func compareRuns(workload, what string, limit float64, pairs []report.Migration, of func(report.Move) time.Duration) BenchRow {
-	r := BenchRow{Workload: workload, What: what, Unit: "ms", Target: fmt.Sprintf("≤ %g × by hand", limit)}
+	r := BenchRow{Workload: workload, What: what, Unit: "ms", Target: fmt.Sprintf("≤ %g × bare QMP", limit)}
 	var sauh, hand []time.Duration
 	whole := true
 	for _, p := range pairs {
@@ -92,7 +92,7 @@ func judgeToAndFro(gaps []time.Duration, failed int, checks []report.LedgerCheck
 	rows := []BenchRow{
 		{Workload: workload, What: "moves that failed", Sauh: number(float64(failed)), Target: "0", Pass: failed == 0 && len(gaps) == longMoves},
 		{Workload: workload, What: "acknowledged records missing or wrong", Sauh: number(float64(lost + wrong)), Target: "0", Pass: lost+wrong == 0 && len(checks) > 0},
-		{Workload: workload, What: "memory of all agents", Unit: "MiB", Sauh: number(float64(after >> 20)), Target: fmt.Sprintf("%d MiB after %d moves, no growth", before>>20, ledgerAfter)},
+		{Workload: workload, What: "memory of all agents", Unit: "MiB", Sauh: number(float64(after >> 20)), Target: fmt.Sprintf("%d MiB after %d migrations, no growth", before>>20, ledgerAfter)},
 	}
 	rows[2].Pass = before > 0 && float64(after) <= growth*float64(before)
 	if len(gaps) > 0 {

@@ -67,17 +67,17 @@ func (d *demo) dropComparison(ctx context.Context, err error) {
 func (d *demo) twin(node string) (qemu.Spec, error) {
 	text, err := os.ReadFile(d.machines.path(node, filepath.Join("/run/sauh/qemu", d.moving.id.String()+".json")))
 	if err != nil {
-		return qemu.Spec{}, fmt.Errorf("read what %s was started from: %w", d.moving.name(), err)
+		return qemu.Spec{}, fmt.Errorf("read the QEMU configuration of %s: %w", d.moving.name(), err)
 	}
 	var state struct {
 		Spec qemu.Spec `json:"spec"`
 	}
 	if err := json.Unmarshal(text, &state); err != nil {
-		return qemu.Spec{}, fmt.Errorf("read what %s was started from: %w", d.moving.name(), err)
+		return qemu.Spec{}, fmt.Errorf("read the QEMU configuration of %s: %w", d.moving.name(), err)
 	}
 	s := state.Spec
 	if len(s.Disks) != 1 || len(s.NICs) != 1 {
-		return s, fmt.Errorf("%s has %d disks and %d network cards instead of one each", d.moving.name(), len(s.Disks), len(s.NICs))
+		return s, fmt.Errorf("%s has %d disks and %d NICs instead of one each", d.moving.name(), len(s.Disks), len(s.NICs))
 	}
 	id := d.byHand.id
 	s.VMID, s.Name, s.RunDir, s.Incoming, s.Paused = id, "probe"+id.String(), byHandDir, false, false
@@ -131,7 +131,7 @@ func (d *demo) launch(ctx context.Context, node string, incoming bool) error {
 func Launch(ctx context.Context, in io.Reader) error {
 	var s qemu.Spec
 	if err := json.NewDecoder(in).Decode(&s); err != nil {
-		return fmt.Errorf("read what to launch: %w", err)
+		return fmt.Errorf("read launch configuration: %w", err)
 	}
 	if err := os.MkdirAll(s.RunDir, 0o700); err != nil {
 		return err
@@ -165,7 +165,7 @@ func (d *demo) monitorOf(ctx context.Context, node string) (*qmp.Conn, error) {
 	s := qemu.Spec{VMID: d.byHand.id, RunDir: byHandDir}
 	c, err := qmp.Dial(ctx, d.machines.path(node, s.QMPSocket()))
 	if err != nil {
-		return nil, fmt.Errorf("reach %s on %s: %w", d.byHand.name(), node, err)
+		return nil, fmt.Errorf("connect to %s on %s: %w", d.byHand.name(), node, err)
 	}
 	return c, nil
 }
@@ -241,11 +241,11 @@ func (d *demo) moveByHand(ctx context.Context, from, to string) (downtime time.D
 	}
 	defer func() { _ = target.Close() }()
 	if err := errors.Join(d.agreeByHand(ctx, target, to, "server"), d.agreeByHand(ctx, source, from, "client")); err != nil {
-		return 0, fmt.Errorf("have both sides encrypt: %w", err)
+		return 0, fmt.Errorf("enable encryption on both sides: %w", err)
 	}
 	port, err := listenByHand(ctx, target, d.clusterAddress(to))
 	if err != nil {
-		return 0, fmt.Errorf("let the target listen: %w", err)
+		return 0, fmt.Errorf("listen on the target: %w", err)
 	}
 	limits := migrate.Defaults()
 	params := map[string]any{"max-bandwidth": limits.Bandwidth, "downtime-limit": limits.Downtime.Milliseconds()}
@@ -284,7 +284,7 @@ func listenByHand(ctx context.Context, target *qmp.Conn, host string) (port stri
 			return a.Port, nil
 		}
 	}
-	return "", errors.New("QEMU names no port")
+	return "", errors.New("QEMU reported no port")
 }
 
 // lookEvery is often enough for a move of about a second.
@@ -301,7 +301,7 @@ func awaitMigrated(ctx context.Context, source *qmp.Conn) (i migrateInfo, err er
 		case "completed":
 			return i, nil
 		case "failed", "cancelled":
-			return i, fmt.Errorf("the migration %s: %s", i.Status, i.Error)
+			return i, fmt.Errorf("migration %s: %s", i.Status, i.Error)
 		}
 		select {
 		case <-ctx.Done():
@@ -318,7 +318,7 @@ func awaitRunning(ctx context.Context, target *qmp.Conn) error {
 		}
 		err := target.Execute(ctx, "query-status", nil, &s)
 		if err == nil && s.Status != "running" {
-			err = fmt.Errorf("it is %s", s.Status)
+			err = fmt.Errorf("its status is %s", s.Status)
 		}
 		return err
 	})

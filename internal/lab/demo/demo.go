@@ -35,7 +35,7 @@ type Options struct {
 }
 
 // ErrVerdict means that the demonstration ran to its end, and a parameter was not met or a step went wrong.
-var ErrVerdict = errors.New("the demonstration did not reach its targets")
+var ErrVerdict = errors.New("the demo did not meet its targets")
 
 // Run makes the demonstration and writes the report, also of a run that failed or was interrupted. It needs
 // root. Errors: ErrVerdict; any other means that no report could be written.
@@ -75,13 +75,13 @@ func (o *Options) complete() error {
 		o.Name = DefaultName
 	}
 	if o.Out == "" {
-		return model.Invalidf("out", "name a directory for the report")
+		return model.Invalidf("out", "specify a directory for the report")
 	}
 	if os.Geteuid() != 0 {
-		return errors.New("the demonstration needs root: run it with sudo")
+		return errors.New("the demo requires root privileges: use sudo")
 	}
 	if fi, err := os.Stat(o.GuestBinary); err != nil || !fi.Mode().IsRegular() {
-		return model.Invalidf("guest-binary", "%q is not a program: build it with `make build`, or say where it is", o.GuestBinary)
+		return model.Invalidf("guest-binary", "%q is not an executable: build it with `make build`, or specify its path", o.GuestBinary)
 	}
 	var err error
 	o.Out, err = filepath.Abs(o.Out)
@@ -160,18 +160,18 @@ type step struct {
 // story is the whole demonstration.
 func (d *demo) story() []step {
 	return []step{
-		{"build the probe guest's image", d.buildImage, true},
-		{"bring up a machine room of three nodes", d.bringUp, true},
-		{"create a cluster on n1; n2 and n3 join it with a key", d.formCluster, true},
+		{"build the probe guest image", d.buildImage, true},
+		{"start a three-node lab", d.bringUp, true},
+		{"create a cluster on n1 and join n2 and n3 with a join key", d.formCluster, true},
 		{"add the shared storage nas", d.addStorage, true},
-		{"create guests 100 and 101, start and protect them", d.startGuests, true},
+		{"create guests 100 and 101, start them and add them to HA", d.startGuests, true},
 		{"start guest 102, an identical guest without Sauh, for the comparison with bare QMP", d.startComparison, true},
-		{"let the guests stream, serve files and keep ledgers", d.startWorkload, true},
+		{"start the workload: streams, downloads and ledger writes", d.startWorkload, true},
 		{fmt.Sprintf("live-migrate guest 100 %d times, and guest 102 with bare QMP in between", moves), d.moveBackAndForth, false},
 		{"check that streams and downloads survived", d.endTransfers, false},
 		{"cut the power of a plain worker that runs guest 101, with BMCs as fence devices", d.failWorker, false},
 		{"cut the power of the HA manager and store leader that runs guest 101, without fence devices", d.failLeader, false},
-		{"look at the end: all nodes online, quorate, every acknowledged record there", d.checkEnd, false},
+		{"check the final state: all nodes online and quorate, all acknowledged records present", d.checkEnd, false},
 	}
 }
 
@@ -276,15 +276,15 @@ func (d *demo) tearDown(ctx context.Context) error {
 		return keepErr
 	}
 	if _, err := d.room.Down(ctx, false); err != nil {
-		return errors.Join(keepErr, fmt.Errorf("remove the room: %w", err))
+		return errors.Join(keepErr, fmt.Errorf("remove the lab: %w", err))
 	}
-	d.say("the room is removed")
+	d.say("lab removed")
 	return keepErr
 }
 
 func (d *demo) sayHowToLook() {
 	fmt.Fprintf(d.Stdout, `
-The room stays up. Look at it with
+The lab is still running. Inspect it with
   %[1]s status
   %[1]s exec n1 -- sauh cluster status
   %[1]s exec n1 -- sauh vm list

@@ -128,7 +128,7 @@ func TestARunThatWasCutShortStillHasItsReport(t *testing.T) {
 	if err := d.prepareOut(); err != nil {
 		t.Fatal(err)
 	}
-	d.perform(t.Context(), []step{{"bring up a machine room", func(context.Context) error { return errors.New("no root") }, true}})
+	d.perform(t.Context(), []step{{"start a three-node lab", func(context.Context) error { return errors.New("no root") }, true}})
 	d.stopBackground()
 	d.finish()
 	if err := d.writeReport(); err != nil {
@@ -139,7 +139,7 @@ func TestARunThatWasCutShortStillHasItsReport(t *testing.T) {
 			t.Errorf("%s does not say why (%v)", f, err)
 		}
 	}
-	for _, want := range []string{"verdict: FAIL", "not measured", "bring up a machine room\n  no root"} {
+	for _, want := range []string{"verdict: FAIL", "not measured", "start a three-node lab\n  no root"} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("the table does not say %q:\n%s", want, out)
 		}
@@ -251,7 +251,7 @@ func TestAnotherIdentityDiffersInOneDigit(t *testing.T) {
 
 func TestWaitingEndsWithTheLastReason(t *testing.T) {
 	err := await(t.Context(), "a miracle", time.Millisecond, time.Millisecond, func(context.Context) error { return errors.New("none came") })
-	if err == nil || err.Error() != "a miracle: not within 1ms: none came" {
+	if err == nil || err.Error() != "waiting for a miracle: timed out after 1ms: none came" {
 		t.Errorf("got %v", err)
 	}
 	if err := await(t.Context(), "nothing", 0, time.Second, func(context.Context) error { return nil }); err != nil {

@@ -82,7 +82,7 @@ func (d *demo) bring(ctx context.Context, g *guest, node string) error {
 		return err
 	}
 	d.tell("%s migrated live from %s to %s: %s", g.name(), at, node, sayMove(m))
-	return d.checkLedger(ctx, g, "its move to "+node)
+	return d.checkLedger(ctx, g, "its migration to "+node)
 }
 
 // keepAway moves a guest off a node, to whichever is neither manager nor leader if there is a choice.
@@ -106,9 +106,9 @@ func (d *demo) together(ctx context.Context) (string, error) {
 		case st.Leader == st.Manager && st.Leader != "":
 			return st.Leader, nil
 		case try == togetherTries:
-			return "", fmt.Errorf("no node is manager and leader: %s is the one and %s the other, after %d restarts of leaders' agents", st.Manager, st.Leader, try)
+			return "", fmt.Errorf("no node is both HA manager and store leader: %s is the manager and %s the leader after %d agent restarts", st.Manager, st.Leader, try)
 		}
-		d.tell("%s is the manager and %s the leader: restarting the agent of %s", st.Manager, st.Leader, st.Leader)
+		d.tell("%s is the HA manager and %s the store leader: restarting the agent on %s", st.Manager, st.Leader, st.Leader)
 		if err := d.restartAgent(ctx, st.Leader); err != nil {
 			return "", err
 		}
@@ -124,12 +124,12 @@ func (d *demo) restartAgent(ctx context.Context, node string) error {
 	d.openWindow("agent of " + node + " restarted")
 	defer d.closeWindow()
 	if out, err := d.room.Exec(ctx, node, "sh", "-c", `kill -TERM "$0"`, strconv.Itoa(in.AgentPID)).CombinedOutput(); err != nil {
-		return fmt.Errorf("end the agent of %s: %w: %s", node, err, out)
+		return fmt.Errorf("stop the agent on %s: %w: %s", node, err, out)
 	}
-	return await(ctx, "the agent of "+node, memberLimit, 100*time.Millisecond, func(ctx context.Context) error {
+	return await(ctx, "the agent on "+node, memberLimit, 100*time.Millisecond, func(ctx context.Context) error {
 		now, err := d.machines.on(node).NodeInfo(ctx, client.LocalNode)
 		if err == nil && now.AgentPID == in.AgentPID {
-			err = errors.New("it has not ended yet")
+			err = errors.New("it has not exited yet")
 		}
 		if err != nil {
 			return err
@@ -144,7 +144,7 @@ func (d *demo) failNode(ctx context.Context, kind, node string) error {
 		return err
 	}
 	f := &report.Failover{Kind: kind, Node: node, Guest: d.failing.name(), Roles: d.roles(ctx, node)}
-	d.tell("cutting %s: %s", node, f.Roles)
+	d.tell("cutting the power of %s: %s", node, f.Roles)
 	d.openWindow(fmt.Sprintf("%s (%s) without power", node, kind))
 	if err := d.cut(ctx, f); err != nil {
 		d.closeWindow()
@@ -159,7 +159,7 @@ func (d *demo) failNode(ctx context.Context, kind, node string) error {
 
 // ready waits until the cluster is whole and the guest protected, and looks once more at who is who.
 func (d *demo) ready(ctx context.Context, kind, node string) error {
-	if err := await(ctx, "a whole cluster before the cut", memberLimit, 200*time.Millisecond, d.machines.allComplete); err != nil {
+	if err := await(ctx, "a healthy cluster before the power cut", memberLimit, 200*time.Millisecond, d.machines.allComplete); err != nil {
 		return err
 	}
 	if err := d.awaitProtected(ctx, d.failing); err != nil {
@@ -196,7 +196,7 @@ func (d *demo) cut(ctx context.Context, f *report.Failover) error {
 	f.Cut = d.clock.ofTime(res.CutAt)
 	d.place(d.failing, "", f.Cut)
 	d.endSpan(f.Node, f.Cut)
-	d.span(f.Node, report.Span{From: f.Cut, Kind: "off", Label: "no power"})
+	d.span(f.Node, report.Span{From: f.Cut, Kind: "off", Label: "powered off"})
 	if d.failing.copied { // new records would take the places of those that are lost
 		return d.failing.ledger.stop()
 	}
@@ -206,13 +206,13 @@ func (d *demo) cut(ctx context.Context, f *report.Failover) error {
 // recovery watches the guest come back, and then compares its ledger.
 func (d *demo) recovery(ctx context.Context, f *report.Failover) error {
 	witness := slices.DeleteFunc(slices.Clone(d.run.Nodes), func(n string) bool { return n == f.Node })
-	err := await(ctx, "a new QEMU and an answer of "+f.Guest, recoverLimit, 100*time.Millisecond, func(ctx context.Context) error {
+	err := await(ctx, "a new QEMU process and a response from "+f.Guest, recoverLimit, 100*time.Millisecond, func(ctx context.Context) error {
 		return d.lookForGuest(ctx, f, witness)
 	})
 	if err != nil {
 		return err
 	}
-	d.tell("%s: QEMU started on %s %.2f s after the cut, first answer after %.2f s", f.Guest, f.To, (f.Started - f.Cut).Seconds(), (f.Answered - f.Cut).Seconds())
+	d.tell("%s: QEMU started on %s %.2f s after the power cut, first response after %.2f s", f.Guest, f.To, (f.Started - f.Cut).Seconds(), (f.Answered - f.Cut).Seconds())
 	return d.checkLedger(ctx, d.failing, "the power cut of "+f.Node)
 }
 
@@ -230,7 +230,7 @@ func (d *demo) lookForGuest(ctx context.Context, f *report.Failover, witness []s
 		}
 	}
 	if f.Started == 0 {
-		return errors.New("no QEMU of it runs on any other node")
+		return errors.New("no other node is running its QEMU process")
 	}
 	at, ok := probe.FirstAnswer(d.failing.echo.series(), d.clock.boot(f.Started))
 	if !ok {
@@ -238,7 +238,7 @@ func (d *demo) lookForGuest(ctx context.Context, f *report.Failover, witness []s
 		if now, ok := d.startOf(f.To, d.failing); !ok || now != f.Started {
 			f.Started, f.To = 0, ""
 		}
-		return fmt.Errorf("it runs on %s and does not answer", f.To)
+		return fmt.Errorf("it is running on %s but not responding", f.To)
 	}
 	f.Answered = d.clock.of(at)
 	return nil
@@ -279,7 +279,7 @@ func (d *demo) startOf(node string, g *guest) (time.Duration, bool) {
 func (d *demo) bringBack(ctx context.Context, f *report.Failover) error {
 	at := d.clock.now()
 	if _, err := d.room.Power(ctx, f.Node, lab.PowerOn); err != nil {
-		return fmt.Errorf("switch %s on: %w", f.Node, err)
+		return fmt.Errorf("power on %s: %w", f.Node, err)
 	}
 	f.PowerOn = at
 	d.endSpan(f.Node, at)
@@ -288,12 +288,12 @@ func (d *demo) bringBack(ctx context.Context, f *report.Failover) error {
 		return err
 	}
 	d.setOff(f.Node, false)
-	err := await(ctx, f.Node+" as a member again", memberLimit, 100*time.Millisecond, d.machines.allComplete)
+	err := await(ctx, f.Node+" to rejoin the cluster", memberLimit, 100*time.Millisecond, d.machines.allComplete)
 	if err != nil {
 		return err
 	}
 	f.Member = d.clock.now()
-	d.tell("%s is a member again %.1f s after its power came back", f.Node, (f.Member - f.PowerOn).Seconds())
+	d.tell("%s rejoined the cluster %.1f s after power-on", f.Node, (f.Member - f.PowerOn).Seconds())
 	return nil
 }
 
@@ -318,7 +318,7 @@ func (d *demo) checkEnd(ctx context.Context) error {
 	for _, g := range []*guest{d.moving, d.failing} {
 		errs = append(errs, d.checkLedger(ctx, g, "everything"))
 	}
-	errs = append(errs, await(ctx, "a whole cluster at the end", memberLimit, 200*time.Millisecond, d.machines.allComplete))
+	errs = append(errs, await(ctx, "a healthy cluster at the end of the run", memberLimit, 200*time.Millisecond, d.machines.allComplete))
 	for _, g := range []*guest{d.moving, d.failing} {
 		errs = append(errs, g.awaitAnswer(ctx, bootLimit))
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 func TestTheFenceMethodIsTheOneThatAManagerLoggedLast(t *testing.T) {
-	const byBMC = "redfish: n3-bmc says that n3 has no power"
+	const byBMC = "redfish: n3-bmc reports that n3 is powered off"
 	// The lease is recognized by its wording, so take that from its source.
 	observer := lease.NewObserver(lease.DefaultParams(), "n1")
 	observer.Note("n3", model.Live{}, 1, 0)

@@ -66,7 +66,7 @@ func (d *demo) checkLedger(ctx context.Context, g *guest, after string) error {
 		err = fmt.Errorf("verify the ledger of %s: %w", g.name(), err)
 	case g.copied && check.Wrong == 0:
 	case !check.OK():
-		err = fmt.Errorf("ledger of %s: of %d acknowledged records %d are lost and %d wrong: %+v", g.name(), check.Acknowledged, check.Lost, check.Wrong, v.Faults)
+		err = fmt.Errorf("ledger of %s: of %d acknowledged records, %d are lost and %d are wrong: %+v", g.name(), check.Acknowledged, check.Lost, check.Wrong, v.Faults)
 	}
 	if again := d.startLedger(g); err == nil {
 		err = again
@@ -87,7 +87,7 @@ func (d *demo) verify(ctx context.Context, g *guest) (v probe.Verdict, err error
 		return v, fmt.Errorf("%w: %s", runErr, bytes.TrimSpace(said.Bytes()))
 	}
 	if err := json.Unmarshal(out.Bytes(), &v); err != nil {
-		return v, fmt.Errorf("answer of the verifier for %s: %w", filepath.Base(g.ledger.files[0]), err)
+		return v, fmt.Errorf("parse verifier output for %s: %w", filepath.Base(g.ledger.files[0]), err)
 	}
 	return v, nil
 }

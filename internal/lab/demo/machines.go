@@ -34,7 +34,7 @@ func newMachines(ctx context.Context, r *lab.Room) (*machines, error) {
 func (m *machines) refresh(ctx context.Context) error {
 	st, err := m.room.Status(ctx)
 	if err != nil {
-		return fmt.Errorf("look at the room: %w", err)
+		return fmt.Errorf("read lab status: %w", err)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -142,7 +142,7 @@ func await(ctx context.Context, what string, limit, every time.Duration, check f
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s: not within %s: %w", what, limit, err)
+			return fmt.Errorf("waiting for %s: timed out after %s: %w", what, limit, err)
 		case <-tick.C:
 		}
 	}

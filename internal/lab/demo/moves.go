@@ -50,7 +50,7 @@ func (d *demo) moveBackAndForth(ctx context.Context) error {
 		if ctx.Err() != nil {
 			break
 		}
-		if err := d.checkLedger(ctx, d.moving, fmt.Sprintf("move %d", n+1)); err != nil {
+		if err := d.checkLedger(ctx, d.moving, fmt.Sprintf("migration %d", n+1)); err != nil {
 			errs = append(errs, err)
 		}
 		if now, err := d.machines.where(ctx, d.run.Nodes[0], d.moving.id); err == nil && now == to {
@@ -94,7 +94,7 @@ func (d *demo) measureMove(ctx context.Context, g *guest, from, to string, do mo
 	d.span("moves", report.Span{From: m.Begin, To: m.End, Kind: "move", Label: fmt.Sprintf("%s %s → %s", g.name(), from, to)})
 	if err != nil {
 		m.Err = err.Error()
-		return m, fmt.Errorf("move %s from %s to %s: %w", g.name(), from, to, err)
+		return m, fmt.Errorf("migrate %s from %s to %s: %w", g.name(), from, to, err)
 	}
 	d.place(g, to, m.End)
 	if err := rest(ctx, settle); err != nil {
@@ -103,7 +103,7 @@ func (d *demo) measureMove(ctx context.Context, g *guest, from, to string, do mo
 	// A gap that has no end yet is measured to its end.
 	if err := g.awaitAnswer(ctx, answerAfterMove); err != nil {
 		m.Err = err.Error()
-		return m, fmt.Errorf("move %s from %s to %s: %w", g.name(), from, to, err)
+		return m, fmt.Errorf("migrate %s from %s to %s: %w", g.name(), from, to, err)
 	}
 	d.cutOut(g, &m)
 	return m, nil

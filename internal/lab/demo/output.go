@@ -27,7 +27,7 @@ func (d *demo) prepareOut() error {
 		}
 	}
 	if err := os.MkdirAll(probes, 0o755); err != nil {
-		return fmt.Errorf("make %s: %w", d.Out, err)
+		return fmt.Errorf("create %s: %w", d.Out, err)
 	}
 	return nil
 }
@@ -43,7 +43,7 @@ func (d *demo) logsPath() string { return filepath.Join(d.Out, "logs") }
 func (d *demo) keepLogs() error {
 	for _, n := range d.run.Nodes {
 		if err := os.CopyFS(filepath.Join(d.logsPath(), n), os.DirFS(d.room.Log(n))); err != nil {
-			return fmt.Errorf("keep the logs of %s: %w", n, err)
+			return fmt.Errorf("save the logs of %s: %w", n, err)
 		}
 	}
 	return nil
@@ -93,7 +93,7 @@ func (d *demo) writeReport() error {
 func printTable(w io.Writer, r *report.Run) {
 	fmt.Fprintln(w)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "PARAMETER\tMEASURED HOW\tTARGET\tMEASURED\tVERDICT\tREFERENCE")
+	fmt.Fprintln(t, "PARAMETER\tCHECK\tTARGET\tMEASURED\tVERDICT\tREFERENCE")
 	for _, p := range r.Parameters {
 		name := p.Name
 		for _, c := range p.Checks {
@@ -114,7 +114,7 @@ func printTable(w io.Writer, r *report.Run) {
 			f.Node, f.Kind, f.FencedBy, formatSeconds(f.ToStart()), formatSeconds(f.Boot()), formatSeconds(f.ToAnswer()))
 	}
 	_ = t.Flush() // standard output that is gone has nobody to tell
-	fmt.Fprintln(w, "\nOnly the targets decide the verdict. A reference is what a fast, idle machine reaches.")
+	fmt.Fprintln(w, "\nOnly the targets decide the verdict. Reference values are what a fast, idle machine achieves.")
 	printProblems(w, "warning", r.Warnings)
 	printProblems(w, "failed", r.Failures)
 	fmt.Fprintf(w, "\nverdict: %s, after %s\n", passFail(r.Passed()), r.Length.Round(time.Second))

@@ -82,7 +82,7 @@ func (d *demo) needs(g *guest, p *prober) {
 		if p.stopping.Load() {
 			return
 		}
-		err := fmt.Errorf("the probe that writes %s ended by itself: %w", filepath.Base(p.file.Name()), p.err)
+		err := fmt.Errorf("the probe that writes %s exited unexpectedly: %w", filepath.Base(p.file.Name()), p.err)
 		if g.optional {
 			d.warn(ctx, comparisonStep, err)
 			return

@@ -93,7 +93,7 @@ func (d *demo) bringUp(ctx context.Context) error {
 	}
 	d.run.Nodes = d.machines.names()
 	for _, n := range d.run.Nodes {
-		err := await(ctx, "the agent of "+n, agentLimit, 50*time.Millisecond, func(ctx context.Context) error {
+		err := await(ctx, "the agent on "+n, agentLimit, 50*time.Millisecond, func(ctx context.Context) error {
 			_, err := d.machines.on(n).Version(ctx)
 			return err
 		})
@@ -102,7 +102,7 @@ func (d *demo) bringUp(ctx context.Context) error {
 		}
 		d.span(n, report.Span{From: d.clock.now(), Kind: "on"})
 	}
-	d.inBackground("measure the nodes' load", d.watchLoad)
+	d.inBackground("measure node load", d.watchLoad)
 	return nil
 }
 
@@ -113,7 +113,7 @@ func (d *demo) removeOldRoom(ctx context.Context) error {
 		_, err = lab.Down(ctx, d.Name, false)
 		return err
 	}
-	d.tell("removing the room %s of an earlier run", d.Name)
+	d.tell("removing lab %s left by an earlier run", d.Name)
 	_, err := lab.Down(ctx, d.Name, false)
 	return err
 }
@@ -127,14 +127,14 @@ func (d *demo) formCluster(ctx context.Context) error {
 	for _, n := range d.run.Nodes[1:] {
 		key, err := d.machines.on(first).ClusterKey(ctx, joinKeyLife)
 		if err != nil {
-			return fmt.Errorf("make a join key on %s: %w", first, err)
+			return fmt.Errorf("create a join key on %s: %w", first, err)
 		}
 		if err := d.machines.on(n).Join(ctx, key.Key, ""); err != nil {
-			return fmt.Errorf("%s joins: %w", n, err)
+			return fmt.Errorf("join %s: %w", n, err)
 		}
 		d.tell("%s joined", n)
 	}
-	if err := await(ctx, "a quorate cluster of all nodes", agentLimit, 100*time.Millisecond, d.machines.allComplete); err != nil {
+	if err := await(ctx, "a quorate cluster with all nodes", agentLimit, 100*time.Millisecond, d.machines.allComplete); err != nil {
 		return err
 	}
 	d.inBackground("poll the quorum", d.watchQuorum)
@@ -148,7 +148,7 @@ func (d *demo) formCluster(ctx context.Context) error {
 const clusterName = "demo"
 
 func (d *demo) createCluster(ctx context.Context, node string) error {
-	return await(ctx, "create the cluster on "+node, agentLimit, 200*time.Millisecond, func(ctx context.Context) error {
+	return await(ctx, "cluster creation on "+node, agentLimit, 200*time.Millisecond, func(ctx context.Context) error {
 		err := d.machines.on(node).CreateCluster(ctx, api.CreateClusterRequest{Name: clusterName})
 		if errors.Is(err, model.ErrExists) {
 			return nil // an attempt whose answer was lost
@@ -160,10 +160,10 @@ func (d *demo) createCluster(ctx context.Context, node string) error {
 // awaitAccel waits until each node knows how it can run guests.
 func (d *demo) awaitAccel(ctx context.Context) error {
 	for _, n := range d.run.Nodes {
-		err := await(ctx, "the accelerator of "+n, accelLimit, 250*time.Millisecond, func(ctx context.Context) error {
+		err := await(ctx, "accelerator detection on "+n, accelLimit, 250*time.Millisecond, func(ctx context.Context) error {
 			in, err := d.machines.on(n).NodeInfo(ctx, client.LocalNode)
 			if err == nil && in.Accel == "" {
-				err = errors.New("it is still being found out")
+				err = errors.New("detection is still in progress")
 			}
 			d.run.Host.Accel, d.run.Host.QEMU = in.Accel, in.QEMU
 			return err
@@ -224,7 +224,7 @@ func (d *demo) startGuests(ctx context.Context) error {
 			return err
 		}
 		if err := d.machines.on(p.node).HAAdd(ctx, api.HAResource{SID: p.g.id.SID(), State: "started"}); err != nil {
-			return fmt.Errorf("protect %s: %w", p.g.name(), err)
+			return fmt.Errorf("add %s to HA: %w", p.g.name(), err)
 		}
 	}
 	for _, g := range []*guest{d.moving, d.failing} {
@@ -262,7 +262,7 @@ func (d *demo) cast(ctx context.Context) (cast, error) {
 		}
 	}
 	if c.worker == "" || c.home == "" || c.away == "" {
-		return c, fmt.Errorf("three nodes do not suffice for the roles %+v", c)
+		return c, fmt.Errorf("three nodes are not enough for the roles %+v", c)
 	}
 	return c, nil
 }
@@ -309,7 +309,7 @@ func waitTask(ctx context.Context, c *client.Client, upid string) error {
 
 // awaitProtected waits until the guest's QEMU is under the guard: from then on it may be taken over.
 func (d *demo) awaitProtected(ctx context.Context, g *guest) error {
-	return await(ctx, "the protection of "+g.name(), agentLimit, 200*time.Millisecond, func(ctx context.Context) error {
+	return await(ctx, "HA to manage "+g.name(), agentLimit, 200*time.Millisecond, func(ctx context.Context) error {
 		st, err := d.machines.on(d.run.Nodes[0]).HAStatus(ctx)
 		if err != nil {
 			return err
@@ -326,9 +326,9 @@ func (d *demo) awaitProtected(ctx context.Context, g *guest) error {
 // awaitAnswer waits for an echo that is sent from now on.
 func (g *guest) awaitAnswer(ctx context.Context, limit time.Duration) error {
 	from := probe.Now()
-	return await(ctx, "an answer of "+g.name(), limit, 50*time.Millisecond, func(context.Context) error {
+	return await(ctx, "a response from "+g.name(), limit, 50*time.Millisecond, func(context.Context) error {
 		if _, ok := probe.FirstAnswer(g.echo.series(), from); !ok {
-			return errors.New("none came")
+			return errors.New("no response received")
 		}
 		return nil
 	})

@@ -56,7 +56,7 @@ type comparison struct {
 func CompareStorages(ctx context.Context, o StoragesOptions) (r report.Comparison, err error) {
 	for _, name := range o.Only {
 		if !slices.Contains(StorageNames(), name) {
-			return r, model.Invalidf("only", "there is no storage %q to compare; there are %s", name, strings.Join(StorageNames(), ", "))
+			return r, model.Invalidf("only", "unknown storage %q: use %s", name, strings.Join(StorageNames(), ", "))
 		}
 	}
 	if err := o.complete(); err != nil {
@@ -73,11 +73,11 @@ func CompareStorages(ctx context.Context, o StoragesOptions) (r report.Compariso
 
 func (c *comparison) story(only []string) []step {
 	steps := []step{
-		{"build the probe guest's image", c.buildImage, true},
-		{"bring up a machine room of three nodes", c.bringUp, true},
-		{"create a cluster on n1; n2 and n3 join it with a key", c.formCluster, true},
-		{"add the shared storage nas, where the guest waits in between", c.addStorage, true},
-		{"create guest 100 and start it", c.startGuest, true},
+		{"build the probe guest image", c.buildImage, true},
+		{"start a three-node lab", c.bringUp, true},
+		{"create a cluster on n1 and join n2 and n3 with a join key", c.formCluster, true},
+		{"add the shared storage nas, which holds the guest between measurements", c.addStorage, true},
+		{"create and start guest 100", c.startGuest, true},
 	}
 	for _, b := range backends() {
 		if len(only) == 0 || slices.Contains(only, b.name) {
@@ -214,7 +214,7 @@ func (c *comparison) diskSpeed(ctx context.Context, g *guest) (s probeguest.Disk
 		return s, err
 	}
 	if err := json.Unmarshal(text, &s); err != nil {
-		return s, fmt.Errorf("read what %s measured: %w", g.name(), err)
+		return s, fmt.Errorf("read the disk benchmark result of %s: %w", g.name(), err)
 	}
 	return s, nil
 }
@@ -226,9 +226,9 @@ func copies(g *guest) string { return g.id.String() + "-0" }
 func (c *comparison) beginCopies(ctx context.Context, g *guest, from, to, schedule string) error {
 	on := c.machines.on(from)
 	if err := on.AddReplication(ctx, copies(g), map[string]string{"target": to, "schedule": schedule}); err != nil {
-		return fmt.Errorf("copy the disk of %s to %s: %w", g.name(), to, err)
+		return fmt.Errorf("replicate the disk of %s to %s: %w", g.name(), to, err)
 	}
-	err := await(ctx, "the first copy of the disk", taskLimit, 200*time.Millisecond, func(ctx context.Context) error {
+	err := await(ctx, "the initial sync of the disk", taskLimit, 200*time.Millisecond, func(ctx context.Context) error {
 		all, err := on.Replications(ctx)
 		if err == nil && (len(all) != 1 || all[0].State.Sync == 0) {
 			err = fmt.Errorf("%+v", all)
@@ -236,7 +236,7 @@ func (c *comparison) beginCopies(ctx context.Context, g *guest, from, to, schedu
 		return err
 	})
 	if err == nil {
-		c.tell("%s has a first copy of the disk of %s", to, g.name())
+		c.tell("%s has an initial replica of the disk of %s", to, g.name())
 	}
 	return err
 }
@@ -245,7 +245,7 @@ func (c *comparison) beginCopies(ctx context.Context, g *guest, from, to, schedu
 func (c *comparison) copyAgain(ctx context.Context, g *guest) (seconds float64, err error) {
 	seconds, err = c.timed(ctx, c.home, func(on *client.Client) (string, error) { return on.RunReplication(ctx, c.home, copies(g)) })
 	if err != nil {
-		return 0, fmt.Errorf("copy what the guest wrote: %w", err)
+		return 0, fmt.Errorf("sync the guest's writes: %w", err)
 	}
 	return seconds, c.endCopies(ctx, g)
 }
@@ -253,9 +253,9 @@ func (c *comparison) copyAgain(ctx context.Context, g *guest) (seconds float64, 
 func (c *comparison) endCopies(ctx context.Context, g *guest) error {
 	on := c.machines.on(c.home)
 	if err := on.RemoveReplication(ctx, copies(g), false, false); err != nil {
-		return fmt.Errorf("end the copies of %s: %w", g.name(), err)
+		return fmt.Errorf("remove the replication job of %s: %w", g.name(), err)
 	}
-	return await(ctx, "the end of the copies", taskLimit, 200*time.Millisecond, func(ctx context.Context) error {
+	return await(ctx, "the removal of the replication job", taskLimit, 200*time.Millisecond, func(ctx context.Context) error {
 		all, err := on.Replications(ctx)
 		if err == nil && len(all) > 0 {
 			err = fmt.Errorf("%+v", all)
@@ -272,7 +272,7 @@ func (c *comparison) copyDisk(ctx context.Context, figures map[string]float64) e
 		what, key string
 		begin     func(*client.Client) (string, error)
 	}{
-		{"make a snapshot", "snapshot_s", func(on *client.Client) (string, error) {
+		{"create a snapshot", "snapshot_s", func(on *client.Client) (string, error) {
 			return on.CreateSnapshot(ctx, c.home, id, api.SnapshotRequest{Name: snapshot})
 		}},
 		{"clone the guest", "clone_s", func(on *client.Client) (string, error) {
@@ -322,7 +322,7 @@ func (c *comparison) loseNode(ctx context.Context, b backend, figures map[string
 		}
 	}
 	if roles.worker == c.server {
-		return fmt.Errorf("%s would lose its power, and it serves NFS: the store has another leader by now, so measure again", c.server)
+		return fmt.Errorf("cannot cut the power of %s because it serves NFS: the store leader has changed; run the benchmark again", c.server)
 	}
 	if err := c.protect(ctx, roles, b); err != nil {
 		return err
@@ -369,7 +369,7 @@ func (c *comparison) protect(ctx context.Context, roles cast, b backend) error {
 		return err
 	} else if at != node {
 		if _, err := c.migrate(ctx, g, at, node); err != nil {
-			return fmt.Errorf("bring %s to %s: %w", g.name(), node, err)
+			return fmt.Errorf("migrate %s to %s: %w", g.name(), node, err)
 		}
 		c.place(g, node, c.clock.now())
 	}
@@ -384,7 +384,7 @@ func (c *comparison) protect(ctx context.Context, roles cast, b backend) error {
 	}
 	if first { // afterwards: HA has a guest for itself while it begins to protect it
 		if err := c.machines.on(node).HAAdd(ctx, api.HAResource{SID: g.id.SID(), State: "started"}); err != nil {
-			return fmt.Errorf("protect %s: %w", g.name(), err)
+			return fmt.Errorf("add %s to HA: %w", g.name(), err)
 		}
 	}
 	if err := c.awaitProtected(ctx, g); err != nil {

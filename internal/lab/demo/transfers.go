@@ -50,9 +50,9 @@ func (d *demo) endStream(s *stream) report.Transfer {
 	case sum.Broken:
 		t.Reason = sum.Reason
 	case sum.Wrong > 0:
-		t.Reason = fmt.Sprintf("%d chunks are wrong", sum.Wrong)
+		t.Reason = fmt.Sprintf("%d chunks are corrupt", sum.Wrong)
 	case sum.Chunks == 0:
-		t.Reason = "nothing came"
+		t.Reason = "no data received"
 	default:
 		t.OK = true
 	}
@@ -114,7 +114,7 @@ func (d *demo) download(ctx context.Context, g *guest, n uint64) report.Transfer
 	case sum.Broken:
 		t.Reason = sum.Reason
 	case !sum.OK:
-		t.Reason = fmt.Sprintf("%d of %d bytes came, with the hash %s instead of %s", sum.Bytes, sum.Size, sum.SHA256, sum.Expected)
+		t.Reason = fmt.Sprintf("received %d of %d bytes, with hash %s instead of %s", sum.Bytes, sum.Size, sum.SHA256, sum.Expected)
 	}
 	return t
 }
@@ -128,7 +128,7 @@ func (w *downloads) end(ctx context.Context) ([]report.Transfer, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	case <-limit:
-		return nil, fmt.Errorf("the last download from %s does not end within %s", w.guest.name(), taskLimit)
+		return nil, fmt.Errorf("the last download from %s did not finish within %s", w.guest.name(), taskLimit)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -171,7 +171,7 @@ func (d *demo) endTransfers(ctx context.Context) error {
 			right++
 		}
 	}
-	d.tell("%d downloads of %d MiB from %s, all hashes checked", right, downloadMiB, d.moving.name())
+	d.tell("%d downloads of %d MiB from %s, all hashes verified", right, downloadMiB, d.moving.name())
 	d.warn(ctx, comparisonStep, errors.Join(twinErr, d.endByHand(ctx)))
 	return err
 }

@@ -25,11 +25,11 @@ func (c *comparison) usage(ctx context.Context, daemons []string) (u usage, err 
 	for _, n := range st.Nodes {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/net/dev", n.PID))
 		if err != nil {
-			return u, fmt.Errorf("look what %s has sent: %w", n.Node, err)
+			return u, fmt.Errorf("read the traffic counters of %s: %w", n.Node, err)
 		}
 		sent, err := sentBy("eth1", string(text))
 		if err != nil {
-			return u, fmt.Errorf("look what %s has sent: %w", n.Node, err)
+			return u, fmt.Errorf("read the traffic counters of %s: %w", n.Node, err)
 		}
 		u.sent += sent
 		for _, pid := range n.PIDs {
@@ -52,5 +52,5 @@ func sentBy(card, text string) (int64, error) {
 			return strconv.ParseInt(f[8], 10, 64)
 		}
 	}
-	return 0, fmt.Errorf("there is no card %s", card)
+	return 0, fmt.Errorf("interface %s not found", card)
 }

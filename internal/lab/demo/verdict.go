@@ -75,7 +75,7 @@ func judgeStability(polls []report.Poll) report.Parameter {
 		note += fmt.Sprintf(", slowest response %d ms", slowest.Milliseconds())
 	}
 	if inFault > 0 {
-		note += fmt.Sprintf("; within faults, for information, %d of %d", quorateInFault, inFault)
+		note += fmt.Sprintf("; %d of %d during faults (informational)", quorateInFault, inFault)
 	}
 	return parameter("cluster stability", "quorate 100 %", "of the polls quorate", "%", measured, report.Check{
 		Name: "quorate, polled each second on every living node", Target: "100 %", Unit: "%", Measured: measured,
@@ -164,7 +164,7 @@ func checkTransfers(all []report.Transfer) report.Check {
 		c.Measured = number(float64(broken))
 	}
 	c.Pass = streams > 0 && files > 0 && broken == 0
-	c.Note = fmt.Sprintf("%d stream over one connection, %d downloads", streams, files)
+	c.Note = fmt.Sprintf("%d stream over a single connection, %d downloads", streams, files)
 	return c
 }
 
@@ -246,7 +246,7 @@ func judgeLedger(checks []report.LedgerCheck) report.Parameter {
 	}
 	c.Note = fmt.Sprintf("%d records acknowledged, %d comparisons", acknowledged, len(checks)-unreadable)
 	if unreadable > 0 {
-		c.Note += fmt.Sprintf(", and %d that could not be made", unreadable)
+		c.Note += fmt.Sprintf(", and %d that could not be completed", unreadable)
 	}
 	if len(checks) > unreadable {
 		c.Measured = number(float64(lost + wrong))

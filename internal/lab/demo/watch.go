@@ -53,7 +53,7 @@ func (d *demo) pollNode(ctx context.Context, node string) {
 	case ctx.Err() != nil:
 		return
 	case err != nil && asked.Err() != nil:
-		p.Reason = "no answer within " + pollTimeout.String()
+		p.Reason = "no response within " + pollTimeout.String()
 	case err != nil:
 		p.Reason = err.Error()
 	case !st.Quorate:
@@ -211,18 +211,18 @@ func readProcess(pid int) (process, error) {
 func parseStat(text []byte) (process, error) {
 	open, end := bytes.IndexByte(text, '('), bytes.LastIndexByte(text, ')')
 	if open < 0 || end < open {
-		return process{}, fmt.Errorf("read process: %q", text)
+		return process{}, fmt.Errorf("parse process stat: %q", text)
 	}
 	// The name may hold blanks and parentheses; the fields after it are counted from 3.
 	f := strings.Fields(string(text[end+1:]))
 	if len(f) < 22 {
-		return process{}, fmt.Errorf("read process: %d fields", len(f))
+		return process{}, fmt.Errorf("parse process stat: %d fields", len(f))
 	}
 	user, err1 := strconv.ParseUint(f[11], 10, 64)
 	system, err2 := strconv.ParseUint(f[12], 10, 64)
 	pages, err3 := strconv.ParseInt(f[21], 10, 64)
 	if err1 != nil || err2 != nil || err3 != nil {
-		return process{}, fmt.Errorf("read process: %q", text)
+		return process{}, fmt.Errorf("parse process stat: %q", text)
 	}
 	return process{name: string(text[open+1 : end]), ticks: user + system, rss: pages * int64(os.Getpagesize())}, nil
 }

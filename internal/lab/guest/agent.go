@@ -64,7 +64,7 @@ func (g *Guest) serveAgent(ctx context.Context, powerOff func()) error {
 	}
 	f, err := os.OpenFile(device, os.O_RDWR|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return fmt.Errorf("open port of the guest agent: %w", err)
+		return fmt.Errorf("open guest agent port: %w", err)
 	}
 	defer f.Close()
 	defer context.AfterFunc(ctx, func() { _ = f.SetDeadline(time.Unix(1, 0)) })()
@@ -154,7 +154,7 @@ func kernelFaults() Faults {
 func (g *Guest) fault(f func() error) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		if f == nil {
-			http.Error(w, "this guest is no init and cannot do that", http.StatusNotImplemented)
+			http.Error(w, "this operation requires sauh-guest to run as init", http.StatusNotImplemented)
 			return
 		}
 		fmt.Fprintln(w, "now")

@@ -221,7 +221,7 @@ func bootID(now time.Time) (ledger.BootID, error) {
 	var id ledger.BootID
 	text, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return id, fmt.Errorf("read boot id: %w", err)
+		return id, fmt.Errorf("read boot ID: %w", err)
 	}
 	sum := sha256.Sum256(append(text, strconv.FormatInt(now.UnixNano(), 16)...))
 	copy(id[:], sum[:])

@@ -11,7 +11,7 @@ import (
 )
 
 // ErrNoConfig means that the block holds no configuration: the image was never personalized.
-var ErrNoConfig = errors.New("the disk holds no guest configuration")
+var ErrNoConfig = errors.New("the disk contains no guest configuration")
 
 // configMagic begins the block; the digit is the format's version.
 const configMagic = "SAUHCFG1"
@@ -34,7 +34,7 @@ var hostname = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 func (c Config) Validate() error {
 	switch {
 	case !c.IP.IsValid() || !c.IP.Addr().Is4():
-		return fmt.Errorf("address %q: use an IPv4 address with the length of its network, such as 10.10.1.100/24", c.IP)
+		return fmt.Errorf("address %q: use an IPv4 address with a prefix length, for example 10.10.1.100/24", c.IP)
 	case c.Gateway.IsValid() && !c.IP.Contains(c.Gateway):
 		return fmt.Errorf("gateway %s is not in the guest's network %s", c.Gateway, c.IP.Masked())
 	case !hostname.MatchString(c.Hostname):

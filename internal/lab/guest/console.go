@@ -28,7 +28,7 @@ func (g *Guest) Console(ctx context.Context, tty io.ReadWriter, powerOff func())
 		switch cmd := strings.TrimSpace(in.Text()); cmd {
 		case "":
 		case "help":
-			fmt.Fprintln(tty, "help      this list\nstatus    address, uptime, ledger\npoweroff  write everything out and switch off")
+			fmt.Fprintln(tty, "help      show this list\nstatus    show address, uptime and ledger state\npoweroff  flush all data and power off")
 		case "status":
 			text, err := json.Marshal(g.ledger.Status())
 			if err != nil {
@@ -62,7 +62,7 @@ const (
 func openButtons() ([]*os.File, error) {
 	names, err := filepath.Glob("/dev/input/event*")
 	if err != nil || len(names) == 0 {
-		return nil, errors.Join(errors.New("no input device: the power button does nothing"), err)
+		return nil, errors.Join(errors.New("no input device: the power button will not work"), err)
 	}
 	var files []*os.File
 	for _, name := range names {

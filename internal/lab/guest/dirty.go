@@ -55,7 +55,7 @@ func (d *Dirtier) resize(size int) (err error) {
 	}
 	if d.mem != nil {
 		if err := unix.Munmap(d.mem); err != nil {
-			return fmt.Errorf("free the area to write to: %w", err)
+			return fmt.Errorf("free dirty-memory buffer: %w", err)
 		}
 		d.mem = nil
 	}
@@ -63,7 +63,7 @@ func (d *Dirtier) resize(size int) (err error) {
 		return nil
 	}
 	if d.mem, err = unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS); err != nil {
-		return fmt.Errorf("get %d MiB to write to: %w", size>>20, err)
+		return fmt.Errorf("allocate %d MiB dirty-memory buffer: %w", size>>20, err)
 	}
 	return nil
 }

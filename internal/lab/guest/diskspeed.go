@@ -68,10 +68,10 @@ func measureSpeed(ctx context.Context, dev flushable, buf []byte) (s DiskSpeed, 
 	place := func() int64 { return anywhere.Int64N(speedSize/speedSmall) * speedSmall }
 
 	if s.WriteMiBPS, err = inOrder(ctx, dev, buf, func() { _, _ = source.Read(buf) }, dev.WriteAt); err != nil {
-		return s, fmt.Errorf("write in order: %w", err)
+		return s, fmt.Errorf("sequential write: %w", err)
 	}
 	if s.ReadMiBPS, err = inOrder(ctx, dev, buf, func() {}, dev.ReadAt); err != nil {
-		return s, fmt.Errorf("read in order: %w", err)
+		return s, fmt.Errorf("sequential read: %w", err)
 	}
 	writes, err := timeEach(ctx, func() error {
 		if _, err := dev.WriteAt(small, place()); err != nil {
@@ -87,7 +87,7 @@ func measureSpeed(ctx context.Context, dev flushable, buf []byte) (s DiskSpeed, 
 		return err
 	})
 	if err != nil {
-		return s, fmt.Errorf("read anywhere: %w", err)
+		return s, fmt.Errorf("random read: %w", err)
 	}
 	s.SyncWriteMS, s.SyncWriteP99MS, s.RandomReadMS = writes[speedCount/2], writes[speedCount*99/100], reads[speedCount/2]
 	return s, nil
@@ -134,7 +134,7 @@ func timeEach(ctx context.Context, f func() error) ([]float64, error) {
 
 func (g *Guest) diskSpeed(w http.ResponseWriter, r *http.Request) {
 	if g.measureDisk == nil {
-		http.Error(w, "only a guest that runs from a disk of its own can measure it", http.StatusNotImplemented)
+		http.Error(w, "the disk benchmark requires a guest that booted from its own disk", http.StatusNotImplemented)
 		return
 	}
 	s, err := g.measureDisk(r.Context())

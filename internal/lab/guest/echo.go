@@ -41,7 +41,7 @@ func IsEcho(args []string) bool { return len(args) == 2 && args[1] == echoComman
 func Echo(port int) error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return fmt.Errorf("open a socket for echo: %w", err)
+		return fmt.Errorf("open echo socket: %w", err)
 	}
 	if err := unix.Bind(fd, &unix.SockaddrInet4{Port: port}); err != nil {
 		return fmt.Errorf("listen for echo on UDP port %d: %w", port, err)
@@ -54,7 +54,7 @@ func Echo(port int) error {
 	runtime.LockOSThread()
 	attr := unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_FIFO, Flags: unix.SCHED_FLAG_RESET_ON_FORK, Priority: 1}
 	if err := unix.SchedSetAttr(0, &attr, 0); err != nil {
-		return fmt.Errorf("let echo go first: %w", err)
+		return fmt.Errorf("raise echo priority: %w", err)
 	}
 	for {
 		size := uint32(unsafe.Sizeof(from))

@@ -347,7 +347,7 @@ func TestThePromptAnswersItsCommands(t *testing.T) {
 	if err := newGuest(t).Console(t.Context(), tty, func() { off = true }); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"switch off", "probe1 10.10.1.100", `ledger {"open":true`, `unknown command "reboot": try help`} {
+	for _, want := range []string{"power off", "probe1 10.10.1.100", `ledger {"open":true`, `unknown command "reboot": try help`} {
 		if !strings.Contains(tty.out.String(), want) {
 			t.Errorf("%q is missing in:\n%s", want, tty.out.String())
 		}

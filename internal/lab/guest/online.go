@@ -30,12 +30,12 @@ func useNewMemory(dir string) error {
 func useNewCPUs(ctx context.Context, dir string) error {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_KOBJECT_UEVENT)
 	if err != nil {
-		return fmt.Errorf("listen for new processors: %w", err)
+		return fmt.Errorf("listen for hotplugged CPUs: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), "uevents")
 	defer f.Close()
 	if err := unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1}); err != nil {
-		return fmt.Errorf("listen for new processors: %w", err)
+		return fmt.Errorf("listen for hotplugged CPUs: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { _ = f.SetDeadline(time.Unix(1, 0)) })()
 	event := make([]byte, 8<<10)
@@ -48,7 +48,7 @@ func useNewCPUs(ctx context.Context, dir string) error {
 			err = onlineCPUs(dir)
 		}
 		if err != nil && !errors.Is(err, unix.ENOBUFS) { // some were lost, none of them ours
-			return fmt.Errorf("use a new processor: %w", err)
+			return fmt.Errorf("bring hotplugged CPU online: %w", err)
 		}
 	}
 }

@@ -15,7 +15,7 @@ const ChunkHeader = 32
 const chunkMagic = "SAUHCHNK"
 
 // ErrChunk means that the bytes are no chunk header.
-var ErrChunk = errors.New("not a chunk of a stream")
+var ErrChunk = errors.New("invalid stream chunk")
 
 // Chunk heads a piece of the constant-bit-rate stream; Length bytes with the value byte(Number) follow it.
 type Chunk struct {

@@ -29,7 +29,7 @@ func (t twin) alike(last uint64, size int64, buf []byte) error {
 		return err
 	}
 	if other.Last()+1 != last {
-		return fmt.Errorf("the disks are of different moments: the first has %d records, the second %d", last, other.Last())
+		return fmt.Errorf("the disks are inconsistent: the first has %d records, the second %d", last, other.Last())
 	}
 	slot, at := buf[:ledger.SlotSize], int64(last-1)*ledger.SlotSize //nolint:gosec // a slot of the device
 	if _, err = t.Device.ReadAt(slot, at); err == nil {

@@ -31,7 +31,7 @@ func Direct(ctx context.Context, dir string, o DirectOptions) (vmlinuz, initrd s
 		o.CacheDir = DefaultCacheDir
 	}
 	if err := os.MkdirAll(o.CacheDir, 0o755); err != nil {
-		return "", "", fmt.Errorf("make cache directory: %w", err)
+		return "", "", fmt.Errorf("create cache directory: %w", err)
 	}
 	k, err := findKernel(ctx, o.Kernel, "", o.Modules)
 	if err != nil {

@@ -49,7 +49,7 @@ func writeDisk(ctx context.Context, dir, disk string, vmlinuz, initrd []byte) er
 			return fmt.Errorf("write %s: %w", f.name, err)
 		}
 		if err := os.Chtimes(path, time.Time{}, time.Unix(1<<30, 0)); err != nil {
-			return fmt.Errorf("date %s: %w", f.name, err)
+			return fmt.Errorf("set timestamp of %s: %w", f.name, err)
 		}
 		if _, err := run(ctx, dir, "mcopy", "-m", "-i", at, path, "::"+f.name); err != nil {
 			return fmt.Errorf("copy %s into boot partition: %w", f.name, err)
@@ -67,7 +67,7 @@ func writeTable(disk string, code []byte) error {
 	mbr[510], mbr[511] = 0x55, 0xaa
 	f, err := os.Create(disk)
 	if err != nil {
-		return fmt.Errorf("make disk: %w", err)
+		return fmt.Errorf("create disk: %w", err)
 	}
 	_, err = f.Write(mbr)
 	if err := errors.Join(err, f.Truncate(guest.DiskSize), f.Close()); err != nil {

@@ -27,7 +27,7 @@ import (
 )
 
 // ErrMissing means that a program or a package that building needs is not there.
-var ErrMissing = errors.New("cannot build the probe guest's image")
+var ErrMissing = errors.New("cannot build the probe guest image")
 
 // formatVersion is part of the name of every image and kernel; raise it when the builder changes what it writes.
 const formatVersion = "6"
@@ -56,7 +56,7 @@ func Build(ctx context.Context, o Options) (string, error) {
 		o.CacheDir = DefaultCacheDir
 	}
 	if err := os.MkdirAll(o.CacheDir, 0o755); err != nil {
-		return "", fmt.Errorf("make cache directory: %w", err)
+		return "", fmt.Errorf("create cache directory: %w", err)
 	}
 	init, err := os.ReadFile(o.Guest)
 	if err != nil {
@@ -93,7 +93,7 @@ func key(k *kernel, init []byte) string {
 func build(ctx context.Context, k *kernel, init []byte, path string) (err error) {
 	dir, err := os.MkdirTemp(filepath.Dir(path), "build-")
 	if err != nil {
-		return fmt.Errorf("make build directory: %w", err)
+		return fmt.Errorf("create build directory: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
 	modules, err := k.modules()
@@ -113,7 +113,7 @@ func build(ctx context.Context, k *kernel, init []byte, path string) (err error)
 		return err
 	}
 	if err := os.Rename(file, path); err != nil {
-		return fmt.Errorf("put image in place: %w", err)
+		return fmt.Errorf("move image into place: %w", err)
 	}
 	return nil
 }

@@ -43,7 +43,7 @@ func findKernel(ctx context.Context, meta, pkg string, wanted []string) (*kernel
 			return nil, fmt.Errorf("%w: %w", ErrMissing, err)
 		}
 		if pkg = field(out, "Depends:"); pkg == "" {
-			return nil, fmt.Errorf("%w: apt does not know %s: run apt-get update", ErrMissing, meta)
+			return nil, fmt.Errorf("%w: apt cannot find %s: run `apt-get update`", ErrMissing, meta)
 		}
 	}
 	out, err := run(ctx, "", "apt-cache", "policy", pkg)
@@ -52,7 +52,7 @@ func findKernel(ctx context.Context, meta, pkg string, wanted []string) (*kernel
 	}
 	version := field(out, "Candidate:")
 	if version == "" || version == "(none)" {
-		return nil, fmt.Errorf("%w: apt has no version of %s: run apt-get update", ErrMissing, pkg)
+		return nil, fmt.Errorf("%w: apt has no version of %s: run `apt-get update`", ErrMissing, pkg)
 	}
 	return &kernel{pkg: pkg, version: version, wanted: wanted}, nil
 }
@@ -80,18 +80,18 @@ func (k *kernel) fetch(ctx context.Context, cache string) (err error) {
 	}
 	tmp, err := os.MkdirTemp(cache, "kernel-tmp-")
 	if err != nil {
-		return fmt.Errorf("make directory for kernel: %w", err)
+		return fmt.Errorf("create kernel directory: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(tmp)) }()
 	if err := os.Chmod(tmp, 0o755); err != nil { // apt's own user reads it
-		return fmt.Errorf("open directory for kernel: %w", err)
+		return fmt.Errorf("open kernel directory: %w", err)
 	}
 	if _, err := run(ctx, tmp, "apt-get", "-q", "download", k.pkg+"="+k.version); err != nil {
 		return fmt.Errorf("%w: download kernel: %w", ErrMissing, err)
 	}
 	debs, err := filepath.Glob(filepath.Join(tmp, "*.deb"))
 	if err != nil || len(debs) != 1 {
-		return fmt.Errorf("download kernel %s: %d packages arrived: %w", k.pkg, len(debs), errors.Join(ErrMissing, err))
+		return fmt.Errorf("download kernel %s: received %d packages: %w", k.pkg, len(debs), errors.Join(ErrMissing, err))
 	}
 	if _, err := run(ctx, tmp, "dpkg-deb", "-x", debs[0], "root"); err != nil {
 		return fmt.Errorf("unpack kernel: %w", err)
@@ -102,14 +102,14 @@ func (k *kernel) fetch(ctx context.Context, cache string) (err error) {
 // keep copies what a guest needs from the unpacked package and puts it in place.
 func (k *kernel) keep(root, keep string) error {
 	if err := os.Mkdir(keep, 0o755); err != nil {
-		return fmt.Errorf("keep kernel: %w", err)
+		return fmt.Errorf("save kernel: %w", err)
 	}
 	images, err := filepath.Glob(filepath.Join(root, "boot", "vmlinuz-*"))
 	if err != nil || len(images) != 1 {
-		return fmt.Errorf("package %s holds %d kernels, one was expected", k.pkg, len(images))
+		return fmt.Errorf("package %s contains %d kernels, expected one", k.pkg, len(images))
 	}
 	if err := os.Rename(images[0], filepath.Join(keep, "vmlinuz")); err != nil {
-		return fmt.Errorf("keep kernel: %w", err)
+		return fmt.Errorf("save kernel: %w", err)
 	}
 	found, err := findModules(filepath.Join(root, "lib", "modules"))
 	if err != nil {
@@ -121,11 +121,11 @@ func (k *kernel) keep(root, keep string) error {
 			continue
 		}
 		if err := os.Rename(file, filepath.Join(keep, fmt.Sprintf("%02d-%s.ko", i, name))); err != nil {
-			return fmt.Errorf("keep module: %w", err)
+			return fmt.Errorf("save module: %w", err)
 		}
 	}
 	if err := os.Rename(keep, k.dir); err != nil && !errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("put kernel in place: %w", err)
+		return fmt.Errorf("move kernel into place: %w", err)
 	}
 	return nil
 }

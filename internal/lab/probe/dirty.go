@@ -16,7 +16,7 @@ func Dirty(ctx context.Context, target string, rate, size int) error {
 	defer cancel()
 	body, err := get(ctx, address(target, guest.HTTPPort), fmt.Sprintf("/dirty?mib_per_s=%d&mib=%d", rate, size))
 	if err != nil {
-		return fmt.Errorf("have %s write to its memory: %w", target, err)
+		return fmt.Errorf("set the memory dirty rate of %s: %w", target, err)
 	}
 	return body.Close()
 }
@@ -30,11 +30,11 @@ func Disk(ctx context.Context, target string) (s guest.DiskSpeed, err error) {
 	defer cancel()
 	body, err := get(ctx, address(target, guest.HTTPPort), "/disk")
 	if err != nil {
-		return s, fmt.Errorf("have %s measure its disk: %w", target, err)
+		return s, fmt.Errorf("run the disk benchmark in %s: %w", target, err)
 	}
 	defer body.Close()
 	if err := json.NewDecoder(body).Decode(&s); err != nil {
-		return s, fmt.Errorf("have %s measure its disk: %w", target, err)
+		return s, fmt.Errorf("run the disk benchmark in %s: %w", target, err)
 	}
 	return s, nil
 }

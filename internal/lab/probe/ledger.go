@@ -210,7 +210,7 @@ func (c *ledgerConn) close() {
 }
 
 // errRefused: the guest answered and did not do it.
-var errRefused = errors.New("the guest refused")
+var errRefused = errors.New("the guest rejected the request")
 
 // ask sends a request and returns the first line of the answer.
 func (c *ledgerConn) ask(format string, args ...any) (string, error) {
@@ -241,7 +241,7 @@ func (c *ledgerConn) append(payload []byte) (ledger.Receipt, error) {
 	var r ledger.Receipt
 	var boot string
 	if _, err := fmt.Sscanf(line, "OK %d %x %s", &r.Number, &r.Checksum, &boot); err != nil {
-		return r, fmt.Errorf("answer of ledger %q: %w", line, err)
+		return r, fmt.Errorf("parse ledger response %q: %w", line, err)
 	}
 	r.Boot, err = ledger.ParseBootID(boot)
 	return r, err
@@ -254,7 +254,7 @@ func (c *ledgerConn) status() (guest.LedgerStatus, error) {
 		return st, err
 	}
 	if err := json.Unmarshal([]byte(line), &st); err != nil {
-		return st, fmt.Errorf("answer of ledger %q: %w", line, err)
+		return st, fmt.Errorf("parse ledger response %q: %w", line, err)
 	}
 	return st, nil
 }
@@ -284,7 +284,7 @@ func (c *ledgerConn) read(first, last uint64, visit func(n uint64, slot []byte))
 	for ; err == nil && line != "END"; line, err = c.readLine() {
 		var n, count uint64
 		if _, err := fmt.Sscanf(line, "DATA %d %d", &n, &count); err != nil {
-			return fmt.Errorf("answer of ledger %q: %w", line, err)
+			return fmt.Errorf("parse ledger response %q: %w", line, err)
 		}
 		for ; count > 0; count, n = count-1, n+1 {
 			_ = c.conn.SetDeadline(time.Now().Add(c.timeout))

@@ -78,7 +78,7 @@ func (m *meter) finish() {
 
 // silent ends the request when nothing arrived for silenceLimit; the returned functions are called at each arrival and at the end.
 func silent(cancel context.CancelCauseFunc) (alive func(), stop func() bool) {
-	t := time.AfterFunc(silenceLimit, func() { cancel(fmt.Errorf("nothing arrived for %s", silenceLimit)) })
+	t := time.AfterFunc(silenceLimit, func() { cancel(fmt.Errorf("no data received for %s", silenceLimit)) })
 	return func() { t.Reset(silenceLimit) }, t.Stop
 }
 
@@ -86,17 +86,17 @@ func silent(cancel context.CancelCauseFunc) (alive func(), stop func() bool) {
 func get(ctx context.Context, target, path string) (io.ReadCloser, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+target+path, nil)
 	if err != nil {
-		return nil, fmt.Errorf("ask for %s: %w", path, err)
+		return nil, fmt.Errorf("request %s: %w", path, err)
 	}
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true, DisableCompression: true}}
 	resp, err := client.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("ask for %s: %w", path, err)
+		return nil, fmt.Errorf("request %s: %w", path, err)
 	}
 	if resp.StatusCode != http.StatusOK {
 		text, _ := io.ReadAll(io.LimitReader(resp.Body, 500))
 		_ = resp.Body.Close()
-		return nil, fmt.Errorf("ask for %s: %s: %s", path, resp.Status, bytes.TrimSpace(text))
+		return nil, fmt.Errorf("request %s: %s: %s", path, resp.Status, bytes.TrimSpace(text))
 	}
 	return resp.Body, nil
 }

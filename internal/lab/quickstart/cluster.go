@@ -35,7 +35,7 @@ func (s *setup) clearFaults(ctx context.Context) error {
 			err = errors.Join(err, s.lab.Link(ctx, n.Node, lab.AllNetworks, true))
 		}
 		if n.BMC.Fault != bmc.Healthy {
-			s.progress("clearing the fault of the BMC of %s", n.Node)
+			s.progress("clearing the BMC fault on %s", n.Node)
 			err = errors.Join(err, s.lab.BMC(ctx, n.Node, bmc.Healthy))
 		}
 		if n.Power != lab.StateOn {

@@ -30,7 +30,7 @@ func (s *setup) addFenceDevices(ctx context.Context) error {
 				return err
 			}
 			if configured.Disable {
-				s.progress("  the method %s is disabled and stays so", m.ID)
+				s.progress("  fence method %s is disabled and will stay disabled", m.ID)
 				return nil
 			}
 			return testFenceMethod(ctx, c, m)
@@ -81,9 +81,9 @@ func testFenceMethod(ctx context.Context, c *client.Client, m pveconf.FenceMetho
 	i := slices.IndexFunc(results, func(r api.HAFenceMethod) bool { return r.Method == m.Type+": "+m.ID })
 	switch {
 	case i < 0:
-		return fmt.Errorf("the HA manager does not use the method %s", m.ID)
+		return fmt.Errorf("the HA manager does not use fence method %s", m.ID)
 	case results[i].Grade != "rehearsed":
-		return fmt.Errorf("the method %s is %s: %s", m.ID, results[i].Grade, results[i].Reason)
+		return fmt.Errorf("fence method %s is %s: %s", m.ID, results[i].Grade, results[i].Reason)
 	}
 	return nil
 }

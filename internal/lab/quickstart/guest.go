@@ -47,7 +47,7 @@ func (s *setup) addGuest(ctx context.Context) error {
 	return s.retry(ctx, "reach the guest", func(ctx context.Context) error {
 		address := guestAddress(s.guest.VMID)
 		if s.lab.Exec(ctx, lab.RoomName, "ping", "-c1", "-W1", address).Run() != nil {
-			return fmt.Errorf("%s does not answer a ping", address)
+			return fmt.Errorf("%s does not respond to ping", address)
 		}
 		return nil
 	})

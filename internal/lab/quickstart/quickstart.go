@@ -127,9 +127,9 @@ func (s *setup) startLab(ctx context.Context) error {
 	}
 	defer listeners.Close()
 	if s.lab != nil {
-		s.progress("lab %s is already running: keeping what it has, and adding only what is missing", s.Name)
+		s.progress("lab %s is already running: keeping its state and adding only what is missing", s.Name)
 	}
-	s.progress("preparing the probe guest's image")
+	s.progress("preparing the probe guest image")
 	if s.image, err = image.Build(ctx, image.Options{Guest: s.GuestBinary}); err != nil {
 		return err
 	}

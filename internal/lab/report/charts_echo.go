@@ -23,7 +23,7 @@ func gapsChart(r *Run) template.HTML {
 		longest = max(longest, msOf(m.Sauh.Gap), msOf(m.Hand.Gap))
 	}
 	h := 74 + row*float64(len(r.Migrations))
-	c := newCanvas(w, h, "Longest gap of the echo over each move, by Sauh and by hand")
+	c := newCanvas(w, h, "Longest echo gap of each migration, with Sauh and with bare QMP")
 	f := newFrame(c, w, h, margins{24, 48, 44, 96}, scale{lo: 0, hi: roundUp(longest * 1.08)}, scale{lo: 0, hi: float64(len(r.Migrations))})
 	for _, v := range f.x.ticks(6) {
 		c.line("grid", f.x.at(v), f.y.to, f.x.at(v), f.y.from)
@@ -56,9 +56,9 @@ func gapRow(f frame, y float64, i int, m Migration) {
 		class string
 		move  Move
 		who   string
-	}{{"hand", m.Hand, "by hand"}, {"sauh", m.Sauh, "by Sauh"}} {
+	}{{"hand", m.Hand, "with bare QMP"}, {"sauh", m.Sauh, "with Sauh"}} {
 		if one.move.Made() {
-			f.circle(one.class+" mark", f.x.at(msOf(one.move.Gap)), y, 6, fmt.Sprintf("move %d %s: %.0f ms", i+1, one.who, msOf(one.move.Gap)))
+			f.circle(one.class+" mark", f.x.at(msOf(one.move.Gap)), y, 6, fmt.Sprintf("migration %d %s: %.0f ms", i+1, one.who, msOf(one.move.Gap)))
 		}
 	}
 }
@@ -79,11 +79,11 @@ func pairChart(m Migration) template.HTML {
 	if hi == 1 {
 		return ""
 	}
-	c := newCanvas(w, h, fmt.Sprintf("Echo around the move from %s to %s, by Sauh and by hand", m.Sauh.From, m.Sauh.To))
+	c := newCanvas(w, h, fmt.Sprintf("Echo replies around the migration from %s to %s, with Sauh and with bare QMP", m.Sauh.From, m.Sauh.To))
 	f := newFrame(c, w, h, margins{58, 10, 36, 40}, scale{lo: lo, hi: hi}, trips())
 	f.yAxis(4, "")
 	c.text("name s", 2, 10, "round trip, ms")
-	f.xAxis(5, "ms since the gap began")
+	f.xAxis(5, "ms since the start of the gap")
 	for i, s := range sides {
 		if s.move.Made() {
 			f.gapBar(s.class, s.move.Gap, f.y.to-14-15*float64(i))
@@ -97,7 +97,7 @@ func pairChart(m Migration) template.HTML {
 func (f frame) gapBar(class string, gap time.Duration, y float64) {
 	x0, x1 := f.x.at(0), f.x.at(msOf(gap))
 	f.rect("gap "+class, x0, f.y.to, x1-x0, f.y.from-f.y.to, "")
-	f.rect("bar "+class, x0, y, x1-x0, 8, fmt.Sprintf("no answer for %.0f ms", msOf(gap)))
+	f.rect("bar "+class, x0, y, x1-x0, 8, fmt.Sprintf("no response for %.0f ms", msOf(gap)))
 	f.text("label s", x1+6, y+8, fmt.Sprintf("%.0f ms", msOf(gap)))
 }
 
@@ -122,7 +122,7 @@ func failoverChart(fo Failover) template.HTML {
 	if len(fo.Echo) == 0 {
 		return ""
 	}
-	c := newCanvas(w, h, "Echo of "+fo.Guest+" around the power cut of "+fo.Node)
+	c := newCanvas(w, h, "Echo replies from "+fo.Guest+" around the power cut of "+fo.Node)
 	lo, hi := (fo.Echo[0].At - fo.Cut).Seconds(), (fo.Echo[len(fo.Echo)-1].At - fo.Cut).Seconds()
 	f := newFrame(c, w, h, margins{84, 16, 40, 48}, scale{lo: math.Floor(lo), hi: max(math.Ceil(hi), fo.AnswerLimit.Seconds()+4, 1)}, trips())
 	f.yAxis(4, "")
@@ -151,7 +151,7 @@ func stages(f frame, fo Failover) {
 		}
 	}
 	shade("silence", fo.Cut, fo.Started, "Sauh's part")
-	shade("booting", fo.Started, fo.Answered, "the guest boots")
+	shade("booting", fo.Started, fo.Answered, "guest boot")
 	for i, m := range []struct {
 		at   time.Duration
 		text string

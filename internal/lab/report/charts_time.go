@@ -36,10 +36,14 @@ func timelineChart(r *Run) template.HTML {
 	for _, v := range f.x.ticks(14) {
 		c.line("grid", f.x.at(v), f.y.to, f.x.at(v), f.y.from)
 	}
-	f.xAxis(14, "seconds since the begin")
+	f.xAxis(14, "seconds since the start")
 	for i, l := range lanes {
 		y := f.y.to + row*float64(i)
-		c.text("label e", f.x.from-10, y+row/2+4, l.Name)
+		label := l.Name
+		if label == "moves" { // the lane's name in run.json
+			label = "migrations"
+		}
+		c.text("label e", f.x.from-10, y+row/2+4, label)
 		for n, s := range l.Spans {
 			f.span(r, y+5, row-10, n, s)
 		}
@@ -91,10 +95,10 @@ func quorumChart(r *Run) template.HTML {
 	}
 	const row = 26.0
 	h := 50 + row*float64(len(r.Nodes))
-	c := newCanvas(wide, h, "Answers of each node to the question whether it is quorate")
+	c := newCanvas(wide, h, "Quorum status reported by each node")
 	f := newFrame(c, wide, h, margins{8, 12, 40, 84}, r.seconds(), scale{lo: 0, hi: 1})
 	f.windows(r)
-	f.xAxis(14, "seconds since the begin")
+	f.xAxis(14, "seconds since the start")
 	for i, n := range r.Nodes {
 		y := f.y.to + row*float64(i)
 		c.text("label e", f.x.from-10, y+row/2+3, n)
@@ -140,7 +144,7 @@ func loadChart(r *Run, l NodeLoad, name string, top float64, value func(LoadSamp
 		f.area("area guests", x, zero, low)
 		f.area("area sauh", x, low, high)
 	}
-	f.xAxis(5, "seconds since the begin")
+	f.xAxis(5, "seconds since the start")
 	return c.done()
 }
 

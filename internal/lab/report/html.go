@@ -104,7 +104,7 @@ func headline(r *Run, met int) string {
 	case len(r.Parameters) == 0:
 		return "Nothing was measured"
 	case met == len(r.Parameters):
-		return "Targets met, but a step went wrong"
+		return "Targets met, but a step failed"
 	}
 	return fmt.Sprintf("%d of %d targets met", met, len(r.Parameters))
 }
@@ -121,7 +121,7 @@ func transferSummary(all []Transfer) string {
 			wrong++
 		}
 	}
-	return fmt.Sprintf("%d streams and %d downloads, of which %d broke or came with other content", streams, downloads, wrong)
+	return fmt.Sprintf("%d streams and %d downloads, of which %d were interrupted or corrupt", streams, downloads, wrong)
 }
 
 func words(n int) string {
@@ -156,8 +156,8 @@ func failoverRows(r *Run) []failoverRow {
 	var rows []failoverRow
 	for _, f := range r.Failovers {
 		row := failoverRow{
-			Failover: f, Start: "not started", GuestBoot: "no answer", Answer: "no answer",
-			Back: "did not come back", FencedAfter: "not seen",
+			Failover: f, Start: "not started", GuestBoot: "no response", Answer: "no response",
+			Back: "did not rejoin", FencedAfter: "not observed",
 		}
 		if d, ok := f.Boot(); ok {
 			row.GuestBoot = saySeconds(d)

@@ -102,7 +102,7 @@ func good() *Run {
 		Failovers: []Failover{{
 			Kind: "worker", Node: "n3", To: "n1", Guest: "guest 101", Roles: "store leader n1", Cut: sec(80), Fenced: sec(90.1), Started: sec(90.2),
 			Answered: sec(94), PowerOn: sec(95), Member: sec(96), StartLimit: sec(14), AnswerLimit: sec(20),
-			FencedBy: FencedByLease, FenceReason: "silent for 10.5s, longer than its lease can last (10.5s)",
+			FencedBy: FencedByLease, FenceReason: "unresponsive for 10.5s, longer than its lease can last (10.5s)",
 			Echo: echoAround(sec(80), sec(14)), Bystanders: []Bystander{{Guest: "guest 100", Node: "n2", Gap: sec(0.03)}},
 		}},
 		Ledger: []LedgerCheck{
@@ -113,9 +113,9 @@ func good() *Run {
 		Windows:     []Window{{From: sec(80), To: sec(96), Label: "n3 without power"}},
 		Definitions: []Definition{{Term: "Gap", Text: "Longer than <nothing> & shorter than \"all\"."}},
 		Timeline: []Lane{
-			{Name: "n3", Spans: []Span{{From: sec(1), To: sec(80), Kind: "on"}, {From: sec(80), To: sec(95), Kind: "off", Label: "no power"}}},
+			{Name: "n3", Spans: []Span{{From: sec(1), To: sec(80), Kind: "on"}, {From: sec(80), To: sec(95), Kind: "off", Label: "powered off"}}},
 			{Name: "guest 101", Spans: []Span{{From: sec(9), To: sec(80), Kind: "n3", Label: "n3"}, {From: sec(90.2), To: sec(150), Kind: "n1", Label: "n1"}}},
-			{Name: "steps", Spans: []Span{{From: 0, To: sec(20), Kind: "step", Label: "bring up a machine room"}, {From: sec(20), To: sec(150), Kind: "step", Label: "all the rest"}}},
+			{Name: "steps", Spans: []Span{{From: 0, To: sec(20), Kind: "step", Label: "start a three-node lab"}, {From: sec(20), To: sec(150), Kind: "step", Label: "all the rest"}}},
 			{Name: "moves", Spans: []Span{{From: sec(30), To: sec(31), Kind: "move", Label: "guest 100 n2 → n1"}}},
 		},
 	}
@@ -247,7 +247,7 @@ func TestEveryPageStandsByItself(t *testing.T) {
 
 func TestTheFailedPageNamesWhatWentWrong(t *testing.T) {
 	page := string(render(t, bad()))
-	for _, want := range []string{"1 of 2 targets met", "the target &lt;n1&gt; refused", "connection reset &amp; gone", "not measured", "did not come back", "3 lost &lt;script&gt;"} {
+	for _, want := range []string{"1 of 2 targets met", "the target &lt;n1&gt; refused", "connection reset &amp; gone", "not measured", "did not rejoin", "3 lost &lt;script&gt;"} {
 		if !strings.Contains(page, want) {
 			t.Errorf("the page does not say %q", want)
 		}

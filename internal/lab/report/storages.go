@@ -61,15 +61,15 @@ func StorageMeasures() []StorageMeasure {
 		{"write_mib_per_s", "sequential write", "MiB/s", true},
 		{"read_mib_per_s", "sequential read", "MiB/s", true},
 		{"snapshot_s", "snapshot of the running guest", "s", false},
-		{"clone_s", "clone from the snapshot, a whole copy", "s", false},
-		{"copy_s", "the copy on another node brought up to date", "s", false},
+		{"clone_s", "full clone from the snapshot", "s", false},
+		{"copy_s", "replica sync to another node", "s", false},
 		{"move_gap_ms", "live migration, longest gap", "ms", false},
-		{"move_s", "live migration, whole time", "s", false},
-		{"failover_s", "power cut of the guest's node → it answers elsewhere", "s", false},
-		{"lost", "acknowledged writes lost if that node never comes back", "writes", false},
-		{"network_mib", "between the nodes for the disk's work", "MiB", false},
-		{"cpu_s", "processor time of the storage's daemons for it", "s", false},
-		{"memory_mib", "memory of the storage's daemons, all nodes", "MiB", false},
+		{"move_s", "live migration, total time", "s", false},
+		{"failover_s", "power cut of the guest's node → guest responds on another node", "s", false},
+		{"lost", "acknowledged writes lost if that node never returns", "writes", false},
+		{"network_mib", "traffic between nodes for the disk workload", "MiB", false},
+		{"cpu_s", "CPU time of the storage daemons for the disk workload", "s", false},
+		{"memory_mib", "memory of the storage daemons, all nodes", "MiB", false},
 	}
 }
 
@@ -146,7 +146,7 @@ func (r *Comparison) chart(m StorageMeasure) template.HTML {
 func (r *Comparison) HTML() ([]byte, error) {
 	t, err := template.New("storages").Funcs(template.FuncMap{"long": sayLong, "figure": figure}).Parse(storagesTemplate)
 	if err != nil {
-		return nil, fmt.Errorf("read the page's template: %w", err)
+		return nil, fmt.Errorf("parse page template: %w", err)
 	}
 	var b bytes.Buffer
 	if err := t.Execute(&b, struct {

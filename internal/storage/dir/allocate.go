@@ -60,7 +60,7 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 			return storage.Volume{}, err
 		}
 		if a.Size != 0 && a.Size < src.Size {
-			return storage.Volume{}, model.Invalidf("size", "the image %s has %s, more than the %s asked for", file, units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+			return storage.Volume{}, model.Invalidf("size", "image %s is %s, larger than the requested size of %s", file, units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 		}
 		if a.Size > storage.MaxSize {
 			return storage.Volume{}, storage.BadSize(a.Size)
@@ -87,7 +87,7 @@ func (d *Driver) wanted(a storage.Allocation) (storage.Allocation, error) {
 			continue
 		}
 		if a.Format != "" && a.Format != f {
-			return a, model.Invalidf("filename", "%q does not end in .%s, the format asked for", a.Name, a.Format)
+			return a, model.Invalidf("filename", "%q does not end in .%s, the requested format", a.Name, a.Format)
 		}
 		a.Name, a.Format = base, f
 		break
@@ -99,7 +99,7 @@ func (d *Driver) wanted(a storage.Allocation) (storage.Allocation, error) {
 	if a.Name != "" {
 		prefix := "vm-" + a.VMID.String() + "-"
 		if !strings.HasPrefix(a.Name, prefix) || !fileName.MatchString(a.Name+".raw") {
-			return a, model.Invalidf("filename", "%q is not allowed: write %s and then letters, digits, '.', '-' and '_', such as %sdisk-0", a.Name, prefix, prefix)
+			return a, model.Invalidf("filename", "%q is not allowed: use %s followed by letters, digits, '.', '-' and '_', for example %sdisk-0", a.Name, prefix, prefix)
 		}
 	}
 	if a.Size < 0 {
@@ -118,14 +118,14 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part 
 		}
 	}()
 	if err != nil {
-		return v, d.translate("make a volume", err)
+		return v, d.translate("create volume", err)
 	}
 	defer func() { _ = os.Remove(part) }()
 	if err := fill(part); err != nil {
 		return v, err
 	}
 	if err := syncFile(part); err != nil {
-		return v, d.translate("make a volume", err)
+		return v, d.translate("create volume", err)
 	}
 	path, err := d.publish(ctx, a, dir, part)
 	if err != nil {
@@ -133,7 +133,7 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part 
 	}
 	v = storage.Volume{ID: d.cfg.Name + ":" + a.VMID.String() + "/" + filepath.Base(path), VMID: a.VMID, Format: a.Format, Content: storage.Images}
 	if err := errors.Join(syncFile(dir), d.measure(path, &v)); err != nil {
-		return storage.Volume{}, errors.Join(d.translate("make a volume", err), os.Remove(path))
+		return storage.Volume{}, errors.Join(d.translate("create volume", err), os.Remove(path))
 	}
 	return v, nil
 }
@@ -167,9 +167,9 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 		path := filepath.Join(dir, a.Name+"."+string(a.Format))
 		err := linkNew(part, path)
 		if errors.Is(err, fs.ErrExist) {
-			return "", model.Errorf(storage.ErrExists, "volume %s:%s/%s exists already", d.cfg.Name, a.VMID, filepath.Base(path))
+			return "", model.Errorf(storage.ErrExists, "volume %s:%s/%s already exists", d.cfg.Name, a.VMID, filepath.Base(path))
 		}
-		return path, d.translate("make a volume", err)
+		return path, d.translate("create volume", err)
 	}
 	for n := range storage.MaxDisks {
 		disk := fmt.Sprintf("disk-%d", n)
@@ -181,9 +181,9 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 		if errors.Is(err, fs.ErrExist) {
 			continue
 		}
-		return path, d.translate("make a volume", err)
+		return path, d.translate("create volume", err)
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s has %d volumes on storage %s: delete some", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
 // linkNew gives an image a name that nothing has. What is still said of a replica of that name whose image is gone does not concern it.
@@ -225,14 +225,14 @@ func (d *Driver) translate(what string, err error) error {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return d.noSpace(err.Error())
 	case errors.Is(err, syscall.EFBIG), errors.Is(err, syscall.EINVAL):
-		return model.Invalidf("size", "the file system of storage %s cannot hold such a file: %v", d.cfg.Name, err)
+		return model.Invalidf("size", "the file system of storage %s does not support a file of this size: %v", d.cfg.Name, err)
 	}
 	return model.Errorf(storage.ErrUnavailable, "storage %s: %s: %v", d.cfg.Name, what, err)
 }
 
 func (d *Driver) createImage(ctx context.Context, part string, a storage.Allocation) error {
 	if a.Format == storage.Raw {
-		return d.translate("make a volume", os.Truncate(part, a.Size))
+		return d.translate("create volume", os.Truncate(part, a.Size))
 	}
 	return d.qemuImg(ctx, "create", "-q", "-f", "qcow2", part, strconv.FormatInt(a.Size, 10))
 }
@@ -260,11 +260,11 @@ func (d *Driver) imgError(ctx context.Context, command string, err error) error 
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return model.Errorf(storage.ErrUnavailable, "storage %s: qemu-img %s was stopped: %v", d.cfg.Name, command, ctx.Err())
+		return model.Errorf(storage.ErrUnavailable, "storage %s: qemu-img %s was interrupted: %v", d.cfg.Name, command, ctx.Err())
 	case errors.As(err, &failed) && failed.Says("No space left on device"):
-		return d.noSpace("qemu-img " + command + " filled it")
+		return d.noSpace("qemu-img " + command + " ran out of space")
 	case errors.As(err, &failed) && failed.Locked():
-		return model.Errorf(storage.ErrInUse, "an image that storage %s reads is in use by another process: stop that first", d.cfg.Name)
+		return model.Errorf(storage.ErrInUse, "an image that storage %s needs to read is in use by another process: stop that process first", d.cfg.Name)
 	case errors.As(err, &failed) && failed.Says("too large"):
 		return model.Invalidf("size", "%s", failed.Stderr)
 	}

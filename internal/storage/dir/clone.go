@@ -26,7 +26,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 		return err
 	}
 	if storage.IsBase(volid) {
-		return model.Invalidf("size", "%s is a template's and never changes: clone it, and make the clone's disk larger", volid)
+		return model.Invalidf("size", "%s is a read-only template volume: clone it and resize the clone's disk", volid)
 	}
 	if size > storage.MaxSize {
 		return storage.BadSize(size)
@@ -37,7 +37,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 			return d.volumeError(volid, err)
 		}
 		if size < v.Size {
-			return model.Invalidf("size", "%s has %s already, and a disk never gets smaller: its file system would lose its end", volid, units.FormatBytes(v.Size))
+			return model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(v.Size))
 		}
 		if err := d.fits(size - v.Size); err != nil || open || size == v.Size {
 			return err
@@ -63,7 +63,7 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 		}
 		snaps, err := d.snapshotsOf(ctx, volid, path, v.Format)
 		if err == nil && len(snaps) > 0 {
-			err = model.Invalidf("template", "%s has the snapshots %s: delete them first", volid, strings.Join(snaps, ", "))
+			err = model.Invalidf("template", "%s has snapshots (%s): delete them first", volid, strings.Join(snaps, ", "))
 		}
 		if err != nil {
 			return v, err
@@ -102,11 +102,11 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return v, err
 	}
 	if !storage.IsBase(volid) {
-		return v, model.Invalidf("full", "%s is no template's, so a clone cannot share its content: make a full clone, or a template first", volid)
+		return v, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
 	}
 	a.Format = cmp.Or(a.Format, storage.QCOW2)
 	if a.Format != storage.QCOW2 {
-		return v, model.Invalidf("format", "a linked clone on storage %s is qcow2: leave the format out, or make a full clone", d.cfg.Name)
+		return v, model.Invalidf("format", "a linked clone on storage %s must be qcow2: omit the format, or create a full clone", d.cfg.Name)
 	}
 	if a, err = d.wanted(a); err != nil {
 		return v, err
@@ -124,7 +124,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 			return v, err
 		}
 		if a.Size != 0 && a.Size < v.Size {
-			return v, model.Invalidf("size", "%s has %s, more than the %s asked for", volid, units.FormatBytes(v.Size), units.FormatBytes(a.Size))
+			return v, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(v.Size), units.FormatBytes(a.Size))
 		}
 		return d.make(ctx, a, func(part string) error {
 			above := filepath.Join("..", filepath.Base(filepath.Dir(base)), filepath.Base(base))
@@ -174,7 +174,7 @@ func (d *Driver) unused(ctx context.Context, volid, path string) error {
 				return d.unavailable(ctx.Err())
 			}
 			if h, _ := headerOf(filepath.Join(d.images(), g.Name(), f.Name())); strings.HasSuffix(h.Backing, above) { // one that cannot be read needs no base
-				return model.Errorf(storage.ErrInUse, "volume %s is the base of %s/%s: delete its clones first", volid, g.Name(), f.Name())
+				return model.Errorf(storage.ErrInUse, "volume %s is the base of %s/%s: delete its linked clones first", volid, g.Name(), f.Name())
 			}
 		}
 	}
@@ -219,7 +219,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the source has %s, more than the %s asked for", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
 	a.Size = storage.RoundUp(cmp.Or(a.Size, src.Size), sizeUnit)
 	return within(ctx, d, "Copy", func() (storage.Volume, error) {

@@ -68,7 +68,7 @@ func New(cfg Config) (*Driver, error) {
 		return nil, err
 	}
 	if !filepath.IsAbs(cfg.Path) || filepath.Clean(cfg.Path) != cfg.Path || cfg.Path == "/" || strings.ContainsAny(cfg.Path, "\n\x00") {
-		return nil, model.Invalidf("path", "%q is not the path of a directory: write an absolute path without '.', '..' and a '/' at its end", cfg.Path)
+		return nil, model.Invalidf("path", "%q is not a valid directory path: use an absolute path without '.', '..' or a trailing '/'", cfg.Path)
 	}
 	if cfg.Mountpoint == "yes" || cfg.Mountpoint == "1" {
 		cfg.Mountpoint = cfg.Path
@@ -77,7 +77,7 @@ func New(cfg Config) (*Driver, error) {
 		cfg.Mountpoint = ""
 	}
 	if cfg.Mountpoint != "" && !filepath.IsAbs(cfg.Mountpoint) {
-		return nil, model.Invalidf("is_mountpoint", "%q is neither yes, no nor an absolute path", cfg.Mountpoint)
+		return nil, model.Invalidf("is_mountpoint", "%q is not valid: use yes, no or an absolute path", cfg.Mountpoint)
 	}
 	return &Driver{cfg}, nil
 }
@@ -123,7 +123,7 @@ func within[T any](ctx context.Context, d *Driver, kind string, f func() (T, err
 		}
 		return f()
 	}, func(cause error) error {
-		return storage.Away("storage %s does not answer: %s: %v", d.cfg.Name, d.cfg.Path, cause)
+		return storage.Away("storage %s is not responding: %s: %v", d.cfg.Name, d.cfg.Path, cause)
 	})
 }
 
@@ -178,7 +178,7 @@ func isMountpoint(path string) (bool, error) {
 func (d *Driver) opened(volid string) (string, storage.Volume, error) {
 	path, v, err := d.split(volid)
 	if err == nil && v.Content == storage.Import {
-		err = model.Errorf(model.ErrInvalid, "%s is no disk yet: make one of it by %s:0,import-from=%s", volid, d.cfg.Name, volid)
+		err = model.Errorf(model.ErrInvalid, "%s is an import image, not a disk: import it with %s:0,import-from=%s", volid, d.cfg.Name, volid)
 	}
 	return path, v, err
 }
@@ -191,7 +191,7 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 	}
 	_, err = within(ctx, d, "File", func() (struct{}, error) {
 		if r, err := look(path); err == nil && r.there && r.isReplica() {
-			return struct{}{}, model.Errorf(storage.ErrUnavailable, "volume %s is the copy of another node's disk: bring its guest here by `sauh vm failover`", volid)
+			return struct{}{}, model.Errorf(storage.ErrUnavailable, "volume %s is a replica of a disk on another node: run `sauh vm failover` to fail over its guest to this node", volid)
 		}
 		return struct{}{}, d.sound(volid, path, v.Format)
 	})
@@ -294,11 +294,11 @@ func (d *Driver) fits(size int64) error {
 		return d.unavailable(err)
 	}
 	if size > s.Available {
-		return d.noSpace(fmt.Sprintf("%s wanted, %s available", units.FormatBytes(size), units.FormatBytes(s.Available)))
+		return d.noSpace(fmt.Sprintf("%s required, %s available", units.FormatBytes(size), units.FormatBytes(s.Available)))
 	}
 	return nil
 }
 
 func (d *Driver) noSpace(detail string) error {
-	return model.Errorf(storage.ErrNoSpace, "storage %s has not enough space: %s: delete volumes or use another storage", d.cfg.Name, detail)
+	return model.Errorf(storage.ErrNoSpace, "not enough free space on storage %s: %s; delete volumes or use another storage", d.cfg.Name, detail)
 }

@@ -37,14 +37,14 @@ func (d *Driver) newFile(f storage.File) (path string, v storage.Volume, err err
 	case storage.Import:
 		endings = ".qcow2, .raw, .vmdk, .vdi or .ova"
 	default:
-		return "", v, model.Invalidf("content", "%q is nothing that can be brought to storage %s: write iso or import", f.Content, d.cfg.Name)
+		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso or import", f.Content, d.cfg.Name)
 	}
 	if err := storage.MayHold(d.cfg.Name, d.cfg.Content, f.Content); err != nil {
 		return "", v, err
 	}
 	path, v, err = d.split(d.cfg.Name + ":" + f.Content + "/" + f.Name)
 	if err != nil || v.Content != f.Content || !newFileName.MatchString(f.Name) || len(f.Name) > longestName {
-		return "", v, model.Invalidf("filename", "%q cannot name a file of the content %s: use letters, digits, '.', '_', '+' and '-', at most 250, and end it with %s", f.Name, f.Content, endings)
+		return "", v, model.Invalidf("filename", "%q is not a valid file name for content type %s: use at most 250 letters, digits, '.', '_', '+' and '-', ending in %s", f.Name, f.Content, endings)
 	}
 	return path, v, nil
 }
@@ -58,7 +58,7 @@ func (d *Driver) takes(f storage.File, path, volid string) error {
 }
 
 func fileExists(volid string) error {
-	return model.Errorf(storage.ErrExists, "%s exists already: delete it first, or give the file another name", volid)
+	return model.Errorf(storage.ErrExists, "%s already exists: delete it first, or choose another file name", volid)
 }
 
 // FileToImport implements storage.Keeper.
@@ -68,7 +68,7 @@ func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error)
 		return "", err
 	}
 	if v.Content != storage.Import {
-		return "", model.Invalidf("volid", "%s is no image to be imported", volid)
+		return "", model.Invalidf("volid", "%s is not an import image", volid)
 	}
 	return within(ctx, d, "FileToImport", func() (string, error) {
 		info, err := os.Lstat(path)
@@ -92,7 +92,7 @@ func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (
 		dir := filepath.Dir(path)
 		part, err := makePart(dir)
 		if err != nil {
-			return v, d.translate("make "+v.ID, err)
+			return v, d.translate("create "+v.ID, err)
 		}
 		defer func() { _ = os.Remove(part) }()
 		if err := d.fill(ctx, part, v.ID, r); err != nil {
@@ -101,9 +101,9 @@ func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (
 		if err := os.Link(part, path); errors.Is(err, fs.ErrExist) { // which a rename would not find
 			return v, fileExists(v.ID)
 		} else if err != nil {
-			return v, d.translate("make "+v.ID, err)
+			return v, d.translate("create "+v.ID, err)
 		}
-		return v, d.translate("make "+v.ID, errors.Join(syncFile(dir), d.measure(path, &v)))
+		return v, d.translate("create "+v.ID, errors.Join(syncFile(dir), d.measure(path, &v)))
 	})
 }
 
@@ -111,7 +111,7 @@ func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (
 func (d *Driver) fill(ctx context.Context, part, volid string, r io.Reader) error {
 	f, err := os.OpenFile(part, os.O_WRONLY, 0)
 	if err != nil {
-		return d.translate("make "+volid, err)
+		return d.translate("create "+volid, err)
 	}
 	defer f.Close()
 	src := &source{ctx: ctx, r: r}
@@ -120,7 +120,7 @@ func (d *Driver) fill(ctx context.Context, part, volid string, r io.Reader) erro
 		return src.err
 	}
 	// Every guest may read it, whatever user it runs as.
-	return d.translate("make "+volid, errors.Join(err, f.Chmod(0o644), f.Sync()))
+	return d.translate("create "+volid, errors.Join(err, f.Chmod(0o644), f.Sync()))
 }
 
 // source keeps the error of a reader apart from those of the file that it is copied to, and ends with ctx.

@@ -50,10 +50,10 @@ func (l Layout) Snippet(volid string) (path string, err error) { return l.d.snip
 func (d *Driver) snippet(volid string) (path string, err error) {
 	name, ok := strings.CutPrefix(volid, d.cfg.Name+":")
 	if !ok || !snippetName.MatchString(name) {
-		return "", model.Invalidf("volid", "%q is not a snippet: write %s:snippets/NAME", volid, d.cfg.Name)
+		return "", model.Invalidf("volid", "%q is not a snippet: use %s:snippets/NAME", volid, d.cfg.Name)
 	}
 	if d.cfg.Content != nil && !slices.Contains(d.cfg.Content, storage.Snippets) {
-		return "", model.Invalidf("content", "storage %s is not for snippets: its content is %s", d.cfg.Name, strings.Join(d.cfg.Content, ","))
+		return "", model.Invalidf("content", "storage %s does not allow snippets: its content types are %s", d.cfg.Name, strings.Join(d.cfg.Content, ","))
 	}
 	return d.cfg.Path + "/" + name, nil
 }

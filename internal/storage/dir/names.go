@@ -70,7 +70,7 @@ func (d *Driver) split(volid string) (path string, v storage.Volume, err error) 
 			return filepath.Join(d.images(), parts[0], parts[1]), v, err
 		}
 	}
-	return "", v, model.Invalidf("volid", "%q is not the name of a volume: write %s:100/vm-100-disk-0.raw", volid, d.cfg.Name)
+	return "", v, model.Invalidf("volid", "%q is not a valid volume ID: use the form %s:100/vm-100-disk-0.raw", volid, d.cfg.Name)
 }
 
 // List returns the volumes in the order of guest and name, then images of CDs and those to be imported. Files that are no

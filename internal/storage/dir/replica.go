@@ -156,7 +156,7 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 		return err
 	}
 	if storage.IsBase(volid) {
-		return model.Invalidf("volid", "%s is a template's, which never changes", volid)
+		return model.Invalidf("volid", "%s is a read-only template volume", volid)
 	}
 	return d.change(ctx, stream, func() error {
 		from = bufio.NewReader(from)
@@ -175,11 +175,11 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 		case err != nil:
 			return d.volumeError(volid, err)
 		case r.there && !r.isReplica():
-			return model.Errorf(model.ErrConflict, "volume %s is no replica but a guest's own, and changes from another node would destroy what is written there", volid)
+			return model.Errorf(model.ErrConflict, "volume %s is a guest's disk, not a replica: replicating to it would overwrite its data", volid)
 		case r.newest() == c.To.ID:
 			return c.Parts(from, func(int64, int64, []byte) error { return nil })
 		case c.From.ID != "" && r.newest() != c.From.ID:
-			return model.Errorf(model.ErrConflict, "the changes are not those since the newest moment of the replica %s: delete it, and send the whole volume", volid)
+			return model.Errorf(model.ErrConflict, "the replication stream is not based on the latest sync of replica %s: delete the replica and run a full sync", volid)
 		}
 		r.dropStray()
 		if err := d.receiveStep(ctx, path, v.Format, r.newest(), c, from); err != nil || r.there {
@@ -194,7 +194,7 @@ func (d *Driver) receiveStep(ctx context.Context, path string, f storage.Format,
 	dir, base := filepath.Split(path)
 	part, err := makePart(dir)
 	if err != nil {
-		return d.translate("receive a copy", err)
+		return d.translate("receive replica", err)
 	}
 	defer func() { _ = os.Remove(part) }()
 	kind := logFile
@@ -211,17 +211,17 @@ func (d *Driver) receiveStep(ctx context.Context, path string, f storage.Format,
 		return err
 	}
 	if err := syncFile(part); err != nil {
-		return d.translate("receive a copy", err)
+		return d.translate("receive replica", err)
 	}
 	name := kind + "." + since + "." + c.To.Snapshot + "." + c.To.ID + "." + base
-	return d.translate("receive a copy", errors.Join(os.Rename(part, dir+name), syncFile(dir)))
+	return d.translate("receive replica", errors.Join(os.Rename(part, dir+name), syncFile(dir)))
 }
 
 // keepLog writes a stream down as it came.
 func (d *Driver) keepLog(ctx context.Context, part string, c storage.Changes, from io.Reader) error {
 	f, err := os.OpenFile(part, os.O_WRONLY, 0)
 	if err != nil {
-		return d.translate("receive a copy", err)
+		return d.translate("receive replica", err)
 	}
 	defer f.Close()
 	var full error // of the file, not of the stream
@@ -243,7 +243,7 @@ func (d *Driver) keepLog(ctx context.Context, part string, c storage.Changes, fr
 	if err != nil && full == nil {
 		return err
 	}
-	return d.translate("receive a copy", errors.Join(full, w.End(), out.Flush()))
+	return d.translate("receive replica", errors.Join(full, w.End(), out.Flush()))
 }
 
 // goOn brings the image of a replica to a moment that is there. It may be repeated, and ends what was begun.
@@ -251,11 +251,11 @@ func (d *Driver) goOn(ctx context.Context, path string, f storage.Format, until 
 	for {
 		r, err := look(path)
 		if err != nil {
-			return d.translate("bring a copy up to date", err)
+			return d.translate("update replica", err)
 		}
 		if r.there && r.kind != isCopy {
 			r.dropStray()
-			return model.Errorf(model.ErrConflict, "%s was made while a copy of that name arrived: it is left as it is", filepath.Base(path))
+			return model.Errorf(model.ErrConflict, "%s was created while a replica with that name was being received; the existing file was not changed", filepath.Base(path))
 		}
 		if len(r.steps) == 0 || r.at.ID == until && r.steps[0].to.ID != until {
 			return nil
@@ -263,19 +263,19 @@ func (d *Driver) goOn(ctx context.Context, path string, f storage.Format, until 
 		next := r.steps[0]
 		if next.to != r.at {
 			if err := r.setMark(isCopy, next.to); err != nil {
-				return d.translate("bring a copy up to date", err)
+				return d.translate("update replica", err)
 			}
 		}
 		if next.kind == newImage {
-			err = d.translate("bring a copy up to date", r.stand(next))
+			err = d.translate("update replica", r.stand(next))
 		} else if err = d.putIn(ctx, next, path, f); err == nil {
-			err = d.translate("bring a copy up to date", os.Remove(next.file))
+			err = d.translate("update replica", os.Remove(next.file))
 		}
 		if err != nil {
 			return err
 		}
 		if err := syncFile(filepath.Dir(path)); err != nil {
-			return d.translate("bring a copy up to date", err)
+			return d.translate("update replica", err)
 		}
 	}
 }
@@ -320,7 +320,7 @@ func (r replica) setMark(kind string, at storage.Mark) error {
 func (d *Driver) putIn(ctx context.Context, s step, path string, f storage.Format) error {
 	file, err := os.Open(s.file)
 	if err != nil {
-		return d.translate("bring a copy up to date", err)
+		return d.translate("update replica", err)
 	}
 	defer file.Close()
 	log := bufio.NewReaderSize(file, 256<<10)
@@ -330,7 +330,7 @@ func (d *Driver) putIn(ctx context.Context, s step, path string, f storage.Forma
 	}
 	v := storage.Volume{Format: f}
 	if err := d.measure(path, &v); err != nil {
-		return d.translate("bring a copy up to date", err)
+		return d.translate("update replica", err)
 	}
 	if v.Size < c.Size {
 		if err := d.qemuImg(ctx, "resize", "-q", "-f", string(f), path, strconv.FormatInt(c.Size, 10)); err != nil {
@@ -348,7 +348,7 @@ func (d *Driver) dropMark(ctx context.Context, volid string, r replica, f storag
 	case i < 0:
 		return nil
 	case i > 0 || len(all) == 1:
-		return model.Errorf(storage.ErrInUse, "volume %s is a copy that needs the moment %s", volid, name)
+		return model.Errorf(storage.ErrInUse, "volume %s is a replica that still needs snapshot %s", volid, name)
 	}
 	return d.goOn(ctx, r.image, f, all[1].ID)
 }
@@ -366,7 +366,7 @@ func (d *Driver) Promote(ctx context.Context, volid string) error {
 		if err == nil {
 			err = now.setMark(wasCopy, now.at)
 		}
-		return d.translate("give a copy to its guest", err)
+		return d.translate("promote replica", err)
 	})
 }
 
@@ -383,7 +383,7 @@ func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 				break
 			}
 			if err := os.Remove(s.file); err != nil {
-				return d.translate("go back to "+snapshot, err)
+				return d.translate("roll back to "+snapshot, err)
 			}
 		}
 		return d.goOn(ctx, r.image, f, all[i].ID)
@@ -418,7 +418,7 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 		return err
 	}
 	if v.VMID != w.VMID || v.Format != w.Format || storage.IsBase(volid) != storage.IsBase(to) {
-		return model.Invalidf("to", "%s is no name for the volume %s", to, volid)
+		return model.Invalidf("to", "%s is not a valid name for volume %s", to, volid)
 	}
 	return d.change(ctx, "Rename", func() error {
 		f, err := d.lock(volid, path)
@@ -427,7 +427,7 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 		}
 		defer f.Close()
 		if exists(next) {
-			return model.Errorf(storage.ErrExists, "volume %s exists already", to)
+			return model.Errorf(storage.ErrExists, "volume %s already exists", to)
 		}
 		snaps, err := siblings(path)
 		for _, name := range snaps {
@@ -467,7 +467,7 @@ func (d *Driver) Scratch(ctx context.Context, volid string, size int64) (path st
 	}
 	made, err := within(ctx, d, "Scratch", func() (scratch, error) {
 		s, err := makeScratch(filepath.Dir(image), size)
-		return s, d.translate("make a file beside "+volid, err)
+		return s, d.translate("create scratch file for "+volid, err)
 	})
 	return made.path, made.remove, err
 }

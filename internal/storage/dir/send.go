@@ -33,7 +33,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		return err
 	}
 	if storage.IsBase(volid) {
-		return model.Invalidf("volid", "%s is a template's, and its clones need it where it is", volid)
+		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
 	}
 	return d.change(ctx, stream, func() error {
 		f, err := d.lock(volid, path)
@@ -42,11 +42,11 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		}
 		defer f.Close()
 		if h, _ := storage.ReadHeader(f); v.Format == storage.QCOW2 && h.Backing != "" {
-			return model.Invalidf("volid", "%s shares the data of a template: make a full copy of it first, by `sauh vm disk move`", volid)
+			return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 		}
 		snaps, err := d.snapshotsOf(ctx, volid, path, v.Format)
 		if err == nil && v.Format == storage.Raw && len(snaps) > 0 {
-			err = model.Invalidf("volid", "%s has snapshots beside it: delete them first", volid)
+			err = model.Invalidf("volid", "%s has external snapshots: delete them first", volid)
 		}
 		if err != nil {
 			return err
@@ -104,7 +104,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 		return d.make(ctx, a, func(part string) error {
 			f, err := os.OpenFile(part, os.O_WRONLY, 0)
 			if err != nil {
-				return d.translate("make a volume", err)
+				return d.translate("create volume", err)
 			}
 			return errors.Join(d.receiveFile(ctx, f, from), f.Close())
 		})
@@ -112,7 +112,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 }
 
 func (d *Driver) receiveFile(ctx context.Context, f *os.File, from io.Reader) error {
-	return ReceivePieces(ctx, from, f, func(err error) error { return d.translate("make a volume", err) })
+	return ReceivePieces(ctx, from, f, func(err error) error { return d.translate("create volume", err) })
 }
 
 // PieceWriter is a file that is made of pieces.
@@ -127,15 +127,15 @@ func ReceivePieces(ctx context.Context, from io.Reader, to PieceWriter, explain 
 	for {
 		var piece [2]int64
 		if err := binary.Read(from, binary.BigEndian, &piece); err != nil {
-			return fmt.Errorf("the volume did not come whole: %w", err)
+			return fmt.Errorf("incomplete volume stream: %w", err)
 		}
 		at, n := piece[0], piece[1]
 		if at < 0 || n < 0 || n > pieceSize || at > storage.MaxSize {
-			return model.Invalidf("volume", "what comes is no volume")
+			return model.Invalidf("volume", "the received data is not a volume stream")
 		}
 		if n == 0 {
 			if more, _ := io.CopyN(io.Discard, from, 1); more > 0 { // what other drivers send may begin like an end
-				return model.Invalidf("volume", "what comes is no volume of a directory")
+				return model.Invalidf("volume", "the received data is not a volume stream from a directory storage")
 			}
 			return explain(to.Truncate(at))
 		}
@@ -143,7 +143,7 @@ func ReceivePieces(ctx context.Context, from io.Reader, to PieceWriter, explain 
 			return ctx.Err()
 		}
 		if _, err := io.ReadFull(from, buffer[:n]); err != nil {
-			return fmt.Errorf("the volume did not come whole: %w", err)
+			return fmt.Errorf("incomplete volume stream: %w", err)
 		}
 		if _, err := to.WriteAt(buffer[:n], at); err != nil {
 			return explain(err)

@@ -27,7 +27,7 @@ type served struct {
 func (d *Driver) serve(ctx context.Context, path string, f storage.Format) (*served, error) {
 	socket, conn, err := nbd.Pair(ctx)
 	if err != nil {
-		return nil, d.translate("open an image", err)
+		return nil, d.translate("open image", err)
 	}
 	defer socket.Close()
 	// qemu-nbd takes a socket that it is handed if LISTEN_PID is its own id, as systemd does it.
@@ -90,10 +90,10 @@ func (d *Driver) carryOut(ctx context.Context, path string, f storage.Format, pa
 func (d *Driver) written(err error) error {
 	var refused *nbd.Error
 	if errors.As(err, &refused) && syscall.Errno(refused.Errno) == syscall.ENOSPC {
-		return d.noSpace("writing a copy filled it")
+		return d.noSpace("ran out of space while writing a replica")
 	}
 	if err != nil {
-		return model.Errorf(storage.ErrUnavailable, "storage %s: write a copy: %v", d.cfg.Name, err)
+		return model.Errorf(storage.ErrUnavailable, "storage %s: write replica: %v", d.cfg.Name, err)
 	}
 	return nil
 }

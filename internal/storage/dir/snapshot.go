@@ -37,7 +37,7 @@ func snapFile(path, name string) string {
 func (d *Driver) disk(volid string) (string, storage.Volume, error) {
 	path, v, err := d.split(volid)
 	if err == nil && v.Content != storage.Images {
-		err = model.Invalidf("volid", "%s is a file that nothing changes, and no guest's disk", volid)
+		err = model.Invalidf("volid", "%s is a read-only file, not a guest disk", volid)
 	}
 	return path, v, err
 }
@@ -49,7 +49,7 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 		return 0, err
 	}
 	if storage.IsBase(volid) {
-		return 0, model.Invalidf("snapname", "%s is a template's and never changes, so it has no snapshots", volid)
+		return 0, model.Invalidf("snapname", "%s is a read-only template volume and does not support snapshots", volid)
 	}
 	if v.Format == storage.QCOW2 {
 		return storage.ByQEMU, nil
@@ -60,7 +60,7 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 			return 0, d.volumeError(volid, err)
 		}
 		if info.Size() > copied && !d.reflinks(filepath.Dir(path)) {
-			return 0, &storage.FormatError{VMID: v.VMID, Volume: volid, Why: "the file system of storage " + d.cfg.Name + " shares no blocks between files"}
+			return 0, &storage.FormatError{VMID: v.VMID, Volume: volid, Why: "the file system of storage " + d.cfg.Name + " does not support reflinks"}
 		}
 		return storage.ByDriver, nil
 	})
@@ -138,7 +138,7 @@ func (d *Driver) innerSnapshots(ctx context.Context, path string) ([]string, err
 		} `json:"snapshots"`
 	}
 	if err := json.Unmarshal(out.Bytes(), &info); err != nil {
-		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: read what qemu-img says of %s: %v", d.cfg.Name, path, err)
+		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: parse qemu-img output for %s: %v", d.cfg.Name, path, err)
 	}
 	var names []string
 	for _, s := range info.Snapshots {
@@ -179,7 +179,7 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 		return err
 	}
 	if slices.Contains(have, name) {
-		return model.Errorf(storage.ErrExists, "volume %s has a snapshot %s already", volid, name)
+		return model.Errorf(storage.ErrExists, "volume %s: snapshot %s already exists", volid, name)
 	}
 	if _, err := d.SnapshotMaker(ctx, volid); err != nil {
 		return err
@@ -189,7 +189,7 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 		if v.Format == storage.QCOW2 {
 			return d.qemuImg(ctx, "snapshot", "-q", "-c", name, path)
 		}
-		return d.translate("make a snapshot", share(path, snapFile(path, name)))
+		return d.translate("create snapshot", share(path, snapFile(path, name)))
 	})
 }
 

@@ -45,20 +45,20 @@ func (d *Driver) lineage(volid, path string, f storage.Format) (files []string, 
 		case err != nil:
 			return nil, d.volumeError(volid, err)
 		case h.DataElsewhere:
-			return nil, unsound(volid, path, "it names another file for its data")
+			return nil, unsound(volid, path, "it refers to an external data file")
 		case h.Backing == "":
 			return files, nil
 		}
 		above, base, ok := d.baseNamed(h)
 		if !ok {
-			return nil, unsound(volid, path, fmt.Sprintf("it names a file that is no base of its storage (%q)", h.Backing))
+			return nil, unsound(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
 		}
 		if err := d.passesFor(volid, path, above, base.Format, h); err != nil {
 			return nil, err
 		}
 		path, f = above, base.Format
 	}
-	return nil, unsound(volid, path, "its bases have no end")
+	return nil, unsound(volid, path, "its backing chain is circular or too long")
 }
 
 // passesFor refuses a base that QEMU would not open as the format that its name says: a guest may have written a raw one from its first byte on.
@@ -66,15 +66,15 @@ func (d *Driver) passesFor(volid, path, base string, is storage.Format, h storag
 	info, err := os.Lstat(base)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return model.Errorf(storage.ErrUnavailable, "volume %s shares the data of %s, which is gone: bring that back", volid, base)
+		return model.Errorf(storage.ErrUnavailable, "volume %s is a linked clone of %s, which is missing: restore that file", volid, base)
 	case err != nil:
 		return d.volumeError(volid, err)
 	case !info.Mode().IsRegular():
-		return unsound(volid, path, "its base "+base+" is no regular file")
+		return unsound(volid, path, "its backing file "+base+" is not a regular file")
 	case h.BackingFormat == string(is):
 		return nil
 	case h.BackingFormat != "":
-		return unsound(volid, path, fmt.Sprintf("it takes its base %s for %q", h.Backing, h.BackingFormat))
+		return unsound(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
 	}
 	// Proxmox VE said nothing for long, and QEMU looks at the content then. A qcow2 image is taken for nothing else.
 	if is == storage.QCOW2 {
@@ -82,12 +82,13 @@ func (d *Driver) passesFor(volid, path, base string, is storage.Format, h storag
 			return d.volumeError(volid, err)
 		}
 	}
-	return model.Errorf(storage.ErrUnavailable, "volume %s does not say of which format its base is, and what a guest has written there could pass for another: say it by `qemu-img rebase -u -f qcow2 -F %s -b %s %s`",
+	return model.Errorf(storage.ErrUnavailable, "volume %s does not specify its backing format, so data written by a guest could be mistaken for an "+
+		"image header: set the format with `qemu-img rebase -u -f qcow2 -F %s -b %s %s`",
 		volid, is, h.Backing, path)
 }
 
 func unsound(volid, path, why string) error {
-	return model.Errorf(storage.ErrUnavailable, "volume %s is not opened because of the header of %s: %s, as if a guest had broken out: look at it with `qemu-img info`", volid, path, why)
+	return model.Errorf(storage.ErrUnavailable, "cannot open volume %s: unsafe header in %s: %s; a compromised guest may have modified it, so inspect it with `qemu-img info`", volid, path, why)
 }
 
 // headerOf reads the header of an image, which may be no link: its target would be another file.

@@ -123,9 +123,9 @@ func TestADiskIsImportedFromWithinAnAppliance(t *testing.T) {
 		}
 	}
 	for file, says := range map[string]string{
-		two:                 "has the disks disk1.vmdk, disk2.vmdk, flat.vmdk: import one after the other",
-		two + "/disk9.vmdk": "has no file disk9.vmdk",
-		two + "/flat.vmdk":  "has its data in other files of the archive",
+		two:                 "contains several disks (disk1.vmdk, disk2.vmdk, flat.vmdk): import them one at a time",
+		two + "/disk9.vmdk": "does not contain a file named disk9.vmdk",
+		two + "/flat.vmdk":  "stores its data in other files in the archive",
 	} {
 		if _, err := importFrom(t, file); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v", file, err)
@@ -191,7 +191,7 @@ func TestAnImageWithDataElsewhereIsNotImported(t *testing.T) {
 		"web.vmdk":      "neighbour.vmdk",
 		"link.vmdk":     "link-flat.vmdk",
 		"backing.qcow2": secret,
-		"data.qcow2":    "refers to another file (with its data)",
+		"data.qcow2":    "refers to another file (external data file)",
 		"child.vmdk":    filepath.Join(at, "parent.vmdk"),
 	} {
 		if _, err := importFrom(t, filepath.Join(at, file)); err == nil || !strings.Contains(err.Error(), other) {
@@ -221,7 +221,7 @@ func TestNoExtentIsOpenedBeforeItIsRefused(t *testing.T) {
 	inner[28], inner[36] = 1, 4
 	copy(inner[512:], describe(`RW 2048 FLAT "/dev/none" 0`))
 	write(t, filepath.Join(at, "outer-s001.vmdk"), inner)
-	if _, err := importFrom(t, filepath.Join(at, "outer.vmdk")); err == nil || !strings.Contains(err.Error(), "outer-s001.vmdk has no data of its own") {
+	if _, err := importFrom(t, filepath.Join(at, "outer.vmdk")); err == nil || !strings.Contains(err.Error(), "outer-s001.vmdk is only a descriptor and contains no data") {
 		t.Error(err)
 	}
 }
@@ -229,14 +229,14 @@ func TestNoExtentIsOpenedBeforeItIsRefused(t *testing.T) {
 func TestWhatIsNoImageIsNotImported(t *testing.T) {
 	at := t.TempDir()
 	for file, c := range map[string]struct{ begins, says string }{
-		"disk.img.gz":   {"\x1f\x8b\x08\x00", "is compressed: unpack it first, by gunzip"},
+		"disk.img.gz":   {"\x1f\x8b\x08\x00", "is compressed: decompress it with gunzip first"},
 		"disk.img":      {"<!DOCTYPE html>", "is a web page"},
-		"appliance.ovf": {"<?xml version='1.0'?>", "import the disk beside it"},
+		"appliance.ovf": {"<?xml version='1.0'?>", "import the accompanying disk image"},
 		"disk.vhdx":     {"vhdxfile", "qemu-img convert"},
-		"disk.qcow2":    {"\x00\x00", "does not begin like a qcow2 image"},
-		"disk.vmdk":     {"", "does not begin like a vmdk image"},
-		"disk.ova":      {"not an archive", "is damaged or not whole"},
-		"passwd":        {"root:x:0:0::/root:/bin/sh", "passwd is no image of a disk: it has 4121 bytes, and a disk has whole sectors of 512"},
+		"disk.qcow2":    {"\x00\x00", "does not have a qcow2 header"},
+		"disk.vmdk":     {"", "does not have a vmdk header"},
+		"disk.ova":      {"not an archive", "is corrupt or incomplete"},
+		"passwd":        {"root:x:0:0::/root:/bin/sh", "passwd is not a disk image: its size of 4121 bytes is not a multiple of the sector size (512)"},
 	} {
 		write(t, filepath.Join(at, file), append([]byte(c.begins), make([]byte, 4096)...))
 		if _, err := importFrom(t, filepath.Join(at, file)); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), c.says) {

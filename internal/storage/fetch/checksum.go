@@ -30,11 +30,11 @@ func (c Checksum) Reader(r io.Reader) (io.Reader, error) {
 	}
 	algorithm, ok := algorithms[c.Algorithm]
 	if !ok {
-		return nil, model.Invalidf("checksum-algorithm", "%q is not known: use sha256 or sha512", c.Algorithm)
+		return nil, model.Invalidf("checksum-algorithm", "unknown algorithm %q: use sha256 or sha512", c.Algorithm)
 	}
 	v := &verified{r: r, hash: algorithm(), want: strings.ToLower(c.Value)}
 	if b, err := hex.DecodeString(v.want); err != nil || len(b) != v.hash.Size() {
-		return nil, model.Invalidf("checksum", "%q is not a %s checksum, which has %d hexadecimal digits", c.Value, c.Algorithm, 2*v.hash.Size())
+		return nil, model.Invalidf("checksum", "%q is not a valid %s checksum: expected %d hexadecimal digits", c.Value, c.Algorithm, 2*v.hash.Size())
 	}
 	return v, nil
 }
@@ -53,7 +53,7 @@ func (v *verified) Read(p []byte) (int, error) {
 		return n, err
 	}
 	if got := hex.EncodeToString(v.hash.Sum(nil)); got != v.want {
-		return n, model.Invalidf("checksum", "the file has the checksum %s and not %s: it is damaged, or another one; nothing was kept", got, v.want)
+		return n, model.Invalidf("checksum", "checksum mismatch: got %s, expected %s; the file is corrupt or is a different file, and was discarded", got, v.want)
 	}
 	return n, io.EOF
 }

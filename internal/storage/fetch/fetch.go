@@ -35,7 +35,7 @@ type Source struct {
 func (s Source) String() string {
 	u, err := url.Parse(s.URL)
 	if err != nil {
-		return "what was given"
+		return "(invalid URL)"
 	}
 	return (&url.URL{Scheme: u.Scheme, Host: u.Host, Path: u.Path, RawPath: u.RawPath}).String()
 }
@@ -51,7 +51,7 @@ type Info struct {
 func (s Source) Check() error {
 	u, err := url.Parse(s.URL)
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
-		return model.Invalidf("url", "%q is no address that a node can fetch from: it begins with http:// or https://", s)
+		return model.Invalidf("url", "%q is not a valid download URL: it must start with http:// or https://", s)
 	}
 	return nil
 }
@@ -107,7 +107,7 @@ func (p *prompt) Read(b []byte) (int, error) {
 	if err == nil || errors.Is(err, io.EOF) {
 		return n, err
 	}
-	return n, model.Errorf(model.ErrUnavailable, "%s broke off: %v", p.from, err)
+	return n, model.Errorf(model.ErrUnavailable, "download of %s was interrupted: %v", p.from, err)
 }
 
 func (p *prompt) Close() error {
@@ -119,7 +119,7 @@ func (p *prompt) Close() error {
 func request(ctx context.Context, method string, from Source) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, from.URL, http.NoBody)
 	if err != nil {
-		return nil, model.Invalidf("url", "%s cannot be fetched", from)
+		return nil, model.Invalidf("url", "cannot download %s", from)
 	}
 	client := &http.Client{Transport: &http.Transport{
 		Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, DisableCompression: true, ResponseHeaderTimeout: AnswerDeadline,
@@ -131,11 +131,11 @@ func request(ctx context.Context, method string, from Source) (*http.Response, e
 		err = failed.Err
 	}
 	if err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "%s cannot be fetched: %v", from, err)
+		return nil, model.Errorf(model.ErrUnavailable, "cannot download %s: %v", from, err)
 	}
 	if resp.StatusCode != http.StatusOK {
 		resp.Body.Close()
-		return nil, model.Errorf(model.ErrUnavailable, "%s cannot be fetched: the server says %s", from, resp.Status)
+		return nil, model.Errorf(model.ErrUnavailable, "cannot download %s: the server returned %s", from, resp.Status)
 	}
 	return resp, nil
 }

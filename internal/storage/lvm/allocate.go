@@ -77,11 +77,11 @@ func (d *Driver) tidy(ctx context.Context, g group) {
 
 func (d *Driver) fits(g group, need int64) error {
 	if g.metadata > fullMetadata {
-		return model.Errorf(storage.ErrNoSpace, "storage %s: the metadata of its thin pool is %.0f %% full: make room with `lvextend --poolmetadatasize +1G %s`",
+		return model.Errorf(storage.ErrNoSpace, "storage %s: the thin pool metadata is %.0f %% full: extend it with `lvextend --poolmetadatasize +1G %s`",
 			d.cfg.Name, g.metadata, d.full(d.cfg.ThinPool))
 	}
 	if need > g.capacity.Available {
-		return d.noSpace(fmt.Sprintf("%s wanted, %s available", units.FormatBytes(need), units.FormatBytes(g.capacity.Available)))
+		return d.noSpace(fmt.Sprintf("%s required, %s available", units.FormatBytes(need), units.FormatBytes(g.capacity.Available)))
 	}
 	return nil
 }
@@ -105,7 +105,7 @@ func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g grou
 			err = try(g, a.Name)
 		}
 		if g.taken(a.Name) || errors.Is(err, storage.ErrExists) {
-			err = model.Errorf(storage.ErrExists, "volume %s exists already", d.id(a.Name))
+			err = model.Errorf(storage.ErrExists, "volume %s already exists", d.id(a.Name))
 		}
 		return a.Name, err
 	}
@@ -118,7 +118,7 @@ func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g grou
 			return name, err
 		}
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s has %d volumes on storage %s: delete some", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
 // make lets fill make a volume of size under a passing name and then gives it its own.
@@ -182,7 +182,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the source has %s, more than the %s asked for", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
 		g, err := d.look(ctx)
@@ -239,7 +239,7 @@ func noSnapshot(volid, name string) error {
 // Resize implements storage.Resizer. That a QEMU has the volume open does not matter: it is told when there is more.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) error {
 	if storage.IsBase(volid) {
-		return model.Invalidf("size", "%s is a template's and never changes: clone it, and make the clone's disk larger", volid)
+		return model.Invalidf("size", "%s is a read-only template volume: clone it and resize the clone's disk", volid)
 	}
 	if size <= 0 || size > storage.MaxSize {
 		return storage.BadSize(size)
@@ -248,7 +248,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		var none struct{}
 		size := storage.RoundUp(size, g.extent)
 		if size < v.Size {
-			return none, model.Invalidf("size", "%s has %s already, and a disk never gets smaller: its file system would lose its end", volid, units.FormatBytes(v.Size))
+			return none, model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(v.Size))
 		}
 		if size == v.Size {
 			return none, nil

@@ -62,7 +62,7 @@ func (d *Driver) translate(err error) error {
 	case errors.As(err, &tool):
 		return d.toolFailed(tool)
 	case storage.IsAway(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return storage.Away("storage %s does not answer: %v", d.cfg.Name, err)
+		return storage.Away("storage %s is not responding: %v", d.cfg.Name, err)
 	case errors.Is(err, fs.ErrNotExist):
 		return model.Errorf(storage.ErrNotFound, "storage %s: %v", d.cfg.Name, err)
 	case errors.Is(err, syscall.ENOSPC):
@@ -74,11 +74,12 @@ func (d *Driver) translate(err error) error {
 func (d *Driver) toolFailed(e *storage.ToolError) error {
 	switch {
 	case e.Says("device-mapper is available in the kernel", "Is device-mapper driver missing"):
-		return storage.Away("storage %s is not available: this node's kernel has no device-mapper: load it with `modprobe dm_mod`, or start a kernel that has it, such as Debian's linux-image-amd64", d.cfg.Name)
+		return storage.Away("storage %s is not available: this node's kernel has no device-mapper support: run `modprobe "+
+			"dm_mod`, or boot a kernel that supports it, such as Debian's linux-image-amd64", d.cfg.Name)
 	case e.Says("Required device-mapper target"):
-		return storage.Away("storage %s is not available: this node's kernel lacks a part of device-mapper: load it with `modprobe dm_thin_pool` (%s)", d.cfg.Name, reason(e))
+		return storage.Away("storage %s is not available: this node's kernel lacks a required device-mapper target: run `modprobe dm_thin_pool` (%s)", d.cfg.Name, reason(e))
 	case e.Says("Cannot process volume group", "Volume group \""+d.cfg.Group+"\" not found"):
-		return storage.Away("storage %s is not available: this node has no volume group %s: look at `vgs`, or correct `vgname` in storage.cfg", d.cfg.Name, d.cfg.Group)
+		return storage.Away("storage %s is not available: this node has no volume group %s: check `vgs`, or correct `vgname` in storage.cfg", d.cfg.Name, d.cfg.Group)
 	case e.Says("insufficient free space", "Insufficient suitable", "No space left on device", "Insufficient free space"):
 		return d.noSpace(reason(e))
 	case e.Says("already exists in volume group"):
@@ -86,13 +87,13 @@ func (d *Driver) toolFailed(e *storage.ToolError) error {
 	case e.Says("Failed to find logical volume"):
 		return model.Errorf(storage.ErrNotFound, "storage %s: %s", d.cfg.Name, reason(e))
 	case e.Locked(), e.Says(" in use", "is used by another device"):
-		return model.Errorf(storage.ErrInUse, "storage %s: in use by another process or guest: stop that first (%s)", d.cfg.Name, reason(e))
+		return model.Errorf(storage.ErrInUse, "storage %s: the volume is in use by another process or guest: stop it first (%s)", d.cfg.Name, reason(e))
 	case e.Says("are reserved", "is reserved", "\" is invalid"):
-		return model.Invalidf("filename", "LVM does not take that name: %s", reason(e))
+		return model.Invalidf("filename", "LVM rejected the name: %s", reason(e))
 	}
 	return model.Errorf(storage.ErrUnavailable, "storage %s: %s: %s", d.cfg.Name, e.Argv[0], reason(e))
 }
 
 func (d *Driver) noSpace(detail string) error {
-	return model.Errorf(storage.ErrNoSpace, "storage %s has not enough space: %s: delete volumes or snapshots, or use another storage", d.cfg.Name, detail)
+	return model.Errorf(storage.ErrNoSpace, "not enough free space on storage %s: %s; delete volumes or snapshots, or use another storage", d.cfg.Name, detail)
 }

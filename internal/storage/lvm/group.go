@@ -106,7 +106,7 @@ func (d *Driver) look(ctx context.Context) (group, error) {
 		}
 	}
 	if err := json.Unmarshal(out.Bytes(), &answer); err != nil || len(answer.Report) != 1 || len(answer.Report[0].VG) != 1 {
-		return group{}, model.Errorf(storage.ErrUnavailable, "storage %s: `lvm fullreport` printed what nobody understands: %v", d.cfg.Name, err)
+		return group{}, model.Errorf(storage.ErrUnavailable, "storage %s: cannot parse the output of `lvm fullreport`: %v", d.cfg.Name, err)
 	}
 	vg, all := answer.Report[0].VG[0], answer.Report[0].LV
 	if err := d.claim(ctx, strings.Split(vg.Tags, ",")); err != nil {
@@ -129,7 +129,8 @@ func (d *Driver) look(ctx context.Context) (group, error) {
 	}
 	i := slices.IndexFunc(all, func(v logical) bool { return v.Name == d.cfg.ThinPool })
 	if i < 0 || !strings.Contains(all[i].Layout, "pool") {
-		return g, storage.Away("storage %s is not available: volume group %s has no thin pool %s: make it with `lvcreate --type thin-pool -l 95%%FREE -n %s %s`, or correct `thinpool` in storage.cfg",
+		return g, storage.Away("storage %s is not available: volume group %s has no thin pool %s: create it with `lvcreate --type "+
+			"thin-pool -l 95%%FREE -n %s %s`, or correct `thinpool` in storage.cfg",
 			d.cfg.Name, d.cfg.Group, d.cfg.ThinPool, d.cfg.ThinPool, d.cfg.Group)
 	}
 	pool := all[i]
@@ -148,7 +149,8 @@ func (d *Driver) claim(ctx context.Context, tags []string) error {
 	}
 	for _, t := range tags {
 		if owner, ok := strings.CutPrefix(t, ownerTag); ok && owner != d.cfg.Node {
-			return storage.Away("storage %s is not available: volume group %s is node %s's, and two nodes that change one destroy it: give this node its own; if %s never uses it again, call `vgchange --deltag %s %s`",
+			return storage.Away("storage %s is not available: volume group %s belongs to node %s, and using it from two nodes would "+
+				"corrupt it: use a separate volume group on this node, or, if %s will never use it again, run `vgchange --deltag %s %s`",
 				d.cfg.Name, d.cfg.Group, owner, owner, t, d.cfg.Group)
 		} else if ok {
 			return nil
@@ -205,7 +207,7 @@ func (d *Driver) activate(ctx context.Context, v logical) (string, error) {
 	}
 	path := d.path(v.Name)
 	if _, err := os.Stat(path); err != nil {
-		return "", model.Errorf(storage.ErrUnavailable, "volume %s has no device: %v: call `vgmknodes %s`", d.id(v.Name), err, d.cfg.Group)
+		return "", model.Errorf(storage.ErrUnavailable, "volume %s has no device node: %v; run `vgmknodes %s`", d.id(v.Name), err, d.cfg.Group)
 	}
 	return path, nil
 }

@@ -64,10 +64,10 @@ func New(cfg Config) (storage.Driver, error) {
 		return nil, err
 	}
 	if !lvmName.MatchString(cfg.Group) || strings.Trim(cfg.Group, ".") == "" {
-		return nil, model.Invalidf("vgname", "%q is not the name of a volume group: write it as `vgs` does", cfg.Group)
+		return nil, model.Invalidf("vgname", "%q is not a valid volume group name: use the name shown by `vgs`", cfg.Group)
 	}
 	if cfg.ThinPool != "" && !lvmName.MatchString(cfg.ThinPool) {
-		return nil, model.Invalidf("thinpool", "%q is not the name of a thin pool: write it as `lvs` does, without the volume group", cfg.ThinPool)
+		return nil, model.Invalidf("thinpool", "%q is not a valid thin pool name: use the name shown by `lvs`, without the volume group", cfg.ThinPool)
 	}
 	d := &Driver{cfg: cfg, naming: make(chan struct{}, 1)}
 	if cfg.ThinPool != "" {
@@ -94,10 +94,10 @@ func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, erro
 func ask[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind string, f func() (T, error)) (T, error) {
 	if ctx.Err() != nil {
 		var none T
-		return none, storage.Away("storage %s was not asked: %v", d.cfg.Name, ctx.Err())
+		return none, storage.Away("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
 	return storage.WithinOne(ctx, waits, "lvm "+d.cfg.Group+" "+kind, f, func(cause error) error {
-		return storage.Away("storage %s does not answer: volume group %s: %v: look for disks that hang, with `dmesg`", d.cfg.Name, d.cfg.Group, cause)
+		return storage.Away("storage %s is not responding: volume group %s: %v; check `dmesg` for hung disks", d.cfg.Name, d.cfg.Group, cause)
 	})
 }
 
@@ -202,7 +202,7 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 func (d *Driver) unshared(g group, v logical) error {
 	for _, x := range g.volumes {
 		if storage.IsBase(v.Name) && x.Origin == v.Name {
-			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its clones first", d.id(v.Name), d.id(x.Name))
+			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first", d.id(v.Name), d.id(x.Name))
 		}
 	}
 	return nil

@@ -90,7 +90,7 @@ func TestAVolumeGroupBelongsToOneNode(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := two.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "is node n1's") {
+	if _, err := two.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "belongs to node n1,") {
 		t.Errorf("another node: %v", err)
 	}
 }

@@ -41,5 +41,5 @@ func whole(group, missing string) error {
 	if missing == "0" {
 		return nil
 	}
-	return model.Errorf(storage.ErrUnavailable, "%s of the disks of volume group %s are missing: look at `pvs`", missing, group)
+	return model.Errorf(storage.ErrUnavailable, "%s of the physical volumes in volume group %s are missing: check `pvs`", missing, group)
 }

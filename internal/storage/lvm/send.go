@@ -30,7 +30,7 @@ const (
 // Send implements storage.Sender. It reads all of the volume and of its snapshots. What a clone shares with its base goes along.
 func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	if storage.IsBase(volid) {
-		return model.Invalidf("volid", "%s is a template's, and its clones need it where it is", volid)
+		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
 	}
 	_, err := withVolume(ctx, d, volid, func(g group, v logical) (none struct{}, err error) {
 		if _, err := d.activate(ctx, v); err != nil {
@@ -181,10 +181,12 @@ func (r *arrival) receive(ctx context.Context, from io.Reader) error {
 }
 
 func errBroken(err error) error {
-	return model.Errorf(storage.ErrUnavailable, "the volume did not come whole: %v: look at the node that sent it, and try again", err)
+	return model.Errorf(storage.ErrUnavailable, "incomplete volume stream: %v; check the source node and retry", err)
 }
 
-func errNoVolume() error { return model.Invalidf("volume", "what comes is no volume of LVM") }
+func errNoVolume() error {
+	return model.Invalidf("volume", "the received data is not an LVM volume stream")
+}
 
 // resize gives the volume the size of the next image, and makes it before the first.
 func (r *arrival) resize(ctx context.Context, size int64) error {
@@ -265,7 +267,7 @@ func (r *arrival) read(ctx context.Context, from io.Reader) error {
 // keep makes a snapshot of what has come so far.
 func (r *arrival) keep(ctx context.Context, name string) error {
 	if r.d.cfg.ThinPool == "" {
-		return model.Invalidf("volume", "the volume has the snapshot %s, which storage %s cannot keep: delete its snapshots first", name, r.d.cfg.Name)
+		return model.Invalidf("volume", "the volume has snapshot %s, which storage %s cannot store: delete the volume's snapshots first", name, r.d.cfg.Name)
 	}
 	if err := storage.CheckSnapshot(name); err != nil {
 		return err

@@ -15,7 +15,7 @@ import (
 // changeable refuses a base, which has no snapshots, and what cannot name one.
 func changeable(volid, snapshot string) error {
 	if storage.IsBase(volid) {
-		return model.Invalidf("snapname", "%s is a template's and never changes, so it has no snapshots", volid)
+		return model.Invalidf("snapname", "%s is a read-only template volume and does not support snapshots", volid)
 	}
 	return storage.CheckSnapshot(snapshot)
 }
@@ -49,7 +49,7 @@ func (d Thin) Snapshot(ctx context.Context, volid, name string) error {
 		}
 		err := d.snap(ctx, v.Name, snapName(v.Name, name))
 		if errors.Is(err, storage.ErrExists) {
-			err = model.Errorf(storage.ErrExists, "volume %s has a snapshot %s already", volid, name)
+			err = model.Errorf(storage.ErrExists, "volume %s: snapshot %s already exists", volid, name)
 		}
 		return none, err
 	})
@@ -152,7 +152,7 @@ func (d Thin) MakeBase(ctx context.Context, volid string) (storage.Volume, error
 				return storage.Volume{}, missing(volid)
 			}
 			if have := g.snapshots(name); len(have) > 0 {
-				return storage.Volume{}, model.Invalidf("template", "%s has the snapshot %s: delete its snapshots first", volid, snapshotOf(have[0].Name, name))
+				return storage.Volume{}, model.Invalidf("template", "%s has snapshot %s: delete its snapshots first", volid, snapshotOf(have[0].Name, name))
 			}
 			if err := d.unused(v); err != nil {
 				return storage.Volume{}, err
@@ -177,14 +177,14 @@ func (d Thin) Clone(ctx context.Context, volid string, a storage.Allocation) (st
 		return storage.Volume{}, err
 	}
 	if !storage.IsBase(volid) {
-		return storage.Volume{}, model.Invalidf("full", "%s is no template's, so a clone cannot share its content: make a full clone, or a template first", volid)
+		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
 	}
 	if err := d.wanted(a); err != nil {
 		return storage.Volume{}, err
 	}
 	return withVolume(ctx, d.Driver, volid, func(g group, base logical) (storage.Volume, error) {
 		if a.Size != 0 && a.Size < base.Size {
-			return storage.Volume{}, model.Invalidf("size", "%s has %s, more than the %s asked for", volid, units.FormatBytes(base.Size), units.FormatBytes(a.Size))
+			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(base.Size), units.FormatBytes(a.Size))
 		}
 		size := max(storage.RoundUp(a.Size, g.extent), base.Size)
 		if err := d.fits(g, size-base.Size); err != nil {

@@ -106,7 +106,7 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 		return err
 	}
 	if hello.Magic != magicServer || hello.Option != magicOption || hello.Flags&fixedNewstyle == 0 {
-		return errors.New("the other side speaks no NBD, or an old one")
+		return errors.New("the peer is not an NBD server, or uses an unsupported protocol version")
 	}
 	if err := c.write(uint32(hello.Flags & (fixedNewstyle | noZeroes))); err != nil {
 		return err
@@ -130,7 +130,7 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 		}
 		for _, x := range contexts {
 			if _, ok := c.contexts[x]; !ok {
-				return fmt.Errorf("the server does not know %s", x)
+				return fmt.Errorf("the server does not support %s", x)
 			}
 		}
 	}
@@ -164,7 +164,7 @@ func (c *Conn) option(which uint32, data []byte, tell func(kind uint32, data []b
 			return err
 		}
 		if reply.Magic != magicOptReply || reply.Which != which || reply.Length > maxReply {
-			return errors.New("the server's answer makes no sense")
+			return errors.New("malformed reply from the server")
 		}
 		said := make([]byte, reply.Length)
 		if _, err := io.ReadFull(c.r, said); err != nil {
@@ -200,7 +200,7 @@ func (c *Conn) Read(p []byte, offset int64) (zero bool, err error) {
 			n = int64(binary.BigEndian.Uint32(data))
 		}
 		if at < 0 || n > int64(len(p)) || at > int64(len(p))-n {
-			return errors.New("the server sent what was not asked for")
+			return errors.New("the server sent data that was not requested")
 		}
 		if kind == chunkHole {
 			clear(p[at : at+n])
@@ -213,7 +213,7 @@ func (c *Conn) Read(p []byte, offset int64) (zero bool, err error) {
 	return zero, err
 }
 
-var errShort = errors.New("the server's answer is too short")
+var errShort = errors.New("the server's reply is too short")
 
 // Extent is a part of an image.
 type Extent struct {
@@ -333,14 +333,14 @@ func (c *Conn) chunk() (kind uint16, last bool, data []byte, err error) {
 			data = make([]byte, head.Length)
 			_, err = io.ReadFull(c.r, data)
 		} else if err == nil {
-			err = errors.New("the server's answer is too long")
+			err = errors.New("the server's reply is too long")
 		}
 		kind, cookie, last = head.Kind, head.Cookie, head.Flags&chunkDone != 0
 	default:
-		err = errors.New("the server's answer makes no sense")
+		err = errors.New("malformed reply from the server")
 	}
 	if err == nil && cookie != c.cookie {
-		err = errors.New("the server answers something else")
+		err = errors.New("the server's reply does not match the request")
 	}
 	return kind, last, data, err
 }

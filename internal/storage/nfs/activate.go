@@ -57,11 +57,11 @@ func (d *Driver) Activate(ctx context.Context) error {
 func (d *Driver) look() (m mounted, there bool, err error) {
 	text, err := d.system.Mounts()
 	if err != nil {
-		return m, false, storage.Away("storage %s: see what is mounted: %v", d.cfg.Name, err)
+		return m, false, storage.Away("storage %s: list mounts: %v", d.cfg.Name, err)
 	}
 	m, there = mountedOn(text, d.place())
 	if there && !m.is(d.source) {
-		return m, true, storage.Away("storage %s is not available: %s is mounted on %s, and not %s: unmount it, or give the storage another path", d.cfg.Name, m, d.cfg.Path, d.source)
+		return m, true, storage.Away("storage %s is not available: %s is mounted on %s instead of %s: unmount it, or change the storage's path", d.cfg.Name, m, d.cfg.Path, d.source)
 	}
 	return m, there, nil
 }
@@ -82,7 +82,7 @@ func (d *Driver) address(ctx context.Context, m mounted) (string, error) {
 	}
 	a, err := d.system.Resolve(ctx, d.cfg.Server)
 	if err != nil {
-		return "", storage.Away("storage %s is not available: the address of its server %s is not known: %v: correct the name, or write the address", d.cfg.Name, d.cfg.Server, err)
+		return "", storage.Away("storage %s is not available: cannot resolve server name %s: %v; correct the name or use an IP address", d.cfg.Name, d.cfg.Server, err)
 	}
 	return a, nil
 }
@@ -118,20 +118,20 @@ func (d *Driver) mount(ctx context.Context, address string) error {
 // silent says why the server does not answer.
 func (d *Driver) silent(err error) error {
 	var old *tooOld
-	why := "does not answer: " + err.Error() + ": look after the server and the network between"
+	why := "is not responding: " + err.Error() + "; check the server and the network"
 	switch {
 	case errors.As(err, &old):
-		why = "cannot be used: " + old.Error() + ": turn on version 4 there"
+		why = "cannot be used: " + old.Error() + "; enable NFSv4 on the server"
 	case errors.Is(err, errNoNFS):
-		why = "cannot be used: " + errNoNFS.Error() + ": correct the address or the port"
+		why = "cannot be used: " + errNoNFS.Error() + "; correct the address or port"
 	case errors.Is(err, syscall.ECONNREFUSED):
-		why = "is up, but serves no NFS on port " + d.options.port + ": start its NFS server"
+		why = "is reachable but does not serve NFS on port " + d.options.port + ": start its NFS server"
 	case errors.Is(err, context.Canceled):
-		return storage.Away("storage %s: its server %s was not waited for: the call was given up", d.cfg.Name, d.cfg.Server)
+		return storage.Away("storage %s: the request was canceled while waiting for server %s", d.cfg.Name, d.cfg.Server)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, syscall.ETIMEDOUT):
-		why = "does not answer: look after the server and the network between"
+		why = "is not responding: check the server and the network"
 	}
-	return storage.Away("storage %s is not available: its server %s %s", d.cfg.Name, d.cfg.Server, why)
+	return storage.Away("storage %s is not available: server %s %s", d.cfg.Name, d.cfg.Server, why)
 }
 
 // refused says why the export was not mounted; nil stays nil.
@@ -143,19 +143,20 @@ func (d *Driver) refused(ctx context.Context, err error) error {
 	var failed *sys.MountError
 	switch {
 	case ctx.Err() != nil:
-		why = "it answers, but does not let itself be mounted in time: try again, and look into the server's log"
+		why = "the server responds, but the mount timed out: retry, and check the server's log"
 	case errors.As(err, &failed) && (failed.Option != "" || errors.Is(err, syscall.EINVAL)):
-		why = "the kernel does not take its options (" + failed.Error() + "): correct them"
+		why = "the kernel rejected the mount options (" + failed.Error() + "): correct them"
 	case errors.Is(err, syscall.ENODEV):
-		why = "this node's kernel has no NFS client: start it with one that has, such as Debian's linux-image-amd64, or write client qemu into the storage's section"
+		why = "this node's kernel has no NFS client: boot a kernel that has one, such as Debian's " +
+			"linux-image-amd64, or set `client qemu` for the storage in storage.cfg"
 	case errors.Is(err, syscall.ENOENT):
-		why = "the server exports no " + d.cfg.Export + " to this node: correct the path, or add it to the server's exports"
+		why = "the server does not export " + d.cfg.Export + " to this node: correct the path, or add it to the server's exports"
 	case errors.Is(err, syscall.EACCES), errors.Is(err, syscall.EPERM):
-		why = "the server denies this node " + d.cfg.Export + ": allow the node's address in the server's exports"
+		why = "the server denied this node access to " + d.cfg.Export + ": allow the node's address in the server's exports"
 	case errors.Is(err, syscall.EPROTONOSUPPORT):
-		why = "the server does not speak the version of NFS that the options ask for: leave vers out"
+		why = "the server does not support the NFS version in the mount options: remove the vers option"
 	case errors.Is(err, syscall.ELOOP), errors.Is(err, syscall.ENOTDIR):
-		why = d.cfg.Path + " is no directory: give the storage another path"
+		why = d.cfg.Path + " is not a directory: change the storage's path"
 	}
 	return storage.Away("storage %s is not available: %s: %s", d.cfg.Name, d.source, why)
 }

@@ -70,10 +70,12 @@ func NewDirect(cfg Config) (*Direct, error) {
 		return nil, err
 	}
 	if cfg.Options != "" {
-		return nil, model.Invalidf("options", "storage %s is opened by QEMU's own NFS client, which takes no options of a mount: leave them out, or write client kernel if all nodes can mount it", cfg.Name)
+		return nil, model.Invalidf("options", "storage %s uses QEMU's built-in NFS client, which does not accept mount options: remove them, or "+
+			"set `client kernel` if all nodes can mount the export", cfg.Name)
 	}
 	if ip := net.ParseIP(cfg.Server); ip == nil || ip.To4() == nil {
-		return nil, model.Invalidf("server", "storage %s is opened by QEMU's own NFS client, and a guest's QEMU may ask no name server: write the IPv4 address of %s, or client kernel if all nodes can mount it", cfg.Name, cfg.Server)
+		return nil, model.Invalidf("server", "storage %s uses QEMU's built-in NFS client, and QEMU is not allowed to resolve host names: use the "+
+			"IPv4 address of %s, or set `client kernel` if all nodes can mount the export", cfg.Name, cfg.Server)
 	}
 	layout, err := dir.NewLayout(dir.Config{Name: cfg.Name, Path: root, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content})
 	return &Direct{cfg, layout}, err
@@ -119,15 +121,16 @@ func (d *Direct) closed(err error) error {
 	what, why := d.cfg.Server+":"+d.cfg.Export, err.Error()
 	switch {
 	case errors.Is(err, nfs3.ErrNoService):
-		why = "the server offers no NFS 3, which QEMU's own client needs: turn it on there, with its mount service and rpcbind"
+		why = "the server does not offer NFSv3, which QEMU's built-in client requires: enable NFSv3, mountd and rpcbind on the server"
 	case errors.Is(err, fs.ErrNotExist):
-		why = "the server exports no such path to this node: correct it, or add it to the server's exports"
+		why = "the server exports no such path to this node: correct the path, or add it to the server's exports"
 	case errors.Is(err, fs.ErrPermission):
-		why = "the server does not export it to this node: look at the path, and allow the node's address there, and ports above 1023 (Linux calls that insecure)"
+		why = "the server denied this node access to the export: check the path, and allow the node's address and " +
+			"source ports above 1023 (export option `insecure` on Linux)"
 	case errors.Is(err, syscall.ECONNREFUSED):
-		why = "the server is up, but its rpcbind or its NFS server is not: start them"
+		why = "the server is reachable, but its rpcbind or NFS service is stopped: start both"
 	case errors.Is(err, context.DeadlineExceeded):
-		why = "the server does not answer: look after it and the network between"
+		why = "the server is not responding: check the server and the network"
 	}
 	return storage.Away("storage %s is not available: %s: %s", d.cfg.Name, what, why)
 }
@@ -140,7 +143,7 @@ func (d *Direct) explain(volid string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, io.EOF), errors.As(err, &broken):
-		return storage.Away("storage %s does not answer: %v", d.cfg.Name, err)
+		return storage.Away("storage %s is not responding: %v", d.cfg.Name, err)
 	case !errors.As(err, &path):
 		return err
 	case errors.Is(err, fs.ErrNotExist) && volid != "":
@@ -148,7 +151,7 @@ func (d *Direct) explain(volid string, err error) error {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return d.noSpace(path.Err.Error())
 	case errors.Is(err, syscall.EFBIG), errors.Is(err, syscall.EINVAL):
-		return model.Invalidf("size", "the file system of storage %s cannot hold such a file: %v", d.cfg.Name, err)
+		return model.Invalidf("size", "the file system of storage %s does not support a file of this size: %v", d.cfg.Name, err)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
 		return d.readOnly(err)
 	}
@@ -156,11 +159,11 @@ func (d *Direct) explain(volid string, err error) error {
 }
 
 func (d *Direct) readOnly(err error) error {
-	return model.Errorf(storage.ErrUnavailable, "storage %s: the server does not let root write there: export it for writing, and without root_squash (%v)", d.cfg.Name, err)
+	return model.Errorf(storage.ErrUnavailable, "storage %s: the server denies write access to root: export the path read-write with no_root_squash (%v)", d.cfg.Name, err)
 }
 
 func (d *Direct) noSpace(detail string) error {
-	return model.Errorf(storage.ErrNoSpace, "storage %s has not enough space: %s: delete volumes or use another storage", d.cfg.Name, detail)
+	return model.Errorf(storage.ErrNoSpace, "not enough free space on storage %s: %s; delete volumes or use another storage", d.cfg.Name, detail)
 }
 
 // Capacity returns the space of the file system behind the export.
@@ -177,7 +180,7 @@ func (d *Direct) Capacity(ctx context.Context) (c storage.Capacity, err error) {
 func (d *Direct) fits(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
 	if err == nil && size > c.Available {
-		err = d.noSpace(units.FormatBytes(size) + " wanted, " + units.FormatBytes(c.Available) + " available")
+		err = d.noSpace(units.FormatBytes(size) + " required, " + units.FormatBytes(c.Available) + " available")
 	}
 	return err
 }

@@ -107,10 +107,10 @@ func TestWhichClientANodeUses(t *testing.T) {
 		{cfg: plain, direct: true},
 		{cfg: with(func(c *Config) { c.Client = ByKernel })},
 		{cfg: with(func(c *Config) { c.Client = ByQEMU }), knows: true, direct: true},
-		{cfg: with(func(c *Config) { c.Options = "vers=4.2" }), refused: "takes no options of a mount"},
-		{cfg: with(func(c *Config) { c.Server = "nas.example" }), refused: "write the IPv4 address of nas.example"},
-		{cfg: with(func(c *Config) { c.Server = "fd00::9" }), refused: "write the IPv4 address"},
-		{cfg: with(func(c *Config) { c.Export = "srv" }), refused: "no path that a server exports"},
+		{cfg: with(func(c *Config) { c.Options = "vers=4.2" }), refused: "does not accept mount options"},
+		{cfg: with(func(c *Config) { c.Server = "nas.example" }), refused: "use the IPv4 address of nas.example"},
+		{cfg: with(func(c *Config) { c.Server = "fd00::9" }), refused: "use the IPv4 address"},
+		{cfg: with(func(c *Config) { c.Export = "srv" }), refused: "is not a valid export path"},
 	} {
 		d, err := Open(tc.cfg, func() bool { return tc.knows })
 		if tc.refused != "" {
@@ -151,11 +151,11 @@ func TestAHeaderThatNamesOtherFilesIsRefused(t *testing.T) {
 	}
 	url := "nfs://" + nfs3test.Server + export + "/images/"
 	for _, tc := range []struct{ backing, format, want string }{
-		{"/etc/passwd", "raw", "as if a guest had broken out"},
-		{url + "100/vm-100-disk-0.qcow2", "qcow2", "as if a guest had broken out"},
-		{url + "../x/base-101-disk-0.raw", "raw", "as if a guest had broken out"},
-		{url + "101/base-101-disk-0.raw", "qcow2", "as if a guest had broken out"},
-		{url + "101/base-101-disk-7.raw", "raw", "which is gone"},
+		{"/etc/passwd", "raw", "a compromised guest may have modified it"},
+		{url + "100/vm-100-disk-0.qcow2", "qcow2", "a compromised guest may have modified it"},
+		{url + "../x/base-101-disk-0.raw", "raw", "a compromised guest may have modified it"},
+		{url + "101/base-101-disk-0.raw", "qcow2", "a compromised guest may have modified it"},
+		{url + "101/base-101-disk-7.raw", "raw", "which is missing"},
 		{"../101/base-101-disk-0.raw", "raw", "qemu-img rebase -u"},
 	} {
 		id := make(tc.backing, tc.format)

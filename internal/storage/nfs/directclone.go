@@ -23,7 +23,7 @@ func (d *Direct) Resize(ctx context.Context, volid string, size int64, open bool
 		return err
 	}
 	if storage.IsBase(volid) {
-		return model.Invalidf("size", "%s is a template's and never changes: clone it, and make the clone's disk larger", volid)
+		return model.Invalidf("size", "%s is a read-only template volume: clone it and resize the clone's disk", volid)
 	}
 	if size > storage.MaxSize {
 		return storage.BadSize(size)
@@ -33,7 +33,7 @@ func (d *Direct) Resize(ctx context.Context, volid string, size int64, open bool
 		return cmp.Or(d.look(ctx, f, at, &v), d.sound(ctx, f, volid, at, v.Format))
 	})
 	if err == nil && size < v.Size {
-		err = model.Invalidf("size", "%s has %s already, and a disk never gets smaller: its file system would lose its end", volid, units.FormatBytes(v.Size))
+		err = model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(v.Size))
 	}
 	if err == nil {
 		err = d.fits(ctx, size-v.Size)
@@ -73,7 +73,7 @@ func (d *Direct) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 func (d *Direct) withoutSnapshots(ctx context.Context, volid string) error {
 	snaps, err := d.Snapshots(ctx, volid)
 	if err == nil && len(snaps) > 0 {
-		err = model.Invalidf("template", "%s has the snapshots %s: delete them first", volid, strings.Join(snaps, ", "))
+		err = model.Invalidf("template", "%s has snapshots (%s): delete them first", volid, strings.Join(snaps, ", "))
 	}
 	return err
 }
@@ -91,7 +91,7 @@ func (d *Direct) toBase(ctx context.Context, f *nfs3.FS, volid, at, to string) e
 	if errors.Is(err, fs.ErrExist) {
 		var now nfs3.Info
 		if now, err = f.Stat(ctx, on(to)); err == nil && now.ID != old.ID {
-			return model.Errorf(storage.ErrExists, "volume %s cannot be a template's: %s exists already", volid, path.Base(to))
+			return model.Errorf(storage.ErrExists, "cannot convert volume %s to a template volume: %s already exists", volid, path.Base(to))
 		}
 	}
 	if err == nil {
@@ -107,11 +107,11 @@ func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return v, err
 	}
 	if !storage.IsBase(volid) {
-		return v, model.Invalidf("full", "%s is no template's, so a clone cannot share its content: make a full clone, or a template first", volid)
+		return v, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
 	}
 	a.Format = cmp.Or(a.Format, storage.QCOW2)
 	if a.Format != storage.QCOW2 {
-		return v, model.Invalidf("format", "a linked clone on storage %s is qcow2: leave the format out, or make a full clone", d.cfg.Name)
+		return v, model.Invalidf("format", "a linked clone on storage %s must be qcow2: omit the format, or create a full clone", d.cfg.Name)
 	}
 	if a, err = d.layout.Wanted(a); err != nil {
 		return v, err
@@ -120,7 +120,7 @@ func (d *Direct) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return cmp.Or(d.look(ctx, f, base, &v), d.sound(ctx, f, volid, base, v.Format))
 	})
 	if err == nil && a.Size != 0 && a.Size < v.Size {
-		err = model.Invalidf("size", "%s has %s, more than the %s asked for", volid, units.FormatBytes(v.Size), units.FormatBytes(a.Size))
+		err = model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(v.Size), units.FormatBytes(a.Size))
 	}
 	if err != nil {
 		return v, err

@@ -30,7 +30,7 @@ func (d *Direct) newFile(file storage.File) (string, storage.Volume, error) {
 
 // noImports: an image to be imported is looked at as a file of the node before qemu-img opens it, and there is none.
 func (d *Direct) noImports() error {
-	return model.Invalidf("content", "this node does not mount storage %s, and images to be imported must be files: bring them to another storage, such as local", d.cfg.Name)
+	return model.Invalidf("content", "storage %s is not mounted on this node, and import images must be accessible as files: use another storage, such as local", d.cfg.Name)
 }
 
 // takes refuses a file whose name is taken or that does not fit.
@@ -44,7 +44,7 @@ func (d *Direct) takes(ctx context.Context, f *nfs3.FS, file storage.File, at, v
 }
 
 func fileExists(volid string) error {
-	return model.Errorf(storage.ErrExists, "%s exists already: delete it first, or give the file another name", volid)
+	return model.Errorf(storage.ErrExists, "%s already exists: delete it first, or choose another file name", volid)
 }
 
 // FileToImport implements storage.Keeper.

@@ -53,7 +53,7 @@ func (d *Direct) sound(ctx context.Context, f *nfs3.FS, volid, path string, form
 			file, err = f.Open(ctx, on(path))
 		}
 		if n > 0 && errors.Is(err, fs.ErrNotExist) {
-			return model.Errorf(storage.ErrUnavailable, "volume %s shares the data of %s, which is gone: bring that back", volid, on(path))
+			return model.Errorf(storage.ErrUnavailable, "volume %s is a linked clone of %s, which is missing: restore that file", volid, on(path))
 		} else if err != nil {
 			return d.explain(volid, err)
 		}
@@ -67,7 +67,7 @@ func (d *Direct) sound(ctx context.Context, f *nfs3.FS, volid, path string, form
 		case err != nil:
 			return d.explain(volid, err)
 		case h.DataElsewhere:
-			return unsound(volid, path, "it names another file for its data")
+			return unsound(volid, path, "it refers to an external data file")
 		case h.Backing == "":
 			return nil
 		}
@@ -76,25 +76,27 @@ func (d *Direct) sound(ctx context.Context, f *nfs3.FS, volid, path string, form
 			return d.elsewhere(volid, path, h)
 		}
 		if h.BackingFormat != string(base.Format) {
-			return unsound(volid, path, fmt.Sprintf("it takes its base %s for %q", h.Backing, h.BackingFormat))
+			return unsound(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
 		}
 		path, format = above, base.Format
 	}
-	return unsound(volid, path, "its bases have no end")
+	return unsound(volid, path, "its backing chain is circular or too long")
 }
 
 // elsewhere refuses a clone whose base is not named as this node needs it: one that was made where the storage is mounted, or under another address of the server, or any other file.
 func (d *Direct) elsewhere(volid, path string, h storage.Header) error {
 	above, base, ok := d.named(h)
 	if !ok {
-		return unsound(volid, path, fmt.Sprintf("it names a file that is no base of its storage (%q)", h.Backing))
+		return unsound(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
 	}
-	return model.Errorf(storage.ErrUnavailable, "volume %s was cloned by a node that mounts the storage, or under another address of the server, and this one cannot follow it to its base: while its guest is off, say where the base is by `qemu-img rebase -u -f qcow2 -F %s -b %s%s '%s'`, or write client kernel and let all nodes mount it",
+	return model.Errorf(storage.ErrUnavailable, "volume %s was cloned on a node that mounts the storage, or with a different server address, so this "+
+		"node cannot resolve its backing file: stop the guest and run `qemu-img rebase -u -f qcow2 -F %s -b "+
+		"%s%s '%s'`, or set `client kernel` to mount the storage on all nodes",
 		volid, base.Format, d.bases(), strings.TrimPrefix(on(above), "/images/"), d.url(path))
 }
 
 func unsound(volid, path, why string) error {
-	return model.Errorf(storage.ErrUnavailable, "volume %s is not opened because of the header of %s: %s, as if a guest had broken out: look at it with `qemu-img info`", volid, on(path), why)
+	return model.Errorf(storage.ErrUnavailable, "cannot open volume %s: unsafe header in %s: %s; a compromised guest may have modified it, so inspect it with `qemu-img info`", volid, on(path), why)
 }
 
 // named is the base that a header names in either way: a clone is listed as one wherever it was made, and also after the server got another address.
@@ -162,19 +164,19 @@ func (d *Direct) imgError(ctx context.Context, command string, err error) error 
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return storage.Away("storage %s: qemu-img %s was stopped: %v", d.cfg.Name, command, ctx.Err())
+		return storage.Away("storage %s: qemu-img %s was interrupted: %v", d.cfg.Name, command, ctx.Err())
 	case errors.Is(err, exec.ErrNotFound):
 		return model.Errorf(storage.ErrUnavailable, "qemu-img is not installed on this node: install qemu-utils and qemu-block-extra")
 	case !errors.As(err, &failed):
 		return err
 	case failed.Says("Unknown protocol 'nfs'", "Unknown driver 'nfs'"):
-		return storage.Away("storage %s is not available: this node's kernel does not mount it, and its QEMU has no NFS client: install qemu-block-extra", d.cfg.Name)
+		return storage.Away("storage %s is not available: it is not mounted by this node's kernel, and QEMU has no NFS client: install qemu-block-extra", d.cfg.Name)
 	case failed.Says("No space left on device", "NFS3ERR_NOSPC", "NFS3ERR_DQUOT"):
-		return d.noSpace("qemu-img " + command + " filled it")
+		return d.noSpace("qemu-img " + command + " ran out of space")
 	case failed.Says("NFS3ERR_ROFS", "NFS3ERR_ACCES", "NFS3ERR_PERM"):
 		return d.readOnly(err)
 	case failed.Locked():
-		return model.Errorf(storage.ErrInUse, "an image that storage %s reads is in use by another process: stop that first", d.cfg.Name)
+		return model.Errorf(storage.ErrInUse, "an image that storage %s needs to read is in use by another process: stop that process first", d.cfg.Name)
 	case failed.Says("too large"):
 		return model.Invalidf("size", "%s", failed.Stderr)
 	case failed.Says("Failed to mount nfs share"):

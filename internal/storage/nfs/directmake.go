@@ -71,7 +71,7 @@ func (d *Direct) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the image has %s, more than the %s asked for", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "the image is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
 	if a.Size > storage.MaxSize {
 		return storage.Volume{}, storage.BadSize(a.Size)
@@ -202,7 +202,7 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 		to := path.Join(dir, a.Name+"."+string(a.Format))
 		err := f.Link(ctx, on(part), on(to))
 		if errors.Is(err, fs.ErrExist) {
-			return "", model.Errorf(storage.ErrExists, "volume %s:%s/%s exists already", d.cfg.Name, a.VMID, path.Base(to))
+			return "", model.Errorf(storage.ErrExists, "volume %s:%s/%s already exists", d.cfg.Name, a.VMID, path.Base(to))
 		}
 		return to, d.explain("", err)
 	}
@@ -225,5 +225,5 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 			return to, d.explain("", err)
 		}
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s has %d volumes on storage %s: delete some", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
 }

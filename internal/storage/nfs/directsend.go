@@ -17,7 +17,7 @@ func (d *Direct) Send(ctx context.Context, volid string, to io.Writer) error {
 		return err
 	}
 	if storage.IsBase(volid) {
-		return model.Invalidf("volid", "%s is a template's, and its clones need it where it is", volid)
+		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
 	}
 	return d.with(ctx, func(f *nfs3.FS) error {
 		file, err := f.Open(ctx, on(at))
@@ -26,11 +26,11 @@ func (d *Direct) Send(ctx context.Context, volid string, to io.Writer) error {
 		}
 		if v.Format == storage.QCOW2 {
 			if h, _ := storage.ReadHeader(file); h.Backing != "" {
-				return model.Invalidf("volid", "%s shares the data of a template: make a full copy of it first, by `sauh vm disk move`", volid)
+				return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 			}
 		} else if snaps, err := siblings(ctx, f, at); err != nil || len(snaps) > 0 {
 			if err == nil {
-				err = model.Invalidf("volid", "%s has snapshots beside it: delete them first", volid)
+				err = model.Invalidf("volid", "%s has external snapshots: delete them first", volid)
 			}
 			return d.explain(volid, err)
 		}

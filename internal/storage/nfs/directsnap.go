@@ -54,7 +54,7 @@ func (d *Direct) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 	case err != nil:
 		return 0, err
 	case storage.IsBase(volid):
-		return 0, model.Invalidf("snapname", "%s is a template's and never changes, so it has no snapshots", volid)
+		return 0, model.Invalidf("snapname", "%s is a read-only template volume and does not support snapshots", volid)
 	case v.Format == storage.QCOW2:
 		return storage.ByQEMU, nil
 	}
@@ -62,7 +62,8 @@ func (d *Direct) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 		if err := d.look(ctx, f, at, &v); err != nil || v.Size <= copied {
 			return err
 		}
-		return model.Invalidf("snapname", "%s is raw, and storage %s shares no blocks between files, so it can have no snapshots: turn it into qcow2 with `sauh vm disk move %s DISK --storage %s --format qcow2 --delete`",
+		return model.Invalidf("snapname", "%s is a raw image and storage %s does not support reflinks, so snapshots are not possible: convert "+
+			"it to qcow2 with `sauh vm disk move %s DISK --storage %s --format qcow2 --delete`",
 			volid, d.cfg.Name, v.VMID, d.cfg.Name)
 	})
 	return storage.ByDriver, err
@@ -99,7 +100,7 @@ func (d *Direct) inner(ctx context.Context, at string) (names []string, err erro
 		} `json:"snapshots"`
 	}
 	if err := json.Unmarshal(out.Bytes(), &info); err != nil {
-		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: read what qemu-img says of %s: %v", d.cfg.Name, on(at), err)
+		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: parse qemu-img output for %s: %v", d.cfg.Name, on(at), err)
 	}
 	for _, s := range info.Snapshots {
 		names = append(names, s.Name)
@@ -114,7 +115,7 @@ func (d *Direct) Snapshot(ctx context.Context, volid, name string) error {
 		return err
 	}
 	if slices.Contains(have, name) {
-		return model.Errorf(storage.ErrExists, "volume %s has a snapshot %s already", volid, name)
+		return model.Errorf(storage.ErrExists, "volume %s: snapshot %s already exists", volid, name)
 	}
 	if _, err := d.SnapshotMaker(ctx, volid); err != nil {
 		return err
@@ -172,7 +173,8 @@ func duplicate(ctx context.Context, f *nfs3.FS, from, to string) error {
 		return err
 	}
 	if int64(len(content)) > copied { // a snapshot that shares blocks: its beginning must not take the place of a disk
-		return model.Errorf(storage.ErrUnavailable, "%s has more than %s, and a node that does not mount the storage copies no more: do this on one that does, or clone the snapshot", on(from), units.FormatBytes(copied))
+		return model.Errorf(storage.ErrUnavailable, "%s is larger than %s, the most that a node can copy without mounting the storage: use a node that "+
+			"mounts it, or clone the snapshot", on(from), units.FormatBytes(copied))
 	}
 	part := path.Join(path.Dir(to), partName())
 	if err := f.Create(ctx, on(part), 0o600); err != nil {

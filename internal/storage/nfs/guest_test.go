@@ -70,10 +70,10 @@ func TestTheServersRefusalsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := d.TryWriting(t.Context()); err == nil || !strings.Contains(err.Error(), "export it for writing") {
+	if err := d.TryWriting(t.Context()); err == nil || !strings.Contains(err.Error(), "export the path read-write") {
 		t.Errorf("TryWriting: %v", err)
 	}
-	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20}); err == nil || !strings.Contains(err.Error(), "export it for writing") {
+	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20}); err == nil || !strings.Contains(err.Error(), "export the path read-write") {
 		t.Errorf("Allocate: %v", err)
 	}
 }

@@ -77,10 +77,10 @@ func New(cfg Config) (*Driver, error) {
 	if ip := net.ParseIP(cfg.Server); ip != nil && ip.To4() == nil {
 		host = "[" + cfg.Server + "]"
 	} else if ip == nil && !serverName.MatchString(cfg.Server) {
-		return nil, model.Invalidf("server", "%q is neither the name nor the address of a server", cfg.Server)
+		return nil, model.Invalidf("server", "%q is not a valid server name or address", cfg.Server)
 	}
 	if !path.IsAbs(cfg.Export) || path.Clean(cfg.Export) != cfg.Export {
-		return nil, model.Invalidf("export", "%q is no path that a server exports: write an absolute one without '.', '..' and a '/' at its end", cfg.Export)
+		return nil, model.Invalidf("export", "%q is not a valid export path: use an absolute path without '.', '..' or a trailing '/'", cfg.Export)
 	}
 	o, err := parseOptions(cfg.Options)
 	if err != nil {

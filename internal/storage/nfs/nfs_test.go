@@ -132,7 +132,7 @@ func TestSomethingElseAtTheMountPointIsLeftAlone(t *testing.T) {
 	} {
 		f := &fake{table: table}
 		err := driver(t, f, Config{}).Activate(t.Context())
-		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "is mounted on /mnt/pve/nas, and not 10.0.0.9:/srv/nas: unmount it") {
+		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "is mounted on /mnt/pve/nas instead of 10.0.0.9:/srv/nas: unmount it") {
 			t.Errorf("%s: %v", table, err)
 		}
 		if len(f.mounts) > 0 {
@@ -185,14 +185,14 @@ func TestEachRefusalSaysWhatToDo(t *testing.T) {
 		silent, refused error
 		want            string
 	}{
-		{syscall.ECONNREFUSED, nil, "its server 10.0.0.9 is up, but serves no NFS on port 2049: start its NFS server"},
-		{syscall.EHOSTUNREACH, nil, "its server 10.0.0.9 does not answer: no route to host: look after the server and the network between"},
-		{context.DeadlineExceeded, nil, "its server 10.0.0.9 does not answer: look after the server and the network between"},
-		{&tooOld{3}, nil, "its server 10.0.0.9 cannot be used: it speaks NFS 3 at most: turn on version 4 there"},
-		{nil, &sys.MountError{Err: syscall.ENOENT}, "10.0.0.9:/srv/nas: the server exports no /srv/nas to this node: correct the path, or add it to the server's exports"},
-		{nil, &sys.MountError{Err: syscall.EACCES}, "10.0.0.9:/srv/nas: the server denies this node /srv/nas: allow the node's address in the server's exports"},
-		{nil, &sys.MountError{Err: syscall.ENODEV}, "10.0.0.9:/srv/nas: this node's kernel has no NFS client: start it with one that has, such as Debian's linux-image-amd64, or write client qemu into the storage's section"},
-		{nil, &sys.MountError{Option: "x=1", Said: "nfs4: Unknown parameter 'x'", Err: syscall.EINVAL}, "10.0.0.9:/srv/nas: the kernel does not take its options (nfs4: Unknown parameter 'x'): correct them"},
+		{syscall.ECONNREFUSED, nil, "server 10.0.0.9 is reachable but does not serve NFS on port 2049: start its NFS server"},
+		{syscall.EHOSTUNREACH, nil, "server 10.0.0.9 is not responding: no route to host; check the server and the network"},
+		{context.DeadlineExceeded, nil, "server 10.0.0.9 is not responding: check the server and the network"},
+		{&tooOld{3}, nil, "server 10.0.0.9 cannot be used: it supports only NFS versions up to 3; enable NFSv4 on the server"},
+		{nil, &sys.MountError{Err: syscall.ENOENT}, "10.0.0.9:/srv/nas: the server does not export /srv/nas to this node: correct the path, or add it to the server's exports"},
+		{nil, &sys.MountError{Err: syscall.EACCES}, "10.0.0.9:/srv/nas: the server denied this node access to /srv/nas: allow the node's address in the server's exports"},
+		{nil, &sys.MountError{Err: syscall.ENODEV}, "10.0.0.9:/srv/nas: this node's kernel has no NFS client: boot a kernel that has one, such as Debian's linux-image-amd64, or set `client qemu` for the storage in storage.cfg"},
+		{nil, &sys.MountError{Option: "x=1", Said: "nfs4: Unknown parameter 'x'", Err: syscall.EINVAL}, "10.0.0.9:/srv/nas: the kernel rejected the mount options (nfs4: Unknown parameter 'x'): correct them"},
 	} {
 		f := &fake{silent: test.silent, refuse: map[string]error{"4.2": test.refused}}
 		err := driver(t, f, Config{}).Activate(t.Context())
@@ -303,7 +303,7 @@ func TestAServerIsAskedForNFS4(t *testing.T) {
 	const accepted = "\x80\x00\x00\x18\x00\x00\x00\x01\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"
 	for words, want := range map[string]string{
 		accepted + "\x00": "<nil>",
-		accepted + "\x02\x00\x00\x00\x02\x00\x00\x00\x03": "it speaks NFS 3 at most",
+		accepted + "\x02\x00\x00\x00\x02\x00\x00\x00\x03": "it supports only NFS versions up to 3",
 		accepted + "\x01":                      errNoNFS.Error(),
 		"SSH-2.0-OpenSSH_9.2p1 Debian-2\r\n\r": errNoNFS.Error(),
 		"short":                                errNoNFS.Error(),

@@ -36,7 +36,7 @@ func parseOptions(text string) (options, error) {
 		switch {
 		case word == "" || strings.HasPrefix(key, "x-") || slices.Contains(forMountProgram(), key):
 		case key == "soft" || key == "softerr":
-			return o, model.Invalidf("options", "%s: the kernel would give up writes that guests rely on when the server is away for a while: leave it out", key)
+			return o, model.Invalidf("options", "%s is not allowed: the kernel would discard guest writes during a server outage; remove the option", key)
 		case key == "vers" || key == "nfsvers" || key == "minorversion":
 			if err := o.setVersion(key, value); err != nil {
 				return o, err
@@ -74,7 +74,7 @@ func (o *options) setVersion(key, value string) error {
 	case "4.0", "4.1", "4.2":
 		o.versions = []string{value}
 	default:
-		return model.Invalidf("options", "%s=%s is not supported: image locks need NFS 4: write vers=4.2, or leave it out, and turn on version 4 at the server", key, value)
+		return model.Invalidf("options", "%s=%s is not supported: image locking requires NFSv4; use vers=4.2 or omit the option, and enable NFSv4 on the server", key, value)
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ func readNote(file string) (own, error) {
 	}
 	path, source, ok := strings.Cut(strings.TrimSuffix(string(text), "\n"), "\n")
 	if !ok || !filepath.IsAbs(path) {
-		return own{}, fmt.Errorf("%s is no note of a mount", file)
+		return own{}, fmt.Errorf("%s is not a valid mount record", file)
 	}
 	return own{path, source}, nil
 }
@@ -94,7 +94,7 @@ func (m own) unmount(ctx context.Context, node system, note string, waits *stora
 	}, func(cause error) error { return cause })
 	switch {
 	case errors.Is(err, syscall.EBUSY):
-		return fmt.Errorf("%s is still mounted on %s, because files there are open: stop what has them open", m.source, m.path)
+		return fmt.Errorf("%s is still mounted on %s because files are open: stop the processes that use them", m.source, m.path)
 	case err != nil:
 		return fmt.Errorf("%s is still mounted on %s: %w", m.source, m.path, err)
 	}

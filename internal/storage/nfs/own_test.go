@@ -22,7 +22,7 @@ func TestAStorageThatGetsAnotherServerLeavesTheOldOne(t *testing.T) {
 	}
 	next := noting(t, f, notes, "10.0.0.8")
 	f.inUse = syscall.EBUSY
-	if err := next.Activate(t.Context()); err == nil || !strings.Contains(err.Error(), "10.0.0.9:/srv/nas is still mounted on /mnt/pve/nas, because files there are open") {
+	if err := next.Activate(t.Context()); err == nil || !strings.Contains(err.Error(), "10.0.0.9:/srv/nas is still mounted on /mnt/pve/nas because files are open") {
 		t.Errorf("while it is in use: %v", err)
 	}
 	f.inUse = nil

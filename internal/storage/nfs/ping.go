@@ -13,9 +13,11 @@ import (
 // tooOld means that a server speaks other versions than 4.
 type tooOld struct{ highest uint32 }
 
-func (e *tooOld) Error() string { return fmt.Sprintf("it speaks NFS %d at most", e.highest) }
+func (e *tooOld) Error() string {
+	return fmt.Sprintf("it supports only NFS versions up to %d", e.highest)
+}
 
-var errNoNFS = errors.New("what answers there is no NFS server")
+var errNoNFS = errors.New("the service on that port is not an NFS server")
 
 // Of ONC RPC, RFC 5531, and NFS, RFC 7530.
 const (

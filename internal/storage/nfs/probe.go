@@ -32,7 +32,7 @@ func (d *Direct) Place() string {
 func Probe(place, name string) error {
 	at, err := url.Parse(place)
 	if err != nil {
-		return model.Invalidf("storage", "%q is no export: %v", place, err)
+		return model.Invalidf("storage", "%q is not a valid export: %v", place, err)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), probeLimit)
 	defer cancel()
@@ -68,7 +68,7 @@ func tryBlock(ctx context.Context, f *nfs3.FS, name string) error {
 		return err
 	}
 	if !bytes.Equal(wrote, got) {
-		return &fs.PathError{Op: "read", Path: name, Err: errors.New("the storage gives back something else than was written")}
+		return &fs.PathError{Op: "read", Path: name, Err: errors.New("the data read back differs from the data written")}
 	}
 	return nil
 }

@@ -55,8 +55,8 @@ const (
 )
 
 var (
-	errEndless = errors.New("the server lists more names than any storage has: look after it, or move some files to another export")
-	errChanged = errors.New("the directory changes all the time")
+	errEndless = errors.New("the server lists too many files: check the server, or move some files to another export")
+	errChanged = errors.New("the directory keeps changing while it is being listed")
 )
 
 // FS is an export of a server. It is safe for concurrent use, and makes one call at a time.
@@ -98,7 +98,7 @@ func Dial(ctx context.Context, server, export string) (*FS, error) {
 	r, err := f.call(ctx, procFSInfo, xdr(nil).opaque(at))
 	if err != nil {
 		c.Close()
-		return nil, pathError("look at", export, err)
+		return nil, pathError("stat", export, err)
 	}
 	r.attributes()
 	f.read = min(r.uint32(), maxData)
@@ -156,7 +156,7 @@ func portsOf(ctx context.Context, server string, programs ...uint32) ([]uint32, 
 }
 
 // ErrNoService is that of a server which is there, and does not offer NFS 3 over TCP, or not its mount service.
-var ErrNoService = errors.New("it offers no NFS 3")
+var ErrNoService = errors.New("the server does not offer NFSv3")
 
 func dial(ctx context.Context, server string, port uint32) (*conn, error) {
 	c, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(server, strconv.Itoa(int(port))))
@@ -229,7 +229,7 @@ func (f *FS) find(ctx context.Context, name string) (h handle, info Info, err er
 // Stat describes what is at a path below the export. fs.ErrNotExist.
 func (f *FS) Stat(ctx context.Context, name string) (Info, error) {
 	_, info, err := f.find(ctx, name)
-	return info, pathError("look at", name, err)
+	return info, pathError("stat", name, err)
 }
 
 // parent is the call's beginning for something in a directory: the directory, and the name there.
@@ -252,7 +252,7 @@ func withMode(mode fs.FileMode) []uint32 { return []uint32{1, uint32(mode.Perm()
 
 // Mkdir makes a directory. fs.ErrExist.
 func (f *FS) Mkdir(ctx context.Context, name string, mode fs.FileMode) error {
-	return f.inParent(ctx, "make", procMkdir, name, withMode(mode)...)
+	return f.inParent(ctx, "mkdir", procMkdir, name, withMode(mode)...)
 }
 
 // guarded: what is there already is not taken.
@@ -260,7 +260,7 @@ const guarded = 1
 
 // Create makes an empty file. fs.ErrExist.
 func (f *FS) Create(ctx context.Context, name string, mode fs.FileMode) error {
-	return f.inParent(ctx, "make", procCreate, name, append([]uint32{guarded}, withMode(mode)...)...)
+	return f.inParent(ctx, "create", procCreate, name, append([]uint32{guarded}, withMode(mode)...)...)
 }
 
 // Remove removes a file. fs.ErrNotExist.

@@ -21,8 +21,8 @@ const (
 )
 
 var (
-	errReply  = errors.New("the server's answer makes no sense")
-	errNoFile = errors.New("it is no regular file")
+	errReply  = errors.New("malformed reply from the server")
+	errNoFile = errors.New("not a regular file")
 )
 
 // conn is a connection to one program of a server.
@@ -120,7 +120,7 @@ func accepted(r *reply, id uint32) (*reply, error) {
 	case how == 1 || how == 2: // no such program, or not in that version
 		return nil, ErrNoService
 	case how != 0:
-		return nil, fmt.Errorf("the server does not understand a call (%d)", how)
+		return nil, fmt.Errorf("the server rejected an RPC call (status %d)", how)
 	}
 	return r, nil
 }

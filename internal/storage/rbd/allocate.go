@@ -154,7 +154,7 @@ func (d *Driver) take(ctx context.Context, a storage.Allocation, try func(name s
 			return "vm" + disk, err
 		}
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s has %d volumes on storage %s: delete some", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
 // rename gives an image another name. Of two that want one name at once, rbd tells both that they have it: whose it is the image's id says.
@@ -169,7 +169,7 @@ func (d *Driver) rename(ctx context.Context, from, to string) (listed, error) {
 	}
 	x, err := d.info(ctx, to)
 	if err == nil && x.ID != old.ID {
-		err = model.Errorf(storage.ErrExists, "volume %s exists already", volid)
+		err = model.Errorf(storage.ErrExists, "volume %s already exists", volid)
 	}
 	return x, err
 }
@@ -241,7 +241,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, d.qemuImgError(stopped(ctx, "qemu-img", err))
 	}
 	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the image has %s, more than the %s asked for", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "the image is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
 	if err := d.fits(ctx, data); err != nil {
 		return storage.Volume{}, err
@@ -271,7 +271,7 @@ func (d *Driver) sizeOf(ctx context.Context, src storage.Source) (int64, error) 
 		Size int64 `json:"virtual-size"`
 	}
 	if err := json.Unmarshal(out.Bytes(), &info); err != nil {
-		return 0, d.unavailable("read what `qemu-img info` says: " + err.Error())
+		return 0, d.unavailable("parse the output of `qemu-img info`: " + err.Error())
 	}
 	return info.Size, nil
 }
@@ -283,9 +283,9 @@ func (d *Driver) qemuImgError(err error) error {
 	case !errors.As(err, &failed):
 		return d.translate(err)
 	case failed.Locked():
-		return model.Errorf(storage.ErrInUse, "an image that storage %s reads is in use by another process: stop that first", d.cfg.Name)
+		return model.Errorf(storage.ErrInUse, "an image that storage %s needs to read is in use by another process: stop that process first", d.cfg.Name)
 	case failed.Says("No space left on device"):
-		return model.Errorf(storage.ErrNoSpace, "storage %s is full: delete volumes, or add disks to Ceph", d.cfg.Name)
+		return model.Errorf(storage.ErrNoSpace, "storage %s is full: delete volumes, or add OSDs to Ceph", d.cfg.Name)
 	}
 	return d.unavailable(failed.Argv[0] + ": " + reason(failed))
 }

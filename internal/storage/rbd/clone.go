@@ -43,7 +43,7 @@ func (d *Driver) renameToBase(ctx context.Context, volid, name, base string) err
 		}
 	}
 	if err == nil && len(have) > 0 {
-		err = model.Invalidf("template", "%s has the snapshot %s: delete its snapshots first", volid, have[0].Name)
+		err = model.Invalidf("template", "%s has snapshot %s: delete its snapshots first", volid, have[0].Name)
 	}
 	if err == nil {
 		err = d.unused(ctx, d.image(name, ""))
@@ -62,7 +62,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return storage.Volume{}, err
 	}
 	if !storage.IsBase(volid) {
-		return storage.Volume{}, model.Invalidf("full", "%s is no template's, so a clone cannot share its content: make a full clone, or a template first", volid)
+		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
 	}
 	if a, err = d.wanted(a); err != nil {
 		return storage.Volume{}, err
@@ -72,7 +72,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < x.Size {
-		return storage.Volume{}, model.Invalidf("size", "%s has %s, more than the %s asked for", volid, units.FormatBytes(x.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(x.Size), units.FormatBytes(a.Size))
 	}
 	return d.make(ctx, a, func(part image) error {
 		if err := d.change(ctx, volid, "clone", d.image(disk, baseSnap).spec(), part.spec()); err != nil || a.Size <= x.Size {

@@ -63,7 +63,7 @@ func run(ctx context.Context, stdin io.Reader, stdout io.Writer, argv ...string)
 // stopped is err, or that the time was over, whatever the cause of it.
 func stopped(ctx context.Context, program string, err error) error {
 	if err != nil && ctx.Err() != nil {
-		return fmt.Errorf("%s was stopped: %w", program, ctx.Err())
+		return fmt.Errorf("%s was interrupted: %w", program, ctx.Err())
 	}
 	return err
 }
@@ -110,7 +110,7 @@ func (d *Driver) ask(ctx context.Context, volid string, answer any, args ...stri
 		return d.volumeError(volid, err)
 	}
 	if err := json.Unmarshal(out, answer); err != nil {
-		return d.unavailable("read what `rbd " + args[0] + "` says: " + err.Error())
+		return d.unavailable("parse the output of `rbd " + args[0] + "`: " + err.Error())
 	}
 	return nil
 }
@@ -148,7 +148,7 @@ func (d *Driver) unused(ctx context.Context, i image) error {
 		return d.volumeError(d.cfg.Name+":"+i.name, err)
 	}
 	if len(status.Watchers) > 0 {
-		return model.Errorf(storage.ErrInUse, "the image %s is in use by a client at %s: stop the guest or the program that has it open", i.spec(), status.Watchers[0].Address)
+		return model.Errorf(storage.ErrInUse, "image %s is in use by a client at %s: stop the guest or the program that has it open", i.spec(), status.Watchers[0].Address)
 	}
 	return nil
 }
@@ -172,7 +172,7 @@ func (d *Driver) volumeError(volid string, err error) error {
 	case enoent:
 		return &sentence{model.Errorf(storage.ErrNotFound, "volume %s does not exist", volid), err}
 	case eexist:
-		return &sentence{model.Errorf(storage.ErrExists, "volume %s exists already", volid), err}
+		return &sentence{model.Errorf(storage.ErrExists, "volume %s already exists", volid), err}
 	case ebusy:
 		return &sentence{model.Errorf(storage.ErrInUse, "volume %s is in use: stop the guest or the program that has it open", volid), err}
 	}
@@ -196,26 +196,28 @@ func (d *Driver) translate(err error) error {
 	case err == nil, errors.As(err, &said):
 		return err
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
-		return &sentence{storage.Away("storage %s does not answer: %v", d.cfg.Name, err), err}
+		return &sentence{storage.Away("storage %s is not responding: %v", d.cfg.Name, err), err}
 	case errors.As(err, &missing):
 		return model.Errorf(storage.ErrUnavailable, "%s is not installed on this node: install ceph-common, qemu-utils and qemu-block-extra", missing.Name)
 	case !errors.As(err, &failed):
 		return err
 	case unconfigured(failed):
-		return storage.Away("storage %s is not available: this node has no configuration of Ceph in %s: copy it there from a node of Ceph, or name the monitors with monhost",
+		return storage.Away("storage %s is not available: this node has no Ceph configuration in %s: copy it from a Ceph node, "+
+			"or specify the monitors with monhost",
 			d.cfg.Name, d.cfg.Conf)
 	case d.elsewhere(failed):
 		return d.noPool()
 	case failed.Code == eacces || failed.Says("keyring"):
-		return storage.Away("storage %s is not available: Ceph does not know its user %s with this node's key: look at the keyring (%s)", d.cfg.Name, d.cfg.User, reason(failed))
+		return storage.Away("storage %s is not available: Ceph rejected this node's key for user %s: check the keyring (%s)", d.cfg.Name, d.cfg.User, reason(failed))
 	case failed.Code == eperm:
-		return model.Errorf(storage.ErrUnavailable, "storage %s: Ceph's user %s may not do that: give it `profile rbd` for the monitors and the pool, by `ceph auth caps`", d.cfg.Name, d.cfg.User)
+		return model.Errorf(storage.ErrUnavailable, "storage %s: Ceph user %s lacks the required capabilities: grant `profile rbd` for the monitors and "+
+			"the pool with `ceph auth caps`", d.cfg.Name, d.cfg.User)
 	case failed.Code == enospc, failed.Code == edquot:
-		return model.Errorf(storage.ErrNoSpace, "storage %s is full: delete volumes, or add disks to Ceph", d.cfg.Name)
+		return model.Errorf(storage.ErrNoSpace, "storage %s is full: delete volumes, or add OSDs to Ceph", d.cfg.Name)
 	case failed.Code == eshutdown:
-		return storage.Away("storage %s refuses this node, which is on Ceph's blocklist", d.cfg.Name)
+		return storage.Away("storage %s is not available: this node is on Ceph's blocklist", d.cfg.Name)
 	case connecting(failed), failed.Argv[0] == "ceph" && failed.Says("timed out"):
-		return storage.Away("storage %s is not available: no monitor of Ceph answers: look at `ceph -s`", d.cfg.Name)
+		return storage.Away("storage %s is not available: no Ceph monitor is responding: check `ceph -s`", d.cfg.Name)
 	}
 	return d.unavailable(failed.Argv[0] + ": " + reason(failed))
 }
@@ -228,9 +230,9 @@ func unconfigured(e *storage.ToolError) bool {
 func (d *Driver) noPool() error {
 	place := "pool " + d.cfg.Pool
 	if d.cfg.Namespace != "" {
-		place += " with a namespace " + d.cfg.Namespace
+		place += " with namespace " + d.cfg.Namespace
 	}
-	return storage.Away("storage %s is not available: Ceph has no %s: make it, or correct storage.cfg", d.cfg.Name, place)
+	return storage.Away("storage %s is not available: Ceph has no %s: create it, or correct storage.cfg", d.cfg.Name, place)
 }
 
 func (d *Driver) unavailable(why string) error {

@@ -36,7 +36,7 @@ func (d *Driver) Place() string { return d.image(ProbeImage, "").file() }
 func Probe(ctx context.Context, place string) error {
 	i, ok := parseFile(place)
 	if !ok {
-		return model.Invalidf("storage", "%q is no place in Ceph", place)
+		return model.Invalidf("storage", "%q is not a valid Ceph location", place)
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()

@@ -85,10 +85,10 @@ func New(cfg Config) (*Driver, error) {
 	// Proxmox VE separates the addresses by blanks, commas or semicolons.
 	cfg.MonHost = strings.Join(strings.FieldsFunc(cfg.MonHost, func(r rune) bool { return strings.ContainsRune(" ;,\t", r) }), ",")
 	if !monHosts.MatchString(cfg.MonHost) {
-		return nil, model.Invalidf("monhost", "%q are not the addresses of monitors: write 10.0.0.1,10.0.0.2", cfg.MonHost)
+		return nil, model.Invalidf("monhost", "%q is not a valid list of monitor addresses: use the form 10.0.0.1,10.0.0.2", cfg.MonHost)
 	}
 	if strings.ContainsAny(cfg.Conf+cfg.Keyring, "\n\x00") {
-		return nil, model.Invalidf("keyring", "a path cannot have a line break")
+		return nil, model.Invalidf("keyring", "the path must not contain a line break")
 	}
 	if cfg.Conf == "" {
 		cfg.Conf = "/etc/ceph/ceph.conf"
@@ -165,7 +165,7 @@ func (d *Driver) count(ctx context.Context) (c storage.Capacity, known bool, err
 		}
 	}
 	if err := json.Unmarshal(out, &df); err != nil {
-		return c, false, d.unavailable("read what `ceph df` says: " + err.Error())
+		return c, false, d.unavailable("parse the output of `ceph df`: " + err.Error())
 	}
 	for _, p := range df.Pools {
 		if p.Name != d.cfg.Pool {
@@ -188,7 +188,7 @@ func (d *Driver) hasPool(ctx context.Context) error {
 	}
 	var pools []string
 	if err := json.Unmarshal(out, &pools); err != nil {
-		return d.unavailable("read what `ceph osd pool ls` says: " + err.Error())
+		return d.unavailable("parse the output of `ceph osd pool ls`: " + err.Error())
 	}
 	if !slices.Contains(pools, d.cfg.Pool) {
 		return d.noPool()
@@ -200,7 +200,7 @@ func (d *Driver) hasPool(ctx context.Context) error {
 func (d *Driver) fits(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
 	if err == nil && size > c.Available {
-		err = model.Errorf(storage.ErrNoSpace, "storage %s has not enough space: %s wanted, %s available: delete volumes or use another storage",
+		err = model.Errorf(storage.ErrNoSpace, "not enough free space on storage %s: %s required, %s available; delete volumes or use another storage",
 			d.cfg.Name, units.FormatBytes(size), units.FormatBytes(c.Available))
 	}
 	return err
@@ -253,11 +253,11 @@ func (d *Driver) unshared(ctx context.Context, volid, disk string) error {
 	}
 	for _, c := range clones {
 		if !c.Trash {
-			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its clones first", volid, c.Image)
+			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first", volid, c.Image)
 		}
 	}
 	if len(clones) > 0 {
-		return model.Errorf(storage.ErrInUse, "volume %s is the base of %s, which is in Ceph's trash: try again when it has been removed", volid, clones[0].Image)
+		return model.Errorf(storage.ErrInUse, "volume %s is the base of %s, which is in the Ceph trash: retry after it has been removed", volid, clones[0].Image)
 	}
 	return nil
 }

@@ -146,12 +146,12 @@ func TestErrorsSayWhatIsWrong(t *testing.T) {
 	ring := filepath.Join(t.TempDir(), "keyring")
 	output(t, "ceph", "-c", plain.Conf, "auth", "get-or-create", "client.reader", "mon", "profile rbd", "osd", "profile rbd-read-only", "-o", ring)
 	for says, change := range map[string]func(*rbd.Config){
-		"no pool none":                       func(c *rbd.Config) { c.Pool = "none" },
-		"no pool rbd with a namespace other": func(c *rbd.Config) { c.Namespace = "other" },
-		"does not know its user nobody":      func(c *rbd.Config) { c.User = "nobody" },
-		"no configuration of Ceph in /none":  func(c *rbd.Config) { c.Conf = "/none" },
-		"look at the keyring":                func(c *rbd.Config) { c.Keyring = "/none" },
-		"user reader may not do that":        func(c *rbd.Config) { c.User, c.Keyring = "reader", ring },
+		"no pool none":                                func(c *rbd.Config) { c.Pool = "none" },
+		"no pool rbd with namespace other":            func(c *rbd.Config) { c.Namespace = "other" },
+		"rejected this node's key for user nobody":    func(c *rbd.Config) { c.User = "nobody" },
+		"no Ceph configuration in /none":              func(c *rbd.Config) { c.Conf = "/none" },
+		"check the keyring":                           func(c *rbd.Config) { c.Keyring = "/none" },
+		"user reader lacks the required capabilities": func(c *rbd.Config) { c.User, c.Keyring = "reader", ring },
 	} {
 		cfg := plain
 		change(&cfg)
@@ -185,7 +185,7 @@ func TestAKeyThatMayNotWriteIsFoundOutByATrial(t *testing.T) {
 		t.Errorf("it may read: %v", err)
 	}
 	err := open(t, cfg).TryWriting(t.Context())
-	if want := "user looker may not write to pool rbd: the capability osd 'profile rbd pool=rbd namespace=" + cfg.Namespace + "' is missing"; !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), want) {
+	if want := "user looker cannot write to pool rbd: the capability osd 'profile rbd pool=rbd namespace=" + cfg.Namespace + "' is missing"; !errors.Is(err, storage.ErrUnavailable) || !strings.Contains(err.Error(), want) {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }

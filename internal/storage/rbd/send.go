@@ -18,14 +18,14 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		return err
 	}
 	if storage.IsBase(volid) {
-		return model.Invalidf("volid", "%s is a template's, and its clones need it where it is", volid)
+		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
 	}
 	x, err := d.info(ctx, disk)
 	if err != nil {
 		return err
 	}
 	if x.Parent.Image != "" {
-		return model.Invalidf("volid", "%s shares the data of a template: make a full copy of it first, by `sauh vm disk move`", volid)
+		return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 	}
 	if err := d.unused(ctx, d.image(disk, "")); err != nil {
 		return err

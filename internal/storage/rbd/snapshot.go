@@ -29,7 +29,7 @@ func (d *Driver) SnapshotMaker(_ context.Context, volid string) (storage.Maker, 
 		return 0, err
 	}
 	if storage.IsBase(volid) {
-		return 0, model.Invalidf("snapname", "%s is a template's and never changes, so it has no snapshots", volid)
+		return 0, model.Invalidf("snapname", "%s is a read-only template volume and does not support snapshots", volid)
 	}
 	return storage.ByDriver, nil
 }
@@ -59,7 +59,7 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 	disk, _ := d.split(volid)
 	err = d.change(ctx, volid, "snap", "create", "--no-progress", d.image(disk, name).spec())
 	if hasCode(err, eexist) {
-		return model.Errorf(storage.ErrExists, "volume %s has a snapshot %s already", volid, name)
+		return model.Errorf(storage.ErrExists, "volume %s: snapshot %s already exists", volid, name)
 	}
 	return err
 }
@@ -105,7 +105,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 		return err
 	}
 	if storage.IsBase(volid) {
-		return model.Invalidf("size", "%s is a template's and never changes: clone it, and make the clone's disk larger", volid)
+		return model.Invalidf("size", "%s is a read-only template volume: clone it and resize the clone's disk", volid)
 	}
 	if size <= 0 || size > storage.MaxSize {
 		return storage.BadSize(size)
@@ -116,7 +116,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 		return err
 	}
 	if size < x.Size {
-		return model.Invalidf("size", "%s has %s already, and a disk never gets smaller: its file system would lose its end", volid, units.FormatBytes(x.Size))
+		return model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(x.Size))
 	}
 	if err := d.fits(ctx, size-x.Size); err != nil || open || size == x.Size {
 		return err

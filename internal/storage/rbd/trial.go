@@ -23,7 +23,8 @@ func (d *Driver) TryWriting(ctx context.Context) error {
 			profile += " namespace=" + d.cfg.Namespace
 		}
 		return model.Errorf(storage.ErrUnavailable,
-			"storage %s: Ceph's user %s may not write to pool %s: the capability osd '%s' is missing: `ceph auth caps client.%s mon 'profile rbd' osd '%s' mgr '%s'` gives it",
+			"storage %s: Ceph user %s cannot write to pool %s: the capability osd '%s' is missing; grant it with "+
+				"`ceph auth caps client.%s mon 'profile rbd' osd '%s' mgr '%s'`",
 			d.cfg.Name, d.cfg.User, d.cfg.Pool, profile, d.cfg.User, profile, profile)
 	}
 	return d.translate(err)

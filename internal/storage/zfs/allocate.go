@@ -35,7 +35,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		return storage.Volume{}, err
 	}
 	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the source has %s, more than the %s asked for", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
 		return d.make(ctx, a, src.Used, func(part string) error {
@@ -126,7 +126,7 @@ func (d *Driver) prepare(ctx context.Context, need int64) error {
 
 func (d *Driver) fits(need int64, pool dataset) error {
 	if need > pool.available {
-		return d.noSpace(fmt.Sprintf("%s wanted, %s available", units.FormatBytes(need), units.FormatBytes(pool.available)))
+		return d.noSpace(fmt.Sprintf("%s required, %s available", units.FormatBytes(need), units.FormatBytes(pool.available)))
 	}
 	return nil
 }
@@ -136,7 +136,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 	if a.Name != "" {
 		err := d.rename(ctx, part, a.Name)
 		if errors.Is(err, storage.ErrExists) {
-			err = model.Errorf(storage.ErrExists, "volume %s:%s exists already", d.cfg.Name, a.Name)
+			err = model.Errorf(storage.ErrExists, "volume %s:%s already exists", d.cfg.Name, a.Name)
 		}
 		return a.Name, err
 	}
@@ -157,7 +157,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 			return "vm-" + disk, err
 		}
 	}
-	return "", model.Errorf(storage.ErrExists, "guest %s has %d volumes on storage %s: delete some", a.VMID, storage.MaxDisks, d.cfg.Name)
+	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes", a.VMID, storage.MaxDisks, d.cfg.Name)
 }
 
 // rename is never cut short: whoever makes a volume must know whether it has its name.

@@ -45,7 +45,7 @@ func (d *Driver) renameToBase(ctx context.Context, name, base string) error {
 		return err
 	}
 	if len(have) > 0 {
-		return model.Invalidf("template", "%s:%s has the snapshots %s: delete them first", d.cfg.Name, name, strings.Join(have, ", "))
+		return model.Invalidf("template", "%s:%s has snapshots (%s): delete them first", d.cfg.Name, name, strings.Join(have, ", "))
 	}
 	return d.rename(ctx, name, base)
 }
@@ -65,7 +65,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		return storage.Volume{}, err
 	}
 	if !storage.IsBase(base) {
-		return storage.Volume{}, model.Invalidf("full", "%s is no template's, so a clone cannot share its content: make a full clone, or a template first", volid)
+		return storage.Volume{}, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
 	}
 	if err := d.wanted(a); err != nil {
 		return storage.Volume{}, err
@@ -76,7 +76,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 			return storage.Volume{}, err
 		}
 		if a.Size != 0 && a.Size < x.size {
-			return storage.Volume{}, model.Invalidf("size", "%s has %s, more than the %s asked for", volid, units.FormatBytes(x.size), units.FormatBytes(a.Size))
+			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(x.size), units.FormatBytes(a.Size))
 		}
 		if err := d.seal(ctx, base); err != nil {
 			return storage.Volume{}, err

@@ -35,7 +35,7 @@ func (d *Driver) translate(err error) error {
 	case errors.As(err, &tool):
 		return d.toolFailed(tool)
 	case storage.IsAway(err), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-		return storage.Away("storage %s does not answer: %v", d.cfg.Name, err)
+		return storage.Away("storage %s is not responding: %v", d.cfg.Name, err)
 	}
 	return model.Errorf(storage.ErrUnavailable, "storage %s: %v", d.cfg.Name, err)
 }
@@ -43,16 +43,16 @@ func (d *Driver) translate(err error) error {
 func (d *Driver) toolFailed(e *storage.ToolError) error {
 	switch {
 	case e.Says("zfs-fuse daemon is running"):
-		return storage.Away("storage %s is not available: the daemon zfs-fuse is not running on this node: start it with `systemctl start zfs-fuse`", d.cfg.Name)
+		return storage.Away("storage %s is not available: the zfs-fuse daemon is not running on this node: run `systemctl start zfs-fuse`", d.cfg.Name)
 	case e.Says("ZFS modules", "/dev/zfs"):
-		return storage.Away("storage %s is not available: the kernel module of ZFS is not loaded on this node: load it with `modprobe zfs`", d.cfg.Name)
+		return storage.Away("storage %s is not available: the ZFS kernel module is not loaded on this node: run `modprobe zfs`", d.cfg.Name)
 	case e.Says("I/O is currently suspended", "Transport endpoint is not connected"):
-		return storage.Away("storage %s does not answer: %s: look at `zpool status`", d.cfg.Name, e.Reason())
+		return storage.Away("storage %s is not responding: %s; check `zpool status`", d.cfg.Name, e.Reason())
 	case e.Says("out of space", "No space left on device", "quota exceeded", "greater than available space"):
 		return d.noSpace(e.Reason())
 	case e.Locked(), e.Says("is busy", "Unknown error 512", "dependent clones", "more recent snapshots"),
 		e.Says("cannot rollback") && e.Says("I/O error"): // so zfs-fuse calls a dataset which it is still unmounting
-		return model.Errorf(storage.ErrInUse, "storage %s: in use by another process, guest or clone: stop or delete that first (%s)", d.cfg.Name, e.Reason())
+		return model.Errorf(storage.ErrInUse, "storage %s: the volume is in use by another process, guest or clone: stop or delete it first (%s)", d.cfg.Name, e.Reason())
 	case e.Says("already exists"):
 		return model.Errorf(storage.ErrExists, "storage %s: %s", d.cfg.Name, e.Reason())
 	case e.Says("does not exist", "could not find any snapshots"):
@@ -62,5 +62,5 @@ func (d *Driver) toolFailed(e *storage.ToolError) error {
 }
 
 func (d *Driver) noSpace(detail string) error {
-	return model.Errorf(storage.ErrNoSpace, "storage %s has not enough space: %s: delete volumes or snapshots, or use another storage", d.cfg.Name, detail)
+	return model.Errorf(storage.ErrNoSpace, "not enough free space on storage %s: %s; delete volumes or snapshots, or use another storage", d.cfg.Name, detail)
 }

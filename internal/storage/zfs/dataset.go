@@ -103,7 +103,7 @@ func (d *Driver) get(ctx context.Context, name string, options ...string) ([]dat
 	for line := range strings.Lines(out) {
 		f := strings.Split(strings.TrimSuffix(line, "\n"), "\t")
 		if len(f) != 3 {
-			return nil, model.Errorf(storage.ErrUnavailable, "storage %s: `zfs get` printed what nobody understands: %q", d.cfg.Name, line)
+			return nil, model.Errorf(storage.ErrUnavailable, "storage %s: cannot parse the output of `zfs get`: %q", d.cfg.Name, line)
 		}
 		if len(all) == 0 || all[len(all)-1].name != f[0] {
 			all = append(all, dataset{name: f[0]})
@@ -190,9 +190,9 @@ func (d *Driver) unshared(ctx context.Context, name string) error {
 			continue
 		}
 		if storage.IsPassing(d.nameOf(x)) {
-			return model.Errorf(storage.ErrInUse, "volume %s:%s is being copied: try again when that has ended", d.cfg.Name, name)
+			return model.Errorf(storage.ErrInUse, "volume %s:%s is being copied: retry when the copy has finished", d.cfg.Name, name)
 		}
-		return model.Errorf(storage.ErrInUse, "volume %s:%s is the base of %s: delete its clones first", d.cfg.Name, name, d.volume(x).ID)
+		return model.Errorf(storage.ErrInUse, "volume %s:%s is the base of %s: delete its linked clones first", d.cfg.Name, name, d.volume(x).ID)
 	}
 	return nil
 }

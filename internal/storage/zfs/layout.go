@@ -53,7 +53,7 @@ func (d *Driver) system(ctx context.Context) (layout, error) {
 	case errors.As(err, &failed) && failed.Says("unrecognized command"):
 		d.layout = files{d}
 	case err == nil:
-		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: `zfs version` says %q, which is neither OpenZFS nor zfs-fuse", d.cfg.Name, out.String())
+		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: `zfs version` reports %q, which is neither OpenZFS nor zfs-fuse", d.cfg.Name, out.String())
 	default:
 		return nil, d.translate(err)
 	}
@@ -109,7 +109,7 @@ const (
 // the device, and if OpenZFS refuses that (see [sys.OpenDisk]) udev forgets about it. So the device is then searched without udev, which is asked again for the next time.
 func (z zvols) open(ctx context.Context, x dataset) (string, error) {
 	if x.locked {
-		return "", model.Errorf(storage.ErrUnavailable, "volume %s:%s is encrypted, and its key is not loaded: load it by `zfs load-key %s`", z.cfg.Name, z.nameOf(x), x.name)
+		return "", model.Errorf(storage.ErrUnavailable, "volume %s:%s is encrypted and its key is not loaded: run `zfs load-key %s`", z.cfg.Name, z.nameOf(x), x.name)
 	}
 	path := filepath.Join(z.devices, x.name)
 	began := time.Now()
@@ -125,7 +125,7 @@ func (z zvols) open(ctx context.Context, x dataset) (string, error) {
 			searched = time.Now()
 		}
 		if time.Since(began) > shown || ctx.Err() != nil {
-			return "", model.Errorf(storage.ErrUnavailable, "volume %s:%s has no device: %v: look whether `zfs get volmode %s` says none", z.cfg.Name, z.nameOf(x), err, x.name)
+			return "", model.Errorf(storage.ErrUnavailable, "volume %s:%s has no device node: %v; check that `zfs get volmode %s` does not report none", z.cfg.Name, z.nameOf(x), err, x.name)
 		}
 		time.Sleep(settling / 100)
 	}
@@ -149,7 +149,7 @@ func search(name string) (device string) {
 func shows(path, name string) error {
 	is, err := zvolAt(path)
 	if err == nil && is != name {
-		err = fmt.Errorf("%s is %s yet", path, is)
+		err = fmt.Errorf("%s still refers to %s", path, is)
 	}
 	if errors.Is(err, errors.ErrUnsupported) { // a version of ZFS that does not tell
 		return nil
@@ -229,7 +229,8 @@ func (f files) create(ctx context.Context, name string, size int64) error {
 // mount mounts a dataset, and first replaces mounts above it that a daemon left which died: whoever has a file open there cannot use it any more.
 func (f files) mount(ctx context.Context, x dataset) error {
 	if !filepath.IsAbs(x.mountpoint) || f.cfg.Mountpoint != "" && filepath.Dir(x.mountpoint) != f.cfg.Mountpoint {
-		return storage.Away("storage %s is not available: ZFS mounts %s on %q: correct that with `zfs set mountpoint=… %s`, or `mountpoint` in storage.cfg", f.cfg.Name, x.name, x.mountpoint, f.cfg.Pool)
+		return storage.Away("storage %s is not available: ZFS mounts %s on %q: correct the mount point with `zfs set "+
+			"mountpoint=… %s`, or correct `mountpoint` in storage.cfg", f.cfg.Name, x.name, x.mountpoint, f.cfg.Pool)
 	}
 	done, err := f.cfg.Turns.Take(ctx, mountTurn) // what lies above must be mounted first
 	if err != nil {
@@ -281,7 +282,7 @@ func (f files) open(ctx context.Context, x dataset) (string, error) {
 		_, err = os.Stat(path)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", model.Errorf(storage.ErrUnavailable, "volume %s:%s has lost its file %s: go back to a snapshot", f.cfg.Name, f.nameOf(x), path)
+		return "", model.Errorf(storage.ErrUnavailable, "volume %s:%s is missing its image file %s: roll back to a snapshot", f.cfg.Name, f.nameOf(x), path)
 	}
 	return path, f.translate(err)
 }

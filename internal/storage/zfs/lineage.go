@@ -122,5 +122,5 @@ func (d *Driver) Bookmark(ctx context.Context, volid, snapshot, bookmark string)
 }
 
 func (d *Driver) noMark(volid, snapshot string) error {
-	return model.Errorf(storage.ErrNotFound, "volume %s has no snapshot %s that this storage has made", volid, snapshot)
+	return model.Errorf(storage.ErrNotFound, "volume %s has no snapshot %s created by this storage", volid, snapshot)
 }

@@ -46,5 +46,5 @@ func healthy(pool, state string) error {
 	if slices.Contains([]string{"ONLINE", "DEGRADED"}, state) {
 		return nil
 	}
-	return model.Errorf(storage.ErrUnavailable, "pool %s is %s: look at `zpool status %s`", pool, state, pool)
+	return model.Errorf(storage.ErrUnavailable, "pool %s is %s: check `zpool status %s`", pool, state, pool)
 }

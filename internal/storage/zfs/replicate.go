@@ -89,14 +89,14 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 		case p.From == "":
 			return d.receiveReplica(ctx, name, p, content)
 		case have != p.From:
-			return model.Errorf(model.ErrConflict, "the changes are not those since the newest snapshot of the replica %s: delete it, and send the whole volume", volid)
+			return model.Errorf(model.ErrConflict, "the replication stream is not based on the latest snapshot of replica %s: delete the replica and run a full sync", volid)
 		}
 		return d.receiveChanges(ctx, x, p, content)
 	})
 }
 
 func (d *Driver) noReplica(name string) error {
-	return model.Errorf(model.ErrConflict, "volume %s:%s is no replica but a guest's own, and changes from another node would destroy what is written there", d.cfg.Name, name)
+	return model.Errorf(model.ErrConflict, "volume %s:%s is a guest's disk, not a replica: replicating to it would overwrite its data", d.cfg.Name, name)
 }
 
 // receiveReplica makes a replica. An older one of that name is there until the new one is whole.
@@ -232,7 +232,7 @@ func (d *Driver) nameReceived(ctx context.Context, x dataset, p parcel) error {
 		return nil
 	}
 	if last.ID != "" {
-		return model.Errorf(model.ErrConflict, "the changes did not arrive in %s", x.name)
+		return model.Errorf(model.ErrConflict, "the replication stream was not applied to %s", x.name)
 	}
 	_, err = d.zfs(ctx, "set", idProperty+"="+p.To, x.name+"@"+last.Snapshot)
 	return err
@@ -275,7 +275,7 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 	}
 	_, was, _ := storage.SplitBlock(d.cfg.Name, volid)
 	if _, is, _ := storage.SplitBlock(d.cfg.Name, to); was != is {
-		return model.Invalidf("to", "%s is no name for a volume of guest %s", to, was)
+		return model.Invalidf("to", "%s is not a valid volume name for guest %s", to, was)
 	}
 	return d.change(ctx, func() error {
 		if _, err := d.find(ctx, name); err != nil {

@@ -45,11 +45,11 @@ func (d *Driver) SendRest(ctx context.Context, volid, part string, w io.Writer) 
 	return d.sending(ctx, volid, func(x dataset, l storage.Lineage) error {
 		p := d.readToken(ctx, part)
 		if !x.zvol || !has(l.Marks, p.To) || p.From != "" && !has(l.Marks, p.From) && !has(l.Bookmarks, p.From) {
-			return model.Errorf(storage.ErrNotFound, "volume %s has no snapshot any more of which a part has come", volid)
+			return model.Errorf(storage.ErrNotFound, "volume %s no longer has the snapshot needed to resume the transfer", volid)
 		}
 		err := d.send(ctx, w, p, "-t", part)
 		if errors.Is(err, storage.ErrUnavailable) && !errors.Is(err, storage.ErrAway) && ctx.Err() == nil { // it would be so again, and nothing would ever arrive
-			err = model.Errorf(storage.ErrNotFound, "the rest of volume %s cannot be sent: %v", volid, err)
+			err = model.Errorf(storage.ErrNotFound, "cannot resume the transfer of volume %s: %v", volid, err)
 		}
 		return err
 	})

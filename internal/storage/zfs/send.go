@@ -140,13 +140,13 @@ func readParcel(from io.Reader) (p parcel, content *joined, err error) {
 		return p, nil, errors.Join(errBroken(), err)
 	}
 	if err := json.Unmarshal(head, &p); err != nil {
-		return p, nil, model.Invalidf("volume", "what comes is no volume of a ZFS storage")
+		return p, nil, model.Invalidf("volume", "the received data is not a ZFS volume stream")
 	}
 	return p, &joined{from: from}, nil
 }
 
 func errBroken() error {
-	return model.Errorf(storage.ErrUnavailable, "the volume did not come whole: look at the node that sent it, and try again")
+	return model.Errorf(storage.ErrUnavailable, "incomplete volume stream: check the source node and retry")
 }
 
 // receive lets ZFS read a parcel's content; args are those of `zfs receive`.
@@ -156,7 +156,8 @@ func (d *Driver) receive(ctx context.Context, p parcel, content *joined, args ..
 		return err
 	}
 	if _, zvol := l.(zvols); zvol != p.Zvol {
-		return model.Invalidf("volume", "one node has OpenZFS and the other zfs-fuse, which keep disks in different ways: copy the volume, by `sauh vm disk move` to a storage that both have")
+		return model.Invalidf("volume", "one node uses OpenZFS and the other zfs-fuse, whose disk layouts are incompatible: use `sauh vm "+
+			"disk move` to move the volume to a storage that both nodes can access")
 	}
 	err = d.command(ctx, content, nil, append([]string{"receive"}, args...)...)
 	if _, rest := io.Copy(io.Discard, content); rest != nil { // then it is the reason of the other error
@@ -189,7 +190,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		return err
 	}
 	if storage.IsBase(name) {
-		return model.Invalidf("volid", "%s is a template's, and its clones need it where it is", volid)
+		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
 	}
 	return d.change(ctx, func() error {
 		release, err := d.lock(ctx, name)
@@ -202,10 +203,10 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 			return err
 		}
 		if x.replica {
-			return model.Invalidf("volid", "%s is a replica of another node's: send that", volid)
+			return model.Invalidf("volid", "%s is a replica: send the source volume from its node instead", volid)
 		}
 		if x.origin != "" {
-			return model.Invalidf("volid", "%s shares the data of a template: make a full copy of it first, by `sauh vm disk move`", volid)
+			return model.Invalidf("volid", "%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 		}
 		if err := errors.Join(d.dropSnapshot(ctx, name, sendSnap), d.flush(ctx, name)); err != nil {
 			return err

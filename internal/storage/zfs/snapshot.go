@@ -26,7 +26,7 @@ func randomID() string { return rand.Text() }
 func (d *Driver) changeable(volid, param string) (string, error) {
 	name, err := d.split(volid)
 	if err == nil && storage.IsBase(name) {
-		err = model.Invalidf(param, "%s is a template's and never changes: clone it, and change the clone", volid)
+		err = model.Invalidf(param, "%s is a read-only template volume: clone it and change the clone", volid)
 	}
 	return name, err
 }
@@ -79,7 +79,7 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 		}
 		err := d.snap(ctx, volume, name)
 		if errors.Is(err, storage.ErrExists) {
-			return model.Errorf(storage.ErrExists, "volume %s has a snapshot %s already", volid, name)
+			return model.Errorf(storage.ErrExists, "volume %s: snapshot %s already exists", volid, name)
 		}
 		return err
 	})
@@ -153,7 +153,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 			return model.Errorf(storage.ErrNotFound, "volume %s has no snapshot %s", volid, name)
 		}
 		if later := have[at+1:]; len(later) > 0 {
-			return model.Errorf(storage.ErrInUse, "volume %s goes back to its newest snapshot alone: delete %s first", volid, strings.Join(later, ", "))
+			return model.Errorf(storage.ErrInUse, "volume %s can only be rolled back to its most recent snapshot: delete %s first", volid, strings.Join(later, ", "))
 		}
 		return d.goBack(ctx, volume, name)
 	})
@@ -201,7 +201,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		l := d.layoutOf(x)
 		size := storage.RoundUp(size, l.unit())
 		if size < x.size {
-			return model.Invalidf("size", "%s has %s already, and a disk never gets smaller: its file system would lose its end", volid, units.FormatBytes(x.size))
+			return model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(x.size))
 		}
 		if size == x.size {
 			return nil

@@ -71,13 +71,13 @@ func New(cfg Config) (*Driver, error) {
 		return nil, err
 	}
 	if !poolName.MatchString(cfg.Pool) {
-		return nil, model.Invalidf("pool", "%q is not the name of a ZFS pool or dataset: write it as `zfs list` does, such as tank or tank/vms", cfg.Pool)
+		return nil, model.Invalidf("pool", "%q is not a valid ZFS pool or dataset name: use the name shown by `zfs list`, for example tank or tank/vms", cfg.Pool)
 	}
 	if cfg.Blocksize != "" && !blocksize.MatchString(cfg.Blocksize) {
-		return nil, model.Invalidf("blocksize", "%q is not a block size: write a power of two, such as 16k", cfg.Blocksize)
+		return nil, model.Invalidf("blocksize", "%q is not a valid block size: use a power of two, for example 16k", cfg.Blocksize)
 	}
 	if cfg.Mountpoint != "" && (!filepath.IsAbs(cfg.Mountpoint) || filepath.Clean(cfg.Mountpoint) != cfg.Mountpoint) {
-		return nil, model.Invalidf("mountpoint", "%q is not an absolute path without '.', '..' and a '/' at its end", cfg.Mountpoint)
+		return nil, model.Invalidf("mountpoint", "%q is not a valid mount point: use an absolute path without '.', '..' or a trailing '/'", cfg.Mountpoint)
 	}
 	if cfg.Turns == nil {
 		cfg.Turns = &storage.Turns{}
@@ -106,10 +106,10 @@ func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, erro
 func ask[T any](ctx context.Context, d *Driver, waits *storage.Waits, kind string, f func() (T, error)) (T, error) {
 	if ctx.Err() != nil {
 		var none T
-		return none, storage.Away("storage %s was not asked: %v", d.cfg.Name, ctx.Err())
+		return none, storage.Away("storage %s: request canceled before it started: %v", d.cfg.Name, ctx.Err())
 	}
 	return storage.WithinOne(ctx, waits, "zfs "+d.cfg.Pool+" "+kind, f, func(cause error) error {
-		return storage.Away("storage %s does not answer: pool %s: %v: look at `zpool status`", d.cfg.Name, d.cfg.Pool, cause)
+		return storage.Away("storage %s is not responding: pool %s: %v; check `zpool status`", d.cfg.Name, d.cfg.Pool, cause)
 	})
 }
 

@@ -101,7 +101,7 @@ func TestVolumesAreThereAgainWithTheDaemon(t *testing.T) {
 	}
 	must(t, zfsFuse.Kill())
 	_, _ = zfsFuse.Wait()
-	if _, _, err := d.File(ctx, ids[0]); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "zfs-fuse is not running") {
+	if _, _, err := d.File(ctx, ids[0]); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "the zfs-fuse daemon is not running") {
 		t.Errorf("without the daemon: %v", err)
 	}
 	started := make(chan error)
@@ -199,7 +199,7 @@ func TestErrorsSayWhatToDo(t *testing.T) {
 		{"The ZFS modules are not loaded.\nTry running '/sbin/modprobe zfs' as root to load them.", storage.ErrAway, "modprobe zfs"},
 		{"cannot open 'tank': pool I/O is currently suspended", storage.ErrAway, "zpool status"},
 		{"cannot create 'tank/vm-100-disk-0': out of space", storage.ErrNoSpace, "delete volumes"},
-		{"cannot destroy 'tank/vm-100-disk-0': dataset is busy", storage.ErrInUse, "stop or delete that first"},
+		{"cannot destroy 'tank/vm-100-disk-0': dataset is busy", storage.ErrInUse, "stop or delete it first"},
 		{"cannot destroy 'tank/base-100-disk-0': volume has dependent clones\nuse '-R' to destroy the following datasets:\ntank/vm-101-disk-0", storage.ErrInUse, "clone"},
 		{"cannot create 'tank/vm-100-disk-0': dataset already exists", storage.ErrExists, ""},
 		{"cannot open 'tank/vm-100-disk-0': dataset does not exist", storage.ErrNotFound, ""},

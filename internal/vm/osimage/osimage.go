@@ -71,11 +71,11 @@ func Debian(ctx context.Context, o Options) (string, error) {
 		return "", err
 	}
 	if err := os.MkdirAll(o.CacheDir, 0o755); err != nil {
-		return "", fmt.Errorf("make the cache directory: %w", err)
+		return "", fmt.Errorf("create cache directory: %w", err)
 	}
 	dir, err := os.MkdirTemp(o.CacheDir, "build-")
 	if err != nil {
-		return "", fmt.Errorf("make a build directory: %w", err)
+		return "", fmt.Errorf("create build directory: %w", err)
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 	root, uuid := filepath.Join(dir, "root"), newUUID()
@@ -100,7 +100,7 @@ func programs() [][2]string {
 // ready says what a build misses here.
 func ready() error {
 	if os.Geteuid() != 0 {
-		return errors.New("building an image needs root: it installs packages into a directory of their own")
+		return errors.New("building an image requires root privileges to install packages into a chroot")
 	}
 	var missing []string
 	for _, p := range programs() {
@@ -109,7 +109,7 @@ func ready() error {
 		}
 	}
 	if len(missing) > 0 {
-		return fmt.Errorf("building an image needs what is not installed here: apt-get install %s", strings.Join(missing, " "))
+		return fmt.Errorf("building an image requires additional packages: run `apt-get install %s`", strings.Join(missing, " "))
 	}
 	return nil
 }
@@ -128,7 +128,7 @@ func install(ctx context.Context, root, uuid, mirror string, packages []string) 
 		argv = append(argv, mirror)
 	}
 	if _, err := sys.Output(ctx, argv...); err != nil {
-		return fmt.Errorf("install Debian's packages: %w", err)
+		return fmt.Errorf("install Debian packages: %w", err)
 	}
 	return nil
 }

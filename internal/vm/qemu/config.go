@@ -26,7 +26,7 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 	}
 	machine, err := r.Machine(ctx, g.Machine())
 	if err != nil {
-		return Spec{}, fmt.Errorf("machine of guest %s: %w", id, err)
+		return Spec{}, fmt.Errorf("machine type of guest %s: %w", id, err)
 	}
 	s := Spec{
 		VMID: id, Name: cmp.Or(g.Name(), "VM"+id.String()), RunDir: runDir, User: id.User(), Accel: accel, Machine: withLayout(machine), NoACPI: !g.ACPI(),
@@ -111,7 +111,7 @@ func (s *Spec) addDisks(ctx context.Context, g *pveconf.Guest, r Resolver) error
 // noteDisk says what a disk asks for and does not get.
 func (s *Spec) noteDisk(c pveconf.Disk, d Disk) {
 	if c.AIO != "" && c.AIO != d.aio() {
-		s.note("%s: aio=%s does not work there: QEMU reads and writes in threads", d.ID, c.AIO)
+		s.note("%s: aio=%s is not available for this disk; using aio=threads", d.ID, c.AIO)
 	}
 	if c.IOThread && family(d) != "virtio" && (family(d) != "scsi" || s.SCSIController != scsiSingle) {
 		s.note("%s: iothread has no effect on this controller: use virtio[n], or scsihw: %s", d.ID, scsiSingle)
@@ -137,10 +137,10 @@ func DiskFromConfig(ctx context.Context, c pveconf.Disk, r Resolver) (Disk, erro
 		return Disk{}, err
 	}
 	if storage.IsBase(c.Volume) && !c.ReadOnly && !c.CDROM {
-		return Disk{}, model.Invalidf(c.Key, "%s is the base of clones, which read it, so nothing may write it: use a clone of it", c.Volume)
+		return Disk{}, model.Invalidf(c.Key, "%s is a base volume for linked clones and must not be written to: use a clone of it", c.Volume)
 	}
 	if c.CDROM && family(d) == "virtio" {
-		return Disk{}, model.Invalidf(c.Key, "a virtio disk cannot be a CD drive: use ide[n], sata[n] or scsi[n]")
+		return Disk{}, model.Invalidf(c.Key, "a virtio disk cannot be a CD-ROM drive: use ide[n], sata[n] or scsi[n]")
 	}
 	if d.Empty() {
 		return d, nil
@@ -161,7 +161,7 @@ func DiskFromConfig(ctx context.Context, c pveconf.Disk, r Resolver) (Disk, erro
 func (d *Disk) find(ctx context.Context, c pveconf.Disk, r Resolver) error {
 	switch {
 	case storage.IsForAll(c.Volume) && !c.CDROM && !c.ReadOnly: // whose file would become this guest's own
-		return model.Invalidf(c.Key, "%s is an image that other guests read, too, and no disk to write: add media=cdrom", c.Volume)
+		return model.Invalidf(c.Key, "%s is a shared read-only image, not a writable disk: add media=cdrom", c.Volume)
 	case c.Volume == hostCDROM:
 		d.Path, d.Format = "/dev/cdrom", storage.Raw
 	case filepath.IsAbs(c.Volume):
@@ -173,7 +173,7 @@ func (d *Disk) find(ctx context.Context, c pveconf.Disk, r Resolver) error {
 		}
 		// The guest wrote what the volume begins with. Read as qcow2, a raw one would name other files that QEMU opens for it.
 		if c.Format != "" && c.Format != string(d.Format) {
-			return model.Invalidf(c.Key, "%s is %s, and not %s as its format= says: take that out", c.Volume, d.Format, c.Format)
+			return model.Invalidf(c.Key, "%s has format %s, but the configuration specifies format=%s: remove the format option", c.Volume, d.Format, c.Format)
 		}
 	}
 	d.Format = cmp.Or(storage.Format(c.Format), d.Format)
@@ -196,11 +196,11 @@ func checkLimits(c pveconf.Disk) error {
 		all, read, write pveconf.Limit
 	}{{"mbps", l.Bytes, l.ReadBytes, l.WriteBytes}, {"iops", l.IOPS, l.ReadIOPS, l.WriteIOPS}} {
 		if (k.all.PerSecond > 0 || k.all.Burst > 0) && (k.read != pveconf.Limit{} || k.write != pveconf.Limit{}) {
-			return model.Invalidf(c.Key, "%s is a limit for reads and writes together: take out either it or %s_rd and %s_wr", k.name, k.name, k.name)
+			return model.Invalidf(c.Key, "%s limits reads and writes together: remove either it or %s_rd and %s_wr", k.name, k.name, k.name)
 		}
 		for suffix, l := range map[string]pveconf.Limit{"": k.all, "_rd": k.read, "_wr": k.write} {
 			if l.Burst > 0 && l.Burst < l.PerSecond || l.Burst > 0 && l.PerSecond == 0 {
-				return model.Invalidf(c.Key, "%s%s_max must be more than %s%s, which must be there too", k.name, suffix, k.name, suffix)
+				return model.Invalidf(c.Key, "%s%s_max requires %s%s and must be greater than it", k.name, suffix, k.name, suffix)
 			}
 		}
 	}
@@ -221,7 +221,7 @@ func (s *Spec) addNICs(g *pveconf.Guest, r Resolver) error {
 			return err
 		}
 		if c.Queues > 1 && n.Queues == 0 {
-			s.note("%s: queues has no effect on this card: use virtio", n.ID)
+			s.note("%s: queues has no effect on this NIC model: use virtio", n.ID)
 		}
 		s.NICs = append(s.NICs, n)
 	}
@@ -231,7 +231,7 @@ func (s *Spec) addNICs(g *pveconf.Guest, r Resolver) error {
 // NICFromConfig turns the line of a card of guest id into the card of this node. Errors as FromConfig.
 func NICFromConfig(id model.VMID, c pveconf.Net, r Resolver) (NIC, error) {
 	if c.MAC == "" {
-		return NIC{}, model.Invalidf(c.Key, "the card has no MAC address: write virtio=BC:24:11:…")
+		return NIC{}, model.Invalidf(c.Key, "the NIC has no MAC address: specify one, for example virtio=BC:24:11:…")
 	}
 	n := NIC{
 		ID: c.Key, Device: cardDevice(c.Model), MAC: c.MAC, Bridge: c.Bridge, LinkDown: c.LinkDown,
@@ -239,7 +239,7 @@ func NICFromConfig(id model.VMID, c pveconf.Net, r Resolver) (NIC, error) {
 	}
 	if c.Bridge == "" {
 		if c.Tag > 0 || c.Trunks != nil {
-			return NIC{}, model.Invalidf(c.Key, "the card is on no bridge, so it can be in no VLAN: write bridge=vmbr0, or take out tag and trunks")
+			return NIC{}, model.Invalidf(c.Key, "a NIC without a bridge cannot use VLANs: set bridge=vmbr0, or remove tag and trunks")
 		}
 		return n, nil
 	}
@@ -253,7 +253,7 @@ func NICFromConfig(id model.VMID, c pveconf.Net, r Resolver) (NIC, error) {
 		n.MTU = there
 	}
 	if there > 0 && n.MTU > there {
-		return NIC{}, model.Invalidf(c.Key, "mtu=%d is more than the %d of bridge %s", n.MTU, there, c.Bridge)
+		return NIC{}, model.Invalidf(c.Key, "mtu=%d exceeds the MTU %d of bridge %s", n.MTU, there, c.Bridge)
 	}
 	return n, nil
 }
@@ -310,7 +310,7 @@ func splitArgs(s string) ([]string, error) {
 		}
 	}
 	if quote != 0 || escaped {
-		return nil, model.Invalidf("args", "a quote or backslash is not closed")
+		return nil, model.Invalidf("args", "unterminated quote or trailing backslash")
 	}
 	if inWord {
 		words = append(words, word.String())

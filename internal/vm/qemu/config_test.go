@@ -117,15 +117,15 @@ func TestWhatCannotBeMadeIsNamed(t *testing.T) {
 	for text, want := range map[string]string{
 		"template: 1\n":                          "is a template",
 		"virtio0: lost:100/vm-100-disk-0.raw\n":  "virtio0: volume lost:100/vm-100-disk-0.raw does not exist",
-		"virtio0: nas:100/base-100-disk-0.raw\n": "virtio0: nas:100/base-100-disk-0.raw is the base of clones",
+		"virtio0: nas:100/base-100-disk-0.raw\n": "virtio0: nas:100/base-100-disk-0.raw is a base volume for linked clones",
 		"virtio0: /srv/x,format=vmdk\n":          "format vmdk is not supported",
-		"virtio0: nas:100/x,format=qcow2\n":      "nas:100/x is raw, and not qcow2 as its format= says",
-		"scsi0: nas:iso/a.iso\n":                 "scsi0: nas:iso/a.iso is an image that other guests read",
-		"virtio0: nas:100/x,media=cdrom\n":       "cannot be a CD drive",
+		"virtio0: nas:100/x,format=qcow2\n":      "nas:100/x has format raw, but the configuration specifies format=qcow2",
+		"scsi0: nas:iso/a.iso\n":                 "scsi0: nas:iso/a.iso is a shared read-only image",
+		"virtio0: nas:100/x,media=cdrom\n":       "cannot be a CD-ROM drive",
 		"net0: virtio,bridge=vmbr0\n":            "no MAC address",
-		"cpu: host\n":                            "needs KVM",
-		"machine: pc-i440fx-3.1\n":               "has no machine type",
-		"args: 'open\n":                          "not closed",
+		"cpu: host\n":                            "requires KVM",
+		"machine: pc-i440fx-3.1\n":               "does not support machine type",
+		"args: 'open\n":                          "unterminated quote",
 	} {
 		_, err := fromText(t, text)
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -168,19 +168,19 @@ func TestQEMUsComplaintsBecomeSentences(t *testing.T) {
 	}{
 		{
 			`qemu-system-x86_64: -blockdev {"driver":"qcow2","node-name":"drive-virtio0","file":"file-virtio0"}: Failed to get "write" lock` + "\nIs another process using the image [/srv/nas/images/100/vm-100-disk-0.qcow2]?\n",
-			storage.ErrInUse, `the disk image /srv/nas/images/100/vm-100-disk-0.qcow2 of guest 100 is in use by another process: end that one first (Failed to get "write" lock)`,
+			storage.ErrInUse, `disk image /srv/nas/images/100/vm-100-disk-0.qcow2 of guest 100 is in use by another process: stop that process first (Failed to get "write" lock)`,
 		},
 		{
 			"qemu-system-x86_64: -blockdev {\"driver\":\"file\"}: Could not open '/srv/7.raw': No such file or directory\n",
-			model.ErrNotFound, "the disk image /srv/7.raw of guest 100 cannot be opened: No such file or directory",
+			model.ErrNotFound, "cannot open disk image /srv/7.raw of guest 100: No such file or directory",
 		},
 		{
 			"qemu-system-x86_64: -blockdev {}: Could not open '/srv/7.raw': Permission denied\n",
-			model.ErrUnavailable, "the disk image /srv/7.raw of guest 100 cannot be opened: Permission denied",
+			model.ErrUnavailable, "cannot open disk image /srv/7.raw of guest 100: Permission denied",
 		},
 		{
 			"qemu-system-x86_64: -blockdev {}: Could not open '/srv/7.raw': Transport endpoint is not connected\n",
-			storage.ErrAway, "the disk image /srv/7.raw of guest 100 cannot be opened: Transport endpoint is not connected",
+			storage.ErrAway, "cannot open disk image /srv/7.raw of guest 100: Transport endpoint is not connected",
 		},
 		{
 			"qemu-system-x86_64: -netdev tap,id=net0,ifname=tap100i0: could not configure /dev/net/tun (tap100i0): Device or resource busy\n",
@@ -188,13 +188,13 @@ func TestQEMUsComplaintsBecomeSentences(t *testing.T) {
 		},
 		{
 			"qemu-system-x86_64: cannot set up guest memory 'pc.ram': Cannot allocate memory\n",
-			model.ErrUnavailable, "this node has not enough free memory for the 256 MiB of guest 100",
+			model.ErrUnavailable, "not enough free memory on this node to allocate 256 MiB for guest 100",
 		},
 		{
 			"qemu-system-x86_64: warning: something\nqemu-system-x86_64: -device nonsense: 'nonsense' is not a valid device model name\n",
-			model.ErrUnavailable, "QEMU refused to start guest 100: 'nonsense' is not a valid device model name",
+			model.ErrUnavailable, "QEMU failed to start guest 100: 'nonsense' is not a valid device model name",
 		},
-		{"", model.ErrUnavailable, "QEMU refused to start guest 100: exit status 1"},
+		{"", model.ErrUnavailable, "QEMU failed to start guest 100: exit status 1"},
 	} {
 		err := explain(s, c.stderr, errors.New("exit status 1"))
 		if !errors.Is(err, c.kind) {
@@ -213,8 +213,8 @@ func TestADeviceThatCannotBeOpenedIsRefusedWithTheReason(t *testing.T) {
 		kind  error
 		want  string
 	}{
-		{syscall.EROFS, model.ErrUnavailable, "the disk " + path + " cannot be opened: read-only file system"},
-		{syscall.EIO, storage.ErrAway, "the disk " + path + " cannot be opened: input/output error"},
+		{syscall.EROFS, model.ErrUnavailable, "cannot open disk " + path + ": read-only file system"},
+		{syscall.EIO, storage.ErrAway, "cannot open disk " + path + ": input/output error"},
 		{syscall.ENOMEDIUM, nil, ""}, // an empty drive
 	} {
 		err := closedDisk(path, &os.PathError{Op: "open", Path: path, Err: c.errno})

@@ -21,30 +21,30 @@ func explain(s Spec, stderr string, cause error) error {
 	has := func(part string) bool { return strings.Contains(stderr, part) }
 	switch {
 	case has(`Failed to get "`) && has("lock"):
-		return model.Errorf(storage.ErrInUse, "the disk image %s of guest %s is in use by another process: end that one first (%s)", imageIn(stderr, s), s.VMID, text)
+		return model.Errorf(storage.ErrInUse, "disk image %s of guest %s is in use by another process: stop that process first (%s)", imageIn(stderr, s), s.VMID, text)
 	case has("Device or resource busy") && has("/dev/net/tun"):
 		return model.Errorf(model.ErrBusy, "a network interface of guest %s is in use by another process (%s)", s.VMID, text)
 	case has("Cannot lock pid file") || has("cannot create PID file"):
-		return model.Errorf(model.ErrBusy, "guest %s is running already: another process holds its pidfile (%s)", s.VMID, text)
+		return model.Errorf(model.ErrBusy, "guest %s is already running: another process holds its PID file (%s)", s.VMID, text)
 	case has("cannot set up guest memory"):
-		return model.Errorf(model.ErrUnavailable, "this node has not enough free memory for the %d MiB of guest %s", s.MemoryMiB, s.VMID)
+		return model.Errorf(model.ErrUnavailable, "not enough free memory on this node to allocate %d MiB for guest %s", s.MemoryMiB, s.VMID)
 	case has("unsupported machine type"):
-		return model.Errorf(model.ErrInvalid, "this node's QEMU does not know the machine type %s of guest %s", s.Machine, s.VMID)
+		return model.Errorf(model.ErrInvalid, "this node's QEMU does not support machine type %s of guest %s", s.Machine, s.VMID)
 	}
 	if m := openFailed.FindStringSubmatch(stderr); m != nil {
 		if storage.SaysAway(m[2]) {
-			return storage.Away("the disk image %s of guest %s cannot be opened: %s", m[1], s.VMID, m[2])
+			return storage.Away("cannot open disk image %s of guest %s: %s", m[1], s.VMID, m[2])
 		}
 		kind := model.ErrUnavailable
 		if m[2] == "No such file or directory" {
 			kind = model.ErrNotFound
 		}
-		return model.Errorf(kind, "the disk image %s of guest %s cannot be opened: %s", m[1], s.VMID, m[2])
+		return model.Errorf(kind, "cannot open disk image %s of guest %s: %s", m[1], s.VMID, m[2])
 	}
 	if text == "" {
 		text = cause.Error()
 	}
-	return model.Errorf(model.ErrUnavailable, "QEMU refused to start guest %s: %s", s.VMID, text)
+	return model.Errorf(model.ErrUnavailable, "QEMU failed to start guest %s: %s", s.VMID, text)
 }
 
 // lastComplaint is the last line that is no warning.

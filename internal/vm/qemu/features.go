@@ -26,7 +26,7 @@ func OfferedFeatures(ctx context.Context, accel string) ([]string, error) {
 	cmd.Stdin = strings.NewReader(askForCPU)
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("ask QEMU for its processors' features: %w", err)
+		return nil, fmt.Errorf("query QEMU for CPU features: %w", err)
 	}
 	return offered(out)
 }
@@ -41,9 +41,9 @@ func offered(out []byte) ([]string, error) {
 			} `json:"return"`
 		}
 		if err := d.Decode(&m); errors.Is(err, io.EOF) {
-			return nil, model.Errorf(model.ErrUnavailable, "QEMU does not tell the features of its processors")
+			return nil, model.Errorf(model.ErrUnavailable, "QEMU did not report its CPU features")
 		} else if err != nil {
-			return nil, fmt.Errorf("read the features of QEMU's processors: %w", err)
+			return nil, fmt.Errorf("parse QEMU CPU features: %w", err)
 		}
 		if m.Return.Model.Props != nil {
 			return chosen(func(f string) (any, error) { return m.Return.Model.Props[f], nil })

@@ -35,7 +35,7 @@ func (s *Spec) setPlugs(g *pveconf.Guest) {
 	s.PluggedCPUs = slices.Contains(features, "cpu") && s.Sockets*s.Cores > 1 && !s.NoACPI
 	if slices.Contains(features, "memory") {
 		if why := noModules(g); why != "" {
-			s.note("hotplug: the guest's memory cannot change while it runs: %s", why)
+			s.note("hotplug: memory hotplug is disabled for this guest: %s", why)
 		} else {
 			s.MaxMemoryMiB = maxMemoryMiB(g.CPU())
 		}
@@ -61,15 +61,15 @@ func maxMemoryMiB(c pveconf.CPU) int64 {
 func noModules(g *pveconf.Guest) string {
 	switch {
 	case !g.ACPI():
-		return "the guest would not be told without acpi"
+		return "it requires ACPI"
 	case !g.NUMA():
-		return "that needs numa: 1"
+		return "it requires numa: 1"
 	case len(g.NUMANodes()) > 0:
-		return "that does not go with numa0, which says where all memory is"
+		return "it is incompatible with a fixed memory layout in numa0"
 	case g.HugePages() == "1024":
-		return "that does not go with hugepages: 1024"
+		return "it is incompatible with hugepages: 1024"
 	case fixedMiB%g.Sockets() != 0:
-		return fmt.Sprintf("its first %d MiB cannot be divided among %d sockets", fixedMiB, g.Sockets())
+		return fmt.Sprintf("the initial %d MiB cannot be divided evenly among %d sockets", fixedMiB, g.Sockets())
 	}
 	return notInModules(g.MemoryMiB(), maxMemoryMiB(g.CPU()))
 }
@@ -79,11 +79,11 @@ func notInModules(mib, most int64) string {
 	n, size := modulesFor(mib)
 	switch {
 	case mib < fixedMiB:
-		return fmt.Sprintf("%d MiB are too little for it: use %d or more", mib, fixedMiB)
+		return fmt.Sprintf("%d MiB is below the minimum: use %d or more", mib, fixedMiB)
 	case mib > most:
-		return fmt.Sprintf("its processor can have %d MiB at most then", most)
+		return fmt.Sprintf("the CPU supports at most %d MiB with memory hotplug", most)
 	case size != mib:
-		return fmt.Sprintf("%d MiB are no whole number of modules: use %d or %d", mib, size-sizeOfModule(n-1), size)
+		return fmt.Sprintf("%d MiB is not a whole number of DIMMs: use %d or %d", mib, size-sizeOfModule(n-1), size)
 	}
 	return ""
 }
@@ -95,14 +95,14 @@ func CheckSizes(g *pveconf.Guest) error {
 	}
 	if slices.Contains(g.Hotplug(), "memory") && g.NUMA() {
 		if why := noModules(g); why != "" {
-			return model.Invalidf("memory", "it cannot be plugged as hotplug says: %s", why)
+			return model.Invalidf("memory", "memory hotplug is not possible: %s", why)
 		}
 	}
 	return nil
 }
 
 func tooManyCPUs(n, all int) error {
-	return model.Invalidf("vcpus", "%d processors are more than the %d that sockets and cores make", n, all)
+	return model.Invalidf("vcpus", "%d vCPUs exceed the maximum of %d (sockets × cores)", n, all)
 }
 
 // sizeOfModule is the size of module n, from 0, in MiB.

@@ -74,16 +74,16 @@ func TestModulesGetLargerWithTheMemory(t *testing.T) {
 
 func TestSizesThatCannotBeAreRefusedWhenTheyAreSet(t *testing.T) {
 	for text, want := range map[string]string{
-		"vcpus: 3\ncores: 2\n":                    "vcpus: 3 processors are more than the 2",
-		pluggable + "memory: 512\n":               "512 MiB are too little for it: use 1024 or more",
-		pluggable + "memory: 1300\n":              "1300 MiB are no whole number of modules: use 1024 or 1536",
-		pluggable + "memory: 1048576\n":           "its processor can have 524288 MiB at most",
-		pluggable + "numa0: cpus=0-3\n":           "does not go with numa0",
-		pluggable + "hugepages: 1024\n":           "does not go with hugepages",
-		pluggable + "acpi: 0\n":                   "without acpi",
+		"vcpus: 3\ncores: 2\n":                    "vcpus: 3 vCPUs exceed the maximum of 2",
+		pluggable + "memory: 512\n":               "512 MiB is below the minimum: use 1024 or more",
+		pluggable + "memory: 1300\n":              "1300 MiB is not a whole number of DIMMs: use 1024 or 1536",
+		pluggable + "memory: 1048576\n":           "the CPU supports at most 524288 MiB",
+		pluggable + "numa0: cpus=0-3\n":           "incompatible with a fixed memory layout in numa0",
+		pluggable + "hugepages: 1024\n":           "incompatible with hugepages",
+		pluggable + "acpi: 0\n":                   "requires ACPI",
 		pluggable + "memory: 2048\n":              "",
 		"hotplug: memory\nmemory: 300\n":          "", // without numa nothing is plugged
-		pluggable + "cpu: host\n":                 "512 MiB are too little",
+		pluggable + "cpu: host\n":                 "512 MiB is below the minimum",
 		pluggable + "cpu: host\nmemory: 262144\n": "at most",
 	} {
 		g, err := pveconf.ParseGuest([]byte(text))

@@ -109,7 +109,7 @@ func (h *handover) chardev(ctx context.Context, text string) (string, error) {
 		case name == "logfile":
 			f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 			if err != nil {
-				return "", fmt.Errorf("log of a console: %w", err)
+				return "", fmt.Errorf("open console log: %w", err)
 			}
 			given, _ := h.inherit(f)
 			options[i] = "logfile=" + given
@@ -138,16 +138,16 @@ func splitOptions(text string) []string {
 // listen makes a socket that QEMU serves and this user alone reaches.
 func listen(path string) (*os.File, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("replace a socket: %w", err)
+		return nil, fmt.Errorf("replace socket: %w", err)
 	}
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
-		return nil, fmt.Errorf("make a socket: %w", err)
+		return nil, fmt.Errorf("create socket: %w", err)
 	}
 	l.SetUnlinkOnClose(false)
 	defer func() { _ = l.Close() }()
 	if err := os.Chmod(path, 0o600); err != nil {
-		return nil, fmt.Errorf("make a socket: %w", err)
+		return nil, fmt.Errorf("create socket: %w", err)
 	}
 	return l.File()
 }
@@ -256,9 +256,9 @@ func closedDisk(path string, err error) error {
 		err = reason.Err
 	}
 	if storage.IsAway(err) {
-		return storage.Away("the disk %s cannot be opened: %v", path, err)
+		return storage.Away("cannot open disk %s: %v", path, err)
 	}
-	return model.Errorf(model.ErrUnavailable, "the disk %s cannot be opened: %v", path, err)
+	return model.Errorf(model.ErrUnavailable, "cannot open disk %s: %v", path, err)
 }
 
 // own makes a regular file one guest's and nobody else's. Where the storage refuses that, the file is inherited.
@@ -286,11 +286,11 @@ func deviceGroups() ([]uint32, error) {
 		if err := unix.Stat(path, &st); errors.Is(err, fs.ErrNotExist) || err == nil && st.Mode&0o006 == 0o006 {
 			continue
 		} else if err != nil {
-			return nil, &fs.PathError{Op: "look at", Path: path, Err: err}
+			return nil, &fs.PathError{Op: "stat", Path: path, Err: err}
 		}
 		if st.Mode&0o060 != 0o060 || st.Gid == 0 {
 			if err := errors.Join(os.Chown(path, -1, int(model.GuestsGroup)), os.Chmod(path, 0o660)); err != nil {
-				return nil, fmt.Errorf("let guests use a device: %w", err)
+				return nil, fmt.Errorf("grant guests access to device: %w", err)
 			}
 			continue
 		}
@@ -357,7 +357,7 @@ func (p *Process) send(ctx context.Context, f *os.File, args any) (sent, error) 
 	}
 	var added sent
 	if err := conn.ExecuteWith(ctx, f, "add-fd", args, &added); err != nil {
-		return sent{}, fmt.Errorf("hand %s to guest %s: %w", f.Name(), p.vmid, p.explain(err))
+		return sent{}, fmt.Errorf("pass %s to guest %s: %w", f.Name(), p.vmid, p.explain(err))
 	}
 	return added, nil
 }

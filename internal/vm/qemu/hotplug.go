@@ -32,7 +32,7 @@ func (p *Process) Change(ctx context.Context, next Spec, id string) error {
 		return p.changeInPlace(ctx, now, next, id)
 	case Exchange:
 	case Restart:
-		return model.Errorf(model.ErrInvalid, "%s cannot change while the guest runs", id)
+		return model.Errorf(model.ErrInvalid, "%s cannot be changed while the guest is running", id)
 	}
 	if now.partsOf(id) != nil {
 		if err := p.unplug(ctx, now, id); err != nil {
@@ -160,11 +160,11 @@ type HeldError struct {
 }
 
 func (e *HeldError) Error() string {
-	what := fmt.Sprintf("the guest has not released %s within %s", e.ID, releaseTimeout)
+	what := fmt.Sprintf("the guest did not release %s within %s", e.ID, releaseTimeout)
 	if e.Refused {
-		what = "the guest refuses to release " + e.ID
+		what = "the guest refused to release " + e.ID
 	}
-	return what + ": is it in use there? It stays until the guest lets go, or is switched off"
+	return what + ": check whether the guest is using it; the device stays attached until the guest releases it or is stopped"
 }
 
 // Is makes errors.Is(err, model.ErrBusy) true.

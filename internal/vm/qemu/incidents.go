@@ -76,7 +76,7 @@ func (p *Process) tellStatus(ctx context.Context, tell func(health.Incident)) er
 	for _, b := range blocks {
 		if b.IOStatus == "failed" || b.IOStatus == "nospace" {
 			i := p.onDisk(health.Incident{Kind: health.IOError, NoSpace: b.IOStatus == "nospace", Action: "stop", Time: time.Now()}, b.QDev)
-			i.Reason = "it stands still for an I/O error"
+			i.Reason = "paused after an I/O error"
 			tell(i)
 		}
 	}
@@ -156,7 +156,7 @@ func (p *Process) Reset(ctx context.Context) error {
 	stuck := false
 	switch was.Status {
 	case "inmigrate", "finish-migrate", "postmigrate", "colo", "save-vm", "restore-vm":
-		return model.Errorf(model.ErrBusy, "guest %s cannot be reset while it migrates (%s)", p.vmid, was.Status)
+		return model.Errorf(model.ErrBusy, "guest %s cannot be reset during a migration (%s)", p.vmid, was.Status)
 	case "guest-panicked", "io-error", "watchdog", "internal-error":
 		stuck = true
 	}

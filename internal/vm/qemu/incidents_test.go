@@ -128,7 +128,7 @@ func TestWhoComesLateIsToldOfTheErrorThatStoppedTheGuest(t *testing.T) {
 	})
 	follow(t, p).want(
 		t, health.Incident{Kind: health.StatusKnown, Status: "io-error"},
-		health.Incident{Kind: health.IOError, Disk: "virtio0", Volume: "nas:100/vm-100-disk-0.raw", Reason: "it stands still for an I/O error", Action: "stop"},
+		health.Incident{Kind: health.IOError, Disk: "virtio0", Volume: "nas:100/vm-100-disk-0.raw", Reason: "paused after an I/O error", Action: "stop"},
 	)
 }
 

@@ -63,7 +63,7 @@ func launch(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 		return nil, err
 	}
 	if _, err := os.Stat(cgroupDir); err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "guest %s cannot start: its cgroup %s is not there (any more): nobody allows it to run", s.VMID, cgroupDir)
+		return nil, model.Errorf(model.ErrUnavailable, "cannot start guest %s: its cgroup %s is missing, so it is not authorized to run on this node", s.VMID, cgroupDir)
 	}
 	c, err := execute(ctx, s, cgroupDir)
 	if err != nil {
@@ -144,7 +144,7 @@ func mentions(args []string, word string) bool {
 func boundedMemory(name string, size int64) (*os.File, error) {
 	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
-		return nil, fmt.Errorf("make a file in memory: %w", err)
+		return nil, fmt.Errorf("create in-memory file: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), name)
 	err = f.Truncate(size)
@@ -153,7 +153,7 @@ func boundedMemory(name string, size int64) (*os.File, error) {
 	}
 	if err != nil {
 		f.Close()
-		return nil, fmt.Errorf("make a file in memory: %w", err)
+		return nil, fmt.Errorf("create in-memory file: %w", err)
 	}
 	return f, nil
 }
@@ -176,7 +176,7 @@ func (c *child) await(ctx context.Context, st state) (*Process, error) {
 	p, err := watch(st, conn, c.reap)
 	if err != nil {
 		_ = conn.Close()
-		return nil, fmt.Errorf("start guest %s: QEMU ended at once: %w", st.Spec.VMID, err)
+		return nil, fmt.Errorf("start guest %s: QEMU exited immediately: %w", st.Spec.VMID, err)
 	}
 	for set := range c.sets {
 		if err := p.forget(ctx, set+1); err != nil {
@@ -190,7 +190,7 @@ func (c *child) await(ctx context.Context, st state) (*Process, error) {
 // explain says why QEMU did not come up.
 func (c *child) explain(ctx context.Context, s Spec, cause error) error {
 	if ctx.Err() != nil {
-		return storage.Away("QEMU of guest %s did not come up in time: its storage does not answer, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
+		return storage.Away("timed out starting QEMU for guest %s: its storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
 	}
 	said := make([]byte, maxSaid)
 	if _, err := c.said.ReadAt(said, 0); err != nil {

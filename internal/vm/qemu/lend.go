@@ -51,7 +51,7 @@ func (p *Process) GiveSocket(ctx context.Context, socket *os.File, name string) 
 		return err
 	}
 	if err := conn.ExecuteWith(ctx, socket, "getfd", map[string]string{"fdname": name}, nil); err != nil {
-		return fmt.Errorf("hand a socket to guest %s: %w", p.vmid, p.explain(err))
+		return fmt.Errorf("pass socket to guest %s: %w", p.vmid, p.explain(err))
 	}
 	return nil
 }
@@ -67,7 +67,7 @@ func (p *Process) WithFaults(f func() error) error {
 		return f()
 	}
 	if err != nil {
-		return fmt.Errorf("let guest %s fetch its memory: %w", p.vmid, err)
+		return fmt.Errorf("enable post-copy page faults for guest %s: %w", p.vmid, err)
 	}
 	defer dev.Close()
 	// One at a time: it has one owner.
@@ -75,7 +75,7 @@ func (p *Process) WithFaults(f func() error) error {
 		return fmt.Errorf("lock %s: %w", faultDevice, err)
 	}
 	if err := dev.Chown(int(p.Spec().User), -1); err != nil {
-		return fmt.Errorf("let guest %s fetch its memory: %w", p.vmid, err)
+		return fmt.Errorf("enable post-copy page faults for guest %s: %w", p.vmid, err)
 	}
 	return errors.Join(f(), dev.Chown(0, -1))
 }

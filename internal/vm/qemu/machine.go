@@ -76,7 +76,7 @@ func (s *Spec) setIOMMU(m pveconf.Machine) error {
 	switch m.VIOMMU {
 	case "intel":
 		if !s.q35() {
-			return model.Invalidf("machine", "viommu=intel needs a q35 machine: write q35,viommu=intel, or use viommu=virtio")
+			return model.Invalidf("machine", "viommu=intel requires a q35 machine: use q35,viommu=intel or viommu=virtio")
 		}
 		s.MachineOptions = append(s.MachineOptions, "kernel-irqchip=split")
 		s.IOMMU = Argument{{"driver", "intel-iommu"}, {"intremap", "on"}, {"caching-mode", true}}
@@ -105,7 +105,7 @@ func (s *Spec) setFirmware(g *pveconf.Guest) error {
 	switch {
 	case !has:
 		s.Firmware = firmwareDir + "OVMF_CODE_4M.fd"
-		s.note("efidisk0 is missing: what the guest's firmware is told to remember, it forgets when the guest ends")
+		s.note("no efidisk0 is configured: UEFI settings are lost when the guest stops")
 	case d.Type != "4m":
 		s.Firmware = firmwareDir + "OVMF_CODE.fd"
 	case s.q35(): // Secure Boot needs a mode of the processor that the older board has not

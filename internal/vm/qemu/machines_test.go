@@ -263,12 +263,12 @@ func networkOf(t *testing.T, s Spec) {
 
 func TestWhatIsNotDoneIsToldAtTheStart(t *testing.T) {
 	for text, want := range map[string]string{
-		"vga: qxl\n":                    "vga: qxl is for the protocol SPICE",
+		"vga: qxl\n":                    "vga: qxl requires SPICE",
 		"scsi0: nas:100/x,iothread=1\n": "scsi0: iothread has no effect on this controller",
 		"scsi0: nas:100/x,queues=2\nscsihw: virtio-scsi-pci\n":  "scsi0: queues has no effect on this controller",
-		"net0: e1000=BC:24:11:00:00:01,bridge=vmbr0,queues=2\n": "net0: queues has no effect on this card",
-		"virtio0: nas:100/x,aio=native,cache=writeback\n":       "virtio0: aio=native does not work there",
-		"bios: ovmf\n":          "efidisk0 is missing",
+		"net0: e1000=BC:24:11:00:00:01,bridge=vmbr0,queues=2\n": "net0: queues has no effect on this NIC model",
+		"virtio0: nas:100/x,aio=native,cache=writeback\n":       "virtio0: aio=native is not available for this disk",
+		"bios: ovmf\n":          "no efidisk0 is configured",
 		"audio0: device=AC97\n": "audio0: driver=spice",
 	} {
 		s, err := fromText(t, text)
@@ -280,16 +280,16 @@ func TestWhatIsNotDoneIsToldAtTheStart(t *testing.T) {
 
 func TestWhatCannotBeTogetherIsRefused(t *testing.T) {
 	for text, want := range map[string]string{
-		"vcpus: 3\ncores: 2\n":                                   "vcpus: 3 processors are more than the 2",
-		"machine: pc,viommu=intel\n":                             "machine: viommu=intel needs a q35 machine",
+		"vcpus: 3\ncores: 2\n":                                   "vcpus: 3 vCPUs exceed the maximum of 2",
+		"machine: pc,viommu=intel\n":                             "machine: viommu=intel requires a q35 machine",
 		"memory: 513\nhugepages: 2\n":                            "hugepages: 513 MiB",
 		"memory: 513\nnuma: 1\nsockets: 2\n":                     "numa: 513 MiB",
-		"memory: 512\nnuma: 1\nnuma0: cpus=0,memory=256\n":       "numa0: the numa nodes have 256 MiB together and the guest has 512",
-		"memory: 512\nnuma: 1\nnuma1: cpus=0,memory=512\n":       "numa1: there is no numa0",
-		"virtio0: nas:100/x,mbps=1,mbps_rd=1\n":                  "virtio0: mbps is a limit for reads and writes together",
-		"virtio0: nas:100/x,iops=10,iops_max=5\n":                "virtio0: iops_max must be more than iops",
-		"net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,mtu=9000\n": "net0: mtu=9000 is more than the 1500 of bridge vmbr0",
-		"net0: virtio=BC:24:11:00:00:01,tag=5\n":                 "net0: the card is on no bridge",
+		"memory: 512\nnuma: 1\nnuma0: cpus=0,memory=256\n":       "numa0: the NUMA nodes total 256 MiB, but the guest has 512",
+		"memory: 512\nnuma: 1\nnuma1: cpus=0,memory=512\n":       "numa1: numa0 is missing",
+		"virtio0: nas:100/x,mbps=1,mbps_rd=1\n":                  "virtio0: mbps limits reads and writes together",
+		"virtio0: nas:100/x,iops=10,iops_max=5\n":                "virtio0: iops_max requires iops and must be greater than it",
+		"net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,mtu=9000\n": "net0: mtu=9000 exceeds the MTU 1500 of bridge vmbr0",
+		"net0: virtio=BC:24:11:00:00:01,tag=5\n":                 "net0: a NIC without a bridge cannot use VLANs",
 	} {
 		_, err := fromText(t, text)
 		if !errors.Is(err, model.ErrInvalid) || !strings.HasPrefix(err.Error(), want) {

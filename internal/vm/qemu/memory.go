@@ -22,7 +22,7 @@ func (s *Spec) setMemory(g *pveconf.Guest) error {
 		s.HugePagesMiB = map[string]int64{"2": 2, "1024": 1024}[size]
 	}
 	if s.HugePagesMiB > 0 && s.MemoryMiB%s.HugePagesMiB != 0 {
-		return model.Invalidf("hugepages", "%d MiB of memory are no whole number of pages of %d MiB: change memory", s.MemoryMiB, s.HugePagesMiB)
+		return model.Invalidf("hugepages", "%d MiB of memory is not a multiple of the %d MiB huge page size: adjust memory", s.MemoryMiB, s.HugePagesMiB)
 	}
 	if !g.NUMA() {
 		return nil
@@ -32,7 +32,7 @@ func (s *Spec) setMemory(g *pveconf.Guest) error {
 	}
 	fixed := s.fixedMemory()
 	if fixed%int64(s.Sockets) != 0 {
-		return model.Invalidf("numa", "%d MiB of memory cannot be divided among %d sockets: change memory", fixed, s.Sockets)
+		return model.Invalidf("numa", "%d MiB of memory cannot be divided evenly among %d sockets: adjust memory", fixed, s.Sockets)
 	}
 	for n := range s.Sockets {
 		cpus := pveconf.Range{First: n * s.Cores, Last: (n+1)*s.Cores - 1}
@@ -45,7 +45,7 @@ func (s *Spec) setNUMANodes(custom []pveconf.NUMANode) error {
 	total := int64(0)
 	for i, c := range custom {
 		if want := fmt.Sprintf("numa%d", i); c.Key != want {
-			return model.Invalidf(c.Key, "there is no %s: number the nodes from 0 without a gap", want)
+			return model.Invalidf(c.Key, "%s is missing: number the NUMA nodes consecutively from 0", want)
 		}
 		n := NUMANode{MemoryMiB: int64(c.MemoryMiB), Policy: c.Policy}
 		for _, r := range c.CPUs {
@@ -59,7 +59,7 @@ func (s *Spec) setNUMANodes(custom []pveconf.NUMANode) error {
 		s.NUMA = append(s.NUMA, n)
 	}
 	if total != s.MemoryMiB {
-		return model.Invalidf("numa0", "the numa nodes have %d MiB together and the guest has %d: make them equal", total, s.MemoryMiB)
+		return model.Invalidf("numa0", "the NUMA nodes total %d MiB, but the guest has %d MiB: the two values must match", total, s.MemoryMiB)
 	}
 	return nil
 }

@@ -65,7 +65,7 @@ func (p *Process) noteMove(m *Move) error {
 func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 	from, ok := p.Spec().Disk(to.ID)
 	if m := p.Moving(); m != nil || !ok {
-		return model.Errorf(model.ErrBusy, "%s cannot move now", to.ID)
+		return model.Errorf(model.ErrBusy, "%s cannot be moved at the moment", to.ID)
 	}
 	if err := p.noteMove(&Move{To: to}); err != nil {
 		return err
@@ -182,7 +182,7 @@ func (p *Process) MoveJob(ctx context.Context) (Job, error) {
 func (p *Process) HoldMove(ctx context.Context) error {
 	m := p.Moving()
 	if m == nil {
-		return model.Errorf(model.ErrNotFound, "no disk of guest %s moves", p.vmid)
+		return model.Errorf(model.ErrNotFound, "guest %s has no disk move in progress", p.vmid)
 	}
 	status, err := p.Status(ctx)
 	if err != nil {
@@ -217,7 +217,7 @@ func (p *Process) EndMove(ctx context.Context) (exchanged bool, err error) {
 		}
 	}
 	if job.Error != "" {
-		return false, fmt.Errorf("QEMU does not take the new image of %s: %s", m.To.ID, job.Error)
+		return false, fmt.Errorf("QEMU cannot switch to the new image of %s: %s", m.To.ID, job.Error)
 	}
 	if err != nil {
 		return true, err
@@ -310,7 +310,7 @@ func (p *Process) dismiss(ctx context.Context, d Disk) error {
 }
 
 // errJob: the job ended before it came so far.
-var errJob = errors.New("the copy broke off")
+var errJob = errors.New("the disk copy was aborted")
 
 // awaitJob waits until the job has come to a state, or has ended.
 func (p *Process) awaitJob(ctx context.Context, status string) (Job, error) {

@@ -65,7 +65,7 @@ func (a *Argument) UnmarshalJSON(text []byte) error {
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.UseNumber()
 	if t, err := d.Token(); err != nil || t != json.Delim('{') {
-		return errors.Join(errors.New("an argument of QEMU is no JSON object"), err)
+		return errors.Join(errors.New("QEMU argument is not a JSON object"), err)
 	}
 	*a = nil
 	for d.More() {
@@ -86,7 +86,7 @@ func (a *Argument) UnmarshalJSON(text []byte) error {
 			}
 			value = n
 		default:
-			return fmt.Errorf("an argument of QEMU has %v for %v: a text, a yes or no, or a whole number is expected", v, name)
+			return fmt.Errorf("invalid value %v for %v in a QEMU argument: expected a string, boolean or integer", v, name)
 		}
 		*a = append(*a, Option{fmt.Sprint(name), value})
 	}

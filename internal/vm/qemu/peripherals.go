@@ -47,9 +47,9 @@ func (s *Spec) setDisplay(g *pveconf.Guest) {
 	a := Argument{{"driver", cmp.Or(driver, "VGA")}, {"id", "vga"}}
 	switch {
 	case v.Type == "virtio-gl":
-		s.note("vga: virtio-gl draws on a graphics card of the node, which this version does not: the guest has virtio")
+		s.note("vga: virtio-gl requires host GPU rendering, which this version does not support; using virtio instead")
 	case strings.HasPrefix(v.Type, "qxl"):
-		s.note("vga: %s is for the protocol SPICE, which this version does not have: the guest has std", v.Type)
+		s.note("vga: %s requires SPICE, which this version does not support; using std instead", v.Type)
 	}
 	switch {
 	case v.MemoryMiB > 0 && driver == "virtio-vga":
@@ -103,7 +103,7 @@ func (s *Spec) setRNG(r pveconf.RNG) {
 // setAudio adds a sound card that nobody hears, for programs that do not start without one.
 func (s *Spec) setAudio(a pveconf.Audio) {
 	if a.Driver != "none" {
-		s.note("audio0: driver=%s is for the protocol SPICE, which this version does not have: the guest's sound card is silent", a.Driver)
+		s.note("audio0: driver=%s requires SPICE, which this version does not support; the guest's audio output is discarded", a.Driver)
 	}
 	s.Devices = append(s.Devices, Part{KindAudio, Argument{{"driver", "none"}, {"id", "audio0"}}})
 	if a.Device == "AC97" {

@@ -36,7 +36,7 @@ func (p *Process) SetPrecedence(to Precedence) error {
 	}
 	err := errors.Join(setWeight(sys.Cgroup(p.facts.Cgroup), weight), sys.SetSessionNice(p.facts.PID, nice))
 	if err != nil && p.Running() {
-		return fmt.Errorf("precedence of guest %s: %w", p.vmid, err)
+		return fmt.Errorf("set CPU priority of guest %s: %w", p.vmid, err)
 	}
 	return nil
 }
@@ -55,7 +55,7 @@ func setWeight(group sys.Cgroup, weight int) error {
 		return err
 	case weight == 0:
 		if weight, err = strconv.Atoi(string(before)); err != nil {
-			return fmt.Errorf("weight before it was changed: %w", err)
+			return fmt.Errorf("original CPU weight: %w", err)
 		}
 		return errors.Join(group.SetWeight(weight), group.ClearMark(usualWeight))
 	case !changed:

@@ -121,7 +121,7 @@ func probe(ctx context.Context, runDir string) (Accel, error) {
 		return Accel{}, fmt.Errorf("probe acceleration: %w", ctx.Err())
 	}
 	if why := boots(ctx, dir, TCG, tcgProbeTimeout); why != "" {
-		return Accel{}, model.Errorf(model.ErrUnavailable, "no guest boots on this node: with KVM: %s; with TCG: %s", reason, why)
+		return Accel{}, model.Errorf(model.ErrUnavailable, "cannot boot guests on this node: with KVM: %s; with TCG: %s", reason, why)
 	}
 	return Accel{TCG, "KVM cannot be used: " + reason}, nil
 }
@@ -167,15 +167,15 @@ func boots(ctx context.Context, dir, accel string, limit time.Duration) string {
 func reached(steps string) string {
 	switch {
 	case strings.Contains(steps, "W"):
-		return "did everything and did not end"
+		return "passed all checks but did not exit"
 	case strings.Contains(steps, "X"):
-		return "reached 64-bit mode, where the processor is too slow to be of use, and was not through"
+		return "reached 64-bit mode, but the CPU is too slow to be usable, and did not finish"
 	case strings.Contains(steps, "L"):
-		return "reached 64-bit mode and did not return from its first exception"
+		return "reached 64-bit mode but did not return from its first exception"
 	case strings.Contains(steps, "P"):
-		return "reached 32-bit mode and did not get into 64-bit mode"
+		return "reached 32-bit mode but did not enter 64-bit mode"
 	case strings.Contains(steps, "S"):
-		return "read its disk and did not get into 32-bit mode"
+		return "read its disk but did not enter 32-bit mode"
 	}
-	return "did not get as far as reading its disk"
+	return "did not read its disk"
 }

@@ -224,11 +224,11 @@ func (p *Process) explain(err error) error {
 	case errors.As(err, &refusal) || errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNotFound):
 		return err
 	case !p.Running():
-		return model.Errorf(model.ErrNotFound, "guest %s is not running any more", p.vmid)
+		return model.Errorf(model.ErrNotFound, "guest %s is not running anymore", p.vmid)
 	case errors.Is(err, context.Canceled):
 		return err
 	}
-	return model.Errorf(model.ErrUnavailable, "QEMU of guest %s (process %d) does not answer: it is frozen or hangs on its storage (%v)", p.vmid, p.facts.PID, err)
+	return model.Errorf(model.ErrUnavailable, "QEMU for guest %s (process %d) is not responding: it is frozen or blocked on storage I/O (%v)", p.vmid, p.facts.PID, err)
 }
 
 // Status is the answer to QMP's query-status.
@@ -267,7 +267,7 @@ func (p *Process) Wait(ctx context.Context) error {
 	case <-p.done:
 		return nil
 	case <-ctx.Done():
-		return model.Errorf(model.ErrBusy, "guest %s (process %d) is still there: %v", p.vmid, p.facts.PID, ctx.Err())
+		return model.Errorf(model.ErrBusy, "guest %s (process %d) has not exited yet: %v", p.vmid, p.facts.PID, ctx.Err())
 	}
 }
 
@@ -309,7 +309,7 @@ func killCgroup(ctx context.Context, dir string) error {
 // the protection away before.
 func (p *Process) Cleanup() error {
 	if p.Running() {
-		return model.Errorf(model.ErrBusy, "guest %s still runs as process %d", p.vmid, p.facts.PID)
+		return model.Errorf(model.ErrBusy, "guest %s is still running as process %d", p.vmid, p.facts.PID)
 	}
 	return errors.Join(removeFiles(p.Spec().RunDir, p.vmid), sys.Cgroup(p.facts.Cgroup).Remove())
 }
@@ -355,7 +355,7 @@ func Console(ctx context.Context, runDir string, id model.VMID, port string) (ne
 	var d net.Dialer
 	conn, err := d.DialContext(ctx, "unix", runFile(runDir, id, suffix))
 	if err != nil {
-		return nil, model.Errorf(model.ErrNotFound, "guest %s has no %s here: it was started without it, or does not run on this node (%v)", id, port, err)
+		return nil, model.Errorf(model.ErrNotFound, "guest %s has no %s: it was started without one, or is not active on this node (%v)", id, port, err)
 	}
 	return conn, nil
 }

@@ -230,9 +230,9 @@ func TestTheEndOfAGuestIsNoticed(t *testing.T) {
 	waitDone(t, first)
 	waitDone(t, adopted)
 	_, err := first.Status(t.Context())
-	wantKind(t, err, model.ErrNotFound, "guest 100 is not running any more")
+	wantKind(t, err, model.ErrNotFound, "guest 100 is not running anymore")
 	_, err = Adopt(t.Context(), b.runDir, 100)
-	wantKind(t, err, model.ErrNotFound, "does not run on this node")
+	wantKind(t, err, model.ErrNotFound, "is not running on this node")
 	b.nothingLeft(t, 100)
 }
 
@@ -262,7 +262,7 @@ func TestASecondStartOfAGuestIsBusy(t *testing.T) {
 	b := newBench(t)
 	p := b.start(t, b.spec(100))
 	_, err := Start(t.Context(), b.spec(100), b.group(100))
-	wantKind(t, err, model.ErrBusy, "running already as process")
+	wantKind(t, err, model.ErrBusy, "already running as process")
 	if !p.Running() {
 		t.Error("the refused start ended the running guest")
 	}
@@ -275,7 +275,7 @@ func TestALockedImageIsInUse(t *testing.T) {
 	b := newBench(t)
 	b.start(t, b.spec(100))
 	_, err := Start(t.Context(), b.spec(101), b.group(101))
-	wantKind(t, err, storage.ErrInUse, "the disk image "+b.disk+" of guest 101 is in use by another process")
+	wantKind(t, err, storage.ErrInUse, "disk image "+b.disk+" of guest 101 is in use by another process")
 	b.nothingLeft(t, 101)
 }
 
@@ -305,7 +305,7 @@ func TestAFrozenGuestHoldsNobodyUp(t *testing.T) {
 	p := b.start(t, b.spec(100))
 	freeze(t, b.group(100))
 	_, err := p.Status(t.Context())
-	wantKind(t, err, model.ErrUnavailable, "does not answer")
+	wantKind(t, err, model.ErrUnavailable, "is not responding")
 	// An agent that starts now finds it all the same, and can end it.
 	p.Close()
 	fresh := b.adopt(t, 100)
@@ -333,7 +333,7 @@ func TestAFrozenCgroupRefusesAStart(t *testing.T) {
 	b.nothingLeft(t, 100)
 	// The guard may freeze a moment later, too. Then nothing but this start waits.
 	_, err = launch(deadline(t, 500*time.Millisecond), b.spec(100), string(group))
-	wantKind(t, err, model.ErrUnavailable, "did not come up in time")
+	wantKind(t, err, model.ErrUnavailable, "timed out starting QEMU")
 	if populated, err := group.Populated(); err != nil || populated {
 		t.Errorf("populated %v, %v", populated, err)
 	}
@@ -380,15 +380,15 @@ func TestWhatCannotStartLeavesNothing(t *testing.T) {
 		kind   error
 		part   string
 	}{
-		"image missing":  {func(s *Spec) { s.Disks[0].Path = "/nowhere/x.raw" }, model.ErrNotFound, "virtio0: the disk image /nowhere/x.raw does not exist"},
+		"image missing":  {func(s *Spec) { s.Disks[0].Path = "/nowhere/x.raw" }, model.ErrNotFound, "virtio0: disk image /nowhere/x.raw does not exist"},
 		"image no qcow2": {func(s *Spec) { s.Disks[0].Format = storage.QCOW2 }, model.ErrUnavailable, "Image is not in qcow2 format"},
 		"bridge missing": {func(s *Spec) {
 			s.NICs = []NIC{{ID: "net0", Device: virtioNet, MAC: "BC:24:11:00:00:01", Bridge: "nobr0", Tap: "x"}}
 		}, model.ErrNotFound, "net0: this node has no bridge nobr0"},
 		"tap missing": {func(s *Spec) {
 			s.NICs = []NIC{{ID: "net0", Device: virtioNet, MAC: "BC:24:11:00:00:01", Bridge: "lo", Tap: "notap0"}}
-		}, model.ErrNotFound, "the interface notap0 does not exist"},
-		"machine unknown":    {func(s *Spec) { s.Machine = "pc-i440fx-99.9" }, model.ErrInvalid, "does not know the machine type pc-i440fx-99.9"},
+		}, model.ErrNotFound, "interface notap0 does not exist"},
+		"machine unknown":    {func(s *Spec) { s.Machine = "pc-i440fx-99.9" }, model.ErrInvalid, "does not support machine type pc-i440fx-99.9"},
 		"bad argument":       {func(s *Spec) { s.Extra = []string{"-device", "nonsense"} }, model.ErrUnavailable, "'nonsense' is not a valid device model name"},
 		"too much memory":    {func(s *Spec) { s.MemoryMiB = 1 << 30 }, model.ErrUnavailable, ""},
 		"directory too long": {func(s *Spec) { s.RunDir = "/" + strings.Repeat("x", 100) }, model.ErrInvalid, "too long"},
@@ -426,7 +426,7 @@ func TestAHalfMadeStartIsKilled(t *testing.T) {
 	p := b.start(t, b.spec(100))
 	b.edit(t, 100, func(st *state) { st.Facts.PID, st.Facts.StartTicks = 0, 0 })
 	_, err := Adopt(t.Context(), b.runDir, 100)
-	wantKind(t, err, model.ErrNotFound, "does not run")
+	wantKind(t, err, model.ErrNotFound, "is not running")
 	waitDone(t, p)
 	b.nothingLeft(t, 100)
 }
@@ -448,7 +448,7 @@ func TestAProcessThatGotTheNumberLaterIsNotAdopted(t *testing.T) {
 				t.Fatal(err)
 			}
 			_, err := Adopt(t.Context(), b.runDir, 100)
-			wantKind(t, err, model.ErrNotFound, "does not run")
+			wantKind(t, err, model.ErrNotFound, "is not running")
 			b.nothingLeft(t, 100)
 		})
 	}
@@ -493,7 +493,7 @@ func TestAnIncomingGuestWaitsForItsMigration(t *testing.T) {
 func TestTheConsoleShowsTheFirmware(t *testing.T) {
 	b := newBench(t)
 	_, err := Console(t.Context(), b.runDir, 100, "serial0")
-	wantKind(t, err, model.ErrNotFound, "guest 100 has no serial0 here")
+	wantKind(t, err, model.ErrNotFound, "guest 100 has no serial0: ")
 	p := b.start(t, b.spec(100))
 	conn, err := Console(t.Context(), b.runDir, 100, "serial0")
 	if err != nil {

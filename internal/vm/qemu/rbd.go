@@ -28,7 +28,7 @@ func parseRBD(path string) (rbdImage, error) {
 	fields := splitEscaped(strings.TrimPrefix(path, rbdPrefix), ':')
 	place := splitEscaped(fields[0], '/')
 	if !isRBD(path) || len(place) < 2 || len(place) > 3 {
-		return rbdImage{}, model.Errorf(model.ErrUnavailable, "%q does not name an image of Ceph: rbd:pool/image", path)
+		return rbdImage{}, model.Errorf(model.ErrUnavailable, "%q is not a valid RBD image path: expected rbd:pool/image", path)
 	}
 	r := rbdImage{pool: unescaped(place[0]), image: unescaped(place[len(place)-1]), user: "admin", conf: "/etc/ceph/ceph.conf"}
 	if len(place) == 3 {
@@ -99,12 +99,12 @@ func (l lender) ceph(path string) (string, error) {
 	}
 	fd, err := unix.MemfdCreate("ceph", unix.MFD_CLOEXEC)
 	if err != nil {
-		return "", fmt.Errorf("make a file in memory: %w", err)
+		return "", fmt.Errorf("create in-memory file: %w", err)
 	}
 	f := os.NewFile(uintptr(fd), "ceph")
 	if _, err := f.WriteString(text); err != nil {
 		f.Close()
-		return "", fmt.Errorf("write Ceph's configuration for a guest: %w", err)
+		return "", fmt.Errorf("write the guest's Ceph configuration: %w", err)
 	}
 	return l.plain(f)
 }
@@ -113,15 +113,15 @@ func (l lender) ceph(path string) (string, error) {
 func (r rbdImage) configuration() (string, error) {
 	conf, err := os.ReadFile(r.conf)
 	if err != nil && len(r.options) == 0 {
-		return "", model.Errorf(model.ErrUnavailable, "Ceph's configuration cannot be read, and the storage does not name its monitors: %v", err)
+		return "", model.Errorf(model.ErrUnavailable, "cannot read the Ceph configuration, and the storage does not specify monitors: %v", err)
 	}
 	ring, err := os.ReadFile(r.keyring)
 	if err != nil {
-		return "", model.Errorf(model.ErrUnavailable, "the key of Ceph's user %s cannot be read: %v", r.user, err)
+		return "", model.Errorf(model.ErrUnavailable, "cannot read the key of Ceph user %s: %v", r.user, err)
 	}
 	key := cephKey(string(ring), "client."+r.user)
 	if key == "" {
-		return "", model.Errorf(model.ErrUnavailable, "%s has no key of client.%s", r.keyring, r.user)
+		return "", model.Errorf(model.ErrUnavailable, "%s has no key for client.%s", r.keyring, r.user)
 	}
 	return fmt.Sprintf("%s\n[global]\n%s\n[client.%s]\nkey = %s\n", conf, strings.Join(r.options, "\n"), r.user, key), nil
 }

@@ -15,15 +15,16 @@ import (
 // [FromConfig]. What this node cannot offer, and what ties a guest to its node, is refused by a sentence that names the key.
 func Relocate(ctx context.Context, s Spec, runDir, accel string, r Resolver) (Spec, error) {
 	if s.Accel == KVM && accel != KVM {
-		return Spec{}, model.Errorf(model.ErrUnavailable, "kvm: the guest runs with KVM, which does not work there")
+		return Spec{}, model.Errorf(model.ErrUnavailable, "kvm: the guest is running with KVM, which is not available on the target node")
 	}
 	typ, layout, ok := splitMachine(s.Machine)
 	if !ok || layout > currentLayout {
-		return Spec{}, model.Errorf(model.ErrInvalid, "the guest runs as a %s, which this node's program does not know: upgrade the node, or move the guest while it is off", s.Machine)
+		return Spec{}, model.Errorf(model.ErrInvalid, "the guest is running with machine type %s, which this node's Sauh version does not support: upgrade "+
+			"the node, or migrate the guest offline", s.Machine)
 	}
 	_, err := r.Machine(ctx, typ)
 	if err != nil {
-		return Spec{}, fmt.Errorf("the guest runs as a %s: %w", typ, err)
+		return Spec{}, fmt.Errorf("the guest is running with machine type %s: %w", typ, err)
 	}
 	s.RunDir, s.Incoming, s.Paused = runDir, true, true
 	if s.Disks, err = relocateDisks(ctx, s.Disks, r); err != nil {
@@ -31,12 +32,12 @@ func Relocate(ctx context.Context, s Spec, runDir, accel string, r Resolver) (Sp
 	}
 	for _, n := range s.NICs {
 		if there := r.MTU(n.Bridge); n.Bridge != "" && there > 0 && n.MTU > there {
-			return Spec{}, model.Errorf(model.ErrUnavailable, "%s sends packets of %d bytes, and bridge %s takes %d", n.ID, n.MTU, n.Bridge, there)
+			return Spec{}, model.Errorf(model.ErrUnavailable, "%s has MTU %d, but bridge %s has MTU %d", n.ID, n.MTU, n.Bridge, there)
 		}
 	}
 	for n, where := range s.Serials {
 		if where != "" && where != "socket" {
-			return Spec{}, model.Errorf(model.ErrUnavailable, "serial%d is %s, a device of the node it runs on", n, where)
+			return Spec{}, model.Errorf(model.ErrUnavailable, "serial%d uses %s, a local device of the guest's current node", n, where)
 		}
 	}
 	return s, nil
@@ -51,7 +52,7 @@ func relocateDisks(ctx context.Context, disks []Disk, r Resolver) ([]Disk, error
 			continue
 		}
 		if filepath.IsAbs(d.Volume) || d.Volume == hostCDROM {
-			return nil, model.Errorf(model.ErrUnavailable, "%s is the file %s, which is on no storage", d.ID, d.Volume)
+			return nil, model.Errorf(model.ErrUnavailable, "%s uses the local file %s, which is not on a storage", d.ID, d.Volume)
 		}
 		var err error
 		if d.Path, d.Format, err = r.File(ctx, d.Volume); err != nil {

@@ -54,11 +54,11 @@ func TestARunningGuestArrivesAsItRuns(t *testing.T) {
 
 func TestWhatTiesARunningGuestToItsNodeIsNamed(t *testing.T) {
 	for want, change := range map[string]func(*Spec){
-		"kvm: the guest runs with KVM, which does not work there":                           func(s *Spec) { s.Accel = KVM },
-		"virtio0 is the file /dev/sdb, which is on no storage":                              func(s *Spec) { s.Disks[0].Volume = "/dev/sdb" },
-		"virtio0: volume local:100/x.raw does not exist":                                    func(s *Spec) { s.Disks[0].Volume = "local:100/x.raw" },
-		"serial1 is /dev/ttyS0, a device of the node it runs on":                            func(s *Spec) { s.Serials[1] = "/dev/ttyS0" },
-		"the guest runs as a pc-i440fx-11.0: machine: this node's QEMU has no machine type": func(s *Spec) { s.Machine = "pc-i440fx-11.0" },
+		"kvm: the guest is running with KVM, which is not available on the target node":                                  func(s *Spec) { s.Accel = KVM },
+		"virtio0 uses the local file /dev/sdb, which is not on a storage":                                                func(s *Spec) { s.Disks[0].Volume = "/dev/sdb" },
+		"virtio0: volume local:100/x.raw does not exist":                                                                 func(s *Spec) { s.Disks[0].Volume = "local:100/x.raw" },
+		"serial1 uses /dev/ttyS0, a local device of the guest's current node":                                            func(s *Spec) { s.Serials[1] = "/dev/ttyS0" },
+		"the guest is running with machine type pc-i440fx-11.0: machine: this node's QEMU does not support machine type": func(s *Spec) { s.Machine = "pc-i440fx-11.0" },
 	} {
 		s := running(t)
 		change(&s)

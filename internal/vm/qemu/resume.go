@@ -15,14 +15,15 @@ func OfProxmoxVE(machine string) bool { return pveSuffix.MatchString(machine) }
 // not have is refused.
 func (s Spec) ForMemory(ctx context.Context, machine, cpu string, r Resolver) (Spec, error) {
 	if OfProxmoxVE(machine) {
-		return Spec{}, model.Errorf(model.ErrInvalid, "the guest's memory was kept by Proxmox VE, and does not fit a machine of this node: forget it with `sauh vm unlock %s`, and the guest boots from its disks", s.VMID)
+		return Spec{}, model.Errorf(model.ErrInvalid, "the guest's memory state was saved by Proxmox VE and cannot be restored on this node: run `sauh vm "+
+			"unlock %s` to discard it and boot the guest from its disks", s.VMID)
 	}
 	typ, layout, ok := splitMachine(machine)
 	if !ok || layout > currentLayout || typ == "" {
-		return Spec{}, model.Errorf(model.ErrInvalid, "the memory is of a machine %q, which this node's program does not know: upgrade the node", machine)
+		return Spec{}, model.Errorf(model.ErrInvalid, "the memory state was saved with machine type %q, which this node's Sauh version does not support: upgrade the node", machine)
 	}
 	if _, err := r.Machine(ctx, typ); err != nil {
-		return Spec{}, fmt.Errorf("the memory is of a %s: %w", typ, err)
+		return Spec{}, fmt.Errorf("the memory state was saved with machine type %s: %w", typ, err)
 	}
 	if layout < layoutPlugs {
 		s = s.withoutPlugs()

@@ -21,7 +21,7 @@ const maxPicture = 64 << 20
 func (p *Process) Screenshot(ctx context.Context) ([]byte, error) {
 	fd, err := unix.MemfdCreate("screenshot", unix.MFD_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("make a place for the picture: %w", err)
+		return nil, fmt.Errorf("create screenshot file: %w", err)
 	}
 	file := os.NewFile(uintptr(fd), "screenshot")
 	defer file.Close()
@@ -34,7 +34,7 @@ func (p *Process) Screenshot(ctx context.Context) ([]byte, error) {
 	// QEMU takes a descriptor from a set only if it was opened as QEMU would open the file, which is to write alone.
 	written, err := os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", fd), os.O_WRONLY, 0)
 	if err != nil {
-		return nil, fmt.Errorf("open the place for the picture: %w", err)
+		return nil, fmt.Errorf("open screenshot file: %w", err)
 	}
 	defer written.Close()
 	given, err := p.send(ctx, written, nil)
@@ -46,7 +46,7 @@ func (p *Process) Screenshot(ctx context.Context) ([]byte, error) {
 	err = conn.Execute(ctx, "screendump", args, nil)
 	var refusal *qmp.Error
 	if errors.As(err, &refusal) {
-		return nil, model.Errorf(model.ErrInvalid, "guest %s has no display to take a picture of: `sauh vm set %s --set vga=std` gives it one at its next start (%s)",
+		return nil, model.Errorf(model.ErrInvalid, "guest %s has no display to capture: run `sauh vm set %s --set vga=std` to add one at the next start (%s)",
 			p.vmid, p.vmid, refusal.Desc)
 	}
 	if err != nil {

@@ -86,7 +86,7 @@ func undo(ctx context.Context, s Spec, cgroupDir string, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
 	if err := killCgroup(ctx, cgroupDir); err != nil {
-		return errors.Join(cause, fmt.Errorf("clean up after it: %w", err))
+		return errors.Join(cause, fmt.Errorf("clean up after failed start: %w", err))
 	}
 	if err := removeFiles(s.RunDir, s.VMID); err != nil {
 		return errors.Join(cause, err)
@@ -97,7 +97,7 @@ func undo(ctx context.Context, s Spec, cgroupDir string, cause error) error {
 // checkHost refuses early, and with clearer words than QEMU's, what cannot work.
 func checkHost(s Spec) error {
 	if longest := s.SerialSocket(0); len(longest) >= maxSocketPath {
-		return model.Invalidf("run directory", "%s is too long for the path of a socket: use a shorter directory", s.RunDir)
+		return model.Invalidf("run directory", "%s is too long for a socket path: use a shorter directory", s.RunDir)
 	}
 	if err := CheckFiles(s); err != nil {
 		return err
@@ -110,7 +110,7 @@ func checkHost(s Spec) error {
 			return model.Errorf(model.ErrNotFound, "%s: this node has no bridge %s: create it, or change %s of guest %s", n.ID, n.Bridge, n.ID, s.VMID)
 		}
 		if _, err := net.InterfaceByName(n.Tap); err != nil {
-			return model.Errorf(model.ErrNotFound, "%s: the interface %s does not exist: it must be made and put on bridge %s before the guest starts", n.ID, n.Tap, n.Bridge)
+			return model.Errorf(model.ErrNotFound, "%s: interface %s does not exist: it must be created and added to bridge %s before the guest starts", n.ID, n.Tap, n.Bridge)
 		}
 	}
 	return nil
@@ -119,24 +119,24 @@ func checkHost(s Spec) error {
 // CheckFiles says which of the programs, firmware and images that a guest starts with this node lacks. It can be asked while the guest runs.
 func CheckFiles(s Spec) error {
 	if _, err := os.Stat(s.Firmware); s.Firmware != "" && err != nil {
-		return model.Errorf(model.ErrUnavailable, "this node has no UEFI firmware %s for guest %s: install the package ovmf", s.Firmware, s.VMID)
+		return model.Errorf(model.ErrUnavailable, "this node has no UEFI firmware %s for guest %s: install the ovmf package", s.Firmware, s.VMID)
 	}
 	if _, err := exec.LookPath(Emulator); s.hasDisk(tpmState) && err != nil {
 		return noEmulator(s.VMID)
 	}
 	for _, d := range s.Disks {
 		if isRemote(d.Path) && d.TPM != "" {
-			return model.Errorf(model.ErrUnavailable, "%s: the state of a TPM is a file: move it to a storage that this node has files of, which Ceph and an NFS server that it does not mount are not", d.ID)
+			return model.Errorf(model.ErrUnavailable, "%s: the TPM state must be a file: move it to a storage with file access on this node (not Ceph or an unmounted NFS export)", d.ID)
 		}
 		if d.Empty() || isRemote(d.Path) { // whose driver has just found it
 			continue
 		}
 		if _, err := os.Stat(d.Path); errors.Is(err, fs.ErrNotExist) {
-			return model.Errorf(model.ErrNotFound, "%s: the disk image %s does not exist: restore it, or take %s out of guest %s", d.ID, d.Path, d.ID, s.VMID)
+			return model.Errorf(model.ErrNotFound, "%s: disk image %s does not exist: restore it, or remove %s from guest %s", d.ID, d.Path, d.ID, s.VMID)
 		} else if storage.IsAway(err) {
-			return storage.Away("%s: the disk image %s cannot be reached: %v", d.ID, d.Path, err)
+			return storage.Away("%s: disk image %s is unreachable: %v", d.ID, d.Path, err)
 		} else if err != nil {
-			return model.Errorf(model.ErrUnavailable, "%s: the disk image %s cannot be read: %v", d.ID, d.Path, err)
+			return model.Errorf(model.ErrUnavailable, "%s: cannot read disk image %s: %v", d.ID, d.Path, err)
 		}
 	}
 	return nil
@@ -146,7 +146,7 @@ func CheckFiles(s Spec) error {
 func lockGuest(runDir string, id model.VMID) (*os.File, error) {
 	lock, err := sys.TryLockFile(runFile(runDir, id, suffixLock))
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return nil, model.Errorf(model.ErrBusy, "guest %s is being started or found by another task: try again", id)
+		return nil, model.Errorf(model.ErrBusy, "another task is starting or reattaching to guest %s: retry later", id)
 	} else if err != nil {
 		return nil, fmt.Errorf("start guest %s: %w", id, err)
 	}
@@ -158,16 +158,16 @@ func clearOld(ctx context.Context, runDir string, id model.VMID, cgroupDir strin
 	p, _, err := adopt(ctx, runDir, id)
 	if err == nil {
 		defer func() { _ = p.Close() }()
-		return model.Errorf(model.ErrBusy, "guest %s is running already as process %d", id, p.PID())
+		return model.Errorf(model.ErrBusy, "guest %s is already running as process %d", id, p.PID())
 	}
 	if !errors.Is(err, model.ErrNotFound) {
 		return err
 	}
 	if populated, err := sys.Cgroup(cgroupDir).Populated(); err == nil && populated {
-		return model.Errorf(model.ErrBusy, "the cgroup %s of guest %s holds processes that nobody started as this guest: end them first", cgroupDir, id)
+		return model.Errorf(model.ErrBusy, "cgroup %s of guest %s contains processes that do not belong to the guest: stop them first", cgroupDir, id)
 	}
 	if frozen, err := sys.Cgroup(cgroupDir).Frozen(); err == nil && frozen {
-		return model.Errorf(model.ErrUnavailable, "guest %s cannot start: its cgroup is frozen, because this node's lease is over", id)
+		return model.Errorf(model.ErrUnavailable, "cannot start guest %s: its cgroup is frozen because this node's lease has expired", id)
 	}
 	return nil
 }
@@ -231,7 +231,7 @@ func Adopt(ctx context.Context, runDir string, id model.VMID) (*Process, error) 
 }
 
 func notRunning(id model.VMID) error {
-	return model.Errorf(model.ErrNotFound, "guest %s does not run on this node", id)
+	return model.Errorf(model.ErrNotFound, "guest %s is not running on this node", id)
 }
 
 // adopt does Adopt's work; the guest's lock is held. group is the cgroup of a
@@ -259,7 +259,7 @@ func adopt(ctx context.Context, runDir string, id model.VMID) (p *Process, group
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	if err := killCgroup(ctx, st.Facts.Cgroup); err != nil {
-		return nil, "", fmt.Errorf("find guest %s: end what is left of it: %w", id, err)
+		return nil, "", fmt.Errorf("find guest %s: kill leftover processes: %w", id, err)
 	}
 	if err := removeFiles(runDir, id); err != nil {
 		return nil, "", err

@@ -48,7 +48,7 @@ func (s *Spec) addTPM(ctx context.Context, g *pveconf.Guest, r Resolver) error {
 		return err
 	}
 	if d.Format != storage.Raw {
-		return model.Invalidf(tpmState, "%s is %s, and a TPM writes raw alone: turn it back with `sauh vm disk move %s %s --format raw`", t.Volume, d.Format, s.VMID, tpmState)
+		return model.Invalidf(tpmState, "%s has format %s, but the TPM state must be raw: convert it with `sauh vm disk move %s %s --format raw`", t.Volume, d.Format, s.VMID, tpmState)
 	}
 	s.Disks = append(s.Disks, d)
 	return nil
@@ -86,11 +86,11 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 	}
 	// As QEMU locks an image that it writes. The lock is the open file's, which the TPM inherits and keeps until it ends.
 	if err := sys.TryLockRange(state, imageLockStart, imageLockBytes); err != nil {
-		return nil, model.Errorf(storage.ErrInUse, "%s of guest %s is in use by another process: end that one first (%v)", tpmState, s.VMID, err)
+		return nil, model.Errorf(storage.ErrInUse, "%s of guest %s is in use by another process: stop that process first (%v)", tpmState, s.VMID, err)
 	}
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("%s of guest %s: make a socket: %w", tpmState, s.VMID, err)
+		return nil, fmt.Errorf("%s of guest %s: create socket: %w", tpmState, s.VMID, err)
 	}
 	given.tpm = os.NewFile(uintptr(ends[0]), tpmSocket)
 	control := os.NewFile(uintptr(ends[1]), tpmSocket)
@@ -113,7 +113,7 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 // CheckEmulator says why this node can run no TPM.
 func CheckEmulator() error {
 	if _, err := exec.LookPath(Emulator); err != nil {
-		return model.Errorf(model.ErrUnavailable, "it has no %s for the guest's TPM: install the package swtpm there", Emulator)
+		return model.Errorf(model.ErrUnavailable, "%s, which the guest's TPM requires, is not installed: install the swtpm package on that node", Emulator)
 	}
 	return nil
 }
@@ -121,13 +121,13 @@ func CheckEmulator() error {
 // CheckStorage refuses a storage for a disk that could not be used there: the state of a TPM is a file that its program opens.
 func CheckStorage(key, name string, d storage.Driver) error {
 	if _, fileless := d.(storage.Fileless); fileless && key == tpmState {
-		return model.Invalidf(key, "the state of a TPM is a file, and this node has none of storage '%s': choose another storage for it", name)
+		return model.Invalidf(key, "the TPM state must be a file, but this node has no file access to storage '%s': choose another storage", name)
 	}
 	return nil
 }
 
 func noEmulator(id model.VMID) error {
-	return model.Errorf(model.ErrUnavailable, "this node has no %s for the TPM of guest %s: install the package swtpm", Emulator, id)
+	return model.Errorf(model.ErrUnavailable, "%s, which the TPM of guest %s requires, is not installed on this node: install the swtpm package", Emulator, id)
 }
 
 // endOthers returns when nothing is left of a guest whose QEMU has ended: its TPM writes nothing any more, and nobody carries its memory. What does not end by itself is killed, and gone

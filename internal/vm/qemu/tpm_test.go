@@ -120,5 +120,5 @@ func TestATPMsStateIsOpenedByTheTPMAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = FromConfig(t.Context(), 100, g, "/run/sauh/qemu", TCG, node1{})
-	wantKind(t, err, model.ErrInvalid, "a TPM writes raw alone")
+	wantKind(t, err, model.ErrInvalid, "the TPM state must be raw")
 }

@@ -30,7 +30,7 @@ func QEMUVersion(ctx context.Context) (string, error) { //nolint:revive // qemu.
 	}
 	m := versionText.FindSubmatch(out)
 	if m == nil {
-		return "", model.Errorf(model.ErrUnavailable, "%s --version prints no version: %.80q", Binary, out)
+		return "", model.Errorf(model.ErrUnavailable, "cannot parse the output of %s --version: %.80q", Binary, out)
 	}
 	return string(m[1]), nil
 }
@@ -47,7 +47,7 @@ func ask(ctx context.Context, args ...string) ([]byte, error) {
 	}
 	program, err := os.Stat(path)
 	if err != nil {
-		return nil, fmt.Errorf("look at QEMU: %w", err)
+		return nil, fmt.Errorf("inspect QEMU binary: %w", err)
 	}
 	question := fmt.Sprint(path, program.ModTime().UnixNano(), program.Size(), args)
 	if known, ok := answers.Load(question); ok {
@@ -91,7 +91,7 @@ func resolveMachine(help, name string) (string, error) {
 		}
 		return want, nil
 	}
-	return "", model.Invalidf("machine", "this node's QEMU has no machine type %q: use pc, q35, or a version that %s -machine help lists", name, Binary)
+	return "", model.Invalidf("machine", "this node's QEMU does not support machine type %q: use pc, q35, or a version listed by `%s -machine help`", name, Binary)
 }
 
 // SupportsMigration returns nil if a guest can be moved while it runs under
@@ -100,10 +100,10 @@ func SupportsMigration(accel, version string) error {
 	major, _, _ := strings.Cut(version, ".")
 	n, err := strconv.Atoi(major)
 	if err != nil {
-		return model.Errorf(model.ErrInvalid, "%q is not a version of QEMU", version)
+		return model.Errorf(model.ErrInvalid, "%q is not a valid QEMU version", version)
 	}
 	if accel == TCG && n < 8 {
-		return model.Errorf(model.ErrInvalid, "QEMU %s without KVM corrupts a guest's memory when it moves while running: install QEMU 8 or later, or move the guest while it is off", version)
+		return model.Errorf(model.ErrInvalid, "QEMU %s corrupts guest memory during live migration without KVM: install QEMU 8 or later, or migrate the guest offline", version)
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ const postcopyQEMU = 10
 func SupportsPostcopy(version string) error {
 	major, _, _ := strings.Cut(version, ".")
 	if n, err := strconv.Atoi(major); err != nil || n < postcopyQEMU {
-		return model.Errorf(model.ErrInvalid, "post-copy needs QEMU %d or later on both nodes, and one has %s", postcopyQEMU, version)
+		return model.Errorf(model.ErrInvalid, "post-copy requires QEMU %d or later on both nodes, but one has %s", postcopyQEMU, version)
 	}
 	return nil
 }
@@ -131,7 +131,7 @@ func KnowsCPU(ctx context.Context, c pveconf.CPU) error {
 	}
 	name, _, _ := strings.Cut(expandCPU(c.Type), ",")
 	if !knowsCPU(string(out), name) {
-		return model.Invalidf("cpu", "this node's QEMU has no CPU model %q: use %s, sauh, host, max, or one that %s -cpu help lists", c.Type, defaultCPU, Binary)
+		return model.Invalidf("cpu", "this node's QEMU does not support CPU model %q: use %s, sauh, host, max, or a model listed by `%s -cpu help`", c.Type, defaultCPU, Binary)
 	}
 	return nil
 }

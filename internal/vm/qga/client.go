@@ -35,7 +35,7 @@ const (
 
 // ErrSilent is in the chain of errors that mean: the port is there, and nobody inside the guest answers in
 // time. No agent may be installed, or it hangs, or the guest does not run. model.ErrUnavailable is true of it as well.
-var ErrSilent = fmt.Errorf("the guest agent does not answer: %w", model.ErrUnavailable)
+var ErrSilent = fmt.Errorf("the guest agent is not responding: %w", model.ErrUnavailable)
 
 // Error is the agent's refusal of a command.
 type Error struct {
@@ -81,7 +81,7 @@ func (c *Client) Call(ctx context.Context, command string, args, out any) error 
 		return nil
 	}
 	if err := json.Unmarshal(answer, out); err != nil {
-		return fmt.Errorf("%s: the agent's answer is not what was expected: %w", command, err)
+		return fmt.Errorf("%s: unexpected response from the guest agent: %w", command, err)
 	}
 	return nil
 }
@@ -102,7 +102,7 @@ func (c *Client) exchange(ctx context.Context, command string, args any) (json.R
 	defer cancel()
 	conn, err := c.dial(ctx)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED) {
-		return nil, model.Errorf(model.ErrNotFound, "the guest has no port for a guest agent: it does not run, or was started without agent: 1 (%v)", err)
+		return nil, model.Errorf(model.ErrNotFound, "the guest has no guest agent port: it is stopped, or was started without agent: 1 (%v)", err)
 	} else if err != nil {
 		return nil, explain(ctx, err)
 	}
@@ -124,7 +124,7 @@ func (c *Client) await(ctx context.Context) error {
 	case c.busy <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("another call to the guest agent is under way: %w", ctx.Err())
+		return fmt.Errorf("another guest agent request is in progress: %w", ctx.Err())
 	}
 }
 
@@ -228,5 +228,5 @@ func awaitSync(in io.ByteReader, id int64) error {
 			delimited = false
 		}
 	}
-	return fmt.Errorf("it says other things than it was asked for")
+	return fmt.Errorf("its responses do not match the request")
 }

@@ -249,7 +249,7 @@ func (c *Client) WriteFile(ctx context.Context, path string, data []byte, add bo
 			return err
 		}
 		if r.Count <= 0 || r.Count > len(data) {
-			return fmt.Errorf("guest-file-write: the agent says that it wrote %d bytes of %d", r.Count, len(data))
+			return fmt.Errorf("guest-file-write: the guest agent reported writing %d of %d bytes", r.Count, len(data))
 		}
 		data = data[r.Count:]
 	}

@@ -18,7 +18,7 @@ const maxRequest = 4 << 20
 type Handler func(args json.RawMessage) (any, error)
 
 // ErrNoAnswer is what the handler of a command returns that says nothing when it succeeds.
-var ErrNoAnswer = errors.New("no answer")
+var ErrNoAnswer = errors.New("no response")
 
 // Server is the guest's side: it answers synchronizations, guest-ping and guest-info by itself and everything else by its handlers.
 type Server struct {

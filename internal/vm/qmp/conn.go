@@ -106,7 +106,7 @@ func (c *Conn) Close() error {
 	if first {
 		close(c.closed)
 	}
-	c.fail(errors.New("closed by this side"))
+	c.fail(errors.New("closed locally"))
 	c.wg.Wait()
 	return nil
 }
@@ -167,7 +167,7 @@ func (c *Conn) execute(ctx context.Context, f *os.File, now bool, command string
 			return nil
 		}
 		if err := json.Unmarshal(r.value, out); err != nil {
-			return fmt.Errorf("QMP %s: parse answer: %w", command, err)
+			return fmt.Errorf("QMP %s: parse response: %w", command, err)
 		}
 		return nil
 	case <-ctx.Done():
@@ -198,7 +198,7 @@ func (c *Conn) send(f *os.File, now bool, command string, args any) (uint64, <-c
 		return 0, nil, fmt.Errorf("marshal arguments: %w", err)
 	}
 	if f, err = dup(f); err != nil {
-		return 0, nil, fmt.Errorf("send a file: %w", err)
+		return 0, nil, fmt.Errorf("send file descriptor: %w", err)
 	}
 	answer := make(chan reply, 1)
 	c.pending[c.nextID] = answer
@@ -267,7 +267,7 @@ func (c *Conn) transmit(r request) error {
 	defer r.file.Close()
 	socket, ok := c.rw.(*net.UnixConn)
 	if !ok {
-		return errors.New("a file can be sent over a Unix socket only")
+		return errors.New("file descriptors can only be sent over a Unix socket")
 	}
 	n, _, err := socket.WriteMsgUnix(r.line, unix.UnixRights(int(r.file.Fd())), nil)
 	if err == nil && n < len(r.line) {
@@ -304,7 +304,7 @@ type bounded struct {
 
 func (b *bounded) Read(p []byte) (int, error) {
 	if b.left <= 0 {
-		return 0, fmt.Errorf("QEMU sent a message of more than %d MiB", maxMessage>>20)
+		return 0, fmt.Errorf("QEMU sent a message larger than %d MiB", maxMessage>>20)
 	}
 	n, err := b.r.Read(p)
 	b.left -= n
@@ -341,9 +341,9 @@ func (c *Conn) dispatch(m *message) error {
 		return c.publish(Event{Name: m.Event, Data: m.Data, Time: t})
 	case m.ID == nil && m.Error != nil:
 		// QEMU could not read what we sent; nobody can know which command it was.
-		return fmt.Errorf("QEMU refused a message without naming it: %w", m.Error)
+		return fmt.Errorf("QEMU returned an error without a request ID: %w", m.Error)
 	case m.ID == nil:
-		return errors.New("QEMU sent a message that is neither greeting, answer nor event")
+		return errors.New("QEMU sent a message that is not a greeting, response or event")
 	default:
 		c.answer(m)
 	}
@@ -353,7 +353,7 @@ func (c *Conn) dispatch(m *message) error {
 func (c *Conn) greet(m *message) error {
 	select {
 	case <-c.greeted:
-		return errors.New("QEMU greeted twice")
+		return errors.New("QEMU sent a second greeting")
 	default:
 	}
 	c.version = m.Greeting.Version.QEMU

@@ -35,7 +35,7 @@ func (c *Conn) publish(ev Event) error {
 	c.sent += int64(len(ev.Name) + len(ev.Data))
 	for got := range c.subscriptions {
 		if c.sent-got.Load() > maxBehind {
-			return fmt.Errorf("more than %d MiB of events wait for somebody who does not take them", maxBehind>>20)
+			return fmt.Errorf("the event subscriber is more than %d MiB behind", maxBehind>>20)
 		}
 	}
 	n := c.tail

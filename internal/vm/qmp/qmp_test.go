@@ -236,7 +236,7 @@ func TestAMessageWithoutAnEndDoesNotFillTheMemory(t *testing.T) {
 		for more := bytes.Repeat([]byte("x"), 64<<10); err == nil; _, err = there.Write(more) {
 		}
 	}()
-	if _, err := qmp.NewConn(t.Context(), here); !errors.Is(err, qmp.ErrClosed) || !strings.Contains(err.Error(), "more than 4 MiB") {
+	if _, err := qmp.NewConn(t.Context(), here); !errors.Is(err, qmp.ErrClosed) || !strings.Contains(err.Error(), "larger than 4 MiB") {
 		t.Errorf("got %v", err)
 	}
 }

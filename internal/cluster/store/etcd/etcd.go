@@ -183,7 +183,7 @@ func newServer(name string, e *embed.Etcd) *Server {
 func (c *Config) validate() error {
 	switch {
 	case c.Name == "" || c.DataDir == "":
-		return model.Invalidf("store", "a member needs a name and a data directory")
+		return model.Invalidf("store", "a member requires a name and a data directory")
 	case len(c.Addresses) == 0:
 		return model.Invalidf("store", "member %s has no address", c.Name)
 	case len(c.Initial[c.Name]) == 0 && !hasData(c.DataDir):
@@ -205,7 +205,7 @@ func checkPeerURL(peer string) error {
 		return model.Invalidf("store", "peer URL %q: %v", peer, err)
 	}
 	if proxy, err := http.ProxyFromEnvironment(req); err != nil || proxy != nil {
-		return model.Invalidf("store", "the environment sends %s through a proxy: unset HTTPS_PROXY for this program or add the host to NO_PROXY", peer)
+		return model.Invalidf("store", "the environment routes %s through a proxy: unset HTTPS_PROXY for this process or add the host to NO_PROXY", peer)
 	}
 	return nil
 }

@@ -127,11 +127,11 @@ func (s *Server) known(ctx context.Context, name string, peerURLs []string) (str
 			return m.ID, nil
 		}
 		if m.Name == name {
-			return "", model.Errorf(model.ErrExists, "the store has a member %s already: remove that node first", name)
+			return "", model.Errorf(model.ErrExists, "store member %s already exists: remove that node first", name)
 		}
 		for _, u := range peerURLs {
 			if slices.Contains(m.PeerURLs, u) {
-				return "", model.Errorf(model.ErrExists, "the store's member %s uses %s already: give the new node an address of its own", m.Name, u)
+				return "", model.Errorf(model.ErrExists, "store member %s already uses %s: give the new node a different address", m.Name, u)
 			}
 		}
 	}
@@ -197,7 +197,7 @@ func (s *Server) stoppedAsRemoved(ctx context.Context) bool {
 func parseID(id string) (uint64, error) {
 	n, err := strconv.ParseUint(id, 16, 64)
 	if err != nil {
-		return 0, model.Invalidf("member", "%q is not a member id", id)
+		return 0, model.Invalidf("member", "%q is not a valid member ID", id)
 	}
 	return n, nil
 }
@@ -238,11 +238,11 @@ func memberError(err error) error {
 	case errors.Is(e, rpctypes.ErrMemberExist), errors.Is(e, rpctypes.ErrPeerURLExist):
 		return fmt.Errorf("member %w", model.ErrExists)
 	case errors.Is(e, rpctypes.ErrTooManyLearners):
-		return model.Errorf(model.ErrBusy, "%d nodes are joining at this moment: try again when they are done", maxLearners)
+		return model.Errorf(model.ErrBusy, "%d nodes are currently joining: retry when they have finished", maxLearners)
 	case errors.Is(e, rpctypes.ErrMemberNotEnoughStarted):
-		return model.Errorf(model.ErrBusy, "too few members are running for this change: start the others first")
+		return model.Errorf(model.ErrBusy, "too few members are running for this change: start the other members first")
 	case errors.Is(e, rpctypes.ErrUnhealthy):
-		return model.Errorf(model.ErrBusy, "without this member the others would have no connected majority: bring them up first, and wait 5 s")
+		return model.Errorf(model.ErrBusy, "the remaining members would lose quorum without this member: start them first and wait 5 s")
 	case errors.Is(e, rpctypes.ErrMemberLearnerNotReady):
 		return model.Errorf(model.ErrBusy, "the new member has not caught up yet")
 	case isTransient(err):

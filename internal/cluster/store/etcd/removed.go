@@ -13,7 +13,7 @@ import (
 const askTimeout = time.Second
 
 // ErrRemoved means that the member was removed from the cluster, for ever.
-var ErrRemoved = errors.New("this node was removed from the store's members")
+var ErrRemoved = errors.New("this node was removed from the store membership")
 
 // endReason says why the member stopped by itself. etcd stops when the others refuse it, which they do for ever once it was
 // removed; a member that was off then has not read that in its own log, so it asks.
@@ -25,7 +25,7 @@ func (s *Server) endReason(err error) error {
 	if err != nil {
 		return fmt.Errorf("store stopped: %w", err)
 	}
-	return errors.New("store stopped: the other members refused this one or it could not write its log")
+	return errors.New("store stopped: the other members rejected this member, or it could not write its log")
 }
 
 // othersRemovedIt asks the other members, which have to show a certificate of the CA, whether this one is not in their list.

@@ -241,7 +241,7 @@ func translate(err error) error {
 	case errors.Is(e, rpctypes.ErrStopped), errors.Is(err, servererrors.ErrStopped):
 		return store.ErrClosed
 	case errors.Is(e, rpctypes.ErrRequestTooLarge):
-		return model.Invalidf("txn", "the values are larger than %d bytes together", maxRequestBytes)
+		return model.Invalidf("txn", "the total size of the values exceeds %d bytes", maxRequestBytes)
 	case errors.Is(e, rpctypes.ErrTooManyOps):
 		return model.Invalidf("txn", "more than %d operations", maxTxnOps-1)
 	}

@@ -35,10 +35,10 @@ const lasting = 5 * 365 * 24 * time.Hour
 const parallel = 8
 
 // ErrAddress means that a node has no address that could be refused.
-var ErrAddress = errors.New("the node has no address for the blocklist")
+var ErrAddress = errors.New("the node has no address to blocklist")
 
 // ErrElsewhere means that a node speaks to Ceph from an address that nobody would refuse.
-var ErrElsewhere = errors.New("Ceph cannot refuse the node")
+var ErrElsewhere = errors.New("Ceph cannot blocklist the node")
 
 // Config says whom to refuse, and how the cluster is reached.
 type Config struct {
@@ -92,7 +92,7 @@ func (b *Blocklist) Shoot(ctx context.Context) (fence.Evidence, error) {
 		return fence.Evidence{}, err
 	}
 	if !refused {
-		return fence.Evidence{}, fmt.Errorf("blocklist %s: %w: the entry was accepted and is not listed", b.cfg.Node, fence.ErrNotVerified)
+		return fence.Evidence{}, fmt.Errorf("blocklist %s: %w: the entry was accepted but is not listed", b.cfg.Node, fence.ErrNotVerified)
 	}
 	return b.evidence(ctx)
 }
@@ -137,7 +137,7 @@ func (b *Blocklist) Rehearse(ctx context.Context) error {
 		return err
 	}
 	if !slices.ContainsFunc(entries, func(e entry) bool { return e.client == "192.0.2.254:0/1" }) {
-		return fmt.Errorf("%w: an entry was accepted and is not listed", fence.ErrNotVerified)
+		return fmt.Errorf("%w: an entry was accepted but is not listed", fence.ErrNotVerified)
 	}
 	if _, err := b.ceph(ctx, "osd", "blocklist", "rm", nobody); err != nil {
 		return err
@@ -172,7 +172,8 @@ func (b *Blocklist) recognize(ctx context.Context, addresses []netip.Addr) error
 	if recognized || len(elsewhere) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: the guests of %s use it from %s, and the node's addresses in the cluster are %s. They wait for its lease, until Ceph is in one of the nodes' two networks",
+	return fmt.Errorf("%w: the guests on %s connect to Ceph from %s, but the node's cluster addresses are %s; recovery "+
+		"waits for the lease to expire unless Ceph uses the management or cluster network",
 		ErrElsewhere, b.cfg.Node, elsewhere[0], strings.Join(b.cfg.Addresses, " and "))
 }
 
@@ -180,7 +181,7 @@ func (b *Blocklist) recognize(ctx context.Context, addresses []netip.Addr) error
 // returns an error: an entry has no owner, and a newer one has the same name.
 func (b *Blocklist) Release(ctx context.Context, dead fence.Dead, still func(context.Context) error) error {
 	if dead.Node != b.cfg.Node || dead.Epoch == 0 {
-		return fmt.Errorf("release %s: there is no word that its guests are dead", b.cfg.Node)
+		return fmt.Errorf("release %s: its guests are not confirmed to be stopped", b.cfg.Node)
 	}
 	addresses, err := b.addresses()
 	if err != nil {
@@ -267,7 +268,7 @@ func (b *Blocklist) evidence(ctx context.Context) (fence.Evidence, error) {
 	}
 	if len(r.Guests) == 0 {
 		if err := errors.Join(errs...); err != nil {
-			return fence.Evidence{}, fmt.Errorf("look who has the images of %s open: %w", b.cfg.Node, err)
+			return fence.Evidence{}, fmt.Errorf("list the clients of the images of %s: %w", b.cfg.Node, err)
 		}
 	}
 	return fence.Evidence{Refusal: &r}, nil
@@ -308,7 +309,7 @@ func (b *Blocklist) clients(ctx context.Context, g fence.Guest) ([]netip.Addr, e
 		}
 		found, err := addressesIn(locks, status)
 		if err != nil {
-			return nil, fmt.Errorf("read who has %s open: %w", d.Image, err)
+			return nil, fmt.Errorf("parse the watchers of %s: %w", d.Image, err)
 		}
 		out = append(out, found...)
 	}
@@ -337,7 +338,7 @@ func addressesIn(locks, status []byte) ([]netip.Addr, error) {
 		return nil, err
 	}
 	if watched.Watchers == nil {
-		return nil, errors.New("rbd status names no watchers, not even an empty list")
+		return nil, errors.New("the output of `rbd status` has no watchers field")
 	}
 	var out []netip.Addr
 	for _, c := range append(all, *watched.Watchers...) {
@@ -390,7 +391,7 @@ func parseClient(s string) (netip.Addr, string, error) {
 	host, _, ok := strings.Cut(s, "/")
 	at, err := netip.ParseAddrPort(host)
 	if !ok || err != nil {
-		return netip.Addr{}, "", fmt.Errorf("%q is no client's address", s)
+		return netip.Addr{}, "", fmt.Errorf("%q is not a valid client address", s)
 	}
 	return at.Addr().Unmap(), s, nil
 }

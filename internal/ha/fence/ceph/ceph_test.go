@@ -182,7 +182,7 @@ func TestARehearsalNamesTheAddressFromWhichANodeSpeaksToCephWhereNobodyRefusesIt
 		return ceph.New(cfg).Rehearse(within(t, time.Minute))
 	}
 	err := open("10.0.3.1", "10.0.3.1")
-	if !errors.Is(err, ceph.ErrElsewhere) || !strings.Contains(err.Error(), "from 10.0.3.1, and the node's addresses in the cluster are 10.10.1.1 and 10.77.0.11") {
+	if !errors.Is(err, ceph.ErrElsewhere) || !strings.Contains(err.Error(), "from 10.0.3.1, but the node's cluster addresses are 10.10.1.1 and 10.77.0.11") {
 		t.Errorf("in a third network: %v", err)
 	}
 	if err := open("10.77.0.12", "10.77.0.12"); err != nil {

@@ -14,9 +14,9 @@ import (
 // Errors that a caller can test for.
 var (
 	// ErrAuth: user, password or privilege are wrong.
-	ErrAuth = errors.New("the BMC refuses user or password")
+	ErrAuth = errors.New("the BMC rejected the user name or password")
 	// ErrProtocol: the BMC answers something that IPMI does not allow.
-	ErrProtocol = errors.New("the BMC does not speak IPMI 2.0 properly")
+	ErrProtocol = errors.New("invalid IPMI 2.0 response from the BMC")
 )
 
 // Cipher suites of the specification's table 22-20 that authenticate and encrypt.
@@ -82,7 +82,7 @@ func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 		return err
 	})
 	if err != nil {
-		return fence.Reading{}, fmt.Errorf("ask BMC %s: %w", c.cfg.Address, err)
+		return fence.Reading{}, fmt.Errorf("query BMC %s: %w", c.cfg.Address, err)
 	}
 	return r, nil
 }
@@ -106,7 +106,7 @@ func (c *Client) PowerOff(ctx context.Context, same func(uuid string) error) err
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("switch off by BMC %s: %w", c.cfg.Address, err)
+		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
 	}
 	return nil
 }
@@ -168,7 +168,7 @@ func (c *Client) with(ctx context.Context, cipher int, privilege byte, resend ti
 // ended names the end of the context instead of what followed from it.
 func ended(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
-		return fmt.Errorf("no answer in time: %w", context.Cause(ctx))
+		return fmt.Errorf("timed out waiting for a response: %w", context.Cause(ctx))
 	}
 	return err
 }
@@ -184,7 +184,7 @@ func (s *session) guid() (string, error) {
 		return "", err
 	}
 	if len(b) != 16 {
-		return "", fmt.Errorf("%w: a GUID of %d bytes", ErrProtocol, len(b))
+		return "", fmt.Errorf("%w: GUID is %d bytes long", ErrProtocol, len(b))
 	}
 	return fmt.Sprintf("%s-%s-%s-%s-%s", hex.EncodeToString(b[:4]), hex.EncodeToString(b[4:6]),
 		hex.EncodeToString(b[6:8]), hex.EncodeToString(b[8:10]), hex.EncodeToString(b[10:])), nil
@@ -197,7 +197,7 @@ func (s *session) power() (fence.PowerState, error) {
 		return fence.Unknown, err
 	}
 	if len(b) < 3 {
-		return fence.Unknown, fmt.Errorf("%w: a chassis status of %d bytes", ErrProtocol, len(b))
+		return fence.Unknown, fmt.Errorf("%w: chassis status is %d bytes long", ErrProtocol, len(b))
 	}
 	if b[0]&1 == 1 {
 		return fence.On, nil

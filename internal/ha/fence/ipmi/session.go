@@ -14,10 +14,10 @@ import (
 )
 
 // errCipher: the BMC does not have the cipher suite.
-var errCipher = errors.New("the BMC does not have the cipher suite")
+var errCipher = errors.New("the BMC does not support the cipher suite")
 
 // errSilent: no answer came. A BMC that lost track of a session never answers in it again, so the whole is begun anew.
-var errSilent = errors.New("the BMC does not answer")
+var errSilent = errors.New("the BMC is not responding")
 
 // sends is how often a datagram is sent in one session.
 const sends = 2
@@ -64,7 +64,7 @@ type session struct {
 // than privilege is asked for: the user needs to have no more.
 func (s *session) open(user, password string, privilege byte) error {
 	if len(user) > 16 || len(password) > 20 {
-		return fmt.Errorf("%w: IPMI allows 16 characters for the user and 20 for the password", ErrAuth)
+		return fmt.Errorf("%w: IPMI allows at most 16 characters for the user name and 20 for the password", ErrAuth)
 	}
 	var random [20]byte
 	_, _ = rand.Read(random[:]) // never fails
@@ -77,7 +77,7 @@ func (s *session) open(user, password string, privilege byte) error {
 		return err
 	}
 	if !bytes.Equal(answer[12:36], s.suite.proposal()) {
-		return fmt.Errorf("%w: it chose another cipher suite", errCipher)
+		return fmt.Errorf("%w: it selected a different cipher suite", errCipher)
 	}
 	s.bmcID = binary.LittleEndian.Uint32(answer[8:])
 
@@ -88,7 +88,7 @@ func (s *session) open(user, password string, privilege byte) error {
 	}
 	h.bmc, h.guid = slices.Clone(answer[8:24]), slices.Clone(answer[24:40])
 	if !hmac.Equal(answer[40:], h.bmcProof(s.suite, s.consoleID, s.bmcID)) {
-		return fmt.Errorf("%w: the BMC does not know this password", ErrAuth)
+		return fmt.Errorf("%w: wrong password", ErrAuth)
 	}
 
 	s.keys = h.keys(s.suite)
@@ -98,7 +98,7 @@ func (s *session) open(user, password string, privilege byte) error {
 		return err
 	}
 	if !hmac.Equal(answer[8:], h.integrity(s.suite, s.keys, s.bmcID)) {
-		return fmt.Errorf("%w: the last message of the handshake is not authentic", ErrAuth)
+		return fmt.Errorf("%w: the final handshake message failed authentication", ErrAuth)
 	}
 	return nil
 }
@@ -124,7 +124,7 @@ func (s *session) shake(ask, want byte, body []byte, length int) ([]byte, error)
 		return nil, err
 	}
 	if len(answer) < length {
-		return nil, fmt.Errorf("%w: message %#02x has %d bytes", ErrProtocol, want, len(answer))
+		return nil, fmt.Errorf("%w: message %#02x is %d bytes long", ErrProtocol, want, len(answer))
 	}
 	return answer, nil
 }

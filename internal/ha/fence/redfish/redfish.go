@@ -29,11 +29,11 @@ import (
 // Errors that a caller can test for.
 var (
 	// ErrAuth: user or password are wrong, or the user may not do it.
-	ErrAuth = errors.New("the BMC refuses user or password")
+	ErrAuth = errors.New("the BMC rejected the user name or password")
 	// ErrCertificate: the certificate is not the pinned one.
-	ErrCertificate = errors.New("the BMC has another certificate")
+	ErrCertificate = errors.New("the BMC certificate does not match the configured fingerprint")
 	// ErrProtocol: the answer is not what Redfish demands.
-	ErrProtocol = errors.New("the BMC does not speak Redfish properly")
+	ErrProtocol = errors.New("invalid Redfish response from the BMC")
 )
 
 // maxAnswer bounds an answer in bytes; a ComputerSystem has some 10 KiB.
@@ -67,7 +67,7 @@ func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 		return err
 	})
 	if err != nil {
-		return fence.Reading{}, fmt.Errorf("ask BMC %s: %w", c.cfg.Address, err)
+		return fence.Reading{}, fmt.Errorf("query BMC %s: %w", c.cfg.Address, err)
 	}
 	return r, nil
 }
@@ -86,7 +86,7 @@ func (c *Client) PowerOff(ctx context.Context, same func(uuid string) error) err
 		return s.do(ctx, http.MethodPost, target, map[string]string{"ResetType": "ForceOff"}, nil)
 	})
 	if err != nil {
-		return fmt.Errorf("switch off by BMC %s: %w", c.cfg.Address, err)
+		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
 	}
 	return nil
 }
@@ -126,7 +126,7 @@ func (c *Client) call(ctx context.Context, f func(*session) error) error {
 // ended names the end of the context instead of what followed from it.
 func ended(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
-		return fmt.Errorf("no answer in time: %w", context.Cause(ctx))
+		return fmt.Errorf("timed out waiting for a response: %w", context.Cause(ctx))
 	}
 	return err
 }
@@ -137,7 +137,7 @@ func (c *Client) pinned(cs tls.ConnectionState) error {
 	}
 	sum := sha256.Sum256(cs.PeerCertificates[0].Raw)
 	if got := hex.EncodeToString(sum[:]); !strings.EqualFold(got, c.cfg.Fingerprint) {
-		return fmt.Errorf("%w: its SHA-256 is %s: if it was renewed, write that as fingerprint into ha/fence.cfg", ErrCertificate, got)
+		return fmt.Errorf("%w: its SHA-256 fingerprint is %s; if the certificate was renewed, update fingerprint in ha/fence.cfg", ErrCertificate, got)
 	}
 	return nil
 }
@@ -189,7 +189,7 @@ func (s *session) systemPath(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if len(all.Members) != 1 {
-		return "", fmt.Errorf("%w: it has %d systems: write the path of the node's as system into ha/fence.cfg", ErrProtocol, len(all.Members))
+		return "", fmt.Errorf("%w: it manages %d systems; set system in ha/fence.cfg to the path of this node's system", ErrProtocol, len(all.Members))
 	}
 	return all.Members[0].ID, nil
 }
@@ -202,7 +202,7 @@ func (s *session) logIn(ctx context.Context) error {
 	}
 	defer func() { _ = resp.Body.Close() }()
 	if s.token = resp.Header.Get("X-Auth-Token"); s.token == "" {
-		return fmt.Errorf("%w: a login without a token", ErrProtocol)
+		return fmt.Errorf("%w: the login response has no session token", ErrProtocol)
 	}
 	if at, err := url.Parse(resp.Header.Get("Location")); err == nil {
 		s.login = at.Path
@@ -240,7 +240,7 @@ func (s *session) do(ctx context.Context, method, path string, body, out any) er
 // send returns an answer with a status of success; the caller closes its body.
 func (s *session) send(ctx context.Context, method, path string, body any) (*http.Response, error) {
 	if !strings.HasPrefix(path, "/") || strings.HasPrefix(path, "//") {
-		return nil, fmt.Errorf("%w: %q is no path on the BMC itself", ErrProtocol, path)
+		return nil, fmt.Errorf("%w: %q is not a path on the BMC", ErrProtocol, path)
 	}
 	text, err := json.Marshal(body)
 	if err != nil {

@@ -56,7 +56,7 @@ func (c *Checker) Add(slot []byte) (r Record, sum uint32, ok bool) {
 	case errors.Is(err, ErrEmpty):
 		c.hole(Gap, "the slot is empty")
 	case err != nil:
-		c.hole(Corrupt, "the slot is no record or its checksum is wrong")
+		c.hole(Corrupt, "the slot has no valid record or a wrong checksum")
 	case r.Number != c.n:
 		c.hole(Misplaced, fmt.Sprintf("the slot holds record %d", r.Number))
 	default:
@@ -87,7 +87,7 @@ func (c *Checker) accept(r Record, sum uint32) {
 	c.pending = nil
 	known := c.n == 1 || c.prevOK
 	if known && r.Prev != c.prev {
-		c.problem(Broken, fmt.Sprintf("it was written after a record with checksum %08x, but %08x stands before it", r.Prev, c.prev))
+		c.problem(Broken, fmt.Sprintf("it was written after a record with checksum %08x, but the preceding record has %08x", r.Prev, c.prev))
 	}
 	c.boot(r.Boot)
 	c.prev, c.prevOK = sum, true

@@ -58,7 +58,7 @@ func ParseBootID(s string) (BootID, error) {
 	var b BootID
 	raw, err := hex.DecodeString(s)
 	if err != nil || len(raw) != len(b) {
-		return b, fmt.Errorf("boot id %q: want %d hexadecimal digits", s, 2*len(b))
+		return b, fmt.Errorf("boot ID %q: expected %d hexadecimal digits", s, 2*len(b))
 	}
 	copy(b[:], raw)
 	return b, nil

@@ -53,7 +53,7 @@ func ParseFault(s string) (Fault, error) {
 			return f, nil
 		}
 	}
-	return "", model.Invalidf("fault", "%q is no fault of a BMC: use hang, lie, wrong, dead, tied, late, early or none", s)
+	return "", model.Invalidf("fault", "unknown BMC fault %q: use hang, lie, wrong, dead, tied, late, early or none", s)
 }
 
 // Order is what a BMC can be told to do with the power, in the words of Redfish.
@@ -157,5 +157,5 @@ func obey(ctx context.Context, m Machine, o Order) error {
 		}
 		return m.PowerOn(ctx)
 	}
-	return model.Invalidf("ResetType", "a BMC knows no order %q", o)
+	return model.Invalidf("ResetType", "unsupported BMC command %q", o)
 }

@@ -83,7 +83,7 @@ func PingRMCP(ctx context.Context, address string) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("%s answers no ping: %w", address, ctx.Err())
+			return fmt.Errorf("%s does not respond to ping: %w", address, ctx.Err())
 		case <-pace.C:
 		}
 	}
