@@ -21,6 +21,8 @@ import (
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/cli"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/daemon"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/lease"
@@ -41,23 +43,26 @@ func run() int {
 	context.AfterFunc(ctx, stop) // a second signal ends the program at once
 	v := buildVersion()
 	o := agent.Options{Paths: agent.DefaultPaths(), Version: v, Probe: []string{"/proc/self/exe", "agent", "probe"}, Unmount: []string{"/proc/self/exe", "agent", "unmount"}}
-	m := &cli.Main{
-		Name: filepath.Base(os.Args[0]), Version: v,
-		Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr,
-		Getenv: os.Getenv, Now: time.Now,
+	p := &cli.Program{
+		Name: filepath.Base(os.Args[0]),
+		Env: command.Env{
+			Version: v, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Now: time.Now,
+		},
+		Examine: func(ctx context.Context) doctor.Node { return agent.Examine(ctx, o) },
+	}
+	p.Daemons = daemon.Daemons{
 		Agent: func(ctx context.Context, configPath string) error {
 			etcd.TunePeers()
 			o.Paths.Config = configPath
 			return agent.Run(ctx, o)
 		},
-		Examine: func(ctx context.Context) doctor.Node { return agent.Examine(ctx, o) },
-		Guard:   runGuard, Hold: guard.Hold,
+		Guard: runGuard, Hold: guard.Hold,
 	}
-	return m.Run(ctx, os.Args[1:])
+	return p.Run(ctx, os.Args[1:])
 }
 
 // runGuard gives the guard this same program to keep the watchdog open with.
-func runGuard(ctx context.Context, o cli.GuardOptions) error {
+func runGuard(ctx context.Context, o daemon.GuardOptions) error {
 	return guard.Main(ctx, guard.Config{
 		Socket: o.Socket, Watchdog: o.Watchdog, CgroupRoot: o.CgroupRoot, Params: lease.GuardParams(),
 		Holder: []string{"/proc/self/exe", "guard", "hold", "--socket", o.Socket},

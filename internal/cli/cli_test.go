@@ -24,6 +24,8 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/cli"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/daemon"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -47,11 +49,16 @@ func TestMain(m *testing.M) {
 func sauh() int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	m := &cli.Main{
-		Name:    filepath.Base(os.Args[0]),
-		Version: model.Version{Version: "0.1.0", Commit: "0123abcd", Go: "go1.26"},
-		Socket:  "/nowhere/api.sock",
-		Stdin:   os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Now: now,
+	m := &cli.Program{
+		Name: filepath.Base(os.Args[0]),
+		Env: command.Env{
+			Version: model.Version{Version: "0.1.0", Commit: "0123abcd", Go: "go1.26"},
+			Socket:  "/nowhere/api.sock",
+			Stdin:   os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Now: now,
+		},
+		Examine: func(context.Context) doctor.Node { return doctor.Node{Name: "n1", Member: true} },
+	}
+	m.Daemons = daemon.Daemons{
 		Agent: func(_ context.Context, config string) error {
 			if config == "broken" {
 				return errors.New("agent configuration broken:\nline 1: no JSON")
@@ -59,11 +66,10 @@ func sauh() int {
 			fmt.Println("agent with", config)
 			return nil
 		},
-		Guard: func(_ context.Context, o cli.GuardOptions) error {
+		Guard: func(_ context.Context, o daemon.GuardOptions) error {
 			fmt.Println("guard with", o.Socket, o.Watchdog, o.CgroupRoot)
 			return nil
 		},
-		Examine: func(context.Context) doctor.Node { return doctor.Node{Name: "n1", Member: true} },
 		Hold: func(socket string) error {
 			fmt.Println("hold for", socket)
 			return nil
@@ -254,7 +260,7 @@ func TestWhatWasInterruptedEndsWithTheStatusThatAShellGivesIt(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var stderr strings.Builder
-	m := &cli.Main{Stdout: io.Discard, Stderr: &stderr, Getenv: func(string) string { return "/nowhere" }, Now: now}
+	m := &cli.Program{Env: command.Env{Stdout: io.Discard, Stderr: &stderr, Getenv: func(string) string { return "/nowhere" }, Now: now}}
 	if got := m.Run(ctx, []string{"cluster", "status"}); got != 130 || stderr.String() != "sauh: interrupted\n" {
 		t.Errorf("status %d, %q", got, stderr.String())
 	}

@@ -12,9 +12,12 @@ import (
 	"github.com/spf13/pflag"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/cli/pve"
 )
 
-func (m *Main) completionCommand() *cobra.Command {
+func completionCommand(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "completion bash|zsh|fish", Short: "Print what has a shell complete the commands, and the names of guests, nodes and storages",
 		Long: "Names are asked of the agent; while it does not answer there are none. bash needs the package bash-completion.",
@@ -22,14 +25,14 @@ func (m *Main) completionCommand() *cobra.Command {
 			"  sauh completion zsh >/usr/local/share/zsh/site-functions/_sauh\n" +
 			"  sauh completion fish >~/.config/fish/completions/sauh.fish\n" +
 			"  . <(sauh completion bash)    # in this shell alone",
-		Args: takes("bash|zsh|fish"),
+		Args: command.Args("bash|zsh|fish"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scripts := map[string]func(io.Writer) error{
 				"bash": func(w io.Writer) error {
 					if err := cmd.Root().GenBashCompletionV2(w, true); err != nil {
 						return err
 					}
-					_, err := fmt.Fprintf(w, "complete -o default -F __start_sauh %s\n", strings.Join(pvePrograms(), " ")) // as which it may be called
+					_, err := fmt.Fprintf(w, "complete -o default -F __start_sauh %s\n", strings.Join(pve.Programs(), " ")) // as which it may be called
 					return err
 				},
 				"zsh":  cmd.Root().GenZshCompletion,
@@ -37,9 +40,9 @@ func (m *Main) completionCommand() *cobra.Command {
 			}
 			script := scripts[args[0]]
 			if script == nil {
-				return usageError(cmd, "there is completion for bash, zsh and fish, not for %q", args[0])
+				return command.UsageError(cmd, "there is completion for bash, zsh and fish, not for %q", args[0])
 			}
-			return script(m.Stdout)
+			return script(env.Stdout)
 		},
 	}
 }
@@ -52,19 +55,19 @@ const completionTime = time.Second
 type lister func(ctx context.Context, c *client.Client, args []string, word string) ([]string, error)
 
 // completes has every command below cmd complete its arguments by their names in the usage line, and its flags by theirs.
-func (m *Main) completes(cmd *cobra.Command, path string) {
+func completes(env *command.Env, cmd *cobra.Command, path string) {
 	for _, sub := range cmd.Commands() {
 		if path == "" && slices.Contains([]string{"lab", "sim", "bench"}, sub.Name()) {
 			continue // their nodes and guests are others
 		}
-		m.completes(sub, strings.TrimSpace(path+" "+sub.Name()))
+		completes(env, sub, strings.TrimSpace(path+" "+sub.Name()))
 	}
 	cmd.Flags().VisitAll(func(f *pflag.Flag) {
 		list := flagLister(path, f.Name)
 		if list == nil {
 			return
 		}
-		if err := cmd.RegisterFlagCompletionFunc(f.Name, m.complete(list)); err != nil {
+		if err := cmd.RegisterFlagCompletionFunc(f.Name, complete(env, list)); err != nil {
 			panic(err) // the flag is there, and nobody else registers any
 		}
 	})
@@ -81,19 +84,19 @@ func (m *Main) completes(cmd *cobra.Command, path string) {
 		if slices.Contains([]string{"FILE", "DIR", "DIRECTORY", "IMAGE"}, name) || path == "ceph osd create" {
 			return nil, cobra.ShellCompDirectiveDefault
 		}
-		return m.complete(argumentLister(path, name))(cmd, args, word)
+		return complete(env, argumentLister(path, name))(cmd, args, word)
 	}
 }
 
 // complete offers what list finds. It is silent when that fails: there is no place for a sentence in a line that somebody writes.
-func (m *Main) complete(list lister) cobra.CompletionFunc {
+func complete(env *command.Env, list lister) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
 		if list == nil {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		ctx, stop := context.WithTimeout(cmd.Context(), completionTime)
 		defer stop()
-		c, err := m.client()
+		c, err := env.Client()
 		if err != nil {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
@@ -167,5 +170,5 @@ func explained(name, what string) string {
 	if what == "" {
 		return name
 	}
-	return name + "\t" + oneLine(what)
+	return name + "\t" + output.OneLine(what)
 }

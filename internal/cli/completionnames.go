@@ -10,6 +10,8 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/cluster"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 )
@@ -84,7 +86,7 @@ func nodeNames() lister {
 	return each(func(c *client.Client, ctx context.Context) ([]api.NodeStatus, error) {
 		st, err := c.ClusterStatus(ctx)
 		return st.Nodes, err
-	}, func(n api.NodeStatus) string { return explained(n.Name, nodeState(n)) })
+	}, func(n api.NodeStatus) string { return explained(n.Name, cluster.NodeState(n)) })
 }
 
 func storageNames() lister {
@@ -98,7 +100,7 @@ func taskNames() lister {
 	return each(func(c *client.Client, ctx context.Context) ([]model.Task, error) {
 		return c.Tasks(ctx, client.LocalNode)
 	},
-		func(t model.Task) string { return explained(t.UPID, taskState(t)) })
+		func(t model.Task) string { return explained(t.UPID, output.TaskState(t)) })
 }
 
 func userNames() lister {
@@ -228,6 +230,28 @@ func diskNames(ctx context.Context, c *client.Client, args []string, _ string) (
 		if slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate"}, strings.TrimRight(key, "0123456789")) {
 			out = append(out, explained(key, cfg.Values[key]))
 		}
+	}
+	return out, err
+}
+
+// optionWords are the options as a command line has them, up to their values.
+func optionWords() []string {
+	words := api.OptionKeys()
+	for i := range words {
+		words[i] += "="
+	}
+	return words
+}
+
+// factorNames are the ids of the second factors of the user named first.
+func factorNames(ctx context.Context, c *client.Client, args []string, _ string) ([]string, error) {
+	if len(args) == 0 {
+		return nil, nil
+	}
+	list, err := c.Factors(ctx, args[0])
+	var out []string
+	for _, f := range list {
+		out = append(out, explained(f.ID, f.Description))
 	}
 	return out, err
 }

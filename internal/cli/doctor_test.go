@@ -13,6 +13,7 @@ import (
 	difference "github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/cli"
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/doctor"
 )
 
@@ -54,14 +55,14 @@ func findings() string {
 func TestTheCommandsThatFindingsRecommendExist(t *testing.T) {
 	named := 0
 	for _, p := range doctor.Problems() {
-		for _, command := range regexp.MustCompile(`'sauh ([^']+)'`).FindAllStringSubmatch(p.Do, -1) {
-			words := strings.Fields(command[1])
+		for _, match := range regexp.MustCompile(`'sauh ([^']+)'`).FindAllStringSubmatch(p.Do, -1) {
+			words := strings.Fields(match[1])
 			if i := slices.IndexFunc(words, func(w string) bool { return strings.ToLower(w) != w }); i >= 0 {
 				words = words[:i] // what follows are arguments
 			}
 			named++
 			var stderr strings.Builder
-			m := &cli.Main{Stdout: io.Discard, Stderr: &stderr, Getenv: func(string) string { return "" }, Now: now}
+			m := &cli.Program{Env: command.Env{Stdout: io.Discard, Stderr: &stderr, Getenv: func(string) string { return "" }, Now: now}}
 			if m.Run(t.Context(), append([]string{"help"}, words...)) != 0 {
 				t.Errorf("%s: %s", p.Code, stderr.String())
 			}

@@ -8,9 +8,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,6 +17,8 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/ptytest"
 	"sauh.dev/sauh/internal/core/access"
 )
 
@@ -35,24 +35,24 @@ func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
 		{"perhaps\n", "sauh: the certificate is not trusted: nothing was sent\n", 1},
 		{"yes\n" + apitest.HostPassword + "\n", "yes or no: password of root@pam: \n", 0},
 	} {
-		master, slave := openPTY(t)
+		master, slave := ptytest.Open(t)
 		if _, err := master.WriteString(c.typed); err != nil {
 			t.Fatal(err)
 		}
 		var out, errOut bytes.Buffer
-		m := &Main{
+		m := &Program{Env: command.Env{
 			Stdin: slave, Stdout: &out, Stderr: &errOut, Now: time.Now, Socket: "/nowhere/api.sock",
 			Getenv: func(name string) string { return map[string]string{"HOME": home}[name] },
-		}
+		}}
 		if got := m.Run(t.Context(), []string{"login", srv.URL, "--user", "root@pam"}); got != c.status || !strings.HasSuffix(errOut.String(), c.wants) {
 			t.Errorf("typed %q: status %d, %q", c.typed, got, errOut.String())
 		}
 	}
-	m := &Main{Getenv: func(name string) string {
+	env := &command.Env{Getenv: func(name string) string {
 		return map[string]string{"XDG_CONFIG_HOME": filepath.Join(home, ".config")}[name]
 	}}
-	if l, err := m.readLogin(); err != nil || l.user() != "root@pam" {
-		t.Errorf("the login is %s's, %v", l.user(), err)
+	if l, err := env.ReadLogin(); err != nil || l.User() != "root@pam" {
+		t.Errorf("the login is %s's, %v", l.User(), err)
 	}
 }
 
@@ -62,16 +62,16 @@ func TestCtrlCEndsALoginThatAsksForSomething(t *testing.T) {
 	srv.StartTLS()
 	defer srv.Close()
 	for typed, asked := range map[string]string{"": "yes or no: ", "yes\n": "password of root@pam: "} {
-		master, slave := openPTY(t)
+		master, slave := ptytest.Open(t)
 		if _, err := master.WriteString(typed); err != nil {
 			t.Fatal(err)
 		}
 		home := t.TempDir()
 		var errOut screenText
-		m := &Main{
+		m := &Program{Env: command.Env{
 			Stdin: slave, Stdout: io.Discard, Stderr: &errOut, Now: time.Now, Socket: "/nowhere/api.sock",
 			Getenv: func(name string) string { return map[string]string{"HOME": home}[name] },
-		}
+		}}
 		ctx, interrupt := context.WithCancel(t.Context())
 		defer interrupt()
 		ended := make(chan int)
@@ -91,23 +91,6 @@ func TestCtrlCEndsALoginThatAsksForSomething(t *testing.T) {
 			}
 		case <-time.After(time.Minute):
 			t.Fatalf("it goes on asking: %q", errOut.String())
-		}
-	}
-}
-
-func TestAFingerprintIsTakenAsOpensslPrintsIt(t *testing.T) {
-	const digits = "0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF0123456789ABCDEF"
-	var colons []string
-	for pair := range slices.Chunk([]byte(digits), 2) {
-		colons = append(colons, string(pair))
-	}
-	whole := strings.Join(colons, ":")
-	for text, want := range map[string]string{
-		digits: digits, strings.ToLower(digits): digits, whole: digits, "sha256 Fingerprint=" + whole: digits, " SHA256 Fingerprint=" + strings.ToLower(whole) + "\n": digits,
-		"": "", "AB:CD": "", "sha1 Fingerprint=" + whole[:59]: "", "x" + digits[1:]: "",
-	} {
-		if got := fingerprint(text); got != want {
-			t.Errorf("%q is read as %q", text, got)
 		}
 	}
 }
@@ -147,10 +130,10 @@ func TestWhoLogsInWithABrowserIsLoggedInOnTheCommandLine(t *testing.T) {
 	home := t.TempDir()
 	var out bytes.Buffer
 	var errOut screenText
-	m := &Main{
+	m := &Program{Env: command.Env{
 		Stdin: strings.NewReader(""), Stdout: &out, Stderr: &errOut, Now: time.Now, Socket: "/nowhere/api.sock",
 		Getenv: func(name string) string { return map[string]string{"HOME": home}[name] },
-	}
+	}}
 	free, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -178,23 +161,6 @@ func TestWhoLogsInWithABrowserIsLoggedInOnTheCommandLine(t *testing.T) {
 				t.Fatal(err)
 			}
 			_ = page.Body.Close()
-		}
-	}
-}
-
-// While a node's agent is down, what root says there is not meant for a cluster that he once logged in to.
-func TestOnANodeWhoseAgentIsDownRootReachesNoOtherCluster(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
-	home, run := t.TempDir(), t.TempDir()
-	for socket, want := range map[string]bool{run + "/api.sock": false, run + "/nowhere/api.sock": true} {
-		m := &Main{Socket: socket, Getenv: func(name string) string { return map[string]string{"HOME": home}[name] }}
-		if err := m.writeLogin(login{URL: "https://n1:8006", Token: "joe@pve!x"}); err != nil {
-			t.Fatal(err)
-		}
-		if _, elsewhere, err := m.loggedIn(); elsewhere != want || err != nil {
-			t.Errorf("%s: elsewhere %v, %v", socket, elsewhere, err)
 		}
 	}
 }

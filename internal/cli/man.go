@@ -9,12 +9,16 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/cli/pve"
 )
 
-func (m *Main) manCommand() *cobra.Command {
+func manCommand(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "man DIR", Short: "Write the manual pages: sauh(1), and one for each noun, such as sauh-vm(1)",
-		Example: "  sauh man /usr/local/share/man/man1\n  man sauh-vm", Args: takes("DIR"),
+		Example: "  sauh man /usr/local/share/man/man1\n  man sauh-vm", Args: command.Args("DIR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := os.MkdirAll(args[0], 0o755); err != nil {
 				return fmt.Errorf("make the directory for the pages: %w", err)
@@ -25,12 +29,12 @@ func (m *Main) manCommand() *cobra.Command {
 					continue
 				}
 				name := strings.ReplaceAll(noun.CommandPath(), " ", "-")
-				if err := os.WriteFile(filepath.Join(args[0], name+".1"), []byte(m.manPage(name, noun)), 0o644); err != nil {
+				if err := os.WriteFile(filepath.Join(args[0], name+".1"), []byte(manPage(env, name, noun)), 0o644); err != nil {
 					return fmt.Errorf("write a page: %w", err)
 				}
 				pages++
 			}
-			m.say("%s written to %s", plural(pages, "page"), args[0])
+			env.Say("%s written to %s", output.Plural(pages, "page"), args[0])
 			return nil
 		},
 	}
@@ -38,7 +42,7 @@ func (m *Main) manCommand() *cobra.Command {
 
 // hasPage leaves out what is there for other programs. The names of Proxmox VE's are hidden from the list of commands alone.
 func hasPage(noun *cobra.Command) bool {
-	return !noun.Hidden && noun.Name() != "help" || slices.Contains(pvePrograms(), noun.Name())
+	return !noun.Hidden && noun.Name() != "help" || slices.Contains(pve.Programs(), noun.Name())
 }
 
 // exitStatuses are said in sauh(1) and in 'sauh --help'.
@@ -49,9 +53,9 @@ const exitStatuses = `0    it is done, or Ctrl-C ended what --watch or 'sauh eve
 'sauh vm agent VMID exec' ends as the program in the guest did.`
 
 // manPage describes a noun with all that is below it. Root's page has a list of the others.
-func (m *Main) manPage(name string, noun *cobra.Command) string {
+func manPage(env *command.Env, name string, noun *cobra.Command) string {
 	var p roff
-	p.line(`.TH %s 1 "" "Sauh %s" "Sauh"`, strings.ToUpper(name), m.Version.Version)
+	p.line(`.TH %s 1 "" "Sauh %s" "Sauh"`, strings.ToUpper(name), env.Version.Version)
 	p.line(".SH NAME\n%s \\- %s", roffText(name), roffText(noun.Short))
 	p.line(".SH SYNOPSIS\n.B %s", roffText(synopsis(noun)))
 	if noun.Long != "" {
@@ -96,7 +100,7 @@ func (p *roff) line(format string, args ...any) { fmt.Fprintf(p, format+"\n", ar
 
 // roffText has every character stand for itself.
 func roffText(s string) string {
-	s = strings.NewReplacer(`\`, `\e`, "-", `\-`).Replace(oneLine(s))
+	s = strings.NewReplacer(`\`, `\e`, "-", `\-`).Replace(output.OneLine(s))
 	if strings.HasPrefix(s, ".") || strings.HasPrefix(s, "'") {
 		return `\&` + s
 	}

@@ -19,12 +19,14 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/ptytest"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // agentOf serves h on a socket from after delay on, and returns a program that speaks to it.
-func agentOf(t *testing.T, h http.Handler, delay time.Duration) (m *Main, out, errOut *screenText) {
+func agentOf(t *testing.T, h http.Handler, delay time.Duration) (m *Program, out, errOut *screenText) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "sauh-person") // t.TempDir may be too long for a socket's path
 	if err != nil {
@@ -50,10 +52,10 @@ func agentOf(t *testing.T, h http.Handler, delay time.Duration) (m *Main, out, e
 		_ = os.RemoveAll(dir)
 	})
 	out, errOut = &screenText{}, &screenText{}
-	return &Main{
+	return &Program{Env: command.Env{
 		Stdin: strings.NewReader(""), Stdout: out, Stderr: errOut, Now: time.Now,
 		Getenv: func(name string) string { return map[string]string{"SAUH_SOCKET": socket}[name] },
-	}, out, errOut
+	}}, out, errOut
 }
 
 func TestAnAgentThatIsStartingIsWaitedFor(t *testing.T) {
@@ -97,6 +99,7 @@ func (q quiet) Next() <-chan struct{} {
 	}
 	return nil
 }
+
 func (quiet) Done() <-chan struct{} { return nil }
 
 func TestCtrlCIsTheOrdinaryEndOfEvents(t *testing.T) {
@@ -128,11 +131,11 @@ func TestAtATerminalAPersonIsAsked(t *testing.T) {
 	} {
 		f := apitest.New()
 		m, _, errOut := agentOf(t, api.NewServer(f.Backend(), api.Options{}), 0)
-		master, slave := openPTY(t)
+		master, slave := ptytest.Open(t)
 		if _, err := master.WriteString(c.typed); err != nil {
 			t.Fatal(err)
 		}
-		m.Stdin = slave
+		m.Env.Stdin = slave
 		if status := m.Run(t.Context(), strings.Fields(c.args)); status != c.status || errOut.String() != c.wants {
 			t.Errorf("%s: status %d, %q", c.args, status, errOut)
 		}
@@ -151,7 +154,7 @@ func TestTheListOfRolesFitsOnATerminal(t *testing.T) {
 	if m.Run(t.Context(), []string{"role", "list"}) != 0 {
 		t.Fatal(errOut)
 	}
-	master, slave := openPTY(t)
+	master, slave := ptytest.Open(t)
 	if err := unix.IoctlSetWinsize(int(slave.Fd()), unix.TIOCSWINSZ, &unix.Winsize{Row: 24, Col: 72}); err != nil {
 		t.Fatal(err)
 	}
@@ -161,7 +164,7 @@ func TestTheListOfRolesFitsOnATerminal(t *testing.T) {
 		defer close(seen)
 		_, _ = io.Copy(&shown, master) // until nobody has the other end open
 	}()
-	m.Stdout = slave
+	m.Env.Stdout = slave
 	if m.Run(t.Context(), []string{"role", "list"}) != 0 {
 		t.Fatal(errOut)
 	}

@@ -7,12 +7,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/pve"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // visit calls f with all commands that can be run, but for Proxmox VE's.
 func visit(cmd *cobra.Command, f func(*cobra.Command)) {
-	if slices.Contains(pvePrograms(), cmd.Name()) {
+	if slices.Contains(pve.Programs(), cmd.Name()) {
 		return
 	}
 	for _, sub := range cmd.Commands() {
@@ -24,7 +26,8 @@ func visit(cmd *cobra.Command, f func(*cobra.Command)) {
 }
 
 func tree() *cobra.Command {
-	return (&Main{Version: model.Version{Version: "0"}, Getenv: func(string) string { return "" }}).root()
+	p := &Program{Env: command.Env{Version: model.Version{Version: "0"}, Getenv: func(string) string { return "" }}}
+	return p.root()
 }
 
 func TestWhatShowsSomethingShowsItToProgramsToo(t *testing.T) {
@@ -80,5 +83,25 @@ func TestTheSameVerbsWorkForEveryNoun(t *testing.T) {
 	}
 	if cmd, _, _ := tree().Find([]string{"cluster", "add"}); cmd.Name() != "cluster" {
 		t.Error("'sauh cluster add n2' makes a cluster called n2")
+	}
+}
+
+func TestEveryVisibleTopLevelCommandHasAHelpGroup(t *testing.T) {
+	root := tree()
+	root.InitDefaultHelpCmd()
+	used := map[string]bool{}
+	for _, cmd := range root.Commands() {
+		if cmd.Hidden {
+			continue
+		}
+		used[cmd.GroupID] = true
+		if !root.ContainsGroup(cmd.GroupID) {
+			t.Errorf("%s has no help group", cmd.CommandPath())
+		}
+	}
+	for _, g := range root.Groups() {
+		if !used[g.ID] {
+			t.Errorf("help group %q has no visible command", g.ID)
+		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/access"
 )
 
@@ -50,10 +51,10 @@ func TestAnAuthenticatorAppIsAddedByTheCodeThatItShows(t *testing.T) {
 	defer srv.Close()
 	run := func(args ...string) (int, string) {
 		var out, errOut bytes.Buffer
-		m := &Main{
+		m := &Program{Env: command.Env{
 			Stdin: &app{screen: &out}, Stdout: &out, Stderr: &errOut, Now: time.Now,
 			Getenv: func(name string) string { return map[string]string{"SAUH_SOCKET": socket}[name] },
-		}
+		}}
 		status := m.Run(t.Context(), args)
 		return status, out.String() + errOut.String()
 	}

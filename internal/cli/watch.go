@@ -14,6 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -30,10 +32,10 @@ func watchable() []string {
 }
 
 // addWatch gives --watch to every command below cmd that shows a state.
-func (m *Main) addWatch(cmd *cobra.Command) {
+func addWatch(env *command.Env, cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
 		if sub.Name() != "sim" { // what it lists does not change
-			m.addWatch(sub)
+			addWatch(env, sub)
 		}
 	}
 	if cmd.RunE == nil || cmd.Flags().Lookup("output") == nil || !slices.Contains(watchable(), cmd.Name()) {
@@ -47,14 +49,14 @@ func (m *Main) addWatch(cmd *cobra.Command) {
 			return once(cmd, args)
 		}
 		if *every < watchLeast {
-			return usageError(cmd, "--watch is at least %s, not %s", watchLeast, *every)
+			return command.UsageError(cmd, "--watch is at least %s, not %s", watchLeast, *every)
 		}
-		w := &watch{m: m, out: m.Stdout, format: cmd.Flags().Lookup("output").Value.String()}
+		w := &watch{env: env, out: env.Stdout, format: cmd.Flags().Lookup("output").Value.String()}
 		if cmd.Flags().Changed("json") { // which means the same
 			w.format = "json"
 		}
 		return w.run(cmd.Context(), *every, func() error {
-			cmd.SetOut(m.Stdout)
+			cmd.SetOut(env.Stdout)
 			return once(cmd, args)
 		})
 	}
@@ -62,7 +64,7 @@ func (m *Main) addWatch(cmd *cobra.Command) {
 
 // watch shows what a command prints again and again: on a terminal in the same place, and elsewhere one after the other.
 type watch struct {
-	m      *Main
+	env    *command.Env
 	out    io.Writer
 	format string // as for --output
 	seen   bool   // something was shown
@@ -70,12 +72,12 @@ type watch struct {
 
 // run returns nil at Ctrl-C. An agent that does not answer is part of what one watches, unless it did not even at first.
 func (w *watch) run(ctx context.Context, every time.Duration, once func() error) error {
-	defer func() { w.m.Stdout = w.out }()
+	defer func() { w.env.Stdout = w.out }()
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	for {
 		text, err := w.frame(once)
-		var found exitStatus
+		var found command.ExitStatus
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -83,10 +85,10 @@ func (w *watch) run(ctx context.Context, every time.Duration, once func() error)
 		case !w.seen || !passing(err):
 			return err
 		case w.format != "table":
-			fmt.Fprintln(w.m.Stderr, "sauh: "+plain(sentence(err)))
+			fmt.Fprintln(w.env.Stderr, "sauh: "+output.Escape(sentence(err)))
 			text = ""
 		default:
-			text = plain(sentence(err)) + "\n"
+			text = output.Escape(sentence(err)) + "\n"
 		}
 		if err := w.show(text); err != nil {
 			return err
@@ -103,9 +105,9 @@ func (w *watch) run(ctx context.Context, every time.Duration, once func() error)
 // frame returns what the command prints.
 func (w *watch) frame(once func() error) (string, error) {
 	var b bytes.Buffer
-	w.m.Stdout = &b
-	if _, ok := w.out.(screen); ok {
-		w.m.Stdout = screen{&b}
+	w.env.Stdout = &b
+	if _, ok := w.out.(output.Screen); ok {
+		w.env.Stdout = output.Screen{Writer: &b}
 	}
 	err := once()
 	return b.String(), err
@@ -125,7 +127,7 @@ const (
 )
 
 func (w *watch) show(text string) error {
-	fd, tty := terminal(w.out)
+	fd, tty := output.Terminal(w.out)
 	if !tty || w.format != "table" {
 		if w.seen && text != "" {
 			text = map[string]string{"table": "\n", "yaml": "---\n"}[w.format] + text
@@ -134,7 +136,7 @@ func (w *watch) show(text string) error {
 		return err
 	}
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
-	lines = append([]string{w.m.Now().Format("2006-01-02 15:04:05") + "  (Ctrl-C ends it)", ""}, lines...)
+	lines = append([]string{w.env.Now().Format("2006-01-02 15:04:05") + "  (Ctrl-C ends it)", ""}, lines...)
 	if size, err := unix.IoctlGetWinsize(fd, unix.TIOCGWINSZ); err == nil && size.Row > 1 && len(lines) >= int(size.Row) {
 		lines = lines[:size.Row-1]
 	}
@@ -142,6 +144,6 @@ func (w *watch) show(text string) error {
 	if !w.seen {
 		begin += eraseBelow
 	}
-	_, err := io.WriteString(w.out, wrapOff+begin+strings.Join(lines, eraseRest+"\n")+eraseRest+"\n"+eraseBelow+wrapOn)
+	_, err := io.WriteString(w.out, wrapOff+begin+strings.Join(lines, output.EraseRest+"\n")+output.EraseRest+"\n"+eraseBelow+wrapOn)
 	return err
 }

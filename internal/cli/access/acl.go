@@ -1,4 +1,4 @@
-package cli
+package access
 
 import (
 	"context"
@@ -10,29 +10,31 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (m *Main) aclCommand() *cobra.Command {
-	return group("acl", "Give users, groups and tokens roles on parts of the cluster", "  sauh acl add /vms/100 joe@pve PVEVMUser\n  sauh acl add / @ops PVEAdmin",
-		m.aclList(), m.aclChange("add", false), m.aclChange("remove", true))
+func aclCommand(env *command.Env) *cobra.Command {
+	return command.Group("acl", "Give users, groups and tokens roles on parts of the cluster", "  sauh acl add /vms/100 joe@pve PVEVMUser\n  sauh acl add / @ops PVEAdmin",
+		aclList(env), aclChange(env, "add", false), aclChange(env, "remove", true))
 }
 
-func (m *Main) aclList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List who has which role where", Example: "  sauh acl list", Args: takes()}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+func aclList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list", Short: "List who has which role where", Example: "  sauh acl list", Args: command.Args()}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.ACL(ctx)
 		if err != nil {
 			return err
 		}
-		return out.print(list, func(w io.Writer) {
+		return out.Print(list, func(w io.Writer) {
 			rows := [][]string{{"PATH", "WHO", "ROLE", "BELOW, TOO"}}
 			for _, e := range list {
-				rows = append(rows, []string{e.Path, holder(e), e.Role, yesNo(e.Propagate != 0)})
+				rows = append(rows, []string{e.Path, holder(e), e.Role, output.YesNo(e.Propagate != 0)})
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	return cmd
@@ -46,10 +48,10 @@ func holder(e client.ACLEntry) string {
 	return e.Who
 }
 
-func (m *Main) aclChange(verb string, remove bool) *cobra.Command {
+func aclChange(env *command.Env, verb string, remove bool) *cobra.Command {
 	short := map[bool]string{false: "Give a role on a path", true: "Take a role on a path away"}[remove]
 	cmd := &cobra.Command{
-		Use: verb + " PATH WHO ROLE", Short: short, Args: takes("PATH", "WHO", "ROLE"),
+		Use: verb + " PATH WHO ROLE", Short: short, Args: command.Args("PATH", "WHO", "ROLE"),
 		Long: "PATH is /, /vms/100, /storage/nas, /nodes/n1, /pool/shop or what is above them. WHO is joe@pve, joe@pve!token or @group. 'sauh role list' shows the roles; " +
 			"NoAccess takes away what is given further up.",
 		Example: "  sauh acl " + verb + " /vms/100 joe@pve PVEVMUser",
@@ -58,7 +60,7 @@ func (m *Main) aclChange(verb string, remove bool) *cobra.Command {
 	if !remove {
 		cmd.Flags().BoolVar(&only, "this-path-only", false, "not for what is below the path")
 	}
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if remove {
 			if err := hasRoles(ctx, c, args[0], args[1], args[2]); err != nil {
 				return err
@@ -68,9 +70,9 @@ func (m *Main) aclChange(verb string, remove bool) *cobra.Command {
 			return err
 		}
 		if remove {
-			m.say("%s has the role %s on %s no more", args[1], args[2], args[0])
+			env.Say("%s has the role %s on %s no more", args[1], args[2], args[0])
 		} else {
-			m.say("%s has the role %s on %s", args[1], args[2], args[0])
+			env.Say("%s has the role %s on %s", args[1], args[2], args[0])
 		}
 		return nil
 	})
@@ -101,44 +103,44 @@ func hasRoles(ctx context.Context, c *client.Client, path, who, roles string) er
 	return nil
 }
 
-func (m *Main) roleCommand() *cobra.Command {
-	list := &cobra.Command{Use: "list", Short: "List the roles with their privileges", Example: "  sauh role list", Args: takes()}
-	out := m.outputFlag(list)
-	list.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+func roleCommand(env *command.Env) *cobra.Command {
+	list := &cobra.Command{Use: "list", Short: "List the roles with their privileges", Example: "  sauh role list", Args: command.Args()}
+	out := env.OutputFlag(list)
+	list.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		roles, err := c.Roles(ctx)
 		if err != nil {
 			return err
 		}
-		return out.print(roles, func(w io.Writer) {
+		return out.Print(roles, func(w io.Writer) {
 			rows := [][]string{{"ROLE", "BUILT IN", "PRIVILEGES"}}
 			room := roomFor(w, roles)
 			for _, r := range roles {
 				lines := wrapped(r.Privileges, room)
-				rows = append(rows, []string{r.Name, yesNo(r.Builtin != 0), lines[0]})
+				rows = append(rows, []string{r.Name, output.YesNo(r.Builtin != 0), lines[0]})
 				for _, more := range lines[1:] {
 					rows = append(rows, []string{" ", " ", more})
 				}
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	add := &cobra.Command{
-		Use: "add NAME PRIVILEGES", Short: "Make a role", Example: "  sauh role add Watcher VM.Audit,Datastore.Audit", Args: takes("NAME", "PRIVILEGES"),
-		RunE: m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+		Use: "add NAME PRIVILEGES", Short: "Make a role", Example: "  sauh role add Watcher VM.Audit,Datastore.Audit", Args: command.Args("NAME", "PRIVILEGES"),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.AddRole(ctx, args[0], args[1]); err != nil {
 				return err
 			}
-			m.say("role %s added", args[0])
+			env.Say("role %s added", args[0])
 			return nil
 		}),
 	}
-	return group("role", "Manage roles, which are sets of privileges", "  sauh role list",
-		list, add, m.roleSet(), m.remover("role", "NAME", "Watcher", "Delete a role, and take it from everybody who has it", (*client.Client).RemoveRole))
+	return command.Group("role", "Manage roles, which are sets of privileges", "  sauh role list",
+		list, add, roleSet(env), remover(env, "role", "NAME", "Watcher", "Delete a role, and take it from everybody who has it", (*client.Client).RemoveRole))
 }
 
 // roomFor is how many columns of a terminal are left for the roles' privileges, 0 for any number.
 func roomFor(w io.Writer, roles []client.Role) int {
-	fd, tty := terminal(w)
+	fd, tty := output.Terminal(w)
 	if !tty {
 		return 0
 	}
@@ -146,7 +148,7 @@ func roomFor(w io.Writer, roles []client.Role) int {
 	for _, r := range roles {
 		name = max(name, len(r.Name))
 	}
-	return max(columns(fd)-name-len("  BUILT IN  "), 20)
+	return max(output.Columns(fd)-name-len("  BUILT IN  "), 20)
 }
 
 // wrapped breaks a list behind its commas, so that no line is longer than room if that is possible.
@@ -163,38 +165,38 @@ func wrapped(list string, room int) []string {
 	return lines
 }
 
-func (m *Main) roleSet() *cobra.Command {
+func roleSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME PRIVILEGES", Short: "Give a role other privileges, for everybody who has it", Args: takes("NAME", "PRIVILEGES"),
+		Use: "set NAME PRIVILEGES", Short: "Give a role other privileges, for everybody who has it", Args: command.Args("NAME", "PRIVILEGES"),
 		Example: "  sauh role set Watcher VM.Audit,VM.Console\n  sauh role set Watcher VM.Console --append",
 	}
 	more := cmd.Flags().Bool("append", false, "besides those that it has")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.SetRole(ctx, args[0], args[1], *more); err != nil {
 			return err
 		}
-		m.say("role %s changed", args[0])
+		env.Say("role %s changed", args[0])
 		return nil
 	})
 	return cmd
 }
 
-func (m *Main) poolCommand() *cobra.Command {
-	return group("pool", "Manage pools: guests and storages on which rights are given together", "  sauh pool create shop\n  sauh pool add shop --guests 100,101\n  sauh acl add /pool/shop joe@pve PVEVMAdmin",
-		m.poolList(), m.poolCreate(), m.poolChange("add", "Put guests and storages into a pool", false), m.poolChange("take", "Take guests and storages out of a pool", true),
-		m.remover("pool", "NAME", "shop", "Delete an empty pool and the rights on it", (*client.Client).RemovePool))
+func poolCommand(env *command.Env) *cobra.Command {
+	return command.Group("pool", "Manage pools: guests and storages on which rights are given together", "  sauh pool create shop\n  sauh pool add shop --guests 100,101\n  sauh acl add /pool/shop joe@pve PVEVMAdmin",
+		poolList(env), poolCreate(env), poolChange(env, "add", "Put guests and storages into a pool", false), poolChange(env, "take", "Take guests and storages out of a pool", true),
+		remover(env, "pool", "NAME", "shop", "Delete an empty pool and the rights on it", (*client.Client).RemovePool))
 }
 
-func (m *Main) poolList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list [NAME]", Short: "List the pools, or the members of one", Example: "  sauh pool list\n  sauh pool list shop", Args: takesOptional(0, "NAME")}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+func poolList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list [NAME]", Short: "List the pools, or the members of one", Example: "  sauh pool list\n  sauh pool list shop", Args: command.OptionalArgs(0, "NAME")}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(args) > 0 {
 			p, err := c.Pool(ctx, args[0])
 			if err != nil {
 				return err
 			}
-			return out.print(p, func(w io.Writer) {
+			return out.Print(p, func(w io.Writer) {
 				for _, member := range p.Members {
 					_, _ = io.WriteString(w, member.ID+"\n") // standard output that is gone has nobody to tell
 				}
@@ -204,25 +206,25 @@ func (m *Main) poolList() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return out.print(pools, func(w io.Writer) {
+		return out.Print(pools, func(w io.Writer) {
 			rows := [][]string{{"POOL", "COMMENT"}}
 			for _, p := range pools {
 				rows = append(rows, []string{p.Name, p.Comment})
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	return cmd
 }
 
-func (m *Main) poolCreate() *cobra.Command {
-	cmd := &cobra.Command{Use: "create NAME", Short: "Make an empty pool", Example: "  sauh pool create shop\n  sauh pool create shop/web", Args: takes("NAME")}
+func poolCreate(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "create NAME", Short: "Make an empty pool", Example: "  sauh pool create shop\n  sauh pool create shop/web", Args: command.Args("NAME")}
 	comment := cmd.Flags().String("comment", "", "a note")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.AddPool(ctx, args[0], *comment); err != nil {
 			return err
 		}
-		m.say("pool %s created", args[0])
+		env.Say("pool %s created", args[0])
 		return nil
 	})
 	return cmd
@@ -242,13 +244,13 @@ func areThere(ctx context.Context, c *client.Client, guests []string) error {
 	return nil
 }
 
-func (m *Main) poolChange(verb, short string, remove bool) *cobra.Command {
-	cmd := &cobra.Command{Use: verb + " NAME", Short: short, Example: "  sauh pool " + verb + " shop --guests 100,101 --storages nas", Args: takes("NAME")}
+func poolChange(env *command.Env, verb, short string, remove bool) *cobra.Command {
+	cmd := &cobra.Command{Use: verb + " NAME", Short: short, Example: "  sauh pool " + verb + " shop --guests 100,101 --storages nas", Args: command.Args("NAME")}
 	guests := cmd.Flags().StringSlice("guests", nil, "numbers of guests, with commas")
 	storages := cmd.Flags().StringSlice("storages", nil, "names of storages, with commas")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(*guests)+len(*storages) == 0 {
-			return usageError(cmd, "nothing to change: give --guests or --storages")
+			return command.UsageError(cmd, "nothing to change: give --guests or --storages")
 		}
 		if !remove { // the API takes any number, as Proxmox VE's does
 			if err := areThere(ctx, c, *guests); err != nil {
@@ -258,7 +260,7 @@ func (m *Main) poolChange(verb, short string, remove bool) *cobra.Command {
 		if err := c.ChangePool(ctx, args[0], strings.Join(*guests, ","), strings.Join(*storages, ","), remove); err != nil {
 			return err
 		}
-		m.say("pool %s changed", args[0])
+		env.Say("pool %s changed", args[0])
 		return nil
 	})
 	return cmd

@@ -1,4 +1,4 @@
-package cli
+package access
 
 import (
 	"cmp"
@@ -11,13 +11,15 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
 // loginPort is where a browser comes back to that logs in for `sauh login`. It is not any free one, because providers want to know the address before.
 const loginPort = 8400
 
 // browse has a person log in to a realm with a browser on this machine, which comes back to port, and returns who that is.
-func (m *Main) browse(ctx context.Context, o client.Options, realm string, port uint16) (user string, _ client.Options, err error) {
+func browse(ctx context.Context, env *command.Env, o client.Options, realm string, port uint16) (user string, _ client.Options, err error) {
 	c := client.New(o)
 	defer c.Close()
 	ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", fmt.Sprintf("127.0.0.1:%d", port))
@@ -55,7 +57,7 @@ func (m *Main) browse(ctx context.Context, o client.Options, realm string, port 
 		return "", o, fmt.Errorf("log in to the realm %s: %w", realm, err)
 	}
 	begun <- asked.Query().Get("state")
-	fmt.Fprintf(m.Stderr, "log in with a browser on this machine, at\n  %s\n", plain(address))
+	fmt.Fprintf(env.Stderr, "log in with a browser on this machine, at\n  %s\n", output.Escape(address))
 	select {
 	case <-ctx.Done():
 		return "", o, ctx.Err()

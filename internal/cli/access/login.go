@@ -1,4 +1,4 @@
-package cli
+package access
 
 import (
 	"cmp"
@@ -6,13 +6,11 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net/url"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -20,75 +18,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
 // apiPort is where nodes listen for everybody.
 const apiPort = "8006"
-
-// login is what this user's commands reach a cluster with.
-type login struct {
-	URL         string `json:"url"`
-	Fingerprint string `json:"fingerprint"`
-	Token       string `json:"token"` // "joe@pve!sauh-…"
-	Secret      string `json:"secret"`
-}
-
-func (l login) client() *client.Client {
-	return client.New(client.Options{URL: l.URL, Fingerprint: l.Fingerprint, Header: client.TokenHeader(l.Token, l.Secret)})
-}
-
-func (l login) user() string {
-	user, _, _ := strings.Cut(l.Token, "!")
-	return user
-}
-
-// loginPath is in the user's own configuration.
-func (m *Main) loginPath() string {
-	return filepath.Join(cmp.Or(m.Getenv("XDG_CONFIG_HOME"), filepath.Join(m.Getenv("HOME"), ".config")), "sauh", "login.json")
-}
-
-// readLogin returns fs.ErrNotExist to who has not logged in.
-func (m *Main) readLogin() (l login, err error) {
-	path := m.loginPath()
-	info, err := os.Stat(path)
-	if err != nil {
-		return l, err
-	}
-	if info.Mode().Perm()&0o077 != 0 {
-		return l, fmt.Errorf("%s has a secret, and others can read it: 'chmod 600' it, or 'sauh logout' and log in again", path)
-	}
-	b, err := os.ReadFile(path)
-	if err != nil {
-		return l, err
-	}
-	if err := json.Unmarshal(b, &l); err != nil {
-		return l, fmt.Errorf("%s is damaged: delete it and log in again: %w", path, err)
-	}
-	return l, nil
-}
-
-func (m *Main) writeLogin(l login) error {
-	path := m.loginPath()
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return err
-	}
-	b, err := json.MarshalIndent(l, "", "  ")
-	if err != nil {
-		return err
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), "login") // which its owner alone can read
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(append(b, '\n'))
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-	}
-	return err
-}
 
 // loginFlags are those of `sauh login`.
 type loginFlags struct {
@@ -98,10 +33,10 @@ type loginFlags struct {
 	port                           uint16
 }
 
-func (m *Main) loginCommand() *cobra.Command {
+func loginCommand(env *command.Env) *cobra.Command {
 	var f loginFlags
 	cmd := &cobra.Command{
-		Use: "login https://NODE:8006", Short: "Have this user's commands go to a cluster over the network", Args: takes("https://NODE:8006"),
+		Use: "login https://NODE:8006", Short: "Have this user's commands go to a cluster over the network", Args: command.Args("https://NODE:8006"),
 		Long: "The password is asked for, or read from standard input, and exchanged for a token that is kept in ~/.config/sauh/login.json, which you alone can read.\n" +
 			"On a node root's commands go to its own agent, logged in or not. The node's certificate is trusted by its fingerprint; on the node this prints it:\n" +
 			"  openssl x509 -in /var/lib/sauh/certs/node.pem -noout -fingerprint -sha256",
@@ -119,21 +54,21 @@ func (m *Main) loginCommand() *cobra.Command {
 			return err
 		}
 		if f.realm != "" && (cmd.Flags().Changed("user") || f.code != "") {
-			return usageError(cmd, "--realm asks the provider who you are: leave out --user and --code")
+			return command.UsageError(cmd, "--realm asks the provider who you are: leave out --user and --code")
 		}
 		if f.realm == "" && !strings.Contains(f.user, "@") {
-			return usageError(cmd, "--user names the realm, too: %s@pve, or %s@pam for a user of the node itself", f.user, f.user)
+			return command.UsageError(cmd, "--user names the realm, too: %s@pve, or %s@pam for a user of the node itself", f.user, f.user)
 		}
 		if f.fingerprint != "" && fingerprint(f.fingerprint) == "" {
-			return usageError(cmd, "--fingerprint is the SHA-256 of a certificate, 64 hexadecimal digits, not %q", f.fingerprint)
+			return command.UsageError(cmd, "--fingerprint is the SHA-256 of a certificate, 64 hexadecimal digits, not %q", f.fingerprint)
 		}
 		if f.port == 0 {
-			return usageError(cmd, "--port is a port, from 1 to 65535")
+			return command.UsageError(cmd, "--port is a port, from 1 to 65535")
 		}
 		if f.lasts < 0 {
-			return usageError(cmd, "--expires-in is 0 or more, not %s", f.lasts)
+			return command.UsageError(cmd, "--expires-in is 0 or more, not %s", f.lasts)
 		}
-		return m.login(cmd, address, f)
+		return logIn(env, cmd, address, f)
 	}
 	return cmd
 }
@@ -145,7 +80,7 @@ func nodeURL(cmd *cobra.Command, word string) (string, error) {
 	}
 	u, err := url.Parse(word)
 	if err != nil || u.Scheme != "https" || u.Hostname() == "" || strings.Trim(u.Path, "/") != "" || u.User != nil {
-		return "", usageError(cmd, "%q is no address of a node: write https://NODE:%s", word, apiPort)
+		return "", command.UsageError(cmd, "%q is no address of a node: write https://NODE:%s", word, apiPort)
 	}
 	if u.Port() == "" {
 		u.Host += ":" + apiPort
@@ -153,10 +88,10 @@ func nodeURL(cmd *cobra.Command, word string) (string, error) {
 	return "https://" + u.Host, nil
 }
 
-func (m *Main) login(cmd *cobra.Command, address string, f loginFlags) error {
-	switch old, err := m.readLogin(); {
+func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) error {
+	switch old, err := env.ReadLogin(); {
 	case err == nil:
-		return fmt.Errorf("you are logged in to %s as %s: 'sauh logout' ends that", old.URL, old.user())
+		return fmt.Errorf("you are logged in to %s as %s: 'sauh logout' ends that", old.URL, old.User())
 	case !errors.Is(err, fs.ErrNotExist):
 		return err
 	}
@@ -167,48 +102,48 @@ func (m *Main) login(cmd *cobra.Command, address string, f loginFlags) error {
 	if err != nil {
 		return err
 	}
-	if err := m.trust(address, shown, f.fingerprint); err != nil {
+	if err := trust(env, address, shown, f.fingerprint); err != nil {
 		return err
 	}
 	header := client.Options{URL: address, Fingerprint: shown}
 	if f.realm != "" {
-		f.user, header, err = m.browse(ctx, header, f.realm, f.port)
+		f.user, header, err = browse(ctx, env, header, f.realm, f.port)
 	} else {
-		header, err = m.ticket(ctx, header, f)
+		header, err = ticket(ctx, env, header, f)
 	}
 	if err != nil {
 		return err
 	}
 	c := client.New(header)
 	defer c.Close()
-	l := login{URL: address, Fingerprint: shown, Token: f.user + "!sauh-" + strings.ToLower(rand.Text()[:8])}
+	l := command.Login{URL: address, Fingerprint: shown, Token: f.user + "!sauh-" + strings.ToLower(rand.Text()[:8])}
 	host, _ := os.Hostname() // a note is as good without
-	settings := map[string]string{"privsep": "0", "expire": m.expiry(f.lasts), "comment": "sauh login on " + host}
+	settings := map[string]string{"privsep": "0", "expire": expiry(env, f.lasts), "comment": "sauh login on " + host}
 	if l.Secret, err = c.AddToken(ctx, l.Token, settings); err != nil {
 		return fmt.Errorf("make a token for %s: %w", f.user, err)
 	}
-	if err := m.writeLogin(l); err != nil {
+	if err := env.WriteLogin(l); err != nil {
 		return errors.Join(fmt.Errorf("keep the login: %w", err), c.RemoveToken(context.WithoutCancel(ctx), l.Token))
 	}
-	m.say("logged in to %s as %s; 'sauh logout' ends it", address, f.user)
-	if unix.Access(cmp.Or(m.Socket, client.DefaultSocket), unix.W_OK) == nil {
-		fmt.Fprintln(m.Stderr, "this machine is a node: while its agent runs, your commands go there and not to "+address)
+	env.Say("logged in to %s as %s; 'sauh logout' ends it", address, f.user)
+	if unix.Access(cmp.Or(env.Socket, client.DefaultSocket), unix.W_OK) == nil {
+		fmt.Fprintln(env.Stderr, "this machine is a node: while its agent runs, your commands go there and not to "+address)
 	}
 	return nil
 }
 
 // trust compares a certificate with the one that is expected, or has a person do so.
-func (m *Main) trust(address, shown, expected string) error {
+func trust(env *command.Env, address, shown, expected string) error {
 	if expected != "" {
 		if fingerprint(expected) != fingerprint(shown) {
 			return fmt.Errorf("%s has another certificate, with the fingerprint %s: nothing was sent", address, shown)
 		}
 		return nil
 	}
-	if _, tty := terminal(m.Stdin); !tty {
+	if _, tty := output.Terminal(env.Stdin); !tty {
 		return fmt.Errorf("%s has a certificate with the fingerprint %s: compare it with the node's own, and give it by --fingerprint", address, shown)
 	}
-	own, err := m.confirmed(fmt.Sprintf("The certificate of %s has the fingerprint\n  %s\nIs that the node's own ('sauh login --help' says how to see it)?", address, shown))
+	own, err := env.Confirm(fmt.Sprintf("The certificate of %s has the fingerprint\n  %s\nIs that the node's own ('sauh login --help' says how to see it)?", address, shown))
 	if err == nil && !own {
 		err = errors.New("the certificate is not trusted: nothing was sent")
 	}
@@ -225,10 +160,10 @@ func fingerprint(text string) string {
 }
 
 // ticket logs in with a password, and with a code where one is asked for.
-func (m *Main) ticket(ctx context.Context, o client.Options, f loginFlags) (client.Options, error) {
+func ticket(ctx context.Context, env *command.Env, o client.Options, f loginFlags) (client.Options, error) {
 	if f.password == "" {
 		var err error
-		if f.password, err = m.secret("password of " + f.user); err != nil {
+		if f.password, err = env.ReadSecret("password of " + f.user); err != nil {
 			return o, err
 		}
 	}
@@ -236,10 +171,10 @@ func (m *Main) ticket(ctx context.Context, o client.Options, f loginFlags) (clie
 	defer c.Close()
 	header, missing, err := c.Login(ctx, f.user, f.password, f.code)
 	if missing {
-		if _, tty := terminal(m.Stdin); !tty {
+		if _, tty := output.Terminal(env.Stdin); !tty {
 			return o, fmt.Errorf("%s has a second factor: give its code by --code", f.user)
 		}
-		if f.code, err = m.secret("code of the authenticator app"); err != nil {
+		if f.code, err = env.ReadSecret("code of the authenticator app"); err != nil {
 			return o, err
 		}
 		header, _, err = c.Login(ctx, f.user, f.password, f.code)
@@ -251,26 +186,26 @@ func (m *Main) ticket(ctx context.Context, o client.Options, f loginFlags) (clie
 	return o, nil
 }
 
-func (m *Main) logoutCommand() *cobra.Command {
+func logoutCommand(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "logout", Short: "End what 'sauh login' began, and delete its token", Example: "  sauh logout", Args: takes(),
+		Use: "logout", Short: "End what 'sauh login' began, and delete its token", Example: "  sauh logout", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			l, err := m.readLogin()
+			l, err := env.ReadLogin()
 			if errors.Is(err, fs.ErrNotExist) {
 				return errors.New("you are not logged in anywhere")
 			}
-			if gone := os.Remove(m.loginPath()); gone != nil {
+			if gone := os.Remove(env.LoginPath()); gone != nil {
 				return fmt.Errorf("forget the login: %w", gone)
 			}
 			if err != nil {
 				return fmt.Errorf("the login is forgotten, and its token is still valid: %w", err)
 			}
-			c := l.client()
+			c := l.Client()
 			defer c.Close()
 			if err := c.GiveUpToken(cmd.Context()); err != nil {
-				return fmt.Errorf("the login is forgotten, and its token is still there: 'sauh token remove' %s: %w", quoted(l.Token), err)
+				return fmt.Errorf("the login is forgotten, and its token is still there: 'sauh token remove' %s: %w", output.ShellQuote(l.Token), err)
 			}
-			m.say("logged out of %s", l.URL)
+			env.Say("logged out of %s", l.URL)
 			return nil
 		},
 	}

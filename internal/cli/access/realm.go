@@ -1,4 +1,4 @@
-package cli
+package access
 
 import (
 	"context"
@@ -10,35 +10,37 @@ import (
 	"github.com/spf13/pflag"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
-func (m *Main) realmCommand() *cobra.Command {
-	return group("realm", "Manage where users log in: in the cluster, at its nodes, or at an OpenID Connect provider",
+func realmCommand(env *command.Env) *cobra.Command {
+	return command.Group("realm", "Manage where users log in: in the cluster, at its nodes, or at an OpenID Connect provider",
 		"  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin <file\n  sauh login https://n1:8006 --realm corp",
-		m.realmList(), m.realmAdd(), m.realmSet(), m.remover("realm", "NAME", "corp", "Forget a provider; its users stay and cannot log in", (*client.Client).RemoveRealm))
+		realmList(env), realmAdd(env), realmSet(env), remover(env, "realm", "NAME", "corp", "Forget a provider; its users stay and cannot log in", (*client.Client).RemoveRealm))
 }
 
-func (m *Main) realmList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the realms", Example: "  sauh realm list", Args: takes()}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+func realmList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list", Short: "List the realms", Example: "  sauh realm list", Args: command.Args()}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.Realms(ctx)
 		if err != nil {
 			return err
 		}
-		return out.print(list, func(w io.Writer) {
+		return out.Print(list, func(w io.Writer) {
 			rows := [][]string{{"REALM", "TYPE", "DEFAULT", "COMMENT"}}
 			for _, r := range list {
-				rows = append(rows, []string{r.Name, r.Type, yesNo(r.Default != 0), r.Comment})
+				rows = append(rows, []string{r.Name, r.Type, output.YesNo(r.Default != 0), r.Comment})
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	return cmd
 }
 
 // realmFlags are called as the API calls them. What they return are the settings that were given.
-func (m *Main) realmFlags(cmd *cobra.Command) func() (url.Values, error) {
+func realmFlags(env *command.Env, cmd *cobra.Command) func() (url.Values, error) {
 	f := cmd.Flags()
 	f.String("issuer-url", "", "address of the provider, to which it adds /.well-known/openid-configuration itself")
 	f.String("client-id", "", "the name by which the provider knows this cluster")
@@ -68,43 +70,43 @@ func (m *Main) realmFlags(cmd *cobra.Command) func() (url.Values, error) {
 		if !*secret {
 			return v, nil
 		}
-		key, err := m.secret("client key")
+		key, err := env.ReadSecret("client key")
 		v.Set("client-key", key)
 		return v, err
 	}
 }
 
-func (m *Main) realmAdd() *cobra.Command {
+func realmAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Have the users of an OpenID Connect provider log in", Args: takes("NAME"),
+		Use: "add NAME", Short: "Have the users of an OpenID Connect provider log in", Args: command.Args("NAME"),
 		Long: "Register the cluster at the provider first, as a web application with the addresses that its users come back to: that of the web interface they use, and\n" +
 			fmt.Sprintf("http://localhost:%d/", loginPort) + " for 'sauh login'. The provider gives it an id, and most also a key.",
 		Example: "  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin --username-claim username --autocreate <file",
 	}
-	settings := m.realmFlags(cmd)
+	settings := realmFlags(env, cmd)
 	cmd.Flags().String("username-claim", "", "the claim that names the user: subject, username, email or another; it cannot be changed later (default: subject)")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		v, err := settings()
 		if err != nil {
 			return err
 		}
 		if v.Get("issuer-url") == "" || v.Get("client-id") == "" {
-			return usageError(cmd, "%s needs --issuer-url and --client-id", cmd.CommandPath())
+			return command.UsageError(cmd, "%s needs --issuer-url and --client-id", cmd.CommandPath())
 		}
 		if err := c.AddRealm(ctx, args[0], v); err != nil {
 			return err
 		}
-		m.say("realm %s added; 'sauh acl add' gives its users or groups rights", args[0])
+		env.Say("realm %s added; 'sauh acl add' gives its users or groups rights", args[0])
 		return nil
 	})
 	return cmd
 }
 
-func (m *Main) realmSet() *cobra.Command {
-	cmd := &cobra.Command{Use: "set NAME", Short: "Change a realm", Example: "  sauh realm set corp --autocreate=false --delete prompt", Args: takes("NAME")}
-	settings := m.realmFlags(cmd)
+func realmSet(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "set NAME", Short: "Change a realm", Example: "  sauh realm set corp --autocreate=false --delete prompt", Args: command.Args("NAME")}
+	settings := realmFlags(env, cmd)
 	remove := cmd.Flags().String("delete", "", "settings that shall be as if they had never been given, with commas")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		v, err := settings()
 		if err != nil {
 			return err
@@ -113,12 +115,12 @@ func (m *Main) realmSet() *cobra.Command {
 			v.Set("delete", *remove)
 		}
 		if len(v) == 0 {
-			return usageError(cmd, "nothing to change: give a setting, or --delete")
+			return command.UsageError(cmd, "nothing to change: give a setting, or --delete")
 		}
 		if err := c.SetRealm(ctx, args[0], v); err != nil {
 			return err
 		}
-		m.say("realm %s changed", args[0])
+		env.Say("realm %s changed", args[0])
 		return nil
 	})
 	return cmd

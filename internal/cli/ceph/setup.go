@@ -1,4 +1,4 @@
-package cli
+package ceph
 
 import (
 	"context"
@@ -13,16 +13,17 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // healthy is how long a new cluster may take until nothing is wrong, several times what it takes.
 const healthy = 2 * time.Minute
 
-func (m *Main) cephSetup() *cobra.Command {
+func cephSetupCommand(env *command.Env) *cobra.Command {
 	var s cephSetup
 	cmd := &cobra.Command{
-		Use: "setup", Short: "Make a whole cluster of Ceph on all nodes, and a storage on it", Args: takes(),
+		Use: "setup", Short: "Make a whole cluster of Ceph on all nodes, and a storage on it", Args: command.Args(),
 		Long: "It makes a monitor and a manager on the first three nodes, an OSD on every node, a pool with as many copies as --size says, each on another node, and\n" +
 			"a storage of that pool, which every node opens with a key for it alone, and where Ceph refuses the writes of a lost node. Each step is a command of its own, too: 'sauh ceph --help'.",
 		Example: "  sauh ceph setup --osd /dev/sdb\n  sauh ceph setup --osd /var/lib/ceph/disk --osd-size 8G --small",
@@ -32,14 +33,14 @@ func (m *Main) cephSetup() *cobra.Command {
 	size := cmd.Flags().String("osd-size", "", "how large that file is to be: 8G")
 	cmd.Flags().StringVar(&s.pool, "pool", "ceph", "the name of the pool and the storage")
 	cmd.Flags().BoolVar(&s.resume, "resume", false, "go on with a setup that broke off: make what is missing, and leave what is there")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) (err error) {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) (err error) {
 		if s.path == "" {
-			return usageError(cmd, "say which disk Ceph gets on each node: --osd /dev/sdb")
+			return command.UsageError(cmd, "say which disk Ceph gets on each node: --osd /dev/sdb")
 		}
 		if s.size, err = diskSize(cmd, *size); err != nil {
 			return err
 		}
-		s.m, s.c = m, c
+		s.env, s.c = env, c
 		return s.run(ctx)
 	})
 	return cmd
@@ -47,7 +48,7 @@ func (m *Main) cephSetup() *cobra.Command {
 
 // cephSetup is one run of `sauh ceph setup`.
 type cephSetup struct {
-	m     *Main
+	env   *command.Env
 	c     *client.Client
 	first api.CephInit
 	path  string // of the OSD on each node
@@ -79,7 +80,7 @@ func (s *cephSetup) run(ctx context.Context) error {
 	if err := s.make(ctx, st.Local, nodes); err != nil {
 		return fmt.Errorf("%w; what is made stays: when that is mended, repeat the command with --resume", err)
 	}
-	s.m.say("when a node is lost, Ceph refuses its writes, so that its guests can start elsewhere sooner: sauh ha fence list")
+	s.env.Say("when a node is lost, Ceph refuses its writes, so that its guests can start elsewhere sooner: sauh ha fence list")
 	return s.await(ctx)
 }
 
@@ -180,10 +181,10 @@ func (s *cephSetup) all(ctx context.Context, steps []cephStep) error {
 		}
 	}
 	for i, step := range steps {
-		if err := s.m.wait(ctx, s.c, upids[i], step.what+" on "+step.node, nil); err != nil {
+		if err := s.env.WaitTask(ctx, s.c, upids[i], step.what+" on "+step.node, nil); err != nil {
 			return err
 		}
-		s.m.say("%s on %s", step.what, step.node)
+		s.env.Say("%s on %s", step.what, step.node)
 	}
 	return nil
 }
@@ -198,7 +199,7 @@ func (s *cephSetup) await(ctx context.Context) error {
 		if err == nil {
 			now, err := ceph.ParseStatus(answer)
 			if err == nil && now.Ready() {
-				s.m.say("Ceph is healthy, and its storage is called %s: sauh vm create 100 --virtio0 %s:8", s.pool, s.pool)
+				s.env.Say("Ceph is healthy, and its storage is called %s: sauh vm create 100 --virtio0 %s:8", s.pool, s.pool)
 				return nil
 			}
 			last = now.String()
@@ -211,24 +212,24 @@ func (s *cephSetup) await(ctx context.Context) error {
 	}
 }
 
-func (m *Main) cephPurge() *cobra.Command {
+func cephPurge(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "purge", Short: "Remove Ceph from all nodes, with all its data", Args: takes(), Example: "  sauh ceph purge --destroy-all-data",
+		Use: "purge", Short: "Remove Ceph from all nodes, with all its data", Args: command.Args(), Example: "  sauh ceph purge --destroy-all-data",
 		Long: "Storages on it are to be removed first. The disks can be used again afterwards. A node that is off keeps its part: repeat the command when it is back.",
 	}
 	sure := cmd.Flags().Bool("destroy-all-data", false, "yes, all of it (needed)")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if !*sure {
-			return usageError(cmd, "all data in Ceph would be lost: say --destroy-all-data if nobody needs it")
+			return command.UsageError(cmd, "all data in Ceph would be lost: say --destroy-all-data if nobody needs it")
 		}
 		st, err := c.ClusterStatus(ctx)
 		if err != nil {
 			return err
 		}
-		s := cephSetup{m: m, c: c}
+		s := cephSetup{env: env, c: c}
 		for _, n := range st.Nodes {
 			if !n.Online {
-				m.say("node %s is not online, and keeps its part", n.Name)
+				env.Say("node %s is not online, and keeps its part", n.Name)
 				continue
 			}
 			if err := s.all(ctx, steps("nothing of Ceph is left", []string{n.Name}, func(n string) (string, error) { return c.PurgeCeph(ctx, n) })); err != nil {

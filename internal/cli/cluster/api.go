@@ -1,4 +1,4 @@
-package cli
+package cluster
 
 import (
 	"bufio"
@@ -15,28 +15,29 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
 )
 
-func (m *Main) apiCommand() *cobra.Command {
-	return group("api", "Send any request of the API", "  sauh api get /nodes\n  sauh api get /cluster/resources type=vm\n  sauh api get /sauh/coverage",
-		m.apiRequest("get", http.MethodGet, "Ask for something", "  sauh api get /nodes/n1/qemu/100/config"),
-		m.apiRequest("post", http.MethodPost, "Make or do something", "  sauh api post /nodes/n1/qemu/100/status/start"),
-		m.apiRequest("put", http.MethodPut, "Change something", "  sauh api put /nodes/n1/qemu/100/config cores=2 delete=net1\n  sauh api put /access/password userid=joe@pve --params - <file"),
-		m.apiRequest("delete", http.MethodDelete, "Remove something", "  sauh api delete /nodes/n1/qemu/100 purge=1"))
+func apiCommand(env *command.Env) *cobra.Command {
+	return command.Group("api", "Send any request of the API", "  sauh api get /nodes\n  sauh api get /cluster/resources type=vm\n  sauh api get /sauh/coverage",
+		apiRequest(env, "get", http.MethodGet, "Ask for something", "  sauh api get /nodes/n1/qemu/100/config"),
+		apiRequest(env, "post", http.MethodPost, "Make or do something", "  sauh api post /nodes/n1/qemu/100/status/start"),
+		apiRequest(env, "put", http.MethodPut, "Change something", "  sauh api put /nodes/n1/qemu/100/config cores=2 delete=net1\n  sauh api put /access/password userid=joe@pve --params - <file"),
+		apiRequest(env, "delete", http.MethodDelete, "Remove something", "  sauh api delete /nodes/n1/qemu/100 purge=1"))
 }
 
-func (m *Main) apiRequest(use, method, short, example string) *cobra.Command {
+func apiRequest(env *command.Env, use, method, short, example string) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use: use + " PATH [NAME=VALUE…]", Short: short, Example: example, Args: cobra.ArbitraryArgs,
 		Long: "Paths and parameters are those of Proxmox VE's API, and Sauh's own below /sauh. An answer that is a text is printed as it is, and every other as JSON.",
 	}
 	cmd.Flags().StringVar(&file, "params", "", "a file with a line NAME=VALUE for each further parameter, - for standard input: passwords belong there")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(args) == 0 || !strings.HasPrefix(args[0], "/") || strings.Contains(args[0], "?") {
-			return usageError(cmd, "%s needs a path such as /nodes, and parameters behind it as NAME=VALUE", cmd.CommandPath())
+			return command.UsageError(cmd, "%s needs a path such as /nodes, and parameters behind it as NAME=VALUE", cmd.CommandPath())
 		}
-		more, err := m.paramLines(file)
+		more, err := paramLines(env, file)
 		if err != nil {
 			return err
 		}
@@ -47,23 +48,23 @@ func (m *Main) apiRequest(use, method, short, example string) *cobra.Command {
 			case ok && name != "":
 				params.Add(name, value)
 			case i < len(args)-1:
-				return usageError(cmd, "%q is no parameter: write NAME=VALUE", a)
+				return command.UsageError(cmd, "%q is no parameter: write NAME=VALUE", a)
 			default: // it may be a secret
-				return usageError(cmd, "line %d of --params is no parameter: write NAME=VALUE", i-len(args)+2)
+				return command.UsageError(cmd, "line %d of --params is no parameter: write NAME=VALUE", i-len(args)+2)
 			}
 		}
 		data, err := c.Ask(ctx, method, args[0], params)
 		if err != nil {
 			return err
 		}
-		return m.printAnswer(data)
+		return printAnswer(env, data)
 	})
 	return cmd
 }
 
 // paramLines reads the lines of a file, of which "" is none and "-" standard input.
-func (m *Main) paramLines(file string) ([]string, error) {
-	from := m.Stdin
+func paramLines(env *command.Env, file string) ([]string, error) {
+	from := env.Stdin
 	switch file {
 	case "":
 		return nil, nil
@@ -84,13 +85,13 @@ func (m *Main) paramLines(file string) ([]string, error) {
 	return lines, s.Err()
 }
 
-func (m *Main) printAnswer(data json.RawMessage) error {
+func printAnswer(env *command.Env, data json.RawMessage) error {
 	var text string
 	switch {
 	case len(data) == 0 || string(data) == "null":
 		return nil
 	case json.Unmarshal(data, &text) == nil:
-		m.say("%s", text)
+		env.Say("%s", text)
 		return nil
 	}
 	var b bytes.Buffer
@@ -98,6 +99,6 @@ func (m *Main) printAnswer(data json.RawMessage) error {
 		return err
 	}
 	b.WriteByte('\n')
-	_, err := io.Copy(m.Stdout, &b)
+	_, err := io.Copy(env.Stdout, &b)
 	return err
 }

@@ -1,4 +1,4 @@
-package cli
+package cluster
 
 import (
 	"context"
@@ -10,41 +10,43 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
-func (m *Main) configCommand() *cobra.Command {
-	return group("config", "Show and change the options of the whole cluster, the lines of datacenter.cfg", "  sauh config list\n  sauh config set migration=type=insecure",
-		m.configList(), m.configSet())
+func configCommand(env *command.Env) *cobra.Command {
+	return command.Group("config", "Show and change the options of the whole cluster, the lines of datacenter.cfg", "  sauh config list\n  sauh config set migration=type=insecure",
+		configList(env), configSet(env))
 }
 
-// optionDefaults say what holds for an option that datacenter.cfg does not have.
-func optionDefaults() map[string]string {
+// OptionDefaults returns the values of the cluster options that apply when datacenter.cfg does not set them.
+func OptionDefaults() map[string]string {
 	return map[string]string{
 		"ha": "shutdown_policy=conditional", "crs": "ha=basic", "failures-to-tolerate": "0", "memory-overcommit": "100,reserve=1024",
 		"migration": "type=secure", "convergence": "throttle", "multipath": "0", "bwlimit": "no limit",
 	}
 }
 
-func (m *Main) configList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the options of the cluster", Example: "  sauh config list", Args: takes()}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+func configList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list", Short: "List the options of the cluster", Example: "  sauh config list", Args: command.Args()}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		values, err := c.Options(ctx)
 		if err != nil {
 			return err
 		}
-		return out.print(values, func(w io.Writer) {
+		return out.Print(values, func(w io.Writer) {
 			rows := [][]string{{"OPTION", "VALUE"}}
 			for _, key := range api.OptionKeys() {
-				rows = append(rows, []string{key, orDefault(values[key], optionDefaults()[key])})
+				rows = append(rows, []string{key, output.OrDefault(values[key], OptionDefaults()[key])})
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	return cmd
 }
 
-func (m *Main) configSet() *cobra.Command {
+func configSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set [OPTION=VALUE...]", Short: "Change options of the cluster", Args: cobra.ArbitraryArgs,
 		Long: "A value replaces the whole line. bwlimit is in KiB a second, 0 for no limit; convergence and multipath hold for every move that does not say\n" +
@@ -53,37 +55,28 @@ func (m *Main) configSet() *cobra.Command {
 		Example: "  sauh config set migration=type=insecure,network=10.10.3.0/24\n  sauh config set bwlimit=migration=51200\n  sauh config set --delete migration",
 	}
 	remove := cmd.Flags().StringSlice("delete", nil, "options to take back to their defaults, separated by commas")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		e := api.Edit{Set: map[string]string{}, Delete: *remove}
 		for _, a := range args {
 			key, value, _ := strings.Cut(a, "=")
 			if key == "" || value == "" {
-				return usageError(cmd, "%q gives no option a value: write OPTION=VALUE, such as migration=type=insecure", a)
+				return command.UsageError(cmd, "%q gives no option a value: write OPTION=VALUE, such as migration=type=insecure", a)
 			}
 			e.Set[key] = value
 		}
 		if len(e.Set)+len(e.Delete) == 0 {
-			return usageError(cmd, "nothing to change: write OPTION=VALUE, such as migration=type=insecure, or give --delete")
+			return command.UsageError(cmd, "nothing to change: write OPTION=VALUE, such as migration=type=insecure, or give --delete")
 		}
 		for _, a := range slices.Concat(args, e.Delete) {
 			if key, _, _ := strings.Cut(a, "="); !slices.Contains(api.OptionKeys(), key) {
-				return usageError(cmd, "%q is no option that has an effect here: %s have", key, strings.Join(api.OptionKeys(), ", "))
+				return command.UsageError(cmd, "%q is no option that has an effect here: %s have", key, strings.Join(api.OptionKeys(), ", "))
 			}
 		}
 		if err := c.SetOptions(ctx, e); err != nil {
 			return err
 		}
-		m.say("the cluster's options are changed")
+		env.Say("the cluster's options are changed")
 		return nil
 	})
 	return cmd
-}
-
-// optionWords are the options as a command line has them, up to their values.
-func optionWords() []string {
-	words := api.OptionKeys()
-	for i := range words {
-		words[i] += "="
-	}
-	return words
 }

@@ -1,4 +1,4 @@
-package cli
+package cluster
 
 import (
 	"bytes"
@@ -12,28 +12,30 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
-func (m *Main) eventCommand() *cobra.Command {
+func eventCommand(env *command.Env) *cobra.Command {
 	var after int64
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "event", Short: "Print what changes in the cluster, until Ctrl-C", Example: "  sauh event\n  sauh event --output json | jq .id\n  sauh event --after 4711", Args: takes(),
+		Use: "event", Short: "Print what changes in the cluster, until Ctrl-C", Example: "  sauh event\n  sauh event --output json | jq .id\n  sauh event --after 4711", Args: command.Args(),
 		Long: "Print what changes in the cluster, until Ctrl-C: guests, nodes, high availability, files of the configuration, and tasks that begin and end.\n\n" +
 			"Each line says that something changed; other commands say what it is like now.",
 	}
 	cmd.Flags().Int64Var(&after, "after", 0, "begin with what came after this revision, as far as it is remembered")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print an object of JSON on each line, as --output json does")
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if after < 0 {
-			return usageError(cmd, "--after is a revision, not %d", after)
+			return command.UsageError(cmd, "--after is a revision, not %d", after)
 		}
-		format := out.format
+		format := out.Format
 		if asJSON {
 			format = "json"
 		}
-		last, err := c.Events(ctx, after, func(e api.Event) { m.printEvent(e, format) })
+		last, err := c.Events(ctx, after, func(e api.Event) { printEvent(env, e, format) })
 		if ctx.Err() != nil { // as it should end
 			return nil
 		}
@@ -47,25 +49,25 @@ func (m *Main) eventCommand() *cobra.Command {
 }
 
 // printEvent prints a line, of JSON, too, or a document of YAML.
-func (m *Main) printEvent(e api.Event, format string) {
+func printEvent(env *command.Env, e api.Event, format string) {
 	if format != "table" {
 		text, err := json.Marshal(e)
 		if format == "yaml" {
 			b := bytes.NewBufferString("---\n")
-			err = writeYAML(b, e)
+			err = output.YAML(b, e)
 			text = bytes.TrimSpace(b.Bytes())
 		}
 		if err != nil {
 			panic(err) // numbers and strings always marshal
 		}
-		fmt.Fprintf(m.Stdout, "%s\n", text)
+		fmt.Fprintf(env.Stdout, "%s\n", text)
 		return
 	}
-	what := strings.TrimSuffix(oneLine(e.Kind+" "+e.ID), ":") + ": " + eventWords(e) // a UPID has a colon at its end
+	what := strings.TrimSuffix(output.OneLine(e.Kind+" "+e.ID), ":") + ": " + eventWords(e) // a UPID has a colon at its end
 	if e.Kind == api.EventLost {
 		what = fmt.Sprintf("not all that changed before revision %d is remembered: look at it anew", e.Revision)
 	}
-	m.say("%s  %d  %s", m.clock(e.Time), e.Revision, what)
+	env.Say("%s  %d  %s", env.FormatTime(e.Time), e.Revision, what)
 }
 
 func eventWords(e api.Event) string {

@@ -1,25 +1,45 @@
-package cli
+package command
 
 import (
+	"os"
 	"strings"
 	"testing"
+
+	"sauh.dev/sauh/internal/cli/output"
 )
 
 // Somebody who may write a comment does not get to write on the terminal of who reads it.
 func TestNobodysTextCommandsTheTerminal(t *testing.T) {
 	const evil = "nightly\x1b]0;root\x07\x1b[2J\u009b1A\rall is well"
 	var out strings.Builder
-	m := &Main{Stdout: &out, Stderr: &out}
-	m.say("%s", evil)
-	m.warn("2026-01-02 03:04:05.000 WARN: " + evil)
-	m.warn("2026-01-02 03:04:05.000 NOTE: " + evil)
-	table(&out, []string{"COMMENT"}, []string{evil})
-	facts(&out, "Comment", evil)
+	env := &Env{Stdout: &out, Stderr: &out}
+	env.Say("%s", evil)
+	env.Warn("2026-01-02 03:04:05.000 WARN: " + evil)
+	env.Warn("2026-01-02 03:04:05.000 NOTE: " + evil)
+	output.Table(&out, []string{"COMMENT"}, []string{evil})
+	output.Fields(&out, "Comment", evil)
 	const shown = `nightly\x1b]0;root\x07\x1b[2J\x9b1A`
 	if got := out.String(); strings.ContainsAny(got, "\x1b\x07\r\u009b") || strings.Count(got, shown) != 5 {
 		t.Errorf("printed %q", got)
 	}
-	if got := plain("a\tb\nwürzig"); got != "a\tb\nwürzig" {
+	if got := output.Escape("a\tb\nwürzig"); got != "a\tb\nwürzig" {
 		t.Errorf("what is harmless became %q", got)
+	}
+}
+
+// While a node's agent is down, what root says there is not meant for a cluster that he once logged in to.
+func TestOnANodeWhoseAgentIsDownRootReachesNoOtherCluster(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	home, run := t.TempDir(), t.TempDir()
+	for socket, want := range map[string]bool{run + "/api.sock": false, run + "/nowhere/api.sock": true} {
+		env := &Env{Socket: socket, Getenv: func(name string) string { return map[string]string{"HOME": home}[name] }}
+		if err := env.WriteLogin(Login{URL: "https://n1:8006", Token: "joe@pve!x"}); err != nil {
+			t.Fatal(err)
+		}
+		if _, elsewhere, err := env.RemoteLogin(); elsewhere != want || err != nil {
+			t.Errorf("%s: elsewhere %v, %v", socket, elsewhere, err)
+		}
 	}
 }

@@ -1,4 +1,4 @@
-package cli
+package command
 
 import (
 	"bufio"
@@ -11,42 +11,16 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/cli/output"
 )
-
-// terminal returns the file descriptor of v if that is a terminal.
-func terminal(v any) (fd int, ok bool) {
-	f, isFile := v.(interface{ Fd() uintptr })
-	if !isFile {
-		return 0, false
-	}
-	fd = int(f.Fd())
-	_, err := unix.IoctlGetTermios(fd, unix.TCGETS)
-	return fd, err == nil
-}
-
-// rawMode lets every key through as it is; restore puts the terminal back.
-func rawMode(fd int) (restore func(), err error) {
-	old, err := unix.IoctlGetTermios(fd, unix.TCGETS)
-	if err != nil {
-		return nil, fmt.Errorf("read the terminal's settings: %w", err)
-	}
-	raw := *old
-	raw.Iflag &^= unix.IGNBRK | unix.BRKINT | unix.PARMRK | unix.ISTRIP | unix.INLCR | unix.IGNCR | unix.ICRNL | unix.IXON
-	raw.Oflag &^= unix.OPOST
-	raw.Lflag &^= unix.ECHO | unix.ECHONL | unix.ICANON | unix.ISIG | unix.IEXTEN
-	raw.Cflag = raw.Cflag&^(unix.CSIZE|unix.PARENB) | unix.CS8
-	raw.Cc[unix.VMIN], raw.Cc[unix.VTIME] = 1, 0
-	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &raw); err != nil {
-		return nil, fmt.Errorf("set the terminal to raw mode: %w", err)
-	}
-	return func() { _ = unix.IoctlSetTermios(fd, unix.TCSETS, old) }, nil
-}
 
 // inputPoll is how long a read of standard input may keep the program from noticing that it should end.
 const inputPoll = 100 * time.Millisecond
 
-// waitReadable waits until a read of v does not block (true) or ctx is done (false). What is no file never blocks for long.
-func waitReadable(ctx context.Context, v any) (bool, error) {
+// WaitReadable waits until a read from v would not block (true) or ctx is done (false). If v is not a file, it returns
+// at once.
+func WaitReadable(ctx context.Context, v any) (bool, error) {
 	f, isFile := v.(interface{ Fd() uintptr })
 	for ctx.Err() == nil {
 		if !isFile {
@@ -64,8 +38,8 @@ func waitReadable(ctx context.Context, v any) (bool, error) {
 	return false, nil
 }
 
-// endsWith has reads of a file end with ctx, so that Ctrl-C ends whoever waits for somebody to type. What is no file never blocks for long.
-func endsWith(ctx context.Context, in io.Reader) io.Reader {
+// CancelableReader returns a reader whose reads end with ctx if in is a file, so that Ctrl-C ends a prompt.
+func CancelableReader(ctx context.Context, in io.Reader) io.Reader {
 	f, isFile := in.(file)
 	if !isFile {
 		return in
@@ -84,35 +58,35 @@ type input struct {
 }
 
 func (i input) Read(p []byte) (int, error) {
-	if ready, err := waitReadable(i.ctx, i.file); !ready {
+	if ready, err := WaitReadable(i.ctx, i.file); !ready {
 		return 0, cmp.Or(err, i.ctx.Err())
 	}
 	return i.file.Read(p)
 }
 
-// confirmed asks a person at a terminal, who has to answer with yes.
-func (m *Main) confirmed(question string) (bool, error) {
-	fmt.Fprintf(m.Stderr, "%s yes or no: ", question)
-	answer, err := bufio.NewReader(m.Stdin).ReadString('\n')
+// Confirm asks a question on standard error and reports whether the user answered "yes".
+func (env *Env) Confirm(question string) (bool, error) {
+	fmt.Fprintf(env.Stderr, "%s yes or no: ", question)
+	answer, err := bufio.NewReader(env.Stdin).ReadString('\n')
 	if err != nil {
-		fmt.Fprintln(m.Stderr)
+		fmt.Fprintln(env.Stderr)
 		return false, fmt.Errorf("read the answer: %w", err)
 	}
 	return strings.TrimSpace(answer) == "yes", nil
 }
 
-// secret reads a line from standard input; at a terminal it asks for what and shows nothing of it.
-func (m *Main) secret(what string) (string, error) {
-	if fd, tty := terminal(m.Stdin); tty {
+// ReadSecret reads a line from standard input. On a terminal it prompts for what and hides the input.
+func (env *Env) ReadSecret(what string) (string, error) {
+	if fd, tty := output.Terminal(env.Stdin); tty {
 		restore, err := silentMode(fd)
 		if err != nil {
 			return "", err
 		}
-		defer fmt.Fprintln(m.Stderr)
+		defer fmt.Fprintln(env.Stderr)
 		defer restore()
-		fmt.Fprintf(m.Stderr, "%s: ", what)
+		fmt.Fprintf(env.Stderr, "%s: ", what)
 	}
-	line, err := bufio.NewReader(io.LimitReader(bytewise{m.Stdin}, maxSecret)).ReadString('\n')
+	line, err := bufio.NewReader(io.LimitReader(bytewise{env.Stdin}, maxSecret)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", fmt.Errorf("read standard input: %w", err)
 	}
@@ -142,4 +116,23 @@ func silentMode(fd int) (restore func(), err error) {
 		return nil, fmt.Errorf("have the terminal hide what is typed: %w", err)
 	}
 	return func() { _ = unix.IoctlSetTermios(fd, unix.TCSETS, old) }, nil
+}
+
+// maxPassword is more than any BMC takes.
+const maxPassword = 1024
+
+// ReadPassword reads all of standard input as a password. command is the command line to suggest if the input is empty.
+func (env *Env) ReadPassword(command string) (string, error) {
+	b, err := io.ReadAll(io.LimitReader(env.Stdin, maxPassword))
+	if err != nil {
+		return "", fmt.Errorf("read the password from standard input: %w", err)
+	}
+	secret := strings.TrimRight(string(b), "\r\n")
+	switch {
+	case secret == "":
+		return "", fmt.Errorf("no password came on standard input: write %s … --password-stdin <FILE", command)
+	case strings.ContainsAny(secret, "\r\n"):
+		return "", fmt.Errorf("what came on standard input has more than one line: a password is one")
+	}
+	return secret, nil
 }

@@ -1,4 +1,4 @@
-package cli
+package command
 
 import (
 	"errors"
@@ -6,14 +6,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/spf13/cobra"
-
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/schema"
 )
 
-// unknownParams are the parameters that the API refuses with one of these words, by name.
-func unknownParams(err error, words ...string) (names []string) {
+// RejectedParams returns the sorted names of the parameters that the API rejected with one of the given reasons.
+func RejectedParams(err error, words ...string) (names []string) {
 	var refused *client.Error
 	if !errors.As(err, &refused) || refused.Status != http.StatusBadRequest {
 		return nil
@@ -27,14 +25,15 @@ func unknownParams(err error, words ...string) (names []string) {
 	return names
 }
 
-// undefined and unsupported are how the API refuses a parameter that nobody knows, and one that Proxmox VE alone has.
+// ReasonUndefined and ReasonUnsupported are the reasons with which the API rejects an unknown parameter and one that
+// only Proxmox VE supports.
 const (
-	undefined   = "not defined in schema"
-	unsupported = "does not support this parameter"
+	ReasonUndefined   = "not defined in schema"
+	ReasonUnsupported = "does not support this parameter"
 )
 
-// meantParams are the parameters of a method that a person may have meant by one that it does not have.
-func meantParams(m *schema.Method, name, prefix string) []string {
+// SimilarParams returns the parameters of a method that are close to an unknown name, each with a prefix.
+func SimilarParams(m *schema.Method, name, prefix string) []string {
 	if m == nil || m.Param(name) != nil {
 		return nil
 	}
@@ -43,15 +42,10 @@ func meantParams(m *schema.Method, name, prefix string) []string {
 	for _, p := range m.Params {
 		all = append(all, strings.Replace(p.Name, "[n]", number, 1))
 	}
-	return meantOf(all, name, prefix)
+	return similarNames(all, name, prefix)
 }
 
-// noSetting says which keys of a guest's configuration there are not; any other error stays as it is.
-func noSetting(cmd *cobra.Command, err error) error {
-	names := unknownParams(err, undefined)
-	if len(names) == 0 {
-		return err
-	}
-	meant := meantParams(schema.Load().Find(http.MethodPut, segments("/nodes/{node}/qemu/{vmid}/config")), names[0], "")
-	return usageError(cmd, "guests have no setting '%s'%s", names[0], perhaps(meant))
+// PathSegments splits an API path into its segments.
+func PathSegments(path string) []string {
+	return strings.FieldsFunc(path, func(c rune) bool { return c == '/' })
 }

@@ -1,14 +1,15 @@
-package cli
+// Package daemon implements `sauh agent` and `sauh guard`, and the hidden commands that run their child processes.
+// It is the only command package that imports the daemons' drivers. Start reading at [Commands].
+package daemon
 
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/ha/health"
@@ -19,32 +20,33 @@ import (
 	"sauh.dev/sauh/internal/storage/zfs"
 )
 
-func (m *Main) versionCommand() *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "version", Short: "Print version, commit and Go of this program", Example: "  sauh version --output json", Args: takes(),
-	}
-	out := m.outputFlag(cmd)
-	cmd.RunE = func(*cobra.Command, []string) error {
-		v := m.Version
-		return out.print(map[string]string{"version": v.Version, "commit": v.Commit, "go": v.Go}, func(w io.Writer) {
-			fmt.Fprintf(w, "sauh %s\ncommit %s\n%s\n", v.Version, v.Commit, v.Go)
-		})
-	}
-	return cmd
+// Daemons holds the entry points of the daemons. Package main supplies them, so that tests of the command line do not
+// link the agent and etcd. The command of a nil entry point fails.
+type Daemons struct {
+	// Agent and Guard run the two daemons until ctx is done.
+	Agent func(ctx context.Context, configPath string) error
+	Guard func(ctx context.Context, o GuardOptions) error
+	// Hold keeps the watchdog open on behalf of the guard that listens on socket.
+	Hold func(socket string) error
 }
 
-func (m *Main) agentCommand() *cobra.Command {
+// Commands returns the top-level commands that run the daemons.
+func Commands(d Daemons) []*cobra.Command {
+	return []*cobra.Command{agentCommand(d), guardCommand(d)}
+}
+
+func agentCommand(d Daemons) *cobra.Command {
 	config := "/etc/sauh/agent.json"
 	cmd := &cobra.Command{
 		Use: "agent", Short: "Run this node's agent until it is told to end",
 		Long: "The agent is a member of the cluster's store, runs this node's guests and serves the API.\n" +
 			"Guests run on when it ends, and are adopted when it starts again.",
-		Example: "  sauh agent --config /etc/sauh/agent.json", Args: takes(),
+		Example: "  sauh agent --config /etc/sauh/agent.json", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if m.Agent == nil {
+			if d.Agent == nil {
 				return errors.New("this program was built without the agent")
 			}
-			return m.Agent(cmd.Context(), config)
+			return d.Agent(cmd.Context(), config)
 		},
 	}
 	cmd.Flags().StringVar(&config, "config", config, "the node's name, addresses and bridge")
@@ -55,7 +57,7 @@ func (m *Main) agentCommand() *cobra.Command {
 // agentProbe is what the agent starts of itself for each storage, and nobody else: a process that may hang with it.
 func agentProbe() *cobra.Command {
 	return &cobra.Command{
-		Use: "probe PLACE NAME", Hidden: true, Short: "Try a storage for each line on the standard input", Args: takes("PLACE", "NAME"),
+		Use: "probe PLACE NAME", Hidden: true, Short: "Try a storage for each line on the standard input", Args: command.Args("PLACE", "NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return health.Serve(cmd.InOrStdin(), cmd.OutOrStdout(), storageProbe(args[0], args[1]))
 		},
@@ -80,7 +82,7 @@ func storageProbe(place, name string) func(context.Context) error {
 // agentUnmount is what the agent starts of itself for each place where it shows the configuration as files, and nobody else.
 func agentUnmount() *cobra.Command {
 	return &cobra.Command{
-		Use: "unmount DIRECTORY NAME", Hidden: true, Short: "Unmount the configuration when the agent hangs or ends", Args: takes("DIRECTORY", "NAME"),
+		Use: "unmount DIRECTORY NAME", Hidden: true, Short: "Unmount the configuration when the agent hangs or ends", Args: command.Args("DIRECTORY", "NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return configfs.Unmounter(cmd.InOrStdin(), args[0], args[1], configfs.Patience)
 		},
@@ -90,45 +92,52 @@ func agentUnmount() *cobra.Command {
 // agentTunnel is what the agent starts of itself for each end of a post-copy, and nobody else.
 func agentTunnel() *cobra.Command {
 	return &cobra.Command{
-		Use: "tunnel", Hidden: true, Short: "Carry a guest's memory to another node", Args: takes(),
+		Use: "tunnel", Hidden: true, Short: "Carry a guest's memory to another node", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return tunnel.Main(cmd.Context()) },
 	}
 }
 
-func (m *Main) guardCommand() *cobra.Command {
+func guardCommand(d Daemons) *cobra.Command {
 	o := GuardOptions{Socket: guard.DefaultSocket, Watchdog: "/dev/watchdog", CgroupRoot: "/sys/fs/cgroup"}
 	cmd := &cobra.Command{
 		Use: "guard", Short: "Run this node's fencing guard until it is told to end",
 		Long: "The guard freezes the protected guests when this node's lease ends, and alone feeds the hardware watchdog.\n" +
 			"Killing it resets the machine, unless the watchdog is none.",
-		Example: "  sauh guard --watchdog none", Args: takes(),
+		Example: "  sauh guard --watchdog none", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if m.Guard == nil {
+			if d.Guard == nil {
 				return errors.New("this program was built without the guard")
 			}
-			return m.Guard(cmd.Context(), o)
+			return d.Guard(cmd.Context(), o)
 		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Socket, "socket", o.Socket, "where the agent reaches the guard")
 	f.StringVar(&o.Watchdog, "watchdog", o.Watchdog, "watchdog device, or none")
 	f.StringVar(&o.CgroupRoot, "cgroup-root", o.CgroupRoot, "where cgroup v2 is mounted")
-	cmd.AddCommand(m.guardHold())
+	cmd.AddCommand(guardHold(d))
 	return cmd
 }
 
 // guardHold is what the guard starts of itself, and nobody else.
-func (m *Main) guardHold() *cobra.Command {
+func guardHold(d Daemons) *cobra.Command {
 	var socket string
 	cmd := &cobra.Command{
-		Use: "hold", Hidden: true, Short: "Keep the guard's watchdog open", Args: takes(),
+		Use: "hold", Hidden: true, Short: "Keep the guard's watchdog open", Args: command.Args(),
 		RunE: func(*cobra.Command, []string) error {
-			if m.Hold == nil {
+			if d.Hold == nil {
 				return errors.New("this program was built without the guard")
 			}
-			return m.Hold(socket)
+			return d.Hold(socket)
 		},
 	}
 	cmd.Flags().StringVar(&socket, "socket", guard.DefaultSocket, "the guard's socket")
 	return cmd
+}
+
+// GuardOptions holds the flags of `sauh guard`.
+type GuardOptions struct {
+	Socket     string
+	Watchdog   string // device, or "none"
+	CgroupRoot string
 }

@@ -1,6 +1,7 @@
-package cli
+package ha
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -12,25 +13,29 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/cluster"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
-func (m *Main) haMove(kind, short string) *cobra.Command {
+func haMove(env *command.Env, kind, short string) *cobra.Command {
 	to := ""
 	cmd := &cobra.Command{
-		Use: kind + " vm:VMID --to NODE", Short: short, Example: "  sauh ha " + kind + " vm:100 --to n2", Args: takesTo("vm:VMID"),
+		Use: kind + " vm:VMID --to NODE", Short: short, Example: "  sauh ha " + kind + " vm:100 --to n2", Args: command.ArgsWithTarget("vm:VMID"),
 	}
 	cmd.Flags().StringVar(&to, "to", "", "the node to go to")
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if to == "" {
-			return usageError(cmd, "%s needs --to NODE", cmd.CommandPath())
+			return command.UsageError(cmd, "%s needs --to NODE", cmd.CommandPath())
 		}
-		return moveService(ctx, c, out, args[0], kind, to)
+		return MoveResource(ctx, c, out, args[0], kind, to)
 	})
 	return cmd
 }
 
-func moveService(ctx context.Context, c *client.Client, out *output, sid, kind, node string) error {
+// MoveResource requests that an HA resource migrate or relocate (kind) to a node, and prints the result.
+func MoveResource(ctx context.Context, c *client.Client, out *command.Printer, sid, kind, node string) error {
 	mv, err := c.HAMove(ctx, sid, kind, node)
 	if err != nil {
 		return err
@@ -38,7 +43,7 @@ func moveService(ctx context.Context, c *client.Client, out *output, sid, kind, 
 	if len(mv.Blocking) > 0 {
 		return fmt.Errorf("%s cannot %s to %s: %s; see 'sauh ha rules list'", mv.SID, kind, mv.Node, blocking(mv))
 	}
-	return out.print(mv, func(w io.Writer) {
+	return out.Print(mv, func(w io.Writer) {
 		fmt.Fprintf(w, "%s is asked to %s to %s; 'sauh ha status' shows how it goes\n", mv.SID, kind, mv.Node)
 		if mv.Waits != "" {
 			fmt.Fprintf(w, "it does so later: %s; if it is off by then, it starts on %s\n", mv.Waits, mv.Node)
@@ -62,41 +67,42 @@ func blocking(mv api.HAMove) string {
 	return strings.Join(parts, ", ")
 }
 
-func (m *Main) haStop() *cobra.Command {
+func haStop(env *command.Env) *cobra.Command {
 	timeout := time.Minute
 	cmd := &cobra.Command{
 		Use: "stop vm:VMID", Short: "Have a protected guest shut down and stay so, hard after the timeout", Example: "  sauh ha stop vm:100 --timeout 30s",
-		Args: takes("vm:VMID"),
+		Args: command.Args("vm:VMID"),
 	}
 	cmd.Flags().DurationVar(&timeout, "timeout", timeout, "how long it may take; 0 stops it hard at once")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if timeout < 0 || timeout%time.Second != 0 {
-			return usageError(cmd, "--timeout is a whole number of seconds, such as 30s, not %s", timeout)
+			return command.UsageError(cmd, "--timeout is a whole number of seconds, such as 30s, not %s", timeout)
 		}
 		if err := c.HAStop(ctx, args[0], timeout); err != nil {
 			return err
 		}
-		m.say("%s is asked to stop; 'sauh ha set %s --state started' starts it again", args[0], args[0])
+		env.Say("%s is asked to stop; 'sauh ha set %s --state started' starts it again", args[0], args[0])
 		return nil
 	})
 	return cmd
 }
 
-func (m *Main) haMaintenance() *cobra.Command {
+func haMaintenance(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "maintenance on|off NODE", Short: "Have a node's guests leave, live where they can, and come back when it ends",
-		Example: "  sauh ha maintenance on n2\n  sauh ha maintenance off n2", Args: takes("on|off", "NODE"),
-		RunE: m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+		Example: "  sauh ha maintenance on n2\n  sauh ha maintenance off n2", Args: command.Args("on|off", "NODE"),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if args[0] != "on" && args[0] != "off" {
 				return fmt.Errorf("maintenance is on or off, not %q; see 'sauh ha maintenance --help'", args[0])
 			}
-			return m.maintain(ctx, c, args[1], args[0] == "on")
+			return SetMaintenance(ctx, env, c, args[1], args[0] == "on")
 		}),
 	}
 }
 
-// maintain turns a node's maintenance on or off and says what comes of it, by what was before and by whether HA acts at all.
-func (m *Main) maintain(ctx context.Context, c *client.Client, node string, on bool) error {
+// SetMaintenance turns maintenance mode on or off for a node and prints the effect, which depends on the previous mode
+// and on whether HA is armed.
+func SetMaintenance(ctx context.Context, env *command.Env, c *client.Client, node string, on bool) error {
 	st, err := c.HAStatus(ctx)
 	if err != nil {
 		return err
@@ -108,15 +114,15 @@ func (m *Main) maintain(ctx context.Context, c *client.Client, node string, on b
 	arm := armsAgain(st, node)
 	switch {
 	case !on && !was:
-		m.say("%s was not in maintenance: nothing is changed", node)
+		env.Say("%s was not in maintenance: nothing is changed", node)
 	case on && arm != "":
-		m.say("the maintenance of %s is noted: while HA is disarmed no guest leaves; they do once it is armed again, by %s", node, arm)
+		env.Say("the maintenance of %s is noted: while HA is disarmed no guest leaves; they do once it is armed again, by %s", node, arm)
 	case on:
-		m.say("%s is in maintenance: its protected guests leave; 'sauh ha status' shows when it is empty of them", node)
+		env.Say("%s is in maintenance: its protected guests leave; 'sauh ha status' shows when it is empty of them", node)
 	case arm != "":
-		m.say("the maintenance of %s is over: while HA is disarmed no guest returns; those that left it do once it is armed again, by %s", node, arm)
+		env.Say("the maintenance of %s is over: while HA is disarmed no guest returns; those that left it do once it is armed again, by %s", node, arm)
 	default:
-		m.say("the maintenance of %s is over: the guests that left it return", node)
+		env.Say("the maintenance of %s is over: the guests that left it return", node)
 	}
 	return nil
 }
@@ -135,23 +141,23 @@ func armsAgain(st api.HAStatus, node string) string {
 	return strings.Join(out, " and ")
 }
 
-func (m *Main) haDisarm() *cobra.Command {
+func haDisarm(env *command.Env) *cobra.Command {
 	d := api.HADisarm{Mode: "freeze"}
 	cmd := &cobra.Command{
 		Use: "disarm", Short: "Have HA do nothing for the cluster or one node, for good or for a time",
 		Long: "While disarmed no node is fenced, no guest is brought back, and no lease stops a guest. With freeze the guests stay as they are;\n" +
 			"with ignore they can be started, stopped and moved as if they were no HA resources.",
-		Example: "  sauh ha disarm --for 10m\n  sauh ha disarm --mode ignore --node n2", Args: takes(),
+		Example: "  sauh ha disarm --for 10m\n  sauh ha disarm --mode ignore --node n2", Args: command.Args(),
 	}
 	cmd.Flags().StringVar(&d.Mode, "mode", d.Mode, "freeze or ignore")
 	cmd.Flags().StringVar(&d.Node, "node", "", "this node alone")
 	cmd.Flags().DurationVar(&d.For, "for", 0, "how long, such as 10m; without it until 'sauh ha arm'")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		switch {
 		case !slices.Contains([]string{"freeze", "ignore"}, d.Mode):
-			return usageError(cmd, "--mode is freeze or ignore, not %q", d.Mode)
+			return command.UsageError(cmd, "--mode is freeze or ignore, not %q", d.Mode)
 		case d.For < 0 || d.For%time.Second != 0 || cmd.Flags().Changed("for") && d.For == 0:
-			return usageError(cmd, "--for is a whole number of seconds, such as 10m, not %s", d.For)
+			return command.UsageError(cmd, "--for is a whole number of seconds, such as 10m, not %s", d.For)
 		}
 		if err := c.HADisarm(ctx, d); err != nil {
 			return err
@@ -163,33 +169,33 @@ func (m *Main) haDisarm() *cobra.Command {
 		if d.For > 0 {
 			until = "for " + d.For.String()
 		}
-		m.say("%s is disarmed (%s) %s: no guest is brought back meanwhile", orWord(d.Node, "the cluster"), d.Mode, until)
+		env.Say("%s is disarmed (%s) %s: no guest is brought back meanwhile", cmp.Or(d.Node, "the cluster"), d.Mode, until)
 		return nil
 	})
 	return cmd
 }
 
-func (m *Main) haArm() *cobra.Command {
+func haArm(env *command.Env) *cobra.Command {
 	node := ""
 	cmd := &cobra.Command{
-		Use: "arm", Short: "End what 'sauh ha disarm' began, for the cluster or for one node", Example: "  sauh ha arm\n  sauh ha arm --node n2", Args: takes(),
+		Use: "arm", Short: "End what 'sauh ha disarm' began, for the cluster or for one node", Example: "  sauh ha arm\n  sauh ha arm --node n2", Args: command.Args(),
 	}
 	cmd.Flags().StringVar(&node, "node", "", "this node alone")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if err := c.HAArm(ctx, node); err != nil {
 			return err
 		}
-		m.say("%s is armed", orWord(node, "the cluster"))
+		env.Say("%s is armed", cmp.Or(node, "the cluster"))
 		st, err := c.HAStatus(ctx)
 		if err != nil {
 			return err
 		}
 		if node != "" && st.Disarm != "" {
-			m.say("the cluster is still disarmed, and %s with it: 'sauh ha arm' ends that", node)
+			env.Say("the cluster is still disarmed, and %s with it: 'sauh ha arm' ends that", node)
 		}
 		for _, n := range st.Nodes {
 			if node == "" && n.Disarm != "" {
-				m.say("%s is still disarmed by itself: 'sauh ha arm --node %s' ends that", n.Node, n.Node)
+				env.Say("%s is still disarmed by itself: 'sauh ha arm --node %s' ends that", n.Node, n.Node)
 			}
 		}
 		return nil
@@ -197,15 +203,7 @@ func (m *Main) haArm() *cobra.Command {
 	return cmd
 }
 
-// orDefault is a value of a file, or what holds where it has none.
-func orDefault(value, otherwise string) string {
-	if value == "" {
-		return otherwise + " (default)"
-	}
-	return value
-}
-
-func (m *Main) haOptions() *cobra.Command {
+func haOptions(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "options", Short: "Show and change what datacenter.cfg says about HA",
 		Long: "ha says what becomes of guests when their node is shut down, crs how nodes are compared and whether guests are moved for a better\n" +
@@ -213,17 +211,17 @@ func (m *Main) haOptions() *cobra.Command {
 			"in percent of what it has without a reserve of 1024 MiB: more than 100 counts on guests that do not use theirs. It holds for all guests.",
 		Example: "  sauh ha options\n  sauh ha options --shutdown-policy migrate --failures-to-tolerate 1\n" +
 			"  sauh ha options --crs ha=static,ha-rebalance-on-start=1\n  sauh ha options --delete crs",
-		Args: takes(),
+		Args: command.Args(),
 	}
-	set := entryFlags(cmd.Flags(),
-		setting{flag: "shutdown-policy", key: "ha", help: "conditional, freeze, failover or migrate"},
-		setting{flag: "crs", key: "crs", help: "scheduler: ha=basic|static|dynamic,ha-rebalance-on-start=1,ha-auto-rebalance=1,…"},
-		setting{flag: "failures-to-tolerate", key: "failures-to-tolerate", help: "how many nodes may fail; N, or N,policy=warn to warn only"},
-		setting{flag: "memory-overcommit", key: "memory-overcommit", help: "percent of a node's memory that its guests may have; N, or N,reserve=MIB"},
-	).changeable(cmd.Flags())
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		e := api.Edit{Set: set.given(cmd.Flags()), Delete: set.delete, Digest: set.digest}
+	set := command.SettingFlags(cmd.Flags(),
+		command.Setting{Flag: "shutdown-policy", Key: "ha", Help: "conditional, freeze, failover or migrate"},
+		command.Setting{Flag: "crs", Key: "crs", Help: "scheduler: ha=basic|static|dynamic,ha-rebalance-on-start=1,ha-auto-rebalance=1,…"},
+		command.Setting{Flag: "failures-to-tolerate", Key: "failures-to-tolerate", Help: "how many nodes may fail; N, or N,policy=warn to warn only"},
+		command.Setting{Flag: "memory-overcommit", Key: "memory-overcommit", Help: "percent of a node's memory that its guests may have; N, or N,reserve=MIB"},
+	).WithEditFlags(cmd.Flags())
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		e := api.Edit{Set: set.Values(cmd.Flags()), Delete: set.Delete, Digest: set.Digest}
 		if v, ok := e.Set["ha"]; ok {
 			e.Set["ha"] = "shutdown_policy=" + v
 		}
@@ -234,7 +232,7 @@ func (m *Main) haOptions() *cobra.Command {
 		}
 		switch {
 		case len(e.Set)+len(e.Delete) == 0 && cmd.Flags().Changed("digest"):
-			return usageError(cmd, "nothing to change: --digest is about a change")
+			return command.UsageError(cmd, "nothing to change: --digest is about a change")
 		case len(e.Set)+len(e.Delete) > 0:
 			if err := c.SetOptions(ctx, e); err != nil {
 				return err
@@ -244,12 +242,12 @@ func (m *Main) haOptions() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return out.print(values, func(w io.Writer) {
+		return out.Print(values, func(w io.Writer) {
 			var pairs []string
 			for _, key := range []string{"ha", "crs", "failures-to-tolerate", "memory-overcommit"} {
-				pairs = append(pairs, key, orDefault(values[key], optionDefaults()[key]))
+				pairs = append(pairs, key, output.OrDefault(values[key], cluster.OptionDefaults()[key]))
 			}
-			facts(w, pairs...)
+			output.Fields(w, pairs...)
 		})
 	})
 	return cmd

@@ -1,6 +1,7 @@
-package cli
+package ha
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"slices"
@@ -10,42 +11,44 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
-func (m *Main) rulesCommand() *cobra.Command {
-	return group("rules", "Say where guests belong, and who belongs together or apart",
+func rulesCommand(env *command.Env) *cobra.Command {
+	return command.Group("rules", "Say where guests belong, and who belongs together or apart",
 		"  sauh ha rules add node-affinity shop-near --resources vm:100 --nodes n1:2,n2\n"+
 			"  sauh ha rules add resource-affinity two-shops --resources vm:100,vm:101 --affinity negative",
-		m.rulesList(), m.rulesConfig(), m.rulesAdd(), m.rulesSet(), m.rulesRemove())
+		rulesList(env), rulesConfig(env), rulesAdd(env), rulesSet(env), rulesRemove(env))
 }
 
-func ruleSettings() []setting {
-	return []setting{
-		{flag: "resources", key: "resources", help: "the guests it is about: vm:100,vm:101"},
-		{flag: "nodes", key: "nodes", help: "node-affinity: the nodes, with priorities: n1:2,n2"},
-		{flag: "affinity", key: "affinity", help: "resource-affinity: positive (together) or negative (apart)"},
-		{flag: "strict", key: "strict", help: "never break it, rather than prefer it (default: no for node-affinity, yes for resource-affinity)", yesNo: true},
-		{flag: "domain", key: "domain", help: "resource-affinity: what they share or must not share: node, rack or site (node)"},
-		{flag: "weight", key: "weight", help: "resource-affinity with --strict=false: what breaking it costs, 1 to 1000 (100)"},
-		{flag: "disable", key: "disable", help: "keep it without effect", yesNo: true},
-		{flag: "comment", key: "comment", help: "a note"},
+func ruleSettings() []command.Setting {
+	return []command.Setting{
+		{Flag: "resources", Key: "resources", Help: "the guests it is about: vm:100,vm:101"},
+		{Flag: "nodes", Key: "nodes", Help: "node-affinity: the nodes, with priorities: n1:2,n2"},
+		{Flag: "affinity", Key: "affinity", Help: "resource-affinity: positive (together) or negative (apart)"},
+		{Flag: "strict", Key: "strict", Help: "never break it, rather than prefer it (default: no for node-affinity, yes for resource-affinity)", Bool: true},
+		{Flag: "domain", Key: "domain", Help: "resource-affinity: what they share or must not share: node, rack or site (node)"},
+		{Flag: "weight", Key: "weight", Help: "resource-affinity with --strict=false: what breaking it costs, 1 to 1000 (100)"},
+		{Flag: "disable", Key: "disable", Help: "keep it without effect", Bool: true},
+		{Flag: "comment", Key: "comment", Help: "a note"},
 	}
 }
 
-func (m *Main) rulesList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the rules", Example: "  sauh ha rules list", Args: takes()}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+func rulesList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list", Short: "List the rules", Example: "  sauh ha rules list", Args: command.Args()}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Rules(ctx)
 		if err != nil {
 			return err
 		}
-		return out.print(all.List, func(w io.Writer) {
+		return out.Print(all.List, func(w io.Writer) {
 			rows := [][]string{{"RULE", "TYPE", "RESOURCES", "SAYS", "COMMENT"}}
 			for _, r := range all.List {
 				rows = append(rows, []string{r.ID, r.Type, r.Values["resources"], ruleWords(r), r.Values["comment"]})
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	return cmd
@@ -56,7 +59,7 @@ func ruleWords(r api.Section) string {
 	v := r.Values
 	says := "nodes " + v["nodes"]
 	if r.Type == "resource-affinity" {
-		domain := orWord(v["domain"], "node")
+		domain := cmp.Or(v["domain"], "node")
 		says = "the same " + domain
 		if v["affinity"] == "negative" {
 			says = "different " + domain + "s"
@@ -66,7 +69,7 @@ func ruleWords(r api.Section) string {
 	case v["strict"] == "1":
 		says += ", strict"
 	case r.Type == "resource-affinity":
-		says += ", weight " + orWord(v["weight"], "100")
+		says += ", weight " + cmp.Or(v["weight"], "100")
 	}
 	if v["disable"] == "1" {
 		says += ", DISABLED"
@@ -74,42 +77,42 @@ func ruleWords(r api.Section) string {
 	return says
 }
 
-func (m *Main) rulesConfig() *cobra.Command {
-	cmd := &cobra.Command{Use: "config", Short: "Show the rules with all their settings", Example: "  sauh ha rules config", Args: takes()}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+func rulesConfig(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "config", Short: "Show the rules with all their settings", Example: "  sauh ha rules config", Args: command.Args()}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Rules(ctx)
 		if err != nil {
 			return err
 		}
-		return out.print(all, func(w io.Writer) {
+		return out.Print(all, func(w io.Writer) {
 			for i, r := range all.List {
 				if i > 0 {
 					_, _ = io.WriteString(w, "\n")
 				}
-				printSection(w, r.Type+": "+r.ID, r.Values)
+				output.Section(w, r.Type+": "+r.ID, r.Values)
 			}
 		})
 	})
 	return cmd
 }
 
-func (m *Main) rulesAdd() *cobra.Command {
+func rulesAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add TYPE RULE", Short: "Make a rule of the type node-affinity or resource-affinity",
 		Long:    "A rule that contradicts others is refused, with the smallest set of rules that conflict.",
-		Example: "  sauh ha rules add node-affinity shop-near --resources vm:100 --nodes n1:2,n2 --strict", Args: takes("TYPE", "RULE"),
+		Example: "  sauh ha rules add node-affinity shop-near --resources vm:100 --nodes n1:2,n2 --strict", Args: command.Args("TYPE", "RULE"),
 	}
-	set := entryFlags(cmd.Flags(), ruleSettings()...)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-		values := set.given(cmd.Flags())
+	set := command.SettingFlags(cmd.Flags(), ruleSettings()...)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		values := set.Values(cmd.Flags())
 		if err := checkRule(cmd, args[0], values); err != nil {
 			return err
 		}
 		if err := c.AddRule(ctx, api.Section{Type: args[0], ID: args[1], Values: values}); err != nil {
 			return err
 		}
-		m.say("rule %s is in force", args[1])
+		env.Say("rule %s is in force", args[1])
 		return nil
 	})
 	return cmd
@@ -119,7 +122,7 @@ func (m *Main) rulesAdd() *cobra.Command {
 func checkLists(cmd *cobra.Command, values map[string]string) error {
 	for _, key := range []string{"resources", "nodes"} {
 		if v := values[key]; v != "" && slices.Contains(strings.Split(v, ","), "") {
-			return usageError(cmd, "--%s has an empty word in %q: separate by one comma", key, v)
+			return command.UsageError(cmd, "--%s has an empty word in %q: separate by one comma", key, v)
 		}
 	}
 	return nil
@@ -131,26 +134,26 @@ func checkRule(cmd *cobra.Command, typ string, values map[string]string) error {
 		return err
 	}
 	if values["resources"] == "" {
-		return usageError(cmd, "%s needs --resources", cmd.CommandPath())
+		return command.UsageError(cmd, "%s needs --resources", cmd.CommandPath())
 	}
 	return checkLists(cmd, values)
 }
 
 func checkRuleType(cmd *cobra.Command, typ string) error {
 	if typ != "node-affinity" && typ != "resource-affinity" {
-		return usageError(cmd, "there is no rule type %q: use node-affinity or resource-affinity", typ)
+		return command.UsageError(cmd, "there is no rule type %q: use node-affinity or resource-affinity", typ)
 	}
 	return nil
 }
 
-func (m *Main) rulesSet() *cobra.Command {
+func rulesSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set RULE", Short: "Change a rule", Example: "  sauh ha rules set shop-near --nodes n1:2,n2:2\n  sauh ha rules set shop-near --disable=false",
-		Args: takes("RULE"),
+		Args: command.Args("RULE"),
 	}
-	set := entryFlags(cmd.Flags(), ruleSettings()...).changeable(cmd.Flags())
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-		e, err := set.edit(cmd)
+	set := command.SettingFlags(cmd.Flags(), ruleSettings()...).WithEditFlags(cmd.Flags())
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		e, err := set.Edit(cmd)
 		if err != nil {
 			return err
 		}
@@ -160,20 +163,20 @@ func (m *Main) rulesSet() *cobra.Command {
 		if err := c.SetRule(ctx, args[0], e); err != nil {
 			return err
 		}
-		m.say("rule %s changed", args[0])
+		env.Say("rule %s changed", args[0])
 		return nil
 	})
 	return cmd
 }
 
-func (m *Main) rulesRemove() *cobra.Command {
+func rulesRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove RULE", Short: "Delete a rule", Example: "  sauh ha rules remove shop-near", Args: takes("RULE"),
-		RunE: m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+		Use: "remove RULE", Short: "Delete a rule", Example: "  sauh ha rules remove shop-near", Args: command.Args("RULE"),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveRule(ctx, args[0]); err != nil {
 				return err
 			}
-			m.say("rule %s removed", args[0])
+			env.Say("rule %s removed", args[0])
 			return nil
 		}),
 	}

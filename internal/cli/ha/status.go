@@ -1,6 +1,7 @@
-package cli
+package ha
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -13,30 +14,32 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 )
 
-func (m *Main) haStatus() *cobra.Command {
+func haStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show nodes, protected guests, and how many node failures the cluster can take now",
 		Long:    "Alarms of the double-run detector come first. What each state means stands in docs/ha.md.",
-		Example: "  sauh ha status\n  sauh ha status --output json", Args: takes(),
+		Example: "  sauh ha status\n  sauh ha status --output json", Args: command.Args(),
 	}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		st, err := c.HAStatus(ctx)
 		if err != nil {
 			return err
 		}
-		return out.print(st, func(w io.Writer) { m.printHA(w, st) })
+		return out.Print(st, func(w io.Writer) { printHA(env, w, st) })
 	})
 	return cmd
 }
 
-func (m *Main) printHA(w io.Writer, st api.HAStatus) {
-	m.printAlarms(w, st.Alarms)
-	manager, quorate, armed := st.Manager, yesNo(st.Quorate), armedWords(st.Nodes)
+func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
+	PrintAlarms(env, w, st.Alarms)
+	manager, quorate, armed := st.Manager, output.YesNo(st.Quorate), armedWords(st.Nodes)
 	if manager == "" {
 		manager = "none"
 	}
@@ -45,9 +48,9 @@ func (m *Main) printHA(w io.Writer, st api.HAStatus) {
 		defer printMinority(w, st)
 	}
 	if st.Disarm != "" {
-		armed = "NO: the cluster is disarmed (" + m.disarmed(st.Disarm, st.Until) + "), and no guest is brought back"
+		armed = "NO: the cluster is disarmed (" + disarmed(env, st.Disarm, st.Until) + "), and no guest is brought back"
 	}
-	facts(w, "Manager", manager, "Quorate", quorate, "Armed", armed, "Failures", tolerance(st.Tolerance))
+	output.Fields(w, "Manager", manager, "Quorate", quorate, "Armed", armed, "Failures", tolerance(st.Tolerance))
 	for _, p := range st.Problems {
 		fmt.Fprintln(w, "Problem:   "+p.Text)
 	}
@@ -56,13 +59,13 @@ func (m *Main) printHA(w io.Writer, st api.HAStatus) {
 		if len(t.Failed) > 1 {
 			together = " together"
 		}
-		fmt.Fprintf(w, "If %s failed%s, these would not come back:\n", enumerate(t.Failed), together)
+		fmt.Fprintf(w, "If %s failed%s, these would not come back:\n", output.Enumerate(t.Failed), together)
 		for _, l := range t.Lost {
 			fmt.Fprintf(w, "  %s: %s\n", l.SID, l.Reason)
 		}
 	}
 	fmt.Fprintln(w)
-	m.printHANodes(w, st.Nodes)
+	printHANodes(env, w, st.Nodes)
 	fmt.Fprintln(w)
 	rows := [][]string{{"SID", "NODE", "REQUESTED", "STATUS", "REASON"}}
 	for _, r := range st.Services {
@@ -72,7 +75,7 @@ func (m *Main) printHA(w io.Writer, st api.HAStatus) {
 		}
 		rows = append(rows, []string{r.SID, r.Node, r.State, status, r.Reason})
 	}
-	table(w, rows...)
+	output.Table(w, rows...)
 }
 
 // printMinority says what a person needs to know and do where too few nodes hear of each other.
@@ -93,7 +96,7 @@ func printMinority(w io.Writer, st api.HAStatus) {
 		fmt.Fprintln(w, "Protected guests stand still here, or were ended, so that none runs twice. The others run on.")
 	}
 	fmt.Fprintln(w, "Nothing can be started, moved or changed.")
-	fmt.Fprintf(w, "Switch on %s, or mend the network between the nodes. The rest goes on by itself.\n", enumerate(silent))
+	fmt.Fprintf(w, "Switch on %s, or mend the network between the nodes. The rest goes on by itself.\n", output.Enumerate(silent))
 	if len(silent) >= needed {
 		fmt.Fprintf(w, "If they run, they are the majority and bring protected guests back: see 'sauh ha status' on %s.\n", silent[0])
 	}
@@ -110,27 +113,18 @@ func armedWords(nodes []api.HANodeStatus) string {
 	if len(not) == 0 {
 		return "yes"
 	}
-	return "yes, but NOT " + enumerate(not) + ": no guest of it is brought back"
+	return "yes, but NOT " + output.Enumerate(not) + ": no guest of it is brought back"
 }
 
-// enumerate joins words as a sentence does: "n1, n2 and n3".
-func enumerate(list []string) string {
-	if len(list) < 2 {
-		return strings.Join(list, "")
-	}
-	last := len(list) - 1
-	return strings.Join(list[:last], ", ") + " and " + list[last]
-}
-
-// printAlarms cannot be overlooked: first, framed, and in capitals.
-func (m *Main) printAlarms(w io.Writer, alarms []api.HAAlarm) {
+// PrintAlarms writes HA alarms in a frame and in capitals, so that they cannot be overlooked.
+func PrintAlarms(env *command.Env, w io.Writer, alarms []api.HAAlarm) {
 	if len(alarms) == 0 {
 		return
 	}
 	bar := strings.Repeat("!", 78)
 	fmt.Fprintln(w, bar)
 	for _, a := range alarms {
-		fmt.Fprintf(w, "!! ALARM %s (%s, SEEN BY %s): %s\n", strings.ToUpper(a.SID), m.clock(a.Unix),
+		fmt.Fprintf(w, "!! ALARM %s (%s, SEEN BY %s): %s\n", strings.ToUpper(a.SID), env.FormatTime(a.Unix),
 			strings.ToUpper(strings.Join(a.SeenBy, ", ")), strings.ToUpper(a.Text))
 		fmt.Fprintf(w, "!! when it runs once and its disks are checked: sauh ha acknowledge %s\n", a.SID)
 	}
@@ -138,11 +132,11 @@ func (m *Main) printAlarms(w io.Writer, alarms []api.HAAlarm) {
 	fmt.Fprintln(w)
 }
 
-func (m *Main) disarmed(mode string, until int64) string {
+func disarmed(env *command.Env, mode string, until int64) string {
 	if until == 0 {
 		return mode
 	}
-	return mode + " until " + m.clock(until)
+	return mode + " until " + env.FormatTime(until)
 }
 
 // tolerance is how many node failures the cluster can take, as a sentence.
@@ -154,7 +148,7 @@ func tolerance(t *api.HATolerance) string {
 	if !t.Exact {
 		least = "at least "
 	}
-	s := "the cluster can take " + least + plural(t.Nodes, "node failure") + " now"
+	s := "the cluster can take " + least + output.Plural(t.Nodes, "node failure") + " now"
 	if t.Quorum {
 		s += "; one more would take the majority"
 	}
@@ -168,7 +162,7 @@ func tolerance(t *api.HATolerance) string {
 	return s
 }
 
-func (m *Main) printHANodes(w io.Writer, nodes []api.HANodeStatus) {
+func printHANodes(env *command.Env, w io.Writer, nodes []api.HANodeStatus) {
 	measured := slices.ContainsFunc(nodes, func(n api.HANodeStatus) bool { return n.Load != nil })
 	rows := [][]string{{"NODE", "STATE", "EPOCH", "LAST HEARD", "PLACE", "FENCING"}}
 	if measured {
@@ -179,19 +173,19 @@ func (m *Main) printHANodes(w io.Writer, nodes []api.HANodeStatus) {
 		heard := (time.Duration(n.SilenceMS) * time.Millisecond).String() + " ago"
 		ways := "lease"
 		if len(n.Fencing) > 0 {
-			ways += " and " + plural(len(n.Fencing), "method")
+			ways += " and " + output.Plural(len(n.Fencing), "method")
 		}
 		methods = append(methods, n.Fencing...)
-		row := []string{n.Node, m.haNodeState(n), strconv.FormatUint(n.Epoch, 10), heard, strings.Trim(n.Site+"/"+n.Rack, "/"), ways}
+		row := []string{n.Node, haNodeState(env, n), strconv.FormatUint(n.Epoch, 10), heard, strings.Trim(n.Site+"/"+n.Rack, "/"), ways}
 		if measured {
 			row = append(row, haLoad(n.Load))
 		}
 		rows = append(rows, row)
 	}
-	table(w, rows...)
+	output.Table(w, rows...)
 	if len(methods) > 0 {
 		fmt.Fprintln(w)
-		m.printMethods(w, methods)
+		printMethods(env, w, methods)
 	}
 }
 
@@ -203,10 +197,10 @@ func haLoad(l *api.HALoad) string {
 	case !l.Measured:
 		return "not measured"
 	}
-	return fmt.Sprintf("%.2f of %s, %s of %s", l.CPU, plural(l.CPUs, "CPU"), units.FormatBytes(l.MemoryMiB<<20), units.FormatBytes(l.MaxMemoryMiB<<20))
+	return fmt.Sprintf("%.2f of %s, %s of %s", l.CPU, output.Plural(l.CPUs, "CPU"), units.FormatBytes(l.MemoryMiB<<20), units.FormatBytes(l.MaxMemoryMiB<<20))
 }
 
-func (m *Main) haNodeState(n api.HANodeStatus) string {
+func haNodeState(env *command.Env, n api.HANodeStatus) string {
 	parts := []string{n.State}
 	switch n.Mode {
 	case "":
@@ -216,7 +210,7 @@ func (m *Main) haNodeState(n api.HANodeStatus) string {
 		parts = append(parts, "ends in order ("+n.Mode+")")
 	}
 	if n.Disarm != "" {
-		parts = append(parts, "DISARMED ("+m.disarmed(n.Disarm, n.Until)+")")
+		parts = append(parts, "DISARMED ("+disarmed(env, n.Disarm, n.Until)+")")
 	}
 	if n.Quarantine != "" {
 		parts = append(parts, "quarantine")
@@ -227,12 +221,12 @@ func (m *Main) haNodeState(n api.HANodeStatus) string {
 	return strings.Join(parts, ", ")
 }
 
-func (m *Main) haAcknowledge() *cobra.Command {
+func haAcknowledge(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "acknowledge vm:VMID", Short: "End the alarms about a guest that ran twice, on every node that raised one",
 		Long:    "Do it when the guest runs once and its disks are checked. A guest that goes on running twice raises another alarm within seconds.",
-		Example: "  sauh ha acknowledge vm:100", Args: takes("vm:VMID"),
-		RunE: m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+		Example: "  sauh ha acknowledge vm:100", Args: command.Args("vm:VMID"),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			sid := args[0]
 			if !strings.Contains(sid, ":") {
 				sid = "vm:" + sid
@@ -253,7 +247,7 @@ func (m *Main) haAcknowledge() *cobra.Command {
 						return err
 					}
 				}
-				m.say("the alarm about %s is acknowledged on %s", sid, strings.Join(a.SeenBy, ", "))
+				env.Say("the alarm about %s is acknowledged on %s", sid, strings.Join(a.SeenBy, ", "))
 				return nil
 			}
 			return fmt.Errorf("there is no alarm about %s on the nodes that answer", sid)
@@ -261,23 +255,23 @@ func (m *Main) haAcknowledge() *cobra.Command {
 	}
 }
 
-func (m *Main) haExplain() *cobra.Command {
+func haExplain(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "explain vm:VMID", Short: "Say why a protected guest is where and as it is, and where it would go",
-		Example: "  sauh ha explain vm:100", Args: takes("vm:VMID"),
+		Example: "  sauh ha explain vm:100", Args: command.Args("vm:VMID"),
 	}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		e, err := c.HAExplain(ctx, args[0])
 		if err != nil {
 			return err
 		}
-		return out.print(e, func(w io.Writer) { m.printExplanation(w, e) })
+		return out.Print(e, func(w io.Writer) { printExplanation(env, w, e) })
 	})
 	return cmd
 }
 
-func (m *Main) printExplanation(w io.Writer, e api.HAExplanation) {
+func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 	status := e.Status
 	if status == "" {
 		status = "not looked at yet"
@@ -285,13 +279,13 @@ func (m *Main) printExplanation(w io.Writer, e api.HAExplanation) {
 	if e.Target != "" {
 		status += " to " + e.Target
 	}
-	facts(w, "Guest", e.SID, "Requested", e.State, "Status", status, "Node", e.Node, "Since", m.clock(e.Since), "Reason", e.Reason,
-		"May not start", e.Hold, "Guarded", yesNo(e.Protected), "Waiting command", e.Command, "Failed starts", number(e.Failures),
-		"Given up on", strings.Join(e.Tried, ", "), "Failed moves", number(e.MoveFailures), "Returns to", e.Away)
+	output.Fields(w, "Guest", e.SID, "Requested", e.State, "Status", status, "Node", e.Node, "Since", env.FormatTime(e.Since), "Reason", e.Reason,
+		"May not start", e.Hold, "Guarded", output.YesNo(e.Protected), "Waiting command", e.Command, "Failed starts", output.Number(e.Failures),
+		"Given up on", strings.Join(e.Tried, ", "), "Failed moves", output.Number(e.MoveFailures), "Returns to", e.Away)
 	for _, r := range e.Rules {
 		fmt.Fprintln(w, "Rule "+r)
 	}
-	fmt.Fprintf(w, "\nIf %s were lost now:\n", orWord(e.Node, "its node"))
+	fmt.Fprintf(w, "\nIf %s were lost now:\n", cmp.Or(e.Node, "its node"))
 	rows := [][]string{{"NODE", "VERDICT", "REASON"}}
 	for _, v := range e.Nodes {
 		word := "no"
@@ -303,41 +297,34 @@ func (m *Main) printExplanation(w io.Writer, e api.HAExplanation) {
 		}
 		rows = append(rows, []string{v.Node, word, v.Reason})
 	}
-	table(w, rows...)
+	output.Table(w, rows...)
 	if len(e.Log) == 0 {
 		return
 	}
 	fmt.Fprintln(w, "\nLast decisions:")
 	rows = [][]string{{"TIME", "BY", "STATUS", "NODE", "TO", "REASON"}}
 	for _, d := range e.Log {
-		rows = append(rows, []string{m.clock(d.Unix), d.By, d.State, d.Node, d.Target, d.Reason})
+		rows = append(rows, []string{env.FormatTime(d.Unix), d.By, d.State, d.Node, d.Target, d.Reason})
 	}
-	table(w, rows...)
+	output.Table(w, rows...)
 }
 
-func orWord(s, otherwise string) string {
-	if s == "" {
-		return otherwise
-	}
-	return s
-}
-
-func (m *Main) haWhatIf() *cobra.Command {
+func haWhatIf(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "what-if NODE[,NODE]", Short: "Plan the loss of nodes: who would go where, and who would not come back",
-		Long: "The planner is the one that would be used. Nothing is changed.", Example: "  sauh ha what-if n2\n  sauh ha what-if n2,n3", Args: takes("NODE"),
+		Long: "The planner is the one that would be used. Nothing is changed.", Example: "  sauh ha what-if n2\n  sauh ha what-if n2,n3", Args: command.Args("NODE"),
 	}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		nodes := strings.Split(args[0], ",")
 		if slices.Contains(nodes, "") {
-			return usageError(cmd, "%q has an empty name: write n2,n3", args[0])
+			return command.UsageError(cmd, "%q has an empty name: write n2,n3", args[0])
 		}
 		p, err := c.HAWhatIf(ctx, nodes)
 		if err != nil {
 			return err
 		}
-		return out.print(p, func(w io.Writer) { printPlan(w, p) })
+		return out.Print(p, func(w io.Writer) { printPlan(w, p) })
 	})
 	return cmd
 }
@@ -350,10 +337,10 @@ func printPlan(w io.Writer, p api.HAPlan) {
 		}
 	}
 	if len(p.Moves) == 0 {
-		fmt.Fprintf(w, "If %s were lost, no protected guest would have to be brought back.\n", enumerate(p.Lost))
+		fmt.Fprintf(w, "If %s were lost, no protected guest would have to be brought back.\n", output.Enumerate(p.Lost))
 	} else {
-		fmt.Fprintf(w, "If %s were lost, %s would come back and %s would not.\n", enumerate(p.Lost),
-			plural(len(p.Moves)-lost, "protected guest"), strconv.Itoa(lost))
+		fmt.Fprintf(w, "If %s were lost, %s would come back and %s would not.\n", output.Enumerate(p.Lost),
+			output.Plural(len(p.Moves)-lost, "protected guest"), strconv.Itoa(lost))
 	}
 	if !p.Quorate {
 		fmt.Fprintln(w, "THE NODES LEFT WOULD BE NO MAJORITY: nothing would be decided, and none would come back, until one returned.")
@@ -361,10 +348,10 @@ func printPlan(w io.Writer, p api.HAPlan) {
 	if len(p.Moves) > 0 {
 		rows := [][]string{{"SID", "FROM", "TO", "REASON"}}
 		for _, mv := range p.Moves {
-			rows = append(rows, []string{mv.SID, mv.From, orWord(mv.To, "NOWHERE"), mv.Reason})
+			rows = append(rows, []string{mv.SID, mv.From, cmp.Or(mv.To, "NOWHERE"), mv.Reason})
 		}
 		fmt.Fprintln(w)
-		table(w, rows...)
+		output.Table(w, rows...)
 	}
 	if len(p.Down) > 0 {
 		rows := [][]string{{"SID", "NODE", "WHY NOBODY WOULD START IT ELSEWHERE"}}
@@ -372,6 +359,6 @@ func printPlan(w io.Writer, p api.HAPlan) {
 			rows = append(rows, []string{d.SID, d.From, d.Reason})
 		}
 		fmt.Fprintln(w)
-		table(w, rows...)
+		output.Table(w, rows...)
 	}
 }

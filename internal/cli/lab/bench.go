@@ -1,4 +1,4 @@
-package cli
+package lab
 
 import (
 	"errors"
@@ -8,6 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/lab/demo"
 	"sauh.dev/sauh/internal/lab/report"
 )
@@ -15,21 +17,21 @@ import (
 // errBench means that a number is worse than its target.
 var errBench = errors.New("not every target was reached: the table says which")
 
-func (m *Main) benchCommand() *cobra.Command {
-	return group("bench", "Measure Sauh on this machine", "  sudo sauh bench migration\n  sudo sauh bench storage", m.benchMigration(), m.benchStorage())
+func benchCommand(env *command.Env) *cobra.Command {
+	return command.Group("bench", "Measure Sauh on this machine", "  sudo sauh bench migration\n  sudo sauh bench storage", benchMigration(env), benchStorage(env))
 }
 
-func (m *Main) benchMigration() *cobra.Command {
-	o := demo.BenchOptions{Options: demo.Options{Version: m.Version, Name: "bench"}}
+func benchMigration(env *command.Env) *cobra.Command {
+	o := demo.BenchOptions{Options: demo.Options{Version: env.Version, Name: "bench"}}
 	cmd := &cobra.Command{
 		Use:   "migration",
 		Short: "Measure live migration beside the same QEMU driven by bare QMP commands",
 		Long: "Build a machine room of three nodes on this machine and move guests in it, by Sauh and by hand in turns. It needs root, changes\n" +
 			"nothing outside of the room, and takes some 20 minutes; --only picks parts of it. The exit status is 1 if a target was missed.",
 		Example: "  sudo sauh bench migration\n  sudo sauh bench migration --only idle,dirty-50 --runs 7 --output json",
-		Args:    takes(),
+		Args:    command.Args(),
 	}
-	out := m.outputFlag(cmd)
+	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.GuestBinary == "" {
 			var err error
@@ -37,15 +39,15 @@ func (m *Main) benchMigration() *cobra.Command {
 				return err
 			}
 		}
-		o.Stdout = m.Stdout
-		if out.data() {
-			o.Stdout = m.Stderr
+		o.Stdout = env.Stdout
+		if out.Structured() {
+			o.Stdout = env.Stderr
 		}
 		r, err := demo.Bench(cmd.Context(), o)
 		if err != nil {
 			return err
 		}
-		if err := out.print(r, func(w io.Writer) { printBench(w, r) }); err != nil {
+		if err := out.Print(r, func(w io.Writer) { printBench(w, r) }); err != nil {
 			return err
 		}
 		if !r.Passed() {
@@ -81,7 +83,7 @@ func printBench(w io.Writer, r demo.BenchResult) {
 		rows = append(rows, []string{b.Workload, b.What, report.Value(b.Sauh, b.Unit), hand, ratio, b.Target, verdict})
 	}
 	fmt.Fprintln(w)
-	table(w, rows...)
+	output.Table(w, rows...)
 	for _, f := range r.Failures {
 		fmt.Fprintf(w, "\nfailed: %s\n  %s\n", f.Step, strings.ReplaceAll(f.Reason, "\n", "\n  "))
 	}
@@ -90,17 +92,17 @@ func printBench(w io.Writer, r demo.BenchResult) {
 // errStorages means that the comparison has holes.
 var errStorages = errors.New("not every storage could be measured to the end: the report says why")
 
-func (m *Main) benchStorage() *cobra.Command {
-	o := demo.StoragesOptions{Options: demo.Options{Version: m.Version, Name: "bench"}}
+func benchStorage(env *command.Env) *cobra.Command {
+	o := demo.StoragesOptions{Options: demo.Options{Version: env.Version, Name: "bench"}}
 	cmd := &cobra.Command{
 		Use:   "storage",
 		Short: "Compare storages by the same guest and the same work",
 		Long: "Build a machine room of three nodes on this machine, set each storage up in it, and have one guest work on each in turn. It needs root, changes\n" +
 			"nothing outside of the room, and takes some minutes; --only picks storages. The exit status is 1 if one could not be measured to the end.",
 		Example: "  sudo sauh bench storage\n  sudo sauh bench storage --only local,ceph --output json",
-		Args:    takes(),
+		Args:    command.Args(),
 	}
-	out := m.outputFlag(cmd)
+	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.GuestBinary == "" {
 			var err error
@@ -108,15 +110,15 @@ func (m *Main) benchStorage() *cobra.Command {
 				return err
 			}
 		}
-		o.Stdout = m.Stdout
-		if out.data() {
-			o.Stdout = m.Stderr
+		o.Stdout = env.Stdout
+		if out.Structured() {
+			o.Stdout = env.Stderr
 		}
 		r, err := demo.CompareStorages(cmd.Context(), o)
 		if err != nil {
 			return err
 		}
-		if err := out.print(r, func(w io.Writer) { printStorages(w, &r) }); err != nil {
+		if err := out.Print(r, func(w io.Writer) { printStorages(w, &r) }); err != nil {
 			return err
 		}
 		if len(r.Failures) > 0 {
@@ -146,7 +148,7 @@ func printStorages(w io.Writer, r *report.Comparison) {
 		rows = append(rows, row)
 	}
 	fmt.Fprintln(w)
-	table(w, rows...)
+	output.Table(w, rows...)
 	fmt.Fprintln(w)
 	for _, s := range r.Storages {
 		fmt.Fprintf(w, "%s: %s\n", s.Name, s.GoodFor)

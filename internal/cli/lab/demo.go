@@ -1,4 +1,4 @@
-package cli
+package lab
 
 import (
 	"errors"
@@ -6,12 +6,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab/demo"
 )
 
-// DemoCommand is `sauh lab demo`: the whole story in one command. version goes into the report.
-func DemoCommand(version model.Version) *cobra.Command {
+// demoCommand is `sauh lab demo`: the whole story in one command. version goes into the report.
+func demoCommand(version model.Version) *cobra.Command {
 	o := demo.Options{Version: version}
 	cmd := &cobra.Command{
 		Use:   "demo",
@@ -21,7 +22,7 @@ func DemoCommand(version model.Version) *cobra.Command {
 			"The exit status is 0 if quorum was 100 %, every migration's downtime was under 1 s, both recoveries took under\n" +
 			"2 minutes, no acknowledged write was lost, no stream broke and every step completed. Otherwise it is 1.",
 		Example: "  sudo sauh lab demo\n  sudo sauh lab demo --keep --out /tmp/demo",
-		Args:    takes(),
+		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.GuestBinary == "" {
 				var err error
@@ -49,7 +50,7 @@ func DemoCommand(version model.Version) *cobra.Command {
 // demoLaunch is what the demonstration runs in a node to start a guest by hand.
 func demoLaunch() *cobra.Command {
 	return &cobra.Command{
-		Use: "launch", Hidden: true, Args: takes(),
+		Use: "launch", Hidden: true, Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return demo.Launch(cmd.Context(), cmd.InOrStdin()) },
 	}
 }

@@ -1,4 +1,4 @@
-package cli
+package lab
 
 import (
 	"errors"
@@ -9,11 +9,12 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/lab/image"
 )
 
-// ImageCommand is `sauh lab image`: it builds the probe guest's disk image.
-func ImageCommand() *cobra.Command {
+// imageCommand is `sauh lab image`: it builds the probe guest's disk image.
+func imageCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "image", Short: "Build the disk image of the laboratory's probe guest"}
 	cmd.AddCommand(imageBuildCommand())
 	return cmd
@@ -27,10 +28,10 @@ func imageBuildCommand() *cobra.Command {
 		Short: "Build a raw disk image that boots the probe guest",
 		Long: "Build a raw disk image that boots Debian's cloud kernel with the probe guest as its init.\n" +
 			"With --ip the image gets that address; without it, it does not boot until it was given one.",
-		Args: takes(),
+		Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if out == "" {
-				return usageError(cmd, "%s needs --out FILE", cmd.CommandPath())
+				return command.UsageError(cmd, "%s needs --out FILE", cmd.CommandPath())
 			}
 			if _, err := os.Lstat(out); err == nil {
 				return fmt.Errorf("%s exists already: delete it, or write another --out", out)

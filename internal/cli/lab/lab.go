@@ -1,4 +1,6 @@
-package cli
+// Package lab implements the commands for testing and measuring: `sauh lab`, `sauh sim` and `sauh bench`.
+// It is the only command package that imports the lab and the simulator. Start reading at [Commands].
+package lab
 
 import (
 	"context"
@@ -12,11 +14,20 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/lab"
 )
 
-// LabCommand is `sauh lab`: the machine room on one Linux box.
-func LabCommand() *cobra.Command {
+// Commands returns the top-level commands for the lab, the simulator and the benchmarks.
+func Commands(env *command.Env) []*cobra.Command {
+	cmd := labCommand()
+	cmd.AddCommand(imageCommand(), probeCommand(), demoCommand(env.Version))
+	return []*cobra.Command{cmd, simCommand(env), benchCommand(env)}
+}
+
+// labCommand is `sauh lab`: the machine room on one Linux box.
+func labCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "lab",
 		Short: "A machine room on one Linux box: nodes, switches, power, watchdogs",
@@ -35,10 +46,10 @@ func labUp(name *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "up",
 		Short: "Build the room and boot its nodes",
-		Args:  takes(),
+		Args:  command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if config.Nodes < 1 {
-				return usageError(cmd, "--nodes is at least 1, not %d", config.Nodes)
+				return command.UsageError(cmd, "--nodes is at least 1, not %d", config.Nodes)
 			}
 			config.Name = *name
 			for _, s := range units {
@@ -68,7 +79,7 @@ func labDown(name *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "down",
 		Short: "Remove the room and everything in it, also after a crash",
-		Args:  takes(),
+		Args:  command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			removed, err := lab.Down(cmd.Context(), *name, keep)
 			for _, what := range removed {
@@ -85,13 +96,13 @@ func labDown(name *string) *cobra.Command {
 }
 
 func labStatus(name *string) *cobra.Command {
-	var output string
+	var format string
 	cmd := &cobra.Command{
 		Use:   "status",
 		Short: "Show nodes, power, links and partitions",
-		Args:  takes(),
+		Args:  command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := checkOutput(cmd, output); err != nil {
+			if err := command.CheckOutput(cmd, format); err != nil {
 				return err
 			}
 			r, err := lab.Open(cmd.Context(), *name)
@@ -102,13 +113,13 @@ func labStatus(name *string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if output != "table" {
-				return writeData(cmd.OutOrStdout(), output, st)
+			if format != "table" {
+				return output.Encode(cmd.OutOrStdout(), format, st)
 			}
 			return printRoom(cmd.OutOrStdout(), st)
 		},
 	}
-	cmd.Flags().StringVarP(&output, "output", "o", "table", "how to print: table, json or yaml")
+	cmd.Flags().StringVarP(&format, "output", "o", "table", "how to print: table, json or yaml")
 	return cmd
 }
 
@@ -159,7 +170,7 @@ func labExec(name *string) *cobra.Command {
 				argv = argv[1:]
 			}
 			if len(argv) == 0 {
-				return usageError(cmd, "%s needs NODE and COMMAND", cmd.CommandPath())
+				return command.UsageError(cmd, "%s needs NODE and COMMAND", cmd.CommandPath())
 			}
 			r, err := lab.Open(cmd.Context(), *name)
 			if err != nil {
@@ -187,7 +198,7 @@ func labPower(name *string) *cobra.Command {
 	return &cobra.Command{
 		Use:       "power NODE on|off|cycle|reset|shutdown|reboot",
 		Short:     "Switch a node's power",
-		Args:      takes("NODE", strings.Join(actions, "|")),
+		Args:      command.Args("NODE", strings.Join(actions, "|")),
 		ValidArgs: actions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !slices.Contains(actions, args[1]) {
@@ -225,7 +236,7 @@ func labLink(name *string) *cobra.Command {
 	return &cobra.Command{
 		Use:   "link NODE mgmt|cluster|all up|down",
 		Short: "Plug a node's cables in or out at the switch",
-		Args:  takes("NODE", "mgmt|cluster|all", "up|down"),
+		Args:  command.Args("NODE", "mgmt|cluster|all", "up|down"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			network, err := lab.ParseNetwork(args[1])
 			if err != nil {
@@ -257,10 +268,10 @@ func labBMC(name *string) *cobra.Command {
 			"cabled to the next node; dead: it has no power; tied: it loses its power with the node; late: each answer takes\n" +
 			"3 s; early: it says off 1 s before it is.",
 		Example: "  sauh lab bmc\n  sauh lab bmc n2 hang\n  sauh lab bmc config --type ipmi",
-		Args:    takesOptional(0, "NODE", "FAULT"),
+		Args:    command.OptionalArgs(0, "NODE", "FAULT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(types) > 0 && (len(args) != 1 || args[0] != "config") {
-				return usageError(cmd, "--type is for config alone")
+				return command.UsageError(cmd, "--type is for config alone")
 			}
 			if len(args) == 1 && args[0] != "config" {
 				return fmt.Errorf("%s: name a fault too, such as `sauh lab bmc %s hang`", args[0], args[0])
@@ -331,10 +342,10 @@ func labPartition(name *string) *cobra.Command {
 			}
 			heal := len(args) > 0 && args[0] == "heal"
 			if heal && len(args) > 1 {
-				return usageError(cmd, "heal ends all partitions and takes no argument, not %q", args[1])
+				return command.UsageError(cmd, "heal ends all partitions and takes no argument, not %q", args[1])
 			}
 			if !heal && len(args) < 2 {
-				return usageError(cmd, "%s needs two groups of nodes, such as n1 n2,n3, or heal", cmd.CommandPath())
+				return command.UsageError(cmd, "%s needs two groups of nodes, such as n1 n2,n3, or heal", cmd.CommandPath())
 			}
 			if !heal {
 				p.Groups = parseGroups(args)

@@ -1,4 +1,4 @@
-package cli
+package lab
 
 import (
 	"context"
@@ -13,12 +13,13 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/lab/probe"
 )
 
-// ProbeCommand is `sauh lab probe`: one program for each thing that is
+// probeCommand is `sauh lab probe`: one program for each thing that is
 // measured at a probe guest. Each writes JSON lines until it gets SIGTERM or SIGINT, then a summary.
-func ProbeCommand() *cobra.Command {
+func probeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "probe", Short: "Measure a probe guest from outside"}
 	cmd.AddCommand(probeEcho(), probeStream(), probeDownload(), probeLedger(), probeVerify(), probeDirty(), probeDisk())
 	return cmd
@@ -48,7 +49,7 @@ func runProbe[S any, P prober[S]](cmd *cobra.Command, out string, prepare func(i
 
 // probeFlags adds the flags that all probes have.
 func probeFlags(cmd *cobra.Command, target, out *string) *cobra.Command {
-	cmd.Args = takes()
+	cmd.Args = command.Args()
 	cmd.Flags().StringVar(target, "target", "", "the guest's address, with a port if it is not the usual one")
 	cmd.Flags().StringVar(out, "out", "", "file for the JSON lines (default: standard output)")
 	_ = cmd.MarkFlagRequired("target") // the flag exists
@@ -156,7 +157,7 @@ func probeDirty() *cobra.Command {
 	var target string
 	var rate, size int
 	cmd := &cobra.Command{
-		Use: "dirty", Short: "Have a guest write to its memory without end", Args: takes(),
+		Use: "dirty", Short: "Have a guest write to its memory without end", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return probe.Dirty(cmd.Context(), target, rate, size) },
 	}
 	f := cmd.Flags()
@@ -170,7 +171,7 @@ func probeDirty() *cobra.Command {
 func probeDisk() *cobra.Command {
 	var target string
 	cmd := &cobra.Command{
-		Use: "disk", Short: "Have a guest measure its disk, which costs it its ledger", Args: takes(),
+		Use: "disk", Short: "Have a guest measure its disk, which costs it its ledger", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := probe.Disk(cmd.Context(), target)
 			if err != nil {

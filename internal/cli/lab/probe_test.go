@@ -1,4 +1,4 @@
-package cli
+package lab
 
 import (
 	"bytes"
@@ -45,7 +45,7 @@ func TestAProbeWritesItsFileUntilItIsStopped(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 	}()
-	if _, err := execute(ctx, ProbeCommand(), "echo", "--target", conn.LocalAddr().String(), "--out", file, "--timeout", "10ms"); err != nil {
+	if _, err := execute(ctx, probeCommand(), "echo", "--target", conn.LocalAddr().String(), "--out", file, "--timeout", "10ms"); err != nil {
 		t.Fatal(err)
 	}
 	text, err := os.ReadFile(file)
@@ -69,14 +69,14 @@ func TestBadFlagsOfProbesAndImagesSayWhatToDo(t *testing.T) {
 		args []string
 		want string
 	}{
-		"no target":     {ProbeCommand(), []string{"echo"}, "target"},
-		"no history":    {ProbeCommand(), []string{"verify", "--target", "127.0.0.1"}, "requires at least 1 arg"},
-		"lost history":  {ProbeCommand(), []string{"verify", "--target", "127.0.0.1", dir + "/none"}, "none"},
-		"no image file": {ImageCommand(), []string{"build"}, "out"},
-		"no guest":      {ImageCommand(), []string{"build", "--out", dir + "/x"}, "go build ./cmd/sauh-guest"},
-		"bad address":   {ImageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1"}, "such as 10.10.1.100/24"},
-		"bad gateway":   {ImageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--gateway", "x"}, "--gateway x"},
-		"bad host name": {ImageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--hostname", "A B"}, "lower-case"},
+		"no target":     {probeCommand(), []string{"echo"}, "target"},
+		"no history":    {probeCommand(), []string{"verify", "--target", "127.0.0.1"}, "requires at least 1 arg"},
+		"lost history":  {probeCommand(), []string{"verify", "--target", "127.0.0.1", dir + "/none"}, "none"},
+		"no image file": {imageCommand(), []string{"build"}, "out"},
+		"no guest":      {imageCommand(), []string{"build", "--out", dir + "/x"}, "go build ./cmd/sauh-guest"},
+		"bad address":   {imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1"}, "such as 10.10.1.100/24"},
+		"bad gateway":   {imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--gateway", "x"}, "--gateway x"},
+		"bad host name": {imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--hostname", "A B"}, "lower-case"},
 	} {
 		if _, err := execute(t.Context(), c.cmd, c.args...); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)

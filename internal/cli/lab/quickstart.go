@@ -1,10 +1,11 @@
-package cli
+package lab
 
 import (
 	"os"
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/lab/quickstart"
 )
 
@@ -19,13 +20,13 @@ func labQuickstart(name *string) *cobra.Command {
 			"the nodes, clears injected faults and prints the login again. It never deletes guests or disks.\n" +
 			"'sauh lab down' removes everything.",
 		Example: "  sudo sauh lab quickstart\n  sudo sauh lab quickstart --storage ceph --port 9006",
-		Args:    takes(),
+		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if cmd.Flags().Changed("port") && (o.Port < 1 || o.Port > 65533) {
-				return usageError(cmd, "--port is the first of three ports, from 1 to 65533, not %d", o.Port)
+				return command.UsageError(cmd, "--port is the first of three ports, from 1 to 65533, not %d", o.Port)
 			}
 			if err := quickstart.CheckStorage(o.Storage); err != nil {
-				return usageError(cmd, "%v", err)
+				return command.UsageError(cmd, "%v", err)
 			}
 			if o.GuestBinary == "" {
 				if o.GuestBinary, err = besideProgram("sauh-guest"); err != nil {

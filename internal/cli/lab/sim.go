@@ -1,4 +1,4 @@
-package cli
+package lab
 
 import (
 	"context"
@@ -14,16 +14,18 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/sim"
 )
 
 // simCommand simulates clusters: no agent is asked.
-func (m *Main) simCommand() *cobra.Command {
-	o := simOptions{m: m}
+func simCommand(env *command.Env) *cobra.Command {
+	o := simOptions{env: env}
 	cmd := &cobra.Command{
 		Use: "sim", Short: "Live simulated clusters with faults, and check that no disk ever has two writers",
 		Example: "  sauh sim --seeds 1000\n  sauh sim --seed 42 --trace\n  sauh sim --seconds 3600\n  sauh sim scenarios FILE.json",
-		Args:    takes(),
+		Args:    command.Args(),
 	}
 	f := cmd.Flags()
 	f.IntVar(&o.seeds, "seeds", 1000, "how many lives, each with a seed of its own")
@@ -35,7 +37,7 @@ func (m *Main) simCommand() *cobra.Command {
 	f.BoolVar(&o.shrink, "shrink", true, "shrink the first broken life to the fewest faults")
 	f.StringVar(&o.mutation, "mutation", "", "plant this bug; 'sauh sim mutations' lists them")
 	f.IntVar(&o.workers, "workers", 2, "how many lives at a time")
-	out := m.outputFlag(cmd)
+	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		o.out = out
 		if err := o.check(cmd); err != nil {
@@ -46,13 +48,13 @@ func (m *Main) simCommand() *cobra.Command {
 		}
 		return o.many(cmd.Context())
 	}
-	cmd.AddCommand(m.simScenarios(), m.simMutations())
+	cmd.AddCommand(simScenarios(env), simMutations(env))
 	return cmd
 }
 
 type simOptions struct {
-	m              *Main
-	out            *output
+	env            *command.Env
+	out            *command.Printer
 	seeds, seconds int
 	first          uint64
 	seed           int64
@@ -69,25 +71,25 @@ func (o *simOptions) check(cmd *cobra.Command) error {
 		value, min int64
 	}{{"seed", o.seed, 0}, {"seeds", int64(o.seeds), 1}, {"seconds", int64(o.seconds), 1}, {"workers", int64(o.workers), 1}} {
 		if given(f.name) && f.value < f.min {
-			return usageError(cmd, "--%s is at least %d, not %d", f.name, f.min, f.value)
+			return command.UsageError(cmd, "--%s is at least %d, not %d", f.name, f.min, f.value)
 		}
 	}
 	one, many := []string{"faults", "trace"}, []string{"seeds", "seconds", "first"}
 	for _, f := range one {
 		if given(f) && !given("seed") {
-			return usageError(cmd, "--%s is about one life: give --seed too", f)
+			return command.UsageError(cmd, "--%s is about one life: give --seed too", f)
 		}
 	}
 	for _, f := range many {
 		if given(f) && given("seed") {
-			return usageError(cmd, "--seed is one life: leave out --%s", f)
+			return command.UsageError(cmd, "--seed is one life: leave out --%s", f)
 		}
 	}
 	switch {
-	case o.trace && o.out.data():
-		return usageError(cmd, "--trace is for people: leave out one of --trace and --output")
+	case o.trace && o.out.Structured():
+		return command.UsageError(cmd, "--trace is for people: leave out one of --trace and --output")
 	case o.mutation != "" && !sim.KnownMutation(o.mutation):
-		return usageError(cmd, "there is no planted bug %q: 'sauh sim mutations' lists them", o.mutation)
+		return command.UsageError(cmd, "there is no planted bug %q: 'sauh sim mutations' lists them", o.mutation)
 	}
 	return nil
 }
@@ -101,7 +103,7 @@ func (o *simOptions) faults(cmd *cobra.Command, plan sim.Plan) ([]sim.Fault, err
 	for _, s := range strings.Split(o.keep, ",") {
 		i, err := strconv.Atoi(s)
 		if err != nil || i < 0 || i >= len(plan.Faults) {
-			return nil, usageError(cmd, "seed %d has no fault %q: it has %d, counted from 0; none is for no fault", o.seed, s, len(plan.Faults))
+			return nil, command.UsageError(cmd, "seed %d has no fault %q: it has %d, counted from 0; none is for no fault", o.seed, s, len(plan.Faults))
 		}
 		out = append(out, plan.Faults[i])
 	}
@@ -119,10 +121,10 @@ func (o *simOptions) one(cmd *cobra.Command) error {
 		opts.Given = true
 	}
 	if o.trace {
-		opts.Trace = o.m.Stdout
+		opts.Trace = o.env.Stdout
 	}
 	r := sim.Run(opts)
-	if err := o.out.print(r, func(w io.Writer) { printLife(w, r) }); err != nil {
+	if err := o.out.Print(r, func(w io.Writer) { printLife(w, r) }); err != nil {
 		return err
 	}
 	if r.Violation == nil {
@@ -134,7 +136,7 @@ func (o *simOptions) one(cmd *cobra.Command) error {
 
 // shrunk prints the fewest faults with which the same rule breaks.
 func (o *simOptions) shrunk(opts sim.Options, r sim.Result) {
-	if !o.shrink || o.out.data() {
+	if !o.shrink || o.out.Structured() {
 		return
 	}
 	s := sim.Shrink(opts, r)
@@ -146,11 +148,11 @@ func (o *simOptions) shrunk(opts sim.Options, r sim.Result) {
 	if len(keep) == 0 {
 		keep = []string{"none"}
 	}
-	command := fmt.Sprintf("sauh sim --seed %d --faults %s --trace", r.Seed, strings.Join(keep, ","))
+	replay := fmt.Sprintf("sauh sim --seed %d --faults %s --trace", r.Seed, strings.Join(keep, ","))
 	if o.mutation != "" {
-		command += " --mutation " + o.mutation
+		replay += " --mutation " + o.mutation
 	}
-	o.m.say("shrunk to %d of %d faults: %s\n  %s", len(s.Plan.Faults), len(r.Plan.Faults), command, s.Violation)
+	o.env.Say("shrunk to %d of %d faults: %s\n  %s", len(s.Plan.Faults), len(r.Plan.Faults), replay, s.Violation)
 }
 
 func printLife(w io.Writer, r sim.Result) {
@@ -161,8 +163,8 @@ func printLife(w io.Writer, r sim.Result) {
 	if r.Violation != nil {
 		verdict = r.Violation.String()
 	}
-	facts(w, "Seed", strconv.FormatUint(r.Seed, 10), "Events", number(r.Events), "Nodes cut off", number(r.Cuts),
-		"Guests moved", number(r.Moves), "Machines reset", number(r.Resets), "Verdict", verdict)
+	output.Fields(w, "Seed", strconv.FormatUint(r.Seed, 10), "Events", output.Number(r.Events), "Nodes cut off", output.Number(r.Cuts),
+		"Guests moved", output.Number(r.Moves), "Machines reset", output.Number(r.Resets), "Verdict", verdict)
 }
 
 // many lives many lives.
@@ -174,8 +176,8 @@ func (o *simOptions) many(ctx context.Context) error {
 		ctx, cancel = context.WithTimeout(ctx, time.Duration(o.seconds)*time.Second)
 		defer cancel()
 	}
-	sum := sim.Many{First: o.first, Seeds: seeds, Workers: o.workers, Mutation: o.mutation, Now: o.m.Now}.Live(ctx)
-	if err := o.out.print(sum, func(w io.Writer) { printLives(w, sum) }); err != nil {
+	sum := sim.Many{First: o.first, Seeds: seeds, Workers: o.workers, Mutation: o.mutation, Now: o.env.Now}.Live(ctx)
+	if err := o.out.Print(sum, func(w io.Writer) { printLives(w, sum) }); err != nil {
 		return err
 	}
 	if len(sum.Broken) == 0 {
@@ -187,15 +189,15 @@ func (o *simOptions) many(ctx context.Context) error {
 }
 
 func printLives(w io.Writer, s sim.Summary) {
-	facts(w, "Lives", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.LivesPerSecond), "Simulated", fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
-		"Faults", number(s.Faults), "Nodes cut off", number(s.Cuts), "Nodes shot", number(s.Shots), "Machines reset", number(s.Resets),
-		"Guests moved", number(s.Moves), "Late writes", number(s.LateWrites), "Broken lives", strconv.Itoa(len(s.Broken)))
+	output.Fields(w, "Lives", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.LivesPerSecond), "Simulated", fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
+		"Faults", output.Number(s.Faults), "Nodes cut off", output.Number(s.Cuts), "Nodes shot", output.Number(s.Shots), "Machines reset", output.Number(s.Resets),
+		"Guests moved", output.Number(s.Moves), "Late writes", output.Number(s.LateWrites), "Broken lives", strconv.Itoa(len(s.Broken)))
 	rows := [][]string{{"FAULT", "INJECTED"}}
 	for _, k := range slices.Sorted(maps.Keys(s.Injected)) {
 		rows = append(rows, []string{string(k), strconv.Itoa(s.Injected[k])})
 	}
 	fmt.Fprintln(w)
-	table(w, rows...)
+	output.Table(w, rows...)
 	for i, r := range s.Broken {
 		if i == 20 {
 			fmt.Fprintf(w, "… and %d more\n", len(s.Broken)-i)
@@ -206,21 +208,21 @@ func printLives(w io.Writer, s sim.Summary) {
 }
 
 // simScenarios runs the scenarios of a file.
-func (m *Main) simScenarios() *cobra.Command {
+func simScenarios(env *command.Env) *cobra.Command {
 	only, trace := "", false
 	cmd := &cobra.Command{
 		Use: "scenarios FILE", Short: "Run the scenarios of a file and compare their outcomes", Example: "  sauh sim scenarios ha-scenarios.json --only test-basic1",
-		Args: takes("a file of scenarios"),
+		Args: command.Args("a file of scenarios"),
 	}
 	cmd.Flags().StringVar(&only, "only", "", "run this one alone")
 	cmd.Flags().BoolVar(&trace, "trace", false, "with --only: print all that happens")
-	out := m.outputFlag(cmd)
+	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
 		case trace && only == "":
-			return usageError(cmd, "--trace is about one scenario: give --only too")
-		case trace && out.data():
-			return usageError(cmd, "--trace is for people: leave out one of --trace and --output")
+			return command.UsageError(cmd, "--trace is about one scenario: give --only too")
+		case trace && out.Structured():
+			return command.UsageError(cmd, "--trace is for people: leave out one of --trace and --output")
 		}
 		file, err := os.Open(args[0])
 		if err != nil {
@@ -239,7 +241,7 @@ func (m *Main) simScenarios() *cobra.Command {
 			}
 			var w io.Writer
 			if trace {
-				w = m.Stdout
+				w = env.Stdout
 			}
 			v := sim.RunScenario(&all[i], w)
 			if !v.OK {
@@ -253,7 +255,7 @@ func (m *Main) simScenarios() *cobra.Command {
 		case len(verdicts) == 0:
 			return fmt.Errorf("%s has no scenario %q", args[0], only)
 		}
-		if err := out.print(verdicts, func(w io.Writer) { printVerdicts(w, verdicts) }); err != nil {
+		if err := out.Print(verdicts, func(w io.Writer) { printVerdicts(w, verdicts) }); err != nil {
 			return err
 		}
 		if bad > 0 {
@@ -282,28 +284,28 @@ func printVerdicts(w io.Writer, verdicts []sim.Verdict) {
 }
 
 // simMutations lists the planted bugs.
-func (m *Main) simMutations() *cobra.Command {
+func simMutations(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "mutations", Short: "List the bugs that can be planted to try the simulator, or plant each and find it",
-		Example: "  sauh sim mutations --find", Args: takes(),
+		Example: "  sauh sim mutations --find", Args: command.Args(),
 	}
 	find, seeds := false, 10_000
 	cmd.Flags().BoolVar(&find, "find", false, "plant each and live until a life finds it")
 	cmd.Flags().IntVar(&seeds, "seeds", seeds, "with --find: how many lives at most")
-	out := m.outputFlag(cmd)
+	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case cmd.Flags().Changed("seeds") && !find:
-			return usageError(cmd, "--seeds is about --find: give that too")
+			return command.UsageError(cmd, "--seeds is about --find: give that too")
 		case seeds < 1:
-			return usageError(cmd, "--seeds is at least 1, not %d", seeds)
+			return command.UsageError(cmd, "--seeds is at least 1, not %d", seeds)
 		}
 		all := sim.Mutations()
 		var missed error
 		if find {
 			missed = findMutations(cmd.Context(), all, seeds)
 		}
-		return errors.Join(out.print(all, func(w io.Writer) {
+		return errors.Join(out.Print(all, func(w io.Writer) {
 			rows := [][]string{{"NAME", "FOUND BY SEED", "RULE", "WHAT IT DOES"}}
 			for _, mu := range all {
 				seed := strconv.FormatUint(mu.Seed, 10)
@@ -312,7 +314,7 @@ func (m *Main) simMutations() *cobra.Command {
 				}
 				rows = append(rows, []string{mu.Name, seed, string(mu.Rule), mu.What})
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		}), missed)
 	}
 	return cmd

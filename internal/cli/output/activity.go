@@ -1,19 +1,17 @@
-package cli
+package output
 
 import (
 	"fmt"
 	"io"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// activity shows a person at a terminal what a task does while he waits for it, as one line that is gone when the task has ended: how far a copy
-// is, or else what the task's log said last.
-type activity struct {
+// Activity shows what a task is doing on one terminal line: the progress of a copy, or the last line of the task log.
+// The zero value shows nothing.
+type Activity struct {
 	w     io.Writer // nil if nobody looks
 	width int       // columns
 	what  string
@@ -21,33 +19,24 @@ type activity struct {
 	shown bool
 }
 
-// newActivity shows nothing unless standard error is a terminal.
-func (m *Main) newActivity(what string) *activity {
-	fd, tty := terminal(m.Stderr)
+// NewActivity returns an activity line for the task that what describes. It shows nothing unless w is a terminal.
+func NewActivity(w io.Writer, what string) *Activity {
+	fd, tty := Terminal(w)
 	if !tty {
-		return &activity{}
+		return &Activity{}
 	}
-	return &activity{w: m.Stderr, width: columns(fd), what: what}
+	return &Activity{w: w, width: Columns(fd), what: what}
 }
 
-// columns is how wide a terminal is; 80 if it does not know.
-func columns(fd int) int {
-	size, err := unix.IoctlGetWinsize(fd, unix.TIOCGWINSZ)
-	if err != nil || size.Col == 0 {
-		return 80
-	}
-	return int(size.Col)
-}
-
-// said takes a line of the task's log, which begins with a date and a time.
-func (a *activity) said(line string) {
+// Log shows a line of the task log, which begins with a date and a time.
+func (a *Activity) Log(line string) {
 	if words := strings.SplitN(line, " ", 3); len(words) == 3 && words[0] != "TASK" && a.copy == "" {
 		a.show(a.what + ": " + words[2])
 	}
 }
 
-// copied takes how far a copy is.
-func (a *activity) copied(p model.MigrationProgress) {
+// Progress shows the progress of a copy.
+func (a *Activity) Progress(p model.MigrationProgress) {
 	if a.copy = bar(p.TransferredBytes, p.TotalBytes); a.copy != "" {
 		a.show(a.what + "  " + a.copy)
 	}
@@ -69,18 +58,36 @@ func bar(done, total int64) string {
 	return fmt.Sprintf("[%s%s] %3d %%  %s of %s", strings.Repeat("#", full), strings.Repeat("-", length-full), 100*min(done, total)/total, units.FormatBytes(done), units.FormatBytes(total))
 }
 
-func (a *activity) show(text string) {
+func (a *Activity) show(text string) {
 	if a.w == nil {
 		return
 	}
-	fmt.Fprint(a.w, rewritten(text, a.width))
+	fmt.Fprint(a.w, RewriteLine(text, a.width))
 	a.shown = true
 }
 
-// clear takes the line away, for others to write there.
-func (a *activity) clear() {
+// Clear erases the line so that other output can follow.
+func (a *Activity) Clear() {
 	if a.shown {
-		fmt.Fprint(a.w, "\r"+eraseRest)
+		fmt.Fprint(a.w, "\r"+EraseRest)
 	}
 	a.shown = false
+}
+
+// ProgressLine describes the progress of a migration or a copy in one line.
+func ProgressLine(p model.MigrationProgress) string {
+	if p.Phase == "copy" && p.Round == 0 { // of a disk or a file, and no migration
+		return bar(p.TransferredBytes, p.TotalBytes)
+	}
+	s := p.Phase
+	if p.Round > 0 {
+		s += fmt.Sprintf(", round %d", p.Round)
+	}
+	if p.TotalBytes > 0 || p.TransferredBytes > 0 {
+		s += fmt.Sprintf(": transferred %s, remaining %s", units.FormatBytes(p.TransferredBytes), units.FormatBytes(p.RemainingBytes))
+	}
+	if p.Round > 0 { // the rest is of the memory
+		s += fmt.Sprintf(", dirty rate %s/s, expected downtime %s", units.FormatBytes(p.DirtyBytesPerSec), Milliseconds(p.ExpectedDowntimeMS))
+	}
+	return s
 }

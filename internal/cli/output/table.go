@@ -1,29 +1,30 @@
-package cli
+package output
 
 import (
+	"fmt"
 	"io"
 	"slices"
 	"strings"
 	"unicode/utf8"
 )
 
-// screen is a terminal that shows colours.
-type screen struct{ io.Writer }
+// Screen marks a writer as a terminal that shows colors.
+type Screen struct{ io.Writer }
 
-// Fd is the terminal's, for [terminal].
-func (s screen) Fd() uintptr {
+// Fd returns the file descriptor of the underlying terminal, for [Terminal].
+func (s Screen) Fd() uintptr {
 	if f, ok := s.Writer.(interface{ Fd() uintptr }); ok {
 		return f.Fd()
 	}
 	return ^uintptr(0)
 }
 
-// coloured returns w as a screen if it is one, and the person wants colours (no-color.org).
-func (m *Main) coloured(w io.Writer) io.Writer {
-	if _, tty := terminal(w); !tty || m.Getenv("NO_COLOR") != "" || m.Getenv("TERM") == "dumb" {
+// Colored returns w as a [Screen] if it is a terminal and the user has not disabled colors (no-color.org).
+func Colored(w io.Writer, getenv func(string) string) io.Writer {
+	if _, tty := Terminal(w); !tty || getenv("NO_COLOR") != "" || getenv("TERM") == "dumb" {
 		return w
 	}
-	return screen{w}
+	return Screen{w}
 }
 
 // colour is the number of a terminal's colour, 0 for that of all text.
@@ -37,7 +38,7 @@ const (
 
 // paint colours text on a screen, and leaves it as it is elsewhere.
 func paint(w io.Writer, c colour, text string) string {
-	if _, ok := w.(screen); !ok || c == "" {
+	if _, ok := w.(Screen); !ok || c == "" {
 		return text
 	}
 	return "\x1b[" + string(c) + "m" + text + "\x1b[0m"
@@ -71,13 +72,14 @@ func isState(name string) bool {
 	return slices.Contains([]string{"STATUS", "STATE", "Status", "State", "QEMU", "Quorate", "Armed", "Health"}, name)
 }
 
-// table writes rows in columns; the first row is the header. An empty cell prints as "-". On a screen states have colours.
-func table(w io.Writer, rows ...[]string) {
+// Table writes rows in columns; the first row is the header. An empty cell prints as "-". On a [Screen], states are
+// colored.
+func Table(w io.Writer, rows ...[]string) {
 	var widths []int
 	lines := make([][]string, len(rows))
 	for y, r := range rows {
 		for x, c := range r {
-			if c = oneLine(c); c == "" {
+			if c = OneLine(c); c == "" {
 				c = "-"
 			}
 			lines[y] = append(lines[y], c)
@@ -104,8 +106,8 @@ func table(w io.Writer, rows ...[]string) {
 	_, _ = io.WriteString(w, b.String()) // standard output that is gone has nobody to tell
 }
 
-// facts writes "name: value" lines in two columns; pairs with an empty value are left out.
-func facts(w io.Writer, pairs ...string) {
+// Fields writes "name: value" lines in two columns. It omits pairs with an empty value.
+func Fields(w io.Writer, pairs ...string) {
 	width := 0
 	for i := 0; i+1 < len(pairs); i += 2 {
 		if pairs[i+1] != "" {
@@ -114,7 +116,7 @@ func facts(w io.Writer, pairs ...string) {
 	}
 	var b strings.Builder
 	for i := 0; i+1 < len(pairs); i += 2 {
-		name, value := pairs[i], plain(pairs[i+1])
+		name, value := pairs[i], Escape(pairs[i+1])
 		if value == "" {
 			continue
 		}
@@ -124,4 +126,17 @@ func facts(w io.Writer, pairs ...string) {
 		b.WriteString(name + ":" + strings.Repeat(" ", width-utf8.RuneCountInString(name)+2) + value + "\n")
 	}
 	_, _ = io.WriteString(w, b.String())
+}
+
+// Section writes a section of a configuration file: its header, then its keys in sorted order.
+func Section(w io.Writer, head string, values map[string]string) {
+	fmt.Fprintln(w, head)
+	keys := make([]string, 0, len(values))
+	for k := range values {
+		keys = append(keys, k)
+	}
+	slices.Sort(keys)
+	for _, k := range keys {
+		fmt.Fprintln(w, strings.TrimRight("\t"+k+" "+OneLine(values[k]), " "))
+	}
 }

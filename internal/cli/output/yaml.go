@@ -1,4 +1,4 @@
-package cli
+package output
 
 import (
 	"bytes"
@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// writeYAML writes v as it would stand in JSON, in YAML: the same keys in the same order. Whatever is not plainly a word stands in quotes, in which JSON is YAML.
-func writeYAML(w io.Writer, v any) error {
+// YAML writes v as it would stand in JSON, in YAML: the same keys in the same order. Whatever is not plainly a word stands in quotes, in which JSON is YAML.
+func YAML(w io.Writer, v any) error {
 	text, err := compactJSON(v)
 	if err != nil {
 		return err
@@ -108,4 +108,15 @@ func yamlScalar(token json.Token) (string, error) {
 // isYAMLWord says that some reader of YAML takes a word for something else than itself.
 func isYAMLWord(s string) bool {
 	return slices.Contains([]string{"y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf"}, strings.ToLower(s))
+}
+
+// Encode writes v in the given format, "json" or "yaml".
+func Encode(w io.Writer, format string, v any) error {
+	if format == "yaml" {
+		return YAML(w, v)
+	}
+	enc := json.NewEncoder(w)
+	enc.SetIndent("", "  ")
+	enc.SetEscapeHTML(false)
+	return enc.Encode(v)
 }

@@ -1,4 +1,4 @@
-package cli
+package output
 
 import (
 	"encoding/json"
@@ -42,7 +42,7 @@ dash: "- a"
 utf: "Grüße"
 `
 	var got strings.Builder
-	if err := writeYAML(&got, json.RawMessage(in)); err != nil {
+	if err := YAML(&got, json.RawMessage(in)); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(want, got.String()); diff != "" {
@@ -50,7 +50,7 @@ utf: "Grüße"
 	}
 	for in, want := range map[string]string{`[]`: "[]\n", `"x"`: "x\n", `[1]`: "- 1\n", `{}`: "{}\n", `[{"a":1,"b":2}]`: "- a: 1\n  b: 2\n"} {
 		got.Reset()
-		if err := writeYAML(&got, json.RawMessage(in)); err != nil || got.String() != want {
+		if err := YAML(&got, json.RawMessage(in)); err != nil || got.String() != want {
 			t.Errorf("%s: got %q, %v", in, got.String(), err)
 		}
 	}

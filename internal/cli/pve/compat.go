@@ -1,4 +1,4 @@
-package cli
+package pve
 
 import (
 	"errors"
@@ -9,21 +9,23 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/cli/command"
 )
 
 // compatDir is where a person's own programs lie that are for root.
 const compatDir = "/usr/local/sbin"
 
-func (m *Main) compatCommand() *cobra.Command {
-	return group("compat", "Take the commands known from Proxmox VE", "  sauh compat install\n  qm list", m.compatInstall())
+func compatCommand(env *command.Env) *cobra.Command {
+	return command.Group("compat", "Take the commands known from Proxmox VE", "  sauh compat install\n  qm list", compatInstall(env))
 }
 
-func (m *Main) compatInstall() *cobra.Command {
+func compatInstall(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "install [DIR]", Short: "Make links to this program called " + strings.Join(pvePrograms(), ", "),
+		Use: "install [DIR]", Short: "Make links to this program called " + strings.Join(Programs(), ", "),
 		Long: "Called by such a name, sauh takes the arguments known from there. DIR is " + compatDir + " if none is given. A program that is there already is left alone,\n" +
 			"and then nothing is made. Without links 'sauh qm list' does the same.",
-		Example: "  sauh compat install\n  sauh compat install ~/bin", Args: takesOptional(0, "DIR"),
+		Example: "  sauh compat install\n  sauh compat install ~/bin", Args: command.OptionalArgs(0, "DIR"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			self, err := os.Executable()
 			if err != nil {
@@ -33,10 +35,10 @@ func (m *Main) compatInstall() *cobra.Command {
 			if len(args) > 0 {
 				dir = args[0]
 			}
-			if err := link(self, dir, pvePrograms()); err != nil {
+			if err := link(self, dir, Programs()); err != nil {
 				return err
 			}
-			m.say("%s are links to %s now; delete them in %s when nobody needs them any more", strings.Join(pvePrograms(), ", "), self, dir)
+			env.Say("%s are links to %s now; delete them in %s when nobody needs them any more", strings.Join(Programs(), ", "), self, dir)
 			return nil
 		},
 	}

@@ -1,4 +1,4 @@
-package cli
+package pve
 
 import (
 	"encoding/json"
@@ -9,6 +9,9 @@ import (
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
 // pveBool is a spelling of yes or no as the API has it; anything else stays, for whoever refuses it.
@@ -28,26 +31,26 @@ type pveFormat struct{ format, noborder, noheader, quiet string }
 func (p *pveFormat) check(cmd *cobra.Command) error {
 	for name, v := range map[string]string{"noborder": p.noborder, "noheader": p.noheader, "quiet": p.quiet} {
 		if v != "0" && v != "1" {
-			return usageError(cmd, "--%s is 1 or 0, not %q", name, v)
+			return command.UsageError(cmd, "--%s is 1 or 0, not %q", name, v)
 		}
 	}
 	if !slices.Contains([]string{"text", "json", "json-pretty", "yaml"}, p.format) {
-		return usageError(cmd, "--output-format is text, json, json-pretty or yaml, not %q", p.format)
+		return command.UsageError(cmd, "--output-format is text, json, json-pretty or yaml, not %q", p.format)
 	}
 	return nil
 }
 
 // print writes rows, as text sorted by the first of the columns.
-func (p *pveFormat) print(m *Main, rows []map[string]any, columns []string) error {
+func (p *pveFormat) print(env *command.Env, rows []map[string]any, columns []string) error {
 	switch {
 	case p.quiet == "1":
 		return nil
 	case p.format == "json":
-		return json.NewEncoder(m.Stdout).Encode(rows)
+		return json.NewEncoder(env.Stdout).Encode(rows)
 	case p.format == "yaml":
-		return writeYAML(m.Stdout, rows)
+		return output.YAML(env.Stdout, rows)
 	case p.format == "json-pretty":
-		return pretty(m.Stdout, rows)
+		return pretty(env.Stdout, rows)
 	case len(rows) == 0:
 		return nil
 	}
@@ -57,7 +60,7 @@ func (p *pveFormat) print(m *Main, rows []map[string]any, columns []string) erro
 		for _, c := range columns {
 			text := ""
 			if v, ok := r[c]; ok {
-				text = oneLine(fmt.Sprint(v))
+				text = output.OneLine(fmt.Sprint(v))
 			}
 			line = append(line, text)
 		}
@@ -68,10 +71,10 @@ func (p *pveFormat) print(m *Main, rows []map[string]any, columns []string) erro
 		cells = slices.Insert(cells, 0, columns)
 	}
 	if p.noborder == "1" {
-		printPlain(m.Stdout, cells)
+		printPlain(env.Stdout, cells)
 		return nil
 	}
-	printBoxed(m.Stdout, cells, p.noheader != "1", m.utf8())
+	printBoxed(env.Stdout, cells, p.noheader != "1", localeIsUTF8(env))
 	return nil
 }
 
@@ -83,10 +86,10 @@ func pretty(w io.Writer, v any) error {
 	return enc.Encode(v)
 }
 
-// utf8 says whether the terminal shows the characters of lines.
-func (m *Main) utf8() bool {
+// localeIsUTF8 says whether the terminal shows the characters of lines.
+func localeIsUTF8(env *command.Env) bool {
 	for _, name := range []string{"LC_ALL", "LC_CTYPE", "LANG"} {
-		if v := strings.ToLower(m.Getenv(name)); v != "" {
+		if v := strings.ToLower(env.Getenv(name)); v != "" {
 			return strings.Contains(v, "utf-8") || strings.Contains(v, "utf8")
 		}
 	}

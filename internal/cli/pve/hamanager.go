@@ -1,4 +1,4 @@
-package cli
+package pve
 
 import (
 	"encoding/json"
@@ -7,14 +7,18 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/ha"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
 // groupsAreRules is said whoever wants to make or change a group.
 const groupsAreRules = "Proxmox VE 9 has replaced HA groups by rules, and so has Sauh: "
 
-func (m *Main) haManagerCommand() *cobra.Command {
+func haManagerCommand(env *command.Env) *cobra.Command {
 	const resource, rule = "/cluster/ha/resources/{sid}", "/cluster/ha/rules/{rule}"
-	return m.pveProgram("ha-manager", "Control HA in the form known from Proxmox VE", "status", []pveCommand{
+	return pveProgram(env, "ha-manager", "Control HA in the form known from Proxmox VE", "status", []pveCommand{
 		{name: "status", call: "GET /cluster/ha/status/current", short: "Show quorum, manager, nodes and services", example: "--verbose", own: []string{"verbose"}, show: showHAStatus},
 		{name: "config", call: "GET /cluster/ha/resources", short: "List the HA resources with their settings", show: showSections("sid", "")},
 		{name: "add", args: "SID", call: "POST /cluster/ha/resources", short: "Add an HA resource", example: "vm:100 --state started --max_restart 2"},
@@ -54,10 +58,10 @@ func showHAStatus(r *pveRun, data json.RawMessage) error {
 	if err != nil {
 		return err
 	}
-	r.m.printAlarms(r.m.Stdout, st.Alarms)
+	ha.PrintAlarms(r.env, r.env.Stdout, st.Alarms)
 	for _, row := range rows {
 		if row["type"] != "alarm" {
-			r.m.say("%s %s", text(row["type"]), text(row["status"]))
+			r.env.Say("%s %s", text(row["type"]), text(row["status"]))
 		}
 	}
 	if pveBool(r.own.Get("verbose")) != "1" {
@@ -66,7 +70,7 @@ func showHAStatus(r *pveRun, data json.RawMessage) error {
 	if data, err = r.call("GET /cluster/ha/status/manager_status"); err != nil {
 		return err
 	}
-	r.m.say("full cluster state:")
+	r.env.Say("full cluster state:")
 	return showJSON(r, data)
 }
 
@@ -77,7 +81,7 @@ func showSections(id, before string) func(*pveRun, json.RawMessage) error {
 		slices.SortFunc(rows, func(a, b map[string]any) int { return strings.Compare(text(a[id]), text(b[id])) })
 		for i, row := range rows {
 			if i > 0 {
-				r.m.say("")
+				r.env.Say("")
 			}
 			values := map[string]string{}
 			for key, v := range row {
@@ -85,7 +89,7 @@ func showSections(id, before string) func(*pveRun, json.RawMessage) error {
 					values[key] = text(v)
 				}
 			}
-			printSection(r.m.Stdout, before+text(row[id]), values)
+			output.Section(r.env.Stdout, before+text(row[id]), values)
 		}
 		return err
 	}
@@ -121,7 +125,7 @@ func showRules(r *pveRun) error {
 			row["state"] = "ignored (conflicts)"
 		}
 	}
-	return format.print(r.m, rows, []string{"enabled", "state", "rule", "type", "resources", "comment"})
+	return format.print(r.env, rows, []string{"enabled", "state", "rule", "type", "resources", "comment"})
 }
 
 func haManagerMove(kind string) func(*pveRun) error {
@@ -129,7 +133,7 @@ func haManagerMove(kind string) func(*pveRun) error {
 		if err := r.allowed("sid", "node"); err != nil {
 			return err
 		}
-		return moveService(r.ctx, r.c, &output{m: r.m, format: "table"}, r.params.Get("sid"), kind, r.params.Get("node"))
+		return ha.MoveResource(r.ctx, r.c, &command.Printer{Env: r.env, Format: "table"}, r.params.Get("sid"), kind, r.params.Get("node"))
 	}
 }
 
@@ -138,6 +142,6 @@ func haManagerMaintenance(on bool) func(*pveRun) error {
 		if err := r.allowed("node"); err != nil {
 			return err
 		}
-		return r.m.maintain(r.ctx, r.c, r.params.Get("node"), on)
+		return ha.SetMaintenance(r.ctx, r.env, r.c, r.params.Get("node"), on)
 	}
 }

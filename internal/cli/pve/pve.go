@@ -1,4 +1,6 @@
-package cli
+// Package pve implements the Proxmox VE-compatible commands, such as `qm` and `pvesh`, and `sauh compat`.
+// Most of them are rows in a table that maps a command line to an API method. Start reading at [Commands].
+package pve
 
 import (
 	"bytes"
@@ -17,9 +19,21 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/schema"
 )
+
+// Commands returns the top-level Proxmox VE-compatible commands.
+func Commands(env *command.Env) []*cobra.Command {
+	hidden := []*cobra.Command{
+		qmCommand(env), pvesmCommand(env), pvesrCommand(env), pveumCommand(env), pvecephCommand(env), pveshCommand(env),
+	}
+	for _, program := range hidden {
+		program.Hidden = true // 'sauh compat' names them
+	}
+	return append(hidden, compatCommand(env), pvecmCommand(env), haManagerCommand(env))
+}
 
 // pveCommand is a command as Proxmox VE has it: a method of the API whose parameters are options, and some of them words without a name.
 // So it takes what the API takes, and what the API refuses is refused.
@@ -51,7 +65,7 @@ type pveCommand struct {
 // pveRun is one run of such a command.
 type pveRun struct {
 	ctx    context.Context
-	m      *Main
+	env    *command.Env
 	c      *client.Client
 	cmd    *cobra.Command
 	params url.Values
@@ -60,14 +74,14 @@ type pveRun struct {
 	method func() *schema.Method
 }
 
-// pvePrograms are those that sauh can be called as.
-func pvePrograms() []string {
+// Programs returns the names of the Proxmox VE tools that sauh can be invoked as.
+func Programs() []string {
 	return []string{"qm", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh"}
 }
 
-// calledAs puts the name by which the program was called before its arguments, if it is one of Proxmox VE's.
-func calledAs(name string, args []string) []string {
-	if !slices.Contains(pvePrograms(), name) {
+// CalledAs prepends the program name to args if it is one of [Programs].
+func CalledAs(name string, args []string) []string {
+	if !slices.Contains(Programs(), name) {
 		return args
 	}
 	if len(args) > 0 && (args[0] == cobra.ShellCompRequestCmd || args[0] == cobra.ShellCompNoDescRequestCmd) {
@@ -77,22 +91,22 @@ func calledAs(name string, args []string) []string {
 }
 
 // pveProgram is a program of Proxmox VE with its commands.
-func (m *Main) pveProgram(name, short, example string, list []pveCommand) *cobra.Command {
-	program := group(name, short, "  sauh "+name+" "+example)
-	m.addPVE(program, list)
+func pveProgram(env *command.Env, name, short, example string, list []pveCommand) *cobra.Command {
+	program := command.Group(name, short, "  sauh "+name+" "+example)
+	addPVE(env, program, list)
 	return program
 }
 
-func (m *Main) addPVE(program *cobra.Command, list []pveCommand) {
+func addPVE(env *command.Env, program *cobra.Command, list []pveCommand) {
 	for _, p := range list {
 		at := program
 		words := strings.Fields(p.name)
 		for _, word := range words[:len(words)-1] {
 			at = below(at, word)
 		}
-		at.AddCommand(m.pveCommand(p, program.Name()+" "+p.name, words[len(words)-1]))
+		at.AddCommand(newCommand(env, p, program.Name()+" "+p.name, words[len(words)-1]))
 		for _, old := range strings.Fields(p.old) {
-			again := m.pveCommand(p, program.Name()+" "+old, old)
+			again := newCommand(env, p, program.Name()+" "+old, old)
 			again.Hidden = true
 			program.AddCommand(again)
 		}
@@ -106,12 +120,12 @@ func below(cmd *cobra.Command, name string) *cobra.Command {
 			return sub
 		}
 	}
-	sub := group(name, "Commands for "+name, "")
+	sub := command.Group(name, "Commands for "+name, "")
 	cmd.AddCommand(sub)
 	return sub
 }
 
-func (m *Main) pveCommand(p pveCommand, path, name string) *cobra.Command {
+func newCommand(env *command.Env, p pveCommand, path, name string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: strings.TrimSpace(name + " " + p.args), Short: p.short, Example: strings.TrimRight("  sauh "+path+" "+p.example, " "),
 		DisableFlagParsing: true, // an option may be any parameter
@@ -133,25 +147,15 @@ func (m *Main) pveCommand(p pveCommand, path, name string) *cobra.Command {
 			return errors.New(p.refuse)
 		}
 		if p.as != "" {
-			return m.again(cmd.Context(), append(strings.Fields(p.as), args...)...)
+			return env.Dispatch(cmd.Context(), append(strings.Fields(p.as), args...)...)
 		}
-		return m.runPVE(cmd, p, args)
+		return runPVE(env, cmd, p, args)
 	}
 	return cmd
 }
 
-// again carries out another command line of sauh.
-func (m *Main) again(ctx context.Context, args ...string) error {
-	root := m.root()
-	root.SetArgs(args)
-	root.SetIn(m.Stdin)
-	root.SetOut(m.Stdout)
-	root.SetErr(m.Stderr)
-	return root.ExecuteContext(ctx)
-}
-
-func (m *Main) runPVE(cmd *cobra.Command, p pveCommand, args []string) error {
-	r := &pveRun{ctx: cmd.Context(), m: m, cmd: cmd, own: url.Values{}, method: p.method(args)}
+func runPVE(env *command.Env, cmd *cobra.Command, p pveCommand, args []string) error {
+	r := &pveRun{ctx: cmd.Context(), env: env, cmd: cmd, own: url.Values{}, method: p.method(args)}
 	if err := r.read(p, args); err != nil {
 		return err
 	}
@@ -162,7 +166,7 @@ func (m *Main) runPVE(cmd *cobra.Command, p pveCommand, args []string) error {
 			return err
 		}
 	}
-	if r.c, err = m.client(); err != nil {
+	if r.c, err = env.Client(); err != nil {
 		return err
 	}
 	defer r.c.Close()
@@ -178,7 +182,7 @@ func (m *Main) runPVE(cmd *cobra.Command, p pveCommand, args []string) error {
 		if err != nil {
 			return err
 		}
-		return format.print(m, rows, p.columns)
+		return format.print(env, rows, p.columns)
 	}
 	if p.show != nil {
 		return p.show(r, data)
@@ -206,7 +210,7 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 		if !p.takes(r.method(), string(last)) {
 			return r.unknown(string(last))
 		}
-		return usageError(r.cmd, "%s", err)
+		return command.UsageError(r.cmd, "%s", err)
 	}
 	if err != nil {
 		return err
@@ -225,7 +229,7 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 		}
 	}
 	if format := r.own.Get("output-format"); format != "" && format != "json" && format != "json-pretty" {
-		return usageError(r.cmd, "%s answers in JSON: --output-format is json or json-pretty, not %q", r.cmd.CommandPath(), format)
+		return command.UsageError(r.cmd, "%s answers in JSON: --output-format is json or json-pretty, not %q", r.cmd.CommandPath(), format)
 	}
 	names := strings.Fields(p.args)
 	for i, name := range names {
@@ -237,11 +241,11 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 				r.params.Set(name, words[i])
 			}
 		case !optional && !r.params.Has(strings.ToLower(name)):
-			return usageError(r.cmd, "%s needs %s", r.cmd.CommandPath(), name)
+			return command.UsageError(r.cmd, "%s needs %s", r.cmd.CommandPath(), name)
 		}
 	}
 	if len(words) > len(names) {
-		return usageError(r.cmd, "%s does not take the argument %q", r.cmd.CommandPath(), words[len(names)])
+		return command.UsageError(r.cmd, "%s does not take the argument %q", r.cmd.CommandPath(), words[len(names)])
 	}
 	return nil
 }
@@ -262,7 +266,7 @@ func (p pveCommand) method(args []string) func() *schema.Method {
 		if path == pveshPath && len(args) > 0 {
 			path = args[0]
 		}
-		return schema.Load().Find(verb, segments(path))
+		return schema.Load().Find(verb, command.PathSegments(path))
 	})
 }
 
@@ -276,11 +280,6 @@ func (p pveCommand) switches(method func() *schema.Method) func(name string) boo
 		}
 		return slices.Contains([]string{"noborder", "noheader", "quiet", "returns", "synchronous", "verbose"}, name)
 	}
-}
-
-// segments are those of a path of the API.
-func segments(path string) []string {
-	return strings.FieldsFunc(path, func(c rune) bool { return c == '/' })
 }
 
 // noValue is the error for an option at the end that has none; it may be a switch that there is not.
@@ -351,7 +350,7 @@ func (r *pveRun) call(pattern string) (json.RawMessage, error) {
 				return nil, err
 			}
 		case value == "":
-			return nil, usageError(r.cmd, "%s needs --%s", r.cmd.CommandPath(), name)
+			return nil, command.UsageError(r.cmd, "%s needs --%s", r.cmd.CommandPath(), name)
 		default:
 			params.Del(name)
 		}
@@ -366,7 +365,7 @@ func (r *pveRun) node(path string) (string, error) {
 		return client.LocalNode, nil
 	}
 	if !r.params.Has("vmid") {
-		return "", usageError(r.cmd, "%s needs --vmid", r.cmd.CommandPath())
+		return "", command.UsageError(r.cmd, "%s needs --vmid", r.cmd.CommandPath())
 	}
 	g, err := r.guest()
 	return g.Node, err
@@ -386,12 +385,12 @@ func (r *pveRun) wait(data json.RawMessage) error {
 	if json.Unmarshal(data, &upid) != nil || !strings.HasPrefix(upid, "UPID:") {
 		return nil
 	}
-	return r.m.wait(r.ctx, r.c, upid, strings.TrimPrefix(r.cmd.CommandPath(), "sauh "), nil)
+	return r.env.WaitTask(r.ctx, r.c, upid, strings.TrimPrefix(r.cmd.CommandPath(), "sauh "), nil)
 }
 
 // refusal names options as they were written.
 func (r *pveRun) refusal(err error) error {
-	unknown := unknownParams(err, undefined, unsupported)
+	unknown := command.RejectedParams(err, command.ReasonUndefined, command.ReasonUnsupported)
 	if len(unknown) == 0 {
 		return err
 	}
@@ -399,8 +398,8 @@ func (r *pveRun) refusal(err error) error {
 }
 
 func (r *pveRun) unknown(names ...string) error {
-	meant := meantParams(r.method(), names[0], "--")
-	return usageError(r.cmd, "%s does not take --%s in Sauh%s", r.cmd.CommandPath(), strings.Join(names, " and --"), perhaps(meant))
+	meant := command.SimilarParams(r.method(), names[0], "--")
+	return command.UsageError(r.cmd, "%s does not take --%s in Sauh%s", r.cmd.CommandPath(), strings.Join(names, " and --"), command.Suggest(meant))
 }
 
 // pveRows reads a list, or one object as a list of keys and values. Numbers stay as they were written.

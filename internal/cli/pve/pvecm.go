@@ -1,4 +1,4 @@
-package cli
+package pve
 
 import (
 	"context"
@@ -12,15 +12,18 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
 )
 
-func (m *Main) pvecmCommand() *cobra.Command {
-	program := group("pvecm", "Show the cluster in the form known from Proxmox VE", "  sauh pvecm status",
-		m.pvecm("status", "Show cluster, quorum, votes and members", m.printPvecmStatus),
-		m.pvecm("nodes", "Show the members", func(w io.Writer, st api.ClusterStatus) {
+func pvecmCommand(env *command.Env) *cobra.Command {
+	program := command.Group("pvecm", "Show the cluster in the form known from Proxmox VE", "  sauh pvecm status",
+		pvecm(env, "status", "Show cluster, quorum, votes and members", func(w io.Writer, st api.ClusterStatus) {
+			printPvecmStatus(env, w, st)
+		}),
+		pvecm(env, "nodes", "Show the members", func(w io.Writer, st api.ClusterStatus) {
 			membership(w, st, func(n api.NodeStatus) (string, string) { return fmt.Sprintf("%10d", n.ID), n.Name })
 		}))
-	m.addPVE(program, []pveCommand{
+	addPVE(env, program, []pveCommand{
 		{name: "create", as: "cluster create", args: "NAME", short: "Make a cluster of this one node", example: "demo"},
 		{name: "delnode", as: "cluster remove", args: "NODE", short: "Take a node out that is off and stays off", example: "n3"},
 		{name: "add", refuse: "a node joins with a key: print one with 'sauh cluster key' on a member, and give it to 'sauh cluster join' on the new node"},
@@ -29,15 +32,15 @@ func (m *Main) pvecmCommand() *cobra.Command {
 	return program
 }
 
-func (m *Main) pvecm(use, short string, print func(io.Writer, api.ClusterStatus)) *cobra.Command {
+func pvecm(env *command.Env, use, short string, print func(io.Writer, api.ClusterStatus)) *cobra.Command {
 	return &cobra.Command{
-		Use: use, Short: short, Example: "  sauh pvecm " + use, Args: takes(),
-		RunE: m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		Use: use, Short: short, Example: "  sauh pvecm " + use, Args: command.Args(),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 			st, err := c.ClusterStatus(ctx)
 			if err != nil {
 				return err
 			}
-			print(m.Stdout, st)
+			print(env.Stdout, st)
 			return nil
 		}),
 	}
@@ -56,7 +59,7 @@ func pairs(w io.Writer, kv ...string) {
 	fmt.Fprintln(w)
 }
 
-func (m *Main) printPvecmStatus(w io.Writer, st api.ClusterStatus) {
+func printPvecmStatus(env *command.Env, w io.Writer, st api.ClusterStatus) {
 	quorate, flags, quorum := "Yes", "Quorate", strconv.Itoa(st.Quorum)
 	if !st.Quorate {
 		quorate, flags, quorum = "No", "", quorum+" Activity blocked"
@@ -76,7 +79,7 @@ func (m *Main) printPvecmStatus(w io.Writer, st api.ClusterStatus) {
 	heading(w, "Cluster information")
 	pairs(w, "Name", st.Name, "Config Version", strconv.FormatInt(st.ConfigVersion, 10), "Transport", "etcd", "Secure auth", "on")
 	heading(w, "Quorum information")
-	pairs(w, "Date", m.Now().Format(time.ANSIC), "Quorum provider", "etcd (raft)", "Nodes", strconv.Itoa(online),
+	pairs(w, "Date", env.Now().Format(time.ANSIC), "Quorum provider", "etcd (raft)", "Nodes", strconv.Itoa(online),
 		"Node ID", fmt.Sprintf("0x%08x", local), "Ring ID", fmt.Sprintf("%x.%x", leader, st.ConfigVersion), "Quorate", quorate)
 	heading(w, "Votequorum information")
 	pairs(w, "Expected votes", strconv.Itoa(st.ExpectedVotes), "Highest expected", strconv.Itoa(st.ExpectedVotes),

@@ -1,4 +1,4 @@
-package cli
+package pve
 
 import (
 	"bytes"
@@ -12,6 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/schema"
 )
 
@@ -23,7 +25,7 @@ func pveVerbs() [][2]string {
 // pveshPath stands for the path that is the first argument.
 const pveshPath = "API_PATH"
 
-func (m *Main) pveshCommand() *cobra.Command {
+func pveshCommand(env *command.Env) *cobra.Command {
 	list := []pveCommand{
 		{name: "ls", args: "API_PATH", do: pveshList, short: "List what is below a path, and what can be done there", example: "/nodes"},
 		{name: "usage", args: "API_PATH", do: pveshUsage, short: "Show the parameters of a path", example: "/nodes/n1/qemu --command create"},
@@ -39,7 +41,7 @@ func (m *Main) pveshCommand() *cobra.Command {
 			}[verb[0]],
 		})
 	}
-	return m.pveProgram("pvesh", "Send requests of the API in the form known from Proxmox VE", "get /nodes", list)
+	return pveProgram(env, "pvesh", "Send requests of the API in the form known from Proxmox VE", "get /nodes", list)
 }
 
 // askedPath takes the path out of the parameters. Some methods have a parameter that is called path, so this one is not.
@@ -47,9 +49,9 @@ func (r *pveRun) askedPath() ([]string, error) {
 	path := r.params.Get("api_path")
 	r.params.Del("api_path")
 	if strings.ContainsAny(path, "?#") {
-		return nil, usageError(r.cmd, "%q is no path: write /nodes, and parameters behind it as --NAME VALUE", path)
+		return nil, command.UsageError(r.cmd, "%q is no path: write /nodes, and parameters behind it as --NAME VALUE", path)
 	}
-	return segments(path), nil
+	return command.PathSegments(path), nil
 }
 
 // pveshCall waits for the end of what it begins, as Proxmox VE's program does, and prints the task's id after it.
@@ -69,11 +71,11 @@ func pveshCall(r *pveRun, method string) error {
 	if err := r.wait(data); err != nil {
 		return err
 	}
-	return format.printAny(r.m, data)
+	return format.printAny(r.env, data)
 }
 
 // printAny prints any answer: a list as a table of all that its rows have, an object as one of keys and values, and a text as it is.
-func (p *pveFormat) printAny(m *Main, data json.RawMessage) error {
+func (p *pveFormat) printAny(env *command.Env, data json.RawMessage) error {
 	if len(data) == 0 || string(data) == "null" || p.quiet == "1" {
 		return nil
 	}
@@ -85,11 +87,11 @@ func (p *pveFormat) printAny(m *Main, data json.RawMessage) error {
 	}
 	switch {
 	case p.format == "json":
-		return writeCompact(m, v)
+		return writeCompact(env, v)
 	case p.format == "json-pretty":
-		return pretty(m.Stdout, v)
+		return pretty(env.Stdout, v)
 	case p.format == "yaml":
-		return writeYAML(m.Stdout, v)
+		return output.YAML(env.Stdout, v)
 	}
 	switch v := v.(type) {
 	case map[string]any:
@@ -97,26 +99,26 @@ func (p *pveFormat) printAny(m *Main, data json.RawMessage) error {
 		for key, value := range v {
 			rows = append(rows, map[string]any{"key": key, "value": inOneCell(value)})
 		}
-		return p.print(m, rows, []string{"key", "value"})
+		return p.print(env, rows, []string{"key", "value"})
 	case []any:
-		return p.printList(m, v)
+		return p.printList(env, v)
 	}
-	m.say("%s", text(v))
+	env.Say("%s", text(v))
 	return nil
 }
 
-func writeCompact(m *Main, v any) error {
-	enc := json.NewEncoder(m.Stdout)
+func writeCompact(env *command.Env, v any) error {
+	enc := json.NewEncoder(env.Stdout)
 	enc.SetEscapeHTML(false)
 	return enc.Encode(v)
 }
 
-func (p *pveFormat) printList(m *Main, list []any) error {
+func (p *pveFormat) printList(env *command.Env, list []any) error {
 	keys, rows := map[string]bool{}, []map[string]any{}
 	for _, one := range list {
 		row, ok := one.(map[string]any)
 		if !ok {
-			m.say("%s", inOneCell(one))
+			env.Say("%s", inOneCell(one))
 			continue
 		}
 		for key := range row {
@@ -124,7 +126,7 @@ func (p *pveFormat) printList(m *Main, list []any) error {
 		}
 		rows = append(rows, row)
 	}
-	return p.print(m, rows, slices.Sorted(maps.Keys(keys)))
+	return p.print(env, rows, slices.Sorted(maps.Keys(keys)))
 }
 
 // inOneCell is a value as text, and JSON if it has parts.
@@ -152,7 +154,7 @@ func (r *pveRun) built() ([][]string, error) {
 	}
 	var out [][]string
 	for _, m := range c.Built {
-		out = append(out, append([]string{m.Method}, segments(m.Path)...))
+		out = append(out, append([]string{m.Method}, command.PathSegments(m.Path)...))
 	}
 	return out, nil
 }
@@ -208,7 +210,7 @@ func pveshList(r *pveRun) error {
 			}
 		}
 		for _, name := range names {
-			r.m.say("%s        %s", abilities(may[child]), name)
+			r.env.Say("%s        %s", abilities(may[child]), name)
 		}
 	}
 	return nil
@@ -270,13 +272,13 @@ func pveshUsage(r *pveRun) error {
 			continue
 		}
 		if found {
-			r.m.say("")
+			r.env.Say("")
 		}
 		found = true
-		r.m.say("USAGE: pvesh %s /%s [OPTIONS]", verb[0], strings.Join(path, "/"))
+		r.env.Say("USAGE: pvesh %s /%s [OPTIONS]", verb[0], strings.Join(path, "/"))
 		for _, p := range m.Params {
 			if !strings.Contains(m.Name, "{"+p.Name+"}") {
-				r.m.say("  --%-24s %s", p.Name, p.Describe())
+				r.env.Say("  --%-24s %s", p.Name, p.Describe())
 			}
 		}
 	}

@@ -1,15 +1,18 @@
-package cli
+package pve
 
 import (
 	"errors"
 
 	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
-func (m *Main) pveumCommand() *cobra.Command {
+func pveumCommand(env *command.Env) *cobra.Command {
 	const user, token = "/access/users/{userid}", "/access/users/{userid}/token/{tokenid}"
 	who := map[string]string{"user": "users", "group": "groups", "role": "roles", "token": "tokens"} // its old names, still in many instructions
-	return m.pveProgram("pveum", "Manage users and rights in the form known from Proxmox VE", "user list", []pveCommand{
+	return pveProgram(env, "pveum", "Manage users and rights in the form known from Proxmox VE", "user list", []pveCommand{
 		{name: "user list", call: "GET /access/users?full=1", short: "List the users", columns: []string{"userid", "comment", "email", "enable", "expire", "firstname", "groups", "lastname", "realm-type"}},
 		{name: "user add", old: "useradd", args: "USERID", call: "POST /access/users", short: "Make a user", example: "joe@pve --groups ops"},
 		{name: "user modify", old: "usermod", args: "USERID", call: "PUT " + user, short: "Change a user", example: "joe@pve --enable 0"},
@@ -49,12 +52,12 @@ func passwd(r *pveRun) error {
 	if err := r.allowed("userid"); err != nil {
 		return err
 	}
-	password, err := r.m.secret("new password")
+	password, err := r.env.ReadSecret("new password")
 	if err != nil {
 		return err
 	}
-	if _, tty := terminal(r.m.Stdin); tty {
-		again, err := r.m.secret("the same again")
+	if _, tty := output.Terminal(r.env.Stdin); tty {
+		again, err := r.env.ReadSecret("the same again")
 		if err != nil {
 			return err
 		}
@@ -65,9 +68,9 @@ func passwd(r *pveRun) error {
 	return r.c.SetPassword(r.ctx, r.params.Get("userid"), password)
 }
 
-func (m *Main) pvecephCommand() *cobra.Command {
+func pvecephCommand(env *command.Env) *cobra.Command {
 	const ceph = "/nodes/{node}/ceph/"
-	return m.pveProgram("pveceph", "Manage Ceph in the form known from Proxmox VE", "status", []pveCommand{
+	return pveProgram(env, "pveceph", "Manage Ceph in the form known from Proxmox VE", "status", []pveCommand{
 		{name: "status", as: "ceph status", short: "Show how Ceph is"},
 		{name: "install", as: "ceph install", short: "Install Ceph's programs on this node"},
 		{name: "init", call: "POST " + ceph + "init", short: "Begin a cluster of Ceph", example: "--network 10.0.2.0/24"},

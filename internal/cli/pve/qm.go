@@ -1,4 +1,4 @@
-package cli
+package pve
 
 import (
 	"bufio"
@@ -17,11 +17,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 )
 
-func (m *Main) qmCommand() *cobra.Command {
+func qmCommand(env *command.Env) *cobra.Command {
 	const guest = "/nodes/{node}/qemu/{vmid}"
 	list := []pveCommand{
 		{name: "list", call: "GET /nodes/{node}/qemu?full=1", short: "List the guests of this node", show: showQMList},
@@ -63,7 +65,7 @@ func (m *Main) qmCommand() *cobra.Command {
 	} {
 		list = append(list, pveCommand{name: verb, args: "VMID", call: "POST " + guest + "/status/" + verb, short: short, example: "100"})
 	}
-	return m.pveProgram("qm", "Manage guests in the form known from Proxmox VE", "start 100", list)
+	return pveProgram(env, "qm", "Manage guests in the form known from Proxmox VE", "start 100", list)
 }
 
 func showQMList(r *pveRun, data json.RawMessage) error {
@@ -72,9 +74,9 @@ func showQMList(r *pveRun, data json.RawMessage) error {
 		return err
 	}
 	slices.SortFunc(rows, func(a, b map[string]any) int { return int(whole(a["vmid"]) - whole(b["vmid"])) })
-	r.m.say("%10s %-20s %-10s %-10s %12s %s", "VMID", "NAME", "STATUS", "MEM(MB)", "BOOTDISK(GB)", "PID")
+	r.env.Say("%10s %-20s %-10s %-10s %12s %s", "VMID", "NAME", "STATUS", "MEM(MB)", "BOOTDISK(GB)", "PID")
 	for _, g := range rows {
-		r.m.say("%10d %-20s %-10s %-10d %12.2f %d", whole(g["vmid"]), text(g["name"]), cmp.Or(text(g["qmpstatus"]), text(g["status"])), whole(g["maxmem"])>>20,
+		r.env.Say("%10d %-20s %-10s %-10d %12.2f %d", whole(g["vmid"]), text(g["name"]), cmp.Or(text(g["qmpstatus"]), text(g["status"])), whole(g["maxmem"])>>20,
 			float64(whole(g["maxdisk"]))/(1<<30), whole(g["pid"]))
 	}
 	return nil
@@ -95,7 +97,7 @@ func showQMStatus(r *pveRun, data json.RawMessage) error {
 		return err
 	}
 	if pveBool(r.own.Get("verbose")) != "1" {
-		r.m.say("status: %s", cmp.Or(text(all["qmpstatus"]), text(all["status"])))
+		r.env.Say("status: %s", cmp.Or(text(all["qmpstatus"]), text(all["status"])))
 		return nil
 	}
 	return showObject(r, all)
@@ -115,7 +117,7 @@ func showObject(r *pveRun, all map[string]any) error {
 		switch v := all[key].(type) {
 		case map[string]any, []any:
 		default:
-			r.m.say("%s: %s", key, oneLine(text(v)))
+			r.env.Say("%s: %s", key, output.OneLine(text(v)))
 		}
 	}
 	return nil
@@ -138,13 +140,13 @@ func showQMPending(r *pveRun, data json.RawMessage) error {
 			continue
 		}
 		if row["value"] != nil {
-			r.m.say("cur %s: %s", key, text(row["value"]))
+			r.env.Say("cur %s: %s", key, text(row["value"]))
 		}
 		if row["pending"] != nil {
-			r.m.say("new %s: %s", key, text(row["pending"]))
+			r.env.Say("new %s: %s", key, text(row["pending"]))
 		}
 		if row["delete"] != nil {
-			r.m.say("del %s", key)
+			r.env.Say("del %s", key)
 		}
 	}
 	return err
@@ -163,7 +165,7 @@ func showSnapshots(r *pveRun, data json.RawMessage) error {
 				continue
 			}
 			name := text(row["name"])
-			r.m.say("%s`-> %s", strings.Repeat(" ", depth+1), strings.TrimRight(fmt.Sprintf("%-*s %-19s %s", max(24-depth, 1), name, r.m.clock(whole(row["snaptime"])), oneLine(text(row["description"]))), " "))
+			r.env.Say("%s`-> %s", strings.Repeat(" ", depth+1), strings.TrimRight(fmt.Sprintf("%-*s %-19s %s", max(24-depth, 1), name, r.env.FormatTime(whole(row["snaptime"])), output.OneLine(text(row["description"]))), " "))
 			if name != "" {
 				below(name, depth+1)
 			}
@@ -173,12 +175,12 @@ func showSnapshots(r *pveRun, data json.RawMessage) error {
 	return nil
 }
 
-func showJSON(r *pveRun, data json.RawMessage) error { return pretty(r.m.Stdout, data) }
+func showJSON(r *pveRun, data json.RawMessage) error { return pretty(r.env.Stdout, data) }
 
 func showText(r *pveRun, data json.RawMessage) error {
 	var s string
 	err := json.Unmarshal(data, &s)
-	_, _ = io.WriteString(r.m.Stdout, s) // standard output that is gone has nobody to tell
+	_, _ = io.WriteString(r.env.Stdout, s) // standard output that is gone has nobody to tell
 	return err
 }
 
@@ -186,7 +188,7 @@ func showText(r *pveRun, data json.RawMessage) error {
 func (r *pveRun) allowed(names ...string) error {
 	for name := range r.params {
 		if !slices.Contains(names, name) {
-			return usageError(r.cmd, "%s does not take --%s in Sauh", r.cmd.CommandPath(), name)
+			return command.UsageError(r.cmd, "%s does not take --%s in Sauh", r.cmd.CommandPath(), name)
 		}
 	}
 	return nil
@@ -204,7 +206,7 @@ func guestCommand(r *pveRun) error {
 	if err != nil || string(answer) == "{}" || len(answer) == 0 {
 		return err
 	}
-	return pretty(r.m.Stdout, answer)
+	return pretty(r.env.Stdout, answer)
 }
 
 func guestPassword(r *pveRun) error {
@@ -216,7 +218,7 @@ func guestPassword(r *pveRun) error {
 		return err
 	}
 	user := r.params.Get("username")
-	secret, err := r.m.secret("new password of " + user)
+	secret, err := r.env.ReadSecret("new password of " + user)
 	if err != nil {
 		return err
 	}
@@ -229,7 +231,7 @@ func guestExec(r *pveRun) error {
 		return err
 	}
 	if len(r.rest) == 0 {
-		return usageError(r.cmd, "%s needs a program behind --", r.cmd.CommandPath())
+		return command.UsageError(r.cmd, "%s needs a program behind --", r.cmd.CommandPath())
 	}
 	limit, err := r.seconds("timeout", 30)
 	if err != nil {
@@ -244,7 +246,7 @@ func guestExec(r *pveRun) error {
 		return err
 	}
 	if pveBool(r.params.Get("synchronous")) == "0" {
-		return pretty(r.m.Stdout, map[string]int{"pid": pid})
+		return pretty(r.env.Stdout, map[string]int{"pid": pid})
 	}
 	r.params = map[string][]string{"vmid": {g.VMID.String()}, "pid": {strconv.Itoa(pid)}}
 	var last json.RawMessage
@@ -258,7 +260,7 @@ func guestExec(r *pveRun) error {
 	}); err != nil {
 		return fmt.Errorf("program %d in guest %s: %w", pid, g.VMID, err)
 	}
-	return pretty(r.m.Stdout, last)
+	return pretty(r.env.Stdout, last)
 }
 
 func (r *pveRun) seconds(name string, otherwise int) (time.Duration, error) {
@@ -267,14 +269,14 @@ func (r *pveRun) seconds(name string, otherwise int) (time.Duration, error) {
 	}
 	n, err := strconv.Atoi(r.params.Get(name))
 	if err != nil || n < 0 {
-		return 0, usageError(r.cmd, "--%s is a number of seconds, not %q", name, r.params.Get(name))
+		return 0, command.UsageError(r.cmd, "--%s is a number of seconds, not %q", name, r.params.Get(name))
 	}
 	return time.Duration(n) * time.Second, nil
 }
 
 // until asks again and again; a limit of 0 is none.
 func (r *pveRun) until(limit time.Duration, done func() (bool, error)) error {
-	begin, pause := time.Now(), execPollFirst
+	begin, pause := time.Now(), command.PollMin
 	for {
 		if ok, err := done(); ok || err != nil {
 			return err
@@ -287,7 +289,7 @@ func (r *pveRun) until(limit time.Duration, done func() (bool, error)) error {
 			return r.ctx.Err()
 		case <-time.After(pause):
 		}
-		pause = min(2*pause, execPollMax)
+		pause = min(2*pause, command.PollMax)
 	}
 }
 
@@ -317,14 +319,14 @@ func qmMonitor(r *pveRun) error {
 	if err != nil {
 		return err
 	}
-	_, tty := terminal(r.m.Stdin)
+	_, tty := output.Terminal(r.env.Stdin)
 	prompt := func() {
 		if tty {
-			fmt.Fprint(r.m.Stderr, "qm> ")
+			fmt.Fprint(r.env.Stderr, "qm> ")
 		}
 	}
 	prompt()
-	lines := bufio.NewScanner(r.m.Stdin)
+	lines := bufio.NewScanner(r.env.Stdin)
 	for ; lines.Scan(); prompt() {
 		line := strings.TrimSpace(lines.Text())
 		if line == "quit" || line == "q" { // QEMU itself would end
@@ -338,7 +340,7 @@ func qmMonitor(r *pveRun) error {
 			return err
 		}
 		if said = strings.TrimRight(strings.ReplaceAll(said, "\r\n", "\n"), "\n"); said != "" {
-			r.m.say("%s", said)
+			r.env.Say("%s", said)
 		}
 	}
 	return lines.Err()
@@ -352,7 +354,7 @@ func rescanDisks(r *pveRun) error {
 	for _, g := range guests {
 		said, failed := r.c.RescanGuest(r.ctx, g.Node, g.VMID)
 		for _, line := range said {
-			r.m.say("%s", line)
+			r.env.Say("%s", line)
 		}
 		err = errors.Join(err, failed)
 	}
@@ -412,7 +414,7 @@ func importDisk(r *pveRun) error {
 	if err != nil {
 		return err
 	}
-	if err := r.m.wait(r.ctx, r.c, upid, "import of "+source, nil); err != nil {
+	if err := r.env.WaitTask(r.ctx, r.c, upid, "import of "+source, nil); err != nil {
 		return err
 	}
 	if !r.params.Has("target-disk") {
@@ -431,7 +433,7 @@ func (r *pveRun) sayImported(g model.Guest, before api.GuestConfig) error {
 	}
 	for _, key := range slices.Sorted(maps.Keys(after.Values)) {
 		if volume, _, _ := strings.Cut(after.Values[key], ","); strings.Contains(volume, ":") && before.Values[key] != after.Values[key] {
-			r.m.say("%s: successfully imported disk '%s'", key, volume)
+			r.env.Say("%s: successfully imported disk '%s'", key, volume)
 			return nil
 		}
 	}

@@ -1,17 +1,21 @@
-package cli
+package pve
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 )
 
-func (m *Main) pvesmCommand() *cobra.Command {
+func pvesmCommand(env *command.Env) *cobra.Command {
 	const storage = "/nodes/{node}/storage"
-	return m.pveProgram("pvesm", "Manage storages in the form known from Proxmox VE", "status", []pveCommand{
+	return pveProgram(env, "pvesm", "Manage storages in the form known from Proxmox VE", "status", []pveCommand{
 		{name: "status", call: "GET " + storage, short: "List the storages with their room", example: "--storage nas", show: showStorages},
 		{name: "list", args: "STORAGE", call: "GET " + storage + "/{storage}/content", short: "List a storage's volumes", example: "nas --vmid 100", show: showVolumes},
 		{name: "alloc", args: "STORAGE VMID FILENAME SIZE", do: allocVolume, short: "Make a volume; FILENAME may be '' and SIZE is KiB without a unit", example: "nas 100 '' 4G"},
@@ -33,7 +37,7 @@ func showStorages(r *pveRun, data json.RawMessage) error {
 	for _, s := range rows {
 		width = max(width, len(text(s["storage"])))
 	}
-	r.m.say("%-*s %10s %10s %15s %15s %15s %8s", width, "Name", "Type", "Status", "Total (KiB)", "Used (KiB)", "Available (KiB)", "%")
+	r.env.Say("%-*s %10s %10s %15s %15s %15s %8s", width, "Name", "Type", "Status", "Total (KiB)", "Used (KiB)", "Available (KiB)", "%")
 	for _, s := range rows {
 		status, percent, total, used := "inactive", "N/A", whole(s["total"]), whole(s["used"])
 		switch {
@@ -45,7 +49,7 @@ func showStorages(r *pveRun, data json.RawMessage) error {
 		if total > 0 {
 			percent = fmt.Sprintf("%.2f%%", 100*float64(used)/float64(total))
 		}
-		r.m.say("%-*s %10s %10s %15d %15d %15d %8s", width, text(s["storage"]), text(s["type"]), status, total>>10, used>>10, whole(s["avail"])>>10, percent)
+		r.env.Say("%-*s %10s %10s %15d %15d %15d %8s", width, text(s["storage"]), text(s["type"]), status, total>>10, used>>10, whole(s["avail"])>>10, percent)
 	}
 	return nil
 }
@@ -59,9 +63,9 @@ func showVolumes(r *pveRun, data json.RawMessage) error {
 	for _, v := range rows {
 		width = max(width, len(text(v["volid"])))
 	}
-	r.m.say("%-*s %-7s %-9s %10s %s", width, "Volid", "Format", "Type", "Size", "VMID")
+	r.env.Say("%-*s %-7s %-9s %10s %s", width, "Volid", "Format", "Type", "Size", "VMID")
 	for _, v := range rows {
-		r.m.say("%s", strings.TrimRight(fmt.Sprintf("%-*s %-7s %-9s %10d %s", width, text(v["volid"]), text(v["format"]), text(v["content"]), whole(v["size"]), text(v["vmid"])), " "))
+		r.env.Say("%s", strings.TrimRight(fmt.Sprintf("%-*s %-7s %-9s %10d %s", width, text(v["volid"]), text(v["format"]), text(v["content"]), whole(v["size"]), text(v["vmid"])), " "))
 	}
 	return nil
 }
@@ -75,7 +79,7 @@ func allocVolume(r *pveRun) error {
 	if err := json.Unmarshal(data, &volid); err != nil {
 		return err
 	}
-	r.m.say("successfully created '%s'", volid)
+	r.env.Say("successfully created '%s'", volid)
 	return nil
 }
 
@@ -90,7 +94,7 @@ func freeVolume(r *pveRun) error {
 	if err := r.c.DeleteVolume(r.ctx, "localhost", volid); err != nil {
 		return err
 	}
-	r.m.say("Removed volume '%s'", volid)
+	r.env.Say("Removed volume '%s'", volid)
 	return nil
 }
 
@@ -98,7 +102,7 @@ func freeVolume(r *pveRun) error {
 func (r *pveRun) storageOf(volid string) (string, error) {
 	name, volume, ok := strings.Cut(volid, ":")
 	if !ok || name == "" || volume == "" {
-		return "", usageError(r.cmd, "%q is not a volume: write STORAGE:NAME as 'sauh pvesm list STORAGE' prints it", volid)
+		return "", command.UsageError(r.cmd, "%q is not a volume: write STORAGE:NAME as 'sauh pvesm list STORAGE' prints it", volid)
 	}
 	return name, nil
 }
@@ -122,13 +126,13 @@ func volumePath(r *pveRun) error {
 	if err := json.Unmarshal(data, &volume); err != nil {
 		return err
 	}
-	r.m.say("%s", volume.Path)
+	r.env.Say("%s", volume.Path)
 	return nil
 }
 
-func (m *Main) pvesrCommand() *cobra.Command {
+func pvesrCommand(env *command.Env) *cobra.Command {
 	const job = "/cluster/replication/{id}"
-	return m.pveProgram("pvesr", "Manage replication in the form known from Proxmox VE", "status", []pveCommand{
+	return pveProgram(env, "pvesr", "Manage replication in the form known from Proxmox VE", "status", []pveCommand{
 		{name: "list", call: "GET /cluster/replication", short: "List the jobs", show: showJobs},
 		{name: "status", call: "GET /nodes/{node}/replication", short: "Show how the jobs of this node's guests went last", show: showJobStates},
 		{name: "read", args: "ID", call: "GET " + job, short: "Show a job", example: "100-0", show: showConfig},
@@ -149,13 +153,13 @@ func showJobs(r *pveRun, data json.RawMessage) error {
 	if err != nil {
 		return err
 	}
-	r.m.say("%-20s %-20s %10s %5s %8s", "JobID", "Target", "Schedule", "Rate", "Enabled")
+	r.env.Say("%-20s %-20s %10s %5s %8s", "JobID", "Target", "Schedule", "Rate", "Enabled")
 	for _, j := range rows {
 		enabled := "yes"
 		if pveBool(text(j["disable"])) == "1" {
 			enabled = "no"
 		}
-		r.m.say("%-20s %-20s %10s %5s %8s", text(j["id"]), "local/"+text(j["target"]), orWord(text(j["schedule"]), "*/15"), orWord(text(j["rate"]), "-"), enabled)
+		r.env.Say("%-20s %-20s %10s %5s %8s", text(j["id"]), "local/"+text(j["target"]), cmp.Or(text(j["schedule"]), "*/15"), cmp.Or(text(j["rate"]), "-"), enabled)
 	}
 	return nil
 }
@@ -166,17 +170,17 @@ func showJobStates(r *pveRun, data json.RawMessage) error {
 		return err
 	}
 	const form = "%-10s %-10s %-20s %20s %20s %10s %10s %s"
-	stamp := func(v any) string { return orWord(strings.ReplaceAll(r.m.clock(whole(v)), " ", "_"), "-") }
-	r.m.say(form, "JobID", "Enabled", "Target", "LastSync", "NextSync", "Duration", "FailCount", "State")
+	stamp := func(v any) string { return cmp.Or(strings.ReplaceAll(r.env.FormatTime(whole(v)), " ", "_"), "-") }
+	r.env.Say(form, "JobID", "Enabled", "Target", "LastSync", "NextSync", "Duration", "FailCount", "State")
 	for _, j := range rows {
-		enabled, state := "Yes", orWord(text(j["error"]), "OK")
+		enabled, state := "Yes", cmp.Or(text(j["error"]), "OK")
 		if pveBool(text(j["disable"])) == "1" {
 			enabled = "No"
 		}
 		if text(j["pid"]) != "" {
 			state = "SYNCING"
 		}
-		r.m.say(form, text(j["id"]), enabled, "local/"+text(j["target"]), stamp(j["last_sync"]), stamp(j["next_sync"]), orWord(text(j["duration"]), "-"), orWord(text(j["fail_count"]), "0"), oneLine(state))
+		r.env.Say(form, text(j["id"]), enabled, "local/"+text(j["target"]), stamp(j["last_sync"]), stamp(j["next_sync"]), cmp.Or(text(j["duration"]), "-"), cmp.Or(text(j["fail_count"]), "0"), output.OneLine(state))
 	}
 	return nil
 }

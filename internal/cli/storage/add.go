@@ -1,4 +1,4 @@
-package cli
+package storage
 
 import (
 	"cmp"
@@ -10,6 +10,8 @@ import (
 	"github.com/spf13/pflag"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -119,12 +121,12 @@ func commonFlags() []storageFlag {
 	}
 }
 
-func (m *Main) storageAdd() *cobra.Command {
+func storageAdd(env *command.Env) *cobra.Command {
 	var types []*cobra.Command
 	for _, t := range storageTypes() {
-		types = append(types, m.storageAddType(t))
+		types = append(types, storageAddType(env, t))
 	}
-	add := group("add", "Configure a storage for all nodes", "  sauh storage add dir nas --path /mnt/nas --shared", types...)
+	add := command.Group("add", "Configure a storage for all nodes", "  sauh storage add dir nas --path /mnt/nas --shared", types...)
 	// The flags of a type that is not there must not hide that it is not.
 	add.FParseErrWhitelist.UnknownFlags = true
 	add.Args = cobra.ArbitraryArgs
@@ -136,26 +138,26 @@ func (m *Main) storageAdd() *cobra.Command {
 		for _, t := range storageTypes() {
 			names = append(names, t.name)
 		}
-		return usageError(cmd, "there is no storage type '%s', but %s: anything else that every node mounts under the same path is added with "+
+		return command.UsageError(cmd, "there is no storage type '%s', but %s: anything else that every node mounts under the same path is added with "+
 			"'sauh storage add dir NAME --path PATH --shared'", args[0], strings.Join(names, ", "))
 	}
 	return add
 }
 
-func (m *Main) storageAddType(t storageType) *cobra.Command {
-	cmd := &cobra.Command{Use: t.name + " NAME", Short: t.short, Long: t.long, Example: "  " + t.example, Args: takes("NAME")}
+func storageAddType(env *command.Env, t storageType) *cobra.Command {
+	cmd := &cobra.Command{Use: t.name + " NAME", Short: t.short, Long: t.long, Example: "  " + t.example, Args: command.Args("NAME")}
 	flags := slices.Concat(t.flags, commonFlags())
 	for _, f := range flags {
 		f.line(cmd.Flags())
 	}
 	content := cmd.Flags().String("content", "images", "what it may hold: images (disks), and in directories iso, import, snippets, separated by commas")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		params := map[string]string{"type": t.name, "content": *content}
 		for _, f := range flags {
 			given := cmd.Flags().Lookup(f.name)
 			switch {
 			case given.Value.String() == "" && f.need:
-				return usageError(cmd, "%s needs --%s", cmd.CommandPath(), f.name)
+				return command.UsageError(cmd, "%s needs --%s", cmd.CommandPath(), f.name)
 			case !given.Changed:
 			case f.set:
 				if given.Value.String() == "true" {
@@ -168,53 +170,53 @@ func (m *Main) storageAddType(t storageType) *cobra.Command {
 		if err := c.AddStorage(ctx, args[0], params); err != nil {
 			return err
 		}
-		m.say("storage %s added", args[0])
+		env.Say("storage %s added", args[0])
 		return nil
 	})
 	return cmd
 }
 
-func (m *Main) storageSet() *cobra.Command {
+func storageSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change a storage for all nodes", Args: takes("NAME"),
+		Use: "set NAME", Short: "Change a storage for all nodes", Args: command.Args("NAME"),
 		Long: "What concerns new volumes alone can be changed at any time, the rest while no guest has a disk there. Which directory, export or volume group it is\n" +
 			"stays: for another one add another storage.",
 		Example: "  sauh storage set nas --content images,iso\n  sauh storage set nas --disable\n  sauh storage set nas --delete nodes",
 	}
-	set := entryFlags(cmd.Flags(),
-		setting{flag: "content", key: "content", help: "what it may hold: images (disks), and in directories iso, import, snippets, separated by commas"},
-		setting{flag: "nodes", key: "nodes", help: "the nodes that have it, separated by commas"},
-		setting{flag: "disable", key: "disable", help: "have no node use it, until --disable=false", yesNo: true},
-		setting{flag: "late-writes", key: "late-writes", help: "yes or no: whether writes of a node that was cut off may still arrive"},
-		setting{flag: "shared", key: "shared", help: "dir: every node sees the same directory", yesNo: true},
-		setting{flag: "mountpoint", key: "is_mountpoint", help: "dir: yes, or a path: use the directory only while something is mounted there"},
-		setting{flag: "server", key: "server", help: "nfs: the server's name or address"},
-		setting{flag: "options", key: "options", help: "nfs: how it is mounted, as mount -o takes it"},
-		setting{flag: "client", key: "client", help: "nfs: kernel, or qemu for nodes that cannot mount it"},
-		setting{flag: "pool", key: "pool", help: "zfspool and rbd: the pool"},
-		setting{flag: "blocksize", key: "blocksize", help: "zfspool: of new volumes, such as 16k"},
-		setting{flag: "sparse", key: "sparse", help: "zfspool: new volumes take room when they are written to", yesNo: true},
-		setting{flag: "saferemove", key: "saferemove", help: "lvm: overwrite volumes that are deleted", yesNo: true},
-		setting{flag: "namespace", key: "namespace", help: "rbd: the namespace in the pool"},
-		setting{flag: "monhost", key: "monhost", help: "rbd: the monitors' addresses"},
-		setting{flag: "username", key: "username", help: "rbd: the name of the key, or sauh.nodes for a key of each node's own"},
-	).changeable(cmd.Flags())
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-		e, err := set.edit(cmd)
+	set := command.SettingFlags(cmd.Flags(),
+		command.Setting{Flag: "content", Key: "content", Help: "what it may hold: images (disks), and in directories iso, import, snippets, separated by commas"},
+		command.Setting{Flag: "nodes", Key: "nodes", Help: "the nodes that have it, separated by commas"},
+		command.Setting{Flag: "disable", Key: "disable", Help: "have no node use it, until --disable=false", Bool: true},
+		command.Setting{Flag: "late-writes", Key: "late-writes", Help: "yes or no: whether writes of a node that was cut off may still arrive"},
+		command.Setting{Flag: "shared", Key: "shared", Help: "dir: every node sees the same directory", Bool: true},
+		command.Setting{Flag: "mountpoint", Key: "is_mountpoint", Help: "dir: yes, or a path: use the directory only while something is mounted there"},
+		command.Setting{Flag: "server", Key: "server", Help: "nfs: the server's name or address"},
+		command.Setting{Flag: "options", Key: "options", Help: "nfs: how it is mounted, as mount -o takes it"},
+		command.Setting{Flag: "client", Key: "client", Help: "nfs: kernel, or qemu for nodes that cannot mount it"},
+		command.Setting{Flag: "pool", Key: "pool", Help: "zfspool and rbd: the pool"},
+		command.Setting{Flag: "blocksize", Key: "blocksize", Help: "zfspool: of new volumes, such as 16k"},
+		command.Setting{Flag: "sparse", Key: "sparse", Help: "zfspool: new volumes take room when they are written to", Bool: true},
+		command.Setting{Flag: "saferemove", Key: "saferemove", Help: "lvm: overwrite volumes that are deleted", Bool: true},
+		command.Setting{Flag: "namespace", Key: "namespace", Help: "rbd: the namespace in the pool"},
+		command.Setting{Flag: "monhost", Key: "monhost", Help: "rbd: the monitors' addresses"},
+		command.Setting{Flag: "username", Key: "username", Help: "rbd: the name of the key, or sauh.nodes for a key of each node's own"},
+	).WithEditFlags(cmd.Flags())
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		e, err := set.Edit(cmd)
 		if err != nil {
 			return err
 		}
 		if err := c.SetStorage(ctx, args[0], e); err != nil {
 			return err
 		}
-		m.say("storage %s changed", args[0])
+		env.Say("storage %s changed", args[0])
 		return nil
 	})
 	return cmd
 }
 
-// storageAddLine is the command that adds a storage as another cluster has it.
-func storageAddLine(s pveconf.Section) string {
+// AddCommandLine returns the `sauh storage add` command that creates the storage described by a section of storage.cfg.
+func AddCommandLine(s pveconf.Section) string {
 	words := []string{"sauh storage add", s.Type, s.ID}
 	for _, t := range storageTypes() {
 		if t.name != s.Type {
@@ -225,17 +227,9 @@ func storageAddLine(s pveconf.Section) string {
 			case ok && f.set:
 				words = append(words, "--"+f.name)
 			case ok:
-				words = append(words, "--"+f.name, quoted(value))
+				words = append(words, "--"+f.name, output.ShellQuote(value))
 			}
 		}
 	}
 	return strings.Join(words, " ")
-}
-
-// quoted is a word as a shell reads it.
-func quoted(word string) string {
-	if strings.ContainsAny(word, " ;&|<>()$`\\\"'*?#~=%") {
-		return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-	}
-	return word
 }

@@ -1,4 +1,4 @@
-package cli
+package storage
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -51,28 +52,28 @@ func (f fileFlags) read(name string) (file storage.File, sum api.Checksum, err e
 	}
 	algorithm, value, ok := strings.Cut(*f.checksum, ":")
 	if !ok {
-		return file, sum, usageError(f.cmd, "the checksum %q does not say how it was made: write sha256:%s", *f.checksum, *f.checksum)
+		return file, sum, command.UsageError(f.cmd, "the checksum %q does not say how it was made: write sha256:%s", *f.checksum, *f.checksum)
 	}
 	return file, api.Checksum{Algorithm: strings.ToLower(algorithm), Value: value}, nil
 }
 
-func (m *Main) storageUpload() *cobra.Command {
+func storageUpload(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "upload STORAGE FILE", Short: "Bring the image of a CD, or of a disk to import, to a storage",
 		Long: "A CD is put into a drive by --set ide2=STORAGE:iso/FILE,media=cdrom, a disk is made of an image by --set scsi0=STORAGE:0,import-from=STORAGE:import/FILE.",
 		Example: "  sauh storage upload nas debian-12.iso --checksum sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08\n" +
 			"  sauh storage upload nas appliance.ova",
-		Args: takes("STORAGE", "FILE"),
+		Args: command.Args("STORAGE", "FILE"),
 	}
 	flags := newFileFlags(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		file, sum, err := flags.read(filepath.Base(args[1]))
 		if err != nil {
 			return err
 		}
 		src, err := os.Open(args[1])
 		if errors.Is(err, fs.ErrNotExist) {
-			return usageError(cmd, "there is no file %s", args[1])
+			return command.UsageError(cmd, "there is no file %s", args[1])
 		} else if err != nil {
 			return err
 		}
@@ -82,33 +83,33 @@ func (m *Main) storageUpload() *cobra.Command {
 			return err
 		}
 		if !info.Mode().IsRegular() {
-			return usageError(cmd, "%s is not a regular file", args[1])
+			return command.UsageError(cmd, "%s is not a regular file", args[1])
 		}
 		file.Size = info.Size()
 		upid, err := c.Upload(ctx, *flags.node, args[0], file, sum, src)
 		if err != nil {
 			return err
 		}
-		return m.brought(ctx, c, upid, "upload", args[0], file)
+		return brought(ctx, env, c, upid, "upload", args[0], file)
 	})
 	return cmd
 }
 
-func (m *Main) storageDownload() *cobra.Command {
+func storageDownload(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "download STORAGE URL", Short: "Have a node fetch such an image into a storage",
 		Example: "  sauh storage download nas https://cloud.debian.org/images/cloud/bookworm/latest/debian-12-generic-amd64.qcow2",
-		Args:    takes("STORAGE", "URL"),
+		Args:    command.Args("STORAGE", "URL"),
 	}
 	flags := newFileFlags(cmd)
 	insecure := cmd.Flags().Bool("insecure", false, "trust the server whatever certificate it shows; then give --checksum")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		from, err := url.Parse(args[1])
 		if err != nil {
-			return usageError(cmd, "%q is no address: %v", args[1], err)
+			return command.UsageError(cmd, "%q is no address: %v", args[1], err)
 		}
 		if from.Host == "" || from.Scheme != "http" && from.Scheme != "https" {
-			return usageError(cmd, "%q is no address of a file: write https://SERVER/FILE", args[1])
+			return command.UsageError(cmd, "%q is no address of a file: write https://SERVER/FILE", args[1])
 		}
 		file, sum, err := flags.read(path.Base(from.Path))
 		if err != nil {
@@ -118,16 +119,16 @@ func (m *Main) storageDownload() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return m.brought(ctx, c, upid, "download", args[0], file)
+		return brought(ctx, env, c, upid, "download", args[0], file)
 	})
 	return cmd
 }
 
 // brought waits for a file and says where it is.
-func (m *Main) brought(ctx context.Context, c *client.Client, upid, what, name string, f storage.File) error {
-	if err := m.wait(ctx, c, upid, what+" of "+f.Name, nil); err != nil {
+func brought(ctx context.Context, env *command.Env, c *client.Client, upid, what, name string, f storage.File) error {
+	if err := env.WaitTask(ctx, c, upid, what+" of "+f.Name, nil); err != nil {
 		return err
 	}
-	m.say("%s:%s/%s is there", name, f.Content, f.Name)
+	env.Say("%s:%s/%s is there", name, f.Content, f.Name)
 	return nil
 }

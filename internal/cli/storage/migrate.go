@@ -1,4 +1,4 @@
-package cli
+package storage
 
 import (
 	"cmp"
@@ -12,25 +12,27 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 )
 
-func (m *Main) storageMigrate() *cobra.Command {
+func storageMigrate(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "migrate FROM TO", Short: "Bring all guests' disks from one storage to another while they run", Args: takes("FROM", "TO"),
+		Use: "migrate FROM TO", Short: "Bring all guests' disks from one storage to another while they run", Args: command.Args("FROM", "TO"),
 		Long: "One disk moves after the other, as 'sauh vm disk move --delete' does it. Nothing begins if TO has no room for all of them, or cannot have disks on a node that needs it there.\n" +
 			"What does not move is named at the end, with the reason, and the exit status is 1 then. Repeated, the command goes on with what is left.",
 		Example: "  sauh storage migrate nas fast --dry-run\n  sauh storage migrate nas fast",
 	}
 	dry := cmd.Flags().Bool("dry-run", false, "say what would move and what not, and change nothing")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if args[0] == args[1] {
-			return usageError(cmd, "the disks are on %s already: name another storage", args[0])
+			return command.UsageError(cmd, "the disks are on %s already: name another storage", args[0])
 		}
-		l := &leaving{m: m, c: c, from: args[0], to: args[1]}
+		l := &leaving{env: env, c: c, from: args[0], to: args[1]}
 		if !*dry {
 			if err := l.awaitOthers(ctx); err != nil {
 				return err
@@ -53,7 +55,7 @@ func (m *Main) storageMigrate() *cobra.Command {
 
 // leaving is one run of `sauh storage migrate`. What is left to do is read from the guests' configurations each time.
 type leaving struct {
-	m        *Main
+	env      *command.Env
 	c        *client.Client
 	from, to string
 }
@@ -69,7 +71,7 @@ func (d leftDisk) String() string { return fmt.Sprintf("%s of guest %d", d.key, 
 
 // awaitOthers waits for moves that an earlier run began: its guests are locked.
 func (l *leaving) awaitOthers(ctx context.Context) error {
-	tasks, err := l.m.tasks(ctx, l.c, "")
+	tasks, err := l.env.ListTasks(ctx, l.c, "")
 	if err != nil {
 		return err
 	}
@@ -77,8 +79,8 @@ func (l *leaving) awaitOthers(ctx context.Context) error {
 		if t.Type != "qmmove" || t.End != 0 {
 			continue
 		}
-		l.m.say("a disk of guest %s is being moved already: waiting for that", t.ID)
-		if err := l.m.wait(ctx, l.c, t.UPID, "move of a disk of guest "+t.ID, nil); ctx.Err() != nil {
+		l.env.Say("a disk of guest %s is being moved already: waiting for that", t.ID)
+		if err := l.env.WaitTask(ctx, l.c, t.UPID, "move of a disk of guest "+t.ID, nil); ctx.Err() != nil {
 			return err
 		}
 	}
@@ -185,7 +187,7 @@ func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
 			return err
 		case !slices.Contains(strings.Split(to.Content, ","), storage.Images):
 			return fmt.Errorf("storage %s is not for disks, but for %s: choose another, or allow them with 'sauh storage set %s --content %s'",
-				l.to, orWord(to.Content, "nothing"), l.to, strings.Trim(to.Content+",images", ","))
+				l.to, cmp.Or(to.Content, "nothing"), l.to, strings.Trim(to.Content+",images", ","))
 		case len(going) == 0:
 			return nil
 		case !to.Active:
@@ -239,9 +241,9 @@ func storageIn(list []api.StorageInfo, name string) (api.StorageInfo, error) {
 func (l *leaving) show(disks []leftDisk) error {
 	rows := [][]string{{"GUEST", "NODE", "DISK", "VOLUME", "MOVES"}}
 	for _, d := range disks {
-		rows = append(rows, []string{d.guest.String(), d.node, d.key, d.volume, orWord(d.why, "yes")})
+		rows = append(rows, []string{d.guest.String(), d.node, d.key, d.volume, cmp.Or(d.why, "yes")})
 	}
-	table(l.m.Stdout, rows...)
+	output.Table(l.env.Stdout, rows...)
 	return nil
 }
 
@@ -260,16 +262,16 @@ func (l *leaving) run(ctx context.Context, disks []leftDisk) error {
 			d.why = err.Error()
 			continue
 		}
-		l.m.say("%s is on %s (%d of %d)", d, l.to, i+1, len(disks))
+		l.env.Say("%s is on %s (%d of %d)", d, l.to, i+1, len(disks))
 	}
 	l.needlessJobs(ctx)
 	stay := slices.DeleteFunc(slices.Clone(disks), func(d leftDisk) bool { return d.why == "" })
 	if len(stay) == 0 {
-		l.m.say("no guest has a disk on %s any more: 'sauh storage remove %s' forgets it", l.from, l.from)
+		l.env.Say("no guest has a disk on %s any more: 'sauh storage remove %s' forgets it", l.from, l.from)
 		return nil
 	}
 	for _, d := range stay {
-		l.m.say("%s stays (%s): %s", d, d.volume, d.why)
+		l.env.Say("%s stays (%s): %s", d, d.volume, d.why)
 	}
 	return fmt.Errorf("%d of %d disks stay on storage %s: do what stands beside each, and repeat the command", len(stay), len(disks), l.from)
 }
@@ -279,7 +281,7 @@ func (l *leaving) needlessJobs(ctx context.Context) {
 	all, _ := l.c.Replications(ctx) // the disks have moved all the same
 	for _, r := range all {
 		if r.Needless {
-			l.m.say("replication job %s has nothing to copy any more: 'sauh replication remove %s' ends it", r.ID, r.ID)
+			l.env.Say("replication job %s has nothing to copy any more: 'sauh replication remove %s' ends it", r.ID, r.ID)
 		}
 	}
 }
@@ -304,5 +306,5 @@ func (l *leaving) move(ctx context.Context, d leftDisk) error {
 	if err != nil {
 		return err
 	}
-	return l.m.wait(ctx, l.c, upid, "move of "+d.String(), nil)
+	return l.env.WaitTask(ctx, l.c, upid, "move of "+d.String(), nil)
 }

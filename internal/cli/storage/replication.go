@@ -1,6 +1,7 @@
-package cli
+package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,34 +15,36 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 )
 
-func (m *Main) replicationCommand() *cobra.Command {
-	return group("replication", "Keep copies of guests' disks on other nodes",
+func replicationCommand(env *command.Env) *cobra.Command {
+	return command.Group("replication", "Keep copies of guests' disks on other nodes",
 		"  sauh replication add 100 --to n2 --schedule '*/15'\n  sauh replication list",
-		m.replicationAdd(), m.replicationSet(), m.replicationList(), m.replicationStatus(), m.replicationRun(), m.replicationRemove())
+		replicationAdd(env), replicationSet(env), replicationList(env), replicationStatus(env), replicationRun(env), replicationRemove(env))
 }
 
-func (m *Main) replicationAdd() *cobra.Command {
+func replicationAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add VMID", Short: "Copy a guest's disks to another node, again and again",
 		Long: "The first time everything is sent, then what has changed. The disks must be in ZFS pools or directories that both nodes have;\n" +
 			"those in directories are copied only while the guest runs.\n" +
 			"A schedule is a time as Proxmox VE writes it: */15, 22:30, 'mon..fri 8..18:0/30', daily; or 'every 30s'.",
-		Example: "  sauh replication add 100 --to n2 --schedule '*/15' --rate 50", Args: takes("VMID"),
+		Example: "  sauh replication add 100 --to n2 --schedule '*/15' --rate 50", Args: command.Args("VMID"),
 	}
-	set := entryFlags(cmd.Flags(), append([]setting{{flag: "to", key: "target", help: "the node that keeps the copies (needed)"}}, replicationSettings()...)...)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	set := command.SettingFlags(cmd.Flags(), append([]command.Setting{{Flag: "to", Key: "target", Help: "the node that keeps the copies (needed)"}}, replicationSettings()...)...)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		guest, err := model.ParseVMID(args[0])
 		if err != nil {
 			return err
 		}
-		values := set.given(cmd.Flags())
+		values := set.Values(cmd.Flags())
 		if values["target"] == "" {
-			return usageError(cmd, "name the node that is to keep the copies: --to n2")
+			return command.UsageError(cmd, "name the node that is to keep the copies: --to n2")
 		}
 		all, err := c.Replications(ctx)
 		if err != nil {
@@ -51,37 +54,37 @@ func (m *Main) replicationAdd() *cobra.Command {
 		if err := c.AddReplication(ctx, id, values); err != nil {
 			return err
 		}
-		m.say("replication job %s copies the disks of guest %s to node %s", id, guest, values["target"])
+		env.Say("replication job %s copies the disks of guest %s to node %s", id, guest, values["target"])
 		return nil
 	})
 	return cmd
 }
 
 // replicationSettings are those that can be changed later, too.
-func replicationSettings() []setting {
-	return []setting{
-		{flag: "schedule", key: "schedule", help: "when (default: */15)"},
-		{flag: "rate", key: "rate", help: "MB a second at most (default: no limit)"},
-		{flag: "max-loss", key: "max-loss", help: "for how many seconds of its work HA may set the guest back (default: until the second sync after the last is due; 0: never without your word)"},
-		{flag: "comment", key: "comment", help: "a note"},
+func replicationSettings() []command.Setting {
+	return []command.Setting{
+		{Flag: "schedule", Key: "schedule", Help: "when (default: */15)"},
+		{Flag: "rate", Key: "rate", Help: "MB a second at most (default: no limit)"},
+		{Flag: "max-loss", Key: "max-loss", Help: "for how many seconds of its work HA may set the guest back (default: until the second sync after the last is due; 0: never without your word)"},
+		{Flag: "comment", Key: "comment", Help: "a note"},
 	}
 }
 
-func (m *Main) replicationSet() *cobra.Command {
+func replicationSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set JOB", Short: "Change a job, or have it rest", Args: takesJob,
 		Example: "  sauh replication set 100-0 --schedule 'every 30s'\n  sauh replication set 100-0 --disable\n  sauh replication set 100-0 --delete rate",
 	}
-	set := entryFlags(cmd.Flags(), append(replicationSettings(), setting{flag: "disable", key: "disable", help: "have the job rest, until --disable=false", yesNo: true})...).changeable(cmd.Flags())
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
-		e, err := set.edit(cmd)
+	set := command.SettingFlags(cmd.Flags(), append(replicationSettings(), command.Setting{Flag: "disable", Key: "disable", Help: "have the job rest, until --disable=false", Bool: true})...).WithEditFlags(cmd.Flags())
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		e, err := set.Edit(cmd)
 		if err != nil {
 			return err
 		}
 		if err := c.SetReplication(ctx, args[0], e); err != nil {
 			return err
 		}
-		m.say("replication job %s changed", args[0])
+		env.Say("replication job %s changed", args[0])
 		return nil
 	})
 	return cmd
@@ -89,7 +92,7 @@ func (m *Main) replicationSet() *cobra.Command {
 
 // takesJob demands the name of a job.
 func takesJob(cmd *cobra.Command, args []string) error {
-	if err := takes("JOB")(cmd, args); err != nil {
+	if err := command.Args("JOB")(cmd, args); err != nil {
 		return err
 	}
 	if _, _, err := pveconf.ParseReplicationID(args[0]); err != nil {
@@ -97,7 +100,7 @@ func takesJob(cmd *cobra.Command, args []string) error {
 		if _, err := model.ParseVMID(guest); err != nil {
 			guest = "100"
 		}
-		return usageError(cmd, "%q is no replication job: its name is the guest's id and a number, such as %s-0; 'sauh replication list' shows them", args[0], guest)
+		return command.UsageError(cmd, "%q is no replication job: its name is the guest's id and a number, such as %s-0; 'sauh replication list' shows them", args[0], guest)
 	}
 	return nil
 }
@@ -112,34 +115,34 @@ func freeReplication(all []api.Replication, guest model.VMID) string {
 	}
 }
 
-func (m *Main) replicationList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the jobs, and how old the copies are", Example: "  sauh replication list", Args: takes()}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+func replicationList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list", Short: "List the jobs, and how old the copies are", Example: "  sauh replication list", Args: command.Args()}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Replications(ctx)
 		if err != nil {
 			return err
 		}
-		return out.print(all, func(w io.Writer) {
+		return out.Print(all, func(w io.Writer) {
 			rows := [][]string{{"JOB", "FROM", "TO", "SCHEDULE", "LAST SYNC", "LAG", "NEXT SYNC", "DURATION", "SENT", "FAILURES", "STATUS"}}
 			for _, r := range all {
-				rows = append(rows, m.replicationRow(r))
+				rows = append(rows, replicationRow(env, r))
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	return cmd
 }
 
-func (m *Main) replicationRow(r api.Replication) []string {
+func replicationRow(env *command.Env, r api.Replication) []string {
 	last, lag, took, sent := "never", "", "", ""
 	if r.State.Sync != 0 {
-		last, lag = m.clock(r.State.Sync), time.Since(time.Unix(r.State.Sync, 0)).Round(time.Second).String()
+		last, lag = env.FormatTime(r.State.Sync), time.Since(time.Unix(r.State.Sync, 0)).Round(time.Second).String()
 		took, sent = fmt.Sprintf("%.1fs", r.State.Seconds), units.FormatBytes(r.State.Bytes)
 	}
 	next := ""
 	if r.Next != 0 {
-		next = m.clock(r.Next)
+		next = env.FormatTime(r.Next)
 	}
 	status := "OK"
 	switch {
@@ -152,34 +155,34 @@ func (m *Main) replicationRow(r api.Replication) []string {
 	case r.State.Error != "":
 		status = r.State.Error
 	}
-	return []string{r.ID, r.Source, r.Target, orWord(r.Values["schedule"], "*/15"), last, lag, next, took, sent, strconv.Itoa(r.State.Failures), status}
+	return []string{r.ID, r.Source, r.Target, cmp.Or(r.Values["schedule"], "*/15"), last, lag, next, took, sent, strconv.Itoa(r.State.Failures), status}
 }
 
-func (m *Main) replicationStatus() *cobra.Command {
+func replicationStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "List guests that went on from copies, and where what they had written last is kept", Example: "  sauh replication status", Args: takes(),
+		Use: "status", Short: "List guests that went on from copies, and where what they had written last is kept", Example: "  sauh replication status", Args: command.Args(),
 		Long: "A guest whose node was lost goes on from its disks as they were at the last sync. When the node is back, its own disks are kept under the names in KEPT:\n" +
 			"delete them by 'sauh storage free' when nobody needs them any more; then the guest is not listed any longer.",
 	}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Failovers(ctx)
 		if err != nil {
 			return err
 		}
-		return out.print(all, func(w io.Writer) {
+		return out.Print(all, func(w io.Writer) {
 			rows := [][]string{{"VMID", "LOST NODE", "GOES ON ON", "SINCE", "AS IT WAS AT", "LOST AT MOST", "KEPT", "CHANGED"}}
 			for _, f := range all {
-				rows = append(rows, m.failoverRows(f)...)
+				rows = append(rows, failoverRows(env, f)...)
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	return cmd
 }
 
-func (m *Main) failoverRows(f api.Failover) (rows [][]string) {
-	row := []string{f.Guest.String(), f.From, f.To, m.clock(f.At), m.clock(f.Sync), fmt.Sprintf("%.1fs", f.Lost)}
+func failoverRows(env *command.Env, f api.Failover) (rows [][]string) {
+	row := []string{f.Guest.String(), f.From, f.To, env.FormatTime(f.At), env.FormatTime(f.Sync), fmt.Sprintf("%.1fs", f.Lost)}
 	if !f.Settled {
 		return [][]string{append(row, "its disks, when "+f.From+" is back", "")}
 	}
@@ -193,10 +196,10 @@ func (m *Main) failoverRows(f api.Failover) (rows [][]string) {
 	return rows
 }
 
-func (m *Main) replicationRun() *cobra.Command {
+func replicationRun(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "run JOB", Short: "Run a job now, and wait until the copies are up to date", Example: "  sauh replication run 100-0", Args: takesJob,
-		RunE: m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			all, err := c.Replications(ctx)
 			if err != nil {
 				return err
@@ -211,16 +214,16 @@ func (m *Main) replicationRun() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := m.wait(ctx, c, upid, "replication "+args[0], nil); err != nil {
+			if err := env.WaitTask(ctx, c, upid, "replication "+args[0], nil); err != nil {
 				return err
 			}
-			m.say("replication %s: the copies are up to date", args[0])
+			env.Say("replication %s: the copies are up to date", args[0])
 			return nil
 		}),
 	}
 }
 
-func (m *Main) replicationRemove() *cobra.Command {
+func replicationRemove(env *command.Env) *cobra.Command {
 	var keep, force bool
 	patience := 20 * time.Second // the copies are gone within a few, if the target answers
 	cmd := &cobra.Command{
@@ -230,20 +233,20 @@ func (m *Main) replicationRemove() *cobra.Command {
 	cmd.Flags().BoolVar(&keep, "keep", false, "leave the copies on the target")
 	cmd.Flags().BoolVar(&force, "force", false, "forget the job at once, and leave everything that it has made")
 	cmd.Flags().DurationVar(&patience, "timeout", patience, "how long to wait until it is gone; it goes later all the same")
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.RemoveReplication(ctx, args[0], keep, force); err != nil {
 			return err
 		}
 		left, there, err := stillThere(ctx, c, args[0], patience)
 		switch {
 		case errors.Is(err, model.ErrForbidden): // to look at jobs takes another right
-			m.say("replication job %s is being removed", args[0])
+			env.Say("replication job %s is being removed", args[0])
 		case err != nil:
 			return err
 		case !there:
-			m.say("replication job %s is removed", args[0])
+			env.Say("replication job %s is removed", args[0])
 		default:
-			m.say("replication job %s is being removed, and is listed until that is done: %s", args[0], orWord(left.State.Error, "what it does now comes to its end first"))
+			env.Say("replication job %s is being removed, and is listed until that is done: %s", args[0], cmp.Or(left.State.Error, "what it does now comes to its end first"))
 		}
 		return nil
 	})

@@ -1,4 +1,6 @@
-package cli
+// Package storage implements `sauh storage` and `sauh replication`, which manage storages, volumes and replication
+// jobs. Start reading at [Commands].
+package storage
 
 import (
 	"context"
@@ -8,25 +10,32 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 )
 
-func (m *Main) storageCommand() *cobra.Command {
-	return group("storage", "Configure storages and handle volumes", "  sauh storage list\n  sauh storage content nas",
-		m.storageAdd(), m.storageSet(), m.storageRemove(), m.storageList(), m.storageContent(), m.storageAlloc(), m.storageFree(),
-		m.storageUpload(), m.storageDownload(), m.storageMigrate())
+// Commands returns the top-level commands for storages and replication.
+func Commands(env *command.Env) []*cobra.Command {
+	return []*cobra.Command{storageCommand(env), replicationCommand(env)}
 }
 
-func (m *Main) storageRemove() *cobra.Command {
+func storageCommand(env *command.Env) *cobra.Command {
+	return command.Group("storage", "Configure storages and handle volumes", "  sauh storage list\n  sauh storage content nas",
+		storageAdd(env), storageSet(env), storageRemove(env), storageList(env), storageContent(env), storageAlloc(env), storageFree(env),
+		storageUpload(env), storageDownload(env), storageMigrate(env))
+}
+
+func storageRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove NAME", Short: "Forget a storage; its volumes stay where they are", Example: "  sauh storage remove nas", Args: takes("NAME"),
-		RunE: m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+		Use: "remove NAME", Short: "Forget a storage; its volumes stay where they are", Example: "  sauh storage remove nas", Args: command.Args("NAME"),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveStorage(ctx, args[0]); err != nil {
 				return err
 			}
-			m.say("storage %s removed", args[0])
+			env.Say("storage %s removed", args[0])
 			return nil
 		}),
 	}
@@ -36,62 +45,62 @@ func nodeFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().String("node", client.LocalNode, "the node to ask")
 }
 
-func (m *Main) storageList() *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the storages as a node sees them", Example: "  sauh storage list --node n2", Args: takes()}
-	node, out := nodeFlag(cmd), m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+func storageList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list", Short: "List the storages as a node sees them", Example: "  sauh storage list --node n2", Args: command.Args()}
+	node, out := nodeFlag(cmd), env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.Storages(ctx, *node)
 		if err != nil {
 			return err
 		}
-		return out.print(list, func(w io.Writer) {
+		return out.Print(list, func(w io.Writer) {
 			rows := [][]string{{"STORAGE", "TYPE", "CONTENT", "SHARED", "LATE WRITES", "ACTIVE", "TOTAL", "USED", "AVAILABLE", "PATH"}}
 			for _, s := range list {
-				active := yesNo(s.Active)
+				active := output.YesNo(s.Active)
 				if s.Reason != "" {
 					active += ": " + s.Reason
 				}
 				rows = append(rows, []string{
-					s.Storage, s.Type, s.Content, yesNo(s.Shared), yesNo(s.LateWrites), active,
+					s.Storage, s.Type, s.Content, output.YesNo(s.Shared), output.YesNo(s.LateWrites), active,
 					units.FormatBytes(s.Total), units.FormatBytes(s.Used), units.FormatBytes(s.Available), s.Path,
 				})
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	return cmd
 }
 
-func (m *Main) storageContent() *cobra.Command {
-	cmd := &cobra.Command{Use: "content NAME", Short: "List a storage's volumes", Example: "  sauh storage content nas", Args: takes("NAME")}
-	node, out := nodeFlag(cmd), m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+func storageContent(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "content NAME", Short: "List a storage's volumes", Example: "  sauh storage content nas", Args: command.Args("NAME")}
+	node, out := nodeFlag(cmd), env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		vols, err := c.Content(ctx, *node, args[0])
 		if err != nil {
 			return err
 		}
-		return out.print(vols, func(w io.Writer) {
+		return out.Print(vols, func(w io.Writer) {
 			rows := [][]string{{"VOLUME", "GUEST", "FORMAT", "SIZE", "USED"}}
 			for _, v := range vols {
-				rows = append(rows, []string{v.ID, number(int(v.VMID)), string(v.Format), units.FormatBytes(v.Size), units.FormatBytes(v.Used)})
+				rows = append(rows, []string{v.ID, output.Number(int(v.VMID)), string(v.Format), units.FormatBytes(v.Size), units.FormatBytes(v.Used)})
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
 	return cmd
 }
 
-func (m *Main) storageAlloc() *cobra.Command {
+func storageAlloc(env *command.Env) *cobra.Command {
 	var name, format string
 	cmd := &cobra.Command{
 		Use: "alloc STORAGE VMID SIZE", Short: "Make an empty volume for a guest and print its id; SIZE is 4G, 512M, …",
 		Example: "  sauh storage alloc nas 100 4G --format qcow2",
-		Args:    takes("STORAGE", "VMID", "SIZE"),
+		Args:    command.Args("STORAGE", "VMID", "SIZE"),
 	}
 	cmd.Flags().StringVar(&name, "name", "", "the volume's name (default: vm-VMID-disk-N)")
 	cmd.Flags().StringVar(&format, "format", "", "raw or qcow2 (default: the storage's)")
 	node := nodeFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[1])
 		if err != nil {
 			return err
@@ -101,32 +110,32 @@ func (m *Main) storageAlloc() *cobra.Command {
 			return err
 		}
 		if strings.Trim(args[2], "0123456789.") == "" { // a number means GiB in nas:4, and bytes elsewhere
-			return usageError(cmd, "the size %s has no unit: write %sG for GiB, or M, or T", args[2], args[2])
+			return command.UsageError(cmd, "the size %s has no unit: write %sG for GiB, or M, or T", args[2], args[2])
 		}
 		volid, err := c.AllocateVolume(ctx, *node, args[0], storage.Allocation{VMID: id, Name: name, Format: storage.Format(format), Size: size})
 		if err != nil {
 			return err
 		}
-		m.say("%s", volid)
+		env.Say("%s", volid)
 		return nil
 	})
 	return cmd
 }
 
-func (m *Main) storageFree() *cobra.Command {
+func storageFree(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "free VOLUME", Short: "Delete a volume", Example: "  sauh storage free nas:100/vm-100-disk-1.qcow2", Args: takes("VOLUME"),
+		Use: "free VOLUME", Short: "Delete a volume", Example: "  sauh storage free nas:100/vm-100-disk-1.qcow2", Args: command.Args("VOLUME"),
 	}
 	node := nodeFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		name, vol, ok := strings.Cut(args[0], ":")
 		if !ok || name == "" || vol == "" {
-			return usageError(cmd, "%q is not a volume: write STORAGE:NAME as 'sauh storage content STORAGE' prints it", args[0])
+			return command.UsageError(cmd, "%q is not a volume: write STORAGE:NAME as 'sauh storage content STORAGE' prints it", args[0])
 		}
 		if err := c.DeleteVolume(ctx, *node, args[0]); err != nil {
 			return err
 		}
-		m.say("volume %s deleted", args[0])
+		env.Say("volume %s deleted", args[0])
 		return nil
 	})
 	return cmd

@@ -1,4 +1,4 @@
-package cli
+package vm
 
 import (
 	"bytes"
@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 	"time"
 
@@ -15,6 +14,8 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -24,20 +25,13 @@ const (
 	// agentPiece is how much of a file is written into a guest at once, in bytes. A form has four for each three of them, and up to three for each of these; the
 	// API takes 512 KiB.
 	agentPiece = 120 << 10
-	// execPollFirst and execPollMax are how often it is asked whether a program inside a guest has ended.
-	execPollFirst, execPollMax = 50 * time.Millisecond, time.Second
 )
-
-// exitStatus is with what sauh ends where there is more to tell than that something failed, without a word.
-type exitStatus int
-
-func (e exitStatus) Error() string { return "exit status " + strconv.Itoa(int(e)) }
 
 // agentCall is one `sauh vm agent VMID …`.
 type agentCall struct {
-	m     *Main
+	env   *command.Env
 	cmd   *cobra.Command
-	out   *output
+	out   *command.Printer
 	stdin bool
 
 	c    *client.Client
@@ -46,8 +40,8 @@ type agentCall struct {
 	args []string // after the command's name
 }
 
-func (m *Main) vmAgent() *cobra.Command {
-	a := agentCall{m: m}
+func vmAgent(env *command.Env) *cobra.Command {
+	a := agentCall{env: env}
 	cmd := &cobra.Command{
 		Use: "agent VMID COMMAND [ARGUMENT...]", Short: "Talk to the guest agent inside a guest",
 		Long: "The guest needs qemu-guest-agent installed, and agent=1 in its configuration since its last start.\n\n" +
@@ -65,15 +59,15 @@ func (m *Main) vmAgent() *cobra.Command {
 		Args:    cobra.ArbitraryArgs,
 	}
 	cmd.Flags().BoolVar(&a.stdin, "stdin", false, "with exec: give the program standard input, at most 64 KiB")
-	a.out = m.outputFlag(cmd)
-	run := m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+	a.out = env.OutputFlag(cmd)
+	run := onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		call := a
 		call.c, call.node, call.id = c, node, id
 		return call.run(ctx)
 	})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) < 2 {
-			return usageError(cmd, "%s needs VMID and COMMAND", cmd.CommandPath())
+			return command.UsageError(cmd, "%s needs VMID and COMMAND", cmd.CommandPath())
 		}
 		a.cmd, a.args = cmd, args[1:]
 		return run(cmd, args[:1])
@@ -90,12 +84,12 @@ func (a agentCall) run(ctx context.Context) error {
 	}
 	if f := withArgs[name]; f != nil {
 		if len(a.args) != 1 || a.args[0] == "" {
-			return usageError(a.cmd, "%s takes one name", name)
+			return command.UsageError(a.cmd, "%s takes one name", name)
 		}
 		return f(ctx, a.args[0])
 	}
 	if len(a.args) > 0 {
-		return usageError(a.cmd, "%s takes no argument", name)
+		return command.UsageError(a.cmd, "%s takes no argument", name)
 	}
 	return a.ask(ctx, name)
 }
@@ -105,32 +99,32 @@ func (a agentCall) ask(ctx context.Context, name string) error {
 	short := map[string]string{
 		"osinfo": "get-osinfo", "interfaces": "network-get-interfaces", "freeze": "fsfreeze-freeze", "thaw": "fsfreeze-thaw", "trim": "fstrim",
 	}
-	command, known := short[name]
+	apiName, known := short[name]
 	if !known {
-		command = name
+		apiName = name
 	}
-	answer, err := a.c.AgentCommand(ctx, a.node, a.id, command)
+	answer, err := a.c.AgentCommand(ctx, a.node, a.id, apiName)
 	var refused *client.Error
 	if errors.As(err, &refused) && refused.Errors["command"] != "" {
-		return usageError(a.cmd, "the guest agent has no command %q", name)
+		return command.UsageError(a.cmd, "the guest agent has no command %q", name)
 	}
 	if err != nil {
 		return err
 	}
-	if a.out.data() {
-		return a.out.print(answer, nil)
+	if a.out.Structured() {
+		return a.out.Print(answer, nil)
 	}
 	switch name {
 	case "ping":
-		a.m.say("the agent of guest %d answers", a.id)
+		a.env.Say("the agent of guest %d answers", a.id)
 	case "osinfo":
 		return a.osInfo(answer)
 	case "interfaces":
 		return a.interfaces(answer)
 	case "freeze", "thaw":
-		a.m.say("guest %d: %s file systems %s", a.id, oneLine(string(answer)), map[string]string{"freeze": "frozen", "thaw": "thawed"}[name])
+		a.env.Say("guest %d: %s file systems %s", a.id, output.OneLine(string(answer)), map[string]string{"freeze": "frozen", "thaw": "thawed"}[name])
 	case "trim":
-		a.m.say("guest %d gave back what its disks do not use", a.id)
+		a.env.Say("guest %d gave back what its disks do not use", a.id)
 	default:
 		return a.printJSON(answer)
 	}
@@ -142,7 +136,7 @@ func (a agentCall) printJSON(answer json.RawMessage) error {
 	if err := json.Indent(&b, answer, "", "  "); err != nil {
 		return fmt.Errorf("the agent's answer: %w", err)
 	}
-	fmt.Fprintln(a.m.Stdout, b.String())
+	fmt.Fprintln(a.env.Stdout, b.String())
 	return nil
 }
 
@@ -155,7 +149,7 @@ func (a agentCall) osInfo(answer json.RawMessage) error {
 	if err := json.Unmarshal(answer, &os); err != nil {
 		return fmt.Errorf("the agent's answer: %w", err)
 	}
-	facts(a.m.Stdout, "System", oneLine(os.Name), "Kernel", oneLine(os.Kernel), "Machine", oneLine(os.Machine))
+	output.Fields(a.env.Stdout, "System", output.OneLine(os.Name), "Kernel", output.OneLine(os.Kernel), "Machine", output.OneLine(os.Machine))
 	return nil
 }
 
@@ -179,19 +173,19 @@ func (a agentCall) interfaces(answer json.RawMessage) error {
 		}
 		rows = append(rows, []string{i.Name, i.MAC, strings.Join(ips, " ")})
 	}
-	table(a.m.Stdout, rows...)
+	output.Table(a.env.Stdout, rows...)
 	return nil
 }
 
 // exec runs a program and ends as it did.
 func (a agentCall) exec(ctx context.Context) error {
 	if len(a.args) == 0 {
-		return usageError(a.cmd, "exec needs a program: exec -- /bin/ls -l")
+		return command.UsageError(a.cmd, "exec needs a program: exec -- /bin/ls -l")
 	}
 	var input []byte
 	if a.stdin {
 		var err error
-		if input, err = io.ReadAll(io.LimitReader(a.m.Stdin, agentInput+1)); err != nil {
+		if input, err = io.ReadAll(io.LimitReader(a.env.Stdin, agentInput+1)); err != nil {
 			return fmt.Errorf("read standard input: %w", err)
 		}
 		if len(input) > agentInput {
@@ -206,22 +200,22 @@ func (a agentCall) exec(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	_, _ = a.m.Stdout.Write(st.Out)
-	_, _ = a.m.Stderr.Write(st.Err)
+	_, _ = a.env.Stdout.Write(st.Out)
+	_, _ = a.env.Stderr.Write(st.Err)
 	if st.OutCut || st.ErrCut {
-		fmt.Fprintln(a.m.Stderr, "warning: the program printed more than the guest agent keeps")
+		fmt.Fprintln(a.env.Stderr, "warning: the program printed more than the guest agent keeps")
 	}
 	switch {
 	case st.Signal != 0:
-		return exitStatus(128 + st.Signal) // as a shell tells it
+		return command.ExitStatus(128 + st.Signal) // as a shell tells it
 	case st.Code != 0:
-		return exitStatus(st.Code)
+		return command.ExitStatus(st.Code)
 	}
 	return nil
 }
 
 func (a agentCall) await(ctx context.Context, pid int) (api.ExecStatus, error) {
-	for wait := execPollFirst; ; wait = min(2*wait, execPollMax) {
+	for wait := command.PollMin; ; wait = min(2*wait, command.PollMax) {
 		st, err := a.c.AgentExecStatus(ctx, a.node, a.id, pid)
 		if ctx.Err() == nil && (err != nil || st.Exited) {
 			return st, err
@@ -240,7 +234,7 @@ func (a agentCall) read(ctx context.Context, file string) error {
 		if err != nil {
 			return err
 		}
-		if _, err := a.m.Stdout.Write(data); err != nil || !more {
+		if _, err := a.env.Stdout.Write(data); err != nil || !more {
 			return err
 		}
 		at += int64(len(data))
@@ -251,7 +245,7 @@ func (a agentCall) write(ctx context.Context, file string) error {
 	piece := make([]byte, agentPiece)
 	total := 0
 	for first := true; ; first = false {
-		n, err := io.ReadFull(a.m.Stdin, piece)
+		n, err := io.ReadFull(a.env.Stdin, piece)
 		last := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 		if err != nil && !last {
 			return fmt.Errorf("read standard input: %w", err)
@@ -265,20 +259,20 @@ func (a agentCall) write(ctx context.Context, file string) error {
 			}
 		}
 		if total += n; last {
-			a.m.say("%d bytes written to %s of guest %d", total, file, a.id)
+			a.env.Say("%d bytes written to %s of guest %d", total, file, a.id)
 			return nil
 		}
 	}
 }
 
 func (a agentCall) password(ctx context.Context, user string) error {
-	secret, err := a.m.secret("new password of " + user)
+	secret, err := a.env.ReadSecret("new password of " + user)
 	if err != nil {
 		return err
 	}
 	if err := a.c.AgentSetPassword(ctx, a.node, a.id, user, secret); err != nil {
 		return err
 	}
-	a.m.say("guest %d: %s has a new password", a.id, user)
+	a.env.Say("guest %d: %s has a new password", a.id, user)
 	return nil
 }

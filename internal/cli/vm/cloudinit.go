@@ -1,4 +1,4 @@
-package cli
+package vm
 
 import (
 	"context"
@@ -9,11 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 )
 
-func (m *Main) vmCloudInit() *cobra.Command {
+func vmCloudInit(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "cloudinit VMID [user|network|meta]", Short: "Show what a guest's cloud-init is told",
 		Long: "Without a name: the keys that the guest's cloud-init drive is made from, and those that changed since the guest started.\n" +
@@ -21,23 +22,23 @@ func (m *Main) vmCloudInit() *cobra.Command {
 			"The drive is made by 'sauh vm set VMID --set scsi9=STORAGE:cloudinit', and written at each start.",
 		Example: "  sauh vm set 100 --set ciuser=ann --set ipconfig0=ip=dhcp\n  sauh vm cloudinit 100\n  sauh vm cloudinit 100 user",
 	}
-	cmd.Args = takesOptional(1, "VMID", "FILE")
-	out := m.outputFlag(cmd)
+	cmd.Args = command.OptionalArgs(1, "VMID", "FILE")
+	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		kind := ""
 		if len(args) > 1 {
 			kind = args[1]
 		}
 		if len(args) > 1 && !slices.Contains([]string{"user", "network", "meta"}, kind) {
-			return usageError(cmd, "a cloud-init drive has no %q: user, network or meta", kind)
+			return command.UsageError(cmd, "a cloud-init drive has no %q: user, network or meta", kind)
 		}
-		return m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 			if kind != "" {
 				text, err := c.CloudInitText(ctx, node, id, kind)
 				if err != nil {
 					return err
 				}
-				return out.print(text, func(w io.Writer) { fmt.Fprint(w, text) })
+				return out.Print(text, func(w io.Writer) { fmt.Fprint(w, text) })
 			}
 			rows, err := c.CloudInitRows(ctx, node, id)
 			if err != nil {
@@ -47,7 +48,7 @@ func (m *Main) vmCloudInit() *cobra.Command {
 			for i, r := range rows {
 				told[i] = pending.Row{Key: r.Key, Value: r.Value, Pending: r.Pending, Delete: r.Delete}
 			}
-			return out.print(pendingJSON(told), func(w io.Writer) {
+			return out.Print(pendingJSON(told), func(w io.Writer) {
 				printPending(w, told, "TOLD", fmt.Sprintf("the configuration of guest %d says nothing to cloud-init", id))
 			})
 		})(cmd, args[:1])

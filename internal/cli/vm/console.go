@@ -1,4 +1,4 @@
-package cli
+package vm
 
 import (
 	"bytes"
@@ -10,24 +10,27 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // leaveKey is Ctrl-], as in telnet and virsh.
 const leaveKey = 0x1d
 
-func (m *Main) vmConsole() *cobra.Command {
+func vmConsole(env *command.Env) *cobra.Command {
 	var limit time.Duration
 	cmd := &cobra.Command{
-		Use: "console VMID", Short: "Connect to a guest's serial port; Ctrl-] leaves", Args: takes("VMID"),
+		Use: "console VMID", Short: "Connect to a guest's serial port; Ctrl-] leaves", Args: command.Args("VMID"),
 		Long: "When standard input is no terminal, it is sent to the guest as it is, and the guest's output is printed until\n" +
 			"the guest ends, or --for is over.",
 		Example: "  sauh vm console 100\n  echo reboot | sauh vm console 100 --for 5s",
 	}
 	cmd.Flags().DurationVar(&limit, "for", 0, "leave after this time; 0 is never")
-	cmd.RunE = m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		if limit > 0 {
 			var stop context.CancelFunc
 			ctx, stop = context.WithTimeout(ctx, limit)
@@ -37,15 +40,15 @@ func (m *Main) vmConsole() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return m.console(ctx, port, node, id)
+		return console(ctx, env, port, node, id)
 	})
 	return cmd
 }
 
 // console joins the terminal and the port until the guest's end closes, the leave key is
 // pressed or ctx is done, all of which are good ends.
-func (m *Main) console(ctx context.Context, port io.ReadWriteCloser, node string, id model.VMID) error {
-	fd, tty := terminal(m.Stdin)
+func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, node string, id model.VMID) error {
+	fd, tty := output.Terminal(env.Stdin)
 	if tty {
 		restore, err := rawMode(fd)
 		if err != nil {
@@ -53,11 +56,11 @@ func (m *Main) console(ctx context.Context, port io.ReadWriteCloser, node string
 			return fmt.Errorf("console of guest %d: %w", id, err)
 		}
 		defer restore()
-		fmt.Fprintf(m.Stderr, "connected to guest %d on node %s, Ctrl-] leaves\r\n", id, node)
-		defer fmt.Fprintf(m.Stderr, "\r\nleft the console of guest %d\r\n", id)
+		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s, Ctrl-] leaves\r\n", id, node)
+		defer fmt.Fprintf(env.Stderr, "\r\nleft the console of guest %d\r\n", id)
 	}
 	if !tty {
-		fmt.Fprintf(m.Stderr, "connected to guest %d on node %s until it ends; Ctrl-C leaves\n", id, node)
+		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s until it ends; Ctrl-C leaves\n", id, node)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -67,11 +70,11 @@ func (m *Main) console(ctx context.Context, port io.ReadWriteCloser, node string
 		_ = port.Close()
 	})
 	wg.Go(func() {
-		if inErr = m.typeInto(ctx, port, tty); inErr != nil || tty {
+		if inErr = typeInto(ctx, env, port, tty); inErr != nil || tty {
 			cancel()
 		}
 	})
-	_, outErr := io.Copy(m.Stdout, port)
+	_, outErr := io.Copy(env.Stdout, port)
 	ended := ctx.Err() != nil // by us: what the copy says of it means nothing
 	cancel()
 	wg.Wait()
@@ -85,13 +88,13 @@ func (m *Main) console(ctx context.Context, port io.ReadWriteCloser, node string
 }
 
 // typeInto copies standard input to the port until it ends or, on a terminal, the leave key comes.
-func (m *Main) typeInto(ctx context.Context, port io.Writer, tty bool) error {
+func typeInto(ctx context.Context, env *command.Env, port io.Writer, tty bool) error {
 	buf := make([]byte, 4096)
 	for {
-		if ok, err := waitReadable(ctx, m.Stdin); !ok {
+		if ok, err := command.WaitReadable(ctx, env.Stdin); !ok {
 			return err
 		}
-		n, err := m.Stdin.Read(buf)
+		n, err := env.Stdin.Read(buf)
 		keys := buf[:n]
 		leave := -1
 		if tty {
@@ -112,4 +115,22 @@ func (m *Main) typeInto(ctx context.Context, port io.Writer, tty bool) error {
 			return err
 		}
 	}
+}
+
+// rawMode lets every key through as it is; restore puts the terminal back.
+func rawMode(fd int) (restore func(), err error) {
+	old, err := unix.IoctlGetTermios(fd, unix.TCGETS)
+	if err != nil {
+		return nil, fmt.Errorf("read the terminal's settings: %w", err)
+	}
+	raw := *old
+	raw.Iflag &^= unix.IGNBRK | unix.BRKINT | unix.PARMRK | unix.ISTRIP | unix.INLCR | unix.IGNCR | unix.ICRNL | unix.IXON
+	raw.Oflag &^= unix.OPOST
+	raw.Lflag &^= unix.ECHO | unix.ECHONL | unix.ICANON | unix.ISIG | unix.IEXTEN
+	raw.Cflag = raw.Cflag&^(unix.CSIZE|unix.PARENB) | unix.CS8
+	raw.Cc[unix.VMIN], raw.Cc[unix.VTIME] = 1, 0
+	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &raw); err != nil {
+		return nil, fmt.Errorf("set the terminal to raw mode: %w", err)
+	}
+	return func() { _ = unix.IoctlSetTermios(fd, unix.TCSETS, old) }, nil
 }

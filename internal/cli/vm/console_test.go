@@ -1,9 +1,8 @@
-package cli
+package vm
 
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"net"
 	"os"
@@ -14,6 +13,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/ptytest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -29,32 +30,8 @@ func TestOnATerminalProgressIsOneLineThatIsRewritten(t *testing.T) {
 	}
 }
 
-// openPTY returns both ends of a pseudo terminal.
-func openPTY(t *testing.T) (master, slave *os.File) {
-	t.Helper()
-	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR, 0)
-	if err != nil {
-		t.Skip("needs a pseudo terminal:", err)
-	}
-	t.Cleanup(func() { master.Close() })
-	var unlock int
-	if err := unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, unlock); err != nil {
-		t.Fatal(err)
-	}
-	n, err := unix.IoctlGetInt(int(master.Fd()), unix.TIOCGPTN)
-	if err != nil {
-		t.Fatal(err)
-	}
-	slave, err = os.OpenFile(fmt.Sprintf("/dev/pts/%d", n), os.O_RDWR|unix.O_NOCTTY, 0)
-	if err != nil {
-		t.Skip("needs /dev/pts:", err)
-	}
-	t.Cleanup(func() { slave.Close() })
-	return master, slave
-}
-
 func TestTheLeaveKeyEndsTheConsoleAndTheTerminalIsAsItWas(t *testing.T) {
-	master, slave := openPTY(t)
+	master, slave := ptytest.Open(t)
 	settings := func() *unix.Termios {
 		s, err := unix.IoctlGetTermios(int(slave.Fd()), unix.TCGETS)
 		if err != nil {
@@ -73,8 +50,8 @@ func TestTheLeaveKeyEndsTheConsoleAndTheTerminalIsAsItWas(t *testing.T) {
 		typed <- string(b)
 	}()
 	var out, errOut bytes.Buffer
-	m := &Main{Stdin: slave, Stdout: &out, Stderr: &errOut}
-	if err := m.console(t.Context(), near, "n1", 100); err != nil {
+	env := &command.Env{Stdin: slave, Stdout: &out, Stderr: &errOut}
+	if err := console(t.Context(), env, near, "n1", 100); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff("ls\x03\r", <-typed); diff != "" {
@@ -101,8 +78,8 @@ func TestTheConsoleEndsWhenTheGuestEndsAlthoughNobodyTypes(t *testing.T) {
 		_ = guest.Close()
 	}()
 	var out bytes.Buffer
-	m := &Main{Stdin: r, Stdout: &out, Stderr: io.Discard}
-	if err := m.console(t.Context(), near, "n1", 100); err != nil || out.String() != "bye\n" {
+	env := &command.Env{Stdin: r, Stdout: &out, Stderr: io.Discard}
+	if err := console(t.Context(), env, near, "n1", 100); err != nil || out.String() != "bye\n" {
 		t.Errorf("got %q, %v", out.String(), err)
 	}
 }
@@ -112,8 +89,8 @@ func TestTheConsoleEndsWithItsContext(t *testing.T) {
 	defer guest.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
-	m := &Main{Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
-	if err := m.console(ctx, near, "n1", 100); err != nil {
+	env := &command.Env{Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
+	if err := console(ctx, env, near, "n1", 100); err != nil {
 		t.Errorf("got %v", err)
 	}
 }

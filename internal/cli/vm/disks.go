@@ -1,4 +1,4 @@
-package cli
+package vm
 
 import (
 	"context"
@@ -11,36 +11,38 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 )
 
 // diskCommands are what is done with a guest's disks as a whole.
-func (m *Main) diskCommands() []*cobra.Command {
-	return []*cobra.Command{m.vmSnapshot(), m.vmSnapshots(), m.vmRollback(), m.vmClone(), m.vmTemplate(), m.vmUnlock(), m.vmDisk()}
+func diskCommands(env *command.Env) []*cobra.Command {
+	return []*cobra.Command{vmSnapshot(env), vmSnapshots(env), vmRollback(env), vmClone(env), vmTemplate(env), vmUnlock(env), vmDisk(env)}
 }
 
 // diskTask is a command that starts a task on a guest and waits for it; more are its arguments behind VMID, which start is given. did
 // completes "guest 100 …".
-func (m *Main) diskTask(cmd *cobra.Command, verb string, more []string, did func(args []string) string,
+func diskTask(env *command.Env, cmd *cobra.Command, verb string, more []string, did func(args []string) string,
 	start func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error),
 ) *cobra.Command {
 	noWait := cmd.Flags().Bool("no-wait", false, "print the task's id and do not wait for its end")
-	cmd.Args = takes(append([]string{"VMID"}, more...)...)
+	cmd.Args = command.Args(append([]string{"VMID"}, more...)...)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 			upid, err := start(ctx, c, node, id, args[1:])
 			if err != nil {
 				return err
 			}
 			if *noWait {
-				m.say("%s", upid)
+				env.Say("%s", upid)
 				return nil
 			}
-			if err := m.wait(ctx, c, upid, fmt.Sprintf("%s of guest %d", verb, id), nil); err != nil {
+			if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of guest %d", verb, id), nil); err != nil {
 				return err
 			}
-			m.say("guest %d %s", id, did(args[1:]))
+			env.Say("guest %d %s", id, did(args[1:]))
 			return nil
 		})(cmd, args)
 	}
@@ -49,7 +51,7 @@ func (m *Main) diskTask(cmd *cobra.Command, verb string, more []string, did func
 
 func says(text string) func([]string) string { return func([]string) string { return text } }
 
-func (m *Main) vmSnapshot() *cobra.Command {
+func vmSnapshot(env *command.Env) *cobra.Command {
 	var r api.SnapshotRequest
 	cmd := &cobra.Command{
 		Use: "snapshot VMID NAME", Short: "Keep a guest's disks as they are, all at one moment",
@@ -59,48 +61,48 @@ func (m *Main) vmSnapshot() *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&r.Memory, "vmstate", false, "keep the memory of a guest that runs, too")
 	cmd.Flags().StringVar(&r.Description, "description", "", "a note")
-	return m.diskTask(cmd, "snapshot", []string{"NAME"}, func(args []string) string { return "is kept as " + args[0] },
+	return diskTask(env, cmd, "snapshot", []string{"NAME"}, func(args []string) string { return "is kept as " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			r.Name = args[0]
 			return c.CreateSnapshot(ctx, node, id, r)
 		})
 }
 
-func (m *Main) vmSnapshots() *cobra.Command {
-	cmd := &cobra.Command{Use: "snapshots VMID", Short: "List a guest's snapshots, or delete one", Example: "  sauh vm snapshots 100\n  sauh vm snapshots delete 100 before-upgrade", Args: takes("VMID")}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+func vmSnapshots(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "snapshots VMID", Short: "List a guest's snapshots, or delete one", Example: "  sauh vm snapshots 100\n  sauh vm snapshots delete 100 before-upgrade", Args: command.Args("VMID")}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		list, err := c.Snapshots(ctx, node, id)
 		if err != nil {
 			return err
 		}
-		return out.print(list, func(w io.Writer) {
+		return out.Print(list, func(w io.Writer) {
 			rows := [][]string{{"NAME", "PARENT", "MADE", "MEMORY", "DESCRIPTION"}}
 			for _, s := range list {
 				name := s.Name
 				if s.State != "" {
 					name += " (" + s.State + ")"
 				}
-				rows = append(rows, []string{name, s.Parent, m.clock(s.Time), yesNo(s.Memory == 1), s.Description})
+				rows = append(rows, []string{name, s.Parent, env.FormatTime(s.Time), output.YesNo(s.Memory == 1), s.Description})
 			}
-			table(w, rows...)
+			output.Table(w, rows...)
 		})
 	})
-	cmd.AddCommand(m.vmSnapshotDelete())
+	cmd.AddCommand(vmSnapshotDelete(env))
 	return cmd
 }
 
-func (m *Main) vmSnapshotDelete() *cobra.Command {
+func vmSnapshotDelete(env *command.Env) *cobra.Command {
 	force := false
 	cmd := &cobra.Command{Use: "delete VMID NAME", Short: "Delete a snapshot, wherever it is in the tree", Example: "  sauh vm snapshots delete 100 before-upgrade"}
 	cmd.Flags().BoolVar(&force, "force", false, "forget it also if a storage does not delete it")
-	return m.diskTask(cmd, "deletion of a snapshot", []string{"NAME"}, func(args []string) string { return "has no snapshot " + args[0] + " any more" },
+	return diskTask(env, cmd, "deletion of a snapshot", []string{"NAME"}, func(args []string) string { return "has no snapshot " + args[0] + " any more" },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			return c.DeleteSnapshot(ctx, node, id, args[0], force)
 		})
 }
 
-func (m *Main) vmRollback() *cobra.Command {
+func vmRollback(env *command.Env) *cobra.Command {
 	start := false
 	cmd := &cobra.Command{
 		Use: "rollback VMID NAME", Short: "Bring a guest back to a snapshot: what came after it is lost",
@@ -108,13 +110,13 @@ func (m *Main) vmRollback() *cobra.Command {
 		Example: "  sauh vm rollback 100 before-upgrade --start",
 	}
 	cmd.Flags().BoolVar(&start, "start", false, "start the guest afterwards")
-	return m.diskTask(cmd, "rollback", []string{"NAME"}, func(args []string) string { return "is as it was at " + args[0] },
+	return diskTask(env, cmd, "rollback", []string{"NAME"}, func(args []string) string { return "is as it was at " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			return c.Rollback(ctx, node, id, args[0], start)
 		})
 }
 
-func (m *Main) vmClone() *cobra.Command {
+func vmClone(env *command.Env) *cobra.Command {
 	var r api.CloneRequest
 	cmd := &cobra.Command{
 		Use: "clone VMID NEWID", Short: "Make another guest like one there is",
@@ -130,7 +132,7 @@ func (m *Main) vmClone() *cobra.Command {
 	f.StringVar(&r.Storage, "storage", "", "where the copy goes (default: where each disk is)")
 	f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: each disk's own)")
 	f.StringVar(&r.Target, "target", "", "the node that gets it")
-	return m.diskTask(cmd, "clone", []string{"NEWID"}, func(args []string) string { return "is cloned as guest " + args[0] },
+	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string { return "is cloned as guest " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			var err error
 			if r.NewID, err = model.ParseVMID(args[0]); err != nil {
@@ -140,35 +142,35 @@ func (m *Main) vmClone() *cobra.Command {
 		})
 }
 
-func (m *Main) vmTemplate() *cobra.Command {
+func vmTemplate(env *command.Env) *cobra.Command {
 	disk := ""
 	cmd := &cobra.Command{
 		Use: "template VMID", Short: "Turn a stopped guest into a template, which never starts again and is cloned at once",
 		Example: "  sauh vm template 100",
 	}
 	cmd.Flags().StringVar(&disk, "disk", "", "of its disks, have clones share this one alone")
-	return m.diskTask(cmd, "template", nil, says("is a template"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
+	return diskTask(env, cmd, "template", nil, says("is a template"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 		return c.MakeTemplate(ctx, node, id, disk)
 	})
 }
 
-func (m *Main) vmUnlock() *cobra.Command {
+func vmUnlock(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "unlock VMID", Short: "End what an operation has left that broke off, and take out the guest's lock",
 		Long: "The agent does that by itself where it is safe. A guest that is suspended forgets its memory and starts anew.", Example: "  sauh vm unlock 100",
 	}
-	return m.diskTask(cmd, "unlock", nil, says("is unlocked"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
+	return diskTask(env, cmd, "unlock", nil, says("is unlocked"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 		return c.UnlockGuest(ctx, node, id)
 	})
 }
 
-func (m *Main) vmDisk() *cobra.Command {
-	return group("disk", "Import and export disks, make them larger, move them, find lost ones",
+func vmDisk(env *command.Env) *cobra.Command {
+	return command.Group("disk", "Import and export disks, make them larger, move them, find lost ones",
 		"  sauh vm disk resize 100 virtio0 +4G\n  sauh vm disk move 100 virtio0 --storage fast --delete",
-		m.vmDiskResize(), m.vmDiskMove(), m.vmDiskRescan(), m.vmDiskImport(), m.vmDiskExport())
+		vmDiskResize(env), vmDiskMove(env), vmDiskRescan(env), vmDiskImport(env), vmDiskExport(env))
 }
 
-func (m *Main) vmDiskImport() *cobra.Command {
+func vmDiskImport(env *command.Env) *cobra.Command {
 	var name, format string
 	cmd := &cobra.Command{
 		Use: "import VMID DISK IMAGE", Short: "Give a guest a new disk with the content of an image",
@@ -178,10 +180,10 @@ func (m *Main) vmDiskImport() *cobra.Command {
 	}
 	cmd.Flags().StringVar(&name, "storage", "", "where the disk goes (needed)")
 	cmd.Flags().StringVar(&format, "format", "", "raw or qcow2 (default: the storage's)")
-	return m.diskTask(cmd, "import", []string{"DISK", "IMAGE"}, func(args []string) string { return "has " + args[0] + " with the content of " + args[1] },
+	return diskTask(env, cmd, "import", []string{"DISK", "IMAGE"}, func(args []string) string { return "has " + args[0] + " with the content of " + args[1] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			if name == "" {
-				return "", usageError(cmd, "%s needs --storage", cmd.CommandPath())
+				return "", command.UsageError(cmd, "%s needs --storage", cmd.CommandPath())
 			}
 			value := name + ":0,import-from=" + args[1]
 			if format != "" {
@@ -191,7 +193,7 @@ func (m *Main) vmDiskImport() *cobra.Command {
 		})
 }
 
-func (m *Main) vmDiskExport() *cobra.Command {
+func vmDiskExport(env *command.Env) *cobra.Command {
 	var r api.ExportDiskRequest
 	cmd := &cobra.Command{
 		Use: "export VMID DISK FILE", Short: "Write a disk's content into a new file of the guest's node",
@@ -200,12 +202,12 @@ func (m *Main) vmDiskExport() *cobra.Command {
 	}
 	cmd.Flags().StringVar(&r.Format, "format", "", "raw, qcow2 or vmdk (default: what the file's name ends with; .img is raw)")
 	cmd.Flags().StringVar(&r.Snapshot, "snapshot", "", "the snapshot to export (default: the disk as it is)")
-	return m.diskTask(cmd, "export", []string{"DISK", "FILE"}, func(args []string) string {
+	return diskTask(env, cmd, "export", []string{"DISK", "FILE"}, func(args []string) string {
 		return "has the content of its " + args[0] + " in " + r.File + " on its node"
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (_ string, err error) {
 			r.Disk = args[0]
-			if r.File, err = m.fileOn(ctx, c, node, args[1]); err != nil {
+			if r.File, err = fileOn(ctx, env, c, node, args[1]); err != nil {
 				return "", err
 			}
 			return c.ExportDisk(ctx, node, id, r)
@@ -213,11 +215,11 @@ func (m *Main) vmDiskExport() *cobra.Command {
 }
 
 // fileOn is the whole path of a file on a node. One that is not whole begins in the caller's directory, which means something on his own node alone.
-func (m *Main) fileOn(ctx context.Context, c *client.Client, node, file string) (string, error) {
+func fileOn(ctx context.Context, env *command.Env, c *client.Client, node, file string) (string, error) {
 	if filepath.IsAbs(file) {
 		return filepath.Clean(file), nil
 	}
-	_, elsewhere, err := m.loggedIn()
+	_, elsewhere, err := env.RemoteLogin()
 	if err != nil {
 		return "", err
 	}
@@ -234,24 +236,24 @@ func (m *Main) fileOn(ctx context.Context, c *client.Client, node, file string) 
 	return filepath.Abs(file)
 }
 
-func (m *Main) vmDiskResize() *cobra.Command {
+func vmDiskResize(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "resize VMID DISK SIZE", Short: "Make a disk larger, also while the guest runs; SIZE is 20G, or +4G for so much more",
 		Example: "  sauh vm disk resize 100 virtio0 +4G",
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if flag, ok := strings.CutPrefix(err.Error(), "unknown shorthand flag: '"); ok && flag[0] >= '0' && flag[0] <= '9' { // -1G
-			return usageError(cmd, "a disk never gets smaller: SIZE is 20G, or +4G for so much more")
+			return command.UsageError(cmd, "a disk never gets smaller: SIZE is 20G, or +4G for so much more")
 		}
 		return cmd.Root().FlagErrorFunc()(cmd, err)
 	})
-	return m.diskTask(cmd, "resizing", []string{"DISK", "SIZE"}, func(args []string) string { return "has a larger " + args[0] },
+	return diskTask(env, cmd, "resizing", []string{"DISK", "SIZE"}, func(args []string) string { return "has a larger " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			return c.ResizeDisk(ctx, node, id, args[0], args[1])
 		})
 }
 
-func (m *Main) vmDiskMove() *cobra.Command {
+func vmDiskMove(env *command.Env) *cobra.Command {
 	var r api.MoveDiskRequest
 	cmd := &cobra.Command{
 		Use: "move VMID DISK", Short: "Bring a disk to another storage, or into another format",
@@ -260,28 +262,28 @@ func (m *Main) vmDiskMove() *cobra.Command {
 	cmd.Flags().StringVar(&r.Storage, "storage", "", "where it goes (default: where it is)")
 	cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: its own)")
 	cmd.Flags().BoolVar(&r.Delete, "delete", false, "delete the old volume; otherwise it is kept as unused")
-	return m.diskTask(cmd, "move", []string{"DISK"}, func(args []string) string { return "has " + args[0] + " elsewhere now" },
+	return diskTask(env, cmd, "move", []string{"DISK"}, func(args []string) string { return "has " + args[0] + " elsewhere now" },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			r.Disk = args[0]
 			return c.MoveDisk(ctx, node, id, r)
 		})
 }
 
-func (m *Main) vmDiskRescan() *cobra.Command {
+func vmDiskRescan(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rescan VMID", Short: "Note volumes that were made for a guest and that its configuration does not name, and the sizes of its disks",
-		Example: "  sauh vm disk rescan 100", Args: takes("VMID"),
+		Example: "  sauh vm disk rescan 100", Args: command.Args("VMID"),
 	}
-	cmd.RunE = m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		said, err := c.RescanGuest(ctx, node, id)
 		if err != nil {
 			return err
 		}
 		if len(said) == 0 {
-			m.say("the configuration of guest %d names all its volumes", id)
+			env.Say("the configuration of guest %d names all its volumes", id)
 		}
 		for _, line := range said {
-			m.say("%s", line)
+			env.Say("%s", line)
 		}
 		return nil
 	})

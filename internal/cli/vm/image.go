@@ -1,4 +1,4 @@
-package cli
+package vm
 
 import (
 	"fmt"
@@ -7,16 +7,17 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/vm/osimage"
 )
 
 // imageCommand is `sauh image`. It speaks to no agent: images are built on any Debian machine.
-func (m *Main) imageCommand() *cobra.Command {
-	return group("image", "Build disk images of operating systems", "  sauh image build debian --out debian.qcow2",
-		group("build", "Build an image from its distribution's packages", "  sauh image build debian", m.imageDebian()))
+func imageCommand(env *command.Env) *cobra.Command {
+	return command.Group("image", "Build disk images of operating systems", "  sauh image build debian --out debian.qcow2",
+		command.Group("build", "Build an image from its distribution's packages", "  sauh image build debian", imageDebian(env)))
 }
 
-func (m *Main) imageDebian() *cobra.Command {
+func imageDebian(env *command.Env) *cobra.Command {
 	var o osimage.Options
 	var out string
 	cmd := &cobra.Command{
@@ -24,18 +25,18 @@ func (m *Main) imageDebian() *cobra.Command {
 		Long: "Build a disk image of Debian 12 with its cloud kernel, cloud-init, the guest agent and an SSH server. It boots by\n" +
 			"BIOS and by UEFI, has a serial console, and its file system grows with the disk. The image is kept in the cache\n" +
 			"directory and built once. This needs root, and the package mmdebstrap.",
-		Example: "  sauh image build debian --out debian.qcow2\n  sauh image build debian --include curl,postgresql --out db.raw", Args: takes(),
+		Example: "  sauh image build debian --out debian.qcow2\n  sauh image build debian --include curl,postgresql --out db.raw", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if _, err := os.Lstat(out); out != "" && err == nil {
 				return fmt.Errorf("%s exists already: delete it, or write another --out", out)
 			}
-			begun := m.Now()
+			begun := env.Now()
 			path, err := osimage.Debian(cmd.Context(), o)
 			if err != nil {
 				return err
 			}
-			if took := m.Now().Sub(begun); took > time.Second {
-				fmt.Fprintf(m.Stderr, "built in %s\n", took.Round(time.Second))
+			if took := env.Now().Sub(begun); took > time.Second {
+				fmt.Fprintf(env.Stderr, "built in %s\n", took.Round(time.Second))
 			}
 			if out != "" {
 				if err := osimage.Convert(cmd.Context(), path, out); err != nil {
@@ -43,7 +44,7 @@ func (m *Main) imageDebian() *cobra.Command {
 				}
 				path = out
 			}
-			m.say("%s", path)
+			env.Say("%s", path)
 			return nil
 		},
 	}

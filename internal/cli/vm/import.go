@@ -1,4 +1,4 @@
-package cli
+package vm
 
 import (
 	"bytes"
@@ -16,16 +16,19 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/cli/storage"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // importCommand is `sauh import`: taking over what another system ran.
-func (m *Main) importCommand() *cobra.Command {
-	return group("import", "Take over guests of another system", "  sauh import pve /root/etc-pve", m.importPVE())
+func importCommand(env *command.Env) *cobra.Command {
+	return command.Group("import", "Take over guests of another system", "  sauh import pve /root/etc-pve", importPVE(env))
 }
 
-func (m *Main) importPVE() *cobra.Command {
+func importPVE(env *command.Env) *cobra.Command {
 	var apply bool
 	var storages map[string]string
 	cmd := &cobra.Command{
@@ -42,11 +45,11 @@ func (m *Main) importPVE() *cobra.Command {
 	node := cmd.Flags().String("node", client.LocalNode, "the node that gets them")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
-			return usageError(cmd, "%s needs DIR", cmd.CommandPath())
+			return command.UsageError(cmd, "%s needs DIR", cmd.CommandPath())
 		}
 		return nil
 	}
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		old, err := readPVE(args[0])
 		if err == nil {
 			err = old.choose(args[1:])
@@ -54,23 +57,23 @@ func (m *Main) importPVE() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		good, err := m.judge(ctx, c, *node, old, storages)
+		good, err := judge(ctx, env, c, *node, old, storages)
 		if err != nil {
 			return err
 		}
 		switch {
 		case !apply:
-			m.say("\nnothing was changed: %d of %d guests can be imported, by --apply", len(good), len(old.guests))
+			env.Say("\nnothing was changed: %d of %d guests can be imported, by --apply", len(good), len(old.guests))
 			return nil
 		case len(good) < len(old.guests):
-			return usageError(cmd, "nothing was changed, because %d of %d guests cannot be imported: name those that shall be",
+			return command.UsageError(cmd, "nothing was changed, because %d of %d guests cannot be imported: name those that shall be",
 				len(old.guests)-len(good), len(old.guests))
 		}
 		for _, g := range good {
 			if err := c.ImportGuest(ctx, *node, g.id, g.file); err != nil {
 				return err
 			}
-			m.say("guest %d imported", g.id)
+			env.Say("guest %d imported", g.id)
 		}
 		return nil
 	})
@@ -184,7 +187,7 @@ func (f *pveFiles) choose(names []string) error {
 }
 
 // judge prints what becomes of each guest, and returns those that can be imported.
-func (m *Main) judge(ctx context.Context, c *client.Client, node string, old pveFiles, storages map[string]string) (good []pveGuest, err error) {
+func judge(ctx context.Context, env *command.Env, c *client.Client, node string, old pveFiles, storages map[string]string) (good []pveGuest, err error) {
 	for _, g := range old.guests {
 		title, wall := g.id.String(), ""
 		if conf, err := pveconf.ParseGuest(g.file); err == nil {
@@ -194,7 +197,7 @@ func (m *Main) judge(ctx context.Context, c *client.Client, node string, old pve
 			}
 		}
 		if g.container {
-			m.say("%s: cannot be imported\n    it is a container, and this version has none", title)
+			env.Say("%s: cannot be imported\n    it is a container, and this version has none", title)
 			continue
 		}
 		g.file = pveconf.MoveVolumes(g.file, storages)
@@ -208,7 +211,7 @@ func (m *Main) judge(ctx context.Context, c *client.Client, node string, old pve
 		if slices.Contains(old.walls, wall) {
 			check.Losses = append(check.Losses, pveconf.Loss{What: "its firewall's rules", Why: "they hold once " + wall + " is in /etc/sauh/cluster/firewall, after cluster.fw"})
 		}
-		m.verdict(title, check, old.storages)
+		verdict(env, title, check, old.storages)
 		if len(check.Problems) == 0 {
 			good = append(good, g)
 		}
@@ -216,7 +219,7 @@ func (m *Main) judge(ctx context.Context, c *client.Client, node string, old pve
 	return good, nil
 }
 
-func (m *Main) verdict(title string, check api.ImportCheck, storages []pveconf.Section) {
+func verdict(env *command.Env, title string, check api.ImportCheck, storages []pveconf.Section) {
 	word := "works"
 	switch {
 	case len(check.Problems) > 0:
@@ -224,15 +227,15 @@ func (m *Main) verdict(title string, check api.ImportCheck, storages []pveconf.S
 	case len(check.Losses) > 0:
 		word = "works, without"
 	}
-	m.say("%s: %s", title, word)
+	env.Say("%s: %s", title, word)
 	for _, p := range check.Problems {
-		m.say("    %s%s", oneLine(p), remedy(p, storages))
+		env.Say("    %s%s", output.OneLine(p), remedy(p, storages))
 	}
 	if len(check.Problems) > 0 {
 		return
 	}
 	for _, l := range check.Losses {
-		m.say("    %s (%s)", oneLine(l.What), l.Why)
+		env.Say("    %s (%s)", output.OneLine(l.What), l.Why)
 	}
 }
 
@@ -257,7 +260,7 @@ func remedy(problem string, storages []pveconf.Section) string {
 	case "dir":
 		return fmt.Sprintf(": `sauh storage add dir %s --path %s`, once its files are there", s.ID, path)
 	case "nfs", "zfspool", "lvm", "lvmthin", "rbd":
-		return fmt.Sprintf(": `%s`", storageAddLine(s))
+		return fmt.Sprintf(": `%s`", storage.AddCommandLine(s))
 	case "cifs", "cephfs", "glusterfs":
 		path = cmp.Or(path, "/mnt/pve/"+s.ID)
 		return fmt.Sprintf(": mount it on each node as %s, and `sauh storage add dir %s --path %s --shared`", path, s.ID, path)

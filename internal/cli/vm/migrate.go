@@ -1,4 +1,4 @@
-package cli
+package vm
 
 import (
 	"context"
@@ -11,17 +11,18 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/units"
 )
 
 // cancelTimeout is how long a cancelled migration may take to put everything back.
 const cancelTimeout = time.Minute
 
-func (m *Main) vmMigrate() *cobra.Command {
+func vmMigrate(env *command.Env) *cobra.Command {
 	var r api.MigrateRequest
 	cmd := &cobra.Command{
-		Use: "migrate VMID", Short: "Move a guest to another node", Args: takesTo("VMID"),
+		Use: "migrate VMID", Short: "Move a guest to another node", Args: command.ArgsWithTarget("VMID"),
 		Long: "With --online a running guest moves while it runs. Ctrl-C cancels the migration; the guest then stays where it was. Disks on\n" +
 			"storages that are not shared are copied along with a running guest.\n\n" +
 			"A guest that writes memory faster than the network carries it may stand still a little longer at first, and then\n" +
@@ -33,10 +34,10 @@ func (m *Main) vmMigrate() *cobra.Command {
 	cmd.Flags().StringVar(&r.Target, "to", "", "the node to move to (needed)")
 	cmd.Flags().BoolVar(&r.Online, "online", false, "move it while it runs")
 	wishes := migrateFlags(cmd, &r)
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		if r.Target == "" {
-			return usageError(cmd, "%s needs --to NODE", cmd.CommandPath())
+			return command.UsageError(cmd, "%s needs --to NODE", cmd.CommandPath())
 		}
 		if r.Target == node {
 			return fmt.Errorf("guest %d is already on node %s", id, node)
@@ -46,8 +47,8 @@ func (m *Main) vmMigrate() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		mv := &move{m: m, c: c, id: id, from: node, to: r.Target, upid: upid}
-		mv.progress = m.newProgress(out)
+		mv := &move{env: env, c: c, id: id, from: node, to: r.Target, upid: upid}
+		mv.progress = newProgress(env, out)
 		if err := mv.follow(ctx); err != nil {
 			return err
 		}
@@ -93,7 +94,7 @@ func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 
 // move is a migration that somebody watches.
 type move struct {
-	m        *Main
+	env      *command.Env
 	c        *client.Client
 	id       model.VMID
 	from, to string
@@ -105,7 +106,7 @@ type move struct {
 func (mv *move) follow(ctx context.Context) error {
 	defer mv.progress.end()
 	what := fmt.Sprintf("migration of guest %d to node %s", mv.id, mv.to)
-	err := mv.m.wait(ctx, mv.c, mv.upid, what, mv.progress.show)
+	err := mv.env.WaitTask(ctx, mv.c, mv.upid, what, mv.progress.show)
 	if ctx.Err() == nil {
 		return err
 	}
@@ -120,7 +121,7 @@ func (mv *move) follow(ctx context.Context) error {
 	var ended *client.TaskError
 	switch {
 	case err == nil:
-		fmt.Fprintln(mv.m.Stderr, "too late to cancel: the guest had moved already")
+		fmt.Fprintln(mv.env.Stderr, "too late to cancel: the guest had moved already")
 		return nil
 	case errors.As(err, &ended):
 		return fmt.Errorf("%s cancelled: it stays on node %s", what, mv.from)
@@ -128,22 +129,20 @@ func (mv *move) follow(ctx context.Context) error {
 	return fmt.Errorf("cancelled the %s, but did not see its end: %w; see 'sauh task status %s'", what, err, mv.upid)
 }
 
-func (mv *move) report(out *output) error {
+func (mv *move) report(out *command.Printer) error {
 	p := mv.progress.last
 	result := map[string]any{
 		"vmid": mv.id, "from": mv.from, "to": mv.to, "task": mv.upid, "total_ms": p.TotalMS, "downtime_ms": p.DowntimeMS,
 		"transferred_bytes": p.TransferredBytes, "rounds": p.Round,
 	}
-	return out.print(result, func(w io.Writer) {
+	return out.Print(result, func(w io.Writer) {
 		if p.TotalMS == 0 {
 			fmt.Fprintf(w, "guest %d moved from node %s to node %s\n", mv.id, mv.from, mv.to)
 			return
 		}
-		fmt.Fprintf(w, "guest %d moved from node %s to node %s in %s, stopped for %s\n", mv.id, mv.from, mv.to, ms(p.TotalMS), ms(p.DowntimeMS))
+		fmt.Fprintf(w, "guest %d moved from node %s to node %s in %s, stopped for %s\n", mv.id, mv.from, mv.to, output.Milliseconds(p.TotalMS), output.Milliseconds(p.DowntimeMS))
 	})
 }
-
-func ms(n int64) string { return (time.Duration(n) * time.Millisecond).String() }
 
 // progress shows a migration: on a terminal as one line that is rewritten, else as
 // one line for each change, and not at all when JSON was asked for.
@@ -154,32 +153,23 @@ type progress struct {
 	last  model.MigrationProgress
 }
 
-func (m *Main) newProgress(out *output) *progress {
-	if out.data() {
+func newProgress(env *command.Env, out *command.Printer) *progress {
+	if out.Structured() {
 		return &progress{w: io.Discard}
 	}
-	if fd, tty := terminal(m.Stdout); tty {
-		return &progress{w: m.Stdout, width: columns(fd)}
+	if fd, tty := output.Terminal(env.Stdout); tty {
+		return &progress{w: env.Stdout, width: output.Columns(fd)}
 	}
-	return &progress{w: m.Stdout}
-}
-
-// eraseRest is the terminal's sequence that clears the line to the right of the cursor.
-const eraseRest = "\x1b[K"
-
-// rewritten puts text in the place of a terminal's line. It is cut to fit, because what wraps stays behind.
-func rewritten(text string, width int) string {
-	line := []rune(oneLine(text))
-	return "\r" + string(line[:min(len(line), max(width-1, 0))]) + eraseRest
+	return &progress{w: env.Stdout}
 }
 
 func (p *progress) show(now model.MigrationProgress) {
 	p.last = now
 	if p.width == 0 {
-		fmt.Fprintln(p.w, progressLine(now))
+		fmt.Fprintln(p.w, output.ProgressLine(now))
 		return
 	}
-	fmt.Fprint(p.w, rewritten(progressLine(now), p.width))
+	fmt.Fprint(p.w, output.RewriteLine(output.ProgressLine(now), p.width))
 	p.dirty = true
 }
 
@@ -189,21 +179,4 @@ func (p *progress) end() {
 		fmt.Fprintln(p.w)
 	}
 	p.dirty = false
-}
-
-func progressLine(p model.MigrationProgress) string {
-	if p.Phase == "copy" && p.Round == 0 { // of a disk or a file, and no migration
-		return bar(p.TransferredBytes, p.TotalBytes)
-	}
-	s := p.Phase
-	if p.Round > 0 {
-		s += fmt.Sprintf(", round %d", p.Round)
-	}
-	if p.TotalBytes > 0 || p.TransferredBytes > 0 {
-		s += fmt.Sprintf(": transferred %s, remaining %s", units.FormatBytes(p.TransferredBytes), units.FormatBytes(p.RemainingBytes))
-	}
-	if p.Round > 0 { // the rest is of the memory
-		s += fmt.Sprintf(", dirty rate %s/s, expected downtime %s", units.FormatBytes(p.DirtyBytesPerSec), ms(p.ExpectedDowntimeMS))
-	}
-	return s
 }

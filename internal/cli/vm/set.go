@@ -1,4 +1,4 @@
-package cli
+package vm
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -13,11 +14,14 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/schema"
 )
 
-func (m *Main) vmSet() *cobra.Command {
+func vmSet(env *command.Env) *cobra.Command {
 	var e api.GuestEdit
 	cmd := &cobra.Command{
 		Use: "set VMID", Short: "Change a guest's configuration",
@@ -25,7 +29,7 @@ func (m *Main) vmSet() *cobra.Command {
 			"The key hotplug says what may be plugged; with cpu and memory in it, vcpus and memory change at once, too. The rest waits for the guest's next start: 'sauh vm pending' lists it, and --revert forgets it.\n" +
 			"A disk that is deleted leaves its volume as unused[n]; deleting that, or --force, deletes the volume.",
 		Example: "  sauh vm set 100 --memory 1024 --set onboot=1 --delete net1\n  sauh vm set 100 --virtio1 nas:4\n  sauh vm set 100 --revert memory",
-		Args:    takes("VMID"),
+		Args:    command.Args("VMID"),
 	}
 	cmd.Flags().StringSliceVar(&e.Delete, "delete", nil, "keys to delete")
 	cmd.Flags().StringSliceVar(&e.Revert, "revert", nil, "keys whose waiting change is to be forgotten")
@@ -33,7 +37,7 @@ func (m *Main) vmSet() *cobra.Command {
 	cmd.Flags().BoolVar(&e.SkipLock, "skiplock", false, "also while an operation has the guest locked")
 	cmd.Flags().StringVar(&e.Digest, "digest", "", "change nothing if the configuration has another digest")
 	keys := settingFlags(cmd)
-	cmd.RunE = m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		var err error
 		if e.Set, err = keys.read(); err != nil {
 			return err
@@ -49,7 +53,7 @@ func (m *Main) vmSet() *cobra.Command {
 		if err != nil {
 			return noSetting(cmd, err)
 		}
-		m.say("guest %d changed%s", id, laterNote(ctx, c, node, id, e.Edit))
+		env.Say("guest %d changed%s", id, laterNote(ctx, c, node, id, e.Edit))
 		return nil
 	})
 	return cmd
@@ -57,20 +61,20 @@ func (m *Main) vmSet() *cobra.Command {
 
 func checkEdit(cmd *cobra.Command, e pending.Edit) error {
 	if len(e.Set) == 0 && len(e.Delete) == 0 && len(e.Revert) == 0 {
-		return usageError(cmd, "nothing to change: give a key, --delete or --revert")
+		return command.UsageError(cmd, "nothing to change: give a key, --delete or --revert")
 	}
 	for _, k := range append(slices.Clone(e.Delete), e.Revert...) {
 		if _, both := e.Set[k]; both {
-			return usageError(cmd, "%s cannot be set and deleted or reverted at once", k)
+			return command.UsageError(cmd, "%s cannot be set and deleted or reverted at once", k)
 		}
 	}
 	for _, k := range e.Revert {
 		if slices.Contains(e.Delete, k) {
-			return usageError(cmd, "%s cannot be deleted and reverted at once", k)
+			return command.UsageError(cmd, "%s cannot be deleted and reverted at once", k)
 		}
 	}
 	if e.Force && len(e.Delete) == 0 {
-		return usageError(cmd, "--force says how to delete: give --delete too")
+		return command.UsageError(cmd, "--force says how to delete: give --delete too")
 	}
 	return nil
 }
@@ -101,19 +105,19 @@ func laterNote(ctx context.Context, c *client.Client, node string, id model.VMID
 	return "; it runs: " + strings.Join(now, ", ") + " took effect at once, this waits for its next start: " + strings.Join(later, ", ")
 }
 
-func (m *Main) vmPending() *cobra.Command {
+func vmPending(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pending VMID", Short: "Show which changes wait for a guest's next start",
-		Example: "  sauh vm pending 100\n  sauh vm set 100 --revert memory", Args: takes("VMID"),
+		Example: "  sauh vm pending 100\n  sauh vm set 100 --revert memory", Args: command.Args("VMID"),
 	}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		rows, err := c.PendingConfig(ctx, node, id)
 		if err != nil {
 			return err
 		}
 		rows = slices.DeleteFunc(rows, func(r pending.Row) bool { return !r.Waits() })
-		return out.print(pendingJSON(rows), func(w io.Writer) {
+		return out.Print(pendingJSON(rows), func(w io.Writer) {
 			printPending(w, rows, "NOW", fmt.Sprintf("nothing waits for the next start of guest %d", id))
 		})
 	})
@@ -158,5 +162,15 @@ func printPending(w io.Writer, rows []pending.Row, now, none string) {
 		}
 		lines = append(lines, []string{r.Key, r.Value, next})
 	}
-	table(w, lines...)
+	output.Table(w, lines...)
+}
+
+// noSetting says which keys of a guest's configuration there are not; any other error stays as it is.
+func noSetting(cmd *cobra.Command, err error) error {
+	names := command.RejectedParams(err, command.ReasonUndefined)
+	if len(names) == 0 {
+		return err
+	}
+	meant := command.SimilarParams(schema.Load().Find(http.MethodPut, command.PathSegments("/nodes/{node}/qemu/{vmid}/config")), names[0], "")
+	return command.UsageError(cmd, "guests have no setting '%s'%s", names[0], command.Suggest(meant))
 }

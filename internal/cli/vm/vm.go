@@ -1,4 +1,6 @@
-package cli
+// Package vm implements the commands that manage guests: `sauh vm`, `sauh image` and `sauh import`.
+// Start reading at [Commands].
+package vm
 
 import (
 	"context"
@@ -16,21 +18,28 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 )
 
-func (m *Main) vmCommand() *cobra.Command {
-	cmd := group("vm", "Make, run, move and delete guests", "  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
-		m.vmCreate(), m.vmStatus(), m.vmList(), m.vmDestroy(),
-		m.vmConfig(), m.vmSet(), m.vmPending(),
-		m.vmConsole(),
-		m.vmMigrate(),
-		m.vmAgent(),
-		m.vmCloudInit(),
+// Commands returns the top-level commands for guests.
+func Commands(env *command.Env) []*cobra.Command {
+	return []*cobra.Command{vmCommand(env), imageCommand(env), importCommand(env)}
+}
+
+func vmCommand(env *command.Env) *cobra.Command {
+	cmd := command.Group("vm", "Make, run, move and delete guests", "  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
+		vmCreate(env), vmStatus(env), vmList(env), vmDestroy(env),
+		vmConfig(env), vmSet(env), vmPending(env),
+		vmConsole(env),
+		vmMigrate(env),
+		vmAgent(env),
+		vmCloudInit(env),
 	)
-	cmd.AddCommand(m.vmPower()...)
-	cmd.AddCommand(m.diskCommands()...)
+	cmd.AddCommand(vmPower(env)...)
+	cmd.AddCommand(diskCommands(env)...)
 	return cmd
 }
 
@@ -38,8 +47,8 @@ func (m *Main) vmCommand() *cobra.Command {
 type guestRun func(ctx context.Context, c *client.Client, node string, id model.VMID) error
 
 // onGuest finds the guest's node first, and once more if the guest moved meanwhile.
-func (m *Main) onGuest(run guestRun) func(*cobra.Command, []string) error {
-	return m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+func onGuest(env *command.Env, run guestRun) func(*cobra.Command, []string) error {
+	return env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])
 		if err != nil {
 			return err
@@ -63,21 +72,21 @@ func (m *Main) onGuest(run guestRun) func(*cobra.Command, []string) error {
 type taskRun func(ctx context.Context, c *client.Client, node string, id model.VMID) (upid string, err error)
 
 // guestTask is a command that starts a task on a guest's node and waits for it. did completes "guest 100 …".
-func (m *Main) guestTask(cmd *cobra.Command, verb, did string, start taskRun) *cobra.Command {
+func guestTask(env *command.Env, cmd *cobra.Command, verb, did string, start taskRun) *cobra.Command {
 	where := ""
-	return m.diskTask(cmd, verb, nil, func([]string) string { return did + " on node " + where },
+	return diskTask(env, cmd, verb, nil, func([]string) string { return did + " on node " + where },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 			where = node
 			return start(ctx, c, node, id)
 		})
 }
 
-func (m *Main) vmDestroy() *cobra.Command {
+func vmDestroy(env *command.Env) *cobra.Command {
 	purge, lost := false, false
 	cmd := &cobra.Command{Use: "destroy VMID", Short: "Delete a stopped guest and its volumes", Example: "  sauh vm destroy 100 --purge"}
 	cmd.Flags().BoolVar(&purge, "purge", false, "also take it out of high availability and replication")
 	cmd.Flags().BoolVar(&lost, "destroy-unreferenced-disks", false, "also delete volumes that were made for it and that its configuration does not name")
-	return m.guestTask(cmd, "deletion", "deleted", func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
+	return guestTask(env, cmd, "deletion", "deleted", func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
 		return c.DestroyGuest(ctx, node, id, purge, lost)
 	})
 }
@@ -136,29 +145,29 @@ func (s *settings) read() (map[string]string, error) {
 	for _, kv := range *s.set {
 		k, v, ok := strings.Cut(kv, "=")
 		if !ok || k == "" {
-			return nil, usageError(s.cmd, "--set takes KEY=VALUE, not %q", kv)
+			return nil, command.UsageError(s.cmd, "--set takes KEY=VALUE, not %q", kv)
 		}
 		if _, twice := out[k]; twice {
-			return nil, usageError(s.cmd, "%s is set twice", k)
+			return nil, command.UsageError(s.cmd, "%s is set twice", k)
 		}
 		out[k] = v
 	}
 	return out, nil
 }
 
-func (m *Main) vmCreate() *cobra.Command {
+func vmCreate(env *command.Env) *cobra.Command {
 	var start bool
 	cmd := &cobra.Command{
 		Use: "create VMID", Short: "Make a guest",
 		Long: "A disk is STORAGE:GIB for a new volume, STORAGE:0,import-from=FILE for a copy of an image, or a volume that exists.\n" +
 			"With --set onboot=1 the guest is started whenever its node boots.",
 		Example: "  sauh vm create 100 --name web --memory 512 --cores 2 --virtio0 nas:4,format=qcow2 --net0 virtio,bridge=vmbr0 --serial0 socket --start",
-		Args:    takes("VMID"),
+		Args:    command.Args("VMID"),
 	}
 	cmd.Flags().BoolVar(&start, "start", false, "start it when it is made")
 	node := cmd.Flags().String("node", client.LocalNode, "the node to make it on")
 	keys := settingFlags(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, args []string) error {
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])
 		if err != nil {
 			return err
@@ -171,27 +180,27 @@ func (m *Main) vmCreate() *cobra.Command {
 		if err != nil {
 			return noSetting(cmd, err)
 		}
-		if err := m.wait(ctx, c, upid, fmt.Sprintf("creation of guest %d", id), nil); err != nil {
+		if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("creation of guest %d", id), nil); err != nil {
 			return err
 		}
 		where, err := client.TaskNode(upid)
 		if err != nil {
 			return err
 		}
-		m.say("guest %d created on node %s", id, where)
+		env.Say("guest %d created on node %s", id, where)
 		return nil
 	})
 	return cmd
 }
 
-func (m *Main) vmConfig() *cobra.Command {
-	cmd := &cobra.Command{Use: "config VMID", Short: "Print a guest's configuration", Example: "  sauh vm config 100", Args: takes("VMID")}
+func vmConfig(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "config VMID", Short: "Print a guest's configuration", Example: "  sauh vm config 100", Args: command.Args("VMID")}
 	current := cmd.Flags().Bool("current", false, "as the machine that runs has it, without what waits for its next start")
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		cfg, err := c.GuestConfig(ctx, node, id, *current)
 		if errors.Is(err, model.ErrUnavailable) {
-			fmt.Fprintf(m.Stderr, "node %s does not answer: this is the configuration in the store\n", node)
+			fmt.Fprintf(env.Stderr, "node %s does not answer: this is the configuration in the store\n", node)
 			cfg, err = c.StoredConfig(ctx, node, id)
 		}
 		if err != nil {
@@ -203,29 +212,29 @@ func (m *Main) vmConfig() *cobra.Command {
 		}
 		sort.Strings(keys)
 		js := map[string]any{"vmid": id, "node": cfg.Node, "digest": cfg.Digest, "config": cfg.Values}
-		return out.print(js, func(w io.Writer) {
+		return out.Print(js, func(w io.Writer) {
 			for _, k := range keys {
-				fmt.Fprintf(w, "%s: %s\n", k, oneLine(cfg.Values[k]))
+				fmt.Fprintf(w, "%s: %s\n", k, output.OneLine(cfg.Values[k]))
 			}
 		})
 	})
 	return cmd
 }
 
-func (m *Main) vmStatus() *cobra.Command {
-	cmd := &cobra.Command{Use: "status VMID", Short: "Show a guest's state", Example: "  sauh vm status 100", Args: takes("VMID")}
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.onGuest(func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+func vmStatus(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "status VMID", Short: "Show a guest's state", Example: "  sauh vm status 100", Args: command.Args("VMID")}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		st, err := c.GuestStatus(ctx, node, id)
 		if err != nil {
 			return err
 		}
-		return out.print(st, func(w io.Writer) {
+		return out.Print(st, func(w io.Writer) {
 			ha := "not protected"
 			if st.HA.Managed == 1 {
 				ha = "requested " + st.HA.State
 			}
-			cpus, memory, disks, network := number(st.CPUs), units.FormatBytes(st.MaxMemory), "", ""
+			cpus, memory, disks, network := output.Number(st.CPUs), units.FormatBytes(st.MaxMemory), "", ""
 			if st.PID != 0 {
 				cpus += fmt.Sprintf(", %.0f %% in use", 100*st.CPU)
 				memory += ", " + units.FormatBytes(st.Memory) + " in use"
@@ -235,19 +244,19 @@ func (m *Main) vmStatus() *cobra.Command {
 				disks = units.FormatBytes(st.DiskRead) + " read, " + units.FormatBytes(st.DiskWrite) + " written"
 				network = units.FormatBytes(st.NetIn) + " received, " + units.FormatBytes(st.NetOut) + " sent"
 			}
-			facts(w, "Guest", id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node, "Status", shown(st.Status, st.Frozen == 1), "QEMU", st.QMPStatus, "Lock", st.Lock,
-				"Process", number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network, "Uptime", seconds(st.Uptime), "HA", ha)
+			output.Fields(w, "Guest", id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node, "Status", shown(st.Status, st.Frozen == 1), "QEMU", st.QMPStatus, "Lock", st.Lock,
+				"Process", output.Number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network, "Uptime", output.Seconds(st.Uptime), "HA", ha)
 		})
 	})
 	return cmd
 }
 
-func (m *Main) vmList() *cobra.Command {
+func vmList(env *command.Env) *cobra.Command {
 	var node string
-	cmd := &cobra.Command{Use: "list", Short: "List the guests of the cluster", Example: "  sauh vm list --node n2", Args: takes()}
+	cmd := &cobra.Command{Use: "list", Short: "List the guests of the cluster", Example: "  sauh vm list --node n2", Args: command.Args()}
 	cmd.Flags().StringVar(&node, "node", "", "only this node's guests")
-	out := m.outputFlag(cmd)
-	cmd.RunE = m.withClient(func(ctx context.Context, c *client.Client, _ []string) error {
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if node != "" {
 			if err := isNode(ctx, c, node); err != nil {
 				return err
@@ -263,7 +272,7 @@ func (m *Main) vmList() *cobra.Command {
 				guests = append(guests, g)
 			}
 		}
-		return out.print(guests, func(w io.Writer) { printGuests(w, guests) })
+		return out.Print(guests, func(w io.Writer) { printGuests(w, guests) })
 	})
 	return cmd
 }
@@ -299,7 +308,7 @@ func printGuests(w io.Writer, guests []model.Guest) {
 		if g.MemoryMiB > 0 {
 			mem = strconv.FormatInt(g.MemoryMiB, 10) + " MiB"
 		}
-		rows = append(rows, []string{g.VMID.String(), g.Name, g.Node, shown(g.Status, g.Frozen), mem, number(g.CPUs), seconds(g.Uptime), g.HA})
+		rows = append(rows, []string{g.VMID.String(), g.Name, g.Node, shown(g.Status, g.Frozen), mem, output.Number(g.CPUs), output.Seconds(g.Uptime), g.HA})
 	}
-	table(w, rows...)
+	output.Table(w, rows...)
 }

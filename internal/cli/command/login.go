@@ -1,0 +1,81 @@
+package command
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"sauh.dev/sauh/internal/api/client"
+)
+
+// Login holds the address and the API token that `sauh login` saves.
+type Login struct {
+	URL         string `json:"url"`
+	Fingerprint string `json:"fingerprint"`
+	Token       string `json:"token"` // "joe@pve!sauh-…"
+	Secret      string `json:"secret"`
+}
+
+// Client returns a client that authenticates with the login's token. The caller closes it.
+func (l Login) Client() *client.Client {
+	return client.New(client.Options{URL: l.URL, Fingerprint: l.Fingerprint, Header: client.TokenHeader(l.Token, l.Secret)})
+}
+
+// User returns the user who owns the token.
+func (l Login) User() string {
+	user, _, _ := strings.Cut(l.Token, "!")
+	return user
+}
+
+// LoginPath returns the path of the login file in the user's configuration directory.
+func (env *Env) LoginPath() string {
+	return filepath.Join(cmp.Or(env.Getenv("XDG_CONFIG_HOME"), filepath.Join(env.Getenv("HOME"), ".config")), "sauh", "login.json")
+}
+
+// ReadLogin reads the saved login. It returns [fs.ErrNotExist] if the user has not logged in.
+func (env *Env) ReadLogin() (l Login, err error) {
+	path := env.LoginPath()
+	info, err := os.Stat(path)
+	if err != nil {
+		return l, err
+	}
+	if info.Mode().Perm()&0o077 != 0 {
+		return l, fmt.Errorf("%s has a secret, and others can read it: 'chmod 600' it, or 'sauh logout' and log in again", path)
+	}
+	b, err := os.ReadFile(path)
+	if err != nil {
+		return l, err
+	}
+	if err := json.Unmarshal(b, &l); err != nil {
+		return l, fmt.Errorf("%s is damaged: delete it and log in again: %w", path, err)
+	}
+	return l, nil
+}
+
+// WriteLogin atomically saves the login in a file that only its owner can read.
+func (env *Env) WriteLogin(l Login) error {
+	path := env.LoginPath()
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return err
+	}
+	b, err := json.MarshalIndent(l, "", "  ")
+	if err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(filepath.Dir(path), "login") // which its owner alone can read
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(append(b, '\n'))
+	if err = errors.Join(err, f.Close()); err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name())
+	}
+	return err
+}

@@ -1,0 +1,70 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// PollMin and PollMax bound the interval at which a command polls for the end of a program in a guest.
+const PollMin, PollMax = 50 * time.Millisecond, time.Second
+
+// WaitTask follows a task until it ends and returns its error. what describes the task ("start of guest 100"). If
+// onProgress is nil, a terminal shows the task's activity.
+func (env *Env) WaitTask(ctx context.Context, c *client.Client, upid, what string, onProgress func(model.MigrationProgress)) error {
+	a, said := &output.Activity{}, func(string) {}
+	if onProgress == nil {
+		a = output.NewActivity(env.Stderr, what)
+		onProgress, said = a.Progress, a.Log
+	}
+	err := c.WaitTask(ctx, upid, func(line string) {
+		if IsNotable(line) {
+			a.Clear()
+			env.Warn(line)
+			return
+		}
+		said(line)
+	}, onProgress)
+	a.Clear()
+	var failed *client.TaskError
+	switch {
+	case errors.As(err, &failed):
+		return fmt.Errorf("%s: %w", what, err)
+	case ctx.Err() != nil:
+		return fmt.Errorf("interrupted: the %s goes on; see 'sauh task status %s'", what, upid)
+	}
+	return err
+}
+
+// IsNotable reports whether a line of a task log is a warning or a note.
+func IsNotable(line string) bool {
+	return strings.Contains(line, "WARN: ") || strings.Contains(line, "NOTE: ")
+}
+
+// Warn prints a line of a task log to standard error if it is a warning or a note.
+func (env *Env) Warn(line string) {
+	if _, text, ok := strings.Cut(line, "WARN: "); ok {
+		fmt.Fprintln(env.Stderr, "warning: "+output.OneLine(text))
+	} else if _, text, ok := strings.Cut(line, "NOTE: "); ok {
+		fmt.Fprintln(env.Stderr, "note: "+output.OneLine(text))
+	}
+}
+
+// ListTasks returns the tasks of one node, or of all online nodes if node is empty. It names unresponsive nodes on
+// standard error.
+func (env *Env) ListTasks(ctx context.Context, c *client.Client, node string) ([]model.Task, error) {
+	if node != "" {
+		return c.Tasks(ctx, node)
+	}
+	all, err := c.AllTasks(ctx)
+	if len(all.Silent) > 0 {
+		fmt.Fprintf(env.Stderr, "without the tasks of nodes that do not answer: %s\n", output.Enumerate(all.Silent))
+	}
+	return all.Tasks, err
+}

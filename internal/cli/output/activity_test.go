@@ -1,0 +1,32 @@
+package output
+
+import (
+	"bytes"
+	"os"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+func TestAPersonSeesWhatATaskDoesAndNothingStays(t *testing.T) {
+	var out bytes.Buffer
+	a := &Activity{w: &out, width: 60, what: "clone"}
+	a.Log("2026-01-02 03:04:05.000 disk scsi0 is copied")
+	a.Progress(model.MigrationProgress{Phase: "copy", TransferredBytes: 1 << 30, TotalBytes: 4 << 30})
+	a.Log("2026-01-02 03:04:06.000 not while there is a bar")
+	a.Progress(model.MigrationProgress{Phase: "copy", TransferredBytes: 4 << 30, TotalBytes: 4 << 30})
+	a.Log("TASK OK")
+	a.Clear()
+	a.Clear()
+	want := "\rclone: disk scsi0 is copied\x1b[K" +
+		"\rclone  [#####---------------]  25 %  1.0 GiB of 4.0 GiB\x1b[K" +
+		"\rclone  [####################] 100 %  4.0 GiB of 4.0 GiB\x1b[K\r\x1b[K"
+	if diff := cmp.Diff(want, out.String()); diff != "" {
+		t.Error(diff)
+	}
+	nobody := NewActivity(os.NewFile(^uintptr(0), ""), "clone")
+	nobody.Log("2026-01-02 03:04:05.000 x") // which writes nowhere
+	nobody.Clear()
+}
