@@ -4,7 +4,6 @@ package daemon
 
 import (
 	"context"
-	"errors"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -21,7 +20,7 @@ import (
 )
 
 // Daemons holds the entry points of the daemons. Package main supplies them, so that tests of the command line do not
-// link the agent and etcd. The command of a nil entry point fails.
+// link the agent and etcd.
 type Daemons struct {
 	// Agent and Guard run the two daemons until ctx is done.
 	Agent func(ctx context.Context, configPath string) error
@@ -43,9 +42,6 @@ func agentCommand(d Daemons) *cobra.Command {
 			"Guests run on when it ends, and are adopted when it starts again.",
 		Example: "  sauh agent --config /etc/sauh/agent.json", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if d.Agent == nil {
-				return errors.New("this program was built without the agent")
-			}
 			return d.Agent(cmd.Context(), config)
 		},
 	}
@@ -105,9 +101,6 @@ func guardCommand(d Daemons) *cobra.Command {
 			"Killing it resets the machine, unless the watchdog is none.",
 		Example: "  sauh guard --watchdog none", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if d.Guard == nil {
-				return errors.New("this program was built without the guard")
-			}
 			return d.Guard(cmd.Context(), o)
 		},
 	}
@@ -125,9 +118,6 @@ func guardHold(d Daemons) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "hold", Hidden: true, Short: "Keep the guard's watchdog open", Args: command.Args(),
 		RunE: func(*cobra.Command, []string) error {
-			if d.Hold == nil {
-				return errors.New("this program was built without the guard")
-			}
 			return d.Hold(socket)
 		},
 	}
