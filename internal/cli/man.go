@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/cobra/doc"
 	"github.com/spf13/pflag"
 
 	"sauh.dev/sauh/internal/cli/command"
@@ -29,7 +31,11 @@ func manCommand(env *command.Env) *cobra.Command {
 					continue
 				}
 				name := strings.ReplaceAll(noun.CommandPath(), " ", "-")
-				if err := os.WriteFile(filepath.Join(args[0], name+".1"), []byte(manPage(env, name, noun)), 0o644); err != nil {
+				page, err := manPage(noun, env.Version.Version)
+				if err == nil {
+					err = os.WriteFile(filepath.Join(args[0], name+".1"), []byte(page), 0o644)
+				}
+				if err != nil {
 					return fmt.Errorf("write a page: %w", err)
 				}
 				pages++
@@ -52,122 +58,102 @@ const exitStatuses = `0    it is done, or Ctrl-C ended what --watch or 'sauh eve
 130  it was interrupted with Ctrl-C
 'sauh vm agent VMID exec' ends as the program in the guest did.`
 
-// manPage describes a noun with all that is below it. Root's page has a list of the others.
-func manPage(env *command.Env, name string, noun *cobra.Command) string {
-	var p roff
-	p.line(`.TH %s 1 "" "Sauh %s" "Sauh"`, strings.ToUpper(name), env.Version.Version)
-	p.line(".SH NAME\n%s \\- %s", roffText(name), roffText(noun.Short))
-	p.line(".SH SYNOPSIS\n.B %s", roffText(synopsis(noun)))
-	if noun.Long != "" {
-		p.line(".SH DESCRIPTION")
-		p.text(noun.Long)
+// manPage returns the page of a top-level command, which includes all commands below it, or the page of the root
+// command, which refers to the others.
+func manPage(noun *cobra.Command, version string) (string, error) {
+	page, err := renderMan(noun, version)
+	if err != nil || !noun.HasParent() {
+		return page, err
 	}
-	if noun.HasParent() {
-		p.flags(noun, ".SH OPTIONS")
-		if noun.HasSubCommands() {
-			p.line(".SH COMMANDS")
-			p.commands(noun)
-		}
-	} else {
-		p.line(".SH COMMANDS")
-		for _, sub := range noun.Commands() {
-			if hasPage(sub) {
-				p.line(".TP\n.BR sauh\\-%s (1)\n%s", roffText(sub.Name()), roffText(sub.Short))
-			}
-		}
-		p.line(".SH EXIT STATUS\n.nf")
-		p.text(exitStatuses)
-		p.line(".fi")
+	page, seeAlso, _ := strings.Cut(page, manSeeAlso)
+	sections, err := manSubsections(noun)
+	if sections != "" {
+		page += ".SH COMMANDS\n" + sections
 	}
-	if noun.Example != "" {
-		p.line(".SH EXAMPLES")
-		p.example(noun.Example)
-	}
-	return p.String()
+	return page + manSeeAlso + seeAlso, err
 }
 
-func synopsis(cmd *cobra.Command) string {
-	if cmd.HasSubCommands() && cmd.Use == cmd.Name() {
-		return cmd.CommandPath() + " COMMAND"
-	}
-	return cmd.UseLine()
-}
+// manSeeAlso begins the last section of a rendered page.
+const manSeeAlso = ".SH SEE ALSO\n"
 
-// roff is the language of manual pages.
-type roff struct{ strings.Builder }
-
-func (p *roff) line(format string, args ...any) { fmt.Fprintf(p, format+"\n", args...) }
-
-// roffText has every character stand for itself.
-func roffText(s string) string {
-	s = strings.NewReplacer(`\`, `\e`, "-", `\-`).Replace(output.OneLine(s))
-	if strings.HasPrefix(s, ".") || strings.HasPrefix(s, "'") {
-		return `\&` + s
-	}
-	return s
-}
-
-// text writes paragraphs. A line that is indented begins a new one; where it is a word and, after two spaces, what that means, all of that stands further right.
-func (p *roff) text(s string) {
-	for _, line := range strings.Split(s, "\n") {
-		word, means, isItem := strings.Cut(strings.TrimLeft(line, " "), "  ")
-		switch {
-		case isItem && strings.HasPrefix(line, " "):
-			p.line(".TP\n%s\n%s", roffText(word), roffText(strings.TrimLeft(means, " ")))
-		case line == "":
-			p.line(".PP")
-		case strings.HasPrefix(line, " "):
-			p.line(".br\n\\ %s", roffText(line))
-		default:
-			p.line("%s", roffText(line))
-		}
-	}
-}
-
-func (p *roff) example(s string) {
-	p.line(".PP\n.nf")
-	for _, line := range strings.Split(s, "\n") {
-		p.line("\\ %s", roffText(line))
-	}
-	p.line(".fi")
-}
-
-func (p *roff) flags(cmd *cobra.Command, heading string) {
-	cmd.NonInheritedFlags().VisitAll(func(f *pflag.Flag) {
-		if f.Hidden || f.Name == "help" {
-			return
-		}
-		if heading != "" {
-			p.line("%s", heading)
-			heading = ""
-		}
-		name, help := pflag.UnquoteUsage(f)
-		flag := "--" + f.Name
-		if f.Shorthand != "" {
-			flag = "-" + f.Shorthand + ", " + flag
-		}
-		p.line(".TP\n.B %s\n%s", roffText(strings.TrimRight(flag+" "+name, " ")), roffText(help))
-	})
-}
-
-// commands describes each command below cmd that can be run.
-func (p *roff) commands(cmd *cobra.Command) {
+// manSubsections describes each runnable command below cmd. Cobra renders one page per command, so the body of each
+// page becomes a subsection.
+func manSubsections(cmd *cobra.Command) (string, error) {
+	var b strings.Builder
 	for _, sub := range cmd.Commands() {
-		if sub.Hidden || sub.Name() == "help" {
+		if sub.Hidden {
 			continue
 		}
 		if !sub.HasSubCommands() || sub.Use != sub.Name() {
-			p.line(".SS %s", roffText(sub.UseLine()))
-			p.text(sub.Short + ".")
-			if more := strings.TrimPrefix(sub.Long, sub.Short+". "); more != "" {
-				p.line(".PP")
-				p.text(more)
+			page, err := renderMan(sub, "")
+			if err != nil {
+				return "", err
 			}
-			p.flags(sub, "")
-			if sub.Example != "" {
-				p.example(sub.Example)
+			_, body, _ := strings.Cut(page, ".SH DESCRIPTION\n")
+			body, _, _ = strings.Cut(body, manSeeAlso)
+			fmt.Fprintf(&b, ".SS %s\n%s", sub.UseLine(), manHeading.ReplaceAllString(body, ".PP"))
+		}
+		below, err := manSubsections(sub)
+		if err != nil {
+			return "", err
+		}
+		b.WriteString(below)
+	}
+	return b.String(), nil
+}
+
+// renderMan renders the page of one command. Cobra reads help texts as Markdown, so it is given an escaped copy.
+func renderMan(cmd *cobra.Command, version string) (string, error) {
+	long := cmd.Long
+	if !strings.HasPrefix(long, cmd.Short+".") {
+		long = cmd.Short + ".\n\n" + long
+	}
+	long = strings.Replace(long, exitStatuses, "  "+strings.ReplaceAll(exitStatuses, "\n", "\n  "), 1)
+	page := &cobra.Command{
+		Use: cmd.Use, Short: escapeMarkdown(cmd.Short), Long: markdown(long), Example: cmd.Example,
+		DisableAutoGenTag: true,
+	}
+	if cmd.HasSubCommands() && cmd.Use == cmd.Name() {
+		page.Use += " COMMAND"
+	}
+	cmd.NonInheritedFlags().VisitAll(func(f *pflag.Flag) {
+		escaped := *f
+		escaped.Usage = escapeMarkdown(f.Usage)
+		page.Flags().AddFlag(&escaped)
+	})
+	page.InitDefaultHelpFlag()
+	page.Flags().Lookup("help").Hidden = true
+	if cmd.HasParent() { // the copy needs a parent for its full path
+		name := map[string]string{cobra.CommandDisplayNameAnnotation: cmd.Parent().CommandPath()}
+		(&cobra.Command{Annotations: name}).AddCommand(page)
+	} else {
+		page.Long += "\n\n# COMMANDS\n"
+		for _, sub := range cmd.Commands() {
+			if hasPage(sub) {
+				page.Long += fmt.Sprintf("**sauh-%s**(1)\n: %s\n\n", sub.Name(), escapeMarkdown(sub.Short))
 			}
 		}
-		p.commands(sub)
 	}
+	var b strings.Builder
+	err := doc.GenMan(page, &doc.GenManHeader{Source: "Sauh " + version, Manual: "Sauh"}, &b)
+	return b.String(), err
+}
+
+var (
+	manHeading     = regexp.MustCompile(`(?m)^\.SH .*$`)
+	markdownSyntax = regexp.MustCompile("[\\\\`*_<>\\[\\]#|~&]")
+	// helpBlock matches a run of indented lines, or any other single line.
+	helpBlock = regexp.MustCompile(`(?m)(?:^ .*\n?)+|^.+`)
+)
+
+func escapeMarkdown(s string) string { return markdownSyntax.ReplaceAllString(s, `\$0`) }
+
+// markdown converts a help text to Markdown. Indented lines keep their layout.
+func markdown(text string) string {
+	return helpBlock.ReplaceAllStringFunc(text, func(block string) string {
+		if strings.HasPrefix(block, " ") {
+			return "\n```\n" + strings.TrimSuffix(block, "\n") + "\n```\n\n"
+		}
+		return escapeMarkdown(block)
+	})
 }

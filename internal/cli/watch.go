@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
@@ -137,8 +137,8 @@ func (w *watch) show(text string) error {
 	}
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 	lines = append([]string{w.env.Now().Format("2006-01-02 15:04:05") + "  (Ctrl-C ends it)", ""}, lines...)
-	if size, err := unix.IoctlGetWinsize(fd, unix.TIOCGWINSZ); err == nil && size.Row > 1 && len(lines) >= int(size.Row) {
-		lines = lines[:size.Row-1]
+	if _, height, err := term.GetSize(fd); err == nil && height > 1 && len(lines) >= height {
+		lines = lines[:height-1]
 	}
 	begin := toTop
 	if !w.seen {

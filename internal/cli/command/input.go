@@ -104,7 +104,8 @@ func (r bytewise) Read(p []byte) (int, error) { return r.from.Read(p[:min(1, len
 // maxSecret bounds a line that is a secret, in bytes.
 const maxSecret = 4 << 10
 
-// silentMode has the terminal show nothing of what is typed.
+// silentMode turns off the terminal's echo. term.ReadPassword does not fit: its read cannot be canceled, so Ctrl-C
+// would not end the prompt.
 func silentMode(fd int) (restore func(), err error) {
 	old, err := unix.IoctlGetTermios(fd, unix.TCGETS)
 	if err != nil {

@@ -1,7 +1,7 @@
 package output
 
 import (
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 )
 
 // Terminal returns the file descriptor of v and reports whether it is a terminal.
@@ -11,17 +11,16 @@ func Terminal(v any) (fd int, ok bool) {
 		return 0, false
 	}
 	fd = int(f.Fd())
-	_, err := unix.IoctlGetTermios(fd, unix.TCGETS)
-	return fd, err == nil
+	return fd, term.IsTerminal(fd)
 }
 
 // Columns returns the width of a terminal, or 80 if it is unknown.
 func Columns(fd int) int {
-	size, err := unix.IoctlGetWinsize(fd, unix.TIOCGWINSZ)
-	if err != nil || size.Col == 0 {
+	width, _, err := term.GetSize(fd)
+	if err != nil || width == 0 {
 		return 80
 	}
-	return int(size.Col)
+	return width
 }
 
 // EraseRest is the escape sequence that clears the line to the right of the cursor.

@@ -6,109 +6,9 @@ import (
 	"fmt"
 	"io"
 	"regexp"
-	"slices"
-	"strings"
+
+	"go.yaml.in/yaml/v3"
 )
-
-// YAML writes v as it would stand in JSON, in YAML: the same keys in the same order. Whatever is not plainly a word stands in quotes, in which JSON is YAML.
-func YAML(w io.Writer, v any) error {
-	text, err := compactJSON(v)
-	if err != nil {
-		return err
-	}
-	y := yamlWriter{tokens: json.NewDecoder(bytes.NewReader(text))}
-	y.tokens.UseNumber()
-	if err := y.value(0, false); err != nil {
-		return err
-	}
-	_, err = io.WriteString(w, strings.TrimLeft(y.out.String(), "\n "))
-	return err
-}
-
-func compactJSON(v any) ([]byte, error) {
-	var b bytes.Buffer
-	enc := json.NewEncoder(&b)
-	enc.SetEscapeHTML(false)
-	err := enc.Encode(v)
-	return bytes.TrimSpace(b.Bytes()), err
-}
-
-type yamlWriter struct {
-	tokens *json.Decoder
-	out    strings.Builder
-}
-
-// value writes what follows "key:" or "-" whose own lines begin after indent blanks. Behind a dash an object begins on the same line.
-func (y *yamlWriter) value(indent int, dash bool) error {
-	token, err := y.tokens.Token()
-	if err != nil {
-		return err
-	}
-	delim, nested := token.(json.Delim)
-	if !nested {
-		text, err := yamlScalar(token)
-		y.out.WriteString(" " + text + "\n")
-		return err
-	}
-	if !y.tokens.More() {
-		y.out.WriteString(map[json.Delim]string{'{': " {}\n", '[': " []\n"}[delim])
-		_, err := y.tokens.Token()
-		return err
-	}
-	begin := strings.Repeat(" ", indent)
-	if delim == '{' && dash {
-		y.out.WriteString(" ")
-	} else {
-		y.out.WriteString("\n" + begin)
-	}
-	for first := true; y.tokens.More(); first = false {
-		if !first {
-			y.out.WriteString(begin)
-		}
-		if err := y.entry(delim, indent); err != nil {
-			return err
-		}
-	}
-	_, err = y.tokens.Token()
-	return err
-}
-
-// entry writes one key with its value, or one element of a list.
-func (y *yamlWriter) entry(of json.Delim, indent int) error {
-	if of == '[' {
-		y.out.WriteString("-")
-		return y.value(indent+2, true)
-	}
-	key, err := y.tokens.Token()
-	if err != nil {
-		return err
-	}
-	text, err := yamlScalar(key)
-	if err != nil {
-		return err
-	}
-	y.out.WriteString(text + ":")
-	return y.value(indent+2, false)
-}
-
-func yamlScalar(token json.Token) (string, error) {
-	switch v := token.(type) {
-	case nil:
-		return "null", nil
-	case string:
-		if plain := regexp.MustCompile(`^[A-Za-z/][A-Za-z0-9_./@+-]*( [A-Za-z0-9_./@+-]+)*$`); plain.MatchString(v) && !isYAMLWord(v) {
-			return v, nil
-		}
-		quoted, err := compactJSON(v)
-		return strings.ReplaceAll(string(quoted), "\x7f", `\x7f`), err
-	}
-	return fmt.Sprint(token), nil
-}
-
-// isYAMLWord says that some reader of YAML takes a word for something else than itself.
-func isYAMLWord(s string) bool {
-	return slices.Contains([]string{"y", "n", "yes", "no", "on", "off", "true", "false", "null", "nan", "inf"}, strings.ToLower(s))
-}
 
 // Encode writes v in the given format, "json" or "yaml".
 func Encode(w io.Writer, format string, v any) error {
@@ -120,3 +20,64 @@ func Encode(w io.Writer, format string, v any) error {
 	enc.SetEscapeHTML(false)
 	return enc.Encode(v)
 }
+
+// YAML writes the JSON encoding of v as YAML, with the same keys in the same order and the same numbers.
+func YAML(w io.Writer, v any) error {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	tokens := json.NewDecoder(bytes.NewReader(text))
+	tokens.UseNumber()
+	node, err := yamlNode(tokens)
+	if err != nil {
+		return err
+	}
+	enc := yaml.NewEncoder(w)
+	enc.SetIndent(2)
+	if err := enc.Encode(node); err != nil {
+		return err
+	}
+	return enc.Close()
+}
+
+// yamlNode converts the next JSON value. Decoding into a map instead would lose the order of the keys.
+func yamlNode(tokens *json.Decoder) (*yaml.Node, error) {
+	token, err := tokens.Token()
+	if err != nil {
+		return nil, err
+	}
+	node := &yaml.Node{Kind: yaml.ScalarNode}
+	switch v := token.(type) {
+	case json.Delim:
+		node.Kind = yaml.SequenceNode
+		if v == '{' {
+			node.Kind = yaml.MappingNode
+		}
+		for tokens.More() { // the keys and values of a mapping alternate, in both formats
+			child, err := yamlNode(tokens)
+			if err != nil {
+				return nil, err
+			}
+			node.Content = append(node.Content, child)
+		}
+		_, err = tokens.Token() // the closing bracket
+	case string:
+		node.Value = v
+		if !yamlWords.MatchString(v) || yamlKeyword.MatchString(v) {
+			node.Style = yaml.DoubleQuotedStyle
+		}
+	case nil:
+		node.Value = "null"
+	default:
+		node.Value = fmt.Sprint(v)
+	}
+	return node, err
+}
+
+// Only ordinary words are written without quotes. The encoder's own choice for a node follows YAML 1.2, but YAML 1.1
+// parsers such as PyYAML read yes as a boolean and 1:30 as a number.
+var (
+	yamlWords   = regexp.MustCompile(`^[A-Za-z/][A-Za-z0-9_./@+-]*( [A-Za-z0-9_./@+-]+)*$`)
+	yamlKeyword = regexp.MustCompile(`(?i)^(y|n|yes|no|on|off|true|false|null|nan|inf)$`)
+)

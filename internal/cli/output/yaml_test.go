@@ -26,17 +26,14 @@ nodes:
     at:
       mgmt: "10.0.0.1"
   - two words
-  -
-    - a
-    -
-      - b
+  - - a
+    - - b
     - {}
-  -
-    - x: 1
+  - - x: 1
       "y": "2"
 text: "a: b\n# <c>"
 "1": "1"
-"\x7f": "\x7f"
+"\x7F": "\x7F"
 "": ""
 dash: "- a"
 utf: "Grüße"
@@ -52,6 +49,15 @@ utf: "Grüße"
 		got.Reset()
 		if err := YAML(&got, json.RawMessage(in)); err != nil || got.String() != want {
 			t.Errorf("%s: got %q, %v", in, got.String(), err)
+		}
+	}
+}
+
+func TestYAMLQuotesStringsThatLookLikeOtherTypes(t *testing.T) {
+	for _, s := range strings.Fields("yes On N NULL ~ 1:30 010 0o17 0x1f 1_000 1e3 .inf 2026-01-02 << = 9007199254740993") {
+		var got strings.Builder
+		if err := YAML(&got, s); err != nil || got.String() != `"`+s+"\"\n" {
+			t.Errorf("%s: got %q, %v", s, got.String(), err)
 		}
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
@@ -50,12 +50,13 @@ func vmConsole(env *command.Env) *cobra.Command {
 func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, node string, id model.VMID) error {
 	fd, tty := output.Terminal(env.Stdin)
 	if tty {
-		restore, err := rawMode(fd)
+		state, err := term.MakeRaw(fd)
 		if err != nil {
 			_ = port.Close()
+			err = fmt.Errorf("set the terminal to raw mode: %w", err)
 			return fmt.Errorf("console of guest %d: %w", id, err)
 		}
-		defer restore()
+		defer func() { _ = term.Restore(fd, state) }()
 		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s, Ctrl-] leaves\r\n", id, node)
 		defer fmt.Fprintf(env.Stderr, "\r\nleft the console of guest %d\r\n", id)
 	}
@@ -115,22 +116,4 @@ func typeInto(ctx context.Context, env *command.Env, port io.Writer, tty bool) e
 			return err
 		}
 	}
-}
-
-// rawMode lets every key through as it is; restore puts the terminal back.
-func rawMode(fd int) (restore func(), err error) {
-	old, err := unix.IoctlGetTermios(fd, unix.TCGETS)
-	if err != nil {
-		return nil, fmt.Errorf("read the terminal's settings: %w", err)
-	}
-	raw := *old
-	raw.Iflag &^= unix.IGNBRK | unix.BRKINT | unix.PARMRK | unix.ISTRIP | unix.INLCR | unix.IGNCR | unix.ICRNL | unix.IXON
-	raw.Oflag &^= unix.OPOST
-	raw.Lflag &^= unix.ECHO | unix.ECHONL | unix.ICANON | unix.ISIG | unix.IEXTEN
-	raw.Cflag = raw.Cflag&^(unix.CSIZE|unix.PARENB) | unix.CS8
-	raw.Cc[unix.VMIN], raw.Cc[unix.VTIME] = 1, 0
-	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &raw); err != nil {
-		return nil, fmt.Errorf("set the terminal to raw mode: %w", err)
-	}
-	return func() { _ = unix.IoctlSetTermios(fd, unix.TCSETS, old) }, nil
 }
