@@ -1,0 +1,267 @@
+package access
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+func aclCommand(env *command.Env) *cobra.Command {
+	return command.Group("acl", "Give users, groups and tokens roles on parts of the cluster", "  sauh acl add /vms/100 joe@pve PVEVMUser\n  sauh acl add / @ops PVEAdmin",
+		aclList(env), aclChange(env, "add", false), aclChange(env, "remove", true))
+}
+
+func aclList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list", Short: "List who has which role where", Example: "  sauh acl list", Args: command.Args()}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := c.ACL(ctx)
+		if err != nil {
+			return err
+		}
+		return out.Print(list, func(w io.Writer) {
+			rows := [][]string{{"PATH", "WHO", "ROLE", "BELOW, TOO"}}
+			for _, e := range list {
+				rows = append(rows, []string{e.Path, holder(e), e.Role, output.YesNo(e.Propagate != 0)})
+			}
+			output.Table(w, rows...)
+		})
+	})
+	return cmd
+}
+
+// holder is who has a role, as commands take it.
+func holder(e client.ACLEntry) string {
+	if e.Type == "group" {
+		return "@" + e.Who
+	}
+	return e.Who
+}
+
+func aclChange(env *command.Env, verb string, remove bool) *cobra.Command {
+	short := map[bool]string{false: "Give a role on a path", true: "Take a role on a path away"}[remove]
+	cmd := &cobra.Command{
+		Use: verb + " PATH WHO ROLE", Short: short, Args: command.Args("PATH", "WHO", "ROLE"),
+		Long: "PATH is /, /vms/100, /storage/nas, /nodes/n1, /pool/shop or what is above them. WHO is joe@pve, joe@pve!token or @group. 'sauh role list' shows the roles; " +
+			"NoAccess takes away what is given further up.",
+		Example: "  sauh acl " + verb + " /vms/100 joe@pve PVEVMUser",
+	}
+	only := false
+	if !remove {
+		cmd.Flags().BoolVar(&only, "this-path-only", false, "not for what is below the path")
+	}
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if remove {
+			if err := hasRoles(ctx, c, args[0], args[1], args[2]); err != nil {
+				return err
+			}
+		}
+		if err := c.Grant(ctx, args[0], args[1], args[2], !only, remove); err != nil {
+			return err
+		}
+		if remove {
+			env.Say("%s has the role %s on %s no more", args[1], args[2], args[0])
+		} else {
+			env.Say("%s has the role %s on %s", args[1], args[2], args[0])
+		}
+		return nil
+	})
+	return cmd
+}
+
+// hasRoles refuses to take away what nobody gave. The API is content with that, as Proxmox VE's is.
+func hasRoles(ctx context.Context, c *client.Client, path, who, roles string) error {
+	list, err := c.ACL(ctx)
+	if err != nil {
+		return err
+	}
+	var has []string
+	for _, e := range list {
+		if holder(e) == who {
+			has = append(has, e.Role+" on "+e.Path)
+		}
+	}
+	others := "nor any other"
+	if len(has) > 0 {
+		others = "only " + strings.Join(has, ", ")
+	}
+	for _, role := range pveconf.SplitList(roles) {
+		if !slices.Contains(has, role+" on "+path) {
+			return fmt.Errorf("%s does not have the role %s on %s, %s", who, role, path, others)
+		}
+	}
+	return nil
+}
+
+func roleCommand(env *command.Env) *cobra.Command {
+	list := &cobra.Command{Use: "list", Short: "List the roles with their privileges", Example: "  sauh role list", Args: command.Args()}
+	out := env.OutputFlag(list)
+	list.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		roles, err := c.Roles(ctx)
+		if err != nil {
+			return err
+		}
+		return out.Print(roles, func(w io.Writer) {
+			rows := [][]string{{"ROLE", "BUILT IN", "PRIVILEGES"}}
+			room := roomFor(w, roles)
+			for _, r := range roles {
+				lines := wrapped(r.Privileges, room)
+				rows = append(rows, []string{r.Name, output.YesNo(r.Builtin != 0), lines[0]})
+				for _, more := range lines[1:] {
+					rows = append(rows, []string{" ", " ", more})
+				}
+			}
+			output.Table(w, rows...)
+		})
+	})
+	add := &cobra.Command{
+		Use: "add NAME PRIVILEGES", Short: "Make a role", Example: "  sauh role add Watcher VM.Audit,Datastore.Audit", Args: command.Args("NAME", "PRIVILEGES"),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+			if err := c.AddRole(ctx, args[0], args[1]); err != nil {
+				return err
+			}
+			env.Say("role %s added", args[0])
+			return nil
+		}),
+	}
+	return command.Group("role", "Manage roles, which are sets of privileges", "  sauh role list",
+		list, add, roleSet(env), remover(env, "role", "NAME", "Watcher", "Delete a role, and take it from everybody who has it", (*client.Client).RemoveRole))
+}
+
+// roomFor is how many columns of a terminal are left for the roles' privileges, 0 for any number.
+func roomFor(w io.Writer, roles []client.Role) int {
+	fd, tty := output.Terminal(w)
+	if !tty {
+		return 0
+	}
+	name := 0
+	for _, r := range roles {
+		name = max(name, len(r.Name))
+	}
+	return max(output.Columns(fd)-name-len("  BUILT IN  "), 20)
+}
+
+// wrapped breaks a list behind its commas, so that no line is longer than room if that is possible.
+func wrapped(list string, room int) []string {
+	lines := []string{""}
+	for word := range strings.SplitAfterSeq(list, ",") {
+		last := &lines[len(lines)-1]
+		if room > 0 && *last != "" && len(*last)+len(word) > room {
+			lines = append(lines, word)
+			continue
+		}
+		*last += word
+	}
+	return lines
+}
+
+func roleSet(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "set NAME PRIVILEGES", Short: "Give a role other privileges, for everybody who has it", Args: command.Args("NAME", "PRIVILEGES"),
+		Example: "  sauh role set Watcher VM.Audit,VM.Console\n  sauh role set Watcher VM.Console --append",
+	}
+	more := cmd.Flags().Bool("append", false, "besides those that it has")
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if err := c.SetRole(ctx, args[0], args[1], *more); err != nil {
+			return err
+		}
+		env.Say("role %s changed", args[0])
+		return nil
+	})
+	return cmd
+}
+
+func poolCommand(env *command.Env) *cobra.Command {
+	return command.Group("pool", "Manage pools: guests and storages on which rights are given together", "  sauh pool create shop\n  sauh pool add shop --guests 100,101\n  sauh acl add /pool/shop joe@pve PVEVMAdmin",
+		poolList(env), poolCreate(env), poolChange(env, "add", "Put guests and storages into a pool", false), poolChange(env, "take", "Take guests and storages out of a pool", true),
+		remover(env, "pool", "NAME", "shop", "Delete an empty pool and the rights on it", (*client.Client).RemovePool))
+}
+
+func poolList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list [NAME]", Short: "List the pools, or the members of one", Example: "  sauh pool list\n  sauh pool list shop", Args: command.OptionalArgs(0, "NAME")}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if len(args) > 0 {
+			p, err := c.Pool(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			return out.Print(p, func(w io.Writer) {
+				for _, member := range p.Members {
+					_, _ = io.WriteString(w, member.ID+"\n") // standard output that is gone has nobody to tell
+				}
+			})
+		}
+		pools, err := c.Pools(ctx)
+		if err != nil {
+			return err
+		}
+		return out.Print(pools, func(w io.Writer) {
+			rows := [][]string{{"POOL", "COMMENT"}}
+			for _, p := range pools {
+				rows = append(rows, []string{p.Name, p.Comment})
+			}
+			output.Table(w, rows...)
+		})
+	})
+	return cmd
+}
+
+func poolCreate(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "create NAME", Short: "Make an empty pool", Example: "  sauh pool create shop\n  sauh pool create shop/web", Args: command.Args("NAME")}
+	comment := cmd.Flags().String("comment", "", "a note")
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if err := c.AddPool(ctx, args[0], *comment); err != nil {
+			return err
+		}
+		env.Say("pool %s created", args[0])
+		return nil
+	})
+	return cmd
+}
+
+// areThere refuses numbers that no guest has.
+func areThere(ctx context.Context, c *client.Client, guests []string) error {
+	for _, word := range guests {
+		id, err := model.ParseVMID(word)
+		if err != nil {
+			return err
+		}
+		if _, err := c.Guest(ctx, id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func poolChange(env *command.Env, verb, short string, remove bool) *cobra.Command {
+	cmd := &cobra.Command{Use: verb + " NAME", Short: short, Example: "  sauh pool " + verb + " shop --guests 100,101 --storages nas", Args: command.Args("NAME")}
+	guests := cmd.Flags().StringSlice("guests", nil, "numbers of guests, with commas")
+	storages := cmd.Flags().StringSlice("storages", nil, "names of storages, with commas")
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if len(*guests)+len(*storages) == 0 {
+			return command.UsageError(cmd, "nothing to change: give --guests or --storages")
+		}
+		if !remove { // the API takes any number, as Proxmox VE's does
+			if err := areThere(ctx, c, *guests); err != nil {
+				return err
+			}
+		}
+		if err := c.ChangePool(ctx, args[0], strings.Join(*guests, ","), strings.Join(*storages, ","), remove); err != nil {
+			return err
+		}
+		env.Say("pool %s changed", args[0])
+		return nil
+	})
+	return cmd
+}

@@ -1,0 +1,251 @@
+// Package cluster implements the commands for the cluster as a whole: membership, nodes, options, tasks, events,
+// `sauh doctor` and raw API requests. Start reading at [Commands].
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/access"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
+)
+
+// Commands returns the top-level commands for the cluster and its nodes. local may be nil.
+func Commands(env *command.Env, local Examiner) []*cobra.Command {
+	return []*cobra.Command{
+		clusterCommand(env), nodeCommand(env), configCommand(env), taskCommand(env), eventCommand(env),
+		doctorCommand(env, local), apiCommand(env),
+	}
+}
+
+func clusterCommand(env *command.Env) *cobra.Command {
+	return command.Group("cluster", "Make, join, show and leave a cluster", "  sauh cluster create demo\n  sauh cluster key\n  sauh cluster status",
+		clusterCreate(env), clusterKey(env), clusterJoin(env), clusterStatus(env), clusterLeave(env), clusterRemove(env),
+		clusterDestroy(env))
+}
+
+func clusterCreate(env *command.Env) *cobra.Command {
+	var r api.CreateClusterRequest
+	cmd := &cobra.Command{
+		Use: "create NAME", Short: "Make a cluster of this one node",
+		Example: "  sauh cluster create demo\n  sauh cluster create demo --node-name n1 --mgmt 10.10.1.1 --cluster 10.10.2.1", Args: command.Args("NAME"),
+	}
+	cmd.Flags().StringVar(&r.NodeName, "node-name", "", "this node's name (default: that of agent.json, or the host's)")
+	cmd.Flags().StringVar(&r.Mgmt, "mgmt", "", "this node's address in the management network (default: that of agent.json)")
+	cmd.Flags().StringVar(&r.Cluster, "cluster", "", "this node's address in the cluster network (default: that of agent.json)")
+	cmd.Flags().StringVar(&r.HAProfile, "ha-profile", "",
+		"times of the lease, for good: default (a lost node's guests move after 10.5 s) or fast (5.5 s; needs a network that is never away for 4)")
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		r.Name = args[0]
+		for flag, addr := range map[string]string{"mgmt": r.Mgmt, "cluster": r.Cluster} {
+			if _, err := netip.ParseAddr(addr); addr != "" && err != nil {
+				return command.UsageError(cmd, "--%s takes an IP address, not %q", flag, addr)
+			}
+		}
+		if err := c.CreateCluster(ctx, r); err != nil {
+			return err
+		}
+		if !out.Structured() { // before anything can go wrong with the user
+			env.Say("cluster %s created; 'sauh cluster key' prints a key with which another node joins", r.Name)
+		}
+		admin, err := access.CreateFirstUser(ctx, c)
+		if err != nil {
+			return err
+		}
+		return out.Print(admin, func(io.Writer) {
+			env.Say("on port 8006 log in as %s with the password %s, which is shown this once, or as root@pam with that of root on the node", admin.ID, admin.Password)
+		})
+	})
+	return cmd
+}
+
+// maxValid is as long as the agent makes keys for.
+const maxValid = 7 * 24 * time.Hour
+
+func clusterKey(env *command.Env) *cobra.Command {
+	valid := time.Hour
+	cmd := &cobra.Command{
+		Use: "key", Short: "Print a key with which one node can join",
+		Long:    "The key holds the fingerprint of the cluster's CA, the addresses of its nodes and a secret that works once.",
+		Example: "  sauh cluster key --valid 10m", Args: command.Args(),
+	}
+	cmd.Flags().DurationVar(&valid, "valid", valid, "how long the key works")
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		if valid < time.Second {
+			return command.UsageError(cmd, "--valid is at least 1s, not %s", valid)
+		}
+		if valid > maxValid {
+			return command.UsageError(cmd, "--valid is at most 168h, which is seven days, not %s", valid)
+		}
+		k, err := c.ClusterKey(ctx, valid)
+		if err != nil {
+			return err
+		}
+		// The key alone goes to standard output, so that scripts need not cut it out.
+		return out.Print(k, func(w io.Writer) {
+			fmt.Fprintln(w, k.Key)
+			fmt.Fprintf(env.Stderr, "works once, until %s; 'sauh cluster join' on the new node asks for it\n", env.FormatTime(k.Expires))
+		})
+	})
+	return cmd
+}
+
+func clusterJoin(env *command.Env) *cobra.Command {
+	var name string
+	cmd := &cobra.Command{
+		Use: "join [KEY]", Short: "Make this node a member of the cluster that printed KEY",
+		Long:    "Without KEY it is asked for, and with - it is read from standard input: what stands on the command line other users of the machine can see.",
+		Example: "  sauh cluster join\n  ssh n1 sauh cluster key | sauh cluster join -", Args: command.OptionalArgs(0, "KEY"),
+	}
+	cmd.Flags().StringVar(&name, "node-name", "", "this node's name (default: that of agent.json, or the host's)")
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		key := strings.Join(args, "")
+		if _, tty := output.Terminal(env.Stdin); key == "" && !tty {
+			return command.UsageError(cmd, "%s needs KEY, or - to read it from standard input", cmd.CommandPath())
+		}
+		if key == "" || key == "-" {
+			var err error
+			if key, err = env.ReadSecret("key that 'sauh cluster key' printed"); err != nil {
+				return err
+			}
+		}
+		if err := c.Join(ctx, key, name); err != nil {
+			return err
+		}
+		st, err := c.ClusterStatus(ctx)
+		if err != nil {
+			return err
+		}
+		env.Say("node %s joined cluster %s, which has %d nodes now", st.Local, st.Name, len(st.Nodes))
+		return nil
+	})
+	return cmd
+}
+
+func clusterStatus(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "status", Short: "Show the cluster, its nodes, votes and quorum", Example: "  sauh cluster status --output json", Args: command.Args(),
+	}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		st, err := c.ClusterStatus(ctx)
+		if err != nil {
+			return err
+		}
+		return out.Print(st, func(w io.Writer) { printCluster(env, w, st) })
+	})
+	return cmd
+}
+
+func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
+	quorate := output.YesNo(st.Quorate)
+	if !st.Quorate {
+		quorate = "no: nothing can be changed until more nodes are online"
+	}
+	output.Fields(w, "Cluster", st.Name, "Id", st.UUID, "Quorate", quorate,
+		"Expected votes", strconv.Itoa(st.ExpectedVotes), "Total votes", strconv.Itoa(st.TotalVotes), "Quorum", strconv.Itoa(st.Quorum),
+		"Store leader", st.Leader, "HA manager", st.Manager, "Config revision", strconv.FormatInt(st.ConfigVersion, 10))
+	fmt.Fprintln(w)
+	rows := [][]string{{"NODE", "ID", "MANAGEMENT", "CLUSTER", "VOTES", "STATE", "ONLINE SINCE", "EPOCH"}}
+	for _, n := range st.Nodes {
+		name := n.Name
+		if name == st.Local {
+			name += " (local)"
+		}
+		rows = append(rows, []string{
+			name, strconv.Itoa(n.ID), n.Mgmt, n.Cluster, strconv.Itoa(n.Votes), NodeState(n), env.FormatTime(n.OnlineSince), strconv.FormatUint(n.Epoch, 10),
+		})
+	}
+	output.Table(w, rows...)
+}
+
+// NodeState returns the state of a node in one word.
+func NodeState(n api.NodeStatus) string {
+	switch {
+	case n.Fenced:
+		return "fenced"
+	case n.Leaving:
+		return "leaving"
+	case n.Online:
+		return "online"
+	}
+	return "offline"
+}
+
+func clusterLeave(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "leave", Short: "Take this node out of the cluster; it must have no guests", Example: "  sauh cluster leave\n  sauh cluster leave --yes", Args: command.Args(),
+		Long: "At a terminal you are asked whether that is meant.",
+	}
+	sure := cmd.Flags().BoolP("yes", "y", false, "do not ask")
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		if _, tty := output.Terminal(env.Stdin); tty && !*sure {
+			st, err := c.ClusterStatus(ctx)
+			if err != nil {
+				return err
+			}
+			switch yes, err := env.Confirm(fmt.Sprintf("Take node %s out of cluster %s, and delete the cluster's configuration from it?", st.Local, st.Name)); {
+			case err != nil:
+				return err
+			case !yes:
+				return errors.New("nothing was changed")
+			}
+		}
+		if err := c.Leave(ctx); err != nil {
+			return goesOn(ctx, err, "this node goes on leaving; see 'sauh cluster status' on another one")
+		}
+		env.Say("this node left the cluster")
+		return nil
+	})
+	return cmd
+}
+
+// goesOn says what becomes of a request whose answer was not waited for.
+func goesOn(ctx context.Context, err error, what string) error {
+	if ctx.Err() != nil {
+		return fmt.Errorf("interrupted: %s", what)
+	}
+	return err
+}
+
+func clusterDestroy(env *command.Env) *cobra.Command {
+	return &cobra.Command{
+		Use: "destroy NAME", Short: "End the cluster NAME for good; this node must be its last one, and without guests",
+		Long:    "The cluster's configuration is deleted from this node. Volumes stay where they are.",
+		Example: "  sauh cluster destroy demo", Args: command.Args("NAME"),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+			if err := c.DestroyCluster(ctx, args[0]); err != nil {
+				return goesOn(ctx, err, "the cluster's end goes on; see 'sauh node status'")
+			}
+			env.Say("cluster %s is no more", args[0])
+			return nil
+		}),
+	}
+}
+
+func clusterRemove(env *command.Env) *cobra.Command {
+	return &cobra.Command{
+		Use: "remove NODE", Short: "Take another node out of the cluster; it must be off and stay off", Example: "  sauh cluster remove n3",
+		Args: command.Args("NODE"),
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+			if err := c.RemoveNode(ctx, args[0]); err != nil {
+				return err
+			}
+			env.Say("node %s removed from the cluster", args[0])
+			return nil
+		}),
+	}
+}

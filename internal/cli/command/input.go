@@ -1,0 +1,139 @@
+package command
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/cli/output"
+)
+
+// inputPoll is how long a read of standard input may keep the program from noticing that it should end.
+const inputPoll = 100 * time.Millisecond
+
+// WaitReadable waits until a read from v would not block (true) or ctx is done (false). If v is not a file, it returns
+// at once.
+func WaitReadable(ctx context.Context, v any) (bool, error) {
+	f, isFile := v.(interface{ Fd() uintptr })
+	for ctx.Err() == nil {
+		if !isFile {
+			return true, nil
+		}
+		fds := []unix.PollFd{{Fd: int32(f.Fd()), Events: unix.POLLIN}}
+		n, err := unix.Poll(fds, int(inputPoll/time.Millisecond))
+		switch {
+		case err != nil && !errors.Is(err, unix.EINTR):
+			return false, fmt.Errorf("wait for input: %w", err)
+		case n > 0:
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// CancelableReader returns a reader whose reads end with ctx if in is a file, so that Ctrl-C ends a prompt.
+func CancelableReader(ctx context.Context, in io.Reader) io.Reader {
+	f, isFile := in.(file)
+	if !isFile {
+		return in
+	}
+	return input{f, ctx}
+}
+
+type file interface {
+	io.Reader
+	Fd() uintptr
+}
+
+type input struct {
+	file
+	ctx context.Context
+}
+
+func (i input) Read(p []byte) (int, error) {
+	if ready, err := WaitReadable(i.ctx, i.file); !ready {
+		return 0, cmp.Or(err, i.ctx.Err())
+	}
+	return i.file.Read(p)
+}
+
+// Confirm asks a question on standard error and reports whether the user answered "yes".
+func (env *Env) Confirm(question string) (bool, error) {
+	fmt.Fprintf(env.Stderr, "%s yes or no: ", question)
+	answer, err := bufio.NewReader(env.Stdin).ReadString('\n')
+	if err != nil {
+		fmt.Fprintln(env.Stderr)
+		return false, fmt.Errorf("read the answer: %w", err)
+	}
+	return strings.TrimSpace(answer) == "yes", nil
+}
+
+// ReadSecret reads a line from standard input. On a terminal it prompts for what and hides the input.
+func (env *Env) ReadSecret(what string) (string, error) {
+	if fd, tty := output.Terminal(env.Stdin); tty {
+		restore, err := silentMode(fd)
+		if err != nil {
+			return "", err
+		}
+		defer fmt.Fprintln(env.Stderr)
+		defer restore()
+		fmt.Fprintf(env.Stderr, "%s: ", what)
+	}
+	line, err := bufio.NewReader(io.LimitReader(bytewise{env.Stdin}, maxSecret)).ReadString('\n')
+	if err != nil && !errors.Is(err, io.EOF) {
+		return "", fmt.Errorf("read standard input: %w", err)
+	}
+	if line = strings.TrimRight(line, "\r\n"); line == "" {
+		return "", fmt.Errorf("no %s on standard input", what)
+	}
+	return line, nil
+}
+
+// bytewise takes no more than was asked for, so that the next line is there for the next question.
+type bytewise struct{ from io.Reader }
+
+func (r bytewise) Read(p []byte) (int, error) { return r.from.Read(p[:min(1, len(p))]) }
+
+// maxSecret bounds a line that is a secret, in bytes.
+const maxSecret = 4 << 10
+
+// silentMode turns off the terminal's echo. term.ReadPassword does not fit: its read cannot be canceled, so Ctrl-C
+// would not end the prompt.
+func silentMode(fd int) (restore func(), err error) {
+	old, err := unix.IoctlGetTermios(fd, unix.TCGETS)
+	if err != nil {
+		return nil, fmt.Errorf("read the terminal's settings: %w", err)
+	}
+	silent := *old
+	silent.Lflag &^= unix.ECHO
+	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &silent); err != nil {
+		return nil, fmt.Errorf("have the terminal hide what is typed: %w", err)
+	}
+	return func() { _ = unix.IoctlSetTermios(fd, unix.TCSETS, old) }, nil
+}
+
+// maxPassword is more than any BMC takes.
+const maxPassword = 1024
+
+// ReadPassword reads all of standard input as a password. command is the command line to suggest if the input is empty.
+func (env *Env) ReadPassword(command string) (string, error) {
+	b, err := io.ReadAll(io.LimitReader(env.Stdin, maxPassword))
+	if err != nil {
+		return "", fmt.Errorf("read the password from standard input: %w", err)
+	}
+	secret := strings.TrimRight(string(b), "\r\n")
+	switch {
+	case secret == "":
+		return "", fmt.Errorf("no password came on standard input: write %s … --password-stdin <FILE", command)
+	case strings.ContainsAny(secret, "\r\n"):
+		return "", fmt.Errorf("what came on standard input has more than one line: a password is one")
+	}
+	return secret, nil
+}

@@ -1,0 +1,159 @@
+// Package ha implements `sauh ha`: HA resources, rules, fence devices, maintenance and status.
+// It also exports the operations that the Proxmox VE-compatible `ha-manager` shares. Start reading at [Commands].
+package ha
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
+)
+
+// Commands returns the top-level commands for high availability.
+func Commands(env *command.Env) []*cobra.Command {
+	return []*cobra.Command{haCommand(env)}
+}
+
+const haStates = "started (or enabled), stopped, disabled or ignored"
+
+func haCommand(env *command.Env) *cobra.Command {
+	return command.Group("ha", "Protect guests against the loss of their node", "  sauh ha add vm:100\n  sauh ha status\n  sauh ha explain vm:100",
+		haAdd(env), haSet(env), haRemove(env), haList(env), haConfig(env), haStatus(env), haAcknowledge(env), haExplain(env), haWhatIf(env),
+		haMove(env, "migrate", "Have a protected guest go to another node while it runs; who must be with it goes along"),
+		haMove(env, "relocate", "Have a protected guest stop and start again on another node"), haStop(env),
+		haMaintenance(env), haDisarm(env), haArm(env), rulesCommand(env), fenceCommand(env), fenceTest(env, "fence-test"), haOptions(env))
+}
+
+func resourceSettings() []command.Setting {
+	return []command.Setting{
+		{Flag: "state", Key: "state", Help: "requested state: " + haStates},
+		{Flag: "comment", Key: "comment", Help: "a note"},
+		{Flag: "max-restart", Key: "max_restart", Help: "how often a start that failed is repeated on the same node (1)"},
+		{Flag: "max-relocate", Key: "max_relocate", Help: "how often it is then tried on other nodes (1)"},
+		{Flag: "failback", Key: "failback", Help: "return when a node that its rule prefers is back (yes)", Bool: true},
+		{Flag: "auto-rebalance", Key: "auto-rebalance", Help: "let the automatic balancing move it (yes)", Bool: true},
+		{Flag: "order", Key: "order", Help: "of several that start at the same time the lower number goes first, 1 to 9999"},
+		{Flag: "after", Key: "after", Help: "what must run first: vm:101, vm:101:agent (its agent answered) or vm:101:30 (for 30 s), separated by commas"},
+		{Flag: "reset-on", Key: "reset-on", Help: "reset the guest when it is panicked, silent, or either, separated by commas"},
+	}
+}
+
+func haAdd(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "add vm:VMID", Short: "Protect a guest: if its node is lost it is started elsewhere",
+		Example: "  sauh ha add vm:100 --comment 'the shop'\n  sauh ha add vm:101 --max-restart 3 --after vm:100:agent", Args: command.Args("vm:VMID"),
+	}
+	set := command.SettingFlags(cmd.Flags(), resourceSettings()...)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		values := set.Values(cmd.Flags())
+		if state, given := values["state"]; given && state == "" {
+			return command.UsageError(cmd, "--state is %s, not empty", haStates)
+		}
+		r := api.HAResource{SID: args[0], State: values["state"], Comment: values["comment"], Values: values}
+		delete(values, "state")
+		delete(values, "comment")
+		if r.State == "" {
+			r.State = "started"
+		}
+		if err := c.HAAdd(ctx, r); err != nil {
+			return err
+		}
+		env.Say("%s is protected, requested state %s", r.SID, r.State)
+		return nil
+	})
+	return cmd
+}
+
+func haSet(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "set vm:VMID", Short: "Change a protected guest's requested state or other settings",
+		Example: "  sauh ha set vm:100 --state stopped\n  sauh ha set vm:100 --delete comment,max-restart", Args: command.Args("vm:VMID"),
+	}
+	set := command.SettingFlags(cmd.Flags(), resourceSettings()...).WithEditFlags(cmd.Flags())
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		e, err := set.Edit(cmd)
+		if err != nil {
+			return err
+		}
+		if err := c.HASet(ctx, args[0], e); err != nil {
+			return err
+		}
+		env.Say("%s changed", args[0])
+		return nil
+	})
+	return cmd
+}
+
+func haRemove(env *command.Env) *cobra.Command {
+	keep := false
+	cmd := &cobra.Command{
+		Use: "remove vm:VMID", Short: "Protect a guest no longer; it goes on running, and rules forget it",
+		Example: "  sauh ha remove vm:100", Args: command.Args("vm:VMID"),
+	}
+	cmd.Flags().BoolVar(&keep, "keep-rules", false, "leave it in the rules that name it")
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if err := c.HARemove(ctx, args[0], keep); err != nil {
+			return err
+		}
+		env.Say("%s is protected no longer", args[0])
+		return nil
+	})
+	return cmd
+}
+
+func haList(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "list", Short: "List what is protected", Example: "  sauh ha list", Args: command.Args()}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := c.HAResources(ctx)
+		if err != nil {
+			return err
+		}
+		return out.Print(list, func(w io.Writer) {
+			rows := [][]string{{"SID", "REQUESTED", "COMMENT"}}
+			for _, r := range list {
+				rows = append(rows, []string{r.SID, r.State, r.Comment})
+			}
+			output.Table(w, rows...)
+		})
+	})
+	return cmd
+}
+
+func haConfig(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "config", Short: "Show what is protected with all its settings, as ha/resources.cfg has them", Example: "  sauh ha config", Args: command.Args(),
+	}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		list, err := c.HAResources(ctx)
+		if err != nil {
+			return err
+		}
+		return out.Print(list, func(w io.Writer) { printResources(w, list) })
+	})
+	return cmd
+}
+
+// printResources has the form of `ha-manager config`.
+func printResources(w io.Writer, list []api.HAResource) {
+	for i, r := range list {
+		if i > 0 {
+			fmt.Fprintln(w)
+		}
+		values := map[string]string{"state": r.State}
+		for k, v := range r.Values {
+			values[k] = v
+		}
+		if r.Comment != "" {
+			values["comment"] = r.Comment
+		}
+		output.Section(w, r.SID, values)
+	}
+}

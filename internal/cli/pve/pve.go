@@ -1,0 +1,419 @@
+// Package pve implements the Proxmox VE-compatible commands, such as `qm` and `pvesh`, and `sauh compat`.
+// Most of them are rows in a table that maps a command line to an API method. Start reading at [Commands].
+package pve
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/schema"
+)
+
+// Commands returns the top-level Proxmox VE-compatible commands.
+func Commands(env *command.Env) []*cobra.Command {
+	hidden := []*cobra.Command{
+		qmCommand(env), pvesmCommand(env), pvesrCommand(env), pveumCommand(env), pvecephCommand(env), pveshCommand(env),
+	}
+	for _, program := range hidden {
+		program.Hidden = true // 'sauh compat' names them
+	}
+	return append(hidden, compatCommand(env), pvecmCommand(env), haManagerCommand(env))
+}
+
+// pveCommand is a command as Proxmox VE has it: a method of the API whose parameters are options, and some of them words without a name.
+// So it takes what the API takes, and what the API refuses is refused.
+type pveCommand struct {
+	name string // "disk resize"
+	old  string // what else it is called, as one word
+	// args are the parameters without a name: "VMID DISK [STORAGE]".
+	args string
+	// call is the method, "PUT /nodes/{node}/qemu/{vmid}/resize". What stands behind a ? is always sent.
+	call    string
+	short   string
+	example string // its arguments
+	// own are options that the command keeps to itself.
+	own []string
+	// renamed are options that the API calls otherwise.
+	renamed map[string]string
+	// columns have the answer printed as a table, with the options for that.
+	columns []string
+	// show prints the answer in another way.
+	show func(r *pveRun, data json.RawMessage) error
+	// do carries out what is more than a method; call then only says whose parameters the options are.
+	do func(r *pveRun) error
+	// as is the command of sauh that takes the same words.
+	as string
+	// refuse says why there is no such command, and what to do.
+	refuse string
+}
+
+// pveRun is one run of such a command.
+type pveRun struct {
+	ctx    context.Context
+	env    *command.Env
+	c      *client.Client
+	cmd    *cobra.Command
+	params url.Values
+	own    url.Values // options that the API does not see
+	rest   []string   // what stands behind --
+	method func() *schema.Method
+}
+
+// Programs returns the names of the Proxmox VE tools that sauh can be invoked as.
+func Programs() []string {
+	return []string{"qm", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh"}
+}
+
+// CalledAs prepends the program name to args if it is one of [Programs].
+func CalledAs(name string, args []string) []string {
+	if !slices.Contains(Programs(), name) {
+		return args
+	}
+	if len(args) > 0 && (args[0] == cobra.ShellCompRequestCmd || args[0] == cobra.ShellCompNoDescRequestCmd) {
+		return slices.Insert(slices.Clone(args), 1, name)
+	}
+	return append([]string{name}, args...)
+}
+
+// pveProgram is a program of Proxmox VE with its commands.
+func pveProgram(env *command.Env, name, short, example string, list []pveCommand) *cobra.Command {
+	program := command.Group(name, short, "  sauh "+name+" "+example)
+	addPVE(env, program, list)
+	return program
+}
+
+func addPVE(env *command.Env, program *cobra.Command, list []pveCommand) {
+	for _, p := range list {
+		at := program
+		words := strings.Fields(p.name)
+		for _, word := range words[:len(words)-1] {
+			at = below(at, word)
+		}
+		at.AddCommand(newCommand(env, p, program.Name()+" "+p.name, words[len(words)-1]))
+		for _, old := range strings.Fields(p.old) {
+			again := newCommand(env, p, program.Name()+" "+old, old)
+			again.Hidden = true
+			program.AddCommand(again)
+		}
+	}
+}
+
+// below finds or makes a group.
+func below(cmd *cobra.Command, name string) *cobra.Command {
+	for _, sub := range cmd.Commands() {
+		if sub.Name() == name {
+			return sub
+		}
+	}
+	sub := command.Group(name, "Commands for "+name, "")
+	cmd.AddCommand(sub)
+	return sub
+}
+
+func newCommand(env *command.Env, p pveCommand, path, name string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: strings.TrimSpace(name + " " + p.args), Short: p.short, Example: strings.TrimRight("  sauh "+path+" "+p.example, " "),
+		DisableFlagParsing: true, // an option may be any parameter
+	}
+	switch {
+	case p.refuse != "":
+		cmd.Short, cmd.Hidden = p.refuse, true
+	case p.as != "":
+		cmd.Long = fmt.Sprintf("%s. It is 'sauh %s', with its flags.", p.short, p.as)
+	case p.call != "":
+		method, _, _ := strings.Cut(p.call, "?")
+		cmd.Long = fmt.Sprintf("%s. Options are the parameters of %s in Proxmox VE's API, as --NAME VALUE.", p.short, method)
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if len(args) > 0 && slices.Contains([]string{"--help", "-h", "-help", "-?"}, args[0]) {
+			return cmd.Help()
+		}
+		if p.refuse != "" {
+			return errors.New(p.refuse)
+		}
+		if p.as != "" {
+			return env.Dispatch(cmd.Context(), append(strings.Fields(p.as), args...)...)
+		}
+		return runPVE(env, cmd, p, args)
+	}
+	return cmd
+}
+
+func runPVE(env *command.Env, cmd *cobra.Command, p pveCommand, args []string) error {
+	r := &pveRun{ctx: cmd.Context(), env: env, cmd: cmd, own: url.Values{}, method: p.method(args)}
+	if err := r.read(p, args); err != nil {
+		return err
+	}
+	var format *pveFormat
+	var err error
+	if p.columns != nil {
+		if format, err = r.format(); err != nil {
+			return err
+		}
+	}
+	if r.c, err = env.Client(); err != nil {
+		return err
+	}
+	defer r.c.Close()
+	if p.do != nil {
+		return r.refusal(p.do(r))
+	}
+	data, err := r.call(p.call)
+	if err != nil {
+		return r.refusal(err)
+	}
+	if p.columns != nil {
+		rows, err := pveRows(data)
+		if err != nil {
+			return err
+		}
+		return format.print(env, rows, p.columns)
+	}
+	if p.show != nil {
+		return p.show(r, data)
+	}
+	return r.refusal(r.wait(data))
+}
+
+// format takes the options for the form of an answer out of the parameters.
+func (r *pveRun) format() (*pveFormat, error) {
+	p := &pveFormat{format: "text", noborder: "0", noheader: "0", quiet: "0"}
+	for name, value := range map[string]*string{"output-format": &p.format, "noborder": &p.noborder, "noheader": &p.noheader, "quiet": &p.quiet} {
+		if r.params.Has(name) {
+			*value = r.params.Get(name)
+			r.params.Del(name)
+		}
+	}
+	return p, p.check(r.cmd)
+}
+
+// read takes the words of a command line apart.
+func (r *pveRun) read(p pveCommand, args []string) error {
+	words, options, rest, err := pveOptions(args, p.switches(r.method), p.args != pveshPath)
+	var last noValue
+	if errors.As(err, &last) {
+		if !p.takes(r.method(), string(last)) {
+			return r.unknown(string(last))
+		}
+		return command.UsageError(r.cmd, "%s", err)
+	}
+	if err != nil {
+		return err
+	}
+	r.params, r.rest = options, rest
+	for from, to := range p.renamed {
+		if values, ok := r.params[from]; ok {
+			delete(r.params, from)
+			r.params[to] = append(r.params[to], values...)
+		}
+	}
+	for _, name := range p.own {
+		if values, ok := r.params[name]; ok {
+			delete(r.params, name)
+			r.own[name] = values
+		}
+	}
+	if format := r.own.Get("output-format"); format != "" && format != "json" && format != "json-pretty" {
+		return command.UsageError(r.cmd, "%s answers in JSON: --output-format is json or json-pretty, not %q", r.cmd.CommandPath(), format)
+	}
+	names := strings.Fields(p.args)
+	for i, name := range names {
+		optional := strings.HasPrefix(name, "[")
+		name = strings.Trim(name, "[].")
+		switch {
+		case i < len(words):
+			if name = strings.ToLower(name); words[i] != "" || name != "filename" { // which may be empty: any name
+				r.params.Set(name, words[i])
+			}
+		case !optional && !r.params.Has(strings.ToLower(name)):
+			return command.UsageError(r.cmd, "%s needs %s", r.cmd.CommandPath(), name)
+		}
+	}
+	if len(words) > len(names) {
+		return command.UsageError(r.cmd, "%s does not take the argument %q", r.cmd.CommandPath(), words[len(names)])
+	}
+	return nil
+}
+
+// takes says whether there is an option, as far as the schema knows.
+func (p pveCommand) takes(m *schema.Method, name string) bool {
+	return m == nil || m.Param(cmp.Or(p.renamed[name], name)) != nil || slices.Contains(p.own, name) || p.columns != nil && name == "output-format"
+}
+
+// method finds what the schema says of the command's method, nil for nothing.
+func (p pveCommand) method(args []string) func() *schema.Method {
+	return sync.OnceValue(func() *schema.Method {
+		if p.call == "" {
+			return nil
+		}
+		verb, path, _ := strings.Cut(p.call, " ")
+		path, _, _ = strings.Cut(path, "?")
+		if path == pveshPath && len(args) > 0 {
+			path = args[0]
+		}
+		return schema.Load().Find(verb, command.PathSegments(path))
+	})
+}
+
+// switches says which options are yes or no, so that their value may be left out: the schema knows those of a method, and the programs have a few of their own.
+func (p pveCommand) switches(method func() *schema.Method) func(name string) bool {
+	return func(name string) bool {
+		if method() != nil {
+			if param := method().Param(cmp.Or(p.renamed[name], name)); param != nil {
+				return param.Switch()
+			}
+		}
+		return slices.Contains([]string{"noborder", "noheader", "quiet", "returns", "synchronous", "verbose"}, name)
+	}
+}
+
+// noValue is the error for an option at the end that has none; it may be a switch that there is not.
+type noValue string
+
+func (name noValue) Error() string { return "--" + string(name) + " needs a value" }
+
+// pveOptions reads options as Proxmox VE does: --name value, --name=value, -name value, and a switch alone is yes.
+// files says whether values that are long are given as files.
+func pveOptions(args []string, switches func(string) bool, files bool) (words []string, options url.Values, rest []string, err error) {
+	options = url.Values{}
+	for i := 0; i < len(args); i++ {
+		if args[i] == "--" {
+			return words, options, args[i+1:], nil
+		}
+		name, value, given := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(args[i], "-"), "-"), "=")
+		if !strings.HasPrefix(args[i], "-") || name == "" || name[0] >= '0' && name[0] <= '9' { // -1G is a size
+			words = append(words, args[i])
+			continue
+		}
+		isSwitch := switches(name)
+		isNext := i+1 < len(args)
+		switch {
+		case given:
+		case isSwitch && !(isNext && slices.Contains([]string{"0", "1"}, pveBool(args[i+1]))):
+			value = "1"
+		case isNext:
+			i++
+			value = args[i]
+		default:
+			return nil, nil, nil, noValue(name)
+		}
+		if isSwitch {
+			value = pveBool(value)
+		}
+		if name == "sshkeys" && files { // of which the API takes the text
+			text, err := os.ReadFile(value)
+			if err != nil {
+				return nil, nil, nil, fmt.Errorf("--sshkeys: %w", err)
+			}
+			value = strings.ReplaceAll(url.QueryEscape(strings.TrimSpace(string(text))), "+", "%20")
+		}
+		options.Add(name, value)
+	}
+	return words, options, nil, nil
+}
+
+// call carries out a method. Parameters that its path names are taken out of the others.
+func (r *pveRun) call(pattern string) (json.RawMessage, error) {
+	method, path, _ := strings.Cut(pattern, " ")
+	path, always, _ := strings.Cut(path, "?")
+	params := url.Values{}
+	for name, values := range r.params {
+		params[name] = values
+	}
+	if fixed, err := url.ParseQuery(always); err == nil {
+		for name, values := range fixed {
+			params[name] = values
+		}
+	}
+	for _, found := range regexp.MustCompile(`\{([a-z]+)\}`).FindAllStringSubmatch(path, -1) {
+		name := found[1]
+		value := params.Get(name)
+		switch {
+		case name == "node":
+			var err error
+			if value, err = r.node(path); err != nil {
+				return nil, err
+			}
+		case value == "":
+			return nil, command.UsageError(r.cmd, "%s needs --%s", r.cmd.CommandPath(), name)
+		default:
+			params.Del(name)
+		}
+		path = strings.Replace(path, found[0], url.PathEscape(value), 1)
+	}
+	return r.c.Call(r.ctx, method, path, params)
+}
+
+// node is where a method is carried out: Proxmox VE's programs know their own node alone, these find the guest.
+func (r *pveRun) node(path string) (string, error) {
+	if !strings.Contains(path, "{vmid}") {
+		return client.LocalNode, nil
+	}
+	if !r.params.Has("vmid") {
+		return "", command.UsageError(r.cmd, "%s needs --vmid", r.cmd.CommandPath())
+	}
+	g, err := r.guest()
+	return g.Node, err
+}
+
+func (r *pveRun) guest() (model.Guest, error) {
+	id, err := model.ParseVMID(r.params.Get("vmid"))
+	if err != nil {
+		return model.Guest{}, err
+	}
+	return r.c.Guest(r.ctx, id)
+}
+
+// wait follows the task that an answer names, if it does.
+func (r *pveRun) wait(data json.RawMessage) error {
+	var upid string
+	if json.Unmarshal(data, &upid) != nil || !strings.HasPrefix(upid, "UPID:") {
+		return nil
+	}
+	return r.env.WaitTask(r.ctx, r.c, upid, strings.TrimPrefix(r.cmd.CommandPath(), "sauh "), nil)
+}
+
+// refusal names options as they were written.
+func (r *pveRun) refusal(err error) error {
+	unknown := command.RejectedParams(err, command.ReasonUndefined, command.ReasonUnsupported)
+	if len(unknown) == 0 {
+		return err
+	}
+	return r.unknown(unknown...)
+}
+
+func (r *pveRun) unknown(names ...string) error {
+	meant := command.SimilarParams(r.method(), names[0], "--")
+	return command.UsageError(r.cmd, "%s does not take --%s in Sauh%s", r.cmd.CommandPath(), strings.Join(names, " and --"), command.Suggest(meant))
+}
+
+// pveRows reads a list, or one object as a list of keys and values. Numbers stay as they were written.
+func pveRows(data json.RawMessage) ([]map[string]any, error) {
+	dec := json.NewDecoder(bytes.NewReader(data))
+	dec.UseNumber()
+	rows := []map[string]any{}
+	return rows, dec.Decode(&rows)
+}
+
+// text is a value of the API as a person reads it.
+func text(v any) string {
+	if v == nil {
+		return ""
+	}
+	return fmt.Sprint(v)
+}

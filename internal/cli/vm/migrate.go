@@ -1,0 +1,182 @@
+package vm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// cancelTimeout is how long a cancelled migration may take to put everything back.
+const cancelTimeout = time.Minute
+
+func vmMigrate(env *command.Env) *cobra.Command {
+	var r api.MigrateRequest
+	cmd := &cobra.Command{
+		Use: "migrate VMID", Short: "Move a guest to another node", Args: command.ArgsWithTarget("VMID"),
+		Long: "With --online a running guest moves while it runs. Ctrl-C cancels the migration; the guest then stays where it was. Disks on\n" +
+			"storages that are not shared are copied along with a running guest.\n\n" +
+			"A guest that writes memory faster than the network carries it may stand still a little longer at first, and then\n" +
+			"  --convergence throttle  slows its processors down, and gives up if that does not help\n" +
+			"  --convergence postcopy  lets it go on at the target at once, which fetches the rest: if a node is lost meanwhile, the guest starts anew\n" +
+			"  --convergence none      waits until it is less busy, ten minutes or five times the first round, whichever is longer",
+		Example: "  sauh vm migrate 100 --to n2 --online\n  sauh vm migrate 100 --to n2 --online --convergence postcopy --bwlimit 500000",
+	}
+	cmd.Flags().StringVar(&r.Target, "to", "", "the node to move to (needed)")
+	cmd.Flags().BoolVar(&r.Online, "online", false, "move it while it runs")
+	wishes := migrateFlags(cmd, &r)
+	out := env.OutputFlag(cmd)
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+		if r.Target == "" {
+			return command.UsageError(cmd, "%s needs --to NODE", cmd.CommandPath())
+		}
+		if r.Target == node {
+			return fmt.Errorf("guest %d is already on node %s", id, node)
+		}
+		wishes()
+		upid, err := begin(ctx, c, node, id, r)
+		if err != nil {
+			return err
+		}
+		mv := &move{env: env, c: c, id: id, from: node, to: r.Target, upid: upid}
+		mv.progress = newProgress(env, out)
+		if err := mv.follow(ctx); err != nil {
+			return err
+		}
+		return mv.report(out)
+	})
+	return cmd
+}
+
+// beginTimeout is how long the source may take to accept a migration: more than the 30 s after which the agent here says that it does not answer.
+const beginTimeout = 35 * time.Second
+
+// begin starts the task. Ctrl-C waits until its id is known: without the id it could not be cancelled.
+func begin(ctx context.Context, c *client.Client, node string, id model.VMID, r api.MigrateRequest) (string, error) {
+	late, stop := context.WithTimeout(context.WithoutCancel(ctx), beginTimeout)
+	defer stop()
+	return c.Migrate(late, node, id, r)
+}
+
+// migrateFlags adds how the guest shall move. What it returns completes r once the flags are known.
+func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
+	f := cmd.Flags()
+	limit := f.Uint32("bwlimit", 0, "the most that the copy may take, in KiB a second; 0 is no limit (default: datacenter.cfg, migrate_speed)")
+	f.StringVar(&r.TargetStorage, "targetstorage", "", "where disks go that only the guest's node has (default: the storage of the same name)")
+	f.StringVar(&r.Type, "migration-type", "", "secure or insecure: whether the memory is encrypted on its way (default: datacenter.cfg, else secure)")
+	f.StringVar(&r.Network, "migration-network", "", "the network to take, such as 10.10.3.0/24 (default: datacenter.cfg, else the cluster network)")
+	f.DurationVar(&r.Downtime, "downtime", 0, "how long the guest may stand still at first, such as 300ms (default: migrate_downtime, else 100ms)")
+	f.StringVar(&r.Convergence, "convergence", "", "what to do if the guest writes too fast: throttle, postcopy or none (default throttle)")
+	f.IntVar(&r.Channels, "channels", 0, "further connections to copy over at the same time (default 2; none in post-copy and without encryption)")
+	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd where the memory is encrypted, none in post-copy)")
+	multipath := f.Bool("multipath", false, "use both networks at once; the guest stands still 200 ms longer (default: datacenter.cfg, else one network)")
+	return func() {
+		if r.BandwidthKiB = int64(*limit); *limit == 0 && cmd.Flags().Changed("bwlimit") {
+			r.BandwidthKiB = api.NoLimit
+		}
+		if f.Changed("multipath") {
+			r.Multipath = map[bool]string{true: "1", false: "0"}[*multipath]
+		}
+		if r.Channels == 0 && f.Changed("channels") {
+			r.Channels = -1 // for the API to refuse, where 0 is what is usual
+		}
+	}
+}
+
+// move is a migration that somebody watches.
+type move struct {
+	env      *command.Env
+	c        *client.Client
+	id       model.VMID
+	from, to string
+	upid     string
+	progress *progress
+}
+
+// follow waits for the end, and cancels the migration when ctx is done before.
+func (mv *move) follow(ctx context.Context) error {
+	defer mv.progress.end()
+	what := fmt.Sprintf("migration of guest %d to node %s", mv.id, mv.to)
+	err := mv.env.WaitTask(ctx, mv.c, mv.upid, what, mv.progress.show)
+	if ctx.Err() == nil {
+		return err
+	}
+	late, stop := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
+	defer stop()
+	mv.progress.end()
+	if err := mv.c.CancelTask(late, mv.upid); err != nil {
+		return fmt.Errorf("cancel the %s: %w", what, err)
+	}
+	err = mv.c.WaitTask(late, mv.upid, nil, mv.progress.show)
+	mv.progress.end()
+	var ended *client.TaskError
+	switch {
+	case err == nil:
+		fmt.Fprintln(mv.env.Stderr, "too late to cancel: the guest had moved already")
+		return nil
+	case errors.As(err, &ended):
+		return fmt.Errorf("%s cancelled: it stays on node %s", what, mv.from)
+	}
+	return fmt.Errorf("cancelled the %s, but did not see its end: %w; see 'sauh task status %s'", what, err, mv.upid)
+}
+
+func (mv *move) report(out *command.Printer) error {
+	p := mv.progress.last
+	result := map[string]any{
+		"vmid": mv.id, "from": mv.from, "to": mv.to, "task": mv.upid, "total_ms": p.TotalMS, "downtime_ms": p.DowntimeMS,
+		"transferred_bytes": p.TransferredBytes, "rounds": p.Round,
+	}
+	return out.Print(result, func(w io.Writer) {
+		if p.TotalMS == 0 {
+			fmt.Fprintf(w, "guest %d moved from node %s to node %s\n", mv.id, mv.from, mv.to)
+			return
+		}
+		fmt.Fprintf(w, "guest %d moved from node %s to node %s in %s, stopped for %s\n", mv.id, mv.from, mv.to, output.Milliseconds(p.TotalMS), output.Milliseconds(p.DowntimeMS))
+	})
+}
+
+// progress shows a migration: on a terminal as one line that is rewritten, else as
+// one line for each change, and not at all when JSON was asked for.
+type progress struct {
+	w     io.Writer
+	width int  // of the terminal, 0 for none
+	dirty bool // an unfinished line stands on the terminal
+	last  model.MigrationProgress
+}
+
+func newProgress(env *command.Env, out *command.Printer) *progress {
+	if out.Structured() {
+		return &progress{w: io.Discard}
+	}
+	if fd, tty := output.Terminal(env.Stdout); tty {
+		return &progress{w: env.Stdout, width: output.Columns(fd)}
+	}
+	return &progress{w: env.Stdout}
+}
+
+func (p *progress) show(now model.MigrationProgress) {
+	p.last = now
+	if p.width == 0 {
+		fmt.Fprintln(p.w, output.ProgressLine(now))
+		return
+	}
+	fmt.Fprint(p.w, output.RewriteLine(output.ProgressLine(now), p.width))
+	p.dirty = true
+}
+
+// end leaves the cursor at the beginning of a line.
+func (p *progress) end() {
+	if p.dirty {
+		fmt.Fprintln(p.w)
+	}
+	p.dirty = false
+}

@@ -1,0 +1,314 @@
+// Package vm implements the commands that manage guests: `sauh vm`, `sauh image` and `sauh import`.
+// Start reading at [Commands].
+package vm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os"
+	"slices"
+	"sort"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/units"
+)
+
+// Commands returns the top-level commands for guests.
+func Commands(env *command.Env) []*cobra.Command {
+	return []*cobra.Command{vmCommand(env), imageCommand(env), importCommand(env)}
+}
+
+func vmCommand(env *command.Env) *cobra.Command {
+	cmd := command.Group("vm", "Make, run, move and delete guests", "  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
+		vmCreate(env), vmStatus(env), vmList(env), vmDestroy(env),
+		vmConfig(env), vmSet(env), vmPending(env),
+		vmConsole(env),
+		vmMigrate(env),
+		vmAgent(env),
+		vmCloudInit(env),
+	)
+	cmd.AddCommand(vmPower(env)...)
+	cmd.AddCommand(diskCommands(env)...)
+	return cmd
+}
+
+// guestRun does something with a guest on the node that owns it.
+type guestRun func(ctx context.Context, c *client.Client, node string, id model.VMID) error
+
+// onGuest finds the guest's node first, and once more if the guest moved meanwhile.
+func onGuest(env *command.Env, run guestRun) func(*cobra.Command, []string) error {
+	return env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		id, err := model.ParseVMID(args[0])
+		if err != nil {
+			return err
+		}
+		g, err := c.Guest(ctx, id)
+		if err != nil {
+			return err
+		}
+		err = run(ctx, c, g.Node, id)
+		if !errors.Is(err, model.ErrNotFound) {
+			return err
+		}
+		if now, again := c.Guest(ctx, id); again == nil && now.Node != g.Node {
+			return run(ctx, c, now.Node, id)
+		}
+		return err
+	})
+}
+
+// taskRun starts a task for a guest and returns its id.
+type taskRun func(ctx context.Context, c *client.Client, node string, id model.VMID) (upid string, err error)
+
+// guestTask is a command that starts a task on a guest's node and waits for it. did completes "guest 100 …".
+func guestTask(env *command.Env, cmd *cobra.Command, verb, did string, start taskRun) *cobra.Command {
+	where := ""
+	return diskTask(env, cmd, verb, nil, func([]string) string { return did + " on node " + where },
+		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
+			where = node
+			return start(ctx, c, node, id)
+		})
+}
+
+func vmDestroy(env *command.Env) *cobra.Command {
+	purge, lost := false, false
+	cmd := &cobra.Command{Use: "destroy VMID", Short: "Delete a stopped guest and its volumes", Example: "  sauh vm destroy 100 --purge"}
+	cmd.Flags().BoolVar(&purge, "purge", false, "also take it out of high availability and replication")
+	cmd.Flags().BoolVar(&lost, "destroy-unreferenced-disks", false, "also delete volumes that were made for it and that its configuration does not name")
+	return guestTask(env, cmd, "deletion", "deleted", func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
+		return c.DestroyGuest(ctx, node, id, purge, lost)
+	})
+}
+
+// settings are the flags that set keys of a guest's configuration.
+type settings struct {
+	cmd  *cobra.Command
+	keys []string
+	set  *[]string
+	// sshKeys is a file; the configuration has its text.
+	sshKeys string
+}
+
+func settingFlags(cmd *cobra.Command) *settings {
+	s := &settings{cmd: cmd}
+	for _, f := range [][2]string{
+		{"name", "the guest's name"},
+		{"memory", "memory in MiB"},
+		{"cores", "cores per socket"},
+		{"sockets", "sockets"},
+		{"vcpus", "how many of these processors are there"},
+		{"balloon", "MiB that the guest keeps when its node is short of memory"},
+		{"cpu", "CPU model"},
+		{"machine", "QEMU machine type"},
+		{"boot", "boot order, such as order=virtio0"},
+		{"description", "a note"},
+		{"tags", "tags, separated by ;"},
+		{"virtio0", "first disk: STORAGE:GIB[,format=qcow2] allocates, STORAGE:0,import-from=FILE copies, STORAGE:VOLUME uses"},
+		{"virtio1", "second disk"},
+		{"net0", "first network card, such as virtio,bridge=vmbr0"},
+		{"net1", "second network card"},
+		{"serial0", "serial port, socket for 'sauh vm console'"},
+	} {
+		cmd.Flags().String(f[0], "", f[1])
+		s.keys = append(s.keys, f[0])
+	}
+	cmd.Flags().StringVar(&s.sshKeys, "sshkeys", "", "file of public SSH keys, for cloud-init")
+	s.set = cmd.Flags().StringArray("set", nil, "any other key of the configuration, as KEY=VALUE; may be given more than once")
+	return s
+}
+
+func (s *settings) read() (map[string]string, error) {
+	out := map[string]string{}
+	for _, k := range s.keys {
+		if f := s.cmd.Flags().Lookup(k); f.Changed {
+			out[k] = f.Value.String()
+		}
+	}
+	if s.sshKeys != "" {
+		text, err := os.ReadFile(s.sshKeys)
+		if err != nil {
+			return nil, fmt.Errorf("--sshkeys: %w", err)
+		}
+		out["sshkeys"] = strings.ReplaceAll(url.QueryEscape(strings.TrimSpace(string(text))), "+", "%20")
+	}
+	for _, kv := range *s.set {
+		k, v, ok := strings.Cut(kv, "=")
+		if !ok || k == "" {
+			return nil, command.UsageError(s.cmd, "--set takes KEY=VALUE, not %q", kv)
+		}
+		if _, twice := out[k]; twice {
+			return nil, command.UsageError(s.cmd, "%s is set twice", k)
+		}
+		out[k] = v
+	}
+	return out, nil
+}
+
+func vmCreate(env *command.Env) *cobra.Command {
+	var start bool
+	cmd := &cobra.Command{
+		Use: "create VMID", Short: "Make a guest",
+		Long: "A disk is STORAGE:GIB for a new volume, STORAGE:0,import-from=FILE for a copy of an image, or a volume that exists.\n" +
+			"With --set onboot=1 the guest is started whenever its node boots.",
+		Example: "  sauh vm create 100 --name web --memory 512 --cores 2 --virtio0 nas:4,format=qcow2 --net0 virtio,bridge=vmbr0 --serial0 socket --start",
+		Args:    command.Args("VMID"),
+	}
+	cmd.Flags().BoolVar(&start, "start", false, "start it when it is made")
+	node := cmd.Flags().String("node", client.LocalNode, "the node to make it on")
+	keys := settingFlags(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		id, err := model.ParseVMID(args[0])
+		if err != nil {
+			return err
+		}
+		params, err := keys.read()
+		if err != nil {
+			return err
+		}
+		upid, err := c.CreateGuest(ctx, *node, api.CreateGuestRequest{VMID: id, Params: params, Start: start})
+		if err != nil {
+			return noSetting(cmd, err)
+		}
+		if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("creation of guest %d", id), nil); err != nil {
+			return err
+		}
+		where, err := client.TaskNode(upid)
+		if err != nil {
+			return err
+		}
+		env.Say("guest %d created on node %s", id, where)
+		return nil
+	})
+	return cmd
+}
+
+func vmConfig(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "config VMID", Short: "Print a guest's configuration", Example: "  sauh vm config 100", Args: command.Args("VMID")}
+	current := cmd.Flags().Bool("current", false, "as the machine that runs has it, without what waits for its next start")
+	out := env.OutputFlag(cmd)
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+		cfg, err := c.GuestConfig(ctx, node, id, *current)
+		if errors.Is(err, model.ErrUnavailable) {
+			fmt.Fprintf(env.Stderr, "node %s does not answer: this is the configuration in the store\n", node)
+			cfg, err = c.StoredConfig(ctx, node, id)
+		}
+		if err != nil {
+			return err
+		}
+		keys := make([]string, 0, len(cfg.Values))
+		for k := range cfg.Values {
+			keys = append(keys, k)
+		}
+		sort.Strings(keys)
+		js := map[string]any{"vmid": id, "node": cfg.Node, "digest": cfg.Digest, "config": cfg.Values}
+		return out.Print(js, func(w io.Writer) {
+			for _, k := range keys {
+				fmt.Fprintf(w, "%s: %s\n", k, output.OneLine(cfg.Values[k]))
+			}
+		})
+	})
+	return cmd
+}
+
+func vmStatus(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{Use: "status VMID", Short: "Show a guest's state", Example: "  sauh vm status 100", Args: command.Args("VMID")}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+		st, err := c.GuestStatus(ctx, node, id)
+		if err != nil {
+			return err
+		}
+		return out.Print(st, func(w io.Writer) {
+			ha := "not protected"
+			if st.HA.Managed == 1 {
+				ha = "requested " + st.HA.State
+			}
+			cpus, memory, disks, network := output.Number(st.CPUs), units.FormatBytes(st.MaxMemory), "", ""
+			if st.PID != 0 {
+				cpus += fmt.Sprintf(", %.0f %% in use", 100*st.CPU)
+				memory += ", " + units.FormatBytes(st.Memory) + " in use"
+				if st.Balloon > 0 && st.Balloon < st.MaxMemory {
+					memory += ", " + units.FormatBytes(st.Balloon) + " left by its balloon"
+				}
+				disks = units.FormatBytes(st.DiskRead) + " read, " + units.FormatBytes(st.DiskWrite) + " written"
+				network = units.FormatBytes(st.NetIn) + " received, " + units.FormatBytes(st.NetOut) + " sent"
+			}
+			output.Fields(w, "Guest", id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node, "Status", shown(st.Status, st.Frozen == 1), "QEMU", st.QMPStatus, "Lock", st.Lock,
+				"Process", output.Number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network, "Uptime", output.Seconds(st.Uptime), "HA", ha)
+		})
+	})
+	return cmd
+}
+
+func vmList(env *command.Env) *cobra.Command {
+	var node string
+	cmd := &cobra.Command{Use: "list", Short: "List the guests of the cluster", Example: "  sauh vm list --node n2", Args: command.Args()}
+	cmd.Flags().StringVar(&node, "node", "", "only this node's guests")
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		if node != "" {
+			if err := isNode(ctx, c, node); err != nil {
+				return err
+			}
+		}
+		all, err := c.Guests(ctx)
+		if err != nil {
+			return err
+		}
+		guests := []model.Guest{}
+		for _, g := range all {
+			if node == "" || g.Node == node {
+				guests = append(guests, g)
+			}
+		}
+		return out.Print(guests, func(w io.Writer) { printGuests(w, guests) })
+	})
+	return cmd
+}
+
+// isNode refuses what is no node's name.
+func isNode(ctx context.Context, c *client.Client, name string) error {
+	st, err := c.ClusterStatus(ctx)
+	if err != nil {
+		return err
+	}
+	var names []string
+	for _, n := range st.Nodes {
+		names = append(names, n.Name)
+	}
+	if !slices.Contains(names, name) {
+		return fmt.Errorf("no such cluster node '%s': the nodes are %s", name, strings.Join(names, ", "))
+	}
+	return nil
+}
+
+// shown is a guest's status with what the guard does to it.
+func shown(status string, frozen bool) string {
+	if frozen {
+		return status + " (frozen)"
+	}
+	return status
+}
+
+func printGuests(w io.Writer, guests []model.Guest) {
+	rows := [][]string{{"VMID", "NAME", "NODE", "STATUS", "MEMORY", "CPUS", "UPTIME", "HA"}}
+	for _, g := range guests {
+		mem := ""
+		if g.MemoryMiB > 0 {
+			mem = strconv.FormatInt(g.MemoryMiB, 10) + " MiB"
+		}
+		rows = append(rows, []string{g.VMID.String(), g.Name, g.Node, shown(g.Status, g.Frozen), mem, output.Number(g.CPUs), output.Seconds(g.Uptime), g.HA})
+	}
+	output.Table(w, rows...)
+}
