@@ -87,7 +87,7 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 	}
 	boot, err := sys.BootID()
 	if err != nil {
-		return nil, fmt.Errorf("read the boot id: %w", err)
+		return nil, fmt.Errorf("read the boot ID: %w", err)
 	}
 	a := &Agent{Opts: opts, Cfg: cfg, Log: opts.Log, BootID: boot, Host: hostinfo.New(), fatal: make(chan error, 1)}
 	a.Tasks, err = task.Open(ctx, opts.Paths.Tasks(), a.nodeName, opts.Log)
@@ -109,10 +109,10 @@ func (a *Agent) run(ctx context.Context) error {
 		return err
 	}
 	if err := sys.SetSessionNice(os.Getpid(), agentNice); err != nil {
-		a.Log.Warn("guests compete with the agent for the processors as equals", "err", err)
+		a.Log.Warn("cannot give the agent CPU priority over guests", "err", err)
 	}
 	if err := sys.SetTimerSlack(timerSlack); err != nil {
-		a.Log.Warn("the agent costs more while nothing happens than it needs to", "err", err)
+		a.Log.Warn("cannot reduce the agent's idle overhead", "err", err)
 	}
 	srv := a.httpServer()
 	srv.ConnContext = server.LocalConnContext
@@ -125,11 +125,11 @@ func (a *Agent) run(ctx context.Context) error {
 	}
 	if err != nil {
 		_ = srv.Close()
-		a.Log.Debug("the local API stopped", "err", <-served)
+		a.Log.Debug("local API stopped", "err", <-served)
 		return err
 	}
 	a.wg.Go(func() { a.Host.ProbeAccel(ctx, a.Opts.Paths.State, a.Log) })
-	a.Log.Info("agent is up", "node", a.nodeName(), "member", ms != nil, "boot", a.BootID, "go", runtime.Version())
+	a.Log.Info("agent started", "node", a.nodeName(), "member", ms != nil, "boot", a.BootID, "go", runtime.Version())
 	select {
 	case <-ctx.Done():
 	case err = <-served:
@@ -191,7 +191,7 @@ func (a *Agent) noMember() error {
 	if err := a.refuseWhileStarting(); err != nil {
 		return err
 	}
-	return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster%s: make one with `sauh cluster create NAME`, or join one with `sauh cluster join KEY`", a.former())
+	return model.Errorf(model.ErrUnavailable, "this node is not in a cluster%s; create one with `sauh cluster create NAME`, or join one with `sauh cluster join KEY`", a.former())
 }
 
 // refuseWhileStarting tells a node that belongs to no cluster from one whose membership is recorded and does not run: its
@@ -202,7 +202,7 @@ func (a *Agent) refuseWhileStarting() error {
 		return fmt.Errorf("read this node's membership: %w", err)
 	}
 	if ms != nil {
-		return model.Errorf(model.ErrUnavailable, "this node is a member of cluster %s, and its agent is just starting or stopping: try again in a moment", ms.Cluster.Name)
+		return model.Errorf(model.ErrUnavailable, "this node is a member of cluster %s, but its agent is starting or stopping; retry later", ms.Cluster.Name)
 	}
 	return nil
 }

@@ -134,7 +134,7 @@ func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
 	cluster := model.Cluster{Name: r.Name, UUID: state.NewUUID(), Created: now.Unix(), HAProfile: r.HAProfile}
 	ca, err := certs.NewCA(r.Name, now)
 	if err != nil {
-		return fmt.Errorf("make the cluster's CA: %w", err)
+		return fmt.Errorf("create the cluster CA: %w", err)
 	}
 	undo := a.wipeMembership
 	defer func() {
@@ -152,7 +152,7 @@ func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
 	}
 	if err := m.Membership.Bootstrap(ctx, cluster, node, ca); err != nil {
 		m.Close()
-		return fmt.Errorf("write the first records: %w", err)
+		return fmt.Errorf("write the initial records: %w", err)
 	}
 	if err := m.Membership.CatchUp(ctx); err != nil {
 		m.Close()
@@ -186,7 +186,7 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 		return err
 	}
 	if node == m.Name {
-		return model.Invalidf("node", "%s is this node: use `sauh cluster leave`", node)
+		return model.Invalidf("node", "%s is the local node; use `sauh cluster leave`", node)
 	}
 	if _, err := m.Roster.Node(node); err != nil {
 		// An earlier try may have got as far as the records; the store's voters are still to be changed then.
@@ -195,14 +195,14 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 		}
 	}
 	if m.Liveness.Online(node) {
-		return model.Errorf(model.ErrBusy, "%s is online: run `sauh cluster leave` on it, or switch it off first", node)
+		return model.Errorf(model.ErrBusy, "node %s is online; run `sauh cluster leave` on it, or power it off first", node)
 	}
 	return m.Membership.DropNode(ctx, node)
 }
 
 func (a *Agent) refuseIfMember() error {
 	if m := a.Current.Load(); m != nil {
-		return model.Errorf(model.ErrExists, "this node is already a member of cluster %s as %s: leave it first with `sauh cluster leave`", m.Cluster.Name, m.Name)
+		return model.Errorf(model.ErrExists, "this node is already a member of cluster %s as %s; run `sauh cluster leave` first", m.Cluster.Name, m.Name)
 	}
 	return a.refuseWhileStarting() // or the store of a membership that is about to run would be wiped
 }
@@ -227,7 +227,7 @@ func (a *Agent) selfNode(ctx context.Context, name, mgmt, cluster string) (model
 			return n, model.Invalidf(param, "%q is not an IP address", addr)
 		}
 		if err := localAddress(ctx, addr); err != nil {
-			return n, model.Invalidf(param, "%s is not an address of this machine: set it on an interface first, or correct %s", addr, a.Opts.Paths.Config)
+			return n, model.Invalidf(param, "%s is not an address of this host; configure it on an interface first, or correct %s", addr, a.Opts.Paths.Config)
 		}
 	}
 	a.Host.Describe(&n)
@@ -245,7 +245,7 @@ func localAddress(ctx context.Context, addr string) error {
 
 func validateClusterName(s string) error {
 	if len(s) == 0 || len(s) > 15 || strings.Trim(strings.ToLower(s), "abcdefghijklmnopqrstuvwxyz0123456789-") != "" || strings.HasPrefix(s, "-") {
-		return model.Invalidf("clustername", "%q is not a cluster name: use 1 to 15 letters, digits and '-'", s)
+		return model.Invalidf("clustername", "%q is not a valid cluster name; use 1 to 15 letters, digits and '-'", s)
 	}
 	return nil
 }
@@ -272,7 +272,7 @@ func (a *Agent) wipeMembership() {
 	p := a.Opts.Paths
 	for _, path := range []string{p.Membership(), p.StoreData(), filepath.Dir(p.CACert()), p.ShutdownState(), p.Histories(), p.LocalFiles(), p.Leftovers()} {
 		if err := os.RemoveAll(path); err != nil {
-			a.Log.Error("membership not wiped", "path", path, "err", err)
+			a.Log.Error("cannot delete membership data", "path", path, "err", err)
 		}
 	}
 }

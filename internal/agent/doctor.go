@@ -68,7 +68,7 @@ func Examine(ctx context.Context, o Options) core.Node {
 	n := doctor.Examine(ctx, doctor.Limit, looks)
 	n.Name, n.Member = self.Name, ms != nil
 	if err := errors.Join(err, merr); err != nil {
-		n.Unseen = append(n.Unseen, core.Unseen{What: "the agent's configuration", Why: err.Error()})
+		n.Unseen = append(n.Unseen, core.Unseen{What: "agent configuration", Why: err.Error()})
 	}
 	return n
 }
@@ -91,7 +91,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		self = model.Node{Name: m.Name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[1].String()}
 	}
 	machine := a.Opts.machine(peerOf(self), true)
-	looks := append(a.Opts.machineLooks(a.Host.AwaitQEMU), doctor.Look{What: "the storages", Do: func(ctx context.Context) (func(*core.Node), error) {
+	looks := append(a.Opts.machineLooks(a.Host.AwaitQEMU), doctor.Look{What: "storages", Do: func(ctx context.Context) (func(*core.Node), error) {
 		return m.lookAtStorages(ctx, stores)
 	}})
 	if _, ours := m.Mirror.Snapshot().Get(cephadmin.ConfKey); ours {
@@ -102,7 +102,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 			continue
 		}
 		machine.Peers = append(machine.Peers, peerOf(n))
-		looks = append(looks, doctor.Look{What: "the clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
+		looks = append(looks, doctor.Look{What: "clock of " + n.Name, Do: func(ctx context.Context) (func(*core.Node), error) {
 			o, err := offset(ctx, others, n.Name)
 			return func(x *core.Node) { x.Offsets = append(x.Offsets, o) }, err
 		}})
@@ -145,7 +145,7 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 			}
 			return func(n *core.Node) { n.QEMU = &q }, nil
 		}},
-		{What: "the guard", Do: func(ctx context.Context) (func(*core.Node), error) {
+		{What: "guard", Do: func(ctx context.Context) (func(*core.Node), error) {
 			var s guard.Status
 			var err error
 			doctor.Patiently(ctx, func() bool {
@@ -158,7 +158,7 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 			g := core.Guard{Answers: err == nil, Grade: s.Grade, Weak: s.Weak}
 			return func(n *core.Node) { n.Guard = &g }, nil
 		}},
-		{What: "the merging of memory", Do: func(context.Context) (func(*core.Node), error) {
+		{What: "KSM", Do: func(context.Context) (func(*core.Node), error) {
 			_, err := sys.DefaultKSM.Read()
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {
 				return nil, err
@@ -232,7 +232,7 @@ func offset(ctx context.Context, others *peer.Client, node string) (core.Offset,
 		began := time.Now()
 		theirs, err := peer.Call[int64](ctx, others, node, clockPath, struct{}{})
 		if err != nil {
-			return best, fmt.Errorf("ask for it: %w", err)
+			return best, fmt.Errorf("query the time: %w", err)
 		}
 		half := time.Since(began) / 2
 		if i == 0 || half < best.Within {

@@ -31,11 +31,11 @@ type Identity struct {
 func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, error) {
 	self, err := certs.Load(p.NodeCert(), p.NodeKey())
 	if err != nil {
-		return Identity{}, fmt.Errorf("load this node's certificate: %w", err)
+		return Identity{}, fmt.Errorf("load the node certificate: %w", err)
 	}
 	ca, err := certs.LoadCert(p.CACert())
 	if err != nil {
-		return Identity{}, fmt.Errorf("load the cluster's CA: %w", err)
+		return Identity{}, fmt.Errorf("load the cluster CA: %w", err)
 	}
 	id := Identity{
 		Name: ms.Node.Name, Cluster: ms.Cluster, CAFingerprint: certs.Fingerprint(ca), fingerprint: certs.Fingerprint(self.Cert),
@@ -55,12 +55,12 @@ func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, erro
 func (m *Member) ownCertificate(p nodeconfig.Paths) *certs.Own {
 	cluster, err := certs.LoadCert(p.NodeCert())
 	if err != nil {
-		m.Log.Warn("nobody can give this node a certificate of its own", "err", err)
+		m.Log.Warn("custom certificates are unavailable on this node", "err", err)
 		return new(certs.Own)
 	}
 	own, err := certs.LoadOwn(p.OwnCert(), cluster)
 	if err != nil {
-		m.Log.Warn("the cluster's certificate is shown instead of this node's own", "err", err)
+		m.Log.Warn("serving the cluster certificate instead of the custom certificate", "err", err)
 	}
 	return own
 }

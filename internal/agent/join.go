@@ -39,7 +39,7 @@ func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 	}
 	key, csr, err := certs.NewRequest(self.Name, []string{self.Mgmt, self.Cluster})
 	if err != nil {
-		return fmt.Errorf("make a key: %w", err)
+		return fmt.Errorf("generate a key: %w", err)
 	}
 	reply, err := askToJoin(ctx, k, membership.JoinRequest{ID: k.ID, Secret: k.Secret, Node: self, CSR: string(csr)})
 	if err != nil {
@@ -61,7 +61,7 @@ func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 	}
 	if err := m.Membership.AwaitVote(ctx); err != nil {
 		m.Close()
-		return fmt.Errorf("join %s: %w: nothing was changed here; look at the cluster's side with `sauh cluster status` and try again with a new key", reply.Cluster.Name, err)
+		return fmt.Errorf("join %s: %w; this node is unchanged; check `sauh cluster status` on a cluster member and retry with a new key", reply.Cluster.Name, err)
 	}
 	err = m.Membership.CatchUp(ctx)
 	if err == nil {
@@ -73,7 +73,7 @@ func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 		m.Close()
 	}
 	if err != nil {
-		return fmt.Errorf("%w: this node is a voter of %s already and cannot serve it: run `sauh cluster remove %s` on a member", err, reply.Cluster.Name, self.Name)
+		return fmt.Errorf("%w; this node is already a voting member of %s but cannot operate; run `sauh cluster remove %s` on a cluster member", err, reply.Cluster.Name, self.Name)
 	}
 	undo = nil
 	return nil
@@ -83,11 +83,11 @@ func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 func (a *Agent) keepCerts(reply membership.JoinReply, key *ecdsa.PrivateKey) error {
 	ca, err := certs.ParseCert([]byte(reply.CA))
 	if err != nil {
-		return fmt.Errorf("the cluster's CA: %w", err)
+		return fmt.Errorf("cluster CA: %w", err)
 	}
 	cert, err := certs.ParseCert([]byte(reply.Cert))
 	if err != nil {
-		return fmt.Errorf("this node's certificate: %w", err)
+		return fmt.Errorf("node certificate: %w", err)
 	}
 	return a.saveCerts(certs.Pair{Cert: cert, Key: key}, ca)
 }
@@ -98,7 +98,7 @@ func askToJoin(ctx context.Context, k membership.JoinKey, r membership.JoinReque
 	var last error
 	for _, addr := range k.Addresses {
 		if !reachable(ctx, addr) {
-			last = fmt.Errorf("%s does not answer", addr)
+			last = fmt.Errorf("%s is not responding", addr)
 			continue
 		}
 		reply, err := postJoin(ctx, k.Fingerprint, addr, r)
@@ -107,11 +107,12 @@ func askToJoin(ctx context.Context, k membership.JoinKey, r membership.JoinReque
 			return reply, err
 		}
 		if errors.Is(err, certs.ErrMismatch) {
-			err = fmt.Errorf("%s belongs to another cluster than the one that made this key", addr)
+			err = fmt.Errorf("%s does not belong to the cluster that issued this key", addr)
 		}
 		last = err
 	}
-	return membership.JoinReply{}, model.Errorf(model.ErrUnavailable, "no member of cluster %s could be asked: %v: is the network up, and the cluster at these addresses? If so, make a new key with `sauh cluster key` on a member", k.Cluster, last)
+	return membership.JoinReply{}, model.Errorf(model.ErrUnavailable, "cannot reach any member of cluster %s: %v; check the network and the cluster's addresses, then "+
+		"create a new key with `sauh cluster key` on a cluster member", k.Cluster, last)
 }
 
 func reachable(ctx context.Context, addr string) bool {
@@ -132,7 +133,7 @@ func (r *refusal) Unwrap() error { return r.error }
 func postJoin(ctx context.Context, fingerprint, addr string, r membership.JoinRequest) (membership.JoinReply, error) {
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil {
-		return membership.JoinReply{}, model.Invalidf("key", "the join key is damaged: %v: copy it again", err)
+		return membership.JoinReply{}, model.Invalidf("key", "the join key is corrupt: %v; copy it again", err)
 	}
 	tr := &http.Transport{
 		TLSClientConfig: certs.ClientByFingerprint(fingerprint, host, nil),

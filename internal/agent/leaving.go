@@ -64,7 +64,7 @@ func (a *Agent) watchLeaving(m *Member) {
 		a.joining.Lock() // nobody else takes it out meanwhile
 		if a.Current.Load() == m {
 			if err := a.takeOut(m); err != nil && !errors.Is(err, membership.ErrStays) && m.Ctx.Err() == nil {
-				a.Log.Warn("this node is not out of the cluster yet", "err", err)
+				a.Log.Warn("this node has not left the cluster yet", "err", err)
 			}
 		}
 		a.joining.Unlock()
@@ -88,7 +88,7 @@ func (a *Agent) watchMembership(m *Member) {
 	} else if err != nil {
 		// Without its store the node cannot renew: the guard does what is needed, and a restart begins anew.
 		select {
-		case a.fatal <- fmt.Errorf("the store stopped: %w", err):
+		case a.fatal <- fmt.Errorf("the configuration store stopped: %w", err):
 		default:
 		}
 	}
@@ -111,7 +111,7 @@ func (a *Agent) noteEnd(how membership.Outcome, cluster string) {
 	a.Log.Warn(fmt.Sprintf("this node %s %s", how, cluster))
 	line := fmt.Sprintf("%s %s at %s\n", how, cluster, time.Now().UTC().Format("2006-01-02 15:04:05 UTC"))
 	if err := sys.WriteFile(a.Opts.Paths.FormerMembership(), []byte(line)); err != nil {
-		a.Log.Warn("the end of the membership is not noted", "err", err)
+		a.Log.Warn("cannot record the end of the cluster membership", "err", err)
 	}
 }
 

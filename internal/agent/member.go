@@ -159,7 +159,7 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 	}
 	m.Wg.Go(func() {
 		if err := network.KeepMultipath(m.Ctx, m.addresses, a.Log.With("part", "network")); err != nil {
-			a.Log.Warn("the two networks are not used together: a cut link interrupts connections", "err", err)
+			a.Log.Warn("multipath is unavailable, a link failure will interrupt connections", "err", err)
 		}
 	})
 	st, err := etcd.Start(ctx, etcd.Config{
@@ -179,7 +179,7 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 	case <-m.Mirror.Loaded():
 		return m, nil
 	case <-m.Store.Done():
-		err = fmt.Errorf("the store ended: %w", m.Store.Err())
+		err = fmt.Errorf("the configuration store stopped: %w", m.Store.Err())
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
@@ -319,6 +319,6 @@ func (m *Member) Close() {
 	m.Processes.Release()
 	m.endLease()
 	if err := m.Store.Close(); err != nil {
-		m.Log.Warn("store not closed in order", "err", err)
+		m.Log.Warn("configuration store did not close cleanly", "err", err)
 	}
 }

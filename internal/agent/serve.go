@@ -44,7 +44,7 @@ func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	m.servers = append(m.servers, srv)
 	m.Wg.Go(func() {
 		if err := srv.Serve(tls.NewListener(ln, m.Server)); !errors.Is(err, http.ErrServerClosed) {
-			m.Log.Error("the API stopped", "address", ln.Addr(), "err", err)
+			m.Log.Error("API server stopped", "address", ln.Addr(), "err", err)
 		}
 	})
 }
@@ -93,7 +93,7 @@ func listenUnix(ctx context.Context, path string) (net.Listener, error) {
 	dialer := net.Dialer{Timeout: time.Second}
 	if c, err := dialer.DialContext(ctx, "unix", path); err == nil {
 		c.Close()
-		return nil, fmt.Errorf("another agent answers on %s: stop it first", path)
+		return nil, fmt.Errorf("another agent is listening on %s; stop it first", path)
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("replace %s: %w", path, err)

@@ -98,14 +98,15 @@ func sentence(err error) string {
 	}
 	text := strings.Join(strings.Fields(err.Error()), " ")
 	if flags, ok := strings.CutPrefix(text, "required flag(s) "); ok {
-		return "missing: " + strings.ReplaceAll(strings.TrimSuffix(flags, " not set"), `"`, "--")
+		return "missing required flags: " + strings.ReplaceAll(strings.TrimSuffix(flags, " not set"), `"`, "--")
 	}
-	text = shortName.ReplaceAllString(text, "the name '$1' is too short: it needs at least two characters")
-	text = badName.ReplaceAllString(text, "the name '$1' is not possible: a letter comes first, then letters, digits, - and _")
+	text = shortName.ReplaceAllString(text, "name '$1' is too short: it must have at least two characters")
+	text = badName.ReplaceAllString(text, "invalid name '$1': it must start with a letter and contain only letters, digits, - and _")
 	const said = ": value does not match the regex pattern"
 	return strings.NewReplacer(
-		"size"+said, "size: write a number with M or G, such as 20G; resize also takes +4G for so much more, and no disk gets smaller",
-		"tokenid"+said, "tokenid: the name of a token has two characters or more: a letter, then letters, digits, '.', '-' and '_'",
+		"size"+said, "size: expected a number with M or G, such as 20G; resize also accepts an increment such as +4G, but cannot shrink a disk",
+		"tokenid"+said, "tokenid: a token name must have at least two characters, start with a letter and contain only "+
+			"letters, digits, '.', '-' and '_'",
 	).Replace(text)
 }
 
@@ -117,7 +118,7 @@ var (
 
 func (p *Program) root() *cobra.Command {
 	env := &p.Env
-	root := command.Group("sauh", "Sauh: a private cloud of three or more Linux machines",
+	root := command.Group("sauh", "Sauh: a private cloud for three or more Linux hosts",
 		"  sauh cluster create demo\n  sauh vm create 100 --memory 512 --virtio0 nas:1 --start")
 	addGroup(root, "guests", "Guests:", vm.Commands(env))
 	addGroup(root, "cluster", "Cluster:", cluster.Commands(env, p.Examine))

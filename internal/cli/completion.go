@@ -19,12 +19,12 @@ import (
 
 func completionCommand(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "completion bash|zsh|fish", Short: "Print what has a shell complete the commands, and the names of guests, nodes and storages",
-		Long: "Names are asked of the agent; while it does not answer there are none. bash needs the package bash-completion.",
+		Use: "completion bash|zsh|fish", Short: "Generate a shell completion script",
+		Long: "The script completes commands and the names of guests, nodes and storages. Names are only completed\n" +
+			"while the agent is reachable. Bash requires the bash-completion package.",
 		Example: "  sauh completion bash >/usr/share/bash-completion/completions/sauh\n" +
 			"  sauh completion zsh >/usr/local/share/zsh/site-functions/_sauh\n" +
-			"  sauh completion fish >~/.config/fish/completions/sauh.fish\n" +
-			"  . <(sauh completion bash)    # in this shell alone",
+			"  sauh completion fish >~/.config/fish/completions/sauh.fish\n  . <(sauh completion bash)    # current shell only",
 		Args: command.Args("bash|zsh|fish"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scripts := map[string]func(io.Writer) error{
@@ -40,7 +40,7 @@ func completionCommand(env *command.Env) *cobra.Command {
 			}
 			script := scripts[args[0]]
 			if script == nil {
-				return command.UsageError(cmd, "there is completion for bash, zsh and fish, not for %q", args[0])
+				return command.UsageError(cmd, "unsupported shell %q: use bash, zsh or fish", args[0])
 			}
 			return script(env.Stdout)
 		},

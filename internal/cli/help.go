@@ -25,13 +25,13 @@ func flagProblem(cmd *cobra.Command, err error) string {
 		return err.Error()
 	}
 	takes := map[string]string{
-		"int": "a whole number", "int64": "a whole number", "uint64": "a whole number that is not negative", "uint16": "a port, from 1 to 65535",
-		"duration": "a time such as 90s, 10m or 2h", "bool": "true or false",
+		"int": "an integer", "int64": "an integer", "uint64": "a non-negative integer", "uint16": "a port from 1 to 65535",
+		"duration": "a duration such as 90s, 10m or 2h", "bool": "true or false",
 	}[f.Value.Type()]
 	if takes == "" {
 		return err.Error()
 	}
-	return fmt.Sprintf("--%s takes %s, not %q", name, takes, value)
+	return fmt.Sprintf("--%s must be %s, not %q", name, takes, value)
 }
 
 // sameVerbs lets every noun be made, deleted and listed by the words that others have for it. Where a noun has two of them they mean different things.
@@ -83,7 +83,7 @@ func noCommand(group *cobra.Command, name string) error {
 	for i, m := range meant {
 		meant[i] = "'" + group.CommandPath() + " " + m + "'"
 	}
-	return command.UsageError(group, "there is no command '%s %s'%s", group.CommandPath(), name, command.Suggest(meant))
+	return command.UsageError(group, "unknown command '%s %s'%s", group.CommandPath(), name, command.Suggest(meant))
 }
 
 // further are the commands of that very name one noun further: 'vm disk resize' for 'vm resize'.
@@ -101,7 +101,7 @@ func further(group *cobra.Command, name string) (meant []string) {
 // helpCommand is `sauh help`; cobra's own is content with what is no command.
 func helpCommand() *cobra.Command {
 	return &cobra.Command{
-		Use: "help [COMMAND]", Short: "Explain a command", Args: cobra.ArbitraryArgs,
+		Use: "help [COMMAND]", Short: "Show help for a command", Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error { return explain(cmd.Root(), args) },
 	}
 }

@@ -19,11 +19,11 @@ import (
 
 func manCommand(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "man DIR", Short: "Write the manual pages: sauh(1), and one for each noun, such as sauh-vm(1)",
+		Use: "man DIR", Short: "Generate manual pages, such as sauh(1) and sauh-vm(1)",
 		Example: "  sauh man /usr/local/share/man/man1\n  man sauh-vm", Args: command.Args("DIR"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := os.MkdirAll(args[0], 0o755); err != nil {
-				return fmt.Errorf("make the directory for the pages: %w", err)
+				return fmt.Errorf("create manual page directory: %w", err)
 			}
 			pages := 0
 			for _, noun := range append([]*cobra.Command{cmd.Root()}, cmd.Root().Commands()...) {
@@ -36,7 +36,7 @@ func manCommand(env *command.Env) *cobra.Command {
 					err = os.WriteFile(filepath.Join(args[0], name+".1"), []byte(page), 0o644)
 				}
 				if err != nil {
-					return fmt.Errorf("write a page: %w", err)
+					return fmt.Errorf("write manual page: %w", err)
 				}
 				pages++
 			}
@@ -52,11 +52,11 @@ func hasPage(noun *cobra.Command) bool {
 }
 
 // exitStatuses are said in sauh(1) and in 'sauh --help'.
-const exitStatuses = `0    it is done, or Ctrl-C ended what --watch or 'sauh event' showed
-1    it was refused or it failed; one sentence on standard error says why
-2, 3 'sauh doctor' found warnings, or errors
-130  it was interrupted with Ctrl-C
-'sauh vm agent VMID exec' ends as the program in the guest did.`
+const exitStatuses = `0    success, or --watch or 'sauh event' was stopped with Ctrl-C
+1    the command failed or was rejected; the reason is printed to standard error
+2, 3 'sauh doctor' found warnings (2) or errors (3)
+130  interrupted with Ctrl-C
+'sauh vm agent VMID exec' returns the exit status of the command in the guest.`
 
 // manPage returns the page of a top-level command, which includes all commands below it, or the page of the root
 // command, which refers to the others.

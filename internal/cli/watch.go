@@ -41,7 +41,7 @@ func addWatch(env *command.Env, cmd *cobra.Command) {
 	if cmd.RunE == nil || cmd.Flags().Lookup("output") == nil || !slices.Contains(watchable(), cmd.Name()) {
 		return
 	}
-	every := cmd.Flags().Duration("watch", 0, "show it again and again until Ctrl-C, every 2s or as often as --watch=10s says")
+	every := cmd.Flags().Duration("watch", 0, "refresh until Ctrl-C, every 2s or at the given interval, such as --watch=10s")
 	cmd.Flags().Lookup("watch").NoOptDefVal = watchPeriod.String()
 	once := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -49,7 +49,7 @@ func addWatch(env *command.Env, cmd *cobra.Command) {
 			return once(cmd, args)
 		}
 		if *every < watchLeast {
-			return command.UsageError(cmd, "--watch is at least %s, not %s", watchLeast, *every)
+			return command.UsageError(cmd, "--watch must be at least %s, not %s", watchLeast, *every)
 		}
 		w := &watch{env: env, out: env.Stdout, format: cmd.Flags().Lookup("output").Value.String()}
 		if cmd.Flags().Changed("json") { // which means the same
@@ -136,7 +136,7 @@ func (w *watch) show(text string) error {
 		return err
 	}
 	lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
-	lines = append([]string{w.env.Now().Format("2006-01-02 15:04:05") + "  (Ctrl-C ends it)", ""}, lines...)
+	lines = append([]string{w.env.Now().Format("2006-01-02 15:04:05") + "  (press Ctrl-C to exit)", ""}, lines...)
 	if _, height, err := term.GetSize(fd); err == nil && height > 1 && len(lines) >= height {
 		lines = lines[:height-1]
 	}

@@ -58,7 +58,7 @@ func (a *Service) Book() (*access.Book, error) {
 
 // ChangeBook implements api.Access. This node knows the change when it returns, so that whoever was just given a ticket can use it.
 func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) error {
-	err := state.EditKeys(ctx, a.Store, "change who may do what", state.AccessKeys(), func(old [][]byte) ([][]byte, error) {
+	err := state.EditKeys(ctx, a.Store, "update access control configuration", state.AccessKeys(), func(old [][]byte) ([][]byte, error) {
 		book, err := access.ReadBook(old)
 		if err != nil {
 			return nil, err
@@ -113,7 +113,7 @@ func ValidateFile(number int, old, next []byte) error {
 func RemovePermissions(ctx context.Context, st store.Store, id model.VMID, txn *store.Txn) error {
 	kv, err := state.Read(ctx, st, state.AccessKeys()[0])
 	if err != nil {
-		return state.WriteError("take guest "+id.String()+" out of user.cfg", err)
+		return state.WriteError("update guest "+id.String()+" entries in user.cfg", err)
 	}
 	if c, _ := access.Parse(kv.Value); c.ForgetGuest(id) {
 		txn.If = append(txn.If, store.Cond{Key: kv.Key, Revision: kv.ModRevision})

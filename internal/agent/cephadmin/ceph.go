@@ -94,7 +94,7 @@ func (c *Service) Run(ctx context.Context) {
 				said = ""
 			} else if err.Error() != said {
 				said = err.Error()
-				c.Log.Error("this node is no part of the cluster's Ceph", "err", err)
+				c.Log.Error("this node cannot participate in the Ceph cluster", "err", err)
 			}
 		}
 		state.Sleep(ctx, cephPace)
@@ -108,11 +108,11 @@ func (c *Service) files(ctx context.Context) (map[string][]byte, error) {
 		return nil, state.WriteError("read ceph.conf", err)
 	}
 	if conf.ModRevision == 0 {
-		return nil, model.Errorf(model.ErrNotFound, "this cluster has no Ceph of its own yet: `sauh ceph setup` makes one, and `sauh ceph init` begins one by hand")
+		return nil, model.Errorf(model.ErrNotFound, "Ceph is not set up in this cluster; run `sauh ceph setup`, or `sauh ceph init` for a manual setup")
 	}
 	keyrings, revision, err := c.Store.List(ctx, PrivPrefix+"ceph.", store.Linearizable)
 	if err != nil {
-		return nil, state.WriteError("read Ceph's keyrings", err)
+		return nil, state.WriteError("read Ceph keyrings", err)
 	}
 	files := map[string][]byte{daemons.Conf: conf.Value}
 	for _, kv := range keyrings {
@@ -137,13 +137,13 @@ func (c *Service) InitCeph(ctx context.Context, r api.CephInit) error {
 		}
 	}
 	if r.MinSize > r.Size {
-		return model.Invalidf("min_size", "%d copies are never there where data has %d: choose at most that", r.MinSize, r.Size)
+		return model.Invalidf("min_size", "%d exceeds the number of replicas (size %d)", r.MinSize, r.Size)
 	}
 	conf := ceph.Shared{FSID: ceph.NewUUID(), Public: public, Private: private, Size: r.Size, MinSize: r.MinSize, Small: r.Small}
 	mon, admin := ceph.FirstKeys()
-	err = state.EditKeys(ctx, c.Store, "begin a cluster of Ceph", []string{ConfKey, cephMonKey, cephAdminKey}, func(old [][]byte) ([][]byte, error) {
+	err = state.EditKeys(ctx, c.Store, "initialize Ceph", []string{ConfKey, cephMonKey, cephAdminKey}, func(old [][]byte) ([][]byte, error) {
 		if old[0] != nil {
-			return nil, model.Errorf(model.ErrExists, "this cluster has a Ceph already: see `sauh ceph status`")
+			return nil, model.Errorf(model.ErrExists, "Ceph is already set up in this cluster; see `sauh ceph status`")
 		}
 		return [][]byte{[]byte(conf.Text()), []byte(mon), []byte(admin)}, nil
 	})
@@ -170,14 +170,14 @@ func (c *Service) network(given, param string) (netip.Prefix, error) {
 				return p.Masked(), nil
 			}
 		}
-		return netip.Prefix{}, model.Invalidf(param, "name Ceph's network, such as 10.0.2.0/24: this node does not have its address %s now", self.Cluster)
+		return netip.Prefix{}, model.Invalidf(param, "specify the Ceph network, such as 10.0.2.0/24: address %s is not currently configured on this node", self.Cluster)
 	}
 	want, err := netip.ParsePrefix(given)
 	if err != nil {
-		return want, model.Invalidf(param, "%q is no network: write 10.0.2.0/24", given)
+		return want, model.Invalidf(param, "%q is not a valid network; use CIDR notation, such as 10.0.2.0/24", given)
 	}
 	if !slices.ContainsFunc(addresses, func(p netip.Prefix) bool { return want.Contains(p.Addr()) }) {
-		return want, model.Invalidf(param, "node %s has no address in %s: name a network that all nodes are in", c.Node, given)
+		return want, model.Invalidf(param, "node %s has no address in %s; specify a network that all nodes are connected to", c.Node, given)
 	}
 	return want.Masked(), nil
 }
@@ -264,12 +264,12 @@ func (c *Service) addressIn(network netip.Prefix) (netip.Addr, error) {
 			return p.Addr(), nil
 		}
 	}
-	return netip.Addr{}, fmt.Errorf("node %s has no address in Ceph's network %s", c.Node, network)
+	return netip.Addr{}, fmt.Errorf("node %s has no address in the Ceph network %s", c.Node, network)
 }
 
 // editMons changes which monitors ceph.conf names, in the store and on this node.
 func (c *Service) editMons(ctx context.Context, f func([]string) []string) error {
-	err := state.EditFile(ctx, c.Store, "change the monitors in ceph.conf", ConfKey, func(old []byte) ([]byte, error) {
+	err := state.EditFile(ctx, c.Store, "update the monitors in ceph.conf", ConfKey, func(old []byte) ([]byte, error) {
 		return ceph.SetMons(old, f(ceph.Mons(old))), nil
 	})
 	if err == nil {
@@ -320,9 +320,9 @@ func (c *Service) CreateCephOSD(ctx context.Context, path string, size int64) (s
 		if err != nil {
 			return err
 		}
-		t.Logf("osd.%d is on %s of %s", id, path, c.Node)
+		t.Logf("created osd.%d on %s of node %s", id, path, c.Node)
 		if err := c.placeNew(ctx); err != nil {
-			return fmt.Errorf("osd.%d runs, and Ceph does not know its rack yet: `sauh node label %s --rack RACK` tells it again: %w", id, c.Node, err)
+			return fmt.Errorf("osd.%d is running, but its rack is not set in Ceph; retry with `sauh node label %s --rack RACK`: %w", id, c.Node, err)
 		}
 		return nil
 	})
@@ -346,7 +346,7 @@ func (c *Service) PurgeCeph(ctx context.Context) (string, error) {
 	}
 	for _, s := range set.All {
 		if s.Type == storages.TypeRBD && s.Monitors == "" {
-			return "", model.Errorf(model.ErrBusy, "storage %s is on this Ceph: `sauh storage remove %s` comes first", s.ID, s.ID)
+			return "", model.Errorf(model.ErrBusy, "storage %s uses this Ceph cluster; run `sauh storage remove %s` first", s.ID, s.ID)
 		}
 	}
 	return c.Tasks.Start(ctx, "cephpurge", c.Node, func(ctx context.Context, t *task.Task) error {
@@ -354,13 +354,13 @@ func (c *Service) PurgeCeph(ctx context.Context) (string, error) {
 		defer cancel()
 		kvs, _, err := c.Store.List(ctx, PrivPrefix+"ceph.", store.Linearizable)
 		if err != nil {
-			return state.WriteError("read Ceph's keyrings", err)
+			return state.WriteError("read Ceph keyrings", err)
 		}
 		keys := []string{ConfKey}
 		for _, kv := range kvs {
 			keys = append(keys, kv.Key)
 		}
-		err = state.EditKeys(ctx, c.Store, "forget the cluster of Ceph", keys, func(old [][]byte) ([][]byte, error) { return make([][]byte, len(old)), nil })
+		err = state.EditKeys(ctx, c.Store, "remove the Ceph configuration", keys, func(old [][]byte) ([][]byte, error) { return make([][]byte, len(old)), nil })
 		if err != nil {
 			return err
 		}

@@ -39,9 +39,10 @@ func (c *Service) coverPool(ctx context.Context, storage string, conf []byte) (s
 		return "", err
 	}
 	if from := unrefused(public, addresses, self); from.IsValid() {
-		return fmt.Sprintf("when a node is lost, its guests there wait for its lease: %s speaks to Ceph from %s, and Ceph can refuse a node by its addresses in the cluster alone, here %s and %s",
+		return fmt.Sprintf("if a node fails, recovery of its guests on this storage waits for its lease to expire: %s connects "+
+			"to Ceph from %s, but blocklist fencing covers only a node's cluster addresses (here %s and %s)",
 			c.Node, from, self.Cluster, self.Mgmt), nil
 	}
 	method, err := c.Fencing.AddCephStorage(ctx, storage)
-	return fmt.Sprintf("when a node is lost, Ceph refuses its writes there: %s in ha/fence.cfg", method), err
+	return fmt.Sprintf("if a node fails, Ceph blocks its writes to this storage (%s in ha/fence.cfg)", method), err
 }

@@ -69,7 +69,7 @@ func (c *Service) KeepKeys(ctx context.Context) {
 			said = ""
 		} else if err.Error() != said && ctx.Err() == nil {
 			said = err.Error()
-			c.Log.Warn("the keys by which nodes open guests' disks on Ceph are not as they should be yet", "err", err)
+			c.Log.Warn("cannot update the nodes' Ceph keys for guest disks yet", "err", err)
 		}
 		state.Sleep(ctx, cephPace)
 	}
@@ -133,7 +133,7 @@ func (c *Service) AdmitStorage(ctx context.Context, s pveconf.Storage) error {
 		return nil
 	}
 	if c.hasMonitors() == nil {
-		return model.Invalidf("username", "%s stands for the nodes' own users on the cluster's own Ceph, and there is none: `sauh ceph setup` makes one", daemons.NodeUsers)
+		return model.Invalidf("username", "%s refers to the per-node users of the cluster's managed Ceph, which is not set up; run `sauh ceph setup`", daemons.NodeUsers)
 	}
 	return c.ownKey(ctx, s)
 }
@@ -158,7 +158,7 @@ func (c *Service) voidKeys(ctx context.Context) error {
 	}
 	gone, err := voidOthers(ctx, daemons.Ask, c.members)
 	if len(gone) > 0 {
-		c.Log.Info("keys for guests' disks on Ceph are void: their nodes are no members", "users", gone)
+		c.Log.Info("revoked the Ceph keys of nodes that are no longer cluster members", "users", gone)
 	}
 	if err == nil || errors.Is(err, ceph.ErrNotInstalled) { // nodes that have it do it
 		c.keys.members, err = now, nil
@@ -176,7 +176,7 @@ func (c *Service) members(ctx context.Context) (all []string, err error) {
 		all = append(all, strings.TrimPrefix(kv.Key, model.NodePrefix))
 	}
 	if !slices.Contains(all, c.Node) { // it has left, and others are not its to judge
-		return nil, model.Errorf(model.ErrConflict, "node %s is no member", c.Node)
+		return nil, model.Errorf(model.ErrConflict, "node %s is not a cluster member", c.Node)
 	}
 	return all, nil
 }
@@ -191,7 +191,7 @@ func voidOthers(ctx context.Context, ask asker, members func(context.Context) ([
 		Users []struct{ Entity string } `json:"auth_dump"`
 	}
 	if err := json.Unmarshal(answer, &all); err != nil {
-		return nil, fmt.Errorf("read Ceph's users: %w", err)
+		return nil, fmt.Errorf("read Ceph users: %w", err)
 	}
 	nodes, err := members(ctx)
 	if err != nil {

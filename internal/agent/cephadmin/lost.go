@@ -55,12 +55,13 @@ func forgetting(ctx context.Context, ask asker, node string, force bool) (mon ne
 	commands, up := withoutHost(tree, node)
 	switch {
 	case len(commands) == 0 && !mon.IsValid():
-		return mon, nil, model.Errorf(model.ErrNotFound, "Ceph has nothing on a node %s: `sauh ceph status` and `sauh ceph crush` show what is where", node)
+		return mon, nil, model.Errorf(model.ErrNotFound, "Ceph has no daemons or CRUSH entries on node %s; see `sauh ceph status` and `sauh ceph crush`", node)
 	case running || up:
-		return mon, nil, model.Errorf(model.ErrBusy, "node %[1]s has daemons of Ceph that run: remove them with `sauh ceph osd destroy ID --node %[1]s`, `sauh ceph mgr destroy --node %[1]s` and `sauh ceph mon destroy --node %[1]s`", node)
+		return mon, nil, model.Errorf(model.ErrBusy, "node %[1]s has running Ceph daemons; remove them with `sauh ceph osd destroy ID --node %[1]s`, "+
+			"`sauh ceph mgr destroy --node %[1]s` and `sauh ceph mon destroy --node %[1]s`", node)
 	case len(commands) > 0 && !force:
 		if err := allReadable(ctx, ask); err != nil {
-			return mon, nil, fmt.Errorf("%w: wait a minute, or bring node %s back; --force is for disks that are lost", err, node)
+			return mon, nil, fmt.Errorf("%w; wait a minute or bring node %s back online; use --force only if its disks are permanently lost", err, node)
 		}
 	}
 	commands = append(commands, []string{"auth", "rm", "mgr." + node})
@@ -101,14 +102,14 @@ func lostMon(ctx context.Context, ask asker, node string) (at netip.Addr, runs b
 		}
 	}
 	if err := json.Unmarshal(answer, &q); err != nil {
-		return at, false, fmt.Errorf("read what Ceph says of its monitors: %w", err)
+		return at, false, fmt.Errorf("read Ceph monitor status: %w", err)
 	}
 	for _, m := range q.Monmap.Mons {
 		if m.Name == node {
 			host, _, _ := strings.Cut(m.Addr, "/")
 			port, err := netip.ParseAddrPort(host)
 			if err != nil {
-				return at, false, fmt.Errorf("read where Ceph's monitor %s is: %w", node, err)
+				return at, false, fmt.Errorf("read the address of Ceph monitor %s: %w", node, err)
 			}
 			at = port.Addr()
 		}
@@ -124,7 +125,7 @@ func allReadable(ctx context.Context, ask asker) error {
 	}
 	s, err := ceph.ParseStatus(answer)
 	if err == nil && s.Readable < s.PGs {
-		err = model.Errorf(model.ErrBusy, "data in %d of Ceph's %d placement groups is on no node that runs", s.PGs-s.Readable, s.PGs)
+		err = model.Errorf(model.ErrBusy, "%d of %d Ceph placement groups have no available replica on a running node", s.PGs-s.Readable, s.PGs)
 	}
 	return err
 }

@@ -26,7 +26,7 @@ func (c *Service) AskCeph(ctx context.Context, question ...string) (json.RawMess
 	defer cancel()
 	answer, err := daemons.Ask(ctx, question...)
 	if err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "ask Ceph: %v", err)
+		return nil, model.Errorf(model.ErrUnavailable, "query Ceph: %v", err)
 	}
 	return answer, nil
 }
@@ -47,7 +47,7 @@ func (c *Service) CephConf(ctx context.Context) (string, error) {
 
 // SetCephConf implements api.Ceph.
 func (c *Service) SetCephConf(ctx context.Context, text string) error {
-	return state.EditFile(ctx, c.Store, "change ceph.conf", ConfKey, func(old []byte) ([]byte, error) {
+	return state.EditFile(ctx, c.Store, "update ceph.conf", ConfKey, func(old []byte) ([]byte, error) {
 		return []byte(text), ValidateConf(old, []byte(text))
 	})
 }
@@ -56,13 +56,13 @@ func (c *Service) SetCephConf(ctx context.Context, text string) error {
 func ValidateConf(old, next []byte) error {
 	switch _, err := ceph.PublicNetwork(next); {
 	case len(old) == 0:
-		return model.Errorf(model.ErrNotFound, "this cluster has no Ceph of its own: `sauh ceph setup` makes one")
+		return model.Errorf(model.ErrNotFound, "Ceph is not set up in this cluster; run `sauh ceph setup`")
 	case !ceph.IsShared(next):
-		return model.Invalidf("text", "it does not begin as `sauh ceph conf` prints it: leave the first line as it is")
+		return model.Invalidf("text", "the first line must be the one that `sauh ceph conf` prints")
 	case err != nil:
 		return model.Invalidf("text", "%v", err)
 	case ceph.FSID(next) != ceph.FSID(old) || !slices.Equal(ceph.Mons(next), ceph.Mons(old)):
-		return model.Invalidf("text", "fsid and mon_host say which cluster it is: leave them as they are; `sauh ceph mon` changes the monitors")
+		return model.Invalidf("text", "fsid and mon_host identify the cluster and cannot be edited; use `sauh ceph mon` to change the monitors")
 	}
 	return nil
 }
@@ -80,7 +80,7 @@ func setOSD(ctx context.Context, ask asker, id int, in bool) error {
 		return err
 	}
 	if !slices.ContainsFunc(tree, func(p ceph.Place) bool { return p.ID == id && p.Type == "osd" }) {
-		return model.Errorf(model.ErrNotFound, "there is no osd.%d: `sauh ceph crush` shows those that there are", id)
+		return model.Errorf(model.ErrNotFound, "osd.%d does not exist; run `sauh ceph crush` to list OSDs", id)
 	}
 	word := "out"
 	if in {
@@ -107,12 +107,13 @@ func (c *Service) SetCephRack(ctx context.Context, node, rack string) error {
 		return err
 	}
 	if !slices.ContainsFunc(tree, func(p ceph.Place) bool { return p.Name == node && p.Type == "host" }) {
-		return model.Errorf(model.ErrNotFound, "node %s has no OSD, and so no place in Ceph: `sauh ceph osd create` gives it one", node)
+		return model.Errorf(model.ErrNotFound, "node %s has no OSD and is not in the CRUSH map; create one with `sauh ceph osd create`", node)
 	}
 	commands := [][]string{{"osd", "crush", "move", node, "root=default"}}
 	if rack != "" {
 		if !haadmin.IsLabel(rack) || rack[0] == '-' || slices.ContainsFunc(tree, func(p ceph.Place) bool { return p.Name == rack && p.Type != "rack" }) {
-			return model.Invalidf("rack", "%q cannot name a rack in Ceph: use letters, digits, '-', '_' and '.', begin with no '-', and take no name of a node, and not `default`", rack)
+			return model.Invalidf("rack", "%q is not a valid Ceph rack name; use letters, digits, '-', '_' and '.', do not start with '-', and "+
+				"do not use a node name or `default`", rack)
 		}
 		commands = [][]string{{"osd", "crush", "add-bucket", rack, "rack"}, {"osd", "crush", "move", rack, "root=default"}, {"osd", "crush", "move", node, "rack=" + rack}}
 	}
@@ -187,7 +188,7 @@ func spreadPools(ctx context.Context, ask asker, tree ceph.Tree) error {
 		Name string `json:"rule_name"`
 	}
 	if err := json.Unmarshal(answer, &rules); err != nil {
-		return fmt.Errorf("read Ceph's rules: %w", err)
+		return fmt.Errorf("read CRUSH rules: %w", err)
 	}
 	names := map[int]string{}
 	for _, r := range rules {
@@ -219,7 +220,7 @@ func (c *Service) CephSpread(ctx context.Context, volid string) ([]ceph.Share, e
 	name, _ := state.VolumeStorage(volid)
 	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name })
 	if i < 0 || set.All[i].Type != storages.TypeRBD || set.All[i].Monitors != "" {
-		return nil, model.Invalidf("volume", "%s is on no storage of this Ceph: `sauh storage content STORAGE` shows the volumes of one", volid)
+		return nil, model.Invalidf("volume", "%s is not on a storage of this Ceph cluster; run `sauh storage content STORAGE` to list volumes", volid)
 	}
 	d, err := set.Driver(name)
 	if err != nil {
@@ -268,7 +269,7 @@ func objectsOf(ctx context.Context, s pveconf.Storage, image string) ([]string, 
 			err = json.Unmarshal(bytes.TrimSpace(answer), q.into)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("look where %s is: %w", spec, err)
+			return nil, fmt.Errorf("locate %s: %w", spec, err)
 		}
 	}
 	objects := make([]string, len(parts))

@@ -27,10 +27,10 @@ import (
 // CreateCephPool implements api.Ceph.
 func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, error) {
 	if err := pveconf.ValidateStorageID(p.Name); err != nil {
-		return "", model.Invalidf("name", "%q cannot name a pool: start with a letter, then letters, digits, '-', '_' and '.'", p.Name)
+		return "", model.Invalidf("name", "%q is not a valid pool name; start with a letter, followed by letters, digits, '-', '_' and '.'", p.Name)
 	}
 	if p.MinSize > p.Size {
-		return "", model.Invalidf("min_size", "%d copies are never there where data has %d: choose at most that", p.MinSize, p.Size)
+		return "", model.Invalidf("min_size", "%d exceeds the number of replicas (size %d)", p.MinSize, p.Size)
 	}
 	return c.background(ctx, "cephcreatepool", p.Name, func(ctx context.Context, t *task.Task, files map[string][]byte) error {
 		if err := otherPool(ctx, daemons.Ask, p); err != nil {
@@ -60,12 +60,13 @@ func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, e
 			return nil
 		}
 		if err := c.addPoolStorage(ctx, p.Name); err != nil {
-			return fmt.Errorf("the pool is there, and is no storage yet: %w", err)
+			return fmt.Errorf("the pool was created, but could not be added as a storage: %w", err)
 		}
-		t.Logf("storage %s is the pool of that name", p.Name)
+		t.Logf("added storage %s for the pool", p.Name)
 		covered, err := c.coverPool(ctx, p.Name, files[daemons.Conf])
 		if err != nil {
-			return fmt.Errorf("the pool and its storage are there, and Ceph does not refuse the writes of a lost node yet: `sauh ha fence set ceph %s storages=%s` has it do so: %w", haadmin.CephMethod, p.Name, err)
+			return fmt.Errorf("the pool and its storage were created, but Ceph blocklist fencing is not configured; run `sauh ha "+
+				"fence set ceph %s storages=%s`: %w", haadmin.CephMethod, p.Name, err)
 		}
 		t.Logf("%s", covered)
 		return nil
@@ -80,7 +81,8 @@ func otherPool(ctx context.Context, ask asker, p api.CephPool) error {
 	}
 	for _, there := range pools {
 		if there.Name == p.Name && (there.Size != p.Size || there.MinSize != p.MinSize) {
-			return model.Errorf(model.ErrExists, "there is a pool %[1]s already, with %[2]d copies, of which %[3]d are needed to write: choose another name, or say --size %[2]d --min-size %[3]d to have a storage on it",
+			return model.Errorf(model.ErrExists, "pool %[1]s already exists with size %[2]d and min_size %[3]d; choose another name, or use --size "+
+				"%[2]d --min-size %[3]d to add a storage for it",
 				p.Name, there.Size, there.MinSize)
 		}
 	}
@@ -88,7 +90,8 @@ func otherPool(ctx context.Context, ask asker, p api.CephPool) error {
 }
 
 func tooFewHosts(copies, hosts int) error {
-	return fmt.Errorf("%d copies need OSDs on as many nodes, and they are on %d: make more with `sauh ceph osd create`, or have fewer copies with --size", copies, hosts)
+	return fmt.Errorf("%d replicas require OSDs on as many nodes, but the number of nodes with OSDs is %d; add OSDs with "+
+		"`sauh ceph osd create`, or reduce --size", copies, hosts)
 }
 
 // SetCephPool implements api.Ceph.
@@ -138,7 +141,7 @@ func (c *Service) hasPool(ctx context.Context, name string) error {
 		return err
 	}
 	if !slices.Contains(pools, name) {
-		return model.Errorf(model.ErrNotFound, "there is no pool %s: there is %s", name, cmp.Or(strings.Join(pools, ", "), "none"))
+		return model.Errorf(model.ErrNotFound, "pool %s does not exist (available pools: %s)", name, cmp.Or(strings.Join(pools, ", "), "none"))
 	}
 	return nil
 }
@@ -167,7 +170,7 @@ func cephPools(ctx context.Context, ask asker) ([]cephPool, error) {
 	}
 	var dump struct{ Pools []cephPool }
 	if err := json.Unmarshal(answer, &dump); err != nil {
-		return nil, fmt.Errorf("read Ceph's pools: %w", err)
+		return nil, fmt.Errorf("read Ceph pools: %w", err)
 	}
 	return dump.Pools, nil
 }
@@ -197,7 +200,7 @@ func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force b
 		}
 	}
 	if len(on) > 0 && !all {
-		return "", model.Errorf(model.ErrBusy, "storage %s is on pool %s: remove it first, or with the pool by --remove-storages", on[0], name)
+		return "", model.Errorf(model.ErrBusy, "storage %s uses pool %s; remove the storage first, or use --remove-storages", on[0], name)
 	}
 	return c.background(ctx, "cephdestroypool", name, func(ctx context.Context, _ *task.Task, _ map[string][]byte) error {
 		if !force {
@@ -216,7 +219,7 @@ func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force b
 				return err
 			}
 		}
-		return state.EditRecord(ctx, c.Store, "forget the key of "+user, PrivPrefix+daemons.KeyringOf(user), func([]byte) ([]byte, error) { return nil, nil })
+		return state.EditRecord(ctx, c.Store, "delete the key of "+user, PrivPrefix+daemons.KeyringOf(user), func([]byte) ([]byte, error) { return nil, nil })
 	})
 }
 
@@ -224,17 +227,17 @@ func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force b
 func noImages(ctx context.Context, pool string) error {
 	spaces, err := rbdList[struct{ Name string }](ctx, "namespace", "ls", "--pool", pool)
 	if err != nil {
-		return fmt.Errorf("look for namespaces of pool %s: %w", pool, err)
+		return fmt.Errorf("list namespaces of pool %s: %w", pool, err)
 	}
 	for _, space := range append(spaces, struct{ Name string }{}) { // the last is the pool's own
 		images, err := rbdList[string](ctx, "ls", "--pool", pool, "--namespace", space.Name)
 		where := strings.TrimSuffix(pool+"/"+space.Name, "/")
 		if err != nil {
-			return fmt.Errorf("look for images on pool %s: %w", where, err)
+			return fmt.Errorf("list images in pool %s: %w", where, err)
 		}
 		images = slices.DeleteFunc(images, func(name string) bool { return name == rbd.ProbeImage })
 		if len(images) > 0 {
-			return fmt.Errorf("pool %s has %d images: delete them first, or lose them with --force", where, len(images))
+			return fmt.Errorf("pool %s contains %d images; delete them first, or use --force to destroy them with the pool", where, len(images))
 		}
 	}
 	return nil

@@ -66,7 +66,7 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, over int64)
 	defer cancel()
 	defer func() { c.note(err, "PUT", path) }()
 	if strings.ContainsFunc(path, unicode.IsControl) {
-		return 0, model.Invalidf("name", "a file's name has no control characters")
+		return 0, model.Invalidf("name", "a file name must not contain control characters")
 	}
 	if err := c.Writable(); err != nil {
 		return 0, err
@@ -91,7 +91,7 @@ func (c *Service) Delete(ctx context.Context, path string, over int64) (err erro
 	}
 	_, err = c.edit(ctx, path, over, func(old []byte) ([]byte, error) {
 		if old == nil {
-			return nil, model.Errorf(model.ErrNotFound, "%s is gone already", path)
+			return nil, model.Errorf(model.ErrNotFound, "%s does not exist", path)
 		}
 		return nil, nil
 	})
@@ -108,7 +108,7 @@ func (c *Service) Rename(ctx context.Context, from, to string) error {
 		c.note(err, "PUT", to)
 		return err
 	case isGuest:
-		err := model.Errorf(configfs.ErrFixed, "guest %s cannot be renamed away: without its file it would be gone for a moment", id)
+		err := model.Errorf(configfs.ErrFixed, "cannot rename the configuration file of guest %s: the guest would temporarily cease to exist", id)
 		c.note(err, "DELETE", from)
 		return err
 	case c.rule(from) != nil:
@@ -116,7 +116,7 @@ func (c *Service) Rename(ctx context.Context, from, to string) error {
 	}
 	kv, ok := c.Mirror.Snapshot().Get(model.ConfigPrefix + from)
 	if !ok {
-		return model.Errorf(model.ErrNotFound, "%s is gone", from)
+		return model.Errorf(model.ErrNotFound, "%s does not exist", from)
 	}
 	if _, err := c.Put(ctx, to, kv.Value, configfs.Any); err != nil {
 		return err
@@ -139,7 +139,7 @@ func (c *Service) note(err error, method, path string) {
 	result := "OK"
 	switch {
 	case err != nil && method == "PUT":
-		result = "refused, for what .errors says" // which may quote a secret
+		result = "rejected, see .errors" // which may quote a secret
 	case err != nil:
 		result, _, _ = strings.Cut(err.Error(), "\n")
 	}
@@ -194,7 +194,7 @@ func notNil(file []byte) []byte {
 // follow returns when this node shows a revision. If it does not in time, what was written is written all the same.
 func (c *Service) follow(ctx context.Context, revision int64) {
 	if err := c.Mirror.Await(ctx, revision); err != nil {
-		c.Log.Info("a file was written and is not shown here yet", "err", err)
+		c.Log.Info("file was written but is not yet visible on this node", "err", err)
 	}
 }
 
@@ -220,7 +220,7 @@ func (c *Service) changeGuest(ctx context.Context, node string, r provision.File
 	}
 	if revision == 0 { // several transactions
 		if _, revision, err = c.Store.List(ctx, model.ClusterKey, store.Linearizable); err != nil {
-			return 0, state.WriteError("read guest "+r.VMID.String()+" again", err)
+			return 0, state.WriteError("reload guest "+r.VMID.String()+" configuration", err)
 		}
 	}
 	c.follow(ctx, revision)
@@ -234,10 +234,10 @@ func (c *Service) askOwner(ctx context.Context, node string, r provision.FileCha
 	}
 	// A node that is cut off says so at once, and does not wait for the other.
 	if _, err := state.Read(ctx, c.Store, model.ClusterKey); err != nil {
-		return 0, state.WriteError("write the file of guest "+r.VMID.String(), err)
+		return 0, state.WriteError("write the configuration of guest "+r.VMID.String(), err)
 	}
 	if _, err := c.Roster.Node(node); err == nil && !c.Online(node) {
-		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline: switch it on, or have another node take its guest with `sauh vm failover %s --to %s`", node, r.VMID, c.Node)
+		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline; power it on, or recover the guest on another node with `sauh vm failover %s --to %s`", node, r.VMID, c.Node)
 	}
 	return peer.Call[int64](ctx, c.Peers, node, "config/guest", r)
 }

@@ -64,7 +64,9 @@ func (c *Service) rule(path string) fileRule {
 			return accounts.ValidateFile(slices.Index(state.AccessKeys(), key), old, next)
 		})
 	case key == state.CACertKey, key == state.CAKeyKey, strings.HasPrefix(key, cephadmin.PrivPrefix+"ceph."):
-		return plain(func(_, _ []byte) error { return model.Errorf(configfs.ErrFixed, "Sauh alone changes this file") })
+		return plain(func(_, _ []byte) error {
+			return model.Errorf(configfs.ErrFixed, "this file is managed by Sauh and is read-only")
+		})
 	}
 	return nil
 }

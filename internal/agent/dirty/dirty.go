@@ -93,7 +93,7 @@ func (d Disk) look(ctx context.Context) (own node, viewed bool, err error) {
 	}
 	i := slices.IndexFunc(all, func(n node) bool { return n.Name == d.Node })
 	if i < 0 {
-		return own, false, model.Errorf(model.ErrBusy, "the guest does not have disk %s any more", d.Device)
+		return own, false, model.Errorf(model.ErrBusy, "the guest no longer has disk %s", d.Device)
 	}
 	viewed = slices.ContainsFunc(all, func(n node) bool { return n.Name == d.before() || n.Name == d.scratch() })
 	return all[i], viewed, nil
@@ -120,7 +120,7 @@ func (d Disk) mark(ctx context.Context, snapshot string) (storage.Mark, error) {
 	}
 	i := slices.IndexFunc(all, func(m storage.Mark) bool { return m.Snapshot == snapshot })
 	if i < 0 {
-		return storage.Mark{}, model.Errorf(storage.ErrNotFound, "nobody knows what was written to disk %s since %s", d.Device, snapshot)
+		return storage.Mark{}, model.Errorf(storage.ErrNotFound, "changes to disk %s since %s were not tracked", d.Device, snapshot)
 	}
 	return all[i], nil
 }
@@ -239,7 +239,7 @@ func (d Disk) Release(ctx context.Context) error {
 		}
 	}
 	if _, viewed, err = d.look(ctx); err == nil && viewed {
-		err = model.Errorf(model.ErrBusy, "QEMU does not let go of what it keeps of disk %s for its copy", d.Device)
+		err = model.Errorf(model.ErrBusy, "QEMU has not released the replication snapshot of disk %s", d.Device)
 	}
 	return err
 }
@@ -323,7 +323,7 @@ func (d Disk) serve(ctx context.Context, since storage.Mark, question string) (*
 	}
 	socket, conn, err := nbd.Pair(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("make a socket: %w", err)
+		return nil, fmt.Errorf("create socket: %w", err)
 	}
 	defer socket.Close()
 	if err := d.show(ctx, socket, what); err != nil {

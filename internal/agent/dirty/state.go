@@ -43,7 +43,7 @@ func (s *State) Lineage(context.Context, string) (storage.Lineage, error) {
 // SendSince implements storage.Replicator for the moment that was kept last.
 func (s *State) SendSince(_ context.Context, volume, _, to string, w io.Writer) error {
 	if to != s.at.Snapshot {
-		return model.Errorf(storage.ErrNotFound, "nobody knows what was in %s at %s", volume, to)
+		return model.Errorf(storage.ErrNotFound, "the content of %s at %s is no longer known", volume, to)
 	}
 	out, err := storage.WriteChanges(w, storage.Changes{To: s.at, Size: int64(len(s.content))})
 	zeroes := make([]byte, granularity)

@@ -90,7 +90,7 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 			wg.Go(func() {
 				defer s.busy.Store(false)
 				if err := g.settle(ctx, f.ID); err != nil {
-					g.Log.Warn("an operation that broke off is not settled yet", "vmid", f.ID, "err", err)
+					g.Log.Warn("cannot clean up after an interrupted operation yet", "vmid", f.ID, "err", err)
 					s.patience = min(max(2*s.patience, settlePace), time.Hour)
 					s.next = time.Now().Add(s.patience)
 				}
@@ -101,7 +101,7 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 }
 
 func (g *Service) settle(ctx context.Context, id model.VMID) error {
-	unlock, err := g.Tasks.Locks.TryLock(id, "settling an operation that broke off")
+	unlock, err := g.Tasks.Locks.TryLock(id, "cleanup of an interrupted operation")
 	if err != nil {
 		return nil //nolint:nilerr // somebody works on it
 	}
@@ -160,12 +160,12 @@ func (g *Service) DescribeSnapshot(ctx context.Context, id model.VMID, name, des
 	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
 		return err
 	}
-	unlock, err := g.Tasks.Locks.TryLock(id, "describing a snapshot")
+	unlock, err := g.Tasks.Locks.TryLock(id, "snapshot description update")
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	return g.Disks.Files.Edit(ctx, id, "describe a snapshot", func(conf *pveconf.Guest) error {
+	return g.Disks.Files.Edit(ctx, id, "update the snapshot description", func(conf *pveconf.Guest) error {
 		return conf.EditSnapshot(name, func(snap *pveconf.Guest) error {
 			if description == "" {
 				snap.Delete("description")
@@ -191,7 +191,7 @@ func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 		}
 		return nil // clients look for that in the end of a task
 	}
-	return g.begin(ctx, "qmdelsnapshot", id, "deletion of a snapshot", check,
+	return g.begin(ctx, "qmdelsnapshot", id, "snapshot deletion", check,
 		func(ctx context.Context, t *task.Task) error {
 			return g.Disks.DeleteSnapshot(ctx, id, name, force, t.Logf)
 		})
@@ -234,10 +234,10 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 	if r.Check {
 		return "", check()
 	}
-	return g.begin(ctx, "qmmove", id, "moving "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
+	return g.begin(ctx, "qmmove", id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
 		err := g.Disks.Move(ctx, id, want, t.Logf)
 		if job := g.Storages.ReplicationOf(id, r.Storage); err == nil && job != "" && !g.Disks.Shared(r.Storage) && g.Resources.States()[id] != "" {
-			t.Logf("NOTE: no other node has a copy of %s before the next sync, so HA cannot take guest %s over: `sauh replication run %s` makes one now", r.Disk, id, job)
+			t.Logf("NOTE: %s has no replica until the next sync, so HA cannot recover guest %s; run `sauh replication run %s` to sync now", r.Disk, id, job)
 		}
 		return err
 	})
@@ -255,7 +255,8 @@ func (g *Service) staysInReach(id model.VMID, to string) error {
 	if to == "" || g.Disks.Shared(to) || g.Resources.States()[id] == "" || g.Storages.ReplicationOf(id, to) != "" {
 		return nil
 	}
-	return model.Invalidf("storage", "guest %s is an HA resource, and no other node could start it from storage %s, which is not shared: choose one that is, replicate the guest, or run `sauh ha remove %s` first",
+	return model.Invalidf("storage", "guest %s is an HA resource, and no other node could start it from storage %s, which is not shared; "+
+		"choose a shared storage, replicate the guest, or run `sauh ha remove %s` first",
 		id, to, id.SID())
 }
 
@@ -351,7 +352,7 @@ func (g *Service) lockBoth(id, clone model.VMID) (free func(), err error) {
 	from, err := g.Tasks.Locks.TryLock(id, guest.LockClone)
 	if err == nil && (g.Processes.Get(id) != nil || g.Processes.Unknown(id) != nil) { // asked under the lock: nobody starts it now
 		from()
-		from, err = g.Tasks.Locks.TryLock(id, "clone while it runs")
+		from, err = g.Tasks.Locks.TryLock(id, "live clone")
 	}
 	if err != nil {
 		to()
@@ -374,14 +375,14 @@ func (g *Service) MakeTemplate(ctx context.Context, id model.VMID, disk string) 
 // noResource refuses what HA would fight against.
 func (g *Service) noResource(id model.VMID) error {
 	if g.Resources.States()[id] != "" {
-		return model.Errorf(model.ErrBusy, "guest %s is an HA resource: run `sauh ha remove vm:%s` first", id, id)
+		return model.Errorf(model.ErrBusy, "guest %s is an HA resource; run `sauh ha remove vm:%s` first", id, id)
 	}
 	return nil
 }
 
 // SuspendToDisk implements api.GuestDisks. An HA resource is asked to stay stopped first, or HA would start it again.
 func (g *Service) SuspendToDisk(ctx context.Context, id model.VMID, where string) (string, error) {
-	return g.begin(ctx, "qmsuspend", id, "suspending to disk", func() error {
+	return g.begin(ctx, "qmsuspend", id, "hibernation", func() error {
 		return errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckSuspend(ctx, id))
 	}, func(ctx context.Context, t *task.Task) error {
 		return g.LeaveStopped(ctx, id, t.Logf, func() error { return g.Disks.Suspend(ctx, id, where, t.Logf) })

@@ -24,7 +24,7 @@ func ParseSize(text string) (Size, error) {
 	number, more := strings.CutPrefix(text, "+")
 	n, err := units.ParseBytes(number)
 	if err != nil || n <= 0 {
-		return Size{}, model.Invalidf("size", "%q is no size of a disk: write 20G, or +4G for so much more", text)
+		return Size{}, model.Invalidf("size", "%q is not a valid disk size; use 20G for an absolute size or +4G for an increase", text)
 	}
 	return Size{n, more}, nil
 }
@@ -41,17 +41,17 @@ func findDisk(conf *pveconf.Guest, key string) (disk, error) {
 	case i < 0:
 		return disk{}, model.Invalidf("disk", "disk '%s' does not exist", key)
 	case drives[i].CloudInit():
-		return disk{}, model.Invalidf("disk", "%s is what cloud-init reads, which is made anew at each start: to have it on another storage, set %s=STORAGE:cloudinit", key, key)
+		return disk{}, model.Invalidf("disk", "%s is a cloud-init drive, which is regenerated at each start; to use another storage, set %s=STORAGE:cloudinit", key, key)
 	case drives[i].CDROM:
-		return disk{}, model.Invalidf("disk", "%s is a CD drive, and what is in it belongs to no guest: to have another image in it, set %s=STORAGE:iso/NAME.iso,media=cdrom", key, key)
+		return disk{}, model.Invalidf("disk", "%s is a CD drive, and its image is not owned by the guest; to change the image, set %s=STORAGE:iso/NAME.iso,media=cdrom", key, key)
 	}
-	return disk{}, model.Invalidf("disk", "%s is the node's own %s, and on no storage: what is to be done with it is done on the node", key, drives[i].Volume)
+	return disk{}, model.Invalidf("disk", "%s is the host path %s, not a storage volume; manage it directly on the node", key, drives[i].Volume)
 }
 
 // sizeNow is a volume's size as its storage says.
 func (s *Service) sizeNow(ctx context.Context, volume string) (int64, error) {
 	var size int64
-	err := on(s, volume, "be looked at", func(c storage.Copier) error {
+	err := on(s, volume, "be inspected", func(c storage.Copier) error {
 		ctx, cancel := context.WithTimeout(ctx, quick)
 		defer cancel()
 		src, release, err := c.Source(ctx, volume, "")
@@ -86,7 +86,7 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 		size += now
 	}
 	if storage.RoundUp(size, block) < now {
-		return "", 0, model.Invalidf("size", "%s has %s already, and a disk never gets smaller: its file system would lose its end", key, units.FormatBytes(now))
+		return "", 0, model.Invalidf("size", "%s is already %s; shrinking disks is not supported because it would truncate the file system", key, units.FormatBytes(now))
 	}
 	return d.volume, size, nil
 }
@@ -107,8 +107,8 @@ func (s *Service) Resize(ctx context.Context, id model.VMID, key string, want Si
 	if err := s.grow(ctx, p, volume, storage.RoundUp(size, block)); err != nil {
 		return err
 	}
-	logf("%s (%s) has %s now", key, volume, units.FormatBytes(size))
-	return s.Files.Edit(context.WithoutCancel(ctx), id, "note the size of "+key, func(conf *pveconf.Guest) error {
+	logf("resized %s (%s) to %s", key, volume, units.FormatBytes(size))
+	return s.Files.Edit(context.WithoutCancel(ctx), id, "record the size of "+key, func(conf *pveconf.Guest) error {
 		note := func(conf *pveconf.Guest, key string) error {
 			return setOption(conf, key, "size", units.FormatSize(storage.RoundUp(size, units.KiB)))
 		}
@@ -139,7 +139,8 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 	node := ""
 	if p != nil {
 		if (machine{p}).cut(volume) {
-			return model.Errorf(model.ErrBusy, "the guest moved here with a disk that is shorter than its volume %s, and QEMU cannot make that larger: switch the guest off and on first", volume)
+			return model.Errorf(model.ErrBusy, "the guest was migrated with a disk that is smaller than its volume %s, and QEMU cannot resize it; "+
+				"stop and start the guest first", volume)
 		}
 		node = machine{p}.nodeOf(volume)
 	}
@@ -186,7 +187,7 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 		return err
 	}
 	if p != nil {
-		return model.Errorf(model.ErrBusy, "you can't convert a VM to template if VM is running: stop guest %s first", id)
+		return model.Errorf(model.ErrBusy, "you can't convert a VM to template if VM is running; stop guest %s first", id)
 	}
 	if snaps, err := conf.Snapshots(); err != nil || len(snaps) > 0 {
 		return errors.Join(err, model.Errorf(model.ErrInvalid, "unable to create template, because VM contains snapshots: delete them first with `sauh vm snapshots delete`"))
@@ -195,7 +196,7 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 		if err := s.onlyOf(id, d); err != nil {
 			return err
 		}
-		if err := on(s, d.volume, "become a template's", func(storage.Cloner) error { return nil }); err != nil {
+		if err := on(s, d.volume, "be converted to base volumes", func(storage.Cloner) error { return nil }); err != nil {
 			return err
 		}
 		if err := s.noSnapshots(ctx, id, d.volume); err != nil {
@@ -212,7 +213,7 @@ func (s *Service) Template(ctx context.Context, id model.VMID, only string, logf
 		return err
 	}
 	var all []disk
-	err := s.Files.Edit(ctx, id, "make a template", func(conf *pveconf.Guest) (err error) {
+	err := s.Files.Edit(ctx, id, "set the template flag", func(conf *pveconf.Guest) (err error) {
 		if all = disksOf(conf); only != "" {
 			d, err := findDisk(conf, only)
 			if err != nil {
@@ -237,13 +238,13 @@ func (s *Service) makeBase(ctx context.Context, id model.VMID, d disk, logf Logf
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
 	defer cancel()
 	var base storage.Volume
-	err := on(s, d.volume, "become a template's", func(c storage.Cloner) (err error) {
+	err := on(s, d.volume, "be converted to base volumes", func(c storage.Cloner) (err error) {
 		base, err = c.MakeBase(ctx, d.volume)
 		return err
 	})
 	if err != nil || base.ID == d.volume {
 		return err
 	}
-	logf("%s is now %s", d.volume, base.ID)
-	return s.Files.Edit(ctx, id, "note the base of "+d.key, func(conf *pveconf.Guest) error { return setOption(conf, d.key, "file", base.ID) })
+	logf("converted %s to %s", d.volume, base.ID)
+	return s.Files.Edit(ctx, id, "record the base volume of "+d.key, func(conf *pveconf.Guest) error { return setOption(conf, d.key, "file", base.ID) })
 }

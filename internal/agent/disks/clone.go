@@ -63,7 +63,7 @@ func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) 
 			return nil, nil, errors.Join(err, missing(ok, r.Snapshot))
 		}
 		if snap.State != "" {
-			return nil, nil, model.Errorf(model.ErrBusy, "snapshot '%s' is not whole (%s)", r.Snapshot, snap.State)
+			return nil, nil, model.Errorf(model.ErrBusy, "snapshot '%s' is incomplete (%s)", r.Snapshot, snap.State)
 		}
 		from = snap.Config
 	}
@@ -71,11 +71,11 @@ func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) 
 		return nil, nil, err
 	}
 	if r.Linked && !template {
-		return nil, nil, model.Invalidf("full", "guest %s is no template, and only templates have linked clones: leave full out for a copy", id)
+		return nil, nil, model.Invalidf("full", "guest %s is not a template, and linked clones require one; omit full to create a full clone", id)
 	}
 	full := r.Full || !template
 	if !full && (r.Storage != "" || r.Format != "") {
-		return nil, nil, model.Invalidf("storage", "a linked clone is where its template is, in the format that this needs: add full for a copy")
+		return nil, nil, model.Invalidf("storage", "a linked clone uses its template's storage and a fixed format; set full to create a full clone")
 	}
 	var all []cloned
 	for _, d := range disksOf(from) {
@@ -159,10 +159,10 @@ func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf
 	}
 	err = s.cloneDisks(ctx, id, p, r, all, logf)
 	if err == nil {
-		err = s.unlock(ctx, r.NewID, "finish a clone", func(conf *pveconf.Guest) error { conf.Delete("snapstate"); return nil })
+		err = s.unlock(ctx, r.NewID, "finish the clone", func(conf *pveconf.Guest) error { conf.Delete("snapstate"); return nil })
 	}
 	if err != nil {
-		logf("it goes back: %v", err)
+		logf("rolling back: %v", err)
 		return errors.Join(err, s.removeClone(ctx, r.NewID, logf))
 	}
 	return nil
@@ -181,9 +181,9 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 		from = snap.Config
 	}
 	note := func(d disk, v storage.Volume) error {
-		logf("%s: %s is a clone of %s", d.key, v.ID, d.volume)
+		logf("%s: created %s as a clone of %s", d.key, v.ID, d.volume)
 		value, _ := from.Get(d.key)
-		err := s.Files.Edit(ctx, r.NewID, "note a disk of a clone", func(conf *pveconf.Guest) error {
+		err := s.Files.Edit(ctx, r.NewID, "record a cloned disk", func(conf *pveconf.Guest) error {
 			if err := conf.Set(d.key, value); err != nil {
 				return err
 			}
@@ -216,7 +216,7 @@ func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest) (v st
 	if d.linked {
 		ctx, cancel := context.WithTimeout(ctx, quick)
 		defer cancel()
-		err = on(s, d.volume, "have clones", func(c storage.Cloner) error {
+		err = on(s, d.volume, "have linked clones", func(c storage.Cloner) error {
 			v, err = c.Clone(ctx, d.volume, a)
 			return err
 		})
@@ -242,7 +242,7 @@ func (s *Service) copyVolume(ctx context.Context, volume, snapshot, to string, a
 			return err
 		}
 		defer release()
-		return on(s, to+":", "be copied to", func(into storage.Copier) error {
+		return on(s, to+":", "be the target of a copy", func(into storage.Copier) error {
 			if a.Format == "" {
 				a.Format = storage.FormatOn(into, storage.FormatOf(volume, src.Format))
 			}
@@ -262,7 +262,7 @@ func (s *Service) removeClone(ctx context.Context, id model.VMID, logf Logf) err
 		return err
 	}
 	for _, d := range disksOf(conf) {
-		logf("delete volume %s", d.volume)
+		logf("deleting volume %s", d.volume)
 		if err := s.delete(ctx, d.volume); err != nil {
 			return err
 		}

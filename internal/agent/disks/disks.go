@@ -114,7 +114,7 @@ func disksOf(conf *pveconf.Guest) []disk {
 func onlyVolumes(id model.VMID, conf *pveconf.Guest) error {
 	for _, d := range conf.Disks() {
 		if !d.CDROM && strings.HasPrefix(d.Volume, "/") {
-			return model.Errorf(model.ErrInvalid, "%s is the node's own %s, of which there are no snapshots and no copies: detach it first by `sauh vm set %s --delete %s`", d.Key, d.Volume, id, d.Key)
+			return model.Errorf(model.ErrInvalid, "%s is the host path %s, which does not support snapshots or copies; detach it first with `sauh vm set %s --delete %s`", d.Key, d.Volume, id, d.Key)
 		}
 	}
 	return nil
@@ -123,7 +123,7 @@ func onlyVolumes(id model.VMID, conf *pveconf.Guest) error {
 // onlyOf refuses to change for good what another guest has as a disk, too.
 func (s *Service) onlyOf(id model.VMID, d disk) error {
 	if other := s.UserOf(d.volume, id); other != "" {
-		return model.Errorf(model.ErrBusy, "%s of guest %s (%s) is %s as well: detach it from one of them first", d.key, id, d.volume, other)
+		return model.Errorf(model.ErrBusy, "%s of guest %s (%s) is also in use as %s; detach it from one of the guests first", d.key, id, d.volume, other)
 	}
 	return nil
 }
@@ -142,7 +142,7 @@ func on[T any](s *Service, volume, missing string, f func(T) error) error {
 	}
 	can, ok := drv.(T)
 	if !ok {
-		return model.Errorf(model.ErrInvalid, "volumes of storage %s cannot %s: move the disk to another storage first", storageOf(volume), missing)
+		return model.Errorf(model.ErrInvalid, "volumes on storage %s cannot %s; move the disk to another storage first", storageOf(volume), missing)
 	}
 	return f(can)
 }

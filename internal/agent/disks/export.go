@@ -31,10 +31,10 @@ func (s *Service) CheckExport(ctx context.Context, id model.VMID, r ExportReques
 
 func (s *Service) planExport(ctx context.Context, id model.VMID, r ExportRequest) (d disk, err error) {
 	if !slices.Contains([]string{"raw", "qcow2", "vmdk"}, r.Format) {
-		return d, model.Invalidf("format", "%q is no format of an export: use raw, qcow2 or vmdk", r.Format)
+		return d, model.Invalidf("format", "%q is not a valid export format; use raw, qcow2 or vmdk", r.Format)
 	}
 	if !filepath.IsAbs(r.File) || filepath.Clean(r.File) != r.File {
-		return d, model.Invalidf("file", "%q is not the path of a file: write an absolute one", r.File)
+		return d, model.Invalidf("file", "%q is not an absolute file path", r.File)
 	}
 	there, err := onFile(ctx, r.File, func(context.Context) (bool, error) {
 		_, err := os.Lstat(r.File)
@@ -68,13 +68,14 @@ func (s *Service) planExport(ctx context.Context, id model.VMID, r ExportRequest
 	}
 	p, err := s.Guests.Process(id)
 	if err == nil && p != nil {
-		err = model.Errorf(model.ErrBusy, "guest %s runs, and what it writes meanwhile would be half in the file: stop it, or make a snapshot and export that: `sauh vm snapshot %s NAME`, then --snapshot NAME", id, id)
+		err = model.Errorf(model.ErrBusy, "guest %s is running, so the export would be inconsistent; stop it, or create a snapshot with `sauh "+
+			"vm snapshot %s NAME` and export it with --snapshot NAME", id, id)
 	}
 	return d, err
 }
 
 func exportExists(file string) error {
-	return model.Errorf(model.ErrExists, "%s exists already, and nothing is written over it: choose another name", file)
+	return model.Errorf(model.ErrExists, "%s already exists and will not be overwritten; choose another name", file)
 }
 
 // Export writes a disk's content into a new file, which is removed again if that fails.
@@ -98,7 +99,7 @@ func (s *Service) Export(ctx context.Context, id model.VMID, r ExportRequest, lo
 			_, rerr := onFile(context.WithoutCancel(ctx), r.File, func(context.Context) (bool, error) { return true, os.Remove(r.File) })
 			return errors.Join(fmt.Errorf("export %s: %w", d.volume, err), rerr)
 		}
-		logf("%s is in %s", d.volume, r.File)
+		logf("exported %s to %s", d.volume, r.File)
 		return nil
 	})
 }
@@ -111,7 +112,7 @@ func onFile(ctx context.Context, file string, f func(context.Context) (bool, err
 	ctx, cancel := context.WithTimeout(ctx, fileTimeout)
 	defer cancel()
 	return storage.Within(ctx, func() (bool, error) { return f(ctx) }, func(cause error) error {
-		return model.Errorf(model.ErrUnavailable, "%s does not answer: %v", filepath.Dir(file), cause)
+		return model.Errorf(model.ErrUnavailable, "%s is not responding: %v", filepath.Dir(file), cause)
 	})
 }
 
@@ -123,7 +124,7 @@ func newFile(ctx context.Context, file string) error {
 	case errors.Is(err, fs.ErrExist):
 		return exportExists(file)
 	case errors.Is(err, fs.ErrNotExist):
-		return model.Invalidf("file", "the directory %s does not exist on the guest's node", filepath.Dir(file))
+		return model.Invalidf("file", "directory %s does not exist on the guest's node", filepath.Dir(file))
 	case err != nil:
 		return err
 	}

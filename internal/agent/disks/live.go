@@ -193,7 +193,7 @@ func (m machine) backup(ctx context.Context, all []target, hold func() (end func
 			}
 			delete(running, e.Device)
 			if e.Error != "" || ev.Name == "BLOCK_JOB_CANCELLED" {
-				errs = append(errs, fmt.Errorf("%s: the copy broke off: %s", d.key, e.Error))
+				errs = append(errs, fmt.Errorf("%s: copy failed: %s", d.key, e.Error))
 				continue
 			}
 			logf("%s: %s copied", d.key, units.FormatBytes(e.Length))

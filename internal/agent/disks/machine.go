@@ -107,7 +107,7 @@ func (m machine) await(ctx context.Context, look func(transfer) error, states ..
 			}
 		}
 		if t.Status == "failed" || t.Status == "cancelled" || t.Status == "completed" {
-			return fmt.Errorf("QEMU could not transfer the memory (%s): %s", t.Status, t.Error)
+			return fmt.Errorf("QEMU memory transfer failed (%s): %s", t.Status, t.Error)
 		}
 		if err := look(t); err != nil {
 			return err

@@ -62,7 +62,7 @@ func DropMemory(conf *pveconf.Guest) map[string]string {
 func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process, name, where string, note func(*pveconf.Guest, Memory) error) (Memory, error) {
 	where = cmp.Or(where, s.memoryStorage(conf))
 	if where == "" {
-		return Memory{}, model.Invalidf("vmstatestorage", "guest %s has no disk on a storage: say with vmstatestorage where its memory is to be kept", id)
+		return Memory{}, model.Invalidf("vmstatestorage", "guest %s has no disk on a storage; specify the storage for its memory state with vmstatestorage", id)
 	}
 	drv, err := s.Storage(where)
 	if err != nil {
@@ -75,14 +75,14 @@ func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Gu
 	defer cancel()
 	v, err := drv.Allocate(actx, a)
 	if err != nil {
-		return Memory{}, fmt.Errorf("make a volume for the memory: %w", err)
+		return Memory{}, fmt.Errorf("create the memory state volume: %w", err)
 	}
 	if path, _, err := drv.File(actx, v.ID); err == nil && !filepath.IsAbs(path) {
 		return Memory{}, errors.Join(s.delete(ctx, v.ID), model.Invalidf("vmstatestorage",
-			"storage %s keeps no files, and a guest's memory is written into one: name another storage with vmstatestorage", where))
+			"storage %s is not file-based and cannot hold the memory state; specify another storage with vmstatestorage", where))
 	}
 	m := Memory{Volume: v.ID, Machine: p.Spec().Machine, CPU: p.Spec().CPU}
-	err = s.Files.Edit(ctx, id, "note the volume of the memory", func(conf *pveconf.Guest) error { return note(conf, m) })
+	err = s.Files.Edit(ctx, id, "record the memory state volume", func(conf *pveconf.Guest) error { return note(conf, m) })
 	if err != nil {
 		return Memory{}, errors.Join(err, s.delete(ctx, v.ID))
 	}
@@ -159,7 +159,7 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to Memory, log
 		return err
 	}
 	if !conn.Version().AtLeast(8, 2) {
-		return model.Errorf(model.ErrInvalid, "QEMU %s cannot save a guest's memory: it needs 8.2 or newer", conn.Version())
+		return model.Errorf(model.ErrInvalid, "QEMU %s cannot save the memory state; version 8.2 or later is required", conn.Version())
 	}
 	defer func() {
 		if err != nil {
@@ -178,7 +178,7 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to Memory, log
 			return nil
 		}
 		stopped = true
-		logf("the guest writes faster than its memory is saved: it stands still for the rest")
+		logf("guest memory changes faster than it can be saved; pausing the guest until the save completes")
 		return m.do(ctx, "stop", nil, nil)
 	}, "pre-switchover")
 	if err != nil {
@@ -197,7 +197,7 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to Memory, log
 	if err := m.do(ctx, "query-migrate", nil, &t); err != nil {
 		return err
 	}
-	logf("%s of memory saved in %s", units.FormatBytes(t.RAM.Transferred), to.Volume)
+	logf("saved %s of memory to %s", units.FormatBytes(t.RAM.Transferred), to.Volume)
 	return m.pauseBeforeEnd(ctx, false)
 }
 
@@ -246,8 +246,8 @@ func (s *Service) Load(ctx context.Context, p Process, from Memory, logf Logf) e
 		return err
 	}
 	if err := m.await(ctx, func(transfer) error { return nil }, "completed"); err != nil {
-		return fmt.Errorf("load the memory from %s: %w", from.Volume, err)
+		return fmt.Errorf("load the memory state from %s: %w", from.Volume, err)
 	}
-	logf("the memory was loaded from %s", from.Volume)
+	logf("loaded the memory state from %s", from.Volume)
 	return nil
 }

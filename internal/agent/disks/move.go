@@ -41,7 +41,7 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 		return d, model.Invalidf("storage", "you can't move to the same storage with same format: %s is %s", r.Disk, d.volume)
 	}
 	if storage.IsBase(d.volume) {
-		return d, model.Errorf(model.ErrInvalid, "%s is a template's, and its clones need it where it is", d.volume)
+		return d, model.Errorf(model.ErrInvalid, "%s is a base volume and cannot be moved because linked clones depend on it", d.volume)
 	}
 	if err := s.usable(d, r.Storage); err != nil {
 		return d, err
@@ -92,10 +92,10 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	if err != nil {
 		return err
 	}
-	logf("%s copied to %s", d.volume, v.ID)
+	logf("copied %s to %s", d.volume, v.ID)
 	err = s.switchTo(ctx, id, d, v)
 	if errors.Is(err, model.ErrNoQuorum) { // the answer may have been lost, and not the question
-		return fmt.Errorf("%w; %s stays, because the guest may have it by now: `sauh vm disk rescan` finds it if not", err, v.ID)
+		return fmt.Errorf("%w; keeping %s because the guest may already use it; if it does not, `sauh vm disk rescan` lists it as unused", err, v.ID)
 	}
 	if err != nil {
 		return errors.Join(err, s.delete(ctx, v.ID))
@@ -105,7 +105,7 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 
 // switchTo has the guest's file name the new volume, and the old one as unused.
 func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage.Volume) error {
-	return s.Files.Edit(context.WithoutCancel(ctx), id, "note where "+d.key+" is", func(conf *pveconf.Guest) error {
+	return s.Files.Edit(context.WithoutCancel(ctx), id, "record the new "+d.key+" volume", func(conf *pveconf.Guest) error {
 		if err := withVolume(conf, d.key, v); err != nil {
 			return err
 		}
@@ -121,14 +121,14 @@ func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage
 // letGo deletes the old volume if that was asked for; until then the file names it as unused.
 func (s *Service) letGo(ctx context.Context, id model.VMID, d disk, gone bool, logf Logf) error {
 	if !gone {
-		logf("%s is kept as unused", d.volume)
+		logf("keeping %s as an unused disk", d.volume)
 		return nil
 	}
 	if err := s.delete(ctx, d.volume); err != nil {
-		return fmt.Errorf("the disk has moved, and %s is kept as unused: %w", d.volume, err)
+		return fmt.Errorf("the disk was moved, but %s remains as an unused disk: %w", d.volume, err)
 	}
-	logf("%s is deleted", d.volume)
-	return s.Files.Edit(context.WithoutCancel(ctx), id, "forget "+d.volume, func(conf *pveconf.Guest) error {
+	logf("deleted %s", d.volume)
+	return s.Files.Edit(context.WithoutCancel(ctx), id, "remove the reference to "+d.volume, func(conf *pveconf.Guest) error {
 		conf.DropUnused(d.volume)
 		return nil
 	})

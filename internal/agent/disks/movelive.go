@@ -23,7 +23,7 @@ func opened(p Process, d disk) bool {
 func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk, r MoveRequest, a storage.Allocation, logf Logf) error {
 	from, ok := p.Spec().Disk(d.key)
 	if !ok || from.Volume != d.volume || !(machine{p}).has(d) || d.key == "tpmstate0" {
-		return model.Errorf(model.ErrBusy, "%s is in use and cannot move while the guest runs: stop the guest first", d.key)
+		return model.Errorf(model.ErrBusy, "%s is in use and cannot be moved while the guest is running; stop the guest first", d.key)
 	}
 	ctx, cancel := storage.WhileAdvancing(ctx, copyPatience)
 	defer cancel()
@@ -31,11 +31,11 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 	if err != nil {
 		return err
 	}
-	err = s.Files.Edit(ctx, id, "note the new volume of "+d.key, func(conf *pveconf.Guest) error { return conf.AddUnused(v.ID) })
+	err = s.Files.Edit(ctx, id, "record the new volume of "+d.key, func(conf *pveconf.Guest) error { return conf.AddUnused(v.ID) })
 	if err != nil {
 		return errors.Join(err, s.delete(ctx, v.ID))
 	}
-	logf("%s is copied to %s while the guest writes", d.volume, v.ID)
+	logf("mirroring %s to %s while the guest is running", d.volume, v.ID)
 	to, err := s.imageOf(ctx, from, v)
 	if err == nil {
 		err = p.BeginMove(ctx, to)
@@ -52,11 +52,11 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 	moved, undone := s.settleInTime(ctx, id, p, logf)
 	switch {
 	case undone != nil:
-		return errors.Join(err, fmt.Errorf("it is not over yet, and will be tried again: %w", undone))
+		return errors.Join(err, fmt.Errorf("cleanup is incomplete and will be retried: %w", undone))
 	case !moved && err == nil:
-		return model.Errorf(model.ErrUnavailable, "%s stays on %s", d.key, d.volume)
+		return model.Errorf(model.ErrUnavailable, "%s remains on %s", d.key, d.volume)
 	case !moved:
-		return fmt.Errorf("%s stays on %s: %w", d.key, d.volume, err)
+		return fmt.Errorf("%s remains on %s: %w", d.key, d.volume, err)
 	}
 	return s.letGo(ctx, id, d, r.Delete, logf)
 }
@@ -88,12 +88,12 @@ func (s *Service) fill(ctx context.Context, p Process, key string, logf Logf) er
 		case job.Status == "ready":
 			return nil
 		case job.Status == "concluded" || job.Status == "":
-			return fmt.Errorf("the copy broke off: %s", job.Error)
+			return fmt.Errorf("copy failed: %s", job.Error)
 		}
 		if job.Status != qemu.Following {
 			late = time.Now().Add(followLimit)
 		} else if time.Now().After(late) {
-			return fmt.Errorf("what the guest writes does not reach the new image within %s: look at its storage", followLimit)
+			return fmt.Errorf("guest writes did not reach the new image within %s; check the target storage", followLimit)
 		}
 		storage.Progress(ctx, job.Done, job.Total)
 		if tenth := 10 * job.Done / max(job.Total, 1); tenth > said {
@@ -143,7 +143,7 @@ func (s *Service) settleMove(ctx context.Context, id model.VMID, p Process, logf
 	}
 	// It is written to be read: a change whose answer was lost can come late, and must not come after this.
 	var conf *pveconf.Guest
-	err = s.Files.Edit(ctx, id, "see the volume of "+m.To.ID, func(now *pveconf.Guest) error {
+	err = s.Files.Edit(ctx, id, "check the volume "+m.To.ID, func(now *pveconf.Guest) error {
 		conf = now.Clone()
 		return nil
 	})

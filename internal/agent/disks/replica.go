@@ -26,7 +26,7 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 	}
 	all := slices.DeleteFunc(disksOf(conf), func(d disk) bool { return !slices.Contains(volumes, d.volume) })
 	if len(all) != len(volumes) {
-		return model.Errorf(model.ErrBusy, "guest %s has other disks than a moment ago", id)
+		return model.Errorf(model.ErrBusy, "the disks of guest %s changed during the operation", id)
 	}
 	p, err := s.Guests.Process(id)
 	if err != nil {
@@ -36,13 +36,13 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 		return s.takeAll(ctx, all, name, quiet)
 	}
 	if p == nil {
-		return model.Errorf(model.ErrBusy, "guest %s has ended", id)
+		return model.Errorf(model.ErrBusy, "guest %s has stopped", id)
 	}
 	held, err := held(ctx, p)
 	if err != nil {
 		return err
 	}
-	err = s.Files.Edit(ctx, id, "begin a snapshot", func(conf *pveconf.Guest) error {
+	err = s.Files.Edit(ctx, id, "start the snapshot", func(conf *pveconf.Guest) error {
 		if err := unlocked(conf); err != nil {
 			return err
 		}
@@ -62,7 +62,7 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 	if err != nil {
 		return errors.Join(err, s.undoSnapshot(ctx, id, p, held, quiet))
 	}
-	return s.unlock(ctx, id, "finish a snapshot", func(*pveconf.Guest) error { return nil })
+	return s.unlock(ctx, id, "finish the snapshot", func(*pveconf.Guest) error { return nil })
 }
 
 // makeWay deletes what replication has made of a volume since a snapshot: some storages go back to their newest alone.
@@ -86,7 +86,7 @@ func makeWay(ctx context.Context, snaps storage.Snapshotter, volume, name string
 }
 
 func noSnapshot(volume, name string) error {
-	return model.Errorf(model.ErrNotFound, "volume %s has no snapshot %s any more", volume, name)
+	return model.Errorf(model.ErrNotFound, "volume %s no longer has snapshot %s", volume, name)
 }
 
 // noSnapshots refuses a volume with snapshots of which the guest's file knows nothing: a job needs them that copies it to other nodes, or another program made them. The base
@@ -109,9 +109,9 @@ func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string)
 	case err != nil || len(have) == 0:
 		return err
 	case slices.ContainsFunc(have, replicate.Made):
-		return model.Errorf(model.ErrBusy, "guest %s is replicated: end that first, by `sauh replication remove`", id)
+		return model.Errorf(model.ErrBusy, "guest %s is replicated; run `sauh replication remove` first", id)
 	}
-	return model.Errorf(model.ErrInvalid, "unable to create template, because volume %s has snapshots that are not the guest's: delete %s on its storage first", volume, strings.Join(have, ", "))
+	return model.Errorf(model.ErrInvalid, "unable to create template, because volume %s has snapshots that do not belong to the guest; delete %s on the storage first", volume, strings.Join(have, ", "))
 }
 
 // isReplica reports whether a volume is another node's copy.

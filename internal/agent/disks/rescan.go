@@ -28,7 +28,7 @@ func (s *Service) Rescan(ctx context.Context, id model.VMID, storages []string) 
 		})
 		cancel()
 		if err != nil {
-			said = append(said, fmt.Sprintf("storage %s was not searched: %v", name, err))
+			said = append(said, fmt.Sprintf("cannot scan storage %s: %v", name, err))
 		}
 		all = append(all, vols...)
 	}
@@ -63,22 +63,22 @@ func (s *Service) compare(conf *pveconf.Guest, v storage.Volume) (string, error)
 		if err != nil || disk.Size == v.Size || v.Size == 0 {
 			return "", nil //nolint:nilerr // a disk on no bus, whose size nobody changes
 		}
-		return fmt.Sprintf("%s has %s", d.key, units.FormatSize(v.Size)), setOption(conf, d.key, "size", units.FormatSize(v.Size))
+		return fmt.Sprintf("updated the size of %s to %s", d.key, units.FormatSize(v.Size)), setOption(conf, d.key, "size", units.FormatSize(v.Size))
 	}
 	if conf.Names(v.ID) {
 		return "", nil
 	}
-	return fmt.Sprintf("%s was not in the configuration and is unused now", v.ID), conf.AddUnused(v.ID)
+	return fmt.Sprintf("added unreferenced volume %s as an unused disk", v.ID), conf.AddUnused(v.ID)
 }
 
 // Unlock finishes or takes back what an operation has left that broke off, and takes the lock out in any case.
 func (s *Service) Unlock(ctx context.Context, id model.VMID, logf Logf) error {
 	if err := s.Settle(ctx, id, logf); err != nil {
-		logf("WARN: what the operation has left stays as it is: %v", err)
+		logf("WARN: cannot clean up after the interrupted operation: %v", err)
 	}
 	conf, err := s.Files.Read(ctx, id)
 	if errors.Is(err, model.ErrNotFound) {
-		logf("it was a clone that was not finished, and is gone")
+		logf("removed the guest, which was an incomplete clone")
 		return nil
 	}
 	if err != nil {
@@ -88,10 +88,10 @@ func (s *Service) Unlock(ctx context.Context, id model.VMID, logf Logf) error {
 	case "":
 		return nil
 	case LockSuspended:
-		logf("the guest's memory is forgotten: it starts anew, as after a power cut")
+		logf("discarded the saved memory state; the guest will boot as after a power loss")
 		return s.ForgetMemory(ctx, id, "")
 	default:
-		logf("the lock %q is taken out", lock)
+		logf("removed lock %q", lock)
 		return s.unlock(ctx, id, "unlock", func(*pveconf.Guest) error { return nil })
 	}
 }

@@ -25,10 +25,10 @@ func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string)
 		return errors.Join(err, missing(ok, name))
 	}
 	if conf.Template() {
-		return model.Errorf(model.ErrInvalid, "guest %s is a template, which never changes", id)
+		return model.Errorf(model.ErrInvalid, "guest %s is a template and cannot be modified", id)
 	}
 	if snap.State != "" {
-		return model.Errorf(model.ErrBusy, "snapshot '%s' is not whole (%s): delete it", name, snap.State)
+		return model.Errorf(model.ErrBusy, "snapshot '%s' is incomplete (%s); delete it", name, snap.State)
 	}
 	if err := unlocked(conf, LockRollback); err != nil { // one that was cut short is repeated
 		return err
@@ -66,7 +66,7 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	if err := s.end(ctx, id, logf); err != nil {
 		return err
 	}
-	err := s.Files.Edit(ctx, id, "begin to go back", func(conf *pveconf.Guest) error {
+	err := s.Files.Edit(ctx, id, "start the rollback", func(conf *pveconf.Guest) error {
 		if err := conf.Set("parent", name); err != nil {
 			return err
 		}
@@ -81,7 +81,8 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	}
 	memory := memoryOf(snap.Config)
 	if memory != nil && qemu.OfProxmoxVE(memory.Machine) {
-		logf("WARN: the guest's memory was kept by Proxmox VE, and does not fit a machine of this node: its disks have gone back, and it boots from them")
+		logf("WARN: the memory state was saved by Proxmox VE and is incompatible with this node; the disks were " +
+			"rolled back and the guest will boot from them")
 		memory = nil
 	}
 	if memory == nil && !start {
@@ -95,7 +96,7 @@ func (s *Service) end(ctx context.Context, id model.VMID, logf Logf) error {
 	if err != nil || p == nil {
 		return err
 	}
-	logf("the guest is ended: it goes back")
+	logf("stopping the guest for the rollback")
 	return p.End(ctx)
 }
 
@@ -112,7 +113,7 @@ func (s *Service) finishRollback(ctx context.Context, id model.VMID, logf Logf) 
 		return snap, errors.Join(err, missing(ok, conf.Parent()))
 	}
 	for _, d := range disksOf(snap.Config) {
-		logf("%s (%s) goes back to %s", d.key, d.volume, snap.Name)
+		logf("rolling back %s (%s) to %s", d.key, d.volume, snap.Name)
 		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			if err := makeWay(ctx, snaps, d.volume, snap.Name); err != nil {
 				return err
@@ -120,11 +121,11 @@ func (s *Service) finishRollback(ctx context.Context, id model.VMID, logf Logf) 
 			return snaps.Rollback(ctx, d.volume, snap.Name)
 		})
 		if err != nil {
-			return snap, fmt.Errorf("%s: %w: some of the guest's disks may have gone back and others not, so it stays locked: repeat the rollback", d.key, err)
+			return snap, fmt.Errorf("%s: %w; the guest remains locked because only some of its disks may have been rolled back; retry the rollback", d.key, err)
 		}
 	}
 	s.dropCloudInit(ctx, conf, snap.Config, logf)
-	return snap, s.unlock(ctx, id, "go back to a snapshot", func(conf *pveconf.Guest) error {
+	return snap, s.unlock(ctx, id, "finish the rollback", func(conf *pveconf.Guest) error {
 		if err := conf.GoBack(snap.Name); err != nil {
 			return err
 		}
@@ -146,7 +147,7 @@ func (s *Service) dropCloudInit(ctx context.Context, conf, snap *pveconf.Guest, 
 			continue
 		}
 		if err := s.delete(ctx, d.Volume); err != nil {
-			logf("WARN: volume %s is left: %v", d.Volume, err)
+			logf("WARN: cannot delete volume %s: %v", d.Volume, err)
 		}
 	}
 }
@@ -158,5 +159,5 @@ func nothingLater(snaps storage.Snapshotter, volume string, later []string) erro
 	if _, only := snaps.(storage.NewestOnly); !only || len(later) == 0 {
 		return nil
 	}
-	return model.Errorf(model.ErrInvalid, "volume %s goes back to its newest snapshot alone: delete %s first", volume, strings.Join(later, ", "))
+	return model.Errorf(model.ErrInvalid, "volume %s can be rolled back only to its most recent snapshot; delete %s first", volume, strings.Join(later, ", "))
 }

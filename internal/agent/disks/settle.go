@@ -29,7 +29,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 		if err := (machine{p}).dropClones(ctx); err != nil {
 			return err
 		}
-		logf("what a clone that broke off had left in guest %s is settled", id)
+		logf("cleaned up after an interrupted clone of guest %s", id)
 	}
 	lock := conf.Lock()
 	switch lock {
@@ -73,7 +73,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 		return nil
 	}
 	if err == nil {
-		logf("what the operation %q had left of guest %s is settled", lock, id)
+		logf("cleaned up after interrupted operation %q on guest %s", lock, id)
 	}
 	return err
 }

@@ -29,7 +29,7 @@ func (s *Service) CheckSnapshot(ctx context.Context, id model.VMID, r SnapshotRe
 		return err
 	}
 	if conf.Template() {
-		return model.Errorf(model.ErrInvalid, "guest %s is a template, which never changes: it has no snapshots", id)
+		return model.Errorf(model.ErrInvalid, "guest %s is a template and cannot have snapshots", id)
 	}
 	if err := onlyVolumes(id, conf); err != nil {
 		return err
@@ -51,7 +51,7 @@ func (s *Service) unnamed(ctx context.Context, conf *pveconf.Guest, name string)
 		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			have, err := snaps.Snapshots(ctx, d.volume)
 			if err == nil && slices.Contains(have, name) {
-				err = model.Errorf(storage.ErrExists, "volume %s has a snapshot '%s' that is not the guest's: use another name", d.volume, name)
+				err = model.Errorf(storage.ErrExists, "volume %s already has a snapshot '%s' that does not belong to the guest; use another name", d.volume, name)
 			}
 			return err
 		})
@@ -75,7 +75,7 @@ func (s *Service) makers(ctx context.Context, conf *pveconf.Guest) (map[string]s
 		var raw *storage.FormatError
 		switch {
 		case errors.As(err, &raw):
-			return nil, model.Errorf(model.ErrInvalid, "%s: %v by `sauh vm disk move %s %s --storage %s --format qcow2 --delete`", d.key, raw, raw.VMID, d.key, storageOf(d.volume))
+			return nil, model.Errorf(model.ErrInvalid, "%s: %v with `sauh vm disk move %s %s --storage %s --format qcow2 --delete`", d.key, raw, raw.VMID, d.key, storageOf(d.volume))
 		case err != nil:
 			return nil, fmt.Errorf("%s: %w", d.key, err)
 		}
@@ -97,7 +97,7 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	if err != nil {
 		return err
 	}
-	err = s.Files.Edit(ctx, id, "begin a snapshot", func(conf *pveconf.Guest) error {
+	err = s.Files.Edit(ctx, id, "start the snapshot", func(conf *pveconf.Guest) error {
 		if err := unlocked(conf); err != nil {
 			return err
 		}
@@ -110,10 +110,10 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 		return err
 	}
 	if err = s.take(ctx, id, r, p, held, logf); err == nil {
-		err = s.unlock(ctx, id, "finish a snapshot", func(conf *pveconf.Guest) error { return conf.SettleSnapshot(r.Name) })
+		err = s.unlock(ctx, id, "finish the snapshot", func(conf *pveconf.Guest) error { return conf.SettleSnapshot(r.Name) })
 	}
 	if err != nil {
-		logf("it goes back: %v", err)
+		logf("rolling back: %v", err)
 		return errors.Join(err, s.undoSnapshot(ctx, id, p, held, logf))
 	}
 	return nil
@@ -156,7 +156,7 @@ func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Log
 	ctx, cancel := context.WithTimeout(ctx, snapTimeout)
 	defer cancel()
 	for _, d := range all {
-		logf("snapshot of %s (%s)", d.key, d.volume)
+		logf("creating snapshot of %s (%s)", d.key, d.volume)
 		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error { return snaps.Snapshot(ctx, d.volume, name) })
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
@@ -188,7 +188,7 @@ func (s *Service) takeStanding(ctx context.Context, m machine, all []disk, by ma
 		}
 	}
 	if len(inside) > 0 {
-		logf("snapshot of %d disks by QEMU", len(inside))
+		logf("creating QEMU snapshot of %d disks", len(inside))
 		if err := m.snapshot(ctx, inside, name); err != nil {
 			return err
 		}
@@ -215,13 +215,13 @@ func hold(ctx context.Context, agent *qga.Client, logf Logf) bool {
 	err := agent.Ping(short)
 	cancel()
 	if err != nil {
-		logf("WARN: the guest's file systems are not written out: %v", err)
+		logf("WARN: cannot freeze guest file systems: %v", err)
 		return false
 	}
 	if n, err := agent.Freeze(ctx); err != nil {
-		logf("WARN: the guest's file systems are not written out: %v", err)
+		logf("WARN: cannot freeze guest file systems: %v", err)
 	} else {
-		logf("%d file systems of the guest are written out and hold still", n)
+		logf("froze %d guest file systems", n)
 	}
 	return true
 }
@@ -229,7 +229,7 @@ func hold(ctx context.Context, agent *qga.Client, logf Logf) bool {
 // thaw undoes freeze, whoever called that.
 func thaw(ctx context.Context, p Process, logf Logf) {
 	if _, err := qga.Open(p.Spec().AgentSocket()).Thaw(ctx); err != nil {
-		logf("WARN: the guest's file systems may still hold still: %v", err)
+		logf("WARN: guest file systems may still be frozen: %v", err)
 	}
 }
 
@@ -258,7 +258,7 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, p Process, he
 			return err
 		}
 	}
-	return s.unlock(ctx, id, "take back a snapshot", func(conf *pveconf.Guest) error {
+	return s.unlock(ctx, id, "undo the snapshot", func(conf *pveconf.Guest) error {
 		for _, snap := range all {
 			if snap.State == pveconf.SnapshotPrepare {
 				if err := conf.RemoveSnapshot(snap.Name); err != nil {
@@ -274,7 +274,7 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, p Process, he
 func (s *Service) forget(ctx context.Context, id model.VMID, snap pveconf.Snapshot, p Process, force bool, logf Logf) error {
 	var errs []error
 	for _, d := range disksOf(snap.Config) {
-		logf("delete snapshot %s of %s (%s)", snap.Name, d.key, d.volume)
+		logf("deleting snapshot %s of %s (%s)", snap.Name, d.key, d.volume)
 		if err := s.deleteSnapshot(ctx, p, d, snap.Name); err != nil && !errors.Is(err, storage.ErrNotFound) {
 			errs = append(errs, fmt.Errorf("%s: %w", d.key, err))
 		}
@@ -284,7 +284,7 @@ func (s *Service) forget(ctx context.Context, id model.VMID, snap pveconf.Snapsh
 	}
 	err := errors.Join(errs...)
 	if force && err != nil {
-		logf("WARN: this is left where it is: %v", err)
+		logf("WARN: cannot delete, skipping: %v", err)
 		return nil
 	}
 	return err
@@ -331,7 +331,7 @@ func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 	if err := s.CheckDelete(ctx, id, name); err != nil {
 		return err
 	}
-	err := s.Files.Edit(ctx, id, "begin to delete a snapshot", func(conf *pveconf.Guest) error {
+	err := s.Files.Edit(ctx, id, "start deleting the snapshot", func(conf *pveconf.Guest) error {
 		if err := conf.EditSnapshot(name, func(snap *pveconf.Guest) error { return snap.Set("snapstate", pveconf.SnapshotDelete) }); err != nil {
 			return err
 		}
@@ -366,12 +366,12 @@ func (s *Service) finishDelete(ctx context.Context, id model.VMID, force bool, l
 			continue
 		}
 		if err := s.forget(ctx, id, snap, p, force, logf); err != nil {
-			errs = append(errs, fmt.Errorf("%w: the snapshot is still listed: delete it again, or with --force", err))
+			errs = append(errs, fmt.Errorf("%w; the snapshot is still listed; retry the deletion, or use --force", err))
 			continue
 		}
 		gone = append(gone, snap.Name)
 	}
-	return errors.Join(append(errs, s.unlock(ctx, id, "delete a snapshot", func(conf *pveconf.Guest) error {
+	return errors.Join(append(errs, s.unlock(ctx, id, "delete the snapshot", func(conf *pveconf.Guest) error {
 		for _, name := range gone {
 			if err := conf.RemoveSnapshot(name); err != nil {
 				return err

@@ -38,7 +38,7 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 		return err
 	}
 	var conf *pveconf.Guest
-	err = s.Files.Edit(ctx, id, "begin to suspend", func(c *pveconf.Guest) error {
+	err = s.Files.Edit(ctx, id, "start the hibernation", func(c *pveconf.Guest) error {
 		conf = c
 		return errors.Join(unlocked(c), c.Set("lock", LockSuspending))
 	})
@@ -53,7 +53,7 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 		err = s.Files.Edit(context.WithoutCancel(ctx), id, "suspend", func(conf *pveconf.Guest) error { return conf.Set("lock", LockSuspended) })
 	}
 	if err != nil {
-		logf("it goes back: %v", err)
+		logf("rolling back: %v", err)
 		return errors.Join(err, s.undoSuspend(ctx, id, p, held))
 	}
 	return p.End(context.WithoutCancel(ctx)) // from here on the guest is the one in the volume
@@ -66,7 +66,7 @@ func sleepName(s *Service) string { return "suspend-" + s.Now().UTC().Format("20
 func (s *Service) undoSuspend(ctx context.Context, id model.VMID, p Process, held bool) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
 	defer cancel()
-	err := s.Files.Edit(ctx, id, "take back the suspension", func(conf *pveconf.Guest) error { return conf.Set("lock", LockSuspending) })
+	err := s.Files.Edit(ctx, id, "undo the hibernation", func(conf *pveconf.Guest) error { return conf.Set("lock", LockSuspending) })
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (s *Service) Resume(ctx context.Context, id model.VMID, p Process, logf Log
 		return err
 	}
 	if err := s.ForgetMemory(ctx, id, ""); err != nil {
-		logf("WARN: the memory saved is deleted later: %v", err) // Settle finds it in the file
+		logf("WARN: the saved memory state will be deleted later: %v", err) // Settle finds it in the file
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func (s *Service) ForgetMemory(ctx context.Context, id model.VMID, name string) 
 	} else if name != "" {
 		err = s.deleteMemory(ctx, id, "", name)
 	}
-	return errors.Join(err, s.unlock(ctx, id, "forget the memory saved", func(conf *pveconf.Guest) error {
+	return errors.Join(err, s.unlock(ctx, id, "discard the saved memory state", func(conf *pveconf.Guest) error {
 		DropMemory(conf)
 		if kept {
 			return conf.AddUnused(m.Volume)

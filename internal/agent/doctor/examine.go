@@ -44,7 +44,7 @@ func Examine(ctx context.Context, limit time.Duration, looks []Look) core.Node {
 		wg.Go(func() {
 			note, err := storage.Within(ctx, func() (func(*core.Node), error) { return l.Do(ctx) }, func(cause error) error { return cause })
 			if errors.Is(err, context.DeadlineExceeded) {
-				err = errors.New("no answer within " + limit.String())
+				err = errors.New("no response within " + limit.String())
 			}
 			if err != nil {
 				note = func(n *core.Node) { n.Unseen = append(n.Unseen, core.Unseen{What: l.What, Why: err.Error()}) }

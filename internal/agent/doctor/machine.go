@@ -42,25 +42,25 @@ type Machine struct {
 // Looks are what there is to look at.
 func (m Machine) Looks() []Look {
 	looks := []Look{
-		{"the clock", clock},
+		{"clock", clock},
 		{"name servers", m.nameServers},
 		{"names", m.names},
-		{"the disk of " + m.State, m.disk},
+		{"disk of " + m.State, m.disk},
 	}
 	for _, own := range m.inNetworks() {
-		looks = append(looks, Look{"the address " + own.address, own.look})
+		looks = append(looks, Look{"address " + own.address, own.look})
 		for _, p := range m.Peers {
 			to := p.inNetworks()[own.index]
-			looks = append(looks, Look{fmt.Sprintf("the way to %s in the %s network", p.Name, own.network), func(ctx context.Context) (func(*core.Node), error) {
+			looks = append(looks, Look{fmt.Sprintf("connection to %s on the %s network", p.Name, own.network), func(ctx context.Context) (func(*core.Node), error) {
 				return way(ctx, own, to.address, p.Name)
 			}})
 		}
 	}
 	if m.Cert != "" {
-		looks = append(looks, Look{"the certificate", m.certificate})
+		looks = append(looks, Look{"node certificate", m.certificate})
 	}
 	if m.Own != "" {
-		looks = append(looks, Look{"the certificate for browsers", m.ownCertificate})
+		looks = append(looks, Look{"custom certificate", m.ownCertificate})
 	}
 	return looks
 }
@@ -85,11 +85,11 @@ func clock(ctx context.Context) (func(*core.Node), error) {
 	var t unix.Timex
 	state, err := unix.Adjtimex(&t)
 	if err != nil {
-		return nil, fmt.Errorf("ask the kernel: %w", err)
+		return nil, fmt.Errorf("query the kernel: %w", err)
 	}
 	c := core.Clock{By: "the kernel", Kept: state != unix.TIME_ERROR && t.Status&unix.STA_UNSYNC == 0, Says: "synchronised"}
 	if !c.Kept {
-		c.Says = "nothing synchronises the clock"
+		c.Says = "the clock is not synchronized"
 	}
 	return func(n *core.Node) { n.Clock = &c }, nil
 }
@@ -155,7 +155,7 @@ func (p place) look(ctx context.Context) (func(*core.Node), error) {
 	switch {
 	case at.Interface == "":
 	case at.Refused:
-		a.Taken = "that the kernel has seen"
+		a.Taken = "(unknown; conflict detected by the kernel)"
 	case addr.Is4() && at.Up:
 		hw, err := network.Rival(ctx, addr)
 		if err != nil {
@@ -285,7 +285,7 @@ func (m Machine) write(ctx context.Context) (took []time.Duration, err error) {
 		case ctx.Err() != nil && len(took) > 0:
 			return took, nil
 		case ctx.Err() != nil:
-			return nil, fmt.Errorf("no answer for %s", diskWait)
+			return nil, fmt.Errorf("no response for %s", diskWait)
 		case err != nil:
 			return nil, err
 		}

@@ -60,7 +60,7 @@ func (f *Service) Run(ctx context.Context) {
 					continue
 				}
 				if err := f.follow(ctx, id, lost, rec); err != nil && ctx.Err() == nil {
-					f.Log.Warn("a guest's old disks, or its replication, are not settled after a failover", "vmid", id, "lost", lost, "err", err)
+					f.Log.Warn("cannot reconcile the guest's old disks or replication job after failover", "vmid", id, "lost", lost, "err", err)
 					next[key] = time.Now().Add(min(settlePause<<min(failures[key], 10), settlePauseAtMost))
 					failures[key]++
 					continue
@@ -105,8 +105,8 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 	if useless == nil {
 		return nil // its next start goes on from them
 	}
-	upid, err := f.Tasks.Start(ctx, "failback", id, "give it back to node "+lost, func(ctx context.Context, t *task.Task) error {
-		t.Logf("guest %s cannot go on from its copies here: %v", id, useless)
+	upid, err := f.Tasks.Start(ctx, "failback", id, "failback to node "+lost, func(ctx context.Context, t *task.Task) error {
+		t.Logf("guest %s cannot start from its replicas on this node: %v", id, useless)
 		if err := f.Processes.CheckAbsent(id); err != nil {
 			return err
 		}
@@ -119,7 +119,7 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 			return err
 		}
 		if live.Value.Fenced || live.Value.Left {
-			return model.Errorf(model.ErrUnavailable, "node %s is not back yet", lost)
+			return model.Errorf(model.ErrUnavailable, "node %s has not returned yet", lost)
 		}
 		file, err := withLeft(o.Config.Value, rec.Value.Left)
 		if err != nil {
@@ -142,9 +142,9 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 		}
 		revision, err := f.Store.Txn(ctx, txn)
 		if err != nil {
-			return state.WriteError("give guest "+id.String()+" back", err)
+			return state.WriteError("return guest "+id.String()+" to its previous node", err)
 		}
-		t.Logf("guest %s is on node %s again, with all that it has written", id, lost)
+		t.Logf("returned guest %s to node %s without data loss", id, lost)
 		return f.Mirror.Await(ctx, revision)
 	})
 	if err != nil {
@@ -177,13 +177,13 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec mirror.Record
 		return err // their pool is not there, say: that is no task yet
 	}
 	gone := f.vanished(id.String(), len(there) < len(rec.Value.Volumes)) // those that were renamed before count as missing, too, which does no harm
-	upid, err := f.Tasks.Start(ctx, "setaside", id, "set its old disks aside", func(ctx context.Context, t *task.Task) error {
+	upid, err := f.Tasks.Start(ctx, "setaside", id, "preserving old disks after failover", func(ctx context.Context, t *task.Task) error {
 		free, err := f.Replicas.Claim(ctx, id)
 		if err != nil {
 			return err
 		}
 		defer free()
-		t.Logf("guest %s went on from a copy on node %s, as it was at %s", id, rec.Value.To, replicate.Moment(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
+		t.Logf("guest %s failed over to node %s using the replica from %s", id, rec.Value.To, replicate.Moment(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
 		next := rec.Value
 		kept, err := f.Keeper.SetAside(ctx, next, gone, t.Logf)
 		if err != nil {
@@ -235,7 +235,7 @@ func (f *Service) write(ctx context.Context, id model.VMID, lost string, revisio
 	}
 	rev, err := f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{op}})
 	if err != nil {
-		return state.WriteError("note the failover of guest "+id.String(), err)
+		return state.WriteError("record the failover of guest "+id.String(), err)
 	}
 	return f.Mirror.Await(ctx, rev)
 }
@@ -250,7 +250,7 @@ func (f *Service) turns(id model.VMID, lost string, v model.Failover) bool {
 
 // turn makes the lost node the target of that job.
 func (f *Service) turn(ctx context.Context, lost string, v model.Failover) error {
-	f.Log.Info("a replication turns round", "job", v.Job, "target", lost)
+	f.Log.Info("reversing replication direction", "job", v.Job, "target", lost)
 	return replication.ReverseJob(ctx, f.Store, v.Job, f.Node, lost)
 }
 

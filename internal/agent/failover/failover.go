@@ -85,11 +85,11 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 	case err != nil:
 		return "", err
 	case g.Node == f.Node:
-		return "", model.Errorf(model.ErrBusy, "guest %s is on node %s already: start it by `sauh vm start %s`", id, f.Node, id)
+		return "", model.Errorf(model.ErrBusy, "guest %s is already on node %s; start it with `sauh vm start %s`", id, f.Node, id)
 	case f.Liveness.Online(g.Node):
-		return "", model.Errorf(model.ErrBusy, "node %s, which has guest %s, is online: move the guest by `sauh vm migrate %s --to %s`", g.Node, id, id, f.Node)
+		return "", model.Errorf(model.ErrBusy, "node %s, which owns guest %s, is online; migrate the guest with `sauh vm migrate %s --to %s`", g.Node, id, id, f.Node)
 	case !f.Quorate():
-		return "", state.WriteError("take guest "+id.String()+" over", store.ErrNoQuorum)
+		return "", state.WriteError("update guest "+id.String()+" ownership for failover", store.ErrNoQuorum)
 	}
 	return f.Tasks.Start(ctx, "failover", id, "failover", func(ctx context.Context, t *task.Task) error {
 		if err := f.take(ctx, t, g, r); err != nil {
@@ -97,7 +97,7 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 		}
 		state := f.Resources.States()[id]
 		if state == pveconf.HAStarted {
-			t.Logf("guest %s is an HA resource: HA starts it here", id)
+			t.Logf("guest %s is an HA resource; HA will start it on this node", id)
 			return nil // which needs the lock that this task has
 		}
 		if r.Start && (state == "" || state == pveconf.HAIgnored) {
@@ -122,12 +122,12 @@ func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.F
 	move.Copy = copied
 	revision, err := MoveConfig(ctx, f.Store, move, uncopied, t.Logf)
 	if errors.Is(err, store.ErrConflict) {
-		return model.Errorf(model.ErrConflict, "guest %s is not taken over: node %s is back, or somebody else has changed the guest: look at `sauh vm list`", g.ID, g.Node)
+		return model.Errorf(model.ErrConflict, "cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `sauh vm list`", g.ID, g.Node)
 	}
 	if err != nil {
-		return state.WriteError("take guest "+g.ID.String()+" over", err)
+		return state.WriteError("update guest "+g.ID.String()+" ownership for failover", err)
 	}
-	t.Logf("guest %s is on node %s now", g.ID, f.Node)
+	t.Logf("guest %s is now on node %s", g.ID, f.Node)
 	return f.Mirror.Await(ctx, revision)
 }
 
@@ -139,7 +139,7 @@ func (f *Service) weigh(ctx context.Context, g state.Guest, accept bool, logf fu
 	}
 	uncopied = f.uncopied(g, LocalDisks(g.Config, set.All))
 	if len(uncopied) > 0 && !accept {
-		return nil, nil, model.Errorf(model.ErrInvalid, "only node %s has %s of guest %s: bring the node back, or say --accept-loss to go on without",
+		return nil, nil, model.Errorf(model.ErrInvalid, "only node %s has %s of guest %s; bring the node back online, or use --accept-loss to continue without that data",
 			g.Node, strings.Join(uncopied, ", "), g.ID)
 	}
 	conf := g.Config.Clone()
@@ -164,7 +164,7 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 	all, why := ReplicasOf(f.Mirror.Snapshot(), g.ID, g.Node, own, time.Now())
 	i := slices.IndexFunc(all, func(c VerifiedReplicas) bool { return c.Job.Target == f.Node })
 	if i < 0 {
-		return nil, model.Errorf(model.ErrNotFound, "node %s has no copies of the disks of guest %s that it could go on from: %s", f.Node, g.ID, cmp.Or(why, "name the target of its replication job, see `sauh replication list`"))
+		return nil, model.Errorf(model.ErrNotFound, "node %s has no usable replicas of the disks of guest %s: %s", f.Node, g.ID, cmp.Or(why, "specify the target node of its replication job, see `sauh replication list`"))
 	}
 	c := all[i]
 	// The task holds the guest's lock, so a storage that hangs must end it with an error.
@@ -173,10 +173,11 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 	if _, err := f.Keeper.Common(ctx, c.Job.ID, c.volumes); err != nil {
 		return nil, err
 	}
-	logf("the copies are as the guest was at %s; what it wrote after that is lost, at most %v of it, or more if it ran on while nobody heard of node %s",
+	logf("the replicas are from %s; later writes are lost (up to %v, or more if the guest kept running while node %s was unresponsive)",
 		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime), c.Lost.Round(time.Millisecond), g.Node)
 	if c.Lost > c.Bound && !accept {
-		return nil, model.Errorf(model.ErrInvalid, "up to %v of what guest %s wrote would be lost, and replication job %s allows %v: bring node %s back, or say --accept-loss",
+		return nil, model.Errorf(model.ErrInvalid, "up to %v of writes by guest %s would be lost, but replication job %s allows only %v; bring node %s "+
+			"back online, or use --accept-loss",
 			c.Lost.Round(time.Second), g.ID, c.Job.ID, c.Bound.Round(time.Second), g.Node)
 	}
 	return c.Replicas(), nil
@@ -186,7 +187,7 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(string, ...any)) (m ha.Move, err error) {
 	v, silent := f.Liveness.Verdict(g.Node)
 	if !v.May {
-		return m, model.Errorf(model.ErrBusy, "node %s may still run guest %s: %s: try again in a moment", g.Node, g.ID, v.Reason)
+		return m, model.Errorf(model.ErrBusy, "node %s may still be running guest %s: %s; retry later", g.Node, g.ID, v.Reason)
 	}
 	logf("node %s: %s", g.Node, v.Reason)
 	live, revision := v.Live, v.Revision
@@ -195,10 +196,10 @@ func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(
 		key := model.LivePrefix + g.Node
 		revision, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live))}})
 		if errors.Is(err, store.ErrConflict) {
-			return m, model.Errorf(model.ErrConflict, "node %s was heard of just now: guest %s stays there", g.Node, g.ID)
+			return m, model.Errorf(model.ErrConflict, "node %s is responding again; guest %s remains there", g.Node, g.ID)
 		}
 		if err != nil {
-			return m, state.WriteError("cut node "+g.Node+" off", err)
+			return m, state.WriteError("mark node "+g.Node+" as fenced", err)
 		}
 	}
 	prot, err := mirror.Read[model.Protected](ctx, f.Store, model.ProtectedPrefix+g.ID.String())
@@ -225,26 +226,27 @@ func (f *Service) PoweredOff(ctx context.Context, g state.Guest, word bool, logf
 	out := f.Fencing.Set(f.Mirror.Snapshot(), fencing.SetKey{Node: g.Node, Method: "", Purpose: "failover"}).Ask(ctx, signs)
 	f.asking.Unlock()
 	if out.Proof != nil && out.Proof.Kind == corefence.Power {
-		logf("%s proves that node %s has no power", out.Proof.Method, g.Node)
+		logf("%s confirms that node %s is powered off", out.Proof.Method, g.Node)
 		return nil
 	}
 	var said []string
 	for _, s := range out.Said {
 		if fencing.IsRefusal(s.Err) && !fencing.IsBlocklist(s.Method) {
-			return model.Errorf(model.ErrBusy, "node %s may still run guest %s, which was under no guard there: %s says: %v: switch the node off", g.Node, g.ID, s.Method, s.Err)
+			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: %s reports: %v; power off the node", g.Node, g.ID, s.Method, s.Err)
 		}
 		said = append(said, fmt.Sprintf("%s: %s", s.Method, s.Reason))
 	}
 	for _, s := range signs() {
 		if ago := sys.BootTime() - s.At; ago < f.TakeAfter {
-			return model.Errorf(model.ErrBusy, "node %s may still run guest %s, which was under no guard there: the node was heard of %v ago: switch it off", g.Node, g.ID, ago.Round(time.Millisecond))
+			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: the node was last seen %v ago; power it off", g.Node, g.ID, ago.Round(time.Millisecond))
 		}
 	}
 	if !word {
-		return model.Errorf(model.ErrBusy, "node %s may still run guest %s, which was under no guard there, and nothing proves that the node has no power%s: go and switch it off, then say --node-is-off",
+		return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard, and the node is not "+
+			"confirmed to be powered off%s; power it off, then use --node-is-off",
 			g.Node, g.ID, strings.Join(append([]string{""}, said...), "; "))
 	}
-	logf("a person says that node %s has no power", g.Node)
+	logf("the operator confirmed that node %s is powered off", g.Node)
 	return nil
 }
 
@@ -303,14 +305,14 @@ func fileElsewhere(file []byte, a ha.Move, all []pveconf.Storage, uncopied []str
 		if slices.Contains(uncopied, key) {
 			kind = "WARN"
 		}
-		logf("%s: guest %s goes on without %s, which only node %s has: %s", kind, a.VMID, key, a.From, left[key])
+		logf("%s: guest %s continues without %s, which is available only on node %s: %s", kind, a.VMID, key, a.From, left[key])
 	}
 	lock := conf.Lock()
 	memory, _ := conf.Get("vmstate")
 	_, there := state.VolumesOf([]pveconf.Disk{{Volume: memory}}, all)
 	asleep := lock == disks.LockSuspended && (a.Copy != nil || there != "") // its memory is newer than a copy of its disks, or lost as well
 	if asleep {
-		logf("WARN: guest %s starts anew and not from its memory (%s), which does not fit its disks or is on node %s alone", a.VMID, memory, a.From)
+		logf("WARN: guest %s will boot instead of resuming: its memory state (%s) does not match its disks or is available only on node %s", a.VMID, memory, a.From)
 		maps.Copy(left, disks.DropMemory(conf))
 	}
 	back := a.Copy != nil && lock == disks.LockRollback // a copy has none of the guest's snapshots to go back to
@@ -420,7 +422,7 @@ func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ..
 			continue
 		}
 		if err := f.adoptFrom(ctx, id, kv.Key, rec, logf); err != nil {
-			return fmt.Errorf("go on from the copies of guest %s: %w", id, err)
+			return fmt.Errorf("promote the replicas of guest %s: %w", id, err)
 		}
 	}
 	return nil
@@ -438,9 +440,10 @@ func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec 
 	}
 	_, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(next))}})
 	if err != nil {
-		return state.WriteError("note it", err)
+		return state.WriteError("record the failover", err)
 	}
-	logf("WARN: guest %s goes on from its disks as they were at %s: at most %.1f s of what it wrote are lost, or more if it ran on while nobody heard of its node",
+	logf("WARN: guest %s starts from its replicas of %s; up to %.1f s of writes are lost, or more if it kept "+
+		"running while its node was unresponsive",
 		id, replicate.Moment(next.Snapshot).UTC().Format("2006-01-02 15:04:05.000"), next.Lost)
 	return nil
 }
@@ -458,7 +461,7 @@ func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []strin
 	}
 	file, left, err := fileElsewhere(file, a, all, uncopied, logf)
 	if err != nil {
-		return 0, fmt.Errorf("take guest %s over: %w", a.VMID, err)
+		return 0, fmt.Errorf("recover guest %s: %w", a.VMID, err)
 	}
 	ops := []store.Op{
 		store.Delete(from), store.Put(model.GuestConfigKey(a.To, a.VMID), file),

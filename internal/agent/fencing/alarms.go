@@ -20,7 +20,7 @@ func (b *Heartbeats) AcknowledgeAlarms(_ context.Context, sid string) error {
 	}
 	s, found := b.sender.Load(), false
 	if s == nil {
-		return model.Errorf(model.ErrUnavailable, "the double-run detector of %s does not run: its log says why", b.Node)
+		return model.Errorf(model.ErrUnavailable, "duplicate instance detection is not running on %s; see the agent log", b.Node)
 	}
 	for _, a := range s.Alarms() {
 		if a.VMID != id {
@@ -32,7 +32,7 @@ func (b *Heartbeats) AcknowledgeAlarms(_ context.Context, sid string) error {
 		}
 	}
 	if !found {
-		return model.Errorf(model.ErrNotFound, "%s has no alarm about %s", b.Node, id.SID())
+		return model.Errorf(model.ErrNotFound, "%s has no alarm for %s", b.Node, id.SID())
 	}
 	return nil
 }

@@ -156,7 +156,7 @@ func (f *Fencer) Set(snap mirror.Snapshot, key SetKey) *fence.Set {
 		Secret: func(path string) (string, error) {
 			kv, ok := snap.Get(model.ConfigPrefix + path)
 			if !ok {
-				return "", model.Errorf(model.ErrNotFound, "the file %s does not exist", path)
+				return "", model.Errorf(model.ErrNotFound, "file %s does not exist", path)
 			}
 			return string(kv.Value), nil
 		},
@@ -248,7 +248,7 @@ func (f *Fencer) Answer(ctx context.Context, a ha.Action) (ha.Event, error) {
 	case ha.Shoot:
 		return f.shoot(ctx, a)
 	}
-	return nil, fmt.Errorf("no method of fencing can do %T", a)
+	return nil, fmt.Errorf("unsupported fencing action %T", a)
 }
 
 // ask has one method asked whether the node has power.
@@ -275,7 +275,7 @@ func (f *Fencer) shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) {
 	if IsBlocklist(a.Method) {
 		done, ok := f.occupy(a.Node)
 		if !ok {
-			return nil, model.Errorf(model.ErrBusy, "the storage is just being told to serve %s again", a.Node)
+			return nil, model.Errorf(model.ErrBusy, "storage access for %s is being restored", a.Node)
 		}
 		defer done()
 	}
@@ -293,11 +293,11 @@ func (f *Fencer) shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) {
 	}))
 	switch {
 	case errors.Is(err, fence.ErrHeardOf):
-		return nil, model.Errorf(model.ErrBusy, "shoot %s by %s: %s", a.Node, a.Method, err)
+		return nil, model.Errorf(model.ErrBusy, "fence %s with %s: %s", a.Node, a.Method, err)
 	case err != nil:
-		return nil, fmt.Errorf("shoot %s by %s: %w", a.Node, a.Method, err)
+		return nil, fmt.Errorf("fence %s with %s: %w", a.Node, a.Method, err)
 	}
-	f.Log.Warn("ha: a node was shot", "node", a.Node, "method", a.Method)
+	f.Log.Warn("ha: node fenced by fence device", "node", a.Node, "method", a.Method)
 	if a.Blocklist {
 		return ha.FenceResult{Action: a, Guests: proof.Guests}, nil
 	}
@@ -325,7 +325,7 @@ func (f *Fencer) holds(ctx context.Context, a ha.Shoot) error {
 	var live model.Live
 	revision, err := readNow(ctx, f.Store, model.LivePrefix+a.Node, &live)
 	if err == nil && revision != a.LiveRevision {
-		err = model.Errorf(model.ErrBusy, "%s was heard of, or fenced, since it was to be shot", a.Node)
+		err = model.Errorf(model.ErrBusy, "%s has responded or been fenced since fencing was requested", a.Node)
 	}
 	return cmp.Or(err, f.manages(ctx))
 }
@@ -337,7 +337,7 @@ func (f *Fencer) manages(ctx context.Context) error {
 		return err
 	}
 	if manager.Node != f.Node {
-		return model.Errorf(model.ErrBusy, "%s is not the manager any more", f.Node)
+		return model.Errorf(model.ErrBusy, "%s is no longer the HA manager", f.Node)
 	}
 	if _, ok := f.Liveness.Valid(); !ok {
 		return model.Errorf(model.ErrBusy, "%s has no valid lease", f.Node)
@@ -366,17 +366,17 @@ func (f *Fencer) take(node, method string, out fence.Outcome) (corefence.Proof, 
 	if proof == nil && len(out.Partial) > 0 {
 		proof = &out.Partial[0]
 	}
-	err := error(model.Errorf(model.ErrNotFound, "%s is not in ha/fence.cfg any more", method))
+	err := error(model.Errorf(model.ErrNotFound, "%s is no longer in ha/fence.cfg", method))
 	if len(out.Said) > 0 {
-		err = cmp.Or(out.Said[0].Err, errors.New("it brought nothing"))
+		err = cmp.Or(out.Said[0].Err, errors.New("the method returned no result"))
 	}
 	reason := err.Error()
 	switch {
 	case proof == nil:
 	case proof.Kind == corefence.Storage:
-		reason = fmt.Sprintf("%s keeps %s from the storage, for the guests %v", method, node, proof.Guests)
+		reason = fmt.Sprintf("%s blocks storage access by %s for guests %v", method, node, proof.Guests)
 	default:
-		reason = method + " proves that " + node + " has no power"
+		reason = method + " confirms that " + node + " is powered off"
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -387,7 +387,7 @@ func (f *Fencer) take(node, method string, out fence.Outcome) (corefence.Proof, 
 		if proof == nil && !IsRefusal(err) {
 			level = slog.LevelWarn
 		}
-		f.Log.Log(context.Background(), level, "ha: fencing method", "node", node, "method", method, "says", reason)
+		f.Log.Log(context.Background(), level, "ha: fencing method result", "node", node, "method", method, "says", reason)
 	}
 	if proof == nil {
 		return corefence.Proof{}, err
@@ -443,7 +443,7 @@ func (f *Fencer) rehearseDue(ctx context.Context) {
 			continue
 		}
 		if _, err := f.rehearseMethods(ctx, name, nil, due); err != nil && ctx.Err() == nil {
-			f.Log.Warn("the rehearsal of a fencing method is not recorded", "node", name, "err", err)
+			f.Log.Warn("cannot record fence device test", "node", name, "err", err)
 		}
 	}
 }
@@ -477,9 +477,9 @@ func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]coref
 	snap := f.Mirror.Snapshot()
 	switch {
 	case node != f.Node && !f.Liveness.Online(node):
-		return nil, model.Errorf(model.ErrUnavailable, "node %s is not online: a method is rehearsed on a node that runs", node)
+		return nil, model.Errorf(model.ErrUnavailable, "node %s is not online; a fence device test requires a running node", node)
 	case switching && node == f.Node:
-		return nil, model.Errorf(model.ErrInvalid, "%s cannot switch itself off and tell how it went: run this on another node", node)
+		return nil, model.Errorf(model.ErrInvalid, "%s cannot test powering itself off; run the test on another node", node)
 	}
 	names := rehearsalOrder(snap, node)
 	if len(names) == 0 {
@@ -534,20 +534,20 @@ func (f *Fencer) vacant(ctx context.Context, node string) error {
 	guests, _, gerr := f.Store.List(ctx, model.ConfigPrefix+"nodes/"+node+"/", store.Linearizable)
 	intents, _, ierr := f.Store.List(ctx, model.IntentPrefix, store.Linearizable)
 	if err := errors.Join(err, merr, gerr, ierr); err != nil {
-		return fmt.Errorf("look whether %s is empty: %w", node, err)
+		return fmt.Errorf("check %s for guests: %w", node, err)
 	}
 	if now := time.Now().Unix(); !request.Maintenance && request.DisarmAt(now) == ha.Armed && mode.At(now) == ha.Armed {
-		return model.Errorf(model.ErrBusy, "HA may start guests on %s meanwhile: run `sauh ha maintenance on %s` first", node, node)
+		return model.Errorf(model.ErrBusy, "HA may start guests on %s during the test; run `sauh ha maintenance on %s` first", node, node)
 	}
 	for _, kv := range guests {
 		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
-			return model.Errorf(model.ErrBusy, "guest %s is on %s: move its guests away first, for example by `sauh ha maintenance on %s`", id, node, node)
+			return model.Errorf(model.ErrBusy, "guest %s is on %s; migrate all guests away first, for example with `sauh ha maintenance on %s`", id, node, node)
 		}
 	}
 	for _, kv := range intents {
 		var in model.Intent
 		if err := json.Unmarshal(kv.Value, &in); err != nil || in.Source == node || in.Target == node {
-			return model.Errorf(model.ErrBusy, "guest %s is being migrated: wait until it has arrived", strings.TrimPrefix(kv.Key, model.IntentPrefix))
+			return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", strings.TrimPrefix(kv.Key, model.IntentPrefix))
 		}
 	}
 	return nil
@@ -578,15 +578,15 @@ func (f *Fencer) rehearseMethods(ctx context.Context, node string, ready func(co
 		return nil, ctx.Err()
 	}
 	if failed := func(r corefence.Rehearsal) bool { return r.Failed != "" }; ready == nil && slices.ContainsFunc(results, failed) && f.silent(node) {
-		return nil, model.Errorf(model.ErrUnavailable, "node %s fell silent meanwhile, which says nothing of its methods", node)
+		return nil, model.Errorf(model.ErrUnavailable, "node %s became unresponsive during the test, so the result is inconclusive", node)
 	}
 	for _, r := range results {
 		if r.Failed != "" {
-			f.Log.Warn("the rehearsal of a fencing method failed: it is not used until one passes", "node", node, "method", r.Method, "why", r.Failed)
+			f.Log.Warn("fence device test failed, the method is disabled until a test passes", "node", node, "method", r.Method, "why", r.Failed)
 		}
 	}
 	var out []corefence.Rehearsal
-	err := state.EditFile(ctx, f.Store, "record the rehearsal of "+node, model.HARehearsals+node, func(old []byte) ([]byte, error) {
+	err := state.EditFile(ctx, f.Store, "record the fence device test of "+node, model.HARehearsals+node, func(old []byte) ([]byte, error) {
 		var before []corefence.Rehearsal
 		if len(old) > 0 && json.Unmarshal(old, &before) != nil {
 			before = nil
@@ -655,14 +655,14 @@ func (f *Fencer) isBack(ctx context.Context, node string, epoch uint64) error {
 	case err != nil:
 		return err
 	case revision == 0 || live.Fenced || live.Left || live.Epoch != epoch || node != f.Node && !f.Liveness.Online(node):
-		return model.Errorf(model.ErrBusy, "%s is not there with epoch %d any more", node, epoch)
+		return model.Errorf(model.ErrBusy, "%s is no longer online with epoch %d", node, epoch)
 	}
 	return f.manages(ctx)
 }
 
 // noteServed tells a node that its storage had refused it, right before that ends: see cutOff.
 func (f *Fencer) noteServed(ctx context.Context, node string) error {
-	return state.EditRecord(ctx, f.Store, "note that "+node+" is served again", model.HAServedPrefix+node, func([]byte) ([]byte, error) {
+	return state.EditRecord(ctx, f.Store, "record that "+node+" has storage access again", model.HAServedPrefix+node, func([]byte) ([]byte, error) {
 		return state.MustJSON(time.Now().UnixNano()), nil
 	})
 }
@@ -692,7 +692,7 @@ func (f *Fencer) serve(ctx context.Context, snap mirror.Snapshot, node string, e
 	key, now := node+" is back", sys.BootTime()
 	if last, ok := f.said[key]; !ok || now-last.Logged >= sayAgain {
 		f.said[key] = saying{Logged: now}
-		f.Log.Warn("the storage does not serve a node yet that is back: it is told again until it does", "node", node, "err", err)
+		f.Log.Warn("cannot restore storage access for a returned node, retrying", "node", node, "err", err)
 	}
 }
 

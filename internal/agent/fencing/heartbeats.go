@@ -66,7 +66,7 @@ const (
 // says so among the problems.
 func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []netip.Addr) {
 	cfg := beacon.Config{Node: b.Node, Boot: boot, StateDir: dir, Source: b, Log: b.Log.With("part", "beacon"), OnAlarm: func(a beacon.Alarm) {
-		b.Log.Error("A GUEST RUNS TWICE", "vmid", a.VMID, "alarm", a.String())
+		b.Log.Error("GUEST IS RUNNING ON TWO NODES", "vmid", a.VMID, "alarm", a.String())
 	}}
 	if len(addresses) > 0 {
 		cfg.Addrs = [2]netip.Addr{addresses[len(addresses)-1], addresses[0]} // management first
@@ -90,7 +90,7 @@ func (b *Heartbeats) begin(ctx context.Context, cfg beacon.Config) bool {
 	if err != nil {
 		why := err.Error()
 		if old := b.why.Swap(&why); old == nil || *old != why {
-			b.Log.Error("no beacons: nobody would see a guest run twice here, and no node is shot by this one", "err", err)
+			b.Log.Error("cannot start heartbeats: this node cannot detect duplicate guest instances or fence other nodes", "err", err)
 		}
 		return false
 	}
@@ -101,7 +101,7 @@ func (b *Heartbeats) begin(ctx context.Context, cfg beacon.Config) bool {
 
 // ReportStray raises the alarm about a QEMU that runs a guest of owner's here; the caller ends it.
 func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time) {
-	b.Log.Error("A GUEST RAN HERE THAT IS ANOTHER NODE'S", "vmid", id, "owner", owner, "started", started)
+	b.Log.Error("A GUEST OWNED BY ANOTHER NODE WAS RUNNING ON THIS NODE", "vmid", id, "owner", owner, "started", started)
 	s := b.sender.Load()
 	if s == nil {
 		return // which is among the problems, and this is in the log
@@ -113,13 +113,13 @@ func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time)
 // Problems say of whom this node hears no beacons: of those the silence is not certain, so this node does not shoot them.
 func (b *Heartbeats) Problems(online func(node string) bool) []doctor.Complaint {
 	if why := b.why.Load(); why != nil {
-		text := "beacons do not run on " + b.Node + ": " + *why + ": it would not see a guest run twice, and shoots no node"
+		text := "heartbeats are not running on " + b.Node + ": " + *why + ": it cannot detect duplicate guest instances or fence other nodes"
 		return []doctor.Complaint{{Code: doctor.BeaconsOff, Text: text}}
 	}
 	var out []doctor.Complaint
 	for _, n := range b.Roster.Nodes() {
 		if _, ok := b.LastSeen(n.Name); n.Name != b.Node && !ok && online(n.Name) {
-			text := fmt.Sprintf("%s hears no beacons of %s, so it would not shoot it: let UDP port %d through between the nodes", b.Node, n.Name, beacon.DefaultPort)
+			text := fmt.Sprintf("%s receives no heartbeats from %s and would not fence it; allow UDP port %d between the nodes", b.Node, n.Name, beacon.DefaultPort)
 			out = append(out, doctor.Complaint{Code: doctor.BeaconsUnheard, Text: text})
 		}
 	}

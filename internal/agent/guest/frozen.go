@@ -29,7 +29,8 @@ func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	}
 	when := onClock(" since ", since) + onClock(" until ", until)
 	return model.Errorf(model.ErrBusy,
-		"%s stays as it is: HA is disarmed (freeze)%s; `sauh ha arm%s` ends that, and with `sauh ha disarm --mode ignore%s` guests can be started, stopped and moved by hand",
+		"cannot change the state of %s: HA is disarmed (freeze)%s; run `sauh ha arm%s` to rearm it, or `sauh "+
+			"ha disarm --mode ignore%s` to start, stop and migrate guests manually",
 		id.SID(), when, of, of)
 }
 

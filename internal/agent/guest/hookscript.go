@@ -80,7 +80,7 @@ func (h *Hooks) Run(ctx context.Context, id model.VMID, conf *pveconf.Guest, pha
 		err = sys.Lines(ctx, func(line string) { logf("%s: %s", phase, line) }, "/bin/sh", "-c", `exec "$0" "$@"`, script, id.String(), phase)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("it did not end within %s and was killed", hookLimit)
+		err = fmt.Errorf("killed after timeout of %s", hookLimit)
 	}
 	if err != nil {
 		return fmt.Errorf("hookscript %s, %s: %w", volume, phase, err)
@@ -100,7 +100,7 @@ func (h *Hooks) take(ctx context.Context, id model.VMID) (done func(), err error
 	case turn <- struct{}{}:
 		return func() { <-turn }, nil
 	case <-ctx.Done():
-		return nil, fmt.Errorf("an earlier hookscript of guest %s still runs: %w", id, ctx.Err())
+		return nil, fmt.Errorf("a previous hookscript of guest %s is still running: %w", id, ctx.Err())
 	}
 }
 
@@ -109,7 +109,7 @@ func (h *Hooks) script(ctx context.Context, volume, phase string) (string, error
 	from, name, _ := strings.Cut(volume, ":")
 	name, ok := strings.CutPrefix(name, "snippets/")
 	if !ok || !filepath.IsLocal(name) {
-		return "", model.Invalidf("hookscript", "%s is not in the snippets of a storage: write storage:snippets/name", volume)
+		return "", model.Invalidf("hookscript", "%s is not a snippet volume; use storage:snippets/name", volume)
 	}
 	set, err := h.Storages.Cached()
 	if err != nil {
@@ -126,7 +126,7 @@ func (h *Hooks) script(ctx context.Context, volume, phase string) (string, error
 		defer cancel()
 	}
 	return storage.WithinOne(ctx, h.Storages.Waits(), from+" hookscript", func() (string, error) { return path, h.Usable(path) }, func(cause error) error {
-		return storage.Away("storage '%s' does not show the script: %v", from, cause)
+		return storage.Away("cannot access the script on storage '%s': %v", from, cause)
 	})
 }
 
@@ -138,7 +138,7 @@ func Executable(path string) error {
 	case err != nil:
 		return err
 	case !info.Mode().IsRegular() || info.Mode()&0o111 == 0:
-		return model.Errorf(model.ErrInvalid, "script '%s' is not executable: chmod +x does that", path)
+		return model.Errorf(model.ErrInvalid, "script '%s' is not executable; run chmod +x on it", path)
 	}
 	f, err := os.Open(path) // the kernel may remember the file; for this it asks the storage
 	if err != nil {
@@ -175,6 +175,6 @@ func (h *Hooks) PostStop(ctx context.Context, id model.VMID) {
 	}
 	logf := func(format string, args ...any) { h.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
 	if err := h.Run(ctx, id, f.Config, postStop, logf); err != nil {
-		h.Log.Warn("the script after a guest's end failed", "vmid", id, "err", err)
+		h.Log.Warn("post-stop hookscript failed", "vmid", id, "err", err)
 	}
 }

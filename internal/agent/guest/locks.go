@@ -34,11 +34,11 @@ func NewLocks(d LocksDeps) *Locks {
 // What holds a guest for a moment, so that others wait for it: nobody has asked for it, or programs ask for the next thing at once.
 const (
 	LockReplication = "replication"
-	LockDeviceSync  = "noting what the machine has"
-	LockUnprotect   = "HA: end protection"
-	LockCleanup     = "clearing up after a migration"
-	LockConfig      = "changing its configuration"
-	LockResize      = "resizing a disk"
+	LockDeviceSync  = "recording the running configuration"
+	LockUnprotect   = "HA: disable protection"
+	LockCleanup     = "migration cleanup"
+	LockConfig      = "configuration update"
+	LockResize      = "disk resize"
 	moment          = 3 * time.Second
 )
 
@@ -56,7 +56,7 @@ func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
 			return unlock, nil
 		}
 		if !slices.Contains([]string{LockReplication, LockDeviceSync, LockUnprotect, LockCleanup, LockConfig, LockResize}, by) || time.Now().After(end) {
-			return nil, model.Errorf(model.ErrBusy, "guest %s is busy (%s): wait until that is done", id, by)
+			return nil, model.Errorf(model.ErrBusy, "guest %s is busy (%s); wait for the operation to finish", id, by)
 		}
 	}
 }

@@ -65,7 +65,7 @@ func (n *Memory) Admit(id model.VMID, needMiB int64) (release func(), err error)
 	defer n.mu.Unlock()
 	configured := n.configuredLocked(snap, id)
 	if !policy.Memory.Allows(total>>20, configured, needMiB) {
-		return nil, model.Errorf(model.ErrUnavailable, "%s: stop or move another guest, or allow more by memory-overcommit (see `sauh ha options --help`)",
+		return nil, model.Errorf(model.ErrUnavailable, "%s; stop or migrate another guest, or raise memory-overcommit (see `sauh ha options --help`)",
 			policy.Memory.Refusal(n.Node, total>>20, configured, needMiB))
 	}
 	n.coming[id] = needMiB
@@ -81,7 +81,7 @@ func (n *Memory) CheckFree(memoryMiB, hugePagesMiB, inUse int64) error {
 	if hugePagesMiB > 0 {
 		free, err := n.FreePages(hugePagesMiB << 20)
 		if need := memoryMiB / hugePagesMiB; err == nil && free < need {
-			err = fmt.Errorf("it has %d free pages of %d MiB and the guest needs %d: reserve more there (/sys/kernel/mm/hugepages)", free, hugePagesMiB, need)
+			err = fmt.Errorf("it has %d free huge pages of %d MiB, but the guest needs %d; reserve more in /sys/kernel/mm/hugepages", free, hugePagesMiB, need)
 		}
 		return err
 	}
@@ -94,7 +94,7 @@ func (n *Memory) CheckFree(memoryMiB, hugePagesMiB, inUse int64) error {
 		need = min(need, inUse>>20)
 	}
 	if available>>20 < need {
-		return fmt.Errorf("it has %d MiB of memory free and the guest uses %d", available>>20, need)
+		return fmt.Errorf("it has %d MiB of free memory, but the guest uses %d MiB", available>>20, need)
 	}
 	return nil
 }
@@ -140,7 +140,7 @@ func (n *Memory) SetupCgroups() {
 		err = all.Weigh(guestsWeight)
 	}
 	if err != nil {
-		n.Log.Warn("guests can take processors and memory from this node's own programs", "err", err)
+		n.Log.Warn("cannot reserve CPU and memory for the node's own services", "err", err)
 	}
 }
 
@@ -157,9 +157,9 @@ func (n *Memory) TuneKSM(r corememory.Reading) {
 		return
 	}
 	if err := n.KSM.Set(next.Pages, next.Rest); err != nil {
-		n.Log.Warn("equal memory of guests is not merged", "err", err)
+		n.Log.Warn("cannot configure KSM", "err", err)
 	} else {
-		n.Log.Info("merging of equal memory", "pages", next.Pages, "rest", next.Rest, "available_mib", r.AvailableMiB)
+		n.Log.Info("KSM settings changed", "pages", next.Pages, "rest", next.Rest, "available_mib", r.AvailableMiB)
 	}
 	n.merged = next // also if it failed: it is tried again when something else is wanted
 }

@@ -93,7 +93,7 @@ func (p *Process) StopForHA(ctx context.Context, a ha.Stop, logf func(string, ..
 		return p.StopNow(ctx)
 	}
 	if p.Paused(ctx) {
-		logf("it is paused and would not hear that it is to shut down: stopping it")
+		logf("the guest is paused and cannot respond to a shutdown request; stopping it")
 		return p.StopNow(ctx)
 	}
 	err := p.Shutdown(ctx, cmp.Or(a.Timeout, ShutdownTimeout))
@@ -103,7 +103,7 @@ func (p *Process) StopForHA(ctx context.Context, a ha.Stop, logf func(string, ..
 	if ctx.Err() != nil {
 		return context.Cause(ctx) // nobody wants it any more, or the agent ends: no reason to cut the guest's power
 	}
-	logf("%v: stopping it", err)
+	logf("%v; stopping the guest", err)
 	return p.StopNow(ctx)
 }
 
@@ -130,7 +130,7 @@ func CheckNotMigrating(files state.Guests, id model.VMID, p *Process) error {
 	}
 	intent, err := mirror.Get[model.Intent](files.Mirror.Snapshot(), model.IntentPrefix+id.String())
 	if err != nil || intent.Revision != 0 || p.Incoming.Load() {
-		return model.Errorf(model.ErrBusy, "guest %s is in a migration: wait until that has ended", id)
+		return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", id)
 	}
 	return nil
 }

@@ -81,7 +81,7 @@ func (s *Protector) RemoveCgroup(ctx context.Context, id model.VMID, protect boo
 		s.Processes.unguard(ctx, id)
 	}
 	if err := sys.Cgroup(s.Paths.CgroupOf(id.String())).Remove(); err != nil {
-		s.Log.Debug("cgroup not removed", "vmid", id, "err", err)
+		s.Log.Debug("cannot remove cgroup", "vmid", id, "err", err)
 	}
 }
 
@@ -104,7 +104,7 @@ func (s *Protector) Protect(ctx context.Context, id model.VMID, conf *pveconf.Gu
 // protectDisks asks the guard, which refuses without a valid lease and for another epoch than the current one.
 func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, at Term) error {
 	if !at.Valid {
-		return model.Errorf(model.ErrNoQuorum, "guest %s is protected and %s holds no valid lease: it may not run here until the node can renew it (see `sauh cluster status`)", id, s.Node)
+		return model.Errorf(model.ErrNoQuorum, "guest %s is HA-managed and cannot run on %s until the node renews its lease (see `sauh cluster status`)", id, s.Node)
 	}
 	g := lease.Group{Name: id.String(), Cgroup: s.Paths.CgroupOf(id.String()), Epoch: at.Epoch, OnDeadline: lease.FreezeGroup}
 	for _, name := range set.NamesOf(state.RequiredDisks(disks, set.All)) {
@@ -120,7 +120,7 @@ func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pve
 		}
 	}
 	if err := s.Guard.Protect(ctx, g); err != nil {
-		return NotReady(fmt.Errorf("put guest %s under the guard: %w", id, err))
+		return NotReady(fmt.Errorf("register guest %s with the guard: %w", id, err))
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func (s *Protector) Acknowledge(ctx context.Context, id model.VMID, protectedRev
 		If:   []store.Cond{{Key: key, Revision: protectedRev}, {Key: conf.Key, Revision: conf.ModRevision}},
 		Then: []store.Op{store.Put(key, state.MustJSON(model.Protected{Node: s.Node}))},
 	})
-	return rev, state.WriteError("protect guest "+id.String(), err)
+	return rev, state.WriteError("enable HA protection for guest "+id.String(), err)
 }
 
 // MarkerName is a node's name in pills: two clusters may share a storage and the names of their nodes. It is
@@ -152,7 +152,7 @@ func (s *Protector) WriteMarkers(ctx context.Context, conf *pveconf.Guest, set s
 		for _, name := range names {
 			for _, p := range pills {
 				if err := s.writePill(set, name, p); err != nil {
-					s.Log.Warn("a fenced node is not told through the storage", "node", p.Node, "storage", name, "err", err)
+					s.Log.Warn("cannot write fence marker for a fenced node", "node", p.Node, "storage", name, "err", err)
 				}
 			}
 		}
@@ -161,7 +161,7 @@ func (s *Protector) WriteMarkers(ctx context.Context, conf *pveconf.Guest, set s
 	case <-done:
 	case <-ctx.Done():
 	case <-time.After(pillDeadline):
-		s.Log.Warn("a storage does not take the pills for fenced nodes", "storages", names)
+		s.Log.Warn("cannot write fence markers to some storages", "storages", names)
 	}
 }
 

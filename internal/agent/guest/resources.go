@@ -76,7 +76,7 @@ func (h *Resources) edit(ctx context.Context, what string, f func([]pveconf.HARe
 
 // Request changes the state that is asked of a resource, if it is from.
 func (h *Resources) Request(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
-	return h.edit(ctx, "ask that "+id.SID()+" be "+string(to), func(all []pveconf.HAResource) ([]pveconf.HAResource, error) {
+	return h.edit(ctx, "request that "+id.SID()+" be "+string(to), func(all []pveconf.HAResource) ([]pveconf.HAResource, error) {
 		if i := FindResource(all, id); i >= 0 && all[i].State == from {
 			all[i].State = to
 		}

@@ -68,13 +68,13 @@ func (ps *Table) AdoptAll(ctx context.Context) {
 	for _, rt := range ps.Runtimes {
 		listed, err := rt.List()
 		if err != nil {
-			ps.Log.Error("running guests cannot be listed", "err", err)
+			ps.Log.Error("cannot list running guests", "err", err)
 			return
 		}
 		ids = append(ids, listed...)
 	}
 	if err := ps.Guard.Refresh(ctx); err != nil {
-		ps.Log.Warn("the guard does not answer", "err", err)
+		ps.Log.Warn("guard is not responding", "err", err)
 	}
 	var wg sync.WaitGroup
 	for _, id := range ids {
@@ -105,10 +105,10 @@ func (ps *Table) Adopt(ctx context.Context, id model.VMID) bool {
 	known := ps.SetUnknown(id, why)
 	switch {
 	case err == nil:
-		ps.Log.Info("guest adopted", "vmid", id, "pid", p.Info().PID)
+		ps.Log.Info("reattached to running guest", "vmid", id, "pid", p.Info().PID)
 		ps.Add(id, p)
 	case !known:
-		ps.Log.Warn("guest not adopted", "vmid", id, "err", err)
+		ps.Log.Warn("cannot reattach to guest", "vmid", id, "err", err)
 	}
 	return err == nil || gone
 }
@@ -142,7 +142,7 @@ func (ps *Table) Unknown(id model.VMID) error {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if err := ps.lost[id]; err != nil {
-		return model.Errorf(model.ErrUnavailable, "it is not known whether guest %s runs here, and the agent goes on trying to find out: %v", id, err)
+		return model.Errorf(model.ErrUnavailable, "cannot determine yet whether guest %s is running on this node; the agent keeps retrying: %v", id, err)
 	}
 	return nil
 }
@@ -181,10 +181,10 @@ func (ps *Table) ended(id model.VMID, p *Process) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	ps.Log.Info("guest ended", "vmid", id, "pid", p.Info().PID)
+	ps.Log.Info("guest process exited", "vmid", id, "pid", p.Info().PID)
 	ps.unguard(ctx, id)
 	if err := p.Cleanup(ctx); err != nil {
-		ps.Log.Warn("files of an ended guest not removed", "vmid", id, "err", err)
+		ps.Log.Warn("cannot remove runtime files of stopped guest", "vmid", id, "err", err)
 	}
 	ps.mu.Lock()
 	if ps.all[id] == p {
@@ -219,7 +219,7 @@ func (ps *Table) CheckAbsent(id model.VMID) error {
 	}
 	_, guarded := ps.Guard.Guarded()[id.String()]
 	if ps.Get(id) != nil || populated || guarded {
-		return model.Errorf(model.ErrBusy, "something of guest %s is still on this node", id)
+		return model.Errorf(model.ErrBusy, "guest %s still has processes on this node", id)
 	}
 	return nil
 }
@@ -229,11 +229,11 @@ func (ps *Table) CheckAbsent(id model.VMID) error {
 func (ps *Table) unguard(ctx context.Context, id model.VMID) {
 	populated, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).Populated()
 	if populated || err != nil && !errors.Is(err, fs.ErrNotExist) {
-		ps.Log.Warn("a group stays under the guard: something runs in it", "vmid", id, "err", err)
+		ps.Log.Warn("cgroup remains under the guard because it still has processes", "vmid", id, "err", err)
 		return
 	}
 	if err := ps.Guard.Unprotect(ctx, id.String()); err != nil {
-		ps.Log.Debug("guard keeps a group", "vmid", id, "err", err)
+		ps.Log.Debug("guard did not release cgroup", "vmid", id, "err", err)
 	}
 }
 
@@ -262,7 +262,7 @@ func (ps *Table) Release() {
 			p.look.Close()
 		}
 		if err := p.Close(); err != nil {
-			ps.Log.Debug("connection to a guest not closed in order", "pid", p.Info().PID, "err", err)
+			ps.Log.Debug("connection to guest did not close cleanly", "pid", p.Info().PID, "err", err)
 		}
 	}
 }

@@ -37,10 +37,10 @@ func (c *Volumes) Free(ctx context.Context, id model.VMID, volumes []string, log
 	var errs []error
 	for _, volume := range volumes {
 		if err := c.freeVolume(ctx, id, volume); err != nil {
-			errs = append(errs, fmt.Errorf("volume %s is not deleted: %w", volume, err))
+			errs = append(errs, fmt.Errorf("cannot delete volume %s: %w", volume, err))
 			continue
 		}
-		logf("volume %s is deleted", volume)
+		logf("deleted volume %s", volume)
 	}
 	return errors.Join(errs...)
 }
@@ -57,20 +57,20 @@ func (c *Volumes) freeVolume(ctx context.Context, id model.VMID, volume string) 
 	}
 	user := pending.UsedBy(conf, volume)
 	if p := c.Processes.Get(id); user == "" && p != nil && slices.ContainsFunc(p.Info().Disks, func(d Disk) bool { return d.Volume == volume }) {
-		user = "the machine that runs"
+		user = "the running instance"
 	}
 	if user != "" {
-		return model.Errorf(model.ErrBusy, "%s of the guest needs it", user)
+		return model.Errorf(model.ErrBusy, "it is in use by %s of the guest", user)
 	}
 	if state.OwnsVolume(id, volume) { // another's is only forgotten
 		if user := c.UserOf(volume, id); user != "" {
-			return model.Errorf(model.ErrBusy, "it is also %s", user)
+			return model.Errorf(model.ErrBusy, "it is also in use as %s", user)
 		}
 		if err := c.Delete(ctx, volume); err != nil && !errors.Is(err, storage.ErrNotFound) {
 			return err
 		}
 	}
-	return state.EditFile(ctx, c.Store, "forget volume "+volume, key, func(old []byte) ([]byte, error) {
+	return state.EditFile(ctx, c.Store, "remove the reference to volume "+volume, key, func(old []byte) ([]byte, error) {
 		conf, err := pveconf.ParseGuest(old)
 		if err != nil {
 			return nil, err
@@ -99,7 +99,7 @@ func (c *Volumes) UserOf(volume string, id model.VMID) string {
 	for other, p := range c.Processes.List() {
 		for _, d := range p.Info().Disks {
 			if other != id && d.Volume == volume {
-				return fmt.Sprintf("%s of guest %s, which runs with it on %s", d.Key, other, c.Node)
+				return fmt.Sprintf("%s of guest %s, which is running on %s", d.Key, other, c.Node)
 			}
 		}
 	}

@@ -91,7 +91,7 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 		return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s: %s", id.SID(), kind, node, refusal)
 	}
 	out.With, out.Waits = with, p.Frozen(id)
-	what := fmt.Sprintf("ask that %s %s to %s", id.SID(), kind, node)
+	what := fmt.Sprintf("request that %s %s to %s", id.SID(), kind, node)
 	return out, state.EditRecord(ctx, h.Store, what, model.HACommandPrefix+id.SID(), func([]byte) ([]byte, error) { return state.MustJSON(c), nil })
 }
 
@@ -102,7 +102,7 @@ func (h *Services) StopService(ctx context.Context, sid string, timeout time.Dur
 		return err
 	}
 	if h.Picture().Disarmed(id) {
-		return model.Errorf(model.ErrBusy, "%s cannot be stopped by HA: HA is disarmed, and it would go down when that ends", id.SID())
+		return model.Errorf(model.ErrBusy, "HA cannot stop %s while it is disarmed; the guest would stop only when HA is rearmed", id.SID())
 	}
 	edit := resourcesEdit("stop "+id.SID(), "", func(f *pveconf.SectionFile) error {
 		i := state.FindSection(*f, "vm", id.String())
@@ -124,7 +124,7 @@ func (h *Nodes) request(ctx context.Context, what, node string, change func(*ha.
 		var r ha.NodeRequest
 		if len(old) > 0 {
 			if err := json.Unmarshal(old, &r); err != nil {
-				return nil, fmt.Errorf("%s: its record: %w", what, err)
+				return nil, fmt.Errorf("%s: read the record: %w", what, err)
 			}
 		}
 		change(&r)
@@ -137,9 +137,9 @@ func (h *Nodes) request(ctx context.Context, what, node string, change func(*ha.
 
 // Maintenance implements api.HANodes.
 func (h *Nodes) Maintenance(ctx context.Context, node string, on bool) error {
-	what := "end the maintenance of " + node
+	what := "disable maintenance mode on " + node
 	if on {
-		what = "put " + node + " into maintenance"
+		what = "put " + node + " into maintenance mode"
 	}
 	return h.request(ctx, what, node, func(r *ha.NodeRequest) { r.Maintenance = on })
 }
@@ -148,7 +148,7 @@ func (h *Nodes) Maintenance(ctx context.Context, node string, on bool) error {
 func (h *Nodes) Disarm(ctx context.Context, d api.HADisarm) error {
 	mode, until := ha.Disarm(d.Mode), int64(0)
 	if mode != ha.DisarmFreeze && mode != ha.DisarmIgnore {
-		return model.Invalidf("mode", "%q is not allowed: use freeze or ignore", d.Mode)
+		return model.Invalidf("mode", "%q is not a valid mode; use freeze or ignore", d.Mode)
 	}
 	now := time.Now()
 	if d.For > 0 {
@@ -184,7 +184,7 @@ func IsLabel(s string) bool {
 func (h *Nodes) Label(ctx context.Context, node string, rack, site *string) error {
 	for param, label := range map[string]*string{"rack": rack, "site": site} {
 		if label != nil && !IsLabel(*label) {
-			return model.Invalidf(param, "%q is no name of a %s: use letters, digits, '-', '_' and '.', at most %d", *label, param, maxLabel)
+			return model.Invalidf(param, "%q is not a valid %s name; use letters, digits, '-', '_' and '.' (at most %d characters)", *label, param, maxLabel)
 		}
 	}
 	if _, err := h.Roster.Node(node); err != nil {
@@ -192,13 +192,13 @@ func (h *Nodes) Label(ctx context.Context, node string, rack, site *string) erro
 	}
 	if rack != nil {
 		if err := h.RackChanged(ctx, node, *rack); err != nil {
-			return fmt.Errorf("the label stays as it was, because Ceph could not be told of the rack: %w", err)
+			return fmt.Errorf("the label was not changed because the rack could not be set in Ceph: %w", err)
 		}
 	}
 	return state.EditRecord(ctx, h.Store, "label "+node, model.NodePrefix+node, func(old []byte) ([]byte, error) {
 		var n model.Node
 		if err := json.Unmarshal(old, &n); err != nil {
-			return nil, fmt.Errorf("label %s: its record: %w", node, err)
+			return nil, fmt.Errorf("label %s: read the node record: %w", node, err)
 		}
 		if rack != nil {
 			n.Rack = *rack

@@ -89,13 +89,13 @@ func (h *FenceDevices) SetFenceFile(ctx context.Context, text, digest string) er
 	if err := h.ValidateFile([]byte{}, []byte(text)); err != nil {
 		return err
 	}
-	return state.EditFile(ctx, h.Store, "change ha/fence.cfg", state.FenceCfgKey, func(old []byte) ([]byte, error) {
+	return state.EditFile(ctx, h.Store, "update ha/fence.cfg", state.FenceCfgKey, func(old []byte) ([]byte, error) {
 		return []byte(text), pveconf.CheckDigest(old, digest)
 	})
 }
 
 func noMethod(id string) error {
-	return model.Errorf(model.ErrNotFound, "no such fencing method '%s': `sauh ha fence list` shows them", id)
+	return model.Errorf(model.ErrNotFound, "no such fencing method '%s'; run `sauh ha fence list` to list methods", id)
 }
 
 func (h *FenceDevices) fenceEdit(what, digest string, change func(*pveconf.SectionFile) error) state.SectionEdit {
@@ -115,12 +115,12 @@ func (h *FenceDevices) SetFenceMethod(ctx context.Context, id api.Section, e api
 	case err != nil:
 		return err
 	case file == nil:
-		return model.Invalidf("secret", "it is an empty line")
+		return model.Invalidf("secret", "must not be empty")
 	}
 	set := map[string]string{"password-file": strings.TrimPrefix(FenceSecretKey, model.ConfigPrefix) + id.ID}
 	for key, value := range e.Set {
 		if key == "password-file" && value != set[key] {
-			return model.Invalidf(key, "a password that is given with the method goes to %s: leave the key out", set[key])
+			return model.Invalidf(key, "a password supplied with the method is stored in %s; omit this key", set[key])
 		}
 		set[key] = value
 	}
@@ -129,7 +129,7 @@ func (h *FenceDevices) SetFenceMethod(ctx context.Context, id api.Section, e api
 }
 
 func (h *FenceDevices) methodEdit(id api.Section, e api.Edit) state.SectionEdit {
-	return h.fenceEdit("change fencing method "+id.ID, e.Digest, func(f *pveconf.SectionFile) error {
+	return h.fenceEdit("update fencing method "+id.ID, e.Digest, func(f *pveconf.SectionFile) error {
 		i := state.FindSection(*f, "", id.ID)
 		switch {
 		case i < 0 && id.Type == "":
@@ -138,7 +138,7 @@ func (h *FenceDevices) methodEdit(id api.Section, e api.Edit) state.SectionEdit 
 			f.Sections = append(f.Sections, pveconf.Section{Type: id.Type, ID: id.ID})
 			i = len(f.Sections) - 1
 		case id.Type != "" && id.Type != f.Sections[i].Type:
-			return model.Invalidf("type", "%s is of the type %s: remove it first, or give the new one another name", id.ID, f.Sections[i].Type)
+			return model.Invalidf("type", "%s already exists with type %s; remove it first, or choose another name", id.ID, f.Sections[i].Type)
 		}
 		return state.ApplyEdit(&f.Sections[i], e, h.usableMethod)
 	})
@@ -151,7 +151,7 @@ func (h *FenceDevices) passwordThere(ctx context.Context, path string) error {
 	}
 	kv, err := state.Read(ctx, h.Store, model.ConfigPrefix+path)
 	if err == nil && kv.ModRevision == 0 {
-		return model.Invalidf("password-file", "the file %s does not exist: give the password itself with --password-stdin instead", path)
+		return model.Invalidf("password-file", "file %s does not exist; supply the password with --password-stdin instead", path)
 	}
 	return err
 }
@@ -210,7 +210,7 @@ func (h *FenceDevices) RemoveFenceMethod(ctx context.Context, id string) error {
 		return err // a file elsewhere was not put there for this alone
 	}
 	if err := h.SetFenceSecret(ctx, name, ""); err != nil {
-		return fmt.Errorf("%s is removed, and its password is still in %s: %w", id, password, err)
+		return fmt.Errorf("%s was removed, but its password file %s could not be deleted: %w", id, password, err)
 	}
 	return nil
 }
@@ -224,18 +224,18 @@ func (h *FenceDevices) SetFenceSecret(ctx context.Context, name, secret string) 
 	if err != nil {
 		return err
 	}
-	return state.EditRecord(ctx, h.Store, "change the password priv/fence/"+name, FenceSecretKey+name, func([]byte) ([]byte, error) { return file, nil })
+	return state.EditRecord(ctx, h.Store, "update password file priv/fence/"+name, FenceSecretKey+name, func([]byte) ([]byte, error) { return file, nil })
 }
 
 // SecretFile is the content of the file for a password, nil for none.
 func SecretFile(name, secret string) ([]byte, error) {
 	if !IsLabel(name) || name == "" || strings.Trim(name, ".") == "" {
-		return nil, model.Invalidf("name", "%q is no name of a password file: use letters, digits, '-', '_' and '.'", name)
+		return nil, model.Invalidf("name", "%q is not a valid password file name; use letters, digits, '-', '_' and '.'", name)
 	}
 	secret = strings.TrimRight(secret, "\r\n")
 	switch {
 	case len(secret) > maxSecret || strings.ContainsAny(secret, "\r\n"):
-		return nil, model.Invalidf("secret", "a password is one line of at most %d characters", maxSecret)
+		return nil, model.Invalidf("secret", "the password must be a single line of at most %d characters", maxSecret)
 	case secret == "":
 		return nil, nil
 	}
@@ -310,7 +310,7 @@ const CephMethod = "blocklist"
 // AddCephStorage has the cluster's own Ceph refuse what a lost node still writes to a storage there, and returns the method's name. A method by that Ceph that is there already
 // stays as it is, with the storage added.
 func (h *FenceDevices) AddCephStorage(ctx context.Context, storage string) (name string, err error) {
-	err = state.EditSections(ctx, h.Store, h.fenceEdit("have Ceph refuse a lost node on storage "+storage, "", func(f *pveconf.SectionFile) error {
+	err = state.EditSections(ctx, h.Store, h.fenceEdit("configure Ceph blocklist fencing for storage "+storage, "", func(f *pveconf.SectionFile) error {
 		for i, s := range f.Sections {
 			m, err := pveconf.FenceFromSection(s)
 			if err != nil {

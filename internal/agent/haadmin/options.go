@@ -54,7 +54,7 @@ func judgeOption(key, value string) error {
 	for part := range strings.SplitSeq(value, ",") {
 		name, _, _ := strings.Cut(part, "=")
 		if key == "bwlimit" && name != "migration" && name != "default" {
-			return model.Invalidf(key, "%s has no effect in this version: only migration and default have", name)
+			return model.Invalidf(key, "%s has no effect in this version; only migration and default are supported", name)
 		}
 	}
 	return nil
@@ -64,10 +64,10 @@ func judgeOption(key, value string) error {
 func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 	for _, key := range append(state.SortedKeys(e.Set), e.Delete...) {
 		if !slices.Contains(api.OptionKeys(), key) {
-			return model.Invalidf(key, "has no effect in this version: only %s have", strings.Join(api.OptionKeys(), ", "))
+			return model.Invalidf(key, "has no effect in this version; supported options: %s", strings.Join(api.OptionKeys(), ", "))
 		}
 	}
-	return state.EditFile(ctx, h.Store, "change datacenter.cfg", state.DatacenterKey, func(old []byte) ([]byte, error) {
+	return state.EditFile(ctx, h.Store, "update datacenter.cfg", state.DatacenterKey, func(old []byte) ([]byte, error) {
 		if err := pveconf.CheckDigest(old, e.Digest); err != nil {
 			return nil, err
 		}
@@ -80,7 +80,7 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 		}
 		for _, key := range state.SortedKeys(e.Set) {
 			if strings.ContainsAny(e.Set[key], "\r\n") || strings.TrimSpace(e.Set[key]) == "" {
-				return nil, model.Invalidf(key, "must be one line that is not empty: delete it to have the default")
+				return nil, model.Invalidf(key, "must be a single non-empty line; delete the option to use the default")
 			}
 			// Alone it has no line that the person could mean.
 			if err := judgeOption(key, e.Set[key]); err != nil {
@@ -122,6 +122,6 @@ func mayFail(nodes []model.Node, wanted int) error {
 	if wanted <= most {
 		return nil
 	}
-	return model.Invalidf(tolerateKey, "with %d nodes there is no majority left after more than %d failures: use at most %d, or let more nodes join first",
+	return model.Invalidf(tolerateKey, "a cluster of %d nodes loses quorum after more than %d failures; use at most %d, or add nodes first",
 		len(nodes), most, most)
 }

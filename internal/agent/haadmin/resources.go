@@ -96,7 +96,7 @@ func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
 	what := "add " + r.SID
 	edit := resourcesEdit(what, "", func(file *pveconf.SectionFile) error {
 		if state.FindSection(*file, "vm", id.String()) >= 0 {
-			return model.Errorf(model.ErrExists, "resource ID 'vm:%s' already defined: change it with `sauh ha set`", id)
+			return model.Errorf(model.ErrExists, "resource ID 'vm:%s' already defined; use `sauh ha set` to change it", id)
 		}
 		s := pveconf.Section{Type: "vm", ID: id.String()}
 		err := state.ApplyEdit(&s, e, pveconf.HAResourceFromSection)
@@ -130,7 +130,8 @@ func (h *ResourceService) mayProtect(id model.VMID) (state.Guest, error) {
 		return f, err
 	}
 	if why := set.LocalReason(state.RequiredDisks(state.DisksWithPending(f.Config), set.All)); why != "" && !h.replicated(f, set) {
-		return f, model.Invalidf("sid", "vm:%s cannot be protected: %s, and no other node could start it: replicate it first, by `sauh replication add`, or move the disk", id, why)
+		return f, model.Invalidf("sid", "vm:%s cannot be HA-managed: %s, so no other node could start it; replicate it with `sauh "+
+			"replication add`, or move the disk first", id, why)
 	}
 	return f, nil
 }
@@ -154,13 +155,13 @@ func checkResources(old, next []byte) error {
 		for _, a := range r.After {
 			after[r.VMID] = append(after[r.VMID], a.VMID)
 			if guest.FindResource(all, a.VMID) < 0 {
-				return model.Invalidf("after", "%s waits for %s, which is no HA resource: add that with `sauh ha add` first", r.SID(), a.VMID.SID())
+				return model.Invalidf("after", "%s depends on %s, which is not an HA resource; add it with `sauh ha add` first", r.SID(), a.VMID.SID())
 			}
 		}
 	}
 	for _, r := range all {
 		if circle := circleFrom(after, r.VMID); circle != nil {
-			return model.Invalidf("after", "they would wait for each other: %s", sids(circle, " after "))
+			return model.Invalidf("after", "circular dependency: %s", sids(circle, " after "))
 		}
 	}
 	return nil
@@ -204,7 +205,7 @@ func (h *ResourceService) HASet(ctx context.Context, sid string, e api.Edit) err
 	if e.Set["state"] == "enabled" {
 		e.Set["state"] = "started"
 	}
-	return h.editResources(ctx, "change "+sid, e.Digest, func(file *pveconf.SectionFile) error {
+	return h.editResources(ctx, "update "+sid, e.Digest, func(file *pveconf.SectionFile) error {
 		i := state.FindSection(*file, "vm", id.String())
 		if i < 0 {
 			return guest.NoResource(id)
@@ -270,7 +271,7 @@ func (h *ResourceService) Forget(ctx context.Context, key string) {
 	}
 	_, err = h.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(key)}})
 	if err != nil {
-		h.Log.Info("an HA record is left behind", "key", key, "err", err)
+		h.Log.Info("cannot delete stale HA record", "key", key, "err", err)
 	}
 }
 

@@ -77,7 +77,7 @@ func noRule(id string) error { return model.Errorf(model.ErrNotFound, "no such h
 func (h *Rules) AddRule(ctx context.Context, rule api.Section) error {
 	return h.editRules(ctx, "add rule "+rule.ID, "", func(f *pveconf.SectionFile) error {
 		if state.FindSection(*f, "", rule.ID) >= 0 {
-			return model.Errorf(model.ErrExists, "HA rule '%s' already defined: change it with `sauh ha rules set`", rule.ID)
+			return model.Errorf(model.ErrExists, "HA rule '%s' already defined; use `sauh ha rules set` to change it", rule.ID)
 		}
 		s, err := h.ruleSection(pveconf.Section{Type: rule.Type, ID: rule.ID}, api.Edit{Set: rule.Values})
 		f.Sections = append(f.Sections, s)
@@ -87,7 +87,7 @@ func (h *Rules) AddRule(ctx context.Context, rule api.Section) error {
 
 // SetRule implements api.HARules.
 func (h *Rules) SetRule(ctx context.Context, id string, e api.Edit) error {
-	return h.editRules(ctx, "change rule "+id, e.Digest, func(f *pveconf.SectionFile) (err error) {
+	return h.editRules(ctx, "update rule "+id, e.Digest, func(f *pveconf.SectionFile) (err error) {
 		i := state.FindSection(*f, "", id)
 		if i < 0 {
 			return noRule(id)
@@ -189,9 +189,9 @@ func (h *Rules) checkRules(old, next []byte) error {
 			continue
 		}
 		if len(c.Rules) == 1 {
-			return model.Invalidf("rule", "rule %s cannot be: %s", c.Rules[0], strings.Replace(c.Reason, "rule "+c.Rules[0]+" ", "it ", 1))
+			return model.Invalidf("rule", "rule %s is invalid: %s", c.Rules[0], strings.Replace(c.Reason, "rule "+c.Rules[0]+" ", "it ", 1))
 		}
-		return model.Invalidf("rule", "the rules %s contradict one another: %s; change or remove one of them", strings.Join(c.Rules, " and "), c.Reason)
+		return model.Invalidf("rule", "rules %s conflict: %s; change or remove one of them", strings.Join(c.Rules, " and "), c.Reason)
 	}
 	return nil
 }
@@ -232,7 +232,7 @@ func (h *Rules) PurgeRules(ctx context.Context, sid string) error {
 	if _, there := h.Mirror.Snapshot().Get(state.HARulesKey); !there {
 		return nil
 	}
-	return h.editRules(ctx, "take "+sid+" out of the rules", "", func(f *pveconf.SectionFile) error {
+	return h.editRules(ctx, "remove "+sid+" from the rules", "", func(f *pveconf.SectionFile) error {
 		var left []pveconf.Section
 		for _, s := range f.Sections {
 			r, err := pveconf.HARuleFromSection(s)

@@ -73,7 +73,7 @@ func problems(s mirror.Snapshot) []doctor.Complaint {
 	var out []doctor.Complaint
 	note := func(err error) {
 		if err != nil {
-			text := strings.TrimPrefix(err.Error(), model.ConfigPrefix) + ": what it said before stays in force; mend it"
+			text := strings.TrimPrefix(err.Error(), model.ConfigPrefix) + ": the previous version remains in effect; fix the file"
 			out = append(out, doctor.Complaint{Code: doctor.ConfigUnreadable, Text: text})
 		}
 	}
@@ -123,7 +123,7 @@ func (h *Status) nodeStatus(p ha.Picture, view ha.View, n model.Node) api.HANode
 		}
 	}
 	if np.Quarantined {
-		s.Quarantine = "it was silent too often of late: no guest is placed there while another node is possible"
+		s.Quarantine = "the node was repeatedly unresponsive recently; guests are placed on it only if no other node is eligible"
 	}
 	s.Fencing, _ = h.Methods(n.Name) // what cannot be read is among the problems
 	return s
@@ -135,7 +135,7 @@ func lost(h ha.NodeHealth) string {
 		parts = append(parts, "storage "+name)
 	}
 	if h.NetworkDown != "" {
-		parts = append(parts, "the guests' network "+h.NetworkDown)
+		parts = append(parts, "guest network "+h.NetworkDown)
 	}
 	return strings.Join(parts, ", ")
 }
@@ -152,7 +152,7 @@ func (h *Status) serviceStatus(s mirror.Snapshot, owners map[model.VMID]string, 
 		r.Node = owners[id]
 	}
 	if r.Status == "" && r.Node == "" {
-		r.Reason = "there is no such guest"
+		r.Reason = "the guest does not exist"
 	}
 	return r
 }
@@ -216,7 +216,7 @@ func placement(pl place.Placement) api.HAPlacement {
 // HAWhatIf implements api.HA.
 func (h *Status) HAWhatIf(_ context.Context, nodes []string) (api.HAPlan, error) {
 	if len(nodes) == 0 {
-		return api.HAPlan{}, model.Invalidf("nodes", "name the nodes that would be lost, such as n2,n3")
+		return api.HAPlan{}, model.Invalidf("nodes", "specify the nodes that are assumed to fail, such as n2,n3")
 	}
 	for _, n := range nodes {
 		if _, err := h.Roster.Node(n); err != nil {
@@ -248,18 +248,18 @@ func whyDown(v ha.View, g ha.Guest) string {
 	st := v.Statuses[g.VMID]
 	switch {
 	case !isHA || state == pveconf.HAIgnored:
-		return "it is no HA resource: it waits for " + g.Node
+		return "it is not an HA resource and stays on " + g.Node
 	case g.Local != "":
 		if g.Replicas != nil && g.Replicas.Why != "" {
-			return "only " + g.Node + " has " + g.Local + "; " + g.Replicas.Why
+			return "it can run only on " + g.Node + " because " + g.Local + "; " + g.Replicas.Why
 		}
-		return "only " + g.Node + " has " + g.Local
+		return "it can run only on " + g.Node + " because " + g.Local
 	case st.State == ha.StatusError:
-		return "it is in error: " + st.Reason
+		return "it is in error state: " + st.Reason
 	case state != pveconf.HAStarted:
-		return "it is not to run (" + string(state) + ")"
+		return "its requested state is not started (" + string(state) + ")"
 	}
-	return "HA is disarmed for it"
+	return "HA is disarmed for this resource"
 }
 
 // HAExplain implements api.HA.

@@ -156,15 +156,15 @@ func LogAction(log *slog.Logger) func(ha.Action, error) {
 		}
 		switch {
 		case err == nil && quiet:
-			log.Debug("ha: done", "why", a.Why())
+			log.Debug("ha: action completed", "why", a.Why())
 		case err == nil:
-			log.Info("ha: done", "why", a.Why())
+			log.Info("ha: action completed", "why", a.Why())
 		case FailKind(err) == ha.FailConflict:
-			log.Debug("ha: overtaken", "why", a.Why(), "err", err)
+			log.Debug("ha: action superseded", "why", a.Why(), "err", err)
 		case isQuestion(a):
-			log.Debug("ha: no answer", "why", a.Why(), "err", err) // fencing.take says it, and not each time
+			log.Debug("ha: no response", "why", a.Why(), "err", err) // fencing.take says it, and not each time
 		default:
-			log.Warn("ha: not done", "why", a.Why(), "err", err)
+			log.Warn("ha: action failed", "why", a.Why(), "err", err)
 		}
 	}
 }

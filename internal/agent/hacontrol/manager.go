@@ -131,7 +131,7 @@ func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.NoteHistory:
 		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.HAHistoryPrefix+a.Node, state.MustJSON(a.History)))
 	}
-	return 0, fmt.Errorf("the manager cannot do %T", a)
+	return 0, fmt.Errorf("unsupported HA manager action %T", a)
 }
 
 // setStatus writes a status, and deletes the command that it acts on.

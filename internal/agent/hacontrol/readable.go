@@ -45,7 +45,7 @@ func (m *Manager) noteReadable(ctx context.Context) {
 			Then: []store.Op{store.Put(state.ReadableKey(key), file.Value)}, // empty where there is no file
 		})
 		if err != nil && !errors.Is(err, store.ErrConflict) {
-			m.Log.Info("what a file says is not kept yet", "file", key, "err", err)
+			m.Log.Info("cannot save the last valid version of a configuration file yet", "file", key, "err", err)
 		}
 	}
 }

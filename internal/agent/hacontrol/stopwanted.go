@@ -11,7 +11,8 @@ import (
 )
 
 // errStopNotWanted ends a stop that the requested state does not ask for any more.
-var errStopNotWanted = model.Errorf(model.ErrConflict, "the requested state was changed, so the guest is not stopped by force: unless it obeys its power button it runs on")
+var errStopNotWanted = model.Errorf(model.ErrConflict, "the requested state changed, so the guest will not be stopped by force; it keeps running unless it "+
+	"responds to the shutdown request")
 
 // whileStopWanted is ctx until the requested state of the guest is changed to one that does not ask for a stop. release ends it, and
 // must be called.

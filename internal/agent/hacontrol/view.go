@@ -148,7 +148,7 @@ func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, g *ha.G
 		case w.Lost <= w.Bound:
 			r.Copies = append(r.Copies, *w.Replicas())
 		default:
-			r.Why = fmt.Sprintf("the copies on %s lack the last %v, and %v may be lost", w.Job.Target, w.Lost.Round(time.Second), w.Bound.Round(time.Second))
+			r.Why = fmt.Sprintf("the replicas on %s are %v behind, and the allowed data loss is %v", w.Job.Target, w.Lost.Round(time.Second), w.Bound.Round(time.Second))
 		}
 		g.Replicas = &r
 	}

@@ -189,7 +189,7 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.SetStatus:
 		return setStatus(ctx, w.Store, a)
 	case ha.Acknowledge:
-		return w.underLock(a.VMID, "HA: protect", func() (int64, error) { return w.doAcknowledge(ctx, a) })
+		return w.underLock(a.VMID, "HA: enable protection", func() (int64, error) { return w.doAcknowledge(ctx, a) })
 	case ha.Unacknowledge:
 		return w.underLock(a.VMID, guest.LockUnprotect, func() (int64, error) { return w.doUnacknowledge(ctx, a) })
 	case ha.Start:
@@ -197,15 +197,15 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.Stop:
 		return w.underLock(a.VMID, "HA: stop", func() (int64, error) { return 0, w.doStop(ctx, a) })
 	case ha.Discard:
-		return w.underLock(a.VMID, "HA: kill a leftover", func() (int64, error) { return 0, w.doDiscard(ctx, a) })
+		return w.underLock(a.VMID, "HA: kill stale process", func() (int64, error) { return 0, w.doDiscard(ctx, a) })
 	case ha.Reset:
 		return w.underLock(a.VMID, "HA: reset", func() (int64, error) { return 0, w.doReset(ctx, a) })
 	case ha.Handover:
-		return w.underLock(a.VMID, "HA: hand over to "+a.To, func() (int64, error) { return w.doHandover(ctx, a) })
+		return w.underLock(a.VMID, "HA: handover to "+a.To, func() (int64, error) { return w.doHandover(ctx, a) })
 	case ha.Migrate:
 		return 0, w.doMigrate(ctx, a) // the migration takes the lock itself
 	}
-	return 0, fmt.Errorf("the worker cannot do %T", a)
+	return 0, fmt.Errorf("unsupported HA worker action %T", a)
 }
 
 func (w *Worker) underLock(id model.VMID, what string, f func() (int64, error)) (int64, error) {
@@ -244,7 +244,7 @@ func (w *Worker) doUnacknowledge(ctx context.Context, a ha.Unacknowledge) (int64
 		return 0, err
 	}
 	if err := w.Guard.Unprotect(ctx, a.VMID.String()); err != nil {
-		return rev, fmt.Errorf("take guest %s from the guard: %w", a.VMID, err)
+		return rev, fmt.Errorf("remove guest %s from the guard: %w", a.VMID, err)
 	}
 	return rev, nil
 }
@@ -396,7 +396,7 @@ func (w *Worker) judgeStray(ctx context.Context, id model.VMID, p *guest.Process
 	s, err := p.Status(ctx)
 	switch {
 	case err != nil:
-		w.Log.Warn("a guest's QEMU is killed that does not say whether it ran, and is not frozen", "vmid", id, "owner", f.Node, "err", err)
+		w.Log.Warn("killing a QEMU process that is not frozen and does not report whether it has run", "vmid", id, "owner", f.Node, "err", err)
 	case s == guest.StatusRunning:
 		w.ReportStray(id, f.Node, p.Info().Started)
 	}

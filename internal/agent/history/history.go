@@ -74,7 +74,7 @@ func (b *Book) Copy(now time.Time, name string) ([]byte, error) {
 func (b *Book) Take(now time.Time, name string, data []byte) error {
 	h := &history{fresh: true, saved: now}
 	if err := h.series.UnmarshalBinary(data); err != nil {
-		return fmt.Errorf("history of %s: %w", name, err)
+		return fmt.Errorf("metrics history of %s: %w", name, err)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -94,7 +94,7 @@ func (b *Book) of(now time.Time, name string) *history {
 		err = h.series.UnmarshalBinary(data)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		b.log.Warn("a history begins anew", "of", name, "err", err)
+		b.log.Warn("resetting metrics history", "of", name, "err", err)
 	}
 	b.all[name] = h
 	return h
@@ -141,7 +141,7 @@ func (b *Book) write(now time.Time, name string, h *history) {
 		err = sys.WriteFile(b.file(name), data)
 	}
 	if h.fresh, h.saved = err != nil, now; err != nil {
-		b.log.Warn("a history is in memory alone, and tried again in half an hour", "of", name, "err", err)
+		b.log.Warn("cannot save metrics history, keeping it in memory and retrying in 30 minutes", "of", name, "err", err)
 	}
 }
 
@@ -151,7 +151,7 @@ func (b *Book) Forget(name string) {
 	defer b.mu.Unlock()
 	delete(b.all, name)
 	if err := os.Remove(b.file(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		b.log.Warn("a history is not removed", "of", name, "err", err)
+		b.log.Warn("cannot remove metrics history", "of", name, "err", err)
 	}
 }
 
@@ -172,6 +172,6 @@ func (b *Book) Tidy(now time.Time, wanted func(name string) bool) {
 		return os.Remove(path)
 	})
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		b.log.Warn("old histories are not removed", "err", err)
+		b.log.Warn("cannot remove old metrics histories", "err", err)
 	}
 }

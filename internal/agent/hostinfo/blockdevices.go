@@ -15,7 +15,7 @@ import (
 func (Settings) BlockDevices(ctx context.Context) ([]api.BlockDevice, error) {
 	out, err := sys.Output(ctx, "lsblk", "--json", "--bytes", "--output", "PATH,TYPE,SIZE,MODEL,VENDOR,SERIAL,WWN,ROTA,FSTYPE,MOUNTPOINTS,PTTYPE")
 	if err != nil {
-		return nil, fmt.Errorf("list the node's disks: %w", err)
+		return nil, fmt.Errorf("list node disks: %w", err)
 	}
 	return parseBlockDevices(out)
 }
@@ -33,7 +33,7 @@ type blockDevice struct {
 func parseBlockDevices(text []byte) ([]api.BlockDevice, error) {
 	var all struct{ BlockDevices []blockDevice }
 	if err := json.Unmarshal(text, &all); err != nil {
-		return nil, fmt.Errorf("list the node's disks: %w", err)
+		return nil, fmt.Errorf("list node disks: %w", err)
 	}
 	out := []api.BlockDevice{}
 	for _, d := range all.BlockDevices {

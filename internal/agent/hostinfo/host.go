@@ -35,14 +35,14 @@ func (h *Host) ProbeAccel(ctx context.Context, cache string, log *slog.Logger) {
 	can := qemu.ProbeHost()
 	accel, err := qemu.ProbeAccel(ctx, cache)
 	if err != nil {
-		log.Error("no accelerator works: guests cannot be started here", "err", err)
+		log.Error("no working accelerator, guests cannot start on this node", "err", err)
 		h.SetProbed(qemu.Accel{}, qemu.Host{}, nil)
 		return
 	}
 	log.Info("accelerator found", "accel", accel.Name, "reason", accel.Reason)
 	features, err := qemu.OfferedFeatures(ctx, accel.Name)
 	if err != nil {
-		log.Warn("guests with cpu: sauh get no more than "+cpu.Floor, "err", err)
+		log.Warn("guests with cpu: sauh are limited to "+cpu.Floor, "err", err)
 	}
 	h.SetProbed(accel, can, features)
 }
@@ -66,7 +66,7 @@ func (h *Host) AwaitAccel(ctx context.Context) error {
 	case <-h.probed:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("wait for an accelerator to be found: %w", ctx.Err())
+		return fmt.Errorf("wait for accelerator detection: %w", ctx.Err())
 	}
 }
 
@@ -87,7 +87,7 @@ func (h *Host) QEMU() (qemu.Accel, string, error) {
 		return h.accel, "", model.Errorf(model.ErrUnavailable, "qemu-system-x86_64 is not installed on this node")
 	}
 	if h.accel.Name == "" {
-		return h.accel, h.version, model.Errorf(model.ErrUnavailable, "this node has not found a working accelerator yet: try again in a few seconds, or look at the agent's log")
+		return h.accel, h.version, model.Errorf(model.ErrUnavailable, "no working accelerator has been detected on this node yet; retry in a few seconds, or check the agent log")
 	}
 	return h.accel, h.version, nil
 }

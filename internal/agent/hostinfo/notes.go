@@ -39,7 +39,7 @@ func (n *Notes) NodeNote() (text, digest string, err error) {
 
 // SetNodeNote implements api.NodeNotes.
 func (n *Notes) SetNodeNote(ctx context.Context, text, digest string) error {
-	err := state.EditFile(ctx, n.Store, "describe node "+n.Node, n.key(), func(old []byte) ([]byte, error) {
+	err := state.EditFile(ctx, n.Store, "update the description of node "+n.Node, n.key(), func(old []byte) ([]byte, error) {
 		if err := pveconf.CheckDigest(old, digest); err != nil {
 			return nil, err
 		}

@@ -17,7 +17,7 @@ const resolverFile = "/etc/resolv.conf"
 func (Settings) Resolver() (servers []string, search string, err error) {
 	text, err := os.ReadFile(resolverFile)
 	if err != nil {
-		return nil, "", fmt.Errorf("look whom the node asks for names: %w", err)
+		return nil, "", fmt.Errorf("read DNS settings: %w", err)
 	}
 	servers, search = parseResolver(string(text))
 	return servers, search, nil
@@ -51,11 +51,11 @@ func isResolverSetting(words []string) bool {
 // changeResolver leaves a file alone that another program writes: the change would be gone with that one's next.
 func changeResolver(file string, servers []string, search string) error {
 	if target, err := os.Readlink(file); err == nil {
-		return fmt.Errorf("%s is a link to %s, which %s writes: change the settings there, or put a file in the link's place", file, target, writerOf(target))
+		return fmt.Errorf("%s is a symbolic link to %s, which is managed by %s; change the settings there, or replace the link with a regular file", file, target, writerOf(target))
 	}
 	old, err := os.ReadFile(file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("change whom the node asks for names: %w", err)
+		return fmt.Errorf("update DNS settings: %w", err)
 	}
 	return sys.WritePublicFile(file, []byte(withResolver(string(old), servers, search)))
 }
@@ -67,7 +67,7 @@ func writerOf(target string) string {
 			return p[1]
 		}
 	}
-	return "whoever made the link"
+	return "another program"
 }
 
 // withResolver has the new settings where the first of the old ones was, and every other line as it is.

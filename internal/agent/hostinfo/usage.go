@@ -13,7 +13,7 @@ type Ticks struct{ Busy, Waiting, total uint64 }
 func ReadTicks() (Ticks, error) {
 	data, err := os.ReadFile("/proc/stat")
 	if err != nil {
-		return Ticks{}, fmt.Errorf("measure the processors: %w", err)
+		return Ticks{}, fmt.Errorf("read CPU statistics: %w", err)
 	}
 	line, _, _ := strings.Cut(string(data), "\n")
 	var t Ticks
@@ -44,7 +44,7 @@ func Memory() (total, available int64, err error) {
 func Meminfo() (map[string]int64, error) {
 	data, err := os.ReadFile("/proc/meminfo")
 	if err != nil {
-		return nil, fmt.Errorf("measure memory: %w", err)
+		return nil, fmt.Errorf("read memory statistics: %w", err)
 	}
 	out := map[string]int64{}
 	for line := range strings.Lines(string(data)) {

@@ -82,7 +82,7 @@ func (v *Inventory) askStatuses(ctx context.Context, concern func(node string) b
 		wg.Go(func() {
 			rows, err := v.statusesOf(ctx, n.Name)
 			if err != nil {
-				v.Log.Debug("guests of a node not known", "node", n.Name, "err", err)
+				v.Log.Debug("cannot get guest status from node", "node", n.Name, "err", err)
 				return
 			}
 			mu.Lock()
@@ -196,7 +196,7 @@ func (v *Inventory) Console(ctx context.Context, id model.VMID, port string) (io
 		return nil, err
 	}
 	if v.Processes.Get(id) == nil && v.Processes.Unknown(id) == nil {
-		return nil, model.Errorf(model.ErrNotFound, "guest %s is stopped and has no console: start it with `sauh vm start %s`", id, id)
+		return nil, model.Errorf(model.ErrNotFound, "guest %s is stopped and has no console; start it with `sauh vm start %s`", id, id)
 	}
 	return qemu.Console(ctx, v.Paths.QEMURun(), id, port)
 }

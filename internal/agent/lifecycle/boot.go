@@ -38,7 +38,7 @@ func (o *Power) StartOnBoot(ctx context.Context) {
 		return // the next agent goes on
 	}
 	if err := sys.WriteFile(mark, []byte(o.BootID+"\n")); err != nil {
-		o.Log.Warn("start at boot not noted", "err", err)
+		o.Log.Warn("cannot record that guests were started at boot", "err", err)
 	}
 }
 
@@ -100,7 +100,7 @@ func (o *Power) startAtBoot(ctx context.Context, id model.VMID) {
 		err = o.Tasks.List.Wait(ctx, upid)
 	}
 	if err != nil && ctx.Err() == nil {
-		o.Log.Warn("guest not started at boot", "vmid", id, "err", err)
+		o.Log.Warn("cannot start guest at boot", "vmid", id, "err", err)
 	}
 }
 

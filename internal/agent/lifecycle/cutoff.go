@@ -63,7 +63,7 @@ func (c *cutOff) allWell(ctx context.Context) bool {
 			continue
 		}
 		if err := c.anew(ctx, id, p); err != nil {
-			c.Log.Warn("a guest whose disks are cut off from Ceph does not start anew yet", "vmid", id, "err", err)
+			c.Log.Warn("cannot restart guest with blocklisted Ceph disks yet", "vmid", id, "err", err)
 		}
 	}
 	c.looks = looks
@@ -112,7 +112,8 @@ func (c *cutOff) anew(ctx context.Context, id model.VMID, p *guest.Process) erro
 		if c.Processes.Get(id) != p {
 			return nil
 		}
-		t.Logf("Ceph refused this node while it was silent, and the guest's disks have not answered since: it starts anew, as after a power cut")
+		t.Logf("Ceph blocklisted this node while it was unresponsive, and the guest's disks are still inaccessible; " +
+			"restarting the guest (equivalent to a power loss)")
 		if err := p.Kill(ctx); err != nil {
 			return err
 		}

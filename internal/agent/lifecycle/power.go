@@ -71,7 +71,7 @@ func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (s
 		if !o.AwaitsManager(id) {
 			return o.Starter.Start(ctx, Request{ID: id, skipLock: r.SkipLock, Log: t.Logf})
 		}
-		t.Logf("NOTE: rules or a limit may speak against it, or for another node: HA starts it, and 'sauh ha explain %s' says how far that is", id.SID())
+		t.Logf("NOTE: HA will start the guest, but rules or limits may delay the start or select another node; see 'sauh ha explain %s'", id.SID())
 		return nil
 	})
 }
@@ -111,12 +111,12 @@ func (o *Power) overrule(ctx context.Context, id model.VMID) error {
 // Shutdown implements api.Power.
 func (o *Power) Shutdown(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
 	if o.Resources.States()[id] == pveconf.HAStarted && !o.Quorate() { // a guest that is frozen for that does not answer
-		return "", state.WriteError("ask that "+id.SID()+" be stopped", store.ErrNoQuorum)
+		return "", state.WriteError("request that "+id.SID()+" be stopped", store.ErrNoQuorum)
 	}
 	p := o.Processes.Get(id)
 	if p != nil && p.Paused(ctx) {
 		if !r.Force {
-			return "", model.Errorf(model.ErrBusy, "VM is paused - cannot shutdown: `sauh vm resume %s` has it go on, and `sauh vm stop %s` ends it as it is", id, id)
+			return "", model.Errorf(model.ErrBusy, "VM is paused - cannot shutdown; resume it with `sauh vm resume %s`, or stop it with `sauh vm stop %s`", id, id)
 		}
 		return o.Stop(ctx, id, api.PowerRequest{SkipLock: r.SkipLock})
 	}
@@ -124,7 +124,7 @@ func (o *Power) Shutdown(ctx context.Context, id model.VMID, r api.PowerRequest)
 	return o.end(ctx, "qmshutdown", id, r, func(ctx context.Context, p *guest.Process, t *task.Task) error {
 		err := p.Shutdown(ctx, patience)
 		if err != nil && r.Force && ctx.Err() == nil {
-			t.Logf("%v: stopping it", err)
+			t.Logf("%v; stopping the guest", err)
 			return p.StopNow(ctx)
 		}
 		return err
@@ -154,10 +154,10 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 		return "", err
 	}
 	if p.Paused(ctx) {
-		return "", model.Errorf(model.ErrBusy, "VM is paused - cannot shutdown: `sauh vm resume %s` has it go on", id)
+		return "", model.Errorf(model.ErrBusy, "VM is paused - cannot shutdown; resume it with `sauh vm resume %s`", id)
 	}
 	if err := o.Starter.startable(ctx, id); err != nil {
-		return "", fmt.Errorf("it runs on, because it would not start again: %w", err)
+		return "", fmt.Errorf("the guest was left running because it would fail to start again: %w", err)
 	}
 	patience := o.patienceFor(id, r.Timeout, guest.ShutdownTimeout)
 	return o.Tasks.Start(ctx, "qmreboot", id, "reboot", func(ctx context.Context, t *task.Task) error {
@@ -168,10 +168,10 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 		if err := p.WaitCleaned(ctx); err != nil {
 			return err
 		}
-		t.Logf("the guest is off: starting it")
+		t.Logf("the guest has shut down; starting it")
 		_, managed := o.Resources.States()[id]
 		if err := o.Starter.Start(ctx, Request{ID: id, HAOnly: managed, Log: t.Logf}); err != nil {
-			return fmt.Errorf("it shut down and does not start: %w", err)
+			return fmt.Errorf("the guest shut down but failed to start: %w", err)
 		}
 		return nil
 	})
@@ -261,7 +261,7 @@ func (o *Power) end(ctx context.Context, typ string, id model.VMID, r api.PowerR
 		return "", err
 	}
 	if wanted && !o.Quorate() {
-		return "", state.WriteError("ask that "+id.SID()+" be stopped", store.ErrNoQuorum)
+		return "", state.WriteError("request that "+id.SID()+" be stopped", store.ErrNoQuorum)
 	}
 	return o.Tasks.Start(ctx, typ, id, "stop", func(ctx context.Context, t *task.Task) error {
 		return o.LeaveStopped(ctx, id, t.Logf, func() error {
@@ -305,8 +305,8 @@ func (o *Power) wantedAgain(ctx context.Context, id model.VMID, logf func(string
 		}
 	}
 	if err != nil {
-		logf("WARN: HA goes on to end the guest, by force if it must: %v", err)
+		logf("WARN: HA will still stop the guest, by force if necessary: %v", err)
 		return
 	}
-	logf("HA keeps it running, and starts it again if it ends after all")
+	logf("HA keeps the guest running and will restart it if it shuts down later")
 }

@@ -78,7 +78,7 @@ func (s *Starter) lookUp(ctx context.Context, id model.VMID) (guest.Runtime, gue
 // CheckOpen says why no guest may start here any more.
 func (s *Starter) CheckOpen() error {
 	if s.closed.Load() {
-		return &guest.NotReadyError{Err: model.Errorf(model.ErrUnavailable, "node %s is going down: no guest starts there any more", s.Node)}
+		return &guest.NotReadyError{Err: model.Errorf(model.ErrUnavailable, "node %s is shutting down and cannot start guests", s.Node)}
 	}
 	return nil
 }
@@ -100,7 +100,7 @@ type Request struct {
 }
 
 // ErrNotWanted: what the start rested on is no longer so.
-var ErrNotWanted = model.Errorf(model.ErrConflict, "the guest is not to be started here any more")
+var ErrNotWanted = model.Errorf(model.ErrConflict, "the guest is no longer requested to start on this node")
 
 // errHook ends the first look at a guest that has a script to run before it starts.
 var errHook = errors.New("the guest has a hookscript")
@@ -122,7 +122,7 @@ func (s *Starter) Start(ctx context.Context, r Request) error {
 		return err
 	}
 	if err := s.Hooks.Run(ctx, r.ID, conf, guest.PreStart, r.Log); err != nil {
-		return fmt.Errorf("the guest is not started: %w", err)
+		return fmt.Errorf("the guest was not started: %w", err)
 	}
 	if err := s.startOnce(ctx, r); err != nil {
 		return err
@@ -143,7 +143,7 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		return err
 	}
 	if p := s.Processes.Get(r.ID); p != nil {
-		return model.Errorf(model.ErrBusy, "guest %s runs already (pid %d)", r.ID, p.Info().PID)
+		return model.Errorf(model.ErrBusy, "guest %s is already running (pid %d)", r.ID, p.Info().PID)
 	}
 	if err := s.Processes.Unknown(r.ID); err != nil {
 		return guest.NotReady(err)
@@ -190,7 +190,7 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		}
 	}()
 	for _, key := range pveconf.Unsupported(p.Config) {
-		r.Log("NOTE: %s is kept but has no effect in this version", key)
+		r.Log("NOTE: %s is stored but has no effect in this version", key)
 	}
 	for _, note := range p.Plan.Notes() {
 		r.Log("NOTE: %s", note)
@@ -266,7 +266,7 @@ func (s *Starter) commit(ctx context.Context, id model.VMID, conf *pveconf.Guest
 	}
 	rev, err := s.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: file.Key, Revision: file.ModRevision}}, Then: []store.Op{store.Put(file.Key, next)}})
 	if err != nil {
-		return state.WriteError("apply what waits for the start of guest "+id.String(), err)
+		return state.WriteError("apply pending changes of guest "+id.String(), err)
 	}
 	file.Value, file.ModRevision = next, rev
 	return nil

@@ -83,7 +83,7 @@ type Liveness struct {
 func New(c Config) *Liveness {
 	return &Liveness{
 		Config: c, wake: make(chan struct{}, 1), observer: lease.NewObserver(c.Params, c.Node), renewals: map[string]time.Duration{},
-		groups: map[string]bool{}, lastErr: errors.New("the guard was not asked yet"),
+		groups: map[string]bool{}, lastErr: errors.New("the guard has not been contacted yet"),
 	}
 }
 
@@ -233,14 +233,14 @@ func (l *Liveness) live(ctx context.Context, r lease.Renewer) {
 		at, ok := r.Wake()
 		if !ok && leaving != nil {
 			if rec, known := r.Live(); known && rec.Left {
-				l.Log.Info("this node left in order")
+				l.Log.Info("node left gracefully")
 				close(leaving)
 				l.awaitReturn(ctx, leaving)
 				return
 			}
 		}
 		if !ok {
-			l.Log.Warn("liveness ended: this node is no member any more")
+			l.Log.Warn("lease renewal stopped: this node is no longer a cluster member")
 			<-ctx.Done()
 			return
 		}
@@ -281,11 +281,11 @@ func (l *Liveness) do(ctx context.Context, a lease.Action) lease.Event {
 	case lease.Extend:
 		l.extend(ctx, a)
 	case lease.Fenced:
-		l.Log.Warn("this node was fenced: its protected guests are killed", "epoch", a.Epoch)
+		l.Log.Warn("this node was fenced, killing its HA-managed guests", "epoch", a.Epoch)
 		l.killBefore(ctx, a.Epoch)
 		return lease.FencedHandled(a)
 	case lease.Removed:
-		l.Log.Warn("this node's record is gone: its protected guests are killed")
+		l.Log.Warn("this node's liveness record was deleted, killing its HA-managed guests")
 		l.killBefore(ctx, a.Epoch)
 	}
 	return nil
@@ -307,7 +307,7 @@ func (l *Liveness) read(ctx context.Context) lease.Event {
 // could not keep the promise that the record makes, so it must count as dead.
 func (l *Liveness) writeGuarded(ctx context.Context, live model.Live, rev int64) lease.Event {
 	if err := l.Refresh(ctx); err != nil {
-		l.Log.Warn("the guard does not answer, so this node does not count as alive", "err", err)
+		l.Log.Warn("guard is not responding, so this node is not considered alive", "err", err)
 		sleep(ctx, l.Params.Renew)
 		return lease.Unknown{}
 	}
@@ -342,7 +342,7 @@ func (l *Liveness) extend(ctx context.Context, a lease.Extend) {
 	err := l.Guard.Renew(cctx, a.Epoch, a.Deadline)
 	cancel()
 	if err != nil {
-		l.Log.Warn("the guard did not take the lease: protected guests cannot start here", "err", err)
+		l.Log.Warn("guard did not accept the lease, HA-managed guests cannot start on this node", "err", err)
 		return
 	}
 	l.mu.Lock()
@@ -369,7 +369,7 @@ func (l *Liveness) killBefore(ctx context.Context, epoch uint64) {
 			_ = l.Refresh(ctx) // the next renewal asks again
 			return
 		}
-		l.Log.Error("the guard has not killed the protected guests yet", "err", err)
+		l.Log.Error("guard has not killed the HA-managed guests yet", "err", err)
 		sleep(ctx, 200*time.Millisecond)
 	}
 }
@@ -379,7 +379,7 @@ func (l *Liveness) KillAll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*killDeadline)
 	defer cancel()
 	if err := l.Refresh(ctx); err != nil {
-		l.Log.Error("the guard does not answer: it freezes what is left at the end of the lease", "err", err)
+		l.Log.Error("guard is not responding; it will freeze the remaining guests when the lease expires", "err", err)
 		return
 	}
 	s, _ := l.Status()
@@ -395,7 +395,7 @@ func (l *Liveness) firstEpoch(ctx context.Context) uint64 {
 			s, _ := l.Status()
 			return max(s.Epoch+1, l.FirstEpoch())
 		}
-		l.Log.Warn("the guard does not answer, so this node does not count as alive", "err", err)
+		l.Log.Warn("guard is not responding, so this node is not considered alive", "err", err)
 		sleep(ctx, l.Params.Renew)
 	}
 	return 0

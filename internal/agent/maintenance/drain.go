@@ -66,10 +66,10 @@ const (
 // Empty implements api.Emptying.
 func (e *Drain) Empty(ctx context.Context, o api.EmptyOptions) (string, error) {
 	if !slices.ContainsFunc(e.Roster.Nodes(), func(n model.Node) bool { return n.Name != e.Node && e.Liveness.Online(n.Name) }) {
-		return "", model.Errorf(model.ErrUnavailable, "no other node is online to which the guests of %s could go", e.Node)
+		return "", model.Errorf(model.ErrUnavailable, "no other node is online to receive the guests of %s", e.Node)
 	}
 	if !e.busy.CompareAndSwap(false, true) {
-		return "", model.Errorf(model.ErrBusy, "node %s is being drained already: see `sauh task list`", e.Node)
+		return "", model.Errorf(model.ErrBusy, "node %s is already being drained; see `sauh task list`", e.Node)
 	}
 	upid, err := e.Tasks.Start(ctx, "migrateall", e.Node, func(ctx context.Context, t *task.Task) error {
 		defer e.busy.Store(false)
@@ -87,7 +87,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	if err := e.Maintain(ctx, e.Node, true); err != nil {
 		return err
 	}
-	t.Logf("%s is in maintenance: no guest is brought here, and HA moves its resources away", e.Node)
+	t.Logf("%s is in maintenance mode: no guests are placed on it, and HA migrates its resources away", e.Node)
 	open := time.AfterFunc(gathering, func() { e.Queue.SetBudget(b) })
 	defer open.Stop()
 	ctx, cancel := context.WithCancel(ctx)
@@ -115,7 +115,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 		}
 		now := e.left(managed, stays)
 		if len(now) == 0 && err == nil {
-			t.Logf("no guest runs on %s any more", e.Node)
+			t.Logf("no running guests remain on %s", e.Node)
 			return nil
 		}
 		if !maps.Equal(now, left) {
@@ -174,9 +174,9 @@ func (e *Drain) left(managed func(model.VMID) bool, s *stayers) map[model.VMID]s
 func staying(node string, left map[model.VMID]string) error {
 	var parts []string
 	for _, id := range slices.Sorted(maps.Keys(left)) {
-		parts = append(parts, fmt.Sprintf("guest %s: %s", id, cmp.Or(left[id], "HA does not move it, see `sauh ha explain "+id.SID()+"`")))
+		parts = append(parts, fmt.Sprintf("guest %s: %s", id, cmp.Or(left[id], "HA is not migrating it, see `sauh ha explain "+id.SID()+"`")))
 	}
-	return model.Errorf(model.ErrUnavailable, "%d of its guests stay on %s, which is in maintenance: %s", len(left), node, strings.Join(parts, "; "))
+	return model.Errorf(model.ErrUnavailable, "%d guest(s) remain on %s, which is in maintenance mode: %s", len(left), node, strings.Join(parts, "; "))
 }
 
 // send moves one guest to where it had better be, and to another node if that one does not take it.
@@ -195,12 +195,12 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 		}
 		upid, err := e.Migrations.Begin(ctx, id, api.MigrateRequest{Target: target, Online: true}, func(context.Context, *task.Task) error { return nil })
 		if err == nil {
-			t.Logf("guest %s leaves for %s", id, target)
+			t.Logf("migrating guest %s to %s", id, target)
 			err = e.Tasks.Wait(ctx, upid)
 		}
 		switch {
 		case err == nil:
-			t.Logf("guest %s runs on %s", id, target)
+			t.Logf("guest %s is running on %s", id, target)
 			return nil
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -210,7 +210,7 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 			}
 			state.Sleep(ctx, busyPace) // something is being done with it, which comes first
 		default:
-			t.Logf("guest %s did not get to %s: %v", id, target, err)
+			t.Logf("cannot migrate guest %s to %s: %v", id, target, err)
 			refused[target], idle = err.Error(), 0
 		}
 	}

@@ -26,16 +26,16 @@ type endNote struct {
 func (e *Shutdown) Resume() {
 	n, err := readEndNote(e.StateFile)
 	if err != nil {
-		e.Log.Error("it is not known whether this node was ending: it serves again, end it anew if it is to end", "err", err)
+		e.Log.Error("cannot determine whether a node shutdown was in progress, returning the node to service; repeat the shutdown if needed", "err", err)
 	}
 	if err == nil && n.BootID == e.BootID {
 		n.Again = true
 		_, err := e.begin(e.Ctx, n)
 		if err == nil {
-			e.Log.Warn("the agent starts while this node ends: the end goes on", "end", n.Ends, "machine", n.Machine)
+			e.Log.Warn("agent started during node shutdown, resuming the shutdown", "end", n.Ends, "machine", n.Machine)
 			return
 		}
-		e.Log.Error("the end of this node does not go on: it serves again, end it anew if it is to end", "end", n.Ends, "err", err)
+		e.Log.Error("cannot resume node shutdown, returning the node to service; repeat the shutdown if needed", "end", n.Ends, "err", err)
 	}
 	e.mu.Lock()
 	e.strike()
@@ -47,7 +47,7 @@ func (e *Shutdown) Resume() {
 func (e *Shutdown) keep(n endNote) {
 	e.todo = n
 	if err := nodeconfig.SaveJSON(e.StateFile, n); err != nil {
-		e.Log.Error("an agent that starts before this node has ended will not know of the end", "err", err)
+		e.Log.Error("cannot record node shutdown; it will not resume if the agent restarts", "err", err)
 	}
 }
 
@@ -55,7 +55,7 @@ func (e *Shutdown) keep(n endNote) {
 func (e *Shutdown) strike() {
 	e.todo = endNote{}
 	if err := os.Remove(e.StateFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		e.Log.Error("an agent that starts in this boot will end the node again", "err", err)
+		e.Log.Error("cannot clear the node shutdown record; restarting the agent before the next boot will shut down the node again", "err", err)
 	}
 }
 

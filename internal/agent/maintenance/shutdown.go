@@ -117,7 +117,7 @@ func endOf(reboot bool) ha.NodeEnd {
 // finish brings the machine down when the node is through with its end. If the end was taken back the task has seen to that.
 func (e *Shutdown) finish(upid string, reboot bool) {
 	if err := e.Tasks.Wait(e.Ctx, upid); err != nil {
-		e.Log.Info("the machine stays up: its node did not end", "reboot", reboot, "err", err)
+		e.Log.Info("not powering off or rebooting: node shutdown did not complete", "reboot", reboot, "err", err)
 		return
 	}
 	err := e.Power(e.Ctx, reboot)
@@ -125,7 +125,7 @@ func (e *Shutdown) finish(upid string, reboot bool) {
 	case err == nil:
 		e.told(upid)
 	case e.Ctx.Err() == nil:
-		e.Log.Error("the machine does not go down: its node serves again", "reboot", reboot, "err", err)
+		e.Log.Error("cannot power off or reboot, returning the node to service", "reboot", reboot, "err", err)
 		e.serveAgain(upid)
 	}
 }
@@ -159,7 +159,7 @@ func (e *Shutdown) beginTask(ctx context.Context, n endNote) error {
 	upid, err := e.Tasks.Start(ctx, typ, e.Node, func(ctx context.Context, t *task.Task) error {
 		defer e.wg.Done()
 		if n.Again {
-			t.Logf("the agent was started anew while this node ended: the end goes on")
+			t.Logf("the agent restarted during node shutdown; resuming the shutdown")
 		}
 		return e.run(ctx, n.Ends, t)
 	})
@@ -201,7 +201,7 @@ func (e *Shutdown) stand(upid string) {
 			idle = 0
 		}
 	}
-	e.Log.Error("the machine did not go down: its node serves again", "after", e.Timeout)
+	e.Log.Error("host did not power off or reboot, returning the node to service", "after", e.Timeout)
 	e.serveAgain(upid)
 }
 
@@ -214,7 +214,7 @@ func (e *Shutdown) isEnd(upid string) bool {
 
 // drain is the orderly end.
 func (e *Shutdown) drain(ctx context.Context, end ha.NodeEnd, t *task.Task) error {
-	e.Log.Info("this node ends in order", "end", end)
+	e.Log.Info("starting graceful node shutdown", "end", end)
 	e.RefuseMigrations(true)
 	e.Worker.SetAlone(false)
 	rev, lonely := e.announce(ctx, end, t)
@@ -236,18 +236,18 @@ func (e *Shutdown) drain(ctx context.Context, end ha.NodeEnd, t *task.Task) erro
 		return err
 	}
 	if lonely {
-		t.Logf("there is no quorum: the other nodes wait for the lease of this one")
+		t.Logf("no quorum; the other nodes will wait for this node's lease to expire")
 		return nil
 	}
 	leave, cancel := context.WithTimeout(ctx, leaveLimit)
 	defer cancel()
 	if err := e.Liveness.Leave(leave); err != nil && ctx.Err() == nil {
-		t.Logf("the cluster was not told that no guest runs here any more (%v): it waits for the lease", err)
+		t.Logf("cannot notify the cluster that all guests have stopped (%v); it will wait for the lease to expire", err)
 		return nil
 	} else if err != nil {
 		return err
 	}
-	t.Logf("no guest runs here, and the cluster knows")
+	t.Logf("all guests have stopped or migrated; cluster notified")
 	return nil
 }
 
@@ -258,11 +258,11 @@ func (e *Shutdown) giveUpCopies(ctx context.Context, t *task.Task) {
 		if err != nil || c.End != 0 || c.Type != "qmclone" && c.Type != "qmmove" {
 			continue
 		}
-		t.Logf("%s of guest %s is given up: the node does not wait for copies", c.Type, c.ID)
+		t.Logf("canceling %s of guest %s: node shutdown does not wait for disk copies", c.Type, c.ID)
 		err = e.Tasks.CancelTask(ctx, c.UPID)
 	}
 	if err != nil {
-		t.Logf("WARN: copies of disks may hold the end up: %v", err)
+		t.Logf("WARN: disk copies may delay the shutdown: %v", err)
 	}
 }
 
@@ -278,13 +278,13 @@ func (e *Shutdown) announce(ctx context.Context, end ha.NodeEnd, t *task.Task) (
 			})
 		}
 		if err == nil {
-			t.Logf("%s: the cluster knows", end)
+			t.Logf("%s: cluster notified", end)
 			return rev, false
 		}
 		if e.Worker.MayLeave().Lonely {
 			return 0, true
 		}
-		t.Logf("the cluster cannot be told yet: %v", err)
+		t.Logf("cannot notify the cluster yet: %v", err)
 		e.Wake()
 		state.Sleep(ctx, endRetry)
 	}
@@ -330,7 +330,7 @@ func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, which func() func(
 			if begun[id] {
 				continue
 			}
-			unlock, err := e.Locks.TryLock(id, "the node ends")
+			unlock, err := e.Locks.TryLock(id, "node shutdown")
 			if err != nil {
 				continue // what is being done with it comes first
 			}

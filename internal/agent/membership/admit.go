@@ -29,9 +29,9 @@ func (m *Service) AwaitVote(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("did not become a voter in %s", joinLimit)
+			return fmt.Errorf("node did not become a voting member within %s", joinLimit)
 		case <-m.Store.Done():
-			return errors.New("the cluster took the membership back")
+			return errors.New("the cluster revoked the membership")
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
@@ -47,7 +47,7 @@ func (m *Service) CatchUp(ctx context.Context) error {
 		return err
 	})
 	if err != nil {
-		return state.WriteError("catch up with the cluster", err)
+		return state.WriteError("synchronize with the cluster", err)
 	}
 	return m.Mirror.Await(ctx, rev)
 }
@@ -65,7 +65,7 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 		return JoinReply{}, err
 	}
 	if d := now.Sub(time.Unix(0, r.Time)); d > maxClockDifference || d < -maxClockDifference {
-		return JoinReply{}, model.Errorf(model.ErrInvalid, "the clock of %s is off by %.1f s against %s: at most %s is allowed; set it (for example with chrony) and join again", r.Node.Name, -d.Seconds(), m.Node, maxClockDifference)
+		return JoinReply{}, model.Errorf(model.ErrInvalid, "the clock of %s differs by %.1f s from that of %s (maximum %s); synchronize it (for example with chrony) and join again", r.Node.Name, -d.Seconds(), m.Node, maxClockDifference)
 	}
 	m.admitting.Lock()
 	defer m.admitting.Unlock()
@@ -91,7 +91,7 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	id, err := m.Store.AddLearner(ctx, node.Name, PeerURLs(node))
 	if err != nil {
 		m.takeBack(node, "", &secret, r.ID)
-		return JoinReply{}, fmt.Errorf("add %s to the store (is another node joining right now? then try again): %w", node.Name, err)
+		return JoinReply{}, fmt.Errorf("add %s to the configuration store (retry later if another node is joining): %w", node.Name, err)
 	}
 	members, err := m.Store.Members(ctx)
 	if err != nil {
@@ -105,16 +105,16 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 
 func (m *Service) checkSecret(ctx context.Context, r JoinRequest, now time.Time) (mirror.Record[joinSecret], error) {
 	refuse := func(why string) error {
-		return model.Errorf(model.ErrInvalid, "the join key %s: make a new one with `sauh cluster key` on a member", why)
+		return model.Errorf(model.ErrInvalid, "the join key %s; create a new one with `sauh cluster key` on a cluster member", why)
 	}
 	s, err := mirror.Read[joinSecret](ctx, m.Store, model.JoinPrefix+r.ID)
 	switch {
 	case err != nil:
 		return s, state.WriteError("check the join key", err)
 	case s.Revision == 0:
-		return s, refuse("is unknown or was used already")
+		return s, refuse("is unknown or has already been used")
 	case !s.Value.matches(r.Secret):
-		return s, refuse("is wrong")
+		return s, refuse("is invalid")
 	case now.Unix() >= s.Value.Expires:
 		return s, refuse("expired at " + time.Unix(s.Value.Expires, 0).UTC().Format("2006-01-02 15:04:05 UTC"))
 	}
@@ -136,15 +136,16 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 		members = append(members, x)
 	}
 	if len(members) >= maxVoters {
-		return n, model.Errorf(model.ErrBusy, "cluster %s has %d nodes: this version of Sauh takes no more", m.Cluster.Name, len(members))
+		return n, model.Errorf(model.ErrBusy, "cluster %s already has %d nodes, the maximum for this version of Sauh", m.Cluster.Name, len(members))
 	}
 	n.ID, n.Votes, n.MemberID, n.Joined, n.Leaving = 1, 0, "", now.Unix(), false
 	for _, x := range members {
 		switch {
 		case x.Name == n.Name:
-			return n, model.Errorf(model.ErrExists, "the name %s is taken in cluster %s: choose another with --node-name, or remove the old node with `sauh cluster remove %s`", n.Name, m.Cluster.Name, n.Name)
+			return n, model.Errorf(model.ErrExists, "node name %s is already in use in cluster %s; choose another with --node-name, or remove the old "+
+				"node with `sauh cluster remove %s`", n.Name, m.Cluster.Name, n.Name)
 		case x.Mgmt == n.Mgmt || x.Cluster == n.Cluster || x.Mgmt == n.Cluster || x.Cluster == n.Mgmt:
-			return n, model.Errorf(model.ErrExists, "the addresses %s and %s belong to node %s already: correct /etc/sauh/agent.json on %s", n.Mgmt, n.Cluster, x.Name, n.Name)
+			return n, model.Errorf(model.ErrExists, "addresses %s and %s are already in use by node %s; correct /etc/sauh/agent.json on %s", n.Mgmt, n.Cluster, x.Name, n.Name)
 		}
 		n.ID = max(n.ID, x.ID+1)
 	}
@@ -182,14 +183,14 @@ func (m *Service) promote(node model.Node, id string) {
 			break
 		}
 		if ctx.Err() != nil {
-			m.Log.Warn("node did not catch up in time, its join is taken back", "node", name, "err", err)
+			m.Log.Warn("joining node did not synchronize in time, rolling back the join", "node", name, "err", err)
 			m.takeBack(node, id, nil, "")
 			return
 		}
 		state.Sleep(ctx, 200*time.Millisecond)
 	}
 	if err := m.recordVote(ctx, name, id); err != nil {
-		m.Log.Warn("vote of the new node not recorded, its join is taken back", "node", name, "err", err)
+		m.Log.Warn("cannot record the new node as a voting member, rolling back the join", "node", name, "err", err)
 		m.takeBack(node, id, nil, "")
 		return
 	}
@@ -247,7 +248,7 @@ func (m *Service) takeBack(node model.Node, id string, secret *mirror.Record[joi
 			err = step()
 		}
 		if err != nil {
-			m.Log.Error("a join was not taken back completely: run `sauh cluster remove`", "node", node.Name, "err", err)
+			m.Log.Error("join rollback incomplete; run `sauh cluster remove`", "node", node.Name, "err", err)
 		}
 	}
 }
@@ -270,11 +271,11 @@ func (m *Service) removeLearner(ctx context.Context, node model.Node, id string)
 func (m *Service) loadCA(ctx context.Context) (certs.Pair, error) {
 	cert, err := m.Store.Get(ctx, state.CACertKey, store.Linearizable)
 	if err != nil {
-		return certs.Pair{}, state.WriteError("read the cluster's CA", err)
+		return certs.Pair{}, state.WriteError("read the cluster CA", err)
 	}
 	key, err := m.Store.Get(ctx, state.CAKeyKey, store.Linearizable)
 	if err != nil {
-		return certs.Pair{}, state.WriteError("read the cluster's CA", err)
+		return certs.Pair{}, state.WriteError("read the cluster CA", err)
 	}
 	return certs.ParsePair(cert.Value, key.Value)
 }

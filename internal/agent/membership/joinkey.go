@@ -40,7 +40,7 @@ func (k JoinKey) Encode() string {
 
 func ParseJoinKey(s string) (JoinKey, error) {
 	var k JoinKey
-	bad := model.Invalidf("key", "this is not a join key: copy the whole line that `sauh cluster key` printed on a member, it begins with %s", joinKeyPrefix)
+	bad := model.Invalidf("key", "invalid join key; copy the whole line printed by `sauh cluster key` on a cluster member, starting with %s", joinKeyPrefix)
 	enc, ok := strings.CutPrefix(strings.TrimSpace(s), joinKeyPrefix)
 	if !ok {
 		return k, bad

@@ -35,7 +35,7 @@ import (
 const LeaveRetry = time.Second
 
 // ErrStays: the node's record stands and is not marked.
-var ErrStays = errors.New("this node is a member and stays one")
+var ErrStays = errors.New("this node remains a cluster member")
 
 // Writable says why nothing may be changed through this node, nil while it is a member that stays. It asks the mirror: what a
 // change rests on is compared by its own transaction.
@@ -45,9 +45,9 @@ func (m *Service) Writable() error {
 	case err != nil: // it is in the log, and says nothing of leaving
 		return nil
 	case rec.Revision == 0:
-		return model.Errorf(model.ErrUnavailable, "%s is no member of cluster %s any more and takes itself out: nothing can be changed through it", m.Node, m.Cluster.Name)
+		return model.Errorf(model.ErrUnavailable, "%s is no longer a member of cluster %s and is removing itself; it cannot accept changes", m.Node, m.Cluster.Name)
 	case rec.Value.Leaving:
-		return model.Errorf(model.ErrUnavailable, "%s is leaving cluster %s: nothing can be changed through it; `sauh cluster leave` waits until it is out", m.Node, m.Cluster.Name)
+		return model.Errorf(model.ErrUnavailable, "%s is leaving cluster %s and cannot accept changes; run `sauh cluster leave` to wait for completion", m.Node, m.Cluster.Name)
 	}
 	return nil
 }
@@ -61,10 +61,10 @@ func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
 		}
 	}()
 	if destroy != "" && destroy != m.Cluster.Name {
-		return model.Invalidf("clustername", "this node's cluster is %s, not %s", m.Cluster.Name, destroy)
+		return model.Invalidf("clustername", "this node is in cluster %s, not %s", m.Cluster.Name, destroy)
 	}
 	if busy := m.Locks.Holders(); len(busy) > 0 {
-		return model.Errorf(model.ErrBusy, "guests are being worked on here (%v): wait until that is done", busy)
+		return model.Errorf(model.ErrBusy, "guest operations are in progress on this node (%v); wait for them to finish", busy)
 	}
 	if ids := m.Files.Of(m.Node); len(ids) > 0 {
 		return m.ownsGuests(m.Node, ids)
@@ -82,7 +82,7 @@ func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
 }
 
 func (m *Service) ownsGuests(node string, ids []model.VMID) error {
-	return model.Errorf(model.ErrBusy, "%s still owns guests (%s): migrate or destroy them first", node, state.JoinIDs(ids))
+	return model.Errorf(model.ErrBusy, "%s still owns guests (%s); migrate or destroy them first", node, state.JoinIDs(ids))
 }
 
 func (m *Service) markOnce(ctx context.Context, last bool) error {
@@ -97,9 +97,9 @@ func (m *Service) markOnce(ctx context.Context, last bool) error {
 	staying := slices.DeleteFunc(slices.Clone(others), func(n model.Node) bool { return n.Leaving })
 	switch {
 	case last && len(others) > 0:
-		return model.Errorf(model.ErrBusy, "cluster %s has other nodes (%s): run `sauh cluster leave` on each of them first", m.Cluster.Name, nodeNames(others))
+		return model.Errorf(model.ErrBusy, "cluster %s has other nodes (%s); run `sauh cluster leave` on each of them first", m.Cluster.Name, nodeNames(others))
 	case !last && len(staying) == 0:
-		return model.Errorf(model.ErrBusy, "%s is the last node of cluster %s: there is nobody left to keep it; `sauh cluster destroy %s` ends it for good", m.Node, m.Cluster.Name, m.Cluster.Name)
+		return model.Errorf(model.ErrBusy, "%s is the last node of cluster %s and cannot leave; run `sauh cluster destroy %s` to delete the cluster permanently", m.Node, m.Cluster.Name, m.Cluster.Name)
 	}
 	self.Value.Leaving = true
 	key := model.NodePrefix + m.Node
@@ -161,7 +161,7 @@ func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
 			return "", fmt.Errorf("leave the cluster: %w", err)
 		}
 		if !told {
-			m.Log.Warn("this node is leaving and cannot go on yet", "err", err)
+			m.Log.Warn("cannot continue leaving the cluster yet", "err", err)
 		}
 		told = true
 		state.Sleep(ctx, LeaveRetry)
@@ -179,7 +179,7 @@ func (m *Service) removed() bool {
 }
 
 // errOwner: a guest is here, so the node stays.
-var errOwner = model.Errorf(model.ErrBusy, "this node got a guest while it was about to leave, and stays a member")
+var errOwner = model.Errorf(model.ErrBusy, "this node received a guest while leaving and remains a cluster member")
 
 // takeOutOnce tries the steps 3 to 5; dropped: it came to the deletion of the records.
 func (m *Service) takeOutOnce(ctx context.Context) (dropped bool, err error) {
@@ -191,7 +191,7 @@ func (m *Service) takeOutOnce(ctx context.Context) (dropped bool, err error) {
 		return false, ErrStays
 	}
 	if busy := m.Locks.Holders(); len(busy) > 0 {
-		return false, model.Errorf(model.ErrBusy, "guests are being worked on here (%v)", busy)
+		return false, model.Errorf(model.ErrBusy, "guest operations are in progress on this node (%v)", busy)
 	}
 	ids, err := m.guestsHere(ctx, len(others) == 0)
 	if err != nil {
@@ -201,7 +201,7 @@ func (m *Service) takeOutOnce(ctx context.Context) (dropped bool, err error) {
 		if err := m.unmark(ctx, self); err != nil {
 			return false, err
 		}
-		return false, fmt.Errorf("%w: migrate or destroy guest %s first", errOwner, state.JoinIDs(ids))
+		return false, fmt.Errorf("%w; migrate or destroy guest %s first", errOwner, state.JoinIDs(ids))
 	}
 	if len(others) == 0 {
 		return true, nil
@@ -238,7 +238,7 @@ func (m *Service) dropSelf(ctx context.Context) error {
 	defer m.Liveness.Resume()
 	if m.Store.LeaderName() == m.Node {
 		if err := m.Store.TransferLeadership(ctx); err != nil {
-			m.Log.Warn("leadership not handed over before leaving", "err", err)
+			m.Log.Warn("cannot transfer leadership before leaving", "err", err)
 		}
 	}
 	if err := m.deleteRecords(ctx, m.Node); err != nil {

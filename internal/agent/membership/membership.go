@@ -68,7 +68,7 @@ func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.Join
 		valid = time.Hour
 	}
 	if valid < time.Second || valid > 7*24*time.Hour {
-		return api.JoinKey{}, model.Invalidf("valid", "%s is not a time for which a key can be valid: use one second to seven days", valid)
+		return api.JoinKey{}, model.Invalidf("valid", "%s is not a valid key lifetime; use one second to seven days", valid)
 	}
 	secret, stored := newSecret()
 	stored.Expires, stored.By = time.Now().Add(valid).Unix(), m.Node
@@ -79,7 +79,7 @@ func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.Join
 	key := model.JoinPrefix + k.ID
 	_, err := m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, state.MustJSON(stored))}})
 	if err != nil {
-		return api.JoinKey{}, state.WriteError("make a join key", err)
+		return api.JoinKey{}, state.WriteError("create a join key", err)
 	}
 	return api.JoinKey{Key: k.Encode(), Fingerprint: k.Fingerprint, Addresses: k.Addresses, Expires: k.Expires}, nil
 }
@@ -134,7 +134,7 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 		return err
 	}
 	if err := m.Store.RemoveMember(ctx, id); err != nil {
-		return fmt.Errorf("%s is out of the cluster, but not yet out of the store's voters (run the command again): %w", node, err)
+		return fmt.Errorf("%s was removed from the cluster but is still a voting member of the configuration store (run the command again): %w", node, err)
 	}
 	return nil
 }

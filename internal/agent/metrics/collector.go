@@ -141,7 +141,7 @@ func storageHistory(storage string) string { return "storage/" + storage }
 func (m *Collector) look(ctx context.Context, now time.Time, since time.Duration) {
 	cards, err := network.AllTraffic()
 	if err != nil {
-		m.Log.Debug("traffic is not known", "err", err)
+		m.Log.Debug("cannot read network traffic counters", "err", err)
 	}
 	all := append([]measured{measureNode(cards)}, m.guests(ctx, cards)...)
 	all = append(all, m.spaces()...)
@@ -321,7 +321,7 @@ const maxHistory = 2 << 20
 // history that nobody wants goes after a day.
 func (m *Collector) ReceiveHistory(_ context.Context, _ string, r HistoryRequest) (struct{}, error) {
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID || len(r.History) > maxHistory {
-		return struct{}{}, model.Invalidf("history", "that is no guest's history: %s of guest %s", units.FormatBytes(int64(len(r.History))), r.VMID)
+		return struct{}{}, model.Invalidf("history", "invalid metrics history (%s) for guest %s", units.FormatBytes(int64(len(r.History))), r.VMID)
 	}
 	return struct{}{}, m.History.Take(time.Now(), GuestHistory(r.VMID), r.History)
 }

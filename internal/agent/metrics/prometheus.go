@@ -18,34 +18,34 @@ func metricsOf(kind string) (labels []string, all []metric) {
 	switch kind {
 	case "qemu":
 		return []string{"vmid", "name"}, []metric{
-			{"cpu", "sauh_guest_cpu_seconds_total", "Processor time that the guest's process used."},
-			{"maxcpu", "sauh_guest_cpus", "Processors that the guest has."},
-			{"memhost", "sauh_guest_memory_used_bytes", "Memory of the node that the guest's process has."},
-			{"maxmem", "sauh_guest_memory_size_bytes", "Memory that the guest may have."},
-			{"netin", "sauh_guest_network_receive_bytes_total", "Bytes that the guest's network cards received."},
-			{"netout", "sauh_guest_network_transmit_bytes_total", "Bytes that the guest's network cards sent."},
-			{"diskread", "sauh_guest_disk_read_bytes_total", "Bytes that the guest read from its disks."},
-			{"diskwrite", "sauh_guest_disk_written_bytes_total", "Bytes that the guest wrote to its disks."},
+			{"cpu", "sauh_guest_cpu_seconds_total", "CPU time used by the guest process."},
+			{"maxcpu", "sauh_guest_cpus", "Number of vCPUs of the guest."},
+			{"memhost", "sauh_guest_memory_used_bytes", "Host memory used by the guest process."},
+			{"maxmem", "sauh_guest_memory_size_bytes", "Maximum memory of the guest."},
+			{"netin", "sauh_guest_network_receive_bytes_total", "Bytes received by the guest's NICs."},
+			{"netout", "sauh_guest_network_transmit_bytes_total", "Bytes sent by the guest's NICs."},
+			{"diskread", "sauh_guest_disk_read_bytes_total", "Bytes read from the guest's disks."},
+			{"diskwrite", "sauh_guest_disk_written_bytes_total", "Bytes written to the guest's disks."},
 		}
 	case "storage":
 		return []string{"storage"}, []metric{
-			{"total", "sauh_storage_size_bytes", "Space on the storage."},
-			{"used", "sauh_storage_used_bytes", "Space on the storage that is used."},
+			{"total", "sauh_storage_size_bytes", "Total size of the storage."},
+			{"used", "sauh_storage_used_bytes", "Used space on the storage."},
 		}
 	}
 	return nil, []metric{
-		{"cpu", "sauh_node_cpu_seconds_total", "Time that the node's processors were busy."},
-		{"iowait", "sauh_node_iowait_seconds_total", "Time that the node's processors were idle while something waited for a disk."},
-		{"maxcpu", "sauh_node_cpus", "Processors of the node."},
-		{"loadavg", "sauh_node_load1", "Load average over a minute."},
-		{"memtotal", "sauh_node_memory_size_bytes", "Memory of the node."},
-		{"memused", "sauh_node_memory_used_bytes", "Memory of the node that is not available."},
-		{"swaptotal", "sauh_node_swap_size_bytes", "Swap space of the node."},
-		{"swapused", "sauh_node_swap_used_bytes", "Swap space that is used."},
-		{"roottotal", "sauh_node_root_size_bytes", "Space on the node's root file system."},
-		{"rootused", "sauh_node_root_used_bytes", "Space on the node's root file system that is used."},
-		{"netin", "sauh_node_network_receive_bytes_total", "Bytes that the node's network cards received."},
-		{"netout", "sauh_node_network_transmit_bytes_total", "Bytes that the node's network cards sent."},
+		{"cpu", "sauh_node_cpu_seconds_total", "Busy CPU time of the node."},
+		{"iowait", "sauh_node_iowait_seconds_total", "CPU time the node spent waiting for I/O."},
+		{"maxcpu", "sauh_node_cpus", "Number of CPUs of the node."},
+		{"loadavg", "sauh_node_load1", "One-minute load average."},
+		{"memtotal", "sauh_node_memory_size_bytes", "Total memory of the node."},
+		{"memused", "sauh_node_memory_used_bytes", "Used memory of the node (total minus available)."},
+		{"swaptotal", "sauh_node_swap_size_bytes", "Total swap space of the node."},
+		{"swapused", "sauh_node_swap_used_bytes", "Used swap space of the node."},
+		{"roottotal", "sauh_node_root_size_bytes", "Total size of the node's root file system."},
+		{"rootused", "sauh_node_root_used_bytes", "Used space on the node's root file system."},
+		{"netin", "sauh_node_network_receive_bytes_total", "Bytes received by the node's NICs."},
+		{"netout", "sauh_node_network_transmit_bytes_total", "Bytes sent by the node's NICs."},
 	}
 }
 
@@ -65,12 +65,12 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		out <- prometheus.MustNewConstMetric(prometheus.NewDesc(name, help, labels, nil), kind, v, values...)
 	}
 	is := map[bool]float64{true: 1}
-	send("sauh_build_info", "The version that runs.", prometheus.GaugeValue, 1, []string{"version"}, []string{m.Version})
-	send("sauh_cluster_quorate", "Whether this node sees a majority, without which nothing can be changed.", prometheus.GaugeValue, is[m.Quorate()], nil, nil)
+	send("sauh_build_info", "Version of the running agent.", prometheus.GaugeValue, 1, []string{"version"}, []string{m.Version})
+	send("sauh_cluster_quorate", "Whether this node has quorum, which is required for changes.", prometheus.GaugeValue, is[m.Quorate()], nil, nil)
 	if merged, err := sys.DefaultKSM.Read(); err == nil { // not every kernel has it
-		send("sauh_node_merging", "Whether the kernel looks for equal memory.", prometheus.GaugeValue, is[merged.Active], nil, nil)
-		send("sauh_node_merging_saved_bytes", "Memory that is not needed because equal pages are kept once.", prometheus.GaugeValue, float64(merged.Saved), nil, nil)
-		send("sauh_node_merging_passes_total", "How often all memory was looked through.", prometheus.CounterValue, float64(merged.Passes), nil, nil)
+		send("sauh_node_merging", "Whether KSM is active.", prometheus.GaugeValue, is[merged.Active], nil, nil)
+		send("sauh_node_merging_saved_bytes", "Memory saved by KSM.", prometheus.GaugeValue, float64(merged.Saved), nil, nil)
+		send("sauh_node_merging_passes_total", "Number of full KSM scans.", prometheus.CounterValue, float64(merged.Passes), nil, nil)
 	}
 	m.mu.Lock()
 	all := m.last
@@ -80,9 +80,9 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		labels, metrics := metricsOf(kind)
 		switch kind {
 		case "qemu":
-			send("sauh_guest_up", "Whether the guest has a process.", prometheus.GaugeValue, is[x.up], labels, x.labels)
+			send("sauh_guest_up", "Whether the guest process is running.", prometheus.GaugeValue, is[x.up], labels, x.labels)
 		case "storage":
-			send("sauh_storage_up", "Whether the storage answers this node.", prometheus.GaugeValue, is[x.up], labels, x.labels)
+			send("sauh_storage_up", "Whether the storage is reachable from this node.", prometheus.GaugeValue, is[x.up], labels, x.labels)
 		}
 		if !x.up {
 			continue

@@ -51,16 +51,16 @@ func withConvergence(c migrate.Config, r api.MigrateRequest, dc pveconf.Datacent
 		return c, "", nil
 	case c.Disks && r.Convergence == "":
 		c.Converge = migrate.Throttle
-		return c, "convergence: the guest's disks move along, so it is slowed down if it writes too fast, and not moved by post-copy as datacenter.cfg says", nil
+		return c, "convergence: using throttling instead of post-copy (set in datacenter.cfg) because local disks are being migrated", nil
 	case old != nil && r.Convergence == "":
 		c.Converge = migrate.Throttle
-		return c, fmt.Sprintf("WARN: convergence: the guest is slowed down if it writes too fast, and not moved by post-copy as datacenter.cfg says: %v", old), nil
+		return c, fmt.Sprintf("WARN: convergence: using throttling instead of post-copy (set in datacenter.cfg): %v", old), nil
 	case old != nil:
-		return c, "", model.Invalidf("convergence", "%v: choose throttle or none", old)
+		return c, "", model.Invalidf("convergence", "%v; choose throttle or none", old)
 	case c.Disks:
-		return c, "", model.Invalidf("convergence", "a guest whose disks move along cannot use post-copy: choose throttle or none")
+		return c, "", model.Invalidf("convergence", "post-copy is not supported when migrating local disks; choose throttle or none")
 	case r.Channels != 0 || r.Compression == "zstd":
-		return c, "", model.Invalidf("convergence", "post-copy has one connection and no compression: leave out channels and compression, or choose another convergence")
+		return c, "", model.Invalidf("convergence", "post-copy uses one connection and no compression; omit channels and compression, or choose another convergence mode")
 	}
 	c.Stream.Postcopy, c.Stream.Channels, c.Stream.Compression = true, 0, ""
 	return c, "", nil

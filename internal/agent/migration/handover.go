@@ -22,7 +22,7 @@ func (d *Source) handHistory(ctx context.Context, id model.VMID, target string, 
 		_, err = peer.Call[struct{}](ctx, d.Peers, target, "migrate/history", metrics.HistoryRequest{VMID: id, History: data})
 	}
 	if err != nil {
-		say("NOTE: the guest's history begins anew on %s: %v", target, err)
+		say("NOTE: the guest's metrics history was not transferred to %s: %v", target, err)
 		return
 	}
 	d.History.Forget(name)
@@ -45,19 +45,19 @@ func (d *Source) handOver(ctx context.Context, id model.VMID, p *qemuvm.VM, targ
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), tellLimit)
 	defer cancel()
 	if _, err := peer.Call[struct{}](ctx, d.Peers, target, "migrate/panicked", panickedRequest{id}); err != nil {
-		say("%s does not know that the guest's kernel has panicked, and will not reset it: %v", target, err)
+		say("cannot notify %s of the guest's kernel panic, so it will not reset the guest: %v", target, err)
 		return
 	}
-	say("%s knows that the guest's kernel has panicked", target)
+	say("notified %s of the guest's kernel panic", target)
 }
 
 // panicked takes in what the source of a guest that has arrived here has seen. A process that did not arrive is another one.
 func (a *Target) panicked(_ context.Context, peer string, r panickedRequest) (struct{}, error) {
 	p := qemuvm.Of(a.Processes.Get(r.VMID))
 	if p == nil || !p.Spec().Incoming {
-		return struct{}{}, model.Errorf(model.ErrNotFound, "no process of guest %s is on %s that came from another node", r.VMID, a.Node)
+		return struct{}{}, model.Errorf(model.ErrNotFound, "guest %s has no migrated process on %s", r.VMID, a.Node)
 	}
-	a.Log.Warn("a guest has arrived whose kernel has panicked", "vmid", r.VMID, "from", peer)
+	a.Log.Warn("incoming guest has a kernel panic", "vmid", r.VMID, "from", peer)
 	select {
 	case p.PanickedAtSource <- struct{}{}:
 	default: // the token of an earlier word is still there

@@ -73,7 +73,7 @@ func (q moveQEMU) DropKeys(ctx context.Context) error {
 
 func (q moveQEMU) dropKeys(ctx context.Context, label string) error {
 	if err := os.RemoveAll(q.keysDir(label)); err != nil {
-		return fmt.Errorf("remove the key of a migration: %w", err)
+		return fmt.Errorf("remove the migration key: %w", err)
 	}
 	if q.gone() {
 		return nil
@@ -89,12 +89,12 @@ func (q moveQEMU) Listen(ctx context.Context, host, name string) (port string, e
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
-		return "", fmt.Errorf("listen for the disks of a guest: %w", err)
+		return "", fmt.Errorf("listen for disk migration: %w", err)
 	}
 	defer l.Close()
 	f, err := l.(*net.TCPListener).File()
 	if err != nil {
-		return "", fmt.Errorf("listen for the disks of a guest: %w", err)
+		return "", fmt.Errorf("listen for disk migration: %w", err)
 	}
 	defer f.Close()
 	_, port, err = net.SplitHostPort(l.Addr().String())

@@ -62,7 +62,7 @@ func (l *Leftovers) volumes(id model.VMID) (all []string, err error) {
 		err = json.Unmarshal(text, &all)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("volumes that guest %s may have left: %w", id, err)
+		return nil, fmt.Errorf("find leftover volumes of guest %s: %w", id, err)
 	}
 	return all, nil
 }
@@ -138,9 +138,9 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 		// The guest did not take it along but went on from a copy when this node was lost: it has more than any other, and failovers.setAside keeps it.
 		newest := conf == nil && (!lost.Value.Settled && slices.Contains(lost.Value.Volumes, volume) || isLeft(lost.Value.Left, volume) || isLeft(left.Value, volume))
 		if newest {
-			logf("%s is kept: the guest went on without what was written there last", volume)
+			logf("keeping %s: it contains writes that the guest's current disk does not have", volume)
 		} else if err := l.settle(ctx, id, conf, noted, logf); err != nil {
-			errs = append(errs, fmt.Errorf("%s is left over: %w", noted, err))
+			errs = append(errs, fmt.Errorf("cannot clean up %s: %w", noted, err))
 			continue
 		}
 		errs = append(errs, l.edit(id, func(all []string) []string {
@@ -182,7 +182,7 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 	if moment != "" {
 		err := replicate.Keeper{Storages: l.Storages.ReplicaStorages}.Return(ctx, volume, moment)
 		if err == nil {
-			logf("%s is a copy of the guest's disk from now on", volume)
+			logf("keeping %s as a replica of the guest's disk", volume)
 		}
 		if !errors.Is(err, storage.ErrNotFound) {
 			return err
@@ -190,7 +190,7 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 	}
 	err = drv.Delete(ctx, volume)
 	if err == nil {
-		logf("%s is deleted: the guest has another one in its place", volume)
+		logf("deleted %s, which was replaced by another volume", volume)
 	}
 	if errors.Is(err, storage.ErrNotFound) {
 		return nil
@@ -232,7 +232,7 @@ func (l *Leftovers) Run(ctx context.Context) {
 			err = l.clear(ctx, id, func(format string, args ...any) { l.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
 			unlock()
 			if err != nil && ctx.Err() == nil {
-				l.Log.Warn("volumes of a guest that moved are left over", "vmid", id, "err", err)
+				l.Log.Warn("cannot clean up volumes of a migrated guest", "vmid", id, "err", err)
 			}
 		}
 		l.forget(ctx)

@@ -21,7 +21,7 @@ import (
 // name. What ties the guest to this node is an error. The file may say something else than the process: both must come along whole.
 func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set storages.Set, to string) ([]move.Disk, error) {
 	stays := func(key, volume, todo string) error {
-		return model.Errorf(model.ErrBusy, "guest %s cannot move: %s (%s) is on a storage that is not shared: %s", s.VMID, key, volume, todo)
+		return model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s (%s) is on a storage that is not shared: %s", s.VMID, key, volume, todo)
 	}
 	local := func(key, volume string) bool {
 		return set.LocalReason([]pveconf.Disk{{Key: key, Volume: volume}}) != ""
@@ -32,19 +32,19 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 			continue
 		}
 		if name, ok := state.VolumeStorage(d.Volume); !ok || name == "" {
-			return nil, model.Errorf(model.ErrBusy, "guest %s cannot move: %s is %s, which is on no storage", s.VMID, d.ID, d.Volume)
+			return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which is not a storage volume", s.VMID, d.ID, d.Volume)
 		}
 		medium := pveconf.IsCloudInit(d.Volume)
 		if !medium && (d.CDROM || d.ReadOnly) {
-			return nil, stays(d.ID, d.Volume, "only disks that the guest writes come along, so take it out first, or bring it to a shared storage")
+			return nil, stays(d.ID, d.Volume, "only writable disks are migrated; detach it or move it to a shared storage first")
 		}
 		if !conf.Names(d.Volume) { // whoever clears up after the move would take it for nobody's
-			return nil, stays(d.ID, d.Volume, "its configuration has it no more, so switch the guest off and on first")
+			return nil, stays(d.ID, d.Volume, "it is no longer in the guest configuration; stop and start the guest first")
 		}
 		if d.TPM != "" {
 			one, err := travellingTPM(conf, d, set, to)
 			if err != nil {
-				return nil, fmt.Errorf("guest %s cannot move while it runs: %w", s.VMID, err)
+				return nil, fmt.Errorf("cannot migrate guest %s online: %w", s.VMID, err)
 			}
 			out = append(out, one)
 			continue
@@ -54,18 +54,18 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 			return nil, err
 		}
 		if one.Medium = medium; medium && one.Size > mediumSize {
-			return nil, stays(d.ID, d.Volume, "it is larger than what cloud-init reads can be, so switch the guest off, and give it a new drive")
+			return nil, stays(d.ID, d.Volume, "it is too large for a cloud-init drive; stop the guest and recreate the drive")
 		}
 		out = append(out, one)
 	}
 	for _, d := range state.DisksWithPending(conf) {
 		if local(d.Key, d.Volume) && !slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
-			return nil, stays(d.Key, d.Volume, "it waits for the guest's next start, so switch the guest off and on first")
+			return nil, stays(d.Key, d.Volume, "it is a pending change; stop and start the guest first")
 		}
 	}
 	for _, volume := range conf.KeptVolumes() {
 		if local(volume, volume) && !slices.ContainsFunc(out, func(o move.Disk) bool { return o.Medium && o.Volume == volume }) {
-			return nil, stays("a snapshot", volume, "snapshots do not come along, so delete them first, or bring the disk to a shared storage")
+			return nil, stays("a snapshot", volume, "snapshots are not migrated; delete them or move the disk to a shared storage first")
 		}
 	}
 	return withUnused(s.VMID, conf, set, to, out)
@@ -75,7 +75,8 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 func cdStays(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 	for _, x := range disks {
 		if storage.IsForAll(x.Volume) && set.LocalReason([]pveconf.Disk{x}) != "" {
-			return model.Errorf(model.ErrBusy, "guest %s cannot move with the CD %s, which is on a storage that is not shared: take it out by `sauh vm set %s --set %s=none,media=cdrom`", id, x.Volume, id, x.Key)
+			return model.Errorf(model.ErrBusy, "cannot migrate guest %s with CD image %s, which is on a storage that is not shared; eject it with "+
+				"`sauh vm set %s --set %s=none,media=cdrom`", id, x.Volume, id, x.Key)
 		}
 	}
 	return nil
@@ -86,7 +87,7 @@ func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to string
 	name, _ := state.VolumeStorage(d.Volume)
 	out := move.Disk{Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(storage.Raw), Size: qemu.TPMStateSize, State: true}
 	if TPMInSnapshots(conf) {
-		return out, model.Errorf(model.ErrBusy, "%s: delete its snapshots, or shut it down and move it then", NoLiveTPM)
+		return out, model.Errorf(model.ErrBusy, "%s; delete the snapshots, or shut down the guest and migrate it offline", NoLiveTPM)
 	}
 	if set.LocalReason([]pveconf.Disk{{Key: d.ID, Volume: d.Volume}}) == "" {
 		return out, nil
@@ -98,7 +99,7 @@ func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to string
 }
 
 // NoLiveTPM says why a guest with snapshots of its TPM does not move while it runs.
-const NoLiveTPM = "its TPM gets another volume then, and its snapshots have the state in this one"
+const NoLiveTPM = "live migration replaces its TPM state volume, which its snapshots depend on"
 
 // TPMInSnapshots reports whether a snapshot has the state of the guest's TPM.
 func TPMInSnapshots(conf *pveconf.Guest) bool {
@@ -112,7 +113,7 @@ const mediumSize = 64 << 20
 // ownStorage refuses a shared storage as the place of a disk that comes along: who clears up after a move knows those of its own node alone.
 func ownStorage(set storages.Set, name, key string) error {
 	if slices.ContainsFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Shared }) {
-		return model.Invalidf("targetstorage", "storage '%s' is shared: bring %s there first, with `sauh vm disk move`, and move the guest then", name, key)
+		return model.Invalidf("targetstorage", "storage '%s' is shared; move %s there with `sauh vm disk move` first, then migrate the guest", name, key)
 	}
 	return nil
 }
@@ -140,7 +141,7 @@ func lengthOf(ctx context.Context, d qemu.Disk, set storages.Set) (int64, error)
 	}
 	from, ok := drv.(storage.Copier)
 	if !ok {
-		return 0, model.Errorf(model.ErrInvalid, "volumes of storage %s cannot be copied: move %s to another storage first", name, d.ID)
+		return 0, model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be copied; move %s to another storage first", name, d.ID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
 	defer cancel()
@@ -195,7 +196,7 @@ func withoutDisks(machine []byte, disks []move.Disk) ([]byte, error) {
 func editMachine(machine []byte, f func(*qemu.Spec)) ([]byte, error) {
 	var s qemu.Spec
 	if err := json.Unmarshal(machine, &s); err != nil {
-		return nil, fmt.Errorf("read what a guest runs as: %w", err)
+		return nil, fmt.Errorf("read the running guest's specification: %w", err)
 	}
 	f(&s)
 	return state.MustJSON(s), nil
@@ -235,7 +236,7 @@ func (a *Target) allocate(ctx context.Context, id model.VMID, disks []move.Disk,
 			continue
 		}
 		if made[d.Volume], err = a.allocateOne(ctx, id, d, set, content[d.Volume]); err != nil {
-			return nil, fmt.Errorf("make a volume like %s: %w", d.Volume, err)
+			return nil, fmt.Errorf("allocate a target volume for %s: %w", d.Volume, err)
 		}
 	}
 	return made, nil

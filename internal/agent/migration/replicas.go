@@ -50,7 +50,7 @@ func (d *Source) bringCopies(ctx context.Context, f state.Guest, p *qemuvm.VM, t
 		err = d.Replication.Invalidate(ctx, job)
 	}
 	if err != nil {
-		t.Logf("WARN: the copies on node %s are not used, so the disks are sent whole: %v", target, err)
+		t.Logf("WARN: cannot use the replicas on node %s, sending the disks in full: %v", target, err)
 		return disks, free
 	}
 	return append(with, others...), free
@@ -65,7 +65,7 @@ func forgetWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk, logf fun
 		err = move.ForgetWrites(ctx, moveQEMU{p, conn}, disks)
 	}
 	if err != nil {
-		logf("WARN: QEMU goes on noting what the guest writes: %v", err)
+		logf("WARN: cannot stop dirty block tracking in QEMU: %v", err)
 	}
 }
 
@@ -123,7 +123,7 @@ func (a *Target) expects(ctx context.Context, peer string, id model.VMID) error 
 		err = json.Unmarshal(kv.Value, &in)
 	}
 	if err != nil || in.Source != peer || in.Target != a.Node {
-		return model.Errorf(model.ErrConflict, "guest %s is not being moved here", id)
+		return model.Errorf(model.ErrConflict, "guest %s is not being migrated to this node", id)
 	}
 	return nil
 }
@@ -131,10 +131,10 @@ func (a *Target) expects(ctx context.Context, peer string, id model.VMID) error 
 // hand gives a volume of a guest that is off to the target, which may have a copy of it, and returns its id there.
 func (d *Source) hand(ctx context.Context, id model.VMID, target string, x move.Disk, bandwidth int64, t *task.Task) (string, error) {
 	if x.Since == "" {
-		t.Logf("%s is copied to storage %s of %s", x.Volume, x.Storage, target)
+		t.Logf("copying %s to storage %s on %s", x.Volume, x.Storage, target)
 		return d.send(ctx, id, target, x, bandwidth)
 	}
-	t.Logf("%s takes the place of its copy on %s", x.Volume, target)
+	t.Logf("%s replaces its replica on %s", x.Volume, target)
 	ctx, cancel := context.WithTimeout(ctx, replication.ReplicaTimeout)
 	defer cancel()
 	return peer.Call[string](ctx, d.Peers, target, adoptPath, copyRequest{id, x})

@@ -77,7 +77,7 @@ func (m *Shared) find(ctx context.Context, id model.VMID) (move.QEMU, error) {
 	}
 	p := qemuvm.Of(m.Processes.Get(id))
 	if p == nil {
-		return nil, model.Errorf(model.ErrNotFound, "guest %s does not run on %s", id, m.Node)
+		return nil, model.Errorf(model.ErrNotFound, "guest %s is not running on %s", id, m.Node)
 	}
 	conn, err := p.Process.QMP(ctx)
 	if err != nil {
@@ -156,7 +156,7 @@ func (d *Source) Migrate(ctx context.Context, id model.VMID, r api.MigrateReques
 func (d *Source) CheckTarget(target string) error {
 	asked, err := mirror.Get[ha.NodeRequest](d.Mirror.Snapshot(), model.HARequestPrefix+target)
 	if err == nil && asked.Value.Maintenance {
-		return model.Errorf(model.ErrBusy, "node %s is in maintenance and takes no guests: choose another one, or run `sauh ha maintenance off %s`", target, target)
+		return model.Errorf(model.ErrBusy, "node %s is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off %s`", target, target)
 	}
 	return nil
 }
@@ -172,7 +172,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		return "", state.WriteError("guest "+id.String(), store.ErrNoQuorum)
 	}
 	if target == d.Node {
-		return "", model.Invalidf("target", "guest %s is on %s already", id, target)
+		return "", model.Invalidf("target", "guest %s is already on %s", id, target)
 	}
 	to, err := d.Roster.Node(target)
 	if err != nil {
@@ -189,7 +189,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		return "", model.Invalidf("online", "can't migrate running VM without --online")
 	}
 	if p != nil && p.Moving() != nil {
-		return "", model.Errorf(model.ErrBusy, "%s of guest %s is on its way to another storage: wait until it is there", p.Moving().To.ID, id)
+		return "", model.Errorf(model.ErrBusy, "a disk move to %s is in progress for guest %s; wait for it to finish", p.Moving().To.ID, id)
 	}
 	set, err := d.Storages.Cached()
 	if err != nil {
@@ -251,7 +251,7 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 	local := set.LocalReason(all)
 	switch {
 	case local == "" && to != "":
-		return nil, model.Invalidf("targetstorage", "all disks of guest %s are on shared storages, where they stay: leave it out", f.ID)
+		return nil, model.Invalidf("targetstorage", "all disks of guest %s are on shared storage and are not moved; omit this option", f.ID)
 	case local == "" && !tpm:
 		return nil, nil
 	}
@@ -264,7 +264,7 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 	}
 	for _, x := range along { // whoever clears up after the move deletes it here
 		if user := d.Storages.UserOf(x.Volume, f.ID); user != "" {
-			return nil, model.Errorf(model.ErrBusy, "guest %s cannot take %s along: it is %s as well, so take it out of one of the two first", f.ID, x.Volume, user)
+			return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s with %s, which is also in use as %s; detach it from one of the guests first", f.ID, x.Volume, user)
 		}
 	}
 	return along, err
@@ -284,7 +284,7 @@ func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to
 	}
 	now, err := d.disksAlong(ctx, f, p, set, to)
 	if err == nil && !slices.Equal(now, along) {
-		err = model.Errorf(model.ErrBusy, "the disks of guest %s were changed at this moment: try again", f.ID)
+		err = model.Errorf(model.ErrBusy, "the disks of guest %s were modified concurrently; retry", f.ID)
 	}
 	return f, err
 }
@@ -351,12 +351,12 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	}
 	if err == nil {
 		if left := d.leave(id, check.Disks, true); left != nil {
-			t.Logf("WARN: unused volumes stay here as well: %v", left)
+			t.Logf("WARN: unused volumes also remain on this node: %v", left)
 		}
 	}
 	if !errors.Is(err, move.ErrAbandoned) {
 		if left := d.Leftovers.clear(ctx, id, t.Logf); left != nil {
-			t.Logf("NOTE: %v; it is tried again", left)
+			t.Logf("NOTE: %v; will retry", left)
 		}
 	}
 	if err == nil {
@@ -370,7 +370,7 @@ func (d *Source) MigrateOffline(ctx context.Context, id model.VMID, target strin
 	if err := d.moveFile(ctx, id, target, 0, nil); err != nil {
 		return err
 	}
-	t.Logf("guest %s does not run: its file is now %s's", id, target)
+	t.Logf("guest %s is stopped; moved its configuration to %s", id, target)
 	return nil
 }
 
@@ -378,7 +378,7 @@ func (d *Source) MigrateOffline(ctx context.Context, id model.VMID, target strin
 // new names of those that came along.
 func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, intent int64, volumes map[string]string) error {
 	if d.Processes.Get(id) != nil {
-		return model.Errorf(model.ErrBusy, "guest %s was started meanwhile: move it with --online", id)
+		return model.Errorf(model.ErrBusy, "guest %s has been started in the meantime; migrate it with --online", id)
 	}
 	o, err := guest.ReadOwnership(ctx, d.Store, d.Storages, model.VM, id, d.Node)
 	if err != nil {
@@ -443,7 +443,7 @@ func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) 
 
 func (d *Source) online(target string) error {
 	if !d.Liveness.Online(target) {
-		return model.Errorf(model.ErrUnavailable, "node %s is not online: choose one that `sauh cluster status` shows online", target)
+		return model.Errorf(model.ErrUnavailable, "node %s is not online; run `sauh cluster status` to see which nodes are online", target)
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to string,
 func parcel(id model.VMID, d pveconf.Disk, set storages.Set, to string) (move.Disk, error) {
 	name, ok := state.VolumeStorage(d.Volume)
 	if !ok || storage.IsBase(d.Volume) || !strings.HasPrefix(storage.BaseName(d.Volume), "vm-") {
-		return move.Disk{}, model.Errorf(model.ErrBusy, "guest %s cannot move: %s is %s, which cannot come along", id, d.Key, d.Volume)
+		return move.Disk{}, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
 	}
 	to = cmp.Or(to, name)
 	if err := cmp.Or(ownStorage(set, to, d.Key), sameStream(set, name, to, id, d)); err != nil {
@@ -82,16 +82,16 @@ func sameStream(set storages.Set, from, to string, id model.VMID, d pveconf.Disk
 	if set.StreamOf(from) == set.StreamOf(to) {
 		return nil
 	}
-	first := fmt.Sprintf("bring it to a storage of that kind first, with `sauh vm disk move %s %s`", id, d.Key)
+	first := fmt.Sprintf("move it to a storage of that type first with `sauh vm disk move %s %s`", id, d.Key)
 	switch {
 	case d.CloudInit():
-		first = fmt.Sprintf("make it there, with `sauh vm set %s --%s %s:cloudinit`", id, d.Key, to)
+		first = fmt.Sprintf("recreate it there with `sauh vm set %s --%s %s:cloudinit`", id, d.Key, to)
 	case strings.Contains(d.Key, ":"):
-		first = "delete the snapshots that need it first"
+		first = "delete the snapshots that use it first"
 	case strings.HasPrefix(d.Key, "unused"):
-		first = fmt.Sprintf("delete it first, with `sauh vm set %s --delete %s`, or attach it and move it", id, d.Key)
+		first = fmt.Sprintf("delete it first with `sauh vm set %s --delete %s`, or attach it and move it", id, d.Key)
 	}
-	return model.Invalidf("targetstorage", "%s (%s) cannot come along to storage '%s', which is of another kind: %s", d.Key, d.Volume, to, first)
+	return model.Invalidf("targetstorage", "%s (%s) cannot be migrated to storage '%s', which is of a different type; %s", d.Key, d.Volume, to, first)
 }
 
 // confWithout is a configuration without the disks given, which the target does not have yet.
@@ -139,19 +139,19 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 	defer cancel()
 	if err != nil {
 		if back := deps.Withdraw(late, id, rev); back != nil && !errors.Is(back, store.ErrConflict) {
-			t.Logf("WARN: the guest cannot be started until this is over: %v", back) // an agent that sees the intent takes it back
+			t.Logf("WARN: the guest cannot be started until the migration is rolled back: %v", back) // an agent that sees the intent takes it back
 		}
 	}
 	if err == nil {
 		if left := d.leave(id, disks, true); left != nil {
-			t.Logf("WARN: unused volumes stay here as well: %v", left)
+			t.Logf("WARN: unused volumes also remain on this node: %v", left)
 		}
 	}
 	if left := d.Leftovers.clear(late, id, t.Logf); left != nil {
-		t.Logf("NOTE: %v; it is tried again", left)
+		t.Logf("NOTE: %v; will retry", left)
 	}
 	if err == nil {
-		t.Logf("guest %s does not run: its file and its disks are now %s's", id, target)
+		t.Logf("guest %s is stopped; moved its configuration and disks to %s", id, target)
 	}
 	return err
 }
@@ -168,7 +168,7 @@ func (d *Source) send(ctx context.Context, id model.VMID, target string, x move.
 	}
 	from, ok := drv.(storage.Sender)
 	if !ok {
-		return "", model.Errorf(model.ErrInvalid, "volumes of storage %s cannot go to other nodes: move %s to another storage first", name, x.Volume)
+		return "", model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be sent to other nodes; move %s to another storage first", name, x.Volume)
 	}
 	q := url.Values{"vmid": {id.String()}, "storage": {x.Storage}, "format": {x.Format}, "name": {keptName(x.Volume)}}
 	patience := replication.ReplicaTimeout
@@ -196,7 +196,7 @@ func (a *Target) take(w http.ResponseWriter, r *http.Request) {
 	var out peer.Response[string]
 	volume, err := a.receive(r)
 	if out.Data = volume; err != nil {
-		a.Log.Info("a volume was not taken", "from", r.RemoteAddr, "err", err)
+		a.Log.Info("cannot receive volume", "from", r.RemoteAddr, "err", err)
 		out.Kind, out.Error = model.KindOf(err), err.Error()
 	}
 	w.Header().Set("Content-Type", "application/json")
@@ -222,7 +222,7 @@ func (a *Target) receive(r *http.Request) (string, error) {
 	}
 	into, ok := drv.(storage.Sender)
 	if !ok {
-		return "", model.Errorf(model.ErrInvalid, "storage '%s' takes no volumes of other nodes", q.Get("storage"))
+		return "", model.Errorf(model.ErrInvalid, "storage '%s' cannot receive volumes from other nodes", q.Get("storage"))
 	}
 	if pveconf.IsCloudInit(q.Get("storage") + ":" + q.Get("name")) {
 		if err := qemuvm.DropCloudInit(r.Context(), id, drv); err != nil {
@@ -232,7 +232,7 @@ func (a *Target) receive(r *http.Request) (string, error) {
 	format := storage.FormatOn(drv, storage.Format(q.Get("format")))
 	v, err := into.Receive(r.Context(), storage.Allocation{VMID: id, Name: q.Get("name"), Format: format}, r.Body)
 	if err != nil {
-		return "", fmt.Errorf("take a volume of guest %s: %w", id, err)
+		return "", fmt.Errorf("receive a volume of guest %s: %w", id, err)
 	}
 	return v.ID, a.Leftovers.add(id, v.ID)
 }

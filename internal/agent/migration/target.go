@@ -169,7 +169,7 @@ func (a *Target) protectIncoming(ctx context.Context, id model.VMID) error {
 // process would take the processors from guests that run, itself at the source among them.
 func (a *Target) readyFor(_ context.Context, id model.VMID) error {
 	if _, ok := a.Lease.Valid(); !ok {
-		return model.Errorf(model.ErrUnavailable, "%s holds no valid lease, so guest %s may not run there", a.Node, id)
+		return model.Errorf(model.ErrUnavailable, "node %s has no valid lease, so guest %s cannot run there", a.Node, id)
 	}
 	if p := qemuvm.Of(a.Processes.Get(id)); p != nil {
 		a.prefer(p.Process, qemu.First)
@@ -196,7 +196,7 @@ func (a *Target) ended(id model.VMID, owner bool, _ string) {
 	if unlock != nil {
 		err := a.Leftovers.clear(context.Background(), id, func(format string, args ...any) { a.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
 		if err != nil {
-			a.Log.Warn("volumes for a guest that did not arrive are left over", "vmid", id, "err", err)
+			a.Log.Warn("cannot delete the volumes of a failed incoming migration", "vmid", id, "err", err)
 		}
 		unlock()
 	}
@@ -218,7 +218,7 @@ func (a *Target) catchUp(p *qemuvm.VM) {
 // prefer is a help and no more: a guest that arrives without it is late by what the others take.
 func (a *Target) prefer(p *qemu.Process, to qemu.Precedence) {
 	if err := p.SetPrecedence(to); err != nil {
-		a.Log.Warn("the scheduler does not prefer a guest that arrives", "err", err)
+		a.Log.Warn("cannot raise the scheduling priority of an incoming guest", "err", err)
 	}
 }
 
@@ -227,7 +227,7 @@ func (a *Target) Prepare(ctx context.Context, peer string, r move.PrepareRequest
 	if a.Leaving.Load() {
 		return move.PrepareAnswer{}, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster", a.Node)
 	}
-	unlock, err := a.Locks.TryLock(r.VMID, "arriving from "+peer)
+	unlock, err := a.Locks.TryLock(r.VMID, "incoming migration from "+peer)
 	if err != nil {
 		return move.PrepareAnswer{}, err
 	}
@@ -260,7 +260,7 @@ const readyPatience = 5 * time.Second
 // awaitReady says why no guest can run here, once that has been so for a while.
 func (a *Target) awaitReady(ctx context.Context) string {
 	if a.Host.AwaitAccel(ctx) != nil {
-		return "it is still looking for an accelerator"
+		return "accelerator detection is still in progress"
 	}
 	for end := time.Now().Add(readyPatience); ; state.Sleep(ctx, readyPatience/100) {
 		_, leased := a.Lease.Valid()
@@ -272,7 +272,7 @@ func (a *Target) awaitReady(ctx context.Context) string {
 		case over && !quorate:
 			return "it has no quorum"
 		case over:
-			return "it holds no valid lease"
+			return "it has no valid lease"
 		}
 	}
 }
@@ -291,13 +291,13 @@ func (a *Target) hasLeft(ctx context.Context, id model.VMID) bool {
 func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {
 	var none struct{}
 	refuse := func(format string, args ...any) (struct{}, error) {
-		return none, model.Errorf(model.ErrUnavailable, "node %s cannot take guest %s: %s", a.Node, r.VMID, fmt.Sprintf(format, args...))
+		return none, model.Errorf(model.ErrUnavailable, "node %s cannot accept guest %s: %s", a.Node, r.VMID, fmt.Sprintf(format, args...))
 	}
 	if why := a.awaitReady(ctx); why != "" {
 		return refuse("%s", why)
 	}
 	if !a.hasLeft(ctx, r.VMID) {
-		return refuse("a process of that guest is there")
+		return refuse("a process of the guest is still running there")
 	}
 	set, err := a.Storages.Read(ctx)
 	if err != nil {
@@ -342,7 +342,8 @@ func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (struct
 	}
 	if offers := a.Host.CPUFeatures(spec.Accel); offers != nil {
 		if lacks := cpu.Lacking(r.CPU, offers); len(lacks) > 0 {
-			return refuse("its processors lack %s, which the guest uses: switch the guest off and on with cpu: sauh, which every node offers, or move it while it is off", strings.Join(lacks, ", "))
+			return refuse("its CPUs lack %s, which the guest uses; stop and start the guest with cpu: sauh, which every node "+
+				"supports, or migrate it offline", strings.Join(lacks, ", "))
 		}
 	}
 	admitted, err := a.Memory.Admit(r.VMID, spec.MemoryMiB)
@@ -366,7 +367,7 @@ func (a *Target) wakes(ctx context.Context, peer string, m disks.Memory, spec qe
 		return nil
 	}
 	if spec.Accel != qemu.KVM {
-		return errors.New("it sleeps with cpu: host, which needs KVM: wake it where it is, and shut it down before it moves")
+		return errors.New("the guest is hibernated with cpu: host, which requires KVM; resume it on its current node and shut it down before migrating")
 	}
 	from, err := there.Node(peer)
 	offers := a.Host.CPUFeatures(spec.Accel)
@@ -374,7 +375,8 @@ func (a *Target) wakes(ctx context.Context, peer string, m disks.Memory, spec qe
 		return err
 	}
 	if lacks := cpu.Lacking(strings.Fields(from.CPUFeatures), offers); len(lacks) > 0 {
-		return fmt.Errorf("it sleeps with cpu: host, and the processors here lack %s: wake it where it is, and shut it down before it moves", strings.Join(lacks, ", "))
+		return fmt.Errorf("the guest is hibernated with cpu: host, and the target's CPUs lack %s; resume it on its current "+
+			"node and shut it down before migrating", strings.Join(lacks, ", "))
 	}
 	return nil
 }
@@ -429,7 +431,7 @@ func (a *Target) ResolveInterrupted(ctx context.Context) {
 // settle adopts a guest's process if that is still to be done, and recovers its migration if there is one, in the
 // background, unless something has the guest's lock.
 func (a *Target) settle(ctx context.Context, id model.VMID) {
-	unlock, err := a.Locks.TryLock(id, "settling an interrupted migration")
+	unlock, err := a.Locks.TryLock(id, "cleanup of an interrupted migration")
 	if err != nil {
 		return
 	}
@@ -443,14 +445,14 @@ func (a *Target) settle(ctx context.Context, id model.VMID) {
 			v, err := a.moves.Recover(ctx, id)
 			if err == nil || errors.Is(err, model.ErrNotFound) {
 				if err == nil {
-					a.Log.Info("interrupted migration settled", "vmid", id, "verdict", v)
+					a.Log.Info("interrupted migration resolved", "vmid", id, "verdict", v)
 				}
 				if p := qemuvm.Of(a.Processes.Get(id)); p != nil {
 					p.Entry.Incoming.Store(a.Runtime.NeverRan(ctx, id, p.Process))
 				}
 				return
 			}
-			a.Log.Warn("interrupted migration not settled yet", "vmid", id, "err", err)
+			a.Log.Warn("cannot resolve interrupted migration yet", "vmid", id, "err", err)
 			state.Sleep(ctx, recoverAgain)
 		}
 	})

@@ -25,7 +25,7 @@ func (q moveQEMU) Accept(ctx context.Context, name, key string, hosts []string) 
 	for _, host := range hosts {
 		f, address, err := listening(ctx, host)
 		if err != nil {
-			return nil, fmt.Errorf("listen for a guest's memory: %w", err)
+			return nil, fmt.Errorf("listen for memory migration: %w", err)
 		}
 		addresses, listeners = append(addresses, address), append(listeners, f)
 	}
@@ -48,7 +48,7 @@ func listening(ctx context.Context, host string) (*os.File, string, error) {
 func (q moveQEMU) tunnel(ctx context.Context, name string, o tunnel.Order, listeners []*os.File) error {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return fmt.Errorf("make a socket for a guest's memory: %w", err)
+		return fmt.Errorf("create socket for memory migration: %w", err)
 	}
 	theirs, local := os.NewFile(uintptr(ends[0]), name), os.NewFile(uintptr(ends[1]), name)
 	defer theirs.Close()

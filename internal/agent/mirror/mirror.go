@@ -59,7 +59,7 @@ func (m *Mirror) Loaded() <-chan struct{} { return m.loaded }
 func (m *Mirror) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := m.follow(ctx); err != nil && ctx.Err() == nil {
-			m.log.Warn("store watch ended, listing again", "err", err)
+			m.log.Warn("store watch ended, reloading", "err", err)
 			select {
 			case <-ctx.Done():
 			case <-time.After(again):
@@ -187,7 +187,7 @@ func (m *Mirror) Await(ctx context.Context, revision int64) error {
 		case <-changed:
 		case <-tick.C:
 		case <-ctx.Done():
-			return fmt.Errorf("follow the store to revision %d: %w", revision, ctx.Err())
+			return fmt.Errorf("wait for store revision %d: %w", revision, ctx.Err())
 		}
 	}
 	return nil

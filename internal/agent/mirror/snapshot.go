@@ -72,7 +72,7 @@ func decode[T any](s Snapshot, e *entry, parse func([]byte) (T, error)) (Record[
 		}
 		d = &decoded{v, err}
 		if e.decoded.CompareAndSwap(nil, d) && err != nil && s.log != nil {
-			s.log.Error("a record cannot be read: whoever decides by it decides nothing", "key", e.kv.Key, "revision", e.kv.ModRevision, "err", err)
+			s.log.Error("cannot decode record, decisions that depend on it are suspended", "key", e.kv.Key, "revision", e.kv.ModRevision, "err", err)
 		}
 	}
 	r.Value, _ = d.value.(T)

@@ -19,7 +19,7 @@ func (c *Claims) Claim(id model.VMID) (release func(), err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.taken[id] {
-		return nil, model.Errorf(model.ErrBusy, "guest %s is being moved: wait for that task to end", id)
+		return nil, model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for that task to finish", id)
 	}
 	if c.taken == nil {
 		c.taken = map[model.VMID]bool{}

@@ -12,10 +12,10 @@ import (
 )
 
 // errGone: the guest's memory is on the source alone.
-var errGone = errors.New("QEMU has ended")
+var errGone = errors.New("QEMU has exited")
 
 // errFenced: this node is not any more the one that the intent names.
-var errFenced = errors.New("this node was fenced since the migration began")
+var errFenced = errors.New("this node was fenced during the migration")
 
 // committer makes the transaction that gives the guest to this node. What the
 // transaction compares is read ahead, so that nothing but the transaction itself costs time
@@ -39,7 +39,7 @@ func (c *committer) load(ctx context.Context) error {
 		return err
 	}
 	if kv.ModRevision == 0 || kv.ModRevision != c.note.IntentRevision || intent.Task != c.note.Task || intent.Target != c.Node {
-		return fmt.Errorf("guest %s is not being moved here by this task: %w", c.id, store.ErrConflict)
+		return fmt.Errorf("this task is not migrating guest %s to this node: %w", c.id, store.ErrConflict)
 	}
 	conf, err := c.Store.Get(ctx, model.GuestConfigKey(intent.Source, c.id), store.Linearizable)
 	if err != nil {
@@ -59,7 +59,7 @@ func (c *committer) guard(ctx context.Context) error {
 		return nil
 	}
 	if c.Protect == nil {
-		return errors.New("the guest became protected under way and there is no guard to protect it")
+		return errors.New("the guest became HA-managed during the migration, but no guard is available to protect it")
 	}
 	if err := c.Protect(ctx, c.id); err != nil {
 		return fmt.Errorf("protect guest %s: %w", c.id, err)
@@ -88,7 +88,7 @@ func (c *committer) once(ctx context.Context) error {
 func (c *committer) try(ctx context.Context, fresh store.Read) error {
 	if c.intentKV.ModRevision == 0 {
 		// Revision 0 in a compare would mean "there is no intent", which is when this node has no right to the guest.
-		return fmt.Errorf("guest %s has no intent: %w", c.id, store.ErrConflict)
+		return fmt.Errorf("guest %s has no migration record: %w", c.id, store.ErrConflict)
 	}
 	if c.Ready != nil {
 		if err := c.Ready(ctx, c.id); err != nil {
@@ -149,7 +149,7 @@ func (c *committer) decide(ctx context.Context, gone <-chan struct{}) migrate.Fa
 		if ferr == nil && fate != migrate.Pending {
 			return fate
 		}
-		c.log(c.id, fmt.Sprintf("taking the guest over: %v; trying again", err))
+		c.log(c.id, fmt.Sprintf("cannot take ownership of the guest: %v; retrying", err))
 		select {
 		case <-gone:
 			return migrate.Theirs

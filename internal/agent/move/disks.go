@@ -51,7 +51,7 @@ const (
 func (m monitor) putDiskKeys(ctx context.Context, q QEMU, key, endpoint string) error {
 	dir, err := q.PutDiskKeys(ctx, keyUser+":"+key+"\n")
 	if err != nil {
-		return fmt.Errorf("key of the disks' connections: %w", err)
+		return fmt.Errorf("disk connection key: %w", err)
 	}
 	if err := m.unless(ctx, "object-del", map[string]any{"id": disksKeys}); err != nil {
 		return err
@@ -164,11 +164,11 @@ func (m monitor) endCopies(ctx context.Context, n int) error {
 		return err
 	}
 	if len(all) != n {
-		return fmt.Errorf("%d of %d disks are being copied", len(all), n)
+		return fmt.Errorf("only %d of %d disks are being mirrored", len(all), n)
 	}
 	for _, j := range all {
 		if j.Status != "ready" {
-			return fmt.Errorf("the copy of a disk is %s: %s", j.Status, j.Error)
+			return fmt.Errorf("disk mirror is in state %s: %s", j.Status, j.Error)
 		}
 		if err := m.do(ctx, "block-job-cancel", map[string]any{"device": j.ID}, nil); err != nil { // which ends a job that is ready in order
 			return err
@@ -181,7 +181,7 @@ func (m monitor) endCopies(ctx context.Context, n int) error {
 		ended = 0
 		for _, j := range all {
 			if j.Error != "" {
-				return fmt.Errorf("the copy of a disk broke off: %s", j.Error)
+				return fmt.Errorf("disk mirror failed: %s", j.Error)
 			}
 			if j.Status == "concluded" {
 				ended++
@@ -310,7 +310,7 @@ func (s *source) lookAtDisks(ctx context.Context) []migrate.Event {
 	total, clearing := int64(0), false
 	for _, j := range all {
 		if j.Status == "concluded" || j.Status == "aborting" {
-			return []migrate.Event{migrate.Failed{Reason: "the copy of a disk broke off: " + j.Error}}
+			return []migrate.Event{migrate.Failed{Reason: "disk mirror failed: " + j.Error}}
 		}
 		seen.Copied += j.Done
 		total += j.Total
@@ -376,7 +376,7 @@ func (r *target) allocate(ctx context.Context) (err error) {
 		return nil
 	}
 	if r.Allocate == nil {
-		return model.Errorf(model.ErrUnavailable, "node %s takes no disks", r.Node)
+		return model.Errorf(model.ErrUnavailable, "node %s does not accept local disks", r.Node)
 	}
 	if r.note.Volumes, err = r.Allocate(ctx, r.id, r.disks, r.content); err == nil {
 		maps.Copy(r.note.Volumes, r.sent)

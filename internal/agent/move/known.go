@@ -147,7 +147,7 @@ func (m monitor) sendWritten(ctx context.Context, d Disk) (sent bool, err error)
 			break
 		}
 		if j.Error != "" {
-			return false, fmt.Errorf("what was written to a disk did not reach the target: %s", j.Error)
+			return false, fmt.Errorf("cannot send changed disk blocks to the target: %s", j.Error)
 		}
 		if j.Status == "concluded" {
 			return true, m.do(ctx, "job-dismiss", map[string]any{"id": j.ID}, nil)

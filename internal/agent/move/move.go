@@ -26,7 +26,7 @@ import (
 
 // ErrAbandoned is what a migration ends with when its agent is being stopped:
 // nothing was undone, and Recover of the next agent goes on. SourceDeps.Stopping asks for it.
-var ErrAbandoned = errors.New("the agent stops: the migration is left to the next one")
+var ErrAbandoned = errors.New("the agent is stopping; the migration will be resolved when it restarts")
 
 // QEMU is a guest's process on this node.
 type QEMU interface {

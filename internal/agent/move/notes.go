@@ -23,10 +23,10 @@ func (d DirNotes) file(id model.VMID) string { return filepath.Join(d.Dir, id.St
 func (d DirNotes) Save(id model.VMID, n Note) error {
 	b, err := json.Marshal(n)
 	if err != nil {
-		return fmt.Errorf("save migration note of guest %s: %w", id, err)
+		return fmt.Errorf("save migration state of guest %s: %w", id, err)
 	}
 	if err := sys.WriteFile(d.file(id), b); err != nil {
-		return fmt.Errorf("save migration note of guest %s: %w", id, err)
+		return fmt.Errorf("save migration state of guest %s: %w", id, err)
 	}
 	return nil
 }
@@ -35,14 +35,14 @@ func (d DirNotes) Save(id model.VMID, n Note) error {
 func (d DirNotes) Load(id model.VMID) (Note, error) {
 	b, err := os.ReadFile(d.file(id))
 	if errors.Is(err, fs.ErrNotExist) {
-		return Note{}, model.Errorf(model.ErrNotFound, "guest %s has no migration note", id)
+		return Note{}, model.Errorf(model.ErrNotFound, "guest %s has no saved migration state", id)
 	}
 	if err != nil {
-		return Note{}, fmt.Errorf("load migration note of guest %s: %w", id, err)
+		return Note{}, fmt.Errorf("load migration state of guest %s: %w", id, err)
 	}
 	var n Note
 	if err := json.Unmarshal(b, &n); err != nil {
-		return Note{}, fmt.Errorf("load migration note of guest %s: %w", id, err)
+		return Note{}, fmt.Errorf("load migration state of guest %s: %w", id, err)
 	}
 	return n, nil
 }
@@ -50,7 +50,7 @@ func (d DirNotes) Load(id model.VMID) (Note, error) {
 // Remove forgets it.
 func (d DirNotes) Remove(id model.VMID) error {
 	if err := os.Remove(d.file(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove migration note of guest %s: %w", id, err)
+		return fmt.Errorf("remove migration state of guest %s: %w", id, err)
 	}
 	return nil
 }

@@ -114,7 +114,7 @@ func (o *observer) look(ctx context.Context) {
 	if err != nil {
 		o.tell(ctx, migrate.Failed{Reason: err.Error()})
 	} else if epoch != o.note.OtherEpoch {
-		o.tell(ctx, migrate.Failed{Reason: fmt.Sprintf("node %s was fenced since the migration began", o.note.Other)})
+		o.tell(ctx, migrate.Failed{Reason: fmt.Sprintf("node %s was fenced during the migration", o.note.Other)})
 	}
 }
 

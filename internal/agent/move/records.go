@@ -40,9 +40,9 @@ func (d Deps) epoch(ctx context.Context, node string, r store.Read) (uint64, sto
 	case err != nil:
 		return 0, kv, err
 	case kv.ModRevision == 0:
-		return 0, kv, model.Errorf(model.ErrUnavailable, "node %s has not registered: start its agent", node)
+		return 0, kv, model.Errorf(model.ErrUnavailable, "node %s has not registered; start its agent", node)
 	case live.Fenced:
-		return live.Epoch, kv, model.Errorf(model.ErrUnavailable, "node %s was fenced: wait until it is back", node)
+		return live.Epoch, kv, model.Errorf(model.ErrUnavailable, "node %s is fenced; wait for it to return", node)
 	}
 	return live.Epoch, kv, nil
 }
@@ -83,7 +83,7 @@ func (d Deps) writeIntent(ctx context.Context, r Request) (in model.Intent, revi
 		Then: []store.Op{store.Put(key, value)},
 	})
 	if errors.Is(err, store.ErrConflict) {
-		err = model.Errorf(model.ErrBusy, "guest %s is already being moved or was just changed: try again", r.VMID)
+		err = model.Errorf(model.ErrBusy, "guest %s is already being migrated or was modified concurrently; retry", r.VMID)
 	}
 	return in, revision, true, err
 }

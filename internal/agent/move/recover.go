@@ -90,7 +90,7 @@ func (d TargetDeps) unblock(ctx context.Context, id model.VMID) (freed bool, err
 	if err != nil {
 		return false, err
 	}
-	d.log(id, "QEMU waits for the target and takes no command, and the guest is this node's: breaking their connections")
+	d.log(id, "QEMU is blocked waiting for the target, and this node still owns the guest; closing the migration connections")
 	return true, d.BreakConnections(id, peers)
 }
 
@@ -159,7 +159,7 @@ func (d Deps) recall(ctx context.Context, id model.VMID, q QEMU) (Note, error) {
 	case err == nil && (!concerned || in.Task == n.Task):
 		return n, nil
 	case !concerned:
-		return Note{}, model.Errorf(model.ErrNotFound, "guest %s was not being moved", id)
+		return Note{}, model.Errorf(model.ErrNotFound, "guest %s was not being migrated", id)
 	}
 	n = Note{
 		Role: migrate.RoleTarget, Task: in.Task, IntentRevision: kv.ModRevision, WasRunning: true,

@@ -51,7 +51,7 @@ func (s *settling) run(ctx context.Context) (migrate.Verdict, error) {
 			continue
 		}
 		if err != nil && ctx.Err() == nil {
-			s.deps.log(s.id, fmt.Sprintf("settling the migration: %v; trying again", err))
+			s.deps.log(s.id, fmt.Sprintf("cannot resolve the migration: %v; retrying", err))
 		}
 		if err := sleep(ctx, pause); err != nil {
 			return "", err
@@ -66,7 +66,7 @@ func (s *settling) breakCopies(ctx context.Context) {
 		return
 	}
 	if err := (monitor{s.qemu.QMP()}).breakCopies(ctx); err != nil && !errors.Is(err, qmp.ErrClosed) {
-		s.deps.log(s.id, fmt.Sprintf("breaking the connections to the target's disks: %v", err))
+		s.deps.log(s.id, fmt.Sprintf("cannot close the connections to the target's disks: %v", err))
 	}
 }
 
@@ -255,7 +255,7 @@ func (s *settling) resume(ctx context.Context) error {
 		return err
 	}
 	if err := m.announce(ctx); err != nil {
-		s.deps.log(s.id, fmt.Sprintf("the switches were not told where the guest is: %v", err))
+		s.deps.log(s.id, fmt.Sprintf("cannot announce the guest's location to the network: %v", err))
 	}
 	return nil
 }

@@ -329,7 +329,7 @@ func (s *source) mention(err error) {
 func (s *source) check() error {
 	q, err := s.Find(s.user, s.VMID)
 	if errors.Is(err, model.ErrNotFound) {
-		return model.Errorf(model.ErrNotFound, "guest %s does not run on node %s: move it without --online", s.VMID, s.Node)
+		return model.Errorf(model.ErrNotFound, "guest %s is not running on node %s; migrate it without --online", s.VMID, s.Node)
 	}
 	if err != nil {
 		return err
@@ -340,7 +340,7 @@ func (s *source) check() error {
 		return err
 	}
 	if status != "running" && status != "paused" {
-		return model.Errorf(model.ErrBusy, "guest %s cannot be moved while QEMU is in state %q", s.VMID, status)
+		return model.Errorf(model.ErrBusy, "cannot migrate guest %s while QEMU is in state %q", s.VMID, status)
 	}
 	s.note = Note{Role: migrate.RoleSource, WasRunning: status == "running"}
 	if s.Check == nil {
@@ -394,7 +394,7 @@ func (s *source) prepare() error {
 	if err != nil {
 		return err
 	}
-	s.log(s.VMID, fmt.Sprintf("%s is ready for the guest after %d ms", s.Target, time.Since(asked).Milliseconds()))
+	s.log(s.VMID, fmt.Sprintf("target %s is ready after %d ms", s.Target, time.Since(asked).Milliseconds()))
 	if line := s.onePath(); line != "" {
 		s.log(s.VMID, line)
 	}
@@ -410,9 +410,9 @@ func (s *source) onePath() string {
 	case !stream.MPTCP || stream.Postcopy:
 		return ""
 	case !s.to.MPTCP:
-		return fmt.Sprintf("multipath: %s has no multipath TCP, so the guest moves over one network, and the move ends if that is cut", s.Target)
+		return fmt.Sprintf("multipath: %s does not support Multipath TCP; the migration uses one network and fails if that network goes down", s.Target)
 	case len(s.written) > 0:
-		return "multipath: the disks are copied over one network, and the move ends if that is cut; the memory goes over both"
+		return "multipath: memory is sent over both networks, but disks use only one; the migration fails if that network goes down"
 	}
 	return ""
 }

@@ -107,7 +107,7 @@ func capabilities(all ...map[string]any) []map[string]any {
 func (m monitor) putKeys(ctx context.Context, q QEMU, s side) error {
 	dir, err := q.PutKeys(ctx, keyUser+":"+s.key+"\n")
 	if err != nil {
-		return fmt.Errorf("key of the migration: %w", err)
+		return fmt.Errorf("migration key: %w", err)
 	}
 	if err := m.dropKeys(ctx); err != nil {
 		return err
@@ -202,7 +202,7 @@ func (m monitor) listens(ctx context.Context, host string, mptcp bool) (PrepareA
 			return PrepareAnswer{Host: host, Port: a.Port, MPTCP: mptcp}, nil
 		}
 	}
-	return PrepareAnswer{}, fmt.Errorf("QMP query-migrate: QEMU names no port to connect to")
+	return PrepareAnswer{}, fmt.Errorf("QMP query-migrate: QEMU reported no listening port")
 }
 
 // offer sets a source up to copy. Until transfer nothing is copied.

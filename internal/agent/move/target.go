@@ -57,7 +57,7 @@ func (t *Target) Prepare(ctx context.Context, r PrepareRequest) (PrepareAnswer, 
 		}
 		return run.answer, nil
 	case <-ctx.Done():
-		run.abort("the source did not wait for the target")
+		run.abort("the source stopped waiting for the target")
 		return PrepareAnswer{}, fmt.Errorf("receive guest %s: %w", r.VMID, ctx.Err())
 	}
 }
@@ -231,7 +231,7 @@ func (r *target) dropKeys(ctx context.Context) {
 	case <-r.qemu.QMP().Done():
 	default:
 		if err := errors.Join(monitor{r.qemu.QMP()}.dropKeys(ctx), r.qemu.DropKeys(ctx)); err != nil && !errors.Is(err, qmp.ErrClosed) {
-			r.log(r.id, fmt.Sprintf("the key of the migration is left over: %v", err))
+			r.log(r.id, fmt.Sprintf("cannot remove the migration key: %v", err))
 		}
 	}
 }
@@ -334,7 +334,7 @@ func (r *target) do(ctx context.Context, a migrate.Action) migrate.Event {
 		return r.proceed(ctx)
 	case migrate.Announce:
 		if err := (monitor{r.qemu.QMP()}).announce(ctx); err != nil {
-			r.log(r.id, fmt.Sprintf("the switches were not told where the guest is: %v", err))
+			r.log(r.id, fmt.Sprintf("cannot announce the guest's location to the network: %v", err))
 		}
 	case migrate.Ask:
 		return alive(ctx, r.Peer(r.note.Other), r.id)
@@ -355,7 +355,7 @@ func (r *target) start(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return model.Errorf(model.ErrBusy, "node %s still has a process of guest %s: try again in a few seconds", r.Node, r.id)
+		return model.Errorf(model.ErrBusy, "node %s still has a process of guest %s; retry in a few seconds", r.Node, r.id)
 	}
 	if err := r.load(ctx); err != nil {
 		return err
@@ -423,7 +423,7 @@ func (r *target) proceed(ctx context.Context) migrate.Event {
 	if err := goOn(ctx); err != nil {
 		return migrate.Failed{Reason: err.Error()}
 	}
-	r.log(r.id, fmt.Sprintf("the guest goes on here: change of owner %.1f ms, continue %.1f ms",
+	r.log(r.id, fmt.Sprintf("guest resumed on this node: ownership transfer %.1f ms, resume %.1f ms",
 		milliseconds(owned.Sub(r.arrived)), milliseconds(time.Since(owned))))
 	if r.Continued != nil {
 		r.Continued(r.id)

@@ -83,7 +83,7 @@ func (f *Filter) Ready(ctx context.Context, id model.VMID) error {
 	if err == nil || !slices.ContainsFunc(filtered, func(g firewall.Guest) bool { return g.VMID == id }) {
 		return nil
 	}
-	return fmt.Errorf("guest %s has cards with firewall=1: %w", id, err)
+	return fmt.Errorf("guest %s has NICs with firewall=1: %w", id, err)
 }
 
 // apply returns the guests whose cards are to be filtered.
@@ -110,7 +110,7 @@ func (f *Filter) say(wrong error) {
 		said = wrong.Error()
 	}
 	if said != f.said && said != "" {
-		f.Log.Warn("guests' cards are not filtered as they should be", "err", said)
+		f.Log.Warn("cannot apply firewall rules to guest NICs", "err", said)
 	}
 	f.said = said
 }
@@ -133,7 +133,7 @@ func (f *Filter) guests(s mirror.Snapshot, cluster *firewall.File) (out []firewa
 			err = firewall.Check(cluster, file)
 		}
 		if err != nil {
-			unreadable, file = fmt.Errorf("guest %s gets no new connections: %w", g.ID, err), nil
+			unreadable, file = fmt.Errorf("new connections to guest %s are blocked: %w", g.ID, err), nil
 		}
 		next.File = file
 		out = append(out, next)
@@ -215,7 +215,7 @@ func ValidateCluster(s mirror.Snapshot, next []byte) error {
 		if guest, err := guestFirewall(s, id); err != nil || firewall.Check(now, guest) != nil {
 			continue
 		} else if err := firewall.Check(cluster, guest); err != nil {
-			return model.Errorf(model.ErrBusy, "%s would miss something: %v", strings.TrimPrefix(kv.Key, model.ConfigPrefix), err)
+			return model.Errorf(model.ErrBusy, "the change would break a reference in %s: %v", strings.TrimPrefix(kv.Key, model.ConfigPrefix), err)
 		}
 	}
 	return nil
@@ -223,7 +223,7 @@ func ValidateCluster(s mirror.Snapshot, next []byte) error {
 
 func ValidateGuest(s mirror.Snapshot, next []byte) error {
 	if len(next) > state.MaxGuestBytes {
-		return model.Invalidf("firewall", "it would have %d KiB, and %d is the limit: put what guests share into cluster.fw", len(next)>>10, state.MaxGuestBytes>>10)
+		return model.Invalidf("firewall", "the file would be %d KiB, over the limit of %d KiB; move shared definitions to cluster.fw", len(next)>>10, state.MaxGuestBytes>>10)
 	}
 	guest, err := firewall.Parse(firewall.OfGuest, next)
 	if err != nil {

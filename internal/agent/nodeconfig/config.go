@@ -90,7 +90,8 @@ func LoadConfig(path string) (Config, error) {
 	var c Config
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return c, fmt.Errorf("no configuration at %s: write {\"node\": \"n1\", \"mgmt\": \"ADDRESS\", \"cluster\": \"ADDRESS\", \"bridge\": \"vmbr0\"} there", path)
+		return c, fmt.Errorf("configuration file %s does not exist; create it with {\"node\": \"n1\", \"mgmt\": \"ADDRESS\", \"cluster\": "+
+			"\"ADDRESS\", \"bridge\": \"vmbr0\"}", path)
 	}
 	if err != nil {
 		return c, fmt.Errorf("read configuration: %w", err)
@@ -100,7 +101,7 @@ func LoadConfig(path string) (Config, error) {
 	}
 	if c.Node == "" {
 		if c.Node, err = os.Hostname(); err != nil {
-			return c, fmt.Errorf("find the host's name: %w", err)
+			return c, fmt.Errorf("get the hostname: %w", err)
 		}
 	}
 	if c.Bridge == "" {
@@ -108,7 +109,7 @@ func LoadConfig(path string) (Config, error) {
 	}
 	for _, dir := range c.Mounts {
 		if !filepath.IsAbs(dir) || filepath.Clean(dir) != dir || dir == "/" {
-			return c, fmt.Errorf("%s: mounts: %q is not a directory's full path, such as /etc/pve", path, dir)
+			return c, fmt.Errorf("%s: mounts: %q is not an absolute directory path, such as /etc/pve", path, dir)
 		}
 	}
 	if err := model.ValidateNodeName(c.Node); err != nil {

@@ -202,7 +202,7 @@ func (h *Health) publish(ctx context.Context, sure bool) {
 		return // it is tried again
 	}
 	if !slices.Equal(said.Lost, want.Lost) || said.NetworkDown != want.NetworkDown {
-		h.Log.Warn("health of this node", "lost", want.Lost, "network_down", want.NetworkDown, "findings", is)
+		h.Log.Warn("node health changed", "lost", want.Lost, "network_down", want.NetworkDown, "findings", is)
 	}
 }
 
@@ -219,10 +219,10 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 		Changed: func(c corehealth.Condition) {
 			p.Entry.Condition.Store(&c)
 			if c.Sick != corehealth.Well {
-				h.Log.Warn("a guest is sick", "vmid", id, "sick", c.Sick, "why", c.Reason)
+				h.Log.Warn("guest is unhealthy", "vmid", id, "sick", c.Sick, "why", c.Reason)
 			}
 			if err := h.Panics.set(id, p.Facts(), c.Sick == corehealth.SickPanicked); err != nil {
-				h.Log.Warn("the next agent may not know whether a guest has panicked", "vmid", id, "err", err)
+				h.Log.Warn("cannot record the guest's panic state, it may be lost if the agent restarts", "vmid", id, "err", err)
 			}
 			h.Wake()
 		},

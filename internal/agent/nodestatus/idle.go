@@ -64,7 +64,7 @@ func (i *Idle) look(ctx context.Context) {
 	}
 	// What fails is told at the next look.
 	_, err = i.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: said.Revision}}, Then: []store.Op{op}})
-	i.Log.Debug("guests that do not run told", "idle", is, "err", err)
+	i.Log.Debug("published the list of stopped guests", "idle", is, "err", err)
 }
 
 // idle lists the guests outside HA that surely do not run: no process of theirs is here or may be, and nothing is being done with them.

@@ -31,7 +31,7 @@ func (h *Health) halted(ctx context.Context, id model.VMID, p *qemuvm.VM, failed
 			still = h.tryAgain(ctx, id, p)
 		}
 		if p.Halted.Swap(false) {
-			h.Log.Info("a guest goes on after an I/O error", "vmid", id)
+			h.Log.Info("guest resumed after an I/O error", "vmid", id)
 		}
 	}
 }
@@ -46,7 +46,7 @@ func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (sti
 		return err != nil
 	}
 	if err := p.Continue(ctx); err != nil {
-		h.Log.Warn("a guest that stands still for an I/O error cannot be continued", "vmid", id, "err", err)
+		h.Log.Warn("cannot resume guest paused by an I/O error", "vmid", id, "err", err)
 	}
 	return true // the next look tells
 }
@@ -55,7 +55,7 @@ func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (sti
 func (h *Health) ioError(id model.VMID, p *qemuvm.VM, i corehealth.Incident, failed chan<- struct{}) {
 	stands := i.Action == "stop"
 	if again := stands && p.Halted.Swap(true); !again {
-		h.Log.Warn("a guest's disk has an error", "vmid", id, "disk", i.Disk, "volume", i.Volume, "why", i.Reason, "action", i.Action)
+		h.Log.Warn("guest disk I/O error", "vmid", id, "disk", i.Disk, "volume", i.Volume, "why", i.Reason, "action", i.Action)
 	}
 	if name, ok := state.VolumeStorage(i.Volume); ok && !i.NoSpace {
 		h.watch.GuestError(name, id.String(), i.Reason)

@@ -64,13 +64,13 @@ func (l *Load) look(ctx context.Context) {
 			continue
 		}
 		if err := vm.TrimLogs(); err != nil {
-			l.Log.Warn("what a guest prints may fill the node's memory", "vmid", id, "err", err)
+			l.Log.Warn("cannot limit guest output, it may exhaust the node's memory", "vmid", id, "err", err)
 		}
 	}
 	snap := l.Mirror.Snapshot()
 	r, err := l.read(snap)
 	if err != nil && !l.failed {
-		l.Log.Warn("what this node uses cannot be measured: guests are placed by what is configured", "err", err)
+		l.Log.Warn("cannot measure node load, placing guests by their configured resources", "err", err)
 	}
 	if l.failed = err != nil; l.failed {
 		return
@@ -87,7 +87,7 @@ func (l *Load) look(ctx context.Context) {
 	if said.Value.Worth(is) {
 		// What fails is told at the next look.
 		_, err := l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: said.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(is))}})
-		l.Log.Debug("load of this node told", "load", is, "err", err)
+		l.Log.Debug("published node load", "load", is, "err", err)
 	}
 }
 

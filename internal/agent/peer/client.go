@@ -89,7 +89,7 @@ func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, p
 		err := func() (err error) {
 			peer := certs.PeerName(r.TLS)
 			if _, err := p.Roster.Node(peer); path != JoinPath && err != nil {
-				return model.Errorf(model.ErrInvalid, "only members of the cluster may call this")
+				return model.Errorf(model.ErrInvalid, "only cluster members may call this method")
 			}
 			var req Req
 			limit := int64(memberRequest)
@@ -124,23 +124,23 @@ func Call[Resp any](ctx context.Context, p *Client, node, path string, req any) 
 	}
 	resp, err := (&http.Client{Transport: tr}).Do(hr)
 	if errors.Is(err, context.Canceled) {
-		return out.Data, fmt.Errorf("ask node %s: %w", node, err) // whoever asked gave up: that says nothing of the node
+		return out.Data, fmt.Errorf("request to node %s: %w", node, err) // whoever asked gave up: that says nothing of the node
 	}
 	if post := new(url.Error); errors.As(err, &post) {
 		err = post.Err // the address in it is none that a person knows
 	}
 	if err != nil {
-		return out.Data, model.Errorf(model.ErrUnavailable, "node %s does not answer: %s", node, strings.ReplaceAll(err.Error(), "\n", "; "))
+		return out.Data, model.Errorf(model.ErrUnavailable, "node %s is not responding: %s", node, strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode == http.StatusNotFound {
-		return out.Data, model.Errorf(model.ErrUnavailable, "node %s runs an earlier version, which cannot do this: upgrade it", node)
+		return out.Data, model.Errorf(model.ErrUnavailable, "node %s runs an older version that does not support this operation; upgrade it", node)
 	}
 	if resp.StatusCode != http.StatusOK {
-		return out.Data, model.Errorf(model.ErrUnavailable, "node %s answers %s", node, resp.Status)
+		return out.Data, model.Errorf(model.ErrUnavailable, "node %s returned %s", node, resp.Status)
 	}
 	if err := json.NewDecoder(resp.Body).Decode(&out); err != nil {
-		return out.Data, fmt.Errorf("answer of %s: %w", node, err)
+		return out.Data, fmt.Errorf("response from %s: %w", node, err)
 	}
 	if out.Error != "" {
 		return out.Data, model.FromKind(out.Kind, out.Error)
@@ -162,7 +162,7 @@ func Stream[Resp any](ctx context.Context, p *Client, node, path string, q url.V
 	if err != nil {
 		return out.Data, err
 	}
-	silent := model.Errorf(model.ErrUnavailable, "node %s is silent, and did not take %s: check the node and its storages", node, what)
+	silent := model.Errorf(model.ErrUnavailable, "node %s stopped responding while receiving %s; check the node and its storages", node, what)
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stall := time.AfterFunc(patience, func() { cancel(silent) })
@@ -193,7 +193,7 @@ func Stream[Resp any](ctx context.Context, p *Client, node, path string, q url.V
 	case own != nil && !errors.Is(own, io.ErrClosedPipe):
 		return out.Data, own
 	case err != nil:
-		return out.Data, model.Errorf(model.ErrUnavailable, "node %s did not take %s: %v", node, what, err)
+		return out.Data, model.Errorf(model.ErrUnavailable, "node %s did not receive %s: %v", node, what, err)
 	case out.Error != "":
 		return out.Data, model.FromKind(out.Kind, out.Error)
 	}

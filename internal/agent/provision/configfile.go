@@ -74,10 +74,10 @@ func (w *FileWriter) give(ctx context.Context, id model.VMID, target string) err
 		return err
 	}
 	if w.Editor.Processes.Get(id) != nil {
-		return model.Errorf(model.ErrBusy, "guest %s runs: move it with `sauh vm migrate %s --to %s --online`", id, id, target)
+		return model.Errorf(model.ErrBusy, "guest %s is running; migrate it with `sauh vm migrate %s --to %s --online`", id, id, target)
 	}
 	if why := set.LocalReason(f.Config.Disks()); why != "" {
-		return model.Errorf(model.ErrBusy, "%s: move guest %s with its disks by `sauh vm migrate %s --to %s`", why, id, id, target)
+		return model.Errorf(model.ErrBusy, "%s; migrate guest %s and its disks with `sauh vm migrate %s --to %s`", why, id, id, target)
 	}
 	upid, err := w.Migrate(ctx, id, api.MigrateRequest{Target: target})
 	if err != nil {
@@ -94,7 +94,7 @@ func (w *FileWriter) delete(ctx context.Context, id model.VMID, over int64) erro
 	if err := w.MayDelete(ctx, id, false); err != nil {
 		return err
 	}
-	unlock, err := w.Editor.Tasks.Locks.TryLock(id, "deleting its file")
+	unlock, err := w.Editor.Tasks.Locks.TryLock(id, "configuration file deletion")
 	if err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (w *FileWriter) delete(ctx context.Context, id model.VMID, over int64) erro
 	if over > 0 {
 		old, err := state.Read(ctx, w.Editor.Store, model.GuestConfigKey(w.Editor.Node, id))
 		if err != nil || old.ModRevision != over {
-			return state.WriteError("delete the file of guest "+id.String(), cmp.Or(err, store.ErrConflict))
+			return state.WriteError("delete the configuration of guest "+id.String(), cmp.Or(err, store.ErrConflict))
 		}
 	}
 	_, err = w.Editor.Creator.Forget(ctx, id)
@@ -112,14 +112,14 @@ func (w *FileWriter) delete(ctx context.Context, id model.VMID, over int64) erro
 // write changes the file of a guest that there is.
 func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	x, id := w.Editor, r.VMID
-	what := "write the file of guest " + id.String()
+	what := "write the configuration of guest " + id.String()
 	switch f, err := x.Files.Owner(id); {
 	case err != nil: // it was there when the file was opened
 		return 0, state.WriteError(what, store.ErrConflict)
 	case f.Node != x.Node:
-		return 0, model.Errorf(model.ErrExists, "guest %s is on node %s: its file is %s", id, f.Node, model.GuestConfigPath(f.Node, id))
+		return 0, model.Errorf(model.ErrExists, "guest %s is on node %s; its configuration file is %s", id, f.Node, model.GuestConfigPath(f.Node, id))
 	}
-	unlock, err := x.Tasks.Locks.TryLock(id, "writing its file")
+	unlock, err := x.Tasks.Locks.TryLock(id, "configuration file update")
 	if err != nil {
 		return 0, err
 	}
@@ -151,14 +151,14 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 		return rev, state.WriteError(what, err)
 	}
 	if err := x.Volumes.Free(ctx, id, j.free, w.logf(id)); err != nil { // the file is written, and names them as unused
-		x.Log.Warn("a guest's file was written, and not all is done", "vmid", id, "err", err)
+		x.Log.Warn("guest configuration file was written but not fully applied", "vmid", id, "err", err)
 	}
 	return 0, nil
 }
 
 func (w *FileWriter) logf(id model.VMID) func(format string, args ...any) {
 	return func(format string, args ...any) {
-		w.Editor.Log.Info("a guest's file was written: "+fmt.Sprintf(format, args...), "vmid", id)
+		w.Editor.Log.Info("guest configuration file written: "+fmt.Sprintf(format, args...), "vmid", id)
 	}
 }
 
@@ -166,7 +166,7 @@ func (w *FileWriter) logf(id model.VMID) func(format string, args ...any) {
 func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, e api.GuestEdit) error {
 	for _, key := range editedKeys(e) {
 		if !pveconf.Known(key) {
-			return model.Invalidf(key, "no such option, and the guest runs: write it while the guest is off")
+			return model.Invalidf(key, "no such option; unknown options can be written only while the guest is stopped")
 		}
 	}
 	if len(e.Set)+len(e.Delete) == 0 {
@@ -200,7 +200,7 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old, next []byte)
 	if !slices.EqualFunc(was.Sections(), conf.Sections(), func(a, b pveconf.GuestSection) bool {
 		return a.Name == b.Name && strings.TrimSpace(a.Text) == strings.TrimSpace(b.Text)
 	}) {
-		return j, model.Invalidf("[…]", "the sections are snapshots, which the disks have as well, and what waits for the next start: leave them as they are")
+		return j, model.Invalidf("[…]", "snapshot and pending sections cannot be edited: they must match the disks and the running guest")
 	}
 	if err := w.volumesFree(ctx, id, conf, was); err != nil {
 		return j, err
@@ -230,7 +230,7 @@ func (w *FileWriter) namesMachine(id model.VMID, conf *pveconf.Guest) error {
 	}
 	for _, d := range p.Info().Disks {
 		if state.OwnsVolume(id, d.Volume) && !conf.Names(d.Volume) {
-			return model.Errorf(model.ErrBusy, "guest %s runs with %s as %s: name it in the file, and take it out afterwards", id, d.Volume, d.Key)
+			return model.Errorf(model.ErrBusy, "running guest %s uses %s as %s; keep it in the configuration file and detach it afterwards", id, d.Volume, d.Key)
 		}
 	}
 	return nil
@@ -248,7 +248,7 @@ func (w *FileWriter) volumesFree(ctx context.Context, id model.VMID, conf, was *
 			continue
 		}
 		if user := w.Editor.Volumes.UserOf(volume, id); user != "" {
-			return model.Errorf(model.ErrBusy, "volume %s is %s", volume, user)
+			return model.Errorf(model.ErrBusy, "volume %s is in use as %s", volume, user)
 		}
 		if _, _, err := set.File(ctx, volume); err != nil {
 			return model.Errorf(model.ErrInvalid, "volume %s cannot be used: %v", volume, err)
@@ -272,7 +272,7 @@ func keepAsUnused(id model.VMID, conf, was *pveconf.Guest, e api.GuestEdit) (fre
 		if pveconf.IsCloudInit(volume) {
 			free = append(free, volume)
 		} else if i := slices.IndexFunc(unused, func(p pveconf.Prop) bool { return p.Value == volume }); i >= 0 {
-			return nil, model.Invalidf(unused[i].Key, "volume %s would belong to nobody: delete it with `sauh vm set %s --delete %s`", volume, id, unused[i].Key)
+			return nil, model.Invalidf(unused[i].Key, "volume %s would be orphaned; delete it with `sauh vm set %s --delete %s`", volume, id, unused[i].Key)
 		}
 		if err := conf.AddUnused(volume); err != nil {
 			return nil, err

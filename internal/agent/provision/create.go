@@ -137,7 +137,7 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 	}
 	name, isVolume := state.VolumeStorage(disk.Volume)
 	if !isVolume && disk.ImportFrom != "" {
-		return model.Invalidf(key, "an image is copied into a new volume: write STORAGE:0,import-from=%s", disk.ImportFrom)
+		return model.Invalidf(key, "an image must be imported into a new volume; use STORAGE:0,import-from=%s", disk.ImportFrom)
 	}
 	if !isVolume {
 		return plan.Config.Set(key, value)
@@ -156,7 +156,7 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 		return nil
 	}
 	if _, err := units.ParseBytes(size); err == nil && strings.Trim(size, "0123456789.") != "" {
-		return model.Invalidf(key, "the size of a new volume is a number of GiB: write %s:4 for 4 GiB, not %s", name, disk.Volume)
+		return model.Invalidf(key, "the size of a new volume must be a number of GiB; use %s:4 for 4 GiB instead of %s", name, disk.Volume)
 	}
 	gib, err := strconv.ParseFloat(size, 64)
 	if err != nil { // the name of a volume
@@ -168,10 +168,10 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 		return plan.Config.Set(key, c.withSize(ctx, disk))
 	}
 	if gib < 0 || gib >= maxGiB || math.IsNaN(gib) || gib == 0 && disk.ImportFrom == "" {
-		return model.Invalidf(key, "a new volume needs a size: write %s:4 for 4 GiB, or %s:0,import-from=FILE", name, name)
+		return model.Invalidf(key, "a new volume requires a size; use %s:4 for 4 GiB, or %s:0,import-from=FILE", name, name)
 	}
 	if disk.CDROM {
-		return model.Invalidf(key, "a CD drive takes an image that is there, %s:iso/NAME.iso, or none", name)
+		return model.Invalidf(key, "a CD drive requires an existing image (%s:iso/NAME.iso) or none", name)
 	}
 	file, err := c.Storages.ImageFile(ctx, disk.ImportFrom)
 	if err != nil {
@@ -188,7 +188,7 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 	if key == "tpmstate0" && v.file == "" {
 		v.alloc.Size = qemu.TPMStateSize // whatever was asked for
 		if v.alloc.Format == storage.QCOW2 {
-			return model.Invalidf(key, "the state of a TPM is raw: leave the format out")
+			return model.Invalidf(key, "TPM state is always raw; omit the format")
 		}
 		v.alloc.Format = storage.Raw
 	}
@@ -230,7 +230,7 @@ func firmwareVariables(value string) (string, error) {
 	}
 	file := qemu.VariablesTemplate(d)
 	if _, err := os.Stat(file); err != nil {
-		return "", model.Errorf(model.ErrUnavailable, "efidisk0: this node has no %s: install the package ovmf", file)
+		return "", model.Errorf(model.ErrUnavailable, "efidisk0: %s does not exist on this node; install the ovmf package", file)
 	}
 	return file, nil
 }
@@ -247,7 +247,7 @@ func (v newVolume) value(vol storage.Volume) string {
 
 func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *task.Task) (err error) {
 	for _, key := range pveconf.Unsupported(plan.Config) {
-		t.Logf("NOTE: %s is kept but has no effect in this version", key)
+		t.Logf("NOTE: %s is stored but has no effect in this version", key)
 	}
 	var made []storage.Volume
 	defer func() {
@@ -262,7 +262,7 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 			return fmt.Errorf("%s: %w", v.key, err)
 		}
 		made = append(made, vol)
-		t.Logf("%s: created volume %s of %d bytes", v.key, vol.ID, vol.Size)
+		t.Logf("%s: created volume %s (%d bytes)", v.key, vol.ID, vol.Size)
 		if err := plan.Config.Set(v.key, v.value(vol)); err != nil {
 			return err
 		}
@@ -304,7 +304,7 @@ func (c *Creator) createdAfterAll(ctx context.Context, id model.VMID, want []byt
 		return nil
 	}
 	for _, v := range made {
-		t.Logf("WARN: volume %s is kept: it is not certain that guest %s was not created", v.ID, id)
+		t.Logf("WARN: keeping volume %s because guest %s may have been created", v.ID, id)
 	}
 	return &keepVolumes{state.WriteError("create guest "+id.String(), store.ErrNoQuorum)}
 }
@@ -339,7 +339,7 @@ func (c *Creator) deleteVolumes(ctx context.Context, vols []storage.Volume) {
 			err = drv.Delete(ctx, v.ID)
 		}
 		if err != nil {
-			c.Log.Warn("volume of a guest that was not created is left", "volume", v.ID, "err", err)
+			c.Log.Warn("cannot delete volume after failed guest creation", "volume", v.ID, "err", err)
 		}
 	}
 }

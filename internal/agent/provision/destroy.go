@@ -34,7 +34,8 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, purge bool) (gu
 	}
 	if o.State != "" && !purge {
 		return o, nil, model.Errorf(model.ErrBusy,
-			"unable to remove VM %s - used in HA resources and purge parameter not set: `sauh vm destroy %s --purge` takes it out of them, too", id, id)
+			"unable to remove VM %s - used in HA resources and purge parameter not set; run `sauh vm destroy %s "+
+				"--purge` to also remove the HA resource", id, id)
 	}
 	conf, err := pveconf.ParseGuest(o.Config.Value)
 	if err != nil {
@@ -48,7 +49,7 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, purge bool) (gu
 	}
 	for _, volume := range ownVolumes(id, conf) {
 		if user := c.Volumes.UserOf(volume, id); user != "" {
-			return o, nil, model.Errorf(model.ErrBusy, "volume %s of guest %s is also %s: detach it there first", volume, id, user)
+			return o, nil, model.Errorf(model.ErrBusy, "volume %s of guest %s is also in use as %s; detach it there first", volume, id, user)
 		}
 		if err := c.checkUnused(ctx, volume); errors.Is(err, storage.ErrInUse) {
 			return o, nil, err // any other error is the volume's own, and must not keep a guest for ever
@@ -144,9 +145,9 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, lost bool, t *task
 	}
 	var errs []error
 	for _, volume := range ownVolumes(id, conf) {
-		t.Logf("delete volume %s", volume)
+		t.Logf("deleting volume %s", volume)
 		if err := c.Volumes.Delete(ctx, volume); err != nil && !errors.Is(err, storage.ErrNotFound) {
-			errs = append(errs, fmt.Errorf("guest %s is deleted, and its volume %s is left (%w): delete it with `sauh storage free %s`", id, volume, err, volume))
+			errs = append(errs, fmt.Errorf("guest %s was destroyed, but its volume %s could not be deleted (%w); delete it with `sauh storage free %s`", id, volume, err, volume))
 		}
 	}
 	return errors.Join(append(errs, c.searchLeft(ctx, id, lost, t))...)
@@ -168,18 +169,19 @@ func (c *Creator) searchLeft(ctx context.Context, id model.VMID, remove bool, t 
 		}
 		volumes, err := drv.List(ctx)
 		if err != nil {
-			t.Logf("storage %s was not searched for more volumes of the guest: %v", s.ID, err)
+			t.Logf("cannot scan storage %s for unreferenced volumes of the guest: %v", s.ID, err)
 		}
 		for _, v := range volumes {
 			switch {
 			case v.VMID != id || v.Content == storage.ISO || c.Volumes.UserOf(v.ID, id) != "":
 			case remove:
-				t.Logf("delete volume %s, which the configuration did not name", v.ID)
+				t.Logf("deleting unreferenced volume %s", v.ID)
 				if err := drv.Delete(ctx, v.ID); err != nil && !errors.Is(err, storage.ErrNotFound) {
-					errs = append(errs, fmt.Errorf("volume %s is left: %w", v.ID, err))
+					errs = append(errs, fmt.Errorf("cannot delete volume %s: %w", v.ID, err))
 				}
 			default:
-				t.Logf("WARN: volume %s was made for guest %s and its configuration did not name it, so it stays: delete it with `sauh storage free %s`", v.ID, id, v.ID)
+				t.Logf("WARN: keeping volume %s, which was created for guest %s but is not in its configuration; delete it "+
+					"with `sauh storage free %s`", v.ID, id, v.ID)
 			}
 		}
 	}

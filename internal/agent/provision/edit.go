@@ -59,7 +59,7 @@ func (x *Editor) EditGuest(ctx context.Context, id model.VMID, e api.GuestEdit) 
 	}
 	defer unlock()
 	return x.EditLocked(ctx, id, e, func(format string, args ...any) {
-		x.Log.Info("guest changed: "+fmt.Sprintf(format, args...), "vmid", id)
+		x.Log.Info("guest updated: "+fmt.Sprintf(format, args...), "vmid", id)
 	})
 }
 
@@ -89,7 +89,7 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has the volumes
 	running := x.Processes.Get(id) != nil || x.Processes.Unknown(id) != nil
 	var free []string
-	err = state.EditFile(ctx, x.Store, "change guest "+id.String(), model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
+	err = state.EditFile(ctx, x.Store, "update guest "+id.String(), model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
 		conf, asked, err := noteEdit(ctx, id, old, e)
 		if err != nil {
 			return nil, err
@@ -102,7 +102,7 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	})
 	switch {
 	case errors.Is(err, model.ErrNoQuorum) && len(made) > 0: // it may have been written
-		return fmt.Errorf("%w; the volume %s was made and is kept", err, made[0].ID)
+		return fmt.Errorf("%w; volume %s was created and has been kept", err, made[0].ID)
 	case err != nil:
 		x.Creator.deleteVolumes(ctx, made)
 		return err
@@ -172,7 +172,7 @@ func noteEdit(ctx context.Context, id model.VMID, file []byte, e api.GuestEdit) 
 func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]newVolume, error) {
 	kv, err := state.Read(ctx, x.Store, model.GuestConfigKey(x.Node, id))
 	if err != nil {
-		return nil, state.WriteError("change guest "+id.String(), err)
+		return nil, state.WriteError("update guest "+id.String(), err)
 	}
 	old, err := pveconf.ParseGuest(kv.Value)
 	if err != nil {
@@ -250,7 +250,8 @@ func (x *Editor) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes [
 	if why == "" || tied(old.Disks()) != "" {
 		return nil
 	}
-	return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and no other node could start it: %s: choose a shared storage, replicate the guest, or run `sauh ha remove %s` first", id, why, id.SID())
+	return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and no other node could start it: %s; choose a shared storage, "+
+		"replicate the guest, or run `sauh ha remove %s` first", id, why, id.SID())
 }
 
 // asKept gives keys and values the one spelling that files have, and an id to who has one made.
@@ -274,7 +275,7 @@ func oneNameEach(set map[string]string) error {
 			continue
 		}
 		if _, both := set[name]; both {
-			return model.Invalidf(key, "it is another name of %s, which is set as well: leave one of them out", name)
+			return model.Invalidf(key, "this option is an alias of %s, which is also set; specify only one of them", name)
 		}
 		if set[name] = set[key]; key == "cdrom" && !strings.Contains(set[key], ",media=") {
 			set[name] += ",media=cdrom"
@@ -314,7 +315,7 @@ func (x *Editor) makeVolumes(ctx context.Context, volumes []newVolume, e *api.Gu
 			return nil, fmt.Errorf("%s: %w", v.key, err)
 		}
 		made = append(made, vol)
-		logf("%s: created volume %s of %d bytes", v.key, vol.ID, vol.Size)
+		logf("%s: created volume %s (%d bytes)", v.key, vol.ID, vol.Size)
 		e.Set[v.key] = v.value(vol)
 	}
 	return made, nil

@@ -30,7 +30,7 @@ func attach(conf *pveconf.Guest, key string) error {
 	}
 	for _, d := range conf.Disks() {
 		if d.Key != key && d.Volume == disk.Volume {
-			return model.Invalidf(key, "%s is the guest's %s already: a volume can be one disk only", disk.Volume, d.Key)
+			return model.Invalidf(key, "%s is already attached to the guest as %s; a volume can be attached only once", disk.Volume, d.Key)
 		}
 	}
 	for _, d := range UnusedDisks(conf) {

@@ -45,17 +45,18 @@ func (g *Importer) CheckImport(ctx context.Context, id model.VMID, file []byte) 
 	switch lock := conf.Lock(); lock {
 	case "":
 	case disks.LockRollback: // whoever settles it goes back to the parent, which Proxmox VE changes last: that is another snapshot
-		check.Problems = append(check.Problems, fmt.Sprintf("lock: rollback: it was going back to a snapshot, and its file does not say to which: repeat the rollback or run `qm unlock %s` there first", id))
+		check.Problems = append(check.Problems, fmt.Sprintf("lock: rollback: a rollback was interrupted, and the configuration does not identify the snapshot; "+
+			"repeat the rollback or run `qm unlock %s` on the source first", id))
 	default:
 		check.Losses = append(check.Losses, pveconf.Loss{
-			What: "lock: " + lock, Why: fmt.Sprintf("it starts after `sauh vm set %s --skiplock --delete lock`", id),
+			What: "lock: " + lock, Why: fmt.Sprintf("run `sauh vm set %s --skiplock --delete lock` before starting the guest", id),
 		})
 	}
 	if err := state.CheckGuestSize(id, file); err != nil {
 		check.Problems = append(check.Problems, err.Error())
 	}
 	if f, err := g.Files.Owner(id); err == nil {
-		check.Problems = append(check.Problems, fmt.Sprintf("guest %s exists already, on node %s", id, f.Node))
+		check.Problems = append(check.Problems, fmt.Sprintf("guest %s already exists on node %s", id, f.Node))
 	}
 	set, err := g.Storages.Cached()
 	if err != nil {
@@ -82,7 +83,7 @@ func (g *Importer) missingDisks(ctx context.Context, id model.VMID, conf *pvecon
 			_, _, err = set.File(ctx, d.Volume)
 		}
 		if user := g.Volumes.UserOf(d.Volume, id); err == nil && user != "" && !d.CDROM {
-			err = fmt.Errorf("volume %s is also %s", d.Volume, user)
+			err = fmt.Errorf("volume %s is also in use as %s", d.Volume, user)
 		}
 		if err != nil {
 			problems = append(problems, d.Key+": "+err.Error())
@@ -108,7 +109,7 @@ func (g *Importer) couldStart(ctx context.Context, id model.VMID, conf *pveconf.
 
 // ImportGuest implements api.GuestImport.
 func (g *Importer) ImportGuest(ctx context.Context, id model.VMID, file []byte) error {
-	unlock, err := g.Locks.TryLock(id, "importing it")
+	unlock, err := g.Locks.TryLock(id, "import")
 	if err != nil {
 		return err
 	}
@@ -118,7 +119,7 @@ func (g *Importer) ImportGuest(ctx context.Context, id model.VMID, file []byte) 
 		return err
 	}
 	if len(check.Problems) > 0 {
-		return model.Errorf(model.ErrInvalid, "guest %s is not imported: %s", id, check.Problems[0])
+		return model.Errorf(model.ErrInvalid, "cannot import guest %s: %s", id, check.Problems[0])
 	}
 	_, err = state.NewGuest{Node: g.Node, ID: id, File: file}.Commit(ctx, g.Store)
 	return err

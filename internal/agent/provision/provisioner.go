@@ -82,7 +82,7 @@ func (o *Provisioner) purge(ctx context.Context, id model.VMID) error {
 // before a volume is made, and the volumes go again when the rest fails.
 func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (string, error) {
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID {
-		return "", model.Invalidf("vmid", "%s is not a guest id: use a number from %d to %d", r.VMID, model.MinVMID, model.MaxVMID)
+		return "", model.Invalidf("vmid", "%s is not a valid guest ID; use a number from %d to %d", r.VMID, model.MinVMID, model.MaxVMID)
 	}
 	if f, err := o.Files.Owner(r.VMID); err == nil {
 		return "", model.Errorf(model.ErrExists, "unable to create VM %s - VM %s already exists on node '%s'", r.VMID, r.VMID, f.Node)
@@ -102,7 +102,7 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 			return nil
 		}
 		if err := o.Starter.Start(ctx, lifecycle.Request{ID: r.VMID, Log: t.Logf}); err != nil {
-			return fmt.Errorf("it was created and stays, but does not start: %w", err)
+			return fmt.Errorf("the guest was created but failed to start: %w", err)
 		}
 		return nil
 	})

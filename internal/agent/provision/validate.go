@@ -32,16 +32,16 @@ func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) er
 	switch {
 	case isDiskKey(key):
 		if d, err := pveconf.ParseDisk(key, value); err == nil && !d.CDROM && storage.IsForAll(d.Volume) {
-			return model.Invalidf(key, "%s is an image that other guests read, too, and no disk to write: add media=cdrom", d.Volume)
+			return model.Invalidf(key, "%s is a shared image and cannot be attached as a writable disk; add media=cdrom", d.Volume)
 		}
 	case strings.HasPrefix(key, "unused") && storage.IsForAll(value):
-		return model.Invalidf(key, "%s is an image for all guests and no disk of this one", value)
+		return model.Invalidf(key, "%s is a shared image, not a disk of this guest", value)
 	case key == "lock" && value == disks.LockRollback: // an order to whoever finds it
-		return model.Invalidf(key, "the guest's disks would go back to the snapshot that is its parent: use `sauh vm rollback`")
+		return model.Invalidf(key, "changing the parent snapshot requires rolling back the disks; use `sauh vm rollback`")
 	case key == "tags":
 		for _, t := range pveconf.SplitList(value) {
 			if !tag.MatchString(t) {
-				return model.Invalidf(key, "%q is not a tag: use letters, digits, '_', '-', '+' and '.'; several are separated by ';'", t)
+				return model.Invalidf(key, "%q is not a valid tag; use letters, digits, '_', '-', '+' and '.', and separate tags with ';'", t)
 			}
 		}
 	case key == "cpu":
@@ -51,7 +51,7 @@ func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) er
 	case key == "boot":
 		for _, device := range conf.BootOrder() {
 			if !slices.Contains(conf.Keys(), device) {
-				return model.Invalidf(key, "the guest has no %s to boot from", device)
+				return model.Invalidf(key, "the guest has no boot device %s", device)
 			}
 		}
 	}

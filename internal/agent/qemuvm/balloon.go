@@ -51,7 +51,7 @@ func (b *Balloons) look(ctx context.Context) {
 	for id, mib := range corememory.Balloons(r, guests) {
 		if p := Of(b.Processes.Get(id)); p != nil {
 			err := p.SetBalloon(ctx, mib)
-			b.Log.Debug("a guest's balloon is set", "vmid", id, "mib", mib, "available_mib", r.AvailableMiB, "err", err)
+			b.Log.Debug("guest balloon target set", "vmid", id, "mib", mib, "available_mib", r.AvailableMiB, "err", err)
 		}
 	}
 }

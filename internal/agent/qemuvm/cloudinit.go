@@ -112,7 +112,7 @@ func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []move.Dis
 			return nil, err
 		}
 		if n := len(out[d.Volume]); n > cloudinit.DriveSize {
-			return nil, model.Errorf(model.ErrInvalid, "%s has %d bytes, more than what cloud-init reads can have: switch the guest off and move it then", d.Volume, n)
+			return nil, model.Errorf(model.ErrInvalid, "%s is too large for a cloud-init drive (%d bytes); stop the guest and migrate it offline", d.Volume, n)
 		}
 	}
 	return out, nil
@@ -168,7 +168,7 @@ func readSnippet(ctx context.Context, volume string, set storages.Set) ([]byte, 
 	}
 	snippets, ok := drv.(storage.Snippeter)
 	if !ok {
-		return nil, model.Errorf(model.ErrInvalid, "storage %s keeps no snippets: put %s on a directory", name, volume)
+		return nil, model.Errorf(model.ErrInvalid, "storage %s does not support snippets; put %s on a directory storage", name, volume)
 	}
 	return snippets.Snippet(ctx, volume)
 }

@@ -52,10 +52,10 @@ func (c *CloudInits) RemakeCloudInit(_ context.Context, id model.VMID) error {
 		return err
 	}
 	if _, ok := CloudInitDrive(f.Config); !ok {
-		return model.Errorf(model.ErrInvalid, "guest %s has no cloud-init drive: `sauh vm set %s --set scsi9=STORAGE:cloudinit` gives it one", id, id)
+		return model.Errorf(model.ErrInvalid, "guest %s has no cloud-init drive; add one with `sauh vm set %s --set scsi9=STORAGE:cloudinit`", id, id)
 	}
 	if c.Processes.Get(id) != nil || c.Processes.Unknown(id) != nil {
-		return model.Errorf(model.ErrBusy, "guest %s runs, and its cloud-init drive is made anew when it starts: stop and start it", id)
+		return model.Errorf(model.ErrBusy, "guest %s is running; stop and start it to regenerate its cloud-init drive", id)
 	}
 	return nil // its start does it
 }

@@ -82,7 +82,7 @@ type Disks struct {
 func (s Disks) Restore(ctx context.Context, id model.VMID, from disks.Memory, suspended bool, logf disks.Logf) error {
 	p := Of(s.Processes.Get(id))
 	if p == nil {
-		return model.Errorf(model.ErrUnavailable, "guest %s ended before it had its memory", id)
+		return model.Errorf(model.ErrUnavailable, "guest %s stopped before its memory state was loaded", id)
 	}
 	err := s.Load(ctx, diskProcess{p}, from, logf)
 	switch {

@@ -49,7 +49,7 @@ func (g *GuestAgents) agentOf(ctx context.Context, id model.VMID) (*qga.Client, 
 		return nil, err
 	}
 	if !f.Config.Agent() {
-		return nil, model.Errorf(model.ErrInvalid, "No QEMU guest agent configured: `sauh vm set %s --set agent=1`, and start the guest anew", id)
+		return nil, model.Errorf(model.ErrInvalid, "No QEMU guest agent configured; run `sauh vm set %s --set agent=1`, then stop and start the guest", id)
 	}
 	if err := g.Processes.Unknown(id); err != nil {
 		return nil, err
@@ -59,7 +59,7 @@ func (g *GuestAgents) agentOf(ctx context.Context, id model.VMID) (*qga.Client, 
 	case p == nil:
 		return nil, model.Errorf(model.ErrBusy, "VM %s is not running", id)
 	case p.Agent == nil:
-		return nil, model.Errorf(model.ErrUnavailable, "QEMU guest agent is not running: the guest has had no port for it since its start; `sauh vm reboot %s` gives it one", id)
+		return nil, model.Errorf(model.ErrUnavailable, "QEMU guest agent is not running: the guest was started without an agent port; run `sauh vm reboot %s` to add it", id)
 	}
 	if err := p.Agent.Ping(ctx); err != nil {
 		return nil, agentError(err)

@@ -74,21 +74,21 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 	}
 	if slices.ContainsFunc(waiting, func(key string) bool { return isDevice(key) || isPlugged(key) && p.Spec().Grows() }) {
 		if err := p.Look(ctx); err != nil {
-			return nil, fmt.Errorf("the change waits: %w", err)
+			return nil, fmt.Errorf("the change is pending: %w", err)
 		}
 	}
 	var c carried
 	var errs []error
 	for _, key := range waiting {
 		taken, err := x.change(ctx, id, p, conf, key)
-		is := "stays as it was"
+		is := "is unchanged"
 		if size, other := sizesOf(conf, p.Spec())[key]; other {
 			is = "is " + size + " now"
 		}
 		var held *qemu.HeldError
 		switch {
 		case errors.As(err, &held) || errors.Is(err, model.ErrUnavailable):
-			errs = append(errs, fmt.Errorf("the change of %s waits, it %s: %w", key, is, err))
+			errs = append(errs, fmt.Errorf("the change to %s is pending, it %s: %w", key, is, err))
 		case err != nil:
 			c.refused = append(c.refused, key)
 			errs = append(errs, fmt.Errorf("%s %s: %w", key, is, err))
@@ -97,10 +97,10 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 			if _, err := pending.Apply(conf, key); err != nil {
 				return nil, err
 			}
-			logf("%s is changed in the machine that runs", key)
+			logf("applied %s to the running guest", key)
 		default:
 			if why := PendingReason(p.Spec(), conf, key); why != "" {
-				logf("%s waits for the guest's next start: %s", key, why)
+				logf("%s is pending until the next start: %s", key, why)
 			}
 		}
 	}
@@ -126,7 +126,7 @@ func (x *Hotplug) note(ctx context.Context, id model.VMID, p *VM, c carried) (fr
 	if len(c.taken)+len(c.refused) == 0 && !c.resized {
 		return nil, nil
 	}
-	err = state.EditFile(ctx, x.Store, "note what guest "+id.String()+" has", model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
+	err = state.EditFile(ctx, x.Store, "record applied changes in the guest "+id.String()+" configuration", model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
 		conf, err := pveconf.ParseGuest(old)
 		if err != nil {
 			return nil, err
@@ -308,7 +308,7 @@ func (x *Hotplug) settle(ctx context.Context, id model.VMID, p *VM) error {
 		return err
 	}
 	return x.Volumes.Free(ctx, id, free, func(format string, args ...any) {
-		x.Log.Info("guest changed: "+fmt.Sprintf(format, args...), "vmid", id)
+		x.Log.Info("guest updated: "+fmt.Sprintf(format, args...), "vmid", id)
 	})
 }
 
@@ -372,7 +372,7 @@ func (x *Hotplug) trySettle(ctx context.Context, id model.VMID, p *VM, must bool
 			if err == nil {
 				return false
 			}
-			x.Log.Warn("the configuration of a guest may not say what it has", "vmid", id, "err", err)
+			x.Log.Warn("guest configuration may not match the running guest", "vmid", id, "err", err)
 			return true
 		}
 		state.Sleep(ctx, followPause)

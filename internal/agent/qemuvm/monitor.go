@@ -66,7 +66,7 @@ func (m *Monitors) SendKeys(ctx context.Context, id model.VMID, keys []string) e
 	err = p.Execute(ctx, "send-key", map[string]any{"keys": all}, nil)
 	var refusal *qmp.Error
 	if errors.As(err, &refusal) {
-		return model.Invalidf("key", "QEMU does not know %s: write keys as ret, f1, ctrl-alt-delete (%s)", strings.Join(keys, "-"), refusal.Desc)
+		return model.Invalidf("key", "QEMU does not recognize %s; use key names such as ret, f1 or ctrl-alt-delete (%s)", strings.Join(keys, "-"), refusal.Desc)
 	}
 	return err
 }
@@ -88,11 +88,11 @@ func (m *Monitors) Monitor(ctx context.Context, id model.VMID, line string) (str
 	}
 	switch verb, _, _ := strings.Cut(strings.TrimSpace(line), " "); {
 	case verb == "":
-		return "", model.Invalidf("command", "it is empty: write help, or info status")
+		return "", model.Invalidf("command", "must not be empty; try help or info status")
 	case strings.HasPrefix(verb, "migrate"):
-		return "", model.Invalidf("command", "QEMU alone knows nothing of the cluster: `sauh vm migrate %s` moves the guest", id)
+		return "", model.Invalidf("command", "this command would bypass the cluster; use `sauh vm migrate %s`", id)
 	case verb != "info" && verb != "help" && verb != "?":
-		release, err := m.Locks.TryLock(id, "a monitor command")
+		release, err := m.Locks.TryLock(id, "monitor command")
 		if err != nil {
 			return "", err
 		}
@@ -105,7 +105,7 @@ func (m *Monitors) Monitor(ctx context.Context, id model.VMID, line string) (str
 	defer cancel()
 	conn, err := qmp.Dial(ctx, p.Spec().SpareSocket())
 	if err != nil {
-		return "", model.Errorf(model.ErrUnavailable, "the monitor of guest %s does not answer: somebody else may be at it (%v)", id, err)
+		return "", model.Errorf(model.ErrUnavailable, "the monitor of guest %s is not responding; another client may be using it (%v)", id, err)
 	}
 	defer func() { _ = conn.Close() }()
 	var said string

@@ -62,7 +62,7 @@ func (x *Hotplug) allowMemory(p *VM, mib int64) (release func(), err error) {
 	return func() {
 		admitted()
 		if err := LimitMemory(group, s, p.Spec().MemoryMiB); err != nil {
-			x.Log.Warn("the bound of a guest's memory is not as it should be", "vmid", s.VMID, "err", err)
+			x.Log.Warn("cannot update the guest's memory limit", "vmid", s.VMID, "err", err)
 		}
 	}, nil
 }
@@ -95,10 +95,10 @@ func PendingReason(s qemu.Spec, conf *pveconf.Guest, key string) string {
 			return "the guest has not released " + id
 		}
 	case pending.Switch:
-		return "a machine is made so that processors and memory can be plugged, or is not"
+		return "CPU and memory hotplug can be enabled or disabled only at start"
 	case pending.Balloon:
 		if hasBalloon(next) != s.HasBalloon() {
-			return "a machine is made with the balloon's device, or without"
+			return "the balloon device can be added or removed only at start"
 		}
 	case pending.Fixed, pending.Card, pending.Disk, pending.Share:
 	}

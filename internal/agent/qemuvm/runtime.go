@@ -58,7 +58,7 @@ func (s *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 	}
 	incoming := p.Spec().Incoming && s.NeverRan(ctx, id, p)
 	if err := p.SetPrecedence(qemu.Usual); err != nil && !incoming { // an agent that ended while the guest caught up has left it first
-		s.Log.Warn("the guest's share of the processors is not as it should be", "err", err)
+		s.Log.Warn("cannot apply the guest's CPU limit and weight", "err", err)
 	}
 	return NewVM(p, incoming, s.Log).Entry, nil
 }
@@ -121,7 +121,7 @@ func (s *Runtime) Spec(ctx context.Context, id model.VMID, conf *pveconf.Guest, 
 func (s *Runtime) IncomingSpec(ctx context.Context, id model.VMID, machine []byte, set storages.Set) (qemu.Spec, error) {
 	var runs qemu.Spec
 	if err := json.Unmarshal(machine, &runs); err != nil || runs.VMID != id {
-		return runs, model.Errorf(model.ErrInvalid, "the source does not say what guest %s runs as: is its program the same version?", id)
+		return runs, model.Errorf(model.ErrInvalid, "the source did not send the running configuration of guest %s; check that both nodes run the same version", id)
 	}
 	accel, _, err := s.Host.QEMU()
 	if err != nil {

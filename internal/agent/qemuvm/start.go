@@ -34,7 +34,7 @@ func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgrou
 	}
 	if spec.Affinity != nil {
 		if err := sys.PinProcess(p.PID(), spec.Affinity); err != nil {
-			say("WARN: affinity: the guest runs on all processors: %v", err)
+			say("WARN: cannot apply affinity, the guest runs on all CPUs: %v", err)
 		}
 	}
 	return NewVM(p, spec.Incoming, s.Log).Entry, nil
@@ -62,7 +62,7 @@ func shareProcessors(group sys.Cgroup, spec qemu.Spec, say guest.Logf) {
 	}
 	err := group.ShareCPU(spec.CPULimit, spec.CPUUnits)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = errors.New("this node's cgroups have no controller cpu")
+		err = errors.New("the cgroup cpu controller is not available on this node")
 	}
 	if err != nil {
 		say("WARN: cpulimit and cpuunits have no effect: %v", err)
@@ -75,7 +75,7 @@ func removeTaps(ctx context.Context, log *slog.Logger, s qemu.Spec) {
 			continue
 		}
 		if err := network.RemoveTap(ctx, n.Tap); err != nil {
-			log.Warn("tap not removed", "tap", n.Tap, "err", err)
+			log.Warn("cannot remove tap device", "tap", n.Tap, "err", err)
 		}
 	}
 }
@@ -87,5 +87,5 @@ func LimitMemory(group sys.Cgroup, s qemu.Spec, mib int64) error {
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil // weigh has said that there is no such controller
 	}
-	return fmt.Errorf("bound the memory of guest %s: %w", s.VMID, err)
+	return fmt.Errorf("set the memory limit of guest %s: %w", s.VMID, err)
 }

@@ -107,7 +107,7 @@ func (i vmInstance) Cleanup(ctx context.Context) error {
 
 func (i vmInstance) Pause(ctx context.Context) error {
 	if s, err := i.vm.Status(ctx); err == nil && s.Status == "io-error" { // QEMU would say yes and forget it
-		return model.Errorf(model.ErrBusy, "guest %s stands still for an I/O error of its disk, and goes on by itself when its storage takes what it writes", i.vm.Spec().VMID)
+		return model.Errorf(model.ErrBusy, "guest %s is paused by a disk I/O error and resumes automatically when its storage accepts writes again", i.vm.Spec().VMID)
 	}
 	return i.vm.Execute(ctx, "stop", nil, nil)
 }
@@ -126,7 +126,7 @@ func (i vmInstance) Resume(ctx context.Context) error {
 		return i.vm.Continue(ctx)
 	}
 	id := i.vm.Spec().VMID
-	return model.Errorf(model.ErrBusy, "guest %s cannot go on: QEMU says that it is %q; `sauh vm reset %s` has it boot anew", id, s.Status, id)
+	return model.Errorf(model.ErrBusy, "cannot resume guest %s: QEMU is in state %q; reset it with `sauh vm reset %s`", id, s.Status, id)
 }
 
 // askPatience is how long a guest agent has to say that it will shut the guest down, and strangerPatience one that has not answered
@@ -159,7 +159,7 @@ func (p *VM) shutdown(ctx context.Context, timeout time.Duration) error {
 		return err
 	}
 	if err := p.Wait(wctx); err != nil {
-		return fmt.Errorf("the guest did not shut down within %s: it may not listen to its power button", timeout)
+		return fmt.Errorf("the guest did not shut down within %s; it may be ignoring the ACPI power button", timeout)
 	}
 	return nil
 }

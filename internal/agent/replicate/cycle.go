@@ -93,7 +93,7 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 	}
 	keep := Keep{Job: c.Job, Snapshot: name, Volumes: c.Volumes}
 	if err := errors.Join(c.Far.Tidy(ctx, c.Guest, keep), c.tidy(ctx, func(string) string { return name })); err != nil {
-		c.Logf("NOTE: older snapshots are left until the next time: %v", err)
+		c.Logf("NOTE: cannot delete old snapshots until the next sync: %v", err)
 	}
 	c.bookmark(ctx, name)
 	return at, nil
@@ -119,10 +119,10 @@ func (c Cycle) finish(ctx context.Context) (there map[string]storage.Lineage, er
 		if !ok {
 			continue
 		}
-		c.Logf("%s: the rest of what broke off is sent", v)
+		c.Logf("%s: resuming interrupted transfer", v)
 		err = c.Far.Take(ctx, c.Guest, v, false, func(w io.Writer) error { return r.SendRest(ctx, v, part, storage.Paced(ctx, w, c.Rate)) })
 		if errors.Is(err, storage.ErrNotFound) {
-			c.Logf("%s: the snapshot of that is gone, so it is sent anew: %v", v, err)
+			c.Logf("%s: the snapshot of the interrupted transfer no longer exists, restarting the transfer: %v", v, err)
 			continue
 		}
 		if err != nil {
@@ -144,7 +144,7 @@ func (c Cycle) bookmark(ctx context.Context, snapshot string) {
 			err = b.Bookmark(ctx, v, snapshot, strings.TrimSuffix(Prefix(c.Job), "_"))
 		}
 		if err != nil {
-			c.Logf("WARN: %s has no bookmark of %s: %v", v, snapshot, err)
+			c.Logf("WARN: %s: cannot create a bookmark of %s: %v", v, snapshot, err)
 		}
 	}
 }
@@ -167,13 +167,13 @@ func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (s
 		since[v] = common(here, there[v])
 	}
 	if err := c.tidy(ctx, func(v string) string { return since[v] }); err != nil {
-		c.Logf("NOTE: a snapshot of an earlier cycle is left until the next time: %v", err)
+		c.Logf("NOTE: cannot delete the snapshot of an earlier sync until the next sync: %v", err)
 	}
 	return since, nil
 }
 
 func noCopy(volume string) error {
-	return model.Errorf(model.ErrConflict, "the target has a volume %s that is no copy: look whether a guest needs it, and delete it there if not", volume)
+	return model.Errorf(model.ErrConflict, "volume %s exists on the target and is not a replica; delete it there if no guest needs it", volume)
 }
 
 // common is the snapshot here that a replica has as its newest, or a bookmark of it, "" for none.
@@ -221,9 +221,9 @@ func (c Cycle) send(ctx context.Context, volume, since, until string) error {
 		return err
 	}
 	if since == "" {
-		c.Logf("%s is sent in full", volume)
+		c.Logf("%s: full sync", volume)
 	} else {
-		c.Logf("%s: what has changed since %s is sent", volume, since)
+		c.Logf("%s: incremental sync since %s", volume, since)
 	}
 	return c.Far.Take(ctx, c.Guest, volume, since == "", func(w io.Writer) error {
 		return s.SendSince(ctx, volume, since, until, storage.Paced(ctx, w, c.Rate))

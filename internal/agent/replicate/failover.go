@@ -29,21 +29,21 @@ func Missing(job pveconf.Replication, s model.ReplicationState, node string, dis
 	case job.Remove != "":
 		return "the job is being removed"
 	case job.Target == node:
-		return "the job rests, because its target had the guest"
+		return "the job is paused because the guest was on its target node"
 	case s.Sync == 0:
-		return "nothing was copied yet"
+		return "no sync has completed yet"
 	case s.Source != node:
-		return "the copies are of what node " + s.Source + " had"
+		return "the replicas date from when node " + s.Source + " owned the guest"
 	case s.Target != job.Target:
-		return "the copies are on node " + s.Target + " still, and none on " + job.Target
+		return "the replicas are on node " + s.Target + " and not yet on " + job.Target
 	}
 	for _, d := range disks {
 		i := slices.Index(s.Volumes, d.Volume)
 		switch {
 		case i < 0:
-			return "there is no copy of " + d.Volume
+			return "there is no replica of " + d.Volume
 		case i < len(s.Keys) && s.Keys[i] != d.Key:
-			return fmt.Sprintf("the copy of %s is of what was %s then, and not %s", d.Volume, s.Keys[i], d.Key)
+			return fmt.Sprintf("the replica of %s was created when it was attached as %s, not %s", d.Volume, s.Keys[i], d.Key)
 		}
 	}
 	return ""
@@ -100,7 +100,7 @@ func (k Keeper) Common(ctx context.Context, job string, volumes []string) (snaps
 			}
 		}
 		if all = here; len(all) == 0 {
-			return "", model.Errorf(model.ErrConflict, "the copy of %s is of no moment of which there are copies of all disks", v)
+			return "", model.Errorf(model.ErrConflict, "replica of %s has no snapshot in common with the guest's other disks", v)
 		}
 	}
 	return all[len(all)-1], nil
@@ -143,7 +143,7 @@ func (k Keeper) goBack(ctx context.Context, volume, snapshot string) error {
 	case l.Replica && newest:
 		return nil
 	case !l.Replica && !newest:
-		return model.Errorf(model.ErrConflict, "it is no copy, and has more than the copies of the guest's other disks: look what it is")
+		return model.Errorf(model.ErrConflict, "the volume is not a replica and is newer than the replicas of the guest's other disks; inspect it manually")
 	}
 	// A guest that was on its way here may have written a part of its disk into the copy, so that goes back as well. A storage that cannot do that has no
 	// copies while one is written: the job says so.
@@ -175,16 +175,16 @@ func (k Keeper) SetAside(ctx context.Context, f model.Failover, gone bool, logf 
 		}
 		disk, err := setAside(ctx, s, v, f)
 		if gone && errors.Is(err, storage.ErrNotFound) {
-			logf("WARN: %s is not here any more", v)
+			logf("WARN: %s no longer exists on this node", v)
 			continue
 		}
 		if err != nil {
-			return kept, fmt.Errorf("set %s aside: %w", v, err)
+			return kept, fmt.Errorf("set aside %s: %w", v, err)
 		}
-		logf("%s is kept as %s: %s", v, disk.Volume, written(disk))
+		logf("kept %s as %s: %s", v, disk.Volume, written(disk))
 		kept = append(kept, disk)
 		if err := again(ctx, s, v, disk.Volume, f.Snapshot); err != nil {
-			logf("WARN: the copy of %s is not made from what is here, so the next cycle sends all of it: %v", v, err)
+			logf("WARN: cannot create the replica of %s from local data, so the next sync will be a full sync: %v", v, err)
 		}
 	}
 	return kept, nil
@@ -192,9 +192,9 @@ func (k Keeper) SetAside(ctx context.Context, f model.Failover, gone bool, logf 
 
 func written(d model.KeptDisk) string {
 	if d.Bytes < 0 {
-		return "how much was written after the copy is not known"
+		return "the amount of data written since the last sync is unknown"
 	}
-	return fmt.Sprintf("%d bytes were changed after the copy", d.Bytes)
+	return fmt.Sprintf("%d bytes changed since the last sync", d.Bytes)
 }
 
 // setAside renames one disk, unless that was done before.

@@ -39,7 +39,7 @@ func (k Keeper) of(volume string) (Storage, error) {
 	if s := all[name]; s != nil {
 		return s, nil
 	}
-	return nil, model.Errorf(model.ErrUnavailable, "the target has no storage %s that can keep a copy of %s", name, volume)
+	return nil, model.Errorf(model.ErrUnavailable, "the target has no storage %s that can hold a replica of %s", name, volume)
 }
 
 // Lineages are those of the volumes that are there.
@@ -124,7 +124,8 @@ func (k Keeper) Take(ctx context.Context, volume string, whole bool, from io.Rea
 	}
 	err = s.ReceiveInto(ctx, volume, from)
 	if whole && there && errors.Is(err, storage.ErrNoSpace) {
-		return model.Errorf(storage.ErrNoSpace, "the target has no space for a new copy of %s beside the old one: make space there, or remove the job with its copies and add it again (%v)", volume, err)
+		return model.Errorf(storage.ErrNoSpace, "the target lacks space for a new replica of %s in addition to the old one; free up space there, or "+
+			"remove the job with its replicas and add it again (%v)", volume, err)
 	}
 	return err
 }
@@ -183,7 +184,7 @@ func (k Keeper) At(ctx context.Context, volume, snapshot string) error {
 	}
 	l, err := s.Lineage(ctx, volume)
 	if last := lastMade(l.Marks); err == nil && (!l.Replica || last < 0 || l.Marks[last].Snapshot != snapshot) {
-		err = model.Errorf(model.ErrConflict, "there is no copy of %s as it was at %s", volume, snapshot)
+		err = model.Errorf(model.ErrConflict, "there is no replica of %s at snapshot %s", volume, snapshot)
 	}
 	return err
 }

@@ -16,7 +16,7 @@ import (
 )
 
 func noJob(id string) error {
-	return model.Errorf(model.ErrNotFound, "no such job '%s': `sauh replication list` shows those there are", id)
+	return model.Errorf(model.ErrNotFound, "no such job '%s'; run `sauh replication list` to list jobs", id)
 }
 
 // Replications implements api.Replications.
@@ -88,7 +88,7 @@ func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[st
 		return err
 	}
 	if source, given := values["source"]; given && source != f.Node {
-		return model.Invalidf("source", "guest %s is on node %s: leave this out, the job follows the guest", guest, f.Node)
+		return model.Invalidf("source", "guest %s is on node %s; omit this option, the job follows the guest", guest, f.Node)
 	}
 	return r.edit(ctx, "add replication job "+id, "", id, forgotten, func(all *pveconf.SectionFile) error {
 		if state.FindSection(*all, "", id) >= 0 {
@@ -99,7 +99,7 @@ func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[st
 			return err
 		}
 		if target, _ := s.Get("target"); target == f.Node {
-			return model.Invalidf("target", "guest %s is on node %s itself: name another node", guest, target)
+			return model.Invalidf("target", "guest %s is already on node %s; specify another node", guest, target)
 		}
 		all.Sections = append(all.Sections, s)
 		return nil
@@ -126,7 +126,7 @@ func (r *Scheduler) section(s pveconf.Section, e api.Edit) (pveconf.Section, err
 		return s, err
 	}
 	if job.Event.Next(time.Now()).IsZero() {
-		return s, model.Invalidf("schedule", "%q never comes again", job.Schedule)
+		return s, model.Invalidf("schedule", "%q has no future run time", job.Schedule)
 	}
 	if _, err := r.Roster.Node(job.Target); err != nil {
 		return s, model.Invalidf("target", "%v", err)
@@ -137,7 +137,7 @@ func (r *Scheduler) section(s pveconf.Section, e api.Edit) (pveconf.Section, err
 
 // SetReplication implements api.Replications.
 func (r *Scheduler) SetReplication(ctx context.Context, id string, e api.Edit) error {
-	return r.edit(ctx, "change replication job "+id, e.Digest, id, nil, func(all *pveconf.SectionFile) (err error) {
+	return r.edit(ctx, "update replication job "+id, e.Digest, id, nil, func(all *pveconf.SectionFile) (err error) {
 		i := state.FindSection(*all, "", id)
 		if i < 0 {
 			return noJob(id)
@@ -201,7 +201,7 @@ func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, erro
 		return "", err
 	}
 	if why := r.rests(job); why != "" {
-		return "", model.Errorf(model.ErrBusy, "replication job %s does not run: %s", id, why)
+		return "", model.Errorf(model.ErrBusy, "cannot run replication job %s: %s", id, why)
 	}
 	free, err := r.claim(job)
 	if err != nil {

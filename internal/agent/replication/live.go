@@ -38,9 +38,9 @@ type view struct {
 
 var (
 	// errWanted ends a cycle for the sake of an operation on the guest.
-	errWanted = errors.New("something else is done with the guest: its disks are copied after that")
+	errWanted = errors.New("another operation needs the guest; its disks will be synced afterwards")
 	// errFull ends one that takes the space that the guest needs.
-	errFull = errors.New("the guest's storage is full, and what the guest overwrites while its disk is read needs space there: make some")
+	errFull = errors.New("the guest's storage is full, and a sync needs space for blocks that the guest overwrites meanwhile; free up space")
 )
 
 // begin notes that a view is made; end breaks off what reads it. The caller holds the guest's lock until there is a view, and says in the end whether it is gone.
@@ -123,7 +123,7 @@ func (s *replicaSource) live(volume string, on replicate.Storage, beside scratch
 	i := slices.IndexFunc(p.Spec().Disks, func(d qemu.Disk) bool { return d.Volume == volume })
 	if i < 0 {
 		s.busy = true
-		return nil, model.Errorf(model.ErrBusy, "guest %s has other disks than a moment ago", s.guest)
+		return nil, model.Errorf(model.ErrBusy, "the disks of guest %s changed during the operation", s.guest)
 	}
 	d := p.Spec().Disks[i]
 	if d.TPM != "" {
@@ -141,7 +141,7 @@ func (s *replicaSource) live(volume string, on replicate.Storage, beside scratch
 }
 
 func isOff(id model.VMID) error {
-	return model.Errorf(model.ErrBusy, "guest %s is off, and what has changed on disks in directories is known only while it runs: start it", id)
+	return model.Errorf(model.ErrBusy, "guest %s is stopped, and changes to disks on directory storages are tracked only while it is running; start it", id)
 }
 
 // liveVolumes are those of a guest's volumes of whose changes its storage knows nothing.
@@ -197,7 +197,7 @@ func (r *Scheduler) releaseLive(ctx context.Context, v dirty.Volume) bool {
 	defer cancel()
 	err := v.Release(ctx)
 	if err != nil && !errors.Is(err, model.ErrNotFound) { // with its QEMU all is gone
-		r.Log.Warn("a disk is still kept as it was for its copy, which takes space: that is ended as soon as QEMU answers", "disk", v.Device, "err", err)
+		r.Log.Warn("a disk's replication snapshot still uses space and will be released when QEMU responds", "disk", v.Device, "err", err)
 		return false
 	}
 	return true

@@ -70,19 +70,19 @@ func (r *Scheduler) turned(ctx context.Context, job pveconf.Replication) {
 			err = r.Invalidate(ctx, job)
 		}
 		if err != nil {
-			r.Log.Warn("copies of what a guest has no more are still taken for its disks", "job", job.ID, "err", err)
+			r.Log.Warn("replication state still lists replicas of volumes that the guest no longer has", "job", job.ID, "err", err)
 		}
 		return
 	}
 	if err := ReverseJob(ctx, r.Store, job.ID, r.Node, s.Source); err != nil && !errors.Is(err, model.ErrConflict) {
-		r.Log.Warn("a replication does not turn round", "job", job.ID, "err", err)
+		r.Log.Warn("cannot reverse replication direction", "job", job.ID, "err", err)
 	}
 }
 
 // ReverseJob makes a job that copied to one node copy to another.
 func ReverseJob(ctx context.Context, st store.Store, id, from, to string) error {
 	return state.EditSectionsAnd(ctx, st, state.SectionEdit{
-		What: "turn replication job " + id + " round", Key: state.ReplicationCfgKey,
+		What: "reverse replication job " + id + " direction", Key: state.ReplicationCfgKey,
 		Check: func(_, next []byte) error { _, err := pveconf.ParseReplications(next); return err },
 		Change: func(all *pveconf.SectionFile) error {
 			i := state.FindSection(*all, "", id)
@@ -90,7 +90,7 @@ func ReverseJob(ctx context.Context, st store.Store, id, from, to string) error 
 				return noJob(id)
 			}
 			if target, _ := all.Sections[i].Get("target"); target != from {
-				return model.Errorf(model.ErrConflict, "job %s was changed meanwhile", id)
+				return model.Errorf(model.ErrConflict, "job %s was modified concurrently", id)
 			}
 			all.Sections[i] = all.Sections[i].With("target", to)
 			return nil

@@ -92,7 +92,7 @@ func (r *Replicas) hold(ctx context.Context, id model.VMID, seize bool, end func
 		select {
 		case <-other.done:
 		case <-ctx.Done():
-			return nil, model.Errorf(model.ErrBusy, "the copies of guest %s are still being changed: what came last may be much", id)
+			return nil, model.Errorf(model.ErrBusy, "replicas of guest %s are still being updated; retry later", id)
 		}
 	}
 }
@@ -102,7 +102,7 @@ func (r *Replicas) MayChange(peer string, id model.VMID) error {
 	if f, err := r.Files.Owner(id); err == nil && f.Node == peer {
 		return state.FailoverPending(r.Mirror.Snapshot(), id, r.Node)
 	}
-	return model.Errorf(model.ErrConflict, "guest %s is not on node %s any more", id, peer)
+	return model.Errorf(model.ErrConflict, "guest %s is no longer on node %s", id, peer)
 }
 
 // lineages begins a cycle. A node has one at a time for a guest, so what it still sends of an earlier one has broken off.
@@ -183,7 +183,7 @@ func (t *replicaTarget) Tidy(ctx context.Context, id model.VMID, keep replicate.
 	defer cancel()
 	_, err := peer.Call[struct{}](ctx, t.Peers, t.Node, replicaTidy, replicaRequest{VMID: id, Keep: keep})
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return model.Errorf(model.ErrBusy, "node %s is not done within %s, and goes on by itself", t.Node, ReplicaTimeout)
+		return model.Errorf(model.ErrBusy, "node %s did not finish within %s and continues in the background", t.Node, ReplicaTimeout)
 	}
 	return err
 }

@@ -138,13 +138,13 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 	case job.Remove != "":
 		return "it is being removed"
 	case err != nil:
-		return fmt.Sprintf("guest %s does not exist: remove the job", job.Guest)
+		return fmt.Sprintf("guest %s does not exist; remove the job", job.Guest)
 	case job.Disable:
 		return "it is disabled"
 	case f.Node == job.Target:
-		return fmt.Sprintf("guest %s is on its target %s: it goes on when the guest is elsewhere", job.Guest, job.Target)
+		return fmt.Sprintf("guest %s is on the target node %s; the job resumes when the guest moves to another node", job.Guest, job.Target)
 	case r.needless(job):
-		return fmt.Sprintf("%v any more: end the job by `sauh replication remove %s`", nothingToCopy(job), job.ID)
+		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToCopy(job), job.ID)
 	case f.Node == r.Node && r.Live(job.Guest) && r.Processes.Get(job.Guest) == nil:
 		return isOff(job.Guest).Error()
 	}
@@ -163,10 +163,10 @@ func (r *Scheduler) claim(job pveconf.Replication) (free func(), err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if by, ok := r.running[job.Guest]; ok {
-		return nil, model.Errorf(model.ErrBusy, "guest %s is being replicated (%s): wait until that is done", job.Guest, by)
+		return nil, model.Errorf(model.ErrBusy, "guest %s is being replicated (%s); wait for the sync to finish", job.Guest, by)
 	}
 	if len(r.running) >= replicationsAtOnce {
-		return nil, model.Errorf(model.ErrBusy, "node %s replicates %d guests already: try again in a moment", r.Node, len(r.running))
+		return nil, model.Errorf(model.ErrBusy, "node %s is already replicating %d guests; retry later", r.Node, len(r.running))
 	}
 	r.running[job.Guest], r.logs[job.ID] = job.ID, nil
 	return func() {
@@ -208,13 +208,13 @@ func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bo
 		}
 	}
 	if err != nil {
-		logf("it failed: %v", err)
-		r.Log.Warn("a guest was not replicated", "job", job.ID, "err", err)
+		logf("sync failed: %v", err)
+		r.Log.Warn("replication failed", "job", job.ID, "err", err)
 		r.note(ctx, job, failed(r.State(job.ID), r.Node, began, err))
 		return at, err
 	}
 	took := time.Since(began)
-	logf("node %s has the guest's disks as they were at %s: %d bytes in %.1f s", job.Target, at.UTC().Format("15:04:05"), to.Bytes, took.Seconds())
+	logf("replicas on node %s are current as of %s: sent %d bytes in %.1f s", job.Target, at.UTC().Format("15:04:05"), to.Bytes, took.Seconds())
 	r.note(ctx, job, model.ReplicationState{
 		Source: r.Node, Target: job.Target, Try: began.Unix(), Sync: at.Unix(), Seconds: took.Seconds(), Bytes: to.Bytes, Volumes: volumes, Keys: keys,
 		BootID: r.BootID, Clock: uint64((sys.BootTime() - time.Since(at)).Microseconds()), //nolint:gosec // after the boot
@@ -251,7 +251,7 @@ func failed(s model.ReplicationState, node string, began time.Time, err error) m
 func (r *Scheduler) Invalidate(ctx context.Context, job pveconf.Replication) error {
 	s := r.State(job.ID)
 	next := model.ReplicationState{Source: s.Source, Target: s.Target, Volumes: s.Volumes}
-	return state.EditRecord(ctx, r.Store, "note replication "+job.ID, model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(next), nil })
+	return state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(next), nil })
 }
 
 // note records how a job went, unless the guest has left: then its new node does.
@@ -262,10 +262,10 @@ func (r *Scheduler) note(ctx context.Context, job pveconf.Replication, s model.R
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
 	defer cancel()
 	err := state.RetryNoQuorum(ctx, storages.Timeout, func() error {
-		return state.EditRecord(ctx, r.Store, "note replication "+job.ID, model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(s), nil })
+		return state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(s), nil })
 	})
 	if err != nil {
-		r.Log.Warn("how a replication went is not noted", "job", job.ID, "err", err)
+		r.Log.Warn("cannot record replication result", "job", job.ID, "err", err)
 	}
 }
 
@@ -289,12 +289,12 @@ func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf fu
 			}
 		}
 		if err := c.Forget(ctx); err != nil {
-			logf("WARN: a snapshot of the job is left on %s: %v", r.Node, err)
+			logf("WARN: cannot delete a replication snapshot on %s: %v", r.Node, err)
 		}
 	}
 	if job.Remove == pveconf.RemoveFull {
 		if err := r.discard(ctx, job); err != nil {
-			return fmt.Errorf("remove the copies on node %s: %w", job.Target, err)
+			return fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
 		}
 	}
 	return r.drop(ctx, job.ID)
@@ -315,7 +315,7 @@ func (r *Scheduler) adopted(ctx context.Context, id model.VMID) error {
 			return state.WriteError("look up guest "+id.String(), err)
 		}
 		if f.Value.To == r.Node && f.Value.Snapshot == "" {
-			return model.Errorf(model.ErrBusy, "guest %s goes on from the copies on node %s when it starts, and has no other disks: start it once", id, r.Node)
+			return model.Errorf(model.ErrBusy, "the replicas are the only disks of guest %s on node %s and are promoted at its next start; start the guest first", id, r.Node)
 		}
 	}
 	return nil
@@ -351,12 +351,12 @@ func (r *Scheduler) volumes(job pveconf.Replication) (volumes, keys []string, er
 // replicated lists them, or says why one cannot be replicated.
 func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) (volumes, keys []string, err error) {
 	if conf.Template() {
-		return nil, nil, model.Errorf(model.ErrInvalid, "guest %s is a template, which never changes: copy it once, by `sauh vm clone`", job.Guest)
+		return nil, nil, model.Errorf(model.ErrInvalid, "guest %s is a template and does not need replication; copy it with `sauh vm clone`", job.Guest)
 	}
 	left := leftOut(conf)
 	for _, d := range conf.Drives() {
 		if strings.HasPrefix(d.Volume, "/") && !d.CDROM && !left[d.Key] {
-			return nil, nil, cannotReplicate(job, d.Key, "it is the file "+d.Volume)
+			return nil, nil, cannotReplicate(job, d.Key, "it is the local file "+d.Volume)
 		}
 	}
 	for _, d := range conf.OwnDisks() {
@@ -369,10 +369,11 @@ func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) 
 			return nil, nil, err
 		}
 		if _, ok := drv.(replicate.Storage); !ok {
-			return nil, nil, cannotReplicate(job, d.Key, "storage "+name+" cannot send what has changed")
+			return nil, nil, cannotReplicate(job, d.Key, "storage "+name+" does not support incremental replication")
 		}
 		if _, live := drv.(scratcher); live && d.Key == "efidisk0" && conf.BIOS() != "ovmf" {
-			return nil, nil, model.Errorf(model.ErrInvalid, "guest %s cannot be replicated: efidisk0 is in a directory, and without `bios: ovmf` nobody knows what changes in it: set that, or delete efidisk0", job.Guest)
+			return nil, nil, model.Errorf(model.ErrInvalid, "cannot replicate guest %s: efidisk0 is on a directory storage, where its changes are tracked only "+
+				"with `bios: ovmf`; set that option, or delete efidisk0", job.Guest)
 		}
 		volumes, keys = append(volumes, d.Value), append(keys, d.Key)
 	}
@@ -397,11 +398,11 @@ type needlessError struct{ error }
 func (e needlessError) Unwrap() error { return e.error }
 
 func nothingToCopy(job pveconf.Replication) error {
-	return needlessError{model.Errorf(model.ErrInvalid, "guest %s has no disk that only its node has: there is nothing to replicate", job.Guest)}
+	return needlessError{model.Errorf(model.ErrInvalid, "guest %s has no local disks to replicate", job.Guest)}
 }
 
 func cannotReplicate(job pveconf.Replication, key, why string) error {
-	return model.Errorf(model.ErrInvalid, "guest %s cannot be replicated: %s: %s: move %s to a ZFS pool by `sauh vm disk move`, or leave it out by replicate=0", job.Guest, key, why, key)
+	return model.Errorf(model.ErrInvalid, "cannot replicate guest %s: %s: %s; move %s to a ZFS pool with `sauh vm disk move`, or exclude it with replicate=0", job.Guest, key, why, key)
 }
 
 // BeforeDestroy refuses the end of a guest that is replicated, or has its jobs removed first.
@@ -414,7 +415,7 @@ func (r *Scheduler) BeforeDestroy(ctx context.Context, id model.VMID, purge bool
 		switch {
 		case job.Guest != id || job.Remove != "":
 		case !purge:
-			return model.Errorf(model.ErrBusy, "guest %s is replicated to node %s: run `sauh replication remove %s` first", id, job.Target, job.ID)
+			return model.Errorf(model.ErrBusy, "guest %s is replicated to node %s; run `sauh replication remove %s` first", id, job.Target, job.ID)
 		default:
 			if err := r.RemoveReplication(ctx, job.ID, false, false); err != nil {
 				return err
@@ -444,7 +445,7 @@ func (s *replicaSource) Storage(volume string) (replicate.Storage, error) {
 	}
 	can, ok := drv.(replicate.Storage)
 	if !ok {
-		return nil, model.Errorf(model.ErrInvalid, "storage %s cannot send what has changed", name)
+		return nil, model.Errorf(model.ErrInvalid, "storage %s does not support incremental replication", name)
 	}
 	if beside, ok := drv.(scratcher); ok {
 		return s.live(volume, can, beside)

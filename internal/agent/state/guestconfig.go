@@ -70,7 +70,7 @@ func (f Guests) Owner(id model.VMID) (Guest, error) {
 }
 
 func NoGuest(id model.VMID) error {
-	return model.Errorf(model.ErrNotFound, "guest %s does not exist: `sauh vm list` shows the guests there are", id)
+	return model.Errorf(model.ErrNotFound, "guest %s does not exist; run `sauh vm list` to list guests", id)
 }
 
 // Own is owner for a guest that must be this node's. Its file may be one that cannot be read.
@@ -148,7 +148,7 @@ func VolumesOf(disks []pveconf.Disk, all []pveconf.Storage) (storages []string, 
 		}
 		name, ok := VolumeStorage(d.Volume)
 		if !ok {
-			local = d.Key + " is the file " + d.Volume
+			local = d.Key + " is the local file " + d.Volume
 			continue
 		}
 		storages = append(storages, name)

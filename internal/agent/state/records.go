@@ -21,9 +21,9 @@ func WriteError(what string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, store.ErrNoQuorum):
-		return model.Errorf(model.ErrNoQuorum, "%s: no quorum: most of the cluster's nodes do not answer, so nothing can be changed now (see `sauh cluster status`)", what)
+		return model.Errorf(model.ErrNoQuorum, "%s: no quorum: changes require a majority of the cluster's nodes to be reachable (see `sauh cluster status`)", what)
 	case errors.Is(err, store.ErrConflict):
-		return model.Errorf(model.ErrConflict, "%s: someone else changed it at the same moment: look again and repeat", what)
+		return model.Errorf(model.ErrConflict, "%s: modified concurrently; check the current state and retry", what)
 	}
 	return fmt.Errorf("%s: %w", what, err)
 }
@@ -98,7 +98,8 @@ func CheckGuestSize(id model.VMID, file []byte) error {
 	if len(file) <= MaxGuestBytes {
 		return nil
 	}
-	return model.Errorf(model.ErrInvalid, "the configuration of guest %s would have %d KiB with its snapshots, and %d is the limit: delete snapshots, or shorten texts and keys", id, len(file)>>10, MaxGuestBytes>>10)
+	return model.Errorf(model.ErrInvalid, "the configuration of guest %s would be %d KiB including snapshots, over the limit of %d KiB; delete "+
+		"snapshots, or shorten descriptions and keys", id, len(file)>>10, MaxGuestBytes>>10)
 }
 
 // EditRecord changes one record; nil deletes it.
@@ -133,7 +134,7 @@ func RetryNoQuorum(ctx context.Context, limit time.Duration, f func() error) err
 func MustJSON(v any) []byte {
 	data, err := json.Marshal(v)
 	if err != nil {
-		panic("encode a plain record: " + err.Error())
+		panic("encode record: " + err.Error())
 	}
 	return data
 }

@@ -42,7 +42,7 @@ func (r Roster) Node(name string) (model.Node, error) {
 		for _, n := range r.Nodes() {
 			names = append(names, n.Name)
 		}
-		return model.Node{}, model.Errorf(model.ErrNotFound, "node '%s' does not exist: the nodes are %s", name, strings.Join(names, ", "))
+		return model.Node{}, model.Errorf(model.ErrNotFound, "node '%s' does not exist (cluster nodes: %s)", name, strings.Join(names, ", "))
 	}
 	return rec.Value, nil
 }

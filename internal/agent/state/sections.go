@@ -73,7 +73,7 @@ func InFile(key string, err error) error {
 		return err
 	}
 	return &model.InvalidError{
-		Param: strings.TrimPrefix(key, model.ConfigPrefix), Line: inv.Line, Msg: inv.Param + ": " + inv.Msg + "; mend it first, until then nothing is changed",
+		Param: strings.TrimPrefix(key, model.ConfigPrefix), Line: inv.Line, Msg: inv.Param + ": " + inv.Msg + "; fix this error before making other changes",
 	}
 }
 
@@ -82,7 +82,7 @@ func ApplyEdit[T any](s *pveconf.Section, e api.Edit, parse func(pveconf.Section
 	out := *s
 	for _, key := range e.Delete {
 		if _, both := e.Set[key]; both {
-			return model.Invalidf(key, "it cannot be set and deleted at once")
+			return model.Invalidf(key, "cannot be set and deleted at the same time")
 		}
 		out = out.Without(key)
 	}
@@ -91,7 +91,7 @@ func ApplyEdit[T any](s *pveconf.Section, e api.Edit, parse func(pveconf.Section
 	}
 	for _, o := range out.Options {
 		if strings.ContainsAny(o.Value, "\r\n") {
-			return model.Invalidf(o.Key, "must stand on one line")
+			return model.Invalidf(o.Key, "must be a single line")
 		}
 	}
 	if _, err := parse(WithoutLines(out)); err != nil {

@@ -65,5 +65,5 @@ func FailoverPending(s mirror.Snapshot, id model.VMID, node string) error {
 	if err != nil || rec.Revision == 0 || rec.Value.Settled {
 		return err
 	}
-	return fmt.Errorf("node %s was lost with guest %s: %w", node, id, model.Errorf(model.ErrBusy, "its disks are set aside first"))
+	return fmt.Errorf("node %s failed while it owned guest %s: %w", node, id, model.Errorf(model.ErrBusy, "its old disks must be set aside first"))
 }

@@ -73,7 +73,8 @@ func (s *Service) nobodyRefused(storage string) error {
 	lives, _ := mirror.List[model.Live](s.Mirror.Snapshot(), model.LivePrefix)
 	for node, l := range lives {
 		if l.Value.Fenced {
-			return model.Errorf(model.ErrBusy, "storage '%s' is the last one of a fencing method by Ceph, which may refuse node %s: remove it when %s is back, or has left the cluster", storage, node, node)
+			return model.Errorf(model.ErrBusy, "storage '%s' is the last storage of a Ceph fencing method that may have blocklisted node %s; remove "+
+				"it after %s has returned or left the cluster", storage, node, node)
 		}
 	}
 	return nil

@@ -51,7 +51,7 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 
 // exchange writes what a storage is like from now on.
 func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, digest string) error {
-	err := state.EditFile(ctx, s.Store, "change storage "+old.ID, state.StorageCfgKey, func(file []byte) ([]byte, error) {
+	err := state.EditFile(ctx, s.Store, "update storage "+old.ID, state.StorageCfgKey, func(file []byte) ([]byte, error) {
 		if err := pveconf.CheckDigest(file, digest); err != nil {
 			return nil, err
 		}
@@ -61,7 +61,7 @@ func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, diges
 		}
 		i := slices.IndexFunc(all, func(x pveconf.Storage) bool { return x.ID == old.ID })
 		if i < 0 || !maps.Equal(keysOf(all[i]), keysOf(old)) {
-			return nil, model.Errorf(model.ErrConflict, "storage '%s' was changed by somebody else at the same time: look at it, and try again", old.ID)
+			return nil, model.Errorf(model.ErrConflict, "storage '%s' was modified concurrently; check its configuration and retry", old.ID)
 		}
 		all = slices.Delete(all, i, i+1)
 		if moves(old, next) {
@@ -86,7 +86,7 @@ func (s *Service) mayMove(ctx context.Context, old, next pveconf.Storage) error 
 		return nil
 	}
 	if err := s.unused(ctx, old.ID); err != nil {
-		return fmt.Errorf("this can be changed of a storage without guests' disks alone: %w", err)
+		return fmt.Errorf("this option can be changed only on a storage without guest disks: %w", err)
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func changed(old pveconf.Storage, c api.StorageChange) (pveconf.Storage, error) 
 	}
 	for _, k := range c.Delete {
 		if _, both := c.Set[k]; both {
-			return old, model.Invalidf("delete", "%s is both set and deleted: do one of them", k)
+			return old, model.Invalidf("delete", "%s cannot be set and deleted at the same time", k)
 		}
 		sec = sec.Without(k)
 	}

@@ -37,11 +37,11 @@ func (s *Files) keeper(name string) (storage.Keeper, error) {
 		return nil, err
 	}
 	if !s.Storages.Quorate() {
-		return nil, state.WriteError("bring a file to "+name, store.ErrNoQuorum)
+		return nil, state.WriteError("add a file to "+name, store.ErrNoQuorum)
 	}
 	k, ok := d.(storage.Keeper)
 	if !ok {
-		return nil, model.Errorf(model.ErrInvalid, "storage '%s' takes no files: use one of the type dir or nfs", name)
+		return nil, model.Errorf(model.ErrInvalid, "storage '%s' does not support files; use a storage of type dir or nfs", name)
 	}
 	return k, nil
 }
@@ -86,15 +86,15 @@ func (s *Files) receive(ctx context.Context, name string, f storage.File, sum ap
 	if err != nil {
 		return err
 	}
-	t.Logf("%s for the content %s", f.Name, f.Content)
+	t.Logf("file %s, content type %s", f.Name, f.Content)
 	v, err := k.ReceiveFile(ctx, f, storage.Counted(ctx, r, f.Size))
 	if err != nil {
 		return err
 	}
 	if sum.Algorithm != "" {
-		t.Logf("the %s checksum is right", sum.Algorithm)
+		t.Logf("%s checksum verified", sum.Algorithm)
 	}
-	t.Logf("%s has %s", v.ID, units.FormatBytes(v.Used))
+	t.Logf("updated the size of %s to %s", v.ID, units.FormatBytes(v.Used))
 	return nil
 }
 
@@ -127,7 +127,7 @@ func (s *Files) Download(ctx context.Context, name string, f storage.File, sum a
 		return "", err
 	}
 	return s.Tasks.Start(ctx, "download", name, func(ctx context.Context, t *task.Task) error {
-		t.Logf("fetching %s", from)
+		t.Logf("downloading %s", from)
 		body, size, err := fetch.Open(ctx, from)
 		if err != nil {
 			return err
@@ -158,7 +158,8 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 		return "", err
 	}
 	if _, unmounted := d.(*nfs.Direct); unmounted && !storage.IsImport(image) { // which says so itself
-		return "", model.Invalidf("import-from", "%s is on a server that this node does not mount, and nobody would notice a guest that writes it meanwhile: clone its guest, or export the disk to a file first, by `sauh vm disk export`", image)
+		return "", model.Invalidf("import-from", "%s is on a server that this node does not mount, so concurrent writes by a guest cannot be "+
+			"detected; clone its guest, or export the disk to a file first with `sauh vm disk export`", image)
 	}
 	volid, member, in := strings.Cut(image, ".ova/")
 	if in {

@@ -21,7 +21,7 @@ func (s *Service) UnmountRemoved(ctx context.Context, log *slog.Logger) {
 			now = err.Error()
 		}
 		if now != said && now != "" {
-			log.Warn("a storage that is gone is still mounted", "err", now)
+			log.Warn("a removed storage is still mounted", "err", now)
 		}
 		said = now
 		state.Sleep(ctx, mountPace)

@@ -151,7 +151,7 @@ func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.D
 	case s.Disable:
 		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' is disabled", s.ID)
 	case !s.OnNode(node):
-		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' is not for node %s (it is for %s)", s.ID, node, strings.Join(s.Nodes, ", "))
+		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' is not available on node %s (restricted to %s)", s.ID, node, strings.Join(s.Nodes, ", "))
 	}
 	switch s.Type {
 	case "nfs":
@@ -273,7 +273,7 @@ func withKeys(sec pveconf.Section, keys []string, values map[string]string) pvec
 // has none is kept for whoever asks.
 func checkContent(params map[string]string) error {
 	if content, given := params["content"]; given && len(pveconf.SplitList(content)) == 0 {
-		return model.Invalidf("content", "it is empty: write none for a storage that holds nothing")
+		return model.Invalidf("content", "must not be empty; use none for a storage without content")
 	}
 	return nil
 }
@@ -332,7 +332,7 @@ func besideOthers(add pveconf.Storage, all []pveconf.Storage) error {
 			return model.Errorf(model.ErrExists, "create storage failed: storage ID '%s' already defined", add.ID)
 		}
 		if key, what := sameData(x, add); key != "" {
-			return model.Invalidf(key, "storage %s has %s already, and a volume must have one name", x.ID, what)
+			return model.Invalidf(key, "storage %s already uses %s; a volume cannot belong to two storages", x.ID, what)
 		}
 	}
 	return nil
@@ -343,13 +343,13 @@ func sameData(x, add pveconf.Storage) (key, what string) {
 	meet := sameNodes(x.Nodes, add.Nodes)
 	switch {
 	case meet && x.Path != "" && add.Path != "" && path.Clean(x.Path) == path.Clean(add.Path):
-		return "path", "the directory " + x.Path
+		return "path", "directory " + x.Path
 	case x.Export != "" && add.Export != "" && path.Clean(x.Export) == path.Clean(add.Export) && strings.EqualFold(x.Server, add.Server):
-		return "export", "the export " + x.Server + ":" + x.Export
+		return "export", "export " + x.Server + ":" + x.Export
 	case meet && x.Group != "" && x.Group == add.Group && x.ThinPool == add.ThinPool:
 		return "vgname", "the volumes of " + strings.TrimSuffix(x.Group+"/"+x.ThinPool, "/")
 	case x.Pool != "" && x.Type == add.Type && x.Pool == add.Pool && x.Namespace == add.Namespace && (meet || x.Shared && x.Monitors == add.Monitors):
-		return "pool", "the pool " + strings.TrimSuffix(x.Pool+"/"+x.Namespace, "/")
+		return "pool", "pool " + strings.TrimSuffix(x.Pool+"/"+x.Namespace, "/")
 	}
 	return "", ""
 }
@@ -378,7 +378,7 @@ func (s *Service) ownDirectory(ctx context.Context, add pveconf.Storage, all []p
 			continue
 		}
 		if there := stat(x); there != nil && os.SameFile(here, there) {
-			return model.Invalidf("path", "%s is the directory %s, which storage %s has already, and a volume must have one name", add.Path, x.Path, x.ID)
+			return model.Invalidf("path", "%s is the same directory as %s, which storage %s already uses; a volume cannot belong to two storages", add.Path, x.Path, x.ID)
 		}
 	}
 	return nil
@@ -424,16 +424,16 @@ func (s *Service) unused(ctx context.Context, name string) error {
 	}
 	for _, g := range s.Files.List() {
 		if g.Err != nil && bytes.Contains(g.Raw, []byte(name+":")) {
-			return model.Errorf(model.ErrBusy, "storage '%s' is named in the file of guest %s on %s, which cannot be read: mend that first", name, g.ID, g.Node)
+			return model.Errorf(model.ErrBusy, "storage '%s' is referenced by the configuration of guest %s on %s, which cannot be parsed; fix that first", name, g.ID, g.Node)
 		}
 		for _, snippet := range pending.Snippets(g.Config) {
 			if st, _ := state.VolumeStorage(snippet); st == name {
-				return model.Errorf(model.ErrBusy, "storage '%s' holds %s, which guest %s or a snapshot of it names as hookscript or in cicustom: take it out there first", name, snippet, g.ID)
+				return model.Errorf(model.ErrBusy, "storage '%s' holds %s, which guest %s or one of its snapshots uses as hookscript or in cicustom; remove that reference first", name, snippet, g.ID)
 			}
 		}
 		for _, volume := range append(pending.Volumes(g.Config), g.Config.KeptVolumes()...) {
 			if st, _ := state.VolumeStorage(volume); st == name {
-				return model.Errorf(model.ErrBusy, "storage '%s' holds volume %s of guest %s: move or destroy that first", name, volume, g.ID)
+				return model.Errorf(model.ErrBusy, "storage '%s' holds volume %s of guest %s; move or delete the volume first", name, volume, g.ID)
 			}
 		}
 	}
@@ -447,7 +447,8 @@ func (s *Service) nothingLost(name string) error {
 		for _, volume := range rec.Value.Volumes {
 			if st, _ := state.VolumeStorage(volume); st == name && !rec.Value.Settled {
 				id, node, _ := model.ParseFailoverKey(model.FailoverPrefix + key)
-				return model.Errorf(model.ErrBusy, "storage '%[1]s' holds %[2]s, which node %[3]s has not set aside since it was lost with guest %[4]s: switch that node on, or take it out with `sauh cluster remove %[3]s`", name, volume, node, id)
+				return model.Errorf(model.ErrBusy, "storage '%[1]s' holds %[2]s, which node %[3]s has not set aside since the failover of guest %[4]s; "+
+					"power that node on, or remove it with `sauh cluster remove %[3]s`", name, volume, node, id)
 			}
 		}
 	}
@@ -515,7 +516,7 @@ func (s *Service) UserOf(volid string, except model.VMID) string {
 			continue
 		}
 		if g.Err != nil {
-			return fmt.Sprintf("named in the file of guest %s on %s, which cannot be read", g.ID, g.Node)
+			return fmt.Sprintf("a volume of guest %s on %s, whose configuration cannot be parsed", g.ID, g.Node)
 		}
 		if key := pending.UsedBy(g.Config, volid); key != "" {
 			return fmt.Sprintf("%s of guest %s on %s", key, g.ID, g.Node)
@@ -556,7 +557,7 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 		}
 		if r, ok := d.(storage.Replicator); ok {
 			if l, err := r.Lineage(ctx, volid); err == nil && l.Replica {
-				return model.Errorf(model.ErrBusy, "volume %s is the copy of replication job %s: `sauh replication remove %s` deletes it", volid, j.ID, j.ID)
+				return model.Errorf(model.ErrBusy, "volume %s is a replica of replication job %s; delete it with `sauh replication remove %s`", volid, j.ID, j.ID)
 			}
 		}
 	}
@@ -565,7 +566,7 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 			continue
 		}
 		if _, moves := snap.Get(model.IntentPrefix + g.ID.String()); moves {
-			return model.Errorf(model.ErrBusy, "guest %s is being migrated: wait until it has arrived", g.ID)
+			return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", g.ID)
 		}
 		return state.FailoverPending(snap, g.ID, s.Node)
 	}
@@ -576,10 +577,10 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error) {
 	name, ok := state.VolumeStorage(volid)
 	if !ok {
-		return "", model.Invalidf("volume", "%q is not a volume id: use <storage>:<name> as `sauh storage content` prints it", volid)
+		return "", model.Invalidf("volume", "%q is not a valid volume ID; use <storage>:<name> as shown by `sauh storage content`", volid)
 	}
 	if user := s.UserOf(volid, 0); user != "" {
-		return "", model.Errorf(model.ErrBusy, "volume %s is %s: detach it first", volid, user)
+		return "", model.Errorf(model.ErrBusy, "volume %s is in use as %s; detach it first", volid, user)
 	}
 	if !s.Quorate() {
 		return "", state.WriteError("delete "+volid, store.ErrNoQuorum)
@@ -594,7 +595,7 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 		return "", err
 	}
 	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
-		t.Logf("delete volume %s", volid)
+		t.Logf("deleting volume %s", volid)
 		ctx, cancel := context.WithTimeout(ctx, Timeout)
 		defer cancel()
 		if err := d.Delete(ctx, volid); err != nil {
@@ -611,7 +612,7 @@ func (s *Service) forgetUnused(ctx context.Context, volid string) error {
 		if g.Node != s.Node || !slices.ContainsFunc(g.Config.Unused(), names) {
 			continue
 		}
-		err := state.GuestEditor{Node: s.Node, Store: s.Store}.Edit(ctx, g.ID, "forget "+volid, func(conf *pveconf.Guest) error {
+		err := state.GuestEditor{Node: s.Node, Store: s.Store}.Edit(ctx, g.ID, "remove the reference to "+volid, func(conf *pveconf.Guest) error {
 			conf.DropUnused(volid)
 			return nil
 		})
@@ -626,7 +627,7 @@ func (s *Service) forgetUnused(ctx context.Context, volid string) error {
 func (s Set) File(ctx context.Context, volid string) (string, storage.Format, error) {
 	name, ok := state.VolumeStorage(volid)
 	if !ok {
-		return "", "", model.Invalidf("volume", "%q is not a volume id", volid)
+		return "", "", model.Invalidf("volume", "%q is not a valid volume ID", volid)
 	}
 	d, err := s.Driver(name)
 	if err != nil {

@@ -26,7 +26,7 @@ func (ts *List) keepLines(t *Task) (stop func()) {
 			fresh := t.lines[written:len(t.lines):len(t.lines)] // lines are only added
 			t.mu.Unlock()
 			if err := appendLines(file, fresh); err != nil {
-				ts.log.Warn("a task's log is not kept while it runs", "err", err)
+				ts.log.Warn("cannot save the log of a running task", "err", err)
 				return
 			}
 			written += len(fresh)

@@ -174,7 +174,7 @@ func (ts *List) register(user, typ, id string) (context.Context, *Task, error) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	if ts.stopped {
-		return nil, nil, model.Errorf(model.ErrUnavailable, "the agent of node %s is stopping: try again in a moment", node)
+		return nil, nil, model.Errorf(model.ErrUnavailable, "the agent on node %s is stopping; retry later", node)
 	}
 	ctx, cancel := context.WithCancel(api.WithUser(ts.ctx, user))
 	ts.next++
@@ -244,7 +244,7 @@ func (t *Task) finish(err error) {
 	if err != nil {
 		t.rec.ExitStatus = err.Error()
 		last = "TASK ERROR: " + err.Error()
-		t.log.Warn("task ended with an error", "err", err)
+		t.log.Warn("task failed", "err", err)
 	}
 	t.lines = append(t.lines, last)
 }
@@ -258,7 +258,7 @@ func (ts *List) save(t *Task) {
 		err = sys.WriteFile(ts.file(s.UPID), append(data, '\n'))
 	}
 	if err != nil {
-		ts.log.Warn("task record not written", "upid", s.UPID, "err", err)
+		ts.log.Warn("cannot write task record", "upid", s.UPID, "err", err)
 	}
 }
 
@@ -280,7 +280,7 @@ func (ts *List) trim() {
 
 func (ts *List) remove(file string) {
 	if err := os.Remove(file); err != nil && !errors.Is(err, os.ErrNotExist) {
-		ts.log.Warn("old task record not removed", "err", err)
+		ts.log.Warn("cannot remove old task record", "err", err)
 	}
 }
 
@@ -370,7 +370,7 @@ func (ts *List) CancelTask(_ context.Context, upid string) error {
 		return nil
 	default:
 	}
-	t.Logf("asked to stop")
+	t.Logf("stop requested")
 	t.cancel()
 	return nil
 }

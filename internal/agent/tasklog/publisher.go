@@ -70,7 +70,7 @@ func (n *Publisher) tell(ctx context.Context) bool {
 	last, _ := mirror.Get[[]model.TaskNews](n.Mirror.Snapshot(), key) // what cannot be read is replaced as well
 	_, err := n.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: last.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(news))}})
 	if err != nil {
-		n.Log.Debug("begins and ends of tasks not told yet", "err", err)
+		n.Log.Debug("cannot publish task events yet", "err", err)
 		return false
 	}
 	n.told = told

@@ -132,7 +132,7 @@ func New() *Fake {
 		}, 102: {Values: map[string]string{"name": "mail"}, Keys: []string{"name"}, Digest: "00", Node: "n2"}},
 		Jobs: []api.Replication{{
 			ID: "100-0", Guest: 100, Source: "n1", Target: "n2", Values: map[string]string{"schedule": "*/5", "rate": "2.5", "comment": "at night"}, Next: 1300,
-			State: model.ReplicationState{Source: "n1", Try: 1200, Sync: 900, Seconds: 1.5, Bytes: 4096, Failures: 1, Error: "node n2 does not answer"},
+			State: model.ReplicationState{Source: "n1", Try: 1200, Sync: 900, Seconds: 1.5, Bytes: 4096, Failures: 1, Error: "node n2 is not responding"},
 		}},
 		OS: guestOS(), Logs: map[string][]string{},
 		Storages: []api.StorageInfo{{
@@ -425,7 +425,8 @@ func (r guestsRole) Destroy(ctx context.Context, id model.VMID, q api.DestroyReq
 		return "", cmp.Or(err, model.Errorf(model.ErrBusy, "VM %s is running - destroy failed: stop it first", id))
 	}
 	if r.f.resource(id.SID()) == nil && !q.Purge {
-		return "", model.Errorf(model.ErrBusy, "unable to remove VM %s - used in HA resources and purge parameter not set: `sauh vm destroy %s --purge` takes it out of them, too", id, id)
+		return "", model.Errorf(model.ErrBusy, "unable to remove VM %s - used in HA resources and purge parameter not set; run `sauh vm destroy %s "+
+			"--purge` to also remove the HA resource", id, id)
 	}
 	err := r.f.call("Guests.Destroy", "%d%s%s", id, map[bool]string{true: " purge"}[q.Purge], map[bool]string{true: " lost"}[q.Lost])
 	return r.f.task(ctx, "qmdestroy", id, false), err
@@ -649,7 +650,7 @@ func (r peersRole) RoundTripper(node string) (http.RoundTripper, error) {
 			return deadTransport{}, nil
 		}
 	}
-	return nil, model.Errorf(model.ErrNotFound, "node %s is no member", node)
+	return nil, model.Errorf(model.ErrNotFound, "node %s is not a cluster member", node)
 }
 
 func (r peersRole) Handler() http.Handler {

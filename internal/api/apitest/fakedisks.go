@@ -101,5 +101,5 @@ func (r disksRole) Rescan(_ context.Context, id model.VMID) ([]string, error) {
 	if id != 100 {
 		return nil, r.f.exists(id)
 	}
-	return []string{"nas:100/vm-100-disk-7.raw was not in the configuration and is unused now"}, nil
+	return []string{"added unreferenced volume nas:100/vm-100-disk-7.raw as an unused disk"}, nil
 }

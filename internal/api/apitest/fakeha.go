@@ -25,23 +25,23 @@ func haStatus() api.HAStatus {
 				Fencing: []api.HAFenceMethod{
 					{Method: "redfish: n2-bmc", Node: "n2", Grade: "rehearsed", Tried: Start, Switched: true, TookMS: 2100},
 					{
-						Method: "ipmi: n2-old", Node: "n2", Grade: "worthless", Tried: Start, Failed: "it did not answer in time",
-						Reason: "the method is not rehearsed: the last rehearsal failed: it did not answer in time: repair it and rehearse it again",
+						Method: "ipmi: n2-old", Node: "n2", Grade: "worthless", Tried: Start, Failed: "the fence method timed out",
+						Reason: "the fence device has not passed a test: the last test failed: the fence method timed out; repair the device and test it again",
 					},
 				},
 			},
-			{Node: "n3", State: "fenced", Epoch: 2, SilenceMS: 12000, Quarantine: "it was silent too often of late", Lost: "storage nas"},
+			{Node: "n3", State: "fenced", Epoch: 2, SilenceMS: 12000, Quarantine: "the node was repeatedly unresponsive recently", Lost: "storage nas"},
 		},
 		Services: []api.HAResource{
 			{
-				SID: "vm:100", State: "started", Node: "n1", Status: "started", Reason: "runs as requested",
+				SID: "vm:100", State: "started", Node: "n1", Status: "started", Reason: "running as requested",
 				MaxRestart: 3, MaxRelocate: 1, Failback: true, Rebalance: true,
 			},
-			{SID: "vm:101", State: "started", Node: "n1", Status: "migrate", Target: "n2", Reason: "n1 is in maintenance", MaxRestart: 1, MaxRelocate: 1},
+			{SID: "vm:101", State: "started", Node: "n1", Status: "migrate", Target: "n2", Reason: "n1 is in maintenance mode", MaxRestart: 1, MaxRelocate: 1},
 		},
 		Tolerance: &api.HATolerance{
 			Nodes: 1, Exact: true, Failed: []string{"n1", "n2"}, Wanted: 2,
-			Lost: []api.HAPlacement{{SID: "vm:101", From: "n1", Reason: "no node can take it: n1 would be lost; n2 would be lost; n3 is fenced"}},
+			Lost: []api.HAPlacement{{SID: "vm:101", From: "n1", Reason: "no eligible node: n1 is assumed to have failed; n2 is assumed to have failed; n3 is fenced"}},
 		},
 	}
 }
@@ -60,13 +60,13 @@ func explained() map[string]api.HAExplanation {
 		HAResource: haStatus().Services[0], Since: Start, Protected: true, MoveFailures: 2, Away: "n3", Command: "migrate to n2",
 		Rules: []string{"shop-near: vm:100 must run on n1 (priority 2), n2"},
 		Nodes: []api.HAVerdict{
-			{Node: "n2", OK: true, Chosen: true, Reason: "n2 has 1 other guest and would have 25 % of its memory configured"},
-			{Node: "n1", Reason: "n1 is excluded: it is its node now"},
+			{Node: "n2", OK: true, Chosen: true, Reason: "n2 has 1 other guest and would have 25 % of its memory allocated"},
+			{Node: "n1", Reason: "n1 is excluded: it is the guest's current node"},
 			{Node: "n3", Reason: "n3 is fenced"},
 		},
 		Log: []api.HADecision{
-			{Unix: Start, By: "n1", State: "starting", Node: "n1", Reason: "n3 is lost"},
-			{Unix: Start + 60, By: "n1", State: "migrate", Node: "n1", Target: "n2", Reason: "a person asked for it"},
+			{Unix: Start, By: "n1", State: "starting", Node: "n1", Reason: "n3 has failed"},
+			{Unix: Start + 60, By: "n1", State: "migrate", Node: "n1", Target: "n2", Reason: "requested by a user"},
 		},
 	}}
 }
@@ -74,10 +74,10 @@ func explained() map[string]api.HAExplanation {
 func plan() api.HAPlan {
 	return api.HAPlan{
 		Moves: []api.HAPlacement{
-			{SID: "vm:100", From: "n2", To: "n1", Reason: "n1 has 0 other guests and would have 12 % of its memory configured, the best of those possible"},
-			{SID: "vm:101", From: "n2", Reason: "no node can take it: n1 has no storage slow; n3 is fenced"},
+			{SID: "vm:100", From: "n2", To: "n1", Reason: "n1 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node"},
+			{SID: "vm:101", From: "n2", Reason: "no eligible node: n1 has no storage slow; n3 is fenced"},
 		},
-		Down: []api.HAPlacement{{SID: "vm:102", From: "n2", Reason: "it is no HA resource: it waits for n2"}}, Quorate: true,
+		Down: []api.HAPlacement{{SID: "vm:102", From: "n2", Reason: "it is not an HA resource and stays on n2"}}, Quorate: true,
 	}
 }
 
@@ -184,7 +184,7 @@ func (r alarmsRole) Alarms(context.Context) ([]api.HAAlarm, error) {
 func (r alarmsRole) AcknowledgeAlarms(_ context.Context, sid string) error {
 	about := func(a api.HAAlarm) bool { return a.SID == sid }
 	if all, _ := r.Alarms(context.Background()); !slices.ContainsFunc(all, about) {
-		return model.Errorf(model.ErrNotFound, "n1 has no alarm about %s", sid)
+		return model.Errorf(model.ErrNotFound, "n1 has no alarm for %s", sid)
 	}
 	if err := r.f.call("Alarms.AcknowledgeAlarms", "%s", sid); err != nil {
 		return err

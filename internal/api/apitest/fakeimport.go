@@ -18,7 +18,7 @@ func (r importRole) CheckImport(_ context.Context, id model.VMID, file []byte) (
 	}
 	check := api.ImportCheck{Losses: pveconf.Losses(conf)}
 	if r.f.exists(id) == nil {
-		check.Problems = []string{"guest " + id.String() + " exists already"}
+		check.Problems = []string{"guest " + id.String() + " already exists"}
 	}
 	return check, nil
 }

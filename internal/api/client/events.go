@@ -43,12 +43,12 @@ func (c *Client) Events(ctx context.Context, after int64, f func(api.Event)) (la
 		switch name {
 		case "id":
 			if after, err = strconv.ParseInt(value, 10, 64); err != nil {
-				return after, fmt.Errorf("read the events: %w", err)
+				return after, fmt.Errorf("read events: %w", err)
 			}
 		case "data":
 			var e api.Event
 			if err := json.Unmarshal([]byte(value), &e); err != nil {
-				return after, fmt.Errorf("read the events: %w", err)
+				return after, fmt.Errorf("read events: %w", err)
 			}
 			f(e)
 		}
@@ -60,4 +60,4 @@ func (c *Client) Events(ctx context.Context, after int64, f func(api.Event)) (la
 	return after, c.broken(ctx, err)
 }
 
-var errEnded = errors.New("the agent ended the connection")
+var errEnded = errors.New("the agent closed the connection")

@@ -27,7 +27,7 @@ func (c *Client) AgentCommand(ctx context.Context, node string, id model.VMID, c
 		} `json:"error"`
 	}
 	if json.Unmarshal(out.Result, &refusal) == nil && refusal.Error.Desc != "" {
-		return nil, model.Errorf(model.ErrInvalid, "the agent of guest %d refuses: %s", id, refusal.Error.Desc)
+		return nil, model.Errorf(model.ErrInvalid, "the QEMU guest agent of guest %d returned an error: %s", id, refusal.Error.Desc)
 	}
 	return out.Result, nil
 }

@@ -29,7 +29,7 @@ func (c *Client) Guest(ctx context.Context, id model.VMID) (model.Guest, error) 
 			return g, nil
 		}
 	}
-	return model.Guest{}, model.Errorf(model.ErrNotFound, "guest %d does not exist: 'sauh vm list' shows those that do", id)
+	return model.Guest{}, model.Errorf(model.ErrNotFound, "guest %d does not exist; run 'sauh vm list' to list guests", id)
 }
 
 // GuestStatus is the state of a guest as its node sees it.

@@ -15,11 +15,11 @@ import (
 type CertificateError struct{ Trusted, Shown string }
 
 func (e *CertificateError) Error() string {
-	return fmt.Sprintf("the server shows the certificate %s, and not %s, which was trusted", e.Shown, e.Trusted)
+	return fmt.Sprintf("the server presented certificate %s instead of the trusted certificate %s", e.Shown, e.Trusted)
 }
 
 // errSeen ends a handshake after which nothing is said.
-var errSeen = errors.New("the certificate was seen")
+var errSeen = errors.New("certificate received")
 
 // Fingerprint asks a server for its certificate and returns the SHA-256 of it, "AB:CD:…". It sends nothing else.
 func (c *Client) Fingerprint(ctx context.Context) (string, error) {

@@ -27,7 +27,7 @@ func (c *Client) Tasks(ctx context.Context, node string) (list []model.Task, err
 func TaskNode(upid string) (string, error) {
 	parts := strings.Split(upid, ":")
 	if len(parts) != 9 || parts[0] != "UPID" || parts[1] == "" {
-		return "", model.Errorf(model.ErrInvalid, "%q is not a task id: 'sauh task list' shows them", upid)
+		return "", model.Errorf(model.ErrInvalid, "%q is not a valid task ID; run 'sauh task list' to list tasks", upid)
 	}
 	return parts[1], nil
 }
@@ -156,7 +156,7 @@ func (w *waiter) result() error {
 	if s := w.task.ExitStatus; !model.TaskFailed(s) {
 		return nil
 	} else if s == "" {
-		return fmt.Errorf("task %s ended without a result", w.upid)
+		return fmt.Errorf("task %s finished without a result", w.upid)
 	}
 	return &TaskError{Task: w.task}
 }

@@ -70,7 +70,7 @@ func greet(client io.ReadWriter) (version byte, err error) {
 		return 0, err
 	}
 	if !bytes.HasPrefix(said, []byte("RFB 003.")) {
-		return 0, fmt.Errorf("the client says %q, which is not the protocol RFB", said)
+		return 0, fmt.Errorf("the client sent %q, which is not an RFB protocol version", said)
 	}
 	return said[len(said)-2] - '0', nil
 }
@@ -86,7 +86,7 @@ func offer(client io.ReadWriter, version byte) error {
 	}
 	chosen, err := read(client, 1)
 	if err == nil && chosen[0] != byPassword {
-		err = fmt.Errorf("the client wants to log in by kind %d, which was not offered", chosen[0])
+		err = fmt.Errorf("the client chose security type %d, which was not offered", chosen[0])
 	}
 	return err
 }
@@ -136,14 +136,14 @@ func AskDisplay(display io.ReadWriter) error {
 		return err
 	}
 	if string(said) != greeting || !bytes.Contains(kinds, []byte{byNothing}) {
-		return fmt.Errorf("it says %q and offers logins of the kinds %v", said, kinds)
+		return fmt.Errorf("unsupported display server (version %q, security types %v)", said, kinds)
 	}
 	if _, err := display.Write([]byte{byNothing}); err != nil {
 		return err
 	}
 	result, err := read(display, 4)
 	if err == nil && !bytes.Equal(result, make([]byte, 4)) {
-		err = errors.New("it refuses a client without a password")
+		err = errors.New("the server requires a password")
 	}
 	return err
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // ErrLogin is the end of a client of a terminal that does not begin with the line that it was given.
-var ErrLogin = errors.New("the terminal's client shows no valid ticket")
+var ErrLogin = errors.New("the terminal client did not present a valid ticket")
 
 // ServeTerminal reads the line that a client has to begin with and says OK. From then on the client reads what the guest prints as it is. keys has
 // what is typed, out of the client's messages:
@@ -57,7 +57,7 @@ func (t *typed) next() error {
 		return err
 	}
 	if colon, err := t.r.ReadByte(); err != nil || colon != ':' {
-		return fmt.Errorf("a message of the terminal begins with %q", []byte{kind, colon})
+		return fmt.Errorf("invalid terminal message prefix %q", []byte{kind, colon})
 	}
 	switch kind {
 	case '0':
@@ -65,7 +65,7 @@ func (t *typed) next() error {
 	case '1':
 		err = t.window()
 	default:
-		err = fmt.Errorf("a message of the terminal is of the kind %q", kind)
+		err = fmt.Errorf("unknown terminal message type %q", kind)
 	}
 	return err
 }
@@ -77,7 +77,7 @@ func (t *typed) window() error {
 	for i := range size {
 		text, err := t.r.ReadSlice(':')
 		if err != nil {
-			return fmt.Errorf("a message of the terminal breaks off: %w", err)
+			return fmt.Errorf("truncated terminal message: %w", err)
 		}
 		n, err := strconv.ParseUint(string(text[:len(text)-1]), 10, 16)
 		size[i], sized = uint16(n), sized && err == nil && n > 0 //nolint:gosec // 16 bits
@@ -92,11 +92,11 @@ func (t *typed) window() error {
 func (t *typed) number() (int, error) {
 	text, err := t.r.ReadSlice(':')
 	if err != nil {
-		return 0, fmt.Errorf("a message of the terminal has no number: %w", err)
+		return 0, fmt.Errorf("invalid number in terminal message: %w", err)
 	}
 	n, err := strconv.ParseUint(string(text[:len(text)-1]), 10, 31)
 	if err != nil {
-		return 0, fmt.Errorf("a message of the terminal has no number: %w", err)
+		return 0, fmt.Errorf("invalid number in terminal message: %w", err)
 	}
 	return int(n), nil
 }

@@ -118,7 +118,7 @@ func (c *Client) provider(ctx context.Context, r access.Realm) (rp.RelyingParty,
 		return nil, ctx.Err() // that says nothing of the provider
 	}
 	if err != nil {
-		err = model.Errorf(model.ErrUnavailable, "ask the provider of realm '%s' at %s: %v", r.Name, r.Options["issuer-url"], err)
+		err = model.Errorf(model.ErrUnavailable, "query the provider of realm '%s' at %s: %v", r.Name, r.Options["issuer-url"], err)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -152,7 +152,7 @@ func (c *Client) Claims(ctx context.Context, r access.Realm, back, code string, 
 	ctx = context.WithValue(ctx, nonceKey{}, l.Nonce)
 	tokens, err := rp.CodeExchange[*oidc.IDTokenClaims](ctx, code, party, rp.WithCodeVerifier(l.Verifier), rp.CodeExchangeOpt(rp.WithURLParam("redirect_uri", back)))
 	if err != nil {
-		return nil, model.Errorf(model.ErrForbidden, "the provider of realm '%s' does not confirm the login: %v", r.Name, err)
+		return nil, model.Errorf(model.ErrForbidden, "the provider of realm '%s' did not confirm the login: %v", r.Name, err)
 	}
 	claims := maps.Clone(tokens.IDTokenClaims.Claims)
 	if r.Options["query-userinfo"] == "0" || party.UserinfoEndpoint() == "" {
@@ -160,7 +160,7 @@ func (c *Client) Claims(ctx context.Context, r access.Realm, back, code string, 
 	}
 	info, err := rp.Userinfo[*oidc.UserInfo](ctx, tokens.AccessToken, tokens.Type(), tokens.IDTokenClaims.GetSubject(), party)
 	if err != nil {
-		return nil, fmt.Errorf("ask the provider of realm '%s' about the user: %w", r.Name, err)
+		return nil, fmt.Errorf("get user information from the provider of realm '%s': %w", r.Name, err)
 	}
 	for name, value := range info.Claims {
 		if _, signed := claims[name]; !signed {

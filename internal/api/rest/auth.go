@@ -210,7 +210,7 @@ func (c *Call) CurrentRights() (*access.Rights, error) {
 		c.credential = &now
 	}
 	if *c.credential != now { // whoever began with a stolen one is to end with it
-		return nil, notLoggedIn("log in again: the password or the token's secret was changed")
+		return nil, notLoggedIn("the password or token secret has changed; log in again")
 	}
 	return book.Rights(c.Who.ID()), nil
 }

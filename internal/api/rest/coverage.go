@@ -57,7 +57,7 @@ func (sp Spec) differences() (lacks, more []string) {
 func (s *Server) notImplemented(method string, path []string) error {
 	e := Errorf(http.StatusNotImplemented, "Method '%s /%s' not implemented", method, joinPath(path))
 	if m := s.table.schema.Find(method, path); m != nil {
-		e.message += ": Sauh does not have Proxmox VE's " + m.Name + " yet"
+		e.message += ": Sauh does not support the Proxmox VE method " + m.Name + " yet"
 	}
 	return e
 }

@@ -41,7 +41,7 @@ func (s *Server) remote(r *http.Request, node string) (string, bool, error) {
 	}
 	if by := r.Header.Get(forwardedHeader); by != "" {
 		return "", false, Errorf(api.StatusUnreachable,
-			"node '%s' sent a request for node '%s' to node '%s': is one of their addresses used twice?",
+			"node '%s' sent a request for node '%s' to node '%s'; check for duplicate node addresses",
 			by, node, s.members.LocalName(""))
 	}
 	return node, true, nil
@@ -95,19 +95,19 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, who *access.Rig
 
 // unreachable says whether a node that does not answer r is known to be off, and what then becomes of the guest that r is about.
 func (s *Server) unreachable(r *http.Request, node string, err error) *Error {
-	e := Errorf(api.StatusUnreachable, "node '%s' does not answer: %s", node,
+	e := Errorf(api.StatusUnreachable, "node '%s' is not responding: %s", node,
 		strings.ReplaceAll(err.Error(), "\n", "; "))
 	st, err := s.cfg.Cluster.Status(context.WithoutCancel(r.Context()))
 	if i := slices.IndexFunc(st.Nodes, func(n api.NodeStatus) bool {
 		return n.Name == node
 	}); err == nil && i >= 0 && !st.Nodes[i].Online {
-		next := "see what is up with 'sauh cluster status'"
+		next := "check 'sauh cluster status'"
 		_, guest, _ := strings.Cut(r.URL.Path, "/qemu/")
 		guest, _, _ = strings.Cut(guest, "/")
 		if id, err := model.ParseVMID(guest); err == nil {
-			next = fmt.Sprintf("have another node take its guest with 'sauh vm failover %s --to NODE'", id)
+			next = fmt.Sprintf("recover the guest on another node with 'sauh vm failover %s --to NODE'", id)
 		}
-		e.message = fmt.Sprintf("node '%s' is offline and does not answer: switch it on, or %s", node, next)
+		e.message = fmt.Sprintf("node '%s' is offline and not responding; power it on, or %s", node, next)
 	}
 	e.Kind = api.KindOf(model.ErrUnavailable)
 	return e

@@ -47,7 +47,7 @@ func (t *Limiter) enter(ctx context.Context, id string) (leave func(), err error
 			return nil, ctx.Err()
 		case <-late:
 			leave()
-			return nil, model.Errorf(model.ErrBusy, "this node has other long answers from guests to send: read those that you asked for, or try again")
+			return nil, model.Errorf(model.ErrBusy, "this node is sending too many large guest responses; finish reading your pending responses, or retry later")
 		}
 	}
 	return leave, nil

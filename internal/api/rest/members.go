@@ -63,7 +63,7 @@ func (m *Members) ask(ctx context.Context, limit time.Duration, node, path strin
 		Data any `json:"data"`
 	}{into}
 	if err := json.NewDecoder(bytes.NewReader(b)).Decode(&data); err != nil {
-		return fmt.Errorf("decode the answer of node %s: %w", node, err)
+		return fmt.Errorf("decode the response from node %s: %w", node, err)
 	}
 	return nil
 }

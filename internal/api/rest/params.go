@@ -206,10 +206,10 @@ func readBody(r *http.Request) (map[string][]string, error) {
 	}
 	b, err := io.ReadAll(io.LimitReader(r.Body, MaxBody+1))
 	if err != nil {
-		return nil, Errorf(http.StatusBadRequest, "read the request's body: %v", err)
+		return nil, Errorf(http.StatusBadRequest, "read the request body: %v", err)
 	}
 	if len(b) > MaxBody {
-		return nil, Errorf(http.StatusNotImplemented, "for data too large: the body of a request has at most %d KiB", MaxBody>>10)
+		return nil, Errorf(http.StatusNotImplemented, "for data too large: the request body is limited to %d KiB", MaxBody>>10)
 	}
 	header := r.Header.Get("Content-Type")
 	ctype, _, err := mime.ParseMediaType(header)
@@ -302,7 +302,7 @@ func (sp Spec) Check(a Args) map[string]string {
 		case known.HasDefault && known.Default == value:
 			delete(a, name)
 		default:
-			errs[name] = "Sauh does not support this parameter yet: leave it out"
+			errs[name] = "Sauh does not support this parameter yet; omit it"
 		}
 	}
 	return errs
@@ -375,7 +375,7 @@ func (p Param) check(value string) string {
 		}
 	case KindBool:
 		if value != "0" && value != "1" {
-			return fmt.Sprintf("type check ('boolean') failed - got '%s': write 1 or 0", value)
+			return fmt.Sprintf("type check ('boolean') failed - got '%s'; use 1 or 0", value)
 		}
 	case KindText:
 		return p.checkText(value)

@@ -17,12 +17,12 @@ import (
 )
 
 func aclCommand(env *command.Env) *cobra.Command {
-	return command.Group("acl", "Give users, groups and tokens roles on parts of the cluster", "  sauh acl add /vms/100 joe@pve PVEVMUser\n  sauh acl add / @ops PVEAdmin",
+	return command.Group("acl", "Manage access control lists", "  sauh acl add /vms/100 joe@pve PVEVMUser\n  sauh acl add / @ops PVEAdmin",
 		aclList(env), aclChange(env, "add", false), aclChange(env, "remove", true))
 }
 
 func aclList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List who has which role where", Example: "  sauh acl list", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List ACL entries", Example: "  sauh acl list", Args: command.Args()}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.ACL(ctx)
@@ -30,7 +30,7 @@ func aclList(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(list, func(w io.Writer) {
-			rows := [][]string{{"PATH", "WHO", "ROLE", "BELOW, TOO"}}
+			rows := [][]string{{"PATH", "WHO", "ROLE", "PROPAGATE"}}
 			for _, e := range list {
 				rows = append(rows, []string{e.Path, holder(e), e.Role, output.YesNo(e.Propagate != 0)})
 			}
@@ -49,16 +49,17 @@ func holder(e client.ACLEntry) string {
 }
 
 func aclChange(env *command.Env, verb string, remove bool) *cobra.Command {
-	short := map[bool]string{false: "Give a role on a path", true: "Take a role on a path away"}[remove]
+	short := map[bool]string{false: "Grant a role on a path", true: "Revoke a role on a path"}[remove]
 	cmd := &cobra.Command{
 		Use: verb + " PATH WHO ROLE", Short: short, Args: command.Args("PATH", "WHO", "ROLE"),
-		Long: "PATH is /, /vms/100, /storage/nas, /nodes/n1, /pool/shop or what is above them. WHO is joe@pve, joe@pve!token or @group. 'sauh role list' shows the roles; " +
-			"NoAccess takes away what is given further up.",
+		Long: "PATH is /vms/100, /storage/nas, /nodes/n1, /pool/shop or a parent path, such as /.\n" +
+			"WHO is a user (joe@pve), an API token (joe@pve!token) or a group (@group).\n" +
+			"Run 'sauh role list' to list the roles. NoAccess overrides roles inherited from a parent path.",
 		Example: "  sauh acl " + verb + " /vms/100 joe@pve PVEVMUser",
 	}
 	only := false
 	if !remove {
-		cmd.Flags().BoolVar(&only, "this-path-only", false, "not for what is below the path")
+		cmd.Flags().BoolVar(&only, "this-path-only", false, "do not propagate the role to child paths")
 	}
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if remove {
@@ -70,9 +71,9 @@ func aclChange(env *command.Env, verb string, remove bool) *cobra.Command {
 			return err
 		}
 		if remove {
-			env.Say("%s has the role %s on %s no more", args[1], args[2], args[0])
+			env.Say("%s no longer has role %s on %s", args[1], args[2], args[0])
 		} else {
-			env.Say("%s has the role %s on %s", args[1], args[2], args[0])
+			env.Say("%s now has role %s on %s", args[1], args[2], args[0])
 		}
 		return nil
 	})
@@ -91,20 +92,20 @@ func hasRoles(ctx context.Context, c *client.Client, path, who, roles string) er
 			has = append(has, e.Role+" on "+e.Path)
 		}
 	}
-	others := "nor any other"
+	others := "none"
 	if len(has) > 0 {
 		others = "only " + strings.Join(has, ", ")
 	}
 	for _, role := range pveconf.SplitList(roles) {
 		if !slices.Contains(has, role+" on "+path) {
-			return fmt.Errorf("%s does not have the role %s on %s, %s", who, role, path, others)
+			return fmt.Errorf("%s does not have role %s on %s; assigned roles: %s", who, role, path, others)
 		}
 	}
 	return nil
 }
 
 func roleCommand(env *command.Env) *cobra.Command {
-	list := &cobra.Command{Use: "list", Short: "List the roles with their privileges", Example: "  sauh role list", Args: command.Args()}
+	list := &cobra.Command{Use: "list", Short: "List roles and their privileges", Example: "  sauh role list", Args: command.Args()}
 	out := env.OutputFlag(list)
 	list.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		roles, err := c.Roles(ctx)
@@ -125,7 +126,7 @@ func roleCommand(env *command.Env) *cobra.Command {
 		})
 	})
 	add := &cobra.Command{
-		Use: "add NAME PRIVILEGES", Short: "Make a role", Example: "  sauh role add Watcher VM.Audit,Datastore.Audit", Args: command.Args("NAME", "PRIVILEGES"),
+		Use: "add NAME PRIVILEGES", Short: "Create a role", Example: "  sauh role add Watcher VM.Audit,Datastore.Audit", Args: command.Args("NAME", "PRIVILEGES"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.AddRole(ctx, args[0], args[1]); err != nil {
 				return err
@@ -134,8 +135,8 @@ func roleCommand(env *command.Env) *cobra.Command {
 			return nil
 		}),
 	}
-	return command.Group("role", "Manage roles, which are sets of privileges", "  sauh role list",
-		list, add, roleSet(env), remover(env, "role", "NAME", "Watcher", "Delete a role, and take it from everybody who has it", (*client.Client).RemoveRole))
+	return command.Group("role", "Manage roles", "  sauh role list",
+		list, add, roleSet(env), remover(env, "role", "NAME", "Watcher", "Delete a role and its ACL entries", (*client.Client).RemoveRole))
 }
 
 // roomFor is how many columns of a terminal are left for the roles' privileges, 0 for any number.
@@ -167,28 +168,28 @@ func wrapped(list string, room int) []string {
 
 func roleSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME PRIVILEGES", Short: "Give a role other privileges, for everybody who has it", Args: command.Args("NAME", "PRIVILEGES"),
+		Use: "set NAME PRIVILEGES", Short: "Set the privileges of a role", Args: command.Args("NAME", "PRIVILEGES"),
 		Example: "  sauh role set Watcher VM.Audit,VM.Console\n  sauh role set Watcher VM.Console --append",
 	}
-	more := cmd.Flags().Bool("append", false, "besides those that it has")
+	more := cmd.Flags().Bool("append", false, "add to the existing privileges instead of replacing them")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.SetRole(ctx, args[0], args[1], *more); err != nil {
 			return err
 		}
-		env.Say("role %s changed", args[0])
+		env.Say("role %s updated", args[0])
 		return nil
 	})
 	return cmd
 }
 
 func poolCommand(env *command.Env) *cobra.Command {
-	return command.Group("pool", "Manage pools: guests and storages on which rights are given together", "  sauh pool create shop\n  sauh pool add shop --guests 100,101\n  sauh acl add /pool/shop joe@pve PVEVMAdmin",
-		poolList(env), poolCreate(env), poolChange(env, "add", "Put guests and storages into a pool", false), poolChange(env, "take", "Take guests and storages out of a pool", true),
-		remover(env, "pool", "NAME", "shop", "Delete an empty pool and the rights on it", (*client.Client).RemovePool))
+	return command.Group("pool", "Manage resource pools", "  sauh pool create shop\n  sauh pool add shop --guests 100,101\n  sauh acl add /pool/shop joe@pve PVEVMAdmin",
+		poolList(env), poolCreate(env), poolChange(env, "add", "Add guests and storages to a pool", false), poolChange(env, "take", "Remove guests and storages from a pool", true),
+		remover(env, "pool", "NAME", "shop", "Delete an empty pool and its ACL entries", (*client.Client).RemovePool))
 }
 
 func poolList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list [NAME]", Short: "List the pools, or the members of one", Example: "  sauh pool list\n  sauh pool list shop", Args: command.OptionalArgs(0, "NAME")}
+	cmd := &cobra.Command{Use: "list [NAME]", Short: "List pools or the members of a pool", Example: "  sauh pool list\n  sauh pool list shop", Args: command.OptionalArgs(0, "NAME")}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(args) > 0 {
@@ -218,7 +219,7 @@ func poolList(env *command.Env) *cobra.Command {
 }
 
 func poolCreate(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "create NAME", Short: "Make an empty pool", Example: "  sauh pool create shop\n  sauh pool create shop/web", Args: command.Args("NAME")}
+	cmd := &cobra.Command{Use: "create NAME", Short: "Create a pool", Example: "  sauh pool create shop\n  sauh pool create shop/web", Args: command.Args("NAME")}
 	comment := cmd.Flags().String("comment", "", "a note")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.AddPool(ctx, args[0], *comment); err != nil {
@@ -246,11 +247,11 @@ func areThere(ctx context.Context, c *client.Client, guests []string) error {
 
 func poolChange(env *command.Env, verb, short string, remove bool) *cobra.Command {
 	cmd := &cobra.Command{Use: verb + " NAME", Short: short, Example: "  sauh pool " + verb + " shop --guests 100,101 --storages nas", Args: command.Args("NAME")}
-	guests := cmd.Flags().StringSlice("guests", nil, "numbers of guests, with commas")
-	storages := cmd.Flags().StringSlice("storages", nil, "names of storages, with commas")
+	guests := cmd.Flags().StringSlice("guests", nil, "comma-separated list of guest IDs")
+	storages := cmd.Flags().StringSlice("storages", nil, "comma-separated list of storages")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(*guests)+len(*storages) == 0 {
-			return command.UsageError(cmd, "nothing to change: give --guests or --storages")
+			return command.UsageError(cmd, "nothing to change: specify --guests or --storages")
 		}
 		if !remove { // the API takes any number, as Proxmox VE's does
 			if err := areThere(ctx, c, *guests); err != nil {
@@ -260,7 +261,7 @@ func poolChange(env *command.Env, verb, short string, remove bool) *cobra.Comman
 		if err := c.ChangePool(ctx, args[0], strings.Join(*guests, ","), strings.Join(*storages, ","), remove); err != nil {
 			return err
 		}
-		env.Say("pool %s changed", args[0])
+		env.Say("pool %s updated", args[0])
 		return nil
 	})
 	return cmd

@@ -24,7 +24,7 @@ func browse(ctx context.Context, env *command.Env, o client.Options, realm strin
 	defer c.Close()
 	ln, err := (&net.ListenConfig{}).Listen(ctx, "tcp", fmt.Sprintf("127.0.0.1:%d", port))
 	if err != nil {
-		return "", o, fmt.Errorf("wait for the browser: %w; --port names another port, which the provider has to know", err)
+		return "", o, fmt.Errorf("listen for the browser redirect: %w; use --port to select another port that is registered with the provider", err)
 	}
 	came, begun := make(chan url.Values, 1), make(chan string, 1)
 	page := &http.Server{ReadHeaderTimeout: 10 * time.Second, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -35,7 +35,7 @@ func browse(ctx context.Context, env *command.Env, o client.Options, realm strin
 			http.NotFound(w, r)
 			return
 		}
-		fmt.Fprintln(w, "You can close this page: 'sauh login' goes on in the terminal.")
+		fmt.Fprintln(w, "You can close this page. 'sauh login' continues in the terminal.")
 		select {
 		case came <- q:
 		default: // it came before
@@ -54,21 +54,21 @@ func browse(ctx context.Context, env *command.Env, o client.Options, realm strin
 	}
 	asked, err := url.Parse(address)
 	if err != nil {
-		return "", o, fmt.Errorf("log in to the realm %s: %w", realm, err)
+		return "", o, fmt.Errorf("log in to realm %s: %w", realm, err)
 	}
 	begun <- asked.Query().Get("state")
-	fmt.Fprintf(env.Stderr, "log in with a browser on this machine, at\n  %s\n", output.Escape(address))
+	fmt.Fprintf(env.Stderr, "to log in, open this URL in a browser on this host:\n  %s\n", output.Escape(address))
 	select {
 	case <-ctx.Done():
 		return "", o, ctx.Err()
 	case q := <-came:
 		if q.Get("code") == "" {
-			return "", o, errors.New("the provider refuses the login: " + cmp.Or(q.Get("error_description"), q.Get("error"), "it gives no reason"))
+			return "", o, errors.New("the provider rejected the login: " + cmp.Or(q.Get("error_description"), q.Get("error"), "no reason given"))
 		}
 		user, o.Header, err = c.OpenIDLogin(ctx, q.Get("code"), q.Get("state"), back)
 	}
 	if err != nil {
-		return "", o, fmt.Errorf("log in to the realm %s: %w", realm, err)
+		return "", o, fmt.Errorf("log in to realm %s: %w", realm, err)
 	}
 	return user, o, nil
 }

@@ -36,37 +36,40 @@ type loginFlags struct {
 func loginCommand(env *command.Env) *cobra.Command {
 	var f loginFlags
 	cmd := &cobra.Command{
-		Use: "login https://NODE:8006", Short: "Have this user's commands go to a cluster over the network", Args: command.Args("https://NODE:8006"),
-		Long: "The password is asked for, or read from standard input, and exchanged for a token that is kept in ~/.config/sauh/login.json, which you alone can read.\n" +
-			"On a node root's commands go to its own agent, logged in or not. The node's certificate is trusted by its fingerprint; on the node this prints it:\n" +
-			"  openssl x509 -in /var/lib/sauh/certs/node.pem -noout -fingerprint -sha256",
+		Use: "login https://NODE:8006", Short: "Log in to a remote cluster", Args: command.Args("https://NODE:8006"),
+		Long: `The password is prompted for or read from standard input, and exchanged for an API token. The token
+is stored in ~/.config/sauh/login.json, which only you can read. On a node, root's commands always
+go to the local agent, even after a login.
+
+The node's certificate is verified by its fingerprint. To print it, run this on the node:
+  openssl x509 -in /var/lib/sauh/certs/node.pem -noout -fingerprint -sha256`,
 		Example: "  sauh login https://n1:8006 --user joe@pve\n  sauh login https://n1:8006 --realm corp\n  sauh login https://n1:8006 --fingerprint AB:CD:… <password-file",
 	}
-	cmd.Flags().StringVar(&f.user, "user", "admin@pve", "who logs in")
-	cmd.Flags().StringVar(&f.realm, "realm", "", "log in with a browser, at the provider of this realm ('sauh realm list'), instead of with a password")
-	cmd.Flags().Uint16Var(&f.port, "port", loginPort, "where the browser comes back to on this machine, with --realm")
-	cmd.Flags().StringVar(&f.fingerprint, "fingerprint", "", "the SHA-256 of the certificate that the node has, as openssl prints it, instead of a question")
-	cmd.Flags().StringVar(&f.code, "code", "", "the code of an authenticator app, if the user has one, or recovery:KEY")
-	cmd.Flags().DurationVar(&f.lasts, "expires-in", 30*24*time.Hour, "how long it lasts; 0 is for ever")
+	cmd.Flags().StringVar(&f.user, "user", "admin@pve", "user to log in as")
+	cmd.Flags().StringVar(&f.realm, "realm", "", "log in with a browser through this OpenID Connect realm (see 'sauh realm list') instead of with a password")
+	cmd.Flags().Uint16Var(&f.port, "port", loginPort, "with --realm: local port for the browser redirect")
+	cmd.Flags().StringVar(&f.fingerprint, "fingerprint", "", "expected SHA-256 fingerprint of the node certificate, as printed by openssl; skips the prompt")
+	cmd.Flags().StringVar(&f.code, "code", "", "second factor: TOTP code or recovery:KEY")
+	cmd.Flags().DurationVar(&f.lasts, "expires-in", 30*24*time.Hour, "lifetime of the login; 0 means no expiry")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		address, err := nodeURL(cmd, args[0])
 		if err != nil {
 			return err
 		}
 		if f.realm != "" && (cmd.Flags().Changed("user") || f.code != "") {
-			return command.UsageError(cmd, "--realm asks the provider who you are: leave out --user and --code")
+			return command.UsageError(cmd, "--realm cannot be combined with --user or --code: the provider authenticates the user")
 		}
 		if f.realm == "" && !strings.Contains(f.user, "@") {
-			return command.UsageError(cmd, "--user names the realm, too: %s@pve, or %s@pam for a user of the node itself", f.user, f.user)
+			return command.UsageError(cmd, "--user must include the realm: %s@pve, or %s@pam for a system user of the node", f.user, f.user)
 		}
 		if f.fingerprint != "" && fingerprint(f.fingerprint) == "" {
-			return command.UsageError(cmd, "--fingerprint is the SHA-256 of a certificate, 64 hexadecimal digits, not %q", f.fingerprint)
+			return command.UsageError(cmd, "--fingerprint must be a SHA-256 fingerprint of 64 hexadecimal digits, not %q", f.fingerprint)
 		}
 		if f.port == 0 {
-			return command.UsageError(cmd, "--port is a port, from 1 to 65535")
+			return command.UsageError(cmd, "--port must be from 1 to 65535")
 		}
 		if f.lasts < 0 {
-			return command.UsageError(cmd, "--expires-in is 0 or more, not %s", f.lasts)
+			return command.UsageError(cmd, "--expires-in must be 0 or more, not %s", f.lasts)
 		}
 		return logIn(env, cmd, address, f)
 	}
@@ -80,7 +83,7 @@ func nodeURL(cmd *cobra.Command, word string) (string, error) {
 	}
 	u, err := url.Parse(word)
 	if err != nil || u.Scheme != "https" || u.Hostname() == "" || strings.Trim(u.Path, "/") != "" || u.User != nil {
-		return "", command.UsageError(cmd, "%q is no address of a node: write https://NODE:%s", word, apiPort)
+		return "", command.UsageError(cmd, "invalid node address %q: expected https://NODE:%s", word, apiPort)
 	}
 	if u.Port() == "" {
 		u.Host += ":" + apiPort
@@ -91,7 +94,7 @@ func nodeURL(cmd *cobra.Command, word string) (string, error) {
 func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) error {
 	switch old, err := env.ReadLogin(); {
 	case err == nil:
-		return fmt.Errorf("you are logged in to %s as %s: 'sauh logout' ends that", old.URL, old.User())
+		return fmt.Errorf("already logged in to %s as %s; run 'sauh logout' first", old.URL, old.User())
 	case !errors.Is(err, fs.ErrNotExist):
 		return err
 	}
@@ -120,14 +123,14 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	host, _ := os.Hostname() // a note is as good without
 	settings := map[string]string{"privsep": "0", "expire": expiry(env, f.lasts), "comment": "sauh login on " + host}
 	if l.Secret, err = c.AddToken(ctx, l.Token, settings); err != nil {
-		return fmt.Errorf("make a token for %s: %w", f.user, err)
+		return fmt.Errorf("create API token for %s: %w", f.user, err)
 	}
 	if err := env.WriteLogin(l); err != nil {
-		return errors.Join(fmt.Errorf("keep the login: %w", err), c.RemoveToken(context.WithoutCancel(ctx), l.Token))
+		return errors.Join(fmt.Errorf("save login: %w", err), c.RemoveToken(context.WithoutCancel(ctx), l.Token))
 	}
-	env.Say("logged in to %s as %s; 'sauh logout' ends it", address, f.user)
+	env.Say("logged in to %s as %s; run 'sauh logout' to log out", address, f.user)
 	if unix.Access(cmp.Or(env.Socket, client.DefaultSocket), unix.W_OK) == nil {
-		fmt.Fprintln(env.Stderr, "this machine is a node: while its agent runs, your commands go there and not to "+address)
+		fmt.Fprintln(env.Stderr, "this host is a node: while its agent is running, commands go to the local agent instead of "+address)
 	}
 	return nil
 }
@@ -136,16 +139,16 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 func trust(env *command.Env, address, shown, expected string) error {
 	if expected != "" {
 		if fingerprint(expected) != fingerprint(shown) {
-			return fmt.Errorf("%s has another certificate, with the fingerprint %s: nothing was sent", address, shown)
+			return fmt.Errorf("the certificate of %s has a different fingerprint, %s; no credentials were sent", address, shown)
 		}
 		return nil
 	}
 	if _, tty := output.Terminal(env.Stdin); !tty {
-		return fmt.Errorf("%s has a certificate with the fingerprint %s: compare it with the node's own, and give it by --fingerprint", address, shown)
+		return fmt.Errorf("the certificate of %s has the fingerprint %s; verify it on the node and pass it with --fingerprint", address, shown)
 	}
-	own, err := env.Confirm(fmt.Sprintf("The certificate of %s has the fingerprint\n  %s\nIs that the node's own ('sauh login --help' says how to see it)?", address, shown))
+	own, err := env.Confirm(fmt.Sprintf("The certificate of %s has the fingerprint\n  %s\nDoes it match the node's certificate (see 'sauh login --help')?", address, shown))
 	if err == nil && !own {
-		err = errors.New("the certificate is not trusted: nothing was sent")
+		err = errors.New("certificate not trusted; no credentials were sent")
 	}
 	return err
 }
@@ -163,7 +166,7 @@ func fingerprint(text string) string {
 func ticket(ctx context.Context, env *command.Env, o client.Options, f loginFlags) (client.Options, error) {
 	if f.password == "" {
 		var err error
-		if f.password, err = env.ReadSecret("password of " + f.user); err != nil {
+		if f.password, err = env.ReadSecret("password for " + f.user); err != nil {
 			return o, err
 		}
 	}
@@ -172,9 +175,9 @@ func ticket(ctx context.Context, env *command.Env, o client.Options, f loginFlag
 	header, missing, err := c.Login(ctx, f.user, f.password, f.code)
 	if missing {
 		if _, tty := output.Terminal(env.Stdin); !tty {
-			return o, fmt.Errorf("%s has a second factor: give its code by --code", f.user)
+			return o, fmt.Errorf("%s requires a second factor; pass the code with --code", f.user)
 		}
-		if f.code, err = env.ReadSecret("code of the authenticator app"); err != nil {
+		if f.code, err = env.ReadSecret("TOTP code"); err != nil {
 			return o, err
 		}
 		header, _, err = c.Login(ctx, f.user, f.password, f.code)
@@ -188,22 +191,22 @@ func ticket(ctx context.Context, env *command.Env, o client.Options, f loginFlag
 
 func logoutCommand(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "logout", Short: "End what 'sauh login' began, and delete its token", Example: "  sauh logout", Args: command.Args(),
+		Use: "logout", Short: "Log out and revoke the login token", Example: "  sauh logout", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			l, err := env.ReadLogin()
 			if errors.Is(err, fs.ErrNotExist) {
-				return errors.New("you are not logged in anywhere")
+				return errors.New("not logged in")
 			}
 			if gone := os.Remove(env.LoginPath()); gone != nil {
-				return fmt.Errorf("forget the login: %w", gone)
+				return fmt.Errorf("remove saved login: %w", gone)
 			}
 			if err != nil {
-				return fmt.Errorf("the login is forgotten, and its token is still valid: %w", err)
+				return fmt.Errorf("the saved login was removed, but its token is still valid: %w", err)
 			}
 			c := l.Client()
 			defer c.Close()
 			if err := c.GiveUpToken(cmd.Context()); err != nil {
-				return fmt.Errorf("the login is forgotten, and its token is still there: 'sauh token remove' %s: %w", output.ShellQuote(l.Token), err)
+				return fmt.Errorf("the saved login was removed, but its token was not revoked (run 'sauh token remove' for %s): %w", output.ShellQuote(l.Token), err)
 			}
 			env.Say("logged out of %s", l.URL)
 			return nil

@@ -15,13 +15,13 @@ import (
 )
 
 func realmCommand(env *command.Env) *cobra.Command {
-	return command.Group("realm", "Manage where users log in: in the cluster, at its nodes, or at an OpenID Connect provider",
+	return command.Group("realm", "Manage authentication realms",
 		"  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin <file\n  sauh login https://n1:8006 --realm corp",
-		realmList(env), realmAdd(env), realmSet(env), remover(env, "realm", "NAME", "corp", "Forget a provider; its users stay and cannot log in", (*client.Client).RemoveRealm))
+		realmList(env), realmAdd(env), realmSet(env), remover(env, "realm", "NAME", "corp", "Delete a realm; its users are kept but cannot log in", (*client.Client).RemoveRealm))
 }
 
 func realmList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the realms", Example: "  sauh realm list", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List realms", Example: "  sauh realm list", Args: command.Args()}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.Realms(ctx)
@@ -42,18 +42,18 @@ func realmList(env *command.Env) *cobra.Command {
 // realmFlags are called as the API calls them. What they return are the settings that were given.
 func realmFlags(env *command.Env, cmd *cobra.Command) func() (url.Values, error) {
 	f := cmd.Flags()
-	f.String("issuer-url", "", "address of the provider, to which it adds /.well-known/openid-configuration itself")
-	f.String("client-id", "", "the name by which the provider knows this cluster")
-	f.String("scopes", "", "what the provider is asked for besides openid (default: email profile)")
-	f.String("prompt", "", "whether the provider asks again: none, login, consent or select_account")
-	f.Bool("autocreate", false, "make a user of whoever logs in for the first time; rights are given by 'sauh acl'")
-	f.String("groups-claim", "", "the claim that has the user's groups; group ops is ops-NAME here")
-	f.Bool("groups-autocreate", false, "make the groups that there are none of")
-	f.Bool("groups-overwrite", false, "take users out of all groups that the provider does not name")
-	f.Bool("query-userinfo", true, "ask the provider for more than what stands in its signed answer")
-	f.Bool("default", false, "have login pages offer it first")
-	f.String("comment", "", "a note, which login pages show")
-	secret := f.Bool("client-key-stdin", false, "read from standard input the secret by which the provider knows this cluster")
+	f.String("issuer-url", "", "issuer URL of the provider, without /.well-known/openid-configuration")
+	f.String("client-id", "", "client ID of this cluster at the provider")
+	f.String("scopes", "", "scopes to request in addition to openid (default: email profile)")
+	f.String("prompt", "", "whether the provider prompts the user again: none, login, consent or select_account")
+	f.Bool("autocreate", false, "create users on their first login; grant permissions with 'sauh acl'")
+	f.String("groups-claim", "", "claim that lists the user's groups; provider group ops maps to ops-NAME")
+	f.Bool("groups-autocreate", false, "create groups that do not exist")
+	f.Bool("groups-overwrite", false, "remove users from all groups that the provider does not list")
+	f.Bool("query-userinfo", true, "query the userinfo endpoint for claims beyond those in the ID token")
+	f.Bool("default", false, "make this the default realm on login pages")
+	f.String("comment", "", "comment shown on login pages")
+	secret := f.Bool("client-key-stdin", false, "read the client secret from standard input")
 	return func() (url.Values, error) {
 		v := url.Values{}
 		f.Visit(func(flag *pflag.Flag) {
@@ -78,13 +78,14 @@ func realmFlags(env *command.Env, cmd *cobra.Command) func() (url.Values, error)
 
 func realmAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME", Short: "Have the users of an OpenID Connect provider log in", Args: command.Args("NAME"),
-		Long: "Register the cluster at the provider first, as a web application with the addresses that its users come back to: that of the web interface they use, and\n" +
-			fmt.Sprintf("http://localhost:%d/", loginPort) + " for 'sauh login'. The provider gives it an id, and most also a key.",
+		Use: "add NAME", Short: "Add an OpenID Connect realm", Args: command.Args("NAME"),
+		Long: "First register the cluster with the provider as a web application. The provider issues a client ID\n" +
+			"and usually a client key. Add two redirect URLs: the URL of the web interface, and\n" +
+			fmt.Sprintf("http://localhost:%d/", loginPort) + " for 'sauh login'.",
 		Example: "  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin --username-claim username --autocreate <file",
 	}
 	settings := realmFlags(env, cmd)
-	cmd.Flags().String("username-claim", "", "the claim that names the user: subject, username, email or another; it cannot be changed later (default: subject)")
+	cmd.Flags().String("username-claim", "", "claim used as the user name: subject, username, email or another claim; cannot be changed later (default: subject)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		v, err := settings()
 		if err != nil {
@@ -96,16 +97,16 @@ func realmAdd(env *command.Env) *cobra.Command {
 		if err := c.AddRealm(ctx, args[0], v); err != nil {
 			return err
 		}
-		env.Say("realm %s added; 'sauh acl add' gives its users or groups rights", args[0])
+		env.Say("realm %s added; run 'sauh acl add' to grant permissions to its users or groups", args[0])
 		return nil
 	})
 	return cmd
 }
 
 func realmSet(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "set NAME", Short: "Change a realm", Example: "  sauh realm set corp --autocreate=false --delete prompt", Args: command.Args("NAME")}
+	cmd := &cobra.Command{Use: "set NAME", Short: "Update a realm", Example: "  sauh realm set corp --autocreate=false --delete prompt", Args: command.Args("NAME")}
 	settings := realmFlags(env, cmd)
-	remove := cmd.Flags().String("delete", "", "settings that shall be as if they had never been given, with commas")
+	remove := cmd.Flags().String("delete", "", "comma-separated list of settings to reset to their defaults")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		v, err := settings()
 		if err != nil {
@@ -115,12 +116,12 @@ func realmSet(env *command.Env) *cobra.Command {
 			v.Set("delete", *remove)
 		}
 		if len(v) == 0 {
-			return command.UsageError(cmd, "nothing to change: give a setting, or --delete")
+			return command.UsageError(cmd, "nothing to change: specify a setting or --delete")
 		}
 		if err := c.SetRealm(ctx, args[0], v); err != nil {
 			return err
 		}
-		env.Say("realm %s changed", args[0])
+		env.Say("realm %s updated", args[0])
 		return nil
 	})
 	return cmd

@@ -16,7 +16,7 @@ import (
 )
 
 func userTFA(env *command.Env) *cobra.Command {
-	return command.Group("tfa", "Manage users' second factors: authenticator apps (TOTP) and recovery keys", "  sauh user tfa add joe@pve --comment phone\n  sauh user tfa recovery joe@pve",
+	return command.Group("tfa", "Manage two-factor authentication (TOTP and recovery keys)", "  sauh user tfa add joe@pve --comment phone\n  sauh user tfa recovery joe@pve",
 		tfaList(env), tfaAdd(env), tfaRecovery(env), tfaRemove(env), tfaUnlock(env))
 }
 
@@ -53,7 +53,7 @@ func tfaList(env *command.Env) *cobra.Command {
 // On a node it is root, who needs no password.
 func inPerson(env *command.Env, cmd *cobra.Command, run func(ctx context.Context, c *client.Client, args []string, password string) error) {
 	f := loginFlags{}
-	cmd.Flags().StringVar(&f.code, "code", "", "after 'sauh login': the code of your own authenticator app, if you have one, or recovery:KEY")
+	cmd.Flags().StringVar(&f.code, "code", "", "after 'sauh login': your own second factor, if you have one (TOTP code or recovery:KEY)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		l, there, err := env.RemoteLogin()
 		if err != nil {
@@ -62,7 +62,7 @@ func inPerson(env *command.Env, cmd *cobra.Command, run func(ctx context.Context
 		c := env.LocalClient()
 		if there {
 			f.user = l.User()
-			if f.password, err = env.ReadSecret("password of " + f.user); err != nil {
+			if f.password, err = env.ReadSecret("password for " + f.user); err != nil {
 				return err
 			}
 			o, err := ticket(cmd.Context(), env, client.Options{URL: l.URL, Fingerprint: l.Fingerprint}, f)
@@ -78,12 +78,12 @@ func inPerson(env *command.Env, cmd *cobra.Command, run func(ctx context.Context
 
 func tfaAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME@REALM", Short: "Add an authenticator app, whose codes the user needs to log in from then on", Args: command.Args("NAME@REALM"),
-		Long: "The address that is printed goes into the app: as a QR code ('qrencode -t ansiutf8 ADDRESS' draws it), or its secret is typed there. The code that the app\n" +
-			"then shows is asked for, or read from standard input.",
+		Use: "add NAME@REALM", Short: "Add a TOTP authenticator app as a required second factor", Args: command.Args("NAME@REALM"),
+		Long: "The command prints a URI. Scan it into the app as a QR code ('qrencode -t ansiutf8 URI' displays\n" +
+			"one), or enter its secret manually. The code that the app then shows is prompted for or read from\nstandard input.",
 		Example: "  sauh user tfa add joe@pve --comment phone",
 	}
-	comment := cmd.Flags().String("comment", "", "a note, such as which device it is")
+	comment := cmd.Flags().String("comment", "", "comment, such as the device name")
 	inPerson(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
 		if _, err := c.Factors(ctx, args[0]); err != nil { // nobody shall set up an app for a name that was mistyped
 			return err
@@ -92,19 +92,20 @@ func tfaAdd(env *command.Env) *cobra.Command {
 		_, _ = rand.Read(secret)   // never fails
 		uri := access.TOTP{Secret: secret, Digits: 6, Period: 30, Algorithm: "SHA1"}.URI("Sauh", args[0])
 		env.Say("%s", uri)
-		code, err := env.ReadSecret("code that the app shows now")
+		code, err := env.ReadSecret("current TOTP code")
 		if err != nil {
 			return err
 		}
 		err = c.AddTOTP(ctx, args[0], *comment, uri, strings.ReplaceAll(code, " ", ""), password)
 		var refused *client.Error
 		if errors.As(err, &refused) && refused.Errors["value"] != "" {
-			return errors.New("that is not the code that the app shows now, so nothing is changed: delete the entry in the app, see that its clock is right, and begin again")
+			return errors.New("incorrect TOTP code, nothing was changed; delete the entry in the app, check the device's clock and try again")
 		}
 		if err != nil {
 			return err
 		}
-		env.Say("%s logs in with a code of this app from now on; 'sauh user tfa recovery %s' makes keys for the day on which it is lost", args[0], args[0])
+		env.Say("%s now needs a code from this app to log in; run 'sauh user tfa recovery %s' to create recovery "+
+			"keys in case the device is lost", args[0], args[0])
 		return nil
 	})
 	return cmd
@@ -112,8 +113,9 @@ func tfaAdd(env *command.Env) *cobra.Command {
 
 func tfaRecovery(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "recovery NAME@REALM", Short: "Make recovery keys and print them, the only time that anybody sees them; older ones end", Args: command.Args("NAME@REALM"),
-		Long:    "Each key works once, in place of a code: 'sauh login --code recovery:KEY'. Who has keys needs a second factor to log in, with an app or without.",
+		Use: "recovery NAME@REALM", Short: "Generate new recovery keys (shown only once) and revoke the old ones", Args: command.Args("NAME@REALM"),
+		Long: "Each key can be used once instead of a TOTP code: 'sauh login --code recovery:KEY'. A user who has\n" +
+			"recovery keys needs a second factor to log in, even without an authenticator app.",
 		Example: "  sauh user tfa recovery joe@pve",
 	}
 	out := env.OutputFlag(cmd)
@@ -129,7 +131,7 @@ func tfaRecovery(env *command.Env) *cobra.Command {
 
 func tfaRemove(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "remove NAME@REALM ID", Short: "Delete an authenticator app, or with the ID recovery all recovery keys", Args: command.Args("NAME@REALM", "ID"),
+		Use: "remove NAME@REALM ID", Short: "Delete an authenticator app, or all recovery keys (ID \"recovery\")", Args: command.Args("NAME@REALM", "ID"),
 		Example: "  sauh user tfa remove joe@pve recovery",
 	}
 	inPerson(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
@@ -144,17 +146,17 @@ func tfaRemove(env *command.Env) *cobra.Command {
 
 func tfaUnlock(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "unlock NAME@REALM", Short: "Let a user's codes be tried again after too many wrong ones", Example: "  sauh user tfa unlock joe@pve", Args: command.Args("NAME@REALM"),
+		Use: "unlock NAME@REALM", Short: "Unlock a user's second factors after too many failed attempts", Example: "  sauh user tfa unlock joe@pve", Args: command.Args("NAME@REALM"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			was, err := c.UnlockFactors(ctx, args[0])
 			if err != nil {
 				return err
 			}
 			if !was {
-				env.Say("%s was not locked: nothing is changed", args[0])
+				env.Say("%s was not locked; nothing was changed", args[0])
 				return nil
 			}
-			env.Say("%s can log in with codes again", args[0])
+			env.Say("second factors of %s unlocked", args[0])
 			return nil
 		}),
 	}

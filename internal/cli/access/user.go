@@ -27,12 +27,12 @@ func Commands(env *command.Env) []*cobra.Command {
 }
 
 func userCommand(env *command.Env) *cobra.Command {
-	return command.Group("user", "Manage who can log in", "  sauh user add joe@pve --groups ops\n  sauh acl add /vms joe@pve PVEVMAdmin",
+	return command.Group("user", "Manage users", "  sauh user add joe@pve --groups ops\n  sauh acl add /vms joe@pve PVEVMAdmin",
 		userList(env), userAdd(env), userSet(env), userPassword(env), userSwitch(env, "enable", "1"), userSwitch(env, "disable", "0"), userTFA(env), userRemove(env))
 }
 
 func userList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the users", Example: "  sauh user list", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List users", Example: "  sauh user list", Args: command.Args()}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.Users(ctx)
@@ -52,7 +52,7 @@ func userList(env *command.Env) *cobra.Command {
 
 // expireFlag is a time after which something does not work any more.
 func expireFlag(cmd *cobra.Command) *time.Duration {
-	return cmd.Flags().Duration("expires-in", 0, "how long it works, such as 720h (default: for ever)")
+	return cmd.Flags().Duration("expires-in", 0, "time until expiry, such as 720h (default: never)")
 }
 
 func expiry(env *command.Env, in time.Duration) string {
@@ -64,7 +64,7 @@ func expiry(env *command.Env, in time.Duration) string {
 
 // passwordFlag: a password stands in no command line. Without the flag one is made and printed once.
 func passwordFlag(env *command.Env, cmd *cobra.Command) func() (password string, made bool, err error) {
-	stdin := cmd.Flags().Bool("password-stdin", false, "read the password from standard input (default: make one and print it)")
+	stdin := cmd.Flags().Bool("password-stdin", false, "read the password from standard input (default: generate and print one)")
 	return func() (string, bool, error) {
 		if !*stdin {
 			return rand.Text(), true, nil
@@ -76,12 +76,12 @@ func passwordFlag(env *command.Env, cmd *cobra.Command) func() (password string,
 
 func userAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME@REALM", Short: "Make a user: name@pve with a password of the cluster, name@pam for a user of the nodes' operating system, or one of 'sauh realm list'",
+		Use: "add NAME@REALM", Short: "Create a user in the pve (cluster), pam (node system users) or another realm",
 		Example: "  sauh user add joe@pve --groups ops\n  sauh user add joe@pve --password-stdin <file\n  sauh user add joe@pam", Args: command.Args("NAME@REALM"),
 	}
 	password, expires := passwordFlag(env, cmd), expireFlag(cmd)
-	groups := cmd.Flags().String("groups", "", "groups that the user is in, with commas")
-	email := cmd.Flags().String("email", "", "address of the user")
+	groups := cmd.Flags().String("groups", "", "comma-separated list of groups")
+	email := cmd.Flags().String("email", "", "email address")
 	comment := cmd.Flags().String("comment", "", "a note")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -97,7 +97,7 @@ func userAdd(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(credentials(id, secret, made), func(io.Writer) {
-			env.Say("user %s added; 'sauh acl add' gives rights", id)
+			env.Say("user %s added; run 'sauh acl add' to grant permissions", id)
 			sayPassword(env, secret, made)
 		})
 	})
@@ -106,10 +106,10 @@ func userAdd(env *command.Env) *cobra.Command {
 
 // expireChange is the flag of [expireFlag] for what is there already. It puts the new end into what is to be changed, if one is given.
 func expireChange(env *command.Env, cmd *cobra.Command) func(set map[string]string) error {
-	in := cmd.Flags().Duration("expires-in", 0, "how long it works from now on, such as 720h; 0 is for ever")
+	in := cmd.Flags().Duration("expires-in", 0, "time from now until expiry, such as 720h; 0 means never")
 	return func(set map[string]string) error {
 		if *in < 0 {
-			return command.UsageError(cmd, "--expires-in is 0 (for ever) or more, not %s", *in)
+			return command.UsageError(cmd, "--expires-in must be 0 (never) or more, not %s", *in)
 		}
 		if cmd.Flags().Changed("expires-in") {
 			set["expire"] = expiry(env, *in)
@@ -120,32 +120,32 @@ func expireChange(env *command.Env, cmd *cobra.Command) func(set map[string]stri
 
 func userSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME@REALM", Short: "Change a user's groups, end, address or note", Args: command.Args("NAME@REALM"),
-		Example: "  sauh user set joe@pve --groups dev --append\n  sauh user set joe@pve --expires-in 720h --comment 'until spring'",
+		Use: "set NAME@REALM", Short: "Update a user's groups, expiry, email or comment", Args: command.Args("NAME@REALM"),
+		Example: "  sauh user set joe@pve --groups dev --append\n  sauh user set joe@pve --expires-in 720h --comment 'Temporary account'",
 	}
 	settings := command.SettingFlags(cmd.Flags(),
-		command.Setting{Flag: "groups", Key: "groups", Help: "the groups that the user is in from now on, with commas"},
-		command.Setting{Flag: "email", Key: "email", Help: "address of the user"},
+		command.Setting{Flag: "groups", Key: "groups", Help: "comma-separated list of groups, replacing the current ones"},
+		command.Setting{Flag: "email", Key: "email", Help: "email address"},
 		command.Setting{Flag: "comment", Key: "comment", Help: "a note"})
-	more, expires := cmd.Flags().Bool("append", false, "with --groups: stay in the other groups, too"), expireChange(env, cmd)
+	more, expires := cmd.Flags().Bool("append", false, "with --groups: keep the existing group memberships"), expireChange(env, cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		set := settings.Values(cmd.Flags())
 		if err := expires(set); err != nil {
 			return err
 		}
 		if len(set) == 0 {
-			return command.UsageError(cmd, "nothing to change: give a setting, such as --groups")
+			return command.UsageError(cmd, "nothing to change: specify a setting, such as --groups")
 		}
 		if *more {
 			if _, ok := set["groups"]; !ok {
-				return command.UsageError(cmd, "--append is about groups: name them by --groups")
+				return command.UsageError(cmd, "--append requires --groups")
 			}
 			set["append"] = "1"
 		}
 		if err := c.SetUser(ctx, args[0], set); err != nil {
 			return err
 		}
-		env.Say("user %s changed", args[0])
+		env.Say("user %s updated", args[0])
 		return nil
 	})
 	return cmd
@@ -154,7 +154,7 @@ func userSet(env *command.Env) *cobra.Command {
 // sayPassword prints a password that was made, the only time that anybody sees it.
 func sayPassword(env *command.Env, password string, made bool) {
 	if made {
-		env.Say("password, shown this once: %s", password)
+		env.Say("password (shown only once): %s", password)
 	}
 }
 
@@ -173,7 +173,7 @@ func credentials(id, password string, made bool) NewUser {
 
 func userPassword(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "password NAME@pve", Short: "Give a user another password", Example: "  sauh user password joe@pve\n  sauh user password joe@pve --password-stdin <file",
+		Use: "password NAME@pve", Short: "Change a user's password", Example: "  sauh user password joe@pve\n  sauh user password joe@pve --password-stdin <file",
 		Args: command.Args("NAME@pve"),
 	}
 	password, out := passwordFlag(env, cmd), env.OutputFlag(cmd)
@@ -186,7 +186,7 @@ func userPassword(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(credentials(args[0], secret, made), func(io.Writer) {
-			env.Say("the password of %s is changed", args[0])
+			env.Say("password of %s changed", args[0])
 			sayPassword(env, secret, made)
 		})
 	})
@@ -195,21 +195,21 @@ func userPassword(env *command.Env) *cobra.Command {
 
 // userSwitch lets a user in or out, at once and with all tokens.
 func userSwitch(env *command.Env, verb, enable string) *cobra.Command {
-	short := map[string]string{"1": "Let a user log in again", "0": "Shut a user out at once, with all tickets and tokens"}[enable]
+	short := map[string]string{"1": "Enable a user", "0": "Disable a user immediately, including all tickets and API tokens"}[enable]
 	return &cobra.Command{
 		Use: verb + " NAME@REALM", Short: short, Example: "  sauh user " + verb + " joe@pve", Args: command.Args("NAME@REALM"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.SetUser(ctx, args[0], map[string]string{"enable": enable}); err != nil {
 				return err
 			}
-			env.Say("user %s is %sd", args[0], verb)
+			env.Say("user %s %sd", args[0], verb)
 			return nil
 		}),
 	}
 }
 
 func userRemove(env *command.Env) *cobra.Command {
-	return remover(env, "user", "NAME@REALM", "joe@pve", "Delete a user with all tokens and rights", (*client.Client).RemoveUser)
+	return remover(env, "user", "NAME@REALM", "joe@pve", "Delete a user with all API tokens and permissions", (*client.Client).RemoveUser)
 }
 
 // remover is a command that deletes one thing by its name.
@@ -227,7 +227,7 @@ func remover(env *command.Env, what, arg, example, short string, remove func(*cl
 }
 
 func groupCommand(env *command.Env) *cobra.Command {
-	add := &cobra.Command{Use: "add NAME", Short: "Make a group of users", Example: "  sauh group add ops", Args: command.Args("NAME")}
+	add := &cobra.Command{Use: "add NAME", Short: "Create a group", Example: "  sauh group add ops", Args: command.Args("NAME")}
 	comment := add.Flags().String("comment", "", "a note")
 	add.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.AddGroup(ctx, args[0], *comment); err != nil {
@@ -236,7 +236,7 @@ func groupCommand(env *command.Env) *cobra.Command {
 		env.Say("group %s added", args[0])
 		return nil
 	})
-	list := &cobra.Command{Use: "list", Short: "List the groups of users", Example: "  sauh group list", Args: command.Args()}
+	list := &cobra.Command{Use: "list", Short: "List groups", Example: "  sauh group list", Args: command.Args()}
 	out := env.OutputFlag(list)
 	list.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		groups, err := c.Groups(ctx)
@@ -251,35 +251,35 @@ func groupCommand(env *command.Env) *cobra.Command {
 			output.Table(w, rows...)
 		})
 	})
-	return command.Group("group", "Group users, to give them rights together", "  sauh group add ops\n  sauh acl add /vms @ops PVEVMAdmin",
-		list, add, groupSet(env), remover(env, "group", "NAME", "ops", "Delete a group and its rights; its members stay", (*client.Client).RemoveGroup))
+	return command.Group("group", "Manage user groups", "  sauh group add ops\n  sauh acl add /vms @ops PVEVMAdmin",
+		list, add, groupSet(env), remover(env, "group", "NAME", "ops", "Delete a group and its permissions, but not its members", (*client.Client).RemoveGroup))
 }
 
 func groupSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change the note on a group; 'sauh user set' changes who is in it", Example: "  sauh group set ops --comment 'the ones with keys'", Args: command.Args("NAME"),
+		Use: "set NAME", Short: "Update a group's comment (use 'sauh user set' for membership)", Example: "  sauh group set ops --comment 'Operations team'", Args: command.Args("NAME"),
 	}
 	comment := cmd.Flags().String("comment", "", "a note")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if !cmd.Flags().Changed("comment") {
-			return command.UsageError(cmd, "nothing to change: give --comment")
+			return command.UsageError(cmd, "nothing to change: specify --comment")
 		}
 		if err := c.SetGroup(ctx, args[0], *comment); err != nil {
 			return err
 		}
-		env.Say("group %s changed", args[0])
+		env.Say("group %s updated", args[0])
 		return nil
 	})
 	return cmd
 }
 
 func tokenCommand(env *command.Env) *cobra.Command {
-	return command.Group("token", "Manage tokens, with which programs log in", "  sauh token add 'joe@pve!backup'\n  sauh acl add /vms 'joe@pve!backup' PVEVMUser",
-		tokenList(env), tokenAdd(env), tokenSet(env), remover(env, "token", "NAME@REALM!TOKEN", "'joe@pve!backup'", "Delete a token and its rights", (*client.Client).RemoveToken))
+	return command.Group("token", "Manage API tokens", "  sauh token add 'joe@pve!backup'\n  sauh acl add /vms 'joe@pve!backup' PVEVMUser",
+		tokenList(env), tokenAdd(env), tokenSet(env), remover(env, "token", "NAME@REALM!TOKEN", "'joe@pve!backup'", "Delete an API token and its permissions", (*client.Client).RemoveToken))
 }
 
 func tokenList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list NAME@REALM", Short: "List the tokens of a user", Example: "  sauh token list joe@pve", Args: command.Args("NAME@REALM")}
+	cmd := &cobra.Command{Use: "list NAME@REALM", Short: "List a user's API tokens", Example: "  sauh token list joe@pve", Args: command.Args("NAME@REALM")}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		list, err := c.Tokens(ctx, args[0])
@@ -289,9 +289,9 @@ func tokenList(env *command.Env) *cobra.Command {
 		return out.Print(list, func(w io.Writer) {
 			rows := [][]string{{"TOKEN", "RIGHTS", "EXPIRES", "COMMENT"}}
 			for _, t := range list {
-				rights := "the user's"
+				rights := "same as user"
 				if t.PrivSep != 0 {
-					rights = "its own"
+					rights = "separate"
 				}
 				rows = append(rows, []string{args[0] + "!" + t.Name, rights, env.FormatTime(t.Expire), t.Comment})
 			}
@@ -303,11 +303,12 @@ func tokenList(env *command.Env) *cobra.Command {
 
 func tokenAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add NAME@REALM!TOKEN", Short: "Make a token and print its secret, the only time that anybody sees it",
-		Long:    "A token begins without rights: 'sauh acl add' gives it some of those that its user has. With --all-rights it may do what its user may.",
+		Use: "add NAME@REALM!TOKEN", Short: "Create an API token and print its secret (shown only once)",
+		Long: "A new token has no permissions. Use 'sauh acl add' to grant it a subset of its user's permissions,\n" +
+			"or --all-rights to give it all of them.",
 		Example: "  sauh token add 'joe@pve!backup'", Args: command.Args("NAME@REALM!TOKEN"),
 	}
-	all, expires, out := cmd.Flags().Bool("all-rights", false, "the token may do whatever its user may"), expireFlag(cmd), env.OutputFlag(cmd)
+	all, expires, out := cmd.Flags().Bool("all-rights", false, "give the token all permissions of its user"), expireFlag(cmd), env.OutputFlag(cmd)
 	comment := cmd.Flags().String("comment", "", "a note")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := checkToken(cmd, args[0]); err != nil {
@@ -334,17 +335,17 @@ type newToken struct {
 
 func checkToken(cmd *cobra.Command, id string) error {
 	if !strings.Contains(id, "!") {
-		return command.UsageError(cmd, "%q is no token's name: write NAME@REALM!TOKEN, such as joe@pve!backup", id)
+		return command.UsageError(cmd, "invalid token ID %q: expected NAME@REALM!TOKEN, such as joe@pve!backup", id)
 	}
 	return nil
 }
 
 func tokenSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME@REALM!TOKEN", Short: "Change a token's end, rights or note; its secret stays", Args: command.Args("NAME@REALM!TOKEN"),
+		Use: "set NAME@REALM!TOKEN", Short: "Update a token's expiry, privileges or comment, keeping its secret", Args: command.Args("NAME@REALM!TOKEN"),
 		Example: "  sauh token set 'joe@pve!backup' --expires-in 720h\n  sauh token set 'joe@pve!backup' --all-rights=false",
 	}
-	all, expires := cmd.Flags().Bool("all-rights", false, "the token may do whatever its user may; with =false only what it was given itself"), expireChange(env, cmd)
+	all, expires := cmd.Flags().Bool("all-rights", false, "give the token all permissions of its user; =false limits it to its own ACL entries"), expireChange(env, cmd)
 	comment := cmd.Flags().String("comment", "", "a note")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := checkToken(cmd, args[0]); err != nil {
@@ -361,12 +362,12 @@ func tokenSet(env *command.Env) *cobra.Command {
 			set["privsep"] = map[bool]string{true: "0", false: "1"}[*all]
 		}
 		if len(set) == 0 {
-			return command.UsageError(cmd, "nothing to change: give a setting, such as --expires-in")
+			return command.UsageError(cmd, "nothing to change: specify a setting, such as --expires-in")
 		}
 		if err := c.SetToken(ctx, args[0], set); err != nil {
 			return err
 		}
-		env.Say("token %s changed", args[0])
+		env.Say("token %s updated", args[0])
 		return nil
 	})
 	return cmd
@@ -376,11 +377,11 @@ func tokenSet(env *command.Env) *cobra.Command {
 func CreateFirstUser(ctx context.Context, c *client.Client) (NewUser, error) {
 	const admin, everything = "admin@pve", "Administrator"
 	password := rand.Text()
-	if err := c.AddUser(ctx, admin, password, map[string]string{"comment": "made with the cluster"}); err != nil {
-		return NewUser{}, fmt.Errorf("the cluster is there, but its first user is not: run 'sauh user add %s' and 'sauh acl add / %s %s': %w", admin, admin, everything, err)
+	if err := c.AddUser(ctx, admin, password, map[string]string{"comment": "created with the cluster"}); err != nil {
+		return NewUser{}, fmt.Errorf("the cluster was created, but its first user was not; run 'sauh user add %s' and 'sauh acl add / %s %s': %w", admin, admin, everything, err)
 	}
 	if err := c.Grant(ctx, "/", admin, everything, true, false); err != nil {
-		return NewUser{}, fmt.Errorf("the cluster is there, but its first user may do nothing: run 'sauh user password %s' and 'sauh acl add / %s %s': %w", admin, admin, everything, err)
+		return NewUser{}, fmt.Errorf("the cluster was created, but its first user has no permissions; run 'sauh user password %s' and 'sauh acl add / %s %s': %w", admin, admin, everything, err)
 	}
 	return NewUser{admin, password}, nil
 }

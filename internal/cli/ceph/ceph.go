@@ -27,17 +27,18 @@ func Commands(env *command.Env) []*cobra.Command {
 }
 
 func cephCommand(env *command.Env) *cobra.Command {
-	return command.Group("ceph", "Make and look after the Ceph that keeps guests' disks", "  sauh ceph setup --osd /dev/sdb\n  sauh ceph status",
+	return command.Group("ceph", "Manage the Ceph cluster", "  sauh ceph setup --osd /dev/sdb\n  sauh ceph status",
 		cephSetupCommand(env), cephStatus(env), cephHealth(env), cephCrush(env), cephWhere(env), cephInstall(env), cephInit(env),
-		cephDaemon(env, "mon", "monitor", "Make or remove monitors, of which a majority must run"),
-		cephDaemon(env, "mgr", "manager", "Make or remove managers, of which one works and the others stand by"),
+		cephDaemon(env, "mon", "monitor", "Manage Ceph monitors (a majority must be running)"),
+		cephDaemon(env, "mgr", "manager", "Manage Ceph managers (one active, the others on standby)"),
 		cephOSD(env), cephPool(env), cephConf(env), cephRestart(env), cephForget(env), cephPurge(env))
 }
 
 func cephStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show how Ceph is, and what is wrong", Example: "  sauh ceph status", Args: command.Args(),
-		Long: "This node needs Ceph's programs, /etc/ceph/ceph.conf and the admin's keyring; a Ceph that Sauh made has put them there. JSON is what Ceph itself says.",
+		Use: "status", Short: "Show Ceph status and health problems", Example: "  sauh ceph status", Args: command.Args(),
+		Long: "This node needs the Ceph tools, /etc/ceph/ceph.conf and the admin keyring. They are already in " +
+			"place\nif Sauh created the Ceph cluster. The JSON output is Ceph's own status report.",
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -59,7 +60,7 @@ func cephTable(w io.Writer, s ceph.Status) {
 		{"health", s.Health},
 		{"monitors", strings.Join(s.Quorum, ", ")},
 		{"OSDs", fmt.Sprintf("%d of %d up", s.Up, s.OSDs)},
-		{"data", fmt.Sprintf("%d of %d placement groups have all copies", s.Clean, s.PGs)},
+		{"data", fmt.Sprintf("%d of %d placement groups clean", s.Clean, s.PGs)},
 	}
 	for _, reason := range s.Reasons {
 		rows = append(rows, []string{"wrong", reason})
@@ -72,10 +73,10 @@ const cephPackages = "ceph-mon ceph-mgr ceph-osd ceph-common qemu-block-extra"
 
 func cephInstall(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "install", Short: "Install Ceph's programs on this node", Example: "  sauh ceph install", Args: command.Args(),
-		Long: "It runs apt-get as root for the packages " + cephPackages + ".",
+		Use: "install", Short: "Install the Ceph packages on this node", Example: "  sauh ceph install", Args: command.Args(),
+		Long: "Run apt-get as root to install these packages:\n" + cephPackages + ".",
 	}
-	dry := cmd.Flags().Bool("dry-run", false, "print the command and run nothing")
+	dry := cmd.Flags().Bool("dry-run", false, "print the command without running it")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		argv := append([]string{"apt-get", "install", "--yes", "--no-install-recommends"}, strings.Fields(cephPackages)...)
 		if *dry {
@@ -86,7 +87,7 @@ func cephInstall(env *command.Env) *cobra.Command {
 		run.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
 		run.Stdout, run.Stderr = env.Stdout, env.Stderr
 		if err := run.Run(); err != nil {
-			return fmt.Errorf("install %s: %w: run it as root; where there is no apt-get, install Ceph's monitor, manager and OSD by hand", cephPackages, err)
+			return fmt.Errorf("install %s: %w; run this command as root or, without apt-get, install the Ceph monitor, manager and OSD packages manually", cephPackages, err)
 		}
 		return nil
 	}
@@ -96,25 +97,25 @@ func cephInstall(env *command.Env) *cobra.Command {
 // initFlags are those of a new cluster of Ceph.
 func initFlags(cmd *cobra.Command, r *api.CephInit) {
 	f := cmd.Flags()
-	f.StringVar(&r.Network, "network", "", "the network of monitors, OSDs and guests' disks, such as 10.0.2.0/24 (default: the nodes' cluster network)")
-	f.StringVar(&r.ClusterNetwork, "cluster-network", "", "another network for the copies between OSDs")
-	f.IntVar(&r.Size, "size", 3, "copies of all data, each on another node")
-	f.IntVar(&r.MinSize, "min-size", 2, "copies without which nothing is written")
-	f.BoolVar(&r.Small, "small", false, "little memory for managers and OSDs: for a laboratory, or machines with less than 16 GiB")
+	f.StringVar(&r.Network, "network", "", "public network for monitors, OSDs and guest disk I/O, such as 10.0.2.0/24 (default: the nodes' cluster network)")
+	f.StringVar(&r.ClusterNetwork, "cluster-network", "", "separate network for replication between OSDs")
+	f.IntVar(&r.Size, "size", 3, "number of replicas, each on a different node")
+	f.IntVar(&r.MinSize, "min-size", 2, "minimum number of replicas required for writes")
+	f.BoolVar(&r.Small, "small", false, "reduce manager and OSD memory use, for labs or hosts with less than 16 GiB")
 }
 
 func cephInit(env *command.Env) *cobra.Command {
 	var r api.CephInit
 	cmd := &cobra.Command{
-		Use: "init", Short: "Begin a cluster of Ceph: its configuration and its keys", Example: "  sauh ceph init --network 10.0.2.0/24\n  sauh ceph mon create", Args: command.Args(),
-		Long: "'sauh ceph setup' does this and all that follows.",
+		Use: "init", Short: "Create the initial Ceph configuration and keys", Example: "  sauh ceph init --network 10.0.2.0/24\n  sauh ceph mon create", Args: command.Args(),
+		Long: "Create the initial Ceph configuration and keys. 'sauh ceph setup' runs this and all later steps.",
 	}
 	initFlags(cmd, &r)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if err := c.InitCeph(ctx, client.LocalNode, r); err != nil {
 			return err
 		}
-		env.Say("Ceph is begun: make monitors on three nodes now, with 'sauh ceph mon create' on each")
+		env.Say("Ceph initialized; next, run 'sauh ceph mon create' on three nodes")
 		return nil
 	})
 	return cmd
@@ -124,7 +125,7 @@ func cephInit(env *command.Env) *cobra.Command {
 func cephTask(env *command.Env, cmd *cobra.Command, what string, did func(node string, args []string) string,
 	start func(ctx context.Context, c *client.Client, node string, args []string) (string, error),
 ) *cobra.Command {
-	node := cmd.Flags().String("node", "", "the node (default: this one)")
+	node := cmd.Flags().String("node", "", "node name (default: the local node)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		at := *node
 		if at == "" {
@@ -148,14 +149,14 @@ func cephTask(env *command.Env, cmd *cobra.Command, what string, did func(node s
 }
 
 func cephDaemon(env *command.Env, kind, name, short string) *cobra.Command {
-	create := &cobra.Command{Use: "create", Short: "Make a node's " + name, Example: "  sauh ceph " + kind + " create --node n2", Args: command.Args()}
-	destroy := &cobra.Command{Use: "destroy", Short: "Remove a node's " + name, Example: "  sauh ceph " + kind + " destroy --node n2", Args: command.Args()}
+	create := &cobra.Command{Use: "create", Short: "Create a Ceph " + name, Example: "  sauh ceph " + kind + " create --node n2", Args: command.Args()}
+	destroy := &cobra.Command{Use: "destroy", Short: "Destroy a Ceph " + name, Example: "  sauh ceph " + kind + " destroy --node n2", Args: command.Args()}
 	return command.Group(kind, short, "  sauh ceph "+kind+" create --node n2",
-		cephTask(env, create, "new "+name, func(node string, _ []string) string { return "node " + node + " has a " + name },
+		cephTask(env, create, "creation of the "+name, func(node string, _ []string) string { return "node " + node + " now has a " + name },
 			func(ctx context.Context, c *client.Client, node string, _ []string) (string, error) {
 				return c.CreateCephDaemon(ctx, node, kind)
 			}),
-		cephTask(env, destroy, "end of the "+name, func(node string, _ []string) string { return "node " + node + " has no " + name + " any more" },
+		cephTask(env, destroy, "removal of the "+name, func(node string, _ []string) string { return "node " + node + ": " + name + " removed" },
 			func(ctx context.Context, c *client.Client, node string, _ []string) (string, error) {
 				return c.DestroyCephDaemon(ctx, node, kind)
 			}))
@@ -167,26 +168,26 @@ func diskSize(cmd *cobra.Command, text string) (int64, error) {
 		return 0, nil
 	}
 	if strings.Trim(text, "0123456789.") == "" {
-		return 0, command.UsageError(cmd, "the size %s has no unit: write %sG for GiB, or M, or T", text, text)
+		return 0, command.UsageError(cmd, "size %s has no unit: use M, G or T, such as %sG for GiB", text, text)
 	}
 	return units.ParseBytes(text)
 }
 
 func cephOSD(env *command.Env) *cobra.Command {
 	create := &cobra.Command{
-		Use: "create PATH", Short: "Make an OSD of a whole disk, or of a new file", Args: command.Args("PATH"),
-		Long:    "A disk with anything on it is refused. A file is for a laboratory: it is as large as --size says and takes room when it is written to.",
+		Use: "create PATH", Short: "Create an OSD on a whole disk or in a new file", Args: command.Args("PATH"),
+		Long:    "The disk must be empty. File-backed OSDs are intended for labs: the file is sparse, and --size sets\nits size.",
 		Example: "  sauh ceph osd create /dev/sdb --node n2\n  sauh ceph osd create /var/lib/ceph/disk --size 8G",
 	}
-	size := create.Flags().String("size", "", "of a new file: 8G")
+	size := create.Flags().String("size", "", "size of the new file, such as 8G")
 	destroy := &cobra.Command{
-		Use: "destroy ID", Short: "Remove an OSD whose data is elsewhere", Example: "  sauh ceph osd out 2\n  sauh ceph osd destroy 2 --node n3", Args: command.Args("ID"),
+		Use: "destroy ID", Short: "Destroy an OSD whose data has been moved to other OSDs", Example: "  sauh ceph osd out 2\n  sauh ceph osd destroy 2 --node n3", Args: command.Args("ID"),
 	}
-	wipe := destroy.Flags().Bool("cleanup", false, "erase its disk, so that it can be used again")
-	force := destroy.Flags().Bool("force", false, "do so even if some data has no other copies")
-	return command.Group("osd", "Make or remove OSDs, the disks of Ceph", "  sauh ceph osd create /dev/sdb --node n2",
-		cephOSDIn(env, "in", "Have an OSD take data again", true), cephOSDIn(env, "out", "Have an OSD give all its data to the others", false),
-		cephTask(env, create, "new OSD", func(node string, args []string) string { return "node " + node + " has an OSD on " + args[0] },
+	wipe := destroy.Flags().Bool("cleanup", false, "wipe the disk so that it can be reused")
+	force := destroy.Flags().Bool("force", false, "destroy the OSD even if some data has no other replica")
+	return command.Group("osd", "Manage Ceph OSDs", "  sauh ceph osd create /dev/sdb --node n2",
+		cephOSDIn(env, "in", "Mark an OSD in, so that it stores data again", true), cephOSDIn(env, "out", "Mark an OSD out and move its data to other OSDs", false),
+		cephTask(env, create, "creation of the OSD", func(node string, args []string) string { return "node " + node + " now has an OSD on " + args[0] },
 			func(ctx context.Context, c *client.Client, node string, args []string) (string, error) {
 				bytes, err := diskSize(create, *size)
 				if err != nil {
@@ -194,8 +195,8 @@ func cephOSD(env *command.Env) *cobra.Command {
 				}
 				return c.CreateCephOSD(ctx, node, args[0], bytes)
 			}),
-		cephTask(env, destroy, "end of the OSD", func(node string, args []string) string {
-			return "node " + node + " does not have osd." + strings.TrimPrefix(args[0], "osd.") + " any more"
+		cephTask(env, destroy, "removal of the OSD", func(node string, args []string) string {
+			return "node " + node + ": osd." + strings.TrimPrefix(args[0], "osd.") + " removed"
 		},
 			func(ctx context.Context, c *client.Client, node string, args []string) (string, error) {
 				id, err := osdID(destroy, args[0])
@@ -216,7 +217,7 @@ func cephOSDIn(env *command.Env, word, short string, in bool) *cobra.Command {
 		if err := c.SetCephOSD(ctx, id, in); err != nil {
 			return err
 		}
-		env.Say("osd.%d is %s: 'sauh ceph status' shows when all data has all its copies again", id, word)
+		env.Say("osd.%d marked %s; run 'sauh ceph status' to follow the rebalancing", id, word)
 		return nil
 	})
 	return cmd
@@ -225,26 +226,27 @@ func cephOSDIn(env *command.Env, word, short string, in bool) *cobra.Command {
 func osdID(cmd *cobra.Command, text string) (int, error) {
 	id, err := strconv.Atoi(strings.TrimPrefix(text, "osd."))
 	if err != nil || id < 0 {
-		return 0, command.UsageError(cmd, "%q is no OSD: write its number", text)
+		return 0, command.UsageError(cmd, "invalid OSD ID %q: expected a number", text)
 	}
 	return id, nil
 }
 
 func cephForget(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "forget NODE", Short: "Take a node that is lost for good out of Ceph", Example: "  sauh ceph forget n3", Args: command.Args("NODE"),
-		Long: "Its OSDs, its manager and its monitor go from Ceph's maps, and its address from ceph.conf. For a node that still runs use 'sauh ceph osd destroy', 'mgr destroy' and 'mon destroy'.",
+		Use: "forget NODE", Short: "Remove a permanently failed node from Ceph", Example: "  sauh ceph forget n3", Args: command.Args("NODE"),
+		Long: "Remove the node's OSDs, manager and monitor from the Ceph maps, and its address from ceph.conf.\n" +
+			"For a node that is still running, use 'sauh ceph osd destroy', 'mgr destroy' and 'mon destroy'.",
 	}
-	force := cmd.Flags().Bool("force", false, "do so even if it had data that no other node has, which is lost")
+	force := cmd.Flags().Bool("force", false, "remove the node even if it holds the only replica of some data (that data is lost)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		upid, err := c.ForgetCephNode(ctx, args[0], *force)
 		if err != nil {
 			return err
 		}
-		if err := env.WaitTask(ctx, c, upid, "Ceph without "+args[0], nil); err != nil {
+		if err := env.WaitTask(ctx, c, upid, "removal from Ceph of node "+args[0], nil); err != nil {
 			return err
 		}
-		env.Say("Ceph has nothing on node %s any more", args[0])
+		env.Say("node %s removed from Ceph", args[0])
 		return nil
 	})
 	return cmd
@@ -253,25 +255,25 @@ func cephForget(env *command.Env) *cobra.Command {
 func cephPool(env *command.Env) *cobra.Command {
 	var p api.CephPool
 	create := &cobra.Command{
-		Use: "create NAME", Short: "Make a pool for guests' disks, and a storage of it", Example: "  sauh ceph pool create vms --size 3 --min-size 2", Args: command.Args("NAME"),
+		Use: "create NAME", Short: "Create a Ceph pool and a storage for guest disks", Example: "  sauh ceph pool create vms --size 3 --min-size 2", Args: command.Args("NAME"),
 	}
 	f := create.Flags()
-	f.IntVar(&p.Size, "size", 3, "copies, each on another node")
-	f.IntVar(&p.MinSize, "min-size", 2, "copies without which nothing is written")
-	f.IntVar(&p.PGs, "pgs", 32, "placement groups, a power of 2; Ceph changes them by itself")
-	none := f.Bool("no-storage", false, "make the pool alone")
+	f.IntVar(&p.Size, "size", 3, "number of replicas, each on a different node")
+	f.IntVar(&p.MinSize, "min-size", 2, "minimum number of replicas required for writes")
+	f.IntVar(&p.PGs, "pgs", 32, "initial number of placement groups, a power of 2; Ceph adjusts it automatically")
+	none := f.Bool("no-storage", false, "do not add a storage for the pool")
 	destroy := &cobra.Command{
-		Use: "destroy NAME", Short: "Remove a pool", Args: command.Args("NAME"), Example: "  sauh ceph pool destroy vms --remove-storages",
+		Use: "destroy NAME", Short: "Destroy a Ceph pool", Args: command.Args("NAME"), Example: "  sauh ceph pool destroy vms --remove-storages",
 	}
-	storages := destroy.Flags().Bool("remove-storages", false, "remove the storages on it as well")
-	force := destroy.Flags().Bool("force", false, "do so even if there are images on it, which are lost")
-	return command.Group("pool", "Make, list and remove pools", "  sauh ceph pool create vms", cephPoolList(env),
-		cephTask(env, create, "new pool", func(_ string, args []string) string { return "pool " + args[0] + " is there" },
+	storages := destroy.Flags().Bool("remove-storages", false, "also remove the storages that use the pool")
+	force := destroy.Flags().Bool("force", false, "destroy the pool even if it contains images (they are lost)")
+	return command.Group("pool", "Manage Ceph pools", "  sauh ceph pool create vms", cephPoolList(env),
+		cephTask(env, create, "creation of the pool", func(_ string, args []string) string { return "pool " + args[0] + " created" },
 			func(ctx context.Context, c *client.Client, node string, args []string) (string, error) {
 				p.Name, p.Storage = args[0], !*none
 				return c.CreateCephPool(ctx, node, p)
 			}),
-		cephTask(env, destroy, "end of the pool", func(_ string, args []string) string { return "pool " + args[0] + " is removed" },
+		cephTask(env, destroy, "removal of the pool", func(_ string, args []string) string { return "pool " + args[0] + " removed" },
 			func(ctx context.Context, c *client.Client, node string, args []string) (string, error) {
 				return c.DestroyCephPool(ctx, node, args[0], *storages, *force)
 			}))

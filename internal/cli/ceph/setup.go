@@ -23,19 +23,22 @@ const healthy = 2 * time.Minute
 func cephSetupCommand(env *command.Env) *cobra.Command {
 	var s cephSetup
 	cmd := &cobra.Command{
-		Use: "setup", Short: "Make a whole cluster of Ceph on all nodes, and a storage on it", Args: command.Args(),
-		Long: "It makes a monitor and a manager on the first three nodes, an OSD on every node, a pool with as many copies as --size says, each on another node, and\n" +
-			"a storage of that pool, which every node opens with a key for it alone, and where Ceph refuses the writes of a lost node. Each step is a command of its own, too: 'sauh ceph --help'.",
+		Use: "setup", Short: "Set up a Ceph cluster and a storage on all nodes", Args: command.Args(),
+		Long: `Create a monitor and a manager on the first three nodes, an OSD on every node, a pool with --size
+replicas on different nodes, and a storage for that pool. Each node accesses the storage with its
+own key, so that Ceph can reject writes from a failed node.
+
+Each step is also available as a separate command; see 'sauh ceph --help'.`,
 		Example: "  sauh ceph setup --osd /dev/sdb\n  sauh ceph setup --osd /var/lib/ceph/disk --osd-size 8G --small",
 	}
 	initFlags(cmd, &s.first)
-	cmd.Flags().StringVar(&s.path, "osd", "", "the disk that Ceph gets on each node, such as /dev/sdb, or the path of a new file (needed)")
-	size := cmd.Flags().String("osd-size", "", "how large that file is to be: 8G")
-	cmd.Flags().StringVar(&s.pool, "pool", "ceph", "the name of the pool and the storage")
-	cmd.Flags().BoolVar(&s.resume, "resume", false, "go on with a setup that broke off: make what is missing, and leave what is there")
+	cmd.Flags().StringVar(&s.path, "osd", "", "OSD disk on each node, such as /dev/sdb, or the path of a new file (required)")
+	size := cmd.Flags().String("osd-size", "", "size of the OSD file, such as 8G")
+	cmd.Flags().StringVar(&s.pool, "pool", "ceph", "name of the pool and the storage")
+	cmd.Flags().BoolVar(&s.resume, "resume", false, "resume an interrupted setup and create only what is missing")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) (err error) {
 		if s.path == "" {
-			return command.UsageError(cmd, "say which disk Ceph gets on each node: --osd /dev/sdb")
+			return command.UsageError(cmd, "specify the OSD disk to use on each node, such as --osd /dev/sdb")
 		}
 		if s.size, err = diskSize(cmd, *size); err != nil {
 			return err
@@ -67,20 +70,20 @@ func (s *cephSetup) run(ctx context.Context) error {
 	var nodes []string
 	for _, n := range st.Nodes {
 		if !n.Online {
-			return fmt.Errorf("node %s is not online, and every node takes part: start it, or remove it from the cluster", n.Name)
+			return fmt.Errorf("node %s is offline, but the setup requires all nodes; start it or remove it from the cluster", n.Name)
 		}
 		nodes = append(nodes, n.Name)
 	}
 	if len(nodes) < s.first.Size {
-		return fmt.Errorf("%d copies need as many nodes, and there are %d: add nodes, or have fewer copies with --size and --min-size", s.first.Size, len(nodes))
+		return fmt.Errorf("%d replicas require as many nodes, but the cluster has %d; add nodes or lower --size and --min-size", s.first.Size, len(nodes))
 	}
 	if err := s.begin(ctx, st.Local, nodes); err != nil {
 		return err
 	}
 	if err := s.make(ctx, st.Local, nodes); err != nil {
-		return fmt.Errorf("%w; what is made stays: when that is mended, repeat the command with --resume", err)
+		return fmt.Errorf("%w; completed steps are kept: fix the problem, then rerun the command with --resume", err)
 	}
-	s.env.Say("when a node is lost, Ceph refuses its writes, so that its guests can start elsewhere sooner: sauh ha fence list")
+	s.env.Say("Ceph rejects writes from a failed node, so its guests can be recovered sooner; see 'sauh ha fence list'")
 	return s.await(ctx)
 }
 
@@ -128,7 +131,7 @@ func (s *cephSetup) begin(ctx context.Context, node string, nodes []string) erro
 	}
 	err = s.c.InitCeph(ctx, node, s.first)
 	if errors.Is(err, model.ErrExists) {
-		return fmt.Errorf("%w; a setup that broke off goes on with --resume", err)
+		return fmt.Errorf("%w; use --resume to continue an interrupted setup", err)
 	}
 	s.empty = err == nil
 	return err
@@ -143,7 +146,7 @@ func (s *cephSetup) places(ctx context.Context, nodes []string) error {
 		}
 	}
 	if wrong != nil {
-		return fmt.Errorf("nothing was made: %s", strings.Join(wrong, "; "))
+		return fmt.Errorf("nothing was created: %s", strings.Join(wrong, "; "))
 	}
 	return ctx.Err()
 }
@@ -184,7 +187,7 @@ func (s *cephSetup) all(ctx context.Context, steps []cephStep) error {
 		if err := s.env.WaitTask(ctx, s.c, upids[i], step.what+" on "+step.node, nil); err != nil {
 			return err
 		}
-		s.env.Say("%s on %s", step.what, step.node)
+		s.env.Say("%s on %s: done", step.what, step.node)
 	}
 	return nil
 }
@@ -199,14 +202,14 @@ func (s *cephSetup) await(ctx context.Context) error {
 		if err == nil {
 			now, err := ceph.ParseStatus(answer)
 			if err == nil && now.Ready() {
-				s.env.Say("Ceph is healthy, and its storage is called %s: sauh vm create 100 --virtio0 %s:8", s.pool, s.pool)
+				s.env.Say("Ceph is healthy and available as storage %s; for example: sauh vm create 100 --virtio0 %s:8", s.pool, s.pool)
 				return nil
 			}
 			last = now.String()
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("everything is made, and Ceph is not healthy after %s: it says %s; see 'sauh ceph status'", healthy, last)
+			return fmt.Errorf("setup completed, but Ceph is not healthy after %s (last status: %s); see 'sauh ceph status'", healthy, last)
 		case <-time.After(500 * time.Millisecond): // the question costs a quarter of a second of a processor
 		}
 	}
@@ -214,13 +217,14 @@ func (s *cephSetup) await(ctx context.Context) error {
 
 func cephPurge(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "purge", Short: "Remove Ceph from all nodes, with all its data", Args: command.Args(), Example: "  sauh ceph purge --destroy-all-data",
-		Long: "Storages on it are to be removed first. The disks can be used again afterwards. A node that is off keeps its part: repeat the command when it is back.",
+		Use: "purge", Short: "Remove Ceph and all its data from all nodes", Args: command.Args(), Example: "  sauh ceph purge --destroy-all-data",
+		Long: "Remove the storages that use Ceph first. The OSD disks can be reused afterwards. Offline nodes are\n" +
+			"skipped; run the command again when they are back online.",
 	}
-	sure := cmd.Flags().Bool("destroy-all-data", false, "yes, all of it (needed)")
+	sure := cmd.Flags().Bool("destroy-all-data", false, "confirm that all data in Ceph is to be destroyed (required)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if !*sure {
-			return command.UsageError(cmd, "all data in Ceph would be lost: say --destroy-all-data if nobody needs it")
+			return command.UsageError(cmd, "this destroys all data in Ceph; use --destroy-all-data to confirm")
 		}
 		st, err := c.ClusterStatus(ctx)
 		if err != nil {
@@ -229,10 +233,10 @@ func cephPurge(env *command.Env) *cobra.Command {
 		s := cephSetup{env: env, c: c}
 		for _, n := range st.Nodes {
 			if !n.Online {
-				env.Say("node %s is not online, and keeps its part", n.Name)
+				env.Say("skipping node %s: it is offline and keeps its Ceph data", n.Name)
 				continue
 			}
-			if err := s.all(ctx, steps("nothing of Ceph is left", []string{n.Name}, func(n string) (string, error) { return c.PurgeCeph(ctx, n) })); err != nil {
+			if err := s.all(ctx, steps("Ceph purge", []string{n.Name}, func(n string) (string, error) { return c.PurgeCeph(ctx, n) })); err != nil {
 				return err
 			}
 		}

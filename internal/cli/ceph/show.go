@@ -38,7 +38,7 @@ func cephAsk(env *command.Env, cmd *cobra.Command, about string, show func(w io.
 }
 
 func cephHealth(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "health", Short: "Show what is wrong with Ceph, in detail", Example: "  sauh ceph health", Args: command.Args()}
+	cmd := &cobra.Command{Use: "health", Short: "Show Ceph health details", Example: "  sauh ceph health", Args: command.Args()}
 	return cephAsk(env, cmd, "health", func(w io.Writer, answer json.RawMessage) error {
 		var h struct {
 			Status string
@@ -48,7 +48,7 @@ func cephHealth(env *command.Env) *cobra.Command {
 			}
 		}
 		if err := json.Unmarshal(answer, &h); err != nil {
-			return fmt.Errorf("read Ceph's health: %w", err)
+			return fmt.Errorf("read Ceph health: %w", err)
 		}
 		fmt.Fprintln(w, h.Status)
 		for _, name := range slices.Sorted(maps.Keys(h.Checks)) {
@@ -63,11 +63,13 @@ func cephHealth(env *command.Env) *cobra.Command {
 
 func cephCrush(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "crush", Short: "Show racks, nodes and OSDs as Ceph spreads copies over them", Example: "  sauh ceph crush\n  sauh ceph crush rack n1 r1", Args: command.Args(),
+		Use: "crush", Short: "Show the CRUSH tree of racks, nodes and OSDs", Example: "  sauh ceph crush\n  sauh ceph crush rack n1 r1", Args: command.Args(),
 	}
 	rack := &cobra.Command{
-		Use: "rack NODE [RACK]", Short: "Say in which rack a node is; without RACK in none", Example: "  sauh ceph crush rack n1 r1", Args: command.OptionalArgs(1, "NODE", "RACK"),
-		Long: "As soon as every node with an OSD is in a rack, and there are as many as a pool has copies, each copy lies in another one. Until then each is on another node. Data moves by itself.",
+		Use: "rack NODE [RACK]", Short: "Set or clear the CRUSH rack of a node", Example: "  sauh ceph crush rack n1 r1", Args: command.OptionalArgs(1, "NODE", "RACK"),
+		Long: "Omit RACK to remove the node from its rack. Once every node with an OSD is in a rack and there are\n" +
+			"at least as many racks as a pool has replicas, each replica is placed in a different rack. Until\n" +
+			"then, each is placed on a different node. Ceph rebalances the data automatically.",
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			name := ""
 			if len(args) > 1 {
@@ -77,7 +79,7 @@ func cephCrush(env *command.Env) *cobra.Command {
 				return err
 			}
 			if name == "" {
-				env.Say("node %s is in no rack", args[0])
+				env.Say("node %s is not in a rack", args[0])
 				return nil
 			}
 			env.Say("node %s is in rack %s", args[0], name)
@@ -90,7 +92,7 @@ func cephCrush(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		rows := [][]string{{"PLACE", "TYPE", "TIB", "STATUS", "TAKES DATA"}}
+		rows := [][]string{{"PLACE", "TYPE", "TIB", "STATUS", "IN"}}
 		for _, p := range tree {
 			row := []string{strings.Repeat("  ", tree.Depth(p.ID)) + p.Name, p.Type, "", "", ""}
 			if p.Type == "osd" {
@@ -105,8 +107,9 @@ func cephCrush(env *command.Env) *cobra.Command {
 
 func cephWhere(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "where VOLUME", Short: "Show on which OSDs the data of a disk lies", Example: "  sauh ceph where ceph:vm-100-disk-0", Args: command.Args("VOLUME"),
-		Long: "A disk is cut into objects of 4 MiB, each with its copies on other nodes. Reads and writes go to an object's first copy. Of a clone only what it has itself is counted.",
+		Use: "where VOLUME", Short: "Show which OSDs store a volume", Example: "  sauh ceph where ceph:vm-100-disk-0", Args: command.Args("VOLUME"),
+		Long: "A volume is split into 4 MiB objects, each replicated to different nodes. Reads and writes go to an\n" +
+			"object's primary OSD. For a linked clone, only the clone's own objects are counted.",
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -115,7 +118,7 @@ func cephWhere(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(shares, func(w io.Writer) {
-			rows := [][]string{{"OSD", "NODE", "RACK", "OBJECTS", "FIRST COPIES"}}
+			rows := [][]string{{"OSD", "NODE", "RACK", "OBJECTS", "PRIMARY"}}
 			for _, s := range shares {
 				rows = append(rows, []string{fmt.Sprintf("osd.%d", s.OSD), s.Host, s.Rack, strconv.Itoa(s.Copies), strconv.Itoa(s.First)})
 			}
@@ -126,7 +129,7 @@ func cephWhere(env *command.Env) *cobra.Command {
 }
 
 func cephPoolList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the pools", Example: "  sauh ceph pool list", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List pools", Example: "  sauh ceph pool list", Args: command.Args()}
 	return cephAsk(env, cmd, "pools", func(w io.Writer, answer json.RawMessage) error {
 		var pools []struct {
 			Name    string `json:"pool_name"`
@@ -136,9 +139,9 @@ func cephPoolList(env *command.Env) *cobra.Command {
 			Quota   int64 `json:"quota_max_bytes"`
 		}
 		if err := json.Unmarshal(answer, &pools); err != nil {
-			return fmt.Errorf("read Ceph's pools: %w", err)
+			return fmt.Errorf("read Ceph pools: %w", err)
 		}
-		rows := [][]string{{"POOL", "COPIES", "NEEDED TO WRITE", "PLACEMENT GROUPS", "QUOTA"}}
+		rows := [][]string{{"POOL", "COPIES", "MIN SIZE", "PLACEMENT GROUPS", "QUOTA"}}
 		for _, p := range pools {
 			quota := ""
 			if p.Quota > 0 {
@@ -153,11 +156,12 @@ func cephPoolList(env *command.Env) *cobra.Command {
 
 func cephConf(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "conf", Short: "Print the cluster's ceph.conf, or change it", Example: "  sauh ceph conf > new\n  sauh ceph conf --from new", Args: command.Args(),
-		Long: "What Sauh has chosen differently from Ceph stands there with its reason; a line that is deleted leaves it to Ceph again. Daemons read the file when they start:\n" +
-			"'sauh ceph restart --node n1', one node after the other.",
+		Use: "conf", Short: "Show or replace the cluster's ceph.conf", Example: "  sauh ceph conf > new\n  sauh ceph conf --from new", Args: command.Args(),
+		Long: "Settings that differ from the Ceph defaults are listed with their reason. Delete a line to restore\n" +
+			"the Ceph default. Daemons read the file at startup, so apply changes by running\n" +
+			"'sauh ceph restart --node NODE' for one node at a time.",
 	}
-	from := cmd.Flags().String("from", "", "the file with the new text")
+	from := cmd.Flags().String("from", "", "replace ceph.conf with this file")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if *from == "" {
 			text, err := c.CephConf(ctx)
@@ -171,7 +175,7 @@ func cephConf(env *command.Env) *cobra.Command {
 		if err := c.SetCephConf(ctx, string(text)); err != nil {
 			return err
 		}
-		env.Say("ceph.conf is changed on all nodes; daemons read it when they start: 'sauh ceph restart --node NODE'")
+		env.Say("ceph.conf updated on all nodes; to apply it, restart the daemons with 'sauh ceph restart --node NODE'")
 		return nil
 	})
 	return cmd
@@ -179,10 +183,10 @@ func cephConf(env *command.Env) *cobra.Command {
 
 func cephRestart(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "restart", Short: "Restart a node's daemons of Ceph, one after the other", Example: "  sauh ceph restart --node n2", Args: command.Args(),
-		Long: "Wait until 'sauh ceph status' is well before the next node.",
+		Use: "restart", Short: "Restart the Ceph daemons of a node one at a time", Example: "  sauh ceph restart --node n2", Args: command.Args(),
+		Long: "Wait until 'sauh ceph status' reports a healthy cluster before you restart the next node.",
 	}
-	return cephTask(env, cmd, "restart of Ceph", func(node string, _ []string) string { return "Ceph is restarted on node " + node },
+	return cephTask(env, cmd, "Ceph restart", func(node string, _ []string) string { return "Ceph restarted on node " + node },
 		func(ctx context.Context, c *client.Client, node string, _ []string) (string, error) {
 			return c.RestartCeph(ctx, node)
 		})

@@ -19,23 +19,24 @@ import (
 )
 
 func apiCommand(env *command.Env) *cobra.Command {
-	return command.Group("api", "Send any request of the API", "  sauh api get /nodes\n  sauh api get /cluster/resources type=vm\n  sauh api get /sauh/coverage",
-		apiRequest(env, "get", http.MethodGet, "Ask for something", "  sauh api get /nodes/n1/qemu/100/config"),
-		apiRequest(env, "post", http.MethodPost, "Make or do something", "  sauh api post /nodes/n1/qemu/100/status/start"),
-		apiRequest(env, "put", http.MethodPut, "Change something", "  sauh api put /nodes/n1/qemu/100/config cores=2 delete=net1\n  sauh api put /access/password userid=joe@pve --params - <file"),
-		apiRequest(env, "delete", http.MethodDelete, "Remove something", "  sauh api delete /nodes/n1/qemu/100 purge=1"))
+	return command.Group("api", "Send raw API requests", "  sauh api get /nodes\n  sauh api get /cluster/resources type=vm\n  sauh api get /sauh/coverage",
+		apiRequest(env, "get", http.MethodGet, "Send a GET request", "  sauh api get /nodes/n1/qemu/100/config"),
+		apiRequest(env, "post", http.MethodPost, "Send a POST request", "  sauh api post /nodes/n1/qemu/100/status/start"),
+		apiRequest(env, "put", http.MethodPut, "Send a PUT request", "  sauh api put /nodes/n1/qemu/100/config cores=2 delete=net1\n  sauh api put /access/password userid=joe@pve --params - <file"),
+		apiRequest(env, "delete", http.MethodDelete, "Send a DELETE request", "  sauh api delete /nodes/n1/qemu/100 purge=1"))
 }
 
 func apiRequest(env *command.Env, use, method, short, example string) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use: use + " PATH [NAME=VALUE…]", Short: short, Example: example, Args: cobra.ArbitraryArgs,
-		Long: "Paths and parameters are those of Proxmox VE's API, and Sauh's own below /sauh. An answer that is a text is printed as it is, and every other as JSON.",
+		Long: "Paths and parameters follow the Proxmox VE API. Sauh's extensions are under /sauh.\n" +
+			"String responses are printed as plain text, all others as JSON.",
 	}
-	cmd.Flags().StringVar(&file, "params", "", "a file with a line NAME=VALUE for each further parameter, - for standard input: passwords belong there")
+	cmd.Flags().StringVar(&file, "params", "", "read more parameters from a file (- for standard input), one NAME=VALUE per line; use this for passwords")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(args) == 0 || !strings.HasPrefix(args[0], "/") || strings.Contains(args[0], "?") {
-			return command.UsageError(cmd, "%s needs a path such as /nodes, and parameters behind it as NAME=VALUE", cmd.CommandPath())
+			return command.UsageError(cmd, "%s needs a path such as /nodes, followed by NAME=VALUE parameters", cmd.CommandPath())
 		}
 		more, err := paramLines(env, file)
 		if err != nil {
@@ -48,9 +49,9 @@ func apiRequest(env *command.Env, use, method, short, example string) *cobra.Com
 			case ok && name != "":
 				params.Add(name, value)
 			case i < len(args)-1:
-				return command.UsageError(cmd, "%q is no parameter: write NAME=VALUE", a)
+				return command.UsageError(cmd, "invalid parameter %q: expected NAME=VALUE", a)
 			default: // it may be a secret
-				return command.UsageError(cmd, "line %d of --params is no parameter: write NAME=VALUE", i-len(args)+2)
+				return command.UsageError(cmd, "invalid parameter on line %d of --params: expected NAME=VALUE", i-len(args)+2)
 			}
 		}
 		data, err := c.Ask(ctx, method, args[0], params)
@@ -72,7 +73,7 @@ func paramLines(env *command.Env, file string) ([]string, error) {
 	default:
 		f, err := os.Open(file)
 		if err != nil {
-			return nil, fmt.Errorf("read the parameters: %w", err)
+			return nil, fmt.Errorf("read parameters: %w", err)
 		}
 		defer f.Close()
 		from = f

@@ -11,23 +11,26 @@ import (
 )
 
 func nodeCertificate(env *command.Env) *cobra.Command {
-	return command.Group("certificate", "Give a node a certificate that browsers know",
+	return command.Group("certificate", "Manage custom node certificates",
 		"  sauh node certificate set n1 --chain fullchain.pem --key privkey.pem\n  sauh node certificate remove n1", certificateSet(env), certificateRemove(env))
 }
 
 func certificateSet(env *command.Env) *cobra.Command {
 	var chain, key string
 	cmd := &cobra.Command{
-		Use: "set NODE", Short: "Show a certificate of one's own to who asks for the node by its name",
-		Long: "It counts at once, for the names with a domain that stand in it. Whoever asks for the node by address or by its plain name, as the other nodes do, sees the cluster's certificate as before.\n" +
-			"Repeat the command when the certificate was renewed; without --key it belongs to the key that the node has.",
+		Use: "set NODE", Short: "Install a custom TLS certificate on a node",
+		Long: `The certificate takes effect immediately for the fully qualified domain names that it contains.
+Clients that connect by IP address or short host name, including the other nodes, still receive the
+cluster certificate.
+
+Run the command again after renewing the certificate. Without --key, the existing key is used.`,
 		Example: "  sauh node certificate set n1 --chain fullchain.pem --key privkey.pem", Args: command.Args("NODE"),
 	}
-	cmd.Flags().StringVar(&chain, "chain", "", "file with the node's certificate, and those behind it, as PEM")
-	cmd.Flags().StringVar(&key, "key", "", "file with its private key, as PEM")
+	cmd.Flags().StringVar(&chain, "chain", "", "PEM file with the node certificate and its chain")
+	cmd.Flags().StringVar(&key, "key", "", "PEM file with the private key")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if chain == "" {
-			return command.UsageError(cmd, "give the file with the certificate: --chain FILE")
+			return command.UsageError(cmd, "specify the certificate file with --chain FILE")
 		}
 		var texts [2]string
 		for i, file := range []string{chain, key} {
@@ -43,7 +46,7 @@ func certificateSet(env *command.Env) *cobra.Command {
 		if err := c.SetCertificate(ctx, args[0], texts[0], texts[1]); err != nil {
 			return err
 		}
-		env.Say("node %s has a certificate of its own", args[0])
+		env.Say("custom certificate installed on node %s", args[0])
 		return nil
 	})
 	return cmd
@@ -51,12 +54,12 @@ func certificateSet(env *command.Env) *cobra.Command {
 
 func certificateRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove NODE", Short: "Show the cluster's certificate to everybody again", Example: "  sauh node certificate remove n1", Args: command.Args("NODE"),
+		Use: "remove NODE", Short: "Remove the custom TLS certificate from a node", Example: "  sauh node certificate remove n1", Args: command.Args("NODE"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveCertificate(ctx, args[0]); err != nil {
 				return err
 			}
-			env.Say("node %s shows the cluster's certificate", args[0])
+			env.Say("node %s now uses the cluster certificate", args[0])
 			return nil
 		}),
 	}

@@ -30,7 +30,7 @@ func Commands(env *command.Env, local Examiner) []*cobra.Command {
 }
 
 func clusterCommand(env *command.Env) *cobra.Command {
-	return command.Group("cluster", "Make, join, show and leave a cluster", "  sauh cluster create demo\n  sauh cluster key\n  sauh cluster status",
+	return command.Group("cluster", "Manage the cluster and its members", "  sauh cluster create demo\n  sauh cluster key\n  sauh cluster status",
 		clusterCreate(env), clusterKey(env), clusterJoin(env), clusterStatus(env), clusterLeave(env), clusterRemove(env),
 		clusterDestroy(env))
 }
@@ -38,34 +38,35 @@ func clusterCommand(env *command.Env) *cobra.Command {
 func clusterCreate(env *command.Env) *cobra.Command {
 	var r api.CreateClusterRequest
 	cmd := &cobra.Command{
-		Use: "create NAME", Short: "Make a cluster of this one node",
+		Use: "create NAME", Short: "Create a cluster with this node as its first member",
 		Example: "  sauh cluster create demo\n  sauh cluster create demo --node-name n1 --mgmt 10.10.1.1 --cluster 10.10.2.1", Args: command.Args("NAME"),
 	}
-	cmd.Flags().StringVar(&r.NodeName, "node-name", "", "this node's name (default: that of agent.json, or the host's)")
-	cmd.Flags().StringVar(&r.Mgmt, "mgmt", "", "this node's address in the management network (default: that of agent.json)")
-	cmd.Flags().StringVar(&r.Cluster, "cluster", "", "this node's address in the cluster network (default: that of agent.json)")
+	cmd.Flags().StringVar(&r.NodeName, "node-name", "", "name of this node (default: from agent.json, or the host name)")
+	cmd.Flags().StringVar(&r.Mgmt, "mgmt", "", "address of this node on the management network (default: from agent.json)")
+	cmd.Flags().StringVar(&r.Cluster, "cluster", "", "address of this node on the cluster network (default: from agent.json)")
 	cmd.Flags().StringVar(&r.HAProfile, "ha-profile", "",
-		"times of the lease, for good: default (a lost node's guests move after 10.5 s) or fast (5.5 s; needs a network that is never away for 4)")
+		"HA lease timing, cannot be changed later: default (recovery starts after 10.5 s) or fast (5.5 s; "+
+			"network outages must stay under 4 s)")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		r.Name = args[0]
 		for flag, addr := range map[string]string{"mgmt": r.Mgmt, "cluster": r.Cluster} {
 			if _, err := netip.ParseAddr(addr); addr != "" && err != nil {
-				return command.UsageError(cmd, "--%s takes an IP address, not %q", flag, addr)
+				return command.UsageError(cmd, "--%s must be an IP address, not %q", flag, addr)
 			}
 		}
 		if err := c.CreateCluster(ctx, r); err != nil {
 			return err
 		}
 		if !out.Structured() { // before anything can go wrong with the user
-			env.Say("cluster %s created; 'sauh cluster key' prints a key with which another node joins", r.Name)
+			env.Say("cluster %s created; run 'sauh cluster key' to create a join key for another node", r.Name)
 		}
 		admin, err := access.CreateFirstUser(ctx, c)
 		if err != nil {
 			return err
 		}
 		return out.Print(admin, func(io.Writer) {
-			env.Say("on port 8006 log in as %s with the password %s, which is shown this once, or as root@pam with that of root on the node", admin.ID, admin.Password)
+			env.Say("log in on port 8006 as %s with the password %s (shown only once), or as root@pam with the node's root password", admin.ID, admin.Password)
 		})
 	})
 	return cmd
@@ -77,18 +78,18 @@ const maxValid = 7 * 24 * time.Hour
 func clusterKey(env *command.Env) *cobra.Command {
 	valid := time.Hour
 	cmd := &cobra.Command{
-		Use: "key", Short: "Print a key with which one node can join",
-		Long:    "The key holds the fingerprint of the cluster's CA, the addresses of its nodes and a secret that works once.",
+		Use: "key", Short: "Create a single-use join key",
+		Long:    "The key contains the fingerprint of the cluster CA, the node addresses and a single-use secret.",
 		Example: "  sauh cluster key --valid 10m", Args: command.Args(),
 	}
-	cmd.Flags().DurationVar(&valid, "valid", valid, "how long the key works")
+	cmd.Flags().DurationVar(&valid, "valid", valid, "validity period of the key")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if valid < time.Second {
-			return command.UsageError(cmd, "--valid is at least 1s, not %s", valid)
+			return command.UsageError(cmd, "--valid must be at least 1s, not %s", valid)
 		}
 		if valid > maxValid {
-			return command.UsageError(cmd, "--valid is at most 168h, which is seven days, not %s", valid)
+			return command.UsageError(cmd, "--valid must be at most 168h (seven days), not %s", valid)
 		}
 		k, err := c.ClusterKey(ctx, valid)
 		if err != nil {
@@ -97,7 +98,7 @@ func clusterKey(env *command.Env) *cobra.Command {
 		// The key alone goes to standard output, so that scripts need not cut it out.
 		return out.Print(k, func(w io.Writer) {
 			fmt.Fprintln(w, k.Key)
-			fmt.Fprintf(env.Stderr, "works once, until %s; 'sauh cluster join' on the new node asks for it\n", env.FormatTime(k.Expires))
+			fmt.Fprintf(env.Stderr, "valid for one join until %s; run 'sauh cluster join' on the new node and enter this key\n", env.FormatTime(k.Expires))
 		})
 	})
 	return cmd
@@ -106,11 +107,12 @@ func clusterKey(env *command.Env) *cobra.Command {
 func clusterJoin(env *command.Env) *cobra.Command {
 	var name string
 	cmd := &cobra.Command{
-		Use: "join [KEY]", Short: "Make this node a member of the cluster that printed KEY",
-		Long:    "Without KEY it is asked for, and with - it is read from standard input: what stands on the command line other users of the machine can see.",
+		Use: "join [KEY]", Short: "Join this node to a cluster",
+		Long: "KEY is the output of 'sauh cluster key'. Omit it to be prompted, or use - to read it from standard\n" +
+			"input. A key on the command line is visible to other users of this host.",
 		Example: "  sauh cluster join\n  ssh n1 sauh cluster key | sauh cluster join -", Args: command.OptionalArgs(0, "KEY"),
 	}
-	cmd.Flags().StringVar(&name, "node-name", "", "this node's name (default: that of agent.json, or the host's)")
+	cmd.Flags().StringVar(&name, "node-name", "", "name of this node (default: from agent.json, or the host name)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		key := strings.Join(args, "")
 		if _, tty := output.Terminal(env.Stdin); key == "" && !tty {
@@ -118,7 +120,7 @@ func clusterJoin(env *command.Env) *cobra.Command {
 		}
 		if key == "" || key == "-" {
 			var err error
-			if key, err = env.ReadSecret("key that 'sauh cluster key' printed"); err != nil {
+			if key, err = env.ReadSecret("join key from 'sauh cluster key'"); err != nil {
 				return err
 			}
 		}
@@ -129,7 +131,7 @@ func clusterJoin(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		env.Say("node %s joined cluster %s, which has %d nodes now", st.Local, st.Name, len(st.Nodes))
+		env.Say("node %s joined cluster %s, which now has %d nodes", st.Local, st.Name, len(st.Nodes))
 		return nil
 	})
 	return cmd
@@ -137,7 +139,7 @@ func clusterJoin(env *command.Env) *cobra.Command {
 
 func clusterStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show the cluster, its nodes, votes and quorum", Example: "  sauh cluster status --output json", Args: command.Args(),
+		Use: "status", Short: "Show cluster members, votes and quorum", Example: "  sauh cluster status --output json", Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -153,7 +155,7 @@ func clusterStatus(env *command.Env) *cobra.Command {
 func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 	quorate := output.YesNo(st.Quorate)
 	if !st.Quorate {
-		quorate = "no: nothing can be changed until more nodes are online"
+		quorate = "no: changes are blocked until more nodes are online"
 	}
 	output.Fields(w, "Cluster", st.Name, "Id", st.UUID, "Quorate", quorate,
 		"Expected votes", strconv.Itoa(st.ExpectedVotes), "Total votes", strconv.Itoa(st.TotalVotes), "Quorum", strconv.Itoa(st.Quorum),
@@ -187,17 +189,17 @@ func NodeState(n api.NodeStatus) string {
 
 func clusterLeave(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "leave", Short: "Take this node out of the cluster; it must have no guests", Example: "  sauh cluster leave\n  sauh cluster leave --yes", Args: command.Args(),
-		Long: "At a terminal you are asked whether that is meant.",
+		Use: "leave", Short: "Remove this node from the cluster", Example: "  sauh cluster leave\n  sauh cluster leave --yes", Args: command.Args(),
+		Long: "Remove this node from the cluster. The node must have no guests.\nOn a terminal, the command asks for confirmation.",
 	}
-	sure := cmd.Flags().BoolP("yes", "y", false, "do not ask")
+	sure := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if _, tty := output.Terminal(env.Stdin); tty && !*sure {
 			st, err := c.ClusterStatus(ctx)
 			if err != nil {
 				return err
 			}
-			switch yes, err := env.Confirm(fmt.Sprintf("Take node %s out of cluster %s, and delete the cluster's configuration from it?", st.Local, st.Name)); {
+			switch yes, err := env.Confirm(fmt.Sprintf("Remove node %s from cluster %s and delete its copy of the cluster configuration?", st.Local, st.Name)); {
 			case err != nil:
 				return err
 			case !yes:
@@ -205,7 +207,7 @@ func clusterLeave(env *command.Env) *cobra.Command {
 			}
 		}
 		if err := c.Leave(ctx); err != nil {
-			return goesOn(ctx, err, "this node goes on leaving; see 'sauh cluster status' on another one")
+			return goesOn(ctx, err, "this node is still leaving the cluster; run 'sauh cluster status' on another node")
 		}
 		env.Say("this node left the cluster")
 		return nil
@@ -223,14 +225,15 @@ func goesOn(ctx context.Context, err error, what string) error {
 
 func clusterDestroy(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "destroy NAME", Short: "End the cluster NAME for good; this node must be its last one, and without guests",
-		Long:    "The cluster's configuration is deleted from this node. Volumes stay where they are.",
+		Use: "destroy NAME", Short: "Permanently destroy the cluster from its last node",
+		Long: "This node must be the last member of the cluster and have no guests. The cluster configuration is\n" +
+			"deleted from this node. Volumes are kept.",
 		Example: "  sauh cluster destroy demo", Args: command.Args("NAME"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.DestroyCluster(ctx, args[0]); err != nil {
-				return goesOn(ctx, err, "the cluster's end goes on; see 'sauh node status'")
+				return goesOn(ctx, err, "the cluster is still being destroyed; see 'sauh node status'")
 			}
-			env.Say("cluster %s is no more", args[0])
+			env.Say("cluster %s destroyed", args[0])
 			return nil
 		}),
 	}
@@ -238,7 +241,7 @@ func clusterDestroy(env *command.Env) *cobra.Command {
 
 func clusterRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove NODE", Short: "Take another node out of the cluster; it must be off and stay off", Example: "  sauh cluster remove n3",
+		Use: "remove NODE", Short: "Remove a permanently powered-off node from the cluster", Example: "  sauh cluster remove n3",
 		Args: command.Args("NODE"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveNode(ctx, args[0]); err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 func configCommand(env *command.Env) *cobra.Command {
-	return command.Group("config", "Show and change the options of the whole cluster, the lines of datacenter.cfg", "  sauh config list\n  sauh config set migration=type=insecure",
+	return command.Group("config", "Manage cluster-wide options (datacenter.cfg)", "  sauh config list\n  sauh config set migration=type=insecure",
 		configList(env), configSet(env))
 }
 
@@ -28,7 +28,7 @@ func OptionDefaults() map[string]string {
 }
 
 func configList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the options of the cluster", Example: "  sauh config list", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List cluster options", Example: "  sauh config list", Args: command.Args()}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		values, err := c.Options(ctx)
@@ -48,34 +48,35 @@ func configList(env *command.Env) *cobra.Command {
 
 func configSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set [OPTION=VALUE...]", Short: "Change options of the cluster", Args: cobra.ArbitraryArgs,
-		Long: "A value replaces the whole line. bwlimit is in KiB a second, 0 for no limit; convergence and multipath hold for every move that does not say\n" +
-			"them (see 'sauh vm migrate --help'), those of drains and HA among them. What ha, crs, failures-to-tolerate and memory-overcommit mean says\n" +
-			"'sauh ha options --help'.",
+		Use: "set [OPTION=VALUE...]", Short: "Set cluster options", Args: cobra.ArbitraryArgs,
+		Long: "A new value replaces the option's entire previous value. bwlimit is in KiB/s; 0 means no limit.\n" +
+			"convergence and multipath are the defaults for all migrations, including those started by a drain " +
+			"or\nby HA; see 'sauh vm migrate --help'. For ha, crs, failures-to-tolerate and memory-overcommit, " +
+			"see\n'sauh ha options --help'.",
 		Example: "  sauh config set migration=type=insecure,network=10.10.3.0/24\n  sauh config set bwlimit=migration=51200\n  sauh config set --delete migration",
 	}
-	remove := cmd.Flags().StringSlice("delete", nil, "options to take back to their defaults, separated by commas")
+	remove := cmd.Flags().StringSlice("delete", nil, "comma-separated list of options to reset to their defaults")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		e := api.Edit{Set: map[string]string{}, Delete: *remove}
 		for _, a := range args {
 			key, value, _ := strings.Cut(a, "=")
 			if key == "" || value == "" {
-				return command.UsageError(cmd, "%q gives no option a value: write OPTION=VALUE, such as migration=type=insecure", a)
+				return command.UsageError(cmd, "invalid argument %q: expected OPTION=VALUE, such as migration=type=insecure", a)
 			}
 			e.Set[key] = value
 		}
 		if len(e.Set)+len(e.Delete) == 0 {
-			return command.UsageError(cmd, "nothing to change: write OPTION=VALUE, such as migration=type=insecure, or give --delete")
+			return command.UsageError(cmd, "nothing to change: specify OPTION=VALUE, such as migration=type=insecure, or --delete")
 		}
 		for _, a := range slices.Concat(args, e.Delete) {
 			if key, _, _ := strings.Cut(a, "="); !slices.Contains(api.OptionKeys(), key) {
-				return command.UsageError(cmd, "%q is no option that has an effect here: %s have", key, strings.Join(api.OptionKeys(), ", "))
+				return command.UsageError(cmd, "unsupported option %q; supported options: %s", key, strings.Join(api.OptionKeys(), ", "))
 			}
 		}
 		if err := c.SetOptions(ctx, e); err != nil {
 			return err
 		}
-		env.Say("the cluster's options are changed")
+		env.Say("cluster options updated")
 		return nil
 	})
 	return cmd

@@ -33,13 +33,17 @@ const startupWait, startupPoll = 2 * time.Second, 100 * time.Millisecond
 
 func doctorCommand(env *command.Env, local Examiner) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "doctor [NODE]", Short: "Look for what is wrong or risky, and say what to do about it",
-		Long: "Every node looks at itself and at its way to the others, for a few seconds; with NODE that one alone. While no agent runs here, this machine is looked at.\n" +
-			"Nothing is changed. The exit status is 0 if nothing is wrong (there may be notes), 2 after warnings, 3 after errors, and 1 if nobody could look.",
+		Use: "doctor [NODE]", Short: "Check the cluster for problems and suggest fixes",
+		Long: `Each node checks itself and its connections to the other nodes, which takes a few seconds. With
+NODE, only that node is checked. If no agent is running here, only this host is checked.
+The command changes nothing.
+
+The exit status is 0 if there are no problems (notes are allowed), 2 for warnings, 3 for errors,
+and 1 if the checks could not run.`,
 		Example: "  sauh doctor\n  sauh doctor n2 --json", Args: command.OptionalArgs(0, "NODE"),
 	}
 	out := env.OutputFlag(cmd)
-	short := cmd.Flags().Bool("json", false, "the same as --output json")
+	short := cmd.Flags().Bool("json", false, "same as --output json")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if *short {
 			out.Format = "json"
@@ -111,9 +115,9 @@ func printExamination(w io.Writer, e api.Examination) {
 		}
 		fmt.Fprintf(w, "%9s%s\n\n", "", f.Do)
 	}
-	found := "nothing is wrong"
+	found := "no problems found"
 	if count[doctor.Error]+count[doctor.Warning] > 0 {
 		found = output.Plural(count[doctor.Error], "error") + " and " + output.Plural(count[doctor.Warning], "warning")
 	}
-	fmt.Fprintf(w, "%s looked at: %s\n", output.Plural(len(e.Nodes), "node"), found)
+	fmt.Fprintf(w, "%s checked: %s\n", output.Plural(len(e.Nodes), "node"), found)
 }

@@ -20,16 +20,16 @@ func eventCommand(env *command.Env) *cobra.Command {
 	var after int64
 	var asJSON bool
 	cmd := &cobra.Command{
-		Use: "event", Short: "Print what changes in the cluster, until Ctrl-C", Example: "  sauh event\n  sauh event --output json | jq .id\n  sauh event --after 4711", Args: command.Args(),
-		Long: "Print what changes in the cluster, until Ctrl-C: guests, nodes, high availability, files of the configuration, and tasks that begin and end.\n\n" +
-			"Each line says that something changed; other commands say what it is like now.",
+		Use: "event", Short: "Stream cluster events", Example: "  sauh event\n  sauh event --output json | jq .id\n  sauh event --after 4711", Args: command.Args(),
+		Long: "Print cluster events until you press Ctrl-C: changes to guests, nodes, HA and configuration files,\n" +
+			"and the start and end of tasks.\n\nEach line reports only that an object changed. Use other commands to show its current state.",
 	}
-	cmd.Flags().Int64Var(&after, "after", 0, "begin with what came after this revision, as far as it is remembered")
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print an object of JSON on each line, as --output json does")
+	cmd.Flags().Int64Var(&after, "after", 0, "first replay the events after this revision, if they are still available")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print one JSON object per line (same as --output json)")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if after < 0 {
-			return command.UsageError(cmd, "--after is a revision, not %d", after)
+			return command.UsageError(cmd, "--after must be a non-negative revision, not %d", after)
 		}
 		format := out.Format
 		if asJSON {
@@ -41,7 +41,7 @@ func eventCommand(env *command.Env) *cobra.Command {
 		}
 		var lost *client.UnreachableError
 		if errors.As(err, &lost) && last > 0 {
-			return fmt.Errorf("the agent ended the connection: go on with 'sauh event --after %d'", last)
+			return fmt.Errorf("the agent closed the connection; resume with 'sauh event --after %d'", last)
 		}
 		return err
 	})
@@ -65,7 +65,7 @@ func printEvent(env *command.Env, e api.Event, format string) {
 	}
 	what := strings.TrimSuffix(output.OneLine(e.Kind+" "+e.ID), ":") + ": " + eventWords(e) // a UPID has a colon at its end
 	if e.Kind == api.EventLost {
-		what = fmt.Sprintf("not all that changed before revision %d is remembered: look at it anew", e.Revision)
+		what = fmt.Sprintf("some events before revision %d are no longer available; reload the current state", e.Revision)
 	}
 	env.Say("%s  %d  %s", env.FormatTime(e.Time), e.Revision, what)
 }
@@ -77,9 +77,9 @@ func eventWords(e api.Event) string {
 	case e.Change == "moved":
 		return "moved to node " + e.Node
 	case e.Change == "state" && e.Node != "":
-		return "another state, on node " + e.Node
+		return "state changed on node " + e.Node
 	case e.Change == "state":
-		return "another state"
+		return "state changed"
 	case e.Node != "":
 		return e.Change + " on node " + e.Node
 	}

@@ -20,21 +20,22 @@ import (
 )
 
 func nodeCommand(env *command.Env) *cobra.Command {
-	return command.Group("node", "Show nodes, label them, and end them in order", "  sauh node list\n  sauh node status n2\n  sauh node reboot n2",
+	return command.Group("node", "Manage nodes", "  sauh node list\n  sauh node status n2\n  sauh node reboot n2",
 		nodeList(env), nodeStatus(env), nodeLabel(env), nodeCertificate(env),
-		nodeEnd(env, "shutdown", "Shut a node down in order: its guests leave or stop by the shutdown policy first"),
-		nodeEnd(env, "reboot", "Reboot a node in order: its guests leave or stop by the shutdown policy first"), nodeDrain(env), nodeDown(env))
+		nodeEnd(env, "shutdown", "Shut down a node after applying the shutdown policy to its guests"),
+		nodeEnd(env, "reboot", "Reboot a node after applying the shutdown policy to its guests"), nodeDrain(env), nodeDown(env))
 }
 
 // nodeDown is for what brings the machine down itself: the unit sauh-drain.
 func nodeDown(env *command.Env) *cobra.Command {
 	var reboot bool
 	cmd := &cobra.Command{
-		Use: "down", Hidden: true, Short: "End this node in order, and return when its machine may go down",
-		Long:    "The guests leave or stop by the shutdown policy, and the cluster is told. A node that is no member has nothing to do.",
+		Use: "down", Hidden: true, Short: "Prepare this node for shutdown and wait until it can be powered off",
+		Long: "Migrate or stop the guests according to the shutdown policy, and notify the cluster.\n" +
+			"The command does nothing on a node that is not a cluster member.",
 		Example: "  sauh node down --reboot", Args: command.Args(),
 	}
-	cmd.Flags().BoolVar(&reboot, "reboot", false, "the machine comes back at once")
+	cmd.Flags().BoolVar(&reboot, "reboot", false, "prepare for a reboot instead of a shutdown")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		c := env.LocalClient() // never the node that somebody has logged in to
 		defer c.Close()
@@ -50,17 +51,19 @@ func nodeDown(env *command.Env) *cobra.Command {
 func nodeEnd(env *command.Env, action, short string) *cobra.Command {
 	return &cobra.Command{
 		Use: action + " NODE", Short: short,
-		Long: "The policy is that of 'sauh ha options'. Guests that are not protected shut down first: each has three minutes, or what its line startup\n" +
-			"says. Protected guests that do not leave run until then. The command returns when the end has begun, and names the task that shows it.",
+		Long: "Set the shutdown policy with 'sauh ha options'. Guests that are not HA-managed are shut down first,\n" +
+			"each with a timeout of three minutes or the one in its startup option. HA-managed guests that are\n" +
+			"not migrated keep running until then. The command returns once the operation has started, and prints\nits task ID.",
 		Example: "  sauh node " + action + " n2", Args: command.Args("NODE"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.NodeCommand(ctx, args[0], action); err != nil {
 				return err
 			}
-			env.Say("%s of node %s has begun: it waits for its guests, at most three minutes for each that is not protected unless its line startup says otherwise",
+			env.Say("%s of node %s started; waiting for its guests (up to three minutes for each non-HA guest, unless "+
+				"its startup option sets another timeout)",
 				action, args[0])
 			if upid := endOf(ctx, c, args[0]); upid != "" {
-				env.Say("'sauh task log %s --follow' shows for what it waits, 'sauh task cancel %s' takes it back", upid, upid)
+				env.Say("run 'sauh task log %s --follow' to follow the progress, or 'sauh task cancel %s' to cancel", upid, upid)
 			}
 			return nil
 		}),
@@ -83,12 +86,14 @@ func endOf(ctx context.Context, c *client.Client, node string) string {
 func nodeLabel(env *command.Env) *cobra.Command {
 	var rack, site string
 	cmd := &cobra.Command{
-		Use: "label NODE", Short: "Say in which rack and site a node stands, for rules on failure domains",
-		Long:    "If the cluster has a Ceph of its own, the node's disks are in that rack there as well. With as many racks as a pool has copies each copy lies in another one; data moves by itself for that, which takes time and the network.",
+		Use: "label NODE", Short: "Set a node's rack and site for failure domain rules",
+		Long: "If Sauh manages a Ceph cluster, the node's OSDs are moved to the same CRUSH rack. With at least as\n" +
+			"many racks as a pool has replicas, each replica is placed in a different rack. Ceph rebalances the\n" +
+			"data automatically, which takes time and network bandwidth.",
 		Example: "  sauh node label n2 --rack r1 --site north", Args: command.Args("NODE"),
 	}
-	cmd.Flags().StringVar(&rack, "rack", "", "its rack; empty for none")
-	cmd.Flags().StringVar(&site, "site", "", "its site; empty for none")
+	cmd.Flags().StringVar(&rack, "rack", "", "rack name; empty to clear")
+	cmd.Flags().StringVar(&site, "site", "", "site name; empty to clear")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		var r, s *string
 		if cmd.Flags().Changed("rack") {
@@ -98,19 +103,19 @@ func nodeLabel(env *command.Env) *cobra.Command {
 			s = &site
 		}
 		if r == nil && s == nil {
-			return command.UsageError(cmd, "nothing to change: give --rack or --site")
+			return command.UsageError(cmd, "nothing to change: specify --rack or --site")
 		}
 		if err := c.NodeLabel(ctx, args[0], r, s); err != nil {
 			return err
 		}
-		env.Say("node %s labelled", args[0])
+		env.Say("labels of node %s updated", args[0])
 		return nil
 	})
 	return cmd
 }
 
 func nodeList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the cluster's nodes with their load", Example: "  sauh node list", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List nodes and their load", Example: "  sauh node list", Args: command.Args()}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		nodes, err := c.Nodes(ctx)
@@ -134,7 +139,7 @@ func nodeList(env *command.Env) *cobra.Command {
 
 func nodeStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status [NODE]", Short: "Show what a node knows of itself, its guard included", Example: "  sauh node status n2",
+		Use: "status [NODE]", Short: "Show the status of a node and its guard", Example: "  sauh node status n2",
 		Args: command.OptionalArgs(0, "NODE"),
 	}
 	out := env.OutputFlag(cmd)
@@ -159,7 +164,7 @@ func printNode(w io.Writer, in api.NodeInfo) {
 	}
 	output.Fields(w, append([]string{
 		"Node", in.Node, "Uptime", output.Seconds(in.UptimeSec), "CPU", fmt.Sprintf("%s of %d", units.FormatPercent(in.CPU), in.CPUs),
-		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "Merged memory", merging(in.Merging), "Sauh", in.Version, "QEMU", in.QEMU,
+		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "KSM", merging(in.Merging), "Sauh", in.Version, "QEMU", in.QEMU,
 		"Acceleration", accel, "Processors", processors(in), "Agent's process", output.Number(in.AgentPID), "Cluster member", output.YesNo(in.ClusterMember),
 	}, guardFacts(in)...)...)
 }
@@ -167,9 +172,9 @@ func printNode(w io.Writer, in api.NodeInfo) {
 func guardFacts(in api.NodeInfo) []string {
 	g := in.Guard
 	if !g.Connected {
-		return []string{"Guard", "does not answer: this node can run no protected guests; start it with 'systemctl start sauh-guard' or 'sauh guard'"}
+		return []string{"Guard", "not responding: this node cannot run HA-managed guests; start the guard with 'systemctl start sauh-guard' or 'sauh guard'"}
 	}
-	lease := "passed " + (-time.Duration(g.LeaseMS) * time.Millisecond).String() + " ago"
+	lease := "expired " + (-time.Duration(g.LeaseMS) * time.Millisecond).String() + " ago"
 	if g.LeaseMS >= 0 {
 		lease = (time.Duration(g.LeaseMS) * time.Millisecond).String()
 	}
@@ -191,16 +196,16 @@ func merging(m api.Merging) string {
 	if m.Active {
 		return fmt.Sprintf("%s saved so far, %s", units.FormatBytes(m.Saved), output.Plural(int(m.Passes), "scan"))
 	}
-	return units.FormatBytes(m.Saved) + " saved, at rest"
+	return units.FormatBytes(m.Saved) + " saved, idle"
 }
 
 // processors says what guests can have here, and with cpu: sauh on every node.
 func processors(in api.NodeInfo) string {
 	if in.CPULevel == "" {
-		return "not known"
+		return "unknown"
 	}
 	if in.CommonLevel == "" {
 		return in.CPULevel
 	}
-	return fmt.Sprintf("%s; on every node %s (cpu: sauh)", in.CPULevel, in.CommonLevel)
+	return fmt.Sprintf("%s; common to all nodes: %s (cpu: sauh)", in.CPULevel, in.CommonLevel)
 }

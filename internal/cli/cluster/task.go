@@ -17,19 +17,19 @@ import (
 )
 
 func taskCommand(env *command.Env) *cobra.Command {
-	return command.Group("task", "Show and cancel tasks", "  sauh task list\n  sauh task log UPID:n1:…", taskList(env), taskLog(env), taskStatus(env), taskCancel(env))
+	return command.Group("task", "Manage tasks", "  sauh task list\n  sauh task log UPID:n1:…", taskList(env), taskLog(env), taskStatus(env), taskCancel(env))
 }
 
 func taskList(env *command.Env) *cobra.Command {
 	var node string
 	var limit int
-	cmd := &cobra.Command{Use: "list", Short: "List the newest tasks of all nodes, as far as you may see them", Example: "  sauh task list --node n1", Args: command.Args()}
-	cmd.Flags().StringVar(&node, "node", "", "only this node's tasks")
-	cmd.Flags().IntVar(&limit, "limit", 50, "how many; 0 is all")
+	cmd := &cobra.Command{Use: "list", Short: "List recent tasks on all nodes", Example: "  sauh task list --node n1", Args: command.Args()}
+	cmd.Flags().StringVar(&node, "node", "", "list only tasks on this node")
+	cmd.Flags().IntVar(&limit, "limit", 50, "maximum number of tasks; 0 lists all")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if limit < 0 {
-			return command.UsageError(cmd, "--limit is 0 (all) or more, not %d", limit)
+			return command.UsageError(cmd, "--limit must be 0 (all) or more, not %d", limit)
 		}
 		tasks, err := env.ListTasks(ctx, c, node)
 		if err != nil {
@@ -52,12 +52,12 @@ func taskList(env *command.Env) *cobra.Command {
 
 func taskLog(env *command.Env) *cobra.Command {
 	var follow bool
-	cmd := &cobra.Command{Use: "log TASK", Short: "Print a task's log", Example: "  sauh task log UPID:n1:… --follow", Args: command.Args("TASK")}
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on until the task ends")
+	cmd := &cobra.Command{Use: "log TASK", Short: "Show a task's log", Example: "  sauh task log UPID:n1:… --follow", Args: command.Args("TASK")}
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "follow the log until the task finishes")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if follow && out.Structured() {
-			return command.UsageError(cmd, "--follow prints lines as they come: leave out --output, or 'sauh task status' until the task has ended")
+			return command.UsageError(cmd, "--follow cannot be combined with --output: omit --output, or poll 'sauh task status' until the task finishes")
 		}
 		if follow {
 			return c.WaitTask(ctx, args[0], func(line string) { env.Say("%s", line) }, nil)
@@ -76,7 +76,7 @@ func taskLog(env *command.Env) *cobra.Command {
 }
 
 func taskStatus(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "status TASK", Short: "Show a task", Example: "  sauh task status UPID:n1:…", Args: command.Args("TASK")}
+	cmd := &cobra.Command{Use: "status TASK", Short: "Show a task's status", Example: "  sauh task status UPID:n1:…", Args: command.Args("TASK")}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		t, err := c.Task(ctx, args[0])
@@ -100,7 +100,7 @@ func taskStatus(env *command.Env) *cobra.Command {
 
 // roundRows are a migration's rounds as a table.
 func roundRows(rounds []model.MigrationRound) [][]string {
-	rows := [][]string{{"ROUND", "PHASE", "PAGES", "SENT", "TIME", "GUEST WRITES"}}
+	rows := [][]string{{"ROUND", "PHASE", "PAGES", "SENT", "TIME", "DIRTY RATE"}}
 	for _, r := range rounds {
 		rows = append(rows, []string{
 			strconv.Itoa(r.Round), r.Phase, strconv.FormatInt(r.Pages, 10), units.FormatBytes(r.Bytes), output.Milliseconds(r.MS), units.FormatBytes(r.DirtyBytesPerSec) + "/s",
@@ -111,19 +111,19 @@ func roundRows(rounds []model.MigrationRound) [][]string {
 
 func taskCancel(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "cancel TASK", Short: "Ask a running task to stop and undo what it can", Example: "  sauh task cancel UPID:n1:…", Args: command.Args("TASK"),
+		Use: "cancel TASK", Short: "Cancel a running task and roll back where possible", Example: "  sauh task cancel UPID:n1:…", Args: command.Args("TASK"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			t, err := c.Task(ctx, args[0])
 			if err != nil {
 				return err
 			}
 			if t.End != 0 {
-				return fmt.Errorf("task %s has ended already: %s", args[0], t.ExitStatus)
+				return fmt.Errorf("task %s has already finished: %s", args[0], t.ExitStatus)
 			}
 			if err := c.CancelTask(ctx, args[0]); err != nil {
 				return err
 			}
-			env.Say("task %s was asked to stop", args[0])
+			env.Say("cancellation of task %s requested", args[0])
 			return nil
 		}),
 	}

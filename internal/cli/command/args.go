@@ -44,7 +44,7 @@ func OptionalArgs(n int, names ...string) cobra.PositionalArgs {
 		case len(args) < n:
 			return UsageError(cmd, "%s needs %s", cmd.CommandPath(), strings.Join(names[len(args):n], " and "))
 		case slices.Contains(args, ""):
-			return UsageError(cmd, "%s needs %s, not an empty word", cmd.CommandPath(), strings.Join(names, " and "))
+			return UsageError(cmd, "%s needs %s; arguments must not be empty", cmd.CommandPath(), strings.Join(names, " and "))
 		case len(args) > len(names):
 			return UsageError(cmd, "%s does not take the argument %q", cmd.CommandPath(), args[len(names)])
 		}
@@ -64,7 +64,7 @@ func Suggest(meant []string) string {
 	if len(meant) == 0 || len(meant) > 3 {
 		return ""
 	}
-	return ", perhaps you mean " + strings.Join(meant, " or ")
+	return ", perhaps you meant " + strings.Join(meant, " or ")
 }
 
 // similarNames are those of the names that a person may have meant, each with a prefix.

@@ -66,11 +66,11 @@ func (i input) Read(p []byte) (int, error) {
 
 // Confirm asks a question on standard error and reports whether the user answered "yes".
 func (env *Env) Confirm(question string) (bool, error) {
-	fmt.Fprintf(env.Stderr, "%s yes or no: ", question)
+	fmt.Fprintf(env.Stderr, "%s (yes/no): ", question)
 	answer, err := bufio.NewReader(env.Stdin).ReadString('\n')
 	if err != nil {
 		fmt.Fprintln(env.Stderr)
-		return false, fmt.Errorf("read the answer: %w", err)
+		return false, fmt.Errorf("read confirmation: %w", err)
 	}
 	return strings.TrimSpace(answer) == "yes", nil
 }
@@ -109,12 +109,12 @@ const maxSecret = 4 << 10
 func silentMode(fd int) (restore func(), err error) {
 	old, err := unix.IoctlGetTermios(fd, unix.TCGETS)
 	if err != nil {
-		return nil, fmt.Errorf("read the terminal's settings: %w", err)
+		return nil, fmt.Errorf("read terminal settings: %w", err)
 	}
 	silent := *old
 	silent.Lflag &^= unix.ECHO
 	if err := unix.IoctlSetTermios(fd, unix.TCSETS, &silent); err != nil {
-		return nil, fmt.Errorf("have the terminal hide what is typed: %w", err)
+		return nil, fmt.Errorf("disable terminal echo: %w", err)
 	}
 	return func() { _ = unix.IoctlSetTermios(fd, unix.TCSETS, old) }, nil
 }
@@ -131,9 +131,9 @@ func (env *Env) ReadPassword(command string) (string, error) {
 	secret := strings.TrimRight(string(b), "\r\n")
 	switch {
 	case secret == "":
-		return "", fmt.Errorf("no password came on standard input: write %s … --password-stdin <FILE", command)
+		return "", fmt.Errorf("no password on standard input; use %s … --password-stdin <FILE", command)
 	case strings.ContainsAny(secret, "\r\n"):
-		return "", fmt.Errorf("what came on standard input has more than one line: a password is one")
+		return "", fmt.Errorf("the password on standard input must be a single line")
 	}
 	return secret, nil
 }

@@ -44,14 +44,14 @@ func (env *Env) ReadLogin() (l Login, err error) {
 		return l, err
 	}
 	if info.Mode().Perm()&0o077 != 0 {
-		return l, fmt.Errorf("%s has a secret, and others can read it: 'chmod 600' it, or 'sauh logout' and log in again", path)
+		return l, fmt.Errorf("%s contains a secret and is accessible to other users; run 'chmod 600' on it, or run 'sauh logout' and log in again", path)
 	}
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return l, err
 	}
 	if err := json.Unmarshal(b, &l); err != nil {
-		return l, fmt.Errorf("%s is damaged: delete it and log in again: %w", path, err)
+		return l, fmt.Errorf("%s is corrupt; delete it and log in again: %w", path, err)
 	}
 	return l, nil
 }

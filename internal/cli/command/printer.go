@@ -18,7 +18,7 @@ type Printer struct {
 // OutputFlag adds --output to cmd and returns the printer that it controls.
 func (env *Env) OutputFlag(cmd *cobra.Command) *Printer {
 	o := &Printer{Env: env, Format: "table"}
-	cmd.Flags().StringVarP(&o.Format, "output", "o", o.Format, "how to print: table, json or yaml")
+	cmd.Flags().StringVarP(&o.Format, "output", "o", o.Format, "output format: table, json or yaml")
 	check := cmd.PreRunE
 	cmd.PreRunE = func(cmd *cobra.Command, args []string) error {
 		if err := CheckOutput(cmd, o.Format); err != nil {
@@ -35,7 +35,7 @@ func (env *Env) OutputFlag(cmd *cobra.Command) *Printer {
 // CheckOutput returns a usage error unless format is a valid value of --output.
 func CheckOutput(cmd *cobra.Command, format string) error {
 	if !slices.Contains([]string{"table", "json", "yaml"}, format) {
-		return UsageError(cmd, "--output is table, json or yaml, not %q", format)
+		return UsageError(cmd, "--output must be table, json or yaml, not %q", format)
 	}
 	return nil
 }

@@ -38,8 +38,8 @@ func SettingFlags(f *pflag.FlagSet, list ...Setting) *Settings {
 
 // WithEditFlags adds --delete and --digest, for commands that change an existing entry.
 func (s *Settings) WithEditFlags(f *pflag.FlagSet) *Settings {
-	f.StringSliceVar(&s.Delete, "delete", nil, "settings to take back to their defaults, separated by commas")
-	f.StringVar(&s.Digest, "digest", "", "refuse the change if the file is not the one with this digest")
+	f.StringSliceVar(&s.Delete, "delete", nil, "comma-separated list of settings to reset to their defaults")
+	f.StringVar(&s.Digest, "digest", "", "reject the change if the file's current digest differs")
 	return s
 }
 
@@ -73,7 +73,7 @@ func (s *Settings) Edit(cmd *cobra.Command) (api.Edit, error) {
 		e.Delete = append(e.Delete, key)
 	}
 	if len(e.Set)+len(e.Delete) == 0 {
-		return e, UsageError(cmd, "nothing to change: give a setting, such as --%s, or --delete", s.list[0].Flag)
+		return e, UsageError(cmd, "nothing to change: specify a setting, such as --%s, or --delete", s.list[0].Flag)
 	}
 	return e, nil
 }

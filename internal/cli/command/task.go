@@ -37,7 +37,7 @@ func (env *Env) WaitTask(ctx context.Context, c *client.Client, upid, what strin
 	case errors.As(err, &failed):
 		return fmt.Errorf("%s: %w", what, err)
 	case ctx.Err() != nil:
-		return fmt.Errorf("interrupted: the %s goes on; see 'sauh task status %s'", what, upid)
+		return fmt.Errorf("interrupted: the %s is still running; see 'sauh task status %s'", what, upid)
 	}
 	return err
 }
@@ -64,7 +64,7 @@ func (env *Env) ListTasks(ctx context.Context, c *client.Client, node string) ([
 	}
 	all, err := c.AllTasks(ctx)
 	if len(all.Silent) > 0 {
-		fmt.Fprintf(env.Stderr, "without the tasks of nodes that do not answer: %s\n", output.Enumerate(all.Silent))
+		fmt.Fprintf(env.Stderr, "tasks of unreachable nodes are not listed: %s\n", output.Enumerate(all.Silent))
 	}
 	return all.Tasks, err
 }

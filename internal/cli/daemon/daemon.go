@@ -37,15 +37,15 @@ func Commands(d Daemons) []*cobra.Command {
 func agentCommand(d Daemons) *cobra.Command {
 	config := "/etc/sauh/agent.json"
 	cmd := &cobra.Command{
-		Use: "agent", Short: "Run this node's agent until it is told to end",
-		Long: "The agent is a member of the cluster's store, runs this node's guests and serves the API.\n" +
-			"Guests run on when it ends, and are adopted when it starts again.",
+		Use: "agent", Short: "Run the node agent",
+		Long: "The agent is a member of the configuration store, runs this node's guests and serves the API.\n" +
+			"Guests keep running when the agent stops, and the agent reattaches to them when it restarts.",
 		Example: "  sauh agent --config /etc/sauh/agent.json", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return d.Agent(cmd.Context(), config)
 		},
 	}
-	cmd.Flags().StringVar(&config, "config", config, "the node's name, addresses and bridge")
+	cmd.Flags().StringVar(&config, "config", config, "configuration file with the node's name, addresses and bridge")
 	cmd.AddCommand(agentProbe(), agentUnmount(), agentTunnel())
 	return cmd
 }
@@ -53,7 +53,7 @@ func agentCommand(d Daemons) *cobra.Command {
 // agentProbe is what the agent starts of itself for each storage, and nobody else: a process that may hang with it.
 func agentProbe() *cobra.Command {
 	return &cobra.Command{
-		Use: "probe PLACE NAME", Hidden: true, Short: "Try a storage for each line on the standard input", Args: command.Args("PLACE", "NAME"),
+		Use: "probe PLACE NAME", Hidden: true, Short: "Probe a storage once for each line on standard input", Args: command.Args("PLACE", "NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return health.Serve(cmd.InOrStdin(), cmd.OutOrStdout(), storageProbe(args[0], args[1]))
 		},
@@ -78,7 +78,7 @@ func storageProbe(place, name string) func(context.Context) error {
 // agentUnmount is what the agent starts of itself for each place where it shows the configuration as files, and nobody else.
 func agentUnmount() *cobra.Command {
 	return &cobra.Command{
-		Use: "unmount DIRECTORY NAME", Hidden: true, Short: "Unmount the configuration when the agent hangs or ends", Args: command.Args("DIRECTORY", "NAME"),
+		Use: "unmount DIRECTORY NAME", Hidden: true, Short: "Unmount the configuration file system when the agent hangs or exits", Args: command.Args("DIRECTORY", "NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return configfs.Unmounter(cmd.InOrStdin(), args[0], args[1], configfs.Patience)
 		},
@@ -88,7 +88,7 @@ func agentUnmount() *cobra.Command {
 // agentTunnel is what the agent starts of itself for each end of a post-copy, and nobody else.
 func agentTunnel() *cobra.Command {
 	return &cobra.Command{
-		Use: "tunnel", Hidden: true, Short: "Carry a guest's memory to another node", Args: command.Args(),
+		Use: "tunnel", Hidden: true, Short: "Tunnel a migration stream to another node", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return tunnel.Main(cmd.Context()) },
 	}
 }
@@ -96,18 +96,18 @@ func agentTunnel() *cobra.Command {
 func guardCommand(d Daemons) *cobra.Command {
 	o := GuardOptions{Socket: guard.DefaultSocket, Watchdog: "/dev/watchdog", CgroupRoot: "/sys/fs/cgroup"}
 	cmd := &cobra.Command{
-		Use: "guard", Short: "Run this node's fencing guard until it is told to end",
-		Long: "The guard freezes the protected guests when this node's lease ends, and alone feeds the hardware watchdog.\n" +
-			"Killing it resets the machine, unless the watchdog is none.",
+		Use: "guard", Short: "Run the node's fencing guard",
+		Long: "The guard freezes HA-managed guests when this node's lease expires. It is the only process that\n" +
+			"feeds the hardware watchdog, so killing it resets the node unless it runs with --watchdog none.",
 		Example: "  sauh guard --watchdog none", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return d.Guard(cmd.Context(), o)
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.Socket, "socket", o.Socket, "where the agent reaches the guard")
+	f.StringVar(&o.Socket, "socket", o.Socket, "socket on which the guard listens for the agent")
 	f.StringVar(&o.Watchdog, "watchdog", o.Watchdog, "watchdog device, or none")
-	f.StringVar(&o.CgroupRoot, "cgroup-root", o.CgroupRoot, "where cgroup v2 is mounted")
+	f.StringVar(&o.CgroupRoot, "cgroup-root", o.CgroupRoot, "cgroup v2 mount point")
 	cmd.AddCommand(guardHold(d))
 	return cmd
 }
@@ -121,7 +121,7 @@ func guardHold(d Daemons) *cobra.Command {
 			return d.Hold(socket)
 		},
 	}
-	cmd.Flags().StringVar(&socket, "socket", guard.DefaultSocket, "the guard's socket")
+	cmd.Flags().StringVar(&socket, "socket", guard.DefaultSocket, "path of the guard socket")
 	return cmd
 }
 

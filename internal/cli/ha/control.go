@@ -23,7 +23,7 @@ func haMove(env *command.Env, kind, short string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: kind + " vm:VMID --to NODE", Short: short, Example: "  sauh ha " + kind + " vm:100 --to n2", Args: command.ArgsWithTarget("vm:VMID"),
 	}
-	cmd.Flags().StringVar(&to, "to", "", "the node to go to")
+	cmd.Flags().StringVar(&to, "to", "", "target node")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if to == "" {
@@ -44,12 +44,12 @@ func MoveResource(ctx context.Context, c *client.Client, out *command.Printer, s
 		return fmt.Errorf("%s cannot %s to %s: %s; see 'sauh ha rules list'", mv.SID, kind, mv.Node, blocking(mv))
 	}
 	return out.Print(mv, func(w io.Writer) {
-		fmt.Fprintf(w, "%s is asked to %s to %s; 'sauh ha status' shows how it goes\n", mv.SID, kind, mv.Node)
+		fmt.Fprintf(w, "%s: requested to %s to %s; run 'sauh ha status' to follow the progress\n", mv.SID, kind, mv.Node)
 		if mv.Waits != "" {
-			fmt.Fprintf(w, "it does so later: %s; if it is off by then, it starts on %s\n", mv.Waits, mv.Node)
+			fmt.Fprintf(w, "the request is deferred: %s; if the guest is stopped by then, it starts on %s\n", mv.Waits, mv.Node)
 		}
 		if len(mv.With) > 0 {
-			fmt.Fprintf(w, "with it, by rule, goes %s\n", strings.Join(mv.With, ", "))
+			fmt.Fprintf(w, "also moving because of affinity rules: %s\n", strings.Join(mv.With, ", "))
 		}
 	})
 }
@@ -61,7 +61,7 @@ func blocking(mv api.HAMove) string {
 		if b.Cause == "node-affinity" {
 			parts = append(parts, "a node-affinity rule of "+b.SID+" forbids it")
 		} else {
-			parts = append(parts, b.SID+" is there, and a rule keeps the two apart")
+			parts = append(parts, b.SID+" runs there, and a negative affinity rule separates the two")
 		}
 	}
 	return strings.Join(parts, ", ")
@@ -70,18 +70,18 @@ func blocking(mv api.HAMove) string {
 func haStop(env *command.Env) *cobra.Command {
 	timeout := time.Minute
 	cmd := &cobra.Command{
-		Use: "stop vm:VMID", Short: "Have a protected guest shut down and stay so, hard after the timeout", Example: "  sauh ha stop vm:100 --timeout 30s",
+		Use: "stop vm:VMID", Short: "Shut down an HA resource, forcing a stop after the timeout", Example: "  sauh ha stop vm:100 --timeout 30s",
 		Args: command.Args("vm:VMID"),
 	}
-	cmd.Flags().DurationVar(&timeout, "timeout", timeout, "how long it may take; 0 stops it hard at once")
+	cmd.Flags().DurationVar(&timeout, "timeout", timeout, "shutdown timeout; 0 stops the guest immediately")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if timeout < 0 || timeout%time.Second != 0 {
-			return command.UsageError(cmd, "--timeout is a whole number of seconds, such as 30s, not %s", timeout)
+			return command.UsageError(cmd, "--timeout must be a whole number of seconds, such as 30s, not %s", timeout)
 		}
 		if err := c.HAStop(ctx, args[0], timeout); err != nil {
 			return err
 		}
-		env.Say("%s is asked to stop; 'sauh ha set %s --state started' starts it again", args[0], args[0])
+		env.Say("stop of %s requested; run 'sauh ha set %s --state started' to start it again", args[0], args[0])
 		return nil
 	})
 	return cmd
@@ -89,11 +89,11 @@ func haStop(env *command.Env) *cobra.Command {
 
 func haMaintenance(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "maintenance on|off NODE", Short: "Have a node's guests leave, live where they can, and come back when it ends",
+		Use: "maintenance on|off NODE", Short: "Turn maintenance mode on (HA resources migrate away) or off (they return)",
 		Example: "  sauh ha maintenance on n2\n  sauh ha maintenance off n2", Args: command.Args("on|off", "NODE"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if args[0] != "on" && args[0] != "off" {
-				return fmt.Errorf("maintenance is on or off, not %q; see 'sauh ha maintenance --help'", args[0])
+				return fmt.Errorf("maintenance mode must be on or off, not %q; see 'sauh ha maintenance --help'", args[0])
 			}
 			return SetMaintenance(ctx, env, c, args[1], args[0] == "on")
 		}),
@@ -114,15 +114,15 @@ func SetMaintenance(ctx context.Context, env *command.Env, c *client.Client, nod
 	arm := armsAgain(st, node)
 	switch {
 	case !on && !was:
-		env.Say("%s was not in maintenance: nothing is changed", node)
+		env.Say("%s was not in maintenance mode; nothing was changed", node)
 	case on && arm != "":
-		env.Say("the maintenance of %s is noted: while HA is disarmed no guest leaves; they do once it is armed again, by %s", node, arm)
+		env.Say("maintenance mode enabled on %s, but HA is disarmed: guests are not migrated until you run %s", node, arm)
 	case on:
-		env.Say("%s is in maintenance: its protected guests leave; 'sauh ha status' shows when it is empty of them", node)
+		env.Say("maintenance mode enabled on %s: its HA-managed guests are being migrated; run 'sauh ha status' to follow the progress", node)
 	case arm != "":
-		env.Say("the maintenance of %s is over: while HA is disarmed no guest returns; those that left it do once it is armed again, by %s", node, arm)
+		env.Say("maintenance mode disabled on %s, but HA is disarmed: its guests do not return until you run %s", node, arm)
 	default:
-		env.Say("the maintenance of %s is over: the guests that left it return", node)
+		env.Say("maintenance mode disabled on %s: its guests are being migrated back", node)
 	}
 	return nil
 }
@@ -144,20 +144,21 @@ func armsAgain(st api.HAStatus, node string) string {
 func haDisarm(env *command.Env) *cobra.Command {
 	d := api.HADisarm{Mode: "freeze"}
 	cmd := &cobra.Command{
-		Use: "disarm", Short: "Have HA do nothing for the cluster or one node, for good or for a time",
-		Long: "While disarmed no node is fenced, no guest is brought back, and no lease stops a guest. With freeze the guests stay as they are;\n" +
-			"with ignore they can be started, stopped and moved as if they were no HA resources.",
+		Use: "disarm", Short: "Disarm HA for the cluster or a node",
+		Long: "While HA is disarmed, nodes are not fenced, guests are not recovered, and an expired lease does not\n" +
+			"stop guests. In freeze mode, guests keep their current state. In ignore mode, you can start, stop\n" +
+			"and migrate them as if they were not HA resources.",
 		Example: "  sauh ha disarm --for 10m\n  sauh ha disarm --mode ignore --node n2", Args: command.Args(),
 	}
 	cmd.Flags().StringVar(&d.Mode, "mode", d.Mode, "freeze or ignore")
-	cmd.Flags().StringVar(&d.Node, "node", "", "this node alone")
-	cmd.Flags().DurationVar(&d.For, "for", 0, "how long, such as 10m; without it until 'sauh ha arm'")
+	cmd.Flags().StringVar(&d.Node, "node", "", "apply to this node only")
+	cmd.Flags().DurationVar(&d.For, "for", 0, "duration, such as 10m (default: until 'sauh ha arm')")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		switch {
 		case !slices.Contains([]string{"freeze", "ignore"}, d.Mode):
-			return command.UsageError(cmd, "--mode is freeze or ignore, not %q", d.Mode)
+			return command.UsageError(cmd, "--mode must be freeze or ignore, not %q", d.Mode)
 		case d.For < 0 || d.For%time.Second != 0 || cmd.Flags().Changed("for") && d.For == 0:
-			return command.UsageError(cmd, "--for is a whole number of seconds, such as 10m, not %s", d.For)
+			return command.UsageError(cmd, "--for must be a whole number of seconds, such as 10m, not %s", d.For)
 		}
 		if err := c.HADisarm(ctx, d); err != nil {
 			return err
@@ -169,7 +170,7 @@ func haDisarm(env *command.Env) *cobra.Command {
 		if d.For > 0 {
 			until = "for " + d.For.String()
 		}
-		env.Say("%s is disarmed (%s) %s: no guest is brought back meanwhile", cmp.Or(d.Node, "the cluster"), d.Mode, until)
+		env.Say("%s is disarmed (%s) %s; guests are not recovered during this time", cmp.Or(d.Node, "the cluster"), d.Mode, until)
 		return nil
 	})
 	return cmd
@@ -178,9 +179,9 @@ func haDisarm(env *command.Env) *cobra.Command {
 func haArm(env *command.Env) *cobra.Command {
 	node := ""
 	cmd := &cobra.Command{
-		Use: "arm", Short: "End what 'sauh ha disarm' began, for the cluster or for one node", Example: "  sauh ha arm\n  sauh ha arm --node n2", Args: command.Args(),
+		Use: "arm", Short: "Re-arm HA for the cluster or a node", Example: "  sauh ha arm\n  sauh ha arm --node n2", Args: command.Args(),
 	}
-	cmd.Flags().StringVar(&node, "node", "", "this node alone")
+	cmd.Flags().StringVar(&node, "node", "", "apply to this node only")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if err := c.HAArm(ctx, node); err != nil {
 			return err
@@ -191,11 +192,11 @@ func haArm(env *command.Env) *cobra.Command {
 			return err
 		}
 		if node != "" && st.Disarm != "" {
-			env.Say("the cluster is still disarmed, and %s with it: 'sauh ha arm' ends that", node)
+			env.Say("the cluster is still disarmed, including %s; run 'sauh ha arm' to arm it", node)
 		}
 		for _, n := range st.Nodes {
 			if node == "" && n.Disarm != "" {
-				env.Say("%s is still disarmed by itself: 'sauh ha arm --node %s' ends that", n.Node, n.Node)
+				env.Say("%s is still disarmed individually; run 'sauh ha arm --node %s' to arm it", n.Node, n.Node)
 			}
 		}
 		return nil
@@ -205,10 +206,16 @@ func haArm(env *command.Env) *cobra.Command {
 
 func haOptions(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "options", Short: "Show and change what datacenter.cfg says about HA",
-		Long: "ha says what becomes of guests when their node is shut down, crs how nodes are compared and whether guests are moved for a better\n" +
-			"balance, failures-to-tolerate for how many nodes room is kept, memory-overcommit how much memory the guests that run on a node may have,\n" +
-			"in percent of what it has without a reserve of 1024 MiB: more than 100 counts on guests that do not use theirs. It holds for all guests.",
+		Use: "options", Short: "Show or set the HA options in datacenter.cfg",
+		Long: `Show or set the HA options in datacenter.cfg:
+
+  ha                    What happens to guests when their node shuts down.
+  crs                   How the scheduler compares nodes, and whether it rebalances guests.
+  failures-to-tolerate  Number of node failures for which capacity is reserved.
+  memory-overcommit     Memory limit for a node's running guests, as a percentage.
+
+memory-overcommit applies to all guests and is relative to the node's memory minus a reserve of
+1024 MiB. Values above 100 assume that guests do not use all their memory.`,
 		Example: "  sauh ha options\n  sauh ha options --shutdown-policy migrate --failures-to-tolerate 1\n" +
 			"  sauh ha options --crs ha=static,ha-rebalance-on-start=1\n  sauh ha options --delete crs",
 		Args: command.Args(),
@@ -216,8 +223,8 @@ func haOptions(env *command.Env) *cobra.Command {
 	set := command.SettingFlags(cmd.Flags(),
 		command.Setting{Flag: "shutdown-policy", Key: "ha", Help: "conditional, freeze, failover or migrate"},
 		command.Setting{Flag: "crs", Key: "crs", Help: "scheduler: ha=basic|static|dynamic,ha-rebalance-on-start=1,ha-auto-rebalance=1,…"},
-		command.Setting{Flag: "failures-to-tolerate", Key: "failures-to-tolerate", Help: "how many nodes may fail; N, or N,policy=warn to warn only"},
-		command.Setting{Flag: "memory-overcommit", Key: "memory-overcommit", Help: "percent of a node's memory that its guests may have; N, or N,reserve=MIB"},
+		command.Setting{Flag: "failures-to-tolerate", Key: "failures-to-tolerate", Help: "number of node failures to tolerate: N, or N,policy=warn to warn only"},
+		command.Setting{Flag: "memory-overcommit", Key: "memory-overcommit", Help: "percentage of a node's memory available to guests: N, or N,reserve=MIB"},
 	).WithEditFlags(cmd.Flags())
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -232,7 +239,7 @@ func haOptions(env *command.Env) *cobra.Command {
 		}
 		switch {
 		case len(e.Set)+len(e.Delete) == 0 && cmd.Flags().Changed("digest"):
-			return command.UsageError(cmd, "nothing to change: --digest is about a change")
+			return command.UsageError(cmd, "nothing to change: --digest requires an option to set or delete")
 		case len(e.Set)+len(e.Delete) > 0:
 			if err := c.SetOptions(ctx, e); err != nil {
 				return err

@@ -18,14 +18,14 @@ import (
 )
 
 func fenceCommand(env *command.Env) *cobra.Command {
-	return command.Group("fence", "Say how a node is proved dead sooner than its lease does",
+	return command.Group("fence", "Manage fence devices, which allow recovery before a node's lease expires",
 		"  sauh ha fence set redfish n2-bmc node=n2 address=10.0.9.2 user=sauh fingerprint=AB:CD… --password-stdin <secret\n  sauh ha fence test n2",
 		fenceList(env), fenceSet(env), fenceRemove(env), fenceFile(env), fenceTest(env, "test"))
 }
 
 func fenceList(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List each node's methods, what they are worth, and their last rehearsal", Example: "  sauh ha fence list", Args: command.Args(),
+		Use: "list", Short: "List fence devices with their grade and last test result", Example: "  sauh ha fence list", Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -39,23 +39,23 @@ func fenceList(env *command.Env) *cobra.Command {
 }
 
 func printMethods(env *command.Env, w io.Writer, list []api.HAFenceMethod) {
-	rows := [][]string{{"NODE", "METHOD", "GRADE", "LAST REHEARSAL", "RESULT"}}
+	rows := [][]string{{"NODE", "METHOD", "GRADE", "LAST TEST", "RESULT"}}
 	for _, f := range list {
 		result := f.Failed
 		switch {
 		case f.Tried == 0:
 			result = ""
 		case f.Failed == "" && f.Switched:
-			result = fmt.Sprintf("switched the node off in %.1f s", float64(f.TookMS)/1000)
+			result = fmt.Sprintf("powered off the node in %.1f s", float64(f.TookMS)/1000)
 		case f.Failed == "":
-			result = fmt.Sprintf("answered in %.1f s", float64(f.TookMS)/1000)
+			result = fmt.Sprintf("responded in %.1f s", float64(f.TookMS)/1000)
 		}
 		rows = append(rows, []string{f.Node, f.Method, f.Grade, cmp.Or(env.FormatTime(f.Tried), "never"), result})
 	}
 	output.Table(w, rows...)
 	for _, f := range list {
 		if f.Reason != "" {
-			fmt.Fprintf(w, "%s of %s proves nothing: %s\n", f.Method, f.Node, f.Reason)
+			fmt.Fprintf(w, "%s of %s cannot confirm fencing: %s\n", f.Method, f.Node, f.Reason)
 		}
 	}
 }
@@ -65,8 +65,9 @@ func fenceSet(env *command.Env) *cobra.Command {
 	var digest string
 	stdin := false
 	cmd := &cobra.Command{
-		Use: "set TYPE METHOD [KEY=VALUE]…", Short: "Make or change a method of the type ipmi, redfish or ceph",
-		Long: "The keys stand in docs/fencing.md. A password is read from standard input and written to priv/fence/METHOD, where nobody reads it back.",
+		Use: "set TYPE METHOD [KEY=VALUE]…", Short: "Create or update a fence device (ipmi, redfish or ceph)",
+		Long: "METHOD is the name of the fence device. The keys are described in docs/how-to/fencing.md.\n" +
+			"The password is read from standard input and stored in priv/fence/METHOD. It cannot be read back.",
 		Example: "  sauh ha fence set redfish n2-bmc node=n2 address=10.0.9.2 user=sauh fingerprint=AB:CD… --password-stdin <secret\n" +
 			"  sauh ha fence set ipmi n3-bmc timeout=20 --delete verify-gap",
 	}
@@ -76,18 +77,18 @@ func fenceSet(env *command.Env) *cobra.Command {
 		}
 		return nil
 	}
-	cmd.Flags().StringSliceVar(&del, "delete", nil, "keys to take back to their defaults, separated by commas")
-	cmd.Flags().StringVar(&digest, "digest", "", "refuse the change if the file is not the one with this digest")
+	cmd.Flags().StringSliceVar(&del, "delete", nil, "comma-separated list of keys to reset to their defaults")
+	cmd.Flags().StringVar(&digest, "digest", "", "reject the change if the file's current digest differs")
 	cmd.Flags().BoolVar(&stdin, "password-stdin", false, "read the password from standard input")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if strings.ContainsAny(args[1], "/\\ ") {
-			return command.UsageError(cmd, "%q is no name of a method: use letters, digits, '-' and '_', such as n2-bmc", args[1])
+			return command.UsageError(cmd, "invalid fence device name %q: use letters, digits, '-' and '_', such as n2-bmc", args[1])
 		}
 		e := api.Edit{Set: map[string]string{}, Delete: del, Digest: digest}
 		for _, a := range args[2:] {
 			key, value, ok := strings.Cut(a, "=")
 			if !ok || key == "" {
-				return command.UsageError(cmd, "%q is no KEY=VALUE", a)
+				return command.UsageError(cmd, "invalid argument %q: expected KEY=VALUE", a)
 			}
 			if _, twice := e.Set[key]; twice {
 				return command.UsageError(cmd, "%s is set twice", key)
@@ -95,11 +96,11 @@ func fenceSet(env *command.Env) *cobra.Command {
 			e.Set[key] = value
 		}
 		if _, there := e.Set["password"]; there {
-			return command.UsageError(cmd, "a password stands in no command line: give it on standard input with --password-stdin")
+			return command.UsageError(cmd, "passwords are not accepted on the command line; use --password-stdin")
 		}
 		secret := ""
 		if _, there := e.Set["password-file"]; there && stdin {
-			return command.UsageError(cmd, "--password-stdin writes a password file of its own: leave out password-file")
+			return command.UsageError(cmd, "--password-stdin creates its own password file and cannot be combined with password-file")
 		}
 		if stdin {
 			var err error
@@ -108,12 +109,12 @@ func fenceSet(env *command.Env) *cobra.Command {
 			}
 		}
 		if len(e.Set)+len(e.Delete) == 0 && !stdin {
-			return command.UsageError(cmd, "nothing to change: give KEY=VALUE, --delete or --password-stdin")
+			return command.UsageError(cmd, "nothing to change: specify KEY=VALUE, --delete or --password-stdin")
 		}
 		if err := c.SetFenceMethod(ctx, args[0], args[1], e, secret); err != nil {
 			return err
 		}
-		env.Say("%s: %s is configured; try it with 'sauh ha fence test %s'", args[0], args[1], cmp.Or(e.Set["node"], "NODE"))
+		env.Say("%s: %s configured; test it with 'sauh ha fence test %s'", args[0], args[1], cmp.Or(e.Set["node"], "NODE"))
 		return nil
 	})
 	return cmd
@@ -121,7 +122,7 @@ func fenceSet(env *command.Env) *cobra.Command {
 
 func fenceRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove METHOD", Short: "Delete a method, and its password unless another method uses it", Example: "  sauh ha fence remove n2-bmc",
+		Use: "remove METHOD", Short: "Delete a fence device and, unless shared, its password", Example: "  sauh ha fence remove n2-bmc",
 		Args: command.Args("METHOD"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveFenceMethod(ctx, args[0]); err != nil {
@@ -136,10 +137,10 @@ func fenceRemove(env *command.Env) *cobra.Command {
 func fenceFile(env *command.Env) *cobra.Command {
 	from, digest := "", ""
 	cmd := &cobra.Command{
-		Use: "file", Short: "Print ha/fence.cfg, or replace it", Example: "  sauh ha fence file >fence.cfg\n  sauh ha fence file --from fence.cfg", Args: command.Args(),
+		Use: "file", Short: "Show or replace ha/fence.cfg", Example: "  sauh ha fence file >fence.cfg\n  sauh ha fence file --from fence.cfg", Args: command.Args(),
 	}
-	cmd.Flags().StringVar(&from, "from", "", "replace it by this file; - is standard input")
-	cmd.Flags().StringVar(&digest, "digest", "", "refuse the change if the file is not the one with this digest")
+	cmd.Flags().StringVar(&from, "from", "", "replace ha/fence.cfg with this file (- for standard input)")
+	cmd.Flags().StringVar(&digest, "digest", "", "reject the change if the file's current digest differs")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if from == "" {
@@ -157,12 +158,12 @@ func fenceFile(env *command.Env) *cobra.Command {
 			return err
 		}
 		if !hasSection(string(b)) {
-			return fmt.Errorf("%s has no method, and would delete all that there are: 'sauh ha fence remove METHOD' deletes one", from)
+			return fmt.Errorf("%s defines no fence device and would delete all existing ones; use 'sauh ha fence remove METHOD' to delete a device", from)
 		}
 		if err := c.SetFenceFile(ctx, string(b), digest); err != nil {
 			return err
 		}
-		env.Say("ha/fence.cfg is in force")
+		env.Say("ha/fence.cfg updated")
 		return nil
 	})
 	return cmd
@@ -182,13 +183,16 @@ func hasSection(text string) bool {
 func fenceTest(env *command.Env, name string) *cobra.Command {
 	switching := false
 	cmd := &cobra.Command{
-		Use: name + " NODE", Short: "Try a node's methods and note how it went; without --switch nobody is harmed",
-		Long: "Without --switch each method is asked about a node that runs: does it answer, is it this node's BMC, may the user switch it. With --switch\n" +
-			"the node, which must be in maintenance and have no guests, is really switched off, by one method: those that nobody saw switching come\n" +
-			"first. Nobody switches it on again but you.",
+		Use: name + " NODE", Short: "Test a node's fence devices and record the result",
+		Long: `Without --switch, the test does not affect the running node. It checks that each device responds,
+that it is this node's BMC, and that the configured user is allowed to control the power.
+
+With --switch, one device actually powers off the node, which must be in maintenance mode and have
+no guests. Devices that have not yet passed a power-off test are used first. You must power the node
+back on yourself.`,
 		Example: "  sauh ha fence test n2\n  sauh ha fence test n2 --switch", Args: command.Args("NODE"),
 	}
-	cmd.Flags().BoolVar(&switching, "switch", false, "switch the node off")
+	cmd.Flags().BoolVar(&switching, "switch", false, "actually power off the node")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		list, err := c.FenceTest(ctx, args[0], switching)
@@ -199,7 +203,7 @@ func fenceTest(env *command.Env, name string) *cobra.Command {
 			return err
 		}
 		if switching && !out.Structured() && slices.ContainsFunc(list, func(f api.HAFenceMethod) bool { return f.Switched && f.Failed == "" }) {
-			env.Say("%s is off: switch it on again", args[0])
+			env.Say("%s is powered off; power it back on manually", args[0])
 		}
 		failed := 0
 		for _, f := range list {
@@ -208,9 +212,9 @@ func fenceTest(env *command.Env, name string) *cobra.Command {
 			}
 		}
 		if failed > 0 {
-			used := "it is not used until it passes"
+			used := "it will not be used until it passes a test"
 			if failed > 1 {
-				used = "they are not used until they pass"
+				used = "they will not be used until they pass a test"
 			}
 			return fmt.Errorf("%s of %s failed; %s", output.Plural(failed, "method"), args[0], used)
 		}

@@ -23,10 +23,10 @@ func Commands(env *command.Env) []*cobra.Command {
 const haStates = "started (or enabled), stopped, disabled or ignored"
 
 func haCommand(env *command.Env) *cobra.Command {
-	return command.Group("ha", "Protect guests against the loss of their node", "  sauh ha add vm:100\n  sauh ha status\n  sauh ha explain vm:100",
+	return command.Group("ha", "Manage high availability", "  sauh ha add vm:100\n  sauh ha status\n  sauh ha explain vm:100",
 		haAdd(env), haSet(env), haRemove(env), haList(env), haConfig(env), haStatus(env), haAcknowledge(env), haExplain(env), haWhatIf(env),
-		haMove(env, "migrate", "Have a protected guest go to another node while it runs; who must be with it goes along"),
-		haMove(env, "relocate", "Have a protected guest stop and start again on another node"), haStop(env),
+		haMove(env, "migrate", "Live-migrate an HA resource and the resources that must run with it"),
+		haMove(env, "relocate", "Stop an HA resource and restart it on another node"), haStop(env),
 		haMaintenance(env), haDisarm(env), haArm(env), rulesCommand(env), fenceCommand(env), fenceTest(env, "fence-test"), haOptions(env))
 }
 
@@ -34,26 +34,26 @@ func resourceSettings() []command.Setting {
 	return []command.Setting{
 		{Flag: "state", Key: "state", Help: "requested state: " + haStates},
 		{Flag: "comment", Key: "comment", Help: "a note"},
-		{Flag: "max-restart", Key: "max_restart", Help: "how often a start that failed is repeated on the same node (1)"},
-		{Flag: "max-relocate", Key: "max_relocate", Help: "how often it is then tried on other nodes (1)"},
-		{Flag: "failback", Key: "failback", Help: "return when a node that its rule prefers is back (yes)", Bool: true},
-		{Flag: "auto-rebalance", Key: "auto-rebalance", Help: "let the automatic balancing move it (yes)", Bool: true},
-		{Flag: "order", Key: "order", Help: "of several that start at the same time the lower number goes first, 1 to 9999"},
-		{Flag: "after", Key: "after", Help: "what must run first: vm:101, vm:101:agent (its agent answered) or vm:101:30 (for 30 s), separated by commas"},
-		{Flag: "reset-on", Key: "reset-on", Help: "reset the guest when it is panicked, silent, or either, separated by commas"},
+		{Flag: "max-restart", Key: "max_restart", Help: "maximum number of restart attempts on the same node after a failed start (default: 1)"},
+		{Flag: "max-relocate", Key: "max_relocate", Help: "maximum number of attempts on other nodes after the restarts fail (default: 1)"},
+		{Flag: "failback", Key: "failback", Help: "migrate back when a node that its rule prefers becomes available (default: true)", Bool: true},
+		{Flag: "auto-rebalance", Key: "auto-rebalance", Help: "allow automatic rebalancing to migrate the guest (default: true)", Bool: true},
+		{Flag: "order", Key: "order", Help: "start order among resources that start together, 1 to 9999, lowest first"},
+		{Flag: "after", Key: "after", Help: "comma-separated start dependencies: vm:101 (running), vm:101:agent (guest agent responds) or vm:101:30 (running for 30 s)"},
+		{Flag: "reset-on", Key: "reset-on", Help: "comma-separated conditions that reset the guest: panicked (kernel panic), silent (guest agent unresponsive)"},
 	}
 }
 
 func haAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add vm:VMID", Short: "Protect a guest: if its node is lost it is started elsewhere",
+		Use: "add vm:VMID", Short: "Add a guest to HA, so that it is recovered if its node fails",
 		Example: "  sauh ha add vm:100 --comment 'the shop'\n  sauh ha add vm:101 --max-restart 3 --after vm:100:agent", Args: command.Args("vm:VMID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), resourceSettings()...)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		values := set.Values(cmd.Flags())
 		if state, given := values["state"]; given && state == "" {
-			return command.UsageError(cmd, "--state is %s, not empty", haStates)
+			return command.UsageError(cmd, "--state must be %s, not empty", haStates)
 		}
 		r := api.HAResource{SID: args[0], State: values["state"], Comment: values["comment"], Values: values}
 		delete(values, "state")
@@ -64,7 +64,7 @@ func haAdd(env *command.Env) *cobra.Command {
 		if err := c.HAAdd(ctx, r); err != nil {
 			return err
 		}
-		env.Say("%s is protected, requested state %s", r.SID, r.State)
+		env.Say("%s added to HA, requested state %s", r.SID, r.State)
 		return nil
 	})
 	return cmd
@@ -72,7 +72,7 @@ func haAdd(env *command.Env) *cobra.Command {
 
 func haSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set vm:VMID", Short: "Change a protected guest's requested state or other settings",
+		Use: "set vm:VMID", Short: "Update the requested state or settings of an HA resource",
 		Example: "  sauh ha set vm:100 --state stopped\n  sauh ha set vm:100 --delete comment,max-restart", Args: command.Args("vm:VMID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), resourceSettings()...).WithEditFlags(cmd.Flags())
@@ -84,7 +84,7 @@ func haSet(env *command.Env) *cobra.Command {
 		if err := c.HASet(ctx, args[0], e); err != nil {
 			return err
 		}
-		env.Say("%s changed", args[0])
+		env.Say("%s updated", args[0])
 		return nil
 	})
 	return cmd
@@ -93,22 +93,22 @@ func haSet(env *command.Env) *cobra.Command {
 func haRemove(env *command.Env) *cobra.Command {
 	keep := false
 	cmd := &cobra.Command{
-		Use: "remove vm:VMID", Short: "Protect a guest no longer; it goes on running, and rules forget it",
+		Use: "remove vm:VMID", Short: "Remove a guest from HA and its rules without stopping it",
 		Example: "  sauh ha remove vm:100", Args: command.Args("vm:VMID"),
 	}
-	cmd.Flags().BoolVar(&keep, "keep-rules", false, "leave it in the rules that name it")
+	cmd.Flags().BoolVar(&keep, "keep-rules", false, "keep the guest in the HA rules that reference it")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.HARemove(ctx, args[0], keep); err != nil {
 			return err
 		}
-		env.Say("%s is protected no longer", args[0])
+		env.Say("%s removed from HA", args[0])
 		return nil
 	})
 	return cmd
 }
 
 func haList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List what is protected", Example: "  sauh ha list", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List HA resources", Example: "  sauh ha list", Args: command.Args()}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.HAResources(ctx)
@@ -128,7 +128,7 @@ func haList(env *command.Env) *cobra.Command {
 
 func haConfig(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "config", Short: "Show what is protected with all its settings, as ha/resources.cfg has them", Example: "  sauh ha config", Args: command.Args(),
+		Use: "config", Short: "Show the HA resource configuration (ha/resources.cfg)", Example: "  sauh ha config", Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {

@@ -16,7 +16,7 @@ import (
 )
 
 func rulesCommand(env *command.Env) *cobra.Command {
-	return command.Group("rules", "Say where guests belong, and who belongs together or apart",
+	return command.Group("rules", "Manage HA affinity rules",
 		"  sauh ha rules add node-affinity shop-near --resources vm:100 --nodes n1:2,n2\n"+
 			"  sauh ha rules add resource-affinity two-shops --resources vm:100,vm:101 --affinity negative",
 		rulesList(env), rulesConfig(env), rulesAdd(env), rulesSet(env), rulesRemove(env))
@@ -24,19 +24,19 @@ func rulesCommand(env *command.Env) *cobra.Command {
 
 func ruleSettings() []command.Setting {
 	return []command.Setting{
-		{Flag: "resources", Key: "resources", Help: "the guests it is about: vm:100,vm:101"},
-		{Flag: "nodes", Key: "nodes", Help: "node-affinity: the nodes, with priorities: n1:2,n2"},
+		{Flag: "resources", Key: "resources", Help: "comma-separated list of HA resources, such as vm:100,vm:101"},
+		{Flag: "nodes", Key: "nodes", Help: "node-affinity: nodes with optional priorities, such as n1:2,n2"},
 		{Flag: "affinity", Key: "affinity", Help: "resource-affinity: positive (together) or negative (apart)"},
-		{Flag: "strict", Key: "strict", Help: "never break it, rather than prefer it (default: no for node-affinity, yes for resource-affinity)", Bool: true},
-		{Flag: "domain", Key: "domain", Help: "resource-affinity: what they share or must not share: node, rack or site (node)"},
-		{Flag: "weight", Key: "weight", Help: "resource-affinity with --strict=false: what breaking it costs, 1 to 1000 (100)"},
-		{Flag: "disable", Key: "disable", Help: "keep it without effect", Bool: true},
+		{Flag: "strict", Key: "strict", Help: "enforce the rule instead of treating it as a preference (default: false for node-affinity, true for resource-affinity)", Bool: true},
+		{Flag: "domain", Key: "domain", Help: "resource-affinity: failure domain, one of node, rack or site (default: node)"},
+		{Flag: "weight", Key: "weight", Help: "resource-affinity with --strict=false: cost of violating the rule, 1 to 1000 (default: 100)"},
+		{Flag: "disable", Key: "disable", Help: "disable the rule", Bool: true},
 		{Flag: "comment", Key: "comment", Help: "a note"},
 	}
 }
 
 func rulesList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the rules", Example: "  sauh ha rules list", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List HA rules", Example: "  sauh ha rules list", Args: command.Args()}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Rules(ctx)
@@ -60,7 +60,7 @@ func ruleWords(r api.Section) string {
 	says := "nodes " + v["nodes"]
 	if r.Type == "resource-affinity" {
 		domain := cmp.Or(v["domain"], "node")
-		says = "the same " + domain
+		says = "same " + domain
 		if v["affinity"] == "negative" {
 			says = "different " + domain + "s"
 		}
@@ -78,7 +78,7 @@ func ruleWords(r api.Section) string {
 }
 
 func rulesConfig(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "config", Short: "Show the rules with all their settings", Example: "  sauh ha rules config", Args: command.Args()}
+	cmd := &cobra.Command{Use: "config", Short: "Show the HA rule configuration", Example: "  sauh ha rules config", Args: command.Args()}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Rules(ctx)
@@ -99,8 +99,8 @@ func rulesConfig(env *command.Env) *cobra.Command {
 
 func rulesAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add TYPE RULE", Short: "Make a rule of the type node-affinity or resource-affinity",
-		Long:    "A rule that contradicts others is refused, with the smallest set of rules that conflict.",
+		Use: "add TYPE RULE", Short: "Create a node-affinity or resource-affinity rule",
+		Long:    "A rule that conflicts with others is rejected. The error lists the smallest conflicting set.",
 		Example: "  sauh ha rules add node-affinity shop-near --resources vm:100 --nodes n1:2,n2 --strict", Args: command.Args("TYPE", "RULE"),
 	}
 	set := command.SettingFlags(cmd.Flags(), ruleSettings()...)
@@ -112,7 +112,7 @@ func rulesAdd(env *command.Env) *cobra.Command {
 		if err := c.AddRule(ctx, api.Section{Type: args[0], ID: args[1], Values: values}); err != nil {
 			return err
 		}
-		env.Say("rule %s is in force", args[1])
+		env.Say("rule %s added", args[1])
 		return nil
 	})
 	return cmd
@@ -122,7 +122,7 @@ func rulesAdd(env *command.Env) *cobra.Command {
 func checkLists(cmd *cobra.Command, values map[string]string) error {
 	for _, key := range []string{"resources", "nodes"} {
 		if v := values[key]; v != "" && slices.Contains(strings.Split(v, ","), "") {
-			return command.UsageError(cmd, "--%s has an empty word in %q: separate by one comma", key, v)
+			return command.UsageError(cmd, "--%s has an empty item in %q: separate items with a single comma", key, v)
 		}
 	}
 	return nil
@@ -141,14 +141,14 @@ func checkRule(cmd *cobra.Command, typ string, values map[string]string) error {
 
 func checkRuleType(cmd *cobra.Command, typ string) error {
 	if typ != "node-affinity" && typ != "resource-affinity" {
-		return command.UsageError(cmd, "there is no rule type %q: use node-affinity or resource-affinity", typ)
+		return command.UsageError(cmd, "unknown rule type %q: use node-affinity or resource-affinity", typ)
 	}
 	return nil
 }
 
 func rulesSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set RULE", Short: "Change a rule", Example: "  sauh ha rules set shop-near --nodes n1:2,n2:2\n  sauh ha rules set shop-near --disable=false",
+		Use: "set RULE", Short: "Update an HA rule", Example: "  sauh ha rules set shop-near --nodes n1:2,n2:2\n  sauh ha rules set shop-near --disable=false",
 		Args: command.Args("RULE"),
 	}
 	set := command.SettingFlags(cmd.Flags(), ruleSettings()...).WithEditFlags(cmd.Flags())
@@ -163,7 +163,7 @@ func rulesSet(env *command.Env) *cobra.Command {
 		if err := c.SetRule(ctx, args[0], e); err != nil {
 			return err
 		}
-		env.Say("rule %s changed", args[0])
+		env.Say("rule %s updated", args[0])
 		return nil
 	})
 	return cmd
@@ -171,7 +171,7 @@ func rulesSet(env *command.Env) *cobra.Command {
 
 func rulesRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove RULE", Short: "Delete a rule", Example: "  sauh ha rules remove shop-near", Args: command.Args("RULE"),
+		Use: "remove RULE", Short: "Delete an HA rule", Example: "  sauh ha rules remove shop-near", Args: command.Args("RULE"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveRule(ctx, args[0]); err != nil {
 				return err

@@ -22,8 +22,8 @@ import (
 
 func haStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show nodes, protected guests, and how many node failures the cluster can take now",
-		Long:    "Alarms of the double-run detector come first. What each state means stands in docs/ha.md.",
+		Use: "status", Short: "Show HA nodes, resources and failure tolerance",
+		Long:    "Alarms about guests that were detected running on two nodes are shown first.\nThe states are described in docs/how-to/ha.md.",
 		Example: "  sauh ha status\n  sauh ha status --output json", Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
@@ -44,11 +44,11 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 		manager = "none"
 	}
 	if !st.Quorate {
-		quorate = "no: nothing is decided until more nodes are online"
+		quorate = "no: HA is inactive until more nodes are online"
 		defer printMinority(w, st)
 	}
 	if st.Disarm != "" {
-		armed = "NO: the cluster is disarmed (" + disarmed(env, st.Disarm, st.Until) + "), and no guest is brought back"
+		armed = "NO: the cluster is disarmed (" + disarmed(env, st.Disarm, st.Until) + ") and guests are not recovered"
 	}
 	output.Fields(w, "Manager", manager, "Quorate", quorate, "Armed", armed, "Failures", tolerance(st.Tolerance))
 	for _, p := range st.Problems {
@@ -59,7 +59,7 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 		if len(t.Failed) > 1 {
 			together = " together"
 		}
-		fmt.Fprintf(w, "If %s failed%s, these would not come back:\n", output.Enumerate(t.Failed), together)
+		fmt.Fprintf(w, "If %s failed%s, these resources could not be recovered:\n", output.Enumerate(t.Failed), together)
 		for _, l := range t.Lost {
 			fmt.Fprintf(w, "  %s: %s\n", l.SID, l.Reason)
 		}
@@ -88,17 +88,17 @@ func printMinority(w io.Writer, st api.HAStatus) {
 	}
 	all, needed := len(st.Nodes), len(st.Nodes)/2+1
 	if all-len(silent) >= needed {
-		fmt.Fprintln(w, "\nEnough nodes are online, and they have not agreed on a leader yet: look again in some seconds.")
+		fmt.Fprintln(w, "\nEnough nodes are online, but no leader has been elected yet. Retry in a few seconds.")
 		return
 	}
-	fmt.Fprintf(w, "\nTHE MAJORITY IS LOST: %d of %d nodes are online, and %d are needed.\n", all-len(silent), all, needed)
+	fmt.Fprintf(w, "\nQUORUM LOST: %d of %d nodes are online, but %d are required.\n", all-len(silent), all, needed)
 	if st.Disarm == "" {
-		fmt.Fprintln(w, "Protected guests stand still here, or were ended, so that none runs twice. The others run on.")
+		fmt.Fprintln(w, "HA-managed guests here are frozen or stopped so that they cannot run twice. Other guests keep running.")
 	}
-	fmt.Fprintln(w, "Nothing can be started, moved or changed.")
-	fmt.Fprintf(w, "Switch on %s, or mend the network between the nodes. The rest goes on by itself.\n", output.Enumerate(silent))
+	fmt.Fprintln(w, "Guests cannot be started or migrated, and the configuration is read-only.")
+	fmt.Fprintf(w, "Power on %s, or repair the network between the nodes. The cluster then recovers automatically.\n", output.Enumerate(silent))
 	if len(silent) >= needed {
-		fmt.Fprintf(w, "If they run, they are the majority and bring protected guests back: see 'sauh ha status' on %s.\n", silent[0])
+		fmt.Fprintf(w, "If those nodes are running, they have quorum and recover the HA-managed guests; run 'sauh ha status' on %s.\n", silent[0])
 	}
 }
 
@@ -113,7 +113,7 @@ func armedWords(nodes []api.HANodeStatus) string {
 	if len(not) == 0 {
 		return "yes"
 	}
-	return "yes, but NOT " + output.Enumerate(not) + ": no guest of it is brought back"
+	return "yes, but NOT " + output.Enumerate(not) + ": guests there are not recovered"
 }
 
 // PrintAlarms writes HA alarms in a frame and in capitals, so that they cannot be overlooked.
@@ -126,7 +126,7 @@ func PrintAlarms(env *command.Env, w io.Writer, alarms []api.HAAlarm) {
 	for _, a := range alarms {
 		fmt.Fprintf(w, "!! ALARM %s (%s, SEEN BY %s): %s\n", strings.ToUpper(a.SID), env.FormatTime(a.Unix),
 			strings.ToUpper(strings.Join(a.SeenBy, ", ")), strings.ToUpper(a.Text))
-		fmt.Fprintf(w, "!! when it runs once and its disks are checked: sauh ha acknowledge %s\n", a.SID)
+		fmt.Fprintf(w, "!! once only one instance is running and its disks are checked, run: sauh ha acknowledge %s\n", a.SID)
 	}
 	fmt.Fprintln(w, bar)
 	fmt.Fprintln(w)
@@ -148,23 +148,23 @@ func tolerance(t *api.HATolerance) string {
 	if !t.Exact {
 		least = "at least "
 	}
-	s := "the cluster can take " + least + output.Plural(t.Nodes, "node failure") + " now"
+	s := "the cluster can tolerate " + least + output.Plural(t.Nodes, "node failure") + " now"
 	if t.Quorum {
-		s += "; one more would take the majority"
+		s += "; one more would break quorum"
 	}
 	switch {
 	case t.Wanted == 0:
 	case t.Nodes >= t.Wanted || !t.Exact:
-		s += fmt.Sprintf(" (%d asked for)", t.Wanted)
+		s += fmt.Sprintf(" (%d required)", t.Wanted)
 	default:
-		s += fmt.Sprintf(": FEWER THAN THE %d ASKED FOR", t.Wanted)
+		s += fmt.Sprintf(": FEWER THAN THE %d REQUIRED", t.Wanted)
 	}
 	return s
 }
 
 func printHANodes(env *command.Env, w io.Writer, nodes []api.HANodeStatus) {
 	measured := slices.ContainsFunc(nodes, func(n api.HANodeStatus) bool { return n.Load != nil })
-	rows := [][]string{{"NODE", "STATE", "EPOCH", "LAST HEARD", "PLACE", "FENCING"}}
+	rows := [][]string{{"NODE", "STATE", "EPOCH", "LAST SEEN", "PLACE", "FENCING"}}
 	if measured {
 		rows[0] = append(rows[0], "LOAD")
 	}
@@ -207,7 +207,7 @@ func haNodeState(env *command.Env, n api.HANodeStatus) string {
 	case "maintenance":
 		parts = append(parts, "maintenance")
 	default:
-		parts = append(parts, "ends in order ("+n.Mode+")")
+		parts = append(parts, "shutting down ("+n.Mode+")")
 	}
 	if n.Disarm != "" {
 		parts = append(parts, "DISARMED ("+disarmed(env, n.Disarm, n.Until)+")")
@@ -223,8 +223,9 @@ func haNodeState(env *command.Env, n api.HANodeStatus) string {
 
 func haAcknowledge(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "acknowledge vm:VMID", Short: "End the alarms about a guest that ran twice, on every node that raised one",
-		Long:    "Do it when the guest runs once and its disks are checked. A guest that goes on running twice raises another alarm within seconds.",
+		Use: "acknowledge vm:VMID", Short: "Acknowledge the alarms for a guest that ran on two nodes",
+		Long: "Clear the alarm on every node that raised it. First make sure that only one instance of the guest " +
+			"is\nrunning, and check its disks. If it still runs twice, a new alarm is raised within seconds.",
 		Example: "  sauh ha acknowledge vm:100", Args: command.Args("vm:VMID"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			sid := args[0]
@@ -232,7 +233,7 @@ func haAcknowledge(env *command.Env) *cobra.Command {
 				sid = "vm:" + sid
 			}
 			if _, err := pveconf.ParseSID(sid); err != nil {
-				return fmt.Errorf("%q is no guest: write vm:100 or 100", args[0])
+				return fmt.Errorf("invalid guest %q: expected an ID such as vm:100 or 100", args[0])
 			}
 			st, err := c.HAStatus(ctx)
 			if err != nil {
@@ -247,17 +248,17 @@ func haAcknowledge(env *command.Env) *cobra.Command {
 						return err
 					}
 				}
-				env.Say("the alarm about %s is acknowledged on %s", sid, strings.Join(a.SeenBy, ", "))
+				env.Say("alarm for %s acknowledged on %s", sid, strings.Join(a.SeenBy, ", "))
 				return nil
 			}
-			return fmt.Errorf("there is no alarm about %s on the nodes that answer", sid)
+			return fmt.Errorf("no alarm for %s on any reachable node", sid)
 		}),
 	}
 }
 
 func haExplain(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "explain vm:VMID", Short: "Say why a protected guest is where and as it is, and where it would go",
+		Use: "explain vm:VMID", Short: "Explain the state, placement and recovery target of an HA resource",
 		Example: "  sauh ha explain vm:100", Args: command.Args("vm:VMID"),
 	}
 	out := env.OutputFlag(cmd)
@@ -274,24 +275,24 @@ func haExplain(env *command.Env) *cobra.Command {
 func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 	status := e.Status
 	if status == "" {
-		status = "not looked at yet"
+		status = "not evaluated yet"
 	}
 	if e.Target != "" {
 		status += " to " + e.Target
 	}
 	output.Fields(w, "Guest", e.SID, "Requested", e.State, "Status", status, "Node", e.Node, "Since", env.FormatTime(e.Since), "Reason", e.Reason,
-		"May not start", e.Hold, "Guarded", output.YesNo(e.Protected), "Waiting command", e.Command, "Failed starts", output.Number(e.Failures),
-		"Given up on", strings.Join(e.Tried, ", "), "Failed moves", output.Number(e.MoveFailures), "Returns to", e.Away)
+		"Start blocked", e.Hold, "Guarded", output.YesNo(e.Protected), "Pending command", e.Command, "Failed starts", output.Number(e.Failures),
+		"Failed nodes", strings.Join(e.Tried, ", "), "Failed migrations", output.Number(e.MoveFailures), "Returns to", e.Away)
 	for _, r := range e.Rules {
 		fmt.Fprintln(w, "Rule "+r)
 	}
-	fmt.Fprintf(w, "\nIf %s were lost now:\n", cmp.Or(e.Node, "its node"))
+	fmt.Fprintf(w, "\nIf %s failed now:\n", cmp.Or(e.Node, "its node"))
 	rows := [][]string{{"NODE", "VERDICT", "REASON"}}
 	for _, v := range e.Nodes {
 		word := "no"
 		switch {
 		case v.Chosen:
-			word = "it would go there"
+			word = "selected"
 		case v.OK:
 			word = "possible"
 		}
@@ -301,7 +302,7 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 	if len(e.Log) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "\nLast decisions:")
+	fmt.Fprintln(w, "\nRecent decisions:")
 	rows = [][]string{{"TIME", "BY", "STATUS", "NODE", "TO", "REASON"}}
 	for _, d := range e.Log {
 		rows = append(rows, []string{env.FormatTime(d.Unix), d.By, d.State, d.Node, d.Target, d.Reason})
@@ -311,14 +312,15 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 
 func haWhatIf(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "what-if NODE[,NODE]", Short: "Plan the loss of nodes: who would go where, and who would not come back",
-		Long: "The planner is the one that would be used. Nothing is changed.", Example: "  sauh ha what-if n2\n  sauh ha what-if n2,n3", Args: command.Args("NODE"),
+		Use: "what-if NODE[,NODE]", Short: "Show the recovery plan for a failure of the given nodes",
+		Long: "Show where each HA resource would be recovered, and which ones could not be. The plan comes from " +
+			"the\nsame planner as a real recovery. The command changes nothing.", Example: "  sauh ha what-if n2\n  sauh ha what-if n2,n3", Args: command.Args("NODE"),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		nodes := strings.Split(args[0], ",")
 		if slices.Contains(nodes, "") {
-			return command.UsageError(cmd, "%q has an empty name: write n2,n3", args[0])
+			return command.UsageError(cmd, "%q contains an empty node name: expected a list such as n2,n3", args[0])
 		}
 		p, err := c.HAWhatIf(ctx, nodes)
 		if err != nil {
@@ -337,13 +339,13 @@ func printPlan(w io.Writer, p api.HAPlan) {
 		}
 	}
 	if len(p.Moves) == 0 {
-		fmt.Fprintf(w, "If %s were lost, no protected guest would have to be brought back.\n", output.Enumerate(p.Lost))
+		fmt.Fprintf(w, "If %s failed, no HA resource would need recovery.\n", output.Enumerate(p.Lost))
 	} else {
-		fmt.Fprintf(w, "If %s were lost, %s would come back and %s would not.\n", output.Enumerate(p.Lost),
-			output.Plural(len(p.Moves)-lost, "protected guest"), strconv.Itoa(lost))
+		fmt.Fprintf(w, "If %s failed, %s would be recovered and %s would not.\n", output.Enumerate(p.Lost),
+			output.Plural(len(p.Moves)-lost, "HA resource"), strconv.Itoa(lost))
 	}
 	if !p.Quorate {
-		fmt.Fprintln(w, "THE NODES LEFT WOULD BE NO MAJORITY: nothing would be decided, and none would come back, until one returned.")
+		fmt.Fprintln(w, "THE REMAINING NODES WOULD HAVE NO QUORUM: no resource would be recovered until a node returned.")
 	}
 	if len(p.Moves) > 0 {
 		rows := [][]string{{"SID", "FROM", "TO", "REASON"}}
@@ -354,7 +356,7 @@ func printPlan(w io.Writer, p api.HAPlan) {
 		output.Table(w, rows...)
 	}
 	if len(p.Down) > 0 {
-		rows := [][]string{{"SID", "NODE", "WHY NOBODY WOULD START IT ELSEWHERE"}}
+		rows := [][]string{{"SID", "NODE", "REASON FOR NO RECOVERY"}}
 		for _, d := range p.Down {
 			rows = append(rows, []string{d.SID, d.From, d.Reason})
 		}

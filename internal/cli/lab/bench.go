@@ -15,19 +15,20 @@ import (
 )
 
 // errBench means that a number is worse than its target.
-var errBench = errors.New("not every target was reached: the table says which")
+var errBench = errors.New("some targets were missed; see the table for details")
 
 func benchCommand(env *command.Env) *cobra.Command {
-	return command.Group("bench", "Measure Sauh on this machine", "  sudo sauh bench migration\n  sudo sauh bench storage", benchMigration(env), benchStorage(env))
+	return command.Group("bench", "Run benchmarks on this host", "  sudo sauh bench migration\n  sudo sauh bench storage", benchMigration(env), benchStorage(env))
 }
 
 func benchMigration(env *command.Env) *cobra.Command {
 	o := demo.BenchOptions{Options: demo.Options{Version: env.Version, Name: "bench"}}
 	cmd := &cobra.Command{
 		Use:   "migration",
-		Short: "Measure live migration beside the same QEMU driven by bare QMP commands",
-		Long: "Build a machine room of three nodes on this machine and move guests in it, by Sauh and by hand in turns. It needs root, changes\n" +
-			"nothing outside of the room, and takes some 20 minutes; --only picks parts of it. The exit status is 1 if a target was missed.",
+		Short: "Benchmark live migration against plain QEMU",
+		Long: "Start a three-node lab on this host and migrate guests alternately with Sauh and with plain QMP\n" +
+			"commands on the same QEMU. Requires root and changes nothing outside the lab. A full run takes " +
+			"about\n20 minutes; use --only to select benchmarks. The exit status is 1 if a target is missed.",
 		Example: "  sudo sauh bench migration\n  sudo sauh bench migration --only idle,dirty-50 --runs 7 --output json",
 		Args:    command.Args(),
 	}
@@ -56,17 +57,17 @@ func benchMigration(env *command.Env) *cobra.Command {
 		return nil
 	}
 	f := cmd.Flags()
-	f.IntVar(&o.Pairs, "runs", 7, "moves for each workload, by Sauh and by hand each")
-	f.BoolVar(&o.Insecure, "insecure", false, "the guests' memory travels in the clear, by Sauh and by hand; usually both encrypt it")
-	f.StringSliceVar(&o.Only, "only", nil, "measure only these: "+strings.Join(demo.BenchNames(), ", "))
-	f.StringVar(&o.Out, "out", "out/bench", "directory for the probes' records and the nodes' logs")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "the probe guest's program (default: sauh-guest beside this program)")
-	f.StringVar(&o.Name, "name", o.Name, "name of the room")
+	f.IntVar(&o.Pairs, "runs", 7, "number of migrations per workload, each with Sauh and with plain QEMU")
+	f.BoolVar(&o.Insecure, "insecure", false, "transfer guest memory unencrypted, with both Sauh and plain QEMU")
+	f.StringSliceVar(&o.Only, "only", nil, "run only these benchmarks: "+strings.Join(demo.BenchNames(), ", "))
+	f.StringVar(&o.Out, "out", "out/bench", "output directory for probe records and node logs")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
+	f.StringVar(&o.Name, "name", o.Name, "lab name")
 	return cmd
 }
 
 func printBench(w io.Writer, r demo.BenchResult) {
-	rows := [][]string{{"WORKLOAD", "MEASURED", "SAUH", "BY HAND", "RATIO", "TARGET", "VERDICT"}}
+	rows := [][]string{{"WORKLOAD", "MEASURED", "SAUH", "PLAIN QEMU", "RATIO", "TARGET", "VERDICT"}}
 	for _, b := range r.Rows {
 		verdict := "FAIL"
 		if b.Pass {
@@ -90,15 +91,16 @@ func printBench(w io.Writer, r demo.BenchResult) {
 }
 
 // errStorages means that the comparison has holes.
-var errStorages = errors.New("not every storage could be measured to the end: the report says why")
+var errStorages = errors.New("the benchmark did not complete on every storage; see the report for details")
 
 func benchStorage(env *command.Env) *cobra.Command {
 	o := demo.StoragesOptions{Options: demo.Options{Version: env.Version, Name: "bench"}}
 	cmd := &cobra.Command{
 		Use:   "storage",
-		Short: "Compare storages by the same guest and the same work",
-		Long: "Build a machine room of three nodes on this machine, set each storage up in it, and have one guest work on each in turn. It needs root, changes\n" +
-			"nothing outside of the room, and takes some minutes; --only picks storages. The exit status is 1 if one could not be measured to the end.",
+		Short: "Compare storage types under the same workload",
+		Long: "Start a three-node lab on this host, set up each storage type, and run the same guest workload on\n" +
+			"each. Requires root and changes nothing outside the lab. A full run takes several minutes; use\n" +
+			"--only to select storages. The exit status is 1 if the benchmark does not complete on a storage.",
 		Example: "  sudo sauh bench storage\n  sudo sauh bench storage --only local,ceph --output json",
 		Args:    command.Args(),
 	}
@@ -127,10 +129,10 @@ func benchStorage(env *command.Env) *cobra.Command {
 		return nil
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&o.Only, "only", nil, "compare only these: "+strings.Join(demo.StorageNames(), ", "))
-	f.StringVar(&o.Out, "out", "out/bench-storage", "directory for report.html, summary.json and the nodes' logs")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "the probe guest's program (default: sauh-guest beside this program)")
-	f.StringVar(&o.Name, "name", o.Name, "name of the room")
+	f.StringSliceVar(&o.Only, "only", nil, "compare only these storages: "+strings.Join(demo.StorageNames(), ", "))
+	f.StringVar(&o.Out, "out", "out/bench-storage", "output directory for report.html, summary.json and node logs")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
+	f.StringVar(&o.Name, "name", o.Name, "lab name")
 	return cmd
 }
 

@@ -16,11 +16,13 @@ func demoCommand(version model.Version) *cobra.Command {
 	o := demo.Options{Version: version}
 	cmd := &cobra.Command{
 		Use:   "demo",
-		Short: "Build a cluster of three nodes, move a guest, cut two nodes' power, and measure",
-		Long: "Build a machine room of three nodes, make a cluster of it, move a running guest back and forth, cut the power of\n" +
-			"two nodes, and write a report with what the probes measured. It takes a few minutes and needs root.\n\n" +
-			"The exit status is 0 if quorum was 100 %, every migration's downtime was under 1 s, both recoveries took under\n" +
-			"2 minutes, no acknowledged write was lost, no stream broke and every step completed. Otherwise it is 1.",
+		Short: "Demonstrate and measure live migration and HA recovery",
+		Long: `Start a three-node lab, create a cluster, migrate a running guest back and forth, power off two
+nodes, and write a report of the probe measurements. Requires root and takes a few minutes.
+
+The exit status is 0 if quorum availability was 100 %, every migration had less than 1 s of
+downtime, both recoveries took less than 2 minutes, no acknowledged write was lost, no stream was
+interrupted and every step completed. Otherwise it is 1.`,
 		Example: "  sudo sauh lab demo\n  sudo sauh lab demo --keep --out /tmp/demo",
 		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -33,16 +35,16 @@ func demoCommand(version model.Version) *cobra.Command {
 			o.Stdout = cmd.OutOrStdout()
 			err := demo.Run(cmd.Context(), o)
 			if errors.Is(err, demo.ErrVerdict) {
-				return fmt.Errorf("%w: the table above and the report say which", err)
+				return fmt.Errorf("%w; see the table above and the report for details", err)
 			}
 			return err
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.Out, "out", "out/demo", "directory for summary.json, report.html and the probes' records")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "the probe guest's program (default: sauh-guest beside this program)")
-	f.StringVar(&o.Name, "name", demo.DefaultName, "name of the room")
-	f.BoolVar(&o.Keep, "keep", false, "leave the room up and say how to look at it")
+	f.StringVar(&o.Out, "out", "out/demo", "output directory for summary.json, report.html and probe records")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
+	f.StringVar(&o.Name, "name", demo.DefaultName, "lab name")
+	f.BoolVar(&o.Keep, "keep", false, "keep the lab running and print how to inspect it")
 	cmd.AddCommand(demoLaunch())
 	return cmd
 }

@@ -15,7 +15,7 @@ import (
 
 // imageCommand is `sauh lab image`: it builds the probe guest's disk image.
 func imageCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "image", Short: "Build the disk image of the laboratory's probe guest"}
+	cmd := &cobra.Command{Use: "image", Short: "Manage the disk image of the lab's probe guest"}
 	cmd.AddCommand(imageBuildCommand())
 	return cmd
 }
@@ -26,15 +26,15 @@ func imageBuildCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "build --out FILE",
 		Short: "Build a raw disk image that boots the probe guest",
-		Long: "Build a raw disk image that boots Debian's cloud kernel with the probe guest as its init.\n" +
-			"With --ip the image gets that address; without it, it does not boot until it was given one.",
+		Long: "Build a raw disk image that boots the Debian cloud kernel with the probe guest as init.\n" +
+			"Use --ip to set its address. The image does not boot until an address has been set.",
 		Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if out == "" {
 				return command.UsageError(cmd, "%s needs --out FILE", cmd.CommandPath())
 			}
 			if _, err := os.Lstat(out); err == nil {
-				return fmt.Errorf("%s exists already: delete it, or write another --out", out)
+				return fmt.Errorf("%s already exists; delete it or specify a different --out", out)
 			}
 			config, err := imageConfig(ip, gateway, hostname)
 			if err != nil {
@@ -62,13 +62,13 @@ func imageBuildCommand() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&out, "out", "", "file to write; it must not exist (needed)")
-	f.StringVar(&o.Guest, "guest", "", "the guest program (default: sauh-guest beside this program)")
-	f.StringVar(&o.CacheDir, "cache", image.DefaultCacheDir, "directory that keeps kernels and images")
-	f.StringVar(&o.KernelPackage, "kernel", "", "Debian kernel package (default: what linux-image-cloud-amd64 stands for)")
-	f.StringVar(&ip, "ip", "", "the guest's address with the length of its network, 10.10.1.100/24")
-	f.StringVar(&gateway, "gateway", "", "the guest's gateway")
-	f.StringVar(&hostname, "hostname", "probe", "the guest's host name")
+	f.StringVar(&out, "out", "", "output file, which must not exist (required)")
+	f.StringVar(&o.Guest, "guest", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
+	f.StringVar(&o.CacheDir, "cache", image.DefaultCacheDir, "cache directory for kernels and images")
+	f.StringVar(&o.KernelPackage, "kernel", "", "Debian kernel package (default: the one that linux-image-cloud-amd64 depends on)")
+	f.StringVar(&ip, "ip", "", "guest address in CIDR notation, such as 10.10.1.100/24")
+	f.StringVar(&gateway, "gateway", "", "default gateway of the guest")
+	f.StringVar(&hostname, "hostname", "probe", "host name of the guest")
 	return cmd
 }
 
@@ -80,7 +80,7 @@ func imageConfig(ip, gateway, hostname string) (*image.Config, error) {
 	c := image.Config{Hostname: hostname}
 	var err error
 	if c.IP, err = netip.ParsePrefix(ip); err != nil {
-		return nil, fmt.Errorf("--ip %s: use an address with the length of its network, such as 10.10.1.100/24", ip)
+		return nil, fmt.Errorf("--ip %s: use an address in CIDR notation, such as 10.10.1.100/24", ip)
 	}
 	if gateway != "" {
 		if c.Gateway, err = netip.ParseAddr(gateway); err != nil {
@@ -94,11 +94,11 @@ func imageConfig(ip, gateway, hostname string) (*image.Config, error) {
 func besideProgram(name string) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return "", fmt.Errorf("find this program's directory: %w", err)
+		return "", fmt.Errorf("locate the directory of the sauh binary: %w", err)
 	}
 	path := filepath.Join(filepath.Dir(self), name)
 	if _, err := os.Stat(path); err != nil {
-		return "", fmt.Errorf("%s is not there: build it with `CGO_ENABLED=0 go build ./cmd/%s`, or say where it is", path, name)
+		return "", fmt.Errorf("%s does not exist; build it with `CGO_ENABLED=0 go build ./cmd/%s` or specify its path", path, name)
 	}
 	return path, nil
 }

@@ -30,9 +30,9 @@ func Commands(env *command.Env) []*cobra.Command {
 func labCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "lab",
-		Short: "A machine room on one Linux box: nodes, switches, power, watchdogs",
+		Short: "Run a test cluster on one host, with simulated switches, power and watchdogs",
 	}
-	name := cmd.PersistentFlags().String("name", lab.DefaultName, "name of the room")
+	name := cmd.PersistentFlags().String("name", lab.DefaultName, "lab name")
 	cmd.AddCommand(
 		labUp(name), labDown(name), labStatus(name), labExec(name),
 		labPower(name), labLink(name), labBMC(name), labPartition(name), labQuickstart(name), labInternal(),
@@ -45,11 +45,11 @@ func labUp(name *string) *cobra.Command {
 	var units []string
 	cmd := &cobra.Command{
 		Use:   "up",
-		Short: "Build the room and boot its nodes",
+		Short: "Create a lab and boot its nodes",
 		Args:  command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if config.Nodes < 1 {
-				return command.UsageError(cmd, "--nodes is at least 1, not %d", config.Nodes)
+				return command.UsageError(cmd, "--nodes must be at least 1, not %d", config.Nodes)
 			}
 			config.Name = *name
 			for _, s := range units {
@@ -63,13 +63,13 @@ func labUp(name *string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "room %s is up in %s\n", r.Name(), r.Dir())
+			fmt.Fprintf(cmd.OutOrStdout(), "lab %s is up in %s\n", r.Name(), r.Dir())
 			return nil
 		},
 	}
 	cmd.Flags().IntVar(&config.Nodes, "nodes", lab.DefaultNodes, "number of nodes")
-	cmd.Flags().StringVar(&config.Dir, "dir", "", "directory for the room's data (default "+lab.StateRoot+"/NAME)")
-	cmd.Flags().StringArrayVar(&units, "unit", nil, "run name=command instead of guard and agent; name! is not restarted")
+	cmd.Flags().StringVar(&config.Dir, "dir", "", "directory for the lab's data (default "+lab.StateRoot+"/NAME)")
+	cmd.Flags().StringArrayVar(&units, "unit", nil, "run name=command instead of the guard and agent; use name! to disable restarts")
 	_ = cmd.Flags().MarkHidden("unit")
 	return cmd
 }
@@ -78,7 +78,7 @@ func labDown(name *string) *cobra.Command {
 	var keep bool
 	cmd := &cobra.Command{
 		Use:   "down",
-		Short: "Remove the room and everything in it, also after a crash",
+		Short: "Remove a lab and all its resources, even after a crash",
 		Args:  command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			removed, err := lab.Down(cmd.Context(), *name, keep)
@@ -86,12 +86,12 @@ func labDown(name *string) *cobra.Command {
 				fmt.Fprintln(cmd.OutOrStdout(), "removed", what)
 			}
 			if err == nil && len(removed) == 0 {
-				fmt.Fprintf(cmd.OutOrStdout(), "there is no room %s: nothing to remove\n", *name)
+				fmt.Fprintf(cmd.OutOrStdout(), "lab %s does not exist; nothing to remove\n", *name)
 			}
 			return err
 		},
 	}
-	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep the nodes' state, logs and the NAS")
+	cmd.Flags().BoolVar(&keep, "keep-data", false, "keep node state, logs and NAS data")
 	return cmd
 }
 
@@ -119,12 +119,12 @@ func labStatus(name *string) *cobra.Command {
 			return printRoom(cmd.OutOrStdout(), st)
 		},
 	}
-	cmd.Flags().StringVarP(&format, "output", "o", "table", "how to print: table, json or yaml")
+	cmd.Flags().StringVarP(&format, "output", "o", "table", "output format: table, json or yaml")
 	return cmd
 }
 
 func printRoom(w io.Writer, st lab.Status) error {
-	fmt.Fprintf(w, "room %s, up since %s, supervisor %d, %s\n\n", st.Name, st.Since.Format(time.TimeOnly), st.PID, st.Dir)
+	fmt.Fprintf(w, "lab %s, up since %s, supervisor %d, %s\n\n", st.Name, st.Since.Format(time.TimeOnly), st.PID, st.Dir)
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "NODE\tPOWER\tSINCE\tRESETS\tMGMT\tCLUSTER\tWATCHDOG\tINIT\tPROCESSES")
 	for _, n := range st.Nodes {
@@ -140,7 +140,7 @@ func printRoom(w io.Writer, st lab.Status) error {
 			fmt.Fprintf(w, "%s is %s: %s\n", n.Node, n.Power, n.Why)
 		}
 		if n.Forward != "" {
-			fmt.Fprintf(w, "%s has its API at https://%s\n", n.Node, n.Forward)
+			fmt.Fprintf(w, "%s serves its API at https://%s\n", n.Node, n.Forward)
 		}
 		for _, r := range n.Resets {
 			fmt.Fprintf(w, "%s was reset at %s: %s\n", n.Node, r.At.Format(time.TimeOnly), r.Why)
@@ -162,7 +162,7 @@ func upDown(up bool) string {
 func labExec(name *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "exec NODE -- COMMAND [ARGUMENT...]",
-		Short:   "Run a command in a node, or in the room itself (exec room)",
+		Short:   "Run a command on a node, or on the lab network (exec room)",
 		Example: "  sauh lab exec n1 -- sauh cluster status\n  sauh lab exec room -- ping 10.10.1.1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			argv := args[min(1, len(args)):]
@@ -197,12 +197,12 @@ func labPower(name *string) *cobra.Command {
 	}
 	return &cobra.Command{
 		Use:       "power NODE on|off|cycle|reset|shutdown|reboot",
-		Short:     "Switch a node's power",
+		Short:     "Control a node's power",
 		Args:      command.Args("NODE", strings.Join(actions, "|")),
 		ValidArgs: actions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !slices.Contains(actions, args[1]) {
-				return fmt.Errorf("%q cannot be done to a node's power: use %s", args[1], strings.Join(actions, ", "))
+				return fmt.Errorf("invalid power action %q: use %s", args[1], strings.Join(actions, ", "))
 			}
 			r, err := lab.Open(cmd.Context(), *name)
 			if err != nil {
@@ -220,10 +220,10 @@ func labPower(name *string) *cobra.Command {
 
 func printPower(w io.Writer, res lab.PowerResult) {
 	if !res.Changed {
-		fmt.Fprintf(w, "%s was %s already\n", res.Node, res.Power)
+		fmt.Fprintf(w, "%s is already %s\n", res.Node, res.Power)
 	}
 	if !res.CutAt.IsZero() {
-		fmt.Fprintf(w, "%s is off: no process left after %.1f ms\n", res.Node, milliseconds(res.Killed))
+		fmt.Fprintf(w, "%s is off: all processes stopped after %.1f ms\n", res.Node, milliseconds(res.Killed))
 	}
 	if res.Booted > 0 {
 		fmt.Fprintf(w, "%s is on: units started after %.1f ms\n", res.Node, milliseconds(res.Booted))
@@ -235,7 +235,7 @@ func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 
 func labLink(name *string) *cobra.Command {
 	return &cobra.Command{
 		Use:   "link NODE mgmt|cluster|all up|down",
-		Short: "Plug a node's cables in or out at the switch",
+		Short: "Connect or disconnect a node's network links",
 		Args:  command.Args("NODE", "mgmt|cluster|all", "up|down"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			network, err := lab.ParseNetwork(args[1])
@@ -243,7 +243,7 @@ func labLink(name *string) *cobra.Command {
 				return err
 			}
 			if args[2] != "up" && args[2] != "down" {
-				return fmt.Errorf("%q is no state of a link: use up or down", args[2])
+				return fmt.Errorf("invalid link state %q: use up or down", args[2])
 			}
 			r, err := lab.Open(cmd.Context(), *name)
 			if err != nil {
@@ -252,7 +252,7 @@ func labLink(name *string) *cobra.Command {
 			if err := r.Link(cmd.Context(), args[0], network, args[2] == "up"); err != nil {
 				return err
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "cables of %s, network %s: %s\n", args[0], args[1], args[2])
+			fmt.Fprintf(cmd.OutOrStdout(), "links of %s, network %s: %s\n", args[0], args[1], args[2])
 			return nil
 		},
 	}
@@ -262,19 +262,26 @@ func labBMC(name *string) *cobra.Command {
 	var types []string
 	cmd := &cobra.Command{
 		Use:   "bmc [NODE none|hang|lie|wrong|dead|tied|late|early | config]",
-		Short: "Break or heal a node's BMC, list all, or print ha/fence.cfg for them",
-		Long: "Each node has a BMC that speaks Redfish and IPMI on an address of its own in the management network; IPMI is\n" +
-			"Debian's ipmi_sim (package openipmi). hang: it never answers; lie: it says off and switches nothing; wrong: it is\n" +
-			"cabled to the next node; dead: it has no power; tied: it loses its power with the node; late: each answer takes\n" +
-			"3 s; early: it says off 1 s before it is.",
+		Short: "List BMCs, inject or clear a BMC fault, or print ha/fence.cfg",
+		Long: `Each node has a BMC that serves Redfish and IPMI at its own address on the management network. IPMI
+is provided by ipmi_sim (Debian package openipmi). The faults are:
+
+  none   No fault.
+  hang   The BMC never responds.
+  lie    The BMC reports that the node is off without powering it off.
+  wrong  The BMC is wired to the next node.
+  dead   The BMC has no power.
+  tied   The BMC loses power together with the node.
+  late   Each response takes 3 s.
+  early  The BMC reports that the node is off 1 s before it is.`,
 		Example: "  sauh lab bmc\n  sauh lab bmc n2 hang\n  sauh lab bmc config --type ipmi",
 		Args:    command.OptionalArgs(0, "NODE", "FAULT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(types) > 0 && (len(args) != 1 || args[0] != "config") {
-				return command.UsageError(cmd, "--type is for config alone")
+				return command.UsageError(cmd, "--type is only valid with config")
 			}
 			if len(args) == 1 && args[0] != "config" {
-				return fmt.Errorf("%s: name a fault too, such as `sauh lab bmc %s hang`", args[0], args[0])
+				return fmt.Errorf("%s: specify a fault, such as `sauh lab bmc %s hang`", args[0], args[0])
 			}
 			r, err := lab.Open(cmd.Context(), *name)
 			if err != nil {
@@ -293,7 +300,7 @@ func labBMC(name *string) *cobra.Command {
 			return printBMCs(cmd.OutOrStdout(), st)
 		},
 	}
-	cmd.Flags().StringSliceVar(&types, "type", nil, "with config: only methods of the type redfish or ipmi (default both)")
+	cmd.Flags().StringSliceVar(&types, "type", nil, "with config: print only fence devices of this type, redfish or ipmi (default: both)")
 	return cmd
 }
 
@@ -322,7 +329,7 @@ func printBMCs(w io.Writer, st lab.Status) error {
 	if err := t.Flush(); err != nil || !missing {
 		return err
 	}
-	_, err := fmt.Fprintln(w, "the room was built without the program ipmi_sim: for IPMI install openipmi and build the room again")
+	_, err := fmt.Fprintln(w, "ipmi_sim was not installed when the lab was created; to use IPMI, install openipmi and recreate the lab")
 	return err
 }
 
@@ -331,9 +338,9 @@ func labPartition(name *string) *cobra.Command {
 	var network string
 	cmd := &cobra.Command{
 		Use:   "partition GROUP GROUP... | partition heal",
-		Short: "Drop packets between groups of nodes, or heal all partitions",
-		Long: "Drop packets between groups of nodes in the switches. A group is a list such as n2,n3; nodes in no\n" +
-			"group keep all their connections. Partitions add up until heal.",
+		Short: "Partition the network between groups of nodes, or heal all partitions",
+		Long: "Drop packets between groups of nodes at the switches. A group is a list such as n2,n3. Nodes that\n" +
+			"are not in any group keep all their connections. Partitions accumulate until you heal them.",
 		Example: "  sauh lab partition n1 n2,n3\n  sauh lab partition --one-way n1 n2\n  sauh lab partition heal",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var err error
@@ -342,7 +349,7 @@ func labPartition(name *string) *cobra.Command {
 			}
 			heal := len(args) > 0 && args[0] == "heal"
 			if heal && len(args) > 1 {
-				return command.UsageError(cmd, "heal ends all partitions and takes no argument, not %q", args[1])
+				return command.UsageError(cmd, "heal removes all partitions and does not take the argument %q", args[1])
 			}
 			if !heal && len(args) < 2 {
 				return command.UsageError(cmd, "%s needs two groups of nodes, such as n1 n2,n3, or heal", cmd.CommandPath())
@@ -358,7 +365,7 @@ func labPartition(name *string) *cobra.Command {
 				if err := r.Heal(cmd.Context()); err != nil {
 					return err
 				}
-				fmt.Fprintln(cmd.OutOrStdout(), "no partition is left")
+				fmt.Fprintln(cmd.OutOrStdout(), "all partitions healed")
 				return nil
 			}
 			if err := r.Partition(cmd.Context(), p); err != nil {
@@ -368,7 +375,7 @@ func labPartition(name *string) *cobra.Command {
 			if p.OneWay {
 				arrow = "→"
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "dropped on network %s: %s\n", network, strings.Join(args, " "+arrow+" "))
+			fmt.Fprintf(cmd.OutOrStdout(), "dropping packets on network %s: %s\n", network, strings.Join(args, " "+arrow+" "))
 			return nil
 		},
 	}

@@ -20,7 +20,7 @@ import (
 // probeCommand is `sauh lab probe`: one program for each thing that is
 // measured at a probe guest. Each writes JSON lines until it gets SIGTERM or SIGINT, then a summary.
 func probeCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "probe", Short: "Measure a probe guest from outside"}
+	cmd := &cobra.Command{Use: "probe", Short: "Run measurements against a probe guest"}
 	cmd.AddCommand(probeEcho(), probeStream(), probeDownload(), probeLedger(), probeVerify(), probeDirty(), probeDisk())
 	return cmd
 }
@@ -38,7 +38,7 @@ func runProbe[S any, P prober[S]](cmd *cobra.Command, out string, prepare func(i
 	if out != "" {
 		f, err := os.Create(out)
 		if err != nil {
-			return fmt.Errorf("write probe's file: %w", err)
+			return fmt.Errorf("write probe output: %w", err)
 		}
 		defer func() { err = errors.Join(err, f.Close()) }()
 		w = f
@@ -50,8 +50,8 @@ func runProbe[S any, P prober[S]](cmd *cobra.Command, out string, prepare func(i
 // probeFlags adds the flags that all probes have.
 func probeFlags(cmd *cobra.Command, target, out *string) *cobra.Command {
 	cmd.Args = command.Args()
-	cmd.Flags().StringVar(target, "target", "", "the guest's address, with a port if it is not the usual one")
-	cmd.Flags().StringVar(out, "out", "", "file for the JSON lines (default: standard output)")
+	cmd.Flags().StringVar(target, "target", "", "guest address, with an optional port")
+	cmd.Flags().StringVar(out, "out", "", "output file for JSON lines (default: standard output)")
 	_ = cmd.MarkFlagRequired("target") // the flag exists
 	return cmd
 }
@@ -59,12 +59,12 @@ func probeFlags(cmd *cobra.Command, target, out *string) *cobra.Command {
 func probeEcho() *cobra.Command {
 	var c probe.EchoConfig
 	var out string
-	cmd := &cobra.Command{Use: "echo", Short: "Send a UDP echo at a fixed interval"}
+	cmd := &cobra.Command{Use: "echo", Short: "Send UDP echo requests at a fixed interval"}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return runProbe(cmd, out, func(w io.Writer) *probe.Echo { return probe.NewEcho(c, w) })
 	}
-	cmd.Flags().DurationVar(&c.Interval, "interval", 10*time.Millisecond, "time from one echo to the next")
-	cmd.Flags().DurationVar(&c.Timeout, "timeout", 3*time.Second, "after which an echo is written down as lost")
+	cmd.Flags().DurationVar(&c.Interval, "interval", 10*time.Millisecond, "interval between echo requests")
+	cmd.Flags().DurationVar(&c.Timeout, "timeout", 3*time.Second, "timeout after which an echo request counts as lost")
 	return probeFlags(cmd, &c.Target, &out)
 }
 
@@ -75,32 +75,32 @@ func probeStream() *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return runProbe(cmd, out, func(w io.Writer) *probe.Stream { return probe.NewStream(c, w) })
 	}
-	cmd.Flags().IntVar(&c.Rate, "rate", 256<<10, "bytes a second")
+	cmd.Flags().IntVar(&c.Rate, "rate", 256<<10, "rate in bytes per second")
 	return probeFlags(cmd, &c.Target, &out)
 }
 
 func probeDownload() *cobra.Command {
 	var c probe.DownloadConfig
 	var out string
-	cmd := &cobra.Command{Use: "download", Short: "Fetch a large file over one connection and check its hash"}
+	cmd := &cobra.Command{Use: "download", Short: "Download a large file over one connection and verify its hash"}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return runProbe(cmd, out, func(w io.Writer) *probe.Download { return probe.NewDownload(c, w) })
 	}
 	cmd.Flags().IntVar(&c.File.MiB, "mib", 64, "size of the file in MiB")
-	cmd.Flags().Uint64Var(&c.File.Seed, "seed", 1, "number that the content is made from")
-	cmd.Flags().IntVar(&c.Rate, "rate", 0, "bytes a second, 65536 or more (default: as fast as it goes)")
+	cmd.Flags().Uint64Var(&c.File.Seed, "seed", 1, "seed for the file content")
+	cmd.Flags().IntVar(&c.Rate, "rate", 0, "rate in bytes per second, at least 65536 (default: no limit)")
 	return probeFlags(cmd, &c.Target, &out)
 }
 
 func probeLedger() *cobra.Command {
 	var c probe.LedgerConfig
 	var out string
-	cmd := &cobra.Command{Use: "ledger", Short: "Append records and keep the history of what was acknowledged"}
+	cmd := &cobra.Command{Use: "ledger", Short: "Append ledger records and log which ones were acknowledged"}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return runProbe(cmd, out, func(w io.Writer) *probe.Ledger { return probe.NewLedger(c, w) })
 	}
-	cmd.Flags().DurationVar(&c.Interval, "interval", 10*time.Millisecond, "time from one record to the next")
-	cmd.Flags().DurationVar(&c.Timeout, "timeout", 3*time.Second, "for connecting and for each answer")
+	cmd.Flags().DurationVar(&c.Interval, "interval", 10*time.Millisecond, "interval between records")
+	cmd.Flags().DurationVar(&c.Timeout, "timeout", 3*time.Second, "timeout for connecting and for each response")
 	return probeFlags(cmd, &c.Target, &out)
 }
 
@@ -108,7 +108,7 @@ func probeVerify() *cobra.Command {
 	var target, out string
 	cmd := &cobra.Command{
 		Use:   "verify --target ADDRESS HISTORY...",
-		Short: "Read a ledger back and compare it with the histories of ledger probes",
+		Short: "Verify a ledger against the histories of ledger probes",
 	}
 	probeFlags(cmd, &target, &out)
 	cmd.Args = cobra.MinimumNArgs(1)
@@ -157,13 +157,13 @@ func probeDirty() *cobra.Command {
 	var target string
 	var rate, size int
 	cmd := &cobra.Command{
-		Use: "dirty", Short: "Have a guest write to its memory without end", Args: command.Args(),
+		Use: "dirty", Short: "Dirty a guest's memory continuously", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return probe.Dirty(cmd.Context(), target, rate, size) },
 	}
 	f := cmd.Flags()
-	f.StringVar(&target, "target", "", "the guest's address, with a port if it is not the usual one")
-	f.IntVar(&rate, "rate", 0, "MiB a second, 0 to end it")
-	f.IntVar(&size, "mib", 64, "how much of its memory")
+	f.StringVar(&target, "target", "", "guest address, with an optional port")
+	f.IntVar(&rate, "rate", 0, "dirty rate in MiB/s; 0 stops the load")
+	f.IntVar(&size, "mib", 64, "amount of memory to dirty in MiB")
 	_ = cmd.MarkFlagRequired("target") // the flag exists
 	return cmd
 }
@@ -171,7 +171,7 @@ func probeDirty() *cobra.Command {
 func probeDisk() *cobra.Command {
 	var target string
 	cmd := &cobra.Command{
-		Use: "disk", Short: "Have a guest measure its disk, which costs it its ledger", Args: command.Args(),
+		Use: "disk", Short: "Run a disk benchmark in a guest (overwrites its ledger)", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := probe.Disk(cmd.Context(), target)
 			if err != nil {
@@ -180,7 +180,7 @@ func probeDisk() *cobra.Command {
 			return json.NewEncoder(cmd.OutOrStdout()).Encode(s)
 		},
 	}
-	cmd.Flags().StringVar(&target, "target", "", "the guest's address, with a port if it is not the usual one")
+	cmd.Flags().StringVar(&target, "target", "", "guest address, with an optional port")
 	_ = cmd.MarkFlagRequired("target") // the flag exists
 	return cmd
 }

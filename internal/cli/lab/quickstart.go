@@ -16,14 +16,14 @@ func labQuickstart(name *string) *cobra.Command {
 		Use:   "quickstart",
 		Short: "Start a three-node cluster with storage, fence devices and a running HA guest",
 		Long: "Start a lab, form a cluster of its three nodes, add a storage and the BMCs, start an HA guest, and\n" +
-			"forward each node's API to a port of 127.0.0.1. Running it again completes what is missing, powers on\n" +
-			"the nodes, clears injected faults and prints the login again. It never deletes guests or disks.\n" +
+			"forward each node's API to a port on 127.0.0.1. Running it again completes what is missing, powers\n" +
+			"on the nodes, clears injected faults and prints the login again. It never deletes guests or disks.\n" +
 			"'sauh lab down' removes everything.",
 		Example: "  sudo sauh lab quickstart\n  sudo sauh lab quickstart --storage ceph --port 9006",
 		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if cmd.Flags().Changed("port") && (o.Port < 1 || o.Port > 65533) {
-				return command.UsageError(cmd, "--port is the first of three ports, from 1 to 65533, not %d", o.Port)
+				return command.UsageError(cmd, "--port is the first of three ports and must be from 1 to 65533, not %d", o.Port)
 			}
 			if err := quickstart.CheckStorage(o.Storage); err != nil {
 				return command.UsageError(cmd, "%v", err)
@@ -40,6 +40,6 @@ func labQuickstart(name *string) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&o.Storage, "storage", "", "dir, zfs, ceph or nfs (default: the last one used, or dir)")
 	f.IntVar(&o.Port, "port", 0, "first of three ports on 127.0.0.1 (default: those of the running lab, or 8006)")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "the probe guest's program (default: sauh-guest beside this program)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
 	return cmd
 }

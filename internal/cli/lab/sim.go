@@ -23,20 +23,20 @@ import (
 func simCommand(env *command.Env) *cobra.Command {
 	o := simOptions{env: env}
 	cmd := &cobra.Command{
-		Use: "sim", Short: "Live simulated clusters with faults, and check that no disk ever has two writers",
+		Use: "sim", Short: "Simulate cluster faults and verify that no disk ever has two writers",
 		Example: "  sauh sim --seeds 1000\n  sauh sim --seed 42 --trace\n  sauh sim --seconds 3600\n  sauh sim scenarios FILE.json",
 		Args:    command.Args(),
 	}
 	f := cmd.Flags()
-	f.IntVar(&o.seeds, "seeds", 1000, "how many lives, each with a seed of its own")
-	f.Uint64Var(&o.first, "first", 0, "the first seed")
-	f.IntVar(&o.seconds, "seconds", 0, "live new lives for so long, whatever --seeds says")
-	f.Int64Var(&o.seed, "seed", -1, "live this one life alone; seeds count from 0")
-	f.BoolVar(&o.trace, "trace", false, "with --seed: print all that happens")
-	f.StringVar(&o.keep, "faults", "", "with --seed: keep only these of its faults, such as 0,3; none for no fault")
-	f.BoolVar(&o.shrink, "shrink", true, "shrink the first broken life to the fewest faults")
-	f.StringVar(&o.mutation, "mutation", "", "plant this bug; 'sauh sim mutations' lists them")
-	f.IntVar(&o.workers, "workers", 2, "how many lives at a time")
+	f.IntVar(&o.seeds, "seeds", 1000, "number of simulation runs, each with its own seed")
+	f.Uint64Var(&o.first, "first", 0, "first seed")
+	f.IntVar(&o.seconds, "seconds", 0, "run simulations for this many seconds (overrides --seeds)")
+	f.Int64Var(&o.seed, "seed", -1, "run only this seed (0 or greater)")
+	f.BoolVar(&o.trace, "trace", false, "with --seed: print every event")
+	f.StringVar(&o.keep, "faults", "", "with --seed: inject only these faults, such as 0,3, or none")
+	f.BoolVar(&o.shrink, "shrink", true, "shrink the first failing run to a minimal set of faults")
+	f.StringVar(&o.mutation, "mutation", "", "inject this bug; see 'sauh sim mutations'")
+	f.IntVar(&o.workers, "workers", 2, "number of parallel runs")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		o.out = out
@@ -71,25 +71,25 @@ func (o *simOptions) check(cmd *cobra.Command) error {
 		value, min int64
 	}{{"seed", o.seed, 0}, {"seeds", int64(o.seeds), 1}, {"seconds", int64(o.seconds), 1}, {"workers", int64(o.workers), 1}} {
 		if given(f.name) && f.value < f.min {
-			return command.UsageError(cmd, "--%s is at least %d, not %d", f.name, f.min, f.value)
+			return command.UsageError(cmd, "--%s must be at least %d, not %d", f.name, f.min, f.value)
 		}
 	}
 	one, many := []string{"faults", "trace"}, []string{"seeds", "seconds", "first"}
 	for _, f := range one {
 		if given(f) && !given("seed") {
-			return command.UsageError(cmd, "--%s is about one life: give --seed too", f)
+			return command.UsageError(cmd, "--%s requires --seed", f)
 		}
 	}
 	for _, f := range many {
 		if given(f) && given("seed") {
-			return command.UsageError(cmd, "--seed is one life: leave out --%s", f)
+			return command.UsageError(cmd, "--seed cannot be combined with --%s", f)
 		}
 	}
 	switch {
 	case o.trace && o.out.Structured():
-		return command.UsageError(cmd, "--trace is for people: leave out one of --trace and --output")
+		return command.UsageError(cmd, "--trace cannot be combined with --output")
 	case o.mutation != "" && !sim.KnownMutation(o.mutation):
-		return command.UsageError(cmd, "there is no planted bug %q: 'sauh sim mutations' lists them", o.mutation)
+		return command.UsageError(cmd, "unknown mutation %q; run 'sauh sim mutations' to list them", o.mutation)
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func (o *simOptions) faults(cmd *cobra.Command, plan sim.Plan) ([]sim.Fault, err
 	for _, s := range strings.Split(o.keep, ",") {
 		i, err := strconv.Atoi(s)
 		if err != nil || i < 0 || i >= len(plan.Faults) {
-			return nil, command.UsageError(cmd, "seed %d has no fault %q: it has %d, counted from 0; none is for no fault", o.seed, s, len(plan.Faults))
+			return nil, command.UsageError(cmd, "seed %d has no fault %q: it has %d, numbered from 0; use none to inject no faults", o.seed, s, len(plan.Faults))
 		}
 		out = append(out, plan.Faults[i])
 	}
@@ -159,12 +159,12 @@ func printLife(w io.Writer, r sim.Result) {
 	for i, f := range r.Plan.Faults {
 		fmt.Fprintf(w, "%3d %s\n", i, f)
 	}
-	verdict := "no rule was broken"
+	verdict := "no invariant violated"
 	if r.Violation != nil {
 		verdict = r.Violation.String()
 	}
-	output.Fields(w, "Seed", strconv.FormatUint(r.Seed, 10), "Events", output.Number(r.Events), "Nodes cut off", output.Number(r.Cuts),
-		"Guests moved", output.Number(r.Moves), "Machines reset", output.Number(r.Resets), "Verdict", verdict)
+	output.Fields(w, "Seed", strconv.FormatUint(r.Seed, 10), "Events", output.Number(r.Events), "Nodes fenced", output.Number(r.Cuts),
+		"Guest moves", output.Number(r.Moves), "Node resets", output.Number(r.Resets), "Verdict", verdict)
 }
 
 // many lives many lives.
@@ -185,13 +185,13 @@ func (o *simOptions) many(ctx context.Context) error {
 	}
 	r := sum.Broken[0]
 	o.shrunk(sim.Options{Seed: r.Seed, Mutation: o.mutation}, r)
-	return fmt.Errorf("%d of %d lives broke a rule; the first is seed %d: %s", len(sum.Broken), sum.Seeds, r.Seed, r.Violation)
+	return fmt.Errorf("%d of %d runs violated an invariant; the first is seed %d: %s", len(sum.Broken), sum.Seeds, r.Seed, r.Violation)
 }
 
 func printLives(w io.Writer, s sim.Summary) {
 	output.Fields(w, "Lives", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.LivesPerSecond), "Simulated", fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
-		"Faults", output.Number(s.Faults), "Nodes cut off", output.Number(s.Cuts), "Nodes shot", output.Number(s.Shots), "Machines reset", output.Number(s.Resets),
-		"Guests moved", output.Number(s.Moves), "Late writes", output.Number(s.LateWrites), "Broken lives", strconv.Itoa(len(s.Broken)))
+		"Faults", output.Number(s.Faults), "Nodes fenced", output.Number(s.Cuts), "Fence device actions", output.Number(s.Shots), "Node resets", output.Number(s.Resets),
+		"Guest moves", output.Number(s.Moves), "Late writes", output.Number(s.LateWrites), "Failed runs", strconv.Itoa(len(s.Broken)))
 	rows := [][]string{{"FAULT", "INJECTED"}}
 	for _, k := range slices.Sorted(maps.Keys(s.Injected)) {
 		rows = append(rows, []string{string(k), strconv.Itoa(s.Injected[k])})
@@ -211,18 +211,18 @@ func printLives(w io.Writer, s sim.Summary) {
 func simScenarios(env *command.Env) *cobra.Command {
 	only, trace := "", false
 	cmd := &cobra.Command{
-		Use: "scenarios FILE", Short: "Run the scenarios of a file and compare their outcomes", Example: "  sauh sim scenarios ha-scenarios.json --only test-basic1",
-		Args: command.Args("a file of scenarios"),
+		Use: "scenarios FILE", Short: "Run scenarios from a file and check their expected outcomes", Example: "  sauh sim scenarios ha-scenarios.json --only test-basic1",
+		Args: command.Args("a scenario file"),
 	}
-	cmd.Flags().StringVar(&only, "only", "", "run this one alone")
-	cmd.Flags().BoolVar(&trace, "trace", false, "with --only: print all that happens")
+	cmd.Flags().StringVar(&only, "only", "", "run only this scenario")
+	cmd.Flags().BoolVar(&trace, "trace", false, "with --only: print every event")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		switch {
 		case trace && only == "":
-			return command.UsageError(cmd, "--trace is about one scenario: give --only too")
+			return command.UsageError(cmd, "--trace requires --only")
 		case trace && out.Structured():
-			return command.UsageError(cmd, "--trace is for people: leave out one of --trace and --output")
+			return command.UsageError(cmd, "--trace cannot be combined with --output")
 		}
 		file, err := os.Open(args[0])
 		if err != nil {
@@ -251,7 +251,7 @@ func simScenarios(env *command.Env) *cobra.Command {
 		}
 		switch {
 		case len(all) == 0:
-			return fmt.Errorf("%s has no scenarios: write {\"scenarios\": […]}", args[0])
+			return fmt.Errorf("%s contains no scenarios: expected {\"scenarios\": […]}", args[0])
 		case len(verdicts) == 0:
 			return fmt.Errorf("%s has no scenario %q", args[0], only)
 		}
@@ -277,7 +277,7 @@ func printVerdicts(w io.Writer, verdicts []sim.Verdict) {
 		case v.Balance != "":
 			word += ", " + v.Balance
 		case v.Recovery > 0:
-			word += fmt.Sprintf(", recovers in %d %% of the reference's time", v.Recovery)
+			word += fmt.Sprintf(", recovers in %d %% of the reference time", v.Recovery)
 		}
 		fmt.Fprintf(w, "%-64s %s\n", v.Name, word)
 	}
@@ -286,19 +286,19 @@ func printVerdicts(w io.Writer, verdicts []sim.Verdict) {
 // simMutations lists the planted bugs.
 func simMutations(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "mutations", Short: "List the bugs that can be planted to try the simulator, or plant each and find it",
+		Use: "mutations", Short: "List the bugs that can be injected to test the simulator",
 		Example: "  sauh sim mutations --find", Args: command.Args(),
 	}
 	find, seeds := false, 10_000
-	cmd.Flags().BoolVar(&find, "find", false, "plant each and live until a life finds it")
-	cmd.Flags().IntVar(&seeds, "seeds", seeds, "with --find: how many lives at most")
+	cmd.Flags().BoolVar(&find, "find", false, "inject each bug and simulate until a run detects it")
+	cmd.Flags().IntVar(&seeds, "seeds", seeds, "with --find: maximum number of runs")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		switch {
 		case cmd.Flags().Changed("seeds") && !find:
-			return command.UsageError(cmd, "--seeds is about --find: give that too")
+			return command.UsageError(cmd, "--seeds requires --find")
 		case seeds < 1:
-			return command.UsageError(cmd, "--seeds is at least 1, not %d", seeds)
+			return command.UsageError(cmd, "--seeds must be at least 1, not %d", seeds)
 		}
 		all := sim.Mutations()
 		var missed error
@@ -306,7 +306,7 @@ func simMutations(env *command.Env) *cobra.Command {
 			missed = findMutations(cmd.Context(), all, seeds)
 		}
 		return errors.Join(out.Print(all, func(w io.Writer) {
-			rows := [][]string{{"NAME", "FOUND BY SEED", "RULE", "WHAT IT DOES"}}
+			rows := [][]string{{"NAME", "FOUND BY SEED", "RULE", "DESCRIPTION"}}
 			for _, mu := range all {
 				seed := strconv.FormatUint(mu.Seed, 10)
 				if mu.Rule == notFound {
@@ -336,7 +336,7 @@ func findMutations(ctx context.Context, all []sim.Mutation, seeds int) error {
 		all[i].Seed, all[i].Rule = r.Seed, r.Violation.Rule
 	}
 	if ctx.Err() == nil && len(missed) > 0 {
-		return fmt.Errorf("%d of %d planted bugs are not found within %d lives: %s", len(missed), len(all), seeds, strings.Join(missed, ", "))
+		return fmt.Errorf("%d of %d mutations were not detected within %d runs: %s", len(missed), len(all), seeds, strings.Join(missed, ", "))
 	}
 	return ctx.Err()
 }

@@ -52,7 +52,7 @@ func stateColour(state string) colour {
 	switch {
 	case strings.Contains(state, "DISARMED"), strings.Contains(state, "lost "):
 		return red
-	case strings.Contains(rest, "maintenance"), strings.Contains(rest, "ends in order"), strings.Contains(rest, "but not"):
+	case strings.Contains(rest, "maintenance"), strings.Contains(rest, "shutting down"), strings.Contains(rest, "but not"):
 		return yellow
 	case is("running online started active ok yes up available health_ok"):
 		return green

@@ -17,19 +17,19 @@ import (
 const compatDir = "/usr/local/sbin"
 
 func compatCommand(env *command.Env) *cobra.Command {
-	return command.Group("compat", "Take the commands known from Proxmox VE", "  sauh compat install\n  qm list", compatInstall(env))
+	return command.Group("compat", "Manage the Proxmox VE-compatible commands", "  sauh compat install\n  qm list", compatInstall(env))
 }
 
 func compatInstall(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "install [DIR]", Short: "Make links to this program called " + strings.Join(Programs(), ", "),
-		Long: "Called by such a name, sauh takes the arguments known from there. DIR is " + compatDir + " if none is given. A program that is there already is left alone,\n" +
-			"and then nothing is made. Without links 'sauh qm list' does the same.",
+		Use: "install [DIR]", Short: "Create symlinks for " + strings.Join(Programs(), ", "),
+		Long: "When invoked through one of these symlinks, sauh accepts the arguments of the Proxmox VE command.\nDIR defaults to " + compatDir + ". If another program already has one of the names, no symlinks are\n" +
+			"created. The commands also work without symlinks, for example 'sauh qm list'.",
 		Example: "  sauh compat install\n  sauh compat install ~/bin", Args: command.OptionalArgs(0, "DIR"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			self, err := os.Executable()
 			if err != nil {
-				return fmt.Errorf("find this program: %w", err)
+				return fmt.Errorf("locate the sauh binary: %w", err)
 			}
 			dir := compatDir
 			if len(args) > 0 {
@@ -38,7 +38,7 @@ func compatInstall(env *command.Env) *cobra.Command {
 			if err := link(self, dir, Programs()); err != nil {
 				return err
 			}
-			env.Say("%s are links to %s now; delete them in %s when nobody needs them any more", strings.Join(Programs(), ", "), self, dir)
+			env.Say("%s now link to %s; to uninstall, delete the symlinks in %s", strings.Join(Programs(), ", "), self, dir)
 			return nil
 		},
 	}
@@ -54,14 +54,14 @@ func link(to, dir string, names []string) error {
 		case errors.Is(err, fs.ErrNotExist):
 			missing = append(missing, path)
 		case err != nil:
-			return fmt.Errorf("%s is a program of its own: nothing was made; choose another directory with 'sauh compat install DIR'", path)
+			return fmt.Errorf("%s already exists and is not a symlink; no symlinks were created; choose another directory with 'sauh compat install DIR'", path)
 		case has != to:
-			return fmt.Errorf("%s is a link to %s: nothing was made; delete it, or choose another directory", path, has)
+			return fmt.Errorf("%s already links to %s; no symlinks were created; delete it or choose another directory", path, has)
 		}
 	}
 	for _, path := range missing {
 		if err := os.Symlink(to, path); err != nil {
-			return fmt.Errorf("make the links: %w", err)
+			return fmt.Errorf("create symlinks: %w", err)
 		}
 	}
 	return nil

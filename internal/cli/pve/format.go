@@ -31,11 +31,11 @@ type pveFormat struct{ format, noborder, noheader, quiet string }
 func (p *pveFormat) check(cmd *cobra.Command) error {
 	for name, v := range map[string]string{"noborder": p.noborder, "noheader": p.noheader, "quiet": p.quiet} {
 		if v != "0" && v != "1" {
-			return command.UsageError(cmd, "--%s is 1 or 0, not %q", name, v)
+			return command.UsageError(cmd, "--%s must be 1 or 0, not %q", name, v)
 		}
 	}
 	if !slices.Contains([]string{"text", "json", "json-pretty", "yaml"}, p.format) {
-		return command.UsageError(cmd, "--output-format is text, json, json-pretty or yaml, not %q", p.format)
+		return command.UsageError(cmd, "--output-format must be text, json, json-pretty or yaml, not %q", p.format)
 	}
 	return nil
 }

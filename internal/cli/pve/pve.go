@@ -134,10 +134,10 @@ func newCommand(env *command.Env, p pveCommand, path, name string) *cobra.Comman
 	case p.refuse != "":
 		cmd.Short, cmd.Hidden = p.refuse, true
 	case p.as != "":
-		cmd.Long = fmt.Sprintf("%s. It is 'sauh %s', with its flags.", p.short, p.as)
+		cmd.Long = fmt.Sprintf("%s.\n\nThis is an alias for 'sauh %s' and accepts the same flags.", p.short, p.as)
 	case p.call != "":
 		method, _, _ := strings.Cut(p.call, "?")
-		cmd.Long = fmt.Sprintf("%s. Options are the parameters of %s in Proxmox VE's API, as --NAME VALUE.", p.short, method)
+		cmd.Long = fmt.Sprintf("%s.\n\nPass the parameters of this Proxmox VE API call as --NAME VALUE:\n  %s", p.short, method)
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if len(args) > 0 && slices.Contains([]string{"--help", "-h", "-help", "-?"}, args[0]) {
@@ -229,7 +229,7 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 		}
 	}
 	if format := r.own.Get("output-format"); format != "" && format != "json" && format != "json-pretty" {
-		return command.UsageError(r.cmd, "%s answers in JSON: --output-format is json or json-pretty, not %q", r.cmd.CommandPath(), format)
+		return command.UsageError(r.cmd, "%s only prints JSON: --output-format must be json or json-pretty, not %q", r.cmd.CommandPath(), format)
 	}
 	names := strings.Fields(p.args)
 	for i, name := range names {
@@ -399,7 +399,7 @@ func (r *pveRun) refusal(err error) error {
 
 func (r *pveRun) unknown(names ...string) error {
 	meant := command.SimilarParams(r.method(), names[0], "--")
-	return command.UsageError(r.cmd, "%s does not take --%s in Sauh%s", r.cmd.CommandPath(), strings.Join(names, " and --"), command.Suggest(meant))
+	return command.UsageError(r.cmd, "%s does not support --%s in Sauh%s", r.cmd.CommandPath(), strings.Join(names, " and --"), command.Suggest(meant))
 }
 
 // pveRows reads a list, or one object as a list of keys and values. Numbers stay as they were written.

@@ -16,18 +16,18 @@ import (
 )
 
 func pvecmCommand(env *command.Env) *cobra.Command {
-	program := command.Group("pvecm", "Show the cluster in the form known from Proxmox VE", "  sauh pvecm status",
+	program := command.Group("pvecm", "Manage the cluster (Proxmox VE-compatible)", "  sauh pvecm status",
 		pvecm(env, "status", "Show cluster, quorum, votes and members", func(w io.Writer, st api.ClusterStatus) {
 			printPvecmStatus(env, w, st)
 		}),
-		pvecm(env, "nodes", "Show the members", func(w io.Writer, st api.ClusterStatus) {
+		pvecm(env, "nodes", "List cluster members", func(w io.Writer, st api.ClusterStatus) {
 			membership(w, st, func(n api.NodeStatus) (string, string) { return fmt.Sprintf("%10d", n.ID), n.Name })
 		}))
 	addPVE(env, program, []pveCommand{
-		{name: "create", as: "cluster create", args: "NAME", short: "Make a cluster of this one node", example: "demo"},
-		{name: "delnode", as: "cluster remove", args: "NODE", short: "Take a node out that is off and stays off", example: "n3"},
-		{name: "add", refuse: "a node joins with a key: print one with 'sauh cluster key' on a member, and give it to 'sauh cluster join' on the new node"},
-		{name: "expected", refuse: "a minority is never made a majority by a number: bring nodes back, or see 'sauh cluster remove --help'"},
+		{name: "create", as: "cluster create", args: "NAME", short: "Create a cluster with this node as its first member", example: "demo"},
+		{name: "delnode", as: "cluster remove", args: "NODE", short: "Remove a permanently powered-off node from the cluster", example: "n3"},
+		{name: "add", refuse: "nodes join with a key: run 'sauh cluster key' on a member, then pass the key to 'sauh cluster join' on the new node"},
+		{name: "expected", refuse: "expected votes cannot be overridden to regain quorum: bring nodes back online, or see 'sauh cluster remove --help'"},
 	})
 	return program
 }

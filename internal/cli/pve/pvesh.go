@@ -27,21 +27,21 @@ const pveshPath = "API_PATH"
 
 func pveshCommand(env *command.Env) *cobra.Command {
 	list := []pveCommand{
-		{name: "ls", args: "API_PATH", do: pveshList, short: "List what is below a path, and what can be done there", example: "/nodes"},
-		{name: "usage", args: "API_PATH", do: pveshUsage, short: "Show the parameters of a path", example: "/nodes/n1/qemu --command create"},
+		{name: "ls", args: "API_PATH", do: pveshList, short: "List the children of an API path and their methods", example: "/nodes"},
+		{name: "usage", args: "API_PATH", do: pveshUsage, short: "Show the parameters of an API path", example: "/nodes/n1/qemu --command create"},
 	}
 	for _, verb := range pveVerbs() {
 		method := verb[1]
 		list = append(list, pveCommand{
 			name: verb[0], args: pveshPath, call: method + " " + pveshPath, do: func(r *pveRun) error { return pveshCall(r, method) },
-			short: map[string]string{"get": "Ask for something", "set": "Change something", "create": "Make or do something", "delete": "Remove something"}[verb[0]],
+			short: map[string]string{"get": "Send a GET request", "set": "Send a PUT request", "create": "Send a POST request", "delete": "Send a DELETE request"}[verb[0]],
 			example: map[string]string{
 				"get": "/cluster/resources --type vm --output-format json", "set": "/nodes/n1/qemu/100/config --cores 2",
 				"create": "/nodes/n1/qemu/100/status/start", "delete": "/nodes/n1/qemu/100 --purge",
 			}[verb[0]],
 		})
 	}
-	return pveProgram(env, "pvesh", "Send requests of the API in the form known from Proxmox VE", "get /nodes", list)
+	return pveProgram(env, "pvesh", "Send API requests (Proxmox VE-compatible)", "get /nodes", list)
 }
 
 // askedPath takes the path out of the parameters. Some methods have a parameter that is called path, so this one is not.
@@ -49,7 +49,7 @@ func (r *pveRun) askedPath() ([]string, error) {
 	path := r.params.Get("api_path")
 	r.params.Del("api_path")
 	if strings.ContainsAny(path, "?#") {
-		return nil, command.UsageError(r.cmd, "%q is no path: write /nodes, and parameters behind it as --NAME VALUE", path)
+		return nil, command.UsageError(r.cmd, "invalid path %q: use a path such as /nodes, followed by --NAME VALUE parameters", path)
 	}
 	return command.PathSegments(path), nil
 }
@@ -200,7 +200,7 @@ func pveshList(r *pveRun) error {
 		}
 	}
 	if !known {
-		return fmt.Errorf("there is nothing at /%s: 'pvesh ls /' begins at the top", strings.Join(path, "/"))
+		return fmt.Errorf("path /%s does not exist; run 'pvesh ls /' to list the top level", strings.Join(path, "/"))
 	}
 	for _, child := range slices.Sorted(maps.Keys(may)) {
 		names := []string{child}
@@ -283,7 +283,7 @@ func pveshUsage(r *pveRun) error {
 		}
 	}
 	if !found {
-		return fmt.Errorf("there is no such method at /%s: 'pvesh ls' shows what there is", strings.Join(path, "/"))
+		return fmt.Errorf("no such method at /%s; run 'pvesh ls' to list the available methods", strings.Join(path, "/"))
 	}
 	return nil
 }

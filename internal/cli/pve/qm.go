@@ -26,46 +26,46 @@ import (
 func qmCommand(env *command.Env) *cobra.Command {
 	const guest = "/nodes/{node}/qemu/{vmid}"
 	list := []pveCommand{
-		{name: "list", call: "GET /nodes/{node}/qemu?full=1", short: "List the guests of this node", show: showQMList},
-		{name: "status", args: "VMID", call: "GET " + guest + "/status/current", short: "Show whether a guest runs", example: "100", own: []string{"verbose"}, show: showQMStatus},
-		{name: "config", args: "VMID", call: "GET " + guest + "/config", short: "Print a guest's configuration", example: "100 --current", show: showConfig},
-		{name: "pending", args: "VMID", call: "GET " + guest + "/pending", short: "Print it with what waits for the next start", example: "100", show: showQMPending},
-		{name: "create", args: "VMID", call: "POST /nodes/{node}/qemu", short: "Make a guest", example: "100 --name web --memory 512 --scsi0 nas:8 --net0 virtio,bridge=vmbr0"},
-		{name: "set", args: "VMID", call: "PUT " + guest + "/config", short: "Change a guest's configuration", example: "100 --memory 1024 --delete net1"},
+		{name: "list", call: "GET /nodes/{node}/qemu?full=1", short: "List guests on this node", show: showQMList},
+		{name: "status", args: "VMID", call: "GET " + guest + "/status/current", short: "Show a guest's status", example: "100", own: []string{"verbose"}, show: showQMStatus},
+		{name: "config", args: "VMID", call: "GET " + guest + "/config", short: "Show a guest's configuration", example: "100 --current", show: showConfig},
+		{name: "pending", args: "VMID", call: "GET " + guest + "/pending", short: "Show a guest's configuration with pending changes", example: "100", show: showQMPending},
+		{name: "create", args: "VMID", call: "POST /nodes/{node}/qemu", short: "Create a guest", example: "100 --name web --memory 512 --scsi0 nas:8 --net0 virtio,bridge=vmbr0"},
+		{name: "set", args: "VMID", call: "PUT " + guest + "/config", short: "Update a guest's configuration", example: "100 --memory 1024 --delete net1"},
 		{name: "destroy", args: "VMID", call: "DELETE " + guest, short: "Delete a stopped guest and its volumes", example: "100 --purge"},
-		{name: "migrate", args: "VMID TARGET", call: "POST " + guest + "/migrate", short: "Move a guest to another node", example: "100 n2 --online"},
-		{name: "clone", args: "VMID NEWID", call: "POST " + guest + "/clone", short: "Make another guest like one there is", example: "100 101 --name web-1 --full"},
-		{name: "template", args: "VMID", call: "POST " + guest + "/template", short: "Turn a guest into a template", example: "100"},
-		{name: "unlock", args: "VMID", call: "POST /sauh" + guest + "/unlock", short: "Take out a guest's lock", example: "100"},
-		{name: "snapshot", args: "VMID SNAPNAME", call: "POST " + guest + "/snapshot", short: "Keep a guest as it is", example: "100 before-upgrade --vmstate"},
+		{name: "migrate", args: "VMID TARGET", call: "POST " + guest + "/migrate", short: "Migrate a guest to another node", example: "100 n2 --online"},
+		{name: "clone", args: "VMID NEWID", call: "POST " + guest + "/clone", short: "Clone a guest", example: "100 101 --name web-1 --full"},
+		{name: "template", args: "VMID", call: "POST " + guest + "/template", short: "Convert a guest to a template", example: "100"},
+		{name: "unlock", args: "VMID", call: "POST /sauh" + guest + "/unlock", short: "Unlock a guest", example: "100"},
+		{name: "snapshot", args: "VMID SNAPNAME", call: "POST " + guest + "/snapshot", short: "Create a snapshot", example: "100 before-upgrade --vmstate"},
 		{name: "delsnapshot", args: "VMID SNAPNAME", call: "DELETE " + guest + "/snapshot/{snapname}", short: "Delete a snapshot", example: "100 before-upgrade"},
-		{name: "rollback", args: "VMID SNAPNAME", call: "POST " + guest + "/snapshot/{snapname}/rollback", short: "Bring a guest back to a snapshot", example: "100 before-upgrade"},
+		{name: "rollback", args: "VMID SNAPNAME", call: "POST " + guest + "/snapshot/{snapname}/rollback", short: "Roll back a guest to a snapshot", example: "100 before-upgrade"},
 		{name: "listsnapshot", args: "VMID", call: "GET " + guest + "/snapshot", short: "List a guest's snapshots", example: "100", show: showSnapshots},
-		{name: "disk resize", old: "resize", args: "VMID DISK SIZE", call: "PUT " + guest + "/resize", short: "Make a disk larger", example: "100 scsi0 +4G"},
-		{name: "disk move", old: "move-disk move_disk", args: "VMID DISK [STORAGE]", call: "POST " + guest + "/move_disk", short: "Bring a disk to another storage", example: "100 scsi0 nas --delete"},
-		{name: "disk unlink", old: "unlink", args: "VMID", call: "PUT " + guest + "/unlink", short: "Take disks out of a guest", example: "100 --idlist scsi1"},
-		{name: "disk rescan", old: "rescan", do: rescanDisks, short: "Note the volumes and sizes that the configuration does not have, of this node's guests or of one", example: "--vmid 100"},
-		{name: "disk import", old: "importdisk", args: "VMID SOURCE STORAGE", do: importDisk, short: "Give a guest a disk with the content of an image", example: "100 debian-12.qcow2 nas"},
-		{name: "sendkey", args: "VMID KEY", call: "PUT " + guest + "/sendkey", short: "Press a key on a guest's keyboard", example: "100 ctrl-alt-delete"},
-		{name: "terminal", as: "vm console", args: "VMID", short: "Connect to a guest's serial port; Ctrl-] leaves", example: "100"},
-		{name: "monitor", args: "VMID", do: qmMonitor, short: "Give QEMU itself commands, which are read from standard input", example: "100"},
-		{name: "wait", args: "VMID", do: qmWait, short: "Wait until a guest does not run", example: "100 --timeout 60"},
-		{name: "guest cmd", old: "agent", args: "VMID COMMAND", do: guestCommand, short: "Ask the guest agent", example: "100 ping"},
-		{name: "guest exec", args: "VMID", do: guestExec, short: "Run a program in a guest", example: "100 -- uname -a"},
-		{name: "guest exec-status", args: "VMID PID", call: "GET " + guest + "/agent/exec-status", short: "Show what became of it", example: "100 1234", show: showJSON},
-		{name: "guest passwd", args: "VMID USERNAME", do: guestPassword, short: "Set a password in a guest, which is read from the terminal or standard input", example: "100 root"},
-		{name: "cloudinit dump", args: "VMID TYPE", call: "GET " + guest + "/cloudinit/dump", short: "Print what cloud-init reads: user, network or meta", example: "100 user", show: showText},
-		{name: "cloudinit update", args: "VMID", call: "PUT " + guest + "/cloudinit", short: "Write the cloud-init drive anew", example: "100"},
-		{name: "showcmd", refuse: "the command line of a guest's QEMU depends on the start and is not made without one; while it runs, 'ps' shows it on its node"},
-		{name: "importovf", refuse: "the disks of an appliance are imported one by one: see 'sauh vm disk import --help'"},
+		{name: "disk resize", old: "resize", args: "VMID DISK SIZE", call: "PUT " + guest + "/resize", short: "Grow a disk", example: "100 scsi0 +4G"},
+		{name: "disk move", old: "move-disk move_disk", args: "VMID DISK [STORAGE]", call: "POST " + guest + "/move_disk", short: "Move a disk to another storage", example: "100 scsi0 nas --delete"},
+		{name: "disk unlink", old: "unlink", args: "VMID", call: "PUT " + guest + "/unlink", short: "Detach disks from a guest", example: "100 --idlist scsi1"},
+		{name: "disk rescan", old: "rescan", do: rescanDisks, short: "Rescan volumes and update disk sizes for one or all guests on this node", example: "--vmid 100"},
+		{name: "disk import", old: "importdisk", args: "VMID SOURCE STORAGE", do: importDisk, short: "Import a disk image into a guest", example: "100 debian-12.qcow2 nas"},
+		{name: "sendkey", args: "VMID KEY", call: "PUT " + guest + "/sendkey", short: "Send a key to a guest", example: "100 ctrl-alt-delete"},
+		{name: "terminal", as: "vm console", args: "VMID", short: "Attach to a guest's serial console (Ctrl-] to detach)", example: "100"},
+		{name: "monitor", args: "VMID", do: qmMonitor, short: "Run QEMU monitor commands from standard input", example: "100"},
+		{name: "wait", args: "VMID", do: qmWait, short: "Wait until a guest is stopped", example: "100 --timeout 60"},
+		{name: "guest cmd", old: "agent", args: "VMID COMMAND", do: guestCommand, short: "Run a guest agent command", example: "100 ping"},
+		{name: "guest exec", args: "VMID", do: guestExec, short: "Run a command in a guest", example: "100 -- uname -a"},
+		{name: "guest exec-status", args: "VMID PID", call: "GET " + guest + "/agent/exec-status", short: "Show the status of a command started in a guest", example: "100 1234", show: showJSON},
+		{name: "guest passwd", args: "VMID USERNAME", do: guestPassword, short: "Set a user's password in a guest (from the terminal or standard input)", example: "100 root"},
+		{name: "cloudinit dump", args: "VMID TYPE", call: "GET " + guest + "/cloudinit/dump", short: "Show the generated cloud-init data: user, network or meta", example: "100 user", show: showText},
+		{name: "cloudinit update", args: "VMID", call: "PUT " + guest + "/cloudinit", short: "Regenerate the cloud-init drive", example: "100"},
+		{name: "showcmd", refuse: "the QEMU command line is only generated when the guest starts; for a running guest, run 'ps' on its node"},
+		{name: "importovf", refuse: "OVF import is not supported; import the appliance's disks individually, see 'sauh vm disk import --help'"},
 	}
 	for verb, short := range map[string]string{
-		"start": "Start a guest", "stop": "Stop a guest at once", "shutdown": "Ask a guest to shut itself down", "reboot": "Shut a guest down and start it",
-		"reset": "Press a guest's reset button", "suspend": "Hold a guest with its memory", "resume": "Have it go on",
+		"start": "Start a guest", "stop": "Stop a guest immediately", "shutdown": "Shut down a guest gracefully", "reboot": "Reboot a guest",
+		"reset": "Reset a guest", "suspend": "Suspend a guest", "resume": "Resume a guest",
 	} {
 		list = append(list, pveCommand{name: verb, args: "VMID", call: "POST " + guest + "/status/" + verb, short: short, example: "100"})
 	}
-	return pveProgram(env, "qm", "Manage guests in the form known from Proxmox VE", "start 100", list)
+	return pveProgram(env, "qm", "Manage guests (Proxmox VE-compatible)", "start 100", list)
 }
 
 func showQMList(r *pveRun, data json.RawMessage) error {
@@ -188,7 +188,7 @@ func showText(r *pveRun, data json.RawMessage) error {
 func (r *pveRun) allowed(names ...string) error {
 	for name := range r.params {
 		if !slices.Contains(names, name) {
-			return command.UsageError(r.cmd, "%s does not take --%s in Sauh", r.cmd.CommandPath(), name)
+			return command.UsageError(r.cmd, "%s does not support --%s in Sauh", r.cmd.CommandPath(), name)
 		}
 	}
 	return nil
@@ -218,7 +218,7 @@ func guestPassword(r *pveRun) error {
 		return err
 	}
 	user := r.params.Get("username")
-	secret, err := r.env.ReadSecret("new password of " + user)
+	secret, err := r.env.ReadSecret("new password for " + user)
 	if err != nil {
 		return err
 	}
@@ -231,7 +231,7 @@ func guestExec(r *pveRun) error {
 		return err
 	}
 	if len(r.rest) == 0 {
-		return command.UsageError(r.cmd, "%s needs a program behind --", r.cmd.CommandPath())
+		return command.UsageError(r.cmd, "%s needs a command after --", r.cmd.CommandPath())
 	}
 	limit, err := r.seconds("timeout", 30)
 	if err != nil {
@@ -258,7 +258,7 @@ func guestExec(r *pveRun) error {
 		state, err := pveObject(last)
 		return pveBool(text(state["exited"])) == "1", err
 	}); err != nil {
-		return fmt.Errorf("program %d in guest %s: %w", pid, g.VMID, err)
+		return fmt.Errorf("process %d in guest %s: %w", pid, g.VMID, err)
 	}
 	return pretty(r.env.Stdout, last)
 }
@@ -269,7 +269,7 @@ func (r *pveRun) seconds(name string, otherwise int) (time.Duration, error) {
 	}
 	n, err := strconv.Atoi(r.params.Get(name))
 	if err != nil || n < 0 {
-		return 0, command.UsageError(r.cmd, "--%s is a number of seconds, not %q", name, r.params.Get(name))
+		return 0, command.UsageError(r.cmd, "--%s must be a number of seconds, not %q", name, r.params.Get(name))
 	}
 	return time.Duration(n) * time.Second, nil
 }
@@ -282,7 +282,7 @@ func (r *pveRun) until(limit time.Duration, done func() (bool, error)) error {
 			return err
 		}
 		if limit > 0 && time.Since(begin) > limit {
-			return fmt.Errorf("it has not ended in %s", limit)
+			return fmt.Errorf("still running after %s", limit)
 		}
 		select {
 		case <-r.ctx.Done():
@@ -388,7 +388,7 @@ func importDisk(r *pveRun) error {
 		return err
 	}
 	if g.Status != "stopped" && !r.params.Has("target-disk") {
-		return fmt.Errorf("guest %s runs: say by --target-disk scsi1 where the disk goes, or stop the guest", g.VMID)
+		return fmt.Errorf("guest %s is running; specify where to attach the disk, such as --target-disk scsi1, or stop the guest", g.VMID)
 	}
 	before, err := r.c.GuestConfig(r.ctx, g.Node, g.VMID, false)
 	if err != nil {
@@ -419,7 +419,7 @@ func importDisk(r *pveRun) error {
 	}
 	if !r.params.Has("target-disk") {
 		if err := r.c.EditGuest(r.ctx, g.Node, g.VMID, api.GuestEdit{Edit: pending.Edit{Delete: []string{disk}}}); err != nil {
-			return fmt.Errorf("the disk is there as %s, and is not taken out: %w", disk, err)
+			return fmt.Errorf("the disk was imported as %s, but could not be detached: %w", disk, err)
 		}
 	}
 	return r.sayImported(g, before)
@@ -437,5 +437,5 @@ func (r *pveRun) sayImported(g model.Guest, before api.GuestConfig) error {
 			return nil
 		}
 	}
-	return errors.New("the image was imported, and the guest's configuration does not name the disk: 'sauh vm disk rescan' finds it")
+	return errors.New("the image was imported, but the guest configuration does not reference the disk; run 'sauh vm disk rescan' to add it")
 }

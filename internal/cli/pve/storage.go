@@ -15,15 +15,15 @@ import (
 
 func pvesmCommand(env *command.Env) *cobra.Command {
 	const storage = "/nodes/{node}/storage"
-	return pveProgram(env, "pvesm", "Manage storages in the form known from Proxmox VE", "status", []pveCommand{
-		{name: "status", call: "GET " + storage, short: "List the storages with their room", example: "--storage nas", show: showStorages},
+	return pveProgram(env, "pvesm", "Manage storages (Proxmox VE-compatible)", "status", []pveCommand{
+		{name: "status", call: "GET " + storage, short: "List storages and their usage", example: "--storage nas", show: showStorages},
 		{name: "list", args: "STORAGE", call: "GET " + storage + "/{storage}/content", short: "List a storage's volumes", example: "nas --vmid 100", show: showVolumes},
-		{name: "alloc", args: "STORAGE VMID FILENAME SIZE", do: allocVolume, short: "Make a volume; FILENAME may be '' and SIZE is KiB without a unit", example: "nas 100 '' 4G"},
+		{name: "alloc", args: "STORAGE VMID FILENAME SIZE", do: allocVolume, short: "Allocate a volume (FILENAME may be ''; SIZE defaults to KiB)", example: "nas 100 '' 4G"},
 		{name: "free", args: "VOLUME", do: freeVolume, short: "Delete a volume", example: "nas:100/vm-100-disk-1.qcow2"},
-		{name: "add", args: "TYPE STORAGE", call: "POST /storage", short: "Configure a storage", example: "dir nas --path /mnt/nas --shared 1"},
-		{name: "remove", args: "STORAGE", call: "DELETE /storage/{storage}", short: "Forget a storage; its volumes stay", example: "nas"},
-		{name: "set", args: "STORAGE", call: "PUT /storage/{storage}", short: "Change a storage", example: "nas --content images,iso"},
-		{name: "path", args: "VOLUME", do: volumePath, short: "Print where a volume lies on this node", example: "nas:100/vm-100-disk-0.qcow2"},
+		{name: "add", args: "TYPE STORAGE", call: "POST /storage", short: "Add a storage", example: "dir nas --path /mnt/nas --shared 1"},
+		{name: "remove", args: "STORAGE", call: "DELETE /storage/{storage}", short: "Remove a storage without deleting its volumes", example: "nas"},
+		{name: "set", args: "STORAGE", call: "PUT /storage/{storage}", short: "Update a storage", example: "nas --content images,iso"},
+		{name: "path", args: "VOLUME", do: volumePath, short: "Show the path of a volume on this node", example: "nas:100/vm-100-disk-0.qcow2"},
 	})
 }
 
@@ -102,7 +102,7 @@ func freeVolume(r *pveRun) error {
 func (r *pveRun) storageOf(volid string) (string, error) {
 	name, volume, ok := strings.Cut(volid, ":")
 	if !ok || name == "" || volume == "" {
-		return "", command.UsageError(r.cmd, "%q is not a volume: write STORAGE:NAME as 'sauh pvesm list STORAGE' prints it", volid)
+		return "", command.UsageError(r.cmd, "invalid volume ID %q: expected STORAGE:NAME, as listed by 'sauh pvesm list STORAGE'", volid)
 	}
 	return name, nil
 }
@@ -132,19 +132,19 @@ func volumePath(r *pveRun) error {
 
 func pvesrCommand(env *command.Env) *cobra.Command {
 	const job = "/cluster/replication/{id}"
-	return pveProgram(env, "pvesr", "Manage replication in the form known from Proxmox VE", "status", []pveCommand{
-		{name: "list", call: "GET /cluster/replication", short: "List the jobs", show: showJobs},
-		{name: "status", call: "GET /nodes/{node}/replication", short: "Show how the jobs of this node's guests went last", show: showJobStates},
-		{name: "read", args: "ID", call: "GET " + job, short: "Show a job", example: "100-0", show: showConfig},
+	return pveProgram(env, "pvesr", "Manage replication (Proxmox VE-compatible)", "status", []pveCommand{
+		{name: "list", call: "GET /cluster/replication", short: "List replication jobs", show: showJobs},
+		{name: "status", call: "GET /nodes/{node}/replication", short: "Show the status of this node's replication jobs", show: showJobStates},
+		{name: "read", args: "ID", call: "GET " + job, short: "Show a replication job", example: "100-0", show: showConfig},
 		{
-			name: "create-local-job", args: "ID TARGET", call: "POST /cluster/replication?type=local", short: "Copy a guest's disks to another node, again and again",
+			name: "create-local-job", args: "ID TARGET", call: "POST /cluster/replication?type=local", short: "Create a replication job",
 			example: "100-0 n2 --schedule '*/5' --rate 10",
 		},
-		{name: "update", args: "ID", call: "PUT " + job, short: "Change a job", example: "100-0 --schedule '*/30'"},
-		{name: "enable", args: "ID", call: "PUT " + job + "?disable=0", short: "Have a job work again", example: "100-0"},
-		{name: "disable", args: "ID", call: "PUT " + job + "?disable=1", short: "Have a job rest", example: "100-0"},
-		{name: "delete", args: "ID", call: "DELETE " + job, short: "End a job and delete its copies", example: "100-0 --keep"},
-		{name: "schedule-now", old: "run", args: "ID", as: "replication run", short: "Run a job now", example: "100-0"},
+		{name: "update", args: "ID", call: "PUT " + job, short: "Update a replication job", example: "100-0 --schedule '*/30'"},
+		{name: "enable", args: "ID", call: "PUT " + job + "?disable=0", short: "Enable a replication job", example: "100-0"},
+		{name: "disable", args: "ID", call: "PUT " + job + "?disable=1", short: "Disable a replication job", example: "100-0"},
+		{name: "delete", args: "ID", call: "DELETE " + job, short: "Delete a replication job and its replicas", example: "100-0 --keep"},
+		{name: "schedule-now", old: "run", args: "ID", as: "replication run", short: "Run a replication job now", example: "100-0"},
 	})
 }
 

@@ -46,68 +46,70 @@ func (f storageFlag) line(flags *pflag.FlagSet) {
 func storageTypes() []storageType {
 	return []storageType{
 		{
-			"dir", "A directory of image files",
-			"A shared directory is one that every node sees under the same path. With --late-writes yes (the default of a\n" +
-				"shared one) a node that is cut off is reset, because what its kernel was told to write may still arrive.",
+			"dir", "Add a directory storage",
+			"A shared directory must be available at the same path on every node. With --late-writes yes (the\n" +
+				"default for shared directories), an isolated node is reset, because writes queued in its kernel\n" +
+				"could still reach the storage.",
 			"sauh storage add dir nas --path /mnt/nas --shared --late-writes no",
 			[]storageFlag{
-				{name: "path", help: "the directory", need: true},
-				{name: "shared", help: "every node sees the same directory", set: true},
-				{name: "mountpoint", key: "is_mountpoint", help: "yes, or a path: use the directory only while something is mounted there"},
+				{name: "path", help: "directory path", need: true},
+				{name: "shared", help: "the directory is shared by all nodes", set: true},
+				{name: "mountpoint", key: "is_mountpoint", help: "yes or a mount point: use the directory only while a file system is mounted there"},
 			},
 		},
 		{
-			"nfs", "Image files on an NFS server, which every node mounts by itself",
-			"Guests stand still while the server is away and go on when it is back. A node that is cut off is reset, because\n" +
-				"what its kernel was told to write may still arrive. Where a node's kernel cannot mount it, QEMU opens the images\n" +
-				"by itself, if the server offers NFS 3.",
+			"nfs", "Add an NFS storage, mounted automatically on every node",
+			"Guests stall while the server is unreachable and continue when it returns. An isolated node is\n" +
+				"reset, because writes queued in its kernel could still reach the server. If a node's kernel cannot\n" +
+				"mount the export, QEMU accesses the images directly, which requires NFSv3.",
 			"sauh storage add nfs nas --server 10.0.0.9 --export /srv/vms",
 			[]storageFlag{
-				{name: "server", help: "the server's name or address", need: true},
-				{name: "export", help: "the path that it exports", need: true},
-				{name: "path", help: "where the nodes mount it (default: /mnt/pve/NAME)"},
-				{name: "options", help: "how it is mounted, as mount -o takes it"},
-				{name: "client", help: "kernel, or qemu for nodes that cannot mount it (default: what each node can)"},
+				{name: "server", help: "server name or address", need: true},
+				{name: "export", help: "export path on the server", need: true},
+				{name: "path", help: "mount point on the nodes (default: /mnt/pve/NAME)"},
+				{name: "options", help: "mount options, as for mount -o"},
+				{name: "client", help: "NFS client: kernel, or qemu for nodes that cannot mount the export (default: detected per node)"},
 			},
 		},
 		{
-			"zfspool", "A pool of ZFS on each node, or a dataset in it",
-			"Each node has volumes of its own there, in the pool of that name.",
+			"zfspool", "Add a local ZFS pool or dataset",
+			"Each node stores its own volumes in its local pool of that name.",
 			"sauh storage add zfspool tank --pool tank/vms --sparse",
 			[]storageFlag{
-				{name: "pool", help: "the pool or the dataset, such as tank/vms", need: true},
-				{name: "blocksize", help: "of new volumes, such as 16k (default: ZFS's own)"},
-				{name: "sparse", help: "new volumes take room when they are written to", set: true},
+				{name: "pool", help: "ZFS pool or dataset, such as tank/vms", need: true},
+				{name: "blocksize", help: "block size of new volumes, such as 16k (default: the ZFS default)"},
+				{name: "sparse", help: "create thin-provisioned volumes", set: true},
 			},
 		},
 		{
-			"lvm", "A volume group of LVM on each node",
-			"Each node has volumes of its own there, in the volume group of that name. They have all their space from the beginning and no snapshots;\n" +
-				"a new one begins with what lay there before. A volume group that several nodes see is refused: without a lock they would destroy it.",
+			"lvm", "Add a local LVM volume group",
+			"Each node stores its own volumes in its local volume group of that name. Volumes are fully " +
+				"allocated\nand do not support snapshots. New volumes are not zeroed and can contain old data. A " +
+				"volume group\nthat is visible to several nodes is rejected, because access without locking would corrupt it.",
 			"sauh storage add lvm vms --vgname vms --saferemove",
 			[]storageFlag{
-				{name: "vgname", help: "the volume group, as vgs prints it", need: true},
-				{name: "saferemove", help: "overwrite volumes that are deleted, so that no other guest reads what they had", set: true},
+				{name: "vgname", help: "volume group name, as shown by vgs", need: true},
+				{name: "saferemove", help: "overwrite deleted volumes so that other guests cannot read their data", set: true},
 			},
 		},
 		{
-			"lvmthin", "A thin pool of LVM on each node",
-			"Each node has volumes of its own there. They take room as they are written, and have snapshots and clones.",
+			"lvmthin", "Add a local LVM thin pool",
+			"Each node stores its own volumes. They are thin-provisioned and support snapshots and clones.",
 			"sauh storage add lvmthin local-lvm --vgname pve --thinpool data",
 			[]storageFlag{
-				{name: "vgname", help: "the volume group, as vgs prints it", need: true},
-				{name: "thinpool", help: "the thin pool in it, as lvs prints it", need: true},
+				{name: "vgname", help: "volume group name, as shown by vgs", need: true},
+				{name: "thinpool", help: "thin pool name, as shown by lvs", need: true},
 			},
 		},
 		{
-			"rbd", "Block devices of a Ceph cluster",
-			"The nodes need Ceph's programs (package ceph-common), its configuration and a key.",
+			"rbd", "Add a Ceph RBD storage",
+			"The nodes need the Ceph tools (package ceph-common), a Ceph configuration and a key.",
 			"sauh storage add rbd fast --pool vms",
 			[]storageFlag{
-				{name: "pool", help: "the pool (default: rbd)"},
-				{name: "namespace", help: "the namespace in the pool"},
-				{name: "monhost", help: "the monitors' addresses, if /etc/ceph/ceph.conf does not name them"},
-				{name: "username", help: "the name of the key (default: admin), or sauh.nodes for a key of each node's own, on the cluster's own Ceph"},
+				{name: "pool", help: "Ceph pool (default: rbd)"},
+				{name: "namespace", help: "namespace in the pool"},
+				{name: "monhost", help: "monitor addresses, if not set in /etc/ceph/ceph.conf"},
+				{name: "username", help: "Ceph user (default: admin), or sauh.nodes for per-node keys on a Ceph cluster managed by Sauh"},
 			},
 		},
 	}
@@ -116,8 +118,8 @@ func storageTypes() []storageType {
 // commonFlags are those of every type.
 func commonFlags() []storageFlag {
 	return []storageFlag{
-		{name: "nodes", help: "the nodes that have it, separated by commas (default: all)"},
-		{name: "late-writes", help: "yes or no: whether writes of a node that was cut off may still arrive"},
+		{name: "nodes", help: "comma-separated list of nodes that can use the storage (default: all)"},
+		{name: "late-writes", help: "yes or no: whether writes from an isolated node can still reach the storage"},
 	}
 }
 
@@ -126,7 +128,7 @@ func storageAdd(env *command.Env) *cobra.Command {
 	for _, t := range storageTypes() {
 		types = append(types, storageAddType(env, t))
 	}
-	add := command.Group("add", "Configure a storage for all nodes", "  sauh storage add dir nas --path /mnt/nas --shared", types...)
+	add := command.Group("add", "Add a storage to the cluster", "  sauh storage add dir nas --path /mnt/nas --shared", types...)
 	// The flags of a type that is not there must not hide that it is not.
 	add.FParseErrWhitelist.UnknownFlags = true
 	add.Args = cobra.ArbitraryArgs
@@ -138,8 +140,8 @@ func storageAdd(env *command.Env) *cobra.Command {
 		for _, t := range storageTypes() {
 			names = append(names, t.name)
 		}
-		return command.UsageError(cmd, "there is no storage type '%s', but %s: anything else that every node mounts under the same path is added with "+
-			"'sauh storage add dir NAME --path PATH --shared'", args[0], strings.Join(names, ", "))
+		return command.UsageError(cmd, "unknown storage type '%s' (supported: %s); to add any other file system that all nodes mount at the "+
+			"same path, use 'sauh storage add dir NAME --path PATH --shared'", args[0], strings.Join(names, ", "))
 	}
 	return add
 }
@@ -150,7 +152,7 @@ func storageAddType(env *command.Env, t storageType) *cobra.Command {
 	for _, f := range flags {
 		f.line(cmd.Flags())
 	}
-	content := cmd.Flags().String("content", "images", "what it may hold: images (disks), and in directories iso, import, snippets, separated by commas")
+	content := cmd.Flags().String("content", "images", "comma-separated content types: images (disks) and, for directories, iso, import, snippets")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		params := map[string]string{"type": t.name, "content": *content}
 		for _, f := range flags {
@@ -178,28 +180,29 @@ func storageAddType(env *command.Env, t storageType) *cobra.Command {
 
 func storageSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set NAME", Short: "Change a storage for all nodes", Args: command.Args("NAME"),
-		Long: "What concerns new volumes alone can be changed at any time, the rest while no guest has a disk there. Which directory, export or volume group it is\n" +
-			"stays: for another one add another storage.",
+		Use: "set NAME", Short: "Update a storage's configuration", Args: command.Args("NAME"),
+		Long: "Settings that only affect new volumes can be changed at any time. Other settings can only be " +
+			"changed\nwhile no guest has a disk on the storage. The directory, export or volume group cannot be " +
+			"changed;\nadd another storage instead.",
 		Example: "  sauh storage set nas --content images,iso\n  sauh storage set nas --disable\n  sauh storage set nas --delete nodes",
 	}
 	set := command.SettingFlags(cmd.Flags(),
-		command.Setting{Flag: "content", Key: "content", Help: "what it may hold: images (disks), and in directories iso, import, snippets, separated by commas"},
-		command.Setting{Flag: "nodes", Key: "nodes", Help: "the nodes that have it, separated by commas"},
-		command.Setting{Flag: "disable", Key: "disable", Help: "have no node use it, until --disable=false", Bool: true},
-		command.Setting{Flag: "late-writes", Key: "late-writes", Help: "yes or no: whether writes of a node that was cut off may still arrive"},
-		command.Setting{Flag: "shared", Key: "shared", Help: "dir: every node sees the same directory", Bool: true},
-		command.Setting{Flag: "mountpoint", Key: "is_mountpoint", Help: "dir: yes, or a path: use the directory only while something is mounted there"},
-		command.Setting{Flag: "server", Key: "server", Help: "nfs: the server's name or address"},
-		command.Setting{Flag: "options", Key: "options", Help: "nfs: how it is mounted, as mount -o takes it"},
-		command.Setting{Flag: "client", Key: "client", Help: "nfs: kernel, or qemu for nodes that cannot mount it"},
-		command.Setting{Flag: "pool", Key: "pool", Help: "zfspool and rbd: the pool"},
-		command.Setting{Flag: "blocksize", Key: "blocksize", Help: "zfspool: of new volumes, such as 16k"},
-		command.Setting{Flag: "sparse", Key: "sparse", Help: "zfspool: new volumes take room when they are written to", Bool: true},
-		command.Setting{Flag: "saferemove", Key: "saferemove", Help: "lvm: overwrite volumes that are deleted", Bool: true},
-		command.Setting{Flag: "namespace", Key: "namespace", Help: "rbd: the namespace in the pool"},
-		command.Setting{Flag: "monhost", Key: "monhost", Help: "rbd: the monitors' addresses"},
-		command.Setting{Flag: "username", Key: "username", Help: "rbd: the name of the key, or sauh.nodes for a key of each node's own"},
+		command.Setting{Flag: "content", Key: "content", Help: "comma-separated content types: images (disks) and, for directories, iso, import, snippets"},
+		command.Setting{Flag: "nodes", Key: "nodes", Help: "comma-separated list of nodes that can use the storage"},
+		command.Setting{Flag: "disable", Key: "disable", Help: "disable the storage on all nodes; use --disable=false to enable it", Bool: true},
+		command.Setting{Flag: "late-writes", Key: "late-writes", Help: "yes or no: whether writes from an isolated node can still reach the storage"},
+		command.Setting{Flag: "shared", Key: "shared", Help: "dir: the directory is shared by all nodes", Bool: true},
+		command.Setting{Flag: "mountpoint", Key: "is_mountpoint", Help: "dir: yes or a mount point; use the directory only while a file system is mounted there"},
+		command.Setting{Flag: "server", Key: "server", Help: "nfs: server name or address"},
+		command.Setting{Flag: "options", Key: "options", Help: "nfs: mount options, as for mount -o"},
+		command.Setting{Flag: "client", Key: "client", Help: "nfs: kernel, or qemu for nodes that cannot mount the export"},
+		command.Setting{Flag: "pool", Key: "pool", Help: "zfspool and rbd: pool name"},
+		command.Setting{Flag: "blocksize", Key: "blocksize", Help: "zfspool: block size of new volumes, such as 16k"},
+		command.Setting{Flag: "sparse", Key: "sparse", Help: "zfspool: create thin-provisioned volumes", Bool: true},
+		command.Setting{Flag: "saferemove", Key: "saferemove", Help: "lvm: overwrite deleted volumes", Bool: true},
+		command.Setting{Flag: "namespace", Key: "namespace", Help: "rbd: namespace in the pool"},
+		command.Setting{Flag: "monhost", Key: "monhost", Help: "rbd: monitor addresses"},
+		command.Setting{Flag: "username", Key: "username", Help: "rbd: Ceph user, or sauh.nodes for per-node keys"},
 	).WithEditFlags(cmd.Flags())
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		e, err := set.Edit(cmd)
@@ -209,7 +212,7 @@ func storageSet(env *command.Env) *cobra.Command {
 		if err := c.SetStorage(ctx, args[0], e); err != nil {
 			return err
 		}
-		env.Say("storage %s changed", args[0])
+		env.Say("storage %s updated", args[0])
 		return nil
 	})
 	return cmd

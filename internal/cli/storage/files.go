@@ -28,9 +28,9 @@ func newFileFlags(cmd *cobra.Command) fileFlags {
 	f := cmd.Flags()
 	return fileFlags{
 		cmd:      cmd,
-		content:  f.String("content", "", "iso for the image of a CD, import for a disk (default: by the file's ending)"),
-		name:     f.String("name", "", "what it is called there (default: as it is here)"),
-		checksum: f.String("checksum", "", "ALGORITHM:VALUE, such as sha256:9f86…; a file that has another is not kept"),
+		content:  f.String("content", "", "content type: iso for an ISO image, import for a disk image (default: based on the file extension)"),
+		name:     f.String("name", "", "file name on the storage (default: the source file name)"),
+		checksum: f.String("checksum", "", "expected checksum as ALGORITHM:VALUE, such as sha256:9f86…; the file is discarded on a mismatch"),
 		node:     nodeFlag(cmd),
 	}
 }
@@ -52,15 +52,16 @@ func (f fileFlags) read(name string) (file storage.File, sum api.Checksum, err e
 	}
 	algorithm, value, ok := strings.Cut(*f.checksum, ":")
 	if !ok {
-		return file, sum, command.UsageError(f.cmd, "the checksum %q does not say how it was made: write sha256:%s", *f.checksum, *f.checksum)
+		return file, sum, command.UsageError(f.cmd, "checksum %q has no algorithm: use a prefix, such as sha256:%s", *f.checksum, *f.checksum)
 	}
 	return file, api.Checksum{Algorithm: strings.ToLower(algorithm), Value: value}, nil
 }
 
 func storageUpload(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "upload STORAGE FILE", Short: "Bring the image of a CD, or of a disk to import, to a storage",
-		Long: "A CD is put into a drive by --set ide2=STORAGE:iso/FILE,media=cdrom, a disk is made of an image by --set scsi0=STORAGE:0,import-from=STORAGE:import/FILE.",
+		Use: "upload STORAGE FILE", Short: "Upload an ISO or disk image to a storage",
+		Long: "To insert an ISO image into a guest's CD-ROM drive, use --set ide2=STORAGE:iso/FILE,media=cdrom.\n" +
+			"To create a disk from a disk image, use --set scsi0=STORAGE:0,import-from=STORAGE:import/FILE.",
 		Example: "  sauh storage upload nas debian-12.iso --checksum sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08\n" +
 			"  sauh storage upload nas appliance.ova",
 		Args: command.Args("STORAGE", "FILE"),
@@ -73,7 +74,7 @@ func storageUpload(env *command.Env) *cobra.Command {
 		}
 		src, err := os.Open(args[1])
 		if errors.Is(err, fs.ErrNotExist) {
-			return command.UsageError(cmd, "there is no file %s", args[1])
+			return command.UsageError(cmd, "file %s does not exist", args[1])
 		} else if err != nil {
 			return err
 		}
@@ -97,19 +98,19 @@ func storageUpload(env *command.Env) *cobra.Command {
 
 func storageDownload(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "download STORAGE URL", Short: "Have a node fetch such an image into a storage",
+		Use: "download STORAGE URL", Short: "Download an ISO or disk image from a URL to a storage",
 		Example: "  sauh storage download nas https://cloud.debian.org/images/cloud/bookworm/latest/debian-12-generic-amd64.qcow2",
 		Args:    command.Args("STORAGE", "URL"),
 	}
 	flags := newFileFlags(cmd)
-	insecure := cmd.Flags().Bool("insecure", false, "trust the server whatever certificate it shows; then give --checksum")
+	insecure := cmd.Flags().Bool("insecure", false, "do not verify the server certificate; use together with --checksum")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		from, err := url.Parse(args[1])
 		if err != nil {
-			return command.UsageError(cmd, "%q is no address: %v", args[1], err)
+			return command.UsageError(cmd, "invalid URL %q: %v", args[1], err)
 		}
 		if from.Host == "" || from.Scheme != "http" && from.Scheme != "https" {
-			return command.UsageError(cmd, "%q is no address of a file: write https://SERVER/FILE", args[1])
+			return command.UsageError(cmd, "invalid file URL %q: expected https://SERVER/FILE", args[1])
 		}
 		file, sum, err := flags.read(path.Base(from.Path))
 		if err != nil {
@@ -129,6 +130,6 @@ func brought(ctx context.Context, env *command.Env, c *client.Client, upid, what
 	if err := env.WaitTask(ctx, c, upid, what+" of "+f.Name, nil); err != nil {
 		return err
 	}
-	env.Say("%s:%s/%s is there", name, f.Content, f.Name)
+	env.Say("%s:%s/%s saved", name, f.Content, f.Name)
 	return nil
 }

@@ -22,15 +22,18 @@ import (
 
 func storageMigrate(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "migrate FROM TO", Short: "Bring all guests' disks from one storage to another while they run", Args: command.Args("FROM", "TO"),
-		Long: "One disk moves after the other, as 'sauh vm disk move --delete' does it. Nothing begins if TO has no room for all of them, or cannot have disks on a node that needs it there.\n" +
-			"What does not move is named at the end, with the reason, and the exit status is 1 then. Repeated, the command goes on with what is left.",
+		Use: "migrate FROM TO", Short: "Move all guest disks to another storage without stopping the guests", Args: command.Args("FROM", "TO"),
+		Long: `Disks are moved one at a time, as with 'sauh vm disk move --delete'. Nothing is moved if TO lacks
+the free space for all of them, or cannot hold disks on a node that needs it.
+
+Disks that were not moved are listed at the end with the reason, and the exit status is then 1.
+Run the command again to move the remaining disks.`,
 		Example: "  sauh storage migrate nas fast --dry-run\n  sauh storage migrate nas fast",
 	}
-	dry := cmd.Flags().Bool("dry-run", false, "say what would move and what not, and change nothing")
+	dry := cmd.Flags().Bool("dry-run", false, "show which disks would be moved, without moving them")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if args[0] == args[1] {
-			return command.UsageError(cmd, "the disks are on %s already: name another storage", args[0])
+			return command.UsageError(cmd, "source and target are both %s: specify a different target storage", args[0])
 		}
 		l := &leaving{env: env, c: c, from: args[0], to: args[1]}
 		if !*dry {
@@ -79,8 +82,8 @@ func (l *leaving) awaitOthers(ctx context.Context) error {
 		if t.Type != "qmmove" || t.End != 0 {
 			continue
 		}
-		l.env.Say("a disk of guest %s is being moved already: waiting for that", t.ID)
-		if err := l.env.WaitTask(ctx, l.c, t.UPID, "move of a disk of guest "+t.ID, nil); ctx.Err() != nil {
+		l.env.Say("waiting for a running disk move of guest %s", t.ID)
+		if err := l.env.WaitTask(ctx, l.c, t.UPID, "disk move of guest "+t.ID, nil); ctx.Err() != nil {
 			return err
 		}
 	}
@@ -142,11 +145,11 @@ func volumeOf(key, value string) (volume string, medium bool) {
 func (l *leaving) against(ctx context.Context, d leftDisk, medium bool) string {
 	switch {
 	case strings.HasPrefix(d.key, "unused"):
-		return fmt.Sprintf("it is no disk of the guest now: attach it, or delete it with 'sauh vm set %d --delete %s'", d.guest, d.key)
+		return fmt.Sprintf("unused disk; attach it, or delete it with 'sauh vm set %d --delete %s'", d.guest, d.key)
 	case pveconf.IsCloudInit(d.volume):
-		return fmt.Sprintf("it is the drive of cloud-init: 'sauh vm set %d --set %s=%s:cloudinit' makes it anew", d.guest, d.key, l.to)
+		return fmt.Sprintf("cloud-init drive; recreate it with 'sauh vm set %d --set %s=%s:cloudinit'", d.guest, d.key, l.to)
 	case medium:
-		return fmt.Sprintf("it is the image of a CD: 'sauh vm set %d --set %s=none,media=cdrom' takes it out", d.guest, d.key)
+		return fmt.Sprintf("ISO image; eject it with 'sauh vm set %d --set %s=none,media=cdrom'", d.guest, d.key)
 	}
 	r := l.request(d)
 	r.Check = true
@@ -186,12 +189,12 @@ func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
 		case err != nil:
 			return err
 		case !slices.Contains(strings.Split(to.Content, ","), storage.Images):
-			return fmt.Errorf("storage %s is not for disks, but for %s: choose another, or allow them with 'sauh storage set %s --content %s'",
+			return fmt.Errorf("storage %s does not allow disk images (content: %s); choose another storage, or run 'sauh storage set %s --content %s'",
 				l.to, cmp.Or(to.Content, "nothing"), l.to, strings.Trim(to.Content+",images", ","))
 		case len(going) == 0:
 			return nil
 		case !to.Active:
-			return fmt.Errorf("node %s cannot use storage %s, and nothing was moved: %s", node, l.to, to.Reason)
+			return fmt.Errorf("nothing was moved because node %s cannot use storage %s: %s", node, l.to, to.Reason)
 		}
 		need, err := l.need(ctx, node, to, going)
 		if err != nil {
@@ -201,7 +204,8 @@ func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
 			need = all
 		}
 		if need > to.Available {
-			return fmt.Errorf("storage %s has %s left, and the disks on %s need %s: make room there, or move some with 'sauh vm disk move'; nothing was moved",
+			return fmt.Errorf("storage %s has %s free, but the disks on %s need %s; nothing was moved: free up space, or move "+
+				"individual disks with 'sauh vm disk move'",
 				l.to, units.FormatBytes(to.Available), l.from, units.FormatBytes(need))
 		}
 	}
@@ -232,7 +236,7 @@ func (l *leaving) need(ctx context.Context, node string, to api.StorageInfo, dis
 func storageIn(list []api.StorageInfo, name string) (api.StorageInfo, error) {
 	i := slices.IndexFunc(list, func(s api.StorageInfo) bool { return s.Storage == name })
 	if i < 0 {
-		return api.StorageInfo{}, fmt.Errorf("storage '%s' does not exist: 'sauh storage list' shows those that do", name)
+		return api.StorageInfo{}, fmt.Errorf("storage '%s' does not exist; run 'sauh storage list' to list the storages", name)
 	}
 	return list[i], nil
 }
@@ -256,24 +260,24 @@ func (l *leaving) run(ctx context.Context, disks []leftDisk) error {
 		}
 		err := l.move(ctx, *d)
 		if ctx.Err() != nil {
-			return fmt.Errorf("%w; repeat the command to go on with the rest", err)
+			return fmt.Errorf("%w; run the command again to move the remaining disks", err)
 		}
 		if err != nil {
 			d.why = err.Error()
 			continue
 		}
-		l.env.Say("%s is on %s (%d of %d)", d, l.to, i+1, len(disks))
+		l.env.Say("%s moved to %s (%d of %d)", d, l.to, i+1, len(disks))
 	}
 	l.needlessJobs(ctx)
 	stay := slices.DeleteFunc(slices.Clone(disks), func(d leftDisk) bool { return d.why == "" })
 	if len(stay) == 0 {
-		l.env.Say("no guest has a disk on %s any more: 'sauh storage remove %s' forgets it", l.from, l.from)
+		l.env.Say("no guest disks remain on %s; you can remove it with 'sauh storage remove %s'", l.from, l.from)
 		return nil
 	}
 	for _, d := range stay {
-		l.env.Say("%s stays (%s): %s", d, d.volume, d.why)
+		l.env.Say("%s was not moved (%s): %s", d, d.volume, d.why)
 	}
-	return fmt.Errorf("%d of %d disks stay on storage %s: do what stands beside each, and repeat the command", len(stay), len(disks), l.from)
+	return fmt.Errorf("%d of %d disks remain on storage %s; resolve the listed problems and run the command again", len(stay), len(disks), l.from)
 }
 
 // needlessJobs names the replication jobs that have nothing to copy, now that all nodes see the disks. Who may not see jobs is told of none.
@@ -281,7 +285,7 @@ func (l *leaving) needlessJobs(ctx context.Context) {
 	all, _ := l.c.Replications(ctx) // the disks have moved all the same
 	for _, r := range all {
 		if r.Needless {
-			l.env.Say("replication job %s has nothing to copy any more: 'sauh replication remove %s' ends it", r.ID, r.ID)
+			l.env.Say("replication job %s has no disks left to replicate; delete it with 'sauh replication remove %s'", r.ID, r.ID)
 		}
 	}
 }

@@ -23,20 +23,23 @@ import (
 )
 
 func replicationCommand(env *command.Env) *cobra.Command {
-	return command.Group("replication", "Keep copies of guests' disks on other nodes",
+	return command.Group("replication", "Manage storage replication",
 		"  sauh replication add 100 --to n2 --schedule '*/15'\n  sauh replication list",
 		replicationAdd(env), replicationSet(env), replicationList(env), replicationStatus(env), replicationRun(env), replicationRemove(env))
 }
 
 func replicationAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add VMID", Short: "Copy a guest's disks to another node, again and again",
-		Long: "The first time everything is sent, then what has changed. The disks must be in ZFS pools or directories that both nodes have;\n" +
-			"those in directories are copied only while the guest runs.\n" +
-			"A schedule is a time as Proxmox VE writes it: */15, 22:30, 'mon..fri 8..18:0/30', daily; or 'every 30s'.",
+		Use: "add VMID", Short: "Create a replication job",
+		Long: `The first sync is a full copy; later syncs are incremental. The disks must be on ZFS or directory
+storages that exist on both nodes. Disks on directory storages are only replicated while the guest
+is running.
+
+The schedule is a Proxmox VE calendar event (*/15, 22:30, 'mon..fri 8..18:0/30', daily) or an
+interval ('every 30s').`,
 		Example: "  sauh replication add 100 --to n2 --schedule '*/15' --rate 50", Args: command.Args("VMID"),
 	}
-	set := command.SettingFlags(cmd.Flags(), append([]command.Setting{{Flag: "to", Key: "target", Help: "the node that keeps the copies (needed)"}}, replicationSettings()...)...)
+	set := command.SettingFlags(cmd.Flags(), append([]command.Setting{{Flag: "to", Key: "target", Help: "target node for the replicas (required)"}}, replicationSettings()...)...)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		guest, err := model.ParseVMID(args[0])
 		if err != nil {
@@ -44,7 +47,7 @@ func replicationAdd(env *command.Env) *cobra.Command {
 		}
 		values := set.Values(cmd.Flags())
 		if values["target"] == "" {
-			return command.UsageError(cmd, "name the node that is to keep the copies: --to n2")
+			return command.UsageError(cmd, "specify the target node, such as --to n2")
 		}
 		all, err := c.Replications(ctx)
 		if err != nil {
@@ -54,7 +57,7 @@ func replicationAdd(env *command.Env) *cobra.Command {
 		if err := c.AddReplication(ctx, id, values); err != nil {
 			return err
 		}
-		env.Say("replication job %s copies the disks of guest %s to node %s", id, guest, values["target"])
+		env.Say("replication job %s created: guest %s is replicated to node %s", id, guest, values["target"])
 		return nil
 	})
 	return cmd
@@ -63,19 +66,20 @@ func replicationAdd(env *command.Env) *cobra.Command {
 // replicationSettings are those that can be changed later, too.
 func replicationSettings() []command.Setting {
 	return []command.Setting{
-		{Flag: "schedule", Key: "schedule", Help: "when (default: */15)"},
-		{Flag: "rate", Key: "rate", Help: "MB a second at most (default: no limit)"},
-		{Flag: "max-loss", Key: "max-loss", Help: "for how many seconds of its work HA may set the guest back (default: until the second sync after the last is due; 0: never without your word)"},
+		{Flag: "schedule", Key: "schedule", Help: "replication schedule (default: */15)"},
+		{Flag: "rate", Key: "rate", Help: "rate limit in MB/s (default: no limit)"},
+		{Flag: "max-loss", Key: "max-loss", Help: "maximum data loss in seconds that HA accepts on failover; 0 allows manual failover only (default: " +
+			"two schedule intervals, at least 60)"},
 		{Flag: "comment", Key: "comment", Help: "a note"},
 	}
 }
 
 func replicationSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set JOB", Short: "Change a job, or have it rest", Args: takesJob,
+		Use: "set JOB", Short: "Update or disable a replication job", Args: takesJob,
 		Example: "  sauh replication set 100-0 --schedule 'every 30s'\n  sauh replication set 100-0 --disable\n  sauh replication set 100-0 --delete rate",
 	}
-	set := command.SettingFlags(cmd.Flags(), append(replicationSettings(), command.Setting{Flag: "disable", Key: "disable", Help: "have the job rest, until --disable=false", Bool: true})...).WithEditFlags(cmd.Flags())
+	set := command.SettingFlags(cmd.Flags(), append(replicationSettings(), command.Setting{Flag: "disable", Key: "disable", Help: "disable the job; use --disable=false to enable it", Bool: true})...).WithEditFlags(cmd.Flags())
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		e, err := set.Edit(cmd)
 		if err != nil {
@@ -84,7 +88,7 @@ func replicationSet(env *command.Env) *cobra.Command {
 		if err := c.SetReplication(ctx, args[0], e); err != nil {
 			return err
 		}
-		env.Say("replication job %s changed", args[0])
+		env.Say("replication job %s updated", args[0])
 		return nil
 	})
 	return cmd
@@ -100,7 +104,7 @@ func takesJob(cmd *cobra.Command, args []string) error {
 		if _, err := model.ParseVMID(guest); err != nil {
 			guest = "100"
 		}
-		return command.UsageError(cmd, "%q is no replication job: its name is the guest's id and a number, such as %s-0; 'sauh replication list' shows them", args[0], guest)
+		return command.UsageError(cmd, "invalid replication job ID %q: expected VMID-NUMBER, such as %s-0; run 'sauh replication list' to list the jobs", args[0], guest)
 	}
 	return nil
 }
@@ -116,7 +120,7 @@ func freeReplication(all []api.Replication, guest model.VMID) string {
 }
 
 func replicationList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the jobs, and how old the copies are", Example: "  sauh replication list", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List replication jobs and their lag", Example: "  sauh replication list", Args: command.Args()}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Replications(ctx)
@@ -160,9 +164,10 @@ func replicationRow(env *command.Env, r api.Replication) []string {
 
 func replicationStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "List guests that went on from copies, and where what they had written last is kept", Example: "  sauh replication status", Args: command.Args(),
-		Long: "A guest whose node was lost goes on from its disks as they were at the last sync. When the node is back, its own disks are kept under the names in KEPT:\n" +
-			"delete them by 'sauh storage free' when nobody needs them any more; then the guest is not listed any longer.",
+		Use: "status", Short: "List guests that failed over to replicas and their retained disks", Example: "  sauh replication status", Args: command.Args(),
+		Long: "After a failover, a guest runs from its replicas, which reflect the last sync. When the failed node\n" +
+			"returns, the guest's original disks are retained under the names in the KEPT column. Delete them\n" +
+			"with 'sauh storage free' when you no longer need them; the guest is then removed from this list.",
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
@@ -171,7 +176,7 @@ func replicationStatus(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(all, func(w io.Writer) {
-			rows := [][]string{{"VMID", "LOST NODE", "GOES ON ON", "SINCE", "AS IT WAS AT", "LOST AT MOST", "KEPT", "CHANGED"}}
+			rows := [][]string{{"VMID", "FAILED NODE", "NEW NODE", "SINCE", "LAST SYNC", "MAX LOSS", "KEPT", "CHANGED"}}
 			for _, f := range all {
 				rows = append(rows, failoverRows(env, f)...)
 			}
@@ -184,7 +189,7 @@ func replicationStatus(env *command.Env) *cobra.Command {
 func failoverRows(env *command.Env, f api.Failover) (rows [][]string) {
 	row := []string{f.Guest.String(), f.From, f.To, env.FormatTime(f.At), env.FormatTime(f.Sync), fmt.Sprintf("%.1fs", f.Lost)}
 	if !f.Settled {
-		return [][]string{append(row, "its disks, when "+f.From+" is back", "")}
+		return [][]string{append(row, "pending until "+f.From+" returns", "")}
 	}
 	for _, k := range f.Kept {
 		changed := "unknown"
@@ -198,7 +203,7 @@ func failoverRows(env *command.Env, f api.Failover) (rows [][]string) {
 
 func replicationRun(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "run JOB", Short: "Run a job now, and wait until the copies are up to date", Example: "  sauh replication run 100-0", Args: takesJob,
+		Use: "run JOB", Short: "Run a replication job now and wait for it to finish", Example: "  sauh replication run 100-0", Args: takesJob,
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			all, err := c.Replications(ctx)
 			if err != nil {
@@ -214,10 +219,10 @@ func replicationRun(env *command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if err := env.WaitTask(ctx, c, upid, "replication "+args[0], nil); err != nil {
+			if err := env.WaitTask(ctx, c, upid, "replication job "+args[0], nil); err != nil {
 				return err
 			}
-			env.Say("replication %s: the copies are up to date", args[0])
+			env.Say("replication job %s: replicas are up to date", args[0])
 			return nil
 		}),
 	}
@@ -227,12 +232,13 @@ func replicationRemove(env *command.Env) *cobra.Command {
 	var keep, force bool
 	patience := 20 * time.Second // the copies are gone within a few, if the target answers
 	cmd := &cobra.Command{
-		Use: "remove JOB", Short: "End a job and delete its copies", Example: "  sauh replication remove 100-0", Args: takesJob,
-		Long: "The guest's node does it within seconds, or as soon as the target answers; until then the job is listed, and there can be no other to that node.",
+		Use: "remove JOB", Short: "Delete a replication job and its replicas", Example: "  sauh replication remove 100-0", Args: takesJob,
+		Long: "The guest's node removes the job within seconds, or as soon as the target node is reachable. Until\n" +
+			"then, the job remains listed and the guest cannot have another job to that node.",
 	}
-	cmd.Flags().BoolVar(&keep, "keep", false, "leave the copies on the target")
-	cmd.Flags().BoolVar(&force, "force", false, "forget the job at once, and leave everything that it has made")
-	cmd.Flags().DurationVar(&patience, "timeout", patience, "how long to wait until it is gone; it goes later all the same")
+	cmd.Flags().BoolVar(&keep, "keep", false, "keep the replicas on the target node")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the job immediately, without any cleanup")
+	cmd.Flags().DurationVar(&patience, "timeout", patience, "how long to wait for the removal, which continues in the background afterwards")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.RemoveReplication(ctx, args[0], keep, force); err != nil {
 			return err
@@ -244,9 +250,9 @@ func replicationRemove(env *command.Env) *cobra.Command {
 		case err != nil:
 			return err
 		case !there:
-			env.Say("replication job %s is removed", args[0])
+			env.Say("replication job %s removed", args[0])
 		default:
-			env.Say("replication job %s is being removed, and is listed until that is done: %s", args[0], cmp.Or(left.State.Error, "what it does now comes to its end first"))
+			env.Say("replication job %s is being removed and remains listed until then: %s", args[0], cmp.Or(left.State.Error, "waiting for its current operation to finish"))
 		}
 		return nil
 	})

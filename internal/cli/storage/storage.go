@@ -23,14 +23,14 @@ func Commands(env *command.Env) []*cobra.Command {
 }
 
 func storageCommand(env *command.Env) *cobra.Command {
-	return command.Group("storage", "Configure storages and handle volumes", "  sauh storage list\n  sauh storage content nas",
+	return command.Group("storage", "Manage storages and volumes", "  sauh storage list\n  sauh storage content nas",
 		storageAdd(env), storageSet(env), storageRemove(env), storageList(env), storageContent(env), storageAlloc(env), storageFree(env),
 		storageUpload(env), storageDownload(env), storageMigrate(env))
 }
 
 func storageRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "remove NAME", Short: "Forget a storage; its volumes stay where they are", Example: "  sauh storage remove nas", Args: command.Args("NAME"),
+		Use: "remove NAME", Short: "Remove a storage without deleting its volumes", Example: "  sauh storage remove nas", Args: command.Args("NAME"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.RemoveStorage(ctx, args[0]); err != nil {
 				return err
@@ -42,11 +42,11 @@ func storageRemove(env *command.Env) *cobra.Command {
 }
 
 func nodeFlag(cmd *cobra.Command) *string {
-	return cmd.Flags().String("node", client.LocalNode, "the node to ask")
+	return cmd.Flags().String("node", client.LocalNode, "node to send the request to")
 }
 
 func storageList(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "list", Short: "List the storages as a node sees them", Example: "  sauh storage list --node n2", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: "List storages and their status on a node", Example: "  sauh storage list --node n2", Args: command.Args()}
 	node, out := nodeFlag(cmd), env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		list, err := c.Storages(ctx, *node)
@@ -93,12 +93,12 @@ func storageContent(env *command.Env) *cobra.Command {
 func storageAlloc(env *command.Env) *cobra.Command {
 	var name, format string
 	cmd := &cobra.Command{
-		Use: "alloc STORAGE VMID SIZE", Short: "Make an empty volume for a guest and print its id; SIZE is 4G, 512M, …",
+		Use: "alloc STORAGE VMID SIZE", Short: "Allocate an empty volume (SIZE such as 4G or 512M) and print its ID",
 		Example: "  sauh storage alloc nas 100 4G --format qcow2",
 		Args:    command.Args("STORAGE", "VMID", "SIZE"),
 	}
-	cmd.Flags().StringVar(&name, "name", "", "the volume's name (default: vm-VMID-disk-N)")
-	cmd.Flags().StringVar(&format, "format", "", "raw or qcow2 (default: the storage's)")
+	cmd.Flags().StringVar(&name, "name", "", "volume name (default: vm-VMID-disk-N)")
+	cmd.Flags().StringVar(&format, "format", "", "raw or qcow2 (default: the storage's default format)")
 	node := nodeFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[1])
@@ -110,7 +110,7 @@ func storageAlloc(env *command.Env) *cobra.Command {
 			return err
 		}
 		if strings.Trim(args[2], "0123456789.") == "" { // a number means GiB in nas:4, and bytes elsewhere
-			return command.UsageError(cmd, "the size %s has no unit: write %sG for GiB, or M, or T", args[2], args[2])
+			return command.UsageError(cmd, "size %s has no unit: use M, G or T, such as %sG for GiB", args[2], args[2])
 		}
 		volid, err := c.AllocateVolume(ctx, *node, args[0], storage.Allocation{VMID: id, Name: name, Format: storage.Format(format), Size: size})
 		if err != nil {
@@ -130,7 +130,7 @@ func storageFree(env *command.Env) *cobra.Command {
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		name, vol, ok := strings.Cut(args[0], ":")
 		if !ok || name == "" || vol == "" {
-			return command.UsageError(cmd, "%q is not a volume: write STORAGE:NAME as 'sauh storage content STORAGE' prints it", args[0])
+			return command.UsageError(cmd, "invalid volume ID %q: expected STORAGE:NAME, as listed by 'sauh storage content STORAGE'", args[0])
 		}
 		if err := c.DeleteVolume(ctx, *node, args[0]); err != nil {
 			return err

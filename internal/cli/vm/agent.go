@@ -43,22 +43,25 @@ type agentCall struct {
 func vmAgent(env *command.Env) *cobra.Command {
 	a := agentCall{env: env}
 	cmd := &cobra.Command{
-		Use: "agent VMID COMMAND [ARGUMENT...]", Short: "Talk to the guest agent inside a guest",
-		Long: "The guest needs qemu-guest-agent installed, and agent=1 in its configuration since its last start.\n\n" +
-			"  ping             does it answer?\n" +
-			"  osinfo           its operating system\n" +
-			"  interfaces       its network addresses\n" +
-			"  exec -- CMD ...  run a program in it, print what that prints, and end with its exit status\n" +
-			"  read FILE        print a file of it\n" +
-			"  write FILE       write standard input to a file of it\n" +
-			"  freeze, thaw     write out and hold its file systems; let them go on\n" +
-			"  trim             give unused blocks of its disks back\n" +
-			"  password USER    set a user's password, read from standard input\n\n" +
-			"Every other command of Proxmox VE's API is known as well (get-users, get-fsinfo, fsfreeze-status, suspend-ram ...) and prints JSON.",
+		Use: "agent VMID COMMAND [ARGUMENT...]", Short: "Run a guest agent command",
+		Long: `The guest must have qemu-guest-agent installed and must have been started with agent=1.
+
+  ping             Check that the guest agent responds.
+  osinfo           Show operating system information.
+  interfaces       List network interfaces and addresses.
+  exec -- CMD ...  Run a command, print its output and return its exit status.
+  read FILE        Print a file from the guest.
+  write FILE       Write standard input to a file in the guest.
+  freeze, thaw     Flush and freeze the file systems, or thaw them.
+  trim             Discard unused disk blocks.
+  password USER    Set a user's password, read from standard input.
+
+All other guest agent commands of the Proxmox VE API (get-users, get-fsinfo, fsfreeze-status,
+suspend-ram and so on) are also supported and print JSON.`,
 		Example: "  sauh vm agent 100 ping\n  sauh vm agent 100 exec -- df -h /\n  sauh vm agent 100 write /etc/motd < motd",
 		Args:    cobra.ArbitraryArgs,
 	}
-	cmd.Flags().BoolVar(&a.stdin, "stdin", false, "with exec: give the program standard input, at most 64 KiB")
+	cmd.Flags().BoolVar(&a.stdin, "stdin", false, "with exec: pass standard input to the command, up to 64 KiB")
 	a.out = env.OutputFlag(cmd)
 	run := onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		call := a
@@ -84,12 +87,12 @@ func (a agentCall) run(ctx context.Context) error {
 	}
 	if f := withArgs[name]; f != nil {
 		if len(a.args) != 1 || a.args[0] == "" {
-			return command.UsageError(a.cmd, "%s takes one name", name)
+			return command.UsageError(a.cmd, "%s takes exactly one argument", name)
 		}
 		return f(ctx, a.args[0])
 	}
 	if len(a.args) > 0 {
-		return command.UsageError(a.cmd, "%s takes no argument", name)
+		return command.UsageError(a.cmd, "%s takes no arguments", name)
 	}
 	return a.ask(ctx, name)
 }
@@ -106,7 +109,7 @@ func (a agentCall) ask(ctx context.Context, name string) error {
 	answer, err := a.c.AgentCommand(ctx, a.node, a.id, apiName)
 	var refused *client.Error
 	if errors.As(err, &refused) && refused.Errors["command"] != "" {
-		return command.UsageError(a.cmd, "the guest agent has no command %q", name)
+		return command.UsageError(a.cmd, "unknown guest agent command %q", name)
 	}
 	if err != nil {
 		return err
@@ -116,7 +119,7 @@ func (a agentCall) ask(ctx context.Context, name string) error {
 	}
 	switch name {
 	case "ping":
-		a.env.Say("the agent of guest %d answers", a.id)
+		a.env.Say("the guest agent of guest %d is responding", a.id)
 	case "osinfo":
 		return a.osInfo(answer)
 	case "interfaces":
@@ -124,7 +127,7 @@ func (a agentCall) ask(ctx context.Context, name string) error {
 	case "freeze", "thaw":
 		a.env.Say("guest %d: %s file systems %s", a.id, output.OneLine(string(answer)), map[string]string{"freeze": "frozen", "thaw": "thawed"}[name])
 	case "trim":
-		a.env.Say("guest %d gave back what its disks do not use", a.id)
+		a.env.Say("guest %d: unused disk blocks trimmed", a.id)
 	default:
 		return a.printJSON(answer)
 	}
@@ -134,7 +137,7 @@ func (a agentCall) ask(ctx context.Context, name string) error {
 func (a agentCall) printJSON(answer json.RawMessage) error {
 	var b bytes.Buffer
 	if err := json.Indent(&b, answer, "", "  "); err != nil {
-		return fmt.Errorf("the agent's answer: %w", err)
+		return fmt.Errorf("parse guest agent response: %w", err)
 	}
 	fmt.Fprintln(a.env.Stdout, b.String())
 	return nil
@@ -147,7 +150,7 @@ func (a agentCall) osInfo(answer json.RawMessage) error {
 		Machine string `json:"machine"`
 	}
 	if err := json.Unmarshal(answer, &os); err != nil {
-		return fmt.Errorf("the agent's answer: %w", err)
+		return fmt.Errorf("parse guest agent response: %w", err)
 	}
 	output.Fields(a.env.Stdout, "System", output.OneLine(os.Name), "Kernel", output.OneLine(os.Kernel), "Machine", output.OneLine(os.Machine))
 	return nil
@@ -163,7 +166,7 @@ func (a agentCall) interfaces(answer json.RawMessage) error {
 		} `json:"ip-addresses"`
 	}
 	if err := json.Unmarshal(answer, &all); err != nil {
-		return fmt.Errorf("the agent's answer: %w", err)
+		return fmt.Errorf("parse guest agent response: %w", err)
 	}
 	rows := [][]string{{"INTERFACE", "MAC", "ADDRESSES"}}
 	for _, i := range all {
@@ -180,7 +183,7 @@ func (a agentCall) interfaces(answer json.RawMessage) error {
 // exec runs a program and ends as it did.
 func (a agentCall) exec(ctx context.Context) error {
 	if len(a.args) == 0 {
-		return command.UsageError(a.cmd, "exec needs a program: exec -- /bin/ls -l")
+		return command.UsageError(a.cmd, "exec needs a command, such as exec -- /bin/ls -l")
 	}
 	var input []byte
 	if a.stdin {
@@ -189,7 +192,7 @@ func (a agentCall) exec(ctx context.Context) error {
 			return fmt.Errorf("read standard input: %w", err)
 		}
 		if len(input) > agentInput {
-			return fmt.Errorf("standard input is longer than 64 KiB: write it to a file of the guest first, with 'sauh vm agent %d write FILE'", a.id)
+			return fmt.Errorf("standard input exceeds 64 KiB; write it to a file in the guest first with 'sauh vm agent %d write FILE'", a.id)
 		}
 	}
 	pid, err := a.c.AgentExec(ctx, a.node, a.id, a.args, input)
@@ -203,7 +206,7 @@ func (a agentCall) exec(ctx context.Context) error {
 	_, _ = a.env.Stdout.Write(st.Out)
 	_, _ = a.env.Stderr.Write(st.Err)
 	if st.OutCut || st.ErrCut {
-		fmt.Fprintln(a.env.Stderr, "warning: the program printed more than the guest agent keeps")
+		fmt.Fprintln(a.env.Stderr, "warning: the guest agent truncated the command's output")
 	}
 	switch {
 	case st.Signal != 0:
@@ -222,7 +225,7 @@ func (a agentCall) await(ctx context.Context, pid int) (api.ExecStatus, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return st, fmt.Errorf("interrupted: the program goes on inside guest %d as process %d", a.id, pid)
+			return st, fmt.Errorf("interrupted: the command is still running in guest %d as process %d", a.id, pid)
 		case <-time.After(wait):
 		}
 	}
@@ -259,20 +262,20 @@ func (a agentCall) write(ctx context.Context, file string) error {
 			}
 		}
 		if total += n; last {
-			a.env.Say("%d bytes written to %s of guest %d", total, file, a.id)
+			a.env.Say("%d bytes written to %s in guest %d", total, file, a.id)
 			return nil
 		}
 	}
 }
 
 func (a agentCall) password(ctx context.Context, user string) error {
-	secret, err := a.env.ReadSecret("new password of " + user)
+	secret, err := a.env.ReadSecret("new password for " + user)
 	if err != nil {
 		return err
 	}
 	if err := a.c.AgentSetPassword(ctx, a.node, a.id, user, secret); err != nil {
 		return err
 	}
-	a.env.Say("guest %d: %s has a new password", a.id, user)
+	a.env.Say("guest %d: password of %s changed", a.id, user)
 	return nil
 }

@@ -16,10 +16,12 @@ import (
 
 func vmCloudInit(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "cloudinit VMID [user|network|meta]", Short: "Show what a guest's cloud-init is told",
-		Long: "Without a name: the keys that the guest's cloud-init drive is made from, and those that changed since the guest started.\n" +
-			"With one: that file of the drive as the next start writes it. The password is left out.\n\n" +
-			"The drive is made by 'sauh vm set VMID --set scsi9=STORAGE:cloudinit', and written at each start.",
+		Use: "cloudinit VMID [user|network|meta]", Short: "Show a guest's cloud-init configuration",
+		Long: `Without a file name, list the cloud-init options and those that changed since the guest started.
+With a file name, print that file as it will be generated at the next start, without the password.
+
+Create the cloud-init drive with 'sauh vm set VMID --set scsi9=STORAGE:cloudinit'. It is regenerated
+at every start.`,
 		Example: "  sauh vm set 100 --set ciuser=ann --set ipconfig0=ip=dhcp\n  sauh vm cloudinit 100\n  sauh vm cloudinit 100 user",
 	}
 	cmd.Args = command.OptionalArgs(1, "VMID", "FILE")
@@ -30,7 +32,7 @@ func vmCloudInit(env *command.Env) *cobra.Command {
 			kind = args[1]
 		}
 		if len(args) > 1 && !slices.Contains([]string{"user", "network", "meta"}, kind) {
-			return command.UsageError(cmd, "a cloud-init drive has no %q: user, network or meta", kind)
+			return command.UsageError(cmd, "unknown cloud-init file %q: use user, network or meta", kind)
 		}
 		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 			if kind != "" {
@@ -49,7 +51,7 @@ func vmCloudInit(env *command.Env) *cobra.Command {
 				told[i] = pending.Row{Key: r.Key, Value: r.Value, Pending: r.Pending, Delete: r.Delete}
 			}
 			return out.Print(pendingJSON(told), func(w io.Writer) {
-				printPending(w, told, "TOLD", fmt.Sprintf("the configuration of guest %d says nothing to cloud-init", id))
+				printPending(w, told, "TOLD", fmt.Sprintf("guest %d has no cloud-init options", id))
 			})
 		})(cmd, args[:1])
 	}

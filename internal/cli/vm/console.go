@@ -24,12 +24,12 @@ const leaveKey = 0x1d
 func vmConsole(env *command.Env) *cobra.Command {
 	var limit time.Duration
 	cmd := &cobra.Command{
-		Use: "console VMID", Short: "Connect to a guest's serial port; Ctrl-] leaves", Args: command.Args("VMID"),
-		Long: "When standard input is no terminal, it is sent to the guest as it is, and the guest's output is printed until\n" +
-			"the guest ends, or --for is over.",
+		Use: "console VMID", Short: "Attach to a guest's serial console (Ctrl-] to detach)", Args: command.Args("VMID"),
+		Long: "If standard input is not a terminal, it is sent to the guest unchanged, and the guest's output is\n" +
+			"printed until the guest stops or --for expires.",
 		Example: "  sauh vm console 100\n  echo reboot | sauh vm console 100 --for 5s",
 	}
-	cmd.Flags().DurationVar(&limit, "for", 0, "leave after this time; 0 is never")
+	cmd.Flags().DurationVar(&limit, "for", 0, "detach after this duration; 0 means no limit")
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		if limit > 0 {
 			var stop context.CancelFunc
@@ -57,11 +57,11 @@ func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, nod
 			return fmt.Errorf("console of guest %d: %w", id, err)
 		}
 		defer func() { _ = term.Restore(fd, state) }()
-		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s, Ctrl-] leaves\r\n", id, node)
-		defer fmt.Fprintf(env.Stderr, "\r\nleft the console of guest %d\r\n", id)
+		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s; press Ctrl-] to detach\r\n", id, node)
+		defer fmt.Fprintf(env.Stderr, "\r\ndetached from the console of guest %d\r\n", id)
 	}
 	if !tty {
-		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s until it ends; Ctrl-C leaves\n", id, node)
+		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s until it stops; press Ctrl-C to detach\n", id, node)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup

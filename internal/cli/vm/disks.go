@@ -27,7 +27,7 @@ func diskCommands(env *command.Env) []*cobra.Command {
 func diskTask(env *command.Env, cmd *cobra.Command, verb string, more []string, did func(args []string) string,
 	start func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error),
 ) *cobra.Command {
-	noWait := cmd.Flags().Bool("no-wait", false, "print the task's id and do not wait for its end")
+	noWait := cmd.Flags().Bool("no-wait", false, "print the task ID and return without waiting")
 	cmd.Args = command.Args(append([]string{"VMID"}, more...)...)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
@@ -54,14 +54,15 @@ func says(text string) func([]string) string { return func([]string) string { re
 func vmSnapshot(env *command.Env) *cobra.Command {
 	var r api.SnapshotRequest
 	cmd := &cobra.Command{
-		Use: "snapshot VMID NAME", Short: "Keep a guest's disks as they are, all at one moment",
-		Long: "A guest that runs goes on. With agent: 1 its file systems are written out first. With --vmstate its memory is kept, too, so that it goes on\n" +
-			"from there after a rollback.",
+		Use: "snapshot VMID NAME", Short: "Create a snapshot of all disks of a guest",
+		Long: "All disks are captured at the same point in time, and a running guest keeps running. With agent: 1,\n" +
+			"its file systems are flushed first. With --vmstate, its memory is saved too, so that it resumes " +
+			"from\nthat state after a rollback.",
 		Example: "  sauh vm snapshot 100 before-upgrade --vmstate\n  sauh vm rollback 100 before-upgrade",
 	}
-	cmd.Flags().BoolVar(&r.Memory, "vmstate", false, "keep the memory of a guest that runs, too")
+	cmd.Flags().BoolVar(&r.Memory, "vmstate", false, "include the memory of a running guest")
 	cmd.Flags().StringVar(&r.Description, "description", "", "a note")
-	return diskTask(env, cmd, "snapshot", []string{"NAME"}, func(args []string) string { return "is kept as " + args[0] },
+	return diskTask(env, cmd, "snapshot", []string{"NAME"}, func(args []string) string { return "snapshot created: " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			r.Name = args[0]
 			return c.CreateSnapshot(ctx, node, id, r)
@@ -69,7 +70,7 @@ func vmSnapshot(env *command.Env) *cobra.Command {
 }
 
 func vmSnapshots(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "snapshots VMID", Short: "List a guest's snapshots, or delete one", Example: "  sauh vm snapshots 100\n  sauh vm snapshots delete 100 before-upgrade", Args: command.Args("VMID")}
+	cmd := &cobra.Command{Use: "snapshots VMID", Short: "List or delete a guest's snapshots", Example: "  sauh vm snapshots 100\n  sauh vm snapshots delete 100 before-upgrade", Args: command.Args("VMID")}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		list, err := c.Snapshots(ctx, node, id)
@@ -94,9 +95,9 @@ func vmSnapshots(env *command.Env) *cobra.Command {
 
 func vmSnapshotDelete(env *command.Env) *cobra.Command {
 	force := false
-	cmd := &cobra.Command{Use: "delete VMID NAME", Short: "Delete a snapshot, wherever it is in the tree", Example: "  sauh vm snapshots delete 100 before-upgrade"}
-	cmd.Flags().BoolVar(&force, "force", false, "forget it also if a storage does not delete it")
-	return diskTask(env, cmd, "deletion of a snapshot", []string{"NAME"}, func(args []string) string { return "has no snapshot " + args[0] + " any more" },
+	cmd := &cobra.Command{Use: "delete VMID NAME", Short: "Delete a snapshot at any position in the snapshot tree", Example: "  sauh vm snapshots delete 100 before-upgrade"}
+	cmd.Flags().BoolVar(&force, "force", false, "remove the snapshot from the configuration even if a storage fails to delete it")
+	return diskTask(env, cmd, "snapshot deletion", []string{"NAME"}, func(args []string) string { return "snapshot " + args[0] + " removed" },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			return c.DeleteSnapshot(ctx, node, id, args[0], force)
 		})
@@ -105,12 +106,13 @@ func vmSnapshotDelete(env *command.Env) *cobra.Command {
 func vmRollback(env *command.Env) *cobra.Command {
 	start := false
 	cmd := &cobra.Command{
-		Use: "rollback VMID NAME", Short: "Bring a guest back to a snapshot: what came after it is lost",
-		Long:    "A guest that runs is ended. It goes on from its memory if that was kept; without, it stays off unless --start is given.",
+		Use: "rollback VMID NAME", Short: "Roll back a guest to a snapshot, discarding later changes",
+		Long: "A running guest is stopped first. If the snapshot includes memory, the guest resumes from that\n" +
+			"state. Otherwise it remains stopped unless you use --start.",
 		Example: "  sauh vm rollback 100 before-upgrade --start",
 	}
-	cmd.Flags().BoolVar(&start, "start", false, "start the guest afterwards")
-	return diskTask(env, cmd, "rollback", []string{"NAME"}, func(args []string) string { return "is as it was at " + args[0] },
+	cmd.Flags().BoolVar(&start, "start", false, "start the guest after the rollback")
+	return diskTask(env, cmd, "rollback", []string{"NAME"}, func(args []string) string { return "rolled back to snapshot " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			return c.Rollback(ctx, node, id, args[0], start)
 		})
@@ -119,20 +121,21 @@ func vmRollback(env *command.Env) *cobra.Command {
 func vmClone(env *command.Env) *cobra.Command {
 	var r api.CloneRequest
 	cmd := &cobra.Command{
-		Use: "clone VMID NEWID", Short: "Make another guest like one there is",
-		Long: "Clones of a template share its data and keep what they write, unless --full is given. Any other guest is copied; one that runs goes on, and the copy\n" +
-			"is as its disks were at the beginning.",
+		Use: "clone VMID NEWID", Short: "Clone a guest",
+		Long: "A template is cloned as a linked clone, which shares the template's data, unless you use --full.\n" +
+			"Any other guest is copied in full. A running guest keeps running, and the clone reflects its disks\n" +
+			"at the start of the operation.",
 		Example: "  sauh vm template 100\n  sauh vm clone 100 101 --name web-1\n  sauh vm clone 100 102 --full --storage fast --format qcow2",
 	}
 	f := cmd.Flags()
-	f.StringVar(&r.Name, "name", "", "the clone's name")
+	f.StringVar(&r.Name, "name", "", "name of the clone")
 	f.StringVar(&r.Description, "description", "", "a note")
-	f.BoolVar(&r.Full, "full", false, "copy all data")
-	f.StringVar(&r.Snapshot, "snapname", "", "clone the guest as it was at this snapshot")
-	f.StringVar(&r.Storage, "storage", "", "where the copy goes (default: where each disk is)")
-	f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: each disk's own)")
-	f.StringVar(&r.Target, "target", "", "the node that gets it")
-	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string { return "is cloned as guest " + args[0] },
+	f.BoolVar(&r.Full, "full", false, "create a full clone")
+	f.StringVar(&r.Snapshot, "snapname", "", "clone from this snapshot")
+	f.StringVar(&r.Storage, "storage", "", "target storage (default: the storage of each source disk)")
+	f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: the format of each source disk)")
+	f.StringVar(&r.Target, "target", "", "target node")
+	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string { return "cloned to guest " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			var err error
 			if r.NewID, err = model.ParseVMID(args[0]); err != nil {
@@ -145,27 +148,28 @@ func vmClone(env *command.Env) *cobra.Command {
 func vmTemplate(env *command.Env) *cobra.Command {
 	disk := ""
 	cmd := &cobra.Command{
-		Use: "template VMID", Short: "Turn a stopped guest into a template, which never starts again and is cloned at once",
+		Use: "template VMID", Short: "Convert a stopped guest to a template for linked clones; it cannot be started again",
 		Example: "  sauh vm template 100",
 	}
-	cmd.Flags().StringVar(&disk, "disk", "", "of its disks, have clones share this one alone")
-	return diskTask(env, cmd, "template", nil, says("is a template"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
+	cmd.Flags().StringVar(&disk, "disk", "", "convert only this disk to a base image for linked clones")
+	return diskTask(env, cmd, "template", nil, says("converted to a template"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 		return c.MakeTemplate(ctx, node, id, disk)
 	})
 }
 
 func vmUnlock(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "unlock VMID", Short: "End what an operation has left that broke off, and take out the guest's lock",
-		Long: "The agent does that by itself where it is safe. A guest that is suspended forgets its memory and starts anew.", Example: "  sauh vm unlock 100",
+		Use: "unlock VMID", Short: "Clean up after an interrupted operation and unlock a guest",
+		Long: "The agent does this automatically when it is safe. A hibernated guest loses its saved memory and\n" +
+			"boots normally at its next start.", Example: "  sauh vm unlock 100",
 	}
-	return diskTask(env, cmd, "unlock", nil, says("is unlocked"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
+	return diskTask(env, cmd, "unlock", nil, says("unlocked"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 		return c.UnlockGuest(ctx, node, id)
 	})
 }
 
 func vmDisk(env *command.Env) *cobra.Command {
-	return command.Group("disk", "Import and export disks, make them larger, move them, find lost ones",
+	return command.Group("disk", "Import, export, resize, move and rescan guest disks",
 		"  sauh vm disk resize 100 virtio0 +4G\n  sauh vm disk move 100 virtio0 --storage fast --delete",
 		vmDiskResize(env), vmDiskMove(env), vmDiskRescan(env), vmDiskImport(env), vmDiskExport(env))
 }
@@ -173,14 +177,15 @@ func vmDisk(env *command.Env) *cobra.Command {
 func vmDiskImport(env *command.Env) *cobra.Command {
 	var name, format string
 	cmd := &cobra.Command{
-		Use: "import VMID DISK IMAGE", Short: "Give a guest a new disk with the content of an image",
-		Long: "The image is raw, qcow2, vmdk, vdi, or an OVA with one disk: a file of the guest's node, or one that a storage has (nas:import/appliance.ova).\n" +
-			"A disk of that name that the guest has is kept as unused.",
+		Use: "import VMID DISK IMAGE", Short: "Import an image as a new disk of a guest",
+		Long: "IMAGE is a raw, qcow2, vmdk or vdi image, or an OVA with one disk. It is either a file on the\n" +
+			"guest's node or a volume on a storage, such as nas:import/appliance.ova. If DISK already exists,\n" +
+			"its previous volume is kept as an unused disk.",
 		Example: "  sauh vm disk import 100 scsi1 /root/data.vmdk --storage nas --format qcow2",
 	}
-	cmd.Flags().StringVar(&name, "storage", "", "where the disk goes (needed)")
-	cmd.Flags().StringVar(&format, "format", "", "raw or qcow2 (default: the storage's)")
-	return diskTask(env, cmd, "import", []string{"DISK", "IMAGE"}, func(args []string) string { return "has " + args[0] + " with the content of " + args[1] },
+	cmd.Flags().StringVar(&name, "storage", "", "target storage (required)")
+	cmd.Flags().StringVar(&format, "format", "", "raw or qcow2 (default: the storage's default format)")
+	return diskTask(env, cmd, "import", []string{"DISK", "IMAGE"}, func(args []string) string { return "disk " + args[0] + " imported from " + args[1] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			if name == "" {
 				return "", command.UsageError(cmd, "%s needs --storage", cmd.CommandPath())
@@ -196,14 +201,14 @@ func vmDiskImport(env *command.Env) *cobra.Command {
 func vmDiskExport(env *command.Env) *cobra.Command {
 	var r api.ExportDiskRequest
 	cmd := &cobra.Command{
-		Use: "export VMID DISK FILE", Short: "Write a disk's content into a new file of the guest's node",
-		Long:    "The guest is off, or --snapshot names one of its snapshots, which can be exported while it runs. A file that exists is never written over.",
+		Use: "export VMID DISK FILE", Short: "Export a disk to a new file on the guest's node",
+		Long:    "The guest must be stopped, unless you export a snapshot with --snapshot.\nExisting files are never overwritten.",
 		Example: "  sauh vm disk export 100 virtio0 /root/web.qcow2\n  sauh vm disk export 100 virtio0 /root/web.vmdk --snapshot before-upgrade",
 	}
-	cmd.Flags().StringVar(&r.Format, "format", "", "raw, qcow2 or vmdk (default: what the file's name ends with; .img is raw)")
-	cmd.Flags().StringVar(&r.Snapshot, "snapshot", "", "the snapshot to export (default: the disk as it is)")
+	cmd.Flags().StringVar(&r.Format, "format", "", "raw, qcow2 or vmdk (default: based on the file extension; .img is raw)")
+	cmd.Flags().StringVar(&r.Snapshot, "snapshot", "", "snapshot to export (default: the current disk content)")
 	return diskTask(env, cmd, "export", []string{"DISK", "FILE"}, func(args []string) string {
-		return "has the content of its " + args[0] + " in " + r.File + " on its node"
+		return "disk " + args[0] + " exported to " + r.File + " on its node"
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (_ string, err error) {
 			r.Disk = args[0]
@@ -231,23 +236,23 @@ func fileOn(ctx context.Context, env *command.Env, c *client.Client, node, file 
 		elsewhere = st.Local != node
 	}
 	if elsewhere {
-		return "", fmt.Errorf("the guest is on node %s, and %s is a path of this machine's: write the whole path there, such as /root/%s", node, file, filepath.Base(file))
+		return "", fmt.Errorf("the guest is on node %s, but %s is relative to this host; specify an absolute path on that node, such as /root/%s", node, file, filepath.Base(file))
 	}
 	return filepath.Abs(file)
 }
 
 func vmDiskResize(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "resize VMID DISK SIZE", Short: "Make a disk larger, also while the guest runs; SIZE is 20G, or +4G for so much more",
+		Use: "resize VMID DISK SIZE", Short: "Grow a disk to SIZE (20G) or by SIZE (+4G), online or offline",
 		Example: "  sauh vm disk resize 100 virtio0 +4G",
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if flag, ok := strings.CutPrefix(err.Error(), "unknown shorthand flag: '"); ok && flag[0] >= '0' && flag[0] <= '9' { // -1G
-			return command.UsageError(cmd, "a disk never gets smaller: SIZE is 20G, or +4G for so much more")
+			return command.UsageError(cmd, "disks cannot be shrunk: specify a new size such as 20G or an increment such as +4G")
 		}
 		return cmd.Root().FlagErrorFunc()(cmd, err)
 	})
-	return diskTask(env, cmd, "resizing", []string{"DISK", "SIZE"}, func(args []string) string { return "has a larger " + args[0] },
+	return diskTask(env, cmd, "resizing", []string{"DISK", "SIZE"}, func(args []string) string { return "disk resized: " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			return c.ResizeDisk(ctx, node, id, args[0], args[1])
 		})
@@ -256,13 +261,13 @@ func vmDiskResize(env *command.Env) *cobra.Command {
 func vmDiskMove(env *command.Env) *cobra.Command {
 	var r api.MoveDiskRequest
 	cmd := &cobra.Command{
-		Use: "move VMID DISK", Short: "Bring a disk to another storage, or into another format",
+		Use: "move VMID DISK", Short: "Move a disk to another storage or convert its format",
 		Example: "  sauh vm disk move 100 virtio0 --storage fast --format qcow2 --delete",
 	}
-	cmd.Flags().StringVar(&r.Storage, "storage", "", "where it goes (default: where it is)")
-	cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: its own)")
-	cmd.Flags().BoolVar(&r.Delete, "delete", false, "delete the old volume; otherwise it is kept as unused")
-	return diskTask(env, cmd, "move", []string{"DISK"}, func(args []string) string { return "has " + args[0] + " elsewhere now" },
+	cmd.Flags().StringVar(&r.Storage, "storage", "", "target storage (default: the current storage)")
+	cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: the current format)")
+	cmd.Flags().BoolVar(&r.Delete, "delete", false, "delete the source volume instead of keeping it as an unused disk")
+	return diskTask(env, cmd, "move", []string{"DISK"}, func(args []string) string { return "disk " + args[0] + " moved" },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			r.Disk = args[0]
 			return c.MoveDisk(ctx, node, id, r)
@@ -271,7 +276,7 @@ func vmDiskMove(env *command.Env) *cobra.Command {
 
 func vmDiskRescan(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "rescan VMID", Short: "Note volumes that were made for a guest and that its configuration does not name, and the sizes of its disks",
+		Use: "rescan VMID", Short: "Add unreferenced volumes to a guest's configuration and update disk sizes",
 		Example: "  sauh vm disk rescan 100", Args: command.Args("VMID"),
 	}
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
@@ -280,7 +285,7 @@ func vmDiskRescan(env *command.Env) *cobra.Command {
 			return err
 		}
 		if len(said) == 0 {
-			env.Say("the configuration of guest %d names all its volumes", id)
+			env.Say("the configuration of guest %d already references all its volumes", id)
 		}
 		for _, line := range said {
 			env.Say("%s", line)

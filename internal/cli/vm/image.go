@@ -13,22 +13,22 @@ import (
 
 // imageCommand is `sauh image`. It speaks to no agent: images are built on any Debian machine.
 func imageCommand(env *command.Env) *cobra.Command {
-	return command.Group("image", "Build disk images of operating systems", "  sauh image build debian --out debian.qcow2",
-		command.Group("build", "Build an image from its distribution's packages", "  sauh image build debian", imageDebian(env)))
+	return command.Group("image", "Build operating system images", "  sauh image build debian --out debian.qcow2",
+		command.Group("build", "Build an image from distribution packages", "  sauh image build debian", imageDebian(env)))
 }
 
 func imageDebian(env *command.Env) *cobra.Command {
 	var o osimage.Options
 	var out string
 	cmd := &cobra.Command{
-		Use: "debian", Short: "Build Debian 12 for guests with cloud-init",
-		Long: "Build a disk image of Debian 12 with its cloud kernel, cloud-init, the guest agent and an SSH server. It boots by\n" +
-			"BIOS and by UEFI, has a serial console, and its file system grows with the disk. The image is kept in the cache\n" +
-			"directory and built once. This needs root, and the package mmdebstrap.",
+		Use: "debian", Short: "Build a Debian 12 image with cloud-init",
+		Long: "Build a Debian 12 disk image with the cloud kernel, cloud-init, the guest agent and an SSH server.\n" +
+			"The image boots with BIOS or UEFI, has a serial console, and grows its file system to fit the disk.\n" +
+			"It is built once and kept in the cache directory. Requires root and the mmdebstrap package.",
 		Example: "  sauh image build debian --out debian.qcow2\n  sauh image build debian --include curl,postgresql --out db.raw", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if _, err := os.Lstat(out); out != "" && err == nil {
-				return fmt.Errorf("%s exists already: delete it, or write another --out", out)
+				return fmt.Errorf("%s already exists; delete it or specify a different --out", out)
 			}
 			begun := env.Now()
 			path, err := osimage.Debian(cmd.Context(), o)
@@ -49,10 +49,10 @@ func imageDebian(env *command.Env) *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&out, "out", "", "file to copy it to: FILE.qcow2, or raw under any other name (default: it stays in the cache)")
-	f.StringSliceVar(&o.Include, "include", nil, "further packages, separated by commas")
-	f.StringVar(&o.Mirror, "mirror", "", "where packages come from (default: Debian's own servers)")
-	f.StringVar(&o.CacheDir, "cache", osimage.DefaultCacheDir, "directory that keeps images")
-	f.BoolVar(&o.Fresh, "fresh", false, "build anew, with today's packages")
+	f.StringVar(&out, "out", "", "output file: qcow2 if named *.qcow2, otherwise raw (default: keep the image in the cache only)")
+	f.StringSliceVar(&o.Include, "include", nil, "comma-separated list of additional packages")
+	f.StringVar(&o.Mirror, "mirror", "", "package mirror (default: the official Debian servers)")
+	f.StringVar(&o.CacheDir, "cache", osimage.DefaultCacheDir, "cache directory for images")
+	f.BoolVar(&o.Fresh, "fresh", false, "rebuild the image with current packages")
 	return cmd
 }

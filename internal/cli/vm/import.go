@@ -25,24 +25,27 @@ import (
 
 // importCommand is `sauh import`: taking over what another system ran.
 func importCommand(env *command.Env) *cobra.Command {
-	return command.Group("import", "Take over guests of another system", "  sauh import pve /root/etc-pve", importPVE(env))
+	return command.Group("import", "Import guests from another platform", "  sauh import pve /root/etc-pve", importPVE(env))
 }
 
 func importPVE(env *command.Env) *cobra.Command {
 	var apply bool
 	var storages map[string]string
 	cmd := &cobra.Command{
-		Use: "pve DIR [VMID...]", Short: "Take over guests from Proxmox VE's configuration files",
-		Long: "DIR is a copy of /etc/pve, or of a part of it. For each guest, or for those named, it says whether it works here, what it would be\n" +
-			"without, and what is in the way. Nothing is changed without --apply. Then the guests are this node's, with their snapshots and their\n" +
-			"old numbers, and none is started.\n\n" +
-			"The disks must be there: mount the same storage and add it under the same name, or copy them and name the new storage, a\n" +
-			"directory, by --storage OLD=NEW. Stop the guests in Proxmox VE first.",
+		Use: "pve DIR [VMID...]", Short: "Import guests from Proxmox VE configuration files",
+		Long: `DIR is a full or partial copy of /etc/pve. For each guest, or each VMID given, the command reports
+whether it can be imported, which features it would lose, and what blocks the import. Nothing is
+changed without --apply. With --apply, the guests are created on this node with their snapshots and
+original IDs. They are not started.
+
+The disks must already be available. Either mount the same storage and add it under the same name,
+or copy the disks to a directory storage and map it with --storage OLD=NEW. Stop the guests in
+Proxmox VE first.`,
 		Example: "  scp -r root@pve1:/etc/pve /root/etc-pve\n  sauh import pve /root/etc-pve\n  sauh import pve /root/etc-pve --storage local-lvm=nas --apply 100 101",
 	}
 	cmd.Flags().BoolVar(&apply, "apply", false, "import the guests")
-	cmd.Flags().StringToStringVar(&storages, "storage", nil, "OLD=NEW: the disks of a storage are now in another")
-	node := cmd.Flags().String("node", client.LocalNode, "the node that gets them")
+	cmd.Flags().StringToStringVar(&storages, "storage", nil, "map a Proxmox VE storage to the storage that now holds its disks, as OLD=NEW")
+	node := cmd.Flags().String("node", client.LocalNode, "target node")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return command.UsageError(cmd, "%s needs DIR", cmd.CommandPath())
@@ -63,10 +66,10 @@ func importPVE(env *command.Env) *cobra.Command {
 		}
 		switch {
 		case !apply:
-			env.Say("\nnothing was changed: %d of %d guests can be imported, by --apply", len(good), len(old.guests))
+			env.Say("\nnothing was changed: %d of %d guests can be imported; use --apply to import them", len(good), len(old.guests))
 			return nil
 		case len(good) < len(old.guests):
-			return command.UsageError(cmd, "nothing was changed, because %d of %d guests cannot be imported: name those that shall be",
+			return command.UsageError(cmd, "nothing was changed because %d of %d guests cannot be imported: specify the IDs of the guests to import",
 				len(old.guests)-len(good), len(old.guests))
 		}
 		for _, g := range good {
@@ -135,7 +138,7 @@ func readPVE(dir string) (pveFiles, error) {
 		return atFile(path, err)
 	})
 	if err == nil && len(out.guests) == 0 {
-		err = fmt.Errorf("%s has no guests: name a copy of /etc/pve, with files such as nodes/pve1/qemu-server/100.conf", dir)
+		err = fmt.Errorf("no guests found in %s: specify a copy of /etc/pve that contains files such as nodes/pve1/qemu-server/100.conf", dir)
 	}
 	slices.SortFunc(out.guests, func(a, b pveGuest) int { return int(a.id) - int(b.id) })
 	return out, err
@@ -159,7 +162,7 @@ func (f *pveFiles) add(node, number string, container bool, text []byte) error {
 			return nil
 		}
 		if g.id == id {
-			return fmt.Errorf("guest %d is there twice, on %q and on %q: remove one of the files", id, g.node, node)
+			return fmt.Errorf("guest %d exists on both %q and %q; remove one of the configuration files", id, g.node, node)
 		}
 	}
 	f.guests = append(f.guests, pveGuest{id, node, text, container})
@@ -176,7 +179,7 @@ func (f *pveFiles) choose(names []string) error {
 		}
 		i := slices.IndexFunc(f.guests, func(g pveGuest) bool { return g.id == id })
 		if i < 0 {
-			return fmt.Errorf("there is no file of a guest %d", id)
+			return fmt.Errorf("no configuration file found for guest %d", id)
 		}
 		chosen = append(chosen, f.guests[i])
 	}
@@ -197,7 +200,7 @@ func judge(ctx context.Context, env *command.Env, c *client.Client, node string,
 			}
 		}
 		if g.container {
-			env.Say("%s: cannot be imported\n    it is a container, and this version has none", title)
+			env.Say("%s: cannot be imported\n    containers are not supported", title)
 			continue
 		}
 		g.file = pveconf.MoveVolumes(g.file, storages)
@@ -206,10 +209,10 @@ func judge(ctx context.Context, env *command.Env, c *client.Client, node string,
 			return nil, err
 		}
 		if slices.ContainsFunc(old.ha, func(r pveconf.HAResource) bool { return r.Type == "vm" && r.VMID == g.id }) {
-			check.Losses = append(check.Losses, pveconf.Loss{What: "high availability", Why: fmt.Sprintf("`sauh ha add %s` gives it back", g.id.SID())})
+			check.Losses = append(check.Losses, pveconf.Loss{What: "high availability", Why: fmt.Sprintf("run `sauh ha add %s` to restore it", g.id.SID())})
 		}
 		if slices.Contains(old.walls, wall) {
-			check.Losses = append(check.Losses, pveconf.Loss{What: "its firewall's rules", Why: "they hold once " + wall + " is in /etc/sauh/cluster/firewall, after cluster.fw"})
+			check.Losses = append(check.Losses, pveconf.Loss{What: "firewall rules", Why: "to restore them, copy " + wall + " to /etc/sauh/cluster/firewall, after cluster.fw"})
 		}
 		verdict(env, title, check, old.storages)
 		if len(check.Problems) == 0 {
@@ -225,7 +228,7 @@ func verdict(env *command.Env, title string, check api.ImportCheck, storages []p
 	case len(check.Problems) > 0:
 		word = "cannot be imported"
 	case len(check.Losses) > 0:
-		word = "works, without"
+		word = "can be imported without:"
 	}
 	env.Say("%s: %s", title, word)
 	for _, p := range check.Problems {
@@ -258,12 +261,12 @@ func remedy(problem string, storages []pveconf.Section) string {
 	}
 	switch s.Type {
 	case "dir":
-		return fmt.Sprintf(": `sauh storage add dir %s --path %s`, once its files are there", s.ID, path)
+		return fmt.Sprintf("; once its files are in place, run `sauh storage add dir %s --path %s`", s.ID, path)
 	case "nfs", "zfspool", "lvm", "lvmthin", "rbd":
 		return fmt.Sprintf(": `%s`", storage.AddCommandLine(s))
 	case "cifs", "cephfs", "glusterfs":
 		path = cmp.Or(path, "/mnt/pve/"+s.ID)
-		return fmt.Sprintf(": mount it on each node as %s, and `sauh storage add dir %s --path %s --shared`", path, s.ID, path)
+		return fmt.Sprintf("; mount it at %s on each node, then run `sauh storage add dir %s --path %s --shared`", path, s.ID, path)
 	}
-	return fmt.Sprintf(" (it was of the type %s): copy its disks into a directory, and name that by --storage %s=NEW", s.Type, s.ID)
+	return fmt.Sprintf(" (its type was %s); copy its disks to a directory storage and use --storage %s=NEW", s.Type, s.ID)
 }

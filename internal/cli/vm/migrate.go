@@ -22,17 +22,19 @@ const cancelTimeout = time.Minute
 func vmMigrate(env *command.Env) *cobra.Command {
 	var r api.MigrateRequest
 	cmd := &cobra.Command{
-		Use: "migrate VMID", Short: "Move a guest to another node", Args: command.ArgsWithTarget("VMID"),
-		Long: "With --online a running guest moves while it runs. Ctrl-C cancels the migration; the guest then stays where it was. Disks on\n" +
-			"storages that are not shared are copied along with a running guest.\n\n" +
-			"A guest that writes memory faster than the network carries it may stand still a little longer at first, and then\n" +
-			"  --convergence throttle  slows its processors down, and gives up if that does not help\n" +
-			"  --convergence postcopy  lets it go on at the target at once, which fetches the rest: if a node is lost meanwhile, the guest starts anew\n" +
-			"  --convergence none      waits until it is less busy, ten minutes or five times the first round, whichever is longer",
+		Use: "migrate VMID", Short: "Migrate a guest to another node", Args: command.ArgsWithTarget("VMID"),
+		Long: `Use --online to live-migrate a running guest. Its disks on non-shared storages are copied as well.
+Ctrl-C cancels the migration and leaves the guest on the source node.
+
+If the guest dirties memory faster than the network can transfer it, the allowed downtime is first
+raised slightly. After that, --convergence selects the strategy:
+  throttle  Throttle the vCPUs, and abort if that does not help.
+  postcopy  Resume on the target and fetch the rest there. A node failure then restarts the guest.
+  none      Wait for a lower load, for up to 10 minutes or 5 times the first round, if longer.`,
 		Example: "  sauh vm migrate 100 --to n2 --online\n  sauh vm migrate 100 --to n2 --online --convergence postcopy --bwlimit 500000",
 	}
-	cmd.Flags().StringVar(&r.Target, "to", "", "the node to move to (needed)")
-	cmd.Flags().BoolVar(&r.Online, "online", false, "move it while it runs")
+	cmd.Flags().StringVar(&r.Target, "to", "", "target node (required)")
+	cmd.Flags().BoolVar(&r.Online, "online", false, "live-migrate a running guest")
 	wishes := migrateFlags(cmd, &r)
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
@@ -70,15 +72,15 @@ func begin(ctx context.Context, c *client.Client, node string, id model.VMID, r 
 // migrateFlags adds how the guest shall move. What it returns completes r once the flags are known.
 func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 	f := cmd.Flags()
-	limit := f.Uint32("bwlimit", 0, "the most that the copy may take, in KiB a second; 0 is no limit (default: datacenter.cfg, migrate_speed)")
-	f.StringVar(&r.TargetStorage, "targetstorage", "", "where disks go that only the guest's node has (default: the storage of the same name)")
-	f.StringVar(&r.Type, "migration-type", "", "secure or insecure: whether the memory is encrypted on its way (default: datacenter.cfg, else secure)")
-	f.StringVar(&r.Network, "migration-network", "", "the network to take, such as 10.10.3.0/24 (default: datacenter.cfg, else the cluster network)")
-	f.DurationVar(&r.Downtime, "downtime", 0, "how long the guest may stand still at first, such as 300ms (default: migrate_downtime, else 100ms)")
-	f.StringVar(&r.Convergence, "convergence", "", "what to do if the guest writes too fast: throttle, postcopy or none (default throttle)")
-	f.IntVar(&r.Channels, "channels", 0, "further connections to copy over at the same time (default 2; none in post-copy and without encryption)")
-	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd where the memory is encrypted, none in post-copy)")
-	multipath := f.Bool("multipath", false, "use both networks at once; the guest stands still 200 ms longer (default: datacenter.cfg, else one network)")
+	limit := f.Uint32("bwlimit", 0, "bandwidth limit in KiB/s; 0 means no limit (default: datacenter.cfg, migrate_speed)")
+	f.StringVar(&r.TargetStorage, "targetstorage", "", "target storage for local disks (default: the storage with the same name)")
+	f.StringVar(&r.Type, "migration-type", "", "secure (encrypted) or insecure memory transfer (default: datacenter.cfg, or secure)")
+	f.StringVar(&r.Network, "migration-network", "", "migration network, such as 10.10.3.0/24 (default: datacenter.cfg, or the cluster network)")
+	f.DurationVar(&r.Downtime, "downtime", 0, "initial downtime limit, such as 300ms (default: migrate_downtime, or 100ms)")
+	f.StringVar(&r.Convergence, "convergence", "", "strategy if the migration does not converge: throttle, postcopy or none (default throttle)")
+	f.IntVar(&r.Channels, "channels", 0, "number of additional parallel connections (default 2; none with post-copy or without encryption)")
+	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd for encrypted migrations, none with post-copy)")
+	multipath := f.Bool("multipath", false, "use both networks at once, which adds 200 ms of downtime (default: datacenter.cfg, or one network)")
 	return func() {
 		if r.BandwidthKiB = int64(*limit); *limit == 0 && cmd.Flags().Changed("bwlimit") {
 			r.BandwidthKiB = api.NoLimit
@@ -121,12 +123,12 @@ func (mv *move) follow(ctx context.Context) error {
 	var ended *client.TaskError
 	switch {
 	case err == nil:
-		fmt.Fprintln(mv.env.Stderr, "too late to cancel: the guest had moved already")
+		fmt.Fprintln(mv.env.Stderr, "too late to cancel: the guest has already been migrated")
 		return nil
 	case errors.As(err, &ended):
-		return fmt.Errorf("%s cancelled: it stays on node %s", what, mv.from)
+		return fmt.Errorf("%s cancelled: the guest remains on node %s", what, mv.from)
 	}
-	return fmt.Errorf("cancelled the %s, but did not see its end: %w; see 'sauh task status %s'", what, err, mv.upid)
+	return fmt.Errorf("cancelled the %s, but could not confirm that it stopped: %w; see 'sauh task status %s'", what, err, mv.upid)
 }
 
 func (mv *move) report(out *command.Printer) error {
@@ -137,10 +139,10 @@ func (mv *move) report(out *command.Printer) error {
 	}
 	return out.Print(result, func(w io.Writer) {
 		if p.TotalMS == 0 {
-			fmt.Fprintf(w, "guest %d moved from node %s to node %s\n", mv.id, mv.from, mv.to)
+			fmt.Fprintf(w, "guest %d migrated from node %s to node %s\n", mv.id, mv.from, mv.to)
 			return
 		}
-		fmt.Fprintf(w, "guest %d moved from node %s to node %s in %s, stopped for %s\n", mv.id, mv.from, mv.to, output.Milliseconds(p.TotalMS), output.Milliseconds(p.DowntimeMS))
+		fmt.Fprintf(w, "guest %d migrated from node %s to node %s in %s, downtime %s\n", mv.id, mv.from, mv.to, output.Milliseconds(p.TotalMS), output.Milliseconds(p.DowntimeMS))
 	})
 }
 

@@ -19,9 +19,9 @@ import (
 func vmPower(env *command.Env) []*cobra.Command {
 	return []*cobra.Command{
 		vmStart(env), vmStop(env), vmShutdown(env), vmReboot(env),
-		vmSwitch(env, "reset", "Press a guest's reset button: what it had not written is lost", "boots anew"),
+		vmSwitch(env, "reset", "Reset a guest; unwritten data is lost", "reset"),
 		vmSuspend(env),
-		vmRun(env, "resume", "Have a guest that was held go on", "goes on,"),
+		vmRun(env, "resume", "Resume a suspended guest", "resumed"),
 		vmSendKey(env), vmScreenshot(env), vmMonitor(env), vmFailover(env),
 	}
 }
@@ -29,23 +29,26 @@ func vmPower(env *command.Env) []*cobra.Command {
 func vmFailover(env *command.Env) *cobra.Command {
 	r, to := api.FailoverRequest{}, ""
 	cmd := &cobra.Command{
-		Use: "failover VMID", Short: "Take a guest from a node that is lost", Args: command.Args("VMID"),
+		Use: "failover VMID", Short: "Recover a guest from a failed node", Args: command.Args("VMID"),
 		Example: "  sauh vm failover 100 --to n2 --start\n  sauh vm failover 100 --to n2 --accept-loss",
-		Long: "It is refused while the guest may still run where it was. A guest under HA's guard is known to be stopped seconds after its node was heard of last;\n" +
-			"for any other the node must be without power, by what its BMC says, or by your word.\n" +
-			"Disks that only the lost node has go on from their copies, see 'sauh replication'. What was written after the last sync is lost to the guest, and kept on the lost node.",
+		Long: `The failover is rejected while the guest could still be running on the failed node. An HA-managed
+guest under the guard is known to be stopped a few seconds after the node's last heartbeat. For any
+other guest, the node must be powered off, as confirmed by its BMC or by you with --node-is-off.
+
+Local disks are replaced by their replicas; see 'sauh replication'. The guest loses all writes since
+the last sync. That data is retained on the failed node.`,
 	}
-	cmd.Flags().StringVar(&to, "to", "", "the node that takes it (needed)")
-	cmd.Flags().BoolVar(&r.Start, "start", false, "start it there")
-	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "also if the copies are older than the replication job allows, and without disks that have none")
-	cmd.Flags().BoolVar(&r.NodeIsOff, "node-is-off", false, "you have seen that the lost node has no power: if that is wrong, the guest runs twice")
+	cmd.Flags().StringVar(&to, "to", "", "target node (required)")
+	cmd.Flags().BoolVar(&r.Start, "start", false, "start the guest on the target node")
+	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "proceed even if replicas are older than the replication job allows, and omit disks that have no replica")
+	cmd.Flags().BoolVar(&r.NodeIsOff, "node-is-off", false, "confirm that the failed node is powered off; if it is not, the guest runs twice")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])
 		if err != nil {
 			return err
 		}
 		if to == "" {
-			return command.UsageError(cmd, "name the node that is to take it: --to n2")
+			return command.UsageError(cmd, "specify the target node, such as --to n2")
 		}
 		upid, err := c.FailOver(ctx, to, id, r)
 		if err != nil {
@@ -68,7 +71,7 @@ func vmFailover(env *command.Env) *cobra.Command {
 // switching is a command that switches a guest; r holds its flags.
 func switching(env *command.Env, cmd *cobra.Command, verb, did string, r *api.PowerRequest) *cobra.Command {
 	if verb != "reboot" {
-		cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "also while the guest's configuration is locked")
+		cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	}
 	return guestTask(env, cmd, verb, did, func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
 		return c.SwitchGuest(ctx, node, id, verb, *r)
@@ -85,13 +88,13 @@ func vmStart(env *command.Env) *cobra.Command { return vmRun(env, "start", "Star
 func vmRun(env *command.Env, verb, short, did string) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}
-	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "also while the guest's configuration is locked")
+	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	var state func() string
 	return diskTask(env, cmd, verb, nil, func([]string) string { return state() },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 			state = func() string {
 				if st, err := c.GuestStatus(ctx, node, id); err == nil && st.HA.Managed == 1 && st.Status == "stopped" {
-					return "is to run: HA starts it where it may"
+					return "start requested: HA will start it on an eligible node"
 				}
 				return did + " on node " + node
 			}
@@ -102,46 +105,47 @@ func vmRun(env *command.Env, verb, short, did string) *cobra.Command {
 func vmStop(env *command.Env) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
-		Use: "stop VMID", Short: "Stop a guest at once, as if its power was cut", Example: "  sauh vm stop 100\n  sauh vm stop 100 --overrule-shutdown",
+		Use: "stop VMID", Short: "Stop a guest immediately, like a power loss", Example: "  sauh vm stop 100\n  sauh vm stop 100 --overrule-shutdown",
 	}
-	cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "how long QEMU has to end by itself before it is killed")
-	cmd.Flags().BoolVar(&r.Overrule, "overrule-shutdown", false, "first end a shutdown of the guest that is under way")
+	cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "time to wait for QEMU to exit before killing it")
+	cmd.Flags().BoolVar(&r.Overrule, "overrule-shutdown", false, "abort a running shutdown of the guest first")
 	return switching(env, cmd, "stop", "stopped", r)
 }
 
 func vmShutdown(env *command.Env) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
-		Use: "shutdown VMID", Short: "Ask a guest to shut itself down, by its agent or its power button", Example: "  sauh vm shutdown 100 --timeout 2m --force",
+		Use: "shutdown VMID", Short: "Shut down a guest through its guest agent or ACPI", Example: "  sauh vm shutdown 100 --timeout 2m --force",
 	}
 	shutdownTime(cmd, r)
-	cmd.Flags().BoolVar(&r.Force, "force", false, "stop it when the time is over")
+	cmd.Flags().BoolVar(&r.Force, "force", false, "stop the guest when the timeout expires")
 	return switching(env, cmd, "shutdown", "shut down", r)
 }
 
 func shutdownTime(cmd *cobra.Command, r *api.PowerRequest) {
-	cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "how long the guest has; without it what its key startup says, or else 1m")
+	cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "shutdown timeout (default: from the startup option, or 1m)")
 }
 
 func vmReboot(env *command.Env) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
-		Use: "reboot VMID", Short: "Shut a guest down and start it, so that changes which wait for that take effect", Example: "  sauh vm reboot 100",
+		Use: "reboot VMID", Short: "Reboot a guest and apply pending changes", Example: "  sauh vm reboot 100",
 	}
 	shutdownTime(cmd, r)
-	return switching(env, cmd, "reboot", "was rebooted", r)
+	return switching(env, cmd, "reboot", "rebooted", r)
 }
 
 func vmSuspend(env *command.Env) *cobra.Command {
 	r, toDisk, where := api.PowerRequest{}, false, ""
 	cmd := &cobra.Command{
-		Use: "suspend VMID", Short: "Hold a guest with all that is in its memory", Example: "  sauh vm suspend 100\n  sauh vm suspend 100 --todisk",
-		Long: "With --todisk its memory goes to a storage and the guest ends; 'sauh vm start' or 'sauh vm resume' has it go on from there.",
+		Use: "suspend VMID", Short: "Suspend or hibernate a guest", Example: "  sauh vm suspend 100\n  sauh vm suspend 100 --todisk",
+		Long: "With --todisk, the guest is hibernated: its memory is saved to a storage and it is stopped.\n" +
+			"Run 'sauh vm start' or 'sauh vm resume' to resume it.",
 	}
-	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "also while the guest's configuration is locked")
-	cmd.Flags().BoolVar(&toDisk, "todisk", false, "save the memory on a storage and end the guest")
-	cmd.Flags().StringVar(&where, "statestorage", "", "the storage for --todisk (default: one of its disks)")
-	return guestTask(env, cmd, "suspend", "stands still", func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
+	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
+	cmd.Flags().BoolVar(&toDisk, "todisk", false, "hibernate: save the memory to a storage and stop the guest")
+	cmd.Flags().StringVar(&where, "statestorage", "", "storage for --todisk (default: the storage of one of the guest's disks)")
+	return guestTask(env, cmd, "suspend", "suspended", func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
 		if toDisk {
 			return c.SuspendToDisk(ctx, node, id, where)
 		}
@@ -151,8 +155,9 @@ func vmSuspend(env *command.Env) *cobra.Command {
 
 func vmSendKey(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "sendkey VMID KEY...", Short: "Press keys on a guest's keyboard",
-		Long:    "A key is a name such as a, ret, esc, f2, spc; several that are pressed together are joined by '-'. Several words are pressed one after the other.",
+		Use: "sendkey VMID KEY...", Short: "Send keys to a guest",
+		Long: "KEY is a key name such as a, ret, esc, f2 or spc. Join names with '-' to press keys together.\n" +
+			"Multiple KEY arguments are sent in sequence.",
 		Example: "  sauh vm sendkey 100 ctrl-alt-delete\n  sauh vm sendkey 100 l s ret",
 		Args:    atLeast("VMID", "KEY"),
 	}
@@ -171,14 +176,15 @@ func vmSendKey(env *command.Env) *cobra.Command {
 
 func vmScreenshot(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "screendump VMID [FILE]", Aliases: []string{"screenshot"}, Short: "Take a picture of what a guest's display shows",
-		Long:    "The picture is a PNG. Without FILE it goes to standard output, which must not be a terminal. The guest needs a display (vga).",
+		Use: "screendump VMID [FILE]", Aliases: []string{"screenshot"}, Short: "Take a screenshot of a guest's display",
+		Long: "The screenshot is a PNG image. Without FILE, it is written to standard output, which must not be a\n" +
+			"terminal. The guest must have a display (vga).",
 		Example: "  sauh vm screendump 100 web.png", Args: command.OptionalArgs(1, "VMID", "FILE"),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		_, tty := output.Terminal(env.Stdout)
 		if len(args) == 1 && tty {
-			return command.UsageError(cmd, "a picture does not fit on a terminal: name a FILE")
+			return command.UsageError(cmd, "cannot write a screenshot to a terminal: specify FILE")
 		}
 		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 			png, err := c.Screenshot(ctx, node, id)
@@ -190,9 +196,9 @@ func vmScreenshot(env *command.Env) *cobra.Command {
 				return err
 			}
 			if err := os.WriteFile(args[1], png, 0o644); err != nil {
-				return fmt.Errorf("save the picture: %w", err)
+				return fmt.Errorf("save screenshot: %w", err)
 			}
-			env.Say("%s shows guest %d", args[1], id)
+			env.Say("saved %s, a screenshot of guest %d", args[1], id)
 			return nil
 		})(cmd, args[:1])
 	}
@@ -201,15 +207,16 @@ func vmScreenshot(env *command.Env) *cobra.Command {
 
 func vmMonitor(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "monitor VMID COMMAND...", Short: "Give QEMU itself a command, in its own language",
-		Long:    "This is for finding out what is the matter ('info status', 'info block', 'help'). What is changed this way Sauh does not know.",
+		Use: "monitor VMID COMMAND...", Short: "Run a QEMU monitor command",
+		Long: "Use this command for troubleshooting, for example with 'info status', 'info block' or 'help'.\n" +
+			"Sauh does not track changes made through the monitor.",
 		Example: "  sauh vm monitor 100 'info status'", Args: atLeast("VMID", "COMMAND"),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 			said, err := c.Monitor(ctx, node, id, strings.Join(args[1:], " "))
 			if unknown, ok := strings.CutPrefix(said, "unknown command: "); ok && err == nil {
-				return fmt.Errorf("QEMU knows no command %s: 'sauh vm monitor %d help' lists them", strings.TrimSpace(unknown), id)
+				return fmt.Errorf("unknown QEMU monitor command %s; run 'sauh vm monitor %d help' to list the commands", strings.TrimSpace(unknown), id)
 			}
 			if err == nil && said != "" {
 				env.Say("%s", strings.TrimRight(strings.ReplaceAll(said, "\r\n", "\n"), "\n"))

@@ -24,18 +24,22 @@ import (
 func vmSet(env *command.Env) *cobra.Command {
 	var e api.GuestEdit
 	cmd := &cobra.Command{
-		Use: "set VMID", Short: "Change a guest's configuration",
-		Long: "What can change while the guest runs does so at once: disks, network cards, media, the balloon, and everything that is no part of the machine.\n" +
-			"The key hotplug says what may be plugged; with cpu and memory in it, vcpus and memory change at once, too. The rest waits for the guest's next start: 'sauh vm pending' lists it, and --revert forgets it.\n" +
-			"A disk that is deleted leaves its volume as unused[n]; deleting that, or --force, deletes the volume.",
+		Use: "set VMID", Short: "Update a guest's configuration",
+		Long: `On a running guest, changes to disks, NICs, media, the balloon and non-hardware options are applied
+immediately where possible. The hotplug option lists what can be hot-plugged; if it includes cpu and
+memory, changes to vcpus and memory also apply immediately. All other changes are pending until the
+next start. List them with 'sauh vm pending' and discard them with --revert.
+
+Deleting a disk keeps its volume as unused[n]. To delete the volume, delete that entry or use
+--force.`,
 		Example: "  sauh vm set 100 --memory 1024 --set onboot=1 --delete net1\n  sauh vm set 100 --virtio1 nas:4\n  sauh vm set 100 --revert memory",
 		Args:    command.Args("VMID"),
 	}
-	cmd.Flags().StringSliceVar(&e.Delete, "delete", nil, "keys to delete")
-	cmd.Flags().StringSliceVar(&e.Revert, "revert", nil, "keys whose waiting change is to be forgotten")
-	cmd.Flags().BoolVar(&e.Force, "force", false, "with --delete: also delete the volumes of the disks")
-	cmd.Flags().BoolVar(&e.SkipLock, "skiplock", false, "also while an operation has the guest locked")
-	cmd.Flags().StringVar(&e.Digest, "digest", "", "change nothing if the configuration has another digest")
+	cmd.Flags().StringSliceVar(&e.Delete, "delete", nil, "options to delete")
+	cmd.Flags().StringSliceVar(&e.Revert, "revert", nil, "options whose pending changes to discard")
+	cmd.Flags().BoolVar(&e.Force, "force", false, "with --delete: also delete the disks' volumes")
+	cmd.Flags().BoolVar(&e.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
+	cmd.Flags().StringVar(&e.Digest, "digest", "", "reject the change if the configuration's current digest differs")
 	keys := settingFlags(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		var err error
@@ -47,13 +51,13 @@ func vmSet(env *command.Env) *cobra.Command {
 		}
 		err = c.EditGuest(ctx, node, id, e)
 		if e.Digest != "" && errors.Is(err, model.ErrConflict) {
-			return fmt.Errorf("nothing was changed: the configuration of guest %d has another digest than %s by now; see 'sauh vm config %d --output json'",
+			return fmt.Errorf("nothing was changed: the configuration of guest %d no longer matches digest %s; see 'sauh vm config %d --output json'",
 				id, e.Digest, id)
 		}
 		if err != nil {
 			return noSetting(cmd, err)
 		}
-		env.Say("guest %d changed%s", id, laterNote(ctx, c, node, id, e.Edit))
+		env.Say("guest %d updated%s", id, laterNote(ctx, c, node, id, e.Edit))
 		return nil
 	})
 	return cmd
@@ -61,20 +65,20 @@ func vmSet(env *command.Env) *cobra.Command {
 
 func checkEdit(cmd *cobra.Command, e pending.Edit) error {
 	if len(e.Set) == 0 && len(e.Delete) == 0 && len(e.Revert) == 0 {
-		return command.UsageError(cmd, "nothing to change: give a key, --delete or --revert")
+		return command.UsageError(cmd, "nothing to change: specify an option, --delete or --revert")
 	}
 	for _, k := range append(slices.Clone(e.Delete), e.Revert...) {
 		if _, both := e.Set[k]; both {
-			return command.UsageError(cmd, "%s cannot be set and deleted or reverted at once", k)
+			return command.UsageError(cmd, "%s cannot be both set and deleted or reverted", k)
 		}
 	}
 	for _, k := range e.Revert {
 		if slices.Contains(e.Delete, k) {
-			return command.UsageError(cmd, "%s cannot be deleted and reverted at once", k)
+			return command.UsageError(cmd, "%s cannot be both deleted and reverted", k)
 		}
 	}
 	if e.Force && len(e.Delete) == 0 {
-		return command.UsageError(cmd, "--force says how to delete: give --delete too")
+		return command.UsageError(cmd, "--force requires --delete")
 	}
 	return nil
 }
@@ -100,14 +104,14 @@ func laterNote(ctx context.Context, c *client.Client, node string, id model.VMID
 	case len(later) == 0:
 		return ""
 	case len(now) == 0:
-		return "; it runs, so this takes effect at its next start: " + strings.Join(later, ", ")
+		return "; pending until the next start: " + strings.Join(later, ", ")
 	}
-	return "; it runs: " + strings.Join(now, ", ") + " took effect at once, this waits for its next start: " + strings.Join(later, ", ")
+	return "; applied immediately: " + strings.Join(now, ", ") + "; pending until the next start: " + strings.Join(later, ", ")
 }
 
 func vmPending(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "pending VMID", Short: "Show which changes wait for a guest's next start",
+		Use: "pending VMID", Short: "Show a guest's pending configuration changes",
 		Example: "  sauh vm pending 100\n  sauh vm set 100 --revert memory", Args: command.Args("VMID"),
 	}
 	out := env.OutputFlag(cmd)
@@ -118,7 +122,7 @@ func vmPending(env *command.Env) *cobra.Command {
 		}
 		rows = slices.DeleteFunc(rows, func(r pending.Row) bool { return !r.Waits() })
 		return out.Print(pendingJSON(rows), func(w io.Writer) {
-			printPending(w, rows, "NOW", fmt.Sprintf("nothing waits for the next start of guest %d", id))
+			printPending(w, rows, "NOW", fmt.Sprintf("guest %d has no pending changes", id))
 		})
 	})
 	return cmd
@@ -148,7 +152,7 @@ func printPending(w io.Writer, rows []pending.Row, now, none string) {
 		fmt.Fprintln(w, none)
 		return
 	}
-	lines := [][]string{{"KEY", now, "FROM THE NEXT START ON"}}
+	lines := [][]string{{"KEY", now, "PENDING"}}
 	for _, r := range rows {
 		next := r.Pending
 		switch {
@@ -172,5 +176,5 @@ func noSetting(cmd *cobra.Command, err error) error {
 		return err
 	}
 	meant := command.SimilarParams(schema.Load().Find(http.MethodPut, command.PathSegments("/nodes/{node}/qemu/{vmid}/config")), names[0], "")
-	return command.UsageError(cmd, "guests have no setting '%s'%s", names[0], command.Suggest(meant))
+	return command.UsageError(cmd, "unknown guest option '%s'%s", names[0], command.Suggest(meant))
 }

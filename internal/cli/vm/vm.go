@@ -30,7 +30,7 @@ func Commands(env *command.Env) []*cobra.Command {
 }
 
 func vmCommand(env *command.Env) *cobra.Command {
-	cmd := command.Group("vm", "Make, run, move and delete guests", "  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
+	cmd := command.Group("vm", "Manage guests", "  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
 		vmCreate(env), vmStatus(env), vmList(env), vmDestroy(env),
 		vmConfig(env), vmSet(env), vmPending(env),
 		vmConsole(env),
@@ -84,8 +84,8 @@ func guestTask(env *command.Env, cmd *cobra.Command, verb, did string, start tas
 func vmDestroy(env *command.Env) *cobra.Command {
 	purge, lost := false, false
 	cmd := &cobra.Command{Use: "destroy VMID", Short: "Delete a stopped guest and its volumes", Example: "  sauh vm destroy 100 --purge"}
-	cmd.Flags().BoolVar(&purge, "purge", false, "also take it out of high availability and replication")
-	cmd.Flags().BoolVar(&lost, "destroy-unreferenced-disks", false, "also delete volumes that were made for it and that its configuration does not name")
+	cmd.Flags().BoolVar(&purge, "purge", false, "also remove the guest from HA and replication")
+	cmd.Flags().BoolVar(&lost, "destroy-unreferenced-disks", false, "also delete volumes that belong to the guest but are not referenced in its configuration")
 	return guestTask(env, cmd, "deletion", "deleted", func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
 		return c.DestroyGuest(ctx, node, id, purge, lost)
 	})
@@ -103,28 +103,28 @@ type settings struct {
 func settingFlags(cmd *cobra.Command) *settings {
 	s := &settings{cmd: cmd}
 	for _, f := range [][2]string{
-		{"name", "the guest's name"},
+		{"name", "guest name"},
 		{"memory", "memory in MiB"},
 		{"cores", "cores per socket"},
 		{"sockets", "sockets"},
-		{"vcpus", "how many of these processors are there"},
-		{"balloon", "MiB that the guest keeps when its node is short of memory"},
+		{"vcpus", "number of active vCPUs"},
+		{"balloon", "minimum memory in MiB that ballooning leaves the guest when the node is low on memory"},
 		{"cpu", "CPU model"},
 		{"machine", "QEMU machine type"},
 		{"boot", "boot order, such as order=virtio0"},
 		{"description", "a note"},
 		{"tags", "tags, separated by ;"},
-		{"virtio0", "first disk: STORAGE:GIB[,format=qcow2] allocates, STORAGE:0,import-from=FILE copies, STORAGE:VOLUME uses"},
+		{"virtio0", "first disk: STORAGE:GIB[,format=qcow2] (new), STORAGE:0,import-from=FILE (import) or STORAGE:VOLUME (existing)"},
 		{"virtio1", "second disk"},
-		{"net0", "first network card, such as virtio,bridge=vmbr0"},
-		{"net1", "second network card"},
-		{"serial0", "serial port, socket for 'sauh vm console'"},
+		{"net0", "first NIC, such as virtio,bridge=vmbr0"},
+		{"net1", "second NIC"},
+		{"serial0", "serial port; set to socket for 'sauh vm console'"},
 	} {
 		cmd.Flags().String(f[0], "", f[1])
 		s.keys = append(s.keys, f[0])
 	}
-	cmd.Flags().StringVar(&s.sshKeys, "sshkeys", "", "file of public SSH keys, for cloud-init")
-	s.set = cmd.Flags().StringArray("set", nil, "any other key of the configuration, as KEY=VALUE; may be given more than once")
+	cmd.Flags().StringVar(&s.sshKeys, "sshkeys", "", "file with public SSH keys for cloud-init")
+	s.set = cmd.Flags().StringArray("set", nil, "set any other guest option as KEY=VALUE; can be repeated")
 	return s
 }
 
@@ -145,7 +145,7 @@ func (s *settings) read() (map[string]string, error) {
 	for _, kv := range *s.set {
 		k, v, ok := strings.Cut(kv, "=")
 		if !ok || k == "" {
-			return nil, command.UsageError(s.cmd, "--set takes KEY=VALUE, not %q", kv)
+			return nil, command.UsageError(s.cmd, "--set must be KEY=VALUE, not %q", kv)
 		}
 		if _, twice := out[k]; twice {
 			return nil, command.UsageError(s.cmd, "%s is set twice", k)
@@ -158,14 +158,14 @@ func (s *settings) read() (map[string]string, error) {
 func vmCreate(env *command.Env) *cobra.Command {
 	var start bool
 	cmd := &cobra.Command{
-		Use: "create VMID", Short: "Make a guest",
-		Long: "A disk is STORAGE:GIB for a new volume, STORAGE:0,import-from=FILE for a copy of an image, or a volume that exists.\n" +
-			"With --set onboot=1 the guest is started whenever its node boots.",
+		Use: "create VMID", Short: "Create a guest",
+		Long: "Specify a disk as STORAGE:GIB to allocate a new volume, as STORAGE:0,import-from=FILE to import an\n" +
+			"image, or as an existing volume. Use --set onboot=1 to start the guest whenever its node boots.",
 		Example: "  sauh vm create 100 --name web --memory 512 --cores 2 --virtio0 nas:4,format=qcow2 --net0 virtio,bridge=vmbr0 --serial0 socket --start",
 		Args:    command.Args("VMID"),
 	}
-	cmd.Flags().BoolVar(&start, "start", false, "start it when it is made")
-	node := cmd.Flags().String("node", client.LocalNode, "the node to make it on")
+	cmd.Flags().BoolVar(&start, "start", false, "start the guest after creating it")
+	node := cmd.Flags().String("node", client.LocalNode, "node on which to create the guest")
 	keys := settingFlags(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])
@@ -194,13 +194,13 @@ func vmCreate(env *command.Env) *cobra.Command {
 }
 
 func vmConfig(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "config VMID", Short: "Print a guest's configuration", Example: "  sauh vm config 100", Args: command.Args("VMID")}
-	current := cmd.Flags().Bool("current", false, "as the machine that runs has it, without what waits for its next start")
+	cmd := &cobra.Command{Use: "config VMID", Short: "Show a guest's configuration", Example: "  sauh vm config 100", Args: command.Args("VMID")}
+	current := cmd.Flags().Bool("current", false, "show the running configuration, without pending changes")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		cfg, err := c.GuestConfig(ctx, node, id, *current)
 		if errors.Is(err, model.ErrUnavailable) {
-			fmt.Fprintf(env.Stderr, "node %s does not answer: this is the configuration in the store\n", node)
+			fmt.Fprintf(env.Stderr, "node %s is not responding; showing the stored configuration\n", node)
 			cfg, err = c.StoredConfig(ctx, node, id)
 		}
 		if err != nil {
@@ -222,7 +222,7 @@ func vmConfig(env *command.Env) *cobra.Command {
 }
 
 func vmStatus(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{Use: "status VMID", Short: "Show a guest's state", Example: "  sauh vm status 100", Args: command.Args("VMID")}
+	cmd := &cobra.Command{Use: "status VMID", Short: "Show a guest's status", Example: "  sauh vm status 100", Args: command.Args("VMID")}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		st, err := c.GuestStatus(ctx, node, id)
@@ -230,7 +230,7 @@ func vmStatus(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(st, func(w io.Writer) {
-			ha := "not protected"
+			ha := "not managed"
 			if st.HA.Managed == 1 {
 				ha = "requested " + st.HA.State
 			}
@@ -239,7 +239,7 @@ func vmStatus(env *command.Env) *cobra.Command {
 				cpus += fmt.Sprintf(", %.0f %% in use", 100*st.CPU)
 				memory += ", " + units.FormatBytes(st.Memory) + " in use"
 				if st.Balloon > 0 && st.Balloon < st.MaxMemory {
-					memory += ", " + units.FormatBytes(st.Balloon) + " left by its balloon"
+					memory += ", " + units.FormatBytes(st.Balloon) + " after ballooning"
 				}
 				disks = units.FormatBytes(st.DiskRead) + " read, " + units.FormatBytes(st.DiskWrite) + " written"
 				network = units.FormatBytes(st.NetIn) + " received, " + units.FormatBytes(st.NetOut) + " sent"
@@ -253,8 +253,8 @@ func vmStatus(env *command.Env) *cobra.Command {
 
 func vmList(env *command.Env) *cobra.Command {
 	var node string
-	cmd := &cobra.Command{Use: "list", Short: "List the guests of the cluster", Example: "  sauh vm list --node n2", Args: command.Args()}
-	cmd.Flags().StringVar(&node, "node", "", "only this node's guests")
+	cmd := &cobra.Command{Use: "list", Short: "List guests", Example: "  sauh vm list --node n2", Args: command.Args()}
+	cmd.Flags().StringVar(&node, "node", "", "list only guests on this node")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if node != "" {

@@ -125,7 +125,7 @@ func (c *comparison) fenceByCeph(ctx context.Context) error {
 	if err := on.SetFenceMethod(ctx, "ceph", "blocklist", api.Edit{Set: map[string]string{"storages": "fast"}}, ""); err != nil {
 		return err
 	}
-	return await(ctx, "the rehearsal of fencing by Ceph", cephLimit, 500*time.Millisecond, func(ctx context.Context) error {
+	return await(ctx, "the Ceph fence method test", cephLimit, 500*time.Millisecond, func(ctx context.Context) error {
 		return provision.CheckFenceDevices(ctx, on, len(c.run.Nodes))
 	})
 }

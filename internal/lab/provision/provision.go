@@ -62,7 +62,7 @@ func CheckFenceDevices(ctx context.Context, c *client.Client, want int) error {
 		}
 	}
 	if len(methods) != want {
-		return fmt.Errorf("there are %d methods", len(methods))
+		return fmt.Errorf("found %d fence methods", len(methods))
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ func (l *logins) wait(from, user string) error {
 	defer l.mu.Unlock()
 	for _, source := range sources(from, user) {
 		if wait := l.brake.Wait(source, l.now()); wait > 0 {
-			return model.Errorf(model.ErrForbidden, "too many wrong passwords: wait %d seconds", int(wait.Seconds())+1)
+			return model.Errorf(model.ErrForbidden, "too many failed login attempts; wait %d seconds", int(wait.Seconds())+1)
 		}
 	}
 	return nil
@@ -266,7 +266,7 @@ func (h *Login) Confirm(ctx context.Context, c *rest.Call, param string) error {
 	err = h.password(ctx, c.From, book, user, c.Args[param])
 	h.logins.ended(c.From, user, err)
 	if err != nil {
-		return model.Errorf(model.ErrForbidden, "your own password is wrong")
+		return model.Errorf(model.ErrForbidden, "your current password is incorrect")
 	}
 	return nil
 }

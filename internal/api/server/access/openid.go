@@ -17,7 +17,7 @@ import (
 func openIDRealm(b *access.Book, name string) (access.Realm, error) {
 	r, err := b.Realms.Realm(name)
 	if err == nil && r.Type != access.OpenID {
-		err = rest.InvalidParam("realm", "the users of '%s' log in with a password", name)
+		err = rest.InvalidParam("realm", "realm '%s' uses password login", name)
 	}
 	return r, err
 }
@@ -25,7 +25,7 @@ func openIDRealm(b *access.Book, name string) (access.Realm, error) {
 func checkReturn(address string) error {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "" {
-		return rest.InvalidParam("redirect-url", "'%s' is no address that a browser can come back to", address)
+		return rest.InvalidParam("redirect-url", "'%s' is not a valid redirect URL", address)
 	}
 	return nil
 }

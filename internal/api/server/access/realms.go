@@ -112,7 +112,7 @@ func givenOptions(c *rest.Call, kind string) (map[string]string, error) {
 			continue
 		}
 		if !slices.ContainsFunc(has, func(p rest.Param) bool { return p.Name == name }) {
-			return nil, rest.InvalidParam(name, "a realm of the type %s has no such option", kind)
+			return nil, rest.InvalidParam(name, "a realm of type %s has no such option", kind)
 		}
 		out[name] = c.Args[name]
 	}
@@ -122,7 +122,7 @@ func givenOptions(c *rest.Call, kind string) (map[string]string, error) {
 func (h *Realms) realmAdd(ctx context.Context, c *rest.Call) (any, error) {
 	name, kind := c.Args["realm"], c.Args["type"]
 	if kind != access.OpenID {
-		return nil, rest.InvalidParam("type", "Sauh makes realms of the type openid alone; pam and pve are always there")
+		return nil, rest.InvalidParam("type", "only realms of type openid can be created; pam and pve are built in")
 	}
 	options, err := givenOptions(c, kind)
 	if err != nil {
@@ -134,7 +134,8 @@ func (h *Realms) realmAdd(ctx context.Context, c *rest.Call) (any, error) {
 		}
 		for id := range b.Users {
 			if _, realm, _ := access.SplitUser(id); realm == name {
-				return model.Errorf(model.ErrExists, "user '%s' is left of an earlier realm '%s', and would be whoever the new one calls so: delete its users first, or choose another name", id, name)
+				return model.Errorf(model.ErrExists, "user '%s' remains from a previous realm '%s' and would match any user of that name in the new "+
+					"realm; delete the old users first, or choose another name", id, name)
 			}
 		}
 		return b.Realms.Set(access.Realm{Name: name, Type: kind, Options: options})
@@ -156,7 +157,7 @@ func (h *Realms) realmSet(ctx context.Context, c *rest.Call) (any, error) {
 		}
 		for _, key := range pveconf.SplitList(c.Args["delete"]) {
 			if _, both := options[key]; both {
-				return rest.InvalidParam(key, "cannot be set and deleted at once")
+				return rest.InvalidParam(key, "cannot be set and deleted at the same time")
 			}
 			delete(r.Options, key)
 		}
@@ -176,6 +177,6 @@ func (h *Realms) realmSync(_ context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	return nil, rest.Errorf(http.StatusInternalServerError,
-		"realm '%s' is of the type %s, which has no list of users to sync with: only LDAP and Active Directory have",
+		"realm '%s' is of type %s, which does not support user sync; only LDAP and Active Directory do",
 		r.Name, r.Type)
 }

@@ -161,7 +161,7 @@ func (h *Users) userAdd(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	if _, err := book.Realms.Realm(realm); err != nil {
 		return nil, rest.InvalidParam("userid",
-			"'%s' is in no realm that there is: write name@pve for a user of the cluster, or name@pam for one of the node's operating system", id)
+			"the realm of '%s' does not exist; use name@pve for a cluster user, or name@pam for a system user of the node", id)
 	}
 	if c.Args.Has("password") {
 		var err error
@@ -194,10 +194,10 @@ func newHash(realm, password string) (string, error) {
 	switch {
 	case realm == "pam":
 		return "", rest.InvalidParam("password",
-			"the passwords of the realm %s are the node's own: set it there with 'passwd'", realm)
+			"passwords in realm %s are managed by the node's operating system; use 'passwd' on the node", realm)
 	case realm != "pve":
 		return "", rest.InvalidParam("password",
-			"the users of the realm %s log in at its provider, which has their passwords", realm)
+			"passwords in realm %s are managed by its identity provider", realm)
 	case len(password) < access.MinPassword:
 		return "", rest.InvalidParam("password", "value must be at least %d characters long", access.MinPassword)
 	case len(password) > access.MaxPassword:

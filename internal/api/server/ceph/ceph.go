@@ -66,7 +66,7 @@ func (h *Handler) Routes() []rest.Route {
 				MinSize: int(c.Args.Int("min_size", 0)), PGs: int(c.Args.Int("pg_num", 0)),
 			}
 			if p.Size == 0 && p.MinSize == 0 && p.PGs == 0 {
-				return nil, model.Invalidf("size", "nothing to change: give size, min_size or pg_num")
+				return nil, model.Invalidf("size", "nothing to change; specify size, min_size or pg_num")
 			}
 			return h.cluster.SetCephPool(ctx, p)
 		}, size, minSize, rest.Integer("pg_num", 1, 32768)),
@@ -93,7 +93,7 @@ func (h *Handler) cephInit(ctx context.Context, c *rest.Call) (any, error) {
 func (h *Handler) ownDaemon(kind, param string, do func(api.CephNode, context.Context, string) (string, error)) rest.Handler {
 	return func(ctx context.Context, c *rest.Call) (any, error) {
 		if name := c.Args[param]; name != c.Node {
-			return nil, model.Invalidf(param, "monitors and managers are called like their node: use %s, not %s", c.Node, name)
+			return nil, model.Invalidf(param, "monitors and managers are named after their node; use %s instead of %s", c.Node, name)
 		}
 		return do(h.node, ctx, kind)
 	}

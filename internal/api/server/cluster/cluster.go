@@ -124,7 +124,7 @@ func linkAddress(a rest.Args, name string) (string, error) {
 		case key == "address":
 			addr = value
 		default:
-			return "", rest.InvalidParam(name, "'%s' is not known here: give the address alone", key)
+			return "", rest.InvalidParam(name, "'%s' is not supported; specify only the address", key)
 		}
 	}
 	if net.ParseIP(addr) == nil {

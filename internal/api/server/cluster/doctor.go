@@ -139,13 +139,13 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 func (h *Doctor) copies(ctx context.Context, c *doctor.Cluster) (out []doctor.Copy) {
 	all, _, err := h.replications.Replications(ctx)
 	if err != nil {
-		c.Unseen = append(c.Unseen, doctor.Unseen{What: "the copies on other nodes", Why: err.Error()})
+		c.Unseen = append(c.Unseen, doctor.Unseen{What: "replicas", Why: err.Error()})
 	}
 	for _, r := range all {
 		copied := func(o api.Replication) bool { return o.Guest == r.Guest && o.Rests == "" }
 		wanted := !r.Needless && r.Values["disable"] != "1" && r.Values["remove_job"] == ""
 		if r.Source == r.Target && wanted && !slices.ContainsFunc(all, copied) {
-			why := fmt.Sprintf("guest %s is there itself: have another node keep copies by 'sauh replication add %s --to NODE'", r.Guest, r.Guest)
+			why := fmt.Sprintf("guest %s is on the target node; replicate it to another node with 'sauh replication add %s --to NODE'", r.Guest, r.Guest)
 			out = append(out, doctor.Copy{Job: r.ID, From: r.Source, To: r.Target, Failed: why})
 			continue
 		}

@@ -37,7 +37,7 @@ func (f *followers) enter(id string) (leave func(), err error) {
 		f.of = map[string]int{}
 	}
 	if f.of[user] >= mostFollowers {
-		return nil, model.Errorf(model.ErrBusy, "%s follows events %d times already: end one of these first", user, mostFollowers)
+		return nil, model.Errorf(model.ErrBusy, "%s already has %d open event streams; close one first", user, mostFollowers)
 	}
 	f.of[user]++
 	return func() {
@@ -79,7 +79,7 @@ func (h *Events) events(w http.ResponseWriter, r *http.Request, c *rest.Call) er
 	if last != "" {
 		var err error
 		if after, err = strconv.ParseInt(last, 10, 64); err != nil || after < 0 {
-			return rest.InvalidParam("after", "%q is no revision: it is the number that an event has as its id", last)
+			return rest.InvalidParam("after", "%q is not a valid revision; use the id of an event", last)
 		}
 	}
 	leave, err := h.followers.enter(c.Who.ID())

@@ -78,7 +78,7 @@ func apart(v string) any {
 func (h *Options) optionsSet(ctx context.Context, c *rest.Call) (any, error) {
 	for _, k := range foreignOptions() {
 		if c.Args.Has(k) {
-			return nil, rest.InvalidParam(k, "has no effect in this version, so it is refused: only %s have",
+			return nil, rest.InvalidParam(k, "is not supported in this version; supported options: %s",
 				strings.Join(api.OptionKeys(), ", "))
 		}
 	}

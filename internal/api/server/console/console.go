@@ -80,7 +80,7 @@ func (h *Handler) guestConsole(w http.ResponseWriter, r *http.Request, c *rest.C
 		return err
 	}
 	if r.Header.Get("Upgrade") == "" {
-		return rest.Errorf(http.StatusBadRequest, "the console of VM %d is a websocket: use 'sauh vm console %d'", id,
+		return rest.Errorf(http.StatusBadRequest, "the console of VM %d requires a WebSocket connection; use 'sauh vm console %d'", id,
 			id)
 	}
 	return h.console(w, r, c, func() (io.ReadWriteCloser, error) { return h.openPort(r.Context(), id, name) }, begin)
@@ -104,7 +104,7 @@ func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, 
 	c.Audit(r, nil)
 	var input io.Reader
 	timeout := h.timeouts.Login
-	err = within(timeout, func() { client.end(errors.New("you did not log in in time")) }, func() (err error) {
+	err = within(timeout, func() { client.end(errors.New("login timed out")) }, func() (err error) {
 		input, err = begin(client)
 		return err
 	})
@@ -168,7 +168,7 @@ func within(limit time.Duration, end func(), f func() error) error {
 	if err := f(); late.Stop() {
 		return err
 	}
-	return fmt.Errorf("no answer within %s", limit)
+	return fmt.Errorf("no response within %s", limit)
 }
 
 // socket is a websocket as a stream. What clients send may be text or binary: browsers send text where they type.

@@ -102,7 +102,7 @@ func (h *Handler) openPort(ctx context.Context, id model.VMID, name string) (io.
 	err = within(min(displayPatience, h.timeouts.Idle), func() { _ = port.Close() }, func() error { return console.AskDisplay(port) })
 	if err != nil {
 		_ = port.Close()
-		return nil, model.Errorf(model.ErrUnavailable, "the display of VM %d cannot be seen: %v", id, err)
+		return nil, model.Errorf(model.ErrUnavailable, "cannot open the display of VM %d: %v", id, err)
 	}
 	return port, nil
 }

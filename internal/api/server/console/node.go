@@ -49,7 +49,7 @@ func (h *Handler) nodeWebsocket(w http.ResponseWriter, r *http.Request, c *rest.
 		return err
 	}
 	if r.Header.Get("Upgrade") == "" {
-		return rest.Errorf(http.StatusBadRequest, "the console of node %s is a websocket", c.Node)
+		return rest.Errorf(http.StatusBadRequest, "the console of node %s requires a WebSocket connection", c.Node)
 	}
 	user := ""
 	if c.Who.ID() == access.Root {

@@ -120,7 +120,7 @@ func (w wall) fill(r *firewall.Rule) error {
 		case name == "enable":
 			r.Disabled = true
 		case field == nil || name == "type" || name == "action":
-			return rest.InvalidParam("delete", "no such property '%s', or one that a rule must have", name)
+			return rest.InvalidParam("delete", "no such property '%s', or it is required and cannot be deleted", name)
 		default:
 			*field = ""
 		}

@@ -124,7 +124,7 @@ func (h *Agent) agentExec(ctx context.Context, c *rest.Call) (any, error) {
 	argv := c.Args.List("command")
 	if len(argv) == 0 || argv[0] == "" {
 		return nil, rest.InvalidParam("command",
-			"a program is needed: its path, and after it one element for each argument")
+			"a program is required: specify its path, followed by one element per argument")
 	}
 	var input []byte
 	if c.Args.Has("input-data") {
@@ -141,7 +141,7 @@ func (h *Agent) execStatus(ctx context.Context, c *rest.Call) (api.ExecStatus, e
 	}
 	pid := c.Args.Int("pid", 0)
 	if pid > math.MaxInt32 {
-		return api.ExecStatus{}, rest.InvalidParam("pid", "%d is no process: 'exec' says which number it has", pid)
+		return api.ExecStatus{}, rest.InvalidParam("pid", "%d is not a valid process ID; use the one returned by 'exec'", pid)
 	}
 	return h.agent.AgentExecStatus(ctx, id, int(pid))
 }
@@ -230,7 +230,7 @@ func (h *Agent) writeFile(ctx context.Context, c *rest.Call, encoded, add bool) 
 	data := []byte(c.Args["content"])
 	if encoded {
 		if data, err = base64.StdEncoding.DecodeString(c.Args["content"]); err != nil {
-			return rest.InvalidParam("content", "it is not base64: %v", err)
+			return rest.InvalidParam("content", "invalid base64: %v", err)
 		}
 	}
 	return h.agent.AgentWriteFile(ctx, id, c.Args["file"], data, add)

@@ -199,7 +199,7 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	if err := unmade(c.Args, map[string]string{
-		"bwlimit": "copies cannot be slowed down in this version: leave it out",
+		"bwlimit": "bandwidth limits for disk copies are not supported in this version; omit this option",
 	}); err != nil {
 		return nil, err
 	}
@@ -222,7 +222,7 @@ func (h *Disks) template(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Disks) resize(ctx context.Context, c *rest.Call) (any, error) {
-	if err := unmade(c.Args, map[string]string{"skiplock": "the disks of a guest that is locked are being worked on: wait, or unlock it first"}); err != nil {
+	if err := unmade(c.Args, map[string]string{"skiplock": "the disks of a locked guest may be in use by another operation; wait, or unlock the guest first"}); err != nil {
 		return nil, err
 	}
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
@@ -238,9 +238,9 @@ func (h *Disks) resize(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
-	const other = "a disk cannot be given to another guest in this version"
+	const other = "reassigning a disk to another guest is not supported in this version"
 	if err := unmade(c.Args, map[string]string{
-		"target-vmid": other, "target-disk": other, "target-digest": other, "bwlimit": "copies cannot be slowed down in this version: leave it out",
+		"target-vmid": other, "target-disk": other, "target-digest": other, "bwlimit": "bandwidth limits for disk copies are not supported in this version; omit this option",
 	}); err != nil {
 		return nil, err
 	}
@@ -275,9 +275,9 @@ func exportFormat(file, given string) (string, error) {
 	named := map[string]string{".raw": "raw", ".img": "raw", ".qcow2": "qcow2", ".vmdk": "vmdk"}[strings.ToLower(ending)]
 	switch {
 	case named == "" && given == "":
-		return "", rest.InvalidParam("format", "the name of %s does not say which format it is to have: end it with .raw, .img, .qcow2 or .vmdk, or give the format", file)
+		return "", rest.InvalidParam("format", "cannot determine the format from the name %s; use the extension .raw, .img, .qcow2 or .vmdk, or specify the format", file)
 	case named != "" && given != "" && named != given:
-		return "", rest.InvalidParam("format", "%s would be %s under a name that ends with %s: leave the format out, or choose another name", file, given, ending)
+		return "", rest.InvalidParam("format", "%s would have format %s but extension %s; omit the format, or choose another name", file, given, ending)
 	}
 	return cmp.Or(given, named), nil
 }

@@ -58,7 +58,7 @@ func migrateRequest(a rest.Args) (api.MigrateRequest, error) {
 		}
 	}
 	if r.BandwidthKiB > math.MaxInt64>>10 {
-		return r, rest.InvalidParam("bwlimit", "is more than any network carries")
+		return r, rest.InvalidParam("bwlimit", "value is too large")
 	}
 	if model.ValidateNodeName(r.Target) != nil {
 		return r, rest.InvalidParam("target", "invalid format - value does not look like a valid node name")
@@ -69,7 +69,7 @@ func migrateRequest(a rest.Args) (api.MigrateRequest, error) {
 		}
 	}
 	if strings.ContainsAny(a["targetstorage"], ":,") {
-		return r, rest.InvalidParam("targetstorage", "must be the name of one storage, for all disks that come along")
+		return r, rest.InvalidParam("targetstorage", "must be a single storage name, which is used for all migrated disks")
 	}
 	if a["targetstorage"] != "1" { // which stands for the same names
 		r.TargetStorage = a["targetstorage"]

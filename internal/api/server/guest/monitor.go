@@ -37,7 +37,7 @@ func (h *Monitor) guestSendKey(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	keys := splitKeys(c.Args["key"])
 	if keys == nil {
-		return nil, rest.InvalidParam("key", "%q is no key: write ret, or several that are pressed together as ctrl-alt-delete", c.Args["key"])
+		return nil, rest.InvalidParam("key", "%q is not a valid key; use a name such as ret, or a combination such as ctrl-alt-delete", c.Args["key"])
 	}
 	return nil, h.monitor.SendKeys(ctx, id, keys)
 }

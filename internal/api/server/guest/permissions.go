@@ -375,7 +375,7 @@ func MayRunMonitorCommand(c *rest.Call) error {
 	if first == "info" || first == "help" || c.Who.ID() == access.Root {
 		return nil
 	}
-	return model.Errorf(model.ErrForbidden, "Permission check failed (only root can give commands other than info and help)")
+	return model.Errorf(model.ErrForbidden, "Permission check failed (only root can run commands other than info and help)")
 }
 
 // poolThere refuses a pool that is not there: who may fill pools would make guests outside of all with it.
@@ -405,10 +405,10 @@ func nothingLeft(ctx context.Context, storages api.Storages, c *rest.Call, id mo
 		}
 		volumes, err := storages.Content(ctx, st.Storage)
 		if err != nil {
-			return fmt.Errorf("look for volumes of an earlier guest %s: %w", id, err)
+			return fmt.Errorf("check for volumes of a previous guest %s: %w", id, err)
 		}
 		if slices.ContainsFunc(volumes, func(v storage.Volume) bool { return v.VMID == id }) {
-			return model.Errorf(model.ErrForbidden, "storage '%s' has volumes of an earlier guest %s: choose another number", st.Storage, id)
+			return model.Errorf(model.ErrForbidden, "storage '%s' has volumes of a previous guest %s; choose another ID", st.Storage, id)
 		}
 	}
 	return nil

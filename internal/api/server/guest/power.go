@@ -49,15 +49,15 @@ func (h *Power) switchGuest(ctx context.Context, c *rest.Call, verb string) (any
 	}
 	for _, name := range []string{"keepActive", "nocheck"} {
 		if c.Args.Bool(name) {
-			return nil, rest.InvalidParam(name, "this version does not have it")
+			return nil, rest.InvalidParam(name, "not supported in this version")
 		}
 	}
 	toDisk := c.Args.Bool("todisk")
 	switch {
 	case c.Args["statestorage"] != "" && !toDisk:
-		return nil, rest.InvalidParam("statestorage", "it is for todisk alone")
+		return nil, rest.InvalidParam("statestorage", "requires todisk")
 	case toDisk && c.Args.Bool("skiplock"):
-		return nil, rest.InvalidParam("skiplock", "a guest that is locked cannot sleep on a disk: unlock it first")
+		return nil, rest.InvalidParam("skiplock", "a locked guest cannot be hibernated; unlock it first")
 	case toDisk:
 		return h.disks.SuspendToDisk(ctx, id, c.Args["statestorage"])
 	}

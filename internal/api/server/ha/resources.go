@@ -123,14 +123,14 @@ func requestedState(a rest.Args, def string) string {
 
 // groupsAreRules refuses the form that preceded rules.
 func groupsAreRules(param string) error {
-	return rest.InvalidParam(param, "HA groups have been replaced by rules: make a node-affinity rule with 'sauh ha rules add' or POST /cluster/ha/rules")
+	return rest.InvalidParam(param, "HA groups have been replaced by rules; create a node-affinity rule with 'sauh ha rules add' or POST /cluster/ha/rules")
 }
 
 // checkLists refuses a list of nothing but separators. One that is empty is none, which is another thing.
 func checkLists(a rest.Args, keys ...string) error {
 	for _, k := range keys {
 		if strings.TrimSpace(a[k]) != "" && len(pveconf.SplitList(a[k])) == 0 {
-			return rest.InvalidParam(k, "'%s' names nothing: separate words by commas, or leave it out", a[k])
+			return rest.InvalidParam(k, "'%s' is an empty list; specify comma-separated values, or omit the parameter", a[k])
 		}
 	}
 	return nil

@@ -121,7 +121,7 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 	for _, w := range pveconf.SplitList(c.Args["vms"]) {
 		id, err := model.ParseVMID(w)
 		if err != nil {
-			return nil, rest.InvalidParam("vms", "'%s' is not a guest's number", w)
+			return nil, rest.InvalidParam("vms", "'%s' is not a valid guest ID", w)
 		}
 		if err := c.Who.MayGrant("/vms/" + id.String()); err != nil {
 			return nil, err

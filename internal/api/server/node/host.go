@@ -47,7 +47,7 @@ func (h *Host) Routes() []rest.Route {
 		rest.OnNode("GET /nodes/{node}/subscription", func(context.Context, *rest.Call) (any, error) {
 			return rest.Object{
 				"status":  "notfound",
-				"message": "There is no subscription key, and Sauh needs none",
+				"message": "There is no subscription key; Sauh does not require one",
 			}, nil
 		}),
 	}
@@ -162,7 +162,7 @@ func (h *Host) setResolver(_ context.Context, c *rest.Call) (any, error) {
 	domains := strings.FieldsFunc(c.Args["search"], func(r rune) bool { return r == ' ' })
 	for _, d := range domains {
 		if strings.Trim(strings.ToLower(d), "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
-			return nil, rest.InvalidParam("search", "%q is not a domain: write example.org", d)
+			return nil, rest.InvalidParam("search", "%q is not a valid domain name, such as example.org", d)
 		}
 	}
 	var servers []string
@@ -192,7 +192,7 @@ const ownCertificate = "pveproxy-ssl.pem"
 // setCertificate needs no restart: the next client sees it.
 func (h *Host) setCertificate(_ context.Context, c *rest.Call) (any, error) {
 	if h.surroundings.OwnCertificate() != nil && !c.Args.Bool("force") {
-		return nil, rest.InvalidParam("force", "this node has a certificate of its own already: say force to replace it")
+		return nil, rest.InvalidParam("force", "this node already has a custom certificate; use force to replace it")
 	}
 	if err := h.surroundings.SetOwnCertificate(c.Args["certificates"], c.Args["key"]); err != nil {
 		return nil, err

@@ -39,9 +39,9 @@ func (h *Notes) setNote(ctx context.Context, c *rest.Call) (any, error) {
 	gone := pveconf.SplitList(c.Args["delete"])
 	switch i := slices.IndexFunc(gone, func(key string) bool { return key != "description" }); {
 	case i >= 0:
-		return nil, rest.InvalidParam("delete", "'%s' is nothing that a node has here: its description is all", gone[i])
+		return nil, rest.InvalidParam("delete", "'%s' is not a supported node option; only description is supported", gone[i])
 	case len(gone) > 0 && c.Args.Has("description"):
-		return nil, rest.InvalidParam("delete", "description is both set and deleted: do one of them")
+		return nil, rest.InvalidParam("delete", "description cannot be set and deleted at the same time")
 	case len(gone) == 0 && !c.Args.Has("description"):
 		return nil, nil
 	}

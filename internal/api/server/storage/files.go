@@ -113,19 +113,19 @@ func (h *Files) receive(r *http.Request, a rest.Args) (string, error) {
 	parts, err := r.MultipartReader()
 	if err != nil {
 		return "", rest.Errorf(http.StatusBadRequest,
-			"a file is sent as multipart/form-data, with the fields content and filename: %v", err)
+			"the file must be sent as multipart/form-data with the fields content and filename: %v", err)
 	}
 	sp := rest.Spec{Params: append(fileParams(), rest.Text("node"), rest.Text("storage"))}
 	for {
 		part, err := parts.NextPart()
 		if errors.Is(err, io.EOF) {
-			return "", rest.InvalidParam("filename", "no file was sent: it is the part of this name")
+			return "", rest.InvalidParam("filename", "no file was sent; send it as the form part with this name")
 		} else if err != nil {
-			return "", rest.Errorf(http.StatusBadRequest, "the upload broke off: %v", err)
+			return "", rest.Errorf(http.StatusBadRequest, "the upload was interrupted: %v", err)
 		}
 		value, isFile, err := partValue(part)
 		if err != nil {
-			return "", rest.Errorf(http.StatusBadRequest, "the upload broke off: %v", err)
+			return "", rest.Errorf(http.StatusBadRequest, "the upload was interrupted: %v", err)
 		}
 		name := part.FormName()
 		if old, twice := a[name]; twice && old != value {
@@ -171,7 +171,7 @@ func (l *lastPart) Read(p []byte) (int, error) {
 	}
 	next, err := l.parts.NextPart()
 	if err == nil {
-		err = rest.InvalidParam(next.FormName(), "this came after the file: send the file last")
+		err = rest.InvalidParam(next.FormName(), "this field follows the file; send the file last")
 	}
 	if errors.Is(err, io.EOF) {
 		return n, io.EOF
@@ -183,13 +183,13 @@ func brokenOff(err error) error {
 	if err == nil || api.KindOf(err) != "" {
 		return err
 	}
-	return model.Errorf(model.ErrUnavailable, "the upload broke off: %v", err)
+	return model.Errorf(model.ErrUnavailable, "the upload was interrupted: %v", err)
 }
 
 func (h *Files) download(ctx context.Context, c *rest.Call) (any, error) {
 	if c.Args.Has("compression") {
 		return nil, rest.InvalidParam("compression",
-			"files are kept as they come: leave this out, and unpack what is compressed before")
+			"decompression is not supported; omit this option and decompress the file beforehand")
 	}
 	f, sum, err := wantedFile(c.Args)
 	if err != nil {

@@ -365,7 +365,7 @@ func parseSize(s string) (int64, error) {
 	}
 	shift := map[string]uint{"": 10, "M": 20, "G": 30}[m[2]]
 	if n > math.MaxInt64>>shift {
-		return 0, rest.InvalidParam("size", "'%s' is more than any storage holds", s)
+		return 0, rest.InvalidParam("size", "'%s' is too large", s)
 	}
 	return n << shift, nil
 }
