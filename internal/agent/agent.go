@@ -75,6 +75,7 @@ func Run(ctx context.Context, opts Options) error {
 	return a.run(ctx)
 }
 
+// New returns an agent that is not running yet. It creates the agent's directories and opens its task list.
 func New(ctx context.Context, opts Options) (*Agent, error) {
 	cfg, err := nodeconfig.LoadConfig(opts.Paths.Config)
 	if err != nil {

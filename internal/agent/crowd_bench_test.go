@@ -82,7 +82,7 @@ func (c *crowded) compressionTime() time.Duration {
 }
 
 // One client polls once a second, so it shares no response with another; then right after a guest was changed. Either
-// response must be faster than compressing the list. See docs/api-measured.md.
+// response must be faster than compressing the list. See docs/reference/performance.md.
 func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 	const mostMiB = 400
 	resetPeak(b)

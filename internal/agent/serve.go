@@ -40,6 +40,7 @@ func (m *Member) serve(newServer func() *http.Server) error {
 	return nil
 }
 
+// ServeOn serves the API with TLS on ln until the member is closed.
 func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	m.servers = append(m.servers, srv)
 	m.Wg.Go(func() {

@@ -19,7 +19,7 @@ import (
 
 // The manual lists what can be found as the table has it.
 func TestTheManualHasEveryFinding(t *testing.T) {
-	const page, begin, end = "../../docs/doctor.md", "<!-- findings, written by go test ./internal/cli -run Manual -update -->\n", "<!-- end -->\n"
+	const page, begin, end = "../../docs/reference/doctor.md", "<!-- findings, written by go test ./internal/cli -run Manual -update -->\n", "<!-- end -->\n"
 	text, err := os.ReadFile(page)
 	if err != nil {
 		t.Fatal(err)

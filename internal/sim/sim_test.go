@@ -141,7 +141,7 @@ func TestANodeEndsInOrderUnderEachPolicyAndSaysGoodbye(t *testing.T) {
 }
 
 // seedsCommand is what finds the seeds of the table anew.
-const seedsCommand = "`sauh sim mutations --find` finds seeds anew: write them into Mutations() and into the table of docs/simulator.md"
+const seedsCommand = "`sauh sim mutations --find` finds seeds anew: write them into Mutations() and into the table of docs/explanation/simulator.md"
 
 func TestPlantedBugsAreFound(t *testing.T) {
 	for _, m := range Mutations() {
@@ -278,19 +278,19 @@ func TestAnExceptionThatDiffersInMoreOrInLessFails(t *testing.T) {
 }
 
 func TestTheManualListsPlantedBugsAndExceptions(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "simulator.md"))
+	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "explanation", "simulator.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, m := range Mutations() {
 		row := fmt.Sprintf("| %s | %s | %d | %s |", m.Name, m.What, m.Seed, m.Rule)
 		if !bytes.Contains(text, []byte("\n"+row+"\n")) {
-			t.Errorf("docs/simulator.md does not have the row\n%s\n%s", row, seedsCommand)
+			t.Errorf("docs/explanation/simulator.md does not have the row\n%s\n%s", row, seedsCommand)
 		}
 	}
 	for _, e := range Exceptions() {
 		if !bytes.Contains(text, []byte(e.Name)) {
-			t.Errorf("docs/simulator.md does not list %s", e.Name)
+			t.Errorf("docs/explanation/simulator.md does not list %s", e.Name)
 		}
 	}
 }

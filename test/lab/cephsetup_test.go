@@ -117,7 +117,7 @@ func TestOneCommandMakesACephThatLosesANodeAndTakesItBack(t *testing.T) {
 	r.purgeCeph("own")
 }
 
-// nodesGetKeysUnder has a pool that all nodes open with one key, as an earlier version made them, opened with each node's own while a guest runs on it.
+// nodesGetKeysUnder has a pool that all nodes open with one key opened with each node's own while a guest runs on it.
 func (r *room) nodesGetKeysUnder(l *ledger) {
 	r.t.Helper()
 	r.Must("n1", "ceph pool create early --pgs 8 --no-storage")

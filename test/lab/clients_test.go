@@ -17,7 +17,7 @@ const rootsPassword = "Enter123!"
 // suite is a package of tests that others wrote for Proxmox VE, or that we wrote with their libraries.
 type suite struct {
 	pkg  string
-	skip string // a regular expression: docs/clients.md says why
+	skip string // a regular expression: docs/how-to/clients.md says why
 }
 
 func suites() []suite {

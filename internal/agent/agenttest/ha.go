@@ -53,9 +53,9 @@ const N2UUID = "11111111-2222-4333-8444-555555555555"
 
 // Machine is n2 as its BMC switches it.
 type Machine struct {
-	Off  atomic.Bool
-	Shot atomic.Int32
-	Uuid string
+	Off        atomic.Bool
+	Shot       atomic.Int32
+	SystemUUID string
 }
 
 func (m *Machine) On() bool { return !m.Off.Load() }
@@ -64,7 +64,7 @@ func (m *Machine) PowerOff(context.Context) error { m.Shot.Add(1); m.Off.Store(t
 
 func (m *Machine) PowerOn(context.Context) error { m.Off.Store(false); return nil }
 
-func (m *Machine) UUID() string { return m.Uuid }
+func (m *Machine) UUID() string { return m.SystemUUID }
 
 // StartBMC serves a BMC of n2 and returns its section of ha/fence.cfg.
 func (n *Node) StartBMC(id string, m *Machine, more string) (*bmc.Redfish, string) {
@@ -85,7 +85,7 @@ func (n *Node) StartBMC(id string, m *Machine, more string) (*bmc.Redfish, strin
 // NewFencingNode has a node n2 with a BMC, which was heard of once.
 func NewFencingNode(t *testing.T) (*Node, *Machine, *bmc.Redfish) {
 	n := NewHANode(t)
-	m := &Machine{Uuid: N2UUID}
+	m := &Machine{SystemUUID: N2UUID}
 	b, section := n.StartBMC("n2-bmc", m, "")
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "10.0.1.2", UUID: strings.ToUpper(N2UUID)})))
 	n.Put(model.ConfigPrefix+"priv/fence/n2-bmc", "secret\n")

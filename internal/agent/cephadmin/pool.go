@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/haadmin"
-	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
@@ -213,13 +212,8 @@ func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force b
 				return err
 			}
 		}
-		user := daemons.PoolUser(name) // which an earlier version has made
-		for _, command := range [][]string{{"osd", "pool", "delete", name, name, "--yes-i-really-really-mean-it"}, {"auth", "rm", "client." + user}} {
-			if _, err := daemons.Ask(ctx, command...); err != nil {
-				return err
-			}
-		}
-		return state.EditRecord(ctx, c.Store, "delete the key of "+user, PrivPrefix+daemons.KeyringOf(user), func([]byte) ([]byte, error) { return nil, nil })
+		_, err := daemons.Ask(ctx, "osd", "pool", "delete", name, name, "--yes-i-really-really-mean-it")
+		return err
 	})
 }
 

@@ -89,7 +89,7 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 	case f.Liveness.Online(g.Node):
 		return "", model.Errorf(model.ErrBusy, "node %s, which owns guest %s, is online; migrate the guest with `sauh vm migrate %s --to %s`", g.Node, id, id, f.Node)
 	case !f.Quorate():
-		return "", state.WriteError("update guest "+id.String()+" ownership for failover", store.ErrNoQuorum)
+		return "", state.WriteError("fail over guest "+id.String(), store.ErrNoQuorum)
 	}
 	return f.Tasks.Start(ctx, "failover", id, "failover", func(ctx context.Context, t *task.Task) error {
 		if err := f.take(ctx, t, g, r); err != nil {
@@ -125,7 +125,7 @@ func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.F
 		return model.Errorf(model.ErrConflict, "cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `sauh vm list`", g.ID, g.Node)
 	}
 	if err != nil {
-		return state.WriteError("update guest "+g.ID.String()+" ownership for failover", err)
+		return state.WriteError("fail over guest "+g.ID.String(), err)
 	}
 	t.Logf("guest %s is now on node %s", g.ID, f.Node)
 	return f.Mirror.Await(ctx, revision)
@@ -374,6 +374,7 @@ type VerifiedReplicas struct {
 	before   mirror.Record[model.Failover] // of the same node, when it was lost before
 }
 
+// Replicas describes the replicas for the transaction that moves the guest.
 func (c VerifiedReplicas) Replicas() *ha.Copy {
 	return &ha.Copy{Node: c.Job.Target, Revision: c.revision, Replaces: c.before.Revision, Failover: model.Failover{
 		To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(), Kept: c.before.Value.Kept,

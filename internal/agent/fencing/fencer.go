@@ -387,7 +387,7 @@ func (f *Fencer) take(node, method string, out fence.Outcome) (corefence.Proof, 
 		if proof == nil && !IsRefusal(err) {
 			level = slog.LevelWarn
 		}
-		f.Log.Log(context.Background(), level, "ha: fencing method result", "node", node, "method", method, "says", reason)
+		f.Log.Log(context.Background(), level, "ha: fencing method result", "node", node, "method", method, "result", reason)
 	}
 	if proof == nil {
 		return corefence.Proof{}, err

@@ -99,7 +99,7 @@ func (l leased) Valid() (uint64, bool) { return 1, l.valid }
 
 func TestANodeIsShotByItsOwnBMCAlone(t *testing.T) {
 	n, m, b := armedNode(t)
-	other := &agenttest.Machine{Uuid: "99999999-2222-4333-8444-555555555555"}
+	other := &agenttest.Machine{SystemUUID: "99999999-2222-4333-8444-555555555555"}
 	b.Other = other
 	b.SetFault(bmc.Wrong)
 	shot := shot(n, n2BMC)

@@ -130,6 +130,7 @@ func (h *Hooks) script(ctx context.Context, volume, phase string) (string, error
 	})
 }
 
+// Executable returns an error unless path is a file that can be executed.
 func Executable(path string) error {
 	info, err := os.Stat(path)
 	switch {

@@ -47,6 +47,7 @@ func (h *Resources) States() map[model.VMID]pveconf.HAState {
 	return StatesOf(all)
 }
 
+// StatesOf maps each HA-managed guest to its requested state. Ignored resources are left out.
 func StatesOf(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
 	out := map[model.VMID]pveconf.HAState{}
 	for _, r := range all {
@@ -57,6 +58,7 @@ func StatesOf(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
 	return out
 }
 
+// FindResource returns the index of the guest's resource, or -1.
 func FindResource(all []pveconf.HAResource, id model.VMID) int {
 	return slices.IndexFunc(all, func(r pveconf.HAResource) bool { return r.Type == "vm" && r.VMID == id })
 }
@@ -84,6 +86,7 @@ func (h *Resources) Request(ctx context.Context, id model.VMID, from, to pveconf
 	})
 }
 
+// NoResource is the error for a guest that is not an HA resource.
 func NoResource(id model.VMID) error {
 	return model.Errorf(model.ErrNotFound, "no such resource 'vm:%s'", id)
 }

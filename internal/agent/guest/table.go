@@ -237,12 +237,14 @@ func (ps *Table) unguard(ctx context.Context, id model.VMID) {
 	}
 }
 
+// Get returns the guest's process, or nil if it has none. See also [Table.Unknown].
 func (ps *Table) Get(id model.VMID) *Process {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	return ps.all[id]
 }
 
+// List returns a copy of the table.
 func (ps *Table) List() map[model.VMID]*Process {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()

@@ -80,6 +80,7 @@ func (c *Volumes) freeVolume(ctx context.Context, id model.VMID, volume string) 
 	})
 }
 
+// Delete deletes a volume without checking whether a guest uses it.
 func (c *Volumes) Delete(ctx context.Context, volume string) error {
 	name, _ := state.VolumeStorage(volume)
 	drv, err := c.Storages.Driver(name)

@@ -173,6 +173,7 @@ func (h *Nodes) Arm(ctx context.Context, node string) error {
 // maxLabel bounds the name of a rack or a site.
 const maxLabel = 63
 
+// IsLabel reports whether s can name a rack or a site.
 func IsLabel(s string) bool {
 	odd := func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune("-_.", r)

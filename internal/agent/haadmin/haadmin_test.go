@@ -623,7 +623,7 @@ func TestWithoutAQuorumNothingIsChangedAndTheStatusIsShown(t *testing.T) {
 
 func TestRemovingAMethodDeletesItsPasswordUnlessAnotherOneUsesIt(t *testing.T) {
 	n, _, _ := agenttest.NewFencingNode(t)
-	_, shared := n.StartBMC("n2-bmc", &agenttest.Machine{Uuid: agenttest.N2UUID}, "")
+	_, shared := n.StartBMC("n2-bmc", &agenttest.Machine{SystemUUID: agenttest.N2UUID}, "")
 	n.Put(state.FenceCfgKey, n.Get(state.FenceCfgKey)+"\n"+strings.Replace(shared, "redfish: n2-bmc", "redfish: n2-pdu", 1))
 	f := n.Member.Backend.Fencing
 	testutil.Must(t, f.RemoveFenceMethod(t.Context(), "n2-pdu"))

@@ -124,6 +124,7 @@ type awayError struct{ error }
 
 func (e *awayError) Unwrap() error { return e.error }
 
+// FailKind classifies the error of an action for the state machines.
 func FailKind(err error) ha.FailKind {
 	var away *awayError
 	var locked *guest.LockedError

@@ -101,7 +101,7 @@ func (m *Manager) member(snap mirror.Snapshot, c ClusterRecords, name string, n 
 		Name: name, Revision: n.Revision, MemoryMiB: n.Value.MemoryMiB, CPUs: n.Value.CPUs, Storages: sharedOn(c.storages, name),
 		Live: verdict.Live, LiveRevision: verdict.Revision, Silence: verdict.Silent, MayTake: verdict.May, Why: verdict.Reason, Wait: verdict.Wait,
 		Request: c.requests[name].Value, Mode: c.modes[name].Value, Health: c.health[name].Value,
-		History: history.Value, HistoryRevision: history.Revision, Rack: n.Value.Rack, Site: n.Value.Site, Level: n.Value.Level,
+		History: history.Value, HistoryRevision: history.Revision, Rack: n.Value.Rack, Site: n.Value.Site,
 	}
 	if name != m.Node {
 		m.Fencing.Describe(snap, &out)

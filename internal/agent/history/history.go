@@ -94,7 +94,7 @@ func (b *Book) of(now time.Time, name string) *history {
 		err = h.series.UnmarshalBinary(data)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		b.log.Warn("resetting metrics history", "of", name, "err", err)
+		b.log.Warn("resetting metrics history", "name", name, "err", err)
 	}
 	b.all[name] = h
 	return h
@@ -141,7 +141,7 @@ func (b *Book) write(now time.Time, name string, h *history) {
 		err = sys.WriteFile(b.file(name), data)
 	}
 	if h.fresh, h.saved = err != nil, now; err != nil {
-		b.log.Warn("cannot save metrics history, keeping it in memory and retrying in 30 minutes", "of", name, "err", err)
+		b.log.Warn("cannot save metrics history, keeping it in memory and retrying in 30 minutes", "name", name, "err", err)
 	}
 }
 
@@ -151,7 +151,7 @@ func (b *Book) Forget(name string) {
 	defer b.mu.Unlock()
 	delete(b.all, name)
 	if err := os.Remove(b.file(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		b.log.Warn("cannot remove metrics history", "of", name, "err", err)
+		b.log.Warn("cannot remove metrics history", "name", name, "err", err)
 	}
 }
 

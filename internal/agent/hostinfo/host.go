@@ -130,6 +130,7 @@ func (h *Host) Describe(n *model.Node) {
 	}
 }
 
+// Info returns the node's current status.
 func (h *Host) Info() (api.NodeInfo, error) {
 	total, available, err := Memory()
 	if err != nil {

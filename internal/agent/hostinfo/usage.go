@@ -10,6 +10,7 @@ import (
 // Ticks are what all processors have spent since the boot, in hundredths of a second.
 type Ticks struct{ Busy, Waiting, total uint64 }
 
+// ReadTicks reads the CPU time counters from /proc/stat.
 func ReadTicks() (Ticks, error) {
 	data, err := os.ReadFile("/proc/stat")
 	if err != nil {

@@ -34,10 +34,12 @@ type joinSecret struct {
 
 const joinKeyPrefix = "sauh1-"
 
+// Encode returns the key as the text that a user copies.
 func (k JoinKey) Encode() string {
 	return joinKeyPrefix + base64.RawURLEncoding.EncodeToString(state.MustJSON(k))
 }
 
+// ParseJoinKey is the inverse of [JoinKey.Encode].
 func ParseJoinKey(s string) (JoinKey, error) {
 	var k JoinKey
 	bad := model.Invalidf("key", "invalid join key; copy the whole line printed by `sauh cluster key` on a cluster member, starting with %s", joinKeyPrefix)

@@ -161,6 +161,7 @@ func (m *Service) deleteRecords(ctx context.Context, node string) error {
 	return err
 }
 
+// MemberID returns a node's member ID in the store.
 func (m *Service) MemberID(ctx context.Context, node string) (string, error) {
 	members, err := m.Store.Members(ctx)
 	if err != nil {
@@ -196,6 +197,7 @@ type storeMembers interface {
 	RemoveMember(ctx context.Context, id string) error
 }
 
+// PeerURLs returns the URLs at which the store's members reach a node.
 func PeerURLs(n model.Node) []string {
 	return etcd.PeerURLs([]string{n.Cluster, n.Mgmt}, etcd.DefaultPeerPort)
 }

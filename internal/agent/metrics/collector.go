@@ -133,6 +133,7 @@ func (m *Collector) wanted(name string) bool {
 
 const nodeHistory = "node"
 
+// GuestHistory is the name of a guest's history.
 func GuestHistory(id model.VMID) string { return "qemu/" + id.String() }
 
 func storageHistory(storage string) string { return "storage/" + storage }
@@ -306,6 +307,7 @@ func (m *Collector) StorageHistory(storage string, f rrd.Frame, greatest bool) (
 	return m.History.Rows(time.Now(), storageHistory(storage), f, greatest), nil
 }
 
+// Forget deletes a guest's history.
 func (m *Collector) Forget(id model.VMID) { m.History.Forget(GuestHistory(id)) }
 
 // HistoryRequest has what was measured of a guest that has moved, as [history.Book.Copy] gives it.

@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -90,23 +91,7 @@ func (l *Leftovers) edit(id model.VMID, f func([]string) []string) error {
 		}
 		return nil
 	}
-	if err := os.MkdirAll(l.Dir, 0o700); err != nil {
-		return err
-	}
-	return writeSynced(l.file(id), state.MustJSON(all))
-}
-
-// writeSynced replaces a file by a whole one that is on the disk.
-func writeSynced(path string, text []byte) error {
-	f, err := os.OpenFile(path+".new", os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(text)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
+	return sys.WriteFile(l.file(id), state.MustJSON(all))
 }
 
 // clear deletes what a guest has left here, and forgets what it still has. The caller holds the guest's lock.

@@ -189,6 +189,7 @@ func guestFirewall(s mirror.Snapshot, id model.VMID) (*firewall.File, error) {
 	return ParseFile(s, state.GuestFirewallKey(id), firewall.OfGuest)
 }
 
+// ParseFile parses a firewall file from the store cache.
 func ParseFile(s mirror.Snapshot, key string, kind firewall.Kind) (*firewall.File, error) {
 	r, err := mirror.Decode(s, key, func(data []byte) (*firewall.File, error) { return firewall.Parse(kind, data) })
 	if r.Value == nil {
@@ -221,6 +222,7 @@ func ValidateCluster(s mirror.Snapshot, next []byte) error {
 	return nil
 }
 
+// ValidateGuest checks a guest's firewall file against the cluster's.
 func ValidateGuest(s mirror.Snapshot, next []byte) error {
 	if len(next) > state.MaxGuestBytes {
 		return model.Invalidf("firewall", "the file would be %d KiB, over the limit of %d KiB; move shared definitions to cluster.fw", len(next)>>10, state.MaxGuestBytes>>10)

@@ -41,40 +41,58 @@ func DefaultPaths() Paths {
 	return Paths{Config: "/etc/sauh/agent.json", State: "/var/lib/sauh", Run: "/run/sauh", CgroupRoot: "/sys/fs/cgroup", Files: "/etc/sauh/cluster"}
 }
 
+// APISocket is the agent's local socket.
 func (p Paths) APISocket() string { return filepath.Join(p.Run, "api.sock") }
 
+// GuardSocket is the guard's socket.
 func (p Paths) GuardSocket() string { return filepath.Join(p.Run, "guard.sock") }
 
+// QEMURun is the directory of the guests' sockets, logs and state files.
 func (p Paths) QEMURun() string { return filepath.Join(p.Run, "qemu") }
 
+// Mounts is the directory that records which NFS exports the agent has mounted.
 func (p Paths) Mounts() string { return filepath.Join(p.Run, "mounts") }
 
+// ShutdownState is the file that records a node shutdown in progress.
 func (p Paths) ShutdownState() string { return filepath.Join(p.Run, "ending.json") }
 
+// GuestsCgroup is the parent cgroup of all guests.
 func (p Paths) GuestsCgroup() string { return guard.GuestsDir(p.CgroupRoot) }
 
+// CgroupOf is a guest's cgroup.
 func (p Paths) CgroupOf(id string) string { return filepath.Join(p.GuestsCgroup(), id) }
 
+// Membership is the file that records the node's cluster.
 func (p Paths) Membership() string { return filepath.Join(p.State, "member.json") }
 
+// FormerMembership is the file that records how the last membership ended.
 func (p Paths) FormerMembership() string { return filepath.Join(p.State, "former") }
 
+// StoreData is the store's data directory.
 func (p Paths) StoreData() string { return filepath.Join(p.State, "etcd") }
 
+// Tasks is the directory of task logs.
 func (p Paths) Tasks() string { return filepath.Join(p.State, "tasks") }
 
+// Histories is the directory of metrics histories.
 func (p Paths) Histories() string { return filepath.Join(p.State, "rrd") }
 
+// Leftovers is the directory that lists the volumes which migrations may have left behind.
 func (p Paths) Leftovers() string { return filepath.Join(p.State, "leftovers") }
 
+// LocalFiles is the directory of temporary files created in the mounted configuration.
 func (p Paths) LocalFiles() string { return filepath.Join(p.State, "files") }
 
+// CACert is the cluster's CA certificate.
 func (p Paths) CACert() string { return filepath.Join(p.State, "certs", "ca.pem") }
 
+// NodeCert is the node's certificate, issued by the cluster's CA.
 func (p Paths) NodeCert() string { return filepath.Join(p.State, "certs", "node.pem") }
 
+// OwnCert is the custom certificate that an administrator may install.
 func (p Paths) OwnCert() string { return filepath.Join(p.State, "certs", "own.pem") }
 
+// NodeKey is the private key of NodeCert.
 func (p Paths) NodeKey() string { return filepath.Join(p.State, "certs", "node.key") }
 
 // Membership is what a node must remember to find its cluster again; it is
@@ -86,6 +104,7 @@ type Membership struct {
 	Existing bool                `json:"existing"`
 }
 
+// LoadConfig reads and validates agent.json.
 func LoadConfig(path string) (Config, error) {
 	var c Config
 	data, err := os.ReadFile(path)
@@ -139,6 +158,7 @@ func LoadMembership(path string) (*Membership, error) {
 	return m, nil
 }
 
+// SaveJSON writes v to a file atomically.
 func SaveJSON(path string, v any) error {
 	data, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {

@@ -14,7 +14,6 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
-	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	corehealth "sauh.dev/sauh/internal/core/health"
@@ -115,7 +114,6 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 		return nil, nil, err
 	}
 	said, _ := mirror.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node) // what cannot be read has lost nothing
-	ceph := tellOfCeph(snap)
 	used := map[string]bool{}
 	for _, f := range state.GuestsIn(snap) {
 		names, _ := state.VolumesOf(f.Config.Disks(), cfg.Value)
@@ -133,7 +131,7 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 		}
 	}
 	for _, s := range cfg.Value {
-		if h.Command == nil || !used[s.ID] || s.Unsupported != "" || s.Disable || !s.OnNode(h.Node) || s.Type == storages.TypeRBD && !ceph {
+		if h.Command == nil || !used[s.ID] || s.Unsupported != "" || s.Disable || !s.OnNode(h.Node) {
 			continue
 		}
 		if place := h.Place(s); place != "" {
@@ -144,17 +142,6 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 	}
 	slices.Sort(bridges)
 	return targets, slices.Compact(bridges), nil
-}
-
-// tellOfCeph: each member's agent tells when its node has lost a storage on Ceph.
-func tellOfCeph(snap mirror.Snapshot) bool {
-	nodes, err := mirror.List[model.Node](snap, model.NodePrefix)
-	for _, n := range nodes {
-		if n.Value.Level < ha.ProbesCeph {
-			return false
-		}
-	}
-	return err == nil
 }
 
 // publish has the record say what is so. Of a storage a doubt is told at once, and its loss if sure; what is on record as lost stays that until there is no
@@ -219,7 +206,7 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 		Changed: func(c corehealth.Condition) {
 			p.Entry.Condition.Store(&c)
 			if c.Sick != corehealth.Well {
-				h.Log.Warn("guest is unhealthy", "vmid", id, "sick", c.Sick, "why", c.Reason)
+				h.Log.Warn("guest is unhealthy", "vmid", id, "condition", c.Sick, "why", c.Reason)
 			}
 			if err := h.Panics.set(id, p.Facts(), c.Sick == corehealth.SickPanicked); err != nil {
 				h.Log.Warn("cannot record the guest's panic state, it may be lost if the agent restarts", "vmid", id, "err", err)

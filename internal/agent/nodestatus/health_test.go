@@ -128,22 +128,15 @@ func TestWhatAnyGuestUsesIsWatchedAndTheBridgesOfThisNodes(t *testing.T) {
 	}
 }
 
-// An older agent would be taken for one that has what all have lost.
-func TestCephIsNotProbedUntilEachAgentTellsOfIt(t *testing.T) {
+func TestACephStorageWithGuestDisksIsProbed(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.StorageCfgKey, "rbd: fast\n\tpool vms\n\tmonhost 10.0.0.1\n")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: fast:vm-100-disk-0\n")
 	n.Member.Health.Command = []string{"sauh", "agent", "probe"}
-	for _, c := range []struct{ one, other, want int }{
-		{ha.Level, ha.ProbesCeph - 1, 0}, {0, ha.Level, 0}, {ha.Level, ha.ProbesCeph, 1}, {ha.Level, 0, 0},
-	} {
-		n.Put(model.NodePrefix+"n1", string(state.MustJSON(model.Node{Name: "n1", Level: c.one})))
-		n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", Level: c.other})))
-		targets, _, err := n.Member.Health.Wanted()
-		testutil.Must(t, err)
-		if len(targets) != c.want {
-			t.Errorf("levels %d and %d: %+v", c.one, c.other, targets)
-		}
+	targets, _, err := n.Member.Health.Wanted()
+	testutil.Must(t, err)
+	if len(targets) != 1 || targets[0].Name != "fast" {
+		t.Errorf("got the probe targets %+v, want storage fast", targets)
 	}
 }
 

@@ -78,6 +78,7 @@ func (s *Runtime) Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, 
 	return vmPlan{s, conf, spec, set}, nil
 }
 
+// Resolver resolves the references of a configuration on this node.
 func (s *Runtime) Resolver(set storages.Set) Resolver { return Resolver{set, s.Host, s.Roster} }
 
 // vmPlan is a virtual machine that is ready to start.

@@ -194,7 +194,7 @@ func (t *replicaTarget) Take(ctx context.Context, id model.VMID, volume string, 
 	if whole {
 		q.Set("whole", "1")
 	}
-	_, err := peer.Stream[struct{}](ctx, t.Peers, t.Node, replicaTake, q, "it", ReplicaTimeout, func(w io.Writer) error {
+	_, err := peer.Stream[struct{}](ctx, t.Peers, t.Node, replicaTake, q, "the replication stream", ReplicaTimeout, func(w io.Writer) error {
 		return send(&countingWriter{ctx, w, &t.Bytes})
 	})
 	return err

@@ -67,11 +67,13 @@ func NewScheduler(d SchedulerDeps) *Scheduler {
 	return &Scheduler{SchedulerDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{}}
 }
 
+// Jobs returns the jobs of replication.cfg from the store cache.
 func (r *Scheduler) Jobs() ([]pveconf.Replication, error) {
 	rec, err := mirror.Decode(r.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	return rec.Value, err
 }
 
+// State returns what is recorded about a job's last sync.
 func (r *Scheduler) State(id string) model.ReplicationState {
 	rec, _ := mirror.Get[model.ReplicationState](r.Mirror.Snapshot(), model.ReplicationPrefix+id) // one that cannot be read is written anew
 	return rec.Value

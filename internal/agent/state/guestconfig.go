@@ -37,8 +37,10 @@ func (f Guests) List() []Guest { return GuestsIn(f.Mirror.Snapshot()) }
 // Local is list of this node's guests alone.
 func (f Guests) Local() []Guest { return GuestsBelow(f.Mirror.Snapshot(), f.Node+"/") }
 
+// GuestsIn returns all guests of the cluster.
 func GuestsIn(s mirror.Snapshot) []Guest { return GuestsBelow(s, "") }
 
+// GuestsBelow returns the guests whose configuration is below a path.
 func GuestsBelow(s mirror.Snapshot, path string) []Guest {
 	var out []Guest
 	for kv := range s.All(model.ConfigPrefix + "nodes/" + path) {
@@ -50,6 +52,7 @@ func GuestsBelow(s mirror.Snapshot, path string) []Guest {
 	return out
 }
 
+// GuestOf parses one guest configuration, at most once per revision.
 func GuestOf(s mirror.Snapshot, key string, raw []byte, node string, id model.VMID) Guest {
 	r, err := mirror.Decode(s, key, pveconf.ParseGuest)
 	if err != nil {
@@ -69,6 +72,7 @@ func (f Guests) Owner(id model.VMID) (Guest, error) {
 	return Guest{}, NoGuest(id)
 }
 
+// NoGuest is the error for a guest that does not exist.
 func NoGuest(id model.VMID) error {
 	return model.Errorf(model.ErrNotFound, "guest %s does not exist; run `sauh vm list` to list guests", id)
 }
@@ -113,6 +117,7 @@ func (f Guests) Of(node string) []model.VMID {
 	return out
 }
 
+// JoinIDs formats a list of guests for a message.
 func JoinIDs(ids []model.VMID) string {
 	words := make([]string, len(ids))
 	for i, id := range ids {

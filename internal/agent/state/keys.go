@@ -19,6 +19,7 @@ const FenceCfgKey = model.ConfigPrefix + "ha/fence.cfg"
 
 const ReplicationCfgKey = model.ConfigPrefix + "replication.cfg"
 
+// AccessKeys are the keys of the access control files, user.cfg first.
 func AccessKeys() []string {
 	var keys []string
 	for _, path := range access.Files() {
@@ -33,4 +34,5 @@ const (
 	ClusterFirewallKey = FirewallPrefix + "cluster.fw"
 )
 
+// GuestFirewallKey is the key of a guest's firewall file.
 func GuestFirewallKey(id model.VMID) string { return FirewallPrefix + id.String() + ".fw" }

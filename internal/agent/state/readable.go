@@ -15,6 +15,7 @@ import (
 // readablePrefix + a file's path: the last content of it that could be read.
 const readablePrefix = "ha/readable/"
 
+// ReadableKey is the key of the last valid content of a configuration file.
 func ReadableKey(file string) string { return readablePrefix + file[len(model.ConfigPrefix):] }
 
 // Effective is a file of the mirror as [mirror.Decode] reads it, or, if it cannot be read, what it said before. The error means that nobody knows.

@@ -94,6 +94,7 @@ func EditFile(ctx context.Context, st store.Store, what, key string, f func(old 
 // takes about a kilobyte of it.
 const MaxGuestBytes = 128 << 10
 
+// CheckGuestSize rejects a guest configuration that is larger than MaxGuestBytes.
 func CheckGuestSize(id model.VMID, file []byte) error {
 	if len(file) <= MaxGuestBytes {
 		return nil
@@ -131,6 +132,7 @@ func RetryNoQuorum(ctx context.Context, limit time.Duration, f func() error) err
 	}
 }
 
+// MustJSON encodes a value that cannot fail to encode.
 func MustJSON(v any) []byte {
 	data, err := json.Marshal(v)
 	if err != nil {
@@ -139,6 +141,7 @@ func MustJSON(v any) []byte {
 	return data
 }
 
+// Sleep returns after d, or when ctx is done.
 func Sleep(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -148,6 +151,7 @@ func Sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
+// NewUUID returns a random UUID.
 func NewUUID() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux

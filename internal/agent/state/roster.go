@@ -32,6 +32,7 @@ func (r Roster) CommonCPU(accel string) []string {
 	return cpu.Baseline(accel, offers)
 }
 
+// Node returns a member of the cluster, or model.ErrNotFound.
 func (r Roster) Node(name string) (model.Node, error) {
 	rec, err := mirror.Get[model.Node](r.Mirror.Snapshot(), model.NodePrefix+name)
 	if err != nil {

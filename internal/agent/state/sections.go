@@ -54,6 +54,7 @@ func DecodeConfig[T any](s mirror.Snapshot, key string, parse func([]byte) (T, e
 	return rec.Value, pveconf.Digest(kv.Value), InFile(key, err)
 }
 
+// EditSections applies an edit to a section file in one transaction.
 func EditSections(ctx context.Context, st store.Store, e SectionEdit) error {
 	return EditFile(ctx, st, e.What, e.Key, e.Apply)
 }
@@ -110,6 +111,7 @@ func WithoutLines(s pveconf.Section) pveconf.Section {
 	return s
 }
 
+// SortedKeys returns the keys of m in order.
 func SortedKeys(m map[string]string) []string {
 	keys := make([]string, 0, len(m))
 	for k := range m {
@@ -133,6 +135,7 @@ func APISections(all []pveconf.Section, digest string) api.Sections {
 	return out
 }
 
+// APISection converts a section to its form in the API.
 func APISection(s pveconf.Section) api.Section {
 	out := api.Section{Type: s.Type, ID: s.ID, Values: map[string]string{}}
 	for _, o := range s.Options {
@@ -141,6 +144,7 @@ func APISection(s pveconf.Section) api.Section {
 	return out
 }
 
+// Without returns a copy of m without key.
 func Without(m map[string]string, key string) map[string]string {
 	out := map[string]string{}
 	for k, v := range m {

@@ -21,12 +21,14 @@ func byVMID[T, U any](s mirror.Snapshot, prefix string, f func(mirror.Record[T])
 	return out, err
 }
 
+// IntentsIn returns the migrations in progress.
 func IntentsIn(s mirror.Snapshot) (map[model.VMID]ha.Intent, error) {
 	return byVMID(s, model.IntentPrefix, func(r mirror.Record[model.Intent]) ha.Intent {
 		return ha.Intent{Intent: r.Value, Revision: r.Revision}
 	})
 }
 
+// ProtectedIn returns, for each guest, the node that has acknowledged its protection.
 func ProtectedIn(s mirror.Snapshot) (map[model.VMID]ha.Protected, error) {
 	return byVMID(s, model.ProtectedPrefix, func(r mirror.Record[model.Protected]) ha.Protected {
 		return ha.Protected{Protected: r.Value, Revision: r.Revision}

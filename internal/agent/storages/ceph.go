@@ -80,11 +80,11 @@ func (s *Service) nobodyRefused(storage string) error {
 	return nil
 }
 
-// IsPool says whether a storage is the pool of that name on the cluster's own Ceph, as this or an earlier version makes it.
+// IsPool says whether a storage is the pool of that name on the cluster's own Ceph.
 func (s *Service) IsPool(name string) bool {
 	set, err := s.Cached()
 	return err == nil && slices.ContainsFunc(set.All, func(x pveconf.Storage) bool {
-		return x.ID == name && x.Type == TypeRBD && x.Monitors == "" && x.Pool == name && x.Namespace == "" && (x.User == daemons.NodeUsers || x.User == daemons.PoolUser(name))
+		return x.ID == name && x.Type == TypeRBD && x.Monitors == "" && x.Pool == name && x.Namespace == "" && x.User == daemons.NodeUsers
 	})
 }
 

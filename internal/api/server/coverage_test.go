@@ -28,7 +28,7 @@ func TestTheDocumentOfWhatIsBuiltIsTrue(t *testing.T) {
 	if err := json.Unmarshal(b, &answer); err != nil {
 		t.Fatal(err)
 	}
-	golden(t, "../../../docs/api-coverage.md", document(answer.Data))
+	golden(t, "../../../docs/reference/api.md", document(answer.Data))
 }
 
 func document(c api.Coverage) string {

@@ -83,31 +83,20 @@ func Installed() error {
 	return nil
 }
 
-// NodeUsers stands in storage.cfg for the user that each node has for its guests' disks, see [NodeUser]. No pool's or node's name makes it or a node's user equal to one of [PoolUser].
+// NodeUsers stands in storage.cfg for the user that each node has for its guests' disks, see [NodeUser].
 const NodeUsers = "sauh.nodes"
 
 // NodeUser opens the images that a node's guests may need, and may do no more.
 func NodeUser(node string) string { return "sauh.node." + node }
 
-// PoolUser opens the images of a pool, and may do no more. All nodes share its key: pools that an earlier version made a storage of have one.
-func PoolUser(pool string) string { return "sauh-" + pool }
-
 // KeyringOf is the name of a user's file among those of Place.
 func KeyringOf(user string) string { return "ceph.client." + user + ".keyring" }
 
-// Place writes the cluster's files to /etc/ceph, by name, if they are not there, and removes those of pools that are no more. It refuses to write over the configuration of another Ceph.
+// Place writes the cluster's files to /etc/ceph, by name, if they are not there. It refuses to write over the configuration of another Ceph.
 func Place(files map[string][]byte) error {
 	there, err := os.ReadFile(filepath.Join(etc, Conf))
 	if err == nil && !ceph.IsShared(there) {
 		return fmt.Errorf("this node has the configuration of another Ceph cluster in %s: move it and its keyrings elsewhere first", filepath.Join(etc, Conf))
-	}
-	ours, _ := filepath.Glob(filepath.Join(etc, KeyringOf(PoolUser("*")))) // the pattern is right
-	for _, file := range ours {
-		if files[filepath.Base(file)] == nil {
-			if err := os.Remove(file); err != nil {
-				return err
-			}
-		}
 	}
 	for name, content := range files {
 		file, mode := filepath.Join(etc, name), os.FileMode(0o600)

@@ -143,17 +143,12 @@ type Member struct {
 	Load Load
 	// Rack and Site are the member's failure domains, "" where nobody said.
 	Rack, Site string
-	// Level is that of the member's agent, see [Level].
-	Level int
 }
 
 // Level is the feature level that this version publishes in node/<name>. Every release has at least level 2. It must
 // still be published: a node of the first release does not fence by blocklist or report lost Ceph storage while a member
 // has a lower level.
 const Level = 2
-
-// ProbesCeph is the level from which an agent reports a lost Ceph storage.
-const ProbesCeph = 2
 
 // Load is what was measured, lossy and a few seconds old. The zero value is "not known".
 type Load struct {

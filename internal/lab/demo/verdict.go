@@ -21,7 +21,7 @@ const (
 	medianGap       = 250 * time.Millisecond
 	handRatio       = 1.5
 	startByLease    = 14 * time.Second
-	startByBMC      = 4 * time.Second // the target of the row power-off in docs/ha-measured.md
+	startByBMC      = 4 * time.Second // the target of the row power-off in docs/reference/performance.md
 	answerReference = 20 * time.Second
 	leaderExtra     = 2 * time.Second // when manager and store leader die with the node
 )

@@ -13,7 +13,7 @@ import (
 // IPMISim is the configuration of ipmi_sim, the IPMI simulator of Debian's package openipmi. It has cipher suite 3.
 type IPMISim struct {
 	Address        string // host:port, an address of this machine
-	User, Password string // an operator, as docs/fencing.md asks for; at most 16 characters each
+	User, Password string // an operator, as docs/how-to/fencing.md asks for; at most 16 characters each
 	UUID           string // of the system
 	// Chassis is the shell command that answers for the chassis, in the directory of Write. ipmi_sim appends "get power",
 	// "set power 0" or the like, takes power:1 and power:0 for an answer, and waits for the command's end.
