@@ -83,7 +83,7 @@ func (v *visitor) gets(line, want string) {
 // usersMayWhatTheyMay logs in at n3 with what `cluster create` said on n1, and asks n3 for things of n1.
 func (r *room) usersMayWhatTheyMay(created string) {
 	r.t.Helper()
-	password := regexp.MustCompile(`log in as admin@pve with the password (\S+),`).FindStringSubmatch(created)
+	password := regexp.MustCompile(`log in on port 8006 as admin@pve with the password (\S+) \(shown only once\),`).FindStringSubmatch(created)
 	if password == nil {
 		r.t.Fatalf("cluster create tells no password: %s", created)
 	}

@@ -137,7 +137,7 @@ func TestAGuestOnCephOutlivesItsNode(t *testing.T) {
 	g.Protected()
 	since := r.PowerOff(lost)
 	g.MustStartElsewhere(lost, since)
-	r.managersLog(since, "ceph: blocklist shoots "+lost)
+	r.managersLog(since, "ceph: blocklist fences "+lost)
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	l.MustBeWhole()

@@ -62,16 +62,16 @@ func (r *room) cephMemory(node string) int {
 // One command makes it; an agent's end and a node's do not harm it; a guest's disk lies on it.
 func TestOneCommandMakesACephThatLosesANodeAndTakesItBack(t *testing.T) {
 	r := open(t)
-	r.Refused("n1", "ceph status", "no configuration of Ceph", "sauh ceph setup")
-	r.Refused("n1", "ceph mon create", "no Ceph of its own yet")
+	r.Refused("n1", "ceph status", "no Ceph configuration", "sauh ceph setup")
+	r.Refused("n1", "ceph mon create", "Ceph is not set up in this cluster")
 	r.ownCeph("own", "")
 	total := 0
 	for _, n := range r.names {
 		total += r.cephMemory(n)
 	}
 	t.Logf("its daemons have %d MiB", total)
-	r.Refused("n2", "ceph setup --osd /var/lib/ceph/other --osd-size 4G", "has a Ceph already")
-	r.Refused("n2", "ceph purge --destroy-all-data", "storage own is on this Ceph")
+	r.Refused("n2", "ceph setup --osd /var/lib/ceph/other --osd-size 4G", "Ceph is already set up")
+	r.Refused("n2", "ceph purge --destroy-all-data", "storage own uses this Ceph cluster")
 
 	g := r.Guest(146).On("n1")
 	l := g.Ledger()
@@ -123,7 +123,7 @@ func (r *room) nodesGetKeysUnder(l *ledger) {
 	r.Must("n1", "ceph pool create early --pgs 8 --no-storage")
 	r.Must("n1", "storage add rbd early --pool early")
 	r.Must("n1", "vm disk move 146 virtio0 --delete --storage early")
-	r.Refused("n1", "storage set early --username nobody", "of a storage without guests' disks alone")
+	r.Refused("n1", "storage set early --username nobody", "only on a storage without guest disks")
 	r.Must("n1", "storage set early --username sauh.nodes")
 	r.Eventually("n2 has a key for it", patience, func() error {
 		if out := r.Shell("n2", "rbd --id sauh.node.n2 ls early 2>&1 | grep -v ^sauh-health$ || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
@@ -136,7 +136,7 @@ func (r *room) nodesGetKeysUnder(l *ledger) {
 		l.g.Migrate(move[0], move[1], true)
 		l.MustGoOn(patience)
 	}
-	r.Refused("n1", "storage set early --delete username", "of a storage without guests' disks alone")
+	r.Refused("n1", "storage set early --delete username", "only on a storage without guest disks")
 }
 
 // loopDevice gives a node a disk of 4 GiB on a file, until the end of the test.
@@ -168,7 +168,7 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 	r := open(t)
 	device := r.loopDevice("n1")
 	r.Shell("n3", "echo precious >/var/lib/ceph/disk")
-	r.Refused("n1", setUpCeph+"own", "nothing was made: n3: /var/lib/ceph/disk exists and is no disk")
+	r.Refused("n1", setUpCeph+"own", "nothing was created: n3: /var/lib/ceph/disk exists and is not a block device")
 	r.Shell("n3", "rm /var/lib/ceph/disk")
 	r.Must("n1", "node label n3 --rack r3") // its first OSD finds its place by it
 	r.Must("n1", "ceph init --small")       // as far as a setup that broke off may have come
@@ -183,14 +183,14 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 	r.Must("n2", "ceph pool create other --pgs 8 --no-storage")
 	r.Refused("n1", "storage add rbd wrong --pool nowhere", "nowhere")
 	r.Shell("n3", "rbd --id sauh.node.n3 ls own && ! rbd --id sauh.node.n3 ls other 2>/dev/null && ! ls /etc/ceph/*sauh.node.n1*")
-	r.Refused("n1", "ceph pool destroy nowhere", "there is no pool nowhere: there is ")
-	r.Refused("n1", "ceph pool destroy own", "storage own is on pool own")
+	r.Refused("n1", "ceph pool destroy nowhere", "pool nowhere does not exist (available pools: ")
+	r.Refused("n1", "ceph pool destroy own", "storage own uses pool own")
 	r.Must("n1", "ceph pool destroy other")
 
 	volume := strings.TrimSpace(r.Must("n1", "storage alloc own 150 64M").out)
 	r.Shell("n1", "rbd bench --io-type write --io-size 4M --io-total 64M own/vm-150-disk-0 >/dev/null")
-	r.Refused("n1", "ceph where nas:150/vm-150-disk-0.raw", "is on no storage of this Ceph")
-	r.Refused("n1", "node label n1 --rack n2", "cannot name a rack in Ceph")
+	r.Refused("n1", "ceph where nas:150/vm-150-disk-0.raw", "is not on a storage of this Ceph cluster")
+	r.Refused("n1", "node label n1 --rack n2", "is not a valid Ceph rack name")
 	r.Must("n1", "node label n1 --rack r1")
 	r.Must("n1", "ceph crush rack n2 r2")
 	whole("racks")
@@ -208,7 +208,7 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 	r.Must("n1", "storage free "+volume)
 
 	r.Shell("n1", "mkswap "+device)
-	r.Refused("n1", "ceph osd create "+device, "/dev/sdx has data on it (swap)", "wipefs --all /dev/sdx")
+	r.Refused("n1", "ceph osd create "+device, "/dev/sdx contains data (swap)", "wipefs --all /dev/sdx")
 	r.Shell("n1", "wipefs --all "+device)
 	r.Must("n1", "ceph osd create "+device)
 	whole("a fourth OSD")
@@ -225,11 +225,11 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 		r.Must("n1", "ceph "+kind+" destroy --node n3")
 		r.Refused("n1", "ceph "+kind+" destroy --node n3", "node n3 has no "+kind+".n3")
 		r.Must("n1", "ceph "+kind+" create --node n3")
-		r.Refused("n1", "ceph "+kind+" create --node n3", "node n3 has "+kind+".n3 already")
+		r.Refused("n1", "ceph "+kind+" create --node n3", "node n3 already has "+kind+".n3")
 	}
 	whole("a new manager and a new monitor")
 
-	r.Refused("n1", "ceph forget n3", "node n3 has daemons of Ceph that run")
+	r.Refused("n1", "ceph forget n3", "node n3 has running Ceph daemons")
 	r.PowerOff("n3")
 	r.Eventually("Ceph has forgotten n3", patience, func() error {
 		if out := r.Sauh("n1", "ceph forget n3"); out.code != 0 {

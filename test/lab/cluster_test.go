@@ -47,10 +47,10 @@ func (r *room) allSeeThreeVotes() {
 
 func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
 	r := fresh(t, "cluster", 3)
-	r.Refused("n1", "cluster status", "belongs to no cluster", "sauh cluster create")
-	r.Refused("n1", "vm list", "belongs to no cluster")
+	r.Refused("n1", "cluster status", "is not in a cluster", "sauh cluster create")
+	r.Refused("n1", "vm list", "is not in a cluster")
 	r.Refused("n1", "cluster create not_a_name", "not_a_name")
-	r.Refused("n1", "cluster create first --mgmt 10.9.9.9", "10.9.9.9 is not an address of this machine")
+	r.Refused("n1", "cluster create first --mgmt 10.9.9.9", "10.9.9.9 is not an address of this host")
 	r.stillAlone("n1")
 	r.Must("n1", "cluster create first")
 	r.Refused("n1", "cluster create second", "already a member of cluster first", "sauh cluster leave")
@@ -67,7 +67,7 @@ func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
 	r.allSeeThreeVotes()
 
 	r.Refused("n1", "cluster remove n3", "n3 is online", "sauh cluster leave")
-	r.Refused("n1", "cluster remove n1", "this node", "sauh cluster leave")
+	r.Refused("n1", "cluster remove n1", "is the local node", "sauh cluster leave")
 	r.Refused("n1", "cluster remove n9", "n9", "does not exist")
 	r.Must("n3", "cluster leave")
 	r.stillAlone("n3")
@@ -82,7 +82,7 @@ func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
 	r.PowerOn("n3")
 	r.AgentsAnswer("n3")
 	r.Eventually("n3 knows that it was removed", patience, func() error {
-		if a := r.Sauh("n3", "cluster status"); a.code == 0 || !strings.Contains(a.err, "belongs to no cluster (it was removed from cluster first at ") {
+		if a := r.Sauh("n3", "cluster status"); a.code == 0 || !strings.Contains(a.err, "is not in a cluster (it was removed from cluster first at ") {
 			return fmt.Errorf("%s", a)
 		}
 		return nil
@@ -98,14 +98,14 @@ func (r *room) refusesToJoin(t *testing.T, used string) {
 	r.Throughout(2*time.Second, "", nil) // the key's times are whole seconds
 	good := r.JoinKey("n1")
 	for _, c := range []struct{ node, line, want string }{
-		{"n3", "cluster join " + used, "unknown or was used already"},
+		{"n3", "cluster join " + used, "unknown or has already been used"},
 		{"n3", "cluster join " + expired, "expired"},
-		{"n3", "cluster join " + altered(t, good, "secret", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"), "the join key is wrong"},
-		{"n3", "cluster join " + altered(t, good, "fingerprint", strings.Repeat("00", 32)), "belongs to another cluster than the one that made this key"},
-		{"n3", "cluster join sauh1-AAAA", "not a join key"},
-		{"n3", "cluster join " + good[:len(good)-20], "not a join key"},
-		{"n3", "cluster join " + good + " --node-name n2", "the name n2 is taken"},
-		{"n3", "cluster join " + good + " --node-name N_3", "not a node name"},
+		{"n3", "cluster join " + altered(t, good, "secret", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"), "the join key is invalid"},
+		{"n3", "cluster join " + altered(t, good, "fingerprint", strings.Repeat("00", 32)), "does not belong to the cluster that issued this key"},
+		{"n3", "cluster join sauh1-AAAA", "invalid join key"},
+		{"n3", "cluster join " + good[:len(good)-20], "invalid join key"},
+		{"n3", "cluster join " + good + " --node-name n2", "node name n2 is already in use"},
+		{"n3", "cluster join " + good + " --node-name N_3", "invalid node name"},
 		{"n2", "cluster join " + good, "already a member of cluster first"},
 	} {
 		before := r.members("n1")
@@ -146,7 +146,7 @@ func altered(t *testing.T, key, field, value string) string {
 // stillAlone demands that a node belongs to no cluster and keeps nothing of one.
 func (r *room) stillAlone(node string) {
 	r.t.Helper()
-	r.Refused(node, "cluster status", "belongs to no cluster")
+	r.Refused(node, "cluster status", "is not in a cluster")
 	if left := r.Shell(node, "ls -A /var/lib/sauh | grep -v -e '^tasks$' -e '^accel' -e '^probe-' -e '^former$' || true"); left != "" {
 		r.t.Errorf("%s keeps %q in /var/lib/sauh", node, left)
 	}

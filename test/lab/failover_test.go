@@ -70,7 +70,7 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 	r.Must("n3", "storage add zfspool tank --pool tank --nodes n1,n2")
 	g := r.Guest(147).On("n1")
 	r.Must("n1", "vm disk move 147 virtio0 --delete --storage tank")
-	r.Refused("n1", "ha add vm:147", "replicate it first")
+	r.Refused("n1", "ha add vm:147", "replicate it with `sauh replication add`")
 	r.Must("n3", "replication add 147 --to n2 --schedule "+notSoon())
 	first := r.SyncedAfter("147-0", 0)
 	g.Protected()
@@ -157,14 +157,14 @@ func TestAPersonBringsAGuestBackFromItsCopies(t *testing.T) {
 	r.PowerOff("n1")
 	_, _ = l.running.Stop()
 	r.Eventually("n1 is known to be silent", patience, func() error {
-		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "may still run guest 148") {
+		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "may still be running guest 148") {
 			return fmt.Errorf("%s", a)
 		}
 		return nil
 	})
-	r.Refused("n3", "vm failover 148 --to n2", "would be lost, and replication job 148-0 allows 1s")
+	r.Refused("n3", "vm failover 148 --to n2", "would be lost, but replication job 148-0 allows only 1s")
 	r.Eventually("its lease is over", patience, func() error {
-		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "go and switch it off, then say --node-is-off") {
+		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "power it off, then use --node-is-off") {
 			return fmt.Errorf("%s", a)
 		}
 		return nil

@@ -79,7 +79,7 @@ func TestAGuestGivesMemoryBackAndGetsItAgain(t *testing.T) {
 	r.Must("n1", "vm set 143 --set shares=0")
 	g.MustHave(1, 256)
 	r.Eventually("its status says so", patience, func() error {
-		if out := r.Must("n2", "vm status 143").out; !strings.Contains(out, "256.0 MiB left by its balloon") {
+		if out := r.Must("n2", "vm status 143").out; !strings.Contains(out, "256.0 MiB after ballooning") {
 			return errors.New(out)
 		}
 		return nil

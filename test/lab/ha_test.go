@@ -64,7 +64,7 @@ func TestAQEMUOfAProtectedGuestThatDiesIsStartedAgain(t *testing.T) {
 		}
 		return fmt.Errorf("%v", g.Processes(since))
 	})
-	r.Record("QEMU exit noticed", r.Logged("n2", agentUnit, since, "guest ended", "vmid=100").Sub(since))
+	r.Record("QEMU exit noticed", r.Logged("n2", agentUnit, since, "guest process exited", "vmid=100").Sub(since))
 	g.MustAnswer(patience)
 	l.MustBeWhole()
 }
