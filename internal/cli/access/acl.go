@@ -30,7 +30,7 @@ func aclList(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(list, func(w io.Writer) {
-			rows := [][]string{{"PATH", "WHO", "ROLE", "PROPAGATE"}}
+			rows := [][]string{{"PATH", "USER/GROUP/TOKEN", "ROLE", "PROPAGATE"}}
 			for _, e := range list {
 				rows = append(rows, []string{e.Path, holder(e), e.Role, output.YesNo(e.Propagate != 0)})
 			}
@@ -220,7 +220,7 @@ func poolList(env *command.Env) *cobra.Command {
 
 func poolCreate(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{Use: "create NAME", Short: "Create a pool", Example: "  sauh pool create shop\n  sauh pool create shop/web", Args: command.Args("NAME")}
-	comment := cmd.Flags().String("comment", "", "a note")
+	comment := cmd.Flags().String("comment", "", "comment")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.AddPool(ctx, args[0], *comment); err != nil {
 			return err

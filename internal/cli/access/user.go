@@ -82,7 +82,7 @@ func userAdd(env *command.Env) *cobra.Command {
 	password, expires := passwordFlag(env, cmd), expireFlag(cmd)
 	groups := cmd.Flags().String("groups", "", "comma-separated list of groups")
 	email := cmd.Flags().String("email", "", "email address")
-	comment := cmd.Flags().String("comment", "", "a note")
+	comment := cmd.Flags().String("comment", "", "comment")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, secret, made := args[0], "", false
@@ -126,7 +126,7 @@ func userSet(env *command.Env) *cobra.Command {
 	settings := command.SettingFlags(cmd.Flags(),
 		command.Setting{Flag: "groups", Key: "groups", Help: "comma-separated list of groups, replacing the current ones"},
 		command.Setting{Flag: "email", Key: "email", Help: "email address"},
-		command.Setting{Flag: "comment", Key: "comment", Help: "a note"})
+		command.Setting{Flag: "comment", Key: "comment", Help: "comment"})
 	more, expires := cmd.Flags().Bool("append", false, "with --groups: keep the existing group memberships"), expireChange(env, cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		set := settings.Values(cmd.Flags())
@@ -228,7 +228,7 @@ func remover(env *command.Env, what, arg, example, short string, remove func(*cl
 
 func groupCommand(env *command.Env) *cobra.Command {
 	add := &cobra.Command{Use: "add NAME", Short: "Create a group", Example: "  sauh group add ops", Args: command.Args("NAME")}
-	comment := add.Flags().String("comment", "", "a note")
+	comment := add.Flags().String("comment", "", "comment")
 	add.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := c.AddGroup(ctx, args[0], *comment); err != nil {
 			return err
@@ -259,7 +259,7 @@ func groupSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Update a group's comment (use 'sauh user set' for membership)", Example: "  sauh group set ops --comment 'Operations team'", Args: command.Args("NAME"),
 	}
-	comment := cmd.Flags().String("comment", "", "a note")
+	comment := cmd.Flags().String("comment", "", "comment")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if !cmd.Flags().Changed("comment") {
 			return command.UsageError(cmd, "nothing to change: specify --comment")
@@ -287,7 +287,7 @@ func tokenList(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(list, func(w io.Writer) {
-			rows := [][]string{{"TOKEN", "RIGHTS", "EXPIRES", "COMMENT"}}
+			rows := [][]string{{"TOKEN", "PRIVILEGES", "EXPIRES", "COMMENT"}}
 			for _, t := range list {
 				rights := "same as user"
 				if t.PrivSep != 0 {
@@ -309,7 +309,7 @@ func tokenAdd(env *command.Env) *cobra.Command {
 		Example: "  sauh token add 'joe@pve!backup'", Args: command.Args("NAME@REALM!TOKEN"),
 	}
 	all, expires, out := cmd.Flags().Bool("all-rights", false, "give the token all permissions of its user"), expireFlag(cmd), env.OutputFlag(cmd)
-	comment := cmd.Flags().String("comment", "", "a note")
+	comment := cmd.Flags().String("comment", "", "comment")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := checkToken(cmd, args[0]); err != nil {
 			return err
@@ -346,7 +346,7 @@ func tokenSet(env *command.Env) *cobra.Command {
 		Example: "  sauh token set 'joe@pve!backup' --expires-in 720h\n  sauh token set 'joe@pve!backup' --all-rights=false",
 	}
 	all, expires := cmd.Flags().Bool("all-rights", false, "give the token all permissions of its user; =false limits it to its own ACL entries"), expireChange(env, cmd)
-	comment := cmd.Flags().String("comment", "", "a note")
+	comment := cmd.Flags().String("comment", "", "comment")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if err := checkToken(cmd, args[0]); err != nil {
 			return err

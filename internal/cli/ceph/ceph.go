@@ -63,7 +63,7 @@ func cephTable(w io.Writer, s ceph.Status) {
 		{"data", fmt.Sprintf("%d of %d placement groups clean", s.Clean, s.PGs)},
 	}
 	for _, reason := range s.Reasons {
-		rows = append(rows, []string{"wrong", reason})
+		rows = append(rows, []string{"problem", reason})
 	}
 	output.Table(w, rows...)
 }

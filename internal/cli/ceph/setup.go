@@ -196,7 +196,7 @@ func (s *cephSetup) all(ctx context.Context, steps []cephStep) error {
 func (s *cephSetup) await(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healthy)
 	defer cancel()
-	last := "nothing"
+	last := "unknown"
 	for {
 		answer, err := s.c.CephStatus(ctx)
 		if err == nil {

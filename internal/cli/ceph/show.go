@@ -92,7 +92,7 @@ func cephCrush(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		rows := [][]string{{"PLACE", "TYPE", "TIB", "STATUS", "IN"}}
+		rows := [][]string{{"NAME", "TYPE", "WEIGHT (TIB)", "STATUS", "IN"}}
 		for _, p := range tree {
 			row := []string{strings.Repeat("  ", tree.Depth(p.ID)) + p.Name, p.Type, "", "", ""}
 			if p.Type == "osd" {
@@ -141,7 +141,7 @@ func cephPoolList(env *command.Env) *cobra.Command {
 		if err := json.Unmarshal(answer, &pools); err != nil {
 			return fmt.Errorf("read Ceph pools: %w", err)
 		}
-		rows := [][]string{{"POOL", "COPIES", "MIN SIZE", "PLACEMENT GROUPS", "QUOTA"}}
+		rows := [][]string{{"POOL", "SIZE", "MIN SIZE", "PLACEMENT GROUPS", "QUOTA"}}
 		for _, p := range pools {
 			quota := ""
 			if p.Quota > 0 {

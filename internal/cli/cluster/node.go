@@ -123,7 +123,7 @@ func nodeList(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(nodes, func(w io.Writer) {
-			rows := [][]string{{"NODE", "STATUS", "CPU", "CPUS", "MEMORY", "OF", "UPTIME"}}
+			rows := [][]string{{"NODE", "STATUS", "CPU", "CPUS", "MEMORY", "TOTAL", "UPTIME"}}
 			for _, n := range nodes {
 				cpu, mem, of := "", "", ""
 				if n.CPUs > 0 { // it answered
@@ -165,7 +165,7 @@ func printNode(w io.Writer, in api.NodeInfo) {
 	output.Fields(w, append([]string{
 		"Node", in.Node, "Uptime", output.Seconds(in.UptimeSec), "CPU", fmt.Sprintf("%s of %d", units.FormatPercent(in.CPU), in.CPUs),
 		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "KSM", merging(in.Merging), "Sauh", in.Version, "QEMU", in.QEMU,
-		"Acceleration", accel, "Processors", processors(in), "Agent's process", output.Number(in.AgentPID), "Cluster member", output.YesNo(in.ClusterMember),
+		"Acceleration", accel, "CPU level", processors(in), "Agent PID", output.Number(in.AgentPID), "Cluster member", output.YesNo(in.ClusterMember),
 	}, guardFacts(in)...)...)
 }
 

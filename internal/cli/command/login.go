@@ -3,13 +3,13 @@ package command
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Login holds the address and the API token that `sauh login` saves.
@@ -58,24 +58,9 @@ func (env *Env) ReadLogin() (l Login, err error) {
 
 // WriteLogin atomically saves the login in a file that only its owner can read.
 func (env *Env) WriteLogin(l Login) error {
-	path := env.LoginPath()
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return err
-	}
 	b, err := json.MarshalIndent(l, "", "  ")
 	if err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(path), "login") // which its owner alone can read
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(append(b, '\n'))
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-	}
-	return err
+	return sys.WriteFile(env.LoginPath(), append(b, '\n'))
 }

@@ -39,7 +39,7 @@ func fenceList(env *command.Env) *cobra.Command {
 }
 
 func printMethods(env *command.Env, w io.Writer, list []api.HAFenceMethod) {
-	rows := [][]string{{"NODE", "METHOD", "GRADE", "LAST TEST", "RESULT"}}
+	rows := [][]string{{"NODE", "DEVICE", "GRADE", "LAST TEST", "RESULT"}}
 	for _, f := range list {
 		result := f.Failed
 		switch {
@@ -216,7 +216,7 @@ back on yourself.`,
 			if failed > 1 {
 				used = "they will not be used until they pass a test"
 			}
-			return fmt.Errorf("%s of %s failed; %s", output.Plural(failed, "method"), args[0], used)
+			return fmt.Errorf("%s of %s failed; %s", output.Plural(failed, "fence device"), args[0], used)
 		}
 		return nil
 	})

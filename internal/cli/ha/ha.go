@@ -33,7 +33,7 @@ func haCommand(env *command.Env) *cobra.Command {
 func resourceSettings() []command.Setting {
 	return []command.Setting{
 		{Flag: "state", Key: "state", Help: "requested state: " + haStates},
-		{Flag: "comment", Key: "comment", Help: "a note"},
+		{Flag: "comment", Key: "comment", Help: "comment"},
 		{Flag: "max-restart", Key: "max_restart", Help: "maximum number of restart attempts on the same node after a failed start (default: 1)"},
 		{Flag: "max-relocate", Key: "max_relocate", Help: "maximum number of attempts on other nodes after the restarts fail (default: 1)"},
 		{Flag: "failback", Key: "failback", Help: "migrate back when a node that its rule prefers becomes available (default: true)", Bool: true},

@@ -31,7 +31,7 @@ func ruleSettings() []command.Setting {
 		{Flag: "domain", Key: "domain", Help: "resource-affinity: failure domain, one of node, rack or site (default: node)"},
 		{Flag: "weight", Key: "weight", Help: "resource-affinity with --strict=false: cost of violating the rule, 1 to 1000 (default: 100)"},
 		{Flag: "disable", Key: "disable", Help: "disable the rule", Bool: true},
-		{Flag: "comment", Key: "comment", Help: "a note"},
+		{Flag: "comment", Key: "comment", Help: "comment"},
 	}
 }
 
@@ -44,7 +44,7 @@ func rulesList(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(all.List, func(w io.Writer) {
-			rows := [][]string{{"RULE", "TYPE", "RESOURCES", "SAYS", "COMMENT"}}
+			rows := [][]string{{"RULE", "TYPE", "RESOURCES", "CONSTRAINT", "COMMENT"}}
 			for _, r := range all.List {
 				rows = append(rows, []string{r.ID, r.Type, r.Values["resources"], ruleWords(r), r.Values["comment"]})
 			}

@@ -50,7 +50,7 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 	if st.Disarm != "" {
 		armed = "NO: the cluster is disarmed (" + disarmed(env, st.Disarm, st.Until) + ") and guests are not recovered"
 	}
-	output.Fields(w, "Manager", manager, "Quorate", quorate, "Armed", armed, "Failures", tolerance(st.Tolerance))
+	output.Fields(w, "Manager", manager, "Quorate", quorate, "Armed", armed, "Tolerance", tolerance(st.Tolerance))
 	for _, p := range st.Problems {
 		fmt.Fprintln(w, "Problem:   "+p.Text)
 	}
@@ -164,7 +164,7 @@ func tolerance(t *api.HATolerance) string {
 
 func printHANodes(env *command.Env, w io.Writer, nodes []api.HANodeStatus) {
 	measured := slices.ContainsFunc(nodes, func(n api.HANodeStatus) bool { return n.Load != nil })
-	rows := [][]string{{"NODE", "STATE", "EPOCH", "LAST SEEN", "PLACE", "FENCING"}}
+	rows := [][]string{{"NODE", "STATE", "EPOCH", "LAST SEEN", "LOCATION", "FENCING"}}
 	if measured {
 		rows[0] = append(rows[0], "LOAD")
 	}
@@ -173,7 +173,7 @@ func printHANodes(env *command.Env, w io.Writer, nodes []api.HANodeStatus) {
 		heard := (time.Duration(n.SilenceMS) * time.Millisecond).String() + " ago"
 		ways := "lease"
 		if len(n.Fencing) > 0 {
-			ways += " and " + output.Plural(len(n.Fencing), "method")
+			ways += " and " + output.Plural(len(n.Fencing), "fence device")
 		}
 		methods = append(methods, n.Fencing...)
 		row := []string{n.Node, haNodeState(env, n), strconv.FormatUint(n.Epoch, 10), heard, strings.Trim(n.Site+"/"+n.Rack, "/"), ways}
@@ -350,7 +350,7 @@ func printPlan(w io.Writer, p api.HAPlan) {
 	if len(p.Moves) > 0 {
 		rows := [][]string{{"SID", "FROM", "TO", "REASON"}}
 		for _, mv := range p.Moves {
-			rows = append(rows, []string{mv.SID, mv.From, cmp.Or(mv.To, "NOWHERE"), mv.Reason})
+			rows = append(rows, []string{mv.SID, mv.From, cmp.Or(mv.To, "NONE"), mv.Reason})
 		}
 		fmt.Fprintln(w)
 		output.Table(w, rows...)

@@ -25,7 +25,7 @@ func benchMigration(env *command.Env) *cobra.Command {
 	o := demo.BenchOptions{Options: demo.Options{Version: env.Version, Name: "bench"}}
 	cmd := &cobra.Command{
 		Use:   "migration",
-		Short: "Benchmark live migration against plain QEMU",
+		Short: "Benchmark live migration against bare QMP",
 		Long: "Start a three-node lab on this host and migrate guests alternately with Sauh and with plain QMP\n" +
 			"commands on the same QEMU. Requires root and changes nothing outside the lab. A full run takes " +
 			"about\n20 minutes; use --only to select benchmarks. The exit status is 1 if a target is missed.",
@@ -57,8 +57,8 @@ func benchMigration(env *command.Env) *cobra.Command {
 		return nil
 	}
 	f := cmd.Flags()
-	f.IntVar(&o.Pairs, "runs", 7, "number of migrations per workload, each with Sauh and with plain QEMU")
-	f.BoolVar(&o.Insecure, "insecure", false, "transfer guest memory unencrypted, with both Sauh and plain QEMU")
+	f.IntVar(&o.Pairs, "runs", 7, "number of migrations per workload, each with Sauh and with bare QMP")
+	f.BoolVar(&o.Insecure, "insecure", false, "transfer guest memory unencrypted, with both Sauh and bare QMP")
 	f.StringSliceVar(&o.Only, "only", nil, "run only these benchmarks: "+strings.Join(demo.BenchNames(), ", "))
 	f.StringVar(&o.Out, "out", "out/bench", "output directory for probe records and node logs")
 	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
@@ -67,7 +67,7 @@ func benchMigration(env *command.Env) *cobra.Command {
 }
 
 func printBench(w io.Writer, r demo.BenchResult) {
-	rows := [][]string{{"WORKLOAD", "MEASURED", "SAUH", "PLAIN QEMU", "RATIO", "TARGET", "VERDICT"}}
+	rows := [][]string{{"WORKLOAD", "METRIC", "SAUH", "BARE QMP", "RATIO", "TARGET", "VERDICT"}}
 	for _, b := range r.Rows {
 		verdict := "FAIL"
 		if b.Pass {
@@ -137,7 +137,7 @@ func benchStorage(env *command.Env) *cobra.Command {
 }
 
 func printStorages(w io.Writer, r *report.Comparison) {
-	head := []string{"MEASURED", "UNIT"}
+	head := []string{"METRIC", "UNIT"}
 	for _, s := range r.Storages {
 		head = append(head, strings.ToUpper(s.Name))
 	}

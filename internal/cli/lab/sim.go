@@ -189,7 +189,7 @@ func (o *simOptions) many(ctx context.Context) error {
 }
 
 func printLives(w io.Writer, s sim.Summary) {
-	output.Fields(w, "Lives", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.LivesPerSecond), "Simulated", fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
+	output.Fields(w, "Runs", fmt.Sprintf("%d (%.1f/s)", s.Seeds, s.LivesPerSecond), "Simulated", fmt.Sprintf("%.1f h (%.1f h/s)", s.Hours, s.HoursPerSecond),
 		"Faults", output.Number(s.Faults), "Nodes fenced", output.Number(s.Cuts), "Fence device actions", output.Number(s.Shots), "Node resets", output.Number(s.Resets),
 		"Guest moves", output.Number(s.Moves), "Late writes", output.Number(s.LateWrites), "Failed runs", strconv.Itoa(len(s.Broken)))
 	rows := [][]string{{"FAULT", "INJECTED"}}
@@ -268,7 +268,7 @@ func simScenarios(env *command.Env) *cobra.Command {
 
 func printVerdicts(w io.Writer, verdicts []sim.Verdict) {
 	for _, v := range verdicts {
-		word := "agrees"
+		word := "matches"
 		switch {
 		case v.Accepted != "":
 			word = "accepted: " + v.Accepted
@@ -306,7 +306,7 @@ func simMutations(env *command.Env) *cobra.Command {
 			missed = findMutations(cmd.Context(), all, seeds)
 		}
 		return errors.Join(out.Print(all, func(w io.Writer) {
-			rows := [][]string{{"NAME", "FOUND BY SEED", "RULE", "DESCRIPTION"}}
+			rows := [][]string{{"NAME", "FOUND BY SEED", "INVARIANT", "DESCRIPTION"}}
 			for _, mu := range all {
 				seed := strconv.FormatUint(mu.Seed, 10)
 				if mu.Rule == notFound {

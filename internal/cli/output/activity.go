@@ -1,6 +1,7 @@
 package output
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"strings"
@@ -79,7 +80,7 @@ func ProgressLine(p model.MigrationProgress) string {
 	if p.Phase == "copy" && p.Round == 0 { // of a disk or a file, and no migration
 		return bar(p.TransferredBytes, p.TotalBytes)
 	}
-	s := p.Phase
+	s := phaseLabel(p.Phase)
 	if p.Round > 0 {
 		s += fmt.Sprintf(", round %d", p.Round)
 	}
@@ -90,4 +91,18 @@ func ProgressLine(p model.MigrationProgress) string {
 		s += fmt.Sprintf(", dirty rate %s/s, expected downtime %s", units.FormatBytes(p.DirtyBytesPerSec), Milliseconds(p.ExpectedDowntimeMS))
 	}
 	return s
+}
+
+// phaseLabel describes a migration phase whose name alone means nothing to the reader.
+func phaseLabel(phase string) string {
+	return cmp.Or(map[string]string{
+		"check":     "checking prerequisites",
+		"intent":    "recording the migration",
+		"prepare":   "preparing the target",
+		"disks":     "copying local disks",
+		"setup":     "setting up the transfer",
+		"ownership": "transferring ownership",
+		"cleanup":   "cleaning up",
+		"settle":    "determining the outcome",
+	}[phase], phase)
 }

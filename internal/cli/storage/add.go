@@ -34,7 +34,7 @@ type storageFlag struct {
 func (f storageFlag) line(flags *pflag.FlagSet) {
 	help := f.help
 	if f.need {
-		help += " (needed)"
+		help += " (required)"
 	}
 	if f.set {
 		flags.Bool(f.name, false, help)

@@ -190,7 +190,7 @@ func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
 			return err
 		case !slices.Contains(strings.Split(to.Content, ","), storage.Images):
 			return fmt.Errorf("storage %s does not allow disk images (content: %s); choose another storage, or run 'sauh storage set %s --content %s'",
-				l.to, cmp.Or(to.Content, "nothing"), l.to, strings.Trim(to.Content+",images", ","))
+				l.to, cmp.Or(to.Content, "none"), l.to, strings.Trim(to.Content+",images", ","))
 		case len(going) == 0:
 			return nil
 		case !to.Active:
@@ -243,7 +243,7 @@ func storageIn(list []api.StorageInfo, name string) (api.StorageInfo, error) {
 
 // show says what a run would do.
 func (l *leaving) show(disks []leftDisk) error {
-	rows := [][]string{{"GUEST", "NODE", "DISK", "VOLUME", "MOVES"}}
+	rows := [][]string{{"GUEST", "NODE", "DISK", "VOLUME", "MOVABLE"}}
 	for _, d := range disks {
 		rows = append(rows, []string{d.guest.String(), d.node, d.key, d.volume, cmp.Or(d.why, "yes")})
 	}

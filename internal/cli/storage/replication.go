@@ -70,7 +70,7 @@ func replicationSettings() []command.Setting {
 		{Flag: "rate", Key: "rate", Help: "rate limit in MB/s (default: no limit)"},
 		{Flag: "max-loss", Key: "max-loss", Help: "maximum data loss in seconds that HA accepts on failover; 0 allows manual failover only (default: " +
 			"two schedule intervals, at least 60)"},
-		{Flag: "comment", Key: "comment", Help: "a note"},
+		{Flag: "comment", Key: "comment", Help: "comment"},
 	}
 }
 

@@ -51,7 +51,7 @@ at every start.`,
 				told[i] = pending.Row{Key: r.Key, Value: r.Value, Pending: r.Pending, Delete: r.Delete}
 			}
 			return out.Print(pendingJSON(told), func(w io.Writer) {
-				printPending(w, told, "TOLD", fmt.Sprintf("guest %d has no cloud-init options", id))
+				printPending(w, told, "CURRENT", fmt.Sprintf("guest %d has no cloud-init options", id))
 			})
 		})(cmd, args[:1])
 	}

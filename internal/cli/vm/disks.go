@@ -61,7 +61,7 @@ func vmSnapshot(env *command.Env) *cobra.Command {
 		Example: "  sauh vm snapshot 100 before-upgrade --vmstate\n  sauh vm rollback 100 before-upgrade",
 	}
 	cmd.Flags().BoolVar(&r.Memory, "vmstate", false, "include the memory of a running guest")
-	cmd.Flags().StringVar(&r.Description, "description", "", "a note")
+	cmd.Flags().StringVar(&r.Description, "description", "", "description")
 	return diskTask(env, cmd, "snapshot", []string{"NAME"}, func(args []string) string { return "snapshot created: " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			r.Name = args[0]
@@ -78,7 +78,7 @@ func vmSnapshots(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(list, func(w io.Writer) {
-			rows := [][]string{{"NAME", "PARENT", "MADE", "MEMORY", "DESCRIPTION"}}
+			rows := [][]string{{"NAME", "PARENT", "CREATED", "MEMORY", "DESCRIPTION"}}
 			for _, s := range list {
 				name := s.Name
 				if s.State != "" {
@@ -129,7 +129,7 @@ func vmClone(env *command.Env) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&r.Name, "name", "", "name of the clone")
-	f.StringVar(&r.Description, "description", "", "a note")
+	f.StringVar(&r.Description, "description", "", "description")
 	f.BoolVar(&r.Full, "full", false, "create a full clone")
 	f.StringVar(&r.Snapshot, "snapname", "", "clone from this snapshot")
 	f.StringVar(&r.Storage, "storage", "", "target storage (default: the storage of each source disk)")

@@ -223,7 +223,7 @@ func judge(ctx context.Context, env *command.Env, c *client.Client, node string,
 }
 
 func verdict(env *command.Env, title string, check api.ImportCheck, storages []pveconf.Section) {
-	word := "works"
+	word := "can be imported"
 	switch {
 	case len(check.Problems) > 0:
 		word = "cannot be imported"

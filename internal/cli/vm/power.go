@@ -82,7 +82,7 @@ func vmSwitch(env *command.Env, verb, short, did string) *cobra.Command {
 	return switching(env, &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}, verb, did, &api.PowerRequest{})
 }
 
-func vmStart(env *command.Env) *cobra.Command { return vmRun(env, "start", "Start a guest", "runs") }
+func vmStart(env *command.Env) *cobra.Command { return vmRun(env, "start", "Start a guest", "started") }
 
 // vmRun is a command after which a guest should run. HA may still have to find a place for one of its resources.
 func vmRun(env *command.Env, verb, short, did string) *cobra.Command {

@@ -122,7 +122,7 @@ func vmPending(env *command.Env) *cobra.Command {
 		}
 		rows = slices.DeleteFunc(rows, func(r pending.Row) bool { return !r.Waits() })
 		return out.Print(pendingJSON(rows), func(w io.Writer) {
-			printPending(w, rows, "NOW", fmt.Sprintf("guest %d has no pending changes", id))
+			printPending(w, rows, "CURRENT", fmt.Sprintf("guest %d has no pending changes", id))
 		})
 	})
 	return cmd

@@ -112,7 +112,7 @@ func settingFlags(cmd *cobra.Command) *settings {
 		{"cpu", "CPU model"},
 		{"machine", "QEMU machine type"},
 		{"boot", "boot order, such as order=virtio0"},
-		{"description", "a note"},
+		{"description", "description"},
 		{"tags", "tags, separated by ;"},
 		{"virtio0", "first disk: STORAGE:GIB[,format=qcow2] (new), STORAGE:0,import-from=FILE (import) or STORAGE:VOLUME (existing)"},
 		{"virtio1", "second disk"},
@@ -245,7 +245,7 @@ func vmStatus(env *command.Env) *cobra.Command {
 				network = units.FormatBytes(st.NetIn) + " received, " + units.FormatBytes(st.NetOut) + " sent"
 			}
 			output.Fields(w, "Guest", id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node, "Status", shown(st.Status, st.Frozen == 1), "QEMU", st.QMPStatus, "Lock", st.Lock,
-				"Process", output.Number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network, "Uptime", output.Seconds(st.Uptime), "HA", ha)
+				"PID", output.Number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network, "Uptime", output.Seconds(st.Uptime), "HA", ha)
 		})
 	})
 	return cmd
