@@ -77,7 +77,9 @@ func TestAGuestOfProxmoxVEIsImportedAndRuns(t *testing.T) {
 
 	said := r.Must("n1", "import pve /srv/nas/etc-pve").out
 	for _, want := range []string{
-		"160 old: works, without", "`sauh ha add vm:160` gives it back", "161 elsewhere: cannot be imported", "`sauh storage add lvmthin local-lvm --vgname pve --thinpool data`", "it is a container",
+		"160 old: can be imported without:", "run `sauh ha add vm:160` to restore it",
+		"161 elsewhere: cannot be imported", "`sauh storage add lvmthin local-lvm --vgname pve --thinpool data`",
+		"containers are not supported",
 		"nothing was changed: 1 of 3 guests can be imported",
 	} {
 		if !strings.Contains(said, want) {

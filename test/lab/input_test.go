@@ -185,7 +185,7 @@ func badInput() []struct {
 		say("vm set 118 --memory many", "memory"),
 		say("vm set 118 --set bogus=1", "bogus"),
 		say("vm set 118 --delete bogus", "bogus"),
-		say("vm set 118 --memory 128 --digest 0123456789012345678901234567890123456789", "another digest"),
+		say("vm set 118 --memory 128 --digest 0123456789012345678901234567890123456789", "no longer matches digest"),
 		say("vm migrate 199 --to n2", "199", none),
 		say("ha add vm:199", "199", none),
 		say("ha add 101x", "101x"),
@@ -217,7 +217,7 @@ func badInput() []struct {
 
 func TestAGuestThatDoesNotStartIsCreatedAllTheSame(t *testing.T) {
 	r := open(t)
-	r.Refused("n1", "vm create 150 --net0 virtio,bridge=vmbr77 --start", "was created", "does not start", "bridge 'vmbr77' does not exist on node n1")
+	r.Refused("n1", "vm create 150 --net0 virtio,bridge=vmbr77 --start", "was created", "failed to start", "bridge 'vmbr77' does not exist on node n1")
 	r.Guest(150).MustBe("stopped", "n1", patience)
 }
 

@@ -19,7 +19,7 @@ func TestIPMIIsRehearsedAgainstTheRoomsSimulator(t *testing.T) {
 	r := open(t)
 	r.FencedBy(pveconf.FenceIPMI)
 	a := r.Must("n1", "ha fence-test n3")
-	if !strings.Contains(a.out, ipmiOf("n3")+"  rehearsed") || !strings.Contains(a.out, "answered in") {
+	if !strings.Contains(a.out, ipmiOf("n3")+"  rehearsed") || !strings.Contains(a.out, "responded in") {
 		t.Errorf("it says %s", a)
 	}
 	r.breakBMC("n3", "wrong")
@@ -65,7 +65,7 @@ func shotByIPMI(t *testing.T, silence func(r *room, node string) time.Time) {
 	l := g.Ledger()
 	since := silence(r, lost)
 	g.MustStartElsewhere(lost, since)
-	r.managersLog(since, ipmiOf(lost)+" shoots "+lost)
+	r.managersLog(since, ipmiOf(lost)+" fences "+lost)
 	cut := r.MustBeFencedByBMC(lost, pveconf.FenceIPMI, since)
 	if n := r.Node(lost); n.Power != lab.StateOff || len(n.PIDs) != 0 || n.Why != "by command" {
 		t.Errorf("%s is %s, %s, processes %v", lost, n.Power, n.Why, n.PIDs)

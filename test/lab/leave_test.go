@@ -112,7 +112,7 @@ func TestAShutdownFailsOverWithoutWaitingForTheLease(t *testing.T) {
 		t.Fatal(err)
 	}
 	g.MustStartElsewhere("n2", res.CutAt)
-	r.mustBeFenced("n2", since, "it left in good order")
+	r.mustBeFenced("n2", since, "it stopped cleanly")
 	if now := g.MustAnswer(patience).BootID; now == boot {
 		t.Error("the guest was not restarted")
 	}

@@ -33,7 +33,7 @@ func TestGuestsRunOnWithoutTheirAgentAndAreAdopted(t *testing.T) {
 	since := r.Signal("n2", agentUnit, syscall.SIGKILL)
 	back := r.Logged("n2", initUnit, since, "sauh-agent started")
 	for g := range before {
-		adopted := r.Logged("n2", agentUnit, since, "guest adopted", "vmid="+g.id.String())
+		adopted := r.Logged("n2", agentUnit, since, "reattached to running guest", "vmid="+g.id.String())
 		r.Record("guest adopted", adopted.Sub(back))
 		g.MustBe("running", "n2", patience)
 	}

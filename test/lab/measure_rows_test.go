@@ -74,7 +74,7 @@ func suspicion(r *room) time.Duration {
 	manager := r.Cluster(lost).Manager
 	r.waitOut(rand.N(anyPhase))
 	since := r.PowerOff(lost)
-	return r.Logged(manager, agentUnit, since, lost+" was silent").Sub(since)
+	return r.Logged(manager, agentUnit, since, lost+" was unresponsive").Sub(since)
 }
 
 // fault makes a node end for the others and returns when.

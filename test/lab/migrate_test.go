@@ -23,7 +23,7 @@ func TestAGuestMovesWhileItRuns(t *testing.T) {
 	for _, to := range []string{"n2", "n3", "n1"} {
 		since, from := time.Now(), g.QEMU().node
 		out := r.Must("n2", fmt.Sprintf("vm migrate 101 --to %s --online", to)).out
-		if !strings.Contains(out, "moved from node "+from+" to node "+to) || !strings.Contains(out, "transferred") {
+		if !strings.Contains(out, "migrated from node "+from+" to node "+to) || !strings.Contains(out, "transferred") {
 			t.Errorf("vm migrate prints:\n%s", out)
 		}
 		l.MustGoOn(patience)

@@ -65,7 +65,7 @@ func TestAGuestsDiskIsReplicatedBySchedule(t *testing.T) {
 	r.Must("n1", "storage add zfspool tank --pool tank --nodes n1,n2")
 	g := r.Guest(145).On("n1")
 	l := g.Ledger()
-	r.Refused("n1", "replication add 145 --to n2", "nothing to replicate")
+	r.Refused("n1", "replication add 145 --to n2", "no local disks to replicate")
 	r.Must("n1", "vm disk move 145 virtio0 --delete --storage tank")
 	r.Refused("n1", "replication add 145 --to n3", "tank")
 	if err := r.API("n3").AddReplication(r.ctx(patience), "145-0", map[string]string{"target": "n2", "schedule": "every 10s", "rate": "1"}); err != nil {
@@ -118,7 +118,9 @@ func TestAGuestsDiskIsReplicatedBySchedule(t *testing.T) {
 		return nil
 	})
 	r.Must("n1", "vm stop 145")
-	if a := r.Sauh("n1", "vm destroy 145"); a.code != 0 && !strings.Contains(a.err, "is left") { // zfs-fuse never lets go of what a killed agent was sending
+	a := r.Sauh("n1", "vm destroy 145")
+	left := strings.Contains(a.err, "could not be deleted") || strings.Contains(a.err, "cannot delete volume")
+	if a.code != 0 && !left { // zfs-fuse never lets go of what a killed agent was sending
 		t.Error(a)
 	}
 	r.Must("n1", "storage remove tank")

@@ -64,7 +64,7 @@ func (g *guest) MustStartElsewhere(from string, fault time.Time) (found process)
 // expired, and returns when. typ is the BMC's protocol.
 func (r *room) MustBeFencedByBMC(node, typ string, since time.Time) time.Time {
 	r.t.Helper()
-	return r.mustBeFenced(node, since, typ+": ", " says that "+node+" has no power")
+	return r.mustBeFenced(node, since, typ+": ", " reports that "+node+" is powered off")
 }
 
 // MustBeFencedByLease demands that a node was fenced because its lease expired, and returns when.
@@ -76,7 +76,7 @@ func (r *room) MustBeFencedByLease(node string, since time.Time) time.Time {
 // mustBeFenced waits until the manager fences a node, and demands that the reason it logs has all these words.
 func (r *room) mustBeFenced(node string, since time.Time, reason ...string) time.Time {
 	r.t.Helper()
-	e := r.firstOfAgents(since, node+" is cut off")
+	e := r.firstOfAgents(since, node+" is fenced: ")
 	if !all(e.text, reason) {
 		r.t.Errorf("want %s fenced for a reason with %q, got %s", node, reason, e.text)
 	}

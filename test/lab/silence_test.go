@@ -10,7 +10,7 @@ import (
 
 func TestASilenceShorterThanTheLeaseMovesAndRestartsNothing(t *testing.T) {
 	r := open(t)
-	r.outlastsSilence(func() { r.managersLog(r.Cut("n3"), "n3 was silent") })
+	r.outlastsSilence(func() { r.managersLog(r.Cut("n3"), "n3 was unresponsive") })
 }
 
 // outlastsSilence demands that nothing happens to n3 and its guest when its cables are plugged in again after silence,

@@ -43,7 +43,7 @@ func TestAGuestWaitsWhileItsStorageIsFull(t *testing.T) {
 		return nil
 	})
 	t.Logf("it stands still %v after the storage was full", time.Since(full).Round(time.Millisecond))
-	r.Refused("n2", "vm suspend 149", "stands still for an I/O error")
+	r.Refused("n2", "vm suspend 149", "paused by a disk I/O error")
 	acknowledged := l.Acknowledged()
 	r.Throughout(7*time.Second, "the guest stands still", func() error {
 		if now := l.Acknowledged(); now > acknowledged+1 { // one acknowledgement may have been on its way

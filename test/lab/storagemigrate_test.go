@@ -20,7 +20,7 @@ func TestAllDisksLeaveAStorageWhileTheirGuestsWrite(t *testing.T) {
 	}
 	boot := []string{g.MustAnswer(patience).BootID, h.MustAnswer(patience).BootID}
 	l, k := g.Ledger(), h.Ledger()
-	if said := r.Must("n3", "storage migrate old new").out; strings.Count(said, " is on new ") != 2 {
+	if said := r.Must("n3", "storage migrate old new").out; strings.Count(said, " moved to new ") != 2 {
 		t.Errorf("it says\n%s", said)
 	}
 	l.MustGoOn(patience)

@@ -121,7 +121,7 @@ func TestASilentServerHoldsUpNoCallerAndLosesNoWrite(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 		_, err := d.List(ctx) // it has to return while the server is still silent
 		cancel()
-		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "does not answer") {
+		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "is not responding") {
 			t.Errorf("List: %v", err)
 		}
 	}
@@ -239,11 +239,11 @@ func TestWhatCannotBeMountedIsSaid(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, test := range []struct{ export, options, want string }{
-		{"/none", "", "the server exports no /none to this node"},
-		{"/squashed/closed/nas", "", "the server denies this node /squashed/closed/nas"},
+		{"/none", "", "the server does not export /none to this node"},
+		{"/squashed/closed/nas", "", "the server denied this node access to /squashed/closed/nas"},
 		{here, "sometimes", "Unknown parameter 'sometimes'"},
 		{here, "rsize=much", "rsize"},
-		{here, "port=9", "serves no NFS on port 9"},
+		{here, "port=9", "does not serve NFS on port 9"},
 	} {
 		err := open(t, test.export, test.options).Activate(t.Context())
 		if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), test.want) {
