@@ -1,148 +1,198 @@
-// Package archtest checks the architecture: who imports whom, and that every
-// package says what it is. It has no code of its own.
+// Package archtest enforces the import tables of docs/ARCHITECTURE.md and the rules that go with them.
 package archtest
 
 import (
 	"encoding/json"
+	"errors"
 	"go/parser"
 	"go/token"
 	"io"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
-const module = "sauh.dev/sauh/"
+const (
+	root     = "../../.."
+	module   = "sauh.dev/sauh/"
+	internal = module + "internal/"
+)
 
-type listed struct {
+// pkg is a package of the module, without its tests.
+type pkg struct {
 	ImportPath string
 	Dir        string
 	GoFiles    []string
-	Deps       []string
 	Imports    []string
 }
 
-func list(t *testing.T) []listed {
+// name is the import path below internal, or the whole path for other packages.
+func (p pkg) name() string { return strings.TrimPrefix(p.ImportPath, internal) }
+
+func list(t *testing.T, pattern string) []pkg {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-deps=false", "-json=ImportPath,Dir,GoFiles,Deps,Imports", module+"...")
-	out, err := cmd.Output()
-	if err != nil {
-		t.Fatalf("go list: %v", err)
-	}
-	var ps []listed
-	for dec := json.NewDecoder(strings.NewReader(string(out))); ; {
-		var p listed
-		if err := dec.Decode(&p); err == io.EOF {
-			return ps
-		} else if err != nil {
-			t.Fatal(err)
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-json=ImportPath,Dir,GoFiles,Imports", pattern)
+	dec := json.NewDecoder(strings.NewReader(string(testutil.Value(cmd.Output())(t))))
+	var all []pkg
+	for {
+		var p pkg
+		err := dec.Decode(&p)
+		if errors.Is(err, io.EOF) {
+			return all
 		}
+		testutil.Must(t, err)
 		if len(p.GoFiles) > 0 {
-			ps = append(ps, p)
+			all = append(all, p)
 		}
 	}
 }
 
-func inside(pkg string, dirs ...string) bool {
-	for _, d := range dirs {
-		if p := module + d; pkg == p || strings.HasPrefix(pkg, p+"/") {
-			return true
-		}
-	}
-	return false
+// matches reports whether a package is one of the patterns, in which "x/..." includes x.
+func matches(name string, patterns ...string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		dir, tree := strings.CutSuffix(pattern, "/...")
+		return name == dir || tree && strings.HasPrefix(name, dir+"/")
+	})
 }
 
-// rung is how high a package stands: core thinks ← drivers do one thing ← api says what it needs ← agent connects, client asks ← cli, lab and sim use it.
-func rung(pkg string) int {
-	switch {
-	case inside(pkg, "internal/core"):
-		return 0
-	case inside(pkg, "internal/api"):
-		return 2
-	case inside(pkg, "internal/agent", "internal/api/client"):
-		return 3
-	case inside(pkg, "internal/cli", "internal/lab", "internal/sim", "cmd", "test"):
-		return 4
-	}
-	return 1 // whatever is nothing else is a driver
+// supportsTests reports whether a package exists for tests.
+func supportsTests(name string) bool {
+	return strings.HasSuffix(name, "test") || matches(name, "testutil/...")
 }
 
-func TestImportsPointDown(t *testing.T) {
-	for _, p := range list(t) {
-		for _, dep := range p.Deps {
-			if strings.HasPrefix(dep, module) && rung(dep) > rung(p.ImportPath) {
-				t.Errorf("%s depends on %s, which stands above it", p.ImportPath, dep)
+// eachImport calls f for each import between two packages of internal, except those of test support.
+func eachImport(t *testing.T, f func(from, to string)) {
+	t.Helper()
+	for _, p := range list(t, internal+"...") {
+		for _, imp := range p.Imports {
+			if to, ok := strings.CutPrefix(imp, internal); ok && !supportsTests(p.name()) {
+				f(p.name(), to)
 			}
 		}
 	}
 }
 
-func TestTheArchitectureNamesEveryPackage(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/ARCHITECTURE.md")
-	if err != nil {
-		t.Fatal(err)
+// table returns the cells of the table in docs/ARCHITECTURE.md that has this header.
+func table(t *testing.T, header string) [][]string {
+	t.Helper()
+	page := testutil.Value(os.ReadFile(root + "/docs/ARCHITECTURE.md"))(t)
+	_, rest, ok := strings.Cut(string(page), header+"\n")
+	if !ok {
+		t.Fatalf("docs/ARCHITECTURE.md has no table %q", header)
 	}
-	_, table, _ := strings.Cut(string(text), "| package | is |")
-	table, _, _ = strings.Cut(table, "\n\n")
-	for _, p := range list(t) {
-		name := strings.TrimPrefix(strings.TrimPrefix(p.ImportPath, module), "internal/")
-		top, _, _ := strings.Cut(name, "/")
-		if !strings.Contains(table, "`"+name+"`") && !strings.Contains(table, "`"+top+"` and below") && !strings.HasSuffix(name, "test") {
-			t.Errorf("%s has no row in docs/ARCHITECTURE.md", name)
+	rest, _, _ = strings.Cut(rest, "\n\n")
+	var rows [][]string
+	for _, line := range strings.Split(rest, "\n")[1:] {
+		rows = append(rows, strings.Split(line, "|")[1:])
+	}
+	return rows
+}
+
+// code returns the code spans of a cell.
+func code(cell string) (names []string) {
+	for _, m := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(cell, -1) {
+		names = append(names, m[1])
+	}
+	return names
+}
+
+func TestFoldersImportOnlyWhatTheTableAllows(t *testing.T) {
+	allowed := map[string][]string{}
+	for _, row := range table(t, "| Folder | Contents | May import |") {
+		allowed[code(row[0])[0]] = code(row[2])
+	}
+	for _, dir := range testutil.Value(os.ReadDir(root + "/internal"))(t) {
+		if _, ok := allowed[dir.Name()]; !ok {
+			t.Errorf("internal/%s has no row in docs/ARCHITECTURE.md", dir.Name())
 		}
 	}
+	eachImport(t, func(from, to string) {
+		folder, _, _ := strings.Cut(from, "/")
+		if !matches(to, slices.Concat([]string{"core/...", folder + "/..."}, allowed[folder], allowed[from])...) {
+			t.Errorf("%s imports %s, which docs/ARCHITECTURE.md does not allow", from, to)
+		}
+	})
+}
+
+func TestAgentComponentsImportOnlyEarlierOnes(t *testing.T) {
+	var order []string
+	for _, row := range table(t, "| Layer | Components |") {
+		for _, name := range code(row[1]) {
+			order = append(order, "agent/"+name)
+		}
+	}
+	var components []string
+	for _, p := range list(t, internal+"agent/...") {
+		if p.name() != "agent" && !supportsTests(p.name()) {
+			components = append(components, p.name())
+		}
+	}
+	if listed := slices.Sorted(slices.Values(order)); !slices.Equal(listed, components) {
+		t.Fatalf("docs/ARCHITECTURE.md lists the components\n%v\nbut there are\n%v", listed, components)
+	}
+	order = append(order, "agent")
+	eachImport(t, func(from, to string) {
+		if i := slices.Index(order, from); i >= 0 && slices.Index(order, to) > i {
+			t.Errorf("%s imports %s, which comes later in docs/ARCHITECTURE.md", from, to)
+		}
+	})
+}
+
+func TestPackageAgentOnlyWires(t *testing.T) {
+	if files := list(t, internal+"agent")[0].GoFiles; len(files) > 15 {
+		t.Errorf("package agent has %d files; give the new code a package of its own", len(files))
+	}
+}
+
+func TestRulesWithinFolders(t *testing.T) {
+	isDriver := func(name string) bool {
+		return matches(name, "storage/dir", "storage/lvm", "storage/nfs", "storage/rbd", "storage/zfs")
+	}
+	isHandler := func(name string) bool { return path.Dir(name) == "api/server" && name != "api/server/render" }
+	eachImport(t, func(from, to string) {
+		for rule, broken := range map[string]bool{
+			"the start path knows no hypervisor":     matches(from, "agent/guest", "agent/lifecycle") && matches(to, "vm/..."),
+			"components use only the wire types":     path.Dir(from) == "agent" && path.Dir(to) == "api",
+			"wire types stand alone":                 from == "api" && matches(to, "api/..."),
+			"the client does not link the server":    from == "api/client" && matches(to, "api/rest", "api/server/..."),
+			"handler packages are independent":       isHandler(from) && (isHandler(to) || to == "api/server"),
+			"only NFS builds on another driver":      isDriver(from) && isDriver(to) && from+" "+to != "storage/nfs storage/dir",
+			"only the root assembles these commands": from != "cli" && matches(to, "cli/daemon", "cli/lab"),
+			"test support is for tests":              supportsTests(to),
+		} {
+			if broken {
+				t.Errorf("%s imports %s, but %s", from, to, rule)
+			}
+		}
+	})
 }
 
 func TestCoreIsPure(t *testing.T) {
-	banned := map[string]bool{"os": true, "net": true, "os/exec": true, "log": true, "log/slog": true, "syscall": true, "unsafe": true}
-	for _, p := range list(t) {
-		if !inside(p.ImportPath, "internal/core") {
-			continue
-		}
+	for _, p := range list(t, internal+"core/...") {
 		for _, imp := range p.Imports {
-			if banned[imp] || strings.HasPrefix(imp, "net/") && imp != "net/netip" && imp != "net/url" {
-				t.Errorf("%s imports %s", p.ImportPath, imp)
+			if matches(imp, "os/...", "net/...", "log/...", "syscall", "unsafe") && !matches(imp, "net/netip", "net/url") {
+				t.Errorf("%s imports %s", p.name(), imp)
 			}
 		}
 	}
 }
 
-// But for those that mount a directory somewhere: their files are the business of dir.
-func TestStorageDriversDoNotKnowOneAnother(t *testing.T) {
-	root := module + "internal/storage/"
-	mounts := []string{root + "nfs"}
-	for _, p := range list(t) {
-		if !strings.HasPrefix(p.ImportPath, root) {
-			continue
-		}
-		for _, dep := range p.Deps {
-			if dep == root+"dir" && slices.Contains(mounts, p.ImportPath) {
-				continue
-			}
-			if strings.HasPrefix(dep, root) && dep != p.ImportPath && !strings.HasPrefix(p.ImportPath, dep) {
-				t.Errorf("%s depends on %s", p.ImportPath, dep)
-			}
-		}
-	}
-}
-
-func TestEveryPackageSaysWhatItIs(t *testing.T) {
-	for _, p := range list(t) {
+func TestEveryPackageHasAComment(t *testing.T) {
+	for _, p := range list(t, module+"...") {
 		doc := ""
 		for _, f := range p.GoFiles {
-			ast, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, f), nil, parser.PackageClauseOnly|parser.ParseComments)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if ast.Doc != nil {
-				doc += ast.Doc.Text()
-			}
+			const mode = parser.PackageClauseOnly | parser.ParseComments
+			doc += testutil.Value(parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, f), nil, mode))(t).Doc.Text()
 		}
 		if len(strings.Fields(doc)) < 10 {
-			t.Errorf("%s: the package comment does not say what it is: %q", p.ImportPath, doc)
+			t.Errorf("%s: the package comment does not say what the package is: %q", p.name(), doc)
 		}
 	}
 }
