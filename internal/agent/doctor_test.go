@@ -53,7 +53,7 @@ func TestAMachineWithoutAnAgentIsExaminedAsFarAsItIsKnown(t *testing.T) {
 	testutil.Must(t, os.Remove(a.Opts.Paths.Config))
 	unknown := agent.Examine(t.Context(), a.Opts)
 	if unknown.Agent || unknown.Member || unknown.Guard == nil || unknown.Guard.Answers || len(unknown.Unseen) == 0 ||
-		!strings.HasPrefix(unknown.Unseen[len(unknown.Unseen)-1].Why, "no configuration at ") {
+		!strings.HasPrefix(unknown.Unseen[len(unknown.Unseen)-1].Why, "configuration file "+a.Opts.Paths.Config+" does not exist") {
 		t.Errorf("%+v", unknown)
 	}
 	testutil.Must(t, os.WriteFile(a.Opts.Paths.Config, []byte(`{"node": "n1", "mgmt": "10.0.0.1", "cluster": "10.0.1.1"}`), 0o600))

@@ -48,7 +48,7 @@ func TestAnEditGivesUpWithASentence(t *testing.T) {
 	interfere(n, "config/x", 100)
 	tries := 0
 	err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) { tries++; return []byte("mine"), nil })
-	testutil.WantError(t, err, model.ErrConflict, "change x: someone else changed it at the same moment: look again and repeat")
+	testutil.WantError(t, err, model.ErrConflict, "change x: modified concurrently; check the current state and retry")
 	if strings.Contains(n.Get("config/x"), "mine") || tries != 5 {
 		t.Errorf("after %d tries: %s", tries, n.Get("config/x"))
 	}
@@ -66,7 +66,7 @@ func TestAnEditThatRefusesWritesNothing(t *testing.T) {
 	}
 	n.Store.SetQuorate(false)
 	err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) { return []byte("new"), nil })
-	testutil.WantError(t, err, model.ErrNoQuorum, "change x: no quorum: most of the cluster's nodes do not answer, so nothing can be changed now (see `sauh cluster status`)")
+	testutil.WantError(t, err, model.ErrNoQuorum, "change x: no quorum: changes require a majority of the cluster's nodes to be reachable (see `sauh cluster status`)")
 }
 
 func TestAConfigurationIsChangedUnderItsDigest(t *testing.T) {
@@ -115,7 +115,7 @@ func TestADiskThatIsTakenAwayKeepsItsVolume(t *testing.T) {
 		t.Errorf("another guest's volume was taken away, and the file is now\n%s", got)
 	}
 	err := n.Set("", "", "virtio3", "/disk,import-from=/image")
-	testutil.WantError(t, err, model.ErrInvalid, "virtio3: an image is copied into a new volume: write STORAGE:0,import-from=/image")
+	testutil.WantError(t, err, model.ErrInvalid, "virtio3: an image must be imported into a new volume; use STORAGE:0,import-from=/image")
 }
 
 func TestAVolumeIsOneDiskOrUnused(t *testing.T) {
@@ -129,7 +129,7 @@ func TestAVolumeIsOneDiskOrUnused(t *testing.T) {
 		t.Errorf("attached again it is\n%s", got)
 	}
 	err := n.Set("", "", "virtio0", "nas:100/a.raw")
-	testutil.WantError(t, err, model.ErrInvalid, "virtio0: nas:100/a.raw is the guest's scsi1 already: a volume can be one disk only")
+	testutil.WantError(t, err, model.ErrInvalid, "virtio0: nas:100/a.raw is already attached as scsi1; a volume can be attached only once")
 	other := n.Allocate("nas", 100)
 	testutil.Must(t, n.Set("", "", "scsi1", other))
 	if got := n.Get(key); got != "scsi1: "+other+",size=1M\nunused0: nas:100/a.raw\n" {
@@ -208,7 +208,7 @@ func TestAGuestHasOneOperationAtATime(t *testing.T) {
 	unlock, err := l.TryLock(100, "start")
 	testutil.Must(t, err)
 	_, err = l.TryLock(100, "stop")
-	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (start): wait until that is done")
+	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (start); wait for the operation to finish")
 	other, err := l.TryLock(101, "destroy")
 	testutil.Must(t, err)
 	if got := fmt.Sprint(l.Holders()); got != "map[100:start 101:destroy]" {

@@ -25,7 +25,7 @@ func TestTheImageOfACDBecomesNoDisk(t *testing.T) {
 	n.Put(key, cd)
 	for _, disk := range []string{"scsi0", "ide2", "ide3", "efidisk0", "tpmstate0", "virtio0"} {
 		err := n.Set("", "", disk, "nas:iso/a.iso,size=1M")
-		if !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "other guests read") {
+		if !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "is a shared image and cannot be attached as a writable disk") {
 			t.Errorf("%s: %v", disk, err)
 		}
 		if err := n.Create(200, disk, "nas:iso/a.iso"); !errors.Is(err, model.ErrInvalid) {
@@ -43,7 +43,7 @@ func TestNobodyMakesAGuestsFileLong(t *testing.T) {
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "cores: 1\n")
 	keys := strings.Repeat("ssh-ed25519%20AAAA%0A", 10_000)
-	const want = "the configuration of guest 100 would have 205 KiB with its snapshots, and 128 is the limit: delete snapshots, or shorten texts and keys"
+	const want = "the configuration of guest 100 would be 205 KiB including snapshots, over the limit of 128 KiB; delete snapshots, or shorten descriptions and keys"
 	testutil.WantError(t, n.Set("", "", "sshkeys", keys), model.ErrInvalid, want)
 	if err := n.Create(200, "sshkeys", keys); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a new guest: %v", err)

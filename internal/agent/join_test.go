@@ -84,43 +84,43 @@ func TestANodeIsAdmitted(t *testing.T) {
 	second := r
 	second.Node.Name, second.Node.Mgmt, second.Node.Cluster = "n3", "10.0.0.3", "10.0.1.3"
 	_, err = n.Member.Membership.Admit(t.Context(), second, now)
-	testutil.WantError(t, err, model.ErrInvalid, "the join key is unknown or was used already: make a new one with `sauh cluster key` on a member")
+	testutil.WantError(t, err, model.ErrInvalid, "the join key is unknown or has already been used; create a new one with `sauh cluster key` on a cluster member")
 }
 
 func TestARefusedJoinChangesNothing(t *testing.T) {
 	now := time.Unix(time.Now().Unix(), 0)
-	newKey := ": make a new one with `sauh cluster key` on a member"
-	setClock := " against n1: at most 2s is allowed; set it (for example with chrony) and join again"
+	newKey := "; create a new one with `sauh cluster key` on a cluster member"
+	setClock := " from that of n1 (maximum 2s); synchronize it (for example with chrony) and join again"
 	for name, c := range map[string]struct {
 		change func(*membership.JoinRequest)
 		later  time.Duration // when the member looks at it
 		kind   error
 		want   string
 	}{
-		"the secret is wrong":  {func(r *membership.JoinRequest) { r.Secret += "x" }, 0, model.ErrInvalid, "the join key is wrong" + newKey},
-		"the key is unknown":   {func(r *membership.JoinRequest) { r.ID = state.NewUUID() }, 0, model.ErrInvalid, "the join key is unknown or was used already" + newKey},
-		"the clock is ahead":   {func(r *membership.JoinRequest) { r.Time += 3e9 }, 0, model.ErrInvalid, "the clock of n2 is off by 3.0 s" + setClock},
-		"the clock is behind":  {func(r *membership.JoinRequest) { r.Time -= 3e9 }, 0, model.ErrInvalid, "the clock of n2 is off by -3.0 s" + setClock},
-		"the request has none": {func(r *membership.JoinRequest) { r.Time = 0 }, 0, model.ErrInvalid, fmt.Sprintf("the clock of n2 is off by -%d.0 s", now.Unix()) + setClock},
+		"the secret is wrong":  {func(r *membership.JoinRequest) { r.Secret += "x" }, 0, model.ErrInvalid, "the join key is invalid" + newKey},
+		"the key is unknown":   {func(r *membership.JoinRequest) { r.ID = state.NewUUID() }, 0, model.ErrInvalid, "the join key is unknown or has already been used" + newKey},
+		"the clock is ahead":   {func(r *membership.JoinRequest) { r.Time += 3e9 }, 0, model.ErrInvalid, "the clock of n2 differs by 3.0 s" + setClock},
+		"the clock is behind":  {func(r *membership.JoinRequest) { r.Time -= 3e9 }, 0, model.ErrInvalid, "the clock of n2 differs by -3.0 s" + setClock},
+		"the request has none": {func(r *membership.JoinRequest) { r.Time = 0 }, 0, model.ErrInvalid, fmt.Sprintf("the clock of n2 differs by -%d.0 s", now.Unix()) + setClock},
 		"the name is taken": {
 			func(r *membership.JoinRequest) { r.Node.Name = "n1" }, 0, model.ErrExists,
-			"the name n1 is taken in cluster test: choose another with --node-name, or remove the old node with `sauh cluster remove n1`",
+			"node name n1 is already in use in cluster test; choose another with --node-name, or remove the old node with `sauh cluster remove n1`",
 		},
 		"the management address is taken": {
 			func(r *membership.JoinRequest) { r.Node.Mgmt = "10.0.0.1" }, 0, model.ErrExists,
-			"the addresses 10.0.0.1 and 10.0.1.2 belong to node n1 already: correct /etc/sauh/agent.json on n2",
+			"addresses 10.0.0.1 and 10.0.1.2 are already in use by node n1; correct /etc/sauh/agent.json on n2",
 		},
 		"the cluster address is taken": {
 			func(r *membership.JoinRequest) { r.Node.Cluster = "10.0.1.1" }, 0, model.ErrExists,
-			"the addresses 10.0.0.2 and 10.0.1.1 belong to node n1 already: correct /etc/sauh/agent.json on n2",
+			"addresses 10.0.0.2 and 10.0.1.1 are already in use by node n1; correct /etc/sauh/agent.json on n2",
 		},
 		"an address is another's in the other network": {
 			func(r *membership.JoinRequest) { r.Node.Mgmt = "10.0.1.1" }, 0, model.ErrExists,
-			"the addresses 10.0.1.1 and 10.0.1.2 belong to node n1 already: correct /etc/sauh/agent.json on n2",
+			"addresses 10.0.1.1 and 10.0.1.2 are already in use by node n1; correct /etc/sauh/agent.json on n2",
 		},
 		"the name is none": {
 			func(r *membership.JoinRequest) { r.Node.Name = "N_2" }, 0, model.ErrInvalid,
-			`node: "N_2" is not a node name: use lower-case letters, digits and '-', at most 63 characters`,
+			`node: invalid node name "N_2"; use at most 63 lowercase letters, digits and '-'`,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -163,7 +163,7 @@ func TestASixthNodeIsRefused(t *testing.T) {
 	}
 	r := n.JoinRequest(6, now)
 	_, err := n.Member.Membership.Admit(t.Context(), r, now)
-	testutil.WantError(t, err, model.ErrBusy, "cluster test has 5 nodes: this version of Sauh takes no more")
+	testutil.WantError(t, err, model.ErrBusy, "cluster test already has 5 nodes, the maximum for this version of Sauh")
 	if n.Get(model.JoinPrefix+r.ID) == "" || n.Get(model.NodePrefix+"n6") != "" {
 		t.Error("the refusal used the key or left a record")
 	}
@@ -204,7 +204,7 @@ func TestOfTwoJoinsAtOnceOneStartsOver(t *testing.T) {
 		t.Fatal("both were refused:", errs)
 	}
 	name := requests[loser].Node.Name
-	testutil.WantError(t, errs[loser], model.ErrConflict, "admit "+name+": someone else changed it at the same moment: look again and repeat")
+	testutil.WantError(t, errs[loser], model.ErrConflict, "admit "+name+": modified concurrently; check the current state and retry")
 	if n.Get(model.NodePrefix+name) != "" {
 		t.Error("the refused node has a record")
 	}
@@ -222,7 +222,7 @@ func TestAJoinThatTheStoreRefusesIsTakenBack(t *testing.T) {
 	before := n.Dump()
 	n.Store.SetAddErr(model.Errorf(model.ErrBusy, "the store is busy"))
 	_, err := n.Member.Membership.Admit(t.Context(), r, now)
-	testutil.WantError(t, err, model.ErrBusy, "add n2 to the store (is another node joining right now? then try again): the store is busy")
+	testutil.WantError(t, err, model.ErrBusy, "add n2 to the configuration store (retry later if another node is joining): the store is busy")
 	if diff := cmp.Diff(before, n.Dump()); diff != "" {
 		t.Errorf("not everything was taken back:\n%s", diff)
 	}
@@ -280,7 +280,7 @@ func TestANodeThatIsOutOfTheRecordsCanStillBeTakenOutOfTheStore(t *testing.T) {
 func TestTheLastNodeDoesNotLeave(t *testing.T) {
 	n := agenttest.NewNode(t)
 	err := n.Agent.Leave(t.Context(), "")
-	testutil.WantError(t, err, model.ErrBusy, "n1 is the last node of cluster test: there is nobody left to keep it; `sauh cluster destroy test` ends it for good")
+	testutil.WantError(t, err, model.ErrBusy, "n1 is the last node of cluster test and cannot leave; run `sauh cluster destroy test` to delete the cluster permanently")
 }
 
 func TestANodeLeavesOnlyWithoutGuestsAndWithoutWorkInHand(t *testing.T) {
@@ -290,7 +290,7 @@ func TestANodeLeavesOnlyWithoutGuestsAndWithoutWorkInHand(t *testing.T) {
 	leave := func() error { return n.Agent.Leave(t.Context(), "") }
 	n.Put(model.GuestConfigKey("n1", 100), "name: mine\n")
 	before := n.Dump()
-	testutil.WantError(t, leave(), model.ErrBusy, "n1 still owns guests (100): migrate or destroy them first")
+	testutil.WantError(t, leave(), model.ErrBusy, "n1 still owns guests (100); migrate or destroy them first")
 	if diff := cmp.Diff(before, n.Dump()); diff != "" {
 		t.Error(diff)
 	}
@@ -323,7 +323,7 @@ func TestANodeLeavesOnlyWithoutGuestsAndWithoutWorkInHand(t *testing.T) {
 
 func TestAMemberCreatesAndJoinsNoOtherCluster(t *testing.T) {
 	n := agenttest.NewNode(t)
-	want := "this node is already a member of cluster test as n1: leave it first with `sauh cluster leave`"
+	want := "this node is already a member of cluster test as n1; run `sauh cluster leave` first"
 	testutil.WantError(t, n.Agent.Create(t.Context(), api.CreateClusterRequest{Name: "two"}), model.ErrExists, want)
 	testutil.WantError(t, n.Agent.Join(t.Context(), agenttest.TestKey().Encode(), ""), model.ErrExists, want)
 }
@@ -377,7 +377,7 @@ func TestAMemberThatIsStartingIsNoFreshNode(t *testing.T) {
 	p := a.Opts.Paths
 	testutil.Must(t, os.MkdirAll(p.StoreData(), 0o700))
 	testutil.Must(t, nodeconfig.SaveJSON(p.Membership(), nodeconfig.Membership{Node: model.Node{Name: "n1"}, Cluster: model.Cluster{Name: "test"}}))
-	const want = "this node is a member of cluster test, and its agent is just starting or stopping: try again in a moment"
+	const want = "this node is a member of cluster test, but its agent is starting or stopping; retry later"
 	c := a
 	_, err := c.Status(t.Context())
 	testutil.WantError(t, err, model.ErrUnavailable, want)

@@ -51,7 +51,7 @@ func isOut(n *agenttest.Node) {
 	if _, err := os.Stat(n.Paths.Membership()); !errors.Is(err, os.ErrNotExist) {
 		n.T.Errorf("the membership is still on the disk: %v", err)
 	}
-	if err := n.Agent.NoMember(); !strings.Contains(err.Error(), "this node belongs to no cluster (it left cluster test at 20") {
+	if err := n.Agent.NoMember(); !strings.Contains(err.Error(), "this node is not in a cluster (it left cluster test at 20") {
 		n.T.Errorf("nobody is told how that came: %v", err)
 	}
 }
@@ -113,7 +113,7 @@ func TestAGuestThatCameBeforeTheMarkKeepsTheNode(t *testing.T) {
 		return nil
 	})
 	err := n.Agent.Leave(t.Context(), "")
-	testutil.WantError(t, err, model.ErrBusy, "this node got a guest while it was about to leave, and stays a member: migrate or destroy guest 100 first")
+	testutil.WantError(t, err, model.ErrBusy, "this node received a guest while leaving and remains a cluster member; migrate or destroy guest 100 first")
 	n.Sync()
 	if n.Member.Membership.Writable() != nil || n.Member.MigrationTarget.Leaving.Load() || n.Agent.Current.Load() == nil {
 		t.Errorf("it is not the member that it was: %v", n.Member.Membership.Writable())
@@ -154,7 +154,7 @@ func TestNothingIsChangedThroughANodeThatIsOutOrOnItsWay(t *testing.T) {
 		t.Error("HA does not know the node as a target")
 	}
 	marked(n)
-	leaving := "n1 is leaving cluster test: nothing can be changed through it; `sauh cluster leave` waits until it is out"
+	leaving := "n1 is leaving cluster test and cannot accept changes; run `sauh cluster leave` to wait for completion"
 	testutil.WantError(t, n.Member.Backend.ReadOnly(), model.ErrUnavailable, leaving)
 	_, err := n.Member.Membership.Admit(t.Context(), request, now)
 	testutil.WantError(t, err, model.ErrUnavailable, leaving)
@@ -162,17 +162,17 @@ func TestNothingIsChangedThroughANodeThatIsOutOrOnItsWay(t *testing.T) {
 		t.Errorf("HA may still move guests here: %+v", targets)
 	}
 	n.Delete(model.NodePrefix + "n1")
-	testutil.WantError(t, n.Member.Backend.ReadOnly(), model.ErrUnavailable, "n1 is no member of cluster test any more and takes itself out: nothing can be changed through it")
+	testutil.WantError(t, n.Member.Backend.ReadOnly(), model.ErrUnavailable, "n1 is no longer a member of cluster test and is removing itself; it cannot accept changes")
 }
 
 func TestTheLastNodeEndsItsClusterByName(t *testing.T) {
 	n := ofTwo(t)
 	end := func(name string) error { return n.Agent.Leave(t.Context(), name) }
-	testutil.WantError(t, end("test"), model.ErrBusy, "cluster test has other nodes (n2): run `sauh cluster leave` on each of them first")
+	testutil.WantError(t, end("test"), model.ErrBusy, "cluster test has other nodes (n2); run `sauh cluster leave` on each of them first")
 	n.Delete(model.NodePrefix + "n2")
-	testutil.WantError(t, end("other"), model.ErrInvalid, "clustername: this node's cluster is test, not other")
+	testutil.WantError(t, end("other"), model.ErrInvalid, "clustername: this node is in cluster test, not other")
 	n.Put(model.GuestConfigKey("n1", 100), "name: mine\n")
-	testutil.WantError(t, end("test"), model.ErrBusy, "n1 still owns guests (100): migrate or destroy them first")
+	testutil.WantError(t, end("test"), model.ErrBusy, "n1 still owns guests (100); migrate or destroy them first")
 	n.Delete(model.GuestConfigKey("n1", 100))
 	testutil.Must(t, end("test"))
 	n.Closed = true

@@ -29,7 +29,7 @@ func TestWhatIsWrittenByAFileIsInTheLogOfChanges(t *testing.T) {
 			t.Errorf("no %q in\n%s", want, log)
 		}
 	}
-	for path, why := range map[string]string{"PUT path=storage.cfg": "refused", "DELETE path=nodes/n1/qemu-server/100.conf": "guest 100 cannot be renamed away"} {
+	for path, why := range map[string]string{"PUT path=storage.cfg": "rejected", "DELETE path=nodes/n1/qemu-server/100.conf": "cannot rename the configuration file of guest 100"} {
 		_, result, refused := strings.Cut(log.String(), "msg=audit user=root@pam from=file method="+path+" result=")
 		if result, _, _ = strings.Cut(result, "\n"); !refused || !strings.Contains(result, why) {
 			t.Errorf("%s was refused, and the log says %q:\n%s", path, result, log)

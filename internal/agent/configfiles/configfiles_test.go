@@ -47,13 +47,13 @@ func TestAGuestThatIsOffHasTheFileThatIsWritten(t *testing.T) {
 	before := n.Get(key)
 	for add, want := range map[string]string{
 		"memory: much\n":                 "line 6: memory: ",
-		"cores: 3\n":                     "line 6: cores: given twice, first in line 3",
-		"nonsense\n":                     `line 6: "nonsense": not a configuration line`,
-		"virtio2: " + foreign + "\n":     "is virtio0 of guest 101 on n1",
+		"cores: 3\n":                     "line 6: cores: duplicate option, first set in line 3",
+		"nonsense\n":                     `line 6: "nonsense": invalid configuration line`,
+		"virtio2: " + foreign + "\n":     "is in use as virtio0 of guest 101 on n1",
 		"virtio2: nas:100/none.raw\n":    "volume nas:100/none.raw cannot be used",
 		"virtio2: " + disk + "\n":        "virtio0",
-		"\n[snap]\nmemory: 64\n":         "leave them as they are",
-		"boot: order=scsi7\n":            "the guest has no scsi7 to boot from",
+		"\n[snap]\nmemory: 64\n":         "snapshot and pending sections cannot be edited",
+		"boot: order=scsi7\n":            "the guest has no boot device scsi7",
 		"net0: virtio,bridge=vmbr0,x=1 ": "net0",
 	} {
 		if err := write(n, conf100, before+add); !errors.Is(err, model.ErrInvalid) && !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), want) {
@@ -61,7 +61,7 @@ func TestAGuestThatIsOffHasTheFileThatIsWritten(t *testing.T) {
 		}
 	}
 	err := write(n, conf100, text)
-	testutil.WantError(t, err, model.ErrInvalid, "unused0: volume "+second+" would belong to nobody: delete it with `sauh vm set 100 --delete unused0`")
+	testutil.WantError(t, err, model.ErrInvalid, "unused0: volume "+second+" would be orphaned; delete it with `sauh vm set 100 --delete unused0`")
 	if got := n.Get(key); got != before {
 		t.Errorf("what was refused changed it to\n%s", got)
 	}
@@ -105,7 +105,7 @@ func TestAFileTiesNoHAResourceToItsNodeAndHasALimit(t *testing.T) {
 	}
 	snapshots := "\n[before]\n" + strings.Repeat("#"+strings.Repeat("x", 1022)+"\n", state.MaxGuestBytes>>10)
 	n.Put(model.GuestConfigKey("n1", 100), text+snapshots)
-	if err := write(n, conf100, text+"cores: 2\n"+snapshots); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "128 is the limit") {
+	if err := write(n, conf100, text+"cores: 2\n"+snapshots); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "over the limit of 128 KiB") {
 		t.Error(err)
 	}
 }
@@ -127,7 +127,7 @@ func TestTheFileOfAGuestThatRunsIsMended(t *testing.T) {
 	key, disk := model.GuestConfigKey("n1", 100), n.Allocate("nas", 100)
 	n.Put(key, "memory: much\nvirtio0: "+disk+"\n")
 	n.AddRunningVM(qemu.Spec{VMID: 100, Disks: []qemu.Disk{{ID: "virtio0", Volume: disk}}})
-	testutil.WantError(t, write(n, conf100, "memory: 64\n"), model.ErrBusy, "guest 100 runs with "+disk+" as virtio0: name it in the file, and take it out afterwards")
+	testutil.WantError(t, write(n, conf100, "memory: 64\n"), model.ErrBusy, "running guest 100 uses "+disk+" as virtio0; keep it in the configuration file and detach it afterwards")
 	text := "memory: 64\nvirtio0: " + disk + "\n"
 	testutil.Must(t, write(n, conf100, text))
 	if got := n.Get(key); got != text {
@@ -356,5 +356,5 @@ func TestAFileOfALostNodesGuestSaysHowTheGuestIsSaved(t *testing.T) {
 	n.Put(model.GuestConfigKey("n2", 103), "memory: 64\n")
 	n.Sync()
 	err := n.Member.ConfigFiles.Rename(t.Context(), "nodes/n2/qemu-server/103.conf", "nodes/n1/qemu-server/103.conf")
-	testutil.WantError(t, err, model.ErrUnavailable, "node n2 is offline: switch it on, or have another node take its guest with `sauh vm failover 103 --to n1`")
+	testutil.WantError(t, err, model.ErrUnavailable, "node n2 is offline; power it on, or recover the guest on another node with `sauh vm failover 103 --to n1`")
 }

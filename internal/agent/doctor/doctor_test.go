@@ -42,11 +42,11 @@ func TestAnExaminationEndsInTimeAndSaysWhatItCouldNotLookAt(t *testing.T) {
 		n := Examine(t.Context(), Limit, []Look{
 			{"the disk", func(context.Context) (func(*core.Node), error) { <-hangs; return nil, nil }},
 			{"the clock", func(context.Context) (func(*core.Node), error) { return nil, errors.New("there is none") }},
-			{"the merging of memory", func(context.Context) (func(*core.Node), error) {
+			{"KSM", func(context.Context) (func(*core.Node), error) {
 				return func(n *core.Node) { n.KSM = &core.KSM{There: true} }, nil
 			}},
 		})
-		want := core.Node{KSM: &core.KSM{There: true}, Unseen: []core.Unseen{{What: "the disk", Why: "no answer within 6s"}, {What: "the clock", Why: "there is none"}}}
+		want := core.Node{KSM: &core.KSM{There: true}, Unseen: []core.Unseen{{What: "the disk", Why: "no response within 6s"}, {What: "the clock", Why: "there is none"}}}
 		if diff := cmp.Diff(want, n); diff != "" {
 			t.Error(diff)
 		}

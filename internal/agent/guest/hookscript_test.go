@@ -75,7 +75,7 @@ func TestAHookscriptCanRefuseAStart(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	script(n, "pre-start")
 	err := n.Start(100)
-	if err == nil || !strings.Contains(err.Error(), "the guest is not started: hookscript local:snippets/hook.sh, pre-start: ") || !strings.Contains(err.Error(), "exit status 3") {
+	if err == nil || !strings.Contains(err.Error(), "the guest was not started: hookscript local:snippets/hook.sh, pre-start: ") || !strings.Contains(err.Error(), "exit status 3") {
 		t.Error(err)
 	}
 	if lines := d.Take(); len(lines) > 0 {
@@ -89,8 +89,8 @@ func TestAHookscriptThatCannotRunIsNamed(t *testing.T) {
 	testutil.Must(t, os.WriteFile(filepath.Join(dir, "text"), nil, 0o644))
 	for volume, want := range map[string]string{
 		"local:snippets/none": "script '" + dir + "/none' does not exist",
-		"local:snippets/text": "script '" + dir + "/text' is not executable: chmod +x does that",
-		"local:iso/hook.sh":   "hookscript: local:iso/hook.sh is not in the snippets of a storage: write storage:snippets/name",
+		"local:snippets/text": "script '" + dir + "/text' is not executable; run chmod +x on it",
+		"local:iso/hook.sh":   "hookscript: local:iso/hook.sh is not a snippet volume; use storage:snippets/name",
 		"other:snippets/x":    "storage 'other' does not exist",
 	} {
 		n.Put(model.GuestConfigKey("n1", 100), "hookscript: "+volume+"\n")

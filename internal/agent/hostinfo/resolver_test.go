@@ -48,12 +48,12 @@ func TestAResolverThatAnotherProgramWritesIsLeftAlone(t *testing.T) {
 	for target, writer := range map[string]string{
 		"../run/systemd/resolve/stub-resolv.conf": "systemd-resolved",
 		"/etc/resolvconf/run/resolv.conf":         "resolvconf",
-		"/srv/resolv.conf":                        "whoever made the link",
+		"/srv/resolv.conf":                        "another program",
 	} {
 		file := filepath.Join(t.TempDir(), "resolv.conf")
 		testutil.Must(t, os.Symlink(target, file))
 		err := changeResolver(file, []string{"192.0.2.1"}, "")
-		if err == nil || !strings.Contains(err.Error(), "is a link to "+target+", which "+writer+" writes") {
+		if err == nil || !strings.Contains(err.Error(), "is a symbolic link to "+target+", which is managed by "+writer+";") {
 			t.Errorf("%s: %v", target, err)
 		}
 		if to, err := os.Readlink(file); err != nil || to != target {

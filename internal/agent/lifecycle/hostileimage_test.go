@@ -81,7 +81,7 @@ func TestAnImageToBeImportedGetsIntoNoDrive(t *testing.T) {
 			n.Delete(model.GuestConfigKey("n1", 101))
 		}
 	}
-	testutil.WantError(t, n.Set("", "", "cdrom", "none", "ide2", "none,media=cdrom"), model.ErrInvalid, "cdrom: it is another name of ide2, which is set as well: leave one of them out")
+	testutil.WantError(t, n.Set("", "", "cdrom", "none", "ide2", "none,media=cdrom"), model.ErrInvalid, "cdrom: this option is an alias of ide2, which is also set; specify only one of them")
 	testutil.Must(t, n.Set("", "", "cdrom", "none,media=cdrom"))
 	if got := n.GuestConfig(100)["ide2"]; got != "none,media=cdrom" {
 		t.Errorf("the drive is %q", got)
@@ -117,7 +117,7 @@ func TestAStorageWithAHookscriptStays(t *testing.T) {
 		n.Put(model.GuestConfigKey("n1", 100), file)
 		storages := n.Member.Backend.Storages
 		testutil.WantError(t, storages.RemoveStorage(t.Context(), "scripts"), model.ErrBusy,
-			"storage 'scripts' holds scripts:snippets/hook.sh, which guest 100 or a snapshot of it names as hookscript or in cicustom: take it out there first")
+			"storage 'scripts' holds scripts:snippets/hook.sh, which guest 100 or one of its snapshots uses as hookscript or in cicustom; remove that reference first")
 		if err := storages.ChangeStorage(t.Context(), "scripts", api.StorageChange{Set: map[string]string{"path": t.TempDir()}}); err == nil {
 			t.Errorf("%s: the storage gets another path", name)
 		}

@@ -110,9 +110,9 @@ func TestASuspendedGuestOfHAStaysSuspendedUntilItIsResumed(t *testing.T) {
 		}
 	}
 	_, err := power.Shutdown(t.Context(), 100, api.PowerRequest{})
-	testutil.WantError(t, err, model.ErrBusy, "VM is paused - cannot shutdown: `sauh vm resume 100` has it go on, and `sauh vm stop 100` ends it as it is")
+	testutil.WantError(t, err, model.ErrBusy, "VM is paused - cannot shutdown; resume it with `sauh vm resume 100`, or stop it with `sauh vm stop 100`")
 	_, err = power.Reboot(t.Context(), 100, api.PowerRequest{})
-	testutil.WantError(t, err, model.ErrBusy, "VM is paused - cannot shutdown: `sauh vm resume 100` has it go on")
+	testutil.WantError(t, err, model.ErrBusy, "VM is paused - cannot shutdown; resume it with `sauh vm resume 100`")
 	testutil.Must(t, n.Run(power.Resume(t.Context(), 100, api.PowerRequest{})))
 	testutil.Must(t, n.Run(power.Resume(t.Context(), 100, api.PowerRequest{})))
 	if diff := cmp.Diff([]string{"stop", "cont"}, asked(q)); diff != "" || q.Status() != "running" {
@@ -131,11 +131,11 @@ func TestNobodyResumesAGuestThatMigrates(t *testing.T) {
 	q := n.MachineOf(true)
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})))
 	n.Put(model.IntentPrefix+"100", `{"vmid":100,"source":"n1","target":"n2"}`)
-	if err := n.Run(n.Member.Backend.Power.Resume(t.Context(), 100, api.PowerRequest{})); err == nil || !strings.Contains(err.Error(), "guest 100 is in a migration") {
+	if err := n.Run(n.Member.Backend.Power.Resume(t.Context(), 100, api.PowerRequest{})); err == nil || !strings.Contains(err.Error(), "guest 100 is being migrated") {
 		t.Errorf("resume: %v", err)
 	}
 	_, err := n.Member.Backend.Monitor.Monitor(t.Context(), 100, "cont")
-	testutil.WantError(t, err, model.ErrBusy, "guest 100 is in a migration: wait until that has ended")
+	testutil.WantError(t, err, model.ErrBusy, "guest 100 is being migrated; wait for the migration to finish")
 	if q.Status() != "paused" {
 		t.Errorf("QEMU is %s", q.Status())
 	}
@@ -149,7 +149,7 @@ func TestARebootEndsTheGuestAndStartsItWithWhatWaited(t *testing.T) {
 	n.MachineOf(true)
 	d.Take()
 	err := n.Run(n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{}))
-	if err == nil || !strings.Contains(err.Error(), "it shut down and does not start: ") || !strings.Contains(err.Error(), "out of luck") {
+	if err == nil || !strings.Contains(err.Error(), "the guest shut down but failed to start: ") || !strings.Contains(err.Error(), "out of luck") {
 		t.Errorf("the QEMU of this test ends at once, and the answer is %v", err)
 	}
 	if lines := d.Take(); !slices.Contains(lines, "qemu") {
@@ -168,7 +168,7 @@ func TestAGuestThatWouldNotStartAgainIsNotRebooted(t *testing.T) {
 	q := n.MachineOf(true)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n\n[PENDING]\nnet0: virtio=BC:24:11:00:00:01,bridge=nobridge9\n")
 	_, err := n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{})
-	testutil.WantError(t, err, model.ErrNotFound, "it runs on, because it would not start again: net0: bridge 'nobridge9' does not exist on node n1")
+	testutil.WantError(t, err, model.ErrNotFound, "the guest was left running because it would fail to start again: net0: bridge 'nobridge9' does not exist on node n1")
 	if got := asked(q); len(got) > 0 {
 		t.Errorf("QEMU was told %v", got)
 	}
@@ -183,12 +183,12 @@ func TestAGuestIsNotRebootedThatItsNodeCannotHoldAgain(t *testing.T) {
 	t.Setenv("PATH", qemuAlone)
 	for waits, why := range map[string]string{
 		"memory: 65536\n": "n1 has ",
-		"tpmstate0: " + n.Allocate("nas", 100) + ",version=v2.0\n": "this node has no swtpm ",
+		"tpmstate0: " + n.Allocate("nas", 100) + ",version=v2.0\n": "swtpm, which the TPM of guest 100 requires, is not installed on this node",
 	} {
 		file := "memory: 32\n\n[PENDING]\n" + waits
 		n.Put(model.GuestConfigKey("n1", 100), file)
 		_, err := n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{})
-		if err == nil || !strings.HasPrefix(err.Error(), "it runs on, because it would not start again: "+why) {
+		if err == nil || !strings.HasPrefix(err.Error(), "the guest was left running because it would fail to start again: "+why) {
 			t.Errorf("with %s: %v", waits, err)
 		}
 		if got := n.Get(model.GuestConfigKey("n1", 100)); got != file || len(asked(q)) > 0 {
@@ -205,7 +205,7 @@ func TestAStopOverrulesAShutdown(t *testing.T) {
 	testutil.Must(t, err)
 	testutil.Eventually(t, "the button is pressed", func() bool { return slices.Contains(q.Commands(), "system_powerdown") })
 	_, err = power.Stop(t.Context(), 100, api.PowerRequest{})
-	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (stop): wait until that is done")
+	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (stop); wait for the operation to finish")
 	testutil.Must(t, n.Run(power.Stop(t.Context(), 100, api.PowerRequest{Overrule: true})))
 	if n.Member.Processes.Get(100) != nil {
 		t.Error("it still runs")
@@ -245,10 +245,10 @@ func TestKeysAndLinesReachQEMU(t *testing.T) {
 		t.Errorf("the keys are %s", keys)
 	}
 	testutil.WantError(t, m.SendKeys(t.Context(), 100, []string{"bogus"}), model.ErrInvalid,
-		"key: QEMU does not know bogus: write keys as ret, f1, ctrl-alt-delete (Parameter 'data' does not accept value 'bogus')")
+		"key: QEMU does not recognize bogus; use key names such as ret, f1 or ctrl-alt-delete (Parameter 'data' does not accept value 'bogus')")
 	if said, err := m.Monitor(t.Context(), 100, "info status"); err != nil || said != "VM status: running\r\n" || line != `{"command-line":"info status"}` {
 		t.Errorf("%q %v: %s", said, err, line)
 	}
 	_, err := m.Monitor(t.Context(), 100, "migrate tcp:elsewhere:1")
-	testutil.WantError(t, err, model.ErrInvalid, "command: QEMU alone knows nothing of the cluster: `sauh vm migrate 100` moves the guest")
+	testutil.WantError(t, err, model.ErrInvalid, "command: this command would bypass the cluster; use `sauh vm migrate 100`")
 }

@@ -43,7 +43,7 @@ func TestAStartIsRefusedForTheFirstReasonThatThereIs(t *testing.T) {
 		return n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, HAOnly: true, Log: t.Logf})
 	}
 
-	testutil.WantError(t, n.Start(100), model.ErrBusy, "guest 100 runs already (pid 0)")
+	testutil.WantError(t, n.Start(100), model.ErrBusy, "guest 100 is already running (pid 0)")
 	ended()
 	testutil.WantError(t, n.Start(100), model.ErrNotFound, "Configuration file 'nodes/n1/qemu-server/100.conf' does not exist: the guest is not on n1")
 	n.Delete(model.GuestConfigKey("n2", 100))
@@ -55,7 +55,7 @@ func TestAStartIsRefusedForTheFirstReasonThatThereIs(t *testing.T) {
 	n.Put(file, "template: 1\n")
 	testutil.WantError(t, n.Start(100), model.ErrInvalid, "template: guest 100 is a template and cannot be started: clone it")
 	n.Put(file, "memory: 32\n")
-	testutil.WantError(t, n.Start(100), model.ErrNoQuorum, "guest 100 is protected and n1 holds no valid lease: it may not run here until the node can renew it (see `sauh cluster status`)")
+	testutil.WantError(t, n.Start(100), model.ErrNoQuorum, "guest 100 is HA-managed and cannot run on n1 until the node renews its lease (see `sauh cluster status`)")
 	if lines := d.Take(); len(lines) > 0 {
 		t.Errorf("the refused starts did something: %v", lines)
 	}
@@ -156,7 +156,7 @@ func TestWithoutTheGuardsWordNothingIsAcknowledgedAndNothingStarts(t *testing.T)
 		}
 		return nil
 	})
-	if err := n.Start(100); !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "put guest 100 under the guard: ") {
+	if err := n.Start(100); !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "register guest 100 with the guard: ") {
 		t.Error(err)
 	}
 	if lines := d.Take(); len(lines) > 0 || n.Get(model.ProtectedPrefix+"100") != "" {
@@ -359,7 +359,7 @@ func TestAFailedStartLeavesARunningGuestUnderTheGuard(t *testing.T) {
 	testutil.Must(t, n.Start(100))
 	p := n.Member.Processes.Get(100)
 	n.Member.Processes.Set(100, nil)
-	if err := n.Start(100); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "running already") {
+	if err := n.Start(100); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "already running") {
 		t.Errorf("a second QEMU: %v", err)
 	}
 	if s, err := c.Status(t.Context()); err != nil || len(s.Groups) != 1 {
@@ -400,7 +400,7 @@ func TestWhatAnOptionAsksForAndTheGuestDoesNotGetIsNamed(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nagent: 1,fstrim_cloned_disks=1\n")
 	var log []string
 	_ = n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Log: func(f string, args ...any) { log = append(log, fmt.Sprintf(f, args...)) }})
-	if !slices.Contains(log, "NOTE: agent: fstrim_cloned_disks=1 is kept but has no effect in this version") {
+	if !slices.Contains(log, "NOTE: agent: fstrim_cloned_disks=1 is stored but has no effect in this version") {
 		t.Errorf("the log is %q", log)
 	}
 }

@@ -32,7 +32,7 @@ func TestAKeyEndsAtItsSecond(t *testing.T) {
 	r.Time = end.UnixNano()
 	before := n.Dump()
 	_, err = n.Member.Membership.Admit(t.Context(), r, end)
-	testutil.WantError(t, err, model.ErrInvalid, "the join key expired at "+end.UTC().Format("2006-01-02 15:04:05 UTC")+": make a new one with `sauh cluster key` on a member")
+	testutil.WantError(t, err, model.ErrInvalid, "the join key expired at "+end.UTC().Format("2006-01-02 15:04:05 UTC")+"; create a new one with `sauh cluster key` on a cluster member")
 	if diff := cmp.Diff(before, n.Dump()); diff != "" {
 		t.Error(diff)
 	}
@@ -61,7 +61,7 @@ func TestWhatIsNoJoinKeyIsRefused(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			k, err := membership.ParseJoinKey(text)
-			testutil.WantError(t, err, model.ErrInvalid, "key: this is not a join key: copy the whole line that `sauh cluster key` printed on a member, it begins with sauh1-")
+			testutil.WantError(t, err, model.ErrInvalid, "key: invalid join key; copy the whole line printed by `sauh cluster key` on a cluster member, starting with sauh1-")
 			if diff := cmp.Diff(membership.JoinKey{}, k); diff != "" {
 				t.Error(diff)
 			}

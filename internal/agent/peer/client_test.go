@@ -92,7 +92,7 @@ func TestNobodyWaitsForANodeThatTakesNothing(t *testing.T) {
 	}()
 	select {
 	case err := <-ended:
-		if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "node n2 is silent, and did not take own:100/vm-100-disk-0.raw") {
+		if !errors.Is(err, model.ErrUnavailable) || !strings.Contains(err.Error(), "node n2 stopped responding while receiving own:100/vm-100-disk-0.raw") {
 			t.Errorf("it ended with %v", err)
 		}
 	case <-time.After(time.Minute):

@@ -122,10 +122,10 @@ func TestMalformedValuesOfANewGuestNameTheirKeyAndMakeNothing(t *testing.T) {
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"rbd: ceph\n\tpool vms\n\tcontent images\n\nnfs: far\n\tserver 192.0.2.1\n\texport /x\n\tclient qemu\n\tcontent images\n")
 	for _, c := range []struct{ key, value, want string }{
 		{"virtio1", "nas:", ""},
-		{"virtio1", "nas:0", "a new volume needs a size: write nas:4 for 4 GiB, or nas:0,import-from=FILE"},
-		{"virtio1", "nas:-4", "a new volume needs a size: write nas:4 for 4 GiB, or nas:0,import-from=FILE"},
-		{"virtio1", "nas:1G", "the size of a new volume is a number of GiB: write nas:4 for 4 GiB, not nas:1G"},
-		{"virtio1", "nas:NaN", "a new volume needs a size: write nas:4 for 4 GiB, or nas:0,import-from=FILE"},
+		{"virtio1", "nas:0", "a new volume requires a size; use nas:4 for 4 GiB, or nas:0,import-from=FILE"},
+		{"virtio1", "nas:-4", "a new volume requires a size; use nas:4 for 4 GiB, or nas:0,import-from=FILE"},
+		{"virtio1", "nas:1G", "the size of a new volume must be a number of GiB; use nas:4 for 4 GiB instead of nas:1G"},
+		{"virtio1", "nas:NaN", "a new volume requires a size; use nas:4 for 4 GiB, or nas:0,import-from=FILE"},
 		{"virtio1", "nas:-4,import-from=/image", ""},
 		{"virtio1", "nas:Inf,import-from=/image", ""},
 		{"virtio1", "nas:NaN,import-from=/image", ""},
@@ -141,13 +141,13 @@ func TestMalformedValuesOfANewGuestNameTheirKeyAndMakeNothing(t *testing.T) {
 		{"net0", "tin-can", ""},
 		{"cores", "many", ""},
 		{"memory", "-1", ""},
-		{"tags", "a;b,c!", `"c!" is not a tag: use letters, digits, '_', '-', '+' and '.'; several are separated by ';'`},
-		{"ide0", "nas:1,media=cdrom", "a CD drive takes an image that is there, nas:iso/NAME.iso, or none"},
-		{"tpmstate0", "nas:1,format=qcow2", "the state of a TPM is raw: leave the format out"},
+		{"tags", "a;b,c!", `"c!" is not a tag; use letters, digits, '_', '-', '+' and '.', and separate multiple tags with ';'`},
+		{"ide0", "nas:1,media=cdrom", "a CD drive requires an existing image (nas:iso/NAME.iso) or none"},
+		{"tpmstate0", "nas:1,format=qcow2", "TPM state is always raw; omit the format"},
 		{"tpmstate0", "nas:1,version=v3", ""},
-		{"tpmstate0", "ceph:1", "the state of a TPM is a file, and this node has none of storage 'ceph': choose another storage for it"},
-		{"tpmstate0", "far:1", "the state of a TPM is a file, and this node has none of storage 'far': choose another storage for it"},
-		{"wheels", "4", "a guest's configuration has no such key"},
+		{"tpmstate0", "ceph:1", "the TPM state must be a file, but this node has no file access to storage 'ceph': choose another storage"},
+		{"tpmstate0", "far:1", "the TPM state must be a file, but this node has no file access to storage 'far': choose another storage"},
+		{"wheels", "4", "unknown guest configuration option"},
 	} {
 		err := n.Create(100, "virtio0", "nas:1", c.key, c.value)
 		var inv *model.InvalidError
@@ -199,7 +199,7 @@ func TestWhatIsOnlyKeptIsSaidWhenAGuestIsMade(t *testing.T) {
 	lines, _, err := n.Agent.Tasks.TaskLog(t.Context(), upid, 0, 0)
 	testutil.Must(t, err)
 	for _, key := range []string{"ivshmem", "keephugepages"} {
-		want := "NOTE: " + key + " is kept but has no effect in this version"
+		want := "NOTE: " + key + " is stored but has no effect in this version"
 		if !slices.ContainsFunc(lines, func(l api.LogLine) bool { return strings.HasSuffix(l.T, want) }) {
 			t.Errorf("the log lacks %s: %v", want, lines)
 		}
@@ -211,9 +211,9 @@ func TestAStorageKeepsWhatProxmoxVESaysThatItHolds(t *testing.T) {
 	add := func(name, content string) error {
 		return n.Member.Backend.Storages.AddStorage(t.Context(), name, map[string]string{"type": "dir", "path": t.TempDir(), "content": content})
 	}
-	testutil.WantError(t, add("nas", ""), model.ErrInvalid, "content: it is empty: write none for a storage that holds nothing")
+	testutil.WantError(t, add("nas", ""), model.ErrInvalid, "content: must not be empty; use none for a storage without content")
 	testutil.WantError(t, add("nas", "images,pictures"), model.ErrInvalid,
-		`content: "pictures" is not allowed: use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
+		`content: invalid content type "pictures"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
 	const usual = "images,rootdir,vztmpl,backup,iso,snippets"
 	testutil.Must(t, add("nas", usual))
 	testutil.Must(t, add("two", "images"))
@@ -248,7 +248,7 @@ func TestADirectoryIsOneStorage(t *testing.T) {
 	n := agenttest.NewNode(t)
 	dir := n.Storage("nas", "")
 	err := n.Member.Backend.Storages.AddStorage(t.Context(), "two", map[string]string{"type": "dir", "path": dir})
-	testutil.WantError(t, err, model.ErrInvalid, "path: storage nas has the directory "+dir+" already, and a volume must have one name")
+	testutil.WantError(t, err, model.ErrInvalid, "path: storage nas already uses directory "+dir+"; a volume cannot belong to two storages")
 	list, err := n.Member.Backend.Storages.ListStorages(t.Context())
 	if err != nil || len(list) != 1 || list[0].LateWrites {
 		t.Errorf("the storages are %+v: %v", list, err)
@@ -259,7 +259,7 @@ func TestAStoppedGuestHasNoConsole(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	_, err := n.Member.Backend.Guests.Console(t.Context(), 100, "display")
-	testutil.WantError(t, err, model.ErrNotFound, "guest 100 is stopped and has no console: start it with `sauh vm start 100`")
+	testutil.WantError(t, err, model.ErrNotFound, "guest 100 is stopped and has no console; start it with `sauh vm start 100`")
 }
 
 func TestAnIdThatIsTakenIsRefused(t *testing.T) {
@@ -391,7 +391,7 @@ func TestAGuestThatIsNotDestroyedKeepsHAAndItsCopies(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	unlock, err := n.Member.Worker.Locks.TryLock(100, "start")
 	testutil.Must(t, err)
-	testutil.WantError(t, purge(), model.ErrBusy, "guest 100 is busy (start): wait until that is done")
+	testutil.WantError(t, purge(), model.ErrBusy, "guest 100 is busy (start); wait for the operation to finish")
 	stays()
 	unlock()
 	testutil.Must(t, purge())
@@ -409,7 +409,7 @@ func TestDestroyRefusesWhatIsInUse(t *testing.T) {
 	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "VM 100 is running - destroy failed: stop it first")
 	ended()
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "unable to remove VM 100 - used in HA resources and purge parameter not set: `sauh vm destroy 100 --purge` takes it out of them, too")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "unable to remove VM 100 - used in HA resources and purge parameter not set; run `sauh vm destroy 100 --purge` to also remove the HA resource")
 	n.Put(state.HAResourcesKey, "")
 	for _, yes := range []string{"1", "yes", "on"} {
 		n.Put(key, "protection: "+yes+"\n")
@@ -418,7 +418,7 @@ func TestDestroyRefusesWhatIsInUse(t *testing.T) {
 	n.Put(key, "protection: 0\n")
 	unlock, err := n.Member.Worker.Locks.TryLock(100, "start")
 	testutil.Must(t, err)
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "guest 100 is busy (start): wait until that is done")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "guest 100 is busy (start); wait for the operation to finish")
 	unlock()
 	if err := n.DestroyGuest(200); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("another node's guest: %v", err)
@@ -453,7 +453,7 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 		}
 	}
 	n.Put(model.GuestConfigKey("n2", 241), "virtio1: "+volume+"\n")
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.raw of guest 100 is also virtio1 of guest 241 on n2: detach it there first")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.raw of guest 100 is also in use as virtio1 of guest 241 on n2; detach it there first")
 	stays()
 	n.Delete(model.GuestConfigKey("n2", 241))
 	path, _, err := testutil.Value(n.Member.Storages.Driver("nas"))(t).File(t.Context(), volume)
@@ -465,7 +465,7 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 	stays()
 	testutil.Must(t, f.Close())
 	n.AddRunningVM(qemu.Spec{VMID: 241, Disks: []qemu.Disk{{ID: "scsi1", Volume: volume}}})
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.raw of guest 100 is also scsi1 of guest 241, which runs with it on n1: detach it there first")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.raw of guest 100 is also in use as scsi1 of guest 241, which is running on n1; detach it there first")
 	stays()
 }
 
@@ -478,7 +478,7 @@ func TestDestroyNamesTheVolumesThatStay(t *testing.T) {
 	testutil.Must(t, n.Run(upid, err))
 	lines, _, err := n.Agent.Tasks.TaskLog(t.Context(), upid, 0, 0)
 	testutil.Must(t, err)
-	want := "WARN: volume " + spare + " was made for guest 100 and its configuration did not name it, so it stays: delete it with `sauh storage free " + spare + "`"
+	want := "WARN: keeping volume " + spare + ", which was created for guest 100 but is not in its configuration; delete it with `sauh storage free " + spare + "`"
 	if !slices.ContainsFunc(lines, func(l api.LogLine) bool { return strings.HasSuffix(l.T, want) }) {
 		t.Errorf("the log is %v", lines)
 	}

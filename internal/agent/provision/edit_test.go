@@ -64,7 +64,7 @@ func TestAnUnusedVolumeIsDeleted(t *testing.T) {
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "unused0: "+mine+"\nunused1: "+needed+"\nunused2: "+foreign+"\n\n[snap]\nvirtio0: "+needed+"\n")
 	err := n.Set("", "unused0 unused1 unused2")
-	testutil.WantError(t, err, model.ErrBusy, "volume "+needed+" is not deleted: snapshot snap of the guest needs it")
+	testutil.WantError(t, err, model.ErrBusy, "cannot delete volume "+needed+": it is in use by snapshot snap of the guest")
 	if got := n.Get(key); got != "unused1: "+needed+"\n\n[snap]\nvirtio0: "+needed+"\n" {
 		t.Errorf("the file is\n%s", got)
 	}

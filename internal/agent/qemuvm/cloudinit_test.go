@@ -79,10 +79,10 @@ func TestAGuestThatRunsShowsWhatItWasTold(t *testing.T) {
 	api := n.Member.Backend.CloudInit
 	testutil.Must(t, api.RemakeCloudInit(t.Context(), 100))
 	testutil.WantError(t, api.RemakeCloudInit(t.Context(), 101), model.ErrInvalid,
-		"guest 101 has no cloud-init drive: `sauh vm set 101 --set scsi9=STORAGE:cloudinit` gives it one")
+		"guest 101 has no cloud-init drive; add one with `sauh vm set 101 --set scsi9=STORAGE:cloudinit`")
 	n.AddRunning(100)
 	testutil.WantError(t, api.RemakeCloudInit(t.Context(), 100), model.ErrBusy,
-		"guest 100 runs, and its cloud-init drive is made anew when it starts: stop and start it")
+		"guest 100 is running; stop and start it to regenerate its cloud-init drive")
 	rows, err := api.CloudInitRows(t.Context(), 100)
 	testutil.Must(t, err)
 	if want := []cloudinit.Row{{Key: "ciuser", Value: "bob"}, {Key: "name", Value: "web"}}; !slices.Equal(rows, want) {

@@ -43,7 +43,7 @@ func TestAMachineThatRunsTakesADiskAndReleasesIt(t *testing.T) {
 
 	before := n.Get(key)
 	var refusal *qmp.Error
-	if err := n.Set("", "", "virtio2", "nas:0.25"); !errors.As(err, &refusal) || !strings.Contains(fmt.Sprint(err), "virtio2 stays as it was") {
+	if err := n.Set("", "", "virtio2", "nas:0.25"); !errors.As(err, &refusal) || !strings.Contains(fmt.Sprint(err), "virtio2 is unchanged") {
 		t.Errorf("what QEMU cannot do: %v", err)
 	}
 	if got := n.Volumes("nas"); n.Get(key) != before || len(got) != 1 {
@@ -99,7 +99,7 @@ func TestAMachineThatRunsTakesProcessorsAndMemory(t *testing.T) {
 	if s := p.Spec(); s.CPUs() != 2 || s.MemoryMiB != 2048 {
 		t.Errorf("the machine has %d processors and %d MiB", s.CPUs(), s.MemoryMiB)
 	}
-	for set, want := range map[[2]string]string{{"vcpus", "3"}: "more than the 2", {"memory", "1100"}: "use 1024 or 1536"} {
+	for set, want := range map[[2]string]string{{"vcpus", "3"}: "exceed the maximum of 2", {"memory", "1100"}: "use 1024 or 1536"} {
 		if err := n.Set("", "", set[0], set[1]); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v", set, err)
 		}
@@ -108,7 +108,7 @@ func TestAMachineThatRunsTakesProcessorsAndMemory(t *testing.T) {
 	other := agenttest.RunningSpec()
 	other.VMID, other.MemoryMiB = 101, 2048 // more than there is, together
 	n.AddRunningVM(other)
-	if err := n.Set("", "", "memory", "4096"); err == nil || !strings.Contains(err.Error(), "memory stays as it was: n1 has 1024 MiB free") {
+	if err := n.Set("", "", "memory", "4096"); err == nil || !strings.Contains(err.Error(), "memory is unchanged: n1 has 1024 MiB free") {
 		t.Errorf("more than the node has: %v", err)
 	}
 	if got, want := n.Get(key), sizes+"memory: 2048\n"; got != want {
@@ -132,7 +132,7 @@ func TestWhatAMachineIsNotMadeForWaitsWithTheReason(t *testing.T) {
 	c, err := n.Member.Backend.Guests.Config(t.Context(), 100)
 	testutil.Must(t, err)
 	for key, want := range map[string]string{
-		"vcpus": "without cpu in hotplug", "memory": "without memory in hotplug", "balloon": "with the balloon's device", "hotplug": "a machine is made",
+		"vcpus": "without cpu in hotplug", "memory": "without memory in hotplug", "balloon": "the balloon device can be added or removed only at start", "hotplug": "CPU and memory hotplug can be enabled or disabled only at start",
 	} {
 		i := slices.IndexFunc(c.Rows, func(r pending.Row) bool { return r.Key == key })
 		if i < 0 || !c.Rows[i].Waits() || !strings.Contains(c.Rows[i].Why, want) {
@@ -190,7 +190,7 @@ func TestAGuestDoesNotStartWhereItsCardsCannotBeFiltered(t *testing.T) {
 	n.Filters(&fails)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nnet0: virtio=BC:24:11:00:00:01,bridge=lo,firewall=1\n")
 	for _, c := range []struct{ cluster, want string }{
-		{"[OPTIONS]\nenable: 1\n", "guest 100 has cards with firewall=1: the kernel cannot"},
+		{"[OPTIONS]\nenable: 1\n", "guest 100 has NICs with firewall=1: the kernel cannot"},
 		{"[OPTIONS]\nenable: perhaps\n", "enable"},
 		{"", "lo is a "}, // the next reason
 	} {

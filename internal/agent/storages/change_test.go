@@ -32,7 +32,7 @@ func TestOfAStorageInUseChangesOnlyWhatNewVolumesAreLike(t *testing.T) {
 	if got := n.Get(state.StorageCfgKey); !strings.Contains(got, "content images,iso") {
 		t.Errorf("storage.cfg is\n%s", got)
 	}
-	testutil.WantError(t, change(map[string]string{"content": "imagess"}), model.ErrInvalid, `content: "imagess" is not allowed: use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
+	testutil.WantError(t, change(map[string]string{"content": "imagess"}), model.ErrInvalid, `content: invalid content type "imagess"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
 	for name, err := range map[string]error{
 		"its disks have no place":     change(map[string]string{"content": "iso"}),
 		"other nodes have it":         change(map[string]string{"nodes": "n2"}),
@@ -119,7 +119,7 @@ func TestAStorageStaysWhereAGuestsMemoryIs(t *testing.T) {
 	for _, file := range []string{"lock: suspended\nvmstate: nas:100/vm-100-state.raw\n", "memory: 32\n\n[one]\nvmstate: nas:100/vm-100-state-one.raw\n"} {
 		n.Put(model.GuestConfigKey("n1", 100), file)
 		testutil.WantError(t, n.Member.Replication.Storages.RemoveStorage(t.Context(), "nas"), model.ErrBusy,
-			"storage 'nas' holds volume "+file[strings.Index(file, "nas:"):len(file)-1]+" of guest 100: move or destroy that first")
+			"storage 'nas' holds volume "+file[strings.Index(file, "nas:"):len(file)-1]+" of guest 100; move or delete the volume first")
 	}
 }
 
@@ -145,19 +145,19 @@ rbd: fast
 	all, err := pveconf.ParseStorages([]byte(file))
 	testutil.Must(t, err)
 	for section, want := range map[string]string{
-		"dir: two\n\tpath /mnt/nas/\n":                                        "path: storage nas has the directory /mnt/nas already",
+		"dir: two\n\tpath /mnt/nas/\n":                                        "path: storage nas already uses directory /mnt/nas",
 		"dir: two\n\tpath /mnt/nas\n\tnodes n2\n":                             "",
-		"dir: two\n\tpath /mnt/pve/vms\n":                                     "path: storage vms has",
-		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/vms\n":                    "export: storage vms has the export 10.0.0.9:/srv/vms already",
+		"dir: two\n\tpath /mnt/pve/vms\n":                                     "path: storage vms already uses",
+		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/vms\n":                    "export: storage vms already uses export 10.0.0.9:/srv/vms",
 		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/vms\n\tnodes n2\n":        "export: ",
 		"nfs: two\n\tserver 10.0.0.9\n\texport /srv/more\n":                   "",
 		"nfs: two\n\tserver 10.0.0.8\n\texport /srv/vms\n":                    "",
-		"zfspool: two\n\tpool tank/vms\n":                                     "pool: storage tank has the pool tank/vms already",
+		"zfspool: two\n\tpool tank/vms\n":                                     "pool: storage tank already uses pool tank/vms",
 		"zfspool: two\n\tpool tank/vms\n\tnodes n2\n":                         "",
 		"zfspool: two\n\tpool tank\n":                                         "",
-		"lvmthin: two\n\tvgname pve\n\tthinpool data\n":                       "vgname: storage thin has the volumes of pve/data already",
+		"lvmthin: two\n\tvgname pve\n\tthinpool data\n":                       "vgname: storage thin already uses the volumes of pve/data",
 		"lvm: two\n\tvgname pve\n":                                            "",
-		"rbd: two\n\tpool vms\n\tnamespace a\n\tnodes n2\n":                   "pool: storage fast has the pool vms/a already",
+		"rbd: two\n\tpool vms\n\tnamespace a\n\tnodes n2\n":                   "pool: storage fast already uses pool vms/a",
 		"rbd: two\n\tpool vms\n\tnamespace a\n\tnodes n2\n\tmonhost 10.1.1.1": "",
 		"rbd: two\n\tpool vms\n":                                              "",
 	} {
@@ -182,7 +182,7 @@ func TestADirectoryIsOneStorageWhateverItsPath(t *testing.T) {
 	n.Storage("more", "")
 	link := filepath.Join(t.TempDir(), "link")
 	testutil.Must(t, os.Symlink(dir, link))
-	want := "path: " + link + " is the directory " + dir + ", which storage nas has already, and a volume must have one name"
+	want := "path: " + link + " is the same directory as " + dir + ", which storage nas already uses; a volume cannot belong to two storages"
 	testutil.WantError(t, n.Member.Backend.Storages.AddStorage(t.Context(), "two", map[string]string{"type": "dir", "path": link}), model.ErrInvalid, want)
 	testutil.WantError(t, n.Member.Backend.Storages.ChangeStorage(t.Context(), "more", api.StorageChange{Set: map[string]string{"path": link}}), model.ErrInvalid, want)
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"dir: two\n\tpath "+link+"\n\tcontent images\n") // it was so before

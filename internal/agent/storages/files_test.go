@@ -43,14 +43,14 @@ func TestAFileIsThereWholeAndWithItsChecksumOrNotAtAll(t *testing.T) {
 		err  error
 		want string
 	}{
-		{"a wrong checksum", upload(iso, wrong, content), "the file has the checksum " + strings.ToLower(right.Value)},
-		{"half a checksum", upload(iso, api.Checksum{Algorithm: "sha256", Value: "abcd"}, content), "which has 64 hexadecimal digits"},
-		{"a path", upload(storage.File{Content: storage.ISO, Name: "../debian.iso"}, right, content), "cannot name a file"},
-		{"a hidden file", upload(storage.File{Content: storage.ISO, Name: ".debian.iso"}, right, content), "cannot name a file"},
-		{"a blank", upload(storage.File{Content: storage.ISO, Name: "a b.iso"}, right, content), "cannot name a file"},
-		{"another ending", upload(storage.File{Content: storage.ISO, Name: "debian.qcow2"}, right, content), "cannot name a file"},
-		{"more than there is room for", upload(storage.File{Content: storage.ISO, Name: "debian.iso", Size: 1 << 60}, right, content), "not enough space"},
-		{"what the storage is not for", upload(storage.File{Content: storage.Import, Name: "a.qcow2"}, right, content), "is not for import"},
+		{"a wrong checksum", upload(iso, wrong, content), "checksum mismatch: got " + strings.ToLower(right.Value)},
+		{"half a checksum", upload(iso, api.Checksum{Algorithm: "sha256", Value: "abcd"}, content), "expected 64 hexadecimal digits"},
+		{"a path", upload(storage.File{Content: storage.ISO, Name: "../debian.iso"}, right, content), "is not a valid file name"},
+		{"a hidden file", upload(storage.File{Content: storage.ISO, Name: ".debian.iso"}, right, content), "is not a valid file name"},
+		{"a blank", upload(storage.File{Content: storage.ISO, Name: "a b.iso"}, right, content), "is not a valid file name"},
+		{"another ending", upload(storage.File{Content: storage.ISO, Name: "debian.qcow2"}, right, content), "is not a valid file name"},
+		{"more than there is room for", upload(storage.File{Content: storage.ISO, Name: "debian.iso", Size: 1 << 60}, right, content), "not enough free space"},
+		{"what the storage is not for", upload(storage.File{Content: storage.Import, Name: "a.qcow2"}, right, content), "does not allow content type import"},
 	} {
 		if c.err == nil || !strings.Contains(c.err.Error(), c.want) {
 			t.Errorf("%s: %v", c.what, c.err)
@@ -92,7 +92,7 @@ func TestAFileIsFetchedFromAServer(t *testing.T) {
 	fetch := func(path, name string, any bool) error {
 		return n.Run(n.Member.Backend.Files.Download(t.Context(), "nas", storage.File{Content: storage.Import, Name: name}, sum, api.Source{URL: srv.URL + path, AnyCertificate: any}))
 	}
-	for path, want := range map[string]string{"/none.raw": "404 Not Found", "/short.raw": "broke off"} {
+	for path, want := range map[string]string{"/none.raw": "404 Not Found", "/short.raw": "was interrupted"} {
 		if err := fetch(path, "a.raw", true); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", path, err)
 		}
@@ -101,7 +101,7 @@ func TestAFileIsFetchedFromAServer(t *testing.T) {
 		t.Errorf("an unknown certificate: %v", err)
 	}
 	sum = api.Checksum{Algorithm: "md5", Value: strings.Repeat("0", 32)}
-	if err := fetch("/disk.raw", "a.raw", true); err == nil || !strings.Contains(err.Error(), "it is damaged, or another one; nothing was kept") {
+	if err := fetch("/disk.raw", "a.raw", true); err == nil || !strings.Contains(err.Error(), "the file is corrupt or is a different file, and was discarded") {
 		t.Errorf("another checksum: %v", err)
 	}
 	if vols := n.Volumes("nas"); len(vols) > 0 {
@@ -113,7 +113,7 @@ func TestAFileIsFetchedFromAServer(t *testing.T) {
 	testutil.Must(t, n.Run(upid, err))
 	lines, _, err := n.Agent.Tasks.TaskLog(t.Context(), upid, 0, 0)
 	testutil.Must(t, err)
-	if !slices.ContainsFunc(lines, func(l api.LogLine) bool { return strings.HasSuffix(l.T, "fetching "+srv.URL+"/disk.raw") }) {
+	if !slices.ContainsFunc(lines, func(l api.LogLine) bool { return strings.HasSuffix(l.T, "downloading "+srv.URL+"/disk.raw") }) {
 		t.Errorf("the log is %v", lines)
 	}
 	if info, err := os.Stat(filepath.Join(dir, "import/a.raw")); err != nil || info.Size() != 4096 {
@@ -134,7 +134,7 @@ func TestWhatHoldsNoFilesTakesNone(t *testing.T) {
 	n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\tcontent images\nlvmthin: thin\n\tvgname pve\n\tthinpool data\n\tcontent images\nrbd: fast\n\tpool vms\n\tmonhost 10.0.0.1\n\tcontent images\n")
 	f := storage.File{Content: storage.ISO, Name: "debian.iso"}
 	for _, name := range []string{"tank", "thin", "fast"} {
-		want := "storage '" + name + "' takes no files: use one of the type dir or nfs"
+		want := "storage '" + name + "' does not support files; use a storage of type dir or nfs"
 		testutil.WantError(t, n.Member.Backend.Files.CheckFile(t.Context(), name, f), model.ErrInvalid, want)
 		_, err := n.Member.Backend.Files.Upload(t.Context(), name, f, api.Checksum{}, iotest.ErrReader(errors.New("it was read")))
 		testutil.WantError(t, err, model.ErrInvalid, want)
@@ -149,7 +149,7 @@ func TestADiskIsMadeOfAnImageThatAStorageHas(t *testing.T) {
 	dir := n.Storage("nas", "")
 	testutil.Must(t, os.MkdirAll(filepath.Join(dir, "import"), 0o755))
 	testutil.Must(t, os.WriteFile(filepath.Join(dir, "import/web.raw"), make([]byte, 3<<20), 0o600))
-	testutil.WantError(t, n.Create(100, "scsi0", "nas:import/web.raw"), model.ErrInvalid, "scsi0: nas:import/web.raw is no disk yet: make one of it by nas:0,import-from=nas:import/web.raw")
+	testutil.WantError(t, n.Create(100, "scsi0", "nas:import/web.raw"), model.ErrInvalid, "scsi0: nas:import/web.raw is an import image, not a disk: import it with nas:0,import-from=nas:import/web.raw")
 	if err := n.Create(100, "scsi0", "nas:0,import-from=nas:import/none.raw"); err == nil || !strings.Contains(err.Error(), "does not exist") {
 		t.Error(err)
 	}

@@ -24,26 +24,26 @@ func TestAVolumeIsDeletedUnlessAGuestNeedsItOnThisNode(t *testing.T) {
 		_, err := n.Member.Storages.DeleteVolume(t.Context(), volume)
 		testutil.WantError(t, err, model.ErrBusy, why)
 	}
-	refuses(mine, "volume "+mine+" is virtio0 of guest 100 on n1: detach it first")
-	refuses(shared, "volume "+shared+" is virtio1 of guest 101 on n2: detach it first")
+	refuses(mine, "volume "+mine+" is in use as virtio0 of guest 100 on n1; detach it first")
+	refuses(shared, "volume "+shared+" is in use as virtio1 of guest 101 on n2; detach it first")
 
 	n.Put(model.IntentPrefix+"101", `{"vmid":101,"source":"n2","target":"n1"}`)
-	refuses(other, "guest 101 is being migrated: wait until it has arrived")
+	refuses(other, "guest 101 is being migrated; wait for the migration to finish")
 	n.Delete(model.IntentPrefix + "101")
 	n.Put(model.FailoverKey(101, "n1"), `{"to":"n2"}`)
-	refuses(other, "node n1 was lost with guest 101: its disks are set aside first")
+	refuses(other, "node n1 failed while it owned guest 101: its old disks must be set aside first")
 	n.Delete(model.FailoverKey(101, "n1"))
 
 	mark := filepath.Join(dir, "images", "101", "copy.rep_101-0_1000.a."+filepath.Base(other))
 	testutil.Must(t, os.WriteFile(mark, nil, 0o600))
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n1\n")
-	refuses(other, "volume "+other+" is the copy of replication job 101-0: `sauh replication remove 101-0` deletes it")
+	refuses(other, "volume "+other+" is a replica of replication job 101-0; delete it with `sauh replication remove 101-0`")
 	n.Delete(state.ReplicationCfgKey) // with --keep
 
 	n.Put(model.GuestConfigKey("n2", 101), "memory: much\nvirtio1: "+shared+"\n")
-	refuses(shared, "volume "+shared+" is named in the file of guest 101 on n2, which cannot be read: detach it first")
+	refuses(shared, "volume "+shared+" is in use as a volume of guest 101 on n2, whose configuration cannot be parsed; detach it first")
 	n.Sync()
-	testutil.WantError(t, n.Member.Storages.RemoveStorage(t.Context(), "nas"), model.ErrBusy, "storage 'nas' is named in the file of guest 101 on n2, which cannot be read: mend that first")
+	testutil.WantError(t, n.Member.Storages.RemoveStorage(t.Context(), "nas"), model.ErrBusy, "storage 'nas' is referenced by the configuration of guest 101 on n2, which cannot be parsed; fix that first")
 
 	unused := n.Allocate("disks", 100)
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+mine+"\nunused0: "+unused+"\n")

@@ -333,7 +333,7 @@ func TestAPersonsWishAndTheAgentsEndAreDifferentCauses(t *testing.T) {
 	if err := <-causes; !errors.Is(err, context.Canceled) || errors.Is(err, errEnd) {
 		t.Errorf("a person's wish has the cause %v", err)
 	}
-	if log := strings.Join(lines(t, ts, cancelled), "\n"); !strings.Contains(log, "asked to stop") {
+	if log := strings.Join(lines(t, ts, cancelled), "\n"); !strings.Contains(log, "stop requested") {
 		t.Errorf("the log does not say that the task was asked to stop:\n%s", log)
 	}
 	ts.Stop(errEnd)
@@ -369,7 +369,7 @@ func TestAfterStopNothingIsStarted(t *testing.T) {
 	})
 	ts.Stop(errors.New("the agent ends"))
 	<-end
-	if rec := ts.ended(t, upid); rec.ExitStatus != "the agent of node n1 is stopping: try again in a moment" {
+	if rec := ts.ended(t, upid); rec.ExitStatus != "the agent on node n1 is stopping; retry later" {
 		t.Errorf("the answer is %q", rec.ExitStatus)
 	}
 	if err := ts.Wait(t.Context(), upid); !errors.Is(err, model.ErrUnavailable) {
