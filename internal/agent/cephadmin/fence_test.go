@@ -66,7 +66,7 @@ func TestAStorageThatIsRemovedKeepsNobodyFromChangingFencingMethods(t *testing.T
 	n.Put(model.LivePrefix+"n9", `{"epoch":3,"fenced":true}`)
 	n.Sync()
 	testutil.WantError(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "ceph"), model.ErrBusy,
-		"storage 'ceph' is the last one of a fencing method by Ceph, which may refuse node n9: remove it when n9 is back, or has left the cluster")
+		"storage 'ceph' is the last storage of a Ceph fencing method that may have blocklisted node n9; remove it after n9 has returned or left the cluster")
 	n.Put(model.LivePrefix+"n9", `{"epoch":4}`)
 	n.Sync()
 	testutil.Must(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "ceph"))

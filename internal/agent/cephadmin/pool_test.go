@@ -27,7 +27,7 @@ esac
 `
 	testutil.Must(t, os.WriteFile(filepath.Join(bin, "rbd"), []byte(script), 0o700))
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-	for pool, want := range map[string]string{"empty": "", "full": "pool full/two has 2 images", "silent": "no monitor"} {
+	for pool, want := range map[string]string{"empty": "", "full": "pool full/two contains 2 images", "silent": "no monitor"} {
 		if err := noImages(t.Context(), pool); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 			t.Errorf("pool %s: %v, want %q", pool, err, want)
 		}

@@ -263,7 +263,7 @@ func (r *room) synced() (full bool) {
 	if strings.Contains(said, "WARN") {
 		r.t.Error(said)
 	}
-	return strings.Contains(said, "in full")
+	return strings.Contains(said, ": full sync")
 }
 
 // adopted is the image that a guest would go on with at the target.

@@ -43,7 +43,7 @@ func TestAGuestIsClonedTwiceAtOnceOnlyWhileItIsOff(t *testing.T) {
 	first, err = n.Member.Disks.LockBoth(100, 101)
 	testutil.Must(t, err)
 	_, err = n.Member.Disks.LockBoth(100, 102)
-	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (clone while it runs): wait until that is done")
+	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (live clone); wait for the operation to finish")
 	first()
 	if got := n.Member.Worker.Locks.Holders(); len(got) != 0 {
 		t.Errorf("still held: %v", got)
@@ -88,8 +88,8 @@ func TestACloneForANodeThatDoesNotTakeItIsNotMade(t *testing.T) {
 		_, err := n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101, Target: "n2", Storage: to})
 		return err
 	}
-	testutil.WantError(t, clone("here"), model.ErrInvalid, "target: scsi0: storage 'here' is not for node n2 (it is for n1)")
-	testutil.WantError(t, clone(""), model.ErrUnavailable, "node n2 is not online: choose one that `sauh cluster status` shows online")
+	testutil.WantError(t, clone("here"), model.ErrInvalid, "target: scsi0: storage 'here' is not available on node n2 (restricted to n1)")
+	testutil.WantError(t, clone(""), model.ErrUnavailable, "node n2 is not online; run `sauh cluster status` to see which nodes are online")
 	n.Put(model.HARequestPrefix+"n2", string(state.MustJSON(ha.NodeRequest{Maintenance: true})))
-	testutil.WantError(t, clone(""), model.ErrBusy, "node n2 is in maintenance and takes no guests: choose another one, or run `sauh ha maintenance off n2`")
+	testutil.WantError(t, clone(""), model.ErrBusy, "node n2 is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off n2`")
 }

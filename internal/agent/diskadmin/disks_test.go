@@ -53,7 +53,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 		}
 	}
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n\tmax-loss 0\n")
-	testutil.WantError(t, check(), model.ErrInvalid, "storage: guest 101 is an HA resource, and no other node could start it from storage own, which is not shared: choose one that is, replicate the guest, or run `sauh ha remove vm:101` first")
+	testutil.WantError(t, check(), model.ErrInvalid, "storage: guest 101 is an HA resource, and no other node could start it from storage own, which is not shared; choose a shared storage, replicate the guest, or run `sauh ha remove vm:101` first")
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n")
 	testutil.Must(t, check())
 	n.Put(state.ReplicationCfgKey, "")
@@ -61,7 +61,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 		return n.Member.Backend.Edits.EditGuest(t.Context(), 101, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{key: value}}})
 	}
 	testutil.WantError(t, set("scsi1", "own:0.01"), model.ErrInvalid,
-		"guest 101 is an HA resource, and no other node could start it: scsi1 is on storage own, which is not shared: choose a shared storage, replicate the guest, or run `sauh ha remove vm:101` first")
+		"guest 101 is an HA resource, and no other node could start it: scsi1 is on storage own, which is not shared; choose a shared storage, replicate the guest, or run `sauh ha remove vm:101` first")
 	testutil.Must(t, set("scsi1", "fast:0.01"))
 	testutil.Must(t, set("ide2", "own:cloudinit"))
 	n.Put(state.HAResourcesKey, "")

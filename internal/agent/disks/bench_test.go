@@ -34,7 +34,7 @@ type bench struct {
 	running map[model.VMID]*qemu.Process
 	// fail is asked before each write of a file.
 	fail func(what string) error
-	// dies is before or after which write the agent dies, "before note where"; it does so once.
+	// dies is before or after which write the agent dies, "before record the new virtio0 volume"; it does so once.
 	dies string
 }
 

@@ -84,7 +84,7 @@ func TestAVolumeWithoutTheSnapshotKeepsThoseOfReplication(t *testing.T) {
 	volume, snaps := b.conf(100).OwnDisks()[0].Value, b.storages["nas"].(storage.Snapshotter)
 	b.must(snaps.DeleteSnapshot(t.Context(), volume, "one"))
 	b.must(snaps.Snapshot(t.Context(), volume, "rep_100-0_1000"))
-	b.must(b.Edit(t.Context(), 100, "begin to go back", func(conf *pveconf.Guest) error { return conf.Set("lock", disks.LockRollback) }))
+	b.must(b.Edit(t.Context(), 100, "start the rollback", func(conf *pveconf.Guest) error { return conf.Set("lock", disks.LockRollback) }))
 	if err := b.Settle(t.Context(), 100, t.Logf); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
 	}
@@ -116,7 +116,7 @@ func TestWhoseRawDiskCanHaveNoSnapshotsIsToldHowItCan(t *testing.T) {
 	if err == nil {
 		t.Skip("needs a file system that shares no blocks between files")
 	}
-	if !errors.Is(err, model.ErrInvalid) || !strings.HasSuffix(err.Error(), "turn it into qcow2 by `sauh vm disk move 100 virtio1 --storage nas --format qcow2 --delete`") {
+	if !errors.Is(err, model.ErrInvalid) || !strings.HasSuffix(err.Error(), "convert it to qcow2 with `sauh vm disk move 100 virtio1 --storage nas --format qcow2 --delete`") {
 		t.Error(err)
 	}
 }
@@ -246,7 +246,7 @@ func TestADiskThatIsShorterThanItsVolumeDoesNotGrowWhileItsGuestRuns(t *testing.
 func TestWhatIsNoVolumeIsRefusedWithWhatItIs(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
-	const device = "scsi1 is the node's own /dev/sdb"
+	const device = "scsi1 is the host path /dev/sdb"
 	b.must(b.Edit(t.Context(), 100, "add drives", func(conf *pveconf.Guest) error {
 		return errors.Join(conf.Set("ide0", "nas:iso/a.iso,media=cdrom"), conf.Set("ide2", "nas:100/vm-100-cloudinit.raw,media=cdrom"), conf.Set("scsi1", "/dev/sdb"))
 	}))
@@ -272,7 +272,7 @@ func TestADiskThatAnotherGuestHasTooIsNotTakenFromIt(t *testing.T) {
 		"a move":     b.CheckMove(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast", Delete: true}),
 		"a rollback": b.CheckRollback(t.Context(), 100, "one"),
 	} {
-		if !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "is a disk of guest 101 as well") {
+		if !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "is also in use as a disk of guest 101") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -295,7 +295,7 @@ func TestAGuestWhoseVolumeHasSnapshotsOfOthersIsNoHalfTemplate(t *testing.T) {
 		t.Error("the guest never starts again, and is no template")
 	}
 	b.must(b.storages["nas"].(storage.Snapshotter).DeleteSnapshot(t.Context(), disk, "x1"))
-	b.breaks("note the base of virtio0")
+	b.breaks("record the base volume of virtio0")
 	if err := b.Template(t.Context(), 100, "", t.Logf); err == nil {
 		t.Error("it was not cut short")
 	}
@@ -417,7 +417,7 @@ func TestASnapshotLeavesAGuestHeld(t *testing.T) {
 	held("after a snapshot of its disks")
 	b.snapshot(100, "live", true)
 	held("after one with its memory")
-	b.breaks("finish a snapshot")
+	b.breaks("finish the snapshot")
 	if err := b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "never", Memory: true}, t.Logf); err == nil {
 		t.Error("the snapshot was made")
 	}
@@ -453,7 +453,7 @@ func TestAResumedGuestRunsOnIfItsMemoryCannotBeForgotten(t *testing.T) {
 	b.start(100)
 	b.must(b.Suspend(t.Context(), 100, "", t.Logf))
 	b.must(b.Start(t.Context(), 100, disks.Suspended(b.conf(100)), t.Logf))
-	b.breaks("forget the memory saved")
+	b.breaks("discard the saved memory state")
 	b.must(b.Resume(t.Context(), 100, running{b, 100, b.process(100)}, t.Logf))
 	b.onlyVolumes(100, 1)
 	b.must(b.Settle(t.Context(), 100, t.Logf))
@@ -466,7 +466,7 @@ func TestAResumedGuestRunsOnIfItsMemoryCannotBeForgotten(t *testing.T) {
 func TestACloneThatFailsLeavesNothing(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
-	b.breaks("note a disk of a clone")
+	b.breaks("record a cloned disk")
 	if err := b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf); err == nil {
 		t.Error("the clone was made")
 	}
@@ -510,7 +510,7 @@ func TestTheStateOfATPMGoesToNoStorageWithoutFiles(t *testing.T) {
 		conf.Delete("virtio1")
 		return conf.Set("tpmstate0", state+",version=v2.0")
 	}))
-	const why = "tpmstate0: the state of a TPM is a file, and this node has none of storage 'ceph': choose another storage for it"
+	const why = "tpmstate0: the TPM state must be a file, but this node has no file access to storage 'ceph': choose another storage"
 	for what, err := range map[string]error{
 		"a move":  b.CheckMove(t.Context(), 100, disks.MoveRequest{Disk: "tpmstate0", Storage: "ceph"}),
 		"a clone": b.CheckClone(t.Context(), 100, disks.CloneRequest{NewID: 101, Full: true, Storage: "ceph"}),

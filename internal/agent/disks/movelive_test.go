@@ -56,7 +56,7 @@ func TestADiskMovesWhileItsGuestWrites(t *testing.T) {
 // An agent that dies before or after any write of the guest's file leaves a guest whose next agent ends the move or takes it back, and nothing
 // that the guest wrote is lost.
 func TestADiskHasAllThatWasWrittenWhereverAnAgentDiesWhileItMoves(t *testing.T) {
-	for _, when := range []string{"before note the new volume", "after note the new volume", "before note where", "after note where", "before forget", "after forget"} {
+	for _, when := range []string{"before record the new volume", "after record the new volume", "before record the new virtio0 volume", "after record the new virtio0 volume", "before remove the reference", "after remove the reference"} {
 		t.Run(when, func(t *testing.T) {
 			b := newBench(t)
 			b.guest(100, storage.QCOW2)
@@ -80,7 +80,7 @@ func TestADiskHasAllThatWasWrittenWhereverAnAgentDiesWhileItMoves(t *testing.T) 
 			b.write(100, 20)
 			b.snapshot(100, "after", false)
 			moved := strings.Contains(string(b.conf(100).Bytes()), "virtio0: fast:")
-			if want := when != "before note the new volume" && when != "after note the new volume" && when != "before note where"; moved != want {
+			if want := when != "before record the new volume" && when != "after record the new volume" && when != "before record the new virtio0 volume"; moved != want {
 				t.Errorf("moved: %v", moved)
 			}
 			b.stop(100)
@@ -94,7 +94,7 @@ func TestAMoveThatFailsLeavesTheDiskWhereItIs(t *testing.T) {
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	b.fail = func(what string) error {
-		if strings.Contains(what, "where virtio0 is") {
+		if strings.Contains(what, "record the new virtio0 volume") {
 			return errors.New("no quorum")
 		}
 		return nil
@@ -137,13 +137,13 @@ func TestADiskStaysWhereItIsIfTheOtherStorageGetsFull(t *testing.T) {
 	b.io(file, format, "write -P 9 0 1M")
 	b.start(100)
 	b.fail = func(what string) error {
-		if strings.Contains(what, "note the new volume") { // there was room for it until now
+		if strings.Contains(what, "record the new volume") { // there was room for it until now
 			b.must(os.WriteFile(filepath.Join(path, "other"), make([]byte, 1536<<10), 0o600))
 		}
 		return nil
 	}
 	err = b.Move(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "small", Delete: true}, t.Logf)
-	if err == nil || !strings.Contains(err.Error(), "No space left") || !strings.Contains(err.Error(), "virtio0 stays on nas:100/vm-100-disk-0.raw") {
+	if err == nil || !strings.Contains(err.Error(), "No space left") || !strings.Contains(err.Error(), "virtio0 remains on nas:100/vm-100-disk-0.raw") {
 		t.Errorf("error %v", err)
 	}
 	b.runs(100)

@@ -67,10 +67,10 @@ func TestAGuestStaysWhileItMayRunWhereItWas(t *testing.T) {
 		"it was under no guard, and its node was heard of": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Delete(model.ProtectedPrefix + "300")
 			n.Member.Failovers.TakeAfter = time.Hour
-		}, api.FailoverRequest{NodeIsOff: true}, "ago: switch it off"},
+		}, api.FailoverRequest{NodeIsOff: true}, "ago; power it off"},
 		"its node renews just now": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":131000000}`)
-		}, api.FailoverRequest{}, "heard of just now"},
+		}, api.FailoverRequest{}, "is responding again"},
 		"its node comes back before the move": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Store.OnTxn(func(txn store.Txn) error {
 				if len(txn.Then) > 2 {
@@ -79,25 +79,25 @@ func TestAGuestStaysWhileItMayRunWhereItWas(t *testing.T) {
 				}
 				return nil
 			})
-		}, api.FailoverRequest{}, "is back"},
+		}, api.FailoverRequest{}, "has returned"},
 		"a migration is undecided": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.IntentPrefix+"300", `{"vmid":300,"source":"n2","target":"n3"}`)
-		}, api.FailoverRequest{}, "somebody else"},
+		}, api.FailoverRequest{}, "modified concurrently"},
 		"more is lost than allowed": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 20\n")
-		}, api.FailoverRequest{}, "s of what guest 300 wrote would be lost, and replication job 300-0 allows 20s"},
+		}, api.FailoverRequest{}, "s of writes by guest 300 would be lost, but replication job 300-0 allows only 20s"},
 		"its disks have changed names since": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.GuestConfigKey("n2", 300), "virtio0: tank:vm-300-disk-1\nvirtio1: "+agenttest.DiskOf300+"\n")
 			n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(model.ReplicationState{
 				Source: "n2", Target: "n1", Sync: time.Now().Unix(), BootID: "b", Volumes: []string{agenttest.DiskOf300, "tank:vm-300-disk-1"}, Keys: []string{"virtio0", "virtio1"},
 			})))
-		}, api.FailoverRequest{AcceptLoss: true}, "is of what was virtio"},
+		}, api.FailoverRequest{AcceptLoss: true}, "was created when it was attached as virtio"},
 		"a disk has no copy": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.GuestConfigKey("n2", 300), "virtio0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n")
 		}, api.FailoverRequest{}, "only node n2 has virtio1 of guest 300"},
 		"it would have no disk": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
 			n.Put(model.GuestConfigKey("n2", 300), "efidisk0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n")
-		}, api.FailoverRequest{AcceptLoss: true}, "there is no copy of tank:vm-300-disk-1"},
+		}, api.FailoverRequest{AcceptLoss: true}, "there is no replica of tank:vm-300-disk-1"},
 		"the copy is not there": {func(_ *agenttest.Node, _ *agenttest.LastSeen, k *agenttest.ReplicaStorage) { clear(k.Volumes) }, api.FailoverRequest{AcceptLoss: true}, "no tank:vm-300-disk-0"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -254,7 +254,7 @@ func TestCopiesThatAreAboutToBeWrittenAreNoneToGoOnFrom(t *testing.T) {
 	testutil.Must(t, err)
 	testutil.Must(t, n.Member.Replication.Invalidate(t.Context(), jobs[0]))
 	n.Sync()
-	if all, why := failover.ReplicasOf(n.Member.Mirror.Snapshot(), 300, "n2", []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}, time.Now()); len(all) != 0 || !strings.Contains(why, "nothing was copied yet") {
+	if all, why := failover.ReplicasOf(n.Member.Mirror.Snapshot(), 300, "n2", []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}, time.Now()); len(all) != 0 || !strings.Contains(why, "no sync has completed yet") {
 		t.Errorf("%+v: %s", all, why)
 	}
 	if s := n.Member.Replication.State("300-0"); s.Source != "n2" || len(s.Volumes) != 1 || !replicate.Next(jobs[0], s, "n2", time.Now()).Before(time.Now().Add(time.Second)) {
@@ -270,7 +270,7 @@ func TestHAKnowsTheCopiesThatAreNewEnough(t *testing.T) {
 		t.Errorf("%+v", g.Replicas)
 	}
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 20\n")
-	if g := guest(); g.Replicas == nil || len(g.Replicas.Copies) != 0 || g.Replicas.Why != "the copies on n1 lack the last 32s, and 20s may be lost" {
+	if g := guest(); g.Replicas == nil || len(g.Replicas.Copies) != 0 || g.Replicas.Why != "the replicas on n1 are 32s behind, and the allowed data loss is 20s" {
 		t.Errorf("%+v", g.Replicas)
 	}
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 0\n")
@@ -309,7 +309,7 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 	}
 	n.Member.Failovers.Keeper.Storages = there
 	n.Put(model.GuestConfigKey("n2", 300), "memory: 256\n") // whose disk has moved
-	testutil.WantError(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank"), model.ErrBusy, "storage 'tank' holds tank:vm-300-disk-0, which node n1 has not set aside since it was lost with guest 300: switch that node on, or take it out with `sauh cluster remove n1`")
+	testutil.WantError(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank"), model.ErrBusy, "storage 'tank' holds tank:vm-300-disk-0, which node n1 has not set aside since the failover of guest 300; power that node on, or remove it with `sauh cluster remove n1`")
 	follow()
 	f = failoverRecord(n, "n1")
 	if !f.Settled || len(f.Kept) != 1 || f.Kept[0].Volume != "tank:vm-300-lost-1000000000-disk-0" || !k.Volumes[agenttest.DiskOf300].Replica {

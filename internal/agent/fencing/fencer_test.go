@@ -427,7 +427,7 @@ func TestTheStorageServesANodeAgainOnlyWhileTheNodeIsThereAndThisOneManages(t *t
 func TestANodeOfWhichNoBeaconsAreHeardIsAmongTheProblems(t *testing.T) {
 	n, _, _ := agenttest.NewFencingNode(t)
 	online := func(string) bool { return true }
-	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.Contains(got[0].Text, "n1 hears no beacons of n2") {
+	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.Contains(got[0].Text, "n1 receives no heartbeats from n2") {
 		t.Errorf("%q", got)
 	}
 	if got := n.Member.Heartbeats.Problems(func(string) bool { return false }); len(got) != 0 {
@@ -436,7 +436,7 @@ func TestANodeOfWhichNoBeaconsAreHeardIsAmongTheProblems(t *testing.T) {
 	if n.Member.Heartbeats.Begin(t.Context(), beacon.Config{}) {
 		t.Fatal("it runs without an address")
 	}
-	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.HasPrefix(got[0].Text, "beacons do not run on n1: start beacons: ") {
+	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.HasPrefix(got[0].Text, "heartbeats are not running on n1: start heartbeats: ") {
 		t.Errorf("%q", got)
 	}
 	if member(n, "n2").Beacons {

@@ -61,9 +61,9 @@ func TestSettingsOfAResourceAreCheckedByNameAndKeepTheFileAsItWas(t *testing.T) 
 	n.Sync()
 	invalid(t, h.HASet(t.Context(), "vm:100", set("max_restart", "often")), "max_restart", 0, `"often"`)
 	invalid(t, h.HASet(t.Context(), "vm:100", set("state", "running")), "state", 0, "started")
-	invalid(t, h.HASet(t.Context(), "vm:100", set("comment", "a\nstate: x")), "comment", 0, "one line")
+	invalid(t, h.HASet(t.Context(), "vm:100", set("comment", "a\nstate: x")), "comment", 0, "a single line")
 	invalid(t, h.HASet(t.Context(), "vm:100", set("after", "vm:100")), "after", 0, "itself")
-	invalid(t, h.HASet(t.Context(), "vm:100", set("after", "vm:999")), "after", 0, "vm:999", "no HA resource")
+	invalid(t, h.HASet(t.Context(), "vm:100", set("after", "vm:999")), "after", 0, "vm:999", "not an HA resource")
 	invalid(t, h.HASet(t.Context(), "vm:101", set("after", "vm:100:30")), "after", 0, "vm:100 after vm:101 after vm:100")
 	invalid(t, h.HASet(t.Context(), "vm:100", set("reset-on", "bored")), "reset-on", 0, `"bored"`)
 	if diff := cmp.Diff(want, n.Get(state.HAResourcesKey)); diff != "" {
@@ -98,7 +98,7 @@ func TestAGuestIsNotDestroyedAndProtectedAtTheSameMoment(t *testing.T) {
 	n.Sync()
 	gone := sync.OnceFunc(func() { n.Delete(key) })
 	n.Store.OnTxn(func(store.Txn) error { gone(); return nil })
-	testutil.WantError(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:100"}), model.ErrConflict, "add vm:100: someone else changed it at the same moment: look again and repeat")
+	testutil.WantError(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:100"}), model.ErrConflict, "add vm:100: modified concurrently; check the current state and retry")
 
 	n.Put(key, file)
 	n.Sync()
@@ -123,17 +123,17 @@ func TestARuleThatContradictsOthersIsRefusedWithTheSmallestSetThatDoes(t *testin
 		n.Sync()
 		return err
 	}
-	invalid(t, add("resource-affinity", "first", set("resources", "vm:100", "affinity", "negative")), "rule", 0, "rule first cannot be")
+	invalid(t, add("resource-affinity", "first", set("resources", "vm:100", "affinity", "negative")), "rule", 0, "rule first is invalid")
 	testutil.Must(t, add("resource-affinity", "apart", set("resources", "vm:100,vm:101", "affinity", "negative")))
 	testutil.Must(t, add("node-affinity", "other", set("resources", "vm:102", "nodes", "n1")))
 	before := n.Get(state.HARulesKey)
-	invalid(t, add("resource-affinity", "together", set("resources", "vm:100,vm:101,vm:102", "affinity", "positive")), "rule", 0, "apart and together contradict")
-	invalid(t, add("resource-affinity", "lonely", set("resources", "vm:100", "affinity", "positive")), "rule", 0, "rule lonely cannot be: it is about")
+	invalid(t, add("resource-affinity", "together", set("resources", "vm:100,vm:101,vm:102", "affinity", "positive")), "rule", 0, "apart and together conflict")
+	invalid(t, add("resource-affinity", "lonely", set("resources", "vm:100", "affinity", "positive")), "rule", 0, "rule lonely is invalid: it contains only")
 	invalid(t, add("node-affinity", "nowhere", set("resources", "vm:100", "nodes", "n9")), "nodes", 0, "n9", "n1, n2, n3")
 	invalid(t, add("node-affinity", "nobody", set("resources", "vm:999", "nodes", "n1")), "resources", 0, "cannot use unmanaged resource(s) vm:999")
 	invalid(t, add("node-affinity", "x", set("resources", "vm:100", "nodes", "n1")), "rule", 0, `"x"`)
-	invalid(t, add("node-affinity", "heavy", set("resources", "vm:100", "nodes", "n1", "weight", "5")), "weight", 0, "has none")
-	invalid(t, add("node-affinity", "empty", set("resources", "vm:100")), "nodes", 0, "names no node")
+	invalid(t, add("node-affinity", "heavy", set("resources", "vm:100", "nodes", "n1", "weight", "5")), "weight", 0, "not supported by a node-affinity rule")
+	invalid(t, add("node-affinity", "empty", set("resources", "vm:100")), "nodes", 0, "has no nodes")
 	if diff := cmp.Diff(before, n.Get(state.HARulesKey)); diff != "" {
 		t.Errorf("a refusal changed the file: %s", diff)
 	}
@@ -146,7 +146,7 @@ func TestARuleThatContradictsOthersIsRefusedWithTheSmallestSetThatDoes(t *testin
 		t.Errorf("%q", got)
 	}
 	testutil.Must(t, add("resource-affinity", "together", set("resources", "vm:100,vm:101", "affinity", "positive")))
-	invalid(t, r.SetRule(t.Context(), "apart", set("disable", "0")), "rule", 0, "contradict")
+	invalid(t, r.SetRule(t.Context(), "apart", set("disable", "0")), "rule", 0, "conflict")
 }
 
 func TestAContradictionThatCameWithTheFileCanBeMendedRuleByRule(t *testing.T) {
@@ -197,7 +197,7 @@ func TestAFileThatCannotBeReadIsNamedAndNotWrittenOver(t *testing.T) {
 		state.FenceCfgKey:    b.Fencing.RemoveFenceMethod(t.Context(), "bmc"),
 	} {
 		line := map[bool]int{true: 2, false: 3}[key == state.HAResourcesKey]
-		invalid(t, err, strings.TrimPrefix(key, "config/"), line, "mend it first")
+		invalid(t, err, strings.TrimPrefix(key, "config/"), line, "fix this error before making other changes")
 	}
 	for key, text := range files {
 		if n.Get(key) != text {
@@ -237,7 +237,7 @@ func TestOptionsThatHaveNoEffectAreRefusedByName(t *testing.T) {
 			t.Errorf("%s: %v", key, err)
 		}
 	}
-	invalid(t, o.SetOptions(t.Context(), set("ha", "")), "ha", 0, "one line")
+	invalid(t, o.SetOptions(t.Context(), set("ha", "")), "ha", 0, "a single non-empty line")
 	if got := n.Get(state.DatacenterKey); got != before {
 		t.Errorf("a refusal changed the file:\n%s", got)
 	}
@@ -255,11 +255,11 @@ func TestNoMoreFailuresAreToleratedThanLeaveAMajority(t *testing.T) {
 		if err := haadmin.MayFail(nodes, tt.most); err != nil {
 			t.Errorf("%v: %v", tt.votes, err)
 		}
-		invalid(t, haadmin.MayFail(nodes, tt.most+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d, or let more nodes join", tt.most))
+		invalid(t, haadmin.MayFail(nodes, tt.most+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d, or add nodes first", tt.most))
 	}
 	n := agenttest.NewAPINode(t)
 	n.Put(state.DatacenterKey, "failures-to-tolerate: 9\n") // it was more nodes once, or came from elsewhere
-	invalid(t, n.Member.Backend.Options.SetOptions(t.Context(), set("failures-to-tolerate", "9")), "failures-to-tolerate", 0, "no majority left")
+	invalid(t, n.Member.Backend.Options.SetOptions(t.Context(), set("failures-to-tolerate", "9")), "failures-to-tolerate", 0, "loses quorum")
 	testutil.Must(t, n.Member.Backend.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")))
 }
 
@@ -267,7 +267,7 @@ func TestACommandIsARecordAndOneThatRulesForbidIsNone(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	c := n.Member.Backend.Services
 	_, err := c.Move(t.Context(), "vm:100", "migrate", "n1")
-	testutil.WantError(t, err, model.ErrBusy, "vm:100 cannot migrate to n1: it is on n1 already")
+	testutil.WantError(t, err, model.ErrBusy, "vm:100 cannot migrate to n1: the guest is on n1 already")
 	_, err = c.Move(t.Context(), "vm:100", "migrate", "n9")
 	if !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
@@ -295,7 +295,7 @@ func TestAMoveThatWaitsForItsNodeSaysSo(t *testing.T) {
 	n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: "b-n1", Epoch: 1, Seq: 2, Left: true})))
 	n.Put(model.HANodePrefix+"n1", string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: "b-n1"})))
 	n.Sync()
-	if why := p().Frozen(100); why != "n1 ends in order (reboot), and its guests wait for it" {
+	if why := p().Frozen(100); why != "n1 is going down for reboot; its guests wait for it to return" {
 		t.Errorf("got %q", why)
 	}
 }
@@ -332,7 +332,7 @@ func TestAFrozenGuestIsNeitherStartedStoppedNorMoved(t *testing.T) {
 	frozen := func(id model.VMID) (held []string) {
 		n.Sync()
 		for name, ask := range commands {
-			if err := ask(id); err != nil && strings.Contains(err.Error(), "stays as it is") {
+			if err := ask(id); err != nil && strings.Contains(err.Error(), "cannot change the state of") {
 				held = append(held, name)
 			}
 		}
@@ -366,13 +366,13 @@ func TestAFrozenGuestIsNeitherStartedStoppedNorMoved(t *testing.T) {
 	}
 	n.Put(model.HAModeKey, `{"disarm":"freeze","since":1767323045,"until":4102444800}`)
 	_, err := power.Start(ctx, 100, api.PowerRequest{})
-	testutil.WantError(t, err, model.ErrBusy, "vm:100 stays as it is: HA is disarmed (freeze) since 2026-01-02 03:04:05 UTC until 2100-01-01 00:00:00 UTC; "+
-		"`sauh ha arm` ends that, and with `sauh ha disarm --mode ignore` guests can be started, stopped and moved by hand")
+	testutil.WantError(t, err, model.ErrBusy, "cannot change the state of vm:100: HA is disarmed (freeze) since 2026-01-02 03:04:05 UTC until 2100-01-01 00:00:00 UTC; "+
+		"run `sauh ha arm` to rearm it, or `sauh ha disarm --mode ignore` to start, stop and migrate guests manually")
 	n.Put(model.HAModeKey, "{}")
 	n.Put(model.HARequestPrefix+"n1", `{"disarm":"freeze"}`)
 	_, err = power.Start(ctx, 100, api.PowerRequest{})
-	testutil.WantError(t, err, model.ErrBusy, "vm:100 stays as it is: HA is disarmed (freeze); "+
-		"`sauh ha arm --node n1` ends that, and with `sauh ha disarm --mode ignore --node n1` guests can be started, stopped and moved by hand")
+	testutil.WantError(t, err, model.ErrBusy, "cannot change the state of vm:100: HA is disarmed (freeze); "+
+		"run `sauh ha arm --node n1` to rearm it, or `sauh ha disarm --mode ignore --node n1` to start, stop and migrate guests manually")
 }
 
 // The requested state and the time that the stop may take are written together, or not at all.
@@ -432,7 +432,7 @@ func TestTheClusterIsDisarmedForATime(t *testing.T) {
 	}
 	plan, err := n.Member.Backend.HA.HAWhatIf(t.Context(), []string{"n1"})
 	testutil.Must(t, err)
-	if len(plan.Moves) != 0 || len(plan.Down) != 1 || plan.Down[0].Reason != "HA is disarmed for it" {
+	if len(plan.Moves) != 0 || len(plan.Down) != 1 || plan.Down[0].Reason != "HA is disarmed for this resource" {
 		t.Errorf("%+v", plan)
 	}
 	testutil.Must(t, c.Arm(t.Context(), ""))
@@ -465,10 +465,10 @@ func TestFencingMethodsAreCheckedBeforeTheyAreInForce(t *testing.T) {
 	n.Sync()
 	invalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "two"}, set("node", "n2", "address", "a b"), ""), "address", 0, "address")
 	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("node", "n9"), ""), "node", 0, "n9")
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("storages", "nas"), ""), "storages", 0, "no such key")
+	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("storages", "nas"), ""), "storages", 0, "not a valid option")
 	invalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "redfish", ID: "bmc"}, set("timeout", "5"), ""), "type", 0, "ipmi")
 	invalid(t, f.SetFenceFile(t.Context(), "ipmi: bmc\n\tnode n2\n\taddress a b\n", ""), "address", 3, "address")
-	invalid(t, f.SetFenceFile(t.Context(), "\n\napc: pdu\n\tnode n2\n", ""), "type", 3, "apc", "only ipmi, redfish and ceph")
+	invalid(t, f.SetFenceFile(t.Context(), "\n\napc: pdu\n\tnode n2\n", ""), "type", 3, "apc", "use ipmi, redfish or ceph")
 	invalid(t, f.SetFenceFile(t.Context(), strings.ReplaceAll(before, "n2", "n9"), ""), "node", 3, "n9")
 	if err := f.SetFenceMethod(t.Context(), api.Section{ID: "none"}, good, ""); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
@@ -499,8 +499,8 @@ func TestFencingMethodsAreCheckedBeforeTheyAreInForce(t *testing.T) {
 	refused := f.SetFenceMethod(t.Context(), api.Section{Type: "ceph", ID: "blocklist"}, api.Edit{Set: map[string]string{"storages": "nas"}}, "")
 	invalid(t, refused, "storages", 0, "it has no effect")
 	refused = f.SetFenceMethod(t.Context(), api.Section{Type: "ceph", ID: "blocklist"}, set("storages", "nas,fast"), "")
-	invalid(t, refused, "storages", 0, `storage.cfg has no storage "fast": it has nas`)
-	invalid(t, f.SetFenceFile(t.Context(), "ceph: blocklist\n\tstorages nas,fast\n", ""), "storages", 2, `no storage "fast"`)
+	invalid(t, refused, "storages", 0, `storage "fast" does not exist in storage.cfg; available storages: nas`)
+	invalid(t, f.SetFenceFile(t.Context(), "ceph: blocklist\n\tstorages nas,fast\n", ""), "storages", 2, `storage "fast" does not exist`)
 	n.Sync()
 	all, err := f.FenceMethods(t.Context())
 	testutil.Must(t, err)
@@ -555,7 +555,7 @@ func TestWhatIfNamesThoseThatNobodyWouldBringBack(t *testing.T) {
 		got[d.SID] = d.Reason
 	}
 	want := map[string]string{
-		"vm:101": "it is not to run (disabled)", "vm:102": "it is in error: it does not start", "vm:103": "it is no HA resource: it waits for n1",
+		"vm:101": "its requested state is not started (disabled)", "vm:102": "it is in error state: it does not start", "vm:103": "it is not an HA resource and stays on n1",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

@@ -311,7 +311,7 @@ func TestAGuestThatOnlyItsNodeCanRunSaysWhy(t *testing.T) {
 	for disks, want := range map[string]string{
 		"virtio0: nas:100/a.raw\nscsi1: none,media=cdrom\n":  "",
 		"virtio0: nas:100/a.raw\nvirtio1: local:100/b.raw\n": "virtio1 is on storage local, which is not shared",
-		"virtio0: /dev/sdb\n":                                "virtio0 is the file /dev/sdb",
+		"virtio0: /dev/sdb\n":                                "virtio0 is the local file /dev/sdb",
 	} {
 		conf, err := pveconf.ParseGuest([]byte(disks))
 		testutil.Must(t, err)

@@ -66,7 +66,7 @@ func TestAMigrationGoesByWhatIsSaidNearest(t *testing.T) {
 	empty, err := pveconf.ParseGuest(nil)
 	testutil.Must(t, err)
 	_, _, err = migration.MoveConfig(api.MigrateRequest{Convergence: "postcopy", Compression: "zstd"}, empty, pveconf.DatacenterMigration{}, false, nil)
-	if err == nil || !strings.Contains(err.Error(), "post-copy has one connection") {
+	if err == nil || !strings.Contains(err.Error(), "post-copy uses one connection") {
 		t.Errorf("post-copy with zstd: %v", err)
 	}
 }
@@ -88,12 +88,12 @@ func TestPostcopyForAllKeepsNoGuestFromMovingThatCannotDoIt(t *testing.T) {
 	usual.Disks = true
 	got, instead, err := moves.Settings(api.MigrateRequest{}, f, p, to, disks)
 	testutil.Must(t, err)
-	if diff := cmp.Diff(usual, got); diff != "" || !strings.Contains(instead, "not moved by post-copy as datacenter.cfg says") {
+	if diff := cmp.Diff(usual, got); diff != "" || !strings.Contains(instead, "using throttling instead of post-copy (set in datacenter.cfg)") {
 		t.Errorf("it is told %q\n%s", instead, diff)
 	}
 	asked := api.MigrateRequest{Convergence: "postcopy"}
 	_, _, err = moves.Settings(asked, f, p, to, disks)
-	testutil.WantError(t, err, model.ErrInvalid, "convergence: a guest whose disks move along cannot use post-copy: choose throttle or none")
+	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy is not supported when migrating local disks; choose throttle or none")
 	if _, _, err := moves.Settings(asked, f, nil, to, disks); err != nil {
 		t.Errorf("while it is off: %v", err)
 	}
@@ -104,9 +104,9 @@ func TestPostcopyForAllKeepsNoGuestFromMovingThatCannotDoIt(t *testing.T) {
 	to.QEMU = "8.2.1"
 	got, instead, err = moves.Settings(api.MigrateRequest{}, f, p, to, nil)
 	testutil.Must(t, err)
-	if diff := cmp.Diff(migrate.Defaults(), got); diff != "" || !strings.Contains(instead, "WARN: convergence: the guest is slowed down if it writes too fast, and not moved by post-copy as datacenter.cfg says: post-copy needs QEMU 10 or later on both nodes, and one has 8.2.1") {
+	if diff := cmp.Diff(migrate.Defaults(), got); diff != "" || !strings.Contains(instead, "WARN: convergence: using throttling instead of post-copy (set in datacenter.cfg): post-copy requires QEMU 10 or later on both nodes, but one has 8.2.1") {
 		t.Errorf("to an old QEMU; it is told %q\n%s", instead, diff)
 	}
 	_, _, err = moves.Settings(asked, f, p, to, nil)
-	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy needs QEMU 10 or later on both nodes, and one has 8.2.1: choose throttle or none")
+	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy requires QEMU 10 or later on both nodes, but one has 8.2.1; choose throttle or none")
 }

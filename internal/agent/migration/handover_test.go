@@ -55,7 +55,7 @@ func TestWhatWasMeasuredOfAGuestGoesWithIt(t *testing.T) {
 		target, note string
 		goes         bool
 	}{
-		100: {"n8", "NOTE: the guest's history begins anew on n8: node n8 runs an earlier version, which cannot do this: upgrade it", false},
+		100: {"n8", "NOTE: the guest's metrics history was not transferred to n8: node n8 runs an older version that does not support this operation; upgrade it", false},
 		101: {"n9", "", true},
 	} {
 		n.Put(model.GuestConfigKey("n1", id), "memory: 32\n")

@@ -70,8 +70,8 @@ func TestDisksThatChangeBeforeAMoveEndIt(t *testing.T) {
 	}
 	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\nvirtio1: own:100/vm-100-disk-1.raw\n")
 	_, err = d.StillAlong(t.Context(), f, nil, "", along)
-	testutil.WantError(t, err, model.ErrBusy, "the disks of guest 100 were changed at this moment: try again")
+	testutil.WantError(t, err, model.ErrBusy, "the disks of guest 100 were modified concurrently; retry")
 	n.Put(model.GuestConfigKey("n1", 101), "virtio0: own:100/vm-100-disk-0.raw\n")
 	_, err = d.DisksAlong(t.Context(), f, nil, set, "")
-	testutil.WantError(t, err, model.ErrBusy, "guest 100 cannot take own:100/vm-100-disk-0.raw along: it is virtio0 of guest 101 on n1 as well, so take it out of one of the two first")
+	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 with own:100/vm-100-disk-0.raw, which is also in use as virtio0 of guest 101 on n1; detach it from one of the guests first")
 }

@@ -126,7 +126,7 @@ func TestAGuestWithSnapshotsOfItsTPMStaysWhileItRuns(t *testing.T) {
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "tpmstate0", Volume: "nas:100/vm-100-disk-1.raw", Format: storage.Raw, TPM: "v2.0"}))
 	d := n.Member.MigrationSource
 	_, err := d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
-	testutil.WantError(t, err, model.ErrBusy, "guest 100 cannot move while it runs: its TPM gets another volume then, and its snapshots have the state in this one: delete its snapshots, or shut it down and move it then")
+	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 online: live migration replaces its TPM state volume, which its snapshots depend on; delete the snapshots, or shut down the guest and migrate it offline")
 }
 
 func TestAGuestTakesAlongTheUnusedVolumesThatOnlyItsNodeHas(t *testing.T) {
@@ -168,11 +168,11 @@ func TestVolumesThatNobodyHasOpenGoToStoragesOfTheirOwnKindAlone(t *testing.T) {
 		testutil.Must(t, moves("scsi0", pair[0], pair[1]))
 	}
 	for _, pair := range [][2]string{{"thick", "own"}, {"own", "thin"}, {"tank", "own"}, {"thin", "tank"}} {
-		testutil.WantError(t, moves("scsi0", pair[0], pair[1]), model.ErrInvalid, "targetstorage: scsi0 ("+pair[0]+":vm-100-disk-0) cannot come along to storage '"+pair[1]+
-			"', which is of another kind: bring it to a storage of that kind first, with `sauh vm disk move 100 scsi0`")
+		testutil.WantError(t, moves("scsi0", pair[0], pair[1]), model.ErrInvalid, "targetstorage: scsi0 ("+pair[0]+":vm-100-disk-0) cannot be migrated to storage '"+pair[1]+
+			"', which is of a different type; move it to a storage of that type first with `sauh vm disk move 100 scsi0`")
 	}
-	testutil.WantError(t, moves("unused0", "thin", "own"), model.ErrInvalid, "targetstorage: unused0 (thin:vm-100-disk-0) cannot come along to storage 'own', which is of another kind: "+
-		"delete it first, with `sauh vm set 100 --delete unused0`, or attach it and move it")
+	testutil.WantError(t, moves("unused0", "thin", "own"), model.ErrInvalid, "targetstorage: unused0 (thin:vm-100-disk-0) cannot be migrated to storage 'own', which is of a different type; "+
+		"delete it first with `sauh vm set 100 --delete unused0`, or attach it and move it")
 }
 
 func TestACloneMovesBeforeItsFirstStart(t *testing.T) {
@@ -220,7 +220,7 @@ func TestADiskThatWaitsForTheNextStartIsNotForgottenElsewhere(t *testing.T) {
 	}
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "scsi0", Volume: "nas:100/vm-100-disk-0.raw", Format: storage.Raw}))
 	_, err := along()
-	testutil.WantError(t, err, model.ErrBusy, "guest 100 cannot move: sata1 ("+waits+") is on a storage that is not shared: it waits for the guest's next start, so switch the guest off and on first")
+	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100: sata1 ("+waits+") is on a storage that is not shared: it is a pending change; stop and start the guest first")
 }
 
 // The source is lost in the middle of a move, and the guest starts on a third node, where its other disks are.
@@ -254,7 +254,7 @@ func TestAGuestIsToldWhichCDKeepsItFromMoving(t *testing.T) {
 		return err
 	}
 	const inDrive = "ide2: own:iso/a.iso,media=cdrom\n"
-	const told = "guest 100 cannot move with the CD own:iso/a.iso, which is on a storage that is not shared: take it out by `sauh vm set 100 --set ide2=none,media=cdrom`"
+	const told = "cannot migrate guest 100 with CD image own:iso/a.iso, which is on a storage that is not shared; eject it with `sauh vm set 100 --set ide2=none,media=cdrom`"
 	testutil.Must(t, moves("ide2: nas:iso/a.iso,media=cdrom\n"))
 	testutil.Must(t, moves("\n[one]\nsnaptime: 1\n"+inDrive)) // it may be missing there when the guest goes back to that
 	testutil.WantError(t, moves(inDrive), model.ErrBusy, told)

@@ -60,7 +60,7 @@ func TestTheTargetLearnsWhenTheGuestHasPanickedOnItsWay(t *testing.T) {
 	if want := "/api2/json/sauh/peer/migrate/panicked {\"vmid\":100}"; len(asked) != 1 || asked[0] != want {
 		t.Errorf("the target was told %q, want %s", asked, want)
 	}
-	if len(log) != 2 || log[0] != "n9 knows that the guest's kernel has panicked" || !strings.HasPrefix(log[1], "n8 does not know") {
+	if len(log) != 2 || log[0] != "notified n9 of the guest's kernel panic" || !strings.HasPrefix(log[1], "cannot notify n8 of the guest's kernel panic") {
 		t.Errorf("the task says %q", log)
 	}
 }
@@ -76,7 +76,7 @@ func TestAGuestThatPanickedWhereItCameFromIsSickHere(t *testing.T) {
 		_, err := n.Member.MigrationTarget.Panicked(t.Context(), "n2", migration.PanickedRequest{VMID: 100})
 		return err
 	}
-	testutil.WantError(t, told(), model.ErrNotFound, "no process of guest 100 is on n1 that came from another node")
+	testutil.WantError(t, told(), model.ErrNotFound, "guest 100 has no migrated process on n1")
 
 	spec.Incoming = true
 	n.AddRunningVM(spec)

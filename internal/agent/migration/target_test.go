@@ -61,13 +61,13 @@ func TestAGuestArrivesAsItRunsAndNotAsItsFileSays(t *testing.T) {
 func TestATargetNamesWhatItCannotOfferARunningGuest(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
-	refuse := "node n1 cannot take guest 100: "
+	refuse := "node n1 cannot accept guest 100: "
 	for want, change := range map[string]func(*qemu.Spec){
-		"the guest runs as a q35: machine: this node's QEMU has no machine type": func(s *qemu.Spec) { s.Machine = "q35" },
-		"virtio0: storage 'nas' does not exist":                                  func(s *qemu.Spec) { s.Disks = []qemu.Disk{{ID: "virtio0", Volume: "nas:100/x.raw"}} },
-		"net2: bridge 'nowhere' does not exist on node n1":                       func(s *qemu.Spec) { s.NICs = []qemu.NIC{{ID: "net2", Bridge: "nowhere"}} },
+		"the guest is running with machine type q35: machine: this node's QEMU does not support machine type": func(s *qemu.Spec) { s.Machine = "q35" },
+		"virtio0: storage 'nas' does not exist":            func(s *qemu.Spec) { s.Disks = []qemu.Disk{{ID: "virtio0", Volume: "nas:100/x.raw"}} },
+		"net2: bridge 'nowhere' does not exist on node n1": func(s *qemu.Spec) { s.NICs = []qemu.NIC{{ID: "net2", Bridge: "nowhere"}} },
 		"n1 has ": func(s *qemu.Spec) { s.MemoryMiB = 1 << 40 },
-		"the source does not say what guest 100 ": func(s *qemu.Spec) { s.VMID = 101 },
+		"the source did not send the running configuration of guest 100; ": func(s *qemu.Spec) { s.VMID = 101 },
 	} {
 		runs := agenttest.RunningSpec()
 		change(&runs)
@@ -84,7 +84,7 @@ func TestADiskThatOnlyTheProcessHasTiesAGuestToItsNode(t *testing.T) {
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "virtio1", Volume: "here:100/vm-100-disk-1.raw"}))
 	err := n.Run(n.Member.Backend.Guests.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true}))
-	testutil.WantError(t, err, model.ErrBusy, "guest 100 cannot move: virtio1 (here:100/vm-100-disk-1.raw) is on a storage that is not shared: its configuration has it no more, so switch the guest off and on first")
+	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100: virtio1 (here:100/vm-100-disk-1.raw) is on a storage that is not shared: it is no longer in the guest configuration; stop and start the guest first")
 }
 
 func TestAGuestArrivesWhereWhatItUsesHasRoom(t *testing.T) {
@@ -98,10 +98,10 @@ func TestAGuestArrivesWhereWhatItUsesHasRoom(t *testing.T) {
 	}{
 		{1024, 0, 0, ""},
 		{4096, 0, 700 << 20, ""},
-		{4096, 0, 0, "it has 1024 MiB of memory free and the guest uses 4096"},
-		{4096, 0, 2 << 30, "it has 1024 MiB of memory free and the guest uses 2048"},
+		{4096, 0, 0, "it has 1024 MiB of free memory, but the guest uses 4096 MiB"},
+		{4096, 0, 2 << 30, "it has 1024 MiB of free memory, but the guest uses 2048 MiB"},
 		{512, 2, 1, ""},
-		{514, 2, 1, "it has 256 free pages of 2 MiB and the guest needs 257: reserve more there (/sys/kernel/mm/hugepages)"},
+		{514, 2, 1, "it has 256 free huge pages of 2 MiB, but the guest needs 257; reserve more in /sys/kernel/mm/hugepages"},
 	} {
 		err := m.CheckFree(c.memory, c.huge, c.inUse)
 		if got := fmt.Sprint(err); got != c.want && (err != nil || c.want != "") {
@@ -120,7 +120,7 @@ func TestNobodyBringsAGuestToANodeInMaintenance(t *testing.T) {
 	n.AddRunningVM(agenttest.RunningSpec())
 	n.Sync()
 	err := n.Run(n.Member.Backend.Guests.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true}))
-	testutil.WantError(t, err, model.ErrBusy, "node n2 is in maintenance and takes no guests: choose another one, or run `sauh ha maintenance off n2`")
+	testutil.WantError(t, err, model.ErrBusy, "node n2 is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off n2`")
 }
 
 func TestAGuardIsToldOfTheStoragesThatTheProcessWritesTo(t *testing.T) {
@@ -153,7 +153,7 @@ func TestATargetNamesTheFeaturesThatItsProcessorsLack(t *testing.T) {
 	n.Agent.Host.SetProbed(qemu.Accel{Name: runs.Accel}, qemu.Host{}, []string{"aes", "avx"})
 	r := migration.CheckRequest{VMID: 100, Running: true, Machine: state.MustJSON(runs), CPU: []string{"aes", "avx", "avx2", "bmi2"}}
 	_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", r)
-	if err == nil || !strings.Contains(err.Error(), "its processors lack avx2, bmi2, which the guest uses") {
+	if err == nil || !strings.Contains(err.Error(), "its CPUs lack avx2, bmi2, which the guest uses") {
 		t.Error(err)
 	}
 	r.CPU = r.CPU[:2]
@@ -173,9 +173,9 @@ func TestAGuestSleepsWhereItCanWake(t *testing.T) {
 		want                string
 	}{
 		{qemu.TCG, "pc-i440fx-10.0", "qemu64", nil, ""},
-		{qemu.TCG, "pc-i440fx-99.0", "qemu64", nil, "the memory is of a pc-i440fx-99.0: "},
-		{qemu.TCG, "pc-i440fx-10.0", "host", nil, "it sleeps with cpu: host, which needs KVM: "},
-		{qemu.KVM, "pc-i440fx-10.0", "host,enforce", []string{"aes"}, "it sleeps with cpu: host, and the processors here lack avx: "},
+		{qemu.TCG, "pc-i440fx-99.0", "qemu64", nil, "the memory state was saved with machine type pc-i440fx-99.0: "},
+		{qemu.TCG, "pc-i440fx-10.0", "host", nil, "the guest is hibernated with cpu: host, which requires KVM; "},
+		{qemu.KVM, "pc-i440fx-10.0", "host,enforce", []string{"aes"}, "the guest is hibernated with cpu: host, and the target's CPUs lack avx; "},
 		{qemu.KVM, "pc-i440fx-10.0", "host,enforce", []string{"aes", "avx", "avx2"}, ""},
 	} {
 		n.Agent.Host.SetProbed(qemu.Accel{Name: c.accel}, qemu.Host{}, c.features)
@@ -183,7 +183,7 @@ func TestAGuestSleepsWhereItCanWake(t *testing.T) {
 		_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{VMID: 100, Config: []byte(file)})
 		if c.want == "" {
 			testutil.Must(t, err)
-		} else if err == nil || !strings.HasPrefix(err.Error(), "node n1 cannot take guest 100: "+c.want) {
+		} else if err == nil || !strings.HasPrefix(err.Error(), "node n1 cannot accept guest 100: "+c.want) {
 			t.Errorf("%v\nwant %s", err, c.want)
 		}
 	}
@@ -226,7 +226,7 @@ func TestMemoryThatOthersHaveIsRefusedInTheSameWordsEverywhere(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), file)
 	d.Take()
 
-	const why = "n1 has 3072 MiB free of 8192 MiB (4096 MiB configured, 1024 MiB reserved), the guest needs 4096 MiB"
+	const why = "n1 has 3072 MiB free of 8192 MiB (4096 MiB configured, 1024 MiB reserved), but the guest needs 4096 MiB"
 	arriving := agenttest.RunningSpec()
 	arriving.MemoryMiB = 4096
 	r := migration.CheckRequest{VMID: 100, Config: []byte(file), Running: true, Machine: state.MustJSON(arriving)}
@@ -272,7 +272,7 @@ func TestAGuestThatCannotBeAdoptedIsUnknownUntilItIs(t *testing.T) {
 	testutil.Must(t, os.WriteFile(state, []byte("{broken"), 0o600))
 	n.Member.Processes.AdoptAll(t.Context())
 	row, err := n.Member.Backend.Guests.Get(t.Context(), 100)
-	if err != nil || row.Status != "unknown" || !strings.Contains(row.Reason, "it is not known whether guest 100 runs here") {
+	if err != nil || row.Status != "unknown" || !strings.Contains(row.Reason, "cannot determine yet whether guest 100 is running on this node") {
 		t.Fatalf("the guest is %+v: %v", row, err)
 	}
 	d.Take()

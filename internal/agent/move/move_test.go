@@ -77,7 +77,7 @@ func TestWhatOfAMoveOverBothNetworksTakesOneIsSaid(t *testing.T) {
 		if err := <-w.result; err != nil {
 			t.Error(err)
 		}
-		if !w.said("n2 has no multipath TCP, so the guest moves over one network") {
+		if !w.said("n2 does not support Multipath TCP; the migration uses one network") {
 			t.Error("nobody says that it took one network")
 		}
 	})
@@ -90,7 +90,7 @@ func TestWhatOfAMoveOverBothNetworksTakesOneIsSaid(t *testing.T) {
 	}{
 		{migrate.Stream{}, false, disks, ""},
 		{migrate.Stream{MPTCP: true}, true, nil, ""},
-		{migrate.Stream{MPTCP: true}, true, disks, "multipath: the disks are copied over one network, and the move ends if that is cut; the memory goes over both"},
+		{migrate.Stream{MPTCP: true}, true, disks, "multipath: memory is sent over both networks, but disks use only one; the migration fails if that network goes down"},
 		{migrate.Stream{MPTCP: true, Postcopy: true}, false, nil, ""},
 	} {
 		s := &source{written: c.disk, to: PrepareAnswer{MPTCP: c.has}}
@@ -463,7 +463,7 @@ func TestAGuestThatDoesNotConvergeGetsALongerPause(t *testing.T) {
 		if err := <-w.result; err != nil {
 			t.Error(err)
 		}
-		if !w.said("allowing a pause of 500 ms") {
+		if !w.said("raising the downtime limit to 500 ms") {
 			t.Errorf("log: %q", w.lines)
 		}
 	})
@@ -474,7 +474,7 @@ func TestAGuestThatNeverConvergesStays(t *testing.T) {
 		w.room.SetPace(qmptest.Pace{Round: time.Second, Rounds: 3, Downtime: time.Minute})
 		w.migrate(w.ctx)
 		err := <-w.result
-		if err == nil || !strings.Contains(err.Error(), "slowed down by 95 %") {
+		if err == nil || !strings.Contains(err.Error(), "throttled by 95 %") {
 			t.Errorf("got %v", err)
 		}
 		time.Sleep(3 * time.Second)

@@ -102,7 +102,7 @@ func TestAGuestWhoseMemoryIsLostOnTheWayIsStartedAnew(t *testing.T) {
 		w.room.SetPace(leaping())
 		w.strikeAt("n1 page #1", w.room.Snap)
 		w.migrate(w.ctx)
-		if err := <-w.result; err == nil || !strings.Contains(err.Error(), "started anew") {
+		if err := <-w.result; err == nil || !strings.Contains(err.Error(), "the guest is restarted on the target") {
 			t.Error(err)
 		}
 		time.Sleep(3 * time.Second)

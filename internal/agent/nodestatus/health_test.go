@@ -45,7 +45,7 @@ func TestALossIsToldWhenItIsSureAndItsEndAtOnce(t *testing.T) {
 	if got := publish(true); got != "" {
 		t.Errorf("a node that is well says %s", got)
 	}
-	feel(n, health.State{Storages: []health.Finding{{Name: "nas", Reason: "no answer for 15s"}}, Networks: []health.Finding{{Name: "vmbr0"}}})
+	feel(n, health.State{Storages: []health.Finding{{Name: "nas", Reason: "no response for 15s"}}, Networks: []health.Finding{{Name: "vmbr0"}}})
 	if got, want := publish(false), string(state.MustJSON(ha.NodeHealth{Doubt: []string{"nas"}})); got != want {
 		t.Errorf("a node that was just cut off says %s, want %s", got, want)
 	}

@@ -47,7 +47,7 @@ func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
 	p, stop := watched(n, 100)
 	defer stop()
 	testutil.Eventually(t, "it is seen that the guest stands still", p.Halted.Load)
-	testutil.WantError(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})), model.ErrBusy, "guest 100 stands still for an I/O error of its disk, and goes on by itself when its storage takes what it writes")
+	testutil.WantError(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})), model.ErrBusy, "guest 100 is paused by a disk I/O error and resumes automatically when its storage accepts writes again")
 	if slices.Contains(q.Commands(), "cont") {
 		t.Error("a guest that migrates was continued")
 	}

@@ -201,7 +201,7 @@ func (n *nodes) cycle(t *testing.T, volumes ...string) error {
 }
 
 func (n *nodes) full() int {
-	return strings.Count(strings.Join(n.log, "\n"), "in full")
+	return strings.Count(strings.Join(n.log, "\n"), ": full sync")
 }
 
 func newNodes() *nodes {
@@ -240,7 +240,7 @@ func TestACycleThatBrokeOffIsMadeGoodByTheNext(t *testing.T) {
 }
 
 func (n *nodes) rests() int {
-	return strings.Count(strings.Join(n.log, "\n"), "the rest of what broke off")
+	return strings.Count(strings.Join(n.log, "\n"), "resuming interrupted transfer")
 }
 
 func TestACycleFirstSendsTheRestOfWhatBrokeOff(t *testing.T) {

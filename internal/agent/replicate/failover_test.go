@@ -151,7 +151,7 @@ func TestADiskThatIsNotThereIsWaitedFor(t *testing.T) {
 	if _, err := n.setAside(t, f, false); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("a disk that may still come was given up: %v", err)
 	}
-	if kept, err := n.setAside(t, f, true); err != nil || len(kept) != 0 || !strings.Contains(strings.Join(n.log, ""), "not here") {
+	if kept, err := n.setAside(t, f, true); err != nil || len(kept) != 0 || !strings.Contains(strings.Join(n.log, ""), "no longer exists on this node") {
 		t.Errorf("%v, %v: %q", kept, err, n.log)
 	}
 }
@@ -193,13 +193,13 @@ func TestCopiesStandInForAGuestsDisksOnlyIfTheyAreItsOwn(t *testing.T) {
 		want  string
 	}{
 		{job, synced, "n1", "scsi0: tank:a", ""},
-		{job, synced, "n1", "scsi0: tank:a\nscsi1: tank:b", "no copy of tank:b"},
-		{job, synced, "n1", "scsi1: tank:a", "the copy of tank:a is of what was scsi0 then, and not scsi1"},
-		{job, synced, "n3", "scsi0: tank:a", "of what node n1 had"},
-		{job, synced, "n2", "scsi0: tank:a", "rests"},
-		{job, model.ReplicationState{}, "n1", "scsi0: tank:a", "nothing was copied"},
+		{job, synced, "n1", "scsi0: tank:a\nscsi1: tank:b", "no replica of tank:b"},
+		{job, synced, "n1", "scsi1: tank:a", "the replica of tank:a was created when it was attached as scsi0, not scsi1"},
+		{job, synced, "n3", "scsi0: tank:a", "from when node n1 owned the guest"},
+		{job, synced, "n2", "scsi0: tank:a", "is paused"},
+		{job, model.ReplicationState{}, "n1", "scsi0: tank:a", "no sync has completed"},
 		{gone, synced, "n1", "scsi0: tank:a", "removed"},
-		{changed, synced, "n1", "scsi0: tank:a", "on node n2 still, and none on n3"},
+		{changed, synced, "n1", "scsi0: tank:a", "on node n2 and not yet on n3"},
 	} {
 		conf, err := pveconf.ParseGuest([]byte(tt.disks))
 		if err != nil {

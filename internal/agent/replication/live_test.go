@@ -61,7 +61,7 @@ func TestAnImageInADirectoryIsReplicatedWhileItsGuestRuns(t *testing.T) {
 	n.Storage("all", "\tshared 1\n")
 	job := pveconf.Replication{ID: "100-0", Guest: 100, Target: "n2"}
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: own:100/vm-100-disk-0.qcow2,size=1G\nvirtio1: all:100/vm-100-disk-0.raw,size=1G\n")
-	if why := n.Member.Replication.Rests(job); !strings.Contains(why, "guest 100 is off") {
+	if why := n.Member.Replication.Rests(job); !strings.Contains(why, "guest 100 is stopped") {
 		t.Errorf("a job whose guest is off rests because %q", why)
 	}
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\nzfspool: tank\n\tpool tank\n\tcontent images\n")

@@ -51,7 +51,7 @@ func TestAJobIsRemovedWhileItsGuestIsOnItsTarget(t *testing.T) {
 	k.Volumes[agenttest.DiskOf300] = storage.Lineage{Replica: true, Marks: k.Volumes[agenttest.DiskOf300].Marks}
 	n.Put(state.ReplicationCfgKey, removed300)
 	due(n)
-	if state := n.Member.Replication.State("300-0"); len(k.Volumes) != 1 || !strings.Contains(state.Error, "start it once") {
+	if state := n.Member.Replication.State("300-0"); len(k.Volumes) != 1 || !strings.Contains(state.Error, "start the guest first") {
 		t.Fatalf("the copies are all that the guest has, and there is %v: %+v", k.Volumes, state)
 	}
 	k.Broken = nil
@@ -83,7 +83,7 @@ func TestAJobWithNothingToCopyRestsAndSaysHowToEndIt(t *testing.T) {
 	n.Put(state.StorageCfgKey, "dir: nas\n\tpath /nas\n\tshared 1\n\tcontent images\nzfspool: tank\n\tpool tank\n\tcontent images\n")
 	n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n")
 	for volume, want := range map[string]string{
-		"nas:100/vm-100-disk-0.raw": "guest 100 has no disk that only its node has: there is nothing to replicate any more: end the job by `sauh replication remove 100-0`",
+		"nas:100/vm-100-disk-0.raw": "guest 100 has no local disks to replicate; remove the job with `sauh replication remove 100-0`",
 		"tank:vm-100-disk-0":        "",
 	} {
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nvirtio0: "+volume+"\n")

@@ -97,7 +97,7 @@ func (j *job) copied(full bool, pattern int) {
 	if _, err := j.cycle().Run(j.t.Context()); err != nil {
 		j.t.Fatalf("job %s: %v\n%s", j.id, err, j.log)
 	}
-	if strings.Contains(j.log, "in full") != full || strings.Contains(j.log, "WARN") {
+	if strings.Contains(j.log, ": full sync") != full || strings.Contains(j.log, "WARN") {
 		j.t.Errorf("job %s: in full should be %v:\n%s", j.id, full, j.log)
 	}
 	j.holds(pattern)
@@ -205,7 +205,7 @@ func TestACopyThatWasReplacedByHandIsNoBaseForChanges(t *testing.T) {
 	_, err = j.far.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
 	must(t, err, qemuIO(t, j.far, replicated, "write -P 9 0 1M"))
 	before := j.newest(j.near)
-	if _, err := j.cycle().Run(t.Context()); !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "delete it there if not") {
+	if _, err := j.cycle().Run(t.Context()); !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "delete it there if no guest needs it") {
 		t.Errorf("a disk that is no copy was taken for one: %v", err)
 	}
 	if j.holds(9); j.newest(j.near) != before {
