@@ -144,8 +144,8 @@ func TestARefusalWithoutABodyIsThePhraseOfTheStatusLine(t *testing.T) {
 func TestAnAgentThatIsNotThereIsNamedByItsSocket(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "none")
 	_, err := client.New(client.Options{Socket: socket}).ClusterStatus(t.Context())
-	want := fmt.Sprintf("the Sauh agent does not answer on %s: is it running? Start it with 'systemctl start sauh-agent' or 'sauh agent'; "+
-		"on a machine that is no node, log in to one with 'sauh login https://NODE:8006' (no such file or directory)", socket)
+	want := fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh agent'; "+
+		"if this machine is not a node, log in to one with 'sauh login https://NODE:8006' (no such file or directory)", socket)
 	var lost *client.UnreachableError
 	if !errors.As(err, &lost) || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
@@ -154,7 +154,7 @@ func TestAnAgentThatIsNotThereIsNamedByItsSocket(t *testing.T) {
 
 func TestAnAgentThatDiesMeanwhileIsNotCalledAbsent(t *testing.T) {
 	c := dial(t, http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }))
-	if _, err := c.StartGuest(t.Context(), "n1", 100); err == nil || !strings.Contains(err.Error(), "closed the connection before it answered") {
+	if _, err := c.StartGuest(t.Context(), "n1", 100); err == nil || !strings.Contains(err.Error(), "closed the connection without responding") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -99,8 +99,8 @@ func TestAViewerOfEachVersionLogsInByItsPassword(t *testing.T) {
 func TestAViewerThatDoesNotKeepToTheProtocolIsRefused(t *testing.T) {
 	for said, want := range map[string]string{
 		"":                                   "EOF",
-		"GET / HTTP/1.1\r\n":                 `the client says "GET / HTTP/1", which is not the protocol RFB`,
-		"RFB 003.008\n\x01":                  "the client wants to log in by kind 1, which was not offered",
+		"GET / HTTP/1.1\r\n":                 `the client sent "GET / HTTP/1", which is not an RFB protocol version`,
+		"RFB 003.008\n\x01":                  "the client chose security type 1, which was not offered",
 		"RFB 003.008\n\x020123456789abcdef":  "wrong password",
 		"RFB 003.008\n\x02short of an answe": "wrong password",
 		"RFB 003.008\n\x02short":             "unexpected EOF",
@@ -124,9 +124,9 @@ func TestADisplayIsAskedWithoutAPassword(t *testing.T) {
 	}
 	for said, want := range map[string]string{
 		greeting:                              "EOF",
-		greeting + "\x01\x02":                 `it says "RFB 003.008\n" and offers logins of the kinds [2]`,
-		"RFB 004.000\n\x01\x01":               `it says "RFB 004.000\n" and offers logins of the kinds [1]`,
-		greeting + "\x01\x01\x00\x00\x00\x01": "it refuses a client without a password",
+		greeting + "\x01\x02":                 `unsupported display server (version "RFB 003.008\n", security types [2])`,
+		"RFB 004.000\n\x01\x01":               `unsupported display server (version "RFB 004.000\n", security types [1])`,
+		greeting + "\x01\x01\x00\x00\x00\x01": "the server requires a password",
 	} {
 		if err := AskDisplay(says(said)); err == nil || err.Error() != want {
 			t.Errorf("%q: got %v, want %s", said, err, want)
@@ -166,13 +166,13 @@ func TestATerminalOpensToNobodyElse(t *testing.T) {
 
 func TestATerminalEndsAtAMessageThatMeansNothing(t *testing.T) {
 	for said, want := range map[string]string{
-		"ls\r":              `a message of the terminal begins with "ls"`,
-		"3:1:x":             `a message of the terminal is of the kind '3'`,
-		"0:-1:x":            `a message of the terminal has no number: strconv.ParseUint: parsing "-1": invalid syntax`,
-		"0:99999999999:x":   `a message of the terminal has no number: strconv.ParseUint: parsing "99999999999": value out of range`,
-		"0:1":               `a message of the terminal has no number: EOF`,
-		"1:80:":             "a message of the terminal breaks off: EOF",
-		"0:" + zeros + ":x": `a message of the terminal has no number: bufio: buffer full`,
+		"ls\r":              `invalid terminal message prefix "ls"`,
+		"3:1:x":             `unknown terminal message type '3'`,
+		"0:-1:x":            `invalid number in terminal message: strconv.ParseUint: parsing "-1": invalid syntax`,
+		"0:99999999999:x":   `invalid number in terminal message: strconv.ParseUint: parsing "99999999999": value out of range`,
+		"0:1":               `invalid number in terminal message: EOF`,
+		"1:80:":             "truncated terminal message: EOF",
+		"0:" + zeros + ":x": `invalid number in terminal message: bufio: buffer full`,
 	} {
 		keys, err := ServeTerminal(says(login+"\n", said), login, nil)
 		if err != nil {

@@ -405,7 +405,7 @@ func TestWhoLooksAfterAPoolMakesGuestsInIt(t *testing.T) {
 		{" vmid=202&pool=mine&scsi0=nas:202/vm-202-disk-0.raw", "403 Permission check failed (/vms/202, VM.Config.Disk)"}, // an earlier guest's
 		{" vmid=202&pool=mine&args=-x", "403 Permission check failed (only root can set 'args' config)"},
 		{" vmid=202&pool=mine&scsi0=ssd:1", "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"},
-		{" vmid=500&pool=mine", "403 storage 'nas' has volumes of an earlier guest 500: choose another number"}, // they would be his with the guest
+		{" vmid=500&pool=mine", "403 storage 'nas' has volumes of a previous guest 500; choose another ID"}, // they would be his with the guest
 		{"/100/clone newid=500&pool=mine", "403 storage 'nas' has volumes"},
 		{"/100/clone newid=300", "403 Permission check failed"},
 		{"/100/clone newid=300&pool=mine", "200 OK"}, // on the storage and the bridge that the original has
@@ -555,7 +555,7 @@ func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
 	do("POST /access/users userid=ann@pve&password=anns-password&groups=staff&email=ann@example.org", "200")
 	do("POST /access/users userid=ann@pve", "user 'ann@pve' already exists")
 	do("POST /access/users userid=bob@pve&password=short", "at least 8 characters")
-	do("POST /access/users userid=bob@ldap", "is in no realm")
+	do("POST /access/users userid=bob@ldap", "the realm of 'bob@ldap' does not exist")
 	do("PUT /access/acl path=/vms/100&roles=PVEVMUser&groups=staff", "200")
 	do("GET /access/acl", `{"path":"/vms/100","propagate":1,"roleid":"PVEVMUser","type":"group","ugid":"staff"}`)
 	do("GET /access/users/ann@pve", `"groups":["staff"]`)
@@ -580,7 +580,7 @@ func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
 		t.Errorf("her old ticket outlives her old password: %s", r.status)
 	}
 	login(t, srv, "ann@pve", "another-one")
-	do("PUT /access/password userid=root@pam&password=123456789", "the passwords of the realm pam are the node's own")
+	do("PUT /access/password userid=root@pam&password=123456789", "passwords in realm pam are managed by the node's operating system")
 	do("DELETE /access/users/ann@pve", "200")
 	if r := ask(t, srv, "GET /version", token); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("a token outlives its user: %s", r.status)
@@ -597,7 +597,7 @@ func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
 
 func TestARealmWithoutAListOfUsersSaysThatItCannotBeSynced(t *testing.T) {
 	srv := serve(t, apitest.New())
-	for realm, want := range map[string]string{"pam": "500 realm 'pam' is of the type pam, which has no list", "corp": "500 domain 'corp' does not exist"} {
+	for realm, want := range map[string]string{"pam": "500 realm 'pam' is of type pam, which does not support user sync", "corp": "500 domain 'corp' does not exist"} {
 		if r := ask(t, srv, "POST /access/domains/"+realm+"/sync scope=users&dry-run=1"); !strings.HasPrefix(r.status, want) {
 			t.Errorf("got %s, want %s", r.status, want)
 		}

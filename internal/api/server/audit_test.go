@@ -6,6 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
 
 func TestTheLogOfChangesSaysWhatWasChangedAndNoSecret(t *testing.T) {
@@ -52,7 +53,7 @@ func TestTheLogOfChangesSaysWhoLoggedIn(t *testing.T) {
 
 // A new parameter is told unless it is in untold: whoever writes this file with -update looks whether it may have a secret in it.
 func TestTheParametersThatTheLogHasAreKnown(t *testing.T) {
-	golden(t, "testdata/audit.txt", server.ToldParameters())
+	golden.Check(t, "testdata/audit.txt", server.ToldParameters())
 }
 
 func TestTheLogOfChangesHasWhatWasRefused(t *testing.T) {

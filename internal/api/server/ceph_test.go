@@ -21,7 +21,7 @@ GET /sauh/ceph/where?volume=vms:vm-100-disk-0`)
 
 func TestACephThatDoesNotAnswerIsAnErrorWithItsReason(t *testing.T) {
 	f := apitest.New()
-	f.Fail["Ceph.AskCeph"] = model.Errorf(model.ErrUnavailable, "ask Ceph how it is: no monitor answers")
+	f.Fail["Ceph.AskCeph"] = model.Errorf(model.ErrUnavailable, "get Ceph status: no monitor is responding")
 	transcript(t, "cephaway", f, "GET /nodes/n1/ceph/status")
 }
 

@@ -39,7 +39,7 @@ func TestAGuestThatNoJobCopiesIsNamed(t *testing.T) {
 		{ID: "102-1", Guest: 102, Source: "n2", Target: "n1"},
 	}
 	got := exchange(t, front, "GET /sauh/doctor")
-	if !strings.Contains(got, "job 101-0 to n2: guest 101 is there itself: have another node keep copies by 'sauh replication add 101 --to NODE'") || strings.Contains(got, "job 102") {
+	if !strings.Contains(got, "job 101-0 to n2: guest 101 is on the target node; replicate it to another node with 'sauh replication add 101 --to NODE'") || strings.Contains(got, "job 102") {
 		t.Error(got)
 	}
 }

@@ -41,7 +41,7 @@ func ToldParameters() string {
 		}
 	}
 	list := func(set map[string]bool) string { return strings.Join(slices.Sorted(maps.Keys(set)), "\n") }
-	return "with their values, as are a guest's but cipassword and description:\n\n" + list(told) + "\n\nwith their names alone:\n\n" + list(hidden) + "\n"
+	return "logged with their values, like all guest options except cipassword and description:\n\n" + list(told) + "\n\nlogged by name only:\n\n" + list(hidden) + "\n"
 }
 
 // Asked is what a route asks of who sends a request.

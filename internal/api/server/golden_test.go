@@ -1,25 +1,20 @@
 package server_test
 
 import (
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"regexp"
 	"strings"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
-
-var update = flag.Bool("update", false, "write the golden files")
 
 // serve is a server whose clients all count as local.
 func serve(t *testing.T, f *apitest.Fake) *httptest.Server {
@@ -75,23 +70,7 @@ func transcript(t *testing.T, name string, f *apitest.Fake, lines string) {
 	for _, c := range f.Calls() {
 		got.WriteString("= " + c + "\n")
 	}
-	golden(t, "testdata/"+name+".golden", got.String())
-}
-
-func golden(t *testing.T, file, got string) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s differs (-want +got); write it with -update:\n%s", file, diff)
-	}
+	golden.Check(t, "testdata/"+name+".golden", got.String())
 }
 
 func TestClusterEndpoints(t *testing.T) {

@@ -224,7 +224,7 @@ func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
 		t.Fatal(status)
 	}
 	_ = ws.Write(t.Context(), websocket.MessageText, []byte(data["user"].(string)+":"+data["ticket"].(string)+"\nls\r"))
-	if err := ends(t, ws); !strings.Contains(err.Error(), `a message of the terminal begins with \"ls\"`) {
+	if err := ends(t, ws); !strings.Contains(err.Error(), `invalid terminal message prefix \"ls\"`) {
 		t.Errorf("it ends with %v", err)
 	}
 	c.n2.Wait()
@@ -274,7 +274,7 @@ func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", tc.why, got, tc.want)
 		}
 	}
-	if r := ask(t, c.front, "GET "+address("102", data), as("joe")); r.status != "400 the console of VM 102 is a websocket: use 'sauh vm console 102'" {
+	if r := ask(t, c.front, "GET "+address("102", data), as("joe")); r.status != "400 the console of VM 102 requires a WebSocket connection; use 'sauh vm console 102'" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
 	c.n2.Change(func() { delete(c.n2.Book.ACL, "/vms") })
@@ -296,7 +296,7 @@ func TestADisplayThatSaysNothingIsNotWaitedFor(t *testing.T) {
 	b.Guests = frozen{b.Guests}
 	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }, ConsolePatience: 10 * time.Millisecond}))
 	defer srv.Close()
-	if r := ask(t, srv, "POST /nodes/n1/qemu/100/vncproxy"); r.status != "500 the display of VM 100 cannot be seen: no answer within 10ms" {
+	if r := ask(t, srv, "POST /nodes/n1/qemu/100/vncproxy"); r.status != "500 cannot open the display of VM 100: no response within 10ms" {
 		t.Errorf("got %s", r.status)
 	}
 }
@@ -349,7 +349,7 @@ func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
 		if ws == nil {
 			t.Fatal(status)
 		}
-		if err := ends(t, ws); !strings.Contains(err.Error(), "you did not log in in time") {
+		if err := ends(t, ws); !strings.Contains(err.Error(), "login timed out") {
 			t.Errorf("%s ends with %v", what, err)
 		}
 	}

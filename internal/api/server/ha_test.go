@@ -144,7 +144,7 @@ POST /nodes/n1/status
 
 func TestAMoveNamesThoseThatGoAlongAndThoseInTheWay(t *testing.T) {
 	f := apitest.New()
-	f.Moved = api.HAMove{With: []string{"vm:101"}, Waits: "n2 ends in order (reboot), and its guests wait for it", Blocking: []api.HABlocking{{SID: "vm:102", Cause: "resource-affinity"}}}
+	f.Moved = api.HAMove{With: []string{"vm:101"}, Waits: "n2 is going down for reboot; its guests wait for it to return", Blocking: []api.HABlocking{{SID: "vm:102", Cause: "resource-affinity"}}}
 	transcript(t, "hamove", f, `
 POST /cluster/ha/resources/vm:100/migrate node=n2
 `)

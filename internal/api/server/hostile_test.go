@@ -187,7 +187,7 @@ func TestNoNameReachesTheHeaders(t *testing.T) {
 
 func TestStrangersFillNoMemory(t *testing.T) {
 	srv, _, _ := office(t, joe)
-	if r := ask(t, srv, "POST /access/ticket username=joe@pve&password="+strings.Repeat("x", 100<<10)); !strings.HasPrefix(r.status, "400 read the request's body: http: request body too large") {
+	if r := ask(t, srv, "POST /access/ticket username=joe@pve&password="+strings.Repeat("x", 100<<10)); !strings.HasPrefix(r.status, "400 read the request body: http: request body too large") {
 		t.Errorf("a long login: %s", r.status)
 	}
 	if r := ask(t, srv, "PUT /access/users/joe@pve comment="+strings.Repeat("x", 100<<10)); r.status != "401 No ticket" {

@@ -78,7 +78,7 @@ func TestANodesConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", tc.why, got, tc.want)
 		}
 	}
-	if r := ask(t, c.front, "GET "+nodeAddress("n2", data), as("sam")); r.status != "400 the console of node n2 is a websocket" {
+	if r := ask(t, c.front, "GET "+nodeAddress("n2", data), as("sam")); r.status != "400 the console of node n2 requires a WebSocket connection" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
 	c.n2.Change(func() { delete(c.n2.Book.ACL, "/nodes/n2") })

@@ -118,7 +118,7 @@ func TestWhatIsNoRequestOfTheAPIIsRefused(t *testing.T) {
 		},
 		{
 			"POST /api2/json/storage HTTP/1.1\r\nHost: x\r\nContent-Length: 600000\r\n\r\n" + strings.Repeat("x", 600000),
-			"501 for data too large: the body of a request has at most 512 KiB",
+			"501 for data too large: the request body is limited to 512 KiB",
 		},
 		{"GET /api2/json/version?_dc=1&x=1 HTTP/1.1\r\nHost: x\r\n\r\n", "400 Parameter verification failed."},
 		{"GET /api2/json/version?a=%zz HTTP/1.1\r\nHost: x\r\n\r\n", "400 the parameters are not form-encoded: invalid URL escape \"%zz\""},
@@ -186,7 +186,7 @@ func TestDestroyTakesAProtectedGuestOutOfHAOnlyWithPurge(t *testing.T) {
 	f.Guests[0].Status = "stopped"
 	srv := serve(t, f)
 	got := exchange(t, srv, "DELETE /nodes/n1/qemu/100")
-	if want := "500 unable to remove VM 100 - used in HA resources and purge parameter not set: `sauh vm destroy 100 --purge` takes it out of them, too"; !strings.Contains(got, want) {
+	if want := "500 unable to remove VM 100 - used in HA resources and purge parameter not set; run `sauh vm destroy 100 --purge` to also remove the HA resource"; !strings.Contains(got, want) {
 		t.Errorf("got\n%swant %s", got, want)
 	}
 	exchange(t, srv, "DELETE /nodes/n1/qemu/100?purge=1")
@@ -297,7 +297,7 @@ func TestARefusalOfAnotherNodeKeepsItsPhraseItsBodyAndItsKind(t *testing.T) {
 func TestANodeThatDoesNotAnswerIsStatus595(t *testing.T) {
 	_, _, front := pair(t)
 	got := exchange(t, front, "GET /nodes/n3/qemu")
-	if want := "< 595 node 'n3' does not answer: "; !strings.Contains(got, want) {
+	if want := "< 595 node 'n3' is not responding: "; !strings.Contains(got, want) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
@@ -306,10 +306,10 @@ func TestANodeThatIsOffIsSaidToBe(t *testing.T) {
 	n1, _, front := pair(t)
 	n1.Change(func() { n1.Cluster.Nodes[2].Online = false })
 	for request, want := range map[string]string{
-		"POST /nodes/n3/qemu vmid=300":         "see what is up with 'sauh cluster status'",
-		"POST /nodes/n3/qemu/103/status/start": "have another node take its guest with 'sauh vm failover 103 --to NODE'",
+		"POST /nodes/n3/qemu vmid=300":         "check 'sauh cluster status'",
+		"POST /nodes/n3/qemu/103/status/start": "recover the guest on another node with 'sauh vm failover 103 --to NODE'",
 	} {
-		want = "< 595 node 'n3' is offline and does not answer: switch it on, or " + want + "\n"
+		want = "< 595 node 'n3' is offline and not responding; power it on, or " + want + "\n"
 		if got := exchange(t, front, request); !strings.Contains(got, want) {
 			t.Errorf("got %s, want %s", got, want)
 		}
@@ -325,7 +325,7 @@ func TestAForwardedRequestIsNotForwardedAgain(t *testing.T) {
 	srv := serve(t, f)
 	got := raw(t, srv, "GET /api2/json/nodes/n2/qemu HTTP/1.1\r\nHost: x\r\nSauh-Forwarded: n3\r\n\r\n")
 	line, _, _ := strings.Cut(got, "\r\n")
-	if want := "HTTP/1.1 595 node 'n3' sent a request for node 'n2' to node 'n1': is one of their addresses used twice?"; line != want {
+	if want := "HTTP/1.1 595 node 'n3' sent a request for node 'n2' to node 'n1'; check for duplicate node addresses"; line != want {
 		t.Errorf("got %q, want %q", line, want)
 	}
 }

@@ -40,8 +40,8 @@ func (p pipes) client(t *testing.T, f *apitest.Fake) net.Conn {
 
 func TestWhoSendsSlowlyIsAnsweredAllTheSame(t *testing.T) {
 	for _, tc := range []struct{ head, body, want string }{
-		{"POST /api2/json/nodes/n1/qemu/100/config", "cores=2", "HTTP/1.1 400 read the request's body: "},
-		{"POST /api2/json/nodes/n1/storage/nas/upload", "--border\r\n", "HTTP/1.1 400 the upload broke off: "},
+		{"POST /api2/json/nodes/n1/qemu/100/config", "cores=2", "HTTP/1.1 400 read the request body: "},
+		{"POST /api2/json/nodes/n1/storage/nas/upload", "--border\r\n", "HTTP/1.1 400 the upload was interrupted: "},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			conn, begun := make(pipes).client(t, apitest.New()), time.Now()
@@ -76,7 +76,7 @@ func TestWhoReadsNoFilesOfGuestsGetsNoMoreOfThem(t *testing.T) {
 		}
 		ask()
 		another()
-		for _, want := range []string{"HTTP/1.1 500 this node has other long answers", "HTTP/1.1 200 OK"} {
+		for _, want := range []string{"HTTP/1.1 500 this node is sending too many large guest responses", "HTTP/1.1 200 OK"} {
 			another()
 			if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || !strings.HasPrefix(line, want) {
 				t.Errorf("%q, %v, want %q", line, err, want)

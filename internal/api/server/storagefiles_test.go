@@ -62,7 +62,7 @@ func TestAFileIsUploadedAsItComes(t *testing.T) {
 		{"half a checksum", "", form("content=iso", "checksum=ab", "filename@a.iso=x"), "requires this property"},
 		{"no file", "", form("content=iso"), "no file was sent"},
 		{"something after the file", "", form("content=iso", "filename@a.iso=x", "checksum=ab"), "send the file last"},
-		{"half a file", "", strings.TrimSuffix(form("content=iso", "filename@a.iso="+large), "\r\n--border--\r\n"), "the upload broke off"},
+		{"half a file", "", strings.TrimSuffix(form("content=iso", "filename@a.iso="+large), "\r\n--border--\r\n"), "the upload was interrupted"},
 		{"not a form", "", "hello", "no file was sent"},
 	} {
 		if got := upload(c.query, c.body); !strings.Contains(got, c.want) {
