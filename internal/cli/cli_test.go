@@ -3,7 +3,6 @@ package cli_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log"
@@ -30,9 +29,8 @@ import (
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil/golden"
 )
-
-var update = flag.Bool("update", false, "write the golden parts of the scripts")
 
 // now is the time in all scripts, two hours after the fake cluster began.
 func now() time.Time { return time.Unix(apitest.Start+7200, 0).UTC() }
@@ -81,7 +79,7 @@ func sauh() int {
 
 func TestCommands(t *testing.T) {
 	testscript.Run(t, testscript.Params{
-		Dir: "testdata", UpdateScripts: *update, RequireExplicitExec: true,
+		Dir: "testdata", UpdateScripts: golden.Updating(), RequireExplicitExec: true,
 		Setup: setup,
 		Cmds:  map[string]func(*testscript.TestScript, bool, []string){"fake": fakeCommand},
 	})
@@ -162,7 +160,7 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 	case "released":
 		f.Held = false
 	case "needless":
-		f.Jobs[0].Rests, f.Jobs[0].Needless = "there is nothing to replicate", true
+		f.Jobs[0].Rests, f.Jobs[0].Needless = "guest 100 has no local disks to replicate", true
 	case "endless":
 		f.Endless = true
 	case "stopped":
@@ -181,7 +179,7 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 		f.Alarms = []api.HAAlarm{{SID: args[1], Unix: apitest.Start, Text: args[2]}}
 	case "disarmed":
 		f.Alarms, f.HA.Problems = nil, []doctor.Complaint{
-			{Code: doctor.ConfigUnreadable, Text: "ha/rules.cfg: line 3: nodes: \"N 2\" is not a node: what it said before stays in force; mend it"},
+			{Code: doctor.ConfigUnreadable, Text: "ha/rules.cfg: line 3: nodes: \"N 2\" is not a node: the previous version remains in effect; fix the file"},
 		}
 		f.HA.Disarm, f.HA.Until, f.HA.Manager, f.HA.Quorate = "ignore", apitest.Start+9000, "", false
 		f.HA.Nodes[1].Disarm, f.HA.Nodes[0].Mode = "freeze", "reboot"

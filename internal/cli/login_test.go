@@ -32,8 +32,8 @@ func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
 		typed, wants string
 		status       int
 	}{
-		{"perhaps\n", "sauh: the certificate is not trusted: nothing was sent\n", 1},
-		{"yes\n" + apitest.HostPassword + "\n", "yes or no: password of root@pam: \n", 0},
+		{"perhaps\n", "sauh: certificate not trusted; no credentials were sent\n", 1},
+		{"yes\n" + apitest.HostPassword + "\n", "(yes/no): password for root@pam: \n", 0},
 	} {
 		master, slave := ptytest.Open(t)
 		if _, err := master.WriteString(c.typed); err != nil {
@@ -61,7 +61,7 @@ func TestCtrlCEndsALoginThatAsksForSomething(t *testing.T) {
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()
-	for typed, asked := range map[string]string{"": "yes or no: ", "yes\n": "password of root@pam: "} {
+	for typed, asked := range map[string]string{"": "(yes/no): ", "yes\n": "password for root@pam: "} {
 		master, slave := ptytest.Open(t)
 		if _, err := master.WriteString(typed); err != nil {
 			t.Fatal(err)
@@ -147,13 +147,13 @@ func TestWhoLogsInWithABrowserIsLoggedInOnTheCommandLine(t *testing.T) {
 	for opened := false; ; {
 		select {
 		case status := <-ended:
-			if want := "logged in to " + srv.URL + " as joe@corp; 'sauh logout' ends it\n"; status != 0 || out.String() != want {
+			if want := "logged in to " + srv.URL + " as joe@corp; run 'sauh logout' to log out\n"; status != 0 || out.String() != want {
 				t.Errorf("status %d, %q, %q", status, out.String(), errOut.String())
 			}
 			return
 		case <-time.After(10 * time.Millisecond):
 		}
-		_, address, _ := strings.Cut(errOut.String(), "at\n  ")
+		_, address, _ := strings.Cut(errOut.String(), "on this host:\n  ")
 		if address, whole := strings.CutSuffix(address, "\n"); whole && !opened {
 			opened = true
 			page, err := http.Get(address)

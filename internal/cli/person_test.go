@@ -119,7 +119,7 @@ func TestCtrlCIsTheOrdinaryEndOfEvents(t *testing.T) {
 }
 
 func TestAtATerminalAPersonIsAsked(t *testing.T) {
-	const leave = "Take node n1 out of cluster demo, and delete the cluster's configuration from it? yes or no: "
+	const leave = "Remove node n1 from cluster demo and delete its copy of the cluster configuration? (yes/no): "
 	for _, c := range []struct {
 		args, typed, wants string
 		status             int
@@ -128,7 +128,7 @@ func TestAtATerminalAPersonIsAsked(t *testing.T) {
 		{"cluster leave", "no\n", leave + "sauh: nothing was changed\n", 1, nil},
 		{"cluster leave", "yes\n", leave, 0, []string{"Cluster.Leave"}},
 		{"cluster leave --yes", "", "", 0, []string{"Cluster.Leave"}},
-		{"cluster join", "KEY\n", "key that 'sauh cluster key' printed: \n", 0, []string{"Cluster.Join KEY"}},
+		{"cluster join", "KEY\n", "join key from 'sauh cluster key': \n", 0, []string{"Cluster.Join KEY"}},
 	} {
 		f := apitest.New()
 		m, _, errOut := agentOf(t, server.New(f.Backend(), server.Options{}), 0)

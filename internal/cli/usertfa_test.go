@@ -58,7 +58,7 @@ func TestAnAuthenticatorAppIsAddedByTheCodeThatItShows(t *testing.T) {
 		status := m.Run(t.Context(), args)
 		return status, out.String() + errOut.String()
 	}
-	if status, text := run("user", "tfa", "add", "root@pam", "--comment", "phone"); status != 0 || !strings.Contains(text, "\nroot@pam logs in with a code of this app from now on;") {
+	if status, text := run("user", "tfa", "add", "root@pam", "--comment", "phone"); status != 0 || !strings.Contains(text, "\nroot@pam now needs a code from this app to log in;") {
 		t.Fatalf("status %d, %s", status, text)
 	}
 	if status, text := run("user", "tfa", "list"); status != 0 || !strings.Contains(text, "root@pam  totp  ") || !strings.Contains(text, "phone") {

@@ -44,7 +44,7 @@ func watched(t *testing.T, out io.Writer, format string, ends ...error) (stderr 
 
 func TestWhatIsWatchedComesAgainAndAgainUntilCtrlC(t *testing.T) {
 	away := &client.UnreachableError{Address: "/run/sauh/api.sock", Err: io.EOF}
-	const gone = "the Sauh agent on /run/sauh/api.sock closed the connection before it answered: was it stopped? Try again\n"
+	const gone = "the Sauh agent on /run/sauh/api.sock closed the connection without responding; check that it is running and retry\n"
 	for format, want := range map[string][2]string{
 		"table": {"time 1\n\n" + gone + "\ntime 3\n", ""},
 		"json":  {"time 1\ntime 3\n", "sauh: " + gone},
@@ -80,7 +80,7 @@ func TestOnATerminalWhatIsWatchedStaysInItsPlaceAndFits(t *testing.T) {
 	if _, err := watched(t, output.Colored(slave, getenv), "table", nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	const head = "1970-01-01 00:00:00  (Ctrl-C ends it)\x1b[K\r\n\x1b[K\r\n"
+	const head = "1970-01-01 00:00:00  (press Ctrl-C to exit)\x1b[K\r\n\x1b[K\r\n"
 	want := "\x1b[?7l\x1b[H\x1b[J" + head + "time 1\x1b[K\r\n\x1b[J\x1b[?7h" + "\x1b[?7l\x1b[H" + head + "time 2\x1b[K\r\n\x1b[J\x1b[?7h"
 	got := make([]byte, len(want))
 	if _, err := io.ReadFull(master, got); err != nil {

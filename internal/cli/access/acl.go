@@ -94,7 +94,7 @@ func hasRoles(ctx context.Context, c *client.Client, path, who, roles string) er
 	}
 	others := "none"
 	if len(has) > 0 {
-		others = "only " + strings.Join(has, ", ")
+		others = strings.Join(has, ", ")
 	}
 	for _, role := range pveconf.SplitList(roles) {
 		if !slices.Contains(has, role+" on "+path) {

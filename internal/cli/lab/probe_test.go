@@ -3,6 +3,7 @@ package lab
 import (
 	"bytes"
 	"context"
+	"errors"
 	"net"
 	"os"
 	"path/filepath"
@@ -13,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/lab/probe"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // execute runs a command and returns what it printed.
@@ -37,13 +39,13 @@ func TestAProbeWritesItsFileUntilItIsStopped(t *testing.T) {
 	defer cancel()
 	go func() { // stops the probe once it has recorded three samples
 		defer cancel()
-		for ctx.Err() == nil {
+		_ = testutil.Poll(10*time.Millisecond, time.Minute, func() error { // the checks below report a timeout
 			text, _ := os.ReadFile(file)
-			if series, _ := probe.ReadEcho(bytes.NewReader(text)); len(series) >= 3 {
-				return
+			if series, _ := probe.ReadEcho(bytes.NewReader(text)); len(series) < 3 && ctx.Err() == nil {
+				return errors.New("fewer than three samples")
 			}
-			time.Sleep(10 * time.Millisecond)
-		}
+			return nil
+		})
 	}()
 	if _, err := execute(ctx, probeCommand(), "echo", "--target", conn.LocalAddr().String(), "--out", file, "--timeout", "10ms"); err != nil {
 		t.Fatal(err)
