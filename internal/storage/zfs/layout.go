@@ -228,9 +228,9 @@ func (f files) create(ctx context.Context, name string, size int64) error {
 
 // mount mounts a dataset, and first replaces mounts above it that a daemon left which died: whoever has a file open there cannot use it any more.
 func (f files) mount(ctx context.Context, x dataset) error {
-	if !filepath.IsAbs(x.mountpoint) || f.cfg.Mountpoint != "" && filepath.Dir(x.mountpoint) != f.cfg.Mountpoint {
+	if !filepath.IsAbs(x.mountpoint) {
 		return storage.Away("storage %s is not available: ZFS mounts %s on %q: correct the mount point with `zfs set "+
-			"mountpoint=… %s`, or correct `mountpoint` in storage.cfg", f.cfg.Name, x.name, x.mountpoint, f.cfg.Pool)
+			"mountpoint=… %s`", f.cfg.Name, x.name, x.mountpoint, f.cfg.Pool)
 	}
 	done, err := f.cfg.Turns.Take(ctx, mountTurn) // what lies above must be mounted first
 	if err != nil {

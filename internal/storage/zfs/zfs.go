@@ -10,7 +10,6 @@ package zfs
 import (
 	"cmp"
 	"context"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -31,8 +30,6 @@ type Config struct {
 	Sparse bool
 	// Content lists what may be kept here, "images" among it for disks. nil allows images.
 	Content []string
-	// Mountpoint is where the pool must be mounted; "" takes it wherever that is. Zvols need none.
-	Mountpoint string
 	// Waits, if there are any, keep a pool that hangs from being asked again and again.
 	Waits *storage.Waits
 	// Turns order mounts and unmounts. Drivers that live at once on a node share them; nil gives this one its own.
@@ -75,9 +72,6 @@ func New(cfg Config) (*Driver, error) {
 	}
 	if cfg.Blocksize != "" && !blocksize.MatchString(cfg.Blocksize) {
 		return nil, model.Invalidf("blocksize", "%q is not a valid block size: use a power of two, for example 16k", cfg.Blocksize)
-	}
-	if cfg.Mountpoint != "" && (!filepath.IsAbs(cfg.Mountpoint) || filepath.Clean(cfg.Mountpoint) != cfg.Mountpoint) {
-		return nil, model.Invalidf("mountpoint", "%q is not a valid mount point: use an absolute path without '.', '..' or a trailing '/'", cfg.Mountpoint)
 	}
 	if cfg.Turns == nil {
 		cfg.Turns = &storage.Turns{}

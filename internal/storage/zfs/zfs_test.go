@@ -135,16 +135,17 @@ func TestSnapshotsThatOthersMakeAreSeen(t *testing.T) {
 	}
 }
 
-func TestAPoolThatIsMountedElsewhereIsAway(t *testing.T) {
+func TestAPoolWithoutAMountPointIsUnavailableUntilItHasOne(t *testing.T) {
 	at := place(t)
-	d := driver(t, Config{Name: "store", Pool: at, Mountpoint: "/tank"})
+	must(t, command("zfs", "set", "mountpoint=none", at))
+	d := driver(t, Config{Name: "store", Pool: at})
 	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB}); !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "mountpoint") {
 		t.Errorf("got %v", err)
 	}
 	if all, err := d.look(t.Context()); err != nil || len(all) != 1 {
 		t.Errorf("left behind: %v, %v", all, err)
 	}
-	d = driver(t, Config{Name: "store", Pool: at, Mountpoint: scratch + "/pool/" + strings.TrimPrefix(at, pool+"/")})
+	must(t, command("zfs", "inherit", "mountpoint", at))
 	_, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 	must(t, err)
 }
@@ -239,13 +240,12 @@ func TestAVolumeHasOneNameAndIsFoundByTwo(t *testing.T) {
 
 func TestBadConfigurationsAreRefused(t *testing.T) {
 	for name, cfg := range map[string]Config{
-		"no name":             {Pool: "tank"},
-		"no pool":             {Name: "tank"},
-		"option":              {Name: "tank", Pool: "-r"},
-		"snapshot":            {Name: "tank", Pool: "tank@one"},
-		"path":                {Name: "tank", Pool: "/tank"},
-		"block size":          {Name: "tank", Pool: "tank", Blocksize: "16 k"},
-		"relative mountpoint": {Name: "tank", Pool: "tank", Mountpoint: "tank"},
+		"no name":    {Pool: "tank"},
+		"no pool":    {Name: "tank"},
+		"option":     {Name: "tank", Pool: "-r"},
+		"snapshot":   {Name: "tank", Pool: "tank@one"},
+		"path":       {Name: "tank", Pool: "/tank"},
+		"block size": {Name: "tank", Pool: "tank", Blocksize: "16 k"},
 	} {
 		if _, err := New(cfg); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%s: %v", name, err)
