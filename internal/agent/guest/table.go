@@ -179,10 +179,13 @@ func (ps *Table) ended(id model.VMID, p *Process) {
 	if p.look != nil {
 		p.look.Close()
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
 	ps.Log.Info("guest process exited", "vmid", id, "pid", p.Info().PID)
+	const timeout = 5 * time.Second // for each step: a slow guard must not use up the time for the cleanup
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	ps.unguard(ctx, id)
+	cancel()
+	ctx, cancel = context.WithTimeout(context.Background(), timeout)
+	defer cancel()
 	if err := p.Cleanup(ctx); err != nil {
 		ps.Log.Warn("cannot remove runtime files of stopped guest", "vmid", id, "err", err)
 	}
