@@ -7,8 +7,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Two versions of the agent at once: a node may begin its life with an agent from before HA was extended, and is upgraded by the fault
-// two-versions. Such an agent knows nothing of rules, limits, commands, orderly ends, health and fencing methods; of the records that both
+// Two versions of the agent at once: a node may begin a run with a hypothetical agent that has fewer features than any
+// release, and is upgraded by the fault two-versions. Such an agent knows nothing of rules, limits, commands, orderly ends, health and fencing methods; of the records that both
 // know it reads what it knows and drops the rest when it writes.
 
 // begins has the nodes that will be upgraded begin with the older agent.

@@ -30,7 +30,7 @@ type FormatError struct {
 }
 
 func (e *FormatError) Error() string {
-	return fmt.Sprintf("%s is a raw image and %s, so it does not support snapshots: convert it to qcow2", e.Volume, e.Why)
+	return fmt.Sprintf("%s is a raw image and %s, so snapshots are not possible: convert it to qcow2", e.Volume, e.Why)
 }
 
 // Is makes errors.Is(err, model.ErrInvalid) true.

@@ -14,7 +14,7 @@ import (
 	"regexp"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
 )
 
 // visitor is somebody without a certificate at port 8006 of a node.
@@ -27,7 +27,7 @@ type visitor struct {
 
 func (r *room) visit(node string) *visitor {
 	r.t.Helper()
-	ca, err := os.ReadFile(fmt.Sprintf("/proc/%d/root%s", r.initOf(node), filepath.Join(agent.DefaultPaths().State, "certs", "ca.pem")))
+	ca, err := os.ReadFile(fmt.Sprintf("/proc/%d/root%s", r.initOf(node), filepath.Join(nodeconfig.DefaultPaths().State, "certs", "ca.pem")))
 	if err != nil {
 		r.t.Fatal(err)
 	}

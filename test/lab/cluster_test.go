@@ -19,7 +19,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/agent"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 )
 
@@ -167,7 +167,7 @@ func (r *room) members(node string) string {
 // storeMembers asks a node's store itself, with that node's own certificate.
 func (r *room) storeMembers(node string) string {
 	r.t.Helper()
-	dir := fmt.Sprintf("/proc/%d/root%s/", r.initOf(node), filepath.Join(agent.DefaultPaths().State, "certs"))
+	dir := fmt.Sprintf("/proc/%d/root%s/", r.initOf(node), filepath.Join(nodeconfig.DefaultPaths().State, "certs"))
 	own, err := tls.LoadX509KeyPair(dir+"node.pem", dir+"node.key")
 	if err != nil {
 		r.t.Fatal(err)

@@ -113,7 +113,7 @@ func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time)
 // Problems say of whom this node hears no beacons: of those the silence is not certain, so this node does not shoot them.
 func (b *Heartbeats) Problems(online func(node string) bool) []doctor.Complaint {
 	if why := b.why.Load(); why != nil {
-		text := "heartbeats are not running on " + b.Node + ": " + *why + ": it cannot detect duplicate guest instances or fence other nodes"
+		text := "heartbeats are not running on " + b.Node + ": " + *why + "; the node cannot detect duplicate guest instances or fence other nodes"
 		return []doctor.Complaint{{Code: doctor.BeaconsOff, Text: text}}
 	}
 	var out []doctor.Complaint

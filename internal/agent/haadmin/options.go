@@ -122,6 +122,6 @@ func mayFail(nodes []model.Node, wanted int) error {
 	if wanted <= most {
 		return nil
 	}
-	return model.Invalidf(tolerateKey, "a cluster of %d nodes loses quorum after more than %d failures; use at most %d, or add nodes first",
+	return model.Invalidf(tolerateKey, "a %d-node cluster loses quorum if the number of failed nodes exceeds %d; use at most %d, or add nodes first",
 		len(nodes), most, most)
 }

@@ -52,7 +52,7 @@ func printed(f pveconf.SectionFile) []byte {
 	return text
 }
 
-// HideKeys takes the secrets out of domains.cfg, where earlier versions, and Proxmox VE, have them.
+// HideKeys takes the secrets out of domains.cfg, where Proxmox VE has them.
 func (r *Realms) HideKeys() {
 	r.file.Sections = slices.Clone(r.file.Sections)
 	for i, s := range r.file.Sections {
