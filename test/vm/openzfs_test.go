@@ -11,7 +11,7 @@ import (
 )
 
 // ofTheFuse are tests of storage/zfs that concern zfs-fuse alone, the stand-in for what is real here, and one that needs many random bytes, which are slow there.
-const ofTheFuse = "TestAPoolThatHangs|TestVolumesAreThereAgain|TestAPoolThatIsMountedElsewhere|TestZvolsPassTheSuite|TestOpenZFSIsToldWhatToDo|TestAnImportThatIsStopped"
+const ofTheFuse = "TestAPoolThatHangs|TestVolumesAreThereAgain|TestAPoolWithoutAMountPoint|TestZvolsPassTheSuite|TestOpenZFSIsToldWhatToDo|TestAnImportThatIsStopped"
 
 // The tests of storage/zfs run in a machine whose kernel has OpenZFS.
 func TestTheZFSDriverWorksWithOpenZFS(t *testing.T) {
