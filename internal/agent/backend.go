@@ -37,7 +37,8 @@ type guests struct {
 func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 	files, seen := m.HAFiles, haadmin.ManagerView{Node: m.Name, Params: hacontrol.Params(times), View: m.Manager.View}
 	nodes := haadmin.NewNodes(haadmin.NodesDeps{
-		Store: m.Store, Roster: m.Roster, End: m.Shutdown.EndNode, Drain: m.Shutdown.DrainNode, RackChanged: m.Ceph.RackChanged,
+		Store: m.Store, Roster: m.Roster, End: m.Shutdown.EndNode, Drain: m.Shutdown.DrainNode,
+		RackChanged: m.Ceph.RackChanged,
 	})
 	return server.Backend{
 		Cluster:      a,
@@ -61,7 +62,9 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Snapshots: m.Disks,
 		Disks:     m.Disks,
 		Firewalls: configfiles.Firewalls{Service: m.ConfigFiles},
-		Monitor:   qemuvm.NewMonitors(qemuvm.MonitorsDeps{Files: m.Guests, Processes: m.Processes, Locks: m.Tasks.Locks}),
+		Monitor: qemuvm.NewMonitors(qemuvm.MonitorsDeps{
+			Files: m.Guests, Processes: m.Processes, Locks: m.Tasks.Locks,
+		}),
 		CloudInit: qemuvm.NewCloudInits(qemuvm.CloudInitsDeps{Files: m.Guests, Processes: m.Processes}),
 		Agent: qemuvm.NewGuestAgents(qemuvm.GuestAgentsDeps{
 			Files: m.Guests, Processes: m.Processes, LeaveStopped: m.Power.LeaveStopped, Log: m.Log,
@@ -75,18 +78,21 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Failovers:    m.Failovers,
 
 		HA: haadmin.View{ResourceService: files.Resources, Status: haadmin.NewStatus(haadmin.StatusDeps{
-			ManagerView: seen, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate, Heartbeats: m.Heartbeats,
-			Configured: files.Resources, Methods: files.Fencing.MethodsOf,
+			ManagerView: seen, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
+			Heartbeats: m.Heartbeats, Configured: files.Resources, Methods: files.Fencing.MethodsOf,
 		})},
-		Rules:    files.Rules,
-		Fencing:  files.Fencing,
-		Alarms:   m.Heartbeats,
-		Nodes:    nodes,
-		Services: haadmin.NewServices(haadmin.ServicesDeps{Resources: m.Resources, Store: m.Store, Roster: m.Roster, ManagerView: seen}),
-		Options:  haadmin.NewOptions(haadmin.OptionsDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster}),
+		Rules:   files.Rules,
+		Fencing: files.Fencing,
+		Alarms:  m.Heartbeats,
+		Nodes:   nodes,
+		Services: haadmin.NewServices(haadmin.ServicesDeps{
+			Resources: m.Resources, Store: m.Store, Roster: m.Roster, ManagerView: seen,
+		}),
+		Options: haadmin.NewOptions(haadmin.OptionsDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster}),
 		Emptying: maintenance.NewDrain(maintenance.DrainDeps{
-			Node: m.Name, Roster: m.Roster, Liveness: m.Liveness, Locks: m.Tasks.Locks, Queue: m.Queue, Processes: m.Processes,
-			Migrations: m.MigrationSource, Tasks: a.Tasks, Picture: seen.Picture, Managed: m.Worker.Resources, Maintain: nodes.Maintenance,
+			Node: m.Name, Roster: m.Roster, Liveness: m.Liveness, Locks: m.Tasks.Locks, Queue: m.Queue,
+			Processes: m.Processes, Migrations: m.MigrationSource, Tasks: a.Tasks, Picture: seen.Picture,
+			Managed: m.Worker.Resources, Maintain: nodes.Maintenance,
 		}),
 	}
 }

@@ -121,10 +121,10 @@ type Member struct {
 	servers []*http.Server
 	Own     *certs.Own
 
-	Ctx    context.Context //nolint:containedctx // the life of the membership, shorter than the process'
-	Cancel context.CancelFunc
-	Wg     sync.WaitGroup
-	// endLease ends the renewals, which outlive ctx: see close.
+	Ctx      context.Context //nolint:containedctx // the life of the membership, shorter than the process'
+	Cancel   context.CancelFunc
+	Routines sync.WaitGroup
+	// endLease ends the renewals, which outlive Ctx: see Close.
 	endLease func()
 }
 
@@ -157,7 +157,7 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 	if err := network.EnableMultipath(ctx, m.addresses); err != nil {
 		a.Log.Warn("connections cannot use both networks yet", "err", err)
 	}
-	m.Wg.Go(func() {
+	m.Routines.Go(func() {
 		if err := network.KeepMultipath(m.Ctx, m.addresses, a.Log.With("part", "network")); err != nil {
 			a.Log.Warn("multipath is unavailable, a link failure will interrupt connections", "err", err)
 		}
@@ -169,12 +169,12 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 	})
 	if err != nil {
 		m.Cancel()
-		m.Wg.Wait()
+		m.Routines.Wait()
 		return nil, err
 	}
 	m.Wire(a, st, times)
 	m.Server.VerifyConnection, m.Server.GetCertificate = m.verifyMember, m.Own.For
-	m.Wg.Go(func() { m.Mirror.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Mirror.Run(m.Ctx) })
 	select {
 	case <-m.Mirror.Loaded():
 		return m, nil
@@ -246,31 +246,31 @@ func (a *Agent) activate(m *Member) error {
 	m.MigrationTarget.ResolveInterrupted(m.Ctx)
 	m.Shutdown.Resume() // before the worker: an end that goes on starts no guest
 	m.StartLease()
-	m.Wg.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
-	m.Wg.Go(func() { m.Leftovers.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Manager.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Manager.KeepReadable(m.Ctx) })
-	m.Wg.Go(func() { m.Worker.Run(m.Ctx) })
-	m.Wg.Go(func() { m.WatchAble(m.Ctx) })
-	m.Wg.Go(func() { m.Fencing.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Fencing.Readmit(m.Ctx) })
-	m.Wg.Go(func() { m.Power.RestartBlocklisted(m.Ctx) })
-	m.Wg.Go(func() { m.Health.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Load.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Metrics.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Balloons.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Filter.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Replication.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Ceph.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Ceph.KeepKeys(m.Ctx) })
-	m.Wg.Go(func() { m.Storages.UnmountRemoved(m.Ctx, m.Log) })
-	m.Wg.Go(func() { m.Failovers.Run(m.Ctx) })
-	m.Wg.Go(func() { m.Idle.Run(m.Ctx) })
-	m.Wg.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks}).Runner(m.Ctx))
+	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
+	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Manager.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Manager.KeepReadable(m.Ctx) })
+	m.Routines.Go(func() { m.Worker.Run(m.Ctx) })
+	m.Routines.Go(func() { m.WatchAble(m.Ctx) })
+	m.Routines.Go(func() { m.Fencing.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Fencing.Readmit(m.Ctx) })
+	m.Routines.Go(func() { m.Power.RestartBlocklisted(m.Ctx) })
+	m.Routines.Go(func() { m.Health.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Load.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Metrics.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Balloons.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Filter.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Replication.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Ceph.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Ceph.KeepKeys(m.Ctx) })
+	m.Routines.Go(func() { m.Storages.UnmountRemoved(m.Ctx, m.Log) })
+	m.Routines.Go(func() { m.Failovers.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Idle.Run(m.Ctx) })
+	m.Routines.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks}).Runner(m.Ctx))
 	m.MountConfig(a)
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
-	m.Wg.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Version, a.Host) })
-	m.Wg.Go(func() { m.Power.StartOnBoot(m.Ctx) })
+	m.Routines.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Version, a.Host) })
+	m.Routines.Go(func() { m.Power.StartOnBoot(m.Ctx) })
 	a.Current.Store(m)
 	a.wg.Go(func() { a.watchMembership(m) })
 	a.wg.Go(func() { a.watchLeaving(m) })
@@ -284,7 +284,7 @@ func (m *Member) MountConfig(a *Agent) {
 		Changer: m.ConfigFiles, Quorate: m.Store.Quorate, Online: m.Liveness.Online, Journal: m.Journal, Log: m.Log.With("part", "files"),
 	}
 	for _, dir := range a.mounts() {
-		m.Wg.Go(func() { configfs.Serve(m.Ctx, dir, a.Opts.Unmount, shown) })
+		m.Routines.Go(func() { configfs.Serve(m.Ctx, dir, a.Opts.Unmount, shown) })
 	}
 }
 
@@ -311,7 +311,7 @@ func (m *Member) Close() {
 	}
 	m.MigrationTarget.Wait()
 	m.Membership.Wait()
-	m.Wg.Wait()
+	m.Routines.Wait()
 	m.Shutdown.Wait()
 	m.Fencing.Wait()
 	m.Heartbeats.Wait()

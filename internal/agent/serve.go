@@ -43,7 +43,7 @@ func (m *Member) serve(newServer func() *http.Server) error {
 // ServeOn serves the API with TLS on ln until the member is closed.
 func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	m.servers = append(m.servers, srv)
-	m.Wg.Go(func() {
+	m.Routines.Go(func() {
 		if err := srv.Serve(tls.NewListener(ln, m.Server)); !errors.Is(err, http.ErrServerClosed) {
 			m.Log.Error("API server stopped", "address", ln.Addr(), "err", err)
 		}

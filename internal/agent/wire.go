@@ -46,7 +46,7 @@ import (
 //
 // Four dependencies point the other way: the storages check new Ceph storages, the process table starts the watchers
 // of a guest, a rollback starts its guest, and a start adopts replicas. They are closures over m, which are not
-// called before wire has returned.
+// called before Wire has returned.
 func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
 	m.wireState(a, times)
@@ -83,20 +83,28 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	m.ActiveSyncs = new(replication.ActiveSyncs)
 	locks := guest.NewLocks(guest.LocksDeps{Released: m.kick, Before: m.ActiveSyncs.Cancel})
 	m.Tasks = guest.Tasks{Locks: locks, List: a.Tasks, Store: m.Store, Mirror: m.Mirror}
-	m.Resources = guest.NewResources(guest.ResourcesDeps{Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Quorate: m.Store.Quorate})
+	m.Resources = guest.NewResources(guest.ResourcesDeps{
+		Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Quorate: m.Store.Quorate,
+	})
 	m.Membership = membership.New(membership.Deps{
 		Node: m.Name, Cluster: m.Cluster, CAFingerprint: m.CAFingerprint, Log: m.Log, Store: m.Store, Mirror: m.Mirror,
-		Roster: m.Roster, Files: m.Guests, Locks: locks, Liveness: m.Liveness, Quorate: m.Store.Quorate, Leaving: &m.leaving,
-		Ctx: m.Ctx,
+		Roster: m.Roster, Files: m.Guests, Locks: locks, Liveness: m.Liveness, Quorate: m.Store.Quorate,
+		Leaving: &m.leaving, Ctx: m.Ctx,
 	})
 }
 
 // wireStartPath creates the runtimes, the process table and the starter above them.
 func (m *Member) wireStartPath(a *Agent) {
 	paths := a.Opts.Paths
-	m.Hooks = guest.NewHooks(guest.HooksDeps{Log: m.Log, Store: m.Store, Files: m.Guests, Storages: m.Storages, Usable: guest.Executable})
-	m.Filter = nicfilter.New(nicfilter.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Set: new(network.Filter).Set})
-	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, Filter: m.Filter})
+	m.Hooks = guest.NewHooks(guest.HooksDeps{
+		Log: m.Log, Store: m.Store, Files: m.Guests, Storages: m.Storages, Usable: guest.Executable,
+	})
+	m.Filter = nicfilter.New(nicfilter.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Set: new(network.Filter).Set,
+	})
+	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{
+		Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, Filter: m.Filter,
+	})
 	runtimes := []guest.Runtime{m.Runtime}
 	m.Processes = guest.NewTable(guest.TableDeps{
 		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.kick, Busy: m.Tasks.Locks.IsHeld,
@@ -107,9 +115,12 @@ func (m *Member) wireStartPath(a *Agent) {
 		FreePages: sys.FreeHugePages, KSM: sys.DefaultKSM,
 	})
 	m.Protector = guest.NewProtector(guest.ProtectorDeps{
-		Node: m.Name, Cluster: m.Cluster.UUID, Paths: paths, Log: m.Log, Store: m.Store, Lease: m.Liveness, Guard: m.Liveness, Processes: m.Processes,
+		Node: m.Name, Cluster: m.Cluster.UUID, Paths: paths, Log: m.Log, Store: m.Store, Lease: m.Liveness,
+		Guard: m.Liveness, Processes: m.Processes,
 	})
-	m.Volumes = guest.NewVolumes(guest.VolumesDeps{Node: m.Name, Store: m.Store, Storages: m.Storages, Processes: m.Processes})
+	m.Volumes = guest.NewVolumes(guest.VolumesDeps{
+		Node: m.Name, Store: m.Store, Storages: m.Storages, Processes: m.Processes,
+	})
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
 	m.DiskOps = &disks.Service{
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
@@ -123,7 +134,8 @@ func (m *Member) wireStartPath(a *Agent) {
 	}
 	m.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
 		Node: m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: runtimes, Protector: m.Protector,
-		Processes: m.Processes, Memory: m.Memory, Volumes: m.Volumes, Disks: qemuvm.Disks{Service: m.DiskOps, Processes: m.Processes}, Hooks: m.Hooks,
+		Processes: m.Processes, Memory: m.Memory, Volumes: m.Volumes,
+		Disks: qemuvm.Disks{Service: m.DiskOps, Processes: m.Processes}, Hooks: m.Hooks,
 		Adopt: func(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
 			return m.Failovers.Adopt(ctx, id, logf)
 		},
@@ -154,17 +166,20 @@ func (m *Member) wireGuests(a *Agent) {
 		Log: m.Log, Version: a.Opts.Version.Version, Paths: paths, Files: m.Guests, Processes: m.Processes,
 		Storages: m.Storages, Quorate: m.Store.Quorate, History: m.History,
 	})
-	m.Balloons = qemuvm.NewBalloons(qemuvm.BalloonsDeps{Log: m.Log, Files: m.Guests, Processes: m.Processes, Memory: hostinfo.Memory})
+	m.Balloons = qemuvm.NewBalloons(qemuvm.BalloonsDeps{
+		Log: m.Log, Files: m.Guests, Processes: m.Processes, Memory: hostinfo.Memory,
+	})
 	m.Hotplug = qemuvm.NewHotplug(qemuvm.HotplugDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages,
 		Runtime: m.Runtime, Protector: m.Protector, Memory: m.Memory, Volumes: m.Volumes,
 	})
 	m.Creator = provision.NewCreator(provision.CreatorDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes, Processes: m.Processes,
+		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes,
+		Processes: m.Processes,
 	})
 	m.Editor = provision.NewEditor(provision.EditorDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks, Creator: m.Creator,
-		Storages: m.Storages, Volumes: m.Volumes, Hotplug: m.Hotplug, Resources: m.Resources,
+		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks,
+		Creator: m.Creator, Storages: m.Storages, Volumes: m.Volumes, Hotplug: m.Hotplug, Resources: m.Resources,
 	})
 	m.Importer = provision.NewImporter(provision.ImporterDeps{
 		Node: m.Name, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages, Volumes: m.Volumes,
@@ -180,8 +195,8 @@ func (m *Member) wireMigration(a *Agent) {
 	})
 	m.Replication = replication.NewScheduler(replication.SchedulerDeps{
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Files: m.Guests,
-		Storages: m.Storages, Quorate: m.Store.Quorate, Tasks: m.Tasks, Disks: m.DiskOps, Processes: m.Processes, Peers: m.Peers,
-		Replicas: m.Replicas, Views: m.ActiveSyncs,
+		Storages: m.Storages, Quorate: m.Store.Quorate, Tasks: m.Tasks, Disks: m.DiskOps, Processes: m.Processes,
+		Peers: m.Peers, Replicas: m.Replicas, Views: m.ActiveSyncs,
 	})
 	m.Leftovers = migration.NewLeftovers(migration.LeftoversDeps{
 		Dir: paths.Leftovers(), Node: m.Name, Log: m.Log, Store: m.Store, Storages: m.Storages, Locks: m.Tasks.Locks,
@@ -197,8 +212,9 @@ func (m *Member) wireMigration(a *Agent) {
 		Memory: m.Memory, Replicas: m.Replicas, Keeper: m.replicaKeeper(), Leaving: &m.leaving, Ctx: m.Ctx,
 	})
 	m.MigrationSource = migration.NewSource(migration.SourceDeps{
-		Shared: both, Files: m.Guests, Roster: m.Roster, Quorate: m.Store.Quorate, Mirror: m.Mirror, Liveness: m.Liveness,
-		Tasks: m.Tasks, Peers: m.Peers, Allowed: m.Resources.CheckNotFrozen, Queue: m.Queue, Replication: m.Replication, History: m.History,
+		Shared: both, Files: m.Guests, Roster: m.Roster, Quorate: m.Store.Quorate, Mirror: m.Mirror,
+		Liveness: m.Liveness, Tasks: m.Tasks, Peers: m.Peers, Allowed: m.Resources.CheckNotFrozen, Queue: m.Queue,
+		Replication: m.Replication, History: m.History,
 	})
 }
 
@@ -206,17 +222,20 @@ func (m *Member) wireMigration(a *Agent) {
 func (m *Member) wireConfiguration(a *Agent) {
 	m.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Creator: m.Creator, Starter: m.Starter,
-		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy, Forget: m.Metrics.Forget,
+		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy,
+		Forget: m.Metrics.Forget,
 	})
 	m.Disks = diskadmin.New(diskadmin.Deps{
-		Node: m.Name, Log: m.Log, Files: m.Guests, Roster: m.Roster, Store: m.Store, Quorate: m.Store.Quorate, Processes: m.Processes,
-		Tasks: m.Tasks, Resources: m.Resources, Storages: m.Storages, Disks: m.DiskOps, Migrations: m.MigrationSource,
-		Editor: m.Editor, LeaveStopped: m.Power.LeaveStopped,
+		Node: m.Name, Log: m.Log, Files: m.Guests, Roster: m.Roster, Store: m.Store, Quorate: m.Store.Quorate,
+		Processes: m.Processes, Tasks: m.Tasks, Resources: m.Resources, Storages: m.Storages, Disks: m.DiskOps,
+		Migrations: m.MigrationSource, Editor: m.Editor, LeaveStopped: m.Power.LeaveStopped,
 	})
 	cephLog := m.Log.With("part", "ceph")
 	m.Ceph = cephadmin.New(cephadmin.Deps{
-		Node: m.Name, Roster: m.Roster, Log: cephLog, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Storages: m.Storages,
-		Keeper: daemons.New(m.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog), Fencing: m.HAFiles.Fencing,
+		Node: m.Name, Roster: m.Roster, Log: cephLog, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks,
+		Storages: m.Storages,
+		Keeper:   daemons.New(m.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog),
+		Fencing:  m.HAFiles.Fencing,
 	})
 	m.ConfigFiles = configfiles.New(configfiles.Deps{
 		HA: m.HAFiles, Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,

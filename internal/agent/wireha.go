@@ -24,31 +24,36 @@ import (
 func (m *Member) wireFencing(a *Agent, times lease.Params) {
 	paths := a.Opts.Paths
 	m.Heartbeats = fencing.NewHeartbeats(fencing.HeartbeatsDeps{
-		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Processes: m.Processes, Locks: m.Tasks.Locks, Lease: m.Liveness,
+		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Processes: m.Processes, Locks: m.Tasks.Locks,
+		Lease:   m.Liveness,
 		Timeout: fencing.QueryTimeout,
 	})
 	m.Fencing = fencing.NewFencer(fencing.FencerDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Heartbeat: m.Heartbeats.LastSeen, Quorate: m.Store.Quorate,
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness,
+		Heartbeat: m.Heartbeats.LastSeen, Quorate: m.Store.Quorate,
 	})
 	m.Failovers = failover.New(failover.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
-		Quorate: m.Store.Quorate, Liveness: m.Liveness, Lease: m.Liveness, Fencing: m.Fencing, Tasks: m.Tasks, Processes: m.Processes,
-		Starter: m.Starter, Replicas: m.Replicas, Keeper: m.replicaKeeper(), Resources: m.Resources,
-		TakeAfter: times.TakeAfter(), VanishAfter: time.Minute,
+		Quorate: m.Store.Quorate, Liveness: m.Liveness, Lease: m.Liveness, Fencing: m.Fencing, Tasks: m.Tasks,
+		Processes: m.Processes, Starter: m.Starter, Replicas: m.Replicas, Keeper: m.replicaKeeper(),
+		Resources: m.Resources, TakeAfter: times.TakeAfter(), VanishAfter: time.Minute,
 	})
 	m.Health = nodestatus.NewHealth(nodestatus.HealthDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Clock: sys.BootTime, Bridge: a.Cfg.Bridge,
-		ProbeDir: filepath.Join(paths.Run, "probe"), Command: a.Opts.Probe, Place: m.Storages.Place,
-		Mark: m.Protector.MarkerName(m.Name), Held: m.held, Wake: m.kick, Retry: nodestatus.RetryInterval,
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Clock: sys.BootTime,
+		Bridge: a.Cfg.Bridge, ProbeDir: filepath.Join(paths.Run, "probe"), Command: a.Opts.Probe,
+		Place: m.Storages.Place, Mark: m.Protector.MarkerName(m.Name), Held: m.held, Wake: m.kick,
+		Retry:   nodestatus.RetryInterval,
 		Settled: func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(m.Guests, id, p) },
 		Panics:  nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.ActiveSyncs.OutOfSpace,
 	})
 	m.Load = nodestatus.NewLoad(nodestatus.LoadDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Paths: paths, Processes: m.Processes,
-		Machine: sys.Cgroup(paths.CgroupRoot), Memory: hostinfo.Memory, Clock: sys.BootTime, Merge: m.Memory.TuneKSM,
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Paths: paths,
+		Processes: m.Processes, Machine: sys.Cgroup(paths.CgroupRoot), Memory: hostinfo.Memory, Clock: sys.BootTime,
+		Merge: m.Memory.TuneKSM,
 	})
 	m.Idle = nodestatus.NewIdle(nodestatus.IdleDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Processes: m.Processes, Locks: m.Tasks.Locks,
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Processes: m.Processes,
+		Locks: m.Tasks.Locks,
 	})
 }
 
@@ -67,30 +72,36 @@ func (m *Member) held(id model.VMID) string {
 func (m *Member) wireHA(a *Agent, times lease.Params) {
 	book, params := new(state.RuleCache), hacontrol.Params(times)
 	m.Manager = hacontrol.NewManager(hacontrol.ManagerDeps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror, Liveness: m.Liveness, Rules: book,
-		Fencing: m.Fencing, Params: params, Woken: m.Quorum,
+		Node: m.Name, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror, Liveness: m.Liveness,
+		Rules: book, Fencing: m.Fencing, Params: params, Woken: m.Quorum,
 	})
 	m.Worker = hacontrol.NewWorker(hacontrol.WorkerDeps{
-		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror, Files: m.Guests,
-		Lease: m.Liveness, Guard: m.Liveness, Processes: m.Processes, Locks: m.Tasks.Locks, Tasks: a.Tasks, Starter: m.Starter,
-		Protector: m.Protector, Storages: m.Storages, Hooks: m.Hooks, Queue: m.Queue, Migrations: m.MigrationSource, Rules: book,
-		Params: params, Woken: m.Woken, ReportStray: m.Heartbeats.ReportStray,
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror,
+		Files: m.Guests, Lease: m.Liveness, Guard: m.Liveness, Processes: m.Processes, Locks: m.Tasks.Locks,
+		Tasks: a.Tasks, Starter: m.Starter, Protector: m.Protector, Storages: m.Storages, Hooks: m.Hooks,
+		Queue: m.Queue, Migrations: m.MigrationSource, Rules: book, Params: params, Woken: m.Woken,
+		ReportStray: m.Heartbeats.ReportStray,
 	})
 	m.Power = lifecycle.NewPower(lifecycle.PowerDeps{
-		Node: m.Name, Paths: a.Opts.Paths, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Quorate: m.Store.Quorate,
-		Files: m.Guests, Resources: m.Resources, Storages: m.Storages, Processes: m.Processes, Tasks: m.Tasks, Hooks: m.Hooks,
-		Starter: m.Starter, AwaitsManager: m.Worker.AwaitsManager,
+		Node: m.Name, Paths: a.Opts.Paths, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror,
+		Quorate: m.Store.Quorate, Files: m.Guests, Resources: m.Resources, Storages: m.Storages, Processes: m.Processes,
+		Tasks: m.Tasks, Hooks: m.Hooks, Starter: m.Starter, AwaitsManager: m.Worker.AwaitsManager,
 	})
 	m.Shutdown = maintenance.NewShutdown(maintenance.ShutdownDeps{
-		Ctx: m.Ctx, Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Worker: m.Worker, Processes: m.Processes,
-		Locks: m.Tasks.Locks, Tasks: a.Tasks, Starter: m.Starter, Liveness: m.Liveness, RefuseMigrations: m.leaving.Store, Wake: m.kick,
-		Power: maintenance.PowerOff, Rank: m.Power.StartRank, Stop: m.Power.StopForShutdown, ShuttingDown: maintenance.MachineShuttingDown,
+		Ctx: m.Ctx, Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Worker: m.Worker,
+		Processes: m.Processes, Locks: m.Tasks.Locks, Tasks: a.Tasks, Starter: m.Starter, Liveness: m.Liveness,
+		RefuseMigrations: m.leaving.Store, Wake: m.kick, Power: maintenance.PowerOff, Rank: m.Power.StartRank,
+		Stop: m.Power.StopForShutdown, ShuttingDown: maintenance.MachineShuttingDown,
 		Timeout: maintenance.RecoveryTimeout, StateFile: a.Opts.Paths.ShutdownState(),
 	})
-	rules := haadmin.NewRules(haadmin.RulesDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Known: m.Resources.List, View: m.Manager.View})
+	rules := haadmin.NewRules(haadmin.RulesDeps{
+		Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Known: m.Resources.List, View: m.Manager.View,
+	})
 	m.HAFiles = configfiles.HA{
-		Rules:   rules,
-		Fencing: haadmin.NewFenceDevices(haadmin.FenceDevicesDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Drivers: m.Fencing}),
+		Rules: rules,
+		Fencing: haadmin.NewFenceDevices(haadmin.FenceDevicesDeps{
+			Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Drivers: m.Fencing,
+		}),
 		Resources: haadmin.NewResourceService(haadmin.ResourceServiceDeps{
 			Resources: m.Resources, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
 			Purge: rules.PurgeRules,

@@ -236,7 +236,7 @@ func (n *Node) Bootstrap(st membership.Store) {
 
 // StartCache lets the node see its store, and makes it a member.
 func (n *Node) StartCache() {
-	n.Member.Wg.Go(func() { n.Member.Mirror.Run(n.Member.Ctx) })
+	n.Member.Routines.Go(func() { n.Member.Mirror.Run(n.Member.Ctx) })
 	<-n.Member.Mirror.Loaded()
 	n.Agent.Current.Store(n.Member)
 }

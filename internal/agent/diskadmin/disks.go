@@ -39,7 +39,7 @@ type Deps struct {
 	Disks      *disks.Service
 	Migrations *migration.Source
 	Editor     *provision.Editor
-	// LeaveStopped is operations.leaveStopped.
+	// LeaveStopped is lifecycle.Power.LeaveStopped.
 	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
 }
 

@@ -327,7 +327,7 @@ func TestWhatFailsForTheNodesSakeIsNotTheGuestsFault(t *testing.T) {
 func TestAQuorumThatReturnsHasManagerAndWorkerLook(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := agenttest.NewHANode(t)
-		n.Member.Wg.Go(func() { n.Member.WatchAble(n.Member.Ctx) })
+		n.Member.Routines.Go(func() { n.Member.WatchAble(n.Member.Ctx) })
 		drained := func(c chan struct{}) bool {
 			select {
 			case <-c:

@@ -120,7 +120,7 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	var errs []error
 	for _, noted := range all {
 		volume, _ := splitLeft(noted)
-		// The guest did not take it along but went on from a copy when this node was lost: it has more than any other, and failovers.setAside keeps it.
+		// The guest did not take it along but went on from a copy when this node was lost: it has more than any other, and failover.Service.setAside keeps it.
 		newest := conf == nil && (!lost.Value.Settled && slices.Contains(lost.Value.Volumes, volume) || isLeft(lost.Value.Left, volume) || isLeft(left.Value, volume))
 		if newest {
 			logf("keeping %s: it contains writes that the guest's current disk does not have", volume)

@@ -83,7 +83,7 @@ func TestAGuestThatPanickedWhereItCameFromIsSickHere(t *testing.T) {
 	p := qemuvm.Of(n.Member.Processes.Get(100))
 	testutil.Must(t, room.Start("n1").Listen(t.Context(), p.Spec().QMPSocket()))
 	done := make(chan struct{})
-	n.Member.Wg.Go(func() { defer close(done); n.Member.Health.WatchGuest(n.Member.Ctx, 100, p) })
+	n.Member.Routines.Go(func() { defer close(done); n.Member.Health.WatchGuest(n.Member.Ctx, 100, p) })
 	testutil.Must(t, told())
 	testutil.Eventually(t, "it is sick", func() bool { return p.Entry.Health().Sick == corehealth.SickPanicked })
 	n.Member.Cancel()

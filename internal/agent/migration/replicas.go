@@ -107,7 +107,7 @@ type copyRequest struct {
 
 const adoptPath = "migrate/copy"
 
-// adopt answers departures.hand.
+// adopt answers Source.hand.
 func (a *Target) adopt(ctx context.Context, peer string, r copyRequest) (string, error) {
 	if err := a.expects(ctx, peer, r.VMID); err != nil {
 		return "", err

@@ -19,7 +19,7 @@ import (
 type GuestAgentsDeps struct {
 	Files     state.Guests
 	Processes *guest.Table
-	// LeaveStopped is operations.leaveStopped.
+	// LeaveStopped is lifecycle.Power.LeaveStopped.
 	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
 	Log          *slog.Logger
 }

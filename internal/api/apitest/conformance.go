@@ -25,7 +25,7 @@ type World struct {
 	Settle func()
 }
 
-// Run tries the sentences of the contract in api/backend.go on a backend. make returns a new one for each test.
+// Run tries the sentences of the contract of package api on a backend. make returns a new one for each test.
 func Run(t *testing.T, make func(t *testing.T) World) {
 	for name, test := range map[string]func(*testing.T, World){
 		"guests are listed, those of a node that does not answer as unknown": testLists,
