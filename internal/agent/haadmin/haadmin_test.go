@@ -287,7 +287,7 @@ func TestACommandIsARecordAndOneThatRulesForbidIsNone(t *testing.T) {
 func TestAMoveThatWaitsForItsNodeSaysSo(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
 	p := func() ha.Picture {
-		return (haadmin.NewServices(haadmin.ServicesDeps{ManagerView: haadmin.ManagerView{Node: "n2", Params: n.Member.Manager.Params, View: n.Member.Manager.View}})).Picture()
+		return haadmin.NewServices(haadmin.ServicesDeps{ManagerView: haadmin.ManagerView{Node: "n2", Params: n.Member.Manager.Params, View: n.Member.Manager.View}}).Picture()
 	}
 	if why := p().Frozen(100); why != "" {
 		t.Errorf("got %q", why)

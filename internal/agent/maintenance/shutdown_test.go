@@ -294,14 +294,14 @@ func TestTheWordOfAnEndStaysUntilTheNodeIsRegisteredAgain(t *testing.T) {
 	for _, left := range []model.Live{{BootID: "b1", Epoch: 1, Left: true}, {BootID: "b2", Epoch: 2, Fenced: true, By: "n1"}} {
 		n.Put(live, string(state.MustJSON(left)))
 		ctx, cancel := context.WithTimeout(t.Context(), 3*maintenance.EndPace)
-		(maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: ctx, Node: "n7", BootID: "b2", Store: n.Store})).Forget()
+		maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: ctx, Node: "n7", BootID: "b2", Store: n.Store}).Forget()
 		cancel()
 		if n.Get(key) == "" {
 			t.Errorf("nothing says any more how the node ends while its record is %+v", left)
 		}
 	}
 	n.Put(live, string(state.MustJSON(model.Live{BootID: "b2", Epoch: 3})))
-	(maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: t.Context(), Node: "n7", BootID: "b2", Store: n.Store})).Forget()
+	maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: t.Context(), Node: "n7", BootID: "b2", Store: n.Store}).Forget()
 	if got := n.Get(key); got != "" {
 		t.Errorf("it still says %s", got)
 	}
