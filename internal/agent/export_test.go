@@ -21,7 +21,7 @@ func (a *Agent) IssueOwnCert(ca certs.Pair, n model.Node, now time.Time) error {
 	return a.issueOwnCert(ca, n, now)
 }
 
-func (x *Agent) Joining() *sync.Mutex { return &x.joining }
+func (a *Agent) Joining() *sync.Mutex { return &a.joining }
 
 func (a *Agent) Member() (*Member, error) { return a.member() }
 

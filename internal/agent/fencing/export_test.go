@@ -25,19 +25,19 @@ func (b *Heartbeats) Rest(id model.VMID) { b.rest(id) }
 
 type Entitled = entitled
 
-func (x *Fencer) Active() *atomic.Bool { return &x.active }
+func (f *Fencer) Active() *atomic.Bool { return &f.active }
 
 func (f *Fencer) Due(snap mirror.Snapshot, node string, now time.Time) []string {
 	return f.due(snap, node, now)
 }
 
-func (x *Fencer) Freed() *map[string]uint64 { return &x.freed }
+func (f *Fencer) Freed() *map[string]uint64 { return &f.freed }
 
 func (f *Fencer) IsBack(ctx context.Context, node string, epoch uint64) error {
 	return f.isBack(ctx, node, epoch)
 }
 
-func (x *Fencer) Mu() *sync.Mutex { return &x.mu }
+func (f *Fencer) Mu() *sync.Mutex { return &f.mu }
 
 func (f *Fencer) Occupy(node string) (func(), bool) { return f.occupy(node) }
 
@@ -49,7 +49,7 @@ func (f *Fencer) RehearseMethods(ctx context.Context, node string, ready func(co
 
 func (f *Fencer) Release(ctx context.Context) { f.release(ctx) }
 
-func (x *Fencer) Said() *map[string]saying { return &x.said }
+func (f *Fencer) Said() *map[string]saying { return &f.said }
 
 func (f *Fencer) Serve(ctx context.Context, snap mirror.Snapshot, node string, epoch uint64) {
 	f.serve(ctx, snap, node, epoch)

@@ -264,7 +264,7 @@ func (f *Fencer) ask(ctx context.Context, a ha.AskFence) (ha.Event, error) {
 	return nil, err
 }
 
-// IsRefusal: the method has told what it had to, and it is no proof.
+// IsRefusal reports whether the fence device responded, but its response does not prove that the node is off.
 func IsRefusal(err error) bool {
 	return errors.Is(err, corefence.ErrNotOff) || errors.Is(err, corefence.ErrNotVerified) || errors.Is(err, corefence.ErrAlive)
 }

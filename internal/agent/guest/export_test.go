@@ -6,8 +6,8 @@ import "sync"
 
 const GuestsWeight = guestsWeight
 
-func (x *Protector) Wg() *sync.WaitGroup { return &x.wg }
+func (s *Protector) Wg() *sync.WaitGroup { return &s.wg }
 
-func (x *RunStateCache) Mu() *sync.Mutex { return &x.mu }
+func (w *RunStateCache) Mu() *sync.Mutex { return &w.mu }
 
-func (x *RunStateCache) Turn() *int { return &x.turn }
+func (w *RunStateCache) Turn() *int { return &w.turn }

@@ -62,7 +62,7 @@ func (p *Process) Health() corehealth.Condition {
 	return corehealth.Condition{}
 }
 
-// Awake: a process of the guest is there and not frozen, as the kernel says at this moment; not known if nobody can look.
+// Awake reports whether the guest has a process that is not frozen. known is false if its cgroup cannot be read.
 func (p *Process) Awake() (awake, known bool) {
 	if p.look == nil {
 		return false, false
@@ -81,7 +81,7 @@ func (p *Process) WaitCleaned(ctx context.Context) error {
 	}
 }
 
-// Paused: somebody holds the guest, so it would not hear a wish to shut down before it goes on.
+// Paused reports whether the guest is paused, in which case it cannot react to a shutdown request.
 func (p *Process) Paused(ctx context.Context) bool {
 	s, err := p.Status(ctx)
 	return err == nil && s == StatusPaused

@@ -18,7 +18,7 @@ func (x *ClusterRecords) Storages() *[]pveconf.Storage { return &x.storages }
 
 func (m *Manager) NoteReadable(ctx context.Context) { m.noteReadable(ctx) }
 
-func (x *Worker) Starts() **startSeries { return &x.starts }
+func (w *Worker) Starts() **startSeries { return &w.starts }
 
 type Machine = machine
 

@@ -99,7 +99,7 @@ type Request struct {
 	Log  func(format string, args ...any)
 }
 
-// ErrNotWanted: what the start rested on is no longer so.
+// ErrNotWanted means that HA no longer requests the start.
 var ErrNotWanted = model.Errorf(model.ErrConflict, "the guest is no longer requested to start on this node")
 
 // errHook ends the first look at a guest that has a script to run before it starts.

@@ -41,7 +41,7 @@ func (e *Shutdown) Ordinary() func(model.VMID) bool { return e.ordinary() }
 
 func (e *Shutdown) ServeAgain(upid string) { e.serveAgain(upid) }
 
-func (x *Shutdown) UPID() *string { return &x.upid }
+func (e *Shutdown) UPID() *string { return &e.upid }
 
 var EveryGuest = everyGuest
 

@@ -34,7 +34,7 @@ import (
 // LeaveRetry is how long a step that failed rests before it is tried again.
 const LeaveRetry = time.Second
 
-// ErrStays: the node's record stands and is not marked.
+// ErrStays means that the node is still a member and is not marked as leaving.
 var ErrStays = errors.New("this node remains a cluster member")
 
 // Writable says why nothing may be changed through this node, nil while it is a member that stays. It asks the mirror: what a

@@ -10,4 +10,4 @@ import (
 
 const ArrivalLasts = arrivalLasts
 
-func (x *Filter) Arrived() *map[model.VMID]time.Time { return &x.arrived }
+func (f *Filter) Arrived() *map[model.VMID]time.Time { return &f.arrived }

@@ -14,23 +14,23 @@ import (
 
 const HealthAfter = healthAfter
 
-func (x *Health) Back() *func() []string { return &x.back }
+func (h *Health) Back() *func() []string { return &h.back }
 
-func (x *Health) Doubts() *func() []string { return &x.doubts }
+func (h *Health) Doubts() *func() []string { return &h.doubts }
 
 func (h *Health) Publish(ctx context.Context, sure bool) { h.publish(ctx, sure) }
 
-func (x *Health) State() *func() health.State { return &x.state }
+func (h *Health) State() *func() health.State { return &h.state }
 
 func (h *Health) Sure() bool { return h.sure() }
 
 func (h *Health) Wanted() ([]health.Target, []string, error) { return h.wanted() }
 
-func (x *Health) Watch() **health.Node { return &x.watch }
+func (h *Health) Watch() **health.Node { return &h.watch }
 
 func (i *Idle) Look(ctx context.Context) { i.look(ctx) }
 
-func (x *Load) Failed() *bool { return &x.failed }
+func (l *Load) Failed() *bool { return &l.failed }
 
 func (l *Load) Look(ctx context.Context) { l.look(ctx) }
 

@@ -22,7 +22,7 @@ type ReplicaRequest = replicaRequest
 
 type ReplicaTarget = replicaTarget
 
-func (x *Replicas) Held() *map[model.VMID]holder { return &x.held }
+func (r *Replicas) Held() *map[model.VMID]holder { return &r.held }
 
 func (r *Replicas) Hold(ctx context.Context, id model.VMID, seize bool, end func()) (func(), error) {
 	return r.hold(ctx, id, seize, end)
@@ -32,7 +32,7 @@ func (r *Replicas) Lineages(ctx context.Context, peer string, q replicaRequest) 
 	return r.lineages(ctx, peer, q)
 }
 
-func (x *Replicas) Mu() *sync.Mutex { return &x.mu }
+func (r *Replicas) Mu() *sync.Mutex { return &r.mu }
 
 func (r *Replicas) Receive(w http.ResponseWriter, req *http.Request, peer string) error {
 	return r.receive(w, req, peer)
@@ -50,7 +50,7 @@ func (r *Scheduler) Volumes(job pveconf.Replication) ([]string, []string, error)
 	return r.volumes(job)
 }
 
-func (x *Scheduler) Wg() *sync.WaitGroup { return &x.wg }
+func (r *Scheduler) Wg() *sync.WaitGroup { return &r.wg }
 
 func (v *ActiveSyncs) Begin(id model.VMID, end context.CancelCauseFunc) func(gone bool) {
 	return v.begin(id, end)
