@@ -19,7 +19,7 @@ func TestIPMIIsRehearsedAgainstTheRoomsSimulator(t *testing.T) {
 	r := open(t)
 	r.FencedBy(pveconf.FenceIPMI)
 	a := r.Must("n1", "ha fence-test n3")
-	if !strings.Contains(a.out, ipmiOf("n3")+"  rehearsed") || !strings.Contains(a.out, "responded in") {
+	if !strings.Contains(a.out, ipmiOf("n3")+"  tested") || !strings.Contains(a.out, "responded in") {
 		t.Errorf("it says %s", a)
 	}
 	r.breakBMC("n3", "wrong")

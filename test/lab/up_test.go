@@ -277,7 +277,7 @@ func TestMakeUpCompletesWhatExistsAndKeepsTheUsersWork(t *testing.T) {
 	u.lab("partition n3 n1,n2")
 	u.up("")
 	u.awaitGuest(100, "n1")
-	if methods := u.lab("exec n1 -- sauh ha fence list"); strings.Count(methods, "rehearsed") != 3 {
+	if methods := u.lab("exec n1 -- sauh ha fence list"); strings.Count(methods, " tested ") != 3 {
 		t.Errorf("the fence methods are\n%s", methods)
 	}
 	u.up("--storage nfs")

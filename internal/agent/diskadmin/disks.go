@@ -1,6 +1,7 @@
 package diskadmin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -363,7 +364,7 @@ func (g *Service) lockBoth(id, clone model.VMID) (free func(), err error) {
 
 // MakeTemplate implements api.GuestDisks.
 func (g *Service) MakeTemplate(ctx context.Context, id model.VMID, disk string) (string, error) {
-	return g.begin(ctx, "qmtemplate", id, "template", func() error { return errors.Join(g.noResource(id), g.Disks.CheckTemplate(ctx, id)) },
+	return g.begin(ctx, "qmtemplate", id, "template", func() error { return cmp.Or(g.noResource(id), g.Disks.CheckTemplate(ctx, id)) },
 		func(ctx context.Context, t *task.Task) error {
 			if err := g.Editor.EditLocked(ctx, id, api.GuestEdit{}, t.Logf); err != nil { // what waits for the next start holds now: a template has none
 				return err

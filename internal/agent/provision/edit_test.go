@@ -107,7 +107,7 @@ func TestWhatTheMachineIsMadeOfWaitsWhileItRuns(t *testing.T) {
 	}
 	c, err := n.Member.Backend.Guests.Config(t.Context(), 100)
 	testutil.Must(t, err)
-	const why = "the guest was started without memory in hotplug, or by an older version"
+	const why = "memory hotplug was not enabled when the guest started"
 	want := []pending.Row{{Key: "cores", Value: "1", Pending: "2"}, {Key: "memory", Value: "64", Delete: true, Why: why}, {Key: "name", Value: "web"}}
 	if diff := cmp.Diff(want, c.Rows); diff != "" {
 		t.Error(diff)

@@ -132,7 +132,7 @@ func TestWhatAMachineIsNotMadeForWaitsWithTheReason(t *testing.T) {
 	c, err := n.Member.Backend.Guests.Config(t.Context(), 100)
 	testutil.Must(t, err)
 	for key, want := range map[string]string{
-		"vcpus": "without cpu in hotplug", "memory": "without memory in hotplug", "balloon": "the balloon device can be added or removed only at start", "hotplug": "CPU and memory hotplug can be enabled or disabled only at start",
+		"vcpus": "cpu hotplug was not enabled", "memory": "memory hotplug was not enabled", "balloon": "the balloon device can be added or removed only at start", "hotplug": "CPU and memory hotplug can be enabled or disabled only at start",
 	} {
 		i := slices.IndexFunc(c.Rows, func(r pending.Row) bool { return r.Key == key })
 		if i < 0 || !c.Rows[i].Waits() || !strings.Contains(c.Rows[i].Why, want) {

@@ -555,7 +555,7 @@ func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
 	do("POST /access/users userid=ann@pve&password=anns-password&groups=staff&email=ann@example.org", "200")
 	do("POST /access/users userid=ann@pve", "user 'ann@pve' already exists")
 	do("POST /access/users userid=bob@pve&password=short", "at least 8 characters")
-	do("POST /access/users userid=bob@ldap", "the realm of 'bob@ldap' does not exist")
+	do("POST /access/users userid=bob@ldap", "'bob@ldap' has no valid realm")
 	do("PUT /access/acl path=/vms/100&roles=PVEVMUser&groups=staff", "200")
 	do("GET /access/acl", `{"path":"/vms/100","propagate":1,"roleid":"PVEVMUser","type":"group","ugid":"staff"}`)
 	do("GET /access/users/ann@pve", `"groups":["staff"]`)

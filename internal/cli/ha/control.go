@@ -59,12 +59,12 @@ func blocking(mv api.HAMove) string {
 	var parts []string
 	for _, b := range mv.Blocking {
 		if b.Cause == "node-affinity" {
-			parts = append(parts, "a node-affinity rule of "+b.SID+" forbids it")
+			parts = append(parts, "a node-affinity rule of "+b.SID+" excludes that node")
 		} else {
 			parts = append(parts, b.SID+" runs there, and a negative affinity rule separates the two")
 		}
 	}
-	return strings.Join(parts, ", ")
+	return strings.Join(parts, "; ")
 }
 
 func haStop(env *command.Env) *cobra.Command {

@@ -39,7 +39,7 @@ func fenceList(env *command.Env) *cobra.Command {
 }
 
 func printMethods(env *command.Env, w io.Writer, list []api.HAFenceMethod) {
-	rows := [][]string{{"NODE", "DEVICE", "GRADE", "LAST TEST", "RESULT"}}
+	rows := [][]string{{"NODE", "DEVICE", "STATUS", "LAST TEST", "RESULT"}}
 	for _, f := range list {
 		result := f.Failed
 		switch {
@@ -50,7 +50,7 @@ func printMethods(env *command.Env, w io.Writer, list []api.HAFenceMethod) {
 		case f.Failed == "":
 			result = fmt.Sprintf("responded in %.1f s", float64(f.TookMS)/1000)
 		}
-		rows = append(rows, []string{f.Node, f.Method, f.Grade, cmp.Or(env.FormatTime(f.Tried), "never"), result})
+		rows = append(rows, []string{f.Node, f.Method, gradeLabel(f.Grade), cmp.Or(env.FormatTime(f.Tried), "never"), result})
 	}
 	output.Table(w, rows...)
 	for _, f := range list {
@@ -221,4 +221,9 @@ back on yourself.`,
 		return nil
 	})
 	return cmd
+}
+
+// gradeLabel is the word that tables show for a fence device's grade in the API.
+func gradeLabel(grade string) string {
+	return cmp.Or(map[string]string{"rehearsed": "tested", "untried": "untested", "worthless": "unusable"}[grade], grade)
 }

@@ -155,7 +155,7 @@ func tolerance(t *api.HATolerance) string {
 	switch {
 	case t.Wanted == 0:
 	case t.Nodes >= t.Wanted || !t.Exact:
-		s += fmt.Sprintf(" (%d required)", t.Wanted)
+		s += fmt.Sprintf(" (failures-to-tolerate: %d)", t.Wanted)
 	default:
 		s += fmt.Sprintf(": FEWER THAN THE %d REQUIRED", t.Wanted)
 	}
@@ -281,8 +281,12 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 		status += " to " + e.Target
 	}
 	output.Fields(w, "Guest", e.SID, "Requested", e.State, "Status", status, "Node", e.Node, "Since", env.FormatTime(e.Since), "Reason", e.Reason,
-		"Start blocked", e.Hold, "Guarded", output.YesNo(e.Protected), "Pending command", e.Command, "Failed starts", output.Number(e.Failures),
+		"Start blocked", e.Hold, "Protected", output.YesNo(e.Protected), "Pending command", e.Command, "Failed starts", output.Number(e.Failures),
 		"Failed nodes", strings.Join(e.Tried, ", "), "Failed migrations", output.Number(e.MoveFailures), "Returns to", e.Away)
+	if e.Status == "error" {
+		fmt.Fprintf(w, "HA does not start a guest in this state. Fix the cause, run `sauh ha set %s --state disabled`, "+
+			"then `sauh ha set %[1]s --state started`.\n", e.SID)
+	}
 	for _, r := range e.Rules {
 		fmt.Fprintln(w, "Rule "+r)
 	}
@@ -338,14 +342,16 @@ func printPlan(w io.Writer, p api.HAPlan) {
 			lost++
 		}
 	}
-	if len(p.Moves) == 0 {
-		fmt.Fprintf(w, "If %s failed, no HA resource would need recovery.\n", output.Enumerate(p.Lost))
-	} else {
-		fmt.Fprintf(w, "If %s failed, %s would be recovered and %s would not.\n", output.Enumerate(p.Lost),
-			output.Plural(len(p.Moves)-lost, "HA resource"), strconv.Itoa(lost))
-	}
+	when := "If " + output.Enumerate(p.Lost) + " failed"
 	if !p.Quorate {
-		fmt.Fprintln(w, "THE REMAINING NODES WOULD HAVE NO QUORUM: no resource would be recovered until a node returned.")
+		fmt.Fprintf(w, "%s, THE REMAINING NODES WOULD HAVE NO QUORUM and would recover nothing.\n", when)
+		when = "Once quorum returned"
+	}
+	if len(p.Moves) == 0 {
+		fmt.Fprintf(w, "%s, no HA resource would need recovery.\n", when)
+	} else {
+		fmt.Fprintf(w, "%s, %s would be recovered and %d would not.\n", when,
+			output.Plural(len(p.Moves)-lost, "HA resource"), lost)
 	}
 	if len(p.Moves) > 0 {
 		rows := [][]string{{"SID", "FROM", "TO", "REASON"}}

@@ -94,7 +94,7 @@ func vmRun(env *command.Env, verb, short, did string) *cobra.Command {
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 			state = func() string {
 				if st, err := c.GuestStatus(ctx, node, id); err == nil && st.HA.Managed == 1 && st.Status == "stopped" {
-					return "start requested: HA will start it on an eligible node"
+					return "start requested from HA; if it does not start, see `sauh ha explain " + id.SID() + "`"
 				}
 				return did + " on node " + node
 			}

@@ -465,7 +465,7 @@ func (d *decision) destination(g *Guest, st StatusRecord) place.Move {
 
 func (d *decision) allow(g *Guest, st StatusRecord, m place.Move) {
 	next := st.Status
-	next.Node, next.Target, next.Hold, next.State, next.Reason = g.Node, "", "", StatusStarting, "admitted to start"
+	next.Node, next.Target, next.Hold, next.State, next.Reason = g.Node, "", "", StatusStarting, "start allowed"
 	to := d.nodes[m.To]
 	if g.Local == "" && g.Lock == "" && m.To != "" && to.online(d.p) && to.shun == "" {
 		next.State, next.Target, next.Reason = StatusRelocate, m.To, m.Reason

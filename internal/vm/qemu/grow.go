@@ -173,7 +173,7 @@ func (s Spec) TowardsMemory(mib int64) (next Spec, id string, err error) {
 }
 
 func fixedMachine(feature string) error {
-	return model.Errorf(model.ErrInvalid, "the guest was started without %s in hotplug, or by an older version", feature)
+	return model.Errorf(model.ErrInvalid, "%s hotplug was not enabled when the guest started", feature)
 }
 
 func cpuName(n int) string    { return "cpu" + strconv.Itoa(n) }

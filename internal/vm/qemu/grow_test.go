@@ -102,10 +102,10 @@ func TestAMachineThatWasNotMadeForItSaysSo(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := s.TowardsCPUs(3); err == nil || !strings.Contains(err.Error(), "without cpu in hotplug") {
+	if _, _, err := s.TowardsCPUs(3); err == nil || !strings.Contains(err.Error(), "cpu hotplug was not enabled") {
 		t.Errorf("processors: %v", err)
 	}
-	if _, _, err := s.TowardsMemory(2048); err == nil || !strings.Contains(err.Error(), "without memory in hotplug") {
+	if _, _, err := s.TowardsMemory(2048); err == nil || !strings.Contains(err.Error(), "memory hotplug was not enabled") {
 		t.Errorf("memory: %v", err)
 	}
 	if _, id, err := s.TowardsCPUs(2); id != "" || err != nil {

@@ -161,7 +161,7 @@ func (h *Users) userAdd(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	if _, err := book.Realms.Realm(realm); err != nil {
 		return nil, rest.InvalidParam("userid",
-			"the realm of '%s' does not exist; use name@pve for a cluster user, or name@pam for a system user of the node", id)
+			"'%s' has no valid realm; use name@pve for a cluster user, or name@pam for a system user of the node", id)
 	}
 	if c.Args.Has("password") {
 		var err error
