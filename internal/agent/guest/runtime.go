@@ -84,7 +84,10 @@ type Disk struct {
 
 // Controller is implemented by instances that can be reset and paused.
 type Controller interface {
+	// Reset also resumes a guest that an error has stopped.
 	Reset(ctx context.Context) error
+	// PressReset only resets: a guest that an I/O error has stopped stays stopped. HA uses it.
+	PressReset(ctx context.Context) error
 	Pause(ctx context.Context) error
 	Resume(ctx context.Context) error
 }

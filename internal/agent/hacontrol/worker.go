@@ -296,7 +296,7 @@ func (w *Worker) doReset(ctx context.Context, a ha.Reset) error {
 	defer cancel()
 	c, err := p.Control()
 	if err == nil {
-		err = c.Reset(ctx)
+		err = c.PressReset(ctx)
 	}
 	if err != nil {
 		return fmt.Errorf("reset guest %s: %w", a.VMID, err)

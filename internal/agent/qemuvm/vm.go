@@ -63,6 +63,10 @@ func (i vmInstance) Close() error { return i.vm.Close() }
 
 func (i vmInstance) Reset(ctx context.Context) error { return i.vm.Reset(ctx) }
 
+func (i vmInstance) PressReset(ctx context.Context) error {
+	return i.vm.Execute(ctx, "system_reset", nil, nil)
+}
+
 func (i vmInstance) Info() guest.Info {
 	s := i.vm.Spec()
 	info := guest.Info{PID: i.vm.PID(), Started: i.vm.Facts().Started, MemoryMiB: s.MemoryMiB}

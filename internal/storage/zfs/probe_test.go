@@ -17,6 +17,10 @@ func TestAPoolPassesItsProbeWhileItTakesWhatGuestsWrite(t *testing.T) {
 	if err := Probe(t.Context(), Scheme+"none"); err == nil || !strings.Contains(err.Error(), "no such pool") {
 		t.Errorf("a pool that is not there: %v", err)
 	}
+}
+
+func TestAPoolThatHangsFailsItsProbe(t *testing.T) {
+	d := driver(t, Config{Name: "store", Pool: place(t)})
 	must(t, zfsFuse.Signal(syscall.SIGSTOP))
 	defer func() { _ = zfsFuse.Signal(syscall.SIGCONT) }()
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
