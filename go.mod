@@ -2,6 +2,9 @@ module sauh.dev/sauh
 
 go 1.26.0
 
+// The web UI's sources and node_modules hold no Go code of this module.
+ignore ./web
+
 require (
 	github.com/anishathalye/porcupine v1.3.1
 	github.com/cilium/ebpf v0.21.0

@@ -13,6 +13,8 @@ import (
 	"sauh.dev/sauh/internal/agent/maintenance"
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/migration"
+	"sauh.dev/sauh/internal/agent/nodedisks"
+	"sauh.dev/sauh/internal/agent/nodesystem"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
@@ -52,11 +54,14 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Login:        func(user string) (api.Terminal, error) { return sys.Login(user) },
 		Surroundings: hostinfo.Settings{Paths: a.Opts.Paths, Own: m.Own},
 		Notes:        hostinfo.NewNotes(hostinfo.NotesDeps{Node: m.Name, Store: m.Store, Mirror: m.Mirror}),
+		System:       nodesystem.New(nodesystem.Deps{Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks}),
+		NodeDisks:    nodedisks.New(nodedisks.Deps{Node: m.Name, Tasks: a.Tasks, Storages: m.Storages}),
 		Measurements: m.Metrics,
 		Doctor:       &checkup{Look: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
 
 		Guests:    guests{m.Inventory, m.Provisioner, m.MigrationSource},
 		Power:     m.Power,
+		Preflight: m.MigrationSource,
 		Import:    m.Importer,
 		Edits:     m.Editor,
 		Snapshots: m.Disks,

@@ -51,6 +51,9 @@ type Backend struct {
 	Surroundings api.Surroundings
 	Notes        api.NodeNotes
 	Firewalls    api.Firewalls
+	System       api.NodeSystem
+	NodeDisks    api.NodeDisks
+	Preflight    api.MigrationChecks
 	// Login lets somebody log in to this node: user without being asked, or whoever gives his name and password if that is "".
 	Login func(user string) (api.Terminal, error)
 }

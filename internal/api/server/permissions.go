@@ -71,6 +71,10 @@ func ownChecks() map[string]access.Check {
 		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": needs("/storage/{storage}", "Datastore.Allocate"),
 		"DELETE /sauh/token":                                      access.LoggedIn{},
 		"GET /sauh/guests":                                        access.LoggedIn{}, // and render.VisibleGuests
+		"GET /sauh/guests/addresses":                              access.LoggedIn{}, // and VM.Audit for each guest
+		"GET /sauh/session":                                       access.LoggedIn{},
+		"POST /sauh/session":                                      access.Anybody{},
+		"DELETE /sauh/session":                                    access.Anybody{},
 		"GET /sauh/tasks":                                         access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks":                            access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks/{upid}":                     access.LoggedIn{}, // and checkUPID

@@ -1,0 +1,4 @@
+package api
+
+// NodeDisks manages the physical disks of this node.
+type NodeDisks interface{}

@@ -1,0 +1,4 @@
+package api
+
+// MigrationChecks reports where a guest can be migrated.
+type MigrationChecks interface{}

@@ -1,0 +1,4 @@
+package api
+
+// NodeSystem manages the operating system of this node.
+type NodeSystem interface{}
