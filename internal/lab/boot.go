@@ -134,6 +134,9 @@ func setUpMounts(spec bootSpec) error {
 	if err := makeDevices(filepath.Join(root, "dev")); err != nil {
 		return err
 	}
+	if err := makeDiskNodes(run, filepath.Join(root, "dev"), spec); err != nil {
+		return err
+	}
 	// systemd creates it on a real node, and zfs-fuse exits silently without it.
 	if err := os.Mkdir(filepath.Join(root, "run/lock"), 0o755); err != nil {
 		return err

@@ -33,6 +33,8 @@ type Config struct {
 	Dir string `json:"dir"`
 	// Nodes is how many nodes the room has, named n1, n2, ….
 	Nodes int `json:"nodes"`
+	// Disks is how many spare disks each node has: /dev/disk1, /dev/disk2, ….
+	Disks int `json:"disks,omitempty"`
 	// Binary is the sauh that nodes run; it is copied into Dir. Default: the running program.
 	Binary string `json:"binary"`
 	// Units are what each node runs; nil means DefaultUnits.
@@ -144,6 +146,9 @@ func (c Config) complete() (Config, error) {
 	}
 	if c.Nodes < 1 || c.Nodes > MaxNodes {
 		return c, model.Invalidf("nodes", "%d is out of range: a lab has 1 to %d nodes", c.Nodes, MaxNodes)
+	}
+	if c.Disks < 0 || c.Disks > MaxDisks {
+		return c, model.Invalidf("disks", "%d is out of range: a node has 0 to %d spare disks", c.Disks, MaxDisks)
 	}
 	if c.Binary == "" {
 		if c.Binary, err = os.Executable(); err != nil {

@@ -29,6 +29,7 @@ type node struct {
 	index  int
 	room   *supervisor
 	device *watchdog.Device
+	disks  []*os.File // loop devices, held open
 	calls  chan func()
 	// signals bring what the node's hardware wants: the watchdog ran out, sysrq.
 	signals chan powerSignal
@@ -84,6 +85,9 @@ func newNode(s *supervisor, index int) (*node, error) {
 	}
 	if _, err := watchdog.Mount(filepath.Join(n.runDir(), "dev"), n.device, n.sysrq); err != nil {
 		return nil, fmt.Errorf("create watchdog of %s: %w", n.name, err)
+	}
+	if err := n.attachDisks(); err != nil {
+		n.status.DisksError = err.Error()
 	}
 	var err error
 	if n.bmc, err = newController(n); err != nil {
@@ -342,6 +346,7 @@ type bootSpec struct {
 	Node   string   `json:"node"`
 	Index  int      `json:"index"`
 	Nodes  int      `json:"nodes"`
+	Disks  int      `json:"disks"`
 	Dir    string   `json:"dir"`
 	Layers []string `json:"layers"`
 	Units  []Unit   `json:"units"`
@@ -373,7 +378,7 @@ func (n *node) tryBoot(ctx context.Context) error {
 	}
 	spec := bootSpec{
 		Node: n.name, Index: n.index, Nodes: n.room.config.Nodes, Dir: n.room.config.Dir,
-		Layers: n.room.layers, Units: n.room.config.Units,
+		Layers: n.room.layers, Units: n.room.config.Units, Disks: len(n.disks),
 	}
 	if err := json.NewEncoder(specW).Encode(spec); err != nil {
 		return err

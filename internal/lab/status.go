@@ -89,6 +89,9 @@ type NodeStatus struct {
 	MgmtAddress    string `json:"mgmt_address"`
 	ClusterAddress string `json:"cluster_address"`
 	Watchdog       string `json:"watchdog"`
+	// Disks are the node's spare disks, by their paths in the node. DisksError says why some are missing.
+	Disks      []string `json:"disks,omitempty"`
+	DisksError string   `json:"disks_error,omitempty"`
 	// Forward is the address on the host that leads to the node's API port; see Room.Forward.
 	Forward string `json:"forward,omitempty"`
 	// BMC is the machine's management controller; it has power of its own.

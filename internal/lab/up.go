@@ -69,7 +69,7 @@ func Restart(ctx context.Context, c Config) (*Room, error) {
 	}
 	var saved Config
 	if text, err := os.ReadFile(configPath(p.Dir)); err == nil && json.Unmarshal(text, &saved) == nil {
-		c.Dir, c.Nodes = p.Dir, saved.Nodes
+		c.Dir, c.Nodes, c.Disks = p.Dir, saved.Nodes, max(c.Disks, saved.Disks)
 	}
 	if _, err := Down(ctx, c.Name, true); err != nil {
 		return nil, err

@@ -1,6 +1,7 @@
 package hostinfo
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -13,32 +14,80 @@ import (
 
 // BlockDevices implements api.Surroundings.
 func (Settings) BlockDevices(ctx context.Context) ([]api.BlockDevice, error) {
-	out, err := sys.Output(ctx, "lsblk", "--json", "--bytes", "--output", "PATH,TYPE,SIZE,MODEL,VENDOR,SERIAL,WWN,ROTA,FSTYPE,MOUNTPOINTS,PTTYPE")
+	// Without the column NAME, lsblk prints a flat list.
+	out, err := sys.Output(ctx, "lsblk", "--json", "--bytes", "--output",
+		"NAME,PATH,MAJ:MIN,TYPE,SIZE,MODEL,VENDOR,SERIAL,WWN,ROTA,FSTYPE,MOUNTPOINTS,PTTYPE")
 	if err != nil {
 		return nil, fmt.Errorf("list node disks: %w", err)
 	}
-	return parseBlockDevices(out)
+	nodes, err := sys.BlockDeviceNodes("/dev")
+	if err != nil {
+		return nil, fmt.Errorf("list node disks: %w", err)
+	}
+	return parseBlockDevices(out, nodes, func(d *blockDevice) { d.probe(ctx) })
 }
 
 // blockDevice is one of lsblk's, with what is on it: partitions, volumes of LVM, and so on.
 type blockDevice struct {
 	Path, Type, Model, Vendor, Serial, WWN, FSType, PTType string
+	Number                                                 string `json:"maj:min"`
 	Size                                                   int64
 	Rota                                                   bool
 	Mountpoints                                            []string // null where nothing is mounted
 	Children                                               []blockDevice
 }
 
-// parseBlockDevices leaves out what is no disk of the machine: memory, optical drives, files, and what others of the list are made into.
-func parseBlockDevices(text []byte) ([]api.BlockDevice, error) {
+// probe reads the signatures of a device that lsblk cannot open, because it does not have its kernel name.
+func (d *blockDevice) probe(ctx context.Context) {
+	out, err := sys.Output(ctx, "wipefs", "--no-act", "--noheadings", "--output", "TYPE,USAGE", d.Path)
+	if err != nil {
+		d.FSType = "unreadable"
+	}
+	for line := range strings.Lines(string(out)) {
+		if kind, usage, _ := strings.Cut(line, " "); strings.Contains(usage, "partition") {
+			d.PTType = cmp.Or(d.PTType, kind)
+		} else {
+			d.FSType = cmp.Or(d.FSType, strings.TrimSpace(kind))
+		}
+	}
+}
+
+// diskPath returns the device node of a disk, or "" for what is not a disk of this node: memory, an optical drive, a
+// volume, or a disk of the host that a container has no device node for. A loop device counts as a disk only if it was
+// given another name, as in the lab.
+func (d blockDevice) diskPath(nodes []string) string {
+	virtual := slices.ContainsFunc([]string{"/dev/zram", "/dev/zd", "/dev/rbd", "/dev/nbd"}, func(prefix string) bool {
+		return strings.HasPrefix(d.Path, prefix)
+	})
+	switch {
+	case virtual || d.Size == 0 || len(nodes) == 0:
+		return ""
+	case d.Type == "disk" && slices.Contains(nodes, d.Path):
+		return d.Path
+	case (d.Type == "disk" || d.Type == "loop") && !slices.Contains(nodes, d.Path):
+		return nodes[0]
+	}
+	return ""
+}
+
+// parseBlockDevices returns the disks in lsblk's output. nodes has the device nodes by device number.
+func parseBlockDevices(text []byte, nodes map[string][]string, probe func(*blockDevice)) ([]api.BlockDevice, error) {
 	var all struct{ BlockDevices []blockDevice }
 	if err := json.Unmarshal(text, &all); err != nil {
 		return nil, fmt.Errorf("list node disks: %w", err)
 	}
 	out := []api.BlockDevice{}
 	for _, d := range all.BlockDevices {
-		if d.Type != "disk" || d.Size == 0 || strings.HasPrefix(d.Path, "/dev/zram") || strings.HasPrefix(d.Path, "/dev/zd") || strings.HasPrefix(d.Path, "/dev/rbd") {
+		path := d.diskPath(nodes[d.Number])
+		if path == "" {
 			continue
+		}
+		if path != d.Path {
+			d.Path, d.FSType, d.PTType = path, "", ""
+			probe(&d)
+		}
+		if d.Type == "loop" {
+			d.Model = "Loop device"
 		}
 		disk := d.row()
 		for _, part := range d.Children {
@@ -80,6 +129,9 @@ func (d blockDevice) use() string {
 	case "":
 		if d.mounted() {
 			return "mounted"
+		}
+		if slices.ContainsFunc(d.Children, func(c blockDevice) bool { return c.Type != "part" }) {
+			return "Device Mapper"
 		}
 	}
 	return d.FSType

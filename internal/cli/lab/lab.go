@@ -64,10 +64,17 @@ func labUp(name *string) *cobra.Command {
 				return err
 			}
 			fmt.Fprintf(cmd.OutOrStdout(), "lab %s is up in %s\n", r.Name(), r.Dir())
-			return nil
+			st, err := r.Status(cmd.Context())
+			for _, n := range st.Nodes {
+				if n.DisksError != "" {
+					fmt.Fprintf(cmd.ErrOrStderr(), "%s is missing spare disks: %s\n", n.Node, n.DisksError)
+				}
+			}
+			return err
 		},
 	}
 	cmd.Flags().IntVar(&config.Nodes, "nodes", lab.DefaultNodes, "number of nodes")
+	cmd.Flags().IntVar(&config.Disks, "disks", 0, "number of spare 8 GiB disks in each node")
 	cmd.Flags().StringVar(&config.Dir, "dir", "", "directory for the lab's data (default "+lab.StateRoot+"/NAME)")
 	cmd.Flags().StringArrayVar(&units, "unit", nil, "run name=command instead of the guard and agent; use name! to disable restarts")
 	_ = cmd.Flags().MarkHidden("unit")
@@ -138,6 +145,9 @@ func printRoom(w io.Writer, st lab.Status) error {
 	for _, n := range st.Nodes {
 		if n.Why != "" {
 			fmt.Fprintf(w, "%s is %s: %s\n", n.Node, n.Power, n.Why)
+		}
+		if n.DisksError != "" {
+			fmt.Fprintf(w, "%s is missing spare disks: %s\n", n.Node, n.DisksError)
 		}
 		if n.Forward != "" {
 			fmt.Fprintf(w, "%s serves its API at https://%s\n", n.Node, n.Forward)

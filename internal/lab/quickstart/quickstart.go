@@ -64,6 +64,7 @@ type setup struct {
 	target        string            // a node that the guest can migrate to
 	jobs          []api.Replication // of the guest
 	passwordWorks bool
+	rootLogin     bool // root@pam has the generated password
 }
 
 // Run creates or completes the cluster and prints how to use it. It needs root. After an error the lab stays as far as
@@ -82,7 +83,7 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	for _, step := range []func(context.Context) error{
-		s.clearFaults, s.formCluster, s.addLogin, s.addFenceDevices, s.addStorages, s.addGuest,
+		s.clearFaults, s.prepareNodes, s.formCluster, s.addLogin, s.addFenceDevices, s.addStorages, s.addGuest,
 	} {
 		if err := step(ctx); err != nil {
 			return fmt.Errorf("%w; the lab is still running (logs: %s): run the command again to continue",
@@ -135,7 +136,7 @@ func (s *setup) startLab(ctx context.Context) error {
 	}
 	if s.lab == nil {
 		s.progress("starting lab %s", s.Name)
-		if s.lab, err = lab.Restart(ctx, lab.Config{Name: s.Name, Nodes: nodeCount}); err != nil {
+		if s.lab, err = lab.Restart(ctx, lab.Config{Name: s.Name, Nodes: nodeCount, Disks: spareDisks}); err != nil {
 			return err
 		}
 		if err := s.readNodes(ctx); err != nil {

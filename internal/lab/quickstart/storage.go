@@ -21,6 +21,9 @@ import (
 //go:embed zfs.sh
 var zfsScript string
 
+//go:embed tank.sh
+var tankScript string
+
 //go:embed nfs.sh
 var nfsScript string
 
@@ -122,11 +125,6 @@ func (s *setup) addStorages(ctx context.Context) error {
 	if err := s.addStorage(ctx, dir); err != nil || s.backend.name == dir.name {
 		return err
 	}
-	for _, node := range nodeNames() { // its packages may be newer than the node's boot
-		if err := s.lab.RefreshRoot(ctx, node); err != nil {
-			return err
-		}
-	}
 	return s.addStorage(ctx, s.backend)
 }
 
@@ -173,12 +171,7 @@ func (s *setup) addDir(ctx context.Context, c *client.Client) error {
 }
 
 func (s *setup) serveZFS(ctx context.Context) error {
-	for _, node := range nodeNames() {
-		if err := s.lab.SetBootScript(ctx, node, zfsScript); err != nil {
-			return err
-		}
-	}
-	return nil
+	return eachNode(func(node string) error { return s.lab.SetBootScript(ctx, node, zfsScript+tankScript) })
 }
 
 func (s *setup) addZFS(ctx context.Context, c *client.Client) error {
