@@ -168,8 +168,8 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if err != nil {
 		return "", err
 	}
-	if !d.Quorate() {
-		return "", state.WriteError("guest "+id.String(), store.ErrNoQuorum)
+	if err := d.needQuorum(id); err != nil {
+		return "", err
 	}
 	if target == d.Node {
 		return "", model.Invalidf("target", "guest %s is already on %s", id, target)
@@ -178,18 +178,9 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if err != nil {
 		return "", model.Invalidf("target", "%v", err)
 	}
-	if err := d.Processes.Unknown(id); err != nil {
+	p, err := d.departing(f, r.Online)
+	if err != nil {
 		return "", err
-	}
-	if lock := f.Config.Lock(); lock != "" && lock != disks.LockSuspended {
-		return "", model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
-	}
-	p := qemuvm.Of(d.Processes.Get(id))
-	if p != nil && !r.Online {
-		return "", model.Invalidf("online", "can't migrate running VM without --online")
-	}
-	if p != nil && p.Moving() != nil {
-		return "", model.Errorf(model.ErrBusy, "a disk move to %s is in progress for guest %s; wait for it to finish", p.Moving().To.ID, id)
 	}
 	set, err := d.Storages.Cached()
 	if err != nil {
@@ -199,19 +190,8 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if err != nil {
 		return "", err
 	}
-	if err := d.online(target); err != nil {
-		return "", err
-	}
-	how, instead, err := d.config(r, f, p, to, along)
+	how, instead, check, err := d.negotiate(ctx, r, f, p, to, along)
 	if err != nil {
-		return "", err
-	}
-	check, err := d.checkRequest(ctx, f, p)
-	if err != nil {
-		return "", err
-	}
-	check.Stream, check.Disks = how.Stream, along
-	if err := d.AskTarget(ctx, target, check); err != nil {
 		return "", err
 	}
 	return d.Tasks.Start(ctx, "qmigrate", id, "migration to "+target, func(ctx context.Context, t *task.Task) error {
@@ -236,6 +216,52 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		}
 		return err
 	})
+}
+
+func (d *Source) needQuorum(id model.VMID) error {
+	if !d.Quorate() {
+		return state.WriteError("guest "+id.String(), store.ErrNoQuorum)
+	}
+	return nil
+}
+
+// departing returns the guest's process, nil if it is stopped, or why its state does not allow a migration.
+func (d *Source) departing(f state.Guest, online bool) (*qemuvm.VM, error) {
+	if err := d.Processes.Unknown(f.ID); err != nil {
+		return nil, err
+	}
+	if lock := f.Config.Lock(); lock != "" && lock != disks.LockSuspended {
+		return nil, model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
+	}
+	p := qemuvm.Of(d.Processes.Get(f.ID))
+	if p == nil {
+		return nil, nil
+	}
+	if !online {
+		return nil, model.Invalidf("online", "can't migrate running VM without --online")
+	}
+	if moving := p.Moving(); moving != nil {
+		return nil, model.Errorf(model.ErrBusy, "a disk move to %s is in progress for guest %s; wait for it to finish",
+			moving.To.ID, f.ID)
+	}
+	return p, nil
+}
+
+// negotiate determines the settings of a migration, as config does, and asks the target whether it accepts them.
+func (d *Source) negotiate(
+	ctx context.Context, r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to model.Node, along []move.Disk,
+) (how migrate.Config, instead string, check CheckRequest, err error) {
+	if err := d.online(r.Target); err != nil {
+		return how, "", check, err
+	}
+	if how, instead, err = d.config(r, f, p, to, along); err != nil {
+		return how, "", check, err
+	}
+	if check, err = d.checkRequest(ctx, f, p); err != nil {
+		return how, "", check, err
+	}
+	check.Stream, check.Disks = how.Stream, along
+	return how, instead, check, d.AskTarget(ctx, r.Target, check)
 }
 
 // disksAlong are the disks that only this node has and that move with the guest; see travelling. Unused volumes keep no guest waiting whose other disks stay where they are.

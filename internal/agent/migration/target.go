@@ -287,11 +287,15 @@ func (a *Target) hasLeft(ctx context.Context, id model.VMID) bool {
 	return true
 }
 
+func refusalPrefix(node string, id model.VMID) string {
+	return fmt.Sprintf("node %s cannot accept guest %s: ", node, id)
+}
+
 // check says why this node cannot take a guest.
 func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {
 	var none struct{}
 	refuse := func(format string, args ...any) (struct{}, error) {
-		return none, model.Errorf(model.ErrUnavailable, "node %s cannot accept guest %s: %s", a.Node, r.VMID, fmt.Sprintf(format, args...))
+		return none, model.Errorf(model.ErrUnavailable, "%s%s", refusalPrefix(a.Node, r.VMID), fmt.Sprintf(format, args...))
 	}
 	if why := a.awaitReady(ctx); why != "" {
 		return refuse("%s", why)

@@ -62,6 +62,9 @@ func (s *source) toEnd(ctx context.Context) error {
 	if s.Progress != nil && s.seen.Round > 0 {
 		s.Progress(s.seen, s.state.Journal.Rounds)
 	}
+	if fin.OK {
+		s.logSummary()
+	}
 	s.log(r.VMID, fin.Reason)
 	if s.note.Task != "" {
 		s.mention(s.Notes.Remove(r.VMID))
@@ -73,6 +76,16 @@ func (s *source) toEnd(ctx context.Context) error {
 		return &failure{text: fmt.Sprintf("migrate guest %s to %s: %s", r.VMID, r.Target, fin.Reason), cause: s.cause}
 	}
 	return nil
+}
+
+// logSummary logs the last rounds and the downtime. QEMU reports them only when the copy is complete.
+func (s *source) logSummary() {
+	for _, line := range s.state.FinalRounds() {
+		s.log(s.VMID, line)
+	}
+	if p := s.seen; p.DowntimeMS > 0 {
+		s.log(s.VMID, fmt.Sprintf("memory copied in %d ms; rounds: %d; downtime: %d ms", p.TotalMS, p.Round, p.DowntimeMS))
+	}
 }
 
 // source is one run of the source's machine.
@@ -186,8 +199,8 @@ func (s *source) look(ctx context.Context) []migrate.Event {
 	if err != nil {
 		return []migrate.Event{migrate.Tick{}}
 	}
+	s.seen = i.progress(s.state.Phase)
 	if s.Progress != nil {
-		s.seen = i.progress(s.state.Phase)
 		s.Progress(s.seen, s.state.Journal.Rounds)
 	}
 	return []migrate.Event{

@@ -103,7 +103,7 @@ func roundRows(rounds []model.MigrationRound) [][]string {
 	rows := [][]string{{"ROUND", "PHASE", "PAGES", "SENT", "TIME", "DIRTY RATE"}}
 	for _, r := range rounds {
 		rows = append(rows, []string{
-			strconv.Itoa(r.Round), r.Phase, strconv.FormatInt(r.Pages, 10), units.FormatBytes(r.Bytes), output.Milliseconds(r.MS), units.FormatBytes(r.DirtyBytesPerSec) + "/s",
+			r.Number(), r.Phase, strconv.FormatInt(r.Pages, 10), units.FormatBytes(r.Bytes), output.Milliseconds(r.MS), units.FormatBytes(r.DirtyBytesPerSec) + "/s",
 		})
 	}
 	return rows

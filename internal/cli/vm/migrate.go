@@ -31,20 +31,28 @@ raised slightly. After that, --convergence selects the strategy:
   throttle  Throttle the vCPUs, and abort if that does not help.
   postcopy  Resume on the target and fetch the rest there. A node failure then restarts the guest.
   none      Wait for a lower load, for up to 10 minutes or 5 times the first round, if longer.`,
-		Example: "  sauh vm migrate 100 --to n2 --online\n  sauh vm migrate 100 --to n2 --online --convergence postcopy --bwlimit 500000",
+		Example: "  sauh vm migrate 100 --check\n  sauh vm migrate 100 --to n2 --online\n" +
+			"  sauh vm migrate 100 --to n2 --online --convergence postcopy --bwlimit 500000",
 	}
-	cmd.Flags().StringVar(&r.Target, "to", "", "target node (required)")
+	cmd.Flags().StringVar(&r.Target, "to", "", "target node (required without --check)")
+	check := cmd.Flags().Bool("check", false, "only report which nodes can take the guest, and why the others cannot")
 	cmd.Flags().BoolVar(&r.Online, "online", false, "live-migrate a running guest")
 	wishes := migrateFlags(cmd, &r)
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
-		if r.Target == "" {
+		if r.Target == "" && !*check {
 			return command.UsageError(cmd, "%s needs --to NODE", cmd.CommandPath())
 		}
 		if r.Target == node {
 			return fmt.Errorf("guest %d is already on node %s", id, node)
 		}
 		wishes()
+		if *check {
+			if r != (api.MigrateRequest{Target: r.Target, Online: r.Online, TargetStorage: r.TargetStorage}) {
+				return command.UsageError(cmd, "--check uses the default migration settings; only --to and --targetstorage apply")
+			}
+			return checkMigration(ctx, c, out, node, id, r)
+		}
 		upid, err := begin(ctx, c, node, id, r)
 		if err != nil {
 			return err

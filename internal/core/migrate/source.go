@@ -30,6 +30,7 @@ type Source struct {
 	first     time.Duration // how long the first round took
 	step      int           // how many of throttles were taken, the last one in round throttled
 	throttled int
+	logged    int // the newest round that has a line in the log
 
 	mirror int64         // bytes of disks copied
 	flowed time.Duration // when something of them came over last, or nothing was left
@@ -183,16 +184,34 @@ func (s Source) note(now time.Duration, p Progress) (Source, []Action) {
 	if ended == nil || ended.Round > loggedRounds && ended.Round%10 != 0 {
 		return s, nil
 	}
-	return s, []Action{report("round %d: %d pages, %.1f MiB in %d ms; dirty rate %.1f MiB/s",
-		ended.Round, ended.Pages, mib(ended.Bytes), ended.MS, mib(ended.DirtyBytesPerSec))}
+	s.logged = max(ended.Round, ended.LastRound)
+	return s, []Action{report("%s", roundLine(*ended))}
+}
+
+func roundLine(r model.MigrationRound) string {
+	return fmt.Sprintf("round %s: %d pages, %.1f MiB in %d ms; dirty rate %.1f MiB/s",
+		r.Number(), r.Pages, mib(r.Bytes), r.MS, mib(r.DirtyBytesPerSec))
+}
+
+// FinalRounds returns the log lines for the rounds that ended with the copy and have not been reported.
+func (s Source) FinalRounds() (lines []string) {
+	for i, r := range s.Journal.Rounds {
+		switch {
+		case r.Round > loggedRounds && i < len(s.Journal.Rounds)-1: // see loggedRounds
+		case r.Round > s.logged:
+			lines = append(lines, roundLine(r))
+		case r.LastRound > s.logged:
+			lines = append(lines, fmt.Sprintf("round %d: included in the figures above", r.LastRound))
+		}
+	}
+	return lines
 }
 
 // Last takes the final figures of a copy that the store said to be over before QEMU did.
 func (s Source) Last(now time.Duration, p Progress) Source {
-	if s.copied {
-		return s // they are in the journal
+	if !s.copied { // otherwise they are in the journal
+		s.Journal, _ = s.Journal.Note(now, PhasePrecopy, p)
 	}
-	s.Journal, _ = s.Journal.Note(now, PhasePrecopy, p)
 	s.Journal = s.Journal.End(now, PhaseSwitchover)
 	return s
 }

@@ -1,5 +1,7 @@
 package model
 
+import "strconv"
+
 // MigrationProgress is what a person watches while a guest moves.
 type MigrationProgress struct {
 	Phase            string `json:"phase"` // the names of core/migrate's phases
@@ -21,6 +23,11 @@ type MigrationRound struct {
 	// Round counts from 1; Phase is precopy, switchover or postcopy.
 	Round int    `json:"round"`
 	Phase string `json:"phase"`
+	// LastRound is set if the entry covers the rounds from Round to LastRound, because they were too short to be
+	// measured separately.
+	LastRound int `json:"last_round,omitempty"`
+	// RemainingBytes is the memory that was left to copy at the end of the round.
+	RemainingBytes int64 `json:"remaining_bytes,omitempty"`
 	// Pages and Bytes were sent in it, pages that are all zero included.
 	Pages int64 `json:"pages"`
 	Bytes int64 `json:"bytes"`
@@ -28,4 +35,12 @@ type MigrationRound struct {
 	DirtyBytesPerSec int64 `json:"dirty_bytes_per_sec"`
 	// MS is how long it took.
 	MS int64 `json:"ms"`
+}
+
+// Number is the round's number, or a range such as "3-4".
+func (r MigrationRound) Number() string {
+	if r.LastRound > r.Round {
+		return strconv.Itoa(r.Round) + "-" + strconv.Itoa(r.LastRound)
+	}
+	return strconv.Itoa(r.Round)
 }

@@ -68,13 +68,23 @@ func migrateRequest(a rest.Args) (api.MigrateRequest, error) {
 			return r, err
 		}
 	}
-	if strings.ContainsAny(a["targetstorage"], ":,") {
-		return r, rest.InvalidParam("targetstorage", "must be a single storage name, which is used for all migrated disks")
-	}
-	if a["targetstorage"] != "1" { // which stands for the same names
-		r.TargetStorage = a["targetstorage"]
+	var err error
+	if r.TargetStorage, err = targetStorage(a); err != nil {
+		return r, err
 	}
 	return withDowntime(r, a)
+}
+
+// targetStorage returns the storage for the local disks, or "" to keep the storage names.
+func targetStorage(a rest.Args) (string, error) {
+	name := a["targetstorage"]
+	if strings.ContainsAny(name, ":,") {
+		return "", rest.InvalidParam("targetstorage", "must be a single storage name, which is used for all migrated disks")
+	}
+	if name == "1" { // which stands for the same names
+		return "", nil
+	}
+	return name, nil
 }
 
 // maxDowntime is more than any connection survives.

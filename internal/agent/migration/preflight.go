@@ -1,0 +1,201 @@
+package migration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/provision"
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// preflight is one run of the checks of [Source.Migrate] that starts nothing.
+type preflight struct {
+	*Source
+	guest   state.Guest
+	process *qemuvm.VM // nil if the guest is stopped
+	set     storages.Set
+	storage string      // the target storage, "" for the same names
+	along   []move.Disk // the disks that would be copied
+	// misplaced is why the local disks cannot go to the target storage.
+	misplaced error
+	// blocked is set if no node can take the guest. The targets are not contacted then, because their answers would
+	// repeat the blocker, and because a target must not be disturbed while it receives the guest.
+	blocked bool
+}
+
+// CheckMigration implements api.MigrationChecks. It sends the targets only the request that every release answers.
+func (d *Source) CheckMigration(
+	ctx context.Context, id model.VMID, target, targetStorage string,
+) (api.MigrationCheck, error) {
+	f, err := d.Files.Readable(id)
+	if err != nil {
+		return api.MigrationCheck{}, err
+	}
+	nodes, err := d.candidates(target)
+	if err != nil {
+		return api.MigrationCheck{}, err
+	}
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return api.MigrationCheck{}, err
+	}
+	pf := &preflight{Source: d, guest: f, process: qemuvm.Of(d.Processes.Get(id)), set: set, storage: targetStorage}
+	intents, _ := state.IntentsIn(d.Mirror.Snapshot()) // an unreadable record names no task
+	rules := d.rulesOf(id)
+	out := api.MigrationCheck{
+		Running: pf.process != nil, Task: intents[id].Task, Blockers: pf.checkGuest(ctx),
+		Dependents: rules.Together, Targets: make([]api.MigrationTarget, len(nodes)),
+	}
+	out.LocalDisks, out.LocalResources = localDisks(f.Config, set)
+	pf.blocked = len(out.Blockers) > 0
+	var wg sync.WaitGroup
+	for i, to := range nodes {
+		wg.Go(func() { out.Targets[i] = pf.checkNode(ctx, to, rules) })
+	}
+	wg.Wait()
+	return out, nil
+}
+
+// candidates returns the target, or all other nodes if it is empty.
+func (d *Source) candidates(target string) ([]model.Node, error) {
+	if target == "" {
+		return slices.DeleteFunc(slices.Clone(d.Roster.Nodes()), func(n model.Node) bool { return n.Name == d.Node }), nil
+	}
+	to, err := d.Roster.Node(target)
+	if err != nil {
+		return nil, model.Invalidf("target", "%v", err)
+	}
+	return []model.Node{to}, nil
+}
+
+// checkGuest returns what keeps the guest from migrating at all, and determines the disks to copy.
+func (pf *preflight) checkGuest(ctx context.Context) (blockers []api.MigrationIssue) {
+	id := pf.guest.ID
+	_, locked := pf.departing(pf.guest, true)
+	for _, err := range []error{pf.Allowed(pf.Node, id), pf.needQuorum(id), locked, pf.busy()} {
+		if err != nil {
+			blockers = append(blockers, issue(api.IssueGuest, err))
+		}
+	}
+	along, err := pf.disksAlong(ctx, pf.guest, pf.process, pf.set, pf.storage)
+	invalid := new(model.InvalidError)
+	switch {
+	case errors.As(err, &invalid) && invalid.Param == "targetstorage":
+		pf.misplaced = errors.New(invalid.Msg)
+	case err != nil:
+		blockers = append(blockers, issue(api.IssueDisks, err))
+	}
+	pf.along = along
+	return blockers
+}
+
+// busy reports an operation that holds the guest's lock, unless a migration would wait for it.
+func (pf *preflight) busy() error {
+	by, held := pf.Tasks.Locks.Holders()[pf.guest.ID]
+	if !held || slices.Contains([]string{
+		guest.LockReplication, guest.LockDeviceSync, guest.LockUnprotect, guest.LockCleanup, guest.LockConfig,
+		guest.LockResize,
+	}, by) {
+		return nil
+	}
+	return fmt.Errorf("guest %s is busy (%s); wait for the operation to finish", pf.guest.ID, by)
+}
+
+func (pf *preflight) checkNode(ctx context.Context, to model.Node, rules haRules) api.MigrationTarget {
+	t := api.MigrationTarget{Node: to.Name}
+	if err := pf.online(to.Name); err != nil {
+		t.Reasons = append(t.Reasons, issue(api.IssueOffline, err))
+	}
+	if err := pf.CheckTarget(to.Name); err != nil {
+		t.Reasons = append(t.Reasons, issue(api.IssueMaintenance, err))
+	}
+	pf.checkStorages(&t)
+	if len(t.Reasons) == 0 && !pf.blocked {
+		pf.ask(ctx, to, &t)
+	}
+	rules.check(&t)
+	t.Eligible = len(t.Reasons) == 0 && !pf.blocked
+	copied := slices.DeleteFunc(slices.Clone(pf.along), func(x move.Disk) bool {
+		return x.Idle || pveconf.IsCloudInit(x.Volume)
+	})
+	if !slices.ContainsFunc(copied, func(x move.Disk) bool { return x.State }) { // as in bringCopies
+		_, t.Replicated = pf.Replication.JobFor(pf.guest, to.Name, copied)
+	}
+	return t
+}
+
+// checkStorages lists every storage that the node is not configured to use. The node itself would name only the first.
+func (pf *preflight) checkStorages(t *api.MigrationTarget) {
+	need := func(name, code string) {
+		if slices.Contains(t.UnavailableStorages, name) || slices.ContainsFunc(pf.set.All, func(s pveconf.Storage) bool {
+			return s.ID == name && !s.Disable && s.OnNode(t.Node)
+		}) {
+			return
+		}
+		t.UnavailableStorages = append(t.UnavailableStorages, name)
+		t.Reasons = append(t.Reasons, issue(code, fmt.Errorf("storage '%s' is not available on node %s", name, t.Node)))
+	}
+	disks := state.DisksWithPending(pf.guest.Config)
+	if pf.process != nil {
+		disks = qemuvm.DisksOf(pf.process.Spec())
+	}
+	for _, name := range pf.set.NamesOf(slices.DeleteFunc(slices.Clone(disks), isLocal(pf.set))) {
+		need(name, api.IssueStorage)
+	}
+	if pf.misplaced != nil {
+		t.Reasons = append(t.Reasons, issue(api.IssueTargetStorage, pf.misplaced))
+	}
+	for _, x := range pf.along {
+		need(x.Storage, api.IssueTargetStorage)
+	}
+}
+
+// ask has the node run its own checks.
+func (pf *preflight) ask(ctx context.Context, to model.Node, t *api.MigrationTarget) {
+	r := api.MigrateRequest{Target: to.Name, Online: true, TargetStorage: pf.storage}
+	_, instead, _, err := pf.negotiate(ctx, r, pf.guest, pf.process, to, pf.along)
+	if err != nil {
+		why := strings.TrimPrefix(err.Error(), refusalPrefix(to.Name, pf.guest.ID))
+		t.Reasons = append(t.Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: why})
+	}
+	if instead != "" {
+		instead = strings.TrimPrefix(instead, "WARN: ")
+		t.Warnings = append(t.Warnings, api.MigrationIssue{Code: api.IssueSettings, Message: instead})
+	}
+}
+
+func issue(code string, err error) api.MigrationIssue {
+	return api.MigrationIssue{Code: code, Message: err.Error()}
+}
+
+func isLocal(set storages.Set) func(pveconf.Disk) bool {
+	return func(d pveconf.Disk) bool { return set.LocalReason([]pveconf.Disk{d}) != "" }
+}
+
+// localDisks lists the volumes on storages that are not shared, and the drives that use a path on the node.
+func localDisks(conf *pveconf.Guest, set storages.Set) (disks []api.LocalDisk, resources []string) {
+	for _, d := range slices.Concat(state.DisksWithPending(conf), provision.UnusedDisks(conf)) {
+		_, isVolume := state.VolumeStorage(d.Volume)
+		switch {
+		case !isLocal(set)(d), slices.ContainsFunc(disks, func(o api.LocalDisk) bool { return o.Volume == d.Volume }):
+		case !isVolume:
+			resources = append(resources, d.Key)
+		default:
+			disks = append(disks, api.LocalDisk{
+				Key: d.Key, Volume: d.Volume, Size: d.Size, CDROM: d.CDROM, Unused: strings.HasPrefix(d.Key, "unused"),
+			})
+		}
+	}
+	return disks, resources
+}

@@ -1,0 +1,128 @@
+package migration_test
+
+import (
+	"fmt"
+	"net/http"
+	"sync/atomic"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// preflightNode is n1 with guest 100 on a shared storage. n3 is offline. n2 answers only the check of the first
+// release, with refusal as its error; asked counts these requests.
+func preflightNode(t *testing.T, refusal string) (n *agenttest.Node, asked *atomic.Int32) {
+	t.Helper()
+	n, asked = agenttest.NewAPINode(t, 100, 101), new(atomic.Int32)
+	n.Member.MigrationSource.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror, Silent: "n3"}
+	n.Member.MigrationSource.Peers = n.Receiver(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/api2/json/sauh/peer/migrate/check" {
+			t.Errorf("unexpected request %s", r.URL.Path)
+		}
+		asked.Add(1)
+		fmt.Fprintf(w, `{"error":%q}`, refusal)
+	})
+	return n, asked
+}
+
+func checkNode(t *testing.T, n *agenttest.Node, target, storage string) api.MigrationCheck {
+	t.Helper()
+	return testutil.Value(n.Member.MigrationSource.CheckMigration(t.Context(), 100, target, storage))(t)
+}
+
+func wantIssues(t *testing.T, got []api.MigrationIssue, want ...api.MigrationIssue) {
+	t.Helper()
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestTheCheckCoversAllOtherNodesAndStartsNothing(t *testing.T) {
+	n, asked := preflightNode(t, "")
+	n.Put(model.HARequestPrefix+"n3", string(state.MustJSON(ha.NodeRequest{Maintenance: true})))
+	got := checkNode(t, n, "", "")
+	if len(got.Targets) != 2 || !got.Targets[0].Eligible || got.Targets[1].Eligible || asked.Load() != 1 {
+		t.Fatalf("got %+v after %d requests", got, asked.Load())
+	}
+	if r := got.Targets[1].Reasons; len(r) != 2 || r[0].Code != api.IssueOffline || r[1].Code != api.IssueMaintenance {
+		t.Errorf("reasons of n3: %+v", r)
+	}
+	if tasks := testutil.Value(n.Agent.Tasks.ListTasks(t.Context()))(t); len(tasks) > 0 {
+		t.Errorf("tasks were started: %+v", tasks)
+	}
+	_, err := n.Member.MigrationSource.CheckMigration(t.Context(), 100, "n9", "")
+	if model.KindOf(err) != "invalid" {
+		t.Errorf("unknown target: %v", err)
+	}
+}
+
+func TestTheCheckReportsTheRefusalOfTheTarget(t *testing.T) {
+	const why = "net0: bridge 'vmbr7' does not exist on node n2"
+	n, _ := preflightNode(t, "node n2 cannot accept guest 100: "+why)
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: why})
+}
+
+func TestABusyGuestIsBlockedWithoutAskingTheTargets(t *testing.T) {
+	n, asked := preflightNode(t, "")
+	defer testutil.Value(n.Member.Tasks.Locks.TryLock(100, "migration to n2"))(t)()
+	n.Put(model.IntentPrefix+"100", string(state.MustJSON(model.Intent{VMID: 100, Source: "n1", Target: "n2", Task: "UPID:x"})))
+	got := checkNode(t, n, "n2", "")
+	wantIssues(t, got.Blockers, api.MigrationIssue{
+		Code: api.IssueGuest, Message: "guest 100 is busy (migration to n2); wait for the operation to finish",
+	})
+	if got.Task != "UPID:x" || got.Targets[0].Eligible || asked.Load() != 0 {
+		t.Errorf("got %+v after %d requests", got, asked.Load())
+	}
+}
+
+func TestLocalDisksNeedAStorageThatTheTargetHas(t *testing.T) {
+	n, _ := preflightNode(t, "")
+	n.Storage("here", "\tnodes n1\n")
+	n.Storage("there", "\tnodes n2\n")
+	n.Put(model.GuestConfigKey("n1", 100), "virtio0: here:100/vm-100-disk-0.raw,size=1G\n")
+	got := checkNode(t, n, "n2", "")
+	wantIssues(t, got.Targets[0].Reasons, api.MigrationIssue{
+		Code: api.IssueTargetStorage, Message: "storage 'here' is not available on node n2",
+	})
+	want := []api.LocalDisk{{Key: "virtio0", Volume: "here:100/vm-100-disk-0.raw", Size: 1 << 30}}
+	if diff := cmp.Diff(want, got.LocalDisks); diff != "" {
+		t.Error(diff)
+	}
+	if got := checkNode(t, n, "n2", "there"); !got.Targets[0].Eligible {
+		t.Errorf("with a target storage: %+v", got)
+	}
+}
+
+func TestTheCheckAppliesHARules(t *testing.T) {
+	n, _ := preflightNode(t, "")
+	n.Delete(model.GuestConfigKey("n1", 101))
+	n.Put(model.GuestConfigKey("n2", 101), "memory: 64\n")
+	for _, c := range []struct {
+		rule     string
+		blocking []api.HABlocking
+		warnings int
+	}{
+		{
+			"node-affinity: rule\n\tresources vm:100\n\tnodes n1\n\tstrict 1\n",
+			[]api.HABlocking{{SID: "vm:100", Cause: "node-affinity"}}, 0,
+		},
+		{"node-affinity: rule\n\tresources vm:100\n\tnodes n1\n", nil, 1},
+		{
+			"resource-affinity: rule\n\tresources vm:100,vm:101\n\taffinity negative\n",
+			[]api.HABlocking{{SID: "vm:101", Cause: "resource-affinity"}}, 0,
+		},
+	} {
+		n.Put(state.HARulesKey, c.rule)
+		got := checkNode(t, n, "n2", "").Targets[0]
+		if !cmp.Equal(got.Blocking, c.blocking) || len(got.Warnings) != c.warnings || got.Eligible != (c.blocking == nil) {
+			t.Errorf("%s: got %+v", c.rule, got)
+		}
+	}
+}
