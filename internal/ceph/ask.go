@@ -20,6 +20,11 @@ var ErrSilent = errors.New("no Ceph monitor is responding: check that the monito
 // ErrNotInstalled means that this node has no `ceph`.
 var ErrNotInstalled = errors.New("Ceph is not installed on this node: run `sauh ceph install`")
 
+// Refusal is the error of a command that Ceph received and rejected.
+type Refusal struct{ Reason string }
+
+func (r *Refusal) Error() string { return r.Reason }
+
 // Ask runs a command of `ceph` on the cluster that the file at conf describes, and returns its answer as JSON. It takes the key of Ceph's admin, and
 // gives up when no monitor answers for five seconds; a cluster without a quorum it waits for until ctx ends. Errors: ErrSilent, ErrNotInstalled, and what Ceph itself says.
 func Ask(ctx context.Context, conf string, command ...string) ([]byte, error) {
@@ -52,7 +57,7 @@ func explain(err error) error {
 	case strings.Contains(text, "RADOS object not found"):
 		return errors.New("the Ceph admin keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node")
 	case reason != nil:
-		return errors.New(strings.TrimSpace(reason[1]))
+		return &Refusal{Reason: strings.TrimSpace(reason[1])}
 	}
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"net/netip"
+	"strconv"
 	"strings"
 )
 
@@ -54,6 +55,16 @@ func (s Shared) Text() string {
 		section("osd", smallOSD()...)
 	}
 	return b.String()
+}
+
+// ParseShared reads the settings of a ceph.conf. Those that are missing or invalid stay zero.
+func ParseShared(conf []byte) Shared {
+	s := Shared{FSID: FSID(conf), Small: value(conf, "bluestore_cache_autotune") == "false"}
+	s.Public, _ = PublicNetwork(conf)
+	s.Private, _ = netip.ParsePrefix(value(conf, "cluster_network"))
+	s.Size, _ = strconv.Atoi(value(conf, "osd_pool_default_size"))
+	s.MinSize, _ = strconv.Atoi(value(conf, "osd_pool_default_min_size"))
+	return s
 }
 
 // Mons are the addresses of the monitors that a ceph.conf names.

@@ -367,8 +367,3 @@ func (c *Service) PurgeCeph(ctx context.Context) (string, error) {
 		return c.Keeper.Purge(ctx, t.Logf)
 	})
 }
-
-// RestartCeph implements api.CephNode.
-func (c *Service) RestartCeph(ctx context.Context) (string, error) {
-	return c.background(ctx, "cephrestart", c.Node, func(ctx context.Context, _ *task.Task, _ map[string][]byte) error { return c.Keeper.Restart(ctx) })
-}

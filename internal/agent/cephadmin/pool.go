@@ -52,6 +52,9 @@ func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, e
 				return err
 			}
 		}
+		if err := setAutoscale(ctx, daemons.Ask, p); err != nil {
+			return err
+		}
 		if err := spreadPools(ctx, daemons.Ask, tree); err != nil {
 			return err
 		}
@@ -130,7 +133,18 @@ func setPool(ctx context.Context, ask asker, tree ceph.Tree, p api.CephPool) err
 	if err := set("min_size", p.MinSize); err != nil {
 		return err
 	}
+	if err := setAutoscale(ctx, ask, p); err != nil {
+		return err
+	}
 	return set("pg_num", p.PGs)
+}
+
+func setAutoscale(ctx context.Context, ask asker, p api.CephPool) error {
+	if p.Autoscale == "" {
+		return nil
+	}
+	_, err := ask(ctx, "osd", "pool", "set", p.Name, "pg_autoscale_mode", p.Autoscale)
+	return err
 }
 
 // hasPool returns model.ErrNotFound if Ceph has no pool of that name.

@@ -24,6 +24,8 @@ func (r cephRole) AskCeph(_ context.Context, question ...string) (json.RawMessag
 
 // cephAnswers are what Ceph 16 says, without what nobody reads.
 func cephAnswers() map[string]string {
+	const daemon = `"hostname":"n1","ceph_release":"pacific","ceph_version_short":"16.2.15","mem_total_kb":"8192",` +
+		`"ceph_version":"ceph version 16.2.15 (618f44) pacific (stable)","mem_swap_kb":"0"`
 	return map[string]string{
 		"status": `{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}}}},"quorum_names":["n1","n2"],` +
 			`"osdmap":{"num_osds":3,"num_up_osds":2},"pgmap":{"pgs_by_state":[{"state_name":"active+clean","count":10}],"num_pgs":16},"mgrmap":{"available":true}}`,
@@ -32,10 +34,28 @@ func cephAnswers() map[string]string {
 		"osd tree": `{"nodes":[{"id":-1,"name":"default","type":"root","children":[-2,-3]},{"id":-2,"name":"n1","type":"host","children":[0]},` +
 			`{"id":0,"name":"osd.0","type":"osd","crush_weight":0.5,"status":"up","reweight":1},{"id":-3,"name":"n3","type":"host","children":[2]},` +
 			`{"id":2,"name":"osd.2","type":"osd","crush_weight":0.5,"status":"down","reweight":0}]}`,
-		"quorum_status":      `{"quorum_names":["n1"],"monmap":{"mons":[{"rank":0,"name":"n1","addr":"10.10.2.1:6789/0"},{"rank":1,"name":"n2","addr":"10.10.2.2:6789/0"}]}}`,
-		"mgr dump":           `{"active_name":"n1","standbys":[{"name":"n2"}]}`,
-		"osd pool ls detail": `[{"pool_id":2,"pool_name":"vms","size":3,"min_size":2,"pg_num":32,"pg_autoscale_mode":"on","application_metadata":{"rbd":{}}}]`,
-		"df":                 `{"pools":[{"name":"vms","id":2,"stats":{"bytes_used":4096,"percent_used":0.25}}]}`,
+		"quorum_status": `{"quorum_names":["n1"],"monmap":{"mons":[{"rank":0,"name":"n1","addr":"10.10.2.1:6789/0"},{"rank":1,"name":"n2","addr":"10.10.2.2:6789/0"}]}}`,
+		"mgr dump":      `{"active_name":"n1","standbys":[{"name":"n2"}]}`,
+		"osd pool ls detail": `[{"pool_id":2,"pool_name":"vms","size":3,"min_size":2,"pg_num":32,"pg_placement_num":32,"type":1,"crush_rule":0,` +
+			`"flags_names":"hashpspool,noscrub","use_gmt_hitset":true,"options":{"pg_num_min":8},` +
+			`"pg_autoscale_mode":"on","application_metadata":{"rbd":{}}}]`,
+		"df":                  `{"pools":[{"name":"vms","id":2,"stats":{"bytes_used":4096,"percent_used":0.25}}]}`,
+		"osd dump":            `{"flags":"pauserd,pausewr,noout,sortbitwise"}`,
+		"osd df":              `{"nodes":[{"id":0,"device_class":"ssd","kb":4096,"kb_used":1024,"utilization":25,"pgs":32}]}`,
+		"osd crush rule dump": `[{"rule_id":0,"rule_name":"replicated_rule"},{"rule_id":1,"rule_name":"sauh-racks"}]`,
+		"config dump": `[{"section":"mgr","name":"mgr/devicehealth/enable_monitoring","value":"false",` +
+			`"level":"advanced","can_update_at_runtime":true,"mask":""}]`,
+		"mon metadata": `[{"name":"n1","addrs":"[v2:10.10.2.1:3300/0]",` + daemon + `}]`,
+		"mgr metadata": `[{"name":"n1","addr":"10.10.2.1",` + daemon + `}]`,
+		"mds metadata": `[{"name":"a",` + daemon + `}]`,
+		"osd metadata": `[{"id":0,"front_addr":"[v2:10.10.2.1:6800/7]","osd_data":"/var/lib/ceph/osd/ceph-0",` +
+			`"osd_objectstore":"bluestore","bluestore_bdev_dev_node":"/dev/sdb","bluestore_bdev_devices":"sdb",` +
+			`"bluestore_bdev_size":"4194304","bluestore_bdev_type":"ssd","bluestore_bdev_support_discard":"1",` +
+			daemon + `},{"id":2}]`,
+		"fs ls": `[{"name":"files","metadata_pool":"meta","metadata_pool_id":3,"data_pool_ids":[4],"data_pools":["data"]}]`,
+		"fs dump": `{"standbys":[{"name":"b","rank":-1,"state":"up:standby","addr":"10.10.2.2:6801/9"}],` +
+			`"filesystems":[{"mdsmap":{"fs_name":"files","info":{"gid_1":` +
+			`{"name":"a","rank":0,"state":"up:active","addr":"10.10.2.1:6801/8"}}}}]}`,
 	}
 }
 
@@ -74,10 +94,6 @@ func (r cephRole) DestroyCephPool(ctx context.Context, name string, storages, fo
 	return r.f.task(ctx, "cephdestroypool", 0, false), r.f.call("Ceph.DestroyCephPool", "%s storages=%v force=%v", name, storages, force)
 }
 
-func (r cephRole) RestartCeph(ctx context.Context) (string, error) {
-	return r.f.task(ctx, "cephrestart", 0, false), r.f.call("Ceph.RestartCeph", "")
-}
-
 func (r cephRole) InitCeph(_ context.Context, q api.CephInit) error {
 	return r.f.call("Ceph.InitCeph", "%+v", q)
 }
@@ -109,4 +125,63 @@ func (r cephRole) CreateCephPool(ctx context.Context, p api.CephPool) (string, e
 
 func (r cephRole) PurgeCeph(ctx context.Context) (string, error) {
 	return r.f.task(ctx, "cephpurge", 0, false), r.f.call("Ceph.PurgeCeph", "")
+}
+
+func (r cephRole) CephState(context.Context) (api.CephState, error) {
+	return read(r.f, "Ceph.CephState", func() api.CephState {
+		return api.CephState{
+			Installed: true, Initialized: true, Network: "10.10.2.0/24", Size: 3, MinSize: 2,
+			Daemons: []api.CephDaemon{
+				{Kind: "mgr", ID: "n1", State: api.CephDaemonStopped},
+				{Kind: "osd", ID: "0", State: api.CephDaemonRunning, PID: 7, MemoryBytes: 1 << 28, Device: "/dev/sdb"},
+			},
+		}
+	})
+}
+
+func (r cephRole) StartCeph(ctx context.Context, service string) (string, error) {
+	return r.f.task(ctx, "cephstart", 0, false), r.f.call("Ceph.StartCeph", "%s", service)
+}
+
+func (r cephRole) StopCeph(ctx context.Context, service string, force bool) (string, error) {
+	return r.f.task(ctx, "cephstop", 0, false), r.f.call("Ceph.StopCeph", "%q force=%v", service, force)
+}
+
+func (r cephRole) RestartCeph(ctx context.Context, service string) (string, error) {
+	return r.f.task(ctx, "cephrestart", 0, false), r.f.call("Ceph.RestartCeph", "%s", service)
+}
+
+func (r cephRole) SetCephFlag(_ context.Context, flag string, set bool) error {
+	return r.f.call("Ceph.SetCephFlag", "%s %v", flag, set)
+}
+
+func (r cephRole) SetCephFlags(ctx context.Context, flags map[string]bool) (string, error) {
+	return r.f.task(ctx, "cephsetflags", 0, false), r.f.call("Ceph.SetCephFlags", "%v", flags)
+}
+
+func (r cephRole) ScrubCephOSD(_ context.Context, id int, deep bool) error {
+	return r.f.call("Ceph.ScrubCephOSD", "%d deep=%v", id, deep)
+}
+
+// CephObjection implements api.CephMaintenance: daemons can be stopped, but not destroyed.
+func (r cephRole) CephObjection(_ context.Context, action, kind, id string) (string, error) {
+	err := r.f.call("Ceph.CephObjection", "%s %s %s", action, kind, id)
+	if action == "destroy" {
+		return "OSD(s) " + id + " have 32 pgs currently mapped to them.", err
+	}
+	return "", err
+}
+
+func (r cephRole) CephCrushMap(context.Context) (string, error) {
+	return read(r.f, "Ceph.CephCrushMap", func() string { return "# begin crush map\n# end crush map\n" })
+}
+
+func (r cephRole) CephLog(_ context.Context, q ceph.LogQuery) (ceph.LogPage, error) {
+	if err := r.f.fail("Ceph.CephLog"); err != nil {
+		return ceph.LogPage{}, err
+	}
+	return ceph.ReadLog(strings.NewReader(`2026-01-02T03:04:05.000000+0000 mon.n1 (mon.0) 1 : cluster [INF] osd.0 boot
+2026-01-02T03:04:06.000000+0000 mon.n1 (mon.0) 2 : cluster [WRN] Health check failed: 1 osds down (OSD_DOWN)
+2026-01-02T03:04:07.000000+0000 mon.n1 (mon.0) 3 : cluster [DBG] osdmap e9: 3 total, 2 up, 3 in
+`), q)
 }

@@ -122,7 +122,49 @@ func (c *Client) DestroyCephPool(ctx context.Context, node, name string, storage
 	return upid, c.del(ctx, cephPath(node, "pool/"+esc(name)), values("remove_storages", b01(storages), "force", b01(force)), &upid)
 }
 
-// RestartCeph restarts a node's daemons.
-func (c *Client) RestartCeph(ctx context.Context, node string) (upid string, err error) {
-	return upid, c.post(ctx, cephPath(node, "restart"), nil, &upid)
+// RestartCeph restarts the daemons of a node that service selects; see [api.CephDaemons].
+func (c *Client) RestartCeph(ctx context.Context, node, service string) (upid string, err error) {
+	return upid, c.post(ctx, cephPath(node, "restart"), values("service", service), &upid)
+}
+
+// StartCeph starts the daemons of a node that service selects.
+func (c *Client) StartCeph(ctx context.Context, node, service string) (upid string, err error) {
+	return upid, c.post(ctx, cephPath(node, "start"), values("service", service), &upid)
+}
+
+// StopCeph stops the daemons of a node that service selects.
+func (c *Client) StopCeph(ctx context.Context, node, service string, force bool) (upid string, err error) {
+	return upid, c.post(ctx, cephPath(node, "stop"), values("service", service, "force", b01(force)), &upid)
+}
+
+// CephFlag is a cluster-wide OSD flag.
+type CephFlag struct {
+	Name        string `json:"name"`
+	Description string `json:"description"`
+	Value       int    `json:"value"` // 1 if it is set
+}
+
+// CephFlags lists the OSD flags.
+func (c *Client) CephFlags(ctx context.Context) (flags []CephFlag, err error) {
+	return flags, c.get(ctx, "/cluster/ceph/flags", nil, &flags)
+}
+
+// SetCephFlag sets or clears an OSD flag.
+func (c *Client) SetCephFlag(ctx context.Context, flag string, set bool) error {
+	value := "0"
+	if set {
+		value = "1"
+	}
+	return c.put(ctx, "/cluster/ceph/flags/"+esc(flag), values("value", value), nil)
+}
+
+// ScrubCephOSD requests a scrub of an OSD.
+func (c *Client) ScrubCephOSD(ctx context.Context, id int, deep bool) error {
+	return c.post(ctx, cephPath(LocalNode, "osd/"+strconv.Itoa(id)+"/scrub"), values("deep", b01(deep)), nil)
+}
+
+// CephLog returns the last lines of the cluster log that have at least the given level, one of [ceph.LogLevels].
+func (c *Client) CephLog(ctx context.Context, node, level string, limit int) (lines []api.LogLine, err error) {
+	params := values("tail", "1", "level", level, "limit", strconv.Itoa(limit))
+	return lines, c.get(ctx, cephPath(node, "log"), params, &lines)
 }

@@ -48,3 +48,46 @@ PUT /sauh/ceph/rack node=n1&rack=r1
 POST /sauh/ceph/forget node=n3&force=1
 DELETE /nodes/n1/ceph/mon/n1`)
 }
+
+func TestCephReportsItsDaemonsPoolsAndRules(t *testing.T) {
+	transcript(t, "cephreports", apitest.New(), `
+GET /cluster/ceph
+GET /cluster/ceph/metadata
+GET /cluster/ceph/metadata?scope=versions
+GET /nodes/n1/ceph/status?local=1
+GET /nodes/n1/ceph/rules
+GET /nodes/n1/ceph/crush
+GET /nodes/n1/ceph/cfg/db
+GET /nodes/n1/ceph/fs
+GET /nodes/n1/ceph/mds
+GET /nodes/n1/ceph/pool/vms/status
+GET /nodes/n1/ceph/pool/vms/status?verbose=1
+GET /nodes/n1/ceph/pool/other/status
+GET /nodes/n1/ceph/osd/0/metadata
+GET /nodes/n1/ceph/osd/2/metadata
+GET /nodes/n1/ceph/osd/9/metadata
+GET /nodes/n1/ceph/log?start=1&limit=1
+GET /nodes/n1/ceph/log?tail=1&limit=1&level=info
+GET /nodes/n1/ceph/log?tail=1&start=1`)
+}
+
+func TestCephMaintenanceRequestsReachTheBackend(t *testing.T) {
+	transcript(t, "cephmaintenance", apitest.New(), `
+GET /cluster/ceph/flags
+GET /cluster/ceph/flags/pause
+GET /cluster/ceph/flags/noin
+PUT /cluster/ceph/flags noout=1&pause=0
+PUT /cluster/ceph/flags
+PUT /cluster/ceph/flags/noout value=0
+PUT /cluster/ceph/flags/full value=1
+GET /nodes/n1/ceph/cmd-safety?service=mon&id=n1&action=stop
+GET /nodes/n1/ceph/cmd-safety?service=osd&id=osd.2&action=destroy
+GET /nodes/n1/ceph/cmd-safety?service=osd&id=all&action=stop
+GET /nodes/n1/ceph/cmd-safety?service=mon&id=--help&action=stop
+POST /nodes/n1/ceph/osd/0/scrub deep=1
+POST /nodes/n1/ceph/stop service=osd.0
+POST /nodes/n1/ceph/stop force=1
+POST /nodes/n1/ceph/start service=osd.0
+POST /nodes/n1/ceph/restart service=mon.n1
+PUT /nodes/n1/ceph/pool/vms pg_autoscale_mode=off`)
+}

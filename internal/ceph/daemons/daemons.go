@@ -149,7 +149,7 @@ func (k *Keeper) list(prefix string) []Daemon {
 // again is the pause before a daemon that ended is started once more.
 const again = 5 * time.Second
 
-// Ensure starts what is to run and does not.
+// Ensure starts what is to run and does not, except for daemons that [Keeper.Stop] has stopped.
 func (k *Keeper) Ensure(ctx context.Context) {
 	for _, d := range k.List() {
 		k.ensure(ctx, d)
@@ -159,7 +159,7 @@ func (k *Keeper) Ensure(ctx context.Context) {
 func (k *Keeper) ensure(ctx context.Context, d Daemon) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !slices.Contains(k.List(), d) || k.service.running(ctx, d) || time.Since(k.tried[d]) < again { // it may have been removed since
+	if !slices.Contains(k.List(), d) || k.stopped(d) || k.service.running(ctx, d) || time.Since(k.tried[d]) < again { // it may have been removed since
 		return
 	}
 	k.tried[d] = time.Now()
@@ -175,6 +175,9 @@ func (k *Keeper) begin(d Daemon) error {
 		return fmt.Errorf("node %s already has %s", k.node, d.Name())
 	}
 	if err := makeDirs(k.lib, filepath.Join(k.lib, d.Kind), k.records, "/run/ceph", "/var/log/ceph"); err != nil {
+		return err
+	}
+	if err := k.unmark(d); err != nil { // left by an earlier daemon of this name
 		return err
 	}
 	begun := k.begun(d)
@@ -237,7 +240,7 @@ func (k *Keeper) remove(ctx context.Context, d Daemon) error {
 	if err := k.end(ctx, d); err != nil {
 		return err
 	}
-	return errors.Join(os.RemoveAll(d.dir(k.lib)), os.Remove(k.begun(d)))
+	return errors.Join(os.RemoveAll(d.dir(k.lib)), k.unmark(d), os.Remove(k.begun(d)))
 }
 
 // makeDirs makes directories that Ceph's user may write.

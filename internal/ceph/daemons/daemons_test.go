@@ -25,6 +25,13 @@ type fakeService struct {
 
 func (f *fakeService) running(_ context.Context, d Daemon) bool { return slices.Contains(f.runs, d) }
 
+func (f *fakeService) pid(ctx context.Context, d Daemon) int {
+	if f.running(ctx, d) {
+		return os.Getpid()
+	}
+	return 0
+}
+
 func (f *fakeService) start(_ context.Context, d Daemon) error {
 	f.started = append(f.started, d.Name())
 	if f.broken == nil {

@@ -76,6 +76,9 @@ func (k *Keeper) makeMon(ctx context.Context, d Daemon, m Mon) error {
 
 // ready waits until a monitor is one of the quorum, or an OSD is up.
 func (k *Keeper) ready(ctx context.Context, d Daemon) error {
+	if k.stopped(d) {
+		return fmt.Errorf("%[1]s is stopped: run `sauh ceph start %[1]s --node %[2]s`", d.Name(), k.node)
+	}
 	switch d.Kind {
 	case "mon":
 		return k.await(ctx, d.Name()+" has not joined the quorum yet", func(answer []byte) bool { return slices.Contains(quorum(answer), k.node) }, "quorum_status")
@@ -87,36 +90,6 @@ func (k *Keeper) ready(ctx context.Context, d Daemon) error {
 		return k.await(ctx, d.Name()+" is not up yet", func(answer []byte) bool { return isUp(answer, id) }, "osd", "dump")
 	}
 	return nil
-}
-
-// Restart ends this node's daemons and starts them again, each when the one before it is ready.
-func (k *Keeper) Restart(ctx context.Context) error {
-	k.changing.Lock()
-	defer k.changing.Unlock()
-	for _, d := range k.List() {
-		if err := k.restart(ctx, d); err != nil {
-			return fmt.Errorf("restart %s: %w", d.Name(), err)
-		}
-		if err := k.ready(ctx, d); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (k *Keeper) restart(ctx context.Context, d Daemon) error {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if err := k.service.stop(ctx, d); err != nil {
-		return err
-	}
-	if d.Kind == "osd" { // Ceph may not have noticed, and would call the old one up
-		if _, err := k.ask(ctx, "osd", "down", d.ID); err != nil {
-			return err
-		}
-	}
-	k.tried[d] = time.Now()
-	return k.service.start(ctx, d)
 }
 
 // quorum are the monitors that agree, as `ceph quorum_status` names them.
@@ -460,9 +433,13 @@ func (k *Keeper) DestroyOSD(ctx context.Context, id int, wipe, force bool, logf 
 		logf("NOTE: this node's %s was already removed from Ceph, and any OSD with that ID is a different one: removing only the local data", d.Name())
 	}
 	if known && !force {
-		if _, err := k.ask(ctx, "osd", "safe-to-destroy", d.ID); err != nil {
-			return fmt.Errorf("%s still holds required data (%w): run `sauh ceph osd out %d` and wait for rebalancing to finish, "+
-				"or use --force to destroy it anyway", d.Name(), err, id)
+		objection, err := ceph.Objection(ctx, k.ask, "destroy", "osd", d.ID)
+		if err != nil {
+			return fmt.Errorf("check whether %s can be destroyed: %w", d.Name(), err)
+		}
+		if objection != "" {
+			return fmt.Errorf("%s still holds required data (%s): run `sauh ceph osd out %d` and wait for rebalancing to finish, "+
+				"or use --force to destroy it anyway", d.Name(), objection, id)
 		}
 	}
 	k.mu.Lock() // nobody starts it again meanwhile, unless this fails

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -15,6 +17,8 @@ import (
 // service runs daemons in the background, where they outlive this process.
 type service interface {
 	running(ctx context.Context, d Daemon) bool
+	// pid returns the ID of d's process, or 0 if it is not running.
+	pid(ctx context.Context, d Daemon) int
 	start(ctx context.Context, d Daemon) error
 	// stop ends d and waits for that; one that does not run is no error.
 	stop(ctx context.Context, d Daemon) error
@@ -28,6 +32,12 @@ func (d Daemon) unit() string { return fmt.Sprintf("ceph-%s@%s.service", d.Kind,
 func (s systemd) running(ctx context.Context, d Daemon) bool {
 	_, err := sys.Output(ctx, "systemctl", "is-active", d.unit())
 	return err == nil
+}
+
+func (s systemd) pid(ctx context.Context, d Daemon) int {
+	out, _ := sys.Output(ctx, "systemctl", "show", "--property", "MainPID", "--value", d.unit())
+	pid, _ := strconv.Atoi(strings.TrimSpace(string(out))) // no output, no process
+	return pid
 }
 
 func (s systemd) start(ctx context.Context, d Daemon) error {
@@ -69,6 +79,14 @@ func (g groups) of(d Daemon) sys.Cgroup { return sys.Cgroup(filepath.Join(g.root
 func (g groups) running(_ context.Context, d Daemon) bool {
 	ok, err := g.of(d).Populated()
 	return ok && err == nil
+}
+
+func (g groups) pid(_ context.Context, d Daemon) int {
+	pids, err := g.of(d).Procs()
+	if err != nil || len(pids) == 0 {
+		return 0
+	}
+	return slices.Min(pids)
 }
 
 func (g groups) start(ctx context.Context, d Daemon) error {

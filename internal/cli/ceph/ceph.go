@@ -31,7 +31,8 @@ func cephCommand(env *command.Env) *cobra.Command {
 		cephSetupCommand(env), cephStatus(env), cephHealth(env), cephCrush(env), cephWhere(env), cephInstall(env), cephInit(env),
 		cephDaemon(env, "mon", "monitor", "Manage Ceph monitors (a majority must be running)"),
 		cephDaemon(env, "mgr", "manager", "Manage Ceph managers (one active, the others on standby)"),
-		cephOSD(env), cephPool(env), cephConf(env), cephRestart(env), cephForget(env), cephPurge(env))
+		cephOSD(env), cephPool(env), cephFlags(env), cephLog(env), cephConf(env),
+		cephStart(env), cephStop(env), cephRestart(env), cephForget(env), cephPurge(env))
 }
 
 func cephStatus(env *command.Env) *cobra.Command {
@@ -185,7 +186,7 @@ func cephOSD(env *command.Env) *cobra.Command {
 	}
 	wipe := destroy.Flags().Bool("cleanup", false, "wipe the disk so that it can be reused")
 	force := destroy.Flags().Bool("force", false, "destroy the OSD even if some data has no other replica")
-	return command.Group("osd", "Manage Ceph OSDs", "  sauh ceph osd create /dev/sdb --node n2",
+	return command.Group("osd", "Manage Ceph OSDs", "  sauh ceph osd create /dev/sdb --node n2", cephScrub(env),
 		cephOSDIn(env, "in", "Mark an OSD in, so that it stores data again", true), cephOSDIn(env, "out", "Mark an OSD out and move its data to other OSDs", false),
 		cephTask(env, create, "creation of the OSD", func(node string, args []string) string { return "node " + node + " now has an OSD on " + args[0] },
 			func(ctx context.Context, c *client.Client, node string, args []string) (string, error) {

@@ -180,14 +180,3 @@ func cephConf(env *command.Env) *cobra.Command {
 	})
 	return cmd
 }
-
-func cephRestart(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "restart", Short: "Restart the Ceph daemons of a node one at a time", Example: "  sauh ceph restart --node n2", Args: command.Args(),
-		Long: "Wait until 'sauh ceph status' reports a healthy cluster before you restart the next node.",
-	}
-	return cephTask(env, cmd, "Ceph restart", func(node string, _ []string) string { return "Ceph restarted on node " + node },
-		func(ctx context.Context, c *client.Client, node string, _ []string) (string, error) {
-			return c.RestartCeph(ctx, node)
-		})
-}

@@ -24,7 +24,8 @@ func New(cluster api.Ceph, node api.CephNode) *Handler {
 func (h *Handler) Routes() []rest.Route {
 	const at = "/nodes/{node}/ceph/"
 	size, minSize := rest.Integer("size", 1, 7), rest.Integer("min_size", 1, 7)
-	return slices.Concat(h.cephAnswers(at), []rest.Route{
+	autoscale := rest.OneOf("pg_autoscale_mode", "on", "off", "warn")
+	return slices.Concat(h.cephAnswers(at), h.maintenanceRoutes(at), []rest.Route{
 		rest.Handle("PUT /sauh/ceph/conf", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.cluster.SetCephConf(ctx, c.Args["text"])
 		}, rest.Required(rest.Text("text"))),
@@ -40,9 +41,6 @@ func (h *Handler) Routes() []rest.Route {
 		rest.OnNode("GET /sauh"+at+"place", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.node.CheckCephOSD(ctx, c.Args["dev"], c.Args.Int("size", 0))
 		}, rest.Required(rest.Text("dev")), rest.Count("size")),
-		rest.OnNode("POST "+at+"restart", func(ctx context.Context, _ *rest.Call) (any, error) {
-			return h.node.RestartCeph(ctx)
-		}),
 		rest.OnNode("POST "+at+"init", h.cephInit, rest.Text("network"), rest.Text("cluster-network"), size, minSize,
 			rest.Flag("small")),
 		rest.OnNode("POST "+at+"mon/{monid}", h.ownDaemon("mon", "monid", api.CephNode.CreateCephDaemon)),
@@ -58,18 +56,18 @@ func (h *Handler) Routes() []rest.Route {
 			return h.node.DestroyCephOSD(ctx, int(c.Args.Int("osdid", -1)), c.Args.Bool("cleanup"), c.Args.Bool("force"))
 		}, rest.Count("osdid"), rest.Flag("cleanup"), rest.Flag("force")),
 		rest.OnNode("POST "+at+"pool", h.cephPoolCreate, rest.Required(rest.Text("name")), size, minSize,
-			rest.Integer("pg_num", 1, 32768), rest.Flag("add_storages"),
-			rest.OneOf("pg_autoscale_mode", "off")),
+			rest.Integer("pg_num", 1, 32768), rest.Flag("add_storages"), autoscale),
 		rest.OnNode("PUT "+at+"pool/{name}", func(ctx context.Context, c *rest.Call) (any, error) {
 			p := api.CephPool{
 				Name: c.Args["name"], Size: int(c.Args.Int("size", 0)),
 				MinSize: int(c.Args.Int("min_size", 0)), PGs: int(c.Args.Int("pg_num", 0)),
+				Autoscale: c.Args["pg_autoscale_mode"],
 			}
-			if p.Size == 0 && p.MinSize == 0 && p.PGs == 0 {
-				return nil, model.Invalidf("size", "nothing to change; specify size, min_size or pg_num")
+			if p.Size == 0 && p.MinSize == 0 && p.PGs == 0 && p.Autoscale == "" {
+				return nil, model.Invalidf("size", "nothing to change; specify size, min_size, pg_num or pg_autoscale_mode")
 			}
 			return h.cluster.SetCephPool(ctx, p)
-		}, size, minSize, rest.Integer("pg_num", 1, 32768)),
+		}, size, minSize, rest.Integer("pg_num", 1, 32768), autoscale),
 		rest.OnNode("DELETE "+at+"pool/{name}", func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.cluster.DestroyCephPool(ctx, c.Args["name"], c.Args.Bool("remove_storages"), c.Args.Bool("force"))
 		}, rest.Flag("force"), rest.Flag("remove_storages")),
@@ -102,6 +100,6 @@ func (h *Handler) ownDaemon(kind, param string, do func(api.CephNode, context.Co
 func (h *Handler) cephPoolCreate(ctx context.Context, c *rest.Call) (any, error) {
 	return h.cluster.CreateCephPool(ctx, api.CephPool{
 		Name: c.Args["name"], Size: int(c.Args.Int("size", 3)), MinSize: int(c.Args.Int("min_size", 2)), PGs: int(c.Args.Int("pg_num", 32)),
-		Storage: c.Args.Bool("add_storages"),
+		Storage: c.Args.Bool("add_storages"), Autoscale: c.Args["pg_autoscale_mode"],
 	})
 }

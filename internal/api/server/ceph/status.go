@@ -3,8 +3,10 @@ package ceph
 import (
 	"context"
 	"encoding/json"
+	"maps"
 	"slices"
 	"strconv"
+	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
@@ -18,7 +20,9 @@ func (h *Handler) cephAnswers(at string) []rest.Route {
 	}
 	return []rest.Route{
 		rest.Handle("GET /cluster/ceph/status", ask("status")),
-		rest.OnNode("GET "+at+"status", ask("status")),
+		rest.Handle("GET /cluster/ceph", rest.Index("/cluster/ceph")),
+		rest.Handle("GET /cluster/ceph/metadata", h.clusterMetadata, rest.OneOf("scope", "all", "versions")),
+		rest.OnNode("GET "+at+"status", h.nodeStatus, rest.Flag("local")),
 		rest.Handle("GET /sauh/ceph/health", ask("health", "detail")),
 		rest.Handle("GET /sauh/ceph/tree", ask("osd", "tree")),
 		rest.Handle("GET /sauh/ceph/pools", ask("osd", "pool", "ls", "detail")),
@@ -32,7 +36,68 @@ func (h *Handler) cephAnswers(at string) []rest.Route {
 		rest.OnNode("GET "+at+"mon", h.cephMons),
 		rest.OnNode("GET "+at+"mgr", h.cephMgrs),
 		rest.OnNode("GET "+at+"pool", h.cephPools),
+		rest.OnNode("GET "+at+"pool/{name}/status", h.poolStatus, rest.Flag("verbose")),
+		rest.OnNode("GET "+at+"osd/{osdid}/metadata", h.osdMetadata, rest.Count("osdid")),
+		rest.OnNode("GET "+at+"rules", h.rules),
+		rest.OnNode("GET "+at+"crush", func(ctx context.Context, _ *rest.Call) (any, error) {
+			return h.cluster.CephCrushMap(ctx)
+		}),
+		rest.OnNode("GET "+at+"cfg/db", h.configDatabase),
+		rest.OnNode("GET "+at+"fs", h.fileSystems),
+		rest.OnNode("GET "+at+"mds", h.metadataServers),
 	}
+}
+
+// nodeStatus returns Ceph's status report or, with "local", what the node knows without asking Ceph.
+func (h *Handler) nodeStatus(ctx context.Context, c *rest.Call) (any, error) {
+	if c.Args.Bool("local") {
+		return h.node.CephState(ctx)
+	}
+	return h.cluster.AskCeph(ctx, "status")
+}
+
+func (h *Handler) configDatabase(ctx context.Context, _ *rest.Call) (any, error) {
+	options, err := askCeph[[]struct {
+		Section, Name, Value, Level, Mask string
+		Runtime                           bool `json:"can_update_at_runtime"`
+	}](ctx, h.cluster, "config", "dump")
+	out := []rest.Object{}
+	for _, o := range options {
+		out = append(out, rest.Object{
+			"section": o.Section, "name": o.Name, "value": o.Value, "level": o.Level, "mask": o.Mask,
+			"can_update_at_runtime": rest.Bit(o.Runtime),
+		})
+	}
+	return out, err
+}
+
+// usageTimeout bounds the wait for OSD usage. The manager reports it, and the tree must be readable without one.
+const usageTimeout = 4 * time.Second
+
+// osdUsage returns the usage fields of each OSD by ID, or nothing if no manager responds.
+func (h *Handler) osdUsage(ctx context.Context) map[int]rest.Object {
+	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
+	defer cancel()
+	df, err := askCeph[struct {
+		Nodes []struct {
+			ID, PGs     int
+			Class       string `json:"device_class"`
+			KiB         int64  `json:"kb"`
+			UsedKiB     int64  `json:"kb_used"`
+			Utilization float64
+		}
+	}](ctx, h.cluster, "osd", "df")
+	if err != nil {
+		return nil
+	}
+	usage := map[int]rest.Object{}
+	for _, n := range df.Nodes {
+		usage[n.ID] = rest.Object{
+			"total_space": n.KiB * 1024, "bytes_used": n.UsedKiB * 1024, "percent_used": n.Utilization, "pgs": n.PGs,
+			"device_class": n.Class,
+		}
+	}
+	return usage
 }
 
 // askCeph reads the answer to a question.
@@ -54,6 +119,7 @@ func (h *Handler) cephOSDs(ctx context.Context, _ *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	usage := h.osdUsage(ctx)
 	var below func(ids []int, host string) []rest.Object
 	below = func(ids []int, host string) []rest.Object {
 		out := []rest.Object{}
@@ -67,6 +133,7 @@ func (h *Handler) cephOSDs(ctx context.Context, _ *rest.Call) (any, error) {
 			}
 			if p.Type == "osd" {
 				o["status"], o["in"], o["host"], o["crush_weight"], o["reweight"] = p.Status, rest.Bit(p.Reweight > 0), host, p.Weight, p.Reweight
+				maps.Copy(o, usage[p.ID])
 			} else {
 				at := host
 				if p.Type == "host" {
@@ -123,44 +190,6 @@ func (h *Handler) cephMgrs(ctx context.Context, _ *rest.Call) (any, error) {
 	}
 	for _, b := range m.Standbys {
 		out = append(out, rest.Object{"name": b.Name, "host": b.Name, "state": "standby"})
-	}
-	return out, err
-}
-
-func (h *Handler) cephPools(ctx context.Context, _ *rest.Call) (any, error) {
-	pools, err := askCeph[[]struct {
-		ID      int    `json:"pool_id"`
-		Name    string `json:"pool_name"`
-		Size    int
-		MinSize int             `json:"min_size"`
-		PGs     int             `json:"pg_num"`
-		Scale   string          `json:"pg_autoscale_mode"`
-		Uses    json.RawMessage `json:"application_metadata"`
-	}](ctx, h.cluster, "osd", "pool", "ls", "detail")
-	if err != nil {
-		return nil, err
-	}
-	df, err := askCeph[struct {
-		Pools []struct {
-			ID    int
-			Stats struct {
-				Used    int64   `json:"bytes_used"`
-				Percent float64 `json:"percent_used"`
-			}
-		}
-	}](ctx, h.cluster, "df")
-	out := []rest.Object{}
-	for _, p := range pools {
-		o := rest.Object{
-			"pool": p.ID, "pool_name": p.Name, "size": p.Size, "min_size": p.MinSize, "pg_num": p.PGs, "pg_autoscale_mode": p.Scale, "type": "replicated",
-			"application_metadata": p.Uses, "bytes_used": 0, "percent_used": 0,
-		}
-		for _, d := range df.Pools {
-			if d.ID == p.ID {
-				o["bytes_used"], o["percent_used"] = d.Stats.Used, d.Stats.Percent
-			}
-		}
-		out = append(out, o)
 	}
 	return out, err
 }

@@ -1,0 +1,219 @@
+package daemons
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// stopMarker is the file that keeps a daemon stopped, also across restarts of the agent and the node.
+func (k *Keeper) stopMarker(d Daemon) string { return filepath.Join(k.records, "stopped-"+d.Name()) }
+
+func (k *Keeper) stopped(d Daemon) bool {
+	_, err := os.Stat(k.stopMarker(d))
+	return err == nil
+}
+
+func (k *Keeper) unmark(d Daemon) error {
+	if err := os.Remove(k.stopMarker(d)); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// Select returns the daemons of this node that a service names, monitors first: one ("osd.2"), those of a kind ("osd"
+// or "osd.target"), or all ("", "ceph" or "ceph.target"). It returns model.ErrNotFound if there is none.
+func (k *Keeper) Select(service string) ([]Daemon, error) {
+	kind := strings.TrimSuffix(service, ".target")
+	var found []Daemon
+	var names []string
+	for _, d := range k.List() {
+		names = append(names, d.Name())
+		if kind == "" || kind == "ceph" || kind == d.Kind || service == d.Name() {
+			found = append(found, d)
+		}
+	}
+	switch {
+	case len(names) == 0:
+		return nil, model.Errorf(model.ErrNotFound, "node %s has no Ceph daemons", k.node)
+	case len(found) == 0:
+		return nil, model.Errorf(model.ErrNotFound, "node %s has no Ceph daemon %s; it has %s", k.node, service,
+			strings.Join(names, ", "))
+	}
+	return found, nil
+}
+
+// Stop stops the daemons that service selects, and keeps them stopped until [Keeper.Start]. Without force it stops
+// none of them unless Ceph confirms that the monitors keep their quorum and all data stays available.
+func (k *Keeper) Stop(ctx context.Context, service string, force bool, logf func(string, ...any)) error {
+	k.changing.Lock()
+	defer k.changing.Unlock()
+	selected, err := k.Select(service)
+	if err != nil {
+		return err
+	}
+	if !force {
+		if err := k.checkStop(ctx, selected); err != nil {
+			return err
+		}
+	}
+	for _, d := range slices.Backward(selected) { // OSDs report to a monitor that they are stopping
+		if err := k.stop(ctx, d); err != nil {
+			return fmt.Errorf("stop %s: %w", d.Name(), err)
+		}
+		logf("stopped %s", d.Name())
+	}
+	return nil
+}
+
+func (k *Keeper) checkStop(ctx context.Context, selected []Daemon) error {
+	for _, kind := range []string{"mon", "osd"} { // guest I/O does not depend on managers
+		var ids, names []string
+		for _, d := range selected {
+			if d.Kind == kind && k.service.running(ctx, d) {
+				ids, names = append(ids, d.ID), append(names, d.Name())
+			}
+		}
+		if len(ids) == 0 {
+			continue
+		}
+		what := strings.Join(names, ", ")
+		objection, err := ceph.Objection(ctx, k.ask, "stop", kind, ids...)
+		if err != nil {
+			return fmt.Errorf("check whether %s can be stopped: %w; use --force to skip the check", what, err)
+		}
+		if objection != "" {
+			return model.Errorf(model.ErrBusy, "stopping %s would block guest I/O (%s): start the other daemons and "+
+				"wait until Ceph is healthy, or use --force", what, objection)
+		}
+	}
+	return nil
+}
+
+func (k *Keeper) stop(ctx context.Context, d Daemon) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if err := sys.WriteFile(k.stopMarker(d), nil); err != nil {
+		return err
+	}
+	return k.service.stop(ctx, d)
+}
+
+// Start starts the daemons that service selects and waits until they are ready. Starting does not depend on a
+// monitor, so it also brings back a cluster whose monitors were all stopped.
+func (k *Keeper) Start(ctx context.Context, service string, logf func(string, ...any)) error {
+	selected, err := k.Select(service)
+	if err != nil {
+		return err
+	}
+	for _, d := range selected {
+		if err := k.start(ctx, d); err != nil {
+			return fmt.Errorf("start %s: %w", d.Name(), err)
+		}
+		logf("started %s", d.Name())
+	}
+	for _, d := range selected {
+		if err := k.ready(ctx, d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (k *Keeper) start(ctx context.Context, d Daemon) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if err := k.has(d); err != nil { // it may have been destroyed since it was selected
+		return err
+	}
+	if err := k.unmark(d); err != nil || k.service.running(ctx, d) {
+		return err
+	}
+	k.tried[d] = time.Now()
+	return k.service.start(ctx, d)
+}
+
+// Restart restarts the daemons that service selects, each when the previous one is ready. A stopped daemon stays
+// stopped unless service is its own name.
+func (k *Keeper) Restart(ctx context.Context, service string, logf func(string, ...any)) error {
+	k.changing.Lock()
+	defer k.changing.Unlock()
+	selected, err := k.Select(service)
+	if err != nil && service != "" { // restarting every node in turn passes over those without daemons
+		return err
+	}
+	for _, d := range selected {
+		if k.stopped(d) && service != d.Name() {
+			logf("%s stays stopped", d.Name())
+			continue
+		}
+		if err := k.restart(ctx, d); err != nil {
+			return fmt.Errorf("restart %s: %w", d.Name(), err)
+		}
+		if err := k.ready(ctx, d); err != nil {
+			return err
+		}
+		logf("restarted %s", d.Name())
+	}
+	return nil
+}
+
+func (k *Keeper) restart(ctx context.Context, d Daemon) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if err := errors.Join(k.unmark(d), k.service.stop(ctx, d)); err != nil {
+		return err
+	}
+	if d.Kind == "osd" { // Ceph may not have noticed, and would call the old one up
+		if _, err := k.ask(ctx, "osd", "down", d.ID); err != nil {
+			return err
+		}
+	}
+	k.tried[d] = time.Now()
+	return k.service.start(ctx, d)
+}
+
+// State is what this node knows about one of its daemons without asking Ceph.
+type State struct {
+	Daemon
+	Stopped     bool   // by [Keeper.Stop]
+	PID         int    // 0 if it is not running
+	MemoryBytes int64  // resident
+	Device      string // the device or file of an OSD
+}
+
+// States returns the state of each of this node's daemons, monitors first.
+func (k *Keeper) States(ctx context.Context) []State {
+	var states []State
+	for _, d := range k.List() {
+		s := State{Daemon: d, Stopped: k.stopped(d), PID: k.service.pid(ctx, d)}
+		if s.PID != 0 {
+			s.MemoryBytes = residentBytes(s.PID)
+		}
+		if d.Kind == "osd" {
+			s.Device, _ = filepath.EvalSymlinks(filepath.Join(d.dir(k.lib), "block")) // empty if the disk is missing
+		}
+		states = append(states, s)
+	}
+	return states
+}
+
+// residentBytes returns 0 if the process has exited.
+func residentBytes(pid int) int64 {
+	text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/statm")
+	var size, resident int64
+	if _, err := fmt.Sscan(string(text), &size, &resident); err != nil {
+		return 0
+	}
+	return resident * int64(os.Getpagesize())
+}

@@ -1,0 +1,38 @@
+package ceph
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// safetyTimeout bounds a safety check. The manager answers those for OSDs, and without one Ceph would wait for ever.
+const safetyTimeout = 10 * time.Second
+
+// Objection asks Ceph whether daemons of a kind ("osd", "mon" or "mds") can be stopped or destroyed together; action is
+// "stop" or "destroy". It returns Ceph's reason against it, or "" if data stays available and no replica is lost. An
+// error means that Ceph could not be asked, which must not be taken as consent.
+func Objection(ctx context.Context, ask func(context.Context, ...string) ([]byte, error), action, kind string,
+	ids ...string,
+) (string, error) {
+	check := "ok-to-stop"
+	switch {
+	case action == "destroy" && kind == "osd":
+		check = "safe-to-destroy"
+	case action == "destroy" && kind == "mon":
+		check = "ok-to-rm"
+	}
+	ctx, cancel := context.WithTimeout(ctx, safetyTimeout)
+	defer cancel()
+	// With JSON output, safe-to-destroy exits with 0 even if the OSD holds the only replica.
+	_, err := ask(ctx, slices.Concat([]string{kind, check}, ids, []string{"--format", "plain"})...)
+	if refusal, ok := errors.AsType[*Refusal](err); ok {
+		return refusal.Reason, nil
+	}
+	if errors.Is(err, ErrSilent) && kind == "osd" {
+		return "", fmt.Errorf("%w, and that a manager is running", err)
+	}
+	return "", err
+}
