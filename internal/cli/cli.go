@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/cli/cluster"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/daemon"
+	"sauh.dev/sauh/internal/cli/disk"
 	"sauh.dev/sauh/internal/cli/ha"
 	"sauh.dev/sauh/internal/cli/lab"
 	"sauh.dev/sauh/internal/cli/output"
@@ -122,7 +123,7 @@ func (p *Program) root() *cobra.Command {
 		"  sauh cluster create demo\n  sauh vm create 100 --memory 512 --virtio0 nas:1 --start")
 	addGroup(root, "guests", "Guests:", vm.Commands(env))
 	addGroup(root, "cluster", "Cluster:", cluster.Commands(env, p.Examine))
-	addGroup(root, "storage", "Storage:", slices.Concat(storage.Commands(env), ceph.Commands(env)))
+	addGroup(root, "storage", "Storage:", slices.Concat(storage.Commands(env), disk.Commands(env), ceph.Commands(env)))
 	addGroup(root, "ha", "High availability:", ha.Commands(env))
 	addGroup(root, "access", "Access control:", access.Commands(env))
 	addGroup(root, "pve", "Proxmox VE-compatible commands:", pve.Commands(env))

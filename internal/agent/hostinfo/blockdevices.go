@@ -12,11 +12,18 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
+// Uses of partitions that have no signature, but are not free.
+const (
+	UseBIOSBoot    = "BIOS boot"
+	UseZFSReserved = "ZFS reserved"
+	UseExtended    = "extended partition"
+)
+
 // BlockDevices implements api.Surroundings.
 func (Settings) BlockDevices(ctx context.Context) ([]api.BlockDevice, error) {
 	// Without the column NAME, lsblk prints a flat list.
 	out, err := sys.Output(ctx, "lsblk", "--json", "--bytes", "--output",
-		"NAME,PATH,MAJ:MIN,TYPE,SIZE,MODEL,VENDOR,SERIAL,WWN,ROTA,FSTYPE,MOUNTPOINTS,PTTYPE")
+		"NAME,PATH,MAJ:MIN,TYPE,SIZE,MODEL,VENDOR,SERIAL,WWN,ROTA,FSTYPE,MOUNTPOINTS,PTTYPE,PARTTYPE")
 	if err != nil {
 		return nil, fmt.Errorf("list node disks: %w", err)
 	}
@@ -30,6 +37,7 @@ func (Settings) BlockDevices(ctx context.Context) ([]api.BlockDevice, error) {
 // blockDevice is one of lsblk's, with what is on it: partitions, volumes of LVM, and so on.
 type blockDevice struct {
 	Path, Type, Model, Vendor, Serial, WWN, FSType, PTType string
+	PartType                                               string
 	Number                                                 string `json:"maj:min"`
 	Size                                                   int64
 	Rota                                                   bool
@@ -133,6 +141,10 @@ func (d blockDevice) use() string {
 		if slices.ContainsFunc(d.Children, func(c blockDevice) bool { return c.Type != "part" }) {
 			return "Device Mapper"
 		}
+		return map[string]string{
+			"21686148-6449-6e6f-744e-656564454649": UseBIOSBoot, "6a945a3b-1dd2-11b2-99a6-080020736631": UseZFSReserved,
+			"0x5": UseExtended, "0xf": UseExtended, "0x85": UseExtended,
+		}[d.PartType]
 	}
 	return d.FSType
 }

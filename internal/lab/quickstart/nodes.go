@@ -21,17 +21,23 @@ func (s *setup) prepareNodes(ctx context.Context) error {
 		return err
 	}
 	s.reportMissingDisks()
+	script := mountsScript
 	if _, err := exec.LookPath("zfs-fuse"); err == nil {
 		s.progress("starting ZFS")
-		if err := eachNode(func(node string) error { return s.lab.SetBootScript(ctx, node, zfsScript) }); err != nil {
-			s.progress("  ZFS is not available: %v", err)
-		}
+		script += zfsScript
+	}
+	if err := s.setBootScripts(ctx, script); err != nil {
+		s.progress("  pools on the spare disks may not be available: %v", err)
 	}
 	err := eachNode(func(node string) error { return s.setRootPassword(ctx, node) })
 	if s.rootLogin = err == nil; !s.rootLogin {
 		s.progress("  root@pam cannot log in with the lab's password: %v", err)
 	}
 	return ctx.Err()
+}
+
+func (s *setup) setBootScripts(ctx context.Context, script string) error {
+	return eachNode(func(node string) error { return s.lab.SetBootScript(ctx, node, script) })
 }
 
 func (s *setup) reportMissingDisks() {

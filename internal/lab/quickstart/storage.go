@@ -18,6 +18,9 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
+//go:embed mounts.sh
+var mountsScript string
+
 //go:embed zfs.sh
 var zfsScript string
 
@@ -171,7 +174,7 @@ func (s *setup) addDir(ctx context.Context, c *client.Client) error {
 }
 
 func (s *setup) serveZFS(ctx context.Context) error {
-	return eachNode(func(node string) error { return s.lab.SetBootScript(ctx, node, zfsScript+tankScript) })
+	return s.setBootScripts(ctx, mountsScript+zfsScript+tankScript)
 }
 
 func (s *setup) addZFS(ctx context.Context, c *client.Client) error {

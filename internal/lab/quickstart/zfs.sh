@@ -1,5 +1,4 @@
-# Boot script of a lab node, written by `sauh lab quickstart`: starts ZFS and imports the node's pools.
-set -eu
+# Follows mounts.sh: starts ZFS and imports the node's pools.
 image=/var/lib/sauh/tank.img
 if ! zpool list >/dev/null 2>&1; then
 	command -v zfs-fuse >/dev/null
