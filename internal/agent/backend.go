@@ -2,12 +2,15 @@ package agent
 
 import (
 	"context"
+	"os"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/accounts"
+	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/haadmin"
 	"sauh.dev/sauh/internal/agent/hacontrol"
+	"sauh.dev/sauh/internal/agent/hardware"
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/inventory"
 	"sauh.dev/sauh/internal/agent/maintenance"
@@ -56,6 +59,8 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Notes:        hostinfo.NewNotes(hostinfo.NotesDeps{Node: m.Name, Store: m.Store, Mirror: m.Mirror}),
 		System:       nodesystem.New(nodesystem.Deps{Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks}),
 		NodeDisks:    nodedisks.New(nodedisks.Deps{Node: m.Name, Tasks: a.Tasks, Storages: m.Storages}),
+		Hardware:     hardware.New(hardware.Deps{Root: os.DirFS("/"), Nodes: m.Roster.Nodes, QEMU: a.Host.AwaitQEMU}),
+		TaskRunner:   a.Tasks,
 		Measurements: m.Metrics,
 		Doctor:       &checkup{Look: func(ctx context.Context) core.Node { return m.examine(ctx, a, m.Storages, m.Peers) }},
 
@@ -66,6 +71,10 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Edits:     m.Editor,
 		Snapshots: m.Disks,
 		Disks:     m.Disks,
+		Features:  m.Disks,
+		Addresses: addresses.NewBook(addresses.BookDeps{
+			Guests: m.Guests.List, Ask: m.Addresses.AskNode(m.Peers, m.Liveness.Online),
+		}),
 		Firewalls: configfiles.Firewalls{Service: m.ConfigFiles},
 		Monitor: qemuvm.NewMonitors(qemuvm.MonitorsDeps{
 			Files: m.Guests, Processes: m.Processes, Locks: m.Tasks.Locks,
@@ -113,6 +122,7 @@ func (m *Member) registerPeers() {
 		return m.Inventory.ListLocal(ctx)
 	})
 	m.MigrationTarget.Register(m.Peers)
+	m.Addresses.Register(m.Peers)
 	m.Replicas.Register(m.Peers)
 	m.ConfigFiles.Register(m.Peers)
 }

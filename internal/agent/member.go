@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/diskadmin"
@@ -84,6 +85,7 @@ type Member struct {
 	History     *history.Book
 	Metrics     *metrics.Collector
 	Inventory   *inventory.Inventory
+	Addresses   *addresses.Observer
 	Power       *lifecycle.Power
 
 	// Changing and moving guests.
@@ -258,6 +260,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Health.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Load.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Metrics.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Addresses.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Balloons.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Filter.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Replication.Run(m.Ctx) })

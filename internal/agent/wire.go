@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/diskadmin"
@@ -161,6 +162,9 @@ func (m *Member) wireGuests(a *Agent) {
 		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Mirror, Files: m.Guests, Resources: m.Resources,
 		Roster: m.Roster, Liveness: m.Liveness, Processes: m.Processes, Peers: m.Peers,
 	})
+	m.Addresses = addresses.NewObserver(addresses.ObserverDeps{
+		Running: addresses.RunningGuests(m.Guests, m.Processes, m.Tasks.Locks.IsHeld), Neighbors: network.Neighbors,
+	})
 	m.History = history.Open(paths.Histories(), m.Log)
 	m.Metrics = metrics.New(metrics.Deps{
 		Log: m.Log, Version: a.Opts.Version.Version, Paths: paths, Files: m.Guests, Processes: m.Processes,
@@ -223,7 +227,7 @@ func (m *Member) wireConfiguration(a *Agent) {
 	m.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Creator: m.Creator, Starter: m.Starter,
 		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy,
-		Forget: m.Metrics.Forget,
+		Forget: m.Metrics.Forget, Protect: m.HAFiles.Resources.HAAdd,
 	})
 	m.Disks = diskadmin.New(diskadmin.Deps{
 		Node: m.Name, Log: m.Log, Files: m.Guests, Roster: m.Roster, Store: m.Store, Quorate: m.Store.Quorate,

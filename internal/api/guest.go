@@ -17,6 +17,8 @@ type CreateGuestRequest struct {
 	Params map[string]string
 	Start  bool
 	Pool   string // that it gets into, "" for none
+	// HAManaged adds the guest's HA resource once the guest exists.
+	HAManaged bool
 }
 
 // DestroyRequest says what goes with a guest beside its volumes.

@@ -21,6 +21,8 @@ type ProvisionerDeps struct {
 	Tasks   guest.Tasks
 	Creator *Creator
 	Starter *lifecycle.Starter
+	// Protect adds an HA resource.
+	Protect func(ctx context.Context, r api.HAResource) error
 	// Unprotect removes an HA resource.
 	Unprotect func(ctx context.Context, sid string, purge bool) error
 	// RemoveReplication removes the guest's replication jobs if purge is set, and otherwise fails if there are any.
@@ -91,6 +93,9 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 		return "", state.WriteError("create guest "+r.VMID.String(), store.ErrNoQuorum)
 	}
 	plan, err := o.Creator.planGuest(ctx, r)
+	if err == nil && r.HAManaged {
+		err = o.checkHAManaged(plan)
+	}
 	if err != nil {
 		return "", err
 	}
@@ -98,12 +103,15 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 		if err := o.Creator.create(ctx, r.VMID, plan, t); err != nil {
 			return err
 		}
-		if !r.Start {
-			return nil
+		var err error
+		if r.Start {
+			if err = o.Starter.Start(ctx, lifecycle.Request{ID: r.VMID, Log: t.Logf}); err != nil {
+				err = fmt.Errorf("the guest was created but failed to start: %w", err)
+			}
 		}
-		if err := o.Starter.Start(ctx, lifecycle.Request{ID: r.VMID, Log: t.Logf}); err != nil {
-			return fmt.Errorf("the guest was created but failed to start: %w", err)
+		if r.HAManaged {
+			err = errors.Join(err, o.addHAResource(ctx, r.VMID, r.Start && err == nil, t))
 		}
-		return nil
+		return err
 	})
 }

@@ -193,6 +193,10 @@ func (f *Fake) Backend() server.Backend {
 		System:       newSystemRole(f),
 		NodeDisks:    newNodeDisksRole(f),
 		Preflight:    newPreflightRole(f),
+		Hardware:     hardwareRole{},
+		Features:     guestsRole{f},
+		Addresses:    guestsRole{f},
+		TaskRunner:   tasksRole{f},
 		Login:        f.login,
 		Edits:        editsRole{f},
 		Snapshots:    disksRole{f},
@@ -412,11 +416,14 @@ func sorted(m map[string]string) string {
 }
 
 func (r guestsRole) Create(ctx context.Context, q api.CreateGuestRequest) (string, error) {
-	pool := ""
+	more := ""
 	if q.Pool != "" {
-		pool = " Pool:" + q.Pool
+		more = " Pool:" + q.Pool
 	}
-	err := r.f.call("Guests.Create", "%d %s start %t%s", q.VMID, sorted(q.Params), q.Start, pool)
+	if q.HAManaged {
+		more += " HA"
+	}
+	err := r.f.call("Guests.Create", "%d %s start %t%s", q.VMID, sorted(q.Params), q.Start, more)
 	return r.f.task(ctx, "qmcreate", q.VMID, false), err
 }
 

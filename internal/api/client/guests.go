@@ -80,6 +80,9 @@ func (c *Client) CreateGuest(ctx context.Context, node string, r api.CreateGuest
 	if r.Start {
 		v.Set("start", "1")
 	}
+	if r.HAManaged {
+		v.Set("ha-managed", "1")
+	}
 	return upid, c.post(ctx, "/nodes/"+esc(node)+"/qemu", v, &upid)
 }
 

@@ -54,6 +54,10 @@ type Backend struct {
 	System       api.NodeSystem
 	NodeDisks    api.NodeDisks
 	Preflight    api.MigrationChecks
+	Hardware     api.Hardware
+	Features     api.GuestFeatures
+	Addresses    api.AddressBook
+	TaskRunner   api.TaskRunner
 	// Login lets somebody log in to this node: user without being asked, or whoever gives his name and password if that is "".
 	Login func(user string) (api.Terminal, error)
 }

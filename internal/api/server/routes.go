@@ -6,6 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server/access"
+	"sauh.dev/sauh/internal/api/server/bulk"
 	"sauh.dev/sauh/internal/api/server/ceph"
 	"sauh.dev/sauh/internal/api/server/cluster"
 	"sauh.dev/sauh/internal/api/server/console"
@@ -56,6 +57,10 @@ func table(b Backend, opts Options) *rest.Table {
 		guest.NewCloudInit(b.CloudInit, owned).Routes(),
 		guest.NewConfig(b.Snapshots, b.Guests, b.Edits, b.Tasks, owned).Routes(),
 		guest.NewPreflight(b.Preflight, owned).Routes(),
+		guest.NewFeatures(b.Features, owned).Routes(),
+		guest.NewHardware(b.Hardware).Routes(),
+		bulk.New(b.Guests, b.Cluster, b.TaskRunner).Routes(),
+		inventory.NewAddresses(b.Addresses).Routes(),
 		guest.NewImport(b.Import).Routes(),
 		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, owned).Routes(),
 		console.New(b.Access, b.Guests, b.Login, owned, consoleTimeouts).Routes(),

@@ -35,6 +35,7 @@ func vmCommand(env *command.Env) *cobra.Command {
 		vmConfig(env), vmSet(env), vmPending(env),
 		vmConsole(env),
 		vmMigrate(env),
+		vmBulk(env),
 		vmAgent(env),
 		vmCloudInit(env),
 	)
@@ -156,7 +157,7 @@ func (s *settings) read() (map[string]string, error) {
 }
 
 func vmCreate(env *command.Env) *cobra.Command {
-	var start bool
+	var start, ha bool
 	cmd := &cobra.Command{
 		Use: "create VMID", Short: "Create a guest",
 		Long: "Specify a disk as STORAGE:GIB to allocate a new volume, as STORAGE:0,import-from=FILE to import an\n" +
@@ -165,6 +166,7 @@ func vmCreate(env *command.Env) *cobra.Command {
 		Args:    command.Args("VMID"),
 	}
 	cmd.Flags().BoolVar(&start, "start", false, "start the guest after creating it")
+	cmd.Flags().BoolVar(&ha, "ha", false, "make the guest HA-managed; its disks must be on shared storage")
 	node := cmd.Flags().String("node", client.LocalNode, "node on which to create the guest")
 	keys := settingFlags(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -176,7 +178,7 @@ func vmCreate(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		upid, err := c.CreateGuest(ctx, *node, api.CreateGuestRequest{VMID: id, Params: params, Start: start})
+		upid, err := c.CreateGuest(ctx, *node, api.CreateGuestRequest{VMID: id, Params: params, Start: start, HAManaged: ha})
 		if err != nil {
 			return noSetting(cmd, err)
 		}
@@ -255,6 +257,7 @@ func vmList(env *command.Env) *cobra.Command {
 	var node string
 	cmd := &cobra.Command{Use: "list", Short: "List guests", Example: "  sauh vm list --node n2", Args: command.Args()}
 	cmd.Flags().StringVar(&node, "node", "", "list only guests on this node")
+	addresses := cmd.Flags().Bool("addresses", false, "show MAC and IP addresses")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		if node != "" {
@@ -271,6 +274,13 @@ func vmList(env *command.Env) *cobra.Command {
 			if node == "" || g.Node == node {
 				guests = append(guests, g)
 			}
+		}
+		if *addresses {
+			rows, err := withAddresses(ctx, c, guests)
+			if err != nil {
+				return err
+			}
+			return out.Print(rows, func(w io.Writer) { printAddresses(w, rows) })
 		}
 		return out.Print(guests, func(w io.Writer) { printGuests(w, guests) })
 	})

@@ -40,7 +40,7 @@ func (h *Lifecycle) Routes() []rest.Route {
 		}),
 		rest.OnNode("GET /nodes/{node}/qemu", h.guestList, rest.Flag("full")),
 		rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu", h.guestCreate, rest.Required(rest.VMID()),
-			rest.Flag("start"), rest.Text("pool"))),
+			rest.Flag("start"), rest.Text("pool"), rest.Flag("ha-managed"))),
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}", rest.Index("/nodes/{node}/qemu/{vmid}")),
 		rest.OnNode("DELETE /nodes/{node}/qemu/{vmid}", h.guestDestroy, rest.Flag("purge"),
 			rest.Flag("destroy-unreferenced-disks")),
@@ -115,7 +115,7 @@ func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) 
 	}
 	return h.guests.Create(ctx, api.CreateGuestRequest{
 		VMID: id, Params: params, Start: c.Args.Bool("start"),
-		Pool: c.Args["pool"],
+		Pool: c.Args["pool"], HAManaged: c.Args.Bool("ha-managed"),
 	})
 }
 

@@ -50,6 +50,11 @@ func MayCreate(c *rest.Call) error {
 			return err
 		}
 	}
+	if c.Args.Bool("ha-managed") { // as for POST /cluster/ha/resources
+		if err := c.Who.Need("/", "Sys.Console"); err != nil {
+			return err
+		}
+	}
 	return maySet(c, c.Args["pool"])
 }
 

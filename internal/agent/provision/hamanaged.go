@@ -1,0 +1,43 @@
+package provision
+
+import (
+	"context"
+	"fmt"
+
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// checkHAManaged refuses a planned guest that no other node could start. A new guest has no replicas.
+func (o *Provisioner) checkHAManaged(plan *newGuest) error {
+	set, err := o.Creator.Storages.Cached()
+	if err != nil {
+		return err
+	}
+	disks := plan.Config.Disks()
+	for _, v := range plan.volumes {
+		disks = append(disks, pveconf.Disk{Key: v.key, Volume: v.storage + ":" + v.alloc.Name})
+	}
+	if why := set.LocalReason(state.RequiredDisks(disks, set.All)); why != "" {
+		return model.Invalidf("ha-managed", "%s, so no other node could start the guest; use a shared storage, or "+
+			"create the guest without HA and enable it once the guest is replicated", why)
+	}
+	return nil
+}
+
+// addHAResource makes a new guest HA-managed, with the requested state that it is in.
+func (o *Provisioner) addHAResource(ctx context.Context, id model.VMID, started bool, t *task.Task) error {
+	requested := pveconf.HAStopped
+	if started {
+		requested = pveconf.HAStarted
+	}
+	o.Tasks.AwaitCache(ctx) // the resource is validated against the cached configuration
+	if err := o.Protect(ctx, api.HAResource{SID: id.SID(), State: string(requested)}); err != nil {
+		return fmt.Errorf("the guest was created but is not HA-managed; retry with `sauh ha add %s`: %w", id.SID(), err)
+	}
+	t.Logf("added HA resource %s with the requested state %s", id.SID(), requested)
+	return nil
+}
