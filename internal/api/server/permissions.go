@@ -73,6 +73,7 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh/guests":                                        access.LoggedIn{}, // and render.VisibleGuests
 		"GET /sauh/guests/addresses":                              access.LoggedIn{}, // and VM.Audit for each guest
 		"GET /sauh/session":                                       access.LoggedIn{},
+		"GET /sauh/session/permissions":                           access.LoggedIn{},
 		"POST /sauh/session":                                      access.Anybody{},
 		"DELETE /sauh/session":                                    access.Anybody{},
 		"GET /sauh/tasks":                                         access.LoggedIn{}, // and seenTasks

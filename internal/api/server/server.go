@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/webui"
 )
 
 // defaultConsolePatience is the default of Options.ConsolePatience.
@@ -45,12 +46,12 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// New returns the handler of the whole API. Serve it over HTTP/1.1 only: HTTP/2 has no reason phrase, which clients
-// read errors from. It trusts local sockets and TLS clients with a verified certificate; everyone else logs in, or joins
-// with a key.
+// New returns the handler of the whole API and the web UI. Serve it over HTTP/1.1 only: HTTP/2 has no reason phrase,
+// which clients read errors from. It trusts local sockets and TLS clients with a verified certificate; everyone else
+// logs in, or joins with a key.
 func New(b Backend, opts Options) http.Handler {
 	opts = opts.withDefaults()
-	return rest.NewServer(rest.Config{
+	return webui.New(rest.NewServer(rest.Config{
 		Access:       b.Access,
 		Peers:        b.Peers,
 		Owned:        rest.NewOwnerCheck(b.Guests, b.Peers),
@@ -61,7 +62,7 @@ func New(b Backend, opts Options) http.Handler {
 		Logger:       opts.Logger,
 		Local:        opts.Local,
 		WriteTimeout: opts.ConsolePatience,
-	}, table(b, opts))
+	}, table(b, opts)))
 }
 
 // LocalConnContext marks the connections of a Unix socket as local. Set it as ConnContext of the http.Server that serves

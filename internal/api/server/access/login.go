@@ -86,7 +86,7 @@ func NewLogin(
 
 // Routes returns the routes that h serves.
 func (h *Login) Routes() []rest.Route {
-	return []rest.Route{
+	return append(h.sessionRoutes(),
 		rest.Handle("GET /access/ticket", func(context.Context, *rest.Call) (any, error) { return nil, nil }),
 		rest.Handle("POST /access/ticket", h.login, rest.Required(rest.MaxText("username", 64)),
 			rest.MaxText("realm", 32), rest.Required(rest.Text("password")), rest.Text("otp"),
@@ -98,7 +98,7 @@ func (h *Login) Routes() []rest.Route {
 			rest.Required(rest.MaxText("redirect-url", 255))),
 		rest.Handle("POST /access/openid/login", h.openIDLogin, rest.Required(rest.MaxText("code", 4096)),
 			rest.Required(rest.MaxText("redirect-url", 255)), rest.Required(rest.MaxText("state", 1024))),
-	}
+	)
 }
 
 // login answers every failure alike, so that nobody learns which users there are. The reason is in the log.

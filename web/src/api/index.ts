@@ -1,0 +1,7 @@
+export * from "./client";
+export * from "./permissions";
+export * from "./properties";
+export * from "./query";
+export * from "./resources";
+export * from "./session";
+export * from "./tasks";

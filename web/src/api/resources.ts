@@ -1,0 +1,139 @@
+import { path } from "./client";
+import { type Query, useGet } from "./query";
+
+export interface Guest {
+  type: "qemu";
+  vmid: number;
+  name: string;
+  node: string;
+  /** running, stopped, paused, unknown and so on. */
+  status: string;
+  /** Why the guest is in its state, if that is unusual. */
+  reason?: string;
+  template: 0 | 1;
+  frozen?: 0 | 1;
+  lock?: string;
+  /** Set only for an HA-managed guest. */
+  hastate?: string;
+  pool?: string;
+  /** Separated by semicolons; see splitTags. */
+  tags?: string;
+  /** The fraction of maxcpu in use. */
+  cpu: number;
+  maxcpu: number;
+  mem: number;
+  maxmem: number;
+  maxdisk: number;
+  uptime: number;
+}
+
+/** The figures are missing if the node is offline or the user may not see them. */
+export interface ClusterNode {
+  type: "node";
+  node: string;
+  status: string;
+  cpu?: number;
+  maxcpu?: number;
+  mem?: number;
+  maxmem?: number;
+  disk?: number;
+  maxdisk?: number;
+  uptime?: number;
+}
+
+/** One storage as one node sees it. */
+export interface NodeStorage {
+  type: "storage";
+  storage: string;
+  node: string;
+  status: string;
+  plugintype: string;
+  /** Separated by commas. */
+  content: string;
+  shared: 0 | 1;
+  disk?: number;
+  maxdisk?: number;
+}
+
+export interface Pool {
+  type: "pool";
+  pool: string;
+}
+
+type Resource = Guest | ClusterNode | NodeStorage | Pool;
+
+export interface Resources {
+  guests: Guest[];
+  nodes: ClusterNode[];
+  storages: NodeStorage[];
+  pools: Pool[];
+}
+
+const none: Resource[] = [];
+const grouped = new WeakMap<Resource[], Resources>();
+export const byName = new Intl.Collator(undefined, { numeric: true }).compare;
+
+function group(rows: Resource[]): Resources {
+  let result = grouped.get(rows);
+  if (!result) {
+    result = {
+      guests: rows.filter((row) => row.type === "qemu").sort((a, b) => a.vmid - b.vmid),
+      nodes: rows.filter((row) => row.type === "node").sort((a, b) => byName(a.node, b.node)),
+      storages: rows.filter((row) => row.type === "storage").sort((a, b) => byName(a.storage, b.storage)),
+      pools: rows.filter((row) => row.type === "pool"),
+    };
+    grouped.set(rows, result);
+  }
+  return result;
+}
+
+/** Everything in the cluster that the user may see. The lists are empty until the query has loaded. */
+export function useResources(): Resources & { query: Query<unknown> } {
+  const query = useGet<Resource[]>("/cluster/resources", undefined, { poll: 3000 });
+  return { ...group(query.data ?? none), query };
+}
+
+export function useGuest(vmid: number): Guest | undefined {
+  return useResources().guests.find((guest) => guest.vmid === vmid);
+}
+
+/** A guest's configuration: memory, net0, virtio0 and so on. */
+export type GuestConfig = Record<string, string | number | undefined> & { digest: string };
+
+export function useGuestConfig(guest: Guest): Query<GuestConfig> {
+  return useGet<GuestConfig>(`${guestPath(guest)}/config`, undefined, { poll: 15_000 });
+}
+
+export interface GuestAddresses {
+  vmid: number;
+  macs: string[];
+  ips: string[];
+}
+
+export function useGuestAddresses(enabled = true): Query<GuestAddresses[]> {
+  return useGet("/sauh/guests/addresses", undefined, { poll: 10_000, enabled });
+}
+
+/** The API path of a guest. It changes when the guest migrates. */
+export function guestPath(guest: Pick<Guest, "node" | "vmid">): string {
+  return path`/nodes/${guest.node}/qemu/${guest.vmid}`;
+}
+
+/** The ACL path of a guest. */
+export function guestAcl(guest: Pick<Guest, "vmid">): string {
+  return `/vms/${guest.vmid}`;
+}
+
+/** "web (100)", for titles and messages. */
+export function guestLabel(guest: Pick<Guest, "name" | "vmid">): string {
+  return `${guest.name} (${guest.vmid})`;
+}
+
+export function splitTags(tags: string | undefined): string[] {
+  return tags?.split(/[;, ]+/).filter(Boolean) ?? [];
+}
+
+/** Whether the guest has a process, even a paused one. */
+export function isActive(guest: Guest): boolean {
+  return guest.status !== "stopped" && guest.status !== "unknown";
+}

@@ -1,0 +1,55 @@
+import { useQuery } from "@tanstack/react-query";
+import { createContext, use } from "react";
+
+import { api, ApiError, get, setCsrfToken } from "./client";
+import { queryClient } from "./query";
+import type { Session } from "./wire";
+
+export type { Session };
+
+const sessionKey = ["/sauh/session"];
+const heartbeatMs = 3000;
+/** A node without quorum or under load still answers within this time. */
+const heartbeatTimeoutMs = 8000;
+
+/** Polls the session, which also shows whether this node still responds. The data is null when nobody is logged in. */
+export function useSessionQuery() {
+  return useQuery<Session | null, ApiError>({
+    queryKey: sessionKey,
+    queryFn: async () => {
+      try {
+        const session = await get<Session>("/sauh/session", undefined, heartbeatTimeoutMs);
+        setCsrfToken(session.CSRFPreventionToken);
+        return session;
+      } catch (error) {
+        if (error instanceof ApiError && error.status === 401) return null;
+        throw error;
+      }
+    },
+    refetchInterval: (query) => (query.state.data === null ? false : heartbeatMs),
+  });
+}
+
+export function reloadSession(): Promise<void> {
+  return queryClient.invalidateQueries({ queryKey: sessionKey });
+}
+
+export async function logOut(): Promise<void> {
+  await api.delete("/sauh/session");
+  // A new page holds nothing that this user has seen.
+  location.assign("/");
+}
+
+export const SessionContext = createContext<Omit<Session, "CSRFPreventionToken"> | null>(null);
+
+/** The logged-in user, this node, and the quorum. */
+export function useSession(): Omit<Session, "CSRFPreventionToken"> {
+  const session = use(SessionContext);
+  if (!session) throw new Error("useSession requires a login");
+  return session;
+}
+
+/** Some operations reach the machines themselves, and only root@pam may run them. */
+export function useIsRoot(): boolean {
+  return useSession().username === "root@pam";
+}

@@ -1,0 +1,60 @@
+import { ApiError, get, path } from "./client";
+import { refresh } from "./query";
+import type { Task } from "./wire";
+
+export type { Task };
+
+export function isUpid(value: unknown): value is string {
+  return typeof value === "string" && value.startsWith("UPID:");
+}
+
+export function parseUpid(upid: string): { node: string; type: string; id: string } {
+  const [, node = "", , , , type = "", id = ""] = upid.split(":");
+  return { node, type, id };
+}
+
+/** The path of a task with its progress. */
+export function taskPath(upid: string): string {
+  return path`/sauh/nodes/${parseUpid(upid).node}/tasks/${upid}`;
+}
+
+export function taskState(task: Pick<Task, "endtime" | "exitstatus">): "running" | "ok" | "warning" | "failed" {
+  if (!task.endtime) return "running";
+  if (task.exitstatus === "OK") return "ok";
+  return task.exitstatus?.startsWith("WARNINGS") ? "warning" : "failed";
+}
+
+export class TaskError extends ApiError {
+  readonly upid: string;
+
+  constructor(task: Task) {
+    super(task.exitstatus ?? "", 500);
+    this.upid = task.upid;
+  }
+}
+
+/** An agent restart or a short network fault does not end a task. */
+const unreachableLimitMs = 60_000;
+
+/** Waits for the task that a request starts, if it starts one. Rejects with TaskError if the task fails. */
+export async function waitTask(started: unknown): Promise<Task | undefined> {
+  const upid = await started;
+  if (!isUpid(upid)) return undefined;
+  let seen = Date.now();
+  for (let delay = 150; ; delay = Math.min(delay * 1.5, 1500)) {
+    let task: Task | undefined;
+    try {
+      task = await get<Task>(taskPath(upid));
+      seen = Date.now();
+    } catch (error) {
+      const unreachable = error instanceof ApiError && (error.status === 0 || error.status === 595);
+      if (!unreachable || Date.now() - seen > unreachableLimitMs) throw error;
+    }
+    if (task?.endtime) {
+      refresh();
+      if (taskState(task) === "failed") throw new TaskError(task);
+      return task;
+    }
+    await new Promise((resolve) => setTimeout(resolve, delay));
+  }
+}

@@ -1,0 +1,518 @@
+// Generated from the Go types by: go test ./internal/api/webui -run WireTypes -update
+
+export interface Address {
+  network: string;
+  address: string;
+  interface?: string;
+  subnet?: string;
+  mtu?: number;
+  up: boolean;
+  taken?: string;
+}
+
+export interface Capacity {
+  total: number;
+  used: number;
+  avail: number;
+}
+
+export interface Ceph {
+  health?: string;
+  reasons?: string[];
+  filling?: string[];
+}
+
+export interface Certificate {
+  name: string;
+  ends?: string;
+  bad?: string;
+  own?: boolean;
+}
+
+export interface Clock {
+  kept: boolean;
+  by: string;
+  says?: string;
+}
+
+export interface ClusterStatus {
+  name: string;
+  uuid: string;
+  local: string;
+  quorate: boolean;
+  expected_votes: number;
+  total_votes: number;
+  quorum: number;
+  leader: string;
+  manager: string;
+  config_version: number;
+  nodes: NodeStatus[] | null;
+}
+
+export interface Complaint {
+  code: string;
+  text: string;
+}
+
+export interface Disk {
+  name: string;
+  failed?: string;
+  took_ns?: number;
+  total?: number;
+  available?: number;
+}
+
+export interface Examination {
+  findings: Finding[] | null;
+  nodes: Node[] | null;
+}
+
+export interface Failover {
+  guest: number;
+  from: string;
+  to: string;
+  at: number;
+  job: string;
+  volumes: string[] | null;
+  sync: number;
+  lost: number;
+  left?: Record<string, string>;
+  snapshot?: string;
+  settled?: boolean;
+  kept?: KeptDisk[];
+}
+
+export interface Finding {
+  code: string;
+  severity: string;
+  nodes?: string[];
+  says: string;
+  reason?: string;
+  do: string;
+}
+
+export interface Guard {
+  answers: boolean;
+  grade?: string;
+  weak?: string[];
+}
+
+export interface GuardStatus {
+  connected: boolean;
+  epoch: number;
+  lease_ms: number;
+  frozen?: string[];
+  watchdog: string;
+  watchdog_timeout_s?: number;
+}
+
+export interface HAAlarm {
+  sid: string;
+  unix: number;
+  text: string;
+  seen_by?: string[];
+}
+
+export interface HABlocking {
+  sid: string;
+  cause: string;
+}
+
+export interface HADecision {
+  unix: number;
+  by: string;
+  state: string;
+  node: string;
+  target?: string;
+  reason?: string;
+}
+
+export interface HAExplanation {
+  sid: string;
+  state: string;
+  comment?: string;
+  values?: Record<string, string>;
+  digest?: string;
+  node?: string;
+  status?: string;
+  reason?: string;
+  target?: string;
+  max_restart: number;
+  max_relocate: number;
+  failback: boolean;
+  auto_rebalance: boolean;
+  since?: number;
+  hold?: string;
+  failures?: number;
+  tried?: string[];
+  move_failures?: number;
+  away?: string;
+  protected: boolean;
+  command?: string;
+  rules?: string[];
+  nodes: HAVerdict[] | null;
+  log: HADecision[] | null;
+}
+
+export interface HAFenceFile {
+  text: string;
+  digest: string;
+}
+
+export interface HAFenceMethod {
+  method: string;
+  node: string;
+  grade: string;
+  reason?: string;
+  tried?: number;
+  failed?: string;
+  switched?: boolean;
+  took_ms?: number;
+}
+
+export interface HALoad {
+  measured: boolean;
+  cpu: number;
+  cpus: number;
+  memory_mib: number;
+  max_memory_mib: number;
+}
+
+export interface HAMove {
+  sid: string;
+  node: string;
+  with?: string[];
+  waits?: string;
+  blocking?: HABlocking[];
+}
+
+export interface HANodeStatus {
+  node: string;
+  state: string;
+  epoch: number;
+  silence_ms: number;
+  mode?: string;
+  disarm?: string;
+  until?: number;
+  quarantine?: string;
+  lost?: string;
+  rack?: string;
+  site?: string;
+  load?: HALoad;
+  fencing?: HAFenceMethod[];
+}
+
+export interface HAPlacement {
+  sid: string;
+  from: string;
+  to?: string;
+  reason: string;
+}
+
+export interface HAPlan {
+  lost: string[] | null;
+  moves: HAPlacement[] | null;
+  down: HAPlacement[] | null;
+  quorate: boolean;
+}
+
+export interface HAResource {
+  sid: string;
+  state: string;
+  comment?: string;
+  values?: Record<string, string>;
+  digest?: string;
+  node?: string;
+  status?: string;
+  reason?: string;
+  target?: string;
+  max_restart: number;
+  max_relocate: number;
+  failback: boolean;
+  auto_rebalance: boolean;
+}
+
+export interface HAStatus {
+  alarms: HAAlarm[] | null;
+  problems?: Complaint[];
+  local?: string;
+  manager: string;
+  quorate: boolean;
+  disarm?: string;
+  until?: number;
+  nodes: HANodeStatus[] | null;
+  services: HAResource[] | null;
+  tolerance?: HATolerance;
+}
+
+export interface HATolerance {
+  nodes: number;
+  exact: boolean;
+  failed?: string[];
+  lost?: HAPlacement[];
+  quorum?: boolean;
+  wanted?: number;
+  warn?: boolean;
+}
+
+export interface HAVerdict {
+  node: string;
+  ok: boolean;
+  chosen?: boolean;
+  reason: string;
+}
+
+export interface JoinKey {
+  key: string;
+  fingerprint: string;
+  addresses: string[] | null;
+  expires: number;
+}
+
+export interface KSM {
+  there: boolean;
+}
+
+export interface KeptDisk {
+  volume: string;
+  of: string;
+  bytes: number;
+}
+
+export interface LogLine {
+  n: number;
+  t: string;
+}
+
+export interface Machine {
+  processor: string;
+  mhz: string;
+  sockets: number;
+  cores: number;
+  load: string[] | null;
+  kernel: string;
+  kernel_of: string;
+  efi: boolean;
+  root: Capacity;
+  swap: Capacity;
+}
+
+export interface Merging {
+  active: boolean;
+  saved: number;
+  kept: number;
+  passes: number;
+}
+
+export interface MigrationProgress {
+  phase: string;
+  round: number;
+  transferred_bytes: number;
+  remaining_bytes: number;
+  total_bytes: number;
+  dirty_bytes_per_sec: number;
+  bytes_per_sec: number;
+  expected_downtime_ms: number;
+  downtime_ms?: number;
+  total_ms?: number;
+}
+
+export interface MigrationRound {
+  round: number;
+  phase: string;
+  last_round?: number;
+  remaining_bytes?: number;
+  pages: number;
+  bytes: number;
+  dirty_bytes_per_sec: number;
+  ms: number;
+}
+
+export interface Name {
+  name: string;
+  leads?: string[];
+  known: string[] | null;
+}
+
+export interface Node {
+  node: string;
+  agent: boolean;
+  member: boolean;
+  starting?: boolean;
+  unseen?: Unseen[];
+  clock?: Clock;
+  offsets?: Offset[];
+  names?: Name[];
+  names_silent?: string;
+  addresses?: Address[];
+  paths?: Path[];
+  disks?: Disk[];
+  storages?: Storage[];
+  ceph?: Ceph;
+  guests_cut_off?: string;
+  qemu?: QEMU;
+  guard?: Guard;
+  ksm?: KSM;
+  certificates?: Certificate[];
+}
+
+export interface NodeInfo {
+  node: string;
+  uptime: number;
+  cpu: number;
+  cpus: number;
+  memory_total: number;
+  memory_used: number;
+  merging: Merging;
+  version: string;
+  qemu: string;
+  accel: string;
+  accel_reason?: string;
+  agent_pid: number;
+  guard: GuardStatus;
+  cluster_member: boolean;
+  cpu_features: string[] | null;
+  cpu_level: string;
+  common_cpu?: string[];
+  common_level?: string;
+  machine: Machine;
+}
+
+export interface NodeStatus {
+  name: string;
+  nodeid: number;
+  mgmt: string;
+  cluster: string;
+  votes: number;
+  member_id?: string;
+  joined: number;
+  rack?: string;
+  site?: string;
+  leaving?: boolean;
+  memory_mib?: number;
+  cpus?: number;
+  version?: string;
+  qemu?: string;
+  accel?: string;
+  cpu_features?: string;
+  uuid?: string;
+  certificate?: string;
+  level?: number;
+  online: boolean;
+  online_since?: number;
+  epoch: number;
+  fenced?: boolean;
+}
+
+export interface Offset {
+  node: string;
+  ahead_ns: number;
+  within_ns: number;
+}
+
+export interface Path {
+  to: string;
+  network: string;
+  lost?: boolean;
+  round_trip_ns?: number;
+  mtu?: number;
+  passes?: number;
+}
+
+export interface QEMU {
+  version?: string;
+  accel?: string;
+  reason?: string;
+  stays?: string;
+}
+
+export interface Replication {
+  id: string;
+  guest: number;
+  jobnum: number;
+  source: string;
+  target: string;
+  values: Record<string, string> | null;
+  rests?: string;
+  needless?: boolean;
+  next_sync?: number;
+  running?: boolean;
+  state: ReplicationState;
+}
+
+export interface ReplicationState {
+  source: string;
+  target: string;
+  try: number;
+  sync?: number;
+  seconds?: number;
+  bytes?: number;
+  boot_id?: string;
+  clock?: number;
+  volumes?: string[];
+  keys?: string[];
+  failures?: number;
+  error?: string;
+}
+
+export interface Session {
+  username: string;
+  CSRFPreventionToken: string;
+  cluster: string;
+  node: string;
+  version: string;
+  quorate: boolean;
+  nodes: SessionNode[] | null;
+}
+
+export interface SessionNode {
+  name: string;
+  url: string;
+}
+
+export interface Storage {
+  name: string;
+  failed?: string;
+  total?: number;
+  available?: number;
+  took_ns?: number;
+}
+
+export interface StorageInfo {
+  storage: string;
+  type: string;
+  path?: string;
+  content: string;
+  shared: boolean;
+  late_writes: boolean;
+  active: boolean;
+  reason?: string;
+  total: number;
+  used: number;
+  avail: number;
+  keys?: Record<string, string>;
+  digest?: string;
+}
+
+export interface Task {
+  upid: string;
+  node: string;
+  type: string;
+  id: string;
+  user: string;
+  starttime: number;
+  endtime?: number;
+  exitstatus?: string;
+  progress?: MigrationProgress;
+  rounds?: MigrationRound[];
+}
+
+export interface TaskList {
+  tasks: Task[] | null;
+  silent?: string[];
+}
+
+export interface Unseen {
+  what: string;
+  why: string;
+}

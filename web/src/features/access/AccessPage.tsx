@@ -1,0 +1,3 @@
+export default function AccessPage(_props: { tab?: string }) {
+  return null;
+}

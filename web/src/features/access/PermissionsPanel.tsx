@@ -1,0 +1,3 @@
+export default function PermissionsPanel(_props: { aclPath: string }) {
+  return null;
+}

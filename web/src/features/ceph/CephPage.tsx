@@ -1,0 +1,3 @@
+export default function CephPage(_props: { tab?: string }) {
+  return null;
+}

@@ -1,0 +1,3 @@
+export default function NodeShellTab(_props: { node: string }) {
+  return null;
+}

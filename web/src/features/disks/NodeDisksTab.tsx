@@ -1,0 +1,3 @@
+export default function NodeDisksTab(_props: { node: string }) {
+  return null;
+}

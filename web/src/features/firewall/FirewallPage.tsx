@@ -1,0 +1,3 @@
+export default function FirewallPage(_props: { tab?: string }) {
+  return null;
+}

@@ -1,0 +1,115 @@
+import { NativeSelect, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
+import { useForm } from "@mantine/form";
+
+import { api, type Guest, guestLabel, guestPath, useGet, useResources } from "@/api";
+import { t } from "@/i18n";
+import { followTask, FormDialog } from "@/ui";
+
+import { useSnapshots } from "./snapshotTree";
+
+interface Feature {
+  hasFeature: number;
+  nodes: string[];
+}
+
+export default function CloneDialog({ guest }: { guest: Guest }) {
+  const { storages, pools } = useResources();
+  const nextId = useGet<string>("/cluster/nextid").data;
+  const snapshots = useSnapshots(guest).data?.filter(({ name }) => name !== "current") ?? [];
+  const form = useForm({
+    initialValues: {
+      name: `${guest.name.replaceAll(" ", "-")}-clone`,
+      newid: "" as number | string,
+      mode: "",
+      snapname: "",
+      target: guest.node,
+      storage: "",
+      pool: guest.pool ?? "",
+    },
+  });
+  const feature = (name: string) => ({ feature: name, snapname: form.values.snapname || undefined });
+  const linked = useGet<Feature>(`${guestPath(guest)}/feature`, feature("clone"), {
+    poll: false,
+    enabled: guest.template === 1,
+  });
+  const copy = useGet<Feature>(`${guestPath(guest)}/feature`, feature("copy"), { poll: false });
+  const mayLink = Boolean(linked.data?.hasFeature);
+  const full = !mayLink || form.values.mode === "full";
+  const targets = [...new Set([guest.node, ...((full ? copy : linked).data?.nodes ?? [])])].sort();
+  const usable = storages.filter(
+    (one) =>
+      one.node === form.values.target && one.content.includes("images") && (one.shared || one.node === guest.node),
+  );
+  return (
+    <FormDialog
+      title={t("Clone {{name}}", { name: guestLabel(guest) })}
+      submitLabel={t("Clone")}
+      form={form}
+      fieldFor={(error) => (error.kind === "exists" ? "newid" : undefined)}
+      onSubmit={({ name, newid, snapname, target, storage, pool }) =>
+        followTask(
+          `${t("Clone")}: ${guestLabel(guest)}`,
+          api.post(`${guestPath(guest)}/clone`, {
+            newid: newid || nextId,
+            name: name || undefined,
+            full,
+            snapname: snapname || undefined,
+            target: target === guest.node ? undefined : target,
+            storage: (full && usable.some((one) => one.storage === storage) && storage) || undefined,
+            pool: pool || undefined,
+          }),
+        )
+      }
+    >
+      <SimpleGrid cols={2}>
+        <TextInput data-autofocus label={t("Name")} {...form.getInputProps("name")} />
+        <NumberInput
+          label={t("VM ID")}
+          placeholder={nextId}
+          hideControls
+          allowDecimal={false}
+          {...form.getInputProps("newid")}
+        />
+      </SimpleGrid>
+      {mayLink && (
+        <NativeSelect
+          label={t("Mode")}
+          description={
+            full
+              ? t("The disks are copied, so the clone does not depend on the template.")
+              : t("The clone shares the template's disks and stores only its changes.")
+          }
+          data={[
+            { value: "", label: t("Linked clone") },
+            { value: "full", label: t("Full clone") },
+          ]}
+          {...form.getInputProps("mode")}
+        />
+      )}
+      {snapshots.length > 0 && (
+        <NativeSelect
+          label={t("Snapshot")}
+          data={[{ value: "", label: t("Current state") }, ...snapshots.map(({ name }) => name)]}
+          {...form.getInputProps("snapname")}
+        />
+      )}
+      <SimpleGrid cols={2}>
+        <NativeSelect label={t("Node")} data={targets} {...form.getInputProps("target")} />
+        {full && (
+          <NativeSelect
+            label={t("Storage")}
+            data={[{ value: "", label: t("Same as the source") }, ...usable.map(({ storage }) => storage)]}
+            {...form.getInputProps("storage")}
+          />
+        )}
+      </SimpleGrid>
+      {pools.length > 0 && (
+        <NativeSelect
+          label={t("Pool")}
+          data={[{ value: "", label: t("None") }, ...pools.map(({ pool }) => pool)]}
+          {...form.getInputProps("pool")}
+        />
+      )}
+    </FormDialog>
+  );
+}

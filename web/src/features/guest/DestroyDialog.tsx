@@ -1,0 +1,71 @@
+import { Checkbox, List, Text, TextInput } from "@mantine/core";
+import { useForm } from "@mantine/form";
+import { useLocation } from "wouter";
+
+import {
+  api,
+  type Guest,
+  guestLabel,
+  guestPath,
+  isActive,
+  parseProperties,
+  useGuest,
+  useGuestConfig,
+  waitTask,
+} from "@/api";
+import { t } from "@/i18n";
+import { FormDialog, href, Loaded, Notice, notify } from "@/ui";
+
+const diskKey = /^(ide|sata|scsi|virtio|efidisk|tpmstate|unused)\d+$/;
+
+export default function DestroyDialog({ guest: opened }: { guest: Guest }) {
+  const guest = useGuest(opened.vmid) ?? opened;
+  const config = useGuestConfig(guest);
+  const [page, navigate] = useLocation();
+  const form = useForm({ initialValues: { typed: "", purge: true } });
+  const name = guestLabel(guest);
+  const disks = Object.entries(config.data ?? {})
+    .filter(([key]) => diskKey.test(key))
+    .map(([, value]) => parseProperties(value, "file"))
+    .filter((disk) => disk.media !== "cdrom" && disk.file?.includes(":"));
+  return (
+    <FormDialog
+      title={t("Destroy {{name}}?", { name })}
+      submitLabel={t("Destroy")}
+      danger
+      disabled={isActive(guest) || form.values.typed.trim() !== String(guest.vmid)}
+      form={form}
+      onSubmit={async ({ purge }) => {
+        await waitTask(api.delete(guestPath(guest), { purge }));
+        notify(t("Destroyed {{name}}", { name }));
+        if (`${page}/`.startsWith(`${href.guest(guest.vmid)}/`)) navigate("/guests");
+      }}
+    >
+      {isActive(guest) && <Notice tone="warn">{t("The guest is running. Shut it down or stop it first.")}</Notice>}
+      <Text size="sm">{t("This permanently deletes the guest with its snapshots and disks.")}</Text>
+      {config.data ? (
+        disks.length > 0 && (
+          <List size="sm" ff="monospace" aria-label={t("Disks")} style={{ overflowWrap: "anywhere" }}>
+            {disks.map(({ file, size }) => (
+              <List.Item key={file}>
+                {file} {size && `(${size})`}
+              </List.Item>
+            ))}
+          </List>
+        )
+      ) : (
+        <Loaded query={config}>{() => null}</Loaded>
+      )}
+      <Checkbox
+        label={t("Also remove it from HA and replication")}
+        {...form.getInputProps("purge", { type: "checkbox" })}
+      />
+      <TextInput
+        data-autofocus
+        label={t("Type {{name}} to confirm", { name: guest.vmid })}
+        autoComplete="off"
+        {...form.getInputProps("typed")}
+      />
+    </FormDialog>
+  );
+}

@@ -1,0 +1,232 @@
+import { Button } from "@mantine/core";
+import {
+  IconArrowsRightLeft,
+  IconBolt,
+  IconCopy,
+  IconCopyPlus,
+  IconHeartRateMonitor,
+  IconLockOpen,
+  IconMoon,
+  IconPlayerPause,
+  IconPlayerPlay,
+  IconPlayerStop,
+  IconPower,
+  IconRefresh,
+  IconTemplate,
+  IconTerminal2,
+  IconTrash,
+} from "@tabler/icons-react";
+import { lazy } from "react";
+import { useLocation } from "wouter";
+
+import {
+  api,
+  type Guest,
+  guestAcl,
+  guestLabel,
+  guestPath,
+  isActive,
+  type Params,
+  useCan,
+  useIsRoot,
+  useSession,
+} from "@/api";
+import { t } from "@/i18n";
+import { type Action, ActionMenu, confirm, followTask, href, openDialog, run } from "@/ui";
+
+const CloneDialog = lazy(() => import("./CloneDialog"));
+const DestroyDialog = lazy(() => import("./DestroyDialog"));
+const HaResourceDialog = lazy(() => import("@/features/ha/HaResourceDialog"));
+const MigrateDialog = lazy(() => import("@/features/migration/MigrateDialog"));
+const ReplicationJobDialog = lazy(() => import("@/features/replication/ReplicationJobDialog"));
+
+/** On the guest's page, the prominent actions are buttons and the others are in the menu. */
+type GuestAction = Action & { prominent?: boolean };
+
+function powerActions(guest: Guest): GuestAction[] {
+  const name = guestLabel(guest);
+  const send = (verb: string, params?: Params) => api.post(`${guestPath(guest)}/status/${verb}`, params);
+  const direct = (label: string, verb: string) => ({ label, onClick: () => run(`${label}: ${name}`, send(verb)) });
+  const asked = (label: string, title: string, message: string, verb: string, params?: Params, danger?: boolean) => ({
+    label,
+    onClick: () =>
+      confirm({
+        title,
+        message,
+        danger,
+        submitLabel: label,
+        onConfirm: () => followTask(`${label}: ${name}`, send(verb, params)),
+      }),
+  });
+  const running = guest.status === "running";
+  const unsaved = t("Data that the guest has not written to its disks is lost.");
+  return [
+    { ...direct(t("Start"), "start"), icon: IconPlayerPlay, prominent: true, hidden: guest.status !== "stopped" },
+    { ...direct(t("Resume"), "resume"), icon: IconPlayerPlay, prominent: true, hidden: guest.status !== "paused" },
+    {
+      ...asked(
+        t("Shut down"),
+        t("Shut down {{name}}?", { name }),
+        t("The guest's operating system is asked to shut down."),
+        "shutdown",
+      ),
+      icon: IconPower,
+      prominent: true,
+      hidden: !running,
+    },
+    {
+      ...asked(
+        t("Reboot"),
+        t("Reboot {{name}}?", { name }),
+        t("The guest shuts down and starts again. Pending changes are applied."),
+        "reboot",
+      ),
+      icon: IconRefresh,
+      hidden: !running,
+    },
+    { ...direct(t("Pause"), "suspend"), icon: IconPlayerPause, hidden: !running },
+    {
+      ...asked(
+        t("Hibernate"),
+        t("Hibernate {{name}}?", { name }),
+        t("The guest's memory is saved to a storage and the guest stops. It continues from there at its next start."),
+        "suspend",
+        { todisk: true },
+      ),
+      icon: IconMoon,
+      hidden: !running,
+    },
+    {
+      ...asked(
+        t("Stop"),
+        t("Stop {{name}}?", { name }),
+        `${t("This is like cutting the guest's power.")} ${unsaved}`,
+        "stop",
+        { "overrule-shutdown": true },
+        true,
+      ),
+      icon: IconPlayerStop,
+      hidden: !isActive(guest),
+    },
+    {
+      ...asked(
+        t("Reset"),
+        t("Reset {{name}}?", { name }),
+        `${t("This is like pressing the reset button.")} ${unsaved}`,
+        "reset",
+        undefined,
+        true,
+      ),
+      icon: IconBolt,
+      hidden: !running,
+    },
+  ];
+}
+
+function useGuestActions(guest: Guest): GuestAction[] {
+  const can = useCan();
+  const isRoot = useIsRoot();
+  const alone = (useSession().nodes?.length ?? 0) < 2;
+  const may = (privilege: string) => can(guestAcl(guest), privilege) && guest.status !== "unknown";
+  const template = guest.template === 1;
+  const name = guestLabel(guest);
+  return [
+    ...(may("VM.PowerMgmt") && !template ? powerActions(guest) : []),
+    {
+      label: t("Migrate"),
+      icon: IconArrowsRightLeft,
+      prominent: true,
+      hidden: alone || !may("VM.Migrate"),
+      onClick: () => openDialog(<MigrateDialog guest={guest} />),
+    },
+    {
+      label: t("Enable HA"),
+      icon: IconHeartRateMonitor,
+      prominent: true,
+      hidden: template || guest.hastate !== undefined || !can("/", "Sys.Console"),
+      onClick: () => openDialog(<HaResourceDialog guest={guest} />),
+    },
+    {
+      label: t("Add replication"),
+      icon: IconCopyPlus,
+      hidden: alone || !can("/vms", "VM.Replicate"),
+      onClick: () => openDialog(<ReplicationJobDialog guest={guest} />),
+    },
+    {
+      label: t("Clone"),
+      icon: IconCopy,
+      prominent: template,
+      hidden: !may("VM.Clone"),
+      onClick: () => openDialog(<CloneDialog guest={guest} />),
+    },
+    {
+      label: t("Convert to template"),
+      icon: IconTemplate,
+      hidden: template || isActive(guest) || !may("VM.Allocate"),
+      onClick: () =>
+        confirm({
+          title: t("Convert {{name}} to a template?", { name }),
+          message: t("A template can be cloned, but never started again. This cannot be undone."),
+          submitLabel: t("Convert to template"),
+          danger: true,
+          onConfirm: () => followTask(`${t("Convert to template")}: ${name}`, api.post(`${guestPath(guest)}/template`)),
+        }),
+    },
+    {
+      label: t("Unlock"),
+      icon: IconLockOpen,
+      hidden: !guest.lock || !isRoot,
+      onClick: () =>
+        confirm({
+          title: t("Unlock {{name}}?", { name }),
+          message: t("Remove the lock only if the operation that set it ({{lock}}) is no longer running.", {
+            lock: guest.lock ?? "",
+          }),
+          submitLabel: t("Unlock"),
+          onConfirm: () => followTask(`${t("Unlock")}: ${name}`, api.post(`/sauh${guestPath(guest)}/unlock`)),
+        }),
+    },
+    {
+      label: t("Destroy"),
+      icon: IconTrash,
+      danger: true,
+      hidden: !may("VM.Allocate"),
+      onClick: () => openDialog(<DestroyDialog guest={guest} />),
+    },
+  ];
+}
+
+/** The menu of a guest in a list. */
+export function GuestActions({ guest }: { guest: Guest }) {
+  const [, navigate] = useLocation();
+  const can = useCan();
+  const openConsole: Action = {
+    label: t("Console"),
+    icon: IconTerminal2,
+    hidden: !isActive(guest) || !can(guestAcl(guest), "VM.Console"),
+    onClick: () => navigate(href.guest(guest.vmid, "console")),
+  };
+  return <ActionMenu name={guestLabel(guest)} actions={[openConsole, ...useGuestActions(guest)]} />;
+}
+
+/** The buttons and the menu in the heading of a guest's page. */
+export function GuestButtons({ guest }: { guest: Guest }) {
+  const actions = useGuestActions(guest).filter((action) => !action.hidden);
+  return (
+    <>
+      {actions
+        .filter((action) => action.prominent)
+        .map(({ label, icon: ButtonIcon, onClick }) => (
+          <Button
+            key={label}
+            variant="default"
+            leftSection={ButtonIcon && <ButtonIcon size={15} aria-hidden />}
+            onClick={onClick}
+          >
+            {label}
+          </Button>
+        ))}
+      <ActionMenu name={guestLabel(guest)} actions={actions.filter((action) => !action.prominent)} outlined />
+    </>
+  );
+}

@@ -1,0 +1,97 @@
+import { Group } from "@mantine/core";
+import { lazy } from "react";
+
+import { type Guest, guestAcl, useCan, useResources } from "@/api";
+import { t } from "@/i18n";
+import { GuestStatus, href, Loaded, NodeLink, NotFound, Notice, Page, PageTabs, sentence, Tags } from "@/ui";
+
+import { GuestButtons } from "./GuestActions";
+import { useLiveGuest } from "./status";
+import { Summary } from "./Summary";
+
+const CloudInitTab = lazy(() => import("@/features/hardware/CloudInitTab"));
+const ConsoleTab = lazy(() => import("@/features/console/ConsoleTab"));
+const GuestFirewallTab = lazy(() => import("@/features/firewall/GuestFirewallTab"));
+const GuestHaTab = lazy(() => import("@/features/ha/GuestHaTab"));
+const GuestReplicationTab = lazy(() => import("@/features/replication/GuestReplicationTab"));
+const HardwareTab = lazy(() => import("@/features/hardware/HardwareTab"));
+const OptionsTab = lazy(() => import("@/features/hardware/OptionsTab"));
+const PermissionsPanel = lazy(() => import("@/features/access/PermissionsPanel"));
+const Snapshots = lazy(() => import("./Snapshots"));
+const TaskHistory = lazy(() => import("@/features/tasks/TaskHistory"));
+
+function Content({ listed, tab }: { listed: Guest; tab?: string }) {
+  const guest = useLiveGuest(listed);
+  const can = useCan();
+  const acl = guestAcl(guest);
+  const template = guest.template === 1;
+  const description = (
+    <Group gap="4px 12px">
+      <span>
+        {t("VM {{vmid}} on", { vmid: guest.vmid })} <NodeLink node={guest.node} />
+      </span>
+      <Tags tags={guest.tags} />
+    </Group>
+  );
+  return (
+    <Page
+      title={guest.name}
+      status={<GuestStatus guest={guest} />}
+      description={description}
+      actions={<GuestButtons guest={guest} />}
+    >
+      {guest.status === "unknown" ? (
+        <Notice tone="warn" title={t("Node {{node}} does not respond", { node: guest.node })}>
+          {guest.hastate
+            ? t("HA restarts this guest on another node once its node is fenced.")
+            : t("The state of this guest is unknown. It is not HA-managed, so it stays on its node.")}
+        </Notice>
+      ) : (
+        guest.reason && <Notice tone="warn">{sentence(guest.reason)}</Notice>
+      )}
+      <PageTabs
+        base={href.guest(guest.vmid)}
+        current={tab}
+        tabs={[
+          { id: "", label: t("Summary"), content: <Summary guest={guest} /> },
+          {
+            id: "console",
+            label: t("Console"),
+            content: <ConsoleTab guest={guest} />,
+            hidden: template || !can(acl, "VM.Console"),
+          },
+          { id: "hardware", label: t("Hardware"), content: <HardwareTab guest={guest} /> },
+          { id: "cloud-init", label: "Cloud-init", content: <CloudInitTab guest={guest} /> },
+          { id: "options", label: t("Options"), content: <OptionsTab guest={guest} /> },
+          { id: "snapshots", label: t("Snapshots"), content: <Snapshots guest={guest} />, hidden: template },
+          {
+            id: "ha",
+            label: "HA",
+            content: <GuestHaTab guest={guest} />,
+            hidden: template || !can("/", "Sys.Audit"),
+          },
+          { id: "replication", label: t("Replication"), content: <GuestReplicationTab guest={guest} /> },
+          { id: "firewall", label: t("Firewall"), content: <GuestFirewallTab guest={guest} /> },
+          { id: "tasks", label: t("Tasks"), content: <TaskHistory vmid={guest.vmid} /> },
+          {
+            id: "permissions",
+            label: t("Permissions"),
+            content: <PermissionsPanel aclPath={acl} />,
+            hidden: !can(acl, "Permissions.Modify", "VM.Allocate"),
+          },
+        ]}
+      />
+    </Page>
+  );
+}
+
+export default function GuestPage({ vmid, tab }: { vmid: number; tab?: string }) {
+  const { guests, query } = useResources();
+  const guest = guests.find((one) => one.vmid === vmid);
+  if (guest) return <Content listed={guest} tab={tab} />;
+  return (
+    <Page title={t("VM {{vmid}}", { vmid })}>
+      <Loaded query={query}>{() => <NotFound title={t("Guest not found")} />}</Loaded>
+    </Page>
+  );
+}

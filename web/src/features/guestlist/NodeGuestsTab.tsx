@@ -1,0 +1,3 @@
+export default function NodeGuestsTab(_props: { node: string }) {
+  return null;
+}

@@ -1,0 +1,3 @@
+export default function HaPage(_props: { tab?: string }) {
+  return null;
+}

@@ -1,0 +1,3 @@
+export default function MaintenanceButton(_props: { node: string }) {
+  return null;
+}

@@ -1,0 +1,3 @@
+export default function MigrationProgress(_props: { upid: string }) {
+  return null;
+}

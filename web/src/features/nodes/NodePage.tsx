@@ -1,0 +1,3 @@
+export default function NodePage(_props: { node: string; tab?: string }) {
+  return null;
+}

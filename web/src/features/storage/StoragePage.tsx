@@ -1,0 +1,3 @@
+export default function StoragePage(_props: { storage: string; tab?: string }) {
+  return null;
+}

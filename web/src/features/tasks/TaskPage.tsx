@@ -1,0 +1,104 @@
+import { Button } from "@mantine/core";
+import { IconDownload } from "@tabler/icons-react";
+import { lazy, Suspense } from "react";
+
+import { api, parseUpid, type Task, taskPath, taskState, url, useCan, useGet, useSession } from "@/api";
+import { t } from "@/i18n";
+import {
+  confirm,
+  formatDuration,
+  formatTime,
+  Loaded,
+  Loading,
+  NodeLink,
+  Notice,
+  Page,
+  Panel,
+  Properties,
+  sentence,
+  useNow,
+} from "@/ui";
+
+import { taskName } from "./names";
+import { taskApiPath, TaskLog } from "./TaskLog";
+import { TaskObject, TaskStatus } from "./TaskTable";
+
+const MigrationProgress = lazy(() => import("@/features/migration/MigrationProgress"));
+
+function Elapsed({ task }: { task: Task }) {
+  const now = useNow();
+  return formatDuration(Math.max(0, Math.round((task.endtime ?? now) - task.starttime)));
+}
+
+function Details({ task }: { task: Task }) {
+  const download = (
+    <Button
+      component="a"
+      variant="default"
+      href={url(`${taskApiPath(task.upid)}/log`, { download: true })}
+      download
+      leftSection={<IconDownload size={15} aria-hidden />}
+    >
+      {t("Download")}
+    </Button>
+  );
+  return (
+    <>
+      {task.type === "qmigrate" ? (
+        <Suspense fallback={<Loading />}>
+          <MigrationProgress upid={task.upid} />
+        </Suspense>
+      ) : (
+        taskState(task) === "failed" && <Notice tone="bad">{sentence(task.exitstatus ?? "")}</Notice>
+      )}
+      <Panel title={t("Details")}>
+        <Properties
+          rows={[
+            [t("Object"), task.id && <TaskObject key="object" task={task} />],
+            [t("Node"), <NodeLink key="node" node={task.node} />],
+            [t("User"), task.user],
+            [t("Start time"), formatTime(task.starttime)],
+            [t("Duration"), <Elapsed key="elapsed" task={task} />],
+            [t("Task ID"), task.upid],
+          ]}
+        />
+      </Panel>
+      <Panel title={t("Log")} actions={download}>
+        <TaskLog upid={task.upid} running={!task.endtime} />
+      </Panel>
+    </>
+  );
+}
+
+export default function TaskPage({ upid }: { upid: string }) {
+  const { type, id } = parseUpid(upid);
+  const query = useGet<Task>(taskPath(upid));
+  const task = query.data;
+  const can = useCan();
+  const { username } = useSession();
+  const title = `${taskName(type)} ${id}`.trim() || t("Task");
+  const cancel = () =>
+    confirm({
+      title: t("Cancel the task {{name}}?", { name: title }),
+      message: t("The task stops as soon as it safely can. Steps that it has completed may remain in effect."),
+      submitLabel: t("Cancel task"),
+      danger: true,
+      onConfirm: () => api.delete(taskApiPath(upid)),
+    });
+  const mayCancel = task && !task.endtime && (task.user === username || can(`/nodes/${task.node}`, "Sys.Modify"));
+  return (
+    <Page
+      title={title}
+      status={task && <TaskStatus task={task} />}
+      actions={
+        mayCancel && (
+          <Button variant="default" onClick={cancel}>
+            {t("Cancel task")}
+          </Button>
+        )
+      }
+    >
+      <Loaded query={query}>{(loaded) => <Details task={loaded} />}</Loaded>
+    </Page>
+  );
+}

@@ -1,0 +1,55 @@
+import { t } from "@/i18n";
+
+/** What a task of this type does. A type that is not listed is shown as it is. */
+export function taskName(type: string): string {
+  const names: Record<string, () => string> = {
+    qmcreate: () => t("Create VM"),
+    qmdestroy: () => t("Destroy"),
+    qmstart: () => t("Start"),
+    qmstop: () => t("Stop"),
+    qmshutdown: () => t("Shut down"),
+    qmreboot: () => t("Reboot"),
+    qmreset: () => t("Reset"),
+    qmsuspend: () => t("Suspend"),
+    qmresume: () => t("Resume"),
+    qmconfig: () => t("Configure"),
+    qmclone: () => t("Clone"),
+    qmtemplate: () => t("Convert to template"),
+    qmsnapshot: () => t("Take snapshot"),
+    qmdelsnapshot: () => t("Delete snapshot"),
+    qmrollback: () => t("Roll back"),
+    qmigrate: () => t("Migrate"),
+    qmmove: () => t("Move disk"),
+    qmexport: () => t("Export disk"),
+    qmunlock: () => t("Unlock"),
+    resize: () => t("Resize disk"),
+    hastart: () => t("HA start"),
+    hastop: () => t("HA stop"),
+    hamigrate: () => t("HA migration"),
+    failover: () => t("Failover"),
+    failback: () => t("Failback"),
+    setaside: () => t("Preserve old disks"),
+    migrateall: () => t("Migrate guests"),
+    imgcopy: () => t("Upload file"),
+    imgdel: () => t("Delete volume"),
+    download: () => t("Download file"),
+    cephcreatemon: () => t("Create Ceph monitor"),
+    cephcreatemgr: () => t("Create Ceph manager"),
+    cephcreateosd: () => t("Create Ceph OSD"),
+    cephcreatepool: () => t("Create Ceph pool"),
+    cephsetpool: () => t("Edit Ceph pool"),
+    cephdestroymon: () => t("Destroy Ceph monitor"),
+    cephdestroymgr: () => t("Destroy Ceph manager"),
+    cephdestroyosd: () => t("Destroy Ceph OSD"),
+    cephdestroypool: () => t("Destroy Ceph pool"),
+    cephrestart: () => t("Restart Ceph"),
+    cephforget: () => t("Remove node from Ceph"),
+    cephpurge: () => t("Remove Ceph"),
+  };
+  return names[type]?.() ?? type;
+}
+
+/** The guest that a task concerns, if any. */
+export function taskGuest(task: { type: string; id: string }): number | undefined {
+  return /^(qm|ha|resize|fail|setaside)/.test(task.type) && /^\d+$/.test(task.id) ? Number(task.id) : undefined;
+}

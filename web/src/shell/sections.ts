@@ -1,0 +1,44 @@
+import {
+  type Icon,
+  IconCopy,
+  IconDatabase,
+  IconDeviceDesktop,
+  IconHeartRateMonitor,
+  IconLayoutDashboard,
+  IconListDetails,
+  IconServer2,
+  IconSettings,
+  IconTopologyStar3,
+  IconUsers,
+  IconWall,
+} from "@tabler/icons-react";
+
+import { useCan } from "@/api";
+import { t } from "@/i18n";
+
+export interface Section {
+  href: string;
+  label: string;
+  icon: Icon;
+}
+
+/** The top-level pages that the user has any use for. */
+export function useSections(): Section[] {
+  const can = useCan();
+  const audit = can("/", "Sys.Audit");
+  const access = can.anywhere("User.Modify", "Permissions.Modify", "Group.Allocate", "Pool.Allocate", "Realm.Allocate");
+  const all: [boolean, string, string, Icon][] = [
+    [true, "/", t("Overview"), IconLayoutDashboard],
+    [true, "/guests", t("Guests"), IconDeviceDesktop],
+    [can.anywhere("Sys.Audit"), "/nodes", t("Nodes"), IconServer2],
+    [audit, "/ha", t("High availability"), IconHeartRateMonitor],
+    [can.anywhere("Datastore.Audit", "Datastore.Allocate"), "/storage", t("Storage"), IconDatabase],
+    [audit, "/replication", t("Replication"), IconCopy],
+    [audit, "/ceph", "Ceph", IconTopologyStar3],
+    [audit, "/firewall", t("Firewall"), IconWall],
+    [audit || access, "/access", t("Access"), IconUsers],
+    [true, "/tasks", t("Tasks"), IconListDetails],
+    [audit, "/settings", t("Settings"), IconSettings],
+  ];
+  return all.filter(([shown]) => shown).map(([, href, label, icon]) => ({ href, label, icon }));
+}

@@ -1,0 +1,113 @@
+import { Modal, Stack } from "@mantine/core";
+import { useMediaQuery } from "@mantine/hooks";
+import { createContext, type ReactNode, Suspense, use, useEffect, useRef, useSyncExternalStore } from "react";
+import { useLocation } from "wouter";
+
+import { t } from "@/i18n";
+
+import { Boundary } from "./Boundary";
+import classes from "./ui.module.css";
+
+interface OpenDialog {
+  id: number;
+  element: ReactNode;
+  close: () => void;
+}
+
+let dialogs: OpenDialog[] = [];
+let nextId = 0;
+const listeners = new Set<() => void>();
+
+function update(next: OpenDialog[]): void {
+  dialogs = next;
+  for (const listener of listeners) listener();
+}
+
+function subscribe(listener: () => void): () => void {
+  listeners.add(listener);
+  return () => listeners.delete(listener);
+}
+
+/**
+ * Shows a dialog above all others, until it closes itself or the user goes to another page. It outlives the component
+ * that opened it, and its props do not change: use hooks for live data.
+ */
+export function openDialog(element: ReactNode): void {
+  const id = nextId++;
+  const focused = document.activeElement;
+  // A menu item is gone when the dialog closes, so the focus returns to the menu's button.
+  const menuButton = focused?.closest("[role=menu]")?.getAttribute("aria-labelledby");
+  const opener = menuButton ? document.getElementById(menuButton) : focused;
+  const close = () => {
+    update(dialogs.filter((dialog) => dialog.id !== id));
+    if (opener instanceof HTMLElement) setTimeout(() => opener.focus({ preventScroll: true }));
+  };
+  update([...dialogs, { id, element, close }]);
+}
+
+const DialogContext = createContext({ close: () => {}, onTop: true });
+
+/** Returns the function that closes the dialog in which it is called. */
+export function useCloseDialog(): () => void {
+  return use(DialogContext).close;
+}
+
+export function DialogHost() {
+  const open = useSyncExternalStore(subscribe, () => dialogs);
+  const [page] = useLocation();
+  const lastPage = useRef(page);
+  useEffect(() => {
+    if (lastPage.current !== page) update([]);
+    lastPage.current = page;
+  }, [page]);
+  useEffect(() => () => update([]), []);
+  return open.map(({ id, element, close }, index) => (
+    <DialogContext key={id} value={{ close, onTop: index === open.length - 1 }}>
+      <Boundary frame={(message) => <Dialog title={t("Error")}>{message}</Dialog>}>
+        <Suspense>{element}</Suspense>
+      </Boundary>
+    </DialogContext>
+  ));
+}
+
+export interface DialogProps {
+  title: string;
+  size?: "md" | "lg" | "xl";
+  children: ReactNode;
+}
+
+/** The frame of a dialog. A click beside it does not close it, so that no input is lost by accident. */
+export function Dialog({ title, size = "md", children }: DialogProps) {
+  const { close, onTop } = use(DialogContext);
+  const phone = useMediaQuery("(width < 36em)", false, { getInitialValueInEffect: false });
+  return (
+    <Modal.Root
+      opened
+      onClose={close}
+      size={{ md: 500, lg: 680, xl: 920 }[size]}
+      padding={20}
+      fullScreen={phone}
+      closeOnClickOutside={false}
+      closeOnEscape={onTop}
+      trapFocus={onTop}
+      returnFocus={false}
+      transitionProps={{ duration: 0 }}
+    >
+      <Modal.Overlay backgroundOpacity={0.5} />
+      <Modal.Content radius={phone ? 0 : 10}>
+        <Modal.Header role="none">
+          <Modal.Title>{title}</Modal.Title>
+          <Modal.CloseButton aria-label={t("Close dialog")} tabIndex={-1} />
+        </Modal.Header>
+        <Modal.Body>
+          <Stack>{children}</Stack>
+        </Modal.Body>
+      </Modal.Content>
+    </Modal.Root>
+  );
+}
+
+/** The row of buttons at the bottom of a dialog. */
+export function DialogActions({ children }: { children: ReactNode }) {
+  return <div className={classes.dialogActions}>{children}</div>;
+}

@@ -1,0 +1,143 @@
+import { Group, Text } from "@mantine/core";
+import { type ReactNode, useEffect, useState } from "react";
+
+import { type Guest, parseProperties, splitTags, useCan, useGet } from "@/api";
+import { t } from "@/i18n";
+
+import { formatBytes, formatPercent, formatRelative, formatTime, noValue } from "./format";
+import type { Tone } from "./states";
+import classes from "./ui.module.css";
+
+/** A colored dot. Color alone is not enough: give it a label unless text beside it says the same. */
+export function Dot({ tone, label }: { tone: Tone; label?: string }) {
+  return <span className={classes.dot} data-tone={tone} role={label && "img"} aria-label={label} title={label} />;
+}
+
+export function Status({ tone, children }: { tone: Tone; children: ReactNode }) {
+  return (
+    <span className={classes.badge} data-tone={tone}>
+      {children}
+    </span>
+  );
+}
+
+export function guestState(guest: Guest): { tone: Tone; label: string } {
+  if (guest.template) return { tone: "neutral", label: t("Template") };
+  if (guest.status === "unknown") return { tone: "warn", label: t("Unknown") };
+  if (guest.frozen) return { tone: "bad", label: t("Frozen") };
+  if (guest.lock === "migrate") return { tone: "info", label: t("Migrating") };
+  if (guest.lock === "suspended") return { tone: "neutral", label: t("Hibernated") };
+  if (guest.status === "running") return { tone: "good", label: t("Running") };
+  if (guest.status === "stopped") return { tone: "neutral", label: t("Stopped") };
+  return { tone: "warn", label: guest.status === "paused" ? t("Paused") : guest.status };
+}
+
+export function GuestStatus({ guest }: { guest: Guest }) {
+  const { tone, label } = guestState(guest);
+  return <Status tone={tone}>{label}</Status>;
+}
+
+export function NodeStatus({ online }: { online: boolean }) {
+  return <Status tone={online ? "good" : "bad"}>{online ? t("Online") : t("Offline")}</Status>;
+}
+
+/** The state of an HA resource, such as a guest's hastate. */
+export function HaStatus({ state }: { state: string }) {
+  const states: Record<string, [Tone, string]> = {
+    started: ["good", t("Started")],
+    stopped: ["neutral", t("Stopped")],
+    disabled: ["neutral", t("Disabled")],
+    ignored: ["neutral", t("Ignored")],
+    queued: ["info", t("Queued")],
+    request_start: ["info", t("Starting")],
+    request_stop: ["info", t("Stopping")],
+    migrate: ["info", t("Migrating")],
+    relocate: ["info", t("Relocating")],
+    freeze: ["warn", t("Frozen")],
+    fence: ["warn", t("Fencing")],
+    recovery: ["warn", t("Recovering")],
+    error: ["bad", t("Error")],
+  };
+  const [tone, label] = states[state] ?? ["info", state];
+  return <Status tone={tone}>{label}</Status>;
+}
+
+/** A bar for a fraction. Unless plain is set, it turns amber at 80% and red at 90%. */
+export function Meter({ value, label, plain }: { value: number; label: string; plain?: boolean }) {
+  const percent = Math.round(Math.min(Math.max(value || 0, 0), 1) * 100);
+  const tone = plain || percent < 80 ? undefined : percent < 90 ? "warn" : "bad";
+  return (
+    <div className={classes.meter} role="meter" aria-label={label} aria-valuenow={percent}>
+      <div data-tone={tone} style={{ width: `${percent}%`, background: tone ? undefined : "var(--series-1)" }} />
+    </div>
+  );
+}
+
+/** "3 GiB of 8 GiB" and its percentage, above a bar. */
+export function Usage({ used, total, label }: { used: number | undefined; total: number | undefined; label: string }) {
+  if (used === undefined || !total) return noValue;
+  return (
+    <div style={{ minWidth: 140 }}>
+      <Group justify="space-between" gap="xs" mb={4} wrap="nowrap">
+        <Text size="xs" style={{ whiteSpace: "nowrap" }}>
+          {t("{{used}} of {{total}}", { used: formatBytes(used), total: formatBytes(total) })}
+        </Text>
+        <Text size="xs" c="dimmed">
+          {formatPercent(used / total)}
+        </Text>
+      </Group>
+      <Meter value={used / total} label={label} />
+    </div>
+  );
+}
+
+/** The colors that the datacenter option tag-style assigns, as "tag:background[:text];...". */
+function useTagColors(): Map<string, string> {
+  const enabled = useCan()("/", "Sys.Audit");
+  type Options = { "tag-style"?: string | Record<string, string> };
+  const style = useGet<Options>("/cluster/options", undefined, { poll: false, enabled }).data?.["tag-style"];
+  const colorMap = (typeof style === "object" ? style : parseProperties(style))["color-map"] ?? "";
+  return new Map([...colorMap.matchAll(/([^:;]+):([0-9a-f]{6})[^;]*/gi)].map(([, tag = "", hex]) => [tag, `#${hex}`]));
+}
+
+function TagList({ names }: { names: string[] }) {
+  const colors = useTagColors();
+  const hue = (tag: string) => Array.from(tag).reduce((sum, letter) => (sum * 31 + letter.charCodeAt(0)) % 360, 7);
+  return names.map((tag) => (
+    <span key={tag} className={classes.tag}>
+      <span className={classes.dot} style={{ background: colors.get(tag) ?? `oklch(0.68 0.14 ${hue(tag)})` }} />
+      {tag}
+    </span>
+  ));
+}
+
+export function Tags({ tags, nowrap }: { tags: string | undefined; nowrap?: boolean }) {
+  const names = [...new Set(splitTags(tags))];
+  if (names.length === 0) return null;
+  return (
+    <Group gap={4} component="span" display="inline-flex" wrap={nowrap ? "nowrap" : "wrap"}>
+      <TagList names={names} />
+    </Group>
+  );
+}
+
+/** The current time in Unix seconds, updated every second. */
+export function useNow(): number {
+  const [now, setNow] = useState(() => Date.now() / 1000);
+  useEffect(() => {
+    const timer = setInterval(() => setNow(Date.now() / 1000), 1000);
+    return () => clearInterval(timer);
+  }, []);
+  return now;
+}
+
+/** "5 min ago" or "in 30 s", with the exact time as its tooltip. */
+export function RelativeTime({ time }: { time: number | undefined }) {
+  const now = useNow();
+  if (!time) return noValue;
+  return (
+    <time dateTime={new Date(time * 1000).toISOString()} title={formatTime(time)} style={{ whiteSpace: "nowrap" }}>
+      {formatRelative(time, now)}
+    </time>
+  );
+}
