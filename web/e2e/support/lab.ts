@@ -25,7 +25,8 @@ export function sauh(...args: string[]): Promise<string> {
 /** Sends an API request as root, waits for the task that it may start, and returns the response's data. */
 export async function rootApi(method: "get" | "post" | "put" | "delete", path: string, params = {}) {
   const output = await sauh("api", method, path, ...Object.entries(params).map(([name, value]) => `${name}=${value}`));
-  const data = output.trim() ? JSON.parse(output) : null;
+  // The command prints a string without quotes.
+  const data = /^([[{]|-?[\d.]+$|null$)/.test(output.trim()) ? JSON.parse(output) : output.trim();
   if (typeof data === "string" && data.startsWith("UPID:")) {
     const status = () => rootApi("get", `/nodes/${data.split(":")[1]}/tasks/${data}/status`);
     await expect.poll(async () => (await status()).status).toBe("stopped");
