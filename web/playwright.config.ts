@@ -26,7 +26,13 @@ export default defineConfig({
     screenshot: "only-on-failure",
     launchOptions: {
       executablePath: chromium,
-      args: ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--ignore-certificate-errors"],
+      args: [
+        "--disable-gpu",
+        "--font-render-hinting=none",
+        "--disable-quic",
+        "--disable-background-networking",
+        "--ignore-certificate-errors",
+      ],
     },
   },
 });

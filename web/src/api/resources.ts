@@ -126,7 +126,8 @@ export function guestAcl(guest: Pick<Guest, "vmid">): string {
 
 /** "web (100)", for titles and messages. */
 export function guestLabel(guest: Pick<Guest, "name" | "vmid">): string {
-  return `${guest.name} (${guest.vmid})`;
+  // A guest without a name is listed as "VM 100".
+  return guest.name === `VM ${guest.vmid}` ? guest.name : `${guest.name} (${guest.vmid})`;
 }
 
 export function splitTags(tags: string | undefined): string[] {

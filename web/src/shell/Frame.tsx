@@ -38,7 +38,7 @@ function Header({ menuOpen, onMenu }: { menuOpen: boolean; onMenu: () => void })
         <strong>Sauh</strong>
         <span>{cluster}</span>
       </Link>
-      <UnstyledButton className={classes.search} onClick={openSearch} aria-label={t("Search")}>
+      <UnstyledButton className={classes.search} onClick={openSearch} aria-keyshortcuts="/ Control+K">
         <IconSearch size={15} aria-hidden />
         <span>{t("Search by name, ID, tag, IP or MAC")}</span>
         <Kbd size="xs" aria-hidden>

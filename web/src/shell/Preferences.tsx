@@ -1,5 +1,5 @@
 import { ActionIcon, type MantineColorScheme, Menu, useMantineColorScheme } from "@mantine/core";
-import { IconCheck, IconLanguage, IconSunMoon } from "@tabler/icons-react";
+import { IconCheck, IconLanguage, IconContrast } from "@tabler/icons-react";
 
 import { type Language, language, languages, setLanguage, t } from "@/i18n";
 
@@ -24,7 +24,7 @@ export function Preferences() {
       <Menu width={150}>
         <Menu.Target>
           <ActionIcon size={32} aria-label={t("Theme")}>
-            <IconSunMoon size={18} aria-hidden />
+            <IconContrast size={18} aria-hidden />
           </ActionIcon>
         </Menu.Target>
         <Menu.Dropdown>
