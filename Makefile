@@ -9,12 +9,14 @@ export CGO_ENABLED ?= 0
 export GOFLAGS := $(strip $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath)
 CACHE := $(or $(SAUH_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/sauh)
 export SAUH_CACHE := $(CACHE)
+# scripts/setup.sh installs Node.js here if the machine has no recent one.
+export PATH := $(CACHE)/node/bin:$(PATH)
 
 COMMIT  := $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 VERSION := $(shell cat VERSION)
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build demo up down test test-full bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
+.PHONY: help build web setup-web setup-browser demo up down test test-full bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 17
@@ -24,10 +26,13 @@ build: ## build bin/sauh and bin/sauh-guest
 	$(GO) build -ldflags '$(LDFLAGS)' -o bin/sauh ./cmd/sauh
 	$(GO) build -ldflags '-s -w' -o bin/sauh-guest ./cmd/sauh-guest
 
+web: setup-web ## build the web UI that bin/sauh embeds, after a change in web/ (needs Node.js)
+	npm --prefix web run build
+
 demo: setup build ## run the demo: three nodes, six live migrations, two power cuts, and a report (root)
 	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
 
-up: ## start a three-node test cluster (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
+up: ## start a three-node test cluster with its web UI (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
 	@scripts/prerequisites.sh "$$STORAGE" "$$API_PORT"
 	@scripts/setup.sh up "$$STORAGE"
 	@$(MAKE) --no-print-directory build
@@ -43,24 +48,26 @@ RUNTESTS = $(GO) tool runtests
 check: lint ## run the linters and the pure tests; use it before each commit
 	@$(RUNTESTS) check
 
-test: setup-storages build ## run the unit tests, a short simulation and the core lab tests with real QEMU (root)
+test: setup-storages setup-browser build ## run the unit tests, a short simulation and the core lab tests with real QEMU (root)
 	@$(RUNTESTS) test
 
 test-full: ## run all tests, or selected areas: AREA=ha,ceph (root; hours)
 	@$(RUNTESTS) -list full '$(AREA)' >/dev/null
-	@$(MAKE) --no-print-directory setup-storages setup-images build
+	@$(MAKE) --no-print-directory setup-storages setup-images setup-browser build
 	@$(RUNTESTS) full '$(AREA)'
 
 bench: ## check all speed and memory targets, or selected areas: AREA=unit,migration (root; needs an idle machine)
 	@$(RUNTESTS) -list bench '$(AREA)' >/dev/null
-	@$(MAKE) --no-print-directory setup-storages build
+	@$(MAKE) --no-print-directory setup-storages setup-browser build
 	@$(RUNTESTS) bench '$(AREA)'
 
-lint: setup-lint ## check formatting and run the linters, also on code under build tags
+lint: setup-lint setup-web ## check formatting and types and run the linters, also on code under build tags
 	$(CACHE)/tools/golangci-lint fmt --diff
 	$(CACHE)/tools/golangci-lint run
+	npm --prefix web run --silent lint
+	npm --prefix web run --silent typecheck
 
-unit:
+unit: setup-web
 	@$(RUNTESTS) full unit
 
 sim: build ## simulate 10,000 ten-minute cluster runs and check that no disk ever has two writers
@@ -111,8 +118,9 @@ openzfs-test: setup build ## test the ZFS driver and a guest on OpenZFS in VMs (
 	SAUH_OPENZFS=$$(scripts/openzfs.sh) && export SAUH_OPENZFS && \
 	$(GO) test -tags 'room openzfs' -timeout 30m -count=1 -v -run '^(TestTheZFSDriver|TestAGuestRunsFromZvols)' ./test/vm
 
-fmt: setup-lint ## format the code
+fmt: setup-lint setup-web ## format the code
 	$(CACHE)/tools/golangci-lint fmt
+	npm --prefix web run --silent format
 
 setup: ## install the packages that demo and test require (root)
 	@scripts/setup.sh run
@@ -125,6 +133,12 @@ setup-images: # mmdebstrap, for `sauh image build`
 
 setup-lint:
 	@scripts/setup.sh lint
+
+setup-web: # Node.js and the packages of the web UI
+	@scripts/setup.sh web
+
+setup-browser: # those, and Chromium for the browser tests
+	@scripts/setup.sh browser
 
 clean: ## remove bin/ and out/
 	rm -rf bin out

@@ -6,13 +6,17 @@
 #   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the storage tests use (apt)
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
 #   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
+#   setup.sh web       the packages of the web UI (npm), and Node.js if it is missing or too old
+#   setup.sh browser   web, and Chromium (apt)
 #   setup.sh lint      the linter, into ~/.cache/sauh/tools (Go module proxy, a few minutes once)
 set -eu
 cd "$(dirname "$0")/.."
 
 GO=${GO:-go}
 GOLANGCI_VERSION=v2.15.0
-TOOLS=${SAUH_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sauh}/tools
+NODE_VERSION=22
+CACHE=${SAUH_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sauh}
+TOOLS=$CACHE/tools
 
 say() { printf 'setup: %s\n' "$*"; }
 die() { printf 'setup: %s\n' "$*" >&2; exit 1; }
@@ -92,14 +96,15 @@ storages() {
 	install_missing qemu-block-extra
 }
 
+# Every lab gets ZFS and Ceph, because you can set them up later in the web UI.
 up() {
 	case "$1" in
-	'' | dir) install_missing curl ;;
-	zfs) install_missing curl; install_zfs ;;
-	ceph) install_missing curl $CEPH; install_missing qemu-block-extra ;;
-	nfs) install_missing curl $NFS; install_missing qemu-block-extra ;;
+	'' | dir | zfs | ceph) install_missing curl $CEPH ;;
+	nfs) install_missing curl $CEPH $NFS ;;
 	*) die "unknown storage '$1': use dir, zfs, ceph or nfs" ;;
 	esac
+	install_zfs
+	install_missing qemu-block-extra
 }
 
 lint() {
@@ -111,11 +116,33 @@ lint() {
 	fi
 }
 
+# The build tools need Node.js 20.19 or 22.12 and later. Debian 12 has Node.js 18.
+node_works() {
+	node -e 'const [a, b] = process.versions.node.split(".").map(Number)
+		process.exit(a > 22 || a === 22 && b >= 12 || a === 20 && b >= 19 ? 0 : 1)' 2>/dev/null
+}
+
+web() {
+	PATH=$CACHE/node/bin:$PATH
+	if ! node_works && command -v micromamba >/dev/null; then
+		say "installing Node.js $NODE_VERSION from conda-forge into $CACHE/node"
+		micromamba create -q -y -p "$CACHE/node" -c conda-forge "nodejs=$NODE_VERSION" >/dev/null
+	fi
+	node_works || die "the web UI's checks need Node.js 20.19 or later: unpack Node.js $NODE_VERSION from https://nodejs.org so that $CACHE/node/bin/node exists, or put it in root's PATH"
+	# The copy of the lock file records what is installed.
+	cmp -s web/package-lock.json web/node_modules/.installed-lock.json && return
+	say "installing the packages of the web UI"
+	npm --prefix web ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
+	cp web/package-lock.json web/node_modules/.installed-lock.json
+}
+
 case "${1:-run}" in
 run) run ;;
 storages) run; storages ;;
 up) run; up "${2:-}" ;;
 images) run; install_missing mmdebstrap ;;
+web) web ;;
+browser) web; install_missing chromium ;;
 lint) lint ;;
-*) die "unknown command '$1': use run, storages, up, images or lint" ;;
+*) die "unknown command '$1': use run, storages, up, images, web, browser or lint" ;;
 esac

@@ -66,9 +66,9 @@ func (m *Member) ownCertificate(p nodeconfig.Paths) *certs.Own {
 }
 
 // publishSelf records what this node found out about itself, whenever that differs from its record.
-func (m *Member) publishSelf(ctx context.Context, version string, host *hostinfo.Host) {
+func (m *Member) publishSelf(ctx context.Context, version, webURL string, host *hostinfo.Host) {
 	for ctx.Err() == nil {
-		if m.publishOnce(ctx, version, host) {
+		if m.publishOnce(ctx, version, webURL, host) {
 			return
 		}
 		state.Sleep(ctx, time.Second)
@@ -76,7 +76,7 @@ func (m *Member) publishSelf(ctx context.Context, version string, host *hostinfo
 }
 
 // publishOnce reports whether the record says what it should.
-func (m *Member) publishOnce(ctx context.Context, version string, host *hostinfo.Host) bool {
+func (m *Member) publishOnce(ctx context.Context, version, webURL string, host *hostinfo.Host) bool {
 	key := model.NodePrefix + m.Name
 	rec, err := mirror.Read[model.Node](ctx, m.Store, key)
 	if err != nil || rec.Revision == 0 {
@@ -84,6 +84,7 @@ func (m *Member) publishOnce(ctx context.Context, version string, host *hostinfo
 	}
 	n := rec.Value
 	n.Version, n.MemberID, n.Level, n.Certificate = version, m.Store.MemberID(), ha.Level, m.fingerprint
+	n.WebURL = webURL
 	host.Describe(&n)
 	if n.Accel == "" {
 		return false // the probe is not done yet

@@ -26,6 +26,7 @@ func labAreas() []labArea {
 		{"storage", "", lab("compare", "nfs", "storage*")},
 		{"ceph", "", lab("ceph*")},
 		{"up", "", lab("up")},
+		{"web", "", lab("web")},
 		{"kernel", "", []string{"vm/*"}},
 		{"clients", "clients", []string{"*/*"}},
 		{"migrate-break", "breaks", lab("migrate_all")},
@@ -51,6 +52,7 @@ func coreTests() []string {
 		"TestANodeThatHangsIsShotByItsBMC",
 		"TestAGuestOnCephOutlivesItsNode",
 		"TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid",
+		"TestTheWebUICreatesAndMigratesAGuest",
 	}
 }
 

@@ -57,7 +57,8 @@ func planTier(src source, tier string, areas []string) (plan, error) {
 		return slices.ContainsFunc(f.tests, func(name string) bool { return slices.Contains(coreTests(), name) })
 	})
 	// The CLI tests start a process for each of about a thousand commands; the full tier runs them with the race detector.
-	steps := append(unitSteps(src, []string{"cli"}, "-short"), simulation(300), labStep("core lab tests", core, coreTests()))
+	steps := append(unitSteps(src, []string{"cli"}, "-short"), webUnitTests(), simulation(300),
+		labStep("core lab tests", core, coreTests()))
 	return plan{steps, fmt.Sprintf("%d lab tests (make test-full)", len(lab.tests())-len(coreTests()))}, nil
 }
 
@@ -86,7 +87,7 @@ func choose(all []area, names []string) (plan, error) {
 
 func fullAreas(src source) []area {
 	// The complete fault sweeps of agent/move are too slow for the race detector; make test runs a sample with it.
-	all := []area{{"unit", unitSteps(src, []string{"agent/move"})}, {"sim", []step{simulation(10_000)}}}
+	all := []area{{"unit", append(unitSteps(src, []string{"agent/move"}), webUnitTests())}, {"sim", []step{simulation(10_000)}}}
 	for _, a := range labAreas() {
 		files := src.where(a.has)
 		s := labStep("lab tests: "+a.name, files, files.tests())
@@ -102,10 +103,13 @@ func fullAreas(src source) []area {
 func benchAreas(src source) []area {
 	dirs := src.where(func(f testFile) bool { return isUnitTest(f) && len(f.benchmarks) > 0 }).dirs()
 	unit := goTest("benchmarks", dirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", ".")
-	files := src.where(func(f testFile) bool { return f.tagged("measure") })
-	lab := labStep("lab measurements", files, files.tests())
-	unit.verbose, lab.verbose = true, true
-	all := []area{{"unit", []step{unit}}, {"lab", []step{lab}}}
+	measure := func(name string, web bool) step {
+		files := src.where(func(f testFile) bool { return f.tagged("measure") && strings.HasPrefix(f.name, "web") == web })
+		return labStep(name, files, files.tests())
+	}
+	lab, web := measure("lab measurements", false), measure("web UI measurements", true)
+	unit.verbose, lab.verbose, web.verbose = true, true, true
+	all := []area{{"unit", []step{unit}}, {"lab", []step{lab}}, {"web", []step{web}}}
 	for _, name := range []string{"migration", "storage"} {
 		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
 		all = append(all, area{name, []step{{name: "sauh bench " + name, argv: argv, verbose: true}}})
@@ -126,6 +130,10 @@ func unitSteps(src source, plain []string, raceFlags ...string) []step {
 	race.env = []string{"CGO_ENABLED=1", "GORACE=atexit_sleep_ms=0"} // by default each process sleeps 1 s when it exits
 	sim.env = race.env
 	return []step{goTest("unit tests without the race detector", unraced.dirs(), parallel...), race, sim}
+}
+
+func webUnitTests() step {
+	return step{name: "unit tests of the web UI", argv: []string{"npm", "--prefix", "web", "test"}}
 }
 
 func simulation(runs int) step {

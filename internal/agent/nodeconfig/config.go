@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"io/fs"
 	"net/netip"
+	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
@@ -25,6 +27,8 @@ type Config struct {
 	Bridge string `json:"bridge"`
 	// Mounts are the directories where the cluster's configuration is shown as files. Without the key it is the usual one, with an empty list none.
 	Mounts []string `json:"mounts"`
+	// WebURL is where browsers reach this node, if not at port 8006 of Mgmt. The other nodes' web UIs link to it.
+	WebURL string `json:"web_url"`
 }
 
 // Paths says where the agent keeps things. DefaultPaths is what everybody uses; tests have their own.
@@ -129,6 +133,11 @@ func LoadConfig(path string) (Config, error) {
 	for _, dir := range c.Mounts {
 		if !filepath.IsAbs(dir) || filepath.Clean(dir) != dir || dir == "/" {
 			return c, fmt.Errorf("%s: mounts: %q is not an absolute directory path, such as /etc/pve", path, dir)
+		}
+	}
+	if c.WebURL = strings.TrimSuffix(c.WebURL, "/"); c.WebURL != "" {
+		if u, err := url.Parse(c.WebURL); err != nil || u.Hostname() == "" || c.WebURL != "https://"+u.Host {
+			return c, fmt.Errorf("%s: web_url: %q is not an address such as https://n1.example.com:8006", path, c.WebURL)
 		}
 	}
 	if err := model.ValidateNodeName(c.Node); err != nil {

@@ -70,6 +70,8 @@ func AskedByRoute() map[string]Asked {
 			a.Own = c.Privileges
 		case access.AnyOf: // the others hang on a parameter
 			a.Own = c[0].(access.Needs).Privileges
+		case access.Anybody:
+			a.Schema = `{"user":"world"}`
 		case access.LoggedIn:
 			a.Own = []string{LoggedIn}
 		case access.RootOnly:

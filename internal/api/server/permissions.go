@@ -7,6 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api/server/guest"
 	"sauh.dev/sauh/internal/api/server/storage"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 func needs(path string, privileges ...string) access.Check {
@@ -30,15 +31,12 @@ POST /sauh/nodes/{node}/qemu/{vmid}/rescan
 POST /sauh/nodes/{node}/qemu/{vmid}/export
 POST /sauh/nodes/{node}/qemu/{vmid}/failover
 POST /sauh/drain
-POST /sauh/nodes/{node}/drain
 GET /sauh/ha/fence
 PUT /sauh/ha/fence
-GET /sauh/ha/fence/methods
 PUT /sauh/ha/fence/methods/{method}
 DELETE /sauh/ha/fence/methods/{method}
 PUT /sauh/ha/fence/secrets/{name}
 DELETE /sauh/ha/fence/secrets/{name}
-POST /sauh/ha/fence-test/{node}
 PUT /sauh/ceph/conf
 PUT /sauh/ceph/rack
 POST /sauh/ceph/forget
@@ -89,6 +87,9 @@ func ownChecks() map[string]access.Check {
 		"PUT /sauh/ha/nodes/{node}/disarm,DELETE /sauh/ha/nodes/{node}/disarm,PUT /sauh/ha/nodes/{node}/labels,DELETE /sauh/nodes/{node}/ha/alarms/{sid}", ",") {
 		checks[pattern] = needs("/", "Sys.Console") // as the rest of high availability
 	}
+	for _, pattern := range []string{"GET /sauh/ha/fence/methods", "POST /sauh/ha/fence-test/{node}", "POST /sauh/nodes/{node}/drain"} {
+		checks[pattern] = needs("/", "Sys.Console") // and further
+	}
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
 		checks[pattern] = access.RootOnly{}
 	}
@@ -104,6 +105,9 @@ func further() map[string]func(*rest.Call) error {
 		"GET /nodes/{node}/replication/{id}/status": storage.MaySeeReplication,
 		"GET /nodes/{node}/replication/{id}/log":    storage.MaySeeReplication,
 
+		"POST /sauh/nodes/{node}/drain":   mayMigrateAll,
+		"POST /sauh/ha/fence-test/{node}": mayTestFencing,
+
 		"POST /storage":           storage.MaySetLocation,
 		"PUT /storage/{storage}":  storage.MaySetLocation,
 		"POST /nodes/{node}/qemu": guest.MayCreate,
@@ -118,4 +122,20 @@ func further() map[string]func(*rest.Call) error {
 		"POST" + vm + "status/suspend":               guest.MayHibernate,
 		"POST" + vm + "snapshot/{snapname}/rollback": guest.MayRollBack,
 	}
+}
+
+// mayMigrateAll requires VM.Migrate on every guest, since a drain moves whatever runs on the node.
+func mayMigrateAll(c *rest.Call) error {
+	if !c.Who.On("/vms")["VM.Migrate"] {
+		return model.Errorf(model.ErrForbidden, "Permission check failed (/vms, VM.Migrate with propagate)")
+	}
+	return nil
+}
+
+// mayTestFencing leaves the test that cuts the node's power to root.
+func mayTestFencing(c *rest.Call) error {
+	if c.Args.Bool("switch") {
+		return model.Errorf(model.ErrForbidden, "only root@pam can run a fence device test that turns the node off")
+	}
+	return nil
 }

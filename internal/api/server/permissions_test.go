@@ -39,6 +39,8 @@ GET /sauh/tasks
 GET /sauh/nodes/{node}/tasks
 GET /sauh/nodes/{node}/tasks/{upid}
 DELETE /sauh/token
+GET /sauh/session
+GET /sauh/session/permissions
 GET /pools
 GET /access
 GET /access/acl
@@ -82,7 +84,7 @@ func TestNoRouteIsOpenByMistake(t *testing.T) {
 			t.Errorf("%s is Sauh's own: say in ownChecks what it needs", rt.Pattern())
 		}
 		_, anybody := p.Check.(access.Anybody)
-		if anybody && !strings.Contains("GET /access/domains GET /access/ticket POST /access/ticket POST /access/openid/auth-url POST /access/openid/login", rt.Pattern()) {
+		if anybody && !strings.Contains("GET /access/domains GET /access/ticket POST /access/ticket POST /access/openid/auth-url POST /access/openid/login POST /sauh/session DELETE /sauh/session", rt.Pattern()) {
 			t.Errorf("%s is open to everybody", rt.Pattern())
 		}
 		if _, all := p.Check.(access.LoggedIn); all && !strings.Contains(decidedByHandlers, rt.Pattern()+"\n") {

@@ -6,7 +6,8 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-// printSummary prints the addresses, the login and three things to try. The commands can be pasted in this order.
+// printSummary prints the addresses, the login and three things to try, and ends with the web UI. The commands can be
+// pasted in this order.
 func (s *setup) printSummary() {
 	id, home := s.guest.VMID, s.guest.Node
 	s.progress("\nThe cluster is ready.\n")
@@ -52,8 +53,15 @@ Three things to try:
        curl -sS --cacert %s -d @- https://%s/api2/json/access/ticket
 
 To remove the lab with all its guests: %s
+
+Open the web UI. Your browser warns about the certificate, because the cluster has its own CA.
+
+  address   https://%s/
+  user      %s
+  password  %s
 `,
 		migrate,
 		s.command("power %s off", s.target), s.command("exec %s -- sauh ha status", home), s.command("power %s on", s.target),
-		adminUser, password, s.caPath(), s.node(home).Forward, remove)
+		adminUser, password, s.caPath(), s.node(home).Forward, remove,
+		s.nodes[0].Forward, adminUser, password)
 }

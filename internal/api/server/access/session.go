@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"net/http"
@@ -108,7 +109,7 @@ func (h *Login) session(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func webURL(n model.Node) string {
-	return "https://" + net.JoinHostPort(n.Mgmt, "8006") + "/"
+	return cmp.Or(n.WebURL, "https://"+net.JoinHostPort(n.Mgmt, "8006"))
 }
 
 // sessionPermissions is like /access/permissions, but also lists the paths on which the user has lost the privileges

@@ -1,0 +1,55 @@
+//go:build room
+
+package labtest
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// runSpecs starts the lab of `make up` and runs Playwright specs from web/e2e against it, one after the other, with the
+// UI that is embedded in the binary. Screenshots are saved in out/web/screens.
+func runSpecs(t *testing.T, specs ...string) {
+	t.Helper()
+	u := newUpLab(t, "web")
+	u.up("")
+	out, err := filepath.Abs("../../out/web")
+	testutil.Must(t, err)
+	for _, spec := range specs {
+		t.Run(spec, func(t *testing.T) {
+			cmd := exec.CommandContext(t.Context(), "node_modules/.bin/playwright", "test", "e2e/"+spec,
+				"--output", filepath.Join(out, "failures", spec))
+			cmd.Dir = "../../web"
+			cmd.Env = append(os.Environ(), "SAUH_URL="+u.find(`address +(\S+)`), "SAUH_PASSWORD="+u.find(`(\S+)\s*$`),
+				"SAUH_BINARY="+u.sauh, "SAUH_LAB="+u.name, "SAUH_WEB_OUT="+out, "SAUH_WEB_DIST=", "FORCE_COLOR=0")
+			output, err := cmd.CombinedOutput()
+			t.Logf("%s", output)
+			if err != nil {
+				t.Errorf("playwright: %v; `make setup-browser` installs what it needs", err)
+			}
+		})
+	}
+}
+
+func TestTheWebUICreatesAndMigratesAGuest(t *testing.T) { runSpecs(t, "scenarios/basic.spec.ts") }
+
+func TestTheWebUISetsUpZFSWithReplication(t *testing.T) { runSpecs(t, "scenarios/zfs.spec.ts") }
+
+func TestTheWebUISetsUpCeph(t *testing.T) { runSpecs(t, "scenarios/ceph.spec.ts") }
+
+func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) { runSpecs(t, "scenarios/outage.spec.ts") }
+
+func TestEveryScreenOfTheWebUI(t *testing.T) {
+	specs, err := filepath.Glob("../../web/e2e/*.spec.ts")
+	if err != nil || len(specs) == 0 {
+		t.Fatalf("no specs: %v", err)
+	}
+	for i := range specs {
+		specs[i] = filepath.Base(specs[i])
+	}
+	runSpecs(t, specs...)
+}
