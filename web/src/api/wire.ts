@@ -397,6 +397,7 @@ export interface NodeStatus {
   cpu_features?: string;
   uuid?: string;
   certificate?: string;
+  web_url?: string;
   level?: number;
   online: boolean;
   online_since?: number;
