@@ -203,3 +203,12 @@ func TestCreatingAnHAManagedGuestNeedsTheHAPrivilege(t *testing.T) {
 		}
 	}
 }
+
+func TestTheResourceListShowsThatAGuestIsPaused(t *testing.T) {
+	f := apitest.New()
+	f.Guests[0].QMPStatus = "paused"
+	got := sendAs(serverWithACL(t, f, ""), access.Root, "GET", "/cluster/resources?type=vm", "").Body.String()
+	if strings.Count(got, `"qmpstatus"`) != 1 || !strings.Contains(got, `"qmpstatus":"paused"`) {
+		t.Errorf("want qmpstatus for only the paused guest: %s", got)
+	}
+}

@@ -88,6 +88,7 @@ type guestResource struct {
 	NetOut    int64   `json:"netout"`
 	Node      string  `json:"node"`
 	Pool      string  `json:"pool,omitempty"`
+	QMPStatus string  `json:"qmpstatus,omitempty"` // only if it differs from Status, as for a paused guest
 	Reason    string  `json:"reason,omitempty"`
 	Machine   string  `json:"running-machine,omitempty"`
 	QEMU      string  `json:"running-qemu,omitempty"`
@@ -108,6 +109,9 @@ func resourceOf(g model.Guest) *guestResource {
 		MaxCPU: g.CPUs, CPU: render.CPUShare(g.Use.CPU, g.CPUs),
 		MaxMem: g.MemoryMiB << 20, Mem: min(g.Use.Memory, g.MemoryMiB<<20), Balloon: g.BalloonMiB << 20, MaxDisk: g.DiskSize,
 		DiskRead: g.Use.DiskRead, DiskWrite: g.Use.DiskWrite, NetIn: g.Use.NetIn, NetOut: g.Use.NetOut,
+	}
+	if g.QMPStatus != g.Status {
+		r.QMPStatus = g.QMPStatus
 	}
 	if g.PID != 0 {
 		r.MemHost = g.Use.Memory
