@@ -1,3 +1,5 @@
-export default function NodeGuestsTab(_props: { node: string }) {
-  return null;
+import { GuestList } from "./GuestList";
+
+export default function NodeGuestsTab({ node }: { node: string }) {
+  return <GuestList node={node} />;
 }
