@@ -1,0 +1,111 @@
+import { NativeSelect, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
+import type { UseFormReturnType } from "@mantine/form";
+
+import { type Params, useIsRoot } from "@/api";
+import { t } from "@/i18n";
+
+import classes from "./migration.module.css";
+
+/** An empty value leaves the setting to the guest's options and the cluster's defaults. */
+export interface Options {
+  targetstorage: string;
+  /** MiB/s. */
+  bwlimit: number | string;
+  /** Milliseconds. */
+  downtime: number | string;
+  convergence: string;
+  migration_type: string;
+  migration_network: string;
+}
+
+export const noOptions: Options = {
+  targetstorage: "",
+  bwlimit: "",
+  downtime: "",
+  convergence: "",
+  migration_type: "",
+  migration_network: "",
+};
+
+export function validateDowntime(value: number | string): string | null {
+  return value === "" || (Number(value) >= 1 && Number(value) <= 60_000) ? null : t("Enter 1 to 60,000 ms.");
+}
+
+export function optionParams(values: Options): Params {
+  return {
+    targetstorage: values.targetstorage || undefined,
+    bwlimit: values.bwlimit === "" ? undefined : Math.ceil(Number(values.bwlimit) * 1024),
+    downtime: values.downtime === "" ? undefined : Number(values.downtime) / 1000,
+    convergence: values.convergence || undefined,
+    migration_type: values.migration_type || undefined,
+    migration_network: values.migration_network.trim() || undefined,
+  };
+}
+
+export function AdvancedOptions({ form, live }: { form: UseFormReturnType<Options>; live: boolean }) {
+  const root = useIsRoot();
+  const clusterDefault = { value: "", label: t("Cluster default") };
+  const convergenceHelp: Record<string, string> = {
+    throttle: t("Slows the vCPUs until the copy can finish."),
+    postcopy: t("Resumes the guest on the target early. If either node then fails, the guest restarts."),
+    none: t("Keeps copying at full speed, and gives up after 10 minutes or more."),
+  };
+  return (
+    <details className={classes.details}>
+      <summary>{t("Advanced options")}</summary>
+      <SimpleGrid cols={{ base: 1, xs: 2 }} mt="sm">
+        <NumberInput
+          label={t("Bandwidth limit (MiB/s)")}
+          description={t("0 means no limit.")}
+          placeholder={t("Cluster default")}
+          allowNegative={false}
+          hideControls
+          {...form.getInputProps("bwlimit")}
+        />
+        {live && (
+          <>
+            <NumberInput
+              label={t("Downtime limit (ms)")}
+              description={t("How long the guest may be paused for the last round.")}
+              placeholder={t("Guest default")}
+              allowNegative={false}
+              allowDecimal={false}
+              hideControls
+              {...form.getInputProps("downtime")}
+            />
+            <NativeSelect
+              label={t("If the guest writes too fast")}
+              description={convergenceHelp[form.values.convergence]}
+              data={[
+                clusterDefault,
+                { value: "throttle", label: t("Throttle the guest") },
+                { value: "postcopy", label: t("Switch to post-copy") },
+                { value: "none", label: t("Wait") },
+              ]}
+              {...form.getInputProps("convergence")}
+            />
+          </>
+        )}
+        {live && root && (
+          <>
+            <NativeSelect
+              label={t("Encryption")}
+              data={[
+                clusterDefault,
+                { value: "secure", label: t("Encrypted") },
+                { value: "insecure", label: t("Not encrypted") },
+              ]}
+              {...form.getInputProps("migration_type")}
+            />
+            <TextInput
+              label={t("Migration network")}
+              description={t("A network such as 10.10.3.0/24.")}
+              placeholder={t("Cluster default")}
+              {...form.getInputProps("migration_network")}
+            />
+          </>
+        )}
+      </SimpleGrid>
+    </details>
+  );
+}
