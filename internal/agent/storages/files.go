@@ -31,7 +31,7 @@ func NewFiles(d FilesDeps) *Files {
 	return &Files{FilesDeps: d}
 }
 
-func (s *Files) keeper(name string) (storage.Keeper, error) {
+func (s *Files) keeper(name, content string) (storage.Keeper, error) {
 	d, err := s.Storages.Driver(name)
 	if err != nil {
 		return nil, err
@@ -43,12 +43,16 @@ func (s *Files) keeper(name string) (storage.Keeper, error) {
 	if !ok {
 		return nil, model.Errorf(model.ErrInvalid, "storage '%s' does not support files; use a storage of type dir or nfs", name)
 	}
+	if content == storage.Snippets {
+		snippets, err := snippetsOf(d, name)
+		return snippetKeeper{k, snippets}, err
+	}
 	return k, nil
 }
 
 // CheckFile implements api.StorageFiles.
 func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) error {
-	k, err := s.keeper(name)
+	k, err := s.keeper(name, f.Content)
 	if err != nil {
 		return err
 	}
@@ -82,7 +86,7 @@ func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api
 }
 
 func (s *Files) receive(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader, t *task.Task) error {
-	k, err := s.keeper(name)
+	k, err := s.keeper(name, f.Content)
 	if err != nil {
 		return err
 	}
@@ -94,7 +98,7 @@ func (s *Files) receive(ctx context.Context, name string, f storage.File, sum ap
 	if sum.Algorithm != "" {
 		t.Logf("%s checksum verified", sum.Algorithm)
 	}
-	t.Logf("updated the size of %s to %s", v.ID, units.FormatBytes(v.Used))
+	t.Logf("saved %s (%s)", v.ID, units.FormatBytes(v.Used))
 	return nil
 }
 

@@ -285,6 +285,9 @@ func (s *Service) VolumePath(ctx context.Context, volid string) (string, error) 
 	if err != nil {
 		return "", err
 	}
+	if snippets, ok := d.(snippetStore); ok && isSnippet(volid) {
+		return snippets.SnippetPath(volid)
+	}
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	return pathOf(ctx, d, volid)
@@ -489,7 +492,12 @@ func (s *Service) Content(ctx context.Context, name string) ([]storage.Volume, e
 	}
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
-	return d.List(ctx)
+	volumes, err := d.List(ctx)
+	if snippets, ok := d.(snippetStore); ok && err == nil {
+		more, err := snippets.ListSnippets(ctx)
+		return append(volumes, more...), err
+	}
+	return volumes, err
 }
 
 // AllocateVolume implements api.Storages.
@@ -589,6 +597,10 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	if err != nil {
 		return "", err
 	}
+	remove, err := s.deleter(d, name, volid)
+	if err != nil {
+		return "", err
+	}
 	asking, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	if err := s.neededElsewhere(asking, d, volid); err != nil {
@@ -598,7 +610,7 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 		t.Logf("deleting volume %s", volid)
 		ctx, cancel := context.WithTimeout(ctx, Timeout)
 		defer cancel()
-		if err := d.Delete(ctx, volid); err != nil {
+		if err := remove(ctx, volid); err != nil {
 			return err
 		}
 		return s.forgetUnused(ctx, volid)

@@ -28,7 +28,7 @@ func newFileFlags(cmd *cobra.Command) fileFlags {
 	f := cmd.Flags()
 	return fileFlags{
 		cmd:      cmd,
-		content:  f.String("content", "", "content type: iso for an ISO image, import for a disk image (default: based on the file extension)"),
+		content:  f.String("content", "", "content type: iso for an ISO image, import for a disk image, snippets for an uploaded snippet (default: based on the file extension)"),
 		name:     f.String("name", "", "file name on the storage (default: the source file name)"),
 		checksum: f.String("checksum", "", "expected checksum as ALGORITHM:VALUE, such as sha256:9f86…; the file is discarded on a mismatch"),
 		node:     nodeFlag(cmd),
@@ -59,11 +59,12 @@ func (f fileFlags) read(name string) (file storage.File, sum api.Checksum, err e
 
 func storageUpload(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "upload STORAGE FILE", Short: "Upload an ISO or disk image to a storage",
+		Use: "upload STORAGE FILE", Short: "Upload an ISO image, disk image or snippet to a storage",
 		Long: "To insert an ISO image into a guest's CD-ROM drive, use --set ide2=STORAGE:iso/FILE,media=cdrom.\n" +
 			"To create a disk from a disk image, use --set scsi0=STORAGE:0,import-from=STORAGE:import/FILE.",
 		Example: "  sauh storage upload nas debian-12.iso --checksum sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08\n" +
-			"  sauh storage upload nas appliance.ova",
+			"  sauh storage upload nas appliance.ova\n" +
+			"  sauh storage upload nas user.yaml --content snippets",
 		Args: command.Args("STORAGE", "FILE"),
 	}
 	flags := newFileFlags(cmd)

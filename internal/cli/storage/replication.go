@@ -25,7 +25,8 @@ import (
 func replicationCommand(env *command.Env) *cobra.Command {
 	return command.Group("replication", "Manage storage replication",
 		"  sauh replication add 100 --to n2 --schedule '*/15'\n  sauh replication list",
-		replicationAdd(env), replicationSet(env), replicationList(env), replicationStatus(env), replicationRun(env), replicationRemove(env))
+		replicationAdd(env), replicationSet(env), replicationList(env), replicationStatus(env), replicationRun(env),
+		replicationRemove(env), replicationSchedule(env))
 }
 
 func replicationAdd(env *command.Env) *cobra.Command {

@@ -33,23 +33,35 @@ func NewFiles(files api.StorageFiles) *Files {
 // Routes returns the routes that h serves.
 func (h *Files) Routes() []rest.Route {
 	place := func(what string) string { return "POST /nodes/{node}/storage/{storage}/" + what }
-	upload := rest.WithTimeout(uploadPatience, rest.OnNode(place("upload"), nil, fileParams()...))
+	upload := rest.WithTimeout(uploadPatience, rest.OnNode(place("upload"), nil, uploadParams()...))
 	upload.Stream, upload.FileBody = h.upload, true
 	from := []rest.Param{rest.Required(rest.Text("url")), rest.Flag("verify-certificates")}
 	return []rest.Route{
 		upload,
 		rest.OnNode(place("download-url"), h.download,
-			append(append(fileParams(), from...), rest.Unsupported(rest.Text("compression")))...),
+			append(append(fileParams(storage.ISO, storage.Import), from...), rest.Unsupported(rest.Text("compression")))...),
 		rest.OnNode("GET /nodes/{node}/query-url-metadata", h.askSource, from...),
 	}
 }
 
 // fileParams are optional here: of an upload they come with the file.
-func fileParams() []rest.Param {
+func fileParams(contents ...string) []rest.Param {
 	return []rest.Param{
-		rest.NoSchema(rest.OneOf("content", storage.ISO, storage.Import)), rest.NoSchema(rest.MaxText("filename", 255)),
+		rest.NoSchema(rest.OneOf("content", contents...)), rest.NoSchema(rest.MaxText("filename", 255)),
 		rest.Text("checksum"), rest.OneOf("checksum-algorithm", "md5", "sha1", "sha224", "sha256", "sha384", "sha512"),
 	}
+}
+
+func uploadParams() []rest.Param { return fileParams(storage.ISO, storage.Import, storage.Snippets) }
+
+// uploadedFile is wantedFile for an upload. Snippets, which Proxmox VE cannot upload, require more than ISO images:
+// cloud-init runs them as root in the guests that use them.
+func uploadedFile(c *rest.Call) (storage.File, api.Checksum, error) {
+	f, sum, err := wantedFile(c.Args)
+	if err == nil && f.Content == storage.Snippets {
+		err = c.Who.Need("/storage/"+c.Args["storage"], "Datastore.Allocate")
+	}
+	return f, sum, err
 }
 
 // wantedFile is the file that parameters describe, when all are there.
@@ -78,14 +90,14 @@ func wantedFile(a rest.Args) (f storage.File, sum api.Checksum, err error) {
 // speaks against the file before it sends it.
 func (h *Files) upload(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	if c.Args.Has("filename") {
-		if err := h.checkUpload(r, c.Args); err != nil {
+		if err := h.checkUpload(r, c); err != nil {
 			if strings.EqualFold(r.Header.Get("Expect"), "100-continue") {
 				r.Body = http.NoBody // reading it would ask for the file
 			}
 			return afterBody(r, err)
 		}
 	}
-	upid, err := h.receive(r, c.Args)
+	upid, err := h.receive(r, c)
 	if err != nil {
 		return afterBody(r, err)
 	}
@@ -99,23 +111,24 @@ func afterBody(r *http.Request, err error) error {
 	return err
 }
 
-func (h *Files) checkUpload(r *http.Request, a rest.Args) error {
-	f, _, err := wantedFile(a)
+func (h *Files) checkUpload(r *http.Request, c *rest.Call) error {
+	f, _, err := uploadedFile(c)
 	if err != nil {
 		return err
 	}
 	f.Size = max(0, r.ContentLength)
-	return h.files.CheckFile(r.Context(), a["storage"], f)
+	return h.files.CheckFile(r.Context(), c.Args["storage"], f)
 }
 
 // receive reads the parameters that come before the file, and begins the task with it.
-func (h *Files) receive(r *http.Request, a rest.Args) (string, error) {
+func (h *Files) receive(r *http.Request, c *rest.Call) (string, error) {
+	a := c.Args
 	parts, err := r.MultipartReader()
 	if err != nil {
 		return "", rest.Errorf(http.StatusBadRequest,
 			"the file must be sent as multipart/form-data with the fields content and filename: %v", err)
 	}
-	sp := rest.Spec{Params: append(fileParams(), rest.Text("node"), rest.Text("storage"))}
+	sp := rest.Spec{Params: append(uploadParams(), rest.Text("node"), rest.Text("storage"))}
 	for {
 		part, err := parts.NextPart()
 		if errors.Is(err, io.EOF) {
@@ -138,7 +151,7 @@ func (h *Files) receive(r *http.Request, a rest.Args) (string, error) {
 		if !isFile {
 			continue
 		}
-		f, sum, err := wantedFile(a)
+		f, sum, err := uploadedFile(c)
 		if err != nil {
 			return "", err
 		}

@@ -41,7 +41,7 @@ func FuzzUploads(f *testing.F) {
 		h := NewFiles(k)
 		r := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(string(body)))
 		r.Header.Set("Content-Type", "multipart/form-data; boundary=b")
-		_, err := h.receive(r, rest.Args{"node": "n1", "storage": "nas"})
+		_, err := h.receive(r, &rest.Call{Args: rest.Args{"node": "n1", "storage": "nas"}})
 		if err == nil && (k.file.Content != storage.ISO && k.file.Content != storage.Import || k.file.Name == "" || len(k.file.Name) > 4*255) {
 			t.Errorf("%q is taken as %+v", body, k.file)
 		}

@@ -2,6 +2,7 @@ package storage
 
 import (
 	"context"
+	"os"
 	"strconv"
 	"strings"
 
@@ -25,7 +26,7 @@ func (h *Replication) Routes() []rest.Route {
 		rest.MaxText("comment", 4096), rest.Flag("disable"), rest.Number("max-loss"),
 		rest.Number("rate"), rest.MaxText("schedule", 128),
 	}
-	return []rest.Route{
+	return append([]rest.Route{
 		rest.Handle("GET /cluster/replication", h.replicationList),
 		rest.Handle("POST /cluster/replication", h.replicationAdd,
 			append([]rest.Param{
@@ -51,7 +52,7 @@ func (h *Replication) Routes() []rest.Route {
 			func(ctx context.Context, c *rest.Call) (any, error) {
 				return h.replications.RunReplication(ctx, c.Args["id"])
 			}),
-	}
+	}, scheduleRoutes()...)
 }
 
 func vmidParamNamed(name string) rest.Param {
@@ -84,6 +85,9 @@ func stateRow(r api.Replication) rest.Object {
 	o["next_sync"], o["bytes"] = r.Next, r.State.Bytes
 	if r.State.Error != "" {
 		o["error"] = r.State.Error
+	}
+	if r.Running { // as in Proxmox VE, a job has a process ID only while it runs
+		o["pid"] = os.Getpid()
 	}
 	if r.Rests != "" {
 		o["rests"] = r.Rests

@@ -50,7 +50,7 @@ func (h *Storages) Routes() []rest.Route {
 			append([]rest.Param{rest.Text("delete"), rest.Text("digest")}, changeable...)...),
 		rest.Handle("DELETE /storage/{storage}", h.storageRemove),
 		rest.OnNode("GET /nodes/{node}/storage", h.storageList, rest.Text("storage"), rest.Text("content"),
-			rest.Flag("enabled"), rest.Flag("format")),
+			rest.Flag("enabled"), rest.Flag("format"), rest.Text("target")),
 		rest.OnNode("GET /nodes/{node}/storage/{storage}/status", h.storageStatus),
 		rest.OnNode("GET /sauh/nodes/{node}/storage", func(ctx context.Context, _ *rest.Call) (any, error) {
 			return rest.OrEmpty(h.storages.ListStorages(ctx))
@@ -167,8 +167,14 @@ func wantsStorage(c *rest.Call, si api.StorageInfo) bool {
 		return false
 	case c.Args.Has("content") && !(render.StorageEnabledOn(si, c.Node) && hasContent(si.Content, c.Args["content"])):
 		return false
+	case c.Args.Has("target") && c.Args["target"] != c.Node && !sharedBetween(si, c.Node, c.Args["target"]):
+		return false
 	}
 	return !c.Args.Bool("enabled") || !render.StorageDisabled(si)
+}
+
+func sharedBetween(si api.StorageInfo, node, other string) bool {
+	return si.Shared && render.StorageEnabledOn(si, node) && render.StorageEnabledOn(si, other)
 }
 
 // storageList shows what this node sees of each storage.

@@ -1,0 +1,80 @@
+package storages
+
+import (
+	"context"
+	"io"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/storage/nfs"
+)
+
+// snippetStore is a driver whose snippets can be listed, created and deleted.
+type snippetStore interface {
+	ListSnippets(ctx context.Context) ([]storage.Volume, error)
+	SnippetPath(volid string) (string, error)
+	CheckSnippet(ctx context.Context, name string) error
+	ReceiveSnippet(ctx context.Context, name string, r io.Reader) (storage.Volume, error)
+	DeleteSnippet(ctx context.Context, volid string) error
+}
+
+var (
+	_ snippetStore = (*dir.Driver)(nil)
+	_ snippetStore = (*nfs.Driver)(nil)
+)
+
+func isSnippet(volid string) bool {
+	_, name, _ := strings.Cut(volid, ":")
+	return strings.HasPrefix(name, storage.Snippets+"/")
+}
+
+func snippetsOf(d any, name string) (snippetStore, error) {
+	snippets, ok := d.(snippetStore)
+	if !ok {
+		return nil, model.Invalidf("content", "cannot manage snippets on storage '%s': use a directory, or an NFS "+
+			"export that this node mounts", name)
+	}
+	return snippets, nil
+}
+
+// snippetKeeper receives snippets in place of a storage's other files.
+type snippetKeeper struct {
+	storage.Keeper
+	snippets snippetStore
+}
+
+func (k snippetKeeper) CheckFile(ctx context.Context, f storage.File) error {
+	return k.snippets.CheckSnippet(ctx, f.Name)
+}
+
+func (k snippetKeeper) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
+	return k.snippets.ReceiveSnippet(ctx, f.Name, r)
+}
+
+// snippetUnused refuses a snippet that a guest needs. On a storage that is not shared, each node has its own files.
+func (s *Service) snippetUnused(name, volid string) error {
+	shared := s.Shared(name)
+	for _, g := range s.Files.List() {
+		if g.Err == nil && (shared || g.Node == s.Node) && slices.Contains(pending.Snippets(g.Config), volid) {
+			return model.Errorf(model.ErrBusy, "guest %s or one of its snapshots uses %s as hookscript or in "+
+				"cicustom; remove that reference first", g.ID, volid)
+		}
+	}
+	return nil
+}
+
+// deleter returns the function that deletes a volume or a snippet, unless a guest needs the snippet.
+func (s *Service) deleter(d storage.Driver, name, volid string) (func(context.Context, string) error, error) {
+	if !isSnippet(volid) {
+		return d.Delete, nil
+	}
+	snippets, err := snippetsOf(d, name)
+	if err != nil {
+		return nil, err
+	}
+	return snippets.DeleteSnippet, s.snippetUnused(name, volid)
+}

@@ -1,0 +1,132 @@
+package dir
+
+import (
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Snippets have their own methods, and split does not accept them, so that no guest can open one as a disk.
+
+func (d *Driver) snippetID(name string) string {
+	return d.cfg.Name + ":" + storage.Snippets + "/" + name
+}
+
+func snippetVolume(volid string, info fs.FileInfo) storage.Volume {
+	return storage.Volume{
+		ID: volid, Content: storage.Snippets, Format: "snippet",
+		Size: info.Size(), Used: info.Size(), Changed: info.ModTime().Unix(),
+	}
+}
+
+// SnippetPath returns the path of a snippet, which need not exist.
+func (d *Driver) SnippetPath(volid string) (string, error) { return d.snippet(volid) }
+
+// ListSnippets returns the snippets by name. It returns none if the storage does not allow snippets.
+func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
+	if allowed := storage.MayHold(d.cfg.Name, d.cfg.Content, storage.Snippets) == nil; !allowed {
+		return nil, nil
+	}
+	return within(ctx, d, "ListSnippets", func() ([]storage.Volume, error) {
+		files, err := entries(filepath.Join(d.cfg.Path, storage.Snippets))
+		if err != nil {
+			return nil, d.unavailable(err)
+		}
+		var volumes []storage.Volume
+		for _, file := range files {
+			volid := d.snippetID(file.Name())
+			path, err := d.snippet(volid)
+			if err != nil {
+				continue
+			}
+			if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() {
+				volumes = append(volumes, snippetVolume(volid, info))
+			}
+		}
+		return volumes, nil
+	})
+}
+
+func (d *Driver) newSnippet(name string) (path string, err error) {
+	if !newFileName.MatchString(name) || len(name) > longestName {
+		return "", model.Invalidf("filename",
+			"%q is not a valid snippet name: use at most 250 letters, digits, '.', '_', '+' and '-'", name)
+	}
+	return d.snippet(d.snippetID(name))
+}
+
+// CheckSnippet reports why ReceiveSnippet would refuse a name. Errors are as for CheckFile.
+func (d *Driver) CheckSnippet(ctx context.Context, name string) error {
+	path, err := d.newSnippet(name)
+	if err != nil {
+		return err
+	}
+	_, err = within(ctx, d, "CheckSnippet", func() (struct{}, error) {
+		return struct{}{}, d.takes(storage.File{}, path, d.snippetID(name))
+	})
+	return err
+}
+
+// ReceiveSnippet creates a snippet from r, completely or not at all. It never replaces a file. Only the owner can read
+// the file, because cloud-init data often contains secrets. It is never executable, because hook scripts run as root.
+func (d *Driver) ReceiveSnippet(ctx context.Context, name string, r io.Reader) (storage.Volume, error) {
+	path, err := d.newSnippet(name)
+	if err != nil {
+		return storage.Volume{}, err
+	}
+	text, err := io.ReadAll(io.LimitReader(r, storage.MaxSnippet+1))
+	if err != nil {
+		return storage.Volume{}, err
+	}
+	if len(text) > storage.MaxSnippet {
+		return storage.Volume{}, model.Invalidf("filename", "snippet %s is larger than the limit of 1 MiB", name)
+	}
+	return within(ctx, d, stream, func() (storage.Volume, error) { return d.writeSnippet(d.snippetID(name), path, text) })
+}
+
+func (d *Driver) writeSnippet(volid, path string, text []byte) (v storage.Volume, err error) {
+	if err := d.takes(storage.File{Size: int64(len(text))}, path, volid); err != nil {
+		return v, err
+	}
+	dir := filepath.Dir(path)
+	part, err := makePart(dir)
+	if err != nil {
+		return v, d.translate("create "+volid, err)
+	}
+	defer func() { _ = os.Remove(part) }()
+	if err := errors.Join(os.WriteFile(part, text, 0o600), syncFile(part)); err != nil {
+		return v, d.translate("create "+volid, err)
+	}
+	info, err := os.Stat(part)
+	if err != nil {
+		return v, d.translate("create "+volid, err)
+	}
+	if info.Mode()&0o111 != 0 { // CIFS and FAT take the mode from their mount options
+		return v, model.Errorf(model.ErrInvalid, "storage %s makes every file executable, so an uploaded snippet "+
+			"could run as root: mount it with a file mode such as 0644", d.cfg.Name)
+	}
+	if err := os.Link(part, path); errors.Is(err, fs.ErrExist) {
+		return v, fileExists(volid)
+	} else if err != nil {
+		return v, d.translate("create "+volid, err)
+	}
+	return snippetVolume(volid, info), d.translate("create "+volid, syncFile(dir))
+}
+
+// DeleteSnippet removes a snippet. ErrNotFound, model.ErrInvalid.
+func (d *Driver) DeleteSnippet(ctx context.Context, volid string) error {
+	path, err := d.snippet(volid)
+	if err != nil {
+		return err
+	}
+	_, err = within(ctx, d, "DeleteSnippet", func() (struct{}, error) {
+		return struct{}{}, d.volumeError(volid, os.Remove(path))
+	})
+	return err
+}

@@ -1,0 +1,43 @@
+package nfs
+
+import (
+	"context"
+	"io"
+
+	"sauh.dev/sauh/internal/storage"
+)
+
+// SnippetPath returns the path of a snippet below the mount point.
+func (d *Driver) SnippetPath(volid string) (string, error) { return d.files.SnippetPath(volid) }
+
+// ListSnippets is dir.Driver.ListSnippets on the mounted export.
+func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
+	if err := d.Activate(ctx); err != nil {
+		return nil, err
+	}
+	return d.files.ListSnippets(ctx)
+}
+
+// CheckSnippet is dir.Driver.CheckSnippet on the mounted export.
+func (d *Driver) CheckSnippet(ctx context.Context, name string) error {
+	if err := d.Activate(ctx); err != nil {
+		return err
+	}
+	return d.files.CheckSnippet(ctx, name)
+}
+
+// ReceiveSnippet is dir.Driver.ReceiveSnippet on the mounted export.
+func (d *Driver) ReceiveSnippet(ctx context.Context, name string, r io.Reader) (storage.Volume, error) {
+	if err := d.Activate(ctx); err != nil {
+		return storage.Volume{}, err
+	}
+	return d.files.ReceiveSnippet(ctx, name, r)
+}
+
+// DeleteSnippet is dir.Driver.DeleteSnippet on the mounted export.
+func (d *Driver) DeleteSnippet(ctx context.Context, volid string) error {
+	if err := d.Activate(ctx); err != nil {
+		return err
+	}
+	return d.files.DeleteSnippet(ctx, volid)
+}
