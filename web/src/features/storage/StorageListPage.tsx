@@ -1,3 +1,84 @@
+import { Button, Text } from "@mantine/core";
+import { IconDatabase, IconPlus } from "@tabler/icons-react";
+
+import { byName, useResources } from "@/api";
+import { t } from "@/i18n";
+import { type Column, DataTable, Empty, href, Loaded, openDialog, Page, Panel, TextLink, Usage } from "@/ui";
+
+import { useMayConfigure, useStorageActions } from "./actions";
+import { nodeStates, StorageStatus, totalSpace } from "./status";
+import { StorageDialog } from "./StorageDialog";
+import { contentName, contentsOf, split, type StorageConfig, typeName, useStorageConfigs } from "./storages";
+
 export default function StorageListPage() {
-  return null;
+  const query = useStorageConfigs();
+  const resources = useResources();
+  const actions = useStorageActions();
+  const space = (config: StorageConfig) => totalSpace(config, nodeStates(config, resources));
+  const add = useMayConfigure() && (
+    <Button leftSection={<IconPlus size={15} aria-hidden />} onClick={() => openDialog(<StorageDialog />)}>
+      {t("Add storage")}
+    </Button>
+  );
+  const columns: Column<StorageConfig>[] = [
+    {
+      title: t("Name"),
+      sort: ({ storage }) => storage,
+      render: ({ storage }) => <TextLink to={href.storage(storage)}>{storage}</TextLink>,
+    },
+    {
+      title: t("Type"),
+      wide: true,
+      sort: ({ type }) => typeName(type),
+      render: ({ type, shared }) => (
+        <>
+          {typeName(type)}
+          <Text size="xs" c="dimmed">
+            {shared ? t("Shared") : t("Local")}
+          </Text>
+        </>
+      ),
+    },
+    {
+      title: t("Content"),
+      wide: true,
+      render: (config) => contentsOf(config).map(contentName).join(", ") || t("None"),
+    },
+    { title: t("Nodes"), wide: true, render: ({ nodes }) => split(nodes).join(", ") || t("All") },
+    {
+      title: t("Status"),
+      render: (config) => <StorageStatus config={config} states={nodeStates(config, resources)} />,
+    },
+    {
+      title: t("Usage"),
+      width: "22%",
+      sort: (config) => space(config).used / (space(config).total || 1),
+      render: (config) => <Usage {...space(config)} label={t("Usage of {{name}}", { name: config.storage })} />,
+    },
+  ];
+  const empty = (
+    <Empty icon={IconDatabase} title={t("No storage")}>
+      {t("A storage holds guest disks, ISO images and cloud images.")}
+    </Empty>
+  );
+  return (
+    <Page title={t("Storage")} actions={add}>
+      <Panel flush>
+        <Loaded query={query}>
+          {(configs) => (
+            <Loaded query={resources.query}>
+              {() => (
+                <DataTable
+                  label={t("Storage")}
+                  rows={configs.toSorted((a, b) => byName(a.storage, b.storage))}
+                  rowKey={({ storage }) => storage}
+                  {...{ columns, actions, empty }}
+                />
+              )}
+            </Loaded>
+          )}
+        </Loaded>
+      </Panel>
+    </Page>
+  );
 }

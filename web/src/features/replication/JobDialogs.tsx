@@ -1,0 +1,60 @@
+import { Button, Checkbox, Text } from "@mantine/core";
+import { useForm } from "@mantine/form";
+
+import { api, useGet } from "@/api";
+import type { LogLine } from "@/api/wire";
+import { t } from "@/i18n";
+import { Dialog, DialogActions, Empty, FormDialog, Loaded, PlainText, useCloseDialog } from "@/ui";
+
+import { type Job, jobPath, sourcePath } from "./jobs";
+
+export function LogDialog({ job }: { job: Job }) {
+  const close = useCloseDialog();
+  const query = useGet<LogLine[]>(`${sourcePath(job)}/log`, undefined, { poll: 2000 });
+  return (
+    <Dialog title={t("Last sync of job {{id}}", { id: job.id })} size="xl">
+      <Loaded query={query}>
+        {(lines) =>
+          lines.length > 0 ? (
+            <PlainText label={t("Log")} text={lines.map((line) => line.t).join("\n")} follow />
+          ) : (
+            <Empty title={t("No log")}>{t("The job has not run on this node since its agent started.")}</Empty>
+          )
+        }
+      </Loaded>
+      <DialogActions>
+        <Button variant="default" onClick={close}>
+          {t("Close")}
+        </Button>
+      </DialogActions>
+    </Dialog>
+  );
+}
+
+export function RemoveDialog({ job }: { job: Job }) {
+  const form = useForm({ initialValues: { keep: false } });
+  // A job that is already being removed waits for a node, so only a forced removal is left to offer.
+  const force = Boolean(job.remove_job) || !job.source;
+  const names = { id: job.id, vmid: job.guest, node: job.target };
+  return (
+    <FormDialog
+      title={t("Remove replication job {{id}}?", names)}
+      submitLabel={t("Remove")}
+      danger
+      form={form}
+      onSubmit={(values) => api.delete(jobPath(job.id), force ? { force } : values)}
+    >
+      <Text size="sm">
+        {force
+          ? t("The job is removed at once, without cleanup. Its snapshots and its replicas on {{node}} remain.", names)
+          : t("Guest {{vmid}} can no longer fail over to {{node}}, and its replicas there are deleted.", names)}
+      </Text>
+      {!force && (
+        <Checkbox
+          label={t("Keep the replicas on {{node}}", names)}
+          {...form.getInputProps("keep", { type: "checkbox" })}
+        />
+      )}
+    </FormDialog>
+  );
+}

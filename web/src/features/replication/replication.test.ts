@@ -1,0 +1,37 @@
+import { expect, test } from "vitest";
+
+import { guestObstacle, localDisks } from "./eligibility";
+import { describeSchedule, presets } from "./schedule";
+
+test.each([
+  ["*/15", "Every 15 minutes"],
+  ["*/7", undefined],
+  ["*/0", undefined],
+  ["*/6:00", "Every 6 hours"],
+  ["every 1m", "Every minute"],
+  ["mon..fri 8:5", "Monday to Friday at 08:05"],
+  ["sat *-1..7 3:15", undefined],
+])("schedule %s", (schedule, words) => expect(describeSchedule(schedule)).toBe(words));
+
+test("every preset has its own description", () => {
+  expect(new Set(presets.map(describeSchedule).filter(Boolean)).size).toBe(presets.length);
+});
+
+test("only local disks that are not excluded count", () => {
+  const storages = [
+    { storage: "nas", plugintype: "nfs", shared: 1 },
+    { storage: "tank", plugintype: "zfspool", shared: 0 },
+    { storage: "thin", plugintype: "lvmthin", shared: 0 },
+  ];
+  const config = {
+    scsi0: "tank:vm-100-disk-0,size=1G",
+    scsi1: "nas:100/vm-100-disk-0.raw",
+    scsi2: "thin:vm-100-disk-0,replicate=0",
+    ide2: "thin:vm-100-cloudinit,media=cdrom",
+  };
+  const obstacle = (disks) => guestObstacle({ template: 0 }, localDisks(disks, storages));
+  expect(localDisks(config, storages).map(({ key }) => key)).toEqual(["scsi0"]);
+  expect(obstacle(config)).toBeUndefined();
+  expect(obstacle({ ...config, scsi2: "thin:vm-100-disk-0" })).toContain("Disk scsi2");
+  expect(obstacle({ scsi1: config.scsi1 })).toContain("nothing to replicate");
+});

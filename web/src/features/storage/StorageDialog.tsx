@@ -1,0 +1,93 @@
+import { Checkbox, Group, NativeSelect, Text, TextInput } from "@mantine/core";
+import { useForm } from "@mantine/form";
+
+import { api, path, useIsRoot, useResources } from "@/api";
+import { t } from "@/i18n";
+import { FormDialog, notify, required } from "@/ui";
+
+import { createParams, formValues, requiredFields, updateParams, type Values } from "./storageForm";
+import { contentName, contentTypes, holdsFiles, type StorageConfig, storageTypes, typeName } from "./storages";
+import { TypeFields } from "./TypeFields";
+
+function typeHint(type: string): string | undefined {
+  const hints: Record<string, string> = {
+    zfspool: t("A pool on each node, with snapshots. HA requires replication."),
+    lvmthin: t("A thin pool on each node, with snapshots. No HA."),
+    lvm: t("A volume group on each node, with fully allocated disks. No snapshots and no HA."),
+    rbd: t("A Ceph pool that all nodes share, with snapshots and HA."),
+    dir: t("A local directory or a mounted shared file system, for disks and other files."),
+    nfs: t("An export that all nodes share, for disks and other files, with HA."),
+  };
+  return hints[type];
+}
+
+/** Adds a storage, or edits the given one. */
+export function StorageDialog({ config }: { config?: StorageConfig }) {
+  const isRoot = useIsRoot();
+  const { nodes } = useResources();
+  const form = useForm<Values>({
+    initialValues: formValues(config),
+    validate: (values) =>
+      config
+        ? {}
+        : Object.fromEntries(
+            (["storage", ...requiredFields(values.type)] as const).map((name) => [name, required(values[name])]),
+          ),
+  });
+  const { type } = form.values;
+  const save = async (values: Values) => {
+    if (config) return api.put(path`/storage/${config.storage}`, updateParams(config, values));
+    await api.post("/storage", createParams(values));
+    return notify(t("Storage {{name}} added", { name: values.storage.trim() }));
+  };
+  return (
+    <FormDialog
+      title={config ? t("Edit storage {{name}}", { name: config.storage }) : t("Add storage")}
+      submitLabel={config ? t("Save") : t("Add")}
+      form={form}
+      fieldFor={(error) => (error.kind === "exists" ? "storage" : undefined)}
+      onSubmit={save}
+    >
+      {config ? (
+        <Text size="sm" c="dimmed">
+          {t("While guests have disks here, only the content types and the settings for new disks can change.")}
+        </Text>
+      ) : (
+        <>
+          <TextInput data-autofocus label={t("Name")} {...form.getInputProps("storage")} />
+          <NativeSelect
+            label={t("Type")}
+            description={typeHint(type)}
+            data={storageTypes.map((value) => {
+              const disabled = holdsFiles(value) && !isRoot;
+              const name = typeName(value);
+              return { value, disabled, label: disabled ? t("{{name}} (root@pam only)", { name }) : name };
+            })}
+            {...form.getInputProps("type")}
+          />
+        </>
+      )}
+      <TypeFields form={form} editing={config !== undefined} />
+      {holdsFiles(type) && (
+        <Checkbox.Group label={t("Content")} {...form.getInputProps("content")}>
+          <Group gap="8px 16px" my={4}>
+            {contentTypes.map((content) => (
+              <Checkbox key={content} value={content} label={contentName(content)} />
+            ))}
+          </Group>
+        </Checkbox.Group>
+      )}
+      <Checkbox.Group
+        label={t("Restrict to nodes")}
+        description={t("If you select none, all nodes use the storage, including those that join later.")}
+        {...form.getInputProps("nodes")}
+      >
+        <Group gap="8px 16px" my={4}>
+          {nodes.map(({ node }) => (
+            <Checkbox key={node} value={node} label={node} />
+          ))}
+        </Group>
+      </Checkbox.Group>
+    </FormDialog>
+  );
+}

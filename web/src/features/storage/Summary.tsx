@@ -1,0 +1,104 @@
+import { Group, SimpleGrid } from "@mantine/core";
+
+import { t } from "@/i18n";
+import {
+  Chart,
+  DataTable,
+  Empty,
+  formatBytes,
+  fromSamples,
+  Loaded,
+  NodeLink,
+  Panel,
+  Properties,
+  TimeRange,
+  Usage,
+  useHistory,
+} from "@/ui";
+
+import { type NodeState, StorageStatus } from "./status";
+import {
+  contentName,
+  contentsOf,
+  locationOf,
+  type Place,
+  placePath,
+  split,
+  type StorageConfig,
+  typeName,
+} from "./storages";
+
+function History({ place }: { place: Place }) {
+  const query = useHistory(placePath(place));
+  return (
+    <>
+      <Group justify="flex-end">
+        <TimeRange />
+      </Group>
+      <Loaded query={query}>
+        {(samples) => (
+          <Chart
+            title={t("Usage on {{node}}", { node: place.node })}
+            {...fromSamples(samples, { used: t("Used"), total: t("Size") })}
+            format={formatBytes}
+            height={200}
+            binary
+          />
+        )}
+      </Loaded>
+    </>
+  );
+}
+
+interface Props {
+  config: StorageConfig;
+  states: NodeState[];
+  current?: NodeState;
+}
+
+export function Summary({ config, states, current }: Props) {
+  const yesNo = (value: unknown) => (value ? t("Yes") : t("No"));
+  return (
+    <>
+      <SimpleGrid cols={{ base: 1, md: 2 }}>
+        <Panel title={t("Nodes")} flush>
+          <DataTable
+            label={t("Nodes")}
+            rows={states}
+            rowKey={({ node }) => node}
+            empty={<Empty title={t("None of the storage's nodes is in the cluster.")} />}
+            columns={[
+              { title: t("Node"), render: ({ node }) => <NodeLink node={node} /> },
+              { title: t("Status"), render: (state) => <StorageStatus config={config} states={[state]} /> },
+              {
+                title: t("Usage"),
+                width: "50%",
+                render: ({ node, used, total }) => (
+                  <Usage used={used} total={total} label={t("Usage on {{node}}", { node })} />
+                ),
+              },
+            ]}
+          />
+        </Panel>
+        <Panel title={t("Configuration")}>
+          <Properties
+            rows={[
+              [t("Type"), typeName(config.type)],
+              [t("Location"), locationOf(config)],
+              [t("Content"), contentsOf(config).map(contentName).join(", ") || t("None")],
+              [t("Nodes"), split(config.nodes).join(", ") || t("All")],
+              [t("Shared"), yesNo(config.shared)],
+              [t("Thin provisioning"), config.type === "zfspool" && yesNo(config.sparse)],
+              [t("Block size of new disks"), config.blocksize],
+              [t("Wipe deleted disks"), config.type === "lvm" && yesNo(config.saferemove)],
+              [t("Mount options"), config.options],
+              [t("Monitors"), config.monhost],
+              [t("Ceph user"), config.username],
+            ]}
+          />
+        </Panel>
+      </SimpleGrid>
+      {current?.online && !config.disable && <History place={current} />}
+    </>
+  );
+}

@@ -1,0 +1,38 @@
+import { expect, test } from "vitest";
+
+import { checksumParams, nameError, suggestName } from "./files";
+import { createParams, formValues, updateParams } from "./storageForm";
+
+test("a new storage gets only the options of its type", () => {
+  const values = { ...formValues(), storage: "tank", pool: "tank/vms", path: "/mnt", content: ["iso"] };
+  expect(createParams(values)).toEqual({
+    storage: "tank",
+    type: "zfspool",
+    pool: "tank/vms",
+    sparse: "1",
+    content: "images",
+  });
+});
+
+test("an edit sends only changes, and keeps content types that the form does not show", () => {
+  const config = { storage: "nas", type: "dir", path: "/mnt", content: "images,backup", nodes: "n1", digest: "d" };
+  const values = formValues(config);
+  expect(updateParams(config, { ...values, content: [...values.content, "iso"], nodes: [] })).toEqual({
+    content: "backup,images,iso",
+    delete: "nodes",
+    digest: "d",
+  });
+});
+
+test("the length of a checksum selects its algorithm", () => {
+  const checksum = "a".repeat(64);
+  for (const text of [checksum, `sha256:${checksum}`, ` ${checksum}  debian.iso`])
+    expect(checksumParams(text)).toEqual({ checksum, "checksum-algorithm": "sha256" });
+  expect(checksumParams("abc")).toEqual({});
+});
+
+test("a suggested name is valid", () => {
+  expect(suggestName(".my image (1).iso")).toBe("my_image_1.iso");
+  expect(nameError("my_image_1.iso", "iso")).toBeNull();
+  expect(nameError("my_image_1.iso", "import")).toContain(".qcow2");
+});

@@ -1,0 +1,82 @@
+import type { UseFormReturnType } from "@mantine/form";
+
+import type { Params } from "@/api";
+
+import { holdsFiles, split, type StorageConfig } from "./storages";
+
+/** The Ceph user that stands for each node's own key in a Ceph cluster that Sauh manages. */
+export const nodeKeysUser = "sauh.nodes";
+
+export function formValues(config?: StorageConfig) {
+  return {
+    storage: config?.storage ?? "",
+    type: config?.type ?? "zfspool",
+    content: split(config?.content ?? "images").filter((content) => content !== "none"),
+    nodes: split(config?.nodes),
+    "late-writes": config?.["late-writes"] ?? "",
+    path: config?.path ?? "",
+    shared: config?.shared === 1,
+    is_mountpoint: config?.is_mountpoint ?? "",
+    server: config?.server ?? "",
+    export: config?.export ?? "",
+    options: config?.options ?? "",
+    client: config?.client ?? "",
+    pool: config?.pool ?? "",
+    blocksize: config?.blocksize ?? "",
+    sparse: config ? config.sparse === 1 : true,
+    vgname: config?.vgname ?? "",
+    thinpool: config?.thinpool ?? "",
+    saferemove: config ? config.saferemove === 1 : true,
+    namespace: config?.namespace ?? "",
+    monhost: config?.monhost ?? "",
+    username: config ? (config.username ?? "") : nodeKeysUser,
+  };
+}
+
+export type Values = ReturnType<typeof formValues>;
+export type StorageForm = UseFormReturnType<Values>;
+
+const fieldsByType: Record<string, { required: (keyof Values)[]; optional: (keyof Values)[] }> = {
+  dir: { required: ["path"], optional: ["shared", "is_mountpoint", "late-writes"] },
+  nfs: { required: ["server", "export"], optional: ["options", "client"] },
+  zfspool: { required: ["pool"], optional: ["blocksize", "sparse"] },
+  lvm: { required: ["vgname"], optional: ["saferemove"] },
+  lvmthin: { required: ["vgname", "thinpool"], optional: [] },
+  rbd: { required: ["pool"], optional: ["namespace", "monhost", "username"] },
+};
+
+export const requiredFields = (type: string) => fieldsByType[type]?.required ?? [];
+
+/** The options of the chosen type. "" means that an option is not set. */
+function options(values: Values): Record<string, string> {
+  const { required = [], optional = [] } = fieldsByType[values.type] ?? {};
+  const text = (value: Values[keyof Values]) =>
+    typeof value === "boolean" ? (value ? "1" : "") : String(value).trim();
+  return {
+    ...Object.fromEntries([...required, ...optional].map((name) => [name, text(values[name])])),
+    content: values.content.toSorted().join(",") || "none",
+    nodes: values.nodes.toSorted().join(","),
+  };
+}
+
+export function createParams(values: Values): Params {
+  const all = options({
+    ...values,
+    content: holdsFiles(values.type) ? values.content : ["images"],
+    "late-writes": values.shared ? values["late-writes"] : "",
+  });
+  const set = Object.entries(all).filter(([, value]) => value !== "");
+  return { storage: values.storage.trim(), type: values.type, ...Object.fromEntries(set) };
+}
+
+/** Only what changed, because some options are reserved for root or for storages without disks. */
+export function updateParams(config: StorageConfig, values: Values): Params {
+  const before = options(formValues(config));
+  const changed = Object.entries(options(values)).filter(([name, value]) => value !== before[name]);
+  const deleted = changed.filter(([, value]) => value === "").map(([name]) => name);
+  return {
+    ...Object.fromEntries(changed.filter(([, value]) => value !== "")),
+    delete: deleted.join(",") || undefined,
+    digest: config.digest,
+  };
+}

@@ -1,0 +1,98 @@
+import { path, useGet } from "@/api";
+import { t } from "@/i18n";
+
+/** A section of storage.cfg. Lists are separated by commas. */
+export interface StorageConfig {
+  storage: string;
+  type: string;
+  content: string;
+  shared: 0 | 1;
+  digest?: string;
+  disable?: 0 | 1;
+  nodes?: string;
+  "late-writes"?: string;
+  path?: string;
+  is_mountpoint?: string;
+  server?: string;
+  export?: string;
+  options?: string;
+  client?: string;
+  pool?: string;
+  blocksize?: string;
+  sparse?: 0 | 1;
+  vgname?: string;
+  thinpool?: string;
+  saferemove?: 0 | 1;
+  namespace?: string;
+  monhost?: string;
+  username?: string;
+}
+
+export interface Volume {
+  volid: string;
+  content: string;
+  format: string;
+  size: number;
+  used: number;
+  vmid?: number;
+  ctime?: number;
+}
+
+/** A storage on one node. */
+export interface Place {
+  storage: string;
+  node: string;
+}
+
+export const storageTypes = ["zfspool", "lvmthin", "lvm", "rbd", "dir", "nfs"];
+export const contentTypes = ["images", "iso", "import", "snippets"];
+
+export const split = (list: string | undefined) => list?.split(/[,; ]+/).filter(Boolean) ?? [];
+export const storageAcl = (storage: string) => `/storage/${storage}`;
+export const placePath = ({ node, storage }: Place) => path`/nodes/${node}/storage/${storage}`;
+export const holdsFiles = (type: string) => type === "dir" || type === "nfs";
+
+/** The last part of a volume ID: the name of its file or device. */
+export const volumeName = (volid: string) => volid.slice(volid.indexOf(":") + 1).replace(/^.*\//, "");
+
+export function useStorageConfigs() {
+  return useGet<StorageConfig[]>("/storage");
+}
+
+export function useVolumes(place: Place) {
+  return useGet<Volume[]>(`${placePath(place)}/content`);
+}
+
+export function typeName(type: string): string {
+  const names: Record<string, string> = {
+    dir: t("Directory"),
+    nfs: "NFS",
+    zfspool: "ZFS",
+    lvm: "LVM",
+    lvmthin: "LVM-thin",
+    rbd: "Ceph RBD",
+  };
+  return names[type] ?? type;
+}
+
+export function contentName(content: string): string {
+  const names: Record<string, string> = {
+    images: t("Disks"),
+    iso: t("ISO images"),
+    import: t("Cloud images"),
+    snippets: t("Snippets"),
+  };
+  return names[content] ?? content;
+}
+
+/** The content types of a storage that have an effect. */
+export function contentsOf({ content, type }: StorageConfig): string[] {
+  return contentTypes.filter((one) => split(content).includes(one) && (one === "images" || holdsFiles(type)));
+}
+
+/** Where a storage keeps its data: a path, an export, a pool or a volume group. */
+export function locationOf(config: StorageConfig): string {
+  if (config.type === "nfs") return `${config.server}:${config.export}`;
+  if (config.type === "dir") return config.path ?? "";
+  return [config.vgname, config.thinpool, config.pool, config.namespace].filter(Boolean).join("/");
+}
