@@ -1,0 +1,214 @@
+// The first test sets Ceph up, the last one removes it, and those between them use it.
+import type { Page } from "@playwright/test";
+
+import { expectCephReady, fillCephSetup, removeCeph } from "./steps/ceph";
+import { expect, logIn, review, rootApi, test } from "./support";
+
+test.use({ user: "root@pam" });
+
+const row = (page: Page, name: string) =>
+  page.getByRole("row").filter({ has: page.getByRole("button", { name: `Actions for ${name}`, exact: true }) });
+const button = (page: Page, name: string) => page.getByRole("dialog").getByRole("button", { name, exact: true });
+
+async function choose(page: Page, name: string, action: string): Promise<void> {
+  // Notifications of earlier actions may cover the row.
+  await page.getByRole("button", { name: `Actions for ${name}`, exact: true }).press("Enter");
+  await page.getByRole("menuitem", { name: action, exact: true }).press("Enter");
+}
+
+async function submit(page: Page, label: string): Promise<void> {
+  await button(page, label).click();
+  await expect(page.getByRole("dialog")).toHaveCount(0);
+}
+
+test("the guided setup creates a storage, and resumes after a reload", async ({ page }) => {
+  await page.goto("/ceph");
+  await expect(page.getByText("Ceph is not set up in this cluster")).toBeVisible();
+  await review(page, "ceph-empty");
+  await page.getByRole("link", { name: "Set up Ceph" }).click();
+  const network = page.getByLabel("Public network");
+  await expect(network).toHaveValue("10.10.2.0/24");
+  await page.getByRole("button", { name: "Review" }).click();
+  await expect(page.getByText("3 replicas need OSDs on 3 nodes")).toBeVisible();
+
+  await fillCephSetup(page, "rbd");
+  await page.getByLabel("Use little memory").check();
+  await network.fill("192.0.2.0/24");
+  await page.getByRole("button", { name: "Review" }).click();
+  await page.getByRole("button", { name: "Start setup" }).click();
+  await expect(network).toHaveAccessibleDescription(/has no address in 192\.0\.2\.0\/24/);
+  await network.fill("10.10.2.0/24");
+  await review(page, "ceph-setup");
+
+  await page.getByRole("button", { name: "Review" }).click();
+  await page.getByRole("button", { name: /^(Start|Resume) setup$/ }).click();
+  await expect(page.getByRole("row", { name: /Create monitor n2 (Running|Done)/ })).toBeVisible();
+  await page.reload();
+  await expect(page.getByText("The setup was interrupted")).toBeVisible();
+  await page.getByRole("button", { name: "Resume setup" }).click();
+  await expect(page.getByRole("row", { name: /Create monitor n1 Done/ })).toBeVisible();
+  await review(page, "ceph-setup-running");
+  await expectCephReady(page);
+  await page.getByRole("link", { name: "View Ceph health" }).click();
+  await expect(page.getByRole("group", { name: "OSDs up" })).toContainText("3 of 3");
+  await expect.poll(async () => (await rootApi("get", "/nodes/n2/storage/rbd/status")).active).toBe(1);
+});
+
+test("a flag appears as a failed check until it is cleared", async ({ page }) => {
+  await page.goto("/ceph");
+  for (const set of [true, false]) {
+    await page.getByRole("button", { name: "Edit flags" }).press("Enter");
+    await page.getByRole("checkbox", { name: "noout" }).setChecked(set);
+    if (set) await review(page, "ceph-flags");
+    await submit(page, "Save");
+    await expect(page.getByText("noout flag(s) set", { exact: false }).first()).toBeVisible({ visible: set });
+    await expect(page.getByRole("region", { name: "Flags" })).toContainText(set ? "not marked out" : "No flag is set");
+    if (set) await review(page, "ceph-health");
+  }
+});
+
+test("an OSD stays stopped, and a second one is not safe to stop", async ({ page }) => {
+  await page.goto("/ceph/osds");
+  await choose(page, "osd.0", "Details");
+  await expect(page.getByRole("dialog")).toContainText("bluestore");
+  await review(page, "ceph-osd-details");
+  await page.keyboard.press("Escape");
+  await choose(page, "osd.0", "Deep scrub");
+  await expect(page.getByText("Requested a scrub of osd.0")).toBeVisible();
+
+  await choose(page, "osd.2", "Stop");
+  await expect(page.getByText("All data stays available")).toBeVisible();
+  await submit(page, "Stop");
+  await expect(row(page, "osd.2")).toContainText("Stopped");
+  await choose(page, "osd.1", "Stop");
+  await expect(page.getByText("This would block guest I/O")).toBeVisible();
+  await expect(button(page, "Stop")).toBeDisabled();
+  await review(page, "ceph-osd-stop");
+  await submit(page, "Cancel");
+
+  await choose(page, "osd.2", "Mark out");
+  await submit(page, "Mark out");
+  await expect(row(page, "osd.2")).toContainText("StoppedOut");
+  await review(page, "ceph-osds");
+  await choose(page, "osd.2", "Start");
+  await expect(row(page, "osd.2")).toContainText("UpOut");
+  await choose(page, "osd.2", "Mark in");
+  await expect(row(page, "osd.2")).toContainText("UpIn");
+});
+
+test("an OSD that Ceph needs is destroyed only by force, and its disk can be used again", async ({ page }) => {
+  await page.goto("/ceph/osds");
+  await expect(row(page, "osd.2")).toContainText("/dev/");
+  const node = await row(page, "osd.2").getByRole("link").innerText();
+  const disk = await row(page, "osd.2").getByText("/dev/").innerText();
+  await choose(page, "osd.2", "Destroy");
+  await expect(page.getByText("Ceph still needs this OSD")).toBeVisible();
+  await page.getByLabel("Type osd.2 to confirm").fill("osd.2");
+  await expect(button(page, "Destroy")).toBeDisabled();
+  await page.getByLabel("Destroy it anyway").check();
+  await review(page, "ceph-osd-destroy");
+  await submit(page, "Destroy");
+  await expect(page.getByRole("status").filter({ hasText: "Destroy osd.2" })).toContainText("Done.");
+  await expect(row(page, "osd.2")).toHaveCount(0);
+
+  await page.getByRole("button", { name: "Create OSD" }).press("Enter");
+  await page.getByRole("dialog").getByLabel("Node").selectOption(node);
+  await page.getByRole("checkbox", { name: disk }).check();
+  await review(page, "ceph-osd-create");
+  await submit(page, "Create");
+  await expect(row(page, "osd.2")).toContainText("UpIn");
+});
+
+test("a pool is created, edited and destroyed", async ({ page }) => {
+  await page.goto("/ceph/pools");
+  await expect(row(page, "rbd")).toContainText("3, at least 2");
+  await page.getByRole("button", { name: "Create pool" }).click();
+  await page.getByRole("dialog").getByLabel("Name").fill("rbd");
+  await button(page, "Create").click();
+  await expect(page.getByText("A pool with this name already exists.")).toBeVisible();
+  await page.getByRole("dialog").getByLabel("Name").fill("scratch");
+  await page.getByRole("dialog").getByLabel("Placement groups").fill("8");
+  await page.getByLabel("Scaling").selectOption("off");
+  await review(page, "ceph-pool-create");
+  await submit(page, "Create");
+  await expect(row(page, "scratch")).toContainText("Manual");
+
+  await choose(page, "scratch", "Edit");
+  await page.getByLabel("Replicas (size)").fill("2");
+  await submit(page, "Save");
+  await expect(row(page, "scratch")).toContainText("2, at least 2");
+  await review(page, "ceph-pools");
+
+  await choose(page, "scratch", "Destroy");
+  await page.getByLabel("Type scratch to confirm").fill("scratch");
+  await submit(page, "Destroy");
+  await expect(row(page, "scratch")).toHaveCount(0);
+  expect(await rootApi("get", "/storage")).not.toContainEqual(expect.objectContaining({ storage: "scratch" }));
+});
+
+test("the CRUSH tree shows racks, and the log can be filtered", async ({ page }) => {
+  await page.goto("/ceph/crush");
+  await choose(page, "n1", "Set rack");
+  await page.getByRole("dialog").getByRole("combobox").fill("r1");
+  await submit(page, "Save");
+  await expect(page.getByRole("row", { name: /^r1 Rack 1 of 1 up/ })).toBeVisible();
+  await review(page, "ceph-crush");
+  await page.getByRole("button", { name: "View CRUSH map" }).press("Enter");
+  await expect(page.getByRole("dialog")).toContainText("rack r1");
+
+  await page.goto("/ceph/log");
+  await expect(page.getByRole("cell", { name: "Info", exact: true }).first()).toBeVisible();
+  await review(page, "ceph-log");
+  await page.getByRole("radiogroup").getByText("Warning").click();
+  await expect(page.getByRole("cell", { name: "Warning", exact: true }).first()).toBeVisible();
+  await expect(page.getByRole("cell", { name: "Info", exact: true })).toHaveCount(0);
+});
+
+test("monitors can be started while Ceph is unreachable", async ({ page }) => {
+  await page.goto("/ceph/monitors");
+  await choose(page, "mgr.n3", "Destroy");
+  await submit(page, "Destroy");
+  await expect(page.getByRole("status").filter({ hasText: "Destroy mgr.n3" })).toContainText("Done.");
+  await page.getByRole("button", { name: "Create manager" }).press("Enter");
+  await submit(page, "Create");
+  await expect(row(page, "mgr.n3")).toContainText(/Running|Standby/);
+
+  await choose(page, "mon.n3", "Stop");
+  await submit(page, "Stop");
+  await expect(row(page, "mon.n3")).toContainText("Stopped");
+  await review(page, "ceph-monitors");
+  await choose(page, "mon.n2", "Stop");
+  await page.getByLabel("Continue anyway").check();
+  await submit(page, "Stop");
+  await expect(page.getByText("Ceph is unreachable")).toBeVisible();
+  await review(page, "ceph-unreachable");
+  for (const monitor of ["mon.n2", "mon.n3"]) await choose(page, monitor, "Start");
+  await expect(page.getByText("In quorum", { exact: true })).toHaveCount(3);
+  await expect(page.getByText("Ceph is unreachable")).toBeHidden();
+});
+
+test("only root is offered to create and destroy OSDs", async ({ page, context }) => {
+  await logIn(context, "admin@pve");
+  await page.goto("/ceph/osds");
+  await page.getByRole("button", { name: "Actions for osd.0" }).click();
+  await expect(page.getByRole("menuitem", { name: "Mark out" })).toBeVisible();
+  await expect(page.getByRole("menuitem", { name: "Destroy" })).toHaveCount(0);
+  await expect(page.getByRole("button", { name: "Create OSD" })).toHaveCount(0);
+});
+
+test("after its removal, Ceph is not set up, and missing packages are named", async ({ page }) => {
+  await removeCeph();
+  await page.goto("/ceph");
+  await expect(page.getByText("Ceph is not set up in this cluster")).toBeVisible();
+  await expect(page.getByText("packages are missing")).toBeHidden();
+
+  // Lab nodes share the host's packages, so one node's response is changed instead.
+  await page.route("**/nodes/n2/ceph/status?local=1", async (route) => {
+    const { data } = await (await route.fetch()).json();
+    await route.fulfill({ json: { data: { ...data, installed: false } } });
+  });
+  await expect(page.getByText("The Ceph packages are missing on n2")).toBeVisible();
+  await expect(page.getByText("sauh ceph install")).toBeVisible();
+  await review(page, "ceph-packages");
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+});
