@@ -1,3 +1,106 @@
+import { Checkbox, Divider, SimpleGrid } from "@mantine/core";
+import { useForm } from "@mantine/form";
+import { useEffect, useRef, useState } from "react";
+import { flushSync } from "react-dom";
+import { useLocation } from "wouter";
+
+import { ApiError, TaskError } from "@/api";
+import { Advanced } from "@/features/hardware/Advanced";
+import { t } from "@/i18n";
+import { ErrorNotice, FormDialog, href, Notice, notify, notifyError } from "@/ui";
+
+import { bind } from "./bind";
+import { CloudInitFields } from "./CloudInitFields";
+import { type Draft, fieldOf } from "./draft";
+import { AdvancedFields, advancedFields, MachineFields } from "./MachineFields";
+import { SourceFields } from "./SourceFields";
+import { awaitListed, check, create, finish } from "./submit";
+import { usePlan } from "./usePlan";
+
 export default function CreateDialog() {
-  return null;
+  const [, navigate] = useLocation();
+  const form = useForm<Partial<Draft>>({ initialValues: {} });
+  // The default ID and node change as the cluster does, but not for a guest that is being created.
+  const [fixed, setFixed] = useState<Pick<Draft, "vmid" | "node">>();
+  const [created, setCreated] = useState(false);
+  const [working, setWorking] = useState(false);
+  const [advanced, setAdvanced] = useState(false);
+  const plan = usePlan({ ...form.values, ...fixed });
+  const { draft } = plan;
+  const open = useRef(true);
+  useEffect(() => {
+    open.current = true;
+    return () => void (open.current = false);
+  }, []);
+
+  const atFields = (error: unknown) => {
+    if (!(error instanceof ApiError)) return error;
+    const byParam = error.kind === "exists" && !created ? { vmid: error.message } : error.fields;
+    const located = Object.entries(byParam).map(([param, text]) => [fieldOf(param, text, draft), text] as const);
+    if (located.some(([field]) => advancedFields.includes(field))) flushSync(() => setAdvanced(true));
+    return located.length > 0
+      ? new ApiError(error.message, error.status, error.kind, Object.fromEntries(located))
+      : error;
+  };
+
+  const submit = async () => {
+    const problems = check(plan);
+    if (Object.keys(problems).length > 0) throw new ApiError("invalid input", 400, "invalid", problems);
+    const { vmid, node } = draft;
+    let exists = created;
+    setFixed({ vmid, node });
+    setWorking(true);
+    try {
+      if (!exists) await create(plan);
+      exists = true;
+      await finish(plan);
+      if (!open.current) notify(t("VM {{vmid}} was created", { vmid }));
+    } catch (error) {
+      exists ||= error instanceof TaskError && error.message.includes("the guest was created");
+      // A clone gets its settings in a second request, which the user can correct and repeat.
+      if (open.current && (!exists || draft.source === "template")) {
+        setCreated(exists);
+        if (!exists) setFixed(undefined);
+        throw atFields(error);
+      }
+      notifyError(exists ? t("VM {{vmid}} was created, but its setup is incomplete", { vmid }) : t("Create VM"), error);
+    } finally {
+      setWorking(false);
+    }
+    if (open.current) await awaitListed(Number(vmid));
+    if (open.current) navigate(href.guest(vmid));
+  };
+
+  const section = { plan, input: bind(form, draft), created };
+  return (
+    <FormDialog
+      title={t("Create VM")}
+      size="lg"
+      submitLabel={created ? t("Apply settings") : t("Create")}
+      form={form}
+      disabled={plan.loading}
+      onSubmit={submit}
+    >
+      {created && (
+        <Notice tone="warn" title={t("VM {{vmid}} was created, but its setup is incomplete", { vmid: draft.vmid })}>
+          {t("It still has some of the template's settings. Correct the error and apply the settings again.")}
+        </Notice>
+      )}
+      <SourceFields {...section} />
+      <MachineFields {...section} />
+      {plan.cloudInit && <CloudInitFields {...section} />}
+      <Advanced open={advanced} onChange={setAdvanced}>
+        <AdvancedFields {...section} typedId={form.values.vmid ?? ""} />
+      </Advanced>
+      {(plan.mayStart || plan.mayHa) && <Divider />}
+      <SimpleGrid cols={2}>
+        {plan.mayStart && <Checkbox label={t("Start after creation")} {...section.input.flag("start")} />}
+        {plan.mayHa && <Checkbox label={t("Enable HA")} {...section.input.flag("ha")} />}
+      </SimpleGrid>
+      {plan.error && <ErrorNotice title={t("Cannot load the data")} error={plan.error} />}
+      {working && (draft.source === "cloud" || draft.source === "template") && (
+        <Notice>{t("Preparing the disk. Keep this browser tab open until the guest is set up.")}</Notice>
+      )}
+    </FormDialog>
+  );
 }

@@ -1,0 +1,148 @@
+import { addImages, createGuest, fillCreateDialog, probeImage, submitCreateDialog, tinyIso } from "./steps/create";
+import { countClicks, expect, findGuest, lab, removeGuests, review, rootApi, test } from "./support";
+
+const address = "10.10.1.170";
+const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ann@example";
+const small = { cores: 1, memoryMib: 64, diskGib: 0.125 };
+const configOf = (vmid: number) => rootApi("get", `/sauh/guests/${vmid}/config`);
+const cleanUp = () => removeGuests(700, 701, 702, 703);
+
+test.beforeAll(() => addImages(address));
+test.beforeEach(async ({ page }) => {
+  await cleanUp();
+  await page.goto("/tasks");
+});
+test.afterAll(cleanUp);
+
+test("a guest is created from an ISO image with four clicks", async ({ page }) => {
+  // Specs share the lab, and each has its own range of IDs.
+  await page.route("**/cluster/nextid", (route) => route.fulfill({ json: { data: "700" } }));
+  await expect(page.getByRole("heading", { name: "Tasks" })).toBeVisible();
+  const clicks = await countClicks(page);
+  const dialog = await fillCreateDialog(page, { source: { iso: tinyIso } });
+  await review(page, "create-iso");
+  expect(await submitCreateDialog(page, dialog)).toBe(700);
+  expect(await clicks()).toBe(4);
+  await expect(page.getByRole("main").getByText("Running", { exact: true })).toBeVisible();
+  expect(await configOf(700)).toMatchObject({
+    agent: "1",
+    boot: "order=virtio0;ide2;net0",
+    ide2: expect.stringContaining(`nas:iso/${tinyIso}`),
+    net0: expect.stringMatching(/^virtio=.*bridge=vmbr0/),
+    virtio0: expect.stringContaining("size=32G"),
+  });
+});
+
+test("a cloud image boots under HA, and errors appear at their fields", async ({ page }) => {
+  const source = { cloudImage: probeImage(address) };
+  const options = {
+    source,
+    name: "web",
+    vmid: 100,
+    node: "n2",
+    cores: 1,
+    memoryMib: 256,
+    diskGib: 1,
+    user: "ann",
+    ha: true,
+  };
+  const dialog = await fillCreateDialog(page, options);
+  const field = (label: string) => dialog.getByLabel(label, { exact: true });
+  const correct = async (label: string, error: RegExp, value: string) => {
+    await dialog.getByRole("button", { name: "Create", exact: true }).click();
+    await expect(field(label)).toHaveAccessibleDescription(error);
+    await field(label).fill(value);
+  };
+  await field("SSH public keys").fill("not a key");
+  await correct("SSH public keys", /one public key per line/, key);
+  await dialog.getByRole("button", { name: "Advanced" }).click();
+  await correct("VM ID", /already exists/, "701");
+  await field("VLAN").fill("9999");
+  await correct("VLAN", /1 to 4094/, "");
+  await field("IPv4").selectOption("static");
+  await field("IP address").fill(`${address}/24`);
+  await field("Gateway").fill("router");
+  await correct("Gateway", /not an IPv4 address/, "10.10.1.254");
+  await review(page, "create-cloud");
+  await submitCreateDialog(page, dialog);
+
+  expect(await configOf(701)).toMatchObject({
+    name: "web",
+    ciuser: "ann",
+    sshkeys: encodeURIComponent(key),
+    ipconfig0: expect.stringContaining("gw=10.10.1.254"),
+    virtio0: expect.stringContaining("size=1G"),
+  });
+  await expect.poll(() => findGuest(701)).toMatchObject({ node: "n2", status: "running", hastate: "started" });
+  const stats = () => lab("exec", "n1", "--", "curl", "-sm2", `http://${address}/stats`).catch(() => "");
+  await expect.poll(stats, { timeout: 180_000 }).toContain("{");
+});
+
+test("a clone's settings can be corrected without cloning again", async ({ page }) => {
+  const template = { vmid: 702, name: "base-702", memory: 64, net0: "virtio,bridge=vmbr0,mtu=1400", ciuser: "ann" };
+  await rootApi("post", "/nodes/n1/qemu", { ...template, virtio0: "nas:0.125,format=qcow2", ide2: "nas:cloudinit" });
+  await rootApi("post", "/nodes/n1/qemu/702/template");
+  const dialog = await fillCreateDialog(page, {
+    source: { template: "base-702" },
+    vmid: 700,
+    node: "n3",
+    diskGib: 0.25,
+    start: false,
+    ha: true,
+  });
+  await expect(dialog.getByLabel("User name")).toHaveValue("ann");
+  await dialog.getByLabel("VLAN").fill("9999");
+  await dialog.getByRole("button", { name: "Create", exact: true }).click();
+  await expect(dialog.getByLabel("VLAN")).toHaveAccessibleDescription(/1 to 4094/);
+  await review(page, "create-template");
+  await dialog.getByLabel("VLAN").fill("7");
+  await submitCreateDialog(page, dialog);
+  const config = await configOf(700);
+  expect(config).toMatchObject({
+    memory: "64",
+    ipconfig0: "ip=dhcp",
+    virtio0: expect.stringMatching(/base-702.*size=256M/),
+  });
+  expect(config.net0.split(",")).toEqual(expect.arrayContaining(["mtu=1400", "tag=7"]));
+  await expect.poll(() => findGuest(700)).toMatchObject({ node: "n3", hastate: "stopped" });
+
+  await createGuest(page, { source: { template: "base-702", full: true }, vmid: 701, storage: "nas", start: false });
+  expect((await configOf(701)).virtio0).not.toContain("base-702");
+});
+
+test("typed user data becomes a snippet", async ({ page }) => {
+  const dialog = await fillCreateDialog(page, {
+    source: { cloudImage: probeImage(address) },
+    vmid: 703,
+    ...small,
+    start: false,
+  });
+  const text = "#cloud-config\npackages: [nginx]\n";
+  await dialog.getByLabel("User data", { exact: true }).selectOption("text");
+  await dialog.getByLabel("Content of the user data").fill(text);
+  await submitCreateDialog(page, dialog);
+  const file = `/srv/nas/${(await configOf(703)).cicustom.replace("user=nas:", "")}`;
+  expect(await lab("exec", "n1", "--", "cat", file)).toBe(text);
+  await lab("exec", "n1", "--", "rm", file);
+});
+
+test("Windows gets UEFI, a TPM and devices that its installer supports", async ({ page }) => {
+  const dialog = await fillCreateDialog(page, { vmid: 703, ...small, start: false });
+  await dialog.getByLabel("Operating system").selectOption("win11");
+  await submitCreateDialog(page, dialog);
+  expect(await configOf(703)).toMatchObject({
+    bios: "ovmf",
+    efidisk0: expect.stringContaining("pre-enrolled-keys=1"),
+    tpmstate0: expect.stringContaining("version=v2.0"),
+    sata0: expect.stringContaining("size=128M"),
+    net0: expect.stringMatching(/^e1000e=/),
+  });
+});
+
+test("an empty image list links to a storage", async ({ page }) => {
+  await page.route(/\/content\?content=iso/, (route) => route.fulfill({ json: { data: [] } }));
+  await page.getByRole("banner").getByRole("button", { name: "Create VM" }).click();
+  await expect(page.getByText("No ISO images yet")).toBeVisible();
+  await page.getByRole("link", { name: /^Open storage/ }).click();
+  await expect(page).toHaveURL(/\/storage\/./);
+});

@@ -1,0 +1,107 @@
+import { Checkbox, NativeSelect, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
+
+import { byName } from "@/api";
+import { buses, choices, firmwares, including } from "@/features/hardware/choices";
+import { read } from "@/features/hardware/config";
+import { t } from "@/i18n";
+import { formatBytes } from "@/ui";
+
+import type { SectionProps } from "./bind";
+
+export function MachineFields({ plan, input, created }: SectionProps) {
+  const { draft, cloning } = plan;
+  const clone = draft.source === "template";
+  const nodes = plan.nodes
+    .toSorted((a, b) => byName(a.name, b.name))
+    .map(({ name, free }) => ({
+      value: name,
+      label:
+        free === undefined ? name : t("{{node}} ({{size}} of memory free)", { node: name, size: formatBytes(free) }),
+    }));
+  const nat = cloning.config.net0 && !read(cloning.config, "net0:bridge");
+  const ownSize = clone ? t("As in the template") : t("As in the image");
+  return (
+    <>
+      <SimpleGrid cols={{ base: 1, xs: 2 }}>
+        <TextInput
+          data-autofocus
+          label={t("Name")}
+          placeholder={t("Optional")}
+          autoComplete="off"
+          disabled={created}
+          {...input.text("name")}
+        />
+        <NativeSelect label={t("Node")} data={nodes} disabled={created} {...input.text("node")} />
+      </SimpleGrid>
+      <SimpleGrid cols={{ base: 1, xs: 2 }}>
+        <SimpleGrid cols={2}>
+          <NumberInput label={t("CPU cores")} {...input.number("cores")} />
+          <NumberInput label={t("Memory (MiB)")} {...input.number("memory")} />
+        </SimpleGrid>
+        <SimpleGrid cols={2}>
+          <NativeSelect
+            label={t("Bridge")}
+            data={including([...plan.bridges, { value: "", label: nat ? "NAT" : t("No NIC") }], draft.bridge)}
+            {...input.text("bridge")}
+          />
+          <NumberInput label="VLAN" placeholder={t("None")} disabled={!draft.bridge} {...input.number("tag")} />
+        </SimpleGrid>
+        <NumberInput
+          label={t("Disk size (GiB)")}
+          placeholder={clone || draft.source === "cloud" ? ownSize : undefined}
+          description={draft.source === "cloud" && t("A larger image keeps its size.")}
+          {...input.number("size")}
+          allowDecimal
+        />
+        <NativeSelect
+          label={t("Storage")}
+          data={[
+            ...(clone ? [{ value: "", label: t("As in the template") }] : []),
+            ...plan.storages.map(({ value, label }) => ({ value, label })),
+          ]}
+          disabled={created || (clone && draft.mode === "linked")}
+          {...input.text("storage")}
+          value={clone && draft.mode === "linked" ? "" : draft.storage}
+        />
+      </SimpleGrid>
+    </>
+  );
+}
+
+export const advancedFields = ["vmid", "pool", "tags", "bus", "bios", "tpm", "agent"];
+
+export function AdvancedFields({ plan, input, created, typedId }: SectionProps & { typedId: string }) {
+  const { draft } = plan;
+  return (
+    <SimpleGrid cols={{ base: 1, xs: 2 }}>
+      <SimpleGrid cols={2}>
+        <NumberInput
+          label={t("VM ID")}
+          placeholder={draft.vmid}
+          disabled={created}
+          {...input.number("vmid")}
+          value={typedId}
+        />
+        <NativeSelect
+          label={t("Pool")}
+          data={[...(plan.poolOptional ? [{ value: "", label: t("None") }] : []), ...plan.pools]}
+          disabled={created}
+          {...input.text("pool")}
+        />
+      </SimpleGrid>
+      <TextInput label={t("Tags")} placeholder={t("Separated by spaces")} {...input.text("tags")} />
+      {draft.source !== "template" && (
+        <>
+          <NativeSelect label={t("Firmware")} data={choices(firmwares)} {...input.text("bios")} />
+          <NativeSelect
+            label={t("Disk bus")}
+            data={choices(buses).filter(({ value }) => value !== "ide")}
+            {...input.text("bus")}
+          />
+          <Checkbox label={t("Add a TPM")} {...input.flag("tpm")} />
+          <Checkbox label={t("Use the QEMU guest agent")} {...input.flag("agent")} />
+        </>
+      )}
+    </SimpleGrid>
+  );
+}

@@ -1,0 +1,150 @@
+import {
+  api,
+  ApiError,
+  type GuestConfig,
+  guestPath,
+  parseResponse,
+  path,
+  queryClient,
+  url,
+  waitTask,
+  writeHeaders,
+} from "@/api";
+import { checkSshKeys } from "@/features/hardware/choices";
+import { difference, driveSize, gib, sizeParameter, toConfig } from "@/features/hardware/config";
+import { t } from "@/i18n";
+import { formatBytes, required, run } from "@/ui";
+
+import { applySettings, bootDisk, type Draft, newGuest } from "./draft";
+import type { Plan } from "./usePlan";
+
+/** The problems that the server would report too late or not at all, by field. */
+export function check({ draft, cloudInit, templateDiskBytes = 0 }: Plan): Record<string, string> {
+  const { source, size } = draft;
+  const fresh = source !== "template";
+  const problems = {
+    image: (source === "iso" || source === "cloud") && !draft.image && t("Select an image, or choose another source."),
+    template: !fresh && !draft.template && t("Select a template, or choose another source."),
+    node: !draft.node && t("No online node can read this source."),
+    cores: required(draft.cores),
+    memory: required(draft.memory),
+    size:
+      size === ""
+        ? fresh && source !== "cloud" && required(size)
+        : Number(size) <= 0
+          ? t("Enter a size greater than 0.")
+          : Number(size) * gib < templateDiskBytes &&
+            t("The template's disk has {{size}} and cannot shrink.", { size: formatBytes(templateDiskBytes) }),
+    storage:
+      fresh &&
+      !draft.storage &&
+      t("No storage on this node accepts disks from you. Choose another node, or ask an administrator."),
+    sshkeys: cloudInit && !draft.userData && checkSshKeys(draft.sshkeys),
+    userText:
+      cloudInit &&
+      draft.userData === "text" &&
+      !/^(#|Content-Type:)/.test(draft.userText) &&
+      t("User data starts with a line such as #cloud-config or #!/bin/sh."),
+    ip: cloudInit && draft.bridge !== "" && draft.addressing === "static" && required(draft.ip),
+  };
+  return Object.fromEntries(Object.entries(problems).filter(([, problem]) => problem)) as Record<string, string>;
+}
+
+/** Stores user data as a snippet. Its name has a hash of the text, so a retry or a reused ID replaces nothing else. */
+async function storeUserData({ draft, snippetStorage = "" }: Plan): Promise<string> {
+  const text = new Blob([draft.userText]);
+  const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", await text.arrayBuffer()), 0, 4);
+  const name = `vm-${draft.vmid}-user-${Array.from(hash, (byte) => byte.toString(16).padStart(2, "0")).join("")}.yaml`;
+  const volume = `${snippetStorage}:snippets/${name}`;
+  const storagePath = path`/nodes/${draft.node}/storage/${snippetStorage}`;
+  const stored = await api.get<{ volid: string }[]>(`${storagePath}/content`, { content: "snippets" });
+  if (stored.some(({ volid }) => volid === volume)) return volume;
+  const body = new FormData();
+  body.set("content", "snippets");
+  body.set("filename", text, name);
+  const response = await fetch(url(`${storagePath}/upload`), { method: "POST", headers: writeHeaders(), body }).catch(
+    () => {
+      throw new ApiError("no response", 0);
+    },
+  );
+  await waitTask(
+    parseResponse(response.status, response.statusText, response.headers.get("Sauh-Error"), await response.text()),
+  );
+  return volume;
+}
+
+async function withUserData(plan: Plan): Promise<Draft> {
+  if (!plan.cloudInit || plan.draft.userData !== "text") return plan.draft;
+  try {
+    return { ...plan.draft, userData: await storeUserData(plan) };
+  } catch (error) {
+    if (!(error instanceof ApiError) || error.status === 0) throw error;
+    throw new ApiError(error.message, error.status, "", { userText: Object.values(error.fields)[0] ?? error.message });
+  }
+}
+
+const apiPathOf = (draft: Draft) => guestPath({ node: draft.node, vmid: Number(draft.vmid) });
+const identity = (draft: Draft) => ({ name: draft.name.trim() || undefined, pool: draft.pool || undefined });
+const readConfig = async (draft: Draft) => toConfig(await api.get<GuestConfig>(`${apiPathOf(draft)}/config`));
+
+/** Creates the guest. An imported or cloned disk gets its size afterwards, so those guests start in finish. */
+export async function create(plan: Plan): Promise<void> {
+  const draft = await withUserData(plan);
+  const { template } = plan.cloning;
+  if (template) {
+    const full = draft.mode === "full";
+    const target = draft.node === template.node ? undefined : draft.node;
+    const params = {
+      ...identity(draft),
+      newid: draft.vmid,
+      full,
+      target,
+      storage: (full && draft.storage) || undefined,
+    };
+    await waitTask(api.post(`${guestPath(template)}/clone`, params));
+    return;
+  }
+  const start = (draft.source !== "cloud" && draft.start) || undefined;
+  const params = {
+    ...newGuest(draft),
+    ...identity(draft),
+    vmid: draft.vmid,
+    start,
+    "ha-managed": draft.ha || undefined,
+  };
+  await waitTask(api.post(path`/nodes/${draft.node}/qemu`, params));
+}
+
+async function growDisk(draft: Draft): Promise<void> {
+  const config = await readConfig(draft);
+  const disk = bootDisk(config);
+  if (!disk || Number(draft.size) * gib <= (driveSize(config, disk) ?? 0)) return;
+  await waitTask(api.put(`${apiPathOf(draft)}/resize`, { disk, size: sizeParameter(Number(draft.size)) }));
+}
+
+/** Configures and starts a guest from a cloud image or a template. It can be repeated after an error. */
+export async function finish(plan: Plan): Promise<void> {
+  const { source, vmid, start, ha } = plan.draft;
+  if (source !== "cloud" && source !== "template") return;
+  const apiPath = apiPathOf(plan.draft);
+  if (source === "template") {
+    const config = await readConfig(plan.draft);
+    const changes = difference(config, applySettings({ ...config }, await withUserData(plan), plan.cloudInit));
+    if (Object.keys(changes).length > 0) await api.put(`${apiPath}/config`, { ...changes, digest: config.digest });
+  }
+  await growDisk(plan.draft);
+  const state = start ? "started" : "stopped";
+  if (ha && source === "template") await api.post("/cluster/ha/resources", { sid: `vm:${vmid}`, state });
+  else if (ha) await api.put(path`/cluster/ha/resources/${`vm:${vmid}`}`, { state });
+  else if (start) run(`${t("Start")}: ${plan.draft.name.trim() || vmid}`, api.post(`${apiPath}/status/start`));
+}
+
+/** Reloads the list of guests until it has the new one, so that its page does not open with "not found". */
+export async function awaitListed(vmid: number): Promise<void> {
+  const queryKey = ["/cluster/resources", {}];
+  for (let attempt = 0; attempt < 20; attempt++) {
+    await queryClient.refetchQueries({ queryKey });
+    if (queryClient.getQueryData<{ vmid?: number }[]>(queryKey)?.some((row) => row.vmid === vmid)) return;
+    await new Promise((resolve) => setTimeout(resolve, 250));
+  }
+}

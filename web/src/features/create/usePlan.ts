@@ -1,0 +1,156 @@
+import {
+  type ClusterNode,
+  type GuestConfig,
+  guestAcl,
+  guestPath,
+  splitTags,
+  useCan,
+  useGet,
+  useResources,
+} from "@/api";
+import { useBridges, useDiskStorages, useFiles } from "@/features/hardware/choices";
+import { decodeKeys, drives, driveSize, read, toConfig } from "@/features/hardware/config";
+
+import { bootDisk, type Draft, guessOs, isWindows } from "./draft";
+
+interface Feature {
+  hasFeature: number;
+  nodes: string[] | null;
+}
+
+const freeMemory = (node: ClusterNode) => (node.maxmem ?? 0) - (node.mem ?? 0);
+
+/** The user's choice if it is still on offer, and otherwise the first. */
+function pick(wanted: string | undefined, offered: string[]): string {
+  return wanted !== undefined && offered.includes(wanted) ? wanted : (offered[0] ?? "");
+}
+
+function useTemplate(edits: Partial<Draft>) {
+  const can = useCan();
+  const templates = useResources().guests.filter(
+    (guest) => guest.template && guest.status !== "unknown" && can(guestAcl(guest), "VM.Clone"),
+  );
+  const template =
+    edits.source === "template" ? templates.find(({ vmid }) => String(vmid) === edits.template) : undefined;
+  const base = template ? guestPath(template) : "";
+  const options = { poll: false, live: false, enabled: template !== undefined } as const;
+  const config = useGet<GuestConfig>(`${base}/config`, undefined, options);
+  const linked = useGet<Feature>(`${base}/feature`, { feature: "clone" }, options);
+  const copy = useGet<Feature>(`${base}/feature`, { feature: "copy" }, options);
+  const mayLink = Boolean(linked.data?.hasFeature);
+  const mode = mayLink ? (edits.mode ?? "linked") : "full";
+  return {
+    ...{ templates, template, mayLink, mode },
+    config: toConfig(config.data ?? {}),
+    nodes: template && [template.node, ...((mode === "full" ? copy : linked).data?.nodes ?? [])],
+    loading: config.isLoading || linked.isLoading || copy.isLoading,
+    error: config.error ?? linked.error ?? copy.error,
+  };
+}
+
+/** The snippets of a node, and the storage that can hold a new one; a shared one if possible. */
+function useSnippets(node: string) {
+  const can = useCan();
+  const { files, storages } = useFiles("snippets", node);
+  const writable = storages.filter(({ storage }) => can(`/storage/${storage}`, "Datastore.AllocateTemplate"));
+  return { snippets: files, snippetStorage: (writable.find((one) => one.shared) ?? writable[0])?.storage };
+}
+
+/** Completes what the user has entered with defaults, and lists the choices that fit it. */
+export function usePlan(edits: Partial<Draft>) {
+  const can = useCan();
+  const resources = useResources();
+  const source = edits.source ?? "iso";
+  const images = useFiles(source === "cloud" ? "import" : "iso");
+  const image = images.files.find(({ value }) => value === edits.image && source !== "template" && source !== "none");
+  const cloning = useTemplate(edits);
+  const { config, template } = cloning;
+
+  const hasStorage = ({ node }: ClusterNode) =>
+    Number(
+      resources.storages.some(
+        (one) => one.node === node && one.status === "available" && one.content.includes("images"),
+      ),
+    );
+  const nodes = resources.nodes
+    .filter(({ node, status }) => status === "online" && ((image?.nodes ?? cloning.nodes)?.includes(node) ?? true))
+    .sort((a, b) => hasStorage(b) - hasStorage(a) || freeMemory(b) - freeMemory(a))
+    .map((one) => ({ name: one.node, free: one.maxmem ? freeMemory(one) : undefined }));
+  const node = pick(
+    edits.node,
+    nodes.map(({ name }) => name),
+  );
+  const storages = useDiskStorages(node).filter((one) => one.shared || !template || template.node === node);
+  const { bridges, ...network } = useBridges(node);
+  const { snippets, snippetStorage } = useSnippets(node);
+
+  const nextId = useGet<string>("/cluster/nextid");
+  const vmid = edits.vmid || String(nextId.data ?? "");
+  const pools = resources.pools
+    .map(({ pool }) => pool)
+    .filter((pool) => can(`/pool/${pool}`, "VM.Allocate", "Pool.Allocate"));
+  // Some users may create guests only in a pool.
+  const poolOptional = can(`/vms/${vmid}`, "VM.Allocate") || pools.length === 0;
+  const pool = pick(edits.pool, poolOptional ? ["", ...pools] : pools);
+  const may = (privilege: string) => can(`/vms/${vmid}`, privilege) || (pool !== "" && can(`/pool/${pool}`, privilege));
+  const [mayStart, mayHa] = [may("VM.PowerMgmt"), can("/", "Sys.Console")];
+
+  const ostype = template ? (config.ostype ?? "other") : (edits.ostype ?? guessOs(image?.value ?? ""));
+  const windows = isWindows(ostype);
+  const address = read(config, "ipconfig0:ip");
+  const ownBridge = template ? [read(config, "net0:bridge")] : [];
+  const draft: Draft = {
+    name: "",
+    cores: template ? (config.cores ?? "1") : "2",
+    memory: template ? read(config, "memory:current") || "512" : windows ? "4096" : "2048",
+    size: source === "template" ? "" : windows ? "64" : "32",
+    tag: read(config, "net0:tag"),
+    userText: "#cloud-config\n",
+    ciuser: config.ciuser ?? "",
+    cipassword: "",
+    sshkeys: decodeKeys(config.sshkeys),
+    addressing: address.includes("/") ? "static" : "dhcp",
+    ip: "",
+    gw: read(config, "ipconfig0:gw"),
+    nameserver: config.nameserver ?? "",
+    tags: splitTags(config.tags).join(" "),
+    // The Windows installer has no virtio drivers.
+    bus: windows ? "sata" : "virtio",
+    bios: /^win1[01]$/.test(ostype) ? "ovmf" : "seabios",
+    tpm: ostype === "win11",
+    agent: true,
+    ...edits,
+    ...{ source, node, vmid, pool, ostype },
+    image: image?.value ?? "",
+    template: template ? String(template.vmid) : "",
+    mode: cloning.mode,
+    storage: pick(edits.storage, [...(source === "template" ? [""] : []), ...storages.map(({ value }) => value)]),
+    bridge: pick(edits.bridge, [...ownBridge, ...bridges.map(({ value }) => value), ""]),
+    userData: pick(edits.userData, [read(config, "cicustom:user"), "", "text", ...snippets.map(({ value }) => value)]),
+    start: mayStart && (edits.start ?? true),
+    ha: mayHa && (edits.ha ?? false),
+  };
+  const disk = bootDisk(config);
+  return {
+    ...{
+      draft,
+      images,
+      cloning,
+      nodes,
+      storages,
+      bridges,
+      snippets,
+      snippetStorage,
+      pools,
+      poolOptional,
+      mayStart,
+      mayHa,
+    },
+    templateDiskBytes: disk ? driveSize(config, disk) : undefined,
+    cloudInit: source === "cloud" || drives(config, "cloudinit").length > 0,
+    loading: network.loading || cloning.loading || nextId.isLoading,
+    error: network.error ?? cloning.error ?? nextId.error,
+  };
+}
+
+export type Plan = ReturnType<typeof usePlan>;

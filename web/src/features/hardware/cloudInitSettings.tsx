@@ -1,0 +1,184 @@
+import type { Guest } from "@/api";
+import { t } from "@/i18n";
+import { errorText } from "@/ui";
+
+import { checkSshKeys, choices, labelOf, useFiles } from "./choices";
+import { type Config, decodeKeys, encodeKeys, fileName, isOn, keysOf, properties, read, write } from "./config";
+import { Editor, type EditorProps } from "./Editor";
+import type { Field } from "./fields";
+import type { Setting } from "./SettingsTable";
+import { list } from "./summaries";
+
+export function dataKinds(): Record<string, string> {
+  return { user: t("User data"), network: t("Network data"), meta: t("Metadata"), vendor: t("Vendor data") };
+}
+
+function SnippetsEditor({ guest }: { guest: Guest }) {
+  const { files, loading, error } = useFiles("snippets", guest.node);
+  const note =
+    loading || files.length > 0
+      ? t("A snippet replaces the generated file, including the settings on this page that the file would contain.")
+      : t("This node has no snippets. Upload one on the page of a storage that allows snippets.");
+  return (
+    <Editor
+      guest={guest}
+      title={t("Custom snippets")}
+      note={error ? errorText(error) : note}
+      fields={choices(dataKinds()).map(({ value, label }) => ({
+        id: `cicustom:${value}`,
+        label,
+        options: [{ value: "", label: value === "vendor" ? t("None") : t("Generated") }, ...files],
+      }))}
+    />
+  );
+}
+
+/** The method, address and gateway of IPv4 or, with the suffix "6", of IPv6. */
+function addressFields(key: string, suffix: "" | "6", current: (id: string) => string, config: Config): Field[] {
+  const [ip, gateway, methodId] = [`${key}:ip${suffix}`, `${key}:gw${suffix}`, `method${suffix}`];
+  const version = suffix ? "IPv6" : "IPv4";
+  const methodOf = (address: string) => (/^(|dhcp|auto|manual)$/.test(address) ? address : "static");
+  const method = current(methodId) || methodOf(read(config, ip)) || "none";
+  const common = { half: true, hidden: method !== "static" };
+  return [
+    {
+      id: methodId,
+      label: version,
+      options: choices({
+        none: t("Not configured"),
+        dhcp: "DHCP",
+        ...(suffix && { auto: "SLAAC" }),
+        static: t("Static"),
+      }),
+      read: (from) => methodOf(read(from, ip)) || "none",
+      write: (draft, value) => {
+        write(draft, ip, value === "none" || value === "static" ? "" : value);
+        write(draft, gateway, "");
+      },
+    },
+    {
+      id: ip,
+      label: t("{{version}} address", { version }),
+      placeholder: suffix ? "2001:db8::10/64" : "192.0.2.10/24",
+      read: (from) => (methodOf(read(from, ip)) === "static" ? read(from, ip) : ""),
+      required: true,
+      ...common,
+    },
+    { id: gateway, label: t("{{version}} gateway", { version }), ...common },
+  ];
+}
+
+function addressSummary(config: Config, key: string): string {
+  const { ip, gw, ip6, gw6 } = properties(config, key);
+  const via = (address?: string, gateway?: string) =>
+    address && (gateway ? t("{{address}}, gateway {{gateway}}", { address, gateway }) : address);
+  const parts = list(
+    ip === "dhcp" ? "DHCP" : via(ip, gw),
+    ip6 === "dhcp" ? "DHCPv6" : ip6 === "auto" ? "SLAAC" : via(ip6, gw6),
+  );
+  return parts || t("Not configured");
+}
+
+/** One line for each key, with its comment and type. */
+function keysSummary({ sshkeys }: Config): string {
+  const lines = decodeKeys(sshkeys)
+    .split("\n")
+    .filter((line) => !/^\s*(#|$)/.test(line));
+  const described = lines.map((line) => {
+    const [, type, data = "", comment] = /(\S+)\s+(AAAA\S+)\s*(.*)/.exec(line) ?? [];
+    return type ? list(comment || `…${data.slice(-12)}`, type) : line;
+  });
+  return described.join("\n") || t("None");
+}
+
+export function cloudInitSettings(guest: Guest, config: Config, allowed: boolean): Setting[] {
+  const row = (label: string, keys: string[], summary: Setting["summary"], fields: EditorProps["fields"]): Setting => ({
+    ...{ label, keys, summary, allowed },
+    editor: <Editor guest={guest} title={label} fields={fields} />,
+  });
+  const formats = {
+    "": t("Depends on the operating system"),
+    nocloud: "NoCloud",
+    configdrive2: "ConfigDrive 2",
+    opennebula: "OpenNebula",
+  };
+  return [
+    row(t("User"), ["ciuser"], ({ ciuser }) => ciuser ?? t("The image's default user"), [
+      { id: "ciuser", label: t("User name"), placeholder: t("The image's default user") },
+    ]),
+    row(
+      t("Password"),
+      ["cipassword"],
+      ({ cipassword }) => (cipassword ? "••••••••" : t("None")),
+      (current, stored) => [
+        {
+          id: "cipassword",
+          label: t("New password"),
+          type: "password",
+          read: () => "",
+          write: (draft, password) => (draft.cipassword = password),
+          required: true,
+          hidden: current("remove") === "1",
+        },
+        {
+          id: "remove",
+          label: t("Remove the password"),
+          type: "check",
+          write: (draft) => (draft.cipassword = undefined),
+          hidden: !stored.cipassword,
+        },
+      ],
+    ),
+    row(t("SSH keys"), ["sshkeys"], keysSummary, [
+      {
+        id: "sshkeys",
+        label: t("SSH public keys"),
+        description: t("One key per line."),
+        type: "lines",
+        validate: checkSshKeys,
+        read: ({ sshkeys }) => decodeKeys(sshkeys),
+        write: (draft, text) => write(draft, "sshkeys", encodeKeys(text)),
+      },
+    ]),
+    ...keysOf(config, "net").map((slot) => {
+      const key = slot.replace("net", "ipconfig");
+      return row(
+        t("IP addresses of {{slot}}", { slot }),
+        [key],
+        (from) => addressSummary(from, key),
+        (current, stored) => [...addressFields(key, "", current, stored), ...addressFields(key, "6", current, stored)],
+      );
+    }),
+    row(
+      "DNS",
+      ["nameserver", "searchdomain"],
+      ({ nameserver, searchdomain: domain }) =>
+        list(nameserver ?? t("The node's servers"), domain && t("search domain {{domain}}", { domain })),
+      [
+        {
+          id: "nameserver",
+          label: t("DNS servers"),
+          description: t("Separate addresses with spaces."),
+          placeholder: t("The node's servers"),
+        },
+        { id: "searchdomain", label: t("Search domain") },
+      ],
+    ),
+    row(t("Package upgrade"), ["ciupgrade"], ({ ciupgrade }) => (isOn(ciupgrade, true) ? t("Yes") : t("No")), [
+      { id: "ciupgrade", label: t("Upgrade packages at the first boot"), type: "check", fallback: "1" },
+    ]),
+    row(t("Data format"), ["citype"], ({ citype }) => labelOf(formats, citype ?? ""), [
+      { id: "citype", label: t("Data format"), options: choices(formats) },
+    ]),
+    {
+      label: t("Custom snippets"),
+      keys: ["cicustom"],
+      summary: (from) =>
+        Object.entries(properties(from, "cicustom"))
+          .map(([kind, volume = ""]) => `${labelOf(dataKinds(), kind)}: ${fileName(volume)}`)
+          .join("\n") || t("None"),
+      allowed,
+      editor: <SnippetsEditor guest={guest} />,
+    },
+  ];
+}

@@ -1,0 +1,240 @@
+import {
+  IconAdjustments,
+  IconBox,
+  IconCloud,
+  IconCpu,
+  IconDatabase,
+  IconDatabaseOff,
+  IconDeviceDesktop,
+  IconDeviceSdCard,
+  IconDice5,
+  IconDisc,
+  IconHeartbeat,
+  IconNetwork,
+  IconPlug,
+  IconShieldLock,
+  IconSitemap,
+  IconTerminal2,
+} from "@tabler/icons-react";
+
+import { type Guest, guestLabel } from "@/api";
+import { t } from "@/i18n";
+import { type Action, confirm, notifyError, openDialog } from "@/ui";
+
+import { firmwares, labelOf } from "./choices";
+import { type Config, driveKind, drives, fileName, keysOf, read, storageOf } from "./config";
+import { AddDiskEditor, CdEditor, DiskEditor, insert, MoveEditor, ResizeEditor } from "./driveEditors";
+import { NicEditor } from "./NicEditor";
+import { changeSeen, type Versions } from "./pending";
+import type { Setting } from "./SettingsTable";
+import * as summaries from "./summaries";
+import * as editors from "./systemEditors";
+
+export interface Context {
+  guest: Guest;
+  versions: Versions;
+  /** Whether the user has VM.Config.NAME. */
+  may: (name: string) => boolean;
+  root: boolean;
+}
+
+export function systemSettings({ guest, may }: Context): Setting[] {
+  return [
+    {
+      label: "CPU",
+      icon: IconCpu,
+      keys: ["cores", "sockets", "smp", "vcpus", "cpu", "cpulimit", "cpuunits", "numa"],
+      summary: summaries.cpuSummary,
+      allowed: may("CPU"),
+      editor: <editors.CpuEditor guest={guest} />,
+    },
+    {
+      label: t("Memory"),
+      icon: IconDeviceSdCard,
+      keys: ["memory", "balloon", "shares", "allow-ksm"],
+      summary: summaries.memorySummary,
+      allowed: may("Memory"),
+      editor: <editors.MemoryEditor guest={guest} />,
+    },
+    {
+      label: t("Firmware"),
+      icon: IconAdjustments,
+      keys: ["bios"],
+      summary: (config) => labelOf(firmwares, config.bios ?? "seabios"),
+      allowed: may("Options"),
+      editor: <editors.FirmwareEditor guest={guest} />,
+    },
+    {
+      label: t("Machine type"),
+      icon: IconBox,
+      keys: ["machine"],
+      summary: summaries.machineSummary,
+      allowed: may("HWType"),
+      editor: <editors.MachineEditor guest={guest} />,
+    },
+    {
+      label: t("Display"),
+      icon: IconDeviceDesktop,
+      keys: ["vga"],
+      summary: summaries.displaySummary,
+      allowed: may("HWType"),
+      editor: <editors.DisplayEditor guest={guest} />,
+    },
+    {
+      label: t("SCSI controller"),
+      icon: IconSitemap,
+      keys: ["scsihw"],
+      summary: (config) => labelOf(summaries.scsiControllers, config.scsihw ?? "lsi"),
+      allowed: may("HWType"),
+      editor: <editors.ScsiEditor guest={guest} />,
+    },
+  ];
+}
+
+interface Device extends Omit<Setting, "keys" | "summary"> {
+  summary: (config: Config, key: string) => string;
+  /** How the device is taken away, if that differs from a plain removal. */
+  removal?: { label?: string; title?: string; message?: string; typeName?: string; allowed?: boolean };
+}
+
+function device({ guest, versions: { next } }: Context, key: string, { removal = {}, ...row }: Device): Setting {
+  const label = removal.label ?? t("Remove");
+  const names = { name: row.label, guest: guestLabel(guest) };
+  const remove: Action = {
+    label,
+    danger: true,
+    hidden: !(removal.allowed ?? row.allowed),
+    onClick: () =>
+      confirm({
+        title: removal.title ?? t("Remove {{name}} from {{guest}}?", names),
+        message: removal.message ?? t("The guest can no longer use this device."),
+        submitLabel: label,
+        danger: true,
+        typeName: removal.typeName,
+        onConfirm: () => changeSeen(guest, next, [key], { delete: key }),
+      }),
+  };
+  const setting = { ...row, keys: [key], summary: (config: Config) => config[key] && row.summary(config, key) };
+  // A device whose removal is pending can only be reverted.
+  if (!next[key]) return { ...setting, editor: undefined, actions: [] };
+  return { ...setting, actions: [...(row.actions ?? []), remove] };
+}
+
+function volume(context: Context, key: string, row: Pick<Device, "label" | "icon" | "editor">): Setting {
+  const { guest, may, versions } = context;
+  const hidden = !may("Disk") || !storageOf(read(versions.current, `${key}:file`));
+  return device(context, key, {
+    ...row,
+    summary: summaries.driveSummary,
+    allowed: may("Disk"),
+    actions: [
+      {
+        label: t("Resize"),
+        hidden: hidden || !row.editor,
+        onClick: () => openDialog(<ResizeEditor guest={guest} slot={key} />),
+      },
+      {
+        label: t("Move to another storage"),
+        hidden,
+        onClick: () => openDialog(<MoveEditor guest={guest} slot={key} />),
+      },
+    ],
+    removal: {
+      label: t("Detach"),
+      title: t("Detach {{name}} from {{guest}}?", { name: row.label, guest: guestLabel(guest) }),
+      message: t("The guest loses access to the volume. Its data is kept as an unused disk."),
+    },
+  });
+}
+
+function drive(context: Context, all: Config, slot: string): Setting {
+  const { guest, may, versions } = context;
+  const summary = summaries.driveSummary;
+  const kind = driveKind(all, slot);
+  if (kind === "disk") {
+    const editor = <DiskEditor guest={guest} slot={slot} />;
+    return volume(context, slot, { label: t("Disk {{slot}}", { slot }), icon: IconDatabase, editor });
+  }
+  if (kind === "cloudinit") {
+    const label = t("Cloud-init drive {{slot}}", { slot });
+    return device(context, slot, { label, icon: IconCloud, summary, allowed: may("Disk") });
+  }
+  const eject = () =>
+    changeSeen(guest, versions.next, [slot], { [slot]: insert({ ...all }, slot, "none")[slot] }).catch(
+      (error: unknown) => notifyError(t("Eject"), error),
+    );
+  return device(context, slot, {
+    label: t("CD drive {{slot}}", { slot }),
+    icon: IconDisc,
+    summary,
+    allowed: may("CDROM"),
+    editor: <CdEditor guest={guest} slot={slot} />,
+    actions: [{ label: t("Eject"), hidden: !may("CDROM") || read(all, `${slot}:file`) === "none", onClick: eject }],
+    removal: { allowed: may("Disk") },
+  });
+}
+
+function unused(context: Context, all: Config, key: string): Setting {
+  const { guest, may } = context;
+  const file = read(all, `${key}:file`);
+  const attach = () => openDialog(<AddDiskEditor guest={guest} volume={file} />);
+  return device(context, key, {
+    label: t("Unused disk {{number}}", { number: key.slice("unused".length) }),
+    icon: IconDatabaseOff,
+    summary: summaries.driveSummary,
+    allowed: may("Disk"),
+    actions: [{ label: t("Attach"), hidden: !may("Disk"), onClick: attach }],
+    removal: {
+      label: t("Delete"),
+      title: t("Delete {{name}}?", { name: fileName(file) }),
+      message: t("The volume {{volume}} and all its data are deleted. This cannot be undone.", { volume: file }),
+      typeName: fileName(file),
+    },
+  });
+}
+
+export function deviceSettings(context: Context): Setting[] {
+  const { guest, may, root, versions } = context;
+  const all = { ...versions.current };
+  for (const [key, value] of Object.entries(versions.next)) all[key] = value ?? all[key];
+  const single = (key: string, row: Device) => (all[key] ? [device(context, key, row)] : []);
+  return [
+    ...(["disk", "cdrom", "cloudinit"] as const).flatMap((kind) =>
+      drives(all, kind).map((slot) => drive(context, all, slot)),
+    ),
+    ...keysOf(all, "efidisk").map((key) => volume(context, key, { label: t("EFI disk"), icon: IconPlug })),
+    ...keysOf(all, "tpmstate").map((key) => volume(context, key, { label: "TPM", icon: IconShieldLock })),
+    ...keysOf(all, "net").map((slot) =>
+      device(context, slot, {
+        label: `NIC ${slot}`,
+        icon: IconNetwork,
+        summary: summaries.nicSummary,
+        allowed: may("Network"),
+        editor: <NicEditor guest={guest} slot={slot} />,
+      }),
+    ),
+    ...keysOf(all, "serial").map((key) =>
+      device(context, key, {
+        label: t("Serial port {{number}}", { number: key.slice("serial".length) }),
+        icon: IconTerminal2,
+        summary: (config) => (config[key] === "socket" ? t("Virtual port") : (config[key] ?? "")),
+        allowed: may("HWType"),
+      }),
+    ),
+    ...single("rng0", {
+      label: t("Random number generator"),
+      icon: IconDice5,
+      summary: summaries.rngSummary,
+      allowed: root,
+      editor: <editors.RngEditor guest={guest} />,
+    }),
+    ...single("watchdog", {
+      label: "Watchdog",
+      icon: IconHeartbeat,
+      summary: summaries.watchdogSummary,
+      allowed: may("HWType"),
+      editor: <editors.WatchdogEditor guest={guest} />,
+    }),
+    ...keysOf(all, "unused").map((key) => unused(context, all, key)),
+  ];
+}
