@@ -1,3 +1,60 @@
+import { useCan, useGet, useResources, useSession } from "@/api";
+import type { ClusterStatus, HAStatus } from "@/api/wire";
+import { plural, t } from "@/i18n";
+import { Loaded, Notice, Page, sentence, TextLink } from "@/ui";
+
+import { CephHealth, Findings, ReplicationProblems } from "./Health";
+import { NodeCards } from "./NodeCards";
+import { Stats } from "./Stats";
+
+function HaProblems({ ha }: { ha: HAStatus }) {
+  const details = <TextLink to="/ha">{t("Details")}</TextLink>;
+  const down = ha.services?.filter(({ status }) => status === "error" || status === "recovery") ?? [];
+  const [first] = down;
+  return (
+    <>
+      {ha.alarms?.map((alarm) => (
+        <Notice key={alarm.sid} tone="bad" title={t("HA alarm")} action={details}>
+          {sentence(alarm.text)}
+        </Notice>
+      ))}
+      {first && (
+        <Notice
+          tone="bad"
+          title={plural(down.length, "HA cannot start {{count}} guest", "HA cannot start {{count}} guests")}
+          action={details}
+        >
+          {first.sid}: {first.reason}
+        </Notice>
+      )}
+    </>
+  );
+}
+
 export default function OverviewPage() {
-  return null;
+  const session = useSession();
+  const { nodes, query } = useResources();
+  const audit = useCan()("/", "Sys.Audit");
+  const cluster = useGet<ClusterStatus>("/sauh/cluster/status", undefined, { enabled: audit }).data;
+  const ha = useGet<HAStatus>("/sauh/ha/status", undefined, { poll: 10_000, enabled: audit }).data;
+  const description = [
+    t("Cluster {{name}}", { name: session.cluster }),
+    nodes.length > 0 && plural(nodes.length, "{{count}} node", "{{count}} nodes"),
+    `Sauh ${session.version}`,
+  ];
+  return (
+    <Page title={t("Overview")} description={description.filter(Boolean).join(" · ")} actions={audit && <CephHealth />}>
+      <Loaded query={query}>
+        {() => (
+          <>
+            {ha && <HaProblems ha={ha} />}
+            {audit && <ReplicationProblems />}
+            <Stats {...{ audit, cluster, ha }} />
+            <NodeCards {...{ cluster, ha }} />
+            {audit && <Findings />}
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
 }
