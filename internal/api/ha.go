@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 // HAResource is a guest that is protected.
@@ -45,6 +46,37 @@ type HAStatus struct {
 	Services []HAResource   `json:"services"`
 	// Tolerance is missing where nobody can say it now.
 	Tolerance *HATolerance `json:"tolerance,omitempty"`
+	// Failovers are the most recent ones, newest first. The server sends them only on request.
+	Failovers []HAFailover `json:"failovers,omitempty"`
+}
+
+// HAFailover is the failure of one node and the recovery of its guests. Times are Unix milliseconds.
+type HAFailover struct {
+	Node  string `json:"node"`
+	Epoch uint64 `json:"epoch"`
+	// LastSeenMS and FencedMS are 0 if no manager recorded the fencing.
+	LastSeenMS int64 `json:"last_seen_ms,omitempty"`
+	FencedMS   int64 `json:"fenced_ms,omitempty"`
+	// Method is the fence device that confirmed the fencing, or "" if the node's lease expired.
+	Method string `json:"method,omitempty"`
+	// Shutdown is set if the node shut down gracefully.
+	Shutdown bool         `json:"shutdown,omitempty"`
+	Guests   []HARecovery `json:"guests"`
+	// Truncated is set if more guests were recovered than the history holds.
+	Truncated bool `json:"truncated,omitempty"`
+}
+
+// HARecovery is the recovery of one guest in a failover.
+type HARecovery struct {
+	VMID        model.VMID `json:"vmid"`
+	To          string     `json:"to"`
+	RecoveredMS int64      `json:"recovered_ms"`
+	// Outcome is started, stopped (as requested), error or removed (from HA), and "" until one of them is reached.
+	Outcome   string `json:"outcome,omitempty"`
+	OutcomeMS int64  `json:"outcome_ms,omitempty"`
+	// Replica is set if the guest was recovered from replicas. It then lost at most LostSeconds of writes.
+	Replica     bool    `json:"replica,omitempty"`
+	LostSeconds float64 `json:"lost_seconds,omitempty"`
 }
 
 // HAAlarm is something that must never happen and was seen.
@@ -123,6 +155,8 @@ type HAPlacement struct {
 	From   string `json:"from"`
 	To     string `json:"to,omitempty"`
 	Reason string `json:"reason"`
+	// Restart is set in a maintenance plan for a guest that HA must stop and start, because it cannot migrate live.
+	Restart bool `json:"restart,omitempty"`
 }
 
 // HAPlan is what would happen if nodes were lost at once.
@@ -134,6 +168,8 @@ type HAPlan struct {
 	Down []HAPlacement `json:"down"`
 	// Quorate: the nodes that are left are enough to decide anything.
 	Quorate bool `json:"quorate"`
+	// Unmanaged are, in a maintenance plan, the running guests outside HA and where a drain would migrate them.
+	Unmanaged []HAPlacement `json:"unmanaged,omitempty"`
 }
 
 // HAExplanation is all that is known of why a guest is where and as it is.
@@ -187,6 +223,8 @@ type HA interface {
 	HAExplain(ctx context.Context, sid string) (HAExplanation, error)
 	// HAWhatIf plans the loss of nodes with the planner that would be used.
 	HAWhatIf(ctx context.Context, nodes []string) (HAPlan, error)
+	// HAMaintenancePlan plans maintenance mode for nodes. Moves are their HA resources that are to run.
+	HAMaintenancePlan(ctx context.Context, nodes []string) (HAPlan, error)
 }
 
 // HAAlarms are those that this node's double-run detector raised. They stay until a person acknowledges them.
@@ -256,6 +294,15 @@ type HANodes interface {
 type HAFenceFile struct {
 	Text   string `json:"text"`
 	Digest string `json:"digest"`
+	// Devices are the sections of Text, including disabled ones. They are missing if Text cannot be parsed.
+	Devices []HAFenceDevice `json:"devices,omitempty"`
+}
+
+// HAFenceDevice is one section of ha/fence.cfg. It contains no password.
+type HAFenceDevice struct {
+	Type   string            `json:"type"`
+	ID     string            `json:"id"`
+	Values map[string]string `json:"values"`
 }
 
 // HAFencing is ha/fence.cfg and what is behind it.

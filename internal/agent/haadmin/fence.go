@@ -48,7 +48,13 @@ const FenceSecretKey = model.ConfigPrefix + "priv/fence/"
 // FenceFile implements api.HAFencing.
 func (h *FenceDevices) FenceFile(context.Context) (api.HAFenceFile, error) {
 	kv, _ := h.Mirror.Snapshot().Get(state.FenceCfgKey)
-	return api.HAFenceFile{Text: string(kv.Value), Digest: pveconf.Digest(kv.Value)}, nil
+	out := api.HAFenceFile{Text: string(kv.Value), Digest: pveconf.Digest(kv.Value)}
+	if file, err := pveconf.ParseSections(kv.Value); err == nil { // the text of an invalid file is needed to fix it
+		for _, s := range file.Sections {
+			out.Devices = append(out.Devices, api.HAFenceDevice{Type: s.Type, ID: s.ID, Values: state.APISection(s).Values})
+		}
+	}
+	return out, nil
 }
 
 // ValidateFile refuses what could not be used: a method that is silently none is worse than none.

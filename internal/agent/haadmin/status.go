@@ -52,6 +52,7 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 		out.Problems = append(out.Problems, doctor.Complaint{Code: doctor.RuleIdle, Text: fmt.Sprintf("rule %s has no effect: %s", d.Rule, d.Reason)})
 	}
 	out.Problems = append(out.Problems, h.Heartbeats.Problems(h.Liveness.Online)...)
+	out.Failovers = failoversIn(snap)
 	p := h.of(view)
 	for _, n := range h.Roster.Nodes() {
 		out.Nodes = append(out.Nodes, h.nodeStatus(p, view, n))
@@ -213,17 +214,44 @@ func placement(pl place.Placement) api.HAPlacement {
 	return api.HAPlacement{SID: pl.Request.Name(), From: pl.Request.Node, To: pl.Node, Reason: place.Explain(pl.Verdicts)}
 }
 
-// HAWhatIf implements api.HA.
-func (h *Status) HAWhatIf(_ context.Context, nodes []string) (api.HAPlan, error) {
+// planned checks the nodes of a plan, and returns each of them once.
+func (h *Status) planned(nodes []string) ([]string, error) {
 	if len(nodes) == 0 {
-		return api.HAPlan{}, model.Invalidf("nodes", "specify the nodes that are assumed to fail, such as n2,n3")
+		return nil, model.Invalidf("nodes", "specify the nodes that are assumed to fail, such as n2,n3")
 	}
 	for _, n := range nodes {
 		if _, err := h.Roster.Node(n); err != nil {
-			return api.HAPlan{}, err
+			return nil, err
 		}
 	}
-	nodes = slices.Compact(slices.Sorted(slices.Values(nodes))) // a node is lost once
+	return slices.Compact(slices.Sorted(slices.Values(nodes))), nil
+}
+
+// HAMaintenancePlan implements api.HA.
+func (h *Status) HAMaintenancePlan(_ context.Context, nodes []string) (api.HAPlan, error) {
+	nodes, err := h.planned(nodes)
+	if err != nil {
+		return api.HAPlan{}, err
+	}
+	online, quorum := h.votes(nodes)
+	out := api.HAPlan{Lost: nodes, Moves: []api.HAPlacement{}, Down: []api.HAPlacement{}, Quorate: online >= quorum}
+	for _, d := range ha.PlanMaintenance(h.Node, h.Params, h.View(), nodes) {
+		pl := api.HAPlacement{SID: d.SID, From: d.From, To: d.To, Reason: d.Reason, Restart: d.Restart}
+		if d.Managed {
+			out.Moves = append(out.Moves, pl)
+		} else {
+			out.Unmanaged = append(out.Unmanaged, pl)
+		}
+	}
+	return out, nil
+}
+
+// HAWhatIf implements api.HA.
+func (h *Status) HAWhatIf(_ context.Context, nodes []string) (api.HAPlan, error) {
+	nodes, err := h.planned(nodes)
+	if err != nil {
+		return api.HAPlan{}, err
+	}
 	view := h.View()
 	cluster := h.of(view).Cluster()
 	out := api.HAPlan{Lost: nodes, Moves: []api.HAPlacement{}, Down: []api.HAPlacement{}}

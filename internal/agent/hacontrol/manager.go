@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/failover"
@@ -52,6 +53,10 @@ type watcher interface {
 func (m *Manager) Run(ctx context.Context) {
 	changed, stop := m.Mirror.Subscribe()
 	defer stop()
+	history := NewHistory(m.Node, m.Log, m.Store, m.Mirror)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { history.Run(ctx) })
 	s := ha.New(m.Node, m.Params)
 	machine{
 		Step: func(now time.Duration, ev ha.Event) (actions []ha.Action) {
@@ -60,7 +65,7 @@ func (m *Manager) Run(ctx context.Context) {
 			return actions
 		},
 		View:  func() ha.Event { return m.View() },
-		Do:    m.Do,
+		Do:    history.Recording(m.Do),
 		fence: m.Fencing.Answer,
 		Log:   LogAction(m.Log),
 	}.run(ctx, changed, m.Woken)

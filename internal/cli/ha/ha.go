@@ -25,6 +25,7 @@ const haStates = "started (or enabled), stopped, disabled or ignored"
 func haCommand(env *command.Env) *cobra.Command {
 	return command.Group("ha", "Manage high availability", "  sauh ha add vm:100\n  sauh ha status\n  sauh ha explain vm:100",
 		haAdd(env), haSet(env), haRemove(env), haList(env), haConfig(env), haStatus(env), haAcknowledge(env), haExplain(env), haWhatIf(env),
+		haFailovers(env),
 		haMove(env, "migrate", "Live-migrate an HA resource and the resources that must run with it"),
 		haMove(env, "relocate", "Stop an HA resource and restart it on another node"), haStop(env),
 		haMaintenance(env), haDisarm(env), haArm(env), rulesCommand(env), fenceCommand(env), fenceTest(env, "fence-test"), haOptions(env))

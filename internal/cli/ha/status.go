@@ -318,19 +318,25 @@ func haWhatIf(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "what-if NODE[,NODE]", Short: "Show the recovery plan for a failure of the given nodes",
 		Long: "Show where each HA resource would be recovered, and which ones could not be. The plan comes from " +
-			"the\nsame planner as a real recovery. The command changes nothing.", Example: "  sauh ha what-if n2\n  sauh ha what-if n2,n3", Args: command.Args("NODE"),
+			"the\nsame planner as a real recovery. The command changes nothing.",
+		Example: "  sauh ha what-if n2\n  sauh ha what-if n2,n3\n  sauh ha what-if n2 --maintenance", Args: command.Args("NODE"),
 	}
+	maintenance := cmd.Flags().Bool("maintenance", false, "show the plan for maintenance mode and a drain instead")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		nodes := strings.Split(args[0], ",")
 		if slices.Contains(nodes, "") {
 			return command.UsageError(cmd, "%q contains an empty node name: expected a list such as n2,n3", args[0])
 		}
-		p, err := c.HAWhatIf(ctx, nodes)
+		plan, show := c.HAWhatIf, printPlan
+		if *maintenance {
+			plan, show = c.HAMaintenancePlan, printMaintenancePlan
+		}
+		p, err := plan(ctx, nodes)
 		if err != nil {
 			return err
 		}
-		return out.Print(p, func(w io.Writer) { printPlan(w, p) })
+		return out.Print(p, func(w io.Writer) { show(w, p) })
 	})
 	return cmd
 }

@@ -35,6 +35,11 @@ type Cut struct {
 	LiveRevision int64
 	NewLive      model.Live
 	Reason       string
+	// Method, Silence and Left are only for the failover history: the fence device that gave the proof ("" for the
+	// lease), the time since the node's last sign of life, and whether it had shut down gracefully.
+	Method  string
+	Silence time.Duration
+	Left    bool
 }
 
 // AskFence asks a method whether Node has power, without changing anything. It is answered by FenceResult or ActionFailed. The

@@ -21,6 +21,7 @@ type node struct {
 	covers   string
 	why      string
 	powerOff bool
+	method   string // the fence device that take rests on, "" for the lease
 	// refused are the guests that a storage is proved to keep from writing, by this manager's proofs.
 	refused []model.VMID
 	// frozen says why its guests are left as they are, "" if they are not.
@@ -97,7 +98,7 @@ func (d *decision) mayTake(n *node) {
 	case n.MayTake:
 		n.take, n.why = true, n.Why
 	case pr.method != "":
-		n.take, n.why = true, pr.sentence(n.Name)
+		n.take, n.why, n.method = true, pr.sentence(n.Name), pr.method
 		if pr.blocklist {
 			n.covers = model.CoversGuests(n.refused)
 		}

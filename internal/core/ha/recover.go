@@ -236,7 +236,10 @@ func (d *decision) cut(n *node, guests []placed, holds string) {
 	}
 	live := lease.Cut(n.Live, d.self)
 	live.Covers = n.covers
-	d.out.add(Cut{n.Name, n.LiveRevision, live, why})
+	d.out.add(Cut{
+		Node: n.Name, LiveRevision: n.LiveRevision, NewLive: live, Reason: why,
+		Method: n.method, Silence: min(cmp.Or(n.heard, n.silence), n.silence), Left: n.Live.Left,
+	})
 	for _, g := range guests {
 		st := d.view.Statuses[g.guest.VMID].Status
 		st.State, st.Node, st.Target, st.Reason = StatusFence, n.Name, "", n.Name+

@@ -32,16 +32,23 @@ func (h *Status) Routes() []rest.Route {
 		rest.Handle("GET /cluster/ha/status", rest.Index("/cluster/ha/status")),
 		rest.Handle("GET /cluster/ha/status/current", h.haCurrent),
 		rest.Handle("GET /cluster/ha/status/manager_status", h.haManagerStatus),
-		rest.Handle("GET /sauh/ha/status", func(ctx context.Context, _ *rest.Call) (any, error) {
-			return h.Current(ctx)
-		}),
+		rest.Handle("GET /sauh/ha/status", h.haStatus, rest.Flag("failovers")),
 		rest.OnNode("GET /sauh/nodes/{node}/ha/alarms", func(ctx context.Context, _ *rest.Call) (any, error) {
 			return rest.OrEmpty(h.alarms.Alarms(ctx))
 		}),
 		rest.OnNode("DELETE /sauh/nodes/{node}/ha/alarms/{sid}", h.acknowledge),
 		rest.Handle("GET /sauh/ha/explain/{sid}", h.haExplain),
-		rest.Handle("GET /sauh/ha/what-if", h.haWhatIf, rest.Required(rest.Text("nodes"))),
+		rest.Handle("GET /sauh/ha/what-if", h.haWhatIf, rest.Required(rest.Text("nodes")), rest.Flag("maintenance")),
 	}
+}
+
+// haStatus leaves out the failover history unless it is requested, because clients poll the status.
+func (h *Status) haStatus(ctx context.Context, c *rest.Call) (any, error) {
+	st, err := h.Current(ctx)
+	if !c.Args.Bool("failovers") {
+		st.Failovers = nil
+	}
+	return st, err
 }
 
 // Current returns the HA status with the alarms of all nodes that answer.
@@ -231,5 +238,9 @@ func (h *Status) haExplain(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Status) haWhatIf(ctx context.Context, c *rest.Call) (any, error) {
-	return h.ha.HAWhatIf(ctx, pveconf.SplitList(c.Args["nodes"]))
+	nodes := pveconf.SplitList(c.Args["nodes"])
+	if c.Args.Bool("maintenance") {
+		return h.ha.HAMaintenancePlan(ctx, nodes)
+	}
+	return h.ha.HAWhatIf(ctx, nodes)
 }

@@ -1,0 +1,79 @@
+package ha
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
+)
+
+func haFailovers(env *command.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "failovers", Short: "Show the recent failovers and how long each step took",
+		Long: "Show each recent node failure, newest first: how the node was fenced, and where its guests were " +
+			"recovered.\nDurations count from the node's last sign of life.",
+		Example: "  sauh ha failovers\n  sauh ha failovers --output json", Args: command.Args(),
+	}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		all, err := c.HAFailovers(ctx)
+		if err != nil {
+			return err
+		}
+		return out.Print(all, func(w io.Writer) {
+			if len(all) == 0 {
+				fmt.Fprintln(w, "No failover has been recorded.")
+			}
+			for i, f := range all {
+				if i > 0 {
+					fmt.Fprintln(w)
+				}
+				printFailover(env.FormatTime, w, f)
+			}
+		})
+	})
+	return cmd
+}
+
+func printFailover(formatTime func(unix int64) string, w io.Writer, f api.HAFailover) {
+	after := func(unixMS int64) string {
+		if f.LastSeenMS == 0 {
+			return formatTime(unixMS / 1000)
+		}
+		return "after " + output.Milliseconds(unixMS-f.LastSeenMS)
+	}
+	switch {
+	case f.FencedMS == 0:
+		fmt.Fprintf(w, "%s was fenced; the time and the method were not recorded.\n", f.Node)
+	case f.Shutdown:
+		fmt.Fprintf(w, "%s shut down (%s) and was fenced %s.\n", f.Node, formatTime(f.LastSeenMS/1000), after(f.FencedMS))
+	default:
+		fmt.Fprintf(w, "%s stopped responding (%s) and was fenced by %s %s.\n",
+			f.Node, formatTime(f.LastSeenMS/1000), cmp.Or(f.Method, "lease expiry"), after(f.FencedMS))
+	}
+	if len(f.Guests) == 0 {
+		return
+	}
+	rows := [][]string{{"SID", "TO", "RECOVERED", "OUTCOME", "DATA LOSS"}}
+	for _, g := range f.Guests {
+		outcome, loss := "not started yet", ""
+		if g.Outcome != "" {
+			outcome = g.Outcome + " " + after(g.OutcomeMS)
+		}
+		if g.Replica {
+			loss = fmt.Sprintf("up to %.1f s", g.LostSeconds)
+		}
+		rows = append(rows, []string{g.VMID.SID(), g.To, after(g.RecoveredMS), outcome, loss})
+	}
+	output.Table(w, rows...)
+	if f.Truncated {
+		fmt.Fprintln(w, "More guests were recovered than the history holds.")
+	}
+}

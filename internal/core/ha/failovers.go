@@ -1,0 +1,133 @@
+package ha
+
+import (
+	"slices"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// FailoversKey is the store key of [Failovers].
+const FailoversKey = "ha/failovers"
+
+// The limits keep the record below 100 KiB.
+const (
+	// MaxFailovers is how many failovers the history holds.
+	MaxFailovers = 20
+	// MaxRecoveries is how many guests it holds, over all failovers.
+	MaxRecoveries = 500
+)
+
+// Failovers is the history of node failures, oldest first. No decision depends on it. Its methods are idempotent, and
+// all times are Unix milliseconds.
+type Failovers []Failover
+
+// Failover is one fencing of a node, and the guests that were recovered after it.
+type Failover struct {
+	Node  string `json:"node"`
+	Epoch uint64 `json:"epoch"`
+	// LastSeenMS and FencedMS are 0 if the fencing was not recorded.
+	LastSeenMS int64 `json:"last_seen_ms,omitempty"`
+	FencedMS   int64 `json:"fenced_ms,omitempty"`
+	// Method is a fence device, or "" for the lease.
+	Method    string     `json:"method,omitempty"`
+	Shutdown  bool       `json:"shutdown,omitempty"`
+	Guests    []Recovery `json:"guests,omitempty"`
+	Truncated bool       `json:"truncated,omitempty"`
+}
+
+// Recovery is one guest's part of a failover.
+type Recovery struct {
+	VMID model.VMID `json:"vmid"`
+	To   string     `json:"to"`
+	// Revision is that of the transaction that reassigned the guest. It identifies the recovery.
+	Revision    int64   `json:"revision"`
+	RecoveredMS int64   `json:"recovered_ms"`
+	Outcome     Outcome `json:"outcome,omitempty"`
+	OutcomeMS   int64   `json:"outcome_ms,omitempty"`
+	Replica     bool    `json:"replica,omitempty"`
+	LostSeconds float64 `json:"lost_seconds,omitempty"`
+}
+
+// Outcome is how a recovery ended. It is "" while the guest has yet to start.
+type Outcome string
+
+// The outcomes of a recovery.
+const (
+	OutcomeStarted Outcome = "started"
+	OutcomeStopped Outcome = "stopped" // it is not requested to run
+	OutcomeError   Outcome = "error"
+	OutcomeRemoved Outcome = "removed" // it left HA before it started
+)
+
+// Clone returns a copy that shares nothing with h.
+func (h *Failovers) Clone() Failovers {
+	out := slices.Clone(*h)
+	for i := range out {
+		out[i].Guests = slices.Clone(out[i].Guests)
+	}
+	return out
+}
+
+// Fenced records the fencing of f.Node. Recoveries that were recorded before it are kept.
+func (h *Failovers) Fenced(f Failover) {
+	// Epochs start over when a node is removed and joins again.
+	if old := h.last(f.Node, f.Epoch); old != nil && (old.FencedMS == 0 || old.FencedMS == f.FencedMS) {
+		f.Guests, f.Truncated = old.Guests, old.Truncated
+		*old = f
+		return
+	}
+	*h = append(*h, f)
+	h.trim()
+}
+
+// Recovered records that a guest was taken from a node that is fenced in the given epoch.
+func (h *Failovers) Recovered(node string, epoch uint64, r Recovery) {
+	if h.last(node, epoch) == nil {
+		*h = append(*h, Failover{Node: node, Epoch: epoch})
+	}
+	switch f := h.last(node, epoch); {
+	case h.recovery(r.Revision) != nil:
+	case len(f.Guests) >= MaxRecoveries:
+		f.Truncated = true
+	default:
+		f.Guests = append(f.Guests, r)
+	}
+	h.trim()
+}
+
+// Ended records the first outcome of the recovery with the given revision, and the node on which it was reached.
+func (h *Failovers) Ended(revision int64, outcome Outcome, node string, unixMS int64) {
+	if r := h.recovery(revision); r != nil && r.Outcome == "" {
+		r.Outcome, r.To, r.OutcomeMS = outcome, node, max(unixMS, r.RecoveredMS)
+	}
+}
+
+func (h *Failovers) last(node string, epoch uint64) *Failover {
+	for i := len(*h) - 1; i >= 0; i-- {
+		if f := &(*h)[i]; f.Node == node && f.Epoch == epoch {
+			return f
+		}
+	}
+	return nil
+}
+
+func (h *Failovers) recovery(revision int64) *Recovery {
+	for _, f := range *h {
+		if i := slices.IndexFunc(f.Guests, func(r Recovery) bool { return r.Revision == revision }); i >= 0 {
+			return &f.Guests[i]
+		}
+	}
+	return nil
+}
+
+// trim drops the oldest failovers until the history is within its limits.
+func (h *Failovers) trim() {
+	guests := 0
+	for _, f := range *h {
+		guests += len(f.Guests)
+	}
+	for len(*h) > MaxFailovers || guests > MaxRecoveries {
+		guests -= len((*h)[0].Guests)
+		*h = (*h)[1:]
+	}
+}

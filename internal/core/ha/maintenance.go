@@ -1,0 +1,73 @@
+package ha
+
+import (
+	"cmp"
+	"slices"
+
+	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Departure is what maintenance mode and a drain would do with one guest.
+type Departure struct {
+	SID, From string
+	// To is "" if the guest would stay; Reason then says why.
+	To, Reason string
+	// Managed guests are moved by HA, the others only by a drain.
+	Managed bool
+	// Restart is set if HA would stop the guest and start it on To.
+	Restart bool
+}
+
+// PlanMaintenance predicts where the running guests of nodes would go if those entered maintenance mode now. HA
+// resources come first, and each placement counts for the next. Like [Look], it decides nothing.
+func PlanMaintenance(self string, params Params, v View, nodes []string) []Departure {
+	v.Members = slices.Clone(v.Members)
+	for i := range v.Members {
+		if m := &v.Members[i]; slices.Contains(nodes, m.Name) {
+			m.Request.Maintenance = true
+		}
+	}
+	p := Look(self, params, v)
+	planner := p.d.placing().planner
+	moves := map[string]place.Move{}
+	for _, m := range planner.Evaluate() {
+		moves[m.SID] = m
+	}
+	var managed, others []Departure
+	for i := range v.Guests {
+		switch g := &v.Guests[i]; {
+		case !slices.Contains(nodes, g.Node):
+		case v.Resources[g.VMID] == pveconf.HAStarted:
+			managed = append(managed, p.departure(g, moves[g.SID()]))
+		case !p.d.isHA(g.VMID) && !g.Idle:
+			d := Departure{SID: g.SID(), From: g.Node}
+			if d.To, d.Reason = p.Leaves(g.VMID, nil); d.To != "" {
+				planner.Move(d.SID, d.To)
+			}
+			others = append(others, d)
+		}
+	}
+	return append(managed, others...)
+}
+
+// departure is what the manager would make of the planner's move for an HA resource.
+func (p Picture) departure(g *Guest, m place.Move) Departure {
+	d := Departure{SID: g.SID(), From: g.Node, Managed: true}
+	st := p.d.view.Statuses[g.VMID]
+	switch {
+	case p.Disarmed(g.VMID):
+		d.Reason = "HA is disarmed"
+	case st.State == StatusError:
+		d.Reason = "the HA resource is in the error state"
+	case st.moving() && st.Node == g.Node:
+		d.To, d.Reason, d.Restart = st.Target, st.Reason, st.State == StatusRelocate
+	case g.Lock != "":
+		d.Reason = "the guest configuration is locked (" + g.Lock + ")"
+	case g.Local != "" || m.To == "":
+		d.Reason = cmp.Or(p.Stays(g.VMID), g.Node+" is not online")
+	default:
+		d.To, d.Reason, d.Restart = m.To, m.Reason, p.d.way(g, st) == StatusRelocate
+	}
+	return d
+}
