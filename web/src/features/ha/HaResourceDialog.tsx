@@ -1,5 +1,161 @@
-import type { Guest } from "@/api";
+import { Button, NativeSelect, Select, Text } from "@mantine/core";
+import { useForm } from "@mantine/form";
+import { lazy, useState } from "react";
 
-export default function HaResourceDialog(_props: { guest: Guest }) {
-  return null;
+import {
+  api,
+  type Guest,
+  type GuestConfig,
+  guestLabel,
+  guestPath,
+  isActive,
+  parseProperties,
+  useCan,
+  useGet,
+  useGuestConfig,
+  useResources,
+} from "@/api";
+import type { Replication } from "@/api/wire";
+import { t } from "@/i18n";
+import { FormDialog, Notice, notify, openDialog } from "@/ui";
+
+import { ResourceFields, resourceParams, resourceValues } from "./ResourceFields";
+import { Advanced, changes, requestedStates } from "./shared";
+
+const ReplicationJobDialog = lazy(() => import("@/features/replication/ReplicationJobDialog"));
+
+/** The drives that only the guest's node can read. A cloud-init drive is regenerated on the next node. */
+function localDrives(config: GuestConfig, isLocal: (storage: string) => boolean) {
+  return Object.entries(config)
+    .filter(([key]) => /^(virtio|scsi|sata|ide|efidisk|tpmstate)\d+$/.test(key))
+    .map(([key, value]) => {
+      const { file = "", media } = parseProperties(value, "file");
+      return { key, file, storage: file.split(":")[0] ?? "", cdrom: media === "cdrom" };
+    })
+    .filter(({ file, storage }) => !file.includes("cloudinit") && (file.startsWith("/") || isLocal(storage)));
+}
+
+/** Says which drives would prevent a recovery, or lose data in one. */
+function DiskWarnings({ guest }: { guest: Guest }) {
+  const can = useCan();
+  const { storages } = useResources();
+  const config = useGuestConfig(guest).data;
+  const jobs = useGet<Replication[]>("/sauh/replication", undefined, { enabled: can("/", "Sys.Audit") }).data;
+  if (!config) return null;
+  const drives = localDrives(config, (name) => storages.some((one) => one.storage === name && !one.shared));
+  const list = (cdrom: boolean) =>
+    drives
+      .filter((drive) => drive.cdrom === cdrom)
+      .map((drive) => `${drive.key} (${drive.storage})`)
+      .join(", ");
+  const [disks, images] = [list(false), list(true)];
+  const own = jobs?.filter((job) => job.guest === guest.vmid && job.target !== guest.node) ?? [];
+  const targets = own.filter((job) => job.state.sync).map((job) => job.target);
+  const replicate = own.length === 0 && can("/vms", "VM.Replicate") && (
+    <Button variant="default" onClick={() => openDialog(<ReplicationJobDialog guest={guest} />)}>
+      {t("Add replication")}
+    </Button>
+  );
+  return (
+    <>
+      {disks && targets.length > 0 && (
+        <Notice title={t("Recovery uses replicas")}>
+          {t("After a node failure, the guest starts on {{nodes}} and loses the writes since the last sync.", {
+            nodes: targets.join(", "),
+          })}
+        </Notice>
+      )}
+      {disks && jobs && targets.length === 0 && (
+        <Notice tone="warn" title={t("Local disks without a replica")} action={replicate}>
+          {own.length > 0
+            ? t("Wait until the first replication of {{disks}} has finished.", { disks })
+            : t("No other node has {{disks}}. Replicate the guest, or move the disks to shared storage.", { disks })}
+        </Notice>
+      )}
+      {images && (
+        <Notice tone="warn" title={t("Local ISO image")}>
+          {t("No other node has the image in {{drives}}. Eject it, or use one on shared storage.", { drives: images })}
+        </Notice>
+      )}
+    </>
+  );
+}
+
+/** The list of guests is a few seconds old, and HA would undo a start or a stop that it does not show yet. */
+async function currentState(guest: Guest): Promise<string> {
+  const { status } = await api.get<{ status: string }>(`${guestPath(guest)}/status/current`);
+  return status === "stopped" ? "stopped" : "started";
+}
+
+/** Adds a guest to HA. Without a guest, the user chooses one. */
+export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
+  const { guests } = useResources();
+  const [vmid, setVmid] = useState(given?.vmid);
+  const guest = guests.find((one) => one.vmid === vmid) ?? given;
+  const form = useForm({
+    initialValues: resourceValues(),
+    validate: {
+      state: (state) =>
+        !state && guest?.status === "unknown" ? t("The guest's node does not respond. Choose a state.") : null,
+    },
+  });
+  const states = requestedStates();
+  const current = guest && isActive(guest) ? "started" : "stopped";
+  const { state } = form.values;
+  return (
+    <FormDialog
+      title={given ? t("Enable HA for {{name}}", { name: guestLabel(given) }) : t("Add HA resource")}
+      submitLabel={t("Enable HA")}
+      form={form}
+      disabled={!guest}
+      onSubmit={async (values) => {
+        if (!guest) return;
+        await api.post("/cluster/ha/resources", {
+          ...changes(resourceParams(values)),
+          sid: `vm:${guest.vmid}`,
+          state: values.state || (await currentState(guest)),
+        });
+        notify(t("HA now manages {{name}}", { name: guestLabel(guest) }));
+      }}
+    >
+      {given ? (
+        <Text size="sm">
+          {t("If node {{node}} fails, HA recovers the guest on another node.", { node: given.node })}
+        </Text>
+      ) : (
+        <Select
+          data-autofocus
+          label={t("Guest")}
+          searchable
+          limit={100}
+          nothingFoundMessage={t("No guest outside HA matches.")}
+          data={guests
+            .filter((one) => one.vmid === vmid || (!one.template && !one.hastate))
+            .map((one) => ({ value: String(one.vmid), label: guestLabel(one) }))}
+          value={vmid === undefined ? null : String(vmid)}
+          onChange={(value) => setVmid(value ? Number(value) : undefined)}
+        />
+      )}
+      {guest && guest.status !== "unknown" && <DiskWarnings guest={guest} />}
+      <NativeSelect
+        data-autofocus={given ? true : undefined}
+        label={t("Requested state")}
+        description={guest && guest.status !== "unknown" && states[state || current]?.effect}
+        data={[
+          { value: "", label: t("Keep the current state") },
+          ...Object.entries(states).map(([value, { label }]) => ({ value, label })),
+        ]}
+        {...form.getInputProps("state")}
+      />
+      {guest && isActive(guest) && (state === "stopped" || state === "disabled") && (
+        <Notice tone="warn">{t("The guest is running, and will be shut down.")}</Notice>
+      )}
+      {guest?.status === "stopped" && state === "started" && (
+        <Notice>{t("The guest is stopped, and will be started.")}</Notice>
+      )}
+      <Advanced>
+        <ResourceFields form={form} />
+      </Advanced>
+    </FormDialog>
+  );
 }

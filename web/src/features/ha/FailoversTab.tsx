@@ -1,0 +1,235 @@
+import { Text } from "@mantine/core";
+import { IconTimeline } from "@tabler/icons-react";
+import type { ReactNode } from "react";
+
+import { useGet } from "@/api";
+import type { Failover } from "@/api/wire";
+import { plural, t } from "@/i18n";
+import {
+  DataTable,
+  Empty,
+  formatBytes,
+  formatDuration,
+  formatTime,
+  GuestLink,
+  Loaded,
+  NodeLink,
+  Notice,
+  Panel,
+  sentence,
+  Status,
+  type Tone,
+} from "@/ui";
+
+import classes from "./ha.module.css";
+import { Paged, ResourceLink } from "./shared";
+import type { HAFailover, HARecovery, HAStatus } from "./types";
+
+interface Step {
+  /** Unix milliseconds. */
+  at: number;
+  tone: Tone;
+  title: ReactNode;
+  detail?: string;
+}
+
+const duration = (ms: number) => formatDuration(Math.max(ms, 0) / 1000);
+
+function nodeSteps({ node, last_seen_ms: seen, fenced_ms: fenced, method, shutdown }: HAFailover): Step[] {
+  if (!seen || !fenced) return [];
+  return [
+    {
+      at: seen,
+      tone: shutdown ? "neutral" : "bad",
+      title: shutdown ? t("{{node}} shut down", { node }) : t("{{node}} stopped responding", { node }),
+      detail: t("Last heartbeat"),
+    },
+    {
+      at: fenced,
+      tone: "warn",
+      title: t("{{node}} was fenced", { node }),
+      detail: method ? t("Confirmed by fence device {{name}}", { name: method }) : t("Its lease ended"),
+    },
+  ];
+}
+
+function guestSteps(guest: HARecovery): Step[] {
+  const { vmid, to: node, recovered_ms: recovered, outcome = "", outcome_ms: ended } = guest;
+  const title = (text: string) => (
+    <>
+      <GuestLink vmid={vmid} tab="ha" /> {text}
+    </>
+  );
+  const outcomes: Record<string, [Tone, string]> = {
+    started: ["good", t("started on {{node}}", { node })],
+    stopped: ["neutral", t("stays stopped, as requested")],
+    error: ["bad", t("failed to start")],
+    removed: ["neutral", t("was removed from HA before it started")],
+  };
+  const [tone, text] = outcomes[outcome] ?? [];
+  const loss = t("From a replica: up to {{time}} of writes were lost", {
+    time: formatDuration(guest.lost_seconds ?? 0),
+  });
+  const steps: Step[] = [
+    {
+      at: recovered,
+      tone: guest.replica ? "warn" : "info",
+      title: title(t("was recovered to {{node}}", { node })),
+      detail: guest.replica ? loss : undefined,
+    },
+  ];
+  if (ended && tone && text) {
+    const detail =
+      outcome === "started" ? t("The start took {{time}}", { time: duration(ended - recovered) }) : undefined;
+    steps.push({ at: ended, tone, title: title(text), detail });
+  }
+  return steps;
+}
+
+function Summary({ guests, start }: { guests: HARecovery[]; start: number }) {
+  const having = (outcome?: string) => guests.filter((guest) => guest.outcome === outcome);
+  const [waiting, failed, started] = [having(undefined).length, having("error").length, having("started")];
+  const last = Math.max(...started.map((guest) => guest.outcome_ms ?? 0));
+  return (
+    <>
+      {failed > 0 && <Status tone="bad">{plural(failed, "{{count}} guest failed", "{{count}} guests failed")}</Status>}
+      {waiting > 0 && (
+        <Status tone="info">{plural(waiting, "{{count}} guest is starting", "{{count}} guests are starting")}</Status>
+      )}
+      {started.length > 0 && (
+        <Status tone="good">
+          {plural(
+            started.length,
+            "{{count}} guest started within {{time}}",
+            "{{count}} guests started within {{time}}",
+            {
+              time: duration(last - start),
+            },
+          )}
+        </Status>
+      )}
+    </>
+  );
+}
+
+function Timeline({ failover }: { failover: HAFailover }) {
+  const guests = failover.guests ?? [];
+  const steps = [...nodeSteps(failover), ...guests.flatMap(guestSteps)].sort((a, b) => a.at - b.at);
+  const start = steps[0]?.at ?? 0;
+  return (
+    <Panel
+      title={t("Failover of {{node}}", { node: failover.node })}
+      description={formatTime(start / 1000)}
+      actions={failover.last_seen_ms ? <Summary guests={guests} start={start} /> : undefined}
+    >
+      <Paged rows={steps}>
+        {(page) => (
+          <ol className={classes.timeline}>
+            {page.map(({ at, tone, title, detail }, index) => (
+              <li key={index}>
+                <time dateTime={new Date(at).toISOString()} title={formatTime(at / 1000)}>
+                  {index > 0 && "+"}
+                  {duration(at - start)}
+                </time>
+                <span className={classes.marker} data-tone={tone} />
+                <div>
+                  {title}
+                  <Text size="xs" c="dimmed">
+                    {detail}
+                  </Text>
+                </div>
+              </li>
+            ))}
+          </ol>
+        )}
+      </Paged>
+      {!failover.fenced_ms && (
+        <Text size="xs" c="dimmed" mt="sm">
+          {t("The time and the method of the fencing were not recorded.")}
+        </Text>
+      )}
+      {failover.truncated && (
+        <Text size="xs" c="dimmed" mt="sm">
+          {t("More guests were recovered than the history holds.")}
+        </Text>
+      )}
+    </Panel>
+  );
+}
+
+/** Failovers to replicas, including manual ones, for as long as the failed node holds the newer disks. */
+function ReplicaFailovers() {
+  const { data = [] } = useGet<Failover[]>("/sauh/failovers", undefined, { poll: 15_000 });
+  if (data.length === 0) return null;
+  const oldDisks = ({ settled, kept = [], from }: Failover) =>
+    settled
+      ? kept.map(({ volume, bytes }) => (bytes < 0 ? volume : `${volume} (${formatBytes(bytes)})`)).join(", ")
+      : t("Preserved when {{node}} returns", { node: from });
+  return (
+    <Panel
+      title={t("Guests that run from replicas")}
+      description={t("The lost writes are still on the old disks of the failed node.")}
+      flush
+    >
+      <DataTable
+        label={t("Guests that run from replicas")}
+        rows={data}
+        rowKey={({ guest, from }) => `${guest} ${from}`}
+        empty={null}
+        columns={[
+          { title: t("Guest"), render: ({ guest }) => <GuestLink vmid={guest} tab="replication" /> },
+          { title: t("Failed node"), render: ({ from }) => <NodeLink node={from} /> },
+          { title: t("Replica from"), render: ({ sync }) => formatTime(sync), wide: true },
+          { title: t("Data loss"), render: ({ lost }) => t("Up to {{time}}", { time: formatDuration(lost) }) },
+          { title: t("Old disks"), render: oldDisks, wide: true },
+        ]}
+      />
+    </Panel>
+  );
+}
+
+const maxWaiting = 10;
+
+function Waiting({ status }: { status: HAStatus }) {
+  const waiting = status.services?.filter((one) => one.status === "fence" || one.status === "recovery") ?? [];
+  if (waiting.length === 0) return null;
+  return (
+    <Notice
+      tone="warn"
+      title={plural(
+        waiting.length,
+        "{{count}} guest is waiting for recovery",
+        "{{count}} guests are waiting for recovery",
+      )}
+    >
+      {waiting.slice(0, maxWaiting).map(({ sid, reason }) => (
+        <div key={sid}>
+          <ResourceLink sid={sid} />: {sentence(reason ?? "")}
+        </div>
+      ))}
+    </Notice>
+  );
+}
+
+export function FailoversTab() {
+  const query = useGet<HAStatus>("/sauh/ha/status", { failovers: true }, { poll: 3000 });
+  return (
+    <Loaded query={query}>
+      {(status) => (
+        <>
+          <Waiting status={status} />
+          <ReplicaFailovers />
+          {status.failovers?.map((failover) => (
+            <Timeline key={[failover.node, failover.epoch, failover.fenced_ms].join()} failover={failover} />
+          )) ?? (
+            <Panel flush>
+              <Empty icon={IconTimeline} title={t("No failovers")}>
+                {t("When HA recovers the guests of a failed node, each step appears here with its time.")}
+              </Empty>
+            </Panel>
+          )}
+        </>
+      )}
+    </Loaded>
+  );
+}

@@ -1,0 +1,91 @@
+import { Checkbox, Group, SimpleGrid } from "@mantine/core";
+import { IconHelpHexagon } from "@tabler/icons-react";
+
+import { useGet, useResources } from "@/api";
+import { t } from "@/i18n";
+import { Empty, formatNumber, Loaded, Panel, Stat, Status, useUrlState } from "@/ui";
+
+import { PlanTable } from "./PlanTable";
+import { splitList, vmidOf } from "./shared";
+import type { HAPlan, HAStatus } from "./types";
+
+function Plan({ plan }: { plan: HAPlan }) {
+  const { guests } = useResources();
+  // A guest that is stopped now loses nothing.
+  const idle = new Set(guests.filter((guest) => guest.status === "stopped").map((guest) => guest.vmid));
+  const moves = plan.moves ?? [];
+  const recovered = plan.quorate ? moves.filter(({ to }) => to) : [];
+  const stranded = moves.filter(({ to }) => !to || !plan.quorate);
+  const down = (plan.down ?? []).filter(({ sid }) => !idle.has(vmidOf(sid)));
+  const rows = [
+    ...stranded.map((move) => ({
+      ...move,
+      reason: move.to ? t("It waits for quorum, and then starts on {{node}}.", { node: move.to }) : move.reason,
+      badge: <Status tone="bad">{t("Stranded")}</Status>,
+    })),
+    ...recovered.map((move) => ({
+      ...move,
+      badge: <Status tone="good">{t("Starts on {{node}}", { node: move.to ?? "" })}</Status>,
+    })),
+    ...down.map((move) => ({ ...move, badge: <Status tone="warn">{t("Stays down")}</Status> })),
+  ];
+  return (
+    <>
+      <SimpleGrid cols={{ base: 2, md: 4 }} spacing={12}>
+        <Stat label={t("Quorum")} value={plan.quorate ? t("Kept") : t("Lost")} tone={plan.quorate ? "good" : "bad"}>
+          {plan.quorate ? t("A majority of the votes remains.") : t("HA recovers nothing until a majority is back.")}
+        </Stat>
+        <Stat label={t("Recovered")} value={formatNumber(recovered.length)}>
+          {t("HA guests that start elsewhere")}
+        </Stat>
+        <Stat
+          label={t("Stranded")}
+          value={formatNumber(stranded.length)}
+          tone={stranded.length > 0 ? "bad" : undefined}
+        >
+          {t("HA guests that cannot start")}
+        </Stat>
+        <Stat label={t("Stays down")} value={formatNumber(down.length)} tone={down.length > 0 ? "warn" : undefined}>
+          {t("Running guests that HA does not recover")}
+        </Stat>
+      </SimpleGrid>
+      <Panel title={t("Recovery plan")} flush>
+        <PlanTable
+          label={t("Recovery plan")}
+          rows={rows}
+          outcome={({ badge }) => badge}
+          empty={<Empty title={t("No guests run on these nodes")} />}
+        />
+      </Panel>
+    </>
+  );
+}
+
+export function WhatIfTab({ status }: { status: HAStatus }) {
+  const [list, setList] = useUrlState("nodes");
+  const nodes = (status.nodes ?? []).map(({ node }) => node);
+  const chosen = nodes.filter((node) => splitList(list).includes(node));
+  const query = useGet<HAPlan>("/sauh/ha/what-if", { nodes: chosen.join(",") }, { enabled: chosen.length > 0 });
+  const toggle = (node: string) => setList(nodes.filter((one) => chosen.includes(one) !== (one === node)).join(","));
+  return (
+    <>
+      <Panel
+        title={t("What if these nodes fail?")}
+        description={t("The plan comes from the planner of a real recovery. Nothing is changed.")}
+      >
+        <Group gap="10px 24px">
+          {nodes.map((node) => (
+            <Checkbox key={node} label={node} checked={chosen.includes(node)} onChange={() => toggle(node)} />
+          ))}
+        </Group>
+      </Panel>
+      {chosen.length > 0 ? (
+        <Loaded query={query}>{(plan) => <Plan plan={plan} />}</Loaded>
+      ) : (
+        <Empty icon={IconHelpHexagon} title={t("Choose one or more nodes")}>
+          {t("See where each guest would be recovered, and which ones would stay down.")}
+        </Empty>
+      )}
+    </>
+  );
+}
