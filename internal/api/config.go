@@ -45,5 +45,9 @@ func OptionKeys() []string {
 		"convergence",
 		"multipath",
 		"bwlimit",
+		"keyboard",
+		"console",
+		"tag-style",
+		"description",
 	}
 }

@@ -227,8 +227,8 @@ func TestOptionsThatHaveNoEffectAreRefusedByName(t *testing.T) {
 		t.Error(got)
 	}
 	before := n.Get(state.DatacenterKey)
-	invalid(t, o.SetOptions(t.Context(), set("keyboard", "fr")), "keyboard", 0, "no effect", "ha, crs, failures-to-tolerate")
-	invalid(t, o.SetOptions(t.Context(), api.Edit{Delete: []string{"keyboard"}}), "keyboard", 0)
+	invalid(t, o.SetOptions(t.Context(), set("language", "fr")), "language", 0, "no effect", "ha, crs, failures-to-tolerate")
+	invalid(t, o.SetOptions(t.Context(), api.Edit{Delete: []string{"language"}}), "language", 0)
 	for key, value := range map[string]string{
 		"ha": "shutdown_policy=explode", "crs": "ha=random", "failures-to-tolerate": "many",
 	} {

@@ -39,11 +39,17 @@ func (h *Options) Options(context.Context) (map[string]string, string, error) {
 	for _, key := range d.Keys() {
 		out[key], _, _ = d.Get(key)
 	}
+	if text := d.Description(); text != "" {
+		out[descriptionKey] = text
+	}
 	return out, digest, nil
 }
 
 // judgeOption says what is wrong with a line, and which parts of it would have no effect.
 func judgeOption(key, value string) error {
+	if err := pveconf.CheckDisplayOption(key, value); err != nil {
+		return err
+	}
 	alone := (pveconf.Datacenter{}).With(key, value)
 	if _, err := alone.HA(); err != nil {
 		return err
@@ -76,9 +82,15 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 			return nil, state.InFile(state.DatacenterKey, err)
 		}
 		for _, key := range e.Delete {
-			d = d.With(key, "")
+			if d = d.With(key, ""); key == descriptionKey {
+				d = d.WithDescription("")
+			}
 		}
 		for _, key := range state.SortedKeys(e.Set) {
+			if key == descriptionKey {
+				d = d.WithDescription(e.Set[key])
+				continue
+			}
 			if strings.ContainsAny(e.Set[key], "\r\n") || strings.TrimSpace(e.Set[key]) == "" {
 				return nil, model.Invalidf(key, "must be a single non-empty line; delete the option to use the default")
 			}
@@ -103,7 +115,10 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 	})
 }
 
-const tolerateKey = "failures-to-tolerate"
+const (
+	tolerateKey    = "failures-to-tolerate"
+	descriptionKey = "description" // stored as the file's comments
+)
 
 // mayFail refuses more failures than leave a majority, whichever nodes fail: no room for guests could make up for that.
 func mayFail(nodes []model.Node, wanted int) error {

@@ -115,7 +115,7 @@ func (s *Runtime) Spec(ctx context.Context, id model.VMID, conf *pveconf.Guest, 
 			return qemu.Spec{}, err
 		}
 	}
-	return qemu.FromConfig(ctx, id, conf, s.Paths.QEMURun(), accel.Name, s.Resolver(set))
+	return s.withDefaultKeyboard(qemu.FromConfig(ctx, id, conf, s.Paths.QEMURun(), accel.Name, s.Resolver(set)))
 }
 
 // IncomingSpec is the Spec with which a guest that runs elsewhere arrives here; machine is what the source says of it.

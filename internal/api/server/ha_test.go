@@ -184,8 +184,8 @@ GET /cluster/options
 PUT /cluster/options ha=shutdown_policy=freeze&failures-to-tolerate=1&digest=`+fakeDigest+`
 PUT /cluster/options ha=shutdown_policy=freeze&digest=0123456789012345678901234567890123456789
 PUT /cluster/options delete=crs
-PUT /cluster/options keyboard=de
-PUT /cluster/options delete=keyboard
+PUT /cluster/options language=de
+PUT /cluster/options delete=language
 PUT /cluster/options nonsense=1
 `)
 }

@@ -24,6 +24,7 @@ func OptionDefaults() map[string]string {
 	return map[string]string{
 		"ha": "shutdown_policy=conditional", "crs": "ha=basic", "failures-to-tolerate": "0", "memory-overcommit": "100,reserve=1024",
 		"migration": "type=secure", "convergence": "throttle", "multipath": "0", "bwlimit": "no limit",
+		"keyboard": "none", "console": "html5", "tag-style": "automatic colors", "description": "none",
 	}
 }
 

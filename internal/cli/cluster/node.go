@@ -22,6 +22,7 @@ import (
 func nodeCommand(env *command.Env) *cobra.Command {
 	return command.Group("node", "Manage nodes", "  sauh node list\n  sauh node status n2\n  sauh node reboot n2",
 		nodeList(env), nodeStatus(env), nodeLabel(env), nodeCertificate(env),
+		nodeServices(env), nodeService(env), nodeTime(env), nodeJournal(env), nodeReport(env),
 		nodeEnd(env, "shutdown", "Shut down a node after applying the shutdown policy to its guests"),
 		nodeEnd(env, "reboot", "Reboot a node after applying the shutdown policy to its guests"), nodeDrain(env), nodeDown(env))
 }

@@ -1,14 +1,19 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
+	"encoding/hex"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // Membership serves the cluster's status and version, and adds and removes nodes.
@@ -32,6 +37,7 @@ func (h *Membership) Routes() []rest.Route {
 		rest.Handle("POST /cluster/config", h.clusterCreate, rest.NoSchema(rest.Required(rest.Text("clustername"))),
 			rest.Text("nodename"), rest.Text("link0"), rest.Text("link1"), rest.Text("ha-profile")),
 		rest.Handle("GET /cluster/config/nodes", h.clusterConfigNodes),
+		rest.MemberOnly(rest.Handle("GET /cluster/config/join", h.joinInfo, rest.Text("node"))),
 		rest.Handle("DELETE /cluster/config/nodes/{node}", h.clusterRemove),
 		rest.MemberOnly(rest.Handle("GET /cluster/nextid", h.nextID, rest.VMID())),
 		rest.Handle("GET /sauh/cluster/status", func(ctx context.Context, _ *rest.Call) (any, error) {
@@ -146,6 +152,31 @@ func (h *Membership) clusterConfigNodes(ctx context.Context, _ *rest.Call) (any,
 		})
 	}
 	return out, nil
+}
+
+// joinInfo has the nodes' addresses and certificate fingerprints. Joining also requires a key.
+func (h *Membership) joinInfo(ctx context.Context, c *rest.Call) (any, error) {
+	st, err := h.cluster.Status(ctx)
+	if err != nil {
+		return nil, err
+	}
+	preferred := cmp.Or(c.Args["node"], st.Local)
+	if !slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool { return n.Name == preferred }) {
+		return nil, rest.InvalidParam("node", "no such cluster node '%s'", preferred)
+	}
+	nodes := []rest.Object{}
+	for _, n := range st.Nodes {
+		sum, _ := hex.DecodeString(n.Certificate) // empty until the node has published it
+		nodes = append(nodes, rest.Object{
+			"name": n.Name, "nodeid": n.ID, "quorum_votes": n.Votes, "pve_addr": n.Mgmt,
+			"pve_fp": render.Fingerprint(sum), "ring0_addr": n.Mgmt, "ring1_addr": n.Cluster,
+		})
+	}
+	text, err := rest.Marshal(nodes)
+	return rest.Object{
+		"nodelist": nodes, "preferred_node": preferred, "config_digest": pveconf.Digest(text),
+		"totem": rest.Object{"cluster_name": st.Name, "config_version": strconv.FormatInt(st.ConfigVersion, 10)},
+	}, err
 }
 
 func (h *Membership) clusterRemove(ctx context.Context, c *rest.Call) (any, error) {

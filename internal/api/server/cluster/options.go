@@ -10,8 +10,8 @@ import (
 
 // foreignOptions are keys that Proxmox VE has and that have no effect here: they are refused by name rather than as unknown.
 func foreignOptions() []string {
-	return strings.Fields("consent-text console description email_from fencing http_proxy keyboard language location mac_prefix max_workers " +
-		"migration_unsecure next-id notify registered-tags replication tag-style u2f user-tag-access webauthn")
+	return strings.Fields("consent-text email_from fencing http_proxy language location mac_prefix max_workers " +
+		"migration_unsecure next-id notify registered-tags replication u2f user-tag-access webauthn")
 }
 
 // Options serves the datacenter options.
@@ -48,7 +48,7 @@ func (h *Options) options(ctx context.Context, _ *rest.Call) (any, error) {
 	out := rest.Object{"digest": digest}
 	for k, v := range values {
 		out[k] = v
-		if k == "ha" || k == "crs" || k == "migration" {
+		if k == "ha" || k == "crs" || k == "migration" || k == "tag-style" {
 			out[k] = apart(v)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // Handler serves tasks, their logs and the cluster log.
@@ -31,13 +32,13 @@ func New(tasks api.Tasks, cluster api.Cluster, members *rest.Members) *Handler {
 func (h *Handler) Routes() []rest.Route {
 	return []rest.Route{
 		rest.OnNode("GET /nodes/{node}/tasks", h.taskList, rest.Count("start"), rest.Count("limit"),
-			rest.Flag("errors"), rest.VMID(), rest.Text("typefilter"),
+			rest.Flag("errors"), rest.VMID(), rest.Text("typefilter"), rest.Text("statusfilter"),
 			rest.Text("userfilter"), rest.Count("since"), rest.Count("until"),
 			rest.OneOf("source", "archive", "active", "all")),
 		rest.MemberOnly(rest.Handle("GET /cluster/tasks", h.clusterTasks)),
 		rest.MemberOnly(rest.Handle("GET /cluster/log", h.clusterLog, rest.Integer("max", 1, math.MaxInt64))),
 		rest.OnNode("GET /nodes/{node}/tasks/{upid}/status", h.taskStatus),
-		rest.OnNode("GET /nodes/{node}/tasks/{upid}/log", h.taskLog, rest.Count("start"), rest.Count("limit")),
+		h.logRoute(),
 		rest.OnNode("DELETE /nodes/{node}/tasks/{upid}", h.taskCancel),
 		rest.MemberOnly(rest.Handle("GET /sauh/tasks", h.allTasks)),
 		rest.OnNode("GET /sauh/nodes/{node}/tasks", func(ctx context.Context, c *rest.Call) (any, error) {
@@ -79,6 +80,11 @@ func taskRow(t model.Task) rest.Object {
 
 // taskList prints the newest first.
 func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
+	for _, status := range statusFilter(c.Args) {
+		if !slices.Contains([]string{"ok", "warning", "error", "unknown"}, status) {
+			return nil, rest.InvalidParam("statusfilter", "invalid status %q; use ok, warning, error or unknown", status)
+		}
+	}
 	tasks, err := h.tasks.ListTasks(ctx)
 	if err != nil {
 		return nil, err
@@ -172,12 +178,28 @@ func listedTask(t model.Task) rest.Object {
 	return o
 }
 
+func statusFilter(a rest.Args) []string { return pveconf.SplitList(strings.ToLower(a["statusfilter"])) }
+
+// statusClass is the value of statusfilter that selects a finished task.
+func statusClass(exitStatus string) string {
+	switch {
+	case exitStatus == "OK":
+		return "ok"
+	case exitStatus == "":
+		return "unknown"
+	case model.TaskFailed(exitStatus):
+		return "error"
+	}
+	return "warning"
+}
+
 func wantTask(t model.Task, a rest.Args) bool {
 	source, running := a["source"], t.End == 0
 	switch {
 	case source == "active" && !running:
 	case source != "active" && source != "all" && running: // archive is the default
 	case a.Bool("errors") && (running || !model.TaskFailed(t.ExitStatus)):
+	case len(statusFilter(a)) > 0 && (running || !slices.Contains(statusFilter(a), statusClass(t.ExitStatus))):
 	case a.Has("vmid") && t.ID != a["vmid"]:
 	case a.Has("typefilter") && t.Type != a["typefilter"]:
 	case a.Has("userfilter") && !strings.Contains(t.User, a["userfilter"]):
