@@ -1,3 +1,108 @@
-export default function NodePage(_props: { node: string; tab?: string }) {
-  return null;
+import { IconPlugConnectedX } from "@tabler/icons-react";
+import { lazy, type ReactNode, Suspense } from "react";
+
+import { api, path, useCan, useGet, useResources } from "@/api";
+import { t } from "@/i18n";
+import { Empty, href, Loaded, NodeStatus, Notes, NotFound, Page, PageTabs, Panel, type Tab, TextLink } from "@/ui";
+
+import { Certificates } from "./Certificates";
+import { Journal } from "./Journal";
+import { Network } from "./Network";
+import { NodeActions } from "./NodeActions";
+import { Services } from "./Services";
+import { Summary } from "./Summary";
+import { Time } from "./Time";
+import { Updates } from "./Updates";
+
+const MaintenanceButton = lazy(() => import("@/features/ha/MaintenanceButton"));
+const NodeDisksTab = lazy(() => import("@/features/disks/NodeDisksTab"));
+const NodeGuestsTab = lazy(() => import("@/features/guestlist/NodeGuestsTab"));
+const NodeShellTab = lazy(() => import("@/features/console/NodeShellTab"));
+const TaskHistory = lazy(() => import("@/features/tasks/TaskHistory"));
+
+function NodeNotes({ node }: { node: string }) {
+  const config = path`/nodes/${node}/config`;
+  const query = useGet<{ description?: string; digest: string }>(config);
+  const mayEdit = useCan()("/", "Sys.Modify");
+  return (
+    <Loaded query={query}>
+      {({ description = "", digest }) => (
+        <Notes
+          text={description}
+          onSave={
+            mayEdit
+              ? (text) => api.put(config, text ? { description: text, digest } : { delete: "description", digest })
+              : undefined
+          }
+        />
+      )}
+    </Loaded>
+  );
+}
+
+function Offline({ node }: { node: string }) {
+  return (
+    <Panel>
+      <Empty
+        icon={IconPlugConnectedX}
+        title={t("Node {{node}} is offline", { node })}
+        action={<TextLink to={href.node(node, "guests")}>{t("Show its guests")}</TextLink>}
+      >
+        {t("Check its power and network. This page updates when the node is back.")}
+      </Empty>
+    </Panel>
+  );
+}
+
+function NodeView({ node, tab, online }: { node: string; tab?: string; online: boolean }) {
+  const can = useCan();
+  const acl = `/nodes/${node}`;
+  const audit = can(acl, "Sys.Audit");
+  /** A tab that only the node itself can answer. */
+  const own = (id: string, label: string, allowed: boolean, content: ReactNode): Tab => ({
+    id,
+    label,
+    hidden: !allowed,
+    content: online ? content : <Offline node={node} />,
+  });
+  return (
+    <Page
+      title={node}
+      status={<NodeStatus online={online} />}
+      actions={
+        <>
+          <Suspense>
+            <MaintenanceButton node={node} />
+          </Suspense>
+          {online && <NodeActions node={node} />}
+        </>
+      }
+    >
+      <PageTabs
+        base={href.node(node)}
+        current={tab}
+        tabs={[
+          own("", t("Summary"), audit, <Summary node={node} />),
+          { id: "guests", label: t("Guests"), content: <NodeGuestsTab node={node} /> },
+          own("shell", t("Shell"), can(acl, "Sys.Console"), <NodeShellTab node={node} />),
+          own("disks", t("Disks"), audit, <NodeDisksTab node={node} />),
+          own("network", t("Network"), audit, <Network node={node} />),
+          own("services", t("Services"), audit, <Services node={node} />),
+          own("time", t("Time"), audit, <Time node={node} />),
+          own("journal", t("Journal"), can(acl, "Sys.Syslog"), <Journal node={node} />),
+          own("updates", t("Updates"), audit, <Updates node={node} />),
+          own("certificates", t("Certificates"), audit, <Certificates node={node} />),
+          own("tasks", t("Tasks"), true, <TaskHistory node={node} />),
+          own("notes", t("Notes"), can("/", "Sys.Audit"), <NodeNotes node={node} />),
+        ]}
+      />
+    </Page>
+  );
+}
+
+export default function NodePage({ node, tab }: { node: string; tab?: string }) {
+  const { nodes, query } = useResources();
+  const found = nodes.find((candidate) => candidate.node === node);
+  if (found) return <NodeView key={node} node={node} tab={tab} online={found.status === "online"} />;
+  return <Loaded query={query}>{() => <NotFound title={t("Node {{node}} does not exist", { node })} />}</Loaded>;
 }

@@ -1,0 +1,53 @@
+import { Button, Text } from "@mantine/core";
+import { useMutation } from "@tanstack/react-query";
+
+import { api, useIsRoot } from "@/api";
+import type { JoinKey } from "@/api/wire";
+import { t } from "@/i18n";
+import { CopyBlock, Dialog, DialogActions, ErrorNotice, formatTime, Notice, useCloseDialog } from "@/ui";
+
+export function AddNodeDialog() {
+  const root = useIsRoot();
+  const close = useCloseDialog();
+  const key = useMutation({ mutationFn: () => api.post<JoinKey>("/sauh/cluster/key"), gcTime: 0 });
+  const offered = root && !key.data;
+  return (
+    <Dialog title={t("Add node")} size="lg">
+      <Text size="sm">
+        {t("Install Sauh on the new machine and start its agent. It joins the cluster with a single-use key.")}
+      </Text>
+      {!root && (
+        <>
+          <Notice>{t("Only root@pam can create a join key in the browser.")}</Notice>
+          <Text size="sm">{t("Create the key as root on any node of this cluster:")}</Text>
+          <CopyBlock value="sauh cluster key" />
+          <Text size="sm">{t("Then run this as root on the new node, and enter the key:")}</Text>
+          <CopyBlock value="sauh cluster join" />
+        </>
+      )}
+      {key.error && <ErrorNotice error={key.error} />}
+      {key.data && (
+        <>
+          <Text size="sm">{t("Run this as root on the new node:")}</Text>
+          {/* The shell's own echo keeps the key out of the process list. */}
+          <CopyBlock value={`echo '${key.data.key}' | sauh cluster join -`} />
+          <Notice tone="warn">
+            {t("Keep the command secret: it gives one machine full access to the cluster. It expires at {{time}}.", {
+              time: formatTime(key.data.expires),
+            })}
+          </Notice>
+        </>
+      )}
+      <DialogActions>
+        <Button variant="default" onClick={close}>
+          {t("Done")}
+        </Button>
+        {offered && (
+          <Button data-autofocus loading={key.isPending} onClick={() => key.mutate()}>
+            {t("Create join command")}
+          </Button>
+        )}
+      </DialogActions>
+    </Dialog>
+  );
+}

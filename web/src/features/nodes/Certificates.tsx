@@ -1,0 +1,138 @@
+import { Button, Group, Text, Textarea } from "@mantine/core";
+import { useForm } from "@mantine/form";
+
+import { api, path, useCan, useGet } from "@/api";
+import { t } from "@/i18n";
+import {
+  confirm,
+  CopyBlock,
+  formatTime,
+  FormDialog,
+  Loaded,
+  openDialog,
+  Panel,
+  Properties,
+  required,
+  Status,
+  useNow,
+} from "@/ui";
+
+interface Certificate {
+  filename: string;
+  subject: string;
+  issuer: string;
+  san: string[];
+  notbefore: number;
+  notafter: number;
+  fingerprint: string;
+}
+
+const isCustom = ({ filename }: Certificate) => filename === "pveproxy-ssl.pem";
+const customPath = (node: string) => path`/nodes/${node}/certificates/custom`;
+const expiryWarningSeconds = 30 * 86400;
+
+function InstallDialog({ node, replace }: { node: string; replace: boolean }) {
+  const form = useForm({
+    initialValues: { certificates: "", key: "" },
+    validate: { certificates: required, key: (key) => (replace ? null : required(key)) },
+  });
+  return (
+    <FormDialog
+      title={t("Install a certificate on {{node}}", { node })}
+      size="lg"
+      submitLabel={t("Install")}
+      form={form}
+      onSubmit={({ certificates, key }) =>
+        api.post(customPath(node), { certificates, key: key || undefined, force: replace })
+      }
+    >
+      <Text size="sm">
+        {t(
+          "It applies at once to the full domain names that it contains. Connections by IP address keep the cluster certificate.",
+        )}
+      </Text>
+      <Textarea
+        data-autofocus
+        label={t("Certificate chain (PEM)")}
+        rows={6}
+        spellCheck={false}
+        {...form.getInputProps("certificates")}
+      />
+      <Textarea
+        label={t("Private key (PEM)")}
+        description={replace && t("Leave it empty to keep the current key.")}
+        rows={6}
+        spellCheck={false}
+        {...form.getInputProps("key")}
+      />
+    </FormDialog>
+  );
+}
+
+function Details({ certificate }: { certificate: Certificate }) {
+  const left = certificate.notafter - useNow();
+  const expiry = (
+    <Group gap={8}>
+      {formatTime(certificate.notafter)}
+      {left < expiryWarningSeconds && (
+        <Status tone={left < 0 ? "bad" : "warn"}>{left < 0 ? t("Expired") : t("Expires soon")}</Status>
+      )}
+    </Group>
+  );
+  return (
+    <Properties
+      rows={[
+        [t("Subject"), certificate.subject],
+        [t("Issuer"), certificate.issuer],
+        [t("Names"), certificate.san.join(", ")],
+        [t("Valid from"), formatTime(certificate.notbefore)],
+        [t("Valid until"), expiry],
+        [t("SHA-256 fingerprint"), <CopyBlock key="sum" value={certificate.fingerprint} />],
+      ]}
+    />
+  );
+}
+
+export function Certificates({ node }: { node: string }) {
+  const query = useGet<Certificate[]>(path`/nodes/${node}/certificates/info`, undefined, { poll: false });
+  const mayEdit = useCan()(`/nodes/${node}`, "Sys.Modify");
+  const custom = query.data?.find(isCustom);
+  const remove = () =>
+    confirm({
+      title: t("Remove the custom certificate of {{node}}?", { node }),
+      message: t("The certificate and its private key are deleted. All clients then get the cluster certificate."),
+      submitLabel: t("Remove"),
+      danger: true,
+      onConfirm: () => api.delete(customPath(node)),
+    });
+  const actions = mayEdit && (
+    <>
+      {custom && (
+        <Button variant="default" onClick={remove}>
+          {t("Remove")}
+        </Button>
+      )}
+      <Button onClick={() => openDialog(<InstallDialog node={node} replace={!!custom} />)}>
+        {t("Install certificate")}
+      </Button>
+    </>
+  );
+  return (
+    <Loaded query={query}>
+      {([cluster]) => (
+        <>
+          <Panel title={t("Cluster certificate")}>{cluster && <Details certificate={cluster} />}</Panel>
+          <Panel title={t("Custom certificate")} actions={actions}>
+            {custom ? (
+              <Details certificate={custom} />
+            ) : (
+              <Text size="sm" c="dimmed">
+                {t("None. Install a certificate from a trusted authority to avoid browser warnings.")}
+              </Text>
+            )}
+          </Panel>
+        </>
+      )}
+    </Loaded>
+  );
+}
