@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -41,7 +42,8 @@ func FuzzUploads(f *testing.F) {
 		h := NewFiles(k)
 		r := httptest.NewRequest(http.MethodPost, "/", strings.NewReader(string(body)))
 		r.Header.Set("Content-Type", "multipart/form-data; boundary=b")
-		_, err := h.receive(r, &rest.Call{Args: rest.Args{"node": "n1", "storage": "nas"}})
+		users, _ := access.Parse(nil)
+		_, err := h.receive(r, &rest.Call{Who: users.Rights("joe@pve"), Args: rest.Args{"node": "n1", "storage": "nas"}})
 		if err == nil && (k.file.Content != storage.ISO && k.file.Content != storage.Import || k.file.Name == "" || len(k.file.Name) > 4*255) {
 			t.Errorf("%q is taken as %+v", body, k.file)
 		}
