@@ -39,7 +39,8 @@ func TestASnippetIsPrivateNotExecutableAndKeptWhileInUse(t *testing.T) {
 
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nhookscript: nas:snippets/hook.sh\n")
 	_, err := storages.DeleteVolume(t.Context(), "nas:snippets/hook.sh")
-	testutil.WantError(t, err, model.ErrBusy, "guest 100")
+	testutil.WantError(t, err, model.ErrBusy, "guest 100 or one of its snapshots uses nas:snippets/hook.sh as "+
+		"hookscript or in cicustom; remove that reference first")
 	testutil.Must(t, n.Run(storages.DeleteVolume(t.Context(), "nas:snippets/user.yaml")))
 
 	left, err := storages.Content(t.Context(), "nas")
