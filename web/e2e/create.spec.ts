@@ -19,7 +19,7 @@ test("a guest is created from an ISO image with four clicks", async ({ page }) =
   await page.route("**/cluster/nextid", (route) => route.fulfill({ json: { data: "700" } }));
   await expect(page.getByRole("heading", { name: "Tasks" })).toBeVisible();
   const clicks = await countClicks(page);
-  const dialog = await fillCreateDialog(page, { source: { iso: tinyIso } });
+  const dialog = await fillCreateDialog(page, { source: { iso: tinyIso }, memoryMib: 128 });
   await review(page, "create-iso");
   expect(await submitCreateDialog(page, dialog)).toBe(700);
   expect(await clicks()).toBe(4);
@@ -76,6 +76,13 @@ test("a cloud image boots under HA, and errors appear at their fields", async ({
   await expect.poll(() => findGuest(701)).toMatchObject({ node: "n2", status: "running", hastate: "started" });
   const stats = () => lab("exec", "n1", "--", "curl", "-sm2", `http://${address}/stats`).catch(() => "");
   await expect.poll(stats, { timeout: 180_000 }).toContain("{");
+
+  await page.goto("/guests/701/cloud-init");
+  await rootApi("put", "/nodes/n2/qemu/701/config", { ciuser: "bob" });
+  await expect(page.getByText("Pending changes apply")).toBeVisible();
+  await page.getByRole("button", { name: "Regenerate drive" }).click();
+  await page.getByRole("dialog").getByRole("button", { name: "Reboot" }).click();
+  await expect(page.getByText("Pending changes apply")).toBeHidden();
 });
 
 test("a clone's settings can be corrected without cloning again", async ({ page }) => {

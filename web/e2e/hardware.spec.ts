@@ -186,7 +186,7 @@ test("options are changed, and the boot order with the keyboard", async ({ page 
   await review(page, "options");
 });
 
-test("cloud-init is added, configured and regenerated", async ({ page }) => {
+test("cloud-init is added and configured", async ({ page }) => {
   await page.goto(`/guests/${vmid}/cloud-init`);
   await page.getByRole("button", { name: "Add cloud-init drive" }).click();
   await save(page);
@@ -213,10 +213,6 @@ test("cloud-init is added, configured and regenerated", async ({ page }) => {
   await review(page, "cloud-init");
   await page.getByLabel("File").selectOption("network");
   await expect(page.getByRole("group", { name: "Network data" })).toContainText("10.0.0.5");
-  await page.getByRole("button", { name: "Regenerate drive" }).click();
-  const request = page.waitForResponse(`**${guest}/status/reboot`);
-  await save(page);
-  expect((await request).status()).toBe(200);
 });
 
 test("a user sees only the actions that their privileges allow", async ({ page, context }) => {

@@ -68,7 +68,7 @@ export function CloudInitFields({ plan, input }: SectionProps) {
           <Textarea
             label={t("SSH public keys")}
             placeholder={t("One key per line")}
-            rows={2}
+            rows={3}
             spellCheck={false}
             {...input.text("sshkeys")}
           />

@@ -12,11 +12,11 @@ export function bind(form: UseFormReturnType<Partial<Draft>>, draft: Draft) {
   const text = (name: Exclude<keyof Draft, Flag>) => ({
     ...common(name),
     value: draft[name],
-    onChange: (change: Change) =>
-      form.setFieldValue(
-        name,
-        typeof change === "object" ? (change?.currentTarget.value ?? "") : String(change),
-      ),
+    onChange: (change: Change) => {
+      const value = typeof change === "object" ? (change?.currentTarget.value ?? "") : String(change);
+      // A number input also reports its unchanged value when it loses the focus, which would pin a default.
+      if (value !== draft[name] || name === "vmid") form.setFieldValue(name, value);
+    },
   });
   return {
     text,

@@ -9,7 +9,7 @@ import {
   useResources,
 } from "@/api";
 import { useBridges, useDiskStorages, useFiles } from "@/features/hardware/choices";
-import { decodeKeys, drives, driveSize, read, toConfig } from "@/features/hardware/config";
+import { decodeKeys, drives, driveSize, gib, read, toConfig } from "@/features/hardware/config";
 
 import { bootDisk, type Draft, guessOs, isWindows } from "./draft";
 
@@ -19,6 +19,8 @@ interface Feature {
 }
 
 const freeMemory = (node: ClusterNode) => (node.maxmem ?? 0) - (node.mem ?? 0);
+/** In whole GiB, so that the default does not alternate between nodes with about the same load. */
+const roughlyFree = (node: ClusterNode) => Math.round(freeMemory(node) / gib);
 
 /** The user's choice if it is still on offer, and otherwise the first. */
 function pick(wanted: string | undefined, offered: string[]): string {
@@ -74,7 +76,7 @@ export function usePlan(edits: Partial<Draft>) {
     );
   const nodes = resources.nodes
     .filter(({ node, status }) => status === "online" && ((image?.nodes ?? cloning.nodes)?.includes(node) ?? true))
-    .sort((a, b) => hasStorage(b) - hasStorage(a) || freeMemory(b) - freeMemory(a))
+    .sort((a, b) => hasStorage(b) - hasStorage(a) || roughlyFree(b) - roughlyFree(a))
     .map((one) => ({ name: one.node, free: one.maxmem ? freeMemory(one) : undefined }));
   const node = pick(
     edits.node,

@@ -86,7 +86,8 @@ export function Control({ field, ...props }: ControlProps & { field: Field }) {
           hideControls
           allowNegative={false}
           allowDecimal={field.type === "decimal"}
-          onChange={(number) => onChange(String(number))}
+          // It also reports its unchanged value when it loses the focus.
+          onChange={(number) => String(number) !== value && onChange(String(number))}
         />
       );
     case "password":
