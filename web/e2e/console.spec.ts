@@ -4,6 +4,9 @@ import { expect, findGuest, removeGuests, review, rootApi, sauh, test } from "./
 
 const vmid = 310;
 
+// Chromium treats a page from SAUH_WEB_DIST as remote, and asks before it may open a WebSocket to this machine.
+if (process.env.SAUH_WEB_DIST) test.use({ permissions: ["local-network-access"] });
+
 test.beforeAll(() => removeGuests(vmid));
 test.afterEach(() => removeGuests(vmid));
 
@@ -23,8 +26,9 @@ function createGuest(params = {}) {
 const connection = (page: Page) => page.getByRole("status", { name: "Connection" });
 const terminal = (page: Page) => page.locator(".xterm-rows");
 
-/** Presses Ctrl+B, which iPXE accepts while the guest boots, until its prompt appears. */
+/** Resets the guest and presses Ctrl+B, which iPXE accepts only early in the boot, until its prompt appears. */
 async function enterIpxe(page: Page, screenText: () => Promise<string>) {
+  await sauh("vm", "reset", String(vmid));
   const press = async () => {
     await page.keyboard.press("Control+b");
     return screenText();
@@ -41,7 +45,7 @@ async function paste(page: Page, text: string) {
 /** The text on the guest's display, read from its VGA memory: each cell has a character and an attribute. */
 async function displayText(): Promise<string> {
   const { node } = await findGuest(vmid);
-  const dump = await rootApi("post", `/nodes/${node}/qemu/${vmid}/monitor`, { command: "xp /2000xh 0xb8000" });
+  const dump = await sauh("api", "post", `/nodes/${node}/qemu/${vmid}/monitor`, "command=xp /2000xh 0xb8000");
   return [...dump.matchAll(/ 0x..(..)/g)].map(([, hex]) => String.fromCharCode(parseInt(hex, 16))).join("");
 }
 
@@ -124,7 +128,9 @@ test("the serial console keeps its output through a migration and a restart", as
   await expect(page.getByText("The guest is stopped")).toBeVisible();
   await sauh("vm", "start", String(vmid));
   await expect(connection(page)).toHaveText("Connected to n3");
-  await expect(terminal(page)).toContainText("No bootable device");
+  await sauh("vm", "reset", String(vmid));
+  await expect(terminal(page)).not.toContainText("answer=42");
+  await expect(terminal(page)).toContainText("SeaBIOS");
 });
 
 test("a node's shell asks for a login, reconnects after a lost connection, and stays closed at its end", async ({

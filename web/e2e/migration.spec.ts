@@ -1,6 +1,6 @@
 import type { Page } from "@playwright/test";
 
-import { countClicks, expect, findGuest, removeGuests, review, rootApi, sauh, test } from "./support";
+import { countClicks, expect, findGuest, lab, removeGuests, review, rootApi, sauh, test } from "./support";
 
 const guests = [300, 301, 302];
 const storages = { "migration-n1": "n1", "migration-n2": "n2" };
@@ -38,7 +38,7 @@ test("a live migration takes three clicks and ends with the downtime", async ({ 
   await createGuest(300);
   const { dialog, clicks } = await openDialog(page, 300);
   await expect(dialog.getByRole("radio", { checked: true })).toHaveCount(1);
-  await expect(dialog.getByText(/iB free/)).toHaveCount(2);
+  await expect(dialog.getByText(/iB memory free/)).toHaveCount(2);
   await dialog.getByText("n3", { exact: true }).click();
   await dialog.getByRole("button", { name: "Migrate to n3" }).click();
 
@@ -84,8 +84,11 @@ test("a slow migration shows its progress, can be reopened, and can be cancelled
 });
 
 test("a local disk is copied to the chosen storage", async ({ page }) => {
-  for (const [storage, nodes] of Object.entries(storages))
-    await rootApi("post", "/storage", { storage, nodes, type: "dir", path: `/var/lib/${storage}`, content: "images" });
+  for (const [storage, nodes] of Object.entries(storages)) {
+    const path = `/var/lib/${storage}`;
+    await lab("exec", nodes, "--", "mkdir", "-p", path);
+    await rootApi("post", "/storage", { storage, nodes, type: "dir", path, content: "images" });
+  }
   await createGuest(300, { virtio0: "migration-n1:0.01" });
   const { dialog } = await openDialog(page, 300);
   await expect(dialog.getByRole("radio", { name: "n2" })).toHaveAccessibleDescription(

@@ -100,7 +100,7 @@ export function ConsoleFrame(props: FrameProps) {
       <div className={classes.toolbar}>
         <Group gap="sm">
           {switcher}
-          <span role="status" aria-label={t("Connection")}>
+          <span role="status" aria-label={t("Connection")} className={classes.state}>
             <Status tone={tone}>{state}</Status>
           </span>
         </Group>

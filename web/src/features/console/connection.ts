@@ -1,6 +1,7 @@
 import { useEffect, useEffectEvent, useState } from "react";
 
 import { api, ApiError, url } from "@/api";
+import { t } from "@/i18n";
 
 export interface Ticket {
   user: string;
@@ -68,7 +69,12 @@ function keepConnected(endpoint: Endpoint, attach: Attach, report: (state: Conne
       release?.();
       // A shell that the user has left stays closed. A guest's console also closes normally when the guest migrates.
       if (endpoint.port === "shell" && loggedIn && code === normalClosure) report({ phase: "ended" });
-      else retry(reason ? new Error(reason) : undefined);
+      else
+        retry(
+          new Error(
+            reason || t("The WebSocket connection fails. If you use a proxy, check that it allows WebSockets."),
+          ),
+        );
     };
     release = () => {
       release = undefined;

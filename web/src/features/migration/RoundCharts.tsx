@@ -33,7 +33,7 @@ export function RoundCharts({ task }: { task: Task }) {
   const points = chartPoints(task);
   const shared = {
     x: points.map(({ round }) => round),
-    formatX: (round: number) => (round === 0 ? t("Start of copy") : t("Round {{round}}", { round })),
+    formatX: String,
     binary: true,
     height: 170,
   };
@@ -42,13 +42,13 @@ export function RoundCharts({ task }: { task: Task }) {
       <SimpleGrid cols={{ base: 1, sm: 2 }}>
         <Chart
           {...shared}
-          title={t("Memory")}
+          title={t("Memory by round")}
           format={formatBytes}
           series={[{ label: t("Remaining"), values: points.map(({ remaining }) => remaining) }]}
         />
         <Chart
           {...shared}
-          title={t("Rates")}
+          title={t("Rates by round")}
           format={formatRate}
           series={[
             { label: t("Throughput"), values: points.map((point) => point.throughput) },

@@ -21,7 +21,7 @@ function Memory({ node }: { node: ClusterNode | undefined }) {
   return (
     <div className={classes.memory}>
       <Group justify="space-between" gap="xs" mb={4} fz="xs" wrap="nowrap">
-        <span>{t("{{size}} free", { size: formatBytes(free) })}</span>
+        <span>{t("{{size}} memory free", { size: formatBytes(free) })}</span>
         <Text span inherit c="dimmed">
           CPU {formatPercent(node.cpu)}
         </Text>

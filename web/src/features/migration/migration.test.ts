@@ -29,7 +29,7 @@ test("the chart has the start, the finished rounds and the current round", () =>
   const rounds = [{ round: 1, last_round: 2, remaining_bytes: 40, bytes: 500, ms: 2000, dirty_bytes_per_sec: 20 }];
   const progress = { round: 3, total_bytes: 1000, remaining_bytes: 15, bytes_per_sec: 260, dirty_bytes_per_sec: 21 };
   expect(chartPoints({ progress, rounds })).toEqual([
-    { round: 0, remaining: 1000, throughput: null, dirtyRate: null },
+    { round: 0, remaining: 1000, throughput: 250, dirtyRate: 20 },
     { round: 2, remaining: 40, throughput: 250, dirtyRate: 20 },
     { round: 3, remaining: 15, throughput: 260, dirtyRate: 21 },
   ]);

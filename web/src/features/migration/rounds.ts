@@ -35,7 +35,9 @@ export function chartPoints({ progress, rounds = [] }: Pick<Task, "progress" | "
       // QEMU measures the dirty rate when a round ends.
       dirtyRate: progress.round > 1 ? progress.dirty_bytes_per_sec : null,
     });
-  return [{ round: 0, remaining: progress.total_bytes, throughput: null, dirtyRate: null }, ...points];
+  // The rates of the first round apply from its start.
+  const { throughput: rate = null, dirtyRate = null } = points[0] ?? {};
+  return [{ round: 0, remaining: progress.total_bytes, throughput: rate, dirtyRate }, ...points];
 }
 
 export type Step = "prepare" | "disks" | "memory" | "switchover";
