@@ -1,16 +1,10 @@
 import type { Page } from "@playwright/test";
 
 import { expect, findGuest, removeGuests, review, rootApi, test } from "./support";
+import { choose, submit } from "./support/page";
 
 const hostile = `<img src=x onerror="document.title='run'"> {{name}} $t(Name) <b>bold</b>`;
 
-async function choose(page: Page, action: string, name = "app (150)") {
-  await page.getByRole("button", { name: `Actions for ${name}` }).click();
-  await page.getByRole("menuitem", { name: action, exact: true }).click();
-}
-
-const submit = (page: Page, name: string) =>
-  page.getByRole("dialog").getByRole("button", { name, exact: true }).click();
 const status = (page: Page) => page.locator("h1 + span");
 
 test.beforeEach(async () => {
@@ -43,11 +37,11 @@ test("power actions change the state and appear in the task log", async ({ page 
   await page.goto("/guests/150");
   await page.getByRole("button", { name: "Start", exact: true }).click();
   await expect(status(page)).toHaveText("Running");
-  await choose(page, "Pause");
+  await choose(page, "app (150)", "Pause");
   await expect(status(page)).toHaveText("Paused");
   await page.getByRole("button", { name: "Resume", exact: true }).click();
   await expect(status(page)).toHaveText("Running");
-  await choose(page, "Stop");
+  await choose(page, "app (150)", "Stop");
   await expect(page.getByRole("dialog", { name: "Stop app (150)?" })).toBeVisible();
   await submit(page, "Stop");
   await expect(status(page)).toHaveText("Stopped");
@@ -80,18 +74,18 @@ test("snapshots are taken, rolled back and deleted", async ({ page }) => {
   await review(page, "snapshots");
 
   await rootApi("put", "/nodes/n1/qemu/150/config", { memory: 96 });
-  await choose(page, "Roll back", "before");
+  await choose(page, "before", "Roll back");
   await submit(page, "Roll back");
   await expect.poll(async () => (await findGuest(150)).memory_mib).toBe(64);
   await expect.poll(async () => (await findGuest(150)).lock).toBeUndefined();
-  await choose(page, "Delete", "before");
+  await choose(page, "before", "Delete");
   await submit(page, "Delete");
   await expect(page.getByText("No snapshots")).toBeVisible();
 });
 
 test("a template is cloned, and the clone destroyed", async ({ page }) => {
   await page.goto("/guests/150");
-  await choose(page, "Convert to template");
+  await choose(page, "app (150)", "Convert to template");
   await submit(page, "Convert to template");
   await expect(status(page)).toHaveText("Template");
   await page.getByRole("button", { name: "Clone", exact: true }).click();
@@ -110,7 +104,7 @@ test("a template is cloned, and the clone destroyed", async ({ page }) => {
     .click();
   await expect.poll(async () => (await findGuest(151)).lock).toBeUndefined();
   await expect.poll(async () => (await findGuest(151)).node).toBe("n2");
-  await choose(page, "Destroy", "app-clone (151)");
+  await choose(page, "app-clone (151)", "Destroy");
   await expect(page.getByRole("list", { name: "Disks" })).toContainText("vm-151-disk-0");
   await expect(page.getByRole("button", { name: "Destroy" })).toBeDisabled();
   await page.getByLabel("Type 151 to confirm").fill("151");

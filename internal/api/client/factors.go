@@ -54,3 +54,8 @@ func (c *Client) UnlockFactors(ctx context.Context, user string) (was bool, err 
 	err = c.put(ctx, "/access/users/"+esc(user)+"/unlock-tfa", url.Values{}, &n)
 	return n != 0, err
 }
+
+// EnableFactor enables or disables an authenticator app; password is as for AddTOTP.
+func (c *Client) EnableFactor(ctx context.Context, user, id string, enable bool, password string) error {
+	return c.put(ctx, factorPath(user)+"/"+esc(id), values("enable", b01(enable), "password", password), nil)
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -112,5 +113,34 @@ func TestAdministratorsDrainAndTestFencingButDoNotCutPower(t *testing.T) {
 		if strings.HasPrefix(r.status, "403") != c.refused {
 			t.Errorf("%s with token %s: %s", c.line, c.token, r.status)
 		}
+	}
+}
+
+func TestASecondFactorIsAskedForUntilItIsDisabled(t *testing.T) {
+	srv, f, _ := office(t, joe)
+	cookie, csrf := login(t, srv, "joe@pve", "joes password")
+	f.Book.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "app", Description: "phone"}}}}
+	if set, body := changeSession(t, srv, "POST", joesLogin); set != nil || !strings.Contains(body, `"tfa-challenge":"PVE:`) {
+		t.Errorf("the password alone sets the cookie %v: %s", set, body)
+	}
+
+	const entry = " /access/tfa/joe@pve/app"
+	for line, want := range map[string]string{
+		"PUT" + entry + " enable=0":                                        "400",
+		"PUT" + entry + " enable=0&password=wrong":                         "403",
+		"PUT /access/tfa/joe@pve/other enable=0&password=joes+password":    "500 no such tfa entry",
+		"PUT /access/tfa/joe@pve/recovery enable=0&password=joes+password": "400",
+		"GET /access/tfa/joe@pve/other":                                    "500 no such tfa entry",
+	} {
+		if r := ask(t, srv, line, cookie, csrf); !strings.HasPrefix(r.status, want) {
+			t.Errorf("%s: %s, want %s", line, r.status, want)
+		}
+	}
+	ask(t, srv, "PUT"+entry+" enable=0&description=lost&password=joes+password", cookie, csrf)
+	if r := ask(t, srv, "GET"+entry, cookie); r.data["enable"] != 0.0 || r.data["description"] != "lost" {
+		t.Errorf("after the change: %s", r.body)
+	}
+	if set, body := changeSession(t, srv, "POST", joesLogin); set == nil {
+		t.Errorf("a disabled app is still asked for: %s", body)
 	}
 }

@@ -17,7 +17,9 @@ import (
 
 func userTFA(env *command.Env) *cobra.Command {
 	return command.Group("tfa", "Manage two-factor authentication (TOTP and recovery keys)", "  sauh user tfa add joe@pve --comment phone\n  sauh user tfa recovery joe@pve",
-		tfaList(env), tfaAdd(env), tfaRecovery(env), tfaRemove(env), tfaUnlock(env))
+		tfaList(env), tfaAdd(env), tfaRecovery(env), tfaRemove(env), tfaUnlock(env),
+		tfaSwitch(env, "disable", "Stop asking for the codes of an authenticator app, but keep it"),
+		tfaSwitch(env, "enable", "Ask for the codes of a disabled authenticator app again"))
 }
 
 func tfaList(env *command.Env) *cobra.Command {
@@ -160,4 +162,20 @@ func tfaUnlock(env *command.Env) *cobra.Command {
 			return nil
 		}),
 	}
+}
+
+// tfaSwitch returns the command "enable" or "disable".
+func tfaSwitch(env *command.Env, verb, short string) *cobra.Command {
+	cmd := &cobra.Command{
+		Use: verb + " NAME@REALM ID", Short: short, Args: command.Args("NAME@REALM", "ID"),
+		Example: "  sauh user tfa list joe@pve\n  sauh user tfa " + verb + " joe@pve ID",
+	}
+	inPerson(env, cmd, func(ctx context.Context, c *client.Client, args []string, password string) error {
+		if err := c.EnableFactor(ctx, args[0], args[1], verb == "enable", password); err != nil {
+			return err
+		}
+		env.Say("authenticator app %s of %s %sd", args[1], args[0], verb)
+		return nil
+	})
+	return cmd
 }

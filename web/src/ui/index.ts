@@ -1,3 +1,4 @@
+export * from "./AddButton";
 export * from "./Boundary";
 export * from "./Chart";
 export * from "./DataTable";

@@ -37,6 +37,9 @@ func (h *Factors) Routes() []rest.Route {
 		}),
 		rest.Handle("POST /access/tfa/{userid}", h.factorAdd, rest.Required(rest.OneOf("type", "totp", "recovery")),
 			rest.MaxText("description", 255), rest.MaxText("totp", 2048), rest.MaxText("value", 64), password),
+		rest.Handle("GET /access/tfa/{userid}/{id}", h.factorGet),
+		rest.Handle("PUT /access/tfa/{userid}/{id}", h.factorSet, rest.MaxText("description", 255), rest.Flag("enable"),
+			password),
 		rest.Handle("DELETE /access/tfa/{userid}/{id}", h.factorRemove, password),
 		rest.Handle("PUT /access/users/{userid}/unlock-tfa", h.factorUnlock),
 	}
@@ -116,4 +119,48 @@ func (h *Factors) factorUnlock(ctx context.Context, c *rest.Call) (any, error) {
 		return nil
 	})
 	return rest.Bit(was), err
+}
+
+func noFactor(c *rest.Call) error {
+	return rest.NotFoundf("no such tfa entry '%s' of user '%s'", c.Args["id"], c.Args["userid"])
+}
+
+func (h *Factors) factorGet(_ context.Context, c *rest.Call) (any, error) {
+	book, _, err := asked(h.accounts, c)
+	if err != nil {
+		return nil, err
+	}
+	for _, row := range factorRows(book.Factors[c.Args["userid"]]) {
+		if row["id"] == c.Args["id"] {
+			return row, nil
+		}
+	}
+	return nil, noFactor(c)
+}
+
+// factorSet renames, disables or enables an authenticator app.
+func (h *Factors) factorSet(ctx context.Context, c *rest.Call) (any, error) {
+	if err := h.confirm(ctx, c, "password"); err != nil {
+		return nil, err
+	}
+	if c.Args["id"] == "recovery" {
+		return nil, rest.InvalidParam("id", "recovery keys cannot be changed; delete them, or generate new ones")
+	}
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		u := b.Factors[c.Args["userid"]]
+		if u == nil {
+			return noFactor(c)
+		}
+		i := slices.IndexFunc(u.TOTP, func(e access.TOTPEntry) bool { return e.ID == c.Args["id"] })
+		if i < 0 {
+			return noFactor(c)
+		}
+		if c.Args.Has("description") {
+			u.TOTP[i].Description = c.Args["description"]
+		}
+		if c.Args.Has("enable") {
+			u.TOTP[i].Disabled = !c.Args.Bool("enable")
+		}
+		return nil
+	})
 }

@@ -1,0 +1,27 @@
+import { expect, type Page } from "@playwright/test";
+
+/** The topmost dialog. */
+export const dialog = (page: Page) => page.getByRole("dialog").last();
+
+/** Chooses an item from the menu of a row or a page. */
+export async function choose(page: Page, object: string, action: string): Promise<void> {
+  await page.getByRole("button", { name: `Actions for ${object}`, exact: true }).click();
+  await page.getByRole("menuitem", { name: action, exact: true }).click();
+}
+
+/** Fills the dialog's fields by label, and presses its button. */
+export async function submit(page: Page, button: string, fields: Record<string, string> = {}): Promise<void> {
+  for (const [label, value] of Object.entries(fields)) {
+    const field = dialog(page).getByLabel(label, { exact: true }).and(page.locator("input, select, textarea"));
+    if (await field.evaluate((element) => element.tagName === "SELECT")) await field.selectOption(value);
+    else await field.fill(value);
+    await field.blur();
+  }
+  await dialog(page).getByRole("button", { name: button, exact: true }).click();
+}
+
+/** Like submit, and waits until the dialog has closed. */
+export async function finish(page: Page, button: string, fields: Record<string, string> = {}): Promise<void> {
+  await submit(page, button, fields);
+  await expect(page.getByRole("dialog")).toHaveCount(0);
+}
