@@ -10,7 +10,6 @@ import {
   formatTime,
   FormDialog,
   GuestLink,
-  href,
   Notice,
   notify,
   openDialog,
@@ -107,7 +106,7 @@ function KeptDisks({ failover: { settled, kept = [], from } }: { failover: Failo
     );
   return kept.map(({ volume }) => (
     <div key={volume} style={{ overflowWrap: "anywhere" }}>
-      <TextLink to={href.storage(volume.split(":")[0] ?? "", from).replace("?", "/disks?")}>{volume}</TextLink>
+      <TextLink to={path`/storage/${volume.split(":")[0] ?? ""}/disks?node=${from}`}>{volume}</TextLink>
     </div>
   ));
 }

@@ -1,4 +1,4 @@
-import { Button, Text } from "@mantine/core";
+import { Box, Button, Stack, Text } from "@mantine/core";
 import { IconDatabase, IconPlus } from "@tabler/icons-react";
 
 import { byName, useResources } from "@/api";
@@ -10,11 +10,16 @@ import { nodeStates, StorageStatus, totalSpace } from "./status";
 import { StorageDialog } from "./StorageDialog";
 import { contentName, contentsOf, split, type StorageConfig, typeName, useStorageConfigs } from "./storages";
 
+const nowrap = { whiteSpace: "nowrap" } as const;
+
 export default function StorageListPage() {
   const query = useStorageConfigs();
   const resources = useResources();
   const actions = useStorageActions();
   const space = (config: StorageConfig) => totalSpace(config, nodeStates(config, resources));
+  const usage = (config: StorageConfig) => (
+    <Usage {...space(config)} label={t("Usage of {{name}}", { name: config.storage })} />
+  );
   const add = useMayConfigure() && (
     <Button leftSection={<IconPlus size={15} aria-hidden />} onClick={() => openDialog(<StorageDialog />)}>
       {t("Add storage")}
@@ -24,7 +29,11 @@ export default function StorageListPage() {
     {
       title: t("Name"),
       sort: ({ storage }) => storage,
-      render: ({ storage }) => <TextLink to={href.storage(storage)}>{storage}</TextLink>,
+      render: ({ storage }) => (
+        <span style={nowrap}>
+          <TextLink to={href.storage(storage)}>{storage}</TextLink>
+        </span>
+      ),
     },
     {
       title: t("Type"),
@@ -32,7 +41,7 @@ export default function StorageListPage() {
       sort: ({ type }) => typeName(type),
       render: ({ type, shared }) => (
         <>
-          {typeName(type)}
+          <span style={nowrap}>{typeName(type)}</span>
           <Text size="xs" c="dimmed">
             {shared ? t("Shared") : t("Local")}
           </Text>
@@ -44,16 +53,22 @@ export default function StorageListPage() {
       wide: true,
       render: (config) => contentsOf(config).map(contentName).join(", ") || t("None"),
     },
-    { title: t("Nodes"), wide: true, render: ({ nodes }) => split(nodes).join(", ") || t("All") },
+    { title: t("Nodes"), wide: true, width: 120, render: ({ nodes }) => split(nodes).join(", ") || t("All") },
     {
       title: t("Status"),
-      render: (config) => <StorageStatus config={config} states={nodeStates(config, resources)} />,
+      render: (config) => (
+        <Stack gap={6}>
+          <StorageStatus config={config} states={nodeStates(config, resources)} />
+          <Box hiddenFrom="sm">{usage(config)}</Box>
+        </Stack>
+      ),
     },
     {
       title: t("Usage"),
-      width: "22%",
+      wide: true,
+      width: "20%",
       sort: (config) => space(config).used / (space(config).total || 1),
-      render: (config) => <Usage {...space(config)} label={t("Usage of {{name}}", { name: config.storage })} />,
+      render: usage,
     },
   ];
   const empty = (

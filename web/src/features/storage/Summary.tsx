@@ -72,7 +72,7 @@ export function Summary({ config, states, current }: Props) {
               { title: t("Status"), render: (state) => <StorageStatus config={config} states={[state]} /> },
               {
                 title: t("Usage"),
-                width: "50%",
+                width: "38%",
                 render: ({ node, used, total }) => (
                   <Usage used={used} total={total} label={t("Usage on {{node}}", { node })} />
                 ),
