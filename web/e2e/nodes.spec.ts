@@ -35,15 +35,13 @@ test("the list leads to a node's summary and power dialog", async ({ page }) => 
   await review(page, "node-reboot");
 });
 
-test("root gets a join command", async ({ page }) => {
-  // The lab's root has no password: the browser shows root's view of a key that root created on the node.
-  const key = await rootApi("post", "/sauh/cluster/key", { valid: 60 });
-  await patch(page, "/sauh/session", (session) => ({ ...session, username: "root@pam" }));
-  await page.route("**/sauh/cluster/key", (route) => route.fulfill({ json: { data: key } }));
+test("root gets a join command", async ({ page, context }) => {
+  await context.clearCookies();
+  await logIn(context, "root@pam");
   await page.goto("/nodes");
   await button(page, "Add node").click();
   await button(page, "Create join command").click();
-  await expect(page.getByRole("dialog")).toContainText(`echo '${key.key}' | sauh cluster join -`);
+  await expect(page.getByRole("dialog")).toContainText(/echo '[^' ]{40,}' \| sauh cluster join -/);
   await review(page, "node-add");
 });
 
@@ -107,7 +105,7 @@ test("services link to a journal that follows, filters and loads older entries",
   await write(211, 211);
   await expect(log).toContainText(`${mark} line 211.`);
   await review(page, "node-journal");
-  await page.getByPlaceholder("Filter").last().fill(`${mark} line 7.`);
+  await page.getByRole("main").getByPlaceholder("Filter").fill(`${mark} line 7.`);
   await expect(page.getByText(/^1 of \d+ loaded entries/)).toBeVisible();
 });
 
