@@ -74,7 +74,9 @@ test("enabling HA takes two clicks and keeps the guest's state", async ({ page }
 
 test("a local disk is pointed out, and an error can be cleared", async ({ page }) => {
   const storage = "ha-local";
-  await rootApi("post", "/storage", { storage, type: "dir", path: "/var/lib/ha-local", content: "images" });
+  const path = "/var/lib/sauh/ha-local";
+  for (const node of ["n1", "n2", "n3"]) await lab("exec", node, "--", "mkdir", "-p", path);
+  await rootApi("post", "/storage", { storage, type: "dir", path, content: "images" });
   try {
     await create(archive, "archive", "n2", { virtio0: `${storage}:1` });
     await page.goto(`/guests/${archive}/ha`);

@@ -61,7 +61,7 @@ test("5,000 guests are capped, and the loss of quorum is explained", async ({ pa
   await expect(stat(page, "Guests running")).toContainText("1,667 of 5,000");
   await expect(card(page, "n1").getByRole("link", { name: "app-" })).toHaveCount(18);
   await expect(card(page, "n1").getByRole("link", { name: "1,649 more" })).toBeVisible();
-  await expect(card(page, "n2")).toContainText("This node cannot reach it.");
+  await expect(card(page, "n2")).toContainText("Unreachable from n1.");
   await review(page, "overview-no-quorum");
 });
 

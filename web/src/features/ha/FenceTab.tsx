@@ -142,9 +142,10 @@ export function FenceTab({ status }: { status: HAStatus }) {
         device &&
         confirm({
           title: t("Delete fence device {{name}}?", { name: device.id }),
-          message: t(
-            "Its stored password is deleted too. Without a fence device, recovery waits for the node's lease.",
-          ),
+          message:
+            device.type === "ceph"
+              ? t("The blocklist is then no longer used for any node.")
+              : t("Its stored password is deleted too. Without a fence device, recovery waits for the node's lease."),
           submitLabel: t("Delete"),
           danger: true,
           onConfirm: () => api.delete(devicePath(device.id)),

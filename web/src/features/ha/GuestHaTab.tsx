@@ -12,6 +12,7 @@ import {
   Loaded,
   NodeLink,
   Notice,
+  noValue,
   openDialog,
   Panel,
   Properties,
@@ -149,7 +150,7 @@ function Explanation({ resource, name }: { resource: HAExplanation; name: string
             { title: t("Time"), width: "22%", render: ({ unix }) => formatTime(unix) },
             { title: t("Status"), width: "13%", render: ({ state }) => <ResourceState state={state} /> },
             { title: t("Node"), width: "12%", render: ({ node, target }) => (target ? `${node} → ${target}` : node) },
-            { title: t("Reason"), render: ({ reason }) => <Reason>{reason}</Reason>, wide: true },
+            { title: t("Reason"), render: ({ reason }) => <Reason>{reason ?? noValue}</Reason>, wide: true },
           ]}
         />
       </Panel>

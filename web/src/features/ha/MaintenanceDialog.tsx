@@ -93,6 +93,13 @@ function Preview({ node, onStart }: { node: string; onStart: (started: Started) 
           {t("Blocked guests keep running on the node. Migrate or stop them before you power it off.")}
         </Notice>
       )}
+      {others > 0 && mayDrain && (
+        <Checkbox
+          label={plural(others, "Also migrate {{count}} guest outside HA", "Also migrate {{count}} guests outside HA")}
+          description={t("They migrate live, and do not return by themselves.")}
+          {...form.getInputProps("drain", { type: "checkbox" })}
+        />
+      )}
       <Panel flush>
         <Loaded query={query}>
           {() => (
@@ -106,13 +113,6 @@ function Preview({ node, onStart }: { node: string; onStart: (started: Started) 
           )}
         </Loaded>
       </Panel>
-      {others > 0 && mayDrain && (
-        <Checkbox
-          label={plural(others, "Also migrate {{count}} guest outside HA", "Also migrate {{count}} guests outside HA")}
-          description={t("They migrate live, and do not return by themselves.")}
-          {...form.getInputProps("drain", { type: "checkbox" })}
-        />
-      )}
     </FormDialog>
   );
 }
@@ -191,11 +191,16 @@ function Progress({ node, started, onStart }: { node: string; started?: Started;
             {t("Migrate the other guests")}
           </Button>
         )}
+        <Button
+          variant={started ? "default" : "filled"}
+          loading={leave.pending}
+          disabled={draining}
+          onClick={() => leave.submit()}
+        >
+          {t("Leave maintenance")}
+        </Button>
         <Button variant="default" onClick={close}>
           {t("Close")}
-        </Button>
-        <Button loading={leave.pending} disabled={draining} onClick={() => leave.submit()}>
-          {t("Leave maintenance")}
         </Button>
       </DialogActions>
     </Dialog>

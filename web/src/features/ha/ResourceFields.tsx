@@ -34,7 +34,7 @@ export function ResourceFields({ form }: { form: UseFormReturnType<ResourceValue
   const check = (name: string) => form.getInputProps(name, { type: "checkbox" });
   return (
     <>
-      <SimpleGrid cols={{ base: 1, xs: 2 }}>
+      <SimpleGrid cols={{ base: 1, xs: 3 }}>
         <NumberInput
           {...count}
           label={t("Restart attempts")}
@@ -53,12 +53,12 @@ export function ResourceFields({ form }: { form: UseFormReturnType<ResourceValue
           description={t("1 to 9999, lowest first. Empty is last.")}
           {...form.getInputProps("order")}
         />
-        <TextInput
-          label={t("Start after")}
-          description={t("Such as vm:101, vm:101:agent (its agent responds) or vm:101:30 (it has run for 30 s).")}
-          {...form.getInputProps("after")}
-        />
       </SimpleGrid>
+      <TextInput
+        label={t("Start after")}
+        description={t("Such as vm:101, vm:101:agent (its agent responds) or vm:101:30 (it has run for 30 s).")}
+        {...form.getInputProps("after")}
+      />
       <Checkbox label={t("Return to a preferred node when it is back")} {...check("failback")} />
       <Checkbox label={t("Allow automatic load balancing")} {...check("auto-rebalance")} />
       <Checkbox label={t("Reset the guest after a kernel panic")} {...check("panicked")} />

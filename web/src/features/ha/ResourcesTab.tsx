@@ -101,6 +101,7 @@ function Resources({ resources }: { resources: HAResource[] }) {
       {resources.length > 0 && (
         <TextInput
           size="xs"
+          w={160}
           type="search"
           aria-label={t("Filter resources")}
           placeholder={t("Filter resources")}

@@ -1,4 +1,4 @@
-import { Checkbox, Group, Input, MultiSelect, NativeSelect, NumberInput, Stack, TextInput } from "@mantine/core";
+import { Checkbox, Group, Input, MultiSelect, NativeSelect, NumberInput, Stack, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import type { ReactNode } from "react";
 
@@ -54,12 +54,19 @@ function NodeChoice(props: { value: Priorities; onChange: (value: Priorities) =>
             {value[name] !== undefined && (
               <NumberInput
                 size="xs"
-                w={110}
+                w={130}
+                leftSection={
+                  <Text size="xs" c="dimmed">
+                    {t("Priority")}
+                  </Text>
+                }
+                leftSectionWidth={70}
+                leftSectionPointerEvents="none"
                 allowDecimal={false}
                 allowNegative={false}
                 hideControls
                 aria-label={t("Priority of {{node}}", { node: name })}
-                placeholder={t("Priority")}
+                placeholder="0"
                 value={value[name]}
                 onChange={(priority) => onChange({ ...value, [name]: priority })}
               />

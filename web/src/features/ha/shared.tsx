@@ -1,5 +1,5 @@
-import { Button, Group, Text } from "@mantine/core";
-import { type ReactNode, useState } from "react";
+import { Button, Group, Stack, Text } from "@mantine/core";
+import { type ReactNode, useEffect, useRef, useState } from "react";
 
 import { type Params, path, useCan, useGet } from "@/api";
 import { t } from "@/i18n";
@@ -72,7 +72,12 @@ export function Paged<T>({ rows, children }: { rows: T[]; children: (rows: T[]) 
 /** Shows the less common fields of a form on request. */
 export function Advanced({ children }: { children: ReactNode }) {
   const [open, setOpen] = useState(false);
-  if (open) return children;
+  const fields = useRef<HTMLDivElement>(null);
+  // The button disappears, and the keyboard focus must not go with it.
+  useEffect(() => {
+    if (open) fields.current?.querySelector("input")?.focus();
+  }, [open]);
+  if (open) return <Stack ref={fields}>{children}</Stack>;
   return (
     <div>
       <Button variant="default" onClick={() => setOpen(true)}>

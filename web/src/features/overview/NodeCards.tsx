@@ -50,7 +50,8 @@ interface NodeCardProps {
 
 function NodeCard({ node, guests, chips, cluster, ha }: NodeCardProps) {
   const name = node.node;
-  const linked = useCan()(`/nodes/${name}`, "Sys.Audit");
+  const can = useCan();
+  const linked = can(`/nodes/${name}`, "Sys.Audit");
   const online = node.status === "online";
   const state = ha?.nodes?.find((one) => one.node === name);
   const roles = [
@@ -60,7 +61,7 @@ function NodeCard({ node, guests, chips, cluster, ha }: NodeCardProps) {
   ].filter(Boolean);
   const shown = guests.toSorted((a, b) => rank(a) - rank(b)).slice(0, chips);
   const offline = () => {
-    if (cluster?.quorate === false) return t("This node cannot reach it.");
+    if (cluster?.quorate === false) return t("Unreachable from {{node}}.", { node: cluster.local });
     if (state?.state === "left") return t("It was shut down.");
     return state?.state === "fenced" ? t("It stopped responding and was fenced.") : t("It does not respond.");
   };
@@ -101,7 +102,7 @@ function NodeCard({ node, guests, chips, cluster, ha }: NodeCardProps) {
       </div>
       <div className={classes.guests}>
         <Text size="xs" c="dimmed">
-          {guests.length === 0 && t("No guests")}
+          {guests.length === 0 && (can("/vms", "VM.Audit") ? t("No guests") : t("No guests that you may see"))}
           {guests.length > 0 &&
             (online
               ? t("{{running}} of {{total}} running", {

@@ -58,7 +58,7 @@ function Tolerance({ ha }: { ha?: HAStatus }) {
     reason =
       nodes === 0
         ? t("The next node failure would break quorum.")
-        : t("All HA guests would be recovered. One more failure would break quorum.");
+        : t("All HA guests would be recovered. Losing {{n}} nodes would break quorum.", { n: nodes + 1 });
   }
   return (
     <Stat
@@ -78,7 +78,7 @@ function Figure({ value, of }: { value: string; of: string }) {
   return (
     <>
       {value}{" "}
-      <Text span size="sm" c="dimmed" fw={400} lts={0}>
+      <Text span size="sm" c="dimmed" fw={400} lts={0} display="inline-block">
         {of}
       </Text>
     </>
@@ -122,8 +122,7 @@ function Used({ label, of, text }: { label: string; of: Capacity; text: string }
 export function Stats({ audit, cluster, ha }: { audit: boolean; cluster?: ClusterStatus; ha?: HAStatus }) {
   const { guests, nodes, storages } = useResources();
   const { cpu, memory, storage } = capacity(nodes, storages);
-  const bytes = ({ used, total }: Capacity) =>
-    t("{{used}} of {{total}}", { used: formatBytes(used), total: formatBytes(total) });
+  const bytes = ({ total }: Capacity) => t("of {{total}}", { total: formatBytes(total) });
   return (
     <div className={classes.stats}>
       <Quorum cluster={cluster} />
