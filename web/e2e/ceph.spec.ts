@@ -16,6 +16,8 @@ async function choose(page: Page, name: string, action: string): Promise<void> {
   await page.getByRole("menuitem", { name: action, exact: true }).press("Enter");
 }
 
+const finishedTask = (page: Page, title: string) => page.getByRole("status").filter({ hasText: `${title}Done.` });
+
 async function submit(page: Page, label: string): Promise<void> {
   await button(page, label).click();
   await expect(page.getByRole("dialog")).toHaveCount(0);
@@ -49,6 +51,7 @@ test("the guided setup creates a storage, and resumes after a reload", async ({ 
   await expect(page.getByRole("row", { name: /Create monitor n1 Done/ })).toBeVisible();
   await review(page, "ceph-setup-running");
   await expectCephReady(page);
+  await review(page, "ceph-setup-done");
   await page.getByRole("link", { name: "View Ceph health" }).click();
   await expect(page.getByRole("group", { name: "OSDs up" })).toContainText("3 of 3");
   await expect.poll(async () => (await rootApi("get", "/nodes/n2/storage/rbd/status")).active).toBe(1);
@@ -79,6 +82,7 @@ test("an OSD stays stopped, and a second one is not safe to stop", async ({ page
   await choose(page, "osd.2", "Stop");
   await expect(page.getByText("All data stays available")).toBeVisible();
   await submit(page, "Stop");
+  await expect(finishedTask(page, "Stop osd.2")).toBeVisible();
   await expect(row(page, "osd.2")).toContainText("Stopped");
   await choose(page, "osd.1", "Stop");
   await expect(page.getByText("This would block guest I/O")).toBeVisible();
@@ -108,7 +112,7 @@ test("an OSD that Ceph needs is destroyed only by force, and its disk can be use
   await page.getByLabel("Destroy it anyway").check();
   await review(page, "ceph-osd-destroy");
   await submit(page, "Destroy");
-  await expect(page.getByRole("status").filter({ hasText: "Destroy osd.2" })).toContainText("Done.");
+  await expect(finishedTask(page, "Destroy osd.2")).toBeVisible();
   await expect(row(page, "osd.2")).toHaveCount(0);
 
   await page.getByRole("button", { name: "Create OSD" }).press("Enter");
@@ -168,13 +172,14 @@ test("monitors can be started while Ceph is unreachable", async ({ page }) => {
   await page.goto("/ceph/monitors");
   await choose(page, "mgr.n3", "Destroy");
   await submit(page, "Destroy");
-  await expect(page.getByRole("status").filter({ hasText: "Destroy mgr.n3" })).toContainText("Done.");
+  await expect(finishedTask(page, "Destroy mgr.n3")).toBeVisible();
   await page.getByRole("button", { name: "Create manager" }).press("Enter");
   await submit(page, "Create");
   await expect(row(page, "mgr.n3")).toContainText(/Running|Standby/);
 
   await choose(page, "mon.n3", "Stop");
   await submit(page, "Stop");
+  await expect(finishedTask(page, "Stop mon.n3")).toBeVisible();
   await expect(row(page, "mon.n3")).toContainText("Stopped");
   await review(page, "ceph-monitors");
   await choose(page, "mon.n2", "Stop");

@@ -2,6 +2,7 @@ package daemons
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -72,8 +73,35 @@ func (k *Keeper) Stop(ctx context.Context, service string, force bool, logf func
 			return fmt.Errorf("stop %s: %w", d.Name(), err)
 		}
 		logf("stopped %s", d.Name())
+		if !force && !k.awaitAbsence(ctx, d) { // after a forced stop, Ceph may be unable to respond
+			logf("WARN: Ceph has not noticed that %s is stopped; check `sauh ceph status` before you stop more", d.Name())
+		}
 	}
 	return nil
+}
+
+// absenceTimeout is longer than Ceph takes to notice a stopped daemon, even with its default timings.
+const absenceTimeout = 45 * time.Second
+
+// awaitAbsence waits until Ceph no longer counts on a stopped daemon, and reports whether that happened in time. Until
+// then, Ceph would confirm that the next daemon is safe to stop.
+func (k *Keeper) awaitAbsence(ctx context.Context, d Daemon) bool {
+	ctx, cancel := context.WithTimeout(ctx, absenceTimeout)
+	defer cancel()
+	switch d.Kind {
+	case "mon":
+		left := func(answer []byte) bool { return !slices.Contains(quorum(answer), d.ID) }
+		return k.await(ctx, d.Name(), left, "quorum_status") == nil
+	case "osd":
+		unused := func(answer []byte) bool {
+			var list struct {
+				PGs []struct{} `json:"pg_stats"`
+			}
+			return json.Unmarshal(answer, &list) == nil && len(list.PGs) == 0
+		}
+		return k.await(ctx, d.Name(), unused, "pg", "ls-by-osd", d.ID) == nil
+	}
+	return true
 }
 
 func (k *Keeper) checkStop(ctx context.Context, selected []Daemon) error {

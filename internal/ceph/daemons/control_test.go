@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -97,5 +98,26 @@ func TestAnOSDWithRequiredDataIsDestroyedOnlyByForce(t *testing.T) {
 	testutil.Must(t, k.DestroyOSD(t.Context(), 2, true, true, t.Logf))
 	if k.stopped(d) {
 		t.Error("the next OSD with this ID would be stopped")
+	}
+}
+
+func TestAStopReturnsOnlyWhenCephHasNoticedIt(t *testing.T) {
+	for service, answers := range map[string][]string{
+		"mon.n1": {`{"quorum_names":["n1","n2","n3"]}`, `{"quorum_names":["n2","n3"]}`},
+		"osd.0":  {`{"pg_stats":[{"pgid":"1.0"}]}`, `{"pg_ready":true}`},
+	} {
+		k, _ := runningNode(t, "", nil)
+		k.ask = func(_ context.Context, command ...string) ([]byte, error) {
+			if slices.Contains(command, "ok-to-stop") {
+				return nil, nil
+			}
+			answer := answers[0]
+			answers = answers[1:]
+			return []byte(answer), nil
+		}
+		testutil.Must(t, k.Stop(t.Context(), service, false, t.Logf))
+		if len(answers) > 0 {
+			t.Errorf("the stop of %s returned before Ceph reported %s", service, answers)
+		}
 	}
 }

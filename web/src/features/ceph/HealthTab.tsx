@@ -13,7 +13,6 @@ import {
   Meter,
   Panel,
   Properties,
-  sentence,
   Stat,
   Status,
 } from "@/ui";
@@ -107,7 +106,7 @@ function Checks({ health }: { health: Health }) {
               <Group gap={8}>
                 <HealthBadge health={severity} />
                 <Text size="sm" fw={600}>
-                  {sentence(summary.message)}
+                  {summary.message}
                 </Text>
                 <Text size="xs" c="dimmed" ff="monospace">
                   {code}

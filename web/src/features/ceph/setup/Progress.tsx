@@ -1,5 +1,6 @@
 import { Button, Group, Loader, Stack } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
+import { useEffect, useRef } from "react";
 import { Link } from "wouter";
 
 import { t } from "@/i18n";
@@ -49,8 +50,15 @@ export function Progress({ plan, onEdit, onStart }: { plan: Plan; onEdit: () => 
   const done = steps.filter((step) => stateOf(step) === "done").length;
   const started = run !== undefined || savedPlan() !== undefined;
 
+  // The buttons are at the bottom, but the outcome is at the top.
+  const top = useRef<HTMLDivElement>(null);
+  const runState = run?.state ?? "review";
+  useEffect(() => {
+    if (runState !== "running") top.current?.scrollIntoView({ block: "start" });
+  }, [runState]);
+
   return (
-    <Stack maw={880}>
+    <Stack maw={880} ref={top} style={{ scrollMarginTop: 200 }}>
       {finished && (
         <Notice tone="good" title={t("Ceph is ready")}>
           {t("Guests can now have their disks on the storage {{name}}.", { name: plan.name })}
@@ -107,8 +115,8 @@ export function Progress({ plan, onEdit, onStart }: { plan: Plan; onEdit: () => 
             <Button variant="default" onClick={onEdit} disabled={running}>
               {t("Edit")}
             </Button>
-            <Button onClick={onStart} loading={running}>
-              {started ? t("Resume setup") : t("Start setup")}
+            <Button onClick={onStart} disabled={running}>
+              {running ? t("Setting up…") : started ? t("Resume setup") : t("Start setup")}
             </Button>
           </>
         )}
