@@ -162,6 +162,7 @@ test("the CRUSH tree shows racks, and the log can be filtered", async ({ page })
 
   await page.goto("/ceph/log");
   await expect(page.getByRole("cell", { name: "Info", exact: true }).first()).toBeVisible();
+  await expect(page.getByRole("cell", { name: /noout flag/ }).first()).toBeVisible();
   await review(page, "ceph-log");
   await page.getByRole("radiogroup").getByText("Warning").click();
   await expect(page.getByRole("cell", { name: "Warning", exact: true }).first()).toBeVisible();

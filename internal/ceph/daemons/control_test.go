@@ -121,3 +121,14 @@ func TestAStopReturnsOnlyWhenCephHasNoticedIt(t *testing.T) {
 		}
 	}
 }
+
+func TestANewMonitorDoesNotInheritAnOldClusterLog(t *testing.T) {
+	k, _ := runningNode(t, "mon getmap", ceph.ErrSilent)
+	testutil.Must(t, os.WriteFile(k.logFile, []byte("another cluster"), 0o600))
+	if err := k.makeMon(t.Context(), Daemon{"mon", "n1"}, Mon{}); err == nil {
+		t.Error("a monitor was created without a monitor map")
+	}
+	if _, err := os.Stat(k.logFile); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("the old log is still in place: %v", err)
+	}
+}

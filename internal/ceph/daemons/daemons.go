@@ -56,6 +56,7 @@ type Keeper struct {
 	service service
 	lib     string                                                       // has the daemons' data
 	records string                                                       // has a file for each daemon that is to run
+	logFile string                                                       // ceph.LogFile, but in tests
 	ask     func(ctx context.Context, command ...string) ([]byte, error) // Ask, but in tests
 
 	changing sync.Mutex // held while a daemon is made or removed: what has no record then is a crash's
@@ -67,6 +68,7 @@ type Keeper struct {
 // New keeps the daemons of a node, by systemd where that runs, and otherwise in cgroups below the one at cgroup.
 func New(node, cgroup string, log *slog.Logger) *Keeper {
 	k := &Keeper{node: node, log: log, service: groups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask, tried: map[Daemon]time.Time{}}
+	k.logFile = ceph.LogFile
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
 		k.service = systemd{"/run/systemd/system"}
 	}

@@ -50,6 +50,7 @@ func keeper(t *testing.T, records ...string) (*Keeper, *fakeService) {
 	f := &fakeService{}
 	k := New("n1", "/nowhere", slog.New(slog.DiscardHandler))
 	k.service, k.lib, k.records = f, t.TempDir(), t.TempDir()
+	k.logFile = filepath.Join(t.TempDir(), "ceph.log")
 	for _, r := range records {
 		if err := os.WriteFile(filepath.Join(k.records, r), nil, 0o600); err != nil {
 			t.Fatal(err)

@@ -47,6 +47,10 @@ func (k *Keeper) CreateMon(ctx context.Context, m Mon) error {
 }
 
 func (k *Keeper) makeMon(ctx context.Context, d Daemon, m Mon) error {
+	// A log that exists already may be another cluster's, and the new monitor may be unable to write to it.
+	if err := os.Rename(k.logFile, k.logFile+".old"); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
 	tmp, err := os.MkdirTemp(k.lib, "mon-")
 	if err != nil {
 		return err

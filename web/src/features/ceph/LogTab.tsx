@@ -9,7 +9,7 @@ import { cephPath, useCephNodes } from "./state";
 const shownLines = 200;
 
 /** "2026-01-02T03:04:05.678901+0000 mon.n1 (mon.0) 7 : cluster [INF] osd.0 boot" */
-const entryPattern = /^(\S+) (\S+) .*? : \w+ \[(\w+)\] (.*)$/;
+const entryPattern = /^(\S+) (\S+) .*? : \w* ?\[(\w+)\] (.*)$/;
 
 function parseEntry({ n, t: line }: { n: number; t: string }) {
   const [, stamp = "", source = "", level = "", message = line] = entryPattern.exec(line) ?? [];
