@@ -93,13 +93,16 @@ func (k *Keeper) awaitAbsence(ctx context.Context, d Daemon) bool {
 		left := func(answer []byte) bool { return !slices.Contains(quorum(answer), d.ID) }
 		return k.await(ctx, d.Name(), left, "quorum_status") == nil
 	case "osd":
+		id, _ := strconv.Atoi(d.ID) // Ceph assigned it
+		type group struct{ Acting []int }
 		unused := func(answer []byte) bool {
-			var list struct {
-				PGs []struct{} `json:"pg_stats"`
+			var dump struct {
+				PGs []group `json:"pg_stats"`
 			}
-			return json.Unmarshal(answer, &list) == nil && len(list.PGs) == 0
+			return json.Unmarshal(answer, &dump) == nil &&
+				!slices.ContainsFunc(dump.PGs, func(g group) bool { return slices.Contains(g.Acting, id) })
 		}
-		return k.await(ctx, d.Name(), unused, "pg", "ls-by-osd", d.ID) == nil
+		return k.await(ctx, d.Name(), unused, "pg", "dump", "pgs_brief") == nil // ls-by-osd refuses an OSD that is down
 	}
 	return true
 }

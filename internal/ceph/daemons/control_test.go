@@ -104,7 +104,7 @@ func TestAnOSDWithRequiredDataIsDestroyedOnlyByForce(t *testing.T) {
 func TestAStopReturnsOnlyWhenCephHasNoticedIt(t *testing.T) {
 	for service, answers := range map[string][]string{
 		"mon.n1": {`{"quorum_names":["n1","n2","n3"]}`, `{"quorum_names":["n2","n3"]}`},
-		"osd.0":  {`{"pg_stats":[{"pgid":"1.0"}]}`, `{"pg_ready":true}`},
+		"osd.0":  {`{"pg_stats":[{"acting":[1,0,2]}]}`, `{"pg_stats":[{"acting":[1,2]}]}`},
 	} {
 		k, _ := runningNode(t, "", nil)
 		k.ask = func(_ context.Context, command ...string) ([]byte, error) {
