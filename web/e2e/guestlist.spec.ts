@@ -69,9 +69,11 @@ test("search, filters and the sort order are kept in the URL", async ({ page }) 
   await expect(page.getByText("No guests match")).toBeVisible();
   await page.getByRole("button", { name: "Clear search and filters" }).click();
   await expect(page).toHaveURL(/\/guests\?sort=name$/);
+});
 
+test("a node's tab lists only its guests", async ({ page }) => {
   await page.goto(`/nodes/n2/guests?pool=${pool}`);
-  await expect(names).toHaveText(["shop-db"]);
+  await expect(namesOf(page)).toHaveText(["shop-db"]);
   await review(page, "guestlist-node");
 });
 
@@ -92,6 +94,9 @@ test("rows are selected with the mouse and the keyboard", async ({ page }) => {
 
   await page.getByRole("button", { name: "Actions for reports (202)" }).click();
   await expect(page.getByRole("menuitem", { name: "Start" })).toBeVisible();
+  await page.keyboard.press("Escape");
+  await expect(page.getByRole("menu")).toBeHidden();
+  await expect(page.getByRole("button", { name: "Actions for reports (202)" })).toBeFocused();
 });
 
 test("bulk actions start, migrate and stop the selected guests", async ({ page }) => {

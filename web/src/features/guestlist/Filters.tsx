@@ -1,31 +1,37 @@
 import { NativeSelect, TextInput } from "@mantine/core";
 import { IconSearch } from "@tabler/icons-react";
-import { useMemo } from "react";
+import { memo, useCallback, useMemo } from "react";
+import { useSearchParams } from "wouter";
 
 import { byName, type Guest } from "@/api";
 import { t } from "@/i18n";
-import { useUrlState } from "@/ui";
 
 import classes from "./guestlist.module.css";
 import type { Filter } from "./rows";
 
+const noFilter: Filter = { q: "", status: "", node: "", pool: "", templates: "" };
+
 /** The search and the filters, which are kept in the URL. */
 export function useFilter(withNode: boolean) {
-  const [q, setQ] = useUrlState("q");
-  const [status, setStatus] = useUrlState("status");
-  const [node, setNode] = useUrlState("node");
-  const [pool, setPool] = useUrlState("pool");
-  const [templates, setTemplates] = useUrlState("templates");
-  const setters = { q: setQ, status: setStatus, node: setNode, pool: setPool, templates: setTemplates };
-  const filter = useMemo<Filter>(
-    () => ({ q, status, node: withNode ? node : "", pool, templates }),
-    [q, status, node, pool, templates, withNode],
+  const [params, setParams] = useSearchParams();
+  const filter = useMemo<Filter>(() => {
+    const get = (name: keyof Filter) => params.get(name) ?? "";
+    const node = withNode ? get("node") : "";
+    return { q: get("q"), status: get("status"), node, pool: get("pool"), templates: get("templates") };
+  }, [params, withNode]);
+  const change = useCallback(
+    (changes: Partial<Filter>) => {
+      const next = new URLSearchParams(location.search);
+      for (const [name, value] of Object.entries(changes)) {
+        if (value) next.set(name, value);
+        else next.delete(name);
+      }
+      setParams(next, { replace: true });
+    },
+    [setParams],
   );
-  return {
-    filter,
-    setFilter: (name: keyof Filter, value: string) => setters[name](value),
-    clearFilter: () => Object.values(setters).forEach((set) => set("")),
-  };
+  const setFilter = useCallback((name: keyof Filter, value: string) => change({ [name]: value }), [change]);
+  return { filter, setFilter, clearFilter: () => change(noFilter) };
 }
 
 interface FiltersProps {
@@ -44,22 +50,56 @@ function distinct(values: (string | undefined)[]): Option[] {
     .map((value) => [value, value]);
 }
 
-export function Filters({ guests, filter, onChange, withNode }: FiltersProps) {
-  const nodes = useMemo(() => distinct(guests.map((guest) => guest.node)), [guests]);
-  const pools = useMemo(() => distinct(guests.map((guest) => guest.pool)), [guests]);
-  const select = (name: keyof Filter, label: string, any: string, options: Option[]) => {
-    const current = filter[name];
-    // A value from the URL that no guest has must stay visible, because it explains the empty list.
-    const missing: Option[] = current && !options.some(([value]) => value === current) ? [[current, current]] : [];
-    return (
-      <NativeSelect
-        aria-label={label}
-        value={current}
-        data={[["", any], ...options, ...missing].map(([value = "", text = ""]) => ({ value, label: text }))}
-        onChange={(event) => onChange(name, event.currentTarget.value)}
-      />
-    );
-  };
+interface ChoiceProps {
+  label: string;
+  /** The first option, which matches every guest. */
+  any: string;
+  options: Option[];
+  value: string;
+  name: keyof Filter;
+  onChange: FiltersProps["onChange"];
+}
+
+function Choice({ label, any, options, value, name, onChange }: ChoiceProps) {
+  // A value from the URL that no guest has must stay visible, because it explains the empty list.
+  const missing: Option[] = value && !options.some(([one]) => one === value) ? [[value, value]] : [];
+  const all: Option[] = [["", any], ...options, ...missing];
+  return (
+    <NativeSelect
+      aria-label={label}
+      value={value}
+      data={all.map(([one, text]) => ({ value: one, label: text }))}
+      onChange={(event) => onChange(name, event.currentTarget.value)}
+    />
+  );
+}
+
+/** It is not rendered again for a keystroke in the search field. */
+const Choices = memo(function Choices(props: Omit<FiltersProps, "filter"> & Omit<Filter, "q">) {
+  const { guests, withNode, onChange } = props;
+  const pools = distinct(guests.map((guest) => guest.pool));
+  const choice = (name: Exclude<keyof Filter, "q">, label: string, any: string, options: Option[]) => (
+    <Choice {...{ name, label, any, options, onChange }} value={props[name]} />
+  );
+  return (
+    <>
+      {choice("status", t("Status"), t("Any status"), [
+        ["running", t("Running")],
+        ["paused", t("Paused")],
+        ["stopped", t("Stopped")],
+        ["unknown", t("Unknown")],
+      ])}
+      {withNode && choice("node", t("Node"), t("All nodes"), distinct(guests.map((guest) => guest.node)))}
+      {(pools.length > 0 || props.pool) && choice("pool", t("Pool"), t("All pools"), pools)}
+      {choice("templates", t("Templates"), t("With templates"), [
+        ["hide", t("Without templates")],
+        ["only", t("Only templates")],
+      ])}
+    </>
+  );
+});
+
+export function Filters({ filter: { q, ...chosen }, ...props }: FiltersProps) {
   return (
     <div className={classes.filters} role="search" aria-label={t("Guests")}>
       <TextInput
@@ -70,21 +110,10 @@ export function Filters({ guests, filter, onChange, withNode }: FiltersProps) {
         leftSection={<IconSearch size={15} aria-hidden />}
         autoComplete="off"
         spellCheck={false}
-        value={filter.q}
-        onChange={(event) => onChange("q", event.currentTarget.value)}
+        value={q}
+        onChange={(event) => props.onChange("q", event.currentTarget.value)}
       />
-      {select("status", t("Status"), t("Any status"), [
-        ["running", t("Running")],
-        ["paused", t("Paused")],
-        ["stopped", t("Stopped")],
-        ["unknown", t("Unknown")],
-      ])}
-      {withNode && select("node", t("Node"), t("All nodes"), nodes)}
-      {(pools.length > 0 || filter.pool) && select("pool", t("Pool"), t("All pools"), pools)}
-      {select("templates", t("Templates"), t("With templates"), [
-        ["hide", t("Without templates")],
-        ["only", t("Only templates")],
-      ])}
+      <Choices {...props} {...chosen} />
     </div>
   );
 }

@@ -1,32 +1,39 @@
-import { IconDots } from "@tabler/icons-react";
-import { type KeyboardEvent, memo, useDeferredValue } from "react";
+import { type KeyboardEvent, memo } from "react";
 import { Link } from "wouter";
 
-import { guestLabel } from "@/api";
-import { GuestActions } from "@/features/guest/GuestActions";
+import { guestLabel, splitTags } from "@/api";
 import { t } from "@/i18n";
 import { formatBytes, formatDuration, formatPercent, GuestStatus, HaStatus, href, noValue, Tags } from "@/ui";
 
 import classes from "./guestlist.module.css";
+import { RowMenu } from "./RowMenu";
 import { hasUsage, type Row } from "./rows";
 
 interface GuestRowProps {
   row: Row;
   withNode: boolean;
+  withMenu: boolean;
   /** Undefined if rows cannot be selected. */
   selected: boolean | undefined;
   onToggle: (vmid: number, on: boolean, range: boolean) => void;
   onKeyDown: (event: KeyboardEvent, vmid: number) => void;
 }
 
-/** The menu costs more to render than the rest of a row, so it follows after the row has been painted. */
-const RowMenu = memo(function RowMenu({ guest }: Pick<Row, "guest">) {
-  const ready = useDeferredValue(true, false);
-  return ready ? <GuestActions guest={guest} /> : <IconDots size={16} aria-hidden />;
-});
+/** The first tags, as many as fit the column at its usual width, and the number of the others. */
+function FirstTags({ tags }: { tags: string | undefined }) {
+  const all = splitTags(tags);
+  const shown = all.slice(0, all.slice(0, 2).join("").length <= 10 ? 2 : 1);
+  return (
+    <>
+      <Tags tags={shown.join(";")} nowrap />
+      {all.length > shown.length && <small>+{all.length - shown.length}</small>}
+    </>
+  );
+}
 
-/** The cells of one guest. */
-export const GuestRow = memo(function GuestRow({ row, withNode, selected, onToggle, onKeyDown }: GuestRowProps) {
+/** The cells of one guest. A row is reused for other guests; keys keep its checkbox and menu from carrying over. */
+export const GuestRow = memo(function GuestRow(props: GuestRowProps) {
+  const { row, withNode, withMenu, selected, onToggle, onKeyDown } = props;
   const { guest, ips } = row;
   const active = hasUsage(guest);
   const dash = <span className={classes.dim}>{noValue}</span>;
@@ -36,6 +43,7 @@ export const GuestRow = memo(function GuestRow({ row, withNode, selected, onTogg
         <div role="cell" data-column="select">
           <label>
             <input
+              key={guest.vmid}
               type="checkbox"
               value={guest.vmid}
               aria-label={t("Select {{name}}", { name: guestLabel(guest) })}
@@ -70,7 +78,7 @@ export const GuestRow = memo(function GuestRow({ row, withNode, selected, onTogg
         {ips.length > 1 && <small>+{ips.length - 1}</small>}
       </div>
       <div role="cell" data-column="tags" title={guest.tags?.replaceAll(";", ", ")}>
-        <Tags tags={guest.tags} nowrap />
+        <FirstTags tags={guest.tags} />
       </div>
       <div role="cell" data-column="ha">
         {guest.hastate ? <HaStatus state={guest.hastate} /> : dash}
@@ -89,7 +97,7 @@ export const GuestRow = memo(function GuestRow({ row, withNode, selected, onTogg
         {active ? formatDuration(guest.uptime < 60 ? guest.uptime : guest.uptime - (guest.uptime % 60)) : dash}
       </div>
       <div role="cell" data-column="actions">
-        <RowMenu guest={guest} />
+        {withMenu && <RowMenu key={guest.vmid} guest={guest} />}
       </div>
     </>
   );

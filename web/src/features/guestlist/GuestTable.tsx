@@ -1,14 +1,25 @@
 import { IconArrowDown, IconArrowUp } from "@tabler/icons-react";
 import { useVirtualizer } from "@tanstack/react-virtual";
-import { type Dispatch, type KeyboardEvent, type SetStateAction, useCallback, useLayoutEffect, useRef } from "react";
+import {
+  type Dispatch,
+  type KeyboardEvent,
+  type SetStateAction,
+  useCallback,
+  useLayoutEffect,
+  useRef,
+  useState,
+} from "react";
 
+import { useCan } from "@/api";
 import { t } from "@/i18n";
 import ui from "@/ui/ui.module.css";
 
 import classes from "./guestlist.module.css";
 import { GuestRow } from "./GuestRow";
+import { hasMenu } from "./RowMenu";
 import type { ColumnId, Row, Sort } from "./rows";
 import { noSelection, selectAll, type Selection, setRange } from "./selection";
+import { slotAssigner } from "./slots";
 
 const headerHeight = 36;
 const rowHeight = 44;
@@ -91,8 +102,12 @@ export function GuestTable(props: GuestTableProps) {
     estimateSize: () => rowHeight,
     paddingStart: headerHeight,
     scrollPaddingStart: headerHeight,
-    overscan: 3,
+    overscan: 2,
   });
+  const items = list.getVirtualItems();
+  const [assignSlots] = useState(slotAssigner);
+  const slots = assignSlots(items.flatMap(({ index }) => rows[index]?.guest.vmid ?? []));
+  const can = useCan();
   const lastView = useRef(view);
   useLayoutEffect(() => {
     if (lastView.current !== view) scroller.current?.scrollTo({ top: 0 });
@@ -140,20 +155,20 @@ export function GuestTable(props: GuestTableProps) {
         style={{ height: list.getTotalSize() }}
       >
         <Header {...props} />
-        {list.getVirtualItems().map(({ index, start }) => {
+        {items.map(({ index, start }) => {
           const row = rows[index];
           if (!row) return null;
           const selected = selection?.ids.has(row.guest.vmid);
           return (
             <div
-              key={row.guest.vmid}
+              key={slots.get(row.guest.vmid)}
               role="row"
               aria-rowindex={index + 2}
               className={classes.row}
               data-selected={selected || undefined}
               style={{ top: start, height: rowHeight }}
             >
-              <GuestRow {...{ row, withNode, selected, onToggle, onKeyDown }} />
+              <GuestRow {...{ row, withNode, selected, onToggle, onKeyDown }} withMenu={hasMenu(can, row.guest)} />
             </div>
           );
         })}

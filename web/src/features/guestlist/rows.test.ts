@@ -2,6 +2,7 @@ import { describe, expect, test } from "vitest";
 
 import { filterRows, nextSort, parseSort, sortRows, toRows } from "./rows";
 import { noSelection, setRange } from "./selection";
+import { slotAssigner } from "./slots";
 
 const base = { node: "n1", status: "running", template: 0, cpu: 0, mem: 0, uptime: 0 };
 const rows = toRows(
@@ -78,4 +79,10 @@ describe("setRange", () => {
   test("changes one guest if the start is no longer listed", () => {
     expect([...setRange(noSelection, rows, 999, 102, true).ids]).toEqual([102]);
   });
+});
+
+test("a guest keeps its slot while it is in view, and new guests reuse the free slots", () => {
+  const assign = slotAssigner();
+  expect([...assign([100, 101, 102]).values()]).toEqual([0, 1, 2]);
+  expect([...assign([103, 102, 104, 100]).values()]).toEqual([1, 2, 3, 0]);
 });
