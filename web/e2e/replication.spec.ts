@@ -35,7 +35,7 @@ test("a job takes three clicks, and can be run, edited and disabled", async ({ p
 
   const dialog = page.getByRole("dialog");
   await jobAction(page, `${vmid}-0`, "Sync now");
-  await expect(page.getByRole("status").filter({ hasText: "Sync now" })).toContainText("Done.");
+  await expect(page.getByRole("status").filter({ hasText: /Sync now.*Done/ })).toBeVisible();
   await jobAction(page, `${vmid}-0`, "View log");
   await expect(dialog.getByRole("group", { name: "Log" })).toContainText(`vm-${vmid}-disk-0`);
   await page.keyboard.press("Escape");
