@@ -1,6 +1,6 @@
 import { Group, SimpleGrid, Stack, Text } from "@mantine/core";
 
-import { path, useCan, useGet } from "@/api";
+import { path, useCan, useGet, useResources } from "@/api";
 import type { NodeInfo } from "@/api/wire";
 import { plural, t } from "@/i18n";
 import {
@@ -146,6 +146,8 @@ function Charts({ node }: { node: string }) {
 
 export function Summary({ node }: { node: string }) {
   const query = useGet<NodeState>(path`/nodes/${node}/status`);
+  // The status measures CPU use since the previous request, which is 0 if two requests arrive together.
+  const cpu = useResources().nodes.find((one) => one.node === node)?.cpu;
   const enabled = useCan()("/", "Sys.Audit");
   const info = useGet<NodeInfo>(path`/sauh/nodes/${node}/info`, undefined, { enabled }).data;
   return (
@@ -155,8 +157,8 @@ export function Summary({ node }: { node: string }) {
           <SimpleGrid cols={{ base: 2, sm: 4 }}>
             <Gauge
               label="CPU"
-              value={formatPercent(state.cpu)}
-              fraction={state.cpu}
+              value={formatPercent(cpu ?? state.cpu)}
+              fraction={cpu ?? state.cpu}
               total={plural(state.cpuinfo.cpus, "{{count}} CPU", "{{count}} CPUs")}
             />
             <SpaceGauge label={t("Memory")} space={state.memory} />
