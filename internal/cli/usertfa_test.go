@@ -64,4 +64,12 @@ func TestAnAuthenticatorAppIsAddedByTheCodeThatItShows(t *testing.T) {
 	if status, text := run("user", "tfa", "list"); status != 0 || !strings.Contains(text, "root@pam  totp  ") || !strings.Contains(text, "phone") {
 		t.Errorf("status %d, %s", status, text)
 	}
+	_, list := run("user", "tfa", "list")
+	id := strings.Fields(strings.Split(list, "\n")[1])[2]
+	for _, verb := range []string{"disable", "enable"} {
+		status, text := run("user", "tfa", verb, "root@pam", id)
+		if _, list := run("user", "tfa", "list"); status != 0 || strings.Contains(list, "(disabled)") != (verb == "disable") {
+			t.Errorf("%s: status %d, %s\n%s", verb, status, text, list)
+		}
+	}
 }

@@ -19,13 +19,15 @@ func runSpecs(t *testing.T, specs ...string) {
 	u.up("")
 	out, err := filepath.Abs("../../out/web")
 	testutil.Must(t, err)
+	guest, err := binary("SAUH_GUEST_BIN", "sauh-guest")
+	testutil.Must(t, err)
 	for _, spec := range specs {
 		t.Run(spec, func(t *testing.T) {
 			cmd := exec.CommandContext(t.Context(), "node_modules/.bin/playwright", "test", "e2e/"+spec,
 				"--output", filepath.Join(out, "failures", spec))
 			cmd.Dir = "../../web"
-			cmd.Env = append(os.Environ(), "SAUH_URL="+u.find(`address +(\S+)`), "SAUH_PASSWORD="+u.find(`(\S+)\s*$`),
-				"SAUH_BINARY="+u.sauh, "SAUH_LAB="+u.name, "SAUH_WEB_OUT="+out, "SAUH_WEB_DIST=", "FORCE_COLOR=0")
+			cmd.Env = append(os.Environ(), "SAUH_URL="+u.find(`address +(https://[^/]+)/`), "SAUH_PASSWORD="+u.find(`(\S+)\s*$`),
+				"SAUH_BINARY="+u.sauh, "SAUH_GUEST_BINARY="+guest, "SAUH_LAB="+u.name, "SAUH_WEB_OUT="+out, "SAUH_WEB_DIST=", "FORCE_COLOR=0")
 			output, err := cmd.CombinedOutput()
 			t.Logf("%s", output)
 			if err != nil {

@@ -11,6 +11,7 @@ type Factor struct {
 	Type        string `json:"type"` // totp or recovery
 	Description string `json:"description"`
 	Created     int64  `json:"created"` // Unix seconds
+	Enable      int    `json:"enable"`  // 0 while an app is disabled
 }
 
 // UserFactors are those of one user.

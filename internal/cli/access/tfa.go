@@ -42,7 +42,11 @@ func tfaList(env *command.Env) *cobra.Command {
 			rows := [][]string{{"USER", "TYPE", "ID", "ADDED", "COMMENT"}}
 			for _, u := range list {
 				for _, f := range u.Entries {
-					rows = append(rows, []string{u.User, f.Type, f.ID, env.FormatTime(f.Created), f.Description})
+					kind := f.Type
+					if f.Enable == 0 {
+						kind += " (disabled)"
+					}
+					rows = append(rows, []string{u.User, kind, f.ID, env.FormatTime(f.Created), f.Description})
 				}
 			}
 			output.Table(w, rows...)

@@ -83,7 +83,8 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	for _, step := range []func(context.Context) error{
-		s.clearFaults, s.prepareNodes, s.formCluster, s.addLogin, s.addFenceDevices, s.addStorages, s.addGuest,
+		s.clearFaults, s.prepareNodes, s.setWebURLs, s.formCluster,
+		s.addLogin, s.addFenceDevices, s.addStorages, s.addGuest,
 	} {
 		if err := step(ctx); err != nil {
 			return fmt.Errorf("%w; the lab is still running (logs: %s): run the command again to continue",

@@ -22,6 +22,9 @@ func (s *setup) printSummary() {
 		s.progress("  login    %s with the password that you set; to reset it: %s",
 			adminUser, s.command("exec %s -- sauh user password %s", home, adminUser))
 	}
+	if s.rootLogin {
+		s.progress("  root     root@pam, password %s (for Ceph OSDs, fence devices and joining nodes)", s.state.Password)
+	}
 	s.progress("  storage  %s: %s", s.backend.storage, s.backend.about)
 	s.progress("  guest    %d (%s) runs on %s under HA, at %s inside the lab", id, s.guest.Name, home, guestAddress(id))
 	migrate := s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target)

@@ -31,6 +31,7 @@ import {
   useIsRoot,
   useSession,
 } from "@/api";
+import { useCanReplicate } from "@/features/replication/eligibility";
 import { t } from "@/i18n";
 import { type Action, ActionMenu, confirm, followTask, href, openDialog, run } from "@/ui";
 
@@ -123,7 +124,7 @@ function powerActions(guest: Guest): GuestAction[] {
   ];
 }
 
-function useGuestActions(guest: Guest): GuestAction[] {
+function useGuestActions(guest: Guest, suggestReplication = false): GuestAction[] {
   const can = useCan();
   const isRoot = useIsRoot();
   const alone = (useSession().nodes?.length ?? 0) < 2;
@@ -149,7 +150,8 @@ function useGuestActions(guest: Guest): GuestAction[] {
     {
       label: t("Add replication"),
       icon: IconCopyPlus,
-      hidden: alone || !can("/vms", "VM.Replicate"),
+      prominent: suggestReplication,
+      hidden: alone || template || !can("/vms", "VM.Replicate"),
       onClick: () => openDialog(<ReplicationJobDialog guest={guest} />),
     },
     {
@@ -211,7 +213,7 @@ export function GuestActions({ guest }: { guest: Guest }) {
 
 /** The buttons and the menu in the heading of a guest's page. */
 export function GuestButtons({ guest }: { guest: Guest }) {
-  const actions = useGuestActions(guest).filter((action) => !action.hidden);
+  const actions = useGuestActions(guest, useCanReplicate(guest)).filter((action) => !action.hidden);
   return (
     <>
       {actions
