@@ -75,6 +75,10 @@ A long operation, such as starting or migrating a guest, returns a task ID (UPID
 Features that Proxmox VE does not have are under ~/sauh~, for example ~/sauh/doctor~, ~/sauh/events~, ~/sauh/ha/status~
 and ~/sauh/ha/fence~. They are not listed below.
 
+A browser application can log in with ~POST /sauh/session~, which takes the credentials of ~POST /access/ticket~ or
+~POST /access/openid/login~ and puts the ticket in an ~HttpOnly~ cookie. Without credentials it renews the cookie. ~GET~
+returns the user, the CSRF token, the quorum and the nodes' addresses, and ~DELETE~ removes the cookie.
+
 ## Proxmox VE coverage
 
 Sauh implements %d of the %d endpoints of Proxmox VE %s. The others return 501 with the endpoint's name.
