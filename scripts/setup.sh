@@ -73,6 +73,7 @@ run() {
 
 CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
 NFS='nfs-ganesha-vfs rpcbind'
+DISKS='gdisk smartmontools xfsprogs'
 
 # install_missing PACKAGE... installs those that are missing.
 install_missing() {
@@ -91,7 +92,7 @@ install_missing() {
 install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
 
 storages() {
-	install_missing $CEPH $NFS lvm2 thin-provisioning-tools btrfs-progs curl
+	install_missing $CEPH $NFS $DISKS lvm2 thin-provisioning-tools btrfs-progs curl
 	install_zfs
 	install_missing qemu-block-extra
 }
@@ -99,8 +100,8 @@ storages() {
 # Every lab gets ZFS and Ceph, because you can set them up later in the web UI.
 up() {
 	case "$1" in
-	'' | dir | zfs | ceph) install_missing curl $CEPH ;;
-	nfs) install_missing curl $CEPH $NFS ;;
+	'' | dir | zfs | ceph) install_missing curl $CEPH $DISKS ;;
+	nfs) install_missing curl $CEPH $DISKS $NFS ;;
 	*) die "unknown storage '$1': use dir, zfs, ceph or nfs" ;;
 	esac
 	install_zfs
