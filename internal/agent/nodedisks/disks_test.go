@@ -186,3 +186,29 @@ func TestALoopDeviceIsWipedOnlyWhenNothingHasItOpen(t *testing.T) {
 		t.Errorf("the wiped disk starts with %q (%v)", head, err)
 	}
 }
+
+func TestAPartitionOfAGuestsDiskIsNotWiped(t *testing.T) {
+	r := newRig(t)
+	// The guest's configuration names a device below /dev. The path leads to the rig's file, and no device is opened.
+	r.Put(model.GuestConfigKey(r.Member.Name, 100), "scsi1: /dev/.."+r.disk()+"\n")
+	r.list[0].Partitions = []api.BlockDevice{{Path: r.disk() + "1", Parent: r.disk()}}
+	testutil.Must(t, os.WriteFile(r.disk()+"1", nil, 0o600))
+	r.wantRefusal(r.Run(r.disks.WipeDisk(t.Context(), r.disk()+"1")), "the configuration of guest 100 refers to it")
+}
+
+func TestDestroyingAPoolSparesWhatItCannotVouchFor(t *testing.T) {
+	r := newRig(t)
+	destroy := func() error {
+		return r.Run(r.disks.DestroyDiskPool(t.Context(),
+			api.DiskPoolRemoval{Kind: api.PoolZFS, Name: "tank", CleanupDisks: true}))
+	}
+	r.Put(state.StorageCfgKey, "dir: files\n\tpath /tank/files\n")
+	r.answers["zpool status"] = strings.Replace(tankStatus, "DISK ONLINE", "DISK FAULTED", 1)
+	for _, dataset := range []string{"tank/files\tlegacy\tyes\n", "tank/files\t/tank/files\tno\n"} {
+		r.answers["zfs list"] = dataset
+		r.wantRefusal(destroy(), "dataset tank/files cannot be checked")
+	}
+	r.answers["zfs list"] = "tank\tnone\tno\n"
+	testutil.Must(t, destroy())
+	r.wantChanges("zpool destroy tank")
+}

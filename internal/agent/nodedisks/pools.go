@@ -33,6 +33,8 @@ type removal struct {
 	devices []string // that are free afterwards
 	// holds reports whether a storage is on the pool.
 	holds func(pveconf.Storage) bool
+	// skipped are members that must not be wiped.
+	skipped []string
 }
 
 func (d *Disks) kindOf(k api.DiskPoolKind, name string) (kind, error) {
@@ -134,6 +136,9 @@ func (d *Disks) DestroyDiskPool(ctx context.Context, r api.DiskPoolRemoval) (str
 				errs = append(errs, d.removeStorages(ctx, t.Logf, plan.holds))
 			}
 			if r.CleanupDisks {
+				for _, device := range plan.skipped {
+					t.Logf("NOTE: %s was not online and was not wiped", device)
+				}
 				for _, device := range plan.devices {
 					errs = append(errs, d.wipeMember(ctx, t, device))
 				}

@@ -106,6 +106,17 @@ func (d *Disks) checkIdle(ctx context.Context, param string, dev api.BlockDevice
 	if err != nil {
 		return fmt.Errorf("check whether %s is in use: %w", dev.Path, err)
 	}
+	if dev.Parent != "" { // a guest that has the whole disk opens neither the partition nor the disk exclusively
+		reason := owners[dev.Parent]
+		if reason == "" {
+			if reason, err = staysOpen(ctx, dev.Parent, openerNow); err != nil {
+				return fmt.Errorf("check whether %s is in use: %w", dev.Parent, err)
+			}
+		}
+		if reason != "" {
+			return model.Invalidf(param, "%s is on %s, which is in use: %s", dev.Path, dev.Parent, reason)
+		}
+	}
 	// Partitions first: their reason is more precise than that of the disk.
 	for _, part := range slices.Backward(withPartitions(dev)) {
 		reason := owners[part.Path]
@@ -141,7 +152,7 @@ func (d *Disks) owners(ctx context.Context, dev api.BlockDevice) (map[string]str
 		}
 		for _, pool := range pools {
 			for _, member := range leaves(pool.Children) {
-				own(member, "it belongs to ZFS pool %s; destroy the pool first", pool.Name)
+				own(member.Name, "it belongs to ZFS pool %s; destroy the pool first", pool.Name)
 			}
 		}
 	}
@@ -176,12 +187,17 @@ func (d *Disks) owners(ctx context.Context, dev api.BlockDevice) (map[string]str
 }
 
 // openReason says who has a device open, or "".
-func openReason(ctx context.Context, dev api.BlockDevice) (reason string, err error) {
+func openReason(ctx context.Context, dev api.BlockDevice) (string, error) {
 	if dev.Use == hostinfo.UseExtended {
 		return "", nil
 	}
+	return staysOpen(ctx, dev.Path, openReasonNow)
+}
+
+// staysOpen returns the reason that check gives for a device, unless it gives none at some point.
+func staysOpen(ctx context.Context, path string, check func(string) (string, error)) (reason string, err error) {
 	for range openChecks {
-		if reason, err = openReasonNow(dev.Path); reason == "" || err != nil {
+		if reason, err = check(path); reason == "" || err != nil {
 			return "", err
 		}
 		select {
@@ -193,11 +209,17 @@ func openReason(ctx context.Context, dev api.BlockDevice) (reason string, err er
 	return reason, nil
 }
 
-func openReasonNow(path string) (string, error) {
-	if process, err := sys.DiskOpener(path); err != nil {
+func openerNow(path string) (string, error) {
+	process, err := sys.DiskOpener(path)
+	if err != nil || process == "" {
 		return "", err
-	} else if process != "" {
-		return process + " has it open; stop that program first", nil
+	}
+	return process + " has it open; stop that program first", nil
+}
+
+func openReasonNow(path string) (string, error) {
+	if reason, err := openerNow(path); reason != "" || err != nil {
+		return reason, err
 	}
 	f, err := sys.ClaimDisk(path, os.O_RDONLY)
 	if errors.Is(err, sys.ErrDiskClaimed) {

@@ -151,16 +151,27 @@ func (d *Disks) planZFSRemoval(ctx context.Context, r api.DiskPoolRemoval) (remo
 	} else if root.Type == "zfs" && within(root.Source, r.Name) {
 		return removal{}, model.Errorf(model.ErrBusy, "ZFS pool %s holds the root file system of node %s", r.Name, d.Node)
 	}
-	datasets, err := d.query(ctx, "zfs", "list", "-H", "-r", "-t", "filesystem,volume", "-o", "name,mountpoint", r.Name)
+	datasets, err := d.query(ctx, "zfs", "list", "-H", "-r", "-t", "filesystem,volume", "-o", "name,mountpoint,mounted",
+		r.Name)
+	if err != nil {
+		return removal{}, err
+	}
+	set, err := d.Storages.Cached()
 	if err != nil {
 		return removal{}, err
 	}
 	var volumes, mounts []string
 	for line := range strings.Lines(datasets) {
-		name, mount, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
-		if guestVolume.MatchString(strings.TrimPrefix(name, r.Name)) {
+		name, rest, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "\t")
+		mount, mounted, _ := strings.Cut(rest, "\t")
+		hidesStorage := func(s pveconf.Storage) bool { return mounted == "no" && directoryWithin(s, mount) }
+		switch {
+		case guestVolume.MatchString(strings.TrimPrefix(name, r.Name)):
 			volumes = append(volumes, name)
-		} else if filepath.IsAbs(mount) {
+		case mount == "legacy" || slices.ContainsFunc(set.All, hidesStorage):
+			return removal{}, model.Errorf(model.ErrBusy, "dataset %s cannot be checked for guest volumes, because "+
+				"ZFS has not mounted it: give it a mount point and mount it, or remove it with `zfs destroy`", name)
+		case filepath.IsAbs(mount):
 			mounts = append(mounts, mount)
 		}
 	}
@@ -175,7 +186,12 @@ func (d *Disks) planZFSRemoval(ctx context.Context, r api.DiskPoolRemoval) (remo
 		},
 	}
 	for _, member := range leaves(status.Children) {
-		plan.devices = append(plan.devices, resolve(member))
+		// The name of a missing or faulted member may belong to another disk by now.
+		if member.State == "ONLINE" || member.State == "AVAIL" {
+			plan.devices = append(plan.devices, resolve(member.Name))
+		} else {
+			plan.skipped = append(plan.skipped, member.Name)
+		}
 	}
 	return plan, refuseVolumes("ZFS pool "+r.Name, append(volumes, files...))
 }

@@ -134,13 +134,13 @@ func parseTree(rows []string) []api.ZFSDevice {
 var notADevice = regexp.MustCompile(`^(\d+$|draid|indirect-)`)
 
 // leaves returns the paths of the devices in a vdev tree.
-func leaves(tree []api.ZFSDevice) []string {
-	var paths []string
+func leaves(tree []api.ZFSDevice) []api.ZFSDevice {
+	var devices []api.ZFSDevice
 	for _, dev := range tree {
 		if strings.HasPrefix(dev.Name, "/") {
-			paths = append(paths, dev.Name)
+			devices = append(devices, dev)
 		}
-		paths = append(paths, leaves(dev.Children)...)
+		devices = append(devices, leaves(dev.Children)...)
 	}
-	return paths
+	return devices
 }

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"net/url"
 )
@@ -58,5 +59,5 @@ func (c *Client) UnlockFactors(ctx context.Context, user string) (was bool, err 
 
 // EnableFactor enables or disables an authenticator app; password is as for AddTOTP.
 func (c *Client) EnableFactor(ctx context.Context, user, id string, enable bool, password string) error {
-	return c.put(ctx, factorPath(user)+"/"+esc(id), values("enable", b01(enable), "password", password), nil)
+	return c.put(ctx, factorPath(user)+"/"+esc(id), values("enable", cmp.Or(b01(enable), "0"), "password", password), nil)
 }

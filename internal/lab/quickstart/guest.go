@@ -118,6 +118,7 @@ func (s *setup) importGuest(ctx context.Context, c *client.Client, id model.VMID
 	task, err := c.CreateGuest(ctx, firstNode(), api.CreateGuestRequest{VMID: id, Start: true, Params: map[string]string{
 		"name": s.guestName(), "memory": "256", "virtio0": disk, "net0": "virtio,bridge=vmbr0",
 		"serial0": "socket", "vga": "serial0",
+		"ipconfig0": fmt.Sprintf("ip=%s/24", guestAddress(id)), // the address in its image, for the guest list
 	}})
 	if err != nil {
 		return err

@@ -8,6 +8,8 @@ export interface Guest {
   node: string;
   /** running, stopped, paused, unknown and so on. */
   status: string;
+  /** QEMU's state, if it differs from the status that the server sent. */
+  qmpstatus?: string;
   /** Why the guest is in its state, if that is unusual. */
   reason?: string;
   template: 0 | 1;
@@ -73,11 +75,16 @@ const none: Resource[] = [];
 const grouped = new WeakMap<Resource[], Resources>();
 export const byName = new Intl.Collator(undefined, { numeric: true }).compare;
 
+/** The API reports a paused guest as running. */
+export function withPause(guest: Guest): Guest {
+  return ["paused", "suspended", "io-error"].includes(guest.qmpstatus ?? "") ? { ...guest, status: "paused" } : guest;
+}
+
 function group(rows: Resource[]): Resources {
   let result = grouped.get(rows);
   if (!result) {
     result = {
-      guests: rows.filter((row) => row.type === "qemu").sort((a, b) => a.vmid - b.vmid),
+      guests: rows.filter((row) => row.type === "qemu").map(withPause).sort((a, b) => a.vmid - b.vmid),
       nodes: rows.filter((row) => row.type === "node").sort((a, b) => byName(a.node, b.node)),
       storages: rows.filter((row) => row.type === "storage").sort((a, b) => byName(a.storage, b.storage)),
       pools: rows.filter((row) => row.type === "pool"),

@@ -2,7 +2,7 @@ import { Button, Stack, Text, TextInput } from "@mantine/core";
 import { useForm, type UseFormReturnType } from "@mantine/form";
 import { type ReactNode, useEffect, useRef, useState } from "react";
 
-import { ApiError } from "@/api";
+import { ApiError, type Params } from "@/api";
 import { t } from "@/i18n";
 
 import { Dialog, DialogActions, type DialogProps, openDialog, useCloseDialog } from "./dialogs";
@@ -111,6 +111,11 @@ export function FormDialog<V>(props: FormDialogProps<V>) {
       </form>
     </Dialog>
   );
+}
+
+/** Keeps the parameters whose fields the user has changed, so that saving does not undo someone else's change. */
+export function changedOnly<V>(form: UseFormReturnType<V>, params: Params): Params {
+  return Object.fromEntries(Object.entries(params).filter(([field]) => form.isDirty(field)));
 }
 
 /** A validator for useForm. */

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
@@ -79,7 +80,7 @@ func (h *Handler) serve(typ string, newAction func(rest.Args) (action, error)) r
 			return nil, err
 		}
 		workers := c.Args.Int("max-workers", c.Args.Int("maxworkers", a.workers))
-		j := &job{action: a, guests: h.guests, send: send, workers: int(workers)}
+		j := &job{action: a, guests: h.guests, send: send, workers: int(workers), listed: time.Now()}
 		return h.tasks.RunTask(ctx, typ, func(ctx context.Context, logf func(string, ...any)) error {
 			j.logf = logf
 			return j.run(ctx, guests)

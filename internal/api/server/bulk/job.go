@@ -23,6 +23,8 @@ const (
 	firstPoll, slowestPoll = 20 * time.Millisecond, time.Second
 	// outageLimit is how long the node of a guest's task may be unreachable. It covers a restart of that agent.
 	outageLimit = time.Minute
+	// maxStateAge bounds how often a job lists the guests, which asks every node.
+	maxStateAge = 2 * time.Second
 	// namedFailures is how many guests the task's exit status lists.
 	namedFailures = 10
 )
@@ -50,6 +52,30 @@ type job struct {
 	send    rest.Sender
 	workers int
 	logf    func(format string, args ...any)
+
+	mu     sync.Mutex
+	listed time.Time                  // when states was read
+	states map[model.VMID]model.Guest // nil until the list from the request is too old
+}
+
+// refresh updates a guest's state, which may have changed while it waited for its turn.
+func (j *job) refresh(ctx context.Context, e *entry) error {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if time.Since(j.listed) > maxStateAge {
+		all, err := j.guests.List(ctx)
+		if err != nil {
+			return err
+		}
+		j.listed, j.states = time.Now(), map[model.VMID]model.Guest{}
+		for _, g := range all {
+			j.states[g.VMID] = g
+		}
+	}
+	if g, ok := j.states[e.VMID]; ok {
+		e.Guest = g
+	}
+	return nil
 }
 
 // run handles every guest, also after failures. Cancelling it leaves the guests' tasks running and begins no others.
@@ -145,6 +171,9 @@ func (j *job) runGroup(ctx context.Context, group []*entry) {
 
 // handle acts on one guest and returns the result for the log.
 func (j *job) handle(ctx context.Context, e *entry) string {
+	if e.err == nil {
+		e.err = j.refresh(ctx, e)
+	}
 	if e.err == nil {
 		e.Node, e.err = j.guests.Owner(ctx, e.VMID) // it may have moved since the job began
 	}

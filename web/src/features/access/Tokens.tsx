@@ -7,6 +7,7 @@ import { t } from "@/i18n";
 import {
   type Action,
   AddButton,
+  changedOnly,
   confirm,
   DataTable,
   Empty,
@@ -61,7 +62,7 @@ function TokenDialog({ token, owners }: { token?: OwnedToken; owners: string[] }
       fieldFor={(error) => (error.kind === "exists" || error.kind === "invalid" ? "tokenid" : undefined)}
       onSubmit={async ({ userid, tokenid, ...values }) => {
         const params = { ...values, expire: fromDateInput(values.expire, token?.expire) };
-        if (token) await api.put(tokenPath(userid, tokenid), params);
+        if (token) await api.put(tokenPath(userid, tokenid), changedOnly(form, params));
         else showSecret(await api.post<Issued>(tokenPath(userid, tokenid.trim()), params));
       }}
     >

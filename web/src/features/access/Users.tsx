@@ -6,6 +6,7 @@ import { t } from "@/i18n";
 import {
   type Action,
   AddButton,
+  changedOnly,
   confirm,
   DataTable,
   Empty,
@@ -70,7 +71,7 @@ function UserDialog({ user }: { user?: User }) {
           groups: values.groups.join(","),
           expire: fromDateInput(values.expire, user?.expire),
         };
-        if (user) return api.put(userPath(user.userid), params);
+        if (user) return api.put(userPath(user.userid), changedOnly(form, params));
         const userid = name.trim().endsWith(`@${realm}`) ? name.trim() : `${name.trim()}@${realm}`;
         return api.post("/access/users", { ...params, userid, password: (realm === "pve" && password) || undefined });
       }}

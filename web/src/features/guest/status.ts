@@ -1,4 +1,4 @@
-import { type Guest, guestPath, useGet } from "@/api";
+import { type Guest, guestPath, useGet, withPause } from "@/api";
 
 interface CurrentStatus {
   status: string;
@@ -9,7 +9,7 @@ interface CurrentStatus {
   mem: number;
 }
 
-/** The cluster's list is a few seconds old and shows a paused guest as running, so the guest's own page asks its node. */
+/** The cluster's list is a few seconds old, so the guest's own page asks its node. */
 export function useLiveGuest(guest: Guest): Guest {
   const enabled = guest.status !== "unknown";
   const { data, error } = useGet<CurrentStatus>(`${guestPath(guest)}/status/current`, undefined, {
@@ -17,7 +17,6 @@ export function useLiveGuest(guest: Guest): Guest {
     enabled,
   });
   if (!data || error || !enabled) return guest;
-  const { lock, uptime, cpu, mem } = data;
-  const paused = data.status === "running" && ["paused", "suspended", "io-error"].includes(data.qmpstatus ?? "");
-  return { ...guest, lock, uptime, cpu, mem, status: paused ? "paused" : data.status };
+  const { status, qmpstatus, lock, uptime, cpu, mem } = data;
+  return withPause({ ...guest, status, qmpstatus, lock, uptime, cpu, mem });
 }

@@ -11,7 +11,7 @@ const rows = toRows(
     { ...base, vmid: 101, name: "Web9", node: "n10", pool: "sales", cpu: 0.7, mem: 10, uptime: 9 },
     { ...base, vmid: 102, name: "db", node: "n2", status: "stopped", tags: "prod" },
     { ...base, vmid: 103, name: "base", status: "stopped", template: 1 },
-    { ...base, vmid: 104, name: "mail", qmpstatus: "paused", mem: 20, uptime: 7 },
+    { ...base, vmid: 104, name: "mail", status: "paused", mem: 20, uptime: 7 },
   ],
   [
     { vmid: 100, macs: ["BC:24:11:DB:00:01"], ips: ["10.0.0.102", "2001:db8::5"] },

@@ -8,14 +8,13 @@ export interface Row {
   text: string;
 }
 
-const pausedStates = new Set(["paused", "suspended", "io-error"]);
 const none: string[] = [];
 
-/** Joins the guests with their addresses. A paused guest gets the status "paused". */
-export function toRows(guests: (Guest & { qmpstatus?: string })[], addresses: GuestAddresses[] = []): Row[] {
+/** Joins the guests with their addresses. */
+export function toRows(guests: Guest[], addresses: GuestAddresses[] = []): Row[] {
   const byGuest = new Map(addresses.map((one) => [one.vmid, one]));
   return guests.map((guest) => ({
-    guest: pausedStates.has(guest.qmpstatus ?? "") ? { ...guest, status: "paused" } : guest,
+    guest,
     ips: byGuest.get(guest.vmid)?.ips ?? none,
     macs: byGuest.get(guest.vmid)?.macs ?? none,
     text: `${guest.name} ${guest.vmid} ${guest.tags ?? ""}`.toLowerCase(),
