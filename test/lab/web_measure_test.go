@@ -4,4 +4,4 @@ package labtest
 
 import "testing"
 
-func TestMeasureTheWebUIWithManyGuests(t *testing.T) { runSpecs(t, "scale.bench.ts") }
+func TestMeasureTheWebUIWithManyGuests(t *testing.T) { webLab(t).runSpecs("scale.bench.ts") }

@@ -11,12 +11,19 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// runSpecs starts the lab of `make up` and runs Playwright specs from web/e2e against it, one after the other, with the
-// UI that is embedded in the binary. Screenshots are saved in out/web/screens.
-func runSpecs(t *testing.T, specs ...string) {
+// webLab starts the lab of `make up`.
+func webLab(t *testing.T) *upLab {
 	t.Helper()
 	u := newUpLab(t, "web")
 	u.up("")
+	return u
+}
+
+// runSpecs runs Playwright specs from web/e2e, one after the other, with the UI that is embedded in the binary.
+// Screenshots are saved in out/web/screens.
+func (u *upLab) runSpecs(specs ...string) {
+	t := u.t
+	t.Helper()
 	out, err := filepath.Abs("../../out/web")
 	testutil.Must(t, err)
 	guest, err := binary("SAUH_GUEST_BIN", "sauh-guest")
@@ -37,13 +44,13 @@ func runSpecs(t *testing.T, specs ...string) {
 	}
 }
 
-func TestTheWebUICreatesAndMigratesAGuest(t *testing.T) { runSpecs(t, "scenarios/basic.spec.ts") }
+func TestTheWebUICreatesAndMigratesAGuest(t *testing.T) { webLab(t).runSpecs("scenarios/basic.spec.ts") }
 
-func TestTheWebUISetsUpZFSWithReplication(t *testing.T) { runSpecs(t, "scenarios/zfs.spec.ts") }
+func TestTheWebUISetsUpZFSWithReplication(t *testing.T) { webLab(t).runSpecs("scenarios/zfs.spec.ts") }
 
-func TestTheWebUISetsUpCeph(t *testing.T) { runSpecs(t, "scenarios/ceph.spec.ts") }
+func TestTheWebUISetsUpCeph(t *testing.T) { webLab(t).runSpecs("scenarios/ceph.spec.ts") }
 
-func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) { runSpecs(t, "scenarios/outage.spec.ts") }
+func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) { webLab(t).runSpecs("scenarios/outage.spec.ts") }
 
 func TestEveryScreenOfTheWebUI(t *testing.T) {
 	specs, err := filepath.Glob("../../web/e2e/*.spec.ts")
@@ -53,5 +60,9 @@ func TestEveryScreenOfTheWebUI(t *testing.T) {
 	for i := range specs {
 		specs[i] = filepath.Base(specs[i])
 	}
-	runSpecs(t, specs...)
+	u := webLab(t)
+	for _, node := range []string{"n1", "n2", "n3"} { // for the replication screens
+		u.lab("exec " + node + " -- sauh disk zfs create tank /dev/disk1 --add-storage")
+	}
+	u.runSpecs(specs...)
 }

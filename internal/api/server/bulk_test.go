@@ -8,6 +8,7 @@ import (
 	"net/http/httptest"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -211,4 +212,22 @@ func TestTheResourceListShowsThatAGuestIsPaused(t *testing.T) {
 	if strings.Count(got, `"qmpstatus"`) != 1 || !strings.Contains(got, `"qmpstatus":"paused"`) {
 		t.Errorf("want qmpstatus for only the paused guest: %s", got)
 	}
+}
+
+func TestABulkActionActsOnTheStateAtEachGuestsTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := apitest.New()
+		f.Guests = []model.Guest{{VMID: 200, Node: "n1", Status: "stopped"}, {VMID: 201, Node: "n1", Status: "running"}}
+		f.Configs[200] = api.GuestConfig{Values: map[string]string{"startup": "order=1,up=30"}}
+		srv := serverWithACL(t, f, "")
+		var done sync.WaitGroup
+		done.Go(func() { sendAs(srv, access.Root, "POST", "/cluster/bulk-action/guest/start", "") })
+		synctest.Wait() // the job is in the startup delay
+		f.Guests[1].Status = "stopped"
+		f.Calls() // its lock orders the change before the job's next read
+		done.Wait()
+		if want := []string{"Power.Start 200", "Power.Start 201"}; !slices.Equal(f.Calls(), want) {
+			t.Errorf("got %q, want %q", f.Calls(), want)
+		}
+	})
 }

@@ -54,6 +54,7 @@ export function taskName(type: string): string {
     cephstart: () => t("Start Ceph"),
     cephstop: () => t("Stop Ceph"),
     cephsetflags: () => t("Set Ceph flags"),
+    replicate: () => t("Replication"),
     imgcopy: () => t("Upload file"),
     imgdel: () => t("Delete volume"),
     download: () => t("Download file"),
