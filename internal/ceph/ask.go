@@ -49,7 +49,8 @@ func explain(err error) error {
 	switch {
 	case errors.Is(err, sys.ErrNoProgram):
 		return ErrNotInstalled
-	case errors.Is(err, context.DeadlineExceeded), strings.Contains(text, "RADOS timed out"):
+	case errors.Is(err, context.DeadlineExceeded), strings.Contains(text, "RADOS timed out"),
+		strings.HasSuffix(text, ": timed out"):
 		return ErrSilent
 	case strings.Contains(text, "RADOS permission"), strings.Contains(text, "access denied"):
 		return errors.New("Ceph rejected the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another cluster or " +
