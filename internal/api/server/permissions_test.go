@@ -70,6 +70,28 @@ GET /cluster/sdn/vnets/{vnet}/subnets
 GET /cluster/sdn/zones
 GET /cluster/acme/account
 GET /access/openid
+GET /nodes/{node}/capabilities
+GET /nodes/{node}/capabilities/qemu
+GET /nodes/{node}/capabilities/qemu/cpu
+GET /nodes/{node}/capabilities/qemu/cpu-flags
+GET /nodes/{node}/capabilities/qemu/machines
+GET /nodes/{node}/hardware
+GET /nodes/{node}/disks
+GET /nodes/{node}/scan
+GET /cluster/ceph
+GET /cluster/jobs
+GET /cluster/jobs/schedule-analyze
+GET /cluster/bulk-action
+GET /cluster/bulk-action/guest
+POST /cluster/bulk-action/guest/start
+POST /cluster/bulk-action/guest/shutdown
+POST /cluster/bulk-action/guest/suspend
+POST /cluster/bulk-action/guest/migrate
+POST /nodes/{node}/startall
+POST /nodes/{node}/stopall
+POST /nodes/{node}/suspendall
+POST /nodes/{node}/migrateall
+GET /sauh/guests/addresses
 `
 
 func TestNoRouteIsOpenByMistake(t *testing.T) {

@@ -154,9 +154,27 @@ export interface HAExplanation {
   log: HADecision[] | null;
 }
 
+export interface HAFailover {
+  node: string;
+  epoch: number;
+  last_seen_ms?: number;
+  fenced_ms?: number;
+  method?: string;
+  shutdown?: boolean;
+  guests: HARecovery[] | null;
+  truncated?: boolean;
+}
+
+export interface HAFenceDevice {
+  type: string;
+  id: string;
+  values: Record<string, string> | null;
+}
+
 export interface HAFenceFile {
   text: string;
   digest: string;
+  devices?: HAFenceDevice[];
 }
 
 export interface HAFenceMethod {
@@ -207,6 +225,7 @@ export interface HAPlacement {
   from: string;
   to?: string;
   reason: string;
+  restart?: boolean;
 }
 
 export interface HAPlan {
@@ -214,6 +233,17 @@ export interface HAPlan {
   moves: HAPlacement[] | null;
   down: HAPlacement[] | null;
   quorate: boolean;
+  unmanaged?: HAPlacement[];
+}
+
+export interface HARecovery {
+  vmid: number;
+  to: string;
+  recovered_ms: number;
+  outcome?: string;
+  outcome_ms?: number;
+  replica?: boolean;
+  lost_seconds?: number;
 }
 
 export interface HAResource {
@@ -243,6 +273,7 @@ export interface HAStatus {
   nodes: HANodeStatus[] | null;
   services: HAResource[] | null;
   tolerance?: HATolerance;
+  failovers?: HAFailover[];
 }
 
 export interface HATolerance {
