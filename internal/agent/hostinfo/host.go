@@ -27,7 +27,8 @@ type Host struct {
 	accel   qemu.Accel
 	// features are what guests can have of cpu.Features; nil if QEMU does not tell.
 	features []string
-	last     Ticks // at the last question; guarded by mu
+	last     Ticks   // at the last question; guarded by mu
+	busy     float64 // the last measurement of cpuLocked
 }
 
 // ProbeAccel finds out what accelerator really boots something here.
@@ -149,18 +150,20 @@ func (h *Host) Info() (api.NodeInfo, error) {
 	}, nil
 }
 
-// cpuLocked returns the busy fraction of all cores since the last question.
+// minCPUTicks is half a second of one core. A shorter interval has too few clock ticks for a meaningful fraction.
+const minCPUTicks = 50
+
+// cpuLocked returns the busy fraction of all cores since the last measurement, which it repeats if that was too recent.
 func (h *Host) cpuLocked() float64 {
 	now, err := ReadTicks()
 	if err != nil {
 		return 0
 	}
 	busy, total := now.Busy-h.last.Busy, now.total-h.last.total
-	h.last = now
-	if total == 0 {
-		return 0
+	if int(total) >= minCPUTicks*runtime.NumCPU() {
+		h.last, h.busy = now, float64(busy)/float64(total)
 	}
-	return float64(busy) / float64(total)
+	return h.busy
 }
 
 // AwaitQEMU is what the agent found when it started.

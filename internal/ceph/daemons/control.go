@@ -137,7 +137,11 @@ func (k *Keeper) stop(ctx context.Context, d Daemon) error {
 	if err := sys.WriteFile(k.stopMarker(d), nil); err != nil {
 		return err
 	}
-	return k.service.stop(ctx, d)
+	err := k.service.stop(ctx, d)
+	if err != nil { // the daemon may still run, and then it must also come back after a crash
+		err = errors.Join(err, k.unmark(d))
+	}
+	return err
 }
 
 // Start starts the daemons that service selects and waits until they are ready. Starting does not depend on a

@@ -132,3 +132,11 @@ func TestANewMonitorDoesNotInheritAnOldClusterLog(t *testing.T) {
 		t.Errorf("the old log is still in place: %v", err)
 	}
 }
+
+func TestADaemonThatCouldNotBeStoppedIsStillSupervised(t *testing.T) {
+	k, f := runningNode(t, "", nil)
+	f.stuck = errors.New("it does not exit")
+	if err := k.Stop(t.Context(), "osd.1", true, t.Logf); !errors.Is(err, f.stuck) || k.stopped(Daemon{"osd", "1"}) {
+		t.Errorf("got %v, marked as stopped: %v", err, k.stopped(Daemon{"osd", "1"}))
+	}
+}

@@ -21,6 +21,7 @@ type fakeService struct {
 	runs    []Daemon
 	started []string
 	broken  error
+	stuck   error
 }
 
 func (f *fakeService) running(_ context.Context, d Daemon) bool { return slices.Contains(f.runs, d) }
@@ -41,6 +42,9 @@ func (f *fakeService) start(_ context.Context, d Daemon) error {
 }
 
 func (f *fakeService) stop(_ context.Context, d Daemon) error {
+	if f.stuck != nil {
+		return f.stuck
+	}
 	f.runs = slices.DeleteFunc(f.runs, func(o Daemon) bool { return o == d })
 	return nil
 }

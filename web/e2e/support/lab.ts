@@ -2,6 +2,7 @@
 //   SAUH_URL       the first node (default https://127.0.0.1:8006)
 //   SAUH_PASSWORD  the password of admin@pve
 //   SAUH_BINARY    the sauh program (default ../bin/sauh)
+//   SAUH_GUEST_BINARY  sauh-guest, if it is not beside that program
 //   SAUH_LAB       the lab's name, if it is not the default
 import { execFile } from "node:child_process";
 import { promisify } from "node:util";

@@ -1,4 +1,5 @@
 export * from "./client";
+export * from "./options";
 export * from "./permissions";
 export * from "./properties";
 export * from "./query";

@@ -1,7 +1,7 @@
 import { Group, Text } from "@mantine/core";
 import { type ReactNode, useEffect, useState } from "react";
 
-import { type Guest, parseProperties, splitTags, useCan, useGet } from "@/api";
+import { type Guest, parseProperties, splitTags, useDisplayOptions } from "@/api";
 import { t } from "@/i18n";
 
 import { formatBytes, formatPercent, formatRelative, formatTime, noValue } from "./format";
@@ -93,9 +93,7 @@ export function Usage({ used, total, label }: { used: number | undefined; total:
 
 /** The colors that the datacenter option tag-style assigns, as "tag:background[:text];...". */
 function useTagColors(): Map<string, string> {
-  const enabled = useCan()("/", "Sys.Audit");
-  type Options = { "tag-style"?: string | Record<string, string> };
-  const style = useGet<Options>("/cluster/options", undefined, { poll: false, enabled }).data?.["tag-style"];
+  const style = useDisplayOptions().data?.["tag-style"];
   const colorMap = (typeof style === "object" ? style : parseProperties(style))["color-map"] ?? "";
   return new Map([...colorMap.matchAll(/([^:;]+):([0-9a-f]{6})[^;]*/gi)].map(([, tag = "", hex]) => [tag, `#${hex}`]));
 }

@@ -3,7 +3,7 @@ import { IconTimeline } from "@tabler/icons-react";
 import type { ReactNode } from "react";
 
 import { useGet } from "@/api";
-import type { Failover } from "@/api/wire";
+import type { Failover, HAFailover, HARecovery, HAStatus } from "@/api/wire";
 import { plural, t } from "@/i18n";
 import {
   DataTable,
@@ -23,7 +23,6 @@ import {
 
 import classes from "./ha.module.css";
 import { Paged, ResourceLink } from "./shared";
-import type { HAFailover, HARecovery, HAStatus } from "./types";
 
 interface Step {
   /** Unix milliseconds. */

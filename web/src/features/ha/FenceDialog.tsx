@@ -2,11 +2,11 @@ import { Checkbox, MultiSelect, NativeSelect, PasswordInput, SimpleGrid, TextInp
 import { useForm } from "@mantine/form";
 
 import { api, path, useResources } from "@/api";
+import type { HAFenceDevice } from "@/api/wire";
 import { t } from "@/i18n";
 import { FormDialog, required } from "@/ui";
 
 import { Advanced, changes, splitList } from "./shared";
-import type { HAFenceDevice } from "./types";
 
 export const devicePath = (id: string) => path`/sauh/ha/fence/methods/${id}`;
 

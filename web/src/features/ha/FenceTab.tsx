@@ -4,7 +4,7 @@ import { IconBolt, IconPencil, IconPlugConnected, IconPlus, IconTrash } from "@t
 import { useState } from "react";
 
 import { api, path, useGet, useIsRoot } from "@/api";
-import type { HAFenceMethod } from "@/api/wire";
+import type { HAFenceDevice, HAFenceFile, HAFenceMethod, HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
 import {
   type Action,
@@ -26,7 +26,6 @@ import {
 
 import { devicePath, deviceTypes, FenceDialog } from "./FenceDialog";
 import { Reason, useMayManage } from "./shared";
-import type { HAFenceDevice, HAFenceFile, HAStatus } from "./types";
 
 function TestResult({ result }: { result: HAFenceMethod }) {
   const { method, failed, reason, grade, took_ms: took } = result;

@@ -2,7 +2,7 @@ import { Button } from "@mantine/core";
 import type { ReactNode } from "react";
 
 import { api, path } from "@/api";
-import type { HAAlarm } from "@/api/wire";
+import type { HAAlarm, HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
 import { confirm, formatTime, Loaded, Notice, openDialog, Page, PageTabs, sentence, Status } from "@/ui";
 
@@ -12,7 +12,6 @@ import { FenceTab } from "./FenceTab";
 import { ResourcesTab } from "./ResourcesTab";
 import { RulesTab } from "./RulesTab";
 import { useHaStatus, useMayManage } from "./shared";
-import type { HAStatus } from "./types";
 import { WhatIfTab } from "./WhatIfTab";
 
 function acknowledge({ sid, seen_by: nodes = [] }: HAAlarm): void {

@@ -3,6 +3,7 @@ import { useForm } from "@mantine/form";
 import { useState } from "react";
 
 import { api, isActive, path, type Task, taskPath, taskState, useCan, useGet, useResources } from "@/api";
+import type { HAPlacement, HAPlan } from "@/api/wire";
 import { plural, t } from "@/i18n";
 import {
   Dialog,
@@ -25,7 +26,6 @@ import {
 
 import { PlanTable } from "./PlanTable";
 import { useHaStatus, vmidOf } from "./shared";
-import type { HAPlacement, HAPlan } from "./types";
 
 const maintenancePath = (node: string) => path`/sauh/ha/nodes/${node}/maintenance`;
 const startDrain = (node: string) => api.post(path`/sauh/nodes/${node}/drain`);

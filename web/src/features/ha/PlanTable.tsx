@@ -1,11 +1,11 @@
 import { Text } from "@mantine/core";
 import type { ReactNode } from "react";
 
+import type { HAPlacement } from "@/api/wire";
 import { t } from "@/i18n";
 import { DataTable } from "@/ui";
 
 import { Paged, Reason, ResourceLink } from "./shared";
-import type { HAPlacement } from "./types";
 
 interface PlanTableProps<T> {
   label: string;

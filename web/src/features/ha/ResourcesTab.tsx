@@ -2,7 +2,7 @@ import { Button, Group, TextInput } from "@mantine/core";
 import { IconHeartRateMonitor, IconPlus } from "@tabler/icons-react";
 
 import { guestLabel, useResources } from "@/api";
-import type { HANodeStatus, HAResource } from "@/api/wire";
+import type { HANodeStatus, HAResource, HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
 import { DataTable, Empty, NodeLink, noValue, openDialog, Panel, Status, type Tone, useUrlState } from "@/ui";
 
@@ -11,7 +11,6 @@ import HaResourceDialog from "./HaResourceDialog";
 import MaintenanceButton from "./MaintenanceButton";
 import { resourceActions } from "./resourceActions";
 import { Paged, Reason, requestedStates, ResourceLink, ResourceState, useMayManage, vmidOf } from "./shared";
-import type { HAStatus } from "./types";
 
 function NodeState({ node }: { node: HANodeStatus }) {
   const looks: Record<string, [Tone, string]> = {

@@ -2,10 +2,10 @@ import { Button, Group, Stack, Text } from "@mantine/core";
 import { type ReactNode, useEffect, useRef, useState } from "react";
 
 import { type Params, path, useCan, useGet } from "@/api";
+import type { HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
 import { GuestLink, HaStatus, sentence, Status } from "@/ui";
 
-import type { HAStatus } from "./types";
 
 export const useHaStatus = (enabled = true) => useGet<HAStatus>("/sauh/ha/status", undefined, { enabled });
 

@@ -4,7 +4,7 @@ import { useEffect } from "react";
 
 import { api, get, type Guest, guestLabel, useResources } from "@/api";
 import { t } from "@/i18n";
-import { ErrorNotice, FormDialog, Loading, Notice, notify, required } from "@/ui";
+import { changedOnly, ErrorNotice, FormDialog, Loading, Notice, notify, required } from "@/ui";
 
 import { type LocalDisk, useJobConfigs, useReplicable } from "./eligibility";
 import { type JobConfig, jobPath } from "./jobs";
@@ -164,7 +164,7 @@ export function EditJobDialog({ job }: { job: JobConfig }) {
   const form = useForm<Values>({ initialValues: initialValues(job.guest, job), validate: { schedule: required } });
   const save = (values: Values) => {
     const { set, unset } = settings(values);
-    return api.put(jobPath(job.id), { ...set, delete: unset.filter((name) => name in job).join(",") || undefined });
+    return api.put(jobPath(job.id), { ...changedOnly(form, set), delete: unset.filter((name) => name in job && form.isDirty(name)).join(",") || undefined });
   };
   return (
     <FormDialog
