@@ -52,7 +52,10 @@ export default defineConfig({
       output: {
         // Browsers open six connections to a node, so a few large files load faster than many small ones.
         codeSplitting: {
-          groups: [{ name: "vendor", test: /node_modules[\\/](?!@xterm|@novnc|uplot|uqr)/ }],
+          groups: [
+            { name: "vendor", test: /node_modules/, tags: ["$initial"] },
+            { name: "frame", tags: ["$initial"] },
+          ],
         },
       },
     },

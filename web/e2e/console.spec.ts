@@ -4,9 +4,6 @@ import { expect, findGuest, removeGuests, review, rootApi, sauh, test } from "./
 
 const vmid = 310;
 
-// Chromium treats a page from SAUH_WEB_DIST as remote, and asks before it may open a WebSocket to this machine.
-if (process.env.SAUH_WEB_DIST) test.use({ permissions: ["local-network-access"] });
-
 test.beforeAll(() => removeGuests(vmid));
 test.afterEach(() => removeGuests(vmid));
 
@@ -158,4 +155,16 @@ test("a node's shell asks for a login, reconnects after a lost connection, and s
   await expect(page.getByText("The session has ended")).toBeVisible();
   await page.getByRole("button", { name: "Reconnect" }).click();
   await expect(connection(page)).toHaveText("Connected to n2");
+});
+
+test("the datacenter option chooses the console that opens first", async ({ page }) => {
+  await createGuest({ start: 1 });
+  await sauh("config", "set", "console=xtermjs");
+  try {
+    await page.goto(`/guests/${vmid}/console`);
+    await expect(page.getByRole("textbox", { name: /^Console of/ })).toBeAttached();
+  } finally {
+    await sauh("config", "set", "--delete", "console");
+  }
+  await expect(page.getByRole("application")).toBeVisible();
 });

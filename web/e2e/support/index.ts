@@ -13,6 +13,8 @@ const out = process.env.SAUH_WEB_OUT ?? ".build/out";
 
 /** With SAUH_WEB_DIST, the browser gets that build instead of the one in the nodes' binary, under the same CSP. */
 async function serveLocalBuild(context: BrowserContext, dist: string): Promise<void> {
+  // Chromium treats such a page as remote, and would ask before it opens a WebSocket to this machine.
+  await context.grantPermissions(["local-network-access"]);
   const policy = (await context.request.get("/")).headers()["content-security-policy"] ?? "";
   await context.route(/^https:\/\/[^/]+\/(?!api2\/)/, (route) => {
     const file = join(dist, new URL(route.request().url()).pathname);

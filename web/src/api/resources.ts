@@ -84,7 +84,10 @@ function group(rows: Resource[]): Resources {
   let result = grouped.get(rows);
   if (!result) {
     result = {
-      guests: rows.filter((row) => row.type === "qemu").map(withPause).sort((a, b) => a.vmid - b.vmid),
+      guests: rows
+        .filter((row) => row.type === "qemu")
+        .map(withPause)
+        .sort((a, b) => a.vmid - b.vmid),
       nodes: rows.filter((row) => row.type === "node").sort((a, b) => byName(a.node, b.node)),
       storages: rows.filter((row) => row.type === "storage").sort((a, b) => byName(a.storage, b.storage)),
       pools: rows.filter((row) => row.type === "pool"),

@@ -35,7 +35,11 @@ export function Page({ title, status, description, actions, children }: PageProp
             </Text>
           )}
         </div>
-        {actions && <Group gap={8} className={classes.pageActions}>{actions}</Group>}
+        {actions && (
+          <Group gap={8} className={classes.pageActions}>
+            {actions}
+          </Group>
+        )}
       </Group>
       {children}
     </div>

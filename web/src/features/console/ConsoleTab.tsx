@@ -12,11 +12,12 @@ import {
   isActive,
   parseProperties,
   useCan,
+  useDisplayOptions,
   useGet,
   waitTask,
 } from "@/api";
 import { t } from "@/i18n";
-import { Empty, href, Loaded, notifyError, Panel, TextLink, useUrlState } from "@/ui";
+import { Empty, href, Loaded, Loading, notifyError, Panel, TextLink, useUrlState } from "@/ui";
 
 const Display = lazy(() => import("./Display"));
 const Terminal = lazy(() => import("./Terminal"));
@@ -57,8 +58,11 @@ function Inactive({ guest }: { guest: Guest }) {
 }
 
 function Consoles({ guest, ports }: { guest: Guest; ports: string[] }) {
-  const [wanted, setWanted] = useUrlState("port", ports[0]);
-  const port = ports.includes(wanted) ? wanted : ports[0];
+  const options = useDisplayOptions();
+  const first = (options.data?.console === "xtermjs" && ports.find((one) => one !== "display")) || ports[0];
+  const [wanted, setWanted] = useUrlState("port", first);
+  const port = ports.includes(wanted) ? wanted : first;
+  if (options.isLoading && options.errorUpdateCount === 0) return <Loading />;
   if (!port)
     return (
       <Panel>

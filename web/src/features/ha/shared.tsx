@@ -6,7 +6,6 @@ import type { HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
 import { GuestLink, HaStatus, sentence, Status } from "@/ui";
 
-
 export const useHaStatus = (enabled = true) => useGet<HAStatus>("/sauh/ha/status", undefined, { enabled });
 
 /** Whether the user may change HA. */

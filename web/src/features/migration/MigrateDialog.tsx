@@ -1,13 +1,13 @@
 import { Button, Text } from "@mantine/core";
 import { useEffect, useRef, useState } from "react";
 
-import { api, type Guest, guestLabel, path, type Task, useCan, useGuest, useSession } from "@/api";
+import { api, type Guest, guestLabel, path, type Task, useCan, useGuest, useSession, useResources } from "@/api";
 import { t } from "@/i18n";
 import { Dialog, DialogActions, FormError, href, Loaded, Loading, Notice, TextLink, useCloseDialog } from "@/ui";
 
 import { MigrateForm } from "./MigrateForm";
 import { ProgressView, useMigrationTask } from "./MigrationProgress";
-import { useCheck } from "./preflight";
+import { assumedCheck, useCheck } from "./preflight";
 import { currentStep } from "./rounds";
 import { type Started, useStartedTask } from "./start";
 
@@ -89,6 +89,11 @@ function Choose({ guest, onStart }: { guest: Guest; onStart: (started: Started) 
   useEffect(() => {
     if (check?.task) onStart({ source, upid: check.task, live: check.running, disks: false });
   }, [check, source, onStart]);
+  const { nodes } = useResources();
+  // A node of an earlier release has no check. Its guests must still be able to leave it during an upgrade.
+  const [unchecked, setUnchecked] = useState(false);
+  if (query.error?.status === 501 && !unchecked) setUnchecked(true);
+  if (unchecked) return <MigrateForm {...{ guest, onStart }} check={assumedCheck(guest, nodes)} />;
   if (query.data && (!check || check.task)) return <Loading />;
   return <Loaded query={query}>{(data) => <MigrateForm {...{ guest, onStart }} check={data.check} />}</Loaded>;
 }

@@ -1,4 +1,4 @@
-import { type ClusterNode, type Guest, guestPath, type Query, useGet } from "@/api";
+import { type ClusterNode, type Guest, guestPath, isActive, type Query, useGet } from "@/api";
 
 export interface Issue {
   code: string;
@@ -39,6 +39,12 @@ export function useCheck(
   enabled = true,
 ): Query<{ check: Check }> {
   return useGet(`${guestPath(guest)}/migrate`, params, { live: false, enabled });
+}
+
+/** Offers every other online node, and leaves the refusal to the migration itself. */
+export function assumedCheck(guest: Guest, nodes: ClusterNode[]): Check {
+  const others = nodes.filter(({ node, status }) => node !== guest.node && status === "online");
+  return { running: isActive(guest), targets: others.map(({ node }) => ({ node, eligible: true })) };
 }
 
 /** Whether choosing another storage for the local disks may make the node eligible. */

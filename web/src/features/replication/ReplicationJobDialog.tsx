@@ -164,7 +164,10 @@ export function EditJobDialog({ job }: { job: JobConfig }) {
   const form = useForm<Values>({ initialValues: initialValues(job.guest, job), validate: { schedule: required } });
   const save = (values: Values) => {
     const { set, unset } = settings(values);
-    return api.put(jobPath(job.id), { ...changedOnly(form, set), delete: unset.filter((name) => name in job && form.isDirty(name)).join(",") || undefined });
+    return api.put(jobPath(job.id), {
+      ...changedOnly(form, set),
+      delete: unset.filter((name) => name in job && form.isDirty(name)).join(",") || undefined,
+    });
   };
   return (
     <FormDialog
