@@ -1,5 +1,5 @@
 import { migrate } from "../steps/migration";
-import { createProbe, expectProbeAnswers } from "../steps/probe";
+import { createProbe, expectProbeAnswers, protect } from "../steps/probe";
 import { waitForSync } from "../steps/replication";
 import { countClicks, expect, findGuest, lab, review, rootApi, test } from "../support";
 import { dialog, finish } from "../support/page";
@@ -23,9 +23,11 @@ test("from spare disks to a replicated HA guest that migrates and survives a pow
   expect(await clicks()).toBe(3);
   await waitForSync(page, vmid, "n2");
 
+  await page.getByRole("link", { name: "Summary" }).click();
+  await protect(page);
   await migrate(page, "n2");
   expect(await findGuest(vmid)).toMatchObject({ node: "n2", status: "running", hastate: "started" });
-  expect((await rootApi("get", `/nodes/n2/qemu/${vmid}/config`)).scsi0).toMatch(/^tank:/);
+  expect((await rootApi("get", `/nodes/n2/qemu/${vmid}/config`)).virtio0).toMatch(/^tank:/);
   await expectProbeAnswers();
   // The job now runs the other way.
   await waitForSync(page, vmid, "n1");

@@ -12,7 +12,7 @@ export async function expectProbeAnswers(): Promise<void> {
   await expect.poll(ping, { timeout: 300_000 }).toContain("1 received");
 }
 
-/** Creates a guest on n1 that really boots, enables HA for it in two clicks, and returns its ID. */
+/** Creates a guest on n1 that really boots and returns its ID. */
 export async function createProbe(page: Page, storage: string): Promise<number> {
   await addImages(address);
   const source = { cloudImage: probeImage(address) };
@@ -27,9 +27,13 @@ export async function createProbe(page: Page, storage: string): Promise<number> 
   });
   await expect(page.locator("h1 + span")).toHaveText("Running");
   await expectProbeAnswers();
+  return vmid;
+}
+
+/** Enables HA in two clicks, on the guest's summary. */
+export async function protect(page: Page): Promise<void> {
   const clicks = await countClicks(page);
   await enableHa(page);
   expect(await clicks()).toBe(2);
   await expect(page.getByRole("region", { name: "Details" })).toContainText("Started");
-  return vmid;
 }
