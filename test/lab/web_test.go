@@ -44,13 +44,17 @@ func (u *upLab) runSpecs(specs ...string) {
 	}
 }
 
-func TestTheWebUICreatesAndMigratesAGuest(t *testing.T) { webLab(t).runSpecs("scenarios/basic.spec.ts") }
+func TestTheWebUICreatesAndMigratesAGuest(t *testing.T) {
+	webLab(t).runSpecs("scenarios/basic.spec.ts")
+}
 
 func TestTheWebUISetsUpZFSWithReplication(t *testing.T) { webLab(t).runSpecs("scenarios/zfs.spec.ts") }
 
 func TestTheWebUISetsUpCeph(t *testing.T) { webLab(t).runSpecs("scenarios/ceph.spec.ts") }
 
-func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) { webLab(t).runSpecs("scenarios/outage.spec.ts") }
+func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) {
+	webLab(t).runSpecs("scenarios/outage.spec.ts")
+}
 
 func TestEveryScreenOfTheWebUI(t *testing.T) {
 	specs, err := filepath.Glob("../../web/e2e/*.spec.ts")

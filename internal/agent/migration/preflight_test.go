@@ -111,12 +111,14 @@ func TestTheCheckAppliesHARules(t *testing.T) {
 	}{
 		{
 			"node-affinity: rule\n\tresources vm:100\n\tnodes n1\n\tstrict 1\n",
-			[]api.HABlocking{{SID: "vm:100", Cause: "node-affinity"}}, 0,
+			[]api.HABlocking{{SID: "vm:100", Cause: "node-affinity"}},
+			0,
 		},
 		{"node-affinity: rule\n\tresources vm:100\n\tnodes n1\n", nil, 1},
 		{
 			"resource-affinity: rule\n\tresources vm:100,vm:101\n\taffinity negative\n",
-			[]api.HABlocking{{SID: "vm:101", Cause: "resource-affinity"}}, 0,
+			[]api.HABlocking{{SID: "vm:101", Cause: "resource-affinity"}},
+			0,
 		},
 	} {
 		n.Put(state.HARulesKey, c.rule)

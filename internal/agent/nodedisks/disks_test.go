@@ -104,8 +104,10 @@ func TestADiskInUseIsNeitherWipedNorReused(t *testing.T) {
 func TestAPoolNeedsAnEmptyDiskAndAFreeName(t *testing.T) {
 	r := newRig(t)
 	r.wantRefusal(r.Run(r.disks.WipeDisk(t.Context(), filepath.Join(r.root, "other"))), "is not a disk of node")
-	for name, want := range map[string]string{"-f": "not a valid name", "../x": "not a valid name", "mirror1": "reserves",
-		"sdb": "is not an empty directory"} {
+	for name, want := range map[string]string{
+		"-f": "not a valid name", "../x": "not a valid name", "mirror1": "reserves",
+		"sdb": "is not an empty directory",
+	} {
 		r.wantRefusal(r.Run(r.disks.CreateDiskPool(t.Context(), api.NewDiskPool{
 			Kind: api.PoolZFS, Name: name, Devices: []string{r.disk()}, RAIDLevel: "single",
 		})), want)

@@ -19,9 +19,23 @@ import (
 func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 	g := generator{t: t, types: map[string]reflect.Type{}, bodies: map[string]string{}}
 	for _, root := range []any{
-		api.Session{}, api.ClusterStatus{}, api.NodeInfo{}, api.JoinKey{}, api.StorageInfo{}, api.Examination{},
-		api.HAStatus{}, api.HAPlan{}, api.HAExplanation{}, api.HAFenceFile{}, api.HAFenceMethod{}, api.HAMove{},
-		api.Replication{}, api.Failover{}, api.TaskList{}, api.LogLine{}, model.Task{},
+		api.Session{},
+		api.ClusterStatus{},
+		api.NodeInfo{},
+		api.JoinKey{},
+		api.StorageInfo{},
+		api.Examination{},
+		api.HAStatus{},
+		api.HAPlan{},
+		api.HAExplanation{},
+		api.HAFenceFile{},
+		api.HAFenceMethod{},
+		api.HAMove{},
+		api.Replication{},
+		api.Failover{},
+		api.TaskList{},
+		api.LogLine{},
+		model.Task{},
 	} {
 		g.name(reflect.TypeOf(root))
 	}

@@ -40,3 +40,9 @@ describe.each([...used.keys()])("%s", (folder) => {
       expect(placeholders(translation), text).toEqual(placeholders(text));
   });
 });
+
+test("each translation is used, and is in only one catalog", () => {
+  const texts = new Set([...used.values()].flatMap((set) => [...set]));
+  const translated = [...used.keys()].flatMap((folder) => Object.keys(catalog(folder)));
+  expect(translated.filter((text, index) => !texts.has(text) || translated.indexOf(text) !== index)).toEqual([]);
+});

@@ -65,7 +65,7 @@ export const realmOf = (userid: string) => userid.slice(userid.lastIndexOf("@") 
 export const splitList = (text: string | undefined) => text?.split(",").filter(Boolean) ?? [];
 
 export function formatExpiry(expire: number): string {
-  return expire ? formatTime(expire) : t("Never");
+  return expire ? formatTime(expire) : t("No expiry");
 }
 
 export function isExpired(expire: number): boolean {
