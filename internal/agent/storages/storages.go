@@ -55,7 +55,8 @@ type Deps struct {
 type Service struct {
 	Deps
 
-	local storageLocal
+	local      storageLocal
+	capacities capacities
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -199,7 +200,11 @@ func (s *Service) Info(ctx context.Context, st pveconf.Storage) api.StorageInfo 
 	if err == nil {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
-		info.Capacity, err = d.Capacity(ctx)
+		if st.Type == "rbd" {
+			info.Capacity, err = s.capacities.get(ctx, string(state.SectionText(st.Section)), d.Capacity)
+		} else {
+			info.Capacity, err = d.Capacity(ctx)
+		}
 	}
 	if info.Active = err == nil; err != nil {
 		info.Reason = err.Error()
