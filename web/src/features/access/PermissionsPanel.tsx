@@ -83,10 +83,7 @@ function GrantDialog({ aclPath }: { aclPath?: string }) {
         data={roles.map(({ roleid }) => roleid)}
         {...form.getInputProps("roles")}
       />
-      <Checkbox
-        label={t("Also applies to the paths below")}
-        {...form.getInputProps("propagate", { type: "checkbox" })}
-      />
+      <Checkbox label={t("Include subpaths")} {...form.getInputProps("propagate", { type: "checkbox" })} />
     </FormDialog>
   );
 }
@@ -145,7 +142,11 @@ export default function PermissionsPanel({ aclPath }: { aclPath?: string }) {
                 wide: true,
               },
               { title: t("Role"), render: ({ roleid }) => roleid, sort: ({ roleid }) => roleid },
-              { title: t("Paths below"), render: ({ propagate }) => (propagate ? t("Yes") : t("No")), wide: true },
+              {
+                title: t("Includes subpaths"),
+                render: ({ propagate }) => (propagate ? t("Yes") : t("No")),
+                wide: true,
+              },
             ]}
           />
         )}

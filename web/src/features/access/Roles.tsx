@@ -1,4 +1,4 @@
-import { Checkbox, SimpleGrid, Text, TextInput } from "@mantine/core";
+import { Box, Checkbox, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
 import { api, path, useCan } from "@/api";
@@ -29,11 +29,11 @@ function RoleDialog({ role, from = role }: { role?: Role; from?: Role }) {
     >
       {!role && <TextInput data-autofocus label={t("Name")} {...form.getInputProps("roleid")} />}
       <Checkbox.Group label={t("Privileges")} {...form.getInputProps("privs")}>
-        <SimpleGrid cols={{ base: 1, xs: 2, md: 3 }} verticalSpacing={8} mt={6}>
+        <Box mt={6} style={{ columns: "260px 3" }}>
           {all.map((privilege) => (
-            <Checkbox key={privilege} value={privilege} label={privilege} />
+            <Checkbox key={privilege} value={privilege} label={privilege} pb={8} style={{ breakInside: "avoid" }} />
           ))}
-        </SimpleGrid>
+        </Box>
       </Checkbox.Group>
     </FormDialog>
   );
@@ -79,9 +79,9 @@ export function Roles() {
               },
               {
                 title: t("Privileges"),
-                render: ({ privs }) => (
-                  <Text size="xs" c="dimmed">
-                    {splitList(privs).join(", ") || t("None")}
+                render: ({ roleid, privs }) => (
+                  <Text size="xs" c="dimmed" py={4}>
+                    {roleid === "Administrator" ? t("All privileges") : splitList(privs).join(", ") || t("None")}
                   </Text>
                 ),
               },

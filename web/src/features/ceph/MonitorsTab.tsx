@@ -1,4 +1,4 @@
-import { Button, NativeSelect, Text } from "@mantine/core";
+import { NativeSelect, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconTrash } from "@tabler/icons-react";
 import type { ReactNode } from "react";
@@ -6,6 +6,7 @@ import type { ReactNode } from "react";
 import { api, byName, path, useGet } from "@/api";
 import { t } from "@/i18n";
 import {
+  AddButton,
   type Column,
   DataTable,
   Empty,
@@ -56,7 +57,7 @@ function rowStatus({ reported, daemon }: Row): ReactNode {
   if (reported?.quorum === 1) return <Status tone="good">{t("In quorum")}</Status>;
   if (reported?.quorum === 0) return <Status tone="bad">{t("Not in quorum")}</Status>;
   if (reported?.state === "active") return <Status tone="good">{t("Active")}</Status>;
-  return reported ? <Status tone="info">{t("Standby")}</Status> : <Status tone="neutral">{t("Running")}</Status>;
+  return reported ? <Status tone="info">{t("Standby")}</Status> : <Status tone="info">{t("Running")}</Status>;
 }
 
 function DaemonPanel({ kind, managed }: { kind: Kind; managed: boolean }) {
@@ -93,12 +94,11 @@ function DaemonPanel({ kind, managed }: { kind: Kind; managed: boolean }) {
     return [...serviceActions(daemon), { label: t("Destroy"), icon: IconTrash, danger: true, onClick: destroy }];
   };
   const create = mayModify && free.length > 0 && (
-    <Button
-      variant="default"
-      onClick={() => openDialog(<CreateDialog kind={kind} nodes={free.map(({ name }) => name)} />)}
-    >
-      {monitors ? t("Create monitor") : t("Create manager")}
-    </Button>
+    <AddButton
+      secondary
+      label={monitors ? t("Create monitor") : t("Create manager")}
+      dialog={<CreateDialog kind={kind} nodes={free.map(({ name }) => name)} />}
+    />
   );
   return (
     <Panel

@@ -1,10 +1,11 @@
-import { Button, Group } from "@mantine/core";
+import { Group } from "@mantine/core";
 import { IconInfoCircle, IconLogin, IconLogout, IconTrash, IconZoomCheck, IconZoomScan } from "@tabler/icons-react";
 
 import { api, path, useCan, useIsRoot } from "@/api";
 import { t } from "@/i18n";
 import {
   type Action,
+  AddButton,
   type Column,
   confirm,
   DataTable,
@@ -115,9 +116,7 @@ export function OsdsTab({ managed }: { managed: boolean }) {
       },
     ];
   };
-  const create = isRoot && managed && (
-    <Button onClick={() => openDialog(<CreateOsdDialog />)}>{t("Create OSD")}</Button>
-  );
+  const create = isRoot && managed && <AddButton label={t("Create OSD")} dialog={<CreateOsdDialog />} />;
   const description =
     mayModify && !isRoot
       ? t("Each OSD stores data on one disk. Only root@pam can create and destroy OSDs.")

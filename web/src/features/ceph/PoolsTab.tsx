@@ -1,10 +1,11 @@
-import { Button, Group } from "@mantine/core";
+import { Group } from "@mantine/core";
 import { IconPencil, IconTrash } from "@tabler/icons-react";
 
 import { useGet } from "@/api";
 import { t } from "@/i18n";
 import {
   type Action,
+  AddButton,
   type Column,
   DataTable,
   Empty,
@@ -33,14 +34,13 @@ export function PoolsTab({ local }: { local: LocalState }) {
   const storagesOf = ({ pool_name }: Pool) =>
     storages.filter(({ pool = "rbd" }) => pool === pool_name).map(({ storage }) => storage);
 
-  const edit = (pool?: Pool) => () =>
-    openDialog(
-      <PoolDialog
-        pool={pool}
-        defaults={{ size: local.size ?? 3, min_size: local.min_size ?? 2 }}
-        taken={query.data?.map(({ pool_name }) => pool_name) ?? []}
-      />,
-    );
+  const dialog = (pool?: Pool) => (
+    <PoolDialog
+      pool={pool}
+      defaults={{ size: local.size ?? 3, min_size: local.min_size ?? 2 }}
+      taken={query.data?.map(({ pool_name }) => pool_name) ?? []}
+    />
+  );
   const storageLinks = (pool: Pool) =>
     storagesOf(pool).map((storage) => (
       <TextLink key={storage} to={href.storage(storage)}>
@@ -68,7 +68,7 @@ export function PoolsTab({ local }: { local: LocalState }) {
     },
   ];
   const actions = (pool: Pool): Action[] => [
-    { label: t("Edit"), icon: IconPencil, onClick: edit(pool) },
+    { label: t("Edit"), icon: IconPencil, onClick: () => openDialog(dialog(pool)) },
     {
       label: t("Destroy"),
       icon: IconTrash,
@@ -80,7 +80,7 @@ export function PoolsTab({ local }: { local: LocalState }) {
     <Panel
       title={t("Pools")}
       description={t("All pools share the free space of the OSDs. Usage counts data without its replicas.")}
-      actions={mayModify && <Button onClick={edit()}>{t("Create pool")}</Button>}
+      actions={mayModify && <AddButton label={t("Create pool")} dialog={dialog()} />}
       flush
     >
       <Loaded query={query}>

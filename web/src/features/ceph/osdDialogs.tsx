@@ -32,7 +32,7 @@ export function CreateOsdDialog() {
         value={node}
         onChange={(event) => form.setValues({ node: event.currentTarget.value, disks: [] })}
       />
-      <Input.Wrapper label={t("Disks")} labelElement="div">
+      <Input.Wrapper label={t("Disks")} labelElement="div" labelProps={{ mb: 6 }}>
         <UnusedDisks key={node} node={node} value={disks} onChange={(next) => form.setFieldValue("disks", next)} />
       </Input.Wrapper>
     </FormDialog>

@@ -70,6 +70,7 @@ export function CloudInitFields({ plan, input }: SectionProps) {
             placeholder={t("One key per line")}
             rows={3}
             spellCheck={false}
+            styles={{ input: { wordBreak: "break-all" } }}
             {...input.text("sshkeys")}
           />
         </>

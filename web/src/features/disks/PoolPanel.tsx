@@ -1,10 +1,10 @@
-import { Button, Text } from "@mantine/core";
+import { Text } from "@mantine/core";
 import { IconTrash } from "@tabler/icons-react";
 import type { ReactNode } from "react";
 
 import { type Query, useCan } from "@/api";
 import { t } from "@/i18n";
-import { type Action, type Column, DataTable, Loaded, openDialog, Panel } from "@/ui";
+import { type Action, AddButton, type Column, DataTable, Loaded, openDialog, Panel } from "@/ui";
 
 import { DestroyDialog, type PoolRef } from "./DestroyDialog";
 
@@ -26,9 +26,7 @@ interface PoolPanelProps<D, T> {
 export function PoolPanel<D, T>(props: PoolPanelProps<D, T>) {
   const modifies = useCan()("/", "Sys.Modify");
   const create = modifies && (
-    <Button variant={props.primary ? "filled" : "default"} onClick={() => openDialog(props.createDialog)}>
-      {props.createLabel}
-    </Button>
+    <AddButton secondary={!props.primary} label={props.createLabel} dialog={props.createDialog} />
   );
   const name = (row: T) => [props.pool(row).group, props.pool(row).name].filter(Boolean).join("/");
   return (

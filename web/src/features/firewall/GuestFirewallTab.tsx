@@ -98,13 +98,14 @@ function State({ guest, options, mayEdit }: { guest: Guest; options: Options; ma
     <>
       {enable && cluster && !cluster.enable && (
         <Notice tone="warn" title={t("These rules are not in effect")}>
-          {t("The firewall is disabled for the cluster.")} <TextLink to="/firewall">{t("Firewall")}</TextLink>
+          {t("The firewall is disabled for the cluster.")}{" "}
+          <TextLink to="/firewall">{t("Open the cluster firewall")}</TextLink>
         </Notice>
       )}
       {enable && unfiltered.length > 0 && (
         <Notice tone="warn" title={t("Not filtered: {{nics}}", { nics: unfiltered.join(", ") })}>
           {t("Enable the firewall in the settings of each NIC.")}{" "}
-          <TextLink to={href.guest(guest.vmid, "hardware")}>{t("Hardware")}</TextLink>
+          <TextLink to={href.guest(guest.vmid, "hardware")}>{t("Open the Hardware tab")}</TextLink>
         </Notice>
       )}
       <Panel title={t("Options")} actions={edit}>
@@ -137,7 +138,7 @@ export default function GuestFirewallTab({ guest }: { guest: Guest }) {
             scope={scope}
             list={`${scope.base}/rules`}
             title={t("Rules")}
-            description={t("The first matching rule applies. If none matches, the policy does.")}
+            description={t("The first matching rule applies. Otherwise, the policy applies.")}
           />
           <Aliases {...scope} />
           <IpSets {...scope} />

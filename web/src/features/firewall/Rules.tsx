@@ -139,13 +139,13 @@ function RuleDialog({ rule, ...of }: RuleList & { rule?: Rule }) {
             />
             {!byMacro && (
               <>
+                <TextInput label={t("Source port")} placeholder={t("Any")} {...form.getInputProps("sport")} />
                 <TextInput
                   label={t("Destination port")}
                   placeholder={t("Any")}
-                  description={t("A port, a list such as 80,443 or a range such as 8000:8100.")}
+                  description={t("A port, a list (80,443) or a range (8000:8100).")}
                   {...form.getInputProps("dport")}
                 />
-                <TextInput label={t("Source port")} placeholder={t("Any")} {...form.getInputProps("sport")} />
               </>
             )}
             {!byMacro && (form.values.proto.includes("icmp") || form.values["icmp-type"]) && (

@@ -93,7 +93,7 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
           {...form.getInputProps("snapname")}
         />
       )}
-      <SimpleGrid cols={2}>
+      <SimpleGrid cols={full ? 2 : 1}>
         <NativeSelect label={t("Node")} data={targets} {...form.getInputProps("target")} />
         {full && (
           <NativeSelect

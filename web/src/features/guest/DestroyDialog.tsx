@@ -13,8 +13,9 @@ import {
   useGuestConfig,
   waitTask,
 } from "@/api";
+import { driveSize, fileName, storageOf, toConfig } from "@/features/hardware/config";
 import { t } from "@/i18n";
-import { FormDialog, href, Loaded, Notice, notify } from "@/ui";
+import { formatBytes, FormDialog, href, Loaded, Notice, notify } from "@/ui";
 
 const diskKey = /^(ide|sata|scsi|virtio|efidisk|tpmstate|unused)\d+$/;
 
@@ -24,10 +25,13 @@ export default function DestroyDialog({ guest: opened }: { guest: Guest }) {
   const [page, navigate] = useLocation();
   const form = useForm({ initialValues: { typed: "", purge: true } });
   const name = guestLabel(guest);
-  const disks = Object.entries(config.data ?? {})
+  const values = toConfig(config.data ?? {});
+  const disks = Object.entries(values)
     .filter(([key]) => diskKey.test(key))
-    .map(([, value]) => parseProperties(value, "file"))
-    .filter((disk) => disk.media !== "cdrom" && disk.file?.includes(":"));
+    .flatMap(([key, value]) => {
+      const { file = "", media } = parseProperties(value, "file");
+      return media !== "cdrom" && file.includes(":") ? [{ file, size: driveSize(values, key) }] : [];
+    });
   return (
     <FormDialog
       title={t("Destroy {{name}}?", { name })}
@@ -45,10 +49,10 @@ export default function DestroyDialog({ guest: opened }: { guest: Guest }) {
       <Text size="sm">{t("This permanently deletes the guest with its snapshots and disks.")}</Text>
       {config.data ? (
         disks.length > 0 && (
-          <List size="sm" ff="monospace" aria-label={t("Disks")} style={{ overflowWrap: "anywhere" }}>
+          <List size="sm" aria-label={t("Disks")} style={{ overflowWrap: "anywhere" }}>
             {disks.map(({ file, size }) => (
               <List.Item key={file}>
-                {file} {size && `(${size})`}
+                {[fileName(file), storageOf(file), size && formatBytes(size)].filter(Boolean).join(" · ")}
               </List.Item>
             ))}
           </List>

@@ -41,7 +41,7 @@ function TakeDialog({ guest }: { guest: Guest }) {
       <TextInput
         data-autofocus
         label={t("Name")}
-        description={t("Letters, digits, - and _, starting with a letter.")}
+        description={t("Letters, digits, hyphens and underscores, starting with a letter.")}
         {...form.getInputProps("snapname")}
       />
       <Textarea label={t("Description")} autosize minRows={2} {...form.getInputProps("description")} />

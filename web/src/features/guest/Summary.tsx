@@ -72,7 +72,7 @@ function Details({ guest }: { guest: Guest }) {
         rows={[
           [t("Node"), <NodeLink key="node" node={guest.node} />],
           [t("High availability"), guest.hastate ? <HaStatus key="ha" state={guest.hastate} /> : t("Not managed")],
-          [t("IP addresses"), ips.join(", ") || (isActive(guest) && t("Unknown; the guest agent reports them"))],
+          [t("IP addresses"), ips.join(", ") || (isActive(guest) && t("Not reported by the guest agent"))],
           [t("MAC addresses"), macs.join(", ")],
           [t("Pool"), guest.pool],
           [t("Lock"), guest.lock],

@@ -6,7 +6,7 @@ import { taskState } from "@/api";
 import { plural, t } from "@/i18n";
 import { Loaded, RelativeTime, Status } from "@/ui";
 
-import { taskName } from "./names";
+import { taskTitle } from "./names";
 import classes from "./tasks.module.css";
 import { TaskStatus, TaskTable, useTasks } from "./TaskTable";
 
@@ -29,7 +29,7 @@ export function TaskBar() {
         {newest && !open && (
           <span className={classes.newest}>
             <span>
-              {taskName(newest.type)} {newest.id} · <RelativeTime time={newest.endtime ?? newest.starttime} />
+              {taskTitle(newest)} · <RelativeTime time={newest.endtime ?? newest.starttime} />
             </span>
             {newest.endtime && <TaskStatus task={newest} />}
           </span>

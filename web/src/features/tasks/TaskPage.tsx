@@ -19,7 +19,7 @@ import {
   useNow,
 } from "@/ui";
 
-import { taskName } from "./names";
+import { taskTitle } from "./names";
 import { taskApiPath, TaskLog } from "./TaskLog";
 import { TaskObject, TaskStatus } from "./TaskTable";
 
@@ -71,12 +71,11 @@ function Details({ task }: { task: Task }) {
 }
 
 export default function TaskPage({ upid }: { upid: string }) {
-  const { type, id } = parseUpid(upid);
   const query = useGet<Task>(taskPath(upid));
   const task = query.data;
   const can = useCan();
   const { username } = useSession();
-  const title = `${taskName(type)} ${id}`.trim() || t("Task");
+  const title = taskTitle(parseUpid(upid)) || t("Task");
   const cancel = () =>
     confirm({
       title: t("Cancel the task {{name}}?", { name: title }),

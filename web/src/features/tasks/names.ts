@@ -78,3 +78,10 @@ export function taskName(type: string): string {
 export function taskGuest(task: { type: string; id: string }): number | undefined {
   return /^(qm|ha|resize|fail|setaside)/.test(task.type) && /^\d+$/.test(task.id) ? Number(task.id) : undefined;
 }
+
+/** What a task does and to what, such as "Take snapshot: VM 100". */
+export function taskTitle(task: { type: string; id: string }): string {
+  const name = taskName(task.type);
+  if (!taskGuest(task) || task.type === "qmcreate") return `${name} ${task.id}`.trim();
+  return `${name}: VM ${task.id}`;
+}
