@@ -38,6 +38,11 @@ function timeLabels(ticks: number[], step: number): string[] {
   return ticks.map((tick) => new Date(tick * 1000).toLocaleString(language(), format));
 }
 
+/** A few values get a point each, since a single one would draw no line. */
+function isSparse(plot: uPlot, series: number): boolean {
+  return Array.from(plot.data[series] ?? []).filter((value) => value !== null).length <= 12;
+}
+
 function options(props: PlotProps, width: number, onHover: PlotProps["onHover"]): uPlot.Options {
   const { series, format, formatX, binary, minRange = 0, height } = props;
   const style = getComputedStyle(document.documentElement);
@@ -74,7 +79,7 @@ function options(props: PlotProps, width: number, onHover: PlotProps["onHover"])
       {},
       ...series.map(({ label }, index) => {
         const stroke = color(`--series-${(index % 4) + 1}`);
-        return { label, stroke, fill: `${stroke}1c`, width: 1.5, points: { size: 5, fill: stroke } };
+        return { label, stroke, fill: `${stroke}1c`, width: 1.5, points: { size: 5, fill: stroke, show: isSparse } };
       }),
     ],
     hooks: { setCursor: [(plot) => onHover(plot.cursor.idx ?? undefined)] },

@@ -23,6 +23,10 @@ type Options = Record<string, string | number | undefined>;
 
 const realmPath = (realm: string) => path`/access/domains/${realm}`;
 
+/** The API gives the pve realm Proxmox VE's default comment, which only clients need. */
+const isBuiltInComment = (type: string, comment?: string) =>
+  type === "pve" && comment === "Proxmox VE authentication server";
+
 function RealmDialog({ stored }: { stored?: Options }) {
   const openId = !stored || stored.type === "openid";
   const texts = [
@@ -148,7 +152,11 @@ export function Realms() {
                 render: ({ type }) =>
                   ({ pam: t("Linux accounts"), pve: t("Sauh accounts") })[type] ?? t("OpenID Connect"),
               },
-              { title: t("Comment"), render: ({ comment }) => comment, wide: true },
+              {
+                title: t("Comment"),
+                render: ({ type, comment }) => !isBuiltInComment(type, comment) && comment,
+                wide: true,
+              },
             ]}
           />
         )}

@@ -20,9 +20,11 @@ export function TaskBar() {
   const Chevron = open ? IconChevronDown : IconChevronUp;
   return (
     <section className={classes.bar} aria-label={t("Task log")}>
-      <UnstyledButton className={classes.toggle} aria-expanded={open} onClick={() => setOpen(!open)}>
-        <Chevron size={15} aria-hidden />
-        <strong>{t("Task log")}</strong>
+      <div className={classes.head}>
+        <UnstyledButton className={classes.toggle} aria-expanded={open} onClick={() => setOpen(!open)}>
+          <Chevron size={15} aria-hidden />
+          <strong>{t("Task log")}</strong>
+        </UnstyledButton>
         {running > 0 && (
           <Status tone="info">{plural(running, "{{count}} task running", "{{count}} tasks running")}</Status>
         )}
@@ -34,7 +36,7 @@ export function TaskBar() {
             {newest.endtime && <TaskStatus task={newest} />}
           </span>
         )}
-      </UnstyledButton>
+      </div>
       {open && (
         <div className={classes.list}>
           <Loaded query={query}>{() => <TaskTable tasks={tasks.slice(0, 30)} label={t("Recent tasks")} />}</Loaded>
