@@ -89,6 +89,9 @@ export function settingGroups(): { title: string; settings: Setting[] }[] {
     {
       option: "multipath",
       label: t("Use both networks"),
+      description: t(
+        "With Multipath TCP, a migration survives the failure of one network, but its downtime is longer.",
+      ),
       fallback: "0",
       choices: [
         ["", t("No")],

@@ -22,7 +22,7 @@ import {
 } from "@/ui";
 
 import classes from "./ha.module.css";
-import { Paged, ResourceLink } from "./shared";
+import { deviceLabel, Paged, ResourceLink } from "./shared";
 
 interface Step {
   /** Unix milliseconds. */
@@ -47,7 +47,7 @@ function nodeSteps({ node, last_seen_ms: seen, fenced_ms: fenced, method, shutdo
       at: fenced,
       tone: "warn",
       title: t("{{node}} was fenced", { node }),
-      detail: method ? t("Confirmed by fence device {{name}}", { name: method }) : t("Its lease ended"),
+      detail: method ? t("Confirmed by fence device {{name}}", { name: deviceLabel(method) }) : t("Its lease ended"),
     },
   ];
 }

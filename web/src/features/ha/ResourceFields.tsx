@@ -50,7 +50,7 @@ export function ResourceFields({ form }: { form: UseFormReturnType<ResourceValue
         <NumberInput
           {...count}
           label={t("Start order")}
-          description={t("1 to 9999, lowest first. Empty is last.")}
+          description={t("1 to 9999, lowest first. If empty, it starts last.")}
           {...form.getInputProps("order")}
         />
       </SimpleGrid>

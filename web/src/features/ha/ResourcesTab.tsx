@@ -10,7 +10,16 @@ import { arm, DisarmDialog, disarmedUntil } from "./arming";
 import HaResourceDialog from "./HaResourceDialog";
 import MaintenanceButton from "./MaintenanceButton";
 import { resourceActions } from "./resourceActions";
-import { Paged, Reason, requestedStates, ResourceLink, ResourceState, useMayManage, vmidOf } from "./shared";
+import {
+  deviceLabel,
+  Paged,
+  Reason,
+  requestedStates,
+  ResourceLink,
+  ResourceState,
+  useMayManage,
+  vmidOf,
+} from "./shared";
 
 function NodeState({ node }: { node: HANodeStatus }) {
   const looks: Record<string, [Tone, string]> = {
@@ -37,7 +46,7 @@ function Nodes({ status }: { status: HAStatus }) {
   for (const { node } of status.services ?? []) counts.set(node, (counts.get(node) ?? 0) + 1);
   const fencing = ({ fencing = [] }: HANodeStatus) => {
     const usable = fencing.filter(({ grade }) => grade !== "worthless");
-    return usable.map(({ method }) => method).join(", ") || t("Lease only");
+    return usable.map(({ method }) => deviceLabel(method)).join(", ") || t("Lease only");
   };
   return (
     <Panel title={t("Nodes")} flush>
@@ -152,7 +161,7 @@ function Resources({ resources }: { resources: HAResource[] }) {
               },
               {
                 title: t("Details"),
-                render: (row) => <Reason>{[row.reason, row.comment].filter(Boolean).join(" · ")}</Reason>,
+                render: (row) => <Reason>{[row.reason, row.comment].filter(Boolean).join(" · ") || noValue}</Reason>,
                 wide: true,
                 width: "35%",
               },

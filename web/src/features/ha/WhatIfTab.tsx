@@ -71,7 +71,7 @@ export function WhatIfTab({ status }: { status: HAStatus }) {
     <>
       <Panel
         title={t("What if these nodes fail?")}
-        description={t("The plan comes from the planner of a real recovery. Nothing is changed.")}
+        description={t("This simulation uses the same planner as a real recovery, and changes nothing.")}
       >
         <Group gap="10px 24px">
           {nodes.map((node) => (

@@ -15,6 +15,12 @@ export const vmidOf = (sid: string) => Number(sid.replace(/^\w+:/, ""));
 export const resourcePath = (sid: string) => path`/cluster/ha/resources/${sid}`;
 export const splitList = (list: string | undefined) => list?.split(/[,;\s]+/).filter(Boolean) ?? [];
 
+const deviceKinds: Record<string, string> = { redfish: "Redfish", ipmi: "IPMI", ceph: "Ceph" };
+
+/** Turns the API's "redfish: n1-bmc" into "n1-bmc (Redfish)". */
+export const deviceLabel = (method: string) =>
+  method.replace(/^(\w+): (.+)$/, (_, type: string, name: string) => `${name} (${deviceKinds[type] ?? type})`);
+
 export function ResourceLink({ sid }: { sid: string }) {
   return <GuestLink vmid={vmidOf(sid)} tab="ha" />;
 }

@@ -44,7 +44,7 @@ function Value({ guest, setting, versions, noRevert }: Omit<TableProps, "label" 
       notifyError(t("Revert {{name}}", { name: setting.label }), error),
     );
   return (
-    <Group gap="4px 12px">
+    <Group gap="4px 12px" justify="space-between">
       <div className={classes.value}>
         {before && before !== after && (
           <del>
@@ -62,12 +62,14 @@ function Value({ guest, setting, versions, noRevert }: Omit<TableProps, "label" 
           </Text>
         )}
       </div>
-      <Status tone="warn">{t("Pending")}</Status>
-      {setting.allowed && !noRevert && (
-        <Button variant="default" h={26} aria-label={t("Revert {{name}}", { name: setting.label })} onClick={revert}>
-          {t("Revert")}
-        </Button>
-      )}
+      <Group gap="4px 12px">
+        <Status tone="warn">{t("Pending")}</Status>
+        {setting.allowed && !noRevert && (
+          <Button variant="default" h={26} aria-label={t("Revert {{name}}", { name: setting.label })} onClick={revert}>
+            {t("Revert")}
+          </Button>
+        )}
+      </Group>
     </Group>
   );
 }

@@ -74,7 +74,7 @@ export function AdvancedOptions({ form, live }: { form: UseFormReturnType<Option
               {...form.getInputProps("downtime")}
             />
             <NativeSelect
-              label={t("If the guest writes too fast")}
+              label={t("If guest memory changes too fast")}
               description={convergenceHelp[form.values.convergence]}
               data={[
                 clusterDefault,

@@ -2,7 +2,7 @@ import { Button, NativeSelect, Stack, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { useState } from "react";
 
-import { type Guest, guestAcl, useCan, useResources } from "@/api";
+import { type Guest, guestAcl, guestLabel, useCan, useResources } from "@/api";
 import { plural, t } from "@/i18n";
 import { DialogActions, errorText, formatBytes, FormError, Notice, sentence, useCloseDialog, useSubmit } from "@/ui";
 
@@ -46,7 +46,7 @@ interface MigrateFormProps {
 export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
   const close = useCloseDialog();
   const can = useCan();
-  const { nodes } = useResources();
+  const { nodes, guests } = useResources();
   const selectable = (node: string | undefined) =>
     check.targets.find((one) => one.node === node && isSelectable(check, one));
 
@@ -68,7 +68,12 @@ export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
     ? errorText(withStorage.error)
     : withStorage.data?.check.targets[0]?.reasons?.map(({ message }) => sentence(message)).join(" ");
 
-  const dependents = check.dependents?.join(", ");
+  const dependents = check.dependents
+    ?.map((sid) => {
+      const other = guests.find(({ vmid }) => `vm:${vmid}` === sid);
+      return other ? guestLabel(other) : sid;
+    })
+    .join(", ");
   const throughHa = Boolean(dependents) && check.running && disks.length === 0 && can("/", "Sys.Console");
   const { submit, pending, error } = useSubmit({
     form,

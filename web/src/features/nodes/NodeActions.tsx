@@ -20,12 +20,12 @@ import {
 
 /** What the shutdown policy does with HA-managed guests; the policy is undefined if the user may not read it. */
 function haOutcome(policy: string | undefined, reboot: boolean): string {
-  if (!policy) return t("They follow the cluster's shutdown policy.");
-  if (policy === "migrate") return t("They migrate to other nodes first, and return afterwards.");
-  if (policy === "freeze" || (policy === "conditional" && reboot)) return t("They stop and wait for this node.");
+  if (!policy) return t("HA guests follow the cluster's shutdown policy.");
+  if (policy === "migrate") return t("HA guests migrate to other nodes first, and return afterwards.");
+  if (policy === "freeze" || (policy === "conditional" && reboot)) return t("HA guests stop and wait for this node.");
   return reboot
-    ? t("They stop, and start on other nodes if this node is not back within a minute.")
-    : t("They stop and start on other nodes.");
+    ? t("HA guests stop, and start on other nodes if this node is not back within a minute.")
+    : t("HA guests stop and start on other nodes.");
 }
 
 function PowerDialog({ node, reboot }: { node: string; reboot: boolean }) {
@@ -62,7 +62,11 @@ function PowerDialog({ node, reboot }: { node: string; reboot: boolean }) {
       )}
       {managed > 0 && (
         <Text size="sm">
-          {t("HA-managed guests on this node: {{total}}.", { total: managed })}{" "}
+          {plural(
+            managed,
+            "{{count}} HA-managed guest runs on this node.",
+            "{{count}} HA-managed guests run on this node.",
+          )}{" "}
           {haOutcome(options && (options.ha?.shutdown_policy ?? "conditional"), reboot)}
         </Text>
       )}

@@ -56,7 +56,8 @@ export default function NodesPage() {
                 { title: t("Address"), render: ({ member }) => member?.mgmt ?? noValue, wide: true },
                 {
                   title: t("Running guests"),
-                  render: ({ online, running, total }) => `${online ? running : noValue} / ${total}`,
+                  render: ({ online, running, total }) =>
+                    t("{{used}} of {{total}}", { used: online ? running : noValue, total }),
                   sort: ({ running }) => running,
                 },
                 {

@@ -91,7 +91,11 @@ function System({ state, info }: { state: NodeState; info?: NodeInfo }) {
           ["CPU", [state.cpuinfo.model, info?.cpu_level].filter(Boolean).join(", ")],
           [t("Virtualization"), info?.accel && (info.accel === "kvm" ? "KVM" : emulated)],
           [t("Firmware"), state["boot-info"].mode === "efi" ? "UEFI" : "BIOS"],
-          [t("Swap"), state.swap.total > 0 && `${formatBytes(state.swap.used)} / ${formatBytes(state.swap.total)}`],
+          [
+            t("Swap"),
+            state.swap.total > 0 &&
+              t("{{used}} of {{total}}", { used: formatBytes(state.swap.used), total: formatBytes(state.swap.total) }),
+          ],
           [t("Saved by KSM"), state.ksm.shared > 0 && formatBytes(state.ksm.shared)],
         ]}
       />

@@ -38,7 +38,7 @@ function Available({ node }: { node: string }) {
   return (
     <Panel
       title={t("Available updates")}
-      description={t("To install them, drain the node and run apt full-upgrade in its shell.")}
+      description={t("To install them, put the node into maintenance and run 'apt full-upgrade' in its shell.")}
       flush
       actions={
         <>

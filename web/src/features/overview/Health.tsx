@@ -51,7 +51,7 @@ export function Findings() {
     <>
       {query.data && (
         <Text size="xs" c="dimmed">
-          <RelativeTime time={query.dataUpdatedAt / 1000} />
+          {t("Last check:")} <RelativeTime time={query.dataUpdatedAt / 1000} />
         </Text>
       )}
       <Button

@@ -52,7 +52,7 @@ export function checksumError(text: string): string | null {
 }
 
 export function checksumHint(text: string): string {
-  const algorithm = checksumParams(text)["checksum-algorithm"]?.toUpperCase();
+  const algorithm = checksumParams(text)["checksum-algorithm"]?.toUpperCase().replace("SHA", "SHA-");
   return algorithm
     ? t("The file is discarded unless its {{algorithm}} checksum matches.", { algorithm })
     : t("Optional. MD5, SHA-1 or SHA-2, in hexadecimal.");
