@@ -24,7 +24,7 @@ test("the UI outlasts its own node, and stays readable without quorum", async ({
   await review(page, "outage-failover");
 
   await lab("link", "n3", "all", "down");
-  await expect(page.getByRole("status").filter({ hasText: "cannot reach a majority" })).toBeVisible();
+  await expect(page.getByRole("alert").filter({ hasText: "cannot reach a majority" })).toBeVisible();
   for (const [address, text] of [
     ["/", "probe-dir"],
     ["/guests", "probe-dir"],

@@ -49,7 +49,7 @@ export function Banners() {
           {t("The page reconnects by itself, or you can continue on another node.")}
         </Notice>
       ) : (
-        <Notice tone="warn" title={t("No quorum")} action={<OtherNodes />}>
+        <Notice tone="bad" title={t("No quorum")} action={<OtherNodes />}>
           {t(
             "Node {{node}} cannot reach a majority of the nodes. You can view its last known data, but not change anything. Bring the other nodes back, or continue on one that has quorum.",
             { node },

@@ -7,7 +7,7 @@ import { Link, useSearchParams } from "wouter";
 
 import { useResources } from "@/api";
 import { t } from "@/i18n";
-import { Dot, guestState, href } from "@/ui";
+import { Dot, formatNumber, guestState, href } from "@/ui";
 import ui from "@/ui/ui.module.css";
 
 import classes from "./shell.module.css";
@@ -22,7 +22,7 @@ function RowContent({ row }: { row: TreeRow }) {
       <>
         <Dot tone={online ? "good" : "bad"} label={online ? t("Online") : t("Offline")} />
         <strong className={classes.name}>{row.node.node}</strong>
-        <small>{online ? row.guests : t("Offline")}</small>
+        <small>{online ? formatNumber(row.guests) : t("Offline")}</small>
       </>
     );
   }

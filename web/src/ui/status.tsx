@@ -68,7 +68,7 @@ export function Meter({ value, label, plain }: { value: number; label: string; p
   const tone = plain || percent < 80 ? undefined : percent < 90 ? "warn" : "bad";
   return (
     <div className={classes.meter} role="meter" aria-label={label} aria-valuenow={percent}>
-      <div data-tone={tone} style={{ width: `${percent}%`, background: tone ? undefined : "var(--series-1)" }} />
+      <div data-tone={tone} style={{ width: `${percent}%` }} />
     </div>
   );
 }

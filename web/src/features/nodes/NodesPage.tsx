@@ -35,7 +35,7 @@ export default function NodesPage() {
       total: own.length,
     };
   });
-  const add = audit && (
+  const add = useCan()("/", "Sys.Modify") && (
     <Button leftSection={<IconPlus size={15} aria-hidden />} onClick={() => openDialog(<AddNodeDialog />)}>
       {t("Add node")}
     </Button>

@@ -1,0 +1,1 @@
+export{t as default}from"./HaResourceDialog-Ducff1r8.js";

@@ -1,1 +1,0 @@
-import{o as e}from"./i18n-CzLsz4H3.js";import{v as t}from"./index-44v6siQ-.js";import n from"./TaskHistory-DC5egUxu.js";import{jt as r}from"./vendor-BGH29tJc.js";var i=r();function a(){return i.jsx(t,{title:e(`Tasks`),children:i.jsx(n,{})})}export{a as default};
