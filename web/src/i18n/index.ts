@@ -1,5 +1,3 @@
-import i18next from "i18next";
-
 export const languages = { en: "English", id: "Bahasa Indonesia" } as const;
 export type Language = keyof typeof languages;
 
@@ -7,19 +5,13 @@ type Values = Record<string, string | number>;
 
 const storageKey = "sauh.language";
 
-void i18next.init({
-  lng: "en",
-  resources: {},
-  initAsync: false,
-  keySeparator: false,
-  nsSeparator: false,
-  // React escapes what it renders.
-  interpolation: { escapeValue: false },
-});
+let current: Language = "en";
+let translations = new Map<string, string>();
 
 /** Translates an English text. The text must be a string literal, so that the catalog test finds it. */
 export function t(text: string, values?: Values): string {
-  return i18next.t(text, { replace: values ?? {} });
+  const translated = translations.get(text) ?? text;
+  return values ? translated.replace(/\{\{(\w+)\}\}/g, (_, name: string) => String(values[name] ?? "")) : translated;
 }
 
 /** Translates one of two English texts, chosen by count. Both may use {{count}}. */
@@ -28,7 +20,7 @@ export function plural(count: number, one: string, other: string, values?: Value
 }
 
 export function language(): Language {
-  return i18next.language === "id" ? "id" : "en";
+  return current;
 }
 
 /** Loads the language that the user chose, or else the browser's. It falls back to English. */
@@ -37,8 +29,8 @@ export async function initLanguage(): Promise<void> {
   if (wanted !== "id") return;
   const catalog = await import("./indonesian").catch(() => undefined);
   if (!catalog) return;
-  i18next.addResourceBundle("id", "translation", catalog.default);
-  await i18next.changeLanguage("id");
+  translations = new Map(Object.entries(catalog.default));
+  current = "id";
   document.documentElement.lang = "id";
 }
 

@@ -6,7 +6,7 @@ import { useEffect, useMemo } from "react";
 import { api, queryClient, type Session, SessionContext, useSessionQuery } from "@/api";
 import { followEvents } from "@/api/events";
 import { t } from "@/i18n";
-import { Boundary, DialogHost, ErrorNotice } from "@/ui";
+import { Boundary, DialogHost, ErrorNotice, TagColors } from "@/ui";
 import { cssVariables, theme } from "@/ui/theme";
 
 import { Frame } from "./Frame";
@@ -38,8 +38,10 @@ function LoggedIn({ session }: { session: Session }) {
   }, []);
   return (
     <SessionContext value={value}>
-      <Frame />
-      <DialogHost />
+      <TagColors>
+        <Frame />
+        <DialogHost />
+      </TagColors>
       <Notifications position="bottom-right" limit={4} containerWidth={380} mb={36} />
     </SessionContext>
   );

@@ -3,7 +3,8 @@ import { useLocalStorage } from "@mantine/hooks";
 import { IconChevronRight, IconDatabase, IconTemplate } from "@tabler/icons-react";
 import { useVirtualizer } from "@tanstack/react-virtual";
 import { type KeyboardEvent, useMemo, useRef, useState } from "react";
-import { Link, useSearchParams } from "wouter";
+import { Link } from "wouter";
+import { useLocationProperty } from "wouter/use-browser-location";
 
 import { useResources } from "@/api";
 import { t } from "@/i18n";
@@ -49,7 +50,8 @@ export function Tree({ page }: { page: string }) {
   const [closed, setClosed] = useLocalStorage<string[]>({ key: "sauh.closedNodes", defaultValue: [] });
   const rows = useMemo(() => treeRows(nodes, guests, storages, closed), [nodes, guests, storages, closed]);
   const [focused, setFocused] = useState(0);
-  const [params] = useSearchParams();
+  // Other parameters, such as a list's filter, change with each keystroke and must not render the tree again.
+  const storageNode = useLocationProperty(() => new URLSearchParams(location.search).get("node"));
   const scroller = useRef<HTMLDivElement>(null);
   const list = useVirtualizer({
     count: rows.length,
@@ -72,7 +74,7 @@ export function Tree({ page }: { page: string }) {
       return [href.guest(row.guest.vmid, here ? tab : ""), here && id === String(row.guest.vmid)];
     }
     const { storage, node } = row.storage;
-    return [href.storage(storage, node), section === "storage" && id === storage && params.get("node") === node];
+    return [href.storage(storage, node), section === "storage" && id === storage && storageNode === node];
   };
   const setOpen = (node: string, open: boolean) =>
     setClosed(closed.filter((one) => one !== node).concat(open ? [] : [node]));

@@ -11,4 +11,5 @@ export * from "./Notes";
 export * from "./notify";
 export * from "./states";
 export * from "./status";
+export * from "./Tags";
 export * from "./text";

@@ -1,7 +1,7 @@
 import { Group, Text } from "@mantine/core";
 import { type ReactNode, useEffect, useState } from "react";
 
-import { type Guest, parseProperties, splitTags, useDisplayOptions } from "@/api";
+import type { Guest } from "@/api";
 import { t } from "@/i18n";
 
 import { formatBytes, formatPercent, formatRelative, formatTime, noValue } from "./format";
@@ -88,34 +88,6 @@ export function Usage({ used, total, label }: { used: number | undefined; total:
       </Group>
       <Meter value={used / total} label={label} />
     </div>
-  );
-}
-
-/** The colors that the datacenter option tag-style assigns, as "tag:background[:text];...". */
-function useTagColors(): Map<string, string> {
-  const style = useDisplayOptions().data?.["tag-style"];
-  const colorMap = (typeof style === "object" ? style : parseProperties(style))["color-map"] ?? "";
-  return new Map([...colorMap.matchAll(/([^:;]+):([0-9a-f]{6})[^;]*/gi)].map(([, tag = "", hex]) => [tag, `#${hex}`]));
-}
-
-function TagList({ names }: { names: string[] }) {
-  const colors = useTagColors();
-  const hue = (tag: string) => Array.from(tag).reduce((sum, letter) => (sum * 31 + letter.charCodeAt(0)) % 360, 7);
-  return names.map((tag) => (
-    <span key={tag} className={classes.tag}>
-      <span className={classes.dot} style={{ background: colors.get(tag) ?? `oklch(0.68 0.14 ${hue(tag)})` }} />
-      {tag}
-    </span>
-  ));
-}
-
-export function Tags({ tags, nowrap }: { tags: string | undefined; nowrap?: boolean }) {
-  const names = [...new Set(splitTags(tags))];
-  if (names.length === 0) return null;
-  return (
-    <Group gap={4} component="span" display="inline-flex" wrap={nowrap ? "nowrap" : "wrap"}>
-      <TagList names={names} />
-    </Group>
   );
 }
 

@@ -31,7 +31,7 @@ function FirstTags({ tags }: { tags: string | undefined }) {
   );
 }
 
-/** The cells of one guest. A row is reused for other guests; keys keep its checkbox and menu from carrying over. */
+/** The cells of one guest. A row is reused for other guests; a key keeps its checkbox from carrying over. */
 export const GuestRow = memo(function GuestRow(props: GuestRowProps) {
   const { row, withNode, withMenu, selected, onToggle, onKeyDown } = props;
   const { guest, ips } = row;
@@ -97,7 +97,7 @@ export const GuestRow = memo(function GuestRow(props: GuestRowProps) {
         {active ? formatDuration(guest.uptime < 60 ? guest.uptime : guest.uptime - (guest.uptime % 60)) : dash}
       </div>
       <div role="cell" data-column="actions">
-        {withMenu && <RowMenu key={guest.vmid} guest={guest} />}
+        {withMenu && <RowMenu guest={guest} />}
       </div>
     </>
   );

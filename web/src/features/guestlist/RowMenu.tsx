@@ -28,19 +28,23 @@ function OpenedMenu({ guest }: { guest: Guest }) {
   );
 }
 
+const dots = <IconDots size={16} aria-hidden />;
+
 /** A menu costs more to render than the rest of its row, so a plain button takes its place until the first click. */
 export function RowMenu({ guest }: { guest: Guest }) {
-  const [used, setUsed] = useState(false);
-  if (used) return <OpenedMenu guest={guest} />;
+  // The row may show another guest by now, whose menu must not open.
+  const [usedFor, setUsedFor] = useState<number>();
+  if (usedFor !== undefined && usedFor !== guest.vmid) setUsedFor(undefined);
+  if (usedFor === guest.vmid) return <OpenedMenu guest={guest} />;
   return (
     <button
       type="button"
       className={classes.menuButton}
       aria-haspopup="menu"
       aria-label={t("Actions for {{name}}", { name: guestLabel(guest) })}
-      onClick={() => setUsed(true)}
+      onClick={() => setUsedFor(guest.vmid)}
     >
-      <IconDots size={16} aria-hidden />
+      {dots}
     </button>
   );
 }
