@@ -76,3 +76,17 @@ test("unknown addresses say so", async ({ page }) => {
     await expect(page.getByRole("main").getByText(text).first()).toBeVisible();
   }
 });
+
+test("Escape closes a dialog only while nothing has been entered", async ({ page }) => {
+  await page.goto("/access/groups");
+  const open = page.getByRole("button", { name: "Create group" });
+  await open.click();
+  await expect(page.getByLabel("Name")).toBeFocused();
+  await page.keyboard.press("Escape");
+  await expect(open).toBeFocused();
+  await page.keyboard.press("Enter");
+  await page.getByLabel("Name").fill("draft");
+  await page.keyboard.press("Escape");
+  await page.keyboard.type("s");
+  await expect(page.getByLabel("Name")).toHaveValue("drafts");
+});

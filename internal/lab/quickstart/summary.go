@@ -23,7 +23,7 @@ func (s *setup) printSummary() {
 			adminUser, s.command("exec %s -- sauh user password %s", home, adminUser))
 	}
 	if s.rootLogin {
-		s.progress("  root     root@pam, password %s (for Ceph OSDs, fence devices and joining nodes)", s.state.Password)
+		s.progress("  root     root@pam, password %s (for node shells, Ceph OSDs and fence devices)", s.state.Password)
 	}
 	s.progress("  storage  %s: %s", s.backend.storage, s.backend.about)
 	s.progress("  guest    %d (%s) runs on %s under HA, at %s inside the lab", id, s.guest.Name, home, guestAddress(id))

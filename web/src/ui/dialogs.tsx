@@ -76,8 +76,11 @@ export interface DialogProps {
   children: ReactNode;
 }
 
-/** The frame of a dialog. A click beside it does not close it, so that no input is lost by accident. */
-export function Dialog({ title, size = "md", children }: DialogProps) {
+/**
+ * The frame of a dialog. So that no input is lost by accident, neither a click beside it closes it, nor
+ * Escape once it is edited.
+ */
+export function Dialog({ title, size = "md", edited, children }: DialogProps & { edited?: boolean }) {
   const { close, onTop } = use(DialogContext);
   const phone = useMediaQuery("(width < 36em)", false, { getInitialValueInEffect: false });
   return (
@@ -88,7 +91,7 @@ export function Dialog({ title, size = "md", children }: DialogProps) {
       padding={20}
       fullScreen={phone}
       closeOnClickOutside={false}
-      closeOnEscape={onTop}
+      closeOnEscape={onTop && !edited}
       trapFocus={onTop}
       returnFocus={false}
       transitionProps={{ duration: 0 }}

@@ -19,6 +19,15 @@ export interface SubmitOptions<V> {
   fieldFor?: (error: ApiError) => string | undefined;
 }
 
+/** Some messages are worded as in Proxmox VE, because its clients match on them, and do not say what is allowed. */
+function explain(message: string): string {
+  if (message.includes("valid DNS name")) return t("Use letters, digits, hyphens and dots, as in a host name.");
+  if (message.includes("valid user name")) return t("A user name cannot contain spaces, colons or slashes.");
+  if (message.includes("invalid configuration ID"))
+    return t("Use at least two letters, digits, hyphens or underscores, and start with a letter.");
+  return sentence(message);
+}
+
 /** Submits a form. An error goes to its field if that field is visible, and is returned otherwise. */
 export function useSubmit<V>({ form, onSubmit, fields, fieldFor }: SubmitOptions<V>, onDone?: () => void) {
   const [pending, setPending] = useState(false);
@@ -29,7 +38,7 @@ export function useSubmit<V>({ form, onSubmit, fields, fieldFor }: SubmitOptions
       field === undefined ? [] : document.querySelectorAll<HTMLElement>(`[data-path="${CSS.escape(field)}"]`);
     const input = [...inputs].findLast((element) => element.checkVisibility());
     if (field === undefined || !input) return false;
-    form.setFieldError(field, sentence(message));
+    form.setFieldError(field, explain(message));
     input.focus();
     return true;
   };
@@ -93,9 +102,10 @@ interface FormDialogProps<V> extends DialogProps, SubmitOptions<V> {
 export function FormDialog<V>(props: FormDialogProps<V>) {
   const close = useCloseDialog();
   const { submit, pending, error } = useSubmit(props, props.stayOpen ? undefined : close);
+  const [edited, setEdited] = useState(false);
   return (
-    <Dialog title={props.title} size={props.size}>
-      <form onSubmit={submit} noValidate>
+    <Dialog title={props.title} size={props.size} edited={edited && !props.danger}>
+      <form onSubmit={submit} onInput={() => setEdited(true)} noValidate>
         <Stack>
           {props.children}
           <FormError error={error} />

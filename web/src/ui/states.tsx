@@ -59,7 +59,7 @@ export function errorText(error: unknown): string {
 }
 
 export function ErrorNotice({ error, title, onRetry }: { error: unknown; title?: string; onRetry?: () => void }) {
-  const retry = onRetry && (
+  const retry = onRetry && !(error instanceof ApiError && error.status === 403) && (
     <Button variant="default" onClick={onRetry}>
       {t("Retry")}
     </Button>

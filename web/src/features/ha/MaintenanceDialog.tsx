@@ -140,7 +140,9 @@ function Progress({ node, started, onStart }: { node: string; started?: Started;
     onSubmit: async () => onStart({ rows: [...remaining, ...gone], upid: await startDrain(node) }),
   });
   const total = gone.length + remaining.length;
-  const progress = t("{{done}} of {{total}} guests have left", { done: gone.length, total });
+  const progress = started
+    ? t("{{done}} of {{total}} guests have left", { done: gone.length, total })
+    : plural(total, "{{count}} guest is still on this node", "{{count}} guests are still on this node");
   const outcome = (row: Row) => {
     const guest = guestOf(row);
     if (guest && guest.node !== node) return <Status tone="good">{t("Now on {{node}}", { node: guest.node })}</Status>;

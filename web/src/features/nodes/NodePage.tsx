@@ -14,6 +14,7 @@ import { Summary } from "./Summary";
 import { Time } from "./Time";
 import { Updates } from "./Updates";
 
+const MaintenanceStatus = lazy(() => import("@/features/ha/MaintenanceStatus"));
 const MaintenanceButton = lazy(() => import("@/features/ha/MaintenanceButton"));
 const NodeDisksTab = lazy(() => import("@/features/disks/NodeDisksTab"));
 const NodeGuestsTab = lazy(() => import("@/features/guestlist/NodeGuestsTab"));
@@ -68,7 +69,14 @@ function NodeView({ node, tab, online }: { node: string; tab?: string; online: b
   return (
     <Page
       title={node}
-      status={<NodeStatus online={online} />}
+      status={
+        <>
+          <NodeStatus online={online} />
+          <Suspense>
+            <MaintenanceStatus node={node} />
+          </Suspense>
+        </>
+      }
       actions={
         <>
           <Suspense>
@@ -104,5 +112,5 @@ export default function NodePage({ node, tab }: { node: string; tab?: string }) 
   const { nodes, query } = useResources();
   const found = nodes.find((candidate) => candidate.node === node);
   if (found) return <NodeView key={node} node={node} tab={tab} online={found.status === "online"} />;
-  return <Loaded query={query}>{() => <NotFound title={t("Node {{node}} does not exist", { node })} />}</Loaded>;
+  return <Loaded query={query}>{() => <NotFound title={t("Node not found")} />}</Loaded>;
 }

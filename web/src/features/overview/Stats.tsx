@@ -2,7 +2,7 @@ import { Stack, Text } from "@mantine/core";
 
 import { type Guest, isActive, useResources, useSession } from "@/api";
 import type { ClusterStatus, HAStatus } from "@/api/wire";
-import { plural, t } from "@/i18n";
+import { language, plural, t } from "@/i18n";
 import { formatBytes, formatNumber, formatPercent, Meter, noValue, Stat, TextLink } from "@/ui";
 
 import { type Capacity, capacity } from "./capacity";
@@ -52,7 +52,7 @@ function Tolerance({ ha }: { ha?: HAStatus }) {
       lost.length,
       "Losing {{nodes}} would leave {{count}} HA guest without a node.",
       "Losing {{nodes}} would leave {{count}} HA guests without a node.",
-      { nodes: failed.join(", ") },
+      { nodes: new Intl.ListFormat(language()).format(failed) },
     );
   } else if (quorum || exact) {
     reason =

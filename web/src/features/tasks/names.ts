@@ -18,7 +18,7 @@ export function taskName(type: string): string {
     qmsnapshot: () => t("Take snapshot"),
     qmdelsnapshot: () => t("Delete snapshot"),
     qmrollback: () => t("Roll back"),
-    qmigrate: () => t("Migrate"),
+    qmigrate: () => t("Migration"),
     qmmove: () => t("Move disk"),
     qmexport: () => t("Export disk"),
     qmunlock: () => t("Unlock"),

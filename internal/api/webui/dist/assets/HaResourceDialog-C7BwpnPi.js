@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-Ducff1r8.js";

@@ -1,1 +1,0 @@
-import{B as e}from"./vendor--9hmnz3p.js";var t=e(`outline`,`player-play`,`PlayerPlay`,[[`path`,{d:`M7 4v16l13 -8l-13 -8`,key:`svg-0`}]]);export{t};

@@ -1,1 +1,0 @@
-import{t as e}from"./GuestList-DSgM9caZ.js";import{tn as t}from"./vendor--9hmnz3p.js";var n=t();function r({node:t}){return n.jsx(e,{node:t})}export{r as default};

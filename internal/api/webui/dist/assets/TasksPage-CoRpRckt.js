@@ -1,1 +1,0 @@
-import{D as e,Yt as t}from"./frame-B3WzOs9B.js";import{t as n}from"./TaskHistory-jYDQ5PCt.js";import{tn as r}from"./vendor--9hmnz3p.js";var i=r();function a(){return i.jsx(e,{title:t(`Tasks`),children:i.jsx(n,{})})}export{a as default};
