@@ -251,7 +251,7 @@ test("a power cut appears in the overview and as a failover timeline", async ({ 
     const timeline = page.getByRole("region", { name: "Failover of n3" }).first();
     await expect(timeline).toContainText(/n3 stopped responding.*n3 was fenced/);
     // On a slow machine, the lease can end before the device answers.
-    await expect(timeline).toContainText((await latest()).method ?? "Its lease ended");
+    await expect(timeline).toContainText((await latest()).method ? "n3-bmc (Redfish)" : "Its lease ended");
     await expect(timeline).toContainText(/shop \(900\) was recovered to n[12].*shop \(900\) started on n[12]/);
     await expect(timeline).toContainText(/guests started within/);
     await review(page, "ha-failovers");
