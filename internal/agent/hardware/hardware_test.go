@@ -61,7 +61,7 @@ func TestDevicesAreReadFromSysfs(t *testing.T) {
 func TestEverythingThatQEMUOffersIsAccepted(t *testing.T) {
 	ctx := t.Context()
 	if _, err := qemu.QEMUVersion(ctx); err != nil {
-		t.Skip(err)
+		t.Skipf("needs QEMU: %v", err)
 	}
 	s := hardware.New(hardware.Deps{
 		QEMU: func(context.Context) (string, qemu.Accel, error) { return "", qemu.Accel{Name: qemu.TCG}, nil },
