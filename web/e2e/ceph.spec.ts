@@ -3,6 +3,7 @@ import type { Page } from "@playwright/test";
 
 import { expectCephReady, fillCephSetup, removeCeph } from "./steps/ceph";
 import { expect, logIn, review, rootApi, test } from "./support";
+import { chooseWithKeys, finish, rewrite, submit } from "./support/page";
 
 test.use({ user: "root@pam" });
 
@@ -10,18 +11,7 @@ const row = (page: Page, name: string) =>
   page.getByRole("row").filter({ has: page.getByRole("button", { name: `Actions for ${name}`, exact: true }) });
 const button = (page: Page, name: string) => page.getByRole("dialog").getByRole("button", { name, exact: true });
 
-async function choose(page: Page, name: string, action: string): Promise<void> {
-  // Notifications of earlier actions may cover the row.
-  await page.getByRole("button", { name: `Actions for ${name}`, exact: true }).press("Enter");
-  await page.getByRole("menuitem", { name: action, exact: true }).press("Enter");
-}
-
 const finishedTask = (page: Page, title: string) => page.getByRole("status").filter({ hasText: `${title}Done.` });
-
-async function submit(page: Page, label: string): Promise<void> {
-  await button(page, label).click();
-  await expect(page.getByRole("dialog")).toHaveCount(0);
-}
 
 test("the guided setup creates a storage, and resumes after a reload", async ({ page }) => {
   await page.goto("/ceph");
@@ -63,7 +53,7 @@ test("a flag appears as a failed check until it is cleared", async ({ page }) =>
     await page.getByRole("button", { name: "Edit flags" }).press("Enter");
     await page.getByRole("checkbox", { name: "noout" }).setChecked(set);
     if (set) await review(page, "ceph-flags");
-    await submit(page, "Save");
+    await finish(page, "Save");
     await expect(page.getByText("noout flag(s) set", { exact: false }).first()).toBeVisible({ visible: set });
     await expect(page.getByRole("region", { name: "Flags" })).toContainText(set ? "not marked out" : "No flag is set");
     if (set) await review(page, "ceph-health");
@@ -72,31 +62,31 @@ test("a flag appears as a failed check until it is cleared", async ({ page }) =>
 
 test("an OSD stays stopped, and a second one is not safe to stop", async ({ page }) => {
   await page.goto("/ceph/osds");
-  await choose(page, "osd.0", "Details");
+  await chooseWithKeys(page, "osd.0", "Details");
   await expect(page.getByRole("dialog")).toContainText("bluestore");
   await review(page, "ceph-osd-details");
   await page.keyboard.press("Escape");
-  await choose(page, "osd.0", "Deep scrub");
+  await chooseWithKeys(page, "osd.0", "Deep scrub");
   await expect(page.getByText("Requested a scrub of osd.0")).toBeVisible();
 
-  await choose(page, "osd.2", "Stop");
+  await chooseWithKeys(page, "osd.2", "Stop");
   await expect(page.getByText("All data stays available")).toBeVisible();
-  await submit(page, "Stop");
+  await finish(page, "Stop");
   await expect(finishedTask(page, "Stop osd.2")).toBeVisible();
   await expect(row(page, "osd.2")).toContainText("Stopped");
-  await choose(page, "osd.1", "Stop");
+  await chooseWithKeys(page, "osd.1", "Stop");
   await expect(page.getByText("This would block guest I/O")).toBeVisible();
   await expect(button(page, "Stop")).toBeDisabled();
   await review(page, "ceph-osd-stop");
-  await submit(page, "Cancel");
+  await finish(page, "Cancel");
 
-  await choose(page, "osd.2", "Mark out");
-  await submit(page, "Mark out");
+  await chooseWithKeys(page, "osd.2", "Mark out");
+  await finish(page, "Mark out");
   await expect(row(page, "osd.2")).toContainText("StoppedOut");
   await review(page, "ceph-osds");
-  await choose(page, "osd.2", "Start");
+  await chooseWithKeys(page, "osd.2", "Start");
   await expect(row(page, "osd.2")).toContainText("UpOut");
-  await choose(page, "osd.2", "Mark in");
+  await chooseWithKeys(page, "osd.2", "Mark in");
   await expect(row(page, "osd.2")).toContainText("UpIn");
 });
 
@@ -105,13 +95,13 @@ test("an OSD that Ceph needs is destroyed only by force, and its disk can be use
   await expect(row(page, "osd.2")).toContainText("/dev/");
   const node = await row(page, "osd.2").getByRole("link").innerText();
   const disk = await row(page, "osd.2").getByText("/dev/").innerText();
-  await choose(page, "osd.2", "Destroy");
+  await chooseWithKeys(page, "osd.2", "Destroy");
   await expect(page.getByText("Ceph still needs this OSD")).toBeVisible();
   await page.getByLabel("Type osd.2 to confirm").fill("osd.2");
   await expect(button(page, "Destroy")).toBeDisabled();
   await page.getByLabel("Destroy it anyway").check();
   await review(page, "ceph-osd-destroy");
-  await submit(page, "Destroy");
+  await finish(page, "Destroy");
   await expect(finishedTask(page, "Destroy osd.2")).toBeVisible();
   await expect(row(page, "osd.2")).toHaveCount(0);
 
@@ -119,7 +109,7 @@ test("an OSD that Ceph needs is destroyed only by force, and its disk can be use
   await page.getByRole("dialog").getByLabel("Node").selectOption(node);
   await page.getByRole("checkbox", { name: disk }).check();
   await review(page, "ceph-osd-create");
-  await submit(page, "Create");
+  await finish(page, "Create");
   await expect(row(page, "osd.2")).toContainText("UpIn");
 });
 
@@ -134,27 +124,48 @@ test("a pool is created, edited and destroyed", async ({ page }) => {
   await page.getByRole("dialog").getByLabel("Placement groups").fill("8");
   await page.getByLabel("Scaling").selectOption("off");
   await review(page, "ceph-pool-create");
-  await submit(page, "Create");
+  await finish(page, "Create");
   await expect(row(page, "scratch")).toContainText("Manual");
 
-  await choose(page, "scratch", "Edit");
+  await chooseWithKeys(page, "scratch", "Edit");
   await page.getByLabel("Replicas (size)").fill("2");
-  await submit(page, "Save");
+  await finish(page, "Save");
   await expect(row(page, "scratch")).toContainText("2, at least 2");
   await review(page, "ceph-pools");
 
-  await choose(page, "scratch", "Destroy");
+  await chooseWithKeys(page, "scratch", "Destroy");
   await page.getByLabel("Type scratch to confirm").fill("scratch");
-  await submit(page, "Destroy");
+  await finish(page, "Destroy");
   await expect(row(page, "scratch")).toHaveCount(0);
   expect(await rootApi("get", "/storage")).not.toContainEqual(expect.objectContaining({ storage: "scratch" }));
 });
 
+test("a pool is found and added as an RBD storage", async ({ page }) => {
+  await rootApi("post", "/nodes/n1/ceph/pool", { name: "spare", pg_num: 8, add_storages: 0 });
+  try {
+    await page.goto("/storage");
+    await page.getByRole("button", { name: "Add storage" }).click();
+    const form = page.getByRole("dialog");
+    await form.getByLabel("Type").selectOption("rbd");
+    await submit(page, "Add", { Name: "e2e-rbd", Pool: "rbd" });
+    const pool = form.getByRole("combobox", { name: "Pool" });
+    await expect(pool).toHaveAccessibleDescription(/already uses/);
+    await pool.fill("spa");
+    await page.getByRole("option", { name: "spare" }).click();
+    await review(page, "storage-add-rbd");
+    await finish(page, "Add");
+    await expect(row(page, "e2e-rbd").getByText("Active", { exact: true })).toBeVisible();
+    expect(await rootApi("get", "/storage/e2e-rbd")).toMatchObject({ pool: "spare", username: "sauh.nodes" });
+  } finally {
+    await rootApi("delete", "/nodes/n1/ceph/pool/spare", { remove_storages: 1 });
+  }
+});
+
 test("the CRUSH tree shows racks, and the log can be filtered", async ({ page }) => {
   await page.goto("/ceph/crush");
-  await choose(page, "n1", "Set rack");
+  await chooseWithKeys(page, "n1", "Set rack");
   await page.getByRole("dialog").getByRole("combobox").fill("r1");
-  await submit(page, "Save");
+  await finish(page, "Save");
   await expect(page.getByRole("row", { name: /^r1 Rack 1 of 1 up/ })).toBeVisible();
   await review(page, "ceph-crush");
   await page.getByRole("button", { name: "View CRUSH map" }).press("Enter");
@@ -171,24 +182,24 @@ test("the CRUSH tree shows racks, and the log can be filtered", async ({ page })
 
 test("monitors can be started while Ceph is unreachable", async ({ page }) => {
   await page.goto("/ceph/monitors");
-  await choose(page, "mgr.n3", "Destroy");
-  await submit(page, "Destroy");
+  await chooseWithKeys(page, "mgr.n3", "Destroy");
+  await finish(page, "Destroy");
   await expect(finishedTask(page, "Destroy mgr.n3")).toBeVisible();
   await page.getByRole("button", { name: "Create manager" }).press("Enter");
-  await submit(page, "Create");
+  await finish(page, "Create");
   await expect(row(page, "mgr.n3")).toContainText(/Running|Standby/);
 
-  await choose(page, "mon.n3", "Stop");
-  await submit(page, "Stop");
+  await chooseWithKeys(page, "mon.n3", "Stop");
+  await finish(page, "Stop");
   await expect(finishedTask(page, "Stop mon.n3")).toBeVisible();
   await expect(row(page, "mon.n3")).toContainText("Stopped");
   await review(page, "ceph-monitors");
-  await choose(page, "mon.n2", "Stop");
+  await chooseWithKeys(page, "mon.n2", "Stop");
   await page.getByLabel("Continue anyway").check();
-  await submit(page, "Stop");
+  await finish(page, "Stop");
   await expect(page.getByText("Ceph is unreachable")).toBeVisible();
   await review(page, "ceph-unreachable");
-  for (const monitor of ["mon.n2", "mon.n3"]) await choose(page, monitor, "Start");
+  for (const monitor of ["mon.n2", "mon.n3"]) await chooseWithKeys(page, monitor, "Start");
   await expect(page.getByText("In quorum", { exact: true })).toHaveCount(3);
   await expect(page.getByText("Ceph is unreachable")).toBeHidden();
 });
@@ -209,10 +220,7 @@ test("after its removal, Ceph is not set up, and missing packages are named", as
   await expect(page.getByText("packages are missing")).toBeHidden();
 
   // Lab nodes share the host's packages, so one node's response is changed instead.
-  await page.route("**/nodes/n2/ceph/status?local=1", async (route) => {
-    const { data } = await (await route.fetch()).json();
-    await route.fulfill({ json: { data: { ...data, installed: false } } });
-  });
+  await rewrite(page, "/nodes/n2/ceph/status?local=1", (state) => ({ ...state, installed: false }));
   await expect(page.getByText("The Ceph packages are missing on n2")).toBeVisible();
   await expect(page.getByText("sauh ceph install")).toBeVisible();
   await review(page, "ceph-packages");

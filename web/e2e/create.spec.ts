@@ -1,5 +1,6 @@
 import { addImages, createGuest, fillCreateDialog, probeImage, submitCreateDialog, tinyIso } from "./steps/create";
 import { countClicks, expect, findGuest, lab, removeGuests, review, rootApi, test } from "./support";
+import { submit, toggleAdvanced } from "./support/page";
 
 const address = "10.10.1.170";
 const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ann@example";
@@ -33,7 +34,7 @@ test("a guest is created from an ISO image with four clicks", async ({ page }) =
   });
 });
 
-test("a cloud image boots under HA, and errors appear at their fields", async ({ page }) => {
+test("a cloud image boots under HA, and all errors appear at their fields at once", async ({ page }) => {
   const source = { cloudImage: probeImage(address) };
   const options = {
     source,
@@ -48,21 +49,23 @@ test("a cloud image boots under HA, and errors appear at their fields", async ({
   };
   const dialog = await fillCreateDialog(page, options);
   const field = (label: string) => dialog.getByLabel(label, { exact: true });
-  const correct = async (label: string, error: RegExp, value: string) => {
-    await dialog.getByRole("button", { name: "Create", exact: true }).click();
-    await expect(field(label)).toHaveAccessibleDescription(error);
-    await field(label).fill(value);
-  };
-  await field("SSH public keys").fill("not a key");
-  await correct("SSH public keys", /one public key per line/, key);
-  await dialog.getByRole("button", { name: "Advanced" }).click();
-  await correct("VM ID", /already exists/, "701");
-  await field("VLAN").fill("9999");
-  await correct("VLAN", /1 to 4094/, "");
   await field("IPv4").selectOption("static");
-  await field("IP address").fill(`${address}/24`);
-  await field("Gateway").fill("router");
-  await correct("Gateway", /not an IPv4 address/, "10.10.1.254");
+  const mistakes: [label: string, wrong: string, error: RegExp, right: string][] = [
+    ["Name", "my web", /as in a host name/, "web"],
+    ["Memory (MiB)", "8", /at least 16/, "256"],
+    ["VLAN", "9999", /1 to 4094/, ""],
+    ["IP address", address, /prefix length/, `${address}/24`],
+    ["Gateway", "router", /IPv4 address/, "10.10.1.254"],
+    ["SSH public keys", "not a key", /one public key per line/, key],
+    ["VM ID", "100", /already exists/, "701"],
+  ];
+  for (const [label, wrong] of mistakes) await field(label).fill(wrong);
+  await toggleAdvanced(page);
+  await submit(page, "Create");
+  await expect(field("Name")).toBeFocused();
+  for (const [label, , error] of mistakes) await expect(field(label)).toHaveAccessibleDescription(error);
+  await review(page, "create-errors");
+  for (const [label, , , right] of mistakes) await field(label).fill(right);
   await review(page, "create-cloud");
   await submitCreateDialog(page, dialog);
 
@@ -98,10 +101,12 @@ test("a clone's settings can be corrected without cloning again", async ({ page 
     ha: true,
   });
   await expect(dialog.getByLabel("User name")).toHaveValue("ann");
-  await dialog.getByLabel("VLAN").fill("9999");
-  await dialog.getByRole("button", { name: "Create", exact: true }).click();
-  await expect(dialog.getByLabel("VLAN")).toHaveAccessibleDescription(/1 to 4094/);
+  // Only the server finds this mistake, after it has cloned the template.
+  await submit(page, "Create", { IPv4: "static", "IP address": "192.0.2.7/24", "DNS servers": "1::2::3" });
+  await expect(dialog.getByLabel("DNS servers")).toHaveAccessibleDescription(/not an address/);
+  await expect(dialog.getByRole("button", { name: "Apply settings" })).toBeVisible();
   await review(page, "create-template");
+  await dialog.getByLabel("IPv4").selectOption("dhcp");
   await dialog.getByLabel("VLAN").fill("7");
   await submitCreateDialog(page, dialog);
   const config = await configOf(700);

@@ -2,6 +2,7 @@
 import type { Page } from "@playwright/test";
 
 import { expect, logIn, review, rootApi, sauh, test } from "./support";
+import { choose, submit } from "./support/page";
 
 const nodes = ["n1", "n2", "n3"];
 const disk = "/dev/disk2";
@@ -27,16 +28,6 @@ test.afterAll(cleanUp);
 
 const row = (page: Page, table: string, text: string) =>
   page.getByRole("table", { name: table }).getByRole("row").filter({ hasText: text });
-
-async function choose(page: Page, object: string, action: string): Promise<void> {
-  await page.getByRole("button", { name: `Actions for ${object}`, exact: true }).click();
-  await page.getByRole("menuitem", { name: action }).click();
-}
-
-async function submitDestroy(page: Page): Promise<void> {
-  await page.getByLabel(`Type ${name} to confirm`).fill(name);
-  await page.getByRole("dialog").getByRole("button", { name: "Destroy" }).click();
-}
 
 test("one dialog creates a ZFS storage on all nodes, and a pool in use is protected", async ({ page }) => {
   await page.goto("/nodes/n1/disks");
@@ -74,11 +65,11 @@ test("one dialog creates a ZFS storage on all nodes, and a pool in use is protec
 
   const volume = (await sauh("storage", "alloc", name, "500", "8M")).trim();
   await choose(page, name, "Destroy");
-  await submitDestroy(page);
+  await submit(page, "Destroy", { [`Type ${name} to confirm`]: name });
   await expect(dialog.getByRole("alert")).toContainText("still holds volumes");
   await review(page, "disks-destroy");
   await sauh("storage", "free", volume);
-  await submitDestroy(page);
+  await submit(page, "Destroy", { [`Type ${name} to confirm`]: name });
   await expect(dialog).toBeHidden();
   await expect(row(page, "Physical disks", disk)).toContainText("Unused");
   expect((await rootApi("get", `/storage/${name}`)).nodes).toBe("n2,n3");
@@ -114,7 +105,7 @@ test("root initializes and wipes a disk, and creates a directory on it", async (
   expect((await rootApi("get", `/nodes/n2/storage/${name}/status`)).active).toBe(1);
 
   await choose(page, name, "Destroy");
-  await submitDestroy(page);
+  await submit(page, "Destroy", { [`Type ${name} to confirm`]: name });
   await expect(diskRow).toContainText("Unused");
   expect((await rootApi("get", "/storage")).map(({ storage }) => storage)).not.toContain(name);
 });

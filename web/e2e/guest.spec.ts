@@ -1,7 +1,7 @@
-import type { Page } from "@playwright/test";
+import type { Page, Route } from "@playwright/test";
 
 import { expect, findGuest, removeGuests, review, rootApi, test } from "./support";
-import { choose, submit } from "./support/page";
+import { choose, finish, submit } from "./support/page";
 
 const hostile = `<img src=x onerror="document.title='run'"> {{name}} $t(Name) <b>bold</b>`;
 
@@ -81,6 +81,22 @@ test("snapshots are taken, rolled back and deleted", async ({ page }) => {
   await choose(page, "before", "Delete");
   await submit(page, "Delete");
   await expect(page.getByText("No snapshots")).toBeVisible();
+});
+
+test("a failure is reported after its dialog was closed", async ({ page }) => {
+  await rootApi("put", "/nodes/n1/qemu/150/config", { protection: 1 });
+  try {
+    await page.goto("/guests/150");
+    const held = new Promise<Route>((resolve) => void page.route("**/qemu/150?purge=1", resolve));
+    await choose(page, "app (150)", "Destroy");
+    await submit(page, "Destroy", { "Type 150 to confirm": "150" });
+    const request = await held;
+    await finish(page, "Cancel");
+    await request.continue();
+    await expect(page.getByRole("alert")).toContainText(/Destroy app.*protect/i);
+  } finally {
+    await rootApi("put", "/nodes/n1/qemu/150/config", { delete: "protection" });
+  }
 });
 
 test("a template is cloned, and the clone destroyed", async ({ page }) => {

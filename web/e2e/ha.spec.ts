@@ -2,22 +2,14 @@ import type { Page } from "@playwright/test";
 
 import { enableHa, expectHaStatus } from "./steps/ha";
 import { countClicks, expect, findGuest, lab, removeGuests, review, rootApi, test } from "./support";
+import { choose, dialog, submit, toggleAdvanced } from "./support/page";
 
 const [shop, ledger, worker, archive] = [900, 901, 902, 903];
 
-const dialog = (page: Page) => page.getByRole("dialog");
 const row = (page: Page, text: string) => page.getByRole("main").getByRole("row").filter({ hasText: text });
-const press = (page: Page, name: string) => dialog(page).getByRole("button", { name, exact: true }).click();
+
 const haStatus = () => rootApi("get", "/sauh/ha/status");
 const resource = async (vmid: number) => (await haStatus()).services.find(({ sid }) => sid === `vm:${vmid}`);
-
-async function choose(page: Page, name: string, action: string): Promise<void> {
-  await page
-    .getByRole("main")
-    .getByRole("button", { name: `Actions for ${name}` })
-    .click();
-  await page.getByRole("menuitem", { name: action, exact: true }).click();
-}
 
 async function create(vmid: number, name: string, node: string, params = {}): Promise<void> {
   await rootApi("post", `/nodes/${node}/qemu`, { vmid, name, memory: 64, ...params });
@@ -49,12 +41,12 @@ test("enabling HA takes two clicks and keeps the guest's state", async ({ page }
 
   await page.getByRole("region", { name: "Settings" }).getByRole("button", { name: "Edit" }).click();
   await dialog(page).getByLabel("Start after").fill("vm:999");
-  await press(page, "Save");
+  await submit(page, "Save");
   await expect(dialog(page).getByLabel("Start after")).toHaveAccessibleDescription(/not an HA resource/);
   await review(page, "ha-edit");
   await dialog(page).getByLabel("Start after").clear();
   await dialog(page).getByLabel("Restart attempts").fill("3");
-  await press(page, "Save");
+  await submit(page, "Save");
   await expect(dialog(page)).toBeHidden();
   expect(await resource(shop)).toMatchObject({ state: "started", max_restart: 3 });
 
@@ -63,11 +55,11 @@ test("enabling HA takes two clicks and keeps the guest's state", async ({ page }
   await page.getByRole("button", { name: "Add resource" }).click();
   await dialog(page).getByRole("combobox", { name: "Guest" }).fill("ledger");
   await page.getByRole("option", { name: "ledger (901)" }).click();
-  await press(page, "Enable HA");
+  await submit(page, "Enable HA");
   await expect(row(page, "ledger")).toContainText(/Stopped.*Stopped/);
   await review(page, "ha-resources");
   await choose(page, "shop (900)", "Remove from HA");
-  await press(page, "Remove");
+  await submit(page, "Remove");
   await expect(row(page, "shop")).toHaveCount(0);
   expect((await findGuest(shop)).status).toBe("running");
 });
@@ -83,7 +75,7 @@ test("a local disk is pointed out, and an error can be cleared", async ({ page }
     await page.getByRole("button", { name: "Enable HA" }).last().click();
     await expect(dialog(page)).toContainText("No other node has virtio0 (ha-local)");
     await review(page, "ha-enable");
-    await press(page, "Enable HA");
+    await submit(page, "Enable HA");
     await expect(dialog(page).getByRole("alert")).toContainText("cannot be HA-managed");
   } finally {
     await removeGuests(archive);
@@ -95,7 +87,7 @@ test("a local disk is pointed out, and an error can be cleared", async ({ page }
   await expectHaStatus(page, ledger, "Error");
   await rootApi("put", `/nodes/n2/qemu/${ledger}/config`, { delete: "net0" });
   await page.getByRole("button", { name: "Clear error" }).click();
-  await press(page, "Clear error and start");
+  await submit(page, "Clear error and start");
   await expect(dialog(page)).toBeHidden();
   await expectHaStatus(page, ledger, "Started");
 });
@@ -113,25 +105,25 @@ test("rules are created, edited and deleted, and the plan follows them", async (
   await page.getByRole("button", { name: "Create rule" }).click();
   await dialog(page).getByLabel("Name").fill("shop-home");
   await pick("shop (900)");
-  await press(page, "Create");
+  await submit(page, "Create");
   await expect(dialog(page)).toContainText("This field is required.");
   await dialog(page).getByRole("checkbox", { name: "n3" }).check();
   await dialog(page).getByLabel("Priority of n3").fill("2");
   await review(page, "ha-rule-dialog");
-  await press(page, "Create");
+  await submit(page, "Create");
   await expect(row(page, "shop-home")).toContainText("Prefer n3 (priority 2)");
 
   await choose(page, "shop-home", "Edit");
   await dialog(page).getByLabel("Priority of n3").clear();
   await dialog(page).getByLabel("Strict").check();
-  await press(page, "Save");
+  await submit(page, "Save");
   await expect(row(page, "shop-home")).toContainText("Run only on n3");
 
   await page.getByRole("button", { name: "Create rule" }).click();
   await dialog(page).getByLabel("Name").fill("apart");
   await dialog(page).getByLabel("Type").selectOption("negative");
   await pick("shop (900)", "ledger (901)");
-  await press(page, "Create");
+  await submit(page, "Create");
   await expect(row(page, "apart")).toContainText("Keep on different nodes");
   await choose(page, "apart", "Disable");
   await expect(row(page, "apart")).toContainText("Disabled");
@@ -143,7 +135,7 @@ test("rules are created, edited and deleted, and the plan follows them", async (
 
   await page.getByRole("link", { name: "Rules" }).click();
   await choose(page, "shop-home", "Delete");
-  await press(page, "Delete");
+  await submit(page, "Delete");
   await expect(row(page, "shop-home")).toHaveCount(0);
   await page.goto("/ha/what-if?nodes=n3");
   await expect(row(page, "shop")).toContainText(/Starts on n[12]/);
@@ -156,7 +148,7 @@ test("HA is disarmed and armed", async ({ page }) => {
   await page.goto("/ha");
   await page.getByRole("button", { name: "Disarm HA" }).click();
   await review(page, "ha-disarm");
-  await press(page, "Disarm HA");
+  await submit(page, "Disarm HA");
   await expect(page.getByText(/^Disarmed until/)).toBeVisible();
   expect((await haStatus()).disarm).toBe("freeze");
   await page.getByRole("button", { name: "Arm HA", exact: true }).click();
@@ -172,10 +164,10 @@ test.describe("as root", () => {
       (await rootApi("get", "/sauh/ha/fence")).devices.find(({ id }) => id === name)?.values;
     await page.goto("/ha/fencing");
     await choose(page, "redfish: n2-bmc (n2)", "Test");
-    await press(page, "Run test");
+    await submit(page, "Run test");
     await expect(dialog(page)).toContainText("redfish: n2-bmc passed the test");
     await review(page, "ha-fence-test");
-    await press(page, "Cancel");
+    await submit(page, "Cancel");
 
     const bmc = await device("n3-bmc");
     await page.getByRole("button", { name: "Add fence device" }).click();
@@ -187,23 +179,27 @@ test.describe("as root", () => {
     await dialog(page).getByLabel("Disable this device").check();
     const fingerprint = dialog(page).getByLabel("Certificate fingerprint");
     await fingerprint.fill("AB:CD");
-    await press(page, "Add");
+    await submit(page, "Add");
     await expect(fingerprint).toHaveAccessibleDescription(/Invalid SHA-256/);
     await review(page, "ha-fence-dialog");
     await fingerprint.fill(bmc.fingerprint);
-    await press(page, "Add");
+    await submit(page, "Add");
     await expect(row(page, "spare")).toContainText("Disabled");
     await review(page, "ha-fencing");
 
     await choose(page, "redfish: spare (n3)", "Edit");
     await expect(dialog(page).getByLabel("Password", { exact: true })).toHaveValue("");
-    await press(page, "Advanced settings");
+    await toggleAdvanced(page);
+    await dialog(page).getByLabel("Order").fill("first");
+    await toggleAdvanced(page);
+    await submit(page, "Save");
+    await expect(dialog(page).getByLabel("Order")).toBeFocused();
     await dialog(page).getByLabel("Order").fill("2");
-    await press(page, "Save");
+    await submit(page, "Save");
     await expect(dialog(page)).toBeHidden();
     expect(await device("spare")).toMatchObject({ order: "2", disable: "1", "password-file": "priv/fence/spare" });
     await choose(page, "redfish: spare (n3)", "Delete");
-    await press(page, "Delete");
+    await submit(page, "Delete");
     await expect(row(page, "spare")).toHaveCount(0);
   });
 });
@@ -211,6 +207,7 @@ test.describe("as root", () => {
 test("maintenance shows its plan, drains the node and ends", async ({ page }) => {
   await createManaged(shop, "shop");
   await create(worker, "worker", "n3", { start: 1 });
+  const treeNode = page.getByRole("navigation", { name: "Resources" }).getByRole("link", { name: "Online n3" });
   const planned = (name: string) => dialog(page).getByRole("row").filter({ hasText: name });
   await rootApi("post", "/cluster/ha/rules", {
     rule: "shop-home",
@@ -229,12 +226,14 @@ test("maintenance shows its plan, drains the node and ends", async ({ page }) =>
 
   await rootApi("delete", "/cluster/ha/rules/shop-home");
   await expect(planned("shop")).toContainText(/(Migrates to|Restarts on) n[12]/);
-  await press(page, "Enter maintenance");
+  await submit(page, "Enter maintenance");
   await expect(planned("shop")).toContainText(/Now on n[12]/);
   await expect(planned("worker")).toContainText(/Now on n[12]/);
   await expect(dialog(page)).toContainText("No guests run on n3");
+  await expect(treeNode).toContainText("Maintenance");
   await review(page, "ha-maintenance-done");
-  await press(page, "Leave maintenance");
+  await submit(page, "Leave maintenance");
+  await expect(treeNode).not.toContainText("Maintenance");
   await expect.poll(() => resource(shop)).toMatchObject({ node: "n3", status: "started" });
   expect((await findGuest(worker)).node).not.toBe("n3");
 });

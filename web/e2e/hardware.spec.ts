@@ -2,6 +2,7 @@ import type { Page } from "@playwright/test";
 
 import { addImages, tinyIso } from "./steps/create";
 import { expect, logIn, password, removeGuests, review, rootApi, test } from "./support";
+import { choose, toggleAdvanced } from "./support/page";
 
 const vmid = 750;
 const guest = `/nodes/n1/qemu/${vmid}`;
@@ -17,9 +18,9 @@ async function save(page: Page): Promise<void> {
   await expect(page.getByRole("dialog")).toBeHidden();
 }
 
-async function act(page: Page, name: string, action: string): Promise<void> {
-  await page.getByRole("button", { name: name === "Add device" ? name : `Actions for ${name}`, exact: true }).click();
-  await page.getByRole("menuitem", { name: action, exact: true }).click();
+async function addDevice(page: Page, device: string): Promise<void> {
+  await page.getByRole("button", { name: "Add device" }).click();
+  await page.getByRole("menuitem", { name: device, exact: true }).click();
 }
 
 test.beforeAll(() => addImages());
@@ -45,7 +46,7 @@ test("a disk is edited, resized, moved, detached, attached and deleted", async (
   await expect(row(page, "Disk scsi0")).toContainText("Write back");
   expect((await config()).scsi0).toContain("serial=kept");
 
-  await act(page, "Disk scsi0", "Resize");
+  await choose(page, "Disk scsi0", "Resize");
   await field(page, "New size (GiB)").fill("0.1");
   await submit(page);
   await expect(field(page, "New size (GiB)")).toHaveAccessibleDescription(/can only grow/);
@@ -53,19 +54,19 @@ test("a disk is edited, resized, moved, detached, attached and deleted", async (
   await save(page);
   await expect(row(page, "Disk scsi0")).toContainText("256 MiB on nas");
 
-  await act(page, "Disk scsi0", "Move to another storage");
+  await choose(page, "Disk scsi0", "Move to another storage");
   await field(page, "Storage").selectOption("nas");
   await field(page, "Format").selectOption("qcow2");
   await save(page);
   await expect(row(page, "Disk scsi0")).toContainText(".qcow2");
 
-  await act(page, "Unused disk 0", "Attach");
+  await choose(page, "Unused disk 0", "Attach");
   await field(page, "Bus").selectOption("virtio");
   await save(page);
   await expect(row(page, "Unused disk 0")).toBeHidden();
-  await act(page, "Disk virtio0", "Detach");
+  await choose(page, "Disk virtio0", "Detach");
   await save(page);
-  await act(page, "Unused disk 0", "Delete");
+  await choose(page, "Unused disk 0", "Delete");
   await page.getByLabel(/to confirm/).fill(`vm-${vmid}-disk-0.raw`);
   await save(page);
   expect(await rootApi("get", "/nodes/n1/storage/nas/content", { vmid })).toHaveLength(1);
@@ -75,11 +76,11 @@ test("devices are added and changed", async ({ page, context }) => {
   await logIn(context, "root@pam", password);
   await page.goto(`/guests/${vmid}/hardware`);
   for (const device of ["Disk", "CD drive", "NIC", "EFI disk", "TPM", "Random number generator", "Watchdog"]) {
-    await act(page, "Add device", device);
+    await addDevice(page, device);
     if (device === "Disk") await field(page, "Size (GiB)").fill("0.125");
     await save(page);
   }
-  await act(page, "Add device", "Serial port");
+  await addDevice(page, "Serial port");
   await expect(row(page, "Serial port 0")).toBeVisible();
   await edit(page, "CD drive ide2");
   await field(page, "ISO image").selectOption(`nas:iso/${tinyIso}`);
@@ -95,7 +96,7 @@ test("devices are added and changed", async ({ page, context }) => {
     await field(page, name).selectOption(value);
     await save(page);
   }
-  await act(page, "CD drive ide2", "Eject");
+  await choose(page, "CD drive ide2", "Eject");
   await expect(row(page, "CD drive ide2")).toContainText("No media");
   expect(await config()).toMatchObject({
     ...{
@@ -129,6 +130,28 @@ test("a concurrent change is kept, and so is the input", async ({ page }) => {
   await review(page, "hardware-conflict");
   await save(page);
   expect((await config()).net0.split(",").sort()).toEqual([...net0.split(","), "firewall=1", "tag=5"].sort());
+});
+
+test("a NIC's bandwidth limit is shown in MiB/s, and changes only if it is edited", async ({ page }) => {
+  await rootApi("put", `${guest}/config`, { net0: "virtio,bridge=vmbr0,rate=10" });
+  await page.goto(`/guests/${vmid}/hardware`);
+  const limit = field(page, "Bandwidth limit (MiB/s)");
+  await edit(page, "NIC net0");
+  await toggleAdvanced(page);
+  await expect(limit).toHaveValue("9.54");
+  await limit.focus();
+  await field(page, "VLAN").fill("5");
+  await review(page, "hardware-nic");
+  await save(page);
+  expect((await config()).net0.split(",")).toEqual(expect.arrayContaining(["rate=10", "tag=5"]));
+
+  await edit(page, "NIC net0");
+  await toggleAdvanced(page);
+  await limit.clear();
+  await limit.pressSequentially("1.05");
+  await save(page);
+  await expect(row(page, "NIC net0")).toContainText("1.05 MiB/s");
+  expect((await config()).net0.split(",")).toContain("rate=1.101005");
 });
 
 test("pending changes show both values and can be reverted", async ({ page }) => {

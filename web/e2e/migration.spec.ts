@@ -1,6 +1,7 @@
 import type { Page } from "@playwright/test";
 
 import { countClicks, expect, findGuest, lab, removeGuests, review, rootApi, sauh, test } from "./support";
+import { toggleAdvanced } from "./support/page";
 
 const guests = [300, 301, 302];
 const storages = { "migration-n1": "n1", "migration-n2": "n2" };
@@ -63,7 +64,7 @@ test("a live migration takes three clicks and ends with the downtime", async ({ 
 test("a slow migration shows its progress, can be reopened, and can be cancelled", async ({ page }) => {
   await createGuest(300);
   const { dialog } = await openDialog(page, 300);
-  await dialog.getByText("Advanced options").click();
+  await toggleAdvanced(page);
   await dialog.getByLabel("Bandwidth limit").fill("0.01");
   await dialog.getByLabel("Downtime limit").fill("70000");
   await dialog.getByRole("button", { name: /^Migrate to/ }).click();

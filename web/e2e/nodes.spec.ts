@@ -1,22 +1,10 @@
 import type { Page } from "@playwright/test";
 
 import { expect, lab, logIn, review, rootApi, test } from "./support";
+import { finish, rewrite } from "./support/page";
 
 const button = (page: Page, name: string) => page.getByRole("button", { name, exact: true });
 const onNode = (command: string) => lab("exec", "n2", "--", "sh", "-c", command);
-
-async function save(page: Page) {
-  await button(page, "Save").click();
-  await expect(page.getByRole("dialog")).toHaveCount(0);
-}
-
-/** Changes the data of a response, for states that the lab's other tests could not share. */
-async function patch(page: Page, path: string, change: (data) => unknown) {
-  await page.route(`**/api2/json${path}*`, async (route) => {
-    const response = await page.request.get(route.request().url());
-    await route.fulfill({ json: { data: change((await response.json()).data) } });
-  });
-}
 
 test.afterEach(({ page }) => page.unrouteAll({ behavior: "ignoreErrors" }));
 
@@ -54,7 +42,7 @@ test("DNS, hosts, time zone and notes are edited", async ({ page }) => {
     await review(page, "node-network");
     await button(page, "Edit DNS").click();
     await page.getByLabel("Search domain").fill("lab.test");
-    await save(page);
+    await finish(page, "Save");
     await button(page, "Edit hosts").click();
     const entries = page.getByLabel("Entries");
     const hosts = await entries.inputValue();
@@ -62,13 +50,13 @@ test("DNS, hosts, time zone and notes are edited", async ({ page }) => {
     await button(page, "Save").click();
     await expect(entries).toHaveAccessibleDescription(/expected an IP address/);
     await entries.fill(`${hosts}10.10.1.2 second`);
-    await save(page);
+    await finish(page, "Save");
     expect(await onNode("cat /etc/resolv.conf /etc/hosts")).toMatch(/search lab\.test[^]*10\.10\.1\.2 second/);
 
     await page.getByRole("link", { name: "Time", exact: true }).click();
     await button(page, "Change time zone").click();
     await page.getByRole("combobox", { name: "Time zone" }).fill("Asia/Jakarta");
-    await save(page);
+    await finish(page, "Save");
     await expect(page.getByRole("main")).toContainText("Asia/Jakarta");
     expect(await onNode("env -u TZ date +%z")).toContain("+0700");
     await review(page, "node-time");
@@ -76,7 +64,7 @@ test("DNS, hosts, time zone and notes are edited", async ({ page }) => {
     await page.getByRole("link", { name: "Notes" }).click();
     await button(page, "Edit notes").click();
     await page.getByRole("textbox", { name: "Notes" }).fill("<b>Rack 4</b>");
-    await save(page);
+    await finish(page, "Save");
     await expect(page.getByRole("main")).toContainText("<b>Rack 4</b>");
   } finally {
     await onNode("cp /tmp/hosts /tmp/resolv.conf /etc");
@@ -132,7 +120,7 @@ test("packages, certificates and the report are shown", async ({ page }) => {
 });
 
 test("an offline node says so", async ({ page }) => {
-  await patch(page, "/cluster/resources", (rows) =>
+  await rewrite(page, "/cluster/resources", (rows) =>
     rows.map((row) => (row.id === "node/n3" ? { id: row.id, type: "node", node: "n3", status: "offline" } : row)),
   );
   await page.goto("/nodes/n3/services");
@@ -157,6 +145,24 @@ test("an auditor is offered no changes", async ({ page, context }) => {
   }
 });
 
+test("the bandwidth limit of migrations is shown in MiB/s, and changes only if it is edited", async ({ page }) => {
+  const stored = async () => JSON.stringify((await rootApi("get", "/cluster/options")).bwlimit);
+  await rootApi("put", "/cluster/options", { bwlimit: "migration=500000" });
+  try {
+    await page.goto("/settings");
+    await button(page, "Edit: Migration").click();
+    await expect(page.getByLabel("Bandwidth limit (MiB/s)")).toHaveValue("488.28");
+    await finish(page, "Save", { "If memory changes too fast": "none" });
+    await expect(page.getByRole("region", { name: "Migration" })).toContainText("Keep copying");
+    expect(await stored()).toContain("500000");
+    await button(page, "Edit: Migration").click();
+    await finish(page, "Save", { "Bandwidth limit (MiB/s)": "400" });
+    expect(await stored()).toContain("409600");
+  } finally {
+    await rootApi("put", "/cluster/options", { delete: "bwlimit,convergence" });
+  }
+});
+
 test("cluster settings are validated and saved", async ({ page }) => {
   try {
     await page.goto("/settings");
@@ -168,16 +174,16 @@ test("cluster settings are validated and saved", async ({ page }) => {
     await button(page, "Save").click();
     await expect(percent).toHaveAccessibleDescription(/100 to 1000/);
     await percent.fill(before);
-    await save(page);
+    await finish(page, "Save");
     await expect(page.getByRole("main")).toContainText("en-us");
     await button(page, "Edit: Tag colors").click();
     await button(page, "Add color").click();
     await page.getByPlaceholder("Tag", { exact: true }).fill("prod");
-    await save(page);
+    await finish(page, "Save");
     await expect(page.getByRole("main")).toContainText("prod");
     await button(page, "Edit notes").click();
     await page.getByRole("textbox", { name: "Notes" }).fill("Second floor\nCall: 112");
-    await save(page);
+    await finish(page, "Save");
     await expect(page.getByRole("main")).toContainText("Call: 112");
     expect(await rootApi("get", "/cluster/options")).toMatchObject({
       keyboard: "en-us",

@@ -1,17 +1,10 @@
 import type { Page } from "@playwright/test";
 
 import { expect, logIn, removeGuests, review, rootApi, test } from "./support";
+import { rewrite } from "./support/page";
 
 const stat = (page: Page, name: string) => page.getByRole("group", { name, exact: true });
 const card = (page: Page, node: string) => page.getByRole("region", { name: `Node ${node}` });
-
-/** Changes the lab's response to a path, for states that the lab cannot reach cheaply. */
-async function rewrite(page: Page, path: string, change: (data) => unknown): Promise<void> {
-  await page.route(`**/api2/json${path}`, async (route) => {
-    const { data } = await (await route.fetch()).json();
-    await route.fulfill({ json: { data: change(data) } });
-  });
-}
 
 test.beforeAll(async () => {
   await removeGuests(950, 951);

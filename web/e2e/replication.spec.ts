@@ -1,16 +1,10 @@
-import type { Page } from "@playwright/test";
-
 import { addReplication, jobRow, waitForSync } from "./steps/replication";
 import { expect, logIn, removeGuests, review, rootApi, test } from "./support";
+import { choose } from "./support/page";
 
 const vmid = 810;
 const sharedVmid = 811;
 const job = () => rootApi("get", `/cluster/replication/${vmid}-0`);
-
-async function jobAction(page: Page, id: string, name: string) {
-  await page.getByRole("button", { name: `Actions for ${id}` }).click();
-  await page.getByRole("menuitem", { name, exact: true }).click();
-}
 
 async function cleanUp() {
   const jobs = async () => (await rootApi("get", "/cluster/replication")).filter(({ guest }) => guest === vmid);
@@ -34,32 +28,33 @@ test("a job takes three clicks, and can be run, edited and disabled", async ({ p
   await expect(row).toContainText("Every 15 minutes");
 
   const dialog = page.getByRole("dialog");
-  await jobAction(page, `${vmid}-0`, "Sync now");
+  await choose(page, `${vmid}-0`, "Sync now");
   await expect(page.getByRole("status").filter({ hasText: /Sync now.*Done/ })).toBeVisible();
-  await jobAction(page, `${vmid}-0`, "View log");
+  await choose(page, `${vmid}-0`, "View log");
   await expect(dialog.getByRole("group", { name: "Log" })).toContainText(`vm-${vmid}-disk-0`);
   await page.keyboard.press("Escape");
 
-  await jobAction(page, `${vmid}-0`, "Edit");
+  await choose(page, `${vmid}-0`, "Edit");
   await dialog.getByLabel("Schedule").selectOption({ label: "Custom" });
   await dialog.getByLabel("Expression").fill("25:00");
   await expect(dialog).toContainText('"25" is not a valid hour');
   await dialog.getByLabel("Expression").fill("mon..fri 22:30");
   await expect(dialog.getByRole("group", { name: "Next runs" }).getByText(/:00$/)).toHaveCount(3);
-  await dialog.getByLabel("Rate limit").fill("0.5");
+  await dialog.getByLabel("Bandwidth limit").fill("0.5");
   await dialog.getByLabel("Maximum data loss").fill("3600");
   await dialog.getByLabel("Comment").fill("<b>nightly</b>");
   await dialog.getByRole("button", { name: "Save" }).click();
-  await expect(dialog.getByLabel("Rate limit")).toHaveAttribute("aria-invalid", "true");
-  await dialog.getByLabel("Rate limit").fill("50");
+  await expect(dialog.getByLabel("Bandwidth limit")).toHaveAttribute("aria-invalid", "true");
+  await dialog.getByLabel("Bandwidth limit").fill("50");
   await dialog.getByRole("button", { name: "Save" }).click();
   await expect(row).toContainText("Monday to Friday at 22:30");
   await expect(row).toContainText("<b>nightly</b>");
-  expect(await job()).toMatchObject({ target: "n3", rate: 50, "max-loss": 3600 });
+  await expect(row).toContainText("Up to 50 MiB/s");
+  expect(await job()).toMatchObject({ target: "n3", rate: 52.4288, "max-loss": 3600 });
 
-  await jobAction(page, `${vmid}-0`, "Disable");
+  await choose(page, `${vmid}-0`, "Disable");
   await expect(row).toContainText("Disabled");
-  await jobAction(page, `${vmid}-0`, "Enable");
+  await choose(page, `${vmid}-0`, "Enable");
   await expect(row).toContainText("Synced");
 });
 
@@ -67,14 +62,14 @@ test("the dialog says why a guest or a node is not eligible", async ({ page }) =
   await page.goto("/replication");
   await page.getByRole("button", { name: "Add job" }).click();
   const dialog = page.getByRole("dialog");
-  const choose = async (name: string) => {
+  const pickGuest = async (name: string) => {
     await dialog.getByLabel("Guest", { exact: true }).fill(name);
     await page.getByRole("option", { name }).click();
   };
-  await choose("on-nas");
+  await pickGuest("on-nas");
   await expect(dialog).toContainText("nothing to replicate");
   await expect(dialog.getByRole("button", { name: "Create" })).toBeDisabled();
-  await choose("ledger");
+  await pickGuest("ledger");
   await expect(dialog.getByRole("radio", { name: "n3" })).toBeDisabled();
   await expect(dialog).toContainText("The guest already has a job to this node.");
   await expect(dialog.getByRole("radio", { name: "n2" })).toBeChecked();
@@ -83,7 +78,7 @@ test("the dialog says why a guest or a node is not eligible", async ({ page }) =
   await expect(page.getByRole("row").filter({ hasText: "ledger" }).filter({ hasText: "Synced" })).toHaveCount(2);
   await review(page, "replication");
 
-  await jobAction(page, `${vmid}-1`, "Remove");
+  await choose(page, `${vmid}-1`, "Remove");
   await expect(dialog).toContainText("its replicas there are deleted");
   await dialog.getByRole("button", { name: "Remove" }).click();
   await expect(page.getByRole("row").filter({ hasText: "ledger" })).toHaveCount(1);

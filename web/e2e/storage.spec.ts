@@ -1,18 +1,13 @@
+import type { Page } from "@playwright/test";
 import { createHash } from "node:crypto";
 
-import type { Page } from "@playwright/test";
-
 import { expect, lab, removeGuests, review, rootApi, test } from "./support";
+import { choose, finish, submit } from "./support/page";
 
 const directory = "/var/lib/e2e-files";
 const onN1 = (...command: string[]) => lab("exec", "n1", "--", ...command);
 const sha256 = (data: Buffer | string) => createHash("sha256").update(data).digest("hex");
 const row = (page: Page, name: string) => page.getByRole("row").filter({ hasText: name });
-
-async function action(page: Page, object: string, name: string) {
-  await page.getByRole("button", { name: `Actions for ${object}` }).click();
-  await page.getByRole("menuitem", { name, exact: true }).click();
-}
 
 /** Serves one file on the loopback interface of n1. It prints its port and process ID, and detaches. */
 const fileServer = String.raw`
@@ -27,10 +22,34 @@ const fileServer = String.raw`
       "Content-Disposition: attachment; filename=tiny-1.0.raw\r\n\r\n", $request =~ /^GET/ ? "x" x 1024 : "";
   }`;
 
+const nfsExport = "/srv/nas/e2e-nfs";
+const nfsRun = "/run/e2e-nfs";
+
+/** Serves NFS 3 on n1, for QEMU's client: the kernel of a lab often cannot mount NFS. */
+const startNfsServer = `
+mkdir -p /run/rpcbind /run/ganesha /var/lib/nfs/ganesha ${nfsRun} ${nfsExport} && cd ${nfsRun} || exit
+cat >conf <<END
+NFS_CORE_PARAM { Protocols = 3; }
+NFSV4 { Graceless = true; RecoveryBackend = fs; }
+EXPORT {
+  Export_Id = 1; Path = ${nfsExport}; Pseudo = ${nfsExport};
+  Access_Type = RW; Squash = No_Root_Squash; Sectype = sys; FSAL { Name = VFS; }
+}
+END
+setsid rpcbind -f </dev/null >/dev/null 2>&1 &
+echo $! >pids
+timeout 60 sh -c 'until rpcinfo -p 127.0.0.1; do sleep 0.1; done' >/dev/null 2>&1 || exit
+setsid ganesha.nfsd -F -f ${nfsRun}/conf -L ${nfsRun}/log -p ${nfsRun}/pid </dev/null >/dev/null 2>&1 &
+echo $! >>pids
+timeout 60 sh -c 'until rpcinfo -t 127.0.0.1 nfs 3; do sleep 0.1; done' >/dev/null 2>&1`;
+
+const stopNfsServer = `[ ! -f ${nfsRun}/pids ] || kill -9 $(cat ${nfsRun}/pids); rm -rf ${nfsRun} ${nfsExport}`;
+
 async function cleanUp() {
   for (const { storage } of await rootApi("get", "/storage"))
-    if (storage === "e2e-files" || storage === "e2e-zfs") await rootApi("delete", `/storage/${storage}`);
-  await onN1("sh", "-c", `rm -rf ${directory}; zfs destroy tank/e2e 2>/dev/null || true`);
+    if (["e2e-files", "e2e-zfs", "e2e-nfs", "e2e-lvm", "e2e-thin"].includes(storage))
+      await rootApi("delete", `/storage/${storage}`);
+  await onN1("sh", "-c", `${stopNfsServer}; rm -rf ${directory}; zfs destroy tank/e2e 2>/dev/null || true`);
 }
 
 test.beforeAll(async () => {
@@ -66,6 +85,33 @@ test.describe("as root", () => {
     await page.getByRole("link", { name: "ISO images" }).click();
     await expect(page.getByText("The storage is inactive on n2")).toBeVisible();
   });
+
+  test("an NFS export is found, added and edited", async ({ page }) => {
+    await onN1("sh", "-c", startNfsServer);
+    await page.goto("/storage");
+    await page.getByRole("button", { name: "Add storage" }).click();
+    const dialog = page.getByRole("dialog");
+    await submit(page, "Add", { Name: "e2e-nfs", Type: "nfs", "NFS client": "qemu" });
+    await expect(dialog.getByText("This field is required.")).toHaveCount(2);
+    await dialog.getByLabel("Server").fill("10.10.1.1");
+    await dialog.getByRole("combobox", { name: "Export" }).click();
+    await page.getByRole("option", { name: nfsExport }).click();
+    await review(page, "storage-add-nfs");
+    await finish(page, "Add");
+    await expect(row(page, "e2e-nfs").getByText("Active", { exact: true })).toBeVisible();
+
+    await choose(page, "e2e-nfs", "Edit");
+    await dialog.getByLabel("ISO images").check();
+    await finish(page, "Save");
+    expect(await rootApi("get", "/storage/e2e-nfs")).toMatchObject({
+      type: "nfs",
+      server: "10.10.1.1",
+      export: nfsExport,
+      client: "qemu",
+      content: "images,iso",
+    });
+    await rootApi("delete", "/storage/e2e-nfs");
+  });
 });
 
 test("a ZFS dataset is found, added, edited, disabled and removed", async ({ page }) => {
@@ -80,7 +126,7 @@ test("a ZFS dataset is found, added, edited, disabled and removed", async ({ pag
   await dialog.getByRole("button", { name: "Add" }).click();
   await expect(row(page, "e2e-zfs")).toContainText("Active");
 
-  await action(page, "e2e-zfs", "Edit");
+  await choose(page, "e2e-zfs", "Edit");
   await dialog.getByLabel("Thin provisioning").uncheck();
   await dialog.getByLabel("Block size").selectOption("16k");
   await dialog.getByRole("button", { name: "Save" }).click();
@@ -88,16 +134,57 @@ test("a ZFS dataset is found, added, edited, disabled and removed", async ({ pag
   const saved = await rootApi("get", "/storage/e2e-zfs");
   expect([saved.pool, saved.nodes, saved.blocksize, saved.sparse]).toEqual(["tank/e2e", "n1", "16k", undefined]);
 
-  await action(page, "e2e-zfs", "Disable");
+  await choose(page, "e2e-zfs", "Disable");
   await dialog.getByRole("button", { name: "Disable" }).click();
   await expect(row(page, "e2e-zfs")).toContainText("Disabled");
-  await action(page, "e2e-zfs", "Enable");
+  await choose(page, "e2e-zfs", "Enable");
   await expect(row(page, "e2e-zfs")).toContainText("Active");
-  await action(page, "e2e-zfs", "Remove");
+  await choose(page, "e2e-zfs", "Remove");
   await expect(dialog).toContainText("The data in tank/e2e stays.");
   await dialog.getByRole("button", { name: "Remove" }).click();
   await expect(row(page, "e2e-zfs")).toHaveCount(0);
   expect(await onN1("zfs", "list", "tank/e2e")).toContain("tank/e2e");
+});
+
+// Lab nodes have no device-mapper. A node checks only its own storages, so n1 accepts one that is restricted to n2.
+for (const [storage, type, fields, stored] of [
+  ["e2e-lvm", "lvm", { "Volume group": "e2e" }, { vgname: "e2e", saferemove: 1 }],
+  [
+    "e2e-thin",
+    "lvmthin",
+    { "Volume group": "e2e-thin", "Thin pool": "data" },
+    { vgname: "e2e-thin", thinpool: "data" },
+  ],
+] as const) {
+  test(`a storage of type ${type} is refused for a node that lacks it, and added for another`, async ({ page }) => {
+    await page.goto("/storage");
+    await page.getByRole("button", { name: "Add storage" }).click();
+    const dialog = page.getByRole("dialog");
+    await submit(page, "Add", { Name: storage, Type: type, ...fields });
+    await expect(dialog.getByRole("alert")).toContainText(stored.vgname);
+    await review(page, `storage-add-${type}`);
+    await dialog.getByLabel("n2", { exact: true }).check();
+    await finish(page, "Add");
+    await expect(row(page, storage)).toContainText("Inactive");
+    expect(await rootApi("get", `/storage/${storage}`)).toMatchObject({
+      type,
+      nodes: "n2",
+      content: "images",
+      ...stored,
+    });
+    await rootApi("delete", `/storage/${storage}`);
+  });
+}
+
+// The spec of Ceph adds an RBD storage that works.
+test("an RBD storage is refused without Ceph, and keeps its input", async ({ page }) => {
+  await page.goto("/storage");
+  await page.getByRole("button", { name: "Add storage" }).click();
+  const dialog = page.getByRole("dialog");
+  await submit(page, "Add", { Name: "e2e-rbd", Type: "rbd", Pool: "vms" });
+  await expect(dialog.getByRole("alert")).toContainText(/ceph/i);
+  await expect(dialog.getByRole("combobox", { name: "Pool" })).toHaveValue("vms");
+  await review(page, "storage-add-no-ceph");
 });
 
 test.describe("content", () => {
@@ -111,7 +198,7 @@ test.describe("content", () => {
     const buffer = Buffer.alloc(4 << 20, "iso");
     const file = { name: "my installer.iso", mimeType: "application/octet-stream", buffer };
     const dialog = page.getByRole("dialog");
-    const submit = dialog.getByRole("button", { name: "Upload" });
+    const upload = dialog.getByRole("button", { name: "Upload" });
     const open = async () => {
       await page.getByRole("button", { name: "Upload", exact: true }).click();
       await dialog.getByLabel("File", { exact: true }).setInputFiles(file);
@@ -129,25 +216,26 @@ test.describe("content", () => {
     await open();
     await network.send("Network.enable");
     await throttle(20_000);
-    await submit.click();
+    await upload.click();
     await expect(dialog).toContainText(/\/s, .* left/);
     await review(page, "storage-upload");
     const aborted = page.waitForEvent("requestfailed", (request) => request.url().includes("/upload"));
     await dialog.getByRole("button", { name: "Cancel" }).click();
     await aborted;
+    await expect(page.getByRole("alert")).toHaveCount(0);
     await throttle(-1);
 
     await open();
     await dialog.getByLabel("Checksum").fill(sha256("something else"));
-    await submit.click();
+    await upload.click();
     await expect(dialog.getByLabel("Checksum")).toHaveAttribute("aria-invalid", "true");
     await dialog.getByLabel("Checksum").fill(sha256(buffer));
-    await submit.click();
+    await upload.click();
     await expect(row(page, "my_installer.iso")).toContainText("4 MiB");
     expect(await onN1("sha256sum", `${directory}/template/iso/my_installer.iso`)).toContain(sha256(buffer));
     await review(page, "storage-content");
 
-    await action(page, "my_installer.iso", "Delete");
+    await choose(page, "my_installer.iso", "Delete");
     await dialog.getByRole("button", { name: "Delete" }).click();
     await expect(page.getByText("No files")).toBeVisible();
   });
@@ -190,7 +278,7 @@ test.describe("content", () => {
       await page.goto("/storage/e2e-files/disks");
       const name = `vm-${vmid}-disk-0.raw`;
       await expect(row(page, name)).toContainText(`owner (${vmid})`);
-      await action(page, name, "Delete");
+      await choose(page, name, "Delete");
       const dialog = page.getByRole("dialog");
       await dialog.getByRole("textbox").fill(name);
       await dialog.getByRole("button", { name: "Delete" }).click();

@@ -1,6 +1,7 @@
 import type { Locator, Page } from "@playwright/test";
 
 import { expect, lab, rootApi } from "../support";
+import { toggleAdvanced } from "../support/page";
 
 /** The name of the file that addImages puts on the storage nas. It is empty, so nothing boots from it. */
 export const tinyIso = "tiny.iso";
@@ -62,7 +63,7 @@ export async function fillCreateDialog(page: Page, options: CreateOptions): Prom
   const field = (label: string) => dialog.getByLabel(label, { exact: true });
   if (options.node) await field("Node").selectOption(options.node);
   if (options.storage) await field("Storage").selectOption(options.storage);
-  if (options.vmid) await dialog.getByRole("button", { name: "Advanced" }).click();
+  if (options.vmid) await toggleAdvanced(page);
   const texts = {
     Name: options.name,
     "CPU cores": options.cores,

@@ -25,3 +25,22 @@ export async function finish(page: Page, button: string, fields: Record<string, 
   await submit(page, button, fields);
   await expect(page.getByRole("dialog")).toHaveCount(0);
 }
+
+/** Like choose, for a row that a notification may cover. */
+export async function chooseWithKeys(page: Page, object: string, action: string): Promise<void> {
+  await page.getByRole("button", { name: `Actions for ${object}`, exact: true }).press("Enter");
+  await page.getByRole("menuitem", { name: action, exact: true }).press("Enter");
+}
+
+/** Opens or closes the dialog's advanced fields. */
+export function toggleAdvanced(page: Page): Promise<void> {
+  return dialog(page).getByText("Advanced", { exact: true }).click();
+}
+
+/** Changes the data of the lab's responses to a path, for states that the lab cannot reach cheaply. */
+export async function rewrite(page: Page, path: string, change: (data) => unknown): Promise<void> {
+  await page.route(`**/api2/json${path}`, async (route) => {
+    const { data } = await (await route.fetch()).json();
+    await route.fulfill({ json: { data: change(data) } });
+  });
+}

@@ -22,6 +22,22 @@ export class ApiError extends Error {
   }
 }
 
+/** An error that the browser has found, by parameter or field name. A form shows it like one from the server. */
+export function invalid(fields: Record<string, string>): ApiError {
+  return new ApiError("invalid input", 400, "invalid", fields);
+}
+
+/** The parameters of a write, in which an empty value deletes its setting. Given before, only if that has it. */
+export function setOrDelete(values: Params, before?: object): Params {
+  const entries = Object.entries(values);
+  const deleted = entries.filter(([key, value]) => value === "" && (!before || key in before)).map(([key]) => key);
+  return { ...Object.fromEntries(entries.filter(([, value]) => value !== "")), delete: deleted.join(",") || undefined };
+}
+
+export function sleep(ms: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, ms));
+}
+
 /** Builds an API path or a link, and encodes each inserted value: path`/nodes/${node}/status`. */
 export function path(parts: TemplateStringsArray, ...values: (string | number)[]): string {
   return String.raw({ raw: parts }, ...values.map(encodeURIComponent));

@@ -1,4 +1,4 @@
-import { url } from "./client";
+import { sleep, url } from "./client";
 import { refresh } from "./query";
 
 const kinds = ["guest", "node", "ha", "config", "replication", "task", "lost"];
@@ -34,7 +34,7 @@ export function followEvents(): () => void {
     .request("sauh.events", { signal: stop.signal }, async () => {
       while (!stop.signal.aborted) {
         await stream();
-        if (!stop.signal.aborted) await new Promise((resolve) => setTimeout(resolve, reconnectMs));
+        if (!stop.signal.aborted) await sleep(reconnectMs);
       }
     })
     .catch(() => {

@@ -26,3 +26,8 @@ export function printProperties(
     })
     .join(",");
 }
+
+/** The items of a list, such as tags, nodes or content types. The API accepts several separators. */
+export function splitList(list: string | undefined): string[] {
+  return list?.split(/[,;\s]+/).filter(Boolean) ?? [];
+}

@@ -1,4 +1,5 @@
 import { path } from "./client";
+import { splitList } from "./properties";
 import { type Query, useGet } from "./query";
 
 export interface Guest {
@@ -18,7 +19,7 @@ export interface Guest {
   /** Set only for an HA-managed guest. */
   hastate?: string;
   pool?: string;
-  /** Separated by semicolons; see splitTags. */
+  /** Separated by semicolons; see splitList. */
   tags?: string;
   /** The fraction of maxcpu in use. */
   cpu: number;
@@ -140,11 +141,35 @@ export function guestLabel(guest: Pick<Guest, "name" | "vmid">): string {
   return guest.name === `VM ${guest.vmid}` ? guest.name : `${guest.name} (${guest.vmid})`;
 }
 
-export function splitTags(tags: string | undefined): string[] {
-  return tags?.split(/[;, ]+/).filter(Boolean) ?? [];
-}
-
 /** Whether the guest has a process, even a paused one. */
 export function isActive(guest: Guest): boolean {
   return guest.status !== "stopped" && guest.status !== "unknown";
+}
+
+export function useOnlineNodes(): string[] {
+  return useResources()
+    .nodes.filter(({ status }) => status === "online")
+    .map(({ node }) => node);
+}
+
+export function freeMemory(node: ClusterNode | undefined): number | undefined {
+  return node?.maxmem && node.mem !== undefined ? node.maxmem - node.mem : undefined;
+}
+
+/** Whether a storage is available and accepts a content type, such as images or iso. */
+export function holds(storage: NodeStorage, content: string): boolean {
+  return storage.status === "available" && splitList(storage.content).includes(content);
+}
+
+/** Whether a guest supports an operation (snapshot, clone or copy), and which nodes can be its target. */
+export function useFeature(
+  guest: Guest | undefined,
+  feature: string,
+  snapname?: string,
+): Query<{ hasFeature: number; nodes: string[] | null }> {
+  return useGet(
+    guest ? `${guestPath(guest)}/feature` : "",
+    { feature, snapname },
+    { poll: false, enabled: guest !== undefined },
+  );
 }

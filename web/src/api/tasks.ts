@@ -1,5 +1,7 @@
-import { ApiError, get, path } from "./client";
+import { ApiError, get, path, sleep } from "./client";
+import { useCan } from "./permissions";
 import { refresh } from "./query";
+import { useSession } from "./session";
 import type { Task } from "./wire";
 
 export type { Task };
@@ -55,6 +57,17 @@ export async function waitTask(started: unknown): Promise<Task | undefined> {
       if (taskState(task) === "failed") throw new TaskError(task);
       return task;
     }
-    await new Promise((resolve) => setTimeout(resolve, delay));
+    await sleep(delay);
   }
+}
+
+/** The path below which a task has its log, and at which it is cancelled. */
+export function taskApiPath(upid: string): string {
+  return path`/nodes/${parseUpid(upid).node}/tasks/${upid}`;
+}
+
+export function useMayCancel(task: Task | undefined): boolean {
+  const can = useCan();
+  const { username } = useSession();
+  return task !== undefined && !task.endtime && (task.user === username || can(`/nodes/${task.node}`, "Sys.Modify"));
 }

@@ -3,17 +3,11 @@ import { useForm } from "@mantine/form";
 import { useEffect, useState } from "react";
 
 import { api, ApiError, type Params, reloadSession, useGet } from "@/api";
+import { type Realm, realmTypeName } from "@/features/access/data";
 import { t } from "@/i18n";
 import { FormError, Panel, required, useSubmit } from "@/ui";
 
 import { Preferences } from "./Preferences";
-
-interface Realm {
-  realm: string;
-  type: string;
-  comment?: string;
-  default?: number;
-}
 
 interface LoginResult {
   username: string;
@@ -92,8 +86,7 @@ function PasswordStep({ onChallenge }: { onChallenge: (result: LoginResult) => v
     },
   });
 
-  const realmName = (one: Realm) =>
-    ({ pam: t("Linux accounts"), pve: t("Sauh accounts") })[one.realm] ?? one.comment ?? t("OpenID Connect");
+  const realmName = (one: Realm) => (one.type === "openid" && one.comment) || realmTypeName(one.type);
   return (
     <form onSubmit={submit} noValidate>
       <Stack>

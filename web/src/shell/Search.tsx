@@ -3,7 +3,7 @@ import { type Icon, IconDatabase, IconDeviceDesktop, IconSearch, IconServer2 } f
 import { type KeyboardEvent, useMemo, useState } from "react";
 import { useLocation } from "wouter";
 
-import { guestLabel, splitTags, useGuestAddresses, useResources } from "@/api";
+import { guestLabel, splitList, useGuestAddresses, useResources } from "@/api";
 import { t } from "@/i18n";
 import { Dialog, href, useCloseDialog } from "@/ui";
 
@@ -33,7 +33,7 @@ function useEntries(): Entry[] {
     return [
       ...guests.map((guest) => {
         const { ips = [], macs = [] } = byGuest.get(guest.vmid) ?? {};
-        const terms = [guest.name, String(guest.vmid), ...splitTags(guest.tags), ...ips, ...macs];
+        const terms = [guest.name, String(guest.vmid), ...splitList(guest.tags), ...ips, ...macs];
         const detail = [ips[0], guest.node].filter(Boolean).join(" · ");
         return entry(href.guest(guest.vmid), guestLabel(guest), IconDeviceDesktop, detail, terms);
       }),

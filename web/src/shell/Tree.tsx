@@ -6,9 +6,9 @@ import { type KeyboardEvent, useMemo, useRef, useState } from "react";
 import { Link } from "wouter";
 import { useLocationProperty } from "wouter/use-browser-location";
 
-import { useResources } from "@/api";
+import { type ClusterNode, useHaNodes, useResources } from "@/api";
 import { t } from "@/i18n";
-import { Dot, formatNumber, guestState, href } from "@/ui";
+import { Dot, formatNumber, guestState, href, nodeModeLabel } from "@/ui";
 import ui from "@/ui/ui.module.css";
 
 import classes from "./shell.module.css";
@@ -16,17 +16,22 @@ import { type TreeRow, treeRows } from "./treeRows";
 
 const rowHeight = 28;
 
+function NodeContent({ node, guests }: { node: ClusterNode; guests: number }) {
+  // The tree is on every page and events report a change, so polling is only a fallback.
+  const mode = useHaNodes(30_000)(node.node)?.mode;
+  const online = node.status === "online";
+  const detail = mode ? nodeModeLabel(mode) : formatNumber(guests);
+  return (
+    <>
+      <Dot tone={!online ? "bad" : mode ? "warn" : "good"} label={online ? t("Online") : t("Offline")} />
+      <strong className={classes.name}>{node.node}</strong>
+      <small>{online ? detail : t("Offline")}</small>
+    </>
+  );
+}
+
 function RowContent({ row }: { row: TreeRow }) {
-  if (row.kind === "node") {
-    const online = row.node.status === "online";
-    return (
-      <>
-        <Dot tone={online ? "good" : "bad"} label={online ? t("Online") : t("Offline")} />
-        <strong className={classes.name}>{row.node.node}</strong>
-        <small>{online ? formatNumber(row.guests) : t("Offline")}</small>
-      </>
-    );
-  }
+  if (row.kind === "node") return <NodeContent node={row.node} guests={row.guests} />;
   if (row.kind === "storage")
     return (
       <>

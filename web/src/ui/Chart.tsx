@@ -1,11 +1,9 @@
-import { Center, Group, SegmentedControl, Text } from "@mantine/core";
+import { Center, Group, Text } from "@mantine/core";
 import { lazy, Suspense, useState } from "react";
 
-import { type Query, useGet } from "@/api";
 import { t } from "@/i18n";
 
 import { formatTime, noValue } from "./format";
-import { useUrlState } from "./links";
 import type { PlotProps, Series } from "./Plot";
 import classes from "./ui.module.css";
 
@@ -59,36 +57,4 @@ export function Chart({ title, height = 160, ...plot }: ChartProps) {
       </div>
     </figure>
   );
-}
-
-/** One row of an rrddata response. */
-export type Sample = { time: number } & Record<string, number | undefined>;
-
-/** Reads the rrddata below basePath for the range that TimeRange has selected. */
-export function useHistory(basePath: string): Query<Sample[]> {
-  const [timeframe] = useUrlState("range", "hour");
-  return useGet(`${basePath}/rrddata`, { timeframe, cf: "AVERAGE" }, { poll: 15_000, live: false });
-}
-
-/** Turns samples into the x and series of a Chart. fields maps the name of each field to its label. */
-export function fromSamples(samples: Sample[], fields: Record<string, string>): Pick<PlotProps, "x" | "series"> {
-  return {
-    x: samples.map(({ time }) => time),
-    series: Object.entries(fields).map(([field, label]) => ({
-      label,
-      values: samples.map((sample) => sample[field] ?? null),
-    })),
-  };
-}
-
-export function TimeRange() {
-  const [range, setRange] = useUrlState("range", "hour");
-  const data = [
-    { value: "hour", label: t("Hour") },
-    { value: "day", label: t("Day") },
-    { value: "week", label: t("Week") },
-    { value: "month", label: t("Month") },
-    { value: "year", label: t("Year") },
-  ];
-  return <SegmentedControl size="xs" aria-label={t("Time range")} data={data} value={range} onChange={setRange} />;
 }

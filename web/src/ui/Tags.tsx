@@ -1,6 +1,7 @@
 import { createContext, type ReactNode, use, useMemo } from "react";
 
-import { parseProperties, splitTags, useDisplayOptions } from "@/api";
+import { parseProperties, splitList, useDisplayOptions } from "@/api";
+import { t } from "@/i18n";
 
 import classes from "./ui.module.css";
 
@@ -21,7 +22,7 @@ const hue = (tag: string) => Array.from(tag).reduce((sum, letter) => (sum * 31 +
 
 export function Tags({ tags, nowrap }: { tags: string | undefined; nowrap?: boolean }) {
   const colors = use(Colors);
-  const names = [...new Set(splitTags(tags))];
+  const names = [...new Set(splitList(tags))];
   if (names.length === 0) return null;
   return (
     <span className={classes.tags} style={nowrap ? undefined : { flexWrap: "wrap" }}>
@@ -34,4 +35,8 @@ export function Tags({ tags, nowrap }: { tags: string | undefined; nowrap?: bool
       ))}
     </span>
   );
+}
+
+export function checkTag(tag: string): string | null {
+  return /^\w[\w+.-]*$/.test(tag) ? null : t("Use letters, digits and _ + . -");
 }

@@ -1,11 +1,12 @@
-import { Modal, Stack } from "@mantine/core";
+import { Button, Modal, Stack } from "@mantine/core";
 import { useMediaQuery } from "@mantine/hooks";
-import { createContext, type ReactNode, Suspense, use, useEffect, useRef, useSyncExternalStore } from "react";
+import { createContext, type ReactNode, Suspense, use, useEffect, useRef } from "react";
 import { useLocation } from "wouter";
 
 import { t } from "@/i18n";
 
 import { Boundary } from "./Boundary";
+import { createStore } from "./store";
 import classes from "./ui.module.css";
 
 interface OpenDialog {
@@ -14,19 +15,8 @@ interface OpenDialog {
   close: () => void;
 }
 
-let dialogs: OpenDialog[] = [];
+const dialogs = createStore<OpenDialog[]>([]);
 let nextId = 0;
-const listeners = new Set<() => void>();
-
-function update(next: OpenDialog[]): void {
-  dialogs = next;
-  for (const listener of listeners) listener();
-}
-
-function subscribe(listener: () => void): () => void {
-  listeners.add(listener);
-  return () => listeners.delete(listener);
-}
 
 /**
  * Shows a dialog above all others, until it closes itself or the user goes to another page. It outlives the component
@@ -39,10 +29,12 @@ export function openDialog(element: ReactNode): void {
   const menuButton = focused?.closest("[role=menu]")?.getAttribute("aria-labelledby");
   const opener = menuButton ? document.getElementById(menuButton) : focused;
   const close = () => {
-    update(dialogs.filter((dialog) => dialog.id !== id));
+    // A request that ends after its dialog has closed must not move the focus.
+    if (!dialogs.get().some((dialog) => dialog.id === id)) return;
+    dialogs.set(dialogs.get().filter((dialog) => dialog.id !== id));
     if (opener instanceof HTMLElement) setTimeout(() => opener.focus({ preventScroll: true }));
   };
-  update([...dialogs, { id, element, close }]);
+  dialogs.set([...dialogs.get(), { id, element, close }]);
 }
 
 const DialogContext = createContext({ close: () => {}, onTop: true });
@@ -53,14 +45,14 @@ export function useCloseDialog(): () => void {
 }
 
 export function DialogHost() {
-  const open = useSyncExternalStore(subscribe, () => dialogs);
+  const open = dialogs.useValue();
   const [page] = useLocation();
   const lastPage = useRef(page);
   useEffect(() => {
-    if (lastPage.current !== page) update([]);
+    if (lastPage.current !== page) dialogs.set([]);
     lastPage.current = page;
   }, [page]);
-  useEffect(() => () => update([]), []);
+  useEffect(() => () => dialogs.set([]), []);
   return open.map(({ id, element, close }, index) => (
     <DialogContext key={id} value={{ close, onTop: index === open.length - 1 }}>
       <Boundary frame={(message) => <Dialog title={t("Error")}>{message}</Dialog>}>
@@ -113,4 +105,15 @@ export function Dialog({ title, size = "md", edited, children }: DialogProps & {
 /** The row of buttons at the bottom of a dialog. */
 export function DialogActions({ children }: { children: ReactNode }) {
   return <div className={classes.dialogActions}>{children}</div>;
+}
+
+/** The buttons of a dialog that only shows something. */
+export function CloseAction() {
+  return (
+    <DialogActions>
+      <Button variant="default" onClick={useCloseDialog()} data-autofocus>
+        {t("Close")}
+      </Button>
+    </DialogActions>
+  );
 }

@@ -21,6 +21,11 @@ export function formatBytes(bytes: number | undefined): string {
   return `${formatNumber(value, power > 0 && Math.abs(value) < 100 ? 1 : 0)} ${units[power]}`;
 }
 
+/** "3 GiB of 8 GiB". */
+export function formatUsage(used: number, total: number): string {
+  return t("{{used}} of {{total}}", { used: formatBytes(used), total: formatBytes(total) });
+}
+
 export function formatRate(bytesPerSecond: number | undefined): string {
   return bytesPerSecond === undefined ? noValue : `${formatBytes(bytesPerSecond)}/s`;
 }
@@ -72,4 +77,8 @@ export function formatRelative(unixSeconds: number, nowSeconds = Date.now() / 10
 /** Starts a message from the server with a capital letter, unless it starts with a name such as n1 or net0. */
 export function sentence(text: string): string {
   return text.replace(/^[a-z](?=[a-z]*[ ,])/, (letter) => letter.toUpperCase());
+}
+
+export function yesNo(value: unknown): string {
+  return value ? t("Yes") : t("No");
 }

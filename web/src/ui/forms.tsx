@@ -1,119 +1,78 @@
-import { Button, Stack, Text, TextInput } from "@mantine/core";
-import { useForm, type UseFormReturnType } from "@mantine/form";
-import { type ReactNode, useEffect, useRef, useState } from "react";
+import { Button, Stack, TextInput } from "@mantine/core";
+import type { UseFormReturnType } from "@mantine/form";
+import { useEffect, useRef, useState } from "react";
 
-import { ApiError, type Params } from "@/api";
+import type { Params } from "@/api";
 import { t } from "@/i18n";
 
-import { Dialog, DialogActions, type DialogProps, openDialog, useCloseDialog } from "./dialogs";
-import { sentence } from "./format";
-import { ErrorNotice } from "./states";
-
-export interface SubmitOptions<V> {
-  form: UseFormReturnType<V>;
-  /** Sends the request. If it rejects, the form shows the error and keeps its input. */
-  onSubmit: (values: V) => Promise<unknown>;
-  /** The field for each API parameter whose name differs from the field's. */
-  fields?: Record<string, string>;
-  /** The field that an error without a parameter concerns, judged by its kind or message. */
-  fieldFor?: (error: ApiError) => string | undefined;
-}
-
-/** Some messages are worded as in Proxmox VE, because its clients match on them, and do not say what is allowed. */
-function explain(message: string): string {
-  if (message.includes("valid DNS name")) return t("Use letters, digits, hyphens and dots, as in a host name.");
-  if (message.includes("valid user name")) return t("A user name cannot contain spaces, colons or slashes.");
-  if (message.includes("invalid configuration ID"))
-    return t("Use at least two letters, digits, hyphens or underscores, and start with a letter.");
-  return sentence(message);
-}
-
-/** Submits a form. An error goes to its field if that field is visible, and is returned otherwise. */
-export function useSubmit<V>({ form, onSubmit, fields, fieldFor }: SubmitOptions<V>, onDone?: () => void) {
-  const [pending, setPending] = useState(false);
-  const [error, setError] = useState<unknown>();
-
-  const showAt = (field: string | undefined, message: string) => {
-    const inputs =
-      field === undefined ? [] : document.querySelectorAll<HTMLElement>(`[data-path="${CSS.escape(field)}"]`);
-    const input = [...inputs].findLast((element) => element.checkVisibility());
-    if (field === undefined || !input) return false;
-    form.setFieldError(field, explain(message));
-    input.focus();
-    return true;
-  };
-
-  const showError = (failure: unknown) => {
-    if (!(failure instanceof ApiError)) return setError(failure);
-    const byParam = Object.entries(failure.fields);
-    const shown =
-      byParam.length > 0
-        ? byParam.map(([param, message]) => showAt(fields?.[param] ?? param, message)).every(Boolean)
-        : showAt(fieldFor?.(failure), failure.message);
-    if (!shown) setError(failure);
-  };
-
-  const submit = form.onSubmit(
-    async (values) => {
-      if (pending) return;
-      setPending(true);
-      setError(undefined);
-      try {
-        await onSubmit(values);
-        onDone?.();
-      } catch (failure) {
-        showError(failure);
-      } finally {
-        setPending(false);
-      }
-    },
-    (errors) => {
-      const [field, message] = Object.entries(errors)[0] ?? [];
-      if (typeof message === "string" && !showAt(field, message)) setError(new Error(message));
-    },
-  );
-  return { submit, pending, error };
-}
-
-/** The error of a form, scrolled into view when it appears. */
-export function FormError({ error }: { error: unknown }) {
-  const box = useRef<HTMLDivElement>(null);
-  useEffect(() => {
-    if (error !== undefined) box.current?.scrollIntoView({ block: "center" });
-  }, [error]);
-  if (error === undefined) return null;
-  return (
-    <div ref={box}>
-      <ErrorNotice error={error} />
-    </div>
-  );
-}
+import { Dialog, DialogActions, type DialogProps, useCloseDialog } from "./dialogs";
+import { notifyError } from "./notify";
+import { FormError, type SubmitOptions, useSubmit } from "./submit";
 
 interface FormDialogProps<V> extends DialogProps, SubmitOptions<V> {
   /** A verb: "Create", "Save". */
   submitLabel: string;
   danger?: boolean;
   disabled?: boolean;
+  /** A name that the user must type before submitting. Use it when data is destroyed. */
+  typeName?: string;
   /** Keeps the dialog open after a successful request, for example to show a result. */
   stayOpen?: boolean;
+}
+
+/** Returns a function that tells, after an await, whether the component is still on the screen. */
+export function useIsMounted(): () => boolean {
+  const mounted = useRef(true);
+  useEffect(() => {
+    mounted.current = true;
+    return () => void (mounted.current = false);
+  }, []);
+  return () => mounted.current;
 }
 
 /** A dialog with a form. It closes when onSubmit resolves. */
 export function FormDialog<V>(props: FormDialogProps<V>) {
   const close = useCloseDialog();
-  const { submit, pending, error } = useSubmit(props, props.stayOpen ? undefined : close);
+  const { title, typeName } = props;
+  const [typed, setTyped] = useState("");
+  const isOpen = useIsMounted();
+  const onSubmit = async (values: V) => {
+    try {
+      await props.onSubmit(values);
+      setTyped("");
+    } catch (failure) {
+      if (isOpen()) throw failure;
+      // Closing the dialog does not stop its task, so the user must still learn of a failure.
+      if (!(failure instanceof DOMException && failure.name === "AbortError")) notifyError(title, failure);
+    }
+  };
+  const { submit, pending, error } = useSubmit({ ...props, onSubmit }, props.stayOpen ? undefined : close);
   const [edited, setEdited] = useState(false);
   return (
-    <Dialog title={props.title} size={props.size} edited={edited && !props.danger}>
+    <Dialog title={title} size={props.size} edited={edited && !props.danger}>
       <form onSubmit={submit} onInput={() => setEdited(true)} noValidate>
         <Stack>
           {props.children}
+          {typeName !== undefined && (
+            <TextInput
+              data-autofocus
+              label={t("Type {{name}} to confirm", { name: typeName })}
+              autoComplete="off"
+              value={typed}
+              onChange={(event) => setTyped(event.currentTarget.value)}
+            />
+          )}
           <FormError error={error} />
           <DialogActions>
             <Button variant="default" onClick={close}>
               {t("Cancel")}
             </Button>
-            <Button type="submit" color={props.danger ? "red" : undefined} loading={pending} disabled={props.disabled}>
+            <Button
+              type="submit"
+              color={props.danger ? "red" : undefined}
+              loading={pending}
+              disabled={props.disabled || (typeName !== undefined && typed.trim() !== typeName)}
+            >
               {props.submitLabel}
             </Button>
           </DialogActions>
@@ -132,43 +91,4 @@ export function changedOnly<V>(form: UseFormReturnType<V>, params: Params): Para
 export function required(value: unknown): string | null {
   const empty = Array.isArray(value) ? value.length === 0 : String(value ?? "").trim() === "";
   return empty ? t("This field is required.") : null;
-}
-
-export interface Confirmation {
-  /** Names the object: "Delete snapshot before-upgrade?". */
-  title: string;
-  /** What will happen, and what is lost. */
-  message: ReactNode;
-  submitLabel: string;
-  danger?: boolean;
-  /** A name that the user must type. Use it when data is destroyed. */
-  typeName?: string;
-  onConfirm: () => Promise<unknown>;
-}
-
-function ConfirmDialog({ title, message, submitLabel, danger, typeName, onConfirm }: Confirmation) {
-  const form = useForm({ initialValues: { typed: "" } });
-  return (
-    <FormDialog
-      {...{ title, submitLabel, danger, form }}
-      disabled={typeName !== undefined && form.values.typed.trim() !== typeName}
-      onSubmit={onConfirm}
-    >
-      <Text size="sm" component="div" style={{ overflowWrap: "anywhere" }}>
-        {message}
-      </Text>
-      {typeName !== undefined && (
-        <TextInput
-          label={t("Type {{name}} to confirm", { name: typeName })}
-          autoComplete="off"
-          {...form.getInputProps("typed")}
-        />
-      )}
-    </FormDialog>
-  );
-}
-
-/** Asks before an action. The dialog stays open and shows the error if onConfirm rejects. */
-export function confirm(confirmation: Confirmation): void {
-  openDialog(<ConfirmDialog {...confirmation} />);
 }

@@ -1,10 +1,11 @@
-import { Group, Text } from "@mantine/core";
+import { Group, Stack, Text } from "@mantine/core";
 import { Fragment, type ReactNode, Suspense, useEffect, useRef } from "react";
 import { Link } from "wouter";
 
 import { t } from "@/i18n";
 
 import { Loading, NotFound, type Tone } from "./states";
+import { Meter } from "./status";
 import classes from "./ui.module.css";
 
 interface PageProps {
@@ -146,5 +147,17 @@ export function Properties({ rows }: { rows: [label: string, value: ReactNode][]
           </Fragment>
         ))}
     </dl>
+  );
+}
+
+/** A headline figure that is a part of a total. */
+export function Gauge(props: { label: string; value: string; fraction: number; total: string; plain?: boolean }) {
+  return (
+    <Stat label={props.label} value={props.value}>
+      <Stack gap={6}>
+        <Meter value={props.fraction} label={props.label} plain={props.plain} />
+        {t("of {{total}}", { total: props.total })}
+      </Stack>
+    </Stat>
   );
 }

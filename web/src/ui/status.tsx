@@ -2,9 +2,10 @@ import { Group, Text } from "@mantine/core";
 import { type ReactNode, useEffect, useState } from "react";
 
 import type { Guest } from "@/api";
+import type { Task } from "@/api/wire";
 import { t } from "@/i18n";
 
-import { formatBytes, formatPercent, formatRelative, formatTime, noValue } from "./format";
+import { formatDuration, formatPercent, formatRelative, formatTime, formatUsage, noValue } from "./format";
 import type { Tone } from "./states";
 import classes from "./ui.module.css";
 
@@ -39,6 +40,15 @@ export function GuestStatus({ guest }: { guest: Guest }) {
 
 export function NodeStatus({ online }: { online: boolean }) {
   return <Status tone={online ? "good" : "bad"}>{online ? t("Online") : t("Offline")}</Status>;
+}
+
+/** The name of the mode that HA reports for a node that takes no guests. */
+export function nodeModeLabel(mode: string): string {
+  return mode === "maintenance" ? t("Maintenance") : t("Shutting down");
+}
+
+export function NodeMode({ mode }: { mode: string | undefined }) {
+  return mode ? <Status tone="warn">{nodeModeLabel(mode)}</Status> : null;
 }
 
 /** The state of an HA resource, such as a guest's hastate. */
@@ -80,7 +90,7 @@ export function Usage({ used, total, label }: { used: number | undefined; total:
     <div style={{ minWidth: 140 }}>
       <Group justify="space-between" gap="xs" mb={4} wrap="nowrap">
         <Text size="xs" style={{ whiteSpace: "nowrap" }}>
-          {t("{{used}} of {{total}}", { used: formatBytes(used), total: formatBytes(total) })}
+          {formatUsage(used, total)}
         </Text>
         <Text size="xs" c="dimmed">
           {formatPercent(used / total)}
@@ -110,4 +120,10 @@ export function RelativeTime({ time }: { time: number | undefined }) {
       {formatRelative(time, now)}
     </time>
   );
+}
+
+/** How long a task has run. */
+export function Elapsed({ task }: { task: Task }) {
+  const now = useNow();
+  return formatDuration(Math.max(0, Math.round((task.endtime ?? now) - task.starttime)));
 }

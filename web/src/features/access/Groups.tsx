@@ -2,11 +2,11 @@ import { TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconUsersGroup } from "@tabler/icons-react";
 
-import { api, path, useCan } from "@/api";
+import { api, path, splitList, useCan } from "@/api";
 import { t } from "@/i18n";
 import { AddButton, confirm, DataTable, Empty, FormDialog, Loaded, openDialog, Panel, required } from "@/ui";
 
-import { splitList, useGroups, type UserGroup } from "./data";
+import { useGroups, type UserGroup } from "./data";
 
 function GroupDialog({ group }: { group?: UserGroup }) {
   const form = useForm({

@@ -2,11 +2,11 @@ import { Autocomplete, Checkbox, NativeSelect } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconShieldLock } from "@tabler/icons-react";
 
-import { api, type Can, guestAcl, useCan, useGet, useResources } from "@/api";
+import { api, type Can, guestAcl, splitList, useCan, useGet, useResources } from "@/api";
 import { t } from "@/i18n";
-import { AddButton, confirm, DataTable, Empty, FormDialog, Loaded, Panel, required } from "@/ui";
+import { AddButton, confirm, DataTable, Empty, FormDialog, Loaded, Panel, required, yesNo } from "@/ui";
 
-import { splitList, useGroups, useRoles, useUsers } from "./data";
+import { useGroups, useRoles, useUsers } from "./data";
 
 interface Entry {
   path: string;
@@ -144,7 +144,7 @@ export default function PermissionsPanel({ aclPath }: { aclPath?: string }) {
               { title: t("Role"), render: ({ roleid }) => roleid, sort: ({ roleid }) => roleid },
               {
                 title: t("Includes subpaths"),
-                render: ({ propagate }) => (propagate ? t("Yes") : t("No")),
+                render: ({ propagate }) => yesNo(propagate),
                 wide: true,
               },
             ]}

@@ -2,9 +2,21 @@ import { MultiSelect, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconFolders } from "@tabler/icons-react";
 
-import { api, guestLabel, path, useCan, useGet, useResources } from "@/api";
+import { api, path, useCan, useGet, useResources } from "@/api";
 import { plural, t } from "@/i18n";
-import { AddButton, confirm, DataTable, Empty, FormDialog, Loaded, openDialog, Panel, required, TextLink } from "@/ui";
+import {
+  AddButton,
+  confirm,
+  DataTable,
+  Empty,
+  FormDialog,
+  guestChoices,
+  Loaded,
+  openDialog,
+  Panel,
+  required,
+  TextLink,
+} from "@/ui";
 
 interface Pool {
   poolid: string;
@@ -32,7 +44,7 @@ function PoolDialog({ pool }: { pool?: Pool }) {
     },
     validate: { poolid: required },
   });
-  const choices = guests.filter((guest) => !guest.pool || guest.pool === form.values.poolid);
+  const available = guests.filter((guest) => !guest.pool || guest.pool === form.values.poolid);
   return (
     <FormDialog
       title={pool ? t("Edit pool {{name}}", { name: pool.poolid }) : t("Create pool")}
@@ -77,7 +89,7 @@ function PoolDialog({ pool }: { pool?: Pool }) {
         label={t("Guests")}
         searchable
         limit={50}
-        data={choices.map((guest) => ({ value: String(guest.vmid), label: guestLabel(guest) }))}
+        data={guestChoices(available)}
         {...form.getInputProps("vms")}
       />
       <MultiSelect

@@ -1,7 +1,7 @@
 import { Checkbox, Group, PasswordInput, SimpleGrid, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, path, useCan, useGet } from "@/api";
+import { api, path, setOrDelete, useCan, useGet } from "@/api";
 import { t } from "@/i18n";
 import {
   AddButton,
@@ -17,7 +17,7 @@ import {
   Status,
 } from "@/ui";
 
-import { type Realm, useRealms } from "./data";
+import { type Realm, realmTypeName, useRealms } from "./data";
 
 type Options = Record<string, string | number | undefined>;
 
@@ -57,10 +57,11 @@ function RealmDialog({ stored }: { stored?: Options }) {
       fieldFor={(error) => (error.kind === "exists" ? "realm" : undefined)}
       onSubmit={(values) => {
         const changed = Object.entries(values).filter(([key]) => form.isDirty(key));
-        const set = Object.fromEntries(changed.filter(([, value]) => value));
-        if (!stored) return api.post("/access/domains", { ...set, type: "openid" });
-        const cleared = changed.filter(([, value]) => !value).map(([key]) => key);
-        return api.put(realmPath(String(stored.realm)), { ...set, delete: cleared.join(",") || undefined });
+        // An empty text and an unchecked box both mean that the option is not set.
+        const params = Object.fromEntries(changed.map(([key, value]) => [key, value || ""]));
+        return stored
+          ? api.put(realmPath(String(stored.realm)), setOrDelete(params))
+          : api.post("/access/domains", { ...setOrDelete(params, {}), type: "openid" });
       }}
     >
       {!stored && <TextInput data-autofocus label={t("Name")} {...form.getInputProps("realm")} />}
@@ -149,8 +150,7 @@ export function Realms() {
               },
               {
                 title: t("Type"),
-                render: ({ type }) =>
-                  ({ pam: t("Linux accounts"), pve: t("Sauh accounts") })[type] ?? t("OpenID Connect"),
+                render: ({ type }) => realmTypeName(type),
               },
               {
                 title: t("Comment"),

@@ -1,11 +1,11 @@
 import { Box, Checkbox, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, path, useCan } from "@/api";
+import { api, path, splitList, useCan } from "@/api";
 import { t } from "@/i18n";
 import { AddButton, confirm, DataTable, Empty, FormDialog, Loaded, openDialog, Panel, required, Status } from "@/ui";
 
-import { type Role, splitList, useRoles } from "./data";
+import { type Role, useRoles } from "./data";
 
 /** Edits role, or creates a role that starts with the privileges of from. */
 function RoleDialog({ role, from = role }: { role?: Role; from?: Role }) {

@@ -62,7 +62,6 @@ export const useRealms = () => useGet<Realm[]>("/access/domains", undefined, slo
 
 export const userPath = (userid: string) => path`/access/users/${userid}`;
 export const realmOf = (userid: string) => userid.slice(userid.lastIndexOf("@") + 1);
-export const splitList = (text: string | undefined) => text?.split(",").filter(Boolean) ?? [];
 
 export function formatExpiry(expire: number): string {
   return expire ? formatTime(expire) : t("No expiry");
@@ -82,4 +81,8 @@ export function toDateInput(expire: number): string {
 export function fromDateInput(day: string, before = 0): number {
   if (day === toDateInput(before)) return before;
   return day ? new Date(`${day}T23:59:59`).getTime() / 1000 : 0;
+}
+
+export function realmTypeName(type: string): string {
+  return { pam: t("Linux accounts"), pve: t("Sauh accounts") }[type] ?? t("OpenID Connect");
 }

@@ -5,10 +5,10 @@ import { plural, t } from "@/i18n";
 import {
   DataTable,
   Empty,
-  formatBytes,
   formatNumber,
   formatPercent,
   formatRate,
+  formatUsage,
   Loading,
   Meter,
   Panel,
@@ -68,7 +68,7 @@ function Figures({ status: { health, quorum_names, monmap, mgrmap, osdmap, pgmap
       </Stat>
       <Stat label={t("Raw capacity")} value={formatPercent(used)}>
         <Stack gap={6}>
-          {t("{{used}} of {{total}}", { used: formatBytes(pgmap.bytes_used), total: formatBytes(pgmap.bytes_total) })}
+          {formatUsage(pgmap.bytes_used, pgmap.bytes_total)}
           <Meter value={used} label={t("Raw capacity")} />
         </Stack>
       </Stat>

@@ -2,6 +2,7 @@ import { Group } from "@mantine/core";
 import { IconPencil, IconTrash } from "@tabler/icons-react";
 
 import { useGet } from "@/api";
+import { useStorageConfigs } from "@/features/storage/storages";
 import { t } from "@/i18n";
 import {
   type Action,
@@ -19,7 +20,7 @@ import {
 } from "@/ui";
 
 import { autoscaleLabels, DestroyPoolDialog, type Pool, PoolDialog } from "./poolDialogs";
-import { cephStorages, useStorageConfigs } from "./reports";
+import { cephStorages } from "./reports";
 import { expensive, here, type LocalState, useMayModify } from "./state";
 
 function placement(rule = ""): string {

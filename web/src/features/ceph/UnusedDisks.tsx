@@ -1,19 +1,11 @@
 import { Checkbox, Stack, Text } from "@mantine/core";
 
 import { path, useGet } from "@/api";
+import { describeDisk, type Disk } from "@/features/disks/model";
 import { t } from "@/i18n";
-import { formatBytes, Loaded } from "@/ui";
+import { Loaded } from "@/ui";
 
 import { useCephNodes } from "./state";
-
-interface Disk {
-  devpath: string;
-  size: number;
-  type: string;
-  model?: string;
-  used?: string;
-  gpt: 0 | 1;
-}
 
 interface UnusedDisksProps {
   node: string;
@@ -36,18 +28,16 @@ export function UnusedDisks({ node, value, onChange, disabled }: UnusedDisksProp
         );
         return (
           <Stack gap={10} role="group" aria-label={t("Unused disks of {{node}}", { node })}>
-            {offered.map(({ devpath, size, type, model }) => (
+            {offered.map((disk) => (
               <Checkbox
-                key={devpath}
-                label={devpath}
-                description={[formatBytes(size), type === "nvme" ? "NVMe" : type.toUpperCase(), model]
-                  .filter(Boolean)
-                  .join(" · ")}
+                key={disk.devpath}
+                label={disk.devpath}
+                description={describeDisk(disk)}
                 styles={{ description: { marginTop: 0 } }}
-                checked={value.includes(devpath)}
+                checked={value.includes(disk.devpath)}
                 disabled={disabled}
                 onChange={({ currentTarget: { checked } }) =>
-                  onChange(checked ? [...value, devpath] : value.filter((disk) => disk !== devpath))
+                  onChange(checked ? [...value, disk.devpath] : value.filter((other) => other !== disk.devpath))
                 }
               />
             ))}

@@ -1,4 +1,4 @@
-import { Checkbox, Text, TextInput } from "@mantine/core";
+import { Checkbox, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconPlayerPlay, IconPlayerStop, IconRefresh } from "@tabler/icons-react";
 import { useQuery } from "@tanstack/react-query";
@@ -120,7 +120,7 @@ export function DestroyDaemonDialog({ daemon }: { daemon: Daemon }) {
 
 export function DestroyOsdDialog({ daemon }: { daemon: Daemon }) {
   const name = daemonName(daemon);
-  const form = useForm({ initialValues: { cleanup: true, force: false, typed: "" } });
+  const form = useForm({ initialValues: { cleanup: true, force: false } });
   const verdict = useVerdict(daemon, "destroy");
   const risky = isRisky(verdict);
   const address = cephPath(daemon.node) + path`/osd/${daemon.id}`;
@@ -130,7 +130,8 @@ export function DestroyOsdDialog({ daemon }: { daemon: Daemon }) {
       submitLabel={t("Destroy")}
       form={form}
       danger
-      disabled={verdict.state === "checking" || (risky && !form.values.force) || form.values.typed.trim() !== name}
+      disabled={verdict.state === "checking" || (risky && !form.values.force)}
+      typeName={name}
       onSubmit={({ cleanup }) =>
         change(t("Destroy {{name}}", { name }), api.delete(address, { cleanup, force: risky }))
       }
@@ -153,7 +154,6 @@ export function DestroyOsdDialog({ daemon }: { daemon: Daemon }) {
           {...form.getInputProps("force", { type: "checkbox" })}
         />
       )}
-      <TextInput label={t("Type {{name}} to confirm", { name })} autoComplete="off" {...form.getInputProps("typed")} />
     </FormDialog>
   );
 }

@@ -3,15 +3,17 @@ import { useForm } from "@mantine/form";
 
 import { api, path, useGet, useSession } from "@/api";
 import { t } from "@/i18n";
-import { Dialog, formatBytes, FormDialog, Loaded, Properties } from "@/ui";
+import { Dialog, formatBytes, FormDialog, Loaded, pick, Properties } from "@/ui";
 
 import { cephPath, change, expensive, useCephNodes } from "./state";
 import { UnusedDisks } from "./UnusedDisks";
 
 export function CreateOsdDialog() {
-  const nodes = useCephNodes().nodes.filter(({ state }) => state?.installed);
+  const nodes = useCephNodes().nodes.flatMap(({ name, state }) => (state?.installed ? [name] : []));
   const form = useForm({ initialValues: { node: useSession().node, disks: [] as string[] } });
-  const { node, disks } = form.values;
+  const node = pick(form.values.node, nodes);
+  // A device name means another disk on another node.
+  const disks = node === form.values.node ? form.values.disks : [];
   const submit = async () => {
     for (const dev of disks) {
       const title = t("Create an OSD on {{disk}} of {{node}}", { disk: dev, node });
@@ -28,12 +30,19 @@ export function CreateOsdDialog() {
     >
       <NativeSelect
         label={t("Node")}
-        data={nodes.map(({ name }) => name)}
+        data={nodes}
         value={node}
         onChange={(event) => form.setValues({ node: event.currentTarget.value, disks: [] })}
       />
       <Input.Wrapper label={t("Disks")} labelElement="div" labelProps={{ mb: 6 }}>
-        <UnusedDisks key={node} node={node} value={disks} onChange={(next) => form.setFieldValue("disks", next)} />
+        {node && (
+          <UnusedDisks
+            key={node}
+            node={node}
+            value={disks}
+            onChange={(next) => form.setValues({ node, disks: next })}
+          />
+        )}
       </Input.Wrapper>
     </FormDialog>
   );

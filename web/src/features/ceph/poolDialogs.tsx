@@ -2,11 +2,12 @@ import { Checkbox, NumberInput, NativeSelect, SimpleGrid, Text, TextInput } from
 import { useForm } from "@mantine/form";
 
 import { api, path, waitTask } from "@/api";
+import { useStorageConfigs } from "@/features/storage/storages";
 import { t } from "@/i18n";
-import { FormDialog, notify } from "@/ui";
+import { choices, FormDialog, notify } from "@/ui";
 
 import { ReplicaFields, type Replicas, validateMinSize, validatePoolName, validateSize } from "./poolFields";
-import { osdsBelow, useCrushTree, useStorageConfigs } from "./reports";
+import { osdsBelow, useCrushTree } from "./reports";
 import { here, refreshCeph } from "./state";
 
 export interface Pool extends Replicas {
@@ -88,13 +89,11 @@ export function PoolDialog({ pool, defaults, taken }: PoolDialogProps) {
           label={t("Placement groups")}
           description={form.values.pg_autoscale_mode === "on" && t("Ceph adjusts this number.")}
           allowDecimal={false}
-          allowNegative={false}
-          hideControls
           {...form.getInputProps("pg_num")}
         />
         <NativeSelect
           label={t("Scaling")}
-          data={Object.entries(autoscaleLabels()).map(([value, label]) => ({ value, label }))}
+          data={choices(autoscaleLabels())}
           {...form.getInputProps("pg_autoscale_mode")}
         />
       </SimpleGrid>
@@ -109,14 +108,14 @@ export function PoolDialog({ pool, defaults, taken }: PoolDialogProps) {
 }
 
 export function DestroyPoolDialog({ name, storages }: { name: string; storages: string[] }) {
-  const form = useForm({ initialValues: { force: false, typed: "" } });
+  const form = useForm({ initialValues: { force: false } });
   return (
     <FormDialog
       title={t("Destroy pool {{name}}?", { name })}
       submitLabel={t("Destroy")}
       form={form}
       danger
-      disabled={form.values.typed.trim() !== name}
+      typeName={name}
       onSubmit={({ force }) =>
         complete(
           t("Destroyed pool {{name}}", { name }),
@@ -132,7 +131,6 @@ export function DestroyPoolDialog({ name, storages }: { name: string; storages: 
         label={t("Destroy it even if it contains guest disks")}
         {...form.getInputProps("force", { type: "checkbox" })}
       />
-      <TextInput label={t("Type {{name}} to confirm", { name })} autoComplete="off" {...form.getInputProps("typed")} />
     </FormDialog>
   );
 }

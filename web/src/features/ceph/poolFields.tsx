@@ -33,7 +33,7 @@ interface ReplicaFieldsProps {
 }
 
 export function ReplicaFields({ size, minSize }: ReplicaFieldsProps) {
-  const whole = { allowDecimal: false, allowNegative: false, max: 7, hideControls: true };
+  const whole = { allowDecimal: false, max: 7 };
   return (
     <>
       <SimpleGrid cols={{ base: 1, xs: 2 }}>

@@ -1,4 +1,5 @@
 import { useGet } from "@/api";
+import type { StorageConfig } from "@/features/storage/storages";
 
 import { expensive, here } from "./state";
 
@@ -67,18 +68,7 @@ export function osdsBelow(items: CrushItem[]): CrushItem[] {
   return items.flatMap((item) => (item.type === "osd" ? [item] : osdsBelow(item.children ?? [])));
 }
 
-export interface StorageConfig {
-  storage: string;
-  type: string;
-  pool?: string;
-  monhost?: string;
-}
-
 /** The storages on this cluster's own Ceph, as opposed to an external one. */
 export function cephStorages(storages: StorageConfig[] = []): StorageConfig[] {
   return storages.filter(({ type, monhost }) => type === "rbd" && !monhost);
-}
-
-export function useStorageConfigs() {
-  return useGet<StorageConfig[]>("/storage", undefined, { poll: 15_000 });
 }

@@ -1,9 +1,10 @@
 import { Button, NativeSelect, SimpleGrid, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, useCan, useGet } from "@/api";
+import { api, setOrDelete, useCan, useGet } from "@/api";
 import { t } from "@/i18n";
-import { FormDialog, Loaded, Notes, openDialog, Page, Panel, Properties } from "@/ui";
+import { FormDialog, Loaded, Notes, openDialog, Page, Panel, Properties, toMib } from "@/ui";
+import { BandwidthInput } from "@/ui/BandwidthInput";
 
 import { changes, fieldName, type Options, type Setting, settingGroups, valueOf } from "./options";
 import { TagColors } from "./TagColors";
@@ -31,6 +32,8 @@ function GroupDialog({ title, settings, options }: { title: string; settings: Se
           "data-autofocus": index === 0 || undefined,
           ...form.getInputProps(name),
         };
+        if (setting.unit)
+          return <BandwidthInput key={name} unit={setting.unit} placeholder={setting.unset} {...props} />;
         return setting.choices ? (
           <NativeSelect key={name} data={setting.choices.map(([value, label]) => ({ value, label }))} {...props} />
         ) : (
@@ -43,6 +46,7 @@ function GroupDialog({ title, settings, options }: { title: string; settings: Se
 
 function shown(options: Options, setting: Setting): string | undefined {
   const value = valueOf(options, setting);
+  if (setting.unit && value) return String(toMib(value, setting.unit));
   return setting.choices?.find(([choice]) => choice === value)?.[1] ?? (value || setting.unset);
 }
 
@@ -54,10 +58,7 @@ export default function SettingsPage() {
       <Loaded query={query}>
         {(options) => {
           const saveNotes = (description: string) =>
-            api.put("/cluster/options", {
-              ...(description ? { description } : { delete: "description" }),
-              digest: options.digest,
-            });
+            api.put("/cluster/options", { ...setOrDelete({ description }), digest: options.digest });
           return (
             <>
               <SimpleGrid cols={{ base: 1, md: 2 }}>

@@ -2,9 +2,9 @@ import { ActionIcon, Button, Group, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconTrash } from "@tabler/icons-react";
 
-import { api } from "@/api";
+import { api, setOrDelete } from "@/api";
 import { t } from "@/i18n";
-import { FormDialog, openDialog, Panel, Tags } from "@/ui";
+import { checkTag, FormDialog, openDialog, Panel, Tags } from "@/ui";
 
 import { type Options, valueOf } from "./options";
 
@@ -20,7 +20,7 @@ function colorsOf(options: Options) {
 function TagColorsDialog({ options }: { options: Options }) {
   const form = useForm({
     initialValues: { colors: colorsOf(options) },
-    validate: { colors: { tag: (tag) => (/^\w[\w+.-]*$/.test(tag) ? null : t("Use letters, digits and _ + . -")) } },
+    validate: { colors: { tag: checkTag } },
   });
   return (
     <FormDialog
@@ -31,8 +31,11 @@ function TagColorsDialog({ options }: { options: Options }) {
         const map = colors
           .map(({ tag, color, text }) => [tag, color.slice(1), text].filter(Boolean).join(":"))
           .join(";");
-        const change = map ? { "tag-style": `color-map=${map}` } : { delete: "tag-style" };
-        return api.put("/cluster/options", { ...change, digest: options.digest });
+        // The server refuses the other parts of tag-style, which have no effect.
+        return api.put("/cluster/options", {
+          ...setOrDelete({ "tag-style": map && `color-map=${map}` }),
+          digest: options.digest,
+        });
       }}
     >
       {form.values.colors.map((_, index) => (

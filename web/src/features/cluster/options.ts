@@ -1,5 +1,7 @@
-import { type Params, parseProperties, printProperties } from "@/api";
+import { type Params, parseProperties, printProperties, setOrDelete } from "@/api";
+import { keyboardLayouts } from "@/features/hardware/labels";
 import { t } from "@/i18n";
+import type { BandwidthUnit } from "@/ui";
 
 /** GET /cluster/options, which returns some property strings as objects. */
 export type Options = Record<string, string | Record<string, string | number> | undefined> & {
@@ -17,6 +19,8 @@ export interface Setting {
   description?: string;
   /** Values with their labels; "" is the default. Without choices, the field takes text. */
   choices?: [value: string, label: string][];
+  /** The unit in which a bandwidth limit is stored. */
+  unit?: BandwidthUnit;
   /** What an empty text field means. */
   unset?: string;
   /** The value that has the same effect as none. */
@@ -47,12 +51,8 @@ export function changes(options: Options, settings: Setting[], values: Record<st
     if (part) parts[option] = { ...(parts[option] ?? partsOf(options, setting)), [part]: value };
     next[option] = part ? printProperties(parts[option] ?? {}) : value;
   }
-  const removed = Object.keys(next).filter((option) => !next[option]);
-  const kept = Object.entries(next).filter(([, value]) => value);
-  return { ...Object.fromEntries(kept), delete: removed.join(",") || undefined, digest: options.digest };
+  return { ...setOrDelete(next), digest: options.digest };
 }
-
-const layouts = "da de de-ch en-gb en-us es fi fr fr-be fr-ca fr-ch hu is it ja lt mk nl no pl pt pt-br sl sv tr";
 
 export function settingGroups(): { title: string; settings: Setting[] }[] {
   const migration: Setting[] = [
@@ -73,7 +73,14 @@ export function settingGroups(): { title: string; settings: Setting[] }[] {
       description: t("For example 10.10.3.0/24."),
       unset: t("Automatic"),
     },
-    { option: "bwlimit", part: "migration", label: t("Bandwidth limit (KiB/s)"), unset: t("Default") },
+    {
+      option: "bwlimit",
+      part: "migration",
+      label: t("Bandwidth limit (MiB/s)"),
+      unit: "KiB",
+      description: t("0 means no limit."),
+      unset: t("Default"),
+    },
     {
       option: "convergence",
       part: "type",
@@ -155,7 +162,7 @@ export function settingGroups(): { title: string; settings: Setting[] }[] {
       option: "keyboard",
       label: t("Keyboard layout"),
       description: t("For guests without a layout of their own, from their next start."),
-      choices: [["", t("Default")], ...layouts.split(" ").map((layout): [string, string] => [layout, layout])],
+      choices: [["", t("Default")], ...keyboardLayouts.map((layout): [string, string] => [layout, layout])],
     },
     {
       option: "console",

@@ -1,7 +1,7 @@
 import { Divider, NativeSelect, PasswordInput, SimpleGrid, Textarea, TextInput } from "@mantine/core";
 
-import { choices, including } from "@/features/hardware/choices";
 import { t } from "@/i18n";
+import { choices, including } from "@/ui";
 
 import type { SectionProps } from "./bind";
 

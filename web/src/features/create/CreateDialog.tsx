@@ -1,20 +1,19 @@
 import { Checkbox, Divider, SimpleGrid } from "@mantine/core";
 import { useForm } from "@mantine/form";
-import { useEffect, useRef, useState } from "react";
-import { flushSync } from "react-dom";
+import { useState } from "react";
 import { useLocation } from "wouter";
 
-import { ApiError, TaskError } from "@/api";
-import { Advanced } from "@/features/hardware/Advanced";
+import { ApiError, invalid, TaskError, useResources } from "@/api";
 import { t } from "@/i18n";
-import { ErrorNotice, FormDialog, href, Notice, notify, notifyError } from "@/ui";
+import { Advanced, ErrorNotice, FormDialog, href, Notice, notify, notifyError, useIsMounted } from "@/ui";
 
 import { bind } from "./bind";
+import { check } from "./check";
 import { CloudInitFields } from "./CloudInitFields";
 import { type Draft, fieldOf } from "./draft";
-import { AdvancedFields, advancedFields, MachineFields } from "./MachineFields";
+import { AdvancedFields, MachineFields } from "./MachineFields";
 import { SourceFields } from "./SourceFields";
-import { awaitListed, check, create, finish } from "./submit";
+import { awaitListed, create, finish } from "./submit";
 import { usePlan } from "./usePlan";
 
 export default function CreateDialog() {
@@ -24,28 +23,23 @@ export default function CreateDialog() {
   const [fixed, setFixed] = useState<Pick<Draft, "vmid" | "node">>();
   const [created, setCreated] = useState(false);
   const [working, setWorking] = useState(false);
-  const [advanced, setAdvanced] = useState(false);
+
   const plan = usePlan({ ...form.values, ...fixed });
   const { draft } = plan;
-  const open = useRef(true);
-  useEffect(() => {
-    open.current = true;
-    return () => void (open.current = false);
-  }, []);
+  const { guests } = useResources();
+  const isOpen = useIsMounted();
 
   const atFields = (error: unknown) => {
     if (!(error instanceof ApiError)) return error;
     const byParam = error.kind === "exists" && !created ? { vmid: error.message } : error.fields;
     const located = Object.entries(byParam).map(([param, text]) => [fieldOf(param, text, draft), text] as const);
-    if (located.some(([field]) => advancedFields.includes(field))) flushSync(() => setAdvanced(true));
-    return located.length > 0
-      ? new ApiError(error.message, error.status, error.kind, Object.fromEntries(located))
-      : error;
+
+    return located.length > 0 ? invalid(Object.fromEntries(located)) : error;
   };
 
   const submit = async () => {
-    const problems = check(plan);
-    if (Object.keys(problems).length > 0) throw new ApiError("invalid input", 400, "invalid", problems);
+    const problems = check(plan, created ? [] : guests);
+    if (Object.keys(problems).length > 0) throw invalid(problems);
     const { vmid, node } = draft;
     let exists = created;
     setFixed({ vmid, node });
@@ -54,11 +48,11 @@ export default function CreateDialog() {
       if (!exists) await create(plan);
       exists = true;
       await finish(plan);
-      if (!open.current) notify(t("VM {{vmid}} was created", { vmid }));
+      if (!isOpen()) notify(t("VM {{vmid}} was created", { vmid }));
     } catch (error) {
       exists ||= error instanceof TaskError && error.message.includes("the guest was created");
       // A clone gets its settings in a second request, which the user can correct and repeat.
-      if (open.current && (!exists || draft.source === "template")) {
+      if (isOpen() && (!exists || draft.source === "template")) {
         setCreated(exists);
         if (!exists) setFixed(undefined);
         throw atFields(error);
@@ -67,8 +61,8 @@ export default function CreateDialog() {
     } finally {
       setWorking(false);
     }
-    if (open.current) await awaitListed(Number(vmid));
-    if (open.current) navigate(href.guest(vmid));
+    if (isOpen()) await awaitListed(Number(vmid));
+    if (isOpen()) navigate(href.guest(vmid));
   };
 
   const section = { plan, input: bind(form, draft), created };
@@ -89,7 +83,7 @@ export default function CreateDialog() {
       <SourceFields {...section} />
       <MachineFields {...section} />
       {plan.cloudInit && <CloudInitFields {...section} />}
-      <Advanced open={advanced} onChange={setAdvanced}>
+      <Advanced>
         <AdvancedFields {...section} typedId={form.values.vmid ?? ""} />
       </Advanced>
       {(plan.mayStart || plan.mayHa) && <Divider />}

@@ -1,10 +1,10 @@
 import { Checkbox, NativeSelect, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
 
 import { byName } from "@/api";
-import { buses, choices, firmwares, including } from "@/features/hardware/choices";
 import { read } from "@/features/hardware/config";
+import { buses, firmwares } from "@/features/hardware/labels";
 import { t } from "@/i18n";
-import { formatBytes } from "@/ui";
+import { choices, formatBytes, including } from "@/ui";
 
 import type { SectionProps } from "./bind";
 
@@ -67,8 +67,6 @@ export function MachineFields({ plan, input, created }: SectionProps) {
     </>
   );
 }
-
-export const advancedFields = ["vmid", "pool", "tags", "bus", "bios", "tpm", "agent"];
 
 export function AdvancedFields({ plan, input, created, typedId }: SectionProps & { typedId: string }) {
   const { draft } = plan;

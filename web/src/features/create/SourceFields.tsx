@@ -1,9 +1,8 @@
 import { NativeSelect, SegmentedControl, Select, SimpleGrid } from "@mantine/core";
 
-import { guestLabel } from "@/api";
-import { choices, osTypes } from "@/features/hardware/choices";
+import { osTypes } from "@/features/hardware/labels";
 import { t } from "@/i18n";
-import { ErrorNotice, href, Notice, TextLink } from "@/ui";
+import { choices, ErrorNotice, guestChoices, href, Notice, TextLink } from "@/ui";
 
 import type { SectionProps } from "./bind";
 import type { Plan } from "./usePlan";
@@ -42,7 +41,7 @@ function TemplateFields({ plan: { draft, cloning }, input, created }: SectionPro
           label={t("Template")}
           placeholder={t("Select a template")}
           searchable
-          data={cloning.templates.map((guest) => ({ value: String(guest.vmid), label: guestLabel(guest) }))}
+          data={guestChoices(cloning.templates)}
           disabled={created}
           {...input.text("template")}
           value={draft.template || null}

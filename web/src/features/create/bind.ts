@@ -22,8 +22,6 @@ export function bind(form: UseFormReturnType<Partial<Draft>>, draft: Draft) {
     text,
     number: (name: Exclude<keyof Draft, Flag>) => ({
       ...text(name),
-      hideControls: true,
-      allowNegative: false,
       allowDecimal: false,
     }),
     flag: (name: Flag) => ({

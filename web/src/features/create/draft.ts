@@ -1,4 +1,4 @@
-import type { Params } from "@/api";
+import { type Params, splitList } from "@/api";
 import { type Config, drives, bootOrder, encodeKeys, read, write } from "@/features/hardware/config";
 
 export type Source = "iso" | "cloud" | "template" | "none";
@@ -62,8 +62,7 @@ export function bootDisk(config: Config): string | undefined {
 export function applySettings(config: Config, draft: Draft, cloudInit: boolean): Config {
   if (draft.cores !== (config.cores ?? "1")) config.cores = draft.cores;
   if (draft.memory !== (read(config, "memory:current") || "512")) write(config, "memory:current", draft.memory);
-  const tags = draft.tags.split(/[;, ]+/).filter(Boolean);
-  write(config, "tags", tags.join(";"));
+  write(config, "tags", splitList(draft.tags).join(";"));
   if (draft.bridge) {
     config.net0 ??= isWindows(draft.ostype) ? "e1000e" : "virtio";
     write(config, "net0:bridge", draft.bridge);

@@ -1,54 +1,10 @@
-import {
-  api,
-  ApiError,
-  type GuestConfig,
-  guestPath,
-  parseResponse,
-  path,
-  queryClient,
-  url,
-  waitTask,
-  writeHeaders,
-} from "@/api";
-import { checkSshKeys } from "@/features/hardware/choices";
+import { api, ApiError, type GuestConfig, guestPath, path, queryClient, sleep, uploadFile, waitTask } from "@/api";
 import { difference, driveSize, gib, sizeParameter, toConfig } from "@/features/hardware/config";
 import { t } from "@/i18n";
-import { formatBytes, required, run } from "@/ui";
+import { run } from "@/ui";
 
 import { applySettings, bootDisk, type Draft, newGuest } from "./draft";
 import type { Plan } from "./usePlan";
-
-/** The problems that the server would report too late or not at all, by field. */
-export function check({ draft, cloudInit, templateDiskBytes = 0 }: Plan): Record<string, string> {
-  const { source, size } = draft;
-  const fresh = source !== "template";
-  const problems = {
-    image: (source === "iso" || source === "cloud") && !draft.image && t("Select an image, or choose another source."),
-    template: !fresh && !draft.template && t("Select a template, or choose another source."),
-    node: !draft.node && t("No online node can read this source."),
-    cores: required(draft.cores),
-    memory: required(draft.memory),
-    size:
-      size === ""
-        ? fresh && source !== "cloud" && required(size)
-        : Number(size) <= 0
-          ? t("Enter a size greater than 0.")
-          : Number(size) * gib < templateDiskBytes &&
-            t("The template's disk has {{size}} and cannot shrink.", { size: formatBytes(templateDiskBytes) }),
-    storage:
-      fresh &&
-      !draft.storage &&
-      t("No storage on this node accepts disks from you. Choose another node, or ask an administrator."),
-    sshkeys: cloudInit && !draft.userData && checkSshKeys(draft.sshkeys),
-    userText:
-      cloudInit &&
-      draft.userData === "text" &&
-      !/^(#|Content-Type:)/.test(draft.userText) &&
-      t("User data starts with a line such as #cloud-config or #!/bin/sh."),
-    ip: cloudInit && draft.bridge !== "" && draft.addressing === "static" && required(draft.ip),
-  };
-  return Object.fromEntries(Object.entries(problems).filter(([, problem]) => problem)) as Record<string, string>;
-}
 
 /** Stores user data as a snippet. Its name has a hash of the text, so a retry or a reused ID replaces nothing else. */
 async function storeUserData({ draft, snippetStorage = "" }: Plan): Promise<string> {
@@ -59,16 +15,8 @@ async function storeUserData({ draft, snippetStorage = "" }: Plan): Promise<stri
   const storagePath = path`/nodes/${draft.node}/storage/${snippetStorage}`;
   const stored = await api.get<{ volid: string }[]>(`${storagePath}/content`, { content: "snippets" });
   if (stored.some(({ volid }) => volid === volume)) return volume;
-  const body = new FormData();
-  body.set("content", "snippets");
-  body.set("filename", text, name);
-  const response = await fetch(url(`${storagePath}/upload`), { method: "POST", headers: writeHeaders(), body }).catch(
-    () => {
-      throw new ApiError("no response", 0);
-    },
-  );
   await waitTask(
-    parseResponse(response.status, response.statusText, response.headers.get("Sauh-Error"), await response.text()),
+    uploadFile({ apiPath: `${storagePath}/upload`, params: { content: "snippets", filename: name }, file: text }),
   );
   return volume;
 }
@@ -145,6 +93,6 @@ export async function awaitListed(vmid: number): Promise<void> {
   for (let attempt = 0; attempt < 20; attempt++) {
     await queryClient.refetchQueries({ queryKey });
     if (queryClient.getQueryData<{ vmid?: number }[]>(queryKey)?.some((row) => row.vmid === vmid)) return;
-    await new Promise((resolve) => setTimeout(resolve, 250));
+    await sleep(250);
   }
 }

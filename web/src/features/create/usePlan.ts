@@ -1,31 +1,24 @@
 import {
   type ClusterNode,
-  type GuestConfig,
+  freeMemory,
   guestAcl,
+  type GuestConfig,
   guestPath,
-  splitTags,
+  holds,
+  splitList,
   useCan,
+  useFeature,
   useGet,
   useResources,
 } from "@/api";
 import { useBridges, useDiskStorages, useFiles } from "@/features/hardware/choices";
 import { decodeKeys, drives, driveSize, gib, read, toConfig } from "@/features/hardware/config";
+import { pick } from "@/ui";
 
 import { bootDisk, type Draft, guessOs, isWindows } from "./draft";
 
-interface Feature {
-  hasFeature: number;
-  nodes: string[] | null;
-}
-
-const freeMemory = (node: ClusterNode) => (node.maxmem ?? 0) - (node.mem ?? 0);
 /** In whole GiB, so that the default does not alternate between nodes with about the same load. */
-const roughlyFree = (node: ClusterNode) => Math.round(freeMemory(node) / gib);
-
-/** The user's choice if it is still on offer, and otherwise the first. */
-function pick(wanted: string | undefined, offered: string[]): string {
-  return wanted !== undefined && offered.includes(wanted) ? wanted : (offered[0] ?? "");
-}
+const roughlyFree = (node: ClusterNode) => Math.round((freeMemory(node) ?? 0) / gib);
 
 function useTemplate(edits: Partial<Draft>) {
   const can = useCan();
@@ -37,8 +30,8 @@ function useTemplate(edits: Partial<Draft>) {
   const base = template ? guestPath(template) : "";
   const options = { poll: false, live: false, enabled: template !== undefined } as const;
   const config = useGet<GuestConfig>(`${base}/config`, undefined, options);
-  const linked = useGet<Feature>(`${base}/feature`, { feature: "clone" }, options);
-  const copy = useGet<Feature>(`${base}/feature`, { feature: "copy" }, options);
+  const linked = useFeature(template, "clone");
+  const copy = useFeature(template, "copy");
   const mayLink = Boolean(linked.data?.hasFeature);
   const mode = mayLink ? (edits.mode ?? "linked") : "full";
   return {
@@ -69,15 +62,11 @@ export function usePlan(edits: Partial<Draft>) {
   const { config, template } = cloning;
 
   const hasStorage = ({ node }: ClusterNode) =>
-    Number(
-      resources.storages.some(
-        (one) => one.node === node && one.status === "available" && one.content.includes("images"),
-      ),
-    );
+    Number(resources.storages.some((one) => one.node === node && holds(one, "images")));
   const nodes = resources.nodes
     .filter(({ node, status }) => status === "online" && ((image?.nodes ?? cloning.nodes)?.includes(node) ?? true))
     .sort((a, b) => hasStorage(b) - hasStorage(a) || roughlyFree(b) - roughlyFree(a))
-    .map((one) => ({ name: one.node, free: one.maxmem ? freeMemory(one) : undefined }));
+    .map((one) => ({ name: one.node, free: freeMemory(one) }));
   const node = pick(
     edits.node,
     nodes.map(({ name }) => name),
@@ -115,7 +104,7 @@ export function usePlan(edits: Partial<Draft>) {
     ip: "",
     gw: read(config, "ipconfig0:gw"),
     nameserver: config.nameserver ?? "",
-    tags: splitTags(config.tags).join(" "),
+    tags: splitList(config.tags).join(" "),
     // The Windows installer has no virtio drivers.
     bus: windows ? "sata" : "virtio",
     bios: /^win1[01]$/.test(ostype) ? "ovmf" : "seabios",

@@ -5,8 +5,8 @@ import { api, useCan, waitTask } from "@/api";
 import { t } from "@/i18n";
 import { FormDialog, notify, required } from "@/ui";
 
-import { describeDisk, useUnusedDisks, validName } from "./fields";
-import { disksPath, type PoolKind } from "./model";
+import { useUnusedDisks, validName } from "./fields";
+import { describeDisk, disksPath, type PoolKind } from "./model";
 
 /** Creates a volume group, a thin pool or a directory on one disk. */
 export function CreatePoolDialog(props: { node: string; kind: Exclude<PoolKind, "zfs">; title: string }) {

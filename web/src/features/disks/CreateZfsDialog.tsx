@@ -2,7 +2,7 @@ import { Checkbox, NativeSelect, SimpleGrid, Text, TextInput } from "@mantine/co
 import { useForm } from "@mantine/form";
 import { useState } from "react";
 
-import { api, ApiError, TaskError, useCan, useResources, waitTask } from "@/api";
+import { api, ApiError, TaskError, useCan, useOnlineNodes, waitTask } from "@/api";
 import { t } from "@/i18n";
 import { FormDialog, Notice, notify } from "@/ui";
 
@@ -30,10 +30,10 @@ function checkCount(level: string, count: number): string | undefined {
 /** Creates a pool on a node, and with the same name and settings on the other nodes on which disks are selected. */
 export function CreateZfsDialog({ node }: { node: string }) {
   const addsStorages = useCan()("/storage", "Datastore.Allocate");
-  const others = useResources().nodes.filter((other) => other.node !== node && other.status === "online");
+  const others = useOnlineNodes().filter((other) => other !== node);
   // After a failure, submitting again continues with the remaining nodes.
   const [done, setDone] = useState<string[]>([]);
-  const remaining = [node, ...others.map((other) => other.node)].filter((name) => !done.includes(name));
+  const remaining = [node, ...others].filter((name) => !done.includes(name));
   const targets = (disks: Record<string, string[]>) => remaining.filter((name) => name === node || disks[name]?.length);
 
   const form = useForm({

@@ -1,4 +1,4 @@
-import { Checkbox, Text, TextInput } from "@mantine/core";
+import { Checkbox, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
 import { api, path, useCan, waitTask } from "@/api";
@@ -17,7 +17,7 @@ export interface PoolRef {
 
 export function DestroyDialog({ node, kind, name, group }: PoolRef) {
   const editsStorages = useCan()("/storage", "Datastore.Allocate");
-  const form = useForm({ initialValues: { typed: "", "cleanup-config": editsStorages, "cleanup-disks": true } });
+  const form = useForm({ initialValues: { "cleanup-config": editsStorages, "cleanup-disks": true } });
   const title = {
     zfs: t("Destroy ZFS pool {{name}} on {{node}}?", { name, node }),
     lvm: t("Destroy volume group {{name}} on {{node}}?", { name, node }),
@@ -30,8 +30,8 @@ export function DestroyDialog({ node, kind, name, group }: PoolRef) {
       submitLabel={t("Destroy")}
       danger
       form={form}
-      disabled={form.values.typed.trim() !== name}
-      onSubmit={async ({ typed: _typed, ...options }) => {
+      typeName={name}
+      onSubmit={async (options) => {
         await waitTask(api.delete(disksPath(node, path`${kind}/${name}`), { ...options, "volume-group": group }));
         notify(t("Destroyed {{name}} on {{node}}", { name, node }));
       }}
@@ -50,12 +50,6 @@ export function DestroyDialog({ node, kind, name, group }: PoolRef) {
         label={t("Wipe its disks")}
         description={t("They can then be used for a new pool or a Ceph OSD.")}
         {...form.getInputProps("cleanup-disks", { type: "checkbox" })}
-      />
-      <TextInput
-        label={t("Type {{name}} to confirm", { name })}
-        autoComplete="off"
-        data-autofocus
-        {...form.getInputProps("typed")}
       />
     </FormDialog>
   );

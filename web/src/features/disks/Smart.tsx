@@ -1,20 +1,8 @@
-import { Button, Text } from "@mantine/core";
+import { Text } from "@mantine/core";
 
 import { type Query, useGet } from "@/api";
 import { t } from "@/i18n";
-import {
-  DataTable,
-  Dialog,
-  DialogActions,
-  errorText,
-  Loaded,
-  Notice,
-  noValue,
-  Panel,
-  PlainText,
-  Status,
-  useCloseDialog,
-} from "@/ui";
+import { CloseAction, DataTable, Dialog, errorText, Loaded, Notice, noValue, Panel, PlainText, Status } from "@/ui";
 
 import { disksPath } from "./model";
 
@@ -73,7 +61,7 @@ function AttributeState({ fail }: { fail: string }) {
 
 export function SmartDialog(props: Props) {
   const query = useReport(props);
-  const close = useCloseDialog();
+
   return (
     <Dialog title={t("SMART report of {{disk}} on {{node}}", { ...props })} size="lg">
       <Loaded query={query}>
@@ -102,11 +90,7 @@ export function SmartDialog(props: Props) {
           </>
         )}
       </Loaded>
-      <DialogActions>
-        <Button variant="default" onClick={close} data-autofocus>
-          {t("Close")}
-        </Button>
-      </DialogActions>
+      <CloseAction />
     </Dialog>
   );
 }

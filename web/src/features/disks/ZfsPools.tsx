@@ -1,12 +1,12 @@
-import { Button, Text } from "@mantine/core";
+import { Text } from "@mantine/core";
 import { IconListTree } from "@tabler/icons-react";
 
 import { path, useGet } from "@/api";
 import { t } from "@/i18n";
 import {
+  CloseAction,
   DataTable,
   Dialog,
-  DialogActions,
   formatNumber,
   Loaded,
   Notice,
@@ -17,7 +17,6 @@ import {
   Status,
   type Tone,
   Usage,
-  useCloseDialog,
 } from "@/ui";
 
 import { CreateZfsDialog } from "./CreateZfsDialog";
@@ -98,7 +97,7 @@ function VdevName({ row: { name, msg, depth } }: { row: VdevRow }) {
 
 function StatusDialog({ node, name }: { node: string; name: string }) {
   const query = useGet<ZfsStatus>(disksPath(node, path`zfs/${name}`));
-  const close = useCloseDialog();
+
   return (
     <Dialog title={t("ZFS pool {{name}} on {{node}}", { name, node })} size="xl">
       <Loaded query={query}>
@@ -134,11 +133,7 @@ function StatusDialog({ node, name }: { node: string; name: string }) {
           </>
         )}
       </Loaded>
-      <DialogActions>
-        <Button variant="default" onClick={close} data-autofocus>
-          {t("Close")}
-        </Button>
-      </DialogActions>
+      <CloseAction />
     </Dialog>
   );
 }

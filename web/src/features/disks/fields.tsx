@@ -1,18 +1,14 @@
 import { Checkbox, type CheckboxGroupProps, Stack, Text } from "@mantine/core";
 
 import { t } from "@/i18n";
-import { errorText, formatBytes } from "@/ui";
+import { errorText } from "@/ui";
 
-import { type Disk, diskModel, diskType, useDisks } from "./model";
+import { describeDisk, type Disk, useDisks } from "./model";
 
 export function validName(name: string): string | null {
   return /^[a-z][\w.-]{0,46}[a-z\d]$/i.test(name)
     ? null
     : t("Use 2 to 48 letters, digits, dots, hyphens or underscores. Start with a letter; end with a letter or digit.");
-}
-
-export function describeDisk(disk: Disk): string {
-  return [formatBytes(disk.size), diskType(disk), diskModel(disk), disk.serial].filter(Boolean).join(" · ");
 }
 
 /** A node's unused disks and partitions. If there are none to choose from, problem says why. */

@@ -1,5 +1,6 @@
 import { type GetOptions, path, type Query, useGet } from "@/api";
 import { t } from "@/i18n";
+import { formatBytes } from "@/ui";
 
 export interface Disk {
   devpath: string;
@@ -38,4 +39,8 @@ export function diskType(disk: Disk): string {
 
 export function diskModel(disk: Disk): string {
   return [disk.vendor, disk.model].filter(Boolean).join(" ");
+}
+
+export function describeDisk(disk: Disk): string {
+  return [formatBytes(disk.size), diskType(disk), diskModel(disk), disk.serial].filter(Boolean).join(" · ");
 }

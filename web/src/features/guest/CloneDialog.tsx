@@ -1,19 +1,15 @@
 import { NativeSelect, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, type Guest, guestLabel, guestPath, useGet, useResources } from "@/api";
+import { api, type Guest, guestLabel, guestPath, useFeature, useGet, useResources } from "@/api";
+import { useDiskStorages } from "@/features/hardware/choices";
 import { t } from "@/i18n";
-import { followTask, FormDialog } from "@/ui";
+import { followTask, FormDialog, pick } from "@/ui";
 
 import { useSnapshots } from "./snapshotTree";
 
-interface Feature {
-  hasFeature: number;
-  nodes: string[];
-}
-
 export default function CloneDialog({ guest }: { guest: Guest }) {
-  const { storages, pools } = useResources();
+  const { pools } = useResources();
   const nextId = useGet<string>("/cluster/nextid").data;
   const snapshots = useSnapshots(guest).data?.filter(({ name }) => name !== "current") ?? [];
   const form = useForm({
@@ -27,35 +23,32 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
       pool: guest.pool ?? "",
     },
   });
-  const feature = (name: string) => ({ feature: name, snapname: form.values.snapname || undefined });
-  const linked = useGet<Feature>(`${guestPath(guest)}/feature`, feature("clone"), {
-    poll: false,
-    enabled: guest.template === 1,
-  });
-  const copy = useGet<Feature>(`${guestPath(guest)}/feature`, feature("copy"), { poll: false });
+  const snapname = form.values.snapname || undefined;
+  const linked = useFeature(guest.template ? guest : undefined, "clone", snapname);
+  const copy = useFeature(guest, "copy", snapname);
   const mayLink = Boolean(linked.data?.hasFeature);
   const full = !mayLink || form.values.mode === "full";
   const targets = [...new Set([guest.node, ...((full ? copy : linked).data?.nodes ?? [])])].sort();
-  const usable = storages.filter(
-    (one) =>
-      one.node === form.values.target && one.content.includes("images") && (one.shared || one.node === guest.node),
-  );
+  // Another mode or snapshot can withdraw the chosen node, and another node the chosen storage.
+  const target = targets.includes(form.values.target) ? form.values.target : guest.node;
+  const storages = useDiskStorages(target).filter(({ shared }) => shared || target === guest.node);
+  const storage = pick(form.values.storage, ["", ...storages.map(({ value }) => value)]);
   return (
     <FormDialog
       title={t("Clone {{name}}", { name: guestLabel(guest) })}
       submitLabel={t("Clone")}
       form={form}
       fieldFor={(error) => (error.kind === "exists" ? "newid" : undefined)}
-      onSubmit={({ name, newid, snapname, target, storage, pool }) =>
+      onSubmit={({ name, newid, pool }) =>
         followTask(
           `${t("Clone")}: ${guestLabel(guest)}`,
           api.post(`${guestPath(guest)}/clone`, {
             newid: newid || nextId,
             name: name || undefined,
             full,
-            snapname: snapname || undefined,
+            snapname,
             target: target === guest.node ? undefined : target,
-            storage: (full && usable.some((one) => one.storage === storage) && storage) || undefined,
+            storage: (full && storage) || undefined,
             pool: pool || undefined,
           }),
         )
@@ -63,13 +56,7 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
     >
       <SimpleGrid cols={2}>
         <TextInput data-autofocus label={t("Name")} {...form.getInputProps("name")} />
-        <NumberInput
-          label={t("VM ID")}
-          placeholder={nextId}
-          hideControls
-          allowDecimal={false}
-          {...form.getInputProps("newid")}
-        />
+        <NumberInput label={t("VM ID")} placeholder={nextId} allowDecimal={false} {...form.getInputProps("newid")} />
       </SimpleGrid>
       {mayLink && (
         <NativeSelect
@@ -94,12 +81,16 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
         />
       )}
       <SimpleGrid cols={full ? 2 : 1}>
-        <NativeSelect label={t("Node")} data={targets} {...form.getInputProps("target")} />
+        <NativeSelect label={t("Node")} data={targets} {...form.getInputProps("target")} value={target} />
         {full && (
           <NativeSelect
             label={t("Storage")}
-            data={[{ value: "", label: t("Same as the source") }, ...usable.map(({ storage }) => storage)]}
+            data={[
+              { value: "", label: t("Same as the source") },
+              ...storages.map(({ value, label }) => ({ value, label })),
+            ]}
             {...form.getInputProps("storage")}
+            value={storage}
           />
         )}
       </SimpleGrid>

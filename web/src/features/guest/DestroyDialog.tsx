@@ -1,48 +1,36 @@
-import { Checkbox, List, Text, TextInput } from "@mantine/core";
+import { Checkbox, List, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { useLocation } from "wouter";
 
-import {
-  api,
-  type Guest,
-  guestLabel,
-  guestPath,
-  isActive,
-  parseProperties,
-  useGuest,
-  useGuestConfig,
-  waitTask,
-} from "@/api";
-import { driveSize, fileName, storageOf, toConfig } from "@/features/hardware/config";
+import { api, type Guest, guestLabel, guestPath, isActive, useGuest, useGuestConfig, waitTask } from "@/api";
+import { driveSize, fileName, keysOf, properties, storageOf, toConfig, volumeKeys } from "@/features/hardware/config";
 import { t } from "@/i18n";
 import { formatBytes, FormDialog, href, Loaded, Notice, notify } from "@/ui";
-
-const diskKey = /^(ide|sata|scsi|virtio|efidisk|tpmstate|unused)\d+$/;
 
 export default function DestroyDialog({ guest: opened }: { guest: Guest }) {
   const guest = useGuest(opened.vmid) ?? opened;
   const config = useGuestConfig(guest);
-  const [page, navigate] = useLocation();
-  const form = useForm({ initialValues: { typed: "", purge: true } });
+  const [, navigate] = useLocation();
+  const form = useForm({ initialValues: { purge: true } });
   const name = guestLabel(guest);
   const values = toConfig(config.data ?? {});
-  const disks = Object.entries(values)
-    .filter(([key]) => diskKey.test(key))
-    .flatMap(([key, value]) => {
-      const { file = "", media } = parseProperties(value, "file");
-      return media !== "cdrom" && file.includes(":") ? [{ file, size: driveSize(values, key) }] : [];
-    });
+  const disks = [...volumeKeys(values), ...keysOf(values, "unused")].flatMap((key) => {
+    const { file = "", media } = properties(values, key);
+    return media !== "cdrom" && file.includes(":") ? [{ file, size: driveSize(values, key) }] : [];
+  });
   return (
     <FormDialog
       title={t("Destroy {{name}}?", { name })}
       submitLabel={t("Destroy")}
       danger
-      disabled={isActive(guest) || form.values.typed.trim() !== String(guest.vmid)}
+      disabled={isActive(guest)}
+      typeName={String(guest.vmid)}
       form={form}
       onSubmit={async ({ purge }) => {
         await waitTask(api.delete(guestPath(guest), { purge }));
         notify(t("Destroyed {{name}}", { name }));
-        if (`${page}/`.startsWith(`${href.guest(guest.vmid)}/`)) navigate("/guests");
+        // The user may have gone to another page while the task ran.
+        if (`${location.pathname}/`.startsWith(`${href.guest(guest.vmid)}/`)) navigate("/guests");
       }}
     >
       {isActive(guest) && <Notice tone="warn">{t("The guest is running. Shut it down or stop it first.")}</Notice>}
@@ -63,12 +51,6 @@ export default function DestroyDialog({ guest: opened }: { guest: Guest }) {
       <Checkbox
         label={t("Also remove it from HA and replication")}
         {...form.getInputProps("purge", { type: "checkbox" })}
-      />
-      <TextInput
-        data-autofocus
-        label={t("Type {{name}} to confirm", { name: guest.vmid })}
-        autoComplete="off"
-        {...form.getInputProps("typed")}
       />
     </FormDialog>
   );

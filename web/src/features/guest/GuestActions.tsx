@@ -1,17 +1,10 @@
 import { Button } from "@mantine/core";
 import {
   IconArrowsRightLeft,
-  IconBolt,
   IconCopy,
   IconCopyPlus,
   IconHeartRateMonitor,
   IconLockOpen,
-  IconMoon,
-  IconPlayerPause,
-  IconPlayerPlay,
-  IconPlayerStop,
-  IconPower,
-  IconRefresh,
   IconTemplate,
   IconTerminal2,
   IconTrash,
@@ -19,110 +12,18 @@ import {
 import { lazy } from "react";
 import { useLocation } from "wouter";
 
-import {
-  api,
-  type Guest,
-  guestAcl,
-  guestLabel,
-  guestPath,
-  isActive,
-  type Params,
-  useCan,
-  useIsRoot,
-  useSession,
-} from "@/api";
+import { api, type Guest, guestAcl, guestLabel, guestPath, isActive, useCan, useIsRoot, useSession } from "@/api";
 import { useCanReplicate } from "@/features/replication/eligibility";
 import { t } from "@/i18n";
-import { type Action, ActionMenu, confirm, followTask, href, openDialog, run } from "@/ui";
+import { type Action, ActionMenu, confirm, followTask, href, openDialog } from "@/ui";
+
+import { type GuestAction, powerActions } from "./powerActions";
 
 const CloneDialog = lazy(() => import("./CloneDialog"));
 const DestroyDialog = lazy(() => import("./DestroyDialog"));
 const HaResourceDialog = lazy(() => import("@/features/ha/HaResourceDialog"));
 const MigrateDialog = lazy(() => import("@/features/migration/MigrateDialog"));
 const ReplicationJobDialog = lazy(() => import("@/features/replication/ReplicationJobDialog"));
-
-/** On the guest's page, the prominent actions are buttons and the others are in the menu. */
-type GuestAction = Action & { prominent?: boolean };
-
-function powerActions(guest: Guest): GuestAction[] {
-  const name = guestLabel(guest);
-  const send = (verb: string, params?: Params) => api.post(`${guestPath(guest)}/status/${verb}`, params);
-  const direct = (label: string, verb: string) => ({ label, onClick: () => run(`${label}: ${name}`, send(verb)) });
-  const asked = (label: string, title: string, message: string, verb: string, params?: Params, danger?: boolean) => ({
-    label,
-    onClick: () =>
-      confirm({
-        title,
-        message,
-        danger,
-        submitLabel: label,
-        onConfirm: () => followTask(`${label}: ${name}`, send(verb, params)),
-      }),
-  });
-  const running = guest.status === "running";
-  const unsaved = t("Data that the guest has not written to its disks is lost.");
-  return [
-    { ...direct(t("Start"), "start"), icon: IconPlayerPlay, prominent: true, hidden: guest.status !== "stopped" },
-    { ...direct(t("Resume"), "resume"), icon: IconPlayerPlay, prominent: true, hidden: guest.status !== "paused" },
-    {
-      ...asked(
-        t("Shut down"),
-        t("Shut down {{name}}?", { name }),
-        t("The guest's operating system is asked to shut down."),
-        "shutdown",
-      ),
-      icon: IconPower,
-      prominent: true,
-      hidden: !running,
-    },
-    {
-      ...asked(
-        t("Reboot"),
-        t("Reboot {{name}}?", { name }),
-        t("The guest shuts down and starts again. Pending changes are applied."),
-        "reboot",
-      ),
-      icon: IconRefresh,
-      hidden: !running,
-    },
-    { ...direct(t("Pause"), "suspend"), icon: IconPlayerPause, hidden: !running },
-    {
-      ...asked(
-        t("Hibernate"),
-        t("Hibernate {{name}}?", { name }),
-        t("The guest's memory is saved to a storage and the guest stops. It continues from there at its next start."),
-        "suspend",
-        { todisk: true },
-      ),
-      icon: IconMoon,
-      hidden: !running,
-    },
-    {
-      ...asked(
-        t("Stop"),
-        t("Stop {{name}}?", { name }),
-        `${t("This is like cutting the guest's power.")} ${unsaved}`,
-        "stop",
-        { "overrule-shutdown": true },
-        true,
-      ),
-      icon: IconPlayerStop,
-      hidden: !isActive(guest),
-    },
-    {
-      ...asked(
-        t("Reset"),
-        t("Reset {{name}}?", { name }),
-        `${t("This is like pressing the reset button.")} ${unsaved}`,
-        "reset",
-        undefined,
-        true,
-      ),
-      icon: IconBolt,
-      hidden: !running,
-    },
-  ];
-}
 
 function useGuestActions(guest: Guest, suggestReplication = false): GuestAction[] {
   const can = useCan();

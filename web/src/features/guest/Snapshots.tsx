@@ -2,7 +2,7 @@ import { Button, Checkbox, Group, Text, Textarea, TextInput } from "@mantine/cor
 import { useForm } from "@mantine/form";
 import { IconCamera, IconCornerDownRight, IconHistory, IconPencil, IconTrash } from "@tabler/icons-react";
 
-import { api, type Guest, guestAcl, guestLabel, guestPath, isActive, path, useCan, useGet } from "@/api";
+import { api, type Guest, guestAcl, guestLabel, guestPath, isActive, path, useCan, useFeature } from "@/api";
 import { t } from "@/i18n";
 import {
   type Action,
@@ -17,6 +17,7 @@ import {
   Panel,
   required,
   Status,
+  yesNo,
 } from "@/ui";
 
 import { type Snapshot, snapshotTree, useSnapshots } from "./snapshotTree";
@@ -99,12 +100,7 @@ function RollBackDialog({ guest, snapshot }: { guest: Guest; snapshot: Snapshot 
 
 export default function Snapshots({ guest }: { guest: Guest }) {
   const query = useSnapshots(guest);
-  const feature = useGet<{ hasFeature: number }>(
-    `${guestPath(guest)}/feature`,
-    { feature: "snapshot" },
-    { poll: false },
-  );
-  const supported = feature.data?.hasFeature !== 0;
+  const supported = useFeature(guest, "snapshot").data?.hasFeature !== 0;
   const can = useCan();
   const mayEdit = can(guestAcl(guest), "VM.Snapshot");
 
@@ -177,7 +173,7 @@ export default function Snapshots({ guest }: { guest: Guest }) {
               { title: t("Created"), render: (snapshot) => !isCurrent(snapshot) && formatTime(snapshot.snaptime) },
               {
                 title: t("Memory"),
-                render: (snapshot) => !isCurrent(snapshot) && (snapshot.vmstate ? t("Yes") : t("No")),
+                render: (snapshot) => !isCurrent(snapshot) && yesNo(snapshot.vmstate),
                 wide: true,
               },
               {

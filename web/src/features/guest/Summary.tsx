@@ -1,6 +1,16 @@
-import { Group, SimpleGrid, Stack, Text } from "@mantine/core";
+import { SimpleGrid } from "@mantine/core";
 
-import { api, type Guest, guestAcl, guestPath, isActive, useCan, useGuestAddresses, useGuestConfig } from "@/api";
+import {
+  api,
+  type Guest,
+  guestAcl,
+  guestPath,
+  isActive,
+  setOrDelete,
+  useCan,
+  useGuestAddresses,
+  useGuestConfig,
+} from "@/api";
 import { plural, t } from "@/i18n";
 import {
   Chart,
@@ -9,58 +19,41 @@ import {
   formatPercent,
   formatRate,
   fromSamples,
+  Gauge,
   HaStatus,
   Loaded,
-  Meter,
   NodeLink,
   Notes,
   noValue,
   Panel,
   Properties,
   Stat,
-  TimeRange,
-  useHistory,
+  UsageCharts,
 } from "@/ui";
 
 function Charts({ guest }: { guest: Guest }) {
-  const history = useHistory(guestPath(guest));
   return (
-    <>
-      <Group justify="space-between">
-        <Text component="h2" fw={600}>
-          {t("Usage")}
-        </Text>
-        <TimeRange />
-      </Group>
-      <Loaded query={history}>
-        {(samples) => (
-          <SimpleGrid cols={{ base: 1, sm: 2 }}>
-            <Chart title="CPU" format={formatPercent} minRange={0.05} {...fromSamples(samples, { cpu: t("Used") })} />
-            <Chart
-              title={t("Memory")}
-              format={formatBytes}
-              binary
-              minRange={guest.maxmem}
-              {...fromSamples(samples, { mem: t("Used") })}
-            />
-            <Chart
-              title={t("Disk")}
-              format={formatRate}
-              binary
-              minRange={1024}
-              {...fromSamples(samples, { diskread: t("Read"), diskwrite: t("Write") })}
-            />
-            <Chart
-              title={t("Network")}
-              format={formatRate}
-              binary
-              minRange={1024}
-              {...fromSamples(samples, { netin: t("In"), netout: t("Out") })}
-            />
-          </SimpleGrid>
-        )}
-      </Loaded>
-    </>
+    <UsageCharts basePath={guestPath(guest)}>
+      {(samples) => (
+        <>
+          <Chart title="CPU" format={formatPercent} minRange={0.05} {...fromSamples(samples, { cpu: t("Used") })} />
+          <Chart
+            title={t("Memory")}
+            format={formatBytes}
+            binary
+            minRange={guest.maxmem}
+            {...fromSamples(samples, { mem: t("Used") })}
+          />
+          <Chart
+            title={t("Disk")}
+            format={formatRate}
+            binary
+            minRange={1024}
+            {...fromSamples(samples, { diskread: t("Read"), diskwrite: t("Write") })}
+          />
+        </>
+      )}
+    </UsageCharts>
   );
 }
 
@@ -85,8 +78,7 @@ function Details({ guest }: { guest: Guest }) {
 function GuestNotes({ guest }: { guest: Guest }) {
   const config = useGuestConfig(guest);
   const can = useCan();
-  const save = (description: string) =>
-    api.put(`${guestPath(guest)}/config`, description ? { description } : { delete: "description" });
+  const save = (description: string) => api.put(`${guestPath(guest)}/config`, setOrDelete({ description }));
   return (
     <Loaded query={config}>
       {({ description }) => (
@@ -106,22 +98,23 @@ export function Summary({ guest }: { guest: Guest }) {
   return (
     <>
       <SimpleGrid cols={{ base: 2, sm: 4 }}>
-        <Stat label="CPU" value={active ? formatPercent(guest.cpu) : cpus}>
-          {active && (
-            <Stack gap={6}>
-              <Meter value={guest.cpu} label="CPU" />
-              {t("of {{total}}", { total: cpus })}
-            </Stack>
-          )}
-        </Stat>
-        <Stat label={t("Memory")} value={formatBytes(active ? guest.mem : guest.maxmem)}>
-          {active && (
-            <Stack gap={6}>
-              <Meter value={guest.mem / guest.maxmem} label={t("Memory")} plain />
-              {t("of {{total}}", { total: formatBytes(guest.maxmem) })}
-            </Stack>
-          )}
-        </Stat>
+        {active ? (
+          <>
+            <Gauge label="CPU" value={formatPercent(guest.cpu)} fraction={guest.cpu} total={cpus} />
+            <Gauge
+              label={t("Memory")}
+              value={formatBytes(guest.mem)}
+              fraction={guest.mem / guest.maxmem}
+              total={formatBytes(guest.maxmem)}
+              plain
+            />
+          </>
+        ) : (
+          <>
+            <Stat label="CPU" value={cpus} />
+            <Stat label={t("Memory")} value={formatBytes(guest.maxmem)} />
+          </>
+        )}
         <Stat label={t("Boot disk")} value={guest.maxdisk ? formatBytes(guest.maxdisk) : noValue} />
         <Stat label={t("Uptime")} value={active ? formatDuration(guest.uptime) : noValue} />
       </SimpleGrid>

@@ -1,7 +1,7 @@
 import { Checkbox, NativeSelect, NumberInput, SimpleGrid, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, type Guest, guestLabel, type Params, useResources } from "@/api";
+import { api, type Guest, guestLabel, type Params, useOnlineNodes } from "@/api";
 import { plural, t } from "@/i18n";
 import { Dot, followTask, formatNumber, FormDialog, guestState, required } from "@/ui";
 
@@ -38,9 +38,7 @@ interface BulkDialogProps {
 export function BulkDialog({ action, eligible, selected }: BulkDialogProps) {
   const migrate = action.id === "migrate";
   const shutdown = action.id === "shutdown";
-  const targets = useResources()
-    .nodes.filter(({ node, status }) => status === "online" && eligible.some((guest) => guest.node !== node))
-    .map(({ node }) => node);
+  const targets = useOnlineNodes().filter((node) => eligible.some((guest) => guest.node !== node));
   const form = useForm({
     initialValues: {
       target: targets[0] ?? "",
@@ -101,19 +99,11 @@ export function BulkDialog({ action, eligible, selected }: BulkDialogProps) {
               label={t("Timeout (seconds)")}
               placeholder={t("Guest's setting, or 180")}
               allowDecimal={false}
-              allowNegative={false}
-              hideControls
               {...form.getInputProps("timeout")}
             />
           )}
           {guests.length > 1 && (
-            <NumberInput
-              label={t("Guests at a time")}
-              allowDecimal={false}
-              allowNegative={false}
-              hideControls
-              {...form.getInputProps("max-workers")}
-            />
+            <NumberInput label={t("Guests at a time")} allowDecimal={false} {...form.getInputProps("max-workers")} />
           )}
         </SimpleGrid>
       )}

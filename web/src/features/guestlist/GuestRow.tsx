@@ -1,9 +1,19 @@
 import { type KeyboardEvent, memo } from "react";
 import { Link } from "wouter";
 
-import { guestLabel, splitTags } from "@/api";
+import { guestLabel, splitList } from "@/api";
 import { t } from "@/i18n";
-import { formatBytes, formatDuration, formatPercent, GuestStatus, HaStatus, href, noValue, Tags } from "@/ui";
+import {
+  formatBytes,
+  formatDuration,
+  formatPercent,
+  formatUsage,
+  GuestStatus,
+  HaStatus,
+  href,
+  noValue,
+  Tags,
+} from "@/ui";
 
 import classes from "./guestlist.module.css";
 import { RowMenu } from "./RowMenu";
@@ -21,7 +31,7 @@ interface GuestRowProps {
 
 /** The first tags, as many as fit the column at its usual width, and the number of the others. */
 function FirstTags({ tags }: { tags: string | undefined }) {
-  const all = splitTags(tags);
+  const all = splitList(tags);
   const shown = all.slice(0, all.slice(0, 2).join("").length <= 10 ? 2 : 1);
   return (
     <>
@@ -86,11 +96,7 @@ export const GuestRow = memo(function GuestRow(props: GuestRowProps) {
       <div role="cell" data-column="cpu">
         {active ? formatPercent(guest.cpu) : dash}
       </div>
-      <div
-        role="cell"
-        data-column="memory"
-        title={t("{{used}} of {{total}}", { used: formatBytes(guest.mem), total: formatBytes(guest.maxmem) })}
-      >
+      <div role="cell" data-column="memory" title={formatUsage(guest.mem, guest.maxmem)}>
         {active ? formatBytes(guest.mem) : dash}
       </div>
       <div role="cell" data-column="uptime">

@@ -1,4 +1,4 @@
-import { type Guest, type GuestAddresses, splitTags } from "@/api/resources";
+import { type Guest, type GuestAddresses, splitList } from "@/api";
 
 export interface Row {
   guest: Guest;
@@ -76,7 +76,7 @@ const sortKeys = {
   name: ({ guest }) => natural(guest.name),
   node: ({ guest }) => natural(guest.node),
   ip: ({ ips: [ip] }) => (ip?.includes(":") ? `v6 ${ip}` : natural(ip)),
-  tags: ({ guest }) => splitTags(guest.tags).join(" ").toLowerCase() || undefined,
+  tags: ({ guest }) => splitList(guest.tags).join(" ").toLowerCase() || undefined,
   ha: ({ guest }) => guest.hastate,
   cpu: whileActive((guest) => guest.cpu),
   memory: whileActive((guest) => guest.mem),

@@ -1,20 +1,18 @@
 import { Text } from "@mantine/core";
 import { IconTimeline } from "@tabler/icons-react";
-import type { ReactNode } from "react";
+import { lazy, type ReactNode } from "react";
 
 import { useGet } from "@/api";
-import type { Failover, HAFailover, HARecovery, HAStatus } from "@/api/wire";
+import type { HAFailover, HARecovery, HAStatus } from "@/api/wire";
 import { plural, t } from "@/i18n";
 import {
-  DataTable,
   Empty,
-  formatBytes,
   formatDuration,
   formatTime,
   GuestLink,
   Loaded,
-  NodeLink,
   Notice,
+  Paged,
   Panel,
   sentence,
   Status,
@@ -22,7 +20,9 @@ import {
 } from "@/ui";
 
 import classes from "./ha.module.css";
-import { deviceLabel, Paged, ResourceLink } from "./shared";
+import { deviceLabel, ResourceLink } from "./shared";
+
+const ReplicaFailovers = lazy(() => import("@/features/replication/ReplicaFailovers"));
 
 interface Step {
   /** Unix milliseconds. */
@@ -152,37 +152,6 @@ function Timeline({ failover }: { failover: HAFailover }) {
           {t("More guests were recovered than the history holds.")}
         </Text>
       )}
-    </Panel>
-  );
-}
-
-/** Failovers to replicas, including manual ones, for as long as the failed node holds the newer disks. */
-function ReplicaFailovers() {
-  const { data = [] } = useGet<Failover[]>("/sauh/failovers", undefined, { poll: 15_000 });
-  if (data.length === 0) return null;
-  const oldDisks = ({ settled, kept = [], from }: Failover) =>
-    settled
-      ? kept.map(({ volume, bytes }) => (bytes < 0 ? volume : `${volume} (${formatBytes(bytes)})`)).join(", ")
-      : t("Preserved when {{node}} returns", { node: from });
-  return (
-    <Panel
-      title={t("Guests that run from replicas")}
-      description={t("The lost writes are still on the old disks of the failed node.")}
-      flush
-    >
-      <DataTable
-        label={t("Guests that run from replicas")}
-        rows={data}
-        rowKey={({ guest, from }) => `${guest} ${from}`}
-        empty={null}
-        columns={[
-          { title: t("Guest"), render: ({ guest }) => <GuestLink vmid={guest} tab="replication" /> },
-          { title: t("Failed node"), render: ({ from }) => <NodeLink node={from} /> },
-          { title: t("Replica from"), render: ({ sync }) => formatTime(sync), wide: true },
-          { title: t("Data loss"), render: ({ lost }) => t("Up to {{time}}", { time: formatDuration(lost) }) },
-          { title: t("Old disks"), render: oldDisks, wide: true },
-        ]}
-      />
     </Panel>
   );
 }

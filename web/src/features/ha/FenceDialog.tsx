@@ -1,12 +1,10 @@
 import { Checkbox, MultiSelect, NativeSelect, PasswordInput, SimpleGrid, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, path, useResources } from "@/api";
+import { api, path, setOrDelete, splitList, useResources } from "@/api";
 import type { HAFenceDevice } from "@/api/wire";
 import { t } from "@/i18n";
-import { FormDialog, required } from "@/ui";
-
-import { Advanced, changes, splitList } from "./shared";
+import { Advanced, choices, FormDialog, required } from "@/ui";
 
 export const devicePath = (id: string) => path`/sauh/ha/fence/methods/${id}`;
 
@@ -69,7 +67,7 @@ export function FenceDialog({ device, devices, digest }: FenceDialogProps) {
     for (const key of options[type] ?? []) own[key] = values.text[key]?.trim() ?? "";
     if (type === "ceph") Object.assign(own, { storages: values.storages.join(","), nodes: values.nodes.join(",") });
     const secret = (type !== "ceph" && values.secret) || undefined;
-    return api.put(devicePath(values.method.trim()), { ...changes(own, before), type, secret, digest });
+    return api.put(devicePath(values.method.trim()), { ...setOrDelete(own, before), type, secret, digest });
   };
   const rbd = new Set(storages.filter((one) => one.plugintype === "rbd").map((one) => one.storage));
   return (
@@ -85,11 +83,7 @@ export function FenceDialog({ device, devices, digest }: FenceDialogProps) {
         {!device && (
           <>
             <TextInput data-autofocus label={t("Name")} {...form.getInputProps("method")} />
-            <NativeSelect
-              label={t("Type")}
-              data={Object.entries(deviceTypes()).map(([value, label]) => ({ value, label }))}
-              {...form.getInputProps("type")}
-            />
+            <NativeSelect label={t("Type")} data={choices(deviceTypes())} {...form.getInputProps("type")} />
           </>
         )}
         {select(

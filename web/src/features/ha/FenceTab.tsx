@@ -1,87 +1,26 @@
-import { Button, Checkbox, Text, TextInput } from "@mantine/core";
-import { useForm } from "@mantine/form";
-import { IconBolt, IconPencil, IconPlugConnected, IconPlus, IconTrash } from "@tabler/icons-react";
-import { useState } from "react";
+import { IconBolt, IconPencil, IconPlugConnected, IconTrash } from "@tabler/icons-react";
 
-import { api, path, useGet, useIsRoot } from "@/api";
+import { api, useGet, useIsRoot } from "@/api";
 import type { HAFenceDevice, HAFenceFile, HAFenceMethod, HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
 import {
   type Action,
+  AddButton,
   confirm,
   DataTable,
   Empty,
   ErrorNotice,
-  formatDuration,
-  FormDialog,
   NodeLink,
-  Notice,
   openDialog,
   Panel,
   RelativeTime,
-  sentence,
   Status,
   type Tone,
 } from "@/ui";
 
 import { devicePath, deviceTypes, FenceDialog } from "./FenceDialog";
+import { FenceTestDialog } from "./FenceTestDialog";
 import { Reason, useMayManage } from "./shared";
-
-function TestResult({ result }: { result: HAFenceMethod }) {
-  const { method, failed, reason, grade, took_ms: took } = result;
-  if (failed || grade === "worthless") {
-    return (
-      <Notice tone="bad" title={t("{{name}} failed the test", { name: method })}>
-        {sentence(failed ?? reason ?? "")}
-      </Notice>
-    );
-  }
-  return (
-    <Notice tone="good" title={t("{{name}} passed the test", { name: method })}>
-      {took !== undefined && t("The test took {{time}}.", { time: formatDuration(took / 1000) })}
-    </Notice>
-  );
-}
-
-function TestDialog({ node, mayPowerOff }: { node: string; mayPowerOff: boolean }) {
-  const form = useForm({ initialValues: { switch: false, typed: "" } });
-  const [results, setResults] = useState<HAFenceMethod[]>([]);
-  const powerOff = form.values.switch;
-  return (
-    <FormDialog
-      title={t("Test the fence devices of {{node}}", { node })}
-      submitLabel={powerOff ? t("Power off {{node}}", { node }) : t("Run test")}
-      danger={powerOff}
-      disabled={powerOff && form.values.typed.trim() !== node}
-      stayOpen
-      form={form}
-      onSubmit={async () => {
-        setResults([]);
-        setResults(await api.post(path`/sauh/ha/fence-test/${node}`, { switch: powerOff || undefined }));
-        form.reset();
-      }}
-    >
-      <Text size="sm">{t("The test checks each device's identity and privileges. It does not affect the node.")}</Text>
-      {mayPowerOff && (
-        <Checkbox
-          label={t("Also power the node off")}
-          description={t("The node must be in maintenance mode and have no guests. You must power it on yourself.")}
-          {...form.getInputProps("switch", { type: "checkbox" })}
-        />
-      )}
-      {powerOff && (
-        <TextInput
-          label={t("Type {{name}} to confirm", { name: node })}
-          autoComplete="off"
-          {...form.getInputProps("typed")}
-        />
-      )}
-      {results.map((result) => (
-        <TestResult key={result.method} result={result} />
-      ))}
-    </FormDialog>
-  );
-}
 
 /** A device for one node. Only root@pam gets its configuration, and a disabled device has no method. */
 interface Row {
@@ -122,16 +61,17 @@ export function FenceTab({ status }: { status: HAStatus }) {
   const mayTest = useMayManage();
   const file = useGet<HAFenceFile>("/sauh/ha/fence", undefined, { enabled: root });
   const devices = file.data?.devices ?? [];
-  const edit = (device?: HAFenceDevice) =>
-    openDialog(<FenceDialog device={device} devices={devices} digest={file.data?.digest ?? ""} />);
+  const dialog = (device?: HAFenceDevice) => (
+    <FenceDialog device={device} devices={devices} digest={file.data?.digest ?? ""} />
+  );
   const actions = ({ node = "", method, device }: Row): Action[] => [
     {
       label: t("Test"),
       icon: IconPlugConnected,
       hidden: !mayTest || !method,
-      onClick: () => openDialog(<TestDialog node={node} mayPowerOff={root} />),
+      onClick: () => openDialog(<FenceTestDialog node={node} mayPowerOff={root} />),
     },
-    { label: t("Edit"), icon: IconPencil, hidden: !device, onClick: () => edit(device) },
+    { label: t("Edit"), icon: IconPencil, hidden: !device, onClick: () => openDialog(dialog(device)) },
     {
       label: t("Delete"),
       icon: IconTrash,
@@ -151,11 +91,7 @@ export function FenceTab({ status }: { status: HAStatus }) {
         }),
     },
   ];
-  const add = file.data && (
-    <Button leftSection={<IconPlus size={15} aria-hidden />} onClick={() => edit()}>
-      {t("Add fence device")}
-    </Button>
-  );
+  const add = file.data && <AddButton label={t("Add fence device")} dialog={dialog()} />;
   const description = (
     <>
       {t("A fence device confirms that a failed node is off, so that recovery need not wait for its lease.")}{" "}

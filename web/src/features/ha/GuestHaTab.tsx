@@ -20,6 +20,7 @@ import {
   sentence,
   Status,
   TextLink,
+  yesNo,
 } from "@/ui";
 
 import HaResourceDialog from "./HaResourceDialog";
@@ -73,7 +74,6 @@ function State({ resource }: { resource: HAExplanation }) {
 
 function Settings({ resource, name }: { resource: HAExplanation; name: string }) {
   const values = resourceValues(resource);
-  const yesNo = (value: boolean) => (value ? t("Yes") : t("No"));
   const resetOn = [values.panicked && t("Kernel panic"), values.silent && t("Unresponsive guest agent")];
   const actions = useMayManage() && (
     <>

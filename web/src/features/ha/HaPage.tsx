@@ -1,7 +1,7 @@
 import { Button } from "@mantine/core";
 import type { ReactNode } from "react";
 
-import { api, path } from "@/api";
+import { api, path, useHaStatus } from "@/api";
 import type { HAAlarm, HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
 import { confirm, formatTime, Loaded, Notice, openDialog, Page, PageTabs, sentence, Status } from "@/ui";
@@ -11,7 +11,7 @@ import { FailoversTab } from "./FailoversTab";
 import { FenceTab } from "./FenceTab";
 import { ResourcesTab } from "./ResourcesTab";
 import { RulesTab } from "./RulesTab";
-import { useHaStatus, useMayManage } from "./shared";
+import { useMayManage } from "./shared";
 import { WhatIfTab } from "./WhatIfTab";
 
 function acknowledge({ sid, seen_by: nodes = [] }: HAAlarm): void {

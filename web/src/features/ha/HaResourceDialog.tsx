@@ -9,30 +9,31 @@ import {
   guestLabel,
   guestPath,
   isActive,
-  parseProperties,
+  setOrDelete,
   useCan,
   useGet,
   useGuestConfig,
   useResources,
 } from "@/api";
 import type { Replication } from "@/api/wire";
+import { driveKind, isOn, properties, storageOf, toConfig, volumeKeys } from "@/features/hardware/config";
 import { t } from "@/i18n";
-import { FormDialog, Notice, notify, openDialog } from "@/ui";
+import { Advanced, FormDialog, guestChoices, Notice, notify, openDialog } from "@/ui";
 
 import { ResourceFields, resourceParams, resourceValues } from "./ResourceFields";
-import { Advanced, changes, requestedStates } from "./shared";
+import { requestedStates } from "./shared";
 
 const ReplicationJobDialog = lazy(() => import("@/features/replication/ReplicationJobDialog"));
 
 /** The drives that only the guest's node can read. A cloud-init drive is regenerated on the next node. */
 function localDrives(config: GuestConfig, isLocal: (storage: string) => boolean) {
-  return Object.entries(config)
-    .filter(([key]) => /^(virtio|scsi|sata|ide|efidisk|tpmstate)\d+$/.test(key))
-    .map(([key, value]) => {
-      const { file = "", media } = parseProperties(value, "file");
-      return { key, file, storage: file.split(":")[0] ?? "", cdrom: media === "cdrom" };
-    })
-    .filter(({ file, storage }) => !file.includes("cloudinit") && (file.startsWith("/") || isLocal(storage)));
+  const values = toConfig(config);
+  return volumeKeys(values).flatMap((key) => {
+    const { file = "", shared } = properties(values, key);
+    const kind = driveKind(values, key);
+    const local = !isOn(shared) && (file.startsWith("/") || isLocal(storageOf(file)));
+    return local && kind !== "cloudinit" ? [{ key, storage: storageOf(file) || file, cdrom: kind === "cdrom" }] : [];
+  });
 }
 
 /** Says which drives would prevent a recovery, or lose data in one. */
@@ -111,7 +112,7 @@ export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
       onSubmit={async (values) => {
         if (!guest) return;
         await api.post("/cluster/ha/resources", {
-          ...changes(resourceParams(values)),
+          ...setOrDelete(resourceParams(values), {}),
           sid: `vm:${guest.vmid}`,
           state: values.state || (await currentState(guest)),
         });
@@ -129,9 +130,7 @@ export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
           searchable
           limit={100}
           nothingFoundMessage={t("No guest outside HA matches.")}
-          data={guests
-            .filter((one) => one.vmid === vmid || (!one.template && !one.hastate))
-            .map((one) => ({ value: String(one.vmid), label: guestLabel(one) }))}
+          data={guestChoices(guests.filter((one) => one.vmid === vmid || (!one.template && !one.hastate)))}
           value={vmid === undefined ? null : String(vmid)}
           onChange={(value) => setVmid(value ? Number(value) : undefined)}
         />

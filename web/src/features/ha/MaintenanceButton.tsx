@@ -2,18 +2,17 @@ import { Button } from "@mantine/core";
 import { IconTool } from "@tabler/icons-react";
 import { lazy } from "react";
 
-import { useCan } from "@/api";
+import { useHaNodes } from "@/api";
 import { t } from "@/i18n";
 import { openDialog } from "@/ui";
 
-import { useHaStatus, useMayManage } from "./shared";
+import { useMayManage } from "./shared";
 
 const MaintenanceDialog = lazy(() => import("./MaintenanceDialog"));
 
 export default function MaintenanceButton({ node }: { node: string }) {
-  const audit = useCan()("/", "Sys.Audit");
-  const allowed = useMayManage() && audit;
-  const state = useHaStatus(allowed).data?.nodes?.find((one) => one.node === node);
+  const allowed = useMayManage();
+  const state = useHaNodes()(node);
   if (!allowed || !state) return null;
   return (
     <Button

@@ -2,7 +2,7 @@ import { Button, Checkbox, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { useState } from "react";
 
-import { api, isActive, path, type Task, taskPath, taskState, useCan, useGet, useResources } from "@/api";
+import { api, isActive, path, type Task, taskPath, taskState, useCan, useGet, useHaNodes, useResources } from "@/api";
 import type { HAPlacement, HAPlan } from "@/api/wire";
 import { plural, t } from "@/i18n";
 import {
@@ -25,7 +25,7 @@ import {
 } from "@/ui";
 
 import { PlanTable } from "./PlanTable";
-import { useHaStatus, vmidOf } from "./shared";
+import { vmidOf } from "./shared";
 
 const maintenancePath = (node: string) => path`/sauh/ha/nodes/${node}/maintenance`;
 const startDrain = (node: string) => api.post(path`/sauh/nodes/${node}/drain`);
@@ -212,7 +212,7 @@ function Progress({ node, started, onStart }: { node: string; started?: Started;
 /** Previews maintenance mode for a node, then follows its guests, and ends it. */
 export default function MaintenanceDialog({ node }: { node: string }) {
   const [started, setStarted] = useState<Started>();
-  const active = useHaStatus().data?.nodes?.some((one) => one.node === node && one.mode === "maintenance");
+  const active = useHaNodes()(node)?.mode === "maintenance";
   if (active || started) return <Progress node={node} started={started} onStart={setStarted} />;
   return <Preview node={node} onStart={setStarted} />;
 }

@@ -3,9 +3,9 @@ import type { ReactNode } from "react";
 
 import type { HAPlacement } from "@/api/wire";
 import { t } from "@/i18n";
-import { DataTable } from "@/ui";
+import { DataTable, Paged } from "@/ui";
 
-import { Paged, Reason, ResourceLink } from "./shared";
+import { Reason, ResourceLink } from "./shared";
 
 interface PlanTableProps<T> {
   label: string;

@@ -1,10 +1,9 @@
 import { Checkbox, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
 import type { UseFormReturnType } from "@mantine/form";
 
+import { splitList } from "@/api";
 import type { HAResource } from "@/api/wire";
 import { t } from "@/i18n";
-
-import { splitList } from "./shared";
 
 export function resourceValues(resource?: HAResource) {
   const resetOn = splitList(resource?.values?.["reset-on"]);
@@ -30,7 +29,7 @@ export function resourceParams({ panicked, silent, ...values }: ResourceValues) 
 
 /** The settings of an HA resource, apart from its requested state. */
 export function ResourceFields({ form }: { form: UseFormReturnType<ResourceValues> }) {
-  const count = { min: 0, allowDecimal: false, allowNegative: false, hideControls: true };
+  const count = { min: 0, allowDecimal: false };
   const check = (name: string) => form.getInputProps(name, { type: "checkbox" });
   return (
     <>

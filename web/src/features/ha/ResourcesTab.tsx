@@ -1,95 +1,15 @@
-import { Button, Group, TextInput } from "@mantine/core";
-import { IconHeartRateMonitor, IconPlus } from "@tabler/icons-react";
+import { TextInput } from "@mantine/core";
+import { IconHeartRateMonitor } from "@tabler/icons-react";
 
 import { guestLabel, useResources } from "@/api";
-import type { HANodeStatus, HAResource, HAStatus } from "@/api/wire";
+import type { HAResource, HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
-import { DataTable, Empty, NodeLink, noValue, openDialog, Panel, Status, type Tone, useUrlState } from "@/ui";
+import { AddButton, DataTable, Empty, NodeLink, noValue, Paged, Panel, useUrlState } from "@/ui";
 
-import { arm, DisarmDialog, disarmedUntil } from "./arming";
 import HaResourceDialog from "./HaResourceDialog";
-import MaintenanceButton from "./MaintenanceButton";
+import { NodeTable } from "./NodeTable";
 import { resourceActions } from "./resourceActions";
-import {
-  deviceLabel,
-  Paged,
-  Reason,
-  requestedStates,
-  ResourceLink,
-  ResourceState,
-  useMayManage,
-  vmidOf,
-} from "./shared";
-
-function NodeState({ node }: { node: HANodeStatus }) {
-  const looks: Record<string, [Tone, string]> = {
-    online: ["good", t("Online")],
-    suspect: ["warn", t("Not responding")],
-    fenced: ["bad", t("Fenced")],
-    left: ["neutral", t("Powered off")],
-  };
-  const [tone, label] = looks[node.state] ?? ["neutral", node.state];
-  return (
-    <Group gap={4}>
-      <Status tone={tone}>{label}</Status>
-      {node.mode && <Status tone="warn">{node.mode === "maintenance" ? t("Maintenance") : t("Shutting down")}</Status>}
-      {node.disarm && <Status tone="warn">{disarmedUntil(node.until)}</Status>}
-      {node.quarantine && <Status tone="warn">{t("Quarantined")}</Status>}
-      <Reason>{node.lost ? t("Unavailable: {{what}}", { what: node.lost }) : node.quarantine}</Reason>
-    </Group>
-  );
-}
-
-function Nodes({ status }: { status: HAStatus }) {
-  const mayManage = useMayManage();
-  const counts = new Map<string | undefined, number>();
-  for (const { node } of status.services ?? []) counts.set(node, (counts.get(node) ?? 0) + 1);
-  const fencing = ({ fencing = [] }: HANodeStatus) => {
-    const usable = fencing.filter(({ grade }) => grade !== "worthless");
-    return usable.map(({ method }) => deviceLabel(method)).join(", ") || t("Lease only");
-  };
-  return (
-    <Panel title={t("Nodes")} flush>
-      <DataTable
-        label={t("Nodes")}
-        rows={status.nodes ?? []}
-        rowKey={({ node }) => node}
-        empty={<Empty title={t("No nodes")} />}
-        actions={({ node, disarm }) => [
-          { label: t("Arm HA"), hidden: !mayManage || !disarm, onClick: () => arm(node) },
-          {
-            label: t("Disarm HA"),
-            hidden: !mayManage || !!disarm,
-            onClick: () => openDialog(<DisarmDialog node={node} />),
-          },
-        ]}
-        columns={[
-          {
-            title: t("Node"),
-            render: ({ node }) => (
-              <Group gap={8}>
-                <NodeLink node={node} />
-                {node === status.manager && <Status tone="info">{t("Manager")}</Status>}
-              </Group>
-            ),
-          },
-          { title: t("Status"), render: (node) => <NodeState node={node} /> },
-          { title: t("Resources"), render: ({ node }) => counts.get(node) ?? 0, wide: true },
-          { title: t("Fencing"), render: fencing, wide: true },
-          ...(mayManage
-            ? [
-                {
-                  title: t("Maintenance"),
-                  align: "right" as const,
-                  render: ({ node }: HANodeStatus) => <MaintenanceButton node={node} />,
-                },
-              ]
-            : []),
-        ]}
-      />
-    </Panel>
-  );
-}
+import { Reason, requestedStates, ResourceLink, ResourceState, useMayManage, vmidOf } from "./shared";
 
 /** Resources that need attention come first. */
 const urgency = ({ status }: HAResource) => (["error", "recovery", "fence"].includes(status ?? "") ? 0 : 1);
@@ -117,11 +37,7 @@ function Resources({ resources }: { resources: HAResource[] }) {
           onChange={(event) => setSearch(event.currentTarget.value)}
         />
       )}
-      {mayManage && (
-        <Button leftSection={<IconPlus size={15} aria-hidden />} onClick={() => openDialog(<HaResourceDialog />)}>
-          {t("Add resource")}
-        </Button>
-      )}
+      {mayManage && <AddButton label={t("Add resource")} dialog={<HaResourceDialog />} />}
     </>
   );
   const empty =
@@ -177,7 +93,7 @@ export function ResourcesTab({ status }: { status: HAStatus }) {
   return (
     <>
       <Resources resources={status.services ?? []} />
-      <Nodes status={status} />
+      <NodeTable status={status} />
     </>
   );
 }

@@ -2,11 +2,11 @@ import { Checkbox, Group, Input, MultiSelect, NativeSelect, NumberInput, Stack, 
 import { useForm } from "@mantine/form";
 import type { ReactNode } from "react";
 
-import { api, guestLabel, path, useResources } from "@/api";
+import { api, guestLabel, path, setOrDelete, splitList, useHaStatus, useResources } from "@/api";
 import { t } from "@/i18n";
 import { FormDialog, required } from "@/ui";
 
-import { changes, splitList, useHaStatus, vmidOf } from "./shared";
+import { vmidOf } from "./shared";
 
 export interface Rule {
   rule: string;
@@ -63,8 +63,6 @@ function NodeChoice(props: { value: Priorities; onChange: (value: Priorities) =>
                 leftSectionWidth={70}
                 leftSectionPointerEvents="none"
                 allowDecimal={false}
-                allowNegative={false}
-                hideControls
                 aria-label={t("Priority of {{node}}", { node: name })}
                 placeholder="0"
                 value={value[name]}
@@ -112,7 +110,10 @@ export function RuleDialog({ rule }: { rule?: Rule }) {
     const own: Record<string, string | number> = byNode
       ? { nodes: nodes.join(",") }
       : { affinity: kind, domain: values.domain === "node" ? "" : values.domain, weight: strict ? "" : values.weight };
-    const params = changes({ ...own, resources: values.resources.join(","), strict, comment: values.comment }, rule);
+    const params = setOrDelete(
+      { ...own, resources: values.resources.join(","), strict, comment: values.comment },
+      rule ?? {},
+    );
     const type = byNode ? "node-affinity" : "resource-affinity";
     return rule
       ? api.put(rulePath(rule), { ...params, type, digest: rule.digest })
@@ -174,8 +175,6 @@ export function RuleDialog({ rule }: { rule?: Rule }) {
           label={t("Weight")}
           description={t("1 to 1000. If rules compete, the higher weight wins.")}
           allowDecimal={false}
-          allowNegative={false}
-          hideControls
           {...form.getInputProps("weight")}
         />
       )}

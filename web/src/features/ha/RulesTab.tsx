@@ -1,12 +1,12 @@
-import { Button, Group, Text } from "@mantine/core";
-import { IconPencil, IconPlus, IconRoute, IconToggleLeft, IconTrash } from "@tabler/icons-react";
+import { Group, Text } from "@mantine/core";
+import { IconPencil, IconRoute, IconToggleLeft, IconTrash } from "@tabler/icons-react";
 
-import { api, useGet } from "@/api";
+import { api, splitList, useGet } from "@/api";
 import { t } from "@/i18n";
-import { type Action, confirm, DataTable, Empty, Loaded, openDialog, Panel, run, Status } from "@/ui";
+import { type Action, AddButton, confirm, DataTable, Empty, Loaded, openDialog, Panel, run, Status } from "@/ui";
 
 import { type Rule, RuleDialog, rulePath, rulePriorities } from "./RuleDialog";
-import { Reason, ResourceLink, splitList, useMayManage } from "./shared";
+import { Reason, ResourceLink, useMayManage } from "./shared";
 
 /** What a rule asks of its guests. */
 export function ruleEffect(rule: Rule): string {
@@ -67,11 +67,7 @@ function RuleState({ rule }: { rule: Rule }) {
 export function RulesTab() {
   const query = useGet<Rule[]>("/cluster/ha/rules");
   const mayManage = useMayManage();
-  const create = mayManage && (
-    <Button leftSection={<IconPlus size={15} aria-hidden />} onClick={() => openDialog(<RuleDialog />)}>
-      {t("Create rule")}
-    </Button>
-  );
+  const create = mayManage && <AddButton label={t("Create rule")} dialog={<RuleDialog />} />;
   return (
     <Panel
       title={t("Rules")}

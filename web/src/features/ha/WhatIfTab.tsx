@@ -1,13 +1,13 @@
 import { Checkbox, Group, SimpleGrid } from "@mantine/core";
 import { IconHelpHexagon } from "@tabler/icons-react";
 
-import { useGet, useResources } from "@/api";
+import { splitList, useGet, useResources } from "@/api";
 import type { HAPlan, HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
 import { Empty, formatNumber, Loaded, Panel, Stat, Status, useUrlState } from "@/ui";
 
 import { PlanTable } from "./PlanTable";
-import { splitList, vmidOf } from "./shared";
+import { vmidOf } from "./shared";
 
 function Plan({ plan }: { plan: HAPlan }) {
   const { guests } = useResources();

@@ -2,13 +2,13 @@ import { NativeSelect } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconFirstAidKit, IconPencil, IconPlayerPlay, IconPower, IconTrash } from "@tabler/icons-react";
 
-import { api, path } from "@/api";
+import { api, path, setOrDelete, sleep } from "@/api";
 import type { HAExplanation, HAResource } from "@/api/wire";
 import { t } from "@/i18n";
 import { type Action, confirm, FormDialog, Notice, openDialog, run } from "@/ui";
 
 import { ResourceFields, resourceParams, resourceValues } from "./ResourceFields";
-import { changes, requestedStates, resourcePath } from "./shared";
+import { requestedStates, resourcePath } from "./shared";
 
 function EditDialog({ resource, name }: { resource: HAResource; name: string }) {
   const form = useForm({ initialValues: resourceValues(resource) });
@@ -25,7 +25,8 @@ function EditDialog({ resource, name }: { resource: HAResource; name: string }) 
         const changed = Object.entries(resourceParams(values)).filter(
           ([key, value]) => String(value) !== String(before[key as keyof typeof before]),
         );
-        if (changed.length > 0) await api.put(resourcePath(resource.sid), changes(Object.fromEntries(changed), before));
+        if (changed.length > 0)
+          await api.put(resourcePath(resource.sid), setOrDelete(Object.fromEntries(changed), before));
       }}
     >
       <NativeSelect
@@ -52,7 +53,7 @@ async function recover(sid: string): Promise<void> {
   while ((await api.get<HAExplanation>(path`/sauh/ha/explain/${sid}`)).status === "error") {
     if (Date.now() > deadline)
       throw new Error(t("The resource is now disabled, but HA has not cleared the error yet. Try again."));
-    await new Promise((resolve) => setTimeout(resolve, 500));
+    await sleep(500);
   }
   await api.put(resourcePath(sid), { state: "started" });
 }

@@ -1,19 +1,14 @@
-import { Button, Group, Stack, Text } from "@mantine/core";
-import { type ReactNode, useEffect, useRef, useState } from "react";
+import { Text } from "@mantine/core";
 
-import { type Params, path, useCan, useGet } from "@/api";
-import type { HAStatus } from "@/api/wire";
+import { path, useCan } from "@/api";
 import { t } from "@/i18n";
 import { GuestLink, HaStatus, sentence, Status } from "@/ui";
-
-export const useHaStatus = (enabled = true) => useGet<HAStatus>("/sauh/ha/status", undefined, { enabled });
 
 /** Whether the user may change HA. */
 export const useMayManage = () => useCan()("/", "Sys.Console");
 
 export const vmidOf = (sid: string) => Number(sid.replace(/^\w+:/, ""));
 export const resourcePath = (sid: string) => path`/cluster/ha/resources/${sid}`;
-export const splitList = (list: string | undefined) => list?.split(/[,;\s]+/).filter(Boolean) ?? [];
 
 const deviceKinds: Record<string, string> = { redfish: "Redfish", ipmi: "IPMI", ceph: "Ceph" };
 
@@ -45,49 +40,5 @@ export function Reason({ children }: { children: string | undefined }) {
     <Text span size="sm" c="dimmed" style={{ overflowWrap: "anywhere" }}>
       {sentence(children ?? "")}
     </Text>
-  );
-}
-
-/** The parameters of a write. Empty values are left out, and deleted if the object has them. */
-export function changes(values: Record<string, string | number | boolean>, before: object = {}): Params {
-  const entries = Object.entries(values);
-  const deleted = entries.filter(([key, value]) => value === "" && key in before).map(([key]) => key);
-  return { ...Object.fromEntries(entries.filter(([, value]) => value !== "")), delete: deleted.join(",") || undefined };
-}
-
-const pageSize = 100;
-
-/** Renders a long list a page at a time. */
-export function Paged<T>({ rows, children }: { rows: T[]; children: (rows: T[]) => ReactNode }) {
-  const [limit, setLimit] = useState(pageSize);
-  return (
-    <>
-      {children(rows.slice(0, limit))}
-      {rows.length > limit && (
-        <Group justify="center" p="sm">
-          <Button variant="default" onClick={() => setLimit(limit + pageSize)}>
-            {t("Show more")}
-          </Button>
-        </Group>
-      )}
-    </>
-  );
-}
-
-/** Shows the less common fields of a form on request. */
-export function Advanced({ children }: { children: ReactNode }) {
-  const [open, setOpen] = useState(false);
-  const fields = useRef<HTMLDivElement>(null);
-  // The button disappears, and the keyboard focus must not go with it.
-  useEffect(() => {
-    if (open) fields.current?.querySelector("input")?.focus();
-  }, [open]);
-  if (open) return <Stack ref={fields}>{children}</Stack>;
-  return (
-    <div>
-      <Button variant="default" onClick={() => setOpen(true)}>
-        {t("Advanced settings")}
-      </Button>
-    </div>
   );
 }

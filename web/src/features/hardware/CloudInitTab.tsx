@@ -3,9 +3,20 @@ import { IconCloud } from "@tabler/icons-react";
 
 import { api, type Guest, guestAcl, guestLabel, guestPath, isActive, useCan, useGet, useGuestConfig } from "@/api";
 import { t } from "@/i18n";
-import { confirm, Empty, followTask, Loaded, Notice, openDialog, Panel, PlainText, useUrlState } from "@/ui";
+import {
+  choices,
+  confirm,
+  Empty,
+  followTask,
+  labelOf,
+  Loaded,
+  Notice,
+  openDialog,
+  Panel,
+  PlainText,
+  useUrlState,
+} from "@/ui";
 
-import { choices, labelOf } from "./choices";
 import { cloudInitSettings, dataKinds } from "./cloudInitSettings";
 import { type Config, drives, read, toConfig } from "./config";
 import { AddCloudInitEditor } from "./driveEditors";

@@ -1,14 +1,12 @@
 import { Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { useQuery } from "@tanstack/react-query";
-import { useId, useState } from "react";
-import { flushSync } from "react-dom";
+import { useId } from "react";
 
-import { api, ApiError, type Guest, type GuestConfig, guestPath, useGuest } from "@/api";
+import { api, ApiError, type Guest, type GuestConfig, guestPath, invalid, useGuest } from "@/api";
 import { t } from "@/i18n";
-import { Dialog, FormDialog, Loaded } from "@/ui";
+import { Advanced, Dialog, FormDialog, Loaded } from "@/ui";
 
-import { Advanced } from "./Advanced";
 import { type Config, difference, read, toConfig } from "./config";
 import { checkField, Control, type Field, readField, writeField } from "./fields";
 import classes from "./hardware.module.css";
@@ -31,10 +29,6 @@ export interface EditorProps {
   submit?: (apiPath: string, values: Values, config: Config) => Promise<unknown>;
 }
 
-export function invalid(fields: Record<string, string>): ApiError {
-  return new ApiError("invalid input", 400, "invalid", fields);
-}
-
 /** The server names a key such as net0, and its message usually starts with the property. */
 function fieldOf(fields: Field[], edits: Values, param: string, message: string): Field | undefined {
   const ofKey = fields.filter(({ id }) => id.split(":")[0] === param);
@@ -47,7 +41,7 @@ function fieldOf(fields: Field[], edits: Values, param: string, message: string)
 function EditorForm(props: EditorProps & { config: Config; reload: () => Promise<unknown> }) {
   const { config, title } = props;
   const apiPath = guestPath(useGuest(props.guest.vmid) ?? props.guest);
-  const [advanced, setAdvanced] = useState(false);
+
   // The form holds only what the user entered, so that the other fields follow a reloaded configuration.
   const form = useForm<Values>({ initialValues: {} });
   const edits = form.values;
@@ -84,7 +78,7 @@ function EditorForm(props: EditorProps & { config: Config; reload: () => Promise
     }
     const located = Object.entries(error.fields).map(([param, message]) => {
       const field = fields.find(({ id }) => id === param) ?? fieldOf(fields, edits, param, message);
-      if (field?.advanced) flushSync(() => setAdvanced(true));
+
       return [field?.id ?? param, message] as const;
     });
     throw located.length > 0 ? invalid(Object.fromEntries(located)) : error;
@@ -118,11 +112,7 @@ function EditorForm(props: EditorProps & { config: Config; reload: () => Promise
     >
       {props.note && <Text size="sm">{props.note}</Text>}
       {grid(fields.filter((field) => !field.advanced))}
-      {rare.length > 0 && (
-        <Advanced open={advanced} onChange={setAdvanced}>
-          {grid(rare)}
-        </Advanced>
-      )}
+      {rare.length > 0 && <Advanced>{grid(rare)}</Advanced>}
     </FormDialog>
   );
 }

@@ -7,11 +7,13 @@ import { t } from "@/i18n";
 import { Empty, Loaded, notifyError, openDialog, Panel } from "@/ui";
 
 import { drives, freeSlot } from "./config";
-import { type Context, deviceSettings, systemSettings } from "./devices";
-import { AddCloudInitEditor, AddDiskEditor, AddEfiEditor, AddTpmEditor, CdEditor } from "./driveEditors";
+import { type Context, deviceSettings } from "./devices";
+import { AddDiskEditor } from "./diskEditors";
+import { AddCloudInitEditor, AddEfiEditor, AddTpmEditor, CdEditor } from "./driveEditors";
 import { NicEditor } from "./NicEditor";
 import { changeSeen, usePending, versions } from "./pending";
 import { PendingNotice, SettingsTable } from "./SettingsTable";
+import { systemSettings } from "./system";
 import { RngEditor, WatchdogEditor } from "./systemEditors";
 
 function AddMenu({ guest, may, root, versions: { next } }: Context) {

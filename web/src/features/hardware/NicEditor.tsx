@@ -1,10 +1,12 @@
 import type { Guest } from "@/api";
 import { t } from "@/i18n";
-import { errorText } from "@/ui";
+import { choices, errorText } from "@/ui";
+import { BandwidthInput } from "@/ui/BandwidthInput";
 
-import { choices, nicModels, useBridges } from "./choices";
+import { useBridges } from "./choices";
 import { freeSlot, write } from "./config";
 import { Editor } from "./Editor";
+import { nicModels } from "./labels";
 
 /** Edits the NIC in a slot, or adds one. */
 export function NicEditor({ guest, slot }: { guest: Guest; slot?: string }) {
@@ -33,7 +35,19 @@ export function NicEditor({ guest, slot }: { guest: Guest; slot?: string }) {
           { id: `${key}:macaddr`, label: t("MAC address"), placeholder: t("Automatic"), half: true },
           { id: `${key}:firewall`, label: t("Apply the guest's firewall rules"), type: "check" },
           { id: `${key}:link_down`, label: t("Disconnect the link"), type: "check" },
-          { id: `${key}:rate`, label: t("Rate limit (MB/s)"), type: "decimal", placeholder: t("No limit"), ...rare },
+          {
+            id: `${key}:rate`,
+            label: t("Bandwidth limit (MiB/s)"),
+            render: (props) => (
+              <BandwidthInput
+                {...props}
+                unit="MB"
+                placeholder={t("No limit")}
+                onChange={(rate) => props.onChange(String(rate))}
+              />
+            ),
+            ...rare,
+          },
           { id: `${key}:trunks`, label: t("VLAN trunks"), placeholder: "2;10-20", ...rare },
           {
             id: `${key}:mtu`,

@@ -1,8 +1,8 @@
 import { type Guest, guestAcl, useCan, useIsRoot } from "@/api";
 import { t } from "@/i18n";
-import { Loaded, Panel } from "@/ui";
+import { Loaded, Panel, plainChoices } from "@/ui";
 
-import { plainChoices, useDiskStorages, useFiles } from "./choices";
+import { useDiskStorages, useFiles } from "./choices";
 import { Editor } from "./Editor";
 import { advancedOptions, generalOptions, type Option, startOptions } from "./options";
 import { usePending, versions, type Versions } from "./pending";

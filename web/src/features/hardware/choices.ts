@@ -1,65 +1,10 @@
 import { useQueries } from "@tanstack/react-query";
 
-import { api, byName, type NodeStorage, path, useCan, useGet, useResources } from "@/api";
+import { api, byName, holds, type NodeStorage, path, useCan, useGet, useResources } from "@/api";
 import { t } from "@/i18n";
-import { formatBytes } from "@/ui";
+import { type Choice, formatBytes, plainChoices } from "@/ui";
 
 import { fileName, storageOf } from "./config";
-
-export interface Choice {
-  value: string;
-  label: string;
-}
-
-/** Choices from labels by value. */
-export function choices(labels: Record<string, string>): Choice[] {
-  return Object.entries(labels).map(([value, label]) => ({ value, label }));
-}
-
-export function plainChoices(values: string[]): Choice[] {
-  return values.map((value) => ({ value, label: value }));
-}
-
-/** Adds a value that is set but not offered, so that a list does not show another one in its place. */
-export function including(list: Choice[], value: string): Choice[] {
-  return list.some((choice) => choice.value === value) ? list : [{ value, label: value }, ...list];
-}
-
-export function osTypes(): Record<string, string> {
-  return {
-    l26: "Linux",
-    win11: "Windows 11, 2022, 2025",
-    win10: "Windows 10, 2016, 2019",
-    win8: "Windows 8, 2012",
-    win7: "Windows 7, 2008 R2",
-    w2k8: "Windows 2008",
-    wvista: "Windows Vista",
-    w2k3: "Windows 2003",
-    wxp: "Windows XP",
-    w2k: "Windows 2000",
-    l24: "Linux 2.4",
-    solaris: "Solaris",
-    other: t("Other"),
-  };
-}
-
-export const firmwares = { seabios: "BIOS (SeaBIOS)", ovmf: "UEFI (OVMF)" };
-export const buses = { virtio: "VirtIO Block", scsi: "SCSI", sata: "SATA", ide: "IDE" };
-export const nicModels = {
-  virtio: "VirtIO",
-  e1000: "Intel E1000",
-  e1000e: "Intel E1000E",
-  rtl8139: "Realtek RTL8139",
-  vmxnet3: "VMware vmxnet3",
-};
-
-export function labelOf(labels: Record<string, string>, value: string): string {
-  return labels[value] ?? value;
-}
-
-export function holds(storage: NodeStorage, content: string): boolean {
-  return storage.status === "available" && storage.content.split(",").includes(content);
-}
 
 const freeBytes = (storage: NodeStorage) => (storage.maxdisk ?? 0) - (storage.disk ?? 0);
 

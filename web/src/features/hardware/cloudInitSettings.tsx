@@ -1,8 +1,8 @@
 import type { Guest } from "@/api";
 import { t } from "@/i18n";
-import { errorText } from "@/ui";
+import { choices, errorText, labelOf, yesNo } from "@/ui";
 
-import { checkSshKeys, choices, labelOf, useFiles } from "./choices";
+import { checkSshKeys, useFiles } from "./choices";
 import { type Config, decodeKeys, encodeKeys, fileName, isOn, keysOf, properties, read, write } from "./config";
 import { Editor, type EditorProps } from "./Editor";
 import type { Field } from "./fields";
@@ -164,7 +164,7 @@ export function cloudInitSettings(guest: Guest, config: Config, allowed: boolean
         { id: "searchdomain", label: t("Search domain") },
       ],
     ),
-    row(t("Package upgrade"), ["ciupgrade"], ({ ciupgrade }) => (isOn(ciupgrade, true) ? t("Yes") : t("No")), [
+    row(t("Package upgrade"), ["ciupgrade"], ({ ciupgrade }) => yesNo(isOn(ciupgrade, true)), [
       { id: "ciupgrade", label: t("Upgrade packages at the first boot"), type: "check", fallback: "1" },
     ]),
     row(t("Data format"), ["citype"], ({ citype }) => labelOf(formats, citype ?? ""), [

@@ -98,6 +98,11 @@ export function drives(config: Config, kind?: DriveKind): string[] {
   return keysOf(config, "virtio", "scsi", "sata", "ide").filter((key) => !kind || driveKind(config, key) === kind);
 }
 
+/** The keys of the drives, the EFI disk and the TPM state. */
+export function volumeKeys(config: Config): string[] {
+  return [...drives(config), ...keysOf(config, "efidisk", "tpmstate")];
+}
+
 export function bootOrder(config: Config): string[] {
   return read(config, "boot:order").split(";").filter(Boolean);
 }

@@ -1,19 +1,13 @@
 import {
-  IconAdjustments,
-  IconBox,
   IconCloud,
-  IconCpu,
   IconDatabase,
   IconDatabaseOff,
-  IconDeviceDesktop,
-  IconDeviceSdCard,
   IconDice5,
   IconDisc,
   IconHeartbeat,
   IconNetwork,
   IconPlug,
   IconShieldLock,
-  IconSitemap,
   IconTerminal2,
 } from "@tabler/icons-react";
 
@@ -21,14 +15,14 @@ import { type Guest, guestLabel } from "@/api";
 import { t } from "@/i18n";
 import { type Action, confirm, notifyError, openDialog } from "@/ui";
 
-import { firmwares, labelOf } from "./choices";
 import { type Config, driveKind, drives, fileName, keysOf, read, storageOf } from "./config";
-import { AddDiskEditor, CdEditor, DiskEditor, insert, MoveEditor, ResizeEditor } from "./driveEditors";
+import { AddDiskEditor, DiskEditor, MoveEditor, ResizeEditor } from "./diskEditors";
+import { CdEditor, insert } from "./driveEditors";
 import { NicEditor } from "./NicEditor";
 import { changeSeen, type Versions } from "./pending";
 import type { Setting } from "./SettingsTable";
 import * as summaries from "./summaries";
-import * as editors from "./systemEditors";
+import { RngEditor, WatchdogEditor } from "./systemEditors";
 
 export interface Context {
   guest: Guest;
@@ -36,59 +30,6 @@ export interface Context {
   /** Whether the user has VM.Config.NAME. */
   may: (name: string) => boolean;
   root: boolean;
-}
-
-export function systemSettings({ guest, may }: Context): Setting[] {
-  return [
-    {
-      label: "CPU",
-      icon: IconCpu,
-      keys: ["cores", "sockets", "smp", "vcpus", "cpu", "cpulimit", "cpuunits", "numa"],
-      summary: summaries.cpuSummary,
-      allowed: may("CPU"),
-      editor: <editors.CpuEditor guest={guest} />,
-    },
-    {
-      label: t("Memory"),
-      icon: IconDeviceSdCard,
-      keys: ["memory", "balloon", "shares", "allow-ksm"],
-      summary: summaries.memorySummary,
-      allowed: may("Memory"),
-      editor: <editors.MemoryEditor guest={guest} />,
-    },
-    {
-      label: t("Firmware"),
-      icon: IconAdjustments,
-      keys: ["bios"],
-      summary: (config) => labelOf(firmwares, config.bios ?? "seabios"),
-      allowed: may("Options"),
-      editor: <editors.FirmwareEditor guest={guest} />,
-    },
-    {
-      label: t("Machine type"),
-      icon: IconBox,
-      keys: ["machine"],
-      summary: summaries.machineSummary,
-      allowed: may("HWType"),
-      editor: <editors.MachineEditor guest={guest} />,
-    },
-    {
-      label: t("Display"),
-      icon: IconDeviceDesktop,
-      keys: ["vga"],
-      summary: summaries.displaySummary,
-      allowed: may("HWType"),
-      editor: <editors.DisplayEditor guest={guest} />,
-    },
-    {
-      label: t("SCSI controller"),
-      icon: IconSitemap,
-      keys: ["scsihw"],
-      summary: (config) => labelOf(summaries.scsiControllers, config.scsihw ?? "lsi"),
-      allowed: may("HWType"),
-      editor: <editors.ScsiEditor guest={guest} />,
-    },
-  ];
 }
 
 interface Device extends Omit<Setting, "keys" | "summary"> {
@@ -226,14 +167,14 @@ export function deviceSettings(context: Context): Setting[] {
       icon: IconDice5,
       summary: summaries.rngSummary,
       allowed: root,
-      editor: <editors.RngEditor guest={guest} />,
+      editor: <RngEditor guest={guest} />,
     }),
     ...single("watchdog", {
       label: "Watchdog",
       icon: IconHeartbeat,
       summary: summaries.watchdogSummary,
       allowed: may("HWType"),
-      editor: <editors.WatchdogEditor guest={guest} />,
+      editor: <WatchdogEditor guest={guest} />,
     }),
     ...keysOf(all, "unused").map((key) => unused(context, all, key)),
   ];

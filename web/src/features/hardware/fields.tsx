@@ -2,8 +2,8 @@ import { Checkbox, NativeSelect, NumberInput, PasswordInput, Textarea, TextInput
 import type { ReactNode } from "react";
 
 import { t } from "@/i18n";
+import { type Choice, including } from "@/ui";
 
-import { type Choice, including } from "./choices";
 import { type Config, isOn, read, write } from "./config";
 
 export interface ControlProps {
@@ -83,8 +83,6 @@ export function Control({ field, ...props }: ControlProps & { field: Field }) {
       return (
         <NumberInput
           {...text}
-          hideControls
-          allowNegative={false}
           allowDecimal={field.type === "decimal"}
           // It also reports its unchanged value when it loses the focus.
           onChange={(number) => String(number) !== value && onChange(String(number))}

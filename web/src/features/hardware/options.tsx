@@ -1,14 +1,14 @@
 import type { ReactNode } from "react";
 
-import { splitTags } from "@/api";
+import { splitList } from "@/api";
 import { t } from "@/i18n";
-import { Tags } from "@/ui";
+import { type Choice, choices, plainChoices, Tags, yesNo } from "@/ui";
 
 import { BootOrder, deviceName } from "./BootOrder";
-import { type Choice, choices, osTypes, plainChoices } from "./choices";
 import { bootOrder, type Config, isOn, properties, read, write } from "./config";
 import type { EditorProps } from "./Editor";
 import { type Field, readField } from "./fields";
+import { keyboardLayouts, osTypes } from "./labels";
 import { list } from "./summaries";
 
 export interface Option {
@@ -19,8 +19,6 @@ export interface Option {
   summary: (config: Config) => ReactNode;
   fields: EditorProps["fields"];
 }
-
-const yesNo = (on: boolean) => (on ? t("Yes") : t("No"));
 
 /** An option with one field, whose value is its summary. */
 function simple(field: Field, needs?: string): Option {
@@ -68,14 +66,14 @@ export function generalOptions(): Option[] {
     {
       key: "tags",
       label: t("Tags"),
-      summary: ({ tags }) => (splitTags(tags).length > 0 ? <Tags tags={tags} /> : t("None")),
+      summary: ({ tags }) => (splitList(tags).length > 0 ? <Tags tags={tags} /> : t("None")),
       fields: [
         {
           id: "tags",
           label: t("Tags"),
           description: t("Separate tags with spaces."),
-          read: ({ tags }) => splitTags(tags).join(" "),
-          write: (config, text) => write(config, "tags", splitTags(text).join(";")),
+          read: ({ tags }) => splitList(tags).join(" "),
+          write: (config, text) => write(config, "tags", splitList(text).join(";")),
         },
       ],
     },
@@ -170,8 +168,6 @@ export function startOptions(): Option[] {
   ];
 }
 
-const keyboards = "da de de-ch en-gb en-us es fi fr fr-be fr-ca fr-ch hu is it ja lt mk nl no pl pt pt-br sl sv tr";
-
 export function advancedOptions(storages: Choice[], snippets: Choice[]): Option[] {
   const clocks = { "": t("Depends on the operating system"), "0": "UTC", "1": t("Local time") };
   const unset = (label: string) => ({ value: "", label });
@@ -182,7 +178,7 @@ export function advancedOptions(storages: Choice[], snippets: Choice[]): Option[
     simple({
       id: "keyboard",
       label: t("Keyboard layout"),
-      options: [unset(t("Default")), ...plainChoices(keyboards.split(" "))],
+      options: [unset(t("Default")), ...plainChoices(keyboardLayouts)],
     }),
     simple({ id: "localtime", label: t("Clock"), options: choices(clocks) }),
     simple({

@@ -1,44 +1,10 @@
 import { plural, t } from "@/i18n";
-import { formatBytes } from "@/ui";
+import { formatBytes, formatLimit, labelOf } from "@/ui";
 
-import { labelOf, nicModels } from "./choices";
 import { type Config, driveKind, driveSize, fileName, isOn, properties, read, storageOf } from "./config";
+import { cacheModes, displays, nicModels, watchdogActions } from "./labels";
 
 export const defaultCpu = "x86-64-v2-AES";
-
-export const scsiControllers = {
-  "virtio-scsi-single": "VirtIO SCSI single",
-  "virtio-scsi-pci": "VirtIO SCSI",
-  lsi: "LSI 53C895A",
-  lsi53c810: "LSI 53C810",
-  megasas: "MegaRAID SAS",
-  pvscsi: "VMware PVSCSI",
-};
-
-export function displays(): Record<string, string> {
-  return {
-    std: t("Standard VGA"),
-    virtio: "VirtIO GPU",
-    vmware: "VMware SVGA",
-    cirrus: "Cirrus Logic",
-    serial0: t("Serial console"),
-    none: t("None"),
-  };
-}
-
-export function cacheModes(): Record<string, string> {
-  return {
-    none: t("No cache"),
-    directsync: "Direct sync",
-    writethrough: "Write through",
-    writeback: "Write back",
-    unsafe: t("Write back (unsafe)"),
-  };
-}
-
-export function watchdogActions(): Record<string, string> {
-  return { reset: t("Reset"), shutdown: t("Shut down"), poweroff: t("Stop"), pause: t("Pause"), none: t("None") };
-}
 
 /** Joins the parts that apply. */
 export function list(...parts: (string | false | undefined)[]): string {
@@ -127,7 +93,7 @@ export function nicSummary(config: Config, key: string): string {
     labelOf(nicModels, model),
     macaddr,
     isOn(flags.firewall) && t("firewall"),
-    rate && `${rate} MB/s`,
+    rate && formatLimit(rate, "MB"),
     mtu && `MTU ${mtu}`,
     queues && plural(Number(queues), "{{count}} queue", "{{count}} queues"),
     isOn(flags.link_down) && t("disconnected"),

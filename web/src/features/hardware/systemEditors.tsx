@@ -1,10 +1,11 @@
 import { byName, type Guest, path, useGet } from "@/api";
 import { t } from "@/i18n";
+import { choices, plainChoices } from "@/ui";
 
-import { choices, firmwares, plainChoices } from "./choices";
 import { read } from "./config";
 import { Editor } from "./Editor";
-import { defaultCpu, displays, scsiControllers, watchdogActions } from "./summaries";
+import { displays, firmwares, scsiControllers, watchdogActions } from "./labels";
+import { defaultCpu } from "./summaries";
 
 interface Props {
   guest: Guest;

@@ -3,13 +3,13 @@ import type { UseFormReturnType } from "@mantine/form";
 
 import { type Params, useIsRoot } from "@/api";
 import { t } from "@/i18n";
-
-import classes from "./migration.module.css";
+import { Advanced } from "@/ui";
+import { BandwidthInput } from "@/ui/BandwidthInput";
 
 /** An empty value leaves the setting to the guest's options and the cluster's defaults. */
 export interface Options {
   targetstorage: string;
-  /** MiB/s. */
+  /** KiB/s. */
   bwlimit: number | string;
   /** Milliseconds. */
   downtime: number | string;
@@ -34,7 +34,7 @@ export function validateDowntime(value: number | string): string | null {
 export function optionParams(values: Options): Params {
   return {
     targetstorage: values.targetstorage || undefined,
-    bwlimit: values.bwlimit === "" ? undefined : Math.ceil(Number(values.bwlimit) * 1024),
+    bwlimit: values.bwlimit === "" ? undefined : values.bwlimit,
     downtime: values.downtime === "" ? undefined : Number(values.downtime) / 1000,
     convergence: values.convergence || undefined,
     migration_type: values.migration_type || undefined,
@@ -51,15 +51,13 @@ export function AdvancedOptions({ form, live }: { form: UseFormReturnType<Option
     none: t("Keeps copying at full speed, and gives up after 10 minutes or more."),
   };
   return (
-    <details className={classes.details}>
-      <summary>{t("Advanced options")}</summary>
-      <SimpleGrid cols={{ base: 1, xs: 2 }} mt="sm">
-        <NumberInput
+    <Advanced>
+      <SimpleGrid cols={{ base: 1, xs: 2 }}>
+        <BandwidthInput
+          unit="KiB"
           label={t("Bandwidth limit (MiB/s)")}
           description={t("0 means no limit.")}
           placeholder={t("Cluster default")}
-          allowNegative={false}
-          hideControls
           {...form.getInputProps("bwlimit")}
         />
         {live && (
@@ -68,9 +66,7 @@ export function AdvancedOptions({ form, live }: { form: UseFormReturnType<Option
               label={t("Downtime limit (ms)")}
               description={t("How long the guest may be paused for the last round.")}
               placeholder={t("Guest default")}
-              allowNegative={false}
               allowDecimal={false}
-              hideControls
               {...form.getInputProps("downtime")}
             />
             <NativeSelect
@@ -106,6 +102,6 @@ export function AdvancedOptions({ form, live }: { form: UseFormReturnType<Option
           </>
         )}
       </SimpleGrid>
-    </details>
+    </Advanced>
   );
 }

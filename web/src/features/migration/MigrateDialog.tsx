@@ -1,7 +1,7 @@
 import { Button, Text } from "@mantine/core";
 import { useEffect, useRef, useState } from "react";
 
-import { api, type Guest, guestLabel, path, type Task, useCan, useGuest, useSession, useResources } from "@/api";
+import { api, type Guest, guestLabel, type Task, taskApiPath, useGuest, useMayCancel, useResources } from "@/api";
 import { t } from "@/i18n";
 import { Dialog, DialogActions, FormError, href, Loaded, Loading, Notice, TextLink, useCloseDialog } from "@/ui";
 
@@ -24,13 +24,12 @@ function CloseButton({ done }: { done: boolean }) {
 }
 
 function CancelButton({ task, onError }: { task: Task; onError: (error: unknown) => void }) {
-  const can = useCan();
-  const { username } = useSession();
+  const mayCancel = useMayCancel(task);
   const [requested, setRequested] = useState(false);
-  if (task.endtime || (task.user !== username && !can(`/nodes/${task.node}`, "Sys.Modify"))) return null;
+  if (!mayCancel) return null;
   const cancel = () => {
     setRequested(true);
-    api.delete(path`/nodes/${task.node}/tasks/${task.upid}`).catch((error: unknown) => {
+    api.delete(taskApiPath(task.upid)).catch((error: unknown) => {
       setRequested(false);
       onError(error);
     });

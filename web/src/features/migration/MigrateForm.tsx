@@ -3,6 +3,7 @@ import { useForm } from "@mantine/form";
 import { useState } from "react";
 
 import { type Guest, guestAcl, guestLabel, useCan, useResources } from "@/api";
+import { useDiskStorages } from "@/features/hardware/choices";
 import { plural, t } from "@/i18n";
 import { DialogActions, errorText, formatBytes, FormError, Notice, sentence, useCloseDialog, useSubmit } from "@/ui";
 
@@ -14,15 +15,8 @@ import { TargetCards } from "./TargetCards";
 /** The storages of the node that the user may choose for the guest's local disks. */
 function useTargetStorages(guest: Guest, node: string) {
   const can = useCan();
-  const { storages } = useResources();
-  if (!can(guestAcl(guest), "VM.Config.Disk")) return [];
-  return storages
-    .filter((one) => one.node === node && !one.shared && one.content.split(",").includes("images"))
-    .filter(({ storage }) => can(`/storage/${storage}`, "Datastore.AllocateSpace"))
-    .map(({ storage, disk = 0, maxdisk }) => ({
-      value: storage,
-      label: maxdisk ? `${storage} (${t("{{size}} free", { size: formatBytes(maxdisk - disk) })})` : storage,
-    }));
+  const local = useDiskStorages(node).filter(({ shared }) => !shared);
+  return can(guestAcl(guest), "VM.Config.Disk") ? local.map(({ value, label }) => ({ value, label })) : [];
 }
 
 function Dependents({ names, together }: { names: string; together: boolean }) {

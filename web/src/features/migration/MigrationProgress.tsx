@@ -1,9 +1,9 @@
 import { Stack, Text } from "@mantine/core";
-import { useState } from "react";
+import { type ReactNode, useState } from "react";
 
 import { type Query, type Task, taskPath, taskState, useGet } from "@/api";
 import { t } from "@/i18n";
-import { formatBytes, formatDuration, formatNumber, Loaded, Meter, Notice, noValue, sentence, useNow } from "@/ui";
+import { Elapsed, formatBytes, formatDuration, formatNumber, Loaded, Meter, Notice, noValue, sentence } from "@/ui";
 
 import classes from "./migration.module.css";
 import { RoundCharts } from "./RoundCharts";
@@ -18,19 +18,13 @@ export function useMigrationTask(upid: string): Query<Task> {
   return query;
 }
 
-function Figure({ label, value, large }: { label: string; value: string; large?: boolean }) {
+function Figure({ label, value, large }: { label: string; value: ReactNode; large?: boolean }) {
   return (
     <div role="group" aria-label={label} className={classes.figure} data-large={large}>
       <span>{label}</span>
       <strong>{value}</strong>
     </div>
   );
-}
-
-function Elapsed({ task }: { task: Task }) {
-  const now = useNow();
-  const seconds = Math.max(0, Math.round((task.endtime ?? now) - task.starttime));
-  return <Figure label={t("Elapsed")} value={formatDuration(seconds)} />;
 }
 
 function MemoryFigures({ task, done }: { task: Task; done: boolean }) {
@@ -45,7 +39,11 @@ function MemoryFigures({ task, done }: { task: Task; done: boolean }) {
       )}
       <Figure label={done ? t("Rounds") : t("Round")} value={progress ? formatNumber(progress.round) : noValue} />
       <Figure label={t("Transferred")} value={formatBytes(progress?.transferred_bytes)} />
-      {done ? <Figure label={t("Copy time")} value={milliseconds(progress?.total_ms)} /> : <Elapsed task={task} />}
+      {done ? (
+        <Figure label={t("Copy time")} value={milliseconds(progress?.total_ms)} />
+      ) : (
+        <Figure label={t("Elapsed")} value={<Elapsed task={task} />} />
+      )}
     </div>
   );
 }

@@ -2,9 +2,8 @@ import { SimpleGrid } from "@mantine/core";
 
 import type { Task } from "@/api";
 import { t } from "@/i18n";
-import { Chart, type Column, DataTable, formatBytes, formatDuration, formatRate, Panel } from "@/ui";
+import { Chart, type Column, DataTable, Disclosure, formatBytes, formatDuration, formatRate, Panel } from "@/ui";
 
-import classes from "./migration.module.css";
 import { chartPoints, type Round, throughput } from "./rounds";
 
 function RoundTable({ rounds }: { rounds: Round[] }) {
@@ -17,14 +16,11 @@ function RoundTable({ rounds }: { rounds: Round[] }) {
     { title: t("Duration"), align: "right", render: ({ ms }) => formatDuration(ms / 1000) },
   ];
   return (
-    <details className={classes.details}>
-      <summary>{t("Rounds as a table")}</summary>
-      <div className={classes.folded}>
-        <Panel flush>
-          <DataTable label={t("Rounds")} rows={rounds} rowKey={({ round }) => round} columns={columns} empty={null} />
-        </Panel>
-      </div>
-    </details>
+    <Disclosure label={t("Rounds as a table")}>
+      <Panel flush>
+        <DataTable label={t("Rounds")} rows={rounds} rowKey={({ round }) => round} columns={columns} empty={null} />
+      </Panel>
+    </Disclosure>
   );
 }
 

@@ -1,12 +1,12 @@
 import { Group, Radio, Text } from "@mantine/core";
 import { useId } from "react";
 
-import { byName, type ClusterNode, useResources } from "@/api";
+import { byName, type ClusterNode, freeMemory, useResources } from "@/api";
 import { t } from "@/i18n";
 import { formatBytes, formatPercent, Meter, sentence, Status } from "@/ui";
 
 import classes from "./migration.module.css";
-import { type Check, freeMemory, isSelectable, type Issue, needsStorage, type Target } from "./preflight";
+import { type Check, isSelectable, type Issue, needsStorage, type Target } from "./preflight";
 
 /** The server's text for these two ends with a command-line remedy. */
 function reasonText({ code, message }: Issue): string {

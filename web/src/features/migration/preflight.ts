@@ -1,4 +1,4 @@
-import { type ClusterNode, type Guest, guestPath, isActive, type Query, useGet } from "@/api";
+import { type ClusterNode, freeMemory, type Guest, guestPath, isActive, type Query, useGet } from "@/api";
 
 export interface Issue {
   code: string;
@@ -54,10 +54,6 @@ export function needsStorage({ reasons = [] }: Target): boolean {
 
 export function isSelectable(check: Check, target: Target): boolean {
   return !check.blockers?.length && (target.eligible || needsStorage(target));
-}
-
-export function freeMemory(node: ClusterNode | undefined): number | undefined {
-  return node?.maxmem && node.mem !== undefined ? node.maxmem - node.mem : undefined;
 }
 
 /** Prefers an eligible node, then one without warnings, then one with replicas, then more free memory. */

@@ -2,8 +2,7 @@ import { Button, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconFileText, IconPower, IconRefresh } from "@tabler/icons-react";
 
-import { api, isActive, path, useCan, useGet, useResources } from "@/api";
-import type { ClusterStatus } from "@/api/wire";
+import { api, isActive, path, useCan, useClusterStatus, useGet, useResources } from "@/api";
 import { plural, t } from "@/i18n";
 import {
   ActionMenu,
@@ -32,7 +31,7 @@ function PowerDialog({ node, reboot }: { node: string; reboot: boolean }) {
   const form = useForm({ initialValues: {} });
   const enabled = useCan()("/", "Sys.Audit");
   const options = useGet<{ ha?: { shutdown_policy?: string } }>("/cluster/options", undefined, { enabled }).data;
-  const cluster = useGet<ClusterStatus>("/sauh/cluster/status", undefined, { enabled }).data;
+  const cluster = useClusterStatus().data;
   const running = useResources().guests.filter((guest) => guest.node === node && isActive(guest));
   const managed = running.filter(({ hastate }) => hastate && hastate !== "ignored").length;
   const others = running.length - managed;

@@ -1,9 +1,22 @@
 import { IconPlugConnectedX } from "@tabler/icons-react";
 import { lazy, type ReactNode, Suspense } from "react";
 
-import { api, path, useCan, useGet, useResources } from "@/api";
+import { api, path, setOrDelete, useCan, useGet, useHaNodes, useResources } from "@/api";
 import { t } from "@/i18n";
-import { Empty, href, Loaded, NodeStatus, Notes, NotFound, Page, PageTabs, Panel, type Tab, TextLink } from "@/ui";
+import {
+  Empty,
+  href,
+  Loaded,
+  NodeMode,
+  NodeStatus,
+  Notes,
+  NotFound,
+  Page,
+  PageTabs,
+  Panel,
+  type Tab,
+  TextLink,
+} from "@/ui";
 
 import { Certificates } from "./Certificates";
 import { Journal } from "./Journal";
@@ -14,7 +27,6 @@ import { Summary } from "./Summary";
 import { Time } from "./Time";
 import { Updates } from "./Updates";
 
-const MaintenanceStatus = lazy(() => import("@/features/ha/MaintenanceStatus"));
 const MaintenanceButton = lazy(() => import("@/features/ha/MaintenanceButton"));
 const NodeDisksTab = lazy(() => import("@/features/disks/NodeDisksTab"));
 const NodeGuestsTab = lazy(() => import("@/features/guestlist/NodeGuestsTab"));
@@ -30,11 +42,7 @@ function NodeNotes({ node }: { node: string }) {
       {({ description = "", digest }) => (
         <Notes
           text={description}
-          onSave={
-            mayEdit
-              ? (text) => api.put(config, text ? { description: text, digest } : { delete: "description", digest })
-              : undefined
-          }
+          onSave={mayEdit ? (text) => api.put(config, { ...setOrDelete({ description: text }), digest }) : undefined}
         />
       )}
     </Loaded>
@@ -59,6 +67,7 @@ function NodeView({ node, tab, online }: { node: string; tab?: string; online: b
   const can = useCan();
   const acl = `/nodes/${node}`;
   const audit = can(acl, "Sys.Audit");
+  const mode = useHaNodes()(node)?.mode;
   /** A tab that only the node itself can answer. */
   const own = (id: string, label: string, allowed: boolean, content: ReactNode): Tab => ({
     id,
@@ -72,9 +81,7 @@ function NodeView({ node, tab, online }: { node: string; tab?: string; online: b
       status={
         <>
           <NodeStatus online={online} />
-          <Suspense>
-            <MaintenanceStatus node={node} />
-          </Suspense>
+          <NodeMode mode={mode} />
         </>
       }
       actions={

@@ -1,19 +1,19 @@
-import { Button } from "@mantine/core";
-import { IconPlus, IconServer2 } from "@tabler/icons-react";
+import { Group } from "@mantine/core";
+import { IconServer2 } from "@tabler/icons-react";
 
-import { useCan, useGet, useResources } from "@/api";
-import type { ClusterStatus } from "@/api/wire";
+import { useCan, useClusterStatus, useHaNodes, useResources } from "@/api";
 import { t } from "@/i18n";
 import {
+  AddButton,
   DataTable,
   Empty,
   formatDuration,
   formatPercent,
   Loaded,
   NodeLink,
+  NodeMode,
   NodeStatus,
   noValue,
-  openDialog,
   Page,
   Panel,
   Usage,
@@ -23,8 +23,8 @@ import { AddNodeDialog } from "./AddNodeDialog";
 
 export default function NodesPage() {
   const { nodes, guests, query } = useResources();
-  const audit = useCan()("/", "Sys.Audit");
-  const members = useGet<ClusterStatus>("/sauh/cluster/status", undefined, { enabled: audit }).data?.nodes;
+  const members = useClusterStatus().data?.nodes;
+  const haNode = useHaNodes();
   const rows = nodes.map((node) => {
     const own = guests.filter((guest) => guest.node === node.node && !guest.template);
     return {
@@ -35,11 +35,7 @@ export default function NodesPage() {
       total: own.length,
     };
   });
-  const add = useCan()("/", "Sys.Modify") && (
-    <Button leftSection={<IconPlus size={15} aria-hidden />} onClick={() => openDialog(<AddNodeDialog />)}>
-      {t("Add node")}
-    </Button>
-  );
+  const add = useCan()("/", "Sys.Modify") && <AddButton label={t("Add node")} dialog={<AddNodeDialog />} />;
   return (
     <Page title={t("Nodes")} actions={add}>
       <Panel flush>
@@ -52,7 +48,15 @@ export default function NodesPage() {
               empty={<Empty icon={IconServer2} title={t("No nodes")} />}
               columns={[
                 { title: t("Name"), render: ({ node }) => <NodeLink node={node} />, sort: ({ node }) => node },
-                { title: t("Status"), render: ({ online }) => <NodeStatus online={online} /> },
+                {
+                  title: t("Status"),
+                  render: ({ node, online }) => (
+                    <Group gap={4}>
+                      <NodeStatus online={online} />
+                      <NodeMode mode={haNode(node)?.mode} />
+                    </Group>
+                  ),
+                },
                 { title: t("Address"), render: ({ member }) => member?.mgmt ?? noValue, wide: true },
                 {
                   title: t("Running guests"),

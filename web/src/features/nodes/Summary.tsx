@@ -1,4 +1,4 @@
-import { Group, SimpleGrid, Stack, Text } from "@mantine/core";
+import { SimpleGrid } from "@mantine/core";
 
 import { path, useCan, useGet, useResources } from "@/api";
 import type { NodeInfo } from "@/api/wire";
@@ -9,17 +9,16 @@ import {
   formatDuration,
   formatNumber,
   formatPercent,
-  formatRate,
+  formatUsage,
   fromSamples,
+  Gauge,
   Loaded,
-  Meter,
   Panel,
   Properties,
   sentence,
   Stat,
   Status,
-  TimeRange,
-  useHistory,
+  UsageCharts,
 } from "@/ui";
 
 interface Space {
@@ -39,17 +38,6 @@ interface NodeState {
   pveversion: string;
   "current-kernel": { release: string };
   "boot-info": { mode: string };
-}
-
-function Gauge(props: { label: string; value: string; fraction: number; total: string }) {
-  return (
-    <Stat label={props.label} value={props.value}>
-      <Stack gap={6}>
-        <Meter value={props.fraction} label={props.label} />
-        {t("of {{total}}", { total: props.total })}
-      </Stack>
-    </Stat>
-  );
 }
 
 function SpaceGauge({ label, space: { used, total } }: { label: string; space: Space }) {
@@ -91,11 +79,7 @@ function System({ state, info }: { state: NodeState; info?: NodeInfo }) {
           ["CPU", [state.cpuinfo.model, info?.cpu_level].filter(Boolean).join(", ")],
           [t("Virtualization"), info?.accel && (info.accel === "kvm" ? "KVM" : emulated)],
           [t("Firmware"), state["boot-info"].mode === "efi" ? "UEFI" : "BIOS"],
-          [
-            t("Swap"),
-            state.swap.total > 0 &&
-              t("{{used}} of {{total}}", { used: formatBytes(state.swap.used), total: formatBytes(state.swap.total) }),
-          ],
+          [t("Swap"), state.swap.total > 0 && formatUsage(state.swap.used, state.swap.total)],
           [t("Saved by KSM"), state.ksm.shared > 0 && formatBytes(state.ksm.shared)],
         ]}
       />
@@ -104,47 +88,31 @@ function System({ state, info }: { state: NodeState; info?: NodeInfo }) {
 }
 
 function Charts({ node }: { node: string }) {
-  const history = useHistory(path`/nodes/${node}`);
   return (
-    <>
-      <Group justify="space-between">
-        <Text component="h2" fw={600}>
-          {t("Usage")}
-        </Text>
-        <TimeRange />
-      </Group>
-      <Loaded query={history}>
-        {(samples) => (
-          <SimpleGrid cols={{ base: 1, sm: 2 }}>
-            <Chart
-              title="CPU"
-              format={formatPercent}
-              minRange={0.05}
-              {...fromSamples(samples, { cpu: t("Used"), iowait: t("I/O wait") })}
-            />
-            <Chart
-              title={t("Memory")}
-              format={formatBytes}
-              binary
-              {...fromSamples(samples, { memused: t("Used"), memtotal: t("Total") })}
-            />
-            <Chart
-              title={t("Load average")}
-              format={(load) => formatNumber(load, 2)}
-              minRange={1}
-              {...fromSamples(samples, { loadavg: t("Load") })}
-            />
-            <Chart
-              title={t("Network")}
-              format={formatRate}
-              binary
-              minRange={1024}
-              {...fromSamples(samples, { netin: t("In"), netout: t("Out") })}
-            />
-          </SimpleGrid>
-        )}
-      </Loaded>
-    </>
+    <UsageCharts basePath={path`/nodes/${node}`}>
+      {(samples) => (
+        <>
+          <Chart
+            title="CPU"
+            format={formatPercent}
+            minRange={0.05}
+            {...fromSamples(samples, { cpu: t("Used"), iowait: t("I/O wait") })}
+          />
+          <Chart
+            title={t("Memory")}
+            format={formatBytes}
+            binary
+            {...fromSamples(samples, { memused: t("Used"), memtotal: t("Total") })}
+          />
+          <Chart
+            title={t("Load average")}
+            format={(load) => formatNumber(load, 2)}
+            minRange={1}
+            {...fromSamples(samples, { loadavg: t("Load") })}
+          />
+        </>
+      )}
+    </UsageCharts>
   );
 }
 

@@ -4,6 +4,7 @@ import { useEffect, useRef } from "react";
 
 import { useGet, useResources, useSession } from "@/api";
 import type { Examination, Finding, Replication } from "@/api/wire";
+import { healthLabel } from "@/features/ceph/healthText";
 import { plural, t } from "@/i18n";
 import { Empty, Loaded, Notice, Panel, RelativeTime, sentence, Status, TextLink, type Tone } from "@/ui";
 
@@ -96,12 +97,8 @@ export function CephHealth() {
     enabled: onNodes,
   });
   if (!onNodes || !query.isFetched) return null;
-  const looks: Record<string, [Tone, string]> = {
-    HEALTH_OK: ["good", t("Healthy")],
-    HEALTH_WARN: ["warn", t("Warning")],
-    HEALTH_ERR: ["bad", t("Error")],
-  };
-  const [tone, label] = (!query.error && looks[query.data?.status ?? ""]) || ["bad", t("Unavailable")];
+  const { tone, label } =
+    query.data && !query.error ? healthLabel(query.data.status) : { tone: "bad" as const, label: t("Unavailable") };
   return (
     <Group gap={8} fz="sm">
       <TextLink to="/ceph">Ceph</TextLink>

@@ -5,7 +5,18 @@ import { Link } from "wouter";
 import { type ClusterNode, type Guest, guestLabel, isActive, useCan, useResources } from "@/api";
 import type { ClusterStatus, HAStatus } from "@/api/wire";
 import { t } from "@/i18n";
-import { Dot, formatDuration, formatNumber, formatPercent, guestState, href, Meter, NodeStatus, Status } from "@/ui";
+import {
+  Dot,
+  formatDuration,
+  formatNumber,
+  formatPercent,
+  guestState,
+  href,
+  Meter,
+  NodeMode,
+  NodeStatus,
+  Status,
+} from "@/ui";
 
 import classes from "./overview.module.css";
 
@@ -76,9 +87,7 @@ function NodeCard({ node, guests, chips, cluster, ha }: NodeCardProps) {
           <Group justify="space-between" gap="4px 8px">
             <h2 className={classes.nodeName}>{linked ? <Link href={href.node(name)}>{name}</Link> : name}</h2>
             <Group gap={4}>
-              {state?.mode && (
-                <Status tone="warn">{state.mode === "maintenance" ? t("Maintenance") : t("Shutting down")}</Status>
-              )}
+              <NodeMode mode={state?.mode} />
               {state?.disarm && <Status tone="warn">{t("HA disarmed")}</Status>}
               {state?.quarantine && <Status tone="warn">{t("Quarantined")}</Status>}
               <NodeStatus online={online} />

@@ -1,5 +1,5 @@
-import { useCan, useGet, useResources, useSession } from "@/api";
-import type { ClusterStatus, HAStatus } from "@/api/wire";
+import { useCan, useClusterStatus, useHaStatus, useResources, useSession } from "@/api";
+import type { HAStatus } from "@/api/wire";
 import { plural, t } from "@/i18n";
 import { Loaded, Notice, Page, sentence, TextLink } from "@/ui";
 
@@ -35,8 +35,8 @@ export default function OverviewPage() {
   const session = useSession();
   const { nodes, query } = useResources();
   const audit = useCan()("/", "Sys.Audit");
-  const cluster = useGet<ClusterStatus>("/sauh/cluster/status", undefined, { enabled: audit }).data;
-  const ha = useGet<HAStatus>("/sauh/ha/status", undefined, { poll: 10_000, enabled: audit }).data;
+  const cluster = useClusterStatus().data;
+  const ha = useHaStatus(10_000).data;
   const description = [
     t("Cluster {{name}}", { name: session.cluster }),
     nodes.length > 0 && plural(nodes.length, "{{count}} node", "{{count}} nodes"),

@@ -1,15 +1,14 @@
-import { Button, Checkbox, Text } from "@mantine/core";
+import { Checkbox, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
 import { api, useGet } from "@/api";
 import type { LogLine } from "@/api/wire";
 import { t } from "@/i18n";
-import { Dialog, DialogActions, Empty, FormDialog, Loaded, PlainText, useCloseDialog } from "@/ui";
+import { CloseAction, Dialog, Empty, FormDialog, Loaded, PlainText } from "@/ui";
 
 import { type Job, jobPath, sourcePath } from "./jobs";
 
 export function LogDialog({ job }: { job: Job }) {
-  const close = useCloseDialog();
   const query = useGet<LogLine[]>(`${sourcePath(job)}/log`, undefined, { poll: 2000 });
   return (
     <Dialog title={t("Last sync of job {{id}}", { id: job.id })} size="xl">
@@ -22,11 +21,7 @@ export function LogDialog({ job }: { job: Job }) {
           )
         }
       </Loaded>
-      <DialogActions>
-        <Button variant="default" onClick={close}>
-          {t("Close")}
-        </Button>
-      </DialogActions>
+      <CloseAction />
     </Dialog>
   );
 }

@@ -1,15 +1,25 @@
 import { Stack, Text } from "@mantine/core";
-import { IconFileText, IconPencil, IconPlayerPause, IconPlayerPlay, IconRefresh, IconTrash } from "@tabler/icons-react";
+import {
+  IconCopy,
+  IconFileText,
+  IconPencil,
+  IconPlayerPause,
+  IconPlayerPlay,
+  IconRefresh,
+  IconTrash,
+} from "@tabler/icons-react";
 import type { ReactNode } from "react";
 
-import { api } from "@/api";
+import { api, useOnlineNodes } from "@/api";
 import { t } from "@/i18n";
 import {
   type Action,
   type Column,
   DataTable,
+  Empty,
   formatBytes,
   formatDuration,
+  formatLimit,
   formatTime,
   GuestLink,
   NodeLink,
@@ -25,7 +35,7 @@ import {
 
 import { useMayReplicate } from "./eligibility";
 import { LogDialog, RemoveDialog } from "./JobDialogs";
-import { hasReplica, type Job, jobPath, sourcePath, useOnlineNodes } from "./jobs";
+import { hasReplica, type Job, jobPath, sourcePath } from "./jobs";
 import { EditJobDialog } from "./ReplicationJobDialog";
 import { defaultSchedule, describeSchedule } from "./schedule";
 
@@ -65,7 +75,8 @@ function Lag({ job }: { job: Job }) {
   );
 }
 
-export function JobTable({ jobs, showGuest, empty }: { jobs: Job[]; showGuest?: boolean; empty: ReactNode }) {
+/** obstacle says why there can be no job. */
+export function JobTable({ jobs, showGuest, obstacle }: { jobs: Job[]; showGuest?: boolean; obstacle?: string }) {
   const mayEdit = useMayReplicate();
   const online = useOnlineNodes();
   const reachable = (job: Job) => online.includes(job.source ?? "");
@@ -146,7 +157,7 @@ export function JobTable({ jobs, showGuest, empty }: { jobs: Job[]; showGuest?: 
       title: t("Schedule"),
       wide: true,
       render: ({ schedule = defaultSchedule, rate }) => (
-        <Cell below={rate && t("Up to {{rate}} MB/s", { rate })}>
+        <Cell below={!!rate && t("Up to {{rate}}", { rate: formatLimit(rate, "MB") })}>
           {describeSchedule(schedule) ?? <code>{schedule}</code>}
         </Cell>
       ),
@@ -157,6 +168,11 @@ export function JobTable({ jobs, showGuest, empty }: { jobs: Job[]; showGuest?: 
       render: (job) => <RelativeTime time={reachable(job) && !job.pid ? job.next_sync : undefined} />,
     },
   ];
+  const empty = (
+    <Empty icon={IconCopy} title={t("No replication jobs")}>
+      {obstacle ?? t("A job copies a guest's local disks to another node, where it can restart if its node fails.")}
+    </Empty>
+  );
   return (
     <DataTable label={t("Replication jobs")} rows={jobs} rowKey={({ id }) => id} {...{ columns, actions, empty }} />
   );

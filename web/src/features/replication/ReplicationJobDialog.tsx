@@ -2,9 +2,10 @@ import { NumberInput, Radio, Select, SimpleGrid, Stack, Text, TextInput } from "
 import { useForm, type UseFormReturnType } from "@mantine/form";
 import { useEffect } from "react";
 
-import { api, get, type Guest, guestLabel, useResources } from "@/api";
+import { api, get, type Guest, guestLabel, type Params, setOrDelete, useResources } from "@/api";
 import { t } from "@/i18n";
-import { changedOnly, ErrorNotice, FormDialog, Loading, Notice, notify, required } from "@/ui";
+import { changedOnly, ErrorNotice, FormDialog, guestChoices, Loading, Notice, notify, pick, required } from "@/ui";
+import { BandwidthInput } from "@/ui/BandwidthInput";
 
 import { type LocalDisk, useJobConfigs, useReplicable } from "./eligibility";
 import { type JobConfig, jobPath } from "./jobs";
@@ -32,14 +33,15 @@ function initialValues(vmid: number | undefined, job?: JobConfig): Values {
   };
 }
 
-/** The optional settings that have a value, and the names of those that have none. */
-function settings({ schedule, rate, comment, "max-loss": maxLoss }: Values) {
-  const all = Object.entries({ schedule: schedule.trim(), rate, "max-loss": maxLoss, comment: comment.trim() });
-  return {
-    set: Object.fromEntries(all.filter(([, value]) => value !== "")),
-    unset: all.filter(([, value]) => value === "").map(([name]) => name),
-  };
+function settings({ schedule, rate, comment, "max-loss": maxLoss }: Values): Params {
+  return { schedule: schedule.trim(), rate, "max-loss": maxLoss, comment: comment.trim() };
 }
+
+const validate = {
+  schedule: required,
+  // The server's minimum is 1 MB/s.
+  rate: (rate: Values["rate"]) => (rate === "" || Number(rate) >= 1 ? null : t("Enter at least 1 MiB/s.")),
+};
 
 function Settings({ form }: { form: Form }) {
   return (
@@ -50,20 +52,17 @@ function Settings({ form }: { form: Form }) {
         onChange={(value) => form.setFieldValue("schedule", value)}
       />
       <SimpleGrid cols={{ base: 1, xs: 2 }}>
-        <NumberInput
-          label={t("Rate limit (MB/s)")}
-          placeholder={t("Unlimited")}
-          allowNegative={false}
-          hideControls
+        <BandwidthInput
+          label={t("Bandwidth limit (MiB/s)")}
+          unit="MB"
+          placeholder={t("No limit")}
           {...form.getInputProps("rate")}
         />
         <NumberInput
           label={t("Maximum data loss (seconds)")}
           placeholder={t("Two sync intervals")}
           description={t("HA does not fail over if more would be lost. With 0, failover is manual only.")}
-          allowNegative={false}
           allowDecimal={false}
-          hideControls
           {...form.getInputProps("max-loss")}
         />
       </SimpleGrid>
@@ -86,11 +85,13 @@ function Targets({ guest, disks, form }: { guest: Guest; disks: LocalDisk[]; for
     return missing && t("Storage {{storage}} is not available on this node.", { storage: missing.storage });
   };
   const targets = nodes.map(({ node, status }) => ({ node, reason: obstacle(node, status === "online") }));
-  const first = targets.find(({ reason }) => !reason)?.node;
   const { setFieldValue, values } = form;
+  // The jobs may load after the first choice, and a node may fail while the dialog is open.
+  const eligible = targets.filter(({ reason }) => !reason).map(({ node }) => node);
+  const target = pick(values.target, eligible);
   useEffect(() => {
-    if (first && !values.target) setFieldValue("target", first);
-  }, [first, values.target, setFieldValue]);
+    if (target !== values.target) setFieldValue("target", target);
+  }, [target, values.target, setFieldValue]);
   return (
     <Radio.Group label={t("Target node")} {...form.getInputProps("target")}>
       <Stack gap={8} my={4}>
@@ -123,14 +124,19 @@ async function createJob(values: Values): Promise<void> {
   let number = 0;
   while (taken.has(`${values.vmid}-${number}`)) number++;
   const id = `${values.vmid}-${number}`;
-  await api.post("/cluster/replication", { id, type: "local", target: values.target, ...settings(values).set });
+  await api.post("/cluster/replication", {
+    id,
+    type: "local",
+    target: values.target,
+    ...setOrDelete(settings(values), {}),
+  });
   notify(t("Replication job {{id}} created", { id }));
 }
 
 /** Creates a job. Without a guest, the user chooses one. */
 export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }) {
   const { guests } = useResources();
-  const form = useForm<Values>({ initialValues: initialValues(given?.vmid), validate: { schedule: required } });
+  const form = useForm<Values>({ initialValues: initialValues(given?.vmid), validate });
   const guest = guests.find(({ vmid }) => String(vmid) === form.values.vmid);
   return (
     <FormDialog
@@ -147,9 +153,7 @@ export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }
           searchable
           limit={100}
           nothingFoundMessage={t("Nothing matches your search.")}
-          data={guests
-            .filter((one) => !one.template)
-            .map((one) => ({ value: String(one.vmid), label: guestLabel(one) }))}
+          data={guestChoices(guests.filter((one) => !one.template))}
           value={form.values.vmid || null}
           onChange={(vmid) => form.setValues({ vmid: vmid ?? "", target: "" })}
         />
@@ -161,14 +165,8 @@ export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }
 }
 
 export function EditJobDialog({ job }: { job: JobConfig }) {
-  const form = useForm<Values>({ initialValues: initialValues(job.guest, job), validate: { schedule: required } });
-  const save = (values: Values) => {
-    const { set, unset } = settings(values);
-    return api.put(jobPath(job.id), {
-      ...changedOnly(form, set),
-      delete: unset.filter((name) => name in job && form.isDirty(name)).join(",") || undefined,
-    });
-  };
+  const form = useForm<Values>({ initialValues: initialValues(job.guest, job), validate });
+  const save = (values: Values) => api.put(jobPath(job.id), setOrDelete(changedOnly(form, settings(values)), job));
   return (
     <FormDialog
       title={t("Edit replication job {{id}} to {{node}}", { id: job.id, node: job.target })}

@@ -1,27 +1,16 @@
-import { Button } from "@mantine/core";
-import { IconCopy, IconPlus } from "@tabler/icons-react";
-
 import { t } from "@/i18n";
-import { Empty, Loaded, openDialog, Page, Panel } from "@/ui";
+import { AddButton, Loaded, Page, Panel } from "@/ui";
 
 import { useMayReplicate } from "./eligibility";
-import { Failovers } from "./Failover";
 import { useJobs } from "./jobs";
 import { JobTable } from "./JobTable";
+import ReplicaFailovers from "./ReplicaFailovers";
 import ReplicationJobDialog from "./ReplicationJobDialog";
 
 export default function ReplicationPage() {
   const query = useJobs();
-  const add = useMayReplicate() && (
-    <Button leftSection={<IconPlus size={15} aria-hidden />} onClick={() => openDialog(<ReplicationJobDialog />)}>
-      {t("Add job")}
-    </Button>
-  );
-  const empty = (
-    <Empty icon={IconCopy} title={t("No replication jobs")}>
-      {t("A job copies a guest's local disks to another node, where it can restart if its node fails.")}
-    </Empty>
-  );
+  const add = useMayReplicate() && <AddButton label={t("Add job")} dialog={<ReplicationJobDialog />} />;
+
   return (
     <Page
       title={t("Replication")}
@@ -29,9 +18,9 @@ export default function ReplicationPage() {
       actions={add}
     >
       <Panel flush>
-        <Loaded query={query}>{(jobs) => <JobTable jobs={jobs} showGuest empty={empty} />}</Loaded>
+        <Loaded query={query}>{(jobs) => <JobTable jobs={jobs} showGuest />}</Loaded>
       </Panel>
-      <Failovers />
+      <ReplicaFailovers />
     </Page>
   );
 }

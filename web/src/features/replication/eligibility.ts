@@ -1,13 +1,5 @@
-import {
-  type Guest,
-  type GuestConfig,
-  type NodeStorage,
-  parseProperties,
-  useCan,
-  useGet,
-  useGuestConfig,
-  useResources,
-} from "@/api";
+import { type Guest, type GuestConfig, type NodeStorage, useCan, useGet, useGuestConfig, useResources } from "@/api";
+import { driveKind, isOn, properties, storageOf, toConfig, volumeKeys } from "@/features/hardware/config";
 import { t } from "@/i18n";
 
 import type { JobConfig } from "./jobs";
@@ -22,12 +14,11 @@ export interface LocalDisk {
 
 /** The disks that a job would have to replicate: those that are neither shared nor excluded. */
 export function localDisks(config: GuestConfig, storages: NodeStorage[]): LocalDisk[] {
-  return Object.entries(config).flatMap(([key, value]) => {
-    if (!/^(virtio|scsi|sata|ide|efidisk|tpmstate)\d+$/.test(key)) return [];
-    const { file = "", media, replicate = "1", shared } = parseProperties(value, "file");
-    if (media === "cdrom" || /cloudinit(\.\w+)?$/.test(file) || /^(0|no|off|false)$/.test(replicate) || shared === "1")
-      return [];
-    const storage = file.startsWith("/") ? "" : (file.split(":")[0] ?? "");
+  const values = toConfig(config);
+  return volumeKeys(values).flatMap((key) => {
+    const { file = "", replicate, shared } = properties(values, key);
+    if (driveKind(values, key) !== "disk" || !isOn(replicate, true) || isOn(shared)) return [];
+    const storage = storageOf(file);
     const known = storages.find((one) => one.storage === storage);
     return known?.shared ? [] : [{ key, storage, type: known?.plugintype }];
   });

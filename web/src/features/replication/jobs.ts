@@ -1,6 +1,6 @@
 import { useQuery } from "@tanstack/react-query";
 
-import { type ApiError, get, type Guest, path, type Query, useResources, useSession } from "@/api";
+import { type ApiError, get, type Guest, path, type Query, useOnlineNodes, useSession } from "@/api";
 
 export interface JobConfig {
   id: string;
@@ -49,12 +49,6 @@ async function loadJobs(vmid: number | undefined, local: string, online: string[
     });
   const jobs = await Promise.all(configs.map(async ({ id }) => states.get(id) ?? lastKnown(id)));
   return jobs.filter((job) => job !== undefined).sort((a, b) => a.guest - b.guest || a.jobnum - b.jobnum);
-}
-
-export function useOnlineNodes(): string[] {
-  return useResources()
-    .nodes.filter(({ status }) => status === "online")
-    .map(({ node }) => node);
 }
 
 /** The jobs of a guest, or all that the user may see. */

@@ -1,14 +1,14 @@
-import { Box, Button, Stack, Text } from "@mantine/core";
-import { IconDatabase, IconPlus } from "@tabler/icons-react";
+import { Box, Stack, Text } from "@mantine/core";
+import { IconDatabase } from "@tabler/icons-react";
 
-import { byName, useResources } from "@/api";
+import { byName, splitList, useResources } from "@/api";
 import { t } from "@/i18n";
-import { type Column, DataTable, Empty, href, Loaded, openDialog, Page, Panel, TextLink, Usage } from "@/ui";
+import { AddButton, type Column, DataTable, Empty, href, Loaded, Page, Panel, TextLink, Usage } from "@/ui";
 
 import { useMayConfigure, useStorageActions } from "./actions";
 import { nodeStates, StorageStatus, totalSpace } from "./status";
 import { StorageDialog } from "./StorageDialog";
-import { contentName, contentsOf, split, type StorageConfig, typeName, useStorageConfigs } from "./storages";
+import { contentName, contentsOf, type StorageConfig, typeName, useStorageConfigs } from "./storages";
 
 const nowrap = { whiteSpace: "nowrap" } as const;
 
@@ -20,11 +20,7 @@ export default function StorageListPage() {
   const usage = (config: StorageConfig) => (
     <Usage {...space(config)} label={t("Usage of {{name}}", { name: config.storage })} />
   );
-  const add = useMayConfigure() && (
-    <Button leftSection={<IconPlus size={15} aria-hidden />} onClick={() => openDialog(<StorageDialog />)}>
-      {t("Add storage")}
-    </Button>
-  );
+  const add = useMayConfigure() && <AddButton label={t("Add storage")} dialog={<StorageDialog />} />;
   const columns: Column<StorageConfig>[] = [
     {
       title: t("Name"),
@@ -53,7 +49,7 @@ export default function StorageListPage() {
       wide: true,
       render: (config) => contentsOf(config).map(contentName).join(", ") || t("None"),
     },
-    { title: t("Nodes"), wide: true, width: 120, render: ({ nodes }) => split(nodes).join(", ") || t("All") },
+    { title: t("Nodes"), wide: true, width: 120, render: ({ nodes }) => splitList(nodes).join(", ") || t("All") },
     {
       title: t("Status"),
       render: (config) => (

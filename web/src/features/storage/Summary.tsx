@@ -1,5 +1,6 @@
 import { Group, SimpleGrid } from "@mantine/core";
 
+import { splitList } from "@/api";
 import { t } from "@/i18n";
 import {
   Chart,
@@ -14,19 +15,11 @@ import {
   TimeRange,
   Usage,
   useHistory,
+  yesNo,
 } from "@/ui";
 
 import { type NodeState, StorageStatus } from "./status";
-import {
-  contentName,
-  contentsOf,
-  locationOf,
-  type Place,
-  placePath,
-  split,
-  type StorageConfig,
-  typeName,
-} from "./storages";
+import { contentName, contentsOf, locationOf, type Place, placePath, type StorageConfig, typeName } from "./storages";
 
 function History({ place }: { place: Place }) {
   const query = useHistory(placePath(place));
@@ -57,7 +50,6 @@ interface Props {
 }
 
 export function Summary({ config, states, current }: Props) {
-  const yesNo = (value: unknown) => (value ? t("Yes") : t("No"));
   return (
     <>
       <SimpleGrid cols={{ base: 1, md: 2 }}>
@@ -86,7 +78,7 @@ export function Summary({ config, states, current }: Props) {
               [t("Type"), typeName(config.type)],
               [t("Location"), locationOf(config)],
               [t("Content"), contentsOf(config).map(contentName).join(", ") || t("None")],
-              [t("Nodes"), split(config.nodes).join(", ") || t("All")],
+              [t("Nodes"), splitList(config.nodes).join(", ") || t("All")],
               [t("Shared"), yesNo(config.shared)],
               [t("Thin provisioning"), config.type === "zfspool" && yesNo(config.sparse)],
               [t("Block size of new disks"), config.blocksize],

@@ -4,9 +4,9 @@ import { useWindowEvent } from "@mantine/hooks";
 import { IconUpload } from "@tabler/icons-react";
 import { useEffect, useRef, useState } from "react";
 
-import { waitTask } from "@/api";
+import { uploadFile, type UploadState, waitTask } from "@/api";
 import { t } from "@/i18n";
-import { formatBytes, formatDuration, formatPercent, formatRate, FormDialog, Meter, notify } from "@/ui";
+import { formatBytes, formatDuration, formatPercent, formatRate, formatUsage, FormDialog, Meter, notify } from "@/ui";
 
 import { DropZone } from "./DropZone";
 import {
@@ -22,16 +22,14 @@ import {
 import type { NodeState } from "./status";
 import classes from "./storage.module.css";
 import { placePath, useVolumes } from "./storages";
-import { type Progress, uploadFile } from "./upload";
 
-function UploadProgress({ size, fraction, rate }: Progress & { size: number }) {
+function UploadProgress({ size, fraction, rate }: UploadState & { size: number }) {
   const remaining = rate && formatDuration(Math.ceil((size * (1 - fraction)) / rate));
   return (
     <Stack gap={6}>
       <Group justify="space-between" fz="sm">
         <span>
-          {t("{{used}} of {{total}}", { used: formatBytes(size * fraction), total: formatBytes(size) })} (
-          {formatPercent(fraction)})
+          {formatUsage(size * fraction, size)} ({formatPercent(fraction)})
         </span>
         {fraction === 1 ? (
           <span>{t("Saving the file…")}</span>
@@ -58,7 +56,7 @@ function sizeError(file: File | undefined, content: string, { used = 0, total }:
 export function UploadDialog({ state, content, dropped }: { state: NodeState; content: string; dropped?: File }) {
   const volumes = useVolumes(state).data;
   const [file, setFile] = useState(dropped);
-  const [progress, setProgress] = useState<Progress>();
+  const [progress, setProgress] = useState<UploadState>();
   const form = useForm({
     initialValues: { filename: suggestName(dropped?.name ?? ""), checksum: "" },
     validate: { filename: (name) => nameError(name, content, volumes), checksum: checksumError },

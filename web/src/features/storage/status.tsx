@@ -1,11 +1,11 @@
 import { Stack, Text } from "@mantine/core";
 
-import { path, type Resources, useCan, useGet } from "@/api";
+import { path, type Resources, splitList, useCan, useGet } from "@/api";
 import type { StorageInfo } from "@/api/wire";
 import { t } from "@/i18n";
 import { sentence, Status } from "@/ui";
 
-import { type Place, split, type StorageConfig } from "./storages";
+import type { Place, StorageConfig } from "./storages";
 
 export interface NodeState extends Place {
   online: boolean;
@@ -16,7 +16,7 @@ export interface NodeState extends Place {
 
 /** The storage on each node for which it is configured. */
 export function nodeStates(config: StorageConfig, { nodes, storages }: Resources): NodeState[] {
-  const only = split(config.nodes);
+  const only = splitList(config.nodes);
   return nodes
     .filter(({ node }) => only.length === 0 || only.includes(node))
     .map(({ node, status }) => {

@@ -1,8 +1,8 @@
 import type { UseFormReturnType } from "@mantine/form";
 
-import type { Params } from "@/api";
+import { type Params, setOrDelete, splitList } from "@/api";
 
-import { holdsFiles, split, type StorageConfig } from "./storages";
+import { holdsFiles, type StorageConfig } from "./storages";
 
 /** The Ceph user that stands for each node's own key in a Ceph cluster that Sauh manages. */
 export const nodeKeysUser = "sauh.nodes";
@@ -11,8 +11,8 @@ export function formValues(config?: StorageConfig) {
   return {
     storage: config?.storage ?? "",
     type: config?.type ?? "zfspool",
-    content: split(config?.content ?? "images").filter((content) => content !== "none"),
-    nodes: split(config?.nodes),
+    content: splitList(config?.content ?? "images").filter((content) => content !== "none"),
+    nodes: splitList(config?.nodes),
     "late-writes": config?.["late-writes"] ?? "",
     path: config?.path ?? "",
     shared: config?.shared === 1,
@@ -54,29 +54,20 @@ function options(values: Values): Record<string, string> {
     typeof value === "boolean" ? (value ? "1" : "") : String(value).trim();
   return {
     ...Object.fromEntries([...required, ...optional].map((name) => [name, text(values[name])])),
+    ...(values.type === "dir" && !values.shared && { "late-writes": "" }),
     content: values.content.toSorted().join(",") || "none",
     nodes: values.nodes.toSorted().join(","),
   };
 }
 
 export function createParams(values: Values): Params {
-  const all = options({
-    ...values,
-    content: holdsFiles(values.type) ? values.content : ["images"],
-    "late-writes": values.shared ? values["late-writes"] : "",
-  });
-  const set = Object.entries(all).filter(([, value]) => value !== "");
-  return { storage: values.storage.trim(), type: values.type, ...Object.fromEntries(set) };
+  const all = options({ ...values, content: holdsFiles(values.type) ? values.content : ["images"] });
+  return { storage: values.storage.trim(), type: values.type, ...setOrDelete(all, {}) };
 }
 
 /** Only what changed, because some options are reserved for root or for storages without disks. */
 export function updateParams(config: StorageConfig, values: Values): Params {
   const before = options(formValues(config));
   const changed = Object.entries(options(values)).filter(([name, value]) => value !== before[name]);
-  const deleted = changed.filter(([, value]) => value === "").map(([name]) => name);
-  return {
-    ...Object.fromEntries(changed.filter(([, value]) => value !== "")),
-    delete: deleted.join(",") || undefined,
-    digest: config.digest,
-  };
+  return { ...setOrDelete(Object.fromEntries(changed)), digest: config.digest };
 }

@@ -1,4 +1,4 @@
-import { path, useGet } from "@/api";
+import { path, splitList, useGet } from "@/api";
 import { t } from "@/i18n";
 
 /** A section of storage.cfg. Lists are separated by commas. */
@@ -47,7 +47,6 @@ export interface Place {
 export const storageTypes = ["zfspool", "lvmthin", "lvm", "rbd", "dir", "nfs"];
 export const contentTypes = ["images", "iso", "import", "snippets"];
 
-export const split = (list: string | undefined) => list?.split(/[,; ]+/).filter(Boolean) ?? [];
 export const storageAcl = (storage: string) => `/storage/${storage}`;
 export const placePath = ({ node, storage }: Place) => path`/nodes/${node}/storage/${storage}`;
 export const holdsFiles = (type: string) => type === "dir" || type === "nfs";
@@ -87,7 +86,7 @@ export function contentName(content: string): string {
 
 /** The content types of a storage that have an effect. */
 export function contentsOf({ content, type }: StorageConfig): string[] {
-  return contentTypes.filter((one) => split(content).includes(one) && (one === "images" || holdsFiles(type)));
+  return contentTypes.filter((one) => splitList(content).includes(one) && (one === "images" || holdsFiles(type)));
 }
 
 /** Where a storage keeps its data: a path, an export, a pool or a volume group. */

@@ -1,22 +1,19 @@
-import { Button, Center, NativeSelect, TextInput } from "@mantine/core";
+import { NativeSelect, TextInput } from "@mantine/core";
 import { IconSearch } from "@tabler/icons-react";
-import { useState } from "react";
 
 import { taskState } from "@/api";
 import { t } from "@/i18n";
-import { Loaded, Notice, Panel, useUrlState } from "@/ui";
+import { Loaded, Notice, Paged, Panel, useUrlState } from "@/ui";
 
 import { taskGuest, taskName } from "./names";
 import { TaskTable, useTasks } from "./TaskTable";
-
-const pageSize = 50;
 
 /** The tasks of the cluster, of one node or of one guest, with filters. */
 export default function TaskHistory({ node, vmid }: { node?: string; vmid?: number }) {
   const query = useTasks();
   const [text, setText] = useUrlState("q");
   const [state, setState] = useUrlState("status");
-  const [limit, setLimit] = useState(pageSize);
+
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
   const tasks = (query.data?.tasks ?? []).filter((task) => {
     const terms = `${taskName(task.type)} ${task.type} ${task.id} ${task.node} ${task.user}`.toLowerCase();
@@ -63,14 +60,9 @@ export default function TaskHistory({ node, vmid }: { node?: string; vmid?: numb
         </Notice>
       )}
       <Panel title={t("Task history")} actions={filters} flush>
-        <Loaded query={query}>{() => <TaskTable tasks={tasks.slice(0, limit)} label={t("Tasks")} />}</Loaded>
-        {tasks.length > limit && (
-          <Center p="sm">
-            <Button variant="default" onClick={() => setLimit(limit + pageSize)}>
-              {t("Show more")}
-            </Button>
-          </Center>
-        )}
+        <Loaded query={query}>
+          {() => <Paged rows={tasks}>{(page) => <TaskTable tasks={page} label={t("Tasks")} />}</Paged>}
+        </Loaded>
       </Panel>
     </>
   );

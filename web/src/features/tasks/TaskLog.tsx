@@ -1,11 +1,7 @@
-import { parseUpid, path, useGet } from "@/api";
+import { taskApiPath, useGet } from "@/api";
 import type { LogLine } from "@/api/wire";
 import { t } from "@/i18n";
 import { Loaded, PlainText } from "@/ui";
-
-export function taskApiPath(upid: string): string {
-  return path`/nodes/${parseUpid(upid).node}/tasks/${upid}`;
-}
 
 /** The log of a task. It follows new lines while the task runs. */
 export function TaskLog({ upid, running, maxHeight }: { upid: string; running: boolean; maxHeight?: number }) {

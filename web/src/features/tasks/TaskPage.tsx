@@ -2,11 +2,11 @@ import { Button } from "@mantine/core";
 import { IconDownload } from "@tabler/icons-react";
 import { lazy, Suspense } from "react";
 
-import { api, parseUpid, type Task, taskPath, taskState, url, useCan, useGet, useSession } from "@/api";
+import { api, parseUpid, type Task, taskApiPath, taskPath, taskState, url, useGet, useMayCancel } from "@/api";
 import { t } from "@/i18n";
 import {
   confirm,
-  formatDuration,
+  Elapsed,
   formatTime,
   Loaded,
   Loading,
@@ -16,19 +16,13 @@ import {
   Panel,
   Properties,
   sentence,
-  useNow,
 } from "@/ui";
 
 import { taskTitle } from "./names";
-import { taskApiPath, TaskLog } from "./TaskLog";
+import { TaskLog } from "./TaskLog";
 import { TaskObject, TaskStatus } from "./TaskTable";
 
 const MigrationProgress = lazy(() => import("@/features/migration/MigrationProgress"));
-
-function Elapsed({ task }: { task: Task }) {
-  const now = useNow();
-  return formatDuration(Math.max(0, Math.round((task.endtime ?? now) - task.starttime)));
-}
 
 function Details({ task }: { task: Task }) {
   const download = (
@@ -73,8 +67,7 @@ function Details({ task }: { task: Task }) {
 export default function TaskPage({ upid }: { upid: string }) {
   const query = useGet<Task>(taskPath(upid));
   const task = query.data;
-  const can = useCan();
-  const { username } = useSession();
+  const mayCancel = useMayCancel(task);
   const title = taskTitle(parseUpid(upid)) || t("Task");
   const cancel = () =>
     confirm({
@@ -84,7 +77,7 @@ export default function TaskPage({ upid }: { upid: string }) {
       danger: true,
       onConfirm: () => api.delete(taskApiPath(upid)),
     });
-  const mayCancel = task && !task.endtime && (task.user === username || can(`/nodes/${task.node}`, "Sys.Modify"));
+
   return (
     <Page
       title={title}

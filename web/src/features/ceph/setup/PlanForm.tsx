@@ -3,11 +3,12 @@ import { useForm } from "@mantine/form";
 import { Link } from "wouter";
 
 import { useIsRoot } from "@/api";
+import { useStorageConfigs } from "@/features/storage/storages";
 import { t } from "@/i18n";
 import { FormError, Notice, Panel, useSubmit } from "@/ui";
 
 import { ReplicaFields, validateMinSize, validatePoolName, validateSize } from "../poolFields";
-import { cephStorages, useStorageConfigs } from "../reports";
+import { cephStorages } from "../reports";
 import { type CephNode, daemonName, useCephNodes } from "../state";
 import { UnusedDisks } from "../UnusedDisks";
 import { type Plan, savePlan } from "./plan";

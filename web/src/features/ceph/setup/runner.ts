@@ -1,9 +1,9 @@
-import { useSyncExternalStore } from "react";
-
-import { api, get, path, waitTask } from "@/api";
+import { api, get, path, sleep, waitTask } from "@/api";
+import type { StorageConfig } from "@/features/storage/storages";
 import { t } from "@/i18n";
+import { createStore } from "@/ui";
 
-import { type CephStatus, cephStorages, statusPath, type StorageConfig } from "../reports";
+import { type CephStatus, cephStorages, statusPath } from "../reports";
 import { cephPath, readLocalState, refreshCeph } from "../state";
 import { type Facts, phasesOf, type Plan, savePlan, type Step } from "./plan";
 
@@ -16,30 +16,18 @@ export interface Run {
 }
 
 // The run lives outside React, so that it continues while the user looks at other pages.
-let run: Run | undefined;
-const listeners = new Set<() => void>();
+const current = createStore<Run | undefined>(undefined);
 
-function update(next: Run | undefined): void {
-  run = next;
-  for (const listener of listeners) listener();
-}
-
-function subscribe(listener: () => void): () => void {
-  listeners.add(listener);
-  return () => listeners.delete(listener);
-}
-
-export function useRun(): Run | undefined {
-  return useSyncExternalStore(subscribe, () => run);
-}
+export const useRun = current.useValue;
 
 /** Forgets a run that has ended. */
 export function clearRun(): void {
-  if (run?.state !== "running") update(undefined);
+  if (current.get()?.state !== "running") current.set(undefined);
 }
 
 function mark(step: Step, state: Run["steps"][string]): void {
-  if (run) update({ ...run, steps: { ...run.steps, [step.id]: state } });
+  const run = current.get();
+  if (run) current.set({ ...run, steps: { ...run.steps, [step.id]: state } });
 }
 
 const nodesOf = (steps: Step[]) => [...new Set(steps.map(({ node }) => node))];
@@ -79,7 +67,7 @@ async function perform(plan: Plan, step: Step): Promise<void> {
   while (!step.done(await readFacts(plan))) {
     if (Date.now() > deadline)
       throw new Error(t("The placement groups are not active yet. The Health tab shows what Ceph is waiting for."));
-    await new Promise((resolve) => setTimeout(resolve, readyIntervalMs));
+    await sleep(readyIntervalMs);
   }
 }
 
@@ -98,9 +86,9 @@ async function performInOrder(plan: Plan, steps: Step[]): Promise<void> {
 
 /** Runs the steps of a plan that are not done yet. It resolves with the error that ended the run, if any. */
 export async function runSetup(plan: Plan): Promise<unknown> {
-  if (run?.state === "running") return undefined;
+  if (current.get()?.state === "running") return undefined;
   savePlan(plan);
-  update({ plan, state: "running", steps: {} });
+  current.set({ plan, state: "running", steps: {} });
   let error: unknown;
   try {
     const phases = phasesOf(plan);
@@ -117,7 +105,7 @@ export async function runSetup(plan: Plan): Promise<unknown> {
   } catch (failure) {
     error = failure;
   }
-  update({ plan, steps: run?.steps ?? {}, state: error === undefined ? "finished" : "failed", error });
+  current.set({ plan, steps: current.get()?.steps ?? {}, state: error === undefined ? "finished" : "failed", error });
   refreshCeph();
   return error;
 }

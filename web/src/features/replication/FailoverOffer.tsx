@@ -1,23 +1,11 @@
-import { Button, Checkbox, Radio, Stack, Text } from "@mantine/core";
+import { Button, Checkbox, Radio, Stack } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, type Guest, guestLabel, path, useCan, useGet, useIsRoot, waitTask } from "@/api";
-import type { Failover } from "@/api/wire";
+import { api, type Guest, guestLabel, path, useIsRoot, useOnlineNodes, waitTask } from "@/api";
 import { t } from "@/i18n";
-import {
-  DataTable,
-  formatDuration,
-  formatTime,
-  FormDialog,
-  GuestLink,
-  Notice,
-  notify,
-  openDialog,
-  Panel,
-  TextLink,
-} from "@/ui";
+import { formatTime, FormDialog, Notice, notify, openDialog } from "@/ui";
 
-import { hasReplica, type Job, useOnlineNodes } from "./jobs";
+import { hasReplica, type Job } from "./jobs";
 
 function FailoverDialog({ guest, replicas }: { guest: Guest; replicas: Job[] }) {
   const form = useForm({
@@ -94,48 +82,5 @@ export function FailoverOffer({ guest, jobs }: { guest: Guest; jobs: Job[] }) {
       })}{" "}
       {!isRoot && t("Only root@pam can fail over manually.")}
     </Notice>
-  );
-}
-
-function KeptDisks({ failover: { settled, kept = [], from } }: { failover: Failover }) {
-  if (!settled)
-    return (
-      <Text size="sm" c="dimmed">
-        {t("Waiting for {{node}} to return", { node: from })}
-      </Text>
-    );
-  return kept.map(({ volume }) => (
-    <div key={volume} style={{ overflowWrap: "anywhere" }}>
-      <TextLink to={path`/storage/${volume.split(":")[0] ?? ""}/disks?node=${from}`}>{volume}</TextLink>
-    </div>
-  ));
-}
-
-/** Past failovers whose original disks still exist. It renders nothing if there are none. */
-export function Failovers({ vmid }: { vmid?: number }) {
-  const enabled = useCan()("/", "Sys.Audit");
-  const all = useGet<Failover[]>("/sauh/failovers", undefined, { enabled }).data ?? [];
-  const rows = all.filter(({ guest }) => !vmid || guest === vmid);
-  if (rows.length === 0) return null;
-  return (
-    <Panel
-      title={t("Failovers")}
-      description={t("The failed node keeps the original disks. Recover any data that you need, then delete them.")}
-      flush
-    >
-      <DataTable
-        label={t("Failovers")}
-        rows={rows}
-        rowKey={({ guest, from }) => `${guest} ${from}`}
-        empty={null}
-        columns={[
-          { title: t("Guest"), render: ({ guest }) => <GuestLink vmid={guest} /> },
-          { title: t("Nodes"), wide: true, render: ({ from, to }) => `${from} → ${to}` },
-          { title: t("Time"), wide: true, render: ({ at }) => formatTime(at) },
-          { title: t("Lost at most"), render: ({ lost }) => formatDuration(lost) },
-          { title: t("Original disks"), render: (failover) => <KeptDisks failover={failover} /> },
-        ]}
-      />
-    </Panel>
   );
 }

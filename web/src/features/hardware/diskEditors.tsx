@@ -1,0 +1,173 @@
+import { api, type Guest, guestLabel, waitTask } from "@/api";
+import { t } from "@/i18n";
+import { choices, followTask, formatBytes } from "@/ui";
+
+import { useDiskStorages } from "./choices";
+import {
+  bootOrder,
+  type Config,
+  drives,
+  driveSize,
+  family,
+  fileName,
+  gib,
+  read,
+  sizeParameter,
+  storageOf,
+  write,
+} from "./config";
+import { busField, slotOn, storageField } from "./driveFields";
+import { Editor } from "./Editor";
+import type { Field } from "./fields";
+import { buses, cacheModes } from "./labels";
+
+interface Props {
+  guest: Guest;
+}
+
+function diskOptions(key: string, bus: string, config: Config): Field[] {
+  const threaded = bus === "virtio" || (bus === "scsi" && config.scsihw === "virtio-scsi-single");
+  const limit = { placeholder: t("No limit"), half: true, advanced: true };
+  return [
+    { id: `${key}:cache`, label: t("Cache"), options: choices(cacheModes()), fallback: "none" },
+    {
+      id: `${key}:discard`,
+      label: t("Release the space of discarded blocks"),
+      type: "check",
+      write: (draft, on) => write(draft, `${key}:discard`, on === "1" ? "on" : ""),
+    },
+    { id: `${key}:iothread`, label: t("Use a separate I/O thread"), type: "check", hidden: !threaded },
+    { id: `${key}:ssd`, label: t("Report as an SSD"), type: "check", hidden: bus === "virtio" },
+    { id: `${key}:replicate`, label: t("Include in replication"), type: "check", fallback: "1", advanced: true },
+    { id: `${key}:ro`, label: t("Read-only"), type: "check", advanced: true, hidden: bus === "ide" || bus === "sata" },
+    { id: `${key}:mbps_rd`, label: t("Read limit (MiB/s)"), type: "decimal", ...limit },
+    { id: `${key}:mbps_wr`, label: t("Write limit (MiB/s)"), type: "decimal", ...limit },
+    { id: `${key}:iops_rd`, label: t("Read limit (IOPS)"), type: "integer", ...limit },
+    { id: `${key}:iops_wr`, label: t("Write limit (IOPS)"), type: "integer", ...limit },
+  ];
+}
+
+const positive = (value: string) => (Number(value) > 0 ? undefined : t("Enter a size greater than 0."));
+
+/** Adds a new disk, or attaches an unused volume. */
+export function AddDiskEditor({ guest, volume }: Props & { volume?: string }) {
+  const storages = useDiskStorages(guest.node);
+  return (
+    <Editor
+      guest={guest}
+      title={volume ? t("Attach {{name}}", { name: fileName(volume) }) : t("Add disk")}
+      submitLabel={volume ? t("Attach") : t("Add")}
+      seed={{ disk: "discard=on" }}
+      fields={(current, config) => {
+        const usual = family(drives(config, "disk")[0] ?? "virtio");
+        const hidden = volume !== undefined;
+        return [
+          {
+            id: "size",
+            label: t("Size (GiB)"),
+            type: "decimal",
+            fallback: "32",
+            virtual: true,
+            required: true,
+            validate: positive,
+            half: true,
+            hidden,
+          },
+          { ...storageField(storages), half: true, hidden },
+          busField(usual, ...Object.keys(buses)),
+          ...diskOptions("disk", current("bus") || usual, config),
+        ];
+      }}
+      finish={(draft, { bus, storage, size }) => {
+        const slot = slotOn(draft, bus);
+        // The server does not add disks to the boot order, so a guest could not boot from its first one.
+        if (draft.boot && drives(draft, "disk").length === 0)
+          draft.boot = `order=${[slot, ...bootOrder(draft)].join(";")}`;
+        write(draft, "disk:file", volume ?? `${storage}:${Number(size)}`);
+        [draft[slot], draft.disk] = [draft.disk, undefined];
+      }}
+    />
+  );
+}
+
+export function DiskEditor({ guest, slot }: Props & { slot: string }) {
+  return (
+    <Editor
+      guest={guest}
+      title={t("Edit disk {{slot}}", { slot })}
+      fields={(_, config) => diskOptions(slot, family(slot), config)}
+    />
+  );
+}
+
+export function ResizeEditor({ guest, slot }: Props & { slot: string }) {
+  return (
+    <Editor
+      guest={guest}
+      title={t("Resize disk {{slot}}", { slot })}
+      submitLabel={t("Resize")}
+      fields={(_, config) => {
+        const bytes = driveSize(config, slot);
+        const size = formatBytes(bytes);
+        return [
+          {
+            id: "size",
+            label: t("New size (GiB)"),
+            description: t("The disk has {{size}}. Afterwards, extend the partition and file system in the guest.", {
+              size,
+            }),
+            type: "decimal",
+            virtual: true,
+            required: true,
+            validate: (value) =>
+              Number(value) * gib > (bytes ?? 0)
+                ? undefined
+                : t("A disk can only grow. Enter more than {{size}}.", { size }),
+          },
+        ];
+      }}
+      submit={(apiPath, { size }, { digest }) =>
+        waitTask(api.put(`${apiPath}/resize`, { disk: slot, size: sizeParameter(Number(size)), digest }))
+      }
+    />
+  );
+}
+
+export function MoveEditor({ guest, slot }: Props & { slot: string }) {
+  const storages = useDiskStorages(guest.node);
+  return (
+    <Editor
+      guest={guest}
+      title={t("Move disk {{slot}}", { slot })}
+      submitLabel={t("Move")}
+      fields={(_, config) => {
+        const source = storageOf(read(config, `${slot}:file`));
+        return [
+          storageField(storages, (storages.find(({ value }) => value !== source) ?? storages[0])?.value),
+          {
+            id: "format",
+            label: t("Format"),
+            description: t("The disk is now on {{storage}}. To convert it there, choose another format.", {
+              storage: source,
+            }),
+            options: choices({ "": t("Default"), raw: "raw", qcow2: "qcow2" }),
+            virtual: true,
+          },
+          {
+            id: "delete",
+            label: t("Delete the original after the move"),
+            description: t("Otherwise it remains as an unused disk."),
+            type: "check",
+            virtual: true,
+          },
+        ];
+      }}
+      submit={(apiPath, values, { digest }) =>
+        followTask(
+          `${t("Move disk {{slot}}", { slot })}: ${guestLabel(guest)}`,
+          api.post(`${apiPath}/move_disk`, { ...values, format: values.format || undefined, disk: slot, digest }),
+        )
+      }
+    />
+  );
+}

@@ -1,0 +1,33 @@
+import { type Guest, guestLabel } from "@/api";
+
+export interface Choice {
+  value: string;
+  label: string;
+}
+
+/** Choices from labels by value. */
+export function choices(labels: Record<string, string>): Choice[] {
+  return Object.entries(labels).map(([value, label]) => ({ value, label }));
+}
+
+export function plainChoices(values: string[]): Choice[] {
+  return values.map((value) => ({ value, label: value }));
+}
+
+/** Adds a value that is set but not offered, so that a list does not show another one in its place. */
+export function including(list: Choice[], value: string): Choice[] {
+  return list.some((choice) => choice.value === value) ? list : [{ value, label: value }, ...list];
+}
+
+export function labelOf(labels: Record<string, string>, value: string): string {
+  return labels[value] ?? value;
+}
+
+/** The user's choice if it is still on offer, and otherwise the first. */
+export function pick(wanted: string | undefined, offered: string[]): string {
+  return wanted !== undefined && offered.includes(wanted) ? wanted : (offered[0] ?? "");
+}
+
+export function guestChoices(guests: Guest[]): Choice[] {
+  return guests.map((guest) => ({ value: String(guest.vmid), label: guestLabel(guest) }));
+}
