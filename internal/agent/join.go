@@ -24,6 +24,11 @@ import (
 // Join implements api.Cluster: this machine asks a member to be let in. When
 // it fails nothing is left here, and the member takes its side back.
 func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
+	return a.join(ctx, joinKeyText, nodeName, "", "")
+}
+
+// join uses the name and addresses of agent.json for those that are "".
+func (a *Agent) join(ctx context.Context, joinKeyText, nodeName, mgmt, cluster string) error {
 	a.joining.Lock()
 	defer a.joining.Unlock()
 	if err := a.refuseIfMember(); err != nil {
@@ -33,7 +38,7 @@ func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
 	if err != nil {
 		return err
 	}
-	self, err := a.selfNode(ctx, nodeName, "", "")
+	self, err := a.selfNode(ctx, nodeName, mgmt, cluster)
 	if err != nil {
 		return err
 	}

@@ -50,6 +50,15 @@ type JoinKey struct {
 	Expires     int64    `json:"expires"` // Unix seconds
 }
 
+// PasswordJoin is a request to join a cluster with the root password of a member, as in Proxmox VE.
+type PasswordJoin struct {
+	Host        string // name or IP address of the member
+	Password    string
+	Fingerprint string // SHA-256 of the certificate that the cluster issued to the member, "AB:CD:…" in either case
+	// Mgmt and Cluster are this node's addresses; "" takes those of agent.json.
+	Mgmt, Cluster string
+}
+
 // Cluster makes, shows and changes the membership.
 type Cluster interface {
 	Version() model.Version
@@ -59,6 +68,9 @@ type Cluster interface {
 	Key(ctx context.Context, valid time.Duration) (JoinKey, error)
 	// Join makes this node a member of the cluster that made key.
 	Join(ctx context.Context, key, nodeName string) error
+	// JoinWithPassword starts a task that gets a key from a member and joins with it. The password is sent only after
+	// the member's certificate has matched the fingerprint.
+	JoinWithPassword(ctx context.Context, r PasswordJoin) (upid string, err error)
 	// Leave takes this node out; once it has begun it goes on when ctx ends. The last node leaves only if destroy is the
 	// cluster's name, which ends the cluster; for other nodes it is "". Remove takes another node out, which must be off.
 	Leave(ctx context.Context, destroy string) error

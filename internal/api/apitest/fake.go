@@ -312,6 +312,13 @@ func (r clusterRole) Join(_ context.Context, key, name string) error {
 	return r.f.call("Cluster.Join", "%s %s", key, name)
 }
 
+func (r clusterRole) JoinWithPassword(ctx context.Context, q api.PasswordJoin) (string, error) {
+	if err := r.f.call("Cluster.JoinWithPassword", "%+v", q); err != nil {
+		return "", err
+	}
+	return r.f.task(ctx, "clusterjoin", 0, false), nil
+}
+
 func (r clusterRole) Leave(_ context.Context, destroy string) error {
 	return r.f.call("Cluster.Leave", "%s", destroy)
 }

@@ -37,6 +37,10 @@ func (s *Server) remote(r *http.Request, node string) (string, bool, error) {
 		return "", false, nil // refused with the other parameters
 	}
 	if s.cfg.Peers == nil {
+		// Clients follow the task of a join under the node name that is in its ID.
+		if info, err := s.cfg.Cluster.Info(r.Context()); err == nil && info.Node == node {
+			return "", false, nil
+		}
 		return "", false, s.cfg.Absent()
 	}
 	if by := r.Header.Get(forwardedHeader); by != "" {

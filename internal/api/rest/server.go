@@ -36,7 +36,7 @@ type Config struct {
 	Peers  api.Peers
 	// Owned is used by [Index] for paths below a guest.
 	Owned OwnerCheck
-	// Cluster tells whether an unreachable node is known to be offline.
+	// Cluster tells whether an unreachable node is known to be offline, and the name of a node that is not a member.
 	Cluster api.Cluster
 	// ReadOnly returns the reason why changes are refused, or nil. It may be nil.
 	ReadOnly func() error

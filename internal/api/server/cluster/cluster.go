@@ -38,6 +38,7 @@ func (h *Membership) Routes() []rest.Route {
 			rest.Text("nodename"), rest.Text("link0"), rest.Text("link1"), rest.Text("ha-profile")),
 		rest.Handle("GET /cluster/config/nodes", h.clusterConfigNodes),
 		rest.MemberOnly(rest.Handle("GET /cluster/config/join", h.joinInfo, rest.Text("node"))),
+		h.joinRoute(),
 		rest.Handle("DELETE /cluster/config/nodes/{node}", h.clusterRemove),
 		rest.MemberOnly(rest.Handle("GET /cluster/nextid", h.nextID, rest.VMID())),
 		rest.Handle("GET /sauh/cluster/status", func(ctx context.Context, _ *rest.Call) (any, error) {
@@ -154,7 +155,7 @@ func (h *Membership) clusterConfigNodes(ctx context.Context, _ *rest.Call) (any,
 	return out, nil
 }
 
-// joinInfo has the nodes' addresses and certificate fingerprints. Joining also requires a key.
+// joinInfo has the nodes' addresses and certificate fingerprints, which joinWithPassword takes.
 func (h *Membership) joinInfo(ctx context.Context, c *rest.Call) (any, error) {
 	st, err := h.cluster.Status(ctx)
 	if err != nil {
