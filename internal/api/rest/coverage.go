@@ -56,7 +56,11 @@ func (sp Spec) differences() (lacks, more []string) {
 // notImplemented begins with Proxmox VE's words, and names the method if there it is one.
 func (s *Server) notImplemented(method string, path []string) error {
 	e := Errorf(http.StatusNotImplemented, "Method '%s /%s' not implemented", method, joinPath(path))
-	if m := s.table.schema.Find(method, path); m != nil {
+	switch m := s.table.schema.Find(method, path); {
+	case m == nil:
+	case m.Name == "POST /nodes/{node}/spiceshell":
+		e.message += ": Sauh has no SPICE server for a node's shell; use termproxy or vncshell instead"
+	default:
 		e.message += ": Sauh does not support the Proxmox VE method " + m.Name + " yet"
 	}
 	return e

@@ -21,6 +21,7 @@ func (h *Handler) nodeConsoleRoutes() []rest.Route {
 	open.Stream = h.nodeWebsocket
 	return []rest.Route{
 		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/termproxy", h.nodeTermProxy, rest.OneOf("cmd", "login"))),
+		h.vncShellRoute(),
 		open,
 	}
 }
@@ -32,6 +33,11 @@ func (h *Handler) nodeTermProxy(ctx context.Context, c *rest.Call) (any, error) 
 
 // ticketFor gives a ticket for what has the port.
 func (h *Handler) ticketFor(ctx context.Context, c *rest.Call, port int) (rest.Object, error) {
+	return h.ticketWith(ctx, c, port, "")
+}
+
+// ticketWith is ticketFor with a signed suffix after the password, which verifyConsole returns with it.
+func (h *Handler) ticketWith(ctx context.Context, c *rest.Call, port int, suffix string) (rest.Object, error) {
 	keys, err := rest.SigningKeys(ctx, h.accounts)
 	if err != nil {
 		return nil, err
@@ -39,13 +45,14 @@ func (h *Handler) ticketFor(ctx context.Context, c *rest.Call, port int) (rest.O
 	random := make([]byte, console.PasswordSize*3/4)
 	_, _ = rand.Read(random) // never fails
 	of := consoleOf(c, port)
-	ticket := keys.ConsoleTicket(of, base64.RawURLEncoding.EncodeToString(random), time.Now())
+	ticket := keys.ConsoleTicket(of, base64.RawURLEncoding.EncodeToString(random)+suffix, time.Now())
 	return rest.Object{"user": of.User, "ticket": ticket, "port": strconv.Itoa(of.Port), "cert": "", "upid": ""}, nil
 }
 
-// nodeWebsocket lets the holder of a ticket of nodeTermProxy log in. root has done so already; everybody else is asked for the name and the password of a user of the node.
+// nodeWebsocket lets the holder of a ticket of nodeTermProxy or vncShell log in. root has done so already; everybody else is asked for the name and the password of a user of the node.
 func (h *Handler) nodeWebsocket(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
-	if _, err := h.verifyConsole(c); err != nil {
+	secret, err := h.verifyConsole(c)
+	if err != nil {
 		return err
 	}
 	if r.Header.Get("Upgrade") == "" {
@@ -54,6 +61,9 @@ func (h *Handler) nodeWebsocket(w http.ResponseWriter, r *http.Request, c *rest.
 	user := ""
 	if c.Who.ID() == access.Root {
 		user = "root"
+	}
+	if c.Args.Int("port", 0) == vncShellPort {
+		return h.vncShellWebsocket(w, r, c, secret, user)
 	}
 	var terminal api.Terminal
 	open := func() (_ io.ReadWriteCloser, err error) {
