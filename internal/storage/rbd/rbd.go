@@ -15,7 +15,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -40,16 +39,11 @@ type Config struct {
 	Turns *storage.Turns
 }
 
-// Driver implements storage.Driver. It is safe for concurrent use, also with those of other nodes. It remembers
-// the free space for a moment, so one that is kept is faster than a new one for each call.
+// Driver implements storage.Driver. It is safe for concurrent use, also with those of other nodes.
 type Driver struct {
 	cfg Config
 	cluster
 	naming chan struct{} // is full while a volume gets its number
-
-	mu       sync.Mutex
-	capacity storage.Capacity // guarded by mu
-	measured time.Time        // guarded by mu
 }
 
 var (
@@ -116,21 +110,10 @@ func (d *Driver) Pill(string) string { return "" }
 // HasNoFiles implements storage.Fileless.
 func (d *Driver) HasNoFiles() {}
 
-// remembered is how long a capacity counts; Ceph's own numbers are some five seconds old.
-const remembered = 10 * time.Second
-
 // Capacity is that of the pool: what its copies leave room for, or its quota.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if time.Since(d.measured) < remembered {
-		return d.capacity, nil
-	}
 	for {
 		c, known, err := d.count(ctx)
-		if known {
-			d.capacity, d.measured = c, time.Now()
-		}
 		if known || err != nil {
 			return c, err
 		}
