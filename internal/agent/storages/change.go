@@ -82,6 +82,9 @@ func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, diges
 
 // mayMove refuses to have a storage's volumes elsewhere while a guest has one there.
 func (s *Service) mayMove(ctx context.Context, old, next pveconf.Storage) error {
+	if addsNodes(old.Nodes, next.Nodes) {
+		old.Nodes = next.Nodes
+	}
 	if sameVolumes(old, next) {
 		return nil
 	}
@@ -89,6 +92,12 @@ func (s *Service) mayMove(ctx context.Context, old, next pveconf.Storage) error 
 		return fmt.Errorf("this option can be changed only on a storage without guest disks: %w", err)
 	}
 	return nil
+}
+
+// addsNodes reports whether every node that had a storage keeps it. An empty list means all nodes.
+func addsNodes(old, next []string) bool {
+	return len(next) == 0 ||
+		len(old) > 0 && !slices.ContainsFunc(old, func(node string) bool { return !slices.Contains(next, node) })
 }
 
 // moves says whether a storage may have another one's volumes after a change. Two that had the same before can still be changed in all else, and be disabled.

@@ -50,6 +50,11 @@ func TestOfAStorageInUseChangesOnlyWhatNewVolumesAreLike(t *testing.T) {
 	}
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")
 	testutil.Must(t, change(map[string]string{"late-writes": "no", "nodes": "n1"}))
+	n.Put(model.GuestConfigKey("n1", 100), "virtio0: nas:100/vm-100-disk-0.raw,size=1G\n")
+	testutil.Must(t, change(map[string]string{"nodes": "n1,n2"}))
+	if change(map[string]string{"nodes": "n2,n3"}) == nil {
+		t.Error("a node lost a storage that is in use")
+	}
 	testutil.Must(t, change(map[string]string{"nodes": ""}))
 	if got := n.Get(state.StorageCfgKey); strings.Contains(got, "nodes") {
 		t.Errorf("storage.cfg names no nodes as\n%s", got)
