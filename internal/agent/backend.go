@@ -75,7 +75,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Addresses: addresses.NewBook(addresses.BookDeps{
 			Guests: m.Guests.List, Ask: m.Addresses.AskNode(m.Peers, m.Liveness.Online),
 		}),
-		Firewalls: configfiles.Firewalls{Service: m.ConfigFiles},
+		Firewalls: configfiles.Firewalls{Service: m.ConfigFiles}, FirewallLog: m.FirewallLog,
 		Monitor: qemuvm.NewMonitors(qemuvm.MonitorsDeps{
 			Files: m.Guests, Processes: m.Processes, Locks: m.Tasks.Locks,
 		}),

@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -274,6 +275,10 @@ func (a *Agent) wipeMembership() {
 		if err := os.RemoveAll(path); err != nil {
 			a.Log.Error("cannot delete membership data", "path", path, "err", err)
 		}
+	}
+	// Without the cluster's configuration, nobody could change these rules.
+	if err := network.ClearNodeFilter(context.Background()); err != nil {
+		a.Log.Error("cannot remove the node's firewall rules", "err", err)
 	}
 }
 

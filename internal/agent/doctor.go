@@ -108,7 +108,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		}})
 	}
 	n := doctor.Examine(ctx, doctor.Limit, append(looks, machine.Looks()...))
-	n.Name, n.Agent, n.Member = m.Name, true, true
+	n.Name, n.Agent, n.Member, n.Firewall = m.Name, true, true, m.NodeFilter.Problem()
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason
 	}

@@ -73,6 +73,8 @@ type Member struct {
 	Resources   *guest.Resources
 	Hooks       *guest.Hooks
 	Filter      *nicfilter.Filter
+	NodeFilter  *nicfilter.NodeFilter
+	FirewallLog *nicfilter.PacketLog
 	Runtime     *qemuvm.Runtime
 	Processes   *guest.Table
 	Memory      *guest.Memory
@@ -263,6 +265,8 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Addresses.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Balloons.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Filter.Run(m.Ctx) })
+	m.Routines.Go(func() { m.NodeFilter.Run(m.Ctx) })
+	m.Routines.Go(func() { m.FirewallLog.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Replication.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.KeepKeys(m.Ctx) })

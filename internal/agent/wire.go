@@ -103,6 +103,10 @@ func (m *Member) wireStartPath(a *Agent) {
 	m.Filter = nicfilter.New(nicfilter.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Set: new(network.Filter).Set,
 	})
+	m.NodeFilter = nicfilter.NewNodeFilter(nicfilter.NodeDeps{
+		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Networks: network.LocalNetworks, Set: new(network.NodeFilter).Set,
+	})
+	m.FirewallLog = nicfilter.NewPacketLog(nicfilter.LogDeps{Log: m.Log, Mirror: m.Mirror, Read: network.ReadPacketLog})
 	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{
 		Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, Filter: m.Filter,
 	})

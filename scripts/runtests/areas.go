@@ -18,7 +18,7 @@ type labArea struct {
 func labAreas() []labArea {
 	return []labArea{
 		{"cluster", "", lab("access", "cluster", "down", "files", "input", "join", "networks", "quorum")},
-		{"guests", "", lab("console", "disks", "firewall", "grow", "import", "life", "power")},
+		{"guests", "", lab("console", "disks", "firewall", "grow", "import", "life", "nodefirewall", "power")},
 		{"migration", "", lab("drain", "migrate*", "movedisk")},
 		{"ha", "", lab("ha", "health", "hung", "leave", "silence")},
 		{"fencing", "", lab("bmc", "fence", "ipmi", "shoot")},

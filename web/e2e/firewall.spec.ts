@@ -2,6 +2,7 @@ import { expect, lab, removeGuests, review, rootApi, test } from "./support";
 import { choose, dialog, finish, submit } from "./support/page";
 
 async function cleanUp() {
+  await lab("exec", "n1", "--", "rm", "-f", "/etc/sauh/cluster/nodes/n2/host.fw");
   await removeGuests(170);
   await lab("exec", "n1", "--", "rm", "-f", "/etc/sauh/cluster/firewall/cluster.fw");
 }
@@ -63,4 +64,34 @@ test("a guest uses the cluster's alias, IP set and security group in ordered rul
   await page.getByRole("button", { name: "Enable" }).click();
   await finish(page, "Enable");
   expect((await rootApi("get", "/cluster/firewall/options")).enable).toBe(1);
+});
+
+test("a node has its own rules after which those of all nodes apply, and a log", async ({ page }) => {
+  await rootApi("put", "/cluster/firewall/options", { enable: 1 });
+  await page.goto("/firewall/nodes");
+  await page.getByRole("button", { name: "Edit policies" }).click();
+  await finish(page, "Save", { "Incoming policy": "ACCEPT" });
+  await page.getByRole("button", { name: "Add rule" }).click();
+  await finish(page, "Add", { Service: "Telnet", Action: "REJECT" });
+  await expect(page.getByRole("table", { name: "Rules for all nodes" }).locator("tbody tr")).toHaveText([/Telnet/]);
+  await review(page, "firewall-nodes");
+
+  await page.goto("/nodes/n2/firewall");
+  await expect(page.getByText("No logged packets")).toBeVisible();
+  await page.getByRole("button", { name: "Add rule" }).click();
+  await submit(page, "Add", { Protocol: "tcp", "Destination port": "8006", "Log level": "info", Interface: "a/b" });
+  await expect(dialog(page).getByLabel("Interface")).toHaveAttribute("aria-invalid", "true");
+  await finish(page, "Add", { Interface: "" });
+  const n2 = new URL("/", page.url());
+  n2.port = String(Number(n2.port) + 1);
+  await expect(async () => {
+    await page.request.get(n2.href, { headers: { Connection: "close" } });
+    await expect(page.getByText(/host-IN .* ACCEPT: .* DPT=8006/)).toBeVisible({ timeout: 1000 });
+  }).toPass();
+  await review(page, "node-firewall");
+
+  await page.getByRole("button", { name: "Edit options" }).click();
+  await dialog(page).getByLabel("Enable the firewall of this node").uncheck();
+  await finish(page, "Save");
+  expect((await rootApi("get", "/nodes/n2/firewall/options")).enable).toBe(0);
 });

@@ -218,7 +218,7 @@ func TestAFileIsJudgedAsTheChangeByACommandIs(t *testing.T) {
 		{"firewall/cluster.fw", "[group web]\nIN HTTP(ACCEPT)\n", nil},
 		{"firewall/100.fw", "[RULES]\nGROUP web\n", nil},
 		{"firewall/cluster.fw", "[OPTIONS]\nenable: 1\n", model.ErrBusy},
-		{"nodes/n1/host.fw", "[RULES]\nIN SSH(ACCEPT)\n", model.ErrInvalid},
+		{"nodes/n1/host.fw", "[RULES]\nIN SSH(ACCEPT) -source nowhere\n", model.ErrInvalid},
 		{"replication.cfg", "local: 100-0\n\ttarget n7\n", model.ErrInvalid},
 		{"priv/fence/bmc", "two\nlines\n", model.ErrInvalid},
 		{"priv/fence/bmc", "secret\n", nil},

@@ -15,30 +15,41 @@ import (
 // Firewalls implements api.Firewalls. What is changed here is judged as a file that somebody writes.
 type Firewalls struct{ Service *Service }
 
-func firewallOf(id model.VMID) (key string, kind firewall.Kind) {
-	if id == 0 {
-		return state.ClusterFirewallKey, firewall.OfCluster
+func (w Firewalls) keyOf(owner firewall.Owner) (string, error) {
+	switch owner.Kind() {
+	case firewall.OfGuest:
+		return state.GuestFirewallKey(owner.VMID), nil
+	case firewall.OfNode:
+		_, err := w.Service.Roster.Node(owner.Node)
+		return state.NodeFirewallKey(owner.Node), err
+	case firewall.OfCluster:
 	}
-	return state.GuestFirewallKey(id), firewall.OfGuest
+	return state.ClusterFirewallKey, nil
 }
 
 // Firewall implements api.Firewalls.
-func (w Firewalls) Firewall(id model.VMID) (*firewall.File, string, error) {
-	key, kind := firewallOf(id)
+func (w Firewalls) Firewall(owner firewall.Owner) (*firewall.File, string, error) {
+	key, err := w.keyOf(owner)
+	if err != nil {
+		return nil, "", err
+	}
 	s := w.Service.Mirror.Snapshot()
 	kv, _ := s.Get(key)
-	f, err := nicfilter.ParseFile(s, key, kind)
+	f, err := nicfilter.ParseFile(s, key, owner.Kind())
 	return f, pveconf.Digest(kv.Value), state.InFile(key, err)
 }
 
 // EditFirewall implements api.Firewalls.
-func (w Firewalls) EditFirewall(ctx context.Context, id model.VMID, digest string, change func(*firewall.File) error) error {
-	key, kind := firewallOf(id)
-	_, err := w.Service.edit(ctx, strings.TrimPrefix(key, model.ConfigPrefix), configfs.Any, func(old []byte) ([]byte, error) {
+func (w Firewalls) EditFirewall(ctx context.Context, owner firewall.Owner, digest string, change func(*firewall.File) error) error {
+	key, err := w.keyOf(owner)
+	if err != nil {
+		return err
+	}
+	_, err = w.Service.edit(ctx, strings.TrimPrefix(key, model.ConfigPrefix), configfs.Any, func(old []byte) ([]byte, error) {
 		if err := pveconf.CheckDigest(old, digest); err != nil {
 			return nil, err
 		}
-		f, err := firewall.Parse(kind, old)
+		f, err := firewall.Parse(owner.Kind(), old)
 		if err != nil {
 			return nil, state.InFile(key, err)
 		}

@@ -16,7 +16,7 @@ func TestAFirewallIsEditedAsItsFileIs(t *testing.T) {
 	n := agenttest.NewNode(t)
 	walls := n.Member.Backend.Firewalls
 	edit := func(id model.VMID, digest string, f func(*firewall.File) error) error {
-		return walls.EditFirewall(t.Context(), id, digest, f)
+		return walls.EditFirewall(t.Context(), firewall.Owner{VMID: id}, digest, f)
 	}
 	testutil.Must(t, edit(0, "", func(f *firewall.File) error { return f.AddGroup(firewall.Group{Name: "web"}) }))
 	rule := func(action string) func(f *firewall.File) error {
@@ -42,7 +42,7 @@ func TestAFirewallIsEditedAsItsFileIs(t *testing.T) {
 			t.Errorf("%s: %v", c.what, c.err)
 		}
 	}
-	f, digest, err := walls.Firewall(100)
+	f, digest, err := walls.Firewall(firewall.Owner{VMID: 100})
 	if err != nil || len(f.Rules) != 1 || edit(100, digest, rule("web")) != nil {
 		t.Errorf("it reads %+v: %v", f, err)
 	}

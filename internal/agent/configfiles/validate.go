@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/configfs"
-	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -46,13 +45,8 @@ func (c *Service) rule(path string) fileRule {
 		return plain(func(_, next []byte) error { return nicfilter.ValidateCluster(c.Mirror.Snapshot(), next) })
 	case isGuestFirewall:
 		return plain(func(_, next []byte) error { return nicfilter.ValidateGuest(c.Mirror.Snapshot(), next) })
-	case strings.HasPrefix(key, model.ConfigPrefix+"nodes/") && strings.HasSuffix(key, "/host.fw"):
-		return plain(func(_, next []byte) error {
-			if len(next) == 0 {
-				return nil
-			}
-			return firewall.NodesUnfiltered()
-		})
+	case nicfilter.IsNodeKey(key):
+		return plain(func(_, next []byte) error { return nicfilter.ValidateNode(c.Mirror.Snapshot(), key, next) })
 	case key == state.DatacenterKey:
 		return plain(judgeDatacenter)
 	case key == state.ReplicationCfgKey:

@@ -62,16 +62,7 @@ const (
 
 // Run keeps the kernel's rules as they are wanted until ctx is done.
 func (f *Filter) Run(ctx context.Context) {
-	changed, stop := f.Mirror.Subscribe()
-	defer stop()
-	for ctx.Err() == nil {
-		_, _ = f.apply(ctx) // it is logged, and tried again
-		select {
-		case <-ctx.Done():
-		case <-changed:
-		case <-time.After(filterPace):
-		}
-	}
+	follow(ctx, f.Mirror, func() { _, _ = f.apply(ctx) }) // an error is logged, and apply is tried again
 }
 
 // Ready returns when the cards of a guest are filtered as the store says at this moment, or says why they cannot be.
@@ -196,44 +187,4 @@ func ParseFile(s mirror.Snapshot, key string, kind firewall.Kind) (*firewall.Fil
 		r.Value = &firewall.File{}
 	}
 	return r.Value, err
-}
-
-// ValidateCluster refuses to take away what a guest's rules name.
-func ValidateCluster(s mirror.Snapshot, next []byte) error {
-	cluster, err := firewall.Parse(firewall.OfCluster, next)
-	if err == nil {
-		err = firewall.Check(cluster, nil)
-	}
-	if err != nil {
-		return err
-	}
-	now, _ := clusterFirewall(s) // of one that cannot be read nothing is missed
-	for kv := range s.All(state.FirewallPrefix) {
-		id, ok := ParseKey(kv.Key)
-		if !ok {
-			continue
-		}
-		if guest, err := guestFirewall(s, id); err != nil || firewall.Check(now, guest) != nil {
-			continue
-		} else if err := firewall.Check(cluster, guest); err != nil {
-			return model.Errorf(model.ErrBusy, "the change would break a reference in %s: %v", strings.TrimPrefix(kv.Key, model.ConfigPrefix), err)
-		}
-	}
-	return nil
-}
-
-// ValidateGuest checks a guest's firewall file against the cluster's.
-func ValidateGuest(s mirror.Snapshot, next []byte) error {
-	if len(next) > state.MaxGuestBytes {
-		return model.Invalidf("firewall", "the file would be %d KiB, over the limit of %d KiB; move shared definitions to cluster.fw", len(next)>>10, state.MaxGuestBytes>>10)
-	}
-	guest, err := firewall.Parse(firewall.OfGuest, next)
-	if err != nil {
-		return err
-	}
-	cluster, err := clusterFirewall(s)
-	if err != nil {
-		return err
-	}
-	return firewall.Check(cluster, guest)
 }

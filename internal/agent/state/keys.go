@@ -34,5 +34,8 @@ const (
 	ClusterFirewallKey = FirewallPrefix + "cluster.fw"
 )
 
+// NodeFirewallKey is the key of a node's firewall file.
+func NodeFirewallKey(node string) string { return model.ConfigPrefix + "nodes/" + node + "/host.fw" }
+
 // GuestFirewallKey is the key of a guest's firewall file.
 func GuestFirewallKey(id model.VMID) string { return FirewallPrefix + id.String() + ".fw" }

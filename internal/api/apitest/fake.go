@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -82,7 +83,9 @@ type Fake struct {
 	// Display is the same of its display, for who has logged in there.
 	Display func(port net.Conn)
 	// Firewalls are the texts of the firewalls' files.
-	Firewalls map[model.VMID][]byte
+	Firewalls map[firewall.Owner][]byte
+	// Packets is the firewall log.
+	Packets []firewall.LogEntry
 	// Book is who may do what.
 	Book *access.Book
 	// Changes are what the node remembers; all who follow are told of them, and then that there will be no more.
@@ -155,7 +158,7 @@ func New() *Fake {
 		},
 		Seen: doctor.Node{Name: "n1", Agent: true, Member: true, QEMU: &doctor.QEMU{Version: "10.0.2", Accel: "kvm"}},
 		Fail: map[string]error{}, TaskFails: map[string]string{}, TaskSays: map[string]string{}, Transports: map[string]http.RoundTripper{},
-		Firewalls: map[model.VMID][]byte{},
+		Firewalls: map[firewall.Owner][]byte{},
 		Progress: []model.MigrationProgress{
 			{Phase: "prepare"},
 			{Phase: "copy", Round: 1, TransferredBytes: 64 << 20, RemainingBytes: 448 << 20, TotalBytes: 512 << 20, DirtyBytesPerSec: 10 << 20, ExpectedDowntimeMS: 300},
@@ -190,6 +193,7 @@ func (f *Fake) Backend() server.Backend {
 		Surroundings: surroundingsRole{f},
 		Notes:        surroundingsRole{f},
 		Firewalls:    firewallsRole{f},
+		FirewallLog:  firewallsRole{f},
 		System:       newSystemRole(f),
 		NodeDisks:    newNodeDisksRole(f),
 		Preflight:    newPreflightRole(f),

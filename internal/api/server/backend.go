@@ -51,6 +51,7 @@ type Backend struct {
 	Surroundings api.Surroundings
 	Notes        api.NodeNotes
 	Firewalls    api.Firewalls
+	FirewallLog  api.FirewallLog
 	System       api.NodeSystem
 	NodeDisks    api.NodeDisks
 	Preflight    api.MigrationChecks

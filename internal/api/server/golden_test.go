@@ -374,7 +374,7 @@ func TestFirewallEndpoints(t *testing.T) {
 GET /cluster/firewall
 GET /cluster/firewall/options
 PUT /cluster/firewall/options enable=1&log_ratelimit=enable=1,rate=5/second
-PUT /cluster/firewall/options policy_in=DROP
+PUT /cluster/firewall/options policy_forward=DROP
 GET /cluster/firewall/options
 PUT /cluster/firewall/options delete=log_ratelimit&digest=0000000000000000000000000000000000000000
 PUT /cluster/firewall/options delete=log_ratelimit
@@ -426,7 +426,6 @@ DELETE /nodes/n1/qemu/100/firewall/rules/0
 GET /nodes/n1/qemu/100/firewall/rules
 DELETE /nodes/n1/qemu/100/firewall/aliases/db
 GET /nodes/n1/qemu/999/firewall/rules
-GET /nodes/n1/qemu/100/firewall/log
 `)
 }
 
@@ -436,9 +435,6 @@ GET /nodes/n1/lxc
 GET /nodes/n1/lxc/200/config
 GET /nodes/n1/lxc/200/status/current
 POST /nodes/n1/lxc vmid=200
-GET /cluster/firewall/rules
-POST /cluster/firewall/rules type=in&action=ACCEPT
-GET /nodes/n1/firewall/options
 GET /cluster/sdn/zones
 GET /cluster/sdn/vnets?pending=1&running=0
 GET /cluster/sdn/zones?type=bogus

@@ -60,6 +60,7 @@ GET /nodes/{node}/sdn/zones
 GET /cluster/firewall
 GET /cluster/firewall/groups
 GET /cluster/firewall/macros
+GET /nodes/{node}/firewall
 GET /nodes/{node}/qemu/{vmid}/firewall
 GET /cluster/sdn/controllers
 GET /cluster/sdn/dns

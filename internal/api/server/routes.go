@@ -93,6 +93,7 @@ func table(b Backend, opts Options) *rest.Table {
 		node.NewNotes(b.Notes).Routes(),
 		metrics.New(b.Measurements, owned).Routes(),
 		firewall.New(b.Firewalls, owned).Routes(),
+		firewall.NewLog(b.FirewallLog, owned).Routes(),
 		unsupported.Routes(),
 	)
 	for _, rt := range memberOnly {

@@ -267,6 +267,7 @@ func guestSigns() []sign {
 			CephWarns, first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN", Reasons: []string{"1 osds down", "noout is set"}} }), "n1",
 			"1 osds down; noout is set", first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_OK"} }),
 		},
+		{FirewallFailed, first(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft", first(func(*Node) {})},
 		{GuestsCutOff, first(func(n *Node) { n.CutOff = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier", first(func(*Node) {})},
 		{QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program", first(func(n *Node) { n.QEMU.Accel = "tcg" })},
 		{QEMUOld, first(func(n *Node) { n.QEMU.Stays = "QEMU 7.2 is too old" }), "n1", "QEMU 7.2 is too old", first(func(n *Node) { n.QEMU.Version = "8.0" })},

@@ -112,6 +112,9 @@ func (f *findings) network(n Node) {
 	if n.CutOff != "" {
 		f.add(n.Name, GuestsCutOff, "%s", n.CutOff)
 	}
+	if n.Firewall != "" {
+		f.add(n.Name, FirewallFailed, "%s", n.Firewall)
+	}
 }
 
 func (f *findings) disks(n Node) {

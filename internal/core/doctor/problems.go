@@ -55,6 +55,7 @@ const (
 	DiskFilling      Code = "disk-filling"
 	StorageLost      Code = "storage-lost"
 	GuestsCutOff     Code = "guests-cut-off"
+	FirewallFailed   Code = "firewall-failed"
 	QEMUMissing      Code = "qemu-missing"
 	QEMUOld          Code = "qemu-old"
 	QEMUsDiffer      Code = "qemus-differ"
@@ -172,6 +173,11 @@ func Problems() []Problem {
 			CephFails, Error,
 			"Ceph does not respond, or reports that data is at risk or unavailable.",
 			"See 'sauh ceph status'. Bring the missing nodes and disks back online.",
+		},
+		{
+			FirewallFailed, Error,
+			"A node cannot apply its firewall rules; its previous rules, if any, stay in force.",
+			"Fix the reported cause. The node tries again every ten seconds.",
 		},
 		{
 			GuestsCutOff, Error,

@@ -1,22 +1,20 @@
-// Package firewall is what a cluster's and a guest's firewall files say, in Proxmox VE's format, and the nftables ruleset that
-// a node makes of them. It reads no files and runs no programs: internal/agent gives it both files, internal/host/network hands the
-// ruleset to the kernel.
+// Package firewall parses the firewall files of the cluster, its nodes and its guests, in Proxmox VE's format, and
+// compiles them to nftables rulesets. It reads no files and runs no programs.
 //
-// Invariants: what [Parse] has passed and [Check] found complete always compiles; a line that is not understood, or that asks for what
-// Sauh does not do, is an error and is never left out, because what is left out could be the rule that closes a guest. Nodes are not
-// filtered: rules for them are such lines.
+// A file that passes [Parse] and [Check] always compiles. A line that is invalid or unsupported is an error and is never
+// skipped, because it could be the rule that blocks something.
 //
-// Start reading with [File], then [Ruleset].
+// Start reading with [File], then [Ruleset] and [NodeRuleset].
 package firewall
 
 import "sauh.dev/sauh/internal/core/model"
 
-// File is what cluster.fw or a guest's file says.
+// File is the content of cluster.fw, a node's host.fw or a guest's file.
 type File struct {
 	Options map[string]string
 	Aliases []Alias
 	Sets    []Set
-	Rules   []Rule  // in a guest's file alone
+	Rules   []Rule  // in cluster.fw, they apply to all nodes
 	Groups  []Group // in cluster.fw alone
 }
 
@@ -58,18 +56,33 @@ type Rule struct {
 // Kind is whose file it is.
 type Kind int
 
-// The two kinds of files.
+// The kinds of files.
 const (
 	OfCluster Kind = iota
 	OfGuest
+	OfNode
 )
 
 // String is for error messages.
 func (k Kind) String() string {
-	if k == OfGuest {
-		return "a guest"
+	return [...]string{OfCluster: "the cluster", OfGuest: "a guest", OfNode: "a node"}[k]
+}
+
+// Owner identifies a firewall file. The zero value is the cluster; otherwise exactly one field is set.
+type Owner struct {
+	Node string
+	VMID model.VMID
+}
+
+// Kind returns the kind of the owner's file.
+func (o Owner) Kind() Kind {
+	switch {
+	case o.VMID != 0:
+		return OfGuest
+	case o.Node != "":
+		return OfNode
 	}
-	return "the cluster"
+	return OfCluster
 }
 
 // The answers to a packet that a rule and a policy can give.
@@ -78,11 +91,3 @@ const (
 	Drop   = "DROP"
 	Reject = "REJECT"
 )
-
-// NodesUnfiltered is the answer to rules for the nodes themselves.
-func NodesUnfiltered() error {
-	return model.Invalidf("rules",
-		"these rules apply to the nodes, whose traffic Sauh does not filter; remove them and configure nftables "+
-			"on the nodes instead; put guest rules in the guest's firewall file, or in a security group to share "+
-			"them between guests")
-}

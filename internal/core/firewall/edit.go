@@ -9,41 +9,36 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
+// optionNames returns the options that a kind of file supports.
+func optionNames(kind Kind) []string {
+	return strings.Fields([...]string{
+		OfCluster: "enable policy_in policy_out policy_forward ebtables log_ratelimit",
+		OfGuest:   "enable policy_in policy_out log_level_in log_level_out ndp macfilter ipfilter dhcp radv",
+		OfNode:    "enable log_level_in log_level_out ndp nf_conntrack_allow_invalid nftables",
+	}[kind])
+}
+
 // SetOption checks and sets one. Errors: model.ErrInvalid.
 func (f *File) SetOption(kind Kind, key, value string) error {
-	ok, want := false, ""
+	if !slices.Contains(optionNames(kind), key) {
+		return noOption(kind, key)
+	}
+	ok, want := value == "0" || value == "1", "0 or 1"
 	switch key {
-	case "enable":
-		ok, want = value == "0" || value == "1", "0 or 1"
-	case "policy_in", "policy_out", "policy_forward":
+	case "policy_in", "policy_out":
 		value = strings.ToUpper(value)
 		ok, want = isVerdict(value), "ACCEPT, DROP or REJECT"
-		switch {
-		case kind == OfGuest && key == "policy_forward":
-			return noOption(kind, key)
-		case kind == OfCluster && ok && value != Accept:
-			return model.Invalidf(key,
-				"in cluster.fw, this option applies to the nodes, whose traffic Sauh does not filter; "+
-					"use ACCEPT here, and set %s in the guests' firewall files", value)
-		}
-	case "ebtables", "log_ratelimit":
-		if kind != OfCluster {
-			return noOption(kind, key)
-		}
-		if ok, want = value == "0" || value == "1", "0 or 1"; key == "log_ratelimit" {
-			_, ok = parseRateLimit(value)
-			want = "enable=1,rate=1/second,burst=5"
-		}
-	case "macfilter", "ipfilter", "dhcp", "ndp", "radv", "log_level_in", "log_level_out":
-		if kind != OfGuest {
-			return noOption(kind, key)
-		}
-		if ok, want = value == "0" || value == "1", "0 or 1"; strings.HasPrefix(key, "log_") {
-			value = cmp.Or(strings.ToLower(value), "nolog")
-			ok, want = isLogLevel(value), logLevels
-		}
-	default:
-		return noOption(kind, key)
+	case "policy_forward":
+		value = strings.ToUpper(value)
+		ok, want = value == Accept, "ACCEPT, because Sauh does not filter traffic that a node routes"
+	case "nftables":
+		ok, want = value == "1", "1, because Sauh always filters with nftables"
+	case "log_ratelimit":
+		_, ok = parseRateLimit(value)
+		want = "enable=1,rate=1/second,burst=5"
+	case "log_level_in", "log_level_out":
+		value = cmp.Or(strings.ToLower(value), "nolog")
+		ok, want = isLogLevel(value), logLevels
 	}
 	if !ok {
 		return model.Invalidf(key, "invalid value %q; use %s", value, want)
@@ -201,8 +196,8 @@ func (r *Rule) Field(name string) *string {
 	return r.argument(name)
 }
 
-// CheckRule says what is wrong with a rule of a guest's, or of a group if kind is OfCluster; names are left to [Check].
-func CheckRule(kind Kind, r *Rule) error {
+// CheckRule validates a rule in a file of the given kind, or in one of its groups. Names are left to [Check].
+func CheckRule(kind Kind, inGroup bool, r *Rule) error {
 	r.Comment = oneLine(r.Comment)
 	for _, s := range []string{r.Action, r.Macro, r.Iface, r.Source, r.Dest, r.Proto, r.DPort, r.SPort, r.ICMPType, r.Log} {
 		if strings.ContainsAny(s, " \t\r\n#|") {
@@ -212,7 +207,7 @@ func CheckRule(kind Kind, r *Rule) error {
 	if m, ok := findMacro(r.Macro); ok {
 		r.Macro = m.Name
 	}
-	return r.check(kind)
+	return r.check(kind, inGroup)
 }
 
 // oneLine keeps a comment from becoming a line of its own.

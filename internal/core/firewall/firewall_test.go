@@ -84,10 +84,12 @@ func TestALineThatIsNotUnderstoodIsRefusedWithASentence(t *testing.T) {
 		k := firewall.OfGuest
 		if kind == "cluster.fw" {
 			k = firewall.OfCluster
+		} else if kind == "host.fw" {
+			k = firewall.OfNode
 		}
 		f, err := firewall.Parse(k, []byte(body))
 		switch {
-		case err == nil && k == firewall.OfGuest:
+		case err == nil && k != firewall.OfCluster:
 			err = firewall.Check(cluster, f)
 		case err == nil:
 			err = firewall.Check(f, nil)
@@ -162,6 +164,7 @@ func FuzzFiles(f *testing.F) {
 		if firewall.Check(cluster, nil) == nil && firewall.Check(cluster, guest) == nil {
 			cluster.Options["enable"], guest.Options["enable"] = "1", "1"
 			_ = firewall.Ruleset(cluster, []firewall.Guest{{VMID: 100, File: guest, Cards: cards()}}, firewall.ByMark)
+			_ = firewall.NodeRuleset(cluster, firewall.Node{})
 		}
 	})
 }

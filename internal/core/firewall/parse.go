@@ -76,7 +76,7 @@ func (p *parser) line(line string) error {
 			rules = &f.Groups[len(f.Groups)-1].Rules
 		}
 		*rules = append(*rules, r)
-		return r.check(p.kind)
+		return r.check(p.kind, p.section == "group")
 	}
 	return model.Invalidf("section", "%q appears before the first section; add [OPTIONS] or [RULES] above it", line)
 }
@@ -89,8 +89,8 @@ func (p *parser) begin(line string) error {
 	alone := name == "options" || name == "aliases" || name == "rules"
 	switch {
 	case !ok:
-	case name == "rules" && what == "" && p.kind == OfCluster:
-		return NodesUnfiltered()
+	case p.kind == OfNode && (name == "aliases" || name == "ipset"):
+		return model.Invalidf("section", "a node's file cannot define aliases or IP sets; move %s to cluster.fw", text)
 	case alone && what == "":
 		p.section = name
 		return nil
@@ -102,11 +102,10 @@ func (p *parser) begin(line string) error {
 		return p.file.AddGroup(Group{Name: what, Comment: comment})
 	case name == "group":
 		return model.Invalidf("group",
-			"security groups must be defined in cluster.fw; reference one in a guest's rules with `GROUP %s`", what)
+			"security groups must be defined in cluster.fw; reference one in the rules with `GROUP %s`", what)
 	}
 	return model.Invalidf("section",
-		"unknown section %s; use [OPTIONS], [ALIASES], [IPSET name], [group name] (in cluster.fw) or [RULES] (in "+
-			"a guest's file)", text)
+		"unknown section %s; use [OPTIONS], [RULES], [ALIASES], [IPSET name] or, in cluster.fw, [group name]", text)
 }
 
 // splitComment takes what follows a # off.
@@ -170,10 +169,10 @@ func parseRule(line string) (Rule, error) {
 	return r, nil
 }
 
-// check says what is wrong with a rule of a guest's, or of a group if in is OfCluster, in the words of the API's parameters.
-func (r *Rule) check(in Kind) error {
+// check validates a rule. Errors name the API's parameters.
+func (r *Rule) check(in Kind, inGroup bool) error {
 	switch {
-	case r.Type == "group" && in == OfGuest:
+	case r.Type == "group" && !inGroup:
 		if !isName(r.Action) {
 			return model.Invalidf("action", "invalid security group name %q", r.Action)
 		}
@@ -182,10 +181,10 @@ func (r *Rule) check(in Kind) error {
 				"a rule that references a security group accepts only -i; "+
 					"set all other arguments in the group's rules")
 		}
-		return r.checkIface(in)
+		return r.checkIface(in, inGroup)
 	case r.Type != "in" && r.Type != "out":
 		return model.Invalidf("type",
-			"%q is not allowed here; use IN or OUT or, in a guest's rules, GROUP followed by a security group "+
+			"%q is not allowed here; use IN or OUT or, outside security groups, GROUP followed by a security group "+
 				"name", strings.ToUpper(r.Type))
 	}
 	if !isVerdict(r.Action) {
@@ -201,21 +200,23 @@ func (r *Rule) check(in Kind) error {
 	if _, err := parseTarget("dest", r.Dest); err != nil {
 		return err
 	}
-	if err := r.checkIface(in); err != nil {
+	if err := r.checkIface(in, inGroup); err != nil {
 		return err
 	}
 	_, err := r.packets()
 	return err
 }
 
-func (r *Rule) checkIface(in Kind) error {
+func (r *Rule) checkIface(in Kind, inGroup bool) error {
 	switch {
 	case r.Iface == "":
-	case in == OfCluster:
+	case inGroup:
 		return model.Invalidf("iface",
 			"the rules of a security group apply to all NICs; "+
 				"specify the NIC in the rule that references the group")
-	case !isCard(r.Iface):
+	case in != OfGuest && !interfaceForm.MatchString(r.Iface):
+		return model.Invalidf("iface", "invalid interface %q; use the name of a node's interface, such as vmbr0", r.Iface)
+	case in == OfGuest && !isCard(r.Iface):
 		return model.Invalidf("iface", "invalid guest NIC %q; use net0, net1, …", r.Iface)
 	}
 	return nil
@@ -233,6 +234,8 @@ func isCard(s string) bool {
 	n, ok := strings.CutPrefix(s, "net")
 	return ok && number(n, 31) >= 0
 }
+
+var interfaceForm = regexp.MustCompile(`^[A-Za-z][\w.-]{0,14}$`)
 
 var nameForm = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_-]+$`)
 

@@ -54,8 +54,7 @@ func Filtered(cluster *File, guests []Guest) []Guest {
 // Ruleset is what `nft -f` makes true in one step: Sauh's tables are as wanted, whatever was there, and no other is touched. The files must
 // have passed [Check].
 func Ruleset(cluster *File, guests []Guest, t Tracking) string {
-	b := &builder{tracking: t, cluster: cluster, found: map[reference][]span{}}
-	b.limit, _ = parseRateLimit(cluster.Options["log_ratelimit"])
+	b := newBuilder(cluster, t)
 	for _, family := range []string{"bridge", "inet"} {
 		b.line(0, "table %s %s", family, Table)
 		b.line(0, "delete table %s %s", family, Table)
@@ -69,7 +68,13 @@ func Ruleset(cluster *File, guests []Guest, t Tracking) string {
 		b.marks(guests)
 	}
 	b.line(0, "table bridge %s {", Table)
-	b.groups(guests)
+	var rules []Rule
+	for _, g := range guests {
+		if g.File != nil {
+			rules = append(rules, g.File.Rules...)
+		}
+	}
+	b.groups(rules)
 	var in, out []string
 	for _, g := range guests {
 		for _, c := range g.Cards {
@@ -109,6 +114,14 @@ type builder struct {
 	cluster  *File
 	limit    rateLimit
 	found    map[reference][]span
+	// onNode is set for the node's own table, in which a rule's interface is one of the node, and REJECT can reply.
+	onNode bool
+}
+
+func newBuilder(cluster *File, t Tracking) *builder {
+	b := &builder{tracking: t, cluster: cluster, found: map[reference][]span{}}
+	b.limit, _ = parseRateLimit(cluster.Options["log_ratelimit"])
+	return b
 }
 
 func (b *builder) line(depth int, format string, args ...any) {
@@ -161,16 +174,11 @@ func (b *builder) connections(arrived bool) {
 }
 
 // groups makes a pair of chains for each group that is used.
-func (b *builder) groups(guests []Guest) {
+func (b *builder) groups(rules []Rule) {
 	used := map[string]bool{}
-	for _, g := range guests {
-		if g.File == nil {
-			continue
-		}
-		for _, r := range g.File.Rules {
-			if r.Type == "group" && !r.Disabled {
-				used[strings.ToLower(r.Action)] = true
-			}
+	for _, r := range rules {
+		if r.Type == "group" && !r.Disabled {
+			used[strings.ToLower(r.Action)] = true
 		}
 	}
 	for _, g := range b.cluster.Groups {
@@ -199,15 +207,10 @@ func (b *builder) card(g Guest, c Card) {
 		b.line(2, "meta protocol { 8021q, 8021ad } drop") // a second tag, under which nobody could look
 		b.line(2, "meta protocol != { ip, ip6 } accept")
 		b.connections(g.Arrived)
-		if _, i := own.in("dc", func(f *File) int { return f.Set("blacklist") }); i >= 0 {
-			spans, _ := own.resolve("source", "+dc/blacklist")
-			for _, m := range addresses("saddr", is, spans) {
-				b.line(2, "%sdrop", m)
-			}
-		}
+		b.blacklist()
 		b.needed(f, "in")
 		b.rules(own, f.Rules, "in", c.Name, who)
-		b.policy(cmp.Or(f.Options["policy_in"], Drop), f.Options["log_level_in"], who+" in")
+		b.policy(cmp.Or(f.Options["policy_in"], Drop), f.Options["log_level_in"], who, "in")
 	})
 	b.chain(c.Tap+"-out", func() {
 		b.identity(own, c)
@@ -216,7 +219,7 @@ func (b *builder) card(g Guest, c Card) {
 		b.connections(g.Arrived)
 		b.needed(f, "out")
 		b.rules(own, f.Rules, "out", c.Name, who)
-		b.policy(cmp.Or(f.Options["policy_out"], Accept), f.Options["log_level_out"], who+" out")
+		b.policy(cmp.Or(f.Options["policy_out"], Accept), f.Options["log_level_out"], who, "out")
 	})
 }
 
@@ -305,153 +308,50 @@ func (b *builder) needed(f *File, way string) {
 	}
 }
 
-func (b *builder) policy(verdict, level, who string) {
-	if verdict == Accept {
-		b.line(2, "accept")
-		return
-	}
-	b.log("", level, who+" policy "+verdict)
-	b.line(2, "drop")
+// shared returns the addresses of an alias or IP set of the cluster, and none if it does not exist.
+func (b *builder) shared(name string) []span {
+	spans, _ := names{b.cluster, nil, b.found}.resolve("source", name)
+	return spans
 }
 
-// log writes down what matches, as often as the cluster wants.
-func (b *builder) log(match, level, text string) {
-	if level == "" || level == "nolog" || b.limit.rate == "" {
-		return
+func (b *builder) blacklist() {
+	for _, m := range addresses("saddr", is, b.shared("+blacklist")) {
+		b.line(2, "%sdrop", m)
 	}
-	if level == "warning" {
-		level = "warn"
-	}
-	burst := ""
-	if b.limit.burst != "0" {
-		burst = " burst " + b.limit.burst + " packets"
-	}
-	b.line(2, "%slimit rate %s%s log prefix \"sauh %s: \" level %s", match, b.limit.rate, burst, text, level)
 }
 
-// rules writes those of one direction that hold for a card, "" for a group's.
+func (b *builder) verdict(action string) string {
+	if action == Reject && !b.onNode {
+		return "drop"
+	}
+	return strings.ToLower(action)
+}
+
+func (b *builder) policy(action, level, who, way string) {
+	if action != Accept {
+		b.log("", level, who, way, "policy "+action)
+	}
+	b.line(2, "%s", b.verdict(action))
+}
+
+// rules writes the rules of one direction. card is the guest NIC that they must apply to, and "" for a group or a node.
 func (b *builder) rules(n names, rules []Rule, way, card, who string) {
 	for _, r := range rules {
-		if r.Disabled || r.Iface != "" && r.Iface != card {
+		if r.Disabled || !b.onNode && r.Iface != "" && r.Iface != card {
 			continue
 		}
-		if r.Type == "group" {
-			b.line(2, "jump %s", groupChain(r.Action, way))
-			continue
+		iface := ""
+		if b.onNode && r.Iface != "" {
+			iface = fmt.Sprintf("%cifname %q ", way[0], r.Iface)
 		}
-		if r.Type != way {
-			continue
-		}
-		verdict := "drop"
-		if r.Action == Accept {
-			verdict = "accept"
-		}
-		for _, m := range matches(n, r) {
-			b.log(m, r.Log, who+" "+way+" "+r.Action)
-			b.line(2, "%s%s", m, verdict)
-		}
-	}
-}
-
-// match is text for nft that ends with a blank, "" for all, and the family that it is about, 0 for both.
-type match struct {
-	family int
-	text   string
-}
-
-// String names the family first: what nft adds by itself for ICMP and ARP does not see packets of a VLAN.
-func (m match) String() string {
-	switch m.family {
-	case 4:
-		return "meta protocol ip " + m.text
-	case 6:
-		return "meta protocol ip6 " + m.text
-	}
-	return m.text
-}
-
-// is and isNot stand between a field and its values.
-const (
-	is    = " "
-	isNot = " != "
-)
-
-// addresses matches packets by one of their addresses: one match for each family that the spans have.
-func addresses(field, op string, spans []span) []match {
-	var out []match
-	for _, f := range []struct {
-		family int
-		word   string
-	}{{4, "ip"}, {6, "ip6"}} {
-		var list []string
-		for _, s := range spans {
-			if s.v6() == (f.family == 6) {
-				list = append(list, s.String())
-			}
-		}
-		if len(list) > 0 {
-			out = append(out, match{f.family, f.word + " " + field + op + braces(list) + " "})
-		}
-	}
-	return out
-}
-
-// matches are the packets that a rule is about, in words of nft.
-func matches(n names, r Rule) []string {
-	whole := []match{{}}
-	for _, a := range []struct{ field, value string }{{"saddr", r.Source}, {"daddr", r.Dest}} {
-		if a.value == "" {
-			continue
-		}
-		spans, _ := n.resolve(a.field, a.value) // it was checked
-		whole = both(whole, addresses(a.field, is, spans))
-	}
-	packets, _ := r.packets()
-	var out []string
-	for _, m := range both(whole, protocolMatches(packets)) {
-		out = append(out, m.String())
-	}
-	return out
-}
-
-// both are the matches of one list and the other, as far as they can be of one packet.
-func both(a, b []match) []match {
-	var out []match
-	for _, x := range a {
-		for _, y := range b {
-			if x.family == 0 || y.family == 0 || x.family == y.family {
-				out = append(out, match{max(x.family, y.family), x.text + y.text})
+		switch r.Type {
+		case "group":
+			b.line(2, "%sjump %s", iface, groupChain(r.Action, way))
+		case way:
+			for _, m := range matches(n, r) {
+				b.log(iface+m, r.Log, who, way, r.Action)
+				b.line(2, "%s%s%s", iface, m, b.verdict(r.Action))
 			}
 		}
 	}
-	return out
-}
-
-func protocolMatches(all []packets) []match {
-	var out []match
-	for _, p := range all {
-		m := match{family: p.family}
-		switch {
-		case p.icmp != "":
-			kind, code, hasCode := strings.Cut(p.icmp, "/")
-			word := "icmp"
-			if p.proto == protoICMPv6 {
-				word = "icmpv6"
-			}
-			m.text += word + " type " + kind + " "
-			if hasCode {
-				m.text += word + " code " + code + " "
-			}
-		case p.proto >= 0:
-			m.text += "meta l4proto " + strconv.Itoa(p.proto) + " "
-		}
-		if p.sport != "" {
-			m.text += "th sport " + ports(p.sport) + " "
-		}
-		if p.dport != "" {
-			m.text += "th dport " + ports(p.dport) + " "
-		}
-		out = append(out, m)
-	}
-	return out
 }

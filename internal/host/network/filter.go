@@ -6,7 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
+	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,9 +24,8 @@ import (
 
 // Filter keeps what guests' cards let through as it is wanted, in nftables' tables called [firewall.Table]. The zero value is ready.
 type Filter struct {
-	mu       sync.Mutex
-	set      string    // what the kernel was given last
-	seen     time.Time // when that was there still, or nothing was and nothing is wanted
+	mu sync.Mutex
+	table
 	tracking *firewall.Tracking
 }
 
@@ -55,27 +57,74 @@ func (f *Filter) apply(ctx context.Context, cluster *firewall.File, guests []fir
 		}
 		text = firewall.Ruleset(cluster, guests, *f.tracking)
 	}
-	if text == f.set && !f.seen.IsZero() && (text == "" || time.Since(f.seen) < lookAgain) {
-		return nil
+	return f.ensure(ctx, firewall.Table, text, firewall.Ruleset(cluster, nil, firewall.InBridge))
+}
+
+// NodeFilter keeps the node's own firewall in the table [firewall.NodeTable]. The zero value is ready.
+type NodeFilter struct {
+	mu sync.Mutex
+	table
+}
+
+// Set replaces the node's rules in one step. The files must have passed [firewall.Check]. If it fails, the previous
+// rules stay in force. Errors: model.ErrUnavailable if nft is not installed.
+func (f *NodeFilter) Set(ctx context.Context, cluster *firewall.File, node firewall.Node) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, nftPatience)
+	defer cancel()
+	text, none := "", firewall.NodeRuleset(&firewall.File{}, firewall.Node{})
+	if firewall.NodeFiltered(cluster, node.File) {
+		text = firewall.NodeRuleset(cluster, node)
 	}
-	there, err := tableThere(ctx)
-	switch {
-	case text == "" && !there: // nor need it be possible
-	case err != nil:
-		return err
-	case text == f.set && there:
-	default:
-		if err := nft(ctx, firewall.Ruleset(cluster, guests, *cmp.Or(f.tracking, new(firewall.Tracking)))); err != nil {
-			return err
-		}
+	if err := f.ensure(ctx, firewall.NodeTable, text, none); err != nil {
+		return fmt.Errorf("apply the node's firewall rules: %w", err)
 	}
-	f.set, f.seen = text, time.Now()
 	return nil
 }
 
-func tableThere(ctx context.Context) (bool, error) {
-	out, err := sys.Output(ctx, "nft", "list", "tables")
-	return strings.Contains(string(out), " "+firewall.Table+"\n"), nftError(err)
+// ClearNodeFilter removes the node's rules, if it has any.
+func ClearNodeFilter(ctx context.Context) error {
+	return new(NodeFilter).Set(ctx, &firewall.File{}, firewall.Node{})
+}
+
+// LocalNetworks returns the networks of the interfaces that have the given addresses.
+func LocalNetworks(addresses ...string) ([]netip.Prefix, error) {
+	all, err := net.InterfaceAddrs()
+	var out []netip.Prefix
+	for _, a := range all {
+		if p, err := netip.ParsePrefix(a.String()); err == nil && slices.Contains(addresses, p.Addr().String()) {
+			out = append(out, p.Masked())
+		}
+	}
+	return out, err
+}
+
+// table remembers the ruleset that was last installed in an nftables table.
+type table struct {
+	set  string
+	seen time.Time // when the kernel was last known to match set
+}
+
+// ensure installs text, unless it is in force already. If text is empty, it runs the ruleset remove instead.
+func (t *table) ensure(ctx context.Context, name, text, remove string) error {
+	if text == t.set && !t.seen.IsZero() && (text == "" || time.Since(t.seen) < lookAgain) {
+		return nil
+	}
+	tables, err := sys.Output(ctx, "nft", "list", "tables")
+	there := strings.Contains(string(tables), " "+name+"\n")
+	switch {
+	case text == "" && !there: // nft need not be installed
+	case err != nil:
+		return nftError(err)
+	case text == t.set && text != "" && there:
+	default:
+		if err := nft(ctx, cmp.Or(text, remove)); err != nil {
+			return err
+		}
+	}
+	t.set, t.seen = text, time.Now()
+	return nil
 }
 
 func nftError(err error) error {

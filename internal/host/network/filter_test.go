@@ -132,7 +132,7 @@ func answers(c net.Conn) traffic {
 
 func (b *box) pings(to *box) traffic {
 	for _, x := range []*box{to, b} { // else the kernel waits a second for the answer to a question that other rules have dropped
-		x.do(func() { run(b.t, "neigh flush dev eth0") })
+		x.do(func() { run(b.t, "neigh flush all") })
 	}
 	return func(timeout time.Duration) (ok bool) {
 		b.do(func() { ok = exec.Command("ping", "-c1", "-W", fmt.Sprint(timeout.Seconds()), to.ip).Run() == nil })

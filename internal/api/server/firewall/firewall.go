@@ -8,7 +8,6 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/firewall"
-	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -20,7 +19,7 @@ type wall struct {
 	args   rest.Args
 }
 
-// Handler serves the firewall configuration of the cluster and of guests.
+// Handler serves the firewall configuration of the cluster, its nodes and its guests.
 type Handler struct {
 	firewalls api.Firewalls
 	owned     rest.OwnerCheck
@@ -31,16 +30,21 @@ func New(firewalls api.Firewalls, owned rest.OwnerCheck) *Handler {
 	return &Handler{firewalls: firewalls, owned: owned}
 }
 
-// Routes returns the firewall routes, which accept all parameters of the Proxmox VE schema. Rules for nodes, in
-// /cluster/firewall/rules and below /nodes/{node}/firewall, are not implemented.
+// Routes returns the firewall routes, which accept all parameters of the Proxmox VE schema.
 func (h *Handler) Routes() []rest.Route {
 	out := []rest.Route{
 		rest.Handle("GET /cluster/firewall/macros", macros),
 		h.readFirewall("/cluster/firewall/groups", wall.groups),
 		h.editFirewall("POST /cluster/firewall/groups", wall.addGroup),
 		h.editFirewall("DELETE /cluster/firewall/groups/{group}", wall.removeGroup),
+		rest.Handle("GET /nodes/{node}/firewall", rest.Index("/nodes/{node}/firewall")),
+		h.readFirewall("/nodes/{node}/firewall/options", wall.options),
+		h.editFirewall("PUT /nodes/{node}/firewall/options", wall.setOptions),
 	}
-	for _, path := range []string{"/cluster/firewall/groups/{group}", "/nodes/{node}/qemu/{vmid}/firewall/rules"} {
+	for _, path := range []string{
+		"/cluster/firewall/groups/{group}", "/cluster/firewall/rules", "/nodes/{node}/firewall/rules",
+		"/nodes/{node}/qemu/{vmid}/firewall/rules",
+	} {
 		out = append(out, h.readFirewall(path, wall.rules), h.editFirewall("POST "+path, wall.addRule),
 			h.readFirewall(path+"/{pos}", wall.rule), h.editFirewall("PUT "+path+"/{pos}", wall.changeRule), h.editFirewall("DELETE "+path+"/{pos}", wall.removeRule))
 	}
@@ -62,35 +66,38 @@ func (h *Handler) Routes() []rest.Route {
 
 func (h *Handler) readFirewall(path string, do func(wall) (any, error)) rest.Route {
 	return rest.WithSchemaParams(rest.Handle("GET "+path, func(ctx context.Context, c *rest.Call) (any, error) {
-		id, kind, err := h.firewallOf(ctx, c)
+		owner, err := h.ownerOf(ctx, c)
 		if err != nil {
 			return nil, err
 		}
-		f, digest, err := h.firewalls.Firewall(id)
+		f, digest, err := h.firewalls.Firewall(owner)
 		if err != nil {
 			return nil, err
 		}
-		return do(wall{f, kind, digest, c.Args})
+		return do(wall{f, owner.Kind(), digest, c.Args})
 	}))
 }
 
 func (h *Handler) editFirewall(pattern string, do func(wall) error) rest.Route {
 	return rest.WithSchemaParams(rest.Handle(pattern, func(ctx context.Context, c *rest.Call) (any, error) {
-		id, kind, err := h.firewallOf(ctx, c)
+		owner, err := h.ownerOf(ctx, c)
 		if err != nil {
 			return nil, err
 		}
-		return nil, h.firewalls.EditFirewall(ctx, id, c.Args["digest"], func(f *firewall.File) error { return do(wall{File: f, kind: kind, args: c.Args}) })
+		return nil, h.firewalls.EditFirewall(ctx, owner, c.Args["digest"], func(f *firewall.File) error { return do(wall{File: f, kind: owner.Kind(), args: c.Args}) })
 	}))
 }
 
-// firewallOf is the guest that a request is about, and 0 for the cluster.
-func (h *Handler) firewallOf(ctx context.Context, c *rest.Call) (model.VMID, firewall.Kind, error) {
-	if !c.Args.Has("vmid") {
-		return 0, firewall.OfCluster, nil
+// ownerOf returns the owner of the file that the request addresses.
+func (h *Handler) ownerOf(ctx context.Context, c *rest.Call) (firewall.Owner, error) {
+	switch {
+	case c.Args.Has("vmid"):
+		id, err := h.owned(ctx, c)
+		return firewall.Owner{VMID: id}, err
+	case c.Args.Has("node"):
+		return firewall.Owner{Node: c.Node}, nil
 	}
-	id, err := h.owned(ctx, c)
-	return id, firewall.OfGuest, err
+	return firewall.Owner{}, nil
 }
 
 // row is an object of a list, each of which has the digest.
@@ -109,7 +116,7 @@ func macros(context.Context, *rest.Call) (any, error) {
 }
 
 func (w wall) options() (any, error) {
-	out := rest.Object{"enable": 0, "digest": w.digest}
+	out := rest.Object{"enable": rest.Bit(w.kind == firewall.OfNode), "digest": w.digest}
 	for key, value := range w.Options {
 		out[key] = rest.NumberOf(value)
 	}

@@ -47,7 +47,7 @@ func (w wall) removeGroup() error {
 	return nil
 }
 
-// list are the rules of the group that the path names, and a guest's own where it names none.
+// list are the rules of the group that the path names, or the file's own rules.
 func (w wall) list() (*[]firewall.Rule, error) {
 	name := w.args["group"]
 	if name == "" {
@@ -125,7 +125,7 @@ func (w wall) fill(r *firewall.Rule) error {
 			*field = ""
 		}
 	}
-	return firewall.CheckRule(w.kind, r)
+	return firewall.CheckRule(w.kind, w.args["group"] != "", r)
 }
 
 // addRule puts it before the others, and switched off unless the request says else, as Proxmox VE does.

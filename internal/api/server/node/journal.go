@@ -60,14 +60,7 @@ func (h *System) syslog(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	entries, err := h.system.Journal(ctx, q)
-	start, limit := c.Args.Int("start", 0), c.Args.Int("limit", syslogPage)
-	lines := []api.LogLine{}
-	for i, e := range entries {
-		if int64(i) >= start && (limit == 0 || int64(len(lines)) < limit) {
-			lines = append(lines, api.LogLine{N: i + 1, T: e.Text})
-		}
-	}
-	return rest.WithTotal(lines, len(entries)), err
+	return rest.LogPage(entries, c.Args, syslogPage, func(e api.JournalEntry) string { return e.Text }), err
 }
 
 // localTime returns the zero time if the parameter is missing.

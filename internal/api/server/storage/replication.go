@@ -173,12 +173,5 @@ func (h *Replication) replicationState(ctx context.Context, c *rest.Call) (any, 
 
 func (h *Replication) replicationLog(ctx context.Context, c *rest.Call) (any, error) {
 	lines, err := h.replications.ReplicationLog(ctx, c.Args["id"])
-	out := []api.LogLine{}
-	start, limit := int(c.Args.Int("start", 0)), int(c.Args.Int("limit", 0))
-	for i, text := range lines {
-		if i >= start && (limit == 0 || i < start+limit) {
-			out = append(out, api.LogLine{N: i + 1, T: text})
-		}
-	}
-	return rest.WithTotal(out, len(lines)), err
+	return rest.LogPage(lines, c.Args, 0, func(line string) string { return line }), err
 }

@@ -14,8 +14,6 @@ const emptyLists = `/nodes/{node}/lxc
 /cluster/mapping/dir
 /cluster/mapping/pci
 /cluster/mapping/usb
-/cluster/firewall/rules
-/nodes/{node}/firewall/rules
 /cluster/sdn/controllers
 /cluster/sdn/dns
 /cluster/sdn/ipams
@@ -47,7 +45,6 @@ func Routes() []rest.Route {
 		rest.Handle("GET /cluster/config/qdevice", func(context.Context, *rest.Call) (any, error) {
 			return rest.Object{}, nil
 		}),
-		none("/nodes/{node}/firewall/options", func(*rest.Call) (any, error) { return rest.Object{"enable": 0}, nil }),
 	}
 	for path := range strings.SplitSeq(emptyLists, "\n") {
 		out = append(out, none(path, func(*rest.Call) (any, error) { return []rest.Object{}, nil }))

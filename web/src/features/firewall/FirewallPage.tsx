@@ -6,6 +6,7 @@ import { t } from "@/i18n";
 import { ActionMenu, AddButton, confirm, Empty, Loaded, Page, PageTabs, Panel, Status } from "@/ui";
 
 import { Aliases, deleteAction, EntryDialog, IpSets } from "./Addresses";
+import { ClusterNodeRules } from "./NodeRules";
 import { Rules } from "./Rules";
 import { clusterBase, type Scope, slow } from "./scope";
 
@@ -66,8 +67,8 @@ export default function FirewallPage({ tab }: { tab?: string }) {
         ? t("Disable the firewall for the whole cluster?")
         : t("Enable the firewall for the whole cluster?"),
       message: enabled
-        ? t("The traffic of all guests is no longer filtered. Their rules are kept.")
-        : t("The rules of every guest whose firewall is enabled take effect at once."),
+        ? t("The traffic of guests and nodes is no longer filtered. Their rules are kept.")
+        : t("The rules of every guest and node whose firewall is enabled take effect at once."),
       submitLabel: label,
       danger: enabled,
       onConfirm: () => api.put(`${clusterBase}/options`, { enable: !enabled }),
@@ -77,7 +78,7 @@ export default function FirewallPage({ tab }: { tab?: string }) {
       title={t("Firewall")}
       status={options && <Status tone={enabled ? "good" : "neutral"}>{enabled ? t("Enabled") : t("Disabled")}</Status>}
       description={t(
-        "The firewall filters the NICs of guests, not the nodes. Each guest has its rules on its Firewall tab.",
+        "Shared objects, and rules for all nodes. Each guest and node has its own rules on its Firewall tab.",
       )}
       actions={
         options &&
@@ -95,6 +96,7 @@ export default function FirewallPage({ tab }: { tab?: string }) {
           { id: "", label: t("Security groups"), content: <SecurityGroups {...scope} /> },
           { id: "aliases", label: t("Aliases"), content: <Aliases {...scope} /> },
           { id: "ipsets", label: t("IP sets"), content: <IpSets {...scope} /> },
+          { id: "nodes", label: t("Node rules"), content: <ClusterNodeRules mayEdit={scope.mayEdit} /> },
         ]}
       />
     </Page>

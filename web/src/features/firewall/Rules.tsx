@@ -40,11 +40,11 @@ type Rule = Partial<Record<(typeof texts)[number], string>> & { pos: number; ena
 
 interface RuleList {
   scope: Scope;
-  /** The API path of the list: a guest's rules or a security group. */
+  /** The API path of the list: the scope's own rules or a security group. */
   list: string;
 }
 
-const isGroupList = ({ scope }: RuleList) => scope.base === clusterBase;
+const isGroupList = ({ scope, list }: RuleList) => list !== `${scope.base}/rules`;
 const sameRule = (a: Rule, b: Rule) => a.enable === b.enable && texts.every((key) => a[key] === b[key]);
 
 /** A rule is addressed by its position, so it must still be the same one. Changes elsewhere in the file do not matter. */
@@ -66,7 +66,8 @@ function RuleDialog({ rule, ...of }: RuleList & { rule?: Rule }) {
     useGet<{ macro: string }[]>(`${clusterBase}/macros`, undefined, { poll: false, live: false }).data ?? [];
   const groups =
     useGet<{ group: string }[]>(`${clusterBase}/groups`, undefined, slow).data?.map(({ group }) => group) ?? [];
-  const ownRefs = useGet<{ ref: string }[]>(`${scope.base}/refs`, undefined, slow).data ?? [];
+  const ownRefs =
+    useGet<{ ref: string }[]>(`${scope.base}/refs`, undefined, { ...slow, enabled: !scope.forNodes }).data ?? [];
   const sharedRefs =
     useGet<{ ref: string }[]>(`${clusterBase}/refs`, undefined, { ...slow, enabled: audit }).data ?? [];
   const refs = [...new Set([...ownRefs, ...sharedRefs].map(({ ref }) => ref))];
@@ -120,11 +121,7 @@ function RuleDialog({ rule, ...of }: RuleList & { rule?: Rule }) {
           <NativeSelect label={t("Security group")} data={groups} {...form.getInputProps("group")} />
         ) : (
           <>
-            <NativeSelect
-              label={t("Action")}
-              data={["ACCEPT", "DROP", "REJECT"].map((value) => ({ value, label: actionName(value) }))}
-              {...form.getInputProps("action")}
-            />
+            <NativeSelect label={t("Action")} data={actions()} {...form.getInputProps("action")} />
             <NativeSelect
               label={t("Service")}
               data={[{ value: "", label: t("Protocol and ports") }, ...macros.map(({ macro }) => macro)]}
@@ -163,9 +160,19 @@ function RuleDialog({ rule, ...of }: RuleList & { rule?: Rule }) {
           </>
         )}
         {!isGroupList(of) && (
-          <TextInput label="NIC" placeholder={t("All, or one such as net0")} {...form.getInputProps("iface")} />
+          <TextInput
+            label={scope.forNodes ? t("Interface") : "NIC"}
+            placeholder={t("All, or one such as {{name}}", { name: scope.forNodes ? "vmbr0" : "net0" })}
+            {...form.getInputProps("iface")}
+          />
         )}
       </SimpleGrid>
+      {scope.forNodes && !rule && (
+        <Text size="sm" c="dimmed">
+          {t("Once a node has a rule, it drops other incoming traffic unless you set another policy.")}{" "}
+          {t("SSH and this page stay reachable from the node's networks and the IP set management.")}
+        </Text>
+      )}
       <TextInput label={t("Comment")} {...form.getInputProps("comment")} />
       <Checkbox label={t("Enabled")} {...form.getInputProps("enable", { type: "checkbox" })} />
     </FormDialog>
@@ -174,6 +181,10 @@ function RuleDialog({ rule, ...of }: RuleList & { rule?: Rule }) {
 
 export function logLevels() {
   return [{ value: "", label: t("No logging") }, ..."emerg alert crit err warning notice info debug".split(" ")];
+}
+
+export function actions() {
+  return ["ACCEPT", "DROP", "REJECT"].map((value) => ({ value, label: actionName(value) }));
 }
 
 export function actionName(action = ""): string {
@@ -203,7 +214,7 @@ export function Rules({
 }: RuleList & { title: string; description?: string; buttons?: ReactNode }) {
   const { scope, list } = of;
   const query = useGet<Rule[]>(list, undefined, slow);
-  const actions = (rule: Rule): Action[] => {
+  const menu = (rule: Rule): Action[] => {
     if (!scope.mayEdit) return [];
     const at = `${list}/${rule.pos}`;
     const change = (label: string, params: object) => ({
@@ -266,7 +277,7 @@ export function Rules({
             rows={rules}
             rowKey={({ pos }) => pos}
             rowName={({ pos }) => t("rule {{number}}", { number: pos + 1 })}
-            actions={actions}
+            actions={menu}
             empty={<Empty icon={IconWall} title={t("No rules")} />}
             columns={[
               {

@@ -29,6 +29,7 @@ import { Updates } from "./Updates";
 
 const MaintenanceButton = lazy(() => import("@/features/ha/MaintenanceButton"));
 const NodeDisksTab = lazy(() => import("@/features/disks/NodeDisksTab"));
+const NodeFirewallTab = lazy(() => import("@/features/firewall/NodeFirewallTab"));
 const NodeGuestsTab = lazy(() => import("@/features/guestlist/NodeGuestsTab"));
 const NodeShellTab = lazy(() => import("@/features/console/NodeShellTab"));
 const TaskHistory = lazy(() => import("@/features/tasks/TaskHistory"));
@@ -102,6 +103,7 @@ function NodeView({ node, tab, online }: { node: string; tab?: string; online: b
           own("shell", t("Shell"), can(acl, "Sys.Console"), <NodeShellTab node={node} />),
           own("disks", t("Disks"), audit, <NodeDisksTab node={node} />),
           own("network", t("Network"), audit, <Network node={node} />),
+          own("firewall", t("Firewall"), audit, <NodeFirewallTab node={node} />),
           own("services", t("Services"), audit, <Services node={node} />),
           own("time", t("Time"), audit, <Time node={node} />),
           own("journal", t("Journal"), can(acl, "Sys.Syslog"), <Journal node={node} />),

@@ -1,0 +1,100 @@
+package firewall
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+)
+
+// NodeTable is the name of the table that filters the node's own traffic.
+const NodeTable = "sauh-node"
+
+// managementPorts are SSH and the API.
+const managementPorts = "{ 22, 8006 }"
+
+// Node is the input of [NodeRuleset].
+type Node struct {
+	// File is the node's host.fw; nil is an empty one.
+	File *File
+	// Members are the addresses of all cluster members.
+	Members []netip.Addr
+	// Networks are the node's management and cluster networks.
+	Networks []netip.Prefix
+}
+
+// HasNodeRules reports whether cluster.fw has rules, or a policy other than ACCEPT, for nodes.
+func (f *File) HasNodeRules() bool {
+	return len(f.Rules) > 0 || cmp.Or(f.Options["policy_in"], Accept) != Accept ||
+		cmp.Or(f.Options["policy_out"], Accept) != Accept
+}
+
+// NodeFiltered reports whether the node with the file host, which may be nil, filters its own traffic. Enabling the
+// firewall is not enough, because a cluster that uses it only for guests must not lock its nodes.
+func NodeFiltered(cluster, host *File) bool {
+	host = cmp.Or(host, &File{})
+	enabled := func(r Rule) bool { return !r.Disabled }
+	policies := File{Options: cluster.Options}
+	return cluster.Options["enable"] == "1" && host.Options["enable"] != "0" &&
+		(policies.HasNodeRules() || slices.ContainsFunc(cluster.Rules, enabled) || slices.ContainsFunc(host.Rules, enabled))
+}
+
+// NodeRuleset returns the input for `nft -f` that replaces [NodeTable] in one step, or removes it if the node is not
+// filtered. The files must have passed [Check].
+func NodeRuleset(cluster *File, n Node) string {
+	b := newBuilder(cluster, InBridge)
+	b.onNode = true
+	b.line(0, "table inet %s", NodeTable)
+	b.line(0, "delete table inet %s", NodeTable)
+	if !NodeFiltered(cluster, n.File) {
+		return b.String()
+	}
+	host := cmp.Or(n.File, &File{})
+	rules := slices.Concat(host.Rules, cluster.Rules)
+	var members []span
+	for _, a := range n.Members {
+		members = append(members, span{a, a})
+	}
+	b.line(0, "table inet %s {", NodeTable)
+	b.groups(rules)
+	for _, c := range []struct{ hook, way, peer, policy string }{
+		{"input", "in", "saddr", Drop},
+		{"output", "out", "daddr", Accept},
+	} {
+		b.chain(c.hook, func() {
+			b.line(2, "type filter hook %s priority filter; policy accept;", c.hook)
+			b.line(2, "%cifname \"lo\" accept", c.way[0])
+			// This comes before all rules, so that no rule can cost the cluster its quorum or a node its lease.
+			for _, m := range addresses(c.peer, is, merge(members)) {
+				b.line(2, "%saccept", m)
+			}
+			b.line(2, "ct state established,related accept")
+			if host.Options["nf_conntrack_allow_invalid"] != "1" {
+				b.line(2, "ct state invalid drop")
+			}
+			if c.way == "in" {
+				b.blacklist()
+			}
+			b.needed(host, c.way)
+			b.rules(names{cluster, nil, b.found}, rules, c.way, "", "node")
+			if c.way == "in" {
+				b.management(n.Networks)
+			}
+			b.policy(cmp.Or(cluster.Options["policy_"+c.way], c.policy), host.Options["log_level_"+c.way], "node", c.way)
+		})
+	}
+	b.line(0, "}")
+	return b.String()
+}
+
+// management admits administrators and joining nodes. The alias local_network replaces the detected networks.
+func (b *builder) management(networks []netip.Prefix) {
+	local := b.shared("local_network")
+	if len(local) == 0 {
+		for _, p := range networks {
+			local = append(local, spanOf(p))
+		}
+	}
+	for _, m := range addresses("saddr", is, merge(slices.Concat(local, b.shared("+management")))) {
+		b.line(2, "%stcp dport %s accept", m, managementPorts)
+	}
+}
