@@ -85,6 +85,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		}),
 
 		Storages:     m.Storages,
+		Appliances:   m.Storages,
 		Files:        storages.NewFiles(storages.FilesDeps{Storages: m.Storages, Tasks: a.Tasks}),
 		Ceph:         m.Ceph,
 		CephNode:     m.Ceph,

@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"archive/tar"
 	"bytes"
 	"context"
 	"encoding/binary"
@@ -56,11 +55,14 @@ type image struct {
 
 // Inspect looks at an image to be imported: it is whole, of a format that is taken, and has no data in other files. A file in an OVA is
 // "/path/appliance.ova/disk.vmdk"; the archive itself stands for its only disk.
-func Inspect(ctx context.Context, file string) (Source, error) {
+func Inspect(ctx context.Context, file string) (Source, error) { return inspect(ctx, file, true) }
+
+// inspect is Inspect. Without whole, it skips the check of the image's tables, which takes long for a large one.
+func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 	if !filepath.IsAbs(file) {
 		return Source{}, model.Invalidf("import-from", "%q is not an absolute path", file)
 	}
-	path, member, _ := strings.Cut(file, ".ova/")
+	path, name, _ := strings.Cut(file, ".ova/")
 	if path != file {
 		path += ".ova"
 	}
@@ -70,11 +72,13 @@ func Inspect(ctx context.Context, file string) (Source, error) {
 	}
 	defer f.Close()
 	img, data, at := image{file: path}, io.NewSectionReader(f, 0, size), int64(0)
-	archive := strings.HasSuffix(path, ".ova")
+	archive := isArchive(path)
 	if archive {
-		if data, at, file, err = diskInArchive(f, path, member); err != nil {
+		disk, err := diskInArchive(f, path, name)
+		if err != nil {
 			return Source{}, err
 		}
+		data, at, file = io.NewSectionReader(f, disk.at, disk.size), disk.at, path+"/"+disk.name
 	}
 	if img.Format, err = formatOf(file, data); err != nil {
 		return Source{}, err
@@ -101,6 +105,9 @@ func Inspect(ctx context.Context, file string) (Source, error) {
 	src := Source{File: img.file, Format: Format(img.Format), Size: img.VirtualSize, Used: img.ActualSize, Files: []string{path}}
 	if img.Format == formatVMDK { // its data may be in several, side by side
 		src.Files = append(src.Files, filepath.Dir(path))
+	}
+	if !whole {
+		return src, nil
 	}
 	return src, img.checkWhole(ctx, file, data)
 }
@@ -140,36 +147,6 @@ func openImage(path string) (*os.File, int64, error) {
 	return f, info.Size(), nil
 }
 
-// diskInArchive finds a disk in an OVA, which is a tar archive: where its bytes are, and its name for sentences. member "" is the only disk there is.
-func diskInArchive(f *os.File, path, member string) (data *io.SectionReader, at int64, name string, err error) {
-	var disks []string
-	for r := tar.NewReader(f); ; {
-		h, err := r.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			return nil, 0, "", damaged(path, err.Error())
-		}
-		if h.Typeflag != tar.TypeReg || member != "" && h.Name != member || member == "" && strings.ToLower(filepath.Ext(h.Name)) != "."+formatVMDK {
-			continue
-		}
-		if at, err = f.Seek(0, io.SeekCurrent); err != nil {
-			return nil, 0, "", model.Errorf(ErrUnavailable, "image %s: %v", path, err)
-		}
-		disks = append(disks, h.Name)
-		data, name = io.NewSectionReader(f, at, h.Size), path+"/"+h.Name
-	}
-	switch {
-	case len(disks) == 1:
-		return data, at, name, nil
-	case member != "":
-		return nil, 0, "", model.Errorf(ErrNotFound, "%s does not contain a file named %s", path, member)
-	case len(disks) == 0:
-		return nil, 0, "", model.Invalidf("import-from", "%s does not contain a vmdk disk", path)
-	}
-	return nil, 0, "", model.Invalidf("import-from", "%s contains several disks (%s): import them one at a time, for example as %s/%s", path, strings.Join(disks, ", "), path, disks[0])
-}
-
 // partOfFile is what qemu-img opens an image by that lies within a file.
 func partOfFile(path string, at, size int64, format string) (string, error) {
 	where, err := json.Marshal(map[string]any{"driver": format, "file": map[string]any{
@@ -207,7 +184,7 @@ func beginnings() []beginning {
 		{0, "BZh", "", "compressed: decompress it with bunzip2 first"},
 		{0, "\xfd7zXZ\x00", "", "compressed: decompress it with unxz first"},
 		{0, "\x28\xb5\x2f\xfd", "", "compressed: decompress it with unzstd first"},
-		{0, "<?xml", "", "an XML file, such as an OVF descriptor: import the accompanying disk image instead"},
+		{0, "<?xml", "", "an XML file, such as an OVF descriptor: import the accompanying disk image, or the whole appliance with `sauh vm import`"},
 		{0, "<!DOCTYPE", "", "a web page: check that the download URL points to the image itself"},
 		{0, "<html", "", "a web page: check that the download URL points to the image itself"},
 	}

@@ -153,6 +153,10 @@ func (s *Files) AskSource(ctx context.Context, from api.Source) (api.SourceInfo,
 
 // ImageFile is the file of an image to be imported, which is given by its path, or as a storage's: "nas:import/x.ova/disk.vmdk".
 func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
+	if strings.HasSuffix(image, ".ovf") {
+		return "", model.Errorf(model.ErrInvalid, "%s describes an appliance and is not a disk image: import it with "+
+			"`sauh vm import`, or with Import in the storage's file list", image)
+	}
 	name, isVolume := state.VolumeStorage(image)
 	if !isVolume {
 		return image, nil
@@ -171,6 +175,11 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
+	if plain := storage.UnescapeImport(volid); plain != volid && storage.IsImport(volid) {
+		if file, err := pathOf(ctx, d, plain); err == nil {
+			return file + member, nil
+		}
+	}
 	file, err := pathOf(ctx, d, volid)
 	return file + member, err
 }

@@ -183,6 +183,7 @@ func (f *Fake) Backend() server.Backend {
 		Power:        powerRole{f},
 		Doctor:       doctorRole{f},
 		Import:       importRole{f},
+		Appliances:   appliancesRole{f},
 		Replications: replicationsRole{f},
 		Ceph:         cephRole{f},
 		CephNode:     cephRole{f},

@@ -26,6 +26,8 @@ type Backend struct {
 	Doctor    api.Doctor
 	Storages  api.Storages
 	Files     api.StorageFiles
+	// Appliances are OVA and OVF files on storages.
+	Appliances api.Appliances
 	// Snapshots and Disks concern all disks of a guest.
 	Snapshots api.GuestSnapshots
 	Disks     api.GuestDisks

@@ -105,6 +105,8 @@ func further() map[string]func(*rest.Call) error {
 		"GET /nodes/{node}/replication/{id}/status": storage.MaySeeReplication,
 		"GET /nodes/{node}/replication/{id}/log":    storage.MaySeeReplication,
 
+		"GET /nodes/{node}/storage/{storage}/import-metadata": storage.MayReadAppliance,
+
 		"POST /sauh/nodes/{node}/drain":   mayMigrateAll,
 		"POST /sauh/ha/fence-test/{node}": mayTestFencing,
 

@@ -79,6 +79,7 @@ GET /nodes/{node}/capabilities/qemu/machines
 GET /nodes/{node}/hardware
 GET /nodes/{node}/disks
 GET /nodes/{node}/scan
+GET /nodes/{node}/storage/{storage}/import-metadata
 GET /cluster/ceph
 GET /cluster/jobs
 GET /cluster/jobs/schedule-analyze

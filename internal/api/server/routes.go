@@ -67,6 +67,7 @@ func table(b Backend, opts Options) *rest.Table {
 
 		storage.NewStorages(b.Storages, b.Tasks).Routes(),
 		storage.NewFiles(b.Files).Routes(),
+		storage.NewAppliances(b.Appliances).Routes(),
 		storage.NewReplication(b.Replications).Routes(),
 		ceph.New(b.Ceph, b.CephNode).Routes(),
 

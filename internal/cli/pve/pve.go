@@ -278,7 +278,7 @@ func (p pveCommand) switches(method func() *schema.Method) func(name string) boo
 				return param.Switch()
 			}
 		}
-		return slices.Contains([]string{"noborder", "noheader", "quiet", "returns", "synchronous", "verbose"}, name)
+		return slices.Contains([]string{"dryrun", "noborder", "noheader", "quiet", "returns", "synchronous", "verbose"}, name)
 	}
 }
 

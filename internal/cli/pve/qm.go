@@ -57,7 +57,7 @@ func qmCommand(env *command.Env) *cobra.Command {
 		{name: "cloudinit dump", args: "VMID TYPE", call: "GET " + guest + "/cloudinit/dump", short: "Show the generated cloud-init data: user, network or meta", example: "100 user", show: showText},
 		{name: "cloudinit update", args: "VMID", call: "PUT " + guest + "/cloudinit", short: "Regenerate the cloud-init drive", example: "100"},
 		{name: "showcmd", refuse: "the QEMU command line is only generated when the guest starts; for a running guest, run 'ps' on its node"},
-		{name: "importovf", refuse: "OVF import is not supported; import the appliance's disks individually, see 'sauh vm disk import --help'"},
+		{name: "importovf", args: "VMID MANIFEST STORAGE", do: importOVF, short: "Create a guest from an OVF or OVA appliance", example: "100 appliance.ovf nas"},
 	}
 	for verb, short := range map[string]string{
 		"start": "Start a guest", "stop": "Stop a guest immediately", "shutdown": "Shut down a guest gracefully", "reboot": "Reboot a guest",

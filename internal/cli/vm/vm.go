@@ -31,7 +31,7 @@ func Commands(env *command.Env) []*cobra.Command {
 
 func vmCommand(env *command.Env) *cobra.Command {
 	cmd := command.Group("vm", "Manage guests", "  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
-		vmCreate(env), vmStatus(env), vmList(env), vmDestroy(env),
+		vmCreate(env), vmImport(env), vmStatus(env), vmList(env), vmDestroy(env),
 		vmConfig(env), vmSet(env), vmPending(env),
 		vmConsole(env),
 		vmMigrate(env),

@@ -35,7 +35,7 @@ func (d *Driver) newFile(f storage.File) (path string, v storage.Volume, err err
 	switch f.Content {
 	case storage.ISO:
 	case storage.Import:
-		endings = ".qcow2, .raw, .vmdk, .vdi or .ova"
+		endings = ".qcow2, .raw, .vmdk, .vdi, .ova or .ovf"
 	default:
 		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso or import", f.Content, d.cfg.Name)
 	}

@@ -24,8 +24,8 @@ import (
 var (
 	fileName = regexp.MustCompile(`^(?:vm|base)-([1-9][0-9]{2,8})-[a-zA-Z0-9][a-zA-Z0-9._-]{0,99}\.(raw|qcow2)$`)
 	isoName  = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.(?:iso|ISO|img|IMG)$`)
-	// importName is that of an image to be imported.
-	importName = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.(qcow2|raw|vmdk|vdi|ova)$`)
+	// importName is that of an image or an appliance to be imported.
+	importName = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.(qcow2|raw|vmdk|vdi|ova|ovf)$`)
 )
 
 // isoPrefix begins the name of an image of a CD, importPrefix that of an image to be imported.
