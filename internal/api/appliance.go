@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"strings"
 
-	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/ovf"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -64,8 +63,7 @@ type ImportNIC struct {
 }
 
 // NewImportMetadata describes the machine of an appliance, which is a volume ID or an absolute path.
-// It returns model.ErrInvalid if the path of a disk cannot be written in import-from.
-func NewImportMetadata(appliance string, m *ovf.Machine) (ImportMetadata, error) {
+func NewImportMetadata(appliance string, m *ovf.Machine) ImportMetadata {
 	meta := ImportMetadata{
 		Type: "vm", Source: appliance, CreateArgs: map[string]any{}, Warnings: append([]ovf.Warning{}, m.Warnings...),
 		Disks: map[string]ImportDisk{}, EmptyDisks: map[string]int64{}, Net: map[string]ImportNIC{},
@@ -84,12 +82,7 @@ func NewImportMetadata(appliance string, m *ovf.Machine) (ImportMetadata, error)
 			meta.EmptyDisks[disk.Key] = disk.Size
 			continue
 		}
-		image := storage.ApplianceDisk(appliance, disk.File)
-		if strings.Contains(image, ",") { // which would start another option of the disk
-			return ImportMetadata{}, model.Errorf(model.ErrInvalid, "%s cannot be imported because its path contains "+
-				"a comma: replace the comma with '_', or copy the appliance to a storage's import directory", image)
-		}
-		meta.Disks[disk.Key] = ImportDisk{VolID: image, Size: disk.Size}
+		meta.Disks[disk.Key] = ImportDisk{VolID: storage.ApplianceDisk(appliance, disk.File), Size: disk.Size}
 	}
 	if m.UEFI() {
 		meta.Disks["efidisk0"] = ImportDisk{}
@@ -97,5 +90,5 @@ func NewImportMetadata(appliance string, m *ovf.Machine) (ImportMetadata, error)
 	for n, nic := range m.NICs {
 		meta.Net["net"+strconv.Itoa(n)] = ImportNIC(nic)
 	}
-	return meta, nil
+	return meta
 }

@@ -24,26 +24,23 @@ func isArchive(name string) bool { return strings.HasSuffix(name, ".ova") }
 // ApplianceDisk returns the value of import-from for a disk image of an appliance. appliance is a path or a volume
 // ID, and so is the result.
 func ApplianceDisk(appliance, file string) string {
-	image := appliance[:strings.LastIndex(appliance, "/")+1] + file
 	if isArchive(appliance) {
-		image = appliance + "/" + file
+		return escapeImport(appliance + "/" + file)
 	}
-	switch {
-	case IsImport(appliance):
-		return escapeImport(image)
-	case isArchive(appliance):
-		return appliance + "/" + escapeImport(file)
-	}
-	return image
+	return escapeImport(beside(appliance, file))
 }
 
-// escapeImport encodes the characters that are common in the names of exported disks, but that the volume ID in a
-// disk's options cannot contain.
+func beside(descriptor, file string) string {
+	return descriptor[:strings.LastIndex(descriptor, "/")+1] + file
+}
+
+// escapeImport encodes the characters that are common in the names of exported disks, but that import-from
+// cannot contain.
 func escapeImport(name string) string {
 	return strings.NewReplacer(" ", "%20", ",", "%2C", "%", "%25").Replace(name)
 }
 
-// UnescapeImport decodes the name of an import volume or of a file in an OVA. It never produces a slash.
+// UnescapeImport decodes a value of import-from, or a part of one. It never produces a slash.
 func UnescapeImport(name string) string {
 	return strings.NewReplacer("%20", " ", "%2C", ",", "%25", "%").Replace(name)
 }
@@ -125,13 +122,14 @@ func descriptorInArchive(f *os.File, path string) (member, error) {
 
 // findDisk completes a disk with the actual name and size of its image.
 func findDisk(ctx context.Context, appliance string, disk ovf.Disk) (ovf.Disk, error) {
+	file := appliance + "/" + escapeImport(disk.File)
 	if !isArchive(appliance) {
 		var err error
 		if disk.File, err = fileBeside(appliance, disk.File); err != nil {
 			return disk, err
 		}
+		file = beside(appliance, disk.File)
 	}
-	file := ApplianceDisk(appliance, disk.File)
 	src, err := inspect(ctx, file, false)
 	disk.Size = src.Size
 	return disk, err
@@ -146,7 +144,7 @@ func fileBeside(descriptor, name string) (string, error) {
 	replaced := notInUploads.ReplaceAllString(name, "_")
 	uploaded := strings.TrimLeft(strings.ReplaceAll(replaced, "_.", "."), "._+-")
 	for _, candidate := range []string{name, replaced, uploaded} {
-		info, err := os.Lstat(ApplianceDisk(descriptor, candidate))
+		info, err := os.Lstat(beside(descriptor, candidate))
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			continue

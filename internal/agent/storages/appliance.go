@@ -51,5 +51,5 @@ func (s *Service) ImportMetadata(ctx context.Context, volid string) (api.ImportM
 				"end its name in .vmdk, .qcow2, .vdi or .raw, also in the descriptor", volid, disk.File)
 		}
 	}
-	return api.NewImportMetadata(volid, m)
+	return api.NewImportMetadata(volid, m), nil
 }

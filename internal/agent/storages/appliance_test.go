@@ -115,6 +115,9 @@ func TestEveryDiskOfAnApplianceIsImported(t *testing.T) {
 			}
 		}
 	}
+	for id, name := range map[model.VMID]string{103: "my app.ova", 104: "app.ovf"} { // by their paths
+		testutil.Must(t, d.Create(id, "sata0", "nas:0,import-from="+storage.ApplianceDisk(filepath.Join(d.path, name), files[2])))
+	}
 	err := d.Create(102, "sata0", "nas:0,import-from=nas:import/app.ovf")
 	if err == nil || !strings.Contains(err.Error(), "sauh vm import") {
 		t.Errorf("a descriptor as a disk: %v", err)

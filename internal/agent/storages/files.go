@@ -3,6 +3,7 @@ package storages
 import (
 	"context"
 	"io"
+	"os"
 	"strings"
 	"sync"
 
@@ -159,7 +160,7 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 	}
 	name, isVolume := state.VolumeStorage(image)
 	if !isVolume {
-		return image, nil
+		return decodedPath(ctx, image)
 	}
 	d, err := s.Driver(name)
 	if err != nil {
@@ -182,4 +183,24 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 	}
 	file, err := pathOf(ctx, d, volid)
 	return file + member, err
+}
+
+// decodedPath returns the file that a path with %20 or %2C stands for, if it exists, and the path itself otherwise.
+func decodedPath(ctx context.Context, image string) (string, error) {
+	path, member := image, ""
+	if archive, name, in := strings.Cut(image, ".ova/"); in {
+		path, member = archive+".ova", "/"+name
+	}
+	plain := storage.UnescapeImport(path)
+	if plain == path {
+		return image, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	return storage.Within(ctx, func() (string, error) {
+		if _, err := os.Stat(plain); err == nil {
+			return plain + member, nil
+		}
+		return image, nil
+	}, func(cause error) error { return storage.Away("image %s is not responding: %v", plain, cause) })
 }

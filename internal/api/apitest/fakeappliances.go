@@ -30,5 +30,5 @@ func (r appliancesRole) ImportMetadata(_ context.Context, volid string) (api.Imp
 		NICs: []ovf.NIC{{Model: "vmxnet3", Network: "WAN"}, {Model: "e1000"}},
 	}
 	m.Warn(ovf.WarnEFIStateLost, "bios", "ovmf")
-	return api.NewImportMetadata(volid, m)
+	return api.NewImportMetadata(volid, m), nil
 }

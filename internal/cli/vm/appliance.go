@@ -127,7 +127,7 @@ func readAppliance(ctx context.Context, env *command.Env, c *client.Client, node
 	if err != nil {
 		return api.ImportMetadata{}, err
 	}
-	return api.NewImportMetadata(path, m)
+	return api.NewImportMetadata(path, m), nil
 }
 
 // params returns the parameters of the create request.
