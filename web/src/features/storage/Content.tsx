@@ -2,6 +2,7 @@ import { Button, Text, TextInput } from "@mantine/core";
 import { IconCloudDownload, IconCopy, IconDatabase, IconFile, IconTrash, IconUpload } from "@tabler/icons-react";
 
 import { api, path, useCan, useResources, waitTask } from "@/api";
+import { importAction } from "@/features/appliance/action";
 import { t } from "@/i18n";
 import {
   type Action,
@@ -93,6 +94,7 @@ export function Content({ config, state, content }: Props) {
     });
   };
   const actions = (volume: Volume): Action[] => [
+    importAction({ node: state.node, storage: state.storage, volid: volume.volid }, can),
     {
       label: t("Copy volume ID"),
       icon: IconCopy,
