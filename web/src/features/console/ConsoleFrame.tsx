@@ -16,6 +16,8 @@ export interface ConsoleProps extends Endpoint {
   node: string;
   /** Controls at the start of the toolbar. */
   switcher?: ReactNode;
+  /** Further buttons in the toolbar. */
+  actions?: ReactNode;
   /** Shown instead of the screen while there is nothing to connect to. */
   unavailable?: ReactNode;
   hint?: string;
@@ -70,7 +72,7 @@ function onFullscreenChange(listener: () => void): () => void {
 
 /** The toolbar, connection state and keyboard handling around a console's screen. */
 export function ConsoleFrame(props: FrameProps) {
-  const { connection, paster, switcher, tools, unavailable, hint, focusScreen, children } = props;
+  const { connection, paster, switcher, tools, actions, unavailable, hint, focusScreen, children } = props;
   const frame = useRef<HTMLDivElement>(null);
   const pasteButton = useRef<HTMLButtonElement>(null);
   const fullscreen = useSyncExternalStore(onFullscreenChange, () => Boolean(document.fullscreenElement));
@@ -115,6 +117,7 @@ export function ConsoleFrame(props: FrameProps) {
             {t("Paste")}
           </Button>
           {tools}
+          {actions}
           {document.fullscreenEnabled && (
             <Button variant="default" leftSection={<FullscreenIcon size={15} aria-hidden />} onClick={toggleFullscreen}>
               {fullscreen ? t("Exit full screen") : t("Full screen")}

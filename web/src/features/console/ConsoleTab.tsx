@@ -19,12 +19,16 @@ import {
 import { t } from "@/i18n";
 import { Empty, href, Loaded, Loading, notifyError, Panel, TextLink, useUrlState } from "@/ui";
 
+import { SpiceButton } from "./SpiceButton";
+
 const Display = lazy(() => import("./Display"));
 const Terminal = lazy(() => import("./Terminal"));
 
+const displayType = (config: GuestConfig) => parseProperties(config.vga, "type").type ?? "std";
+
 /** The guest's consoles, with the default first. */
 function portsOf(config: GuestConfig): string[] {
-  const vga = parseProperties(config.vga, "type").type ?? "std";
+  const vga = displayType(config);
   const serial = [0, 1, 2, 3].map((n) => `serial${n}`).filter((port) => config[port] === "socket");
   if (vga !== "none" && !vga.startsWith("serial")) return ["display", ...serial];
   return serial.toSorted((a, b) => Number(b === vga) - Number(a === vga));
@@ -57,7 +61,8 @@ function Inactive({ guest }: { guest: Guest }) {
   );
 }
 
-function Consoles({ guest, ports }: { guest: Guest; ports: string[] }) {
+function Consoles({ guest, config }: { guest: Guest; config: GuestConfig }) {
+  const ports = portsOf(config);
   const options = useDisplayOptions();
   const first = (options.data?.console === "xtermjs" && ports.find((one) => one !== "display")) || ports[0];
   const [wanted, setWanted] = useUrlState("port", first);
@@ -85,6 +90,7 @@ function Consoles({ guest, ports }: { guest: Guest; ports: string[] }) {
       node={guest.node}
       label={t("Console of {{name}}", { name: guestLabel(guest) })}
       unavailable={isActive(guest) ? undefined : <Inactive guest={guest} />}
+      actions={/^(qxl|virtio)/.test(displayType(config)) && <SpiceButton guest={guest} />}
       hint={
         port === "display"
           ? undefined
@@ -112,7 +118,7 @@ function GuestConsole({ guest }: { guest: Guest }) {
   const [config, setConfig] = useState(query.data);
   if (query.data && query.data !== config) setConfig(query.data);
   if (!config) return <Loaded query={query}>{() => null}</Loaded>;
-  return <Consoles guest={guest} ports={portsOf(config)} />;
+  return <Consoles guest={guest} config={config} />;
 }
 
 export default function ConsoleTab({ guest }: { guest: Guest }) {
