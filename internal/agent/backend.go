@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"crypto/tls"
 	"os"
 	"time"
 
@@ -78,6 +79,10 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Firewalls: configfiles.Firewalls{Service: m.ConfigFiles}, FirewallLog: m.FirewallLog,
 		Monitor: qemuvm.NewMonitors(qemuvm.MonitorsDeps{
 			Files: m.Guests, Processes: m.Processes, Locks: m.Tasks.Locks,
+		}),
+		SPICE: qemuvm.NewSPICE(qemuvm.SPICEDeps{
+			Node: m.Name, APIPort: peer.APIPort, Files: m.Guests, Roster: m.Roster, Processes: m.Processes,
+			Certificate: func() tls.Certificate { return m.Server.Certificates[0] },
 		}),
 		CloudInit: qemuvm.NewCloudInits(qemuvm.CloudInitsDeps{Files: m.Guests, Processes: m.Processes}),
 		Agent: qemuvm.NewGuestAgents(qemuvm.GuestAgentsDeps{

@@ -24,8 +24,7 @@ func newConnLimiter() *connLimiter {
 
 // watch is the ConnState of an http.Server. A connection is new until the whole head of its first request was read.
 func (d *connLimiter) watch(c net.Conn, state http.ConnState) {
-	secure, ok := c.(*tls.Conn)
-	if !ok {
+	if _, local := c.(*net.UnixConn); local {
 		return // the socket that root alone can open
 	}
 	d.mu.Lock()
@@ -34,16 +33,23 @@ func (d *connLimiter) watch(c net.Conn, state http.ConnState) {
 		d.order.Remove(e)
 		delete(d.waiting, c)
 	}
-	if state != http.StateNew && (state != http.StateIdle || isMember(secure)) {
+	if state != http.StateNew && (state != http.StateIdle || isMember(c)) {
 		return
 	}
 	d.waiting[c] = d.order.PushBack(c)
 	if oldest := d.order.Front(); d.order.Len() > mostWaiting {
 		d.order.Remove(oldest)
 		delete(d.waiting, oldest.Value.(net.Conn))
-		_ = oldest.Value.(*tls.Conn).NetConn().Close() // without a goodbye, for which this would wait
+		conn := oldest.Value.(net.Conn)
+		if secure, ok := conn.(*tls.Conn); ok {
+			conn = secure.NetConn() // without a goodbye, for which this would wait
+		}
+		_ = conn.Close()
 	}
 }
 
 // isMember is asked of connections that have carried a request, so their handshake is over.
-func isMember(c *tls.Conn) bool { return len(c.ConnectionState().VerifiedChains) > 0 }
+func isMember(c net.Conn) bool {
+	secure, ok := c.(*tls.Conn)
+	return ok && len(secure.ConnectionState().VerifiedChains) > 0
+}

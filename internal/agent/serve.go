@@ -40,14 +40,18 @@ func (m *Member) serve(newServer func() *http.Server) error {
 	return nil
 }
 
-// ServeOn serves the API with TLS on ln until the member is closed.
+// ServeOn serves the API with TLS, and the SPICE proxy, on ln until the member is closed.
 func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	m.servers = append(m.servers, srv)
-	m.Routines.Go(func() {
-		if err := srv.Serve(tls.NewListener(ln, m.Server)); !errors.Is(err, http.ErrServerClosed) {
-			m.Log.Error("API server stopped", "address", ln.Addr(), "err", err)
-		}
-	})
+	srv.Handler = onlyConnectWithoutTLS(srv.Handler)
+	secure, plain := splitConnect(ln)
+	for _, l := range []net.Listener{tls.NewListener(secure, m.Server), plain} {
+		m.Routines.Go(func() {
+			if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
+				m.Log.Error("API server stopped", "address", ln.Addr(), "err", err)
+			}
+		})
+	}
 }
 
 // verifyMember refuses the certificate of a node that is no member any more.

@@ -31,14 +31,17 @@ func NewMonitors(d MonitorsDeps) *Monitors {
 // monitorLimit bounds a command of a person's: some write the guest's memory.
 const monitorLimit = 2 * time.Minute
 
-func (m *Monitors) proc(id model.VMID) (*VM, error) {
-	if _, err := m.Files.Own(id); err != nil {
+func (m *Monitors) proc(id model.VMID) (*VM, error) { return runningVM(m.Files, m.Processes, id) }
+
+// runningVM returns a guest that belongs to this node and is running.
+func runningVM(files state.Guests, processes *guest.Table, id model.VMID) (*VM, error) {
+	if _, err := files.Own(id); err != nil {
 		return nil, err
 	}
-	if err := m.Processes.Unknown(id); err != nil {
+	if err := processes.Unknown(id); err != nil {
 		return nil, err
 	}
-	p := Of(m.Processes.Get(id))
+	p := Of(processes.Get(id))
 	if p == nil {
 		return nil, model.Errorf(model.ErrBusy, "VM %s not running", id)
 	}

@@ -180,6 +180,7 @@ func (f *Fake) Backend() server.Backend {
 		Agent:        agentRole{f},
 		CloudInit:    cloudInitRole{f},
 		Monitor:      monitorRole{f},
+		SPICE:        spiceRole{f},
 		Power:        powerRole{f},
 		Doctor:       doctorRole{f},
 		Import:       importRole{f},

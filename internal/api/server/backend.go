@@ -17,6 +17,7 @@ type Backend struct {
 	Cluster   api.Cluster
 	Guests    api.Guests
 	Monitor   api.Monitor
+	SPICE     api.SPICE
 	Power     api.Power
 	Agent     api.GuestAgent
 	CloudInit api.CloudInit

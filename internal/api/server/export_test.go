@@ -24,7 +24,10 @@ func StopLoginClock(o Options) Options {
 	return o
 }
 
-func allRoutes() []rest.Route { return table(Backend{}, Options{}.withDefaults()).Routes }
+func allRoutes() []rest.Route {
+	routes, _ := table(Backend{}, Options{}.withDefaults())
+	return routes.Routes
+}
 
 // ToldParameters has all parameters of what changes something by whether the log has their values.
 func ToldParameters() string {

@@ -255,9 +255,6 @@ func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("max")); r.status != "403 Permission check failed (/vms/102, VM.Console)" {
 		t.Errorf("who may not asks for a ticket: %s", r.status)
 	}
-	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/spiceproxy", as("joe")); !strings.HasPrefix(r.status, "501 Method 'POST /nodes/n2/qemu/102/spiceproxy' not implemented") {
-		t.Errorf("SPICE: %s", r.status)
-	}
 	data := c.proxy("vncproxy", as("joe"))
 	serial := address("102", map[string]any{"port": "5901", "ticket": data["ticket"]})
 	const refused = "401 permission denied - invalid PVEVNC ticket"

@@ -22,8 +22,9 @@ import (
 )
 
 // table builds the handler groups and lists every route. The first route that matches a request answers it. Endpoints
-// that Proxmox VE does not have are below /sauh.
-func table(b Backend, opts Options) *rest.Table {
+// that Proxmox VE does not have are below /sauh. The SPICE handler is returned too, because it also serves
+// requests that are not routes.
+func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	var (
 		members     = rest.NewMembers(b.Peers)
 		owned       = rest.NewOwnerCheck(b.Guests, b.Peers)
@@ -37,6 +38,7 @@ func table(b Backend, opts Options) *rest.Table {
 			Login: cmp.Or(opts.consoleLoginTimeout, opts.ConsolePatience),
 			Check: cmp.Or(opts.consoleCheckInterval, opts.ConsolePatience),
 		}
+		spice = console.NewSPICE(b.Access, b.SPICE, b.Peers, owned, consoleTimeouts)
 	)
 
 	// These groups also serve a node that is not a cluster member, except for the routes they mark as rest.MemberOnly.
@@ -64,6 +66,7 @@ func table(b Backend, opts Options) *rest.Table {
 		guest.NewImport(b.Import).Routes(),
 		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, owned).Routes(),
 		console.New(b.Access, b.Guests, b.Login, owned, consoleTimeouts).Routes(),
+		spice.Routes(),
 
 		storage.NewStorages(b.Storages, b.Tasks).Routes(),
 		storage.NewFiles(b.Files).Routes(),
@@ -100,5 +103,5 @@ func table(b Backend, opts Options) *rest.Table {
 	for _, rt := range memberOnly {
 		routes = append(routes, rest.MemberOnly(rt))
 	}
-	return rest.NewTable(routes, ownChecks(), further())
+	return rest.NewTable(routes, ownChecks(), further()), spice
 }

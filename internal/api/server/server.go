@@ -51,7 +51,8 @@ func (o Options) withDefaults() Options {
 // logs in, or joins with a key.
 func New(b Backend, opts Options) http.Handler {
 	opts = opts.withDefaults()
-	return webui.New(rest.NewServer(rest.Config{
+	routes, spice := table(b, opts)
+	return webui.New(spice.Wrap(rest.NewServer(rest.Config{
 		Access:       b.Access,
 		Peers:        b.Peers,
 		Owned:        rest.NewOwnerCheck(b.Guests, b.Peers),
@@ -62,7 +63,7 @@ func New(b Backend, opts Options) http.Handler {
 		Logger:       opts.Logger,
 		Local:        opts.Local,
 		WriteTimeout: opts.ConsolePatience,
-	}, table(b, opts)))
+	}, routes)))
 }
 
 // LocalConnContext marks the connections of a Unix socket as local. Set it as ConnContext of the http.Server that serves

@@ -34,6 +34,7 @@ func vmCommand(env *command.Env) *cobra.Command {
 		vmCreate(env), vmImport(env), vmStatus(env), vmList(env), vmDestroy(env),
 		vmConfig(env), vmSet(env), vmPending(env),
 		vmConsole(env),
+		vmSPICE(env),
 		vmMigrate(env),
 		vmBulk(env),
 		vmAgent(env),

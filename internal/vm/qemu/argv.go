@@ -33,6 +33,9 @@ func Argv(s Spec) []string {
 			a = append(a, "-k", s.Keyboard)
 		}
 	}
+	if s.ServesSPICE {
+		a = append(a, "-spice", spiceOptions)
+	}
 	a = append(a, s.memory()...)
 	for _, id := range slices.Backward(s.pluggedSizes()) {
 		a = append(a, argv(s.sizeParts(id))...)

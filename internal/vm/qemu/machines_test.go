@@ -264,7 +264,7 @@ func networkOf(t *testing.T, s Spec) {
 
 func TestWhatIsNotDoneIsToldAtTheStart(t *testing.T) {
 	for text, want := range map[string]string{
-		"vga: qxl\n":                    "vga: qxl requires SPICE",
+		"vga: qxl\n":                    "vga: qxl: this version has no QXL device",
 		"scsi0: nas:100/x,iothread=1\n": "scsi0: iothread has no effect on this controller",
 		"scsi0: nas:100/x,queues=2\nscsihw: virtio-scsi-pci\n":  "scsi0: queues has no effect on this controller",
 		"net0: e1000=BC:24:11:00:00:01,bridge=vmbr0,queues=2\n": "net0: queues has no effect on this NIC model",

@@ -38,6 +38,7 @@ func (s *Spec) setDisplay(g *pveconf.Guest) {
 		return
 	}
 	s.Display, s.Keyboard = true, g.Keyboard()
+	s.SPICE = strings.HasPrefix(v.Type, "qxl") || strings.HasPrefix(v.Type, "virtio")
 	driver := map[string]string{
 		"cirrus": "cirrus-vga", "vmware": "vmware-svga", "virtio": "virtio-vga", "virtio-gl": "virtio-vga",
 	}[v.Type]
@@ -49,7 +50,7 @@ func (s *Spec) setDisplay(g *pveconf.Guest) {
 	case v.Type == "virtio-gl":
 		s.note("vga: virtio-gl requires host GPU rendering, which this version does not support; using virtio instead")
 	case strings.HasPrefix(v.Type, "qxl"):
-		s.note("vga: %s requires SPICE, which this version does not support; using std instead", v.Type)
+		s.note("vga: %s: this version has no QXL device; the guest gets one std display, which SPICE shows", v.Type)
 	}
 	switch {
 	case v.MemoryMiB > 0 && driver == "virtio-vga":
@@ -103,7 +104,7 @@ func (s *Spec) setRNG(r pveconf.RNG) {
 // setAudio adds a sound card that nobody hears, for programs that do not start without one.
 func (s *Spec) setAudio(a pveconf.Audio) {
 	if a.Driver != "none" {
-		s.note("audio0: driver=%s requires SPICE, which this version does not support; the guest's audio output is discarded", a.Driver)
+		s.note("audio0: driver=%s is not supported by this version; the guest's audio output is discarded", a.Driver)
 	}
 	s.Devices = append(s.Devices, Part{KindAudio, Argument{{"driver", "none"}, {"id", "audio0"}}})
 	if a.Device == "AC97" {

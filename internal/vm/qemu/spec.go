@@ -81,6 +81,10 @@ type Spec struct {
 	Devices []Part `json:"devices,omitempty"`
 	// Display says that one of them shows a picture.
 	Display bool `json:"display,omitempty"`
+	// SPICE says that the display is of a type for which SPICE is offered. ServesSPICE says that this process has a
+	// SPICE server; Start decides that on each node. The guest sees neither.
+	SPICE       bool `json:"spice,omitempty"`
+	ServesSPICE bool `json:"serves_spice,omitempty"`
 	// Keyboard is the layout of the display's keyboard, "" for the one of the United States.
 	Keyboard string `json:"keyboard,omitempty"`
 	// Actions are what QEMU does on events, "watchdog=pause", beside what the layout says.

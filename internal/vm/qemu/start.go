@@ -64,6 +64,7 @@ func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	if err := clearOld(ctx, s.RunDir, s.VMID, cgroupDir); err != nil {
 		return nil, err
 	}
+	s.ServesSPICE = s.canServeSPICE(ctx)
 	p, err := launch(ctx, s, cgroupDir)
 	if err != nil {
 		return nil, undo(ctx, s, cgroupDir, err)

@@ -1,0 +1,178 @@
+package console
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+)
+
+// relayProtocol marks a CONNECT that another node relays. It is answered with 101, because only then does an HTTP
+// client of Go hand over the connection.
+const relayProtocol = "sauh-spice"
+
+// connect serves one channel of a viewer. The host of the request is a ticket, which alone decides where the
+// connection leads: nothing in the request is ever resolved or dialed.
+func (s *SPICE) connect(w http.ResponseWriter, r *http.Request) {
+	conn, buffered, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		http.Error(w, "CONNECT requires HTTP/1.1", http.StatusHTTPVersionNotSupported)
+		return
+	}
+	defer conn.Close()
+	ctx, cancel := context.WithTimeout(r.Context(), s.timeouts.Login)
+	defer cancel()
+	_ = conn.SetDeadline(time.Now().Add(s.timeouts.Login)) // fails only on a closed connection
+	viewer := bufferedConn{conn, buffered.Reader}
+
+	target, err := s.targetOf(r)
+	switch {
+	case err != nil:
+		refuse(viewer, http.StatusUnauthorized, "invalid or expired SPICE ticket")
+	case target.Node == s.peers.LocalNode():
+		s.serveChannel(ctx, viewer, r, target)
+	case isRelayed(r):
+		refuse(viewer, http.StatusBadGateway, "the SPICE ticket is for another node")
+	default:
+		s.relay(ctx, viewer, r, target.Node)
+	}
+}
+
+func (s *SPICE) targetOf(r *http.Request) (access.SPICETarget, error) {
+	book, err := rest.LoadBook(s.accounts)
+	if err != nil {
+		return access.SPICETarget{}, err
+	}
+	return book.Keys.VerifySPICE(r.URL.Hostname(), time.Now())
+}
+
+// serveChannel terminates the viewer's TLS, and joins it to the display of a guest on this node.
+func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Request, target access.SPICETarget) {
+	session := s.admit(target)
+	if session == nil || mayStill(session.call) != nil {
+		refuse(viewer, http.StatusUnauthorized, "the SPICE ticket is no longer valid")
+		return
+	}
+	if establish(viewer, r) != nil {
+		return
+	}
+	secure := tls.Server(viewer, &tls.Config{
+		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{session.certificate}, SessionTicketsDisabled: true,
+	})
+	if secure.HandshakeContext(ctx) != nil {
+		return
+	}
+	display, err := s.displays.DialSPICE(ctx, target.VMID)
+	if err != nil {
+		return // the guest has stopped or migrated since the ticket was issued
+	}
+	_ = viewer.SetDeadline(time.Time{})
+	done := make(chan struct{})
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		if s.awaitRevocation(session.call, done) {
+			_ = viewer.Close()
+		}
+	})
+	join(wakingWriter{secure}, display)
+	close(done)
+	wg.Wait()
+}
+
+// awaitRevocation returns true when the user has lost access to the console, and false when done is closed.
+func (s *SPICE) awaitRevocation(c *rest.Call, done <-chan struct{}) bool {
+	tick := time.NewTicker(s.timeouts.Check)
+	defer tick.Stop()
+	for mayStill(c) == nil {
+		select {
+		case <-done:
+			return false
+		case <-tick.C:
+		}
+	}
+	return true
+}
+
+// relay passes the channel on to the guest's node. The viewer's TLS ends there.
+func (s *SPICE) relay(ctx context.Context, viewer net.Conn, r *http.Request, node string) {
+	transport, err := s.peers.RoundTripper(node)
+	if err != nil {
+		refuse(viewer, http.StatusBadGateway, "the guest's node is not a cluster member")
+		return
+	}
+	request := &http.Request{
+		Method: http.MethodConnect, URL: &url.URL{Scheme: "https", Host: node}, Host: r.URL.Host,
+		Header: http.Header{"Connection": {"Upgrade"}, "Upgrade": {relayProtocol}},
+	}
+	response, err := transport.RoundTrip(request.WithContext(ctx))
+	if err != nil {
+		refuse(viewer, http.StatusBadGateway, "the guest's node is not responding")
+		return
+	}
+	defer response.Body.Close()
+	tunnel, ok := response.Body.(io.ReadWriteCloser)
+	if !ok || response.StatusCode != http.StatusSwitchingProtocols {
+		refuse(viewer, http.StatusBadGateway, "the guest's node refused the SPICE ticket")
+		return
+	}
+	if establish(viewer, r) != nil {
+		return
+	}
+	_ = viewer.SetDeadline(time.Time{})
+	join(viewer, tunnel)
+}
+
+func isRelayed(r *http.Request) bool { return r.Header.Get("Upgrade") == relayProtocol }
+
+// establish tells the client that the tunnel is open.
+func establish(client io.Writer, r *http.Request) error {
+	head := "HTTP/1.0 200 OK\r\n\r\n"
+	if isRelayed(r) {
+		head = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: " + relayProtocol + "\r\n\r\n"
+	}
+	_, err := io.WriteString(client, head)
+	return err
+}
+
+// refuse puts the reason into the status line, because viewers read no body.
+func refuse(client io.Writer, status int, reason string) {
+	_, _ = fmt.Fprintf(client, "HTTP/1.0 %d %s\r\nContent-Length: 0\r\n\r\n", status, reason)
+}
+
+// wakingWriter sends the last byte of each write in a TLS record of its own. spice-gtk reads its next message only when
+// the socket is readable, so it would stall on a message that arrived in the same record as the one before it.
+type wakingWriter struct{ io.ReadWriteCloser }
+
+func (w wakingWriter) Write(p []byte) (int, error) {
+	if len(p) < 2 {
+		return w.ReadWriteCloser.Write(p)
+	}
+	n, err := w.ReadWriteCloser.Write(p[:len(p)-1])
+	if err != nil {
+		return n, err
+	}
+	last, err := w.ReadWriteCloser.Write(p[n:])
+	return n + last, err
+}
+
+// bufferedConn is a hijacked connection, including what the HTTP server has read ahead.
+type bufferedConn struct {
+	net.Conn
+	ahead *bufio.Reader
+}
+
+func (c bufferedConn) Read(p []byte) (int, error) {
+	if c.ahead.Buffered() > 0 {
+		return c.ahead.Read(p)
+	}
+	return c.Conn.Read(p)
+}
