@@ -14,7 +14,7 @@ test("only a guest with a SPICE display offers a connection file", async ({ page
   await expect(page.getByText("The guest is stopped")).toBeVisible();
   await expect(button).toHaveCount(0);
 
-  await sauh("vm", "set", String(vmid), "--vga", "qxl");
+  await sauh("vm", "set", String(vmid), "vga=qxl");
   await page.reload();
   await expect(button).toBeDisabled();
   await page.getByRole("button", { name: "Start guest" }).click();
