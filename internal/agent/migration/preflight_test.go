@@ -128,3 +128,34 @@ func TestTheCheckAppliesHARules(t *testing.T) {
 		}
 	}
 }
+
+func TestTheCheckAppliesRulesOnRacksAndSoftRules(t *testing.T) {
+	n, _ := preflightNode(t, "")
+	n.Delete(model.GuestConfigKey("n1", 101))
+	n.Put(model.GuestConfigKey("n3", 101), "memory: 64\n")
+	const rule = "resource-affinity: rule\n\tresources vm:100,vm:101\n\tdomain rack\n"
+	for _, c := range []struct{ rackOfTarget, options, reason, warning string }{
+		{"b", "\taffinity negative\n", "does not allow node n2: vm:101 runs on the same rack", ""},
+		{"a", "\taffinity negative\n", "", ""},
+		{"", "\taffinity negative\n", "does not allow node n2: the node has no rack label", ""},
+		{"b", "\taffinity positive\n", "", ""},
+		{"a", "\taffinity positive\n", "does not allow node n2: vm:101 runs on another rack", ""},
+		{"a", "\taffinity positive\n\tstrict 0\n", "", "prefers another node: vm:101 runs on another rack"},
+	} {
+		for name, rack := range map[string]string{"n1": "a", "n2": c.rackOfTarget, "n3": "b"} {
+			node := testutil.Value(n.Member.Roster.Node(name))(t)
+			node.Rack = rack
+			n.Put(model.NodePrefix+name, string(state.MustJSON(node)))
+		}
+		n.Put(state.HARulesKey, rule+c.options)
+		issues := func(text string) []api.MigrationIssue {
+			if text == "" {
+				return nil
+			}
+			return []api.MigrationIssue{{Code: api.IssueHARule, Message: "HA rule 'rule' " + text}}
+		}
+		got := checkNode(t, n, "n2", "").Targets[0]
+		wantIssues(t, got.Reasons, issues(c.reason)...)
+		wantIssues(t, got.Warnings, issues(c.warning)...)
+	}
+}

@@ -2,6 +2,7 @@ package migration
 
 import (
 	"fmt"
+	"slices"
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -17,8 +18,9 @@ type haRules struct {
 	rules.Resource
 	sid, source string
 	failback    bool
-	// running maps the resources in Apart that HA keeps running to their nodes.
+	// running maps the other resources of the rules that HA keeps running to their nodes.
 	running map[string]string
+	labels  map[string]rules.Node
 }
 
 // rulesOf reads a guest's rules. Rules that cannot be read restrict nothing: HA then makes no decisions either.
@@ -38,13 +40,24 @@ func (d *Source) rulesOf(id model.VMID) haRules {
 		Resource: *set.Of(id.SID()), sid: id.SID(), source: d.Node, running: map[string]string{},
 		failback: resources.Value[guest.FindResource(resources.Value, id)].Failback,
 	}
+	r.labels = map[string]rules.Node{}
+	for name, n := range nodes {
+		r.labels[name] = rules.Node{Name: name, Rack: n.Value.Rack, Site: n.Value.Site}
+	}
+	var others []string
 	for _, a := range r.Apart {
-		other, err := pveconf.ParseSID(a.SID)
-		if err != nil || states[other] != pveconf.HAStarted {
+		others = append(others, a.SID)
+	}
+	for _, g := range r.Others {
+		others = append(others, g.Resources...)
+	}
+	for _, sid := range others {
+		other, err := pveconf.ParseSID(sid)
+		if err != nil || other == id || states[other] != pveconf.HAStarted {
 			continue
 		}
 		if f, err := d.Files.Owner(other); err == nil {
-			r.running[a.SID] = f.Node
+			r.running[sid] = f.Node
 		}
 	}
 	return r
@@ -75,4 +88,36 @@ func (r haRules) check(t *api.MigrationTarget) {
 				"HA rule '%s' keeps the guest apart from %s, which runs on node %s", a.Rule, a.SID, t.Node))
 		}
 	}
+	for _, g := range r.Others {
+		switch why := r.violation(g, t.Node); {
+		case why == "":
+		case g.Strict:
+			t.Reasons = append(t.Reasons, sayf("HA rule '%s' does not allow node %s: %s", g.Rule, t.Node, why))
+		default:
+			t.Warnings = append(t.Warnings, sayf("HA rule '%s' prefers another node: %s", g.Rule, why))
+		}
+	}
+}
+
+// violation says how the guest would break a rule on racks or sites, or a soft rule, on a node, or returns "".
+func (r haRules) violation(g *rules.Group, node string) string {
+	domain, elsewhere := r.labels[node].Domain(g.Domain), ""
+	if domain == "" {
+		return fmt.Sprintf("the node has no %s label", g.Domain)
+	}
+	for _, sid := range g.Resources {
+		at, runs := r.running[sid]
+		if !runs || slices.Contains(r.Together, sid) { // those migrate with the guest
+			continue
+		}
+		switch theirs := r.labels[at].Domain(g.Domain); {
+		case theirs == domain && g.Negative:
+			return fmt.Sprintf("%s runs on the same %s", sid, g.Domain)
+		case theirs == domain:
+			return ""
+		case theirs != "" && !g.Negative:
+			elsewhere = fmt.Sprintf("%s runs on another %s", sid, g.Domain)
+		}
+	}
+	return elsewhere
 }
