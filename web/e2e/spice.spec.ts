@@ -10,11 +10,11 @@ test.afterEach(() => removeGuests(vmid));
 test("only a guest with a SPICE display offers a connection file", async ({ page }) => {
   await rootApi("post", "/nodes/n2/qemu", { vmid, name: "spice-test", memory: 64 });
   await page.goto(`/guests/${vmid}/console`);
-  const button = page.getByRole("button", { name: "SPICE" });
+  const button = page.getByRole("button", { name: "SPICE", exact: true });
   await expect(page.getByText("The guest is stopped")).toBeVisible();
   await expect(button).toHaveCount(0);
 
-  await sauh("vm", "set", String(vmid), "vga=qxl");
+  await sauh("vm", "set", String(vmid), "--set", "vga=qxl");
   await page.reload();
   await expect(button).toBeDisabled();
   await page.getByRole("button", { name: "Start guest" }).click();

@@ -43,7 +43,7 @@ func (s Spec) checkSPICE() error {
 			"and then stop and start the guest", s.VMID)
 	}
 	return model.Errorf(model.ErrInvalid, "guest %s is running without a SPICE display: unless vga is already qxl or "+
-		"virtio, run `sauh vm set %s vga=qxl`; then stop and start the guest", s.VMID, s.VMID)
+		"virtio, run `sauh vm set %s --set vga=qxl`; then stop and start the guest", s.VMID, s.VMID)
 }
 
 // SetSPICEPassword replaces the password of the SPICE display by one that expires after life. Connected clients stay.
