@@ -10,7 +10,7 @@ export interface Point {
   dirtyRate: number | null;
 }
 
-export function lastRound(round: Round): number {
+function lastRound(round: Round): number {
   return round.last_round ?? round.round;
 }
 
