@@ -103,7 +103,7 @@ test("a clone's settings can be corrected without cloning again", async ({ page 
   await expect(dialog.getByLabel("User name")).toHaveValue("ann");
   // Only the server finds this mistake, after it has cloned the template.
   await submit(page, "Create", { IPv4: "static", "IP address": "192.0.2.7/24", "DNS servers": "1::2::3" });
-  await expect(dialog.getByLabel("DNS servers")).toHaveAccessibleDescription(/not an address/);
+  await expect(dialog.getByLabel("DNS servers")).toHaveAccessibleDescription(/valid address/);
   await expect(dialog.getByRole("button", { name: "Apply settings" })).toBeVisible();
   await review(page, "create-template");
   await dialog.getByLabel("IPv4").selectOption("dhcp");

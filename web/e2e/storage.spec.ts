@@ -161,7 +161,7 @@ for (const [storage, type, fields, stored] of [
     await page.getByRole("button", { name: "Add storage" }).click();
     const dialog = page.getByRole("dialog");
     await submit(page, "Add", { Name: storage, Type: type, ...fields });
-    await expect(dialog.getByRole("alert")).toContainText(stored.vgname);
+    await expect(dialog.getByRole("alert")).toContainText(`${storage} is not available`);
     await review(page, `storage-add-${type}`);
     await dialog.getByLabel("n2", { exact: true }).check();
     await finish(page, "Add");
@@ -182,7 +182,7 @@ test("an RBD storage is refused without Ceph, and keeps its input", async ({ pag
   await page.getByRole("button", { name: "Add storage" }).click();
   const dialog = page.getByRole("dialog");
   await submit(page, "Add", { Name: "e2e-rbd", Type: "rbd", Pool: "vms" });
-  await expect(dialog.getByRole("alert")).toContainText(/ceph/i);
+  await expect(dialog.getByText(/Ceph, which is not set up/)).toBeVisible();
   await expect(dialog.getByRole("combobox", { name: "Pool" })).toHaveValue("vms");
   await review(page, "storage-add-no-ceph");
 });

@@ -43,7 +43,10 @@ export function useSubmit<V>({ form, onSubmit, fields, fieldFor }: SubmitOptions
     const inputs = messages.map(([field]) => reveal(field));
     for (const [index, [field, message]] of messages.entries())
       if (inputs[index]) form.setFieldError(field, explain(message));
-    [...document.querySelectorAll<HTMLElement>("[data-path]")].find((input) => inputs.includes(input))?.focus();
+    const topmost = [...document.querySelectorAll<HTMLElement>("[data-path]")].find((input) => inputs.includes(input));
+    topmost?.focus();
+    // The focus alone can leave it behind the header or the buttons of a dialog.
+    topmost?.scrollIntoView({ block: "center" });
     return messages.filter((_, index) => !inputs[index]).map(([, message]) => message);
   };
 

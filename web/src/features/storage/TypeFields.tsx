@@ -182,6 +182,7 @@ function Rbd({ form }: Props) {
         label={t("External Ceph cluster")}
         description={t("Each node needs the cluster's ceph.conf and the user's keyring in /etc/ceph.")}
         checked={external}
+        {...(!external && { "data-path": "username", error: form.errors.username })}
         onChange={({ currentTarget: { checked } }) => {
           setExternal(checked);
           form.setValues({ username: checked ? "" : nodeKeysUser, monhost: "" });
