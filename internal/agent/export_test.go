@@ -21,7 +21,7 @@ func (a *Agent) IssueOwnCert(ca certs.Pair, n model.Node, now time.Time) error {
 	return a.issueOwnCert(ca, n, now)
 }
 
-// ReleaseLocalhost closes the API on 127.0.0.1, so that a second agent can become a member in the same network namespace.
+// ReleaseLocalhost closes the API on 127.0.0.1, so that a second member can run in the same network namespace.
 func (m *Member) ReleaseLocalhost() error { return m.servers[len(m.servers)-1].Close() }
 
 func (a *Agent) Run(ctx context.Context) error { return a.run(ctx) }

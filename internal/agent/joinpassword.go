@@ -92,7 +92,8 @@ func loginAsRoot(ctx context.Context, opts client.Options, r api.PasswordJoin) (
 		return nil, fmt.Errorf("the certificate of %s does not match the fingerprint, so the password was not sent; "+
 			"use that node's pve_fp from `sauh api get /cluster/config/join` on a cluster member", r.Host)
 	case errors.As(err, &refused) && refused.Status == http.StatusUnauthorized:
-		return nil, fmt.Errorf("log in to %s as %s: %w; check the password of root on that node", r.Host, access.Root, err)
+		return nil, fmt.Errorf("log in to %s as %s: %w; check the password of root on that node",
+			r.Host, access.Root, err)
 	case err != nil:
 		return nil, fmt.Errorf("log in to %s as %s: %w", r.Host, access.Root, err)
 	case needsSecondFactor:

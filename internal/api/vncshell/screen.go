@@ -166,12 +166,12 @@ func toRGB(c color.Color) rgb {
 	return rgb{uint8(r >> 8), uint8(g >> 8), uint8(b >> 8)}
 }
 
-// basicColor is xterm's palette with a lighter blue. The emulator's own is too dark to read on black.
+// basicColor is xterm's palette with lighter red and blue. The emulator's own is too dark to read on black.
 func basicColor(index uint8) rgb {
 	return [16]rgb{
-		{0, 0, 0}, {205, 0, 0}, {0, 205, 0}, {205, 205, 0},
+		{0, 0, 0}, {235, 70, 70}, {0, 205, 0}, {205, 205, 0},
 		{60, 110, 238}, {205, 0, 205}, {0, 205, 205}, {229, 229, 229},
-		{127, 127, 127}, {255, 0, 0}, {0, 255, 0}, {255, 255, 0},
+		{127, 127, 127}, {255, 110, 110}, {0, 255, 0}, {255, 255, 0},
 		{110, 150, 255}, {255, 0, 255}, {0, 255, 255}, {255, 255, 255},
 	}[index%16]
 }
