@@ -87,7 +87,7 @@ test("an OVA becomes a running guest with all its disks", async ({ page }) => {
   await submit(page, "Import", { ...fields, "VM ID": "300", Name: "not a name" });
   await expect(form.getByLabel("Name")).toHaveAttribute("aria-invalid", "true");
   await finish(page, "Import", { Name: "edge" });
-  await expect(page.getByRole("status").filter({ hasText: "Import as VM 300" })).toContainText("Done.");
+  await expect(page.getByRole("status").filter({ hasText: /Import as VM 300\s*Done/ })).toBeVisible();
 
   const config = await configOf(300);
   expect(config).toMatchObject({ name: "edge", cores: 1, ostype: "l26", scsihw: "pvscsi", boot: "order=scsi0;scsi1" });
@@ -107,7 +107,7 @@ test("an OVF is imported with the disks beside it, and a taken ID is reported at
   await expect(dialog(page).getByLabel("VM ID")).toHaveAttribute("aria-invalid", "true");
   await removeGuests(301);
   await finish(page, "Import");
-  await expect(page.getByRole("status").filter({ hasText: "Import as VM 301" })).toContainText("Done.");
+  await expect(page.getByRole("status").filter({ hasText: /Import as VM 301\s*Done/ })).toBeVisible();
   expect(await configOf(301)).toMatchObject({
     name: "Edge-Router",
     scsi1: expect.stringContaining("size=4M"),

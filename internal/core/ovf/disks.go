@@ -110,5 +110,6 @@ func (c *catalog) image(id string, size int64) (Disk, error) {
 func isPlainName(name string) bool {
 	const longest = 255 // on Linux file systems
 	return name != "" && len(name) <= longest && name[0] != '.' && utf8.ValidString(name) &&
-		name == strings.TrimSpace(name) && !strings.ContainsAny(name, `/\:`) && !strings.ContainsFunc(name, unicode.IsControl)
+		name == strings.TrimSpace(name) && !strings.ContainsAny(name, `/\:`) &&
+		!strings.ContainsFunc(name, unicode.IsControl)
 }

@@ -89,7 +89,8 @@ func (m *Machine) warnList(kind string, names []string) {
 // clip makes a text from the descriptor fit into a message: one short line of printable characters.
 func clip(text string) string {
 	const longest = 100 // characters
-	line := []rune(strings.Join(strings.FieldsFunc(text, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) }), " "))
+	words := strings.FieldsFunc(text, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) })
+	line := []rune(strings.Join(words, " "))
 	if len(line) > longest {
 		return string(line[:longest]) + "…"
 	}

@@ -67,7 +67,8 @@ function Summary({ metadata }: { metadata: Metadata }) {
   const { ostype = "other", bios = "seabios" } = metadata["create-args"];
   const disks = disksOf(metadata).map(({ key, size, volid }) => (
     <div key={key} style={{ overflowWrap: "anywhere" }}>
-      {key}: {volid ? decodeURIComponent(volid.replace(/^.*\//, "")) : t("empty disk")} ({formatBytes(size)})
+      {key}: {volid ? decodeURIComponent(volid.replace(/^.*\//, "")) : t("empty disk")}{" "}
+      <span style={{ whiteSpace: "nowrap" }}>({formatBytes(size)})</span>
     </div>
   ));
   return (
