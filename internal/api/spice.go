@@ -54,9 +54,17 @@ func (c SPICEConfig) File() []byte {
 		key   string
 		value any
 	}{
-		{"type", c.Type}, {"title", c.Title}, {"host", c.Host}, {"tls-port", c.TLSPort}, {"proxy", c.Proxy},
-		{"password", c.Password}, {"host-subject", c.HostSubject}, {"ca", c.CA}, {"delete-this-file", c.DeleteThisFile},
-		{"secure-attention", c.SecureAttention}, {"toggle-fullscreen", c.ToggleFullscreen},
+		{"type", c.Type},
+		{"title", c.Title},
+		{"host", c.Host},
+		{"tls-port", c.TLSPort},
+		{"proxy", c.Proxy},
+		{"password", c.Password},
+		{"host-subject", c.HostSubject},
+		{"ca", c.CA},
+		{"delete-this-file", c.DeleteThisFile},
+		{"secure-attention", c.SecureAttention},
+		{"toggle-fullscreen", c.ToggleFullscreen},
 		{"release-cursor", c.ReleaseCursor},
 	} {
 		file = fmt.Appendf(file, "%s=%s\n", setting.key, oneLine.Replace(fmt.Sprint(setting.value)))

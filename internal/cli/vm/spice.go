@@ -17,10 +17,11 @@ func vmSPICE(env *command.Env) *cobra.Command {
 	var proxy string
 	cmd := &cobra.Command{
 		Use: "spice VMID [FILE]", Short: "Create a connection file for a guest's SPICE display",
-		Long: "Open the file with remote-viewer within " + access.SPICELife.String() +
-			". Without FILE, it is written to standard output.\nThe guest's display (vga) must be qxl or virtio.",
-		Example: "  sauh vm spice 100 web.vv && remote-viewer web.vv\n  ssh root@n1 sauh vm spice 100 | remote-viewer -",
-		Args:    command.OptionalArgs(1, "VMID", "FILE"),
+		Long: "Open the file with remote-viewer within " + access.SPICELife.String() + ".\n" +
+			"Without FILE, it is written to standard output. The guest's display (vga) must be qxl or virtio.",
+		Example: "  sauh vm spice 100 web.vv && remote-viewer web.vv\n" +
+			"  ssh root@n1 sauh vm spice 100 | remote-viewer -",
+		Args: command.OptionalArgs(1, "VMID", "FILE"),
 	}
 	cmd.Flags().StringVar(&proxy, "proxy", "",
 		"name or address of the node that the viewer connects to (default: the node you logged in to, or the guest's)")

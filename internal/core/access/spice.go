@@ -41,7 +41,8 @@ func (k Keys) VerifySPICE(ticket string, now time.Time) (SPICETarget, error) {
 		return SPICETarget{}, ErrTicket
 	}
 	signature, err := hex.DecodeString(fields[5])
-	if err != nil || !k.signedBy(forSPICE, strings.Join(fields[:5], "."), base64.StdEncoding.EncodeToString(signature)) {
+	text := strings.Join(fields[:5], ".")
+	if err != nil || !k.signedBy(forSPICE, text, base64.StdEncoding.EncodeToString(signature)) {
 		return SPICETarget{}, ErrTicket
 	}
 	id, err := model.ParseVMID(fields[2])

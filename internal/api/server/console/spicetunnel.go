@@ -66,7 +66,8 @@ func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Reque
 		return
 	}
 	secure := tls.Server(viewer, &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{session.certificate}, SessionTicketsDisabled: true,
+		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{session.certificate},
+		SessionTicketsDisabled: true,
 	})
 	if secure.HandshakeContext(ctx) != nil {
 		return
