@@ -7,7 +7,7 @@
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
 #   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
 #   setup.sh web       the packages of the web UI (npm), and Node.js if it is missing or too old
-#   setup.sh browser   web, and Chromium (apt)
+#   setup.sh browser   web, Chromium, and a SPICE viewer with an X server (apt)
 #   setup.sh lint      the linter, into ~/.cache/sauh/tools (Go module proxy, a few minutes once)
 set -eu
 cd "$(dirname "$0")/.."
@@ -83,8 +83,8 @@ install_missing() {
 	say "installing: $want"
 	apt-get update -qq || say "apt-get update reported errors; continuing with the existing package lists"
 	from=
-	# QEMU's drivers for Ceph and NFS must be as new as QEMU itself.
-	if [ "$*" = qemu-block-extra ] && [ "${VERSION_ID:-}" = 12 ]; then from='-t bookworm-backports'; fi
+	# QEMU's modules must be as new as QEMU itself.
+	case "$*:$(. /etc/os-release && echo "${VERSION_ID:-}")" in qemu-*:12) from='-t bookworm-backports' ;; esac
 	apt-get install -y -qq --no-install-recommends $from $want >/dev/null
 }
 
@@ -94,7 +94,7 @@ install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
 storages() {
 	install_missing $CEPH $NFS $DISKS lvm2 thin-provisioning-tools btrfs-progs curl
 	install_zfs
-	install_missing qemu-block-extra
+	install_missing qemu-block-extra qemu-system-modules-spice
 }
 
 # Every lab gets ZFS and Ceph, because you can set them up later in the web UI.
@@ -105,7 +105,7 @@ up() {
 	*) die "unknown storage '$1': use dir, zfs, ceph or nfs" ;;
 	esac
 	install_zfs
-	install_missing qemu-block-extra
+	install_missing qemu-block-extra qemu-system-modules-spice
 }
 
 lint() {
@@ -143,7 +143,7 @@ storages) run; storages ;;
 up) run; up "${2:-}" ;;
 images) run; install_missing mmdebstrap ;;
 web) web ;;
-browser) web; install_missing chromium ;;
+browser) web; install_missing chromium virt-viewer xvfb ;;
 lint) lint ;;
 *) die "unknown command '$1': use run, storages, up, images, web, browser or lint" ;;
 esac

@@ -19,6 +19,7 @@ test("only a guest with a SPICE display offers a connection file", async ({ page
   await expect(button).toBeDisabled();
   await page.getByRole("button", { name: "Start guest" }).click();
   await expect(page.getByRole("status", { name: "Connection" })).toHaveText("Connected to n2");
+  expect((await rootApi("get", `/nodes/n2/qemu/${vmid}/status/current`)).spice).toBe(1);
   await review(page, "console-spice");
 
   const downloading = page.waitForEvent("download");

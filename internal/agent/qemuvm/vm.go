@@ -216,7 +216,7 @@ func (s Follower) Follow(ctx context.Context, tell func(corehealth.Incident)) {
 // Describe adds to a guest's status what only QEMU knows. It does not query a frozen guest.
 func (p *VM) Describe(ctx context.Context, row *model.Guest) {
 	spec := p.Spec()
-	row.Machine = spec.Machine
+	row.Machine, row.SPICE = spec.Machine, spec.ServesSPICE
 	if spec.MemoryMiB > 0 { // what runs, which the file may not say any more
 		row.MemoryMiB, row.CPUs = spec.MemoryMiB, spec.CPUs()
 	}

@@ -162,6 +162,8 @@ type Guest struct {
 	Agent     bool   `json:"agent,omitempty"`   // the configuration says that a guest agent is inside
 	Machine   string `json:"machine,omitempty"` // QEMU's type of the machine that runs
 	QEMU      string `json:"qemu,omitempty"`    // the version that runs it
+	// SPICE is set while the guest serves a SPICE display.
+	SPICE bool `json:"spice,omitempty"`
 	// BalloonMiB is what its balloon leaves of its memory; 0 if it has none, or does not say.
 	BalloonMiB int64 `json:"balloon_mib,omitempty"`
 	// DiskSize is that of the first disk from which the guest boots, in bytes, as its configuration says; 0 if it does not.

@@ -144,6 +144,9 @@ func (h *Lifecycle) guestStatus(ctx context.Context, c *rest.Call) (any, error) 
 	if g.Agent {
 		o["agent"] = 1
 	}
+	if g.SPICE {
+		o["spice"] = 1
+	}
 	ha := rest.Object{"managed": 0}
 	r, err := h.findHA(ctx, id.SID())
 	switch {
