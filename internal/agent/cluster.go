@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/cpu"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
@@ -211,6 +212,7 @@ func (a *Agent) refuseIfMember() error {
 // selfNode describes this machine as a node.
 func (a *Agent) selfNode(ctx context.Context, name, mgmt, cluster string) (model.Node, error) {
 	n := model.Node{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster, Joined: time.Now().Unix(), Version: a.Opts.Version.Version}
+	n.Level = ha.Level
 	if name != "" {
 		n.Name = name
 	}

@@ -109,3 +109,13 @@ func PublicNetwork(conf []byte) (netip.Prefix, error) {
 	}
 	return p, nil
 }
+
+// Networks returns the public and cluster networks that a ceph.conf lists.
+func Networks(conf []byte) (networks []netip.Prefix) {
+	for text := range strings.SplitSeq(value(conf, "public_network")+","+value(conf, "cluster_network"), ",") {
+		if p, err := netip.ParsePrefix(strings.TrimSpace(text)); err == nil {
+			networks = append(networks, p)
+		}
+	}
+	return networks
+}

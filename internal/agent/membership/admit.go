@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -66,6 +67,9 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	}
 	if d := now.Sub(time.Unix(0, r.Time)); d > maxClockDifference || d < -maxClockDifference {
 		return JoinReply{}, model.Errorf(model.ErrInvalid, "the clock of %s differs by %.1f s from that of %s (maximum %s); synchronize it (for example with chrony) and join again", r.Node.Name, -d.Seconds(), m.Node, maxClockDifference)
+	}
+	if err := nicfilter.CheckJoin(m.Mirror.Snapshot(), r.Node); err != nil {
+		return JoinReply{}, err
 	}
 	m.admitting.Lock()
 	defer m.admitting.Unlock()

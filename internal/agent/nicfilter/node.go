@@ -9,8 +9,11 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // NodeDeps are the dependencies of [NodeFilter].
@@ -91,7 +94,17 @@ func (f *NodeFilter) apply(ctx context.Context) error {
 			return err
 		}
 	}
+	node.Migration, node.Ceph = serviceNetworks(s)
 	return f.Set(ctx, cluster, node)
+}
+
+// serviceNetworks returns the networks that datacenter.cfg and ceph.conf name. Those that are not set are invalid.
+func serviceNetworks(s mirror.Snapshot) (migration, storage []netip.Prefix) {
+	datacenter, _ := state.Effective(s, state.DatacenterKey, pveconf.ParseDatacenter)
+	settings, _ := datacenter.Value.Migration()
+	network, _ := netip.ParsePrefix(settings.Network)
+	conf, _ := s.Get(model.ConfigPrefix + daemons.Conf)
+	return []netip.Prefix{network}, ceph.Networks(conf.Value)
 }
 
 // follow calls do now, after each change of the store, and every filterPace, until ctx is done.

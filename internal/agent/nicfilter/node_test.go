@@ -9,11 +9,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/firewall"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -31,6 +33,8 @@ func TestNodeFilterKnowsAllMembersAndReportsFailures(t *testing.T) {
 	putMember(n, 7, 3)
 	n.Put(state.ClusterFirewallKey, "[OPTIONS]\nenable: 1\n")
 	n.Put(state.NodeFirewallKey("n1"), "[RULES]\nIN SSH(ACCEPT)\n")
+	n.Put(state.DatacenterKey, "migration: secure,network=10.3.0.0/24\n")
+	n.Put(model.ConfigPrefix+"ceph.conf", "[global]\npublic_network = 10.4.0.0/24, 10.5.0.0/24\n")
 	var got firewall.Node
 	var failure error
 	f := nicfilter.NewNodeFilter(nicfilter.NodeDeps{
@@ -44,6 +48,9 @@ func TestNodeFilterKnowsAllMembersAndReportsFailures(t *testing.T) {
 	if !slices.Contains(got.Members, netip.MustParseAddr("10.2.0.7")) || fmt.Sprint(got.Networks) != "[10.1.0.1/24]" ||
 		len(got.File.Rules) != 1 || f.Problem() != "" {
 		t.Errorf("applied %+v, problem %q", got, f.Problem())
+	}
+	if networks := fmt.Sprint(got.Migration, got.Ceph); networks != "[10.3.0.0/24] [10.4.0.0/24 10.5.0.0/24]" {
+		t.Errorf("service networks: %s", networks)
 	}
 	failure = errors.New("no nft")
 	if f.Apply(t.Context()); f.Problem() != "no nft" {
@@ -68,7 +75,10 @@ func TestNodeRulesNeedUpgradedNodesAndKeepTheirNames(t *testing.T) {
 	host := func(node string) error {
 		return nicfilter.ValidateNode(n.Member.Mirror.Snapshot(), state.NodeFirewallKey(node), []byte(rules))
 	}
-	for _, err := range []error{cluster(rules + "[group web]\n"), cluster("[OPTIONS]\npolicy_in: DROP\n"), host("n2")} {
+	for _, err := range []error{
+		cluster(rules + "[group web]\n"), cluster("[OPTIONS]\npolicy_in: DROP\n"),
+		cluster("[rules]\n# none\n"), host("n2"),
+	} {
 		if !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "node n2") {
 			t.Errorf("with an old node: %v", err)
 		}
@@ -80,6 +90,20 @@ func TestNodeRulesNeedUpgradedNodesAndKeepTheirNames(t *testing.T) {
 	if err := cluster(""); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "nodes/n2/host.fw") {
 		t.Errorf("removing a group that a node uses: %v", err)
 	}
+	n.Delete(model.NodePrefix + "n2")
+	testutil.Must(t, cluster(""))
+}
+
+func TestAnOldNodeCannotJoinAClusterWithNodeRules(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Put(state.ClusterFirewallKey, "[RULES]\nIN SSH(ACCEPT)\n")
+	r := n.JoinRequest(2, time.Now())
+	r.Node.Level = 0
+	if _, err := n.Member.Membership.Admit(t.Context(), r, time.Unix(0, r.Time)); !errors.Is(err, model.ErrInvalid) {
+		t.Errorf("got %v", err)
+	}
+	r.Node.Level = ha.Level
+	testutil.Value(n.Member.Membership.Admit(t.Context(), r, time.Unix(0, r.Time)))(t)
 }
 
 func TestPacketLogKeepsTheNewestEntriesInOrder(t *testing.T) {

@@ -1,6 +1,8 @@
 package nicfilter
 
 import (
+	"path"
+	"regexp"
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -19,7 +21,7 @@ func ValidateCluster(s mirror.Snapshot, next []byte) error {
 		return err
 	}
 	now, _ := clusterFirewall(s) // an unreadable file defines no names
-	if cluster.HasNodeRules() && !now.HasNodeRules() {
+	if needsLevel(next) && !clusterNeedsLevel(s) {
 		if err := requireLevel(s, func(string) bool { return true }); err != nil {
 			return err
 		}
@@ -27,6 +29,9 @@ func ValidateCluster(s mirror.Snapshot, next []byte) error {
 	for kv := range s.All(model.ConfigPrefix) {
 		kind := firewall.OfGuest
 		if IsNodeKey(kv.Key) {
+			if !isMemberKey(s, kv.Key) {
+				continue // it is kept for a node that joins under that name again
+			}
 			kind = firewall.OfNode
 		} else if _, ok := ParseKey(kv.Key); !ok {
 			continue
@@ -44,6 +49,11 @@ func ValidateCluster(s mirror.Snapshot, next []byte) error {
 // IsNodeKey reports whether key is the firewall file of a node.
 func IsNodeKey(key string) bool {
 	return strings.HasSuffix(key, "/host.fw") && strings.HasPrefix(key, model.ConfigPrefix+"nodes/")
+}
+
+func isMemberKey(s mirror.Snapshot, key string) bool {
+	_, ok := s.Get(model.NodePrefix + path.Base(path.Dir(key)))
+	return ok
 }
 
 // ValidateGuest checks a guest's firewall file against the cluster's.
@@ -77,6 +87,28 @@ func validate(s mirror.Snapshot, kind firewall.Kind, next []byte) error {
 // nodeRulesLevel is the first feature level that filters nodes. An older agent ignores host.fw, and cannot read a
 // cluster.fw with node rules, so it would stop updating the rules of its guests.
 const nodeRulesLevel = 3
+
+var rulesHeader = regexp.MustCompile(`(?im)^\s*\[\s*rules\s*\]`)
+
+// needsLevel reports whether an older agent cannot read a cluster.fw. It rejects even an empty [RULES] section.
+func needsLevel(text []byte) bool {
+	f, err := firewall.Parse(firewall.OfCluster, text)
+	return err == nil && (f.HasNodeRules() || rulesHeader.Match(text))
+}
+
+func clusterNeedsLevel(s mirror.Snapshot) bool {
+	kv, _ := s.Get(state.ClusterFirewallKey)
+	return needsLevel(kv.Value)
+}
+
+// CheckJoin refuses a node that could not apply the cluster's firewall.
+func CheckJoin(s mirror.Snapshot, n model.Node) error {
+	if n.Level >= nodeRulesLevel || !clusterNeedsLevel(s) {
+		return nil
+	}
+	return model.Errorf(model.ErrInvalid, "the cluster has firewall rules for nodes, which the Sauh version on %s does "+
+		"not support; upgrade it and join again", n.Name)
+}
 
 func requireLevel(s mirror.Snapshot, concerned func(node string) bool) error {
 	nodes, _ := mirror.List[model.Node](s, model.NodePrefix)

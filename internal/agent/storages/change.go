@@ -82,10 +82,7 @@ func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, diges
 
 // mayMove refuses to have a storage's volumes elsewhere while a guest has one there.
 func (s *Service) mayMove(ctx context.Context, old, next pveconf.Storage) error {
-	if addsNodes(old.Nodes, next.Nodes) {
-		old.Nodes = next.Nodes
-	}
-	if sameVolumes(old, next) {
+	if keepsVolumes(old, next) {
 		return nil
 	}
 	if err := s.unused(ctx, old.ID); err != nil {
@@ -94,10 +91,13 @@ func (s *Service) mayMove(ctx context.Context, old, next pveconf.Storage) error 
 	return nil
 }
 
-// addsNodes reports whether every node that had a storage keeps it. An empty list means all nodes.
-func addsNodes(old, next []string) bool {
-	return len(next) == 0 ||
-		len(old) > 0 && !slices.ContainsFunc(old, func(node string) bool { return !slices.Contains(next, node) })
+// keepsVolumes is like sameVolumes, but allows more nodes. An empty list of nodes means all.
+func keepsVolumes(old, next pveconf.Storage) bool {
+	dropped := func(node string) bool { return !slices.Contains(next.Nodes, node) }
+	if len(next.Nodes) == 0 || len(old.Nodes) > 0 && !slices.ContainsFunc(old.Nodes, dropped) {
+		old.Nodes = next.Nodes
+	}
+	return sameVolumes(old, next)
 }
 
 // moves says whether a storage may have another one's volumes after a change. Two that had the same before can still be changed in all else, and be disabled.
@@ -160,7 +160,7 @@ func (s *Service) ValidateFile(ctx context.Context, old, next []byte) error {
 		}
 	}
 	for _, was := range before {
-		if slices.ContainsFunc(all, func(s pveconf.Storage) bool { return same(s, was) || s.ID == was.ID && sameVolumes(was, s) }) {
+		if slices.ContainsFunc(all, func(s pveconf.Storage) bool { return same(s, was) || s.ID == was.ID && keepsVolumes(was, s) }) {
 			continue
 		}
 		if err := s.unused(ctx, was.ID); err != nil {

@@ -55,6 +55,9 @@ func TestOfAStorageInUseChangesOnlyWhatNewVolumesAreLike(t *testing.T) {
 	if change(map[string]string{"nodes": "n2,n3"}) == nil {
 		t.Error("a node lost a storage that is in use")
 	}
+	file := n.Get(state.StorageCfgKey)
+	testutil.Must(t, n.Member.Storages.ValidateFile(t.Context(), []byte(file),
+		[]byte(strings.Replace(file, "n1,n2", "n1,n2,n3", 1))))
 	testutil.Must(t, change(map[string]string{"nodes": ""}))
 	if got := n.Get(state.StorageCfgKey); strings.Contains(got, "nodes") {
 		t.Errorf("storage.cfg names no nodes as\n%s", got)

@@ -94,12 +94,18 @@ func TestASPICEViewerReachesOnlyItsGuestThroughAnotherNode(t *testing.T) {
 			t.Errorf("CONNECT %s: %s", host, status)
 		}
 	}
-	for range 15 {
+	for range 14 {
 		c.spiceChannel(config)
 	}
+	last := c.spiceChannel(config)
 	if _, status := c.tunnel(config["host"]); status != "502 the guest's node refused the SPICE ticket" {
 		t.Errorf("the 17th channel: %s", status)
 	}
+	testutil.Must(t, last.Close())
+	testutil.Eventually(t, "a closed channel no longer counts", func() bool {
+		_, status := c.tunnel(config["host"])
+		return status == "200 OK"
+	})
 	if again := c.proxy("spiceproxy", as("joe")); again["password"] == config["password"] {
 		t.Error("two tickets have the same password")
 	}

@@ -9,8 +9,11 @@ import (
 // NodeTable is the name of the table that filters the node's own traffic.
 const NodeTable = "sauh-node"
 
-// managementPorts are SSH and the API.
-const managementPorts = "{ 22, 8006 }"
+const (
+	managementPorts = "{ 22, 8006 }" // SSH and the API
+	cephPorts       = "{ 3300, 6789, 6800-7568 }"
+	migrationPorts  = "32768-65535" // the target listens on a port that the kernel picks
+)
 
 // Node is the input of [NodeRuleset].
 type Node struct {
@@ -20,6 +23,8 @@ type Node struct {
 	Members []netip.Addr
 	// Networks are the node's management and cluster networks.
 	Networks []netip.Prefix
+	// Migration and Ceph are the networks of these services, in which members may have further addresses.
+	Migration, Ceph []netip.Prefix
 }
 
 // HasNodeRules reports whether cluster.fw has rules, or a policy other than ACCEPT, for nodes.
@@ -67,6 +72,8 @@ func NodeRuleset(cluster *File, n Node) string {
 			for _, m := range addresses(c.peer, is, merge(members)) {
 				b.line(2, "%saccept", m)
 			}
+			b.service(c.peer, n, n.Migration, migrationPorts)
+			b.service(c.peer, n, n.Ceph, cephPorts)
 			b.line(2, "ct state established,related accept")
 			if host.Options["nf_conntrack_allow_invalid"] != "1" {
 				b.line(2, "ct state invalid drop")
@@ -84,6 +91,20 @@ func NodeRuleset(cluster *File, n Node) string {
 	}
 	b.line(0, "}")
 	return b.String()
+}
+
+// service accepts a service of the cluster in its own networks. In a network in which members have their management or
+// cluster addresses, they are accepted already, and other machines need a rule.
+func (b *builder) service(peer string, n Node, networks []netip.Prefix, ports string) {
+	var own []span
+	for _, p := range networks {
+		if p.IsValid() && !slices.ContainsFunc(n.Members, p.Contains) {
+			own = append(own, spanOf(p))
+		}
+	}
+	for _, m := range addresses(peer, is, merge(own)) {
+		b.line(2, "%stcp dport %s accept", m, ports)
+	}
 }
 
 // management admits administrators and joining nodes. The alias local_network replaces the detected networks.

@@ -262,3 +262,11 @@ func TestWhatCannotBeImportedIsRefused(t *testing.T) {
 		}
 	}
 }
+
+func TestASecondEncodingDeclarationIsRefused(t *testing.T) {
+	const declaration = `<?xml version="1.0" encoding="iso-8859-1"?>`
+	_, err := ovf.Parse([]byte(declaration + declaration + "<Envelope><!--\xe9--></Envelope>"))
+	if err == nil || !strings.Contains(err.Error(), "not valid XML") {
+		t.Errorf("got %v", err)
+	}
+}

@@ -38,7 +38,10 @@ func parseXML(data []byte) (*element, error) {
 		return nil, fmt.Errorf("the descriptor is larger than %d MiB", MaxSize>>20)
 	}
 	decoder := xml.NewDecoder(bytes.NewReader(data))
-	decoder.CharsetReader = fromLatin1
+	decoder.CharsetReader = func(charset string, input io.Reader) (io.Reader, error) {
+		decoder.CharsetReader = nil // each further declaration would convert the text again, and could double its size
+		return fromLatin1(charset, input)
+	}
 	document := &element{}
 	open := []*element{document}
 	for count := 0; ; {

@@ -47,11 +47,15 @@ func TestNodeRules(t *testing.T) {
 	node, member, admin, stranger := enterNode(t), r.other, r.plain, r.guest
 	node.listen(22)
 	node.listen(80)
+	node.listen(3300)
+	node.listen(40000)
 	var filter NodeFilter
+	var migration, ceph []netip.Prefix
 	set := func(cluster, host string) {
 		t.Helper()
 		must(t, filter.Set(t.Context(), parsed(t, firewall.OfCluster, cluster), firewall.Node{
 			File: parsed(t, firewall.OfNode, host), Members: []netip.Addr{netip.MustParseAddr(member.ip)},
+			Migration: migration, Ceph: ceph,
 			Networks: []netip.Prefix{netip.MustParsePrefix(admin.ip + "/32")},
 		}))
 	}
@@ -87,6 +91,16 @@ func TestNodeRules(t *testing.T) {
 			t.Errorf("a rejected connection: %v", err)
 		}
 	})
+
+	third := []netip.Prefix{netip.MustParsePrefix(stranger.ip + "/32")}
+	migration, ceph = third, []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}
+	set(web, "")
+	r.want("migration in its own network", stranger.reaches(node, 40000), true)
+	r.want("another port in the migration network", stranger.reaches(node, 80), false)
+	r.want("Ceph from a machine in the members' network", stranger.reaches(node, 3300), false)
+	ceph = third
+	set(web, "")
+	r.want("Ceph in its own network", stranger.reaches(node, 3300), true)
 
 	set(web, "[OPTIONS]\nenable: 0\n")
 	r.want("a node whose firewall is off", stranger.reaches(node, 80), true)

@@ -381,6 +381,7 @@ export interface Node {
   storages?: Storage[];
   ceph?: Ceph;
   guests_cut_off?: string;
+  firewall?: string;
   qemu?: QEMU;
   guard?: Guard;
   ksm?: KSM;

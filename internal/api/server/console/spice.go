@@ -20,13 +20,16 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 const (
 	// spicePort is the first SPICE port of Proxmox VE. Viewers need a port, but nothing listens on it.
 	spicePort = 61000
-	// maxChannels bounds the connections of one ticket. A viewer opens four: main, display, inputs and cursor.
+	// maxChannels bounds the open connections of one ticket. A viewer opens four: main, display, inputs and cursor.
 	maxChannels = 16
+	// maxGuestChannels bounds those of all tickets of a guest. QEMU keeps only the newest viewer.
+	maxGuestChannels = 4 * maxChannels
 	// viewerPrefix replaces [api.Prefix] in a request for a connection file.
 	viewerPrefix = "/api2/spiceconfig"
 )
@@ -41,6 +44,7 @@ type SPICE struct {
 
 	mu       sync.Mutex
 	sessions map[access.SPICETarget]*spiceSession
+	channels map[model.VMID]int
 }
 
 // spiceSession is what the guest's node remembers of a ticket. The ticket travels unencrypted, so it names no user.
@@ -57,7 +61,7 @@ func NewSPICE(
 ) *SPICE {
 	return &SPICE{
 		accounts: accounts, displays: displays, peers: peers, owned: owned, timeouts: timeouts,
-		sessions: map[access.SPICETarget]*spiceSession{},
+		sessions: map[access.SPICETarget]*spiceSession{}, channels: map[model.VMID]int{},
 	}
 }
 
@@ -134,11 +138,22 @@ func (s *SPICE) admit(target access.SPICETarget) *spiceSession {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	session := s.sessions[target]
-	if session == nil || session.channels >= maxChannels {
+	if session == nil || session.channels >= maxChannels || s.channels[target.VMID] >= maxGuestChannels {
 		return nil
 	}
 	session.channels++
+	s.channels[target.VMID]++
 	return session
+}
+
+// release uncounts a channel that admit has counted.
+func (s *SPICE) release(target access.SPICETarget, session *spiceSession) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	session.channels--
+	if s.channels[target.VMID]--; s.channels[target.VMID] == 0 {
+		delete(s.channels, target.VMID)
+	}
 }
 
 // serveViewerFile sends the response of next as a connection file. Errors keep their form.

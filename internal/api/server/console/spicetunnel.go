@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"crypto/tls"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"net"
@@ -58,6 +59,9 @@ func (s *SPICE) targetOf(r *http.Request) (access.SPICETarget, error) {
 // serveChannel terminates the viewer's TLS, and joins it to the display of a guest on this node.
 func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Request, target access.SPICETarget) {
 	session := s.admit(target)
+	if session != nil {
+		defer s.release(target, session)
+	}
 	if session == nil || mayStill(session.call) != nil {
 		refuse(viewer, http.StatusUnauthorized, "the SPICE ticket is no longer valid")
 		return
@@ -76,7 +80,6 @@ func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Reque
 	if err != nil {
 		return // the guest has stopped or migrated since the ticket was issued
 	}
-	_ = viewer.SetDeadline(time.Time{})
 	done := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -84,7 +87,8 @@ func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Reque
 			_ = viewer.Close()
 		}
 	})
-	join(wakingWriter{secure}, display)
+	linked := func() { _ = viewer.SetDeadline(time.Time{}) }
+	join(&linkWatcher{ReadWriteCloser: wakingWriter{secure}, linked: linked}, display)
 	close(done)
 	wg.Wait()
 }
@@ -147,6 +151,30 @@ func establish(client io.Writer, r *http.Request) error {
 // refuse puts the reason into the status line, because viewers read no body.
 func refuse(client io.Writer, status int, reason string) {
 	_, _ = fmt.Fprintf(client, "HTTP/1.0 %d %s\r\nContent-Length: 0\r\n\r\n", status, reason)
+}
+
+// linkHeader is the size of the header of a SPICE link message. Its last four bytes are the size of the message.
+const linkHeader = 16
+
+// linkWatcher calls linked when the server sends more than its link reply, which it does once it has checked the
+// password. It closes the connection if the password was wrong.
+type linkWatcher struct {
+	io.ReadWriteCloser
+	linked func()
+	header []byte
+	sent   int64
+}
+
+func (w *linkWatcher) Write(p []byte) (int, error) {
+	if w.linked != nil {
+		w.header = append(w.header, p[:min(len(p), linkHeader-len(w.header))]...)
+		w.sent += int64(len(p))
+		if len(w.header) == linkHeader && w.sent > linkHeader+int64(binary.LittleEndian.Uint32(w.header[12:])) {
+			w.linked()
+			w.linked = nil
+		}
+	}
+	return w.ReadWriteCloser.Write(p)
 }
 
 // wakingWriter sends the last byte of each write in a TLS record of its own. spice-gtk reads its next message only when
