@@ -55,6 +55,7 @@ export interface NodeStorage {
   content: string;
   shared: 0 | 1;
   disk?: number;
+  avail?: number;
   maxdisk?: number;
 }
 

@@ -6,7 +6,7 @@ import { type Choice, formatBytes, plainChoices } from "@/ui";
 
 import { fileName, storageOf } from "./config";
 
-const freeBytes = (storage: NodeStorage) => (storage.maxdisk ?? 0) - (storage.disk ?? 0);
+const freeBytes = (storage: NodeStorage) => storage.avail ?? (storage.maxdisk ?? 0) - (storage.disk ?? 0);
 
 /** The storages of a node on which the user may create disks: shared ones first, then by free space. */
 export function useDiskStorages(node: string): (Choice & { shared: boolean })[] {
@@ -52,6 +52,7 @@ export function useFiles(content: "iso" | "import" | "snippets", node?: string) 
   const files = new Map<string, StoredFile>();
   for (const [index, source] of sources.entries()) {
     for (const { volid } of queries[index]?.data ?? []) {
+      if (volid.toLowerCase().endsWith(".ovf")) continue; // a descriptor is imported from its storage, not as a disk
       const nodes = [...(files.get(volid)?.nodes ?? []), ...sameAs(source).map((one) => one.node)];
       files.set(volid, { value: volid, label: `${fileName(volid)} (${storageOf(volid)})`, nodes });
     }

@@ -5,7 +5,7 @@ import { type Volume, volumeName } from "./storages";
 /** The extensions that each content type allows. Snippets can have any. */
 export const extensions: Record<string, string[] | undefined> = {
   iso: [".iso", ".img", ".ISO", ".IMG"],
-  import: [".qcow2", ".raw", ".vmdk", ".vdi", ".ova"],
+  import: [".qcow2", ".raw", ".vmdk", ".vdi", ".ova", ".ovf"],
 };
 
 export const maxSnippetBytes = 1 << 20;

@@ -46,6 +46,7 @@ export function taskName(type: string): string {
     lvmthinremove: () => t("Destroy thin pool"),
     dircreate: () => t("Create directory"),
     dirremove: () => t("Destroy directory"),
+    clusterjoin: () => t("Join cluster"),
     aptupdate: () => t("Refresh package lists"),
     srvstart: () => t("Start service"),
     srvstop: () => t("Stop service"),

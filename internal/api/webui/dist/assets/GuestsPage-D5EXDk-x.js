@@ -1,1 +1,0 @@
-import{D as e,Yt as t}from"./frame-Chgue3-g.js";import{t as n}from"./GuestList-CVJafp8t.js";import{nn as r}from"./vendor-lfVaaY__.js";var i=r();function a(){return i.jsx(e,{title:t(`Guests`),children:i.jsx(n,{})})}export{a as default};

@@ -1,1 +1,0 @@
-import{Lt as e,Yt as t,v as n}from"./frame-Chgue3-g.js";import{d as r}from"./shared-CV36FWW5.js";import{nn as i}from"./vendor-lfVaaY__.js";var a=i();function o({node:i}){return r(e()(`/`,`Sys.Audit`)).data?.nodes?.find(e=>e.node===i)?.mode===`maintenance`&&a.jsx(n,{tone:`warn`,children:t(`In maintenance`)})}export{o as default};

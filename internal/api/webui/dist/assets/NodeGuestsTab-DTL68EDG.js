@@ -1,1 +1,0 @@
-import{t as e}from"./GuestList-CVJafp8t.js";import{nn as t}from"./vendor-lfVaaY__.js";var n=t();function r({node:t}){return n.jsx(e,{node:t})}export{r as default};

@@ -1,1 +1,0 @@
-import{D as e,Yt as t}from"./frame-Chgue3-g.js";import{t as n}from"./TaskHistory-DGcKMpZJ.js";import{nn as r}from"./vendor-lfVaaY__.js";var i=r();function a(){return i.jsx(e,{title:t(`Tasks`),children:i.jsx(n,{})})}export{a as default};
