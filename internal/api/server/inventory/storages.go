@@ -29,7 +29,7 @@ func storageRows(c *rest.Call, lists map[string][]api.StorageInfo) []rest.Object
 				"id": "storage/" + node + "/" + si.Storage, "type": "storage", "storage": si.Storage, "node": node,
 				"plugintype": si.Type, "content": si.Content, "shared": rest.Bit(si.Shared),
 				"disk": si.Used, "maxdisk": si.Total, "status": "available",
-				"avail": si.Avail, // Sauh's own key: reserved blocks are neither used nor available
+				"avail": si.Available, // Sauh's own key: reserved blocks are neither used nor available
 			}
 			if !si.Active {
 				o["status"] = "unknown"

@@ -45,11 +45,11 @@ function UploadProgress({ size, fraction, rate }: UploadState & { size: number }
   );
 }
 
-function sizeError(file: File | undefined, content: string, { used = 0, total }: NodeState): string | undefined {
+function sizeError(file: File | undefined, content: string, { available }: NodeState): string | undefined {
   if (!file) return undefined;
   if (content === "snippets" && file.size > maxSnippetBytes) return t("A snippet can be at most 1 MiB.");
-  if (total && file.size > total - used)
-    return t("The storage has only {{size}} free.", { size: formatBytes(total - used) });
+  if (available !== undefined && file.size > available)
+    return t("The storage has only {{size}} free.", { size: formatBytes(available) });
   return undefined;
 }
 

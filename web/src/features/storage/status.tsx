@@ -12,6 +12,7 @@ export interface NodeState extends Place {
   active: boolean;
   used?: number;
   total?: number;
+  available?: number;
 }
 
 /** The storage on each node for which it is configured. */
@@ -22,7 +23,7 @@ export function nodeStates(config: StorageConfig, { nodes, storages }: Resources
     .map(({ node, status }) => {
       const row = storages.find((one) => one.node === node && one.storage === config.storage);
       const active = !config.disable && row?.status === "available";
-      const space = active ? { used: row.disk, total: row.maxdisk } : {};
+      const space = active ? { used: row.disk, total: row.maxdisk, available: row.avail } : {};
       return { storage: config.storage, node, online: status === "online", active, ...space };
     });
 }

@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-CHC1A8f5.js";
