@@ -45,7 +45,7 @@ func (l *PacketLog) Run(ctx context.Context) {
 		}
 		before := l.setFailure(nil)
 		err := l.Read(ctx, l.add)
-		l.setFailure(err)
+		_ = l.setFailure(err)
 		if before == nil && ctx.Err() == nil {
 			l.Log.Warn("cannot read the firewall log", "err", err)
 		}

@@ -174,14 +174,14 @@ func TestTheSessionEndsWithEitherSide(t *testing.T) {
 	inBubble(t, "program", func(t *testing.T) {
 		v := connect(t, 90, 34)
 		v.program.Close()
-		if _, err := v.conn.Read(make([]byte, 1)); err != io.EOF {
+		if _, err := v.conn.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 			t.Errorf("the client read %v", err)
 		}
 	})
 	inBubble(t, "client", func(t *testing.T) {
 		v := connect(t, 90, 34)
 		v.conn.Close()
-		if _, err := v.program.Read(make([]byte, 1)); err != io.EOF {
+		if _, err := v.program.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
 			t.Errorf("the program read %v", err)
 		}
 	})
