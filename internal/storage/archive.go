@@ -30,6 +30,9 @@ func listArchive(f *os.File, path string) ([]member, error) {
 		h, err := r.Next()
 		if errors.Is(err, io.EOF) {
 			return members, nil
+		} else if err != nil && len(members) == 0 {
+			return nil, model.Invalidf("import-from", "%s is not an OVA, which is an uncompressed tar archive; "+
+				"decompress it if `file` reports a compressed file", path)
 		} else if err != nil {
 			return nil, damaged(path, err.Error())
 		}

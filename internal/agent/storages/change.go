@@ -86,7 +86,8 @@ func (s *Service) mayMove(ctx context.Context, old, next pveconf.Storage) error 
 		return nil
 	}
 	if err := s.unused(ctx, old.ID); err != nil {
-		return fmt.Errorf("this option can be changed only on a storage without guest disks: %w", err)
+		return fmt.Errorf("while a storage has guest disks, you can only add nodes and change content, blocksize, "+
+			"sparse and saferemove: %w", err)
 	}
 	return nil
 }

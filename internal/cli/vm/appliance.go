@@ -2,9 +2,13 @@ package vm
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"net/http"
+	"net/url"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -72,7 +76,11 @@ func vmImport(env *command.Env) *cobra.Command {
 		}
 		maps.Copy(params, chosen)
 		printImportWarnings(env.Stderr, meta, params)
+		warnOfMissingBridges(ctx, env, c, *node, target.bridges)
 		if *dryRun {
+			if err := target.check(ctx, c, *node, id); err != nil {
+				return err
+			}
 			for _, key := range slices.Sorted(maps.Keys(params)) {
 				env.Say("%s: %s", key, output.OneLine(params[key]))
 			}
@@ -128,6 +136,36 @@ func readAppliance(ctx context.Context, env *command.Env, c *client.Client, node
 		return api.ImportMetadata{}, err
 	}
 	return api.NewImportMetadata(path, m), nil
+}
+
+// check reports a guest ID or a storage that the import would be refused for.
+func (t applianceTarget) check(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+	if g, err := c.Guest(ctx, id); err == nil {
+		return fmt.Errorf("guest %d already exists on node %s; choose another ID", id, g.Node)
+	} else if !errors.Is(err, model.ErrNotFound) {
+		return err
+	}
+	list, err := c.Storages(ctx, node)
+	if err == nil && !slices.ContainsFunc(list, func(s api.StorageInfo) bool {
+		return s.Storage == t.storage && strings.Contains(s.Content, "images")
+	}) {
+		return fmt.Errorf("the node has no storage %q for guest disks; run 'sauh storage list' to list them", t.storage)
+	}
+	return err
+}
+
+// warnOfMissingBridges says nothing if the node's interfaces cannot be listed.
+func warnOfMissingBridges(ctx context.Context, env *command.Env, c *client.Client, node string, bridges []string) {
+	var links []struct{ Iface string }
+	data, err := c.Call(ctx, http.MethodGet, "/nodes/"+url.PathEscape(node)+"/network", nil)
+	if err != nil || json.Unmarshal(data, &links) != nil {
+		return
+	}
+	for _, bridge := range bridges {
+		if bridge != noBridge && !slices.Contains(links, struct{ Iface string }{bridge}) {
+			fmt.Fprintf(env.Stderr, "warning: the node has no bridge %q, so the guest cannot start there\n", bridge)
+		}
+	}
 }
 
 // params returns the parameters of the create request.

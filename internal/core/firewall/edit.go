@@ -48,7 +48,8 @@ func (f *File) SetOption(kind Kind, key, value string) error {
 }
 
 func noOption(kind Kind, key string) error {
-	return model.Invalidf(key, "not a supported firewall option for %s; remove the line", kind)
+	return model.Invalidf(key, "not a supported firewall option for %s; use %s", kind,
+		strings.Join(optionNames(kind), ", "))
 }
 
 // rateLimit bounds how many packets are logged.

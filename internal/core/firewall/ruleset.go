@@ -300,11 +300,11 @@ func (b *builder) needed(f *File, way string) {
 	if f.Options["ndp"] != "0" { // a guest's own advertisements as a router were judged before
 		b.line(2, "meta protocol ip6 icmpv6 type { nd-router-solicit, nd-router-advert, nd-neighbor-solicit, nd-neighbor-advert } accept")
 		// Bridges send a group's packets, with which IPv6 finds a guest, to those who say that they are in it, and ask for that.
-		groups := "mld-listener-query"
-		if way == "out" {
-			groups = "{ mld-listener-report, mld-listener-reduction, mld2-listener-report }"
+		groups := "mld-listener-report, mld-listener-reduction, mld2-listener-report"
+		if way == "in" { // the reports of neighbors would otherwise fill the log
+			groups = "mld-listener-query, " + groups
 		}
-		b.line(2, "meta protocol ip6 icmpv6 type %s accept", groups)
+		b.line(2, "meta protocol ip6 icmpv6 type { %s } accept", groups)
 	}
 }
 

@@ -235,7 +235,7 @@ func TestWhatIsNoImageIsNotImported(t *testing.T) {
 		"disk.vhdx":     {"vhdxfile", "qemu-img convert"},
 		"disk.qcow2":    {"\x00\x00", "does not have a qcow2 header"},
 		"disk.vmdk":     {"", "does not have a vmdk header"},
-		"disk.ova":      {"not an archive", "is corrupt or incomplete"},
+		"disk.ova":      {"not an archive", "is not an OVA"},
 		"passwd":        {"root:x:0:0::/root:/bin/sh", "passwd is not a disk image: its size of 4121 bytes is not a multiple of the sector size (512)"},
 	} {
 		write(t, filepath.Join(at, file), append([]byte(c.begins), make([]byte, 4096)...))
