@@ -66,6 +66,13 @@ test("a cloud image boots under HA, and all errors appear at their fields at onc
   for (const [label, , error] of mistakes) await expect(field(label)).toHaveAccessibleDescription(error);
   await review(page, "create-errors");
   for (const [label, , , right] of mistakes) await field(label).fill(right);
+  await field("CPU cores").clear();
+  await field("CPU cores").pressSequentially("1.5");
+  await submit(page, "Create");
+  await expect(field("CPU cores")).toBeFocused();
+  await expect(field("CPU cores")).toHaveValue("1.5");
+  await expect(field("CPU cores")).toHaveAccessibleDescription(/whole number/);
+  await field("CPU cores").fill("1");
   await review(page, "create-cloud");
   await submitCreateDialog(page, dialog);
 

@@ -1,7 +1,7 @@
-import { NumberInput, type NumberInputProps } from "@mantine/core";
 import { useState } from "react";
 
 import { type BandwidthUnit, fromMib, type Limit, toMib } from "./bandwidth";
+import { NumberInput, type NumberInputProps } from "./NumberInput";
 
 interface Props extends Omit<NumberInputProps, "value" | "onChange"> {
   /** The unit of value and onChange. */
@@ -19,9 +19,9 @@ export function BandwidthInput({ unit, value = "", onChange, ...props }: Props) 
   return (
     <NumberInput
       {...props}
+      allowDecimal
       value={entered !== undefined && isValue(entered) ? entered : toMib(value, unit)}
-      onChange={(input) => {
-        const mib = typeof input === "number" ? input : String(input);
+      onChange={(mib) => {
         setEntered(mib);
         if (!isValue(mib)) onChange(fromMib(mib, unit, initial));
       }}

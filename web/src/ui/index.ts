@@ -14,6 +14,7 @@ export * from "./layout";
 export * from "./links";
 export * from "./Notes";
 export * from "./notify";
+export * from "./NumberInput";
 export * from "./Paged";
 export * from "./states";
 export * from "./status";

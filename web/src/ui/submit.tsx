@@ -1,5 +1,5 @@
 import type { UseFormReturnType } from "@mantine/form";
-import { useEffect, useRef, useState } from "react";
+import { type SubmitEvent, useEffect, useRef, useState } from "react";
 
 import { ApiError } from "@/api";
 import { t } from "@/i18n";
@@ -61,7 +61,7 @@ export function useSubmit<V>({ form, onSubmit, fields, fieldFor }: SubmitOptions
     if (unplaced.length > 0) setError(failure);
   };
 
-  const submit = form.onSubmit(
+  const validateAndSend = form.onSubmit(
     async (values) => {
       if (pending) return;
       setPending(true);
@@ -80,6 +80,16 @@ export function useSubmit<V>({ form, onSubmit, fields, fieldFor }: SubmitOptions
       setError(unplaced === undefined ? undefined : new Error(unplaced));
     },
   );
+  const submit = (event?: SubmitEvent<HTMLFormElement>) => {
+    // The form does not hold the text of such a NumberInput, so its validation cannot see the error.
+    const malformed = event?.currentTarget.querySelector<HTMLElement>("input[data-malformed]:enabled");
+    if (!malformed) return validateAndSend(event);
+    event?.preventDefault();
+    form.validate();
+    malformed.closest("details")?.setAttribute("open", "");
+    malformed.focus();
+    malformed.scrollIntoView({ block: "center" });
+  };
   return { submit, pending, error };
 }
 

@@ -31,7 +31,6 @@ export const theme = createTheme({
     Button: { defaultProps: { size: "xs", fz: "sm", fw: 500, h: 32 } },
     ActionIcon: { defaultProps: { variant: "subtle", color: "gray" } },
     Select: { defaultProps: { allowDeselect: false, checkIconPosition: "right" } },
-    NumberInput: { defaultProps: { hideControls: true, allowNegative: false } },
     InputWrapper: { defaultProps: { inputWrapperOrder: ["label", "input", "error", "description"] } },
     Menu: { defaultProps: { shadow: "md", position: "bottom-end", withInitialFocusPlaceholder: false } },
     Tooltip: { defaultProps: { multiline: true, maw: 360, events: { hover: true, focus: true, touch: true } } },

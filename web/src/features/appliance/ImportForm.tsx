@@ -1,11 +1,21 @@
-import { Checkbox, NativeSelect, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
+import { Checkbox, NativeSelect, SimpleGrid, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
 import { api, ApiError, byName, path, useCan, useGet, useResources } from "@/api";
 import { useBridges, useDiskStorages } from "@/features/hardware/choices";
 import { firmwares, nicModels, osTypes } from "@/features/hardware/labels";
 import { t } from "@/i18n";
-import { ErrorNotice, followTask, formatBytes, FormDialog, labelOf, pick, Properties, required } from "@/ui";
+import {
+  ErrorNotice,
+  followTask,
+  formatBytes,
+  FormDialog,
+  labelOf,
+  NumberInput,
+  pick,
+  Properties,
+  required,
+} from "@/ui";
 
 import { deviceParams, disksOf, type Metadata } from "./metadata";
 import { Warnings } from "./Warnings";
@@ -112,7 +122,6 @@ export function ImportForm({ title, source, metadata }: { title: string; source:
     );
   };
 
-  const whole = { hideControls: true, allowDecimal: false, allowNegative: false };
   return (
     <FormDialog
       {...{ title, form }}
@@ -127,12 +136,12 @@ export function ImportForm({ title, source, metadata }: { title: string; source:
       <SimpleGrid cols={{ base: 1, xs: 2 }}>
         <TextInput data-autofocus label={t("Name")} autoComplete="off" {...form.getInputProps("name")} />
         <SimpleGrid cols={2}>
-          <NumberInput label={t("VM ID")} {...whole} {...form.getInputProps("vmid")} value={target.vmid} />
+          <NumberInput label={t("VM ID")} {...form.getInputProps("vmid")} value={target.vmid} />
           <NativeSelect label={t("Node")} data={target.nodes} {...form.getInputProps("node")} value={target.node} />
         </SimpleGrid>
         <SimpleGrid cols={2}>
-          <NumberInput label={t("Cores")} {...whole} {...form.getInputProps("cores")} />
-          <NumberInput label={t("Memory (MiB)")} {...whole} {...form.getInputProps("memory")} />
+          <NumberInput label={t("Cores")} {...form.getInputProps("cores")} />
+          <NumberInput label={t("Memory (MiB)")} {...form.getInputProps("memory")} />
         </SimpleGrid>
         <NativeSelect
           label={t("Storage for the disks")}

@@ -1,10 +1,10 @@
-import { Checkbox, NumberInput, NativeSelect, SimpleGrid, Text, TextInput } from "@mantine/core";
+import { Checkbox, NativeSelect, SimpleGrid, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
 import { api, path, waitTask } from "@/api";
 import { useStorageConfigs } from "@/features/storage/storages";
 import { t } from "@/i18n";
-import { choices, FormDialog, notify } from "@/ui";
+import { choices, FormDialog, notify, NumberInput } from "@/ui";
 
 import { ReplicaFields, type Replicas, validateMinSize, validatePoolName, validateSize } from "./poolFields";
 import { osdsBelow, useCrushTree } from "./reports";
@@ -88,7 +88,6 @@ export function PoolDialog({ pool, defaults, taken }: PoolDialogProps) {
         <NumberInput
           label={t("Placement groups")}
           description={form.values.pg_autoscale_mode === "on" && t("Ceph adjusts this number.")}
-          allowDecimal={false}
           {...form.getInputProps("pg_num")}
         />
         <NativeSelect

@@ -1,8 +1,8 @@
-import { NumberInput, SimpleGrid } from "@mantine/core";
+import { SimpleGrid } from "@mantine/core";
 import type { GetInputPropsReturnType } from "@mantine/form";
 
 import { t } from "@/i18n";
-import { Notice } from "@/ui";
+import { Notice, NumberInput } from "@/ui";
 
 export interface Replicas {
   size: number;
@@ -33,20 +33,13 @@ interface ReplicaFieldsProps {
 }
 
 export function ReplicaFields({ size, minSize }: ReplicaFieldsProps) {
-  const whole = { allowDecimal: false, max: 7 };
   return (
     <>
       <SimpleGrid cols={{ base: 1, xs: 2 }}>
-        <NumberInput
-          label={t("Replicas (size)")}
-          description={t("Each is on a different node.")}
-          {...whole}
-          {...size}
-        />
+        <NumberInput label={t("Replicas (size)")} description={t("Each is on a different node.")} {...size} />
         <NumberInput
           label={t("Minimum replicas (min size)")}
           description={t("I/O waits while fewer are available.")}
-          {...whole}
           {...minSize}
         />
       </SimpleGrid>

@@ -1,10 +1,10 @@
-import { Checkbox, NativeSelect, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
+import { Checkbox, NativeSelect, SimpleGrid, TextInput } from "@mantine/core";
 
 import { byName } from "@/api";
 import { read } from "@/features/hardware/config";
 import { buses, firmwares } from "@/features/hardware/labels";
 import { t } from "@/i18n";
-import { choices, formatBytes, including } from "@/ui";
+import { choices, formatBytes, including, NumberInput } from "@/ui";
 
 import type { SectionProps } from "./bind";
 
@@ -35,8 +35,8 @@ export function MachineFields({ plan, input, created }: SectionProps) {
       </SimpleGrid>
       <SimpleGrid cols={{ base: 1, xs: 2 }}>
         <SimpleGrid cols={2}>
-          <NumberInput label={t("CPU cores")} {...input.number("cores")} />
-          <NumberInput label={t("Memory (MiB)")} {...input.number("memory")} />
+          <NumberInput label={t("CPU cores")} {...input.text("cores")} />
+          <NumberInput label={t("Memory (MiB)")} {...input.text("memory")} />
         </SimpleGrid>
         <SimpleGrid cols={2}>
           <NativeSelect
@@ -44,13 +44,13 @@ export function MachineFields({ plan, input, created }: SectionProps) {
             data={including([...plan.bridges, { value: "", label: nat ? "NAT" : t("No NIC") }], draft.bridge)}
             {...input.text("bridge")}
           />
-          <NumberInput label="VLAN" placeholder={t("None")} disabled={!draft.bridge} {...input.number("tag")} />
+          <NumberInput label="VLAN" placeholder={t("None")} disabled={!draft.bridge} {...input.text("tag")} />
         </SimpleGrid>
         <NumberInput
           label={t("Disk size (GiB)")}
           placeholder={clone || draft.source === "cloud" ? ownSize : undefined}
           description={draft.source === "cloud" && t("A larger image keeps its size.")}
-          {...input.number("size")}
+          {...input.text("size")}
           allowDecimal
         />
         <NativeSelect
@@ -77,7 +77,7 @@ export function AdvancedFields({ plan, input, created, typedId }: SectionProps &
           label={t("VM ID")}
           placeholder={draft.vmid}
           disabled={created}
-          {...input.number("vmid")}
+          {...input.text("vmid")}
           value={typedId}
         />
         <NativeSelect

@@ -3,7 +3,7 @@ import type { UseFormReturnType } from "@mantine/form";
 import type { Draft } from "./draft";
 import type { Plan } from "./usePlan";
 
-type Change = string | number | bigint | null | { currentTarget: { value: string } };
+type Change = string | number | null | { currentTarget: { value: string } };
 type Flag = "start" | "ha" | "tpm" | "agent";
 
 /** Connects inputs to a form that holds only what the user entered; they show the plan's value. */
@@ -14,16 +14,11 @@ export function bind(form: UseFormReturnType<Partial<Draft>>, draft: Draft) {
     value: draft[name],
     onChange: (change: Change) => {
       const value = typeof change === "object" ? (change?.currentTarget.value ?? "") : String(change);
-      // A number input also reports its unchanged value when it loses the focus, which would pin a default.
-      if (value !== draft[name] || name === "vmid") form.setFieldValue(name, value);
+      form.setFieldValue(name, value);
     },
   });
   return {
     text,
-    number: (name: Exclude<keyof Draft, Flag>) => ({
-      ...text(name),
-      allowDecimal: false,
-    }),
     flag: (name: Flag) => ({
       ...common(name),
       checked: draft[name],

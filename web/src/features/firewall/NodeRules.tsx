@@ -27,7 +27,9 @@ function PoliciesDialog({ options }: { options: Options }) {
       <NativeSelect
         data-autofocus
         label={t("Incoming policy")}
-        description={t("SSH and this page stay reachable from the node's networks and the IP set management.")}
+        description={t(
+          "Unless a rule blocks them, SSH and this page are reachable from the node's networks and the IP set management.",
+        )}
         data={[{ value: "", label: defaultPolicy() }, ...actions()]}
         {...form.getInputProps("policy_in")}
       />

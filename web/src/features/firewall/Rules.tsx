@@ -170,7 +170,9 @@ function RuleDialog({ rule, ...of }: RuleList & { rule?: Rule }) {
       {scope.forNodes && !rule && (
         <Text size="sm" c="dimmed">
           {t("Once a node has a rule, it drops other incoming traffic unless you set another policy.")}{" "}
-          {t("SSH and this page stay reachable from the node's networks and the IP set management.")}
+          {t(
+            "Unless a rule blocks them, SSH and this page are reachable from the node's networks and the IP set management.",
+          )}
         </Text>
       )}
       <TextInput label={t("Comment")} {...form.getInputProps("comment")} />
@@ -294,6 +296,7 @@ export function Rules({
               { title: t("Service"), render: matched(service) },
               { title: t("Source"), render: matched(({ source }) => source), wide: true },
               { title: t("Destination"), render: matched(({ dest }) => dest), wide: true },
+              { title: t("Log level"), render: ({ log }) => log?.replace("nolog", ""), wide: true },
               { title: t("Comment"), render: ({ comment }) => comment, wide: true },
             ]}
           />

@@ -1,10 +1,10 @@
-import { NativeSelect, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
+import { NativeSelect, SimpleGrid, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
 import { api, type Guest, guestLabel, guestPath, useFeature, useGet, useResources } from "@/api";
 import { useDiskStorages } from "@/features/hardware/choices";
 import { t } from "@/i18n";
-import { followTask, FormDialog, pick } from "@/ui";
+import { followTask, FormDialog, NumberInput, pick } from "@/ui";
 
 import { useSnapshots } from "./snapshotTree";
 
@@ -56,7 +56,7 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
     >
       <SimpleGrid cols={2}>
         <TextInput data-autofocus label={t("Name")} {...form.getInputProps("name")} />
-        <NumberInput label={t("VM ID")} placeholder={nextId} allowDecimal={false} {...form.getInputProps("newid")} />
+        <NumberInput label={t("VM ID")} placeholder={nextId} {...form.getInputProps("newid")} />
       </SimpleGrid>
       {mayLink && (
         <NativeSelect

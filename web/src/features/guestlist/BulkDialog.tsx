@@ -1,9 +1,9 @@
-import { Checkbox, NativeSelect, NumberInput, SimpleGrid, Text } from "@mantine/core";
+import { Checkbox, NativeSelect, SimpleGrid, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
 import { api, type Guest, guestLabel, type Params, useOnlineNodes } from "@/api";
 import { plural, t } from "@/i18n";
-import { Dot, followTask, formatNumber, FormDialog, guestState, required } from "@/ui";
+import { Dot, followTask, formatNumber, FormDialog, guestState, NumberInput, required } from "@/ui";
 
 import type { BulkAction } from "./bulkActions";
 import classes from "./guestlist.module.css";
@@ -98,13 +98,10 @@ export function BulkDialog({ action, eligible, selected }: BulkDialogProps) {
             <NumberInput
               label={t("Timeout (seconds)")}
               placeholder={t("Guest's setting, or 180")}
-              allowDecimal={false}
               {...form.getInputProps("timeout")}
             />
           )}
-          {guests.length > 1 && (
-            <NumberInput label={t("Guests at a time")} allowDecimal={false} {...form.getInputProps("max-workers")} />
-          )}
+          {guests.length > 1 && <NumberInput label={t("Guests at a time")} {...form.getInputProps("max-workers")} />}
         </SimpleGrid>
       )}
       {shutdown && (

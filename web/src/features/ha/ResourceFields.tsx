@@ -1,9 +1,10 @@
-import { Checkbox, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
+import { Checkbox, SimpleGrid, TextInput } from "@mantine/core";
 import type { UseFormReturnType } from "@mantine/form";
 
 import { splitList } from "@/api";
 import type { HAResource } from "@/api/wire";
 import { t } from "@/i18n";
+import { NumberInput } from "@/ui";
 
 export function resourceValues(resource?: HAResource) {
   const resetOn = splitList(resource?.values?.["reset-on"]);
@@ -29,25 +30,21 @@ export function resourceParams({ panicked, silent, ...values }: ResourceValues) 
 
 /** The settings of an HA resource, apart from its requested state. */
 export function ResourceFields({ form }: { form: UseFormReturnType<ResourceValues> }) {
-  const count = { min: 0, allowDecimal: false };
   const check = (name: string) => form.getInputProps(name, { type: "checkbox" });
   return (
     <>
       <SimpleGrid cols={{ base: 1, xs: 3 }}>
         <NumberInput
-          {...count}
           label={t("Restart attempts")}
           description={t("On the same node, after a failed start.")}
           {...form.getInputProps("max_restart")}
         />
         <NumberInput
-          {...count}
           label={t("Relocation attempts")}
           description={t("On other nodes, after the restarts.")}
           {...form.getInputProps("max_relocate")}
         />
         <NumberInput
-          {...count}
           label={t("Start order")}
           description={t("1 to 9999, lowest first. If empty, it starts last.")}
           {...form.getInputProps("order")}

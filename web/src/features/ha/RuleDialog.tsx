@@ -1,10 +1,10 @@
-import { Checkbox, Group, Input, MultiSelect, NativeSelect, NumberInput, Stack, Text, TextInput } from "@mantine/core";
+import { Checkbox, Group, Input, MultiSelect, NativeSelect, Stack, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import type { ReactNode } from "react";
 
 import { api, guestLabel, path, setOrDelete, splitList, useHaStatus, useResources } from "@/api";
 import { t } from "@/i18n";
-import { FormDialog, required } from "@/ui";
+import { FormDialog, NumberInput, required } from "@/ui";
 
 import { vmidOf } from "./shared";
 
@@ -62,7 +62,6 @@ function NodeChoice(props: { value: Priorities; onChange: (value: Priorities) =>
                 }
                 leftSectionWidth={70}
                 leftSectionPointerEvents="none"
-                allowDecimal={false}
                 aria-label={t("Priority of {{node}}", { node: name })}
                 placeholder="0"
                 value={value[name]}
@@ -174,7 +173,6 @@ export function RuleDialog({ rule }: { rule?: Rule }) {
         <NumberInput
           label={t("Weight")}
           description={t("1 to 1000. If rules compete, the higher weight wins.")}
-          allowDecimal={false}
           {...form.getInputProps("weight")}
         />
       )}

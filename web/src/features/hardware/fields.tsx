@@ -1,8 +1,8 @@
-import { Checkbox, NativeSelect, NumberInput, PasswordInput, Textarea, TextInput } from "@mantine/core";
+import { Checkbox, NativeSelect, PasswordInput, Textarea, TextInput } from "@mantine/core";
 import type { ReactNode } from "react";
 
 import { t } from "@/i18n";
-import { type Choice, including } from "@/ui";
+import { type Choice, including, NumberInput } from "@/ui";
 
 import { type Config, isOn, read, write } from "./config";
 
@@ -84,8 +84,7 @@ export function Control({ field, ...props }: ControlProps & { field: Field }) {
         <NumberInput
           {...text}
           allowDecimal={field.type === "decimal"}
-          // It also reports its unchanged value when it loses the focus.
-          onChange={(number) => String(number) !== value && onChange(String(number))}
+          onChange={(number) => onChange(String(number))}
         />
       );
     case "password":

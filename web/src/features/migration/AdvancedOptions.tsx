@@ -1,9 +1,9 @@
-import { NativeSelect, NumberInput, SimpleGrid, TextInput } from "@mantine/core";
+import { NativeSelect, SimpleGrid, TextInput } from "@mantine/core";
 import type { UseFormReturnType } from "@mantine/form";
 
 import { type Params, useIsRoot } from "@/api";
 import { t } from "@/i18n";
-import { Advanced } from "@/ui";
+import { Advanced, NumberInput } from "@/ui";
 import { BandwidthInput } from "@/ui/BandwidthInput";
 
 /** An empty value leaves the setting to the guest's options and the cluster's defaults. */
@@ -66,7 +66,6 @@ export function AdvancedOptions({ form, live }: { form: UseFormReturnType<Option
               label={t("Downtime limit (ms)")}
               description={t("How long the guest may be paused for the last round.")}
               placeholder={t("Guest default")}
-              allowDecimal={false}
               {...form.getInputProps("downtime")}
             />
             <NativeSelect

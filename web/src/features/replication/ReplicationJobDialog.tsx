@@ -1,10 +1,21 @@
-import { NumberInput, Radio, Select, SimpleGrid, Stack, Text, TextInput } from "@mantine/core";
+import { Radio, Select, SimpleGrid, Stack, Text, TextInput } from "@mantine/core";
 import { useForm, type UseFormReturnType } from "@mantine/form";
 import { useEffect } from "react";
 
 import { api, get, type Guest, guestLabel, type Params, setOrDelete, useResources } from "@/api";
 import { t } from "@/i18n";
-import { changedOnly, ErrorNotice, FormDialog, guestChoices, Loading, Notice, notify, pick, required } from "@/ui";
+import {
+  changedOnly,
+  ErrorNotice,
+  FormDialog,
+  guestChoices,
+  Loading,
+  Notice,
+  notify,
+  NumberInput,
+  pick,
+  required,
+} from "@/ui";
 import { BandwidthInput } from "@/ui/BandwidthInput";
 
 import { type LocalDisk, useJobConfigs, useReplicable } from "./eligibility";
@@ -62,7 +73,6 @@ function Settings({ form }: { form: Form }) {
           label={t("Maximum data loss (seconds)")}
           placeholder={t("Two sync intervals")}
           description={t("HA does not fail over if more would be lost. With 0, failover is manual only.")}
-          allowDecimal={false}
           {...form.getInputProps("max-loss")}
         />
       </SimpleGrid>

@@ -50,7 +50,7 @@ export function StorageDialog({ config }: { config?: StorageConfig }) {
     >
       {config ? (
         <Text size="sm" c="dimmed">
-          {t("While guests have disks here, only the content types and the settings for new disks can change.")}
+          {t("While guests have disks here, you can only add nodes and change the content types and disk defaults.")}
         </Text>
       ) : (
         <>

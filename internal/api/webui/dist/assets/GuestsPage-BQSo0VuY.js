@@ -1,1 +1,0 @@
-import{D as e,zn as t}from"./frame-zQZiCzYQ.js";import{t as n}from"./GuestList-C8ZMKk8k.js";import{wn as r}from"./vendor-DgEir3KN.js";var i=r();function a(){return i.jsx(e,{title:t(`Guests`),children:i.jsx(n,{})})}export{a as default};

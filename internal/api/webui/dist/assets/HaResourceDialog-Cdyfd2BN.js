@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-UzZE_tCI.js";

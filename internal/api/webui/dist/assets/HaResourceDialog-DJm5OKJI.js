@@ -1,0 +1,1 @@
+export{t as default}from"./HaResourceDialog-DNKG5s8o.js";

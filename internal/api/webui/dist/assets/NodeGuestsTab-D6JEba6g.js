@@ -1,1 +1,0 @@
-import{t as e}from"./GuestList-C8ZMKk8k.js";import{wn as t}from"./vendor-DgEir3KN.js";var n=t();function r({node:t}){return n.jsx(e,{node:t})}export{r as default};

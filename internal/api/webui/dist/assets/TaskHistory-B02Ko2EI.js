@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-CHC1A8f5.js";
