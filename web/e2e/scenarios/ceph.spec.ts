@@ -14,6 +14,7 @@ test("from spare disks to an HA guest that migrates on Ceph", async ({ page }) =
   expect((await rootApi("get", `/nodes/n2/qemu/${vmid}/config`)).virtio0).toMatch(/^rbd:/);
   await expectProbeAnswers();
   await page.getByRole("link", { name: "Overview" }).click();
-  await expect(page.getByRole("main")).toContainText("rbd");
+  await expect(page.getByRole("heading", { name: "Overview" })).toBeVisible();
+  await expect(page.getByRole("main")).toContainText(/Ceph\s*Healthy/);
   await review(page, "overview-ceph");
 });
