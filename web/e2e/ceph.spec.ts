@@ -187,7 +187,7 @@ test("monitors can be started while Ceph is unreachable", async ({ page }) => {
   await expect(finishedTask(page, "Destroy mgr.n3")).toBeVisible();
   await page.getByRole("button", { name: "Create manager" }).press("Enter");
   await finish(page, "Create");
-  await expect(row(page, "mgr.n3")).toContainText(/Running|Standby/);
+  await expect(row(page, "mgr.n3")).toContainText(/Active|Standby/);
 
   await chooseWithKeys(page, "mon.n3", "Stop");
   await finish(page, "Stop");
