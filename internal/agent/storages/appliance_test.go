@@ -162,7 +162,7 @@ func TestOnlyAppliancesHaveImportMetadata(t *testing.T) {
 	d.write("huge.ovf", nil)
 	testutil.Must(t, os.Truncate(filepath.Join(d.path, "huge.ovf"), 1<<32))
 	for name, want := range map[string]string{
-		"disk.vmdk": "is not an appliance", "bare.ova": "has no OVF descriptor", "text.ova": "corrupt or incomplete",
+		"disk.vmdk": "is not an appliance", "bare.ova": "has no OVF descriptor", "text.ova": "not an OVA",
 		"huge.ovf": "larger than 4 MiB", "../app.ovf": "not a valid volume ID",
 	} {
 		if _, err := d.metadata(name); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want) {
