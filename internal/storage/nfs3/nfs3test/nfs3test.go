@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -138,10 +140,25 @@ func Export(t *testing.T) string {
 	return dir
 }
 
-// Small is an export of 16 MiB, emptied.
+//nolint:gochecknoglobals // the tests of a process share one server
+var (
+	smallTurn sync.Mutex
+	smallUser atomic.Value // the name of the test that holds smallTurn
+)
+
+// Small is an export of 16 MiB, emptied. There is only one, so it waits until other tests are done with it. A test
+// shares it with its subtests.
 func Small(t *testing.T) string {
 	t.Helper()
 	Need(t)
+	if user, _ := smallUser.Load().(string); !strings.HasPrefix(t.Name()+"/", user+"/") {
+		smallTurn.Lock()
+		smallUser.Store(t.Name())
+		t.Cleanup(func() {
+			smallUser.Store("")
+			smallTurn.Unlock()
+		})
+	}
 	files, err := filepath.Glob(small + "/*")
 	for _, f := range files {
 		err = cmp.Or(err, os.RemoveAll(f))
