@@ -86,19 +86,8 @@ func vmImport(env *command.Env) *cobra.Command {
 			}
 			return nil
 		}
-		upid, err := c.CreateGuest(ctx, *node, api.CreateGuestRequest{VMID: id, Params: params, Start: *start})
-		if err != nil {
-			return noSetting(cmd, err)
-		}
-		if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("import of guest %d", id), nil); err != nil {
-			return err
-		}
-		where, err := client.TaskNode(upid)
-		if err != nil {
-			return err
-		}
-		env.Say("guest %d imported on node %s", id, where)
-		return nil
+		request := api.CreateGuestRequest{VMID: id, Params: params, Start: *start}
+		return noSetting(cmd, createGuest(ctx, env, c, *node, request, "import", "imported"))
 	})
 	return cmd
 }

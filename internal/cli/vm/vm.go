@@ -179,21 +179,29 @@ func vmCreate(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		upid, err := c.CreateGuest(ctx, *node, api.CreateGuestRequest{VMID: id, Params: params, Start: start, HAManaged: ha})
-		if err != nil {
-			return noSetting(cmd, err)
-		}
-		if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("creation of guest %d", id), nil); err != nil {
-			return err
-		}
-		where, err := client.TaskNode(upid)
-		if err != nil {
-			return err
-		}
-		env.Say("guest %d created on node %s", id, where)
-		return nil
+		request := api.CreateGuestRequest{VMID: id, Params: params, Start: start, HAManaged: ha}
+		return noSetting(cmd, createGuest(ctx, env, c, *node, request, "creation", "created"))
 	})
 	return cmd
+}
+
+// createGuest sends the request and waits for its task. noun and verb name the operation in messages.
+func createGuest(
+	ctx context.Context, env *command.Env, c *client.Client, node string, r api.CreateGuestRequest, noun, verb string,
+) error {
+	upid, err := c.CreateGuest(ctx, node, r)
+	if err != nil {
+		return err
+	}
+	if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of guest %d", noun, r.VMID), nil); err != nil {
+		return err
+	}
+	where, err := client.TaskNode(upid)
+	if err != nil {
+		return err
+	}
+	env.Say("guest %d %s on node %s", r.VMID, verb, where)
+	return nil
 }
 
 func vmConfig(env *command.Env) *cobra.Command {
