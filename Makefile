@@ -14,17 +14,30 @@ export PATH := $(CACHE)/node/bin:$(PATH)
 
 COMMIT  := $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 VERSION := $(shell cat VERSION)
+BIN     := bin
+PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build web setup-web setup-browser demo up down test test-full bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
+.PHONY: help build deb install uninstall web setup-web setup-browser demo up down test test-full bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 17
 
 build: ## build bin/sauh and bin/sauh-guest
 	@command -v $(GO) >/dev/null || { echo "make: Go is not installed: https://go.dev/dl" >&2; exit 1; }
-	$(GO) build -ldflags '$(LDFLAGS)' -o bin/sauh ./cmd/sauh
-	$(GO) build -ldflags '-s -w' -o bin/sauh-guest ./cmd/sauh-guest
+	$(GO) build -ldflags '$(LDFLAGS)' -o $(BIN)/sauh ./cmd/sauh
+	$(GO) build -ldflags '-s -w' -o $(BIN)/sauh-guest ./cmd/sauh-guest
+
+deb: ## build the Debian package out/sauh_VERSION_amd64.deb
+	@$(MAKE) --no-print-directory build BIN=out/deb
+	@packaging/deb/build.sh '$(VERSION)' out/deb out
+
+install: build ## install Sauh and the packages that its lab needs (root); PREFIX=/usr/local, DESTDIR=
+	@$(if $(DESTDIR),,scripts/setup.sh install)
+	PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' packaging/install.sh install $(BIN)
+
+uninstall: ## remove the files of make install; configuration and data stay (root)
+	PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' packaging/install.sh uninstall
 
 web: setup-web ## build the web UI that bin/sauh embeds, after a change in web/ (needs Node.js)
 	npm --prefix web run build

@@ -138,7 +138,7 @@ web() {
 }
 
 case "${1:-run}" in
-run) run ;;
+run | install) run ;;
 storages) run; storages ;;
 up) run; up "${2:-}" ;;
 images) run; install_missing mmdebstrap ;;

@@ -36,7 +36,7 @@ func benchMigration(env *command.Env) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.GuestBinary == "" {
 			var err error
-			if o.GuestBinary, err = besideProgram("sauh-guest"); err != nil {
+			if o.GuestBinary, err = guestProgram(); err != nil {
 				return err
 			}
 		}
@@ -61,7 +61,7 @@ func benchMigration(env *command.Env) *cobra.Command {
 	f.BoolVar(&o.Insecure, "insecure", false, "transfer guest memory unencrypted, with both Sauh and bare QMP")
 	f.StringSliceVar(&o.Only, "only", nil, "run only these benchmarks: "+strings.Join(demo.BenchNames(), ", "))
 	f.StringVar(&o.Out, "out", "out/bench", "output directory for probe records and node logs")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", o.Name, "lab name")
 	return cmd
 }
@@ -108,7 +108,7 @@ func benchStorage(env *command.Env) *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.GuestBinary == "" {
 			var err error
-			if o.GuestBinary, err = besideProgram("sauh-guest"); err != nil {
+			if o.GuestBinary, err = guestProgram(); err != nil {
 				return err
 			}
 		}
@@ -131,7 +131,7 @@ func benchStorage(env *command.Env) *cobra.Command {
 	f := cmd.Flags()
 	f.StringSliceVar(&o.Only, "only", nil, "compare only these storages: "+strings.Join(demo.StorageNames(), ", "))
 	f.StringVar(&o.Out, "out", "out/bench-storage", "output directory for report.html, summary.json and node logs")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", o.Name, "lab name")
 	return cmd
 }

@@ -28,7 +28,7 @@ interrupted and every step completed. Otherwise it is 1.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.GuestBinary == "" {
 				var err error
-				if o.GuestBinary, err = besideProgram("sauh-guest"); err != nil {
+				if o.GuestBinary, err = guestProgram(); err != nil {
 					return err
 				}
 			}
@@ -42,7 +42,7 @@ interrupted and every step completed. Otherwise it is 1.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Out, "out", "out/demo", "output directory for summary.json, report.html and probe records")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", demo.DefaultName, "lab name")
 	f.BoolVar(&o.Keep, "keep", false, "keep the lab running and print how to inspect it")
 	cmd.AddCommand(demoLaunch())

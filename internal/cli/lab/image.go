@@ -41,7 +41,7 @@ func imageBuildCommand() *cobra.Command {
 				return err
 			}
 			if o.Guest == "" {
-				if o.Guest, err = besideProgram("sauh-guest"); err != nil {
+				if o.Guest, err = guestProgram(); err != nil {
 					return err
 				}
 			}
@@ -63,7 +63,7 @@ func imageBuildCommand() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&out, "out", "", "output file, which must not exist (required)")
-	f.StringVar(&o.Guest, "guest", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
+	f.StringVar(&o.Guest, "guest", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.CacheDir, "cache", image.DefaultCacheDir, "cache directory for kernels and images")
 	f.StringVar(&o.KernelPackage, "kernel", "", "Debian kernel package (default: the one that linux-image-cloud-amd64 depends on)")
 	f.StringVar(&ip, "ip", "", "guest address in CIDR notation, such as 10.10.1.100/24")
@@ -90,15 +90,19 @@ func imageConfig(ip, gateway, hostname string) (*image.Config, error) {
 	return &c, c.Validate()
 }
 
-// besideProgram returns the path of a program in the directory of this one.
-func besideProgram(name string) (string, error) {
+// guestProgram returns the path of sauh-guest. A build puts it next to this program, an installation into lib/sauh.
+func guestProgram() (string, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return "", fmt.Errorf("locate the directory of the sauh binary: %w", err)
 	}
-	path := filepath.Join(filepath.Dir(self), name)
-	if _, err := os.Stat(path); err != nil {
-		return "", fmt.Errorf("%s does not exist; build it with `CGO_ENABLED=0 go build ./cmd/%s` or specify its path", path, name)
+	built := filepath.Join(filepath.Dir(self), "sauh-guest")
+	installed := filepath.Join(filepath.Dir(self), "../lib/sauh/sauh-guest")
+	for _, path := range []string{built, installed} {
+		if _, err := os.Stat(path); err == nil {
+			return path, nil
+		}
 	}
-	return path, nil
+	return "", fmt.Errorf("%s does not exist, nor does %s; install Sauh from its package or with `make install`, "+
+		"or specify the path of sauh-guest", built, installed)
 }

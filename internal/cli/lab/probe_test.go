@@ -75,7 +75,7 @@ func TestBadFlagsOfProbesAndImagesSayWhatToDo(t *testing.T) {
 		"no history":    {probeCommand(), []string{"verify", "--target", "127.0.0.1"}, "requires at least 1 arg"},
 		"lost history":  {probeCommand(), []string{"verify", "--target", "127.0.0.1", dir + "/none"}, "none"},
 		"no image file": {imageCommand(), []string{"build"}, "out"},
-		"no guest":      {imageCommand(), []string{"build", "--out", dir + "/x"}, "go build ./cmd/sauh-guest"},
+		"no guest":      {imageCommand(), []string{"build", "--out", dir + "/x"}, "lib/sauh/sauh-guest"},
 		"bad address":   {imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1"}, "such as 10.10.1.100/24"},
 		"bad gateway":   {imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--gateway", "x"}, "--gateway x"},
 		"bad host name": {imageCommand(), []string{"build", "--out", dir + "/x", "--ip", "10.0.0.1/24", "--hostname", "A B"}, "lower-case"},

@@ -29,7 +29,7 @@ func labQuickstart(name *string) *cobra.Command {
 				return command.UsageError(cmd, "%v", err)
 			}
 			if o.GuestBinary == "" {
-				if o.GuestBinary, err = besideProgram("sauh-guest"); err != nil {
+				if o.GuestBinary, err = guestProgram(); err != nil {
 					return err
 				}
 			}
@@ -40,6 +40,6 @@ func labQuickstart(name *string) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&o.Storage, "storage", "", "dir, zfs, ceph or nfs (default: the last one used, or dir)")
 	f.IntVar(&o.Port, "port", 0, "first of three ports on 127.0.0.1 (default: those of the running lab, or 8006)")
-	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: sauh-guest next to this binary)")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	return cmd
 }
