@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/doctor"
+	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -138,7 +139,9 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 				return nil, ctx.Err()
 			}
 			q := core.QEMU{Version: version, Accel: accel.Name, Reason: accel.Reason}
-			if err != nil {
+			if errors.Is(err, hostinfo.ErrUndecided) {
+				q.Undecided = true
+			} else if err != nil {
 				q.Reason = err.Error()
 			} else if err := qemu.SupportsMigration(accel.Name, version); err != nil {
 				q.Stays = err.Error()

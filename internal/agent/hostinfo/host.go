@@ -20,6 +20,7 @@ import (
 // Host is what this machine is and measures of itself.
 type Host struct {
 	probed chan struct{} // closed when the search for an accelerator is over, also in vain
+	slow   chan struct{} // closed when that search first reports a delay
 
 	mu      sync.Mutex
 	version string // QEMU's; guarded by mu
@@ -34,13 +35,20 @@ type Host struct {
 // ProbeAccel finds out what accelerator really boots something here.
 func (h *Host) ProbeAccel(ctx context.Context, cache string, log *slog.Logger) {
 	can := qemu.ProbeHost()
-	accel, err := qemu.ProbeAccel(ctx, cache)
+	accel, err := qemu.WatchAccel(ctx, cache, func(reason string) {
+		log.Warn("accelerator is undecided, guest starts wait", "reason", reason)
+		h.SetUndecided(reason)
+	})
 	if err != nil {
 		log.Error("no working accelerator, guests cannot start on this node", "err", err)
-		h.SetProbed(qemu.Accel{}, qemu.Host{}, nil)
+		h.SetProbed(qemu.Accel{Reason: err.Error()}, qemu.Host{}, nil)
 		return
 	}
-	log.Info("accelerator found", "accel", accel.Name, "reason", accel.Reason)
+	if accel.Name == qemu.KVM {
+		log.Info("accelerator found", "accel", accel.Name, "reason", accel.Reason)
+	} else {
+		log.Warn("guests are emulated on this node", "accel", accel.Name, "reason", accel.Reason)
+	}
 	features, err := qemu.OfferedFeatures(ctx, accel.Name)
 	if err != nil {
 		log.Warn("guests with cpu: sauh are limited to "+cpu.Floor, "err", err)
@@ -48,26 +56,47 @@ func (h *Host) ProbeAccel(ctx context.Context, cache string, log *slog.Logger) {
 	h.SetProbed(accel, can, features)
 }
 
-// SetProbed records the result of the probe and wakes those who wait for it. A zero accel means that none works.
+// SetUndecided records why the probe has no verdict yet.
+func (h *Host) SetUndecided(reason string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.accel.Reason = reason; !closed(h.slow) {
+		close(h.slow)
+	}
+}
+
+func closed(c chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// ErrUndecided means that the accelerator probe is still running.
+var ErrUndecided = model.Errorf(model.ErrUnavailable, "the accelerator of this node is not known yet")
+
+// SetProbed records the result of the probe and wakes those who wait for it. An accel without a name means that none
+// works.
 func (h *Host) SetProbed(accel qemu.Accel, can qemu.Host, features []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.accel, h.can, h.features = accel, can, features
-	select {
-	case <-h.probed:
-	default:
+	if !closed(h.probed) {
 		close(h.probed)
 	}
 }
 
 // AwaitAccel returns when the search for an accelerator is over. It takes some seconds after an agent's start, which is
-// when the guests of a node that was reset are to be started.
+// when the guests of a node that was reset are to be started. They wait, because a guest that started under TCG by
+// accident would stay slow until it is stopped.
 func (h *Host) AwaitAccel(ctx context.Context) error {
 	select {
 	case <-h.probed:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("wait for accelerator detection: %w", ctx.Err())
+		return fmt.Errorf("%w; retry when `sauh node status` shows one: %w", ErrUndecided, ctx.Err())
 	}
 }
 
@@ -87,8 +116,11 @@ func (h *Host) QEMU() (qemu.Accel, string, error) {
 	if h.version == "" {
 		return h.accel, "", model.Errorf(model.ErrUnavailable, "qemu-system-x86_64 is not installed on this node")
 	}
+	if !closed(h.probed) {
+		return h.accel, h.version, fmt.Errorf("%w (%s): retry later", ErrUndecided, h.accel.Reason)
+	}
 	if h.accel.Name == "" {
-		return h.accel, h.version, model.Errorf(model.ErrUnavailable, "no working accelerator has been detected on this node yet; retry in a few seconds, or check the agent log")
+		return h.accel, h.version, model.Errorf(model.ErrUnavailable, "no accelerator works on this node: fix the cause and restart the agent (%s)", h.accel.Reason)
 	}
 	return h.accel, h.version, nil
 }
@@ -166,14 +198,19 @@ func (h *Host) cpuLocked() float64 {
 	return h.busy
 }
 
-// AwaitQEMU is what the agent found when it started.
+// AwaitQEMU is what the agent found when it started. It does not wait for a slow probe, but returns [ErrUndecided].
 func (h *Host) AwaitQEMU(ctx context.Context) (string, qemu.Accel, error) {
-	if err := h.AwaitAccel(ctx); err != nil {
-		return "", qemu.Accel{}, err
+	select {
+	case <-h.probed:
+	case <-h.slow:
+	case <-ctx.Done():
+		return "", qemu.Accel{}, fmt.Errorf("%w: %w", ErrUndecided, ctx.Err())
 	}
 	accel, version, err := h.QEMU()
 	return version, accel, err
 }
 
 // New returns a host whose accelerator has not been probed yet.
-func New() *Host { return &Host{probed: make(chan struct{})} }
+func New() *Host {
+	return &Host{probed: make(chan struct{}), slow: make(chan struct{}), accel: qemu.Accel{Reason: "still checking"}}
+}

@@ -275,6 +275,10 @@ func guestSigns() []sign {
 			KVMMissing, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Reason = "tcg", "there is no /dev/kvm" }), "n1", "there is no /dev/kvm",
 			first(func(n *Node) { n.QEMU = nil }),
 		},
+		{
+			KVMUndecided, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Undecided, n.QEMU.Reason = "", true, "slow" }), "n1", "slow",
+			first(func(*Node) {}),
+		},
 		{KSMMissing, first(func(n *Node) { n.KSM.There = false }), "n1", "", first(func(n *Node) { n.KSM = nil })},
 		{GuardDown, first(func(n *Node) { n.Guard = &Guard{} }), "n1", "", first(func(n *Node) { n.Guard = nil })},
 		{GuardWeak, first(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1", "it is not locked into memory", first(func(*Node) {})},

@@ -194,6 +194,8 @@ type QEMU struct {
 	Accel   string `json:"accel,omitempty"`   // "kvm" or "tcg"; "" if no guest can be started
 	// Reason says why it is that.
 	Reason string `json:"reason,omitempty"`
+	// Undecided says that the accelerator probe is still running.
+	Undecided bool `json:"undecided,omitempty"`
 	// Stays is why guests that run cannot move away, "" if they can.
 	Stays string `json:"stays,omitempty"`
 }

@@ -172,6 +172,8 @@ func (f *findings) latency(node, name string, took time.Duration) {
 func (f *findings) guests(n Node) {
 	if q := n.QEMU; q != nil {
 		switch {
+		case q.Undecided:
+			f.add(n.Name, KVMUndecided, "%s", q.Reason)
 		case q.Version == "" || q.Accel == "":
 			f.add(n.Name, QEMUMissing, "%s", q.Reason)
 		case q.Accel != "kvm":

@@ -60,6 +60,7 @@ const (
 	QEMUOld          Code = "qemu-old"
 	QEMUsDiffer      Code = "qemus-differ"
 	KVMMissing       Code = "kvm-missing"
+	KVMUndecided     Code = "kvm-undecided"
 	KSMMissing       Code = "ksm-missing"
 	GuardDown        Code = "guard-down"
 	GuardWeak        Code = "guard-weak"
@@ -299,7 +300,13 @@ func Problems() []Problem {
 		{
 			KVMMissing, Warning,
 			"KVM is unavailable: guests are emulated, which is many times slower.",
-			"Enable virtualization in the firmware, and make sure that the kvm_intel or kvm_amd module is loaded.",
+			"Enable virtualization in the firmware, make sure that the kvm_intel or kvm_amd module is loaded, " +
+				"and restart sauh-agent.",
+		},
+		{
+			KVMUndecided, Warning,
+			"The KVM check has not finished, so guests cannot start on the node yet.",
+			"Wait: the agent retries until it has a result. If this persists, look for what overloads the node.",
 		},
 		{
 			QEMUOld, Warning,

@@ -77,7 +77,7 @@ func TestAProbeOfTheAcceleratorDoesNotWeighAsMuchAsTheAgent(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-	_ = boots(t.Context(), dir, TCG, time.Minute)
+	_ = probeGuest{dir}.boot(t.Context(), TCG, time.Minute, nil)
 	seen, err := os.ReadFile(filepath.Join(dir, "seen"))
 	if err != nil {
 		t.Fatal(err)

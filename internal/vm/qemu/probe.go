@@ -1,38 +1,38 @@
 package qemu
 
 import (
-	"bytes"
 	"context"
-	_ "embed" // the probe's boot disk
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
-	"syscall"
+	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// probeDisk boots, does what a kernel does in its first tenth of a second and
-// ends QEMU; its source is probe/boot.asm.
-//
-//go:embed probe/boot.bin
-var probeDisk []byte
-
-// Limits of the probe. With working hardware, and under TCG, it is over in 0.2 s on an idle machine.
-// TCG gets more time because a node that is starting is busy, and nothing comes after it.
+// Limits of the probe, which takes 0.2 s on an idle machine. DESIGN.md explains the verdicts.
 const (
-	kvmProbeTimeout = 5 * time.Second
-	tcgProbeTimeout = 20 * time.Second
-	probeDiskSize   = 16 << 20 // the firmware wants a disk with at least one cylinder
-	probePassed     = 33       // QEMU's status for 0x10 on the exit port: 2·0x10+1
+	// probeNotice is how long KVM may take before the caller learns that the verdict is open.
+	probeNotice = 3 * time.Second
+	// An attempt is repeated with twice the time limit, from firstProbeLimit up to lastProbeLimit.
+	firstProbeLimit, lastProbeLimit = time.Minute, 8 * time.Minute
+	// KVM is too slow if the guest's work loop, or its whole boot, takes more CPU time than the minimum and also
+	// more than the factor times what the whole boot takes under TCG.
+	minWorkCPU, workFactor = 2 * time.Second, 3
+	minBootCPU, bootFactor = 10 * time.Second, 50
+	// maxStalls is how many attempts in a row may time out on a machine that boots the guest quickly under TCG.
+	maxStalls = 2
+)
+
+const (
+	kvmDevice = "/dev/kvm"
+	noKVM     = kvmDevice + " does not exist"
 )
 
 // Accel is the accelerator that works on this node, and why.
@@ -47,14 +47,20 @@ type accelCache struct {
 	Kernel string `json:"kernel"`
 	BootID string `json:"boot_id"`
 	Accel  Accel  `json:"accel"`
+	// Conclusive is missing in the files of versions that also cached a timeout.
+	Conclusive bool `json:"conclusive,omitempty"`
 }
 
-// ProbeAccel finds out which accelerator works, by booting a tiny disk with it:
-// /dev/kvm can be opened on machines where no ordinary guest boots. The answer is kept in
-// runDir until QEMU's version or the kernel's changes; that KVM does not work is believed until the
-// next boot only, because an overloaded machine looks the same. It takes up to five seconds for KVM and, where that
-// does not work, usually 0.2 s more. If not even TCG boots the error satisfies model.ErrUnavailable.
+// ProbeAccel is [WatchAccel] without progress reports.
 func ProbeAccel(ctx context.Context, runDir string) (Accel, error) {
+	return WatchAccel(ctx, runDir, func(string) {})
+}
+
+// WatchAccel finds out which accelerator works by booting a tiny disk with it: /dev/kvm can be opened on machines
+// where no ordinary guest boots. A timeout is not a verdict, so it retries until it has one or ctx ends, and passes
+// the reason for the delay to undecided. A conclusive verdict is cached in runDir until the version of QEMU or the
+// kernel changes, or for TCG until the next boot. If not even TCG works, the error satisfies model.ErrUnavailable.
+func WatchAccel(ctx context.Context, runDir string, undecided func(reason string)) (Accel, error) {
 	version, err := QEMUVersion(ctx)
 	if err != nil {
 		return Accel{}, err
@@ -75,15 +81,18 @@ func ProbeAccel(ctx context.Context, runDir string) (Accel, error) {
 	if a, ok := cachedAccel(path, want); ok {
 		return a, nil
 	}
-	if want.Accel, err = probe(ctx, runDir); err != nil {
-		return Accel{}, err
-	}
-	text, err := json.Marshal(want)
+	dir, err := os.MkdirTemp(runDir, "probe-")
 	if err != nil {
 		return Accel{}, fmt.Errorf("probe acceleration: %w", err)
 	}
-	if err := os.WriteFile(path, text, 0o600); err != nil {
-		return Accel{}, fmt.Errorf("probe acceleration: %w", err)
+	defer func() { _ = os.RemoveAll(dir) }()
+	_, err = os.Stat(kvmDevice)
+	p := prober{hasKVM: !errors.Is(err, fs.ErrNotExist), boot: probeGuest{dir}.boot, undecided: undecided}
+	if want.Accel, want.Conclusive, err = p.run(ctx); err != nil {
+		return Accel{}, err
+	}
+	if text, err := json.Marshal(want); err == nil && want.Conclusive {
+		_ = os.WriteFile(path, text, 0o600) // without the cache, the next start probes again
 	}
 	return want.Accel, nil
 }
@@ -95,87 +104,67 @@ func cachedAccel(path string, want accelCache) (Accel, bool) {
 	if err != nil || json.Unmarshal(text, &have) != nil || have.QEMU != want.QEMU || have.Kernel != want.Kernel {
 		return Accel{}, false
 	}
-	_, err = os.Stat("/dev/kvm")
+	_, err = os.Stat(kvmDevice)
 	if have.Accel.Name == KVM {
 		return have.Accel, err == nil
 	}
-	// /dev/kvm may have come since.
-	return have.Accel, have.BootID == want.BootID && strings.Contains(have.Accel.Reason, noKVM) == (err != nil)
+	sameDevice := strings.Contains(have.Accel.Reason, noKVM) == (err != nil) // it may have appeared since
+	return have.Accel, have.Conclusive && have.BootID == want.BootID && sameDevice
 }
 
-const noKVM = "/dev/kvm does not exist"
+// prober turns boots of the probe guest into a verdict.
+type prober struct {
+	hasKVM    bool
+	boot      func(ctx context.Context, accel string, limit time.Duration, tooSlow func(bootProgress) bool) bootResult
+	undecided func(reason string)
+}
 
-func probe(ctx context.Context, runDir string) (Accel, error) {
-	dir, err := os.MkdirTemp(runDir, "probe-")
-	if err != nil {
-		return Accel{}, fmt.Errorf("probe acceleration: %w", err)
-	}
-	defer func() { _ = os.RemoveAll(dir) }()
-	reason := noKVM
-	if _, err := os.Stat("/dev/kvm"); !errors.Is(err, fs.ErrNotExist) {
-		if reason = boots(ctx, dir, KVM, kvmProbeTimeout); reason == "" {
-			return Accel{KVM, "a probe guest booted with KVM"}, nil
+// run returns the accelerator. conclusive is false if the reason against KVM may not last.
+func (p prober) run(ctx context.Context) (_ Accel, conclusive bool, _ error) {
+	stalls := 0
+	for limit := firstProbeLimit; ; limit = min(2*limit, lastProbeLimit) {
+		emulated := sync.OnceValue(func() bootResult { return p.boot(ctx, TCG, limit, nil) })
+		kvm := bootResult{outcome: bootFailed, reason: noKVM}
+		if p.hasKVM {
+			kvm = p.boot(ctx, KVM, limit, p.judge(emulated))
+		}
+		if kvm.outcome == bootPassed {
+			return Accel{KVM, "a probe guest booted with KVM"}, true, nil
+		}
+		tcg := emulated()
+		if ctx.Err() != nil {
+			return Accel{}, false, fmt.Errorf("probe acceleration: %w", ctx.Err())
+		}
+		if stalls++; kvm.outcome != bootUnfinished || tcg.outcome != bootPassed || tcg.elapsed*bootFactor > limit {
+			stalls = 0
+		}
+		switch {
+		case kvm.outcome == bootUnfinished && stalls < maxStalls:
+			p.undecided("still checking KVM: " + kvm.reason)
+		case tcg.outcome == bootUnfinished:
+			p.undecided("still checking emulation: " + tcg.reason)
+		case tcg.outcome != bootPassed:
+			return Accel{}, false, model.Errorf(model.ErrUnavailable,
+				"cannot boot guests on this node: with KVM: %s; with TCG: %s", kvm.reason, tcg.reason)
+		default:
+			return Accel{TCG, "KVM cannot be used: " + kvm.reason}, !p.hasKVM || kvm.outcome == bootTooSlow, nil
 		}
 	}
-	if ctx.Err() != nil {
-		return Accel{}, fmt.Errorf("probe acceleration: %w", ctx.Err())
-	}
-	if why := boots(ctx, dir, TCG, tcgProbeTimeout); why != "" {
-		return Accel{}, model.Errorf(model.ErrUnavailable, "cannot boot guests on this node: with KVM: %s; with TCG: %s", reason, why)
-	}
-	return Accel{TCG, "KVM cannot be used: " + reason}, nil
 }
 
-// boots runs the probe's disk and returns "" if it got through, or why it did not.
-func boots(ctx context.Context, dir, accel string, limit time.Duration) string {
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	disk, said := filepath.Join(dir, accel+".raw"), filepath.Join(dir, accel+".out")
-	if err := errors.Join(os.WriteFile(disk, probeDisk, 0o600), os.Truncate(disk, probeDiskSize)); err != nil {
-		return err.Error()
+// judge returns the test for a boot under KVM that is slower than emulation. It compares CPU times on the same
+// machine, so neither load nor a slow CPU counts against KVM.
+func (p prober) judge(emulated func() bootResult) func(bootProgress) bool {
+	notice := sync.OnceFunc(func() { p.undecided("still checking KVM: the probe guest is slow to boot") })
+	return func(b bootProgress) bool {
+		if b.elapsed >= probeNotice {
+			notice()
+		}
+		if b.workCPU < minWorkCPU && b.cpu < minBootCPU {
+			return false
+		}
+		tcg := emulated()
+		return tcg.outcome == bootPassed &&
+			(b.workCPU >= max(minWorkCPU, workFactor*tcg.cpu) || b.cpu >= max(minBootCPU, bootFactor*tcg.cpu))
 	}
-	cmd := exec.CommandContext(ctx, Binary,
-		"-no-user-config", "-nodefaults", "-display", "none", "-no-reboot", "-accel", accel, "-m", "size=64M", "-boot", "strict=on",
-		"-chardev", "file,id=said,path="+escape(said), "-device", "isa-debugcon,iobase=0xe9,chardev=said",
-		"-device", "isa-debug-exit,iobase=0xf4,iosize=4",
-		"-blockdev", asJSON(Argument{{"driver", "file"}, {"node-name", "disk"}, {"filename", disk}}),
-		"-blockdev", asJSON(Argument{{"driver", "raw"}, {"node-name", "fmt"}, {"file", "disk"}}),
-		"-device", "virtio-blk-pci,drive=fmt,bootindex=1")
-	var stderr bytes.Buffer
-	cmd.Stderr = &stderr
-	cmd.WaitDelay = time.Second
-	// An agent that dies takes its probe along. The kernel ties that to the thread. In a session of its own it weighs as much as a guest: in the
-	// agent's (see sys.SetSessionNice) one that spins would leave the guests no processor.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	err := cmd.Run()
-	steps, readErr := os.ReadFile(said)
-	if readErr != nil {
-		steps = nil
-	}
-	if cmd.ProcessState != nil && cmd.ProcessState.ExitCode() == probePassed && string(steps) == "SPLXW" {
-		return ""
-	}
-	if ctx.Err() != nil {
-		return fmt.Sprintf("a probe guest %s within %s", reached(string(steps)), limit)
-	}
-	return fmt.Sprintf("a probe guest %s: %v %s", reached(string(steps)), err, lastComplaint(stderr.String()))
-}
-
-// reached says in words how far the probe's disk got.
-func reached(steps string) string {
-	switch {
-	case strings.Contains(steps, "W"):
-		return "passed all checks but did not exit"
-	case strings.Contains(steps, "X"):
-		return "reached 64-bit mode, but the CPU is too slow to be usable, and did not finish"
-	case strings.Contains(steps, "L"):
-		return "reached 64-bit mode but did not return from its first exception"
-	case strings.Contains(steps, "P"):
-		return "reached 32-bit mode but did not enter 64-bit mode"
-	case strings.Contains(steps, "S"):
-		return "read its disk but did not enter 32-bit mode"
-	}
-	return "did not read its disk"
 }

@@ -514,6 +514,9 @@ func TestTheProbeFindsAnAcceleratorAndRemembersIt(t *testing.T) {
 	// Only an answer from the cache has this mark.
 	path := filepath.Join(b.runDir, "accel.cache")
 	cache, err := os.ReadFile(path)
+	if a.Name == TCG && errors.Is(err, os.ErrNotExist) && !strings.Contains(a.Reason, noKVM) {
+		t.Skip("KVM fails here for a reason that is not cached")
+	}
 	marked := strings.Replace(string(cache), `"reason":"`, `"reason":"cached: `, 1)
 	if err := errors.Join(err, os.WriteFile(path, []byte(marked), 0o600)); err != nil {
 		t.Fatal(err)
@@ -532,7 +535,7 @@ func TestARememberedAcceleratorHoldsOnlyWhileItMay(t *testing.T) {
 	now := accelCache{QEMU: "10.0.2", Kernel: "6.1", BootID: "b1"}
 	with := func(name, reason string) accelCache {
 		c := now
-		c.Accel = Accel{name, reason}
+		c.Accel, c.Conclusive = Accel{name, reason}, reason != "timed out"
 		return c
 	}
 	otherBoot, otherQEMU, otherKernel := now, now, now
@@ -543,6 +546,7 @@ func TestARememberedAcceleratorHoldsOnlyWhileItMay(t *testing.T) {
 		ok         bool
 	}{
 		{"tcg, KVM did not boot", with(TCG, "slow"), now, haveKVM},
+		{"tcg, a timeout cached by an older version", with(TCG, "timed out"), now, false},
 		{"tcg, no KVM there", with(TCG, noKVM), now, !haveKVM},
 		{"tcg, another boot", with(TCG, "slow"), otherBoot, false},
 		{"kvm", with(KVM, "booted"), now, haveKVM},
