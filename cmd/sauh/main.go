@@ -26,7 +26,6 @@ import (
 	"sauh.dev/sauh/internal/cli/daemon"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/doctor"
-	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
 )
@@ -65,7 +64,7 @@ func run() int {
 // runGuard gives the guard this same program to keep the watchdog open with.
 func runGuard(ctx context.Context, o daemon.GuardOptions) error {
 	return guard.Main(ctx, guard.Config{
-		Socket: o.Socket, Watchdog: o.Watchdog, CgroupRoot: o.CgroupRoot, Params: lease.GuardParams(),
+		Socket: o.Socket, Watchdog: o.Watchdog, CgroupRoot: o.CgroupRoot,
 		Holder: []string{"/proc/self/exe", "guard", "hold", "--socket", o.Socket},
 	})
 }

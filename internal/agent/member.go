@@ -169,7 +169,7 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 	st, err := etcd.Start(ctx, etcd.Config{
 		Name: m.Name, DataDir: p.StoreData(), Addresses: []string{ms.Node.Cluster, ms.Node.Mgmt},
 		TLS: etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()}, Token: ms.Cluster.UUID,
-		Initial: ms.Initial, Existing: ms.Existing, Logger: a.Log.With("part", "store"),
+		Initial: ms.Initial, Existing: ms.Existing, Slowdown: times.Slowdown, Logger: a.Log.With("part", "store"),
 	})
 	if err != nil {
 		m.Cancel()

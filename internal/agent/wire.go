@@ -65,7 +65,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 // wireState creates the lease, the cache of the store and the components that only read and write the store.
 func (m *Member) wireState(a *Agent, times lease.Params) {
 	m.Liveness = liveness.New(liveness.Config{
-		Node: m.Name, BootID: a.BootID, Params: times, Store: m.Store, Guard: guard.New(a.Opts.Paths.GuardSocket()),
+		Node: m.Name, BootID: a.BootID, Params: times, Store: m.Store, Guard: guard.New(a.Opts.Paths.GuardSocket()).ForProfile(m.Cluster.HAProfile),
 		Clock: sys.BootTime, FirstEpoch: m.firstEpoch, Changed: m.leaseChanged, Log: m.Log,
 	})
 	m.Journal, m.Events = configfs.NewJournal(time.Now()), events.New(m.Ctx.Done())

@@ -38,7 +38,7 @@ type CreateClusterRequest struct {
 	NodeName string `json:"nodename"` // "" takes the host's name
 	Mgmt     string `json:"mgmt"`     // addresses; "" takes those of agent.json
 	Cluster  string `json:"cluster"`
-	// HAProfile names the times of the lease, for good: "default" (or ""), or "fast" with half of them.
+	// HAProfile names the times of the lease, for good: "default" (or ""), "fast" or "slow".
 	HAProfile string `json:"ha_profile"`
 }
 

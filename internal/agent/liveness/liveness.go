@@ -338,7 +338,7 @@ func (l *Liveness) write(ctx context.Context, live model.Live, rev int64) lease.
 
 // extend tells the guard the new deadline. Only what the guard has confirmed counts as a lease.
 func (l *Liveness) extend(ctx context.Context, a lease.Extend) {
-	cctx, cancel := context.WithTimeout(ctx, guardDeadline)
+	cctx, cancel := context.WithTimeout(ctx, l.Params.Stretch(guardDeadline))
 	err := l.Guard.Renew(cctx, a.Epoch, a.Deadline)
 	cancel()
 	if err != nil {
@@ -364,7 +364,7 @@ func (l *Liveness) killBefore(ctx context.Context, epoch uint64) {
 	l.mu.Unlock()
 	l.Changed()
 	for ctx.Err() == nil {
-		err := l.change(ctx, killDeadline, func(ctx context.Context) error { return l.Guard.Fence(ctx, epoch) }, func() {})
+		err := l.change(ctx, l.Params.Stretch(killDeadline), func(ctx context.Context) error { return l.Guard.Fence(ctx, epoch) }, func() {})
 		if err == nil {
 			_ = l.Refresh(ctx) // the next renewal asks again
 			return
@@ -376,7 +376,7 @@ func (l *Liveness) killBefore(ctx context.Context, epoch uint64) {
 
 // KillAll ends every protected guest of a node that is no member any more: others may have taken them over.
 func (l *Liveness) KillAll(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 2*killDeadline)
+	ctx, cancel := context.WithTimeout(ctx, 2*l.Params.Stretch(killDeadline))
 	defer cancel()
 	if err := l.Refresh(ctx); err != nil {
 		l.Log.Error("guard is not responding; it will freeze the remaining guests when the lease expires", "err", err)
@@ -403,7 +403,7 @@ func (l *Liveness) firstEpoch(ctx context.Context) uint64 {
 
 // Refresh asks the guard what it knows, for Status and Guarded. Run does so with each renewal.
 func (l *Liveness) Refresh(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, guardDeadline)
+	ctx, cancel := context.WithTimeout(ctx, l.Params.Stretch(guardDeadline))
 	defer cancel()
 	l.mu.Lock()
 	before := l.changes
@@ -450,12 +450,12 @@ func (l *Liveness) Guarded() map[string]bool {
 
 // Protect has the guard take a group; see [guard.Client.Protect].
 func (l *Liveness) Protect(ctx context.Context, g lease.Group) error {
-	return l.change(ctx, guardDeadline, func(ctx context.Context) error { return l.Guard.Protect(ctx, g) }, func() { l.groups[g.Name] = true })
+	return l.change(ctx, l.Params.Stretch(guardDeadline), func(ctx context.Context) error { return l.Guard.Protect(ctx, g) }, func() { l.groups[g.Name] = true })
 }
 
 // Unprotect has the guard let go of a group; see [guard.Client.Unprotect].
 func (l *Liveness) Unprotect(ctx context.Context, name string) error {
-	return l.change(ctx, guardDeadline, func(ctx context.Context) error { return l.Guard.Unprotect(ctx, name) }, func() { delete(l.groups, name) })
+	return l.change(ctx, l.Params.Stretch(guardDeadline), func(ctx context.Context) error { return l.Guard.Unprotect(ctx, name) }, func() { delete(l.groups, name) })
 }
 
 // change asks the guard to change its groups, and notes what it confirmed.

@@ -45,8 +45,8 @@ func clusterCreate(env *command.Env) *cobra.Command {
 	cmd.Flags().StringVar(&r.Mgmt, "mgmt", "", "address of this node on the management network (default: from agent.json)")
 	cmd.Flags().StringVar(&r.Cluster, "cluster", "", "address of this node on the cluster network (default: from agent.json)")
 	cmd.Flags().StringVar(&r.HAProfile, "ha-profile", "",
-		"HA lease timing, cannot be changed later: default (recovery starts after 10.5 s) or fast (5.5 s; "+
-			"network outages must stay under 4 s)")
+		"HA lease timing, cannot be changed later: default (recovery starts after 10.5 s), fast (5.5 s; "+
+			"network outages must stay under 4 s) or slow (42 s; for emulated or very slow machines)")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		r.Name = args[0]

@@ -158,6 +158,17 @@ func (g Guard) Step(now time.Duration, ev GuardEvent) (Guard, []GuardAction, err
 	return next, actions, err
 }
 
+// Retime returns the guard with other timings. The caller has just armed and fed the watchdog, if there is one, with a
+// timeout of p.Watchdog.
+func (g Guard) Retime(now time.Duration, p Params) Guard {
+	g.p, g.opened, g.fedAt = p, g.watchdog, now
+	g.deadline = min(g.deadline, now+p.Lease)
+	return g
+}
+
+// Params returns the guard's timings.
+func (g Guard) Params() Params { return g.p }
+
 // Next is when Step wants to be called again at the latest.
 func (g Guard) Next(now time.Duration) time.Duration {
 	const confirmPace = 10 * time.Millisecond // how often an unconfirmed freeze or kill is looked at

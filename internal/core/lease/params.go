@@ -20,6 +20,8 @@ type Params struct {
 	InFlight time.Duration
 	// ClockErrorPPM (ε) is how much faster or slower than true time any node's clock may run.
 	ClockErrorPPM int
+	// Slowdown multiplies the timeouts that are not part of the safety argument; see Stretch. 0 means 1.
+	Slowdown int
 }
 
 // DefaultParams are the times of a production cluster. A node that lost the
@@ -39,6 +41,7 @@ func DefaultParams() Params {
 const (
 	ProfileDefault = "default"
 	ProfileFast    = "fast"
+	ProfileSlow    = "slow"
 )
 
 // Profile returns the times of a profile; "" is the default, as in clusters that were made before there were others. A cluster's profile is never
@@ -50,21 +53,42 @@ func Profile(name string) (Params, error) {
 	case ProfileFast:
 		// For a network that loses nothing for as long as this: a node that died is taken over after 5.51 s.
 		p.Lease, p.Renew, p.Watchdog = 5*time.Second, 250*time.Millisecond, 3*time.Second
+	case ProfileSlow:
+		// For emulated or overloaded machines: a node that died is taken over after 42.08 s.
+		p.Lease, p.Renew, p.Watchdog = 40*time.Second, 2*time.Second, 12*time.Second
+		p.FreezeMargin, p.InFlight, p.Slowdown = 5*time.Second, 2*time.Second, 4
 	default:
-		return Params{}, model.Invalidf("ha-profile", "unknown profile %q; use default or fast", name)
+		return Params{}, model.Invalidf("ha-profile", "unknown profile %q; use default, fast or slow", name)
 	}
 	return p, nil
 }
 
-// GuardParams are the times of a guard, which starts before anybody knows its cluster's profile: the longest lease and the
-// shortest watchdog. A guard is told each deadline, so it keeps every profile with them.
+// GuardParams are the timings of a guard whose agent has not named a profile: the default lease and the fast profile's
+// watchdog timeout. The guard receives each deadline from the agent, so they serve both profiles.
 func GuardParams() Params {
 	p := DefaultParams()
-	if fast, err := Profile(ProfileFast); err == nil {
-		p.Watchdog = min(p.Watchdog, fast.Watchdog)
-	}
+	p.Watchdog = 3 * time.Second
 	return p
 }
+
+// GuardProfile returns the timings of a guard in a cluster with the named profile.
+func GuardProfile(name string) (Params, error) {
+	if name == "" || name == ProfileDefault {
+		return GuardParams(), nil
+	}
+	return Profile(name)
+}
+
+// LongestWatchdog is the longest watchdog timeout that does not reset a healthy node.
+func (p Params) LongestWatchdog() time.Duration { return p.Lease - p.FreezeMargin - 2*p.Renew }
+
+// Serves reports whether a guard with the timings p can serve an agent with the timings of other.
+func (p Params) Serves(other Params) bool {
+	return p.Lease >= other.Lease && p.FreezeMargin == other.FreezeMargin && p.Watchdog <= other.LongestWatchdog()
+}
+
+// Stretch scales a timeout that was chosen for real hardware to the profile.
+func (p Params) Stretch(d time.Duration) time.Duration { return d * time.Duration(max(p.Slowdown, 1)) }
 
 // TakeAfter is how long after the arrival of a node's last renewal its guests
 // may be taken over: L(1+2ε)+F. The factor two is one ε for the holder's slow clock and one for the taker's fast one.
@@ -104,7 +128,7 @@ func (p Params) Validate() error {
 		return model.Invalidf("renew",
 			"a lease of %v renewed every %v expires after two lost renewals; renew at least three times per lease",
 			p.Lease, p.Renew)
-	case p.Watchdog+p.FreezeMargin+2*p.Renew > p.Lease:
+	case p.Watchdog > p.LongestWatchdog():
 		return model.Invalidf("watchdog",
 			"watchdog timeout %v, freeze margin %v and two renewal intervals of %v exceed the lease of %v, so "+
 				"the watchdog could reset a healthy node", p.Watchdog, p.FreezeMargin, p.Renew, p.Lease)

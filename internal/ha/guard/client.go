@@ -2,6 +2,7 @@ package guard
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -17,10 +18,16 @@ import (
 // Client talks to the guard of this node. Each call opens a connection of its
 // own, so that neither a call that waits nor a guard that was restarted disturbs another. It is
 // safe for concurrent use. Every method returns when ctx is done; model.ErrUnavailable means that no guard answers.
-type Client struct{ socket string }
+type Client struct{ socket, profile string }
 
 // New makes a client of the guard at socket. It connects to nothing.
 func New(socket string) *Client { return &Client{socket: socket} }
+
+// ForProfile returns the client of an agent whose cluster has the named HA profile; "" is the default. Renew and Status
+// switch the guard to that profile, and fail if it cannot follow it.
+func (c *Client) ForProfile(name string) *Client {
+	return &Client{socket: c.socket, profile: cmp.Or(name, lease.ProfileDefault)}
+}
 
 // Dial makes a client and checks that a guard answers at socket.
 func Dial(ctx context.Context, socket string) (*Client, error) {
@@ -34,7 +41,7 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 // Renew says that protected guests of epoch may run until deadline on CLOCK_BOOTTIME.
 // An earlier deadline than the one known changes nothing. Errors: model.ErrConflict for an epoch that is over.
 func (c *Client) Renew(ctx context.Context, epoch uint64, deadline time.Duration) error {
-	_, err := c.call(ctx, request{Op: "renew", Epoch: epoch, DeadlineNS: int64(deadline)})
+	_, err := c.call(ctx, request{Op: "renew", Epoch: epoch, DeadlineNS: int64(deadline), Profile: c.profile})
 	return err
 }
 
@@ -63,12 +70,16 @@ func (c *Client) Fence(ctx context.Context, epoch uint64) error {
 
 // Status asks the guard what it knows.
 func (c *Client) Status(ctx context.Context) (Status, error) {
-	r, err := c.call(ctx, request{Op: "status"})
+	r, err := c.call(ctx, request{Op: "status", Profile: c.profile})
 	if err != nil {
 		return Status{}, err
 	}
 	if r.Status == nil {
 		return Status{}, fmt.Errorf("query guard at %s: the response contains no status", c.socket)
+	}
+	if c.profile == lease.ProfileSlow && r.Status.Profile == "" {
+		return Status{}, model.Errorf(model.ErrUnavailable, "the guard at %s is from an earlier release and does not "+
+			"support the HA profile slow; restart it with `systemctl restart sauh-guard`", c.socket)
 	}
 	return *r.Status, nil
 }

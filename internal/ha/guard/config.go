@@ -32,7 +32,7 @@ type Config struct {
 	Watchdog string
 	// CgroupRoot is where cgroup v2 is mounted. Only groups below GuestsDir(CgroupRoot) can be protected.
 	CgroupRoot string
-	// Params must be those of the agent.
+	// Params fixes the timings, for tests. With the zero value the guard follows the HA profile that the agent names.
 	Params lease.Params
 	// Holder is the command, program first, that calls Hold with Socket: it keeps the watchdog open
 	// beside the guard, so that the guard's death does not feed it. Empty for none; Status says so.
@@ -75,9 +75,6 @@ func (c Config) withDefaults() Config {
 	set(&c.Socket, DefaultSocket)
 	set(&c.Watchdog, DefaultWatchdog)
 	set(&c.CgroupRoot, DefaultCgroupRoot)
-	if c.Params == (lease.Params{}) {
-		c.Params = lease.DefaultParams()
-	}
 	if c.Log == nil {
 		c.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))
 	}
@@ -94,7 +91,7 @@ func (c Config) validate() error {
 	if c.Reset == nil {
 		return errors.New("run guard: no reset method is configured")
 	}
-	if err := c.Params.Validate(); err != nil {
+	if err := c.Params.Validate(); err != nil && c.Params != (lease.Params{}) {
 		return err
 	}
 	if _, err := os.Stat(filepath.Join(c.CgroupRoot, "cgroup.procs")); err != nil {

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -43,24 +44,32 @@ func (d *dog) retry() bool { return time.Since(d.dismissed) < 2*time.Second }
 
 // feed feeds the watchdog, the first time by opening it. Opening is feeding, so it is
 // not done before the machine said Feed.
-func (d *dog) feed() error {
+func (d *dog) feed(p lease.Params) error {
 	if d.device == nil {
-		return d.open()
+		_, err := d.arm(p)
+		return err
 	}
 	return d.device.Feed()
 }
 
-func (d *dog) open() error {
+// arm opens the watchdog with the timeout of p, and returns the timings that the guard must follow with it.
+func (d *dog) arm(p lease.Params) (lease.Params, error) {
+	if d.device != nil && d.device.Timeout() == p.Watchdog {
+		return p, d.device.Feed()
+	}
+	if err := d.disarm(); err != nil {
+		return p, err
+	}
 	if dismiss(d.cfg.Socket) {
 		d.dismissed = time.Now()
 	}
-	w, err := d.cfg.open(d.cfg.Watchdog, d.cfg.Params.Watchdog)
+	w, err := d.cfg.open(d.cfg.Watchdog, p.Watchdog)
 	if err != nil {
-		return err
+		return p, err
 	}
-	if w.Timeout() != d.cfg.Params.Watchdog {
-		err := model.Invalidf("watchdog", "cannot set the timeout of %s (%s) to %v, it reports %v: use another watchdog device", d.cfg.Watchdog, w.Identity(), d.cfg.Params.Watchdog, w.Timeout())
-		return errors.Join(err, w.Disarm())
+	if w.Timeout() != p.Watchdog {
+		err := model.Invalidf("watchdog", "cannot set the timeout of %s (%s) to %v, it reports %v: use another watchdog device", d.cfg.Watchdog, w.Identity(), p.Watchdog, w.Timeout())
+		return p, errors.Join(err, w.Disarm())
 	}
 	d.device = w
 	if w.CardReset() {
@@ -68,7 +77,7 @@ func (d *dog) open() error {
 	}
 	d.log.Info("watchdog armed", "device", d.cfg.Watchdog, "identity", w.Identity(), "timeout", w.Timeout())
 	d.hold()
-	return nil
+	return p, nil
 }
 
 // hold starts the holder.

@@ -189,7 +189,7 @@ func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
 		want string
 	}{
 		{"a watchdog that is held", Config{CgroupRoot: root, Reset: noReset, open: open(held, 0)}, "held by another"},
-		{"a watchdog that cannot be set", Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)}, "to 5s, it reports 1m0s"},
+		{"a watchdog that cannot be set", Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)}, "to 3s, it reports 1m0s"},
 		{"no way to reset", Config{CgroupRoot: root}, "no reset method"},
 		{"no cgroups", Config{CgroupRoot: t.TempDir(), Reset: noReset}, "not a cgroup v2 hierarchy"},
 		{"bad times", Config{CgroupRoot: root, Reset: noReset, Params: lease.Params{Lease: 1}}, "greater than 0"},

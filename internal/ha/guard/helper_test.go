@@ -214,7 +214,7 @@ type rig struct {
 	resets chan struct{}
 }
 
-func startRig(t *testing.T) *rig {
+func startRig(t *testing.T, changes ...func(*Config)) *rig {
 	t.Helper()
 	r := &rig{t: t, root: testRoot(t), dog: &fakeDog{}, ended: make(chan error, 1), resets: make(chan struct{}, 100)}
 	r.clock = newClock(t)
@@ -229,6 +229,9 @@ func startRig(t *testing.T) *rig {
 			r.dog.timeout = timeout
 			return r.dog, r.dog.Feed()
 		},
+	}
+	for _, change := range changes {
+		change(&cfg)
 	}
 	go func() { r.ended <- Run(ctx, cfg) }()
 	r.client = &Client{socket: socket}

@@ -41,10 +41,11 @@ func Run(ctx context.Context, cfg Config) error {
 		return err
 	}
 	defer srv.close()
+	name, params := startProfile(cfg)
 	l := &loop{
 		cfg: cfg, log: cfg.Log, calls: calls, epochs: epochs,
 		pills: newPills(epochs, srv.done),
-		state: lease.NewGuard(cfg.Params, cfg.Watchdog != NoWatchdog, cfg.now(), found),
+		state: lease.NewGuard(params, cfg.Watchdog != NoWatchdog, cfg.now(), found), profile: profile{name: name},
 	}
 	l.dog.init(cfg)
 	defer l.dog.end()
@@ -88,13 +89,14 @@ func scan(cfg Config) ([]lease.Group, error) {
 // loop is the guard's only thread of decisions: everything that it does to
 // cgroups and to the watchdog happens here, in order. If any of it hangs, feeding hangs with it.
 type loop struct {
-	cfg    Config
-	log    *slog.Logger
-	state  lease.Guard
-	calls  <-chan call
-	epochs <-chan uint64
-	pills  *pills
-	dog    dog
+	cfg     Config
+	log     *slog.Logger
+	state   lease.Guard
+	calls   <-chan call
+	epochs  <-chan uint64
+	pills   *pills
+	dog     dog
+	profile profile
 
 	// wake is when the machine wants its next step. Only a step moves it, so that no
 	// client, however often it asks, keeps the machine from its work.
@@ -208,7 +210,7 @@ func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress b
 				l.log.Error("cannot reset the node; no longer feeding the watchdog, if there is one", "err", err)
 			}
 		case lease.Feed:
-			err := l.dog.feed()
+			err := l.dog.feed(l.state.Params())
 			done.Fed = err == nil
 			if err != nil && !l.dog.isOpen() && len(l.state.Groups()) == 0 && !l.dog.retry() {
 				l.fatal = err
@@ -287,7 +289,11 @@ func (l *loop) handle(c call) {
 		c.reply <- refuse(model.Errorf(model.ErrUnavailable, "the request expired: the caller is no longer waiting"))
 		return
 	}
-	var err error
+	err := l.follow(c.req.Profile)
+	if err != nil {
+		c.reply <- refuse(err)
+		return
+	}
 	switch c.req.Op {
 	case "renew":
 		err = l.step(lease.Renewal{Epoch: c.req.Epoch, Deadline: c.req.deadline()})
@@ -366,7 +372,7 @@ func (l *loop) status() Status {
 	s := Status{
 		PID: os.Getpid(), Epoch: l.state.Epoch(), Groups: l.state.Groups(),
 		Watchdog: l.cfg.Watchdog, Weak: slices.Concat(l.cfg.weak, l.dog.weak()),
-		Stopping: l.stopping, Resetting: l.state.Resetting(),
+		Profile: l.profile.name, Stopping: l.stopping, Resetting: l.state.Resetting(),
 	}
 	if _, deadline, ok := l.state.Lease(); ok {
 		s.Leased, s.LeftMS = true, (deadline - l.cfg.now()).Milliseconds()

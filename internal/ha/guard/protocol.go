@@ -20,6 +20,8 @@ type request struct {
 	Epoch uint64 `json:"epoch,omitempty"`
 	// DeadlineNS is for renew: nanoseconds on CLOCK_BOOTTIME.
 	DeadlineNS int64 `json:"deadline_ns,omitempty"`
+	// Profile is for renew and status: the cluster's HA profile. The guard refuses if it cannot follow it.
+	Profile string `json:"profile,omitempty"`
 	// Group is for protect.
 	Group *lease.Group `json:"group,omitempty"`
 	// Name is for unprotect.
@@ -41,6 +43,8 @@ type Status struct {
 	PID int `json:"pid"`
 	// Epoch is the newest epoch that the guard heard of.
 	Epoch uint64 `json:"epoch"`
+	// Profile is the HA profile that the guard follows; empty until an agent has named one.
+	Profile string `json:"profile,omitempty"`
 	// Leased is false before the first renewal and after a fencing; Left is then 0.
 	Leased bool `json:"leased"`
 	// LeftMS is the time until the deadline in milliseconds; negative when it passed.

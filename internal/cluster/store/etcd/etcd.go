@@ -2,7 +2,7 @@
 //
 // It configures and starts the member, talks to it by function calls (no client
 // port exists, not even on loopback), and turns etcd's behaviour into the contract of
-// package store: an answer within a second, retries that happen once, typed errors. It
+// package store: bounded waits, retries that happen once, typed errors. It
 // decides nothing about who is a member; that is its caller's business.
 //
 // Invariant: a transaction is committed at most once, however many of its attempts reach the
@@ -74,6 +74,13 @@ func TunePeers() {
 	proberInterval = probeEvery
 }
 
+// retunePeers adapts what TunePeers set to the member that is about to start. An agent runs one member at a time.
+func retunePeers(silence time.Duration) {
+	if now := rafthttp.ConnReadTimeout; now != rafthttp.DefaultConnReadTimeout && now != silence {
+		rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout = silence, silence
+	}
+}
+
 // TLSFiles are PEM files. Members accept only peers with a certificate of CA.
 type TLSFiles struct {
 	CA, Cert, Key string
@@ -84,7 +91,8 @@ type Config struct {
 	Name string
 	// DataDir is created with mode 0700. If it holds a member already, Initial and Existing have no effect.
 	DataDir string
-	// Addresses are the node's IPs, one in each network. The member listens on all of them.
+	// Addresses are the node's IPs, one in each network. The member listens on all of them; on one that
+	// no interface has yet, as soon as it appears.
 	Addresses []string
 	PeerPort  int // 0 means DefaultPeerPort
 	TLS       TLSFiles
@@ -95,8 +103,13 @@ type Config struct {
 	Initial map[string][]string
 	// Existing: this member was added to a running cluster with AddLearner.
 	Existing bool
+	// Slowdown multiplies the heartbeat interval and all timeouts, for slow machines. 0 means 1. All members must
+	// have the same value.
+	Slowdown int
 	Logger   *slog.Logger // nil discards
 }
+
+func (c *Config) stretch(d time.Duration) time.Duration { return d * time.Duration(max(c.Slowdown, 1)) }
 
 // PeerURLs returns the URLs under which a node with these addresses is reached by other members.
 func PeerURLs(addresses []string, port int) []string {
@@ -120,6 +133,9 @@ type Server struct {
 	slots  chan *slot
 	// timeout bounds a read or a transaction: totalTimeout, except in tests that must not depend on the machine's speed.
 	timeout time.Duration
+	// patience replaces timeout for as long as quorate reports a leader; resend is the time between two attempts.
+	patience, resend time.Duration
+	quorate          func() bool
 	// peerTLS is what this member shows to others and demands of them.
 	peerTLS transport.TLSInfo
 
@@ -151,12 +167,19 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("start store: %w", err)
 	}
+	var absent []url.URL
+	ec.ListenPeerUrls, absent = splitAbsent(ctx, ec.ListenPeerUrls)
+	retunePeers(cfg.stretch(PeerSilence))
 	e, err := startEtcd(ctx, ec)
 	if err != nil {
 		return nil, fmt.Errorf("start store in %s: %w", cfg.DataDir, err)
 	}
 	s := newServer(cfg.Name, e)
 	s.peerTLS = ec.PeerTLSInfo
+	s.timeout, s.resend, s.patience = cfg.stretch(totalTimeout), cfg.stretch(attemptTimeout), cfg.stretch(leaderTimeout)
+	for _, u := range absent {
+		s.routines.Go(func() { s.serveLate(u, cfg.Logger) })
+	}
 	s.routines.Add(2)
 	go s.supervise()
 	go s.trimHistory()
@@ -166,17 +189,16 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 func newServer(name string, e *embed.Etcd) *Server {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{
-		name:    name,
-		etcd:    e,
-		client:  v3client.New(e.Server),
-		idBase:  newIDBase(),
-		slots:   newSlots(name),
-		timeout: totalTimeout,
-		done:    make(chan struct{}),
-		ctx:     ctx,
-		cancel:  cancel,
+		name:   name,
+		etcd:   e,
+		client: v3client.New(e.Server),
+		idBase: newIDBase(),
+		slots:  newSlots(name),
+		done:   make(chan struct{}),
+		ctx:    ctx,
+		cancel: cancel,
 	}
-	s.commit = s.commitOnce
+	s.commit, s.quorate = s.commitOnce, s.Quorate
 	return s
 }
 
@@ -242,14 +264,14 @@ func (c *Config) embed() (*embed.Config, error) {
 	if c.Existing {
 		ec.ClusterState = embed.ClusterStateFlagExisting
 	}
-	tune(ec)
+	c.tune(ec)
 	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(newZap(c.Logger))
 	return ec, nil
 }
 
-func tune(ec *embed.Config) {
-	ec.TickMs = uint(heartbeat.Milliseconds())
-	ec.ElectionMs = uint(electionTimeout.Milliseconds())
+func (c *Config) tune(ec *embed.Config) {
+	ec.TickMs = uint(c.stretch(heartbeat).Milliseconds())
+	ec.ElectionMs = uint(c.stretch(electionTimeout).Milliseconds())
 	ec.BackendBatchInterval = commitEvery
 	ec.PreVote = true
 	ec.StrictReconfigCheck = true

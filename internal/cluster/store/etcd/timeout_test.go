@@ -24,7 +24,7 @@ func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		attempts := 0
 		s := &Server{
-			ctx: t.Context(), timeout: totalTimeout, slots: newSlots("n1"), client: &clientv3.Client{KV: unresponsiveKV{}},
+			ctx: t.Context(), timeout: totalTimeout, resend: attemptTimeout, slots: newSlots("n1"), client: &clientv3.Client{KV: unresponsiveKV{}},
 			commit: func(ctx context.Context, _ etcdTxn) (*txnResponse, error) {
 				attempts++
 				<-ctx.Done()

@@ -25,6 +25,7 @@ import (
 const (
 	attemptTimeout = 400 * time.Millisecond
 	totalTimeout   = 850 * time.Millisecond
+	leaderTimeout  = 5 * time.Second
 	retryPause     = 20 * time.Millisecond // after an attempt that failed at once
 )
 
@@ -121,7 +122,7 @@ type verdict struct {
 
 // attempt proposes t once. If it is not the first to arrive it learns from the slot what became of t.
 func (s *Server) attempt(ctx context.Context, sl *slot, id string, t store.Txn) (verdict, error) {
-	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, s.resend)
 	defer cancel()
 	resp, err := s.commit(ctx, buildTxn(sl, id, t))
 	if err != nil {

@@ -1,0 +1,83 @@
+package guard
+
+import (
+	"cmp"
+	"time"
+
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+const (
+	// profileMark is the mark on the guests' directory that tells a restarted guard the profile of its predecessor.
+	profileMark = "sauh.profile"
+	// profileRetry is how long a profile for which no watchdog was found is refused without another search.
+	profileRetry = 10 * time.Second
+)
+
+// profile is the HA profile that the guard follows.
+type profile struct {
+	name string // empty until an agent names one
+
+	refused   string
+	refusal   error
+	refusedAt time.Duration
+}
+
+// startProfile returns the profile and the timings with which a guard starts.
+func startProfile(cfg Config) (string, lease.Params) {
+	if cfg.Params != (lease.Params{}) {
+		return "", cfg.Params
+	}
+	name, _, _ := sys.Cgroup(GuestsDir(cfg.CgroupRoot)).Mark(profileMark)
+	if p, err := lease.GuardProfile(string(name)); err == nil {
+		return string(name), p
+	}
+	return "", lease.GuardParams()
+}
+
+// follow switches to the timings of the agent's profile. It touches the watchdog only while no group is protected, so
+// that the switch needs no safety argument of its own.
+func (l *loop) follow(name string) error {
+	if name == "" || name == l.profile.name || l.cfg.Params != (lease.Params{}) {
+		return nil
+	}
+	p, err := lease.GuardProfile(name)
+	if err != nil {
+		return model.Errorf(model.ErrUnavailable,
+			"the guard does not know the HA profile %q; restart it with `systemctl restart sauh-guard`", name)
+	}
+	if len(l.state.Groups()) > 0 {
+		if l.state.Params().Serves(p) {
+			return nil
+		}
+		return model.Errorf(model.ErrBusy,
+			"the guard cannot switch from the HA profile %s to %s while it has HA-managed guests; reboot this node",
+			cmp.Or(l.profile.name, lease.ProfileDefault), name)
+	}
+	if name == l.profile.refused && l.cfg.now() < l.profile.refusedAt+profileRetry {
+		return l.profile.refusal
+	}
+	if err := l.switchTo(name, p); err != nil {
+		l.profile.refused, l.profile.refusal, l.profile.refusedAt = name, err, l.cfg.now()
+		l.log.Error("cannot switch to the cluster's HA profile", "profile", name, "err", err)
+		return err
+	}
+	return nil
+}
+
+// switchTo arms the watchdog for a profile. No group may be protected.
+func (l *loop) switchTo(name string, p lease.Params) error {
+	if l.cfg.Watchdog != NoWatchdog {
+		var err error
+		if p, err = l.dog.arm(p); err != nil {
+			return err
+		}
+	}
+	l.state = l.state.Retime(l.cfg.now(), p)
+	l.wake = l.state.Next(l.cfg.now())
+	l.profile = profile{name: name}
+	l.log.Info("following HA profile", "profile", name, "lease", p.Lease, "watchdog", p.Watchdog)
+	return sys.Cgroup(GuestsDir(l.cfg.CgroupRoot)).SetMark(profileMark, []byte(name))
+}
