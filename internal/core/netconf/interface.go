@@ -2,7 +2,6 @@ package netconf
 
 import (
 	"cmp"
-	"net"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -152,9 +151,9 @@ func maskBits(mask string) int {
 	if n, err := strconv.Atoi(mask); err == nil {
 		return n
 	}
-	if addr, err := netip.ParseAddr(mask); err == nil {
-		if ones, size := net.IPMask(addr.AsSlice()).Size(); size > 0 {
-			return ones
+	for bits := range 33 {
+		if netip.PrefixFrom(netip.MustParseAddr("255.255.255.255"), bits).Masked().Addr().String() == mask {
+			return bits
 		}
 	}
 	return -1
