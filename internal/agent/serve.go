@@ -16,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/host/network"
 )
 
 // endServer lets requests end for a moment, and then ends them.
@@ -30,8 +31,7 @@ func (m *Member) endServer(s *http.Server) {
 // serve opens the API to the members and to who wants to join, on both addresses, and to programs on the node itself, which look for it at localhost.
 func (m *Member) serve(newServer func() *http.Server) error {
 	for _, addr := range append(slices.Clone(m.addresses), netip.AddrFrom4([4]byte{127, 0, 0, 1})) {
-		var lc net.ListenConfig
-		ln, err := lc.Listen(m.Ctx, "tcp", net.JoinHostPort(addr.String(), peer.APIPort))
+		ln, err := network.ListenTCP(m.Ctx, net.JoinHostPort(addr.String(), peer.APIPort))
 		if err != nil {
 			return fmt.Errorf("serve the API: %w", err)
 		}

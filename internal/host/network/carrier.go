@@ -50,13 +50,23 @@ func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) er
 		for range updates { // until the subscription has ended
 		}
 	}()
+	// systemd-networkd assigns an address some time after the link has come up, and removes it with the carrier.
+	addrUpdates, addrDone := make(chan netlink.AddrUpdate, 16), make(chan struct{})
+	if err := netlink.AddrSubscribe(addrUpdates, addrDone); err != nil {
+		return fmt.Errorf("watch interface addresses: %w", err)
+	}
+	defer func() {
+		close(addrDone)
+		for range addrUpdates { // until the subscription has ended
+		}
+	}()
 	ticker := time.NewTicker(carrierCheck)
 	defer ticker.Stop()
 	links := make([]followed, len(addrs))
 	for i, addr := range addrs {
 		links[i].addr = addr
 	}
-	notices := updates
+	notices, addrNotices := updates, addrUpdates
 	for {
 		settled := followCarriers(ctx, links, time.Now(), log)
 		select {
@@ -64,6 +74,10 @@ func KeepMultipath(ctx context.Context, addrs []netip.Addr, log *slog.Logger) er
 			if !ok {
 				log.Warn("kernel link notifications stopped; polling interface carrier instead", "every", carrierCheck)
 				notices = nil
+			}
+		case _, ok := <-addrNotices:
+			if !ok {
+				addrNotices = nil
 			}
 		case <-settled:
 		case <-ticker.C:

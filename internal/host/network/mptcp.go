@@ -76,12 +76,13 @@ func EnableMultipath(ctx context.Context, addrs []netip.Addr) error {
 	if err != nil {
 		return fmt.Errorf("list multipath endpoints: %w", err)
 	}
+	var errs []error // an absent address must not keep the other one from being used
 	for _, a := range addrs {
 		if err := family.ensure(have, a.Unmap()); err != nil {
-			return fmt.Errorf("add multipath endpoint %s: %w", a, err)
+			errs = append(errs, fmt.Errorf("add multipath endpoint %s: %w", a, err))
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // multipath is the kernel's path manager as a generic netlink family.
