@@ -6,8 +6,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
-	"os/exec"
 	"strconv"
 	"strings"
 
@@ -67,32 +65,6 @@ func cephTable(w io.Writer, s ceph.Status) {
 		rows = append(rows, []string{"problem", reason})
 	}
 	output.Table(w, rows...)
-}
-
-// cephPackages are what a node of Ceph needs, and QEMU to open its images.
-const cephPackages = "ceph-mon ceph-mgr ceph-osd ceph-common qemu-block-extra"
-
-func cephInstall(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "install", Short: "Install the Ceph packages on this node", Example: "  sauh ceph install", Args: command.Args(),
-		Long: "Run apt-get as root to install these packages:\n" + cephPackages + ".",
-	}
-	dry := cmd.Flags().Bool("dry-run", false, "print the command without running it")
-	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		argv := append([]string{"apt-get", "install", "--yes", "--no-install-recommends"}, strings.Fields(cephPackages)...)
-		if *dry {
-			env.Say("%s", strings.Join(argv, " "))
-			return nil
-		}
-		run := exec.CommandContext(cmd.Context(), argv[0], argv[1:]...)
-		run.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
-		run.Stdout, run.Stderr = env.Stdout, env.Stderr
-		if err := run.Run(); err != nil {
-			return fmt.Errorf("install %s: %w; run this command as root or, without apt-get, install the Ceph monitor, manager and OSD packages manually", cephPackages, err)
-		}
-		return nil
-	}
-	return cmd
 }
 
 // initFlags are those of a new cluster of Ceph.
