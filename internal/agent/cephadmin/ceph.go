@@ -35,8 +35,8 @@ const (
 const (
 	// cephPace is how soon a changed file and a daemon that ended are noticed.
 	cephPace = 2 * time.Second
-	// cephPatience bounds what is made or removed: several times what it takes on a machine with too much to do.
-	cephPatience = 3 * time.Minute
+	// cephPatience bounds a task. It allows for an OSD on a spinning disk, which can take minutes to start.
+	cephPatience = 10 * time.Minute
 )
 
 // Deps are the dependencies of [Service].
@@ -81,6 +81,9 @@ func (c *Service) place(files map[string][]byte, revision int64) error {
 // Run keeps files and daemons of this node as the store and the records say.
 func (c *Service) Run(ctx context.Context) {
 	said := ""
+	var publisher sync.WaitGroup
+	defer publisher.Wait()
+	publisher.Go(func() { c.publishHostEventually(ctx) })
 	for ctx.Err() == nil {
 		files := map[string][]byte{}
 		snapshot := c.Mirror.Snapshot()

@@ -52,7 +52,11 @@ func forgetting(ctx context.Context, ask asker, node string, force bool) (mon ne
 	if err != nil {
 		return mon, nil, err
 	}
-	commands, up := withoutHost(tree, node)
+	host, err := crushHost(ctx, ask, tree, node)
+	if err != nil {
+		return mon, nil, err
+	}
+	commands, up := withoutHost(tree, host)
 	switch {
 	case len(commands) == 0 && !mon.IsValid():
 		return mon, nil, model.Errorf(model.ErrNotFound, "Ceph has no daemons or CRUSH entries on node %s; see `sauh ceph status` and `sauh ceph crush`", node)
@@ -64,6 +68,9 @@ func forgetting(ctx context.Context, ask asker, node string, force bool) (mon ne
 			return mon, nil, fmt.Errorf("%w; wait a minute or bring node %s back online; use --force only if its disks are permanently lost", err, node)
 		}
 	}
+	if host != node {
+		commands = append(commands, []string{"config-key", "rm", hostKeyPrefix + node})
+	}
 	commands = append(commands, []string{"auth", "rm", "mgr." + node})
 	if mon.IsValid() {
 		commands = append(commands, []string{"mon", "remove", node})
@@ -72,8 +79,8 @@ func forgetting(ctx context.Context, ask asker, node string, force bool) (mon ne
 }
 
 // withoutHost are the commands that take a node's OSDs and its place out of Ceph, and says whether one of them runs.
-func withoutHost(tree ceph.Tree, node string) (commands [][]string, up bool) {
-	i := slices.IndexFunc(tree, func(p ceph.Place) bool { return p.Name == node && p.Type == "host" })
+func withoutHost(tree ceph.Tree, host string) (commands [][]string, up bool) {
+	i := slices.IndexFunc(tree, func(p ceph.Place) bool { return p.Name == host && p.Type == "host" })
 	if i < 0 {
 		return nil, false
 	}
@@ -83,7 +90,7 @@ func withoutHost(tree ceph.Tree, node string) (commands [][]string, up bool) {
 			commands = append(commands, []string{"osd", "purge", strconv.Itoa(p.ID), "--yes-i-really-mean-it"})
 		}
 	}
-	return append(commands, []string{"osd", "crush", "remove", node}), up
+	return append(commands, []string{"osd", "crush", "remove", host}), up
 }
 
 // lostMon is the address of a node's monitor, invalid if there is none, and whether that runs.

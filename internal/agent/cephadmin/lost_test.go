@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -40,6 +41,30 @@ func TestALostNodeIsTakenOutOfCeph(t *testing.T) {
 		}
 		if strings.Join(got, ", ") != c.want || !errors.Is(err, c.refused) || err == nil && mon.String() != "10.0.2.3" {
 			t.Errorf("%s: monitor %v, %q, %v", name, mon, got, err)
+		}
+	}
+}
+
+func TestALostNodeIsFoundUnderItsHostName(t *testing.T) {
+	ask := func(_ context.Context, command ...string) ([]byte, error) {
+		answer, ok := map[string]string{
+			"quorum_status":                     `{}`,
+			"config-key get sauh/crush-host/n3": "rack2-srv7",
+			"osd tree": `{"nodes":[{"id":-2,"name":"rack2-srv7","type":"host","children":[2]},{"id":2,"type":"osd"},
+				{"id":-3,"name":"n2","type":"host","children":[1]},{"id":1,"type":"osd"}]}`,
+		}[strings.Join(command, " ")]
+		if !ok {
+			return nil, &ceph.Refusal{Reason: "no such key"}
+		}
+		return []byte(answer), nil
+	}
+	for node, want := range map[string]string{
+		"n3": "[[osd purge 2 --yes-i-really-mean-it] [osd crush remove rack2-srv7] [config-key rm sauh/crush-host/n3] " +
+			"[auth rm mgr.n3]]",
+		"n2": "[[osd purge 1 --yes-i-really-mean-it] [osd crush remove n2] [auth rm mgr.n2]]",
+	} {
+		if _, got, err := forgetting(t.Context(), ask, node, true); err != nil || fmt.Sprint(got) != want {
+			t.Errorf("%s: %v, %v", node, got, err)
 		}
 	}
 }

@@ -106,16 +106,20 @@ func (c *Service) SetCephRack(ctx context.Context, node, rack string) error {
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(tree, func(p ceph.Place) bool { return p.Name == node && p.Type == "host" }) {
+	host, err := crushHost(ctx, daemons.Ask, tree, node)
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(tree, func(p ceph.Place) bool { return p.Name == host && p.Type == "host" }) {
 		return model.Errorf(model.ErrNotFound, "node %s has no OSD and is not in the CRUSH map; create one with `sauh ceph osd create`", node)
 	}
-	commands := [][]string{{"osd", "crush", "move", node, "root=default"}}
+	commands := [][]string{{"osd", "crush", "move", host, "root=default"}}
 	if rack != "" {
 		if !haadmin.IsLabel(rack) || rack[0] == '-' || slices.ContainsFunc(tree, func(p ceph.Place) bool { return p.Name == rack && p.Type != "rack" }) {
 			return model.Invalidf("rack", "%q is not a valid Ceph rack name; use letters, digits, '-', '_' and '.', do not start with '-', and "+
 				"do not use a node name or `default`", rack)
 		}
-		commands = [][]string{{"osd", "crush", "add-bucket", rack, "rack"}, {"osd", "crush", "move", rack, "root=default"}, {"osd", "crush", "move", node, "rack=" + rack}}
+		commands = [][]string{{"osd", "crush", "add-bucket", rack, "rack"}, {"osd", "crush", "move", rack, "root=default"}, {"osd", "crush", "move", host, "rack=" + rack}}
 	}
 	for _, command := range commands {
 		if _, err := daemons.Ask(ctx, command...); err != nil {
@@ -143,11 +147,18 @@ func (c *Service) placeNew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := c.publishHost(ctx); err != nil {
+		return err
+	}
 	tree, err := cephTree(ctx, daemons.Ask)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(tree, func(p ceph.Place) bool { return p.Name == c.Node && p.Type == "host" })
+	host, err := crushHost(ctx, daemons.Ask, tree, c.Node)
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(tree, func(p ceph.Place) bool { return p.Name == host && p.Type == "host" })
 	if self.Rack != "" && i >= 0 && tree.In(tree[i].ID, "rack") == nil {
 		return c.SetCephRack(ctx, c.Node, self.Rack)
 	}

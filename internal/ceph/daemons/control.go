@@ -174,8 +174,7 @@ func (k *Keeper) start(ctx context.Context, d Daemon) error {
 	if err := k.unmark(d); err != nil || k.service.running(ctx, d) {
 		return err
 	}
-	k.tried[d] = time.Now()
-	return k.service.start(ctx, d)
+	return k.launch(ctx, d)
 }
 
 // Restart restarts the daemons that service selects, each when the previous one is ready. A stopped daemon stays
@@ -188,7 +187,7 @@ func (k *Keeper) Restart(ctx context.Context, service string, logf func(string, 
 		return err
 	}
 	for _, d := range selected {
-		if k.stopped(d) && service != d.Name() {
+		if service != d.Name() && (k.stopped(d) || k.service.hold(ctx, d) == Stopped) {
 			logf("%s stays stopped", d.Name())
 			continue
 		}
@@ -214,14 +213,14 @@ func (k *Keeper) restart(ctx context.Context, d Daemon) error {
 			return err
 		}
 	}
-	k.tried[d] = time.Now()
-	return k.service.start(ctx, d)
+	return k.launch(ctx, d)
 }
 
 // State is what this node knows about one of its daemons without asking Ceph.
 type State struct {
 	Daemon
-	Stopped     bool   // by [Keeper.Stop]
+	Stopped     bool   // by [Keeper.Stop] or `systemctl stop`
+	Problem     string // why it is no longer restarted, with the remedy
 	PID         int    // 0 if it is not running
 	MemoryBytes int64  // resident
 	Device      string // the device or file of an OSD
@@ -234,6 +233,12 @@ func (k *Keeper) States(ctx context.Context) []State {
 		s := State{Daemon: d, Stopped: k.stopped(d), PID: k.service.pid(ctx, d)}
 		if s.PID != 0 {
 			s.MemoryBytes = residentBytes(s.PID)
+		} else if !s.Stopped {
+			hold := k.service.hold(ctx, d)
+			s.Stopped = hold == Stopped
+			if hold == Crashed {
+				s.Problem = k.crashError(d).Error()
+			}
 		}
 		if d.Kind == "osd" {
 			s.Device, _ = filepath.EvalSymlinks(filepath.Join(d.dir(k.lib), "block")) // empty if the disk is missing

@@ -56,6 +56,7 @@ type Keeper struct {
 	service service
 	lib     string                                                       // has the daemons' data
 	records string                                                       // has a file for each daemon that is to run
+	dev     string                                                       // /dev, but in tests
 	logFile string                                                       // ceph.LogFile, but in tests
 	ask     func(ctx context.Context, command ...string) ([]byte, error) // Ask, but in tests
 
@@ -63,12 +64,13 @@ type Keeper struct {
 
 	mu    sync.Mutex
 	tried map[Daemon]time.Time // the last start; guarded by mu
+	held  map[Daemon]Hold      // the last reason that was logged; guarded by mu
 }
 
 // New keeps the daemons of a node, by systemd where that runs, and otherwise in cgroups below the one at cgroup.
 func New(node, cgroup string, log *slog.Logger) *Keeper {
 	k := &Keeper{node: node, log: log, service: groups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask, tried: map[Daemon]time.Time{}}
-	k.logFile = ceph.LogFile
+	k.logFile, k.dev, k.held = ceph.LogFile, "/dev", map[Daemon]Hold{}
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
 		k.service = systemd{"/run/systemd/system"}
 	}
@@ -151,7 +153,7 @@ func (k *Keeper) list(prefix string) []Daemon {
 // again is the pause before a daemon that ended is started once more.
 const again = 5 * time.Second
 
-// Ensure starts what is to run and does not, except for daemons that [Keeper.Stop] has stopped.
+// Ensure starts what is to run and does not, except for daemons that have a [Hold].
 func (k *Keeper) Ensure(ctx context.Context) {
 	for _, d := range k.List() {
 		k.ensure(ctx, d)
@@ -164,11 +166,39 @@ func (k *Keeper) ensure(ctx context.Context, d Daemon) {
 	if !slices.Contains(k.List(), d) || k.stopped(d) || k.service.running(ctx, d) || time.Since(k.tried[d]) < again { // it may have been removed since
 		return
 	}
-	k.tried[d] = time.Now()
+	hold := k.service.hold(ctx, d)
+	if hold == Crashed && k.held[d] != Crashed {
+		k.log.Error("Ceph daemon is no longer restarted", "daemon", d.Name(), "err", k.crashError(d))
+	}
+	if k.held[d] = hold; hold != NotHeld {
+		return
+	}
 	k.log.Info("starting Ceph daemon", "daemon", d.Name())
-	if err := k.service.start(ctx, d); err != nil {
+	if err := k.launch(ctx, d); err != nil {
 		k.log.Error("cannot start Ceph daemon", "daemon", d.Name(), "err", err)
 	}
+}
+
+// launch starts d, which is not running. The caller holds mu.
+func (k *Keeper) launch(ctx context.Context, d Daemon) error {
+	k.tried[d] = time.Now()
+	delete(k.held, d)
+	if d.Kind == "osd" {
+		if err := k.relink(d); err != nil {
+			return err
+		}
+	}
+	return k.service.start(ctx, d)
+}
+
+// crashError tells the administrator what to do about a daemon that has the hold [Crashed].
+func (k *Keeper) crashError(d Daemon) error {
+	check := "`journalctl -u " + d.unit() + "`"
+	if d.Kind == "osd" {
+		check += " and the health of its disk"
+	}
+	return fmt.Errorf("%[1]s crashed repeatedly and is no longer restarted: check %[2]s, then run "+
+		"`sauh ceph start %[1]s --node %[3]s`", d.Name(), check, k.node)
 }
 
 // begin claims d's directory. What an earlier creation left there, which a file beside the records tells, is removed.
@@ -218,8 +248,7 @@ func (k *Keeper) finish(ctx context.Context, d Daemon) error {
 	if k.service.running(ctx, d) {
 		return nil
 	}
-	k.tried[d] = time.Now()
-	return k.service.start(ctx, d)
+	return k.launch(ctx, d)
 }
 
 // drop ends d and removes its data.
@@ -277,12 +306,27 @@ func Ask(ctx context.Context, command ...string) ([]byte, error) {
 	return ceph.Ask(ctx, ceph.DefaultConf, command...)
 }
 
+// askAttempts is how often insist sends a command. Each attempt waits five seconds for a monitor.
+const askAttempts = 6
+
+// insist runs an idempotent command, and retries it while no monitor responds: the monitors of a new cluster hold an
+// election whenever one joins, and compete for the CPU with the daemons that are starting.
+func (k *Keeper) insist(ctx context.Context, command ...string) (answer []byte, err error) {
+	for range askAttempts {
+		if answer, err = k.ask(ctx, command...); !errors.Is(err, ceph.ErrSilent) || ctx.Err() != nil {
+			break
+		}
+	}
+	return answer, err
+}
+
 // askPace is the pause between two questions: each takes a quarter of a second of a processor, which new daemons need themselves.
 const askPace = 400 * time.Millisecond
 
 // await asks until ok says so of the answer, or ctx ends.
 func (k *Keeper) await(ctx context.Context, what string, ok func([]byte) bool, command ...string) error {
 	for {
+		asked := time.Now()
 		answer, err := k.ask(ctx, command...)
 		if err == nil && ok(answer) {
 			return nil
@@ -290,7 +334,7 @@ func (k *Keeper) await(ctx context.Context, what string, ok func([]byte) bool, c
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s: the daemon keeps retrying; if this persists, check /var/log/ceph on this node", what)
-		case <-time.After(askPace):
+		case <-time.After(max(askPace, time.Since(asked))): // on a slow node, leave half of the time to the daemons
 		}
 	}
 }

@@ -33,6 +33,8 @@ func (f *fakeService) pid(ctx context.Context, d Daemon) int {
 	return 0
 }
 
+func (*fakeService) hold(context.Context, Daemon) Hold { return NotHeld }
+
 func (f *fakeService) start(_ context.Context, d Daemon) error {
 	f.started = append(f.started, d.Name())
 	if f.broken == nil {
@@ -403,31 +405,5 @@ func TestAnOSDIsUpWhenCephSaysSo(t *testing.T) {
 func TestSystemdsUnitsAreThoseOfCeph(t *testing.T) {
 	if got := (Daemon{"osd", "3"}).unit(); got != "ceph-osd@3.service" {
 		t.Error(got)
-	}
-}
-
-// There is no systemd where tests run: a script notes what it would be told, and says that nothing is active.
-func TestSystemdIsToldToLendAnOSDItsDiskAndToStartIt(t *testing.T) {
-	bin, units := t.TempDir(), t.TempDir()
-	told := filepath.Join(bin, "told")
-	script := "#!/bin/sh\necho \"$*\" >>" + told + "\n[ \"$1\" != is-active ]\n"
-	if err := os.WriteFile(filepath.Join(bin, "systemctl"), []byte(script), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-	k, _ := keeper(t, "osd.3")
-	k.service = systemd{units}
-	k.Ensure(t.Context())
-	got, err := os.ReadFile(told)
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := "is-active ceph-osd@3.service\ndaemon-reload\nreset-failed ceph-osd@3.service\nstart ceph-osd@3.service\n"
-	if diff := cmp.Diff(want, string(got)); diff != "" {
-		t.Errorf("told (-want +got):\n%s", diff)
-	}
-	line, err := os.ReadFile(filepath.Join(units, "ceph-osd@.service.d", "sauh.conf"))
-	if want := "[Service]\nExecStartPre=+/bin/chown ceph:ceph /var/lib/ceph/osd/ceph-%i/block\n"; err != nil || string(line) != want {
-		t.Errorf("the unit is given %q: %v", line, err)
 	}
 }

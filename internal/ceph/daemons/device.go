@@ -7,10 +7,12 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -56,8 +58,70 @@ func (k *Keeper) clear(ctx context.Context, d Daemon, wipe bool, logf func(strin
 	case file:
 		return os.Remove(path)
 	}
+	if err := eraseLabelCopies(path); err != nil { // first, because a retry recognizes the device by its first label
+		return err
+	}
 	_, err = sys.Output(ctx, "wipefs", "--all", path)
 	return err
+}
+
+// labelSize is the size of the block that contains a label.
+const labelSize = 4096
+
+// eraseLabelCopies erases the copies of an OSD's label that Ceph 19 and later keep. wipefs misses them, and a new OSD
+// does not start on a device that has those of another.
+func eraseLabelCopies(path string) error {
+	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for _, offset := range []int64{units.GiB, 10 * units.GiB, 100 * units.GiB, 1000 * units.GiB} {
+		found := make([]byte, len(label))
+		_, err := f.ReadAt(found, offset)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err == nil && string(found) == label {
+			_, err = f.WriteAt(make([]byte, labelSize), offset)
+		}
+		if err != nil {
+			return fmt.Errorf("erase the labels of an earlier OSD: %w", err)
+		}
+	}
+	return f.Sync()
+}
+
+// kernelName matches the names that the kernel assigns to disks and partitions in the order in which it finds them.
+var kernelName = regexp.MustCompile(`^((sd|vd|xvd)[a-z]+\d*|nvme\d+n\d+(p\d+)?)$`)
+
+// relink finds the disk of an OSD that is linked by its kernel name, because the disk has no serial number. After a
+// boot, that name may belong to another disk, which must not be given to Ceph's user.
+func (k *Keeper) relink(d Daemon) error {
+	link := filepath.Join(d.dir(k.lib), "block")
+	old, _ := os.Readlink(link) // without a link, the daemon reports what is missing
+	if filepath.Dir(old) != k.dev || !kernelName.MatchString(filepath.Base(old)) || holds(old, k.uuid(d)) == nil {
+		return nil
+	}
+	entries, err := os.ReadDir(k.dev)
+	if err != nil {
+		return err
+	}
+	var found []string
+	for _, e := range entries {
+		if path := filepath.Join(k.dev, e.Name()); kernelName.MatchString(e.Name()) && holds(path, k.uuid(d)) == nil {
+			found = append(found, path)
+		}
+	}
+	if len(found) != 1 {
+		return fmt.Errorf("%s no longer contains the data of %s, and %d other disks do: attach its disk and detach any copies",
+			old, d.Name(), len(found))
+	}
+	_ = os.Remove(link + ".new") // left by a crash
+	if err := os.Symlink(found[0], link+".new"); err != nil {
+		return err
+	}
+	return os.Rename(link+".new", link)
 }
 
 // label is what Ceph writes at the beginning of an OSD's device or file, before the OSD's uuid.
@@ -70,7 +134,11 @@ func holds(path, uuid string) error {
 		return err
 	}
 	defer f.Close()
-	if _, err := f.Seek(0, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	if _, err := f.Seek(0, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) && info.Mode().IsRegular() {
 		return nil // a file to which nothing was ever written: its creation broke off
 	}
 	begin := make([]byte, len(label)+len(uuid))

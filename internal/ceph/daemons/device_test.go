@@ -2,6 +2,7 @@ package daemons
 
 import (
 	"encoding/binary"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -53,5 +54,50 @@ func TestADeviceThatIsNotThereIsNamed(t *testing.T) {
 	missing := device(t, false) + "x"
 	if err := checkBlank(t.Context(), missing); err == nil || !strings.Contains(err.Error(), "check "+missing+" for existing data") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestLabelCopiesAreErasedAndOtherDataStays(t *testing.T) {
+	f, err := os.Create(filepath.Join(t.TempDir(), "sdb"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	content := map[int64]string{1 << 30: label, 10 << 30: "other data", 100 << 30: label}
+	for offset, text := range content {
+		if _, err := f.WriteAt([]byte(text), offset); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := eraseLabelCopies(f.Name()); err != nil {
+		t.Fatal(err)
+	}
+	for offset, text := range content {
+		got := make([]byte, len(text))
+		if _, err := f.ReadAt(got, offset); err != nil || (string(got) == text) == (text == label) {
+			t.Errorf("at %d: %q (%v)", offset, got, err)
+		}
+	}
+}
+
+func TestAnOSDFindsItsDiskUnderAnotherName(t *testing.T) {
+	k, f := keeper(t, "osd.0")
+	k.dev = t.TempDir()
+	d := Daemon{"osd", "0"}
+	link := filepath.Join(d.dir(k.lib), "block")
+	write := func(name, text string) error { return os.WriteFile(filepath.Join(k.dev, name), []byte(text), 0o600) }
+	if err := errors.Join(os.MkdirAll(d.dir(k.lib), 0o755), os.Symlink(filepath.Join(k.dev, "vdb"), link),
+		os.WriteFile(filepath.Join(d.dir(k.lib), "fsid"), []byte("mine\n"), 0o600),
+		write("vdb", label+"other"), write("zd0", label+"mine")); err != nil {
+		t.Fatal(err)
+	}
+	if err := k.start(t.Context(), d); err == nil || len(f.started) != 0 {
+		t.Fatalf("started on another disk: %v", err)
+	}
+	if err := errors.Join(write("vdc", label+"mine"), k.start(t.Context(), d)); err != nil {
+		t.Fatal(err)
+	}
+	if to, _ := os.Readlink(link); filepath.Base(to) != "vdc" || len(f.started) != 1 {
+		t.Errorf("linked to %s, started %v", to, f.started)
 	}
 }

@@ -64,7 +64,7 @@ func (k *Keeper) makeMon(ctx context.Context, d Daemon, m Mon) error {
 		at := ceph.MonAddress(m.Address)
 		_, err = sys.Output(ctx, "monmaptool", "--create", "--clobber", "--enable-all-features", "--fsid", m.FSID, "--addv", k.node, at, monmap)
 	} else {
-		_, err = k.ask(ctx, "mon", "getmap", "--out-file", monmap)
+		_, err = k.insist(ctx, "mon", "getmap", "--out-file", monmap)
 	}
 	if err != nil {
 		return err
@@ -165,17 +165,17 @@ func (k *Keeper) CreateMgr(ctx context.Context) (err error) {
 // noHealthPool keeps managers from making a pool for the health of disks, which nobody asked for, unless somebody has chosen since.
 func (k *Keeper) noHealthPool(ctx context.Context) error {
 	const option = "mgr/devicehealth/enable_monitoring"
-	answer, err := k.ask(ctx, "config", "dump")
+	answer, err := k.insist(ctx, "config", "dump")
 	if err != nil || strings.Contains(string(answer), option) {
 		return err
 	}
-	_, err = k.ask(ctx, "config", "set", "mgr", option, "false", "--force") // no manager has told the monitors of this option yet
+	_, err = k.insist(ctx, "config", "set", "mgr", option, "false", "--force") // no manager has told the monitors of this option yet
 	return err
 }
 
 // key gives d a key of its own.
 func (k *Keeper) key(ctx context.Context, d Daemon, caps ...string) error {
-	answer, err := k.ask(ctx, append([]string{"auth", "get-or-create", d.Name()}, caps...)...)
+	answer, err := k.insist(ctx, append([]string{"auth", "get-or-create", d.Name()}, caps...)...)
 	if err != nil {
 		return err
 	}
@@ -240,7 +240,7 @@ func (k *Keeper) CreateOSD(ctx context.Context, path string, size int64) (id int
 		return 0, err
 	}
 	uuid := ceph.NewUUID()
-	answer, err := k.ask(ctx, "osd", "new", uuid)
+	answer, err := k.insist(ctx, "osd", "new", uuid)
 	if err != nil {
 		return 0, err
 	}
@@ -277,6 +277,8 @@ func (k *Keeper) makeOSD(ctx context.Context, d Daemon, uuid, path string, size 
 		if err := sparse(path, size); err != nil {
 			return err
 		}
+	} else if err := eraseLabelCopies(path); err != nil {
+		return err
 	}
 	if err := errors.Join(give(filepath.Join(d.dir(k.lib), "block")), k.key(ctx, d, "mon", "allow profile osd", "mgr", "allow profile osd", "osd", "allow *")); err != nil {
 		return err

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -14,61 +13,27 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
+// Hold is the reason why the agent does not start a daemon that is not running.
+type Hold int
+
+// The reasons for which a daemon is not started.
+const (
+	NotHeld    Hold = iota
+	Restarting      // systemd is starting or stopping it
+	Stopped         // by [Keeper.Stop] or `systemctl stop`
+	Crashed         // repeatedly, until it reached systemd's start limit
+)
+
 // service runs daemons in the background, where they outlive this process.
 type service interface {
 	running(ctx context.Context, d Daemon) bool
 	// pid returns the ID of d's process, or 0 if it is not running.
 	pid(ctx context.Context, d Daemon) int
+	// hold returns why a daemon that is not running must not be started automatically.
+	hold(ctx context.Context, d Daemon) Hold
 	start(ctx context.Context, d Daemon) error
 	// stop ends d and waits for that; one that does not run is no error.
 	stop(ctx context.Context, d Daemon) error
-}
-
-// systemd has the units that Ceph's packages install.
-type systemd struct{ units string }
-
-func (d Daemon) unit() string { return fmt.Sprintf("ceph-%s@%s.service", d.Kind, d.ID) }
-
-func (s systemd) running(ctx context.Context, d Daemon) bool {
-	_, err := sys.Output(ctx, "systemctl", "is-active", d.unit())
-	return err == nil
-}
-
-func (s systemd) pid(ctx context.Context, d Daemon) int {
-	out, _ := sys.Output(ctx, "systemctl", "show", "--property", "MainPID", "--value", d.unit())
-	pid, _ := strconv.Atoi(strings.TrimSpace(string(out))) // no output, no process
-	return pid
-}
-
-func (s systemd) start(ctx context.Context, d Daemon) error {
-	if err := s.lendDisks(ctx); err != nil {
-		return err
-	}
-	_, _ = sys.Output(ctx, "systemctl", "reset-failed", d.unit()) // it may have failed too often; what is wrong the next command says
-	_, err := sys.Output(ctx, "systemctl", "start", d.unit())
-	return err
-}
-
-func (s systemd) stop(ctx context.Context, d Daemon) error {
-	_, err := sys.Output(ctx, "systemctl", "stop", d.unit())
-	return err
-}
-
-// lendDisks has systemd give an OSD's device to Ceph's user before each start, since udev takes it back.
-func (s systemd) lendDisks(ctx context.Context) error {
-	file := filepath.Join(s.units, "ceph-osd@.service.d", "sauh.conf")
-	if _, err := os.Stat(file); err == nil {
-		return nil
-	}
-	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-		return err
-	}
-	text := "[Service]\nExecStartPre=+/bin/chown " + user + ":" + user + " " + filepath.Join(lib, "osd", "ceph-%i", "block") + "\n"
-	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
-		return err
-	}
-	_, err := sys.Output(ctx, "systemctl", "daemon-reload")
-	return err
 }
 
 // groups is for machines without systemd: each daemon in a cgroup of its own below root.
@@ -88,6 +53,8 @@ func (g groups) pid(_ context.Context, d Daemon) int {
 	}
 	return slices.Min(pids)
 }
+
+func (groups) hold(context.Context, Daemon) Hold { return NotHeld }
 
 func (g groups) start(ctx context.Context, d Daemon) error {
 	if d.Kind == "osd" {

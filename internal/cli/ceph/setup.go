@@ -17,8 +17,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// healthy is how long a new cluster may take until nothing is wrong, several times what it takes.
-const healthy = 2 * time.Minute
+const (
+	// healthy is how long a new cluster may take to become healthy. On a slow node, the manager needs minutes to start.
+	healthy = 10 * time.Minute
+	// reportInterval is how often the status is printed until then.
+	reportInterval = 30 * time.Second
+)
 
 func cephSetupCommand(env *command.Env) *cobra.Command {
 	var s cephSetup
@@ -196,8 +200,9 @@ func (s *cephSetup) all(ctx context.Context, steps []cephStep) error {
 func (s *cephSetup) await(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, healthy)
 	defer cancel()
-	last := "unknown"
+	last, reported := "unknown", time.Now()
 	for {
+		asked := time.Now()
 		answer, err := s.c.CephStatus(ctx)
 		if err == nil {
 			now, err := ceph.ParseStatus(answer)
@@ -207,10 +212,14 @@ func (s *cephSetup) await(ctx context.Context) error {
 			}
 			last = now.String()
 		}
+		if time.Since(reported) > reportInterval {
+			reported = time.Now()
+			s.env.Say("setup completed; waiting for Ceph to become healthy (status: %s)", last)
+		}
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("setup completed, but Ceph is not healthy after %s (last status: %s); see 'sauh ceph status'", healthy, last)
-		case <-time.After(500 * time.Millisecond): // the question costs a quarter of a second of a processor
+		case <-time.After(max(500*time.Millisecond, time.Since(asked))): // each query takes CPU time from the daemons
 		}
 	}
 }
