@@ -1,6 +1,7 @@
 package ceph
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,7 +38,7 @@ func Ask(ctx context.Context, conf string, command ...string) ([]byte, error) {
 }
 
 // said is how `ceph` begins its reason.
-var said = regexp.MustCompile(`(?s)Error E[A-Z]+: (.*)`)
+var said = regexp.MustCompile(`(?s)Error (E[A-Z]+):(.*)`)
 
 // explain makes a sentence of how `ceph` failed; nil stays nil.
 func explain(err error) error {
@@ -58,7 +59,7 @@ func explain(err error) error {
 	case strings.Contains(text, "RADOS object not found"):
 		return errors.New("the Ceph admin keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node")
 	case reason != nil:
-		return &Refusal{Reason: strings.TrimSpace(reason[1])}
+		return &Refusal{Reason: cmp.Or(strings.TrimSpace(reason[2]), reason[1])}
 	}
 	return err
 }

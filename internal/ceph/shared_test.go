@@ -64,6 +64,7 @@ func TestWhatCephRefusesIsASentence(t *testing.T) {
 		"ceph status: exit status 1: [errno 13] RADOS permission denied (error connecting)":         "Ceph rejected the key in /etc/ceph/ceph.client.admin.keyring: it belongs to another cluster or lacks the required capabilities",
 		"ceph status: exit status 1: [errno 110] RADOS timed out (error connecting to the cluster)": ErrSilent.Error(),
 		"ceph status: exit status 1: [errno 2] RADOS object not found (error connecting)":           "the Ceph admin keyring is missing: copy /etc/ceph/ceph.client.admin.keyring from a Ceph node",
+		"ceph config-key get x: exit status 2: Error ENOENT:":                                       "ENOENT",
 		"ceph status: exit status 9: what nobody has seen":                                          "ceph status: exit status 9: what nobody has seen",
 	} {
 		if got := explain(errors.New(text)); got.Error() != want {

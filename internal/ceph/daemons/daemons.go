@@ -183,10 +183,15 @@ func (k *Keeper) ensure(ctx context.Context, d Daemon) {
 func (k *Keeper) launch(ctx context.Context, d Daemon) error {
 	k.tried[d] = time.Now()
 	delete(k.held, d)
-	if d.Kind == "osd" {
-		if err := k.relink(d); err != nil {
-			return err
-		}
+	var err error
+	switch d.Kind {
+	case "osd":
+		err = k.relink(d)
+	case "mgr":
+		err = k.preparePython(d)
+	}
+	if err != nil {
+		return err
 	}
 	return k.service.start(ctx, d)
 }

@@ -156,17 +156,22 @@ func (k *Keeper) CreateMgr(ctx context.Context) (err error) {
 	if err := k.key(ctx, d, "mon", "allow profile mgr", "osd", "allow *", "mds", "allow *"); err != nil {
 		return err
 	}
-	if err := k.noHealthPool(ctx); err != nil {
+	if err := k.configureManagers(ctx); err != nil {
 		return err
 	}
 	return k.finish(ctx, d)
 }
 
-// noHealthPool keeps managers from making a pool for the health of disks, which nobody asked for, unless somebody has chosen since.
-func (k *Keeper) noHealthPool(ctx context.Context) error {
+// configureManagers turns off the monitoring of disks and the deprecated REST module, which Sauh does not use and which
+// cannot load on Debian 13. It does so once per cluster, so an administrator can turn them on again.
+func (k *Keeper) configureManagers(ctx context.Context) error {
 	const option = "mgr/devicehealth/enable_monitoring"
 	answer, err := k.insist(ctx, "config", "dump")
 	if err != nil || strings.Contains(string(answer), option) {
+		return err
+	}
+	var refused *ceph.Refusal // later versions of Ceph have no such module
+	if _, err := k.insist(ctx, "mgr", "module", "disable", "restful"); err != nil && !errors.As(err, &refused) {
 		return err
 	}
 	_, err = k.insist(ctx, "config", "set", "mgr", option, "false", "--force") // no manager has told the monitors of this option yet

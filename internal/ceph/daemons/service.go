@@ -85,7 +85,12 @@ func (g groups) start(ctx context.Context, d Daemon) error {
 	defer begin.Close()
 	defer wait.Close()
 	argv := append([]string{"sh", "-c", `read -r _; exec "$@" </dev/null`, "sh"}, d.run()...)
-	p, err := os.StartProcess("/bin/sh", argv, &os.ProcAttr{Dir: "/", Env: os.Environ(), Files: []*os.File{wait, out, out}, Sys: &syscall.SysProcAttr{Setsid: true}})
+	env := os.Environ()
+	if d.Kind == "mgr" {
+		env = slices.DeleteFunc(env, func(v string) bool { return strings.HasPrefix(v, "PYTHONPATH=") })
+		env = append(env, "PYTHONPATH="+d.pythonPath(lib))
+	}
+	p, err := os.StartProcess("/bin/sh", argv, &os.ProcAttr{Dir: "/", Env: env, Files: []*os.File{wait, out, out}, Sys: &syscall.SysProcAttr{Setsid: true}})
 	if err != nil {
 		return fmt.Errorf("start %s: %w", d.Name(), err)
 	}

@@ -90,7 +90,10 @@ func (s systemd) stop(ctx context.Context, d Daemon) error {
 func dropIn(kind string) string {
 	// Daemons also exit with status 0 on their own, such as an OSD that was marked down too often.
 	text := "[Service]\nRestart=always\n"
-	if kind == "osd" {
+	switch kind {
+	case "mgr":
+		text += "Environment=PYTHONPATH=" + Daemon{kind, "%i"}.pythonPath(lib) + "\n"
+	case "osd":
 		// Devices belong to root after each boot. At shutdown, an OSD reports to a monitor that it is stopping.
 		text += "ExecStartPre=+/bin/chown " + user + ":" + user + " " + filepath.Join(lib, "osd", "ceph-%i", "block") +
 			"\n\n[Unit]\nAfter=ceph-mon.target\n"
