@@ -33,7 +33,7 @@ deb: ## build the Debian package out/sauh_VERSION_amd64.deb
 	@packaging/deb/build.sh '$(VERSION)' out/deb out
 
 install: build ## install Sauh and the packages that its lab needs (root); PREFIX=/usr/local, DESTDIR=
-	@$(if $(DESTDIR),,scripts/setup.sh install)
+	@$(if $(DESTDIR),,scripts/setup.sh lab)
 	PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' packaging/install.sh install $(BIN)
 
 uninstall: ## remove the files of make install; configuration and data stay (root)

@@ -35,9 +35,11 @@ check_system() {
 	[ "$(uname -sm)" = 'Linux x86_64' ] ||
 		problem "this is $(uname -sm): use Linux on x86_64, for example in a virtual machine"
 	[ ! -r /etc/os-release ] || . /etc/os-release
-	if [ "${ID:-}" != debian ] || older "${VERSION_ID:-12}" 12; then
-		problem "this is ${PRETTY_NAME:-an unknown system}, and packages and the guest's kernel come from Debian:" \
-			"use Debian 12, for example in a virtual machine"
+	if [ "${ID:-}" = debian ]; then
+		if older "${VERSION_ID:-12}" 12; then problem "${PRETTY_NAME:-this Debian} is too old: use Debian 12 or 13"; fi
+	elif [ -z "${SAUH_LAB_KERNEL:-}" ] && ! apt-cache show linux-image-cloud-amd64 >/dev/null 2>&1; then
+		problem "the lab's guests boot a Debian kernel: download the package that" \
+			"https://packages.debian.org/stable/linux-image-cloud-amd64 depends on, and set SAUH_LAB_KERNEL to its path"
 	fi
 	if older "$(uname -r)" 5.14; then problem "Linux $(uname -r) has no cgroup.kill: boot Linux 5.14 or newer"; fi
 }

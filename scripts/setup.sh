@@ -1,8 +1,9 @@
 #!/bin/sh
-# Installs the packages that Sauh and its tests require, on Debian 12, and prints what it installs. It is safe to run
-# again: installed packages are left alone.
+# Installs the packages that Sauh and its tests require, on Debian 12 and 13, and prints what it installs. It is safe
+# to run again: installed packages are left alone. On other distributions, it checks for the lab's programs instead.
 #
-#   setup.sh run       packages for a node, the lab and the tests (apt)
+#   setup.sh lab       QEMU and the other packages for the lab (apt)
+#   setup.sh run       lab, and the packages for the tests (apt)
 #   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the storage tests use (apt)
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
 #   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
@@ -21,11 +22,21 @@ TOOLS=$CACHE/tools
 say() { printf 'setup: %s\n' "$*"; }
 die() { printf 'setup: %s\n' "$*" >&2; exit 1; }
 
-# From Debian 12: a compiler for the race detector, firewall and network tools, the probe guest's boot loader, a
-# simulated BMC (ipmi_sim), the guest agent, UEFI and TPM support, and tools for testing the configuration file system.
-BASE='gcc libc6-dev nftables iproute2 iputils-ping syslinux syslinux-common mtools e2fsprogs openipmi ca-certificates qemu-guest-agent ovmf swtpm rsync vim'
-# From bookworm-backports: Debian 12's QEMU 7.2 corrupts guests that are migrated without KVM.
-BACKPORTS='qemu-system-x86 qemu-utils'
+[ ! -r /etc/os-release ] || . /etc/os-release
+PATH=$PATH:/usr/sbin:/sbin
+
+# For the lab: firewall and network tools, and the probe guest's boot loader.
+LAB='nftables iproute2 iputils-ping syslinux syslinux-common mtools xz-utils ca-certificates'
+# For the tests: a compiler for the race detector, a simulated BMC (ipmi_sim), the guest agent, UEFI and TPM support,
+# and tools for testing the configuration file system.
+TESTS='gcc libc6-dev e2fsprogs openipmi qemu-guest-agent ovmf swtpm rsync vim'
+# On Debian 12 from bookworm-backports: its QEMU 7.2 corrupts guests that are migrated without KVM.
+QEMU='qemu-system-x86 qemu-utils'
+# What the lab cannot do without on another distribution.
+PROGRAMS='qemu-system-x86_64 qemu-img nft ip ping syslinux mcopy dpkg-deb xz'
+
+debian() { [ "${ID:-}" = debian ]; }
+bookworm() { debian && [ "${VERSION_ID:-}" = 12 ]; }
 
 missing() {
 	for p in "$@"; do
@@ -37,56 +48,63 @@ qemu_major() {
 	qemu-system-x86_64 --version 2>/dev/null | sed -n 's/^QEMU emulator version \([0-9]*\)\..*/\1/p'
 }
 
-run() {
-	. /etc/os-release
-	[ "${ID:-}" = debian ] || die "this script supports Debian 12, but this is ${PRETTY_NAME:-an unknown system}; install these packages manually: $BASE $BACKPORTS (QEMU 10 or newer)"
+# apt_install PACKAGE... installs or upgrades packages.
+apt_install() {
 	[ "$(id -u)" = 0 ] || die "installing packages requires root privileges: use sudo"
-	base=$(missing $BASE)
-	qemu=$(missing $BACKPORTS)
-	major=$(qemu_major)
-	if [ -n "$major" ] && [ "$major" -lt 10 ]; then qemu=$BACKPORTS; fi
-	if [ -z "$base$qemu" ]; then
-		say "all packages are installed (QEMU $(qemu-system-x86_64 --version | sed -n '1s/.*version \([0-9.]*\).*/\1/p'))"
-		return
-	fi
-	if [ -n "$qemu" ] && [ "${VERSION_ID:-}" = 12 ] && ! grep -rqs 'bookworm-backports' /etc/apt/sources.list /etc/apt/sources.list.d; then
-		say "adding the bookworm-backports repository in /etc/apt/sources.list.d/sauh-backports.list"
-		echo 'deb http://deb.debian.org/debian bookworm-backports main' >/etc/apt/sources.list.d/sauh-backports.list
-	fi
 	export DEBIAN_FRONTEND=noninteractive
-	say "apt-get update"
-	apt-get update -qq || say "apt-get update reported errors; continuing with the existing package lists"
-	if [ -n "$base" ]; then
-		say "installing: $base"
-		apt-get install -y -qq --no-install-recommends $base >/dev/null
-	fi
-	if [ -n "$qemu" ]; then
-		say "installing from backports: $qemu"
-		if [ "${VERSION_ID:-}" = 12 ]; then
-			apt-get install -y -qq --no-install-recommends -t bookworm-backports $qemu >/dev/null
-		else
-			apt-get install -y -qq --no-install-recommends $qemu >/dev/null
+	from=
+	# QEMU's modules must be as new as QEMU itself.
+	if bookworm && [ "${1#qemu-}" != "$1" ] && [ "$1" != qemu-guest-agent ]; then
+		from='-t bookworm-backports'
+		if ! grep -rqs 'bookworm-backports' /etc/apt/sources.list /etc/apt/sources.list.d; then
+			say "adding the bookworm-backports repository in /etc/apt/sources.list.d/sauh-backports.list"
+			echo 'deb http://deb.debian.org/debian bookworm-backports main' >/etc/apt/sources.list.d/sauh-backports.list
 		fi
 	fi
-	say "done: $(qemu-system-x86_64 --version | head -n 1)"
+	say "installing: $*"
+	apt-get update -qq || say "apt-get update reported errors; continuing with the existing package lists"
+	apt-get install -y -qq --no-install-recommends $from "$@" >/dev/null
+}
+
+# install_missing PACKAGE... installs those that are missing. On another distribution, it only names them.
+install_missing() {
+	want=$(missing "$@")
+	if [ -z "$want" ]; then
+		return
+	elif debian; then
+		apt_install $want
+	else
+		say "not on Debian, so install these yourself if a command asks for them: $want"
+	fi
+}
+
+check_programs() {
+	absent=
+	for p in $PROGRAMS; do command -v "$p" >/dev/null || absent="$absent $p"; done
+	[ -z "$absent" ] || die "these programs are missing:$absent. Packages are installed automatically only on Debian;" \
+		"on ${PRETTY_NAME:-this system}, install the equivalents of: $QEMU $LAB dpkg"
+	[ "$(qemu_major)" -ge 8 ] || say "without KVM, live migration requires QEMU 8 or later"
+}
+
+lab() {
+	if debian; then
+		install_missing $LAB
+		major=$(qemu_major)
+		if [ -n "$(missing $QEMU)" ] || [ "${major:-0}" -lt 10 ]; then apt_install $QEMU; fi
+	else
+		check_programs
+	fi
+	say "using $(qemu-system-x86_64 --version | head -n 1)"
+}
+
+run() {
+	lab
+	install_missing $TESTS
 }
 
 CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
 NFS='nfs-ganesha-vfs rpcbind'
 DISKS='gdisk smartmontools xfsprogs'
-
-# install_missing PACKAGE... installs those that are missing.
-install_missing() {
-	want=$(missing "$@")
-	[ -n "$want" ] || return 0
-	export DEBIAN_FRONTEND=noninteractive
-	say "installing: $want"
-	apt-get update -qq || say "apt-get update reported errors; continuing with the existing package lists"
-	from=
-	# QEMU's modules must be as new as QEMU itself.
-	case "$*:$(. /etc/os-release && echo "${VERSION_ID:-}")" in qemu-*:12) from='-t bookworm-backports' ;; esac
-	apt-get install -y -qq --no-install-recommends $from $want >/dev/null
-}
 
 # Keep an existing OpenZFS installation: the zfs-fuse package would replace it.
 install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
@@ -138,12 +156,13 @@ web() {
 }
 
 case "${1:-run}" in
-run | install) run ;;
+lab) lab ;;
+run) run ;;
 storages) run; storages ;;
 up) run; up "${2:-}" ;;
 images) run; install_missing mmdebstrap ;;
 web) web ;;
 browser) web; install_missing chromium virt-viewer xvfb ;;
 lint) lint ;;
-*) die "unknown command '$1': use run, storages, up, images, web, browser or lint" ;;
+*) die "unknown command '$1': use lab, run, storages, up, images, web, browser or lint" ;;
 esac

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/probe"
 	"sauh.dev/sauh/internal/lab/report"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // DefaultName is the room's name if Options give none.
@@ -43,6 +44,9 @@ func Run(ctx context.Context, o Options) error {
 	if err := o.complete(); err != nil {
 		return err
 	}
+	if err := checkQEMU(ctx); err != nil {
+		return err
+	}
 	d := newDemo(o)
 	d.urgentEcho, d.byHand.optional = true, true
 	if err := d.play(ctx, d.story(), d.writeReport); err != nil {
@@ -52,6 +56,25 @@ func Run(ctx context.Context, o Options) error {
 		return ErrVerdict
 	}
 	return nil
+}
+
+// checkQEMU fails before the lab starts if this machine's QEMU cannot migrate the guests.
+func checkQEMU(ctx context.Context) error {
+	version, err := qemu.QEMUVersion(ctx)
+	if err != nil || qemu.SupportsMigration(qemu.TCG, version) == nil {
+		return err
+	}
+	dir, err := os.MkdirTemp("", "sauh-demo-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.RemoveAll(dir) }()
+	if accel, err := qemu.ProbeAccel(ctx, dir); err != nil || accel.Name != qemu.TCG {
+		return err
+	}
+	return fmt.Errorf("KVM does not work on this machine, and QEMU %s cannot migrate emulated guests; install QEMU 8 or "+
+		"later (on Debian 12, add bookworm-backports to the apt sources and run `apt install -t bookworm-backports "+
+		"qemu-system-x86 qemu-utils`)", version)
 }
 
 // play performs a story and has write say how it went. The room is gone afterwards, unless it shall be kept.
@@ -81,7 +104,7 @@ func (o *Options) complete() error {
 		return errors.New("the demo requires root privileges: use sudo")
 	}
 	if fi, err := os.Stat(o.GuestBinary); err != nil || !fi.Mode().IsRegular() {
-		return model.Invalidf("guest-binary", "%q is not an executable: build it with `make build`, or specify its path", o.GuestBinary)
+		return model.Invalidf("guest-binary", "%q is not an executable: specify the path of sauh-guest, or omit the flag", o.GuestBinary)
 	}
 	var err error
 	o.Out, err = filepath.Abs(o.Out)

@@ -152,7 +152,7 @@ func TestWithoutTheGuestsProgramNothingBegins(t *testing.T) {
 	}
 	out := t.TempDir()
 	err := Run(t.Context(), Options{Out: out, GuestBinary: filepath.Join(out, "none"), Stdout: io.Discard})
-	if err == nil || !strings.Contains(err.Error(), "make build") {
+	if err == nil || !strings.Contains(err.Error(), "path of sauh-guest") {
 		t.Errorf("got %v: want a sentence that says how to build it", err)
 	}
 }

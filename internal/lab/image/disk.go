@@ -20,14 +20,21 @@ const commandLine = "console=ttyS0,115200 quiet loglevel=3 panic=1 mitigations=o
 // loaderConfig makes the loader start the kernel at once.
 const loaderConfig = "DEFAULT sauh\nPROMPT 0\nTIMEOUT 0\nLABEL sauh\n  LINUX /vmlinuz\n  INITRD /initrd\n  APPEND " + commandLine + "\n"
 
-// mbrCode is the boot code that starts the active partition, of the package syslinux-common.
-const mbrCode = "/usr/lib/syslinux/mbr/mbr.bin"
+// mbrCode returns Syslinux's boot code that starts the active partition. Each distribution has its own place for it.
+func mbrCode() (code []byte, err error) {
+	for _, dir := range []string{"/usr/share/syslinux", "/usr/lib/syslinux/bios", "/usr/lib/syslinux/mbr"} {
+		if code, err = os.ReadFile(dir + "/mbr.bin"); err == nil {
+			break
+		}
+	}
+	return code, err
+}
 
 const sector = 512
 
 // writeDisk makes the raw image: partition table, boot partition with loader, kernel and initramfs, an empty ledger.
 func writeDisk(ctx context.Context, dir, disk string, vmlinuz, initrd []byte) error {
-	code, err := os.ReadFile(mbrCode)
+	code, err := mbrCode()
 	if err != nil {
 		return fmt.Errorf("%w: boot code is missing: install the package syslinux-common: %w", ErrMissing, err)
 	}

@@ -10,6 +10,7 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
@@ -35,13 +36,17 @@ const formatVersion = "6"
 // DefaultCacheDir is where kernels and images are kept if Options do not say otherwise.
 const DefaultCacheDir = "/var/cache/sauh/lab"
 
+// KernelVariable is the environment variable that names the kernel package on a machine without Debian's apt sources.
+const KernelVariable = "SAUH_LAB_KERNEL"
+
 // Options of a build.
 type Options struct {
 	// Guest is the path of the static guest binary (CGO_ENABLED=0 go build ./cmd/sauh-guest).
 	Guest string
 	// CacheDir keeps kernels and images; "" is DefaultCacheDir. It is created.
 	CacheDir string
-	// KernelPackage is the Debian package to take; "" is what linux-image-cloud-amd64 stands for today.
+	// KernelPackage is the name of a Debian package or the path of its file. "" is the value of KernelVariable or, without
+	// one, what linux-image-cloud-amd64 stands for today.
 	KernelPackage string
 }
 
@@ -62,7 +67,7 @@ func Build(ctx context.Context, o Options) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read guest binary: %w", err)
 	}
-	k, err := findKernel(ctx, metaPackage, o.KernelPackage, wantedModules())
+	k, err := findKernel(ctx, metaPackage, cmp.Or(o.KernelPackage, os.Getenv(KernelVariable)), wantedModules())
 	if err != nil {
 		return "", err
 	}
@@ -196,11 +201,10 @@ func run(ctx context.Context, dir, name string, args ...string) (string, error) 
 
 // checkPrograms names what is missing before anything is started.
 func checkPrograms() error {
-	for prog, pkg := range map[string]string{
-		"apt-get": "apt", "dpkg-deb": "dpkg", "mformat": "mtools", "mcopy": "mtools", "syslinux": "syslinux",
-	} {
+	for _, prog := range []string{"dpkg-deb", "mformat", "mcopy", "syslinux"} {
 		if _, err := exec.LookPath(prog); err != nil {
-			return fmt.Errorf("%w: program %s is missing: install the package %s", ErrMissing, prog, pkg)
+			return fmt.Errorf("%w: program %s is missing: install the packages dpkg, mtools, syslinux and syslinux-common",
+				ErrMissing, prog)
 		}
 	}
 	return nil

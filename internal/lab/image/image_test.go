@@ -93,11 +93,31 @@ func TestModulesThatAreCompressedAreRefused(t *testing.T) {
 	if diff := cmp.Diff(map[string]string{"virtio_blk": filepath.Join(dir, "virtio-blk.ko")}, got); diff != "" || err != nil {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "virtio_net.ko.xz"), nil, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "virtio_net.ko.zst"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := findModules(dir); err == nil || !strings.Contains(err.Error(), "virtio_net.ko.xz is compressed") {
+	if _, err := findModules(dir); err == nil || !strings.Contains(err.Error(), "virtio_net.ko.zst is compressed") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestADownloadedKernelOfDebian13IsUnpacked(t *testing.T) {
+	dir := t.TempDir()
+	const script = `mkdir -p p/DEBIAN p/boot p/usr/lib/modules/6/kernel && echo kernel >p/boot/vmlinuz-6 &&
+		echo module | xz >p/usr/lib/modules/6/kernel/pvpanic-pci.ko.xz &&
+		printf 'Package: linux-image-6\nVersion: 6-1\nArchitecture: amd64\n' >p/DEBIAN/control && dpkg-deb -b p k.deb`
+	if _, err := run(t.Context(), dir, "sh", "-c", script); err != nil {
+		t.Fatal(err)
+	}
+	k, err := findKernel(t.Context(), metaPackage, filepath.Join(dir, "k.deb"), []string{"built_in", "pvpanic_pci"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := k.fetch(t.Context(), dir); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := k.modules(); err != nil || len(got) != 1 || string(got[0].data) != "module\n" || k.version != "6-1" {
+		t.Errorf("got version %s, modules %q, %v", k.version, got, err)
 	}
 }
 

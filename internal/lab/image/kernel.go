@@ -32,18 +32,21 @@ type kernel struct {
 	pkg, version string
 	wanted       []string // modules, in the order to load them in
 	dir          string   // where fetch unpacked it
+	file         string   // the package, if it does not come from apt
 }
 
 // findKernel asks apt which package and version to take; it does not need the network. pkg "" is what meta
 // stands for today.
 func findKernel(ctx context.Context, meta, pkg string, wanted []string) (*kernel, error) {
+	if strings.HasSuffix(pkg, ".deb") {
+		return kernelInFile(ctx, pkg, wanted)
+	}
 	if pkg == "" {
-		out, err := run(ctx, "", "apt-cache", "depends", meta)
-		if err != nil {
-			return nil, fmt.Errorf("%w: %w", ErrMissing, err)
-		}
+		out, _ := run(ctx, "", "apt-cache", "depends", meta) // fails without apt, and for an unknown package
 		if pkg = field(out, "Depends:"); pkg == "" {
-			return nil, fmt.Errorf("%w: apt cannot find %s: run `apt-get update`", ErrMissing, meta)
+			return nil, fmt.Errorf("%w: apt cannot find %s: on Debian, run `apt-get update`; elsewhere, download the "+
+				"package that https://packages.debian.org/stable/%[2]s depends on, and set %s to its path",
+				ErrMissing, meta, KernelVariable)
 		}
 	}
 	out, err := run(ctx, "", "apt-cache", "policy", pkg)
@@ -55,6 +58,19 @@ func findKernel(ctx context.Context, meta, pkg string, wanted []string) (*kernel
 		return nil, fmt.Errorf("%w: apt has no version of %s: run `apt-get update`", ErrMissing, pkg)
 	}
 	return &kernel{pkg: pkg, version: version, wanted: wanted}, nil
+}
+
+// kernelInFile describes a downloaded package.
+func kernelInFile(ctx context.Context, path string, wanted []string) (*kernel, error) {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return nil, err
+	}
+	out, err := run(ctx, "", "dpkg-deb", "--field", path, "Package", "Version")
+	if err != nil {
+		return nil, fmt.Errorf("%w: read the kernel package, which requires dpkg: %w", ErrMissing, err)
+	}
+	return &kernel{pkg: field(out, "Package:"), version: field(out, "Version:"), wanted: wanted, file: path}, nil
 }
 
 // field returns the word after name in the output of apt-cache.
@@ -86,21 +102,33 @@ func (k *kernel) fetch(ctx context.Context, cache string) (err error) {
 	if err := os.Chmod(tmp, 0o755); err != nil { // apt's own user reads it
 		return fmt.Errorf("open kernel directory: %w", err)
 	}
-	if _, err := run(ctx, tmp, "apt-get", "-q", "download", k.pkg+"="+k.version); err != nil {
-		return fmt.Errorf("%w: download kernel: %w", ErrMissing, err)
+	deb, err := k.download(ctx, tmp)
+	if err != nil {
+		return err
 	}
-	debs, err := filepath.Glob(filepath.Join(tmp, "*.deb"))
-	if err != nil || len(debs) != 1 {
-		return fmt.Errorf("download kernel %s: received %d packages: %w", k.pkg, len(debs), errors.Join(ErrMissing, err))
-	}
-	if _, err := run(ctx, tmp, "dpkg-deb", "-x", debs[0], "root"); err != nil {
+	if _, err := run(ctx, tmp, "dpkg-deb", "-x", deb, "root"); err != nil {
 		return fmt.Errorf("unpack kernel: %w", err)
 	}
-	return k.keep(filepath.Join(tmp, "root"), filepath.Join(tmp, "keep"))
+	return k.keep(ctx, filepath.Join(tmp, "root"), filepath.Join(tmp, "keep"))
+}
+
+// download returns the path of the package's file.
+func (k *kernel) download(ctx context.Context, dir string) (string, error) {
+	if k.file != "" {
+		return k.file, nil
+	}
+	if _, err := run(ctx, dir, "apt-get", "-q", "download", k.pkg+"="+k.version); err != nil {
+		return "", fmt.Errorf("%w: download kernel: %w; run `apt-get update` and try again", ErrMissing, err)
+	}
+	debs, err := filepath.Glob(filepath.Join(dir, "*.deb"))
+	if err != nil || len(debs) != 1 {
+		return "", fmt.Errorf("download kernel %s: received %d packages: %w", k.pkg, len(debs), errors.Join(ErrMissing, err))
+	}
+	return debs[0], nil
 }
 
 // keep copies what a guest needs from the unpacked package and puts it in place.
-func (k *kernel) keep(root, keep string) error {
+func (k *kernel) keep(ctx context.Context, root, keep string) error {
 	if err := os.Mkdir(keep, 0o755); err != nil {
 		return fmt.Errorf("save kernel: %w", err)
 	}
@@ -111,7 +139,7 @@ func (k *kernel) keep(root, keep string) error {
 	if err := os.Rename(images[0], filepath.Join(keep, "vmlinuz")); err != nil {
 		return fmt.Errorf("save kernel: %w", err)
 	}
-	found, err := findModules(filepath.Join(root, "lib", "modules"))
+	found, err := findModules(root) // in /lib/modules on Debian 12, in /usr/lib/modules on Debian 13
 	if err != nil {
 		return err
 	}
@@ -119,6 +147,12 @@ func (k *kernel) keep(root, keep string) error {
 		file, ok := found[name]
 		if !ok {
 			continue
+		}
+		file, compressed := strings.CutSuffix(file, ".xz")
+		if compressed {
+			if _, err := run(ctx, "", "xz", "--decompress", file+".xz"); err != nil {
+				return fmt.Errorf("%w: decompress a module, which requires the package xz-utils: %w", ErrMissing, err)
+			}
 		}
 		if err := os.Rename(file, filepath.Join(keep, fmt.Sprintf("%02d-%s.ko", i, name))); err != nil {
 			return fmt.Errorf("save module: %w", err)
@@ -131,18 +165,17 @@ func (k *kernel) keep(root, keep string) error {
 }
 
 // findModules maps the names of the modules under dir to their files. A module
-// that is compressed is an error: the guest loads files as they are.
+// that is compressed with anything but xz is an error.
 func findModules(dir string) (map[string]string, error) {
 	found := map[string]string{}
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
-		if name, ok := strings.CutSuffix(d.Name(), ".ko"); ok {
+		if name, ok := strings.CutSuffix(strings.TrimSuffix(d.Name(), ".xz"), ".ko"); ok {
 			found[strings.ReplaceAll(name, "-", "_")] = path
-		}
-		if strings.Contains(d.Name(), ".ko.") {
-			return fmt.Errorf("module %s is compressed, which the guest cannot load: choose another kernel package", d.Name())
+		} else if strings.Contains(d.Name(), ".ko.") {
+			return fmt.Errorf("module %s is compressed in an unsupported format: choose another kernel package", d.Name())
 		}
 		return nil
 	})

@@ -107,7 +107,7 @@ func TestOnlyOneRunSetsUpALab(t *testing.T) {
 func TestAllMissingPackagesAreNamedAtOnce(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	err := Run(t.Context(), Options{Storage: "nfs"})
-	for _, want := range []string{"qemu-system-x86", "nfs-ganesha-vfs", "rpcbind", "scripts/setup.sh up nfs"} {
+	for _, want := range []string{"qemu-system-x86", "nfs-ganesha-vfs", "rpcbind", "apt install qemu-system-x86 "} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want it to name %s", err, want)
 		}

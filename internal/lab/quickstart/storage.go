@@ -116,8 +116,7 @@ func checkPrograms(storage string) error {
 		}
 	}
 	if missing != nil {
-		return fmt.Errorf("missing packages: %s: install them with `sudo scripts/setup.sh up %s`, or use `sudo make up`",
-			strings.Join(missing, ", "), b.name)
+		return fmt.Errorf("missing packages: install them with `sudo apt install %s`", strings.Join(missing, " "))
 	}
 	return nil
 }

@@ -37,7 +37,7 @@ func (s *setup) printSummary() {
 		}
 	}
 	remove := s.command("down")
-	if s.Name == lab.DefaultName {
+	if s.Name == lab.DefaultName && s.Program == "bin/sauh" { // as `make up` runs it
 		remove = "sudo make down"
 	}
 	fmt.Fprintf(s.Out, `
