@@ -152,7 +152,7 @@ func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
 	if err != nil {
 		return fmt.Errorf("start the cluster: %w", err)
 	}
-	if err := m.Membership.Bootstrap(ctx, cluster, node, ca); err != nil {
+	if err := m.Membership.Bootstrap(ctx, cluster, node, ca, a.Cfg.InitialStorages()...); err != nil {
 		m.Close()
 		return fmt.Errorf("write the initial records: %w", err)
 	}

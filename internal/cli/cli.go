@@ -26,6 +26,7 @@ import (
 	"sauh.dev/sauh/internal/cli/lab"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/cli/pve"
+	"sauh.dev/sauh/internal/cli/setup"
 	"sauh.dev/sauh/internal/cli/storage"
 	"sauh.dev/sauh/internal/cli/vm"
 )
@@ -120,9 +121,9 @@ var (
 func (p *Program) root() *cobra.Command {
 	env := &p.Env
 	root := command.Group("sauh", "Sauh: a private cloud for three or more Linux hosts",
-		"  sauh cluster create demo\n  sauh vm create 100 --memory 512 --virtio0 nas:1 --start")
+		"  sauh init\n  sauh cluster create demo\n  sauh vm create 100 --memory 512 --virtio0 nas:1 --start")
 	addGroup(root, "guests", "Guests:", vm.Commands(env))
-	addGroup(root, "cluster", "Cluster:", cluster.Commands(env, p.Examine))
+	addGroup(root, "cluster", "Cluster:", slices.Concat(setup.Commands(env), cluster.Commands(env, p.Examine)))
 	addGroup(root, "storage", "Storage:", slices.Concat(storage.Commands(env), disk.Commands(env), ceph.Commands(env)))
 	addGroup(root, "ha", "High availability:", ha.Commands(env))
 	addGroup(root, "access", "Access control:", access.Commands(env))

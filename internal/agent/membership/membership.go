@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -84,8 +85,8 @@ func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.Join
 	return api.JoinKey{Key: k.Encode(), Fingerprint: k.Fingerprint, Addresses: k.Addresses, Expires: k.Expires}, nil
 }
 
-// Bootstrap writes what a new cluster begins with.
-func (m *Service) Bootstrap(ctx context.Context, cluster model.Cluster, node model.Node, ca certs.Pair) error {
+// Bootstrap writes what a new cluster begins with. storages are sections of storage.cfg.
+func (m *Service) Bootstrap(ctx context.Context, cluster model.Cluster, node model.Node, ca certs.Pair, storages ...string) error {
 	node.MemberID = m.Store.MemberID()
 	keyPEM, err := certs.EncodeKey(ca.Key)
 	if err != nil {
@@ -96,7 +97,7 @@ func (m *Service) Bootstrap(ctx context.Context, cluster model.Cluster, node mod
 		model.NodePrefix + node.Name:       state.MustJSON(node),
 		state.CACertKey:                    certs.EncodeCert(ca.Cert),
 		state.CAKeyKey:                     keyPEM,
-		model.ConfigPrefix + "storage.cfg": {},
+		model.ConfigPrefix + "storage.cfg": []byte(strings.Join(storages, "\n")),
 	}
 	var t store.Txn
 	for k, v := range values {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"unicode"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
@@ -29,6 +30,8 @@ type Config struct {
 	Mounts []string `json:"mounts"`
 	// WebURL is where browsers reach this node, if not at port 8006 of Mgmt. The other nodes' web UIs link to it.
 	WebURL string `json:"web_url"`
+	// LocalStorage is the directory of the storage "local" in a cluster that this node creates; "" for no such storage.
+	LocalStorage string `json:"local_storage"`
 }
 
 // Paths says where the agent keeps things. DefaultPaths is what everybody uses; tests have their own.
@@ -113,7 +116,7 @@ func LoadConfig(path string) (Config, error) {
 	var c Config
 	data, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return c, fmt.Errorf("configuration file %s does not exist; create it with {\"node\": \"n1\", \"mgmt\": \"ADDRESS\", \"cluster\": "+
+		return c, fmt.Errorf("configuration file %s does not exist; run `sauh init`, or create it with {\"node\": \"n1\", \"mgmt\": \"ADDRESS\", \"cluster\": "+
 			"\"ADDRESS\", \"bridge\": \"vmbr0\"}", path)
 	}
 	if err != nil {
@@ -135,6 +138,9 @@ func LoadConfig(path string) (Config, error) {
 			return c, fmt.Errorf("%s: mounts: %q is not an absolute directory path, such as /etc/pve", path, dir)
 		}
 	}
+	if dir := c.LocalStorage; dir != "" && !IsStoragePath(dir) {
+		return c, fmt.Errorf("%s: local_storage: %q is not an absolute path without spaces, such as /var/lib/vz", path, dir)
+	}
 	if c.WebURL = strings.TrimSuffix(c.WebURL, "/"); c.WebURL != "" {
 		if u, err := url.Parse(c.WebURL); err != nil || u.Hostname() == "" || c.WebURL != "https://"+u.Host {
 			return c, fmt.Errorf("%s: web_url: %q is not an address such as https://n1.example.com:8006", path, c.WebURL)
@@ -149,6 +155,20 @@ func LoadConfig(path string) (Config, error) {
 		}
 	}
 	return c, nil
+}
+
+// IsStoragePath reports whether dir is valid as LocalStorage.
+func IsStoragePath(dir string) bool {
+	return filepath.IsAbs(dir) && filepath.Clean(dir) == dir && dir != "/" &&
+		!strings.ContainsFunc(dir, func(r rune) bool { return !unicode.IsGraphic(r) || unicode.IsSpace(r) })
+}
+
+// InitialStorages returns the sections of storage.cfg with which a cluster that this node creates begins.
+func (c Config) InitialStorages() []string {
+	if c.LocalStorage == "" {
+		return nil
+	}
+	return []string{"dir: local\n\tpath " + c.LocalStorage + "\n\tcontent images,import,iso,snippets\n"}
 }
 
 // LoadMembership returns nil when this node belongs to no cluster.

@@ -1,0 +1,207 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// agentAPI is what the package's commands need of the local agent, which may be of an older release.
+type agentAPI interface {
+	NodeInfo(ctx context.Context, node string) (api.NodeInfo, error)
+	ClusterStatus(ctx context.Context) (api.ClusterStatus, error)
+	HAStatus(ctx context.Context) (api.HAStatus, error)
+	HADisarm(ctx context.Context, d api.HADisarm) error
+	HAArm(ctx context.Context, node string) error
+}
+
+// services restarts and stops this node's services without making HA stop a guest. An agent that is away for longer
+// than its lease, or a loss of quorum, would do that.
+type services struct {
+	agent agentAPI
+	guard func(context.Context) (guard.Status, error)
+	run   func(ctx context.Context, argv ...string) ([]byte, error)
+	say   func(format string, args ...any)
+}
+
+func packageCommand(env *command.Env) *cobra.Command {
+	sub := func(use, short string, do func(services, context.Context) error) *cobra.Command {
+		return &cobra.Command{
+			Use: use, Short: short, Hidden: true, Args: command.Args(),
+			RunE: func(cmd *cobra.Command, _ []string) error {
+				c := env.LocalClient()
+				defer c.Close()
+				return do(services{c, guard.New(guard.DefaultSocket).Status, sys.Output, env.Say}, cmd.Context())
+			},
+		}
+	}
+	cmd := command.Group("package", "Commands for the scripts of the Debian package", "  sauh package restart",
+		sub("restart", "Restart the agent with HA disarmed on this node", services.restart),
+		sub("stop", "Stop and disable the services, unless HA-managed guests depend on them", services.stop))
+	cmd.Hidden = true
+	return cmd
+}
+
+// dependents is what depends on this node's agent.
+type dependents struct {
+	node string
+	// own and foreign are the HA resources on this node and on the others.
+	own, foreign []string
+	// holdsQuorum is set if the other nodes have no quorum without this one.
+	holdsQuorum bool
+	disarmed    bool
+}
+
+// queryTimeout bounds the questions to a running agent or guard.
+const queryTimeout = 2 * time.Minute
+
+func (s services) dependents(ctx context.Context) (d dependents, err error) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	info, err := s.agent.NodeInfo(ctx, client.LocalNode)
+	if err != nil || !info.ClusterMember {
+		return d, err
+	}
+	cluster, err := s.agent.ClusterStatus(ctx)
+	if err != nil {
+		return d, err
+	}
+	ha, err := s.agent.HAStatus(ctx)
+	if err != nil {
+		return d, err
+	}
+	d.node = cluster.Local
+	d.holdsQuorum = cluster.Quorate && cluster.TotalVotes-1 < cluster.Quorum
+	d.disarmed = ha.Disarm != "" ||
+		slices.ContainsFunc(ha.Nodes, func(n api.HANodeStatus) bool { return n.Node == d.node && n.Disarm != "" })
+	for _, r := range ha.Services {
+		switch {
+		case r.State == "ignored":
+		case r.Node == d.node:
+			d.own = append(d.own, r.SID)
+		default:
+			d.foreign = append(d.foreign, r.SID)
+		}
+	}
+	if ha.Disarm != "" && ha.Until == 0 {
+		d.foreign = nil // they do not depend on quorum
+	}
+	return d, nil
+}
+
+// released returns nil if the guard would stop no guest when the lease expires.
+func (s services) released(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	if _, err := s.run(ctx, "systemctl", "is-active", "sauh-guard"); err != nil {
+		return ctx.Err() // no guard runs
+	}
+	status, err := s.guard(ctx)
+	if err == nil && len(status.Groups) > 0 {
+		return fmt.Errorf("HA-managed guest %s is running on this node", status.Groups[0].Name)
+	}
+	return err
+}
+
+// disarmFor ends the disarming if this command is killed.
+const disarmFor = 15 * time.Minute
+
+// restart never restarts the guard: some watchdogs cannot be stopped, and would reset the node in between.
+func (s services) restart(ctx context.Context) error {
+	const again = "then run 'dpkg-reconfigure sauh'"
+	d, err := s.dependents(ctx)
+	switch {
+	case err != nil:
+		return fmt.Errorf("the agent was not restarted: %w; repair it, %s", err, again)
+	case d.holdsQuorum && len(d.foreign) > 0:
+		return fmt.Errorf("the agent was not restarted, because the other nodes would lose quorum; bring all nodes "+
+			"online or run 'sauh ha disarm', %s", again)
+	}
+	disarm := len(d.own)+len(d.foreign) > 0 && !d.disarmed
+	if disarm {
+		s.say("sauh: disarming HA on %s while its agent restarts", d.node)
+		if err := s.agent.HADisarm(ctx, api.HADisarm{Mode: "freeze", Node: d.node, For: disarmFor}); err != nil {
+			return fmt.Errorf("the agent was not restarted: %w; correct this, %s", err, again)
+		}
+	}
+	if err = await(ctx, queryTimeout, s.released); err != nil {
+		err = fmt.Errorf("the agent was not restarted: %w; run 'sauh node drain %s', %s", err, d.node, again)
+	} else if err := s.restartAgent(ctx, d.node != ""); err != nil {
+		// Arming a node without a lease would have it fenced.
+		return fmt.Errorf("the agent did not return after its restart: %w; see 'journalctl -u sauh-agent' and 'sauh ha status'", err)
+	}
+	if !disarm {
+		return err
+	}
+	ctx = context.WithoutCancel(ctx)
+	if armErr := await(ctx, queryTimeout, func(ctx context.Context) error { return s.agent.HAArm(ctx, d.node) }); armErr != nil {
+		return errors.Join(err, fmt.Errorf("HA is still disarmed: %w; run 'sauh ha arm --node %s'", armErr, d.node))
+	}
+	return err
+}
+
+// restartAgent waits until a member that had a lease has one again.
+func (s services) restartAgent(ctx context.Context, member bool) error {
+	before, err := s.agent.NodeInfo(ctx, client.LocalNode)
+	if err != nil {
+		return err
+	}
+	if _, err := s.run(ctx, "systemctl", "restart", "sauh-agent"); err != nil {
+		return err
+	}
+	leased := func(i api.NodeInfo) bool { return i.ClusterMember && i.Guard.LeaseMS > 0 }
+	var last int64
+	return await(ctx, agentTimeout, func(ctx context.Context) error {
+		info, err := s.agent.NodeInfo(ctx, client.LocalNode)
+		if err != nil || !member || !leased(before) {
+			return err
+		}
+		// The old agent's lease may not have run out yet. Only a renewal makes it longer.
+		renewed := last > 0 && info.Guard.LeaseMS > last
+		if last = info.Guard.LeaseMS; !leased(info) || !renewed {
+			return errors.New("the node has not renewed its lease")
+		}
+		return nil
+	})
+}
+
+// stop leaves other guests running. The caller stops the guard.
+func (s services) stop(ctx context.Context) error {
+	var d dependents
+	_, inactive := s.run(ctx, "systemctl", "is-active", "sauh-agent")
+	if inactive == nil {
+		var err error
+		if d, err = s.dependents(ctx); err != nil {
+			return fmt.Errorf("cannot check for HA-managed guests: %w; if there are none, run 'systemctl stop sauh-agent' first", err)
+		}
+	}
+	switch {
+	case len(d.own) > 0:
+		return fmt.Errorf("this node has HA resources (%s), and would be fenced without its agent; first move them "+
+			"with 'sauh node drain' or 'sauh vm migrate', or take them out of HA with 'sauh ha remove'", strings.Join(d.own, ", "))
+	case d.holdsQuorum && len(d.foreign) > 0:
+		return errors.New("without this node, the others would lose quorum and stop their HA-managed guests; first run " +
+			"'sauh cluster leave' or 'sauh ha disarm'")
+	}
+	if _, err := s.run(ctx, "systemctl", "stop", "sauh-agent"); err != nil {
+		return err
+	}
+	// Only the agent hands guests to the guard, so this answer is final.
+	if err := s.released(ctx); err != nil {
+		_, startErr := s.run(context.WithoutCancel(ctx), "systemctl", "start", "sauh-agent")
+		return errors.Join(fmt.Errorf("%w; first run 'sauh node drain NODE'", err), startErr)
+	}
+	_, err := s.run(ctx, "systemctl", "disable", "--now", "sauh-drain", "sauh-agent")
+	return err
+}

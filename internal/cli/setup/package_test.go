@@ -1,0 +1,100 @@
+package setup
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/ha/guard"
+)
+
+// node is n1 of three, with its agent, its guard and systemd.
+type node struct {
+	ha       api.HAStatus
+	offline  int
+	guarded  bool // the guard has a guest
+	stubborn bool // and keeps it when HA is disarmed
+	// noLease: the restarted agent cannot renew the lease.
+	noLease   bool
+	restarted time.Time
+	did       []string
+}
+
+func (n *node) NodeInfo(context.Context, string) (api.NodeInfo, error) {
+	age := time.Duration(time.Now().UnixNano()) % time.Second
+	if n.noLease && !n.restarted.IsZero() {
+		age = time.Since(n.restarted)
+	}
+	return api.NodeInfo{ClusterMember: true, Guard: api.GuardStatus{LeaseMS: (10*time.Second - age).Milliseconds()}}, nil
+}
+
+func (n *node) ClusterStatus(context.Context) (api.ClusterStatus, error) {
+	return api.ClusterStatus{Local: "n1", Quorate: true, TotalVotes: 3 - n.offline, Quorum: 2}, nil
+}
+
+func (n *node) HAStatus(context.Context) (api.HAStatus, error) { return n.ha, nil }
+
+func (n *node) HADisarm(_ context.Context, d api.HADisarm) error {
+	n.did, n.guarded = append(n.did, "disarm "+d.Node), n.stubborn
+	return nil
+}
+
+func (n *node) HAArm(_ context.Context, name string) error {
+	n.did = append(n.did, "arm "+name)
+	return nil
+}
+
+func (n *node) services() services {
+	return services{
+		agent: n, say: func(string, ...any) {},
+		guard: func(context.Context) (s guard.Status, _ error) {
+			if n.guarded {
+				s.Groups = make([]lease.GroupStatus, 1)
+			}
+			return s, nil
+		},
+		run: func(_ context.Context, argv ...string) ([]byte, error) {
+			if argv[1] != "is-active" {
+				n.did, n.restarted = append(n.did, strings.Join(argv[1:], " ")), time.Now()
+			}
+			return nil, nil
+		},
+	}
+}
+
+func TestThePackageNeverMakesHAStopAGuest(t *testing.T) {
+	on := func(name string) api.HAStatus {
+		return api.HAStatus{Services: []api.HAResource{{SID: "vm:100", State: "started", Node: name}}}
+	}
+	disarmed := on("n1")
+	disarmed.Nodes = []api.HANodeStatus{{Node: "n1", Disarm: "ignore"}}
+	restart, stop := services.restart, services.stop
+	for name, c := range map[string]struct {
+		node     node
+		do       func(services, context.Context) error
+		did, err string
+	}{
+		"upgrade without HA":          {node{offline: 1}, restart, "restart sauh-agent", "<nil>"},
+		"upgrade with a guest":        {node{ha: on("n1"), guarded: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
+		"upgrade of a disarmed node":  {node{ha: disarmed}, restart, "restart sauh-agent", "<nil>"},
+		"upgrade that costs quorum":   {node{ha: on("n2"), offline: 1}, restart, "", "lose quorum"},
+		"upgrade, guest not released": {node{ha: on("n1"), guarded: true, stubborn: true}, restart, "disarm n1, arm n1", "sauh node drain n1"},
+		"upgrade, no lease again":     {node{ha: on("n1"), noLease: true}, restart, "disarm n1, restart sauh-agent", "not renewed"},
+		"removal":                     {node{ha: on("n2")}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},
+		"removal with a guest":        {node{ha: on("n1"), guarded: true}, stop, "", "vm:100"},
+		"removal that costs quorum":   {node{ha: on("n2"), offline: 1}, stop, "", "lose quorum"},
+		"removal as a guest arrives":  {node{ha: on("n2"), guarded: true}, stop, "stop sauh-agent, start sauh-agent", "sauh node drain"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			err := c.do(c.node.services(), t.Context())
+			if did := strings.Join(c.node.did, ", "); did != c.did || !strings.Contains(fmt.Sprint(err), c.err) {
+				t.Errorf("%s: did %q with %v, want %q with %q", name, did, err, c.did, c.err)
+			}
+		})
+	}
+}
