@@ -102,7 +102,7 @@ func pausePlain(t testing.TB) float64 {
 	}
 	err = monitor{a.conn}.offer(ctx, a, "", migrate.Config{Downtime: migrate.Defaults().Downtime})
 	if err == nil {
-		err = monitor{a.conn}.transfer(ctx, address(to.Host, to.Port, false))
+		err = monitor{a.conn}.transfer(ctx, address(qmp.Version{Major: 10}, to.Host, to.Port, false))
 	}
 	if err != nil {
 		t.Fatal(err)

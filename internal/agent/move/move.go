@@ -236,6 +236,8 @@ type Request struct {
 	Disks []Disk
 	// Content is that of each medium among them, by its volume.
 	Content map[string][]byte
+	// StartTimeout is how long the target's QEMU may take to start, if that is longer than usual.
+	StartTimeout time.Duration
 }
 
 // Deadlines of what is asked of QEMU and of the target's agent.

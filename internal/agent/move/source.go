@@ -388,7 +388,7 @@ func (s *source) prepare() error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.user, prepareTimeout)
+	ctx, cancel := context.WithTimeout(s.user, max(prepareTimeout, s.StartTimeout))
 	defer cancel()
 	if s.Config.Stream.Secure || s.Config.Stream.Postcopy {
 		s.key = newKey()
@@ -434,7 +434,7 @@ func (s *source) onePath() string {
 // missed and nothing of an earlier one heard.
 func (s *source) transfer(ctx context.Context) error {
 	s.subscribe(ctx)
-	to := address(s.to.Host, s.to.Port, s.to.MPTCP)
+	to := address(s.qemu.QMP().Version(), s.to.Host, s.to.Port, s.to.MPTCP)
 	if s.Config.Stream.Postcopy {
 		var err error
 		if to, err = s.connect(ctx); err != nil {

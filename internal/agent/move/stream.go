@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"strings"
 	"time"
 
@@ -130,7 +131,14 @@ func (m monitor) dropKeys(ctx context.Context) error {
 }
 
 // address is the argument of migrate and migrate-incoming for a TCP or MPTCP connection.
-func address(host, port string, mptcp bool) map[string]any {
+func address(v qmp.Version, host, port string, mptcp bool) map[string]any {
+	if !v.AtLeast(8, 2) { // which introduced channels
+		uri := "tcp:" + net.JoinHostPort(host, port)
+		if mptcp {
+			uri += ",mptcp=on"
+		}
+		return map[string]any{"uri": uri}
+	}
 	addr := map[string]any{"transport": "socket", "type": "inet", "host": host, "port": port}
 	if mptcp {
 		addr["mptcp"] = true
@@ -155,11 +163,11 @@ func anyAddress(host string) string {
 func (m monitor) listenAt(ctx context.Context, host string, wanted bool) (mptcp bool, err error) {
 	var refusal *qmp.Error
 	if wanted { // a second path is joined at another address of this node
-		if err = m.incoming(ctx, address(anyAddress(host), "0", true)); !errors.As(err, &refusal) {
+		if err = m.incoming(ctx, address(m.Version(), anyAddress(host), "0", true)); !errors.As(err, &refusal) {
 			return true, err
 		}
 	}
-	return false, m.incoming(ctx, address(host, "0", false))
+	return false, m.incoming(ctx, address(m.Version(), host, "0", false))
 }
 
 // incoming has QEMU wait for a guest. It stays after a failure, so that it can say why; QEMU before 9.1 does not know how.
