@@ -146,6 +146,9 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 			} else if err := qemu.SupportsMigration(accel.Name, version); err != nil {
 				q.Stays = err.Error()
 			}
+			if q.Accel == qemu.KVM {
+				q.Vhost = &core.Vhost{Regions: qemu.VhostRegions(), Wanted: qemu.VhostRegionsWanted}
+			}
 			return func(n *core.Node) { n.QEMU = &q }, nil
 		}},
 		{What: "guard", Do: func(ctx context.Context) (func(*core.Node), error) {

@@ -371,7 +371,10 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 			return d.hand(ctx, id, target, x, deps.Config.Bandwidth, t)
 		},
 		Progress: t.Progress,
-	}, move.Request{VMID: id, Target: target, Task: t.UPID(), Machine: check.Machine, Disks: check.Disks, Content: content})
+	}, move.Request{
+		VMID: id, Target: target, Task: t.UPID(), Machine: check.Machine, Disks: check.Disks, Content: content,
+		StartTimeout: p.Spec().StartTimeout(),
+	})
 	if err != nil && slices.ContainsFunc(check.Disks, func(x move.Disk) bool { return x.Since != "" }) {
 		forgetWrites(ctx, p, check.Disks, t.Logf)
 	}

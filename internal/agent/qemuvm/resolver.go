@@ -35,7 +35,11 @@ func (r Resolver) Machine(ctx context.Context, name string) (string, error) {
 }
 
 // Host implements qemu.Resolver.
-func (r Resolver) Host() qemu.Host { return r.Info.Capabilities() }
+func (r Resolver) Host() qemu.Host {
+	h := r.Info.Capabilities()
+	h.VhostRegions = qemu.VhostRegions()
+	return h
+}
 
 // MTU implements qemu.Resolver.
 func (r Resolver) MTU(bridge string) int { return network.MTU(bridge) }

@@ -279,6 +279,11 @@ func guestSigns() []sign {
 			KVMUndecided, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Undecided, n.QEMU.Reason = "", true, "slow" }), "n1", "slow",
 			first(func(*Node) {}),
 		},
+		{VhostMissing, first(func(n *Node) { n.QEMU.Vhost = &Vhost{0, 509} }), "n1", "", first(func(*Node) {})},
+		{
+			VhostRegions, first(func(n *Node) { n.QEMU.Vhost = &Vhost{64, 509} }), "n1", "max_mem_regions is 64",
+			first(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
+		},
 		{KSMMissing, first(func(n *Node) { n.KSM.There = false }), "n1", "", first(func(n *Node) { n.KSM = nil })},
 		{GuardDown, first(func(n *Node) { n.Guard = &Guard{} }), "n1", "", first(func(n *Node) { n.Guard = nil })},
 		{GuardWeak, first(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1", "it is not locked into memory", first(func(*Node) {})},

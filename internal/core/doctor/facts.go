@@ -198,6 +198,15 @@ type QEMU struct {
 	Undecided bool `json:"undecided,omitempty"`
 	// Stays is why guests that run cannot move away, "" if they can.
 	Stays string `json:"stays,omitempty"`
+	// Vhost is nil without KVM.
+	Vhost *Vhost `json:"vhost,omitempty"`
+}
+
+// Vhost is the kernel's backend for virtio NICs.
+type Vhost struct {
+	// Regions is how many memory regions it takes from a guest, 0 if it cannot be opened. Wanted is enough for any guest.
+	Regions int `json:"regions"`
+	Wanted  int `json:"wanted"`
 }
 
 // KSM is the kernel's merging of equal memory.

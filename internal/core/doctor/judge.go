@@ -179,6 +179,11 @@ func (f *findings) guests(n Node) {
 		case q.Accel != "kvm":
 			f.add(n.Name, KVMMissing, "%s", q.Reason)
 		}
+		if v := q.Vhost; v != nil && v.Regions == 0 {
+			f.add(n.Name, VhostMissing, "")
+		} else if v != nil && v.Regions < v.Wanted {
+			f.add(n.Name, VhostRegions, "max_mem_regions is %d", v.Regions)
+		}
 		if q.Stays != "" {
 			f.add(n.Name, QEMUOld, "%s", q.Stays)
 		}

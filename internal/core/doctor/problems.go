@@ -61,6 +61,8 @@ const (
 	QEMUsDiffer      Code = "qemus-differ"
 	KVMMissing       Code = "kvm-missing"
 	KVMUndecided     Code = "kvm-undecided"
+	VhostMissing     Code = "vhost-missing"
+	VhostRegions     Code = "vhost-regions"
 	KSMMissing       Code = "ksm-missing"
 	GuardDown        Code = "guard-down"
 	GuardWeak        Code = "guard-weak"
@@ -307,6 +309,16 @@ func Problems() []Problem {
 			KVMUndecided, Warning,
 			"The KVM check has not finished, so guests cannot start on the node yet.",
 			"Wait: the agent retries until it has a result. If this persists, look for what overloads the node.",
+		},
+		{
+			VhostMissing, Warning,
+			"/dev/vhost-net cannot be opened, so virtio NICs are slower.",
+			"Run `modprobe vhost_net`. Guests use it from their next start.",
+		},
+		{
+			VhostRegions, Warning,
+			"vhost-net has too few memory regions, so guests with memory hotplug run without it and have slower NICs.",
+			"Put `options vhost max_mem_regions=509` into a file in /etc/modprobe.d, and reboot the node.",
 		},
 		{
 			QEMUOld, Warning,

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
@@ -55,6 +57,8 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 		}
 	}
 	s.setBootOrder(g.Boots())
+	s.fitVhost(r.Host())
+	s.disableUSO()
 	return s, nil
 }
 
@@ -166,6 +170,7 @@ func (d *Disk) find(ctx context.Context, c pveconf.Disk, r Resolver) error {
 		d.Path, d.Format = "/dev/cdrom", storage.Raw
 	case filepath.IsAbs(c.Volume):
 		d.Path, d.Format = c.Volume, formatByName(c.Volume)
+		d.NoTray = c.CDROM && lacksTray(c.Volume)
 	default:
 		var err error
 		if d.Path, d.Format, err = r.File(ctx, c.Volume); err != nil {
@@ -205,6 +210,14 @@ func checkLimits(c pveconf.Disk) error {
 		}
 	}
 	return nil
+}
+
+// lacksTray reports whether path is a block device other than an optical drive.
+func lacksTray(path string) bool {
+	const opticalMajor = 11 // SCSI_CDROM_MAJOR, which SATA and USB drives have too
+	var st unix.Stat_t
+	return strings.HasPrefix(path, "/dev/") && unix.Stat(path, &st) == nil &&
+		st.Mode&unix.S_IFMT == unix.S_IFBLK && unix.Major(st.Rdev) != opticalMajor
 }
 
 func formatByName(path string) storage.Format {

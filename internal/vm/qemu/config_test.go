@@ -44,7 +44,7 @@ q35    Standard PC (Q35 + ICH9, 2009) (alias of pc-q35-10.0)
 `, name)
 }
 
-func (node1) Host() Host { return Host{IOURing: true, Nested: "vmx"} }
+func (node1) Host() Host { return Host{IOURing: true, Nested: "vmx", VhostRegions: VhostRegionsWanted} }
 
 func (node1) MTU(string) int { return 1500 }
 
@@ -82,7 +82,8 @@ args: -device 'virtio rng' "a b" c\ d
 	}
 	want := Spec{
 		VMID: 100, Name: "web", RunDir: "/run/sauh/qemu", User: 1100000100, Accel: TCG, Machine: "pc-i440fx-9.2+sauh2",
-		RTC: "base=utc", Globals: []string{"PIIX4_PM.disable_s3=1", "PIIX4_PM.disable_s4=1"}, MachineOptions: []string{"smm=off"},
+		RTC: "base=utc", MachineOptions: []string{"smm=off"},
+		Globals: append([]string{"PIIX4_PM.disable_s3=1", "PIIX4_PM.disable_s4=1"}, usoGlobals()...),
 		CPU: "qemu64,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3,+aes,+pclmulqdq", Sockets: 2, Cores: 2, MemoryMiB: 1024,
 		UUID: "6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", SMBIOS: []string{"product=Anchor"},
 		Disks: []Disk{

@@ -3,6 +3,7 @@ package qemu
 import (
 	"cmp"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -250,6 +251,10 @@ func nodes(d Disk) []Part {
 
 // fileNode is the lowest node: what holds the image.
 func fileNode(d Disk) Argument {
+	if d.ID == efiDisk && isRBD(d.Path) {
+		// The firmware reads each sector before it changes a byte, and librbd's default policy caches no reads.
+		d.Path += ":rbd_cache_policy=writeback"
+	}
 	if isRemote(d.Path) {
 		return slices.Insert(ImageFile(d.Path), 1, Option{"node-name", d.node("file")})
 	}
@@ -281,8 +286,8 @@ func fileDriver(d Disk) string {
 	switch {
 	case !strings.HasPrefix(d.Path, "/dev/"):
 		return "file"
-	case d.CDROM:
-		return "host_cdrom"
+	case d.CDROM && (d.Volume == hostCDROM || filepath.IsAbs(d.Volume) && !d.NoTray):
+		return "host_cdrom" // which takes a device without a tray for an empty drive
 	}
 	return "host_device"
 }

@@ -129,6 +129,7 @@ func TestAMemoryOfAnOlderVersionGetsItsMachine(t *testing.T) {
 		t.Fatal(err)
 	}
 	then.Incoming, then.Paused = true, true
+	then.Globals = []string{"PIIX4_PM.disable_s3=1", "PIIX4_PM.disable_s4=1"} // all that older versions set
 	if diff := cmp.Diff(Argv(then), Argv(got)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}

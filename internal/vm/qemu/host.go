@@ -3,6 +3,7 @@ package qemu
 import (
 	"context"
 	"os"
+	"strconv"
 	"strings"
 
 	"sauh.dev/sauh/internal/host/sys"
@@ -31,11 +32,29 @@ type Host struct {
 	IOURing bool
 	// Nested is the flag of processors that virtualize, "vmx" or "svm", "" where this one does not.
 	Nested string
+	// VhostRegions is the result of [VhostRegions].
+	VhostRegions int
+}
+
+const vhostDevice = "/dev/vhost-net"
+
+// VhostRegions returns how many memory regions vhost-net takes from a guest, or 0 if it cannot be opened. The answer
+// changes when the module is loaded again, so it should not be cached.
+func VhostRegions() int {
+	f, err := os.OpenFile(vhostDevice, os.O_RDWR, 0) // which loads the module
+	if err != nil {
+		return 0
+	}
+	defer f.Close()
+	if n, err := strconv.Atoi(strings.TrimSpace(textOf("/sys/module/vhost/parameters/max_mem_regions"))); err == nil {
+		return n
+	}
+	return 64 // the kernel's default, which QEMU assumes too
 }
 
 // ProbeHost finds out what this node can do.
 func ProbeHost() Host {
-	h := Host{IOURing: sys.RingsWork()}
+	h := Host{IOURing: sys.RingsWork(), VhostRegions: VhostRegions()}
 	info, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
 		return h

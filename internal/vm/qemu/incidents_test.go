@@ -202,6 +202,7 @@ func TestARealGuestIsResetAndTellsOfIt(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
 	s.Machine, s.Paused, s.GuestAgent = "pc+sauh1", false, true
+	s.Extra = []string{"-boot", "reboot-timeout=-1"} // or the firmware resets the empty guest every second
 	p := b.start(t, s)
 	f := follow(t, p)
 	f.want(t, health.Incident{Kind: health.StatusKnown, Status: "running"})

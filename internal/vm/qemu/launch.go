@@ -189,6 +189,10 @@ func (c *child) await(ctx context.Context, st state) (*Process, error) {
 
 // explain says why QEMU did not come up.
 func (c *child) explain(ctx context.Context, s Spec, cause error) error {
+	if ctx.Err() != nil && s.HugePagesMiB > 0 {
+		return storage.Away("timed out starting QEMU for guest %s: allocating its huge pages took too long, its "+
+			"storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
+	}
 	if ctx.Err() != nil {
 		return storage.Away("timed out starting QEMU for guest %s: its storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
 	}

@@ -2,9 +2,7 @@ package qemu
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
-	"strconv"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -21,7 +19,7 @@ func (s *Spec) setMachine(g *pveconf.Guest) error {
 	if g.BIOS() == "seabios" && !s.Display {
 		s.MachineOptions = append(s.MachineOptions, "smm=off") // as Proxmox VE does for its serial displays
 	}
-	if s.q35() && g.OSType() == "l26" && !createdSince61(g) {
+	if s.q35() && g.OSType() == "l26" && g.CreatedWith().Before(pveconf.MachineVersion{Major: 6, Minor: 1}) {
 		// QEMU 6.1 changed how Linux names the cards of a q35 machine; a guest that is older keeps its names.
 		s.Globals = append(s.Globals, "ICH9-LPC.acpi-pci-hotplug-with-bridge-support=off")
 	}
@@ -96,6 +94,24 @@ func (s *Spec) setIOMMU(m pveconf.Machine) error {
 // firmwareDir is where the package ovmf puts its files.
 const firmwareDir = "/usr/share/OVMF/"
 
+const (
+	// firmware2M is the code for efitype=2m, which Debian 13 no longer ships.
+	firmware2M = firmwareDir + "OVMF_CODE.fd"
+	// secureFlash limits writes to system management mode. It adds nothing to the migration stream.
+	secureFlash = "driver=cfi.pflash01,property=secure,value=on"
+)
+
+// missingFirmware explains why this node lacks the firmware of s.
+func (s Spec) missingFirmware() error {
+	if s.Firmware != firmware2M {
+		return model.Errorf(model.ErrUnavailable,
+			"this node has no UEFI firmware %s for guest %s: install the ovmf package", s.Firmware, s.VMID)
+	}
+	return model.Errorf(model.ErrUnavailable, "efidisk0 of guest %[1]s has efitype=2m, and this node has no %[2]s, "+
+		"which ovmf ships only up to Debian 12: copy that file from there, or replace the disk with "+
+		"`sauh vm set %[1]s --efidisk0 STORAGE:1,efitype=4m`, which resets the UEFI boot entries", s.VMID, s.Firmware)
+}
+
 // setFirmware chooses the UEFI firmware whose variables efidisk0 has room for.
 func (s *Spec) setFirmware(g *pveconf.Guest) error {
 	if g.BIOS() != "ovmf" {
@@ -107,9 +123,11 @@ func (s *Spec) setFirmware(g *pveconf.Guest) error {
 		s.Firmware = firmwareDir + "OVMF_CODE_4M.fd"
 		s.note("no efidisk0 is configured: UEFI settings are lost when the guest stops")
 	case d.Type != "4m":
-		s.Firmware = firmwareDir + "OVMF_CODE.fd"
+		s.Firmware = firmware2M
 	case s.q35(): // Secure Boot needs a mode of the processor that the older board has not
 		s.Firmware = firmwareDir + "OVMF_CODE_4M.secboot.fd"
+		// Only the firmware may write its variables, or the guest's kernel could replace the keys.
+		s.Globals = append(s.Globals, secureFlash)
 	default:
 		s.Firmware = firmwareDir + "OVMF_CODE_4M.fd"
 	}
@@ -134,20 +152,6 @@ func variablesBytes(d pveconf.EFIDisk) int64 {
 		return 528 << 10
 	}
 	return 128 << 10
-}
-
-// createdWith finds the version of QEMU in the key meta.
-var createdWith = regexp.MustCompile(`creation-qemu=(\d+)\.(\d+)`)
-
-func createdSince61(g *pveconf.Guest) bool {
-	meta, _ := g.Get("meta")
-	m := createdWith.FindStringSubmatch(meta)
-	if m == nil {
-		return false
-	}
-	major, _ := strconv.Atoi(m[1])
-	minor, _ := strconv.Atoi(m[2])
-	return major > 6 || major == 6 && minor >= 1
 }
 
 // note keeps a sentence for whoever starts the guest.

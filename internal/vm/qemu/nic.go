@@ -1,5 +1,13 @@
 package qemu
 
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
 // virtioNet is the device of the card model "virtio".
 const virtioNet = "virtio-net-pci"
 
@@ -16,10 +24,58 @@ func (s Spec) nicBackend(n NIC) Argument {
 	if n.Queues > 1 {
 		a = append(a, Option{"queues", n.Queues})
 	}
-	if s.Accel == KVM && n.Device == virtioNet && s.layout() >= layoutPlaces {
-		a = append(a, Option{"vhost", true}) // packets go through the node's kernel; where it cannot, QEMU takes them itself
+	if s.usesVhost(n) {
+		a = append(a, Option{"vhost", true}) // the node's kernel processes the packets
 	}
 	return a
+}
+
+func (s Spec) usesVhost(n NIC) bool {
+	return s.Accel == KVM && !s.NoVhost && n.Bridge != "" && n.Device == virtioNet && s.layout() >= layoutPlaces
+}
+
+const (
+	// boardRegions bounds the memory regions that vhost needs beside those of DIMMs and NUMA nodes.
+	boardRegions = 16
+	// VhostRegionsWanted is the value of vhost's max_mem_regions that is enough for any guest.
+	VhostRegionsWanted = 509
+)
+
+// fitVhost turns vhost-net off if the node lacks it, or if it has too few memory regions for the guest's maximum
+// memory. It is never turned on again while the guest runs: without it, a guest can negotiate virtio features that
+// vhost does not have.
+func (s *Spec) fitVhost(h Host) {
+	modules, _ := modulesFor(s.MaxMemoryMiB)
+	var why string
+	switch {
+	case s.Accel != KVM || s.NoVhost:
+		return
+	case h.VhostRegions == 0:
+		why = "cannot open " + vhostDevice
+	case modules > 0 && modules+len(s.NUMA)+boardRegions > h.VhostRegions:
+		why = fmt.Sprintf("memory hotplug needs more than its %d memory regions", h.VhostRegions)
+	default:
+		return
+	}
+	if slices.ContainsFunc(s.NICs, s.usesVhost) {
+		s.note("virtio NICs run without vhost-net and are slower: %s; see `sauh doctor`", why)
+	}
+	s.NoVhost = true
+}
+
+// usoGlobals turn UDP segmentation offload off.
+func usoGlobals() []string {
+	const device = "virtio-net-device."
+	return []string{device + "host_uso=off", device + "guest_uso4=off", device + "guest_uso6=off"}
+}
+
+// disableUSO keeps the features of virtio NICs independent of the node's kernel. Machine types from 8.1 offer UDP
+// segmentation offload on Linux 6.2 and later, and a guest that uses it cannot migrate to an older kernel.
+func (s *Spec) disableUSO() {
+	typ, _, _ := splitMachine(s.Machine)
+	if v := pveconf.MachineVersionOf(typ[strings.LastIndexByte(typ, '-')+1:]); !v.Before(pveconf.MachineVersion{Major: 8, Minor: 1}) {
+		s.Globals = append(s.Globals, usoGlobals()...)
+	}
 }
 
 func (s Spec) nicDevice(n NIC) Argument {

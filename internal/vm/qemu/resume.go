@@ -3,6 +3,7 @@ package qemu
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -28,6 +29,8 @@ func (s Spec) ForMemory(ctx context.Context, machine, cpu string, r Resolver) (S
 	if layout < layoutPlugs {
 		s = s.withoutPlugs()
 	}
+	// An older version may have saved a guest that uses the offload. One that does not is unaffected by the offer.
+	s.Globals = slices.DeleteFunc(slices.Clone(s.Globals), func(g string) bool { return slices.Contains(usoGlobals(), g) })
 	s.Machine, s.Incoming, s.Paused = machine, true, true
 	if cpu != "" {
 		s.CPU = cpu

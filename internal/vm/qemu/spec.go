@@ -70,6 +70,8 @@ type Spec struct {
 	// SCSIController is what carries scsi disks, as scsihw says; "" in the first layouts without any.
 	SCSIController string `json:"scsi_controller,omitempty"`
 	NICs           []NIC  `json:"nics,omitempty"`
+	// NoVhost has QEMU process the packets of virtio NICs under KVM; see fitVhost.
+	NoVhost bool `json:"no_vhost,omitempty"`
 	// Serials are the serial ports by number: "socket", or a device of the host.
 	Serials []string `json:"serials"`
 	// GuestAgent adds the port of the QEMU guest agent; AgentISA makes it a serial port and no virtio device.
@@ -137,6 +139,8 @@ type Disk struct {
 	DetectZeroes string `json:"detect_zeroes,omitempty"`
 	ReadOnly     bool   `json:"read_only,omitempty"`
 	CDROM        bool   `json:"cdrom,omitempty"`
+	// NoTray says that a CD given by its path is a block device but no optical drive.
+	NoTray bool `json:"no_tray,omitempty"`
 	// IOThread gives the disk, or its controller, a thread of its own.
 	IOThread bool `json:"io_thread,omitempty"`
 	// Queues of the disk's own SCSI controller, 0 leaves it to QEMU.

@@ -21,9 +21,15 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// startTimeout bounds the time from exec to the answer of QEMU's monitor.
-// It opens images and allocates memory then; a dead storage makes it hang.
-const startTimeout = 30 * time.Second
+// StartTimeout bounds the time from exec to the answer of QEMU's monitor. QEMU opens images meanwhile, which hangs
+// on a dead storage, and clears huge pages, for which it gets a second per GiB.
+func (s Spec) StartTimeout() time.Duration {
+	const base = 30 * time.Second
+	if s.HugePagesMiB == 0 {
+		return base
+	}
+	return base + time.Duration(s.MemoryMiB>>10)*time.Second
+}
 
 // maxSocketPath is the kernel's limit for the path of a Unix socket, its final zero included.
 const maxSocketPath = 108
@@ -48,7 +54,7 @@ type state struct {
 // already, or an image or interface is in use by another process. model.ErrNotFound: an image, a bridge
 // or a tap does not exist. On every error nothing runs, and no file but the lock and the serial port's log is left.
 func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	ctx, cancel := context.WithTimeout(ctx, s.StartTimeout())
 	defer cancel()
 	if err := checkHost(s); err != nil {
 		return nil, err
@@ -120,7 +126,7 @@ func checkHost(s Spec) error {
 // CheckFiles says which of the programs, firmware and images that a guest starts with this node lacks. It can be asked while the guest runs.
 func CheckFiles(s Spec) error {
 	if _, err := os.Stat(s.Firmware); s.Firmware != "" && err != nil {
-		return model.Errorf(model.ErrUnavailable, "this node has no UEFI firmware %s for guest %s: install the ovmf package", s.Firmware, s.VMID)
+		return s.missingFirmware()
 	}
 	if _, err := exec.LookPath(Emulator); s.hasDisk(tpmState) && err != nil {
 		return noEmulator(s.VMID)

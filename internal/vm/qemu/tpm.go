@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"time"
 
@@ -95,19 +96,90 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 	given.tpm = os.NewFile(uintptr(ends[0]), tpmSocket)
 	control := os.NewFile(uintptr(ends[1]), tpmSocket)
 	defer control.Close()
+	files := []*os.File{control, state}
+	path := nameOfState(state, s.User, descriptor(firstInherited+1))
+	if dir, err := privateDevice(state, s.User); err != nil {
+		return nil, fmt.Errorf("%s of guest %s: create a device node for %s: %w", tpmState, s.VMID, Emulator, err)
+	} else if dir != nil {
+		defer dir.Close()
+		files, path = append(files, dir), descriptor(firstInherited+2)+"/"+tpmState
+	}
 	args := []string{
 		"socket", "--ctrl", fmt.Sprintf("type=unixio,clientfd=%d", firstInherited), "--terminate",
-		"--tpmstate", fmt.Sprintf("backend-uri=file:///proc/self/fd/%d", firstInherited+1), // any path, with commas too
+		"--tpmstate", "backend-uri=file://" + path,
 	}
 	if d.TPM == "v2.0" {
 		args = append(args, "--tpm2")
 	}
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), binary, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", said, said, []*os.File{control, state}
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", said, said, files
 	if err := (sys.Confinement{Cgroup: cgroupDir, User: s.User}).Start(cmd); err != nil {
 		return nil, fmt.Errorf("start the TPM of guest %s: %w", s.VMID, err)
 	}
 	return cmd, nil
+}
+
+// nameOfState is the name by which the TPM opens a state file. Newer versions of swtpm refuse a link, which the name
+// of an inherited descriptor is, so that serves only where the real path is closed to user or has a comma.
+func nameOfState(state *os.File, user uint32, inherited string) string {
+	path, err := filepath.EvalSymlinks(state.Name())
+	if err != nil || strings.Contains(path, ",") {
+		return inherited
+	}
+	f, err := sys.OpenAs(user, path, os.O_RDWR)
+	if err != nil {
+		return inherited
+	}
+	f.Close()
+	return path
+}
+
+// privateDevice returns a directory in which user can open the block device state under the name tpmState, or nil
+// if state is a file. The directory is a file system that is mounted nowhere: only a process that inherits it can
+// reach it, and it vanishes with that process.
+func privateDevice(state *os.File, user uint32) (*os.File, error) {
+	var st unix.Stat_t
+	if err := unix.Fstat(int(state.Fd()), &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
+		return nil, err
+	}
+	dir, err := sys.CreateMount("tmpfs", []sys.FileSystemOption{{Key: "mode", Value: "0711"}},
+		unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
+	if err != nil {
+		return nil, err
+	}
+	fd := int(dir.Fd())
+	if err = unix.Mknodat(fd, tpmState, unix.S_IFBLK|0o600, int(st.Rdev)); err == nil {
+		err = unix.Fchownat(fd, tpmState, int(user), int(user), 0)
+	}
+	if err != nil {
+		dir.Close()
+		return nil, err
+	}
+	return dir, nil
+}
+
+// appArmorProfiles lists the loaded profiles with their modes.
+const appArmorProfiles = "/sys/kernel/security/apparmor/profiles"
+
+// explainTPM returns the error for a start that failed because of the TPM, and nil for any other. output is that of
+// QEMU and swtpm, and profiles the content of appArmorProfiles.
+func explainTPM(s Spec, output, profiles string) error {
+	reason := lastComplaint(output)
+	if !s.hasDisk(tpmState) || !strings.Contains(strings.ToLower(reason), "tpm") {
+		return nil
+	}
+	for line := range strings.Lines(output) {
+		if line = strings.TrimSpace(line); strings.HasPrefix(line, Emulator+": ") && !saysTPM(line) {
+			reason = line // the first is the cause
+			break
+		}
+	}
+	if strings.Contains(profiles, Emulator+" (enforce)") {
+		reason += "; an AppArmor profile restricts swtpm to libvirt's directories: disable it with " +
+			"`ln -s /etc/apparmor.d/usr.bin.swtpm /etc/apparmor.d/disable/ && " +
+			"apparmor_parser -R /etc/apparmor.d/usr.bin.swtpm`"
+	}
+	return model.Errorf(model.ErrUnavailable, "the TPM of guest %s failed to start: %s", s.VMID, reason)
 }
 
 // CheckEmulator says why this node can run no TPM.
