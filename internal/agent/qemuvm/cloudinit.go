@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io/fs"
+	"net/netip"
 	"os"
 	"path"
 	"path/filepath"
@@ -21,9 +23,6 @@ import (
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
-
-// resolvConf says whom this node asks for names, and so do guests that are not told otherwise.
-const resolvConf = "/etc/resolv.conf"
 
 // CloudInitVolume asks for the volume that guest id's cloud-init reads.
 func CloudInitVolume(id model.VMID, format storage.Format) storage.Allocation {
@@ -77,7 +76,7 @@ func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set
 	if err != nil {
 		return nil, fmt.Errorf("cicustom: %w", err)
 	}
-	label, files, err := cloudinit.New(id, conf, namesAsked(resolvConf)).Files(custom)
+	label, files, err := cloudinit.New(id, conf, guestResolvers(os.DirFS("/"))).Files(custom)
 	if err != nil {
 		return nil, err
 	}
@@ -173,20 +172,33 @@ func readSnippet(ctx context.Context, volume string, set storages.Set) ([]byte, 
 	return snippets.Snippet(ctx, volume)
 }
 
-// namesAsked reads whom this node asks for names. A node without such a file has nobody.
-func namesAsked(file string) cloudinit.Node {
-	text, err := os.ReadFile(file)
-	if err != nil {
-		return cloudinit.Node{}
+// guestResolvers returns the node's DNS settings for guests without their own. If the node uses only a local
+// resolver, which a guest cannot reach, they are that resolver's upstream servers.
+func guestResolvers(root fs.FS) cloudinit.Node {
+	n := readResolvers(root, "etc/resolv.conf")
+	for _, upstream := range []string{
+		"run/systemd/resolve/resolv.conf", "run/NetworkManager/no-stub-resolv.conf", "run/dnsmasq/resolv.conf",
+	} {
+		if len(n.NameServers) == 0 {
+			n.NameServers = readResolvers(root, upstream).NameServers
+		}
 	}
+	return n
+}
+
+// readResolvers reads a resolv.conf(5) without the addresses that are valid only on this node.
+func readResolvers(root fs.FS, file string) cloudinit.Node {
+	text, _ := fs.ReadFile(root, file) // a missing file has no settings
 	var n cloudinit.Node
 	for line := range strings.Lines(string(text)) {
 		f := strings.Fields(line)
 		switch {
 		case len(f) < 2:
 		case f[0] == "nameserver" && len(n.NameServers) < 3: // as many as the C library asks
-			n.NameServers = append(n.NameServers, f[1])
-		case f[0] == "search" || f[0] == "domain":
+			if a, err := netip.ParseAddr(f[1]); err == nil && !a.IsLoopback() && !a.IsUnspecified() && a.Zone() == "" {
+				n.NameServers = append(n.NameServers, f[1])
+			}
+		case (f[0] == "search" || f[0] == "domain") && f[1] != ".": // systemd-resolved writes "." for none
 			n.SearchDomain = f[1]
 		}
 	}

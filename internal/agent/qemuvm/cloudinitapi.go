@@ -2,6 +2,7 @@ package qemuvm
 
 import (
 	"context"
+	"os"
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
@@ -42,7 +43,7 @@ func (c *CloudInits) CloudInitText(_ context.Context, id model.VMID, kind string
 	if err != nil {
 		return "", err
 	}
-	return cloudinit.New(id, f.Config, namesAsked(resolvConf)).Dump(kind), nil
+	return cloudinit.New(id, f.Config, guestResolvers(os.DirFS("/"))).Dump(kind), nil
 }
 
 // RemakeCloudInit implements api.CloudInit.
