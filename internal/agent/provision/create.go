@@ -97,6 +97,9 @@ func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*new
 			return nil, err
 		}
 	}
+	if err := c.pinMachine(ctx, plan.Config); err != nil {
+		return nil, err
+	}
 	meta := fmt.Sprintf("ctime=%d", time.Now().Unix())
 	if v := c.Host.QEMUVersion(); v != "" {
 		meta = "creation-qemu=" + v + "," + meta
@@ -180,8 +183,11 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 	v := newVolume{key: key, storage: name, file: file, props: disk.Props}
 	v.alloc = storage.Allocation{VMID: id, Format: importedAs(drv, disk), Size: int64(gib * (1 << 30))}
 	if key == "efidisk0" && v.file == "" {
-		v.alloc.Size = 0 // that of the file, whatever was asked for
-		if v.file, err = firmwareVariables(value); err != nil {
+		v.alloc.Size = 0                                // that of the file, whatever was asked for
+		if _, named := v.props.Get("efitype"); !named { // a line without it means 2m, which is obsolete
+			v.props = v.props.Set("efitype", "4m")
+		}
+		if v.file, err = firmwareVariables(v.props.Print(pveconf.DiskFormat())); err != nil {
 			return err
 		}
 	}
@@ -229,7 +235,10 @@ func firmwareVariables(value string) (string, error) {
 		return "", err
 	}
 	file := qemu.VariablesTemplate(d)
-	if _, err := os.Stat(file); err != nil {
+	if _, err := os.Stat(file); err != nil && d.Type != "4m" {
+		return "", model.Invalidf("efidisk0", "%s does not exist on this node, and ovmf ships it only up to Debian 12; "+
+			"use efitype=4m", file)
+	} else if err != nil {
 		return "", model.Errorf(model.ErrUnavailable, "efidisk0: %s does not exist on this node; install the ovmf package", file)
 	}
 	return file, nil

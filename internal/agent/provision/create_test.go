@@ -177,7 +177,7 @@ func TestAGuestWithUEFIGetsADiskForTheVariablesOfItsFirmware(t *testing.T) {
 		t.Skip("needs the package ovmf: ", err)
 	}
 	n.Storage("nas", "")
-	testutil.Must(t, n.Create(100, "bios", "ovmf", "machine", "q35", "efidisk0", "nas:1,efitype=4m,format=raw,pre-enrolled-keys=1", "sata0", "nas:1"))
+	testutil.Must(t, n.Create(100, "bios", "ovmf", "machine", "q35", "efidisk0", "nas:1,format=raw,pre-enrolled-keys=1", "sata0", "nas:1"))
 	if got, want := n.GuestConfig(100)["efidisk0"], "nas:100/vm-100-disk-0.raw,efitype=4m,pre-enrolled-keys=1,size=528K"; got != want {
 		t.Errorf("efidisk0 is %s, want %s", got, want)
 	}

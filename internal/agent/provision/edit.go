@@ -215,6 +215,9 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]ne
 	if err == nil {
 		err = x.staysInReach(id, old, next, plan.volumes)
 	}
+	if err == nil {
+		err = x.Creator.pinOnOSChange(ctx, old, next, e)
+	}
 	return plan.volumes, err
 }
 

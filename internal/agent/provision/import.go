@@ -121,6 +121,12 @@ func (g *Importer) ImportGuest(ctx context.Context, id model.VMID, file []byte) 
 	if len(check.Problems) > 0 {
 		return model.Errorf(model.ErrInvalid, "cannot import guest %s: %s", id, check.Problems[0])
 	}
+	if conf, err := pveconf.ParseGuest(file); err == nil && conf.NeedsMachineVersion() {
+		if err := g.pinImported(ctx, conf); err != nil {
+			return err
+		}
+		file = conf.Bytes()
+	}
 	_, err = state.NewGuest{Node: g.Node, ID: id, File: file}.Commit(ctx, g.Store)
 	return err
 }

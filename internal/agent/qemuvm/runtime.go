@@ -63,12 +63,22 @@ func (s *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 	return NewVM(p, incoming, s.Log).Entry, nil
 }
 
-// Plan implements guest.Runtime. It creates the cloud-init volume if that is missing.
+// Plan implements guest.Runtime. It creates the cloud-init volume if that is missing. If a Windows guest boots
+// without a machine version, it adds one to conf, which the caller stores.
 func (s *Runtime) Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *disks.Memory) (guest.Plan, error) {
 	if err := EnsureCloudInit(ctx, id, conf, set); err != nil {
 		return nil, err
 	}
+	pin := from == nil && conf.NeedsMachineVersion()
+	if pin {
+		if err := conf.PinMachine(s.MachineVersion()); err != nil {
+			return nil, err
+		}
+	}
 	spec, err := s.Spec(ctx, id, conf, set)
+	if pin {
+		spec.Notes = append(spec.Notes, "machine: pinned to "+conf.Machine()+", because Windows needs stable hardware")
+	}
 	if err == nil && from != nil {
 		spec, err = spec.ForMemory(ctx, from.Machine, from.CPU, s.Resolver(set))
 	}
