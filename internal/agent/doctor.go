@@ -89,7 +89,7 @@ func (a *Agent) examine(ctx context.Context) core.Node {
 func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service, others *peer.Client) core.Node {
 	self, err := m.Roster.Node(m.Name)
 	if err != nil {
-		self = model.Node{Name: m.Name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[1].String()}
+		self = model.Node{Name: m.Name, Cluster: m.addresses[0].String(), Mgmt: m.addresses[len(m.addresses)-1].String()}
 	}
 	machine := a.Opts.machine(peerOf(self), true)
 	looks := append(a.Opts.machineLooks(a.Host.AwaitQEMU), doctor.Look{What: "storages", Do: func(ctx context.Context) (func(*core.Node), error) {

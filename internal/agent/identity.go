@@ -41,7 +41,7 @@ func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, erro
 		Name: ms.Node.Name, Cluster: ms.Cluster, CAFingerprint: certs.Fingerprint(ca), fingerprint: certs.Fingerprint(self.Cert),
 		client: certs.Client(self, ca, nil), Server: certs.ServerOptionalClient(self, ca, nil),
 	}
-	for _, s := range []string{ms.Node.Cluster, ms.Node.Mgmt} {
+	for _, s := range ms.Node.Addresses() {
 		addr, err := netip.ParseAddr(s)
 		if err != nil {
 			return Identity{}, fmt.Errorf("address of this node: %w", err)

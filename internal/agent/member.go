@@ -167,7 +167,7 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 		}
 	})
 	st, err := etcd.Start(ctx, etcd.Config{
-		Name: m.Name, DataDir: p.StoreData(), Addresses: []string{ms.Node.Cluster, ms.Node.Mgmt},
+		Name: m.Name, DataDir: p.StoreData(), Addresses: ms.Node.Addresses(),
 		TLS: etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()}, Token: ms.Cluster.UUID,
 		Initial: ms.Initial, Existing: ms.Existing, Slowdown: times.Slowdown, Logger: a.Log.With("part", "store"),
 	})

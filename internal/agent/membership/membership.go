@@ -200,7 +200,7 @@ type storeMembers interface {
 
 // PeerURLs returns the URLs at which the store's members reach a node.
 func PeerURLs(n model.Node) []string {
-	return etcd.PeerURLs([]string{n.Cluster, n.Mgmt}, etcd.DefaultPeerPort)
+	return etcd.PeerURLs(n.Addresses(), etcd.DefaultPeerPort)
 }
 
 // joinLimit is how long a node may take from the answer to its request until it

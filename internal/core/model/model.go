@@ -84,6 +84,14 @@ type Node struct {
 	Level int `json:"level,omitempty"`
 }
 
+// Addresses returns the cluster address and, unless the node has only one network, the management address.
+func (n Node) Addresses() []string {
+	if n.Cluster == n.Mgmt {
+		return []string{n.Cluster}
+	}
+	return []string{n.Cluster, n.Mgmt}
+}
+
 // Live is a node's liveness record, renewed every R. Its owner writes it with
 // a compare on the revision of its own last write; who takes the node's guests
 // writes it with Fenced set and Epoch raised, so that exactly one of the two wins.
