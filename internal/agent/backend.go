@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/migration"
 	"sauh.dev/sauh/internal/agent/nodedisks"
+	"sauh.dev/sauh/internal/agent/nodenetwork"
 	"sauh.dev/sauh/internal/agent/nodesystem"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
@@ -29,6 +30,8 @@ import (
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -60,6 +63,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Notes:        hostinfo.NewNotes(hostinfo.NotesDeps{Node: m.Name, Store: m.Store, Mirror: m.Mirror}),
 		System:       nodesystem.New(nodesystem.Deps{Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks}),
 		NodeDisks:    nodedisks.New(nodedisks.Deps{Node: m.Name, Tasks: a.Tasks, Storages: m.Storages}),
+		Network:      m.nodeNetwork(a, times),
 		Hardware:     hardware.New(hardware.Deps{Root: os.DirFS("/"), Nodes: m.Roster.Nodes, QEMU: a.Host.AwaitQEMU}),
 		TaskRunner:   a.Tasks,
 		Measurements: m.Metrics,
@@ -115,6 +119,28 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			Managed: m.Worker.Resources, Maintain: nodes.Maintenance,
 		}),
 	}
+}
+
+func (m *Member) nodeNetwork(a *Agent, times lease.Params) *nodenetwork.Service {
+	return nodenetwork.New(nodenetwork.Deps{
+		Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Lease: times, Nodes: m.Roster.Nodes, Online: m.Liveness.Online,
+		Left: func(ctx context.Context) (time.Duration, error) {
+			st, err := guard.New(a.Opts.Paths.GuardSocket()).Status(ctx)
+			if err != nil || !st.Leased {
+				return 0, err
+			}
+			return time.Duration(st.LeftMS) * time.Millisecond, nil
+		},
+		HAGuests: func() (local, all int) {
+			states := m.Resources.States()
+			for _, id := range m.Guests.Of(m.Name) {
+				if state, ok := states[id]; ok && state != pveconf.HAIgnored {
+					local++
+				}
+			}
+			return max(local, len(m.Liveness.Guarded())), len(states)
+		},
+	})
 }
 
 // registerPeers assigns a component to each request that other nodes send.

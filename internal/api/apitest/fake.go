@@ -198,6 +198,7 @@ func (f *Fake) Backend() server.Backend {
 		FirewallLog:  firewallsRole{f},
 		System:       newSystemRole(f),
 		NodeDisks:    newNodeDisksRole(f),
+		Network:      newNetworkRole(f),
 		Preflight:    newPreflightRole(f),
 		Hardware:     hardwareRole{},
 		Features:     guestsRole{f},

@@ -81,6 +81,11 @@ const patience = 5 * time.Second
 // and the context's error when that is done; the task then goes on.
 func (c *Client) WaitTask(ctx context.Context, upid string, onLog func(line string), onProgress func(model.MigrationProgress)) error {
 	w := waiter{c: c, upid: upid, onLog: onLog, onProgress: onProgress}
+	return w.wait(ctx, patience)
+}
+
+// wait gives up when the task's node has been unreachable for the timeout.
+func (w *waiter) wait(ctx context.Context, timeout time.Duration) error {
 	begun := time.Now()
 	lastAnswer := begun
 	for {
@@ -90,7 +95,7 @@ func (c *Client) WaitTask(ctx context.Context, upid string, onLog func(line stri
 			return w.result()
 		case err == nil:
 			lastAnswer = time.Now()
-		case !transient(err) || time.Since(lastAnswer) > patience:
+		case !transient(err) || time.Since(lastAnswer) > timeout:
 			return err
 		}
 		select {

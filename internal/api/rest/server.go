@@ -212,14 +212,18 @@ func (s *Server) forwardOr(w http.ResponseWriter, r *http.Request, who *access.R
 	return s.forward(w, r, who, target, patience)
 }
 
-// withTotal is data with the number of all entries beside it.
-type withTotal struct {
+// withField is data with another top-level field beside it.
+type withField struct {
 	data  any
-	total int
+	name  string
+	value any
 }
 
+// WithField adds a top-level field to the response.
+func WithField(data any, name string, value any) any { return withField{data, name, value} }
+
 // WithTotal wraps one page of a list, so that the response also has the total number of entries.
-func WithTotal(data any, total int) any { return withTotal{data, total} }
+func WithTotal(data any, total int) any { return WithField(data, "total", total) }
 
 // Reply writes a successful response. Only streaming routes call it; for others the server does.
 func Reply(w http.ResponseWriter, r *http.Request, data any) error {
@@ -243,8 +247,8 @@ func encoded(data any) ([]byte, error) {
 		return a.plain(), nil
 	}
 	body := map[string]any{"data": data}
-	if t, ok := data.(withTotal); ok {
-		body["data"], body["total"] = t.data, t.total
+	if t, ok := data.(withField); ok {
+		body["data"], body[t.name] = t.data, t.value
 	}
 	return Marshal(body)
 }

@@ -57,6 +57,7 @@ type Backend struct {
 	FirewallLog  api.FirewallLog
 	System       api.NodeSystem
 	NodeDisks    api.NodeDisks
+	Network      api.NodeNetwork
 	Preflight    api.MigrationChecks
 	Hardware     api.Hardware
 	Features     api.GuestFeatures

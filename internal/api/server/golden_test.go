@@ -110,6 +110,32 @@ POST /sauh/cluster/leave force=1
 `)
 }
 
+func TestNetworkChangesAreStaged(t *testing.T) {
+	transcript(t, "network", apitest.New(), `
+POST /nodes/n1/network iface=bond0&type=bond&slaves=eno2&bond_mode=active-backup&bond-primary=eno2
+POST /nodes/n1/network iface=vmbr1&type=bridge&bridge_ports=bond0&bridge_vlan_aware=1&bridge_vids=10+20-29&autostart=1
+POST /nodes/n1/network iface=vmbr1.20&type=vlan&address=10.0.20.1&netmask=255.255.255.0&comments=%3Cb%3Estorage
+GET /nodes/n1/network
+GET /sauh/nodes/n1/network
+POST /nodes/n1/network iface=vmbr2&type=OVSBridge
+POST /nodes/n1/network iface=vmbr2&type=bridge&ovs_tag=5
+POST /nodes/n1/network iface=vmbr2&type=bridge&bridge_ports=eno2
+PUT /nodes/n1/network/vmbr1.20 type=vlan&mtu=9000
+PUT /nodes/n1/network/vmbr1.20 type=bond
+PUT /nodes/n1/network/vmbr1.20 type=vlan&delete=iface
+PUT /nodes/n1/network/vmbr1.20 type=vlan&delete=cidr,comments&cidr6=fd00::1/64
+GET /nodes/n1/network/vmbr1.20
+DELETE /nodes/n1/network/bond0
+PUT /nodes/n1/network regenerate-frr=1
+PUT /sauh/nodes/n1/network wait=500
+PUT /nodes/n1/network
+DELETE /nodes/n1/network/vmbr1.20
+GET /nodes/n1/network?type=vlan
+DELETE /nodes/n1/network
+GET /sauh/nodes/n1/network
+`)
+}
+
 func TestNodeEndpoints(t *testing.T) {
 	transcript(t, "node", apitest.New(), `
 GET /nodes
@@ -127,7 +153,6 @@ GET /nodes/n1/network?type=vnet
 GET /nodes/n1/network?type=tap
 GET /nodes/n1/network/vmbr0
 GET /nodes/n1/network/vmbr9
-POST /nodes/n1/network iface=vmbr9&type=bridge
 GET /nodes/n1/dns
 PUT /nodes/n1/dns search=example.org&dns1=192.0.2.9&dns3=2001:db8::1
 PUT /nodes/n1/dns search=a.example%0Anameserver+192.0.2.66

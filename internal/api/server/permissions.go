@@ -74,6 +74,8 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh/session/permissions":                           access.LoggedIn{},
 		"POST /sauh/session":                                      access.Anybody{},
 		"DELETE /sauh/session":                                    access.Anybody{},
+		"GET /sauh/nodes/{node}/network":                          needs("/nodes/{node}", "Sys.Audit"),
+		"PUT /sauh/nodes/{node}/network":                          needs("/nodes/{node}", "Sys.Modify"),
 		"GET /sauh/tasks":                                         access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks":                            access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks/{upid}":                     access.LoggedIn{}, // and checkUPID

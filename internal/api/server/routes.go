@@ -92,6 +92,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		cluster.NewOptions(b.Options).Routes(),
 		cluster.NewEvents(b.Events, opts.ConsolePatience).Routes(),
 		node.NewHost(b.Surroundings).Routes(),
+		node.NewNetwork(b.Surroundings, b.Network).Routes(),
 		node.NewSystem(b.System).Routes(),
 		node.NewDisks(b.NodeDisks).Routes(),
 		node.NewNotes(b.Notes).Routes(),

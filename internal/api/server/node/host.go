@@ -6,8 +6,6 @@ import (
 	"crypto/sha256"
 	"crypto/x509"
 	"encoding/pem"
-	"net/netip"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -16,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/api/server/render"
 )
 
-// Host serves a node's network interfaces, DNS settings, block devices and certificates.
+// Host serves a node's DNS settings, block devices and certificates.
 type Host struct {
 	surroundings api.Surroundings
 }
@@ -29,10 +27,6 @@ func NewHost(surroundings api.Surroundings) *Host {
 // Routes returns the routes that h serves.
 func (h *Host) Routes() []rest.Route {
 	return []rest.Route{
-		rest.OnNode("GET /nodes/{node}/network", h.interfaces,
-			rest.OneOf("type", "bridge", "bond", "eth", "alias", "vlan", "fabric", "OVSBridge", "OVSBond", "OVSPort",
-				"OVSIntPort", "vnet", "any_bridge", "any_local_bridge", "include_sdn")),
-		rest.OnNode("GET /nodes/{node}/network/{iface}", h.oneInterface),
 		rest.OnNode("GET /nodes/{node}/dns", h.resolver),
 		rest.OnNode("PUT /nodes/{node}/dns", h.setResolver, rest.Text("search"), rest.Text("dns1"), rest.Text("dns2"),
 			rest.Text("dns3")),
@@ -51,97 +45,6 @@ func (h *Host) Routes() []rest.Route {
 			}, nil
 		}),
 	}
-}
-
-// interfaces shows those who may not look at the node the bridges that their guests can be on.
-func (h *Host) interfaces(ctx context.Context, c *rest.Call) (any, error) {
-	list, err := h.surroundings.Interfaces(ctx)
-	if err != nil {
-		return nil, err
-	}
-	out, all := []rest.Object{}, c.Who.Has("/nodes/"+c.Node, "Sys.Audit")
-	for _, i := range list {
-		switch want := c.Args["type"]; {
-		case !hasType(i, want):
-		case all:
-			out = append(out, interfaceRow(i))
-		case i.Kind == "bridge" && c.Who.NeedAny(rest.LocalBridges+"/"+i.Name, "SDN.Use", "SDN.Audit") == nil:
-			out = append(out, rest.Object{"iface": i.Name, "type": i.Kind, "active": rest.Bit(i.Up)})
-		}
-	}
-	return out, nil
-}
-
-// hasType says whether an interface is of a type that a list is asked for.
-func hasType(i api.Interface, want string) bool {
-	switch want {
-	case "", "include_sdn":
-		return true
-	case "any_bridge", "any_local_bridge":
-		return i.Kind == "bridge"
-	}
-	return i.Kind == want
-}
-
-func (h *Host) oneInterface(ctx context.Context, c *rest.Call) (any, error) {
-	list, err := h.surroundings.Interfaces(ctx)
-	if err != nil {
-		return nil, err
-	}
-	i := slices.IndexFunc(list, func(i api.Interface) bool { return i.Name == c.Args["iface"] })
-	if i < 0 {
-		return nil, rest.InvalidParam("iface", "interface does not exist")
-	}
-	return interfaceRow(list[i]), nil
-}
-
-// interfaceRow has the words of /etc/network/interfaces, as far as the kernel knows what they say.
-func interfaceRow(i api.Interface) rest.Object {
-	o := rest.Object{
-		"iface": i.Name, "type": i.Kind, "method": "manual", "method6": "manual",
-		"mtu": strconv.Itoa(i.MTU), "families": []string{"inet"},
-	}
-	if i.Up {
-		o["active"] = 1
-	}
-	for _, a := range i.Addresses {
-		six := family(a.Addr())
-		if o["address"+six] != nil {
-			continue // there is room for one
-		}
-		o["method"+six] = "static"
-		if i.Leased {
-			o["method"+six] = "dhcp"
-		}
-		o["address"+six], o["netmask"+six], o["cidr"+six] = a.Addr().String(), strconv.Itoa(a.Bits()), a.String()
-		if six != "" {
-			o["families"] = []string{"inet", "inet6"}
-		}
-	}
-	for _, g := range i.Gateways {
-		o["gateway"+family(g)] = g.String()
-	}
-	switch i.Kind {
-	case "eth":
-		o["exists"] = 1
-	case "bridge":
-		if o["bridge_ports"] = strings.Join(i.Ports, " "); i.Filters {
-			o["bridge_vlan_aware"] = 1
-		}
-	case "bond":
-		o["slaves"], o["bond_mode"] = strings.Join(i.Ports, " "), i.Mode
-	case "vlan":
-		o["vlan-id"], o["vlan-raw-device"] = strconv.Itoa(i.Tag), i.Parent
-	}
-	return o
-}
-
-// family ends the names of what concerns addresses of IPv6.
-func family(a netip.Addr) string {
-	if a.Is6() {
-		return "6"
-	}
-	return ""
 }
 
 func (h *Host) resolver(context.Context, *rest.Call) (any, error) {
