@@ -78,11 +78,15 @@ func (d *Driver) layoutOf(x dataset) layout {
 // zvols are block devices, which OpenZFS has.
 type zvols struct{ *Driver }
 
+// hidePartitions keeps the node from activating the volume groups and RAID arrays in a guest's partitions. It is only
+// given to new zvols: changing it replaces the device, which a guest may have open.
+const hidePartitions = "volmode=dev"
+
 // A size that is no multiple of the block size is refused; a MiB is one of each that ZFS has by default, and what Proxmox VE takes.
 func (zvols) unit() int64 { return units.MiB }
 
 func (z zvols) create(ctx context.Context, name string, size int64) error {
-	args := []string{"create"}
+	args := []string{"create", "-o", hidePartitions}
 	if z.cfg.Sparse {
 		args = append(args, "-s")
 	}
@@ -94,7 +98,7 @@ func (z zvols) create(ctx context.Context, name string, size int64) error {
 }
 
 func (z zvols) clone(ctx context.Context, snapshot, name string) error {
-	_, err := z.zfs(ctx, "clone", z.full(snapshot), z.full(name))
+	_, err := z.zfs(ctx, "clone", "-o", hidePartitions, z.full(snapshot), z.full(name))
 	return err
 }
 
@@ -343,7 +347,8 @@ func (d *Driver) lock(ctx context.Context, name string) (release func(), err err
 		// Of a device, O_EXCL asks whether the kernel itself uses it, by a mount or as a part of something else.
 		f, err = sys.OpenDisk(ctx, path, os.O_RDWR|syscall.O_EXCL)
 		if errors.Is(err, syscall.EBUSY) {
-			return d.inUse(name)
+			return fmt.Errorf("%w; if `lsblk %s` shows that this node has activated the guest's volume group or RAID, "+
+				"deactivate it and run `zfs set %s %s`", d.inUse(name), path, hidePartitions, x.name)
 		}
 		return err
 	})

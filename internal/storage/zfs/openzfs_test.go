@@ -74,6 +74,8 @@ func (z *openZFS) do(in io.Reader, out io.Writer, verb string, args []string, na
 		at = find(v.Snaps, snapshot)
 	}
 	switch line := verb + " " + strings.Join(args, " "); {
+	case verb == "receive" && v == nil && line != "receive -A" && !strings.Contains(line, "-o volmode=dev"):
+		return "test: the node would see the partitions of this new zvol"
 	case verb == "version":
 		fmt.Fprint(out, "zfs-2.3.2-2~bpo12+2\nzfs-kmod-2.3.2-2~bpo12+2\n")
 	case verb == "create":
@@ -124,7 +126,7 @@ func (z *openZFS) do(in io.Reader, out io.Writer, verb string, args []string, na
 		v.Snaps = v.Snaps[:at+1]
 		z.write(volume, v.Snaps[at])
 	case verb == "rename" || verb == "clone":
-		return z.renameOrClone(verb, args[0], name)
+		return z.renameOrClone(verb, args[len(args)-1], name)
 	case verb == "send" && !slices.Contains(args, "-R"):
 		return z.send(out, args, volume, v.Snaps[at])
 	case verb == "receive" && slices.Contains(args, "-s"):
@@ -260,7 +262,7 @@ func TestOpenZFSIsToldWhatToDo(t *testing.T) {
 		{"Allocate", func() error {
 			_, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: 4 * units.MiB})
 			return err
-		}, []string{"zfs create -s -b 16k -V 4194304 tank/PART", "zfs rename tank/PART tank/vm-100-disk-0"}},
+		}, []string{"zfs create -o volmode=dev -s -b 16k -V 4194304 tank/PART", "zfs rename tank/PART tank/vm-100-disk-0"}},
 		{"Resize", func() error { return d.Resize(ctx, id, 8*units.MiB, true) }, []string{"zfs set volsize=8388608 tank/vm-100-disk-0"}},
 		{"Snapshot", func() error { return d.Snapshot(ctx, id, "one") }, []string{"zfs snapshot -o sauh:id=ID tank/vm-100-disk-0@one"}},
 		{"Rollback", func() error { return d.Rollback(ctx, id, "one") }, []string{"zfs rollback -r tank/vm-100-disk-0@one"}},
@@ -270,14 +272,14 @@ func TestOpenZFSIsToldWhatToDo(t *testing.T) {
 				release()
 			}
 			return err
-		}, []string{"zfs clone tank/vm-100-disk-0@one tank/PART", "zfs destroy -r tank/PART"}},
+		}, []string{"zfs clone -o volmode=dev tank/vm-100-disk-0@one tank/PART", "zfs destroy -r tank/PART"}},
 		{"SendSince", func() error { return d.SendSince(ctx, id, "", "one", io.Discard) }, []string{"zfs send tank/vm-100-disk-0@one"}},
 		{"DeleteSnapshot", func() error { return d.DeleteSnapshot(ctx, id, "one") }, []string{"zfs destroy tank/vm-100-disk-0@one"}},
 		{"MakeBase", func() (err error) { base, err = d.MakeBase(ctx, id); return err }, []string{
 			"zfs rename tank/vm-100-disk-0 tank/base-100-disk-0", "zfs snapshot -o sauh:id=ID tank/base-100-disk-0@__base__",
 		}},
 		{"Clone", func() error { _, err := d.Clone(ctx, base.ID, storage.Allocation{VMID: 101}); return err }, []string{
-			"zfs snapshot -o sauh:id=ID tank/base-100-disk-0@__base__", "zfs clone tank/base-100-disk-0@__base__ tank/PART", "zfs rename tank/PART tank/vm-101-disk-0",
+			"zfs snapshot -o sauh:id=ID tank/base-100-disk-0@__base__", "zfs clone -o volmode=dev tank/base-100-disk-0@__base__ tank/PART", "zfs rename tank/PART tank/vm-101-disk-0",
 		}},
 		{"Delete", func() error { return d.Delete(ctx, "store:base-100-disk-0/vm-101-disk-0") }, []string{"zfs destroy -r tank/vm-101-disk-0"}},
 	} {

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"slices"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -158,6 +159,9 @@ func (d *Driver) receive(ctx context.Context, p parcel, content *joined, args ..
 	if _, zvol := l.(zvols); zvol != p.Zvol {
 		return model.Invalidf("volume", "one node uses OpenZFS and the other zfs-fuse, whose disk layouts are incompatible: use `sauh vm "+
 			"disk move` to move the volume to a storage that both nodes can access")
+	}
+	if p.Zvol && !slices.Contains(args, "-F") { // with -F, the zvol exists already
+		args = append([]string{"-o", hidePartitions}, args...)
 	}
 	err = d.command(ctx, content, nil, append([]string{"receive"}, args...)...)
 	if _, rest := io.Copy(io.Discard, content); rest != nil { // then it is the reason of the other error
