@@ -41,14 +41,20 @@ func Memory() (total, available int64, err error) {
 	return m["MemTotal"], m["MemAvailable"], err
 }
 
-// Meminfo is what the kernel tells of the machine's memory, in bytes, by the names in /proc/meminfo.
+// Meminfo is what the kernel tells of the machine's memory, in bytes, by the names in /proc/meminfo. MemAvailable
+// includes what ZFS can release of its cache.
 func Meminfo() (map[string]int64, error) {
 	data, err := os.ReadFile("/proc/meminfo")
 	if err != nil {
 		return nil, fmt.Errorf("read memory statistics: %w", err)
 	}
+	arc, _ := os.ReadFile("/proc/spl/kstat/zfs/arcstats") // exists only with OpenZFS
+	return parseMeminfo(string(data), string(arc)), nil
+}
+
+func parseMeminfo(meminfo, arcstats string) map[string]int64 {
 	out := map[string]int64{}
-	for line := range strings.Lines(string(data)) {
+	for line := range strings.Lines(meminfo) {
 		f := strings.Fields(line)
 		if len(f) < 3 { // a number of pages
 			continue
@@ -56,5 +62,13 @@ func Meminfo() (map[string]int64, error) {
 		kib, _ := strconv.ParseInt(f[1], 10, 64)
 		out[strings.TrimSuffix(f[0], ":")] = kib << 10
 	}
-	return out, nil
+	arc := map[string]int64{}
+	for line := range strings.Lines(arcstats) {
+		if f := strings.Fields(line); len(f) == 3 { // name, type, value
+			arc[f[0]], _ = strconv.ParseInt(f[2], 10, 64)
+		}
+	}
+	// The kernel counts the ARC as used, but ZFS shrinks it down to c_min when memory is needed.
+	out["MemAvailable"] = min(out["MemAvailable"]+max(arc["size"]-arc["c_min"], 0), out["MemTotal"])
+	return out
 }
