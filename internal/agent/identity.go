@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"net/netip"
+	"path/filepath"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/hostinfo"
@@ -24,6 +25,7 @@ type Identity struct {
 	CAFingerprint string
 	fingerprint   string       // of its own certificate
 	addresses     []netip.Addr // cluster network first
+	browser       *certs.Browser
 	client        *tls.Config
 	Server        *tls.Config
 }
@@ -40,6 +42,7 @@ func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, erro
 	id := Identity{
 		Name: ms.Node.Name, Cluster: ms.Cluster, CAFingerprint: certs.Fingerprint(ca), fingerprint: certs.Fingerprint(self.Cert),
 		client: certs.Client(self, ca, nil), Server: certs.ServerOptionalClient(self, ca, nil),
+		browser: &certs.Browser{File: filepath.Join(filepath.Dir(p.NodeCert()), "browser.pem"), Node: self, CA: ca},
 	}
 	for _, s := range ms.Node.Addresses() {
 		addr, err := netip.ParseAddr(s)
@@ -49,6 +52,23 @@ func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, erro
 		id.addresses = append(id.addresses, addr)
 	}
 	return id, nil
+}
+
+// configForBrowser is a tls.Config's GetConfigForClient. It gives browsers the short-lived certificate.
+func (m *Member) configForBrowser(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	if m.browser == nil || !certs.IsBrowser(hello) {
+		return nil, nil // the listener's configuration
+	}
+	cert, err := m.browser.Certificate(time.Now(), func() []byte {
+		kv, _ := m.Mirror.Snapshot().Get(state.CAKeyKey) // the local copy, which needs no quorum
+		return kv.Value
+	})
+	if err != nil {
+		m.Log.Warn("Apple devices may reject this node's certificate", "err", err)
+	}
+	config := m.Server.Clone()
+	config.Certificates = []tls.Certificate{cert}
+	return config, nil
 }
 
 // ownCertificate is what clients see that ask for this node by name. One that cannot be read any more keeps nobody out.

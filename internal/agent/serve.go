@@ -45,7 +45,9 @@ func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	m.servers = append(m.servers, srv)
 	srv.Handler = onlyConnectWithoutTLS(srv.Handler)
 	secure, plain := splitConnect(ln)
-	for _, l := range []net.Listener{tls.NewListener(secure, m.Server), plain} {
+	config := m.Server.Clone()
+	config.GetConfigForClient = m.configForBrowser
+	for _, l := range []net.Listener{tls.NewListener(secure, config), plain} {
 		m.Routines.Go(func() {
 			if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {
 				m.Log.Error("API server stopped", "address", ln.Addr(), "err", err)

@@ -1,7 +1,7 @@
 // Package certs is the cluster's certificate authority and the TLS configurations made from it.
 //
 // One CA per cluster signs one certificate per node, which serves as client and as server
-// certificate, for the store and for the API. The package holds no state and reads no clock:
+// certificate, for the store and for the API. The package reads no clock:
 // times are parameters. Users' passwords and API tickets are not its business.
 //
 // Invariant: a connection built here is either authenticated by the cluster CA on both sides, or it is one of
