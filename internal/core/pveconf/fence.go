@@ -48,6 +48,7 @@ type FenceMethod struct {
 	Fingerprint string // SHA-256 of the BMC's certificate, 64 hexadecimal digits
 	System      string // path of the ComputerSystem; "" if the BMC has only one
 	Session     bool   // log in, rather than sending the password with each request
+	LegacyTLS   bool   // also offer RSA key exchange
 
 	// Of Ceph.
 
@@ -108,7 +109,7 @@ func fenceKeys(typ string) []string {
 	case FenceIPMI:
 		return append(bmc, "cipher")
 	case FenceRedfish:
-		return append(bmc, "fingerprint", "system", "auth")
+		return append(bmc, "fingerprint", "system", "auth", "tls")
 	case FenceCeph:
 		return append([]string{"nodes", "storages", "conf", "user"}, common...)
 	}
@@ -261,6 +262,13 @@ func (m *FenceMethod) readRedfish(s Section) error {
 		m.Session = true
 	default:
 		return s.invalid("auth", "invalid value %q; use basic or session", v)
+	}
+	switch v, ok := s.Get("tls"); {
+	case !ok, v == "modern":
+	case v == "legacy":
+		m.LegacyTLS = true
+	default:
+		return s.invalid("tls", "invalid value %q; use modern or legacy", v)
 	}
 	return nil
 }
@@ -416,6 +424,9 @@ func (m FenceMethod) values() map[string]string {
 	}
 	if m.Session {
 		v["auth"] = "session"
+	}
+	if m.LegacyTLS {
+		v["tls"] = "legacy"
 	}
 	if m.Type == FenceCeph {
 		v["user"] = m.CephUser

@@ -110,7 +110,7 @@ func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 	case pveconf.FenceRedfish:
 		bmc = redfish.New(redfish.Config{
 			Address: c.Address, User: c.User, Password: password, Fingerprint: c.Fingerprint,
-			System: c.System, Session: c.Session, Now: env.Now,
+			System: c.System, Session: c.Session, LegacyTLS: c.LegacyTLS, Now: env.Now,
 		})
 	default:
 		return m, fmt.Errorf("%s: this version has no driver for this fence method", m.Name)

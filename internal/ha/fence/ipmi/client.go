@@ -124,16 +124,28 @@ func (c *Client) session(ctx context.Context, privilege byte, f func(*session) e
 	if c.cfg.Cipher == 0 {
 		ciphers = []int{CipherSHA256, CipherSHA1}
 	}
+	// Some BMCs ignore the proposal of a suite that they lack, so suites without any response take turns. This exposes
+	// the password no more than a refusal does, which is not authenticated either: with each suite, the BMC must prove
+	// that it knows the password first.
 	var failed []error
-	for _, id := range ciphers {
-		err := errSilent
-		for resend := c.cfg.Resend; errors.Is(err, errSilent); resend *= 2 {
-			err = c.with(ctx, id, privilege, resend, f)
+	for resend := c.cfg.Resend; len(ciphers) > 0; resend *= 2 {
+		var again []int
+		for _, id := range ciphers {
+			err := c.with(ctx, id, privilege, resend, f)
+			if errors.Is(err, errCipher) {
+				failed = append(failed, err)
+				continue
+			}
+			if !errors.Is(err, errSilent) {
+				return err
+			}
+			if !errors.Is(err, errNoSession) { // the BMC has this suite
+				again = []int{id}
+				break
+			}
+			again = append(again, id)
 		}
-		if err == nil || !errors.Is(err, errCipher) {
-			return err
-		}
-		failed = append(failed, err)
+		ciphers = again
 	}
 	return errors.Join(failed...)
 }
@@ -159,6 +171,9 @@ func (c *Client) with(ctx context.Context, cipher int, privilege byte, resend ti
 	}
 	defer s.close()
 	_, err = s.command(netFnApp, cmdPrivilege, privilege)
+	if _, refused := errors.AsType[CompletionError](err); refused && privilege == privilegeUser {
+		err = nil // a session starts at this level
+	}
 	if err == nil {
 		err = f(s)
 	}

@@ -65,6 +65,22 @@ func TestASuiteThatTheBMCDoesNotHaveIsRefusedAndTheOtherTaken(t *testing.T) {
 	}
 }
 
+func TestSuite3FollowsSilenceAndAnyRefusal(t *testing.T) {
+	sim := fencetest.StartIPMISim(t, guid)
+	for _, status := range []byte{0, 0x01, 0x0a, 0x12} { // 0 stands for silence
+		relay := fencetest.StartRelay(t, sim.Address)
+		relay.Answers(func(b []byte) [][]byte {
+			if b[5] == 0x11 && b[17] != 0 { // the refusal of suite 17
+				if b[17] = status; status == 0 {
+					return nil
+				}
+			}
+			return [][]byte{b}
+		})
+		mustBe(t, clientOf(sim, relay.Address, 0), fence.On)
+	}
+}
+
 func TestAWrongPasswordOrUserIsErrAuth(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	for _, who := range [][2]string{{sim.User, "wrong"}, {"nobody", sim.Password}, {sim.User, "a password of more than twenty characters"}} {

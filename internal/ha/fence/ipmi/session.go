@@ -19,6 +19,9 @@ var errCipher = errors.New("the BMC does not support the cipher suite")
 // errSilent: no answer came. A BMC that lost track of a session never answers in it again, so the whole is begun anew.
 var errSilent = errors.New("the BMC is not responding")
 
+// errNoSession is errSilent for the first message of a session.
+var errNoSession = fmt.Errorf("%w to the request for a session", errSilent)
+
 // sends is how often a datagram is sent in one session.
 const sends = 2
 
@@ -73,7 +76,12 @@ func (s *session) open(user, password string, privilege byte) error {
 
 	body := slices.Concat([]byte{0, privilege, 0, 0}, le32(s.consoleID), s.suite.proposal())
 	answer, err := s.shake(payloadOpenRequest, payloadOpenResponse, body, 36)
-	if err != nil {
+	switch {
+	case errors.Is(err, errSilent):
+		return errNoSession
+	case errors.Is(err, ErrAuth), errors.Is(err, ErrProtocol): // BMCs refuse a suite with all kinds of status
+		return fmt.Errorf("%w, or %w", err, errCipher)
+	case err != nil:
 		return err
 	}
 	if !bytes.Equal(answer[12:36], s.suite.proposal()) {

@@ -10,6 +10,7 @@ package redfish
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
@@ -20,6 +21,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -48,6 +50,8 @@ type Config struct {
 	System string
 	// Session logs in and out for each call; otherwise each request has the password.
 	Session bool
+	// LegacyTLS also offers RSA key exchange, which has no forward secrecy.
+	LegacyTLS bool
 	// Now is the clock of the readings.
 	Now func() time.Duration
 }
@@ -108,6 +112,16 @@ func (c *Client) call(ctx context.Context, f func(*session) error) error {
 			VerifyConnection:   c.pinned,
 		},
 		DisableCompression: true, MaxConnsPerHost: 1,
+	}
+	if c.cfg.LegacyTLS {
+		suites := []uint16{
+			tls.TLS_RSA_WITH_AES_128_GCM_SHA256, tls.TLS_RSA_WITH_AES_256_GCM_SHA384,
+			tls.TLS_RSA_WITH_AES_128_CBC_SHA256, tls.TLS_RSA_WITH_AES_128_CBC_SHA, tls.TLS_RSA_WITH_AES_256_CBC_SHA,
+		}
+		for _, suite := range tls.CipherSuites() {
+			suites = append(suites, suite.ID)
+		}
+		transport.TLSClientConfig.CipherSuites = suites
 	}
 	defer transport.CloseIdleConnections()
 	s := &session{cfg: c.cfg, client: &http.Client{
@@ -237,8 +251,54 @@ func (s *session) do(ctx context.Context, method, path string, body, out any) er
 	return nil
 }
 
+// maxRedirects bounds the redirects of one request. HPE iLO 4 needs one, to the path with a final slash.
+const maxRedirects = 3
+
 // send returns an answer with a status of success; the caller closes its body.
 func (s *session) send(ctx context.Context, method, path string, body any) (*http.Response, error) {
+	resp, err := s.request(ctx, method, path, body)
+	for redirects := 0; err == nil && redirects < maxRedirects; redirects++ {
+		next, ok := redirect(resp)
+		if !ok {
+			break
+		}
+		_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, maxAnswer)) // keeps the connection
+		_ = resp.Body.Close()
+		resp, err = s.request(ctx, method, next, body)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if resp.StatusCode/100 == 2 {
+		return resp, nil
+	}
+	defer func() { _ = resp.Body.Close() }()
+	why, _ := io.ReadAll(io.LimitReader(resp.Body, 300))
+	if resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden {
+		return nil, fmt.Errorf("%w: %s %s: %s", ErrAuth, method, path, resp.Status)
+	}
+	return nil, fmt.Errorf("%s %s: %s: %s", method, path, resp.Status, strings.TrimSpace(string(why)))
+}
+
+// redirect returns the path at which to repeat a request. It never leads to another origin, and a request that changes
+// something is repeated only if the redirect adds or removes the final slash.
+func redirect(resp *http.Response) (path string, ok bool) {
+	repeat := []int{
+		http.StatusMovedPermanently, http.StatusFound, http.StatusTemporaryRedirect, http.StatusPermanentRedirect,
+	}
+	to, err := resp.Location()
+	if err != nil || !slices.Contains(repeat, resp.StatusCode) {
+		return "", false
+	}
+	from := resp.Request.URL
+	sameOrigin := to.Scheme == from.Scheme && strings.EqualFold(to.Hostname(), from.Hostname()) &&
+		cmp.Or(to.Port(), "443") == cmp.Or(from.Port(), "443")
+	samePath := strings.TrimSuffix(to.Path, "/") == strings.TrimSuffix(from.Path, "/")
+	return to.RequestURI(), sameOrigin && (samePath || resp.Request.Method == http.MethodGet)
+}
+
+// request sends one request to the BMC.
+func (s *session) request(ctx context.Context, method, path string, body any) (*http.Response, error) {
 	if !strings.HasPrefix(path, "/") || strings.HasPrefix(path, "//") {
 		return nil, fmt.Errorf("%w: %q is not a path on the BMC", ErrProtocol, path)
 	}
@@ -265,16 +325,19 @@ func (s *session) send(ctx context.Context, method, path string, body any) (*htt
 		req.SetBasicAuth(s.cfg.User, s.cfg.Password)
 	}
 	resp, err := s.client.Do(req)
-	if err != nil {
-		return nil, err
+	return resp, s.explainTLS(err)
+}
+
+// explainTLS adds the remedy to the handshake errors of old BMCs, which crypto/tls reports only as text.
+func (s *session) explainTLS(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case strings.Contains(err.Error(), "negative serial number"):
+		return fmt.Errorf("%w; generate a new certificate on the BMC and update fingerprint in ha/fence.cfg", err)
+	case !s.cfg.LegacyTLS && strings.Contains(err.Error(), "tls: handshake failure"):
+		return fmt.Errorf("%w; if the BMC supports only RSA key exchange, update its firmware or set tls to legacy in "+
+			"ha/fence.cfg", err)
 	}
-	if resp.StatusCode/100 == 2 {
-		return resp, nil
-	}
-	defer func() { _ = resp.Body.Close() }()
-	why, _ := io.ReadAll(io.LimitReader(resp.Body, 300))
-	if resp.StatusCode == http.StatusUnauthorized || resp.StatusCode == http.StatusForbidden {
-		return nil, fmt.Errorf("%w: %s %s: %s", ErrAuth, method, path, resp.Status)
-	}
-	return nil, fmt.Errorf("%s %s: %s: %s", method, path, resp.Status, strings.TrimSpace(string(why)))
+	return err
 }
