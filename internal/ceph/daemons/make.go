@@ -83,15 +83,27 @@ func (k *Keeper) ready(ctx context.Context, d Daemon) error {
 	if k.stopped(d) {
 		return fmt.Errorf("%[1]s is stopped: run `sauh ceph start %[1]s --node %[2]s`", d.Name(), k.node)
 	}
+	await := func(what string, ok func([]byte) bool, command ...string) error {
+		crashed := false
+		err := k.await(ctx, d.Name()+" "+what, func(answer []byte) bool {
+			crashed = k.service.hold(ctx, d) == Crashed
+			return crashed || ok(answer)
+		}, command...)
+		if crashed {
+			return k.crashError(d)
+		}
+		return err
+	}
 	switch d.Kind {
 	case "mon":
-		return k.await(ctx, d.Name()+" has not joined the quorum yet", func(answer []byte) bool { return slices.Contains(quorum(answer), k.node) }, "quorum_status")
+		joined := func(answer []byte) bool { return slices.Contains(quorum(answer), k.node) }
+		return await("has not joined the quorum yet", joined, "quorum_status")
 	case "osd":
 		id, err := strconv.Atoi(d.ID)
 		if err != nil {
 			return fmt.Errorf("%s has no numeric ID", d.Name())
 		}
-		return k.await(ctx, d.Name()+" is not up yet", func(answer []byte) bool { return isUp(answer, id) }, "osd", "dump")
+		return await("is not up yet", func(answer []byte) bool { return isUp(answer, id) }, "osd", "dump")
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package daemons
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -56,6 +57,10 @@ func TestSystemdDecidesWhichDaemonsStayDown(t *testing.T) {
 			problem := strings.Contains(s.Problem, "sauh ceph start osd.0 --node n1")
 			if logged("start") != c.started || s.Stopped != c.stopped || problem != c.problem {
 				t.Errorf("started: %v, state: %+v", logged("start"), s)
+			}
+			k.ask = func(context.Context, ...string) ([]byte, error) { return []byte(`{"osds":[{"osd":0,"up":1}]}`), nil }
+			if err := k.ready(t.Context(), s.Daemon); (err != nil) != c.problem {
+				t.Errorf("waiting for it: %v", err)
 			}
 			err := k.start(t.Context(), s.Daemon)
 			if err != nil || !logged("reset-failed") || !logged("start") || logged("enable --runtime") == c.enabled {

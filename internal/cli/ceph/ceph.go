@@ -64,6 +64,10 @@ func cephTable(w io.Writer, s ceph.Status) {
 	for _, reason := range s.Reasons {
 		rows = append(rows, []string{"problem", reason})
 	}
+	if s.Up < s.OSDs {
+		rows = append(rows, []string{"hint", "an OSD that was stopped or crashed repeatedly stays down: find it with " +
+			"'sauh ceph crush', check its disk, then run 'sauh ceph start osd.ID --node NODE'"})
+	}
 	output.Table(w, rows...)
 }
 
