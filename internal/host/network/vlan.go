@@ -47,7 +47,13 @@ func setPortVLANs(port netlink.Link, t Tap) error {
 		return fmt.Errorf("remove port from its VLANs: %w", err)
 	}
 	for _, v := range portVLANs(t) {
-		if err := netlink.BridgeVlanAddRange(port, uint16(v.First), uint16(v.Last), v.own, v.own, false, false); err != nil {
+		var err error
+		if v.First == v.Last { // the kernel refuses a range of one VLAN, and any range as the PVID
+			err = netlink.BridgeVlanAdd(port, uint16(v.First), v.own, v.own, false, false)
+		} else {
+			err = netlink.BridgeVlanAddRange(port, uint16(v.First), uint16(v.Last), false, false, false, false)
+		}
+		if err != nil {
 			return fmt.Errorf("add port to VLANs %d to %d: %w", v.First, v.Last, err)
 		}
 	}
