@@ -22,6 +22,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.Session{},
 		api.ClusterStatus{},
 		api.NodeInfo{},
+		api.NetworkStatus{},
 		api.JoinKey{},
 		api.StorageInfo{},
 		api.Examination{},

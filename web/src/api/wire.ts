@@ -365,6 +365,13 @@ export interface Name {
   known: string[] | null;
 }
 
+export interface NetworkStatus {
+  manager: string;
+  read_only?: string;
+  changes?: string;
+  conflict?: string;
+}
+
 export interface Node {
   node: string;
   agent: boolean;
@@ -456,6 +463,7 @@ export interface QEMU {
   version?: string;
   accel?: string;
   reason?: string;
+  undecided?: boolean;
   stays?: string;
 }
 

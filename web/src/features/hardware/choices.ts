@@ -24,8 +24,14 @@ export function useDiskStorages(node: string): (Choice & { shared: boolean })[] 
 
 export function useBridges(node: string) {
   const options = { poll: false, live: false, enabled: node !== "" } as const;
-  const query = useGet<{ iface: string }[]>(path`/nodes/${node}/network`, { type: "any_bridge" }, options);
-  const bridges = plainChoices(query.data?.map(({ iface }) => iface).sort(byName) ?? []);
+  const query = useGet<{ iface: string; active?: number }[]>(
+    path`/nodes/${node}/network`,
+    { type: "any_bridge" },
+    options,
+  );
+  // A bridge that is only staged is not active.
+  const active = query.data?.filter((bridge) => bridge.active) ?? [];
+  const bridges = plainChoices(active.map(({ iface }) => iface).sort(byName));
   return { bridges, loading: query.isLoading, error: query.error };
 }
 

@@ -3,36 +3,13 @@ import { useForm } from "@mantine/form";
 
 import { api, path, useCan, useGet } from "@/api";
 import { t } from "@/i18n";
-import { DataTable, Empty, FormDialog, Loaded, noValue, openDialog, Panel, PlainText, Properties, Status } from "@/ui";
+import { FormDialog, Loaded, openDialog, Panel, PlainText, Properties } from "@/ui";
 
-interface Interface {
-  iface: string;
-  type: string;
-  active?: number;
-  mtu?: string;
-  cidr?: string;
-  cidr6?: string;
-  gateway?: string;
-  gateway6?: string;
-  bridge_ports?: string;
-  bridge_vlan_aware?: number;
-  slaves?: string;
-  bond_mode?: string;
-  "vlan-id"?: string;
-  "vlan-raw-device"?: string;
-}
+import { Interfaces, list } from "./Interfaces";
 
 const servers = ["dns1", "dns2", "dns3"] as const;
 type Dns = Partial<Record<"search" | (typeof servers)[number], string>>;
 type Hosts = { data: string; digest: string };
-
-const list = (...values: (string | undefined)[]) => values.filter(Boolean).join(", ") || noValue;
-
-function kind(row: Interface): string {
-  if (row.type === "bridge") return row.bridge_vlan_aware ? t("Bridge, VLAN-aware") : t("Bridge");
-  if (row.type === "bond") return list(t("Bond"), row.bond_mode);
-  return row.type === "vlan" ? `VLAN ${row["vlan-id"]}` : "NIC";
-}
 
 function DnsDialog({ node, dns }: { node: string; dns: Dns }) {
   const form = useForm({ initialValues: { search: "", dns1: "", dns2: "", dns3: "", ...dns } });
@@ -85,7 +62,6 @@ export function Network({ node }: { node: string }) {
   const can = useCan();
   const mayEdit = can(`/nodes/${node}`, "Sys.Modify");
   const seesHosts = can("/", "Sys.Audit");
-  const interfaces = useGet<Interface[]>(path`/nodes/${node}/network`);
   const dns = useGet<Dns>(path`/nodes/${node}/dns`);
   const hosts = useGet<Hosts>(path`/nodes/${node}/hosts`, undefined, { enabled: seesHosts });
   const editDns = mayEdit && dns.data && (
@@ -100,40 +76,7 @@ export function Network({ node }: { node: string }) {
   );
   return (
     <>
-      <Panel
-        title={t("Interfaces")}
-        description={t("To change them, edit the network configuration on the node.")}
-        flush
-      >
-        <Loaded query={interfaces}>
-          {(rows) => (
-            <DataTable
-              label={t("Interfaces")}
-              rows={rows}
-              rowKey={({ iface }) => iface}
-              empty={<Empty title={t("No interfaces")} />}
-              columns={[
-                { title: t("Name"), render: ({ iface }) => iface },
-                { title: t("Type"), render: kind },
-                {
-                  title: t("Status"),
-                  render: ({ active }) => (
-                    <Status tone={active ? "good" : "neutral"}>{active ? t("Active") : t("Inactive")}</Status>
-                  ),
-                },
-                { title: t("Address"), render: (row) => list(row.cidr, row.cidr6) },
-                { title: t("Gateway"), render: (row) => list(row.gateway, row.gateway6), wide: true },
-                {
-                  title: t("Ports"),
-                  render: (row) => list(row.bridge_ports, row.slaves, row["vlan-raw-device"]),
-                  wide: true,
-                },
-                { title: "MTU", render: ({ mtu }) => mtu, align: "right", wide: true },
-              ]}
-            />
-          )}
-        </Loaded>
-      </Panel>
+      <Interfaces node={node} />
       <SimpleGrid cols={{ base: 1, sm: 2 }}>
         <Panel title="DNS" actions={editDns}>
           <Loaded query={dns}>

@@ -16,7 +16,7 @@ export default function TaskHistory({ node, vmid }: { node?: string; vmid?: numb
 
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
   const tasks = (query.data?.tasks ?? []).filter((task) => {
-    const terms = `${taskName(task.type)} ${task.type} ${task.id} ${task.node} ${task.user}`.toLowerCase();
+    const terms = `${taskName(task.type, task.id)} ${task.type} ${task.id} ${task.node} ${task.user}`.toLowerCase();
     return (
       (node === undefined || task.node === node) &&
       (vmid === undefined || taskGuest(task) === vmid) &&

@@ -35,7 +35,10 @@ export function TaskTable({ tasks, label }: { tasks: Task[]; label: string }) {
       rowKey={(task) => task.upid}
       empty={<Empty icon={IconListDetails} title={t("No tasks")} />}
       columns={[
-        { title: t("Task"), render: (task) => <TextLink to={href.task(task.upid)}>{taskName(task.type)}</TextLink> },
+        {
+          title: t("Task"),
+          render: (task) => <TextLink to={href.task(task.upid)}>{taskName(task.type, task.id)}</TextLink>,
+        },
         { title: t("Object"), render: (task) => <TaskObject task={task} /> },
         {
           title: t("Status"),

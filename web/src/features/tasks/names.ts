@@ -1,7 +1,8 @@
 import { t } from "@/i18n";
 
 /** What a task of this type does. A type that is not listed is shown as it is. */
-export function taskName(type: string): string {
+export function taskName(type: string, id?: string): string {
+  if (type === "srvreload" && id === "networking") return t("Apply network changes");
   const names: Record<string, () => string> = {
     qmcreate: () => t("Create VM"),
     qmdestroy: () => t("Destroy"),
@@ -82,7 +83,8 @@ export function taskGuest(task: { type: string; id: string }): number | undefine
 
 /** What a task does and to what, such as "Take snapshot: VM 100". */
 export function taskTitle(task: { type: string; id: string }): string {
-  const name = taskName(task.type);
+  const name = taskName(task.type, task.id);
+  if (task.id === "networking") return name;
   if (!taskGuest(task) || task.type === "qmcreate") return `${name} ${task.id}`.trim();
   return `${name}: VM ${task.id}`;
 }

@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-DNKG5s8o.js";
