@@ -20,9 +20,8 @@ import (
 func (s System) Check(ctx context.Context, c *netconf.Config) error {
 	messages, err := s.run(ctx, "ifup", c.String(), "--all", "--syntax-check")
 	// The check fails on an MTU for a bridge, although a reload resets a bridge without one to 1500.
-	serious := slices.DeleteFunc(slices.Clone(messages), func(m string) bool {
-		return strings.Contains(m, "bridge inherits mtu from its ports")
-	})
+	bridgeMTU := func(m string) bool { return strings.Contains(m, "bridge inherits mtu from its ports") }
+	serious := slices.DeleteFunc(slices.Clone(messages), bridgeMTU)
 	if exit := new(exec.ExitError); errors.As(err, &exit) && len(messages) > 0 && len(serious) == 0 {
 		return nil
 	}
@@ -116,5 +115,10 @@ func (s System) run(ctx context.Context, name, text string, args ...string) ([]s
 	const maxOutput = 16 << 10
 	printed, _ := io.ReadAll(io.NewSectionReader(output, 0, maxOutput))
 	lines := strings.ReplaceAll(string(printed), input.Name(), "interfaces")
-	return strings.FieldsFunc(lines, func(r rune) bool { return r == '\n' }), err
+	return slices.DeleteFunc(strings.Split(lines, "\n"), noise), err
+}
+
+// noise reports whether a line of output is empty, or only recommends an optional package.
+func noise(line string) bool {
+	return line == "" || strings.Contains(line, "'python-mako'") || strings.Contains(line, "brctl: missing")
 }
