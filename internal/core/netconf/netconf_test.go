@@ -250,12 +250,16 @@ func TestAReloadKeepsTapsAndIncludesHotplugInterfaces(t *testing.T) {
 
 func TestRemovalsListWhatIfupWouldLeaveBehind(t *testing.T) {
 	from := mustRun(t, parse(sample(t)+"\niface ens7 inet dhcp\n"),
-		"create vlan5 vlan vlan-raw-device=ens5; create vmbr1 bridge bridge_ports=ens5.7")
-	to := mustRun(t, from, "set vlan5 vlan-raw-device=ens6; remove vmbr1; remove ens7; set eno1 cidr=")
+		"create vlan5 vlan vlan-raw-device=ens5; create vmbr1 bridge bridge_ports=ens5.7; "+
+			"create vmbr2 bridge cidr=10.0.0.1/8 autostart=1")
+	to := mustRun(t, from, "set vlan5 vlan-raw-device=ens6; remove vmbr1; remove ens7; set eno1 cidr=; "+
+		"set vmbr2 autostart=0")
 	want := netconf.Removal{
 		Stop: []string{"ens7"}, Links: []string{"vlan5", "vmbr1", "ens5.7"},
-		Addresses: map[string][]netip.Prefix{"eno1": {netip.MustParsePrefix("192.0.2.11/24")}},
-		Gateways:  map[string][]netip.Addr{"eno1": {netip.MustParseAddr("192.0.2.1")}},
+		Addresses: map[string][]netip.Prefix{
+			"eno1": {netip.MustParsePrefix("192.0.2.11/24")}, "vmbr2": {netip.MustParsePrefix("10.0.0.1/8")},
+		},
+		Gateways: map[string][]netip.Addr{"eno1": {netip.MustParseAddr("192.0.2.1")}},
 	}
 	if d := diff(want, netconf.Removals(from, to)); d != "" {
 		t.Error(d)

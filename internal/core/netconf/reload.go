@@ -69,7 +69,7 @@ type Removal struct {
 // it is killed, and it leaves the old addresses on an interface that has several stanzas or is no longer started.
 func Removals(from, to *Config) Removal {
 	r := Removal{Addresses: map[string][]netip.Prefix{}, Gateways: map[string][]netip.Addr{}}
-	after, started, stanzas := to.withImplicit(), to.Started(), to.stanzas()
+	wasStarted, after, started, stanzas := from.Started(), to.withImplicit(), to.Started(), to.stanzas()
 	for _, old := range from.withImplicit() {
 		next, stays := named(after, old.Name)
 		if !stays && old.Kind != Alias && (old.dynamic() || old.Kind == Unknown || old.hasDownCommand()) {
@@ -78,6 +78,11 @@ func Removals(from, to *Config) Removal {
 		if old.Virtual() && (next.Kind != old.Kind || next.Parent != old.Parent || next.Tag != old.Tag) {
 			r.Links = append(r.Links, old.Name)
 			continue
+		}
+		_, ran := named(wasStarted, old.Name)
+		_, runs := named(started, old.Name)
+		if ran && !runs {
+			next = Interface{} // a rollback must also undo an autostart
 		}
 		device, _, _ := strings.Cut(old.Name, ":")
 		for _, g := range old.Gateways {
@@ -88,7 +93,7 @@ func Removals(from, to *Config) Removal {
 		own := slices.DeleteFunc(slices.Clone(stanzas), func(s stanza) bool {
 			return s.name != device && !strings.HasPrefix(s.name, device+":")
 		})
-		if _, ok := named(started, old.Name); ok && len(own) == 1 && !next.dynamic() {
+		if runs && len(own) == 1 && !next.dynamic() {
 			continue
 		}
 		for _, a := range old.Addresses {

@@ -34,8 +34,8 @@ func TestTheCheckAcceptsAnMTUOnABridge(t *testing.T) {
 	const mtu = `echo "warning: vmbr0: bridge inherits mtu from its ports. There is no need to assign mtu on a bridge";`
 	const mako = `echo "warning: unable to set template lookup path: are you sure 'python-mako'is installed?";`
 	for script, want := range map[string]string{
-		mtu + mako + "exit 1":                          "",
-		mako + "exit 1":                                "exit status 1",
+		mtu + mako + "exit 1": "",
+		mako + "exit 1":       "exit status 1",
 		mtu + `echo "error: $2: line3: x" >&2; exit 1`: "exit status 1: error: interfaces: line3: x",
 	} {
 		s, c := system(t, script)

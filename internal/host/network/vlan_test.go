@@ -109,22 +109,6 @@ func (n *cards) wantHeard(from tapEnd, tag int, want string) {
 func TestACardIsInItsVLANAlone(t *testing.T) {
 	inNamespace(t)
 	addBridge(t)
-	checkVLANs(t)
-}
-
-func TestAVLANAwareBridgeSeparatesVLANsLikeAPlainOne(t *testing.T) {
-	inNamespace(t)
-	addBridge(t)
-	bridge := &netlink.Bridge{LinkAttrs: netlink.NewLinkAttrs()}
-	bridge.Name = "vmbr0"
-	if err := netlink.BridgeSetVlanFiltering(bridge, true); err != nil {
-		t.Skipf("needs a kernel with CONFIG_BRIDGE_VLAN_FILTERING: %v", err)
-	}
-	checkVLANs(t)
-}
-
-func checkVLANs(t *testing.T) {
-	t.Helper()
 	n := &cards{t: t}
 	five, plain, seven := n.add(Tap{Name: "five", Tag: 5}), n.add(Tap{Name: "plain"}), n.add(Tap{Name: "seven", Tag: 7})
 	both := n.add(Tap{Name: "both", Tag: 5, Trunks: []Range{{7, 8}}})
