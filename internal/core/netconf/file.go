@@ -104,17 +104,18 @@ func (l line) sources() bool {
 	return len(l.words) > 1 && (l.key() == "source" || l.key() == "source-directory")
 }
 
-// logicalLines splits text as ifupdown2 does: a backslash joins its line with the next one that is not blank.
+// logicalLines splits text as ifupdown2 does: a single carriage return ends a line too, and a backslash joins its line
+// with the next one that is not blank.
 func logicalLines(text string) []string {
 	var out []string
-	start, end := 0, 0
-	for physical := range strings.Lines(text) {
-		end += len(physical)
-		if !continues(text[start:end]) {
-			out, start = append(out, text[start:end]), end
+	start := 0
+	for i := range len(text) {
+		ends := text[i] == '\n' || text[i] == '\r' && !strings.HasPrefix(text[i:], "\r\n")
+		if ends && !continues(text[start:i+1]) {
+			out, start = append(out, text[start:i+1]), i+1
 		}
 	}
-	if start < end {
+	if start < len(text) {
 		out = append(out, text[start:])
 	}
 	return out
@@ -186,7 +187,7 @@ func (c *Config) find(s stanza, keys ...string) []int {
 func (c *Config) insert(at int, texts ...string) {
 	for i := at - 1; i >= 0; i-- {
 		if c.lines[i].file == "" {
-			if !strings.HasSuffix(c.lines[i].raw, "\n") {
+			if raw := c.lines[i].raw; !strings.HasSuffix(raw, "\n") && !strings.HasSuffix(raw, "\r") {
 				c.lines[i].raw += c.eol
 			}
 			break

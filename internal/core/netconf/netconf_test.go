@@ -103,7 +103,9 @@ func TestInterfacesAreReadInEverySpelling(t *testing.T) {
 		},
 	}
 	text := sample(t)
-	for _, variant := range []string{text, strings.ReplaceAll(text, "\n", "\r\n"), "\ufeff" + strings.TrimSpace(text)} {
+	for _, variant := range []string{
+		text, strings.ReplaceAll(text, "\n", "\r\n"), strings.ReplaceAll(text, "\n", "\r"), "\ufeff" + strings.TrimSpace(text),
+	} {
 		if d := diff(want, parse(variant).Interfaces()); d != "" {
 			t.Error(d)
 		}
