@@ -290,8 +290,19 @@ func (c *checks) runs(g *guest, q *qemu) {
 
 // reset checks that a machine is only reset for a reason.
 func (c *checks) reset(n *node, why string) {
-	if len(c.s.plan.Faults) == 0 && c.s.scenario == nil {
+	s := c.s
+	onlySlowDisk := len(s.result.Injected) == 1 && s.result.Injected[faultSlowDisk] == 1
+	if (len(s.plan.Faults) == 0 || onlySlowDisk) && s.scenario == nil {
 		c.broken(ruleReset, "%s was reset: %s", n.name, why)
+	}
+}
+
+// resetOrdered checks that the guard does not reset the node for a group that was frozen when it last looked.
+func (c *checks) resetOrdered(n *node, why string) {
+	for _, g := range n.groups {
+		if g.frozen && g.seenFrozen && why == "guest "+g.name+" cannot be frozen" {
+			c.broken(ruleReset, "%s was reset although guest %s is frozen", n.name, g.name)
+		}
 	}
 }
 

@@ -411,7 +411,7 @@ func (s *sim) strikeStore(f *Fault, n *node, r *rng) func() {
 		s.quorumKick()
 		st.elect()
 	case faultSlowDisk:
-		slow := r.between(20*time.Millisecond, 700*time.Millisecond)
+		slow := r.between(20*time.Millisecond, 1200*time.Millisecond)
 		st.slow += slow
 		return func() { st.slow -= slow }
 	case faultLostAnswer:

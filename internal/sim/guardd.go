@@ -47,7 +47,7 @@ func (n *node) startGuard() {
 	if n.s.mut == mutGuardForgetsFound {
 		found = nil
 	}
-	g.state = lease.NewGuard(n.params(), n.spec.watchdog, n.local(), found)
+	g.state = lease.NewGuard(n.guardParams(), n.spec.watchdog, n.local(), found)
 	n.guard = g
 	n.s.trace(n, "guard: started, found %d groups", len(found))
 	_ = g.step(lease.Tick{})
@@ -121,8 +121,11 @@ func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, pro
 				done.Frozen = append(done.Frozen, a.Group.Name)
 				continue
 			}
-			if cg == nil || cg.freeze() || n.s.mut == mutFreezeUnconfirmed {
+			if cg == nil || cg.freeze() && n.confirmsFrozen(cg) || n.s.mut == mutFreezeUnconfirmed {
 				done.Frozen = append(done.Frozen, a.Group.Name)
+			}
+			if cg != nil {
+				cg.seenFrozen = cg.frozen
 			}
 			n.s.trace(n, "guard: freezing %s", a.Group.Name)
 		case lease.Thaw:
@@ -138,7 +141,12 @@ func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, pro
 			if n.s.mut == mutNoReset {
 				continue
 			}
-			n.reset(a.Reason)
+			n.s.check.resetOrdered(n, a.Reason)
+			if n.s.mut == mutResetByReboot {
+				n.reboot(a.Reason)
+			} else {
+				n.reset(a.Reason)
+			}
 			return lease.Done{}, false
 		case lease.Feed:
 			n.feed()

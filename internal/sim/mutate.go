@@ -57,6 +57,10 @@ const (
 	mutResetNothing
 	mutEndingExcused
 	mutForgetsEarly
+	mutEventsOnly
+	mutResetByReboot
+	mutLateAnswerDropped
+	mutCountdownOnce
 	mutLast
 )
 
@@ -215,6 +219,22 @@ func Mutations() []Mutation {
 		{
 			"forgets-early", "a booting node deletes its shutdown record before it has registered",
 			410, ruleNeedless, mutForgetsEarly,
+		},
+		{
+			"events-only", "a freeze counts only when the cgroup reports it, which a kernel thread in it prevents",
+			0, ruleReset, mutEventsOnly,
+		},
+		{
+			"reset-by-reboot", "the guard resets with reboot(2), which stops the watchdog and can take a minute",
+			12, ruleLateWrite, mutResetByReboot,
+		},
+		{
+			"late-answer-dropped", "a response from the store is discarded after the attempt's timeout",
+			587, ruleReset, mutLateAnswerDropped,
+		},
+		{
+			"countdown-once", "the guard counts one countdown of a watchdog that resets after two",
+			33080, ruleLease, mutCountdownOnce,
 		},
 	}
 }

@@ -42,6 +42,7 @@ type node struct {
 	dog    watchdog
 	bmc    bmc
 	spec   nodeSpec
+	quirks quirks
 
 	booted      int  // the boot whose guests were started
 	cfsFails    bool // a scenario keeps its agent from the store
@@ -80,7 +81,8 @@ type cgroup struct {
 	mark       *lease.Group // the guard's, for a guard that starts later
 	wantFrozen bool
 	frozen     bool
-	orders     int // counts changes of wantFrozen, so that a late freeze does not undo a thaw
+	seenFrozen bool // it was frozen at the guard's last look
+	orders     int  // counts changes of wantFrozen, so that a late freeze does not undo a thaw
 	q          *qemu
 	gone       bool
 }
@@ -90,8 +92,6 @@ func (n *node) local() time.Duration { return n.clk.read(n.s.now) }
 
 // onNode has do happen to a process of n when its clock shows local.
 func (n *node) onNode(local time.Duration, p *process, do func()) { n.s.at(n.clk.when(local), p, do) }
-
-func (n *node) params() lease.Params { return n.s.params }
 
 // boot switches the machine on; its processes follow.
 func (n *node) boot() {
@@ -194,7 +194,7 @@ func (n *node) watchDog() {
 		return
 	}
 	n.dog.watch = true
-	timeout := n.params().Watchdog
+	timeout := n.watchdogFires()
 	if n.s.mut == mutWatchdogSlow {
 		timeout *= 3
 	}
@@ -279,7 +279,7 @@ func (g *cgroup) thaw() {
 	if !g.frozen {
 		return
 	}
-	g.frozen = false
+	g.frozen, g.seenFrozen = false, false
 	if g.q != nil {
 		g.q.thaw()
 	}

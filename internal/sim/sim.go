@@ -119,6 +119,7 @@ func newLife(o Options) *sim {
 	shape := newRNG(o.Seed ^ 0x5eed)
 	s.makeParams(&shape)
 	s.makeNodes(&shape)
+	s.drawQuirks()
 	s.makeGuests(&shape)
 	s.plan = makePlan(s, &shape)
 	if o.Given {

@@ -55,6 +55,7 @@ const (
 	electionMost    = 2 * time.Second
 	attemptTime     = 400 * time.Millisecond // until an attempt without an answer is repeated
 	requestDeadline = time.Second            // until the client is told that there is no quorum
+	leaderDeadline  = 5 * time.Second        // the same while the disk is slow and the client's member knows a leader
 )
 
 // request is a transaction or, with read set, a linearizable read of one key.
@@ -176,6 +177,9 @@ func (st *store) submit(r *request) {
 	if r.deadline == 0 {
 		r.deadline, r.sent = s.now+requestDeadline, s.now
 	}
+	if s.now >= r.deadline && st.slow > 0 && st.quorate(n) && s.mut != mutLateAnswerDropped {
+		r.deadline = min(s.now+attemptTime, r.sent+leaderDeadline)
+	}
 	if s.now >= r.deadline {
 		r.done(reply{err: model.ErrNoQuorum})
 		return
@@ -188,7 +192,7 @@ func (st *store) submit(r *request) {
 	term := st.term
 	d := s.delay(n, l)
 	if r.read != "" {
-		d += s.rng.between(readLeast, readMost)
+		d += s.rng.between(readLeast, readMost) + st.slow // the leader answers from the loop that syncs its log
 	} else {
 		d += s.rng.between(commitLeast, commitMost) + st.slow
 	}
@@ -196,7 +200,7 @@ func (st *store) submit(r *request) {
 }
 
 func (st *store) again(r *request, in time.Duration) {
-	st.s.at(min(st.s.now+in, r.deadline), &r.a.node.agentProc, func() { st.submit(r) })
+	st.s.at(max(st.s.now, min(st.s.now+in, r.deadline)), &r.a.node.agentProc, func() { st.submit(r) })
 }
 
 // arrive decides a request at the leader.
@@ -240,6 +244,10 @@ func (st *store) arrive(r *request, term int) {
 			return
 		}
 		st.again(r, attemptTime)
+		return
+	}
+	if s.mut == mutLateAnswerDropped && (s.now > r.deadline || r.read == "" && st.slow > attemptTime) {
+		st.again(r, 0)
 		return
 	}
 	s.after(s.delay(st.leader, n), &n.agentProc, func() { r.done(rep) })

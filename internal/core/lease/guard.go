@@ -403,7 +403,7 @@ func (g *Guard) condemn(now time.Duration) {
 		case m.state == Freezing && now >= m.since+g.p.confirmWithin():
 			reason = fmt.Sprintf("guest %s cannot be frozen", m.Name)
 		case m.OnDeadline != ResetMachine || m.state == Killing:
-		case g.leased && now >= g.freezeAt():
+		case g.leased && now >= g.deadline-g.p.FreezeMargin:
 			reason = fmt.Sprintf("the lease expired, and guest %s may have writes in flight", m.Name)
 		case !g.leased && now >= m.since+g.p.Watchdog:
 			reason = fmt.Sprintf("no lease was obtained, and guest %s may have writes in flight", m.Name)
@@ -419,7 +419,7 @@ func (g *Guard) condemn(now time.Duration) {
 }
 
 // freezeAt is when the guard begins to freeze.
-func (g *Guard) freezeAt() time.Duration { return g.deadline - g.p.FreezeMargin }
+func (g *Guard) freezeAt() time.Duration { return g.deadline - g.p.FreezeMargin - g.p.WatchdogSpread }
 
 // mayRun says whether protected groups may run at now: the lease is valid, and a
 // guard that hung from now on would be ended by the watchdog no later than at the deadline.

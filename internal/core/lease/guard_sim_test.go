@@ -1,6 +1,7 @@
 package lease_test
 
 import (
+	"cmp"
 	"fmt"
 	"testing"
 	"time"
@@ -26,6 +27,10 @@ type world struct {
 	permitted map[uint64]time.Duration // until when each epoch may run, as the renewals said
 	stall     func() time.Duration     // how long the guard stands still before an action
 	log       []string
+
+	fires        time.Duration // when the watchdog really resets after a feeding; 0 means p.Watchdog
+	eventsOnly   bool          // the guard takes only "frozen 1" in cgroup.events as a confirmation
+	orderlyReset bool          // the guard resets with reboot(2), which stops the watchdog and then hangs
 }
 
 type cgroup struct {
@@ -34,6 +39,7 @@ type cgroup struct {
 	freezeAt time.Duration // when an ordered freeze takes hold; 0 if none is ordered
 	dieAt    time.Duration
 	latency  time.Duration // of a freeze or a kill; never if negative
+	kthread  bool          // a kernel thread is in the group, so cgroup.events never reports it frozen
 	killed   bool
 	dead     bool
 }
@@ -46,7 +52,7 @@ func (w *world) note(format string, args ...any) {
 func (w *world) advance(t time.Duration) error {
 	for w.now < t && !w.reset {
 		w.now += ms
-		if w.armed && w.now >= w.fed+w.p.Watchdog {
+		if w.armed && w.now >= w.fed+cmp.Or(w.fires, w.p.Watchdog) {
 			w.reset = true
 			w.note("watchdog")
 			return nil
@@ -104,6 +110,10 @@ func (w *world) do(a lease.GuardAction, done *lease.Done) (progress bool, err er
 		return true, nil
 	case lease.Reset:
 		w.note("reset: %s", a.Reason)
+		if w.orderlyReset {
+			w.armed = false
+			break
+		}
 		w.reset = true
 	case lease.Freeze:
 		c := w.cgroups[a.Group.Name]
@@ -112,6 +122,9 @@ func (w *world) do(a lease.GuardAction, done *lease.Done) (progress bool, err er
 		}
 		if c.dead || (c.freezeAt > 0 && w.now >= c.freezeAt) {
 			c.running = false
+			if c.kthread && w.eventsOnly && !c.dead {
+				break
+			}
 			done.Frozen = append(done.Frozen, c.Name)
 			return true, nil
 		}
@@ -179,7 +192,7 @@ func (w *world) act(t *rapid.T, epoch *uint64, seq int) error {
 		if rapid.IntRange(0, 9).Draw(t, "hangs") == 0 {
 			latency = -1
 		}
-		w.cgroups[g.Name] = &cgroup{Group: g, latency: latency}
+		w.cgroups[g.Name] = &cgroup{Group: g, latency: latency, kthread: rapid.Bool().Draw(t, "kthread")}
 		refused, broken := w.step(lease.ProtectGroup{Group: g})
 		if refused != nil {
 			delete(w.cgroups, g.Name)
@@ -223,6 +236,12 @@ func (w *world) act(t *rapid.T, epoch *uint64, seq int) error {
 func TestAtNoInstantAfterTheDeadlineDoesAProtectedGuestRun(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &world{p: lease.DefaultParams(), cgroups: map[string]*cgroup{}, permitted: map[uint64]time.Duration{}}
+		switch rapid.IntRange(0, 3).Draw(t, "watchdog") {
+		case 0:
+			w.p, w.fires = w.p.WithWatchdog(3*sec, 6*sec), 3*sec
+		case 1:
+			w.p, w.fires = w.p.WithWatchdog(3*sec, 6*sec), 6*sec
+		}
 		w.now = sec
 		w.g = lease.NewGuard(w.p, true, w.now, nil)
 		w.stall = func() time.Duration {

@@ -14,6 +14,9 @@ type Params struct {
 	Renew time.Duration
 	// Watchdog (W) is the time after its last feeding at which the watchdog resets the machine.
 	Watchdog time.Duration
+	// WatchdogSpread is how much earlier than Watchdog the device may reset the machine; 0 for most devices. The guard
+	// freezes that much earlier, so that the freeze is confirmed before the earliest reset.
+	WatchdogSpread time.Duration
 	// FreezeMargin is how long before the deadline the guard begins to freeze.
 	FreezeMargin time.Duration
 	// InFlight (F) is how long a write that QEMU has handed to the kernel may be under way.
@@ -82,6 +85,12 @@ func GuardProfile(name string) (Params, error) {
 // LongestWatchdog is the longest watchdog timeout that does not reset a healthy node.
 func (p Params) LongestWatchdog() time.Duration { return p.Lease - p.FreezeMargin - 2*p.Renew }
 
+// WithWatchdog returns the timings for a device that resets the machine between earliest and latest after a feeding.
+func (p Params) WithWatchdog(earliest, latest time.Duration) Params {
+	p.Watchdog, p.WatchdogSpread = latest, latest-earliest
+	return p
+}
+
 // Serves reports whether a guard with the timings p can serve an agent with the timings of other.
 func (p Params) Serves(other Params) bool {
 	return p.Lease >= other.Lease && p.FreezeMargin == other.FreezeMargin && p.Watchdog <= other.LongestWatchdog()
@@ -118,6 +127,9 @@ func (p Params) Validate() error {
 	case p.Lease > time.Hour:
 		return model.Invalidf("lease",
 			"a lease of %v exceeds the maximum of one hour and would delay recovery for too long", p.Lease)
+	case p.WatchdogSpread < 0 || p.WatchdogSpread >= p.Watchdog:
+		return model.Invalidf("watchdog", "the watchdog's spread of %v must be at least 0 and below its timeout of %v",
+			p.WatchdogSpread, p.Watchdog)
 	case p.InFlight < 0:
 		return model.Invalidf("in-flight", "the allowance for in-flight writes must not be negative, got %v",
 			p.InFlight)
