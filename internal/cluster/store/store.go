@@ -84,13 +84,14 @@ type Batch struct {
 }
 
 // Store is safe for concurrent use. Every method returns when ctx is done, and
-// without a quorum within a second.
+// within a second once the member knows that it has no quorum. While it knows a leader, it waits up to five seconds
+// for a slow answer.
 type Store interface {
 	// Get returns ErrNotFound, ErrNoQuorum (Linearizable only).
 	Get(ctx context.Context, key string, r Read) (KV, error)
 	// List returns the keys under prefix in order, and the revision of the answer to watch from (+1).
 	List(ctx context.Context, prefix string, r Read) ([]KV, int64, error)
-	// Txn commits t and returns its revision. It retries within about a second when an answer is lost,
+	// Txn commits t and returns its revision. It retries when an answer is lost,
 	// and recognises an attempt of its own that had been committed, so t happens at most once.
 	// Errors: ErrConflict, ErrNoQuorum, model.ErrInvalid.
 	Txn(ctx context.Context, t Txn) (int64, error)

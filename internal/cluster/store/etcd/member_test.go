@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -246,10 +248,13 @@ func TestALateDuplicateIsNotAppliedAgain(t *testing.T) {
 	s := c.servers[0]
 	testutil.Eventually(t, "a leader", s.Quorate)
 	// Every attempt is sent once more, later, as a network does that delivers late.
+	var mu sync.Mutex
 	var sent []etcdTxn
 	plain := s.commit
 	s.commit = commitFunc(func(ctx context.Context, tx etcdTxn) (*txnResponse, error) {
+		mu.Lock()
 		sent = append(sent, tx)
+		mu.Unlock()
 		return plain(ctx, tx)
 	})
 	key := "intent/100"
@@ -283,14 +288,14 @@ func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionO
 	put := func(key string) store.Txn {
 		return store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, nil)}}
 	}
-	var late etcdTxn
+	var late atomic.Pointer[etcdTxn]
 	plain := s.commit
 	s.commit = commitFunc(func(ctx context.Context, tx etcdTxn) (*txnResponse, error) {
-		late = tx
+		late.Store(&tx)
 		<-ctx.Done()
 		return nil, ctx.Err()
 	})
-	s.timeout = totalTimeout
+	s.timeout, s.patience = totalTimeout, 0
 	if _, err := s.Txn(t.Context(), put("a")); !errors.Is(err, store.ErrNoQuorum) {
 		t.Fatalf("Txn: error %v, want ErrNoQuorum", err)
 	}
@@ -298,7 +303,7 @@ func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionO
 	if _, err := s.Txn(t.Context(), put("b")); err != nil {
 		t.Fatal(err)
 	}
-	if resp, err := s.commitOnce(t.Context(), late); err != nil || resp.Succeeded {
+	if resp, err := s.commitOnce(t.Context(), *late.Load()); err != nil || resp.Succeeded {
 		t.Errorf("the late attempt was applied (error %v)", err)
 	}
 }

@@ -3,10 +3,12 @@ package etcd
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"sauh.dev/sauh/internal/cluster/store"
@@ -22,11 +24,12 @@ func (unresponsiveKV) Get(ctx context.Context, _ string, _ ...clientv3.OpOption)
 
 func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		attempts := 0
+		var attempts atomic.Int32
 		s := &Server{
-			ctx: t.Context(), timeout: totalTimeout, resend: attemptTimeout, slots: newSlots("n1"), client: &clientv3.Client{KV: unresponsiveKV{}},
+			ctx: t.Context(), timeout: totalTimeout, resend: attemptTimeout, patience: leaderTimeout,
+			quorate: func() bool { return false }, slots: newSlots("n1"), client: &clientv3.Client{KV: unresponsiveKV{}},
 			commit: func(ctx context.Context, _ etcdTxn) (*txnResponse, error) {
-				attempts++
+				attempts.Add(1)
 				<-ctx.Done()
 				return nil, ctx.Err()
 			},
@@ -41,8 +44,88 @@ func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 				t.Errorf("%s: error %v after %v, want ErrNoQuorum within a second", name, err, time.Since(start))
 			}
 		}
-		if attempts < 2 {
-			t.Errorf("%d attempts to commit, want a retry after a lost answer", attempts)
+		if attempts.Load() < 2 {
+			t.Errorf("%d attempts to commit, want a retry after a lost answer", attempts.Load())
+		}
+	})
+}
+
+// slowServer is a member with a leader whose disk takes delay for each request. answer gets the attempt's number.
+func slowServer(t *testing.T, delay time.Duration, answer func(attempt int32) *txnResponse) *Server {
+	var attempts atomic.Int32
+	return &Server{
+		ctx: t.Context(), timeout: totalTimeout, resend: attemptTimeout, patience: leaderTimeout, slots: newSlots("n1"),
+		quorate: func() bool { return true }, client: &clientv3.Client{KV: slowKV{delay: delay}},
+		commit: func(ctx context.Context, _ etcdTxn) (*txnResponse, error) {
+			attempt := attempts.Add(1)
+			select {
+			case <-time.After(delay):
+				return answer(attempt), nil
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			}
+		},
+	}
+}
+
+type slowKV struct {
+	clientv3.KV
+	delay time.Duration
+}
+
+func (kv slowKV) Get(ctx context.Context, _ string, _ ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	select {
+	case <-time.After(kv.delay):
+		return &clientv3.GetResponse{}, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+func committedAt(revision int64) *txnResponse {
+	return &txnResponse{Succeeded: true, Header: &etcdserverpb.ResponseHeader{Revision: revision}}
+}
+
+func compareFailed() *txnResponse {
+	emptySlot := &etcdserverpb.ResponseOp_ResponseRange{ResponseRange: &etcdserverpb.RangeResponse{}}
+	return &txnResponse{Responses: []*etcdserverpb.ResponseOp{{Response: emptySlot}}}
+}
+
+func TestALateAnswerCountsWhileThereIsALeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		txn := store.Txn{If: []store.Cond{{Key: "k"}}}
+		for _, delay := range []time.Duration{500 * time.Millisecond, 3 * time.Second} {
+			s := slowServer(t, delay, func(int32) *txnResponse { return committedAt(7) })
+			start := time.Now()
+			if revision, err := s.Txn(t.Context(), txn); revision != 7 || err != nil || time.Since(start) != delay {
+				t.Errorf("commits take %v: revision %d, error %v after %v", delay, revision, err, time.Since(start))
+			}
+			if _, err := s.Get(t.Context(), "k", store.Linearizable); !errors.Is(err, store.ErrNotFound) {
+				t.Errorf("reads take %v: error %v", delay, err)
+			}
+			s = slowServer(t, min(delay, 2*time.Second), func(int32) *txnResponse { return compareFailed() })
+			if _, err := s.Txn(t.Context(), txn); !errors.Is(err, store.ErrConflict) {
+				t.Errorf("commits take %v: error %v, want ErrConflict", delay, err)
+			}
+		}
+		start := time.Now()
+		_, err := slowServer(t, time.Hour, nil).Txn(t.Context(), txn)
+		if !errors.Is(err, store.ErrNoQuorum) || time.Since(start) != leaderTimeout {
+			t.Errorf("no answer: error %v after %v", err, time.Since(start))
+		}
+	})
+}
+
+func TestAConflictIsNotReportedWhileANewerAttemptCanBeCommitted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := slowServer(t, 500*time.Millisecond, func(attempt int32) *txnResponse {
+			if attempt == 1 {
+				return compareFailed()
+			}
+			return committedAt(7)
+		})
+		if revision, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k"}}}); revision != 7 || err != nil {
+			t.Errorf("revision %d, error %v", revision, err)
 		}
 	})
 }

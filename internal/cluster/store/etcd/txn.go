@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"sync"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -19,14 +20,16 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// A proposal in flight while the leader changes is dropped without an answer, so
-// an attempt is given up long before etcd's own 7 s. Two attempts and a bit stay below the second
-// that the contract allows.
 const (
+	// attemptTimeout is the time after which a proposal is sent again: one that is in flight while the leader changes
+	// is dropped without an answer. The earlier attempt's answer still counts when it comes.
 	attemptTimeout = 400 * time.Millisecond
-	totalTimeout   = 850 * time.Millisecond
-	leaderTimeout  = 5 * time.Second
-	retryPause     = 20 * time.Millisecond // after an attempt that failed at once
+	// totalTimeout bounds a request of a member that knows no leader, and leaderTimeout that of one that does: there
+	// the answer may only be waiting for a slow disk.
+	totalTimeout  = 850 * time.Millisecond
+	leaderTimeout = 5 * time.Second
+	leaderPoll    = 50 * time.Millisecond
+	retryPause    = 20 * time.Millisecond // after an attempt that failed at once
 )
 
 // slotCount is the number of transactions that one member has under way at a time; others wait their turn.
@@ -84,8 +87,25 @@ func describe(t store.Txn) string {
 	return fmt.Sprintf("%s and %d more", t.Then[0].Key, len(t.Then)-1)
 }
 
+// bounded returns the context of one request: it ends after s.timeout, or after s.patience while there is a leader.
+func (s *Server) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, max(s.timeout, s.patience))
+	var check func()
+	check = func() {
+		if ctx.Err() != nil || !s.quorate() {
+			cancel()
+			return
+		}
+		time.AfterFunc(leaderPoll, check)
+	}
+	timer := time.AfterFunc(s.timeout, check)
+	return ctx, func() { timer.Stop(); cancel() }
+}
+
 func (s *Server) txn(ctx context.Context, t store.Txn) (int64, error) {
-	total, cancel := context.WithTimeout(ctx, s.timeout)
+	var attempts sync.WaitGroup
+	defer attempts.Wait()
+	total, cancel := s.bounded(ctx)
 	defer cancel()
 	var sl *slot
 	select {
@@ -97,53 +117,111 @@ func (s *Server) txn(ctx context.Context, t store.Txn) (int64, error) {
 	}
 	defer func() { s.slots <- sl }()
 
-	id := s.newID()
-	for {
-		answer, err := s.attempt(total, sl, id, t)
-		switch {
-		case err == nil && answer.known:
-			return answer.revision, answer.err
-		case err == nil: // the slot had moved; its revision is right now
-		case !isTransient(err):
-			return 0, translate(err)
-		}
-		if err := s.pause(ctx, total, err); err != nil {
-			return 0, err
+	p := proposal{id: s.newID(), slot: sl}
+	answers := make(chan answer)
+	next := time.NewTimer(s.resend)
+	defer next.Stop()
+	send := func() {
+		p.sent++
+		a, et := answer{attempt: p.sent, compared: sl.revision}, buildTxn(sl, p.id, t)
+		attempts.Go(func() {
+			a.resp, a.err = s.commit(total, et)
+			select {
+			case answers <- a:
+			case <-total.Done():
+			}
+		})
+		next.Reset(s.resend)
+	}
+	for send(); ; {
+		select {
+		case <-next.C:
+			send()
+		case a := <-answers:
+			switch revision, outcome := p.judge(a); outcome {
+			case committed:
+				return revision, nil
+			case conflict:
+				return 0, store.ErrConflict
+			case failed:
+				return 0, translate(a.err)
+			case sendNow:
+				send()
+			case sendSoon:
+				next.Reset(retryPause)
+			case sendNoMore:
+				next.Stop()
+			case keepWaiting:
+			}
+		case <-total.Done():
+			return 0, s.giveUp(ctx)
+		case <-s.ctx.Done():
+			return 0, store.ErrClosed
 		}
 	}
 }
 
-// verdict is what one attempt found out.
-type verdict struct {
-	known    bool  // the transaction's fate is decided
-	revision int64 // if err is nil
-	err      error // store.ErrConflict
+// proposal is a transaction with its attempts, of which several can be in flight.
+type proposal struct {
+	id   string
+	slot *slot
+	sent int // the number of the newest attempt
 }
 
-// attempt proposes t once. If it is not the first to arrive it learns from the slot what became of t.
-func (s *Server) attempt(ctx context.Context, sl *slot, id string, t store.Txn) (verdict, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.resend)
-	defer cancel()
-	resp, err := s.commit(ctx, buildTxn(sl, id, t))
-	if err != nil {
-		return verdict{}, err
+// answer is what came of one attempt.
+type answer struct {
+	attempt  int
+	compared int64 // the slot's revision that the attempt demanded
+	resp     *txnResponse
+	err      error
+}
+
+type outcome int
+
+const (
+	committed outcome = iota
+	conflict
+	failed
+	sendNow
+	sendSoon
+	sendNoMore
+	keepWaiting
+)
+
+// judge decides what follows from an answer. An attempt that is not the first to arrive learns from the slot what
+// became of the transaction.
+func (p *proposal) judge(a answer) (revision int64, o outcome) {
+	newest := a.attempt == p.sent
+	switch {
+	case a.err != nil && !isTransient(a.err):
+		return 0, failed
+	case a.err != nil && newest:
+		return 0, sendSoon
+	case a.err != nil:
+		return 0, keepWaiting
+	case a.resp.Succeeded:
+		p.slot.revision = a.resp.Header.Revision
+		return p.slot.revision, committed
 	}
-	if resp.Succeeded {
-		sl.revision = resp.Header.Revision
-		return verdict{known: true, revision: resp.Header.Revision}, nil
-	}
-	before := sl.revision
-	sl.revision = 0
-	if kvs := resp.Responses[0].GetResponseRange().Kvs; len(kvs) > 0 {
-		sl.revision = kvs[0].ModRevision
-		if string(kvs[0].Value) == id {
-			return verdict{known: true, revision: kvs[0].ModRevision}, nil
+	var found int64
+	if kvs := a.resp.Responses[0].GetResponseRange().Kvs; len(kvs) > 0 {
+		if found = kvs[0].ModRevision; string(kvs[0].Value) == p.id {
+			p.slot.revision = found
+			return found, committed
 		}
 	}
-	if sl.revision == before {
-		return verdict{known: true, err: store.ErrConflict}, nil
+	switch {
+	case found == a.compared && newest:
+		return 0, conflict
+	case found == a.compared:
+		// A newer attempt could still be committed, if a key that must be absent is deleted meanwhile. Only its answer
+		// can tell.
+		return 0, sendNoMore
+	case a.compared == p.slot.revision:
+		p.slot.revision = found
+		return 0, sendNow
 	}
-	return verdict{}, nil
+	return 0, keepWaiting
 }
 
 // etcdTxn is one attempt in etcd's terms.
