@@ -62,9 +62,6 @@ func (c Cgroup) Thaw() error { return c.write("cgroup.freeze", "0") }
 // included. It does not wait: see Populated and WaitEmpty.
 func (c Cgroup) Kill() error { return c.write("cgroup.kill", "1") }
 
-// Frozen says whether the kernel confirms that nothing in the cgroup runs any more.
-func (c Cgroup) Frozen() (bool, error) { return c.event("frozen") }
-
 // Populated says whether a living process is in the cgroup or below it; a zombie is none.
 func (c Cgroup) Populated() (bool, error) { return c.event("populated") }
 
