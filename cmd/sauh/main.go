@@ -66,7 +66,7 @@ func runGuard(ctx context.Context, o daemon.GuardOptions) error {
 	return guard.Main(ctx, guard.Config{
 		Socket: o.Socket, Watchdog: o.Watchdog, CgroupRoot: o.CgroupRoot,
 		Holder: []string{"/proc/self/exe", "guard", "hold", "--socket", o.Socket},
-	})
+	}.WithMachineReset())
 }
 
 // buildVersion is what the linker was told, or else what the Go tool noted.

@@ -94,7 +94,7 @@ func agentTunnel() *cobra.Command {
 }
 
 func guardCommand(d Daemons) *cobra.Command {
-	o := GuardOptions{Socket: guard.DefaultSocket, Watchdog: "/dev/watchdog", CgroupRoot: "/sys/fs/cgroup"}
+	o := GuardOptions{Socket: guard.DefaultSocket, Watchdog: guard.AutoWatchdog, CgroupRoot: "/sys/fs/cgroup"}
 	cmd := &cobra.Command{
 		Use: "guard", Short: "Run the node's fencing guard",
 		Long: "The guard freezes HA-managed guests when this node's lease expires. It is the only process that\n" +
@@ -106,7 +106,7 @@ func guardCommand(d Daemons) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&o.Socket, "socket", o.Socket, "socket on which the guard listens for the agent")
-	f.StringVar(&o.Watchdog, "watchdog", o.Watchdog, "watchdog device, or none")
+	f.StringVar(&o.Watchdog, "watchdog", o.Watchdog, "watchdog device, auto for the best of /dev/watchdog*, or none")
 	f.StringVar(&o.CgroupRoot, "cgroup-root", o.CgroupRoot, "cgroup v2 mount point")
 	cmd.AddCommand(guardHold(d))
 	return cmd

@@ -15,8 +15,9 @@ import (
 // Where things are unless a Config says otherwise.
 const (
 	DefaultSocket     = "/run/sauh/guard.sock"
-	DefaultWatchdog   = "/dev/watchdog"
 	DefaultCgroupRoot = "/sys/fs/cgroup"
+	// AutoWatchdog in place of a path selects the best of the machine's devices.
+	AutoWatchdog = "auto"
 	// NoWatchdog in place of a path runs the guard without one.
 	NoWatchdog = "none"
 )
@@ -28,7 +29,7 @@ func GuestsDir(cgroupRoot string) string { return filepath.Join(cgroupRoot, "sau
 type Config struct {
 	// Socket is the path of the unix socket; only root may use it.
 	Socket string
-	// Watchdog is the path of the device, or NoWatchdog.
+	// Watchdog is the path of the device, AutoWatchdog or NoWatchdog.
 	Watchdog string
 	// CgroupRoot is where cgroup v2 is mounted. Only groups below GuestsDir(CgroupRoot) can be protected.
 	CgroupRoot string
@@ -37,19 +38,22 @@ type Config struct {
 	// Holder is the command, program first, that calls Hold with Socket: it keeps the watchdog open
 	// beside the guard, so that the guard's death does not feed it. Empty for none; Status says so.
 	Holder []string
-	// Reset resets the machine. Main sets sys.Reset; Run refuses nil, lest a test resets the machine that it runs on.
+	// Reset resets the machine. It has no default, lest a test resets the machine that it runs on; see WithMachineReset.
 	Reset func() error
 	Log   *slog.Logger
 
 	weak []string // what Main could not get for this process
 	now  func() time.Duration
-	open func(path string, timeout time.Duration) (watchdog, error)
+	open func(path string) (watchdog, error)
+	root string // contains dev and sys
 }
 
 // watchdog is what the guard needs of sys.Watchdog.
 type watchdog interface {
 	Feed() error
+	SetTimeout(time.Duration) error
 	Timeout() time.Duration
+	Version() uint32
 	Identity() string
 	CardReset() bool
 	File() *os.File
@@ -57,8 +61,8 @@ type watchdog interface {
 	Close() error
 }
 
-func openDevice(path string, timeout time.Duration) (watchdog, error) {
-	w, err := sys.OpenWatchdog(path, timeout)
+func openDevice(path string) (watchdog, error) {
+	w, err := sys.TakeWatchdog(path)
 	if err != nil {
 		return nil, err // an untyped nil
 	}
@@ -73,7 +77,8 @@ func (c Config) withDefaults() Config {
 		}
 	}
 	set(&c.Socket, DefaultSocket)
-	set(&c.Watchdog, DefaultWatchdog)
+	set(&c.Watchdog, AutoWatchdog)
+	set(&c.root, "/")
 	set(&c.CgroupRoot, DefaultCgroupRoot)
 	if c.Log == nil {
 		c.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))

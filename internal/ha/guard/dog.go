@@ -8,12 +8,10 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"strings"
 	"syscall"
 	"time"
 
 	"sauh.dev/sauh/internal/core/lease"
-	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -24,6 +22,9 @@ type dog struct {
 	cfg    Config
 	log    *slog.Logger
 	device watchdog
+	chosen candidate // describes device
+	// unstoppable are the rejected devices that cannot be stopped, by path.
+	unstoppable map[string]watchdog
 	// dismissed is when an earlier guard's holder was sent away; the kernel may take a moment to free the device.
 	dismissed time.Time
 
@@ -34,6 +35,7 @@ type dog struct {
 
 func (d *dog) init(cfg Config) {
 	d.cfg, d.log = cfg, cfg.Log
+	d.unstoppable = map[string]watchdog{}
 	d.holderEnded = make(chan struct{}, 1)
 }
 
@@ -42,42 +44,90 @@ func (d *dog) isOpen() bool { return d.device != nil }
 // retry says whether a device that is held may yet become free by itself.
 func (d *dog) retry() bool { return time.Since(d.dismissed) < 2*time.Second }
 
-// feed feeds the watchdog, the first time by opening it. Opening is feeding, so it is
-// not done before the machine said Feed.
-func (d *dog) feed(p lease.Params) error {
-	if d.device == nil {
-		_, err := d.arm(p)
-		return err
+// feed feeds the open watchdog.
+func (d *dog) feed() error {
+	for _, w := range d.unstoppable {
+		_ = w.Feed() // if this fails the machine is reset, which is safe
 	}
 	return d.device.Feed()
 }
 
-// arm opens the watchdog with the timeout of p, and returns the timings that the guard must follow with it.
+// arm finds a device that fits p, sets and feeds it, and returns the timings that the guard must follow with it. After
+// an error, the device in use is unchanged. Opening is feeding, so the caller must be allowed to feed.
 func (d *dog) arm(p lease.Params) (lease.Params, error) {
-	if d.device != nil && d.device.Timeout() == p.Watchdog {
-		return p, d.device.Feed()
-	}
-	if err := d.disarm(); err != nil {
-		return p, err
-	}
-	if dismiss(d.cfg.Socket) {
+	if d.device == nil && dismiss(d.cfg.Socket) {
 		d.dismissed = time.Now()
 	}
-	w, err := d.cfg.open(d.cfg.Watchdog, p.Watchdog)
-	if err != nil {
+	var reasons []error
+	for _, c := range candidates(d.cfg.root, d.cfg.Watchdog) {
+		fitted, err := d.try(c, p)
+		if err == nil {
+			d.log.Info("watchdog armed", "device", c.path, "identity", d.device.Identity(), "timeout", fitted.Watchdog)
+			return fitted, nil
+		}
+		if errors.Is(err, sys.ErrWatchdogHeld) && d.retry() {
+			return p, err // the previous guard's device is still armed, so no other one may take its place
+		}
+		d.log.Warn("cannot use watchdog", "device", c.path, "err", err)
+		reasons = append(reasons, fmt.Errorf("%s: %w", c.path, err))
+	}
+	return p, noDeviceError(d.cfg.Watchdog, p, reasons)
+}
+
+// try makes c the device in use if it fits p.
+func (d *dog) try(c candidate, p lease.Params) (lease.Params, error) {
+	if err := c.check(p); err != nil {
 		return p, err
 	}
-	if w.Timeout() != p.Watchdog {
-		err := model.Invalidf("watchdog", "cannot set the timeout of %s (%s) to %v, it reports %v: use another watchdog device", d.cfg.Watchdog, w.Identity(), p.Watchdog, w.Timeout())
-		return p, errors.Join(err, w.Disarm())
+	if d.device != nil && c.path == d.chosen.path {
+		before := d.device.Timeout()
+		fitted, err := fit(d.device, p)
+		if err != nil {
+			err = errors.Join(err, d.device.SetTimeout(before))
+		}
+		return fitted, err
 	}
-	d.device = w
+	w, open := d.unstoppable[c.path]
+	if !open {
+		var err error
+		if w, err = d.cfg.open(c.path); err != nil {
+			return p, err
+		}
+	}
+	fitted, err := fit(w, p)
+	if err != nil {
+		return p, errors.Join(err, d.release(c, w))
+	}
+	if d.device != nil {
+		d.stopHolder()
+		if err := d.release(d.chosen, d.device); err != nil {
+			d.log.Error("cannot disarm the previous watchdog", "err", err)
+		}
+	}
+	delete(d.unstoppable, c.path)
+	d.device, d.chosen = w, c
 	if w.CardReset() {
-		d.log.Warn("the last reboot was a watchdog reset: the previous guard hung, crashed or could not freeze a guest", "device", d.cfg.Watchdog)
+		d.log.Warn("the last reboot was a watchdog reset: the previous guard hung, crashed or could not freeze a guest", "device", c.path)
 	}
-	d.log.Info("watchdog armed", "device", d.cfg.Watchdog, "identity", w.Identity(), "timeout", w.Timeout())
 	d.hold()
-	return p, nil
+	return fitted, nil
+}
+
+// release stops a device that is not used. One that cannot be stopped is fed along with the device in use.
+func (d *dog) release(c candidate, w watchdog) error {
+	if c.noWayOut {
+		d.unstoppable[c.path] = w
+		return nil
+	}
+	return w.Disarm()
+}
+
+func (d *dog) stopHolder() {
+	if d.holder != nil {
+		_ = d.holder.Signal(syscall.SIGKILL)
+		<-d.holderEnded
+		d.holder = nil
+	}
 }
 
 // hold starts the holder.
@@ -119,17 +169,18 @@ func (d *dog) grade() string {
 	switch {
 	case d.device == nil:
 		return GradeNone
-	case strings.Contains(strings.ToLower(d.device.Identity()), "software"):
+	case isSoftware(d.device.Identity()):
 		return GradeSoftware
 	}
 	return GradeHardware
 }
 
 // describe fills in what a status says of the device.
-func (d *dog) describe(s *Status) {
+func (d *dog) describe(s *Status, p lease.Params) {
 	s.Grade = d.grade()
 	if d.device != nil {
-		s.Identity, s.TimeoutS, s.WatchdogReset = d.device.Identity(), d.device.Timeout().Seconds(), d.device.CardReset()
+		s.Watchdog, s.Identity = d.chosen.path, d.device.Identity()
+		s.TimeoutS, s.WatchdogReset = p.Watchdog.Seconds(), d.device.CardReset()
 	}
 }
 
@@ -138,11 +189,7 @@ func (d *dog) disarm() error {
 	if d.device == nil {
 		return nil
 	}
-	if d.holder != nil {
-		_ = d.holder.Signal(syscall.SIGKILL)
-		<-d.holderEnded
-		d.holder = nil
-	}
+	d.stopHolder()
 	err := d.device.Disarm()
 	d.device = nil
 	if err == nil {

@@ -180,8 +180,8 @@ func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
 	root := testRoot(t)
 	held := errors.New("held by another process")
 	noReset := func() error { return nil }
-	open := func(err error, timeout time.Duration) func(string, time.Duration) (watchdog, error) {
-		return func(string, time.Duration) (watchdog, error) { return &fakeDog{timeout: timeout}, err }
+	open := func(err error, timeout time.Duration) func(string) (watchdog, error) {
+		return func(string) (watchdog, error) { return &fakeDog{timeout: timeout, fixed: true}, err }
 	}
 	tests := []struct {
 		name string
@@ -189,7 +189,7 @@ func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
 		want string
 	}{
 		{"a watchdog that is held", Config{CgroupRoot: root, Reset: noReset, open: open(held, 0)}, "held by another"},
-		{"a watchdog that cannot be set", Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)}, "to 3s, it reports 1m0s"},
+		{"a watchdog that cannot be set", Config{CgroupRoot: root, Reset: noReset, open: open(nil, time.Minute)}, "it reports 1m0s"},
 		{"no way to reset", Config{CgroupRoot: root}, "no reset method"},
 		{"no cgroups", Config{CgroupRoot: t.TempDir(), Reset: noReset}, "not a cgroup v2 hierarchy"},
 		{"bad times", Config{CgroupRoot: root, Reset: noReset, Params: lease.Params{Lease: 1}}, "greater than 0"},
@@ -197,6 +197,7 @@ func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			tt.cfg.Socket = filepath.Join(t.TempDir(), "g.sock")
+			tt.cfg.Watchdog = "simulated"
 			ctx, cancel := context.WithTimeout(t.Context(), hangTimeout)
 			defer cancel()
 			if err := Run(ctx, tt.cfg); err == nil || !strings.Contains(err.Error(), tt.want) {

@@ -1,6 +1,7 @@
 package guard
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -71,9 +72,9 @@ func play(role string, rc roleConfig) error {
 	}
 	if rc.Feeds != "" {
 		cfg.Watchdog, cfg.Holder = "simulated", []string{"/proc/self/exe"}
-		cfg.open = func(_ string, timeout time.Duration) (watchdog, error) {
+		cfg.open = func(string) (watchdog, error) {
 			log, err := os.OpenFile(rc.Feeds, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-			w := &feedLog{log: log, file: os.NewFile(3, "pipe"), timeout: timeout, clock: rc.Clock}
+			w := &feedLog{log: log, file: os.NewFile(3, "pipe"), clock: rc.Clock}
 			return w, errors.Join(err, w.Feed())
 		}
 	}
@@ -90,12 +91,14 @@ type feedLog struct {
 func (w *feedLog) Feed() error {
 	return binary.Write(w.log, binary.LittleEndian, int64(w.clock.now()))
 }
-func (w *feedLog) Timeout() time.Duration { return w.timeout }
-func (w *feedLog) Identity() string       { return "a simulated one" }
-func (w *feedLog) CardReset() bool        { return false }
-func (w *feedLog) File() *os.File         { return w.file }
-func (w *feedLog) Disarm() error          { return w.file.Close() }
-func (w *feedLog) Close() error           { return w.file.Close() }
+func (w *feedLog) SetTimeout(d time.Duration) error { w.timeout = d; return nil }
+func (w *feedLog) Version() uint32                  { return 0 }
+func (w *feedLog) Timeout() time.Duration           { return w.timeout }
+func (w *feedLog) Identity() string                 { return "a simulated one" }
+func (w *feedLog) CardReset() bool                  { return false }
+func (w *feedLog) File() *os.File                   { return w.file }
+func (w *feedLog) Disarm() error                    { return w.file.Close() }
+func (w *feedLog) Close() error                     { return w.file.Close() }
 
 // lastFeed is the time of the last feeding in a feedLog's file.
 func lastFeed(t *testing.T, path string) time.Duration {
@@ -160,7 +163,22 @@ type fakeDog struct {
 	disarmed bool
 	closed   bool
 	timeout  time.Duration
+	identity string // empty for softdog's
+	version  uint32
+	minimum  time.Duration // shorter timeouts are refused
+	fixed    bool          // the timeout does not change
 }
+
+func (w *fakeDog) SetTimeout(d time.Duration) error {
+	if d < w.minimum {
+		return syscall.EINVAL
+	}
+	if !w.fixed {
+		w.timeout = d
+	}
+	return nil
+}
+func (w *fakeDog) Version() uint32 { return w.version }
 
 func (w *fakeDog) Feed() error {
 	w.mu.Lock()
@@ -169,7 +187,7 @@ func (w *fakeDog) Feed() error {
 	return nil
 }
 func (w *fakeDog) Timeout() time.Duration { return w.timeout }
-func (w *fakeDog) Identity() string       { return "Software Watchdog" }
+func (w *fakeDog) Identity() string       { return cmp.Or(w.identity, "Software Watchdog") }
 func (w *fakeDog) CardReset() bool        { return true }
 func (w *fakeDog) File() *os.File         { return nil }
 func (w *fakeDog) Disarm() error          { w.mu.Lock(); defer w.mu.Unlock(); w.disarmed = true; return nil }
@@ -225,10 +243,7 @@ func startRig(t *testing.T, changes ...func(*Config)) *rig {
 		Socket: socket, CgroupRoot: r.root, Params: shortParams(), Watchdog: "simulated", now: r.clock.now,
 		Reset: func() error { r.resets <- struct{}{}; return nil },
 		Log:   slog.New(slog.NewTextHandler(t.Output(), nil)),
-		open: func(_ string, timeout time.Duration) (watchdog, error) {
-			r.dog.timeout = timeout
-			return r.dog, r.dog.Feed()
-		},
+		open:  func(string) (watchdog, error) { return r.dog, r.dog.Feed() },
 	}
 	for _, change := range changes {
 		change(&cfg)

@@ -42,10 +42,14 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	defer srv.close()
 	name, params := startProfile(cfg)
+	assumed := params
+	if cfg.Watchdog != NoWatchdog { // until the device is open, its timeout can be the longest one
+		assumed.Watchdog = params.LongestWatchdog()
+	}
 	l := &loop{
 		cfg: cfg, log: cfg.Log, calls: calls, epochs: epochs,
 		pills: newPills(epochs, srv.done),
-		state: lease.NewGuard(params, cfg.Watchdog != NoWatchdog, cfg.now(), found), profile: profile{name: name},
+		state: lease.NewGuard(assumed, cfg.Watchdog != NoWatchdog, cfg.now(), found), profile: profile{name: name, params: params},
 	}
 	l.dog.init(cfg)
 	defer l.dog.end()
@@ -210,7 +214,7 @@ func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress b
 				l.log.Error("cannot reset the node; no longer feeding the watchdog, if there is one", "err", err)
 			}
 		case lease.Feed:
-			err := l.dog.feed(l.state.Params())
+			err := l.feed()
 			done.Fed = err == nil
 			if err != nil && !l.dog.isOpen() && len(l.state.Groups()) == 0 && !l.dog.retry() {
 				l.fatal = err
@@ -220,6 +224,27 @@ func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress b
 		}
 	}
 	return done, done.Fed || len(done.Frozen)+len(done.Dead) > 0
+}
+
+// feed feeds the watchdog, the first time by opening it. Opening is feeding, so it is not done before the state machine
+// said Feed.
+func (l *loop) feed() error {
+	if l.dog.isOpen() {
+		return l.dog.feed()
+	}
+	p, err := l.dog.arm(l.profile.params)
+	if err == nil {
+		l.state = l.state.Retime(l.cfg.now(), p)
+		return nil
+	}
+	if l.profile.name == "" && l.cfg.Params == (lease.Params{}) && len(l.state.Groups()) == 0 && !l.dog.retry() {
+		// The cluster may have the slow profile, which a device with a long minimum timeout fits. If it has not, the
+		// agent is told why the guard cannot follow it.
+		if slow, _ := lease.GuardProfile(lease.ProfileSlow); l.switchTo(lease.ProfileSlow, slow) == nil {
+			return nil
+		}
+	}
+	return err
 }
 
 // freeze orders a group to freeze and says whether that is confirmed. A cgroup that does not exist runs nothing.
@@ -377,6 +402,6 @@ func (l *loop) status() Status {
 	if _, deadline, ok := l.state.Lease(); ok {
 		s.Leased, s.LeftMS = true, (deadline - l.cfg.now()).Milliseconds()
 	}
-	l.dog.describe(&s)
+	l.dog.describe(&s, l.state.Params())
 	return s
 }

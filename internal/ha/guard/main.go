@@ -17,6 +17,23 @@ const (
 	procs = 2
 )
 
+// WithMachineReset returns c with a Reset that resets this very machine. Only the command `sauh guard` calls it.
+//
+// Where an immediate reset is not available, the watchdog does it, by the deadline: reboot(2) would stop the watchdog,
+// and is therefore used only without one.
+func (c Config) WithMachineReset() Config {
+	var err error
+	if c.Reset, err = sys.OpenReset(); err == nil {
+		return c
+	}
+	c.weak = append(c.weak, "the guard cannot reset this node immediately: "+err.Error())
+	c.Reset = func() error { return err }
+	if c.Watchdog == NoWatchdog {
+		c.Reset = sys.Reboot
+	}
+	return c
+}
+
 // Main is the command `sauh guard`: Run in a process that is made hard to disturb. SIGTERM and
 // SIGINT ask it to stop. What it cannot get is logged and shown in Status, because a guard with less is better than none.
 func Main(ctx context.Context, cfg Config) error {
@@ -24,9 +41,6 @@ func Main(ctx context.Context, cfg Config) error {
 	defer stop()
 	runtime.GOMAXPROCS(procs)
 	cfg = cfg.withDefaults()
-	if cfg.Reset == nil {
-		cfg.Reset = sys.Reset
-	}
 	for _, harden := range []func() error{
 		sys.LockMemory,
 		sys.NeverOOM,

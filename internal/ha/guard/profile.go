@@ -18,7 +18,8 @@ const (
 
 // profile is the HA profile that the guard follows.
 type profile struct {
-	name string // empty until an agent names one
+	name   string       // empty until an agent names one
+	params lease.Params // before they are fitted to a watchdog
 
 	refused   string
 	refusal   error
@@ -48,6 +49,9 @@ func (l *loop) follow(name string) error {
 		return model.Errorf(model.ErrUnavailable,
 			"the guard does not know the HA profile %q; restart it with `systemctl restart sauh-guard`", name)
 	}
+	if why := l.state.Resetting(); why != "" {
+		return model.Errorf(model.ErrUnavailable, "the node is being reset: %s", why)
+	}
 	if len(l.state.Groups()) > 0 {
 		if l.state.Params().Serves(p) {
 			return nil
@@ -69,6 +73,7 @@ func (l *loop) follow(name string) error {
 
 // switchTo arms the watchdog for a profile. No group may be protected.
 func (l *loop) switchTo(name string, p lease.Params) error {
+	wanted := profile{name: name, params: p}
 	if l.cfg.Watchdog != NoWatchdog {
 		var err error
 		if p, err = l.dog.arm(p); err != nil {
@@ -77,7 +82,7 @@ func (l *loop) switchTo(name string, p lease.Params) error {
 	}
 	l.state = l.state.Retime(l.cfg.now(), p)
 	l.wake = l.state.Next(l.cfg.now())
-	l.profile = profile{name: name}
+	l.profile = wanted
 	l.log.Info("following HA profile", "profile", name, "lease", p.Lease, "watchdog", p.Watchdog)
 	return sys.Cgroup(GuestsDir(l.cfg.CgroupRoot)).SetMark(profileMark, []byte(name))
 }

@@ -53,7 +53,7 @@ type Status struct {
 	// Watchdog is the path of the device, or "none".
 	Watchdog string `json:"watchdog"`
 	Identity string `json:"identity,omitempty"`
-	// TimeoutS is the watchdog's timeout in seconds, 0 until it is armed.
+	// TimeoutS is the longest time from a feeding to the reset in seconds, 0 until the watchdog is armed.
 	TimeoutS float64 `json:"timeout_s"`
 	// Grade says how far a hung guard is covered: GradeHardware, GradeSoftware or GradeNone.
 	Grade string `json:"grade"`

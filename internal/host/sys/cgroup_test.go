@@ -227,8 +227,8 @@ func TestAWatchdogThatIsNoneIsRefused(t *testing.T) {
 			t.Errorf("OpenWatchdog(%s) = %v, want %q", path, err, want)
 		}
 	}
-	if _, err := sys.OpenWatchdog(file, 1500*time.Millisecond); err == nil {
-		t.Error("a timeout of 1.5 s was accepted")
+	if err := new(sys.Watchdog).SetTimeout(1500 * time.Millisecond); err == nil || !strings.Contains(err.Error(), "whole") {
+		t.Errorf("a timeout of 1.5 s: %v", err)
 	}
 }
 

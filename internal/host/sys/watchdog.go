@@ -21,6 +21,7 @@ type Watchdog struct {
 	file     *os.File
 	path     string
 	identity string
+	version  uint32
 	timeout  time.Duration
 	reset    bool
 }
@@ -32,14 +33,25 @@ type watchdogInfo struct {
 	Identity        [32]byte
 }
 
-// OpenWatchdog opens and arms the device at path and sets its timeout, which
-// is counted in whole seconds. The device may choose another timeout: see Timeout. It refuses a
-// device that an ordinary close would stop, because then the death of its holder would stop it too.
+// ipmiIdentity is the identity of ipmi_watchdog. It reports no options, although it keeps running when it is closed
+// without the magic character.
+const ipmiIdentity = "IPMI"
+
+// OpenWatchdog opens and arms the device at path and sets its timeout; see TakeWatchdog and SetTimeout.
 func OpenWatchdog(path string, timeout time.Duration) (*Watchdog, error) {
-	seconds := int32(timeout / time.Second)
-	if timeout <= 0 || time.Duration(seconds)*time.Second != timeout {
-		return nil, fmt.Errorf("open watchdog %s: its timeout %v is not a whole number of seconds", path, timeout)
+	w, err := TakeWatchdog(path)
+	if err != nil {
+		return nil, err
 	}
+	if err := w.SetTimeout(timeout); err != nil {
+		return nil, errors.Join(err, w.Disarm())
+	}
+	return w, nil
+}
+
+// TakeWatchdog opens and arms the device at path, with the timeout that it has. It refuses a device that an ordinary
+// close would stop, because then the death of its holder would stop it too.
+func TakeWatchdog(path string) (*Watchdog, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|unix.O_CLOEXEC, 0)
 	if errors.Is(err, unix.EBUSY) {
 		return nil, fmt.Errorf("open watchdog %s: %w: find it with `fuser -v %s`; if it is systemd, "+
@@ -49,29 +61,39 @@ func OpenWatchdog(path string, timeout time.Duration) (*Watchdog, error) {
 		return nil, fmt.Errorf("open watchdog %s: %w", path, err)
 	}
 	w := &Watchdog{file: f, path: path}
-	if err := w.setUp(seconds); err != nil {
+	if err := w.setUp(); err != nil {
 		return nil, errors.Join(fmt.Errorf("set up watchdog %s: %w", path, err), w.Disarm())
 	}
 	return w, nil
 }
 
-func (w *Watchdog) setUp(seconds int32) error {
+// SetTimeout sets the timeout, which is counted in whole seconds, and feeds the watchdog: an IPMI watchdog starts only
+// at its first feeding. The device may choose another timeout: see Timeout.
+func (w *Watchdog) SetTimeout(timeout time.Duration) error {
+	seconds := int32(timeout / time.Second)
+	if timeout <= 0 || time.Duration(seconds)*time.Second != timeout {
+		return fmt.Errorf("set up watchdog %s: its timeout %v is not a whole number of seconds", w.path, timeout)
+	}
+	if err := w.ioctl(unix.WDIOC_SETTIMEOUT, unsafe.Pointer(&seconds)); err != nil {
+		return fmt.Errorf("set up watchdog %s: WDIOC_SETTIMEOUT to %v: %w", w.path, timeout, err)
+	}
+	if err := w.ioctl(unix.WDIOC_GETTIMEOUT, unsafe.Pointer(&seconds)); err != nil {
+		return fmt.Errorf("set up watchdog %s: WDIOC_GETTIMEOUT: %w", w.path, err)
+	}
+	w.timeout = time.Duration(seconds) * time.Second
+	return w.Feed()
+}
+
+func (w *Watchdog) setUp() error {
 	var info watchdogInfo
 	if err := w.ioctl(unix.WDIOC_GETSUPPORT, unsafe.Pointer(&info)); err != nil {
 		return fmt.Errorf("WDIOC_GETSUPPORT: %w", err)
 	}
-	w.identity = string(bytes.TrimRight(info.Identity[:], "\x00"))
-	if info.Options&unix.WDIOF_MAGICCLOSE == 0 {
+	w.identity, w.version = string(bytes.TrimRight(info.Identity[:], "\x00")), info.FirmwareVersion
+	if info.Options&unix.WDIOF_MAGICCLOSE == 0 && w.identity != ipmiIdentity {
 		return fmt.Errorf("%q does not support magic close and stops when its holder exits, so it cannot be used for fencing: "+
 			"use another watchdog device", w.identity)
 	}
-	if err := w.ioctl(unix.WDIOC_SETTIMEOUT, unsafe.Pointer(&seconds)); err != nil {
-		return fmt.Errorf("WDIOC_SETTIMEOUT to %d s: %w", seconds, err)
-	}
-	if err := w.ioctl(unix.WDIOC_GETTIMEOUT, unsafe.Pointer(&seconds)); err != nil {
-		return fmt.Errorf("WDIOC_GETTIMEOUT: %w", err)
-	}
-	w.timeout = time.Duration(seconds) * time.Second
 	var status int32 // not every driver knows it; then there is no evidence
 	if err := w.ioctl(unix.WDIOC_GETBOOTSTATUS, unsafe.Pointer(&status)); err == nil {
 		w.reset = status > 0 && status&unix.WDIOF_CARDRESET != 0
@@ -85,6 +107,9 @@ func (w *Watchdog) CardReset() bool { return w.reset }
 
 // Identity is the driver's name of the device.
 func (w *Watchdog) Identity() string { return w.identity }
+
+// Version is the firmware version that the driver reports.
+func (w *Watchdog) Version() uint32 { return w.version }
 
 // Timeout is how long after the last Feed the machine is reset, as the device itself says.
 func (w *Watchdog) Timeout() time.Duration { return w.timeout }
