@@ -26,7 +26,7 @@ type line struct {
 }
 
 // build makes the static programs and the initramfs.
-func build(t *testing.T, module string) (kernel, initrd string) {
+func build(t *testing.T, modules string) (kernel, initrd string) {
 	t.Helper()
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
 		t.Fatal("needs the program qemu-system-x86_64: run scripts/setup.sh")
@@ -42,7 +42,7 @@ func build(t *testing.T, module string) (kernel, initrd string) {
 		}
 	}
 	kernel, initrd, err := image.Direct(t.Context(), dir, image.DirectOptions{
-		Kernel: image.StandardKernel, Modules: []string{"watchdog", module}, Init: programs["init"],
+		Kernel: image.StandardKernel, Modules: strings.Fields("watchdog " + modules), Init: programs["init"],
 		Programs: map[string]string{"sauh": programs["sauh"]},
 	})
 	if err != nil {
@@ -51,21 +51,22 @@ func build(t *testing.T, module string) (kernel, initrd string) {
 	return kernel, initrd
 }
 
-// boot runs a machine with a watchdog's driver until it powers itself off, and returns what it said over all its boots.
+// boot runs a machine with the modules named until it powers itself off, and returns what it said over all its boots.
 // The machine runs in simulated time: its clocks, the watchdog's included, advance by four nanoseconds per instruction
 // and skip idle periods. So no time that it reports depends on the speed or the load of the host.
-func boot(t *testing.T, scenario, module string, options ...string) []line {
+func boot(t *testing.T, scenario, modules string, options ...string) []line {
 	t.Helper()
-	kernel, initrd := build(t, module)
+	kernel, initrd := build(t, modules)
 	read, write, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(options,
+	cmd := exec.CommandContext(t.Context(), "qemu-system-x86_64", append([]string{
 		"-accel", "tcg", "-icount", "shift=2,sleep=off", "-rtc", "clock=vm",
 		"-machine", "pc", "-m", "512", "-nodefaults", "-no-user-config", "-display", "none",
-		"-kernel", kernel, "-initrd", initrd, "-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init scenario="+scenario,
-		"-serial", "stdio", "-device", "i6300esb", "-action", "watchdog=reset")...)
+		"-kernel", kernel, "-initrd", initrd, "-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init scenario=" + scenario,
+		"-serial", "stdio", "-device", "i6300esb", "-action", "watchdog=reset",
+	}, options...)...)
 	cmd.Stdout, cmd.Stderr = write, write
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
@@ -89,6 +90,9 @@ func boot(t *testing.T, scenario, module string, options ...string) []line {
 }
 
 func parse(s string) (line, error) {
+	if i := strings.Index(s, "sysrq: "); i >= 0 { // from the kernel
+		return line{text: strings.TrimSpace(s[i:])}, nil
+	}
 	_, rest, ok := strings.Cut(s, "VM ")
 	number, text, _ := strings.Cut(rest, " ")
 	ms, err := strconv.Atoi(number)
@@ -155,7 +159,12 @@ func TestTheKernelsSoftwareWatchdogResetsTooAndIsShownAsSecondClass(t *testing.T
 }
 
 func TestAMachineThatFreezesItsGuestIsNotReset(t *testing.T) {
-	said := boot(t, "freeze", "i6300esb")
+	pausedWithoutReset(t, boot(t, "freeze", "i6300esb"))
+}
+
+// pausedWithoutReset checks that the guest was frozen in time, stayed frozen and was thawed.
+func pausedWithoutReset(t *testing.T, said []line) {
+	t.Helper()
 	silence := find(t, said, 0, "SILENCE")
 	frozen := find(t, said, silence, "FROZEN")
 	if took := said[frozen].at - said[silence].at; took > lease.DefaultParams().Lease {

@@ -35,6 +35,13 @@ func main() {
 	if len(os.Args) == 2 && os.Args[1] == "count" {
 		count()
 	}
+	if len(os.Args) == 2 && os.Args[1] == "count-kvm" {
+		if err := startKVM(); err != nil {
+			say("FAILED %v", err)
+			os.Exit(1)
+		}
+		count()
+	}
 	if os.Getpid() != 1 {
 		fmt.Fprintln(os.Stderr, "this is the init of a virtual machine of test/vm and does nothing here")
 		os.Exit(1)
@@ -107,14 +114,21 @@ func run(ctx context.Context) error {
 	if st.WatchdogReset {
 		return nil // the second boot: that was to be seen
 	}
-	if err := startGuest(ctx, client); err != nil {
+	_, scenario, _ := strings.Cut(strings.TrimSpace(string(line)), "scenario=")
+	if err := startGuest(ctx, client, scenario); err != nil {
 		return err
 	}
-	switch {
-	case strings.Contains(string(line), "scenario=kill"):
+	switch scenario {
+	case "kill":
 		return killed(g)
-	case strings.Contains(string(line), "scenario=freeze"):
+	case "freeze":
 		return frozen(ctx, client, &renewing)
+	case "kvm":
+		return frozenAndFenced(ctx, client, &renewing)
+	case "late-writes":
+		say("SILENCE")
+		renewing.Store(false)
+		return alive()
 	}
 	return errors.New("no scenario in the kernel's command line")
 }
@@ -179,17 +193,24 @@ func await(ctx context.Context, c *guard.Client, ok func(guard.Status) bool) (gu
 }
 
 // startGuest starts the counter in a protected group.
-func startGuest(ctx context.Context, c *guard.Client) error {
-	dir := filepath.Join(guard.GuestsDir(guard.DefaultCgroupRoot), "100")
-	if err := c.Protect(ctx, lease.Group{Name: "100", Epoch: epoch, OnDeadline: lease.FreezeGroup}); err != nil {
+func startGuest(ctx context.Context, c *guard.Client, scenario string) error {
+	role, onDeadline := "count", lease.FreezeGroup
+	switch scenario {
+	case "kvm":
+		role = "count-kvm"
+	case "late-writes":
+		onDeadline = lease.ResetMachine
+	}
+	if err := c.Protect(ctx, lease.Group{Name: "100", Epoch: epoch, OnDeadline: onDeadline}); err != nil {
 		return err
 	}
-	group, err := os.Open(dir)
+	group, err := os.Open(string(guestGroup()))
 	if err != nil {
 		return err
 	}
 	defer func() { _ = group.Close() }()
-	cmd := exec.CommandContext(ctx, "/init", "count")
+	cmd := exec.CommandContext(ctx, "/init", role)
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(group.Fd()), Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return err
@@ -210,11 +231,16 @@ func killed(g *os.Process) error {
 	if err := g.Kill(); err != nil {
 		return err
 	}
+	return alive()
+}
+
+// alive reports that the machine runs until it is reset.
+func alive() error {
 	for range 600 {
 		say("ALIVE guest=%d", counted())
 		<-time.After(50 * time.Millisecond)
 	}
-	return errors.New("the machine lived on for 30 s without a guard")
+	return errors.New("the machine lived on for 30 s")
 }
 
 // frozen lets the lease end and comes back long after: the guest must rest and then go on, and the machine must live.
@@ -226,6 +252,9 @@ func frozen(ctx context.Context, c *guard.Client, renewing *atomic.Bool) error {
 	}
 	before := counted()
 	say("FROZEN at %d", before)
+	if err := sayGroup(); err != nil {
+		return err
+	}
 	<-time.After(rest)
 	after := counted()
 	say("RESTED from %d to %d", before, after)
