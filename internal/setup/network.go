@@ -91,7 +91,7 @@ func (p *planner) network(context.Context) error {
 		return err
 	case p.Member:
 		return fmt.Errorf("this node is a cluster member, and 'sauh init' would have to reload its network; define the "+
-			"bridge %s and the node's addresses with 'sauh node network' instead", p.Bridge)
+			"bridge %s and the node's addresses with 'sauh network' instead", p.Bridge)
 	}
 	p.Steps = append(p.Steps, Step{
 		Summary: "reload the network and write " + interfacesFile, Details: changedLines(current.String(), next.String()),

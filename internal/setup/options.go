@@ -241,7 +241,9 @@ func SuggestNIC(links []network.Interface, cluster string) string {
 		return l.Name
 	}
 	for _, l := range links {
-		used := func(upper network.Interface) bool { return upper.Parent == l.Name || slices.Contains(upper.Ports, l.Name) }
+		used := func(upper network.Interface) bool {
+			return upper.Parent == l.Name || slices.Contains(upper.Ports, l.Name)
+		}
 		if l.Kind == netconf.Eth && len(l.Addresses) == 0 && !slices.ContainsFunc(links, used) {
 			return l.Name
 		}

@@ -27,7 +27,7 @@ type Machine struct {
 	// Program is the path of sauh.
 	Program    string
 	Interfaces func(context.Context) ([]network.Interface, error)
-	Network Network
+	Network    Network
 	// Run runs a program and returns its standard output.
 	Run func(ctx context.Context, argv ...string) ([]byte, error)
 	Now func() time.Time
