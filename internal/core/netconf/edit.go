@@ -3,6 +3,7 @@ package netconf
 import (
 	"cmp"
 	"net/netip"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -71,7 +72,25 @@ func (c *Config) Remove(h Host, name string) (*Config, error) {
 	for _, s := range slices.Backward(next.stanzasOf(name)) {
 		next.deleteStanza(s)
 	}
-	return next, checkGuests(h, c, next)
+	return next, cmp.Or(checkGuests(h, c, next), checkStrays(c, next, name))
+}
+
+// checkStrays refuses to delete an "auto" line that keeps misplaced options out of the stanza before it.
+func checkStrays(before, after *Config, name string) error {
+	all := after.Interfaces()
+	for _, old := range before.Interfaces() {
+		if next, _ := named(all, old.Name); old.Name != name && !reflect.DeepEqual(old.settings(), next.settings()) {
+			return model.Invalidf("iface", "/etc/network/interfaces has options directly after the auto line of %s; move "+
+				"them into a stanza first", name)
+		}
+	}
+	return nil
+}
+
+// settings returns i without its comments.
+func (i Interface) settings() Interface {
+	i.Comment, i.Comment6 = "", ""
+	return i
 }
 
 func (c *Config) deleteStanza(s stanza) {
@@ -110,6 +129,9 @@ func (c *Config) edit(h Host, old Interface, p Params) (*Config, error) {
 	}
 	next := c.clone()
 	next.write(old, want)
+	if err := checkStrays(c, next, old.Name); err != nil {
+		return nil, err
+	}
 	if err := next.prepareLower(h, old, want); err != nil {
 		return nil, err
 	}
@@ -179,8 +201,10 @@ func (i Interface) options() []option {
 		}
 	case Bond:
 		return []option{
-			{[]string{"bond-slaves", "bond-ports", "slaves"}, ports}, {[]string{"bond-mode"}, i.BondMode},
-			{[]string{"bond-primary"}, i.BondPrimary}, {[]string{"bond-xmit-hash-policy"}, i.HashPolicy},
+			{[]string{"bond-slaves", "bond-ports", "slaves"}, ports},
+			{[]string{"bond-mode"}, i.BondMode},
+			{[]string{"bond-primary"}, i.BondPrimary},
+			{[]string{"bond-xmit-hash-policy"}, i.HashPolicy},
 		}
 	case VLAN:
 		parent, tag := i.Parent, strconv.Itoa(i.Tag)
