@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
+	"os/exec" //nolint:depguard // this is the driver of ifupdown2, which sys.Output cannot run: see run
 	"runtime"
 	"slices"
 	"strings"

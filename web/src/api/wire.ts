@@ -465,6 +465,7 @@ export interface QEMU {
   reason?: string;
   undecided?: boolean;
   stays?: string;
+  vhost?: Vhost;
 }
 
 export interface Replication {
@@ -556,4 +557,9 @@ export interface TaskList {
 export interface Unseen {
   what: string;
   why: string;
+}
+
+export interface Vhost {
+  regions: number;
+  wanted: number;
 }
