@@ -1,0 +1,176 @@
+//go:build room && machines
+
+package machines
+
+import (
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+)
+
+// The guests of both VLANs share one subnet, so that only the VLANs separate them.
+const vlanNetwork = "10.9.3."
+
+// addSwitch adds a machine that acts as a managed switch, since the host's kernel need not have LACP or VLANs. Each
+// node's ens6 and ens7 lead to one of its bonds. Untagged traffic continues to the cluster network, and VLANs 10 and 20
+// to the host's bridges vlan10 and vlan20. configure must be called once it is on.
+func (s *site) addSwitch() (m *machine, configure func()) {
+	m = s.addMachine("switch", 9, s.stock+"/disk.raw", s.dir)
+	m.options = append(m.options, "-m", "512")
+	m.plug(4, clusterBridge)
+	script := `modprobe bonding max_bonds=0
+ip link add br0 up type bridge vlan_filtering 1 forward_delay 0
+ip link set ens4 up master br0
+`
+	for i, vlan := range []int{10, 20} {
+		bridge := fmt.Sprint("vlan", vlan)
+		s.addBridge(bridge)
+		host(s.t, "ip", "address", "add", fmt.Sprint(vlanNetwork, vlan, "/32"), "dev", bridge)
+		host(s.t, "ip", "route", "add", fmt.Sprint(vlanNetwork, 100+vlan, "/32"), "dev", bridge)
+		m.plug(5+i, bridge)
+		script += fmt.Sprintf("ip link set ens%[1]d up master br0; bridge vlan del dev ens%[1]d vid 1\n"+
+			"bridge vlan add dev ens%[1]d vid %[2]d pvid untagged\n", 5+i, vlan)
+	}
+	const cable = "dgram,local.type=unix,local.path=%s,remote.type=unix,remote.path=%s"
+	for _, n := range s.nodes {
+		script += fmt.Sprintf("ip link add %s type bond mode 802.3ad miimon 100 lacp_rate fast\n", n.name)
+		for _, slot := range []int{6, 7} {
+			here, there := n.file(fmt.Sprint("-port", slot)), n.file(fmt.Sprint("-nic", slot))
+			n.addNIC(slot, fmt.Sprintf(cable, there, here))
+			m.addNIC(switchPort(n, slot), fmt.Sprintf(cable, here, there))
+			script += fmt.Sprintf("ip link set ens%d master %s\n", switchPort(n, slot), n.name)
+		}
+		script += fmt.Sprintf("ip link set %[1]s up master br0; bridge vlan add dev %[1]s vid 10-20\n", n.name)
+	}
+	return m, func() {
+		m.awaitBoot()
+		m.run(script)
+	}
+}
+
+// switchPort is the slot of the switch's NIC that is connected to a node's NIC.
+func switchPort(n *machine, slot int) int { return 2*n.number + slot - 1 }
+
+func bondSurvivesALinkLossAndVLANsStaySeparate(t *testing.T, release string) {
+	s := newCluster(t, release)
+	sw, configure := s.addSwitch()
+	s.start()
+	configure()
+	n1, n2 := s.nodes[0], s.nodes[1]
+	s.addNFS()
+	check := s.undisturbed()
+
+	// The cluster network moves to the bond while the cluster runs. Only n1's bridge is VLAN-aware.
+	for _, m := range s.nodes {
+		m.run("sauh network create bond0 --type bond --slaves ens6,ens7 --bond-mode 802.3ad; sauh network apply")
+		m.until("LACP to aggregate both links", "grep 'Number of ports: 2' /proc/net/bonding/bond0")
+		aware := ""
+		if m == n1 {
+			aware = "--vlan-aware"
+		}
+		t.Log(m.run(fmt.Sprintf(`sauh network set %s --delete cidr
+sauh network create vmbr1 --type bridge --ports bond0 --cidr %s/24 %s
+sauh network diff
+sauh network apply`, clusterNIC, m.cluster(), aware)))
+		m.control("set_link", map[string]any{"name": clusterNIC, "up": false})
+	}
+	guests := map[int]*probeGuest{}
+	for _, vlan := range []int{10, 20} {
+		guests[vlan] = n1.createGuestAt(fmt.Sprint(vlanNetwork, 100+vlan), 100+vlan, "nas", fmt.Sprint("--net0 virtio,bridge=vmbr1,tag=", vlan))
+	}
+	wantSeparation := func() {
+		t.Helper()
+		for vlan, g := range guests {
+			g.awaitWrites()
+			s.ping(fmt.Sprint("vlan", vlan), g.address)
+			for _, other := range []string{fmt.Sprint("vlan", 30-vlan), clusterBridge} {
+				// The guest would answer the ARP request, even if it had no route for the echo reply.
+				_ = exec.CommandContext(t.Context(), "ping", "-c", "1", "-w", "5", "-I", other, g.address).Run()
+				if entry := host(t, "ip", "neighbour", "show", g.address, "dev", other); entry == "" || strings.Contains(entry, "lladdr") {
+					t.Errorf("guest %d in VLAN %d: the neighbour entry on %s is %q, want an unanswered one", g.id, vlan, other, entry)
+				}
+			}
+		}
+	}
+	wantSeparation()
+	n1.run("sauh vm migrate 120 --to n2 --online")
+	wantSeparation()
+	// A reload must leave running guests in their VLANs, on both kinds of bridge.
+	each([]*machine{n1, n2}, func(m *machine) { m.run("sauh network set vmbr1 --comments guests; sauh network apply") })
+	wantSeparation()
+
+	// Without the management network, the store depends on the bonds alone.
+	for _, m := range s.nodes {
+		m.control("set_link", map[string]any{"name": mgmtNIC, "up": false})
+	}
+	s.awaitCluster()
+	before := s.raftTerm()
+	for _, m := range s.nodes {
+		for _, slot := range []int{6, 7} { // one of the two carries the traffic
+			for _, link := range []struct {
+				up    bool
+				ports int
+			}{{false, 1}, {true, 2}} {
+				step(t, "%s ens%d: link up: %v", m.name, slot, link.up)
+				m.control("set_link", map[string]any{"name": fmt.Sprint("ens", slot), "up": link.up})
+				sw.control("set_link", map[string]any{"name": fmt.Sprint("ens", switchPort(m, slot)), "up": link.up})
+				m.until("the bond to notice", fmt.Sprintf("test $(cat /sys/class/net/ens[67]/bonding_slave/mii_status | grep -c up) = %d", link.ports))
+				m.run("sauh vm set 110 --description " + m.name)
+				guests[10].awaitWrites()
+			}
+		}
+	}
+	if after := s.raftTerm(); after != before {
+		t.Errorf("there was an election: the store's term went from %s to %s", before, after)
+	}
+	wantSeparation()
+	for _, g := range guests {
+		g.verify(1)
+	}
+	check()
+}
+
+// raftTerm returns the store's election term.
+func (s *site) raftTerm() string {
+	s.t.Helper()
+	return s.nodes[0].run("RAFTTERM")
+}
+
+func badNetworkChangeIsRolledBack(t *testing.T, release string) {
+	s := newCluster(t, release)
+	n1 := s.nodes[0]
+	s.addBridge("nowhere")
+	n1.plug(6, "nowhere")
+	n1.addNIC(7, "hubport,hubid=0")
+	s.start()
+	s.addNFS()
+	g := n1.createGuest(100, "nas", "")
+	g.awaitWrites()
+	g.protect(n1)
+	check := s.undisturbed()
+	const state = "cat /etc/network/interfaces; ip -4 -br address; ip -4 route; ls /sys/class/net/vmbr0/brif"
+	before := n1.run(state)
+
+	wrongPort := "sauh network set vmbr0 --ports ens6"
+	wrongCable := fmt.Sprintf("sauh network set %s --delete cidr; sauh network set ens7 --cidr %s/24 --autostart", clusterNIC, n1.cluster())
+	for _, change := range []string{wrongPort + "; " + wrongCable, wrongPort, wrongCable} {
+		n1.run(change)
+		_, err := n1.try("sauh network apply")
+		t.Log(err)
+		if err == nil || !strings.Contains(err.Error(), "rolled back") {
+			t.Fatalf("applying %q: got %v, want a rollback", change, err)
+		}
+		if after := n1.run(state); after != before {
+			t.Fatalf("the network was\n%s\nand is now\n%s", before, after)
+		}
+		s.ping(mgmtBridge, n1.mgmt())
+		s.ping(clusterBridge, n1.cluster())
+		g.awaitWrites()
+		n1.run("sauh network revert")
+	}
+	n1.run("! journalctl -b -u sauh-guard | grep 'guest is now frozen'")
+	g.verify(1)
+	g.wantKVM(n1)
+	check()
+}

@@ -1,0 +1,87 @@
+//go:build room && machines
+
+package machines
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func cephIsHealthyAfterAllNodesReboot(t *testing.T, release string) {
+	s := startCluster(t, release)
+	n1 := s.nodes[0]
+	each(s.nodes, func(m *machine) { m.run("sauh ceph install") })
+	t.Log(n1.run("sauh ceph setup --osd /dev/vdb --small"))
+	healthy := func() {
+		t.Helper()
+		t.Log(n1.until("Ceph to be healthy", `s=$(sauh ceph status); echo "$s"
+echo "$s" | grep -q HEALTH_OK; echo "$s" | grep -q '3 of 3 up'`))
+		each(s.nodes, func(m *machine) {
+			m.run(fmt.Sprintf(`systemctl is-active ceph-mon@%[1]s; systemctl is-active ceph-mgr@%[1]s
+systemctl is-active "ceph-osd@$(ls /var/lib/ceph/osd | cut -d- -f2)"`, m.name))
+		})
+	}
+	healthy()
+	g := n1.createGuest(100, "ceph", "--set onboot=1")
+	g.awaitWrites()
+	each(s.nodes, (*machine).reboot)
+	s.awaitCluster()
+	healthy()
+	g.verify(2)
+}
+
+// specialVolumesWorkOnBlockDevices uses local storage only, so n1 does the work and n3 stays off.
+func specialVolumesWorkOnBlockDevices(t *testing.T, release string) {
+	if release != "12" {
+		t.Skip("scripts/openzfs.sh builds OpenZFS only for Debian 12")
+	}
+	openzfs := online(t, repository+"/scripts/openzfs.sh")
+	s := startCluster(t, release)
+	n1 := s.nodes[0]
+	n1.run(`mkdir -p /lib/modules/$(uname -r)/extra
+cp ` + s.shared(openzfs+"/modules") + `/*.ko /lib/modules/$(uname -r)/extra; depmod; modprobe zfs
+apt-get install --yes --no-install-recommends zfsutils-linux lvm2 thin-provisioning-tools gdisk ovmf swtpm`)
+	for i, kind := range []string{"lvm", "lvmthin", "zfs"} {
+		storage := "on-" + kind
+		n1.run(fmt.Sprintf("sauh disk %s create %s /dev/vd%c --add-storage", kind, storage, 'b'+i))
+		cloudInitAndTPMWork(n1, 100+i, storage)
+		efiVariablesPersist(n1, 110+i, storage)
+	}
+}
+
+// device is a shell expression for the block device that holds a guest's volume.
+func device(id int, option string) string {
+	return fmt.Sprintf(`$(sauh pvesm path $(sauh qm config %d | sed -n 's/^%s: \([^,]*\).*/\1/p'))`, id, option)
+}
+
+func cloudInitAndTPMWork(m *machine, id int, storage string) {
+	g := m.createGuest(id, storage, fmt.Sprintf(
+		"--set scsihw=virtio-scsi-pci --set scsi0=%[1]s:cloudinit --set ciuser=user-of-%[1]s --set tpmstate0=%[1]s:1,version=v2.0", storage))
+	g.awaitWrites()
+	if cd := g.get("/cd"); !bytes.Contains(cd, []byte("user-of-"+storage)) {
+		m.t.Errorf("%s: the cloud-init drive (%d bytes) lacks the user", storage, len(cd))
+	}
+	g.verify(1)
+	m.run(fmt.Sprintf("sauh vm stop %d", id))
+	// The firmware has started the TPM, and swtpm has saved its state. A second start must accept that state.
+	m.run(fmt.Sprintf(`d=%s; test -b $d; test $(head -c 65536 $d | tr -d '\0' | wc -c) -gt 500
+sauh vm start %[2]d; sauh vm stop %[2]d; sauh vm destroy %[2]d`, device(id, "tpmstate0"), id))
+}
+
+// efiVariablesPersist relies on OVMF storing its boot entries in the variables when it boots for the first time.
+func efiVariablesPersist(m *machine, id int, storage string) {
+	m.run(fmt.Sprintf("sauh vm create %d --memory 192 --set bios=ovmf --set efidisk0=%s:1 --set vga=none", id, storage))
+	hasEntries := fmt.Sprintf(`d=%s; test -b $d; head -c 540672 $d | tr -d '\0' | grep -qa BootOrder`, device(id, "efidisk0"))
+	if _, err := m.try(hasEntries); err == nil {
+		m.t.Fatalf("%s: a new EFI disk already has boot entries", storage)
+	}
+	m.run(fmt.Sprintf("sauh vm start %d", id))
+	m.until("the firmware to write its variables", hasEntries)
+	m.run(fmt.Sprintf("sauh vm stop %[1]d; sauh vm start %[1]d; sauh vm stop %[1]d; %s", id, hasEntries))
+	if config := m.run(fmt.Sprintf("sauh qm config %d", id)); !strings.Contains(config, "efitype=4m") {
+		m.t.Errorf("%s: the new EFI disk is not of type 4m:\n%s", storage, config)
+	}
+	m.run(fmt.Sprintf("sauh vm destroy %d", id))
+}
