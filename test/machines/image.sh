@@ -11,14 +11,14 @@ set -eu
 download() {
 	root=$1 release=$2
 	cp "$3" "$root/tmp/sauh.deb"
-	fetch() { chroot "$root" apt-get install -qq --download-only "$@"; }
-	fetch -o APT::Install-Recommends=true /tmp/sauh.deb
-	fetch --no-install-recommends ceph-mon ceph-mgr ceph-osd ceph-common qemu-block-extra
-	fetch --no-install-recommends nfs-common lvm2 thin-provisioning-tools gdisk ovmf swtpm
+	fetch() { chroot "$root" apt-get install -qq --download-only --no-install-recommends "$@"; }
+	fetch /tmp/sauh.deb
+	fetch ceph-mon ceph-mgr ceph-osd ceph-common qemu-block-extra
+	fetch nfs-common lvm2 thin-provisioning-tools
 	if [ "$release" = bookworm ]; then # the version for which scripts/openzfs.sh builds the modules
 		echo 'deb http://deb.debian.org/debian bookworm-backports contrib' >>"$root/etc/apt/sources.list"
 		chroot "$root" apt-get update -qq
-		fetch --no-install-recommends -t bookworm-backports zfsutils-linux
+		fetch -t bookworm-backports zfsutils-linux
 	fi
 	mkdir -p "$root/srv/debian"
 	mv "$root"/var/cache/apt/archives/*.deb "$root/srv/debian"

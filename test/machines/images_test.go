@@ -16,6 +16,9 @@ import (
 const (
 	repository = "../.."
 	cacheDir   = "/var/cache/sauh/machines"
+
+	// aptInstall is the manual's command, without the confirmation.
+	aptInstall = "apt install --yes --no-install-recommends "
 )
 
 func codename(release string) string { return map[string]string{"12": "bookworm", "13": "trixie"}[release] }
@@ -59,7 +62,7 @@ func cached(t *testing.T, name string, inputs []string, build func(dir string)) 
 func stockImage(t *testing.T, release string) string {
 	t.Helper()
 	deb := debianPackage(t)
-	dependencies := host(t, "dpkg-deb", "--field", deb, "Pre-Depends", "Depends", "Recommends")
+	dependencies := host(t, "dpkg-deb", "--field", deb, "Pre-Depends", "Depends")
 	script := testutil.Value(filepath.Abs("image.sh"))(t)
 	return cached(t, "stock"+release, []string{read(t, script), dependencies}, func(dir string) {
 		online(t, "sh", script, codename(release), deb, dir)
@@ -77,12 +80,12 @@ func preparedDisk(t *testing.T, release string) string {
 			m := s.addNode(1, stock+"/disk.raw", dir)
 			m.boot()
 			m.setIdentity()
-			m.run("apt-get install --yes " + s.shared(debianPackage(t)))
+			m.run(aptInstall + s.shared(debianPackage(t)))
 			// The package replaces ifupdown, which must not cut off an administrator who installs it over SSH.
 			s.ping(mgmtBridge, m.mgmt())
 			m.reboot()
 			m.until("the management address to be back after a reboot", "ip -br address | grep -F "+m.mgmt())
-			m.run("apt-get install --yes --no-install-recommends nfs-common; dpkg --purge sauh")
+			m.run(aptInstall+"nfs-common; dpkg --purge sauh")
 			m.run("rm /etc/network/interfaces; : >/etc/machine-id; rm -rf /var/log/journal/*")
 			m.powerOff()
 		})
@@ -109,7 +112,7 @@ func clusterDisks(t *testing.T, release string) string {
 func install(s *site, deb string) {
 	each(s.nodes, func(m *machine) {
 		m.setIdentity()
-		m.run("apt-get install --yes " + deb)
+		m.run(aptInstall + deb)
 		init := fmt.Sprintf("sauh init --yes --node %s --mgmt %s --cluster %s/24 --cluster-nic %s",
 			m.name, m.mgmt(), m.cluster(), clusterNIC)
 		m.t.Log(m.run(init))

@@ -25,7 +25,7 @@ func packageUpgradeRestartsNoGuest(t *testing.T, release string) {
 	before := processes()
 
 	for _, m := range s.nodes {
-		t.Log(m.run("apt-get install --yes " + deb))
+		t.Log(m.run(aptInstall + deb))
 		s.awaitCluster()
 		if running := m.run("/proc/$(systemctl show --value -p MainPID sauh-agent)/exe version"); !strings.Contains(running, version) {
 			t.Errorf("the agent of %s is still %s", m.name, running)
@@ -40,7 +40,7 @@ func packageUpgradeRestartsNoGuest(t *testing.T, release string) {
 	// Purging the package must leave the guest and the data for a later installation.
 	t.Log(n2.run("apt-get purge --yes sauh"))
 	plain.awaitWrites()
-	n2.run("apt-get install --yes " + deb)
+	n2.run(aptInstall + deb)
 	s.awaitCluster()
 	n2.run(fmt.Sprintf("sauh vm status %d | grep running", plain.id))
 	managed.verify(1)
