@@ -154,13 +154,6 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to Memory, log
 	if err != nil {
 		return err
 	}
-	conn, err := m.QMP(ctx)
-	if err != nil {
-		return err
-	}
-	if !conn.Version().AtLeast(8, 2) {
-		return model.Errorf(model.ErrInvalid, "QEMU %s cannot save the memory state; version 8.2 or later is required", conn.Version())
-	}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, m.wake(context.WithoutCancel(ctx), held))
@@ -169,7 +162,7 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to Memory, log
 	if err := m.toFile(ctx); err != nil {
 		return err
 	}
-	if err := m.saveTo(ctx, path); err != nil {
+	if err := m.begin(ctx, "migrate", path, os.O_WRONLY); err != nil {
 		return err
 	}
 	stopped := held
@@ -201,34 +194,31 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to Memory, log
 	return m.pauseBeforeEnd(ctx, false)
 }
 
-// saveTo begins to write the memory to path. QEMU first cuts a file that it opens itself to its length, which a device refuses, so it is handed that one open.
-func (m machine) saveTo(ctx context.Context, path string) error {
-	f, err := sys.OpenDisk(ctx, path, os.O_WRONLY)
+// begin starts to write the memory to path (migrate) or to read it from there (migrate-incoming). QEMU gets the
+// file open if it cannot open it itself: before 8.2, or to write to a device, which it would try to truncate.
+func (m machine) begin(ctx context.Context, command, path string, flag int) error {
+	conn, err := m.QMP(ctx)
+	if err != nil {
+		return err
+	}
+	f, err := sys.OpenDisk(ctx, path, flag)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if st, err := f.Stat(); err != nil || st.Mode()&os.ModeDevice == 0 {
-		return errors.Join(err, m.Plug(ctx, "migrate", fileChannel(path)))
-	}
-	const name = "sauh-memory"
-	conn, err := m.QMP(ctx)
-	if err == nil {
-		err = conn.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil)
-	}
+	st, err := f.Stat()
 	if err != nil {
 		return err
 	}
-	return m.do(ctx, "migrate", channel(map[string]any{"transport": "socket", "type": "fd", "str": name}), nil)
-}
-
-// fileChannel is the argument of migrate and migrate-incoming for a file.
-func fileChannel(path string) map[string]any {
-	return channel(map[string]any{"transport": "file", "filename": path, "offset": 0})
-}
-
-func channel(addr map[string]any) map[string]any {
-	return map[string]any{"channels": []any{map[string]any{"channel-type": "main", "addr": addr}}}
+	if conn.Version().AtLeast(8, 2) && (flag == os.O_RDONLY || st.Mode()&os.ModeDevice == 0) {
+		addr := map[string]any{"transport": "file", "filename": path, "offset": 0}
+		return m.Plug(ctx, command, map[string]any{"channels": []any{map[string]any{"channel-type": "main", "addr": addr}}})
+	}
+	const name = "sauh-memory"
+	if err := conn.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil); err != nil {
+		return err
+	}
+	return m.do(ctx, command, map[string]string{"uri": "fd:" + name}, nil)
 }
 
 // Load gives a machine that waits for it a memory. The guest does not run yet when it returns.
@@ -242,7 +232,7 @@ func (s *Service) Load(ctx context.Context, p Process, from Memory, logf Logf) e
 	if err != nil {
 		return err
 	}
-	if err := p.Plug(ctx, "migrate-incoming", fileChannel(path)); err != nil {
+	if err := m.begin(ctx, "migrate-incoming", path, os.O_RDONLY); err != nil {
 		return err
 	}
 	if err := m.await(ctx, func(transfer) error { return nil }, "completed"); err != nil {

@@ -137,6 +137,12 @@ func (s *Starter) Start(ctx context.Context, r Request) error {
 // path, no migration has it, and if it is protected the guard has it first, which takes a
 // valid lease with the current epoch. The caller holds the guest's lock.
 func (s *Starter) startOnce(whole context.Context, r Request) error {
+	// Outside the deadline: the accelerator probe of a node that has just booted can take longer.
+	for _, rt := range s.Runtimes {
+		if err := rt.Ready(whole); err != nil {
+			return err
+		}
+	}
 	ctx, cancel := context.WithTimeout(whole, startDeadline)
 	defer cancel()
 	if err := s.CheckOpen(); err != nil {
@@ -147,11 +153,6 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	}
 	if err := s.Processes.Unknown(r.ID); err != nil {
 		return guest.NotReady(err)
-	}
-	for _, rt := range s.Runtimes {
-		if err := rt.Ready(ctx); err != nil {
-			return err
-		}
 	}
 	// The epoch first: if the node is fenced after this, the guard refuses it, so what is read below still holds
 	// when the guard has taken the guest.
@@ -196,6 +197,10 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		r.Log("NOTE: %s", note)
 	}
 	s.Protector.WriteMarkers(ctx, p.Config, o.Storages, r.Markers)
+	if p.Config.HugePages() != "" { // QEMU clears them first, in up to a second per GiB
+		ctx, cancel = context.WithTimeout(whole, startDeadline+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
+		defer cancel()
+	}
 	if err := s.launch(ctx, r.ID, p, o, at, r.Log); err != nil || p.from == nil {
 		return err
 	}
