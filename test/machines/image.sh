@@ -44,6 +44,7 @@ mmdebstrap --quiet --mode=root --variant=important \
 	--customize-hook="sh '$0' download \"\$1\" $release '$package'" "$release" "$root"
 
 : >"$root/etc/machine-id"
+: >"$root/etc/resolv.conf"
 mkdir -p "$root/mnt/share" "$root/var/log/journal"
 printf '%s\n' '/dev/vda / ext4 errors=remount-ro 0 1' 'share /mnt/share 9p trans=virtio,ro,msize=512000,nofail 0 0' >"$root/etc/fstab"
 # Periodic jobs would start at random times and take minutes of emulated CPU time.

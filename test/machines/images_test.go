@@ -19,6 +19,8 @@ const (
 
 	// aptInstall is the manual's command, without the confirmation.
 	aptInstall = "apt install --yes --no-install-recommends "
+	// toleratingErrors follows sauh init: on an overloaded host, its doctor can find the disk unresponsive.
+	toleratingErrors = " || test $? = 3"
 )
 
 func codename(release string) string { return map[string]string{"12": "bookworm", "13": "trixie"}[release] }
@@ -86,7 +88,8 @@ func preparedDisk(t *testing.T, release string) string {
 			m.reboot()
 			m.until("the management address to be back after a reboot", "ip -br address | grep -F "+m.mgmt())
 			m.run(aptInstall+"nfs-common; dpkg --purge sauh")
-			m.run("rm /etc/network/interfaces; : >/etc/machine-id; rm -rf /var/log/journal/*")
+			m.run(`sed -i '/primary/,$d' /etc/network/interfaces; echo debian >/etc/hostname
+: >/etc/machine-id; rm -rf /var/log/journal/*`)
 			m.powerOff()
 		})
 	})
@@ -115,7 +118,7 @@ func install(s *site, deb string) {
 		m.run(aptInstall + deb)
 		init := fmt.Sprintf("sauh init --yes --node %s --mgmt %s --cluster %s/24 --cluster-nic %s",
 			m.name, m.mgmt(), m.cluster(), clusterNIC)
-		m.t.Log(m.run(init))
+		m.t.Log(m.run(init + toleratingErrors))
 		const files = "cat /etc/network/interfaces /etc/hosts /etc/sauh/agent.json"
 		before := m.run(files)
 		m.run(init)

@@ -40,7 +40,7 @@ func packageUpgradeRestartsNoGuest(t *testing.T, release string) {
 	// Purging the package must leave the guest and the data for a later installation.
 	t.Log(n2.run("apt-get purge --yes sauh"))
 	plain.awaitWrites()
-	n2.run(aptInstall + deb)
+	n2.run(aptInstall + deb + "; sauh init --yes" + toleratingErrors)
 	s.awaitCluster()
 	n2.run(fmt.Sprintf("sauh vm status %d | grep running", plain.id))
 	managed.verify(1)
