@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"sync"
 	"time"
@@ -19,6 +20,7 @@ import (
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/host/lvmfilter"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
@@ -163,6 +165,11 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 			}
 			g := core.Guard{Answers: err == nil, Grade: s.Grade, Weak: s.Weak}
 			return func(n *core.Node) { n.Guard = &g }, nil
+		}},
+		{What: "LVM filter", Do: func(context.Context) (func(*core.Node), error) {
+			filter, err := lvmfilter.Read("/")
+			_, noZFS := os.Stat("/sys/module/zfs")
+			return func(n *core.Node) { n.LVMUnfiltered = noZFS == nil && filter.Installed && !filter.Hidden }, err
 		}},
 		{What: "KSM", Do: func(context.Context) (func(*core.Node), error) {
 			_, err := sys.DefaultKSM.Read()

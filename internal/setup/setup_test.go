@@ -245,6 +245,16 @@ func TestTheGuardsUnitLoadsTheFirstUsableWatchdog(t *testing.T) {
 	contains(t, d.Files()[dropIn], "[Service]\nExecStart=\nExecStart=/usr/bin/sauh guard --watchdog none\n")
 }
 
+func TestAWatchdogWithoutADeviceLinkCountsAsHardware(t *testing.T) {
+	for identity, software := range map[string]bool{"i6300ESB timer": false, "Software Watchdog": true} {
+		d := setuptest.New(t)
+		d.Write("/sys/class/watchdog/watchdog0/identity", identity)
+		if out := prepare(t, d, setup.Options{}); strings.Contains(out, "no hardware watchdog") != software {
+			t.Errorf("with %s, init printed:\n%s", identity, out)
+		}
+	}
+}
+
 func TestAnAdministratorsLVMFilterStays(t *testing.T) {
 	d := setuptest.New(t)
 	d.Write("/etc/lvm/lvm.conf", `devices { global_filter = [ "r|/dev/sdz|" ] }`)

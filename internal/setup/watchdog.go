@@ -63,7 +63,8 @@ func (p *planner) watchdog(ctx context.Context) error {
 	return err
 }
 
-// hardwareWatchdog returns the module of the first device that accepts the guard's timeout; "" if it is built in.
+// hardwareWatchdog returns the module of the first device that accepts the guard's timeout; "" if it is built in or
+// does not link to its device, like i6300esb.
 func (m Machine) hardwareWatchdog() (module string, found bool) {
 	if m.exists("/sys/module/ipmi_watchdog") { // it does not appear in /sys/class/watchdog
 		return "ipmi_watchdog", true
@@ -72,7 +73,7 @@ func (m Machine) hardwareWatchdog() (module string, found bool) {
 	for _, d := range devices {
 		dir := "/sys/class/watchdog/" + d.Name()
 		minimum, _ := strconv.ParseFloat(m.attribute(dir+"/min_timeout"), 64) // 0 if the kernel does not report it
-		if m.exists(dir+"/device") && minimum <= lease.DefaultParams().Watchdog.Seconds() {
+		if m.driverOf(dir) != "softdog" && minimum <= lease.DefaultParams().LongestWatchdog().Seconds() {
 			return m.driverOf(dir), true
 		}
 	}

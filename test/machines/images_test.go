@@ -23,7 +23,9 @@ const (
 	toleratingErrors = " || test $? = 3"
 )
 
-func codename(release string) string { return map[string]string{"12": "bookworm", "13": "trixie"}[release] }
+func codename(release string) string {
+	return map[string]string{"12": "bookworm", "13": "trixie"}[release]
+}
 
 // debianPackage returns the package that `make deb` wrote.
 func debianPackage(t *testing.T) string {
@@ -87,7 +89,7 @@ func preparedDisk(t *testing.T, release string) string {
 			s.ping(mgmtBridge, m.mgmt())
 			m.reboot()
 			m.until("the management address to be back after a reboot", "ip -br address | grep -F "+m.mgmt())
-			m.run(aptInstall+"nfs-common; dpkg --purge sauh")
+			m.run(aptInstall + "nfs-common; dpkg --purge sauh")
 			m.run(`sed -i '/primary/,$d' /etc/network/interfaces; echo debian >/etc/hostname
 : >/etc/machine-id; rm -rf /var/log/journal/*`)
 			m.powerOff()

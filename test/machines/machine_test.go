@@ -50,8 +50,9 @@ func (m *machine) boot() {
 		"-name", m.name, "-nodefaults", "-no-user-config", "-display", "none", "-machine", "pc",
 		"-accel", "tcg,tb-size=1024", "-cpu", "EPYC,+svm,+npt",
 		"-kernel", m.site.stock + "/vmlinuz", "-initrd", m.site.stock + "/initrd",
-		// Mitigations and the checks of the emulated timers only cost time here.
-		"-append", "root=/dev/vda ro console=ttyS0 quiet mitigations=off no_timer_check tsc=reliable",
+		// Hardening, huge pages and the checks of the emulated timers only cost time here.
+		"-append", "root=/dev/vda ro console=ttyS0 quiet mitigations=off no_timer_check tsc=reliable " +
+			"init_on_alloc=0 transparent_hugepage=never",
 		"-chardev", "file,id=console,append=on,path=" + m.site.log(m.name+"-console"), "-serial", "chardev:console",
 		"-qmp", "unix:" + m.file(".qmp") + ",server=on,wait=off",
 		"-chardev", "socket,id=agent,server=on,wait=off,path=" + m.file(".qga"),

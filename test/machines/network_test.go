@@ -105,7 +105,7 @@ sauh network apply`, clusterNIC, m.cluster(), aware)))
 		m.control("set_link", map[string]any{"name": mgmtNIC, "up": false})
 	}
 	s.awaitCluster()
-	before := s.raftTerm()
+	before := s.leaders()
 	for _, m := range s.nodes {
 		for _, slot := range []int{6, 7} { // one of the two carries the traffic
 			for _, link := range []struct {
@@ -121,8 +121,8 @@ sauh network apply`, clusterNIC, m.cluster(), aware)))
 			}
 		}
 	}
-	if after := s.raftTerm(); after != before {
-		t.Errorf("there was an election: the store's term went from %s to %s", before, after)
+	if after := s.leaders(); after != before {
+		t.Errorf("there was an election: the leaders were\n%s\nand are now\n%s", before, after)
 	}
 	wantSeparation()
 	for _, g := range guests {
@@ -131,10 +131,10 @@ sauh network apply`, clusterNIC, m.cluster(), aware)))
 	check()
 }
 
-// raftTerm returns the store's election term.
-func (s *site) raftTerm() string {
+// leaders returns n1's log of the store's elections.
+func (s *site) leaders() string {
 	s.t.Helper()
-	return s.nodes[0].run("RAFTTERM")
+	return s.nodes[0].run("journalctl -b -u sauh-agent | grep 'the store has a new leader'")
 }
 
 func badNetworkChangeIsRolledBack(t *testing.T, release string) {

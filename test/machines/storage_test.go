@@ -42,7 +42,7 @@ func specialVolumesWorkOnBlockDevices(t *testing.T, release string) {
 	n1 := s.nodes[0]
 	n1.run(`mkdir -p /lib/modules/$(uname -r)/extra
 cp ` + s.shared(openzfs+"/modules") + `/*.ko /lib/modules/$(uname -r)/extra; depmod; modprobe zfs
-`+aptInstall+"zfsutils-linux lvm2 thin-provisioning-tools")
+` + aptInstall + "zfsutils-linux lvm2 thin-provisioning-tools")
 	for i, kind := range []string{"lvm", "lvmthin", "zfs"} {
 		storage := "on-" + kind
 		n1.run(fmt.Sprintf("sauh disk %s create %s /dev/vd%c --add-storage", kind, storage, 'b'+i))

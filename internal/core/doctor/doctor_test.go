@@ -285,6 +285,7 @@ func guestSigns() []sign {
 			first(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
 		},
 		{KSMMissing, first(func(n *Node) { n.KSM.There = false }), "n1", "", first(func(n *Node) { n.KSM = nil })},
+		{LVMUnfiltered, first(func(n *Node) { n.LVMUnfiltered = true }), "n1", "", first(func(*Node) {})},
 		{GuardDown, first(func(n *Node) { n.Guard = &Guard{} }), "n1", "", first(func(n *Node) { n.Guard = nil })},
 		{GuardWeak, first(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1", "it is not locked into memory", first(func(*Node) {})},
 		{WatchdogNone, first(func(n *Node) { n.Guard.Grade = "none" }), "n1", "", first(func(n *Node) { n.Guard.Grade = "software" })},

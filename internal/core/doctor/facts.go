@@ -94,6 +94,8 @@ type Node struct {
 	Guard        *Guard        `json:"guard,omitempty"`
 	KSM          *KSM          `json:"ksm,omitempty"`
 	Certificates []Certificate `json:"certificates,omitempty"`
+	// LVMUnfiltered is set if the node has both OpenZFS and LVM, and LVM scans zvols.
+	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
 }
 
 // Unseen is something that could not be looked at, and why.

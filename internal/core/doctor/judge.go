@@ -191,6 +191,9 @@ func (f *findings) guests(n Node) {
 	if n.KSM != nil && !n.KSM.There {
 		f.add(n.Name, KSMMissing, "")
 	}
+	if n.LVMUnfiltered {
+		f.add(n.Name, LVMUnfiltered, "")
+	}
 	if g := n.Guard; g != nil {
 		f.guard(n.Name, *g)
 	}

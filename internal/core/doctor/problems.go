@@ -64,6 +64,7 @@ const (
 	VhostMissing     Code = "vhost-missing"
 	VhostRegions     Code = "vhost-regions"
 	KSMMissing       Code = "ksm-missing"
+	LVMUnfiltered    Code = "lvm-unfiltered"
 	GuardDown        Code = "guard-down"
 	GuardWeak        Code = "guard-weak"
 	WatchdogNone     Code = "watchdog-none"
@@ -333,8 +334,12 @@ func Problems() []Problem {
 		{
 			WatchdogNone, Warning,
 			"No watchdog is in use: if the guard hangs, guests are not protected.",
-			"Load the hardware watchdog driver (or softdog) through /etc/modules-load.d, " +
-				"and start the guard without '--watchdog none'.",
+			"Run `sauh init --watchdog auto`, and reboot the node.",
+		},
+		{
+			LVMUnfiltered, Warning,
+			"LVM on the node can activate the volume groups inside guests' zvols, which then cannot be deleted or moved.",
+			"Run `sauh init`. It sets a `global_filter` for LVM, or shows what to add to yours.",
 		},
 		{
 			BMCFails, Warning,

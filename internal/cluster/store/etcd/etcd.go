@@ -180,6 +180,9 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	for _, u := range absent {
 		s.routines.Go(func() { s.serveLate(u, cfg.Logger) })
 	}
+	if cfg.Logger != nil {
+		s.routines.Go(func() { s.logLeaders(cfg.Logger) })
+	}
 	s.routines.Add(2)
 	go s.supervise()
 	go s.trimHistory()
