@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/nodenetwork"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/lease"
@@ -119,6 +120,10 @@ func (a *Agent) run(ctx context.Context) error {
 	srv.ConnContext = server.LocalConnContext
 	served := make(chan error, 1)
 	go func() { served <- srv.Serve(ln) }()
+	// Before the store starts, because the node may lack its addresses until then.
+	if err := nodenetwork.New(nodenetwork.Deps{Paths: a.Opts.Paths, Tasks: a.Tasks}).Recover(ctx); err != nil {
+		a.Log.Error("an interrupted network change is still active", "err", err)
+	}
 	a.Host.SetVersion(qemu.QEMUVersion(ctx))
 	ms, err := nodeconfig.LoadMembership(a.Opts.Paths.Membership())
 	if err == nil && ms != nil {

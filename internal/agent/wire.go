@@ -43,8 +43,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Wire creates all components on an open store, each from those before it. Nothing runs yet, but a network change that
-// the previous agent left unconfirmed is rolled back, because the other nodes may be unreachable until then.
+// Wire creates all components on an open store, each from those before it. Nothing runs yet.
 //
 // Four dependencies point the other way: the storages check new Ceph storages, the process table starts the watchers
 // of a guest, a rollback starts its guest, and a start adopts replicas. They are closures over m, which are not
@@ -52,9 +51,6 @@ import (
 func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
 	m.wireState(a, times)
-	if err := m.nodeNetwork(a, times).Recover(m.Ctx); err != nil {
-		m.Log.Error("an interrupted network change is still active", "err", err)
-	}
 	m.wireStartPath(a)
 	m.wireGuests(a)
 	m.wireMigration(a)

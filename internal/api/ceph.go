@@ -101,7 +101,7 @@ type CephState struct {
 const (
 	CephDaemonRunning = "running"
 	CephDaemonStopped = "stopped" // on request
-	CephDaemonFailed  = "failed"  // it has exited, and the agent keeps starting it
+	CephDaemonFailed  = "failed"  // it has exited
 )
 
 // CephDaemon is a monitor, manager or OSD of a node.

@@ -42,7 +42,8 @@ func (m *machine) createGuestAt(address string, id int, storage, options string)
 	online(m.t, repository+"/bin/sauh", "lab", "image", "build", "--out", disk, "--ip", address+"/24", "--hostname", name)
 	// Unlike the raw file, a qcow2 image lets the node skip the empty part.
 	host(m.t, "qemu-img", "convert", "-O", "qcow2", disk, disk+".qcow2")
-	m.run(fmt.Sprintf("sauh vm create %d --memory 192 --serial0 socket --virtio0 %s:0,import-from=/mnt/share/%s.raw.qcow2 %s --start",
+	m.run("cp /mnt/share/" + name + ".raw.qcow2 /root") // the import's Landlock rules do not work on uncached 9p
+	m.run(fmt.Sprintf("sauh vm create %d --memory 192 --serial0 socket --virtio0 %s:0,import-from=/root/%s.raw.qcow2 %s --start",
 		id, storage, name, options))
 	g := &probeGuest{t: m.t, id: id, address: address, history: m.site.log(name + "-ledger")}
 	g.startClient()

@@ -31,6 +31,7 @@ type site struct {
 	stock    string // kernel and initrd
 	machines []*machine
 	nodes    []*machine
+	undo     []func() // removes the links and servers, after the machines are off
 }
 
 func newSite(t *testing.T, release string) *site {
@@ -41,12 +42,12 @@ func newSite(t *testing.T, release string) *site {
 	testutil.Must(t, os.Mkdir(s.share(), 0o755))
 	testutil.Must(t, os.RemoveAll(filepath.Dir(s.log(""))))
 	testutil.Must(t, os.MkdirAll(filepath.Dir(s.log("")), 0o755))
+	t.Cleanup(s.stop)
 	host(t, "ip", "link", "set", "lo", "up")
 	for bridge, network := range map[string]string{mgmtBridge: mgmtNetwork, clusterBridge: clusterNetwork} {
 		s.addBridge(bridge)
 		host(t, "ip", "address", "add", network+"1/24", "dev", bridge)
 	}
-	t.Cleanup(s.stop)
 	return s
 }
 
@@ -66,6 +67,9 @@ func (s *site) stop() {
 		}
 		m.kill()
 	}
+	for _, undo := range s.undo {
+		undo()
+	}
 }
 
 func (s *site) log(name string) string {
@@ -83,8 +87,8 @@ func (s *site) shared(path string) string {
 
 func (s *site) addLink(name string, create ...string) {
 	host(s.t, append([]string{"ip"}, create...)...)
-	s.t.Cleanup(func() {
-		testutil.Must(s.t, exec.CommandContext(testutil.Context(s.t, testutil.Timeout), "ip", "link", "delete", name).Run())
+	s.undo = append(s.undo, func() {
+		testutil.Must(s.t, exec.Command("ip", "link", "delete", name).Run()) //nolint:noctx // the test's context has ended
 	})
 	host(s.t, "ip", "link", "set", name, "up")
 }
@@ -247,10 +251,10 @@ EXPORT {
 `, export), 0o644))
 	const serve = `mount -t tmpfs run /run; mount -t tmpfs state /var/lib/nfs; mkdir -p /run/rpcbind /var/lib/nfs/ganesha
 rpcbind; ganesha.nfsd -F -f "$0" -N NIV_WARN -L "$1" -p /run/ganesha.pid`
-	server := exec.CommandContext(testutil.Context(s.t, 24*hangTimeout), "unshare", "--pid", "--kill-child", "--mount-proc",
+	server := exec.Command("unshare", "--pid", "--kill-child", "--mount-proc", //nolint:noctx // killed by stop
 		"sh", "-ec", serve, config, testutil.Value(filepath.Abs(s.log("nfs")))(s.t))
 	testutil.Must(s.t, server.Start())
-	s.t.Cleanup(func() {
+	s.undo = append(s.undo, func() {
 		_ = server.Process.Kill()
 		_ = server.Wait()
 	})

@@ -46,7 +46,7 @@ func (h *Fencing) Routes() []rest.Route {
 // fenceParams are the keys of a method; which of them one of its type has, the backend says.
 func fenceParams() []rest.Param {
 	var out []rest.Param
-	for _, k := range strings.Fields("node nodes address user password-file uuid verify-gap cipher fingerprint system auth storages conf " +
+	for _, k := range strings.Fields("node nodes address user password-file uuid verify-gap cipher fingerprint system auth tls storages conf " +
 		"order delay timeout ask-timeout disable comment") {
 		out = append(out, rest.Text(k))
 	}

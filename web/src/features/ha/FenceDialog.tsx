@@ -16,7 +16,7 @@ const common = ["user", "order", "delay", "timeout", "ask-timeout", "comment"];
 const bmc = [...common, "node", "address", "uuid", "verify-gap"];
 /** The text options of each type. */
 const options: Record<string, string[]> = {
-  redfish: [...bmc, "fingerprint", "system", "auth"],
+  redfish: [...bmc, "fingerprint", "system", "auth", "tls"],
   ipmi: [...bmc, "cipher"],
   ceph: [...common, "conf"],
 };
@@ -131,6 +131,10 @@ export function FenceDialog({ device, devices, digest }: FenceDialogProps) {
           {select("auth", t("Authentication"), [
             { value: "", label: t("With each request") },
             { value: "session", label: t("Session") },
+          ])}
+          {select("tls", t("TLS key exchange"), [
+            { value: "", label: t("Modern only") },
+            { value: "legacy", label: t("Also RSA, for old BMCs") },
           ])}
           {select("cipher", t("Cipher suite"), [{ value: "", label: t("17, then 3") }, "17", "3"])}
           {input("conf", t("Ceph configuration file"), t("The default is /etc/ceph/ceph.conf."))}
