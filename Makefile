@@ -18,7 +18,7 @@ BIN     := bin
 PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build deb install uninstall web setup-web setup-browser demo up down test test-full bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
+.PHONY: help build deb install uninstall web setup-web setup-browser demo up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 17
@@ -68,6 +68,9 @@ test-full: ## run all tests, or selected areas: AREA=ha,ceph (root; hours)
 	@$(RUNTESTS) -list full '$(AREA)' >/dev/null
 	@$(MAKE) --no-print-directory setup-storages setup-images setup-browser build
 	@$(RUNTESTS) full '$(AREA)'
+
+test-machines: setup-storages setup-images build deb ## test the package on three emulated machines with KVM (root; over an hour); SCENARIO=kvm,bond DEBIAN=13
+	$(GO) test -tags 'room machines' -timeout 12h -count=1 -v ./test/machines -args -scenarios '$(SCENARIO)' -debian '$(DEBIAN)'
 
 bench: ## check all speed and memory targets, or selected areas: AREA=unit,migration (root; needs an idle machine)
 	@$(RUNTESTS) -list bench '$(AREA)' >/dev/null

@@ -129,7 +129,7 @@ func (m *Member) nodeNetwork(a *Agent, times lease.Params) *nodenetwork.Service 
 			if err != nil || !st.Leased {
 				return 0, err
 			}
-			return time.Duration(st.LeftMS) * time.Millisecond, nil
+			return time.Duration(st.LeftMS-st.SpreadMS) * time.Millisecond, nil
 		},
 		HAGuests: func() (local, all int) {
 			states := m.Resources.States()

@@ -29,5 +29,8 @@ mv "$root/usr/lib/systemd/system/networking.service.d" "$root/etc/systemd/system
 	} >DEBIAN/control
 	install -m 755 "$here/postinst" "$here/prerm" "$here/postrm" DEBIAN
 )
+# With a fixed time, the same sources give the same package.
+SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$here" log -1 --format=%ct 2>/dev/null || date +%s)}
+export SOURCE_DATE_EPOCH
 dpkg-deb --root-owner-group -Zzstd -z3 --build "$root" "$out/sauh_${version}_amd64.deb" >/dev/null
 echo "$out/sauh_${version}_amd64.deb"

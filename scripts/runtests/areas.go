@@ -33,6 +33,7 @@ func labAreas() []labArea {
 		{"storage-break", "breaks", append(lab("backends", "cephlead", "cut_all", "hung_all"), "vm/guests")},
 		{"os", "os", []string{"*/*"}},
 		{"openzfs", "openzfs", []string{"*/*"}},
+		{"machines", "machines", []string{"*/*"}},
 	}
 }
 

@@ -95,6 +95,9 @@ func fullAreas(src source) []area {
 			const build = `SAUH_OPENZFS=$(scripts/openzfs.sh) && export SAUH_OPENZFS && exec "$@"`
 			s.argv = append([]string{"sh", "-c", build, "sh"}, s.argv...)
 		}
+		if a.name == "machines" {
+			s.argv = append([]string{"sh", "-c", `make deb >&2 && exec "$@"`, "sh"}, s.argv...)
+		}
 		all = append(all, area{a.name, []step{s}})
 	}
 	return all

@@ -154,7 +154,10 @@ func badNetworkChangeIsRolledBack(t *testing.T, release string) {
 
 	wrongPort := "sauh network set vmbr0 --ports ens6"
 	wrongCable := fmt.Sprintf("sauh network set %s --delete cidr; sauh network set ens7 --cidr %s/24 --autostart", clusterNIC, n1.cluster())
-	for _, change := range []string{wrongPort + "; " + wrongCable, wrongPort, wrongCable} {
+	// The switch carries only 1500 bytes. That matters as soon as two nodes use more.
+	jumbo := "sauh network set " + clusterNIC + " --mtu 9000"
+	s.nodes[1].run(jumbo + "; sauh network apply")
+	for _, change := range []string{wrongPort + "; " + wrongCable, wrongPort, wrongCable, jumbo} {
 		n1.run(change)
 		_, err := n1.try("sauh network apply")
 		t.Log(err)

@@ -141,7 +141,9 @@ func (l *Liveness) Valid() (epoch uint64, ok bool) {
 	return l.epoch, l.validLocked()
 }
 
-func (l *Liveness) validLocked() bool { return l.deadline-l.Params.FreezeMargin > l.Clock() }
+func (l *Liveness) validLocked() bool {
+	return l.deadline-l.Params.FreezeMargin-time.Duration(l.last.SpreadMS)*time.Millisecond > l.Clock()
+}
 
 // Pause keeps the record from being written until Resume; it waits for a write that is under way.
 func (l *Liveness) Pause() {

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/core/model"
@@ -137,8 +139,21 @@ func (k kernel) Probe(ctx context.Context, t Target) bool {
 	d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(t.From, 0))}
 	d.SetMultipathTCP(false)
 	conn, err := d.DialContext(ctx, "tcp", net.JoinHostPort(t.To.String(), peer.APIPort))
-	if err == nil {
-		_ = conn.Close()
+	if err != nil {
+		return errors.Is(err, syscall.ECONNREFUSED) // the node answers, although its agent is not running
 	}
-	return err == nil || errors.Is(err, syscall.ECONNREFUSED) // the node answers, although its agent is not running
+	defer conn.Close()
+	return carriesFullSegments(ctx, conn)
+}
+
+// carriesFullSegments sends segments as large as both nodes' MTUs allow, which shows whether the switches carry a
+// raised MTU. The peer closes the connection when it reads them, since they are no request.
+func carriesFullSegments(ctx context.Context, conn net.Conn) bool {
+	const largerThanAJumboFrame = 10_000
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	_, err := conn.Write(make([]byte, largerThanAJumboFrame))
+	if err == nil {
+		_, err = conn.Read(make([]byte, 1))
+	}
+	return !errors.Is(err, os.ErrDeadlineExceeded)
 }

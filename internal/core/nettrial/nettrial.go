@@ -27,7 +27,7 @@ const (
 // Conditions describe the node before the change.
 type Conditions struct {
 	Lease lease.Params
-	// Left is the rest of the node's lease; 0 or less if it has none.
+	// Left is the rest of the node's lease, less the spread of its watchdog; 0 or less if it has none.
 	Left time.Duration
 	// Check is how long ifupdown2's syntax check took, which predicts the duration of a reload.
 	Check time.Duration

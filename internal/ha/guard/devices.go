@@ -98,6 +98,15 @@ func (c candidate) check(p lease.Params) error {
 	return nil
 }
 
+// needsFallback reports whether the machine has watchdogs, but none that fits every profile. The guard learns the
+// profile only later, and a cluster cannot change it.
+func needsFallback(all []candidate) bool {
+	fast, _ := lease.GuardProfile(lease.ProfileFast) // a known profile
+	return len(all) > 0 && !slices.ContainsFunc(all, func(c candidate) bool {
+		return c.identity != iTCOIdentity && c.check(fast) == nil
+	})
+}
+
 // fit sets the shortest timeout from p.Watchdog on that the device accepts, and returns the timings that result.
 func fit(w watchdog, p lease.Params) (lease.Params, error) {
 	countdowns := time.Duration(1)

@@ -166,3 +166,32 @@ func TestADeviceThatFitsOnlyTheSlowProfileRefusesOtherAgentsUntilAnotherAppears(
 		return err == nil && s.Identity == "hpwdt" && s.TimeoutS == 3
 	})
 }
+
+func TestSoftdogIsLoadedOnlyIfNoDeviceFitsEveryProfile(t *testing.T) {
+	m := newMachine(t)
+	want := func(needed bool) {
+		t.Helper()
+		if all := candidates(m.root, AutoWatchdog); needsFallback(all) != needed {
+			t.Errorf("needsFallback(%+v) = %t", all, !needed)
+		}
+	}
+	want(false)
+	m.add("watchdog0", &fakeDog{identity: iTCOIdentity, version: 2})
+	want(true)
+	m.add("watchdog1", &fakeDog{identity: "wdat_wdt"}, "min_timeout", "5")
+	want(true)
+	m.add("watchdog2", &fakeDog{identity: "HPE iLO2+ HW Watchdog Timer"})
+	want(false)
+}
+
+func TestTheStatusShowsHowMuchEarlierGuestsFreeze(t *testing.T) {
+	m := newMachine(t)
+	m.add("watchdog0", &fakeDog{identity: iTCOIdentity, version: 2})
+	d := m.dog()
+	p, err := d.arm(profileOf(t, "default"))
+	must(t, err)
+	var s Status
+	if d.describe(&s, p); s.SpreadMS != 3000 {
+		t.Errorf("SpreadMS = %d, want 3000", s.SpreadMS)
+	}
+}

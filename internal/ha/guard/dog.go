@@ -177,7 +177,7 @@ func (d *dog) grade() string {
 
 // describe fills in what a status says of the device.
 func (d *dog) describe(s *Status, p lease.Params) {
-	s.Grade = d.grade()
+	s.Grade, s.SpreadMS = d.grade(), p.WatchdogSpread.Milliseconds()
 	if d.device != nil {
 		s.Watchdog, s.Identity = d.chosen.path, d.device.Identity()
 		s.TimeoutS, s.WatchdogReset = p.Watchdog.Seconds(), d.device.CardReset()

@@ -41,6 +41,11 @@ func Main(ctx context.Context, cfg Config) error {
 	defer stop()
 	runtime.GOMAXPROCS(procs)
 	cfg = cfg.withDefaults()
+	if cfg.Watchdog == AutoWatchdog && needsFallback(candidates(cfg.root, AutoWatchdog)) {
+		if _, err := sys.Output(ctx, "modprobe", "softdog"); err != nil {
+			cfg.Log.Warn("cannot load softdog as a fallback for the hardware watchdog", "err", err)
+		}
+	}
 	for _, harden := range []func() error{
 		sys.LockMemory,
 		sys.NeverOOM,

@@ -55,6 +55,8 @@ type Status struct {
 	Identity string `json:"identity,omitempty"`
 	// TimeoutS is the longest time from a feeding to the reset in seconds, 0 until the watchdog is armed.
 	TimeoutS float64 `json:"timeout_s"`
+	// SpreadMS is how much earlier than the freeze margin guests are frozen, because the watchdog can fire early.
+	SpreadMS int64 `json:"spread_ms,omitempty"`
 	// Grade says how far a hung guard is covered: GradeHardware, GradeSoftware or GradeNone.
 	Grade string `json:"grade"`
 	// WatchdogReset: the device says that it reset the machine before this boot. Not every device remembers.

@@ -136,6 +136,8 @@ type Server struct {
 	// patience replaces timeout for as long as quorate reports a leader; resend is the time between two attempts.
 	patience, resend time.Duration
 	quorate          func() bool
+	// leaderChanged returns a channel that is closed when there is a new leader.
+	leaderChanged func() <-chan struct{}
 	// peerTLS is what this member shows to others and demands of them.
 	peerTLS transport.TLSInfo
 
@@ -201,7 +203,7 @@ func newServer(name string, e *embed.Etcd) *Server {
 		ctx:    ctx,
 		cancel: cancel,
 	}
-	s.commit, s.quorate = s.commitOnce, s.Quorate
+	s.commit, s.quorate, s.leaderChanged = s.commitOnce, s.Quorate, e.Server.LeaderChangedNotify
 	return s
 }
 

@@ -6,7 +6,7 @@ import "log/slog"
 func (s *Server) logLeaders(logger *slog.Logger) {
 	server := s.etcd.Server
 	for {
-		changed := server.LeaderChangedNotify()
+		changed := s.leaderChanged()
 		if leader := server.Cluster().Member(server.Leader()); leader != nil {
 			logger.Info("the store has a new leader", "leader", leader.Name)
 		}

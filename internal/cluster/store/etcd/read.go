@@ -53,7 +53,7 @@ func (s *Server) read(ctx context.Context, key string, r store.Read, opts ...cli
 		if !isTransient(err) {
 			return nil, translate(err)
 		}
-		if err := s.pause(ctx, total, err); err != nil {
+		if err := s.pause(ctx, total); err != nil {
 			return nil, err
 		}
 	}

@@ -3,6 +3,7 @@ package etcd
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -26,7 +27,8 @@ func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var attempts atomic.Int32
 		s := &Server{
-			ctx: t.Context(), timeout: totalTimeout, resend: attemptTimeout, patience: leaderTimeout,
+			leaderChanged: func() <-chan struct{} { return nil },
+			ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, patience: leaderTimeout,
 			quorate: func() bool { return false }, slots: newSlots("n1"), client: &clientv3.Client{KV: unresponsiveKV{}},
 			commit: func(ctx context.Context, _ etcdTxn) (*txnResponse, error) {
 				attempts.Add(1)
@@ -54,7 +56,8 @@ func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 func slowServer(t *testing.T, delay time.Duration, answer func(attempt int32) *txnResponse) *Server {
 	var attempts atomic.Int32
 	return &Server{
-		ctx: t.Context(), timeout: totalTimeout, resend: attemptTimeout, patience: leaderTimeout, slots: newSlots("n1"),
+		leaderChanged: func() <-chan struct{} { return nil },
+		ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, patience: leaderTimeout, slots: newSlots("n1"),
 		quorate: func() bool { return true }, client: &clientv3.Client{KV: slowKV{delay: delay}},
 		commit: func(ctx context.Context, _ etcdTxn) (*txnResponse, error) {
 			attempt := attempts.Add(1)
@@ -126,6 +129,49 @@ func TestAConflictIsNotReportedWhileANewerAttemptCanBeCommitted(t *testing.T) {
 		})
 		if revision, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k"}}}); revision != 7 || err != nil {
 			t.Errorf("revision %d, error %v", revision, err)
+		}
+	})
+}
+
+func TestASlowDiskGetsFewCopiesAndANewLeaderOneAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := slowServer(t, time.Hour, nil)
+		start, commit, elected := time.Now(), s.commit, make(chan struct{})
+		sent := make(chan time.Duration, 20)
+		s.commit = func(ctx context.Context, txn etcdTxn) (*txnResponse, error) {
+			sent <- time.Since(start)
+			return commit(ctx, txn)
+		}
+		s.leaderChanged = func() <-chan struct{} { return elected }
+		time.AfterFunc(4500*time.Millisecond, func() { elected <- struct{}{} })
+		if _, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k"}}}); !errors.Is(err, store.ErrNoQuorum) {
+			t.Fatal(err)
+		}
+		close(sent)
+		var got []int64
+		for at := range sent {
+			got = append(got, at.Milliseconds())
+		}
+		if want := []int64{0, 400, 1200, 2800, 4500, 4900}; !slices.Equal(got, want) {
+			t.Errorf("attempts were sent after %v ms, want %v", got, want)
+		}
+	})
+}
+
+func TestALateConflictIsReportedAlthoughTheNewerAttemptWasDropped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := slowServer(t, 500*time.Millisecond, func(int32) *txnResponse { return compareFailed() })
+		var attempts atomic.Int32
+		commit := s.commit
+		s.commit = func(ctx context.Context, txn etcdTxn) (*txnResponse, error) {
+			if attempts.Add(1) == 2 {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return commit(ctx, txn)
+		}
+		if _, err := s.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: "k"}}}); !errors.Is(err, store.ErrConflict) {
+			t.Errorf("error %v, want ErrConflict", err)
 		}
 	})
 }

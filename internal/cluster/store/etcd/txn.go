@@ -22,7 +22,8 @@ import (
 
 const (
 	// attemptTimeout is the time after which a proposal is sent again: one that is in flight while the leader changes
-	// is dropped without an answer. The earlier attempt's answer still counts when it comes.
+	// is dropped without an answer. The earlier attempt's answer still counts when it comes. Under one leader the time
+	// doubles with each attempt, because every copy adds to the load of a slow disk.
 	attemptTimeout = 400 * time.Millisecond
 	// totalTimeout bounds a request of a member that knows no leader, and leaderTimeout that of one that does: there
 	// the answer may only be waiting for a slow disk.
@@ -119,10 +120,13 @@ func (s *Server) txn(ctx context.Context, t store.Txn) (int64, error) {
 
 	p := proposal{id: s.newID(), slot: sl}
 	answers := make(chan answer)
-	next := time.NewTimer(s.resend)
+	began, interval := time.Now(), s.resend
+	var newLeader <-chan struct{}
+	next := time.NewTimer(interval)
 	defer next.Stop()
 	send := func() {
 		p.sent++
+		newLeader = s.leaderChanged()
 		a, et := answer{attempt: p.sent, compared: sl.revision}, buildTxn(sl, p.id, t)
 		attempts.Go(func() {
 			a.resp, a.err = s.commit(total, et)
@@ -131,11 +135,15 @@ func (s *Server) txn(ctx context.Context, t store.Txn) (int64, error) {
 			case <-total.Done():
 			}
 		})
-		next.Reset(s.resend)
+		next.Reset(interval)
 	}
 	for send(); ; {
 		select {
 		case <-next.C:
+			interval *= 2
+			send()
+		case <-newLeader:
+			interval = s.resend
 			send()
 		case a := <-answers:
 			switch revision, outcome := p.judge(a); outcome {
@@ -148,9 +156,10 @@ func (s *Server) txn(ctx context.Context, t store.Txn) (int64, error) {
 			case sendNow:
 				send()
 			case sendSoon:
+				interval = s.resend / 2 // nothing is in flight, so do not back off
 				next.Reset(retryPause)
-			case sendNoMore:
-				next.Stop()
+			case sendLater: // after the newest attempt's answer is due
+				next.Reset(time.Since(began) + s.resend)
 			case keepWaiting:
 			}
 		case <-total.Done():
@@ -184,7 +193,7 @@ const (
 	failed
 	sendNow
 	sendSoon
-	sendNoMore
+	sendLater
 	keepWaiting
 )
 
@@ -216,7 +225,7 @@ func (p *proposal) judge(a answer) (revision int64, o outcome) {
 	case found == a.compared:
 		// A newer attempt could still be committed, if a key that must be absent is deleted meanwhile. Only its answer
 		// can tell.
-		return 0, sendNoMore
+		return 0, sendLater
 	case a.compared == p.slot.revision:
 		p.slot.revision = found
 		return 0, sendNow
@@ -258,12 +267,8 @@ func (s *Server) commitOnce(ctx context.Context, t etcdTxn) (*txnResponse, error
 }
 
 // pause waits a little after an attempt that failed early, and ends the retries when it is time.
-func (s *Server) pause(ctx, total context.Context, failed error) error {
-	wait := time.Duration(0)
-	if failed != nil {
-		wait = retryPause
-	}
-	timer := time.NewTimer(wait)
+func (s *Server) pause(ctx, total context.Context) error {
+	timer := time.NewTimer(retryPause)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
