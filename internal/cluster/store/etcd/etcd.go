@@ -172,9 +172,16 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	var absent []url.URL
 	ec.ListenPeerUrls, absent = splitAbsent(ctx, ec.ListenPeerUrls)
 	retunePeers(cfg.stretch(PeerSilence))
+	release := make(chan struct{})
+	defer close(release)
+	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(holdStreams(newZap(cfg.Logger), release))
 	e, err := startEtcd(ctx, ec)
 	if err != nil {
 		return nil, fmt.Errorf("start store in %s: %w", cfg.DataDir, err)
+	}
+	if err := enableStreamTimeout(e.Server); err != nil {
+		e.Close()
+		return nil, fmt.Errorf("start store: %w", err)
 	}
 	s := newServer(cfg.Name, e)
 	s.peerTLS = ec.PeerTLSInfo
@@ -270,7 +277,6 @@ func (c *Config) embed() (*embed.Config, error) {
 		ec.ClusterState = embed.ClusterStateFlagExisting
 	}
 	c.tune(ec)
-	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(newZap(c.Logger))
 	return ec, nil
 }
 

@@ -1,0 +1,82 @@
+package etcd
+
+import (
+	"errors"
+	"net/http"
+	"reflect"
+	"time"
+
+	"go.etcd.io/etcd/server/v3/etcdserver"
+	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+)
+
+// A member receives Raft messages over streams that it dials. etcd 3.7 means to close such a stream after
+// ConnReadTimeout of silence, but sets that on the http.Transport's Dial, which its DialContext overrides. A stream
+// would then wait for TCP's next retransmission after an outage, which can take as long again as the outage, and a
+// stream with a single path would wait for that path. This file enables the timeout. etcd has no setting for it, so it
+// depends on the pinned version's internals; TestASilentStreamIsClosed fails if they change.
+
+const (
+	// readerStarted is what a stream's goroutine logs before it dials for the first time.
+	readerStarted = "started stream reader with remote peer"
+	// maxHold releases the streams of a member whose start fails, since etcd waits for them before it returns the error.
+	maxHold = 10 * time.Second
+)
+
+// enableStreamTimeout makes all streams that the server dials from now on time out.
+func enableStreamTimeout(server *etcdserver.EtcdServer) error {
+	raft, _ := privateField(reflect.ValueOf(server).Elem().FieldByName("r"), "transport").(*rafthttp.Transport)
+	if raft == nil {
+		return errors.New("etcd's Raft transport was not found")
+	}
+	streams, _ := privateField(reflect.ValueOf(raft).Elem(), "streamRt").(*http.Transport)
+	if streams == nil || streams.Dial == nil { //nolint:staticcheck // the field that etcd sets
+		return errors.New("etcd's stream transport was not found")
+	}
+	timed := streams.Clone()
+	timed.DialContext = nil
+	streams.RegisterProtocol("https", timed) // unlike changing a field, this is safe while the transport is in use
+	return nil
+}
+
+// privateField returns an unexported field of a struct, or nil.
+func privateField(of reflect.Value, name string) any {
+	if of.Kind() != reflect.Struct {
+		return nil
+	}
+	field := of.FieldByName(name)
+	if !field.IsValid() {
+		return nil
+	}
+	return reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Elem().Interface()
+}
+
+// holdStreams returns a logger that keeps streams from dialing until release is closed: etcd starts them before it
+// returns the server.
+func holdStreams(logger *zap.Logger, release <-chan struct{}) *zap.Logger {
+	return zap.New(zapcore.NewTee(logger.Core(), streamGate{zapcore.NewNopCore(), release}))
+}
+
+type streamGate struct {
+	zapcore.Core
+	release <-chan struct{}
+}
+
+// Enabled implements zapcore.Core.
+func (streamGate) Enabled(level zapcore.Level) bool { return level == zapcore.InfoLevel }
+
+// With implements zapcore.Core.
+func (g streamGate) With([]zapcore.Field) zapcore.Core { return g }
+
+// Check implements zapcore.Core.
+func (g streamGate) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	if e.Message == readerStarted {
+		select {
+		case <-g.release:
+		case <-time.After(maxHold):
+		}
+	}
+	return checked
+}
