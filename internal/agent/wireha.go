@@ -42,7 +42,7 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Clock: sys.BootTime,
 		Bridge: a.Cfg.Bridge, ProbeDir: filepath.Join(paths.Run, "probe"), Command: a.Opts.Probe,
 		Place: m.Storages.Place, Mark: m.Protector.MarkerName(m.Name), Held: m.held, Wake: m.kick,
-		Retry:   nodestatus.RetryInterval,
+		Retry: nodestatus.RetryInterval, Renew: times.Renew, Activate: m.Storages.Activate,
 		Settled: func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(m.Guests, id, p) },
 		Panics:  nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.ActiveSyncs.OutOfSpace,
 	})

@@ -32,6 +32,7 @@ func guestRunsAndMigratesUnderKVM(t *testing.T, release string) {
 		wantLimits(hop[1])
 		hop[0].until("the source's cgroup to be removed", "test ! -e "+g.cgroup())
 	}
+	s.nodes[2].until("the idle node to mount the storage too", "grep /mnt/pve/nas /proc/mounts")
 	g.verify(1)
 	check()
 	report, _ := n1.try("sauh doctor") // warnings about the emulated hardware are expected

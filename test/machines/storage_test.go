@@ -32,7 +32,6 @@ systemctl is-active "ceph-osd@$(ls /var/lib/ceph/osd | cut -d- -f2)"`, m.name))
 	g.verify(2)
 }
 
-// specialVolumesWorkOnBlockDevices uses local storage only, so n1 does the work and n3 stays off.
 func specialVolumesWorkOnBlockDevices(t *testing.T, release string) {
 	if release != "12" {
 		t.Skip("scripts/openzfs.sh builds OpenZFS only for Debian 12")

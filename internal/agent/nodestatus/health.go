@@ -35,12 +35,15 @@ type HealthDeps struct {
 	Command []string
 	// Place is where this node has a storage: a directory, or what a driver's Place says; "" if it is not to be probed.
 	Place func(pveconf.Storage) string
+	// Activate mounts the named storage, if it needs that.
+	Activate func(context.Context, string) error
 	// Mark tells this node's probes from those of others on the same storage.
 	Mark string
 	Held func(model.VMID) string
 	// Settled says why it is open on which node the guest goes on; nil if it is this one.
 	Settled func(model.VMID, *guest.Process) error
 	Retry   time.Duration // RetryInterval
+	Renew   time.Duration // the lease's renewal interval
 	Wake    func()
 	// NoSpace is told of a guest that stands still because its storage has no space; nil for nobody. It does not block.
 	NoSpace func(model.VMID)
@@ -65,7 +68,8 @@ func NewHealth(d HealthDeps) *Health {
 	watch := health.New(health.Config{
 		Params: corehealth.DefaultParams(), Look: health.Bridges, Log: d.Log.With("part", "health"), Changed: func(health.State) {},
 		Open: func(t health.Target) health.Prober {
-			return health.NewChild(t.Command, filepath.Join(d.ProbeDir, t.Name+".probe"))
+			child := health.NewChild(t.Command, filepath.Join(d.ProbeDir, t.Name+".probe"))
+			return health.Activating(child, func(ctx context.Context) error { return d.Activate(ctx, t.Name) })
 		},
 	})
 	return &Health{HealthDeps: d, watch: watch, state: watch.State, doubts: watch.Doubts, back: watch.Returning}
@@ -99,7 +103,7 @@ func (h *Health) Run(ctx context.Context) {
 // sure says whether what is seen as lost is no trace of this node's own absence. It is asked all the time.
 func (h *Health) sure() bool {
 	now := h.Clock()
-	if at, ok := h.Liveness.Renewed(h.Node); !ok || now-at > healthAlone {
+	if at, ok := h.Liveness.Renewed(h.Node); !ok || now-at > max(healthAlone, 2*h.Renew) {
 		h.alone = now
 	}
 	return now-h.alone >= healthAfter

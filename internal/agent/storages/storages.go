@@ -98,6 +98,15 @@ func (s *Service) Place(x pveconf.Storage) string {
 	return x.Path
 }
 
+// Activate mounts a storage that needs it, such as NFS, and does nothing for others.
+func (s *Service) Activate(ctx context.Context, name string) error {
+	d, _ := s.Driver(name) // the probe of a storage that cannot be opened fails by itself
+	if mounted, ok := d.(interface{ Activate(context.Context) error }); ok {
+		return mounted.Activate(ctx)
+	}
+	return nil
+}
+
 // Cached is storage.cfg as the mirror has it.
 func (s *Service) Cached() (Set, error) {
 	r, err := mirror.Decode(s.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
