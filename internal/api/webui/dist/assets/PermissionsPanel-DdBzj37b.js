@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-Xv_n5kLj.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-BjI9j_a6.js";
