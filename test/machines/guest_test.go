@@ -4,7 +4,6 @@ package machines
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"io"
 	"net/http"
@@ -15,7 +14,6 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/lab/probe"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -121,11 +119,6 @@ func (g *probeGuest) get(path string) []byte {
 		g.t.Fatalf("guest %d: GET %s: %s: %s", g.id, path, response.Status, body)
 	}
 	return body
-}
-
-func (g *probeGuest) stats() (s guest.Stats) {
-	testutil.Must(g.t, json.Unmarshal(g.get("/stats"), &s))
-	return s
 }
 
 func (g *probeGuest) cgroup() string { return fmt.Sprintf("/sys/fs/cgroup/sauh/guests/%d", g.id) }

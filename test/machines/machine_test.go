@@ -46,7 +46,7 @@ func (m *machine) file(suffix string) string { return filepath.Join(m.site.dir, 
 func (m *machine) boot() {
 	m.t.Helper()
 	testutil.Must(m.t, os.RemoveAll(m.file(".qmp")))
-	m.process = exec.Command("qemu-system-x86_64", append([]string{ //nolint:noctx // stopped by the site's cleanup
+	m.process = exec.Command("qemu-system-x86_64", append([]string{
 		"-name", m.name, "-nodefaults", "-no-user-config", "-display", "none", "-machine", "pc",
 		"-accel", "tcg,tb-size=1024", "-cpu", "EPYC,+svm,+npt",
 		"-kernel", m.site.stock + "/vmlinuz", "-initrd", m.site.stock + "/initrd",
@@ -61,8 +61,9 @@ func (m *machine) boot() {
 		"-device", "virtio-9p-pci,addr=11,fsdev=share,mount_tag=share",
 		"-device", "virtio-rng-pci,addr=12", "-device", "i6300esb,addr=13",
 	}, m.options...)...)
-	var output strings.Builder
-	m.process.Stderr = &output
+	output := testutil.Value(os.Create(m.site.log(m.name + "-qemu")))(m.t)
+	defer output.Close()
+	m.process.Stderr = output
 	testutil.Must(m.t, m.process.Start())
 	process, exited := m.process, make(chan struct{})
 	m.exited, m.agent = exited, qga.Open(m.file(".qga"))
@@ -72,7 +73,7 @@ func (m *machine) boot() {
 	}()
 	testutil.Eventually(m.t, "the monitor of "+m.name+" accepts a connection", func() bool {
 		if m.off() {
-			m.t.Fatalf("%s did not start: %s", m.name, &output)
+			m.t.Fatalf("%s did not start: %s", m.name, read(m.t, output.Name()))
 		}
 		var err error
 		m.monitor, err = qmp.Dial(m.t.Context(), m.file(".qmp"))
@@ -199,7 +200,9 @@ func (m *machine) run(script string) string {
 func (m *machine) until(what, script string) (out string) {
 	m.t.Helper()
 	until(m.t, what, func() (err error) {
-		out, err = m.try(script)
+		if out, err = m.try(script); m.off() {
+			m.t.Fatalf("%s is off (%v): %s", m.name, m.process.ProcessState, read(m.t, m.site.log(m.name+"-qemu")))
+		}
 		return err
 	})
 	return out

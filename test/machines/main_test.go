@@ -14,7 +14,6 @@ import (
 	"testing"
 )
 
-//nolint:gochecknoglobals // flags of the test binary
 var (
 	onlyScenarios = flag.String("scenarios", "", "comma-separated scenarios to run (default: all)")
 	onlyRelease   = flag.String("debian", "", "run on this Debian release, 12 or 13 (default: each scenario's own)")
@@ -99,7 +98,7 @@ func runIsolated() error {
 	}
 	defer network.Close()
 	args := append([]string{"--net", "--pid", "--kill-child", "--mount-proc"}, os.Args...)
-	cmd := exec.Command("unshare", args...) //nolint:noctx // ends with this process
+	cmd := exec.Command("unshare", args...)
 	cmd.Env = append(os.Environ(), hostNetworkEnv+"=/proc/1/fd/3")
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = os.Stdout, os.Stderr, []*os.File{network}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

@@ -88,7 +88,7 @@ func (s *site) shared(path string) string {
 func (s *site) addLink(name string, create ...string) {
 	host(s.t, append([]string{"ip"}, create...)...)
 	s.undo = append(s.undo, func() {
-		testutil.Must(s.t, exec.Command("ip", "link", "delete", name).Run()) //nolint:noctx // the test's context has ended
+		testutil.Must(s.t, exec.Command("ip", "link", "delete", name).Run())
 	})
 	host(s.t, "ip", "link", "set", name, "up")
 }
@@ -251,7 +251,7 @@ EXPORT {
 `, export), 0o644))
 	const serve = `mount -t tmpfs run /run; mount -t tmpfs state /var/lib/nfs; mkdir -p /run/rpcbind /var/lib/nfs/ganesha
 rpcbind; ganesha.nfsd -F -f "$0" -N NIV_WARN -L "$1" -p /run/ganesha.pid`
-	server := exec.Command("unshare", "--pid", "--kill-child", "--mount-proc", //nolint:noctx // killed by stop
+	server := exec.Command("unshare", "--pid", "--kill-child", "--mount-proc",
 		"sh", "-ec", serve, config, testutil.Value(filepath.Abs(s.log("nfs")))(s.t))
 	testutil.Must(s.t, server.Start())
 	s.undo = append(s.undo, func() {

@@ -84,7 +84,7 @@ args: -device 'virtio rng' "a b" c\ d
 		VMID: 100, Name: "web", RunDir: "/run/sauh/qemu", User: 1100000100, Accel: TCG, Machine: "pc-i440fx-9.2+sauh2",
 		RTC: "base=utc", MachineOptions: []string{"smm=off"},
 		Globals: append([]string{"PIIX4_PM.disable_s3=1", "PIIX4_PM.disable_s4=1"}, usoGlobals()...),
-		CPU: "qemu64,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3,+aes,+pclmulqdq", Sockets: 2, Cores: 2, MemoryMiB: 1024,
+		CPU:     "qemu64,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3,+aes,+pclmulqdq", Sockets: 2, Cores: 2, MemoryMiB: 1024,
 		UUID: "6e2c5f0a-3f0e-4a57-9c0d-1d2b8a5f7c11", SMBIOS: []string{"product=Anchor"},
 		Disks: []Disk{
 			{ID: "virtio0", Volume: "nas:100/vm-100-disk-0.qcow2", Path: "/srv/nas/images/100/vm-100-disk-0.qcow2", Format: storage.QCOW2, Direct: true, Discard: true, DetectZeroes: "unmap", WError: "stop", RError: "stop"},
