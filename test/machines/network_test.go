@@ -97,7 +97,7 @@ sauh network apply`, clusterNIC, m.cluster(), aware)))
 	n1.run("sauh vm migrate 120 --to n2 --online")
 	wantSeparation()
 	// A reload must leave running guests in their VLANs, on both kinds of bridge.
-	each([]*machine{n1, n2}, func(m *machine) { m.run("sauh network set vmbr1 --comments guests; sauh network apply") })
+	each([]*machine{n1, n2}, func(m *machine) { m.run("sauh network set vmbr1 --comment guests; sauh network apply") })
 	wantSeparation()
 
 	// Without the management network, the store depends on the bonds alone.

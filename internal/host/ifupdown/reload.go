@@ -86,6 +86,10 @@ func (s System) run(ctx context.Context, name, text string, args ...string) ([]s
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
+	// Debian 13's iproute2 no longer has this directory, and ifupdown2 fails if it cannot write its table names there.
+	if err := os.MkdirAll(s.path("/etc/iproute2/rt_tables.d"), 0o755); err != nil {
+		return nil, err
+	}
 	input, err := os.CreateTemp(dir, "sauh-interfaces-")
 	if err != nil {
 		return nil, err
@@ -118,7 +122,8 @@ func (s System) run(ctx context.Context, name, text string, args ...string) ([]s
 	return slices.DeleteFunc(strings.Split(lines, "\n"), noise), err
 }
 
-// noise reports whether a line of output is empty, or only recommends an optional package.
+// noise reports whether a line of output is empty, recommends an optional package, or reports a default.
 func noise(line string) bool {
-	return line == "" || strings.Contains(line, "'python-mako'") || strings.Contains(line, "brctl: missing")
+	return line == "" || strings.Contains(line, "'python-mako'") || strings.Contains(line, "brctl: missing") ||
+		strings.Contains(line, "bond-min-links is set to '0'")
 }
