@@ -46,6 +46,7 @@ func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
 	const runs = "populated 1\nfrozen 0\n"
 	events := n.FakeCgroup("100", "cgroup.events", runs)
 	defer os.Remove(events) // or the cleanup would wait for the cgroup to become empty
+	freeze := n.FakeCgroup("100", "cgroup.freeze", "0\n")
 	q := n.MachineOf(true)
 	n.Member.Heartbeats.Timeout = time.Minute
 	looks := func(count int, kernel string) (asked int, claimed bool) {
@@ -65,6 +66,11 @@ func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
 	if _, claimed := looks(1, "populated 1\nfrozen 1\n"); claimed {
 		t.Error("it is frozen and claimed")
 	}
+	testutil.Must(t, os.WriteFile(freeze, []byte("1\n"), 0o600))
+	if _, claimed := looks(1, runs); claimed {
+		t.Error("it is frozen but for its kernel threads, and claimed")
+	}
+	testutil.Must(t, os.WriteFile(freeze, []byte("0\n"), 0o600))
 	if _, claimed := looks(1, "populated 0\nfrozen 0\n"); claimed {
 		t.Error("its process has ended and it is claimed")
 	}

@@ -56,6 +56,7 @@ func (m *meter) frozenGuest(id model.VMID) (spend func(time.Duration)) {
 	dir := m.Paths.CgroupOf(id.String())
 	testutil.Must(m.T, os.MkdirAll(dir, 0o700))
 	testutil.Must(m.T, os.WriteFile(filepath.Join(dir, "cgroup.events"), []byte("populated 1\nfrozen 1\n"), 0o600))
+	testutil.Must(m.T, os.WriteFile(filepath.Join(dir, "cgroup.freeze"), []byte("1\n"), 0o600))
 	m.AddRunning(id)
 	return func(d time.Duration) {
 		testutil.Must(m.T, os.WriteFile(filepath.Join(dir, "cpu.stat"), fmt.Appendf(nil, "usage_usec %d\n", d.Microseconds()), 0o600))

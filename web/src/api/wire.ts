@@ -393,6 +393,7 @@ export interface Node {
   guard?: Guard;
   ksm?: KSM;
   certificates?: Certificate[];
+  lvm_unfiltered?: boolean;
 }
 
 export interface NodeInfo {
