@@ -117,7 +117,7 @@ func transfer(path string, flags int, b []byte, move func(fd int, p []byte, off 
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 	n, err := move(int(f.Fd()), b, 0)
 	if err == nil && n != len(b) {
-		err = io.ErrShortWrite
+		err = fmt.Errorf("only %d of %d bytes were transferred", n, len(b))
 	}
 	if err != nil {
 		return &fs.PathError{Op: "probe", Path: path, Err: err}
