@@ -104,6 +104,9 @@ sauh network apply`, clusterNIC, m.cluster(), aware)))
 	for _, m := range s.nodes {
 		m.control("set_link", map[string]any{"name": mgmtNIC, "up": false})
 	}
+	for _, m := range s.nodes { // connections that lost their second path when the address moved must be dialed again
+		m.until("a write over the bond", "sauh vm set 110 --description bond-of-"+m.name)
+	}
 	s.awaitCluster()
 	before := s.leaders()
 	for _, m := range s.nodes {
