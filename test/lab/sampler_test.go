@@ -196,10 +196,11 @@ func (s *sampler) look(node string, id model.VMID, c sys.Cgroup) []*process {
 			continue
 		}
 		frozen, err := c.Frozen()
-		if err != nil {
+		freeze, freezeErr := os.ReadFile(filepath.Join(string(c), "cgroup.freeze"))
+		if err != nil || freezeErr != nil {
 			continue
 		}
-		if p := s.note(node, id, pid, frozen); p != nil {
+		if p := s.note(node, id, pid, frozen, strings.HasPrefix(string(freeze), "1")); p != nil {
 			out = append(out, p)
 		}
 	}
@@ -207,7 +208,7 @@ func (s *sampler) look(node string, id model.VMID, c sys.Cgroup) []*process {
 }
 
 // note brings what is known of a process up to date; nil if it has just ended or has no virtual CPU.
-func (s *sampler) note(node string, id model.VMID, pid int, frozen bool) *process {
+func (s *sampler) note(node string, id model.VMID, pid int, frozen, freezerOn bool) *process {
 	now := time.Now() // before the process is read, so that it was alive at this time however late the sampler runs
 	cpu, ok := vcpuTime(pid)
 	if !ok {
@@ -227,6 +228,8 @@ func (s *sampler) note(node string, id model.VMID, pid int, frozen bool) *proces
 		s.all = append(s.all, p)
 	}
 	p.last = now
+	// A killed process leaves the freezer in order to exit, but runs no more user code.
+	frozen = frozen || p.frozen && freezerOn
 	switch {
 	case frozen && !p.frozen:
 		p.frozenAt = now
