@@ -38,7 +38,7 @@ func TestWindowsGuestsGetAMachineVersionThatAllNodesHave(t *testing.T) {
 
 func TestAnImportedWindowsGuestKeepsTheMachineVersionOfProxmoxVE(t *testing.T) {
 	if _, err := qemu.ResolveMachine(t.Context(), "pc-i440fx-9.2"); err != nil {
-		t.Skip(err)
+		t.Skip("needs QEMU 9.2 or later: ", err)
 	}
 	n := agenttest.NewNode(t)
 	for id, c := range map[model.VMID][2]string{

@@ -133,9 +133,9 @@ type Server struct {
 	slots  chan *slot
 	// timeout bounds a read or a transaction: totalTimeout, except in tests that must not depend on the machine's speed.
 	timeout time.Duration
-	// patience replaces timeout for as long as quorate reports a leader; resend is the time between two attempts.
-	patience, resend time.Duration
-	quorate          func() bool
+	// leaderWait replaces timeout for as long as quorate reports a leader; resend is the time between two attempts.
+	leaderWait, resend time.Duration
+	quorate            func() bool
 	// leaderChanged returns a channel that is closed when there is a new leader.
 	leaderChanged func() <-chan struct{}
 	// peerTLS is what this member shows to others and demands of them.
@@ -185,7 +185,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	}
 	s := newServer(cfg.Name, e)
 	s.peerTLS = ec.PeerTLSInfo
-	s.timeout, s.resend, s.patience = cfg.stretch(totalTimeout), cfg.stretch(attemptTimeout), cfg.stretch(leaderTimeout)
+	s.timeout, s.resend, s.leaderWait = cfg.stretch(totalTimeout), cfg.stretch(attemptTimeout), cfg.stretch(leaderTimeout)
 	for _, u := range absent {
 		s.routines.Go(func() { s.serveLate(u, cfg.Logger) })
 	}

@@ -295,7 +295,7 @@ func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionO
 		<-ctx.Done()
 		return nil, ctx.Err()
 	})
-	s.timeout, s.patience = totalTimeout, 0
+	s.timeout, s.leaderWait = totalTimeout, 0
 	if _, err := s.Txn(t.Context(), put("a")); !errors.Is(err, store.ErrNoQuorum) {
 		t.Fatalf("Txn: error %v, want ErrNoQuorum", err)
 	}

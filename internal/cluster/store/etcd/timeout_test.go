@@ -28,7 +28,7 @@ func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 		var attempts atomic.Int32
 		s := &Server{
 			leaderChanged: func() <-chan struct{} { return nil },
-			ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, patience: leaderTimeout,
+			ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, leaderWait: leaderTimeout,
 			quorate: func() bool { return false }, slots: newSlots("n1"), client: &clientv3.Client{KV: unresponsiveKV{}},
 			commit: func(ctx context.Context, _ etcdTxn) (*txnResponse, error) {
 				attempts.Add(1)
@@ -57,7 +57,7 @@ func slowServer(t *testing.T, delay time.Duration, answer func(attempt int32) *t
 	var attempts atomic.Int32
 	return &Server{
 		leaderChanged: func() <-chan struct{} { return nil },
-		ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, patience: leaderTimeout, slots: newSlots("n1"),
+		ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, leaderWait: leaderTimeout, slots: newSlots("n1"),
 		quorate: func() bool { return true }, client: &clientv3.Client{KV: slowKV{delay: delay}},
 		commit: func(ctx context.Context, _ etcdTxn) (*txnResponse, error) {
 			attempt := attempts.Add(1)

@@ -88,9 +88,9 @@ func describe(t store.Txn) string {
 	return fmt.Sprintf("%s and %d more", t.Then[0].Key, len(t.Then)-1)
 }
 
-// bounded returns the context of one request: it ends after s.timeout, or after s.patience while there is a leader.
+// bounded returns the context of one request: it ends after s.timeout, or after s.leaderWait while there is a leader.
 func (s *Server) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(ctx, max(s.timeout, s.patience))
+	ctx, cancel := context.WithTimeout(ctx, max(s.timeout, s.leaderWait))
 	var check func()
 	check = func() {
 		if ctx.Err() != nil || !s.quorate() {
