@@ -22,7 +22,6 @@ func networkCuts(leader string) []networkCut {
 	return []networkCut{
 		{"the management switch", nodes(), lab.Mgmt},
 		{"the cluster switch", nodes(), lab.Cluster},
-		// Last: when a node's own cable returns, the connections that it made itself stay without their second path.
 		{"the leader's cluster cable", []string{leader}, lab.Cluster},
 	}
 }
@@ -51,6 +50,7 @@ func TestTheClusterWorksWithEitherNetworkCut(t *testing.T) {
 			r.Plug(n)
 		}
 	}
+	r.AwaitPaths()
 }
 
 // AwaitPaths waits until every connection of the store goes over both networks.

@@ -179,7 +179,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start store in %s: %w", cfg.DataDir, err)
 	}
-	if err := enableStreamTimeout(e.Server); err != nil {
+	if err := useStreamDialer(e.Server, len(ec.AdvertisePeerUrls) > 1); err != nil {
 		e.Close()
 		return nil, fmt.Errorf("start store: %w", err)
 	}

@@ -5,8 +5,11 @@ import (
 	"maps"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -267,6 +270,39 @@ func TestEveryMemberKeepsWritingWhileEitherSwitchIsBroken(t *testing.T) {
 			}
 		})
 	}
+}
+
+// awaitTwoPaths waits until the four streams that each member dials use both networks.
+func (r *room) awaitTwoPaths(t *testing.T) {
+	t.Helper()
+	for _, n := range r.nodes {
+		testutil.Eventually(t, "two paths for each stream of "+n.cfg.Name, func() bool {
+			out := testutil.Value(exec.CommandContext(t.Context(), "nsenter", "--net", "--target", strconv.Itoa(n.cmd.Process.Pid),
+				"ss", "-HtnM", "state", "established", "dport = :2380").Output())(t)
+			count := map[string]int{}
+			for line := range strings.Lines(string(out)) {
+				f := strings.Fields(line)
+				count[f[0]]++
+				count[f[0]+" "+f[4][:len("10.10.1")]]++
+			}
+			return count["mptcp"] == 4 && count["tcp 10.10.1"] == 4 && count["tcp 10.10.2"] == 4
+		})
+	}
+}
+
+func TestStreamsRegainTheirSecondPathAfterOneNodesLinkReturns(t *testing.T) {
+	r := newRoom(t)
+	r.start(t)
+	for k := 1; k <= 2; k++ {
+		r.awaitTwoPaths(t)
+		port := testutil.Value(r.wire.LinkByName(fmt.Sprintf("s%dn1", k)))(t)
+		testutil.Must(t, r.wire.LinkSetDown(port))
+		wait(faultTime)
+		r.allWrite(t)
+		testutil.Must(t, r.wire.LinkSetUp(port))
+	}
+	r.awaitTwoPaths(t)
+	r.allWrite(t)
 }
 
 func TestAMemberThatRestartsWhileOneNetworkIsCutTakesPartAgain(t *testing.T) {

@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"errors"
+	"net"
 	"net/http"
 	"reflect"
 	"time"
@@ -15,7 +16,7 @@ import (
 // A member receives Raft messages over streams that it dials. etcd 3.7 means to close such a stream after
 // ConnReadTimeout of silence, but sets that on the http.Transport's Dial, which its DialContext overrides. A stream
 // would then wait for TCP's next retransmission after an outage, which can take as long again as the outage, and a
-// stream with a single path would wait for that path. This file enables the timeout. etcd has no setting for it, so it
+// stream with a single path would wait for that path. This file replaces the dialer. etcd has no setting for it, so it
 // depends on the pinned version's internals; TestASilentStreamIsClosed fails if they change.
 
 const (
@@ -25,18 +26,21 @@ const (
 	maxHold = 10 * time.Second
 )
 
-// enableStreamTimeout makes all streams that the server dials from now on time out.
-func enableStreamTimeout(server *etcdserver.EtcdServer) error {
+// useStreamDialer makes the server dial its streams with a [streamDialer] from now on.
+func useStreamDialer(server *etcdserver.EtcdServer, twoNetworks bool) error {
 	raft, _ := privateField(reflect.ValueOf(server).Elem().FieldByName("r"), "transport").(*rafthttp.Transport)
 	if raft == nil {
 		return errors.New("etcd's Raft transport was not found")
 	}
 	streams, _ := privateField(reflect.ValueOf(raft).Elem(), "streamRt").(*http.Transport)
-	if streams == nil || streams.Dial == nil { //nolint:staticcheck // the field that etcd sets
+	if streams == nil {
 		return errors.New("etcd's stream transport was not found")
 	}
 	timed := streams.Clone()
-	timed.DialContext = nil
+	timed.DialContext = (&streamDialer{
+		Dialer: net.Dialer{Timeout: raft.DialTimeout}, tls: timed.TLSClientConfig.Clone(),
+		silence: rafthttp.ConnReadTimeout, twoNetworks: twoNetworks,
+	}).dial
 	streams.RegisterProtocol("https", timed) // unlike changing a field, this is safe while the transport is in use
 	return nil
 }
