@@ -100,6 +100,8 @@ func (d Daemon) Name() string { return d.Kind + "." + d.ID }
 // Dir is where it keeps its data.
 func (d Daemon) Dir() string { return filepath.Join(d.node.Dir, d.Name()) }
 
+func (n Node) pythonPath() string { return filepath.Join(n.Dir, "python") }
+
 // Daemons of a node, in the order in which they start.
 func (c Cluster) Daemons(n Node) []Daemon {
 	var all []Daemon
@@ -116,7 +118,7 @@ func (c Cluster) Daemons(n Node) []Daemon {
 
 // Run is the command of a daemon that stays in the foreground.
 func (d Daemon) Run() []string {
-	return []string{"ceph-" + d.Kind, "-f", "-i", d.ID, "-c", d.node.Conf()}
+	return []string{"env", "PYTHONPATH=" + d.node.pythonPath(), "ceph-" + d.Kind, "-f", "-i", d.ID, "-c", d.node.Conf()}
 }
 
 // Create is the command that makes its data directory's content, nil if there is none to make.

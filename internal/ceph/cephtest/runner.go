@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -58,6 +59,9 @@ func (r *Runner) Create(ctx context.Context, n Node) error {
 	}
 	// Whoever has the keys may do all: root alone reads them.
 	if err := errors.Join(os.WriteFile(n.Conf(), []byte(r.Text(n)), 0o644), os.WriteFile(n.Keyring(), []byte(r.keys), 0o600)); err != nil {
+		return err
+	}
+	if err := daemons.WritePythonPath(n.pythonPath()); err != nil {
 		return err
 	}
 	commands := [][]string{r.monmapCommand(n.monmap())}

@@ -31,7 +31,11 @@ func (d Daemon) pythonPath(lib string) string { return filepath.Join(d.dir(lib),
 
 // preparePython puts lazyBcrypt in a manager's PYTHONPATH.
 func (k *Keeper) preparePython(d Daemon) error {
-	dir := d.pythonPath(k.lib)
+	return WritePythonPath(d.pythonPath(k.lib))
+}
+
+// WritePythonPath fills a directory that must be in a manager's PYTHONPATH.
+func WritePythonPath(dir string) error {
 	file := filepath.Join(dir, "bcrypt.py")
 	if err := sys.WriteFile(file, []byte(lazyBcrypt)); err != nil {
 		return err
