@@ -50,6 +50,9 @@ func (a *Agent) join(ctx context.Context, joinKeyText, nodeName, mgmt, cluster s
 	if err != nil {
 		return err
 	}
+	if err := reply.CheckAddresses(); err != nil {
+		return err
+	}
 	undo := a.wipeMembership
 	defer func() {
 		if undo != nil {

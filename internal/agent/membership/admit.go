@@ -53,6 +53,16 @@ func (m *Service) CatchUp(ctx context.Context) error {
 	return m.Mirror.Await(ctx, rev)
 }
 
+// CheckAddresses refuses the reply of a member that has registered a node with one network under two addresses, as
+// releases without support for such nodes do. The member removes the node again when it does not start.
+func (r JoinReply) CheckAddresses() error {
+	if len(r.Initial[r.Node.Name]) > len(PeerURLs(r.Node)) {
+		return model.Errorf(model.ErrConflict, "cluster %s runs a release that requires two networks on each node; "+
+			"upgrade its nodes, and join again with a new key", r.Cluster.Name)
+	}
+	return nil
+}
+
 // Admit is the member's side of a join. Every refusal comes before anything was changed.
 func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (JoinReply, error) {
 	if err := m.Writable(); err != nil {
