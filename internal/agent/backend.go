@@ -63,7 +63,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Notes:        hostinfo.NewNotes(hostinfo.NotesDeps{Node: m.Name, Store: m.Store, Mirror: m.Mirror}),
 		System:       nodesystem.New(nodesystem.Deps{Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks}),
 		NodeDisks:    nodedisks.New(nodedisks.Deps{Node: m.Name, Tasks: a.Tasks, Storages: m.Storages}),
-		Network:      m.nodeNetwork(a, times),
+		Network:      m.Network,
 		Hardware:     hardware.New(hardware.Deps{Root: os.DirFS("/"), Nodes: m.Roster.Nodes, QEMU: a.Host.AwaitQEMU}),
 		TaskRunner:   a.Tasks,
 		Measurements: m.Metrics,
@@ -124,6 +124,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 func (m *Member) nodeNetwork(a *Agent, times lease.Params) *nodenetwork.Service {
 	return nodenetwork.New(nodenetwork.Deps{
 		Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Lease: times, Nodes: m.Roster.Nodes, Online: m.Liveness.Online,
+		Storages: m.Health.ConfirmStorages,
 		Left: func(ctx context.Context) (time.Duration, error) {
 			st, err := guard.New(a.Opts.Paths.GuardSocket()).Status(ctx)
 			if err != nil || !st.Leased {

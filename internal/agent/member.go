@@ -31,6 +31,7 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/nodenetwork"
 	"sauh.dev/sauh/internal/agent/nodestatus"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
@@ -108,6 +109,7 @@ type Member struct {
 	// High availability.
 	Heartbeats *fencing.Heartbeats
 	Health     *nodestatus.Health
+	Network    *nodenetwork.Service
 	Load       *nodestatus.Load
 	Idle       *nodestatus.Idle
 	Fencing    *fencing.Fencer

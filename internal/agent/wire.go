@@ -55,6 +55,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.wireGuests(a)
 	m.wireMigration(a)
 	m.wireFencing(a, times)
+	m.Network = m.nodeNetwork(a, times)
 	m.wireHA(a, times)
 	m.wireConfiguration(a)
 	m.registerPeers()

@@ -43,8 +43,9 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 		Bridge: a.Cfg.Bridge, ProbeDir: filepath.Join(paths.Run, "probe"), Command: a.Opts.Probe,
 		Place: m.Storages.Place, Mark: m.Protector.MarkerName(m.Name), Held: m.held, Wake: m.kick,
 		Retry: nodestatus.RetryInterval, Renew: times.Renew, Activate: m.Storages.Activate,
-		Settled: func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(m.Guests, id, p) },
-		Panics:  nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.ActiveSyncs.OutOfSpace,
+		NetworkChanging: func() bool { return m.Network.Applying() },
+		Settled:         func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(m.Guests, id, p) },
+		Panics:          nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.ActiveSyncs.OutOfSpace,
 	})
 	m.Load = nodestatus.NewLoad(nodestatus.LoadDeps{
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Paths: paths,
@@ -57,13 +58,16 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 	})
 }
 
-// held returns why a guest is not expected to respond: it is frozen, or an operation holds its lock.
+// held returns why a guest is not expected to respond, or "".
 func (m *Member) held(id model.VMID) string {
 	if what := m.Tasks.Locks.Holders()[id]; what != "" {
 		return what
 	}
 	if m.Processes.Frozen(id) {
 		return "frozen"
+	}
+	if m.Network.Applying() {
+		return "network change"
 	}
 	return ""
 }

@@ -101,14 +101,13 @@ sauh network apply`, clusterNIC, m.cluster(), aware)))
 	wantSeparation()
 
 	// Without the management network, the store depends on the bonds alone.
+	each(s.nodes, func(m *machine) {
+		m.until("the store's four streams to use the bond", "test $(ss -Htn state established dst "+clusterNetwork+"0/24 dport = :2380 | wc -l) -ge 4")
+	})
+	before := s.leaders()
 	for _, m := range s.nodes {
 		m.control("set_link", map[string]any{"name": mgmtNIC, "up": false})
 	}
-	for _, m := range s.nodes { // connections that lost their second path when the address moved must be dialed again
-		m.until("a write over the bond", "sauh vm set 110 --description bond-of-"+m.name)
-	}
-	s.awaitCluster()
-	before := s.leaders()
 	for _, m := range s.nodes {
 		for _, slot := range []int{6, 7} { // one of the two carries the traffic
 			for _, link := range []struct {

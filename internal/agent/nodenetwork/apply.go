@@ -46,15 +46,14 @@ func (s *Service) ApplyNetwork(ctx context.Context, wait time.Duration) (string,
 
 // startLocked refuses other changes until the task has finished.
 func (s *Service) startLocked(ctx context.Context, run func(context.Context, *task.Task) error) (string, error) {
+	s.applying.Store(true)
 	upid, err := s.Tasks.Start(ctx, taskType, taskID, func(ctx context.Context, t *task.Task) error {
-		defer func() {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			s.applying = false
-		}()
+		defer s.applying.Store(false)
 		return run(ctx, t)
 	})
-	s.applying = err == nil
+	if err != nil {
+		s.applying.Store(false)
+	}
 	return upid, err
 }
 
@@ -74,6 +73,7 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, host netconf
 	for _, name := range names(down) {
 		t.Logf("ignoring %s, which does not answer before the change", name)
 	}
+	targets = append(targets, s.storageTargets()...)
 	left, err := s.Left(ctx)
 	critical := s.critical()
 	if err != nil && critical {
@@ -104,7 +104,7 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, host netconf
 	if err := s.rollBack(ctx, t, f.staged, f.current, host); err != nil {
 		return fmt.Errorf("%s; %w", reason, err)
 	}
-	s.awaitTargets(ctx, t, targets, trial.Wait)
+	s.awaitTargets(ctx, t, since(targets, time.Now()), trial.Wait)
 	return fmt.Errorf("the network changes were rolled back and are still staged: %s", reason)
 }
 
@@ -142,6 +142,7 @@ func (s *Service) try(ctx context.Context, t *task.Task, trial *nettrial.Trial, 
 	wg.Go(func() {
 		warnings, err := reload(ctx)
 		note(t, warnings)
+		targets := since(targets, time.Now())
 		for o := (nettrial.Observation{Reloaded: true, Err: err}); ; o.Probed = true {
 			select {
 			case events <- o:

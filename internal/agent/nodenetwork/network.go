@@ -14,6 +14,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/nodeconfig"
@@ -51,6 +52,9 @@ type Deps struct {
 	Online func(node string) bool
 	// HAGuests counts the HA resources of this node and of the cluster.
 	HAGuests func() (local, all int)
+	// Storages returns when the last successful probe of each storage in use started, or the zero time for one that
+	// does not work.
+	Storages func() map[string]time.Time
 	// Machine is nil for the real one.
 	Machine Machine
 }
@@ -61,7 +65,7 @@ type Service struct {
 	system ifupdown.System
 
 	mu       sync.Mutex // serializes changes to the files
-	applying bool
+	applying atomic.Bool
 }
 
 // New returns the network service of this node. An agent with other than the default paths, as in a test, finds
@@ -76,6 +80,9 @@ func New(d Deps) *Service {
 	}
 	return s
 }
+
+// Applying reports whether a change is on trial or being rolled back.
+func (s *Service) Applying() bool { return s.applying.Load() }
 
 func (s *Service) stagedFile() string { return s.system.File() + ".new" }
 
@@ -142,7 +149,7 @@ func (s *Service) changeableLocked() (files, error) {
 	if _, err := s.manager(); err != nil {
 		return files{}, err
 	}
-	if s.applying {
+	if s.Applying() {
 		return files{}, s.errBusy()
 	}
 	f, err := s.readLocked()
@@ -219,7 +226,7 @@ func (s *Service) write(file string, c *netconf.Config) error {
 func (s *Service) RevertNetwork() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.applying {
+	if s.Applying() {
 		return s.errBusy()
 	}
 	return s.discardLocked()

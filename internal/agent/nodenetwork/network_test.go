@@ -34,6 +34,7 @@ type node struct {
 	lost     func(nodenetwork.Target) bool
 	isolated bool // the lease is not renewed
 	offline  string
+	nasLost  bool
 	haGuests [2]int
 
 	mu      sync.Mutex
@@ -54,6 +55,13 @@ func newNode(t *testing.T) *node {
 		Lease: lease.DefaultParams(), Machine: n, Left: n.left,
 		Online:   func(name string) bool { return name != n.offline },
 		HAGuests: func() (int, int) { return n.haGuests[0], n.haGuests[1] },
+		Storages: func() map[string]time.Time {
+			probed := time.Now().Add(-time.Second)
+			if d, active := n.since(); active && n.nasLost {
+				probed = probed.Add(-d)
+			}
+			return map[string]time.Time{"nas": probed, "broken": {}}
+		},
 		Nodes: func() (out []model.Node) {
 			for _, i := range []string{"1", "2", "3"} {
 				out = append(out, model.Node{Name: "n" + i, Mgmt: "10.0.1." + i, Cluster: "10.0.2." + i, Votes: 1})
@@ -149,6 +157,9 @@ func TestAWorkingChangeIsSavedAlthoughAPeerIsDown(t *testing.T) {
 		n := newNode(t)
 		n.offline = "n3"
 		n.reload = func(context.Context) error {
+			if !n.Applying() {
+				t.Error("the trial is not reported")
+			}
 			if n.saved() != original {
 				t.Error("a reset during the trial would boot the new configuration")
 			}
@@ -182,8 +193,9 @@ func TestABadChangeIsRolledBackAndStaysStaged(t *testing.T) {
 		"(10.0.1.2) with full-size packets": {func(n *node) {
 			n.lost = func(t nodenetwork.Target) bool { return t.Ping > 1500 }
 		}, 0, 11 * time.Second},
-		"lease had only":          {func(n *node) { n.isolated = true }, time.Minute, inTime},
-		"reload had not finished": {func(n *node) { n.isolated, n.reload = true, hang }, 0, inTime},
+		"no connection to the storage nas after": {func(n *node) { n.nasLost = true }, 0, 11 * time.Second},
+		"lease had only":                         {func(n *node) { n.isolated = true }, time.Minute, inTime},
+		"reload had not finished":                {func(n *node) { n.isolated, n.reload = true, hang }, 0, inTime},
 		"the reload failed: no such port": {func(n *node) {
 			n.reload = func(context.Context) error { return errors.New("no such port") }
 		}, 0, inTime},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -19,13 +20,16 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// Target is an address that must stay reachable.
+// Target is an address or a storage that must stay reachable.
 type Target struct {
 	Name string
 	// From is invalid if the kernel chooses the source address.
 	From, To netip.Addr
 	// Ping is the size of an ICMP echo request. With 0, the probe is a new TCP connection to the API port.
 	Ping int
+	// storage is set instead of the addresses. It must pass a probe that starts after since.
+	storage string
+	since   time.Time
 }
 
 // smallPing is the size of an ordinary ping.
@@ -75,6 +79,27 @@ func (s *Service) targets(f files) []Target {
 	return out
 }
 
+// storageTargets returns the storages that work now.
+func (s *Service) storageTargets() []Target {
+	var out []Target
+	probed := s.Storages()
+	for _, name := range slices.Sorted(maps.Keys(probed)) {
+		if !probed[name].IsZero() {
+			out = append(out, Target{Name: "the storage " + name, storage: name})
+		}
+	}
+	return out
+}
+
+// since returns targets for which no earlier probe counts.
+func since(targets []Target, at time.Time) []Target {
+	out := slices.Clone(targets)
+	for i := range out {
+		out[i].since = at
+	}
+	return out
+}
+
 // unreachable probes all targets at once, and returns those that do not answer.
 func (s *Service) unreachable(ctx context.Context, targets []Target) []Target {
 	ctx, cancel := context.WithTimeout(ctx, s.Lease.Lease/20)
@@ -82,6 +107,11 @@ func (s *Service) unreachable(ctx context.Context, targets []Target) []Target {
 	answered := make([]bool, len(targets))
 	var wg sync.WaitGroup
 	for i, t := range targets {
+		if t.storage != "" {
+			probed, used := s.Storages()[t.storage]
+			answered[i] = !used || !probed.Before(t.since)
+			continue
+		}
 		if mtu := s.Machine.MTU(t.From); mtu > 0 {
 			t.Ping = min(t.Ping, mtu) // the change may lower the MTU
 		}
@@ -103,10 +133,10 @@ func (s *Service) reachable(ctx context.Context, targets []Target) (up, down []T
 	return slices.DeleteFunc(slices.Clone(targets), func(t Target) bool { return slices.Contains(down, t) }), down
 }
 
-// names has one entry per address.
+// names has one entry per address or storage.
 func names(targets []Target) []string {
 	var out []string
-	for _, t := range slices.CompactFunc(slices.Clone(targets), func(a, b Target) bool { return a.To == b.To }) {
+	for _, t := range slices.CompactFunc(slices.Clone(targets), func(a, b Target) bool { return a.To == b.To && a.storage == b.storage }) {
 		out = append(out, t.Name)
 	}
 	return out

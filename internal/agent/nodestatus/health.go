@@ -40,6 +40,9 @@ type HealthDeps struct {
 	// Mark tells this node's probes from those of others on the same storage.
 	Mark string
 	Held func(model.VMID) string
+	// NetworkChanging reports whether a network change is on trial. Its rollback repairs what it breaks, so no guest
+	// should leave for that.
+	NetworkChanging func() bool
 	// Settled says why it is open on which node the guest goes on; nil if it is this one.
 	Settled func(model.VMID, *guest.Process) error
 	Retry   time.Duration // RetryInterval
@@ -103,7 +106,7 @@ func (h *Health) Run(ctx context.Context) {
 // sure says whether what is seen as lost is no trace of this node's own absence. It is asked all the time.
 func (h *Health) sure() bool {
 	now := h.Clock()
-	if at, ok := h.Liveness.Renewed(h.Node); !ok || now-at > max(healthAlone, 2*h.Renew) {
+	if at, ok := h.Liveness.Renewed(h.Node); !ok || now-at > max(healthAlone, 2*h.Renew) || h.NetworkChanging() {
 		h.alone = now
 	}
 	return now-h.alone >= healthAfter
@@ -230,6 +233,9 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 
 // Current returns the storages and networks that this node has lost.
 func (h *Health) Current() health.State { return h.state() }
+
+// ConfirmStorages is [health.Node.Confirm].
+func (h *Health) ConfirmStorages() map[string]time.Time { return h.watch.Confirm() }
 
 // Latencies returns the usual probe latency of each storage.
 func (h *Health) Latencies() map[string]time.Duration { return h.watch.Usual() }

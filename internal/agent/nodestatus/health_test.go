@@ -207,7 +207,8 @@ func (heardOf) Online(string) bool { return true }
 func (h heardOf) Renewed(string) (time.Duration, bool) { return time.Duration(h), h >= 0 }
 
 func TestANodeThatWasCutOffIsNotSureOfItsCables(t *testing.T) {
-	h := nodestatus.NewHealth(nodestatus.HealthDeps{Node: "n1", Log: slog.Default()})
+	changing := false
+	h := nodestatus.NewHealth(nodestatus.HealthDeps{Node: "n1", Log: slog.Default(), NetworkChanging: func() bool { return changing }})
 	at := func(now, renewed time.Duration) bool {
 		h.Clock, h.Liveness = func() time.Duration { return now }, heardOf(renewed)
 		return h.Sure()
@@ -226,6 +227,14 @@ func TestANodeThatWasCutOffIsNotSureOfItsCables(t *testing.T) {
 	} {
 		if got := at(c.now, c.renewed); got != c.want {
 			t.Errorf("at %v, renewed at %v: sure %v", c.now, c.renewed, got)
+		}
+	}
+	for _, c := range []struct {
+		now            time.Duration
+		changing, want bool
+	}{{60 * time.Second, false, true}, {61 * time.Second, true, false}, {75 * time.Second, false, false}, {76 * time.Second, false, true}} {
+		if changing = c.changing; at(c.now, c.now) != c.want {
+			t.Errorf("at %v, around a network change: want sure %v", c.now, c.want)
 		}
 	}
 }

@@ -70,6 +70,7 @@ type storage struct {
 	hurry   chan struct{}          // a guest had an error: probe now
 	took    [usualOf]time.Duration // of the last probes that went well, in turn; guarded by Node.mu
 	probes  int
+	good    time.Time // the start of the last successful probe
 	begun   bool
 	cancel  context.CancelFunc
 	after   <-chan struct{} // the end of the probes by an earlier command, nil if there were none
@@ -150,10 +151,7 @@ func (n *Node) GuestError(name, guest, reason string) {
 		return
 	}
 	s.machine.GuestError(guest, reason)
-	select {
-	case s.hurry <- struct{}{}:
-	default:
-	}
+	s.probeSoon()
 	n.poke()
 }
 
@@ -183,6 +181,28 @@ func (n *Node) named(is func(*core.Storage) bool) []string {
 	}
 	slices.Sort(out)
 	return out
+}
+
+// Confirm has all storages probed soon. It returns when the last successful probe of each one started, or the zero time
+// for a storage in doubt.
+func (n *Node) Confirm() map[string]time.Time {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	out := map[string]time.Time{}
+	for name, s := range n.storages {
+		if out[name] = s.good; s.machine.Doubtful() && !s.machine.Returning() {
+			out[name] = time.Time{}
+		}
+		s.probeSoon()
+	}
+	return out
+}
+
+func (s *storage) probeSoon() {
+	select {
+	case s.hurry <- struct{}{}:
+	default:
+	}
 }
 
 // Usual is how long each storage usually takes to keep a block for good and to give it back. One that was not probed often enough is missing.
@@ -268,6 +288,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 			if err == nil {
 				s.took[s.probes%usualOf] = took
 				s.probes++
+				s.good = began
 			}
 		})
 		// A guest's error hastens the next probe, but many at once are not many probes: one blip is one failure.

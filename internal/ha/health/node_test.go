@@ -135,6 +135,24 @@ func TestAStorageThatHangsIsLostInTimeAndComesBack(t *testing.T) {
 	})
 }
 
+func TestConfirmReportsOnlyProbesThatSucceeded(t *testing.T) {
+	live(t, func(w *world, n *Node) {
+		n.Set([]Target{{Name: "nas"}, {Name: "ceph"}}, nil)
+		time.Sleep(time.Minute + time.Second/2)
+		w.do(func() { w.hangs["nas"] = true })
+		broken := time.Now()
+		n.Confirm()
+		time.Sleep(time.Second)
+		if got := n.Confirm(); got["ceph"].Before(broken) || !got["nas"].Before(broken) {
+			t.Errorf("nas hangs since %v; got %v", broken, got)
+		}
+		time.Sleep(5 * time.Second)
+		if got := n.Confirm(); !got["nas"].IsZero() {
+			t.Errorf("got %v for a storage in doubt", got["nas"])
+		}
+	})
+}
+
 func TestHowLongAStorageUsuallyTakesIsKnownAfterSomeProbes(t *testing.T) {
 	live(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}}, nil)
