@@ -45,9 +45,9 @@ import (
 
 // Wire creates all components on an open store, each from those before it. Nothing runs yet.
 //
-// Four dependencies point the other way: the storages check new Ceph storages, the process table starts the watchers
-// of a guest, a rollback starts its guest, and a start adopts replicas. They are closures over m, which are not
-// called before Wire has returned.
+// Five dependencies point the other way: the storages check new Ceph storages, the process table starts the watchers
+// of a guest, a rollback starts its guest, a start adopts replicas, and the health checks wait for a network change.
+// They are closures over m, which are not called before Wire has returned.
 func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
 	m.wireState(a, times)

@@ -70,10 +70,11 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, host netconf
 		return fmt.Errorf("the syntax check failed, and nothing was changed: %w", err)
 	}
 	targets, down := s.reachable(ctx, s.targets(f))
-	for _, name := range names(down) {
+	storages, broken := s.workingStorages(ctx)
+	targets = append(targets, storages...)
+	for _, name := range names(append(down, broken...)) {
 		t.Logf("ignoring %s, which does not answer before the change", name)
 	}
-	targets = append(targets, s.storageTargets()...)
 	left, err := s.Left(ctx)
 	critical := s.critical()
 	if err != nil && critical {
@@ -142,7 +143,7 @@ func (s *Service) try(ctx context.Context, t *task.Task, trial *nettrial.Trial, 
 	wg.Go(func() {
 		warnings, err := reload(ctx)
 		note(t, warnings)
-		targets := since(targets, time.Now())
+		targets := since(targets, time.Now().Add(s.Lease.Lease/10)) // a link can work for a moment at first
 		for o := (nettrial.Observation{Reloaded: true, Err: err}); ; o.Probed = true {
 			select {
 			case events <- o:
@@ -254,15 +255,11 @@ func (s *Service) rollBack(ctx context.Context, t *task.Task, tried, old *netcon
 
 // awaitTargets logs whether the rollback has restored the connections.
 func (s *Service) awaitTargets(ctx context.Context, t *task.Task, targets []Target, wait time.Duration) {
-	for end := time.Now().Add(wait); ctx.Err() == nil; pause(ctx, s.Lease.Lease/40) {
-		if targets = s.unreachable(ctx, targets); len(targets) == 0 {
-			t.Logf("all connections work again")
-			return
-		}
-		if time.Now().After(end) {
-			t.Logf("WARN: there is still no connection to %s", strings.Join(names(targets), ", "))
-			return
-		}
+	switch down := s.await(ctx, targets, wait); {
+	case len(down) == 0:
+		t.Logf("all connections work again")
+	case ctx.Err() == nil:
+		t.Logf("WARN: there is still no connection to %s", strings.Join(names(down), ", "))
 	}
 }
 

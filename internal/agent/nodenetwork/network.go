@@ -52,8 +52,7 @@ type Deps struct {
 	Online func(node string) bool
 	// HAGuests counts the HA resources of this node and of the cluster.
 	HAGuests func() (local, all int)
-	// Storages returns when the last successful probe of each storage in use started, or the zero time for one that
-	// does not work.
+	// Storages returns when the last successful probe of each shared storage in use started.
 	Storages func() map[string]time.Time
 	// Machine is nil for the real one.
 	Machine Machine

@@ -49,18 +49,21 @@ func newNode(t *testing.T) *node {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { tasks.Stop(context.Canceled) })
-	n := &node{t: t, haGuests: [2]int{1, 1}}
+	n, began := &node{t: t, haGuests: [2]int{1, 1}}, time.Now().Add(-time.Second)
 	n.Service = nodenetwork.New(nodenetwork.Deps{
 		Node: "n1", Paths: nodeconfig.Paths{State: dir, Run: filepath.Join(dir, "run")}, Tasks: tasks,
 		Lease: lease.DefaultParams(), Machine: n, Left: n.left,
 		Online:   func(name string) bool { return name != n.offline },
 		HAGuests: func() (int, int) { return n.haGuests[0], n.haGuests[1] },
 		Storages: func() map[string]time.Time {
-			probed := time.Now().Add(-time.Second)
+			probed := time.Now()
 			if d, active := n.since(); active && n.nasLost {
-				probed = probed.Add(-d)
+				probed = probed.Add(min(0, time.Second/2-d)) // it works for a moment
 			}
-			return map[string]time.Time{"nas": probed, "broken": {}}
+			if n.offline != "" {
+				return map[string]time.Time{"nas": probed, "on-" + n.offline: began}
+			}
+			return map[string]time.Time{"nas": probed}
 		},
 		Nodes: func() (out []model.Node) {
 			for _, i := range []string{"1", "2", "3"} {

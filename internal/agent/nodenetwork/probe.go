@@ -79,16 +79,30 @@ func (s *Service) targets(f files) []Target {
 	return out
 }
 
-// storageTargets returns the storages that work now.
-func (s *Service) storageTargets() []Target {
-	var out []Target
-	probed := s.Storages()
-	for _, name := range slices.Sorted(maps.Keys(probed)) {
-		if !probed[name].IsZero() {
-			out = append(out, Target{Name: "the storage " + name, storage: name})
+// storageTimeout is how long a storage that works may need for a new probe.
+const storageTimeout = 4 * time.Second
+
+// workingStorages separates the storages that pass a new probe from the others.
+func (s *Service) workingStorages(ctx context.Context) (up, down []Target) {
+	began := time.Now()
+	for _, name := range slices.Sorted(maps.Keys(s.Storages())) {
+		up = append(up, Target{Name: "the storage " + name, storage: name, since: began})
+	}
+	down = s.await(ctx, up, storageTimeout)
+	return without(up, down), down
+}
+
+// await probes until all targets have answered or the time is up, and returns those that have not.
+func (s *Service) await(ctx context.Context, targets []Target, limit time.Duration) []Target {
+	for end := time.Now().Add(limit); ; pause(ctx, s.Lease.Lease/40) {
+		if targets = s.unreachable(ctx, targets); len(targets) == 0 || ctx.Err() != nil || time.Now().After(end) {
+			return targets
 		}
 	}
-	return out
+}
+
+func without(all, some []Target) []Target {
+	return slices.DeleteFunc(slices.Clone(all), func(t Target) bool { return slices.Contains(some, t) })
 }
 
 // since returns targets for which no earlier probe counts.
@@ -130,7 +144,7 @@ func (s *Service) unreachable(ctx context.Context, targets []Target) []Target {
 // reachable returns the targets that answer in one of two rounds, so that one lost packet does not excuse a target.
 func (s *Service) reachable(ctx context.Context, targets []Target) (up, down []Target) {
 	down = s.unreachable(ctx, s.unreachable(ctx, targets))
-	return slices.DeleteFunc(slices.Clone(targets), func(t Target) bool { return slices.Contains(down, t) }), down
+	return without(targets, down), down
 }
 
 // names has one entry per address or storage.

@@ -209,7 +209,7 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 	defer cancel()
 	wg.Go(func() { h.halted(ctx, id, p, failed) })
 	g := health.Guest{
-		Params: corehealth.DefaultParams(), QEMU: remembering{qemuvm.Follower{VM: p}, h.Panics.has(id, p.Facts()), p.PanickedAtSource}, Held: func() string { return h.Held(id) },
+		Params: corehealth.DefaultParams(), QEMU: remembering{qemuvm.Follower{VM: p}, h.Panics.has(id, p.Facts()), p.PanickedAtSource}, Held: func() string { return h.excuse(id) },
 		Changed: func(c corehealth.Condition) {
 			p.Entry.Condition.Store(&c)
 			if c.Sick != corehealth.Well {
@@ -234,8 +234,25 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 // Current returns the storages and networks that this node has lost.
 func (h *Health) Current() health.State { return h.state() }
 
-// ConfirmStorages is [health.Node.Confirm].
-func (h *Health) ConfirmStorages() map[string]time.Time { return h.watch.Confirm() }
+// excuse returns why a guest's silence does not count, or "".
+func (h *Health) excuse(id model.VMID) string {
+	if h.NetworkChanging() {
+		return "network change"
+	}
+	return h.Held(id)
+}
+
+// ConfirmStorages is [health.Node.Confirm] for the shared storages.
+func (h *Health) ConfirmStorages() map[string]time.Time {
+	probed := h.watch.Confirm()
+	cfg, _ := mirror.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages) // if invalid, all count
+	for _, s := range cfg.Value {
+		if !s.Shared {
+			delete(probed, s.ID)
+		}
+	}
+	return probed
+}
 
 // Latencies returns the usual probe latency of each storage.
 func (h *Health) Latencies() map[string]time.Duration { return h.watch.Usual() }

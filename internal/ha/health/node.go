@@ -183,16 +183,13 @@ func (n *Node) named(is func(*core.Storage) bool) []string {
 	return out
 }
 
-// Confirm has all storages probed soon. It returns when the last successful probe of each one started, or the zero time
-// for a storage in doubt.
+// Confirm has all storages probed soon. It returns when the last successful probe of each one started.
 func (n *Node) Confirm() map[string]time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	out := map[string]time.Time{}
 	for name, s := range n.storages {
-		if out[name] = s.good; s.machine.Doubtful() && !s.machine.Returning() {
-			out[name] = time.Time{}
-		}
+		out[name] = s.good
 		s.probeSoon()
 	}
 	return out

@@ -146,10 +146,6 @@ func TestConfirmReportsOnlyProbesThatSucceeded(t *testing.T) {
 		if got := n.Confirm(); got["ceph"].Before(broken) || !got["nas"].Before(broken) {
 			t.Errorf("nas hangs since %v; got %v", broken, got)
 		}
-		time.Sleep(5 * time.Second)
-		if got := n.Confirm(); !got["nas"].IsZero() {
-			t.Errorf("got %v for a storage in doubt", got["nas"])
-		}
 	})
 }
 

@@ -16,6 +16,8 @@ import (
 const (
 	// pathCheck is how often a stream's paths are counted.
 	pathCheck = 3 * time.Second
+	// maxPathCheck is that interval after several trials that got one path, as they always do with some peers.
+	maxPathCheck = 10 * pathCheck
 	// pathWait is how long a new connection may take to get its second path.
 	pathWait = time.Second
 )
@@ -65,15 +67,18 @@ func (d *streamDialer) dial(ctx context.Context, network, addr string) (net.Conn
 // closeForSecondPath closes a connection that has one path as soon as a new one would get two. etcd then dials again,
 // and meanwhile sends its messages as separate requests.
 func (d *streamDialer) closeForSecondPath(ctx context.Context, conn net.Conn, addr string) {
-	ticker := time.NewTicker(pathCheck)
-	defer ticker.Stop()
-	for {
+	for wait := pathCheck; ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-ticker.C:
+		case <-time.After(wait):
 		}
-		if network.Paths(conn) == 1 && d.getsTwoPaths(ctx, addr) && network.Paths(conn) == 1 {
+		switch {
+		case network.Paths(conn) != 1:
+			wait = pathCheck
+		case !d.getsTwoPaths(ctx, addr):
+			wait = min(2*wait, maxPathCheck)
+		case network.Paths(conn) == 1:
 			_ = conn.Close()
 			return
 		}
