@@ -30,15 +30,20 @@ func system(t *testing.T, script string) (ifupdown.System, *netconf.Config) {
 	return s, c
 }
 
-func TestTheCheckAcceptsAnMTUOnABridge(t *testing.T) {
+func TestTheCheckAcceptsWrongAndOldWarnings(t *testing.T) {
 	const mtu = `echo "warning: vmbr0: bridge inherits mtu from its ports. There is no need to assign mtu on a bridge";`
 	const mako = `echo "warning: unable to set template lookup path: are you sure 'python-mako'is installed?";`
 	for script, want := range map[string]string{
 		mtu + mako + "exit 1": "",
-		mako + "exit 1":       "exit status 1",
+		`grep -q new "$2" && echo 'warning: b: bridge-ports: invalid value "none"'; exit 1`: "",
+		`echo "warning: old"; exit 1`:                                          "",
+		`echo "warning: old"; grep -q new "$2" && echo "warning: new"; exit 1`: "exit status 1: warning: new",
+		`echo "error: Only one object with attribute x"; exit 1`:               "/etc/network/ifupdown2/ifupdown2.conf",
+		mako + "exit 1": "exit status 1",
 		mtu + `echo "error: $2: line3: x" >&2; exit 1`: "exit status 1: error: interfaces: line3: x",
 	} {
 		s, c := system(t, script)
+		c = testutil.Value(s.Parse(c.String() + "\niface new\n"))(t)
 		if err := s.Check(t.Context(), c); (err == nil) != (want == "") || err != nil && !strings.HasSuffix(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", script, err, want)
 		}

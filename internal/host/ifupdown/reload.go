@@ -16,16 +16,35 @@ import (
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// Check runs ifupdown2's syntax check on c and changes nothing.
+// Check runs ifupdown2's syntax check on c and changes nothing. The check fails on any warning, so Check accepts those
+// that are wrong, and those that the interfaces file already causes.
 func (s System) Check(ctx context.Context, c *netconf.Config) error {
 	messages, err := s.run(ctx, "ifup", c.String(), "--all", "--syntax-check")
-	// The check fails on an MTU for a bridge, although a reload resets a bridge without one to 1500.
-	bridgeMTU := func(m string) bool { return strings.Contains(m, "bridge inherits mtu from its ports") }
-	serious := slices.DeleteFunc(slices.Clone(messages), bridgeMTU)
-	if exit := new(exec.ExitError); errors.As(err, &exit) && len(messages) > 0 && len(serious) == 0 {
+	if !errors.As(err, new(*exec.ExitError)) || len(messages) == 0 {
+		return failure(err, messages)
+	}
+	if messages = slices.DeleteFunc(messages, wrongWarning); len(messages) == 0 {
 		return nil
 	}
-	return failure(err, serious)
+	if current, readErr := s.Read(); readErr == nil {
+		old, _ := s.run(ctx, "ifup", current.String(), "--all", "--syntax-check") // without output, nothing is excused
+		known := func(m string) bool { return strings.HasPrefix(m, "warning: ") && slices.Contains(old, m) }
+		if messages = slices.DeleteFunc(messages, known); len(messages) == 0 {
+			return nil
+		}
+	}
+	if strings.Contains(strings.Join(messages, " "), "Only one object with attribute") {
+		messages = append(messages, "use one VLAN-aware bridge, or set multiple_vlan_aware_bridge_support=1 in "+
+			"/etc/network/ifupdown2/ifupdown2.conf")
+	}
+	return failure(err, messages)
+}
+
+// wrongWarning recognizes warnings about lines that are necessary: a reload resets a bridge without an MTU to 1500, and
+// does not create one without bridge-ports.
+func wrongWarning(message string) bool {
+	return strings.Contains(message, "bridge inherits mtu from its ports") ||
+		strings.Contains(message, `bridge-ports: invalid value "none"`)
 }
 
 // Reload changes the kernel's interfaces from one configuration to another, and keeps the taps of guests attached. It
