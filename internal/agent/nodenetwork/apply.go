@@ -33,7 +33,7 @@ func (s *Service) ApplyNetwork(ctx context.Context, wait time.Duration) (string,
 	if err != nil {
 		return "", err
 	}
-	host, err := s.Machine.Host(ctx)
+	host, err := s.host(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -65,6 +65,7 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, host netconf
 	for line := range strings.Lines(netconf.Diff(f.current, f.staged)) {
 		t.Logf("%s", strings.TrimRight(line, "\r\n"))
 	}
+	note(t, f.staged.Notes())
 	check, err := s.check(ctx, f.staged)
 	if err != nil {
 		return fmt.Errorf("the syntax check failed, and nothing was changed: %w", err)

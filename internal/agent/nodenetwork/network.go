@@ -194,7 +194,7 @@ func (s *Service) EditNetwork(ctx context.Context, edit func(*netconf.Config, ne
 	if err != nil {
 		return err
 	}
-	host, err := s.Machine.Host(ctx)
+	host, err := s.host(ctx)
 	if err != nil {
 		return err
 	}
@@ -208,6 +208,20 @@ func (s *Service) EditNetwork(ctx context.Context, edit func(*netconf.Config, ne
 		return err
 	}
 	return s.write(s.stagedFile(), f.staged)
+}
+
+// host adds the addresses of the other nodes. No probe would notice that this node has taken one: it would answer itself.
+func (s *Service) host(ctx context.Context) (netconf.Host, error) {
+	h, err := s.Machine.Host(ctx)
+	h.Peers = map[netip.Addr]string{}
+	for _, n := range s.Nodes() {
+		for _, addr := range addressesOf(n) {
+			if n.Name != s.Node {
+				h.Peers[addr] = n.Name
+			}
+		}
+	}
+	return h, err
 }
 
 // write follows a symbolic link, and keeps the text private if the interfaces file is: it can contain passwords.

@@ -17,6 +17,8 @@ type Host struct {
 	Links map[string]string
 	// Guests are the tap devices of running guests, by bridge.
 	Guests map[string][]string
+	// Peers are the names of the other nodes, by their addresses.
+	Peers map[netip.Addr]string
 }
 
 // Create adds an interface. Invalid input is a *model.InvalidError that names the parameter.

@@ -36,6 +36,7 @@ func parse(text string) *netconf.Config {
 
 func host() netconf.Host {
 	h := netconf.Host{Links: map[string]string{"vmbr0": "bridge"}, Guests: map[string][]string{"vmbr0": {"tap100i0"}}}
+	h.Peers = map[netip.Addr]string{netip.MustParseAddr("192.0.2.99"): "n2"}
 	for _, nic := range []string{"eno1", "eno2", "ens5", "ens6", "ens7", "ens9"} {
 		h.Links[nic] = "eth"
 	}
@@ -197,6 +198,7 @@ func TestInvalidInputIsRefusedByField(t *testing.T) {
 		"create ens5.5 vlan; create vlan5 vlan vlan-raw-device=ens5":         "vlan-id: ens5.5 and vlan5",
 		"set eno2 cidr=10.0.0.1/8":                                           "cidr: eno2 cannot both",
 		"set ens5 cidr=192.0.2.11/25":                                        "cidr: eno1 and ens5 would both have the address",
+		"set ens5 cidr=192.0.2.99/24":                                        "cidr: 192.0.2.99 is an address of node n2",
 		"set ens5 cidr=10.0.0.1":                                             "cidr: \"10.0.0.1\" is not a valid",
 		"set ens5 cidr=10.0.0.255/24":                                        "cidr: 10.0.0.255 is the network or broadcast",
 		"set ens5 cidr6=10.0.0.1/8":                                          "cidr6: ",
@@ -235,6 +237,23 @@ func TestTheNodesAddressMayMoveButNotDisappear(t *testing.T) {
 	} {
 		if err := netconf.CheckApply(host(), current, mustRun(t, current, script), keep); (err == nil) != valid {
 			t.Errorf("%s: got %v", script, err)
+		}
+	}
+}
+
+func TestAHandWrittenAddressOfAPeerIsNotApplied(t *testing.T) {
+	staged := parse(sample(t) + "\nauto ens5\niface ens5\n address 192.0.2.99/24\n")
+	if err := netconf.CheckApply(host(), parse(sample(t)), staged, nil); !errors.Is(err, model.ErrInvalid) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestAVLANThatItsBridgeDoesNotCarryIsNoted(t *testing.T) {
+	for tag, want := range map[string]int{"1": 0, "10": 0, "11": 1, "150": 0, "200": 1} {
+		c := mustRun(t, parse(sample(t)), "create vmbr1 bridge bridge_ports=ens5 bridge_vlan_aware=1 bridge_vids=10,100-199; "+
+			"create vmbr1."+tag+" vlan autostart=1")
+		if notes := c.Notes(); len(notes) != want {
+			t.Errorf("VLAN %s: got %q", tag, notes)
 		}
 	}
 }

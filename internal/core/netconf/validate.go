@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -106,8 +107,8 @@ func (k *checker) checkLower(i Interface) {
 		case i.Kind != VLAN && (len(lower.Addresses) > 0 || lower.dynamic()):
 			cidr := "cidr" + suffix(!lower.Address(false).IsValid() && lower.Method != "dhcp")
 			k.report(map[string]string{i.Name: param, name: cidr},
-				"%s cannot both have an address and be a port of %s; delete its %s, and set the address on %s",
-				name, i.Name, cidr, i.Name)
+				"%s cannot both have an address and be a port of %s; delete its address, and set it on %s",
+				name, i.Name, i.Name)
 		case i.Kind == Bond && lower.MTU != 0 && lower.MTU != k.mtuOf(i):
 			k.report(mtus, "the MTU of %s differs from that of its bond %s; set it only on the bond", name, i.Name)
 		case i.Kind != Bond && i.MTU > k.mtuOf(lower):
@@ -124,6 +125,11 @@ func (k *checker) checkOwn(i Interface) {
 	if i.BondPrimary != "" && !slices.Contains(i.Ports, i.BondPrimary) {
 		k.report(map[string]string{i.Name: "bond-primary"}, "the primary %q is not a NIC of %s", i.BondPrimary, i.Name)
 	}
+	for _, a := range i.Addresses {
+		if peer := k.host.Peers[a.Addr()]; peer != "" {
+			k.report(map[string]string{i.Name: "cidr" + suffix(a.Addr().Is6())}, "%v", errPeerAddress(i.Name, a.Addr(), peer))
+		}
+	}
 	for _, g := range i.Gateways {
 		blame := map[string]string{i.Name: "gateway" + suffix(g.Is6())}
 		within := slices.ContainsFunc(i.Addresses, func(a netip.Prefix) bool {
@@ -138,6 +144,10 @@ func (k *checker) checkOwn(i Interface) {
 			k.report(blame, "the gateway %s is outside the subnet of %s", g, i.Name)
 		}
 	}
+}
+
+func errPeerAddress(name string, addr netip.Addr, peer string) error {
+	return model.Errorf(model.ErrInvalid, "%s is an address of node %s; give %s another one", addr, peer, name)
 }
 
 func (i Interface) has(addr netip.Addr) bool {
@@ -192,11 +202,39 @@ func checkGuests(h Host, before, after *Config) error {
 func CheckApply(h Host, current, staged *Config, keep []netip.Addr) error {
 	for _, addr := range keep {
 		if name := current.holder(addr); name != "" && staged.holder(addr) == "" {
-			return model.Invalidf("cidr"+suffix(addr.Is6()), "the cluster reaches this node at %s, which %s has now; "+
+			return model.Errorf(model.ErrInvalid, "the cluster reaches this node at %s, which %s has now; "+
 				"assign that address to an interface with autostart, or revert the changes", addr, name)
 		}
 	}
+	for addr, peer := range h.Peers { // the staged file may have been written by hand
+		if name := staged.holder(addr); name != "" {
+			return errPeerAddress(name, addr, peer)
+		}
+	}
 	return checkGuests(h, current, staged)
+}
+
+// Notes describes settings that are valid, but probably not intended.
+func (c *Config) Notes() []string {
+	var notes []string
+	for _, i := range c.Started() {
+		bridge, _ := c.Interface(i.Parent)
+		if i.Kind == VLAN && i.Tag != 1 && bridge.VLANAware && len(bridge.Ports) > 0 && !bridge.carries(i.Tag) {
+			notes = append(notes, fmt.Sprintf("%s reaches only this node's guests, because the VLAN IDs of %s lack %d",
+				i.Name, bridge.Name, i.Tag))
+		}
+	}
+	return notes
+}
+
+// carries reports whether the VLAN IDs of a bridge include tag. Without any, its ports may have their own.
+func (i Interface) carries(tag int) bool {
+	return i.VIDs == "" || slices.ContainsFunc(splitList(i.VIDs), func(item string) bool {
+		from, to, _ := strings.Cut(item, "-")
+		first, _ := strconv.Atoi(from)
+		last, _ := strconv.Atoi(cmp.Or(to, from))
+		return first <= tag && tag <= last
+	})
 }
 
 // holder returns the interface that gets addr at boot, or "".
