@@ -106,11 +106,13 @@ var autoconf = regexp.MustCompile(`(?m)^([ \t]*iface[ \t]+\S+[ \t]+inet6[ \t]+)a
 
 func (p *planner) checkAddresses() error {
 	mgmt, cluster := p.addresses()
-	_, subnet := holder(p.links, mgmt)
+	mgmtNIC, subnet := holder(p.links, mgmt)
 	if !subnet.IsValid() {
 		return model.Invalidf("mgmt", "no interface has the address %s; use one that 'ip address' shows", mgmt)
 	}
 	switch has, _ := holder(p.links, cluster); {
+	case p.ClusterNIC != "" && (p.ClusterNIC == mgmtNIC.Name || slices.Contains(mgmtNIC.Ports, p.ClusterNIC)):
+		return model.Invalidf("cluster-nic", "%s has the management address; use another NIC", p.ClusterNIC)
 	case has.Name == "" && p.ClusterNIC == "":
 		return model.Invalidf("cluster", "no interface has the address %s; to assign it to a NIC, specify it with its "+
 			"prefix length and add --cluster-nic NIC", cluster)

@@ -115,7 +115,7 @@ func TestInvalidOptionsAreRefusedByFlag(t *testing.T) {
 		"add --cluster-nic":              {Cluster: "10.9.2.11/24"},
 		"cluster-nic: also specify":      {Cluster: "10.9.2.11", ClusterNIC: "ens5"},
 		"cluster-nic: this machine":      {Cluster: "10.9.2.11/24", ClusterNIC: "ens9"},
-		"cluster-nic: ens4 cannot":       {Cluster: "10.9.2.11/24", ClusterNIC: "ens4"},
+		"cluster-nic: ens4 has the management":       {Cluster: "10.9.2.11/24", ClusterNIC: "ens4"},
 		"cluster-nic: vmbr0 already":     {Cluster: "10.9.2.11/24", ClusterNIC: "vmbr0"},
 		"is in the management network":   {Cluster: "10.9.1.12/24", ClusterNIC: "ens5"},
 		"network or broadcast address":   {Cluster: "10.9.2.0/24", ClusterNIC: "ens5"},

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/signal"
 	"strings"
@@ -81,18 +82,13 @@ It ends with 'sauh doctor'. The exit status is 0 unless a step fails (1) or doct
 	f.StringSliceVar(&r.NTP, "ntp", nil, "additional time servers for chrony")
 	f.StringSliceVar(&r.Peers, "peer", nil, "other nodes to add to /etc/hosts, as NAME=ADDRESS")
 	f.BoolVarP(&r.yes, "yes", "y", false, "use the defaults and do not ask for confirmation")
-	f.BoolVar(&r.dryRun, "dry-run", false, "show the plan and change nothing")
+	f.BoolVar(&r.dryRun, "dry-run", false, "show the plan for the flags and defaults, without questions or changes")
 	return cmd
 }
 
 func (r *initRun) run(ctx context.Context, m setup.Machine) error {
 	r.answers = bufio.NewReader(r.env.Stdin)
-	if !r.yes && !r.dryRun {
-		if err := r.interview(ctx, m); err != nil {
-			return err
-		}
-	}
-	plan, err := m.Plan(ctx, r.Options)
+	plan, err := r.plan(ctx, m)
 	if invalid := new(model.InvalidError); errors.As(err, &invalid) {
 		return fmt.Errorf("--%s: %s", invalid.Param, invalid.Msg)
 	} else if err != nil {
@@ -119,6 +115,32 @@ func (r *initRun) run(ctx context.Context, m setup.Machine) error {
 		return err
 	}
 	return r.examine(ctx, plan.Member)
+}
+
+// plan asks again for an answer that the plan rejects.
+func (r *initRun) plan(ctx context.Context, m setup.Machine) (*setup.Plan, error) {
+	if r.yes || r.dryRun {
+		return m.Plan(ctx, r.Options)
+	}
+	asked := map[string]*string{"node": &r.Node, "mgmt": &r.Mgmt, "cluster": &r.Cluster, "cluster-nic": &r.ClusterNIC, "bridge": &r.Bridge}
+	maps.DeleteFunc(asked, func(_ string, value *string) bool { return *value != "" })
+	for {
+		if err := r.interview(ctx, m); err != nil {
+			return nil, err
+		}
+		plan, err := m.Plan(ctx, r.Options)
+		invalid := new(model.InvalidError)
+		if !errors.As(err, &invalid) || asked[invalid.Param] == nil {
+			return plan, err
+		}
+		fmt.Fprintln(r.env.Stderr, "error: "+invalid.Msg)
+		*asked[invalid.Param] = ""
+		for _, related := range []string{"cluster", "cluster-nic"} { // either may be the one to correct
+			if value := asked[related]; value != nil && strings.HasPrefix(invalid.Param, "cluster") {
+				*value = ""
+			}
+		}
+	}
 }
 
 // interview asks for the options that no flag has set.

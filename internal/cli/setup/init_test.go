@@ -51,6 +51,17 @@ func TestInitSuggestsWhatItDetects(t *testing.T) {
 	}
 }
 
+func TestInitAsksAgainForAWrongAnswer(t *testing.T) {
+	d := setuptest.New(t)
+	out, err := runInit(t, d, "Bad Name\n\n10.9.2.11/24\nens4\n\n"+"n1\n"+"10.9.2.11/24\n\nyes\n", "", nil)
+	testutil.Must(t, err)
+	for _, want := range []string{`error: "Bad Name" cannot`, "error: ens4 has the management address", "node is ready"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("%q is missing from:\n%s", want, out)
+		}
+	}
+}
+
 func TestInitChangesNothingWithoutConsent(t *testing.T) {
 	for _, c := range []struct{ stdin, args, want string }{
 		{"", "--dry-run", "reload the network"},
