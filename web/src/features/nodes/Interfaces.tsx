@@ -52,7 +52,7 @@ function ApplyDialog({ node }: { node: string }) {
     >
       <Text size="sm">
         {t(
-          "Connections may pause for a few seconds. If the node then cannot reach a node or gateway that it reaches now, it restores the current configuration and keeps your changes pending.",
+          "Connections may pause for a few seconds. If the node then cannot reach a node, gateway or storage that it reaches now, it restores the current configuration and keeps your changes pending.",
         )}
       </Text>
       <Advanced>
@@ -92,7 +92,7 @@ function Pending({ node, status, mayEdit }: { node: string; status: NetworkStatu
       {status.conflict && <Notice tone="warn">{sentence(status.conflict)}</Notice>}
       <Panel
         title={t("Pending changes")}
-        description={t("The list above includes these changes. They take effect when you apply them.")}
+        description={t("The list below includes these changes. They take effect when you apply them.")}
         actions={actions}
       >
         <PlainText text={status.changes ?? ""} label={t("Pending changes")} />
@@ -159,6 +159,7 @@ export function Interfaces({ node }: { node: string }) {
   return (
     <>
       {status?.read_only && <Notice title={t("The interfaces are read-only")}>{sentence(status.read_only)}</Notice>}
+      {status?.changes && <Pending node={node} status={status} mayEdit={mayEdit} />}
       <Panel title={t("Interfaces")} actions={editable && <CreateMenu node={node} all={all} />} flush>
         <Loaded query={interfaces}>
           {(rows) => (
@@ -192,7 +193,6 @@ export function Interfaces({ node }: { node: string }) {
           )}
         </Loaded>
       </Panel>
-      {status?.changes && <Pending node={node} status={status} mayEdit={mayEdit} />}
     </>
   );
 }

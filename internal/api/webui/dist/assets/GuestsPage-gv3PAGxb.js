@@ -1,1 +1,0 @@
-import{Bn as e,O as t}from"./frame-CedQ2i_P.js";import{t as n}from"./GuestList-BZNyQpjl.js";import{wn as r}from"./vendor-BVtHrr-u.js";var i=r();function a(){return i.jsx(t,{title:e(`Guests`),children:i.jsx(n,{})})}export{a as default};

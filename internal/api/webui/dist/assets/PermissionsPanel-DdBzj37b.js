@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-Xv_n5kLj.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-BjI9j_a6.js";
