@@ -101,7 +101,7 @@ func sentence(err error) string {
 	}
 	text := strings.Join(strings.Fields(err.Error()), " ")
 	if flags, ok := strings.CutPrefix(text, "required flag(s) "); ok {
-		return "missing required flags: " + strings.ReplaceAll(strings.TrimSuffix(flags, " not set"), `"`, "--")
+		return "missing required flags: --" + strings.NewReplacer(`", "`, ", --", `"`, "").Replace(strings.TrimSuffix(flags, " not set"))
 	}
 	text = shortName.ReplaceAllString(text, "name '$1' is too short: it must have at least two characters")
 	text = badName.ReplaceAllString(text, "invalid name '$1': it must start with a letter and contain only letters, digits, - and _")

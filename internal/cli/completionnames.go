@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/cli/cluster"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/netconf"
 	"sauh.dev/sauh/internal/core/units"
 )
 
@@ -28,6 +29,8 @@ func argumentLister(path, name string) lister {
 		return nil
 	case "ha rules add TYPE", "ha-manager rules add TYPE", "ha-manager rules set TYPE":
 		return words("node-affinity", "resource-affinity")
+	case "network show INTERFACE", "network set INTERFACE", "network remove INTERFACE":
+		return interfaceNames()
 	case "ha fence set TYPE":
 		return words("ipmi", "redfish", "ceph")
 	case "vm rollback NAME", "vm snapshots delete NAME":
@@ -66,7 +69,11 @@ func flagLister(path, name string) lister {
 	if path+" "+name == "storage add rbd pool" { // elsewhere it is a pool of ZFS, or one that is yet to be made
 		return cephPoolNames
 	}
+	if path+" "+name == "network create type" {
+		return words(netconf.Bridge, netconf.Bond, netconf.VLAN)
+	}
 	return map[string]lister{
+		"bond-mode": words(netconf.BondModes()...), "ports": commaList(interfaceNames()), "slaves": commaList(interfaceNames()),
 		"output": words("table", "json", "yaml"), "node": nodeNames(), "to": nodeNames(), "target": nodeNames(), "nodes": commaList(nodeNames()),
 		"storage": storageNames(), "targetstorage": storageNames(), "statestorage": storageNames(), "storages": commaList(storageNames()),
 		"guests": commaList(guestNumbers()), "resources": commaList(prefixed("vm:", guestNumbers())), "groups": commaList(groupNames()),
@@ -87,6 +94,13 @@ func nodeNames() lister {
 		st, err := c.ClusterStatus(ctx)
 		return st.Nodes, err
 	}, func(n api.NodeStatus) string { return explained(n.Name, cluster.NodeState(n)) })
+}
+
+// interfaceNames lists those of the local node.
+func interfaceNames() lister {
+	return each(func(c *client.Client, ctx context.Context) ([]client.Interface, error) {
+		return c.Interfaces(ctx, client.LocalNode)
+	}, func(i client.Interface) string { return explained(fmt.Sprint(i["iface"]), fmt.Sprint(i["type"])) })
 }
 
 func storageNames() lister {

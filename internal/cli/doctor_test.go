@@ -3,7 +3,6 @@ package cli_test
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"os"
 	"regexp"
 	"slices"
@@ -54,11 +53,15 @@ func TestTheCommandsThatFindingsRecommendExist(t *testing.T) {
 			if i := slices.IndexFunc(words, func(w string) bool { return strings.ToLower(w) != w }); i >= 0 {
 				words = words[:i] // what follows are arguments
 			}
+			flag := ""
+			if i := slices.IndexFunc(words, func(w string) bool { return w[0] == '-' }); i >= 0 {
+				words, flag = words[:i], words[i]
+			}
 			named++
-			var stderr strings.Builder
-			m := &cli.Program{Env: command.Env{Stdout: io.Discard, Stderr: &stderr, Getenv: func(string) string { return "" }, Now: now}}
-			if m.Run(t.Context(), append([]string{"help"}, words...)) != 0 {
-				t.Errorf("%s: %s", p.Code, stderr.String())
+			var stdout, stderr strings.Builder
+			m := &cli.Program{Env: command.Env{Stdout: &stdout, Stderr: &stderr, Getenv: func(string) string { return "" }, Now: now}}
+			if m.Run(t.Context(), append([]string{"help"}, words...)) != 0 || !strings.Contains(stdout.String(), flag) {
+				t.Errorf("%s: no such command or flag: %s %s", p.Code, match[1], stderr.String())
 			}
 		}
 	}

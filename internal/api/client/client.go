@@ -154,7 +154,7 @@ func (e *UnreachableError) Error() string {
 	}
 	where := ""
 	if errors.Is(e.Err, fs.ErrNotExist) { // perhaps there never was one
-		where = "; if this machine is not a node, log in to one with 'sauh login https://NODE:8006'"
+		where = ", or run 'sauh init' on a new node; if this machine is not a node, log in to one with 'sauh login https://NODE:8006'"
 	}
 	return fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh agent'%s (%v)",
 		e.Address, where, innermost(e.Err))

@@ -144,8 +144,8 @@ func TestARefusalWithoutABodyIsThePhraseOfTheStatusLine(t *testing.T) {
 func TestAnAgentThatIsNotThereIsNamedByItsSocket(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "none")
 	_, err := client.New(client.Options{Socket: socket}).ClusterStatus(t.Context())
-	want := fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh agent'; "+
-		"if this machine is not a node, log in to one with 'sauh login https://NODE:8006' (no such file or directory)", socket)
+	want := fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh agent', "+
+		"or run 'sauh init' on a new node; if this machine is not a node, log in to one with 'sauh login https://NODE:8006' (no such file or directory)", socket)
 	var lost *client.UnreachableError
 	if !errors.As(err, &lost) || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)

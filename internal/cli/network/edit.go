@@ -91,7 +91,14 @@ func inFlagTerms(err error) error {
 	}
 	var texts []string
 	for _, name := range slices.Sorted(maps.Keys(refused.Errors)) {
-		texts = append(texts, prefixes[name]+refused.Errors[name])
+		text := refused.Errors[name]
+		switch { // the API's schema allows more than Sauh does
+		case name == "bond_mode" && strings.Contains(text, "enumeration"):
+			text = "use one of " + strings.Join(netconf.BondModes(), ", ")
+		case name == "iface" && strings.Contains(text, "characters long"):
+			text = "an interface name must have 2 to 15 characters"
+		}
+		texts = append(texts, prefixes[name]+text)
 	}
 	return errors.New(strings.Join(texts, "; "))
 }
@@ -116,6 +123,9 @@ func create(env *command.Env) *cobra.Command {
 	kind := cmd.Flags().String("type", "", "bridge, bond or vlan")
 	_ = cmd.MarkFlagRequired("type")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if !slices.Contains([]string{netconf.Bridge, netconf.Bond, netconf.VLAN}, *kind) {
+			return command.UsageError(cmd, "--type must be bridge, bond or vlan")
+		}
 		params := given()
 		takeEmpty(params)
 		params.Set("iface", args[0])

@@ -150,8 +150,8 @@ func diff(env *command.Env) *cobra.Command {
 func apply(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "apply", Short: "Apply the staged changes, and roll them back if they cut the node off",
-		Long: "Apply the staged changes. The node rolls them back if the reload fails, or if it no longer reaches a node or " +
-			"a gateway that it reached before. The command then exits with status 1, and the changes stay staged.",
+		Long: "Apply the staged changes. The node rolls them back if the reload fails, or if it no longer reaches a node, " +
+			"gateway or storage that it reached before. The command then exits with status 1, and the changes stay staged.",
 		Example: "  sauh network apply\n  sauh network apply --node n2 --wait 60s", Args: command.Args(),
 	}
 	node := nodeFlag(cmd)

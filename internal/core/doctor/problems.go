@@ -115,7 +115,7 @@ func Problems() []Problem {
 		{
 			AgentDown, Error,
 			"The agent is not running on this node.",
-			"Start it with 'systemctl start sauh-agent'; 'journalctl -u sauh-agent' shows why it stopped. " +
+			"Start it with 'systemctl start sauh-agent', or with 'sauh init' on a new node; 'journalctl -u sauh-agent' shows why it stopped. " +
 				"Until then, other nodes and guests are not checked.",
 		},
 		{
@@ -261,12 +261,12 @@ func Problems() []Problem {
 		{
 			ClocksApart, Warning,
 			"The node clocks differ.",
-			"Run chrony with the same servers on every node: 'apt-get install chrony', then 'chronyc tracking'.",
+			"Give chrony the same servers on every node with 'sauh init --ntp SERVER', then check 'chronyc tracking'.",
 		},
 		{
 			ClockFree, Warning,
 			"A node's clock is not synchronized.",
-			"Run chrony with reachable servers: 'apt-get install chrony', then 'chronyc sources'.",
+			"Give chrony a reachable server with 'sauh init --ntp SERVER', then check 'chronyc sources'.",
 		},
 		{
 			NameWrong, Warning,
