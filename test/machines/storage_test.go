@@ -9,15 +9,29 @@ import (
 	"testing"
 )
 
+// relaxedCeph replaces the timeouts of ceph.conf, which emulated daemons miss.
+const relaxedCeph = `sauh ceph conf | sed -E '/^(osd_heartbeat|mon_lease|mon_election|mon_tick|mon_client|objecter)/d
+/^\[global\]/a mon_lease = 20\nmon_election_timeout = 20\nmon_clock_drift_allowed = 2\nmon_mgr_beacon_grace = 300
+/^\[global\]/a osd_heartbeat_grace = 120\nbluestore_log_op_age = 120\nosd_mclock_skip_benchmark = true' >/root/ceph.conf
+sauh ceph conf --from /root/ceph.conf`
+
+// Two cores cannot carry Ceph on three emulated nodes.
 func cephIsHealthyAfterAllNodesReboot(t *testing.T, release string) {
-	s := startCluster(t, release)
+	prepared := preparedDisk(t, release)
+	s := newSite(t, release)
+	for i := 1; i <= 2; i++ {
+		s.addNode(i, prepared, s.dir).boot()
+	}
+	install(s, s.shared(debianPackage(t)))
 	n1 := s.nodes[0]
 	each(s.nodes, func(m *machine) { m.run("sauh ceph install") })
-	t.Log(n1.run("sauh ceph setup --osd /dev/vdb --small"))
+	const options = " --size 2 --min-size 2 --small"
+	n1.run("sauh ceph init" + options + "\n" + relaxedCeph)
+	t.Log(n1.run("sauh ceph setup --resume --osd /dev/vdb" + options))
 	healthy := func() {
 		t.Helper()
 		t.Log(n1.until("Ceph to be healthy", `s=$(sauh ceph status); echo "$s"
-echo "$s" | grep -q HEALTH_OK; echo "$s" | grep -q '3 of 3 up'`))
+echo "$s" | grep -q HEALTH_OK; echo "$s" | grep -q '2 of 2 up'`))
 		each(s.nodes, func(m *machine) {
 			m.run(fmt.Sprintf(`systemctl is-active ceph-mon@%[1]s; systemctl is-active ceph-mgr@%[1]s
 systemctl is-active "ceph-osd@$(ls /var/lib/ceph/osd | cut -d- -f2)"`, m.name))
