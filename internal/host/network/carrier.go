@@ -30,6 +30,9 @@ const (
 	// closeFile: how many seconds a connection without any path lives on. In the kernel's 60 whoever waits on it
 	// is not told that it is dead, and does not connect again.
 	closeFile = "/proc/sys/net/mptcp/close_timeout"
+	// blackholeFile: for how many seconds Linux 6.12 and later stop using multipath TCP after a connection succeeded
+	// only on a late SYN without it. The kernel suspects a middlebox, but a peer that was booting has the same effect.
+	blackholeFile = "/proc/sys/net/mptcp/blackhole_timeout"
 )
 
 // KeepMultipath keeps the node's addresses, one in each network, endpoints of multipath TCP for as long as
@@ -213,4 +216,5 @@ func preferFastSwitchover() {
 	_ = os.WriteFile(staleLossFile, []byte("1"), 0o644)
 	_ = os.WriteFile(rtoMaxFile, []byte("1000"), 0o644)
 	_ = os.WriteFile(closeFile, []byte("1"), 0o644)
+	_ = os.WriteFile(blackholeFile, []byte("0"), 0o644)
 }

@@ -238,6 +238,9 @@ func TestEnableMultipathIsIdempotent(t *testing.T) {
 			t.Errorf("endpoints (-want +got):\n%s", d)
 		}
 	}
+	if timeout, err := os.ReadFile(blackholeFile); err == nil && string(timeout) != "0\n" {
+		t.Errorf("an outage would turn multipath TCP off for %q seconds", timeout)
+	}
 	if err := EnableMultipath(t.Context(), []netip.Addr{netip.MustParseAddr("10.9.3.1")}); !errors.Is(err, errNoInterface) {
 		t.Errorf("an address that no interface has: error %v, want errNoInterface", err)
 	}

@@ -64,8 +64,8 @@ func (d *streamDialer) dial(ctx context.Context, network, addr string) (net.Conn
 	return &stream{Conn: conn, silence: d.silence, stop: stop}, nil
 }
 
-// closeForSecondPath closes a connection that has one path as soon as a new one would get two. etcd then dials again,
-// and meanwhile sends its messages as separate requests.
+// closeForSecondPath closes a connection that has one path, or has fallen back to plain TCP, as soon as a new one would
+// get two. etcd then dials again, and meanwhile sends its messages as separate requests.
 func (d *streamDialer) closeForSecondPath(ctx context.Context, conn net.Conn, addr string) {
 	for wait := pathCheck; ; {
 		select {
@@ -74,11 +74,11 @@ func (d *streamDialer) closeForSecondPath(ctx context.Context, conn net.Conn, ad
 		case <-time.After(wait):
 		}
 		switch {
-		case network.Paths(conn) != 1:
+		case network.Paths(conn) > 1:
 			wait = pathCheck
 		case !d.getsTwoPaths(ctx, addr):
 			wait = min(2*wait, maxPathCheck)
-		case network.Paths(conn) == 1:
+		case network.Paths(conn) < 2:
 			_ = conn.Close()
 			return
 		}
