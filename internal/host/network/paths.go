@@ -18,7 +18,9 @@ const (
 type subflowState struct{ state uint8 }
 
 // subflowAddrs is struct mptcp_subflow_addrs.
-type subflowAddrs struct{ _, remote [128]byte }
+type subflowAddrs struct{ _, remote sockaddrStorage }
+
+type sockaddrStorage [128]byte
 
 // Paths returns how many of the peer's addresses a multipath TCP connection reaches with an established subflow. It
 // returns 0 for any other connection, and if the kernel does not say.
@@ -39,10 +41,10 @@ func Paths(conn net.Conn) int {
 	if err != nil || len(states) != len(addrs) {
 		return 0
 	}
-	remotes := map[subflowAddrs]bool{} // the blank field is not compared
+	remotes := map[sockaddrStorage]bool{}
 	for i, s := range states {
 		if s.state == unix.BPF_TCP_ESTABLISHED {
-			remotes[addrs[i]] = true
+			remotes[addrs[i].remote] = true
 		}
 	}
 	return len(remotes)
