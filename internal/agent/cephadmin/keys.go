@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -20,6 +21,9 @@ import (
 
 // On a storage of the cluster's own Ceph whose user is daemons.NodeUsers, each node opens its guests' disks as a user of its own, which may use the pools of such storages that the node has, and
 // nothing else. So the key of one node can be made void alone. It is with Ceph and on that node, not in the store.
+
+// keyTimeout covers several runs of `ceph`, each of which takes seconds on a slow or busy node.
+const keyTimeout = time.Minute
 
 // nodeKeys is what is known of these users.
 type nodeKeys struct {
@@ -98,7 +102,7 @@ func (c *Service) ownKey(ctx context.Context, tried ...pveconf.Storage) error {
 	if !more {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, keyTimeout)
 	defer cancel()
 	if _, err := c.files(ctx); err != nil { // or another Ceph would be asked
 		return err
@@ -151,7 +155,7 @@ func (c *Service) voidKeys(ctx context.Context) error {
 	if slices.Equal(now, c.keys.members) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, keyTimeout)
 	defer cancel()
 	if _, err := c.files(ctx); err != nil { // or another Ceph would be asked
 		return err
