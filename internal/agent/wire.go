@@ -79,8 +79,8 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	m.Peers = peer.New(peer.Deps{Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, TLS: m.client})
 	m.Storages = storages.New(storages.Deps{
 		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
-		Mounts: a.Opts.Paths.Mounts(),
-		Admit:  func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
+		Profile: times, Mounts: a.Opts.Paths.Mounts(),
+		Admit: func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
 	})
 	m.ActiveSyncs = new(replication.ActiveSyncs)
 	locks := guest.NewLocks(guest.LocksDeps{Released: m.kick, Before: m.ActiveSyncs.Cancel})

@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
@@ -47,7 +46,7 @@ func flagCommand(flag string, set bool) []string {
 
 // ScrubCephOSD implements api.CephMaintenance.
 func (c *Service) ScrubCephOSD(ctx context.Context, id int, deep bool) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*c.Storages.Timeout())
 	defer cancel()
 	return scrub(ctx, daemons.Ask, id, deep)
 }
@@ -92,7 +91,7 @@ func (c *Service) CephCrushMap(ctx context.Context) (string, error) {
 	if _, err := c.AskCeph(ctx, "osd", "getcrushmap", "--out-file", file); err != nil {
 		return "", err
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	text, err := sys.Output(ctx, "crushtool", "--decompile", file)
 	if errors.Is(err, sys.ErrNoProgram) {

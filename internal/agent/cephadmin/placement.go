@@ -22,7 +22,7 @@ import (
 
 // AskCeph implements api.Ceph.
 func (c *Service) AskCeph(ctx context.Context, question ...string) (json.RawMessage, error) {
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	answer, err := daemons.Ask(ctx, question...)
 	if err != nil {
@@ -69,7 +69,7 @@ func ValidateConf(old, next []byte) error {
 
 // SetCephOSD implements api.Ceph.
 func (c *Service) SetCephOSD(ctx context.Context, id int, in bool) error {
-	ctx, cancel := context.WithTimeout(ctx, 3*storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, 3*c.Storages.Timeout())
 	defer cancel()
 	return setOSD(ctx, daemons.Ask, id, in)
 }
@@ -100,7 +100,7 @@ const (
 
 // SetCephRack implements api.Ceph.
 func (c *Service) SetCephRack(ctx context.Context, node, rack string) error {
-	ctx, cancel := context.WithTimeout(ctx, 3*storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, 3*c.Storages.Timeout())
 	defer cancel()
 	tree, err := cephTree(ctx, daemons.Ask)
 	if err != nil {
@@ -222,7 +222,7 @@ func spreadPools(ctx context.Context, ask asker, tree ceph.Tree) error {
 
 // CephSpread implements api.Ceph. Of a clone it counts what it has itself.
 func (c *Service) CephSpread(ctx context.Context, volid string) ([]ceph.Share, error) {
-	ctx, cancel := context.WithTimeout(ctx, 3*storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, 3*c.Storages.Timeout())
 	defer cancel()
 	set, err := c.Storages.Cached()
 	if err != nil {

@@ -168,7 +168,7 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 	}
 	c := all[i]
 	// The task holds the guest's lock, so a storage that hangs must end it with an error.
-	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(c.volumes))*storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(c.volumes))*f.Storages.Timeout())
 	defer cancel()
 	if _, err := f.Keeper.Common(ctx, c.Job.ID, c.volumes); err != nil {
 		return nil, err

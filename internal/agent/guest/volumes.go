@@ -87,7 +87,7 @@ func (c *Volumes) Delete(ctx context.Context, volume string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	return drv.Delete(ctx, volume)
 }

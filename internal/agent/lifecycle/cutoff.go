@@ -8,7 +8,6 @@ import (
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
-	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
@@ -72,7 +71,7 @@ func (c *cutOff) allWell(ctx context.Context) bool {
 
 // givenUp reports whether nobody watches an image that the process has open to write.
 func (c *cutOff) givenUp(ctx context.Context, p *guest.Process) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	if p.Incoming.Load() {
 		return false, nil

@@ -100,7 +100,7 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	if err != nil || len(all) == 0 {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.Storages.Timeout())
 	defer cancel()
 	if _, err := l.Store.Get(ctx, model.IntentPrefix+id.String(), store.Linearizable); !errors.Is(err, store.ErrNotFound) {
 		return err // it is moving

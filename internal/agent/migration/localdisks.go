@@ -143,7 +143,7 @@ func lengthOf(ctx context.Context, d qemu.Disk, set storages.Set) (int64, error)
 	if !ok {
 		return 0, model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be copied; move %s to another storage first", name, d.ID)
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	src, release, err := from.Source(ctx, d.Volume, "")
 	if err != nil {
@@ -247,7 +247,7 @@ func (a *Target) allocateOne(ctx context.Context, id model.VMID, d move.Disk, se
 	if err != nil {
 		return "", err
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	want := storage.Allocation{VMID: id, Format: storage.FormatOn(drv, storage.Format(d.Format)), Size: d.Size}
 	if d.Medium { // a cloud-init drive, whose name says that it is one

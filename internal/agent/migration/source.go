@@ -487,7 +487,7 @@ func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) e
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, d.Storages.Timeout())
 	defer cancel()
 	_, err := peer.Call[struct{}](ctx, d.Peers, target, "migrate/check", r)
 	return err

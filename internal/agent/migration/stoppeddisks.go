@@ -135,7 +135,7 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 	if err == nil {
 		err = d.moveFile(ctx, id, target, rev, volumes)
 	}
-	late, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
+	late, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.Storages.Timeout())
 	defer cancel()
 	if err != nil {
 		if back := deps.Withdraw(late, id, rev); back != nil && !errors.Is(back, store.ErrConflict) {

@@ -163,7 +163,7 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 	}
 	gib, err := strconv.ParseFloat(size, 64)
 	if err != nil { // the name of a volume
-		ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+		ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 		defer cancel()
 		if _, _, err := drv.File(ctx, disk.Volume); err != nil {
 			return model.Invalidf(key, "%v", err)
@@ -204,7 +204,7 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 
 // withSize is the value of a disk or CD that is there, with its size, which programs expect as Proxmox VE writes it. Where its storage does not tell, it is left out.
 func (c *Creator) withSize(ctx context.Context, disk pveconf.Disk) string {
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	props := disk.Props
 	name, _ := state.VolumeStorage(disk.Volume)
@@ -333,13 +333,13 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume) (storage.Volume, 
 		defer cancel()
 		return drv.Import(ctx, v.alloc, v.file)
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	return drv.Allocate(ctx, v.alloc)
 }
 
 func (c *Creator) deleteVolumes(ctx context.Context, vols []storage.Volume) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.Storages.Timeout())
 	defer cancel()
 	for _, v := range vols {
 		name, _ := state.VolumeStorage(v.ID)

@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
-	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -68,7 +67,7 @@ func (c *Creator) checkUnused(ctx context.Context, volume string) error {
 	if !ok {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	return checker.CheckUnused(ctx, volume)
 }
@@ -160,7 +159,7 @@ func (c *Creator) searchLeft(ctx context.Context, id model.VMID, remove bool, t 
 		return nil //nolint:nilerr // nothing is lost by not knowing
 	}
 	var errs []error
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	for _, s := range set.All {
 		drv, err := set.Driver(s.ID)

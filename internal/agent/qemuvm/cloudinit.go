@@ -50,7 +50,7 @@ func EnsureCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, se
 	if err != nil {
 		return fmt.Errorf("%s: %w", d.Key, err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	if _, _, err = drv.File(ctx, d.Volume); !errors.Is(err, storage.ErrNotFound) {
 		return err
@@ -70,7 +70,7 @@ func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set
 	if !ok {
 		return nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	custom, err := customCloudInit(ctx, conf.CloudInit().Custom, set)
 	if err != nil {
@@ -96,7 +96,7 @@ func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set
 
 // ReadMedia reads what a guest that runs finds on the disks that it only reads, by their volumes. What its configuration says by now may be something else.
 func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []move.Disk, set storages.Set) (map[string][]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	out := map[string][]byte{}
 	for _, d := range disks {

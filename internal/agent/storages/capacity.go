@@ -26,15 +26,15 @@ type capacity struct {
 	running  chan struct{} // closed when the current measurement ends; nil if there is none
 }
 
-// get returns a recent result, or waits for a new one. A measurement outlives ctx by up to Timeout, so that a slow
+// get returns a recent result, or waits for a new one. A measurement outlives ctx by up to timeout, so that a slow
 // Ceph is reported to the next caller. Errors are not reused.
 func (c *capacities) get(
-	ctx context.Context, key string, measure func(context.Context) (storage.Capacity, error),
+	ctx context.Context, key string, timeout time.Duration, measure func(context.Context) (storage.Capacity, error),
 ) (storage.Capacity, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for other, e := range c.of {
-		if e.running == nil && time.Since(e.measured) > capacityInterval+Timeout {
+		if e.running == nil && time.Since(e.measured) > capacityInterval+timeout {
 			delete(c.of, other)
 		}
 	}
@@ -48,7 +48,7 @@ func (c *capacities) get(
 	known := !e.measured.IsZero() && e.err == nil
 	if e.running == nil && (!known || time.Since(e.measured) >= capacityInterval) {
 		e.running = make(chan struct{})
-		go c.measure(context.WithoutCancel(ctx), e, measure)
+		go c.measure(context.WithoutCancel(ctx), e, timeout, measure)
 	}
 	if !known {
 		done := e.running
@@ -64,8 +64,10 @@ func (c *capacities) get(
 	return e.value, e.err
 }
 
-func (c *capacities) measure(ctx context.Context, e *capacity, measure func(context.Context) (storage.Capacity, error)) {
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+func (c *capacities) measure(
+	ctx context.Context, e *capacity, timeout time.Duration, measure func(context.Context) (storage.Capacity, error),
+) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	value, err := measure(ctx)
 	c.mu.Lock()

@@ -20,7 +20,7 @@ func TestASlowCephIsMeasuredRarelyAndStillReported(t *testing.T) {
 		poll := func(times int) (failed int) {
 			for range times {
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
-				got, err := c.get(ctx, "rbd", func(context.Context) (storage.Capacity, error) {
+				got, err := c.get(ctx, "rbd", Timeout, func(context.Context) (storage.Capacity, error) {
 					calls.Add(1)
 					if time.Sleep(2500 * time.Millisecond); down.Load() {
 						return storage.Capacity{}, errors.New("no monitor")

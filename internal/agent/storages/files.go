@@ -57,7 +57,7 @@ func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) erro
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
 	defer cancel()
 	return k.CheckFile(ctx, f)
 }
@@ -174,7 +174,7 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 	if in {
 		volid, member = volid+".ova", "/"+member
 	}
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	if plain := storage.UnescapeImport(volid); plain != volid && storage.IsImport(volid) {
 		if file, err := pathOf(ctx, d, plain); err == nil {

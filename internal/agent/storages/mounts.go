@@ -50,7 +50,7 @@ func (s *Service) unmountFormer(ctx context.Context) error {
 			keep = append(keep, d)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	return nfs.Leave(ctx, set.local.mounts, &set.local.waits, keep)
 }

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -31,7 +32,7 @@ import (
 )
 
 const (
-	// Timeout bounds each question to a storage.
+	// Timeout bounds a request that needs no storage driver. For the others, see [Service.Timeout].
 	Timeout = 10 * time.Second
 	// ImportTimeout is how long the copy of an image may stand still. qemu-img tells of each hundredth: that of 16 TiB takes an hour and a half at 30 MiB/s.
 	ImportTimeout = 2 * time.Hour
@@ -45,6 +46,8 @@ type Deps struct {
 	Files   state.Guests
 	Quorate func() bool
 	Tasks   *task.List
+	// Profile lengthens the timeout on slow machines.
+	Profile lease.Params
 	// Mounts is the directory that records which exports the agent has mounted.
 	Mounts string
 	// Admit makes ready what a storage needs before it is tried; nil for nothing.
@@ -61,7 +64,18 @@ type Service struct {
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
-	return &Service{Deps: d, local: storageLocal{mounts: d.Mounts}}
+	return &Service{Deps: d, local: storageLocal{mounts: d.Mounts, timeout: d.Profile.Stretch(Timeout)}}
+}
+
+// Timeout bounds each request to a storage.
+func (s *Service) Timeout() time.Duration { return s.local.timeout }
+
+// Timeout bounds each request to a storage.
+func (s Set) Timeout() time.Duration {
+	if s.local == nil {
+		return Timeout
+	}
+	return s.local.timeout
 }
 
 // Set is storage.cfg at one revision, on one node.
@@ -73,10 +87,11 @@ type Set struct {
 
 // storageLocal is what this node remembers of its storages beside their drivers, which are made for each use.
 type storageLocal struct {
-	waits  storage.Waits
-	turns  storage.Turns
-	mounts string // directory with the notes of what was mounted
-	nfs    struct {
+	waits   storage.Waits
+	turns   storage.Turns
+	mounts  string // directory with the notes of what was mounted
+	timeout time.Duration
+	nfs     struct {
 		once  sync.Once
 		known bool
 	}
@@ -210,7 +225,7 @@ func (s *Service) Info(ctx context.Context, st pveconf.Storage) api.StorageInfo 
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		defer cancel()
 		if st.Type == "rbd" {
-			info.Capacity, err = s.capacities.get(ctx, string(state.SectionText(st.Section)), d.Capacity)
+			info.Capacity, err = s.capacities.get(ctx, string(state.SectionText(st.Section)), s.Timeout(), d.Capacity)
 		} else {
 			info.Capacity, err = d.Capacity(ctx)
 		}
@@ -302,7 +317,7 @@ func (s *Service) VolumePath(ctx context.Context, volid string) (string, error) 
 	if snippets, ok := d.(snippetStore); ok && isSnippet(volid) {
 		return snippets.SnippetPath(volid)
 	}
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	return pathOf(ctx, d, volid)
 }
@@ -333,7 +348,7 @@ func (s *Service) answers(ctx context.Context, add pveconf.Storage, writing bool
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	_, err = d.Capacity(ctx)
 	if t, ok := d.(storage.Tried); ok && err == nil && writing {
@@ -504,7 +519,7 @@ func (s *Service) Content(ctx context.Context, name string) ([]storage.Volume, e
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	volumes, err := d.List(ctx)
 	if snippets, ok := d.(snippetStore); ok && err == nil {
@@ -523,7 +538,7 @@ func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.All
 	if !s.Quorate() {
 		return storage.Volume{}, state.WriteError("allocate a volume on "+name, store.ErrNoQuorum)
 	}
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	return d.Allocate(ctx, a)
 }
@@ -615,14 +630,14 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	if err != nil {
 		return "", err
 	}
-	asking, cancel := context.WithTimeout(ctx, Timeout)
+	asking, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	if err := s.neededElsewhere(asking, d, volid); err != nil {
 		return "", err
 	}
 	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
 		t.Logf("deleting volume %s", volid)
-		ctx, cancel := context.WithTimeout(ctx, Timeout)
+		ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 		defer cancel()
 		if err := remove(ctx, volid); err != nil {
 			return err
@@ -659,7 +674,7 @@ func (s Set) File(ctx context.Context, volid string) (string, storage.Format, er
 	if err != nil {
 		return "", "", err
 	}
-	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	return d.File(ctx, volid)
 }
