@@ -51,7 +51,7 @@ import (
 func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
 	m.wireState(a, times)
-	m.wireStartPath(a)
+	m.wireStartPath(a, times)
 	m.wireGuests(a)
 	m.wireMigration(a)
 	m.wireFencing(a, times)
@@ -96,7 +96,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 }
 
 // wireStartPath creates the runtimes, the process table and the starter above them.
-func (m *Member) wireStartPath(a *Agent) {
+func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	paths := a.Opts.Paths
 	m.Hooks = guest.NewHooks(guest.HooksDeps{
 		Log: m.Log, Store: m.Store, Files: m.Guests, Storages: m.Storages, Usable: guest.Executable,
@@ -139,7 +139,8 @@ func (m *Member) wireStartPath(a *Agent) {
 		}),
 	}
 	m.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
-		Node: m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: runtimes, Protector: m.Protector,
+		Profile: times,
+		Node:    m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: runtimes, Protector: m.Protector,
 		Processes: m.Processes, Memory: m.Memory, Volumes: m.Volumes,
 		Disks: qemuvm.Disks{Service: m.DiskOps, Processes: m.Processes}, Hooks: m.Hooks,
 		Adopt: func(ctx context.Context, id model.VMID, logf func(string, ...any)) error {

@@ -4,6 +4,9 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"os"
+	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -47,6 +50,37 @@ func TestGuestsStartAtBootInTheirOrderAndWaitForOneAnother(t *testing.T) {
 			t.Error(diff)
 		}
 	})
+}
+
+func TestAGuestStartsAtBootOnceItsStorageReturns(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	dir := n.Storage("late", "")
+	config := func(id model.VMID, more string) { n.Put(model.GuestConfigKey("n1", id), "memory: 32\n"+more) }
+	disk := "virtio0: " + n.Allocate("late", 100) + "\n"
+	config(100, "onboot: 1\nstartup: order=1\n"+disk)
+	config(101, "onboot: 1\nvirtio0: "+n.Allocate("late", 101)+"\n")
+	config(102, "onboot: 1\nstartup: order=2\n")
+	testutil.Must(t, os.Rename(dir, dir+".away"))
+	// starts reports for each attempt whether it reached the fixture's QEMU, which ends at once.
+	starts := func() map[string][]bool {
+		reachedQEMU := map[string][]bool{}
+		for _, task := range slices.Backward(testutil.Value(n.Agent.Tasks.ListTasks(t.Context()))(t)) {
+			if err := n.Agent.Tasks.Wait(t.Context(), task.UPID); err != nil {
+				reachedQEMU[task.ID] = append(reachedQEMU[task.ID], strings.Contains(err.Error(), "out of luck"))
+			}
+		}
+		return reachedQEMU
+	}
+	done := make(chan struct{})
+	go func() { n.Member.Power.StartOnBoot(t.Context()); close(done) }()
+	testutil.Eventually(t, "all guests were tried", func() bool { return len(starts()) == 3 })
+	config(101, "onboot: 0\n")
+	n.Sync()
+	testutil.Must(t, os.Rename(dir+".away", dir))
+	<-done
+	if diff := cmp.Diff(map[string][]bool{"100": {false, true}, "101": {false}, "102": {true}}, starts()); diff != "" {
+		t.Error(diff)
+	}
 }
 
 func TestAGuestsStartupOptionSetsItsShutdownTimeout(t *testing.T) {

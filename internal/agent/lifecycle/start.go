@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
@@ -35,6 +36,8 @@ type StarterDeps struct {
 	Volumes   *guest.Volumes
 	Disks     diskRecovery
 	Hooks     *guest.Hooks
+	// Profile lengthens the time for a start on slow machines.
+	Profile lease.Params
 	// Adopt turns the replicas of a guest that has failed over to this node into its disks.
 	Adopt func(ctx context.Context, id model.VMID, logf func(string, ...any)) error
 }
@@ -143,7 +146,7 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(whole, startDeadline)
+	ctx, cancel := context.WithTimeout(whole, s.Profile.Stretch(startDeadline))
 	defer cancel()
 	if err := s.CheckOpen(); err != nil {
 		return err
@@ -198,7 +201,7 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	}
 	s.Protector.WriteMarkers(ctx, p.Config, o.Storages, r.Markers)
 	if p.Config.HugePages() != "" { // QEMU clears them first, in up to a second per GiB
-		ctx, cancel = context.WithTimeout(whole, startDeadline+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
+		ctx, cancel = context.WithTimeout(whole, s.Profile.Stretch(startDeadline)+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
 		defer cancel()
 	}
 	if err := s.launch(ctx, r.ID, p, o, at, r.Log); err != nil || p.from == nil {
