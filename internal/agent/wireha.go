@@ -30,7 +30,7 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 	})
 	m.Fencing = fencing.NewFencer(fencing.FencerDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness,
-		Heartbeat: m.Heartbeats.LastSeen, Quorate: m.Store.Quorate,
+		Heartbeat: m.Heartbeats.LastSeen, Quorate: m.Store.Quorate, Profile: times,
 	})
 	m.Failovers = failover.New(failover.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,

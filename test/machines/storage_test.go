@@ -24,10 +24,12 @@ func cephIsHealthyAfterAllNodesReboot(t *testing.T, release string) {
 	}
 	install(s, s.shared(debianPackage(t)))
 	n1 := s.nodes[0]
-	each(s.nodes, func(m *machine) { m.run("sauh ceph install") })
+	// ceph-crash would keep the node's only CPU busy with attempts to post reports.
+	each(s.nodes, func(m *machine) { m.run("systemctl mask ceph-crash; sauh ceph install") })
 	const options = " --size 2 --min-size 2 --small"
 	n1.run("sauh ceph init" + options + "\n" + relaxedCeph)
 	t.Log(n1.run("sauh ceph setup --resume --osd /dev/vdb" + options))
+	n1.run("sauh ha fence set ceph blocklist ask-timeout=60 timeout=120")
 	healthy := func() {
 		t.Helper()
 		t.Log(n1.until("Ceph to be healthy", `s=$(sauh ceph status); echo "$s"
@@ -38,7 +40,7 @@ systemctl is-active "ceph-osd@$(ls /var/lib/ceph/osd | cut -d- -f2)"`, m.name))
 		})
 	}
 	healthy()
-	g := n1.createGuest(100, "ceph", "--set onboot=1")
+	g := n1.createGuest(100, "ceph", "--set onboot=1 --set startup=down=20") // Ceph stops before it can shut down
 	g.awaitWrites()
 	each(s.nodes, (*machine).reboot)
 	s.awaitCluster()

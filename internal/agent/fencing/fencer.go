@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ha/fence"
@@ -36,6 +37,8 @@ type FencerDeps struct {
 	// Heartbeat is when the last one of a node arrived.
 	Heartbeat func(node string) (corefence.Sign, bool)
 	Quorate   func() bool
+	// Profile lengthens the time for restoring storage access on slow machines.
+	Profile lease.Params
 }
 
 // Fencer has the methods of ha/fence.cfg asked and fired when the manager says so, and rehearses them while nothing is wrong. What an answer proves,
@@ -162,7 +165,7 @@ func (f *Fencer) Set(snap mirror.Snapshot, key SetKey) *fence.Set {
 		},
 		Rehearsal: func(method string) corefence.Rehearsal { return rehearsals[method] },
 		Members:   func() []string { return memberAddresses(f.Mirror.Snapshot()) },
-		Run:       sys.Output, Now: sys.BootTime, Wall: time.Now,
+		Run:       sys.Output, Now: sys.BootTime, Wall: time.Now, Profile: f.Profile,
 	})
 	f.sets[key] = builtSet{s, from}
 	return s
@@ -674,7 +677,7 @@ func (f *Fencer) serve(ctx context.Context, snap mirror.Snapshot, node string, e
 		return
 	}
 	defer done()
-	ctx, cancel := context.WithTimeout(ctx, serveLimit)
+	ctx, cancel := context.WithTimeout(ctx, f.Profile.Stretch(serveLimit))
 	defer cancel()
 	alive := func(ctx context.Context) error {
 		if err := f.noteServed(ctx, node); err != nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ha/fence/ceph"
@@ -41,6 +42,8 @@ type Env struct {
 	// Now is CLOCK_BOOTTIME, Wall the date.
 	Now  func() time.Duration
 	Wall func() time.Time
+	// Profile is the HA profile of the cluster.
+	Profile lease.Params
 }
 
 // Build makes the set of a node out of ha/fence.cfg. Nothing is sent to anybody. A method that cannot be made, for want of its
@@ -93,7 +96,7 @@ func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 		}
 		b := ceph.New(ceph.Config{
 			Node: n.Name, Addresses: n.Addresses, Guests: n.Guests, Storages: c.Storages, Conf: c.Conf, User: c.CephUser,
-			Members: env.Members, Run: env.Run, Now: env.Now, Wall: env.Wall,
+			Members: env.Members, Run: env.Run, Now: env.Now, Wall: env.Wall, Profile: env.Profile,
 		})
 		m.Fencer, m.Release = b, b.Release
 		return m, nil

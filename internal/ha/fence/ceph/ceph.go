@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -57,6 +58,8 @@ type Config struct {
 	// Now is the clock of the evidence, Wall the date.
 	Now  func() time.Duration
 	Wall func() time.Time
+	// Profile lengthens takeBackLimit along with the times from which it is derived.
+	Profile lease.Params
 }
 
 // Blocklist is the blocklist as far as it concerns one node. Its calls may overlap.
@@ -206,7 +209,7 @@ func (b *Blocklist) Release(ctx context.Context, dead fence.Dead, still func(con
 const takeBackLimit = 3 * time.Second
 
 func (b *Blocklist) takeBack(ctx context.Context, e entry, still func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, takeBackLimit)
+	ctx, cancel := context.WithTimeout(ctx, b.cfg.Profile.Stretch(takeBackLimit))
 	defer cancel()
 	err := still(ctx)
 	if err == nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/fence/ceph"
 	"sauh.dev/sauh/internal/ha/fence/fencetest"
@@ -149,6 +151,24 @@ func TestEntriesAreTakenBackOnlyOnceTheGuestsAreDeadAndOnlyOurs(t *testing.T) {
 		if diff := cmp.Diff([]string{"10.77.0.12:0/0", "10.77.0.11:0/77"}, c.Blocked()); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
 		}
+	}
+}
+
+func TestTheSlowProfileAllowsMoreTimeToRemoveAnEntry(t *testing.T) {
+	_, cfg := setUp(t)
+	cfg.Profile = testutil.Value(lease.Profile(lease.ProfileSlow))(t)
+	b := ceph.New(cfg)
+	testutil.Value(b.Shoot(testutil.Context(t, time.Minute)))(t)
+	began, asked := time.Now(), atomic.Bool{}
+	testutil.Must(t, b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, func(ctx context.Context) error {
+		asked.Store(true)
+		if end, _ := ctx.Deadline(); end.Sub(began) < 12*time.Second || time.Until(end) > 12*time.Second {
+			t.Errorf("the removal may take %v, want 12s", time.Until(end))
+		}
+		return nil
+	}))
+	if !asked.Load() {
+		t.Error("no entry was removed")
 	}
 }
 
