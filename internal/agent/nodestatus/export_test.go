@@ -18,6 +18,8 @@ func (h *Health) Back() *func() []string { return &h.back }
 
 func (h *Health) Doubts() *func() []string { return &h.doubts }
 
+func (h *Health) Excuse(id model.VMID) string { return h.excuse(id) }
+
 func (h *Health) Publish(ctx context.Context, sure bool) { h.publish(ctx, sure) }
 
 func (h *Health) State() *func() health.State { return &h.state }

@@ -199,6 +199,29 @@ func TestAPanicIsKnownToTheNextAgentUntilTheGuestIsReset(t *testing.T) {
 	}
 }
 
+func TestANetworkChangeWaitsOnlyForSharedStorages(t *testing.T) {
+	n := agenttest.NewHANode(t)
+	n.Storage("disks", "")
+	n.Sync()
+	h := nodestatus.NewHealth(n.Member.Health.HealthDeps)
+	(*h.Watch()).Set([]health.Target{{Name: "nas"}, {Name: "disks"}}, nil)
+	got := h.ConfirmStorages()
+	if _, ok := got["nas"]; !ok || len(got) != 1 {
+		t.Errorf("got %v, want only nas", got)
+	}
+}
+
+func TestASilentGuestIsExcusedDuringANetworkChange(t *testing.T) {
+	for changing, want := range map[bool]string{false: "", true: "network change"} {
+		h := nodestatus.NewHealth(nodestatus.HealthDeps{
+			Log: slog.Default(), NetworkChanging: func() bool { return changing }, Held: func(model.VMID) string { return "" },
+		})
+		if got := h.Excuse(100); got != want {
+			t.Errorf("network changing: %v: got %q, want %q", changing, got, want)
+		}
+	}
+}
+
 // heardOf is when this node's last renewal came through.
 type heardOf time.Duration
 
