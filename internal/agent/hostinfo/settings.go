@@ -73,7 +73,7 @@ type Settings struct {
 
 // Interfaces implements api.Surroundings.
 func (Settings) Interfaces(ctx context.Context) ([]api.Interface, error) {
-	list, err := network.Interfaces(ctx)
+	list, err := network.WithTunnels(ctx)
 	out := make([]api.Interface, len(list))
 	for i, x := range list {
 		out[i] = api.Interface(x)

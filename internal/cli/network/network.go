@@ -8,8 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
-	"slices"
 	"strings"
 	"time"
 
@@ -18,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/netconf"
 	"sauh.dev/sauh/internal/core/nettrial"
 )
 
@@ -108,11 +107,17 @@ func show(env *command.Env) *cobra.Command {
 			return inFlagTerms(err)
 		}
 		return out.Print(i, func(w io.Writer) {
-			var pairs []string
-			for _, key := range slices.Sorted(maps.Keys(i)) {
-				pairs = append(pairs, key, field(i, key))
+			pairs := []string{"name", field(i, "iface"), "type", field(i, "type"), "active", yesNo(i, "active")}
+			for _, s := range settings() {
+				switch {
+				case !s.boolean:
+					pairs = append(pairs, s.flag, field(i, s.param))
+				case s.flag == "autostart" || field(i, "type") == netconf.Bridge:
+					pairs = append(pairs, s.flag, yesNo(i, s.param))
+				}
 			}
-			output.Fields(w, pairs...)
+			output.Fields(w, append(pairs, "IPv4 method", field(i, "method"), "IPv6 method", field(i, "method6"),
+				"other options", field(i, "options"), "defined in", field(i, "file"))...)
 		})
 	})
 	return cmd

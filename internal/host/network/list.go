@@ -15,7 +15,7 @@ import (
 // Interface is one of the node's own. The loopback and what belongs to guests are none.
 type Interface struct {
 	Name string
-	Kind string // "eth", "bridge", "bond" or "vlan"
+	Kind string // "eth", "bridge", "bond" or "vlan"; from [WithTunnels] also "unknown"
 	Up   bool
 	MTU  int
 	// Addresses are those that a person or a DHCP server gave it, Leased if it was a server.
@@ -36,6 +36,14 @@ type Interface struct {
 
 // Interfaces are the node's, by name.
 func Interfaces(ctx context.Context) ([]Interface, error) {
+	list, err := WithTunnels(ctx)
+	return slices.DeleteFunc(list, func(i Interface) bool { return i.Kind == unknownKind }), err
+}
+
+const unknownKind = "unknown"
+
+// WithTunnels is [Interfaces] plus those of other kinds, such as dummy, VXLAN and WireGuard interfaces.
+func WithTunnels(ctx context.Context) ([]Interface, error) {
 	links, err := netlink.LinkList()
 	if err != nil {
 		return nil, fmt.Errorf("list the network interfaces: %w", err)
@@ -51,7 +59,7 @@ func Interfaces(ctx context.Context) ([]Interface, error) {
 		}
 	}
 	for _, l := range links {
-		if i, master := out[l.Attrs().Index], out[l.Attrs().MasterIndex]; i != nil && master != nil {
+		if i, master := out[l.Attrs().Index], out[l.Attrs().MasterIndex]; i != nil && i.Kind != unknownKind && master != nil {
 			master.Ports = append(master.Ports, i.Name)
 		}
 	}
@@ -80,6 +88,9 @@ func describe(l netlink.Link, names map[int]string) *Interface {
 		i.Kind, i.Tag, i.Parent = "vlan", l.VlanId, names[a.ParentIndex]
 	case *netlink.Device, *netlink.Veth: // a container's card is a veth
 		i.Kind = "eth"
+	case *netlink.Tuntap, *netlink.Ifb: // these belong to guests
+	default:
+		i.Kind = unknownKind
 	}
 	if i.Kind == "" || a.Flags&net.FlagLoopback != 0 {
 		return nil

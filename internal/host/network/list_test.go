@@ -1,6 +1,7 @@
 package network
 
 import (
+	"net"
 	"net/netip"
 	"testing"
 
@@ -45,6 +46,14 @@ func TestAVLANNamesItsParentAndABondItsMode(t *testing.T) {
 	bond := describe(&netlink.Bond{LinkAttrs: netlink.LinkAttrs{Name: "bond0"}, Mode: netlink.BOND_MODE_802_3AD}, names)
 	want := []*Interface{{Name: "eno1.7", Kind: "vlan", Tag: 7, Parent: "eno1"}, {Name: "bond0", Kind: "bond", Mode: "802.3ad"}}
 	if diff := cmp.Diff(want, []*Interface{vlan, bond}); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestOtherKindsAreUnknownAndTapsAreLeftOut(t *testing.T) {
+	dummy := describe(&netlink.Dummy{LinkAttrs: netlink.LinkAttrs{Name: "dummy0", Flags: net.FlagUp}}, nil)
+	tap := describe(&netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: "tap100i0"}}, nil)
+	if diff := cmp.Diff([]*Interface{{Name: "dummy0", Kind: "unknown", Up: true}, nil}, []*Interface{dummy, tap}); diff != "" {
 		t.Error(diff)
 	}
 }

@@ -17,7 +17,9 @@ import (
 func interfaceRows(kernel []api.Interface, config api.NetworkConfig) []rest.Object {
 	running, rows := map[string]api.Interface{}, map[string]rest.Object{}
 	for _, i := range kernel {
-		running[i.Name], rows[i.Name] = i, kernelRow(i)
+		if running[i.Name] = i; i.Kind != netconf.Unknown { // other kinds are listed only if the file defines them
+			rows[i.Name] = kernelRow(i)
+		}
 	}
 	current := map[string]netconf.Interface{}
 	for _, i := range config.Current {

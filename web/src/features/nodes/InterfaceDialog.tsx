@@ -37,6 +37,14 @@ const modes = ["active-backup", "802.3ad", "balance-rr", "balance-xor", "broadca
 const hasPrimary = (mode: string) => ["active-backup", "balance-tlb", "balance-alb"].includes(mode);
 const hasHash = (mode: string) => ["802.3ad", "balance-xor", "balance-tlb"].includes(mode);
 
+/** The interfaces of these types that have no address and belong to no bridge or bond. */
+function freePorts(all: Interface[], types: string[]): string[] {
+  const used = new Set(all.flatMap((one) => (one.bridge_ports ?? one.slaves ?? "").split(" ")));
+  return all
+    .filter((one) => types.includes(one.type) && !used.has(one.iface) && !one.cidr && !one.cidr6)
+    .map(({ iface }) => iface);
+}
+
 function freeName(prefix: string, all: Interface[]): string {
   const taken = new Set(all.map(({ iface }) => iface));
   let number = 0;
@@ -81,8 +89,10 @@ export function InterfaceDialog({ node, type, all, old }: Props) {
   const form = useForm({ initialValues: initialValues(type, all, old), validate: { iface: required } });
   const { bond_mode: mode, bridge_vlan_aware: aware, iface: name } = form.values;
   const namedVlan = name.includes(".");
-  const nics = all.filter((one) => one.type === "eth").map(({ iface }) => iface);
-  const portsHint = t("Separate names with spaces. NICs of this node: {{nics}}", { nics: nics.join(", ") });
+  const ports = freePorts(all, type === "bridge" ? ["eth", "bond", "vlan"] : ["eth"]).join(", ");
+  const portsHint = ports
+    ? t("Separate names with spaces. Not in use: {{ports}}", { ports })
+    : t("Separate names with spaces. All NICs are in use.");
   const titles: Record<string, string> = { bridge: t("Create bridge"), bond: t("Create bond"), vlan: t("Create VLAN") };
 
   const save = ({ iface, ...values }: typeof form.values) => {

@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-BL3BFwp1.js";

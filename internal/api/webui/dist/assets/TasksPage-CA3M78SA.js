@@ -1,1 +1,0 @@
-import{Bn as e,O as t}from"./frame-BJOL6KZD.js";import{t as n}from"./TaskHistory-B0pnRHTk.js";import{wn as r}from"./vendor-BVtHrr-u.js";var i=r();function a(){return i.jsx(t,{title:e(`Tasks`),children:i.jsx(n,{})})}export{a as default};
