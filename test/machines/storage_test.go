@@ -32,7 +32,8 @@ func cephIsHealthyAfterAllNodesReboot(t *testing.T, release string) {
 	n1.run("sauh ha fence set ceph blocklist ask-timeout=60 timeout=120")
 	healthy := func() {
 		t.Helper()
-		t.Log(n1.until("Ceph to be healthy", `s=$(sauh ceph status); echo "$s"
+		t.Log(n1.until("Ceph to be healthy", `sleep 20 # each query takes seconds of CPU time
+s=$(sauh ceph status); echo "$s"
 echo "$s" | grep -q HEALTH_OK; echo "$s" | grep -q '2 of 2 up'`))
 		each(s.nodes, func(m *machine) {
 			m.run(fmt.Sprintf(`systemctl is-active ceph-mon@%[1]s; systemctl is-active ceph-mgr@%[1]s

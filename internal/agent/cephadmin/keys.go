@@ -65,6 +65,7 @@ func nodeRights(all []pveconf.Storage, node string) (out []string) {
 func (c *Service) KeepKeys(ctx context.Context) {
 	said := ""
 	for ctx.Err() == nil {
+		began := time.Now()
 		err := c.ownKey(ctx)
 		if err == nil {
 			err = c.voidKeys(ctx)
@@ -75,7 +76,7 @@ func (c *Service) KeepKeys(ctx context.Context) {
 			said = err.Error()
 			c.Log.Warn("cannot update the nodes' Ceph keys for guest disks yet", "err", err)
 		}
-		state.Sleep(ctx, cephPace)
+		state.Rest(ctx, began, cephPace, c.Storages.Timeout())
 	}
 }
 

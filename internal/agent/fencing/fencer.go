@@ -427,10 +427,11 @@ func (f *Fencer) Readmit(ctx context.Context) { f.whileActive(ctx, releaseLook, 
 
 func (f *Fencer) whileActive(ctx context.Context, pace time.Duration, do func(context.Context)) {
 	for ctx.Err() == nil {
+		began := time.Now()
 		if f.active.Load() && f.Quorate() {
 			do(ctx)
 		}
-		state.Sleep(ctx, pace)
+		state.Rest(ctx, began, pace, f.Profile.Stretch(rehearseLook))
 	}
 }
 

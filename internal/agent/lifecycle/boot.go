@@ -66,12 +66,13 @@ func (o *Power) startAllAtBoot(ctx context.Context, files []state.Guest) (waitin
 // startWhenStoragesReturn starts waiting guests in their order. It skips those that a user has meanwhile started,
 // migrated, added to HA or set not to start at boot.
 func (o *Power) startWhenStoragesReturn(ctx context.Context, waiting []model.VMID) {
-	deadline := time.Now().Add(bootPatience)
+	began := time.Now()
+	deadline := began.Add(bootPatience)
 	for pause := time.Second; len(waiting) > 0; pause = min(2*pause, 15*time.Second) {
-		if state.Sleep(ctx, pause); ctx.Err() != nil {
+		if state.Rest(ctx, began, pause, o.Storages.Timeout()); ctx.Err() != nil {
 			return
 		}
-		if time.Now().After(deadline) {
+		if began = time.Now(); began.After(deadline) {
 			o.Log.Warn("storages are still unreachable; start these guests with `sauh vm start`", "guests", waiting)
 			return
 		}

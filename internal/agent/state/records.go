@@ -151,6 +151,12 @@ func Sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
+// Rest pauses a loop for twice as long as its last attempt took, within the given limits. On an overloaded node,
+// attempts that time out and are repeated at once would keep each other from ever succeeding.
+func Rest(ctx context.Context, began time.Time, least, most time.Duration) {
+	Sleep(ctx, max(least, min(2*time.Since(began), most)))
+}
+
 // NewUUID returns a random UUID.
 func NewUUID() string {
 	var b [16]byte
