@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"path/filepath"
 	"time"
 
@@ -46,6 +47,10 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 		NetworkChanging: func() bool { return m.Network.Applying() },
 		Settled:         func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(m.Guests, id, p) },
 		Panics:          nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.ActiveSyncs.OutOfSpace,
+		LostLocks: sys.HasLostLocks,
+		Restart: func(ctx context.Context, id model.VMID, p *guest.Process, why string) error {
+			return m.Power.RestartForDisks(ctx, id, p, why)
+		},
 	})
 	m.Load = nodestatus.NewLoad(nodestatus.LoadDeps{
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Paths: paths,

@@ -35,6 +35,7 @@ func scenarios() []scenario {
 		{"watchdog", []string{"12"}, watchdogResetsTheNodeBeforeTheTakeover},
 		{"bond", []string{"13"}, bondSurvivesALinkLossAndVLANsStaySeparate},
 		{"rollback", both, badNetworkChangeIsRolledBack},
+		{"nfs", []string{"13"}, guestRestartsAfterLosingItsNFSLocks},
 		{"ceph", []string{"13"}, cephIsHealthyAfterAllNodesReboot},
 		{"volumes", []string{"12"}, specialVolumesWorkOnBlockDevices},
 		{"upgrade", []string{"13"}, packageUpgradeRestartsNoGuest},

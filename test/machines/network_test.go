@@ -162,7 +162,11 @@ func badNetworkChangeIsRolledBack(t *testing.T, release string) {
 	s.nodes[1].run(jumbo + "; sauh network apply")
 	for _, change := range []string{wrongPort + "; " + wrongCable, wrongPort, wrongCable, jumbo} {
 		n1.run(change)
-		_, err := n1.try("sauh network apply")
+		var err error
+		until(t, "the node to be idle enough for a trial", func() error {
+			_, err = n1.try("sauh network apply")
+			return is(err == nil || !strings.Contains(err.Error(), "less busy"), "%v", err)
+		})
 		t.Log(err)
 		if err == nil || !strings.Contains(err.Error(), "rolled back") {
 			t.Fatalf("applying %q: got %v, want a rollback", change, err)

@@ -239,18 +239,20 @@ func (s *site) undisturbed() func() {
 // addNFS exports a directory of the host as the storage nas. It offers no NFS 4.2, because Debian 12's
 // nfs-ganesha answers READ_PLUS wrongly, which Linux 6.12 uses. Like a real server's, its lease outlasts the trial of
 // a network change.
-func (s *site) addNFS() {
+func (s *site) addNFS() { s.addNFSWithLease(120) }
+
+func (s *site) addNFSWithLease(seconds int) {
 	s.t.Helper()
 	export := filepath.Join(s.dir, "export")
 	testutil.Must(s.t, os.Mkdir(export, 0o755))
 	config := filepath.Join(s.dir, "ganesha.conf")
 	testutil.Must(s.t, os.WriteFile(config, fmt.Appendf(nil, `NFS_CORE_PARAM { Enable_NLM = false; Enable_RQUOTA = false; }
-NFSV4 { Minor_Versions = 0, 1; Graceless = true; RecoveryBackend = fs; Lease_Lifetime = 120; Only_Numeric_Owners = true; }
+NFSV4 { Minor_Versions = 0, 1; Graceless = true; RecoveryBackend = fs; Lease_Lifetime = %d; Only_Numeric_Owners = true; }
 EXPORT {
 	Export_Id = 1; Path = "%s"; Pseudo = /export; Protocols = 4; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys;
 	FSAL { Name = VFS; }
 }
-`, export), 0o644))
+`, seconds, export), 0o644))
 	const serve = `mount -t tmpfs run /run; mount -t tmpfs state /var/lib/nfs; mkdir -p /run/rpcbind /var/lib/nfs/ganesha
 rpcbind; ganesha.nfsd -F -f "$0" -N NIV_WARN -L "$1" -p /run/ganesha.pid`
 	server := exec.Command("unshare", "--pid", "--kill-child", "--mount-proc",

@@ -49,6 +49,25 @@ systemctl is-active "ceph-osd@$(ls /var/lib/ceph/osd | cut -d- -f2)"`, m.name))
 	g.verify(2)
 }
 
+func guestRestartsAfterLosingItsNFSLocks(t *testing.T, release string) {
+	s := startCluster(t, release)
+	n1 := s.nodes[0]
+	s.addNFSWithLease(20)
+	direct, cached := n1.createGuest(100, "nas", ""), n1.createGuest(101, "nas", "")
+	cached.awaitWrites()
+	n1.run(`sauh vm stop 101
+sauh vm set 101 --set "virtio0=$(sauh qm config 101 | sed -n 's/^virtio0: //p'),cache=writeback"; sauh vm start 101`)
+	direct.awaitWrites()
+	cached.awaitWrites()
+	check := s.undisturbed()
+	n1.run(`nft add table inet outage; nft add chain inet outage out '{ type filter hook output priority 0; }'
+nft add rule inet outage out tcp dport 2049 drop; sleep 60; nft delete table inet outage`)
+	n1.until("the kernel to report the lost locks", "dmesg | grep 'NFS.*lost .* locks'")
+	direct.verify(2)
+	cached.verify(3)
+	check()
+}
+
 func specialVolumesWorkOnBlockDevices(t *testing.T, release string) {
 	if release != "12" {
 		t.Skip("scripts/openzfs.sh builds OpenZFS only for Debian 12")

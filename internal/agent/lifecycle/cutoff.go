@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
@@ -61,7 +62,7 @@ func (c *cutOff) allWell(ctx context.Context) bool {
 		if looks[p] < cutOffLooks {
 			continue
 		}
-		if err := c.anew(ctx, id, p); err != nil {
+		if err := c.RestartForDisks(ctx, id, p, blocklisted); err != nil {
 			c.Log.Warn("cannot restart guest with blocklisted Ceph disks yet", "vmid", id, "err", err)
 		}
 	}
@@ -98,28 +99,32 @@ func (c *cutOff) givenUp(ctx context.Context, p *guest.Process) (bool, error) {
 	return false, nil
 }
 
-// anew ends a guest's process and starts the guest, as after a power cut.
-func (c *cutOff) anew(ctx context.Context, id model.VMID, p *guest.Process) error {
-	file, err := c.Files.Own(id)
+const blocklisted = "Ceph blocklisted this node while it was unresponsive, and the guest's disks are still inaccessible"
+
+// RestartForDisks starts a task that kills and restarts a guest whose process has lost its disks for good.
+func (o *Power) RestartForDisks(ctx context.Context, id model.VMID, p *guest.Process, why string) error {
+	if !o.Quorate() {
+		return state.WriteError("restart the guest", store.ErrNoQuorum)
+	}
+	file, err := o.Files.Own(id)
 	if err != nil {
 		return err
 	}
 	if err := notLocked(file.Config, api.PowerRequest{}); err != nil {
 		return err
 	}
-	_, err = c.Tasks.Start(ctx, "qmstart", id, "start", func(ctx context.Context, t *task.Task) error {
-		if c.Processes.Get(id) != p {
+	_, err = o.Tasks.Start(ctx, "qmstart", id, "start", func(ctx context.Context, t *task.Task) error {
+		if o.Processes.Get(id) != p {
 			return nil
 		}
-		t.Logf("Ceph blocklisted this node while it was unresponsive, and the guest's disks are still inaccessible; " +
-			"restarting the guest (equivalent to a power loss)")
+		t.Logf("%s; restarting the guest (equivalent to a power loss)", why)
 		if err := p.Kill(ctx); err != nil {
 			return err
 		}
-		if err := p.WaitCleaned(ctx); err != nil || c.Resources.States()[id] == pveconf.HAStarted {
+		if err := p.WaitCleaned(ctx); err != nil || o.Resources.States()[id] == pveconf.HAStarted {
 			return err // HA starts it
 		}
-		return c.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
+		return o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
 	})
 	return err
 }

@@ -50,8 +50,11 @@ type HealthDeps struct {
 	Wake    func()
 	// NoSpace is told of a guest that stands still because its storage has no space; nil for nobody. It does not block.
 	NoSpace func(model.VMID)
-	Panics  PanicRecords
-	Clock   func() time.Duration
+	// LostLocks is sys.HasLostLocks, and Restart restarts a guest for which it is true.
+	LostLocks func(pid int) bool
+	Restart   func(ctx context.Context, id model.VMID, p *guest.Process, why string) error
+	Panics    PanicRecords
+	Clock     func() time.Duration
 }
 
 // Health watches what guests need, and tells the manager in ha/health/<node> what is lost. It also watches

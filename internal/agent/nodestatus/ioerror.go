@@ -45,10 +45,27 @@ func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (sti
 	if err != nil || s.Status != "io-error" {
 		return err != nil
 	}
-	if err := p.Continue(ctx); err != nil {
+	if h.lostLocks(ctx, p) {
+		const why = "the NFS server dropped the guest's locks while this node could not reach it"
+		if err := h.Restart(ctx, id, p.Entry, why); err != nil {
+			h.Log.Warn("cannot restart guest that has lost its NFS locks yet", "vmid", id, "err", err)
+		}
+	} else if err := p.Continue(ctx); err != nil {
 		h.Log.Warn("cannot resume guest paused by an I/O error", "vmid", id, "err", err)
 	}
 	return true // the next look tells
+}
+
+// lostLocks reports whether no retry can succeed. It does not outlast ctx, even if the NFS server hangs.
+func (h *Health) lostLocks(ctx context.Context, p *qemuvm.VM) bool {
+	lost := make(chan bool, 1)
+	go func() { lost <- h.LostLocks(p.Facts().PID) }()
+	select {
+	case answer := <-lost:
+		return answer
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // ioError takes in that a request of a guest's disk failed. The errors of requests that were made again are no news.

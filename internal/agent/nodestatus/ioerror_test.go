@@ -1,6 +1,7 @@
 package nodestatus_test
 
 import (
+	"context"
 	"encoding/json"
 	"slices"
 	"sync/atomic"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
@@ -59,5 +61,28 @@ func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
 	<-time.After(20 * n.Member.Health.Retry)
 	if now := tries.Load(); now != done {
 		t.Errorf("a guest that runs was continued %d times more", now-done)
+	}
+}
+
+func TestAGuestThatHasLostItsNFSLocksIsRestartedInsteadOfResumed(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	n.Member.Processes.Watch = nil
+	n.Member.Health.Retry = time.Millisecond
+	n.Member.Health.LostLocks = func(int) bool { return true }
+	var restarted atomic.Int32
+	n.Member.Health.Restart = func(_ context.Context, id model.VMID, _ *guest.Process, _ string) error {
+		restarted.Store(int32(id))
+		return nil
+	}
+	q := n.MachineOf(true)
+	q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": "io-error"}, nil })
+	q.Handle("query-block", func(json.RawMessage) (any, error) {
+		return []map[string]any{{"qdev": "/machine/peripheral/virtio0/virtio-backend", "io-status": "failed"}}, nil
+	})
+	_, stop := watched(n, 100)
+	defer stop()
+	testutil.Eventually(t, "the guest is restarted", func() bool { return restarted.Load() == 100 })
+	if slices.Contains(q.Commands(), "cont") {
+		t.Error("the guest was resumed")
 	}
 }
