@@ -190,12 +190,27 @@ func (k kernel) Probe(ctx context.Context, t Target) bool {
 	return carriesFullSegments(ctx, conn)
 }
 
-// carriesFullSegments sends segments as large as both nodes' MTUs allow, which shows whether the switches carry a
-// raised MTU. The peer closes the connection when it reads them, since they are no request.
+// segmentSize returns the payload of the largest segment that both nodes' MTUs allow.
+func segmentSize(conn net.Conn) int {
+	size := 10_000 // more than a jumbo frame
+	if c, ok := conn.(syscall.Conn); ok {
+		if raw, err := c.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) {
+				if mss, err := syscall.GetsockoptInt(int(fd), syscall.IPPROTO_TCP, syscall.TCP_MAXSEG); err == nil {
+					size = min(size, mss)
+				}
+			})
+		}
+	}
+	return size
+}
+
+// carriesFullSegments sends one segment of the largest size, which shows whether the switches carry a raised MTU. More
+// would be sent as one offloaded packet, which virtual switches pass whatever their MTU. The peer closes the connection
+// when it reads the segment, since it is no request.
 func carriesFullSegments(ctx context.Context, conn net.Conn) bool {
-	const largerThanAJumboFrame = 10_000
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
-	_, err := conn.Write(make([]byte, largerThanAJumboFrame))
+	_, err := conn.Write(make([]byte, segmentSize(conn)))
 	if err == nil {
 		_, err = conn.Read(make([]byte, 1))
 	}
