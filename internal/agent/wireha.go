@@ -91,7 +91,7 @@ func (m *Member) wireHA(a *Agent, times lease.Params) {
 	m.Power = lifecycle.NewPower(lifecycle.PowerDeps{
 		Node: m.Name, Paths: a.Opts.Paths, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror,
 		Quorate: m.Store.Quorate, Files: m.Guests, Resources: m.Resources, Storages: m.Storages, Processes: m.Processes,
-		Tasks: m.Tasks, Hooks: m.Hooks, Starter: m.Starter, AwaitsManager: m.Worker.AwaitsManager,
+		Tasks: m.Tasks, Hooks: m.Hooks, Starter: m.Starter, AwaitsManager: m.Worker.AwaitsManager, HAArmed: m.Worker.Armed,
 	})
 	m.Shutdown = maintenance.NewShutdown(maintenance.ShutdownDeps{
 		Ctx: m.Ctx, Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Worker: m.Worker,

@@ -162,12 +162,12 @@ func (n *Node) BootVM(conf string) *qemuvm.VM {
 
 // MachineOf runs guest 100 as a process that does nothing, with a monitor that behaves like QEMU's: it ends when QEMU is told to quit, and when its
 // power button is pressed, if it obeys.
-func (n *Node) MachineOf(obeys bool) *qmptest.QEMU {
+func (n *Node) MachineOf(obeys bool, disks ...qemu.Disk) *qmptest.QEMU {
 	n.T.Helper()
 	room := qmptest.NewRoom()
 	n.T.Cleanup(room.Close)
 	q := room.Start("n1")
-	spec := qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true}
+	spec := qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true, Disks: disks}
 	testutil.Must(n.T, q.Listen(n.T.Context(), spec.QMPSocket()))
 	testutil.Must(n.T, q.Listen(n.T.Context(), spec.SpareSocket()))
 	n.AddRunningVM(spec)

@@ -180,7 +180,13 @@ func (w *Worker) Resources() (func(model.VMID) bool, error) {
 func (w *Worker) AwaitsManager(id model.VMID) bool {
 	v := w.View()
 	_, managed := v.Resources[id]
-	return managed && v.AwaitManager && v.Mode.At(v.Unix) == ha.Armed && v.Request.DisarmAt(v.Unix) == ha.Armed
+	return managed && v.AwaitManager && w.Armed()
+}
+
+// Armed reports whether HA acts on this node.
+func (w *Worker) Armed() bool {
+	v := w.View()
+	return v.Mode.At(v.Unix) == ha.Armed && v.Request.DisarmAt(v.Unix) == ha.Armed
 }
 
 // Do carries out the worker's decisions under the guest's lock.

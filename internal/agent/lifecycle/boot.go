@@ -3,7 +3,6 @@ package lifecycle
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math"
 	"os"
 	"path/filepath"
@@ -19,7 +18,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
-	"sauh.dev/sauh/internal/storage"
 )
 
 // StartOnBoot starts this node's guests with onboot 1 once after each boot of the machine, as soon as there is a
@@ -27,6 +25,7 @@ import (
 func (o *Power) StartOnBoot(ctx context.Context) {
 	mark := filepath.Join(o.Paths.Run, "booted") // a boot empties the directory
 	if _, err := os.Stat(mark); err == nil {
+		o.startWhenStoragesReturn(ctx, o.loadWaiting())
 		return
 	}
 	all, err := o.Resources.List()
@@ -36,83 +35,16 @@ func (o *Power) StartOnBoot(ctx context.Context) {
 		}
 		all, err = o.Resources.List()
 	}
-	waiting := o.startAllAtBoot(ctx, bootOrder(o.Files.List(), o.Node, guest.StatesOf(all)))
+	waiting := bootWait{Guests: o.startAllAtBoot(ctx, bootOrder(o.Files.List(), o.Node, guest.StatesOf(all)))}
 	if ctx.Err() != nil {
 		return // the next agent goes on
 	}
+	waiting.Until = sys.BootTime() + bootPatience
+	o.saveWaiting(waiting)
 	if err := sys.WriteFile(mark, []byte(o.BootID+"\n")); err != nil {
 		o.Log.Warn("cannot record that guests were started at boot", "err", err)
 	}
 	o.startWhenStoragesReturn(ctx, waiting)
-}
-
-// bootPatience is how long guests wait for their storages. After a power failure, Ceph or a NAS can take minutes longer
-// to start than this node.
-const bootPatience = 30 * time.Minute
-
-// startAllAtBoot returns the guests that did not start because a storage is unreachable.
-func (o *Power) startAllAtBoot(ctx context.Context, files []state.Guest) (waiting []model.VMID) {
-	var mu sync.Mutex
-	startInOrder(ctx, files, func(ctx context.Context, id model.VMID) {
-		if o.startAtBoot(ctx, id) {
-			mu.Lock()
-			defer mu.Unlock()
-			waiting = append(waiting, id)
-		}
-	})
-	return waiting
-}
-
-// startWhenStoragesReturn starts waiting guests in their order. It skips those that a user has meanwhile started,
-// migrated, added to HA or set not to start at boot.
-func (o *Power) startWhenStoragesReturn(ctx context.Context, waiting []model.VMID) {
-	began := time.Now()
-	deadline := began.Add(bootPatience)
-	for pause := time.Second; len(waiting) > 0; pause = min(2*pause, 15*time.Second) {
-		if state.Rest(ctx, began, pause, o.Storages.Timeout()); ctx.Err() != nil {
-			return
-		}
-		if began = time.Now(); began.After(deadline) {
-			o.Log.Warn("storages are still unreachable; start these guests with `sauh vm start`", "guests", waiting)
-			return
-		}
-		all, err := o.Resources.List()
-		if err != nil || !o.Quorate() {
-			continue
-		}
-		files := slices.DeleteFunc(bootOrder(o.Files.List(), o.Node, guest.StatesOf(all)), func(f state.Guest) bool {
-			return !slices.Contains(waiting, f.ID) || o.Processes.Get(f.ID) != nil
-		})
-		var ready []state.Guest
-		ready, waiting = o.withReachableStorages(ctx, files)
-		waiting = append(waiting, o.startAllAtBoot(ctx, ready)...)
-	}
-}
-
-// withReachableStorages asks each storage once, so that waiting does not fill the task list with failed starts.
-func (o *Power) withReachableStorages(ctx context.Context, files []state.Guest) (ready []state.Guest, others []model.VMID) {
-	set, _ := o.Storages.Cached() // a start reports an invalid storage.cfg
-	answers := map[string]error{}
-	away := func(name string) bool {
-		if _, asked := answers[name]; !asked {
-			ctx, cancel := context.WithTimeout(ctx, set.Timeout())
-			defer cancel()
-			d, err := set.Driver(name)
-			if err == nil {
-				_, err = d.Capacity(ctx)
-			}
-			answers[name] = err
-		}
-		return errors.Is(answers[name], storage.ErrAway)
-	}
-	for _, f := range files {
-		if slices.ContainsFunc(set.NamesOf(f.Config.Disks()), away) {
-			others = append(others, f.ID)
-		} else {
-			ready = append(ready, f)
-		}
-	}
-	return ready, others
 }
 
 // bootOrder lists a node's guests that start at its boot: by order, those without one last, and then by number.
@@ -161,26 +93,28 @@ func startInOrder(ctx context.Context, files []state.Guest, start func(context.C
 	}
 }
 
-// startAtBoot returns when the guest runs, or does not start. It reports whether an unreachable storage was the reason.
+// startAtBoot returns when the guest runs, or does not start. It reports whether the start is worth repeating.
 func (o *Power) startAtBoot(ctx context.Context, id model.VMID) bool {
-	if o.Processes.Get(id) != nil {
+	if o.hasRun(id) {
 		return false
 	}
-	var away atomic.Bool
+	var again atomic.Bool
 	upid, err := o.Tasks.Start(ctx, "qmstart", id, "start at boot", func(ctx context.Context, t *task.Task) error {
 		err := o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
-		if away.Store(errors.Is(err, storage.ErrAway)); away.Load() {
-			t.Logf("the guest starts automatically if the storage returns within %.0f minutes of the boot", bootPatience.Minutes())
+		if again.Store(isTransient(err)); again.Load() {
+			t.Logf("a start at boot is tried up to %d times within %.0f minutes", maxStarts, bootPatience.Minutes())
 		}
 		return err
 	})
 	if err == nil {
 		err = o.Tasks.List.Wait(ctx, upid)
+	} else {
+		again.Store(true) // another task has the guest's lock
 	}
 	if err != nil && ctx.Err() == nil {
 		o.Log.Warn("cannot start guest at boot", "vmid", id, "err", err)
 	}
-	return away.Load()
+	return again.Load()
 }
 
 // endPatience is how long a guest has to shut down when its node ends, if its line startup does not say, as in Proxmox VE.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -72,12 +73,18 @@ func TestAGuestStartsAtBootOnceItsStorageReturns(t *testing.T) {
 		return reachedQEMU
 	}
 	done := make(chan struct{})
-	go func() { n.Member.Power.StartOnBoot(t.Context()); close(done) }()
-	testutil.Eventually(t, "all guests were tried", func() bool { return len(starts()) == 3 })
+	firstAgent, end := context.WithCancel(t.Context())
+	go func() { n.Member.Power.StartOnBoot(firstAgent); close(done) }()
+	testutil.Eventually(t, "all guests were tried", func() bool {
+		_, err := os.Stat(filepath.Join(n.Paths.Run, "booted"))
+		return err == nil
+	})
+	end()
+	<-done
 	config(101, "onboot: 0\n")
 	n.Sync()
 	testutil.Must(t, os.Rename(dir+".away", dir))
-	<-done
+	n.Member.Power.StartOnBoot(t.Context()) // the next agent continues
 	if diff := cmp.Diff(map[string][]bool{"100": {false, true}, "101": {false}, "102": {true}}, starts()); diff != "" {
 		t.Error(diff)
 	}

@@ -121,10 +121,20 @@ func (o *Power) RestartForDisks(ctx context.Context, id model.VMID, p *guest.Pro
 		if err := p.Kill(ctx); err != nil {
 			return err
 		}
-		if err := p.WaitCleaned(ctx); err != nil || o.Resources.States()[id] == pveconf.HAStarted {
-			return err // HA starts it
+		if err := p.WaitCleaned(ctx); err != nil {
+			return err
 		}
-		return o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
+		if requested, managed := o.Resources.States()[id]; managed && requested != pveconf.HAIgnored && o.HAArmed() {
+			return nil // HA starts it, if that is requested
+		}
+		for attempt := 1; ; attempt++ {
+			err := o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
+			if !isTransient(err) || attempt == maxStarts || ctx.Err() != nil {
+				return err
+			}
+			t.Logf("%v; retrying", err)
+			state.Sleep(ctx, cutOffPace)
+		}
 	})
 	return err
 }

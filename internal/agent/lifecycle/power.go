@@ -38,6 +38,7 @@ type PowerDeps struct {
 	Starter   *Starter
 	// AwaitsManager reports whether only the HA manager may decide to start the guest.
 	AwaitsManager func(model.VMID) bool
+	HAArmed       func() bool
 }
 
 // Power starts, stops, resets and pauses this node's guests. Each operation holds the guest's lock, most as a task.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -47,6 +48,8 @@ type Starter struct {
 	StarterDeps
 
 	closed atomic.Bool // the node ends in order and its guests are gone: none starts any more
+	// launched has the IDs of the guests that this agent has started.
+	launched sync.Map
 }
 
 // NewStarter returns a new [Starter]. It starts nothing.
@@ -303,6 +306,7 @@ func (s *Starter) launch(ctx context.Context, id model.VMID, p planned, o guest.
 		return err
 	}
 	s.Processes.Add(id, started)
+	s.launched.Store(id, true)
 	return nil
 }
 

@@ -51,7 +51,7 @@ type HealthDeps struct {
 	// NoSpace is told of a guest that stands still because its storage has no space; nil for nobody. It does not block.
 	NoSpace func(model.VMID)
 	// LostLocks is sys.HasLostLocks, and Restart restarts a guest for which it is true.
-	LostLocks func(pid int) bool
+	LostLocks func(pid int, path string) bool
 	Restart   func(ctx context.Context, id model.VMID, p *guest.Process, why string) error
 	Panics    PanicRecords
 	Clock     func() time.Duration

@@ -2,12 +2,14 @@ package nodestatus
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // RetryInterval is the time after which a guest that stands still for an I/O error makes its request again. Each time costs QEMU one
@@ -38,6 +40,7 @@ func (h *Health) halted(ctx context.Context, id model.VMID, p *qemuvm.VM, failed
 
 // tryAgain continues the guest if it stands still for an I/O error, and says whether it did, as far as is known.
 func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (still bool) {
+	lost := h.lostLocks(ctx, p) // first, because it can block
 	if h.Held(id) != "" || h.Settled(id, p.Entry) != nil {
 		return true // whoever has it in hand may need it to stand still
 	}
@@ -45,7 +48,7 @@ func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (sti
 	if err != nil || s.Status != "io-error" {
 		return err != nil
 	}
-	if h.lostLocks(ctx, p) {
+	if lost {
 		const why = "the NFS server dropped the guest's locks while this node could not reach it"
 		if err := h.Restart(ctx, id, p.Entry, why); err != nil {
 			h.Log.Warn("cannot restart guest that has lost its NFS locks yet", "vmid", id, "err", err)
@@ -56,10 +59,15 @@ func (h *Health) tryAgain(ctx context.Context, id model.VMID, p *qemuvm.VM) (sti
 	return true // the next look tells
 }
 
-// lostLocks reports whether no retry can succeed. It does not outlast ctx, even if the NFS server hangs.
+// lostLocks reports whether no retry on the failed disk can succeed. It does not outlast ctx, even if the server hangs.
 func (h *Health) lostLocks(ctx context.Context, p *qemuvm.VM) bool {
+	failure, disks := p.Failure.Load(), p.Spec().Disks
+	i := slices.IndexFunc(disks, func(d qemu.Disk) bool { return failure != nil && d.ID == failure.Disk })
+	if i < 0 || failure.NoSpace {
+		return false
+	}
 	lost := make(chan bool, 1)
-	go func() { lost <- h.LostLocks(p.Facts().PID) }()
+	go func() { lost <- h.LostLocks(p.Facts().PID, disks[i].Path) }()
 	select {
 	case answer := <-lost:
 		return answer
@@ -80,6 +88,7 @@ func (h *Health) ioError(id model.VMID, p *qemuvm.VM, i corehealth.Incident, fai
 	if !stands {
 		return
 	}
+	p.Failure.Store(&i)
 	if i.NoSpace && h.NoSpace != nil {
 		h.NoSpace(id)
 	}

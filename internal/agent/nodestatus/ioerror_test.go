@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // What failed for want of room is made again until there is some, and not while it is open where the guest goes on.
@@ -64,25 +65,33 @@ func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
 	}
 }
 
-func TestAGuestThatHasLostItsNFSLocksIsRestartedInsteadOfResumed(t *testing.T) {
-	n, _, _ := agenttest.NewStartNode(t)
-	n.Member.Processes.Watch = nil
-	n.Member.Health.Retry = time.Millisecond
-	n.Member.Health.LostLocks = func(int) bool { return true }
-	var restarted atomic.Int32
-	n.Member.Health.Restart = func(_ context.Context, id model.VMID, _ *guest.Process, _ string) error {
-		restarted.Store(int32(id))
-		return nil
-	}
-	q := n.MachineOf(true)
-	q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": "io-error"}, nil })
-	q.Handle("query-block", func(json.RawMessage) (any, error) {
-		return []map[string]any{{"qdev": "/machine/peripheral/virtio0/virtio-backend", "io-status": "failed"}}, nil
-	})
-	_, stop := watched(n, 100)
-	defer stop()
-	testutil.Eventually(t, "the guest is restarted", func() bool { return restarted.Load() == 100 })
-	if slices.Contains(q.Commands(), "cont") {
-		t.Error("the guest was resumed")
+func TestAGuestIsRestartedOnlyIfItsFailedDiskHasLostItsNFSLocks(t *testing.T) {
+	for _, c := range []struct {
+		disk, status string
+		restart      bool
+	}{{"virtio0", "failed", true}, {"virtio0", "nospace", false}, {"virtio1", "failed", false}} {
+		t.Run(c.disk+" "+c.status, func(t *testing.T) {
+			n, _, _ := agenttest.NewStartNode(t)
+			n.Member.Processes.Watch = nil
+			n.Member.Health.Retry = time.Millisecond
+			n.Member.Health.LostLocks = func(_ int, path string) bool { return path == "/nfs/a" }
+			var restarted atomic.Bool
+			n.Member.Health.Restart = func(context.Context, model.VMID, *guest.Process, string) error {
+				restarted.Store(true)
+				return nil
+			}
+			q := n.MachineOf(true, qemu.Disk{ID: "virtio0", Path: "/nfs/a"}, qemu.Disk{ID: "virtio1", Path: "/local/b"})
+			q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": "io-error"}, nil })
+			q.Handle("query-block", func(json.RawMessage) (any, error) {
+				return []map[string]any{{"qdev": "/machine/peripheral/" + c.disk + "/virtio-backend", "io-status": c.status}}, nil
+			})
+			_, stop := watched(n, 100)
+			defer stop()
+			resumed := func() bool { return slices.Contains(q.Commands(), "cont") }
+			testutil.Eventually(t, "the guest is restarted or resumed", func() bool { return restarted.Load() || resumed() })
+			if restarted.Load() != c.restart || resumed() == c.restart {
+				t.Errorf("restarted: %v, resumed: %v", restarted.Load(), resumed())
+			}
+		})
 	}
 }

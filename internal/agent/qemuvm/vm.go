@@ -26,6 +26,8 @@ type VM struct {
 
 	PanickedAtSource chan struct{} // holds one token when the node from which it came says that it has panicked
 	Halted           atomic.Bool   // stands still for an I/O error, of which the log has told
+	// Failure is the last I/O error that paused the guest.
+	Failure atomic.Pointer[corehealth.Incident]
 }
 
 // NewVM wraps a QEMU process and creates its entry for the process table.

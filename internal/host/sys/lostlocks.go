@@ -3,33 +3,39 @@
 package sys
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strconv"
 
 	"golang.org/x/sys/unix"
 )
 
-// HasLostLocks reports whether a process has a locked file that it can no longer read, although a new descriptor can.
-// Linux fails all I/O on a descriptor for good once an NFS server has dropped its locks, which a server may do when a
-// client is silent for longer than its lease. The call blocks while the server does not respond.
-func HasLostLocks(pid int) bool {
+// HasLostLocks reports whether a process can no longer read a file on NFS, although a new descriptor can. Linux fails
+// all I/O on a descriptor for good once the server has dropped its locks, which a server may do when a client is silent
+// for longer than its lease. The call blocks while that file's server does not respond.
+func HasLostLocks(pid int, path string) bool {
+	var fs unix.Statfs_t
+	path, err := filepath.EvalSymlinks(path)
+	if err != nil || unix.Statfs(path, &fs) != nil || fs.Type != unix.NFS_SUPER_MAGIC {
+		return false
+	}
 	pidfd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return false
 	}
 	defer func() { _ = unix.Close(pidfd) }()
-	entries, _ := os.ReadDir(fmt.Sprintf("/proc/%d/fdinfo", pid)) // a process that has exited has none
+	dir := fmt.Sprintf("/proc/%d/fd/", pid)
+	entries, _ := os.ReadDir(dir) // a process that has exited has none
 	for _, e := range entries {
-		info, _ := os.ReadFile(fmt.Sprintf("/proc/%d/fdinfo/%s", pid, e.Name())) // empty if it was closed meanwhile
+		target, _ := os.Readlink(dir + e.Name()) // empty if it was closed meanwhile
 		number, err := strconv.Atoi(e.Name())
-		if err != nil || !bytes.Contains(info, []byte("OFDLCK")) {
+		if err != nil || target != path {
 			continue
 		}
 		if fd, err := unix.PidfdGetfd(pidfd, number, 0); err == nil {
-			lost := readsOnlyWhenReopened(fd)
+			lost := failsAlone(func() error { return readUncached(fd) }, func() error { return readReopened(fd) })
 			if _ = unix.Close(fd); lost {
 				return true
 			}
@@ -38,21 +44,29 @@ func HasLostLocks(pid int) bool {
 	return false
 }
 
-func readsOnlyWhenReopened(fd int) bool {
-	var fs unix.Statfs_t
-	if unix.Fstatfs(fd, &fs) != nil || fs.Type != unix.NFS_SUPER_MAGIC {
-		return false
+// failsAlone alternates between the two reads, so that a server with intermittent errors is not taken for lost locks.
+func failsAlone(old, fresh func() error) bool {
+	const rounds = 16
+	for range rounds {
+		if !errors.Is(old(), unix.EIO) || fresh() != nil {
+			return false
+		}
 	}
+	return true
+}
+
+func readUncached(fd int) error {
+	const largestFolio = 2 << 20
+	_ = unix.Fadvise(fd, 0, largestFolio, unix.FADV_DONTNEED) // without O_DIRECT, the page cache would answer
+	_, err := unix.Pread(fd, make([]byte, 4096), 0)           // NFS needs no alignment for O_DIRECT
+	return err
+}
+
+func readReopened(fd int) error {
 	fresh, err := unix.Open(fmt.Sprint("/proc/self/fd/", fd), unix.O_RDONLY|unix.O_DIRECT|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return false
+		return err
 	}
 	defer func() { _ = unix.Close(fresh) }()
-	block := make([]byte, 4096) // NFS needs no alignment for O_DIRECT
-	if _, err := unix.Pread(fresh, block, 0); err != nil {
-		return false
-	}
-	_ = unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) // without O_DIRECT, the page cache would answer
-	_, err = unix.Pread(fd, block, 0)
-	return errors.Is(err, unix.EIO)
+	return readUncached(fresh)
 }
