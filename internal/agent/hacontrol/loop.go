@@ -20,7 +20,7 @@ func Params(l lease.Params) ha.Params {
 	p := ha.DefaultParams()
 	p.TakeAfter, p.Suspect, p.InFlight = l.TakeAfter(), l.SuspectAfter(), l.InFlight
 	p.Permit, p.AwayPatience, p.RebootPatience = l.Stretch(p.Permit), l.Stretch(p.AwayPatience), l.Stretch(p.RebootPatience)
-	p.Ask, p.FenceDelay, p.LockPatience = l.Lease/5, l.Lease*3/5, max(3*l.Lease, p.LockPatience)
+	p.Ask, p.FenceDelay, p.LockPatience = l.Lease/5, l.FenceDelay(), max(3*l.Lease, p.LockPatience)
 	return p
 }
 

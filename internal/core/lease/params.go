@@ -108,6 +108,9 @@ func (p Params) TakeAfter() time.Duration { return p.Lease + p.drift() + p.InFli
 // silent, and nobody is suspected.
 func (p Params) SuspectAfter() time.Duration { return max(5*p.Renew/2, p.Lease/5) }
 
+// FenceDelay is the silence after which a node may be fenced by a device.
+func (p Params) FenceDelay() time.Duration { return p.Lease * 3 / 5 }
+
 // AbsentAfter is the gap in a node's own renewals after which it takes nobody's silence for more than its own, and for how long
 // it does not once they arrive again.
 func (p Params) AbsentAfter() time.Duration { return p.Lease / 2 }

@@ -10,6 +10,7 @@ package ceph
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -58,7 +59,7 @@ type Config struct {
 	// Now is the clock of the evidence, Wall the date.
 	Now  func() time.Duration
 	Wall func() time.Time
-	// Profile lengthens takeBackLimit along with the times from which it is derived.
+	// Profile has the timings from which takeBackLimit is derived; the zero value is the default profile.
 	Profile lease.Params
 }
 
@@ -204,12 +205,15 @@ func (b *Blocklist) Release(ctx context.Context, dead fence.Dead, still func(con
 	return errors.Join(errs...)
 }
 
-// takeBackLimit bounds the time from the question whether an entry may go to its end. A node of which the answer is yes was heard of 2.5 s ago at most, and nobody shoots one
-// that is silent for less than 6 s: so what was decided while it was there ends before an entry of a newer shot can stand.
-const takeBackLimit = 3 * time.Second
+// takeBackLimit bounds the time from the check that an entry may be removed to the end of its removal. A node that
+// passes the check is not suspect yet, so the removal ends before any manager can fence that node again.
+func takeBackLimit(p lease.Params) time.Duration {
+	const margin = 250 * time.Millisecond
+	return min(p.Stretch(3*time.Second), p.FenceDelay()-p.SuspectAfter()-margin)
+}
 
 func (b *Blocklist) takeBack(ctx context.Context, e entry, still func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, b.cfg.Profile.Stretch(takeBackLimit))
+	ctx, cancel := context.WithTimeout(ctx, takeBackLimit(cmp.Or(b.cfg.Profile, lease.DefaultParams())))
 	defer cancel()
 	err := still(ctx)
 	if err == nil {

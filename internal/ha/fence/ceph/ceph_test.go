@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -154,21 +153,25 @@ func TestEntriesAreTakenBackOnlyOnceTheGuestsAreDeadAndOnlyOurs(t *testing.T) {
 	}
 }
 
-func TestTheSlowProfileAllowsMoreTimeToRemoveAnEntry(t *testing.T) {
-	_, cfg := setUp(t)
-	cfg.Profile = testutil.Value(lease.Profile(lease.ProfileSlow))(t)
-	b := ceph.New(cfg)
-	testutil.Value(b.Shoot(testutil.Context(t, time.Minute)))(t)
-	began, asked := time.Now(), atomic.Bool{}
-	testutil.Must(t, b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, func(ctx context.Context) error {
-		asked.Store(true)
-		if end, _ := ctx.Deadline(); end.Sub(began) < 12*time.Second || time.Until(end) > 12*time.Second {
-			t.Errorf("the removal may take %v, want 12s", time.Until(end))
+func TestRemovingAnEntryEndsBeforeTheNodeCanBeFencedAgain(t *testing.T) {
+	for profile, want := range map[string]time.Duration{
+		lease.ProfileFast: 1750 * time.Millisecond, lease.ProfileDefault: 3 * time.Second,
+		lease.ProfileSlow: 12 * time.Second,
+	} {
+		_, cfg := setUp(t)
+		cfg.Profile = testutil.Value(lease.Profile(profile))(t)
+		b := ceph.New(cfg)
+		testutil.Value(b.Shoot(testutil.Context(t, time.Minute)))(t)
+		began, checked := time.Now(), errors.New("the deadline was checked")
+		err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, func(ctx context.Context) error {
+			if end, _ := ctx.Deadline(); end.Sub(began) < want || time.Until(end) > want {
+				t.Errorf("%s: the removal may take %v, want %v", profile, time.Until(end), want)
+			}
+			return checked
+		})
+		if !errors.Is(err, checked) || cfg.Profile.SuspectAfter()+want >= cfg.Profile.FenceDelay() {
+			t.Errorf("%s: got %v; the fence delay is %v", profile, err, cfg.Profile.FenceDelay())
 		}
-		return nil
-	}))
-	if !asked.Load() {
-		t.Error("no entry was removed")
 	}
 }
 
