@@ -8,11 +8,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
-	"sauh.dev/sauh/internal/agent/task"
-	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/rbd"
 )
@@ -100,41 +96,3 @@ func (c *cutOff) givenUp(ctx context.Context, p *guest.Process) (bool, error) {
 }
 
 const blocklisted = "Ceph blocklisted this node while it was unresponsive, and the guest's disks are still inaccessible"
-
-// RestartForDisks starts a task that kills and restarts a guest whose process has lost its disks for good.
-func (o *Power) RestartForDisks(ctx context.Context, id model.VMID, p *guest.Process, why string) error {
-	if !o.Quorate() {
-		return state.WriteError("restart the guest", store.ErrNoQuorum)
-	}
-	file, err := o.Files.Own(id)
-	if err != nil {
-		return err
-	}
-	if err := notLocked(file.Config, api.PowerRequest{}); err != nil {
-		return err
-	}
-	_, err = o.Tasks.Start(ctx, "qmstart", id, "start", func(ctx context.Context, t *task.Task) error {
-		if o.Processes.Get(id) != p {
-			return nil
-		}
-		t.Logf("%s; restarting the guest (equivalent to a power loss)", why)
-		if err := p.Kill(ctx); err != nil {
-			return err
-		}
-		if err := p.WaitCleaned(ctx); err != nil {
-			return err
-		}
-		if requested, managed := o.Resources.States()[id]; managed && requested != pveconf.HAIgnored && o.HAArmed() {
-			return nil // HA starts it, if that is requested
-		}
-		for attempt := 1; ; attempt++ {
-			err := o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
-			if !isTransient(err) || attempt == maxStarts || ctx.Err() != nil {
-				return err
-			}
-			t.Logf("%v; retrying", err)
-			state.Sleep(ctx, cutOffPace)
-		}
-	})
-	return err
-}
