@@ -32,11 +32,13 @@ ip link set ens4 up master br0
 		script += fmt.Sprintf("ip link set ens%[1]d up master br0; bridge vlan del dev ens%[1]d vid 1\n"+
 			"bridge vlan add dev ens%[1]d vid %[2]d pvid untagged\n", 5+i, vlan)
 	}
-	const cable = "dgram,local.type=unix,local.path=%s,remote.type=unix,remote.path=%s"
+	// UDP drops what a NIC does not read, as a cable does. A unix socket would block the sender's queue.
+	const cable = "dgram,local.type=inet,local.host=127.0.0.1,local.port=%d," +
+		"remote.type=inet,remote.host=127.0.0.1,remote.port=%d"
 	for _, n := range s.nodes {
 		script += fmt.Sprintf("ip link add %s type bond mode 802.3ad miimon 100 lacp_rate fast\n", n.name)
 		for _, slot := range []int{6, 7} {
-			here, there := n.file(fmt.Sprint("-port", slot)), n.file(fmt.Sprint("-nic", slot))
+			here, there := 20000+switchPort(n, slot), 21000+switchPort(n, slot)
 			n.addNIC(slot, fmt.Sprintf(cable, there, here))
 			m.addNIC(switchPort(n, slot), fmt.Sprintf(cable, here, there))
 			script += fmt.Sprintf("ip link set ens%d master %s\n", switchPort(n, slot), n.name)
