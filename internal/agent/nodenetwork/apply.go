@@ -93,7 +93,7 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, host netconf
 	if err := errors.Join(ctx.Err(), sys.WriteFile(s.trialFile(), []byte(f.staged.String()))); err != nil {
 		return err
 	}
-	reason := s.try(ctx, t, trial, deadline, targets, func(ctx context.Context) ([]string, error) {
+	reason := s.try(ctx, t, trial, deadline, targets, f.current, func(ctx context.Context) ([]string, error) {
 		return s.Machine.Reload(ctx, f.current, f.staged, host)
 	})
 	if reason == "" {
@@ -106,7 +106,7 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, host netconf
 	if err := s.rollBack(ctx, t, f.staged, f.current, host); err != nil {
 		return fmt.Errorf("%s; %w", reason, err)
 	}
-	s.awaitTargets(ctx, t, since(targets, time.Now()), trial.Wait)
+	s.awaitTargets(ctx, t, since(targets, time.Now()), f.current, trial.Wait)
 	return fmt.Errorf("the network changes were rolled back and are still staged: %s", reason)
 }
 
@@ -134,7 +134,7 @@ func (s *Service) critical() bool {
 // try runs reload, then probes until the trial has a verdict. It returns the reason for a rollback, or "". The reload
 // has ended or was killed when it returns.
 func (s *Service) try(ctx context.Context, t *task.Task, trial *nettrial.Trial, deadline time.Time, targets []Target,
-	reload func(context.Context) ([]string, error),
+	saved *netconf.Config, reload func(context.Context) ([]string, error),
 ) string {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -154,6 +154,7 @@ func (s *Service) try(ctx context.Context, t *task.Task, trial *nettrial.Trial, 
 			if o.Probed {
 				pause(ctx, s.Lease.Lease/40)
 			}
+			s.announce(saved) // in each round, because a link can come up late
 			o.Lost = names(s.unreachable(ctx, targets))
 		}
 	})
@@ -240,6 +241,7 @@ func (s *Service) rollBack(ctx context.Context, t *task.Task, tried, old *netcon
 		warnings, err = s.Machine.Reload(ctx, tried, old, host)
 	}
 	note(t, warnings)
+	s.announce(old)
 	for _, bridge := range netconf.Removals(tried, old).Links {
 		if taps := host.Guests[bridge]; len(taps) > 0 {
 			t.Logf("WARN: %s is gone, so %s has no network; restart that guest", bridge, strings.Join(taps, ", "))
@@ -255,8 +257,10 @@ func (s *Service) rollBack(ctx context.Context, t *task.Task, tried, old *netcon
 }
 
 // awaitTargets logs whether the rollback has restored the connections.
-func (s *Service) awaitTargets(ctx context.Context, t *task.Task, targets []Target, wait time.Duration) {
-	switch down := s.await(ctx, targets, wait); {
+func (s *Service) awaitTargets(ctx context.Context, t *task.Task, targets []Target, saved *netconf.Config,
+	wait time.Duration,
+) {
+	switch down := s.await(ctx, targets, wait, func() { s.announce(saved) }); {
 	case len(down) == 0:
 		t.Logf("all connections work again")
 	case ctx.Err() == nil:

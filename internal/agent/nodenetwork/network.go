@@ -33,6 +33,8 @@ type Machine interface {
 	Host(ctx context.Context) (netconf.Host, error)
 	Check(ctx context.Context, c *netconf.Config) error
 	Reload(ctx context.Context, from, to *netconf.Config, h netconf.Host) (warnings []string, err error)
+	// Announce tells the neighbors the current MAC address of one of this node's addresses.
+	Announce(addr netip.Addr)
 	// MTU returns that of the interface with the address, 0 if none has it.
 	MTU(addr netip.Addr) int
 	// Probe reports whether a target answers before ctx ends.

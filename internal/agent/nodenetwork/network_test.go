@@ -40,6 +40,8 @@ type node struct {
 	mu      sync.Mutex
 	changed time.Time // zero while the original configuration is active
 	outage  time.Duration
+	// announced has, for each address, how long the change had been active at its last announcement; -1 if it was not.
+	announced map[string]time.Duration
 }
 
 func newNode(t *testing.T) *node {
@@ -49,7 +51,7 @@ func newNode(t *testing.T) *node {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { tasks.Stop(context.Canceled) })
-	n, began := &node{t: t, haGuests: [2]int{1, 1}}, time.Now().Add(-time.Second)
+	n, began := &node{t: t, haGuests: [2]int{1, 1}, announced: map[string]time.Duration{}}, time.Now().Add(-time.Second)
 	n.Service = nodenetwork.New(nodenetwork.Deps{
 		Node: "n1", Paths: nodeconfig.Paths{State: dir, Run: filepath.Join(dir, "run")}, Tasks: tasks,
 		Lease: lease.DefaultParams(), Machine: n, Left: n.left,
@@ -148,6 +150,36 @@ func (n *node) Probe(ctx context.Context, t nodenetwork.Target) bool {
 		return false
 	}
 	return true
+}
+
+func (n *node) Announce(addr netip.Addr) {
+	d, active := n.since()
+	if !active {
+		d = -1
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.announced[addr.String()] = d
+}
+
+func TestAddressesAreAnnouncedUntilTheLinkWorksAndAfterARollback(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, linkUp := range []time.Duration{3 * time.Second, time.Hour} {
+			n := newNode(t)
+			n.write("etc/network/interfaces.new", original+"auto vmbr1\niface vmbr1 inet static\n"+
+				"\taddress 10.0.9.1/24\n\tbridge-ports none\n")
+			n.lost = func(nodenetwork.Target) bool {
+				n.mu.Lock()
+				defer n.mu.Unlock()
+				return n.announced["10.0.1.1"] < linkUp
+			}
+			err := n.apply(0)
+			wantRollback := linkUp == time.Hour
+			if (err != nil) != wantRollback || (n.announced["10.0.1.1"] == -1) != wantRollback || len(n.announced) != 1 {
+				t.Errorf("with a link after %v: got %v and the announcements %v", linkUp, err, n.announced)
+			}
+		}
+	})
 }
 
 func hang(ctx context.Context) error {

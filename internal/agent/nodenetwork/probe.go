@@ -79,6 +79,16 @@ func (s *Service) targets(f files) []Target {
 	return out
 }
 
+// announce updates the neighbors' tables, since a reload can move an address to another MAC address. It covers only
+// the saved configuration: a new address may be another machine's, whose traffic it would divert.
+func (s *Service) announce(saved *netconf.Config) {
+	for _, i := range saved.Started() {
+		for _, a := range i.Addresses {
+			s.Machine.Announce(a.Addr())
+		}
+	}
+}
+
 // storageTimeout is how long a storage that works may need for a new probe.
 const storageTimeout = 4 * time.Second
 
@@ -88,13 +98,15 @@ func (s *Service) workingStorages(ctx context.Context) (up, down []Target) {
 	for _, name := range slices.Sorted(maps.Keys(s.Storages())) {
 		up = append(up, Target{Name: "the storage " + name, storage: name, since: began})
 	}
-	down = s.await(ctx, up, storageTimeout)
+	down = s.await(ctx, up, storageTimeout, func() {})
 	return without(up, down), down
 }
 
-// await probes until all targets have answered or the time is up, and returns those that have not.
-func (s *Service) await(ctx context.Context, targets []Target, limit time.Duration) []Target {
+// await probes until all targets have answered or the time is up, and returns those that have not. It calls
+// prepare before each round.
+func (s *Service) await(ctx context.Context, targets []Target, limit time.Duration, prepare func()) []Target {
 	for end := time.Now().Add(limit); ; pause(ctx, s.Lease.Lease/40) {
+		prepare()
 		if targets = s.unreachable(ctx, targets); len(targets) == 0 || ctx.Err() != nil || time.Now().After(end) {
 			return targets
 		}
@@ -160,6 +172,9 @@ func names(targets []Target) []string {
 type kernel struct{ ifupdown.System }
 
 func (kernel) Host(ctx context.Context) (netconf.Host, error) { return ifupdown.Host(ctx) }
+
+// Announce ignores errors: the address may be gone or its link down, and the probes decide whether that matters.
+func (kernel) Announce(addr netip.Addr) { _ = network.Announce(addr) }
 
 func (kernel) MTU(addr netip.Addr) int {
 	if !addr.IsValid() {

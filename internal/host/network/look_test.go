@@ -15,8 +15,8 @@ import (
 )
 
 // neighbours has this thread in one namespace with an interface eth0 that is connected to another one's. Both have the addresses given, with /24; the
-// far end's MTU is 1400.
-func neighbours(t *testing.T, here, there string) {
+// far end's MTU is 1400. It returns the other namespace.
+func neighbours(t *testing.T, here, there string) netns.NsHandle {
 	t.Helper()
 	inNamespace(t)
 	home, err := netns.Get()
@@ -40,6 +40,7 @@ func neighbours(t *testing.T, here, there string) {
 	must(t, netns.Set(away))
 	up("peer0", there, 1400)
 	must(t, netns.Set(home))
+	return away
 }
 
 func TestAnEchoTellsHowLongPacketsMayBe(t *testing.T) {
