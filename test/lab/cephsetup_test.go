@@ -123,7 +123,7 @@ func (r *room) nodesGetKeysUnder(l *ledger) {
 	r.Must("n1", "ceph pool create early --pgs 8 --no-storage")
 	r.Must("n1", "storage add rbd early --pool early")
 	r.Must("n1", "vm disk move 146 virtio0 --delete --storage early")
-	r.Refused("n1", "storage set early --username nobody", "only on a storage without guest disks")
+	r.Refused("n1", "storage set early --username nobody", "while a storage has guest disks")
 	r.Must("n1", "storage set early --username sauh.nodes")
 	r.Eventually("n2 has a key for it", patience, func() error {
 		if out := r.Shell("n2", "rbd --id sauh.node.n2 ls early 2>&1 | grep -v ^sauh-health$ || true"); strings.TrimSpace(out) != "vm-146-disk-0" {
@@ -136,7 +136,7 @@ func (r *room) nodesGetKeysUnder(l *ledger) {
 		l.g.Migrate(move[0], move[1], true)
 		l.MustGoOn(patience)
 	}
-	r.Refused("n1", "storage set early --delete username", "only on a storage without guest disks")
+	r.Refused("n1", "storage set early --delete username", "while a storage has guest disks")
 }
 
 // loopDevice gives a node a disk of 4 GiB on a file, until the end of the test.
@@ -215,8 +215,18 @@ func TestAPersonLooksAfterCeph(t *testing.T) {
 	id := strings.TrimSpace(r.Shell("n1", "ls /var/lib/ceph/sauh | grep osd.3"))
 	r.Refused("n2", "ceph osd destroy "+id, "node n2 has no osd.3")
 	r.Must("n1", "ceph osd out 3")
-	whole("an OSD out")
-	r.Must("n1", "ceph osd destroy 3 --cleanup")
+	// Ceph's status can still be that from before the OSD was out.
+	r.Eventually("the OSD is empty and destroyed", patience, func() error {
+		out := r.Sauh("n1", "ceph osd destroy 3 --cleanup")
+		if out.code == 0 {
+			return nil
+		}
+		if !strings.Contains(out.err, "still holds required data") {
+			t.Fatal(out.err)
+		}
+		return errors.New(out.err)
+	})
+	whole("an OSD destroyed")
 	if left := r.Shell("n1", "wipefs --noheadings "+device); left != "" {
 		t.Errorf("the disk of an OSD that is no more has %q on it", left)
 	}
