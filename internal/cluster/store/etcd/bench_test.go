@@ -75,7 +75,7 @@ func reportStall(b *testing.B, stall, baseline time.Duration) {
 }
 
 // A broken switch stalls writes for at most a second and causes no election. If its links stay up, only timeouts reveal
-// the fault, and a few writes may fail.
+// the fault, and a few writes may take longer or fail.
 func BenchmarkSwitchFailure(b *testing.B) {
 	b.Run("links down", func(b *testing.B) { breakSwitches(b, (*room).cut, 0) })
 	b.Run("links up", func(b *testing.B) { breakSwitches(b, (*room).silence, 6) })
@@ -100,9 +100,14 @@ func breakSwitches(b *testing.B, fault switchFault, mayFail int) {
 			r.report(b, fmt.Sprintf("switch %d back", k), all, back.Before)
 			longest, failed, count := worst(all)
 			stall = max(stall, longest)
-			if least := int(rate * d.Seconds() / 7); longest > time.Second+base || failed > mayFail || count < least {
-				b.Errorf("switch %d: longest put %v, %d of %d failed; want at most %v, and %d of at least %d",
-					k, longest, failed, count, time.Second+base, mayFail, least)
+			for _, p := range slices.Concat(slices.Collect(maps.Values(all))...) {
+				if p.Error == "" && p.Took > time.Second+base {
+					failed++
+				}
+			}
+			if least := int(rate * d.Seconds() / 7); failed > mayFail || count < least {
+				b.Errorf("switch %d: %d of %d puts failed or took over %v; want at most %d of at least %d",
+					k, failed, count, time.Second+base, mayFail, least)
 			}
 			if now, termNow := r.quorate(b); now != leader || termNow != term {
 				b.Errorf("switch %d: leader %s of term %d became %s of term %d, want no election",
@@ -114,6 +119,7 @@ func breakSwitches(b *testing.B, fault switchFault, mayFail int) {
 }
 
 // Writes resume within 4 s of the leader's death: one election takes 1 to 2 s, and a split vote needs another.
+// A write in flight waits for the new leader.
 func BenchmarkLeaderFailure(b *testing.B) {
 	r, base, _ := baseline(b)
 	var stall time.Duration
@@ -131,9 +137,8 @@ func BenchmarkLeaderFailure(b *testing.B) {
 			}
 			stall = max(stall, time.Unix(0, list[i].Start).Add(list[i].Took).Sub(killed))
 		}
-		if longest, _, _ := worst(all); stall > 4*time.Second+base || longest > time.Second+base {
-			b.Errorf("first write after %v, longest call %v; want at most %v and %v",
-				stall, longest, 4*time.Second+base, time.Second+base)
+		if longest, _, _ := worst(all); max(stall, longest) > 4*time.Second+base {
+			b.Errorf("first write after %v, longest call %v; want at most %v", stall, longest, 4*time.Second+base)
 		}
 		r.power(b, leader)
 		leader.must(b, nodeCommand{Start: &leader.cfg})
