@@ -131,12 +131,12 @@ func (c *testCluster) close(t *testing.T) {
 
 // losing puts the loss of answers in front of a server's commits.
 func (c *testCluster) losing(s *Server) {
-	s.commit = func(ctx context.Context, t etcdTxn) (*txnResponse, error) {
-		resp, err := s.commitOnce(ctx, t)
+	s.commit = func(ctx context.Context, t Attempt) (Outcome, error) {
+		resp, err := s.Attempt(ctx, t)
 		if err == nil && c.lose.Load() > 0 {
 			c.lose.Add(-1)
 			<-ctx.Done()
-			return nil, ctx.Err()
+			return Outcome{}, ctx.Err()
 		}
 		return resp, err
 	}

@@ -6,7 +6,7 @@
 // decides nothing about who is a member; that is its caller's business.
 //
 // Invariant: a transaction is committed at most once, however many of its attempts reach the
-// log and however late. Start reading with [Start] and [Server.Txn]; the argument stands in
+// log and however late. Start reading with [Start] and [Writer.Txn]; the argument stands in
 // DESIGN.md of package store.
 package etcd
 
@@ -125,31 +125,20 @@ func PeerURLs(addresses []string, port int) []string {
 
 // Server is a running member. It is safe for concurrent use.
 type Server struct {
-	name   string
-	etcd   *embed.Etcd
-	client *clientv3.Client
-	commit commitFunc // one attempt of a transaction; tests put faults in front of it
-	idBase string     // prefix of this process' transaction ids
-	slots  chan *slot
-	// timeout bounds a read or a transaction: totalTimeout, except in tests that must not depend on the machine's speed.
-	timeout time.Duration
-	// leaderWait replaces timeout for as long as quorate reports a leader; resend is the time between two attempts.
-	leaderWait, resend time.Duration
-	quorate            func() bool
-	// leaderChanged returns a channel that is closed when there is a new leader.
-	leaderChanged func() <-chan struct{}
+	*Writer // its ctx ends with Close or the member's end
+	name    string
+	etcd    *embed.Etcd
+	client  *clientv3.Client
 	// peerTLS is what this member shows to others and demands of them.
 	peerTLS transport.TLSInfo
 
 	done     chan struct{} // closed when the member stopped
 	cancel   context.CancelFunc
-	ctx      context.Context // ends with Close or the member's end
-	routines sync.WaitGroup  // watches and supervise
+	routines sync.WaitGroup // watches and supervise
 
 	mu      sync.Mutex
 	closing bool
 	err     error // why done is closed; nil after Close
-	nextID  uint64
 }
 
 var _ store.Store = (*Server)(nil)
@@ -183,9 +172,8 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		e.Close()
 		return nil, fmt.Errorf("start store: %w", err)
 	}
-	s := newServer(cfg.Name, e)
+	s := newServer(cfg.Name, cfg.Slowdown, e)
 	s.peerTLS = ec.PeerTLSInfo
-	s.timeout, s.resend, s.leaderWait = cfg.stretch(totalTimeout), cfg.stretch(attemptTimeout), cfg.stretch(leaderTimeout)
 	for _, u := range absent {
 		s.routines.Go(func() { s.serveLate(u, cfg.Logger) })
 	}
@@ -198,19 +186,16 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	return s, nil
 }
 
-func newServer(name string, e *embed.Etcd) *Server {
+func newServer(name string, slowdown int, e *embed.Etcd) *Server {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{
 		name:   name,
 		etcd:   e,
 		client: v3client.New(e.Server),
-		idBase: newIDBase(),
-		slots:  newSlots(name),
 		done:   make(chan struct{}),
-		ctx:    ctx,
 		cancel: cancel,
 	}
-	s.commit, s.quorate, s.leaderChanged = s.commitOnce, s.Quorate, e.Server.LeaderChangedNotify
+	s.Writer = NewWriter(ctx, name, slowdown, s)
 	return s
 }
 

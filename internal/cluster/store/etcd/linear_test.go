@@ -36,14 +36,14 @@ type serving struct {
 func serveStore(ctx context.Context, wg *sync.WaitGroup, s *Server, v serving) error {
 	rng := rand.New(rand.NewPCG(v.Seed, 0))
 	var mu sync.Mutex
-	s.commit = func(ctx context.Context, t etcdTxn) (*txnResponse, error) {
-		resp, err := s.commitOnce(ctx, t)
+	s.commit = func(ctx context.Context, t Attempt) (Outcome, error) {
+		resp, err := s.Attempt(ctx, t)
 		mu.Lock()
 		lost := err == nil && rng.IntN(v.LoseEach) == 0
 		mu.Unlock()
 		if lost {
 			<-ctx.Done()
-			return nil, ctx.Err()
+			return Outcome{}, ctx.Err()
 		}
 		return resp, err
 	}

@@ -249,9 +249,9 @@ func TestALateDuplicateIsNotAppliedAgain(t *testing.T) {
 	testutil.Eventually(t, "a leader", s.Quorate)
 	// Every attempt is sent once more, later, as a network does that delivers late.
 	var mu sync.Mutex
-	var sent []etcdTxn
+	var sent []Attempt
 	plain := s.commit
-	s.commit = commitFunc(func(ctx context.Context, tx etcdTxn) (*txnResponse, error) {
+	s.commit = commitFunc(func(ctx context.Context, tx Attempt) (Outcome, error) {
 		mu.Lock()
 		sent = append(sent, tx)
 		mu.Unlock()
@@ -267,7 +267,7 @@ func TestALateDuplicateIsNotAppliedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, tx := range slices.Clone(sent) {
-		resp, err := s.commitOnce(t.Context(), tx)
+		resp, err := s.Attempt(t.Context(), tx)
 		if err != nil || resp.Succeeded {
 			t.Errorf("a duplicate was applied (error %v)", err)
 		}
@@ -288,12 +288,12 @@ func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionO
 	put := func(key string) store.Txn {
 		return store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, nil)}}
 	}
-	var late atomic.Pointer[etcdTxn]
+	var late atomic.Pointer[Attempt]
 	plain := s.commit
-	s.commit = commitFunc(func(ctx context.Context, tx etcdTxn) (*txnResponse, error) {
+	s.commit = commitFunc(func(ctx context.Context, tx Attempt) (Outcome, error) {
 		late.Store(&tx)
 		<-ctx.Done()
-		return nil, ctx.Err()
+		return Outcome{}, ctx.Err()
 	})
 	s.timeout, s.leaderWait = totalTimeout, 0
 	if _, err := s.Txn(t.Context(), put("a")); !errors.Is(err, store.ErrNoQuorum) {
@@ -303,7 +303,7 @@ func TestAnAttemptThatArrivesAfterItsCallerGaveUpCannotFollowTheNextTransactionO
 	if _, err := s.Txn(t.Context(), put("b")); err != nil {
 		t.Fatal(err)
 	}
-	if resp, err := s.commitOnce(t.Context(), *late.Load()); err != nil || resp.Succeeded {
+	if resp, err := s.Attempt(t.Context(), *late.Load()); err != nil || resp.Succeeded {
 		t.Errorf("the late attempt was applied (error %v)", err)
 	}
 }

@@ -40,7 +40,7 @@ func (s *Server) read(ctx context.Context, key string, r store.Read, opts ...cli
 	if r == store.Local {
 		opts = append(opts, clientv3.WithSerializable())
 	}
-	total, cancel := s.bounded(ctx)
+	total, cancel := s.Bounded(ctx)
 	defer cancel()
 	for {
 		if ctx.Err() != nil || s.ctx.Err() != nil {

@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"sauh.dev/sauh/internal/cluster/store"
@@ -26,16 +25,16 @@ func (unresponsiveKV) Get(ctx context.Context, _ string, _ ...clientv3.OpOption)
 func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var attempts atomic.Int32
-		s := &Server{
+		s := &Server{client: &clientv3.Client{KV: unresponsiveKV{}}, Writer: &Writer{
 			leaderChanged: func() <-chan struct{} { return nil },
 			ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, leaderWait: leaderTimeout,
-			quorate: func() bool { return false }, slots: newSlots("n1"), client: &clientv3.Client{KV: unresponsiveKV{}},
-			commit: func(ctx context.Context, _ etcdTxn) (*txnResponse, error) {
+			quorate: func() bool { return false }, slots: newSlots("n1"),
+			commit: func(ctx context.Context, _ Attempt) (Outcome, error) {
 				attempts.Add(1)
 				<-ctx.Done()
-				return nil, ctx.Err()
+				return Outcome{}, ctx.Err()
 			},
-		}
+		}}
 		for name, call := range map[string]func() error{
 			"Get":  func() error { _, err := s.Get(t.Context(), "k", store.Linearizable); return err },
 			"List": func() error { _, _, err := s.List(t.Context(), "k", store.Linearizable); return err },
@@ -53,22 +52,22 @@ func TestWithoutAQuorumEveryCallFailsWithinASecond(t *testing.T) {
 }
 
 // slowServer is a member with a leader whose disk takes delay for each request. answer gets the attempt's number.
-func slowServer(t *testing.T, delay time.Duration, answer func(attempt int32) *txnResponse) *Server {
+func slowServer(t *testing.T, delay time.Duration, answer func(attempt int32) Outcome) *Server {
 	var attempts atomic.Int32
-	return &Server{
+	return &Server{client: &clientv3.Client{KV: slowKV{delay: delay}}, Writer: &Writer{
 		leaderChanged: func() <-chan struct{} { return nil },
 		ctx:           t.Context(), timeout: totalTimeout, resend: attemptTimeout, leaderWait: leaderTimeout, slots: newSlots("n1"),
-		quorate: func() bool { return true }, client: &clientv3.Client{KV: slowKV{delay: delay}},
-		commit: func(ctx context.Context, _ etcdTxn) (*txnResponse, error) {
+		quorate: func() bool { return true },
+		commit: func(ctx context.Context, _ Attempt) (Outcome, error) {
 			attempt := attempts.Add(1)
 			select {
 			case <-time.After(delay):
 				return answer(attempt), nil
 			case <-ctx.Done():
-				return nil, ctx.Err()
+				return Outcome{}, ctx.Err()
 			}
 		},
-	}
+	}}
 }
 
 type slowKV struct {
@@ -85,20 +84,17 @@ func (kv slowKV) Get(ctx context.Context, _ string, _ ...clientv3.OpOption) (*cl
 	}
 }
 
-func committedAt(revision int64) *txnResponse {
-	return &txnResponse{Succeeded: true, Header: &etcdserverpb.ResponseHeader{Revision: revision}}
+func committedAt(revision int64) Outcome {
+	return Outcome{Succeeded: true, Revision: revision}
 }
 
-func compareFailed() *txnResponse {
-	emptySlot := &etcdserverpb.ResponseOp_ResponseRange{ResponseRange: &etcdserverpb.RangeResponse{}}
-	return &txnResponse{Responses: []*etcdserverpb.ResponseOp{{Response: emptySlot}}}
-}
+func compareFailed() Outcome { return Outcome{} }
 
 func TestALateAnswerCountsWhileThereIsALeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		txn := store.Txn{If: []store.Cond{{Key: "k"}}}
 		for _, delay := range []time.Duration{500 * time.Millisecond, 3 * time.Second} {
-			s := slowServer(t, delay, func(int32) *txnResponse { return committedAt(7) })
+			s := slowServer(t, delay, func(int32) Outcome { return committedAt(7) })
 			start := time.Now()
 			if revision, err := s.Txn(t.Context(), txn); revision != 7 || err != nil || time.Since(start) != delay {
 				t.Errorf("commits take %v: revision %d, error %v after %v", delay, revision, err, time.Since(start))
@@ -106,7 +102,7 @@ func TestALateAnswerCountsWhileThereIsALeader(t *testing.T) {
 			if _, err := s.Get(t.Context(), "k", store.Linearizable); !errors.Is(err, store.ErrNotFound) {
 				t.Errorf("reads take %v: error %v", delay, err)
 			}
-			s = slowServer(t, min(delay, 2*time.Second), func(int32) *txnResponse { return compareFailed() })
+			s = slowServer(t, min(delay, 2*time.Second), func(int32) Outcome { return compareFailed() })
 			if _, err := s.Txn(t.Context(), txn); !errors.Is(err, store.ErrConflict) {
 				t.Errorf("commits take %v: error %v, want ErrConflict", delay, err)
 			}
@@ -121,7 +117,7 @@ func TestALateAnswerCountsWhileThereIsALeader(t *testing.T) {
 
 func TestAConflictIsNotReportedWhileANewerAttemptCanBeCommitted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := slowServer(t, 500*time.Millisecond, func(attempt int32) *txnResponse {
+		s := slowServer(t, 500*time.Millisecond, func(attempt int32) Outcome {
 			if attempt == 1 {
 				return compareFailed()
 			}
@@ -138,7 +134,7 @@ func TestASlowDiskGetsFewCopiesAndANewLeaderOneAtOnce(t *testing.T) {
 		s := slowServer(t, time.Hour, nil)
 		start, commit, elected := time.Now(), s.commit, make(chan struct{})
 		sent := make(chan time.Duration, 20)
-		s.commit = func(ctx context.Context, txn etcdTxn) (*txnResponse, error) {
+		s.commit = func(ctx context.Context, txn Attempt) (Outcome, error) {
 			sent <- time.Since(start)
 			return commit(ctx, txn)
 		}
@@ -160,13 +156,13 @@ func TestASlowDiskGetsFewCopiesAndANewLeaderOneAtOnce(t *testing.T) {
 
 func TestALateConflictIsReportedAlthoughTheNewerAttemptWasDropped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := slowServer(t, 500*time.Millisecond, func(int32) *txnResponse { return compareFailed() })
+		s := slowServer(t, 500*time.Millisecond, func(int32) Outcome { return compareFailed() })
 		var attempts atomic.Int32
 		commit := s.commit
-		s.commit = func(ctx context.Context, txn etcdTxn) (*txnResponse, error) {
+		s.commit = func(ctx context.Context, txn Attempt) (Outcome, error) {
 			if attempts.Add(1) == 2 {
 				<-ctx.Done()
-				return nil, ctx.Err()
+				return Outcome{}, ctx.Err()
 			}
 			return commit(ctx, txn)
 		}

@@ -1,0 +1,305 @@
+package etcd
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"fmt"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+const (
+	// attemptTimeout is the time after which a proposal is sent again: one that is in flight while the leader changes
+	// is dropped without an answer. The earlier attempt's answer still counts when it comes. Under one leader the time
+	// doubles with each attempt, because every copy adds to the load of a slow disk.
+	attemptTimeout = 400 * time.Millisecond
+	// totalTimeout bounds a request of a member that knows no leader, and leaderTimeout that of one that does: there
+	// the answer may only be waiting for a slow disk.
+	totalTimeout  = 850 * time.Millisecond
+	leaderTimeout = 5 * time.Second
+	leaderPoll    = 50 * time.Millisecond
+	retryPause    = 20 * time.Millisecond // after an attempt that failed at once
+)
+
+// Attempt is one try to commit Txn. It succeeds only while the key Slot has SlotRevision, and then writes ID into it.
+type Attempt struct {
+	Slot         string
+	SlotRevision int64
+	ID           string
+	Txn          store.Txn
+}
+
+// Outcome is the result of an [Attempt].
+type Outcome struct {
+	Succeeded bool
+	Revision  int64 // of the store after the attempt
+	// SlotRevision and SlotID are what an attempt that did not succeed found in its slot.
+	SlotRevision int64
+	SlotID       string
+}
+
+// Path carries a [Writer]'s attempts to the log: a member, or a connection to one.
+type Path interface {
+	// Attempt makes one attempt. store.ErrNoQuorum means that its outcome is unknown.
+	Attempt(ctx context.Context, a Attempt) (Outcome, error)
+	Quorate() bool
+	// LeaderChanged returns a channel that is closed when attempts in flight may have been dropped.
+	LeaderChanged() <-chan struct{}
+}
+
+// Writer commits each transaction at most once, however often it has to send it. A node uses one Writer at a time,
+// because the slots are named after the node.
+type Writer struct {
+	ctx    context.Context //nolint:containedctx // ends when the store closes
+	commit commitFunc      // one attempt of a transaction; tests put faults in front of it
+	idBase string          // prefix of this process' transaction ids
+	nextID atomic.Uint64
+	slots  chan *slot
+	// timeout bounds a read or a transaction: totalTimeout, except in tests that must not depend on the machine's speed.
+	timeout time.Duration
+	// leaderWait replaces timeout for as long as quorate reports a leader; resend is the time between two attempts.
+	leaderWait, resend time.Duration
+	quorate            func() bool
+	leaderChanged      func() <-chan struct{}
+}
+
+// commitFunc sends one attempt.
+type commitFunc func(ctx context.Context, a Attempt) (Outcome, error)
+
+// NewWriter returns the writer of a node. Its transactions fail with store.ErrClosed once ctx is done. See
+// [Config.Slowdown] for slowdown.
+func NewWriter(ctx context.Context, node string, slowdown int, p Path) *Writer {
+	n := time.Duration(max(slowdown, 1))
+	return &Writer{
+		ctx: ctx, commit: p.Attempt, idBase: newIDBase(), slots: newSlots(node), quorate: p.Quorate,
+		timeout: n * totalTimeout, leaderWait: n * leaderTimeout, resend: n * attemptTimeout, leaderChanged: p.LeaderChanged,
+	}
+}
+
+// slotCount is the number of transactions that one member has under way at a time; others wait their turn.
+const slotCount = 32
+
+// slot is a key that each transaction of one writer at a time compares and
+// writes, so that of all its attempts one at most can be committed, and so that a later attempt
+// recognises an earlier one.
+type slot struct {
+	key      string
+	revision int64 // of the slot's last known write; a guess that the next attempt corrects
+}
+
+func newSlots(name string) chan *slot {
+	slots := make(chan *slot, slotCount)
+	for i := range slotCount {
+		slots <- &slot{key: model.AppliedPrefix + name + "/" + strconv.Itoa(i)}
+	}
+	return slots
+}
+
+// newIDBase makes the transaction ids of this process differ from those of the member's earlier lives.
+func newIDBase() string {
+	b := make([]byte, 12)
+	_, _ = rand.Read(b) // never fails: crypto/rand ends the program instead
+	return hex.EncodeToString(b)
+}
+
+func (s *Writer) newID() string {
+	return s.idBase + "-" + strconv.FormatUint(s.nextID.Add(1), 16)
+}
+
+// Txn implements store.Store.
+func (s *Writer) Txn(ctx context.Context, t store.Txn) (int64, error) {
+	if err := t.Validate(); err != nil {
+		return 0, err
+	}
+	revision, err := s.txn(ctx, t)
+	if err != nil {
+		return 0, fmt.Errorf("write %s: %w", describe(t), err)
+	}
+	return revision, nil
+}
+
+func describe(t store.Txn) string {
+	switch len(t.Then) {
+	case 0:
+		return "nothing"
+	case 1:
+		return t.Then[0].Key
+	}
+	return fmt.Sprintf("%s and %d more", t.Then[0].Key, len(t.Then)-1)
+}
+
+// Bounded returns the context of one request: it ends after s.timeout, or after s.leaderWait while there is a leader.
+func (s *Writer) Bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, max(s.timeout, s.leaderWait))
+	var check func()
+	check = func() {
+		if ctx.Err() != nil || !s.quorate() {
+			cancel()
+			return
+		}
+		time.AfterFunc(leaderPoll, check)
+	}
+	timer := time.AfterFunc(s.timeout, check)
+	return ctx, func() { timer.Stop(); cancel() }
+}
+
+func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
+	var attempts sync.WaitGroup
+	defer attempts.Wait()
+	total, cancel := s.Bounded(ctx)
+	defer cancel()
+	var sl *slot
+	select {
+	case sl = <-s.slots:
+	case <-total.Done():
+		return 0, s.giveUp(ctx)
+	case <-s.ctx.Done():
+		return 0, store.ErrClosed
+	}
+	defer func() { s.slots <- sl }()
+
+	p := proposal{id: s.newID(), slot: sl}
+	answers := make(chan answer)
+	began, interval := time.Now(), s.resend
+	var newLeader <-chan struct{}
+	next := time.NewTimer(interval)
+	defer next.Stop()
+	send := func() {
+		p.sent++
+		newLeader = s.leaderChanged()
+		a, et := answer{attempt: p.sent, compared: sl.revision}, Attempt{Slot: sl.key, SlotRevision: sl.revision, ID: p.id, Txn: t}
+		attempts.Go(func() {
+			a.resp, a.err = s.commit(total, et)
+			select {
+			case answers <- a:
+			case <-total.Done():
+			}
+		})
+		next.Reset(interval)
+	}
+	for send(); ; {
+		select {
+		case <-next.C:
+			interval *= 2
+			send()
+		case <-newLeader:
+			interval = s.resend
+			send()
+		case a := <-answers:
+			switch revision, outcome := p.judge(a); outcome {
+			case committed:
+				return revision, nil
+			case conflict:
+				return 0, store.ErrConflict
+			case failed:
+				return 0, a.err
+			case sendNow:
+				send()
+			case sendSoon:
+				interval = s.resend / 2 // nothing is in flight, so do not back off
+				next.Reset(retryPause)
+			case sendLater: // after the newest attempt's answer is due
+				next.Reset(time.Since(began) + s.resend)
+			case keepWaiting:
+			}
+		case <-total.Done():
+			return 0, s.giveUp(ctx)
+		case <-s.ctx.Done():
+			return 0, store.ErrClosed
+		}
+	}
+}
+
+// proposal is a transaction with its attempts, of which several can be in flight.
+type proposal struct {
+	id   string
+	slot *slot
+	sent int // the number of the newest attempt
+}
+
+// answer is what came of one attempt.
+type answer struct {
+	attempt  int
+	compared int64 // the slot's revision that the attempt demanded
+	resp     Outcome
+	err      error
+}
+
+type outcome int
+
+const (
+	committed outcome = iota
+	conflict
+	failed
+	sendNow
+	sendSoon
+	sendLater
+	keepWaiting
+)
+
+// judge decides what follows from an answer. An attempt that is not the first to arrive learns from the slot what
+// became of the transaction.
+func (p *proposal) judge(a answer) (revision int64, o outcome) {
+	newest := a.attempt == p.sent
+	switch {
+	case a.err != nil && !isTransient(a.err):
+		return 0, failed
+	case a.err != nil && newest:
+		return 0, sendSoon
+	case a.err != nil:
+		return 0, keepWaiting
+	case a.resp.Succeeded:
+		p.slot.revision = a.resp.Revision
+		return p.slot.revision, committed
+	}
+	found := a.resp.SlotRevision
+	if a.resp.SlotID == p.id {
+		p.slot.revision = found
+		return found, committed
+	}
+	switch {
+	case found == a.compared && newest:
+		return 0, conflict
+	case found == a.compared:
+		// A newer attempt could still be committed, if a key that must be absent is deleted meanwhile. Only its answer
+		// can tell.
+		return 0, sendLater
+	case a.compared == p.slot.revision:
+		p.slot.revision = found
+		return 0, sendNow
+	}
+	return 0, keepWaiting
+}
+
+// pause waits a little after an attempt that failed early, and ends the retries when it is time.
+func (s *Writer) pause(ctx, total context.Context) error {
+	timer := time.NewTimer(retryPause)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		if total.Err() == nil {
+			return nil
+		}
+	case <-total.Done():
+	case <-s.ctx.Done():
+		return store.ErrClosed
+	}
+	return s.giveUp(ctx)
+}
+
+// giveUp tells the caller's own deadline from ours.
+func (s *Writer) giveUp(ctx context.Context) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if s.ctx.Err() != nil {
+		return store.ErrClosed
+	}
+	return store.ErrNoQuorum
+}
