@@ -103,6 +103,8 @@ type Config struct {
 	Initial map[string][]string
 	// Existing: this member was added to a running cluster with AddLearner.
 	Existing bool
+	// HasRun: this member has run in DataDir before, so missing data is damage and not a first start.
+	HasRun bool
 	// Slowdown multiplies the heartbeat interval and all timeouts, for slow machines. 0 means 1. All members must
 	// have the same value.
 	Slowdown int
@@ -146,8 +148,12 @@ var _ store.Store = (*Server)(nil)
 // Start runs a member and returns when it answers Local reads. It does not wait
 // for a quorum (see Ready), so it succeeds while the other members are off. A member that
 // joins (Existing, no data yet) asks the others for the cluster first and needs one of them
-// to answer: with one network dead that takes about 2 s for each dead address.
+// to answer: with one network dead that takes about 2 s for each dead address. Errors: ErrDamaged,
+// ErrDiskFull.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
+	if err := cfg.prepare(); err != nil {
+		return nil, err
+	}
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("start store: %w", err)
 	}
@@ -163,7 +169,7 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	retunePeers(cfg.stretch(PeerSilence))
 	release := make(chan struct{})
 	defer close(release)
-	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(holdStreams(newZap(cfg.Logger), release))
+	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(holdStreams(newZap(cfg.Logger), release).WithOptions(cfg.exitHooks()...))
 	e, err := startEtcd(ctx, ec)
 	if err != nil {
 		return nil, fmt.Errorf("start store in %s: %w", cfg.DataDir, err)
