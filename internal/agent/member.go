@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -168,10 +169,12 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 			a.Log.Warn("multipath is unavailable, a link failure will interrupt connections", "err", err)
 		}
 	})
+	_, unrecorded := os.Stat(p.Membership()) // it is written after the store's first start
 	st, err := etcd.Start(ctx, etcd.Config{
 		Name: m.Name, DataDir: p.StoreData(), Addresses: ms.Node.Addresses(),
 		TLS: etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()}, Token: ms.Cluster.UUID,
-		Initial: ms.Initial, Existing: ms.Existing, Slowdown: times.Slowdown, Logger: a.Log.With("part", "store"),
+		Initial: ms.Initial, Existing: ms.Existing, HasRun: unrecorded == nil,
+		Slowdown: times.Slowdown, Logger: a.Log.With("part", "store"),
 	})
 	if err != nil {
 		m.Cancel()
