@@ -280,9 +280,10 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 		return err
 	}
 	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has its volumes
-	unknown, err := state.NewGuest{Node: c.Node, ID: id, File: plan.Config.Bytes(), Pool: plan.pool}.Commit(ctx, c.Store)
+	g := state.NewGuest{Node: c.Node, ID: id, File: plan.Config.Bytes(), Pool: plan.pool}
+	unknown, err := g.Commit(ctx, c.Store)
 	if unknown {
-		return c.createdAfterAll(ctx, id, plan.Config.Bytes(), made, t)
+		return c.createdAfterAll(ctx, g, made, t)
 	}
 	return err
 }
@@ -301,16 +302,26 @@ func noteBoot(conf *pveconf.Guest) error {
 	return conf.Set("boot", "order="+strings.Join(order, ";"))
 }
 
-// createdAfterAll finds out whether a transaction whose answer was lost was committed. While nobody knows, and
-// a late commit is always possible, the volumes are kept: a guest without its disks is worse than a volume without a guest.
-func (c *Creator) createdAfterAll(ctx context.Context, id model.VMID, want []byte, made []storage.Volume, t *task.Task) error {
-	var kv store.KV
-	err := state.RetryNoQuorum(ctx, state.QuorumTimeout, func() (err error) {
-		kv, err = c.Store.Get(ctx, model.GuestConfigKey(c.Node, id), store.Linearizable)
-		return err
-	})
-	if err == nil && bytes.Equal(kv.Value, want) {
-		return nil
+// createdAfterAll finds out whether a transaction whose answer was lost was committed, and repeats it if not: at most
+// one attempt can succeed. While the outcome is unknown, the volumes are kept, because a late commit is possible and a
+// guest without its disks is worse than a volume without a guest.
+func (c *Creator) createdAfterAll(ctx context.Context, g state.NewGuest, made []storage.Volume, t *task.Task) error {
+	id := g.ID
+	for attempt := 1; ; attempt++ {
+		var kv store.KV
+		err := state.RetryNoQuorum(ctx, state.QuorumTimeout, func() (err error) {
+			kv, err = c.Store.Get(ctx, model.GuestConfigKey(c.Node, id), store.Linearizable)
+			return err
+		})
+		if err == nil && bytes.Equal(kv.Value, g.File) {
+			return nil
+		}
+		if !errors.Is(err, store.ErrNotFound) || attempt == state.EditTries {
+			break
+		}
+		if _, err := g.Commit(ctx, c.Store); err == nil {
+			return nil
+		}
 	}
 	for _, v := range made {
 		t.Logf("WARN: keeping volume %s because guest %s may have been created", v.ID, id)

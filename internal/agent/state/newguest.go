@@ -2,6 +2,7 @@ package state
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"time"
 
@@ -20,7 +21,7 @@ type NewGuest struct {
 	like model.VMID
 }
 
-// birthPatience is how long a guest is kept out of its pool by others that are put into one at the same moment.
+// birthPatience is how long the transaction is retried while other changes conflict with it.
 const birthPatience = 30 * time.Second
 
 // Commit gives a node its guest, and the pool's users theirs, in one transaction: nobody sees it without the rights that it is to have. unknown says that
@@ -32,10 +33,16 @@ func (n NewGuest) Commit(ctx context.Context, st store.Store) (unknown bool, err
 			return false, err
 		}
 		_, err = st.Txn(ctx, txn)
-		if n.Pool != "" && errors.Is(err, store.ErrConflict) && time.Now().Before(end) && n.free(ctx, st) {
-			continue // somebody else changed user.cfg
+		if !errors.Is(err, store.ErrConflict) {
+			return errors.Is(err, store.ErrNoQuorum), n.said(err)
 		}
-		return errors.Is(err, store.ErrNoQuorum), n.said(err)
+		// The conflict can also come from the node's record, user.cfg or a firewall file.
+		if err := n.checkFree(ctx, st); err != nil {
+			return false, err
+		}
+		if time.Now().After(end) {
+			return false, n.said(err)
+		}
 	}
 }
 
@@ -43,6 +50,9 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	node, err := st.Get(ctx, model.NodePrefix+n.Node, store.Linearizable)
 	if err != nil {
 		return store.Txn{}, n.said(err)
+	}
+	if record := (model.Node{}); json.Unmarshal(node.Value, &record) == nil && record.Leaving {
+		return store.Txn{}, n.said(model.Errorf(model.ErrUnavailable, "%s is leaving the cluster; use another node", n.Node))
 	}
 	number, key := model.VMIDPrefix+n.ID.String(), model.GuestConfigKey(n.Node, n.ID)
 	txn := store.Txn{
@@ -88,15 +98,18 @@ func (n NewGuest) withFirewall(ctx context.Context, st store.Store, txn *store.T
 	return nil
 }
 
-// free says that the number is still nobody's.
-func (n NewGuest) free(ctx context.Context, st store.Store) bool {
-	kv, err := Read(ctx, st, model.VMIDPrefix+n.ID.String())
-	return err == nil && kv.ModRevision == 0
+// checkFree returns model.ErrExists if the ID is taken.
+func (n NewGuest) checkFree(ctx context.Context, st store.Store) error {
+	for _, key := range []string{model.VMIDPrefix + n.ID.String(), model.GuestConfigKey(n.Node, n.ID)} {
+		kv, err := Read(ctx, st, key)
+		if err != nil {
+			return n.said(err)
+		}
+		if kv.ModRevision != 0 {
+			return model.Errorf(model.ErrExists, "unable to create VM %s - VM %s already exists", n.ID, n.ID)
+		}
+	}
+	return nil
 }
 
-func (n NewGuest) said(err error) error {
-	if errors.Is(err, store.ErrConflict) {
-		return model.Errorf(model.ErrExists, "unable to create VM %s - VM %s already exists", n.ID, n.ID)
-	}
-	return WriteError("create guest "+n.ID.String(), err)
-}
+func (n NewGuest) said(err error) error { return WriteError("create guest "+n.ID.String(), err) }

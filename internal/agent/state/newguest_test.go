@@ -87,3 +87,32 @@ func TestACloneGetsIntoItsPoolAndOutOfItWhenItFails(t *testing.T) {
 		t.Errorf("the clone is in %q, the one that failed in %q", got[0], got[1])
 	}
 }
+
+// An agent updates its node's record a few seconds after it starts, which can coincide with a creation.
+func TestAGuestIsCreatedAlthoughItsNodeRecordChanges(t *testing.T) {
+	for record, want := range map[string]error{
+		`{"name":"n1","id":1,"accel":"tcg"}`:  nil,
+		`{"name":"n1","id":1,"leaving":true}`: model.ErrUnavailable,
+	} {
+		n := agenttest.NewNode(t)
+		var once sync.Once
+		n.Store.OnTxn(func(store.Txn) error {
+			once.Do(func() { n.Put(model.NodePrefix+"n1", record) })
+			return nil
+		})
+		err := n.Create(100)
+		if created := n.Get(model.GuestConfigKey("n1", 100)) != ""; !errors.Is(err, want) || created != (want == nil) {
+			t.Errorf("%s: created %t, error %v; want error %v", record, created, err, want)
+		}
+	}
+}
+
+func TestAGuestIsCreatedAlthoughItsFirstTransactionTimesOut(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Store.OnTxn(func(store.Txn) error {
+		n.Store.OnTxn(nil)
+		return store.ErrNoQuorum
+	})
+	testutil.Must(t, n.Create(100))
+	testutil.Value(n.Member.Guests.Own(100))(t)
+}
