@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -51,7 +52,7 @@ func (a *Agent) takeOut(m *Member) error {
 
 // watchLeaving completes what an earlier agent, or another node's `cluster remove`, has begun.
 func (a *Agent) watchLeaving(m *Member) {
-	changed, stop := m.Mirror.Subscribe()
+	changed, stop := m.Mirror.Subscribe(model.NodePrefix + m.Name)
 	defer stop()
 	for m.Ctx.Err() == nil {
 		if m.Membership.Writable() == nil {

@@ -2,6 +2,8 @@ package addresses
 
 import (
 	"context"
+	"maps"
+	"slices"
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/peer"
@@ -17,9 +19,11 @@ const peerPath = "guest-addresses"
 func RunningGuests(files state.Guests, processes *guest.Table, busy func(model.VMID) bool) func() []Running {
 	return func() []Running {
 		var out []Running
-		for _, f := range files.Local() {
-			p := processes.Get(f.ID)
-			if p == nil {
+		snap, running := files.Mirror.Snapshot(), processes.List()
+		for _, id := range slices.Sorted(maps.Keys(running)) {
+			p := running[id]
+			f, ok := state.GuestOn(snap, files.Node, id)
+			if !ok {
 				continue
 			}
 			g := Running{Guest: f, PID: p.Info().PID}

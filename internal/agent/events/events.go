@@ -211,9 +211,12 @@ func (j *Journal) rests(node string, e store.Event) []api.Event {
 	_ = json.Unmarshal(e.Value, &now) // what cannot be read, or was deleted, names none
 	before := j.idle[node]
 	j.idle[node] = now.Guests
-	differ := slices.DeleteFunc(slices.Concat(before, now.Guests), func(id model.VMID) bool {
-		return slices.Contains(before, id) && slices.Contains(now.Guests, id)
-	})
+	count := make(map[model.VMID]int, len(now.Guests))
+	both := slices.Concat(before, now.Guests)
+	for _, id := range both {
+		count[id]++
+	}
+	differ := slices.DeleteFunc(both, func(id model.VMID) bool { return count[id] > 1 })
 	return j.states(true, differ...)
 }
 

@@ -95,7 +95,7 @@ func (h *History) pending() []func(*ha.Failovers) {
 
 // Run writes what was noted and, while this node is the manager, adds the outcomes, until ctx is done.
 func (h *History) Run(ctx context.Context) {
-	changed, stop := h.mirror.Subscribe()
+	changed, stop := h.mirror.SubscribeFunc(concernsHA)
 	defer stop()
 	var due <-chan time.Time
 	for {

@@ -51,12 +51,16 @@ type watcher interface {
 
 // Run minds the whole cluster's guests whenever this node is the manager.
 func (m *Manager) Run(ctx context.Context) {
-	changed, stop := m.Mirror.Subscribe()
+	changed, stop := m.Mirror.SubscribeFunc(concernsHA)
 	defer stop()
+	capacity, stopCapacity := m.Mirror.Subscribe(state.NodesPrefix, model.HAIdlePrefix)
+	defer stopCapacity()
 	history := NewHistory(m.Node, m.Log, m.Store, m.Mirror)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { history.Run(ctx) })
+	paced := make(chan struct{}, 1)
+	wg.Go(func() { forwardAtMostEvery(ctx, capacityInterval, capacity, paced) })
 	s := ha.New(m.Node, m.Params)
 	machine{
 		Step: func(now time.Duration, ev ha.Event) (actions []ha.Action) {
@@ -64,16 +68,19 @@ func (m *Manager) Run(ctx context.Context) {
 			m.Fencing.SetActive(s.Active())
 			return actions
 		},
-		View:  func() ha.Event { return m.View() },
+		View:  func() ha.Event { return m.view(false) },
 		Do:    history.Recording(m.Do),
 		fence: m.Fencing.Answer,
 		Log:   LogAction(m.Log),
-	}.run(ctx, changed, m.Woken)
+	}.run(ctx, changed, paced, m.Woken)
 }
 
 // View is what the manager decides from. A record that cannot be read must not look as if it were not there,
 // so then nothing is decided: the view has no quorum.
-func (m *Manager) View() ha.View {
+func (m *Manager) View() ha.View { return m.view(true) }
+
+// view leaves the guests out on a standby node, which only watches the active manager, unless complete is set.
+func (m *Manager) view(complete bool) ha.View {
 	snap := m.Mirror.Snapshot()
 	c, err := ReadCluster(snap, m.Rules)
 	manager, merr := mirror.Get[model.Manager](snap, model.ManagerKey)
@@ -81,8 +88,11 @@ func (m *Manager) View() ha.View {
 	_, valid := m.Liveness.Valid()
 	v := ha.View{
 		Revision: snap.Revision(), Quorate: readable && m.Quorate(), LeaseValid: valid, Manager: manager.Value, ManagerRevision: manager.Revision,
-		Resources: c.states, Config: c.config, Guests: Guests(snap, c, ""), Protected: c.protected, Intents: c.intents, Statuses: c.statuses,
+		Resources: c.states, Config: c.config, Protected: c.protected, Intents: c.intents, Statuses: c.statuses,
 		Commands: c.commands, Policy: c.policy, Mode: c.mode, Rules: c.rules, Unix: c.unix,
+	}
+	if complete || manager.Value.Node == m.Node {
+		v.Guests = Guests(snap, c, "")
 	}
 	loads := m.measured(snap, c, v.Guests)
 	measure(v.Guests, loads)
@@ -156,7 +166,7 @@ func (m *Manager) idle(snap mirror.Snapshot, c ClusterRecords) map[string][]mode
 	for node, r := range told {
 		live := c.live[node].Value
 		if r.Value.BootID != "" && r.Value.BootID == live.BootID && !live.Fenced && !live.Left && (node == m.Node || m.Liveness.Online(node)) {
-			out[node] = r.Value.Guests
+			out[node] = slices.Sorted(slices.Values(r.Value.Guests))
 		}
 	}
 	return out
@@ -185,7 +195,8 @@ func (m *Manager) measured(snap mirror.Snapshot, c ClusterRecords, guests []ha.G
 func rest(guests []ha.Guest, idle map[string][]model.VMID) {
 	for i := range guests {
 		g := &guests[i]
-		g.Idle = g.Idle || slices.Contains(idle[g.Node], g.VMID)
+		_, listed := slices.BinarySearch(idle[g.Node], g.VMID)
+		g.Idle = g.Idle || listed
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 
 // KeepReadable keeps the records of what can be read, while this node is the manager.
 func (m *Manager) KeepReadable(ctx context.Context) {
-	changed, stop := m.Mirror.Subscribe()
+	changed, stop := m.Mirror.SubscribeFunc(concernsHA)
 	defer stop()
 	retry := time.NewTicker(time.Second)
 	defer retry.Stop()

@@ -18,7 +18,7 @@ var errStopNotWanted = model.Errorf(model.ErrConflict, "the requested state chan
 // must be called.
 func (w *Worker) whileStopWanted(ctx context.Context, id model.VMID) (while context.Context, release func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
-	changed, unsubscribe := w.Mirror.Subscribe()
+	changed, unsubscribe := w.Mirror.Subscribe(state.HAResourcesKey)
 	began, _ := w.Requested(id)
 	done := make(chan struct{})
 	go func() {

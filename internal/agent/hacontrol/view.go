@@ -99,6 +99,13 @@ func sharedOn(all []pveconf.Storage, node string) []string {
 
 // Guests lists the guests' files as core/ha sees them; node "" means all.
 func Guests(s mirror.Snapshot, c ClusterRecords, node string) []ha.Guest {
+	if node != "" {
+		node += "/"
+	}
+	return describe(s, c, state.GuestsBelow(s, node))
+}
+
+func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Guest {
 	noLive := map[string]string{}
 	for name, n := range c.nodes {
 		if n.Value.Accel == "" || n.Value.QEMU == "" {
@@ -109,10 +116,7 @@ func Guests(s mirror.Snapshot, c ClusterRecords, node string) []ha.Guest {
 		}
 	}
 	var out []ha.Guest
-	for _, f := range state.GuestsIn(s) {
-		if node != "" && f.Node != node {
-			continue
-		}
+	for _, f := range files {
 		names, _ := state.VolumesOf(state.RequiredDisks(f.Config.Disks(), c.storages), c.storages)
 		_, local := state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages), c.storages)
 		live := noLive[f.Node]

@@ -54,7 +54,8 @@ type WorkerDeps struct {
 type Worker struct {
 	WorkerDeps
 
-	starts *startSeries
+	starts  *startSeries
+	tracked trackedGuests
 
 	// alone: this node ends, and nothing runs on it any more but HA resources.
 	alone atomic.Bool
@@ -78,7 +79,7 @@ type LeaveState struct {
 
 // Run keeps this node's HA resources in the state asked for.
 func (w *Worker) Run(ctx context.Context) {
-	changed, stop := w.Mirror.Subscribe()
+	changed, stop := w.Mirror.SubscribeFunc(w.reads)
 	defer stop()
 	state := ha.NewWorker(w.Node, w.Params)
 	machine{
@@ -140,7 +141,7 @@ func (w *Worker) View() ha.LocalView {
 	c, err := ReadCluster(snap, w.Rules)
 	v := ha.LocalView{
 		Revision: snap.Revision(), Quorate: err == nil && w.Quorate(), LeaseValid: valid,
-		Guests: Guests(snap, c, w.Node), Resources: c.states, Config: c.config,
+		Resources: c.states, Config: c.config,
 		Protected: c.protected, Intents: c.intents, Statuses: c.statuses, Commands: c.commands,
 		Fenced: map[string]uint64{}, Members: map[string]int64{}, Processes: map[model.VMID]ha.Process{}, Busy: w.Locks.Holders(),
 		Policy: c.policy, Mode: c.mode, Unix: c.unix, AwaitManager: ha.AwaitsManager(c.policy, c.rules),
@@ -166,6 +167,7 @@ func (w *Worker) View() ha.LocalView {
 		}
 		v.Processes[id] = hp
 	}
+	v.Guests = describe(snap, c, w.tracked.files(snap, w.Node, v))
 	return v
 }
 

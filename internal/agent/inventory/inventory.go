@@ -150,9 +150,16 @@ func (v *Inventory) Owner(_ context.Context, id model.VMID) (string, error) {
 
 // NextID implements api.Guests.
 func (v *Inventory) NextID(context.Context) (model.VMID, error) {
+	var taken []model.VMID
+	for kv := range v.Mirror.Snapshot().All(state.NodesPrefix) {
+		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+			taken = append(taken, id)
+		}
+	}
+	slices.Sort(taken)
 	next := model.MinVMID
-	for _, f := range v.Files.List() {
-		if f.ID == next {
+	for _, id := range taken {
+		if id == next {
 			next++
 		}
 	}

@@ -7,14 +7,14 @@
 // pointers, not a copy of everything; a value is decoded once a revision, however often it is asked for; a record that
 // cannot be decoded is an error, never an absence.
 //
-// Start reading with [Mirror.Snapshot], then [Decode] and [List].
+// Start reading with [Mirror.Snapshot], then [Decode] and [List]. To keep the cost of a change independent of the size
+// of the store, subscribe only to the keys that you read, and follow large key ranges with [Snapshot.Changes].
 package mirror
 
 import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -39,7 +39,7 @@ type Mirror struct {
 	now atomic.Pointer[Snapshot]
 
 	mu   sync.RWMutex
-	subs map[chan struct{}]bool // guarded by mu
+	subs map[*subscriber]bool // guarded by mu
 }
 
 // New makes the copy of st; Run fills it. onBatch, if not nil, sees each batch of changes before any reader does; it must not block.
@@ -47,7 +47,7 @@ func New(st store.Store, log *slog.Logger, onBatch func([]store.Event)) *Mirror 
 	if onBatch == nil {
 		onBatch = func([]store.Event) {}
 	}
-	m := &Mirror{st: st, log: log, onBatch: onBatch, loaded: make(chan struct{}), subs: map[chan struct{}]bool{}}
+	m := &Mirror{st: st, log: log, onBatch: onBatch, loaded: make(chan struct{}), subs: map[*subscriber]bool{}}
 	m.now.Store(&Snapshot{log: log})
 	return m
 }
@@ -105,30 +105,34 @@ func (m *Mirror) replace(kvs []store.KV, rev int64) {
 	default:
 		close(m.loaded)
 	}
-	m.notify()
+	m.notify(func(*subscriber) bool { return true })
 }
 
 func (m *Mirror) apply(b store.Batch) {
 	m.onBatch(b.Events)
 	next := m.Snapshot() // nobody else writes it
-	// What the store notes for itself changes with every write, renewals come from every node each second, and what nodes
-	// measured every few seconds: none of it concerns anybody who waits for a change.
-	quiet := true
+	var announced []string
 	for _, e := range b.Events {
-		quiet = quiet && (strings.HasPrefix(e.Key, model.AppliedPrefix) || strings.HasPrefix(e.Key, model.HALoadPrefix) || strings.HasPrefix(e.Key, model.TaskPrefix) || isRenewal(next, e))
+		if !isRoutine(next, e) {
+			announced = append(announced, e.Key)
+		}
 		if e.Deleted {
 			next.all = next.all.without(e.Key)
 		} else {
 			next.all = next.all.with(&entry{kv: e.KV})
 		}
 	}
-	if next.rev = b.Revision; !quiet {
+	if next.rev = b.Revision; len(announced) > 0 {
 		next.changed = b.Revision
 	}
 	m.now.Store(&next)
-	if !quiet {
-		m.notify()
-	}
+	m.notify(func(s *subscriber) bool { return s.wants(next, announced) })
+}
+
+// isRoutine reports whether an event is one that no subscriber is woken for: the store's own bookkeeping, which
+// accompanies every write, measurements, task events, and the lease renewals that every node sends each second.
+func isRoutine(was Snapshot, e store.Event) bool {
+	return hasPrefix(e.Key, model.AppliedPrefix, model.HALoadPrefix, model.TaskPrefix) || isRenewal(was, e)
 }
 
 // isRenewal: the event changes nothing in a liveness record but its number. Whoever counts renewals sees them in onBatch.
@@ -143,54 +147,6 @@ func isRenewal(was Snapshot, e store.Event) bool {
 	}
 	live.Seq = old.Value.Seq
 	return live == old.Value
-}
-
-func (m *Mirror) notify() {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	for c := range m.subs {
-		select {
-		case c <- struct{}{}:
-		default:
-		}
-	}
-}
-
-// Subscribe returns a channel that has an element after each change but renewals and measurements, and the way to end it. Changes that
-// nobody has looked at do not pile up.
-func (m *Mirror) Subscribe() (changed <-chan struct{}, stop func()) {
-	c := make(chan struct{}, 1)
-	m.mu.Lock()
-	m.subs[c] = true
-	m.mu.Unlock()
-	return c, func() {
-		m.mu.Lock()
-		delete(m.subs, c)
-		m.mu.Unlock()
-	}
-}
-
-// awaitAgain is how often Await looks where nobody tells it: a change that concerns nobody is not told to subscribers.
-const awaitAgain = 5 * time.Millisecond
-
-// Await returns when the copy shows revision or a later one, or ctx's error.
-func (m *Mirror) Await(ctx context.Context, revision int64) error {
-	if m.Snapshot().Revision() >= revision {
-		return nil
-	}
-	changed, stop := m.Subscribe()
-	defer stop()
-	tick := time.NewTicker(awaitAgain)
-	defer tick.Stop()
-	for m.Snapshot().Revision() < revision {
-		select {
-		case <-changed:
-		case <-tick.C:
-		case <-ctx.Done():
-			return fmt.Errorf("wait for store revision %d: %w", revision, ctx.Err())
-		}
-	}
-	return nil
 }
 
 // Snapshot is the copy as it is now. It costs nothing.

@@ -45,6 +45,56 @@ func (s Snapshot) All(prefix string) iter.Seq[store.KV] {
 	}
 }
 
+// Dirs yields, in key order, each name for which there is a key below prefix + name + "/". It does not visit those keys.
+func (s Snapshot) Dirs(prefix string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for at := s.all.seek(prefix); at.within(prefix); {
+			name, _, isDir := strings.Cut(at.entry().kv.Key[len(prefix):], "/")
+			if !isDir {
+				at.next()
+				continue
+			}
+			if !yield(name) {
+				return
+			}
+			at = s.all.seek(prefix + name + string('/'+1))
+		}
+	}
+}
+
+// Changes yields, in order, the keys with prefix that were written or deleted between an earlier snapshot and s. The
+// zero Snapshot is earlier than all. It skips the parts that the two share, so its cost follows the number of changes.
+func (s Snapshot) Changes(since Snapshot, prefix string) iter.Seq[store.Event] {
+	return func(yield func(store.Event) bool) {
+		for was, is := since.all.seek(prefix), s.all.seek(prefix); was.within(prefix) || is.within(prefix); {
+			var e store.Event
+			switch {
+			case was.sameChunk(is):
+				was.nextChunk()
+				is.nextChunk()
+				continue
+			case !is.within(prefix) || was.within(prefix) && was.entry().kv.Key < is.entry().kv.Key:
+				e = store.Event{KV: store.KV{Key: was.entry().kv.Key, ModRevision: s.rev}, Deleted: true}
+				was.next()
+			case !was.within(prefix) || was.entry().kv.Key > is.entry().kv.Key:
+				e = store.Event{KV: is.entry().kv}
+				is.next()
+			default:
+				before, now := was.entry(), is.entry()
+				was.next()
+				is.next()
+				if before.kv.ModRevision == now.kv.ModRevision {
+					continue
+				}
+				e = store.Event{KV: now.kv}
+			}
+			if !yield(e) {
+				return
+			}
+		}
+	}
+}
+
 // Record is a decoded value and the revision to compare. Revision 0 means that there is none.
 type Record[T any] struct {
 	Value    T

@@ -93,16 +93,43 @@ func (t table) replaced(c int, by ...[]*entry) table {
 // from yields the entries whose key begins with prefix, in order.
 func (t table) from(prefix string) iter.Seq[*entry] {
 	return func(yield func(*entry) bool) {
-		c, i, _ := t.find(prefix)
-		for ; c < len(t.chunks); c, i = c+1, 0 {
-			for _, e := range t.chunks[c][min(i, len(t.chunks[c])):] {
-				if !strings.HasPrefix(e.kv.Key, prefix) {
-					return
-				}
-				if !yield(e) {
-					return
-				}
-			}
+		for at := t.seek(prefix); at.within(prefix) && yield(at.entry()); {
+			at.next()
 		}
 	}
+}
+
+// cursor is a position in a table: entry i of the first of the remaining chunks, or the end if there are none.
+type cursor struct {
+	chunks [][]*entry
+	i      int
+}
+
+// seek returns the position of the first entry whose key is not less than key.
+func (t table) seek(key string) cursor {
+	c, i, _ := t.find(key)
+	at := cursor{t.chunks[c:], i}
+	if len(at.chunks) > 0 && i == len(at.chunks[0]) {
+		at.nextChunk()
+	}
+	return at
+}
+
+func (c *cursor) entry() *entry { return c.chunks[0][c.i] }
+
+func (c *cursor) within(prefix string) bool {
+	return len(c.chunks) > 0 && strings.HasPrefix(c.entry().kv.Key, prefix)
+}
+
+func (c *cursor) next() {
+	if c.i++; c.i == len(c.chunks[0]) {
+		c.nextChunk()
+	}
+}
+
+func (c *cursor) nextChunk() { c.chunks, c.i = c.chunks[1:], 0 }
+
+// sameChunk reports whether both are at the same place of a chunk that their tables share.
+func (c *cursor) sameChunk(o cursor) bool {
+	return len(c.chunks) > 0 && len(o.chunks) > 0 && &c.chunks[0][c.i] == &o.chunks[0][o.i]
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -45,12 +46,23 @@ type Filter struct {
 	mu      sync.Mutex
 	arrived map[model.VMID]time.Time       // when guests that are here came from other nodes, for as long as it matters; guarded by mu
 	cards   map[model.VMID][]firewall.Card // that the file said when it could be read last; guarded by mu
+	local   state.GuestIndex[state.Guest]  // this node's guests that have filtered NICs; guarded by mu
 	said    string                         // what was logged last; guarded by mu
 }
 
 // New returns a new [Filter]. It starts nothing.
 func New(d Deps) *Filter {
-	return &Filter{Deps: d, cards: map[model.VMID][]firewall.Card{}}
+	f := &Filter{Deps: d, cards: map[model.VMID][]firewall.Card{}}
+	f.local = state.GuestIndex[state.Guest]{Path: d.Node + "/", Derive: f.noteCards}
+	return f
+}
+
+// noteCards records the filtered NICs of a guest, and reports whether it has any.
+func (f *Filter) noteCards(g state.Guest) (state.Guest, bool) {
+	if g.Err == nil {
+		f.cards[g.ID] = filteredCards(g.ID, g.Config)
+	}
+	return g, len(f.cards[g.ID]) > 0
 }
 
 const (
@@ -62,7 +74,16 @@ const (
 
 // Run keeps the kernel's rules as they are wanted until ctx is done.
 func (f *Filter) Run(ctx context.Context) {
-	follow(ctx, f.Mirror, func() { _, _ = f.apply(ctx) }) // an error is logged, and apply is tried again
+	follow(ctx, f.Mirror, f.reads, func() { _, _ = f.apply(ctx) }) // an error is logged, and apply is tried again
+}
+
+// reads reports whether the rules can depend on a key.
+func (f *Filter) reads(s mirror.Snapshot, key string) bool {
+	if node, id, ok := model.ParseGuestConfigKey(key); ok {
+		_, migrating := s.Get(model.IntentPrefix + id.String())
+		return node == f.Node || migrating
+	}
+	return strings.HasPrefix(key, state.FirewallPrefix) || strings.HasPrefix(key, model.IntentPrefix)
 }
 
 // Ready returns when the cards of a guest are filtered as the store says at this moment, or says why they cannot be.
@@ -109,13 +130,7 @@ func (f *Filter) say(wrong error) {
 // guests are those that have cards with firewall=1. One whose rules cannot be read is closed, and unreadable says why.
 func (f *Filter) guests(s mirror.Snapshot, cluster *firewall.File) (out []firewall.Guest, unreadable error) {
 	for _, g := range f.here(s) {
-		if g.Err == nil {
-			f.cards[g.ID] = filteredCards(g.ID, g.Config)
-		}
 		next := firewall.Guest{VMID: g.ID, Cards: f.cards[g.ID], Arrived: !f.arrived[g.ID].IsZero()}
-		if len(next.Cards) == 0 {
-			continue
-		}
 		file, err := guestFirewall(s, g.ID)
 		if err == nil && file.Options["enable"] != "1" {
 			continue
@@ -132,19 +147,23 @@ func (f *Filter) guests(s mirror.Snapshot, cluster *firewall.File) (out []firewa
 	return out, unreadable
 }
 
-// here are the files of this node's guests, and of those that are on their way to it.
+// here returns the guests with filtered NICs that are on this node or on their way to it.
 func (f *Filter) here(s mirror.Snapshot) []state.Guest {
-	all, arrived := state.GuestsBelow(s, f.Node+"/"), map[model.VMID]time.Time{}
-	for _, g := range all {
-		if at, ok := f.arrived[g.ID]; ok && time.Since(at) < arrivalLasts {
-			arrived[g.ID] = at
+	local, _ := f.local.At(s)
+	all := slices.SortedFunc(maps.Values(local), func(a, b state.Guest) int { return cmp.Compare(a.ID, b.ID) })
+	arrived := map[model.VMID]time.Time{}
+	for id, at := range f.arrived {
+		if _, ok := state.GuestOn(s, f.Node, id); ok && time.Since(at) < arrivalLasts {
+			arrived[id] = at
 		}
 	}
 	coming, _ := state.IntentsIn(s) // one that cannot be read brings nobody
 	for id, in := range coming {
-		key := model.GuestConfigKey(in.Source, id)
-		if kv, ok := s.Get(key); ok && in.Target == f.Node {
-			all, arrived[id] = append(all, state.GuestOf(s, key, kv.Value, in.Source, id)), time.Now()
+		if g, ok := state.GuestOn(s, in.Source, id); ok && in.Target == f.Node {
+			arrived[id] = time.Now()
+			if _, filtered := f.noteCards(g); filtered {
+				all = append(all, g)
+			}
 		}
 	}
 	f.arrived = arrived

@@ -39,7 +39,7 @@ func NewPacketLog(d LogDeps) *PacketLog { return &PacketLog{LogDeps: d} }
 
 // Run collects packets from the time the cluster's firewall is enabled until ctx is done.
 func (l *PacketLog) Run(ctx context.Context) {
-	follow(ctx, l.Mirror, func() {
+	follow(ctx, l.Mirror, mirror.Prefixes(state.ClusterFirewallKey), func() {
 		if cluster, _ := clusterFirewall(l.Mirror.Snapshot()); cluster.Options["enable"] != "1" {
 			return
 		}

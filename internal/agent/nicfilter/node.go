@@ -39,7 +39,9 @@ func NewNodeFilter(d NodeDeps) *NodeFilter { return &NodeFilter{NodeDeps: d} }
 
 // Run keeps the kernel's rules current until ctx is done. The rules stay in force afterwards.
 func (f *NodeFilter) Run(ctx context.Context) {
-	follow(ctx, f.Mirror, func() { f.Apply(ctx) })
+	inputs := mirror.Prefixes(state.ClusterFirewallKey, state.NodeFirewallKey(f.Node), model.NodePrefix,
+		state.DatacenterKey, state.ReadableKey(state.DatacenterKey), model.ConfigPrefix+daemons.Conf)
+	follow(ctx, f.Mirror, inputs, func() { f.Apply(ctx) })
 }
 
 // Apply installs the rules once. If that fails, the previous rules stay in force and [NodeFilter.Problem] says why.
@@ -107,9 +109,9 @@ func serviceNetworks(s mirror.Snapshot) (migration, storage []netip.Prefix) {
 	return []netip.Prefix{network}, ceph.Networks(conf.Value)
 }
 
-// follow calls do now, after each change of the store, and every filterPace, until ctx is done.
-func follow(ctx context.Context, m *mirror.Mirror, do func()) {
-	changed, stop := m.Subscribe()
+// follow calls do now, after each change of its inputs, and every filterPace, until ctx is done.
+func follow(ctx context.Context, m *mirror.Mirror, inputs mirror.Filter, do func()) {
+	changed, stop := m.SubscribeFunc(inputs)
 	defer stop()
 	for ctx.Err() == nil {
 		do()

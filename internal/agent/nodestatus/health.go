@@ -62,6 +62,7 @@ type HealthDeps struct {
 type Health struct {
 	HealthDeps
 
+	needs  *needs
 	watch  *health.Node
 	state  func() health.State // watch's
 	doubts func() []string     // likewise
@@ -78,7 +79,10 @@ func NewHealth(d HealthDeps) *Health {
 			return health.Activating(child, func(ctx context.Context) error { return d.Activate(ctx, t.Name) })
 		},
 	})
-	return &Health{HealthDeps: d, watch: watch, state: watch.State, doubts: watch.Doubts, back: watch.Returning}
+	return &Health{
+		HealthDeps: d, needs: newNeeds(d.Node, d.Bridge),
+		watch: watch, state: watch.State, doubts: watch.Doubts, back: watch.Returning,
+	}
 }
 
 const (
@@ -124,22 +128,7 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 		return nil, nil, err
 	}
 	said, _ := mirror.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node) // what cannot be read has lost nothing
-	used := map[string]bool{}
-	for _, f := range state.GuestsIn(snap) {
-		names, _ := state.VolumesOf(f.Config.Disks(), cfg.Value)
-		for _, n := range names {
-			used[n] = true
-		}
-		if f.Node != h.Node {
-			continue
-		}
-		for _, n := range f.Config.Nets() {
-			if n.Bridge == "" {
-				n.Bridge = h.Bridge
-			}
-			bridges = append(bridges, n.Bridge)
-		}
-	}
+	used, bridges := h.needs.at(snap)
 	for _, s := range cfg.Value {
 		if h.Command == nil || !used[s.ID] || s.Unsupported != "" || s.Disable || !s.OnNode(h.Node) {
 			continue
@@ -150,8 +139,7 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 			})
 		}
 	}
-	slices.Sort(bridges)
-	return targets, slices.Compact(bridges), nil
+	return targets, bridges, nil
 }
 
 // publish has the record say what is so. Of a storage a doubt is told at once, and its loss if sure; what is on record as lost stays that until there is no

@@ -2,6 +2,7 @@ package state
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"sort"
 	"strings"
@@ -43,7 +44,7 @@ func GuestsIn(s mirror.Snapshot) []Guest { return GuestsBelow(s, "") }
 // GuestsBelow returns the guests whose configuration is below a path.
 func GuestsBelow(s mirror.Snapshot, path string) []Guest {
 	var out []Guest
-	for kv := range s.All(model.ConfigPrefix + "nodes/" + path) {
+	for kv := range s.All(NodesPrefix + path) {
 		if node, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
 			out = append(out, GuestOf(s, kv.Key, kv.Value, node, id))
 		}
@@ -64,12 +65,21 @@ func GuestOf(s mirror.Snapshot, key string, raw []byte, node string, id model.VM
 // Owner says under whose path a guest's file is.
 func (f Guests) Owner(id model.VMID) (Guest, error) {
 	s := f.Mirror.Snapshot()
-	for kv := range s.All(model.ConfigPrefix + "nodes/") {
-		if node, got, ok := model.ParseGuestConfigKey(kv.Key); ok && got == id {
-			return GuestOf(s, kv.Key, kv.Value, node, id), nil
+	for node := range s.Dirs(NodesPrefix) {
+		if g, ok := GuestOn(s, node, id); ok {
+			return g, nil
 		}
 	}
 	return Guest{}, NoGuest(id)
+}
+
+// GuestOn returns a guest if node owns it.
+func GuestOn(s mirror.Snapshot, node string, id model.VMID) (Guest, bool) {
+	kv, ok := s.Get(model.GuestConfigKey(node, id))
+	if !ok {
+		return Guest{}, false
+	}
+	return GuestOf(s, kv.Key, kv.Value, node, id), true
 }
 
 // NoGuest is the error for a guest that does not exist.
@@ -109,7 +119,7 @@ func (f Guests) CheckWritable(id model.VMID, quorate bool) error {
 // Of lists the guests under a node's path.
 func (f Guests) Of(node string) []model.VMID {
 	var out []model.VMID
-	for kv := range f.Mirror.Snapshot().All(model.ConfigPrefix + "nodes/" + node + "/") {
+	for kv := range f.Mirror.Snapshot().All(NodesPrefix + node + "/") {
 		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
 			out = append(out, id)
 		}
@@ -117,11 +127,15 @@ func (f Guests) Of(node string) []model.VMID {
 	return out
 }
 
-// JoinIDs formats a list of guests for a message.
+// JoinIDs formats a list of guests for a message, in numeric order. Of a long list it shows the start and the count.
 func JoinIDs(ids []model.VMID) string {
-	words := make([]string, len(ids))
-	for i, id := range ids {
-		words[i] = id.String()
+	const shown = 10
+	var words []string
+	for _, id := range slices.Sorted(slices.Values(ids))[:min(shown, len(ids))] {
+		words = append(words, id.String())
+	}
+	if len(ids) > shown {
+		words = append(words, fmt.Sprintf("...; %d in total", len(ids)))
 	}
 	return strings.Join(words, ", ")
 }

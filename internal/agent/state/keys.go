@@ -11,6 +11,9 @@ const (
 	CAKeyKey  = model.ConfigPrefix + "priv/sauh-ca.key"
 )
 
+// NodesPrefix + a node's name + "/" is the directory with that node's guest configurations.
+const NodesPrefix = model.ConfigPrefix + "nodes/"
+
 const HAResourcesKey = model.ConfigPrefix + "ha/resources.cfg"
 
 const StorageCfgKey = model.ConfigPrefix + "storage.cfg"

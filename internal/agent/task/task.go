@@ -18,7 +18,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
 	"sort"
 	"strings"
 	"sync"
@@ -266,16 +265,32 @@ func (ts *List) save(t *Task) {
 func (ts *List) trim() {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	if len(ts.all) <= kept {
-		return
+	for len(ts.all) > kept {
+		oldest, ended := ts.oldestEndedLocked()
+		if ended <= kept {
+			return
+		}
+		delete(ts.all, oldest)
+		ts.remove(ts.file(oldest))
+		ts.remove(linesFile(ts.file(oldest))) // that of one that was interrupted
 	}
-	list := slices.DeleteFunc(ts.sortedLocked(), func(t model.Task) bool { return t.End == 0 })
-	slices.SortStableFunc(list, func(a, b model.Task) int { return cmp.Compare(b.End, a.End) })
-	for _, t := range list[min(kept, len(list)):] {
-		delete(ts.all, t.UPID)
-		ts.remove(ts.file(t.UPID))
-		ts.remove(linesFile(ts.file(t.UPID))) // that of one that was interrupted
+}
+
+// oldestEndedLocked returns the task that ended first, and how many have ended.
+func (ts *List) oldestEndedLocked() (upid string, ended int) {
+	var end, start int64
+	for id, t := range ts.all {
+		t.mu.Lock()
+		e, s := t.rec.End, t.rec.Start
+		t.mu.Unlock()
+		if e == 0 {
+			continue
+		}
+		if ended++; ended == 1 || cmp.Or(cmp.Compare(e, end), cmp.Compare(s, start), cmp.Compare(id, upid)) < 0 {
+			upid, end, start = id, e, s
+		}
 	}
+	return upid, ended
 }
 
 func (ts *List) remove(file string) {
