@@ -24,9 +24,11 @@ import (
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/openid"
 	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/cluster/store/remote"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
@@ -149,6 +151,12 @@ func (m *Member) registerPeers() {
 	peer.Handle(m.Peers, peer.JoinPath, func(ctx context.Context, _ string, r membership.JoinRequest) (membership.JoinReply, error) {
 		return m.Membership.Admit(ctx, r, time.Now())
 	})
+	peer.Handle(m.Peers, peer.StandingPath, func(ctx context.Context, _ string, q voting.Question) (voting.Standing, error) {
+		return voting.Answer(ctx, m.Store, m.Cluster.UUID, q)
+	})
+	if m.Hybrid != nil {
+		m.Peers.HandleMember(remote.Path, m.Hybrid.Serve)
+	}
 	peer.Handle(m.Peers, "peer/"+clockPath, func(context.Context, string, struct{}) (int64, error) { return time.Now().UnixNano(), nil })
 	peer.Handle(m.Peers, "peer/migrate/history", m.Metrics.ReceiveHistory)
 	peer.Handle(m.Peers, "peer/guests", func(ctx context.Context, _ string, _ struct{}) ([]model.Guest, error) {

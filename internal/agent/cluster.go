@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	"sauh.dev/sauh/internal/core/cpu"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
@@ -273,7 +274,7 @@ func (a *Agent) saveCerts(pair certs.Pair, ca *x509.Certificate) error {
 // wipeMembership removes everything that made this machine a member.
 func (a *Agent) wipeMembership() {
 	p := a.Opts.Paths
-	for _, path := range []string{p.Membership(), p.StoreData(), filepath.Dir(p.CACert()), p.ShutdownState(), p.Histories(), p.LocalFiles(), p.Leftovers()} {
+	for _, path := range []string{p.Membership(), p.StoreData(), p.StoreData() + hybrid.DamagedSuffix, p.Nodes(), filepath.Dir(p.CACert()), p.ShutdownState(), p.Histories(), p.LocalFiles(), p.Leftovers()} {
 		if err := os.RemoveAll(path); err != nil {
 			a.Log.Error("cannot delete membership data", "path", path, "err", err)
 		}

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -63,11 +64,18 @@ func (a *Agent) join(ctx context.Context, joinKeyText, nodeName, mgmt, cluster s
 		return err
 	}
 	ms := &nodeconfig.Membership{Node: reply.Node, Cluster: reply.Cluster, Initial: reply.Initial, Existing: true}
+	await := (*membership.Service).AwaitVote
+	if reply.Node.Joining {
+		await, ms.Node.Joining = (*membership.Service).Confirm, false
+		if err := hybrid.MarkClient(a.Opts.Paths.StoreData()); err != nil {
+			return err
+		}
+	}
 	m, err := a.openMember(ctx, ms)
 	if err != nil {
 		return fmt.Errorf("start as a member of %s: %w", reply.Cluster.Name, err)
 	}
-	if err := m.Membership.AwaitVote(ctx); err != nil {
+	if err := await(m.Membership, ctx); err != nil {
 		m.Close()
 		return fmt.Errorf("join %s: %w; this node is unchanged; check `sauh cluster status` on a cluster member and retry with a new key", reply.Cluster.Name, err)
 	}
@@ -81,7 +89,7 @@ func (a *Agent) join(ctx context.Context, joinKeyText, nodeName, mgmt, cluster s
 		m.Close()
 	}
 	if err != nil {
-		return fmt.Errorf("%w; this node is already a voting member of %s but cannot operate; run `sauh cluster remove %s` on a cluster member", err, reply.Cluster.Name, self.Name)
+		return fmt.Errorf("%w; this node is already a member of %s but cannot operate; run `sauh cluster remove %s` on a cluster member", err, reply.Cluster.Name, self.Name)
 	}
 	undo = nil
 	return nil

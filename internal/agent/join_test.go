@@ -150,22 +150,42 @@ func TestAClockThatIsTwoSecondsOffIsAllowed(t *testing.T) {
 	}
 }
 
-func TestASixthNodeIsRefused(t *testing.T) {
+func TestASixthNodeJoinsWithoutAVoteOnceAllNodesAreUpgraded(t *testing.T) {
 	n := agenttest.NewNode(t)
 	close(n.Store.Promoted)
 	now := time.Now()
+	admit := func(i, level int) (membership.JoinReply, error) {
+		r := n.JoinRequest(i, now)
+		r.Node.Level = level
+		reply, err := n.Member.Membership.Admit(t.Context(), r, now)
+		if err != nil && n.Get(model.JoinPrefix+r.ID) == "" {
+			t.Errorf("the refusal of n%d used the key", i)
+		}
+		return reply, err
+	}
 	for i := 2; i <= 5; i++ {
-		reply, err := n.Member.Membership.Admit(t.Context(), n.JoinRequest(i, now), now)
+		reply, err := admit(i, 3)
 		testutil.Must(t, err)
-		if reply.Node.ID != i {
-			t.Errorf("n%d has the number %d", i, reply.Node.ID)
+		if reply.Node.ID != i || reply.Node.Joining {
+			t.Errorf("n%d was admitted as %+v", i, reply.Node)
 		}
 	}
-	r := n.JoinRequest(6, now)
-	_, err := n.Member.Membership.Admit(t.Context(), r, now)
-	testutil.WantError(t, err, model.ErrBusy, "cluster test already has 5 nodes, the maximum for this version of Sauh")
-	if n.Get(model.JoinPrefix+r.ID) == "" || n.Get(model.NodePrefix+"n6") != "" {
-		t.Error("the refusal used the key or left a record")
+	_, err := admit(6, 3)
+	testutil.WantError(t, err, model.ErrBusy, "cluster test can have a witness or more than 5 nodes only when all its nodes run this release; upgrade n1 first")
+	_, err = admit(5, 3)
+	if !errors.Is(err, model.ErrExists) {
+		t.Errorf("a reinstalled n5 is not told that its name is in use: %v", err)
+	}
+
+	n.Put(model.NodePrefix+"n1", `{"name":"n1","nodeid":1,"votes":1,"mgmt":"10.0.0.1","cluster":"10.0.1.1","level":3}`)
+	_, err = admit(6, 2)
+	testutil.WantError(t, err, model.ErrBusy, "n6 runs an earlier release, which cannot join a cluster with a witness or 5 nodes; upgrade Sauh on n6 and join again")
+	reply, err := admit(6, 3)
+	testutil.Must(t, err)
+	members, err := n.Store.Members(t.Context())
+	testutil.Must(t, err)
+	if !reply.Node.Joining || reply.Initial["n6"] != nil || reply.Initial["n1"] == nil || len(members) != 5 {
+		t.Errorf("n6 was admitted as %+v with the voters %v; the store has %d members", reply.Node, reply.Initial, len(members))
 	}
 }
 

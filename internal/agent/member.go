@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -41,10 +40,12 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/tasklog"
+	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
 )
@@ -56,6 +57,10 @@ type Member struct {
 	Identity
 	Log   *slog.Logger
 	Store membership.Store
+	// Hybrid is Store, and Directory and Voting manage its role. All three are nil in tests with a store in memory.
+	Hybrid    *hybrid.Store
+	Directory *voting.Directory
+	Voting    *voting.Controller
 
 	// The cluster's state.
 	Mirror      *mirror.Mirror
@@ -169,19 +174,12 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 			a.Log.Warn("multipath is unavailable, a link failure will interrupt connections", "err", err)
 		}
 	})
-	_, unrecorded := os.Stat(p.Membership()) // it is written after the store's first start
-	st, err := etcd.Start(ctx, etcd.Config{
-		Name: m.Name, DataDir: p.StoreData(), Addresses: ms.Node.Addresses(),
-		TLS: etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()}, Token: ms.Cluster.UUID,
-		Initial: ms.Initial, Existing: ms.Existing, HasRun: unrecorded == nil,
-		Slowdown: times.Slowdown, Logger: a.Log.With("part", "store"),
-	})
-	if err != nil {
+	if err := m.openStore(ctx, p, ms, times); err != nil {
 		m.Cancel()
 		m.Routines.Wait()
 		return nil, err
 	}
-	m.Wire(a, st, times)
+	m.Wire(a, m.Hybrid, times)
 	m.Server.VerifyConnection, m.Server.GetCertificate = m.verifyMember, m.Own.For
 	m.Routines.Go(func() { m.Mirror.Run(m.Ctx) })
 	select {
@@ -255,6 +253,7 @@ func (a *Agent) activate(m *Member) error {
 	m.MigrationTarget.ResolveInterrupted(m.Ctx)
 	m.Shutdown.Resume() // before the worker: an end that goes on starts no guest
 	m.StartLease()
+	m.runVoting()
 	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
 	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Manager.Run(m.Ctx) })
@@ -332,5 +331,8 @@ func (m *Member) Close() {
 	m.endLease()
 	if err := m.Store.Close(); err != nil {
 		m.Log.Warn("configuration store did not close cleanly", "err", err)
+	}
+	if m.Directory != nil {
+		m.Directory.Close()
 	}
 }

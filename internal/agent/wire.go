@@ -31,6 +31,7 @@ import (
 	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/cluster/configfs"
@@ -93,6 +94,12 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 		Roster: m.Roster, Files: m.Guests, Locks: locks, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 		Leaving: &m.leaving, Ctx: m.Ctx,
 	})
+	if m.Hybrid != nil {
+		m.Voting = voting.New(voting.Deps{
+			Node: m.Name, Log: m.Log, Store: m.Hybrid, Mirror: m.Mirror, Online: m.Liveness.Online,
+			Every: 2 * times.Renew, ReplaceAfter: voting.ReplaceLeases * times.Lease,
+		})
+	}
 }
 
 // wireStartPath creates the runtimes, the process table and the starter above them.

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/voters"
 )
 
 // AwaitVote waits until the cluster made this node a voter: this very one, for a store that catches up shows the records of an
@@ -102,6 +103,17 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	if err := m.reserve(ctx, r, secret, cluster, node); err != nil {
 		return JoinReply{}, err
 	}
+	reply := JoinReply{Cluster: m.Cluster, Node: node, CA: string(certs.EncodeCert(ca.Cert)), Cert: string(certs.EncodeCert(cert))}
+	if node.Joining {
+		reply.Initial = map[string][]string{}
+		for _, n := range m.Roster.Nodes() {
+			if n.Votes > 0 {
+				reply.Initial[n.Name] = PeerURLs(n)
+			}
+		}
+		m.wg.Go(func() { m.awaitConfirmation(node) })
+		return reply, nil
+	}
 	id, err := m.Store.AddLearner(ctx, node.Name, PeerURLs(node))
 	if err != nil {
 		m.takeBack(node, "", &secret, r.ID)
@@ -112,9 +124,9 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 		m.takeBack(node, id, &secret, r.ID)
 		return JoinReply{}, state.WriteError("admit "+node.Name, err)
 	}
-	initial := etcd.InitialMembers(members, node.Name, PeerURLs(node))
+	reply.Initial = etcd.InitialMembers(members, node.Name, PeerURLs(node))
 	m.wg.Go(func() { m.promote(node, id) })
-	return JoinReply{Cluster: m.Cluster, Node: node, CA: string(certs.EncodeCert(ca.Cert)), Cert: string(certs.EncodeCert(cert)), Initial: initial}, nil
+	return reply, nil
 }
 
 func (m *Service) checkSecret(ctx context.Context, r JoinRequest, now time.Time) (mirror.Record[joinSecret], error) {
@@ -149,10 +161,8 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 		}
 		members = append(members, x)
 	}
-	if len(members) >= maxVoters {
-		return n, model.Errorf(model.ErrBusy, "cluster %s already has %d nodes, the maximum for this version of Sauh", m.Cluster.Name, len(members))
-	}
 	n.ID, n.Votes, n.MemberID, n.Joined, n.Leaving = 1, 0, "", now.Unix(), false
+	n.Joining = len(members) >= voters.Max // it takes a vote by itself if one is free
 	for _, x := range members {
 		switch {
 		case x.Name == n.Name:
@@ -163,7 +173,7 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 		}
 		n.ID = max(n.ID, x.ID+1)
 	}
-	return n, nil
+	return n, m.checkReleases(members, n)
 }
 
 // reserve uses the secret up and records the node, without a vote yet. The

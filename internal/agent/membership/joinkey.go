@@ -87,7 +87,7 @@ type JoinRequest struct {
 type JoinReply struct {
 	Cluster model.Cluster       `json:"cluster"`
 	Node    model.Node          `json:"node"`
-	CA      string              `json:"ca"`   // PEM
-	Cert    string              `json:"cert"` // PEM
-	Initial map[string][]string `json:"initial"`
+	CA      string              `json:"ca"`      // PEM
+	Cert    string              `json:"cert"`    // PEM
+	Initial map[string][]string `json:"initial"` // the store's members; a node without a vote is not among them
 }

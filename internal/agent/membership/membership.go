@@ -207,9 +207,6 @@ func PeerURLs(n model.Node) []string {
 // is a voter; after it the member that answered takes everything back.
 const joinLimit = 60 * time.Second
 
-// maxVoters is the largest number of nodes in this version: each is a voter.
-const maxVoters = 5
-
 // Outcome says how a membership ended.
 type Outcome string
 

@@ -78,6 +78,9 @@ func (p Paths) FormerMembership() string { return filepath.Join(p.State, "former
 // StoreData is the store's data directory.
 func (p Paths) StoreData() string { return filepath.Join(p.State, "etcd") }
 
+// Nodes is the file that lists the other nodes, for a store client that starts.
+func (p Paths) Nodes() string { return filepath.Join(p.State, "nodes.json") }
+
 // Tasks is the directory of task logs.
 func (p Paths) Tasks() string { return filepath.Join(p.State, "tasks") }
 

@@ -78,22 +78,26 @@ const (
 	memberRequest   = 8 << 20
 )
 
-// JoinPath is the one thing that a node may ask that is no member yet.
-const JoinPath = "join"
+// The requests that a node may send without being a member.
+const (
+	JoinPath     = "join"
+	StandingPath = "standing" // whether the node is still a member
+)
 
 // Handle serves a path below /api2/json/sauh/ by f; peer, the caller's node name, comes from its certificate. Only JoinPath
-// is open to others than members.
+// and StandingPath are open to others than members.
 func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, peer string, r Req) (Resp, error)) {
+	open := path == JoinPath || path == StandingPath
 	p.mux.HandleFunc("POST /api2/json/sauh/"+path, func(w http.ResponseWriter, r *http.Request) {
 		var out Response[Resp]
 		err := func() (err error) {
 			peer := certs.PeerName(r.TLS)
-			if _, err := p.Roster.Node(peer); path != JoinPath && err != nil {
+			if _, err := p.Roster.Node(peer); !open && err != nil {
 				return model.Errorf(model.ErrInvalid, "only cluster members may call this method")
 			}
 			var req Req
 			limit := int64(memberRequest)
-			if path == JoinPath {
+			if open {
 				limit = strangerRequest
 			}
 			if err := json.NewDecoder(io.LimitReader(r.Body, limit)).Decode(&req); err != nil {
@@ -103,7 +107,9 @@ func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, p
 			return err
 		}()
 		if err != nil {
-			p.Log.Info("peer request refused", "path", r.URL.Path, "from", r.RemoteAddr, "err", err)
+			if path != StandingPath { // nodes without quorum ask each other all the time
+				p.Log.Info("peer request refused", "path", r.URL.Path, "from", r.RemoteAddr, "err", err)
+			}
 			out.Kind, out.Error = model.KindOf(err), err.Error()
 		}
 		w.Header().Set("Content-Type", "application/json")
@@ -254,6 +260,18 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 // HandleStream serves the requests that other nodes send to path with Stream.
 func (p *Client) HandleStream(path string, h http.HandlerFunc) {
 	p.mux.HandleFunc("POST /api2/json/sauh/peer/"+path, h)
+}
+
+// HandleMember serves a path with a format of its own to members; node is the caller's name.
+func (p *Client) HandleMember(path string, h func(w http.ResponseWriter, r *http.Request, node string)) {
+	p.HandleStream(path, func(w http.ResponseWriter, r *http.Request) {
+		node := certs.PeerName(r.TLS)
+		if _, err := p.Roster.Node(node); err != nil {
+			http.Error(w, "only cluster members may call this method", http.StatusForbidden)
+			return
+		}
+		h(w, r, node)
+	})
 }
 
 // APIPort is the port of the API, as in Proxmox VE.

@@ -105,14 +105,19 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			s.cfg.Peers.Handler().ServeHTTP(w, r)
 			return
 		}
+		if path[1] == "standing" { // the caller takes 401 for a release without this path
+			s.fail(w, r, Errorf(http.StatusServiceUnavailable, "this node is not ready"))
+			return
+		}
 	}
 	if err := s.dispatch(w, r, path); err != nil {
 		s.fail(w, r, err)
 	}
 }
 
+// isJoinPath reports whether nodes that are not members may call path.
 func isJoinPath(path []string) bool {
-	return len(path) == 2 && path[0] == "sauh" && path[1] == "join"
+	return len(path) == 2 && path[0] == "sauh" && (path[1] == "join" || path[1] == "standing")
 }
 
 func isPeerPath(path []string) bool {

@@ -147,7 +147,7 @@ type Member struct {
 
 // Level is the feature level that this version publishes in node/<name>. Every release has at least level 2. It must
 // still be published: a node of the first release does not fence by blocklist or report lost Ceph storage while a member
-// has a lower level. Level 3 adds the firewall of nodes.
+// has a lower level. Level 3 adds the firewall of nodes, witnesses, and nodes without a vote.
 const Level = 3
 
 // Load is what was measured, lossy and a few seconds old. The zero value is "not known".

@@ -66,6 +66,10 @@ type Node struct {
 	Site string `json:"site,omitempty"`
 	// Leaving: the node is about to take itself out. No guest goes there, and nothing is changed through it.
 	Leaving bool `json:"leaving,omitempty"`
+	// Joining: the node was admitted without a vote, and has not confirmed that yet.
+	Joining bool `json:"joining,omitempty"`
+	// Witness: the node only votes, and runs no guests.
+	Witness bool `json:"witness,omitempty"`
 	// What the node found out about itself at its last start.
 	MemoryMiB int64  `json:"memory_mib,omitempty"`
 	CPUs      int    `json:"cpus,omitempty"`
@@ -83,6 +87,9 @@ type Node struct {
 	// Level tells which records the node's agent knows: ha.Level of its version. 0 is one that does not tell.
 	Level int `json:"level,omitempty"`
 }
+
+// SupportsClients reports whether the node's release knows witnesses and nodes without a vote.
+func (n Node) SupportsClients() bool { return n.Level >= 3 }
 
 // Addresses returns the cluster address and, unless the node has only one network, the management address.
 func (n Node) Addresses() []string {

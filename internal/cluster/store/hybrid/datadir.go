@@ -1,0 +1,79 @@
+package hybrid
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// Files of a client in the data directory.
+const (
+	// clientMarker says that the directory holds no voter. It contains the damage that led to this, if any.
+	clientMarker = "client"
+	cacheFile    = "cache"
+)
+
+// DamagedSuffix is appended to the name of a data directory that was set aside.
+const DamagedSuffix = ".damaged"
+
+// MarkClient makes [Open] start the store in dir as a client.
+func MarkClient(dir string) error { return markClient(dir, "") }
+
+// IsClient reports whether dir is that of a client.
+func IsClient(dir string) bool {
+	_, err := os.Stat(filepath.Join(dir, clientMarker))
+	return err == nil
+}
+
+func markClient(dir, damage string) error {
+	err := os.MkdirAll(dir, 0o700)
+	if err == nil {
+		err = sys.WriteFile(filepath.Join(dir, clientMarker), []byte(damage))
+	}
+	if err != nil {
+		return fmt.Errorf("record that this node has no vote: %w", err)
+	}
+	return discardMember(dir)
+}
+
+// discardMember deletes the member's files from a client's directory.
+func discardMember(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		if e.Name() != clientMarker && e.Name() != cacheFile {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+		}
+	}
+	return err
+}
+
+// markMember durably removes the client's files.
+func markMember(dir string) error {
+	for _, name := range []string{clientMarker, cacheFile} {
+		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	d, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}
+
+// setAside renames a damaged directory, in place of an earlier one, and creates a client's.
+func setAside(dir, damage string) error {
+	if _, err := os.Lstat(dir); err == nil {
+		if err := os.RemoveAll(dir + DamagedSuffix); err != nil {
+			return err
+		}
+		if err := os.Rename(dir, dir+DamagedSuffix); err != nil {
+			return fmt.Errorf("set the damaged store aside: %w", err)
+		}
+	}
+	return markClient(dir, damage)
+}
