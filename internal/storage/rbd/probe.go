@@ -40,13 +40,7 @@ func Probe(ctx context.Context, place string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeLimit)
 	defer cancel()
-	err := i.write(ctx)
-	if hasCode(err, enoent) {
-		_, err = i.rbd(ctx, "create", "--size", inBytes(probeParts*probeBlocks), "--object-size", inBytes(probeBlocks), "--image-feature", "layering", i.spec())
-		if err == nil || hasCode(err, eexist) { // another node was first
-			err = i.write(ctx)
-		}
-	}
+	err := i.onProbeImage(ctx, func() error { return i.write(ctx) })
 	failed := (*storage.ToolError)(nil)
 	switch {
 	case err == nil, errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
@@ -57,6 +51,18 @@ func Probe(ctx context.Context, place string) error {
 		return errors.New("rbd: " + reason(failed))
 	}
 	return fmt.Errorf("%w: rbd: %s", health.ErrUntried, reason(failed))
+}
+
+// onProbeImage runs f, and runs it again after creating the image if that was missing.
+func (i image) onProbeImage(ctx context.Context, f func() error) error {
+	err := f()
+	if hasCode(err, enoent) {
+		_, err = i.rbd(ctx, "create", "--size", inBytes(probeParts*probeBlocks), "--object-size", inBytes(probeBlocks), "--image-feature", "layering", i.spec())
+		if err == nil || hasCode(err, eexist) { // another node was first
+			err = f()
+		}
+	}
+	return err
 }
 
 // write gives each part of the image new content.

@@ -89,6 +89,7 @@ func Run(t *testing.T, s Setup) {
 		{"AStorageThatIsNotThereIsUnavailable", gone},
 		{"AnEndedContextEndsACall", ended},
 		{"APillIsTheSameForEveryNode", pill},
+		{"MarkersAreTheSameForEveryNode", markers},
 		{"AVolumeGoesBackToEachOfItsSnapshots", rollback},
 		{"BadSnapshotsAreRefused", badSnapshots},
 		{"WhoMakesTheSnapshotsOfAnOpenImageIsSaid", openSnapshots},
