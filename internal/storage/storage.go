@@ -71,8 +71,11 @@ type Features struct {
 	// Shared: every node sees the same volumes.
 	Shared bool
 	// LateWrites: writes that a node handed to the kernel may still arrive after
-	// its processes are frozen or dead; such a node must be reset at its deadline.
+	// its processes are frozen or dead; such a node must be reset at its deadline, unless UserSpace is set.
 	LateWrites bool
+	// UserSpace: QEMU is the storage's client, so every write leaves through a socket that the guest's process has
+	// created. The guard can then stop late writes by blocking these sockets.
+	UserSpace bool
 }
 
 // Allocation asks for a new volume.

@@ -107,13 +107,15 @@ func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pve
 		return model.Errorf(model.ErrNoQuorum, "guest %s is HA-managed and cannot run on %s until the node renews its lease (see `sauh cluster status`)", id, s.Node)
 	}
 	g := lease.Group{Name: id.String(), Cgroup: s.Paths.CgroupOf(id.String()), Epoch: at.Epoch, OnDeadline: lease.FreezeGroup}
+	inKernel := false // some late writes do not leave through the guest's own sockets
 	for _, name := range set.NamesOf(state.RequiredDisks(disks, set.All)) {
 		d, err := set.Driver(name)
 		if err != nil {
 			return err
 		}
-		if d.Features().LateWrites {
-			g.OnDeadline = lease.ResetMachine
+		if f := d.Features(); f.LateWrites {
+			inKernel = inKernel || !f.UserSpace
+			g.OnDeadline, g.BlockNetwork = lease.ResetMachine, !inKernel
 		}
 		if pill := d.Pill(s.MarkerName(s.Node)); pill != "" {
 			g.Pills = append(g.Pills, pill)

@@ -28,9 +28,16 @@ type Group struct {
 	// Epoch is the node's epoch under which the guest was started.
 	Epoch      uint64     `json:"epoch"`
 	OnDeadline OnDeadline `json:"on_deadline"`
+	// BlockNetwork says that late writes can come only from the group's own sockets. It replaces ResetMachine: the group
+	// is frozen, and counts as frozen or dead only when its sockets can no longer send. A guard that does not know the
+	// field, or cannot block, resets the machine.
+	BlockNetwork bool `json:"block_network,omitempty"`
 	// Pills are the files that tell a frozen group's guard of a newer epoch.
 	Pills []string `json:"pills,omitempty"`
 }
+
+// Resets reports whether the machine is reset for this group when the lease ends.
+func (g Group) Resets() bool { return g.OnDeadline == ResetMachine && !g.BlockNetwork }
 
 // GroupState is where a group is between running and dead.
 type GroupState string
@@ -75,8 +82,8 @@ type (
 	PillRead struct{ Epoch uint64 }
 	// Done reports what came of the actions; groups are named.
 	Done struct {
-		Frozen     []string // the kernel confirms that they are frozen
-		Dead       []string // no process is in them, and none can enter
+		Frozen     []string // the kernel confirms that they are frozen, and blocked if they have BlockNetwork
+		Dead       []string // no process is in them, and none can enter; blocked likewise
 		ThawFailed []string // they are still frozen
 		Fed        bool     // the watchdog was fed just before this event's time
 	}
@@ -402,7 +409,7 @@ func (g *Guard) condemn(now time.Duration) {
 			reason = fmt.Sprintf("guest %s cannot be killed", m.Name)
 		case m.state == Freezing && now >= m.since+g.p.confirmWithin():
 			reason = fmt.Sprintf("guest %s cannot be frozen", m.Name)
-		case m.OnDeadline != ResetMachine || m.state == Killing:
+		case !m.Resets() || m.state == Killing:
 		case g.leased && now >= g.deadline-g.p.FreezeMargin:
 			reason = fmt.Sprintf("the lease expired, and guest %s may have writes in flight", m.Name)
 		case !g.leased && now >= m.since+g.p.Watchdog:
@@ -434,7 +441,7 @@ func (g *Guard) mayFeed(now time.Duration) bool {
 	}
 	covered := g.leased && now+g.p.Watchdog+g.p.feedSlack() <= g.deadline
 	for _, m := range g.members {
-		safe := m.state == Frozen && m.OnDeadline == FreezeGroup
+		safe := m.state == Frozen && (m.OnDeadline == FreezeGroup || m.BlockNetwork)
 		if m.state == Killing || (!safe && !covered) {
 			return false
 		}

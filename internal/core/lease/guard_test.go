@@ -211,6 +211,19 @@ func TestAGroupOfAStorageWithLateWritesResetsTheMachineAtTheDeadline(t *testing.
 	d.refuse(10*sec+10*ms, lease.ProtectGroup{Group: g}, model.ErrUnavailable)
 }
 
+func TestAGroupWhoseNetworkIsBlockedIsFrozenInPlaceOfTheReset(t *testing.T) {
+	d := &guardTalk{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
+	g := group("100", 3)
+	g.OnDeadline, g.BlockNetwork = lease.ResetMachine, true
+	d.step(0, lease.Done{Fed: true})
+	d.step(1*sec, lease.Renewal{Epoch: 3, Deadline: 11 * sec}, lease.Feed{})
+	d.step(1*sec, lease.ProtectGroup{Group: g})
+	d.step(10*sec, lease.Tick{}, lease.Freeze{Group: g})
+	d.step(10*sec+5*ms, lease.Done{Frozen: []string{"100"}}, lease.Feed{})
+	d.step(130*sec, lease.Tick{}, lease.Feed{})
+	d.step(130*sec, lease.Renewal{Epoch: 3, Deadline: 140 * sec}, lease.Thaw{Group: g})
+}
+
 func TestARestartedGuardFreezesWhatItFindsBeforeItOpensTheWatchdog(t *testing.T) {
 	d := &guardTalk{t, lease.NewGuard(lease.DefaultParams(), true, 50*sec, []lease.Group{group("100", 3)})}
 	d.step(50*sec, lease.Tick{}, lease.Freeze{Group: group("100", 3)})

@@ -54,8 +54,9 @@ func (c *Client) Protect(ctx context.Context, g lease.Group) error {
 	return err
 }
 
-// Unprotect takes a group out of the guard's hands; its processes and its cgroup stay as
-// they are. A name that is not there is no error. model.ErrBusy while the group is frozen or being killed.
+// Unprotect takes a group out of the guard's hands; its processes and its cgroup stay as they are, except that
+// the empty cgroup of a group with BlockNetwork is blocked and removed. A name that is not there is no error.
+// model.ErrBusy while the group is frozen or being killed.
 func (c *Client) Unprotect(ctx context.Context, name string) error {
 	_, err := c.call(ctx, request{Op: "unprotect", Name: name})
 	return err

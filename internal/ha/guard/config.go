@@ -9,6 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -46,6 +47,9 @@ type Config struct {
 	now  func() time.Duration
 	open func(path string) (watchdog, error)
 	root string // contains dev and sys
+
+	openBlocker    func(cgroupRoot string) (blocker, error)
+	dropUnresolved func() error
 }
 
 // watchdog is what the guard needs of sys.Watchdog.
@@ -88,6 +92,12 @@ func (c Config) withDefaults() Config {
 	}
 	if c.open == nil {
 		c.open = openDevice
+	}
+	if c.openBlocker == nil {
+		c.openBlocker = openBlocker
+	}
+	if c.dropUnresolved == nil {
+		c.dropUnresolved = network.DropUnresolved
 	}
 	return c
 }

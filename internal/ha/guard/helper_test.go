@@ -244,6 +244,8 @@ func startRig(t *testing.T, changes ...func(*Config)) *rig {
 		Reset: func() error { r.resets <- struct{}{}; return nil },
 		Log:   slog.New(slog.NewTextHandler(t.Output(), nil)),
 		open:  func(string) (watchdog, error) { return r.dog, r.dog.Feed() },
+
+		dropUnresolved: func() error { return nil }, // the neighbor table is this machine's
 	}
 	for _, change := range changes {
 		change(&cfg)

@@ -48,9 +48,20 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	l := &loop{
 		cfg: cfg, log: cfg.Log, calls: calls, epochs: epochs,
-		pills: newPills(epochs, srv.done),
-		state: lease.NewGuard(assumed, cfg.Watchdog != NoWatchdog, cfg.now(), found), profile: profile{name: name, params: params},
+		pills: newPills(epochs, srv.done), profile: profile{name: name, params: params},
+		blocked: make(chan struct{}, 1),
 	}
+	if l.blocker, err = cfg.openBlocker(cfg.CgroupRoot); err != nil {
+		l.cannotBlock = err.Error()
+		l.log.Warn("cannot block guests' connections; guests on Ceph or NFS reset this node when its lease expires", "err", err)
+	} else {
+		defer func() { _ = l.blocker.Close() }()
+		go l.dropUnresolved(srv.done) // not waited for, like the readers of pills
+	}
+	for i, g := range found {
+		found[i] = l.supported(g)
+	}
+	l.state = lease.NewGuard(assumed, cfg.Watchdog != NoWatchdog, cfg.now(), found)
 	l.dog.init(cfg)
 	defer l.dog.end()
 	for _, g := range found {
@@ -101,6 +112,10 @@ type loop struct {
 	pills   *pills
 	dog     dog
 	profile profile
+
+	blocker     blocker // nil if the kernel cannot block; cannotBlock then says why
+	cannotBlock string
+	blocked     chan struct{} // wakes dropUnresolved
 
 	// wake is when the machine wants its next step. Only a step moves it, so that no
 	// client, however often it asks, keeps the machine from its work.
@@ -199,8 +214,7 @@ func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress b
 				done.Frozen = append(done.Frozen, a.Group.Name)
 			}
 		case lease.Thaw:
-			err := sys.Cgroup(a.Group.Cgroup).Thaw()
-			if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			if err := l.thaw(a.Group); err != nil {
 				l.log.Error("cannot thaw guest", "guest", a.Group.Name, "err", err)
 				l.thawFailed = append(l.thawFailed, a.Group.Name)
 			}
@@ -247,10 +261,12 @@ func (l *loop) feed() error {
 	return err
 }
 
-// freeze orders a group to freeze and says whether that is confirmed. A cgroup that does not exist runs nothing.
+// freeze orders a group to freeze, blocks it, and says whether both are confirmed. A cgroup that does not exist runs
+// nothing, but sockets that it left cannot be blocked.
 func (l *loop) freeze(g lease.Group) bool {
 	c := sys.Cgroup(g.Cgroup)
-	if err := c.Freeze(); errors.Is(err, fs.ErrNotExist) {
+	err := errors.Join(c.Freeze(), l.block(g))
+	if errors.Is(err, fs.ErrNotExist) && !g.BlockNetwork {
 		return true
 	} else if err != nil {
 		l.log.Error("cannot freeze guest", "guest", g.Name, "err", err)
@@ -260,14 +276,27 @@ func (l *loop) freeze(g lease.Group) bool {
 	return frozen || errors.Is(err, fs.ErrNotExist)
 }
 
+// thaw lets a group send and run again.
+func (l *loop) thaw(g lease.Group) error {
+	if err := l.unblock(g); err != nil {
+		return err
+	}
+	if err := sys.Cgroup(g.Cgroup).Thaw(); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
 // kill kills a group and says whether it is dead: its processes gone and its cgroup
 // removed, so that none can enter any more. It is frozen first, so that one that enters meanwhile does not run.
 func (l *loop) kill(g lease.Group) bool {
 	c := sys.Cgroup(g.Cgroup)
 	_ = c.Freeze()
-	if err := c.Kill(); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		l.log.Error("cannot kill guest", "guest", g.Name, "err", err)
-		return false
+	for _, err := range []error{l.block(g), c.Kill()} { // it is killed even if it cannot be blocked
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			l.log.Error("cannot kill guest", "guest", g.Name, "err", err)
+			return false
+		}
 	}
 	if populated, err := c.Populated(); populated || (err != nil && !errors.Is(err, fs.ErrNotExist)) {
 		return false
@@ -360,6 +389,7 @@ func (l *loop) protect(g lease.Group) error {
 	if g.Cgroup != want {
 		return model.Invalidf("cgroup", "guest %s must be in %s, not in %s", g.Name, want, g.Cgroup)
 	}
+	g = l.supported(g)
 	ev := lease.ProtectGroup{Group: g}
 	if _, _, err := l.state.Step(l.cfg.now(), ev); err != nil { // asked first, done below
 		return err
@@ -387,8 +417,14 @@ func (l *loop) unprotect(name string) error {
 	if !groupName.MatchString(name) {
 		return model.Invalidf("name", "%q is not a valid group name", name)
 	}
+	groups := l.state.Groups()
 	if err := l.step(lease.UnprotectGroup{Name: name}); err != nil {
 		return err
+	}
+	if i := slices.IndexFunc(groups, func(g lease.GroupStatus) bool { return g.Name == name }); i >= 0 {
+		if err := l.release(groups[i].Group); err != nil {
+			return err
+		}
 	}
 	return sys.Cgroup(filepath.Join(GuestsDir(l.cfg.CgroupRoot), name)).ClearMark(mark)
 }
@@ -398,6 +434,7 @@ func (l *loop) status() Status {
 		PID: os.Getpid(), Epoch: l.state.Epoch(), Groups: l.state.Groups(),
 		Watchdog: l.cfg.Watchdog, Weak: slices.Concat(l.cfg.weak, l.dog.weak()),
 		Profile: l.profile.name, Stopping: l.stopping, Resetting: l.state.Resetting(),
+		BlocksNetwork: l.blocker != nil, CannotBlock: l.cannotBlock,
 	}
 	if _, deadline, ok := l.state.Lease(); ok {
 		s.Leased, s.LeftMS = true, (deadline - l.cfg.now()).Milliseconds()

@@ -63,6 +63,10 @@ type Status struct {
 	WatchdogReset bool `json:"watchdog_reset,omitempty"`
 	// Weak lists what the guard should have and has not, as sentences.
 	Weak []string `json:"weak,omitempty"`
+	// BlocksNetwork: the guard can block a group's connections in place of a reset. If it cannot, CannotBlock has the
+	// reason; the guard of an earlier release sends neither.
+	BlocksNetwork bool   `json:"blocks_network,omitempty"`
+	CannotBlock   string `json:"cannot_block,omitempty"`
 	// Stopping: the guard was told to stop and does so when the last group is gone.
 	Stopping bool `json:"stopping,omitempty"`
 	// Resetting is why the machine is being reset.

@@ -83,7 +83,7 @@ func NewDirect(cfg Config) (*Direct, error) {
 
 // Features tells what the configuration declares.
 func (d *Direct) Features() storage.Features {
-	return storage.Features{Shared: true, LateWrites: d.cfg.LateWrites}
+	return storage.Features{Shared: true, LateWrites: d.cfg.LateWrites, UserSpace: true}
 }
 
 // Pill is "": no program of the node reads a file there.

@@ -96,9 +96,9 @@ func New(cfg Config) (*Driver, error) {
 	return &Driver{cfg: cfg, naming: make(chan struct{}, 1), cluster: cluster{user: cfg.User, conf: cfg.Conf, keyring: cfg.Keyring, monHost: cfg.MonHost}}, nil
 }
 
-// Features implements storage.Driver: every node sees the pool.
+// Features implements storage.Driver: every node sees the pool, and QEMU reaches it through librbd.
 func (d *Driver) Features() storage.Features {
-	return storage.Features{Shared: true, LateWrites: d.cfg.LateWrites}
+	return storage.Features{Shared: true, LateWrites: d.cfg.LateWrites, UserSpace: true}
 }
 
 // Formats implements storage.Formatter.

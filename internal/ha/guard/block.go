@@ -1,0 +1,100 @@
+package guard
+
+import (
+	"errors"
+	"io/fs"
+	"path/filepath"
+
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// blocker blocks and unblocks the connections of a cgroup; see [network.EgressBlocker].
+type blocker interface {
+	Block(cgroup string) error
+	Unblock(cgroup string) error
+	Close() error
+}
+
+// openBlocker returns a blocker that has worked on a cgroup beside those of the guests.
+func openBlocker(cgroupRoot string) (blocker, error) {
+	b, err := network.NewEgressBlocker()
+	if err != nil {
+		return nil, err
+	}
+	probe := sys.Cgroup(filepath.Join(filepath.Dir(GuestsDir(cgroupRoot)), "guard-probe"))
+	if err := errors.Join(probe.Create(), b.Block(string(probe)), b.Unblock(string(probe)), probe.Remove()); err != nil {
+		return nil, errors.Join(err, b.Close())
+	}
+	return b, nil
+}
+
+// supported returns the group as this guard can protect it.
+func (l *loop) supported(g lease.Group) lease.Group {
+	g.BlockNetwork = g.BlockNetwork && l.blocker != nil
+	return g
+}
+
+// block blocks the connections of a group that asks for it.
+func (l *loop) block(g lease.Group) error {
+	if !g.BlockNetwork {
+		return nil
+	}
+	if err := l.blocker.Block(g.Cgroup); err != nil {
+		return err
+	}
+	select {
+	case l.blocked <- struct{}{}:
+	default: // a request is pending, and it is carried out after this block
+	}
+	return nil
+}
+
+// dropUnresolved discards, after each block, the packets that have passed it and wait for address resolution. It runs
+// beside the loop, because a NIC driver that resets its device can make it wait for seconds.
+func (l *loop) dropUnresolved(done <-chan struct{}) {
+	for {
+		select {
+		case <-done:
+			return
+		case <-l.blocked:
+		}
+		if err := l.cfg.dropUnresolved(); err != nil {
+			l.log.Warn("cannot discard queued packets", "err", err)
+		}
+	}
+}
+
+// unblock lifts the block of a group that is about to be thawed. If its process has exited, what that process left in
+// its sockets must not reach the disk after the next one has started: the sockets stay behind in the blocked cgroup,
+// and the group gets a new one.
+func (l *loop) unblock(g lease.Group) error {
+	if !g.BlockNetwork {
+		return nil
+	}
+	if !l.retire(g) {
+		return l.blocker.Unblock(g.Cgroup)
+	}
+	return l.markGroup(g)
+}
+
+// retire blocks and removes the cgroup of a group without processes, and reports whether the cgroup is gone.
+func (l *loop) retire(g lease.Group) bool {
+	c := sys.Cgroup(g.Cgroup)
+	if populated, err := c.Populated(); populated || err != nil {
+		return errors.Is(err, fs.ErrNotExist)
+	}
+	if err := l.block(g); err != nil {
+		l.log.Error("cannot block the connections of a guest that has exited", "guest", g.Name, "err", err)
+	}
+	return c.Remove() == nil
+}
+
+// release ends the guard's care for the connections of a group that is no longer protected.
+func (l *loop) release(g lease.Group) error {
+	if !g.BlockNetwork || l.retire(g) {
+		return nil
+	}
+	return l.blocker.Unblock(g.Cgroup)
+}
