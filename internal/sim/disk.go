@@ -15,6 +15,8 @@ type storage struct {
 	// lateWrites: what a node has handed to the network may arrive long after its process was frozen or died,
 	// as long as the node's kernel lives. Such a storage says so, and its guests' nodes are reset at the deadline.
 	lateWrites bool
+	// userSpace: QEMU is the client, so the guard can block the guest's connections in place of the reset.
+	userSpace bool
 	// locks: an image is locked by the QEMU that has it open.
 	locks bool
 	// rbd: it can refuse a node (a blocklist).
@@ -127,11 +129,13 @@ func (g *guest) inFlight(q *qemu) {
 	}
 	q.stops++
 	stops := q.stops
-	s.after(s.rng.between(0, most), nil, func() {
-		if most == swept || n.machine.up && n.boots == boots && q.stops == stops {
+	var deliver func()
+	deliver = func() {
+		if most == swept || n.machine.up && n.boots == boots && q.stops == stops && !q.cg.holds(deliver) {
 			g.arrives(q)
 		}
-	})
+	}
+	s.after(s.rng.between(0, most), nil, deliver)
 }
 
 // arrives is a late write at the disk.

@@ -121,6 +121,9 @@ func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, pro
 				done.Frozen = append(done.Frozen, a.Group.Name)
 				continue
 			}
+			if !g.block(a.Group) {
+				continue
+			}
 			if cg == nil || cg.freeze() && n.confirmsFrozen(cg) || n.s.mut == mutFreezeUnconfirmed {
 				done.Frozen = append(done.Frozen, a.Group.Name)
 			}
@@ -130,6 +133,7 @@ func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, pro
 			n.s.trace(n, "guard: freezing %s", a.Group.Name)
 		case lease.Thaw:
 			n.s.trace(n, "guard: thawing %s", a.Group.Name)
+			g.unblock(a.Group)
 			if cg := n.group(a.Group.Name); cg != nil {
 				cg.thaw()
 			}
@@ -169,7 +173,11 @@ func (g *guardDaemon) kill(gr lease.Group) bool {
 	}
 	n.s.trace(n, "guard: killing %s from epoch %d", gr.Name, gr.Epoch)
 	cg.freeze()
+	g.block(gr)
 	cg.kill()
+	if n.s.mut == mutBlockLifted {
+		cg.lift()
+	}
 	if n.s.mut == mutKillUnconfirmed {
 		cg.mark = nil
 		return true
@@ -216,6 +224,7 @@ func (g *guardDaemon) readPills() {
 // protect is the request: the mark comes before the protection.
 func (g *guardDaemon) protect(gr lease.Group) error {
 	n := g.n
+	gr.BlockNetwork = gr.BlockNetwork && !n.quirks.cannotBlock
 	ev := lease.ProtectGroup{Group: gr}
 	if _, _, err := g.state.Step(n.local(), ev); err != nil {
 		return err
@@ -233,6 +242,9 @@ func (g *guardDaemon) unprotect(name string) error {
 		return err
 	}
 	if cg := g.n.group(name); cg != nil {
+		if cg.mark != nil {
+			g.retire(*cg.mark)
+		}
 		cg.mark = nil
 	}
 	return nil

@@ -13,6 +13,8 @@ type quirks struct {
 	// countdowns: the watchdog is an iTCO, which resets after one or two countdowns, depending on the board. It is 0
 	// for other devices.
 	countdowns int
+	// cannotBlock: the guard is of an earlier release, or the kernel has no cgroup BPF programs.
+	cannotBlock bool
 }
 
 // iTCOTimeout is the shortest countdown of an iTCO watchdog.

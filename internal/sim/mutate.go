@@ -31,6 +31,8 @@ const (
 	mutKillUnconfirmed
 	mutNoReset
 	mutLateWritesFreeze
+	mutBlockNothing
+	mutBlockLifted
 	mutPillIgnored
 	mutGuardForgetsFound
 	mutNoMark
@@ -139,6 +141,11 @@ func Mutations() []Mutation {
 			"late-writes-freeze", "a guest on a storage with late writes is frozen, but the machine is not reset",
 			21, ruleLateWrite, mutLateWritesFreeze,
 		},
+		{
+			"block-nothing", "the guard reports a guest's connections as blocked without blocking them",
+			71, ruleLateWrite, mutBlockNothing,
+		},
+		{"block-lifted", "the guard lifts the block when it kills the guest", 71, ruleLateWrite, mutBlockLifted},
 		{"pill-ignored", "the guard does not read fence markers", 54, ruleRest, mutPillIgnored},
 		{
 			"guard-forgets", "a restarted guard does not look for the groups of its predecessor",
@@ -226,7 +233,7 @@ func Mutations() []Mutation {
 		},
 		{
 			"reset-by-reboot", "the guard resets with reboot(2), which stops the watchdog and can take a minute",
-			12, ruleLateWrite, mutResetByReboot,
+			26, ruleLateWrite, mutResetByReboot,
 		},
 		{
 			"late-answer-dropped", "a response from the store is discarded after the attempt's timeout",

@@ -85,6 +85,7 @@ type cgroup struct {
 	orders     int  // counts changes of wantFrozen, so that a late freeze does not undo a thaw
 	q          *qemu
 	gone       bool
+	block      block
 }
 
 // local is the node's CLOCK_BOOTTIME.

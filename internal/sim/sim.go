@@ -79,6 +79,7 @@ type sim struct {
 	tasks     int
 
 	blocklistLate time.Duration
+	heldWrites    int // late writes that a guard's block stopped
 	out           io.Writer
 	result        Result
 	violation     *Violation
@@ -120,6 +121,7 @@ func newLife(o Options) *sim {
 	s.makeParams(&shape)
 	s.makeNodes(&shape)
 	s.drawQuirks()
+	s.drawClients()
 	s.makeGuests(&shape)
 	s.plan = makePlan(s, &shape)
 	if o.Given {

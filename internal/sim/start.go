@@ -206,7 +206,7 @@ func (a *agent) guardGuest(g *guest, at term, done func(error)) {
 	}
 	gr := lease.Group{Name: g.id.String(), Cgroup: g.id.String(), Epoch: at.epoch, OnDeadline: lease.FreezeGroup}
 	if g.storage.lateWrites && a.s.mut != mutLateWritesFreeze {
-		gr.OnDeadline = lease.ResetMachine
+		gr.OnDeadline, gr.BlockNetwork = lease.ResetMachine, g.storage.userSpace
 	}
 	gr.Pills = append(gr.Pills, g.storage.name)
 	a.ask(guardDeadline, func(d *guardDaemon, reply func(error)) {
