@@ -230,3 +230,27 @@ func TestAFullDiskIsNotDamage(t *testing.T) {
 	}
 	noError(t, Check(dir, false))
 }
+
+func TestAMemberWithAGarbledValueStopsAndReportsDamageAtItsNextStart(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3)
+	c.start(t, 0, 1, 2)
+	<-c.servers[2].Ready()
+	txn := store.Txn{If: []store.Cond{{Key: "k"}}, Then: []store.Op{store.Put("k", []byte("original value"))}}
+	_, err := c.servers[2].Txn(t.Context(), txn)
+	noError(t, err)
+	c.stop(t, 2)
+	db := datadir.ToBackendFileName(c.configs[2].DataDir)
+	noError(t, os.WriteFile(db, bytes.ReplaceAll(mustRead(t, db), []byte("original"), []byte("garbled!")), 0o600))
+	c.start(t, 2)
+	testutil.Eventually(t, "the member stops", func() bool { return errors.Is(c.servers[2].Err(), ErrDamaged) })
+	c.stop(t, 2)
+	if _, err := Start(t.Context(), c.configs[2]); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), db) {
+		t.Errorf("got %v, want ErrDamaged naming %s", err, db)
+	}
+	for _, s := range c.servers[:2] {
+		if differs, _ := s.differsFromMajority(); differs || s.Err() != nil {
+			t.Errorf("%s is reported as damaged: %v", s.name, s.Err())
+		}
+	}
+}

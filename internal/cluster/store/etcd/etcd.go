@@ -11,6 +11,7 @@
 package etcd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,7 +109,9 @@ type Config struct {
 	// Slowdown multiplies the heartbeat interval and all timeouts, for slow machines. 0 means 1. All members must
 	// have the same value.
 	Slowdown int
-	Logger   *slog.Logger // nil discards
+	// QuotaBytes is the size of the database at which the member refuses writes. 0 means 1 GiB.
+	QuotaBytes int64
+	Logger     *slog.Logger // nil discards
 }
 
 func (c *Config) stretch(d time.Duration) time.Duration { return d * time.Duration(max(c.Slowdown, 1)) }
@@ -135,6 +138,7 @@ type Server struct {
 	peerTLS transport.TLSInfo
 
 	done     chan struct{} // closed when the member stopped
+	damaged  chan error    // damage that was found while it runs
 	cancel   context.CancelFunc
 	routines sync.WaitGroup // watches and supervise
 
@@ -186,20 +190,22 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if cfg.Logger != nil {
 		s.routines.Go(func() { s.logLeaders(cfg.Logger) })
 	}
-	s.routines.Add(2)
+	s.routines.Go(func() { s.trimHistory(cfg.Logger) })
+	s.routines.Go(s.compareData)
+	s.routines.Add(1)
 	go s.supervise()
-	go s.trimHistory()
 	return s, nil
 }
 
 func newServer(name string, slowdown int, e *embed.Etcd) *Server {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Server{
-		name:   name,
-		etcd:   e,
-		client: v3client.New(e.Server),
-		done:   make(chan struct{}),
-		cancel: cancel,
+		name:    name,
+		etcd:    e,
+		client:  v3client.New(e.Server),
+		done:    make(chan struct{}),
+		damaged: make(chan error, 1),
+		cancel:  cancel,
 	}
 	s.Writer = NewWriter(ctx, name, slowdown, s)
 	return s
@@ -283,7 +289,7 @@ func (c *Config) tune(ec *embed.Config) {
 	ec.MaxWalFiles = maxWALFiles
 	ec.AutoCompactionMode = embed.CompactorModeRevision
 	ec.AutoCompactionRetention = keepRevisions
-	ec.QuotaBackendBytes = quotaBytes
+	ec.QuotaBackendBytes = cmp.Or(c.QuotaBytes, quotaBytes)
 	ec.MaxTxnOps = maxTxnOps
 	ec.MaxRequestBytes = maxRequestBytes
 	ec.MaxLearners = maxLearners
@@ -331,6 +337,7 @@ func (s *Server) supervise() {
 	select {
 	case <-s.etcd.Server.StopNotify():
 	case err = <-s.etcd.Err():
+	case err = <-s.damaged:
 	case <-s.ctx.Done():
 		return // Close
 	}

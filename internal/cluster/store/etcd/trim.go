@@ -3,6 +3,7 @@ package etcd
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -12,25 +13,45 @@ import (
 // etcd keeps old revisions by their number. Somebody who changes a large value again and again would fill the store with them in minutes, and
 // a full one takes no renewals of leases any more. So the leader also looks at their size.
 const (
-	mostHistory   = 128 << 20       // bytes; an eighth of the quota
+	historyShare  = 8               // history may take an eighth of the quota
 	historyPace   = 2 * time.Second // short beside the time in which the rest of the quota could be written
 	leastHistory  = 100             // revisions, for who has just listed and is about to watch
 	compactWithin = time.Minute
 )
 
-// trimHistory looks until the member ends.
-func (s *Server) trimHistory() {
-	defer s.routines.Done()
+// trimHistory keeps the database below its quota until the member stops.
+func (s *Server) trimHistory(log *slog.Logger) {
+	if log == nil {
+		log = slog.New(slog.DiscardHandler)
+	}
 	tick := time.NewTicker(historyPace)
 	defer tick.Stop()
 	kept := int64(0) // what was in use after the last time
+	shrunk, alarmed, logged := int64(0), false, ""
 	for {
 		select {
 		case <-tick.C:
-			kept = s.trim(kept, mostHistory)
 		case <-s.ctx.Done():
 			return
 		}
+		usage := s.Usage()
+		if usage.Alarm != alarmed {
+			if alarmed, logged = usage.Alarm, ""; alarmed {
+				log.Warn("the configuration store has reached its size limit and refuses writes; reclaiming space")
+			} else {
+				log.Info("the configuration store accepts writes again", "bytes", usage.SizeBytes)
+			}
+		}
+		if !usage.Alarm {
+			kept = s.trim(kept, usage.QuotaBytes/historyShare)
+			continue
+		}
+		ctx, cancel := context.WithTimeout(s.ctx, compactWithin)
+		if err := s.reclaim(ctx, &shrunk); err != nil && err.Error() != logged && s.ctx.Err() == nil {
+			logged = err.Error()
+			log.Error("cannot reclaim space in the configuration store yet", "err", err)
+		}
+		cancel()
 	}
 }
 

@@ -32,6 +32,9 @@ func (s *Server) Attempt(ctx context.Context, a Attempt) (Outcome, error) {
 	if isTransient(err) {
 		return Outcome{}, store.ErrNoQuorum
 	}
+	if errors.Is(clientError(err), rpctypes.ErrNoSpace) {
+		return s.refusedAtQuota(ctx, a)
+	}
 	if err != nil {
 		return Outcome{}, translate(err)
 	}

@@ -1,0 +1,103 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// A member whose database reaches the quota raises an alarm, and all members refuse writes until it is cleared. etcd
+// leaves that to an operator: compact the history, defragment each member, disarm. Here the members do it themselves.
+
+// Usage describes a member's database.
+type Usage struct {
+	SizeBytes, InUseBytes, QuotaBytes int64
+	// Alarm is set while the store refuses writes because some member has reached its quota.
+	Alarm bool
+}
+
+// Usage returns the state of this member's database.
+func (s *Server) Usage() Usage {
+	db := s.etcd.Server.Backend()
+	return Usage{
+		SizeBytes: db.Size(), InUseBytes: db.SizeInUse(), QuotaBytes: s.etcd.Server.Cfg.QuotaBackendBytes,
+		Alarm: len(s.quotaAlarms()) > 0,
+	}
+}
+
+// hasRoom reports whether writes would succeed for more than a moment.
+func (u Usage) hasRoom() bool {
+	return u.SizeBytes < u.QuotaBytes-max(u.QuotaBytes/20, maxRequestBytes)
+}
+
+func (s *Server) quotaAlarms() []*etcdserverpb.AlarmMember {
+	return slices.DeleteFunc(s.etcd.Server.Alarms(), func(a *etcdserverpb.AlarmMember) bool {
+		return a.GetAlarm() != etcdserverpb.AlarmType_NOSPACE
+	})
+}
+
+// refusedAtQuota returns the outcome of an attempt that etcd answered with "no space". It commits the write that
+// crosses the quota and reports the error all the same, so only the slot can tell.
+func (s *Server) refusedAtQuota(ctx context.Context, a Attempt) (Outcome, error) {
+	resp, err := s.client.Get(ctx, a.Slot)
+	if err != nil {
+		return Outcome{}, store.ErrNoQuorum
+	}
+	if len(resp.Kvs) > 0 && string(resp.Kvs[0].Value) == a.ID {
+		return Outcome{Succeeded: true, Revision: resp.Kvs[0].ModRevision}, nil
+	}
+	return Outcome{}, model.Errorf(model.ErrUnavailable, "the configuration store has reached its size limit and is "+
+		"discarding old revisions; retry in a minute, and run `sauh doctor` if the error persists")
+}
+
+// reclaim shrinks this member's database if it is at the quota, and then clears its alarm. The leader also clears those
+// of others, which may be offline or removed; a member that is still full raises its alarm again. shrunk is the
+// revision at which the database was last defragmented, since repeating that gains nothing.
+func (s *Server) reclaim(ctx context.Context, shrunk *int64) error {
+	server := s.etcd.Server
+	if revision := server.KV().Rev(); !s.Usage().hasRoom() && revision != *shrunk {
+		if err := s.shrink(ctx, revision); err != nil {
+			return err
+		}
+		*shrunk = revision
+	}
+	if !s.Usage().hasRoom() {
+		return errors.New("its current data fills the quota; `sauh doctor` has the remedy")
+	}
+	for _, alarm := range s.quotaAlarms() {
+		if alarm.GetMemberID() != uint64(server.MemberID()) && server.Leader() != server.MemberID() {
+			continue
+		}
+		_, err := server.Alarm(ctx, &etcdserverpb.AlarmRequest{
+			Action: etcdserverpb.AlarmRequest_DEACTIVATE, MemberID: alarm.GetMemberID(), Alarm: alarm.GetAlarm(),
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// shrink drops all history and rewrites the database without its free pages.
+func (s *Server) shrink(ctx context.Context, revision int64) error {
+	// With ErrCompacted, too, etcd answers only after this member has finished the earlier compactions.
+	_, err := s.client.Compact(ctx, revision, clientv3.WithCompactPhysical())
+	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
+		return err
+	}
+	// A copy that filled the disk would stop the member.
+	dir := s.etcd.Config().Dir
+	s.etcd.Server.Backend().ForceCommit()
+	s.etcd.Server.Backend().ForceCommit() // pages are free one commit after their last reader
+	if free, err := freeBytes(dir); err == nil && free < s.Usage().InUseBytes+minFreeBytes {
+		return errors.New("the file system of " + dir + " has no space for a defragmented copy")
+	}
+	return s.etcd.Server.Defragment()
+}
