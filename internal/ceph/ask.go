@@ -8,6 +8,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -33,9 +34,22 @@ func Ask(ctx context.Context, conf string, command ...string) ([]byte, error) {
 		return nil, fmt.Errorf("this node has no Ceph configuration in %s: create a Ceph cluster with `sauh ceph setup`, or copy "+
 			"the configuration and the admin keyring from a Ceph node", conf)
 	}
+	began := time.Now()
 	answer, err := sys.Output(ctx, append([]string{"ceph", "--conf", conf, "--connect-timeout", "5", "--format", "json"}, command...)...)
+	if errors.Is(err, context.DeadlineExceeded) {
+		return nil, &slowError{sys.NoAnswerError{Program: "ceph", Waited: time.Since(began)}}
+	}
 	return answer, explain(err)
 }
+
+// slowError is an ErrSilent for which the command had not given up by itself, so the monitors may well be running.
+type slowError struct{ cause sys.NoAnswerError }
+
+func (e *slowError) Error() string {
+	return e.cause.Error() + ": the node may be overloaded, or the monitors may have no quorum"
+}
+
+func (e *slowError) Unwrap() error { return ErrSilent }
 
 // said is how `ceph` begins its reason.
 var said = regexp.MustCompile(`(?s)Error (E[A-Z]+):(.*)`)

@@ -324,7 +324,7 @@ func (c *Service) CreateCephOSD(ctx context.Context, path string, size int64) (s
 			return err
 		}
 		t.Logf("created osd.%d on %s of node %s", id, path, c.Node)
-		if err := c.placeNew(ctx); err != nil {
+		if err := retrySlow(ctx, t.Logf, func() error { return c.placeNew(ctx) }); err != nil {
 			return fmt.Errorf("osd.%d is running, but its rack is not set in Ceph; retry with `sauh node label %s --rack RACK`: %w", id, c.Node, err)
 		}
 		return nil

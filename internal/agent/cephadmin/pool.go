@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/haadmin"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -32,36 +33,13 @@ func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, e
 		return "", model.Invalidf("min_size", "%d exceeds the number of replicas (size %d)", p.MinSize, p.Size)
 	}
 	return c.background(ctx, "cephcreatepool", p.Name, func(ctx context.Context, t *task.Task, files map[string][]byte) error {
-		if err := otherPool(ctx, daemons.Ask, p); err != nil {
-			return err
-		}
-		tree, err := cephTree(ctx, daemons.Ask)
-		if err != nil {
-			return err
-		}
-		if hosts := tree.With("host"); hosts < p.Size {
-			return tooFewHosts(p.Size, hosts)
-		}
-		pgs := strconv.Itoa(p.PGs)
-		for _, command := range [][]string{
-			{"osd", "pool", "create", p.Name, pgs, pgs, "replicated", "--size", strconv.Itoa(p.Size)},
-			{"osd", "pool", "set", p.Name, "min_size", strconv.Itoa(p.MinSize)},
-			{"osd", "pool", "application", "enable", p.Name, "rbd"},
-		} {
-			if _, err := daemons.Ask(ctx, command...); err != nil {
-				return err
-			}
-		}
-		if err := setAutoscale(ctx, daemons.Ask, p); err != nil {
-			return err
-		}
-		if err := spreadPools(ctx, daemons.Ask, tree); err != nil {
+		if err := retrySlow(ctx, t.Logf, func() error { return createPool(ctx, daemons.Ask, p) }); err != nil {
 			return err
 		}
 		if !p.Storage {
 			return nil
 		}
-		if err := c.addPoolStorage(ctx, p.Name); err != nil {
+		if err := retrySlow(ctx, t.Logf, func() error { return c.addPoolStorage(ctx, p.Name) }); err != nil {
 			return fmt.Errorf("the pool was created, but could not be added as a storage: %w", err)
 		}
 		t.Logf("added storage %s for the pool", p.Name)
@@ -73,6 +51,34 @@ func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, e
 		t.Logf("%s", covered)
 		return nil
 	})
+}
+
+// createPool creates the pool, or completes one that an earlier attempt began.
+func createPool(ctx context.Context, ask asker, p api.CephPool) error {
+	if err := otherPool(ctx, ask, p); err != nil {
+		return err
+	}
+	tree, err := cephTree(ctx, ask)
+	if err != nil {
+		return err
+	}
+	if hosts := tree.With("host"); hosts < p.Size {
+		return tooFewHosts(p.Size, hosts)
+	}
+	pgs := strconv.Itoa(p.PGs)
+	for _, command := range [][]string{
+		{"osd", "pool", "create", p.Name, pgs, pgs, "replicated", "--size", strconv.Itoa(p.Size)},
+		{"osd", "pool", "set", p.Name, "min_size", strconv.Itoa(p.MinSize)},
+		{"osd", "pool", "application", "enable", p.Name, "rbd"},
+	} {
+		if _, err := ask(ctx, command...); err != nil {
+			return err
+		}
+	}
+	if err := setAutoscale(ctx, ask, p); err != nil {
+		return err
+	}
+	return spreadPools(ctx, ask, tree)
 }
 
 // otherPool refuses a pool that is there with other numbers of copies. One with the same may be of a setup that broke off, and goes on.
@@ -161,7 +167,9 @@ func (c *Service) hasPool(ctx context.Context, name string) error {
 
 // addPoolStorage makes a pool a storage of all nodes, which open it with a key of their own each.
 func (c *Service) addPoolStorage(ctx context.Context, pool string) error {
-	err := c.Storages.AddStorage(ctx, pool, map[string]string{"type": storages.TypeRBD, "pool": pool, "username": daemons.NodeUsers, "content": storage.Images})
+	const timeout = time.Minute // the check runs four commands, and the pool's placement groups may still be peering
+	params := map[string]string{"type": storages.TypeRBD, "pool": pool, "username": daemons.NodeUsers, "content": storage.Images}
+	err := c.Storages.AddStorageWithin(ctx, pool, params, timeout)
 	if errors.Is(err, model.ErrExists) && c.Storages.IsPool(pool) { // a setup that broke off after it, and goes on
 		return nil
 	}

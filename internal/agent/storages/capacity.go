@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -23,6 +24,7 @@ type capacity struct {
 	value    storage.Capacity
 	err      error
 	measured time.Time
+	began    time.Time     // of the current measurement
 	running  chan struct{} // closed when the current measurement ends; nil if there is none
 }
 
@@ -47,7 +49,7 @@ func (c *capacities) get(
 	e := c.of[key]
 	known := !e.measured.IsZero() && e.err == nil
 	if e.running == nil && (!known || time.Since(e.measured) >= capacityInterval) {
-		e.running = make(chan struct{})
+		e.running, e.began = make(chan struct{}), time.Now()
 		go c.measure(context.WithoutCancel(ctx), e, timeout, measure)
 	}
 	if !known {
@@ -58,7 +60,8 @@ func (c *capacities) get(
 		case <-ctx.Done():
 		}
 		if c.mu.Lock(); e.running == done {
-			return storage.Capacity{}, model.Errorf(model.ErrUnavailable, "Ceph has not responded yet; check `sauh ceph status`")
+			return storage.Capacity{}, model.Errorf(model.ErrUnavailable, "%v; check `sauh ceph status`",
+				&sys.NoAnswerError{Program: "ceph", Waited: time.Since(e.began)})
 		}
 	}
 	return e.value, e.err

@@ -37,7 +37,7 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 		return err
 	}
 	if !next.Disable {
-		if err := s.answers(ctx, next, moves(old, next)); err != nil {
+		if err := s.answers(ctx, next, moves(old, next), s.Timeout()); err != nil {
 			return err
 		}
 	}
@@ -147,7 +147,7 @@ func (s *Service) ValidateFile(ctx context.Context, old, next []byte) error {
 			continue
 		}
 		stays := slices.ContainsFunc(before, func(was pveconf.Storage) bool { return was.ID == add.ID && !moves(was, add) })
-		if err := s.answers(ctx, add, !stays); err != nil {
+		if err := s.answers(ctx, add, !stays, s.Timeout()); err != nil {
 			return err
 		}
 		if stays {

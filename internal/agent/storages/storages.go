@@ -247,6 +247,11 @@ func keysOf(st pveconf.Storage) map[string]string {
 
 // AddStorage implements api.Storages.
 func (s *Service) AddStorage(ctx context.Context, name string, params map[string]string) error {
+	return s.AddStorageWithin(ctx, name, params, s.Timeout())
+}
+
+// AddStorageWithin is AddStorage for a task, which can wait longer for the storage than a request can.
+func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[string]string, timeout time.Duration) error {
 	if err := pveconf.ValidateStorageID(name); err != nil {
 		return err
 	}
@@ -275,7 +280,7 @@ func (s *Service) AddStorage(ctx context.Context, name string, params map[string
 	if err := besideOthers(add, set.All); err != nil { // before anything is waited for
 		return err
 	}
-	if err := s.answers(ctx, add, true); err != nil {
+	if err := s.answers(ctx, add, true, timeout); err != nil {
 		return err
 	}
 	if err := s.ownDirectory(ctx, add, set.All); err != nil {
@@ -332,7 +337,7 @@ func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error)
 }
 
 // answers refuses a storage that no node could use, or that this one should have and cannot reach, or cannot write to where that is to be tried.
-func (s *Service) answers(ctx context.Context, add pveconf.Storage, writing bool) error {
+func (s *Service) answers(ctx context.Context, add pveconf.Storage, writing bool, timeout time.Duration) error {
 	if add.Unsupported != "" {
 		return model.Invalidf("type", "storage type %q cannot be used: %s", add.Type, add.Unsupported)
 	}
@@ -348,7 +353,7 @@ func (s *Service) answers(ctx context.Context, add pveconf.Storage, writing bool
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	_, err = d.Capacity(ctx)
 	if t, ok := d.(storage.Tried); ok && err == nil && writing {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -53,9 +54,13 @@ func hasCode(err error, code int) bool {
 
 // run is storage.Run. A program that has read what it wanted, and does not wait for more, has ended well.
 func run(ctx context.Context, stdin io.Reader, stdout io.Writer, argv ...string) error {
+	began := time.Now()
 	err := storage.Run(ctx, stdin, stdout, argv...)
 	if errors.Is(err, exec.ErrWaitDelay) && stdin != nil {
 		return nil
+	}
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return &sys.NoAnswerError{Program: argv[0], Waited: time.Since(began)}
 	}
 	return stopped(ctx, argv[0], err)
 }
