@@ -197,6 +197,10 @@ func (sp Spec) known(name string) *schema.Param {
 	return sp.Method.Param(name)
 }
 
+func bodyTooLarge() error {
+	return Errorf(http.StatusNotImplemented, "for data too large: the request body is limited to %d KiB", MaxBody>>10)
+}
+
 func readBody(r *http.Request) (map[string][]string, error) {
 	if r.Method == http.MethodGet || r.Method == http.MethodDelete {
 		if r.ContentLength != 0 {
@@ -209,7 +213,7 @@ func readBody(r *http.Request) (map[string][]string, error) {
 		return nil, Errorf(http.StatusBadRequest, "read the request body: %v", err)
 	}
 	if len(b) > MaxBody {
-		return nil, Errorf(http.StatusNotImplemented, "for data too large: the request body is limited to %d KiB", MaxBody>>10)
+		return nil, bodyTooLarge()
 	}
 	header := r.Header.Get("Content-Type")
 	ctype, _, err := mime.ParseMediaType(header)

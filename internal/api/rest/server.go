@@ -159,6 +159,9 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c
 			return err
 		}
 	}
+	if !rt.FileBody && r.ContentLength > MaxBody { // before it is forwarded
+		return bodyTooLarge()
+	}
 	if rt.onNode {
 		if target, remote, err := s.remote(r, vars["node"]); err != nil || remote {
 			return s.forwardOr(w, r, who, target, rt.patience, err)
@@ -334,10 +337,14 @@ func writeError(w http.ResponseWriter, r *http.Request, e *Error) {
 	}
 	_, _ = buf.Write(out.Bytes())
 	_ = buf.Flush()
-	if c, ok := conn.(interface{ CloseWrite() error }); ok && unread { // of a body that was refused for its length
-		_ = c.CloseWrite()
-		_, _ = io.CopyN(io.Discard, buf, MaxBody)
+	if !unread {
+		return
 	}
+	if c, ok := conn.(interface{ CloseWrite() error }); ok {
+		_ = c.CloseWrite()
+	}
+	// Many clients read the response only after they have sent the whole body. The deadline limits the wait.
+	_, _ = io.Copy(io.Discard, buf)
 }
 
 // errorWriteTimeout bounds the writing of an error to a client that does not read.
