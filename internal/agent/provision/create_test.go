@@ -141,6 +141,7 @@ func TestMalformedValuesOfANewGuestNameTheirKeyAndMakeNothing(t *testing.T) {
 		{"net0", "tin-can", ""},
 		{"cores", "many", ""},
 		{"memory", "-1", ""},
+		{"tags", "a;" + strings.Repeat("b", 129), `the tag starting with "bbbbbbbbbbbbbbbbbbbb" has 129 characters; use at most 128`},
 		{"tags", "a;b,c!", `"c!" is not a tag; use letters, digits, '_', '-', '+' and '.', and separate multiple tags with ';'`},
 		{"ide0", "nas:1,media=cdrom", "a CD drive requires an existing image (nas:iso/NAME.iso) or none"},
 		{"tpmstate0", "nas:1,format=qcow2", "TPM state is always raw; omit the format"},

@@ -18,6 +18,9 @@ import (
 
 var tag = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.+-]*$`)
 
+// maxTagLength keeps a tag displayable: every list of guests includes the tags.
+const maxTagLength = 128
+
 // refuseValues refuses values that could have no good effect, by the first key. conf is the configuration with them in it.
 func refuseValues(ctx context.Context, conf *pveconf.Guest, set map[string]string) error {
 	for _, key := range slices.Sorted(maps.Keys(set)) {
@@ -40,6 +43,9 @@ func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) er
 		return model.Invalidf(key, "changing the parent snapshot requires rolling back the disks; use `sauh vm rollback`")
 	case key == "tags":
 		for _, t := range pveconf.SplitList(value) {
+			if len(t) > maxTagLength {
+				return model.Invalidf(key, "the tag starting with %.20q has %d characters; use at most %d", t, len(t), maxTagLength)
+			}
 			if !tag.MatchString(t) {
 				return model.Invalidf(key, "%q is not a valid tag; use letters, digits, '_', '-', '+' and '.', and separate tags with ';'", t)
 			}
