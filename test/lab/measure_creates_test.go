@@ -1,0 +1,131 @@
+//go:build room && measure
+
+package labtest
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// creation is what became of one request to create a guest.
+type creation struct {
+	id               model.VMID
+	upid             string
+	request, outcome error
+}
+
+// createAll sends the requests over four connections, and then waits for the result of each task.
+func (r *room) createAll(node string, batch []creation) {
+	const connections = 4
+	c := r.API(node)
+	each := func(do func(context.Context, *creation)) {
+		var wg sync.WaitGroup
+		for first := range connections {
+			wg.Go(func() {
+				for i := first; i < len(batch); i += connections {
+					ctx, cancel := context.WithTimeout(r.t.Context(), patience)
+					do(ctx, &batch[i])
+					cancel()
+				}
+			})
+		}
+		wg.Wait()
+	}
+	each(func(ctx context.Context, g *creation) { g.upid, g.request = createSmall(ctx, c, node, g.id) })
+	each(func(ctx context.Context, g *creation) {
+		if g.request == nil {
+			g.outcome = c.WaitTask(ctx, g.upid, nil, nil)
+		}
+	})
+}
+
+func createSmall(ctx context.Context, c *client.Client, node string, id model.VMID) (upid string, err error) {
+	params := map[string]string{"memory": "64", "name": "g" + id.String()}
+	return c.CreateGuest(ctx, node, api.CreateGuestRequest{VMID: id, Params: params})
+}
+
+// The last 300 of 3,000 guests may cost at most 1.5 times as much to create as the first 300: in elapsed time, and in
+// CPU time on the node that creates them and on the others. Every request must end in a guest that all nodes list.
+func TestMeasureCreatingManyGuests(t *testing.T) {
+	const (
+		guests, batch, firstID = 3000, 300, 1000 // a node remembers 500 tasks, so a batch must be smaller
+		most                   = 1.5
+	)
+	r := open(t)
+	all := make([]creation, guests)
+	for i := range all {
+		all[i].id = model.VMID(firstID + i)
+	}
+	t.Logf("HA manager: %s; store leader: %s", r.Cluster("n1").Manager, r.Cluster("n1").Leader)
+	columns, start := []string{"elapsed time"}, time.Now()
+	for _, n := range r.names {
+		columns = append(columns, "CPU time on "+n)
+	}
+	clocks := func() []time.Duration {
+		now := []time.Duration{time.Since(start)}
+		for _, n := range r.names {
+			now = append(now, r.usage(n, agentUnit).cpu)
+		}
+		return now
+	}
+	var costs [][]time.Duration
+	for part := range slices.Chunk(all, batch) {
+		before := clocks()
+		r.createAll("n1", part)
+		cost := clocks()
+		for i := range cost {
+			cost[i] = (cost[i] - before[i]).Round(time.Millisecond)
+		}
+		costs = append(costs, cost)
+		t.Logf("guests %s to %s: %v elapsed, CPU time by node %v", part[0].id, part[len(part)-1].id, cost[0], cost[1:])
+	}
+	for i, name := range columns {
+		first, last := costs[0][i], costs[len(costs)-1][i]
+		ratio := float64(last) / float64(first)
+		fmt.Printf("%s: %v for the first %d guests, %v for the last: %.2f times\n", name, first, batch, last, ratio)
+		if ratio > most {
+			t.Errorf("%s grew %.2f times, want at most %.1f", name, ratio, most)
+		}
+	}
+	r.accountFor(all)
+}
+
+// accountFor fails the test for each request that failed, and for each difference from a node's list of guests.
+func (r *room) accountFor(all []creation) {
+	var created []model.VMID
+	for _, g := range all {
+		if g.request != nil || g.outcome != nil {
+			r.t.Errorf("guest %s: request: %v; task %q: %v", g.id, g.request, g.upid, g.outcome)
+			continue
+		}
+		created = append(created, g.id)
+	}
+	for _, n := range r.names {
+		check := func() error {
+			list, err := r.API(n).Guests(r.ctx(patience))
+			listed := map[model.VMID]bool{}
+			for _, g := range list {
+				listed[g.VMID] = true
+			}
+			missing := slices.DeleteFunc(slices.Clone(created), func(id model.VMID) bool { return listed[id] })
+			if err == nil && (len(missing) > 0 || len(list) != len(created)) {
+				err = fmt.Errorf("%d guests are listed and %d were created; missing: %v", len(list), len(created), missing)
+			}
+			return err
+		}
+		if n != "n1" { // it may lag behind the node that ran the tasks
+			r.Eventually(n+" lists all guests", patience, check)
+		} else if err := check(); err != nil {
+			r.t.Errorf("right after the last task, on n1: %v", err)
+		}
+	}
+	fmt.Printf("%d requests, %d successful tasks; compared with the list on %d nodes\n", len(all), len(created), len(r.names))
+}
