@@ -212,7 +212,7 @@ func (a *Agent) refuseIfMember() error {
 
 // selfNode describes this machine as a node.
 func (a *Agent) selfNode(ctx context.Context, name, mgmt, cluster string) (model.Node, error) {
-	n := model.Node{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster, Joined: time.Now().Unix(), Version: a.Opts.Version.Version}
+	n := model.Node{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster, Joined: time.Now().Unix(), Version: a.Opts.Version.Build()}
 	n.Level = ha.Level
 	if name != "" {
 		n.Name = name

@@ -280,7 +280,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks}).Runner(m.Ctx))
 	m.MountConfig(a)
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
-	m.Routines.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Version, a.Cfg.WebURL, a.Host) })
+	m.Routines.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Build(), a.Cfg.WebURL, a.Host) })
 	m.Routines.Go(func() { m.Power.StartOnBoot(m.Ctx) })
 	a.Current.Store(m)
 	a.wg.Go(func() { a.watchMembership(m) })

@@ -104,6 +104,7 @@ func New() *Fake {
 		return api.NodeStatus{
 			Node: model.Node{
 				Name: name, ID: id, Mgmt: fmt.Sprintf("10.10.1.%d", id), Cluster: fmt.Sprintf("10.10.2.%d", id), Votes: 1, Joined: Start, Certificate: fmt.Sprintf("ab0%d", id),
+				Version: "0.1.0+0123456",
 			},
 			Online: true, OnlineSince: Start + int64(id), Epoch: 1,
 		}

@@ -62,7 +62,7 @@ func (c *Client) RemoveNode(ctx context.Context, node string) error {
 	return c.del(ctx, "/cluster/config/nodes/"+esc(node), nil, nil)
 }
 
-// Node is one row of the list of nodes. A node that does not answer has only name and status.
+// Node is one row of the list of nodes. A node that does not answer has only name, status and version.
 type Node struct {
 	Node      string  `json:"node"`
 	Status    string  `json:"status"` // "online" or "offline"
@@ -71,6 +71,7 @@ type Node struct {
 	Memory    int64   `json:"mem"` // bytes
 	MaxMemory int64   `json:"maxmem"`
 	UptimeSec int64   `json:"uptime"`
+	Version   string  `json:"version,omitempty"` // of its agent when it last started
 }
 
 // Nodes lists the members with their load.

@@ -334,7 +334,7 @@ func TestNodesShowsTheLoadOfThoseThatAnswer(t *testing.T) {
 	_, n2, front := pair(t)
 	n2.Info.CPUs = 64
 	got := exchange(t, front, "GET /nodes")
-	for _, want := range []string{`"maxcpu":64`, `{"id":"node/n3","level":"","node":"n3","ssl_fingerprint":"AB:03","status":"online","type":"node"}`} {
+	for _, want := range []string{`"maxcpu":64`, `{"id":"node/n3","level":"","node":"n3","ssl_fingerprint":"AB:03","status":"online","type":"node","version":"0.1.0+0123456"}`} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q is missing in %s", want, got)
 		}

@@ -161,7 +161,7 @@ func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 		"Expected votes", strconv.Itoa(st.ExpectedVotes), "Total votes", strconv.Itoa(st.TotalVotes), "Quorum", strconv.Itoa(st.Quorum),
 		"Store leader", st.Leader, "HA manager", st.Manager, "Config revision", strconv.FormatInt(st.ConfigVersion, 10))
 	fmt.Fprintln(w)
-	rows := [][]string{{"NODE", "ID", "MANAGEMENT", "CLUSTER", "VOTES", "STATE", "ONLINE SINCE", "EPOCH"}}
+	rows := [][]string{{"NODE", "ID", "MANAGEMENT", "CLUSTER", "VOTES", "STATE", "ONLINE SINCE", "EPOCH", "VERSION"}}
 	for _, n := range st.Nodes {
 		name := n.Name
 		if name == st.Local {
@@ -169,6 +169,7 @@ func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 		}
 		rows = append(rows, []string{
 			name, strconv.Itoa(n.ID), n.Mgmt, n.Cluster, strconv.Itoa(n.Votes), NodeState(n), env.FormatTime(n.OnlineSince), strconv.FormatUint(n.Epoch, 10),
+			n.Version,
 		})
 	}
 	output.Table(w, rows...)

@@ -124,13 +124,15 @@ func nodeList(env *command.Env) *cobra.Command {
 			return err
 		}
 		return out.Print(nodes, func(w io.Writer) {
-			rows := [][]string{{"NODE", "STATUS", "CPU", "CPUS", "MEMORY", "TOTAL", "UPTIME"}}
+			rows := [][]string{{"NODE", "STATUS", "CPU", "CPUS", "MEMORY", "TOTAL", "UPTIME", "VERSION"}}
 			for _, n := range nodes {
 				cpu, mem, of := "", "", ""
 				if n.CPUs > 0 { // it answered
 					cpu, mem, of = units.FormatPercent(n.CPU), units.FormatBytes(n.Memory), units.FormatBytes(n.MaxMemory)
 				}
-				rows = append(rows, []string{n.Node, n.Status, cpu, output.Number(n.CPUs), mem, of, output.Seconds(n.UptimeSec)})
+				rows = append(rows, []string{
+					n.Node, n.Status, cpu, output.Number(n.CPUs), mem, of, output.Seconds(n.UptimeSec), n.Version,
+				})
 			}
 			output.Table(w, rows...)
 		})

@@ -246,3 +246,12 @@ type Version struct {
 	Commit  string `json:"repoid"`
 	Go      string `json:"go"`
 }
+
+// Build is the version with the commit, if that is known, as build metadata: "0.1.0+4968ba6". It tells two builds of
+// one version apart.
+func (v Version) Build() string {
+	if v.Commit == "" || v.Commit == "unknown" {
+		return v.Version
+	}
+	return v.Version + "+" + v.Commit[:min(len(v.Commit), 7)]
+}

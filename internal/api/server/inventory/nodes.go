@@ -19,6 +19,9 @@ func (h *Resources) nodes(ctx context.Context, c *rest.Call) (any, error) {
 		if sum, err := hex.DecodeString(n.Certificate); err == nil && len(sum) > 0 {
 			rows[i]["ssl_fingerprint"] = render.Fingerprint(sum)
 		}
+		if n.Version != "" && c.Who.Has("/nodes/"+n.Name, "Sys.Audit") { // Sauh's own key
+			rows[i]["version"] = n.Version
+		}
 	}
 	return rows, nil
 }
