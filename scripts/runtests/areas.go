@@ -25,6 +25,7 @@ func labAreas() []labArea {
 		{"replication", "", lab("failover", "replicate*", "zfs")},
 		{"storage", "", lab("compare", "nfs", "storage*")},
 		{"ceph", "", lab("ceph*")},
+		{"upgrade", "", lab("upgrade")},
 		{"up", "", lab("up")},
 		{"web", "", lab("web")},
 		{"kernel", "", []string{"vm/*"}},
