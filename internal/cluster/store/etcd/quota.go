@@ -57,10 +57,10 @@ func (s *Server) refusedAtQuota(ctx context.Context, a Attempt) (Outcome, error)
 		"discarding old revisions; retry in a minute, and run `sauh doctor` if the error persists")
 }
 
-// reclaim shrinks this member's database if it is at the quota, and then clears its alarm. The leader also clears those
-// of others, which may be offline or removed; a member that is still full raises its alarm again. shrunk is the
-// revision at which the database was last defragmented, since repeating that gains nothing.
-func (s *Server) reclaim(ctx context.Context, shrunk *int64) error {
+// reclaim shrinks this member's database if it is at the quota, and then clears its alarm. With all, the leader also
+// clears those of others, which may be offline or removed; a member that is still full raises its alarm again. shrunk
+// is the revision at which the database was last defragmented, since repeating that gains nothing.
+func (s *Server) reclaim(ctx context.Context, shrunk *int64, all bool) error {
 	server := s.etcd.Server
 	if revision := server.KV().Rev(); !s.Usage().hasRoom() && revision != *shrunk {
 		if err := s.shrink(ctx, revision); err != nil {
@@ -72,7 +72,7 @@ func (s *Server) reclaim(ctx context.Context, shrunk *int64) error {
 		return errors.New("its current data fills the quota; `sauh doctor` has the remedy")
 	}
 	for _, alarm := range s.quotaAlarms() {
-		if alarm.GetMemberID() != uint64(server.MemberID()) && server.Leader() != server.MemberID() {
+		if alarm.GetMemberID() != uint64(server.MemberID()) && (!all || server.Leader() != server.MemberID()) {
 			continue
 		}
 		_, err := server.Alarm(ctx, &etcdserverpb.AlarmRequest{

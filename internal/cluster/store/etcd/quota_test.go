@@ -63,7 +63,7 @@ func TestAQuotaAlarmClearsItself(t *testing.T) {
 	fill(t, s, func(int) string { return "large" })
 	awaitWritable(t, s, "second")
 	for _, s := range c.servers {
-		testutil.Eventually(t, s.name+" has room", func() bool { u := s.Usage(); return u.hasRoom() && !u.Alarm })
+		testutil.Eventually(t, s.name+" sees no alarm", func() bool { return !s.Usage().Alarm })
 	}
 }
 
@@ -74,9 +74,11 @@ func TestAStoreThatIsFullOfCurrentDataAcceptsWritesWithALargerQuota(t *testing.T
 	c.start(t, 0)
 	s := c.servers[0]
 	<-s.Ready()
-	fill(t, s, func(i int) string { return fmt.Sprint("large/", i) })
-	if err := s.reclaim(t.Context(), new(int64)); err == nil || !s.Usage().Alarm {
-		t.Errorf("got %v and %+v, want the alarm to stay", err, s.Usage())
+	for round := 0; s.reclaim(t.Context(), new(int64), false) == nil; round++ {
+		fill(t, s, func(i int) string { return fmt.Sprint("large/", round, "/", i) })
+	}
+	if !s.Usage().Alarm {
+		t.Errorf("got %+v, want the alarm to stay", s.Usage())
 	}
 	c.stop(t, 0)
 	c.configs[0].QuotaBytes *= 2

@@ -28,6 +28,7 @@ func (s *Server) trimHistory(log *slog.Logger) {
 	defer tick.Stop()
 	kept := int64(0) // what was in use after the last time
 	shrunk, alarmed, logged := int64(0), false, ""
+	rounds := 0 // with an alarm; from the second on, every running member has seen it
 	for {
 		select {
 		case <-tick.C:
@@ -43,11 +44,12 @@ func (s *Server) trimHistory(log *slog.Logger) {
 			}
 		}
 		if !usage.Alarm {
-			kept = s.trim(kept, usage.QuotaBytes/historyShare)
+			kept, rounds = s.trim(kept, usage.QuotaBytes/historyShare), 0
 			continue
 		}
+		rounds++
 		ctx, cancel := context.WithTimeout(s.ctx, compactWithin)
-		if err := s.reclaim(ctx, &shrunk); err != nil && err.Error() != logged && s.ctx.Err() == nil {
+		if err := s.reclaim(ctx, &shrunk, rounds%2 == 0); err != nil && err.Error() != logged && s.ctx.Err() == nil {
 			logged = err.Error()
 			log.Error("cannot reclaim space in the configuration store yet", "err", err)
 		}
