@@ -42,7 +42,10 @@ var (
 
 // ParseSections reads a section file. Order, comments and keys that nobody knows are kept;
 // blank lines and indentation are not. A line that is wrong is named by an *model.InvalidError.
-func ParseSections(text []byte) (SectionFile, error) {
+func ParseSections(text []byte) (SectionFile, error) { return ParseSectionsWithLists(text, nil) }
+
+// ParseSectionsWithLists is [ParseSections] for a file in which the keys in lists can be repeated within a section.
+func ParseSectionsWithLists(text []byte, lists []string) (SectionFile, error) {
 	var f SectionFile
 	var comments []string
 	for i, line := range strings.Split(string(text), "\n") {
@@ -54,7 +57,7 @@ func ParseSections(text []byte) (SectionFile, error) {
 		case strings.HasPrefix(strings.TrimLeft(line, " \t"), "#"):
 			comments = append(comments, strings.TrimLeft(line, " \t"))
 		case line[0] == ' ' || line[0] == '\t':
-			if err := f.addOption(comments, line, i+1); err != nil {
+			if err := f.addOption(comments, line, i+1, lists); err != nil {
 				return SectionFile{}, err
 			}
 			comments = nil
@@ -84,7 +87,7 @@ func (f *SectionFile) addSection(comments []string, line string, n int) error {
 	return nil
 }
 
-func (f *SectionFile) addOption(comments []string, line string, n int) error {
+func (f *SectionFile) addOption(comments []string, line string, n int, lists []string) error {
 	trimmed := strings.TrimLeft(line, " \t")
 	key, value := trimmed, ""
 	if i := strings.IndexAny(trimmed, " \t"); i >= 0 {
@@ -98,7 +101,7 @@ func (f *SectionFile) addOption(comments []string, line string, n int) error {
 			key)
 	}
 	s := &f.Sections[len(f.Sections)-1]
-	if i := s.index(key); i >= 0 {
+	if i := s.index(key); i >= 0 && !slices.Contains(lists, key) {
 		return invalidLine(n, key, "already set in line %d; remove one of the two", s.Options[i].Line)
 	}
 	s.Options = append(s.Options, Option{Comments: comments, Key: key, Value: value, Line: n})
