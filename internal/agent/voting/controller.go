@@ -30,6 +30,7 @@ type Store interface {
 	MemberID() string
 	StartMember(ctx context.Context, members []etcd.Member) error
 	Resynchronized() error
+	Suspended() bool
 }
 
 // Deps are the dependencies of [Controller].
@@ -79,7 +80,7 @@ func (c *Controller) Run(ctx context.Context) {
 }
 
 func (c *Controller) check(ctx context.Context, now time.Time) error {
-	if !c.Store.Quorate() {
+	if !c.Store.Quorate() || c.Store.Suspended() {
 		clear(c.offline)
 		c.wanted = time.Time{}
 		return nil

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -43,8 +44,9 @@ type Store struct {
 	cfg Config
 	log *slog.Logger
 
-	current atomic.Pointer[backend]
-	damage  atomic.Pointer[string]
+	current   atomic.Pointer[backend]
+	damage    atomic.Pointer[string]
+	suspended atomic.Bool
 	// changing is held while the role or the data directory changes.
 	changing sync.Mutex
 
@@ -81,7 +83,7 @@ func (b *backend) common() common {
 }
 
 // Open starts the store in the role that its data directory records. A member whose data is damaged starts as a
-// client. Open does not wait for quorum.
+// client, and so does one whose disk is full. Open does not wait for quorum.
 func Open(ctx context.Context, cfg Config) (*Store, error) {
 	s := &Store{cfg: cfg, log: cfg.Member.Logger}
 	if s.log == nil {
@@ -213,8 +215,18 @@ func (s *Store) Promote(ctx context.Context, id string) error {
 	return s.current.Load().common().Promote(ctx, id)
 }
 
-// RemoveMember implements remote.Membership. The empty ID of a client is no error.
+// RemoveMember implements remote.Membership. The empty ID of a client is no error, and means the member of a
+// suspended node.
 func (s *Store) RemoveMember(ctx context.Context, id string) error {
+	if id == "" && s.Suspended() {
+		members, err := s.Members(ctx)
+		if err != nil {
+			return err
+		}
+		if i := slices.IndexFunc(members, func(m etcd.Member) bool { return m.Name == s.cfg.Member.Name }); i >= 0 {
+			id = members[i].ID
+		}
+	}
 	if id == "" {
 		return nil
 	}

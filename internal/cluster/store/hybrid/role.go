@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -34,19 +33,23 @@ func (s *Store) start(ctx context.Context) error {
 			s.useMember(server)
 			return nil
 		}
+		if errors.Is(err, etcd.ErrDiskFull) && s.cfg.Member.HasRun {
+			s.suspend(err)
+			return nil
+		}
 		if !errors.Is(err, etcd.ErrDamaged) {
 			return err
 		}
 		if aside := setAside(dir, err.Error()); aside != nil {
 			return errors.Join(err, aside)
 		}
-		s.log.Error(err.Error() + "; the node keeps its guests and resynchronizes as soon as the other nodes have quorum")
+		s.log.Error(err.Error() + "; the node keeps its guests and resynchronizes as soon as the other nodes have quorum; " +
+			"if no majority of the nodes is intact, run `sauh cluster recover`")
 	}
 	if err := discardMember(dir); err != nil { // of a learner that never got its vote
 		return fmt.Errorf("start store: %w", err)
 	}
-	if text, _ := os.ReadFile(filepath.Join(dir, clientMarker)); len(text) > 0 { //nolint:gosec // this node's own file
-		damage := string(text)
+	if damage := DamageIn(dir); damage != "" {
 		s.damage.Store(&damage)
 	}
 	client := s.useClient()
@@ -112,6 +115,9 @@ func (s *Store) keepCache(b *backend) {
 }
 
 func (s *Store) saveCache(b *backend) error {
+	if s.Suspended() {
+		return nil // the directory is the member's
+	}
 	s.changing.Lock()
 	defer s.changing.Unlock()
 	if s.current.Load() != b {
@@ -167,7 +173,7 @@ func (s *Store) supervise() {
 // voters, and the voters refuse the certificate of a removed node, so neither learns it from the store.
 func (s *Store) verify(b *backend) {
 	ids, err := s.cfg.Verify(s.ctx)
-	justRemoved := b.client != nil && !IsClient(s.cfg.Member.DataDir)
+	justRemoved := b.client != nil && !s.Suspended() && !IsClient(s.cfg.Member.DataDir)
 	switch {
 	case errors.Is(err, etcd.ErrRemoved), errors.Is(err, ErrUnsupported) && justRemoved:
 		s.stop(etcd.ErrRemoved)

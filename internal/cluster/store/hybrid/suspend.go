@@ -1,0 +1,84 @@
+package hybrid
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"time"
+
+	"sauh.dev/sauh/internal/cluster/store/etcd"
+)
+
+// A member whose disk is full keeps its data and its place among the voters. Until there is space, the node is a client
+// of the others, so that it renews its lease and its guests keep running.
+
+// spaceEvery is how soon free space is noticed.
+const spaceEvery = time.Second
+
+// Suspended reports whether this node's member waits for disk space.
+func (s *Store) Suspended() bool { return s.suspended.Load() }
+
+// DamageIn returns what [Store.Damage] returns for a store in dir, which need not be open.
+func DamageIn(dir string) string {
+	text, _ := os.ReadFile(filepath.Join(dir, clientMarker)) //nolint:gosec // this node's own file
+	return string(text)
+}
+
+func (s *Store) suspend(cause error) {
+	s.log.Error(cause.Error() + "; until then this node does not vote, and works only while the other nodes have quorum")
+	s.suspended.Store(true)
+	s.useClient()
+	s.routines.Go(func() {
+		for s.Suspended() {
+			select {
+			case <-s.ctx.Done():
+				return
+			case <-time.After(spaceEvery):
+			}
+			if err := s.resume(); err != nil && !errors.Is(err, etcd.ErrDiskFull) {
+				s.stop(err) // the next start deals with it
+			}
+		}
+	})
+}
+
+// resume starts the member again on its own data.
+func (s *Store) resume() error {
+	s.changing.Lock()
+	defer s.changing.Unlock()
+	dir := s.cfg.Member.DataDir
+	if err := etcd.CheckSpace(dir); err != nil {
+		return err
+	}
+	server, err := etcd.Start(s.ctx, s.cfg.Member)
+	if err != nil {
+		return err
+	}
+	// The node must not fall behind what it has seen as a client.
+	brief, cancel := context.WithTimeout(s.ctx, catchUpPause)
+	defer cancel()
+	if s.current.Load().client.Synchronized(brief) {
+		err = catchUp(s.ctx, server)
+	}
+	if err = errors.Join(err, s.ctx.Err()); err == nil {
+		s.log.Info("the configuration store has disk space again")
+		s.useMember(server)
+	} else if errors.Is(endOf(s.ctx, server), etcd.ErrRemoved) {
+		err = errors.Join(server.Close(), markClient(dir, ""))
+	} else {
+		return errors.Join(err, server.Close())
+	}
+	s.suspended.Store(false)
+	return err
+}
+
+// endOf returns why a member has stopped, or nil if it does not stop within a moment.
+func endOf(ctx context.Context, server *etcd.Server) error {
+	select {
+	case <-server.Done():
+	case <-ctx.Done():
+	case <-time.After(firstContact):
+	}
+	return server.Err()
+}
