@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"regexp"
 	"strconv"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -29,17 +30,28 @@ func (r *room) mustNotHaveReset() {
 	}
 }
 
+// The first outage takes only the quorum, so the guest's connections to Ceph work until the guard blocks them.
 func TestTwoMinutesWithoutAnyNetworkOnlyPauseAGuestOnCeph(t *testing.T) {
 	r := open(t)
 	g := r.onDefaultCeph("n3")
 	before, boot := g.QEMU(), g.MustAnswer(patience).BootID
 	l, since := g.Ledger(), time.Now()
+	r.Signal("n1", agentUnit, syscall.SIGSTOP)
+	r.Signal("n2", agentUnit, syscall.SIGSTOP)
+	r.waitOut(15 * time.Second)
+	r.Logged("n3", guardUnit, since, "guest is now frozen")
+	r.Signal("n1", agentUnit, syscall.SIGCONT)
+	r.Signal("n2", agentUnit, syscall.SIGCONT)
+	r.AllWell()
+	l.MustGoOn(patience)
+
+	cut := time.Now()
 	for _, n := range r.names {
 		r.Cut(n)
 	}
 	r.waitOut(2 * time.Minute)
 	r.mustNotHaveReset()
-	r.Logged("n3", guardUnit, since, "guest is now frozen")
+	r.Logged("n3", guardUnit, cut, "guest is now frozen")
 	plugged := time.Now()
 	for _, n := range r.names {
 		r.Plug(n)
@@ -83,6 +95,16 @@ func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testi
 	g := r.onDefaultCeph(owner)
 	r.spare(g.id) // the blocklist can let the guest start elsewhere before the old process is frozen
 	old, l := g.QEMU(), g.Ledger()
+	r.Shell(owner, "nft 'table inet stall { chain out { type filter hook output priority 0; "+
+		"tcp dport { "+cephPorts+" } drop; }; }'") // also on the loopback interface, to the node's own OSD
+	r.Eventually("a write waits in a socket of QEMU", patience, func() error {
+		for _, c := range r.qemuConnections(owner) {
+			if c.queued > 512 {
+				return nil
+			}
+		}
+		return errors.New("none does")
+	})
 	since := r.Cut(owner)
 	r.Logged(owner, guardUnit, since, "guest is now frozen")
 	g.MustStartElsewhere(owner, since)
@@ -101,9 +123,10 @@ func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testi
 		t.Fatalf("the old QEMU has nothing to send, so the test shows nothing: %+v", held)
 	}
 	outage := time.Since(since)
+	r.Shell(owner, "nft delete table inet stall")
 	r.Plug(owner)
 	// TCP doubles its retransmission interval, so the next attempt comes within the length of the outage.
-	r.Throughout(outage, "Ceph receives nothing from the old QEMU", func() (err error) {
+	r.Throughout(outage+5*time.Second, "Ceph receives nothing from the old QEMU", func() (err error) {
 		for name, c := range r.qemuConnections(owner) {
 			if c.acknowledged > held[name].acknowledged {
 				err = errors.Join(err, fmt.Errorf("%s: %+v, before %+v", name, c, held[name]))
