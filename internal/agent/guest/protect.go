@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -92,7 +93,7 @@ func (s *Protector) Protect(ctx context.Context, id model.VMID, conf *pveconf.Gu
 	if p := s.Processes.Get(id); p != nil {
 		info := p.Info()
 		for _, d := range info.Disks {
-			disks = append(disks, pveconf.Disk{Key: d.Key, Volume: d.Volume})
+			disks = append(disks, pveconf.Disk{Key: d.Key, Volume: d.Volume, ReadOnly: d.ReadOnly})
 		}
 		if info.MovingTo != nil {
 			disks = append(disks, *info.MovingTo)
@@ -107,14 +108,18 @@ func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pve
 		return model.Errorf(model.ErrNoQuorum, "guest %s is HA-managed and cannot run on %s until the node renews its lease (see `sauh cluster status`)", id, s.Node)
 	}
 	g := lease.Group{Name: id.String(), Cgroup: s.Paths.CgroupOf(id.String()), Epoch: at.Epoch, OnDeadline: lease.FreezeGroup}
+	disks = state.RequiredDisks(disks, set.All)
+	written := set.NamesOf(slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool {
+		return (d.ReadOnly || d.CDROM) && !d.CloudInit() // the agent writes a cloud-init drive
+	}))
 	inKernel := false // some late writes do not leave through the guest's own sockets
-	for _, name := range set.NamesOf(state.RequiredDisks(disks, set.All)) {
+	for _, name := range set.NamesOf(disks) {
 		d, err := set.Driver(name)
 		if err != nil {
 			return err
 		}
 		if f := d.Features(); f.LateWrites {
-			inKernel = inKernel || !f.UserSpace
+			inKernel = inKernel || !f.UserSpace && slices.Contains(written, name)
 			g.OnDeadline, g.BlockNetwork = lease.ResetMachine, !inKernel
 		}
 		if pill := d.Pill(s.MarkerName(s.Node)); pill != "" {

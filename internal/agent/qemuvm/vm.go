@@ -143,7 +143,7 @@ const askPatience, strangerPatience = 5 * time.Second, 2 * time.Second
 func DisksOf(s qemu.Spec) []pveconf.Disk {
 	out := make([]pveconf.Disk, len(s.Disks))
 	for i, d := range s.Disks {
-		out[i] = pveconf.Disk{Key: d.ID, Volume: d.Volume}
+		out[i] = pveconf.Disk{Key: d.ID, Volume: d.Volume, ReadOnly: d.ReadOnly || d.CDROM}
 	}
 	return out
 }

@@ -39,7 +39,7 @@ type Storage struct {
 	// Disable: nobody uses it.
 	Disable bool
 	// LateWrites: writes that a node handed to its kernel may arrive after its guests are dead, so
-	// a node that loses its lease must be reset. A shared directory says so unless its line says late-writes no.
+	// a node that loses its lease must stop them. A shared directory says so unless its line says late-writes no.
 	LateWrites bool
 	// Mountpoint must have a file system mounted on it before the storage is used; "" for no check.
 	Mountpoint string
