@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"crypto/tls"
 	"os"
 	"time"
 
@@ -88,7 +87,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		}),
 		SPICE: qemuvm.NewSPICE(qemuvm.SPICEDeps{
 			Node: m.Name, APIPort: peer.APIPort, Files: m.Guests, Roster: m.Roster, Processes: m.Processes,
-			Certificate: func() tls.Certificate { return m.Server.Certificates[0] },
+			Certificate: m.Certs.TLSCertificate,
 		}),
 		CloudInit: qemuvm.NewCloudInits(qemuvm.CloudInitsDeps{Files: m.Guests, Processes: m.Processes}),
 		Agent: qemuvm.NewGuestAgents(qemuvm.GuestAgentsDeps{
@@ -102,6 +101,8 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		CephNode:     m.Ceph,
 		Replications: m.Replication,
 		Failovers:    m.Failovers,
+		Removal:      m.Removal,
+		Certificates: m.Renewer(),
 
 		HA: haadmin.View{ResourceService: files.Resources, Status: haadmin.NewStatus(haadmin.StatusDeps{
 			ManagerView: seen, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,

@@ -200,7 +200,13 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 	if m.Liveness.Online(node) {
 		return model.Errorf(model.ErrBusy, "node %s is online; run `sauh cluster leave` on it, or power it off first", node)
 	}
-	return m.Membership.DropNode(ctx, node)
+	if err := m.Membership.DropNode(ctx, node); err != nil {
+		return err
+	}
+	if err := m.Removal.Tidy(ctx, node); err != nil {
+		m.Log.Warn("the node was removed, but some of its state remains", "node", node, "err", err)
+	}
+	return nil
 }
 
 func (a *Agent) refuseIfMember() error {

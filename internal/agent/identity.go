@@ -3,15 +3,17 @@ package agent
 import (
 	"context"
 	"crypto/tls"
+	"crypto/x509"
+	"errors"
 	"fmt"
 	"net/netip"
-	"path/filepath"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/trust"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -22,27 +24,21 @@ import (
 type Identity struct {
 	Name          string
 	Cluster       model.Cluster
-	CAFingerprint string
-	fingerprint   string       // of its own certificate
-	addresses     []netip.Addr // cluster network first
-	browser       *certs.Browser
+	CAFingerprint string        // when the agent started
+	Certs         *certs.Keeper // nil in tests without TLS
+	addresses     []netip.Addr  // cluster network first
 	client        *tls.Config
 	Server        *tls.Config
 }
 
 func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, error) {
-	self, err := certs.Load(p.NodeCert(), p.NodeKey())
+	keeper, err := certs.Open(certs.Files{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()})
 	if err != nil {
-		return Identity{}, fmt.Errorf("load the node certificate: %w", err)
-	}
-	ca, err := certs.LoadCert(p.CACert())
-	if err != nil {
-		return Identity{}, fmt.Errorf("load the cluster CA: %w", err)
+		return Identity{}, err
 	}
 	id := Identity{
-		Name: ms.Node.Name, Cluster: ms.Cluster, CAFingerprint: certs.Fingerprint(ca), fingerprint: certs.Fingerprint(self.Cert),
-		client: certs.Client(self, ca, nil), Server: certs.ServerOptionalClient(self, ca, nil),
-		browser: &certs.Browser{File: filepath.Join(filepath.Dir(p.NodeCert()), "browser.pem"), Node: self, CA: ca},
+		Name: ms.Node.Name, Cluster: ms.Cluster, CAFingerprint: certs.Fingerprint(keeper.CA()),
+		Certs: keeper, client: keeper.Client(), Server: keeper.Server(),
 	}
 	for _, s := range ms.Node.Addresses() {
 		addr, err := netip.ParseAddr(s)
@@ -54,12 +50,62 @@ func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, erro
 	return id, nil
 }
 
+// Renewer returns the component that replaces this node's certificate.
+func (m *Member) Renewer() trust.Renewer {
+	return trust.Renewer{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Certs: m.Certs, Now: time.Now}
+}
+
+// verifier returns the component that tells members' certificates from others.
+func (m *Member) verifier() trust.Verifier {
+	return trust.Verifier{Mirror: m.Mirror, Own: m.Certs.Cert, Current: func() bool {
+		_, leased := m.Liveness.Valid()
+		return leased && m.Store.Quorate()
+	}}
+}
+
+// secureConnections makes the API check its clients' membership, and present a custom certificate. It follows Wire.
+func (m *Member) secureConnections() {
+	node := m.Server.GetCertificate
+	m.Server.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+		if own, err := m.Own.For(hello); own != nil || err != nil {
+			return own, err
+		}
+		return node(hello)
+	}
+	m.Server.VerifyConnection = m.verifyMember
+}
+
+// verifyServer checks the agents that this node calls. A client of the store needs one to get its first view.
+func (m *Member) verifyServer(cs tls.ConnectionState) error {
+	if !m.viewLoaded.Load() {
+		return nil
+	}
+	return m.verifier().Peer(cs.PeerCertificates[0])
+}
+
+// verifyStorePeer is the store's etcd.Config.Verify. The store starts before the member has a view of the cluster.
+func (m *Member) verifyStorePeer(cert *x509.Certificate, listed bool) error {
+	if !m.viewLoaded.Load() {
+		return errors.New("the node is starting")
+	}
+	return m.verifier().StorePeer(cert, listed)
+}
+
+// useView begins the checks that need the node's view of the cluster, after it has renewed a certificate that expired
+// while the node was off.
+func (m *Member) useView() {
+	if err := m.Renewer().RenewDue(); err != nil {
+		m.Log.Error("cannot renew the node certificate", "err", err)
+	}
+	m.viewLoaded.Store(true)
+}
+
 // configForBrowser is a tls.Config's GetConfigForClient. It gives browsers the short-lived certificate.
 func (m *Member) configForBrowser(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-	if m.browser == nil || !certs.IsBrowser(hello) {
+	if m.Certs == nil || !certs.IsBrowser(hello) {
 		return nil, nil // the listener's configuration
 	}
-	cert, err := m.browser.Certificate(time.Now(), func() []byte {
+	cert, err := m.Certs.Browser().Certificate(time.Now(), func() []byte {
 		kv, _ := m.Mirror.Snapshot().Get(state.CAKeyKey) // the local copy, which needs no quorum
 		return kv.Value
 	})
@@ -67,7 +113,7 @@ func (m *Member) configForBrowser(hello *tls.ClientHelloInfo) (*tls.Config, erro
 		m.Log.Warn("Apple devices may reject this node's certificate", "err", err)
 	}
 	config := m.Server.Clone()
-	config.Certificates = []tls.Certificate{cert}
+	config.Certificates, config.GetCertificate = []tls.Certificate{cert}, m.Own.For
 	return config, nil
 }
 
@@ -103,7 +149,7 @@ func (m *Member) publishOnce(ctx context.Context, version, webURL string, host *
 		return false
 	}
 	n := rec.Value
-	n.Version, n.MemberID, n.Level, n.Certificate = version, m.Store.MemberID(), ha.Level, m.fingerprint
+	n.Version, n.MemberID, n.Level = version, m.Store.MemberID(), ha.Level
 	n.WebURL = webURL
 	host.Describe(&n)
 	if n.Accel == "" {

@@ -104,7 +104,7 @@ func TestARefusedJoinChangesNothing(t *testing.T) {
 		"the request has none": {func(r *membership.JoinRequest) { r.Time = 0 }, 0, model.ErrInvalid, fmt.Sprintf("the clock of n2 differs by -%d.0 s", now.Unix()) + setClock},
 		"the name is taken": {
 			func(r *membership.JoinRequest) { r.Node.Name = "n1" }, 0, model.ErrExists,
-			"node name n1 is already in use in cluster test; choose another with --node-name, or remove the old node with `sauh cluster remove n1`",
+			"node name n1 is already in use in cluster test; choose another with --node-name, or remove the old node with `sauh cluster remove n1 --force`",
 		},
 		"the management address is taken": {
 			func(r *membership.JoinRequest) { r.Node.Mgmt = "10.0.0.1" }, 0, model.ErrExists,

@@ -101,6 +101,7 @@ func (a *Agent) dissolve(m *Member, how membership.Outcome) {
 		return
 	}
 	m.Liveness.KillAll(context.WithoutCancel(m.Ctx))
+	m.stopOrphans()
 	m.endLease()
 	m.Close()
 	a.wipeMembership()

@@ -36,6 +36,7 @@ import (
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/removal"
 	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -123,6 +124,7 @@ type Member struct {
 	Worker     *hacontrol.Worker
 	Shutdown   *maintenance.Shutdown
 	Failovers  *failover.Service
+	Removal    *removal.Service
 	HAFiles    configfiles.HA
 	Ceph       *cephadmin.Service
 
@@ -132,6 +134,8 @@ type Member struct {
 	Quorum  chan struct{} // has an element after the quorum came or went, for the manager
 	servers []*http.Server
 	Own     *certs.Own
+	// viewLoaded is set once Mirror has read the store.
+	viewLoaded atomic.Bool
 
 	Ctx      context.Context //nolint:containedctx // the life of the membership, shorter than the process'
 	Cancel   context.CancelFunc
@@ -180,10 +184,11 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 		return nil, err
 	}
 	m.Wire(a, m.Hybrid, times)
-	m.Server.VerifyConnection, m.Server.GetCertificate = m.verifyMember, m.Own.For
+	m.secureConnections()
 	m.Routines.Go(func() { m.Mirror.Run(m.Ctx) })
 	select {
 	case <-m.Mirror.Loaded():
+		m.useView()
 		return m, nil
 	case <-m.Store.Done():
 		err = fmt.Errorf("the configuration store stopped: %w", m.Store.Err())
@@ -281,6 +286,7 @@ func (a *Agent) activate(m *Member) error {
 	m.MountConfig(a)
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
 	m.Routines.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Build(), a.Cfg.WebURL, a.Host) })
+	m.Routines.Go(func() { m.Renewer().Run(m.Ctx) })
 	m.Routines.Go(func() { m.Power.StartOnBoot(m.Ctx) })
 	a.Current.Store(m)
 	a.wg.Go(func() { a.watchMembership(m) })

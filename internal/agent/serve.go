@@ -44,6 +44,9 @@ func (m *Member) serve(newServer func() *http.Server) error {
 func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	m.servers = append(m.servers, srv)
 	srv.Handler = onlyConnectWithoutTLS(srv.Handler)
+	certs.Restrict(srv, m.verifier().Member, func(w http.ResponseWriter, _ *http.Request, err error) {
+		http.Error(w, err.Error(), http.StatusUnauthorized)
+	})
 	secure, plain := splitConnect(ln)
 	config := m.Server.Clone()
 	config.GetConfigForClient = m.configForBrowser
@@ -56,14 +59,12 @@ func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	}
 }
 
-// verifyMember refuses the certificate of a node that is no member any more.
-// Who shows none may still ask to join.
+// verifyMember refuses a certificate that is not a current member's. Clients without one log in, or ask to join.
 func (m *Member) verifyMember(cs tls.ConnectionState) error {
-	if name := certs.PeerName(&cs); name != "" {
-		_, err := m.Roster.Node(name)
-		return err
+	if len(cs.PeerCertificates) == 0 {
+		return nil
 	}
-	return nil
+	return m.verifier().Member(cs.PeerCertificates[0])
 }
 
 // What a client may cost before anybody knows who it is. The longest requests without a body have a console's ticket in their address, and

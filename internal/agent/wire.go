@@ -59,6 +59,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Network = m.nodeNetwork(a, times)
 	m.wireHA(a, times)
 	m.wireConfiguration(a)
+	m.Removal = m.newRemoval(a, times)
 	m.registerPeers()
 	m.Backend = m.backend(a, times)
 	m.Handler = server.New(m.Backend, server.Options{Logger: m.Log})
@@ -90,7 +91,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 		Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 	})
 	m.Membership = membership.New(membership.Deps{
-		Node: m.Name, Cluster: m.Cluster, CAFingerprint: m.CAFingerprint, Log: m.Log, Store: m.Store, Mirror: m.Mirror,
+		Node: m.Name, Cluster: m.Cluster, CAFingerprint: m.CAFingerprint, Certs: m.Certs, Log: m.Log, Store: m.Store, Mirror: m.Mirror,
 		Roster: m.Roster, Files: m.Guests, Locks: locks, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 		Leaving: &m.leaving, Ctx: m.Ctx,
 	})

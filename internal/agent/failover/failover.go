@@ -164,7 +164,8 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 	all, why := ReplicasOf(f.Mirror.Snapshot(), g.ID, g.Node, own, time.Now())
 	i := slices.IndexFunc(all, func(c VerifiedReplicas) bool { return c.Job.Target == f.Node })
 	if i < 0 {
-		return nil, model.Errorf(model.ErrNotFound, "node %s has no usable replicas of the disks of guest %s: %s", f.Node, g.ID, cmp.Or(why, "specify the target node of its replication job, see `sauh replication list`"))
+		return nil, model.Errorf(model.ErrNotFound, "node %s has no usable replicas of the disks of guest %s: %s; if node %s is lost for good, run `sauh cluster remove %[4]s --force`",
+			f.Node, g.ID, cmp.Or(why, "specify the target node of its replication job, see `sauh replication list`"), g.Node)
 	}
 	c := all[i]
 	// The task holds the guest's lock, so a storage that hangs must end it with an error.

@@ -237,13 +237,13 @@ func (b *Heartbeats) Epoch() uint64 {
 // beaconKeyID is the number of the only key that there is.
 const beaconKeyID = 1
 
-// Keys implements beacon.Source: the secret is drawn from the cluster's CA key, which every member has and nobody else.
+// Keys implements beacon.Source.
 func (b *Heartbeats) Keys() []beacon.Key {
-	kv, ok := b.Mirror.Snapshot().Get(state.CAKeyKey)
-	if !ok {
+	secret := b.secret()
+	if secret == nil {
 		return nil
 	}
-	mac := hmac.New(sha256.New, kv.Value)
+	mac := hmac.New(sha256.New, secret)
 	mac.Write([]byte("sauh beacon"))
 	return []beacon.Key{{ID: beaconKeyID, Secret: mac.Sum(nil)}}
 }

@@ -72,6 +72,10 @@ func (h *FenceDevices) ValidateFile(old, next []byte) error {
 	for _, n := range h.Roster.Nodes() {
 		members = append(members, n.Name)
 	}
+	before, _ := pveconf.ParseFence(old) // methods of removed nodes must not block other changes
+	for _, m := range before {
+		members = append(members, slices.DeleteFunc(m.Nodes, func(n string) bool { return slices.Contains(members, n) })...)
+	}
 	if err := pveconf.FenceNodes(all, members); err != nil {
 		return err
 	}

@@ -156,6 +156,9 @@ func (v *Inventory) NextID(context.Context) (model.VMID, error) {
 			taken = append(taken, id)
 		}
 	}
+	for _, o := range state.OrphansIn(v.Mirror.Snapshot()) {
+		taken = append(taken, o.ID)
+	}
 	slices.Sort(taken)
 	next := model.MinVMID
 	for _, id := range taken {

@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/trust"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
@@ -96,10 +97,12 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	if err != nil {
 		return JoinReply{}, err
 	}
-	cert, err := ca.Sign([]byte(r.CSR), node.Name, []string{node.Mgmt, node.Cluster}, now)
+	before := trust.MembershipOf(m.Cluster, cluster.ModRevision)
+	cert, err := m.Certs.Admit(ca, []byte(r.CSR), node.Name, []string{node.Mgmt, node.Cluster}, before, now)
 	if err != nil {
 		return JoinReply{}, model.Invalidf("csr", "%v", err)
 	}
+	node.PublicKey, node.Certificate = certs.KeyID(cert), certs.Fingerprint(cert)
 	if err := m.reserve(ctx, r, secret, cluster, node); err != nil {
 		return JoinReply{}, err
 	}
@@ -167,9 +170,10 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 		switch {
 		case x.Name == n.Name:
 			return n, model.Errorf(model.ErrExists, "node name %s is already in use in cluster %s; choose another with --node-name, or remove the old "+
-				"node with `sauh cluster remove %s`", n.Name, m.Cluster.Name, n.Name)
+				"node with `sauh cluster remove %s --force` on a cluster member", n.Name, m.Cluster.Name, n.Name)
 		case x.Mgmt == n.Mgmt || x.Cluster == n.Cluster || x.Mgmt == n.Cluster || x.Cluster == n.Mgmt:
-			return n, model.Errorf(model.ErrExists, "addresses %s and %s are already in use by node %s; correct /etc/sauh/agent.json on %s", n.Mgmt, n.Cluster, x.Name, n.Name)
+			return n, model.Errorf(model.ErrExists, "addresses %s and %s are already in use by node %s; correct /etc/sauh/agent.json on %s, or, if it replaces that "+
+				"node, run `sauh cluster remove %[3]s --force` on a cluster member", n.Mgmt, n.Cluster, x.Name, n.Name)
 		}
 		n.ID = max(n.ID, x.ID+1)
 	}

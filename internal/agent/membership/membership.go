@@ -28,7 +28,8 @@ type Deps struct {
 	Node          string
 	Mirror        *mirror.Mirror
 	Cluster       model.Cluster
-	CAFingerprint string
+	CAFingerprint string // used if Certs is nil
+	Certs         *certs.Keeper
 	Log           *slog.Logger
 	Store         Store
 	Roster        state.Roster
@@ -74,6 +75,9 @@ func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.Join
 	secret, stored := newSecret()
 	stored.Expires, stored.By = time.Now().Add(valid).Unix(), m.Node
 	k := JoinKey{Cluster: m.Cluster.Name, Fingerprint: m.CAFingerprint, ID: state.NewUUID(), Secret: secret, Expires: stored.Expires}
+	if m.Certs != nil {
+		k.Fingerprint = certs.Fingerprint(m.Certs.CA()) // it changes when the CA is renewed
+	}
 	for _, n := range m.Roster.Nodes() {
 		k.Addresses = append(k.Addresses, net.JoinHostPort(n.Mgmt, peer.APIPort), net.JoinHostPort(n.Cluster, peer.APIPort))
 	}
@@ -125,7 +129,8 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 		return state.WriteError("remove "+node, store.ErrNoQuorum)
 	}
 	if ids := m.Files.Of(node); len(ids) > 0 {
-		return m.ownsGuests(node, ids)
+		return model.Errorf(model.ErrBusy, "%s still owns guests (%s); power it on and migrate them, or keep their "+
+			"configurations for a later restore with `sauh cluster remove %[1]s --force`", node, state.JoinIDs(ids))
 	}
 	if err := m.deleteRecords(ctx, node); err != nil {
 		return state.WriteError("remove "+node, err)

@@ -139,6 +139,8 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 	switch {
 	case job.Remove != "":
 		return "it is being removed"
+	case errors.As(err, new(model.OrphanedError)):
+		return err.Error()
 	case err != nil:
 		return fmt.Sprintf("guest %s does not exist; remove the job", job.Guest)
 	case job.Disable:

@@ -70,7 +70,7 @@ func (f Guests) Owner(id model.VMID) (Guest, error) {
 			return g, nil
 		}
 	}
-	return Guest{}, NoGuest(id)
+	return Guest{}, missingGuest(s, id)
 }
 
 // GuestOn returns a guest if node owns it.

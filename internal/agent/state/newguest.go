@@ -100,6 +100,9 @@ func (n NewGuest) withFirewall(ctx context.Context, st store.Store, txn *store.T
 
 // checkFree returns model.ErrExists if the ID is taken.
 func (n NewGuest) checkFree(ctx context.Context, st store.Store) error {
+	if kv, err := Read(ctx, st, model.OrphanKey(n.ID)); err == nil && kv.ModRevision != 0 {
+		return model.Errorf(model.ErrExists, "unable to create VM %s - VM %[1]s already exists: %v", n.ID, model.OrphanedError(n.ID))
+	}
 	for _, key := range []string{model.VMIDPrefix + n.ID.String(), model.GuestConfigKey(n.Node, n.ID)} {
 		kv, err := Read(ctx, st, key)
 		if err != nil {

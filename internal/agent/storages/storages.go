@@ -474,6 +474,9 @@ func (s *Service) unused(ctx context.Context, name string) error {
 			}
 		}
 	}
+	if err := s.noOrphanOn(name); err != nil {
+		return err
+	}
 	return s.nothingLost(name)
 }
 
@@ -564,7 +567,7 @@ func (s *Service) UserOf(volid string, except model.VMID) string {
 			return fmt.Sprintf("%s of guest %s on %s", key, g.ID, g.Node)
 		}
 	}
-	return ""
+	return s.orphanUsing(volid)
 }
 
 // ReplicationOf is a replication job whose copies HA may use, and that can copy a guest's disks from a storage; "" for none.

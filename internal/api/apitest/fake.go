@@ -190,6 +190,8 @@ func (f *Fake) Backend() server.Backend {
 		Ceph:         cephRole{f},
 		CephNode:     cephRole{f},
 		Failovers:    replicationsRole{f},
+		Removal:      removalRole{f},
+		Certificates: surroundingsRole{f},
 		Access:       accessRole{f}, OpenID: openIDRole{},
 		Measurements: measurementsRole{f},
 		Events:       eventsRole{f},

@@ -109,7 +109,8 @@ func (s *Server) unreachable(r *http.Request, node string, err error) *Error {
 		_, guest, _ := strings.Cut(r.URL.Path, "/qemu/")
 		guest, _, _ = strings.Cut(guest, "/")
 		if id, err := model.ParseVMID(guest); err == nil {
-			next = fmt.Sprintf("recover the guest on another node with 'sauh vm failover %s --to NODE'", id)
+			next = fmt.Sprintf("recover the guest on another node with 'sauh vm failover %s --to NODE'; "+
+				"if the node is lost for good, run 'sauh cluster remove %s --force'", id, node)
 		}
 		e.message = fmt.Sprintf("node '%s' is offline and not responding; power it on, or %s", node, next)
 	}

@@ -46,6 +46,8 @@ type Backend struct {
 	Ceph         api.Ceph
 	CephNode     api.CephNode
 	Failovers    api.Failovers
+	Removal      api.Removal
+	Certificates api.NodeCertificates
 	// Access is nil on a node that is no member: root alone can use it, over its socket.
 	Access       api.Access
 	OpenID       api.OpenID

@@ -24,6 +24,10 @@ const rootsOwn = `POST /sauh/cluster/key
 POST /sauh/cluster/join
 POST /sauh/cluster/leave
 POST /sauh/cluster/destroy
+GET /sauh/cluster/nodes/{node}/removal
+POST /sauh/cluster/nodes/{node}/removal
+DELETE /sauh/orphans/{vmid}
+POST /sauh/nodes/{node}/orphans/{vmid}/restore
 POST /sauh/nodes/{node}/import/{vmid}
 POST /sauh/nodes/{node}/import/{vmid}/check
 POST /sauh/nodes/{node}/qemu/{vmid}/unlock
@@ -76,6 +80,8 @@ func ownChecks() map[string]access.Check {
 		"DELETE /sauh/session":                                    access.Anybody{},
 		"GET /sauh/nodes/{node}/network":                          needs("/nodes/{node}", "Sys.Audit"),
 		"PUT /sauh/nodes/{node}/network":                          needs("/nodes/{node}", "Sys.Modify"),
+		"POST /sauh/nodes/{node}/certificate/renew":               needs("/nodes/{node}", "Sys.Modify"),
+		"GET /sauh/orphans":                                       audit,
 		"GET /sauh/tasks":                                         access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks":                            access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks/{upid}":                     access.LoggedIn{}, // and checkUPID

@@ -89,6 +89,8 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		access.NewFactors(b.Access, login.Confirm).Routes(),
 		inventory.NewPools(b.Access, b.Guests, b.Cluster, b.Storages, members).Routes(),
 
+		cluster.NewRemoval(b.Removal).Routes(),
+		node.RenewalRoutes(b.Certificates),
 		cluster.NewOptions(b.Options).Routes(),
 		cluster.NewEvents(b.Events, opts.ConsolePatience).Routes(),
 		node.NewHost(b.Surroundings).Routes(),

@@ -11,8 +11,9 @@ import (
 )
 
 func nodeCertificate(env *command.Env) *cobra.Command {
-	return command.Group("certificate", "Manage custom node certificates",
-		"  sauh node certificate set n1 --chain fullchain.pem --key privkey.pem\n  sauh node certificate remove n1", certificateSet(env), certificateRemove(env))
+	return command.Group("certificate", "Manage node certificates",
+		"  sauh node certificate set n1 --chain fullchain.pem --key privkey.pem\n  sauh node certificate remove n1",
+		certificateSet(env), certificateRemove(env), certificateRenew(env))
 }
 
 func certificateSet(env *command.Env) *cobra.Command {
@@ -60,6 +61,32 @@ func certificateRemove(env *command.Env) *cobra.Command {
 				return err
 			}
 			env.Say("node %s now uses the cluster certificate", args[0])
+			return nil
+		}),
+	}
+}
+
+func certificateRenew(env *command.Env) *cobra.Command {
+	return &cobra.Command{
+		Use: "renew [NODE]", Short: "Renew a node's certificate from the cluster CA", Args: command.OptionalArgs(1, "NODE"),
+		Example: "  sauh node certificate renew\n  sauh node certificate renew n2",
+		Long: `Nodes renew their certificates by themselves, a year before expiry. This command renews that of NODE,
+or of this node, now. The key stays the same, and nothing restarts.
+
+The certificate's fingerprint changes, so clients that have pinned it must log in again.`,
+		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+			if len(args) == 0 {
+				st, err := c.ClusterStatus(ctx)
+				if err != nil {
+					return err
+				}
+				args = []string{st.Local}
+			}
+			expires, err := c.RenewCertificate(ctx, args[0])
+			if err != nil {
+				return err
+			}
+			env.Say("renewed the certificate of node %s; it expires on %s", args[0], env.FormatTime(expires))
 			return nil
 		}),
 	}

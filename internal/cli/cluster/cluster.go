@@ -239,17 +239,3 @@ func clusterDestroy(env *command.Env) *cobra.Command {
 		}),
 	}
 }
-
-func clusterRemove(env *command.Env) *cobra.Command {
-	return &cobra.Command{
-		Use: "remove NODE", Short: "Remove a permanently powered-off node from the cluster", Example: "  sauh cluster remove n3",
-		Args: command.Args("NODE"),
-		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			if err := c.RemoveNode(ctx, args[0]); err != nil {
-				return err
-			}
-			env.Say("node %s removed from the cluster", args[0])
-			return nil
-		}),
-	}
-}

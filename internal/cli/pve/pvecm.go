@@ -26,6 +26,7 @@ func pvecmCommand(env *command.Env) *cobra.Command {
 	addPVE(env, program, []pveCommand{
 		{name: "create", as: "cluster create", args: "NAME", short: "Create a cluster with this node as its first member", example: "demo"},
 		{name: "delnode", as: "cluster remove", args: "NODE", short: "Remove a permanently powered-off node from the cluster", example: "n3"},
+		{name: "updatecerts", as: "node certificate renew", short: "Renew this node's certificate"},
 		{name: "add", refuse: "nodes join with a key: run 'sauh cluster key' on a member, then pass the key to 'sauh cluster join' on the new node"},
 		{name: "expected", refuse: "expected votes cannot be overridden to regain quorum: bring nodes back online, or see 'sauh cluster remove --help'"},
 	})

@@ -5,6 +5,7 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -22,8 +23,8 @@ const (
 )
 
 // Browser keeps the certificate that a node presents to browsers: a copy of the node's certificate, with the same key
-// and names, that expires sooner and is renewed on demand. All other clients get the node's certificate, which never
-// changes, so neither the cluster nor a pinned fingerprint depends on a renewal. It is safe for concurrent use.
+// and names, that expires sooner and is renewed on demand. All other clients get the node's certificate, which
+// changes far less often, so that pinned fingerprints last. It is safe for concurrent use.
 type Browser struct {
 	File string // keeps the certificate across restarts, because a browser ties a security exception to it
 	Node Pair
@@ -47,7 +48,8 @@ func (b *Browser) Certificate(now time.Time, caKey func() []byte) (_ tls.Certifi
 	defer b.mu.Unlock()
 	if b.cert == nil {
 		saved, err := LoadCert(b.File)
-		if err == nil && b.Node.Key.PublicKey.Equal(saved.PublicKey) && saved.CheckSignatureFrom(b.CA) == nil {
+		if err == nil && b.Node.Key.PublicKey.Equal(saved.PublicKey) && saved.CheckSignatureFrom(b.CA) == nil &&
+			slices.EqualFunc(saved.IPAddresses, b.Node.Cert.IPAddresses, net.IP.Equal) {
 			b.cert = saved
 		}
 	}

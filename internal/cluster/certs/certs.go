@@ -30,7 +30,7 @@ import (
 
 // Validity of the CA and of the certificates it signs.
 const (
-	// CAYears is how long a CA is valid: longer than hardware lives, since replacing it touches every node.
+	// CAYears is how long a CA certificate is valid. A renewal keeps its key; see [Pair.Extended].
 	CAYears = 10
 	// NodeYears is how long a node's certificate is valid; the CA's own end cuts it.
 	NodeYears = 10
@@ -114,28 +114,31 @@ func (p Pair) Sign(csrPEM []byte, node string, addresses []string, now time.Time
 	if err := csr.CheckSignature(); err != nil {
 		return nil, fmt.Errorf("sign certificate of node %s: %w: %w", node, ErrMismatch, err)
 	}
-	serial, err := newSerial()
-	if err != nil {
-		return nil, err
-	}
-	end := now.AddDate(NodeYears, 0, 0)
-	if end.After(p.Cert.NotAfter) {
-		end = p.Cert.NotAfter
-	}
-	t := &x509.Certificate{
-		SerialNumber:          serial,
+	return p.create(p.template(node, ips, now), csr.PublicKey)
+}
+
+// template describes the certificate of a node under the CA p.
+func (p Pair) template(node string, ips []net.IP, now time.Time) *x509.Certificate {
+	return &x509.Certificate{
 		Subject:               subject(node),
 		DNSNames:              []string{node, "localhost"},
 		IPAddresses:           append(ips, net.IPv4(127, 0, 0, 1)),
 		NotBefore:             now.Add(-backdate),
-		NotAfter:              end,
+		NotAfter:              earlier(now.AddDate(NodeYears, 0, 0), p.Cert.NotAfter),
 		KeyUsage:              x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		BasicConstraintsValid: true,
 	}
-	signed, err := x509.CreateCertificate(rand.Reader, t, p.Cert, csr.PublicKey, p.Key)
+}
+
+// create signs a template with the CA p, under a new serial number.
+func (p Pair) create(t *x509.Certificate, key any) (_ *x509.Certificate, err error) {
+	if t.SerialNumber, err = newSerial(); err != nil {
+		return nil, err
+	}
+	signed, err := x509.CreateCertificate(rand.Reader, t, p.Cert, key, p.Key)
 	if err != nil {
-		return nil, fmt.Errorf("sign certificate of node %s: %w", node, err)
+		return nil, fmt.Errorf("sign certificate of node %s: %w", t.Subject.CommonName, err)
 	}
 	return x509.ParseCertificate(signed)
 }

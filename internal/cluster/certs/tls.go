@@ -24,7 +24,7 @@ func ServerOptionalClient(p Pair, ca *x509.Certificate, clock Clock) *tls.Config
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{p.TLSCertificate(ca)},
 		ClientAuth:   tls.VerifyClientCertIfGiven,
-		ClientCAs:    pool(ca),
+		ClientCAs:    Roots(ca),
 		Time:         clock,
 	}
 }
@@ -35,7 +35,7 @@ func Client(p Pair, ca *x509.Certificate, clock Clock) *tls.Config {
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{p.TLSCertificate(ca)},
-		RootCAs:      pool(ca),
+		RootCAs:      Roots(ca),
 		Time:         clock,
 	}
 }
@@ -74,7 +74,7 @@ func verifyByFingerprint(chain []*x509.Certificate, fingerprint, serverName stri
 		return nil, err
 	}
 	opts := x509.VerifyOptions{
-		Roots:     pool(ca),
+		Roots:     Roots(ca),
 		DNSName:   serverName,
 		KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
@@ -95,8 +95,12 @@ func PeerName(cs *tls.ConnectionState) string {
 	return cs.VerifiedChains[0][0].Subject.CommonName
 }
 
-func pool(ca *x509.Certificate) *x509.CertPool {
+// Roots trusts the key of ca, whatever its expiry date: the CA certificate is renewed while connections and pools that
+// were built from the old one are still in use. The expiry of each node's certificate is checked as usual.
+func Roots(ca *x509.Certificate) *x509.CertPool {
+	anchor := *ca
+	anchor.NotAfter = time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
 	p := x509.NewCertPool()
-	p.AddCert(ca)
+	p.AddCert(&anchor)
 	return p
 }

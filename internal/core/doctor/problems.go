@@ -121,7 +121,7 @@ func Problems() []Problem {
 		{
 			NodeOff, Error,
 			"A node is offline or unreachable.",
-			"Power it on, or repair its network. If it will not return, remove it with 'sauh cluster remove NODE'.",
+			"Power it on, or repair its network. If it will not return, remove it with 'sauh cluster remove NODE --force'.",
 		},
 		{
 			NodeSilent, Error,
@@ -202,7 +202,7 @@ func Problems() []Problem {
 			CertificateBad, Error,
 			"A node's certificate is invalid: other nodes reject its connections.",
 			"Check the node's clock first. " +
-				"If it is correct, remove the node with 'sauh cluster leave' and join it again.",
+				"If it is correct, run 'sauh node certificate renew' on the node.",
 		},
 		{
 			OwnCertBad, Error,
@@ -378,7 +378,7 @@ func Problems() []Problem {
 		{
 			CertificateAging, Warning,
 			"A node's certificate expires soon.",
-			"Before it expires, remove the node with 'sauh cluster leave' and join it again.",
+			"Its automatic renewal has failed. Run 'sauh node certificate renew NODE', which reports why.",
 		},
 		{
 			OwnCertAging, Warning,

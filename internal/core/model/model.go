@@ -82,6 +82,8 @@ type Node struct {
 	UUID string `json:"uuid,omitempty"`
 	// Certificate is the SHA-256, in hexadecimal, of the certificate that the node shows to who asks for it by its address; "" if it does not tell.
 	Certificate string `json:"certificate,omitempty"`
+	// PublicKey is the SHA-256, in hexadecimal, of the key in the node's certificates; "" if its release records none.
+	PublicKey string `json:"public_key,omitempty"`
 	// WebURL is the origin at which browsers reach the node, from agent.json; "" means port 8006 of Mgmt.
 	WebURL string `json:"web_url,omitempty"`
 	// Level tells which records the node's agent knows: ha.Level of its version. 0 is one that does not tell.

@@ -2,6 +2,7 @@ package model
 
 import (
 	"encoding/json"
+	"fmt"
 	"strings"
 )
 
@@ -71,3 +72,14 @@ func ParseOrphanKey(key string) (id VMID, ok bool) {
 	id, err := ParseVMID(number)
 	return id, found && err == nil
 }
+
+// OrphanedError is the [ErrNotFound] for the ID of an orphaned guest.
+type OrphanedError VMID
+
+func (e OrphanedError) Error() string {
+	return fmt.Sprintf("guest %[1]d is orphaned because its node was removed; restore it with "+
+		"`sauh vm orphan restore %[1]d --to NODE`, or free its ID with `sauh vm orphan discard %[1]d`", int(e))
+}
+
+// Is makes errors.Is(err, ErrNotFound) true.
+func (OrphanedError) Is(target error) bool { return target == ErrNotFound }

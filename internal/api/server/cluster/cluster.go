@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
+	"errors"
 	"net"
 	"slices"
 	"strconv"
@@ -13,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server/render"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -200,7 +202,7 @@ func (h *Membership) nextID(ctx context.Context, c *rest.Call) (any, error) {
 		return id.String(), err
 	}
 	id := c.Args.VMID()
-	if _, err := h.guests.Owner(ctx, id); err == nil {
+	if _, err := h.guests.Owner(ctx, id); err == nil || errors.As(err, new(model.OrphanedError)) {
 		return nil, rest.InvalidParam("vmid", "VM %d already exists", id)
 	}
 	return id.String(), nil

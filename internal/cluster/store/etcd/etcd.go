@@ -13,6 +13,7 @@ package etcd
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -97,6 +98,9 @@ type Config struct {
 	Addresses []string
 	PeerPort  int // 0 means DefaultPeerPort
 	TLS       TLSFiles
+	// Verify, if not nil, refuses a peer whose certificate the CA has signed. It is called for each connection and
+	// request, and while a request lasts. listed says that the store has a member of the certificate's name.
+	Verify func(cert *x509.Certificate, listed bool) error `json:"-"`
 	// Token tells clusters apart that were made with the same names and addresses: the cluster's UUID.
 	// All members that are in Initial without Existing give the same one.
 	Token string
@@ -136,6 +140,7 @@ type Server struct {
 	client  *clientv3.Client
 	// peerTLS is what this member shows to others and demands of them.
 	peerTLS transport.TLSInfo
+	port    *peerPort
 
 	done     chan struct{} // closed when the member stopped
 	damaged  chan error    // damage that was found while it runs
@@ -168,25 +173,26 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, fmt.Errorf("start store: %w", err)
 	}
-	var absent []url.URL
-	ec.ListenPeerUrls, absent = splitAbsent(ctx, ec.ListenPeerUrls)
 	retunePeers(cfg.stretch(PeerSilence))
+	port, err := listenForPeers(ec, cfg.Verify)
+	if err != nil {
+		return nil, fmt.Errorf("start store: %w", err)
+	}
 	release := make(chan struct{})
 	defer close(release)
 	ec.ZapLoggerBuilder = embed.NewZapLoggerBuilder(holdStreams(newZap(cfg.Logger), release).WithOptions(cfg.exitHooks()...))
 	e, err := startEtcd(ctx, ec)
 	if err != nil {
+		port.close()
 		return nil, fmt.Errorf("start store in %s: %w", cfg.DataDir, err)
 	}
-	if err := useStreamDialer(e.Server, len(ec.AdvertisePeerUrls) > 1); err != nil {
+	if err := port.serve(e, len(ec.AdvertisePeerUrls) > 1, cfg.Logger); err != nil {
 		e.Close()
+		port.close()
 		return nil, fmt.Errorf("start store: %w", err)
 	}
 	s := newServer(cfg.Name, cfg.Slowdown, e)
-	s.peerTLS = ec.PeerTLSInfo
-	for _, u := range absent {
-		s.routines.Go(func() { s.serveLate(u, cfg.Logger) })
-	}
+	s.peerTLS, s.port = ec.PeerTLSInfo, port
 	if cfg.Logger != nil {
 		s.routines.Go(func() { s.logLeaders(cfg.Logger) })
 	}
@@ -380,6 +386,7 @@ func (s *Server) Close() error {
 	}
 	err := s.client.Close()
 	s.etcd.Close()
+	s.port.close()
 	select {
 	case <-s.done:
 	default:

@@ -2,6 +2,8 @@ package etcd
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"io"
 	"log"
@@ -9,71 +11,193 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"path"
+	"reflect"
+	"strings"
+	"sync"
 	"syscall"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
+	"go.etcd.io/etcd/client/pkg/v3/types"
+	"go.etcd.io/etcd/server/v3/embed"
+	"go.etcd.io/etcd/server/v3/etcdserver"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
+
+	"sauh.dev/sauh/internal/cluster/certs"
 )
 
 // addressPoll is how often the member tries to listen on an address that no interface has yet. It is well below the
 // second after which multipath TCP announces a returning address to the peers.
 const addressPoll = 250 * time.Millisecond
 
-// splitAbsent separates the URLs whose address no interface has. systemd-networkd assigns no address to a link without
-// carrier, and etcd does not start unless it can bind all of its listeners.
-func splitAbsent(ctx context.Context, urls []url.URL) (present, absent []url.URL) {
-	var lc net.ListenConfig
-	for _, u := range urls {
-		ln, err := lc.Listen(ctx, "tcp", net.JoinHostPort(u.Hostname(), "0"))
-		if errors.Is(err, syscall.EADDRNOTAVAIL) {
-			absent = append(absent, u)
-			continue
-		}
-		if err == nil {
-			_ = ln.Close()
-		}
-		present = append(present, u)
-	}
-	return present, absent
+// peerPort serves the other members in place of etcd's own listeners, which accept every certificate of the CA, and do
+// not start unless every address exists. systemd-networkd assigns no address to a link without carrier.
+type peerPort struct {
+	verify    func(cert *x509.Certificate, listed bool) error
+	tls       *tls.Config
+	listeners []net.Listener
+	absent    []url.URL // whose address no interface has yet
+
+	member   *etcdserver.EtcdServer
+	server   http.Server
+	cancel   context.CancelFunc
+	routines sync.WaitGroup
 }
 
-// serveLate serves peers on u, with the settings of etcd's own listeners, from the time its address appears until the
-// member stops.
-func (s *Server) serveLate(u url.URL, logger *slog.Logger) {
+// listenForPeers takes over the peer URLs that ec would listen on. The caller closes the port.
+func listenForPeers(ec *embed.Config, verify func(*x509.Certificate, bool) error) (*peerPort, error) {
+	config, err := ec.PeerTLSInfo.ServerConfig() // it reads the node's certificate again for each connection
+	if err != nil {
+		return nil, err
+	}
+	ca, err := certs.LoadCert(ec.PeerTLSInfo.TrustedCAFile)
+	if err != nil {
+		return nil, err
+	}
+	config.ClientCAs, config.NextProtos = certs.Roots(ca), nil
+	p := &peerPort{verify: verify, tls: config, cancel: func() {}}
+	for _, u := range ec.ListenPeerUrls {
+		switch ln, err := p.listen(u); {
+		case errors.Is(err, syscall.EADDRNOTAVAIL):
+			p.absent = append(p.absent, u)
+		case err != nil:
+			p.close()
+			return nil, err
+		default:
+			p.listeners = append(p.listeners, ln)
+		}
+	}
+	ec.ListenPeerUrls = nil
+	return p, nil
+}
+
+func (p *peerPort) listen(u url.URL) (net.Listener, error) {
+	ln, err := transport.NewListenerWithOpts(u.Host, "http",
+		transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout))
+	if err != nil {
+		return nil, err
+	}
+	return tls.NewListener(ln, p.tls), nil
+}
+
+// check refuses the certificate of a peer that is not a member.
+func (p *peerPort) check(cert *x509.Certificate) error {
+	if p.verify == nil {
+		return nil
+	}
+	listed := false
+	for _, m := range p.member.Cluster().Members() {
+		listed = listed || m.Name == cert.Subject.CommonName
+	}
+	return p.verify(cert, listed)
+}
+
+// serve connects the port to a member that has started, and makes the member verify the peers that it dials.
+func (p *peerPort) serve(e *embed.Etcd, twoNetworks bool, logger *slog.Logger) error {
+	p.member = e.Server
+	if err := p.verifyDialed(twoNetworks); err != nil {
+		return err
+	}
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
 	}
+	peers := etcdhttp.NewPeerHandler(e.GetLogger(), e.Server)
+	p.server.Handler, p.server.ReadTimeout, p.server.ErrorLog = peers, 5*time.Minute, log.New(io.Discard, "", 0)
+	certs.Restrict(&p.server, p.check, func(w http.ResponseWriter, r *http.Request, err error) {
+		if p.tellsOfRemoval(r) {
+			peers.ServeHTTP(w, r)
+			return
+		}
+		// Not 403 or 410: etcd takes those to mean that it was removed, and this member may only be behind.
+		http.Error(w, err.Error(), http.StatusUnauthorized)
+	})
+	var ctx context.Context
+	ctx, p.cancel = context.WithCancel(context.Background())
+	for _, ln := range p.listeners {
+		p.routines.Go(func() {
+			if err := p.server.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
+				logger.Error("the store no longer serves peers on the address", "address", ln.Addr(), "err", err)
+			}
+		})
+	}
+	for _, u := range p.absent {
+		p.routines.Go(func() { p.serveLate(ctx, u, logger) })
+	}
+	return nil
+}
+
+// tellsOfRemoval reports whether the request is one of the two by which a removed member learns of its removal: a
+// stream, which etcd refuses for a removed ID, and the list of members that othersRemovedIt reads.
+func (p *peerPort) tellsOfRemoval(r *http.Request) bool {
+	if r.Method != http.MethodGet {
+		return false
+	}
+	id, err := types.IDFromString(path.Base(r.URL.Path))
+	stream := err == nil && strings.HasPrefix(r.URL.Path, rafthttp.RaftStreamPrefix+"/")
+	return r.URL.Path == "/members" || stream && p.member.IsIDRemoved(uint64(id))
+}
+
+// serveLate serves peers on u from the time its address appears.
+func (p *peerPort) serveLate(ctx context.Context, u url.URL, logger *slog.Logger) {
 	logger.Warn("no interface has this address yet; the store will listen on it when it appears", "address", u.Host)
 	ticker := time.NewTicker(addressPoll)
 	defer ticker.Stop()
 	for reported := false; ; {
 		select {
-		case <-s.ctx.Done():
+		case <-ctx.Done():
 			return
 		case <-ticker.C:
 		}
-		peerTLS := s.peerTLS
-		ln, err := transport.NewListenerWithOpts(u.Host, u.Scheme, transport.WithTLSInfo(&peerTLS),
-			transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout))
+		ln, err := p.listen(u)
 		if err == nil {
 			logger.Info("the store now listens on the address", "address", u.Host)
-			err = s.servePeers(ln)
+			err = p.server.Serve(ln)
 		}
-		if !reported && s.ctx.Err() == nil && !errors.Is(err, syscall.EADDRNOTAVAIL) {
+		if !reported && ctx.Err() == nil && !errors.Is(err, syscall.EADDRNOTAVAIL) {
 			reported = true
 			logger.Error("cannot serve peers on the address; retrying", "address", u.Host, "err", err)
 		}
 	}
 }
 
-func (s *Server) servePeers(ln net.Listener) error {
-	srv := &http.Server{
-		Handler:     etcdhttp.NewPeerHandler(s.etcd.GetLogger(), s.etcd.Server),
-		ReadTimeout: 5 * time.Minute,
-		ErrorLog:    log.New(io.Discard, "", 0),
+// close ends all connections. It follows the member's stop, which needs them to hand over the leadership.
+func (p *peerPort) close() {
+	p.cancel()
+	_ = p.server.Close()
+	for _, ln := range p.listeners {
+		_ = ln.Close() // already closed if it was served
 	}
-	defer context.AfterFunc(s.ctx, func() { _ = srv.Close() })()
-	return srv.Serve(ln)
+	p.routines.Wait()
+}
+
+// verifyDialed replaces the member's three HTTP transports by ones that check each peer. Those for streams also get a
+// [streamDialer]. etcd has no setting for either; see streams.go.
+func (p *peerPort) verifyDialed(twoNetworks bool) error {
+	server := reflect.ValueOf(p.member).Elem()
+	raft, _ := privateField(server.FieldByName("r"), "transport").(*rafthttp.Transport)
+	if raft == nil {
+		return errors.New("etcd's Raft transport was not found")
+	}
+	owners := map[string]reflect.Value{
+		"streamRt": reflect.ValueOf(raft).Elem(), "pipelineRt": reflect.ValueOf(raft).Elem(), "peerRt": server,
+	}
+	for name, owner := range owners {
+		original, _ := privateField(owner, name).(*http.Transport)
+		if original == nil {
+			return errors.New("etcd's transport " + name + " was not found")
+		}
+		checked := original.Clone()
+		checked.TLSClientConfig.RootCAs = p.tls.ClientCAs
+		checked.TLSClientConfig.VerifyConnection = func(cs tls.ConnectionState) error { return p.check(cs.PeerCertificates[0]) }
+		if name == "streamRt" {
+			checked.DialContext = (&streamDialer{
+				Dialer: net.Dialer{Timeout: raft.DialTimeout}, tls: checked.TLSClientConfig.Clone(),
+				silence: rafthttp.ConnReadTimeout, twoNetworks: twoNetworks,
+			}).dial
+		}
+		original.RegisterProtocol("https", checked) // unlike changing a field, this is safe while the transport is in use
+	}
+	return nil
 }

@@ -1,14 +1,9 @@
 package etcd
 
 import (
-	"errors"
-	"net"
-	"net/http"
 	"reflect"
 	"time"
 
-	"go.etcd.io/etcd/server/v3/etcdserver"
-	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )
@@ -16,7 +11,7 @@ import (
 // A member receives Raft messages over streams that it dials. etcd 3.7 means to close such a stream after
 // ConnReadTimeout of silence, but sets that on the http.Transport's Dial, which its DialContext overrides. A stream
 // would then wait for TCP's next retransmission after an outage, which can take as long again as the outage, and a
-// stream with a single path would wait for that path. This file replaces the dialer. etcd has no setting for it, so it
+// stream with a single path would wait for that path. verifyDialed replaces the dialer. etcd has no setting for it, so it
 // depends on the pinned version's internals; TestASilentStreamIsClosed fails if they change.
 
 const (
@@ -25,25 +20,6 @@ const (
 	// maxHold releases the streams of a member whose start fails, since etcd waits for them before it returns the error.
 	maxHold = 10 * time.Second
 )
-
-// useStreamDialer makes the server dial its streams with a [streamDialer] from now on.
-func useStreamDialer(server *etcdserver.EtcdServer, twoNetworks bool) error {
-	raft, _ := privateField(reflect.ValueOf(server).Elem().FieldByName("r"), "transport").(*rafthttp.Transport)
-	if raft == nil {
-		return errors.New("etcd's Raft transport was not found")
-	}
-	streams, _ := privateField(reflect.ValueOf(raft).Elem(), "streamRt").(*http.Transport)
-	if streams == nil {
-		return errors.New("etcd's stream transport was not found")
-	}
-	timed := streams.Clone()
-	timed.DialContext = (&streamDialer{
-		Dialer: net.Dialer{Timeout: raft.DialTimeout}, tls: timed.TLSClientConfig.Clone(),
-		silence: rafthttp.ConnReadTimeout, twoNetworks: twoNetworks,
-	}).dial
-	streams.RegisterProtocol("https", timed) // unlike changing a field, this is safe while the transport is in use
-	return nil
-}
 
 // privateField returns an unexported field of a struct, or nil.
 func privateField(of reflect.Value, name string) any {
