@@ -1,0 +1,132 @@
+//go:build room
+
+package labtest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/voters"
+	"sauh.dev/sauh/internal/lab"
+)
+
+// replacement is how long a test waits for a lost voter's replacement, which begins after a minute.
+const replacement = 4 * time.Minute
+
+// sized gives the test a healthy cluster of n nodes.
+func sized(t *testing.T, n int) *room {
+	t.Helper()
+	r := fresh(t, "size", n)
+	r.BuildCluster()
+	r.AllWell()
+	return r
+}
+
+// voters returns the nodes with a vote, as node sees them.
+func (r *room) voters(node string) (names []string) {
+	for _, n := range r.Cluster(node).Nodes {
+		if n.Votes > 0 {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
+	r := sized(t, lab.MaxNodes)
+	if got := r.voters("n32"); !slices.Equal(got, r.names[:voters.Max]) {
+		t.Fatalf("the voters are %v, want the first five nodes", got)
+	}
+	st := r.Cluster("n32")
+	if st.ExpectedVotes != 5 || st.TotalVotes != 5 || st.Quorum != 3 {
+		t.Errorf("a non-voter reports %d of %d votes and a quorum of %d", st.TotalVotes, st.ExpectedVotes, st.Quorum)
+	}
+
+	t.Log("a guest migrates between non-voters, and is recovered when its node loses power")
+	g := r.Guest(100).On("n31").On("n32").Protected()
+	failover(r, g, "n32")
+
+	t.Log("a voter loses power; its guest is recovered, and a non-voter takes its vote")
+	g.On("n3").Protected()
+	l := g.Ledger()
+	since := r.PowerOff("n3")
+	g.MustStartElsewhere("n3", since)
+	l.MustGoOn(patience)
+	r.Eventually("n6 has the vote of n3", replacement, func() error {
+		if got := r.voters("n20"); !slices.Equal(got, []string{"n1", "n2", "n4", "n5", "n6"}) {
+			return fmt.Errorf("the voters are %v", got)
+		}
+		return nil
+	})
+	r.PowerOn("n3")
+	r.AllWell()
+	r.Must("n3", "vm create 101 --memory 32")
+	l.MustBeWhole()
+
+	// The new voter counts: two more can fail.
+	r.PowerOff("n4")
+	r.PowerOff("n5")
+	r.Eventually("a non-voter writes with three of five voters", patience, func() error {
+		_, err := r.API("n3").ClusterKey(r.ctx(patience), time.Minute)
+		return err
+	})
+	for _, n := range r.Cluster("n1").Nodes {
+		if n.Epoch != startEpoch(st, n.Name) && !slices.Contains([]string{"n3", "n4", "n5", "n32"}, n.Name) {
+			t.Errorf("%s was fenced although it never failed", n.Name)
+		}
+	}
+}
+
+func startEpoch(st api.ClusterStatus, node string) uint64 {
+	return st.Nodes[slices.IndexFunc(st.Nodes, func(n api.NodeStatus) bool { return n.Name == node })].Epoch
+}
+
+func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
+	r := sized(t, 8)
+	r.Must("n6", "vm create 100 --memory 32 --name kept")
+	r.Must("n8", "cluster leave --yes")
+	r.stillAlone("n8")
+	r.PowerOff("n7")
+	r.Eventually("n7 is removed", patience, func() error { return r.API("n6").RemoveNode(r.ctx(patience), "n7") })
+	r.PowerOn("n7")
+	r.AgentsAnswer("n7")
+	r.Eventually("n7 learns that it was removed", patience, func() error {
+		if _, err := r.API("n7").ClusterStatus(r.ctx(patience)); err == nil || !strings.Contains(err.Error(), "was removed") {
+			return fmt.Errorf("its status: %w", err)
+		}
+		return nil
+	})
+	r.names = r.names[:6]
+
+	r.Eventually("n6 has saved the guest", patience, func() error {
+		return r.Exec(r.ctx(patience), "n6", "zgrep", "-q", "name: kept", "/var/lib/sauh/etcd/cache").Run()
+	})
+	for _, n := range r.names {
+		r.PowerOff(n)
+	}
+	r.PowerOn("n6")
+	r.Eventually("n6 shows its configuration without quorum", patience, func() error {
+		if out := r.Sauh("n6", "vm config 100"); !strings.Contains(out.out, "kept") {
+			return fmt.Errorf("%v", out)
+		}
+		return nil
+	})
+	r.Refused("n6", "vm create 101", "quorum")
+	for _, n := range r.names[:5] {
+		r.PowerOn(n)
+	}
+	r.AllWell()
+
+	r.Must("n2", "cluster leave --yes")
+	r.Eventually("n6 takes the free vote", patience, func() error {
+		if got := r.voters("n1"); !slices.Equal(got, []string{"n1", "n3", "n4", "n5", "n6"}) {
+			return fmt.Errorf("the voters are %v", got)
+		}
+		return nil
+	})
+	r.Must("n6", "vm set 100 --name changed")
+}
