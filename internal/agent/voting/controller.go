@@ -260,7 +260,7 @@ var errTaken = errors.New("another node took the free vote")
 // takeVote removes the members that d names and starts this node's learner.
 func (c *Controller) takeVote(ctx context.Context, d voters.Decision, ids map[string]string, self model.Node) error {
 	for _, name := range d.Remove {
-		c.Log.Info("replacing a voter", "node", name, "online", d.Swap)
+		c.Log.Info("replacing a voter", "voter", name, "online", d.Swap)
 		if err := c.Store.RemoveMember(ctx, ids[name]); err != nil {
 			return fmt.Errorf("take the vote of %s: %w", name, err)
 		}

@@ -9,9 +9,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The bounds of a history. With 32 nodes that renew their leases, it covers four minutes.
+// The bounds of the history from which watches can start. With 32 idle nodes, it covers four minutes.
 const (
-	historyEvents = 8192
+	HistoryEvents = 8192
 	historyBytes  = 8 << 20
 )
 
@@ -40,7 +40,7 @@ func (h *history) add(events []store.Event, revision int64) {
 			h.events, h.bytes = append(h.events, e), h.bytes+len(e.Value)
 		}
 	}
-	for len(h.events) > historyEvents || h.bytes > historyBytes {
+	for len(h.events) > HistoryEvents || h.bytes > historyBytes {
 		h.since = h.events[0].ModRevision
 		for len(h.events) > 0 && h.events[0].ModRevision == h.since {
 			h.events, h.bytes = h.events[1:], h.bytes-len(h.events[0].Value)
