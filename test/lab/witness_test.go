@@ -1,0 +1,41 @@
+//go:build room
+
+package labtest
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestTwoNodesAndAWitnessRecoverAGuest(t *testing.T) {
+	r := fresh(t, "witness", 3)
+	r.names = r.names[:2]
+	r.BuildCluster()
+	r.names = nodes()
+	steps := r.HowTo("cluster-size.md", "Add a witness")
+	key := steps.Run("n1")
+	if out := steps.Run("n3", "KEY", key); !strings.Contains(out, "n3 (local) (witness)") {
+		t.Errorf("the status does not show the witness:\n%s", out)
+	}
+	r.AllWell()
+	if err := r.votes("n1", 3, 3, 2); err != nil {
+		t.Error(err)
+	}
+
+	g := r.Guest(100).On("n1")
+	r.Refused("n3", "vm create 101", "n3 is a witness")
+	r.Refused("n1", "vm migrate 100 --to n3", "n3 is a witness")
+	g.Protected()
+	r.Refused("n1", "ha migrate vm:100 --to n3", "n3 is a witness")
+	if out := r.Must("n3", "ha status").out; strings.Contains(out, "n3") {
+		t.Errorf("HA counts the witness as a place for guests:\n%s", out)
+	}
+	if out := r.Sauh("n1", "doctor").out; strings.Contains(out, "nas") {
+		t.Errorf("doctor complains about the storage:\n%s", out)
+	}
+	failover(r, g, "n1")
+	if row, err := g.Find(); err != nil || row.Node != "n2" {
+		t.Errorf("the guest is on %q: %v", row.Node, err)
+	}
+	r.Must("n3", "cluster leave --yes")
+}
