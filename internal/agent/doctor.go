@@ -111,6 +111,9 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		}})
 	}
 	n := doctor.Examine(ctx, doctor.Limit, append(looks, machine.Looks()...))
+	if self.Witness {
+		n = n.WithoutGuests()
+	}
 	n.Name, n.Agent, n.Member, n.Firewall = m.Name, true, true, m.NodeFilter.Problem()
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason
@@ -189,7 +192,7 @@ func (m *Member) lookAtStorages(ctx context.Context, stores *storages.Service) (
 	}
 	ours := map[string]bool{}
 	for _, s := range set.All {
-		ours[s.ID] = !s.Disable && s.OnNode(m.Name)
+		ours[s.ID] = !s.Disable && set.Uses(s)
 	}
 	list, err := stores.ListStorages(ctx)
 	if err != nil {

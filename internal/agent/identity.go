@@ -152,7 +152,9 @@ func (m *Member) publishOnce(ctx context.Context, version, webURL string, host *
 	n.Version, n.MemberID, n.Level = version, m.Store.MemberID(), ha.Level
 	n.WebURL = webURL
 	host.Describe(&n)
-	if n.Accel == "" {
+	if n.Witness {
+		n.QEMU, n.Accel, n.CPUFeatures = "", "", "" // they must not limit the guests of other nodes
+	} else if n.Accel == "" {
 		return false // the probe is not done yet
 	}
 	if n == rec.Value {

@@ -25,11 +25,16 @@ import (
 // Join implements api.Cluster: this machine asks a member to be let in. When
 // it fails nothing is left here, and the member takes its side back.
 func (a *Agent) Join(ctx context.Context, joinKeyText, nodeName string) error {
-	return a.join(ctx, joinKeyText, nodeName, "", "")
+	return a.join(ctx, joinKeyText, model.Node{Name: nodeName})
 }
 
-// join uses the name and addresses of agent.json for those that are "".
-func (a *Agent) join(ctx context.Context, joinKeyText, nodeName, mgmt, cluster string) error {
+// JoinAsWitness implements api.Cluster.
+func (a *Agent) JoinAsWitness(ctx context.Context, joinKeyText, nodeName string) error {
+	return a.join(ctx, joinKeyText, model.Node{Name: nodeName, Witness: true})
+}
+
+// join uses the name and addresses of agent.json for those that are "" in want.
+func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) error {
 	a.joining.Lock()
 	defer a.joining.Unlock()
 	if err := a.refuseIfMember(); err != nil {
@@ -39,10 +44,11 @@ func (a *Agent) join(ctx context.Context, joinKeyText, nodeName, mgmt, cluster s
 	if err != nil {
 		return err
 	}
-	self, err := a.selfNode(ctx, nodeName, mgmt, cluster)
+	self, err := a.selfNode(ctx, want.Name, want.Mgmt, want.Cluster)
 	if err != nil {
 		return err
 	}
+	self.Witness = want.Witness
 	key, csr, err := certs.NewRequest(self.Name, []string{self.Mgmt, self.Cluster})
 	if err != nil {
 		return fmt.Errorf("generate a key: %w", err)
@@ -53,6 +59,9 @@ func (a *Agent) join(ctx context.Context, joinKeyText, nodeName, mgmt, cluster s
 	}
 	if err := reply.CheckAddresses(); err != nil {
 		return err
+	}
+	if reply.Node.Witness != self.Witness { // the member removes the node again when it does not start
+		return model.Errorf(model.ErrConflict, "cluster %s runs a release without witnesses; upgrade its nodes, and join again with a new key", reply.Cluster.Name)
 	}
 	undo := a.wipeMembership
 	defer func() {

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 const (
@@ -37,7 +38,7 @@ func (a *Agent) JoinWithPassword(ctx context.Context, r api.PasswordJoin) (upid 
 			return err
 		}
 		logf("joining the cluster")
-		return a.join(ctx, key.Key, "", r.Mgmt, r.Cluster)
+		return a.join(ctx, key.Key, model.Node{Mgmt: r.Mgmt, Cluster: r.Cluster})
 	})
 }
 

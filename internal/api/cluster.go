@@ -68,6 +68,8 @@ type Cluster interface {
 	Key(ctx context.Context, valid time.Duration) (JoinKey, error)
 	// Join makes this node a member of the cluster that made key.
 	Join(ctx context.Context, key, nodeName string) error
+	// JoinAsWitness is Join for a node that only votes.
+	JoinAsWitness(ctx context.Context, key, nodeName string) error
 	// JoinWithPassword starts a task that gets a key from a member and joins with it. The password is sent only after
 	// the member's certificate has matched the fingerprint.
 	JoinWithPassword(ctx context.Context, r PasswordJoin) (upid string, err error)

@@ -26,6 +26,7 @@ func labAreas() []labArea {
 		{"storage", "", lab("compare", "nfs", "storage*")},
 		{"ceph", "", lab("ceph*")},
 		{"upgrade", "", lab("upgrade")},
+		{"size", "", lab("size", "witness")},
 		{"up", "", lab("up")},
 		{"web", "", lab("web")},
 		{"kernel", "", []string{"vm/*"}},

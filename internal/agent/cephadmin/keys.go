@@ -93,7 +93,7 @@ func (c *Service) hasMonitors() []byte {
 func (c *Service) ownKey(ctx context.Context, tried ...pveconf.Storage) error {
 	conf := c.hasMonitors()
 	set, err := c.Storages.Cached()
-	if conf == nil || err != nil {
+	if conf == nil || err != nil || c.Roster.IsWitness(c.Node) {
 		return err
 	}
 	c.keys.mu.Lock()

@@ -303,7 +303,7 @@ func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	if r.Target == "" || r.Target == g.Node {
 		return nil
 	}
-	if _, err := g.Roster.Node(r.Target); err != nil {
+	if _, err := g.Roster.Host(r.Target); err != nil {
 		return model.Invalidf("target", "%v", err)
 	}
 	f, err := g.Files.Readable(id)

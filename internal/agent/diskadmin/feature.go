@@ -45,7 +45,7 @@ func (g *Service) nodesWithDisks(conf *pveconf.Guest) ([]string, error) {
 		return nil, err
 	}
 	var out []string
-	for _, n := range g.Roster.Nodes() {
+	for _, n := range g.Roster.Hosts() {
 		lacks := func(d pveconf.Prop) bool {
 			name, _ := state.VolumeStorage(d.Value)
 			_, err := set.On(n.Name).Driver(name)

@@ -84,6 +84,8 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 	switch {
 	case err != nil:
 		return "", err
+	case state.Roster{Mirror: f.Mirror}.IsWitness(f.Node):
+		return "", state.WitnessError(f.Node)
 	case g.Node == f.Node:
 		return "", model.Errorf(model.ErrBusy, "guest %s is already on node %s; start it with `sauh vm start %s`", id, f.Node, id)
 	case f.Liveness.Online(g.Node):

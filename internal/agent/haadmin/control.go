@@ -71,7 +71,7 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 	if err != nil {
 		return api.HAMove{}, err
 	}
-	if _, err := h.Roster.Node(node); err != nil {
+	if _, err := h.Roster.Host(node); err != nil {
 		return api.HAMove{}, err
 	}
 	out := api.HAMove{SID: id.SID(), Node: node}

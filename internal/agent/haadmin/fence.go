@@ -255,7 +255,7 @@ func SecretFile(name, secret string) ([]byte, error) {
 // FenceMethods implements api.HAFencing.
 func (h *FenceDevices) FenceMethods(context.Context) ([]api.HAFenceMethod, error) {
 	out := []api.HAFenceMethod{}
-	for _, n := range h.Roster.Nodes() {
+	for _, n := range h.Roster.Hosts() {
 		of, err := h.MethodsOf(n.Name)
 		if err != nil {
 			return nil, err

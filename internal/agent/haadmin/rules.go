@@ -161,7 +161,7 @@ func (h *Rules) knownResources(named []string) error {
 
 func (h *Rules) knownNodes(named []pveconf.RuleNode) error {
 	for _, n := range named {
-		if _, err := h.Roster.Node(n.Name); err != nil {
+		if _, err := h.Roster.Host(n.Name); err != nil {
 			return model.Invalidf("nodes", "%s", err)
 		}
 	}
@@ -220,7 +220,7 @@ func (h *Rules) conflicts(text []byte) ([]rules.Conflict, error) {
 // places are the members and where they stand.
 func (h *Rules) places() []rules.Node {
 	var out []rules.Node
-	for _, n := range h.Roster.Nodes() {
+	for _, n := range h.Roster.Hosts() {
 		out = append(out, rules.Node{Name: n.Name, Rack: n.Rack, Site: n.Site})
 	}
 	return out

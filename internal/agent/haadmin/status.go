@@ -54,7 +54,7 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	out.Problems = append(out.Problems, h.Heartbeats.Problems(h.Liveness.Online)...)
 	out.Failovers = failoversIn(snap)
 	p := h.of(view)
-	for _, n := range h.Roster.Nodes() {
+	for _, n := range h.Roster.Hosts() {
 		out.Nodes = append(out.Nodes, h.nodeStatus(p, view, n))
 	}
 	services, err := h.Configured.HAResources(ctx)

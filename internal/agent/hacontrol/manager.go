@@ -51,6 +51,9 @@ type watcher interface {
 
 // Run minds the whole cluster's guests whenever this node is the manager.
 func (m *Manager) Run(ctx context.Context) {
+	if (state.Roster{Mirror: m.Mirror}).IsWitness(m.Node) {
+		return // it is not among the members that the other managers see
+	}
 	changed, stop := m.Mirror.SubscribeFunc(concernsHA)
 	defer stop()
 	capacity, stopCapacity := m.Mirror.Subscribe(state.NodesPrefix, model.HAIdlePrefix)
@@ -98,6 +101,9 @@ func (m *Manager) view(complete bool) ha.View {
 	measure(v.Guests, loads)
 	rest(v.Guests, m.idle(snap, c))
 	for name, n := range c.nodes {
+		if n.Value.Witness {
+			continue
+		}
 		member := m.member(snap, c, name, n)
 		member.Load = ha.Load(loads.Nodes[name])
 		v.Members = append(v.Members, member)

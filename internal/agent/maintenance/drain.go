@@ -65,7 +65,7 @@ const (
 
 // Empty implements api.Emptying.
 func (e *Drain) Empty(ctx context.Context, o api.EmptyOptions) (string, error) {
-	if !slices.ContainsFunc(e.Roster.Nodes(), func(n model.Node) bool { return n.Name != e.Node && e.Liveness.Online(n.Name) }) {
+	if !slices.ContainsFunc(e.Roster.Hosts(), func(n model.Node) bool { return n.Name != e.Node && e.Liveness.Online(n.Name) }) {
 		return "", model.Errorf(model.ErrUnavailable, "no other node is online to receive the guests of %s", e.Node)
 	}
 	if !e.busy.CompareAndSwap(false, true) {

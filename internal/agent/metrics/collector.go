@@ -104,7 +104,7 @@ func (m *Collector) askStorages(ctx context.Context) {
 	}
 	var space []api.StorageInfo
 	for _, s := range set.All {
-		if s.Unsupported == "" && !s.Disable && s.OnNode(set.Node) {
+		if s.Unsupported == "" && !s.Disable && set.Uses(s) {
 			space = append(space, m.Storages.Info(ctx, s))
 		}
 	}

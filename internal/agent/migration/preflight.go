@@ -70,9 +70,9 @@ func (d *Source) CheckMigration(
 // candidates returns the target, or all other nodes if it is empty.
 func (d *Source) candidates(target string) ([]model.Node, error) {
 	if target == "" {
-		return slices.DeleteFunc(slices.Clone(d.Roster.Nodes()), func(n model.Node) bool { return n.Name == d.Node }), nil
+		return slices.DeleteFunc(d.Roster.Hosts(), func(n model.Node) bool { return n.Name == d.Node }), nil
 	}
-	to, err := d.Roster.Node(target)
+	to, err := d.Roster.Host(target)
 	if err != nil {
 		return nil, model.Invalidf("target", "%v", err)
 	}

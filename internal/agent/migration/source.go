@@ -174,7 +174,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if target == d.Node {
 		return "", model.Invalidf("target", "guest %s is already on %s", id, target)
 	}
-	to, err := d.Roster.Node(target)
+	to, err := d.Roster.Host(target)
 	if err != nil {
 		return "", model.Invalidf("target", "%v", err)
 	}

@@ -124,7 +124,7 @@ func (h *Health) sure() bool {
 func (h *Health) wanted() (targets []health.Target, bridges []string, err error) {
 	snap := h.Mirror.Snapshot()
 	cfg, err := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
-	if err != nil {
+	if err != nil || (state.Roster{Mirror: h.Mirror}).IsWitness(h.Node) {
 		return nil, nil, err
 	}
 	said, _ := mirror.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node) // what cannot be read has lost nothing

@@ -36,6 +36,9 @@ func findOrphan(snap mirror.Snapshot, id model.VMID) (state.Orphan, error) {
 
 // RestoreOrphan implements api.Removal.
 func (s *Service) RestoreOrphan(ctx context.Context, id model.VMID, r api.RestoreOrphanRequest) (string, error) {
+	if (state.Roster{Mirror: s.Mirror}).IsWitness(s.Node) {
+		return "", state.WitnessError(s.Node)
+	}
 	if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.OrphanKey(id)); err != nil {
 		return "", err
 	}

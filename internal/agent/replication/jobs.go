@@ -128,7 +128,7 @@ func (r *Scheduler) section(s pveconf.Section, e api.Edit) (pveconf.Section, err
 	if job.Event.Next(time.Now()).IsZero() {
 		return s, model.Invalidf("schedule", "%q has no future run time", job.Schedule)
 	}
-	if _, err := r.Roster.Node(job.Target); err != nil {
+	if _, err := r.Roster.Host(job.Target); err != nil {
 		return s, model.Invalidf("target", "%v", err)
 	}
 	_, _, err = r.volumes(job)

@@ -51,7 +51,12 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	if err != nil {
 		return store.Txn{}, n.said(err)
 	}
-	if record := (model.Node{}); json.Unmarshal(node.Value, &record) == nil && record.Leaving {
+	var record model.Node
+	_ = json.Unmarshal(node.Value, &record) // an unreadable record refuses nothing
+	if record.Witness {
+		return store.Txn{}, n.said(WitnessError(n.Node))
+	}
+	if record.Leaving {
 		return store.Txn{}, n.said(model.Errorf(model.ErrUnavailable, "%s is leaving the cluster; use another node", n.Node))
 	}
 	number, key := model.VMIDPrefix+n.ID.String(), model.GuestConfigKey(n.Node, n.ID)

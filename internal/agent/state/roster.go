@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"sort"
 	"strings"
 
@@ -23,10 +24,35 @@ func (r Roster) Nodes() []model.Node {
 	return out
 }
 
+// Hosts lists the members that can run guests, which are all except the witnesses.
+func (r Roster) Hosts() []model.Node {
+	return slices.DeleteFunc(r.Nodes(), func(n model.Node) bool { return n.Witness })
+}
+
+// Host is Node for a member that is to get a guest or its data. It refuses a witness with model.ErrInvalid.
+func (r Roster) Host(name string) (model.Node, error) {
+	n, err := r.Node(name)
+	if err == nil && n.Witness {
+		return model.Node{}, WitnessError(name)
+	}
+	return n, err
+}
+
+// IsWitness reports whether the node is a member that only votes.
+func (r Roster) IsWitness(name string) bool {
+	rec, _ := mirror.Get[model.Node](r.Mirror.Snapshot(), model.NodePrefix+name) // an unreadable record is in the log
+	return rec.Value.Witness
+}
+
+// WitnessError refuses to put a guest or its data on a witness.
+func WitnessError(node string) error {
+	return model.Errorf(model.ErrInvalid, "%s is a witness, which has neither guests nor storages; use another node", node)
+}
+
 // CommonCPU is what guests under accel can have on every node to which they can move.
 func (r Roster) CommonCPU(accel string) []string {
 	var offers []cpu.Node
-	for _, n := range r.Nodes() {
+	for _, n := range r.Hosts() {
 		offers = append(offers, cpu.Node{Accel: n.Accel, Features: strings.Fields(n.CPUFeatures)})
 	}
 	return cpu.Baseline(accel, offers)

@@ -64,7 +64,8 @@ type Service struct {
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
-	return &Service{Deps: d, local: storageLocal{mounts: d.Mounts, timeout: d.Profile.Stretch(Timeout)}}
+	witness := func() bool { return d.Mirror != nil && state.Roster{Mirror: d.Mirror}.IsWitness(d.Node) }
+	return &Service{Deps: d, local: storageLocal{mounts: d.Mounts, timeout: d.Profile.Stretch(Timeout), witness: witness}}
 }
 
 // Timeout bounds each request to a storage.
@@ -91,11 +92,19 @@ type storageLocal struct {
 	turns   storage.Turns
 	mounts  string // directory with the notes of what was mounted
 	timeout time.Duration
+	witness func() bool // whether this node is one; nil means no
 	nfs     struct {
 		once  sync.Once
 		known bool
 	}
 }
+
+func (l *storageLocal) isWitness() bool { return l != nil && l.witness != nil && l.witness() }
+
+// Uses reports whether a storage is configured for the set's node. A witness uses none.
+func (s Set) Uses(x pveconf.Storage) bool { return x.OnNode(s.Node) && !s.local.isWitness() }
+
+func (s *Service) uses(x pveconf.Storage) bool { return Set{Node: s.Node, local: &s.local}.Uses(x) }
 
 // mountsNFS says whether this node's kernel has a client of NFS, which is asked once: it may load a module for it.
 func (l *storageLocal) mountsNFS() bool {
@@ -175,6 +184,8 @@ func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.D
 		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: %s", s.ID, s.Unsupported)
 	case s.Disable:
 		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' is disabled", s.ID)
+	case local.isWitness():
+		return nil, state.WitnessError(node)
 	case !s.OnNode(node):
 		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' is not available on node %s (restricted to %s)", s.ID, node, strings.Join(s.Nodes, ", "))
 	}
@@ -219,7 +230,7 @@ func (s *Service) ListStorages(ctx context.Context) ([]api.StorageInfo, error) {
 
 // Info asks a storage for its space, for two seconds.
 func (s *Service) Info(ctx context.Context, st pveconf.Storage) api.StorageInfo {
-	info := api.StorageInfo{Storage: st.ID, Type: st.Type, Path: st.Path, Content: strings.Join(st.Content, ","), Shared: st.Shared, LateWrites: st.LateWrites, Keys: keysOf(st), Skipped: !st.OnNode(s.Node)}
+	info := api.StorageInfo{Storage: st.ID, Type: st.Type, Path: st.Path, Content: strings.Join(st.Content, ","), Shared: st.Shared, LateWrites: st.LateWrites, Keys: keysOf(st), Skipped: !s.uses(st)}
 	d, err := openStorage(st, s.Node, &s.local)
 	if err == nil {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -343,7 +354,7 @@ func (s *Service) answers(ctx context.Context, add pveconf.Storage, writing bool
 	}
 	d, err := openStorage(add, s.Node, &s.local)
 	switch {
-	case err != nil && add.OnNode(s.Node):
+	case err != nil && s.uses(add):
 		return err
 	case err != nil:
 		return nil // it is another node's

@@ -322,6 +322,10 @@ func (r clusterRole) Join(_ context.Context, key, name string) error {
 	return r.f.call("Cluster.Join", "%s %s", key, name)
 }
 
+func (r clusterRole) JoinAsWitness(_ context.Context, key, name string) error {
+	return r.f.call("Cluster.JoinAsWitness", "%s %s", key, name)
+}
+
 func (r clusterRole) JoinWithPassword(ctx context.Context, q api.PasswordJoin) (string, error) {
 	if err := r.f.call("Cluster.JoinWithPassword", "%+v", q); err != nil {
 		return "", err

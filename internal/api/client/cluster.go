@@ -47,6 +47,11 @@ func (c *Client) Join(ctx context.Context, key, nodeName string) error {
 	return c.post(ctx, "/sauh/cluster/join", values("key", key, "nodename", nodeName), nil)
 }
 
+// JoinAsWitness is Join for a node that only votes.
+func (c *Client) JoinAsWitness(ctx context.Context, key, nodeName string) error {
+	return c.post(ctx, "/sauh/cluster/join", values("key", key, "nodename", nodeName, "witness", "1"), nil)
+}
+
 // Leave takes the agent's node out of the cluster. The node goes on leaving when ctx ends.
 func (c *Client) Leave(ctx context.Context) error {
 	return c.post(ctx, "/sauh/cluster/leave", nil, nil)

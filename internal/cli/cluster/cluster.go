@@ -24,7 +24,7 @@ import (
 // Commands returns the top-level commands for the cluster and its nodes. local may be nil.
 func Commands(env *command.Env, local Examiner) []*cobra.Command {
 	return []*cobra.Command{
-		clusterCommand(env), nodeCommand(env), configCommand(env), taskCommand(env), eventCommand(env),
+		clusterCommand(env), witnessCommand(env), nodeCommand(env), configCommand(env), taskCommand(env), eventCommand(env),
 		doctorCommand(env, local), apiCommand(env),
 	}
 }
@@ -104,14 +104,28 @@ func clusterKey(env *command.Env) *cobra.Command {
 	return cmd
 }
 
+func witnessCommand(env *command.Env) *cobra.Command {
+	return command.Group("witness", "Add a node that only votes, so that two nodes can have HA", "  sauh witness join",
+		joinCommand(env, (*client.Client).JoinAsWitness, &cobra.Command{
+			Use: "join [KEY]", Short: "Join this machine to a cluster as a witness",
+			Long: "A witness votes, but has neither guests nor storages. KEY is the output of 'sauh cluster key'. Omit it to\n" +
+				"be prompted, or use - to read it from standard input. Remove the witness with 'sauh cluster leave'.",
+			Example: "  sauh witness join\n  ssh n1 sauh cluster key | sauh witness join -", Args: command.OptionalArgs(0, "KEY"),
+		}))
+}
+
 func clusterJoin(env *command.Env) *cobra.Command {
-	var name string
-	cmd := &cobra.Command{
+	return joinCommand(env, (*client.Client).Join, &cobra.Command{
 		Use: "join [KEY]", Short: "Join this node to a cluster",
 		Long: "KEY is the output of 'sauh cluster key'. Omit it to be prompted, or use - to read it from standard\n" +
 			"input. A key on the command line is visible to other users of this host.",
 		Example: "  sauh cluster join\n  ssh n1 sauh cluster key | sauh cluster join -", Args: command.OptionalArgs(0, "KEY"),
-	}
+	})
+}
+
+// joinCommand completes a command that reads a join key and passes it to join.
+func joinCommand(env *command.Env, join func(c *client.Client, ctx context.Context, key, name string) error, cmd *cobra.Command) *cobra.Command {
+	var name string
 	cmd.Flags().StringVar(&name, "node-name", "", "name of this node (default: from agent.json, or the host name)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		key := strings.Join(args, "")
@@ -124,7 +138,7 @@ func clusterJoin(env *command.Env) *cobra.Command {
 				return err
 			}
 		}
-		if err := c.Join(ctx, key, name); err != nil {
+		if err := join(c, ctx, key, name); err != nil {
 			return err
 		}
 		st, err := c.ClusterStatus(ctx)
@@ -166,6 +180,9 @@ func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 		name := n.Name
 		if name == st.Local {
 			name += " (local)"
+		}
+		if n.Witness {
+			name += " (witness)"
 		}
 		rows = append(rows, []string{
 			name, strconv.Itoa(n.ID), n.Mgmt, n.Cluster, strconv.Itoa(n.Votes), NodeState(n), env.FormatTime(n.OnlineSince), strconv.FormatUint(n.Epoch, 10),

@@ -35,6 +35,8 @@ export interface ClusterNode {
   type: "node";
   node: string;
   status: string;
+  /** The node only votes. */
+  witness?: 1;
   cpu?: number;
   maxcpu?: number;
   mem?: number;
@@ -69,6 +71,8 @@ type Resource = Guest | ClusterNode | NodeStorage | Pool;
 export interface Resources {
   guests: Guest[];
   nodes: ClusterNode[];
+  /** The nodes that can run guests, which are all except the witnesses. */
+  hosts: ClusterNode[];
   storages: NodeStorage[];
   pools: Pool[];
 }
@@ -85,12 +89,14 @@ export function withPause(guest: Guest): Guest {
 function group(rows: Resource[]): Resources {
   let result = grouped.get(rows);
   if (!result) {
+    const nodes = rows.filter((row) => row.type === "node").sort((a, b) => byName(a.node, b.node));
     result = {
       guests: rows
         .filter((row) => row.type === "qemu")
         .map(withPause)
         .sort((a, b) => a.vmid - b.vmid),
-      nodes: rows.filter((row) => row.type === "node").sort((a, b) => byName(a.node, b.node)),
+      nodes,
+      hosts: nodes.filter(({ witness }) => !witness),
       storages: rows.filter((row) => row.type === "storage").sort((a, b) => byName(a.storage, b.storage)),
       pools: rows.filter((row) => row.type === "pool"),
     };
@@ -147,9 +153,10 @@ export function isActive(guest: Guest): boolean {
   return guest.status !== "stopped" && guest.status !== "unknown";
 }
 
+/** The online nodes that can run guests. */
 export function useOnlineNodes(): string[] {
   return useResources()
-    .nodes.filter(({ status }) => status === "online")
+    .hosts.filter(({ status }) => status === "online")
     .map(({ node }) => node);
 }
 

@@ -429,6 +429,8 @@ export interface NodeStatus {
   rack?: string;
   site?: string;
   leaving?: boolean;
+  joining?: boolean;
+  witness?: boolean;
   memory_mib?: number;
   cpus?: number;
   version?: string;
@@ -437,6 +439,7 @@ export interface NodeStatus {
   cpu_features?: string;
   uuid?: string;
   certificate?: string;
+  public_key?: string;
   web_url?: string;
   level?: number;
   online: boolean;

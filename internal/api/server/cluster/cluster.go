@@ -47,7 +47,8 @@ func (h *Membership) Routes() []rest.Route {
 			return h.cluster.Status(ctx)
 		}),
 		rest.Handle("POST /sauh/cluster/key", h.clusterKey, rest.Integer("valid", 1, int64(maxKeyValid/time.Second))),
-		rest.Handle("POST /sauh/cluster/join", h.clusterJoin, rest.Required(rest.Text("key")), rest.Text("nodename")),
+		rest.Handle("POST /sauh/cluster/join", h.clusterJoin, rest.Required(rest.Text("key")), rest.Text("nodename"),
+			rest.Flag("witness")),
 		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/leave",
 			func(ctx context.Context, _ *rest.Call) (any, error) {
 				return nil, h.cluster.Leave(ctx, "")
@@ -192,6 +193,9 @@ func (h *Membership) clusterKey(ctx context.Context, c *rest.Call) (any, error) 
 }
 
 func (h *Membership) clusterJoin(ctx context.Context, c *rest.Call) (any, error) {
+	if c.Args.Bool("witness") {
+		return nil, h.cluster.JoinAsWitness(ctx, c.Args["key"], c.Args["nodename"])
+	}
 	return nil, h.cluster.Join(ctx, c.Args["key"], c.Args["nodename"])
 }
 

@@ -42,6 +42,9 @@ func nodeRows(c *rest.Call, st api.ClusterStatus, infos map[string]api.NodeInfo)
 	out := []rest.Object{}
 	for _, n := range st.Nodes {
 		o := rest.Object{"node": n.Name, "id": "node/" + n.Name, "type": "node", "status": "offline", "level": ""}
+		if n.Witness {
+			o["witness"] = 1
+		}
 		if n.Online {
 			o["status"] = "online"
 		}

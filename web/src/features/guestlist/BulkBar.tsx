@@ -17,7 +17,7 @@ interface BulkBarProps {
 
 function BulkButtons({ selected }: { selected: Guest[] }) {
   const can = useCan();
-  const alone = useResources().nodes.length < 2;
+  const alone = useResources().hosts.length < 2;
   const may = (action: BulkAction, guest: Guest) => action.privileges.every((one) => can(guestAcl(guest), one));
   return (
     <Group gap={6} role="group" aria-label={t("Actions for the selected guests")}>

@@ -35,7 +35,7 @@ export const rulePath = (rule: Rule) => path`/cluster/ha/rules/${rule.rule}`;
 
 function NodeChoice(props: { value: Priorities; onChange: (value: Priorities) => void; error: ReactNode }) {
   const { value, onChange, error } = props;
-  const names = new Set([...useResources().nodes.map(({ node }) => node), ...Object.keys(value)]);
+  const names = new Set([...useResources().hosts.map(({ node }) => node), ...Object.keys(value)]);
   const toggle = (name: string) => {
     const { [name]: priority, ...others } = value;
     onChange(priority === undefined ? { ...value, [name]: "" } : others);

@@ -88,7 +88,7 @@ function Choose({ guest, onStart }: { guest: Guest; onStart: (started: Started) 
   useEffect(() => {
     if (check?.task) onStart({ source, upid: check.task, live: check.running, disks: false });
   }, [check, source, onStart]);
-  const { nodes } = useResources();
+  const { hosts: nodes } = useResources();
   // A node of an earlier release has no check. Its guests must still be able to leave it during an upgrade.
   const [unchecked, setUnchecked] = useState(false);
   if (query.error?.status === 501 && !unchecked) setUnchecked(true);

@@ -40,7 +40,7 @@ interface MigrateFormProps {
 export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
   const close = useCloseDialog();
   const can = useCan();
-  const { nodes, guests } = useResources();
+  const { hosts: nodes, guests } = useResources();
   const selectable = (node: string | undefined) =>
     check.targets.find((one) => one.node === node && isSelectable(check, one));
 

@@ -81,7 +81,7 @@ interface TargetCardsProps {
 }
 
 export function TargetCards({ check, value, recommended, onChange }: TargetCardsProps) {
-  const { nodes } = useResources();
+  const { hosts: nodes } = useResources();
   const rank = (target: Target) => Number(!isSelectable(check, target));
   return (
     <Radio.Group label={t("Target node")} value={value} onChange={onChange}>

@@ -1,5 +1,6 @@
-import { Button, Text } from "@mantine/core";
+import { Button, Checkbox, Text } from "@mantine/core";
 import { useMutation } from "@tanstack/react-query";
+import { useState } from "react";
 
 import { api, useIsRoot } from "@/api";
 import type { JoinKey } from "@/api/wire";
@@ -10,19 +11,27 @@ export function AddNodeDialog() {
   const root = useIsRoot();
   const close = useCloseDialog();
   const key = useMutation({ mutationFn: () => api.post<JoinKey>("/sauh/cluster/key"), gcTime: 0 });
+  const [witness, setWitness] = useState(false);
+  const join = witness ? "sauh witness join" : "sauh cluster join";
   const offered = root && !key.data;
   return (
     <Dialog title={t("Add node")} size="lg">
       <Text size="sm">
         {t("Install Sauh on the new machine and start its agent. It joins the cluster with a single-use key.")}
       </Text>
+      <Checkbox
+        label={t("Join as a witness")}
+        description={t("A witness only votes and runs no guests. With one, a cluster of two nodes can have HA.")}
+        checked={witness}
+        onChange={({ currentTarget }) => setWitness(currentTarget.checked)}
+      />
       {!root && (
         <>
           <Notice>{t("Only root@pam can create a join key in the browser.")}</Notice>
           <Text size="sm">{t("Create the key as root on any node of this cluster:")}</Text>
           <CopyBlock value="sauh cluster key" />
           <Text size="sm">{t("Then run this as root on the new node, and enter the key:")}</Text>
-          <CopyBlock value="sauh cluster join" />
+          <CopyBlock value={join} />
         </>
       )}
       {key.error && <ErrorNotice error={key.error} />}
@@ -30,7 +39,7 @@ export function AddNodeDialog() {
         <>
           <Text size="sm">{t("Run this as root on the new node:")}</Text>
           {/* The shell's own echo keeps the key out of the process list. */}
-          <CopyBlock value={`echo '${key.data.key}' | sauh cluster join -`} />
+          <CopyBlock value={`echo '${key.data.key}' | ${join} -`} />
           <Notice tone="warn">
             {t("Keep the command secret: it gives one machine full access to the cluster. It expires at {{time}}.", {
               time: formatTime(key.data.expires),

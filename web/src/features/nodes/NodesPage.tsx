@@ -57,11 +57,21 @@ export default function NodesPage() {
                     </Group>
                   ),
                 },
+                {
+                  title: t("Quorum"),
+                  render: ({ member }) => {
+                    if (!member) return noValue;
+                    if (member.votes === 0) return t("No vote");
+                    return member.witness ? t("Witness") : t("Voter");
+                  },
+                  sort: ({ member }) => member?.votes ?? 0,
+                  wide: true,
+                },
                 { title: t("Address"), render: ({ member }) => member?.mgmt ?? noValue, wide: true },
                 {
                   title: t("Running guests"),
-                  render: ({ online, running, total }) =>
-                    t("{{used}} of {{total}}", { used: online ? running : noValue, total }),
+                  render: ({ online, running, total, witness }) =>
+                    witness ? noValue : t("{{used}} of {{total}}", { used: online ? running : noValue, total }),
                   sort: ({ running }) => running,
                 },
                 {

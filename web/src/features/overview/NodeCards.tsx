@@ -66,6 +66,7 @@ function NodeCard({ node, guests, chips, cluster, ha }: NodeCardProps) {
   const online = node.status === "online";
   const state = ha?.nodes?.find((one) => one.node === name);
   const roles = [
+    node.witness && t("Witness"),
     online && ha?.quorate && ha.manager === name && t("HA manager"),
     online && cluster?.leader === name && t("Cluster leader"),
     online && node.uptime && t("Up {{time}}", { time: formatDuration(node.uptime) }),

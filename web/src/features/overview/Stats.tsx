@@ -120,7 +120,7 @@ function Used({ label, of, text }: { label: string; of: Capacity; text: string }
 
 /** The headline figures. A figure that the user may not see is left out. */
 export function Stats({ audit, cluster, ha }: { audit: boolean; cluster?: ClusterStatus; ha?: HAStatus }) {
-  const { guests, nodes, storages } = useResources();
+  const { guests, hosts: nodes, storages } = useResources();
   const { cpu, memory, storage } = capacity(nodes, storages);
   const bytes = ({ total }: Capacity) => t("of {{total}}", { total: formatBytes(total) });
   return (

@@ -82,7 +82,7 @@ function Settings({ form }: { form: Form }) {
 }
 
 function Targets({ guest, disks, form }: { guest: Guest; disks: LocalDisk[]; form: Form }) {
-  const { nodes, storages } = useResources();
+  const { hosts: nodes, storages } = useResources();
   const jobs = useJobConfigs().data ?? [];
   const obstacle = (node: string, online: boolean) => {
     if (node === guest.node) return t("The guest is on this node.");

@@ -57,7 +57,7 @@ export function useReplicable(guest: Guest) {
 
 /** Whether to suggest a first job: the guest can be replicated, has no job yet, and the user may add one. */
 export function useCanReplicate(guest: Guest): boolean {
-  const { nodes } = useResources();
+  const { hosts: nodes } = useResources();
   const { disks, obstacle } = useReplicable(guest);
   const jobs = useJobConfigs().data;
   const suitable = disks !== undefined && !obstacle && disks.every(({ type }) => type);

@@ -24,7 +24,7 @@ function typeHint(type: string): string | undefined {
 /** Adds a storage, or edits the given one. */
 export function StorageDialog({ config }: { config?: StorageConfig }) {
   const isRoot = useIsRoot();
-  const { nodes } = useResources();
+  const { hosts: nodes } = useResources();
   const form = useForm<Values>({
     initialValues: formValues(config),
     validate: (values) =>
