@@ -15,9 +15,11 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"sort"
 	"strings"
 	"sync"
@@ -51,6 +53,7 @@ type List struct {
 	next    uint32           // guarded by mu
 	stopped bool             // guarded by mu
 	all     map[string]*Task // guarded by mu
+	retired []string         // the IDs of the ended tasks, in the order of their ends; guarded by mu
 }
 
 // Task is one operation, as its function sees it. It is safe for concurrent use.
@@ -83,6 +86,10 @@ func Open(ctx context.Context, dir string, node func() string, log *slog.Logger)
 			ts.all[t.rec.UPID] = t
 		}
 	}
+	ts.retired = slices.SortedFunc(maps.Keys(ts.all), func(a, b string) int {
+		x, y := &ts.all[a].rec, &ts.all[b].rec
+		return cmp.Or(cmp.Compare(x.End, y.End), cmp.Compare(x.Start, y.Start), cmp.Compare(a, b))
+	})
 	return ts, nil
 }
 
@@ -151,7 +158,7 @@ func (ts *List) Start(asked context.Context, typ, id string, f func(context.Cont
 		ts.save(t)
 		ts.tell()
 		ts.remove(linesFile(ts.file(t.UPID())))
-		ts.trim()
+		ts.retire(t.UPID())
 		close(t.done)
 	}()
 	return t.UPID(), nil
@@ -261,36 +268,22 @@ func (ts *List) save(t *Task) {
 	}
 }
 
-// trim forgets the tasks that ended first: whoever waits for a long one asks for it once more when it has ended.
-func (ts *List) trim() {
+// retire records that a task has ended, and forgets those that ended first: whoever waits for a long task asks for it
+// once more when it has ended.
+func (ts *List) retire(upid string) {
 	ts.mu.Lock()
-	defer ts.mu.Unlock()
-	for len(ts.all) > kept {
-		oldest, ended := ts.oldestEndedLocked()
-		if ended <= kept {
-			return
-		}
-		delete(ts.all, oldest)
-		ts.remove(ts.file(oldest))
-		ts.remove(linesFile(ts.file(oldest))) // that of one that was interrupted
+	ts.retired = append(ts.retired, upid)
+	excess := max(0, len(ts.retired)-kept)
+	oldest := ts.retired[:excess]
+	ts.retired = ts.retired[excess:]
+	for _, id := range oldest {
+		delete(ts.all, id)
 	}
-}
-
-// oldestEndedLocked returns the task that ended first, and how many have ended.
-func (ts *List) oldestEndedLocked() (upid string, ended int) {
-	var end, start int64
-	for id, t := range ts.all {
-		t.mu.Lock()
-		e, s := t.rec.End, t.rec.Start
-		t.mu.Unlock()
-		if e == 0 {
-			continue
-		}
-		if ended++; ended == 1 || cmp.Or(cmp.Compare(e, end), cmp.Compare(s, start), cmp.Compare(id, upid)) < 0 {
-			upid, end, start = id, e, s
-		}
+	ts.mu.Unlock()
+	for _, id := range oldest {
+		ts.remove(ts.file(id))
+		ts.remove(linesFile(ts.file(id))) // that of one that was interrupted
 	}
-	return upid, ended
 }
 
 func (ts *List) remove(file string) {

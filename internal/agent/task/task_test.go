@@ -292,6 +292,7 @@ func TestALongTaskIsStillThereWhenItHasEnded(t *testing.T) {
 	for i := range kept {
 		id := fmt.Sprintf("UPID:%d", i)
 		ts.all[id] = &Task{rec: model.Task{UPID: id, Start: 2, End: 3}}
+		ts.retired = append(ts.retired, id)
 	}
 	ts.mu.Unlock()
 	close(end)
@@ -309,9 +310,10 @@ func TestARunningTaskIsNeverTrimmed(t *testing.T) {
 	for i := range kept + 1 {
 		id := fmt.Sprintf("UPID:%d", i)
 		ts.all[id] = &Task{rec: model.Task{UPID: id, Start: 1 << 40, End: 1 << 40}}
+		ts.retired = append(ts.retired, id)
 	}
 	ts.mu.Unlock()
-	ts.trim()
+	ts.ended(t, start(t, ts, "qmstart", "101", func(context.Context, *Task) error { return nil }))
 	tk, err := ts.find(upid)
 	close(end)
 	must(t, err)
