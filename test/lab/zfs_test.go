@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
@@ -48,4 +49,24 @@ func TestAGuestLivesInPoolsOfZFS(t *testing.T) {
 	r.Must("n2", "vm disk move 143 virtio0 --delete --storage nas")
 	l.MustBeWhole()
 	r.Must("n1", "storage remove tank")
+}
+
+func TestAPoolFromTheLabGuideReturnsAfterAPowerLoss(t *testing.T) {
+	r := open(t)
+	guide := r.HowTo("lab.md", "Add a ZFS pool")
+	script := guide.Block()
+	for _, n := range r.names {
+		guide.run(n, script)
+	}
+	guide.Step("n1")
+	r.Must("n2", "vm create 100 --memory 64 --virtio0 tank:0.1")
+	r.PowerOff("n2")
+	r.PowerOn("n2")
+	r.AllWell()
+	r.Eventually("n2 has its pool again", patience, func() error {
+		if content := r.Sauh("n2", "storage content tank"); !strings.Contains(content.out, "tank:vm-100-disk-0") {
+			return errors.New(content.String())
+		}
+		return nil
+	})
 }
