@@ -58,6 +58,8 @@ func TestMeasureCreatingManyGuests(t *testing.T) {
 	const (
 		guests, batch, firstID = 3000, 300, 1000 // a node remembers 500 tasks, so a batch must be smaller
 		most                   = 1.5
+		// The agents do part of the work once a second. Waiting for it charges its CPU time to the batch that caused it.
+		deferred = 1100 * time.Millisecond
 	)
 	r := open(t)
 	all := make([]creation, guests)
@@ -65,24 +67,24 @@ func TestMeasureCreatingManyGuests(t *testing.T) {
 		all[i].id = model.VMID(firstID + i)
 	}
 	t.Logf("HA manager: %s; store leader: %s", r.Cluster("n1").Manager, r.Cluster("n1").Leader)
-	columns, start := []string{"elapsed time"}, time.Now()
+	columns := []string{"elapsed time"}
 	for _, n := range r.names {
 		columns = append(columns, "CPU time on "+n)
 	}
-	clocks := func() []time.Duration {
-		now := []time.Duration{time.Since(start)}
+	cpuTimes := func() (used []time.Duration) {
 		for _, n := range r.names {
-			now = append(now, r.usage(n, agentUnit).cpu)
+			used = append(used, r.usage(n, agentUnit).cpu)
 		}
-		return now
+		return used
 	}
 	var costs [][]time.Duration
 	for part := range slices.Chunk(all, batch) {
-		before := clocks()
+		before, start := cpuTimes(), time.Now()
 		r.createAll("n1", part)
-		cost := clocks()
-		for i := range cost {
-			cost[i] = (cost[i] - before[i]).Round(time.Millisecond)
+		cost := []time.Duration{time.Since(start).Round(time.Millisecond)}
+		r.waitOut(deferred)
+		for i, after := range cpuTimes() {
+			cost = append(cost, (after - before[i]).Round(time.Millisecond))
 		}
 		costs = append(costs, cost)
 		t.Logf("guests %s to %s: %v elapsed, CPU time by node %v", part[0].id, part[len(part)-1].id, cost[0], cost[1:])

@@ -181,8 +181,8 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 		undisturbed()
 	}
 	for _, n := range r.names {
-		if resets := r.Node(n).Resets; len(resets) > 0 {
-			t.Errorf("%s was reset: %+v", n, resets)
+		if resets := r.Node(n).Resets; len(resets) != 1 {
+			t.Errorf("%s was reset other than by its one reboot: %+v", n, resets)
 		}
 	}
 
