@@ -96,10 +96,10 @@ func (m *Manager) view(complete bool) ha.View {
 	}
 	if complete || manager.Value.Node == m.Node {
 		v.Guests = Guests(snap, c, "")
+		rest(v.Guests, m.idle(snap, c))
 	}
 	loads := m.measured(snap, c, v.Guests)
 	measure(v.Guests, loads)
-	rest(v.Guests, m.idle(snap, c))
 	for name, n := range c.nodes {
 		if n.Value.Witness {
 			continue
