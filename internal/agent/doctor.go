@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -167,6 +168,9 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 				return nil, err
 			}
 			g := core.Guard{Answers: err == nil, Grade: s.Grade, Weak: s.Weak}
+			if g.Answers && !s.BlocksNetwork {
+				g.CannotBlock = cmp.Or(s.CannotBlock, "the running guard is from an earlier release")
+			}
 			return func(n *core.Node) { n.Guard = &g }, nil
 		}},
 		{What: "LVM filter", Do: func(context.Context) (func(*core.Node), error) {
@@ -210,6 +214,9 @@ func (m *Member) lookAtStorages(ctx context.Context, stores *storages.Service) (
 		x := core.Storage{Name: s.Storage, Failed: lost[s.Storage], Total: s.Total, Available: s.Available}
 		if s.Path != "" || s.Type == "nfs" { // others are probed by programs, which take longer than a block
 			x.Took = usual[s.Storage]
+		}
+		if d, err := set.Driver(s.Storage); err == nil {
+			x.NeedsBlock = d.Features().LateWrites && d.Features().UserSpace
 		}
 		if !s.Active {
 			x.Failed = s.Reason

@@ -288,6 +288,12 @@ func guestSigns() []sign {
 		{LVMUnfiltered, first(func(n *Node) { n.LVMUnfiltered = true }), "n1", "", first(func(*Node) {})},
 		{GuardDown, first(func(n *Node) { n.Guard = &Guard{} }), "n1", "", first(func(n *Node) { n.Guard = nil })},
 		{GuardWeak, first(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1", "it is not locked into memory", first(func(*Node) {})},
+		{
+			GuardResets,
+			first(func(n *Node) { n.Guard.CannotBlock, n.Storages = "no BPF", []Storage{{Name: "ceph", NeedsBlock: true}} }),
+			"n1", "no BPF",
+			first(func(n *Node) { n.Guard.CannotBlock, n.Storages = "no BPF", []Storage{{Name: "local"}} }),
+		},
 		{WatchdogNone, first(func(n *Node) { n.Guard.Grade = "none" }), "n1", "", first(func(n *Node) { n.Guard.Grade = "software" })},
 		{WatchdogSoft, first(func(n *Node) { n.Guard.Grade = "software" }), "n1", "", first(func(n *Node) { n.Guard.Grade = "hardware" })},
 	}

@@ -177,6 +177,8 @@ type Storage struct {
 	Total  int64  `json:"total,omitempty"`
 	// Available are the bytes left.
 	Available int64 `json:"available,omitempty"`
+	// NeedsBlock: the guard must block the connections of guests on it, or else reset the node.
+	NeedsBlock bool `json:"needs_block,omitempty"`
 	// Took is as that of a Disk.
 	Took time.Duration `json:"took_ns,omitempty"`
 }
@@ -222,6 +224,8 @@ type Guard struct {
 	Grade   string `json:"grade,omitempty"` // of its watchdog: hardware, software or none
 	// Weak lists what it lacks.
 	Weak []string `json:"weak,omitempty"`
+	// CannotBlock says why it cannot block a guest's connections; "" if it can.
+	CannotBlock string `json:"cannot_block,omitempty"`
 }
 
 // Certificate is the node's own, or that of the CA which signed it.

@@ -196,6 +196,9 @@ func (f *findings) guests(n Node) {
 	}
 	if g := n.Guard; g != nil {
 		f.guard(n.Name, *g)
+		if g.CannotBlock != "" && slices.ContainsFunc(n.Storages, func(s Storage) bool { return s.NeedsBlock }) {
+			f.add(n.Name, GuardResets, "%s", g.CannotBlock)
+		}
 	}
 }
 

@@ -67,6 +67,7 @@ const (
 	LVMUnfiltered    Code = "lvm-unfiltered"
 	GuardDown        Code = "guard-down"
 	GuardWeak        Code = "guard-weak"
+	GuardResets      Code = "guard-resets"
 	WatchdogNone     Code = "watchdog-none"
 	WatchdogSoft     Code = "watchdog-soft"
 	BMCFails         Code = "bmc-fails"
@@ -330,6 +331,11 @@ func Problems() []Problem {
 			GuardWeak, Warning,
 			"The fencing guard is degraded.",
 			"Fix the reported cause, then restart the guard while no HA-managed guest is running on the node.",
+		},
+		{
+			GuardResets, Warning,
+			"The guard cannot block guests' connections, so a node with HA-managed guests on Ceph or NFS is reset when it loses quorum.",
+			"Run `sauh node reboot NODE` to start the installed guard. The kernel must have CONFIG_CGROUP_BPF.",
 		},
 		{
 			WatchdogNone, Warning,
