@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/voters"
 	"sauh.dev/sauh/internal/lab"
 )
@@ -129,4 +130,48 @@ func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
 		return nil
 	})
 	r.Must("n6", "vm set 100 --name changed")
+}
+
+func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
+	r := sized(t, 6)
+	g := r.Guest(100).On("n6").Protected()
+	before, epoch, since := g.QEMU(), r.epoch("n6"), time.Now()
+	for _, network := range []lab.Network{lab.Cluster, lab.Mgmt} {
+		r.CutNetwork("n6", network)
+		r.Throughout(lease.DefaultParams().TakeAfter(), "the guest runs with one network", func() error {
+			if frozen, err := g.cgroup("n6").Frozen(); err != nil || frozen {
+				return fmt.Errorf("frozen %v: %w", frozen, err)
+			}
+			return nil
+		})
+		r.Plug("n6")
+		r.AllWell()
+	}
+
+	l := g.Ledger()
+	for _, n := range r.names {
+		r.Cut(n)
+	}
+	r.Eventually("the guest is paused", patience, func() error {
+		if frozen, err := g.cgroup("n6").Frozen(); err != nil || !frozen {
+			return fmt.Errorf("frozen %v: %w", frozen, err)
+		}
+		return nil
+	})
+	for _, n := range slices.Backward(r.names) {
+		r.Plug(n)
+	}
+	r.AllWell()
+	l.MustGoOn(patience)
+	if ps := g.Processes(since); len(ps) != 1 || ps[0].pid != before.pid || r.epoch("n6") != epoch {
+		t.Fatalf("the guest had the process %v, and since then %v; epoch %d, before %d", before, ps, r.epoch("n6"), epoch)
+	}
+
+	since = r.Cut("n6")
+	g.MustStartElsewhere("n6", since)
+	l.MustGoOn(patience)
+	r.Plug("n6")
+	r.AllWell()
+	g.MustHaveMovedOnce(since, before)
+	l.MustBeWhole()
 }
