@@ -18,7 +18,7 @@ BIN     := bin
 PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build deb install uninstall web setup-web setup-browser demo up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
+.PHONY: help build deb install uninstall web setup-web setup-browser demo up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 17
@@ -113,6 +113,9 @@ api-measure: ## measure the latency of API list requests in a large cluster and 
 
 node-measure: build ## measure an idle agent with 20 guests, and KSM savings with ten identical guests (root)
 	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasure(AnAgentAtRest|WhatTenEqualGuestsShare)$$' ./test/lab
+
+size-measure: build ## measure idle agents in clusters of 3, 8 and 32 nodes (root)
+	$(GO) test -tags 'room measure' -timeout 30m -count=1 -v -run '^TestMeasureIdleNodesByClusterSize$$' ./test/lab
 
 clients-measure: build ## measure API latency with 200 clients polling a three-node lab every second (root)
 	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureManyClients$$' ./test/lab

@@ -255,7 +255,7 @@ func TestNoMoreFailuresAreToleratedThanLeaveAMajority(t *testing.T) {
 		if err := haadmin.MayFail(nodes, tt.most); err != nil {
 			t.Errorf("%v: %v", tt.votes, err)
 		}
-		invalid(t, haadmin.MayFail(nodes, tt.most+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d, or add nodes first", tt.most))
+		invalid(t, haadmin.MayFail(nodes, tt.most+1), "failures-to-tolerate", 0, fmt.Sprintf("use at most %d", tt.most))
 	}
 	n := agenttest.NewAPINode(t)
 	n.Put(state.DatacenterKey, "failures-to-tolerate: 9\n") // it was more nodes once, or came from elsewhere

@@ -3,6 +3,7 @@ package haadmin
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/voters"
 )
 
 // OptionsDeps are the dependencies of [Options].
@@ -137,6 +139,9 @@ func mayFail(nodes []model.Node, wanted int) error {
 	if wanted <= most {
 		return nil
 	}
-	return model.Invalidf(tolerateKey, "a %d-node cluster loses quorum if the number of failed nodes exceeds %d; use at most %d, or add nodes first",
-		len(nodes), most, most)
+	remedy := fmt.Sprintf("use at most %d", most)
+	if len(nodes) < voters.Max {
+		remedy += ", or add nodes first"
+	}
+	return model.Invalidf(tolerateKey, "a %d-node cluster can lose quorum if the number of failed nodes exceeds %d; %s", len(nodes), most, remedy)
 }
