@@ -104,19 +104,22 @@ func TestARefusedJoinChangesNothing(t *testing.T) {
 		"the request has none": {func(r *membership.JoinRequest) { r.Time = 0 }, 0, model.ErrInvalid, fmt.Sprintf("the clock of n2 differs by -%d.0 s", now.Unix()) + setClock},
 		"the name is taken": {
 			func(r *membership.JoinRequest) { r.Node.Name = "n1" }, 0, model.ErrExists,
-			"node name n1 is already in use in cluster test; choose another with --node-name, or remove the old node with `sauh cluster remove n1 --force`",
+			"node name n1 is already in use in cluster test; choose another with --node-name, or remove the old node with `sauh cluster remove n1 --force` on a cluster member",
 		},
 		"the management address is taken": {
 			func(r *membership.JoinRequest) { r.Node.Mgmt = "10.0.0.1" }, 0, model.ErrExists,
-			"addresses 10.0.0.1 and 10.0.1.2 are already in use by node n1; correct /etc/sauh/agent.json on n2",
+			"addresses 10.0.0.1 and 10.0.1.2 are already in use by node n1; correct /etc/sauh/agent.json on n2, " +
+				"or, if it replaces that node, run `sauh cluster remove n1 --force` on a cluster member",
 		},
 		"the cluster address is taken": {
 			func(r *membership.JoinRequest) { r.Node.Cluster = "10.0.1.1" }, 0, model.ErrExists,
-			"addresses 10.0.0.2 and 10.0.1.1 are already in use by node n1; correct /etc/sauh/agent.json on n2",
+			"addresses 10.0.0.2 and 10.0.1.1 are already in use by node n1; correct /etc/sauh/agent.json on n2, " +
+				"or, if it replaces that node, run `sauh cluster remove n1 --force` on a cluster member",
 		},
 		"an address is another's in the other network": {
 			func(r *membership.JoinRequest) { r.Node.Mgmt = "10.0.1.1" }, 0, model.ErrExists,
-			"addresses 10.0.1.1 and 10.0.1.2 are already in use by node n1; correct /etc/sauh/agent.json on n2",
+			"addresses 10.0.1.1 and 10.0.1.2 are already in use by node n1; correct /etc/sauh/agent.json on n2, " +
+				"or, if it replaces that node, run `sauh cluster remove n1 --force` on a cluster member",
 		},
 		"the name is none": {
 			func(r *membership.JoinRequest) { r.Node.Name = "N_2" }, 0, model.ErrInvalid,
