@@ -3,13 +3,16 @@
 package labtest
 
 import (
-	"errors"
-	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // onDefaultCeph sets Ceph up with the defaults, and returns an HA-managed guest on it.
@@ -71,74 +74,64 @@ func TestTwoMinutesWithoutAnyNetworkOnlyPauseAGuestOnCeph(t *testing.T) {
 	}
 }
 
-// connection is a TCP connection as its sender sees it, in bytes.
-type connection struct{ queued, acknowledged int }
-
-// qemuConnections lists the connections of the QEMU processes of a node, by local and remote address.
-func (r *room) qemuConnections(node string) map[string]connection {
-	r.t.Helper()
-	line := regexp.MustCompile(`(?m)^\S+ +\d+ +(\d+) +(\S+ +\S+) +users:\(\("qemu.* bytes_acked:(\d+)`)
-	out := map[string]connection{}
-	for _, m := range line.FindAllStringSubmatch(r.Shell(node, "ss -HOtinp | tr -s ' \t' ' '"), -1) {
-		queued, _ := strconv.Atoi(m[1])
-		acknowledged, _ := strconv.Atoi(m[3])
-		out[m[2]] = connection{queued, acknowledged}
+// connections lists the guest's established TCP connections on a node as elements of an nftables set (source port,
+// destination address and port), and adds up the bytes that wait in them.
+func (g *guest) connections(node string) (elements []string, queued int) {
+	g.r.t.Helper()
+	socket := regexp.MustCompile(`(?m)^ESTAB +\d+ +(\d+) +\S+:(\d+) +(\S+):(\d+) .*cgroup:/sauh/guests/` + g.id.String())
+	for _, m := range socket.FindAllStringSubmatch(g.r.Shell(node, "ss -HOtne"), -1) {
+		n, _ := strconv.Atoi(m[1])
+		elements, queued = append(elements, strings.Join(m[2:], " . ")), queued+n
 	}
-	return out
+	return elements, queued
 }
 
-// Ceph's blocklist would reject the old QEMU's writes too, so the test looks at its connections: with the network back
-// and the process still there, Ceph must not receive one more byte.
+// Ceph would reject the old QEMU's writes too, so the test counts packets: with the network back and the process still
+// there, none of its connections may reach any node, including its own. The switches drop the packets, because Linux
+// soon gives up a connection whose link has no carrier.
 func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testing.T) {
 	r := open(t)
 	owner := r.otherThan(r.Cluster("n1").Manager, "n1")
 	g := r.onDefaultCeph(owner)
 	r.spare(g.id) // the blocklist can let the guest start elsewhere before the old process is frozen
 	old, l := g.QEMU(), g.Ledger()
-	r.Shell(owner, "nft 'table inet stall { chain out { type filter hook output priority 0; "+
-		"tcp dport { "+cephPorts+" } drop; }; }'") // also on the loopback interface, to the node's own OSD
-	r.Eventually("a write waits in a socket of QEMU", patience, func() error {
-		for _, c := range r.qemuConnections(owner) {
-			if c.queued > 512 {
-				return nil
-			}
-		}
-		return errors.New("none does")
-	})
-	since := r.Cut(owner)
+	nft := func(node, rules string) string { return r.Shell(node, "nft '"+rules+"'") }
+
+	// This keeps the next write in QEMU's socket even if it is for the node's own OSD.
+	nft(owner, "table inet stall { chain in { type filter hook input priority 0; "+
+		"iifname lo tcp dport { "+cephPorts+" } drop; }; }")
+	since := time.Now()
+	others := slices.DeleteFunc(slices.Clone(r.names), func(n string) bool { return n == owner })
+	testutil.Must(t, r.Partition(t.Context(), lab.Partition{Groups: [][]string{{owner}, others}}))
 	r.Logged(owner, guardUnit, since, "guest is now frozen")
 	g.MustStartElsewhere(owner, since)
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 
-	// The agent must not learn yet that it was fenced: it would have the old process killed.
-	r.Shell(owner, "nft 'table inet path { chain out { type filter hook output priority 0; "+
-		`oifname != "lo" tcp dport { `+cephPorts+` } accept; oifname != "lo" tcp sport { `+cephPorts+` } accept; `+
-		`oifname != "lo" drop; }; }'`)
-	held, queued := r.qemuConnections(owner), 0
-	for _, c := range held {
-		queued += c.queued
-	}
+	held, queued := g.connections(owner)
 	if queued == 0 {
-		t.Fatalf("the old QEMU has nothing to send, so the test shows nothing: %+v", held)
+		t.Fatalf("the old QEMU has nothing to send, so the test shows nothing: %v", held)
 	}
-	outage := time.Since(since)
-	r.Shell(owner, "nft delete table inet stall")
-	r.Plug(owner)
-	// TCP doubles its retransmission interval, so the next attempt comes within the length of the outage.
-	r.Throughout(outage+5*time.Second, "Ceph receives nothing from the old QEMU", func() (err error) {
-		for name, c := range r.qemuConnections(owner) {
-			if c.acknowledged > held[name].acknowledged {
-				err = errors.Join(err, fmt.Errorf("%s: %+v, before %+v", name, c, held[name]))
-			}
-		}
-		return err
-	})
-	t.Logf("%d bytes were held back", queued)
-	r.Shell(owner, "nft delete table inet path")
+	for _, n := range r.names {
+		nft(n, "table ip late { chain in { type filter hook input priority 1; ip saddr 10.10.2."+owner[1:]+
+			" tcp sport . ip daddr . tcp dport { "+strings.Join(held, ", ")+" } tcp flags & rst == 0 counter; }; }")
+	}
+	// Only Ceph's traffic returns. The agent would learn that it was fenced, and have the old process killed.
+	nft(owner, "table inet path { chain out { type filter hook output priority 0; oifname lo accept; "+
+		"tcp dport { "+cephPorts+" } accept; tcp sport { "+cephPorts+" } accept; drop; }; }")
+	nft(owner, "delete table inet stall")
+	testutil.Must(t, r.Heal(t.Context()))
+	r.waitOut(time.Since(since) + 5*time.Second) // TCP doubles its retransmission interval
+	nft(owner, "delete table inet path")
 	r.AllWell()
 	g.MustBeRidOf(old)
 	l.MustGoOn(patience)
 	l.MustBeWhole()
 	r.mustNotHaveReset()
+	t.Logf("%d bytes were held back in %d connections", queued, len(held))
+	for _, n := range r.names {
+		if counted := nft(n, "list table ip late"); !strings.Contains(counted, "counter packets 0 ") {
+			t.Errorf("the old QEMU has reached %s:\n%s", n, counted)
+		}
+	}
 }
