@@ -95,6 +95,7 @@ export interface Guard {
   answers: boolean;
   grade?: string;
   weak?: string[];
+  cannot_block?: string;
 }
 
 export interface GuardStatus {
@@ -521,6 +522,7 @@ export interface Storage {
   failed?: string;
   total?: number;
   available?: number;
+  needs_block?: boolean;
   took_ns?: number;
 }
 
