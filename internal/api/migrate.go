@@ -24,7 +24,7 @@ type MigrateRequest struct {
 	Multipath string
 	// Convergence is migrate.Policy: what may be done for a guest that writes faster than it is copied.
 	Convergence string
-	// TargetStorage gets the disks that only the source's node has; "" keeps the storages' names.
+	// TargetStorage maps the storages of the local disks (see pveconf.ParseStorageMap); "" keeps the storages' names.
 	TargetStorage string
 }
 

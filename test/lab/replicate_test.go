@@ -45,7 +45,7 @@ func (r *room) SyncedAfter(id string, moment int64) (s model.ReplicationState) {
 // notSoon is a schedule that is not due during a test.
 func notSoon() string { return time.Now().Add(12 * time.Hour).Format("15:04") }
 
-// SyncNow runs one cycle of a job to its end. The request is refused while another cycle works on the guest.
+// SyncNow runs one cycle of a job to its end. It fails while another operation has the guest locked.
 func (r *room) SyncNow(node, id string) {
 	r.t.Helper()
 	r.Eventually("job "+id+" runs", patience, func() error { return r.asError(node, "replication run "+id) })

@@ -220,7 +220,7 @@ func (c cable) Write(p []byte) (int, error) {
 	return c.to.Write(p)
 }
 
-func (r *room) Take(ctx context.Context, _ model.VMID, v string, whole bool, send func(io.Writer) error) error {
+func (r *room) Take(ctx context.Context, _ model.VMID, v string, x replicate.Transfer, send func(io.Writer) error) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -228,7 +228,7 @@ func (r *room) Take(ctx context.Context, _ model.VMID, v string, whole bool, sen
 		out.CloseWithError(err)
 		sent <- err
 	}()
-	err := r.keeper().Take(ctx, v, whole, in)
+	err := r.keeper().Take(ctx, v, x, in)
 	in.CloseWithError(errors.Join(err, io.ErrClosedPipe))
 	return errors.Join(err, <-sent)
 }
@@ -473,7 +473,7 @@ func TestWhatAGuestWritesWhileItIsReadIsInTheNextCopy(t *testing.T) {
 	r.io("write -P 3 7M 64k")
 	take := func(from, to string) {
 		t.Helper()
-		err := r.Take(t.Context(), 100, r.volume, false, func(w io.Writer) error { return d.Send(t.Context(), from, to, w) })
+		err := r.Take(t.Context(), 100, r.volume, replicate.Transfer{}, func(w io.Writer) error { return d.Send(t.Context(), from, to, w) })
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -63,7 +63,7 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	}
 	owners := ownersIn(snap)
 	for _, s := range services {
-		out.Services = append(out.Services, h.serviceStatus(snap, owners, s))
+		out.Services = append(out.Services, withStay(p, h.serviceStatus(snap, owners, s)))
 	}
 	out.Tolerance = h.tolerance(p, view)
 	return out, nil
@@ -154,6 +154,19 @@ func (h *Status) serviceStatus(s mirror.Snapshot, owners map[model.VMID]string, 
 	}
 	if r.Status == "" && r.Node == "" {
 		r.Reason = "the guest does not exist"
+	}
+	return r
+}
+
+// withStay explains why a running guest does not leave a node that its guests are to leave.
+func withStay(p ha.Picture, r api.HAResource) api.HAResource {
+	id, err := pveconf.ParseSID(r.SID)
+	leaving := p.Node(r.Node).Leaving
+	if err != nil || leaving == "" || r.Status != string(ha.StatusStarted) {
+		return r
+	}
+	if why := p.Stays(id); why != "" {
+		r.Reason = leaving + ", but the guest cannot leave: " + why
 	}
 	return r
 }
@@ -281,6 +294,9 @@ func whyDown(v ha.View, g ha.Guest) string {
 		if g.Replicas != nil && g.Replicas.Why != "" {
 			return "it can run only on " + g.Node + " because " + g.Local + "; " + g.Replicas.Why
 		}
+		if g.Replicas == nil && g.NoReplica != "" {
+			return "it can run only on " + g.Node + " because " + g.Local + ", and " + g.NoReplica
+		}
 		return "it can run only on " + g.Node + " because " + g.Local
 	case st.State == ha.StatusError:
 		return "it is in error state: " + st.Reason
@@ -305,14 +321,15 @@ func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, 
 	if i < 0 {
 		return api.HAExplanation{}, guest.NoResource(id)
 	}
-	st := view.Statuses[id].Status
+	p, st := h.of(view), view.Statuses[id].Status
 	out := api.HAExplanation{
-		HAResource: h.serviceStatus(snap, ownersIn(snap), all[i]), Since: st.Since, Hold: st.Hold, Failures: st.Failures, Tried: st.Tried,
+		HAResource: withStay(p, h.serviceStatus(snap, ownersIn(snap), all[i])),
+		Since:      st.Since, Hold: st.Hold, Failures: st.Failures, Tried: st.Tried,
 		MoveFailures: st.MoveFailures, Away: st.Away, Command: commandOf(snap, id.SID()), Rules: rulesAbout(snap, id.SID()),
 		Nodes: []api.HAVerdict{}, Log: []api.HADecision{},
 	}
 	out.Protected = out.Node != "" && view.Protected[id].Node == out.Node
-	_, verdicts := h.of(view).Elsewhere(id)
+	_, verdicts := p.Elsewhere(id)
 	for _, v := range verdicts {
 		out.Nodes = append(out.Nodes, api.HAVerdict{Node: v.Node, OK: v.OK, Chosen: v.Chosen, Reason: v.Reason})
 	}

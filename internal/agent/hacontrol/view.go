@@ -1,6 +1,7 @@
 package hacontrol
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -115,11 +116,15 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 			noLive[name] = err.Error()
 		}
 	}
+	jobs := jobsByGuest(s)
 	var out []ha.Guest
 	for _, f := range files {
 		names, _ := state.VolumesOf(state.RequiredDisks(f.Config.Disks(), c.storages), c.storages)
 		_, local := state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages), c.storages)
 		live := noLive[f.Node]
+		if local != "" {
+			live = cmp.Or(live, migration.NoLiveSnapshots(f.Config, c.storages))
+		}
 		if migration.TPMInSnapshots(f.Config) {
 			live = migration.NoLiveTPM
 		}
@@ -129,8 +134,12 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: live,
 			Idle: f.Config.Template(),
 		}
-		if _, managed := c.states[f.ID]; managed && local != "" {
+		_, managed := c.states[f.ID]
+		if managed && local != "" {
 			addCopies(s, c, f.Config, &g)
+		}
+		if local != "" && (managed || len(jobs[f.ID]) > 0) {
+			g.ReplicaNodes, g.NoReplica = replicaNodes(s, c, f, jobs[f.ID])
 		}
 		out = append(out, g)
 	}

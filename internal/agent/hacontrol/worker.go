@@ -209,9 +209,17 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.Reset:
 		return w.underLock(a.VMID, "HA: reset", func() (int64, error) { return 0, w.doReset(ctx, a) })
 	case ha.Handover:
+		if a.WithDisks {
+			return w.moveWithDisks(ctx, ha.Migrate{
+				VMID: a.VMID, Kind: a.Kind, Target: a.To, StatusRevision: a.StatusRevision, Reason: a.Reason,
+			}, false)
+		}
 		return w.underLock(a.VMID, "HA: handover to "+a.To, func() (int64, error) { return w.doHandover(ctx, a) })
 	case ha.Migrate:
-		return 0, w.doMigrate(ctx, a) // the migration takes the lock itself
+		if a.WithDisks {
+			return w.moveWithDisks(ctx, a, true)
+		}
+		return 0, w.migrate(ctx, a, true) // the migration takes the lock itself
 	}
 	return 0, fmt.Errorf("unsupported HA worker action %T", a)
 }
@@ -329,8 +337,8 @@ func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
 	return state.Transact(ctx, w.Store, a.Compares(), ops...)
 }
 
-// doMigrate moves a guest that runs by the one migration path, as a task.
-func (w *Worker) doMigrate(ctx context.Context, a ha.Migrate) error {
+// migrate moves a guest by the one migration path, as a task.
+func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
 	still := func(ctx context.Context) error {
 		rec, err := mirror.Read[ha.Status](ctx, w.Store, model.HAStatusPrefix+ha.Guest{VMID: a.VMID, Kind: a.Kind}.SID())
 		if err == nil && rec.Revision != a.StatusRevision {
@@ -350,7 +358,7 @@ func (w *Worker) doMigrate(ctx context.Context, a ha.Migrate) error {
 		return err
 	}
 	defer leave()
-	upid, err := w.Migrations.Begin(ctx, a.VMID, api.MigrateRequest{Target: a.Target, Online: true}, func(ctx context.Context, t *task.Task) error {
+	upid, err := w.Migrations.Begin(ctx, a.VMID, api.MigrateRequest{Target: a.Target, Online: online}, func(ctx context.Context, t *task.Task) error {
 		t.Logf("%s", a.Why())
 		return still(ctx)
 	})

@@ -141,7 +141,7 @@ func awaitSent(ctx context.Context, sent <-chan struct{}) {
 func (e *Drain) over(left map[model.VMID]string, unchanged time.Duration) bool {
 	patience := settled
 	for id, why := range left {
-		if e.Queue.Has(id) {
+		if e.Queue.Has(id) || e.Processes.Get(id) == nil && e.Locks.Holders()[id] != "" { // the latter is being relocated
 			return false
 		}
 		if why == "" {
@@ -151,17 +151,16 @@ func (e *Drain) over(left map[model.VMID]string, unchanged time.Duration) bool {
 	return unchanged > patience
 }
 
-// left are the guests that run here, each with why it stays; "" for one that is on its way.
+// left are the guests that run here or that HA is relocating, each with why it stays; "" for one that is on its way.
 func (e *Drain) left(managed func(model.VMID) bool, s *stayers) map[model.VMID]string {
 	out := map[model.VMID]string{}
-	var picture *ha.Picture
+	picture := e.Picture()
+	for _, id := range picture.Departing(e.Node) {
+		out[id] = ""
+	}
 	for id := range e.Processes.List() {
 		why := s.of(id)
 		if managed != nil && managed(id) && !e.Queue.Has(id) {
-			if picture == nil {
-				p := e.Picture()
-				picture = &p
-			}
 			if why = picture.Stays(id); picture.Disarmed(id) {
 				why = "HA is disarmed"
 			}

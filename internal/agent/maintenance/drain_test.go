@@ -17,7 +17,7 @@ import (
 
 func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
 	n := agenttest.NewNode(t)
-	e := maintenance.NewDrain(maintenance.DrainDeps{Queue: n.Member.Queue})
+	e := maintenance.NewDrain(maintenance.DrainDeps{Queue: n.Member.Queue, Processes: n.Member.Processes, Locks: n.Member.Worker.Locks})
 	stuck := map[model.VMID]string{100: "its disk is on n1 alone", 101: "n3 has no room"}
 	waits := map[model.VMID]string{100: "its disk is on n1 alone", 102: ""}
 	for _, c := range []struct {

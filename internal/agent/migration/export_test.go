@@ -77,3 +77,7 @@ func (m *Shared) Find(ctx context.Context, id model.VMID) (move.QEMU, error) { r
 type PanickedRequest = panickedRequest
 
 const VolumePath = volumePath
+
+func (d *Source) CheckSnapshots(f state.Guest, target string, disks []move.Disk) error {
+	return d.checkSnapshots(f, target, disks)
+}

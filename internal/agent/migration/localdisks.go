@@ -17,9 +17,9 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// travelling lists the disks of a guest that runs which only this node has, each with the storage that it goes to: to, or "" for the one of the same
-// name. What ties the guest to this node is an error. The file may say something else than the process: both must come along whole.
-func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set storages.Set, to string) ([]move.Disk, error) {
+// travelling lists the disks of a guest that runs which only this node has, each with the storage that it goes to.
+// What ties the guest to this node is an error. The file may say something else than the process: both must come along whole.
+func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set storages.Set, to pveconf.StorageMap) ([]move.Disk, error) {
 	stays := func(key, volume, todo string) error {
 		return model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s (%s) is on a storage that is not shared: %s", s.VMID, key, volume, todo)
 	}
@@ -63,10 +63,16 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 			return nil, stays(d.Key, d.Volume, "it is a pending change; stop and start the guest first")
 		}
 	}
-	for _, volume := range conf.KeptVolumes() {
-		if local(volume, volume) && !slices.ContainsFunc(out, func(o move.Disk) bool { return o.Medium && o.Volume == volume }) {
-			return nil, stays("a snapshot", volume, "snapshots are not migrated; delete them or move the disk to a shared storage first")
+	for _, d := range storages.SnapshotDisks(conf) { // saved memory and detached disks; for the rest see checkSnapshots
+		if !local(d.Key, d.Volume) || slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+			continue
 		}
+		one, err := parcel(s.VMID, d, set, to)
+		if err != nil {
+			return nil, err
+		}
+		one.Idle = true
+		out = append(out, one)
 	}
 	return withUnused(s.VMID, conf, set, to, out)
 }
@@ -83,7 +89,7 @@ func cdStays(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 }
 
 // travellingTPM is the state of a TPM on its way. Two TPMs never write one volume, so it gets a new one wherever it lies; a shared storage keeps it.
-func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to string) (move.Disk, error) {
+func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (move.Disk, error) {
 	name, _ := state.VolumeStorage(d.Volume)
 	out := move.Disk{Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(storage.Raw), Size: qemu.TPMStateSize, State: true}
 	if TPMInSnapshots(conf) {
@@ -92,9 +98,7 @@ func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to string
 	if set.LocalReason([]pveconf.Disk{{Key: d.ID, Volume: d.Volume}}) == "" {
 		return out, nil
 	}
-	if to != "" {
-		out.Storage = to
-	}
+	out.Storage = to.Target(name)
 	return out, ownStorage(set, out.Storage, d.ID)
 }
 
@@ -118,12 +122,9 @@ func ownStorage(set storages.Set, name, key string) error {
 	return nil
 }
 
-func travels(ctx context.Context, d qemu.Disk, set storages.Set, to string) (move.Disk, error) {
+func travels(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (move.Disk, error) {
 	name, _ := state.VolumeStorage(d.Volume)
-	out := move.Disk{Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(d.Format)}
-	if to != "" {
-		out.Storage = to
-	}
+	out := move.Disk{Node: d.Node(), Volume: d.Volume, Storage: to.Target(name), Format: string(d.Format)}
 	if err := ownStorage(set, out.Storage, d.ID); err != nil {
 		return out, err
 	}

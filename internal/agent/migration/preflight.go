@@ -25,7 +25,7 @@ type preflight struct {
 	guest   state.Guest
 	process *qemuvm.VM // nil if the guest is stopped
 	set     storages.Set
-	storage string      // the target storage, "" for the same names
+	storage string      // the targetstorage parameter
 	along   []move.Disk // the disks that would be copied
 	// misplaced is why the local disks cannot go to the target storage.
 	misplaced error
@@ -126,12 +126,14 @@ func (pf *preflight) checkNode(ctx context.Context, to model.Node, rules haRules
 	}
 	rules.check(&t)
 	t.Eligible = len(t.Reasons) == 0 && !pf.blocked
-	copied := slices.DeleteFunc(slices.Clone(pf.along), func(x move.Disk) bool {
-		return x.Idle || pveconf.IsCloudInit(x.Volume)
-	})
-	if !slices.ContainsFunc(copied, func(x move.Disk) bool { return x.State }) { // as in bringCopies
-		_, t.Replicated = pf.Replication.JobFor(pf.guest, to.Name, copied)
-	}
+	job, replicated := pf.replicasOn(pf.guest, to.Name, pf.along)
+	last := pf.Replication.State(job.ID)
+	t.Replicated = len(replicated) > 0 && last.Source == pf.Node && last.Sync != 0 &&
+		!slices.ContainsFunc(move.Written(pf.along), func(x move.Disk) bool {
+			unsent := !slices.Contains(replicated, x) || !slices.Contains(last.Volumes, x.Volume)
+			own := func(d pveconf.Prop) bool { return d.Value == x.Volume }
+			return unsent && slices.ContainsFunc(pf.guest.Config.OwnDisks(), own)
+		})
 	return t
 }
 

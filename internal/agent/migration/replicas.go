@@ -3,6 +3,7 @@ package migration
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -22,38 +23,51 @@ import (
 
 // A guest that moves to a node which has copies of its disks goes on with these; what it leaves behind becomes the copies. agent/replicate/DESIGN.md says how.
 
-// bringCopies brings the copies that target has of a guest's disks up to date, and returns the disks with the moment that it has of each. p is the guest's process or nil. Until free is called no other
-// cycle touches them. Without usable copies the disks come back as they were, and are sent whole.
-func (d *Source) bringCopies(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, disks []move.Disk, t *task.Task) (with []move.Disk, free func()) {
+// bringCopies updates the replicas that target has of a guest's disks, and returns the disks with the snapshot that it
+// has of each. p is the guest's process or nil. No other sync touches the replicas until free is called, which the
+// caller must do also after an error. Disks without a usable replica are sent in full, unless that loses snapshots.
+func (d *Source) bringCopies(
+	ctx context.Context, f state.Guest, p *qemuvm.VM, target string, disks []move.Disk, t *task.Task,
+) (with []move.Disk, free func(), err error) {
 	free = func() {}
-	var copied, others []move.Disk // which nobody copies: what cloud-init reads, and unused volumes
-	for _, x := range disks {
-		switch {
-		case x.State: // it leaves its copy behind, and all copies or none are used
-			return disks, free
-		case pveconf.IsCloudInit(x.Volume), x.Idle:
-			others = append(others, x)
-		default:
-			copied = append(copied, x)
+	if p != nil { // a snapshot may have been taken before the guest was locked
+		if err := d.checkSnapshots(f, target, disks); err != nil {
+			return nil, free, err
 		}
 	}
-	job, ok := d.Replication.JobFor(f, target, copied)
-	if !ok {
-		return disks, free
+	job, replicated := d.replicasOn(f, target, disks)
+	if len(replicated) == 0 {
+		return disks, free, nil
 	}
 	unclaim, err := d.Replication.AwaitClaim(ctx, job)
 	if err == nil {
 		free = unclaim
-		with, err = d.bring(ctx, job, p, copied, t.Logf)
+		with, err = d.bring(ctx, job, p, replicated, t.Logf)
 	}
 	if err == nil && d.Replication.Live(f.ID) { // an image does not go back to what it was
 		err = d.Replication.Invalidate(ctx, job)
 	}
-	if err != nil {
-		t.Logf("WARN: cannot use the replicas on node %s, sending the disks in full: %v", target, err)
-		return disks, free
+	if err == nil {
+		others := slices.DeleteFunc(slices.Clone(disks), func(x move.Disk) bool { return slices.Contains(replicated, x) })
+		return append(with, others...), free, nil
 	}
-	return append(with, others...), free
+	if p != nil {
+		forgetWrites(ctx, p, replicated, t.Logf)
+		if len(withSnapshots(f.Config, disks)) > 0 {
+			return nil, free, fmt.Errorf("replicate the snapshots of guest %s to node %s: %w", f.ID, target, err)
+		}
+	}
+	t.Logf("WARN: cannot use the replicas on node %s, sending the disks in full: %v", target, err)
+	return disks, free, nil
+}
+
+// replicasOn returns the job to target and the disks that can continue from its replicas, with all their snapshots.
+func (d *Source) replicasOn(f state.Guest, target string, disks []move.Disk) (pveconf.Replication, []move.Disk) {
+	job, replicated := d.Replication.JobFor(f, target, disks)
+	kept := f.Config.KeptVolumes()
+	return job, slices.DeleteFunc(replicated, func(x move.Disk) bool {
+		return slices.Contains(kept, x.Volume) && d.Replication.WhyNoSnapshots(x.Volume, target) != ""
+	})
 }
 
 // forgetWrites ends what noteWrites began, in a guest that has stayed.

@@ -254,6 +254,11 @@ func (d *Source) negotiate(
 	if err := d.online(r.Target); err != nil {
 		return how, "", check, err
 	}
+	if p != nil {
+		if err := d.checkSnapshots(f, r.Target, along); err != nil {
+			return how, "", check, err
+		}
+	}
 	if how, instead, err = d.config(r, f, p, to, along); err != nil {
 		return how, "", check, err
 	}
@@ -265,7 +270,11 @@ func (d *Source) negotiate(
 }
 
 // disksAlong are the disks that only this node has and that move with the guest; see travelling. Unused volumes keep no guest waiting whose other disks stay where they are.
-func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]move.Disk, error) {
+func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, targets string) ([]move.Disk, error) {
+	to, err := pveconf.ParseStorageMap(targets)
+	if err != nil {
+		return nil, err
+	}
 	all, tpm := append(state.DisksWithPending(f.Config), storages.SnapshotDisks(f.Config)...), false
 	if p != nil {
 		all = append(all, qemuvm.DisksOf(p.Spec())...)
@@ -276,13 +285,12 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 	}
 	local := set.LocalReason(all)
 	switch {
-	case local == "" && to != "":
+	case local == "" && to.Default != "" && len(to.Pairs) == 0:
 		return nil, model.Invalidf("targetstorage", "all disks of guest %s are on shared storage and are not moved; omit this option", f.ID)
 	case local == "" && !tpm:
 		return nil, nil
 	}
 	var along []move.Disk
-	var err error
 	if p == nil {
 		along, err = resting(f.ID, f.Config, set, to)
 	} else {
@@ -348,9 +356,12 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	if share := d.Queue.shareMiB() << 20; share > 0 && (how.Bandwidth == 0 || share < how.Bandwidth) {
 		deps.Config.Bandwidth = share
 	}
-	var free func()
-	check.Disks, free = d.bringCopies(ctx, f, p, target, check.Disks, t)
+	along, free, err := d.bringCopies(ctx, f, p, target, check.Disks, t)
 	defer free()
+	if err != nil {
+		return err
+	}
+	check.Disks = along
 	set, err := d.Storages.Cached()
 	if err != nil {
 		return err

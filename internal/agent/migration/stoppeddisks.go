@@ -31,7 +31,7 @@ import (
 )
 
 // resting lists the volumes of a guest that does not run which only this node has, each with the storage that it goes to.
-func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to string) ([]move.Disk, error) {
+func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap) ([]move.Disk, error) {
 	var out []move.Disk
 	for _, d := range append(state.DisksWithPending(conf), storages.SnapshotDisks(conf)...) {
 		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
@@ -47,7 +47,7 @@ func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to string) ([
 }
 
 // withUnused adds the guest's own unused volumes that only this node has to the disks that move with it.
-func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to string, along []move.Disk) ([]move.Disk, error) {
+func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, along []move.Disk) ([]move.Disk, error) {
 	conf = conf.Clone()
 	pending.KeepOwn(conf, id, nil)
 	for _, d := range provision.UnusedDisks(conf) {
@@ -64,13 +64,13 @@ func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to string,
 	return along, nil
 }
 
-// parcel is a volume that no process has open on its way to the storage to, or "" for the one of the same name.
-func parcel(id model.VMID, d pveconf.Disk, set storages.Set, to string) (move.Disk, error) {
+// parcel is a volume that no process has open on its way to its target storage.
+func parcel(id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap) (move.Disk, error) {
 	name, ok := state.VolumeStorage(d.Volume)
 	if !ok || storage.IsBase(d.Volume) || !strings.HasPrefix(storage.BaseName(d.Volume), "vm-") {
 		return move.Disk{}, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
 	}
-	to = cmp.Or(to, name)
+	to := targets.Target(name)
 	if err := cmp.Or(ownStorage(set, to, d.Key), sameStream(set, name, to, id, d)); err != nil {
 		return move.Disk{}, err
 	}
@@ -116,8 +116,11 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 	if err != nil {
 		return err
 	}
-	disks, free := d.bringCopies(ctx, f, nil, target, disks, t)
+	disks, free, err := d.bringCopies(ctx, f, nil, target, disks, t)
 	defer free()
+	if err != nil {
+		return err
+	}
 	if err := d.leave(id, disks, false); err != nil {
 		return err
 	}

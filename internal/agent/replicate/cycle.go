@@ -41,8 +41,8 @@ type Near interface {
 type Far interface {
 	// Lineages are those that Keeper.Begun returns.
 	Lineages(ctx context.Context, id model.VMID, volumes []string) (map[string]storage.Lineage, error)
-	// Take has the target receive what send writes. whole says that it is all of a volume.
-	Take(ctx context.Context, id model.VMID, volume string, whole bool, send func(io.Writer) error) error
+	// Take has the target receive what send writes.
+	Take(ctx context.Context, id model.VMID, volume string, t Transfer, send func(io.Writer) error) error
 	Tidy(ctx context.Context, id model.VMID, keep Keep) error
 }
 
@@ -56,6 +56,13 @@ type Cycle struct {
 	Rate    int64 // bytes a second at most, 0 for no limit
 	Now     func() time.Time
 	Logf    func(format string, args ...any)
+	// Snapshots returns the names of the guest's snapshots, which are replicated too. It is nil for a target that
+	// does not support [Transfer.Base].
+	Snapshots func() []string
+	// Complete also sends the snapshots that are older than the last sync, even if that takes a full sync.
+	Complete bool
+	// Invalidate is called when a replica loses its last sync before the new one arrives. It may be nil.
+	Invalidate func(ctx context.Context) error
 }
 
 // Prefix is how the names of a job's snapshots begin.
@@ -77,7 +84,7 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 	if err != nil {
 		return at, err
 	}
-	since, err := c.compare(ctx, there)
+	here, err := c.compare(ctx, there)
 	if err != nil {
 		return at, err
 	}
@@ -86,8 +93,12 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 	if err := c.Near.Snapshot(ctx, c.Guest, c.Volumes, name); err != nil {
 		return at, err
 	}
-	for _, v := range wholeLast(c.Volumes, since) {
-		if err := c.send(ctx, v, since[v], name); err != nil {
+	routes, err := c.routes(ctx, here, there, name)
+	if err != nil {
+		return at, err
+	}
+	for _, v := range replacingLast(c.Volumes, routes) {
+		if err := c.send(ctx, v, routes[v], name); err != nil {
 			return at, fmt.Errorf("%s: %w", v, err)
 		}
 	}
@@ -119,8 +130,16 @@ func (c Cycle) finish(ctx context.Context) (there map[string]storage.Lineage, er
 		if !ok {
 			continue
 		}
+		here, err := s.Lineage(ctx, v)
+		if err != nil {
+			return nil, err
+		}
+		var t Transfer // a rollback to the base would discard the partial transfer
+		if marks := there[v].Marks; c.Snapshots != nil && len(marks) > 0 && indexOf(here.Marks, marks[len(marks)-1]) >= 0 {
+			t.Base = marks[len(marks)-1].Snapshot
+		}
 		c.Logf("%s: resuming interrupted transfer", v)
-		err = c.Far.Take(ctx, c.Guest, v, false, func(w io.Writer) error { return r.SendRest(ctx, v, part, storage.Paced(ctx, w, c.Rate)) })
+		err = c.Far.Take(ctx, c.Guest, v, t, func(w io.Writer) error { return r.SendRest(ctx, v, part, storage.Paced(ctx, w, c.Rate)) })
 		if errors.Is(err, storage.ErrNotFound) {
 			c.Logf("%s: the snapshot of the interrupted transfer no longer exists, restarting the transfer: %v", v, err)
 			continue
@@ -149,9 +168,9 @@ func (c Cycle) bookmark(ctx context.Context, snapshot string) {
 	}
 }
 
-// compare finds the snapshot of each volume that the target has as its newest, and removes others that earlier cycles left.
-func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (since map[string]string, err error) {
-	since = map[string]string{}
+// compare returns the volumes' lineages, and removes the job's snapshots except for the target's newest one.
+func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (map[string]storage.Lineage, error) {
+	all, since := map[string]storage.Lineage{}, map[string]string{}
 	for _, v := range c.Volumes {
 		s, err := c.Near.Storage(v)
 		if err != nil {
@@ -164,12 +183,57 @@ func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (s
 		if l, ok := there[v]; ok && !l.Replica { // before anything is removed that the two may have in common
 			return nil, noCopy(v)
 		}
-		since[v] = common(here, there[v])
+		all[v], since[v] = here, common(here, there[v])
 	}
 	if err := c.tidy(ctx, func(v string) string { return since[v] }); err != nil {
 		c.Logf("NOTE: cannot delete the snapshot of an earlier sync until the next sync: %v", err)
 	}
-	return since, nil
+	return all, nil
+}
+
+// routes plans the streams that lead to the snapshot until. here are the lineages from before it was taken.
+func (c Cycle) routes(
+	ctx context.Context, here, there map[string]storage.Lineage, until string,
+) (map[string]route, error) {
+	var snapshots []string
+	if c.Snapshots != nil {
+		snapshots = c.Snapshots()
+	}
+	routes := map[string]route{}
+	for _, v := range c.Volumes {
+		l := here[v]
+		if len(snapshots) > 0 { // one of them may be newer than the lineage
+			var err error
+			if l, err = c.before(ctx, v, until); err != nil {
+				return nil, err
+			}
+		}
+		for _, m := range l.Marks {
+			if c.Complete && m.ID == "" && slices.Contains(snapshots, m.Snapshot) {
+				return nil, model.Errorf(model.ErrInvalid,
+					"snapshot %s of %s was created by another program and cannot be replicated; delete it", m.Snapshot, v)
+			}
+		}
+		r := findRoute(l, there[v], snapshots, c.Complete)
+		if c.Snapshots == nil {
+			r.first = Transfer{Whole: r.first.Whole}
+		}
+		routes[v] = r
+	}
+	return routes, nil
+}
+
+// before returns the lineage of a volume up to, but without, a snapshot.
+func (c Cycle) before(ctx context.Context, volume, snapshot string) (storage.Lineage, error) {
+	s, err := c.Near.Storage(volume)
+	if err != nil {
+		return storage.Lineage{}, err
+	}
+	l, err := s.Lineage(ctx, volume)
+	if i := slices.Index(names(l.Marks), snapshot); i >= 0 {
+		l.Marks = l.Marks[:i]
+	}
+	return l, err
 }
 
 func noCopy(volume string) error {
@@ -191,7 +255,8 @@ func common(here, there storage.Lineage) string {
 	return ""
 }
 
-// lastMade is where the newest snapshot of a job is, -1 if there is none. Later ones on a replica are of programs that make them of all that there is, and have nothing of their own.
+// lastMade is where the newest snapshot of a job is, -1 if there is none. Later ones on a replica are from other
+// programs, or guest snapshots that an interrupted cycle has sent.
 func lastMade(marks []storage.Mark) int {
 	for i, m := range slices.Backward(marks) {
 		if Made(m.Snapshot) {
@@ -201,33 +266,50 @@ func lastMade(marks []storage.Mark) int {
 	return -1
 }
 
-// wholeLast is the order in which volumes are sent. A replica that gets changes has the moment before them as well, and one that is replaced may have the new one alone: so
-// as long as that is on its way there is a moment of which the target has all disks.
-func wholeLast(volumes []string, since map[string]string) []string {
-	var changed, whole []string
+// replacingLast is the order in which volumes are sent. A replica that receives changes also keeps its previous sync,
+// and one that is replaced or rolled back does not. Sending those last keeps a consistent set for as long as possible.
+func replacingLast(volumes []string, routes map[string]route) []string {
+	var changed, replaced []string
 	for _, v := range volumes {
-		if since[v] == "" {
-			whole = append(whole, v)
+		if r := routes[v]; r.first.Whole || r.discards {
+			replaced = append(replaced, v)
 		} else {
 			changed = append(changed, v)
 		}
 	}
-	return append(changed, whole...)
+	return append(changed, replaced...)
 }
 
-func (c Cycle) send(ctx context.Context, volume, since, until string) error {
+func (c Cycle) send(ctx context.Context, volume string, r route, until string) error {
 	s, err := c.Near.Storage(volume)
 	if err != nil {
 		return err
 	}
-	if since == "" {
+	if r.since == "" {
 		c.Logf("%s: full sync", volume)
 	} else {
-		c.Logf("%s: incremental sync since %s", volume, since)
+		c.Logf("%s: incremental sync since %s", volume, r.since)
 	}
-	return c.Far.Take(ctx, c.Guest, volume, since == "", func(w io.Writer) error {
-		return s.SendSince(ctx, volume, since, until, storage.Paced(ctx, w, c.Rate))
-	})
+	if len(r.via) > 0 {
+		c.Logf("%s: sending snapshots %s", volume, strings.Join(r.via, ", "))
+	}
+	from, t, discards := r.since, r.first, r.discards && c.Invalidate != nil
+	for _, to := range append(r.via, until) {
+		if discards && !t.Whole { // the old replica lasts until a whole one has arrived
+			if err := c.Invalidate(ctx); err != nil {
+				return err
+			}
+			discards = false
+		}
+		err := c.Far.Take(ctx, c.Guest, volume, t, func(w io.Writer) error {
+			return s.SendSince(ctx, volume, from, to, storage.Paced(ctx, w, c.Rate))
+		})
+		if err != nil {
+			return err
+		}
+		from, t = to, Transfer{Base: to}
+	}
+	return nil
 }
 
 // tidy removes the job's snapshots here but the one of each volume that keep names.

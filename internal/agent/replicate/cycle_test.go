@@ -152,6 +152,10 @@ type nodes struct {
 	halves    bool   // but a part of it does
 	log       []string
 	now       time.Time
+	// snapshots, complete and invalidated are for replicate.Cycle; after is how many streams arrive before breaks.
+	snapshots          func() []string
+	complete           bool
+	invalidated, after int
 }
 
 func (n *nodes) Storage(string) (replicate.Storage, error) { return n.near, nil }
@@ -173,18 +177,18 @@ func (n *nodes) Lineages(ctx context.Context, _ model.VMID, volumes []string) (m
 	return n.keeper().Begun(ctx, volumes)
 }
 
-func (n *nodes) Take(ctx context.Context, _ model.VMID, v string, whole bool, send func(io.Writer) error) error {
+func (n *nodes) Take(ctx context.Context, _ model.VMID, v string, x replicate.Transfer, send func(io.Writer) error) error {
 	var stream strings.Builder
 	if err := send(&stream); err != nil {
 		return err
 	}
-	if v == n.breaks {
+	if n.after--; v == n.breaks && n.after < 0 {
 		if n.halves {
 			n.far.parts[v] = strings.TrimSpace(stream.String())
 		}
 		return errors.New("the cable was cut")
 	}
-	return n.keeper().Take(ctx, v, whole, strings.NewReader(stream.String()))
+	return n.keeper().Take(ctx, v, x, strings.NewReader(stream.String()))
 }
 
 func (n *nodes) Tidy(ctx context.Context, id model.VMID, keep replicate.Keep) error {
@@ -195,7 +199,9 @@ func (n *nodes) cycle(t *testing.T, volumes ...string) error {
 	n.log, n.now = nil, n.now.Add(time.Minute)
 	_, err := replicate.Cycle{
 		Job: "100-0", Guest: 100, Volumes: volumes, Near: n, Far: n, Now: func() time.Time { return n.now },
-		Logf: func(f string, a ...any) { n.log = append(n.log, fmt.Sprintf(f, a...)) },
+		Logf:      func(f string, a ...any) { n.log = append(n.log, fmt.Sprintf(f, a...)) },
+		Snapshots: n.snapshots, Complete: n.complete,
+		Invalidate: func(context.Context) error { n.invalidated++; return nil },
 	}.Run(t.Context())
 	return err
 }
@@ -330,7 +336,7 @@ func TestACopyStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
 	if err := n.cycle(t, "tank:a"); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.keeper().Take(t.Context(), "tank:a", true, strings.NewReader("")); err == nil {
+	if err := n.keeper().Take(t.Context(), "tank:a", replicate.Transfer{Whole: true}, strings.NewReader("")); err == nil {
 		t.Fatal("a volume that did not arrive was not noticed")
 	}
 	if here, there := n.near.volumes["tank:a"].Marks, n.far.volumes["tank:a"].Marks; !slices.Equal(here, there) {

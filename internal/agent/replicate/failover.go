@@ -29,7 +29,7 @@ func Missing(job pveconf.Replication, s model.ReplicationState, node string, dis
 	case job.Remove != "":
 		return "the job is being removed"
 	case job.Target == node:
-		return "the job is paused because the guest was on its target node"
+		return "the job is paused until it reverses, because the guest is on its target node"
 	case s.Sync == 0:
 		return "no sync has completed yet"
 	case s.Source != node:

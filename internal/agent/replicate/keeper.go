@@ -101,7 +101,7 @@ func partOf(parts map[string]string, volume string) string {
 }
 
 // Take receives a volume, or its changes. A whole volume replaces the replica that is there, which stays until the new one has arrived.
-func (k Keeper) Take(ctx context.Context, volume string, whole bool, from io.Reader) error {
+func (k Keeper) Take(ctx context.Context, volume string, t Transfer, from io.Reader) error {
 	s, err := k.of(volume)
 	if err != nil {
 		return err
@@ -115,19 +115,36 @@ func (k Keeper) Take(ctx context.Context, volume string, whole bool, from io.Rea
 		return noCopy(volume)
 	}
 	there := err == nil
-	if !whole { // changes are those since the newest snapshot
-		for _, m := range l.Marks[lastMade(l.Marks)+1:] {
-			if err := s.DeleteSnapshot(ctx, volume, m.Snapshot); err != nil {
-				return err
-			}
+	if !t.Whole {
+		if err := rewind(ctx, s, volume, l.Marks, t); err != nil {
+			return err
 		}
 	}
 	err = s.ReceiveInto(ctx, volume, from)
-	if whole && there && errors.Is(err, storage.ErrNoSpace) {
+	if t.Whole && there && errors.Is(err, storage.ErrNoSpace) {
 		return model.Errorf(storage.ErrNoSpace, "the target lacks space for a new replica of %s in addition to the old one; free up space there, or "+
 			"remove the job with its replicas and add it again (%v)", volume, err)
 	}
 	return err
+}
+
+// rewind makes the snapshot that an incremental stream follows the replica's newest.
+func rewind(ctx context.Context, s Storage, volume string, marks []storage.Mark, t Transfer) error {
+	if t.Base == "" {
+		for _, m := range marks[lastMade(marks)+1:] {
+			if err := s.DeleteSnapshot(ctx, volume, m.Snapshot); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	for _, name := range t.Obsolete {
+		_ = s.DeleteSnapshot(ctx, volume, name) // a hold or a clone must not stop replication; the next sync retries
+	}
+	if n := len(marks); n > 0 && marks[n-1].Snapshot == t.Base {
+		return nil
+	}
+	return s.Demote(ctx, volume, t.Base) // unlike deleting the later snapshots, this also reverts their data
 }
 
 // Tidy removes the replicas of a guest that are not to be kept, and other jobs' snapshots and older ones of the rest.

@@ -194,32 +194,44 @@ func (r *Scheduler) job(id string) (job pveconf.Replication, err error) {
 	return jobs[i], nil
 }
 
-// RunReplication implements api.Replications.
-func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, error) {
+// runnable is a job that this node can sync now.
+func (r *Scheduler) runnable(id string) (pveconf.Replication, error) {
 	job, err := r.job(id)
 	if err != nil {
-		return "", err
+		return job, err
 	}
 	if why := r.rests(job); why != "" {
-		return "", model.Errorf(model.ErrBusy, "cannot run replication job %s: %s", id, why)
+		return job, model.Errorf(model.ErrBusy, "cannot run replication job %s: %s", id, why)
 	}
-	free, err := r.claim(job)
+	return job, nil
+}
+
+// RunReplication implements api.Replications. The task waits for running syncs, and then starts another: theirs does
+// not have the latest writes.
+func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, error) {
+	job, err := r.runnable(id)
 	if err != nil {
 		return "", err
 	}
-	upid, err := r.Tasks.List.Start(ctx, "replicate", id, func(ctx context.Context, t *task.Task) error {
+	return r.Tasks.List.Start(ctx, "replicate", id, func(ctx context.Context, t *task.Task) error {
+		free, err := r.claim(job)
+		if err != nil {
+			t.Logf("waiting for a running sync to finish")
+			if free, err = r.awaitClaim(ctx, job); err != nil {
+				return ctx.Err()
+			}
+		}
 		defer free()
+		if job, err = r.runnable(id); err != nil { // it may have been changed meanwhile
+			return err
+		}
 		logf := r.logf(id)
-		_, err := r.Sync(ctx, job, false, func(format string, args ...any) {
+		_, err = r.Sync(ctx, job, false, func(format string, args ...any) {
 			t.Logf(format, args...)
 			logf(format, args...)
 		})
 		return err
 	})
-	if err != nil {
-		free()
-	}
-	return upid, err
 }
 
 // ReplicationLog implements api.Replications.

@@ -157,7 +157,8 @@ func (r *Replicas) receive(w http.ResponseWriter, req *http.Request, peer string
 		return err
 	}
 	defer free()
-	return r.Keeper.Take(req.Context(), q.Get("volume"), q.Get("whole") == "1", req.Body)
+	t := replicate.Transfer{Whole: q.Get("whole") == "1", Base: q.Get("base"), Obsolete: q["obsolete"]}
+	return r.Keeper.Take(req.Context(), q.Get("volume"), t, req.Body)
 }
 
 // replicaTarget implements replicate.Far by another node's replicas.
@@ -189,9 +190,11 @@ func (t *replicaTarget) Tidy(ctx context.Context, id model.VMID, keep replicate.
 }
 
 // Take implements replicate.Far.
-func (t *replicaTarget) Take(ctx context.Context, id model.VMID, volume string, whole bool, send func(io.Writer) error) error {
-	q := url.Values{"vmid": {id.String()}, "volume": {volume}}
-	if whole {
+func (t *replicaTarget) Take(
+	ctx context.Context, id model.VMID, volume string, x replicate.Transfer, send func(io.Writer) error,
+) error {
+	q := url.Values{"vmid": {id.String()}, "volume": {volume}, "base": {x.Base}, "obsolete": x.Obsolete}
+	if x.Whole {
 		q.Set("whole", "1")
 	}
 	_, err := peer.Stream[struct{}](ctx, t.Peers, t.Node, replicaTake, q, "the replication stream", ReplicaTimeout, func(w io.Writer) error {

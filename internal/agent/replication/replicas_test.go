@@ -88,7 +88,7 @@ func TestACycleTellsHowMuchItHasSent(t *testing.T) {
 	to := &replication.ReplicaTarget{Peers: p, Node: "n2"}
 	ctx := storage.WithProgress(t.Context(), func(done, _ int64) { told = done })
 	for range 2 {
-		testutil.Must(t, to.Take(ctx, 100, "tank:vm-100-disk-0", true, func(w io.Writer) error {
+		testutil.Must(t, to.Take(ctx, 100, "tank:vm-100-disk-0", replicate.Transfer{Whole: true}, func(w io.Writer) error {
 			_, err := io.WriteString(w, "12345")
 			return err
 		}))

@@ -101,7 +101,7 @@ func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
 		return
 	}
 	if job.Target == r.Node && job.Remove == "" {
-		r.turned(ctx, job)
+		r.startReversal(ctx, job)
 		return
 	}
 	if job.Remove == "" && r.rests(job) != "" {
@@ -191,7 +191,8 @@ func (r *Scheduler) logf(id string) func(string, ...any) {
 	}
 }
 
-// Sync does what is due of a job, notes how it went, and returns the moment that the target has. The caller has claimed the guest; locked says that it holds the guest's lock as well.
+// Sync does what is due of a job, notes how it went, and returns the moment that the target has. The caller has claimed the guest; locked says that it holds the guest's lock as well,
+// for a migration: the target then gets all of the guest's snapshots.
 func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any)) (at time.Time, err error) {
 	untold := storage.WithProgress(ctx, func(int64, int64) {}) // a task would show a part of nobody knows how much
 	working, cancel := storage.WhileAdvancing(untold, replicationPatience)
@@ -231,9 +232,15 @@ func (r *Scheduler) copyOnce(ctx context.Context, job pveconf.Replication, locke
 	reading, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	source := &replicaSource{Scheduler: r, guest: job.Guest, locked: locked, end: end, release: func() {}, states: map[string]*dirty.State{}}
-	at, err = replicate.Cycle{
-		Job: job.ID, Guest: job.Guest, Volumes: volumes, Near: source, Far: to, Rate: int64(job.Rate * 1e6), Now: time.Now, Logf: logf,
-	}.Run(reading)
+	cycle := replicate.Cycle{
+		Job: job.ID, Guest: job.Guest, Volumes: volumes, Near: source, Far: to, Rate: int64(job.Rate * 1e6),
+		Now: time.Now, Logf: logf, Complete: locked,
+		Invalidate: func(ctx context.Context) error { return r.Invalidate(ctx, job) },
+	}
+	if r.takesSnapshots(job.Target) {
+		cycle.Snapshots = func() []string { return r.snapshots(job.Guest) }
+	}
+	at, err = cycle.Run(reading)
 	source.release()
 	why := context.Cause(reading)
 	if err != nil && why != nil && !errors.Is(why, context.Canceled) {
@@ -255,7 +262,17 @@ func failed(s model.ReplicationState, node string, began time.Time, err error) m
 func (r *Scheduler) Invalidate(ctx context.Context, job pveconf.Replication) error {
 	s := r.State(job.ID)
 	next := model.ReplicationState{Source: s.Source, Target: s.Target, Volumes: s.Volumes}
-	return state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(next), nil })
+	key := model.ReplicationPrefix + job.ID
+	err := state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, key,
+		func([]byte) ([]byte, error) { return state.MustJSON(next), nil })
+	if err != nil {
+		return err
+	}
+	kv, err := r.Store.Get(ctx, key, store.Linearizable)
+	if err != nil {
+		return err
+	}
+	return r.Mirror.Await(ctx, kv.ModRevision) // a failure is recorded on top of the cached state
 }
 
 // note records how a job went, unless the guest has left: then its new node does.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -107,15 +108,60 @@ func TestCopiesOfWhatAGuestHadElsewhereStandInForNothingAfterACycleThatFailed(t 
 	}
 }
 
-func TestCopiesAreForgottenWhileTheirGuestIsOnTheirNodeWithOtherDisks(t *testing.T) {
-	n, _, _ := agenttest.NewFailoverNode(t)
+// arrived puts guest 300 on n1, the target of its job, with a new volume instead of its replica.
+func arrived(n *agenttest.Node, k *agenttest.ReplicaStorage) {
 	n.Delete(model.GuestConfigKey("n2", 300))
 	n.Put(model.GuestConfigKey("n1", 300), "virtio0: tank:vm-300-disk-1\n")
+	k.Volumes["tank:vm-300-disk-1"] = storage.Lineage{}
+}
+
+func TestAJobReversesAfterAMigrationThatCopiedTheDisksInFull(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	arrived(n, k)
+	due(n)
+	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n2") {
+		t.Errorf("the job did not reverse: %s", jobs)
+	}
+	if _, own := k.Volumes["tank:vm-300-disk-1"]; !own || len(k.Volumes) != 1 {
+		t.Errorf("want the guest's disk without the unused replica, got %v", k.Volumes)
+	}
+}
+
+func TestReplicasStayIfTheGuestArrivedWithoutItsDisks(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	arrived(n, k)
+	delete(k.Volumes, "tank:vm-300-disk-1")
+	due(n)
+	if _, kept := k.Volumes[agenttest.DiskOf300]; !kept {
+		t.Error("the only copy of the guest's data was deleted")
+	}
+}
+
+func TestAJobThatCannotReverseForgetsItsReplicas(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\tcontent images\n\tnodes n1\n")
+	arrived(n, k)
 	due(n)
 	if s := n.Member.Replication.State("300-0"); s.Sync != 0 || s.Source != "n2" {
 		t.Errorf("back on n2 it could go on from them: %+v", s)
 	}
 	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n1") {
-		t.Errorf("the job turned round: %s", jobs)
+		t.Errorf("the job reversed to a node without the storage: %s", jobs)
 	}
+}
+
+func TestARequestedSyncWaitsForTheRunningOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := agenttest.NewNode(t)
+		n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\tcontent images\n")
+		n.Put(model.GuestConfigKey("n1", 100), "virtio0: tank:vm-100-disk-0\n")
+		n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n")
+		r := n.Member.Replication
+		finish := testutil.Value(r.AwaitClaim(t.Context(), testutil.Value(r.Jobs())(t)[0]))(t)
+		upid := testutil.Value(r.RunReplication(t.Context(), "100-0"))(t)
+		time.Sleep(time.Minute)
+		n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n\tdisable 1\n") // shows when the task continues
+		finish()
+		testutil.WantError(t, n.Agent.Tasks.Wait(t.Context(), upid), model.ErrBusy, "cannot run replication job 100-0: it is disabled")
+	})
 }

@@ -341,7 +341,9 @@ func TestGuessesThatComeTogetherAreNotAllTried(t *testing.T) {
 func TestWhoMigratesDecidesNeitherForTheNetworkNorForOthersStorages(t *testing.T) {
 	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
 	for more, ok := range map[string]bool{
-		"": true, "&targetstorage=1": true, "&targetstorage=nas": true, "&targetstorage=ssd": false, "&migration_type=insecure": false, "&migration_network=10.0.0.0/8": false,
+		"": true, "&targetstorage=1": true, "&targetstorage=nas": true, "&targetstorage=ssd": false,
+		"&targetstorage=ssd:nas": true, "&targetstorage=ssd:nas,nas:ssd": false, "&targetstorage=ssd:nas,ssd": false,
+		"&migration_type=insecure": false, "&migration_network=10.0.0.0/8": false,
 	} {
 		r := ask(t, srv, "POST /nodes/n1/qemu/101/migrate target=n2"+more, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if strings.HasPrefix(r.status, "403") == ok {

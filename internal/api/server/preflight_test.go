@@ -14,6 +14,7 @@ GET /nodes/n1/qemu/101/migrate
 GET /nodes/n1/qemu/100/migrate?target=n1
 GET /nodes/n1/qemu/100/migrate?target=n9
 GET /nodes/n1/qemu/100/migrate?targetstorage=a:b
+GET /nodes/n1/qemu/100/migrate?target=n2&targetstorage=local:tank,tank:local
 GET /nodes/n1/qemu/999/migrate
 GET /nodes/n1/capabilities/qemu/migration
 `)

@@ -81,7 +81,8 @@ func begin(ctx context.Context, c *client.Client, node string, id model.VMID, r 
 func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 	f := cmd.Flags()
 	limit := f.Uint32("bwlimit", 0, "bandwidth limit in KiB/s; 0 means no limit (default: datacenter.cfg, migrate_speed)")
-	f.StringVar(&r.TargetStorage, "targetstorage", "", "target storage for local disks (default: the storage with the same name)")
+	f.StringVar(&r.TargetStorage, "targetstorage", "",
+		"target storage for local disks, or SOURCE:TARGET pairs separated by commas (default: the same names)")
 	f.StringVar(&r.Type, "migration-type", "", "secure (encrypted) or insecure memory transfer (default: datacenter.cfg, or secure)")
 	f.StringVar(&r.Network, "migration-network", "", "migration network, such as 10.10.3.0/24 (default: datacenter.cfg, or the cluster network)")
 	f.DurationVar(&r.Downtime, "downtime", 0, "initial downtime limit, such as 300ms (default: migrate_downtime, or 100ms)")

@@ -172,6 +172,8 @@ type Migrate struct {
 	Target         string
 	StatusRevision int64
 	Reason         string
+	// WithDisks is set if the guest has local disks.
+	WithDisks bool
 }
 
 // Handover gives a guest that does not run to another node: in one transaction its file moves to To's path and protected/<vmid>, if
@@ -185,6 +187,9 @@ type Handover struct {
 	// Protected: protected/<vmid> names From and is to name To; else it is left alone.
 	Protected bool
 	Reason    string
+	// WithDisks is set if the guest has local disks. The agent then runs an offline migration instead, which ends in
+	// the same change of owner, and checks StatusRevision as for Migrate.
+	WithDisks bool
 }
 
 // Discard kills a QEMU that nobody is entitled to. Before, the agent holds the guest's lock and makes sure by linearizable reads that no intent for the guest

@@ -21,6 +21,11 @@ func (w *Worker) decide(now time.Duration) []Action {
 	}
 	o := outbox{ledger: w.ledger, now: now}
 	w.awaitArming(&o)
+	if w.view.NodeMode.Ends != "" && !w.stalled && slices.ContainsFunc(w.view.Guests, func(g Guest) bool {
+		return g.Local != "" && w.mustLeave(g)
+	}) {
+		o.wake(w.stallsAt())
+	}
 	mine := make(map[model.VMID]bool, len(w.view.Guests))
 	for _, g := range w.inOrder() {
 		mine[g.VMID] = true
@@ -124,7 +129,7 @@ func (w *Worker) keep(o *outbox, g Guest) {
 	switch {
 	case ends == EndsRestart:
 		return // guests run on; the next agent looks after them
-	case ends != "" && !w.mustLeave(g) && !w.wantsAway(w.view.Statuses[g.VMID]):
+	case ends != "" && !w.mustLeave(g) && !w.wantsAway(g.VMID):
 		w.end(o, g, string(ends))
 		return
 	}
@@ -166,7 +171,7 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, true, "the guest is recorded as guarded, but the guard does not have it"}
 	case w.stuck(st, state):
 		return nil // until a person disables it
-	case w.wantsAway(st) && (state == pveconf.HAStarted || !runs):
+	case w.wantsAway(g.VMID) && (state == pveconf.HAStarted || !runs):
 		return w.moveOn(o, g, st, prot, runs)
 	case state == pveconf.HAStarted && !runs:
 		return w.start(o, g, st)
@@ -194,8 +199,9 @@ func (w *Worker) stuck(st StatusRecord, state pveconf.HAState) bool {
 func (w *Worker) limited() bool { return w.view.Config != nil }
 
 // wantsAway: the record asks this node to bring the guest to another.
-func (w *Worker) wantsAway(st StatusRecord) bool {
-	return st.moving() && st.Node == w.self && st.Target != w.self
+func (w *Worker) wantsAway(id model.VMID) bool {
+	st := w.view.Statuses[id]
+	return st.moving() && st.Node == w.self && st.Target != w.self && (!st.IfStopped || !w.runs(id))
 }
 
 // moveOn takes the next step of a move that the manager wants.
@@ -208,13 +214,14 @@ func (w *Worker) moveOn(o *outbox, g Guest, st StatusRecord, prot Protected, run
 	case !member, !runs && w.writing(o, g, t):
 		return nil
 	case runs && st.State == StatusMigrate:
-		return Migrate{g.VMID, g.Kind, st.Target, st.Revision, st.Reason}
+		return Migrate{g.VMID, g.Kind, st.Target, st.Revision, st.Reason, g.Local != ""}
 	case runs:
 		return Stop{VMID: g.VMID, Kind: g.Kind, Hard: w.lostDisks(g), Reason: "relocating to " + st.Target + ": " + st.Reason}
 	default:
 		return Handover{
 			VMID: g.VMID, Kind: g.Kind, From: w.self, To: st.Target, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision,
 			StatusRevision: st.Revision, ToRevision: to, Protected: prot.Node == w.self, Reason: st.Reason,
+			WithDisks: g.Local != "",
 		}
 	}
 }

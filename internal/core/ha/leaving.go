@@ -1,8 +1,8 @@
 package ha
 
 import (
+	"fmt"
 	"maps"
-	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -16,18 +16,25 @@ func (p Picture) Leaves(id model.VMID, refused map[string]string) (node, why str
 	if g.VMID == 0 {
 		return "", "no such guest"
 	}
+	if g.movable() {
+		if node, why = p.leaves(g, p.d.moveNeeds(&g), refused); node != "" || g.Local == "" {
+			return node, why
+		}
+	}
+	return p.leaves(g, append([]string{}, p.d.shared(g.Storages)...), refused) // the target checks the local storages
+}
+
+// leaves chooses among the nodes that have storages; nil stands for the guest's own.
+func (p Picture) leaves(g Guest, storages []string, refused map[string]string) (node, why string) {
 	pl := p.d.placing()
 	r := pl.request(g, place.Request{})
+	if storages != nil {
+		r.Storages = storages
+	}
 	r.Exclude = maps.Clone(pl.avoid)
 	maps.Copy(r.Exclude, refused)
 	r.Exclude[g.Node] = "the guest is leaving that node"
-	node, verdicts := pl.planner.Choose(r) // of a guest that is replicated, a node with its copies
-	if node == "" && g.Local != "" {       // what is on storages that nodes do not share goes along, and whether the target takes it is asked there
-		r.Storages = slices.DeleteFunc(slices.Clone(r.Storages), func(s string) bool {
-			return !slices.ContainsFunc(p.d.view.Members, func(m Member) bool { return slices.Contains(m.Storages, s) })
-		})
-		node, verdicts = pl.planner.Choose(r)
-	}
+	node, verdicts := pl.planner.Choose(r)
 	if node != "" {
 		return node, ""
 	}
@@ -42,9 +49,28 @@ func (p Picture) Leaves(id model.VMID, refused map[string]string) (node, why str
 
 // Stays is why HA does not move a guest from its node while that runs; "" if it would.
 func (p Picture) Stays(id model.VMID) string {
-	if g := p.guest(id); g.Local != "" {
-		return g.Local
+	g, st := p.guest(id), p.d.view.Statuses[id]
+	switch {
+	case g.VMID == 0:
+		return "no such guest"
+	case st.moving() && st.Node == g.Node:
+		return ""
+	case !g.movable():
+		return g.Tie()
+	case exhausted(&g, st):
+		return fmt.Sprintf("%d relocations failed; retry with `sauh ha relocate %s --to %s` (%s)",
+			st.MoveFailures, g.SID(), g.ReplicaNodes[0], st.Reason)
 	}
-	_, why := p.Leaves(id, nil)
+	_, why := p.leaves(g, p.d.moveNeeds(&g), nil)
 	return why
+}
+
+// Departing lists the guests that HA is moving away from a node. A relocated guest has no process meanwhile.
+func (p Picture) Departing(node string) (ids []model.VMID) {
+	for _, g := range p.d.view.Guests {
+		if st := p.d.view.Statuses[g.VMID]; g.Node == node && st.Node == node && st.moving() && p.d.isHA(g.VMID) {
+			ids = append(ids, g.VMID)
+		}
+	}
+	return ids
 }

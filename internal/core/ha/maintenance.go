@@ -64,7 +64,7 @@ func (p Picture) departure(g *Guest, m place.Move) Departure {
 		d.To, d.Reason, d.Restart = st.Target, st.Reason, st.State == StatusRelocate
 	case g.Lock != "":
 		d.Reason = "the guest configuration is locked (" + g.Lock + ")"
-	case g.Local != "" || m.To == "":
+	case m.To == "" || !g.movesTo(m.To) || exhausted(g, st):
 		d.Reason = cmp.Or(p.Stays(g.VMID), g.Node+" is not online")
 	default:
 		d.To, d.Reason, d.Restart = m.To, m.Reason, p.d.way(g, st) == StatusRelocate

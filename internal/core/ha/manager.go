@@ -224,6 +224,9 @@ func (d *decision) manage() {
 	for _, g := range plan.stuck {
 		d.recovery(g)
 	}
+	for _, g := range plan.disabled {
+		d.disable(g)
+	}
 	d.services()
 	d.noteSilences()
 }

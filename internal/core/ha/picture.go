@@ -105,7 +105,7 @@ func (p Picture) Refusal(id model.VMID, c Command) (refusal string, with []strin
 	case p.d.view.Statuses[id].State == StatusError:
 		return "the HA resource is in the error state; disable it first", nil
 	}
-	return p.d.refusal(n, &g, CommandRecord{Command: c})
+	return p.d.refusal(&g, CommandRecord{Command: c})
 }
 
 // Block is a resource that keeps another from going to a node, and the kind of rule that says so.

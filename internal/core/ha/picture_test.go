@@ -130,7 +130,7 @@ func TestAGuestWithADiskThatOnlyItsNodeHasLeavesWithIt(t *testing.T) {
 	if node, why := s.picture().Leaves(100, map[string]string{"n2": "it is full"}); node != "n3" {
 		t.Errorf("it goes to %q: %s", node, why)
 	}
-	if why := s.picture().Stays(100); why != g.Local {
+	if why := s.picture().Stays(100); why != "the guest is tied to n1 because "+g.Local {
 		t.Errorf("HA leaves it because of %q", why)
 	}
 }

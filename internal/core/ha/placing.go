@@ -130,7 +130,7 @@ func (d *decision) placeGuest(g *Guest) place.Guest {
 	state, ha := d.view.Resources[g.VMID]
 	pg := place.Guest{
 		VMID: g.VMID, SID: g.SID(), Node: g.Node, MemoryMiB: g.MemoryMiB, CPUs: float64(g.CPUs), Idle: g.Idle,
-		UsedCPUs: g.Load.CPU, UsedMiB: g.Load.MemoryMiB, Storages: d.needs(g),
+		UsedCPUs: g.Load.CPU, UsedMiB: g.Load.MemoryMiB, Storages: d.needs(g), MoveStorages: d.moveNeeds(g),
 		NoFailback: conf.NoFailback, NoRebalance: conf.NoRebalance || g.Lock != "" || g.Local != "", Home: st.Away,
 	}
 	if to, ok := d.movedTo(*g); ok {
@@ -179,12 +179,19 @@ func (d *decision) needs(g *Guest) []string {
 	return append(slices.Clone(g.Replicas.Shared), copiesOf(g))
 }
 
-// copies maps each node to what copiesOf calls the copies that it has, and could use.
+// copies maps each node to what copiesOf and replicaOf call the copies that it has, and could use.
 func (d *decision) copies() map[string][]string {
 	if d.copied == nil {
 		d.copied = map[string][]string{}
 		for i := range d.view.Guests {
 			g := &d.view.Guests[i]
+			if len(g.ReplicaNodes) > 0 { // also its own node, where guests that must stay with it may come
+				for _, node := range append([]string{g.Node}, g.ReplicaNodes...) {
+					if n := d.nodes[node]; n != nil && len(n.lostOf(g)) == 0 {
+						d.copied[node] = append(d.copied[node], replicaOf(g))
+					}
+				}
+			}
 			for _, c := range g.copies() {
 				if n := d.nodes[c.Node]; n != nil && len(without(n.lostOf(g), n.Health.Returning)) == 0 {
 					d.copied[c.Node] = append(d.copied[c.Node], copiesOf(g))

@@ -17,6 +17,9 @@ type Status struct {
 	Reason string      `json:"reason,omitempty"`
 	// Target of migrate and relocate.
 	Target string `json:"target,omitempty"`
+	// IfStopped marks a relocation that only chooses where the guest starts. It is void if the guest is already
+	// running, which only its worker knows.
+	IfStopped bool `json:"if_stopped,omitempty"`
 	// Failures counts the starts that failed on Node since the guest last ran or was asked for anew.
 	Failures int `json:"failures,omitempty"`
 	// Tried are the nodes on which it was given up since then, one twice if it was given up there twice.
@@ -82,6 +85,7 @@ func (s Status) Says(o Status) bool {
 // after is s as it is written over old: with the time, and the log continued.
 func (s Status) after(old Status, by string, unix int64) Status {
 	s.Since = old.Since
+	s.IfStopped = s.IfStopped && s.State == StatusRelocate
 	if s.State != old.State || old.Since == 0 {
 		s.Since = unix
 	}

@@ -42,6 +42,8 @@ type plan struct {
 	lost   map[string][]placed // by node that may be taken or soon may: those that can move, and not by its cut
 	fenced []placed            // of fenced nodes: those that can move now
 	stuck  []placed            // those that cannot, with the reason
+	// disabled are the disabled resources of lost nodes, whose workers cannot report them as stopped.
+	disabled []Guest
 	// held counts the guests that want to be brought back, by node; unguarded names nodes with one that was not under guard.
 	held      map[string]int
 	unguarded map[string]bool
@@ -100,6 +102,9 @@ func (d *decision) lostGuests(p *plan) []Guest {
 			continue
 		}
 		state := d.view.Resources[g.VMID]
+		if state == pveconf.HADisabled && d.abandoned(n, g) {
+			p.disabled = append(p.disabled, *g)
+		}
 		if state != pveconf.HAStarted && state != pveconf.HAStopped || d.view.Statuses[g.VMID].State == StatusError || d.moved(*g) {
 			continue
 		}
@@ -119,6 +124,23 @@ func (d *decision) lostGuests(p *plan) []Guest {
 		}
 	}
 	return out
+}
+
+// abandoned reports whether the guest's node is lost and its record still says that it runs or waits for recovery.
+func (d *decision) abandoned(n *node, g *Guest) bool {
+	st := d.view.Statuses[g.VMID]
+	if st.Revision == 0 || st.State == StatusStopped || st.State == StatusError || d.moved(*g) {
+		return false
+	}
+	if n == nil || n.LiveRevision == 0 {
+		return st.State == StatusRecovery || st.State == StatusFence
+	}
+	return n.take
+}
+
+// disable ends the wait for a recovery. The guest stays on its node, whose worker stops it on its return if necessary.
+func (d *decision) disable(g Guest) {
+	d.set(g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled while " + g.Node + " is unavailable"}, 0)
 }
 
 // awaited: g's file was moved by hand from a node that is lost, and whose cut its owner waits for.
@@ -204,7 +226,7 @@ func (n *node) keeps(g *Guest) string {
 	case g.Replicas != nil && g.Replicas.Why != "":
 		return only + "; " + g.Replicas.Why
 	}
-	return only
+	return g.Tie()
 }
 
 func cannot(g Guest, format string, args ...any) string {

@@ -1,10 +1,6 @@
 package ha
 
-import (
-	"fmt"
-
-	"sauh.dev/sauh/internal/core/pveconf"
-)
+import "sauh.dev/sauh/internal/core/pveconf"
 
 // report writes the guest's record: what is, and what must not be forgotten. What the manager wants done stays until it is done, or has failed.
 func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
@@ -16,7 +12,7 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 	if runs && w.acknowledging(g, t) {
 		return
 	}
-	if w.wantsAway(old) && (state == pveconf.HAStarted || !runs) {
+	if w.wantsAway(g.VMID) && (state == pveconf.HAStarted || !runs) {
 		if why := w.moveBroken(t, old); why != "" {
 			w.write(o, g, w.unmoved(old, why, runs, state))
 		}
@@ -112,7 +108,7 @@ func (w *Worker) reason(o *outbox, g Guest, t tries, st Status, old StatusRecord
 	case st.Hold != "":
 		return st.Hold
 	case g.tied():
-		return fmt.Sprintf("not protected by HA: the guest is tied to %s because %s", w.self, g.Local)
+		return "not protected by HA: " + g.Tie()
 	case w.view.Protected[g.VMID].Node != w.self && w.heldElsewhere(w.view.Protected[g.VMID]):
 		return "waiting for " + w.view.Protected[g.VMID].Node + " to release the guest"
 	case st.State == StatusStarting:
@@ -122,7 +118,8 @@ func (w *Worker) reason(o *outbox, g Guest, t tries, st Status, old StatusRecord
 		if old.Failures > 0 && old.Node == w.self || old.State == StatusStarting && old.Node == w.self {
 			return old.Reason
 		}
-	case st.State == StatusStarted && old.State == StatusStarted && old.Node == w.self && old.MoveFailures > 0:
+	case st.State == StatusStarted && old.Node == w.self && old.MoveFailures > 0 &&
+		(old.State == StatusStarted || old.State == StatusStarting):
 		return old.Reason // why it could not move
 	}
 	return ""

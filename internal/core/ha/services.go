@@ -74,7 +74,7 @@ func (d *decision) service(n *node, g *Guest, st StatusRecord) (waits bool) {
 	case !n.online(d.p) || migrating:
 	case st.moving() && st.Node == g.Node:
 		d.checkTarget(g, st)
-	case d.command(n, g, st):
+	case d.command(g, st):
 	case state != pveconf.HAStarted:
 	case len(n.lostOf(g)) > 0: // before what it failed at: that came of it
 		d.flee(n, g, st)
@@ -188,12 +188,12 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 }
 
 // command acts on a person's word, and reports whether there was one.
-func (d *decision) command(n *node, g *Guest, st StatusRecord) bool {
+func (d *decision) command(g *Guest, st StatusRecord) bool {
 	c, ok := d.view.Commands[g.VMID]
 	if !ok || c.Kind == CommandStop {
 		return false // the worker minds the time a stop may take
 	}
-	refusal, with := d.refusal(n, g, c)
+	refusal, with := d.refusal(g, c)
 	if refusal != "" {
 		d.drop(g, refusal)
 		return true
@@ -206,7 +206,7 @@ func (d *decision) command(n *node, g *Guest, st StatusRecord) bool {
 	if next.Away == c.Target {
 		next.Away = ""
 	}
-	next.MoveFailures, next.Failures, next.Tried = 0, 0, nil
+	next.MoveFailures, next.Failures, next.Tried, next.IfStopped = 0, 0, nil, false
 	d.set(*g, next, c.Revision)
 	d.placing().planner.Move(g.SID(), c.Target)
 	d.along(g, with, c.Target)
@@ -214,7 +214,7 @@ func (d *decision) command(n *node, g *Guest, st StatusRecord) bool {
 }
 
 // refusal says why a command cannot be carried out, and else who must go along.
-func (d *decision) refusal(n *node, g *Guest, c CommandRecord) (string, []string) {
+func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 	to := d.nodes[c.Target]
 	switch {
 	case c.Kind != CommandMigrate && c.Kind != CommandRelocate:
@@ -227,8 +227,11 @@ func (d *decision) refusal(n *node, g *Guest, c CommandRecord) (string, []string
 		return c.Target + " is not online", nil
 	case to.shun != "":
 		return to.shun, nil
-	case g.Local != "":
-		return "the guest is tied to " + n.Name + " because " + g.Local, nil
+	case !g.movable():
+		return g.Tie(), nil
+	case !g.movesTo(c.Target):
+		return c.Target + " has no current replica of the guest's local disks; choose " +
+			strings.Join(g.ReplicaNodes, " or "), nil
 	case g.Lock != "":
 		return "the guest configuration is locked (" + g.Lock + ")", nil
 	}
@@ -239,7 +242,7 @@ func (d *decision) refusal(n *node, g *Guest, c CommandRecord) (string, []string
 func (d *decision) along(g *Guest, with []string, target string) {
 	for _, sid := range with {
 		o := d.placing().guests[sid]
-		if o == nil || o.Node == target || !d.isHA(o.VMID) || d.undecided(*o) {
+		if o == nil || o.Node == target || !o.movesTo(target) || !d.isHA(o.VMID) || d.undecided(*o) {
 			continue
 		}
 		st := d.view.Statuses[o.VMID]
@@ -468,7 +471,7 @@ func (d *decision) allow(g *Guest, st StatusRecord, m place.Move) {
 	next.Node, next.Target, next.Hold, next.State, next.Reason = g.Node, "", "", StatusStarting, "start allowed"
 	to := d.nodes[m.To]
 	if g.Local == "" && g.Lock == "" && m.To != "" && to.online(d.p) && to.shun == "" {
-		next.State, next.Target, next.Reason = StatusRelocate, m.To, m.Reason
+		next.State, next.Target, next.Reason, next.IfStopped = StatusRelocate, m.To, m.Reason, true
 	}
 	d.admit(g, &next)
 	delete(d.waits, g.VMID)
@@ -507,7 +510,7 @@ func (d *decision) admit(g *Guest, next *Status) {
 func (d *decision) take(m place.Move) {
 	p := d.placing()
 	g := p.guests[m.SID]
-	if g == nil || d.undecided(*g) || !d.isHA(g.VMID) || g.Local != "" || g.Lock != "" {
+	if g == nil || d.undecided(*g) || !d.isHA(g.VMID) || !g.movesTo(m.To) || g.Lock != "" {
 		return
 	}
 	st, from, to := d.view.Statuses[g.VMID], d.nodes[g.Node], d.nodes[m.To]
@@ -517,7 +520,7 @@ func (d *decision) take(m place.Move) {
 	case st.moving() && st.Node == g.Node || st.State != StatusStarted && st.State != StatusStarting:
 	case len(from.lostOf(g)) > 0 || len(to.lostOf(g)) > 0 || to.doubts(g) != "": // see flee
 	case to.shun != "" || to.quarantined && from.leaving == "" && d.content(m):
-	case d.gaveUp(g, st) || d.patience(g, st):
+	case d.gaveUp(g, st) || exhausted(g, st) || d.patience(g, st):
 	case from.leaving == "" && d.entangled(m.SID):
 	case len(m.With) == 0 && (d.full(m.From) || d.full(m.To)): // those that must be together move together
 	default:

@@ -155,7 +155,7 @@ func (d *decision) stranded(n *node, g *Guest, st StatusRecord) {
 	case g.Replicas != nil && g.Replicas.Why != "":
 		why += "; " + g.Replicas.Why
 	default:
-		why += ", and the guest is tied to " + n.Name + " because " + g.Local
+		why += ", and " + g.Tie()
 	}
 	d.rewrite(g, st, StatusStarted, why)
 }

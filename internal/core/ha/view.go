@@ -148,7 +148,10 @@ type Member struct {
 // Level is the feature level that this version publishes in node/<name>. Every release has at least level 2. It must
 // still be published: a node of the first release does not fence by blocklist or report lost Ceph storage while a member
 // has a lower level. Level 3 adds the firewall of nodes, witnesses, and nodes without a vote.
-const Level = 3
+const Level = 4
+
+// LevelReplicaMoves is the level from which replicas receive the guest's snapshots, and HA migrates replicated guests.
+const LevelReplicaMoves = 4
 
 // Load is what was measured, lossy and a few seconds old. The zero value is "not known".
 type Load struct {
@@ -164,10 +167,13 @@ type Guest struct {
 	MemoryMiB int64
 	// Storages are those of its volumes.
 	Storages []string
-	// Local names a volume or device that only Node has, "" if there is none. Such a guest cannot move. It is put under the guard only if it has Replicas.
+	// Local names a volume or device that only Node has, "" if there is none. It is put under the guard only if it has Replicas.
 	Local string
 	// Replicas are what other nodes have of all that only Node has, nil if nobody may go on from that when Node is lost.
 	Replicas *Replicas
+	// ReplicaNodes are the only nodes that a guest with Local can migrate to. NoReplica says why there are none.
+	ReplicaNodes []string
+	NoReplica    string
 	// Kind is the service's type, "vm" where it is "".
 	Kind string
 	// Unmeasured: its node has told what its guests use, and not yet of this one. While it runs it counts as what it may use.

@@ -23,6 +23,10 @@ type Worker struct {
 	since  time.Duration // since then
 	// seen are when the guests on which others wait were first seen to run.
 	seen map[model.VMID]time.Duration
+	// movedAt is when this node began to go down, or later had a guest to move; 0 while it is not going down. stalled
+	// is set when that is long ago.
+	movedAt time.Duration
+	stalled bool
 }
 
 // NewWorker makes the worker of the node self.
@@ -48,6 +52,7 @@ func (w Worker) Step(now time.Duration, ev Event) (Worker, []Action) {
 		return w, nil
 	}
 	w.observe(now)
+	w.noteMoves(now)
 	return w, w.decide(now)
 }
 
@@ -174,7 +179,7 @@ func (w Worker) ToStart(id model.VMID) bool {
 	}
 	_, runs := w.view.Processes[id]
 	st, state := w.view.Statuses[id], w.view.Resources[id]
-	return !runs && state == pveconf.HAStarted && !w.stuck(st, state) && !w.wantsAway(st) && w.view.NodeMode.Ends == ""
+	return !runs && state == pveconf.HAStarted && !w.stuck(st, state) && !w.wantsAway(id) && w.view.NodeMode.Ends == ""
 }
 
 // observe notes which guests run and which have ended.
@@ -270,6 +275,6 @@ func (w Worker) MayLeave(now time.Duration) (bool, string) {
 
 // mustLeave: the node ends only when this guest is elsewhere.
 func (w *Worker) mustLeave(g Guest) bool {
-	return w.view.Policy.Shutdown == ShutdownMigrate && g.Local == "" &&
+	return w.view.Policy.Shutdown == ShutdownMigrate && (g.Local == "" || w.awaitsMove(g)) &&
 		w.view.Resources[g.VMID] == pveconf.HAStarted && w.view.Statuses[g.VMID].State != StatusError
 }

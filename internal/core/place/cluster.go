@@ -86,6 +86,16 @@ type Guest struct {
 	Home string
 	// Storages are those of its volumes.
 	Storages []string
+	// MoveStorages, if not nil, replace Storages when the guest migrates rather than being recovered.
+	MoveStorages []string
+}
+
+// needs are the storages that the guest's next node must have.
+func (g Guest) needs(p Preference) []string {
+	if p == Stay && g.MoveStorages != nil {
+		return g.MoveStorages
+	}
+	return g.Storages
 }
 
 // Name is the guest's SID.
@@ -146,7 +156,7 @@ func (r Request) Name() string {
 // Request is what g needs to be placed anew.
 func (g Guest) Request(p Preference) Request {
 	return Request{
-		VMID: g.VMID, SID: g.SID, MemoryMiB: g.MemoryMiB, CPUs: g.CPUs, Storages: g.Storages,
+		VMID: g.VMID, SID: g.SID, MemoryMiB: g.MemoryMiB, CPUs: g.CPUs, Storages: g.needs(p),
 		Prefer: p, Node: g.Node, NoFailback: g.NoFailback, Home: g.Home,
 	}
 }

@@ -52,7 +52,7 @@ func (p *Planner) bringAlong(q *query) {
 			continue
 		}
 		q.alongMiB += g.MemoryMiB
-		for _, s := range g.Storages {
+		for _, s := range g.needs(q.prefer) {
 			if !slices.Contains(q.storages, s) {
 				q.storages = append(slices.Clip(q.storages), s)
 			}

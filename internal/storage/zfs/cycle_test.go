@@ -28,6 +28,8 @@ type job struct {
 	rate      int64
 	sent      int64
 	log       string
+	snapshots func() []string
+	complete  bool
 }
 
 // newJob has a disk of 8 MiB at its source and nothing at its target.
@@ -59,7 +61,7 @@ func (j *job) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map
 	return j.keeper().Begun(ctx, volumes)
 }
 
-func (j *job) Take(ctx context.Context, _ model.VMID, v string, whole bool, send func(io.Writer) error) error {
+func (j *job) Take(ctx context.Context, _ model.VMID, v string, x copies.Transfer, send func(io.Writer) error) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -67,7 +69,7 @@ func (j *job) Take(ctx context.Context, _ model.VMID, v string, whole bool, send
 		out.CloseWithError(err)
 		sent <- err
 	}()
-	err := j.keeper().Take(ctx, v, whole, in)
+	err := j.keeper().Take(ctx, v, x, in)
 	in.CloseWithError(errors.Join(err, io.ErrClosedPipe))
 	if own := <-sent; err == nil || own != nil && !errors.Is(own, io.ErrClosedPipe) && !errors.Is(own, err) {
 		err = errors.Join(err, own)
@@ -87,6 +89,7 @@ func (j *job) cycle() copies.Cycle {
 	j.log, j.sent = "", 0
 	return copies.Cycle{
 		Job: j.id, Guest: 100, Volumes: []string{replicated}, Near: j, Far: j, Rate: j.rate, Now: time.Now,
+		Snapshots: j.snapshots, Complete: j.complete,
 		Logf: func(f string, a ...any) { j.log += fmt.Sprintf(f, a...) + "\n" },
 	}
 }
@@ -291,4 +294,32 @@ func TestSnapshotsThatOthersMakeOfACopyAreNotInTheWay(t *testing.T) {
 	if there := j.marks(j.far); there != "100-0 " {
 		t.Errorf("the copy has the snapshots %s", there)
 	}
+}
+
+func TestAReplicaCanBeRolledBackToTheGuestsSnapshots(t *testing.T) {
+	testutil.Slow(t, "runs many replication cycles on real pools")
+	j, ctx := newJob(t), t.Context()
+	snapshot := func(name string, pattern int) {
+		j.write(pattern)
+		must(t, j.near.Snapshot(ctx, replicated, name))
+		j.write(pattern + 1)
+	}
+	snapshot("one", 1)
+	j.copied(true, 2) // by a release that does not replicate snapshots
+	j.snapshots = func() []string { return []string{"one", "two"} }
+	snapshot("two", 3)
+	j.copied(false, 4)
+	j.complete = true
+	j.copied(true, 4)
+
+	must(t, j.near.DeleteSnapshot(ctx, replicated, "two"))
+	snapshot("two", 5)
+	j.copied(false, 6)
+	must(t, j.near.DeleteSnapshot(ctx, replicated, j.newest(j.near)), j.near.Rollback(ctx, replicated, "two"))
+	j.copied(false, 5)
+	if there := j.marks(j.far); there != "one two 100-0 " {
+		t.Errorf("the replica has the snapshots %s", there)
+	}
+	must(t, j.far.Demote(ctx, replicated, "one"))
+	j.holds(1)
 }

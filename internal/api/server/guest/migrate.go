@@ -4,7 +4,6 @@ import (
 	"context"
 	"math"
 	"strconv"
-	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
@@ -75,16 +74,13 @@ func migrateRequest(a rest.Args) (api.MigrateRequest, error) {
 	return withDowntime(r, a)
 }
 
-// targetStorage returns the storage for the local disks, or "" to keep the storage names.
+// targetStorage returns the storage map for the local disks, or "" to keep the storage names.
 func targetStorage(a rest.Args) (string, error) {
-	name := a["targetstorage"]
-	if strings.ContainsAny(name, ":,") {
-		return "", rest.InvalidParam("targetstorage", "must be a single storage name, which is used for all migrated disks")
-	}
-	if name == "1" { // which stands for the same names
+	if a["targetstorage"] == "1" {
 		return "", nil
 	}
-	return name, nil
+	_, err := pveconf.ParseStorageMap(a["targetstorage"])
+	return a["targetstorage"], err
 }
 
 // maxDowntime is more than any connection survives.

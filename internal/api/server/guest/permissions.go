@@ -364,11 +364,17 @@ func MayMigrate(c *rest.Call) error {
 			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can use '%s')", key)
 		}
 	}
-	if to := c.Args["targetstorage"]; to != "" && to != "1" {
+	storages, err := pveconf.ParseStorageMap(c.Args["targetstorage"])
+	if err != nil {
+		return err
+	}
+	for _, to := range storages.Targets() {
 		if err := c.Who.Need(rest.GuestPath(c), "VM.Config.Disk"); err != nil {
 			return err
 		}
-		return c.Who.Need("/storage/"+to, "Datastore.AllocateSpace")
+		if err := c.Who.Need("/storage/"+to, "Datastore.AllocateSpace"); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -1,0 +1,79 @@
+package ha
+
+import (
+	"slices"
+	"time"
+)
+
+// This file has the planned moves of replicated guests. Unlike a failover they lose no data: the owner sends the latest
+// changes first. DESIGN.md describes them.
+
+// maxReplicaMoveFailures is how many moves of a replicated guest may fail in a row before HA stops restarting the guest
+// for another attempt, and before a node shutdown stops waiting for it.
+const maxReplicaMoveFailures = 3
+
+// movable reports whether the guest's disks allow a planned move to some node.
+func (g *Guest) movable() bool { return g.Local == "" || len(g.ReplicaNodes) > 0 }
+
+// movesTo reports whether the guest's disks allow a planned move to a node.
+func (g *Guest) movesTo(node string) bool {
+	return g.Local == "" || slices.Contains(g.ReplicaNodes, node)
+}
+
+// Tie is the clause that says why a guest with local disks depends on its node.
+func (g *Guest) Tie() string {
+	why := "the guest is tied to " + g.Node + " because " + g.Local
+	switch {
+	case g.Replicas != nil && len(g.Replicas.Copies) == 0 && g.Replicas.Why != "" && g.movable():
+		return why + "; " + g.Replicas.Why
+	case g.NoReplica != "":
+		return why + ", and " + g.NoReplica
+	case g.Replicas == nil && g.movable():
+		return why + ", and its replication job allows no data loss"
+	}
+	return why
+}
+
+// replicaOf names the pseudo-storage that the targets of a guest's planned moves have, as copiesOf does for failovers.
+func replicaOf(g *Guest) string { return "with a replica of " + g.SID() }
+
+// moveNeeds are the storages that the target of a replicated guest's planned move must have; nil for other guests.
+func (d *decision) moveNeeds(g *Guest) []string {
+	if len(g.ReplicaNodes) == 0 {
+		return nil
+	}
+	return append(d.shared(g.Storages), replicaOf(g))
+}
+
+// shared leaves out the storages that no member shares with others.
+func (d *decision) shared(storages []string) []string {
+	return slices.DeleteFunc(slices.Clone(storages), func(s string) bool {
+		return !slices.ContainsFunc(d.view.Members, func(m Member) bool { return slices.Contains(m.Storages, s) })
+	})
+}
+
+// exhausted reports whether HA has given up relocating a replicated guest: each attempt is an outage.
+func exhausted(g *Guest, st StatusRecord) bool {
+	return g.Local != "" && !g.live() && st.MoveFailures >= maxReplicaMoveFailures
+}
+
+// noteMoves tracks whether a node that is going down still makes progress in moving its guests.
+func (w *Worker) noteMoves(now time.Duration) {
+	moves := func(g Guest) bool { return w.wantsAway(g.VMID) }
+	switch {
+	case w.view.NodeMode.Ends == "":
+		w.movedAt = 0
+	case w.movedAt == 0 || slices.ContainsFunc(w.view.Guests, moves):
+		w.movedAt = now
+	}
+	w.stalled = w.movedAt != 0 && now >= w.stallsAt()
+}
+
+// stallsAt is when the manager has had more than its longest pause to ask for a move.
+func (w *Worker) stallsAt() time.Duration { return w.movedAt + w.p.MoveBackoffMax + w.p.Permit }
+
+// awaitsMove reports whether a node that is going down waits for a replicated guest to leave. It does not wait
+// indefinitely, because the guest's few targets may all be unavailable; the guest is then stopped and keeps its disks.
+func (w *Worker) awaitsMove(g Guest) bool {
+	return g.movable() && !w.stalled && w.view.Statuses[g.VMID].MoveFailures < maxReplicaMoveFailures
+}
