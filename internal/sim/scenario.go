@@ -48,8 +48,11 @@ type Scenario struct {
 }
 
 type scenarioNode struct {
-	CPUs   float64 `json:"maxcpu"`
-	Memory float64 `json:"maxmem"` // bytes
+	// Power and Network are "on" or "off" at the start of the run.
+	Power   string  `json:"power"`
+	Network string  `json:"network"`
+	CPUs    float64 `json:"maxcpu"`
+	Memory  float64 `json:"maxmem"` // bytes
 }
 
 type scenarioService struct {
@@ -179,7 +182,22 @@ func newScenario(sc *Scenario, trace io.Writer) (*sim, error) {
 		return nil, fmt.Errorf("scenario %s: %w", sc.Name, err)
 	}
 	s.scheduleScenario(sc)
+	s.at(0, nil, s.powerUp)
 	return s, nil
+}
+
+// powerUp boots the nodes that are on at the start of the scenario.
+func (s *sim) powerUp() {
+	for _, n := range s.nodes {
+		if s.scenario.Inputs.Nodes[n.name].Power == "on" {
+			s.power(n, true)
+		}
+	}
+	for _, n := range s.nodes {
+		if hw := s.scenario.Inputs.Nodes[n.name]; hw.Power == "on" && hw.Network == "off" {
+			s.network(n, false)
+		}
+	}
 }
 
 // seedScenario writes the configuration.

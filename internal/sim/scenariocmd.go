@@ -211,20 +211,56 @@ func (s *sim) addService(kind string, id model.VMID, w []string) error {
 	}
 	g := s.guest(id)
 	if g == nil {
-		g = s.addGuest(kind, id, &guestConf{memoryMiB: guestMemory, cpus: 1, storage: "shared"})
+		sid := kind + ":" + id.String()
+		conf := &guestConf{memoryMiB: guestMemory, cpus: 1, storage: "shared"}
+		s.scenario.Inputs.Static[sid].apply(conf)
+		g = s.addGuest(kind, id, conf)
+		load := s.scenario.Inputs.Dynamic[sid]
+		g.load = ha.Load{CPU: load.CPU, MemoryMiB: int64(load.Mem) >> 20}
 		if kind == "fa" {
 			g.encodeFailures(id.String())
 		}
 	}
-	s.edit(func() []op {
-		res := s.present().with(g.id, state, ha.Resource{MaxRestart: 1, MaxRelocate: 1, Kind: g.kind()})
-		ops := []op{{haResourcesKey, res}}
-		if s.owner(g) == nil {
-			ops = append(ops, op{model.GuestConfigKey(w[0], id), g.conf})
+	file := func() []op {
+		if s.owner(g) != nil {
+			return nil
 		}
-		return ops
-	})
+		return []op{{model.GuestConfigKey(w[0], id), g.conf}}
+	}
+	add := func() {
+		s.edit(func() []op {
+			res := s.present().with(g.id, state, ha.Resource{MaxRestart: 1, MaxRelocate: 1, Kind: g.kind()})
+			return append(file(), op{haResourcesKey, res})
+		})
+	}
+	if len(w) < 3 || w[2] == "0" {
+		add()
+		return nil
+	}
+	n := s.nodeNamed(w[0])
+	if n == nil || n.agent == nil {
+		return fmt.Errorf("service %s add: the guest cannot be running, because node %s is not", g.sid, w[0])
+	}
+	s.edit(file)
+	s.startUnmanaged(n, g, add)
 	return nil
+}
+
+// startUnmanaged starts a guest as a user would, as soon as its node has it, and then calls started.
+func (s *sim) startUnmanaged(n *node, g *guest, started func()) {
+	again := func() { s.after(100*time.Millisecond, nil, func() { s.startUnmanaged(n, g, started) }) }
+	a := n.agent
+	switch {
+	case a != nil && a.proc(g.id) != nil:
+		started()
+	case a == nil || !a.lock(g.id, "start"):
+		again()
+	default:
+		a.startGuest(startRequest{id: g.id}, func(error) {
+			a.unlock(g.id)
+			again()
+		})
+	}
 }
 
 // setLock writes the configuration's lock.
