@@ -68,7 +68,8 @@ export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
       return other ? guestLabel(other) : sid;
     })
     .join(", ");
-  const throughHa = Boolean(dependents) && check.running && disks.length === 0 && can("/", "Sys.Console");
+  const haCanMove = disks.length === 0 || (target?.replicated === true && !targetstorage);
+  const throughHa = Boolean(dependents) && check.running && haCanMove && can("/", "Sys.Console");
   const { submit, pending, error } = useSubmit({
     form,
     onSubmit: async (values) => {
