@@ -34,6 +34,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.HAMove{},
 		api.Replication{},
 		api.Failover{},
+		api.NodeRemoval{},
 		api.TaskList{},
 		api.LogLine{},
 		model.Task{},

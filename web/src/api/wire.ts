@@ -419,6 +419,17 @@ export interface NodeInfo {
   machine: Machine;
 }
 
+export interface NodeReference {
+  what: string;
+  command: string;
+}
+
+export interface NodeRemoval {
+  node: string;
+  guests: OrphanedGuest[] | null;
+  references: NodeReference[] | null;
+}
+
 export interface NodeStatus {
   name: string;
   nodeid: number;
@@ -453,6 +464,17 @@ export interface Offset {
   node: string;
   ahead_ns: number;
   within_ns: number;
+}
+
+export interface OrphanedGuest {
+  vmid: number;
+  name?: string;
+  node: string;
+  at?: number;
+  stopped: boolean;
+  local_disks: string[] | null;
+  shared_disks: string[] | null;
+  replicas: string[] | null;
 }
 
 export interface Path {

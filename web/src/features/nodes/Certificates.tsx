@@ -105,6 +105,18 @@ export function Certificates({ node }: { node: string }) {
       danger: true,
       onConfirm: () => api.delete(customPath(node)),
     });
+  const renew = () =>
+    confirm({
+      title: t("Renew the certificate of {{node}}?", { node }),
+      message: t("Nothing restarts. Clients that have pinned the certificate's fingerprint must log in again."),
+      submitLabel: t("Renew"),
+      onConfirm: () => api.post(path`/sauh/nodes/${node}/certificate/renew`),
+    });
+  const renewButton = mayEdit && (
+    <Button variant="default" onClick={renew}>
+      {t("Renew")}
+    </Button>
+  );
   const actions = mayEdit && (
     <>
       {custom && (
@@ -121,7 +133,13 @@ export function Certificates({ node }: { node: string }) {
     <Loaded query={query}>
       {([cluster]) => (
         <>
-          <Panel title={t("Cluster certificate")}>{cluster && <Details certificate={cluster} />}</Panel>
+          <Panel
+            title={t("Cluster certificate")}
+            description={t("The node renews it a year before it expires.")}
+            actions={renewButton}
+          >
+            {cluster && <Details certificate={cluster} />}
+          </Panel>
           <Panel title={t("Custom certificate")} actions={actions}>
             {custom ? (
               <Details certificate={custom} />

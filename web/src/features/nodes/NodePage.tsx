@@ -1,7 +1,8 @@
+import { Button } from "@mantine/core";
 import { IconPlugConnectedX } from "@tabler/icons-react";
 import { lazy, type ReactNode, Suspense } from "react";
 
-import { api, path, setOrDelete, useCan, useGet, useHaNodes, useResources } from "@/api";
+import { api, path, setOrDelete, useCan, useGet, useHaNodes, useIsRoot, useResources } from "@/api";
 import { t } from "@/i18n";
 import {
   Empty,
@@ -11,6 +12,7 @@ import {
   NodeStatus,
   Notes,
   NotFound,
+  openDialog,
   Page,
   PageTabs,
   Panel,
@@ -22,6 +24,7 @@ import { Certificates } from "./Certificates";
 import { Journal } from "./Journal";
 import { Network } from "./Network";
 import { NodeActions } from "./NodeActions";
+import { RemoveNodeDialog } from "./RemoveNodeDialog";
 import { Services } from "./Services";
 import { Summary } from "./Summary";
 import { Time } from "./Time";
@@ -66,6 +69,7 @@ function Offline({ node }: { node: string }) {
 
 function NodeView({ node, tab, online }: { node: string; tab?: string; online: boolean }) {
   const can = useCan();
+  const isRoot = useIsRoot();
   const acl = `/nodes/${node}`;
   const audit = can(acl, "Sys.Audit");
   const mode = useHaNodes()(node)?.mode;
@@ -91,6 +95,11 @@ function NodeView({ node, tab, online }: { node: string; tab?: string; online: b
             <MaintenanceButton node={node} />
           </Suspense>
           {online && <NodeActions node={node} />}
+          {!online && isRoot && (
+            <Button variant="default" onClick={() => openDialog(<RemoveNodeDialog node={node} />)}>
+              {t("Remove from cluster")}
+            </Button>
+          )}
         </>
       }
     >

@@ -47,6 +47,8 @@ export function taskName(type: string, id?: string): string {
     lvmthinremove: () => t("Destroy thin pool"),
     dircreate: () => t("Create directory"),
     dirremove: () => t("Destroy directory"),
+    delnode: () => t("Remove node"),
+    orphanrestore: () => t("Restore orphaned guest"),
     clusterjoin: () => t("Join cluster"),
     aptupdate: () => t("Refresh package lists"),
     srvstart: () => t("Start service"),
