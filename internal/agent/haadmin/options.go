@@ -143,5 +143,5 @@ func mayFail(nodes []model.Node, wanted int) error {
 	if len(nodes) < voters.Max {
 		remedy += ", or add nodes first"
 	}
-	return model.Invalidf(tolerateKey, "a %d-node cluster can lose quorum if the number of failed nodes exceeds %d; %s", len(nodes), most, remedy)
+	return model.Invalidf(tolerateKey, "a %d-node cluster loses quorum if the number of failed nodes exceeds %d; %s", len(nodes), most, remedy)
 }
