@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/nodenetwork"
+	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/lease"
@@ -55,10 +56,12 @@ type Agent struct {
 	BootID string       // boot id
 	alone  http.Handler // the API of a node that is no member
 
-	joining sync.Mutex // held by Create, Join and Leave
-	Current atomic.Pointer[Member]
-	fatal   chan error // what the agent cannot go on with
-	wg      sync.WaitGroup
+	joining    sync.Mutex                  // held by Create, Join and Leave
+	recovering sync.Mutex                  // held by Recover and Restore, before joining
+	opening    atomic.Pointer[func() bool] // interrupts openRecorded, and reports whether that was in time
+	Current    atomic.Pointer[Member]
+	fatal      chan error // what the agent cannot go on with
+	wg         sync.WaitGroup
 }
 
 // Run is the agent of this node until ctx is done.
@@ -96,10 +99,13 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := recovery.Install(opts.Paths); err != nil {
+		return nil, err
+	}
 	if ms, err := nodeconfig.LoadMembership(opts.Paths.Membership()); err == nil && ms == nil {
 		a.wipeMembership() // what an agent that ended while it wiped, or joined, has left; nobody can join yet
 	}
-	a.alone = server.New(server.Backend{Cluster: a, Tasks: a.Tasks, Doctor: &checkup{Look: a.examine}, Absent: a.noMember}, server.Options{Logger: opts.Log})
+	a.alone = server.New(server.Backend{Cluster: a, Recovery: a, Tasks: a.Tasks, Doctor: &checkup{Look: a.examine}, Absent: a.noMember}, server.Options{Logger: opts.Log})
 	return a, nil
 }
 

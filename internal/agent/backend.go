@@ -52,6 +52,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 	})
 	return server.Backend{
 		Cluster:      a,
+		Recovery:     a,
 		Follow:       m.Tasks.AwaitCache,
 		Tasks:        a.Tasks,
 		Peers:        m.Peers,
@@ -158,6 +159,7 @@ func (m *Member) registerPeers() {
 	if m.Hybrid != nil {
 		m.Peers.HandleMember(remote.Path, m.Hybrid.Serve)
 	}
+	peer.Handle(m.Peers, peer.GenerationPath, m.Generation.Answer)
 	peer.Handle(m.Peers, "peer/"+clockPath, func(context.Context, string, struct{}) (int64, error) { return time.Now().UnixNano(), nil })
 	peer.Handle(m.Peers, "peer/migrate/history", m.Metrics.ReceiveHistory)
 	peer.Handle(m.Peers, "peer/guests", func(ctx context.Context, _ string, _ struct{}) ([]model.Guest, error) {

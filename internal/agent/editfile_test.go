@@ -66,7 +66,7 @@ func TestAnEditThatRefusesWritesNothing(t *testing.T) {
 	}
 	n.Store.SetQuorate(false)
 	err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) { return []byte("new"), nil })
-	testutil.WantError(t, err, model.ErrNoQuorum, "change x: no quorum: changes require a majority of the cluster's nodes to be reachable (see `sauh cluster status`)")
+	testutil.WantError(t, err, model.ErrNoQuorum, "change x: no quorum: changes require a majority of the cluster's nodes to be reachable (see `sauh cluster status`, or `sauh cluster recover --help` if most nodes are lost for good)")
 }
 
 func TestAConfigurationIsChangedUnderItsDigest(t *testing.T) {

@@ -35,6 +35,7 @@ func (a *Agent) JoinAsWitness(ctx context.Context, joinKeyText, nodeName string)
 
 // join uses the name and addresses of agent.json for those that are "" in want.
 func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) error {
+	a.yieldToKey(ctx, joinKeyText)
 	a.joining.Lock()
 	defer a.joining.Unlock()
 	if err := a.refuseIfMember(); err != nil {

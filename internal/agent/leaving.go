@@ -47,6 +47,9 @@ func (a *Agent) takeOut(m *Member) error {
 		return err
 	}
 	a.dissolve(m, how)
+	if how != membership.Removed {
+		a.deleteSnapshots()
+	}
 	return nil
 }
 
@@ -88,10 +91,7 @@ func (a *Agent) watchMembership(m *Member) {
 		}
 	} else if err != nil {
 		// Without its store the node cannot renew: the guard does what is needed, and a restart begins anew.
-		select {
-		case a.fatal <- fmt.Errorf("the configuration store stopped: %w", err):
-		default:
-		}
+		a.fail(fmt.Errorf("the configuration store stopped: %w", err))
 	}
 }
 

@@ -36,6 +36,7 @@ import (
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/removal"
 	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/state"
@@ -89,6 +90,7 @@ type Member struct {
 	Protector   *guest.Protector
 	Volumes     *guest.Volumes
 	DiskOps     *disks.Service
+	Generation  *recovery.Watcher
 	Starter     *lifecycle.Starter
 	Hotplug     *qemuvm.Hotplug
 	Balloons    *qemuvm.Balloons
@@ -235,7 +237,10 @@ func (m *Member) WatchAble(ctx context.Context) {
 
 // startMember runs the membership that was recorded at an earlier start. A node that was removed while it was off is none after it.
 func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) error {
-	m, err := a.openMember(ctx, ms)
+	m, err := a.openRecorded(ctx, ms)
+	if errors.Is(err, errInterrupted) {
+		return nil
+	}
 	if errors.Is(err, etcd.ErrRemoved) {
 		a.wipeMembership()
 		a.noteEnd(membership.Removed, ms.Cluster.Name)
@@ -259,6 +264,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Shutdown.Resume() // before the worker: an end that goes on starts no guest
 	m.StartLease()
 	m.runVoting()
+	a.runRecovery(m)
 	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
 	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Manager.Run(m.Ctx) })
@@ -289,6 +295,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Renewer().Run(m.Ctx) })
 	m.Routines.Go(func() { m.Power.StartOnBoot(m.Ctx) })
 	a.Current.Store(m)
+	a.wg.Go(func() { a.watchGeneration(m) })
 	a.wg.Go(func() { a.watchMembership(m) })
 	a.wg.Go(func() { a.watchLeaving(m) })
 	return nil

@@ -5,7 +5,9 @@ import (
 	"os"
 
 	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/voting"
+	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	"sauh.dev/sauh/internal/core/lease"
@@ -24,6 +26,7 @@ func (m *Member) openStore(ctx context.Context, p nodeconfig.Paths, ms *nodeconf
 			Slowdown: times.Slowdown, Logger: m.Log.With("part", "store"), Verify: m.verifyStorePeer,
 		},
 		Network: m.Directory, Verify: m.Directory.Verify,
+		Fallback: func() (dump.Dump, error) { return recovery.SnapshotsIn(p).Newest(ms.Cluster.UUID) },
 	})
 	return err
 }

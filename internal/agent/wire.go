@@ -27,10 +27,12 @@ import (
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/trust"
 	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/ceph/daemons"
@@ -146,9 +148,14 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 			},
 		}),
 	}
+	m.Generation = recovery.NewWatcher(recovery.WatcherDeps{
+		Node: m.Name, Cluster: m.Cluster, Paths: paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages,
+		Processes: m.Processes, Lease: m.Liveness, Profile: times, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
+		IsMember: trust.Verifier{Mirror: m.Mirror}.Member,
+	})
 	m.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
-		Profile: times,
-		Node:    m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: runtimes, Protector: m.Protector,
+		Profile: times, Admit: m.Generation.Admit,
+		Node: m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: runtimes, Protector: m.Protector,
 		Processes: m.Processes, Memory: m.Memory, Volumes: m.Volumes,
 		Disks: qemuvm.Disks{Service: m.DiskOps, Processes: m.Processes}, Hooks: m.Hooks,
 		Adopt: func(ctx context.Context, id model.VMID, logf func(string, ...any)) error {

@@ -39,6 +39,8 @@ type StarterDeps struct {
 	Hooks     *guest.Hooks
 	// Profile lengthens the time for a start on slow machines.
 	Profile lease.Params
+	// Admit returns when no other generation of the cluster can write to the guest's shared storages.
+	Admit func(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.Pill, logf guest.Logf) error
 	// Adopt turns the replicas of a guest that has failed over to this node into its disks.
 	Adopt func(ctx context.Context, id model.VMID, logf func(string, ...any)) error
 }
@@ -202,7 +204,9 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	for _, note := range p.Plan.Notes() {
 		r.Log("NOTE: %s", note)
 	}
-	s.Protector.WriteMarkers(ctx, p.Config, o.Storages, r.Markers)
+	if err := s.claimStorages(ctx, r, p.Config, o.Storages); err != nil {
+		return err
+	}
 	if p.Config.HugePages() != "" { // QEMU clears them first, in up to a second per GiB
 		ctx, cancel = context.WithTimeout(whole, s.Profile.Stretch(startDeadline)+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
 		defer cancel()
@@ -211,6 +215,12 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		return err
 	}
 	return s.Disks.Restore(whole, r.ID, *p.from, p.asleep, r.Log)
+}
+
+// claimStorages comes before the first write to a guest's disks. A recovery relies on the order of its two steps.
+func (s *Starter) claimStorages(ctx context.Context, r Request, conf *pveconf.Guest, set storages.Set) error {
+	s.Protector.WriteMarkers(ctx, conf, set, r.Markers)
+	return s.Admit(ctx, conf, set, r.Markers, r.Log)
 }
 
 // planned is what a guest starts as, with all that waited for it applied.
@@ -317,7 +327,9 @@ func (s *Starter) settleDisks(ctx context.Context, r Request, o guest.Ownership)
 	if err != nil || !disks.Unsettled(conf, false) {
 		return o, nil //nolint:nilerr // the start says it better
 	}
-	s.Protector.WriteMarkers(ctx, conf, o.Storages, r.Markers)
+	if err := s.claimStorages(ctx, r, conf, o.Storages); err != nil {
+		return o, err
+	}
 	if err := s.Disks.Settle(ctx, r.ID, r.Log); err != nil {
 		if errors.Is(err, storage.ErrInUse) {
 			return o, &guest.LockedError{Err: err}

@@ -164,7 +164,12 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 		}
 		members = append(members, x)
 	}
-	n.ID, n.Votes, n.MemberID, n.Joined, n.Leaving = 1, 0, "", now.Unix(), false
+	var lost model.Node // whose place it takes
+	if i := slices.IndexFunc(members, func(x model.Node) bool { return x.Lost && x.Name == n.Name }); i >= 0 {
+		lost = members[i]
+		members = slices.Delete(members, i, i+1)
+	}
+	n.ID, n.Votes, n.MemberID, n.Joined, n.Leaving, n.Lost = 1, 0, "", now.Unix(), false, false
 	n.Joining = len(members) >= voters.Max // it takes a vote by itself if one is free
 	for _, x := range members {
 		switch {
@@ -177,6 +182,13 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 		}
 		n.ID = max(n.ID, x.ID+1)
 	}
+	if lost.Lost {
+		if n.Witness && len(m.Files.Of(n.Name)) > 0 {
+			return n, model.Errorf(model.ErrExists, "the lost node %s still owns guests, so it cannot join as a witness; "+
+				"run `sauh cluster remove %[1]s --force` on a cluster member first", n.Name)
+		}
+		n.ID, n.Rack, n.Site = lost.ID, lost.Rack, lost.Site
+	}
 	return n, m.checkReleases(members, n)
 }
 
@@ -184,18 +196,18 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 // cluster's record, read before the nodes were, is compared and written again,
 // so that of two joins at once one starts over and no number is given twice.
 func (m *Service) reserve(ctx context.Context, r JoinRequest, s mirror.Record[joinSecret], cluster store.KV, n model.Node) error {
-	_, err := m.Store.Txn(ctx, store.Txn{
-		If: []store.Cond{
-			{Key: model.JoinPrefix + r.ID, Revision: s.Revision},
-			{Key: model.NodePrefix + n.Name},
-			{Key: model.ClusterKey, Revision: cluster.ModRevision},
-		},
-		Then: []store.Op{
-			store.Delete(model.JoinPrefix + r.ID),
-			store.Put(model.NodePrefix+n.Name, state.MustJSON(n)),
-			store.Put(model.ClusterKey, cluster.Value),
-		},
-	})
+	t, err := m.vacate(ctx, n.Name)
+	if err != nil {
+		return state.WriteError("admit "+n.Name, err)
+	}
+	t.If = append(t.If,
+		store.Cond{Key: model.JoinPrefix + r.ID, Revision: s.Revision},
+		store.Cond{Key: model.ClusterKey, Revision: cluster.ModRevision})
+	t.Then = append(t.Then,
+		store.Delete(model.JoinPrefix+r.ID),
+		store.Put(model.NodePrefix+n.Name, state.MustJSON(n)),
+		store.Put(model.ClusterKey, cluster.Value))
+	_, err = m.Store.Txn(ctx, t)
 	return state.WriteError("admit "+n.Name, err)
 }
 
@@ -256,7 +268,7 @@ func (m *Service) takeBack(node model.Node, id string, secret *mirror.Record[joi
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), takeBackLimit)
 	defer cancel()
 	steps := []func() error{
-		func() error { return m.deleteRecords(ctx, node.Name) },
+		func() error { return m.withdrawRecords(ctx, node) },
 		func() error { return m.removeLearner(ctx, node, id) },
 	}
 	if secret != nil {

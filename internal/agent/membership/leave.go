@@ -94,8 +94,10 @@ func (m *Service) markOnce(ctx context.Context, last bool) error {
 	if err != nil || self.Revision == 0 || self.Value.Leaving {
 		return err
 	}
-	staying := slices.DeleteFunc(slices.Clone(others), func(n model.Node) bool { return n.Leaving })
+	staying := slices.DeleteFunc(slices.Clone(others), func(n model.Node) bool { return n.Leaving || n.Lost })
 	switch {
+	case len(staying) == 0 && slices.ContainsFunc(others, func(n model.Node) bool { return n.Lost }):
+		return model.Errorf(model.ErrBusy, "cluster %s still lists other nodes (%s); remove the lost ones with `sauh cluster remove NODE --force` first", m.Cluster.Name, nodeNames(others))
 	case last && len(others) > 0:
 		return model.Errorf(model.ErrBusy, "cluster %s has other nodes (%s); run `sauh cluster leave` on each of them first", m.Cluster.Name, nodeNames(others))
 	case !last && len(staying) == 0:

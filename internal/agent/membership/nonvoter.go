@@ -41,14 +41,14 @@ func (m *Service) awaitConfirmation(node model.Node) {
 		rec, err := mirror.Read[model.Node](m.Ctx, m.Store, model.NodePrefix+node.Name)
 		switch {
 		case err != nil:
-		case rec.Revision == 0 || rec.Value.Joined != node.Joined:
+		case rec.Revision == 0 || rec.Value.Joined != node.Joined || rec.Value.Lost:
 			return
 		case !rec.Value.Joining:
 			m.Log.Info("node joined", "node", node.Name)
 			return
 		case time.Now().After(deadline):
 			key := model.NodePrefix + node.Name
-			t := store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Delete(key)}}
+			t := store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{m.withdraw(node)}}
 			if _, err := m.Store.Txn(m.Ctx, t); err == nil {
 				m.Log.Warn("joining node did not respond in time, rolled back the join", "node", node.Name)
 			}

@@ -80,14 +80,15 @@ const (
 
 // The requests that a node may send without being a member.
 const (
-	JoinPath     = "join"
-	StandingPath = "standing" // whether the node is still a member
+	JoinPath       = "join"
+	StandingPath   = "standing"   // whether the node is still a member
+	GenerationPath = "generation" // whether the cluster was recovered without the node
 )
 
-// Handle serves a path below /api2/json/sauh/ by f; peer, the caller's node name, comes from its certificate. Only JoinPath
-// and StandingPath are open to others than members.
+// Handle serves a path below /api2/json/sauh/ by f; peer, the caller's node name, comes from its certificate. Only the
+// paths above are open to others than members.
 func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, peer string, r Req) (Resp, error)) {
-	open := path == JoinPath || path == StandingPath
+	open := path == JoinPath || path == StandingPath || path == GenerationPath
 	p.mux.HandleFunc("POST /api2/json/sauh/"+path, func(w http.ResponseWriter, r *http.Request) {
 		var out Response[Resp]
 		err := func() (err error) {
@@ -107,7 +108,7 @@ func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, p
 			return err
 		}()
 		if err != nil {
-			if path != StandingPath { // nodes without quorum ask each other all the time
+			if !open || path == JoinPath { // nodes without quorum ask each other all the time
 				p.Log.Info("peer request refused", "path", r.URL.Path, "from", r.RemoteAddr, "err", err)
 			}
 			out.Kind, out.Error = model.KindOf(err), err.Error()

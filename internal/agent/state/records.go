@@ -21,7 +21,7 @@ func WriteError(what string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, store.ErrNoQuorum):
-		return model.Errorf(model.ErrNoQuorum, "%s: no quorum: changes require a majority of the cluster's nodes to be reachable (see `sauh cluster status`)", what)
+		return model.Errorf(model.ErrNoQuorum, "%s: no quorum: changes require a majority of the cluster's nodes to be reachable (see `sauh cluster status`, or `sauh cluster recover --help` if most nodes are lost for good)", what)
 	case errors.Is(err, store.ErrConflict):
 		return model.Errorf(model.ErrConflict, "%s: modified concurrently; check the current state and retry", what)
 	}

@@ -178,6 +178,7 @@ func (f *Fake) Backend() server.Backend {
 	return server.Backend{
 		Cluster: clusterRole{f}, Tasks: tasksRole{f}, Storages: storagesRole{f}, Files: filesRole{f}, Peers: peersRole{f},
 		Guests:       guestsRole{f},
+		Recovery:     recoveryRole{f},
 		Agent:        agentRole{f},
 		CloudInit:    cloudInitRole{f},
 		Monitor:      monitorRole{f},

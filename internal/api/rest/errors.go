@@ -13,7 +13,7 @@ import (
 )
 
 // noQuorumText begins with the words known from Proxmox VE.
-const noQuorumText = "cluster not ready - no quorum? Nothing can be changed until more than half of the votes are online; see 'sauh cluster status'"
+const noQuorumText = "cluster not ready - no quorum? Nothing can be changed until more than half of the votes are online; see 'sauh cluster status', or 'sauh cluster recover --help' if most nodes are lost for good"
 
 // badParams is the message of every error that has its details in `errors`.
 const badParams = "Parameter verification failed."

@@ -117,7 +117,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // isJoinPath reports whether nodes that are not members may call path.
 func isJoinPath(path []string) bool {
-	return len(path) == 2 && path[0] == "sauh" && (path[1] == "join" || path[1] == "standing")
+	return len(path) == 2 && path[0] == "sauh" && (path[1] == "join" || path[1] == "standing" || path[1] == "generation")
 }
 
 func isPeerPath(path []string) bool {

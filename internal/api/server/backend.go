@@ -10,11 +10,12 @@ import (
 type Backend struct {
 	// ReadOnly says why nothing may be changed through this node, and returns nil while it may. nil always allows it.
 	ReadOnly func() error
-	// Absent says why all but Cluster, Tasks and Doctor are nil: this node is no member. It is nil on a member.
+	// Absent says why all but Cluster, Recovery, Tasks and Doctor are nil: this node is no member. It is nil on a member.
 	Absent func() error
 	// Follow returns when what this node answers shows what it has written: whoever changed something looks there at once. nil: it always does.
 	Follow    func(ctx context.Context)
 	Cluster   api.Cluster
+	Recovery  api.Recovery
 	Guests    api.Guests
 	Monitor   api.Monitor
 	SPICE     api.SPICE

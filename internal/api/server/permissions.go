@@ -24,6 +24,10 @@ const rootsOwn = `POST /sauh/cluster/key
 POST /sauh/cluster/join
 POST /sauh/cluster/leave
 POST /sauh/cluster/destroy
+POST /sauh/cluster/backup
+GET /sauh/cluster/recover
+POST /sauh/cluster/recover
+POST /sauh/cluster/restore
 GET /sauh/cluster/nodes/{node}/removal
 POST /sauh/cluster/nodes/{node}/removal
 DELETE /sauh/orphans/{vmid}
@@ -53,6 +57,7 @@ func ownChecks() map[string]access.Check {
 	audit, guestAudit, replicate := needs("/", "Sys.Audit"), needs("/vms/{vmid}", "VM.Audit"), needs("/vms", "VM.Replicate")
 	checks := map[string]access.Check{
 		"GET /cluster/options":                                    audit,
+		"GET /sauh/cluster/snapshots":                             audit,
 		"GET /sauh/coverage":                                      access.LoggedIn{},
 		"GET /sauh/events":                                        access.LoggedIn{}, // and maySee
 		"POST /cluster/replication":                               replicate,

@@ -44,6 +44,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	// These groups also serve a node that is not a cluster member, except for the routes they mark as rest.MemberOnly.
 	routes := slices.Concat(
 		cluster.NewMembership(b.Cluster, b.Guests).Routes(),
+		cluster.NewRecovery(b.Recovery).Routes(),
 		cluster.NewDoctor(b.Doctor, b.Cluster, b.Replications, b.Absent, members, haStatus.Current).Routes(),
 		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, members).Routes(),
 		node.NewStatus(b.Cluster).Routes(),

@@ -139,7 +139,7 @@ func TestErrorsOfTheBackendHaveTheirFormOnTheWire(t *testing.T) {
 	}{
 		{
 			"Power.Start", start, model.Errorf(model.ErrNoQuorum, "the store has no majority"),
-			"500 cluster not ready - no quorum? Nothing can be changed until more than half of the votes are online; see 'sauh cluster status'",
+			"500 cluster not ready - no quorum? Nothing can be changed until more than half of the votes are online; see 'sauh cluster status', or 'sauh cluster recover --help' if most nodes are lost for good",
 		},
 		{"Power.Start", start, model.Errorf(model.ErrBusy, "VM is locked (migrate)"), "500 VM is locked (migrate)"},
 		{"Power.Start", start, context.DeadlineExceeded, "500 got timeout: context deadline exceeded"},

@@ -32,7 +32,7 @@ func Commands(env *command.Env, local Examiner) []*cobra.Command {
 func clusterCommand(env *command.Env) *cobra.Command {
 	return command.Group("cluster", "Manage the cluster and its members", "  sauh cluster create demo\n  sauh cluster key\n  sauh cluster status",
 		clusterCreate(env), clusterKey(env), clusterJoin(env), clusterStatus(env), clusterLeave(env), clusterRemove(env),
-		clusterDestroy(env))
+		clusterDestroy(env), clusterRecover(env), clusterBackup(env), clusterSnapshots(env), clusterRestore(env))
 }
 
 func clusterCreate(env *command.Env) *cobra.Command {
@@ -169,7 +169,7 @@ func clusterStatus(env *command.Env) *cobra.Command {
 func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 	quorate := output.YesNo(st.Quorate)
 	if !st.Quorate {
-		quorate = "no: changes are blocked until more nodes are online"
+		quorate = "no: changes are blocked until more nodes are online; if they are lost for good, see 'sauh cluster recover --help'"
 	}
 	output.Fields(w, "Cluster", st.Name, "Id", st.UUID, "Quorate", quorate,
 		"Expected votes", strconv.Itoa(st.ExpectedVotes), "Total votes", strconv.Itoa(st.TotalVotes), "Quorum", strconv.Itoa(st.Quorum),
@@ -195,6 +195,8 @@ func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 // NodeState returns the state of a node in one word.
 func NodeState(n api.NodeStatus) string {
 	switch {
+	case n.Lost:
+		return "lost"
 	case n.Fenced:
 		return "fenced"
 	case n.Leaving:

@@ -28,7 +28,7 @@ func pvecmCommand(env *command.Env) *cobra.Command {
 		{name: "delnode", as: "cluster remove", args: "NODE", short: "Remove a permanently powered-off node from the cluster", example: "n3"},
 		{name: "updatecerts", as: "node certificate renew", short: "Renew this node's certificate"},
 		{name: "add", refuse: "nodes join with a key: run 'sauh cluster key' on a member, then pass the key to 'sauh cluster join' on the new node"},
-		{name: "expected", refuse: "expected votes cannot be overridden to regain quorum: bring nodes back online, or see 'sauh cluster remove --help'"},
+		{name: "expected", refuse: "expected votes cannot be overridden to regain quorum: bring nodes back online, or if they are lost for good, run 'sauh cluster recover'"},
 	})
 	return program
 }

@@ -68,6 +68,8 @@ type Node struct {
 	Leaving bool `json:"leaving,omitempty"`
 	// Joining: the node was admitted without a vote, and has not confirmed that yet.
 	Joining bool `json:"joining,omitempty"`
+	// Lost: the cluster was recovered or restored without the node. It keeps its name and guests until it joins again.
+	Lost bool `json:"lost,omitempty"`
 	// Witness: the node only votes, and runs no guests.
 	Witness bool `json:"witness,omitempty"`
 	// What the node found out about itself at its last start.

@@ -1,0 +1,291 @@
+package recovery
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/failover"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/dump"
+	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Source is a configuration from which a cluster can be rebuilt.
+type Source struct {
+	Dump    dump.Dump
+	Cluster model.Cluster
+	CA      certs.Pair
+	Nodes   []model.Node // by name
+
+	snap       mirror.Snapshot
+	generation generation.Generation
+}
+
+// NewSource checks that a dump has the records that a cluster needs.
+func NewSource(d dump.Dump) (*Source, error) {
+	s := &Source{Dump: d, snap: mirror.SnapshotOf(d.KVs, d.Revision)}
+	unusable := func(what string, err error) error {
+		if err == nil {
+			err = model.ErrNotFound
+		}
+		return model.Errorf(model.ErrInvalid, "the configuration is incomplete (%s: %v); "+
+			"run `sauh cluster restore` with another backup or snapshot", what, err)
+	}
+	cluster, err := mirror.Get[model.Cluster](s.snap, model.ClusterKey)
+	if s.Cluster = cluster.Value; err != nil || s.Cluster.UUID == "" {
+		return nil, unusable("the cluster's record", err)
+	}
+	cert, _ := s.snap.Get(state.CACertKey)
+	key, _ := s.snap.Get(state.CAKeyKey)
+	if s.CA, err = certs.ParsePair(cert.Value, key.Value); err != nil {
+		return nil, unusable("the cluster CA", err)
+	}
+	nodes, err := mirror.List[model.Node](s.snap, model.NodePrefix)
+	if err != nil || len(nodes) == 0 {
+		return nil, unusable("the list of nodes", err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(nodes)) {
+		s.Nodes = append(s.Nodes, nodes[name].Value)
+	}
+	if s.generation, err = generationIn(s.snap); err != nil {
+		return nil, unusable("the generation", err)
+	}
+	return s, nil
+}
+
+// Node returns a node's record.
+func (s *Source) Node(name string) (model.Node, bool) {
+	i := slices.IndexFunc(s.Nodes, func(n model.Node) bool { return n.Name == name })
+	if i < 0 {
+		return model.Node{}, false
+	}
+	return s.Nodes[i], true
+}
+
+// Attempt is a recovery or restore that has changed nothing yet.
+type Attempt struct {
+	*Source
+	// Self is this node's record in the new generation.
+	Self model.Node
+	// Survivors are the other nodes that may be running.
+	Survivors []string
+	// Restore means that Source is a backup. It may be old, so it says nothing about what runs where.
+	Restore  bool
+	Profile  lease.Params
+	Storages *storages.Service
+	// Quorate reports whether the node's present store has quorum; nil without a store.
+	Quorate func() bool
+	// Heartbeat reports whether a node has sent a heartbeat within a lease; nil without a store.
+	Heartbeat func(node string) bool
+
+	newest generation.Generation // of those on the storages
+}
+
+func (a *Attempt) command() string {
+	if a.Restore {
+		return "sauh cluster restore FILE"
+	}
+	return "sauh cluster recover"
+}
+
+func (a *Attempt) others() []model.Node {
+	return slices.DeleteFunc(slices.Clone(a.Nodes), func(n model.Node) bool { return n.Name == a.Self.Name })
+}
+
+func (a *Attempt) lost() []model.Node {
+	return slices.DeleteFunc(a.others(), func(n model.Node) bool { return slices.Contains(a.Survivors, n.Name) })
+}
+
+// earlierRelease lists the lost nodes whose release knows no generations, which came together with store clients.
+func (a *Attempt) earlierRelease() (names []string) {
+	for _, n := range a.lost() {
+		if !n.SupportsClients() {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+func (a *Attempt) board() board {
+	set, _ := a.Storages.In(a.snap) // without a readable storage.cfg, no guest starts
+	return board{a.Cluster.UUID, set}
+}
+
+// Plan describes the attempt and checks the network once. Its error is for an invalid request.
+func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
+	p := api.RecoveryPlan{
+		Cluster: a.Cluster.Name, Node: a.Self.Name, Lost: []string{}, Survivors: append([]string{}, a.Survivors...),
+		Guests: a.guests(), Warnings: []string{},
+	}
+	if a.Restore {
+		p.BackupTime = a.Dump.Time
+	}
+	for _, name := range a.Survivors {
+		if _, ok := a.Node(name); !ok || name == a.Self.Name {
+			return p, model.Invalidf("survivors", "%q is not another node of cluster %s", name, a.Cluster.Name)
+		}
+	}
+	for _, n := range a.others() {
+		if slices.ContainsFunc(n.Addresses(), func(x string) bool { return slices.Contains(a.Self.Addresses(), x) }) {
+			return p, model.Errorf(model.ErrInvalid, "this machine has an address of node %s; "+
+				"restore it as that node with --node-name %[1]s, or correct /etc/sauh/agent.json", n.Name)
+		}
+	}
+	for _, n := range a.lost() {
+		p.Lost = append(p.Lost, n.Name)
+	}
+	if _, known := a.Node(a.Self.Name); !known {
+		p.Warnings = append(p.Warnings, "the backup has no node "+a.Self.Name+", so it is added without guests; "+
+			"use --node-name to take the place of another node")
+	}
+	if old := a.earlierRelease(); len(old) > 0 {
+		p.Warnings = append(p.Warnings, strings.Join(old, ", ")+" ran an earlier release, which does not notice a "+
+			"recovery and can start guests a second time; upgrade Sauh on such a node before you reconnect it")
+	}
+	var refusal error
+	if p.Reachable, refusal = a.checkNetwork(ctx); refusal != nil {
+		p.Refusal = refusal.Error()
+	}
+	return p, nil
+}
+
+// guests predicts what becomes of the other nodes' guests.
+func (a *Attempt) guests() []api.RecoveryGuest {
+	all := a.board().set.All
+	// What cannot be read moves no guest.
+	resources, _ := state.Effective(a.snap, state.HAResourcesKey, pveconf.ParseHAResources)
+	protected, _ := state.ProtectedIn(a.snap)
+	states := guest.StatesOf(resources.Value)
+	out := []api.RecoveryGuest{}
+	for _, g := range state.GuestsIn(a.snap) {
+		if g.Node == a.Self.Name {
+			continue
+		}
+		local := failover.LocalDisks(g.Config, all)
+		movable := len(local) == 0
+		byHA := movable && (states[g.ID] == pveconf.HAStarted || states[g.ID] == pveconf.HAStopped)
+		replicas, _ := failover.ReplicasOf(a.snap, g.ID, g.Node, local, time.Now())
+		for _, r := range replicas {
+			if !movable && r.Job.Target == a.Self.Name {
+				movable, byHA = true, states[g.ID] == pveconf.HAStarted && r.Lost <= r.Bound
+			}
+		}
+		row := api.RecoveryGuest{VMID: g.ID, Node: g.Node, Outcome: api.GuestCanFailOver}
+		row.Name, _ = g.Config.Get("name")
+		switch {
+		case !movable || g.Err != nil || a.Self.Witness || a.waitsFor(g.Node):
+			row.Outcome = api.GuestWaitsForNode
+		case byHA && protected[g.ID].Node == g.Node:
+			row.Outcome = api.GuestRecoveredByHA
+		}
+		out = append(out, row)
+	}
+	return out
+}
+
+// waitsFor reports whether the new generation leaves a node's guests alone, by having no liveness record of it.
+func (a *Attempt) waitsFor(node string) bool {
+	_, known := a.snap.Get(model.LivePrefix + node)
+	return a.Restore || !known || slices.Contains(a.Survivors, node)
+}
+
+// checkNetwork returns the nodes that respond, and why the attempt must not go on.
+func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal error) {
+	refuse := func(format string, args ...any) {
+		if refusal == nil {
+			refusal = model.Errorf(model.ErrBusy, format, args...)
+		}
+	}
+	if a.Quorate != nil && a.Quorate() {
+		refuse("cluster %s has quorum and needs no recovery; to give up a dead node, run `sauh cluster remove NODE --force`",
+			a.Cluster.Name)
+	}
+	nodes := a.others()
+	if n, ok := a.Node(a.Self.Name); ok && !slices.ContainsFunc(n.Addresses(), func(x string) bool {
+		return slices.Contains(a.Self.Addresses(), x)
+	}) {
+		nodes = append(nodes, n) // the machine whose place this one takes
+	}
+	reachable = []string{}
+	asker := Asker{Cluster: a.Cluster.UUID, CA: a.CA.Cert, Slowdown: a.Profile.Slowdown}
+	for i, c := range asker.askAll(ctx, nodes) {
+		name := nodes[i].Name
+		if !c.Heard && (a.Heartbeat == nil || !a.Heartbeat(name)) {
+			continue
+		}
+		reachable = append(reachable, name)
+		switch {
+		case c.Status != nil && c.Status.Quorate:
+			refuse("cluster %s is working on node %s; repair the connection to that node, or if this node is not a member, "+
+				"run `sauh cluster key` there and `sauh cluster join` here", a.Cluster.Name, name)
+		case c.Status == nil || name == a.Self.Name:
+			refuse("node %s is running; repair the connection to it, upgrade it if it runs an earlier release, "+
+				"or power it off and retry", name)
+		case !a.Restore && c.Status.Revision > configRevision(a.snap):
+			refuse("node %s is running and has a newer configuration; run `sauh cluster recover --survivors %s` there",
+				name, a.Self.Name)
+		}
+	}
+	if slices.ContainsFunc(reachable, func(name string) bool { return !slices.Contains(a.Survivors, name) }) {
+		names := strings.Join(reachable, ",")
+		refuse("other nodes are still running (%s); if the remaining nodes are lost for good, run `%s --survivors %[1]s` "+
+			"on this node only, and then join the survivors again", names, a.command())
+	}
+	return reachable, refusal
+}
+
+// Observe watches the network and the shared storages for as long as a lease can last. It fails if a lost node shows any
+// sign of life.
+func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
+	b := a.board()
+	probes := func(name string) (map[string][]byte, error) { return b.read(ctx, name, healthGroup) }
+	logf("checking for %s that the lost nodes are silent", a.Profile.TakeAfter().Round(time.Second))
+	before, _ := fromEach(b.names(), probes) // the takeover reports storages that do not respond
+	for end, last := time.Now().Add(a.Profile.TakeAfter()), false; !last; {
+		last = time.Now().After(end)
+		if _, err := a.checkNetwork(ctx); err != nil {
+			return err
+		}
+		if state.Sleep(ctx, a.Profile.Renew); ctx.Err() != nil {
+			return ctx.Err()
+		}
+	}
+	responding := slices.Sorted(maps.Keys(before))
+	after, _ := fromEach(responding, probes)
+	claims, _ := fromEach(responding, func(name string) ([]generation.Marker, error) { return b.claims(ctx, name) })
+	silent := a.lost()
+	if a.Quorate == nil {
+		silent = append(silent, a.Self) // this machine runs no probes
+	}
+	for _, name := range responding {
+		for _, n := range silent {
+			probe := healthGroup + b.nameOf(n.Name)
+			if now, ok := after[name][probe]; ok && !bytes.Equal(now, before[name][probe]) {
+				return model.Errorf(model.ErrBusy, "node %s is running: it cannot be reached, but still writes to storage %s; "+
+					"repair the network, or power the node off and retry", n.Name, name)
+			}
+		}
+		for _, m := range claims[name] {
+			if m.After(a.newest) {
+				a.newest = m.Generation
+			}
+		}
+	}
+	if !a.Restore && a.newest.After(a.generation) {
+		return model.Errorf(model.ErrConflict, "cluster %s was already recovered on node %s; "+
+			"run `sauh cluster key` there, and `sauh cluster join` on this node", a.Cluster.Name, a.newest.Node)
+	}
+	return nil
+}

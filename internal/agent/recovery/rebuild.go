@@ -1,0 +1,75 @@
+package recovery
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// next returns the generation that the attempt starts at the time now.
+func (a *Attempt) next(now time.Time) generation.Generation {
+	newest, epoch := a.generation, uint64(max(a.Dump.Revision, 0))
+	if a.newest.After(newest) {
+		newest = a.newest
+	}
+	lives, _ := mirror.List[model.Live](a.snap, model.LivePrefix) // records drops those that cannot be read
+	for _, live := range lives {
+		epoch = max(epoch, live.Value.Epoch)
+	}
+	g := generation.Next(a.Self.Name, now.Unix(), newest, epoch)
+	g.Survivors = a.Survivors
+	return g
+}
+
+// records returns the contents of the new store, in the order in which the keys were created. The other nodes stay in
+// the cluster as lost nodes, with their guests, so that HA, failover, removal and a later join treat them as usual.
+func (a *Attempt) records(g generation.Generation) []store.KV {
+	var kvs []store.KV
+	for _, kv := range a.Dump.KVs {
+		if perStore(kv.Key) || a.Restore && transient(kv.Key) || hasPrefix(kv.Key, model.NodePrefix) || kv.Key == generation.Key {
+			continue
+		}
+		if node, ok := strings.CutPrefix(kv.Key, model.LivePrefix); ok {
+			var live model.Live
+			if json.Unmarshal(kv.Value, &live) != nil || node != a.Self.Name && a.waitsFor(node) {
+				continue
+			}
+			if node != a.Self.Name {
+				live = lease.Cut(live, a.Self.Name)
+				live.Epoch, live.Covers = g.FirstEpoch(), ""
+				kv.Value = state.MustJSON(live)
+			}
+		}
+		kvs = append(kvs, kv)
+	}
+	slices.SortStableFunc(kvs, func(x, y store.KV) int { return cmp.Compare(x.CreateRevision, y.CreateRevision) })
+	for _, n := range a.others() {
+		kvs = append(kvs, store.KV{Key: model.NodePrefix + n.Name, Value: state.MustJSON(n.AsLost())})
+	}
+	return append(kvs,
+		store.KV{Key: model.NodePrefix + a.Self.Name, Value: state.MustJSON(a.record())},
+		store.KV{Key: generation.Key, Value: state.MustJSON(g)})
+}
+
+// record is Self as the only voter.
+func (a *Attempt) record() model.Node {
+	n := a.Self
+	n.Votes, n.MemberID, n.Lost, n.Leaving, n.Joining = 1, "", false, false, false
+	if old, ok := a.Node(n.Name); ok {
+		n.ID, n.Rack, n.Site, n.Witness = old.ID, old.Rack, old.Site, old.Witness
+		return n
+	}
+	for _, other := range a.Nodes {
+		n.ID = max(n.ID, other.ID+1)
+	}
+	return n
+}

@@ -1,0 +1,16 @@
+package server_test
+
+import (
+	"testing"
+
+	"sauh.dev/sauh/internal/api/apitest"
+)
+
+func TestRecoveryEndpoints(t *testing.T) {
+	transcript(t, "recovery", apitest.New(), `GET /sauh/cluster/snapshots
+POST /sauh/cluster/backup snapshot=20260102T030405Z
+GET /sauh/cluster/recover?survivors=n2
+POST /sauh/cluster/recover survivors=n2
+POST /sauh/cluster/recover clustername=demo&survivors=n2
+POST /sauh/cluster/restore?dry-run=1&nodename=n2 content`)
+}

@@ -1,0 +1,11 @@
+package model
+
+// revokedKey is a PublicKey that no certificate has. An empty one would stand for a release that records no key.
+const revokedKey = "revoked"
+
+// AsLost returns the record that a node keeps when the cluster is recovered without it.
+func (n Node) AsLost() Node {
+	n.Lost, n.Votes, n.MemberID, n.Leaving, n.Joining = true, 0, "", false, false
+	n.PublicKey, n.Certificate = revokedKey, ""
+	return n
+}

@@ -1,0 +1,261 @@
+//go:build room
+
+package labtest
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"sauh.dev/sauh/internal/testutil"
+)
+
+const recoverPage = "recover-cluster.md"
+
+func (r *room) awaitNoQuorum(node string) {
+	r.t.Helper()
+	r.Eventually(node+" has no quorum", patience, func() error {
+		if r.Cluster(node).Quorate {
+			return errors.New("it has one")
+		}
+		return nil
+	})
+}
+
+// awaitSuperseded waits until a node has left the old cluster and says what to do.
+func (r *room) awaitSuperseded(node string) {
+	r.t.Helper()
+	r.Eventually(node+" learns of the recovery", patience, func() error {
+		if a := r.Sauh(node, "cluster status"); !strings.Contains(a.err, "must join again") {
+			return errors.New(a.String())
+		}
+		return nil
+	})
+}
+
+func (r *room) joinAgain(node string) {
+	r.t.Helper()
+	p := r.HowTo(recoverPage, "Add the other nodes again")
+	p.Step(node, "KEY", p.Step("n1"))
+}
+
+func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
+	r := open(t)
+	protected, free := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n1")
+	lost, unmanaged := r.Guest(102).On("n2").Protected(), r.Guest(103).On("n3")
+	r.Must("n3", "vm create 104 --name waits --memory 64")
+	r.Must("n3", "vm set 103 --onboot 1")
+	kept := map[*guest]int{protected: protected.QEMU().pid, free: free.QEMU().pid}
+	ledgers := []*ledger{protected.Ledger(), lost.Ledger()}
+	r.Refused("n1", "cluster recover --yes", "has quorum")
+
+	r.PowerOff("n2")
+	r.Cut("n3")
+	r.awaitNoQuorum("n1")
+	r.Refused("n1", "pvecm expected 1", "sauh cluster recover")
+	r.Refused("n1", "vm create 119", "sauh cluster recover")
+	r.Eventually("the recovery notices n3 on the storage", patience, func() error {
+		a := r.Sauh("n1", "cluster recover --yes")
+		if a.code == 0 {
+			t.Fatal(a)
+		}
+		if !strings.Contains(a.err, "still writes to storage nas") {
+			return errors.New(a.String())
+		}
+		return nil
+	})
+	r.PowerOff("n3")
+	r.Plug("n3")
+
+	p := r.HowTo(recoverPage, "Recover after losing the majority")
+	plan := p.Step("n1")
+	if !strings.Contains(plan, "recovered by HA") || !strings.Contains(plan, "sauh vm failover") {
+		t.Errorf("the plan is:\n%s", plan)
+	}
+	t.Log(p.Step("n1"))
+	if st := r.Cluster("n1"); !st.Quorate || st.ExpectedVotes != 1 || !st.Nodes[1].Lost || !st.Nodes[2].Lost {
+		t.Fatalf("after the recovery: %+v", st)
+	}
+	r.HowTo(recoverPage, "Move a guest that HA does not manage").Step("n1")
+	lost.MustBe("running", "n1", patience)
+	unmanaged.On("n1")
+	for _, l := range ledgers {
+		l.MustGoOn(patience)
+	}
+
+	// The lost nodes return with a quorum of their own, and only the storage can tell them.
+	r.Cut("n1")
+	since := r.PowerOn("n2")
+	r.PowerOn("n3")
+	for _, node := range []string{"n2", "n3"} {
+		r.awaitSuperseded(node)
+		r.Logged(node, agentUnit, r.began, "recovered without this node", "storage nas")
+	}
+	r.Plug("n1")
+	for _, g := range []*guest{protected, free, lost, unmanaged} {
+		for _, process := range g.Processes(since) {
+			if process.node != "n1" {
+				t.Errorf("guest %d ran on a returning node: %v", g.id, &process)
+			}
+		}
+	}
+
+	r.joinAgain("n2")
+	r.joinAgain("n3")
+	r.AllWell()
+	r.Guest(104).MustBe("stopped", "n3", patience)
+	for g, pid := range kept {
+		if now := g.QEMU(); now.pid != pid || now.frozen {
+			t.Errorf("guest %d was process %d, and is %v", g.id, pid, &now)
+		}
+	}
+	lost.Migrate("n1", "n2", true)
+	for _, l := range ledgers {
+		l.MustGoOn(patience)
+		l.MustBeWhole()
+	}
+}
+
+// The majority takes over the guest of an isolated node. Then it loses one node, and the agent of the other hangs, so that
+// the recovery misses a node that still runs guests.
+func TestARecoveryCopesWithATakeoverAndANodeThatStillRuns(t *testing.T) {
+	r := open(t)
+	g := r.Guest(100).On("n1").Protected()
+	r.Guest(101).On("n2")
+	l := g.Ledger()
+	g.MustStartElsewhere("n1", r.Cut("n1"))
+	l.MustGoOn(patience)
+	r.Signal("n2", agentUnit, syscall.SIGSTOP)
+	r.PowerOff("n3")
+	r.awaitNoQuorum("n1")
+
+	done := make(chan reply)
+	go func() { done <- r.Sauh("n1", "cluster recover --yes") }()
+	r.Eventually("n1 claims the storage", patience, func() error {
+		if claims, _ := filepath.Glob(filepath.Join(r.NAS(), ".sauh/fence/generation-*")); len(claims) == 0 {
+			return errors.New("no marker")
+		}
+		return nil
+	})
+	r.Signal("n2", agentUnit, syscall.SIGCONT)
+	r.awaitSuperseded("n2")
+	if a := <-done; a.code != 0 {
+		t.Fatal(a)
+	}
+	r.sampler.catchUp()
+	if left := r.sampler.alive(101); len(left) > 0 {
+		t.Errorf("the superseded node still runs a guest on shared storage: %v", left)
+	}
+	r.Plug("n1")
+	g.MustBe("running", "n1", patience)
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+}
+
+func TestAClusterIsRestoredFromABackup(t *testing.T) {
+	r := open(t)
+	first, second := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n2").Protected()
+	uuid := r.Cluster("n1").UUID
+	const onPage, file = "/root/cluster.gz", "/srv/nas/cluster.gz"
+	p := r.HowTo(recoverPage, "Back up the configuration")
+	p.Step("n3", onPage, file)
+	if out := p.Step("n3"); !strings.Contains(out, "/var/lib/sauh/snapshots/") {
+		t.Errorf("the snapshots are:\n%s", out)
+	}
+	if out := r.HowTo(recoverPage, "Read one file from a backup").Step("n3", onPage, file); !strings.Contains(out, first.name()) {
+		t.Errorf("the backup has %q", out)
+	}
+	r.Refused("n1", "cluster restore --yes "+file, "has quorum")
+
+	for _, node := range r.names {
+		r.PowerOff(node)
+	}
+	for _, node := range []string{"n1", "n3"} { // reinstalled
+		for _, path := range testutil.Value(filepath.Glob(filepath.Join(r.Dir(), "nodes", node, "lib", "*")))(t) {
+			testutil.Must(t, os.RemoveAll(path))
+		}
+		r.PowerOn(node)
+	}
+	r.AgentsAnswer("n1", "n3")
+	t.Log(r.HowTo(recoverPage, "Restore a backup").Step("n1", onPage, file))
+	first.MustBe("running", "n1", patience)
+	if row, err := second.FindAt("n1"); err != nil || row.Node != "n2" || r.Cluster("n1").UUID != uuid {
+		t.Errorf("before n2 has joined, its guest is %+v: %v", row, err)
+	}
+	r.Refused("n3", "cluster restore --yes "+file, "is working on node n1")
+
+	r.PowerOn("n2")
+	r.awaitSuperseded("n2")
+	r.joinAgain("n2")
+	r.joinAgain("n3")
+	r.AllWell()
+	second.MustBe("running", "n2", patience)
+	second.MustAnswer(patience)
+}
+
+func TestTwoSurvivorsOfFiveRecoverTogether(t *testing.T) {
+	r := fresh(t, "room", 5)
+	r.BuildCluster()
+	r.AllWell()
+	protected, free := r.Guest(100).On("n2").Protected(), r.Guest(101).On("n2")
+	pid := free.QEMU().pid
+	for _, node := range r.names[2:] {
+		r.PowerOff(node)
+	}
+	r.awaitNoQuorum("n1")
+	r.awaitNoQuorum("n2")
+	r.Eventually("only n2 is heard", patience, func() error {
+		if a := r.Sauh("n1", "cluster recover --yes"); !strings.Contains(a.err, "`sauh cluster recover --survivors n2`") {
+			return errors.New(a.String())
+		}
+		return nil
+	})
+	r.HowTo(recoverPage, "Recover with several survivors").Step("n1")
+	r.joinAgain("n2")
+	protected.MustBe("running", "n2", patience)
+	protected.MustAnswer(patience)
+	if now := free.QEMU(); now.pid != pid || r.Cluster("n2").ExpectedVotes != 2 {
+		t.Errorf("guest 101 was process %d and is %v; the cluster is %+v", pid, &now, r.Cluster("n2"))
+	}
+	for _, node := range r.names[2:] {
+		r.Must("n2", "cluster remove "+node)
+	}
+}
+
+func TestALostNodeOfThePreviousReleaseIsReportedUntilItIsUpgraded(t *testing.T) {
+	current := testutil.Value(binary("SAUH_BIN", "sauh"))(t)
+	r := openPrevious(t, previousRelease(t))
+	upgrade := func(node string) {
+		r.install(node, current)
+		r.Shell(node, "systemctl restart sauh-agent")
+		r.AgentsAnswer(node)
+	}
+	g := r.Guest(100).On("n2").Protected()
+	r.PowerOff("n2")
+	r.PowerOff("n3")
+	upgrade("n1")
+	r.Eventually("n1 is recovered", patience, func() error {
+		if a := r.Sauh("n1", "cluster recover --yes"); a.code != 0 {
+			return errors.New(a.String())
+		} else if !strings.Contains(a.err, "n2, n3 ran an earlier release") {
+			t.Errorf("no warning: %s", a)
+		}
+		return nil
+	})
+	g.MustBe("running", "n1", patience)
+
+	r.PowerOn("n2")
+	r.Eventually("doctor reports n2", patience, func() error {
+		if a := r.Sauh("n1", "doctor --output json"); !strings.Contains(a.out, "other-generation") {
+			return fmt.Errorf("%s", a)
+		}
+		return nil
+	})
+	upgrade("n2")
+	r.awaitSuperseded("n2")
+	r.joinAgain("n2")
+}
