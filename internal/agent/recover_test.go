@@ -72,7 +72,7 @@ func (m *machine) awaitMember(quorate bool) {
 
 func (m *machine) join(member *machine) {
 	m.t.Helper()
-	key := testutil.Value(member.ClusterKey(m.t.Context(), 0))(m.t)
+	key := testutil.Value(member.ClusterKey(m.t.Context(), time.Hour))(m.t)
 	testutil.Must(m.t, m.Join(m.t.Context(), key.Key, ""))
 	m.awaitMember(true)
 }

@@ -196,18 +196,21 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 // cluster's record, read before the nodes were, is compared and written again,
 // so that of two joins at once one starts over and no number is given twice.
 func (m *Service) reserve(ctx context.Context, r JoinRequest, s mirror.Record[joinSecret], cluster store.KV, n model.Node) error {
-	t, err := m.vacate(ctx, n.Name)
+	vacate, err := m.vacate(ctx, n.Name)
 	if err != nil {
 		return state.WriteError("admit "+n.Name, err)
 	}
-	t.If = append(t.If,
-		store.Cond{Key: model.JoinPrefix + r.ID, Revision: s.Revision},
-		store.Cond{Key: model.ClusterKey, Revision: cluster.ModRevision})
-	t.Then = append(t.Then,
-		store.Delete(model.JoinPrefix+r.ID),
-		store.Put(model.NodePrefix+n.Name, state.MustJSON(n)),
-		store.Put(model.ClusterKey, cluster.Value))
-	_, err = m.Store.Txn(ctx, t)
+	_, err = m.Store.Txn(ctx, store.Txn{
+		If: append([]store.Cond{
+			{Key: model.JoinPrefix + r.ID, Revision: s.Revision},
+			{Key: model.ClusterKey, Revision: cluster.ModRevision},
+		}, vacate.If...),
+		Then: append([]store.Op{
+			store.Delete(model.JoinPrefix + r.ID),
+			store.Put(model.NodePrefix+n.Name, state.MustJSON(n)),
+			store.Put(model.ClusterKey, cluster.Value),
+		}, vacate.Then...),
+	})
 	return state.WriteError("admit "+n.Name, err)
 }
 
