@@ -72,11 +72,18 @@ func Run(ctx context.Context, opts Options) error {
 	if opts.Log == nil {
 		opts.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))
 	}
-	a, err := New(ctx, opts)
-	if err != nil {
-		return err
+	for {
+		a, err := New(ctx, opts)
+		if err == nil {
+			err = a.run(ctx)
+		}
+		if !errors.Is(err, errRestart) {
+			return err
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
 	}
-	return a.run(ctx)
 }
 
 // New returns an agent that is not running yet. It creates the agent's directories and opens its task list.
@@ -112,6 +119,8 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 // run serves the local socket, starts the membership that is recorded, and
 // stops both in order when ctx is done. Guests run on.
 func (a *Agent) run(ctx context.Context) error {
+	ctx, end := context.WithCancel(ctx)
+	defer end()
 	ln, err := listenUnix(ctx, a.Opts.Paths.APISocket())
 	if err != nil {
 		return err
@@ -152,6 +161,7 @@ func (a *Agent) run(ctx context.Context) error {
 	stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
 	_ = srv.Shutdown(stop)
+	end()
 	a.wg.Wait()
 	if err != nil && !errors.Is(err, http.ErrServerClosed) {
 		return fmt.Errorf("agent: %w", err)
@@ -214,6 +224,9 @@ func (a *Agent) refuseWhileStarting() error {
 		return fmt.Errorf("read this node's membership: %w", err)
 	}
 	if ms != nil {
+		if err := storeRefusal(a.Opts.Paths); err != nil {
+			return err
+		}
 		return model.Errorf(model.ErrUnavailable, "this node is a member of cluster %s, but its agent is starting or stopping; retry later", ms.Cluster.Name)
 	}
 	return nil

@@ -39,6 +39,7 @@ func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
 	info.Node, info.Version, info.AgentPID = a.nodeName(), a.Opts.Version.Version, os.Getpid()
 	if m := a.Current.Load(); m != nil {
 		info.ClusterMember = true
+		info.Store = m.storeStatus(a.Opts.Paths)
 		info.Guard = guardStatus(m.Liveness.Status())
 		info.CommonCPU = m.Roster.CommonCPU(info.Accel)
 		info.CommonLevel = cpu.Level(info.CommonCPU)

@@ -71,6 +71,9 @@ func Examine(ctx context.Context, o Options) core.Node {
 	}
 	n := doctor.Examine(ctx, doctor.Limit, looks)
 	n.Name, n.Member = self.Name, ms != nil
+	if ms != nil {
+		n.Store = storeFacts(stoppedStoreStatus(o.Paths, true))
+	}
 	if err := errors.Join(err, merr); err != nil {
 		n.Unseen = append(n.Unseen, core.Unseen{What: "agent configuration", Why: err.Error()})
 	}
@@ -84,6 +87,7 @@ func (a *Agent) examine(ctx context.Context) core.Node {
 	n.Name, n.Agent = self.Name, true
 	if errors.Is(a.refuseWhileStarting(), model.ErrUnavailable) {
 		n.Member, n.Starting = true, true
+		n.Store = storeFacts(stoppedStoreStatus(a.Opts.Paths, false))
 	}
 	return n
 }
@@ -116,6 +120,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		n = n.WithoutGuests()
 	}
 	n.Name, n.Agent, n.Member, n.Firewall = m.Name, true, true, m.NodeFilter.Problem()
+	n.Store = storeFacts(m.storeStatus(a.Opts.Paths))
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason
 	}

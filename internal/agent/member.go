@@ -36,6 +36,7 @@ import (
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/readdress"
 	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/removal"
 	"sauh.dev/sauh/internal/agent/replication"
@@ -73,6 +74,7 @@ type Member struct {
 	Events      *events.Journal
 	Peers       *peer.Client
 	Membership  *membership.Service
+	Readdress   *readdress.Service
 	Storages    *storages.Service
 	ConfigFiles *configfiles.Service
 
@@ -180,7 +182,7 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 			a.Log.Warn("multipath is unavailable, a link failure will interrupt connections", "err", err)
 		}
 	})
-	if err := m.openStore(ctx, p, ms, times); err != nil {
+	if err := m.openStore(ctx, p, ms, times, a.Cfg.StoreQuotaMiB); err != nil {
 		m.Cancel()
 		m.Routines.Wait()
 		return nil, err
@@ -288,6 +290,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Storages.UnmountRemoved(m.Ctx, m.Log) })
 	m.Routines.Go(func() { m.Failovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Idle.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Readdress.Run(m.Ctx) })
 	m.Routines.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks}).Runner(m.Ctx))
 	m.MountConfig(a)
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)

@@ -14,7 +14,7 @@ import (
 )
 
 // openStore starts this node's store: its own member if it has a vote, and a client of the voters otherwise.
-func (m *Member) openStore(ctx context.Context, p nodeconfig.Paths, ms *nodeconfig.Membership, times lease.Params) (err error) {
+func (m *Member) openStore(ctx context.Context, p nodeconfig.Paths, ms *nodeconfig.Membership, times lease.Params, quotaMiB int64) (err error) {
 	_, unrecorded := os.Stat(p.Membership()) // it is written after the store's first start
 	m.client.VerifyConnection = m.verifyServer
 	m.Directory = voting.NewDirectory(ms, p.Nodes(), m.client)
@@ -23,7 +23,8 @@ func (m *Member) openStore(ctx context.Context, p nodeconfig.Paths, ms *nodeconf
 			Name: m.Name, DataDir: p.StoreData(), Addresses: ms.Node.Addresses(),
 			TLS: etcd.TLSFiles{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()}, Token: ms.Cluster.UUID,
 			Initial: ms.Initial, Existing: ms.Existing, HasRun: unrecorded == nil,
-			Slowdown: times.Slowdown, Logger: m.Log.With("part", "store"), Verify: m.verifyStorePeer,
+			QuotaBytes: quotaMiB << 20,
+			Slowdown:   times.Slowdown, Logger: m.Log.With("part", "store"), Verify: m.verifyStorePeer,
 		},
 		Network: m.Directory, Verify: m.Directory.Verify,
 		Fallback: func() (dump.Dump, error) { return recovery.SnapshotsIn(p).Newest(ms.Cluster.UUID) },

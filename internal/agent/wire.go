@@ -54,6 +54,7 @@ import (
 func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
 	m.wireState(a, times)
+	m.Readdress = m.newReaddress(a)
 	m.wireStartPath(a, times)
 	m.wireGuests(a)
 	m.wireMigration(a)
@@ -116,6 +117,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	})
 	m.NodeFilter = nicfilter.NewNodeFilter(nicfilter.NodeDeps{
 		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Networks: network.LocalNetworks, Set: new(network.NodeFilter).Set,
+		Moved: m.Readdress.Moved,
 	})
 	m.FirewallLog = nicfilter.NewPacketLog(nicfilter.LogDeps{Log: m.Log, Mirror: m.Mirror, Read: network.ReadPacketLog})
 	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{

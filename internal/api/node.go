@@ -64,6 +64,8 @@ type NodeInfo struct {
 	CommonCPU   []string `json:"common_cpu,omitempty"`
 	CommonLevel string   `json:"common_level,omitempty"`
 	Machine     Machine  `json:"machine"`
+	// Store is nil on a node that is not a cluster member.
+	Store *StoreStatus `json:"store,omitempty"`
 }
 
 // Interface is a network interface of a node.

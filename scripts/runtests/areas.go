@@ -17,7 +17,7 @@ type labArea struct {
 // labAreas puts each lab test into exactly one area; a test checks that. Quick areas come first.
 func labAreas() []labArea {
 	return []labArea{
-		{"cluster", "", lab("access", "cluster", "down", "files", "input", "join", "networks", "quorum")},
+		{"cluster", "", lab("access", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore")},
 		{"guests", "", lab("console", "disks", "firewall", "grow", "import", "life", "nodefirewall", "power")},
 		{"migration", "", lab("drain", "migrate*", "movedisk")},
 		{"ha", "", lab("ha", "health", "hung", "leave", "silence")},

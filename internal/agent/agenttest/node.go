@@ -520,3 +520,6 @@ func (n *Node) Fence() model.Live {
 func (n *Node) Peers(config *tls.Config) *peer.Client {
 	return peer.New(peer.Deps{Node: "n1", Log: n.Agent.Log, Mirror: n.Member.Mirror, Roster: n.Member.Roster, TLS: config})
 }
+
+// UpdateMember implements membership.Store. Tests with this store never change addresses.
+func (s *Store) UpdateMember(context.Context, string, []string) error { return errors.ErrUnsupported }

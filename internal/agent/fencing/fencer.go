@@ -153,7 +153,7 @@ func (f *Fencer) Set(snap mirror.Snapshot, key SetKey) *fence.Set {
 		cfg = slices.DeleteFunc(cfg, func(m pveconf.FenceMethod) bool { return m.Name() != key.Method })
 	}
 	s := fence.Build(cfg, fence.Node{
-		Name: key.Node, UUID: node.Value.UUID, Addresses: []string{node.Value.Cluster, node.Value.Mgmt}, Guests: guests,
+		Name: key.Node, UUID: node.Value.UUID, Addresses: node.Value.AllAddresses(), Guests: guests,
 		RBD: UsableRBD(storages.Value),
 	}, fence.Env{
 		Secret: func(path string) (string, error) {
@@ -175,7 +175,7 @@ func (f *Fencer) Set(snap mirror.Snapshot, key SetKey) *fence.Set {
 func memberAddresses(s mirror.Snapshot) (all []string) {
 	nodes, _ := mirror.List[model.Node](s, model.NodePrefix) // one that cannot be read is no member to Ceph
 	for _, n := range nodes {
-		all = append(all, n.Value.Cluster, n.Value.Mgmt)
+		all = append(all, n.Value.AllAddresses()...)
 	}
 	return all
 }

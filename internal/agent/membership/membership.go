@@ -201,6 +201,7 @@ type storeMembers interface {
 	AddLearner(ctx context.Context, name string, peerURLs []string) (id string, err error)
 	Promote(ctx context.Context, id string) error
 	RemoveMember(ctx context.Context, id string) error
+	UpdateMember(ctx context.Context, id string, peerURLs []string) error
 }
 
 // PeerURLs returns the URLs at which the store's members reach a node.

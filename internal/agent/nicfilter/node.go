@@ -23,6 +23,8 @@ type NodeDeps struct {
 	Mirror *mirror.Mirror
 	// Networks is network.LocalNetworks.
 	Networks func(addresses ...string) ([]netip.Prefix, error)
+	// Moved, if not nil, returns addresses of members that their records lack.
+	Moved func() []netip.Addr
 	// Set is network.NodeFilter.Set.
 	Set func(ctx context.Context, cluster *firewall.File, node firewall.Node) error
 }
@@ -84,7 +86,7 @@ func (f *NodeFilter) apply(ctx context.Context) error {
 		return err // rules without one of the members would cut it off
 	}
 	for _, m := range members {
-		for _, text := range []string{m.Value.Mgmt, m.Value.Cluster} {
+		for _, text := range m.Value.AllAddresses() {
 			if a, err := netip.ParseAddr(text); err == nil {
 				node.Members = append(node.Members, a.WithZone("").Unmap())
 			}
@@ -95,6 +97,9 @@ func (f *NodeFilter) apply(ctx context.Context) error {
 		if node.Networks, err = f.Networks(m.Value.Mgmt, m.Value.Cluster); err != nil {
 			return err
 		}
+	}
+	if f.Moved != nil {
+		node.Members = append(node.Members, f.Moved()...)
 	}
 	node.Migration, node.Ceph = serviceNetworks(s)
 	return f.Set(ctx, cluster, node)

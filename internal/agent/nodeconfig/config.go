@@ -32,7 +32,12 @@ type Config struct {
 	WebURL string `json:"web_url"`
 	// LocalStorage is the directory of the storage "local" in a cluster that this node creates; "" for no such storage.
 	LocalStorage string `json:"local_storage"`
+	// StoreQuotaMiB is the size at which this node's copy of the configuration store refuses writes; 0 means 1024.
+	StoreQuotaMiB int64 `json:"store_quota_mib,omitempty"`
 }
+
+// The smallest quota holds a few of the largest transactions, and the largest is the most that etcd recommends.
+const minStoreQuotaMiB, maxStoreQuotaMiB = 16, 8192
 
 // Paths says where the agent keeps things. DefaultPaths is what everybody uses; tests have their own.
 type Paths struct {
@@ -148,6 +153,9 @@ func LoadConfig(path string) (Config, error) {
 		if u, err := url.Parse(c.WebURL); err != nil || u.Hostname() == "" || c.WebURL != "https://"+u.Host {
 			return c, fmt.Errorf("%s: web_url: %q is not an address such as https://n1.example.com:8006", path, c.WebURL)
 		}
+	}
+	if q := c.StoreQuotaMiB; q != 0 && (q < minStoreQuotaMiB || q > maxStoreQuotaMiB) {
+		return c, fmt.Errorf("%s: store_quota_mib: %d is not between %d and %d", path, q, minStoreQuotaMiB, maxStoreQuotaMiB)
 	}
 	if err := model.ValidateNodeName(c.Node); err != nil {
 		return c, fmt.Errorf("%s: %w", path, err)

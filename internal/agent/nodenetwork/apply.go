@@ -37,11 +37,14 @@ func (s *Service) ApplyNetwork(ctx context.Context, wait time.Duration) (string,
 	if err != nil {
 		return "", err
 	}
-	own := s.ownAddresses()
-	if err := netconf.CheckApply(host, f.current, f.staged, own[:]); err != nil {
+	r, err := s.planAddresses(ctx, f)
+	if err != nil {
 		return "", err
 	}
-	return s.startLocked(ctx, func(ctx context.Context, t *task.Task) error { return s.apply(ctx, t, f, host, wait) })
+	if err := netconf.CheckApply(host, f.current, f.staged, r.kept); err != nil {
+		return "", err
+	}
+	return s.startLocked(ctx, func(ctx context.Context, t *task.Task) error { return s.apply(ctx, t, f, r, host, wait) })
 }
 
 // startLocked refuses other changes until the task has finished.
@@ -57,7 +60,7 @@ func (s *Service) startLocked(ctx context.Context, run func(context.Context, *ta
 	return upid, err
 }
 
-func (s *Service) apply(ctx context.Context, t *task.Task, f files, host netconf.Host, wait time.Duration) error {
+func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumbering, host netconf.Host, wait time.Duration) error {
 	if !f.changed() {
 		t.Logf("NOTE: no changes are staged, so nothing was reloaded")
 		return nil
@@ -76,6 +79,17 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, host netconf
 	for _, name := range names(append(down, broken...)) {
 		t.Logf("ignoring %s, which does not answer before the change", name)
 	}
+	if len(r.replaced) > 0 {
+		release, err := s.Addresses.Announce(ctx, r.to)
+		if err != nil {
+			return err
+		}
+		defer release()
+	}
+	required, dropped := r.after(targets)
+	for _, name := range names(dropped) {
+		t.Logf("ignoring %s, which is outside this node's new subnet", name)
+	}
 	left, err := s.Left(ctx)
 	critical := s.critical()
 	if err != nil && critical {
@@ -93,12 +107,12 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, host netconf
 	if err := errors.Join(ctx.Err(), sys.WriteFile(s.trialFile(), []byte(f.staged.String()))); err != nil {
 		return err
 	}
-	reason := s.try(ctx, t, trial, deadline, targets, f.current, func(ctx context.Context) ([]string, error) {
+	reason := s.try(ctx, t, trial, deadline, required, f.current, func(ctx context.Context) ([]string, error) {
 		return s.Machine.Reload(ctx, f.current, f.staged, host)
 	})
 	if reason == "" {
 		if err = s.commit(t, f); err == nil {
-			return nil
+			return s.switchAddresses(t, r)
 		}
 		reason = err.Error()
 	}

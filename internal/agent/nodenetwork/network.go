@@ -55,7 +55,8 @@ type Deps struct {
 	// HAGuests counts the HA resources of this node and of the cluster.
 	HAGuests func() (local, all int)
 	// Storages returns when the last successful probe of each shared storage in use started.
-	Storages func() map[string]time.Time
+	Storages  func() map[string]time.Time
+	Addresses Addresses
 	// Machine is nil for the real one.
 	Machine Machine
 }

@@ -50,22 +50,23 @@ type Backend struct {
 	Removal      api.Removal
 	Certificates api.NodeCertificates
 	// Access is nil on a node that is no member: root alone can use it, over its socket.
-	Access       api.Access
-	OpenID       api.OpenID
-	Measurements api.Measurements
-	Events       api.Events
-	Surroundings api.Surroundings
-	Notes        api.NodeNotes
-	Firewalls    api.Firewalls
-	FirewallLog  api.FirewallLog
-	System       api.NodeSystem
-	NodeDisks    api.NodeDisks
-	Network      api.NodeNetwork
-	Preflight    api.MigrationChecks
-	Hardware     api.Hardware
-	Features     api.GuestFeatures
-	Addresses    api.AddressBook
-	TaskRunner   api.TaskRunner
+	Access        api.Access
+	OpenID        api.OpenID
+	Measurements  api.Measurements
+	Events        api.Events
+	Surroundings  api.Surroundings
+	Notes         api.NodeNotes
+	Firewalls     api.Firewalls
+	FirewallLog   api.FirewallLog
+	System        api.NodeSystem
+	NodeDisks     api.NodeDisks
+	Network       api.NodeNetwork
+	NodeAddresses api.NodeAddresses
+	Preflight     api.MigrationChecks
+	Hardware      api.Hardware
+	Features      api.GuestFeatures
+	Addresses     api.AddressBook
+	TaskRunner    api.TaskRunner
 	// Login lets somebody log in to this node: user without being asked, or whoever gives his name and password if that is "".
 	Login func(user string) (api.Terminal, error)
 }

@@ -87,6 +87,8 @@ func ownChecks() map[string]access.Check {
 		"PUT /sauh/nodes/{node}/network":                          needs("/nodes/{node}", "Sys.Modify"),
 		"POST /sauh/nodes/{node}/certificate/renew":               needs("/nodes/{node}", "Sys.Modify"),
 		"GET /sauh/orphans":                                       audit,
+		"PUT /sauh/nodes/{node}/addresses":                        needs("/", "Sys.Modify"), // it changes every node's firewall
+		"PUT /sauh/cluster/addresses":                             needs("/", "Sys.Modify"),
 		"GET /sauh/tasks":                                         access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks":                            access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks/{upid}":                     access.LoggedIn{}, // and checkUPID

@@ -96,6 +96,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		cluster.NewEvents(b.Events, opts.ConsolePatience).Routes(),
 		node.NewHost(b.Surroundings).Routes(),
 		node.NewNetwork(b.Surroundings, b.Network).Routes(),
+		node.NewAddresses(b.NodeAddresses).Routes(),
 		node.NewSystem(b.System).Routes(),
 		node.NewDisks(b.NodeDisks).Routes(),
 		node.NewNotes(b.Notes).Routes(),

@@ -21,7 +21,7 @@ import (
 
 func nodeCommand(env *command.Env) *cobra.Command {
 	return command.Group("node", "Manage nodes", "  sauh node list\n  sauh node status n2\n  sauh node reboot n2",
-		nodeList(env), nodeStatus(env), nodeLabel(env), nodeCertificate(env),
+		nodeList(env), nodeStatus(env), nodeLabel(env), nodeAddress(env), nodeCertificate(env),
 		nodeServices(env), nodeService(env), nodeTime(env), nodeJournal(env), nodeReport(env),
 		nodeEnd(env, "shutdown", "Shut down a node after applying the shutdown policy to its guests"),
 		nodeEnd(env, "reboot", "Reboot a node after applying the shutdown policy to its guests"), nodeDrain(env), nodeDown(env))
@@ -169,7 +169,19 @@ func printNode(w io.Writer, in api.NodeInfo) {
 		"Node", in.Node, "Uptime", output.Seconds(in.UptimeSec), "CPU", fmt.Sprintf("%s of %d", units.FormatPercent(in.CPU), in.CPUs),
 		"Memory", units.FormatBytes(in.MemoryUsed) + " of " + units.FormatBytes(in.MemoryTotal), "KSM", merging(in.Merging), "Sauh", in.Version, "QEMU", in.QEMU,
 		"Acceleration", accel, "CPU level", processors(in), "Agent PID", output.Number(in.AgentPID), "Cluster member", output.YesNo(in.ClusterMember),
-	}, guardFacts(in)...)...)
+	}, append(storeFacts(in.Store), guardFacts(in)...)...)...)
+}
+
+func storeFacts(s *api.StoreStatus) []string {
+	switch {
+	case s == nil:
+		return nil
+	case s.Problem != "":
+		return []string{"Store", s.State + ": " + s.Problem}
+	case s.QuotaBytes == 0:
+		return []string{"Store", s.State + ", client of the voters"}
+	}
+	return []string{"Store", s.State + ", " + units.FormatBytes(s.SizeBytes) + " of " + units.FormatBytes(s.QuotaBytes)}
 }
 
 func guardFacts(in api.NodeInfo) []string {

@@ -159,6 +159,10 @@ func complained(c Code) sign {
 	return sign{c, func(f *Facts) { f.Cluster.Problems = []Complaint{{c, "line 3"}} }, "", "line 3", func(f *Facts) { f.Cluster.Problems = []Complaint{} }}
 }
 
+func storeSign(c Code) sign {
+	return sign{c, first(func(n *Node) { n.Store = &Complaint{c, "details"} }), "n1", "details", first(func(*Node) {})}
+}
+
 // togetherSigns take several nodes to be seen.
 func togetherSigns() []sign {
 	// between changes the ways in the cluster network between n3 and all others.
@@ -202,6 +206,7 @@ func machineSigns() []sign {
 	}
 	return []sign{
 		{AgentDown, first(func(n *Node) { n.Agent = false }), "n1", "", first(func(*Node) {})},
+		storeSign(StoreDamaged), storeSign(StoreNoSpace), storeSign(StoreFull),
 		{AgentStarting, first(func(n *Node) { n.Starting = true }), "n1", "", first(func(n *Node) { n.Agent, n.Starting = false, true })},
 		{NoCluster, first(func(n *Node) { n.Member = false }), "n1", "", first(func(n *Node) { n.Agent, n.Member = false, false })},
 		{

@@ -94,6 +94,8 @@ type Node struct {
 	Guard        *Guard        `json:"guard,omitempty"`
 	KSM          *KSM          `json:"ksm,omitempty"`
 	Certificates []Certificate `json:"certificates,omitempty"`
+	// Store is what is wrong with the node's copy of the configuration store, or nil.
+	Store *Complaint `json:"store,omitempty"`
 	// LVMUnfiltered is set if the node has both OpenZFS and LVM, and LVM scans zvols.
 	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
 }

@@ -62,6 +62,9 @@ func (f *findings) node(n Node) {
 	case !n.Member:
 		f.add(n.Name, NoCluster, "")
 	}
+	if n.Store != nil {
+		f.add(n.Name, n.Store.Code, "%s", n.Store.Text)
+	}
 	for _, u := range n.Unseen {
 		f.add(n.Name, NotLookedAt, "%s: %s", u.What, u.Why)
 	}

@@ -53,6 +53,9 @@ const (
 	DiskSlow         Code = "disk-slow"
 	DiskFull         Code = "disk-full"
 	DiskFilling      Code = "disk-filling"
+	StoreDamaged     Code = "store-damaged"
+	StoreNoSpace     Code = "store-no-space"
+	StoreFull        Code = "store-full"
 	StorageLost      Code = "storage-lost"
 	GuestsCutOff     Code = "guests-cut-off"
 	FirewallFailed   Code = "firewall-failed"
@@ -109,6 +112,23 @@ func Problems() []Problem {
 				"When only one instance is running and you have checked its disks, run 'sauh ha acknowledge vm:VMID'.",
 		},
 		{
+			StoreDamaged, Error,
+			"A node's copy of the configuration store is damaged.",
+			"While its agent runs, the node keeps its guests and resynchronizes as soon as the other nodes have quorum. " +
+				"If no majority of the nodes is intact, run 'sauh cluster recover', preferably on an intact node. Check the disk.",
+		},
+		{
+			StoreNoSpace, Error,
+			"A node's disk has no space for the configuration store, so the node does not vote.",
+			"Free up space on that file system. The node then continues by itself.",
+		},
+		{
+			StoreFull, Error,
+			"The configuration store has reached its size limit and refuses changes.",
+			"Wait a minute while it discards old revisions. If the problem persists, raise store_quota_mib " +
+				"(default 1024) in /etc/sauh/agent.json on each voter, and restart its agent.",
+		},
+		{
 			NoQuorum, Error,
 			"The cluster has no quorum: the configuration cannot be changed, and guests are not recovered.",
 			"Bring more nodes online: power them on, or repair the network between them.",
@@ -132,7 +152,8 @@ func Problems() []Problem {
 		{
 			AddressMissing, Error,
 			"A node does not have the address that is registered in the cluster.",
-			"Assign the address to an interface or, if the node is not in a cluster, correct /etc/sauh/agent.json.",
+			"Assign the address to an interface, or switch to another one with 'sauh node address NODE --mgmt ADDRESS' or " +
+				"'--cluster ADDRESS'. If the node is not in a cluster, correct /etc/sauh/agent.json.",
 		},
 		{
 			AddressTwice, Error,
@@ -166,7 +187,7 @@ func Problems() []Problem {
 			DiskFull, Error,
 			"A disk is full or nearly full.",
 			"Free up space or enlarge the disk. " +
-				"Guests pause when their storage is full, and the agent exits if the configuration store cannot write.",
+				"Guests pause when their storage is full, and a node stops voting when its configuration store cannot write.",
 		},
 		{
 			StorageLost, Error,

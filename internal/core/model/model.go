@@ -57,6 +57,9 @@ type Node struct {
 	// Mgmt and Cluster are the node's IP addresses in its two networks.
 	Mgmt    string `json:"mgmt"`
 	Cluster string `json:"cluster"`
+	// Aliases are further addresses of the node, separated by spaces: those to which it is changing, and former ones
+	// that it still uses. Firewalls admit them, and fencing blocks them.
+	Aliases string `json:"aliases,omitempty"`
 	Votes   int    `json:"votes"`
 	// MemberID is the store's own number of the node, in hexadecimal; empty until it is a voter.
 	MemberID string `json:"member_id,omitempty"`

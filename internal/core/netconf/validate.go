@@ -203,7 +203,7 @@ func CheckApply(h Host, current, staged *Config, keep []netip.Addr) error {
 	for _, addr := range keep {
 		if name := current.holder(addr); name != "" && staged.holder(addr) == "" {
 			return model.Errorf(model.ErrInvalid, "the cluster reaches this node at %s, which %s has now; "+
-				"assign that address to an interface with autostart, or revert the changes", addr, name)
+				"assign that address to an interface with autostart, replace it by one new address on %[2]s, or revert the changes", addr, name)
 		}
 	}
 	for addr, peer := range h.Peers { // the staged file may have been written by hand

@@ -394,6 +394,7 @@ export interface Node {
   guard?: Guard;
   ksm?: KSM;
   certificates?: Certificate[];
+  store?: Complaint;
   lvm_unfiltered?: boolean;
 }
 
@@ -417,6 +418,7 @@ export interface NodeInfo {
   common_cpu?: string[];
   common_level?: string;
   machine: Machine;
+  store?: StoreStatus;
 }
 
 export interface NodeReference {
@@ -435,6 +437,7 @@ export interface NodeStatus {
   nodeid: number;
   mgmt: string;
   cluster: string;
+  aliases?: string;
   votes: number;
   member_id?: string;
   joined: number;
@@ -442,6 +445,7 @@ export interface NodeStatus {
   site?: string;
   leaving?: boolean;
   joining?: boolean;
+  lost?: boolean;
   witness?: boolean;
   memory_mib?: number;
   cpus?: number;
@@ -562,6 +566,14 @@ export interface StorageInfo {
   avail: number;
   keys?: Record<string, string>;
   digest?: string;
+}
+
+export interface StoreStatus {
+  state: string;
+  problem?: string;
+  size: number;
+  in_use: number;
+  quota: number;
 }
 
 export interface Task {

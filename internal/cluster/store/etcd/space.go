@@ -15,7 +15,8 @@ var ErrDiskFull = errors.New("the configuration store has no disk space")
 // minFreeBytes is what a member needs to start: two log segments, a copy of a torn one, and growth of the database.
 const minFreeBytes = 4 * walSegmentBytes
 
-func diskFull(dir string) error {
+// DiskFull returns the error that matches [ErrDiskFull] for a data directory.
+func DiskFull(dir string) error {
 	return fmt.Errorf("%w: free at least %d MiB on the file system of %s", ErrDiskFull, minFreeBytes>>20, dir)
 }
 
@@ -40,7 +41,7 @@ func freeBytes(dir string) (int64, error) {
 // CheckSpace returns an error that matches [ErrDiskFull] if a member cannot start in dir for lack of space.
 func CheckSpace(dir string) error {
 	if free, err := freeBytes(dir); err == nil && free < minFreeBytes {
-		return diskFull(dir)
+		return DiskFull(dir)
 	}
 	return nil
 }

@@ -76,7 +76,7 @@ func (h exitHook) explain(message string, fields []zapcore.Field) error {
 	}
 	// bbolt formats some errors with %s.
 	if cause != nil && (strings.Contains(cause.Error(), syscall.ENOSPC.Error()) || errors.Is(cause, syscall.EDQUOT)) {
-		return diskFull(h.dir)
+		return DiskFull(h.dir)
 	}
 	if damage := damageIn(h.dir, message, cause); damage != nil {
 		return errors.Join(damage, noteDamage(h.dir, damage))

@@ -1,0 +1,15 @@
+package server_test
+
+import (
+	"testing"
+
+	"sauh.dev/sauh/internal/api/apitest"
+)
+
+func TestNodeAddressesChange(t *testing.T) {
+	transcript(t, "readdress", apitest.New(), `
+PUT /sauh/nodes/n1/addresses mgmt=10.10.1.21&keep-old=1
+PUT /sauh/cluster/addresses node=n2&mgmt=10.8.1.2&cluster=10.8.2.2
+PUT /sauh/cluster/addresses mgmt=10.8.1.2
+`)
+}
