@@ -205,7 +205,8 @@ func (l *Liveness) leaving() chan struct{} {
 func (l *Liveness) Run(ctx context.Context) {
 	first := l.firstEpoch(ctx)
 	for ctx.Err() == nil {
-		l.live(ctx, lease.NewRenewer(l.Params, lease.Identity{BootID: l.BootID, Online: time.Now().Unix(), MinEpoch: first}))
+		id := lease.Identity{BootID: l.BootID, Online: time.Now().Unix(), OnlineAt: l.Clock(), MinEpoch: first}
+		l.live(ctx, lease.NewRenewer(l.Params, id))
 	}
 }
 

@@ -57,18 +57,19 @@ func CopyOf(job pveconf.Replication, s model.ReplicationState, live model.Live, 
 // unheard is how long a node may have lived after its last renewal without being late with the next: a second, and half of one for that to arrive.
 const unheard = 1500 * time.Millisecond
 
-// lost is the time from the copies' moment to the last renewal, by the boot clock of the guest's node. If that was booted in between it is counted by its
-// wall clock, and too long by what passed between the boot and the agent's start; it is at least the time since that boot, whatever clock was wrong.
+// lost is the time from the last sync to the last renewal, by the boot clock of the guest's node. If that has rebooted
+// since, its wall clock gives the time until its agent started. The result is at least the time for which that agent
+// ran, whatever clock was wrong. A record without OnlineSeq counts from the boot instead, which overstates the loss.
 func lost(s model.ReplicationState, live model.Live, now time.Time) time.Duration {
 	if s.BootID != "" && s.BootID == live.BootID {
 		return time.Duration(int64(live.Seq)-int64(s.Clock)) * time.Microsecond //nolint:gosec // microseconds since a boot
 	}
-	sync := time.Unix(s.Sync, 0)
-	last := time.Unix(live.Online, 0).Add(time.Duration(live.Seq) * time.Microsecond) //nolint:gosec // as above
+	ran := time.Duration(live.Seq-min(live.OnlineSeq, live.Seq)) * time.Microsecond //nolint:gosec // as above
+	last := time.Unix(live.Online+1, 0).Add(ran)                                    // Online is rounded down
 	if last.After(now) {
 		last = now
 	}
-	return max(time.Duration(live.Seq)*time.Microsecond, last.Sub(sync)) //nolint:gosec // as above
+	return max(ran, last.Sub(time.Unix(s.Sync, 0)))
 }
 
 // Moment is when a job's snapshot was made, zero for any other.

@@ -170,7 +170,13 @@ func TestWhatIsLostAtMostIsCountedByTheLostNodesOwnClock(t *testing.T) {
 	}{
 		"it was cut off soon after":     {model.Live{BootID: "b", Seq: 58 * second}, 9500 * time.Millisecond},
 		"it ended before it could tell": {model.Live{BootID: "b", Seq: 49 * second}, 500 * time.Millisecond},
-		"it was booted since":           {model.Live{BootID: "c", Online: 1e9 - 60, Seq: 20 * second}, time.Minute + 1500*time.Millisecond},
+		"it was booted since":           {model.Live{BootID: "c", Online: 1e9 - 60, Seq: 20 * second}, time.Minute + 2500*time.Millisecond},
+		"its agent started long after the boot": {
+			model.Live{BootID: "c", Online: 1e9 - 60, OnlineSeq: 7200 * second, Seq: 7220 * second}, time.Minute + 2500*time.Millisecond,
+		},
+		"it is still running after a reboot": { // the lag that `sauh replication list` shows
+			model.Live{BootID: "c", Online: 1e9 - 60, OnlineSeq: 7200 * second, Seq: 7260 * second}, 101500 * time.Millisecond,
+		},
 		"its wall clock is ahead":       {model.Live{BootID: "c", Online: 1e9 + 60, Seq: 20 * second}, 101500 * time.Millisecond},
 		"its wall clock was ahead then": {model.Live{BootID: "c", Online: 1e9 - 4000, Seq: 3600 * second}, time.Hour + 1500*time.Millisecond},
 	} {

@@ -12,6 +12,8 @@ type Identity struct {
 	BootID string
 	// Online is when the agent started, Unix seconds; it goes into the record of a node that registers.
 	Online int64
+	// OnlineAt is the same moment on the boot clock.
+	OnlineAt time.Duration
 	// MinEpoch is the epoch that the guard of this boot knows, 0 if none: a
 	// record that does not exist is made with it, so that the guard never sees the epoch go down.
 	MinEpoch uint64
@@ -187,7 +189,7 @@ func (r Renewer) send(now time.Duration) (Renewer, []Action) {
 	live := r.live
 	register := !r.known || live.BootID != r.id.BootID || live.Fenced || live.Left
 	if register {
-		live.Online = r.id.Online
+		live.Online, live.OnlineSeq = r.id.Online, uint64(r.id.OnlineAt/time.Microsecond)
 	}
 	live.BootID, live.Seq, live.Fenced, live.By, live.Left = r.id.BootID, r.lastSeq, false, "", r.leaving
 	r.attempts = append(r.attempts, attempt{live: live, sent: now})

@@ -126,6 +126,8 @@ type Live struct {
 	Covers string `json:"covers,omitempty"`
 	// Online is when this incarnation of the node registered, Unix seconds by its own clock.
 	Online int64 `json:"online"`
+	// OnlineSeq is the same moment on the boot clock, in microseconds like Seq. Earlier releases do not write it.
+	OnlineSeq uint64 `json:"online_seq,omitempty"`
 	// Left means that the node stopped in good order, with no guest running.
 	Left bool `json:"left,omitempty"`
 }
