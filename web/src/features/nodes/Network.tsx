@@ -5,6 +5,7 @@ import { api, path, useCan, useGet } from "@/api";
 import { t } from "@/i18n";
 import { FormDialog, Loaded, openDialog, Panel, PlainText, Properties } from "@/ui";
 
+import { Addresses } from "./Addresses";
 import { Interfaces, list } from "./Interfaces";
 
 const servers = ["dns1", "dns2", "dns3"] as const;
@@ -77,6 +78,7 @@ export function Network({ node }: { node: string }) {
   return (
     <>
       <Interfaces node={node} />
+      <Addresses node={node} />
       <SimpleGrid cols={{ base: 1, sm: 2 }}>
         <Panel title="DNS" actions={editDns}>
           <Loaded query={dns}>

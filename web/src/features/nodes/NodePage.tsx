@@ -20,6 +20,7 @@ import {
   TextLink,
 } from "@/ui";
 
+import { Addresses } from "./Addresses";
 import { Certificates } from "./Certificates";
 import { Journal } from "./Journal";
 import { Network } from "./Network";
@@ -111,7 +112,19 @@ function NodeView({ node, tab, online }: { node: string; tab?: string; online: b
           { id: "guests", label: t("Guests"), content: <NodeGuestsTab node={node} /> },
           own("shell", t("Shell"), can(acl, "Sys.Console"), <NodeShellTab node={node} />),
           own("disks", t("Disks"), audit, <NodeDisksTab node={node} />),
-          own("network", t("Network"), audit, <Network node={node} />),
+          {
+            id: "network",
+            label: t("Network"),
+            hidden: !audit,
+            content: online ? (
+              <Network node={node} />
+            ) : (
+              <>
+                <Offline node={node} />
+                <Addresses node={node} />
+              </>
+            ),
+          },
           own("firewall", t("Firewall"), audit, <NodeFirewallTab node={node} />),
           own("services", t("Services"), audit, <Services node={node} />),
           own("time", t("Time"), audit, <Time node={node} />),

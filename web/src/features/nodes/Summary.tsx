@@ -21,6 +21,8 @@ import {
   UsageCharts,
 } from "@/ui";
 
+import { Store } from "./Store";
+
 interface Space {
   used: number;
   total: number;
@@ -143,6 +145,7 @@ export function Summary({ node }: { node: string }) {
             <System state={state} info={info} />
             {info && <Fencing info={info} />}
           </SimpleGrid>
+          {info?.store && <Store store={info.store} />}
           <Charts node={node} />
         </>
       )}
