@@ -134,9 +134,9 @@ func (c Cycle) finish(ctx context.Context) (there map[string]storage.Lineage, er
 		if err != nil {
 			return nil, err
 		}
-		var t Transfer // a rollback to the base would discard the partial transfer
-		if marks := there[v].Marks; c.Snapshots != nil && len(marks) > 0 && indexOf(here.Marks, marks[len(marks)-1]) >= 0 {
-			t.Base = marks[len(marks)-1].Snapshot
+		t, ok := resumption(here, there[v])
+		if !ok {
+			continue
 		}
 		c.Logf("%s: resuming interrupted transfer", v)
 		err = c.Far.Take(ctx, c.Guest, v, t, func(w io.Writer) error { return r.SendRest(ctx, v, part, storage.Paced(ctx, w, c.Rate)) })

@@ -60,6 +60,17 @@ func findRoute(here, there storage.Lineage, snapshots []string, complete bool) r
 	return route{via: via, first: Transfer{Whole: true}, discards: last >= 0 && len(via) > 0}
 }
 
+// resumption describes the stream that completes an interrupted transfer. ok is false if the replica must first be
+// rolled back to a guest snapshot, which discards the partial transfer.
+func resumption(here, there storage.Lineage) (t Transfer, ok bool) {
+	later := there.Marks[lastMade(there.Marks)+1:]
+	shared := func(m storage.Mark) bool { return indexOf(here.Marks, m) >= 0 }
+	if n := len(later); n > 0 && shared(later[n-1]) {
+		return Transfer{Base: later[n-1].Snapshot}, true
+	}
+	return Transfer{}, !slices.ContainsFunc(later, shared)
+}
+
 // obsolete lists the snapshots of a replica that may have been the guest's, and that the source does not have.
 func obsolete(here, there []storage.Mark) (all []string) {
 	for _, m := range there {

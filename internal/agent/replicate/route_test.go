@@ -78,6 +78,19 @@ func TestAnInterruptedCycleContinuesAfterTheLastSnapshotThatArrived(t *testing.T
 	}
 }
 
+func TestATransferIsNotResumedOverAnotherProgramsSnapshot(t *testing.T) {
+	n := withSnapshots()
+	n.synced(t, 1, "rep")
+	n.take(t, "s1")
+	n.breaks, n.after, n.halves = disk, 1, true
+	if err := n.cycle(t, disk); err == nil {
+		t.Fatal("the interruption was not noticed")
+	}
+	testutil.Must(t, n.far.Snapshot(t.Context(), disk, "hourly"))
+	n.breaks = ""
+	n.synced(t, 0, "s1 rep")
+}
+
 func TestASyncAfterARollbackStartsFromThatSnapshot(t *testing.T) {
 	n := withSnapshots()
 	n.take(t, "s1", "s2")

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/agent/state"
@@ -91,7 +92,8 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 	if s.Source == "" || s.Source == r.Node {
 		return
 	}
-	if _, there := r.Mirror.Snapshot().Get(model.FailoverKey(job.Guest, s.Source)); there {
+	f, err := mirror.Get[model.Failover](r.Mirror.Snapshot(), model.FailoverKey(job.Guest, s.Source))
+	if err != nil || f.Revision != 0 && (!f.Value.Settled || f.Value.To == r.Node && f.Value.Job == job.ID) {
 		return // the failover reverses it when the old disks are set aside
 	}
 	back := job

@@ -127,6 +127,18 @@ func TestAJobReversesAfterAMigrationThatCopiedTheDisksInFull(t *testing.T) {
 	}
 }
 
+func TestOnlyAnUnfinishedFailoverDelaysTheReversal(t *testing.T) {
+	for settled, want := range map[bool]string{false: "target n1", true: "target n2"} {
+		n, _, k := agenttest.NewFailoverNode(t)
+		arrived(n, k)
+		n.Put(model.FailoverKey(300, "n2"), string(state.MustJSON(model.Failover{To: "n3", Job: "300-1", Settled: settled})))
+		due(n)
+		if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, want) {
+			t.Errorf("settled %v: %s", settled, jobs)
+		}
+	}
+}
+
 func TestReplicasStayIfTheGuestArrivedWithoutItsDisks(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	arrived(n, k)
