@@ -89,6 +89,10 @@ func (a *Agent) planRecovery(ctx context.Context, m *Member, survivors []string)
 	at.Self.Certificate, at.Self.PublicKey = certs.Fingerprint(m.Certs.Cert()), certs.KeyID(m.Certs.Cert())
 	at.Self.Cluster, at.Self.Mgmt = m.addresses[0].String(), m.addresses[len(m.addresses)-1].String()
 	plan, err := at.Plan(ctx)
+	if m.Hybrid != nil && m.Hybrid.Damage() != "" {
+		plan.Warnings = append(plan.Warnings, "this node's store is damaged, so the configuration comes from its last "+
+			"saved copy and may lack recent changes; see `sauh cluster snapshots`")
+	}
 	return at, plan, err
 }
 

@@ -48,7 +48,7 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 	protected, free := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n1")
 	lost, unmanaged := r.Guest(102).On("n2").Protected(), r.Guest(103).On("n3")
 	r.Must("n3", "vm create 104 --name waits --memory 64")
-	r.Must("n3", "vm set 103 --onboot 1")
+	r.Must("n3", "api put /nodes/n3/qemu/103/config onboot=1")
 	kept := map[*guest]int{protected: protected.QEMU().pid, free: free.QEMU().pid}
 	ledgers := []*ledger{protected.Ledger(), lost.Ledger()}
 	r.Refused("n1", "cluster recover --yes", "has quorum")

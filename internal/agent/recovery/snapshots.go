@@ -86,7 +86,7 @@ func SnapshotsIn(p nodeconfig.Paths) Snapshots { return Snapshots(filepath.Join(
 
 func (s Snapshots) path(name string) string { return filepath.Join(string(s), name+snapshotSuffix) }
 
-// Run saves a snapshot at once and then periodically, each time only if the configuration has changed.
+// Run saves a snapshot at once, periodically, and when ctx is done, each time only if the configuration has changed.
 func (s Snapshots) Run(ctx context.Context, current func() dump.Dump, log *slog.Logger) {
 	d := current()
 	last, _ := s.Newest(d.UUID) // without one, everything is new
@@ -99,9 +99,10 @@ func (s Snapshots) Run(ctx context.Context, current func() dump.Dump, log *slog.
 				saved = version
 			}
 		}
-		if state.Sleep(ctx, snapshotInterval); ctx.Err() != nil {
+		if ctx.Err() != nil {
 			return
 		}
+		state.Sleep(ctx, snapshotInterval)
 		d = current()
 	}
 }
