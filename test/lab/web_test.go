@@ -56,6 +56,8 @@ func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) {
 	webLab(t).runSpecs("scenarios/outage.spec.ts")
 }
 
+func TestTheWebUIRecoversALostMajority(t *testing.T) { webLab(t).runSpecs("scenarios/recover.spec.ts") }
+
 func TestEveryScreenOfTheWebUI(t *testing.T) {
 	specs, err := filepath.Glob("../../web/e2e/*.spec.ts")
 	if err != nil || len(specs) == 0 {

@@ -24,6 +24,8 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.NodeInfo{},
 		api.NetworkStatus{},
 		api.JoinKey{},
+		api.ConfigSnapshot{},
+		api.RecoveryPlan{},
 		api.StorageInfo{},
 		api.Examination{},
 		api.HAStatus{},

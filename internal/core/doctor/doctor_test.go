@@ -272,6 +272,12 @@ func guestSigns() []sign {
 			CephWarns, first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN", Reasons: []string{"1 osds down", "noout is set"}} }), "n1",
 			"1 osds down; noout is set", first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_OK"} }),
 		},
+		{OtherGeneration, first(func(n *Node) { n.Rivals = []string{"n3"} }), "n1", "node n3", first(func(*Node) {})},
+		{
+			NodeLost, func(f *Facts) {
+				f.Cluster.Members[2].Online, f.Cluster.Members[2].Lost, f.Nodes = false, true, f.Nodes[:2]
+			}, "n3", "", func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes = false, f.Nodes[:2] },
+		},
 		{FirewallFailed, first(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft", first(func(*Node) {})},
 		{GuestsCutOff, first(func(n *Node) { n.CutOff = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier", first(func(*Node) {})},
 		{QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program", first(func(n *Node) { n.QEMU.Accel = "tcg" })},

@@ -54,6 +54,7 @@ type Copy struct {
 type Member struct {
 	Name   string
 	Online bool
+	Lost   bool // since a recovery
 	// Silence is the time since the node was heard of last.
 	Silence       time.Duration
 	Quarantine    string // why it gets no guests, "" if it does
@@ -96,6 +97,8 @@ type Node struct {
 	Certificates []Certificate `json:"certificates,omitempty"`
 	// Store is what is wrong with the node's copy of the configuration store, or nil.
 	Store *Complaint `json:"store,omitempty"`
+	// Rivals are the nodes that respond as members of another generation of the cluster.
+	Rivals []string `json:"rivals,omitempty"`
 	// LVMUnfiltered is set if the node has both OpenZFS and LVM, and LVM scans zvols.
 	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
 }

@@ -115,6 +115,9 @@ func (f *findings) network(n Node) {
 	if n.CutOff != "" {
 		f.add(n.Name, GuestsCutOff, "%s", n.CutOff)
 	}
+	for _, rival := range n.Rivals {
+		f.add(n.Name, OtherGeneration, "node %s", rival)
+	}
 	if n.Firewall != "" {
 		f.add(n.Name, FirewallFailed, "%s", n.Firewall)
 	}

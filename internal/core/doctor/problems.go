@@ -28,6 +28,8 @@ const (
 	NoCluster        Code = "no-cluster"
 	NotLookedAt      Code = "not-looked-at"
 	NodeOff          Code = "node-off"
+	NodeLost         Code = "node-lost"
+	OtherGeneration  Code = "other-generation"
 	NodeSilent       Code = "node-silent"
 	NodeQuarantined  Code = "node-quarantined"
 	NoQuorum         Code = "no-quorum"
@@ -131,7 +133,20 @@ func Problems() []Problem {
 		{
 			NoQuorum, Error,
 			"The cluster has no quorum: the configuration cannot be changed, and guests are not recovered.",
-			"Bring more nodes online: power them on, or repair the network between them.",
+			"Bring more nodes online: power them on, or repair the network between them. " +
+				"If they are lost for good, run 'sauh cluster recover' on a surviving node.",
+		},
+		{
+			OtherGeneration, Error,
+			"A node runs as a member of the cluster from before or after a recovery, and may start the same guests.",
+			"Keep the side that was recovered last. Upgrade Sauh on the other side's nodes if they run an earlier release, " +
+				"then run 'sauh cluster join KEY' on each. Power off those that cannot be upgraded.",
+		},
+		{
+			NodeLost, Error,
+			"A node has not joined again since the cluster was recovered or restored.",
+			"Run 'sauh cluster key' here and 'sauh cluster join KEY' on that node. " +
+				"If it will not return, remove it with 'sauh cluster remove NODE --force'.",
 		},
 		{
 			AgentDown, Error,

@@ -27,6 +27,8 @@ func (f *findings) cluster(c Cluster, looked []Node) {
 	}
 	for _, m := range c.Members {
 		switch {
+		case m.Lost:
+			f.add(m.Name, NodeLost, "")
 		case !m.Online:
 			f.add(m.Name, NodeOff, "last seen %s ago", m.Silence.Round(time.Second))
 		case !slices.ContainsFunc(looked, func(n Node) bool { return n.Name == m.Name }):

@@ -1,14 +1,17 @@
 import { Button, Group } from "@mantine/core";
+import { lazy, type ReactNode } from "react";
 import { useLocation, useSearch } from "wouter";
 
-import { useSession, useSessionQuery } from "@/api";
+import { useIsRoot, useSession, useSessionQuery } from "@/api";
 import { t } from "@/i18n";
-import { formatDuration, Notice, useNow } from "@/ui";
+import { formatDuration, Notice, openDialog, useNow } from "@/ui";
 
 import classes from "./shell.module.css";
 
-/** Links to the current view on the other nodes. */
-function OtherNodes() {
+const RecoverDialog = lazy(() => import("@/features/cluster/RecoverDialog"));
+
+/** Links to the current view on the other nodes, followed by further buttons. */
+function OtherNodes({ children }: { children?: ReactNode }) {
   const { node, nodes } = useSession();
   const [page] = useLocation();
   const search = useSearch();
@@ -26,6 +29,7 @@ function OtherNodes() {
             {t("Open {{node}}", { node: other.name })}
           </Button>
         ))}
+      {children}
     </Group>
   );
 }
@@ -40,7 +44,13 @@ function Age({ since }: { since: number }) {
 export function Banners() {
   const { node, quorate } = useSession();
   const { error, dataUpdatedAt } = useSessionQuery();
+  const root = useIsRoot();
   if (!error && quorate) return null;
+  const recover = root && (
+    <Button color="red" onClick={() => openDialog(<RecoverDialog />)}>
+      {t("Recover cluster")}
+    </Button>
+  );
   return (
     <div className={classes.banner}>
       {error ? (
@@ -49,11 +59,12 @@ export function Banners() {
           {t("The page reconnects by itself, or you can continue on another node.")}
         </Notice>
       ) : (
-        <Notice tone="bad" title={t("No quorum")} action={<OtherNodes />}>
+        <Notice tone="bad" title={t("No quorum")} action={<OtherNodes>{recover}</OtherNodes>}>
           {t(
             "Node {{node}} cannot reach a majority of the nodes. You can view its last known data, but not change anything. Bring the other nodes back, or continue on one that has quorum.",
             { node },
-          )}
+          )}{" "}
+          {t("If they are lost for good, root@pam can recover the cluster here.")}
         </Notice>
       )}
     </div>

@@ -128,7 +128,7 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 		h := of[n.Name]
 		c.Members = append(c.Members, doctor.Member{
 			Name: n.Name, Online: n.Online, Silence: time.Duration(h.SilenceMS) * time.Millisecond, Quarantine: h.Quarantine, Version: n.Version, QEMU: n.QEMU,
-			Unproven: err == nil && !n.Witness && len(h.Fencing) == 0,
+			Lost: n.Lost, Unproven: err == nil && !n.Witness && len(h.Fencing) == 0,
 		})
 	}
 	c.Copies = h.copies(ctx, c)

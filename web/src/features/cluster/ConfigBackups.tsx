@@ -48,14 +48,14 @@ export function ConfigBackups() {
             label={t("Configuration backups")}
             rows={snapshots}
             rowKey={({ name }) => name}
-            empty={<Empty icon={IconHistory} title={t("No snapshots")} />}
+            empty={<Empty icon={IconHistory} title={t("No configuration snapshots")} />}
             actions={
               root
                 ? ({ name }) => [{ label: t("Download backup"), icon: IconDownload, onClick: () => void download(name) }]
                 : undefined
             }
             columns={[
-              { title: t("Created"), render: ({ time }) => formatTime(time) },
+              { title: t("Saved"), render: ({ time }) => formatTime(time) },
               { title: t("Name"), render: ({ name }) => name, wide: true },
               {
                 title: t("Size"),

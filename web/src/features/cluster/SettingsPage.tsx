@@ -6,6 +6,7 @@ import { t } from "@/i18n";
 import { FormDialog, Loaded, Notes, openDialog, Page, Panel, Properties, toMib } from "@/ui";
 import { BandwidthInput } from "@/ui/BandwidthInput";
 
+import { ConfigBackups } from "./ConfigBackups";
 import { changes, fieldName, type Options, type Setting, settingGroups, valueOf } from "./options";
 import { TagColors } from "./TagColors";
 
@@ -88,6 +89,7 @@ export default function SettingsPage() {
           );
         }}
       </Loaded>
+      <ConfigBackups />
     </Page>
   );
 }

@@ -16,6 +16,7 @@ import {
   noValue,
   Page,
   Panel,
+  Status,
   Usage,
 } from "@/ui";
 
@@ -50,9 +51,10 @@ export default function NodesPage() {
                 { title: t("Name"), render: ({ node }) => <NodeLink node={node} />, sort: ({ node }) => node },
                 {
                   title: t("Status"),
-                  render: ({ node, online }) => (
+                  render: ({ node, online, member }) => (
                     <Group gap={4}>
                       <NodeStatus online={online} />
+                      {member?.lost && <Status tone="warn">{t("Must join again")}</Status>}
                       <NodeMode mode={haNode(node)?.mode} />
                     </Group>
                   ),

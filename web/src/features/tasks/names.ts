@@ -50,6 +50,8 @@ export function taskName(type: string, id?: string): string {
     delnode: () => t("Remove node"),
     orphanrestore: () => t("Restore orphaned guest"),
     clusterjoin: () => t("Join cluster"),
+    clusterrecover: () => t("Recover cluster"),
+    clusterrestore: () => t("Restore cluster"),
     aptupdate: () => t("Refresh package lists"),
     srvstart: () => t("Start service"),
     srvstop: () => t("Stop service"),
