@@ -110,6 +110,8 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			ManagerView: seen, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 			Heartbeats: m.Heartbeats, Configured: files.Resources, Methods: files.Fencing.MethodsOf,
 		})},
+		Notifications: m.Notifications,
+
 		Rules:   files.Rules,
 		Fencing: files.Fencing,
 		Alarms:  m.Heartbeats,

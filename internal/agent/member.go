@@ -33,6 +33,7 @@ import (
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/nodenetwork"
 	"sauh.dev/sauh/internal/agent/nodestatus"
+	"sauh.dev/sauh/internal/agent/notify"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
@@ -131,6 +132,8 @@ type Member struct {
 	Removal    *removal.Service
 	HAFiles    configfiles.HA
 	Ceph       *cephadmin.Service
+
+	Notifications *notify.Service
 
 	Backend server.Backend
 	Handler http.Handler  // the API with these roles
@@ -296,6 +299,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
 	m.Routines.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Build(), a.Cfg.WebURL, a.Host) })
 	m.Routines.Go(func() { m.Renewer().Run(m.Ctx) })
+	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeats, which load the stored alarms
 	m.Routines.Go(func() { m.Power.StartOnBoot(m.Ctx) })
 	a.Current.Store(m)
 	a.wg.Go(func() { a.watchGeneration(m) })

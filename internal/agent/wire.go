@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/nicfilter"
+	"sauh.dev/sauh/internal/agent/notify"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
@@ -34,10 +35,12 @@ import (
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/trust"
 	"sauh.dev/sauh/internal/agent/voting"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -62,6 +65,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Network = m.nodeNetwork(a, times)
 	m.wireHA(a, times)
 	m.wireConfiguration(a)
+	m.wireNotifications()
 	m.Removal = m.newRemoval(a, times)
 	m.registerPeers()
 	m.Backend = m.backend(a, times)
@@ -276,4 +280,16 @@ func (m *Member) wireConfiguration(a *Agent) {
 
 func (m *Member) replicaKeeper() replicate.Keeper {
 	return replicate.Keeper{Storages: m.Storages.ReplicaStorages}
+}
+
+// wireNotifications creates the notification service. It runs doctor through m.Backend, which is set afterwards.
+func (m *Member) wireNotifications() {
+	m.Notifications = notify.New(notify.Deps{
+		Node: m.Name, Cluster: m.Cluster.Name, Log: m.Log.With("part", "notify"), Store: m.Store, Mirror: m.Mirror,
+		Peers: notify.Agents{Client: m.Peers}, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
+		Alarms: m.Heartbeats.Alarms, Timing: notify.DefaultTiming(),
+		Users:   func() (*access.Book, error) { return m.Backend.Access.Book() },
+		Examine: func(ctx context.Context) (api.Examination, error) { return server.Examine(ctx, m.Backend) },
+	})
+	m.Notifications.Register(m.Peers)
 }

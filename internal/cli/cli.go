@@ -25,6 +25,7 @@ import (
 	"sauh.dev/sauh/internal/cli/ha"
 	"sauh.dev/sauh/internal/cli/lab"
 	"sauh.dev/sauh/internal/cli/network"
+	"sauh.dev/sauh/internal/cli/notify"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/cli/pve"
 	"sauh.dev/sauh/internal/cli/setup"
@@ -124,7 +125,8 @@ func (p *Program) root() *cobra.Command {
 	root := command.Group("sauh", "Sauh: a private cloud for three or more Linux hosts",
 		"  sauh init\n  sauh cluster create demo\n  sauh vm create 100 --memory 512 --virtio0 nas:1 --start")
 	addGroup(root, "guests", "Guests:", vm.Commands(env))
-	addGroup(root, "cluster", "Cluster:", slices.Concat(setup.Commands(env), cluster.Commands(env, p.Examine), network.Commands(env)))
+	addGroup(root, "cluster", "Cluster:", slices.Concat(setup.Commands(env), cluster.Commands(env, p.Examine), network.Commands(env),
+		notify.Commands(env)))
 	addGroup(root, "storage", "Storage:", slices.Concat(storage.Commands(env), disk.Commands(env), ceph.Commands(env)))
 	addGroup(root, "ha", "High availability:", ha.Commands(env))
 	addGroup(root, "access", "Access control:", access.Commands(env))

@@ -20,7 +20,7 @@ func labAreas() []labArea {
 		{"cluster", "", lab("access", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore")},
 		{"guests", "", lab("console", "disks", "firewall", "grow", "import", "life", "nodefirewall", "power")},
 		{"migration", "", lab("drain", "migrate*", "movedisk")},
-		{"ha", "", lab("ha", "health", "hung", "leave", "silence")},
+		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "silence")},
 		{"fencing", "", lab("bmc", "fence", "ipmi", "shoot")},
 		{"replication", "", lab("failover", "replicate*", "zfs")},
 		{"storage", "", lab("compare", "nfs", "storage*")},

@@ -9,6 +9,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/haadmin"
 	"sauh.dev/sauh/internal/agent/nicfilter"
+	"sauh.dev/sauh/internal/agent/notify"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/core/model"
@@ -51,6 +52,8 @@ func (c *Service) rule(path string) fileRule {
 		return plain(judgeDatacenter)
 	case key == state.ReplicationCfgKey:
 		return plain(c.Replication.ValidateFile)
+	case key == notify.ConfigKey, key == notify.SecretsKey:
+		return plain(func(_, next []byte) error { return notify.ValidateFile(c.Mirror.Snapshot(), key, next) })
 	case key == cephadmin.ConfKey:
 		return plain(cephadmin.ValidateConf)
 	case slices.Contains(state.AccessKeys(), key):

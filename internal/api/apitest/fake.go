@@ -84,6 +84,8 @@ type Fake struct {
 	Display func(port net.Conn)
 	// Firewalls are the texts of the firewalls' files.
 	Firewalls map[firewall.Owner][]byte
+	// Notifications is empty at first.
+	Notifications Notifications
 	// Packets is the firewall log.
 	Packets []firewall.LogEntry
 	// Book is who may do what.
@@ -199,6 +201,7 @@ func (f *Fake) Backend() server.Backend {
 		Surroundings:  surroundingsRole{f},
 		Notes:         surroundingsRole{f},
 		Firewalls:     firewallsRole{f},
+		Notifications: notificationsRole{f},
 		FirewallLog:   firewallsRole{f},
 		System:        newSystemRole(f),
 		NodeDisks:     newNodeDisksRole(f),

@@ -20,6 +20,7 @@ func untold() []string {
 		"password", "confirmation-password", "cipassword", "otp", "tfa-challenge", "totp", "value", "keys", "code", "vncticket", // how people log in
 		"client-key", "key", "secret", // how machines do; also the keys that a guest is sent
 		"command", "input-data", "url", "http_proxy", "config", "text", // may have a password in them
+		"token", "header", "body", // of notification targets
 		"comment", "description",
 	}
 }

@@ -67,6 +67,8 @@ type Backend struct {
 	Features      api.GuestFeatures
 	Addresses     api.AddressBook
 	TaskRunner    api.TaskRunner
+	// Notifications also reports failing targets to doctor.
+	Notifications api.Notifications
 	// Login lets somebody log in to this node: user without being asked, or whoever gives his name and password if that is "".
 	Login func(user string) (api.Terminal, error)
 }

@@ -105,6 +105,7 @@ func ownChecks() map[string]access.Check {
 	for _, pattern := range []string{"GET /sauh/ha/fence/methods", "POST /sauh/ha/fence-test/{node}", "POST /sauh/nodes/{node}/drain"} {
 		checks[pattern] = needs("/", "Sys.Console") // and further
 	}
+	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
 		checks[pattern] = access.RootOnly{}
 	}

@@ -83,6 +83,8 @@ GET /nodes/{node}/storage/{storage}/import-metadata
 GET /cluster/ceph
 GET /cluster/jobs
 GET /cluster/jobs/schedule-analyze
+GET /cluster/notifications
+GET /cluster/notifications/endpoints
 GET /cluster/bulk-action
 GET /cluster/bulk-action/guest
 POST /cluster/bulk-action/guest/start

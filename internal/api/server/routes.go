@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/api/server/inventory"
 	"sauh.dev/sauh/internal/api/server/metrics"
 	"sauh.dev/sauh/internal/api/server/node"
+	"sauh.dev/sauh/internal/api/server/notify"
 	"sauh.dev/sauh/internal/api/server/storage"
 	"sauh.dev/sauh/internal/api/server/task"
 	"sauh.dev/sauh/internal/api/server/unsupported"
@@ -45,7 +46,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	routes := slices.Concat(
 		cluster.NewMembership(b.Cluster, b.Guests).Routes(),
 		cluster.NewRecovery(b.Recovery).Routes(),
-		cluster.NewDoctor(b.Doctor, b.Cluster, b.Replications, b.Absent, members, haStatus.Current).Routes(),
+		newDoctor(b).Routes(),
 		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, members).Routes(),
 		node.NewStatus(b.Cluster).Routes(),
 		task.New(b.Tasks, b.Cluster, members).Routes(),
@@ -103,6 +104,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		metrics.New(b.Measurements, owned).Routes(),
 		firewall.New(b.Firewalls, owned).Routes(),
 		firewall.NewLog(b.FirewallLog, owned).Routes(),
+		notify.New(b.Notifications, b.Cluster, b.Replications).Routes(),
 		unsupported.Routes(),
 	)
 	for _, rt := range memberOnly {

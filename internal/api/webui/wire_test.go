@@ -28,6 +28,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.RecoveryPlan{},
 		api.StorageInfo{},
 		api.Examination{},
+		api.NotificationStatus{},
 		api.HAStatus{},
 		api.HAPlan{},
 		api.HAExplanation{},

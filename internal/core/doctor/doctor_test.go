@@ -76,6 +76,7 @@ func clusterSigns() []sign {
 			GuestTwice, cluster(func(c *Cluster) { c.Alarms = []string{"vm:100: on n1 and n2"} }), "", "vm:100: on n1 and n2",
 			cluster(func(c *Cluster) { c.Alarms = []string{} }),
 		},
+		complained(NotificationsFail),
 		complained(ConfigUnreadable), complained(RuleIdle), complained(BeaconsOff), complained(BeaconsUnheard),
 		{
 			NotLookedAt, cluster(func(c *Cluster) { c.Unseen = []Unseen{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",

@@ -464,6 +464,26 @@ export interface NodeStatus {
   fenced?: boolean;
 }
 
+export interface NotificationStatus {
+  sender?: string;
+  targets: NotificationTarget[] | null;
+  problems?: string[];
+}
+
+export interface NotificationTarget {
+  name: string;
+  type: string;
+  comment?: string;
+  state: string;
+  queued: number;
+  last_success?: number;
+  failures?: number;
+  failing_since?: number;
+  error?: string;
+  next_attempt?: number;
+  dropped?: number;
+}
+
 export interface Offset {
   node: string;
   ahead_ns: number;

@@ -16,12 +16,13 @@ const examineTimeout = 10 * time.Second
 
 // Doctor serves the health checks of nodes and of the cluster.
 type Doctor struct {
-	checks       api.Doctor
-	cluster      api.Cluster
-	replications api.Replications
-	absent       func() error
-	members      *rest.Members
-	haStatus     func(context.Context) (api.HAStatus, error)
+	checks        api.Doctor
+	cluster       api.Cluster
+	replications  api.Replications
+	notifications api.Notifications
+	absent        func() error
+	members       *rest.Members
+	haStatus      func(context.Context) (api.HAStatus, error)
 }
 
 // NewDoctor returns the health check handler. absent is nil on a cluster member, and otherwise explains why this node
@@ -30,17 +31,19 @@ func NewDoctor(
 	checks api.Doctor,
 	cluster api.Cluster,
 	replications api.Replications,
+	notifications api.Notifications,
 	absent func() error,
 	members *rest.Members,
 	haStatus func(context.Context) (api.HAStatus, error),
 ) *Doctor {
 	return &Doctor{
-		checks:       checks,
-		cluster:      cluster,
-		replications: replications,
-		absent:       absent,
-		members:      members,
-		haStatus:     haStatus,
+		checks:        checks,
+		cluster:       cluster,
+		replications:  replications,
+		notifications: notifications,
+		absent:        absent,
+		members:       members,
+		haStatus:      haStatus,
 	}
 }
 
@@ -66,28 +69,31 @@ func judged(f doctor.Facts) api.Examination {
 	}
 }
 
-// examineAll has all nodes look at themselves, and judges what they saw together: that of two clocks one is wrong no node can tell alone.
-// With a node that one alone does, and if it does not answer, this node says what it knows of it.
 func (h *Doctor) examineAll(ctx context.Context, c *rest.Call) (any, error) {
-	node := c.Args["node"]
+	return h.Examine(ctx, c.Args["node"])
+}
+
+// Examine has all nodes look at themselves, and judges what they saw together: that of two clocks one is wrong no node can tell alone.
+// With a node that one alone does, and if it does not answer, this node says what it knows of it.
+func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, error) {
 	switch {
 	case h.absent != nil && (node == "" || node == rest.Localhost):
 		return h.examineSelf(ctx)
 	case h.absent != nil:
-		return nil, h.absent()
+		return api.Examination{}, h.absent()
 	case node == rest.Localhost:
 		node = h.members.LocalName(node)
 	}
 	st, err := h.cluster.Status(ctx)
 	if err != nil {
-		return nil, err
+		return api.Examination{}, err
 	}
 	f := doctor.Facts{Cluster: h.clusterFacts(ctx, st)}
 	if node != "" {
 		other := func(name string) bool { return name != node }
 		st.Nodes = slices.DeleteFunc(slices.Clone(st.Nodes), func(n api.NodeStatus) bool { return other(n.Name) })
 		if len(st.Nodes) == 0 {
-			return nil, rest.NotFoundf("no such cluster node '%s'", node)
+			return api.Examination{}, rest.NotFoundf("no such cluster node '%s'", node)
 		}
 		f.Cluster = &doctor.Cluster{Quorate: true, Members: slices.DeleteFunc(f.Cluster.Members, func(m doctor.Member) bool { return other(m.Name) })}
 	}
@@ -108,6 +114,7 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 		c.Unseen = append(c.Unseen, doctor.Unseen{What: "high availability", Why: err.Error()})
 	}
 	c.Problems = ha.Problems
+	c.Problems = slices.Concat(c.Problems, h.notifications.NotificationStatus().Complaints())
 	if t := ha.Tolerance; t != nil {
 		c.Tolerance = &doctor.Tolerance{Nodes: t.Nodes, Wanted: t.Wanted, More: !t.Exact, Failed: t.Failed}
 		for _, l := range t.Lost {

@@ -1,0 +1,279 @@
+package notify
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+const (
+	// historyWait is how long the manager has to add a fencing to the failover history, which has the details. A manager
+	// of an older release never does.
+	historyWait = 5 * time.Second
+	// outcomeWait is how long a failover's notification waits for its guests to start.
+	outcomeWait = time.Minute
+	// listedGuests keeps a failover's message readable.
+	listedGuests = 50
+)
+
+func moment(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
+
+// Fencings reports the nodes that were fenced, except after an orderly shutdown.
+func Fencings(history ha.Failovers, live map[string]model.Live, now time.Time) Report {
+	r := Report{Type: Fencing, At: now}
+	add := func(node string, epoch uint64, hold time.Duration, details string) {
+		r.Conditions = append(r.Conditions, Condition{
+			Keys: []string{fmt.Sprintf("%s/%d", node, epoch)}, Hold: hold,
+			Describe: func([]string) Notification {
+				return Notification{
+					Severity: Error, Title: "Node " + node + " was fenced", Fields: map[string]string{FieldHostname: node},
+					Message: "Node " + node + " stopped responding and was fenced." + details +
+						"\n\nHA now recovers its guests where it can; see 'sauh ha status'.",
+				}
+			},
+		})
+	}
+	for _, f := range history {
+		if f.FencedMS == 0 || f.Shutdown {
+			continue
+		}
+		method := "expiry of its lease"
+		if f.Method != "" {
+			method = "fence device " + f.Method
+		}
+		add(f.Node, f.Epoch, 0, fmt.Sprintf("\n\nLast seen: %s\nFenced: %s\nConfirmed by: %s",
+			moment(time.UnixMilli(f.LastSeenMS)), moment(time.UnixMilli(f.FencedMS)), method))
+	}
+	for _, node := range slices.Sorted(maps.Keys(live)) {
+		if l := live[node]; l.Fenced && !l.Left {
+			add(node, l.Epoch, historyWait, "")
+		}
+	}
+	return r
+}
+
+// Failovers reports the guests that HA moved away from fenced nodes, in one notification for each node. name returns a
+// guest's name, or "".
+func Failovers(history ha.Failovers, name func(model.VMID) string, now time.Time) Report {
+	r := Report{Type: Failover, At: now}
+	for _, f := range history {
+		var c Condition
+		for _, g := range f.Guests {
+			c.Keys = append(c.Keys, recoveryKey(g))
+			if g.Outcome == "" {
+				c.Hold = outcomeWait
+			}
+		}
+		c.Describe = func(keys []string) Notification {
+			guests := slices.DeleteFunc(slices.Clone(f.Guests), func(g ha.Recovery) bool {
+				return !slices.Contains(keys, recoveryKey(g))
+			})
+			return describeFailover(f, guests, name)
+		}
+		r.Conditions = append(r.Conditions, c)
+	}
+	return r
+}
+
+// recoveryKey changes if the guest fails to start, so that this is reported even after the recovery was.
+func recoveryKey(g ha.Recovery) string {
+	key := fmt.Sprintf("%d/%d", g.VMID, g.RecoveredMS)
+	if g.Outcome == ha.OutcomeError {
+		key += "/error"
+	}
+	return key
+}
+
+func describeFailover(f ha.Failover, guests []ha.Recovery, name func(model.VMID) string) Notification {
+	n := Notification{Severity: Warning, Fields: map[string]string{FieldHostname: f.Node}}
+	cause := "failed"
+	if f.Shutdown {
+		n.Severity, cause = Notice, "was shut down"
+	}
+	n.Title = fmt.Sprintf("Failover of %d guests from node %s", len(guests), f.Node)
+	if len(guests) == 1 {
+		n.Title = fmt.Sprintf("Failover of guest %s from node %s", guests[0].VMID, f.Node)
+		n.Fields[FieldVMID] = guests[0].VMID.String()
+	}
+	var failed, lines []string
+	for _, g := range guests {
+		line := "Guest " + g.VMID.String()
+		if name := name(g.VMID); name != "" {
+			line += " (" + OneLine(name) + ")"
+		}
+		line += ": " + map[ha.Outcome]string{
+			ha.OutcomeStarted: "started on ", ha.OutcomeStopped: "stopped, as requested, on ",
+			ha.OutcomeError: "failed to start on ", ha.OutcomeRemoved: "removed from HA before it started on ",
+			"": "not started yet on ",
+		}[g.Outcome] + g.To
+		if g.Replica {
+			line += fmt.Sprintf(", from a replica; up to %.0f s of writes are lost", g.LostSeconds)
+		}
+		if g.Outcome == ha.OutcomeError {
+			n.Severity, failed = Error, append(failed, line)
+		} else {
+			lines = append(lines, line)
+		}
+	}
+	if lines = append(failed, lines...); len(lines) > listedGuests {
+		lines = append(lines[:listedGuests], fmt.Sprintf("and %d more", len(lines)-listedGuests))
+	}
+	n.Message = fmt.Sprintf("Node %s %s, and HA moved these guests:\n\n%s\n\nSee 'sauh ha status'.",
+		f.Node, cause, strings.Join(lines, "\n"))
+	return n
+}
+
+// Replications reports the jobs whose last sync failed, by job ID. A job counts as new again after a successful sync.
+func Replications(jobs map[string]model.ReplicationState, now time.Time) Report {
+	r := Report{Type: Replication, At: now}
+	for _, id := range slices.Sorted(maps.Keys(jobs)) {
+		job := jobs[id]
+		if job.Failures == 0 {
+			continue
+		}
+		r.Conditions = append(r.Conditions, Condition{
+			Keys: []string{fmt.Sprintf("%s/%d", id, job.Sync)},
+			Describe: func([]string) Notification {
+				vmid, _, _ := strings.Cut(id, "-")
+				last := "none"
+				if job.Sync != 0 {
+					last = moment(time.Unix(job.Sync, 0))
+				}
+				return Notification{
+					Severity: Error, Title: "Replication job " + id + " failed",
+					Fields: map[string]string{FieldHostname: job.Source, FieldJob: id, FieldVMID: vmid},
+					Message: fmt.Sprintf("Node %s could not replicate guest %s: %s\n\nLast successful sync: %s\n\n"+
+						"The job is retried, and not reported again until it has succeeded. See 'sauh replication list'.",
+						job.Source, vmid, job.Error, last),
+				}
+			},
+		})
+	}
+	return r
+}
+
+// Alarms are the unacknowledged double-run alarms of one node: the text of each, by guest.
+type Alarms map[model.VMID]string
+
+// offlineKeep is how long an alarm is remembered while all nodes that raised it are offline, as during a reboot.
+const offlineKeep = 15 * time.Minute
+
+// DoubleRuns reports each guest for which an online node has an alarm.
+func DoubleRuns(byNode map[string]Alarms, online func(node string) bool, now time.Time) Report {
+	r, keep := Report{Type: DoubleRun, At: now}, map[string]time.Duration{}
+	for _, node := range slices.Sorted(maps.Keys(byNode)) {
+		for _, id := range slices.Sorted(maps.Keys(byNode[node])) {
+			if !online(node) {
+				keep[id.String()] = offlineKeep
+				continue
+			}
+			r.Conditions = append(r.Conditions, Condition{
+				Keys: []string{id.String()},
+				Describe: func([]string) Notification {
+					return Notification{
+						Severity: Error, Title: "Guest " + id.String() + " ran on two nodes at the same time",
+						Fields:  map[string]string{FieldHostname: node, FieldVMID: id.String()},
+						Message: byNode[node][id] + "\n\n" + problem(doctor.GuestTwice).Do,
+					}
+				},
+			})
+		}
+	}
+	r.Keep = func(key string) time.Duration { return keep[key] }
+	return r
+}
+
+func problem(code doctor.Code) doctor.Problem {
+	all := doctor.Problems()
+	return all[slices.IndexFunc(all, func(p doctor.Problem) bool { return p.Code == code })]
+}
+
+// uncheckedKeep is how long an error of a node is remembered while that node cannot be checked completely.
+const uncheckedKeep = 24 * time.Hour
+
+// DoctorErrors reports the errors of one run of doctor, which examined nodes. An error is reported when a run at least
+// confirm later still finds it, and forgotten when two such runs do not. Double runs and the loss of quorum have their
+// own reports.
+func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.Duration, now time.Time) Report {
+	r := Report{Type: Doctor, At: now}
+	for _, f := range findings {
+		if f.Severity != doctor.Error || f.Code == doctor.GuestTwice || f.Code == doctor.NoQuorum {
+			continue
+		}
+		c, suffix := Condition{Hold: confirm}, "/"+string(f.Code)+"/"+subject(f)
+		for _, node := range f.Nodes {
+			c.Keys = append(c.Keys, node+suffix)
+		}
+		if len(f.Nodes) == 0 {
+			c.Keys = []string{suffix}
+		}
+		c.Describe = func([]string) Notification { return describeFinding(f) }
+		r.Conditions = append(r.Conditions, c)
+	}
+	r.Keep = func(key string) time.Duration {
+		node, _, _ := strings.Cut(key, "/")
+		i := slices.IndexFunc(nodes, func(n doctor.Node) bool { return n.Name == node })
+		if node != "" && (i < 0 || nodes[i].Starting || len(nodes[i].Unseen) > 0 && !aboutAgent(key)) {
+			return uncheckedKeep
+		}
+		return confirm
+	}
+	return r
+}
+
+// aboutAgent reports whether any answer of the node shows that the error with this key has ended.
+func aboutAgent(key string) bool {
+	return strings.Contains(key, "/"+string(doctor.NodeOff)+"/") || strings.Contains(key, "/"+string(doctor.NodeSilent)+"/")
+}
+
+// subject tells apart findings with the same code on one node. The rest of a reason has figures that change.
+func subject(f doctor.Finding) string {
+	switch f.Code {
+	case doctor.StorageLost, doctor.DiskFull, doctor.DiskFails, doctor.NotificationsFail:
+		name, _, _ := strings.Cut(f.Reason, ": ")
+		return name
+	case doctor.LinkDown, doctor.AddressMissing, doctor.AddressTwice:
+		return f.Reason
+	case doctor.PathDown, doctor.PathMTU:
+		if strings.Contains(f.Reason, "on the "+doctor.Management+" network") {
+			return doctor.Management
+		}
+	default:
+	}
+	return ""
+}
+
+func describeFinding(f doctor.Finding) Notification {
+	n := Notification{Severity: Error, Title: f.Says, Message: f.Says, Fields: map[string]string{FieldCode: string(f.Code)}}
+	if len(f.Nodes) > 0 {
+		n.Title = strings.Join(f.Nodes, ", ") + ": " + f.Says
+		n.Message += "\n\nNodes: " + strings.Join(f.Nodes, ", ")
+		n.Fields[FieldHostname] = f.Nodes[0]
+	}
+	if f.Reason != "" {
+		n.Message += "\n\nDetails: " + f.Reason
+	}
+	n.Message += "\n\n" + f.Do + "\n\nRun 'sauh doctor' for the current state."
+	return n
+}
+
+// QuorumLost reports that a node has had no quorum since the given time.
+func QuorumLost(node string, since, now time.Time) Report {
+	p := problem(doctor.NoQuorum)
+	return Report{Type: Doctor, At: now, Conditions: []Condition{{
+		Keys: []string{node + "/" + string(p.Code)},
+		Describe: func([]string) Notification {
+			return describeFinding(doctor.Finding{
+				Code: p.Code, Nodes: []string{node}, Says: p.Says, Do: p.Do,
+				Reason: fmt.Sprintf("%s has not reached a majority since %s; if only it is cut off, the other nodes continue",
+					node, moment(since)),
+			})
+		},
+	}}}
+}

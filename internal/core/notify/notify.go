@@ -1,0 +1,77 @@
+// Package notify decides which notifications the cluster sends, and to which targets. It has the formats of
+// notifications.cfg and priv/notifications.cfg, the matchers, the webhook templates, and the queue. It sends nothing;
+// agent/notify does.
+//
+// Events are not observed as they happen. Each source reports the conditions that hold now, and [State] remembers which
+// of them were already reported. A node that takes over as the sender therefore neither repeats nor misses one.
+//
+// Start reading with [State.Observe].
+package notify
+
+import (
+	"strings"
+	"unicode"
+)
+
+// The severities, as in Proxmox VE.
+const (
+	Info    = "info"
+	Notice  = "notice"
+	Warning = "warning"
+	Error   = "error"
+)
+
+// Severities lists the severities that a matcher can name. Sauh never uses "unknown".
+func Severities() []string { return []string{Info, Notice, Warning, Error, "unknown"} }
+
+// The metadata fields of a notification. Every notification has a type.
+const (
+	FieldType     = "type"
+	FieldHostname = "hostname"
+	FieldJob      = "job-id"
+	FieldVMID     = "vmid"
+	FieldCode     = "code"
+)
+
+// Fields lists the metadata fields.
+func Fields() []string { return []string{FieldType, FieldHostname, FieldJob, FieldVMID, FieldCode} }
+
+// The values of [FieldType].
+const (
+	Fencing     = "fencing"
+	Failover    = "failover"
+	Replication = "replication"
+	DoubleRun   = "double-run"
+	Doctor      = "doctor"
+)
+
+// Types lists the values of [FieldType] that matchers see.
+func Types() []string { return []string{Fencing, Failover, Replication, DoubleRun, Doctor} }
+
+// Notification is one message.
+type Notification struct {
+	// ID is the same in every attempt to deliver the notification.
+	ID       string            `json:"id"`
+	Time     int64             `json:"time"` // Unix seconds
+	Severity string            `json:"severity"`
+	Title    string            `json:"title"`
+	Message  string            `json:"message"`
+	Fields   map[string]string `json:"fields"`
+}
+
+// OneLine replaces line breaks and other control characters with spaces, so that text can be a header's value.
+func OneLine(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
+}
+
+func shorten(text string, maxBytes int) string {
+	if len(text) <= maxBytes {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxBytes], "") + "…"
+}

@@ -1,0 +1,108 @@
+//go:build room
+
+package labtest
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/notify/notifytest"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// listenInLab listens on the lab's own address in the management network.
+func (r *room) listenInLab() (l net.Listener, host, port string) {
+	r.t.Helper()
+	testutil.Must(r.t, r.inNetwork(func() (err error) {
+		l, err = new(net.ListenConfig).Listen(r.t.Context(), "tcp", lab.RoomAddress+":0")
+		return err
+	}))
+	host, port, _ = net.SplitHostPort(l.Addr().String())
+	return l, host, port
+}
+
+func (r *room) notificationStatus(node string) api.NotificationStatus {
+	r.t.Helper()
+	st, err := r.API(node).NotificationStatus(r.ctx(patience))
+	testutil.Must(r.t, err)
+	return st
+}
+
+// The node that fails is also the one that sends the notifications.
+func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
+	const page = "notifications.md"
+	r := open(t)
+	hook, mail := new(notifytest.Webhook), &notifytest.SMTP{Mechanism: "PLAIN", User: "sauh", Password: "pass word"}
+	l, _, _ := r.listenInLab()
+	server := &http.Server{Handler: hook}
+	go func() { _ = server.Serve(l) }()
+	t.Cleanup(func() { _ = server.Close() })
+	mailListener, host, port := r.listenInLab()
+	mail.Serve(t, mailListener)
+
+	r.Shell("n1", "echo 'pass word' >/run/password; echo t0ken >/run/token")
+	r.HowTo(page, "Send to a webhook").Run("n1", "https://chat.example.com", "http://"+l.Addr().String())
+	r.HowTo(page, "Send email").Run("n1", "smtp.example.com", host, "starttls", "insecure --port "+port,
+		"/root/smtp-password", "/run/password")
+	if got := hook.Requests(); len(got) != 1 || !json.Valid([]byte(got[0].Body)) || len(mail.Mails()) != 1 {
+		t.Fatalf("the tests sent %+v and %+v", got, mail.Mails())
+	}
+	r.HowTo(page, "Customize a webhook").Run("n1", "/root/chat-token", "/run/token")
+	r.HowTo(page, "Choose what is sent").Run("n2")
+
+	var sender string
+	r.Eventually("a node is the sender", patience, func() error {
+		if sender = r.notificationStatus("n1").Sender; sender == "" {
+			return fmt.Errorf("no sender")
+		}
+		return nil
+	})
+	survivor := slices.DeleteFunc(nodes(), func(n string) bool { return n == sender })[0]
+	r.Guest(100).On(sender).Protected()
+	r.PowerOff(sender)
+
+	fenced, failover := "[rt] Node "+sender+" was fenced", "[rt] Failover of guest 100 from node "+sender
+	received := func(title string) (texts []string) {
+		for _, request := range hook.Requests()[1:] {
+			var body struct{ Text string }
+			if err := json.Unmarshal([]byte(request.Body), &body); err != nil || request.Header.Get("Authorization") != "Bearer t0ken" {
+				t.Fatalf("got %+v: %v", request, err)
+			}
+			if strings.HasPrefix(body.Text, title) {
+				texts = append(texts, body.Text)
+			}
+		}
+		return texts
+	}
+	// Doctor's report comes last, so by then a repeated notification would have arrived.
+	for _, title := range []string{fenced, failover, "[rt] " + sender + ": A node is offline"} {
+		r.Eventually(title, patience, func() error {
+			if len(received(title)) == 0 {
+				return fmt.Errorf("got %q", received(""))
+			}
+			return nil
+		})
+		t.Logf("%s: %s", clock(), received(title)[0])
+	}
+	if len(received(fenced)) != 1 || len(received(failover)) != 1 || !strings.Contains(received(failover)[0], "(probe100): started on") {
+		t.Errorf("the webhook got %q", received(""))
+	}
+	var subjects []string
+	for _, m := range mail.Mails() {
+		subjects = append(subjects, m.Subject)
+	}
+	if !slices.Contains(subjects, fenced) || slices.Contains(subjects, failover) { // the latter is only a warning
+		t.Errorf("the mail server got %q", subjects)
+	}
+	status := r.HowTo(page, "Check the delivery").Run(survivor)
+	if t.Log(status); strings.Contains(status, sender) || strings.Contains(status, "failing") {
+		t.Error("the status names the lost node or a failing target")
+	}
+}
