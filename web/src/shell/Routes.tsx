@@ -13,6 +13,7 @@ const GuestsPage = lazy(() => import("@/features/guestlist/GuestsPage"));
 const HaPage = lazy(() => import("@/features/ha/HaPage"));
 const NodePage = lazy(() => import("@/features/nodes/NodePage"));
 const NodesPage = lazy(() => import("@/features/nodes/NodesPage"));
+const NotificationsPage = lazy(() => import("@/features/notifications/NotificationsPage"));
 const OverviewPage = lazy(() => import("@/features/overview/OverviewPage"));
 const ReplicationPage = lazy(() => import("@/features/replication/ReplicationPage"));
 const SettingsPage = lazy(() => import("@/features/cluster/SettingsPage"));
@@ -48,6 +49,7 @@ export function Routes() {
       <Route path="/firewall/:tab?">{({ tab }) => <FirewallPage tab={tab} />}</Route>
       <Route path="/access/:tab?">{({ tab }) => <AccessPage tab={tab} />}</Route>
       <Route path="/account">{() => <AccountPage />}</Route>
+      <Route path="/notifications">{() => <NotificationsPage />}</Route>
       <Route path="/settings">{() => <SettingsPage />}</Route>
       <Route path="/tasks">{() => <TasksPage />}</Route>
       <Route path="/tasks/:upid">{({ upid }) => <TaskPage upid={decode(upid)} />}</Route>

@@ -1,5 +1,6 @@
 import {
   type Icon,
+  IconBell,
   IconCopy,
   IconDatabase,
   IconDeviceDesktop,
@@ -38,6 +39,7 @@ export function useSections(): Section[] {
     [audit, "/firewall", t("Firewall"), IconWall],
     [audit || access, "/access", t("Access"), IconUsers],
     [true, "/tasks", t("Tasks"), IconListDetails],
+    [can("/mapping/notifications", "Mapping.Audit"), "/notifications", t("Notifications"), IconBell],
     [audit, "/settings", t("Settings"), IconSettings],
   ];
   return all.filter(([shown]) => shown).map(([, href, label, icon]) => ({ href, label, icon }));
