@@ -2,7 +2,9 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"os"
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/accounts"
@@ -16,17 +18,21 @@ import (
 	"sauh.dev/sauh/internal/agent/maintenance"
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/migration"
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodedisks"
 	"sauh.dev/sauh/internal/agent/nodenetwork"
 	"sauh.dev/sauh/internal/agent/nodesystem"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/readdress"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/openid"
 	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/remote"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/lease"
@@ -172,4 +178,44 @@ func (m *Member) registerPeers() {
 	m.Addresses.Register(m.Peers)
 	m.Replicas.Register(m.Peers)
 	m.ConfigFiles.Register(m.Peers)
+}
+
+// errRestart makes [Run] start the agent again in the same process.
+var errRestart = errors.New("restarting")
+
+func (m *Member) newReaddress(a *Agent) *readdress.Service {
+	return readdress.New(readdress.Deps{
+		Node: m.Name, Paths: a.Opts.Paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Online: m.Liveness.Online,
+		Tasks: a.Tasks.ListTasks, Certify: m.certify, Redirect: m.redirect, CephClients: m.hasCephClients,
+		Restart: func() { a.fail(errRestart) },
+	})
+}
+
+func (m *Member) certify(addresses []string) error {
+	if !slices.ContainsFunc(addresses, func(a string) bool { return m.Certs.Cert().VerifyHostname(a) != nil }) {
+		return nil
+	}
+	return m.Renewer().Reissue(addresses)
+}
+
+func (m *Member) redirect(node string, addresses []string) error {
+	m.Directory.Redirect(node, addresses)
+	if server := m.Hybrid.Member(); server != nil {
+		return server.Redirect(node, etcd.PeerURLs(addresses, etcd.DefaultPeerPort))
+	}
+	return nil
+}
+
+// hasCephClients errs on the safe side: any guest counts if the cluster has an RBD storage.
+func (m *Member) hasCephClients(before time.Time) bool {
+	all, err := mirror.Decode(m.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+	if err == nil && len(storages.OnRBD(all.Value)) == 0 {
+		return false
+	}
+	for _, p := range m.Processes.List() {
+		if p.Info().Started.Before(before) {
+			return true
+		}
+	}
+	return false
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/apiport"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
@@ -42,6 +43,6 @@ const LongestHead = longestHead
 
 var LookAtCeph = lookAtCeph
 
-const MostWaiting = mostWaiting
+const MostWaiting = apiport.MostWaiting
 
 var Offset = offset

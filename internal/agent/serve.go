@@ -14,6 +14,7 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/apiport"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/host/network"
@@ -43,11 +44,11 @@ func (m *Member) serve(newServer func() *http.Server) error {
 // ServeOn serves the API with TLS, and the SPICE proxy, on ln until the member is closed.
 func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	m.servers = append(m.servers, srv)
-	srv.Handler = onlyConnectWithoutTLS(srv.Handler)
+	srv.Handler = apiport.OnlyConnectWithoutTLS(srv.Handler)
 	certs.Restrict(srv, m.verifier().Member, func(w http.ResponseWriter, _ *http.Request, err error) {
 		http.Error(w, err.Error(), http.StatusUnauthorized)
 	})
-	secure, plain := splitConnect(ln)
+	secure, plain := apiport.SplitConnect(ln)
 	config := m.Server.Clone()
 	config.GetConfigForClient = m.configForBrowser
 	for _, l := range []net.Listener{tls.NewListener(secure, config), plain} {
@@ -81,7 +82,7 @@ func (a *Agent) httpServer() *http.Server {
 		ReadHeaderTimeout: headTime,
 		IdleTimeout:       idleTime,
 		MaxHeaderBytes:    longestHead,
-		ConnState:         newConnLimiter().watch,
+		ConnState:         apiport.LimitIdle(),
 		ErrorLog:          slog.NewLogLogger(a.Log.Handler(), slog.LevelDebug),
 		TLSNextProto:      map[string]func(*http.Server, *tls.Conn, http.Handler){}, // HTTP/1.1 only, as the API's clients expect
 	}

@@ -25,7 +25,7 @@ func labAreas() []labArea {
 		{"replication", "", lab("failover", "replicate*", "zfs")},
 		{"storage", "", lab("compare", "nfs", "storage*")},
 		{"ceph", "", lab("ceph*")},
-		{"recover", "", lab("recover")},
+		{"recover", "", lab("recover", "replace")},
 		{"upgrade", "", lab("upgrade")},
 		{"size", "", lab("size", "witness")},
 		{"up", "", lab("up")},

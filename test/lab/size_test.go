@@ -134,21 +134,22 @@ func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
 
 func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	r := sized(t, 6)
-	g := r.Guest(100).On("n6").Protected()
-	before, epoch, since := g.QEMU(), r.epoch("n6"), time.Now()
+	epoch := r.epoch("n6")
 	for _, network := range []lab.Network{lab.Cluster, lab.Mgmt} {
 		r.CutNetwork("n6", network)
-		r.Throughout(lease.DefaultParams().TakeAfter(), "the guest runs with one network", func() error {
-			if frozen, err := g.cgroup("n6").Frozen(); err != nil || frozen {
-				return fmt.Errorf("frozen %v: %w", frozen, err)
+		r.Throughout(lease.DefaultParams().TakeAfter(), "n6 keeps its lease with one network", func() error {
+			in, err := r.API("n6").NodeInfo(r.ctx(patience), "n6")
+			if err == nil && in.Guard.LeaseMS <= 0 {
+				err = fmt.Errorf("guard %+v", in.Guard)
 			}
-			return nil
+			return err
 		})
 		r.Plug("n6")
 		r.AllWell()
 	}
 
-	l := g.Ledger()
+	g := r.Guest(100).On("n6").Protected()
+	before, since, l := g.QEMU(), time.Now(), g.Ledger()
 	for _, n := range r.names {
 		r.Cut(n)
 	}

@@ -54,6 +54,15 @@ export interface Complaint {
   text: string;
 }
 
+export interface ConfigSnapshot {
+  name: string;
+  path: string;
+  cluster: string;
+  time: number;
+  size: number;
+  error?: string;
+}
+
 export interface Disk {
   name: string;
   failed?: string;
@@ -395,6 +404,7 @@ export interface Node {
   ksm?: KSM;
   certificates?: Certificate[];
   store?: Complaint;
+  rivals?: string[];
   lvm_unfiltered?: boolean;
 }
 
@@ -517,6 +527,25 @@ export interface QEMU {
   undecided?: boolean;
   stays?: string;
   vhost?: Vhost;
+}
+
+export interface RecoveryGuest {
+  vmid: number;
+  name?: string;
+  node: string;
+  outcome: string;
+}
+
+export interface RecoveryPlan {
+  cluster: string;
+  node: string;
+  backup_time?: number;
+  lost: string[] | null;
+  survivors: string[] | null;
+  reachable: string[] | null;
+  guests: RecoveryGuest[] | null;
+  warnings: string[] | null;
+  refusal?: string;
 }
 
 export interface Replication {

@@ -35,7 +35,11 @@ export function ConfigBackups() {
       )}
       actions={
         root && (
-          <Button variant="default" leftSection={<IconDownload size={15} aria-hidden />} onClick={() => void download()}>
+          <Button
+            variant="default"
+            leftSection={<IconDownload size={15} aria-hidden />}
+            onClick={() => void download()}
+          >
             {t("Download backup")}
           </Button>
         )
@@ -51,7 +55,9 @@ export function ConfigBackups() {
             empty={<Empty icon={IconHistory} title={t("No configuration snapshots")} />}
             actions={
               root
-                ? ({ name }) => [{ label: t("Download backup"), icon: IconDownload, onClick: () => void download(name) }]
+                ? ({ name }) => [
+                    { label: t("Download backup"), icon: IconDownload, onClick: () => void download(name) },
+                  ]
                 : undefined
             }
             columns={[

@@ -42,7 +42,9 @@ export default function RecoverDialog() {
         )}
       </Text>
       <Notice tone="warn">
-        {t("Power off the lost nodes first, and recover on one node only. A lost node that still runs can damage disks.")}
+        {t(
+          "Power off the lost nodes first, and recover on one node only. A lost node that still runs can damage disks.",
+        )}
       </Notice>
       {reachable && (
         <Checkbox

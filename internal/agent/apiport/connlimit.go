@@ -1,4 +1,4 @@
-package agent
+package apiport
 
 import (
 	"container/list"
@@ -8,8 +8,8 @@ import (
 	"sync"
 )
 
-// mostWaiting is how many connections one address of the node keeps that are in the middle of no request. Each costs some 30 KiB; a browser has six.
-const mostWaiting = 512
+// MostWaiting is how many connections one address of the node keeps that are in the middle of no request. Each costs some 30 KiB; a browser has six.
+const MostWaiting = 512
 
 // connLimiter keeps those who connect and send nothing from taking the place of others: the one that has waited longest has to go.
 type connLimiter struct {
@@ -18,8 +18,9 @@ type connLimiter struct {
 	order   *list.List                 // of net.Conn, the oldest first; guarded by mu
 }
 
-func newConnLimiter() *connLimiter {
-	return &connLimiter{waiting: map[net.Conn]*list.Element{}, order: list.New()}
+// LimitIdle returns the ConnState of an http.Server that keeps at most [MostWaiting] connections without a request.
+func LimitIdle() func(net.Conn, http.ConnState) {
+	return (&connLimiter{waiting: map[net.Conn]*list.Element{}, order: list.New()}).watch
 }
 
 // watch is the ConnState of an http.Server. A connection is new until the whole head of its first request was read.
@@ -37,7 +38,7 @@ func (d *connLimiter) watch(c net.Conn, state http.ConnState) {
 		return
 	}
 	d.waiting[c] = d.order.PushBack(c)
-	if oldest := d.order.Front(); d.order.Len() > mostWaiting {
+	if oldest := d.order.Front(); d.order.Len() > MostWaiting {
 		d.order.Remove(oldest)
 		delete(d.waiting, oldest.Value.(net.Conn))
 		conn := oldest.Value.(net.Conn)

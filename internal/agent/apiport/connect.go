@@ -1,4 +1,6 @@
-package agent
+// Package apiport handles the connections of the API port before they carry a request: it separates SPICE tunnels from
+// TLS, and limits the connections that send nothing.
+package apiport
 
 import (
 	"bytes"
@@ -10,18 +12,18 @@ import (
 	"time"
 )
 
-// splitConnect divides the connections of the API port into those that speak TLS and those that begin with an
+// SplitConnect divides the connections of the API port into those that speak TLS and those that begin with an
 // unencrypted HTTP CONNECT. SPICE viewers send the latter: they verify an HTTPS proxy only against the system's CAs,
 // and start their own TLS inside the tunnel. Serve both listeners.
 //
 // The first read of a connection decides, so Accept never waits for a client, and the server's limits apply meanwhile.
-func splitConnect(ln net.Listener) (secure, plain net.Listener) {
+func SplitConnect(ln net.Listener) (secure, plain net.Listener) {
 	p := &plainListener{addr: ln.Addr(), conns: make(chan net.Conn), closed: make(chan struct{})}
 	return sniffingListener{ln, p}, p
 }
 
-// onlyConnectWithoutTLS keeps all other unencrypted requests from next.
-func onlyConnectWithoutTLS(next http.Handler) http.Handler {
+// OnlyConnectWithoutTLS keeps all other unencrypted requests from next.
+func OnlyConnectWithoutTLS(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.TLS != nil || r.Method == http.MethodConnect {
 			next.ServeHTTP(w, r)
