@@ -1,1 +1,0 @@
-import{Bn as e,O as t}from"./frame-Bz0lxsrS.js";import{t as n}from"./GuestList-CGzjXaoU.js";import{wn as r}from"./vendor-BVtHrr-u.js";var i=r();function a(){return i.jsx(t,{title:e(`Guests`),children:i.jsx(n,{})})}export{a as default};

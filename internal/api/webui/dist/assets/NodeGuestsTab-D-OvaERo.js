@@ -1,1 +1,0 @@
-import{t as e}from"./GuestList-CGzjXaoU.js";import{wn as t}from"./vendor-BVtHrr-u.js";var n=t();function r({node:t}){return n.jsx(e,{node:t})}export{r as default};

@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-BgKom0KY.js";
