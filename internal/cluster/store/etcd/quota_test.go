@@ -14,8 +14,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// fill writes large values until the store refuses one. Each write must be stored exactly if it was acknowledged.
-func fill(t *testing.T, s *Server, key func(i int) string) {
+// fillStore writes large values until the store refuses one. Each write must be stored exactly if it was acknowledged.
+func fillStore(t *testing.T, s *Server, key func(i int) string) {
 	t.Helper()
 	revisions := map[string]int64{}
 	for i := 0; ; i++ {
@@ -60,7 +60,7 @@ func TestAQuotaAlarmClearsItself(t *testing.T) {
 	noError(t, err)
 	awaitWritable(t, s, "first")
 
-	fill(t, s, func(int) string { return "large" })
+	fillStore(t, s, func(int) string { return "large" })
 	awaitWritable(t, s, "second")
 	for _, s := range c.servers {
 		testutil.Eventually(t, s.name+" sees no alarm", func() bool { return !s.Usage().Alarm })
@@ -75,7 +75,7 @@ func TestAStoreThatIsFullOfCurrentDataAcceptsWritesWithALargerQuota(t *testing.T
 	s := c.servers[0]
 	<-s.Ready()
 	for round := 0; s.reclaim(t.Context(), new(int64), false) == nil; round++ {
-		fill(t, s, func(i int) string { return fmt.Sprint("large/", round, "/", i) })
+		fillStore(t, s, func(i int) string { return fmt.Sprint("large/", round, "/", i) })
 	}
 	if !s.Usage().Alarm {
 		t.Errorf("got %+v, want the alarm to stay", s.Usage())
