@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"os"
 	"slices"
@@ -95,7 +96,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		}),
 		SPICE: qemuvm.NewSPICE(qemuvm.SPICEDeps{
 			Node: m.Name, APIPort: peer.APIPort, Files: m.Guests, Roster: m.Roster, Processes: m.Processes,
-			Certificate: m.Certs.TLSCertificate,
+			Certificate: func() tls.Certificate { return m.Certs.TLSCertificate() },
 		}),
 		CloudInit: qemuvm.NewCloudInits(qemuvm.CloudInitsDeps{Files: m.Guests, Processes: m.Processes}),
 		Agent: qemuvm.NewGuestAgents(qemuvm.GuestAgentsDeps{

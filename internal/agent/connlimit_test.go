@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -25,6 +26,11 @@ func secured(n *agenttest.Node) (address string, client *tls.Config) {
 	n.T.Helper()
 	ca := testutil.Value(certs.NewCA("test", time.Now()))(n.T)
 	self := testutil.Value(ca.Issue("n1", []string{"127.0.0.1"}, time.Now()))(n.T)
+	dir := n.T.TempDir()
+	files := certs.Files{CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
+	testutil.Must(n.T, self.Save(files.Cert, files.Key))
+	testutil.Must(n.T, os.WriteFile(files.CA, certs.EncodeCert(ca.Cert), 0o600))
+	n.Member.Certs = testutil.Value(certs.Open(files))(n.T)
 	n.Member.Server = certs.ServerOptionalClient(self, ca.Cert, nil)
 	n.Member.Own = testutil.Value(certs.LoadOwn(filepath.Join(n.T.TempDir(), "own.pem"), self.Cert))(n.T)
 	n.Member.Server.GetCertificate = n.Member.Own.For

@@ -59,6 +59,8 @@ func TestANodeIsAdmitted(t *testing.T) {
 	reply, err := n.Member.Membership.Admit(t.Context(), r, now)
 	testutil.Must(t, err)
 	want := model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "10.0.1.2", Joined: now.Unix()}
+	issued := testutil.Value(certs.ParseCert([]byte(reply.Cert)))(t)
+	want.Certificate, want.PublicKey = certs.Fingerprint(issued), certs.KeyID(issued)
 	if diff := cmp.Diff(want, reply.Node); diff != "" {
 		t.Error(diff)
 	}

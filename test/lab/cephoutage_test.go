@@ -99,14 +99,12 @@ func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testi
 
 	// This keeps the next write in QEMU's socket even if it is for the node's own OSD.
 	nft(owner, "table inet stall { chain in { type filter hook input priority 0; "+
-		"iifname lo tcp dport { "+cephPorts+" } drop; }; }")
+		"iifname lo tcp dport { "+cephPorts+" } drop; iifname lo tcp sport { "+cephPorts+" } drop; }; }")
 	since := time.Now()
 	others := slices.DeleteFunc(slices.Clone(r.names), func(n string) bool { return n == owner })
 	testutil.Must(t, r.Partition(t.Context(), lab.Partition{Groups: [][]string{{owner}, others}}))
 	r.Logged(owner, guardUnit, since, "guest is now frozen")
 	g.MustStartElsewhere(owner, since)
-	g.MustAnswer(patience)
-	l.MustGoOn(patience)
 
 	held, queued := g.connections(owner)
 	if queued == 0 {
@@ -121,7 +119,10 @@ func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testi
 		"tcp dport { "+cephPorts+" } accept; tcp sport { "+cephPorts+" } accept; drop; }; }")
 	nft(owner, "delete table inet stall")
 	testutil.Must(t, r.Heal(t.Context()))
-	r.waitOut(time.Since(since) + 5*time.Second) // TCP doubles its retransmission interval
+	healed := time.Now()
+	g.MustAnswer(patience)
+	l.MustGoOn(patience)
+	r.waitOut(healed.Sub(since) + 5*time.Second) // TCP doubles its retransmission interval
 	nft(owner, "delete table inet path")
 	r.AllWell()
 	g.MustBeRidOf(old)

@@ -68,7 +68,7 @@ func certificateRemove(env *command.Env) *cobra.Command {
 
 func certificateRenew(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "renew [NODE]", Short: "Renew a node's certificate from the cluster CA", Args: command.OptionalArgs(1, "NODE"),
+		Use: "renew [NODE]", Short: "Renew a node's certificate from the cluster CA", Args: command.OptionalArgs(0, "NODE"),
 		Example: "  sauh node certificate renew\n  sauh node certificate renew n2",
 		Long: `Nodes renew their certificates by themselves, a year before expiry. This command renews that of NODE,
 or of this node, now. The key stays the same, and nothing restarts.
