@@ -24,7 +24,7 @@ func (r *room) awaitAddresses(node, mgmt, cluster string) {
 			if err != nil || !st.Quorate || !slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool {
 				return n.Name == node && n.Online && n.Mgmt == mgmt && n.Cluster == cluster && n.Aliases == ""
 			}) {
-				return fmt.Errorf("%+v, %v", st, err)
+				return fmt.Errorf("%+v, %w", st, err)
 			}
 			_, err = r.API(at).NodeInfo(r.ctx(patience), node)
 			return err

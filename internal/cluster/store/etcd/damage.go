@@ -177,7 +177,7 @@ func checkLog(dir string) (snapshot, last uint64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	defer log.Close()
+	defer func() { _ = log.Close() }() // it was only read
 	_, state, entries, err := log.ReadAll()
 	if err != nil {
 		return 0, 0, err
