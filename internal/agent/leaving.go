@@ -101,7 +101,9 @@ func (a *Agent) dissolve(m *Member, how membership.Outcome) {
 		return
 	}
 	m.Liveness.KillAll(context.WithoutCancel(m.Ctx))
-	m.stopOrphans()
+	if how == membership.Removed { // after a recovery, watchGeneration has stopped the guests that could run twice
+		m.stopOrphans()
+	}
 	m.endLease()
 	m.Close()
 	a.wipeMembership()

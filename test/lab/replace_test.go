@@ -15,6 +15,7 @@ func TestALostNodeIsRemovedAndReplaced(t *testing.T) {
 	const page = "replace-node.md"
 	r := open(t)
 	g := r.Guest(150).On("n3")
+	r.Shell("n3", "mkdir /var/lib/sauh/local")
 	r.Must("n3", "storage add dir local --path /var/lib/sauh/local")
 	for _, id := range []string{"100", "101", "102"} {
 		r.Must("n3", "vm create "+id+" --memory 64 --virtio0 local:0.01")
