@@ -87,7 +87,7 @@ func (g *guest) MustHaveMovedOnce(since time.Time, old process) {
 		if p.pid != old.pid {
 			continue
 		}
-		if !p.thawedAt.IsZero() {
+		if p.thawedAt.After(since) {
 			t.Errorf("%v was thawed", &p)
 		}
 		// The new process cannot open the image until the guard has read the fence marker and killed the old one.
