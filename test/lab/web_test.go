@@ -58,6 +58,8 @@ func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) {
 
 func TestTheWebUIRecoversALostMajority(t *testing.T) { webLab(t).runSpecs("scenarios/recover.spec.ts") }
 
+func TestTheWebUIAddsAWitness(t *testing.T) { webLab(t).runSpecs("scenarios/witness.spec.ts") }
+
 func TestEveryScreenOfTheWebUI(t *testing.T) {
 	specs, err := filepath.Glob("../../web/e2e/*.spec.ts")
 	if err != nil || len(specs) == 0 {

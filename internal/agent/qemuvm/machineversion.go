@@ -19,5 +19,5 @@ func CommonMachineVersion(qemuVersion string, nodes []model.Node) pveconf.Machin
 
 // MachineVersion is [CommonMachineVersion] for this node's cluster.
 func (s *Runtime) MachineVersion() pveconf.MachineVersion {
-	return CommonMachineVersion(s.Host.QEMUVersion(), s.Roster.Nodes())
+	return CommonMachineVersion(s.Host.QEMUVersion(), s.Roster.Hosts())
 }

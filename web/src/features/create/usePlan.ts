@@ -63,7 +63,7 @@ export function usePlan(edits: Partial<Draft>) {
 
   const hasStorage = ({ node }: ClusterNode) =>
     Number(resources.storages.some((one) => one.node === node && holds(one, "images")));
-  const nodes = resources.nodes
+  const nodes = resources.hosts
     .filter(({ node, status }) => status === "online" && ((image?.nodes ?? cloning.nodes)?.includes(node) ?? true))
     .sort((a, b) => hasStorage(b) - hasStorage(a) || roughlyFree(b) - roughlyFree(a))
     .map((one) => ({ name: one.node, free: freeMemory(one) }));

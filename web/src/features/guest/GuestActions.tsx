@@ -12,7 +12,7 @@ import {
 import { lazy } from "react";
 import { useLocation } from "wouter";
 
-import { api, type Guest, guestAcl, guestLabel, guestPath, isActive, useCan, useIsRoot, useSession } from "@/api";
+import { api, type Guest, guestAcl, guestLabel, guestPath, isActive, useCan, useIsRoot, useResources } from "@/api";
 import { useCanReplicate } from "@/features/replication/eligibility";
 import { t } from "@/i18n";
 import { type Action, ActionMenu, confirm, followTask, href, openDialog } from "@/ui";
@@ -28,7 +28,7 @@ const ReplicationJobDialog = lazy(() => import("@/features/replication/Replicati
 function useGuestActions(guest: Guest, suggestReplication = false): GuestAction[] {
   const can = useCan();
   const isRoot = useIsRoot();
-  const alone = (useSession().nodes?.length ?? 0) < 2;
+  const alone = useResources().hosts.length < 2;
   const may = (privilege: string) => can(guestAcl(guest), privilege) && guest.status !== "unknown";
   const template = guest.template === 1;
   const name = guestLabel(guest);

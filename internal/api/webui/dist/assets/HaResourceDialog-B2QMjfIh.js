@@ -1,0 +1,1 @@
+export{t as default}from"./HaResourceDialog-Dz2P3U7b.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-P3pQoa2d.js";
