@@ -36,6 +36,9 @@ var (
 const (
 	formatName    = "sauh-dump"
 	formatVersion = 1
+	// Every version begins with signature, and with gzipMagic while it is compressed.
+	signature = `{"format":"` + formatName + `"`
+	gzipMagic = "\x1f\x8b"
 	// maxBytes bounds the uncompressed size, and with it the memory that a damaged file can cost.
 	maxBytes = 256 << 20
 )
@@ -126,7 +129,7 @@ func Write(w io.Writer, d Dump) error {
 	return zw.Close()
 }
 
-// Read decodes and verifies a dump. Errors: ErrDamaged, ErrNewer.
+// Read decodes and verifies a dump, also one that a browser or gunzip has decompressed. Errors: ErrDamaged, ErrNewer.
 func Read(r io.Reader) (Dump, error) {
 	lines, first, err := open(r)
 	if err != nil {
@@ -168,14 +171,22 @@ type lineReader struct {
 
 func open(r io.Reader) (lineReader, firstLine, error) {
 	var first firstLine
-	zr, err := gzip.NewReader(r)
-	if err != nil {
-		return lineReader{}, first, fmt.Errorf("%w: %w", ErrDamaged, err)
+	buffered := bufio.NewReader(r)
+	r = buffered
+	start, err := buffered.Peek(len(gzipMagic))
+	if string(start) == gzipMagic {
+		r, err = gzip.NewReader(buffered)
 	}
-	lines := lineReader{bufio.NewReader(io.LimitReader(zr, maxBytes)), sha256.New()}
+	if err != nil {
+		return lineReader{}, first, damaged(err)
+	}
+	lines := lineReader{bufio.NewReader(io.LimitReader(r, maxBytes)), sha256.New()}
+	if start, err := lines.r.Peek(len(signature)); err == nil && string(start) != signature {
+		return lineReader{}, first, fmt.Errorf("%w: it has another format, or was converted", ErrDamaged)
+	}
 	switch err = lines.next(&first); {
 	case err != nil:
-	case first.Format != formatName || first.Version < 1:
+	case first.Version < 1:
 		err = ErrDamaged
 	case first.Version > formatVersion:
 		err = ErrNewer
@@ -190,9 +201,16 @@ func (l lineReader) next(v any) error {
 		err = json.Unmarshal(line, v)
 	}
 	if err != nil {
-		return fmt.Errorf("%w: %w", ErrDamaged, err)
+		return damaged(err)
 	}
 	return nil
+}
+
+func damaged(cause error) error {
+	if errors.Is(cause, io.EOF) || errors.Is(cause, io.ErrUnexpectedEOF) {
+		return fmt.Errorf("%w: it is empty or truncated", ErrDamaged)
+	}
+	return fmt.Errorf("%w: %w", ErrDamaged, cause)
 }
 
 // Save replaces the file at path atomically and durably. Only its owner can read it.

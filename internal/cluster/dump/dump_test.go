@@ -83,6 +83,33 @@ func TestEveryTruncationIsDetected(t *testing.T) {
 	}
 }
 
+func TestADecompressedDumpIsReadUnlessItWasConverted(t *testing.T) {
+	zr, err := gzip.NewReader(bytes.NewReader(encoded(t)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	data, err := io.ReadAll(zr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	text := string(data)
+	got, err := dump.Read(strings.NewReader(text))
+	if diff := cmp.Diff(sample(), got); err != nil || diff != "" {
+		t.Errorf("Read: %v\n%s", err, diff)
+	}
+	for file, want := range map[string]string{
+		"":                                     "empty or truncated",
+		text[:len(text)/2]:                     "empty or truncated",
+		"\ufeff" + text:                        "another format",
+		strings.Repeat("memory: 64\n", 9):      "another format",
+		strings.ReplaceAll(text, "\n", "\r\n"): "checksum",
+	} {
+		if _, err := dump.Read(strings.NewReader(file)); !errors.Is(err, dump.ErrDamaged) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%.20q: got %v, want %q", file, err, want)
+		}
+	}
+}
+
 func TestAlteredAndNewerDumpsAreRefused(t *testing.T) {
 	for _, c := range []struct {
 		from, to string
