@@ -256,13 +256,12 @@ func (s *Service) commit(ctx context.Context, what string, plan func(mirror.Snap
 }
 
 // Tidy follows the removal of a node. It deletes the state that a later node of the same name must not inherit, and
-// replaces the key of the heartbeats, which the removed node knows.
+// replaces the keys of the heartbeats and the tickets, which the removed node knows. That logs out all users.
 func (s *Service) Tidy(ctx context.Context, node string) error {
-	var stale []model.KeyChange
+	stale := []model.KeyChange{fencing.NewHeartbeatKey(), {Key: state.TicketKeysKey, Value: state.NewTicketKeys(time.Now())}}
 	for _, key := range model.NodeStateKeys(node) {
 		stale = append(stale, model.KeyChange{Key: key})
 	}
-	stale = append(stale, fencing.NewHeartbeatKey())
 	syncs, _ := mirror.List[model.ReplicationState](s.Mirror.Snapshot(), model.ReplicationPrefix) // unreadable: no replica
 	for job, sync := range syncs {
 		if sync.Value.Target == node {

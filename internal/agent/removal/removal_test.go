@@ -7,13 +7,16 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -129,6 +132,37 @@ func TestOnlyAGuestThatIsKnownToBeStoppedIsRestoredWithoutConfirmation(t *testin
 		t.Errorf("the configuration is %q, want %q", got, want)
 	}
 	refused(t, n.restore(102, api.RestoreOrphanRequest{}), "is not orphaned")
+}
+
+func TestARestoreDropsNoDiskOfASharedStorageThatIsOnlyUnreachable(t *testing.T) {
+	n, force := newLost(t), api.RestoreOrphanRequest{AcceptLoss: true, NodeIsOff: true}
+	dir, _ := n.addShared(101)
+	testutil.Must(t, n.remove())
+	testutil.Must(t, os.RemoveAll(dir))
+	refused(t, n.restore(101, force), "`sauh storage set nas101 --disable`")
+
+	n.Put(state.StorageCfgKey, strings.Replace(n.Get(state.StorageCfgKey), "\tshared 1\n", "\tshared 1\n\tdisable 1\n", 1))
+	testutil.Must(t, n.restore(101, force))
+	if got := n.Get(model.GuestConfigKey("n1", 101)); got != "memory: 64\n" {
+		t.Errorf("the configuration is %q", got)
+	}
+}
+
+func TestTheTicketKeysThatARemovedNodeKnowsStopWorking(t *testing.T) {
+	n, now := newLost(t), time.Now()
+	works := func(signer access.Keys) bool {
+		keys := testutil.Value(n.Member.Backend.Access.Book())(t).Keys
+		_, err := keys.Verify(signer.Ticket("root@pam", "", now), func(string) string { return "" }, now)
+		return err == nil
+	}
+	known := testutil.Value(rest.SigningKeys(t.Context(), n.Member.Backend.Access))(t)
+	if !works(known) {
+		t.Fatal("a ticket is refused before the removal")
+	}
+	testutil.Must(t, n.Member.Removal.Tidy(t.Context(), "n2"))
+	if works(known) || !works(testutil.Value(rest.SigningKeys(t.Context(), n.Member.Backend.Access))(t)) {
+		t.Error("the old key still works, or the new one does not")
+	}
 }
 
 func TestARestoreNamesMissingDisksAndUsesReplicas(t *testing.T) {

@@ -88,6 +88,10 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 
 // checkRestore demands the confirmations that the restore needs, all in one error.
 func (s *Service) checkRestore(o state.Orphan, found survey, r api.RestoreOrphanRequest) error {
+	if down := found.unreachable; down != nil {
+		return model.Errorf(model.ErrUnavailable, "cannot restore guest %s on %s: %v; repair the storage and retry, or if it "+
+			"is lost for good, run `sauh storage set %s --disable` first", o.ID, s.Node, down, down.storage)
+	}
 	var problems []string
 	if losses := found.losses(); len(losses) > 0 && !r.AcceptLoss {
 		problems = append(problems, strings.Join(losses, "; ")+
@@ -130,6 +134,13 @@ type survey struct {
 	ejected      []pveconf.Disk // missing CDs
 	replicas     *ha.Copy       // that replace local disks
 	writesShared bool           // the guest writes to a disk that the removed node may reach, too
+	unreachable  *listError     // a shared storage whose disks are probably not lost
+}
+
+// listError means that a storage has not said which volumes it has.
+type listError struct {
+	error
+	storage string
 }
 
 type missingDisk struct {
@@ -161,7 +172,11 @@ func (s *Service) survey(ctx context.Context, o state.Orphan, set storages.Set) 
 		if found.replicas != nil && slices.Contains(found.replicas.Failover.Volumes, d.Volume) {
 			continue
 		}
-		if err := volumes.find(ctx, d.Volume); err != nil {
+		err := volumes.find(ctx, d.Volume)
+		if down := new(listError); errors.As(err, &down) && isShared(d, set.All) {
+			found.unreachable = down
+			return found
+		} else if err != nil {
 			found.missing = append(found.missing, missingDisk{d, err.Error()})
 		} else if isShared(d, set.All) && !d.ReadOnly {
 			found.writesShared = true
@@ -213,7 +228,7 @@ func (f volumeFinder) find(ctx context.Context, volume string) error {
 	if _, done := f.listed[name]; !done {
 		all, err := driver.List(ctx)
 		if err != nil {
-			return err
+			return &listError{err, name}
 		}
 		f.listed[name] = all
 	}

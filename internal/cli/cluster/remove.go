@@ -21,7 +21,7 @@ func clusterRemove(env *command.Env) *cobra.Command {
 		Use: "remove NODE", Short: "Remove a permanently powered-off node from the cluster", Args: command.Args("NODE"),
 		Example: "  sauh cluster remove n3\n  sauh cluster remove n3 --force\n  sauh cluster remove n3 --force --yes",
 		Long: `Remove an offline node from the cluster. Its certificate stops working, and a new node can take its
-name and addresses.
+name and addresses. All users must log in again, because the node knows the keys that sign logins.
 
 A node that still owns guests requires --force. The command lists these guests and asks for
 confirmation. They become orphaned: their configurations, IDs and disks are kept until you restore or
