@@ -56,12 +56,12 @@ type Agent struct {
 	BootID string       // boot id
 	alone  http.Handler // the API of a node that is no member
 
-	joining    sync.Mutex                  // held by Create, Join and Leave
-	recovering sync.Mutex                  // held by Recover and Restore, before joining
-	opening    atomic.Pointer[func() bool] // interrupts openRecorded, and reports whether that was in time
-	Current    atomic.Pointer[Member]
-	fatal      chan error // what the agent cannot go on with
-	wg         sync.WaitGroup
+	Recovery *recovery.Service
+
+	joining sync.Mutex // held by Create, Join and Leave
+	Current atomic.Pointer[Member]
+	fatal   chan error // what the agent cannot go on with
+	wg      sync.WaitGroup
 }
 
 // Run is the agent of this node until ctx is done.
@@ -112,7 +112,8 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 	if ms, err := nodeconfig.LoadMembership(opts.Paths.Membership()); err == nil && ms == nil {
 		a.wipeMembership() // what an agent that ended while it wiped, or joined, has left; nobody can join yet
 	}
-	a.alone = server.New(server.Backend{Cluster: a, Recovery: a, Tasks: a.Tasks, Doctor: &checkup{Look: a.examine}, Absent: a.noMember}, server.Options{Logger: opts.Log})
+	a.Recovery = a.newRecovery()
+	a.alone = server.New(server.Backend{Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &checkup{Look: a.examine}, Absent: a.noMember}, server.Options{Logger: opts.Log})
 	return a, nil
 }
 
@@ -167,6 +168,14 @@ func (a *Agent) run(ctx context.Context) error {
 		return fmt.Errorf("agent: %w", err)
 	}
 	return nil
+}
+
+// fail ends the agent with an error, unless it is ending already.
+func (a *Agent) fail(err error) {
+	select {
+	case a.fatal <- err:
+	default:
+	}
 }
 
 // leaseOf returns the times of the lease in a cluster. An agent that does not know its profile must not guess.

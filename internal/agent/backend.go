@@ -59,7 +59,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 	})
 	return server.Backend{
 		Cluster:       a,
-		Recovery:      a,
+		Recovery:      a.Recovery,
 		Follow:        m.Tasks.AwaitCache,
 		Tasks:         a.Tasks,
 		Peers:         m.Peers,

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/membership"
+	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
@@ -47,8 +48,11 @@ func (a *Agent) takeOut(m *Member) error {
 		return err
 	}
 	a.dissolve(m, how)
-	if how != membership.Removed {
-		a.deleteSnapshots()
+	if how == membership.Removed {
+		return nil
+	}
+	if err := recovery.DeleteCopies(a.Opts.Paths, m.Cluster.UUID); err != nil {
+		a.Log.Error("cannot delete a copy of the cluster's configuration", "err", err)
 	}
 	return nil
 }

@@ -243,7 +243,7 @@ func (m *Member) WatchAble(ctx context.Context) {
 // startMember runs the membership that was recorded at an earlier start. A node that was removed while it was off is none after it.
 func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) error {
 	m, err := a.openRecorded(ctx, ms)
-	if errors.Is(err, errInterrupted) {
+	if errors.Is(err, recovery.ErrInterrupted) {
 		return nil
 	}
 	if errors.Is(err, etcd.ErrRemoved) {

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -16,13 +17,16 @@ import (
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/recovery"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -226,4 +230,93 @@ func TestANodeWithoutAnyConfigurationIsRestored(t *testing.T) {
 	n1.awaitMember(true)
 	n1.wantNotes("before")
 	n1.setNotes("after")
+}
+
+func (m *machine) put(key, value string) {
+	m.t.Helper()
+	agenttest.PutKey(m.t, testutil.Value(m.agent.Member())(m.t).Store, key, value)
+}
+
+func (m *machine) get(key string) string {
+	kv, _ := testutil.Value(m.agent.Member())(m.t).Mirror.Snapshot().Get(key)
+	return string(kv.Value)
+}
+
+func TestARestoreRepeatsNoRollbackAndDeletesNoClone(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	ctx, n1 := t.Context(), newCluster(t, 1)[0]
+	// On a node that does not run, so that nothing acts on the locks during the test.
+	rolledBack, cloned := model.GuestConfigKey("n9", 100), model.GuestConfigKey("n9", 101)
+	n1.put(rolledBack, "lock: rollback\nparent: old\n\n[old]\nmemory: 64\n")
+	n1.put(cloned, "lock: clone\nsnapstate: prepare\nvirtio0: local:101/vm-101-disk-0.raw\n")
+	ticketKeys := string(state.NewTicketKeys(time.Now()))
+	n1.put(state.TicketKeysKey, ticketKeys)
+	backup := testutil.Value(n1.Backup(ctx, ""))(t).Data
+	n1.stop()
+
+	n2 := newMachine(t, 2)
+	plan := testutil.Value(n2.Restore(ctx, api.RestoreRequest{NodeName: "n1"}, backup))(t)
+	n2.awaitMember(true)
+	for key, want := range map[string]string{rolledBack: "guest 100 was being rolled back", cloned: "sauh vm unlock 101"} {
+		conf := testutil.Value(pveconf.ParseGuest([]byte(n2.get(key))))(t)
+		if disks.Unsettled(conf, false) || len(conf.Keys()) == 0 || !strings.Contains(strings.Join(plan.Warnings, "\n"), want) {
+			t.Errorf("%s is %q, and the warnings are %q", key, n2.get(key), plan.Warnings)
+		}
+	}
+	if now := n2.get(state.TicketKeysKey); now == ticketKeys || now == "" {
+		t.Error("the backup's ticket keys were not replaced")
+	}
+}
+
+func TestOnlyASurvivorWithoutNewerChangesKeepsItsSharedGuests(t *testing.T) {
+	for name, c := range map[string]struct {
+		outdated bool
+		want     []string
+	}{"current backup": {false, []string{"n2"}}, "outdated backup": {true, nil}} {
+		t.Run(name, func(t *testing.T) {
+			if !isolated(t) {
+				return
+			}
+			ctx, nodes := t.Context(), newCluster(t, 2)
+			backup := testutil.Value(nodes[0].Backup(ctx, ""))(t).Data
+			if c.outdated {
+				nodes[0].setNotes("after") // which stands for a migration to n2
+				nodes[1].wantNotes("after")
+			}
+			survivor := testutil.Value(nodes[1].agent.Member())(t).Generation
+			nodes[0].stop()
+			nodes[1].awaitMember(false)
+
+			fresh := newMachine(t, 1)
+			plan := testutil.Value(fresh.Restore(ctx, api.RestoreRequest{Survivors: []string{"n2"}}, backup))(t)
+			testutil.Eventually(t, "n2 learns of the restore", func() bool { return survivor.Successor() != nil })
+			warned := strings.Contains(strings.Join(plan.Warnings, "\n"), "n2 has a different configuration")
+			if got := survivor.Successor().Survivors; !slices.Equal(got, c.want) || warned != c.outdated {
+				t.Errorf("the survivors are %v, want %v; the warnings are %q", got, c.want, plan.Warnings)
+			}
+		})
+	}
+}
+
+func TestAMemberThatCannotRecoverIsRestored(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	ctx, nodes := t.Context(), newCluster(t, 2)
+	n1 := nodes[0]
+	backup := testutil.Value(n1.Backup(ctx, ""))(t).Data
+	n1.put(state.CAKeyKey, "damaged")
+	testutil.Eventually(t, "n1 sees the change", func() bool { return n1.get(state.CAKeyKey) == "damaged" })
+	nodes[1].stop()
+	n1.awaitMember(false)
+	if _, err := n1.Recover(ctx, "test", nil); err == nil || !strings.Contains(err.Error(), "sauh cluster restore") {
+		t.Fatalf("a recovery without the CA's key: %v", err)
+	}
+	testutil.Eventually(t, "the restore is accepted", func() bool {
+		_, err := n1.Restore(ctx, api.RestoreRequest{}, backup)
+		return err == nil
+	})
+	n1.awaitMember(true)
 }

@@ -82,7 +82,9 @@ type Attempt struct {
 	// Survivors are the other nodes that may be running.
 	Survivors []string
 	// Restore means that Source is a backup. It may be old, so it says nothing about what runs where.
-	Restore  bool
+	Restore bool
+	// Damaged means that the node's store is damaged. Unless Restore is set, Source is its last saved copy.
+	Damaged  bool
 	Profile  lease.Params
 	Storages *storages.Service
 	// Quorate reports whether the node's present store has quorum; nil without a store.
@@ -90,7 +92,8 @@ type Attempt struct {
 	// Heartbeat reports whether a node has sent a heartbeat within a lease; nil without a store.
 	Heartbeat func(node string) bool
 
-	newest generation.Generation // of those on the storages
+	newest   generation.Generation // of those on the storages
+	answered map[string]Status     // the last answer of each node
 }
 
 func (a *Attempt) command() string {
@@ -158,7 +161,37 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 	if p.Reachable, refusal = a.checkNetwork(ctx); refusal != nil {
 		p.Refusal = refusal.Error()
 	}
+	p.Warnings = append(p.Warnings, a.ageWarnings()...)
 	return p, nil
+}
+
+// ageWarnings says what follows from a Source that may be out of date.
+func (a *Attempt) ageWarnings() (warnings []string) {
+	if a.Damaged && !a.Restore {
+		warnings = append(warnings, "this node's store is damaged, so the configuration comes from its last "+
+			"saved copy and may lack recent changes; see `sauh cluster snapshots`")
+	}
+	for _, name := range a.Survivors {
+		if _, ok := a.answered[name]; !ok {
+			warnings = append(warnings, "node "+name+" does not respond; if it runs, it will stop its guests on shared storage")
+		} else if !a.knowsGuestsOf(name) {
+			warnings = append(warnings, "node "+name+" has a different configuration, so it will stop its guests on shared "+
+				"storage; to continue with that configuration, run `sauh cluster recover` there instead")
+		}
+	}
+	for _, g := range state.GuestsIn(a.snap) {
+		if _, warning := a.withoutReplay(g); warning != "" {
+			warnings = append(warnings, warning)
+		}
+	}
+	return warnings
+}
+
+// knowsGuestsOf reports whether Source has every change that a survivor has. Otherwise the survivor may run guests that
+// Source places on another node.
+func (a *Attempt) knowsGuestsOf(survivor string) bool {
+	s, ok := a.answered[survivor]
+	return ok && s.Revision <= configRevision(a.snap) && !s.Generation.After(a.generation) && !a.generation.After(s.Generation)
 }
 
 // guests predicts what becomes of the other nodes' guests.
@@ -219,6 +252,9 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 		nodes = append(nodes, n) // the machine whose place this one takes
 	}
 	reachable = []string{}
+	if a.answered == nil {
+		a.answered = map[string]Status{}
+	}
 	asker := Asker{Cluster: a.Cluster.UUID, CA: a.CA.Cert, Slowdown: a.Profile.Slowdown}
 	for i, c := range asker.askAll(ctx, nodes) {
 		name := nodes[i].Name
@@ -226,6 +262,9 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 			continue
 		}
 		reachable = append(reachable, name)
+		if c.Status != nil {
+			a.answered[name] = *c.Status
+		}
 		switch {
 		case c.Status != nil && c.Status.Quorate:
 			refuse("cluster %s is working on node %s; repair the connection to that node, or if this node is not a member, "+

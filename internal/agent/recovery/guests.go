@@ -31,9 +31,9 @@ func (w *Watcher) kill(id model.VMID) (killed bool, err error) {
 	return killed, nil
 }
 
-// StopSharedGuests kills the guests of a superseded node that can write to shared storage, unless the recovery named the
+// stopSharedGuests kills the guests of a superseded node that can write to shared storage, unless the recovery named the
 // node as a survivor: the new generation then knows that they are here. The guard's guests are the caller's job.
-func (w *Watcher) StopSharedGuests() {
+func (w *Watcher) stopSharedGuests() {
 	if slices.Contains(w.Successor().Survivors, w.Node) {
 		return
 	}

@@ -24,7 +24,7 @@ import (
 //  2. [Pending.Commit] writes the journal. From here on, the next start of the agent completes the recovery.
 //  3. [Install] sets the old store aside, and puts the new store, certificates and membership in place.
 //  4. [Watcher.TakeOver] claims the storages and checks the node's guests.
-//  5. [Finish] deletes the journal. Only then may the node renew its lease.
+//  5. [Member.Complete] deletes the journal. Only then may the node renew its lease.
 type Pending struct {
 	Membership nodeconfig.Membership `json:"membership"`
 	// CA, Cert and Key are PEM, and empty if the node keeps its certificate.
@@ -74,13 +74,13 @@ func (a *Attempt) Stage(ctx context.Context, paths nodeconfig.Paths, log *slog.L
 		Token: fmt.Sprintf("%s-%d-%s", a.Cluster.UUID, g.Number, g.Node), Logger: log,
 	}, a.records(g), int64(g.FirstEpoch())) //nolint:gosec // far below 2^63
 	if err != nil {
-		return nil, errors.Join(err, Discard(paths))
+		return nil, errors.Join(err, discard(paths))
 	}
 	return p, nil
 }
 
-// Discard deletes a store that was staged but not committed.
-func Discard(paths nodeconfig.Paths) error { return os.RemoveAll(staged(paths)) }
+// discard deletes a store that was staged but not committed.
+func discard(paths nodeconfig.Paths) error { return os.RemoveAll(staged(paths)) }
 
 // Commit decides for the new generation.
 func (p *Pending) Commit(paths nodeconfig.Paths) error {
@@ -162,8 +162,8 @@ func swapStores(paths nodeconfig.Paths) error {
 	return os.Rename(staged(paths), paths.StoreData())
 }
 
-// Finish deletes the journal, so that no later start repeats the takeover.
-func Finish(paths nodeconfig.Paths) error {
+// finish deletes the journal, so that no later start repeats the takeover.
+func finish(paths nodeconfig.Paths) error {
 	if err := os.RemoveAll(journal(paths)); err != nil {
 		return err
 	}

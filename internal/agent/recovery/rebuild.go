@@ -3,10 +3,12 @@ package recovery
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -26,7 +28,7 @@ func (a *Attempt) next(now time.Time) generation.Generation {
 		epoch = max(epoch, live.Value.Epoch)
 	}
 	g := generation.Next(a.Self.Name, now.Unix(), newest, epoch)
-	g.Survivors = a.Survivors
+	g.Survivors = slices.DeleteFunc(slices.Clone(a.Survivors), func(name string) bool { return !a.knowsGuestsOf(name) })
 	return g
 }
 
@@ -49,6 +51,12 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 				kv.Value = state.MustJSON(live)
 			}
 		}
+		if node, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+			kv.Value, _ = a.withoutReplay(state.GuestOf(a.snap, kv.Key, kv.Value, node, id))
+		}
+		if a.Restore && kv.Key == state.TicketKeysKey { // nodes that were removed since the backup know them
+			kv.Value = state.NewTicketKeys(time.Now())
+		}
 		kvs = append(kvs, kv)
 	}
 	slices.SortStableFunc(kvs, func(x, y store.KV) int { return cmp.Compare(x.CreateRevision, y.CreateRevision) })
@@ -58,6 +66,25 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 	return append(kvs,
 		store.KV{Key: model.NodePrefix + a.Self.Name, Value: state.MustJSON(a.record())},
 		store.KV{Key: generation.Key, Value: state.MustJSON(g)})
+}
+
+// withoutReplay returns a guest's configuration for the new store. A node repeats a rollback, and deletes a clone, that it
+// finds unfinished. In an old copy of the configuration these have most likely completed since, and the guest's disks hold
+// newer data, so they are left to the administrator, with a warning.
+func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
+	lock := g.Config.Lock()
+	if !a.Restore && !a.Damaged || lock != disks.LockRollback && lock != disks.LockClone || !disks.Unsettled(g.Config, false) {
+		return g.Raw, ""
+	}
+	conf := g.Config.Clone()
+	if lock == disks.LockClone {
+		conf.Delete("snapstate")
+		return conf.Bytes(), fmt.Sprintf("guest %s was being cloned when the configuration was saved, and stays locked; "+
+			"if the clone was completed, run `sauh vm unlock %[1]s`", g.ID)
+	}
+	conf.Delete("lock")
+	return conf.Bytes(), fmt.Sprintf("guest %s was being rolled back to snapshot %s when the configuration was saved; "+
+		"its disks are left as they are, so repeat the rollback if it was not completed", g.ID, conf.Parent())
 }
 
 // record is Self as the only voter.

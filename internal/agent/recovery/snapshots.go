@@ -53,8 +53,8 @@ func hasPrefix(key string, prefixes ...string) bool {
 	return slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(key, p) })
 }
 
-// DumpOf copies a node's view of the store.
-func DumpOf(snap mirror.Snapshot, node, release string, now time.Time) dump.Dump {
+// dumpOf copies a node's view of the store.
+func dumpOf(snap mirror.Snapshot, node, release string, now time.Time) dump.Dump {
 	cluster, _ := mirror.Get[model.Cluster](snap, model.ClusterKey) // a restore refuses a dump without it
 	d := dump.Dump{Header: dump.Header{
 		Cluster: cluster.Value.Name, UUID: cluster.Value.UUID, Node: node, Release: release, Time: now.Unix(),
@@ -68,8 +68,8 @@ func DumpOf(snap mirror.Snapshot, node, release string, now time.Time) dump.Dump
 	return d
 }
 
-// Encode returns a dump as a file to download.
-func Encode(d dump.Dump) (api.ConfigBackup, error) {
+// encode returns a dump as a file to download.
+func encode(d dump.Dump) (api.ConfigBackup, error) {
 	var buf bytes.Buffer
 	err := dump.Write(&buf, d)
 	name := fmt.Sprintf("sauh-%s-%s%s", d.Cluster, timeName(d.Time), snapshotSuffix)
@@ -122,7 +122,7 @@ func versionOf(d dump.Dump) (v version) {
 	return v
 }
 
-// Save adds a snapshot and deletes those that have expired.
+// Save adds a snapshot and deletes those of its cluster that have expired.
 func (s Snapshots) Save(d dump.Dump) error {
 	name := timeName(d.Time)
 	if err := dump.Save(s.path(name), d); err != nil {
@@ -134,7 +134,7 @@ func (s Snapshots) Save(d dump.Dump) error {
 	for _, file := range slices.Backward(files) {
 		other := strings.TrimSuffix(file.Name(), snapshotSuffix)
 		taken, parseErr := time.Parse(timeLayout, other)
-		if parseErr != nil {
+		if parseErr != nil || s.ofOtherCluster(file.Name(), d.UUID) {
 			continue
 		}
 		day := taken.Format(time.DateOnly)
@@ -147,6 +147,28 @@ func (s Snapshots) Save(d dump.Dump) error {
 		}
 	}
 	return err
+}
+
+// ofOtherCluster reports whether a file is a snapshot from an earlier membership, which may be the last copy of that
+// cluster's configuration.
+func (s Snapshots) ofOtherCluster(file, uuid string) bool {
+	h, err := readHeader(filepath.Join(string(s), file))
+	return err == nil && h.UUID != uuid
+}
+
+// DeleteCopies deletes the copies of a cluster's configuration, and so its secrets, from a node that has left it.
+func DeleteCopies(p nodeconfig.Paths, uuid string) error {
+	s := SnapshotsIn(p)
+	files, err := os.ReadDir(string(s))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	for _, file := range files {
+		if !s.ofOtherCluster(file.Name(), uuid) {
+			err = errors.Join(err, os.RemoveAll(filepath.Join(string(s), file.Name())))
+		}
+	}
+	return errors.Join(err, os.RemoveAll(OldStore(p)), discard(p))
 }
 
 // SaveBeforeRecovery keeps the configuration that a new generation is about to replace on this node.

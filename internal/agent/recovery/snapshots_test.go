@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -39,6 +40,21 @@ func TestOnlyADurableChangeCausesASnapshot(t *testing.T) {
 		if list := testutil.Value(s.List())(t); len(list) != c.want {
 			t.Errorf("after %s there are %d snapshots, want %d", c.change, len(list), c.want)
 		}
+	}
+}
+
+func TestTheSnapshotsOfAnEarlierClusterOutliveTheNextOne(t *testing.T) {
+	paths := nodeconfig.Paths{State: t.TempDir()}
+	s, start := recovery.SnapshotsIn(paths), time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+	earlier := dumpAt(start, 1)
+	earlier.UUID = "earlier"
+	testutil.Must(t, s.Save(earlier))
+	for i := range 13 {
+		testutil.Must(t, s.Save(dumpAt(start.Add(time.Duration(1+i)*time.Minute), 2)))
+	}
+	testutil.Must(t, recovery.DeleteCopies(paths, "u"))
+	if _, err := s.Newest("earlier"); err != nil || len(testutil.Value(s.List())(t)) != 1 {
+		t.Errorf("the earlier cluster's snapshot is not the only one left: %v", err)
 	}
 }
 

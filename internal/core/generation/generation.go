@@ -25,7 +25,7 @@ type Generation struct {
 	Number int64 `json:"number"`
 	// Node started the generation.
 	Node string `json:"node"`
-	// Survivors are the other nodes that were reachable at the start. Their guests are not taken over.
+	// Survivors are the other nodes that responded at the start, with no newer configuration. They keep their guests.
 	Survivors []string `json:"survivors,omitempty"`
 }
 
