@@ -6,8 +6,8 @@
 // decides nothing about who is a member; that is its caller's business.
 //
 // Invariant: a transaction is committed at most once, however many of its attempts reach the
-// log and however late. Start reading with [Start] and [Writer.Txn]; the argument stands in
-// DESIGN.md of package store.
+// log and however late. Start reading with [Start] and [Writer.Txn]; DESIGN.md of package
+// store has the reasoning.
 package etcd
 
 import (
@@ -64,8 +64,8 @@ const (
 	slowRequestAfter = time.Second
 )
 
-// PeerSilence is how long members' connections may be silent before they are made anew, by the other network if
-// need be: seven heartbeats. See TunePeers.
+// PeerSilence is how long members' connections may be silent before they reconnect, over the other network if
+// necessary: seven heartbeats. See TunePeers.
 const PeerSilence = 1500 * time.Millisecond
 
 // TunePeers sets, for the whole process, how soon members give up a silent connection. etcd's own 5 s would

@@ -339,3 +339,30 @@ func TestAMemberJoinsAlthoughAnotherWasAddedSinceItGotTheMemberList(t *testing.T
 		t.Errorf("the new member has the id %s, want %s", s.MemberID(), id)
 	}
 }
+
+// The attempts of a client can go through different voters, so the first one can arrive last.
+func TestADelayedAttemptIsNotCommittedAfterAConflictWasReported(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 1)
+	c.start(t, 0)
+	s := c.servers[0]
+	testutil.Eventually(t, "a leader", s.Quorate)
+	key := "intent/100"
+	create := store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, nil)}}
+	revision := testutil.Value(s.Txn(t.Context(), create))(t)
+	var delayed atomic.Pointer[Attempt]
+	s.commit = func(ctx context.Context, a Attempt) (Outcome, error) {
+		if delayed.CompareAndSwap(nil, &a) {
+			return Outcome{}, store.ErrNoQuorum
+		}
+		return s.Attempt(ctx, a)
+	}
+	if _, err := s.Txn(t.Context(), create); !errors.Is(err, store.ErrConflict) {
+		t.Fatalf("Txn: error %v, want ErrConflict", err)
+	}
+	remove := store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Delete(key)}}
+	testutil.Value(s.Txn(t.Context(), remove))(t)
+	if resp, err := s.Attempt(t.Context(), *delayed.Load()); err != nil || resp.Succeeded {
+		t.Errorf("the delayed attempt was committed (error %v)", err)
+	}
+}

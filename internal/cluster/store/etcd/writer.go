@@ -174,6 +174,9 @@ func (s *Writer) txn(ctx context.Context, t store.Txn) (int64, error) {
 		p.sent++
 		newLeader = s.leaderChanged()
 		a, et := answer{attempt: p.sent, compared: sl.revision}, Attempt{Slot: sl.key, SlotRevision: sl.revision, ID: p.id, Txn: t}
+		if p.voiding {
+			a.void, et.ID, et.Txn = true, p.voidID(), store.Txn{}
+		}
 		attempts.Go(func() {
 			a.resp, a.err = s.commit(total, et)
 			select {
@@ -221,12 +224,20 @@ type proposal struct {
 	id   string
 	slot *slot
 	sent int // the number of the newest attempt
+	// answered counts the attempts whose outcome is known.
+	answered int
+	// voiding: a compare has failed, but an earlier attempt could still arrive when it holds again. Further attempts
+	// only write the slot, which makes that one fail.
+	voiding bool
 }
+
+func (p *proposal) voidID() string { return p.id + "-void" }
 
 // answer is what came of one attempt.
 type answer struct {
 	attempt  int
 	compared int64 // the slot's revision that the attempt demanded
+	void     bool  // it only writes the slot
 	resp     Outcome
 	err      error
 }
@@ -254,18 +265,26 @@ func (p *proposal) judge(a answer) (revision int64, o outcome) {
 		return 0, sendSoon
 	case a.err != nil:
 		return 0, keepWaiting
+	case a.resp.Succeeded && a.void:
+		p.slot.revision = a.resp.Revision
+		return 0, conflict
 	case a.resp.Succeeded:
 		p.slot.revision = a.resp.Revision
 		return p.slot.revision, committed
 	}
-	found := a.resp.SlotRevision
-	if a.resp.SlotID == p.id {
+	p.answered++
+	switch found := a.resp.SlotRevision; {
+	case a.resp.SlotID == p.id:
 		p.slot.revision = found
 		return found, committed
-	}
-	switch {
-	case found == a.compared && newest:
+	case a.resp.SlotID == p.voidID():
+		p.slot.revision = found
 		return 0, conflict
+	case found == a.compared && newest && (p.answered == p.sent || a.void):
+		return 0, conflict
+	case found == a.compared && newest:
+		p.voiding = true
+		return 0, sendNow
 	case found == a.compared:
 		// A newer attempt could still be committed, if a key that must be absent is deleted meanwhile. Only its answer
 		// can tell.

@@ -1,4 +1,4 @@
-// Package storetest is the conformance suite of store.Store: what stands in its
+// Package storetest is the conformance suite of store.Store: each rule of its
 // contract is a test here, and every implementation passes all of them.
 //
 // It measures nothing and knows no implementation. Invariant: a test uses keys under a
