@@ -21,13 +21,13 @@ type NewGuest struct {
 	like model.VMID
 }
 
-// birthPatience is how long the transaction is retried while other changes conflict with it.
-const birthPatience = 30 * time.Second
+// createTimeout is how long the transaction is retried while other changes conflict with it.
+const createTimeout = 30 * time.Second
 
 // Commit gives a node its guest, and the pool's users theirs, in one transaction: nobody sees it without the rights that it is to have. unknown says that
 // the answer was lost, so that it may be there. Errors: model.ErrExists, model.ErrNotFound for a pool that is not there.
 func (n NewGuest) Commit(ctx context.Context, st store.Store) (unknown bool, err error) {
-	for end := time.Now().Add(birthPatience); ; {
+	for end := time.Now().Add(createTimeout); ; {
 		txn, err := n.txn(ctx, st)
 		if err != nil {
 			return false, err

@@ -66,7 +66,7 @@ func (c *Client) LastEdit() int64 { return c.replica.lastEdit() }
 // Run keeps the replica up to date until ctx is done.
 func (c *Client) Run(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
-		resp, err := c.call(ctx, request{Op: opPoll, HoldMS: c.stretch(pollHold).Milliseconds()}, c.patience(failures))
+		resp, err := c.call(ctx, request{Op: opPoll, HoldMS: c.stretch(pollHold).Milliseconds()}, c.pollTimeout(failures))
 		if err == nil && resp.Leader != "" {
 			failures = 0
 			continue
@@ -76,9 +76,9 @@ func (c *Client) Run(ctx context.Context) {
 	}
 }
 
-// patience is the timeout of a request after so many failures. It grows because all voters may merely be slow, but only
+// pollTimeout is the timeout of a poll after so many failures. It grows because all voters may merely be slow, but only
 // once each of them has had a turn, and it starts over so that a network outage does not delay the reconnection.
-func (c *Client) patience(failures int) time.Duration {
+func (c *Client) pollTimeout(failures int) time.Duration {
 	return c.stretch(answerTimeout) << (failures / 5 % 3)
 }
 

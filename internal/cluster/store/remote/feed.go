@@ -144,8 +144,11 @@ func (f *feed) snapshot(ctx context.Context, out *response) error {
 		}
 	}
 	f.mu.Lock()
-	events, since := f.history.events, f.history.since
+	events, since, last := f.history.events, f.history.since, f.history.revision
 	f.mu.Unlock()
+	if last < revision { // the feed has started over, and its history has a gap
+		return store.ErrNoQuorum
+	}
 	out.Full, out.Revision, out.Since = true, revision, min(since, revision)
 	for _, e := range events {
 		if e.ModRevision <= revision {

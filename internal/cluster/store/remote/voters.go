@@ -119,9 +119,10 @@ func (c *Client) call(ctx context.Context, req request, timeout time.Duration) (
 		return nil, err
 	}
 	c.replica.update(resp)
+	// A replica that waits for a snapshot is outdated, so the client does not report quorum, although its writes succeed.
 	if revision, _ := c.replica.confirmed(); resp.Leader == "" {
 		c.voters.fail(node)
-	} else if c.voters.succeed(node); revision > 0 {
+	} else if c.voters.succeed(node); revision >= max(resp.Current, 1) {
 		c.contact.Store(&contact{time.Now(), resp.Leader})
 	}
 	return resp, nil
