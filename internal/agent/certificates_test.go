@@ -29,6 +29,7 @@ type certNode struct {
 	opts    agent.Options
 	agent   *agent.Agent
 	stop    func()
+	ended   chan error // the result of the agent's Run
 }
 
 func newCertNode(t *testing.T, number int) *certNode {
@@ -48,6 +49,7 @@ func (n *certNode) start() {
 	_, err := os.Stat(n.opts.Paths.Membership())
 	ctx, cancel := context.WithCancel(n.t.Context())
 	ended := make(chan error, 1)
+	n.ended = ended
 	go func() { ended <- n.agent.Run(ctx) }()
 	n.stop = func() { cancel(); testutil.Must(n.t, <-ended); n.stop = func() {} }
 	testutil.Eventually(n.t, "the agent starts", func() bool {

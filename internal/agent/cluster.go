@@ -108,7 +108,7 @@ func (a *Agent) Status(context.Context) (api.ClusterStatus, error) {
 		}
 		s.ExpectedVotes += n.Votes
 		if row.Online {
-			s.TotalVotes += n.Votes
+			s.TotalVotes += m.votesOf(n)
 		}
 		s.Nodes = append(s.Nodes, row)
 	}

@@ -41,6 +41,8 @@ type Guests = guests
 
 const LongestHead = longestHead
 
+var ErrRestart = errRestart
+
 var LookAtCeph = lookAtCeph
 
 const MostWaiting = apiport.MostWaiting

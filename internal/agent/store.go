@@ -8,9 +8,11 @@ import (
 
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/recovery"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/dump"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	core "sauh.dev/sauh/internal/core/doctor"
@@ -45,6 +47,24 @@ func (m *Member) runVoting() {
 	}
 	m.Routines.Go(func() { m.Directory.Follow(m.Ctx, m.Mirror, m.Log) })
 	m.Routines.Go(func() { m.Voting.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Membership.Sweep(m.Ctx, m.Voting.ReplaceAfter/voting.ReplaceLeases) })
+}
+
+// leaseStore is the store through which the node renews its lease.
+func (m *Member) leaseStore() store.Store {
+	if m.Hybrid == nil {
+		return m.Store
+	}
+	return &state.AfterCatchUp{Store: m.Store, Mirror: m.Mirror}
+}
+
+// votesOf returns the votes that an online node contributes to the quorum. This node cannot record a stopped member
+// without quorum.
+func (m *Member) votesOf(n model.Node) int {
+	if n.Name == m.Name && m.Hybrid != nil && m.Hybrid.Member() == nil {
+		return 0
+	}
+	return n.ActiveVotes()
 }
 
 // storeStatus describes the store of a running member.

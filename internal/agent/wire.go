@@ -74,15 +74,15 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 
 // wireState creates the lease, the cache of the store and the components that only read and write the store.
 func (m *Member) wireState(a *Agent, times lease.Params) {
-	m.Liveness = liveness.New(liveness.Config{
-		Node: m.Name, BootID: a.BootID, Params: times, Store: m.Store, Guard: guard.New(a.Opts.Paths.GuardSocket()).ForProfile(m.Cluster.HAProfile),
-		Clock: sys.BootTime, FirstEpoch: m.firstEpoch, Changed: m.leaseChanged, Log: m.Log,
-	})
 	m.Journal, m.Events = configfs.NewJournal(time.Now()), events.New(m.Ctx.Done())
 	m.Mirror = mirror.New(m.Store, m.Log, func(batch []store.Event) {
 		m.Liveness.Observe(batch)
 		m.Journal.Observe(time.Now(), batch)
 		m.Events.Observe(time.Now(), batch)
+	})
+	m.Liveness = liveness.New(liveness.Config{
+		Node: m.Name, BootID: a.BootID, Params: times, Store: m.leaseStore(), Guard: guard.New(a.Opts.Paths.GuardSocket()).ForProfile(m.Cluster.HAProfile),
+		Clock: sys.BootTime, FirstEpoch: m.firstEpoch, Changed: m.leaseChanged, Log: m.Log,
 	})
 	m.Roster, m.Guests = state.Roster{Mirror: m.Mirror}, state.Guests{Node: m.Name, Mirror: m.Mirror}
 	m.Peers = peer.New(peer.Deps{Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, TLS: m.client})

@@ -217,7 +217,7 @@ func (h *Status) votes(without []string) (online, quorum int) {
 	for _, n := range h.Roster.Nodes() {
 		all += n.Votes
 		if (n.Name == h.Node || h.Liveness.Online(n.Name)) && !slices.Contains(without, n.Name) {
-			online += n.Votes
+			online += n.ActiveVotes()
 		}
 	}
 	return online, all/2 + 1

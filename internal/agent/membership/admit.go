@@ -303,8 +303,7 @@ func (m *Service) removeLearner(ctx context.Context, node model.Node, id string)
 		return err
 	}
 	for _, x := range members {
-		same := x.Name == "" && x.Learner && slices.ContainsFunc(PeerURLs(node), func(u string) bool { return slices.Contains(x.PeerURLs, u) })
-		if x.ID == id || id == "" && same {
+		if x.ID == id || id == "" && x.Name == "" && x.Learner && owns(node, x) {
 			return m.Store.RemoveMember(ctx, x.ID)
 		}
 	}

@@ -29,7 +29,8 @@ import (
 //  6. What protected guests there are is killed, and the membership is wiped from the disk, its file first.
 //
 // A crash before 2 has changed nothing. After 2 or 4 the next agent finds the record leaving or gone and goes on from there;
-// after 5 its store says that it was removed, and it wipes. The last node of a cluster goes from 3 to 6.
+// after 5 its store says that it was removed, and it wipes. The last node of a cluster goes from 3 to 6. If a node cannot
+// take step 5, because it is off or its member is stopped, the leader does; see [Service.Sweep].
 
 // LeaveRetry is how long a step that failed rests before it is tried again.
 const LeaveRetry = time.Second

@@ -19,7 +19,7 @@ func (m *Service) checkReleases(members []model.Node, joining model.Node) error 
 	var old []string
 	needed := len(members) >= voters.Max || joining.Witness
 	for _, n := range members {
-		if needed = needed || n.Witness; !n.SupportsClients() {
+		if needed = needed || n.Witness; !n.SupportsClients() && !n.Lost {
 			old = append(old, n.Name)
 		}
 	}

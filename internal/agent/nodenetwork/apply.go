@@ -139,7 +139,7 @@ func (s *Service) critical() bool {
 	votes, others := 0, 0
 	for _, n := range s.Nodes() {
 		if votes += n.Votes; n.Name != s.Node && s.Online(n.Name) {
-			others += n.Votes
+			others += n.ActiveVotes()
 		}
 	}
 	return local > 0 || all > 0 && 2*others <= votes

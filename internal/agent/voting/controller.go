@@ -50,6 +50,10 @@ type Deps struct {
 // ReplaceLeases is the usual [Deps.ReplaceAfter], in leases.
 const ReplaceLeases = 6
 
+// swapPauses times [Deps.ReplaceAfter] is how long a node that could not start its member leaves working voters alone.
+// Each attempt costs the cluster a vote for a while.
+const swapPauses = 60
+
 // changeTimeout bounds one attempt to take a vote, which includes copying the store.
 const changeTimeout = 5 * time.Minute
 
@@ -62,6 +66,8 @@ type Controller struct {
 	paused  time.Time            // no attempt before
 	clean   bool                 // the store lists no member of this node that the node does not run
 	lastErr string
+
+	swapPaused time.Time // no working voter is replaced before
 }
 
 // New returns a new [Controller]. It starts nothing.
@@ -80,9 +86,12 @@ func (c *Controller) Run(ctx context.Context) {
 }
 
 func (c *Controller) check(ctx context.Context, now time.Time) error {
-	if !c.Store.Quorate() || c.Store.Suspended() {
+	quorate, suspended := c.Store.Quorate(), c.Store.Suspended()
+	if !quorate || suspended {
 		clear(c.offline)
 		c.wanted = time.Time{}
+	}
+	if !quorate {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
@@ -91,6 +100,11 @@ func (c *Controller) check(ctx context.Context, now time.Time) error {
 	records, err := mirror.List[model.Node](c.Mirror.Snapshot(), model.NodePrefix)
 	if _, ok := records[c.Node]; err != nil || !ok {
 		return err
+	}
+	if self := records[c.Node]; suspended || self.Value.Suspended {
+		n := self.Value
+		n.Suspended = suspended
+		return c.update(ctx, self, n)
 	}
 	if id := c.Store.MemberID(); id != "" {
 		c.clean, c.wanted = false, time.Time{}
@@ -133,6 +147,11 @@ func (c *Controller) recordVote(ctx context.Context, r mirror.Record[model.Node]
 	} else if ok {
 		n.Votes, n.MemberID = 1, m.ID
 	}
+	return c.update(ctx, r, n)
+}
+
+// update replaces a node's record unless it equals n.
+func (c *Controller) update(ctx context.Context, r mirror.Record[model.Node], n model.Node) error {
 	if n == r.Value {
 		return nil
 	}
@@ -204,6 +223,9 @@ func (c *Controller) checkClient(ctx context.Context, now time.Time, records map
 		c.clean = false
 		if !errors.Is(err, errTaken) && !errors.Is(err, store.ErrNoQuorum) && !errors.Is(err, model.ErrBusy) {
 			c.paused = time.Now().Add(c.ReplaceAfter)
+			if d.Swap {
+				c.swapPaused = time.Now().Add(swapPauses * c.ReplaceAfter)
+			}
 		}
 		return err
 	}
@@ -221,6 +243,9 @@ func countVoters(records map[string]mirror.Record[model.Node]) (n int) {
 func (c *Controller) due(now time.Time, d voters.Decision) bool {
 	turns := d.Rank
 	if d.Swap {
+		if now.Before(c.swapPaused) {
+			return false
+		}
 		turns++
 	}
 	return !now.Before(c.paused) && now.Sub(c.wanted) >= time.Duration(turns)*c.ReplaceAfter
@@ -231,7 +256,7 @@ func (c *Controller) observe(now time.Time, records map[string]mirror.Record[mod
 	// A node of an earlier release would take the loss of its vote for its removal from the cluster.
 	upgraded := true
 	for _, r := range records {
-		upgraded = upgraded && r.Value.SupportsClients()
+		upgraded = upgraded && (r.Value.SupportsClients() || r.Value.Lost)
 	}
 	for name := range c.offline {
 		if _, ok := records[name]; !ok {
@@ -240,7 +265,7 @@ func (c *Controller) observe(now time.Time, records map[string]mirror.Record[mod
 	}
 	leader, nodes := c.Store.LeaderName(), make([]voters.Node, 0, len(records))
 	for name, r := range records {
-		n, online := r.Value, name == c.Node || c.Online(name)
+		n, online := r.Value, name == c.Node || c.Online(name) && !r.Value.Suspended
 		if online {
 			delete(c.offline, name)
 		} else if c.offline[name].IsZero() {

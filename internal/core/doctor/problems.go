@@ -274,7 +274,8 @@ func Problems() []Problem {
 		{
 			VotesTight, Warning,
 			"The cluster loses quorum if one more node fails.",
-			"Bring offline nodes back online. A two-node cluster needs a third node.",
+			"Bring offline nodes back online. A two-node cluster needs a third node, " +
+				"or a witness on a small machine: see 'sauh witness join --help'.",
 		},
 		{
 			NoRoom, Warning,

@@ -73,6 +73,8 @@ type Node struct {
 	Joining bool `json:"joining,omitempty"`
 	// Lost: the cluster was recovered or restored without the node. It keeps its name and guests until it joins again.
 	Lost bool `json:"lost,omitempty"`
+	// Suspended: the node's store member is stopped until its disk has space, so its vote is missing.
+	Suspended bool `json:"suspended,omitempty"`
 	// Witness: the node only votes, and runs no guests.
 	Witness bool `json:"witness,omitempty"`
 	// What the node found out about itself at its last start.
@@ -93,6 +95,14 @@ type Node struct {
 	WebURL string `json:"web_url,omitempty"`
 	// Level tells which records the node's agent knows: ha.Level of its version. 0 is one that does not tell.
 	Level int `json:"level,omitempty"`
+}
+
+// ActiveVotes returns the votes that the node contributes to the quorum while it is online.
+func (n Node) ActiveVotes() int {
+	if n.Suspended {
+		return 0
+	}
+	return n.Votes
 }
 
 // SupportsClients reports whether the node's release knows witnesses and nodes without a vote.

@@ -456,6 +456,7 @@ export interface NodeStatus {
   leaving?: boolean;
   joining?: boolean;
   lost?: boolean;
+  suspended?: boolean;
   witness?: boolean;
   memory_mib?: number;
   cpus?: number;

@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -215,18 +214,8 @@ func (s *Store) Promote(ctx context.Context, id string) error {
 	return s.current.Load().common().Promote(ctx, id)
 }
 
-// RemoveMember implements remote.Membership. The empty ID of a client is no error, and means the member of a
-// suspended node.
+// RemoveMember implements remote.Membership. The empty ID of a client is no error.
 func (s *Store) RemoveMember(ctx context.Context, id string) error {
-	if id == "" && s.Suspended() {
-		members, err := s.Members(ctx)
-		if err != nil {
-			return err
-		}
-		if i := slices.IndexFunc(members, func(m etcd.Member) bool { return m.Name == s.cfg.Member.Name }); i >= 0 {
-			id = members[i].ID
-		}
-	}
 	if id == "" {
 		return nil
 	}

@@ -1,0 +1,61 @@
+package agent_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/membership"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestTheLeaderRemovesWhatFormerNodesLeftInTheStore(t *testing.T) {
+	n := agenttest.NewNode(t)
+	putState := func(node string) {
+		for _, key := range append(model.NodeStateKeys(node), model.LeftKey(100, node)) {
+			n.Put(key, "null")
+		}
+	}
+	joining := model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "10.0.1.2"}
+	n.Put(model.NodePrefix+"n2", string(state.MustJSON(joining)))
+	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{ID: "2", PeerURLs: membership.PeerURLs(joining), Learner: true})
+	putState("n2")
+	want := n.Dump()
+
+	n.Store.MemberList = append(n.Store.MemberList,
+		etcd.Member{ID: "3", PeerURLs: []string{"https://10.0.1.3:2380"}, Learner: true}, // of a join that never finished
+		etcd.Member{ID: "4", Name: "n4"},                                                 // of a node that left while its disk was full
+	)
+	putState("n4")
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { n.Member.Membership.Sweep(ctx, time.Millisecond) })
+	testutil.Eventually(t, "the leftovers are gone", func() bool {
+		got := n.Dump()
+		return len(got.Members) <= len(want.Members) && len(got.Keys) <= len(want.Keys)
+	})
+	cancel()
+	wg.Wait()
+	if diff := cmp.Diff(want, n.Dump()); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestTheStatusDoesNotCountTheVoteOfANodeWithAFullDisk(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1})))
+	n.Put(model.LivePrefix+"n2", string(state.MustJSON(model.Live{BootID: "b", Epoch: 1})))
+	before := testutil.Value(n.Agent.Status(t.Context()))(t)
+	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1, Suspended: true})))
+	after := testutil.Value(n.Agent.Status(t.Context()))(t)
+	if after.ExpectedVotes != 2 || after.TotalVotes != before.TotalVotes-1 {
+		t.Errorf("%d of %d votes are present, and %d were before", after.TotalVotes, after.ExpectedVotes, before.TotalVotes)
+	}
+}
