@@ -254,6 +254,9 @@ func TestARestoreRepeatsNoRollbackAndDeletesNoClone(t *testing.T) {
 	ticketKeys := string(state.NewTicketKeys(time.Now()))
 	n1.put(state.TicketKeysKey, ticketKeys)
 	backup := testutil.Value(n1.Backup(ctx, ""))(t).Data
+	if plan := testutil.Value(n1.PlanRecovery(ctx, nil))(t); len(plan.Warnings) != 2 {
+		t.Errorf("a recovery warns of %q", plan.Warnings)
+	}
 	n1.stop()
 
 	n2 := newMachine(t, 2)

@@ -69,21 +69,21 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 }
 
 // withoutReplay returns a guest's configuration for the new store. A node repeats a rollback, and deletes a clone, that it
-// finds unfinished. In an old copy of the configuration these have most likely completed since, and the guest's disks hold
+// finds unfinished. Unless Source is known to be current for the guest, these may have completed since, and the disks hold
 // newer data, so they are left to the administrator, with a warning.
 func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
-	lock := g.Config.Lock()
-	if !a.Restore && !a.Damaged || lock != disks.LockRollback && lock != disks.LockClone || !disks.Unsettled(g.Config, false) {
+	lock, current := g.Config.Lock(), !a.Restore && !a.Damaged && g.Node == a.Self.Name
+	if current || lock != disks.LockRollback && lock != disks.LockClone || !disks.Unsettled(g.Config, false) {
 		return g.Raw, ""
 	}
 	conf := g.Config.Clone()
 	if lock == disks.LockClone {
 		conf.Delete("snapstate")
-		return conf.Bytes(), fmt.Sprintf("guest %s was being cloned when the configuration was saved, and stays locked; "+
+		return conf.Bytes(), fmt.Sprintf("guest %s was being cloned at the time of this configuration, and stays locked; "+
 			"if the clone was completed, run `sauh vm unlock %[1]s`", g.ID)
 	}
 	conf.Delete("lock")
-	return conf.Bytes(), fmt.Sprintf("guest %s was being rolled back to snapshot %s when the configuration was saved; "+
+	return conf.Bytes(), fmt.Sprintf("guest %s was being rolled back to snapshot %s at the time of this configuration; "+
 		"its disks are left as they are, so repeat the rollback if it was not completed", g.ID, conf.Parent())
 }
 
