@@ -208,7 +208,7 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 		}
 	case "sound":
 		f.Cluster.Nodes, f.Cluster.ExpectedVotes, f.Cluster.TotalVotes, f.Cluster.Quorum = f.Cluster.Nodes[:1], 1, 1, 1
-		f.Cluster.Quorate, f.HA, f.Alarms = true, api.HAStatus{Quorate: true}, nil
+		f.Cluster.Quorate, f.HA, f.Alarms, f.NoOrphans = true, api.HAStatus{Quorate: true}, nil, true
 	case "noplan":
 		f.Plan.Moves, f.Plan.Down = []api.HAPlacement{}, []api.HAPlacement{}
 	case "group":

@@ -69,6 +69,8 @@ type Fake struct {
 	// Rounds is what a migration has at its end.
 	Rounds  []model.MigrationRound
 	Endless bool
+	// NoOrphans empties the list of orphaned guests.
+	NoOrphans bool
 	// Own is the node's own certificate.
 	Own *x509.Certificate
 	// Jobs are the replication jobs. With Held those that are removed stay.

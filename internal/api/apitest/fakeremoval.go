@@ -39,7 +39,12 @@ func (r removalRole) ForceRemove(ctx context.Context, node string) (string, erro
 }
 
 func (r removalRole) Orphans(context.Context) ([]api.OrphanedGuest, error) {
-	return read(r.f, "Removal.Orphans", orphans)
+	return read(r.f, "Removal.Orphans", func() []api.OrphanedGuest {
+		if r.f.NoOrphans {
+			return nil
+		}
+		return orphans()
+	})
 }
 
 func (r removalRole) RestoreOrphan(ctx context.Context, id model.VMID, q api.RestoreOrphanRequest) (string, error) {

@@ -78,6 +78,7 @@ func clusterSigns() []sign {
 		},
 		complained(NotificationsFail),
 		complained(ConfigUnreadable), complained(RuleIdle), complained(BeaconsOff), complained(BeaconsUnheard),
+		complained(GuestsOrphaned),
 		{
 			NotLookedAt, cluster(func(c *Cluster) { c.Unseen = []Unseen{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",
 			cluster(func(c *Cluster) { c.Unseen = []Unseen{} }),

@@ -29,6 +29,7 @@ const (
 	NotLookedAt       Code = "not-looked-at"
 	NodeOff           Code = "node-off"
 	NodeLost          Code = "node-lost"
+	GuestsOrphaned    Code = "guests-orphaned"
 	OtherGeneration   Code = "other-generation"
 	NodeSilent        Code = "node-silent"
 	NodeQuarantined   Code = "node-quarantined"
@@ -148,6 +149,11 @@ func Problems() []Problem {
 			"A node has not joined again since the cluster was recovered or restored.",
 			"Run 'sauh cluster key' here and 'sauh cluster join KEY' on that node. " +
 				"If it will not return, remove it with 'sauh cluster remove NODE --force'.",
+		},
+		{
+			GuestsOrphaned, Warning,
+			"Guests of a removed node belong to no node and cannot start.",
+			"See 'sauh vm orphan list', then run 'sauh vm orphan restore VMID --to NODE' or 'sauh vm orphan discard VMID'.",
 		},
 		{
 			AgentDown, Error,

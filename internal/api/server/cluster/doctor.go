@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -20,6 +21,7 @@ type Doctor struct {
 	cluster       api.Cluster
 	replications  api.Replications
 	notifications api.Notifications
+	removal       api.Removal
 	absent        func() error
 	members       *rest.Members
 	haStatus      func(context.Context) (api.HAStatus, error)
@@ -32,6 +34,7 @@ func NewDoctor(
 	cluster api.Cluster,
 	replications api.Replications,
 	notifications api.Notifications,
+	removal api.Removal,
 	absent func() error,
 	members *rest.Members,
 	haStatus func(context.Context) (api.HAStatus, error),
@@ -41,6 +44,7 @@ func NewDoctor(
 		cluster:       cluster,
 		replications:  replications,
 		notifications: notifications,
+		removal:       removal,
 		absent:        absent,
 		members:       members,
 		haStatus:      haStatus,
@@ -114,7 +118,7 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 		c.Unseen = append(c.Unseen, doctor.Unseen{What: "high availability", Why: err.Error()})
 	}
 	c.Problems = ha.Problems
-	c.Problems = slices.Concat(c.Problems, h.notifications.NotificationStatus().Complaints())
+	c.Problems = slices.Concat(c.Problems, h.notifications.NotificationStatus().Complaints(), h.orphans(ctx, c))
 	if t := ha.Tolerance; t != nil {
 		c.Tolerance = &doctor.Tolerance{Nodes: t.Nodes, Wanted: t.Wanted, More: !t.Exact, Failed: t.Failed}
 		for _, l := range t.Lost {
@@ -140,6 +144,22 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 	}
 	c.Copies = h.copies(ctx, c)
 	return c
+}
+
+// orphans reports the orphaned guests, once for each removed node.
+func (h *Doctor) orphans(ctx context.Context, c *doctor.Cluster) (out []doctor.Complaint) {
+	all, err := h.removal.Orphans(ctx)
+	if err != nil {
+		c.Unseen = append(c.Unseen, doctor.Unseen{What: "orphaned guests", Why: err.Error()})
+	}
+	counts := map[string]int{}
+	for _, g := range all {
+		counts[g.Node]++
+	}
+	for _, node := range slices.Sorted(maps.Keys(counts)) {
+		out = append(out, doctor.Complaint{Code: doctor.GuestsOrphaned, Text: fmt.Sprintf("%d from node %s", counts[node], node)})
+	}
+	return out
 }
 
 // copies are the replication jobs that do not rest, those that have nothing to do any more, and those that rest on their own target while no other job copies the guest.
