@@ -104,6 +104,9 @@ func (h *Services) StopService(ctx context.Context, sid string, timeout time.Dur
 	if h.Picture().Disarmed(id) {
 		return model.Errorf(model.ErrBusy, "HA cannot stop %s while it is disarmed; the guest would stop only when HA is rearmed", id.SID())
 	}
+	if err := h.CheckNotFailed(ctx, id); err != nil {
+		return err
+	}
 	edit := resourcesEdit("stop "+id.SID(), "", func(f *pveconf.SectionFile) error {
 		i := state.FindSection(*f, "vm", id.String())
 		if i < 0 {

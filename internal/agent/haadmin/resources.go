@@ -205,6 +205,11 @@ func (h *ResourceService) HASet(ctx context.Context, sid string, e api.Edit) err
 	if e.Set["state"] == "enabled" {
 		e.Set["state"] = "started"
 	}
+	if to := pveconf.HAState(e.Set["state"]); to == pveconf.HAStarted || to == pveconf.HAStopped {
+		if err := h.CheckNotFailed(ctx, id); err != nil {
+			return err
+		}
+	}
 	return h.editResources(ctx, "update "+sid, e.Digest, func(file *pveconf.SectionFile) error {
 		i := state.FindSection(*file, "vm", id.String())
 		if i < 0 {

@@ -65,9 +65,16 @@ func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (s
 	if err := o.Resources.CheckNotFrozen(o.Node, id); err != nil {
 		return "", err
 	}
+	if _, managed := o.Resources.States()[id]; managed && o.HAArmed() {
+		if err := o.Resources.CheckNotFailed(ctx, id); err != nil {
+			return "", err
+		}
+	}
 	return o.Tasks.Start(ctx, "qmstart", id, "start", func(ctx context.Context, t *task.Task) error {
-		if err := o.Resources.RequestState(ctx, id, pveconf.HAStopped, pveconf.HAStarted); err != nil {
-			return err
+		for _, from := range []pveconf.HAState{pveconf.HAStopped, pveconf.HADisabled} {
+			if err := o.Resources.RequestState(ctx, id, from, pveconf.HAStarted); err != nil {
+				return err
+			}
 		}
 		if !o.AwaitsManager(id) {
 			return o.Starter.Start(ctx, Request{ID: id, skipLock: r.SkipLock, Log: t.Logf})
