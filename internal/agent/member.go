@@ -52,6 +52,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/storage/zfs"
 )
 
 // Member holds the components that run while this node belongs to a cluster. [Member.Wire] creates them, openMember
@@ -291,6 +292,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Ceph.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.KeepKeys(m.Ctx) })
 	m.Routines.Go(func() { m.Storages.UnmountRemoved(m.Ctx, m.Log) })
+	m.Routines.Go(func() { zfs.ResolveStalls(m.Ctx) })
 	m.Routines.Go(func() { m.Failovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Idle.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Readdress.Run(m.Ctx) })

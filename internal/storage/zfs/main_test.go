@@ -53,6 +53,7 @@ func TestMain(m *testing.M) {
 			fmt.Fprintln(os.Stderr, "start zfs-fuse:", err)
 			os.Exit(1)
 		}
+		go ResolveStalls(context.Background()) // as the agent does
 		os.Exit(m.Run())
 	}
 	if why := lacks(); why != "" {

@@ -10,7 +10,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestCommandsSurviveADaemonThatIsPreemptedDuringAnUnmount(t *testing.T) {
+// preload builds a library from testdata that changes the behavior of zfs-fuse.
+func preload(t *testing.T, name string) (library string) {
+	t.Helper()
 	needZFS(t)
 	if os.Getenv(machine) != "" {
 		t.Skip("applies to zfs-fuse only")
@@ -18,8 +20,13 @@ func TestCommandsSurviveADaemonThatIsPreemptedDuringAnUnmount(t *testing.T) {
 	if _, err := exec.LookPath("gcc"); err != nil {
 		t.Skip("needs gcc")
 	}
-	library := filepath.Join(t.TempDir(), "slowclose.so")
-	must(t, command("gcc", "-shared", "-fPIC", "-o", library, "testdata/slowclose.c"))
+	library = filepath.Join(t.TempDir(), name+".so")
+	must(t, command("gcc", "-shared", "-fPIC", "-o", library, "testdata/"+name+".c"))
+	return library
+}
+
+func TestCommandsSurviveADaemonThatIsPreemptedDuringAnUnmount(t *testing.T) {
+	library := preload(t, "slowclose")
 	j := &job{t: t, id: "100-0", near: node(t), far: secondDaemon(t, "LD_PRELOAD="+library)}
 	_, err := j.near.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB})
 	must(t, err)
