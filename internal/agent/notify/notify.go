@@ -46,7 +46,7 @@ type Timing struct {
 	Send time.Duration
 	// Doctor is the interval of doctor's runs, and Confirm the delay of the first run and of the one after a new error.
 	Doctor, Confirm time.Duration
-	// Outage is how long a node must be without quorum before it reports that.
+	// Outage is how long a node must be unable to write to the store before it reports that.
 	Outage time.Duration
 }
 
@@ -88,7 +88,7 @@ type Deps struct {
 // Service implements api.Notifications.
 type Service struct {
 	Deps
-	// inOutage is set while this node has lost the quorum that it had.
+	// inOutage is set while this node can no longer write to the store.
 	inOutage atomic.Bool
 
 	mu     sync.Mutex

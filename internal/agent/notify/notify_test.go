@@ -315,6 +315,31 @@ func TestOneNodeReportsTheLossOfQuorum(t *testing.T) {
 	}
 }
 
+// fullStore refuses writes while full is set.
+type fullStore struct {
+	store.Store
+	full atomic.Bool
+}
+
+func (s *fullStore) Txn(ctx context.Context, txn store.Txn) (int64, error) {
+	if s.full.Load() {
+		return 0, errors.New("database space exceeded")
+	}
+	return s.Store.Txn(ctx, txn)
+}
+
+func TestAStoreThatRefusesWritesIsReportedOnceAndEventsFollowLater(t *testing.T) {
+	c := newCluster(t)
+	n, st := c.node("n1"), &fullStore{Store: c.store}
+	n.Store, n.Timing.Outage = st, 0
+	c.configure(n.start())
+	st.full.Store(true)
+	c.failReplication("100-0")
+	testutil.Eventually(t, "the outage is reported", func() bool { return len(c.titles()) > 0 })
+	st.full.Store(false)
+	c.expect(n, "n1: The configuration store refuses changes.", "Replication job 100-0 failed")
+}
+
 func TestEventsWaitWhileTheConfigurationIsDamaged(t *testing.T) {
 	c := newCluster(t)
 	n := c.node("n1").start()

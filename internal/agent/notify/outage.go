@@ -13,15 +13,15 @@ import (
 // askTimeout limits the question to another node whether it reports an outage.
 const askTimeout = 5 * time.Second
 
-// outage is the state of reporting a loss of quorum. The store cannot be written then, so it is kept in memory. Only an
-// agent that had quorum reports its loss, so a restart does not repeat the notification.
+// outage is the state of reporting that the store has lost quorum or refuses writes, so it is kept in memory. Only an
+// agent that had a working store reports its loss, so a restart does not repeat the notification.
 type outage struct {
 	hadQuorum bool
 	since     time.Time
 	stop      context.CancelFunc // not nil once the report has begun
 }
 
-// ReportsOutage reports whether this node has lost quorum and will say so, unless a node with a lower name does.
+// ReportsOutage reports whether this node will report an outage of the store, unless a node with a lower name does.
 func (s *Service) ReportsOutage() bool { return s.inOutage.Load() }
 
 func (l *loop) endOutage() {
@@ -32,7 +32,8 @@ func (l *loop) endOutage() {
 	l.inOutage.Store(false)
 }
 
-func (l *loop) reportOutage(ctx context.Context, c configuration, now time.Time) {
+// reportOutage sends a notification once an outage has lasted. refusal is the error of a write, or nil without quorum.
+func (l *loop) reportOutage(ctx context.Context, c configuration, now time.Time, refusal error) {
 	o := &l.outage
 	if !o.hadQuorum || o.stop != nil || len(c.inUse) == 0 {
 		return
@@ -46,6 +47,9 @@ func (l *loop) reportOutage(ctx context.Context, c configuration, now time.Time)
 	}
 	ctx, o.stop = context.WithCancel(ctx)
 	report := core.QuorumLost(l.Node, o.since, now)
+	if refusal != nil {
+		report = core.WritesRefused(l.Node, refusal, o.since, now)
+	}
 	l.wg.Go(func() {
 		if l.reportedByAnother(ctx) {
 			return

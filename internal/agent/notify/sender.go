@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -83,10 +84,20 @@ func (l *loop) step(ctx context.Context, now time.Time) error {
 	c := l.configuration(snap)
 	if !l.Quorate() {
 		l.senderSeen = now
-		l.reportOutage(ctx, c, now)
+		l.reportOutage(ctx, c, now, nil)
 		return nil
 	}
-	l.endOutage()
+	err := l.work(ctx, snap, c, now)
+	if err == nil || errors.Is(err, store.ErrConflict) {
+		l.endOutage()
+	} else {
+		l.reportOutage(ctx, c, now, err)
+	}
+	return err
+}
+
+// work is a step with quorum.
+func (l *loop) work(ctx context.Context, snap mirror.Snapshot, c configuration, now time.Time) error {
 	if c.err != nil {
 		return nil // doctor reports it, and what is new by then is sent when the file is corrected
 	}

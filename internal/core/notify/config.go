@@ -326,7 +326,8 @@ func (c *Config) Check(e Entry) (err error) {
 	}
 	switch e.Type {
 	case TypeWebhook, TypeGotify:
-		_, err = e.Request(Notification{})
+		// Every notification has spaces and may have line breaks, which only some helpers make fit for a URL.
+		_, err = e.Request(Notification{Title: "a b", Message: "a b\n"})
 	case TypeSMTP:
 		_, err = e.SMTP()
 	case TypeMatcher:
@@ -354,6 +355,25 @@ func (c *Config) Problems() map[string]error {
 	return out
 }
 
+// checkKeys refuses an unknown setting that an edit adds. A misspelled rule would be ignored, and its matcher would
+// then match too much. Proxmox VE writes the key "origin".
+func checkKeys(old *Config, e Entry) error {
+	keys := Keys(e.Type)
+	was, _ := old.Entry(e.Type, e.Name) // a new entry had no settings
+	for _, name := range slices.Sorted(maps.Keys(e.Values)) {
+		known := slices.ContainsFunc(keys, func(k Key) bool { return k.Name == name })
+		if keys == nil || known || name == "origin" || was.Values[name] != nil {
+			continue
+		}
+		var names []string
+		for _, k := range keys {
+			names = append(names, k.Name)
+		}
+		return model.Invalidf(name, "is not a setting of %s %s; use %s", e.Type, e.Name, strings.Join(names, ", "))
+	}
+	return nil
+}
+
 // CheckEdit refuses a direct edit of a file that breaks an entry. Errors that old already had are accepted.
 func CheckEdit(old, next *Config) error {
 	before := old.Problems()
@@ -367,6 +387,9 @@ func CheckEdit(old, next *Config) error {
 			if _, there := s.Get(k.Name); there && k.Secret {
 				return model.Invalidf(k.Name, "of %s belongs in %s", s.ID, SecretsFile)
 			}
+		}
+		if err := checkKeys(old, next.entry(s)); err != nil {
+			return err
 		}
 	}
 	after := next.Problems()

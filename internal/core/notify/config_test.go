@@ -105,6 +105,7 @@ func TestInvalidSettingsAreRefusedByName(t *testing.T) {
 		{"hook", "header", pair("X A", "a"), "the name"},
 		{"hook", "header", pair("Content-Length", "1"), "automatically"},
 		{"hook", "body", "{}", "base64"},
+		{"hook", "url", "https://example.com/?text={{ escape title }}", "has no spaces"},
 		{"hook", "body", b64("{{ titel }}"), "unknown value"},
 		{"hook", "body", b64("{{ upper title }}"), "unknown helper"},
 		{"hook", "body", b64("{{#if title}}x{{/if}}"), "without blocks"},
@@ -130,6 +131,7 @@ func TestADirectEditMayKeepErrorsButNotAddThem(t *testing.T) {
 	testutil.Must(t, err)
 	for addition, want := range map[string]string{
 		"\tcomment fine\n":        "",
+		"\tmatch-severty error\n": "is not a setting of matcher",
 		"\ttarget nobody\n":       "does not exist",
 		"gotify: mail\n":          "used twice",
 		"gotify: gg\n\ttoken t\n": "belongs in priv/",

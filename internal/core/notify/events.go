@@ -277,3 +277,18 @@ func QuorumLost(node string, since, now time.Time) Report {
 		},
 	}}}
 }
+
+// WritesRefused reports that the store has had quorum but has refused a node's writes since the given time.
+func WritesRefused(node string, refusal error, since, now time.Time) Report {
+	return Report{Type: Doctor, At: now, Conditions: []Condition{{
+		Keys: []string{node + "/writes-refused"},
+		Describe: func([]string) Notification {
+			return Notification{
+				Severity: Error, Title: node + ": The configuration store refuses changes.",
+				Fields: map[string]string{FieldHostname: node},
+				Message: fmt.Sprintf("Node %s has been unable to write to the configuration store since %s: %v\n\n"+
+					"Other notifications wait until it can. Run 'sauh doctor' for the cause.", node, moment(since), refusal),
+			}
+		},
+	}}}
+}
