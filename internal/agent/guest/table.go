@@ -76,6 +76,13 @@ func (ps *Table) AdoptAll(ctx context.Context) {
 	if err := ps.Guard.Refresh(ctx); err != nil {
 		ps.Log.Warn("guard is not responding", "err", err)
 	}
+	// Adopt removes the cgroup of a guest that has exited, and the guard could then no longer block its sockets.
+	for _, id := range ids {
+		populated, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).Populated()
+		if err == nil && !populated && ps.Guard.Guarded()[id.String()] {
+			ps.unguard(ctx, id)
+		}
+	}
 	var wg sync.WaitGroup
 	for _, id := range ids {
 		wg.Go(func() { ps.Adopt(ctx, id) })
