@@ -2,10 +2,13 @@ package network
 
 import (
 	"net"
+	"os"
 	"testing"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // The guard's tests cover EgressBlocker.
@@ -17,8 +20,11 @@ func TestAPacketThatWaitsForAnARPReplyIsDiscarded(t *testing.T) {
 	address, err := netlink.ParseAddr("192.0.2.1/24")
 	must(t, err)
 	must(t, netlink.AddrAdd(near, address))
-	must(t, netlink.LinkSetUp(near))
+	// The kernel itself discards the packet if the link is not ready, or when its ARP requests have timed out.
+	must(t, os.WriteFile("/proc/sys/net/ipv4/neigh/near/retrans_time_ms", []byte("600000"), 0))
 	must(t, netlink.LinkSetUp(link(t, "far")))
+	must(t, netlink.LinkSetUp(near))
+	testutil.Eventually(t, "the link is up", func() bool { return link(t, "near").Attrs().OperState == netlink.OperUp })
 
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM, 0)
 	must(t, err)
@@ -35,7 +41,7 @@ func TestAPacketThatWaitsForAnARPReplyIsDiscarded(t *testing.T) {
 	must(t, netlink.NeighAdd(resolved))
 	must(t, unix.Sendto(fd, []byte("write"), 0, &unix.SockaddrInet4{Addr: [4]byte{192, 0, 2, 2}, Port: 9}))
 	if queued() == 0 {
-		t.Skip("the kernel discarded the packet before the test could")
+		t.Fatal("the packet is not queued")
 	}
 	must(t, DropUnresolved())
 	if n := queued(); n != 0 {
