@@ -124,13 +124,7 @@ func fenceRemove(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "remove METHOD", Short: "Delete a fence device and, unless shared, its password", Example: "  sauh ha fence remove n2-bmc",
 		Args: command.Args("METHOD"),
-		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			if err := c.RemoveFenceMethod(ctx, args[0]); err != nil {
-				return err
-			}
-			env.Say("%s removed", args[0])
-			return nil
-		}),
+		RunE: env.CallWithName((*client.Client).RemoveFenceMethod, "%s removed"),
 	}
 }
 

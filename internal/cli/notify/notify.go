@@ -215,12 +215,6 @@ func testCommand(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "test NAME", Short: "Send a test notification to a target", Example: "  sauh notification target test chat",
 		Args: command.Args("NAME"),
-		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			if err := c.TestNotificationTarget(ctx, args[0]); err != nil {
-				return err
-			}
-			env.Say("test notification sent to %s", args[0])
-			return nil
-		}),
+		RunE: env.CallWithName((*client.Client).TestNotificationTarget, "test notification sent to %s"),
 	}
 }

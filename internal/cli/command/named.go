@@ -1,0 +1,23 @@
+package command
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/api/client"
+)
+
+// CallWithName returns the RunE of a command that passes its only argument to a client method, and then prints done,
+// a format for that argument.
+func (env *Env) CallWithName(
+	call func(*client.Client, context.Context, string) error, done string,
+) func(*cobra.Command, []string) error {
+	return env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
+		if err := call(c, ctx, args[0]); err != nil {
+			return err
+		}
+		env.Say(done, args[0])
+		return nil
+	})
+}
