@@ -84,7 +84,7 @@ func outdated(id model.VMID, c ClusterRecords) string {
 	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
 		if c.nodes[name].Value.Level < ha.LevelReplicaMoves {
 			return fmt.Sprintf("HA migrates replicated guests only after node %s is upgraded; until then, use "+
-				"`sauh vm migrate %s`", name, id)
+				"`sauh vm migrate %s --to NODE --online`", name, id)
 		}
 	}
 	return ""
