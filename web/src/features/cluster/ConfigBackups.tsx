@@ -30,7 +30,7 @@ export function ConfigBackups() {
     <Panel
       title={t("Configuration backups")}
       description={t(
-        "Snapshots that {{node}} has saved after changes. A backup has all secrets of the cluster and no disks, so only root@pam can download one. Restore it with sauh cluster restore.",
+        "Saved by {{node}} after changes, for sauh cluster restore. They contain all secrets, so only root@pam can download them.",
         { node },
       )}
       actions={

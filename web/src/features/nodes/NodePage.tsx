@@ -2,7 +2,7 @@ import { Button } from "@mantine/core";
 import { IconPlugConnectedX } from "@tabler/icons-react";
 import { lazy, type ReactNode, Suspense } from "react";
 
-import { api, path, setOrDelete, useCan, useGet, useHaNodes, useIsRoot, useResources } from "@/api";
+import { api, type ClusterNode, path, setOrDelete, useCan, useGet, useHaNodes, useIsRoot, useResources } from "@/api";
 import { t } from "@/i18n";
 import {
   Empty,
@@ -16,6 +16,7 @@ import {
   Page,
   PageTabs,
   Panel,
+  Status,
   type Tab,
   TextLink,
 } from "@/ui";
@@ -68,7 +69,8 @@ function Offline({ node }: { node: string }) {
   );
 }
 
-function NodeView({ node, tab, online }: { node: string; tab?: string; online: boolean }) {
+function NodeView({ of: { node, status, witness }, tab }: { of: ClusterNode; tab?: string }) {
+  const online = status === "online";
   const can = useCan();
   const isRoot = useIsRoot();
   const acl = `/nodes/${node}`;
@@ -88,6 +90,7 @@ function NodeView({ node, tab, online }: { node: string; tab?: string; online: b
         <>
           <NodeStatus online={online} />
           <NodeMode mode={mode} />
+          {witness && <Status tone="neutral">{t("Witness")}</Status>}
         </>
       }
       actions={
@@ -109,7 +112,7 @@ function NodeView({ node, tab, online }: { node: string; tab?: string; online: b
         current={tab}
         tabs={[
           own("", t("Summary"), audit, <Summary node={node} />),
-          { id: "guests", label: t("Guests"), content: <NodeGuestsTab node={node} /> },
+          { id: "guests", label: t("Guests"), hidden: !!witness, content: <NodeGuestsTab node={node} /> },
           own("shell", t("Shell"), can(acl, "Sys.Console"), <NodeShellTab node={node} />),
           own("disks", t("Disks"), audit, <NodeDisksTab node={node} />),
           {
@@ -142,6 +145,6 @@ function NodeView({ node, tab, online }: { node: string; tab?: string; online: b
 export default function NodePage({ node, tab }: { node: string; tab?: string }) {
   const { nodes, query } = useResources();
   const found = nodes.find((candidate) => candidate.node === node);
-  if (found) return <NodeView key={node} node={node} tab={tab} online={found.status === "online"} />;
+  if (found) return <NodeView key={node} of={found} tab={tab} />;
   return <Loaded query={query}>{() => <NotFound title={t("Node not found")} />}</Loaded>;
 }

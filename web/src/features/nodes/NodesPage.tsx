@@ -7,7 +7,6 @@ import {
   AddButton,
   DataTable,
   Empty,
-  formatDuration,
   formatPercent,
   Loaded,
   NodeLink,
@@ -71,7 +70,7 @@ export default function NodesPage() {
                 },
                 { title: t("Address"), render: ({ member }) => member?.mgmt ?? noValue, wide: true },
                 {
-                  title: t("Running guests"),
+                  title: t("Running"),
                   render: ({ online, running, total, witness }) =>
                     witness ? noValue : t("{{used}} of {{total}}", { used: online ? running : noValue, total }),
                   sort: ({ running }) => running,
@@ -92,7 +91,6 @@ export default function NodesPage() {
                   render: ({ disk, maxdisk }) => <Usage used={disk} total={maxdisk} label={t("Root disk")} />,
                   wide: true,
                 },
-                { title: t("Uptime"), render: ({ uptime }) => (uptime ? formatDuration(uptime) : noValue), wide: true },
                 { title: t("Version"), render: ({ member }) => member?.version ?? noValue, wide: true },
               ]}
             />
