@@ -82,7 +82,9 @@ func (s services) dependents(ctx context.Context) (d dependents, err error) {
 		return d, err
 	}
 	d.node = cluster.Local
-	d.holdsQuorum = cluster.Quorate && cluster.TotalVotes-1 < cluster.Quorum
+	d.holdsQuorum = cluster.Quorate && slices.ContainsFunc(cluster.Nodes, func(n api.NodeStatus) bool {
+		return n.Name == d.node && cluster.TotalVotes-n.ActiveVotes() < cluster.Quorum
+	})
 	d.disarmed = ha.Disarm != "" ||
 		slices.ContainsFunc(ha.Nodes, func(n api.HANodeStatus) bool { return n.Node == d.node && n.Disarm != "" })
 	for _, r := range ha.Services {

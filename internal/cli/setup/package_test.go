@@ -10,11 +10,13 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
 )
 
 // node is n1 of three, with its agent, its guard and systemd.
 type node struct {
+	noVote   bool
 	ha       api.HAStatus
 	offline  int
 	guarded  bool // the guard has a guest
@@ -34,7 +36,11 @@ func (n *node) NodeInfo(context.Context, string) (api.NodeInfo, error) {
 }
 
 func (n *node) ClusterStatus(context.Context) (api.ClusterStatus, error) {
-	return api.ClusterStatus{Local: "n1", Quorate: true, TotalVotes: 3 - n.offline, Quorum: 2}, nil
+	self := api.NodeStatus{Node: model.Node{Name: "n1", Votes: 1}}
+	if n.noVote {
+		self.Votes = 0
+	}
+	return api.ClusterStatus{Local: "n1", Nodes: []api.NodeStatus{self}, Quorate: true, TotalVotes: 3 - n.offline, Quorum: 2}, nil
 }
 
 func (n *node) HAStatus(context.Context) (api.HAStatus, error) { return n.ha, nil }
@@ -83,6 +89,7 @@ func TestThePackageNeverMakesHAStopAGuest(t *testing.T) {
 		"upgrade with a guest":        {node{ha: on("n1"), guarded: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
 		"upgrade of a disarmed node":  {node{ha: disarmed}, restart, "restart sauh-agent", "<nil>"},
 		"upgrade that costs quorum":   {node{ha: on("n2"), offline: 1}, restart, "", "lose quorum"},
+		"upgrade without a vote":      {node{ha: on("n2"), offline: 1, noVote: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
 		"upgrade, guest not released": {node{ha: on("n1"), guarded: true, stubborn: true}, restart, "disarm n1, arm n1", "sauh node drain n1"},
 		"upgrade, no lease again":     {node{ha: on("n1"), noLease: true}, restart, "disarm n1, restart sauh-agent", "not renewed"},
 		"removal":                     {node{ha: on("n2")}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},

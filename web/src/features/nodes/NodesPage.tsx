@@ -54,6 +54,7 @@ export default function NodesPage() {
                     <Group gap={4}>
                       <NodeStatus online={online} />
                       {member?.lost && <Status tone="warn">{t("Must join again")}</Status>}
+                      {member?.suspended && <Status tone="bad">{t("Disk full")}</Status>}
                       <NodeMode mode={haNode(node)?.mode} />
                     </Group>
                   ),
