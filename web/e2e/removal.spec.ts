@@ -36,7 +36,7 @@ test("the removal of an offline node lists its guests and needs its name", async
   await review(page, "node-remove");
   await dialog(page).getByRole("textbox").fill("n3");
   await submit(page, "Remove");
-  await expect(dialog(page)).toContainText("node n3 is online");
+  await expect(dialog(page)).toContainText("Node n3 is online");
 });
 
 test("an orphaned guest is restored or discarded from the guest list", async ({ page }) => {
@@ -50,14 +50,14 @@ test("an orphaned guest is restored or discarded from the guest list", async ({ 
   const sent = page.waitForRequest("**/nodes/n2/orphans/970/restore");
   await submit(page, "Restore", { Node: "n2" });
   expect((await sent).postData()).toMatch(/node-is-off\W+(1|true)/);
-  await expect(dialog(page)).toContainText("guest 970 is not orphaned");
-  await page.keyboard.press("Escape");
+  await expect(dialog(page)).toContainText("Guest 970 is not orphaned");
+  await dialog(page).getByRole("button", { name: "Cancel" }).click();
   await expect(page.getByRole("dialog")).toHaveCount(0);
 
   await choose(page, "970 (<b>db</b>)", "Discard");
   await dialog(page).getByRole("textbox").fill("970");
   await submit(page, "Discard");
-  await expect(dialog(page)).toContainText("guest 970 is not orphaned");
+  await expect(dialog(page)).toContainText("Guest 970 is not orphaned");
 });
 
 test("a node's certificate is renewed", async ({ page }) => {

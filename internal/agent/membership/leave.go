@@ -244,7 +244,7 @@ func (m *Service) dropSelf(ctx context.Context) error {
 			m.Log.Warn("cannot transfer leadership before leaving", "err", err)
 		}
 	}
-	if err := m.deleteRecords(ctx, m.Node); err != nil {
+	if err := m.deleteRecords(ctx, m.Node, store.Txn{}); err != nil {
 		return err
 	}
 	return m.Store.RemoveMember(ctx, m.Store.MemberID())

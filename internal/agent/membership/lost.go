@@ -36,7 +36,7 @@ func (m *Service) withdraw(n model.Node) store.Op {
 func (m *Service) withdrawRecords(ctx context.Context, n model.Node) error {
 	op := m.withdraw(n)
 	if op.Delete {
-		return m.deleteRecords(ctx, n.Name)
+		return m.deleteRecords(ctx, n.Name, store.Txn{})
 	}
 	kv, err := state.Read(ctx, m.Store, op.Key)
 	if err == nil {

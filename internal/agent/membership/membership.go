@@ -124,6 +124,7 @@ func (m *Service) Bootstrap(ctx context.Context, cluster model.Cluster, node mod
 }
 
 // DropNode takes another node, which is off and has no guests, out of the store's membership and deletes its records.
+// It also replaces the ticket keys, which that node knows, and so logs out all users.
 func (m *Service) DropNode(ctx context.Context, node string) error {
 	if !m.Quorate() { // what is known here of its guests may be old
 		return state.WriteError("remove "+node, store.ErrNoQuorum)
@@ -132,7 +133,14 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 		return model.Errorf(model.ErrBusy, "%s still owns guests (%s); power it on and migrate them, or keep their "+
 			"configurations for a later restore with `sauh cluster remove %[1]s --force`", node, state.JoinIDs(ids))
 	}
-	if err := m.deleteRecords(ctx, node); err != nil {
+	keys, err := m.Store.Get(ctx, state.TicketKeysKey, store.Linearizable)
+	if err == nil || errors.Is(err, store.ErrNotFound) {
+		err = m.deleteRecords(ctx, node, store.Txn{
+			If:   []store.Cond{{Key: state.TicketKeysKey, Revision: keys.ModRevision}},
+			Then: []store.Op{store.Put(state.TicketKeysKey, state.NewTicketKeys(time.Now()))},
+		})
+	}
+	if err != nil {
 		return state.WriteError("remove "+node, err)
 	}
 	id, err := m.MemberID(ctx, node)
@@ -145,8 +153,8 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 	return nil
 }
 
-// deleteRecords deletes what says that node is a member, unless it changes meanwhile.
-func (m *Service) deleteRecords(ctx context.Context, node string) error {
+// deleteRecords deletes what says that node is a member, unless it changes meanwhile, in one transaction with also.
+func (m *Service) deleteRecords(ctx context.Context, node string, also store.Txn) error {
 	var t store.Txn
 	for _, key := range []string{model.NodePrefix + node, model.LivePrefix + node} {
 		kv, err := m.Store.Get(ctx, key, store.Linearizable)
@@ -163,6 +171,7 @@ func (m *Service) deleteRecords(ctx context.Context, node string) error {
 	if len(t.Then) == 0 {
 		return nil
 	}
+	t.If, t.Then = append(t.If, also.If...), append(t.Then, also.Then...)
 	_, err := m.Store.Txn(ctx, t)
 	return err
 }

@@ -256,9 +256,9 @@ func (s *Service) commit(ctx context.Context, what string, plan func(mirror.Snap
 }
 
 // Tidy follows the removal of a node. It deletes the state that a later node of the same name must not inherit, and
-// replaces the keys of the heartbeats and the tickets, which the removed node knows. That logs out all users.
+// replaces the key of the heartbeats, which the removed node knows.
 func (s *Service) Tidy(ctx context.Context, node string) error {
-	stale := []model.KeyChange{fencing.NewHeartbeatKey(), {Key: state.TicketKeysKey, Value: state.NewTicketKeys(time.Now())}}
+	stale := []model.KeyChange{fencing.NewHeartbeatKey()}
 	for _, key := range model.NodeStateKeys(node) {
 		stale = append(stale, model.KeyChange{Key: key})
 	}

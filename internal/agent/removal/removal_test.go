@@ -159,7 +159,7 @@ func TestTheTicketKeysThatARemovedNodeKnowsStopWorking(t *testing.T) {
 	if !works(known) {
 		t.Fatal("a ticket is refused before the removal")
 	}
-	testutil.Must(t, n.Member.Removal.Tidy(t.Context(), "n2"))
+	testutil.Must(t, n.remove())
 	if works(known) || !works(testutil.Value(rest.SigningKeys(t.Context(), n.Member.Backend.Access))(t)) {
 		t.Error("the old key still works, or the new one does not")
 	}

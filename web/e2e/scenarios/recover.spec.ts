@@ -1,11 +1,15 @@
 import { statSync } from "node:fs";
 
-import { expect, lab, logIn, review, test } from "../support";
-import { finish } from "../support/page";
+import { expect, lab, logIn, review, sauh, test } from "../support";
+import { choose, finish, submit } from "../support/page";
 
 test.use({ user: "root@pam" });
 
-test("root downloads a backup, and recovers the cluster after two nodes are lost", async ({ page, context }) => {
+test("root downloads a backup, recovers the cluster, removes a lost node and restores its guest", async ({
+  page,
+  context,
+}) => {
+  await lab("exec", "n2", "--", "qm", "create", "200", "--name", "db", "--memory", "64", "--scsi0", "nas:0.01");
   await page.goto("/settings");
   const backups = page.getByRole("region", { name: "Configuration backups" });
   await expect(backups).toContainText(/\d{8}T\d{6}Z/);
@@ -33,4 +37,19 @@ test("root downloads a backup, and recovers the cluster after two nodes are lost
   await finish(page, "Recover cluster", { [`Type ${cluster} to confirm`]: cluster });
   await expect(banner).toHaveCount(0);
   await expect(page.getByRole("row", { name: /n2/ })).toContainText("Must join again");
+
+  await page.goto("/nodes/n2");
+  await page.getByRole("button", { name: "Remove from cluster" }).click();
+  await expect(dialog).toContainText("200 (db)");
+  await submit(page, "Remove", { "Type n2 to confirm": "n2" });
+  await expect(page.getByRole("heading", { name: "Log in to Sauh" })).toBeVisible();
+  await logIn(context, "root@pam");
+  await page.goto("/guests");
+  await expect(page.getByRole("table", { name: "Orphaned guests" })).toContainText("nas:200/vm-200-disk-0");
+  await review(page, "recover-orphans");
+  await choose(page, "200 (db)", "Restore");
+  await dialog.getByLabel("is powered off or reinstalled").check();
+  await finish(page, "Restore");
+  await expect(page.getByRole("table", { name: "Orphaned guests" })).toHaveCount(0);
+  await sauh("vm", "start", "200");
 });

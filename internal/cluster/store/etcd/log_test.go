@@ -23,6 +23,7 @@ func TestEtcdsWarningsReachTheLoggerAndNothingBelow(t *testing.T) {
 	z.With(zap.String("peer", "n2")).Warn("slow", zap.Int("ms", 7))
 	z.Error("broken")
 	z.Warn("simple token is not cryptographically signed")
+	z.Warn("prober detected unhealthy status")
 	for range 10 {
 		z.Warn("again")
 	}

@@ -2,10 +2,10 @@ import { Code, List, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { useLocation } from "wouter";
 
-import { api, path, useGet, waitTask } from "@/api";
+import { api, ApiError, path, reloadSession, useGet, waitTask } from "@/api";
 import type { NodeRemoval } from "@/api/wire";
 import { plural, t } from "@/i18n";
-import { DataTable, FormDialog, Loaded, noValue, Notice, notify, Paged } from "@/ui";
+import { DataTable, FormDialog, Loaded, noValue, Notice, Paged } from "@/ui";
 
 const listed = (names: string[] | null) => (names?.length ? names.join(", ") : noValue);
 
@@ -74,13 +74,19 @@ export function RemoveNodeDialog({ node }: { node: string }) {
       typeName={node}
       form={form}
       onSubmit={async () => {
-        await waitTask(api.post(removal));
-        notify(t("Removed node {{node}}", { node }));
+        try {
+          await waitTask(api.post(removal));
+        } catch (error) {
+          // The removal ends all sessions.
+          if (!(error instanceof ApiError && error.status === 401)) throw error;
+        }
         navigate(query.data?.guests?.length ? "/guests" : "/nodes");
+        await reloadSession();
       }}
     >
       <Text size="sm">
-        {t("Use this if the node will not return. Its certificate stops working, and a new node can take its name.")}
+        {t("Use this if the node will not return. Its certificate stops working, and a new node can take its name.")}{" "}
+        {t("All users must log in again, including you.")}
       </Text>
       <Loaded query={query}>{(plan) => <Consequences plan={plan} />}</Loaded>
     </FormDialog>
