@@ -21,6 +21,8 @@ type StorageInfo struct {
 	Reason     string `json:"reason,omitempty"` // why it is not active
 	// Skipped: this node does not even try to use it, because it is disabled, for other nodes, or such that Sauh cannot.
 	Skipped bool `json:"-"`
+	// Witness: the node is a witness, which uses no storage.
+	Witness bool `json:"witness,omitempty"`
 	storage.Capacity
 	// Keys are those of its section in storage.cfg, and Digest is that file's.
 	Keys   map[string]string `json:"keys,omitempty"`

@@ -33,6 +33,9 @@ func TestTwoNodesAndAWitnessRecoverAGuest(t *testing.T) {
 	if out := r.Sauh("n1", "doctor").out; strings.Contains(out, "nas") {
 		t.Errorf("doctor complains about the storage:\n%s", out)
 	}
+	if out := r.Must("n1", "api get /cluster/resources type=storage").out; strings.Contains(out, "n3") || !strings.Contains(out, "storage/n2/nas") {
+		t.Errorf("the storages are not those of n1 and n2:\n%s", out)
+	}
 	failover(r, g, "n1")
 	if row, err := g.Find(); err != nil || row.Node != "n2" {
 		t.Errorf("the guest is on %q: %v", row.Node, err)

@@ -231,6 +231,7 @@ func (s *Service) ListStorages(ctx context.Context) ([]api.StorageInfo, error) {
 // Info asks a storage for its space, for two seconds.
 func (s *Service) Info(ctx context.Context, st pveconf.Storage) api.StorageInfo {
 	info := api.StorageInfo{Storage: st.ID, Type: st.Type, Path: st.Path, Content: strings.Join(st.Content, ","), Shared: st.Shared, LateWrites: st.LateWrites, Keys: keysOf(st), Skipped: !s.uses(st)}
+	info.Witness = s.local.isWitness()
 	d, err := openStorage(st, s.Node, &s.local)
 	if err == nil {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)

@@ -611,6 +611,7 @@ export interface StorageInfo {
   late_writes: boolean;
   active: boolean;
   reason?: string;
+  witness?: boolean;
   total: number;
   used: number;
   avail: number;

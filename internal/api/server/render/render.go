@@ -27,7 +27,7 @@ func StorageDisabled(si api.StorageInfo) bool {
 // StorageEnabledOn reports whether the storage is configured for the node, whether or not it is available there.
 func StorageEnabledOn(si api.StorageInfo, node string) bool {
 	nodes := pveconf.SplitList(si.Keys["nodes"])
-	return !StorageDisabled(si) && (len(nodes) == 0 || slices.Contains(nodes, node))
+	return !StorageDisabled(si) && !si.Witness && (len(nodes) == 0 || slices.Contains(nodes, node))
 }
 
 // VisibleGuests returns the guests that the user may see.

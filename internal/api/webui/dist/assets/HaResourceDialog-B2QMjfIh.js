@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-Dz2P3U7b.js";

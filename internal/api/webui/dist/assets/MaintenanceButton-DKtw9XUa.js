@@ -1,1 +1,0 @@
-export{t as default}from"./MaintenanceButton-BM71vt5Q.js";

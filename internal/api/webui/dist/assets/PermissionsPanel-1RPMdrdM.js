@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-P3pQoa2d.js";
