@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/lab/image"
 )
 
 func TestAKVMGuestWithVhostIsFrozenThawedAndKilledWithoutAReset(t *testing.T) {
@@ -29,6 +30,19 @@ func TestTheGuardResetsWithSysrqBeforeTheDeadline(t *testing.T) {
 	p := lease.DefaultParams()
 	if lived := last.at - said[silence].at; lived > p.Lease-p.FreezeMargin+100*time.Millisecond {
 		t.Errorf("the machine lived on for %v after the last renewal", lived)
+	}
+}
+
+func TestTheGuardBlocksConnectionsWithADebianKernel(t *testing.T) {
+	init := compile(t, "build", "sauh.dev/sauh/test/vm/init")
+	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/ha/guard")
+	o := image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}}
+	names := []string{"TestAFreezeAlone", "TestAFrozenGuestSendsNothing", "TestTheSocketsOfAGuestThatIsGone", "TestABlockOutlastsItsGuard"}
+	said := passes(t, 1, o, "-test.run="+strings.Join(names, "|"))
+	for _, name := range names {
+		if !strings.Contains(said, "--- PASS: "+name) {
+			t.Errorf("%s did not pass", name)
+		}
 	}
 }
 

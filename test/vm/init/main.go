@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/lease"
@@ -136,6 +137,9 @@ func run(ctx context.Context) error {
 // tests runs the program of tests that lies beside this one, with the arguments that the kernel was given behind "--".
 func tests(ctx context.Context) error {
 	if err := errors.Join(mounts(), guest.LoadModules(guest.ModuleDir), guesttest.MountHost()); err != nil {
+		return err
+	}
+	if err := netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}); err != nil {
 		return err
 	}
 	cmd := exec.CommandContext(ctx, "/tests", os.Args[1:]...)
