@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/notify"
@@ -58,6 +59,10 @@ func NotificationStatusOf(c *notify.Config, s *notify.State) NotificationStatus 
 			out.Problems = append(out.Problems, fmt.Sprintf("%s %s in %s: %v", e.Type, e.Name, notify.ConfigFile, err))
 		}
 		if e.Type == notify.TypeMatcher {
+			for _, name := range e.UnknownTypes() {
+				out.Problems = append(out.Problems, fmt.Sprintf("matcher %s: no notification has the type %q; the types are %s",
+					e.Name, name, strings.Join(notify.Types(), ", ")))
+			}
 			continue
 		}
 		t := NotificationTarget{

@@ -154,6 +154,9 @@ func (d *Source) Migrate(ctx context.Context, id model.VMID, r api.MigrateReques
 
 // CheckTarget refuses a node to which nobody is to bring guests.
 func (d *Source) CheckTarget(target string) error {
+	if d.Roster.IsWitness(target) {
+		return state.WitnessError(target)
+	}
 	asked, err := mirror.Get[ha.NodeRequest](d.Mirror.Snapshot(), model.HARequestPrefix+target)
 	if err == nil && asked.Value.Maintenance {
 		return model.Errorf(model.ErrBusy, "node %s is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off %s`", target, target)

@@ -148,6 +148,18 @@ func TestARestoreDropsNoDiskOfASharedStorageThatIsOnlyUnreachable(t *testing.T) 
 	}
 }
 
+func TestARestoreSuggestsMountingALocalStorageAndCleansTheBootOrder(t *testing.T) {
+	n := newLost(t)
+	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\ndir: unmounted\n\tpath "+filepath.Join(t.TempDir(), "none")+"\n\tcontent images\n")
+	n.Put(model.GuestConfigKey("n2", 101), "boot: order=virtio0\nmemory: 64\nvirtio0: unmounted:101/vm-101-disk-0.raw\n")
+	testutil.Must(t, n.remove())
+	refused(t, n.restore(101, api.RestoreOrphanRequest{}), "mount or repair the storage")
+	testutil.Must(t, n.restore(101, api.RestoreOrphanRequest{AcceptLoss: true}))
+	if got := n.Get(model.GuestConfigKey("n1", 101)); got != "memory: 64\n" {
+		t.Errorf("the configuration is %q", got)
+	}
+}
+
 func TestTheTicketKeysThatARemovedNodeKnowsStopWorking(t *testing.T) {
 	n, now := newLost(t), time.Now()
 	works := func(signer access.Keys) bool {

@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -94,8 +95,11 @@ func (s *Service) checkRestore(o state.Orphan, found survey, r api.RestoreOrphan
 	}
 	var problems []string
 	if losses := found.losses(); len(losses) > 0 && !r.AcceptLoss {
-		problems = append(problems, strings.Join(losses, "; ")+
-			"; choose a node that has the disks, or use --accept-loss to continue without that data")
+		remedy := "choose a node that has the disks, or use --accept-loss to continue without that data"
+		if found.unavailable {
+			remedy = "mount or repair the storage and retry, " + remedy
+		}
+		problems = append(problems, strings.Join(losses, "; ")+"; "+remedy)
 	}
 	conflicts := o.Err != nil || !o.Config.Template() && (found.writesShared || found.replicas != nil)
 	if conflicts && !o.Record.Stopped && !r.NodeIsOff {
@@ -135,6 +139,7 @@ type survey struct {
 	replicas     *ha.Copy       // that replace local disks
 	writesShared bool           // the guest writes to a disk that the removed node may reach, too
 	unreachable  *listError     // a shared storage whose disks are probably not lost
+	unavailable  bool           // a local storage could not be listed
 }
 
 // listError means that a storage has not said which volumes it has.
@@ -173,11 +178,13 @@ func (s *Service) survey(ctx context.Context, o state.Orphan, set storages.Set) 
 			continue
 		}
 		err := volumes.find(ctx, d.Volume)
-		if down := new(listError); errors.As(err, &down) && isShared(d, set.All) {
+		down, unlisted := errors.AsType[*listError](err)
+		if unlisted && isShared(d, set.All) {
 			found.unreachable = down
 			return found
 		} else if err != nil {
 			found.missing = append(found.missing, missingDisk{d, err.Error()})
+			found.unavailable = found.unavailable || unlisted
 		} else if isShared(d, set.All) && !d.ReadOnly {
 			found.writesShared = true
 		}
@@ -250,6 +257,7 @@ func (f survey) configuration(conf *pveconf.Guest) ([]byte, error) {
 	for _, d := range f.missing {
 		stale = stale || !strings.HasPrefix(d.Key, "unused")
 		conf.Delete(d.Key)
+		pending.LeaveBootOrder(conf, d.Key)
 	}
 	for _, d := range f.ejected {
 		if err := conf.Set(d.Key, qemuvm.EmptyDrive); err != nil {

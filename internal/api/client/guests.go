@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"github.com/coder/websocket"
 
@@ -28,6 +29,10 @@ func (c *Client) Guest(ctx context.Context, id model.VMID) (model.Guest, error) 
 		if g.VMID == id {
 			return g, nil
 		}
+	}
+	orphans, _ := c.Orphans(ctx) // the user may not be allowed to list them
+	if slices.ContainsFunc(orphans, func(o api.OrphanedGuest) bool { return o.VMID == id }) {
+		return model.Guest{}, model.OrphanedError(id)
 	}
 	return model.Guest{}, model.Errorf(model.ErrNotFound, "guest %d does not exist; run 'sauh vm list' to list guests", id)
 }

@@ -108,7 +108,9 @@ func (s *Server) unreachable(r *http.Request, node string, err error) *Error {
 		next := "check 'sauh cluster status'"
 		_, guest, _ := strings.Cut(r.URL.Path, "/qemu/")
 		guest, _, _ = strings.Cut(guest, "/")
-		if id, err := model.ParseVMID(guest); err == nil {
+		if !st.Quorate {
+			next = "see 'sauh cluster recover --help' if most nodes are lost for good, because the cluster has no quorum"
+		} else if id, err := model.ParseVMID(guest); err == nil {
 			next = fmt.Sprintf("recover the guest on another node with 'sauh vm failover %s --to NODE'; "+
 				"if the node is lost for good, run 'sauh cluster remove %s --force'", id, node)
 		}

@@ -314,6 +314,10 @@ func TestANodeThatIsOffIsSaidToBe(t *testing.T) {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
+	n1.Change(func() { n1.Cluster.Quorate = false })
+	if got := exchange(t, front, "POST /nodes/n3/qemu/103/status/start"); !strings.Contains(got, "cluster recover") || strings.Contains(got, "failover") {
+		t.Errorf("without quorum: got %s", got)
+	}
 	// What is in the store needs no node but this one.
 	if got := exchange(t, front, "GET /sauh/guests/100/config"); !strings.Contains(got, `"name":"web"`) {
 		t.Errorf("got %s", got)

@@ -113,6 +113,8 @@ func SetMaintenance(ctx context.Context, env *command.Env, c *client.Client, nod
 	was := slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Node == node && n.Mode == "maintenance" })
 	arm := armsAgain(st, node)
 	switch {
+	case !slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Node == node }):
+		env.Say("%s is a witness and has no guests, so maintenance mode has no effect on it", node)
 	case !on && !was:
 		env.Say("%s was not in maintenance mode; nothing was changed", node)
 	case on && arm != "":

@@ -78,6 +78,9 @@ func (a *Activity) Clear() {
 // ProgressLine describes the progress of a migration or a copy in one line.
 func ProgressLine(p model.MigrationProgress) string {
 	if p.Phase == "copy" && p.Round == 0 { // of a disk or a file, and no migration
+		if p.TotalBytes == 0 {
+			return "copied " + units.FormatBytes(p.TransferredBytes)
+		}
 		return bar(p.TransferredBytes, p.TotalBytes)
 	}
 	s := phaseLabel(p.Phase)

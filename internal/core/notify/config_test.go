@@ -180,6 +180,13 @@ func TestMatchers(t *testing.T) {
 	}
 }
 
+func TestAMisspelledTypeIsFound(t *testing.T) {
+	e := Entry{Values: map[string][]string{"match-field": {"exact:type=fencing, failovr,vzdump", "regex:type=x", "exact:vmid=1"}}}
+	if got := e.UnknownTypes(); len(got) != 1 || got[0] != "failovr" {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestANotificationsTextStaysTextInARequest(t *testing.T) {
 	const text = "a\"b\\ &x=<1>#/?\r\nX-Evil: {{ secrets.key }} é"
 	n := Notification{Title: text, Message: text, Severity: Error, Time: 7, Fields: map[string]string{FieldJob: "100-0"}}

@@ -76,6 +76,17 @@ func (e Entry) matches(n Notification, at time.Time) (bool, error) {
 	return len(results) == 0 || match != e.Bool("invert-match"), nil
 }
 
+// UnknownTypes returns the notification types that a matcher names, but that neither Sauh nor Proxmox VE has.
+func (e Entry) UnknownTypes() (unknown []string) {
+	known := append(Types(), "vzdump", "package-updates", "system-mail")
+	for _, rule := range e.Values["match-field"] {
+		if types, ok := strings.CutPrefix(rule, "exact:"+FieldType+"="); ok {
+			unknown = append(unknown, slices.DeleteFunc(commaList(types), func(t string) bool { return slices.Contains(known, t) })...)
+		}
+	}
+	return unknown
+}
+
 var fieldRule = regexp.MustCompile(`^(exact|regex):(\w[\w.-]*)=(.*)$`)
 
 func matchField(rule string, fields map[string]string) (bool, error) {

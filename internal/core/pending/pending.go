@@ -124,7 +124,7 @@ func Apply(g *pveconf.Guest, keys ...string) (free []string, err error) {
 			free = append(free, v.id)
 		}
 		g.Delete(d.Key)
-		leaveBootOrder(g, d.Key)
+		LeaveBootOrder(g, d.Key)
 		forget(&p, d.Key)
 	}
 	for _, key := range p.Set.Keys() {

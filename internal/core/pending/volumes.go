@@ -144,8 +144,8 @@ func oneDiskEach(g *pveconf.Guest, set map[string]string) error {
 	return nil
 }
 
-// leaveBootOrder takes a device that is gone out of the boot order.
-func leaveBootOrder(g *pveconf.Guest, key string) {
+// LeaveBootOrder takes a device that is gone out of the boot order.
+func LeaveBootOrder(g *pveconf.Guest, key string) {
 	order := g.BootOrder()
 	if !slices.Contains(order, key) {
 		return
