@@ -222,7 +222,7 @@ func (a *Agent) noMember() error {
 	if err := a.refuseWhileStarting(); err != nil {
 		return err
 	}
-	return model.Errorf(model.ErrUnavailable, "this node is not in a cluster%s; create one with `sauh cluster create NAME`, or join one with `sauh cluster join KEY`", a.former())
+	return a.notInCluster()
 }
 
 // refuseWhileStarting tells a node that belongs to no cluster from one whose membership is recorded and does not run: its

@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/accounts"
 	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/configfiles"
+	"sauh.dev/sauh/internal/agent/failover"
 	"sauh.dev/sauh/internal/agent/haadmin"
 	"sauh.dev/sauh/internal/agent/hacontrol"
 	"sauh.dev/sauh/internal/agent/hardware"
@@ -175,6 +176,7 @@ func (m *Member) registerPeers() {
 	peer.Handle(m.Peers, "peer/guests", func(ctx context.Context, _ string, _ struct{}) ([]model.Guest, error) {
 		return m.Inventory.ListLocal(ctx)
 	})
+	peer.Handle(m.Peers, "peer/"+failover.ReleasePath, m.Failovers.Release)
 	m.MigrationTarget.Register(m.Peers)
 	m.Addresses.Register(m.Peers)
 	m.Replicas.Register(m.Peers)

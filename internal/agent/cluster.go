@@ -212,7 +212,7 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 
 func (a *Agent) refuseIfMember() error {
 	if m := a.Current.Load(); m != nil {
-		return model.Errorf(model.ErrExists, "this node is already a member of cluster %s as %s; run `sauh cluster leave` first", m.Cluster.Name, m.Name)
+		return m.alreadyMember()
 	}
 	return a.refuseWhileStarting() // or the store of a membership that is about to run would be wiped
 }

@@ -348,7 +348,8 @@ func TestANodeLeavesOnlyWithoutGuestsAndWithoutWorkInHand(t *testing.T) {
 
 func TestAMemberCreatesAndJoinsNoOtherCluster(t *testing.T) {
 	n := agenttest.NewNode(t)
-	want := "this node is already a member of cluster test as n1; run `sauh cluster leave` first"
+	want := "this node is already a member of cluster test as n1; it is the only node, so delete that cluster first " +
+		"with `sauh cluster destroy test`"
 	testutil.WantError(t, n.Agent.Create(t.Context(), api.CreateClusterRequest{Name: "two"}), model.ErrExists, want)
 	testutil.WantError(t, n.Agent.Join(t.Context(), agenttest.TestKey().Encode(), ""), model.ErrExists, want)
 }

@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/membership"
@@ -111,7 +113,10 @@ func (a *Agent) watchGeneration(m *Member) {
 	m.Cancel() // before the lock, which a node that is leaving holds until it has quorum
 	a.joining.Lock()
 	defer a.joining.Unlock()
-	a.dissolve(m, membership.Outcome("must join again, because node "+m.Generation.Successor().Node+" recovered cluster"))
+	by := m.Generation.Successor()
+	at := time.Unix(cmp.Or(by.Started, by.Number), 0).UTC().Format(time.DateTime)
+	a.dissolve(m, membership.Outcome(fmt.Sprintf("%s, because node %s recovered cluster %s at %s UTC; it left the old cluster",
+		mustJoin, by.Node, m.Cluster.Name, at)))
 }
 
 // yieldToKey lets a member join a later generation of its own cluster that it has not found by itself. It returns when

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/maintenance"
 	"sauh.dev/sauh/internal/agent/nodestatus"
+	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/removal"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/lease"
@@ -40,6 +41,11 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 		Quorate: m.Store.Quorate, Liveness: m.Liveness, Lease: m.Liveness, Fencing: m.Fencing, Tasks: m.Tasks,
 		Processes: m.Processes, Starter: m.Starter, Replicas: m.Replicas, Keeper: m.replicaKeeper(),
 		Resources: m.Resources, TakeAfter: times.TakeAfter(), VanishAfter: time.Minute,
+		AskOwner: func(ctx context.Context, node string, r failover.ReleaseRequest) (int64, error) {
+			ctx, cancel := context.WithTimeout(ctx, 2*m.Storages.Timeout()) // the owner may wait for a storage
+			defer cancel()
+			return peer.Call[int64](ctx, m.Peers, node, failover.ReleasePath, r)
+		},
 	})
 	m.Health = nodestatus.NewHealth(nodestatus.HealthDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Clock: sys.BootTime,

@@ -161,6 +161,11 @@ func TestAClusterIsRestoredFromABackup(t *testing.T) {
 	first, second := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n2").Protected()
 	uuid := r.Cluster("n1").UUID
 	const onPage, file = "/root/cluster.gz", "/srv/nas/cluster.gz"
+	for _, node := range r.names {
+		r.Shell(node, "mkdir /var/lib/sauh/local")
+	}
+	r.Must("n1", "storage add dir local --path /var/lib/sauh/local")
+	r.Must("n3", "vm create 104 --memory 64 --virtio0 local:0.01,format=raw")
 	p := r.HowTo(recoverPage, "Back up the configuration")
 	p.Step("n3", onPage, file)
 	if out := p.Step("n3"); !strings.Contains(out, "/var/lib/sauh/snapshots/") {
@@ -170,6 +175,8 @@ func TestAClusterIsRestoredFromABackup(t *testing.T) {
 		t.Errorf("the backup has %q", out)
 	}
 	r.Refused("n1", "cluster restore --yes "+file, "has quorum")
+	r.Must("n3", "vm migrate 104 --to n2")
+	r.Must("n2", "vm create 108 --memory 64 --virtio0 local:0.01,format=raw")
 
 	for _, node := range r.names {
 		r.PowerOff(node)
@@ -181,6 +188,9 @@ func TestAClusterIsRestoredFromABackup(t *testing.T) {
 		r.PowerOn(node)
 	}
 	r.AgentsAnswer("n1", "n3")
+	for _, node := range []string{"n1", "n3"} {
+		r.Shell(node, "mkdir -p /var/lib/sauh/local")
+	}
 	t.Log(r.HowTo(recoverPage, "Restore a backup").Step("n1", onPage, file))
 	first.MustBe("running", "n1", patience)
 	if row, err := second.FindAt("n1"); err != nil || row.Node != "n2" || r.Cluster("n1").UUID != uuid {
@@ -195,6 +205,13 @@ func TestAClusterIsRestoredFromABackup(t *testing.T) {
 	r.AllWell()
 	second.MustBe("running", "n2", patience)
 	second.MustAnswer(patience)
+
+	r.Refused("n3", "vm start 104", "sauh vm failover 104 --to NODE")
+	r.Refused("n3", "vm migrate 104 --to n2", "sauh vm failover 104 --to NODE")
+	r.HowTo(recoverPage, "Move a guest to the node that has its disks").Run("n2", "n1", "n2")
+	r.HowTo(recoverPage, "Create a guest for disks that have none").Run("n2", "n1", "n2")
+	r.Must("n2", "vm start 104")
+	r.Must("n2", "vm start 108")
 }
 
 func TestTwoSurvivorsOfFiveRecoverTogether(t *testing.T) {

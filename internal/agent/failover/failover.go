@@ -54,6 +54,8 @@ type Deps struct {
 	Starter   *lifecycle.Starter
 	Lease     guest.Lease
 	Replicas  *replication.Replicas
+	// AskOwner calls [Service.Release] on another node.
+	AskOwner func(ctx context.Context, node string, r ReleaseRequest) (revision int64, err error)
 	// VanishAfter is how long a disk must not have been there to be gone: a pool that is just being imported is there before its volumes are.
 	VanishAfter time.Duration
 }
@@ -88,13 +90,18 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 		return "", state.WitnessError(f.Node)
 	case g.Node == f.Node:
 		return "", model.Errorf(model.ErrBusy, "guest %s is already on node %s; start it with `sauh vm start %s`", id, f.Node, id)
-	case f.Liveness.Online(g.Node):
-		return "", model.Errorf(model.ErrBusy, "node %s, which owns guest %s, is online; migrate the guest with `sauh vm migrate %s --to %s`", g.Node, id, id, f.Node)
 	case !f.Quorate():
 		return "", state.WriteError("fail over guest "+id.String(), store.ErrNoQuorum)
 	}
+	take := f.take
+	if f.Liveness.Online(g.Node) {
+		if err := f.checkMisplaced(ctx, g, r.AcceptLoss); err != nil {
+			return "", err
+		}
+		take = f.takeMisplaced
+	}
 	return f.Tasks.Start(ctx, "failover", id, "failover", func(ctx context.Context, t *task.Task) error {
-		if err := f.take(ctx, t, g, r); err != nil {
+		if err := take(ctx, t, g, r); err != nil {
 			return err
 		}
 		state := f.Resources.States()[id]

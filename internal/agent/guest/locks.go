@@ -42,6 +42,9 @@ const (
 	moment          = 3 * time.Second
 )
 
+// LockInterrupted holds a guest until the store has decided a migration that an earlier agent left.
+const LockInterrupted = "cleanup of an interrupted migration"
+
 // LockClone holds a guest that is off and is cloned. Clones only read it, so any number of them share the lock, and nothing else has it before the last has ended.
 const LockClone = "clone"
 

@@ -132,6 +132,9 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 	volumes := map[string]string{}
 	for _, x := range disks {
 		if volumes[x.Volume], err = d.hand(ctx, id, target, x, how.Bandwidth, t); err != nil {
+			if !x.Idle {
+				err = set.ExplainMissing(ctx, x.Volume, err)
+			}
 			break
 		}
 	}

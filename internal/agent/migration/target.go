@@ -435,7 +435,7 @@ func (a *Target) ResolveInterrupted(ctx context.Context) {
 // settle adopts a guest's process if that is still to be done, and recovers its migration if there is one, in the
 // background, unless something has the guest's lock.
 func (a *Target) settle(ctx context.Context, id model.VMID) {
-	unlock, err := a.Locks.TryLock(id, "cleanup of an interrupted migration")
+	unlock, err := a.Locks.TryLock(id, guest.LockInterrupted)
 	if err != nil {
 		return
 	}

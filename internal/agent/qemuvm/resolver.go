@@ -2,6 +2,7 @@ package qemuvm
 
 import (
 	"context"
+	"errors"
 
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/state"
@@ -23,7 +24,11 @@ func (r Resolver) CommonCPU(accel string) []string { return r.Roster.CommonCPU(a
 
 // File implements qemu.Resolver.
 func (r Resolver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	return r.Set.File(ctx, volid)
+	path, format, err := r.Set.File(ctx, volid)
+	if errors.Is(err, storage.ErrNotFound) {
+		err = r.Set.ExplainMissing(ctx, volid, err)
+	}
+	return path, format, err
 }
 
 // Direct implements qemu.Resolver.

@@ -3,6 +3,7 @@ package recovery
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -94,6 +95,7 @@ type Attempt struct {
 
 	newest   generation.Generation // of those on the storages
 	answered map[string]Status     // the last answer of each node
+	outdated bool                  // a node that responds has a newer configuration
 }
 
 func (a *Attempt) command() string {
@@ -135,15 +137,14 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 	if a.Restore {
 		p.BackupTime = a.Dump.Time
 	}
-	for _, name := range a.Survivors {
-		if _, ok := a.Node(name); !ok || name == a.Self.Name {
-			return p, model.Invalidf("survivors", "%q is not another node of cluster %s", name, a.Cluster.Name)
-		}
-	}
 	for _, n := range a.others() {
 		if slices.ContainsFunc(n.Addresses(), func(x string) bool { return slices.Contains(a.Self.Addresses(), x) }) {
-			return p, model.Errorf(model.ErrInvalid, "this machine has an address of node %s; "+
-				"restore it as that node with --node-name %[1]s, or correct /etc/sauh/agent.json", n.Name)
+			unknown := ""
+			if !hasNode(a.Nodes, a.Self.Name) {
+				unknown = fmt.Sprintf("the backup has no node %s (it has %s), and ", a.Self.Name, a.nodeNames())
+			}
+			return p, model.Errorf(model.ErrInvalid, "%sthis machine has an address of node %s; "+
+				"restore it as that node with --node-name %[2]s, or correct /etc/sauh/agent.json", unknown, n.Name)
 		}
 	}
 	for _, n := range a.lost() {
@@ -161,8 +162,23 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 	if p.Reachable, refusal = a.checkNetwork(ctx); refusal != nil {
 		p.Refusal = refusal.Error()
 	}
+	for _, name := range a.Survivors {
+		// An outdated configuration may lack the node. The refusal then says where to recover.
+		if name == a.Self.Name || !hasNode(a.Nodes, name) && !a.outdated {
+			return p, model.Invalidf("survivors", "%q is not another node of cluster %s; this is %s, and the configuration "+
+				"has the nodes %s", name, a.Cluster.Name, a.Self.Name, a.nodeNames())
+		}
+	}
 	p.Warnings = append(p.Warnings, a.ageWarnings()...)
 	return p, nil
+}
+
+func (s *Source) nodeNames() string {
+	var names []string
+	for _, n := range s.Nodes {
+		names = append(names, n.Name)
+	}
+	return strings.Join(names, ", ")
 }
 
 // ageWarnings says what follows from a Source that may be out of date.
@@ -191,7 +207,8 @@ func (a *Attempt) ageWarnings() (warnings []string) {
 // Source places on another node.
 func (a *Attempt) knowsGuestsOf(survivor string) bool {
 	s, ok := a.answered[survivor]
-	return ok && s.Revision <= configRevision(a.snap) && !s.Generation.After(a.generation) && !a.generation.After(s.Generation)
+	current := s.Revision <= configRevision(a.snap) || !a.Restore && !s.newerThan(statusOf(a.snap))
+	return ok && current && !s.Generation.After(a.generation) && !a.generation.After(s.Generation)
 }
 
 // guests predicts what becomes of the other nodes' guests.
@@ -256,8 +273,9 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 		a.answered = map[string]Status{}
 	}
 	asker := Asker{Cluster: a.Cluster.UUID, CA: a.CA.Cert, Slowdown: a.Profile.Slowdown}
-	for i, c := range asker.askAll(ctx, nodes) {
-		name := nodes[i].Name
+	contacts, newest, newestOn := asker.askAll(ctx, nodes), statusOf(a.snap), ""
+	for i := 0; i < len(nodes); i++ {
+		name, c := nodes[i].Name, contacts[i]
 		if !c.Heard && (a.Heartbeat == nil || !a.Heartbeat(name)) {
 			continue
 		}
@@ -272,10 +290,17 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 		case c.Status == nil || name == a.Self.Name:
 			refuse("node %s is running; repair the connection to it, upgrade it if it runs an earlier release, "+
 				"or power it off and retry", name)
-		case !a.Restore && c.Status.Revision > configRevision(a.snap):
-			refuse("node %s is running and has a newer configuration; run `sauh cluster recover --survivors %s` there",
-				name, a.Self.Name)
+		case !a.Restore && c.Status.newerThan(newest):
+			newest, newestOn = *c.Status, name
+			joined := slices.DeleteFunc(slices.Clone(newest.Nodes), func(n model.Node) bool {
+				return n.Name == a.Self.Name || hasNode(nodes, n.Name)
+			})
+			nodes, contacts = append(nodes, joined...), append(contacts, asker.askAll(ctx, joined)...)
 		}
+	}
+	if a.outdated = newestOn != ""; a.outdated {
+		refuse("node %s is running and has a newer configuration; run `%s` there",
+			newestOn, recoverCommand(newestOn, newest, append([]string{a.Self.Name}, reachable...)))
 	}
 	if slices.ContainsFunc(reachable, func(name string) bool { return !slices.Contains(a.Survivors, name) }) {
 		names := strings.Join(reachable, ",")
@@ -283,6 +308,17 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 			"on this node only, and then join the survivors again", names, a.command())
 	}
 	return reachable, refusal
+}
+
+// recoverCommand returns the command that recovers the cluster on a node, given its status and the running nodes.
+func recoverCommand(node string, s Status, running []string) string {
+	survivors := slices.DeleteFunc(slices.Sorted(slices.Values(running)), func(name string) bool {
+		return name == node || len(s.Nodes) > 0 && !hasNode(s.Nodes, name)
+	})
+	if len(survivors) == 0 {
+		return "sauh cluster recover"
+	}
+	return "sauh cluster recover --survivors " + strings.Join(survivors, ",")
 }
 
 // Observe watches the network and the shared storages for as long as a lease can last. It fails if a lost node shows any

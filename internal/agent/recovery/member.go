@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -33,8 +34,13 @@ type Member struct {
 
 func (m *Member) dump() dump.Dump { return dumpOf(m.Mirror.Snapshot(), m.Node, m.Release, time.Now()) }
 
-// KeepSnapshots saves snapshots of the configuration until ctx is done.
-func (m *Member) KeepSnapshots(ctx context.Context) { SnapshotsIn(m.Paths).Run(ctx, m.dump, m.Log) }
+// KeepSnapshots saves snapshots of the configuration until ctx is done. They follow the list of nodes promptly, because
+// a node whose store is damaged finds the others through its newest snapshot.
+func (m *Member) KeepSnapshots(ctx context.Context) {
+	members, stop := m.Mirror.Subscribe(model.NodePrefix)
+	defer stop()
+	SnapshotsIn(m.Paths).Run(ctx, m.dump, members, m.Log)
+}
 
 // Complete completes a committed recovery, if there is one. The member must not be renewing its lease yet.
 func (m *Member) Complete(ctx context.Context, logf guest.Logf) error {
@@ -72,7 +78,7 @@ func (m *Member) Retire(ctx context.Context, endLease func()) {
 	m.stopSharedGuests()
 	m.Liveness.KillAll(ctx)
 	endLease()
-	for end := time.Now().Add(startsInProgress); len(m.Locks.Holders()) > 0 && time.Now().Before(end) && ctx.Err() == nil; {
+	for end := time.Now().Add(startsInProgress); m.mayLaunch() && time.Now().Before(end) && ctx.Err() == nil; {
 		state.Sleep(ctx, startsPoll)
 		m.stopSharedGuests()
 	}
@@ -80,6 +86,17 @@ func (m *Member) Retire(ctx context.Context, endLease func()) {
 	if err := SnapshotsIn(m.Paths).SaveBeforeRecovery(m.dump()); err != nil {
 		m.Log.Error("cannot keep this node's last configuration", "err", err)
 	}
+}
+
+// mayLaunch reports whether an operation in progress may still start a guest's process. The excepted ones never do, and
+// can wait for ever for the quorum of the earlier generation.
+func (m *Member) mayLaunch() bool {
+	for _, holder := range m.Locks.Holders() {
+		if !slices.Contains([]string{guest.LockInterrupted, guest.LockCleanup, guest.LockReplication}, holder) {
+			return true
+		}
+	}
+	return false
 }
 
 // ErrInterrupted means that a restore has interrupted a [Startup].

@@ -3,16 +3,22 @@ package recovery
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/generation"
@@ -31,6 +37,43 @@ type Status struct {
 	Quorate    bool                  `json:"quorate"`
 	// Revision is that of the last change to the configuration that the node knows.
 	Revision int64 `json:"revision"`
+	// Digest is equal on nodes with the same configuration and members. Unlike Revision, it reflects deletions. If two
+	// digests differ, the node with the higher StoreRevision is ahead.
+	Digest        string `json:"digest,omitempty"`
+	StoreRevision int64  `json:"store_revision,omitempty"`
+	// Nodes are the members that the node knows, with only their names and addresses.
+	Nodes []model.Node `json:"nodes,omitempty"`
+	// Superseded means that the node knows of a later generation, starts no guests, and is ending its membership.
+	Superseded bool `json:"superseded,omitempty"`
+}
+
+// statusOf describes a view of the store.
+func statusOf(snap mirror.Snapshot) Status {
+	s := Status{Revision: configRevision(snap), StoreRevision: snap.Revision()}
+	sum := sha256.New()
+	for kv := range snap.All("") {
+		if !transient(kv.Key) {
+			fmt.Fprintln(sum, kv.Key, kv.ModRevision)
+		}
+	}
+	s.Digest = hex.EncodeToString(sum.Sum(nil))
+	nodes, _ := mirror.List[model.Node](snap, model.NodePrefix) // a record that cannot be read has no address
+	for _, name := range slices.Sorted(maps.Keys(nodes)) {
+		s.Nodes = append(s.Nodes, model.Node{Name: name, Mgmt: nodes[name].Value.Mgmt, Cluster: nodes[name].Value.Cluster})
+	}
+	return s
+}
+
+// newerThan reports whether the node has changes that other lacks.
+func (s Status) newerThan(other Status) bool {
+	if s.Digest == "" || other.Digest == "" {
+		return s.Revision > other.Revision
+	}
+	return s.Digest != other.Digest && s.StoreRevision > other.StoreRevision
+}
+
+func hasNode(nodes []model.Node, name string) bool {
+	return slices.ContainsFunc(nodes, func(n model.Node) bool { return n.Name == name })
 }
 
 // Contact is what came of a [Question].

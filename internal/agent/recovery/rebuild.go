@@ -28,6 +28,7 @@ func (a *Attempt) next(now time.Time) generation.Generation {
 		epoch = max(epoch, live.Value.Epoch)
 	}
 	g := generation.Next(a.Self.Name, now.Unix(), newest, epoch)
+	g.Started = now.Unix()
 	g.Survivors = slices.DeleteFunc(slices.Clone(a.Survivors), func(name string) bool { return !a.knowsGuestsOf(name) })
 	return g
 }

@@ -26,6 +26,8 @@ import (
 const (
 	// snapshotInterval is the shortest time between two periodic snapshots.
 	snapshotInterval = 5 * time.Minute
+	// urgentDelay lets the steps of one join or removal share a snapshot.
+	urgentDelay = time.Second
 	// A node keeps its newest keepRecent snapshots, and the last one of each of the newest keepDays days that have any.
 	keepRecent = 12
 	keepDays   = 14
@@ -86,8 +88,9 @@ func SnapshotsIn(p nodeconfig.Paths) Snapshots { return Snapshots(filepath.Join(
 
 func (s Snapshots) path(name string) string { return filepath.Join(string(s), name+snapshotSuffix) }
 
-// Run saves a snapshot at once, periodically, and when ctx is done, each time only if the configuration has changed.
-func (s Snapshots) Run(ctx context.Context, current func() dump.Dump, log *slog.Logger) {
+// Run saves a snapshot at once, periodically, after an element on urgent, and when ctx is done, each time only if the
+// configuration has changed.
+func (s Snapshots) Run(ctx context.Context, current func() dump.Dump, urgent <-chan struct{}, log *slog.Logger) {
 	d := current()
 	last, _ := s.Newest(d.UUID) // without one, everything is new
 	saved := versionOf(last)
@@ -102,7 +105,12 @@ func (s Snapshots) Run(ctx context.Context, current func() dump.Dump, log *slog.
 		if ctx.Err() != nil {
 			return
 		}
-		state.Sleep(ctx, snapshotInterval)
+		select {
+		case <-ctx.Done():
+		case <-time.After(snapshotInterval):
+		case <-urgent:
+			state.Sleep(ctx, urgentDelay)
+		}
 		d = current()
 	}
 }

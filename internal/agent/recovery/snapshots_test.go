@@ -36,7 +36,7 @@ func TestOnlyADurableChangeCausesASnapshot(t *testing.T) {
 		{"an edit", []store.KV{{Key: users.Key, ModRevision: 12}}, 3},
 	} {
 		d := dumpAt(time.Unix(int64(i), 0), int64(20+i), c.kvs...)
-		s.Run(ended, func() dump.Dump { return d }, slog.New(slog.DiscardHandler))
+		s.Run(ended, func() dump.Dump { return d }, nil, slog.New(slog.DiscardHandler))
 		if list := testutil.Value(s.List())(t); len(list) != c.want {
 			t.Errorf("after %s there are %d snapshots, want %d", c.change, len(list), c.want)
 		}

@@ -55,7 +55,7 @@ type Watcher struct {
 	mu      sync.Mutex
 	seen    map[string]time.Time // by storage: since when the generation's unsettled marker was in every read
 	settled map[string]bool
-	rivals  []string
+	rivals  []model.Node // their records at the last poll
 }
 
 // NewWatcher returns a new [Watcher]. It starts nothing.
@@ -91,7 +91,9 @@ func (w *Watcher) Answer(_ context.Context, _ string, q Question) (*Status, erro
 	}
 	snap := w.Mirror.Snapshot()
 	own, err := generationIn(snap)
-	return &Status{Generation: own, Quorate: w.Quorate(), Revision: configRevision(snap)}, err
+	s := statusOf(snap)
+	s.Generation, s.Quorate, s.Superseded = own, w.Quorate(), w.Successor() != nil
+	return &s, err
 }
 
 // configRevision is the revision of the last write to a configuration file.
@@ -180,15 +182,17 @@ func (w *Watcher) pollNodes(ctx context.Context, nodes []model.Node) {
 	if err != nil || ownErr != nil {
 		return
 	}
-	var rivals []string
+	var rivals []model.Node
 	for i, c := range asker.askAll(ctx, nodes) {
 		later := c.Status != nil && c.Status.Generation.After(own)
 		switch {
 		// A restored node has a new key. Removed nodes know the CA's key too, so that alone ends no working cluster.
 		case later && (w.IsMember(c.Cert) == nil || !w.Quorate()):
 			w.yield(c.Status.Generation, "node "+nodes[i].Name)
+		case c.Status != nil && (c.Status.Superseded || !later && !own.After(c.Status.Generation)):
+			// It is leaving the earlier generation, or has just joined this one.
 		case later, c.Cert != nil && nodes[i].Lost:
-			rivals = append(rivals, nodes[i].Name)
+			rivals = append(rivals, nodes[i])
 		}
 	}
 	w.mu.Lock()
@@ -196,11 +200,16 @@ func (w *Watcher) pollNodes(ctx context.Context, nodes []model.Node) {
 	w.rivals = rivals
 }
 
-// Rivals lists the nodes that ran as members of another generation at the last poll.
-func (w *Watcher) Rivals() []string {
+// Rivals lists the nodes that ran as members of another generation at the last poll, and have not joined since.
+func (w *Watcher) Rivals() (names []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.rivals
+	for _, n := range w.rivals {
+		if now, err := (state.Roster{Mirror: w.Mirror}).Node(n.Name); err != nil || now.Lost || !n.Lost {
+			names = append(names, n.Name)
+		}
+	}
+	return names
 }
 
 // YieldTo reports whether one of the endpoints, which an administrator vouches for, belongs to a later generation of this

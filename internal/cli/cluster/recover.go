@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"compress/gzip"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -23,8 +25,9 @@ import (
 func clusterSnapshots(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "snapshots", Short: "List this node's snapshots of the cluster configuration",
-		Long: "Each node saves the configuration within five minutes of a change. It keeps the newest 12 snapshots and one\n" +
-			"for each of 14 days. Pass a file to 'sauh cluster restore' to rebuild a cluster from it.",
+		Long: "Each node saves the configuration within five minutes of a change, and within seconds when a node joins or\n" +
+			"leaves. It keeps the newest 12 snapshots and one for each of 14 days. Pass a file to 'sauh cluster restore'\n" +
+			"to rebuild a cluster from it.",
 		Example: "  sauh cluster snapshots", Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
@@ -52,7 +55,8 @@ func clusterBackup(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "backup FILE", Short: "Save the cluster configuration to a file",
 		Long: "The file has guest configurations, storages, users and all secrets of the cluster, unencrypted, but no disks.\n" +
-			"If FILE is a directory, the backup gets a name with the time. Use - for standard output.",
+			"If FILE is a directory, the backup gets a name with the time. Use - for standard output.\n" +
+			"An existing file is replaced only if it is a backup or empty.",
 		Example: "  sauh cluster backup /root/cluster.gz\n  ssh n1 sauh cluster backup - > cluster.gz", Args: command.Args("FILE"),
 	}
 	snapshot := cmd.Flags().String("snapshot", "", "save this snapshot of 'sauh cluster snapshots' instead of the current configuration")
@@ -85,15 +89,37 @@ func clusterBackup(env *command.Env) *cobra.Command {
 func backupPath(file, suggested string) (string, error) {
 	info, err := os.Lstat(file)
 	if target, statErr := os.Stat(file); statErr == nil && target.IsDir() {
-		return filepath.Join(file, filepath.Base(suggested)), nil
+		file = filepath.Join(file, filepath.Base(suggested))
+		info, err = os.Lstat(file)
 	}
 	if err == nil && !info.Mode().IsRegular() {
 		return "", fmt.Errorf("%s is not a regular file; specify another file, or - for standard output", file)
+	}
+	if err == nil && info.Size() > 0 {
+		return file, checkIsBackup(file)
 	}
 	if _, err := os.Stat(filepath.Dir(file)); err != nil {
 		return "", fmt.Errorf("cannot save to %s: %w", file, err)
 	}
 	return file, nil
+}
+
+func checkIsBackup(file string) error {
+	f, err := os.Open(file)
+	if err != nil {
+		return fmt.Errorf("cannot save to %s: %w", file, err)
+	}
+	defer f.Close()
+	start := make([]byte, len(model.BackupSignature))
+	if zr, notGzip := gzip.NewReader(f); notGzip == nil {
+		_, err = io.ReadFull(zr, start)
+	} else {
+		_, err = f.ReadAt(start, 0)
+	}
+	if err != nil || string(start) != model.BackupSignature {
+		return fmt.Errorf("%s exists and is not a configuration backup; specify another file, or delete it first", file)
+	}
+	return nil
 }
 
 // rebuildFlags are the flags that recover and restore share.

@@ -36,7 +36,10 @@ guest under the guard is known to be stopped a few seconds after the node's last
 other guest, the node must be powered off, as confirmed by its BMC or by you with --node-is-off.
 
 Local disks are replaced by their replicas; see 'sauh replication'. The guest loses all writes since
-the last sync. That data is retained on the failed node.`,
+the last sync. That data is retained on the failed node.
+
+If the guest's node is online but has none of its local disks, as after 'sauh cluster restore', only
+the configuration moves. With --accept-loss it moves even if the target lacks volumes of these names.`,
 	}
 	cmd.Flags().StringVar(&to, "to", "", "target node (required)")
 	cmd.Flags().BoolVar(&r.Start, "start", false, "start the guest on the target node")

@@ -23,6 +23,7 @@ import (
 	"unicode/utf8"
 
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -34,10 +35,10 @@ var (
 )
 
 const (
-	formatName    = "sauh-dump"
+	formatName    = model.BackupFormat
 	formatVersion = 1
 	// Every version begins with signature, and with gzipMagic while it is compressed.
-	signature = `{"format":"` + formatName + `"`
+	signature = model.BackupSignature
 	gzipMagic = "\x1f\x8b"
 	// maxBytes bounds the uncompressed size, and with it the memory that a damaged file can cost.
 	maxBytes = 256 << 20

@@ -23,6 +23,8 @@ type Generation struct {
 	// Number is the start in Unix seconds, raised if necessary to exceed what the node knew. With a counter, a restore
 	// of an old backup would rank below a generation that it cannot see yet.
 	Number int64 `json:"number"`
+	// Started is the start in Unix seconds by the clock of Node. It is only shown, never compared.
+	Started int64 `json:"started,omitempty"`
 	// Node started the generation.
 	Node string `json:"node"`
 	// Survivors are the other nodes that responded at the start, with no newer configuration. They keep their guests.
