@@ -254,7 +254,11 @@ func startRig(t *testing.T, changes ...func(*Config)) *rig {
 	r.client = &Client{socket: socket}
 	t.Cleanup(func() {
 		cancel()
-		_ = r.client.Fence(testutil.Context(t, hangTimeout), math.MaxUint64)
+		// No deadline: a request carries it in the machine's uptime, which the simulated clock can be past.
+		fencing, giveUp := context.WithCancel(context.Background())
+		defer giveUp()
+		defer time.AfterFunc(hangTimeout, giveUp).Stop()
+		_ = r.client.Fence(fencing, math.MaxUint64)
 		select {
 		case <-r.ended:
 		case <-time.After(hangTimeout):
