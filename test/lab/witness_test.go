@@ -25,6 +25,10 @@ func TestTwoNodesAndAWitnessRecoverAGuest(t *testing.T) {
 	g := r.Guest(100).On("n1")
 	r.Refused("n3", "vm create 101", "n3 is a witness")
 	r.Refused("n1", "vm migrate 100 --to n3", "n3 is a witness")
+	if out := r.Must("n1", "ha maintenance on n3"); !strings.Contains(out.out+out.err, "n3 is a witness and has no guests") {
+		t.Errorf("maintenance mode of the witness: %s", out)
+	}
+	r.Must("n1", "ha maintenance off n3")
 	g.Protected()
 	r.Refused("n1", "ha migrate vm:100 --to n3", "n3 is a witness")
 	if out := r.Must("n3", "ha status").out; strings.Contains(out, "n3") {

@@ -30,3 +30,9 @@ func TestAPersonSeesWhatATaskDoesAndNothingStays(t *testing.T) {
 	nobody.Log("2026-01-02 03:04:05.000 x") // which writes nowhere
 	nobody.Clear()
 }
+
+func TestACopyOfUnknownSizeShowsWhatWasCopied(t *testing.T) {
+	if got := ProgressLine(model.MigrationProgress{Phase: "copy", TransferredBytes: 3 << 20}); got != "copied 3.0 MiB" {
+		t.Errorf("got %q", got)
+	}
+}
