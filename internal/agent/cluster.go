@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
@@ -86,7 +87,7 @@ func (a *Agent) Nodes(context.Context) ([]model.Node, error) {
 }
 
 // Status implements api.Cluster. It answers without quorum.
-func (a *Agent) Status(context.Context) (api.ClusterStatus, error) {
+func (a *Agent) Status(ctx context.Context) (api.ClusterStatus, error) {
 	m, err := a.member()
 	if err != nil {
 		return api.ClusterStatus{}, err
@@ -97,7 +98,8 @@ func (a *Agent) Status(context.Context) (api.ClusterStatus, error) {
 		Name: m.Cluster.Name, UUID: m.Cluster.UUID, Local: m.Name, Quorate: m.Store.Quorate(),
 		Leader: m.Store.LeaderName(), Manager: manager.Value.Node, ConfigVersion: configVersion(snap),
 	}
-	for _, n := range m.Roster.Nodes() {
+	nodes := m.Roster.Nodes()
+	for _, n := range nodes {
 		row := api.NodeStatus{Node: n}
 		if l, err := mirror.Get[model.Live](snap, model.LivePrefix+n.Name); err == nil && l.Revision != 0 {
 			row.Epoch, row.Fenced = l.Value.Epoch, l.Value.Fenced
@@ -112,8 +114,27 @@ func (a *Agent) Status(context.Context) (api.ClusterStatus, error) {
 		}
 		s.Nodes = append(s.Nodes, row)
 	}
-	s.Quorum = s.ExpectedVotes/2 + 1
+	m.addDeparting(ctx, &s, nodes)
 	return s, nil
+}
+
+// addDeparting counts the voters that have no node record any more, and sets the quorum. A node without a vote has to
+// ask for them, and does so only if the known votes do not explain the quorum.
+func (m *Member) addDeparting(ctx context.Context, s *api.ClusterStatus, nodes []model.Node) {
+	if m.Store.MemberID() != "" || s.Quorate && s.TotalVotes <= s.ExpectedVotes/2 {
+		s.Departing = m.Membership.Departing(ctx, nodes)
+	}
+	s.ExpectedVotes += len(s.Departing)
+	s.Quorum = s.ExpectedVotes/2 + 1
+	if s.Quorate { // they have no lease, but the quorum shows how many of them must be running
+		s.TotalVotes += min(max(s.Quorum-s.TotalVotes, 0), len(s.Departing))
+	}
+}
+
+// responds reports whether another node's agent answers now.
+func (m *Member) responds(ctx context.Context, node string) bool {
+	_, err := peer.Call[int64](ctx, m.Peers, node, clockPath, struct{}{})
+	return err == nil
 }
 
 // Create implements api.Cluster.
@@ -199,7 +220,7 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 		}
 	}
 	if m.Liveness.Online(node) {
-		return model.Errorf(model.ErrBusy, "node %s is online; run `sauh cluster leave` on it, or power it off first", node)
+		return membership.OnlineError(node)
 	}
 	if err := m.Membership.DropNode(ctx, node); err != nil {
 		return err
@@ -301,14 +322,15 @@ func configVersion(s mirror.Snapshot) int64 {
 	return v
 }
 
-// mustJoin begins the outcome of a node that a recovery has superseded.
-const mustJoin = "must join again"
-
 // notInCluster is the error of a node without a membership. It says how the last one ended, and what to do.
 func (a *Agent) notInCluster() error {
-	former := a.former()
 	advice := "create one with `sauh cluster create NAME`, or join one with `sauh cluster join KEY`"
-	if strings.Contains(former, mustJoin) || strings.Contains(former, string(membership.Removed)) {
+	former := ""
+	end := a.former()
+	if end != "" {
+		former = " (it " + string(end) + ")"
+	}
+	if end.Involuntary() {
 		advice = "run `sauh cluster key` on a node of that cluster, and `sauh cluster join KEY` here"
 	}
 	return model.Errorf(model.ErrUnavailable, "this node is not in a cluster%s; %s", former, advice)

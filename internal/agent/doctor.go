@@ -85,6 +85,9 @@ func (a *Agent) examine(ctx context.Context) core.Node {
 	self := doctor.Peer{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster}
 	n := doctor.Examine(ctx, doctor.Limit, append(a.Opts.machineLooks(a.Host.AwaitQEMU), a.Opts.machine(self, false).Looks()...))
 	n.Name, n.Agent = self.Name, true
+	if end := a.former(); end.Involuntary() {
+		n.Former = string(end)
+	}
 	if errors.Is(a.refuseWhileStarting(), model.ErrUnavailable) {
 		n.Member, n.Starting = true, true
 		n.Store = storeFacts(stoppedStoreStatus(a.Opts.Paths, false))

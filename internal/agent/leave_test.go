@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -222,4 +223,60 @@ func TestANodeThatWasRemovedDoesNotSayThatItLeft(t *testing.T) {
 	if how != membership.Removed || err != nil {
 		t.Errorf("it says that it %s, %v", how, err)
 	}
+}
+
+// ofThree adds the voter n3, which responds while up is set.
+func ofThree(t *testing.T) (n *agenttest.Node, up *atomic.Bool) {
+	t.Helper()
+	n, up = ofTwo(t), new(atomic.Bool)
+	n.Put(model.NodePrefix+"n3", string(state.MustJSON(model.Node{Name: "n3", ID: 3, Votes: 1})))
+	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{ID: "3", Name: "n3"})
+	n.Member.Membership.Responds = func(_ context.Context, node string) bool { return node != "n3" || up.Load() }
+	return n, up
+}
+
+func TestANodeThatTheQuorumDependsOnStays(t *testing.T) {
+	const refusal = "n1 remains a member, because the cluster would lose quorum without it: the votes of other nodes are " +
+		"missing (n3); bring them back online, or remove them with `sauh cluster remove NODE`, then try again"
+	n, up := ofThree(t)
+	stays := func() {
+		t.Helper()
+		testutil.WantError(t, n.Agent.Leave(t.Context(), ""), model.ErrBusy, refusal)
+		n.Sync()
+		if err := n.Member.Membership.Writable(); err != nil || n.Member.MigrationTarget.Leaving.Load() {
+			t.Errorf("the node is still leaving: %v", err)
+		}
+	}
+	stays()
+
+	up.Store(true) // and it stops while n1 is being marked
+	n.Store.OnTxn(func(store.Txn) error { up.Store(false); return nil })
+	stays()
+
+	testutil.Must(t, n.Agent.Remove(t.Context(), "n3"))
+	n.Sync()
+	testutil.Must(t, n.Agent.Leave(t.Context(), ""))
+	isOut(n)
+}
+
+func TestTheStatusCountsAVoterWhoseRecordIsGone(t *testing.T) {
+	n, _ := ofThree(t)
+	n.Put(model.LivePrefix+"n1", `{"boot_id":"b","epoch":1}`)
+	n.Delete(model.NodePrefix + "n2")
+	st := testutil.Value(n.Agent.Status(t.Context()))(t)
+	if !slices.Equal(st.Departing, []string{"n2"}) || st.ExpectedVotes != 3 || st.Quorum != 2 || st.TotalVotes != 2 {
+		t.Errorf("%+v", st)
+	}
+}
+
+func TestALeaveThatCannotFinishSaysThatTheNodeMustKeepRunning(t *testing.T) {
+	n, up := ofThree(t)
+	up.Store(true)
+	n.Store.FailRemove(store.ErrNoQuorum)
+	if err := n.Agent.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "n1 has not left yet and must keep running") {
+		t.Error(err)
+	}
+	n.Store.FailRemove(nil)
+	testutil.Must(t, n.Store.RemoveMember(t.Context(), "3"))
+	isOut(n)
 }

@@ -16,29 +16,41 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Leave implements api.Cluster.
+// Leave implements api.Cluster. If the leave stalls, it returns the reason, and the agent keeps trying.
 func (a *Agent) Leave(ctx context.Context, destroy string) error {
-	a.joining.Lock()
 	m, err := a.member()
+	if err == nil {
+		err = m.Membership.Stalled()
+	}
 	if err != nil {
-		a.joining.Unlock()
 		return err
 	}
 	done := make(chan error, 1)
-	a.wg.Go(func() {
-		defer a.joining.Unlock()
-		err := m.Membership.MarkLeaving(m.Ctx, destroy)
-		if err == nil {
-			err = a.takeOut(m)
+	a.wg.Go(func() { done <- a.leave(m, destroy) })
+	for {
+		select {
+		case err := <-done:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(membership.LeaveRetry / 4):
+			if err := m.Membership.Stalled(); err != nil {
+				return err
+			}
 		}
-		done <- err
-	})
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
 	}
+}
+
+func (a *Agent) leave(m *Member, destroy string) error {
+	a.joining.Lock()
+	defer a.joining.Unlock()
+	if now, err := a.member(); now != m { // the membership has ended meanwhile
+		return err
+	}
+	if err := m.Membership.MarkLeaving(m.Ctx, destroy); err != nil {
+		return err
+	}
+	return a.takeOut(m)
 }
 
 // takeOut completes the leaving of a node that is marked, or of which the records are gone.
@@ -124,10 +136,10 @@ func (a *Agent) noteEnd(how membership.Outcome, cluster string) {
 }
 
 // former says how the last membership ended, "" if there was none.
-func (a *Agent) former() string {
+func (a *Agent) former() membership.Outcome {
 	line, err := os.ReadFile(a.Opts.Paths.FormerMembership())
 	if err != nil {
 		return ""
 	}
-	return " (it " + strings.TrimSpace(string(line)) + ")"
+	return membership.Outcome(strings.TrimSpace(string(line)))
 }

@@ -116,7 +116,7 @@ func (a *Agent) watchGeneration(m *Member) {
 	by := m.Generation.Successor()
 	at := time.Unix(cmp.Or(by.Started, by.Number), 0).UTC().Format(time.DateTime)
 	a.dissolve(m, membership.Outcome(fmt.Sprintf("%s, because node %s recovered cluster %s at %s UTC; it left the old cluster",
-		mustJoin, by.Node, m.Cluster.Name, at)))
+		membership.Superseded, by.Node, m.Cluster.Name, at)))
 }
 
 // yieldToKey lets a member join a later generation of its own cluster that it has not found by itself. It returns when

@@ -100,7 +100,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	m.Membership = membership.New(membership.Deps{
 		Node: m.Name, Cluster: m.Cluster, CAFingerprint: m.CAFingerprint, Certs: m.Certs, Log: m.Log, Store: m.Store, Mirror: m.Mirror,
 		Roster: m.Roster, Files: m.Guests, Locks: locks, Liveness: m.Liveness, Quorate: m.Store.Quorate,
-		Leaving: &m.leaving, Ctx: m.Ctx,
+		Leaving: &m.leaving, Ctx: m.Ctx, Responds: m.responds,
 	})
 	if m.Hybrid != nil {
 		m.Voting = voting.New(voting.Deps{

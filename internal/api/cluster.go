@@ -21,6 +21,8 @@ type ClusterStatus struct {
 	Manager       string       `json:"manager"` // node that decides about HA
 	ConfigVersion int64        `json:"config_version"`
 	Nodes         []NodeStatus `json:"nodes"`
+	// Departing are the nodes that are no longer in Nodes but still have a vote, which ExpectedVotes includes.
+	Departing []string `json:"departing,omitempty"`
 }
 
 // NodeStatus is one row of it.

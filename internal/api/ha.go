@@ -39,6 +39,8 @@ type HAStatus struct {
 	Local   string `json:"local,omitempty"`
 	Manager string `json:"manager"`
 	Quorate bool   `json:"quorate"`
+	// Voters is set without quorum, and tells for each node with a vote, witnesses included, whether it is online.
+	Voters map[string]bool `json:"voters,omitempty"`
 	// Disarm is "freeze" or "ignore" while the cluster is disarmed, until Until (Unix seconds; 0 is for good).
 	Disarm   string         `json:"disarm,omitempty"`
 	Until    int64          `json:"until,omitempty"`
@@ -94,6 +96,11 @@ type HANodeStatus struct {
 	State     string `json:"state"` // online, suspect, fenced, left
 	Epoch     uint64 `json:"epoch"`
 	SilenceMS int64  `json:"silence_ms"` // since the last renewal arrived here
+	// Unseen is set if the node is not online and has not renewed since the answering agent started. SilenceMS then does
+	// not tell when it was last seen.
+	Unseen bool `json:"unseen,omitempty"`
+	// MustJoin is set if the cluster was recovered or restored without the node.
+	MustJoin bool `json:"must_join,omitempty"`
 	// Mode is maintenance, restart, reboot or shutdown while the node is in that, or ends so; "" else.
 	Mode string `json:"mode,omitempty"`
 	// Disarm is "freeze" or "ignore" while this one node is disarmed, until Until.

@@ -77,6 +77,7 @@ func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
 
 	r.PowerOff("n3")
 	r.Eventually("n1 sees that n3 is off", patience, func() error { return r.votes("n1", 3, 2, 2) })
+	r.Refused("n2", "cluster leave", "n2 remains a member", "(n3)", "sauh cluster remove")
 	r.Must("n2", "cluster remove n3")
 	r.Eventually("n1 sees two nodes", patience, func() error { return r.votes("n1", 2, 2, 2) })
 	r.PowerOn("n3")

@@ -39,6 +39,7 @@ type Store struct {
 
 	mu         sync.Mutex
 	MemberList []etcd.Member
+	removeErr  error
 	nextID     int
 	noQuorum   bool
 	AddLost    bool                                                   // AddLearner does it and answers addErr
@@ -153,9 +154,19 @@ func (s *Store) Promote(ctx context.Context, id string) error {
 	return nil
 }
 
+// FailRemove makes RemoveMember fail with err, or work again with nil.
+func (s *Store) FailRemove(err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.removeErr = err
+}
+
 func (s *Store) RemoveMember(_ context.Context, id string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.removeErr != nil {
+		return s.removeErr
+	}
 	for i := range s.MemberList {
 		if s.MemberList[i].ID == id {
 			s.MemberList = append(s.MemberList[:i:i], s.MemberList[i+1:]...)
@@ -227,6 +238,7 @@ func (n *Node) Bootstrap(st membership.Store) {
 	ca, err := certs.NewCA("test", time.Now())
 	testutil.Must(n.T, err)
 	n.Member = NewTestMember(n.Agent, st, certs.Fingerprint(ca.Cert))
+	n.Member.Membership.Responds = func(context.Context, string) bool { return true } // the other nodes are only records
 	n.Lease = &HeldLease{Real: n.Member.Liveness}
 	n.Member.Protector.Lease, n.Member.Worker.Lease, n.Member.MigrationTarget.Lease, n.Member.Failovers.Lease = n.Lease, n.Lease, n.Lease, n.Lease
 	n.T.Cleanup(n.Close)

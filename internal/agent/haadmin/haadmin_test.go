@@ -642,6 +642,8 @@ type fencedLately struct{ agenttest.LastSeen }
 
 func (fencedLately) Renewed(string) (time.Duration, bool) { return sys.BootTime() - time.Minute, true }
 
+func (f *fencedLately) LastSeen(node string) (time.Duration, bool) { return f.Renewed(node) }
+
 func TestAFencedNodeWasHeardOfLastBeforeItWasFenced(t *testing.T) {
 	n2 := &fencedLately{agenttest.LastSeen{Result: lease.Verdict{Live: model.Live{Fenced: true}}, Silent: time.Second}}
 	if s := haadmin.NodeState(n2, "n2"); s.State != "fenced" || s.SilenceMS < time.Minute.Milliseconds() {

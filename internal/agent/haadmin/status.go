@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/fencing"
 	"sauh.dev/sauh/internal/agent/guest"
@@ -53,6 +54,9 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	}
 	out.Problems = append(out.Problems, h.Heartbeats.Problems(h.Liveness.Online)...)
 	out.Failovers = failoversIn(snap)
+	if !out.Quorate {
+		out.Voters = h.voters()
+	}
 	p := h.of(view)
 	for _, n := range h.Roster.Hosts() {
 		out.Nodes = append(out.Nodes, h.nodeStatus(p, view, n))
@@ -67,6 +71,17 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	}
 	out.Tolerance = h.tolerance(p, view)
 	return out, nil
+}
+
+// voters tells for each node with a vote whether it is online.
+func (h *Status) voters() map[string]bool {
+	out := map[string]bool{}
+	for _, n := range h.Roster.Nodes() {
+		if n.Votes > 0 {
+			out[n.Name] = n.Name == h.Node || h.Liveness.Online(n.Name)
+		}
+	}
+	return out
 }
 
 // problems are the files by which nothing is decided, because they cannot be read.
@@ -105,7 +120,7 @@ func ownersIn(s mirror.Snapshot) map[model.VMID]string {
 
 func (h *Status) nodeStatus(p ha.Picture, view ha.View, n model.Node) api.HANodeStatus {
 	s := nodeState(h.Liveness, n.Name)
-	s.Rack, s.Site = n.Rack, n.Site
+	s.Rack, s.Site, s.MustJoin = n.Rack, n.Site, n.Lost
 	np := p.Node(n.Name)
 	i := slices.IndexFunc(view.Members, func(m ha.Member) bool { return m.Name == n.Name })
 	if i >= 0 {
@@ -155,6 +170,9 @@ func (h *Status) serviceStatus(s mirror.Snapshot, owners map[model.VMID]string, 
 	if r.Status == "" && r.Node == "" {
 		r.Reason = "the guest does not exist"
 	}
+	if owner, _ := mirror.Get[model.Node](s, model.NodePrefix+r.Node); owner.Value.Lost && r.Reason == "" {
+		r.Reason = fmt.Sprintf("node %s must join the cluster again; if it will not return, run 'sauh cluster remove %[1]s --force'", r.Node)
+	}
 	return r
 }
 
@@ -175,6 +193,7 @@ func withStay(p ha.Picture, r api.HAResource) api.HAResource {
 type witness interface {
 	guest.Observer
 	fencing.Liveness
+	LastSeen(node string) (at time.Duration, ok bool)
 }
 
 func nodeState(l witness, node string) api.HANodeStatus {
@@ -191,6 +210,8 @@ func nodeState(l witness, node string) api.HANodeStatus {
 	case !l.Online(node):
 		s.State = "suspect"
 	}
+	_, seen := l.LastSeen(node)
+	s.Unseen = !seen && s.State != "online"
 	return s
 }
 

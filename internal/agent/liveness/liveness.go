@@ -65,25 +65,26 @@ type Liveness struct {
 
 	wake chan struct{} // has an element after somebody wants something of Run
 
-	mu       sync.Mutex
-	observer *lease.Observer          // guarded by mu, as all below
-	renewals map[string]time.Duration // when each node's last own write arrived
-	left     chan struct{}            // closed when the node has left; nil while nobody wants that
-	epoch    uint64                   // of the last renewal
-	deadline time.Duration
-	last     guard.Status    // the guard's last answer,
-	lastAt   time.Duration   // when it came,
-	lastErr  error           // and why none came since
-	groups   map[string]bool // whom the guard has, as last confirmed; false for one that it kills
-	changes  int             // begun and ended changes of the groups; an answer that crossed one says nothing of them
-	changing int             // changes under way
+	mu        sync.Mutex
+	observer  *lease.Observer          // guarded by mu, as all below
+	renewals  map[string]time.Duration // when each node's last own write arrived
+	sightings map[string]sighting
+	left      chan struct{} // closed when the node has left; nil while nobody wants that
+	epoch     uint64        // of the last renewal
+	deadline  time.Duration
+	last      guard.Status    // the guard's last answer,
+	lastAt    time.Duration   // when it came,
+	lastErr   error           // and why none came since
+	groups    map[string]bool // whom the guard has, as last confirmed; false for one that it kills
+	changes   int             // begun and ended changes of the groups; an answer that crossed one says nothing of them
+	changing  int             // changes under way
 }
 
 // New makes a Liveness that does nothing yet.
 func New(c Config) *Liveness {
 	return &Liveness{
 		Config: c, wake: make(chan struct{}, 1), observer: lease.NewObserver(c.Params, c.Node), renewals: map[string]time.Duration{},
-		groups: map[string]bool{}, lastErr: errors.New("the guard has not been contacted yet"),
+		sightings: map[string]sighting{}, groups: map[string]bool{}, lastErr: errors.New("the guard has not been contacted yet"),
 	}
 }
 
@@ -101,13 +102,36 @@ func (l *Liveness) Observe(events []store.Event) {
 		if e.Deleted || json.Unmarshal(e.Value, &live) != nil {
 			l.observer.Forget(node)
 			delete(l.renewals, node)
+			delete(l.sightings, node)
 			continue
 		}
 		l.observer.Note(node, live, e.ModRevision, now)
 		if !live.Fenced { // a cut is written by others
 			l.renewals[node] = now
 		}
+		s, known := l.sightings[node]
+		if known && s.revision != e.ModRevision && !live.Fenced {
+			s.at, s.renewed = now, true
+		}
+		s.revision = e.ModRevision
+		l.sightings[node] = s
 	}
+}
+
+// sighting is the last revision of a node's record, and when the node itself last changed it.
+type sighting struct {
+	revision int64
+	at       time.Duration
+	renewed  bool
+}
+
+// LastSeen is when, on Clock, this agent last saw node renew its record. Unlike [Liveness.Renewed], it does not count
+// the record that the agent found at its start, which may be of any age.
+func (l *Liveness) LastSeen(node string) (at time.Duration, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s := l.sightings[node]
+	return s.at, s.renewed
 }
 
 // Online says whether node is a living member as far as this node heard.

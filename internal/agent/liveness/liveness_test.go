@@ -594,3 +594,20 @@ func TestACutIsNoSignOfLife(t *testing.T) {
 		t.Errorf("it was heard of at %v, %v", at, ok)
 	}
 }
+
+func TestARecordFoundAtTheStartIsNoSighting(t *testing.T) {
+	n := newNode(t)
+	now := time.Second
+	n.l.Clock = func() time.Duration { return now }
+	n.seen(1, `{"boot_id":"b","epoch":3,"seq":1}`)
+	if at, ok := n.l.LastSeen("n2"); ok {
+		t.Errorf("a record of unknown age counts as a renewal at %v", at)
+	}
+	now = time.Minute
+	n.seen(2, `{"boot_id":"b","epoch":3,"seq":2}`)
+	now = time.Hour
+	n.seen(3, `{"boot_id":"b","epoch":4,"seq":2,"fenced":true,"by":"n3"}`)
+	if at, ok := n.l.LastSeen("n2"); !ok || at != time.Minute {
+		t.Errorf("last seen at %v, %v", at, ok)
+	}
+}

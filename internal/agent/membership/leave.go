@@ -19,11 +19,12 @@ import (
 // How a node leaves. Once the first step is taken the node's own agent takes the others, whatever becomes of who asked for
 // it; an agent that ends in between leaves them to the next one (watchLeaving).
 //
-//  1. Nothing may arrive here, and no guest is being worked on.
+//  1. Nothing may arrive here, no guest is being worked on, and the remaining voters keep their quorum.
 //  2. The mark: the node's record says Leaving, by a transaction that compares and writes the cluster's record too, so that
 //     two nodes cannot both count on the other to stay. From now on the node's API refuses changes, and whoever would
 //     bring a guest here compares the record and fails.
-//  3. The guests' files are listed. One that came before the mark takes the mark back: the node stays.
+//  3. The guests' files are listed. One that came before the mark takes the mark back: the node stays. So does
+//     a voter that has stopped since step 1, if the quorum then depends on this node.
 //  4. The node's records are deleted. It is a member no more; the others refuse its certificate.
 //  5. The store takes it out of its members.
 //  6. What protected guests there are is killed, and the membership is wiped from the disk, its file first.
@@ -83,6 +84,10 @@ func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
 }
 
 func (m *Service) ownsGuests(node string, ids []model.VMID) error {
+	if !m.Quorate() {
+		return model.Errorf(model.ErrBusy, "%s still owns guests (%s), which cannot be migrated or destroyed without quorum; "+
+			"bring more nodes online, or see `sauh cluster recover --help` if they are lost for good", node, state.JoinIDs(ids))
+	}
 	return model.Errorf(model.ErrBusy, "%s still owns guests (%s); migrate or destroy them first", node, state.JoinIDs(ids))
 }
 
@@ -103,6 +108,9 @@ func (m *Service) markOnce(ctx context.Context, last bool) error {
 		return model.Errorf(model.ErrBusy, "cluster %s has other nodes (%s); run `sauh cluster leave` on each of them first", m.Cluster.Name, nodeNames(others))
 	case !last && len(staying) == 0:
 		return model.Errorf(model.ErrBusy, "%s is the last node of cluster %s and cannot leave; run `sauh cluster destroy %s` to delete the cluster permanently", m.Node, m.Cluster.Name, m.Cluster.Name)
+	}
+	if err := m.checkQuorumWithout(ctx, self.Value, others); err != nil {
+		return err
 	}
 	self.Value.Leaving = true
 	key := model.NodePrefix + m.Node
@@ -141,12 +149,13 @@ func (m *Service) readNodes(ctx context.Context) (self mirror.Record[model.Node]
 	return self, others, nil
 }
 
-// CompleteLeave takes the steps 3 to 5, again and again until they are done: nothing but a guest that is here after all, or the end
+// CompleteLeave takes the steps 3 to 5, again and again until they are done: nothing but a reason to stay in step 3, or the end
 // of ctx, stops it. ErrStays if there is nothing to do. A node whose store starts can see itself leaving in what was written before it
 // joined again: if it finds no way to leave because the others have removed it, then that is how it ended.
 func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
 	m.Leaving.Store(true)
-	how, told := Removed, false
+	defer m.stall.Store(nil)
+	how, told, began := Removed, false, time.Now()
 	for {
 		dropped, err := m.takeOutOnce(ctx)
 		if dropped {
@@ -155,7 +164,7 @@ func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
 		switch {
 		case err == nil, errors.Is(err, etcd.ErrRemoved):
 			return how, nil
-		case errors.Is(err, ErrStays), errors.Is(err, errOwner):
+		case errors.Is(err, ErrStays), errors.Is(err, errOwner), errors.As(err, new(neededError)):
 			m.Leaving.Store(false)
 			return "", err
 		case m.removed():
@@ -167,6 +176,7 @@ func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
 			m.Log.Warn("cannot continue leaving the cluster yet", "err", err)
 		}
 		told = true
+		m.noteStall(ctx, began, err)
 		state.Sleep(ctx, LeaveRetry)
 	}
 }
@@ -183,6 +193,11 @@ func (m *Service) removed() bool {
 
 // errOwner: a guest is here, so the node stays.
 var errOwner = model.Errorf(model.ErrBusy, "this node received a guest while leaving and remains a cluster member")
+
+// neededError: the quorum depends on this node, so it stays.
+type neededError struct{ error }
+
+func (e neededError) Unwrap() error { return e.error }
 
 // takeOutOnce tries the steps 3 to 5; dropped: it came to the deletion of the records.
 func (m *Service) takeOutOnce(ctx context.Context) (dropped bool, err error) {
@@ -208,6 +223,12 @@ func (m *Service) takeOutOnce(ctx context.Context) (dropped bool, err error) {
 	}
 	if len(others) == 0 {
 		return true, nil
+	}
+	if needed := m.checkQuorumWithout(ctx, self.Value, others); needed != nil {
+		if err := m.unmark(ctx, self); err != nil {
+			return false, err
+		}
+		return false, neededError{needed}
 	}
 	return true, m.dropSelf(ctx)
 }

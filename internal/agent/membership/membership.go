@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -39,6 +40,8 @@ type Deps struct {
 	Quorate       func() bool
 	Leaving       *atomic.Bool    // nothing may come here any more
 	Ctx           context.Context //nolint:containedctx // its life, which a join outlasts its request by
+	// Responds reports whether another node's agent answers now.
+	Responds func(ctx context.Context, node string) bool
 }
 
 // Service says who belongs to the cluster and changes it: the first records, join keys, and nodes that come (admit.go) and
@@ -46,8 +49,9 @@ type Deps struct {
 type Service struct {
 	Deps
 
-	wg        sync.WaitGroup // joins under way
-	admitting sync.Mutex     // lets nodes that ask at the same time in one after the other
+	wg        sync.WaitGroup        // joins under way
+	admitting sync.Mutex            // lets nodes that ask at the same time in one after the other
+	stall     atomic.Pointer[error] // see Stalled
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -55,8 +59,9 @@ func New(d Deps) *Service {
 	return &Service{Deps: d}
 }
 
-// renewal is what writes this node's liveness record.
+// renewal is what writes this node's liveness record and observes the others'.
 type renewal interface {
+	Online(node string) bool
 	Pause()
 	Resume()
 }
@@ -135,6 +140,11 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 	}
 	keys, err := m.Store.Get(ctx, state.TicketKeysKey, store.Linearizable)
 	if err == nil || errors.Is(err, store.ErrNotFound) {
+		gone, _ := m.Roster.Node(node) // an earlier try may have deleted the record
+		remaining := slices.DeleteFunc(m.Roster.Nodes(), func(n model.Node) bool { return n.Name == node })
+		if err := m.checkQuorumWithout(ctx, gone, remaining); err != nil {
+			return err
+		}
 		err = m.deleteRecords(ctx, node, store.Txn{
 			If:   []store.Cond{{Key: state.TicketKeysKey, Revision: keys.ModRevision}},
 			Then: []store.Op{store.Put(state.TicketKeysKey, state.NewTicketKeys(time.Now()))},
@@ -222,10 +232,22 @@ func PeerURLs(n model.Node) []string {
 // is a voter; after it the member that answered takes everything back.
 const joinLimit = 60 * time.Second
 
-// Outcome says how a membership ended.
+// Outcome says how a membership ended. It begins with one of the constants, and is stored in that form.
 type Outcome string
 
 const (
-	hasLeft Outcome = "left cluster"             // by itself
-	Removed Outcome = "was removed from cluster" // by another node
+	hasLeft    Outcome = "left cluster"             // by itself
+	Removed    Outcome = "was removed from cluster" // by another node
+	Superseded Outcome = "must join again"          // by a recovery
 )
+
+// Involuntary reports whether the cluster continues without the node, which did not ask to leave it.
+func (o Outcome) Involuntary() bool {
+	return strings.HasPrefix(string(o), string(Removed)) || strings.HasPrefix(string(o), string(Superseded))
+}
+
+// OnlineError refuses the removal of a node that is running.
+func OnlineError(node string) error {
+	return model.Errorf(model.ErrBusy, "node %s is online; run `sauh cluster leave` on it, or power it off first; "+
+		"a node that was just powered off counts as online for a few more seconds", node)
+}

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/failover"
 	"sauh.dev/sauh/internal/agent/fencing"
 	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -82,7 +83,7 @@ func (s *Service) checkOffline(node string) error {
 	case node == s.Node:
 		return model.Invalidf("node", "%s is the local node; use `sauh cluster leave`", node)
 	case s.Liveness.Online(node):
-		return model.Errorf(model.ErrBusy, "node %s is online; run `sauh cluster leave` on it, or power it off first", node)
+		return membership.OnlineError(node)
 	}
 	return model.ValidateNodeName(node)
 }

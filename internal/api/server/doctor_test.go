@@ -59,3 +59,13 @@ func TestANodeThatIsNoMemberIsExaminedAlone(t *testing.T) {
 		}
 	}
 }
+
+func TestANodeWithoutALeaseIsStillExamined(t *testing.T) {
+	n1, n2, front := pair(t)
+	n1.Cluster.Nodes[1].Online = false
+	n2.Seen = doctor.Node{Name: "n2", Agent: true, Member: true, Store: &doctor.Complaint{Code: doctor.StoreDamaged}}
+	got := exchange(t, front, "GET /sauh/doctor?node=n2")
+	if !strings.Contains(got, string(doctor.StoreDamaged)) || strings.Contains(got, string(doctor.NodeOff)) {
+		t.Error(got)
+	}
+}

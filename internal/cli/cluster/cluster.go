@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -145,6 +146,10 @@ func joinCommand(env *command.Env, join func(c *client.Client, ctx context.Conte
 		if err != nil {
 			return err
 		}
+		if slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool { return n.Name == st.Local && n.Witness }) {
+			env.Say("node %s joined cluster %s as a witness; the cluster now has %d nodes", st.Local, st.Name, len(st.Nodes))
+			return nil
+		}
 		env.Say("node %s joined cluster %s, which now has %d nodes", st.Local, st.Name, len(st.Nodes))
 		return nil
 	})
@@ -177,19 +182,28 @@ func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 	fmt.Fprintln(w)
 	rows := [][]string{{"NODE", "ID", "MANAGEMENT", "CLUSTER", "VOTES", "STATE", "ONLINE SINCE", "EPOCH", "VERSION"}}
 	for _, n := range st.Nodes {
-		name := n.Name
+		name, state := n.Name, NodeState(n)
 		if name == st.Local {
 			name += " (local)"
+			if state == "offline" {
+				state = "no lease"
+			}
 		}
 		if n.Witness {
 			name += " (witness)"
 		}
 		rows = append(rows, []string{
-			name, strconv.Itoa(n.ID), n.Mgmt, n.Cluster, strconv.Itoa(n.Votes), NodeState(n), env.FormatTime(n.OnlineSince), strconv.FormatUint(n.Epoch, 10),
+			name, strconv.Itoa(n.ID), n.Mgmt, n.Cluster, strconv.Itoa(n.Votes), state, env.FormatTime(n.OnlineSince), strconv.FormatUint(n.Epoch, 10),
 			n.Version,
 		})
 	}
 	output.Table(w, rows...)
+	for _, name := range st.Departing {
+		fmt.Fprintf(w, "\n%s is leaving but still has a vote. Keep it running until this line disappears.\n", name)
+	}
+	if len(st.Departing) > 0 && st.Quorate && st.TotalVotes < st.ExpectedVotes {
+		fmt.Fprintln(w, "If other voters are offline, bring them back online or remove them with 'sauh cluster remove NODE'.")
+	}
 }
 
 // NodeState returns the state of a node in one word.
@@ -210,7 +224,8 @@ func NodeState(n api.NodeStatus) string {
 func clusterLeave(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "leave", Short: "Remove this node from the cluster", Example: "  sauh cluster leave\n  sauh cluster leave --yes", Args: command.Args(),
-		Long: "Remove this node from the cluster. The node must have no guests.\nOn a terminal, the command asks for confirmation.",
+		Long: "Remove this node from the cluster. The node must have no guests, and the remaining voters that are\n" +
+			"online must have quorum without it. On a terminal, the command asks for confirmation.",
 	}
 	sure := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -43,18 +44,19 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 	if manager == "" {
 		manager = "none"
 	}
+	tolerates := tolerance(st.Tolerance)
 	if !st.Quorate {
-		quorate = "no: HA is inactive until more nodes are online"
+		quorate, tolerates = "no: HA is inactive until more nodes are online", "none: quorum is lost"
 		defer printMinority(w, st)
 	}
 	if st.Disarm != "" {
 		armed = "NO: the cluster is disarmed (" + disarmed(env, st.Disarm, st.Until) + ") and guests are not recovered"
 	}
-	output.Fields(w, "Manager", manager, "Quorate", quorate, "Armed", armed, "Tolerance", tolerance(st.Tolerance))
+	output.Fields(w, "Manager", manager, "Quorate", quorate, "Armed", armed, "Tolerance", tolerates)
 	for _, p := range st.Problems {
 		fmt.Fprintln(w, "Problem:   "+p.Text)
 	}
-	if t := st.Tolerance; t != nil && len(t.Lost) > 0 {
+	if t := st.Tolerance; st.Quorate && t != nil && len(t.Lost) > 0 {
 		together := ""
 		if len(t.Failed) > 1 {
 			together = " together"
@@ -65,10 +67,16 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 		}
 	}
 	fmt.Fprintln(w)
-	printHANodes(env, w, st.Nodes)
+	printHANodes(env, w, st)
 	fmt.Fprintln(w)
 	rows := [][]string{{"SID", "NODE", "REQUESTED", "STATUS", "REASON"}}
+	if !st.Quorate {
+		rows[0][3] = "LAST KNOWN STATUS"
+	}
 	for _, r := range st.Services {
+		if !st.Quorate {
+			r.Reason = reasonWithoutQuorum(st, r)
+		}
 		status := r.Status
 		if r.Target != "" {
 			status += " to " + r.Target
@@ -78,28 +86,48 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 	output.Table(w, rows...)
 }
 
+// reasonWithoutQuorum says what has become of a resource since its status was recorded.
+func reasonWithoutQuorum(st api.HAStatus, r api.HAResource) string {
+	disarmed := st.Disarm != "" || slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool {
+		return n.Node == r.Node && n.Disarm != ""
+	})
+	switch {
+	case r.Node == "" || st.Local == "":
+	case r.Node != st.Local:
+		return "the current state on " + r.Node + " is unknown"
+	case !disarmed && (r.Status == "started" || r.Status == "migrate"):
+		return "FROZEN or stopped until quorum returns"
+	}
+	return r.Reason
+}
+
 // printMinority says what a person needs to know and do where too few nodes hear of each other.
 func printMinority(w io.Writer, st api.HAStatus) {
-	var silent []string
-	for _, n := range st.Nodes {
-		if n.State != "online" && n.Node != st.Local {
-			silent = append(silent, n.Node)
+	voters := st.Voters
+	if voters == nil { // an agent of an earlier release, where all nodes vote
+		voters = map[string]bool{}
+		for _, n := range st.Nodes {
+			voters[n.Node] = n.State == "online" || n.Node == st.Local
 		}
 	}
-	all, needed := len(st.Nodes), len(st.Nodes)/2+1
+	silent := slices.DeleteFunc(slices.Sorted(maps.Keys(voters)), func(name string) bool { return voters[name] })
+	all, needed := len(voters), len(voters)/2+1
 	if all-len(silent) >= needed {
-		fmt.Fprintln(w, "\nEnough nodes are online, but no leader has been elected yet. Retry in a few seconds.")
+		fmt.Fprintln(w, "\nEnough nodes are online, but no leader has been elected yet. Retry in a few seconds.\n"+
+			"If this persists, run 'sauh doctor'.")
 		return
 	}
-	fmt.Fprintf(w, "\nQUORUM LOST: %d of %d nodes are online, but %d are required.\n", all-len(silent), all, needed)
+	fmt.Fprintf(w, "\nQUORUM LOST: %d of %d voters are online, but %d are required.\n", all-len(silent), all, needed)
 	if st.Disarm == "" {
 		fmt.Fprintln(w, "HA-managed guests here are frozen or stopped so that they cannot run twice. Other guests keep running.")
 	}
 	fmt.Fprintln(w, "Guests cannot be started or migrated, and the configuration is read-only.")
 	fmt.Fprintf(w, "Power on %s, or repair the network between the nodes. The cluster then recovers automatically.\n", output.Enumerate(silent))
+	fmt.Fprintln(w, "If those nodes are running, run 'sauh doctor' to find out why they do not vote.")
 	if len(silent) >= needed {
-		fmt.Fprintf(w, "If those nodes are running, they have quorum and recover the HA-managed guests; run 'sauh ha status' on %s.\n", silent[0])
+		fmt.Fprintf(w, "They may also have quorum among themselves and recover the HA-managed guests; run 'sauh ha status' on %s.\n", silent[0])
 	}
+	fmt.Fprintln(w, "If they are lost for good, see 'sauh cluster recover --help'.")
 }
 
 // armedWords says of an armed cluster which nodes are not.
@@ -162,15 +190,23 @@ func tolerance(t *api.HATolerance) string {
 	return s
 }
 
-func printHANodes(env *command.Env, w io.Writer, nodes []api.HANodeStatus) {
-	measured := slices.ContainsFunc(nodes, func(n api.HANodeStatus) bool { return n.Load != nil })
+func printHANodes(env *command.Env, w io.Writer, st api.HAStatus) {
+	measured := slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Load != nil })
 	rows := [][]string{{"NODE", "STATE", "EPOCH", "LAST SEEN", "LOCATION", "FENCING"}}
 	if measured {
 		rows[0] = append(rows[0], "LOAD")
 	}
 	var methods []api.HAFenceMethod
-	for _, n := range nodes {
+	for _, n := range st.Nodes {
 		heard := (time.Duration(n.SilenceMS) * time.Millisecond).String() + " ago"
+		switch {
+		case n.Node == st.Local && !st.Quorate:
+			n.State, heard = "no quorum", "now"
+		case n.MustJoin:
+			n.State, heard = "lost (must join again)", "unknown"
+		case n.Unseen:
+			heard = "unknown"
+		}
 		ways := "lease"
 		if len(n.Fencing) > 0 {
 			ways += " and " + output.Plural(len(n.Fencing), "fence device")

@@ -115,6 +115,18 @@ func clusterSigns() []sign {
 			func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes = false, f.Nodes[:2] },
 		},
 		{
+			NodeNoLease, cluster(func(c *Cluster) { c.Members[2].Online = false }), "n3", "",
+			func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes[2].Store = false, &Complaint{Code: StoreDamaged} },
+		},
+		{
+			VoterLeaving, cluster(func(c *Cluster) { c.Departing = []string{"n4"} }), "n4", "",
+			cluster(func(c *Cluster) { c.Departing = []string{} }),
+		},
+		{
+			StoreSyncing, cluster(func(c *Cluster) { c.Members[2].AwaitsVote = true }), "n3", "",
+			func(f *Facts) { f.Cluster.Members[2].AwaitsVote, f.Nodes = true, f.Nodes[:2] },
+		},
+		{
 			NodeQuarantined, cluster(func(c *Cluster) { c.Members[1].Quarantine = "it was silent too often" }), "n2", "it was silent too often",
 			func(f *Facts) {
 				f.Cluster.Members[1].Quarantine, f.Cluster.Members[1].Online = "it was silent too often", false
@@ -381,5 +393,27 @@ func TestNodesWithTheSameTroubleShareAFindingAndTheWorstComesFirst(t *testing.T)
 	}
 	if w := Worst(nil); w != Note {
 		t.Errorf("the worst of nothing is %s", w)
+	}
+}
+
+func TestARemedyFitsTheStateOfTheCluster(t *testing.T) {
+	for name, c := range map[string]struct {
+		change    func(*Facts)
+		code      Code
+		want, not string
+	}{
+		"an offline node cannot be removed without quorum": {func(f *Facts) {
+			f.Cluster.Quorate, f.Cluster.Members[2].Online, f.Nodes = false, false, f.Nodes[:2]
+		}, NodeOff, "sauh cluster recover", "sauh cluster remove"},
+		"three nodes need no witness": {func(f *Facts) { f.Cluster.Online = 2 }, VotesTight, "back online", "witness"},
+		"a removed node joins again": {first(func(n *Node) {
+			n.Member, n.Former = false, "was removed from cluster demo"
+		}), NoCluster, "sauh cluster join", "sauh cluster create"},
+	} {
+		f := healthy()
+		c.change(&f)
+		if got := find(Judge(f), c.code); got == nil || !strings.Contains(got.Do, c.want) || strings.Contains(got.Do, c.not) {
+			t.Errorf("%s: %+v", name, got)
+		}
 	}
 }

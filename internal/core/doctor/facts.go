@@ -17,6 +17,10 @@ type Cluster struct {
 	// Votes are those of all nodes, Online those of the nodes that are there, Quorum how many are needed.
 	Votes, Online, Quorum int
 	Members               []Member
+	// OneNode: only one member was asked about, so the votes are not judged.
+	OneNode bool
+	// Departing are former members that still have a vote.
+	Departing []string
 	// Alarms are about guests that run twice.
 	Alarms []string
 	// Problems are what high availability complains of, Unseen what could not be looked at.
@@ -55,7 +59,10 @@ type Member struct {
 	Name   string
 	Online bool
 	Lost   bool // since a recovery
-	// Silence is the time since the node was heard of last.
+	Local  bool // the node that was asked
+	// AwaitsVote: the node is due a vote and has none.
+	AwaitsVote bool
+	// Silence is the time since the node was heard of last, 0 if that is not known.
 	Silence       time.Duration
 	Quarantine    string // why it gets no guests, "" if it does
 	Unproven      bool   // no method of Fencing is configured for it
@@ -77,6 +84,8 @@ type Node struct {
 	Member bool `json:"member"`
 	// Starting: its agent is about to take its place in the cluster, or to leave it.
 	Starting bool `json:"starting,omitempty"`
+	// Former says how the node lost its membership, if it did not ask to leave.
+	Former string `json:"former,omitempty"`
 	// Unseen is what could not be looked at.
 	Unseen []Unseen `json:"unseen,omitempty"`
 

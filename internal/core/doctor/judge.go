@@ -59,6 +59,9 @@ func (f *findings) node(n Node) {
 		f.add(n.Name, AgentDown, "")
 	case n.Starting:
 		f.add(n.Name, AgentStarting, "")
+	case !n.Member && n.Former != "":
+		f.add(n.Name, NoCluster, "it %s", n.Former)
+		f.advise(NoCluster, "Run 'sauh cluster key' on a node of that cluster, and 'sauh cluster join KEY' here.")
 	case !n.Member:
 		f.add(n.Name, NoCluster, "")
 	}

@@ -28,6 +28,9 @@ const (
 	NoCluster         Code = "no-cluster"
 	NotLookedAt       Code = "not-looked-at"
 	NodeOff           Code = "node-off"
+	NodeNoLease       Code = "node-no-lease"
+	VoterLeaving      Code = "voter-leaving"
+	StoreSyncing      Code = "store-syncing"
 	NodeLost          Code = "node-lost"
 	GuestsOrphaned    Code = "guests-orphaned"
 	OtherGeneration   Code = "other-generation"
@@ -167,6 +170,12 @@ func Problems() []Problem {
 			"Power it on, or repair its network. If it will not return, remove it with 'sauh cluster remove NODE --force'.",
 		},
 		{
+			NodeNoLease, Error,
+			"A node is running, but counts as offline because its lease renewals do not arrive.",
+			"A node needs quorum and a running guard to renew its lease, so fix those findings first. " +
+				"Otherwise, run 'sauh doctor' on that node and check the firewalls between the nodes.",
+		},
+		{
 			NodeSilent, Error,
 			"A node is online, but its agent does not respond.",
 			"On that node, check 'journalctl -u sauh-agent' and run 'sauh doctor'.",
@@ -276,6 +285,16 @@ func Problems() []Problem {
 			"A node is online but quarantined: no guests are placed on it.",
 			"Check its network, load and power to find out why it was unresponsive. " +
 				"The quarantine ends automatically once the node is stable.",
+		},
+		{
+			VoterLeaving, Warning,
+			"A node is leaving the cluster but still has a vote, which the quorum may depend on.",
+			"Keep it running. It leaves by itself once the other voters are online or have been removed.",
+		},
+		{
+			StoreSyncing, Warning,
+			"A node has no vote while it copies the configuration store, after a join or a repair.",
+			"Wait: the node then votes by itself. If this persists, check 'journalctl -u sauh-agent' on it.",
 		},
 		{
 			VotesTight, Warning,
@@ -499,6 +518,15 @@ func (f *findings) add(node string, c Code, format string, args ...any) {
 	}
 	if x := &(*f)[i]; node != "" && !slices.Contains(x.Nodes, node) {
 		x.Nodes = append(x.Nodes, node)
+	}
+}
+
+// advise replaces the remedy of a problem's findings, for a state in which the usual one does not apply.
+func (f findings) advise(c Code, do string) {
+	for i := range f {
+		if f[i].Code == c {
+			f[i].Do = do
+		}
 	}
 }
 

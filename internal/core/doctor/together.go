@@ -19,24 +19,14 @@ func (f *findings) cluster(c Cluster, looked []Node) {
 	for _, u := range c.Unseen {
 		f.add("", NotLookedAt, "%s: %s", u.What, u.Why)
 	}
-	switch {
-	case !c.Quorate:
-		f.add("", NoQuorum, "%d of %d votes present, %d required", c.Online, c.Votes, c.Quorum)
-	case c.Votes > 1 && c.Online <= c.Quorum:
-		f.add("", VotesTight, "%d of %d votes present, %d required", c.Online, c.Votes, c.Quorum)
-	}
+	f.votes(c)
 	for _, m := range c.Members {
-		switch {
-		case m.Lost:
-			f.add(m.Name, NodeLost, "")
-		case !m.Online:
-			f.add(m.Name, NodeOff, "last seen %s ago", m.Silence.Round(time.Second))
-		case !slices.ContainsFunc(looked, func(n Node) bool { return n.Name == m.Name }):
-			f.add(m.Name, NodeSilent, "")
-		}
-		if m.Online && m.Quarantine != "" {
-			f.add(m.Name, NodeQuarantined, "%s", m.Quarantine)
-		}
+		f.member(m, looked)
+	}
+	if !c.Quorate {
+		f.advise(NodeOff, "Power it on, or repair its network. Without quorum, it cannot be removed and its guests "+
+			"cannot be moved; if it will not return, see 'sauh cluster recover --help'.")
+		f.advise(NodeLost, "Restore quorum first. Then run 'sauh cluster key' here and 'sauh cluster join KEY' on that node.")
 	}
 	f.fencing(c)
 	if t := c.Tolerance; t != nil && len(c.Members) > 1 {
@@ -44,6 +34,46 @@ func (f *findings) cluster(c Cluster, looked []Node) {
 	}
 	f.versions(c.Members, VersionsDiffer, func(m Member) string { return m.Version })
 	f.versions(c.Members, QEMUsDiffer, func(m Member) string { return m.QEMU })
+}
+
+func (f *findings) votes(c Cluster) {
+	switch {
+	case c.OneNode:
+	case !c.Quorate:
+		f.add("", NoQuorum, "%d of %d votes present, %d required", c.Online, c.Votes, c.Quorum)
+	case c.Votes > 1 && c.Online <= c.Quorum:
+		f.add("", VotesTight, "%d of %d votes present, %d required", c.Online, c.Votes, c.Quorum)
+		if len(c.Members) > 2 {
+			f.advise(VotesTight, "Bring offline nodes back online. "+
+				"A node that is joining or resynchronizing votes as soon as it has copied the configuration store.")
+		}
+	}
+	for _, name := range c.Departing {
+		f.add(name, VoterLeaving, "")
+	}
+}
+
+// member judges one node by the records, and by whether it looked at itself.
+func (f *findings) member(m Member, looked []Node) {
+	i := slices.IndexFunc(looked, func(n Node) bool { return n.Name == m.Name })
+	switch {
+	case m.Lost:
+		f.add(m.Name, NodeLost, "")
+	case i < 0 && (m.Online || m.Local):
+		f.add(m.Name, NodeSilent, "")
+	case i < 0 && m.Silence == 0:
+		f.add(m.Name, NodeOff, "")
+	case i < 0:
+		f.add(m.Name, NodeOff, "last seen %s ago", m.Silence.Round(time.Second))
+	case looked[i].Store != nil: // the node itself says why it has no lease or no vote
+	case !m.Online && !m.Local:
+		f.add(m.Name, NodeNoLease, "")
+	case m.AwaitsVote:
+		f.add(m.Name, StoreSyncing, "")
+	}
+	if m.Online && m.Quarantine != "" {
+		f.add(m.Name, NodeQuarantined, "%s", m.Quarantine)
+	}
 }
 
 // fencing judges the ways to prove a node dead. A cluster of one has nobody who would need the proof.

@@ -47,6 +47,7 @@ export interface ClusterStatus {
   manager: string;
   config_version: number;
   nodes: NodeStatus[] | null;
+  departing?: string[];
 }
 
 export interface Complaint {
@@ -219,6 +220,8 @@ export interface HANodeStatus {
   state: string;
   epoch: number;
   silence_ms: number;
+  unseen?: boolean;
+  must_join?: boolean;
   mode?: string;
   disarm?: string;
   until?: number;
@@ -278,6 +281,7 @@ export interface HAStatus {
   local?: string;
   manager: string;
   quorate: boolean;
+  voters?: Record<string, boolean>;
   disarm?: string;
   until?: number;
   nodes: HANodeStatus[] | null;
@@ -387,6 +391,7 @@ export interface Node {
   agent: boolean;
   member: boolean;
   starting?: boolean;
+  former?: string;
   unseen?: Unseen[];
   clock?: Clock;
   offsets?: Offset[];

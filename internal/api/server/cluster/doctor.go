@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -10,10 +11,14 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/voters"
 )
 
 // examineTimeout is more than a node takes that has a disk or a neighbour that hangs.
 const examineTimeout = 10 * time.Second
+
+// probeTimeout is how long a node that looks offline, and usually is, can delay an examination.
+const probeTimeout = 2 * time.Second
 
 // Doctor serves the health checks of nodes and of the cluster.
 type Doctor struct {
@@ -99,9 +104,10 @@ func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, err
 		if len(st.Nodes) == 0 {
 			return api.Examination{}, rest.NotFoundf("no such cluster node '%s'", node)
 		}
-		f.Cluster = &doctor.Cluster{Quorate: true, Members: slices.DeleteFunc(f.Cluster.Members, func(m doctor.Member) bool { return other(m.Name) })}
+		members := slices.DeleteFunc(f.Cluster.Members, func(m doctor.Member) bool { return other(m.Name) })
+		f.Cluster = &doctor.Cluster{Quorate: st.Quorate, OneNode: true, Members: members}
 	}
-	looked := rest.AskAllWithin(ctx, examineTimeout, h.members, rest.Reachable(st), func(node string) string {
+	looked := rest.AskAllWithin(ctx, examineTimeout, h.members, h.running(ctx, st), func(node string) string {
 		return "/sauh/nodes/" + node + "/doctor"
 	}, h.examineSelf)
 	for _, n := range st.Nodes {
@@ -110,9 +116,23 @@ func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, err
 	return judged(f), nil
 }
 
+// running returns the nodes that are online, and those that look offline but respond.
+func (h *Doctor) running(ctx context.Context, st api.ClusterStatus) []string {
+	var offline []string
+	for _, n := range st.Nodes {
+		if !n.Online && !n.Lost && n.Name != st.Local {
+			offline = append(offline, n.Name)
+		}
+	}
+	answers := rest.AskAllWithin(ctx, probeTimeout, h.members, offline, func(string) string { return "/version" },
+		func(context.Context) (any, error) { return nil, errors.ErrUnsupported })
+	return slices.AppendSeq(rest.Reachable(st), maps.Keys(answers))
+}
+
 // clusterFacts is what this node knows of the cluster without asking anybody but for alarms.
 func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor.Cluster {
 	c := &doctor.Cluster{Quorate: st.Quorate, Votes: st.ExpectedVotes, Online: st.TotalVotes, Quorum: st.Quorum}
+	c.Departing = st.Departing
 	ha, err := h.haStatus(ctx)
 	if err != nil {
 		c.Unseen = append(c.Unseen, doctor.Unseen{What: "high availability", Why: err.Error()})
@@ -137,9 +157,13 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 	}
 	for _, n := range st.Nodes {
 		h := of[n.Name]
+		if h.Unseen {
+			h.SilenceMS = 0
+		}
 		c.Members = append(c.Members, doctor.Member{
 			Name: n.Name, Online: n.Online, Silence: time.Duration(h.SilenceMS) * time.Millisecond, Quarantine: h.Quarantine, Version: n.Version, QEMU: n.QEMU,
 			Lost: n.Lost, Unproven: err == nil && !n.Witness && len(h.Fencing) == 0,
+			Local: n.Name == st.Local, AwaitsVote: n.Votes == 0 && !n.Leaving && len(st.Nodes) <= voters.Max,
 		})
 	}
 	c.Copies = h.copies(ctx, c)
