@@ -637,8 +637,11 @@ func TestRemovingAMethodDeletesItsPasswordUnlessAnotherOneUsesIt(t *testing.T) {
 	}
 }
 
+// verdicts is embedded under this name because its own is that of a method.
+type verdicts = agenttest.LastSeen
+
 // fencedLately was heard of last a minute ago, and fenced a second ago.
-type fencedLately struct{ agenttest.LastSeen }
+type fencedLately struct{ verdicts }
 
 func (fencedLately) Renewed(string) (time.Duration, bool) { return sys.BootTime() - time.Minute, true }
 
