@@ -126,7 +126,7 @@ func (m *Member) wireHA(a *Agent, times lease.Params) {
 // newRemoval creates the component that removes lost nodes. It follows the components for high availability.
 func (m *Member) newRemoval(a *Agent, times lease.Params) *removal.Service {
 	return removal.New(removal.Deps{
-		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Liveness: m.Liveness, Fencing: m.Fencing,
+		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Liveness: m.Liveness, Signs: m.Fencing.Signs,
 		Failovers: m.Failovers, Protector: m.Protector, Resources: m.Resources, Tasks: m.Tasks, TakeAfter: times.TakeAfter(),
 		Drop: a.Remove, RemoveHA: m.HAFiles.Resources.HARemove, RemoveJob: m.Replication.RemoveReplication,
 	})

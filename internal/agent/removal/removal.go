@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
@@ -33,7 +34,7 @@ type Deps struct {
 	Mirror    *mirror.Mirror
 	Storages  *storages.Service
 	Liveness  guest.Observer
-	Fencing   *fencing.Fencer
+	Signs     func(node string) []fence.Sign
 	Failovers *failover.Service
 	Protector *guest.Protector
 	Resources *guest.Resources
@@ -138,6 +139,7 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 	}
 	ctx, cancel := context.WithTimeout(ctx, 5*s.TakeAfter+time.Minute)
 	defer cancel()
+	began := sys.BootTime()
 	for waiting := false; ; state.Sleep(ctx, poll) {
 		if err := s.checkOffline(node); err != nil {
 			return live, err
@@ -147,15 +149,19 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 			return live, model.Errorf(model.ErrBusy, "node %s may still be running guests: %s; retry later", node, v.Reason)
 		}
 		recovering := silent < 2*s.TakeAfter && ownsGuarded(s.Mirror.Snapshot(), node)
-		if !v.May || !v.Live.Left && (silent < s.TakeAfter || recovering) {
+		// The last heartbeat of a node that was powered off can be later than its last renewal.
+		sign := s.lastSign(node)
+		heard := sign != 0 && sys.BootTime()-sign < s.TakeAfter
+		if heard && sign > began && !v.Live.Left {
+			return live, model.Errorf(model.ErrBusy, "node %s is still running: it is sending heartbeats; power it off, or "+
+				"repair its connection to the cluster", node)
+		}
+		if !v.May || !v.Live.Left && (silent < s.TakeAfter || recovering || heard) {
 			if !waiting {
 				logf("waiting for the lease of node %s to expire, and for HA to recover its guests", node)
 			}
 			waiting = true
 			continue
-		}
-		if err := s.checkSilent(node); err != nil && !v.Live.Left {
-			return live, err
 		}
 		live = mirror.Record[model.Live]{Value: v.Live, Revision: v.Revision}
 		if v.Live.Left || v.Live.Fenced {
@@ -171,15 +177,12 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 	}
 }
 
-// checkSilent refuses a node that has lost only its connection to the store.
-func (s *Service) checkSilent(node string) error {
-	for _, sign := range s.Fencing.Signs(node) {
-		if ago := sys.BootTime() - sign.At; ago < s.TakeAfter {
-			return model.Errorf(model.ErrBusy, "node %s is still running: it sent a heartbeat %v ago; power it off, or "+
-				"repair its connection to the cluster", node, ago.Round(time.Millisecond))
-		}
+// lastSign is when the node last sent a heartbeat or renewed its lease, 0 if never.
+func (s *Service) lastSign(node string) (at time.Duration) {
+	for _, sign := range s.Signs(node) {
+		at = max(at, sign.At)
 	}
-	return nil
+	return at
 }
 
 func guardedBy(snap mirror.Snapshot, id model.VMID, node string) bool {

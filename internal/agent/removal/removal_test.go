@@ -17,7 +17,9 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -57,6 +59,23 @@ func (n lost) addShared(id model.VMID) (dir, volume string) {
 	testutil.Must(n.T, os.WriteFile(filepath.Join(dir, "images", id.String(), "vm-"+id.String()+"-disk-0.raw"), make([]byte, 512), 0o600))
 	n.Put(model.GuestConfigKey("n2", id), "memory: 64\nvirtio0: "+volume+"\n")
 	return dir, volume
+}
+
+func TestARemovalRefusesANodeThatSendsHeartbeatsAndWaitsOutItsLastOne(t *testing.T) {
+	n := newLost(t)
+	removal := n.Member.Removal
+	removal.TakeAfter = time.Minute // as long as the node has not renewed
+	removal.Signs = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Beacon, At: sys.BootTime()}} }
+	testutil.WantError(t, n.remove(), model.ErrBusy, "node n2 is still running: it is sending heartbeats; power it off, or "+
+		"repair its connection to the cluster")
+
+	last := sys.BootTime()
+	removal.TakeAfter = 300 * time.Millisecond
+	removal.Signs = func(string) []fence.Sign { return []fence.Sign{{Kind: fence.Beacon, At: last}} }
+	testutil.Must(t, n.remove())
+	if waited := sys.BootTime() - last; waited < removal.TakeAfter {
+		t.Errorf("the node was removed %v after its last heartbeat", waited)
+	}
 }
 
 func TestAnInterruptedRemovalOfThousandsOfGuestsContinues(t *testing.T) {
