@@ -176,6 +176,7 @@ func DeleteCopies(p nodeconfig.Paths, uuid string) error {
 			err = errors.Join(err, os.RemoveAll(filepath.Join(string(s), file.Name())))
 		}
 	}
+	_ = os.Remove(string(s)) // fails if it has the snapshots of another cluster
 	return errors.Join(err, os.RemoveAll(OldStore(p)), discard(p))
 }
 
