@@ -53,7 +53,7 @@ func TestAClusterIsMadeJoinedLeftAndJoinedAgain(t *testing.T) {
 	r.Refused("n1", "cluster create first --mgmt 10.9.9.9", "10.9.9.9 is not an address of this host")
 	r.stillAlone("n1")
 	r.Must("n1", "cluster create first")
-	r.Refused("n1", "cluster create second", "already a member of cluster first", "sauh cluster leave")
+	r.Refused("n1", "cluster create second", "already a member of cluster first", "sauh cluster destroy first")
 	r.Refused("n1", "cluster leave", "last node")
 	r.Refused("n1", "cluster key --valid 200h", "valid")
 	if diff := cmp.Diff(numbers{1, 1, 1, true, "n1"}, r.numbers("n1")); diff != "" {
