@@ -288,6 +288,19 @@ func TestAJoinIsTakenBackWhenTheMemberEndsBeforeTheVote(t *testing.T) {
 	})
 }
 
+func TestAJoinThatTheLeaderHasCompletedIsNotTakenBack(t *testing.T) {
+	n := agenttest.NewNode(t)
+	now := time.Now()
+	reply := testutil.Value(n.Member.Membership.Admit(t.Context(), n.JoinRequest(2, now), now))(t)
+	reply.Node.Votes, reply.Node.MemberID = 1, n.Dump().Members[1].ID
+	n.Put(model.NodePrefix+"n2", string(state.MustJSON(reply.Node)))
+	n.Member.Cancel()
+	n.Member.Membership.Wait()
+	if d := n.Dump(); d.Keys[model.NodePrefix+"n2"] == "" || len(d.Members) != 2 {
+		t.Errorf("the node was removed: the store's members are %v", d.Members)
+	}
+}
+
 func TestANodeThatIsOutOfTheRecordsCanStillBeTakenOutOfTheStore(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))

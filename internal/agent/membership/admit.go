@@ -271,7 +271,7 @@ func (m *Service) takeBack(node model.Node, id string, secret *mirror.Record[joi
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), takeBackLimit)
 	defer cancel()
 	steps := []func() error{
-		func() error { return m.withdrawRecords(ctx, node) },
+		func() error { return m.withdrawRecords(ctx, node, id) },
 		func() error { return m.removeLearner(ctx, node, id) },
 	}
 	if secret != nil {
@@ -286,9 +286,13 @@ func (m *Service) takeBack(node model.Node, id string, secret *mirror.Record[joi
 	}
 	for _, step := range steps {
 		err := step()
-		for err != nil && ctx.Err() == nil {
+		for err != nil && !errors.Is(err, errJoined) && ctx.Err() == nil {
 			state.Sleep(ctx, 200*time.Millisecond)
 			err = step()
+		}
+		if errors.Is(err, errJoined) {
+			m.Log.Info("node joined; nothing was rolled back", "node", node.Name)
+			return
 		}
 		if err != nil {
 			m.Log.Error("join rollback incomplete; run `sauh cluster remove`", "node", node.Name, "err", err)

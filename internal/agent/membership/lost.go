@@ -2,6 +2,7 @@ package membership
 
 import (
 	"context"
+	"errors"
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
@@ -32,15 +33,24 @@ func (m *Service) withdraw(n model.Node) store.Op {
 	return store.Delete(model.NodePrefix + n.Name)
 }
 
-// withdrawRecords is deleteRecords for a join that failed.
-func (m *Service) withdrawRecords(ctx context.Context, n model.Node) error {
+// errJoined means that a join which was about to be rolled back has completed.
+var errJoined = errors.New("the node has joined")
+
+// withdrawRecords is deleteRecords for a join that failed. The store's leader can record the vote of the member id, too.
+// The joining node then considers itself a member, and its records stay: the result is errJoined.
+func (m *Service) withdrawRecords(ctx context.Context, n model.Node, id string) error {
 	op := m.withdraw(n)
+	record, err := mirror.Read[model.Node](ctx, m.Store, op.Key)
+	if err != nil {
+		return err
+	}
+	if id != "" && record.Value.Votes > 0 && record.Value.MemberID == id {
+		return errJoined
+	}
+	unchanged := []store.Cond{{Key: op.Key, Revision: record.Revision}}
 	if op.Delete {
-		return m.deleteRecords(ctx, n.Name, store.Txn{})
+		return m.deleteRecords(ctx, n.Name, store.Txn{If: unchanged})
 	}
-	kv, err := state.Read(ctx, m.Store, op.Key)
-	if err == nil {
-		_, err = m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: op.Key, Revision: kv.ModRevision}}, Then: []store.Op{op}})
-	}
+	_, err = m.Store.Txn(ctx, store.Txn{If: unchanged, Then: []store.Op{op}})
 	return err
 }

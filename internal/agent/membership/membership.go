@@ -181,6 +181,9 @@ func (m *Service) deleteRecords(ctx context.Context, node string, also store.Txn
 	if len(t.Then) == 0 {
 		return nil
 	}
+	t.If = slices.DeleteFunc(t.If, func(c store.Cond) bool { // the caller's condition on a key takes precedence
+		return slices.ContainsFunc(also.If, func(other store.Cond) bool { return other.Key == c.Key })
+	})
 	t.If, t.Then = append(t.If, also.If...), append(t.Then, also.Then...)
 	_, err := m.Store.Txn(ctx, t)
 	return err
