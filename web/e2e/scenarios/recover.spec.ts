@@ -9,7 +9,7 @@ test("root downloads a backup, recovers the cluster, removes a lost node and res
   page,
   context,
 }) => {
-  await sauh("vm", "create", "200", "--node", "n2", "--name", "db", "--memory", "64", "--scsi0", "nas:0.01");
+  await sauh("vm", "create", "200", "--node", "n2", "--name", "db", "--memory", "64", "--virtio0", "nas:0.01");
   await page.goto("/settings");
   const backups = page.getByRole("region", { name: "Configuration backups" });
   await expect(backups).toContainText(/\d{8}T\d{6}Z/);
