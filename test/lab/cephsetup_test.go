@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -24,6 +25,11 @@ func (r *room) cephWhole(node string) error {
 		return err
 	}
 	s, err := ceph.ParseStatus(answer)
+	// Ceph averages heartbeat times over up to 15 minutes, so this warning outlasts an outage.
+	slowPing := func(reason string) bool { return strings.HasPrefix(reason, "Slow OSD heartbeats") }
+	if len(s.Reasons) > 0 && len(slices.DeleteFunc(slices.Clone(s.Reasons), slowPing)) == 0 {
+		s.Health = ceph.Healthy
+	}
 	if err == nil && !s.Ready() {
 		err = errors.New(s.String())
 	}
