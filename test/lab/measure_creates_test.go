@@ -5,7 +5,9 @@ package labtest
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -54,10 +56,32 @@ func createSmall(ctx context.Context, c *client.Client, node string, id model.VM
 
 // The last 300 of 3,000 guests may cost at most 1.5 times as much to create as the first 300: in elapsed time, and in
 // CPU time on the node that creates them and on the others. Every request must end in a guest that all nodes list.
+// A batch takes about a second and its time varies, so the target applies to the median of several new clusters.
 func TestMeasureCreatingManyGuests(t *testing.T) {
+	const runs, most = 5, 1.5
+	ratios := map[string][]float64{}
+	for run := range runs {
+		t.Run(strconv.Itoa(run+1), func(t *testing.T) {
+			for name, ratio := range creationGrowth(t) {
+				ratios[name] = append(ratios[name], ratio)
+			}
+		})
+	}
+	for _, name := range slices.Sorted(maps.Keys(ratios)) {
+		all := slices.Sorted(slices.Values(ratios[name]))
+		median := all[len(all)/2]
+		fmt.Printf("%s: the last 300 guests cost %.2f times as much as the first; all runs: %.2f\n", name, median, all)
+		if median > most {
+			t.Errorf("%s grew %.2f times, want at most %.1f", name, median, most)
+		}
+	}
+}
+
+// creationGrowth returns, for each kind of cost, that of the last batch divided by that of the first.
+func creationGrowth(t *testing.T) map[string]float64 {
+	t.Helper()
 	const (
 		guests, batch, firstID = 3000, 300, 1000 // a node remembers 500 tasks, so a batch must be smaller
-		most                   = 1.5
 		// The agents do part of the work once a second. Waiting for it charges its CPU time to the batch that caused it.
 		deferred = 1100 * time.Millisecond
 	)
@@ -89,15 +113,12 @@ func TestMeasureCreatingManyGuests(t *testing.T) {
 		costs = append(costs, cost)
 		t.Logf("guests %s to %s: %v elapsed, CPU time by node %v", part[0].id, part[len(part)-1].id, cost[0], cost[1:])
 	}
-	for i, name := range columns {
-		first, last := costs[0][i], costs[len(costs)-1][i]
-		ratio := float64(last) / float64(first)
-		fmt.Printf("%s: %v for the first %d guests, %v for the last: %.2f times\n", name, first, batch, last, ratio)
-		if ratio > most {
-			t.Errorf("%s grew %.2f times, want at most %.1f", name, ratio, most)
-		}
-	}
 	r.accountFor(all)
+	ratios := map[string]float64{}
+	for i, name := range columns {
+		ratios[name] = float64(costs[len(costs)-1][i]) / float64(costs[0][i])
+	}
+	return ratios
 }
 
 // accountFor fails the test for each request that failed, and for each difference from a node's list of guests.
