@@ -48,7 +48,9 @@ test("root downloads a backup, recovers the cluster, removes a lost node and res
   await expect(page.getByRole("table", { name: "Orphaned guests" })).toContainText("nas:200/vm-200-disk-0");
   await review(page, "recover-orphans");
   await choose(page, "200 (db)", "Restore");
-  await dialog.getByLabel("is powered off or reinstalled").check();
+  // The BMC of n2 has confirmed that it is off, so the dialog does not ask.
+  await expect(dialog.getByLabel("Accept the loss of data")).toBeVisible();
+  await expect(dialog.getByLabel("is powered off or reinstalled")).toHaveCount(0);
   await finish(page, "Restore");
   await expect(page.getByRole("table", { name: "Orphaned guests" })).toHaveCount(0);
   await sauh("vm", "start", "200");
