@@ -259,6 +259,15 @@ func TestANodeThatTheQuorumDependsOnStays(t *testing.T) {
 	isOut(n)
 }
 
+func TestAVoterThatTheQuorumDependsOnIsNotRemoved(t *testing.T) {
+	n, up := ofThree(t)
+	if err := n.Agent.Remove(t.Context(), "n2"); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "missing (n3)") {
+		t.Errorf("while n3 is off: %v", err)
+	}
+	up.Store(true)
+	testutil.Must(t, n.Agent.Remove(t.Context(), "n2"))
+}
+
 func TestTheStatusCountsAVoterWhoseRecordIsGone(t *testing.T) {
 	n, _ := ofThree(t)
 	n.Put(model.LivePrefix+"n1", `{"boot_id":"b","epoch":1}`)

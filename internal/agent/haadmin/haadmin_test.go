@@ -653,3 +653,20 @@ func TestAFencedNodeWasHeardOfLastBeforeItWasFenced(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 }
+
+func TestWithoutQuorumTheStatusNamesTheVotersAndInventsNoSighting(t *testing.T) {
+	n := agenttest.NewNode(t)
+	for _, other := range []model.Node{
+		{Name: "n2", ID: 2, Votes: 1}, {Name: "n3", ID: 3, Votes: 1, Witness: true}, {Name: "n4", ID: 4, Lost: true},
+	} {
+		n.Put(model.NodePrefix+other.Name, string(state.MustJSON(other)))
+	}
+	n.Store.SetQuorate(false)
+	st := testutil.Value(n.Member.Backend.HA.HAStatus(t.Context()))(t)
+	if diff := cmp.Diff(map[string]bool{"n1": true, "n2": false, "n3": false}, st.Voters); diff != "" {
+		t.Error(diff)
+	}
+	if len(st.Nodes) != 3 || !st.Nodes[1].Unseen || st.Nodes[1].MustJoin || !st.Nodes[2].MustJoin {
+		t.Errorf("%+v", st.Nodes)
+	}
+}
