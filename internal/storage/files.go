@@ -10,6 +10,8 @@ type File struct {
 	Content string // ISO or Import
 	Name    string // "debian.iso"; its ending says what it is
 	Size    int64  // bytes, at most; 0 if nobody knows
+	// Replace allows a file of the same name to exist. That file stays until the new one is complete.
+	Replace bool
 }
 
 // Keeper is a Driver that takes such files.

@@ -53,6 +53,11 @@ func (s *Files) keeper(name, content string) (storage.Keeper, error) {
 
 // CheckFile implements api.StorageFiles.
 func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) error {
+	f.Replace = true
+	return s.check(ctx, name, f)
+}
+
+func (s *Files) check(ctx context.Context, name string, f storage.File) error {
 	k, err := s.keeper(name, f.Content)
 	if err != nil {
 		return err
@@ -62,9 +67,11 @@ func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) erro
 	return k.CheckFile(ctx, f)
 }
 
-// Upload implements api.StorageFiles.
+// Upload implements api.StorageFiles. As in Proxmox VE, an upload replaces a file of the same name, and a download
+// does not.
 func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader) (string, error) {
-	if err := s.CheckFile(ctx, name, f); err != nil {
+	f.Replace = true
+	if err := s.check(ctx, name, f); err != nil {
 		return "", err
 	}
 	checked, err := sum.Reader(r)
@@ -128,7 +135,7 @@ func (s *Files) Download(ctx context.Context, name string, f storage.File, sum a
 	if _, err := sum.Reader(nil); err != nil {
 		return "", err
 	}
-	if err := s.CheckFile(ctx, name, f); err != nil {
+	if err := s.check(ctx, name, f); err != nil {
 		return "", err
 	}
 	return s.Tasks.Start(ctx, "download", name, func(ctx context.Context, t *task.Task) error {

@@ -66,8 +66,17 @@ func TestAFileIsThereWholeAndWithItsChecksumOrNotAtAll(t *testing.T) {
 	if diff := cmp.Diff([]string{"nas:iso/debian.iso"}, n.Volumes("nas")); diff != "" {
 		t.Error(diff)
 	}
-	if err := upload(iso, right, content); !errors.Is(err, model.ErrExists) {
-		t.Errorf("a second one: %v", err)
+
+	testutil.Must(t, files.CheckFile(t.Context(), "nas", iso))
+	testutil.Must(t, upload(iso, api.Checksum{}, "a newer image"))
+	if err := upload(iso, wrong, content); err == nil {
+		t.Error("a replacement with a wrong checksum was accepted")
+	}
+	_, err := files.Download(t.Context(), "nas", iso, api.Checksum{}, api.Source{URL: "http://127.0.0.1:1/"})
+	testutil.WantError(t, err, model.ErrExists,
+		"nas:iso/debian.iso already exists: delete it first, or choose another file name")
+	if got, err := os.ReadFile(filepath.Join(dir, "template/iso/debian.iso")); string(got) != "a newer image" {
+		t.Errorf("after the second upload, the file contains %q: %v", got, err)
 	}
 }
 

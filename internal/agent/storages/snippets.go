@@ -17,8 +17,8 @@ import (
 type snippetStore interface {
 	ListSnippets(ctx context.Context) ([]storage.Volume, error)
 	SnippetPath(volid string) (string, error)
-	CheckSnippet(ctx context.Context, name string) error
-	ReceiveSnippet(ctx context.Context, name string, r io.Reader) (storage.Volume, error)
+	CheckSnippet(ctx context.Context, f storage.File) error
+	ReceiveSnippet(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error)
 	DeleteSnippet(ctx context.Context, volid string) error
 }
 
@@ -48,11 +48,11 @@ type snippetKeeper struct {
 }
 
 func (k snippetKeeper) CheckFile(ctx context.Context, f storage.File) error {
-	return k.snippets.CheckSnippet(ctx, f.Name)
+	return k.snippets.CheckSnippet(ctx, f)
 }
 
 func (k snippetKeeper) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
-	return k.snippets.ReceiveSnippet(ctx, f.Name, r)
+	return k.snippets.ReceiveSnippet(ctx, f, r)
 }
 
 // snippetUnused refuses a snippet that a guest needs. On a storage that is not shared, each node has its own files.

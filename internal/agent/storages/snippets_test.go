@@ -27,8 +27,13 @@ func TestASnippetIsPrivateNotExecutableAndKeptWhileInUse(t *testing.T) {
 	if info, err := os.Stat(filepath.Join(dir, "snippets/hook.sh")); err != nil || info.Mode() != 0o600 {
 		t.Errorf("got %v, %v; want mode 0600", info, err)
 	}
+	testutil.Must(t, upload("user.yaml", "#cloud-config\nhostname: a\n"))
+	if text, err := os.ReadFile(filepath.Join(dir, "snippets/user.yaml")); !strings.Contains(string(text), "hostname") {
+		t.Errorf("after the second upload, the snippet contains %q: %v", text, err)
+	}
+	testutil.Must(t, os.Chmod(filepath.Join(dir, "snippets/hook.sh"), 0o700))
 	for want, err := range map[string]error{
-		"already exists":           upload("hook.sh", "other"),
+		"is executable":            upload("hook.sh", "other"),
 		"not a valid snippet name": upload("../hook.sh", script),
 		"larger than the limit":    upload("large", strings.Repeat("x", storage.MaxSnippet+1)),
 	} {

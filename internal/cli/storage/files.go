@@ -60,7 +60,8 @@ func (f fileFlags) read(name string) (file storage.File, sum api.Checksum, err e
 func storageUpload(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "upload STORAGE FILE", Short: "Upload an ISO image, disk image or snippet to a storage",
-		Long: "To insert an ISO image into a guest's CD-ROM drive, use --set ide2=STORAGE:iso/FILE,media=cdrom.\n" +
+		Long: "A file of the same name is replaced once the upload is complete.\n\n" +
+			"To insert an ISO image into a guest's CD-ROM drive, use --set ide2=STORAGE:iso/FILE,media=cdrom.\n" +
 			"To create a disk from a disk image, use --set scsi0=STORAGE:0,import-from=STORAGE:import/FILE.",
 		Example: "  sauh storage upload nas debian-12.iso --checksum sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08\n" +
 			"  sauh storage upload nas appliance.ova\n" +

@@ -51,7 +51,7 @@ func (d *Driver) newFile(f storage.File) (path string, v storage.Volume, err err
 
 // takes refuses a file whose name is taken or that does not fit.
 func (d *Driver) takes(f storage.File, path, volid string) error {
-	if exists(path) {
+	if info, err := os.Lstat(path); err == nil && (!f.Replace || info.IsDir()) {
 		return fileExists(volid)
 	}
 	return d.fits(f.Size)
@@ -98,13 +98,24 @@ func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (
 		if err := d.fill(ctx, part, v.ID, r); err != nil {
 			return v, err
 		}
-		if err := os.Link(part, path); errors.Is(err, fs.ErrExist) { // which a rename would not find
-			return v, fileExists(v.ID)
-		} else if err != nil {
-			return v, d.translate("create "+v.ID, err)
+		if err := d.nameFile(f, part, path, v.ID); err != nil {
+			return v, err
 		}
 		return v, d.translate("create "+v.ID, errors.Join(syncFile(dir), d.measure(path, &v)))
 	})
+}
+
+// nameFile gives a complete file its name in one step. Unlike a rename, a link fails if the name is taken.
+func (d *Driver) nameFile(f storage.File, part, path, volid string) error {
+	name := os.Link
+	if f.Replace {
+		name = os.Rename
+	}
+	err := name(part, path)
+	if errors.Is(err, fs.ErrExist) {
+		return fileExists(volid)
+	}
+	return d.translate("create "+volid, err)
 }
 
 // fill writes all that r gives, to the disk itself.

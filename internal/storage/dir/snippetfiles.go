@@ -62,21 +62,32 @@ func (d *Driver) newSnippet(name string) (path string, err error) {
 }
 
 // CheckSnippet reports why ReceiveSnippet would refuse a name. Errors are as for CheckFile.
-func (d *Driver) CheckSnippet(ctx context.Context, name string) error {
-	path, err := d.newSnippet(name)
+func (d *Driver) CheckSnippet(ctx context.Context, f storage.File) error {
+	path, err := d.newSnippet(f.Name)
 	if err != nil {
 		return err
 	}
 	_, err = within(ctx, d, "CheckSnippet", func() (struct{}, error) {
-		return struct{}{}, d.takes(storage.File{}, path, d.snippetID(name))
+		return struct{}{}, d.takesSnippet(f, path)
 	})
 	return err
 }
 
-// ReceiveSnippet creates a snippet from r, completely or not at all. It never replaces a file. Only the owner can read
-// the file, because cloud-init data often contains secrets. It is never executable, because hook scripts run as root.
-func (d *Driver) ReceiveSnippet(ctx context.Context, name string, r io.Reader) (storage.Volume, error) {
-	path, err := d.newSnippet(name)
+// takesSnippet also refuses to replace an executable file: the guests that use it as their hook script could no longer
+// start.
+func (d *Driver) takesSnippet(f storage.File, path string) error {
+	volid := d.snippetID(f.Name)
+	if info, err := os.Stat(path); err == nil && f.Replace && info.Mode()&0o111 != 0 {
+		return model.Errorf(storage.ErrExists, "%s is executable, and an uploaded snippet is not: edit the file on "+
+			"the node, or delete it first", volid)
+	}
+	return d.takes(f, path, volid)
+}
+
+// ReceiveSnippet creates a snippet from r, completely or not at all. Only the owner can read the file, because
+// cloud-init data often contains secrets. It is never executable, because hook scripts run as root.
+func (d *Driver) ReceiveSnippet(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
+	path, err := d.newSnippet(f.Name)
 	if err != nil {
 		return storage.Volume{}, err
 	}
@@ -85,13 +96,15 @@ func (d *Driver) ReceiveSnippet(ctx context.Context, name string, r io.Reader) (
 		return storage.Volume{}, err
 	}
 	if len(text) > storage.MaxSnippet {
-		return storage.Volume{}, model.Invalidf("filename", "snippet %s is larger than the limit of 1 MiB", name)
+		return storage.Volume{}, model.Invalidf("filename", "snippet %s is larger than the limit of 1 MiB", f.Name)
 	}
-	return within(ctx, d, stream, func() (storage.Volume, error) { return d.writeSnippet(d.snippetID(name), path, text) })
+	return within(ctx, d, stream, func() (storage.Volume, error) { return d.writeSnippet(f, path, text) })
 }
 
-func (d *Driver) writeSnippet(volid, path string, text []byte) (v storage.Volume, err error) {
-	if err := d.takes(storage.File{Size: int64(len(text))}, path, volid); err != nil {
+func (d *Driver) writeSnippet(f storage.File, path string, text []byte) (v storage.Volume, err error) {
+	volid := d.snippetID(f.Name)
+	f.Size = int64(len(text))
+	if err := d.takesSnippet(f, path); err != nil {
 		return v, err
 	}
 	dir := filepath.Dir(path)
@@ -111,10 +124,8 @@ func (d *Driver) writeSnippet(volid, path string, text []byte) (v storage.Volume
 		return v, model.Errorf(model.ErrInvalid, "storage %s makes every file executable, so an uploaded snippet "+
 			"could run as root: mount it with a file mode such as 0644", d.cfg.Name)
 	}
-	if err := os.Link(part, path); errors.Is(err, fs.ErrExist) {
-		return v, fileExists(volid)
-	} else if err != nil {
-		return v, d.translate("create "+volid, err)
+	if err := d.nameFile(f, part, path, volid); err != nil {
+		return v, err
 	}
 	return snippetVolume(volid, info), d.translate("create "+volid, syncFile(dir))
 }

@@ -35,9 +35,9 @@ func (d *Direct) noImports() error {
 
 // takes refuses a file whose name is taken or that does not fit.
 func (d *Direct) takes(ctx context.Context, f *nfs3.FS, file storage.File, at, volid string) error {
-	if _, err := f.Stat(ctx, on(at)); err == nil {
+	if _, err := f.Stat(ctx, on(at)); err == nil && !file.Replace {
 		return fileExists(volid)
-	} else if !errors.Is(err, fs.ErrNotExist) {
+	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return d.explain(volid, err)
 	}
 	return d.fits(ctx, file.Size)
@@ -68,7 +68,11 @@ func (d *Direct) ReceiveFile(ctx context.Context, file storage.File, r io.Reader
 		if err := d.fill(ctx, f, part, r); err != nil {
 			return err
 		}
-		err := f.Link(ctx, on(part), on(at))
+		name := f.Link
+		if file.Replace {
+			name = f.Rename
+		}
+		err := name(ctx, on(part), on(at))
 		if errors.Is(err, fs.ErrExist) {
 			return fileExists(v.ID)
 		} else if err != nil {

@@ -19,19 +19,19 @@ func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
 }
 
 // CheckSnippet is dir.Driver.CheckSnippet on the mounted export.
-func (d *Driver) CheckSnippet(ctx context.Context, name string) error {
+func (d *Driver) CheckSnippet(ctx context.Context, f storage.File) error {
 	if err := d.Activate(ctx); err != nil {
 		return err
 	}
-	return d.files.CheckSnippet(ctx, name)
+	return d.files.CheckSnippet(ctx, f)
 }
 
 // ReceiveSnippet is dir.Driver.ReceiveSnippet on the mounted export.
-func (d *Driver) ReceiveSnippet(ctx context.Context, name string, r io.Reader) (storage.Volume, error) {
+func (d *Driver) ReceiveSnippet(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
 	if err := d.Activate(ctx); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.files.ReceiveSnippet(ctx, name, r)
+	return d.files.ReceiveSnippet(ctx, f, r)
 }
 
 // DeleteSnippet is dir.Driver.DeleteSnippet on the mounted export.

@@ -107,6 +107,18 @@ func uploads(t *testing.T, s Setup) {
 		_, err = k.ReceiveFile(t.Context(), f, strings.NewReader("another"))
 		wantErr(t, "a second file of that name", err, storage.ErrExists)
 		kept(t, d, v, content)
+
+		f.Replace = true
+		noError(t, k.CheckFile(t.Context(), f))
+		newer, newerSum := contentOf(7)
+		if _, err = k.ReceiveFile(t.Context(), f, checked(t, sum, bytes.NewReader(newer))); err == nil {
+			t.Error("a replacement with a wrong checksum was accepted")
+		}
+		kept(t, d, v, content)
+		v, err = k.ReceiveFile(t.Context(), f, checked(t, newerSum, bytes.NewReader(newer)))
+		noError(t, err)
+		kept(t, d, v, newer)
+
 		noError(t, d.Delete(t.Context(), v.ID))
 		if ids := list(t, d); len(ids) != 0 {
 			t.Errorf("after Delete the storage holds %v", ids)
