@@ -10,6 +10,9 @@ import (
 // status 500 from another. Its values are those of [KindOf].
 const KindHeader = "Sauh-Error"
 
+// WarningHeader carries a warning about a successful request, percent-encoded except for spaces. It can be repeated.
+const WarningHeader = "Sauh-Warning"
+
 // StatusUnreachable is the status of a request whose node does not answer, as in Proxmox VE.
 const StatusUnreachable = 595
 

@@ -48,6 +48,8 @@ type Options struct {
 	Header http.Header
 	// Transport replaces the connection altogether, for peers and tests; URL is still used.
 	Transport http.RoundTripper
+	// Warn receives the warnings of successful requests; nil discards them.
+	Warn func(text string)
 }
 
 // Client is safe for concurrent use. It keeps idle connections open until Close.
@@ -55,11 +57,12 @@ type Client struct {
 	http    *http.Client
 	base    string
 	address string // for sentences
+	warn    func(text string)
 }
 
 // New returns a client; it does not connect yet. The zero Options speak to DefaultSocket.
 func New(o Options) *Client {
-	c := &Client{base: strings.TrimRight(o.URL, "/"), address: o.URL}
+	c := &Client{base: strings.TrimRight(o.URL, "/"), address: o.URL, warn: o.Warn}
 	if o.Fingerprint != "" {
 		o.TLS = trusting(o.Fingerprint)
 	}
@@ -212,6 +215,11 @@ func (c *Client) send(req *http.Request, into any) error {
 	}
 	if resp.StatusCode >= http.StatusBadRequest {
 		return refusal(resp, b)
+	}
+	for _, encoded := range resp.Header.Values(api.WarningHeader) {
+		if text, err := url.PathUnescape(encoded); err == nil && c.warn != nil {
+			c.warn(text)
+		}
 	}
 	if into == nil {
 		return nil

@@ -22,6 +22,7 @@ func untold() []string {
 		"command", "input-data", "url", "http_proxy", "config", "text", // may have a password in them
 		"token", "header", "body", // of notification targets
 		"comment", "description",
+		"sshkeys", // may be a private key by mistake
 	}
 }
 

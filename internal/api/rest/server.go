@@ -210,6 +210,7 @@ func (s *Server) carryOut(w http.ResponseWriter, r *http.Request, rt *Route, c *
 	if err != nil {
 		return err
 	}
+	c.sendWarnings(w.Header())
 	return Reply(w, r, data)
 }
 

@@ -36,8 +36,10 @@ type Env struct {
 
 // LocalClient returns a client for the agent on this machine.
 func (env *Env) LocalClient() *client.Client {
-	return client.New(client.Options{Socket: cmp.Or(env.Getenv("SAUH_SOCKET"), env.Socket)})
+	return client.New(client.Options{Socket: cmp.Or(env.Getenv("SAUH_SOCKET"), env.Socket), Warn: env.serverWarning})
 }
+
+func (env *Env) serverWarning(text string) { env.Warn("WARN: " + text) }
 
 // Client returns a client for the local agent or, if this user cannot reach one, for the cluster that the user has
 // logged in to. The caller closes it.
@@ -46,7 +48,9 @@ func (env *Env) Client() (*client.Client, error) {
 	if err != nil || !there {
 		return env.LocalClient(), err
 	}
-	return l.Client(), nil
+	o := l.options()
+	o.Warn = env.serverWarning
+	return client.New(o), nil
 }
 
 // RemoteLogin returns the saved login and true if commands go to a remote cluster instead of the local agent.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/textfile"
 )
 
 // inputPoll is how long a read of standard input may keep the program from noticing that it should end.
@@ -90,10 +91,27 @@ func (env *Env) ReadSecret(what string) (string, error) {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", fmt.Errorf("read standard input: %w", err)
 	}
-	if line = strings.TrimRight(line, "\r\n"); line == "" {
+	if len(line)%2 == 1 && strings.HasSuffix(line, "\x00\n") { // UTF-16LE, in which a line feed has a second byte
+		rest, _ := io.ReadAll(io.LimitReader(env.Stdin, 1)) // without it, the line is refused below
+		line += string(rest)
+	}
+	if line, err = secretLine(what, []byte(line)); err == nil && line == "" {
 		return "", fmt.Errorf("no %s on standard input", what)
 	}
-	return line, nil
+	return line, err
+}
+
+// secretLine decodes a secret. Spaces and all other characters are part of it.
+func secretLine(what string, data []byte) (string, error) {
+	data, err := textfile.Decode(data)
+	if err != nil {
+		return "", fmt.Errorf("read the %s from standard input: %w", what, err)
+	}
+	secret := strings.TrimRight(string(data), "\n")
+	if strings.Contains(secret, "\n") {
+		return "", fmt.Errorf("the %s on standard input must be a single line", what)
+	}
+	return secret, nil
 }
 
 // bytewise takes no more than was asked for, so that the next line is there for the next question.
@@ -128,12 +146,9 @@ func (env *Env) ReadPassword(command string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read the password from standard input: %w", err)
 	}
-	secret := strings.TrimRight(string(b), "\r\n")
-	switch {
-	case secret == "":
+	secret, err := secretLine("password", b)
+	if err == nil && secret == "" {
 		return "", fmt.Errorf("no password on standard input; use %s … --password-stdin <FILE", command)
-	case strings.ContainsAny(secret, "\r\n"):
-		return "", fmt.Errorf("the password on standard input must be a single line")
 	}
-	return secret, nil
+	return secret, err
 }

@@ -21,8 +21,10 @@ type Login struct {
 }
 
 // Client returns a client that authenticates with the login's token. The caller closes it.
-func (l Login) Client() *client.Client {
-	return client.New(client.Options{URL: l.URL, Fingerprint: l.Fingerprint, Header: client.TokenHeader(l.Token, l.Secret)})
+func (l Login) Client() *client.Client { return client.New(l.options()) }
+
+func (l Login) options() client.Options {
+	return client.Options{URL: l.URL, Fingerprint: l.Fingerprint, Header: client.TokenHeader(l.Token, l.Secret)}
 }
 
 // User returns the user who owns the token.

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sshkeys"
 )
 
 // CloudInit is what the guest's cloud-init is told.
@@ -56,8 +57,12 @@ func ParseSSHKeys(value string) ([]string, error) {
 		return nil, err
 	}
 	var keys []string
-	for l := range strings.Lines(decodeText(value)) {
-		if l = strings.TrimSpace(l); l != "" {
+	text := decodeText(value)
+	if clean, err := sshkeys.Clean(text); err == nil { // invalid keys that are already stored do not prevent a start
+		text = clean
+	}
+	for l := range strings.Lines(text) {
+		if l = strings.TrimSpace(l); l != "" && l[0] != '#' {
 			keys = append(keys, l)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sshkeys"
 	"sauh.dev/sauh/internal/core/units"
 )
 
@@ -21,6 +22,9 @@ func Validate(key, value string) error {
 		return unknownKey(key)
 	}
 	if err := o.check(key, "", value); err != nil {
+		if sshkeys.HasPrivate(value) { // err quotes the value
+			return model.Invalidf(key, "%v", sshkeys.ErrPrivate)
+		}
 		return err
 	}
 	if o.kind != kindStructured {

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+
+	"sauh.dev/sauh/internal/core/sshkeys"
 )
 
 // checkFormat knows the formats that several methods share. Of any other it says nothing.
@@ -58,7 +60,7 @@ func checkID(format, value string) string {
 		}
 	case "urlencoded":
 		if !consistsOf(value, letters+digits+"-%_.!~*'()") {
-			return "invalid urlencoded string: " + value
+			return notURLEncoded(value)
 		}
 	}
 	return ""
@@ -118,4 +120,16 @@ func isUnicastMAC(s string) bool {
 		}
 	}
 	return len(parts) == 6 && consistsOf(parts[0][1:], "02468aceACE")
+}
+
+// notURLEncoded quotes only a value that starts like a public SSH key, because any other may be a private key.
+func notURLEncoded(value string) string {
+	switch {
+	case sshkeys.HasPrivate(value):
+		return sshkeys.ErrPrivate.Error()
+	case strings.HasPrefix(value, "ssh-") || strings.HasPrefix(value, "ecdsa-"):
+		line, _, _ := strings.Cut(value, "\n")
+		return "invalid urlencoded string: " + line
+	}
+	return "invalid urlencoded string: percent-encode the value, with %20 for spaces"
 }
