@@ -330,7 +330,7 @@ func (d Disk) serve(ctx context.Context, since storage.Mark, question string) (*
 		conn.Close()
 		return nil, err
 	}
-	return nbd.Open(conn, export, question)
+	return nbd.Open(ctx, conn, export, question)
 }
 
 // show has QEMU serve an export on a socket.

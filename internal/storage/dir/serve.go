@@ -50,7 +50,7 @@ func (d *Driver) serve(ctx context.Context, path string, f storage.Format) (*ser
 		}
 		return err
 	}
-	c, err := nbd.Open(conn, "")
+	c, err := nbd.Open(ctx, conn, "")
 	if err != nil {
 		err = errors.Join(err, cmd.Wait())
 		return nil, d.translate("open "+filepath.Base(path), said(err))

@@ -7,11 +7,15 @@ package nbd
 
 import (
 	"bufio"
+	"bytes"
+	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 )
 
@@ -55,22 +59,38 @@ const (
 	cmdStatus      = 7
 
 	chunkDone   = 1 << 0
+	chunkNone   = 0
 	chunkData   = 1
 	chunkHole   = 2
 	chunkStatus = 5
 	chunkErr    = 1 << 15
 )
 
-// maxReply bounds an answer, so that a server gone mad does not fill the memory: a block of data, or what Status lists.
-const maxReply = 4 * MaxRequest
+// Limits on what a server may send, so that a faulty one neither fills the memory nor keeps a call busy forever.
+const (
+	maxReply       = 4 * MaxRequest // bytes of one chunk: a block of data, or what Status lists
+	maxChunks      = 1 << 14        // of one reply; QEMU sends at most one per 512 bytes
+	maxOptionReply = 16 << 10       // bytes; the protocol's strings have at most 4096
+	maxOptionParts = 256            // replies to one option
+)
 
-// Conn is a connection to one export. It does one thing at a time and is not safe for concurrent use, but for Break. After an error that is no *Error it is of no use any more.
+var (
+	errMalformed = errors.New("malformed reply from the server")
+	errShort     = errors.New("the server's reply is too short")
+	errLong      = errors.New("the server's reply is too long")
+	errClosed    = fmt.Errorf("the server closed the connection: %w", io.ErrUnexpectedEOF)
+)
+
+// Conn is a connection to one export. It does one thing at a time and is not safe for concurrent use, except for Break.
+// After an error that is not an *Error, every request fails with that error.
 type Conn struct {
 	conn     net.Conn
 	r        *bufio.Reader
 	size     int64
 	contexts map[string]uint32
 	cookie   uint64
+	payload  bytes.Buffer // of the last chunk or option reply
+	broken   error
 }
 
 // Error is what a server says of a request that it could not carry out.
@@ -84,10 +104,15 @@ func (e *Error) Error() string {
 }
 
 // Open begins to use an export of the server at conn, which it then owns. contexts are those that Status will be asked for; one that the server does not have is an error.
-// The deadlines are conn's own.
-func Open(conn net.Conn, export string, contexts ...string) (*Conn, error) {
+// ctx applies to the handshake only; [Conn.Break] ends a later request.
+func Open(ctx context.Context, conn net.Conn, export string, contexts ...string) (*Conn, error) {
 	c := &Conn{conn: conn, r: bufio.NewReaderSize(conn, 64<<10), contexts: map[string]uint32{}}
-	if err := c.negotiate(export, contexts); err != nil {
+	stop := context.AfterFunc(ctx, c.Break)
+	err := c.negotiate(export, contexts)
+	if !stop() {
+		err = ctx.Err()
+	}
+	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("open NBD export %q: %w", export, err)
 	}
@@ -121,7 +146,7 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 			ask = append(ask, text(x)...)
 		}
 		err := c.option(optSetMeta, ask, func(kind uint32, data []byte) {
-			if kind == repMeta && len(data) > 4 {
+			if kind == repMeta && len(data) > 4 && slices.Contains(contexts, string(data[4:])) {
 				c.contexts[string(data[4:])] = binary.BigEndian.Uint32(data)
 			}
 		})
@@ -134,11 +159,16 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 			}
 		}
 	}
-	return c.option(optGo, append(text(export), 0, 0), func(kind uint32, data []byte) {
+	c.size = -1
+	err := c.option(optGo, append(text(export), 0, 0), func(kind uint32, data []byte) {
 		if kind == repInfo && len(data) >= 12 && binary.BigEndian.Uint16(data) == 0 {
-			c.size = int64(binary.BigEndian.Uint64(data[2:])) //nolint:gosec // a file's size
+			c.size = int64(binary.BigEndian.Uint64(data[2:])) //nolint:gosec // checked below
 		}
 	})
+	if err == nil && c.size < 0 {
+		err = errors.New("the server did not report a valid size")
+	}
+	return err
 }
 
 // text is a string as options have it.
@@ -155,7 +185,7 @@ func (c *Conn) option(which uint32, data []byte, tell func(kind uint32, data []b
 	if err := c.write(ask, data); err != nil {
 		return err
 	}
-	for {
+	for range maxOptionParts {
 		var reply struct {
 			Magic               uint64
 			Which, Kind, Length uint32
@@ -163,11 +193,11 @@ func (c *Conn) option(which uint32, data []byte, tell func(kind uint32, data []b
 		if err := c.read(&reply); err != nil {
 			return err
 		}
-		if reply.Magic != magicOptReply || reply.Which != which || reply.Length > maxReply {
-			return errors.New("malformed reply from the server")
+		if reply.Magic != magicOptReply || reply.Which != which {
+			return errMalformed
 		}
-		said := make([]byte, reply.Length)
-		if _, err := io.ReadFull(c.r, said); err != nil {
+		said, err := c.readPayload(reply.Length, maxOptionReply)
+		if err != nil {
 			return err
 		}
 		switch {
@@ -179,14 +209,16 @@ func (c *Conn) option(which uint32, data []byte, tell func(kind uint32, data []b
 			tell(reply.Kind, said)
 		}
 	}
+	return errLong
 }
 
-// Read fills p, at most MaxRequest, with what the image has at offset. zero: there is nothing but zeroes, and the server knew it.
+// Read fills p, at most MaxRequest, with what the image has at offset. zero reports that the server sent only holes.
 func (c *Conn) Read(p []byte, offset int64) (zero bool, err error) {
+	var got []Extent // relative to p; the server may send them in any order
 	zero = true
 	err = c.do(cmdRead, offset, int64(len(p)), nil, func(kind uint16, data []byte) error {
 		if kind != chunkData && kind != chunkHole {
-			return nil
+			return errMalformed
 		}
 		if len(data) < 8 {
 			return errShort
@@ -195,13 +227,14 @@ func (c *Conn) Read(p []byte, offset int64) (zero bool, err error) {
 		n := int64(len(data))
 		if kind == chunkHole {
 			if len(data) != 4 {
-				return errShort
+				return errMalformed
 			}
 			n = int64(binary.BigEndian.Uint32(data))
 		}
-		if at < 0 || n > int64(len(p)) || at > int64(len(p))-n {
+		if at < 0 || n == 0 || at > int64(len(p))-n {
 			return errors.New("the server sent data that was not requested")
 		}
+		got = append(got, Extent{Offset: at, Length: n})
 		if kind == chunkHole {
 			clear(p[at : at+n])
 			return nil
@@ -210,10 +243,24 @@ func (c *Conn) Read(p []byte, offset int64) (zero bool, err error) {
 		copy(p[at:], data)
 		return nil
 	})
-	return zero, err
+	if err == nil && !covers(got, int64(len(p))) { // the rest of p is not the image's content
+		err = c.fail(errors.New("the server's reply does not cover the requested range exactly once"))
+	}
+	return zero && err == nil, err
 }
 
-var errShort = errors.New("the server's reply is too short")
+// covers reports whether parts make up the range from 0 to length, without gaps or overlaps. It sorts them.
+func covers(parts []Extent, length int64) bool {
+	slices.SortFunc(parts, func(a, b Extent) int { return cmp.Compare(a.Offset, b.Offset) })
+	var end int64
+	for _, p := range parts {
+		if p.Offset != end {
+			return false
+		}
+		end += p.Length
+	}
+	return end == length
+}
 
 // Extent is a part of an image.
 type Extent struct {
@@ -222,23 +269,40 @@ type Extent struct {
 }
 
 // Status tells the flags of parts that begin at offset; together they may be shorter than length, but not empty. context is one that Open was given.
-func (c *Conn) Status(context string, offset, length int64) (all []Extent, err error) {
-	id, at := c.contexts[context], offset
-	err = c.do(cmdStatus, offset, min(length, 1<<30), nil, func(kind uint16, data []byte) error {
-		if kind != chunkStatus || len(data) < 4 || binary.BigEndian.Uint32(data) != id {
+func (c *Conn) Status(context string, offset, length int64) ([]Extent, error) {
+	id, ok := c.contexts[context]
+	if !ok {
+		return nil, fmt.Errorf("the NBD context %s was not negotiated", context)
+	}
+	var all []Extent
+	at, end := offset, offset+length
+	err := c.do(cmdStatus, offset, min(length, 1<<30), nil, func(kind uint16, data []byte) error {
+		if kind != chunkStatus || len(data)%8 != 4 {
+			return errMalformed
+		}
+		if binary.BigEndian.Uint32(data) != id {
 			return nil
 		}
-		for data = data[4:]; len(data) >= 8; data = data[8:] {
-			n := min(int64(binary.BigEndian.Uint32(data)), offset+length-at) // the last may go on beyond what was asked
+		if all != nil { // each context has one chunk, which starts at offset
+			return errMalformed
+		}
+		for data = data[4:]; len(data) > 0 && at < end; data = data[8:] {
+			n := min(int64(binary.BigEndian.Uint32(data)), end-at) // the last may extend beyond the request
+			if n == 0 {
+				return errMalformed
+			}
 			all = append(all, Extent{at, n, binary.BigEndian.Uint32(data[4:])})
 			at += n
 		}
 		return nil
 	})
-	if err == nil && at == offset {
-		err = errShort
+	if err == nil && all == nil {
+		err = c.fail(errShort)
 	}
-	return all, err
+	if err != nil {
+		return nil, err
+	}
+	return all, nil
 }
 
 // Write puts p, at most MaxRequest, at offset.
@@ -263,6 +327,9 @@ func (c *Conn) Flush() error { return c.do(cmdFlush, 0, 0, nil, nil) }
 
 // Close says goodbye. What was not flushed may be lost.
 func (c *Conn) Close() error {
+	if c.broken != nil {
+		return nil // closed already
+	}
 	c.cookie++
 	return errors.Join(c.request(cmdDisconnect, 0, 0, nil), c.conn.Close())
 }
@@ -280,29 +347,44 @@ func (c *Conn) request(command uint16, offset, length int64, data []byte) error 
 	}{magicRequest, 0, command, c.cookie, offset, uint32(length)}, data) //nolint:gosec // bounded by the callers
 }
 
-// do makes a request and tells each chunk of the answer.
-func (c *Conn) do(command uint16, offset, length int64, data []byte, tell func(kind uint16, data []byte) error) error {
+// fail closes a connection on which requests and replies may no longer be in step.
+func (c *Conn) fail(err error) error {
+	c.broken = err
+	c.Break()
+	return err
+}
+
+// do sends a request and passes each chunk of the reply to handle, which must not keep data. handle is nil if the reply
+// has no content.
+func (c *Conn) do(command uint16, offset, length int64, data []byte, handle func(uint16, []byte) error) error {
+	if c.broken != nil {
+		return c.broken
+	}
 	c.cookie++
 	if err := c.request(command, offset, length, data); err != nil {
-		return err
+		return c.fail(err)
 	}
 	var refused error
-	for {
+	for range maxChunks {
 		kind, last, chunk, err := c.chunk()
-		if err != nil {
-			return err
+		switch {
+		case err != nil:
+		case kind&chunkErr != 0:
+			refused = cmp.Or(refused, errorOf(chunk))
+		case kind == chunkNone && last && len(chunk) == 0:
+		case handle == nil:
+			err = errMalformed
+		default:
+			err = handle(kind, chunk)
 		}
-		if kind&chunkErr != 0 {
-			refused = errorOf(chunk)
-		} else if tell != nil {
-			if err := tell(kind, chunk); err != nil {
-				return err
-			}
+		if err != nil {
+			return c.fail(err)
 		}
 		if last {
 			return refused
 		}
 	}
+	return c.fail(errLong)
 }
 
 // chunk reads a part of an answer.
@@ -329,15 +411,12 @@ func (c *Conn) chunk() (kind uint16, last bool, data []byte, err error) {
 			Cookie      uint64
 			Length      uint32
 		}
-		if err = c.read(&head); err == nil && head.Length <= maxReply {
-			data = make([]byte, head.Length)
-			_, err = io.ReadFull(c.r, data)
-		} else if err == nil {
-			err = errors.New("the server's reply is too long")
+		if err = c.read(&head); err == nil {
+			data, err = c.readPayload(head.Length, maxReply)
 		}
 		kind, cookie, last = head.Kind, head.Cookie, head.Flags&chunkDone != 0
 	default:
-		err = errors.New("malformed reply from the server")
+		err = errMalformed
 	}
 	if err == nil && cookie != c.cookie {
 		err = errors.New("the server's reply does not match the request")
@@ -357,7 +436,26 @@ func errorOf(chunk []byte) error {
 	return e
 }
 
-func (c *Conn) read(v any) error { return binary.Read(c.r, binary.BigEndian, v) }
+func (c *Conn) read(v any) error { return notEOF(binary.Read(c.r, binary.BigEndian, v)) }
+
+// readPayload reads length bytes, which are valid until the next call. Memory is allocated as they arrive, not as the
+// server announces them.
+func (c *Conn) readPayload(length, limit uint32) ([]byte, error) {
+	if length > limit {
+		return nil, errLong
+	}
+	c.payload.Reset()
+	_, err := io.CopyN(&c.payload, c.r, int64(length))
+	return c.payload.Bytes(), notEOF(err)
+}
+
+// notEOF keeps callers from taking a lost connection for the end of the image.
+func notEOF(err error) error {
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return errClosed
+	}
+	return err
+}
 
 // write sends all in one piece.
 func (c *Conn) write(v any, data ...[]byte) error {

@@ -142,7 +142,8 @@ func (d *Direct) explain(volid string, err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, io.EOF), errors.As(err, &broken):
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled), errors.Is(err, io.EOF),
+		errors.Is(err, io.ErrUnexpectedEOF), errors.As(err, &broken):
 		return storage.Away("storage %s is not responding: %v", d.cfg.Name, err)
 	case !errors.As(err, &path):
 		return err

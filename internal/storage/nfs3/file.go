@@ -34,7 +34,7 @@ func (f *File) ReadAt(p []byte, at int64) (n int, err error) {
 		r.uint32() // how much, which the data says itself
 		end := r.uint32() != 0
 		data := r.opaque()
-		if r.bad || len(data) == 0 && !end {
+		if r.bad || len(data) > int(want) || len(data) == 0 && !end {
 			return n, pathError("read", f.name, errReply)
 		}
 		n += copy(p[n:], data)

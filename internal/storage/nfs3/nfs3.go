@@ -52,6 +52,8 @@ const (
 	maxNames = 1 << 18
 	// maxName is the longest name that Linux knows, in bytes.
 	maxName = 255
+	// maxHandle is NFS3_FHSIZE, in bytes.
+	maxHandle = 64
 )
 
 var (
@@ -94,6 +96,11 @@ func Dial(ctx context.Context, server, export string) (*FS, error) {
 	if err != nil {
 		return nil, err
 	}
+	return c.open(ctx, at, export)
+}
+
+// open asks for the server's transfer sizes. It closes c if it fails.
+func (c *conn) open(ctx context.Context, at handle, export string) (*FS, error) {
 	f := &FS{conn: c, root: at}
 	r, err := f.call(ctx, procFSInfo, xdr(nil).opaque(at))
 	if err != nil {
@@ -120,6 +127,10 @@ func mount(ctx context.Context, server string, port uint32, export string) (hand
 		return nil, err
 	}
 	defer c.Close()
+	return c.mount(ctx, export)
+}
+
+func (c *conn) mount(ctx context.Context, export string) (handle, error) {
 	r, err := c.call(ctx, programMount, 3, mountMNT, xdr(nil).opaque([]byte(export)))
 	if err != nil {
 		return nil, err
@@ -127,7 +138,7 @@ func mount(ctx context.Context, server string, port uint32, export string) (hand
 	if status := r.uint32(); status != 0 {
 		return nil, pathError("mount", export, errorOf(status))
 	}
-	if h := r.opaque(); !r.bad {
+	if h := r.handle(); !r.bad {
 		return h, nil
 	}
 	return nil, errReply
@@ -140,6 +151,10 @@ func portsOf(ctx context.Context, server string, programs ...uint32) ([]uint32, 
 		return nil, err
 	}
 	defer c.Close()
+	return c.ports(ctx, programs...)
+}
+
+func (c *conn) ports(ctx context.Context, programs ...uint32) ([]uint32, error) {
 	var ports []uint32
 	for _, program := range programs {
 		r, err := c.call(ctx, programPorts, 2, portsGet, xdr(nil).uint32(program, 3, protocolTCP, 0))
@@ -216,7 +231,7 @@ func (f *FS) find(ctx context.Context, name string) (h handle, info Info, err er
 		if err != nil {
 			return nil, info, err
 		}
-		h = r.opaque()
+		h = r.handle()
 		var known bool
 		if info, known = r.attributes(); r.bad || !known {
 			return nil, info, errReply

@@ -1,6 +1,7 @@
 package nfs3
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -18,10 +19,13 @@ const (
 	authUnix     = 1
 	// maxReply bounds an answer, in bytes: data and what stands around it.
 	maxReply = maxData + 64<<10
+	// maxFragments bounds the pieces of an answer, which may be empty. Servers send one, or one per 8 KiB.
+	maxFragments = 4096
 )
 
 var (
 	errReply  = errors.New("malformed reply from the server")
+	errClosed = fmt.Errorf("the server closed the connection: %w", io.ErrUnexpectedEOF)
 	errNoFile = errors.New("not a regular file")
 )
 
@@ -84,24 +88,32 @@ func (c *conn) exchange(head, args xdr) (*reply, error) {
 	if _, err := (&net.Buffers{xdr(nil).uint32(lastFragment | size), head, args}).WriteTo(c.Conn); err != nil {
 		return nil, err
 	}
-	var all []byte
-	for {
+	var all bytes.Buffer // grows as data arrives, not as the server announces it
+	for range maxFragments {
 		var mark uint32
 		if err := binary.Read(c.Conn, binary.BigEndian, &mark); err != nil {
-			return nil, err
+			return nil, notEOF(err)
 		}
 		n := int(mark &^ lastFragment)
-		if n > maxReply-len(all) {
+		if n > maxReply-all.Len() {
 			return nil, errReply
 		}
-		all = append(all, make([]byte, n)...)
-		if _, err := io.ReadFull(c.Conn, all[len(all)-n:]); err != nil {
-			return nil, err
+		if _, err := io.CopyN(&all, c.Conn, int64(n)); err != nil {
+			return nil, notEOF(err)
 		}
 		if mark&lastFragment != 0 {
-			return &reply{left: all}, nil
+			return &reply{left: all.Bytes()}, nil
 		}
 	}
+	return nil, errReply
+}
+
+// notEOF keeps the callers of [File.ReadAt] from taking a lost connection for the end of the file.
+func notEOF(err error) error {
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+		return errClosed
+	}
+	return err
 }
 
 // accepted reads what stands before a procedure's own answer.

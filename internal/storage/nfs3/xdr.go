@@ -3,6 +3,7 @@ package nfs3
 import (
 	"encoding/binary"
 	"io/fs"
+	"strings"
 	"time"
 )
 
@@ -69,6 +70,13 @@ func (r *reply) opaque() []byte {
 	return b
 }
 
+// handle reads a file handle, which the client sends back in later calls.
+func (r *reply) handle() handle {
+	h := r.opaque()
+	r.bad = r.bad || len(h) == 0 || len(h) > maxHandle
+	return h
+}
+
 // The types of files.
 const (
 	typeFile = 1
@@ -114,7 +122,8 @@ func (r *reply) entries(cookie uint64) (all []Info, next uint64, end bool) {
 		cookie = r.uint64()
 		i, _ := r.attributes()
 		i.Name = name
-		r.bad = r.bad || len(name) > maxName
+		// Callers join the name to the directory's path, so it must not lead anywhere else.
+		r.bad = r.bad || name == "" || len(name) > maxName || strings.ContainsAny(name, "/\x00")
 		if r.uint32() != 0 {
 			r.opaque()
 		}
