@@ -52,7 +52,8 @@ func (p *Program) Run(ctx context.Context, args []string) int {
 	env.Stdout = output.Colored(env.Stdout, env.Getenv)
 	env.Dispatch = p.dispatch
 	root := p.root()
-	root.SetArgs(pve.CalledAs(p.Name, args))
+	args, ambiguous := pve.Expand(root, pve.CalledAs(p.Name, args))
+	root.SetArgs(args)
 	root.SetIn(env.Stdin) // for the agent's children, which end with their input and not with a signal
 	env.Stdin = command.CancelableReader(ctx, env.Stdin)
 	root.SetOut(env.Stdout)
@@ -67,7 +68,10 @@ func (p *Program) Run(ctx context.Context, args []string) int {
 		}
 		help(cmd, args)
 	})
-	err := cmp.Or(root.ExecuteContext(ctx), noTopic)
+	err := ambiguous
+	if err == nil {
+		err = cmp.Or(root.ExecuteContext(ctx), noTopic)
+	}
 	var program command.ExitStatus
 	switch {
 	case err == nil:

@@ -9,8 +9,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/url"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -20,6 +20,7 @@ import (
 
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/schema"
 )
@@ -46,6 +47,9 @@ type pveCommand struct {
 	call    string
 	short   string
 	example string // its arguments
+	// options are the options that the command has in Proxmox VE apart from the parameters of call, with a question
+	// mark after each boolean: "format target-disk dryrun?". They are accepted as prefixes and in any letter case.
+	options string
 	// own are options that the command keeps to itself.
 	own []string
 	// renamed are options that the API calls otherwise.
@@ -70,7 +74,7 @@ type pveRun struct {
 	cmd    *cobra.Command
 	params url.Values
 	own    url.Values // options that the API does not see
-	rest   []string   // what stands behind --
+	rest   []string   // the arguments for a last name in args that ends in "..."
 	method func() *schema.Method
 }
 
@@ -140,22 +144,25 @@ func newCommand(env *command.Env, p pveCommand, path, name string) *cobra.Comman
 		cmd.Long = fmt.Sprintf("%s.\n\nPass the parameters of this Proxmox VE API call as --NAME VALUE:\n  %s", p.short, method)
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if len(args) > 0 && slices.Contains([]string{"--help", "-h", "-help", "-?"}, args[0]) {
+		if len(args) > 0 && slices.Contains([]string{"--help", "-h", "-help", "-?"}, args[0]) ||
+			len(args) > 1 && args[len(args)-1] == "--help" && !slices.ContainsFunc(args[:len(args)-1], isDashed) {
 			return cmd.Help()
 		}
 		if p.refuse != "" {
 			return errors.New(p.refuse)
-		}
-		if p.as != "" {
-			return env.Dispatch(cmd.Context(), append(strings.Fields(p.as), args...)...)
 		}
 		return runPVE(env, cmd, p, args)
 	}
 	return cmd
 }
 
+func isDashed(arg string) bool { return strings.HasPrefix(arg, "-") }
+
 func runPVE(env *command.Env, cmd *cobra.Command, p pveCommand, args []string) error {
 	r := &pveRun{ctx: cmd.Context(), env: env, cmd: cmd, own: url.Values{}, method: p.method(args)}
+	if p.as != "" {
+		return r.runNative(p, args)
+	}
 	if err := r.read(p, args); err != nil {
 		return err
 	}
@@ -199,29 +206,87 @@ func (r *pveRun) format() (*pveFormat, error) {
 			r.params.Del(name)
 		}
 	}
+	if pveBool(r.params.Get("human-readable")) == "0" { // values are always printed as the API returns them
+		r.params.Del("human-readable")
+	}
 	return p, p.check(r.cmd)
+}
+
+// parse reads a command line. Its errors refer to the command's help.
+func (r *pveRun) parse(set optionSet, p pveCommand, args []string) (commandLine, error) {
+	line, err := set.parse(args, p.renamed)
+	var last noValue
+	switch {
+	case errors.As(err, &last) && !last.known && (r.method() != nil || p.options != "" || p.as != ""):
+		return line, r.unknown(last.name)
+	case err != nil:
+		return line, command.UsageError(r.cmd, "%s", err)
+	}
+	return line, nil
+}
+
+// readIndirect fills in the values that are not on the command line: passwords and the contents of files.
+func (r *pveRun) readIndirect(prompts []string) error {
+	for _, name := range prompts {
+		password, err := r.newPassword()
+		if err != nil {
+			return err
+		}
+		r.params.Set(name, password)
+	}
+	if r.params.Has("sshkeys") {
+		keys, err := readSSHKeys(r.params.Get("sshkeys"))
+		r.params.Set("sshkeys", keys)
+		return err
+	}
+	return nil
+}
+
+// newPassword reads a password from standard input, twice if that is a terminal.
+func (r *pveRun) newPassword() (string, error) {
+	password, err := r.env.ReadSecret("new password")
+	if _, tty := output.Terminal(r.env.Stdin); err != nil || !tty {
+		return password, err
+	}
+	again, err := r.env.ReadSecret("password confirmation")
+	if err == nil && again != password {
+		err = errors.New("passwords do not match; nothing was changed")
+	}
+	return password, err
+}
+
+// runNative runs the native command that p is an alias for, with its options in their full spelling.
+func (r *pveRun) runNative(p pveCommand, args []string) error {
+	native := strings.Fields(p.as)
+	target, _, err := r.cmd.Root().Find(native)
+	if err != nil {
+		return err
+	}
+	line, err := r.parse(append(optionSet{}.withFlags(target), p.optionsOf(nil)...), p, args)
+	if err != nil {
+		return err
+	}
+	native = append(native, line.words...)
+	for _, name := range slices.Sorted(maps.Keys(line.options)) {
+		flag := target.Flags().Lookup(name)
+		if flag == nil {
+			return r.unknown(name)
+		}
+		for _, value := range line.options[name] {
+			native = append(native, "--"+name+"="+cmp.Or(value, flag.NoOptDefVal))
+		}
+	}
+	return r.env.Dispatch(r.ctx, slices.Concat(native, []string{"--"}, line.rest)...)
 }
 
 // read takes the words of a command line apart.
 func (r *pveRun) read(p pveCommand, args []string) error {
-	words, options, rest, err := pveOptions(args, p.switches(r.method), p.args != pveshPath)
-	var last noValue
-	if errors.As(err, &last) {
-		if !p.takes(r.method(), string(last)) {
-			return r.unknown(string(last))
-		}
-		return command.UsageError(r.cmd, "%s", err)
-	}
+	line, err := r.parse(p.optionsOf(r.method()), p, args)
 	if err != nil {
 		return err
 	}
-	r.params, r.rest = options, rest
-	for from, to := range p.renamed {
-		if values, ok := r.params[from]; ok {
-			delete(r.params, from)
-			r.params[to] = append(r.params[to], values...)
-		}
-	}
+	r.params = line.options
+	words := slices.Concat(line.words, line.rest)
 	for _, name := range p.own {
 		if values, ok := r.params[name]; ok {
 			delete(r.params, name)
@@ -232,6 +297,11 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 		return command.UsageError(r.cmd, "%s only prints JSON: --output-format must be json or json-pretty, not %q", r.cmd.CommandPath(), format)
 	}
 	names := strings.Fields(p.args)
+	if last := len(names) - 1; last >= 0 && strings.HasSuffix(names[last], "...") {
+		if names = names[:last]; len(words) > last {
+			words, r.rest = words[:last], words[last:]
+		}
+	}
 	for i, name := range names {
 		optional := strings.HasPrefix(name, "[")
 		name = strings.Trim(name, "[].")
@@ -247,12 +317,10 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 	if len(words) > len(names) {
 		return command.UsageError(r.cmd, "%s does not take the argument %q", r.cmd.CommandPath(), words[len(names)])
 	}
-	return nil
-}
-
-// takes says whether there is an option, as far as the schema knows.
-func (p pveCommand) takes(m *schema.Method, name string) bool {
-	return m == nil || m.Param(cmp.Or(p.renamed[name], name)) != nil || slices.Contains(p.own, name) || p.columns != nil && name == "output-format"
+	if p.args == pveshPath {
+		return nil
+	}
+	return r.readIndirect(line.prompts)
 }
 
 // method finds what the schema says of the command's method, nil for nothing.
@@ -264,67 +332,13 @@ func (p pveCommand) method(args []string) func() *schema.Method {
 		verb, path, _ := strings.Cut(p.call, " ")
 		path, _, _ = strings.Cut(path, "?")
 		if path == pveshPath && len(args) > 0 {
-			path = args[0]
+			path = args[max(slices.IndexFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "/") }), 0)]
+			if !isDashed(args[0]) {
+				path = args[0]
+			}
 		}
 		return schema.Load().Find(verb, command.PathSegments(path))
 	})
-}
-
-// switches says which options are yes or no, so that their value may be left out: the schema knows those of a method, and the programs have a few of their own.
-func (p pveCommand) switches(method func() *schema.Method) func(name string) bool {
-	return func(name string) bool {
-		if method() != nil {
-			if param := method().Param(cmp.Or(p.renamed[name], name)); param != nil {
-				return param.Switch()
-			}
-		}
-		return slices.Contains([]string{"dryrun", "noborder", "noheader", "quiet", "returns", "synchronous", "verbose"}, name)
-	}
-}
-
-// noValue is the error for an option at the end that has none; it may be a switch that there is not.
-type noValue string
-
-func (name noValue) Error() string { return "--" + string(name) + " needs a value" }
-
-// pveOptions reads options as Proxmox VE does: --name value, --name=value, -name value, and a switch alone is yes.
-// files says whether values that are long are given as files.
-func pveOptions(args []string, switches func(string) bool, files bool) (words []string, options url.Values, rest []string, err error) {
-	options = url.Values{}
-	for i := 0; i < len(args); i++ {
-		if args[i] == "--" {
-			return words, options, args[i+1:], nil
-		}
-		name, value, given := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(args[i], "-"), "-"), "=")
-		if !strings.HasPrefix(args[i], "-") || name == "" || name[0] >= '0' && name[0] <= '9' { // -1G is a size
-			words = append(words, args[i])
-			continue
-		}
-		isSwitch := switches(name)
-		isNext := i+1 < len(args)
-		switch {
-		case given:
-		case isSwitch && !(isNext && slices.Contains([]string{"0", "1"}, pveBool(args[i+1]))):
-			value = "1"
-		case isNext:
-			i++
-			value = args[i]
-		default:
-			return nil, nil, nil, noValue(name)
-		}
-		if isSwitch {
-			value = pveBool(value)
-		}
-		if name == "sshkeys" && files { // of which the API takes the text
-			text, err := os.ReadFile(value)
-			if err != nil {
-				return nil, nil, nil, fmt.Errorf("--sshkeys: %w", err)
-			}
-			value = strings.ReplaceAll(url.QueryEscape(strings.TrimSpace(string(text))), "+", "%20")
-		}
-		options.Add(name, value)
-	}
-	return words, options, nil, nil
 }
 
 // call carries out a method. Parameters that its path names are taken out of the others.

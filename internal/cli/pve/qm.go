@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,11 +15,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 )
 
 func qmCommand(env *command.Env) *cobra.Command {
@@ -44,20 +41,18 @@ func qmCommand(env *command.Env) *cobra.Command {
 		{name: "disk resize", old: "resize", args: "VMID DISK SIZE", call: "PUT " + guest + "/resize", short: "Grow a disk", example: "100 scsi0 +4G"},
 		{name: "disk move", old: "move-disk move_disk", args: "VMID DISK [STORAGE]", call: "POST " + guest + "/move_disk", short: "Move a disk to another storage", example: "100 scsi0 nas --delete"},
 		{name: "disk unlink", old: "unlink", args: "VMID", call: "PUT " + guest + "/unlink", short: "Detach disks from a guest", example: "100 --idlist scsi1"},
-		{name: "disk rescan", old: "rescan", do: rescanDisks, short: "Rescan volumes and update disk sizes for one or all guests on this node", example: "--vmid 100"},
-		{name: "disk import", old: "importdisk", args: "VMID SOURCE STORAGE", do: importDisk, short: "Import a disk image into a guest", example: "100 debian-12.qcow2 nas"},
+		{name: "disk rescan", old: "rescan", options: "vmid dryrun?", do: rescanDisks, short: "Rescan volumes and update disk sizes for one or all guests on this node", example: "--vmid 100"},
 		{name: "sendkey", args: "VMID KEY", call: "PUT " + guest + "/sendkey", short: "Send a key to a guest", example: "100 ctrl-alt-delete"},
 		{name: "terminal", as: "vm console", args: "VMID", short: "Attach to a guest's serial console (Ctrl-] to detach)", example: "100"},
 		{name: "monitor", args: "VMID", do: qmMonitor, short: "Run QEMU monitor commands from standard input", example: "100"},
-		{name: "wait", args: "VMID", do: qmWait, short: "Wait until a guest is stopped", example: "100 --timeout 60"},
+		{name: "wait", args: "VMID", options: "timeout", do: qmWait, short: "Wait until a guest is stopped", example: "100 --timeout 60"},
 		{name: "guest cmd", old: "agent", args: "VMID COMMAND", do: guestCommand, short: "Run a guest agent command", example: "100 ping"},
-		{name: "guest exec", args: "VMID", do: guestExec, short: "Run a command in a guest", example: "100 -- uname -a"},
+		{name: "guest exec", args: "VMID COMMAND...", options: "synchronous? timeout pass-stdin?", do: guestExec, short: "Run a command in a guest", example: "100 -- uname -a"},
 		{name: "guest exec-status", args: "VMID PID", call: "GET " + guest + "/agent/exec-status", short: "Show the status of a command started in a guest", example: "100 1234", show: showJSON},
 		{name: "guest passwd", args: "VMID USERNAME", do: guestPassword, short: "Set a user's password in a guest (from the terminal or standard input)", example: "100 root"},
 		{name: "cloudinit dump", args: "VMID TYPE", call: "GET " + guest + "/cloudinit/dump", short: "Show the generated cloud-init data: user, network or meta", example: "100 user", show: showText},
 		{name: "cloudinit update", args: "VMID", call: "PUT " + guest + "/cloudinit", short: "Regenerate the cloud-init drive", example: "100"},
 		{name: "showcmd", refuse: "the QEMU command line is only generated when the guest starts; for a running guest, run 'ps' on its node"},
-		{name: "importovf", args: "VMID MANIFEST STORAGE", do: importOVF, short: "Create a guest from an OVF or OVA appliance", example: "100 appliance.ovf nas"},
 	}
 	for verb, short := range map[string]string{
 		"start": "Start a guest", "stop": "Stop a guest immediately", "shutdown": "Shut down a guest gracefully", "reboot": "Reboot a guest",
@@ -65,7 +60,7 @@ func qmCommand(env *command.Env) *cobra.Command {
 	} {
 		list = append(list, pveCommand{name: verb, args: "VMID", call: "POST " + guest + "/status/" + verb, short: short, example: "100"})
 	}
-	return pveProgram(env, "qm", "Manage guests (Proxmox VE-compatible)", "start 100", list)
+	return pveProgram(env, "qm", "Manage guests (Proxmox VE-compatible)", "start 100", append(list, importCommands()...))
 }
 
 func showQMList(r *pveRun, data json.RawMessage) error {
@@ -376,66 +371,4 @@ func (r *pveRun) oneOrAll() ([]model.Guest, error) {
 	}
 	guests, err := r.c.Guests(r.ctx)
 	return slices.DeleteFunc(guests, func(g model.Guest) bool { return g.Node != st.Local }), err
-}
-
-// importDisk leaves the new disk unused, as Proxmox VE does, unless --target-disk says where it goes: it is plugged in at a free place and taken out again.
-func importDisk(r *pveRun) error {
-	if err := r.allowed("vmid", "source", "storage", "format", "target-disk"); err != nil {
-		return err
-	}
-	g, err := r.guest()
-	if err != nil {
-		return err
-	}
-	if g.Status != "stopped" && !r.params.Has("target-disk") {
-		return fmt.Errorf("guest %s is running; specify where to attach the disk, such as --target-disk scsi1, or stop the guest", g.VMID)
-	}
-	before, err := r.c.GuestConfig(r.ctx, g.Node, g.VMID, false)
-	if err != nil {
-		return err
-	}
-	disk := r.params.Get("target-disk")
-	for n := 30; disk == ""; n-- {
-		if name := fmt.Sprintf("scsi%d", n); before.Values[name] == "" {
-			disk = name
-		}
-	}
-	source := r.params.Get("source")
-	if !strings.Contains(source, ":") { // a file, and no volume of a storage
-		if source, err = filepath.Abs(source); err != nil {
-			return err
-		}
-	}
-	value := r.params.Get("storage") + ":0,import-from=" + source
-	if format := r.params.Get("format"); format != "" {
-		value += ",format=" + format
-	}
-	upid, err := r.c.BeginEdit(r.ctx, g.Node, g.VMID, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{disk: value}}})
-	if err != nil {
-		return err
-	}
-	if err := r.env.WaitTask(r.ctx, r.c, upid, "import of "+source, nil); err != nil {
-		return err
-	}
-	if !r.params.Has("target-disk") {
-		if err := r.c.EditGuest(r.ctx, g.Node, g.VMID, api.GuestEdit{Edit: pending.Edit{Delete: []string{disk}}}); err != nil {
-			return fmt.Errorf("the disk was imported as %s, but could not be detached: %w", disk, err)
-		}
-	}
-	return r.sayImported(g, before)
-}
-
-// sayImported names what the configuration has now and did not have before.
-func (r *pveRun) sayImported(g model.Guest, before api.GuestConfig) error {
-	after, err := r.c.GuestConfig(r.ctx, g.Node, g.VMID, false)
-	if err != nil {
-		return err
-	}
-	for _, key := range slices.Sorted(maps.Keys(after.Values)) {
-		if volume, _, _ := strings.Cut(after.Values[key], ","); strings.Contains(volume, ":") && before.Values[key] != after.Values[key] {
-			r.env.Say("%s: successfully imported disk '%s'", key, volume)
-			return nil
-		}
-	}
-	return errors.New("the image was imported, but the guest configuration does not reference the disk; run 'sauh vm disk rescan' to add it")
 }
