@@ -46,6 +46,9 @@ type Process interface {
 	// Cloned is what NoteCloned has noted last, by this agent or an earlier one.
 	Cloned() bool
 	NoteCloned(is bool) error
+	// ClonePaused is what NoteClonePaused has noted last.
+	ClonePaused() bool
+	NoteClonePaused(is bool) error
 	Mover
 }
 
@@ -94,8 +97,6 @@ const (
 	snapTimeout = 10 * time.Minute
 	// copyPatience is how long the copy of a disk may stand still. qemu-img tells of each hundredth, and QEMU may clear a volume first, of which it tells nothing.
 	copyPatience = 6 * time.Hour
-	// backupTimeout bounds what QEMU copies for a clone, of which nobody hears how far it is: 16 TiB at 30 MiB/s.
-	backupTimeout = 7 * 24 * time.Hour
 )
 
 // disk is one disk that a guest may write.

@@ -23,6 +23,9 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 		}
 	}
 	if p != nil && p.Cloned() {
+		if err := (machine{p}).resumeAfterClone(ctx); err != nil {
+			return err
+		}
 		if p.Spec().GuestAgent {
 			thaw(ctx, p, logf)
 		}

@@ -35,6 +35,8 @@ func (g fakeGuest) Cloned() bool { return g.cloned }
 
 func (g fakeGuest) NoteCloned(bool) error { return nil }
 
+func (g fakeGuest) ClonePaused() bool { return false }
+
 // fakeGuests has one.
 type fakeGuests struct {
 	disks.Guests

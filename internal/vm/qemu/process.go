@@ -46,6 +46,8 @@ type Process struct {
 	move *Move
 	// cloned is what Cloned says.
 	cloned bool
+	// clonePaused is what ClonePaused says.
+	clonePaused bool
 }
 
 // Facts are what is known of a process since its start.
@@ -71,7 +73,7 @@ func watch(st state, conn *qmp.Conn, reap func()) (*Process, error) {
 		_ = pidfd.Close()
 		return nil, fmt.Errorf("process %d: %w", facts.PID, os.ErrProcessDone)
 	}
-	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, cloned: st.Cloned, facts: facts, pidfd: pidfd, done: make(chan struct{}), dialing: make(chan struct{}, 1), conn: conn}
+	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, cloned: st.Cloned, clonePaused: st.ClonePaused, facts: facts, pidfd: pidfd, done: make(chan struct{}), dialing: make(chan struct{}, 1), conn: conn}
 	p.wg.Go(func() {
 		if pidfd.Wait() == nil {
 			p.endOthers()
@@ -117,10 +119,20 @@ func (p *Process) NoteCloned(is bool) error {
 	return p.write(st)
 }
 
+// ClonePaused reports whether a clone has paused the guest and must resume it.
+func (p *Process) ClonePaused() bool { return p.state().ClonePaused }
+
+// NoteClonePaused records that, for later agents too.
+func (p *Process) NoteClonePaused(is bool) error {
+	st := p.state()
+	st.ClonePaused = is
+	return p.write(st)
+}
+
 func (p *Process) state() state {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return state{p.spec, p.facts, p.changing, p.move, p.cloned}
+	return state{p.spec, p.facts, p.changing, p.move, p.cloned, p.clonePaused}
 }
 
 func (p *Process) write(st state) error {
@@ -129,7 +141,7 @@ func (p *Process) write(st state) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.spec, p.changing, p.move, p.cloned = st.Spec, st.Changing, st.Move, st.Cloned
+	p.spec, p.changing, p.move, p.cloned, p.clonePaused = st.Spec, st.Changing, st.Move, st.Cloned, st.ClonePaused
 	return nil
 }
 

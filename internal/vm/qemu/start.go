@@ -43,6 +43,8 @@ type state struct {
 	Move     *Move  `json:"move,omitempty"`
 	// Cloned: a clone of the guest while it runs may have left something in the machine.
 	Cloned bool `json:"cloned,omitempty"`
+	// ClonePaused is set while a clone keeps the guest paused.
+	ClonePaused bool `json:"clone_paused,omitempty"`
 }
 
 // Start runs QEMU detached: in a session of its own, as the guest's user with no way back, inside

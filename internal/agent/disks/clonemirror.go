@@ -1,0 +1,182 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// finalBytes is how much may be left to copy when the guest is paused for the end of a clone.
+const finalBytes = 16 << 20
+
+// cloneJob is a block job that fills a clone's volume.
+type cloneJob struct {
+	ID     string `json:"device"`
+	Status string `json:"status"`
+	Ready  bool   `json:"ready"`
+	Done   int64  `json:"offset"`
+	Total  int64  `json:"len"`
+	Error  string `json:"error"`
+}
+
+func (j cloneJob) ended() bool { return j.Status == "concluded" }
+
+func (m machine) cloneJobs(ctx context.Context) ([]cloneJob, error) {
+	var all []cloneJob
+	err := m.do(ctx, "query-block-jobs", nil, &all)
+	return slices.DeleteFunc(all, func(j cloneJob) bool { return !strings.HasPrefix(j.ID, cloneNode) }), err
+}
+
+// mirror fills all targets with their disks as they are at its end, while hold keeps the guest's file systems
+// consistent. dropClones must follow.
+func (m machine) mirror(ctx context.Context, all []target, hold func() (end func()), logf Logf) error {
+	for _, t := range all {
+		err := m.do(ctx, "blockdev-mirror", map[string]any{
+			"job-id": t.node, "device": m.nodeOf(t.disk.volume), "target": t.node, "sync": "full", "auto-dismiss": false,
+		}, nil)
+		if err != nil {
+			return fmt.Errorf("%s: %w", t.key, err)
+		}
+	}
+	if _, err := m.awaitMirrors(ctx, all, fillPace, caughtUp); err != nil {
+		return err
+	}
+	thaw := hold()
+	jobs, err := m.finishMirrors(ctx, all)
+	thaw()
+	for i, j := range jobs {
+		logf("%s: %s copied", all[i].key, units.FormatBytes(j.Total))
+	}
+	return err
+}
+
+func caughtUp(j cloneJob) bool { return j.Ready && j.Total-j.Done <= finalBytes }
+
+// awaitMirrors returns the jobs of the targets, in their order, when all are in the wanted state. It fails if one fails.
+func (m machine) awaitMirrors(ctx context.Context, all []target, pace time.Duration, wanted func(cloneJob) bool) ([]cloneJob, error) {
+	for {
+		found, err := m.cloneJobs(ctx)
+		if err != nil {
+			return nil, err
+		}
+		var jobs []cloneJob
+		var done, total int64
+		for _, t := range all {
+			i := slices.IndexFunc(found, func(j cloneJob) bool { return j.ID == t.node })
+			if i < 0 {
+				return nil, fmt.Errorf("%s: QEMU has dropped the copy", t.key)
+			}
+			j := found[i]
+			if j.Error != "" {
+				return nil, fmt.Errorf("%s: copy failed: %s", t.key, j.Error)
+			}
+			jobs, done, total = append(jobs, j), done+j.Done, total+j.Total
+		}
+		storage.Progress(ctx, done, total)
+		if !slices.ContainsFunc(jobs, func(j cloneJob) bool { return !wanted(j) }) {
+			return jobs, nil
+		}
+		if err := sleep(ctx, pace); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// finishMirrors pauses the guest while QEMU writes the rest, so that all copies show the same moment.
+func (m machine) finishMirrors(ctx context.Context, all []target) (jobs []cloneJob, err error) {
+	if _, err := m.awaitMirrors(ctx, all, pollPace, caughtUp); err != nil { // freezing wrote the guest's caches out
+		return nil, err
+	}
+	short, cancel := context.WithTimeout(ctx, quick)
+	defer cancel()
+	status, err := m.status(short)
+	if err != nil {
+		return nil, err
+	}
+	if status == "running" {
+		if err := m.NoteClonePaused(true); err != nil {
+			return nil, err
+		}
+		defer func() { err = errors.Join(err, m.resumeAfterClone(ctx)) }()
+		if err := m.do(short, "stop", nil, nil); err != nil {
+			return nil, err
+		}
+	}
+	for _, t := range all { // without "force", a mirror that is ready completes its copy, and the guest keeps its own disk
+		if err := m.do(short, "block-job-cancel", map[string]string{"device": t.node}, nil); err != nil {
+			return nil, fmt.Errorf("%s: %w", t.key, err)
+		}
+	}
+	jobs, err = m.awaitMirrors(short, all, pollPace, cloneJob.ended)
+	if err != nil && short.Err() != nil && ctx.Err() == nil {
+		err = fmt.Errorf("the clone's storage did not take the last writes within %s; check it and clone again", quick)
+	}
+	return jobs, err
+}
+
+// resumeAfterClone resumes a guest that a clone has paused. It may be called again.
+func (m machine) resumeAfterClone(ctx context.Context) error {
+	if !m.ClonePaused() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
+	defer cancel()
+	if err := m.do(ctx, "cont", nil, nil); err != nil {
+		return err
+	}
+	return m.NoteClonePaused(false)
+}
+
+// dropClones ends the copies for clones that are under way, and closes their volumes. It may be called again.
+func (m machine) dropClones(ctx context.Context) error {
+	if err := m.resumeAfterClone(ctx); err != nil {
+		return err
+	}
+	ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
+	defer stop()
+	if err := m.dropCloneJobs(ctx); err != nil {
+		return err
+	}
+	var nodes []struct {
+		Name string `json:"node-name"`
+	}
+	if err := m.do(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &nodes); err != nil {
+		return err
+	}
+	for _, n := range nodes {
+		if strings.HasPrefix(n.Name, cloneNode) {
+			if err := m.do(ctx, "blockdev-del", map[string]string{"node-name": n.Name}, nil); err != nil {
+				return err
+			}
+		}
+	}
+	return m.NoteCloned(false)
+}
+
+// dropCloneJobs returns when all jobs of clones are gone.
+func (m machine) dropCloneJobs(ctx context.Context) error {
+	ctx, stop := context.WithTimeout(ctx, quick)
+	defer stop()
+	for {
+		jobs, err := m.cloneJobs(ctx)
+		if err != nil || len(jobs) == 0 {
+			return err
+		}
+		for _, j := range jobs { // a job may have changed its state meanwhile; the next round shows that
+			if j.ended() {
+				_ = m.do(ctx, "job-dismiss", map[string]string{"id": j.ID}, nil)
+			} else {
+				_ = m.do(ctx, "block-job-cancel", map[string]any{"device": j.ID, "force": true}, nil)
+			}
+		}
+		if err := sleep(ctx, pollPace); err != nil {
+			return err
+		}
+	}
+}
