@@ -254,8 +254,21 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 		MaxIdleConnsPerHost: 8, IdleConnTimeout: 90 * time.Second, TLSHandshakeTimeout: 3 * time.Second,
 		DisableCompression: true, // what a client asked for is passed on as it is
 	}
+	if n.Cluster != "" && n.Cluster != n.Mgmt {
+		tr.DialContext = network.Redialer{Dial: tr.DialContext, TLS: conf, Replace: func(net.Conn) { p.retire(node, tr) }}.DialContext
+	}
 	p.transports[node] = connections{of, tr}
 	return tr, nil
+}
+
+// retire makes further requests to a node use new connections. The old ones close when their requests end.
+func (p *Client) retire(node string, tr *http.Transport) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.transports[node].tr == tr {
+		delete(p.transports, node)
+	}
+	tr.CloseIdleConnections()
 }
 
 // HandleStream serves the requests that other nodes send to path with Stream.

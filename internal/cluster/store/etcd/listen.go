@@ -173,7 +173,7 @@ func (p *peerPort) close() {
 }
 
 // verifyDialed replaces the member's three HTTP transports by ones that check each peer. Those for streams also get a
-// [streamDialer]. etcd has no setting for either; see streams.go.
+// [dialStreams]. etcd has no setting for either; see streams.go.
 func (p *peerPort) verifyDialed(twoNetworks bool) error {
 	server := reflect.ValueOf(p.member).Elem()
 	raft, _ := privateField(server.FieldByName("r"), "transport").(*rafthttp.Transport)
@@ -192,10 +192,9 @@ func (p *peerPort) verifyDialed(twoNetworks bool) error {
 		checked.TLSClientConfig.RootCAs = p.tls.ClientCAs
 		checked.TLSClientConfig.VerifyConnection = func(cs tls.ConnectionState) error { return p.check(cs.PeerCertificates[0]) }
 		if name == "streamRt" {
-			checked.DialContext = (&streamDialer{
-				Dialer: net.Dialer{Timeout: raft.DialTimeout}, tls: checked.TLSClientConfig.Clone(),
-				silence: rafthttp.ConnReadTimeout, twoNetworks: twoNetworks,
-			}).dial
+			dialStreams(checked, raft.DialTimeout, rafthttp.ConnReadTimeout, twoNetworks)
+		} else if twoNetworks {
+			dialRequests(checked, raft.DialTimeout)
 		}
 		original.RegisterProtocol("https", checked) // unlike changing a field, this is safe while the transport is in use
 	}
