@@ -17,26 +17,26 @@ import (
 )
 
 // IsAppliance reports whether a path or a volume ID names an OVA archive or an OVF descriptor.
-func IsAppliance(name string) bool { return isArchive(name) || strings.HasSuffix(name, ".ovf") }
+func IsAppliance(name string) bool { return isArchive(name) || hasExtension(name, ".ovf") }
 
-func isArchive(name string) bool { return strings.HasSuffix(name, ".ova") }
+func isArchive(name string) bool { return hasExtension(name, ".ova") }
 
 // ApplianceDisk returns the value of import-from for a disk image of an appliance. appliance is a path or a volume
 // ID, and so is the result.
 func ApplianceDisk(appliance, file string) string {
 	if isArchive(appliance) {
-		return escapeImport(appliance + "/" + file)
+		return EscapeImport(appliance + "/" + file)
 	}
-	return escapeImport(beside(appliance, file))
+	return EscapeImport(beside(appliance, file))
 }
 
 func beside(descriptor, file string) string {
 	return descriptor[:strings.LastIndex(descriptor, "/")+1] + file
 }
 
-// escapeImport encodes the characters that are common in the names of exported disks, but that import-from
+// EscapeImport encodes the characters that are common in the names of exported disks, but that import-from
 // cannot contain.
-func escapeImport(name string) string {
+func EscapeImport(name string) string {
 	return strings.NewReplacer(" ", "%20", ",", "%2C", "%", "%25").Replace(name)
 }
 
@@ -122,7 +122,7 @@ func descriptorInArchive(f *os.File, path string) (member, error) {
 
 // findDisk completes a disk with the actual name and size of its image.
 func findDisk(ctx context.Context, appliance string, disk ovf.Disk) (ovf.Disk, error) {
-	file := appliance + "/" + escapeImport(disk.File)
+	file := appliance + "/" + EscapeImport(disk.File)
 	if !isArchive(appliance) {
 		var err error
 		if disk.File, err = fileBeside(appliance, disk.File); err != nil {
@@ -135,15 +135,15 @@ func findDisk(ctx context.Context, appliance string, disk ovf.Disk) (ovf.Disk, e
 	return disk, err
 }
 
-// notInUploads matches what the name of an uploaded file cannot contain.
-var notInUploads = regexp.MustCompile(`[^a-zA-Z0-9._+-]+`)
+// specialRuns matches what the web UI replaces in the name of an uploaded file.
+var specialRuns = regexp.MustCompile(`[^a-zA-Z0-9._+-]+`)
 
 // fileBeside finds a disk image in the directory of a descriptor: under its own name, or else under the name that it
 // gets in an upload, with "_" in place of spaces and other characters.
 func fileBeside(descriptor, name string) (string, error) {
-	replaced := notInUploads.ReplaceAllString(name, "_")
+	replaced := specialRuns.ReplaceAllString(name, "_")
 	uploaded := strings.TrimLeft(strings.ReplaceAll(replaced, "_.", "."), "._+-")
-	for _, candidate := range []string{name, replaced, uploaded} {
+	for _, candidate := range []string{name, UploadName(name), replaced, uploaded} {
 		info, err := os.Lstat(beside(descriptor, candidate))
 		switch {
 		case errors.Is(err, fs.ErrNotExist):

@@ -83,5 +83,5 @@ func diskInArchive(f *os.File, path, name string) (member, error) {
 	}
 	return member{}, model.Invalidf("import-from", "%s contains several disks (%s): import them one at a time, "+
 		"for example as %s/%s, or import the whole appliance with `sauh vm import`",
-		path, strings.Join(disks, ", "), path, escapeImport(disks[0]))
+		path, strings.Join(disks, ", "), path, EscapeImport(disks[0]))
 }

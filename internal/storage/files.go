@@ -12,6 +12,8 @@ type File struct {
 	Size    int64  // bytes, at most; 0 if nobody knows
 	// Replace allows a file of the same name to exist. That file stays until the new one is complete.
 	Replace bool
+	// Ambiguous means that letters were dropped from Name, so that a file of the same name may be an unrelated one.
+	Ambiguous bool
 }
 
 // Keeper is a Driver that takes such files.

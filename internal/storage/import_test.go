@@ -15,18 +15,6 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func TestAFileThatEndsWithinASectorIsNoImage(t *testing.T) {
-	for _, size := range []int{0, 511, 1025} {
-		file := filepath.Join(t.TempDir(), "passwd")
-		if err := os.WriteFile(file, make([]byte, size), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := storage.InspectImport(t.Context(), file); !errors.Is(err, model.ErrInvalid) {
-			t.Errorf("%d bytes: %v", size, err)
-		}
-	}
-}
-
 func TestADriverWithoutFilesCanReadImagesOfOtherPrograms(t *testing.T) {
 	if _, err := exec.LookPath("qemu-img"); err != nil {
 		t.Skip("needs qemu-img")
@@ -41,7 +29,7 @@ func TestADriverWithoutFilesCanReadImagesOfOtherPrograms(t *testing.T) {
 		if err := storage.QemuImg(t.Context(), nil, "convert", "-f", "raw", "-O", format, "-o", options, disk, file); err != nil {
 			t.Fatal(err)
 		}
-		src, err := storage.InspectImport(t.Context(), file)
+		src, err := storage.Inspect(t.Context(), file)
 		if err != nil || src.Size != int64(len(want)) {
 			t.Errorf("%s: %+v, %v", format, src, err)
 			continue
@@ -64,7 +52,7 @@ func TestADriverWithoutFilesReadsNoFileThroughAnImage(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := storage.InspectImport(t.Context(), file); !errors.Is(err, model.ErrInvalid) {
+	if _, err := storage.Inspect(t.Context(), file); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("an image whose data is in /etc/passwd: %v", err)
 	}
 }

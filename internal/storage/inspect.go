@@ -2,6 +2,7 @@ package storage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"encoding/json"
@@ -16,6 +17,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"unicode"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -62,11 +64,8 @@ func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 	if !filepath.IsAbs(file) {
 		return Source{}, model.Invalidf("import-from", "%q is not an absolute path", file)
 	}
-	path, name, _ := strings.Cut(file, ".ova/")
-	if path != file {
-		path += ".ova"
-	}
-	f, size, err := openImage(path)
+	path, name := SplitArchive(file)
+	f, size, err := openDisk(path)
 	if err != nil {
 		return Source{}, err
 	}
@@ -74,7 +73,7 @@ func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 	img, data, at := image{file: path}, io.NewSectionReader(f, 0, size), int64(0)
 	archive := isArchive(path)
 	if archive {
-		disk, err := diskInArchive(f, path, name)
+		disk, err := diskInArchive(f, path, strings.TrimPrefix(name, "/"))
 		if err != nil {
 			return Source{}, err
 		}
@@ -85,16 +84,18 @@ func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 	}
 	switch img.Format {
 	case string(Raw):
-		err = WholeSectors(file, data.Size())
+		err = checkRaw(file, data)
+	case formatVHD:
+		err = checkVHD(file, data)
 	case formatVMDK:
 		err = checkExtents(file, data, archive)
 	case string(QCOW2):
-		err = HasOwnData(file, data)
+		err = hasOwnData(file, data)
 	}
 	if err != nil {
 		return Source{}, err
 	}
-	if archive {
+	if archive || img.Format == formatVHD {
 		if img.file, err = partOfFile(path, at, data.Size(), img.Format); err != nil {
 			return Source{}, err
 		}
@@ -130,6 +131,23 @@ func qemuImgSays(ctx context.Context, args ...string) ([]byte, error) {
 	return out.Bytes(), err
 }
 
+// openDisk opens an image file or a block device, and returns its length.
+func openDisk(path string) (*os.File, int64, error) {
+	if info, err := os.Stat(path); err != nil || info.Mode().Type() != fs.ModeDevice {
+		return openImage(path)
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, 0, model.Errorf(ErrUnavailable, "image %s: %v", path, err)
+	}
+	size, err := f.Seek(0, io.SeekEnd)
+	if err != nil {
+		f.Close()
+		return nil, 0, model.Errorf(ErrUnavailable, "image %s: %v", path, err)
+	}
+	return f, size, nil
+}
+
 func openImage(path string) (*os.File, int64, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -149,9 +167,14 @@ func openImage(path string) (*os.File, int64, error) {
 
 // partOfFile is what qemu-img opens an image by that lies within a file.
 func partOfFile(path string, at, size int64, format string) (string, error) {
-	where, err := json.Marshal(map[string]any{"driver": format, "file": map[string]any{
-		"driver": "raw", "offset": at, "size": size, "file": map[string]any{"driver": "file", "filename": path},
-	}})
+	node := map[string]any{"driver": format, "file": map[string]any{ // tar pads each file to whole sectors
+		"driver": "raw", "offset": at, "size": RoundUp(size, sectorSize),
+		"file": map[string]any{"driver": "file", "filename": path},
+	}}
+	if format == formatVHD { // the size that QEMU derives from the geometry can be smaller, and would cut off data
+		node["force_size_calc"] = "current_size"
+	}
+	where, err := json.Marshal(node)
 	return "json:" + string(where), err
 }
 
@@ -161,57 +184,97 @@ type beginning struct {
 	magic  string
 	format string // that can be imported, or ""
 	is     string // what the file is otherwise, and what to do with it
+	// plausibleDisk: guests write this to whole disks, too.
+	plausibleDisk bool
 }
 
 func beginnings() []beginning {
 	const convert = ": convert it with `qemu-img convert -O qcow2` first"
+	const extract = " archive: extract it and import the disk image that it contains"
+	const page = "a web page: check that the download URL points to the image itself"
 	return []beginning{
-		{0, "QFI\xfb\x00\x00\x00\x01", "", "a qcow version 1 image" + convert},
-		{0, "QFI\xfb", string(QCOW2), ""},
-		{0, "KDMV", formatVMDK, ""},
-		{0, "COWD", formatVMDK, ""},
-		{0, "# Disk DescriptorFile", formatVMDK, ""},
-		{0x40, "\x7f\x10\xda\xbe", formatVDI, ""},
-		{0, "vhdxfile", "", "a VHDX image" + convert},
-		{0, "conectix", "", "a VHD image" + convert},
-		{0, "QED\x00", "", "a QED image" + convert},
-		{0, "WithoutFreeSpace", "", "a Parallels image" + convert},
-		{0, "WithouFreSpacExt", "", "a Parallels image" + convert},
-		{257, "ustar", "", "a tar archive: extract it and import the disk image that it contains"},
-		{0, "PK\x03\x04", "", "a zip archive: extract it and import the disk image that it contains"},
-		{0, "7z\xbc\xaf\x27\x1c", "", "a 7z archive: extract it and import the disk image that it contains"},
-		{0, "\x1f\x8b\x08", "", "compressed: decompress it with gunzip first"},
-		{0, "BZh", "", "compressed: decompress it with bunzip2 first"},
-		{0, "\xfd7zXZ\x00", "", "compressed: decompress it with unxz first"},
-		{0, "\x28\xb5\x2f\xfd", "", "compressed: decompress it with unzstd first"},
-		{0, "<?xml", "", "an XML file, such as an OVF descriptor: import the accompanying disk image, or the whole appliance with `sauh vm import`"},
-		{0, "<!DOCTYPE", "", "a web page: check that the download URL points to the image itself"},
-		{0, "<html", "", "a web page: check that the download URL points to the image itself"},
+		{magic: "QFI\xfb\x00\x00\x00\x01", is: "a qcow version 1 image" + convert},
+		{magic: qcow2Magic, format: string(QCOW2)},
+		{magic: "KDMV", format: formatVMDK},
+		{magic: "COWD", format: formatVMDK},
+		{magic: "# Disk DescriptorFile", format: formatVMDK},
+		{at: 0x40, magic: "\x7f\x10\xda\xbe", format: formatVDI},
+		{magic: "vhdxfile", format: formatVHDX},
+		{magic: vhdMagic, format: formatVHD},
+		{magic: "QED\x00", is: "a QED image" + convert},
+		{magic: "WithoutFreeSpace", is: "a Parallels image" + convert},
+		{magic: "WithouFreSpacExt", is: "a Parallels image" + convert},
+		{magic: "VMA\x00", is: "a Proxmox VE backup: unpack it there with `vma extract`, and import its raw images"},
+		{at: 257, magic: "ustar", is: "a tar" + extract, plausibleDisk: true},
+		{magic: "PK\x03\x04", is: "a zip" + extract},
+		{magic: "7z\xbc\xaf\x27\x1c", is: "a 7z" + extract},
+		{magic: "Rar!\x1a\x07", is: "a RAR" + extract},
+		{magic: "\x1f\x8b\x08", is: "compressed: decompress it with gunzip first"},
+		{magic: "BZh", is: "compressed: decompress it with bunzip2 first"},
+		{magic: "\xfd7zXZ\x00", is: "compressed: decompress it with unxz first"},
+		{magic: "\x28\xb5\x2f\xfd", is: "compressed: decompress it with unzstd first"},
+		{magic: "\x04\x22\x4d\x18", is: "compressed: decompress it with unlz4 first"},
+		{magic: "\x89LZO\x00", is: "compressed: decompress it with `lzop -d` first"},
+		{magic: "<?xml", is: "an XML file, such as an OVF descriptor: import the accompanying disk image, or the " +
+			"whole appliance with `sauh vm import`"},
+		{magic: "<!DOCTYPE", is: page},
+		{magic: "<!doctype", is: page},
+		{magic: "<html", is: page},
 	}
 }
 
-// formatOf tells an image's format by its beginning. What begins like nothing that is known is a raw image, unless its name says otherwise.
-func formatOf(file string, data io.ReaderAt) (string, error) {
-	head := make([]byte, 512)
+// beginningOf recognizes a file by its content. What is nothing else is a raw image.
+func beginningOf(data *io.SectionReader) (beginning, error) {
+	head := make([]byte, sectorSize)
 	if _, err := data.ReadAt(head, 0); err != nil && !errors.Is(err, io.EOF) {
+		return beginning{}, err
+	}
+	for _, b := range beginnings() {
+		if bytes.HasPrefix(head[b.at:], []byte(b.magic)) {
+			return b, nil
+		}
+	}
+	if isFixedVHD(data) {
+		return beginning{format: formatVHD}, nil
+	}
+	return beginning{format: string(Raw)}, nil
+}
+
+// formatOf tells an image's format by its content. An image without a header is raw, unless its name says otherwise.
+func formatOf(file string, data *io.SectionReader) (string, error) {
+	found, err := beginningOf(data)
+	if err != nil {
 		return "", model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	}
-	format := string(Raw)
-	for _, b := range beginnings() {
-		if !bytes.HasPrefix(head[b.at:], []byte(b.magic)) {
-			continue
-		}
-		if b.format == "" {
-			return "", model.Invalidf("import-from", "%s is %s", file, b.is)
-		}
-		format = b.format
-		break
+	if found.format == "" {
+		return "", model.Invalidf("import-from", "%s is %s", file, found.is)
 	}
 	ext := strings.TrimPrefix(strings.ToLower(filepath.Ext(file)), ".")
-	if ext != format && slices.Contains([]string{string(QCOW2), formatVMDK, formatVDI, "vhd", "vhdx", "ova"}, ext) {
-		return "", model.Invalidf("import-from", "%s does not have a %s header: the file is truncated or corrupt, or has the wrong extension", file, ext)
+	headed := []string{string(QCOW2), formatVMDK, formatVDI, "vhd", "vhdx", "avhd", "avhdx", "ova"}
+	if found.format == string(Raw) && slices.Contains(headed, ext) && !hasExtension(file, "-flat.vmdk") {
+		return "", model.Invalidf("import-from", "%s does not have a %s header: the file is truncated or corrupt, "+
+			"or has the wrong extension", file, ext)
 	}
-	return format, nil
+	return found.format, nil
+}
+
+const sectorSize = 512
+
+// checkRaw refuses an empty file and a text, such as a checksum list or a .vmx file. Any other file that ends within
+// a sector is padded with zeroes.
+func checkRaw(file string, data *io.SectionReader) error {
+	head := make([]byte, min(data.Size(), sectorSize))
+	if len(head) == 0 {
+		return model.Invalidf("import-from", "%s is empty: copy it again", file)
+	}
+	if _, err := data.ReadAt(head, 0); err != nil {
+		return model.Errorf(ErrUnavailable, "image %s: %v", file, err)
+	}
+	isData := func(r rune) bool { return r == unicode.ReplacementChar || unicode.IsControl(r) && !unicode.IsSpace(r) }
+	if data.Size()%sectorSize != 0 && !bytes.ContainsFunc(head, isData) {
+		return model.Invalidf("import-from", "%s is a text file, not a disk image", file)
+	}
+	return nil
 }
 
 // A vmdk file of text names its extents: RW 16384 FLAT "web-flat.vmdk" 0. Every text in quotation marks that is no value (key = "value")
@@ -290,7 +353,7 @@ func describesOthers(head []byte) bool {
 // ownExtent reports whether name is a file beside a vmdk file that is called like it: web-flat.vmdk and web-s001.vmdk belong to web.vmdk.
 func ownExtent(file, name string) bool {
 	stem := strings.TrimSuffix(filepath.Base(file), filepath.Ext(file))
-	return !strings.ContainsAny(name, "/:") && strings.HasPrefix(name, stem+"-") && strings.HasSuffix(name, ".vmdk")
+	return !strings.ContainsAny(name, "/:") && strings.HasPrefix(name, stem+"-") && hasExtension(name, ".vmdk")
 }
 
 func refersTo(file, other string) error {
@@ -308,6 +371,8 @@ func (i *image) read(ctx context.Context, file string) error {
 	switch {
 	case errors.As(err, &failed) && failed.Locked():
 		return model.Errorf(ErrInUse, "image %s is in use by another process: stop that process first", file)
+	case errors.As(err, &failed) && i.Format == formatVHDX:
+		return cmp.Or(explainVHDX(file, failed), damaged(file, failed.Reason()))
 	case errors.As(err, &failed):
 		return damaged(file, failed.Reason())
 	case err != nil:
@@ -339,7 +404,7 @@ func (i *image) isItself(name string) bool {
 
 // checkWhole refuses an image that lacks a part: qemu-img would read zeroes there.
 func (i *image) checkWhole(ctx context.Context, file string, data *io.SectionReader) error {
-	if i.Format == string(Raw) {
+	if i.Format == string(Raw) || i.Format == formatVHD { // qemu-img does not open a truncated VHD image
 		return nil
 	}
 	if i.Format == formatVDI { // of which qemu-img looks at the table alone

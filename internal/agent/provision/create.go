@@ -61,6 +61,7 @@ type newVolume struct {
 	file    string // image to copy, "" for an empty volume
 	alloc   storage.Allocation
 	props   pveconf.Props
+	warning string // for the task log
 }
 
 // planGuest checks the parameters of a new guest and finds out what is to be made.
@@ -182,6 +183,10 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 	}
 	v := newVolume{key: key, storage: name, file: file, props: disk.Props}
 	v.alloc = storage.Allocation{VMID: id, Format: importedAs(drv, disk), Size: int64(gib * (1 << 30))}
+	if f := v.alloc.Format; disk.ImportFrom != "" && f != "" && !holdsFormat(drv, f) {
+		v.alloc.Format = ""
+		v.warning = fmt.Sprintf("storage %s does not support format %s; using its default format", name, f)
+	}
 	if key == "efidisk0" && v.file == "" {
 		v.alloc.Size = 0                                // that of the file, whatever was asked for
 		if _, named := v.props.Get("efitype"); !named { // a line without it means 2m, which is obsolete
@@ -228,6 +233,10 @@ func importedAs(drv storage.Driver, d pveconf.Disk) storage.Format {
 	return storage.Format(d.Format)
 }
 
+func holdsFormat(drv storage.Driver, f storage.Format) bool {
+	return (f == storage.Raw || f == storage.QCOW2) && storage.FormatOn(drv, f) == f
+}
+
 // firmwareVariables is the file that a new efidisk0 is a copy of.
 func firmwareVariables(value string) (string, error) {
 	d, err := pveconf.ParseEFIDisk(value)
@@ -266,7 +275,7 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 		}
 	}()
 	for _, v := range plan.volumes {
-		vol, err := c.makeVolume(ctx, v)
+		vol, err := c.makeVolume(ctx, v, t.Logf)
 		if err != nil {
 			return fmt.Errorf("%s: %w", v.key, err)
 		}
@@ -334,7 +343,10 @@ type keepVolumes struct{ error }
 
 func (e *keepVolumes) Unwrap() error { return e.error }
 
-func (c *Creator) makeVolume(ctx context.Context, v newVolume) (storage.Volume, error) {
+func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string, ...any)) (storage.Volume, error) {
+	if v.warning != "" {
+		logf("WARN: %s", v.warning)
+	}
 	drv, err := c.Storages.Driver(v.storage)
 	if err != nil {
 		return storage.Volume{}, err

@@ -312,7 +312,7 @@ func (x *Editor) keepSize(ctx context.Context, conf *pveconf.Guest, key, value s
 func (x *Editor) makeVolumes(ctx context.Context, volumes []newVolume, e *api.GuestEdit, logf func(string, ...any)) (made []storage.Volume, err error) {
 	e.Set = maps.Clone(e.Set)
 	for _, v := range volumes {
-		vol, err := x.Creator.makeVolume(ctx, v)
+		vol, err := x.Creator.makeVolume(ctx, v, logf)
 		if err != nil {
 			x.Creator.deleteVolumes(ctx, made)
 			return nil, fmt.Errorf("%s: %w", v.key, err)

@@ -42,13 +42,13 @@ func (s *Service) ImportMetadata(ctx context.Context, volid string) (api.ImportM
 		return api.ImportMetadata{}, err
 	}
 	for _, disk := range m.Disks {
-		if disk.File == "" || strings.HasSuffix(volid, ".ova") {
+		if disk.File == "" || strings.HasSuffix(strings.ToLower(volid), ".ova") {
 			continue
 		}
 		// A file beside a descriptor can be imported only if it is a volume itself.
 		if _, err := files.FileToImport(ctx, name+":"+storage.Import+"/"+disk.File); err != nil {
 			return api.ImportMetadata{}, model.Errorf(model.ErrInvalid, "%s refers to %s, which is not a volume: "+
-				"end its name in .vmdk, .qcow2, .vdi or .raw, also in the descriptor", volid, disk.File)
+				"end its name in .vmdk, .qcow2, .vdi, .vhd, .vhdx or .raw, also in the descriptor", volid, disk.File)
 		}
 	}
 	return api.NewImportMetadata(volid, m), nil

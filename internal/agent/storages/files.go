@@ -53,7 +53,7 @@ func (s *Files) keeper(name, content string) (storage.Keeper, error) {
 
 // CheckFile implements api.StorageFiles.
 func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) error {
-	f.Replace = true
+	f.Replace = !f.Ambiguous
 	return s.check(ctx, name, f)
 }
 
@@ -70,7 +70,7 @@ func (s *Files) check(ctx context.Context, name string, f storage.File) error {
 // Upload implements api.StorageFiles. As in Proxmox VE, an upload replaces a file of the same name, and a download
 // does not.
 func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader) (string, error) {
-	f.Replace = true
+	f.Replace = !f.Ambiguous
 	if err := s.check(ctx, name, f); err != nil {
 		return "", err
 	}
@@ -161,7 +161,7 @@ func (s *Files) AskSource(ctx context.Context, from api.Source) (api.SourceInfo,
 
 // ImageFile is the file of an image to be imported, which is given by its path, or as a storage's: "nas:import/x.ova/disk.vmdk".
 func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
-	if strings.HasSuffix(image, ".ovf") {
+	if strings.HasSuffix(strings.ToLower(image), ".ovf") {
 		return "", model.Errorf(model.ErrInvalid, "%s describes an appliance and is not a disk image: import it with "+
 			"`sauh vm import`, or with Import in the storage's file list", image)
 	}
@@ -177,10 +177,7 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 		return "", model.Invalidf("import-from", "%s is on a server that this node does not mount, so concurrent writes by a guest cannot be "+
 			"detected; clone its guest, or export the disk to a file first with `sauh vm disk export`", image)
 	}
-	volid, member, in := strings.Cut(image, ".ova/")
-	if in {
-		volid, member = volid+".ova", "/"+member
-	}
+	volid, member := storage.SplitArchive(image)
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	if plain := storage.UnescapeImport(volid); plain != volid && storage.IsImport(volid) {
@@ -194,10 +191,7 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 
 // decodedPath returns the file that a path with %20 or %2C stands for, if it exists, and the path itself otherwise.
 func decodedPath(ctx context.Context, image string) (string, error) {
-	path, member := image, ""
-	if archive, name, in := strings.Cut(image, ".ova/"); in {
-		path, member = archive+".ova", "/"+name
-	}
+	path, member := storage.SplitArchive(image)
 	plain := storage.UnescapeImport(path)
 	if plain == path {
 		return image, nil

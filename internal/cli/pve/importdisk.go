@@ -27,7 +27,8 @@ func importCommands() []pveCommand {
 	}
 }
 
-// importDisk leaves the new disk unused, as Proxmox VE does, unless --target-disk says where it goes: it is plugged in at a free place and taken out again.
+// importDisk leaves the new disk unused, as Proxmox VE does, unless --target-disk says where it goes. The API creates
+// only attached disks, so it is attached to a spare slot and detached again.
 func importDisk(r *pveRun) error {
 	if err := r.allowed("vmid", "source", "storage", "format", "target-disk"); err != nil {
 		return err
@@ -36,43 +37,83 @@ func importDisk(r *pveRun) error {
 	if err != nil {
 		return err
 	}
-	if g.Status != "stopped" && !r.params.Has("target-disk") {
-		return fmt.Errorf("guest %s is running; specify where to attach the disk, such as --target-disk scsi1, or stop the guest", g.VMID)
-	}
 	before, err := r.c.GuestConfig(r.ctx, g.Node, g.VMID, false)
 	if err != nil {
 		return err
 	}
-	disk := r.params.Get("target-disk")
-	for n := 30; disk == ""; n-- {
-		if name := fmt.Sprintf("scsi%d", n); before.Values[name] == "" {
-			disk = name
+	disk, spare := r.params.Get("target-disk"), ""
+	if disk == "" {
+		if spare, err = r.spareSlot(g, before); err != nil {
+			return err
 		}
+		disk = spare
 	}
 	source := r.params.Get("source")
-	if !strings.Contains(source, ":") { // a file, and no volume of a storage
+	if name, _, found := strings.Cut(source, ":"); !found || strings.Contains(name, "/") { // a file
 		if source, err = filepath.Abs(source); err != nil {
 			return err
 		}
 	}
-	value := r.params.Get("storage") + ":0,import-from=" + source
+	value := r.params.Get("storage") + ":0,import-from=" + strings.ReplaceAll(source, ",", "%2C")
 	if format := r.params.Get("format"); format != "" {
 		value += ",format=" + format
 	}
 	upid, err := r.c.BeginEdit(r.ctx, g.Node, g.VMID, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{disk: value}}})
-	if err != nil {
+	if err == nil {
+		err = r.env.WaitTask(r.ctx, r.c, upid, "import of "+source, nil)
+	}
+	if err != nil && spare != "" {
+		return slotError{err, spare}
+	} else if err != nil {
 		return err
 	}
-	if err := r.env.WaitTask(r.ctx, r.c, upid, "import of "+source, nil); err != nil {
-		return err
-	}
-	if !r.params.Has("target-disk") {
-		if err := r.c.EditGuest(r.ctx, g.Node, g.VMID, api.GuestEdit{Edit: pending.Edit{Delete: []string{disk}}}); err != nil {
+	if spare != "" {
+		detach := pending.Edit{Delete: []string{disk}}
+		if g.Status != "stopped" && before.Values["protection"] == "1" { // which forbids a deletion
+			detach = pending.Edit{Revert: []string{disk}}
+		}
+		if err := r.c.EditGuest(r.ctx, g.Node, g.VMID, api.GuestEdit{Edit: detach}); err != nil {
 			return fmt.Errorf("the disk was imported as %s, but could not be detached: %w", disk, err)
 		}
 	}
 	return r.sayImported(g, before)
 }
+
+// spareSlot returns a free drive key. For a running guest it is on a bus without hotplug, so the guest notices nothing.
+func (r *pveRun) spareSlot(g model.Guest, next api.GuestConfig) (string, error) {
+	slots := strings.Fields("sata5 sata4 sata3 sata2 sata1 sata0 ide3 ide1 ide0 ide2")
+	current := next
+	if g.Status == "stopped" && next.Values["protection"] == "1" {
+		return "", fmt.Errorf("guest %s is protected; specify where to attach the disk with --target-disk, or run "+
+			"'qm set %[1]s --protection 0' first", g.VMID)
+	}
+	if g.Status == "stopped" {
+		for n := range 31 {
+			slots = slices.Insert(slots, 0, fmt.Sprintf("scsi%d", n))
+		}
+	} else {
+		var err error
+		if current, err = r.c.GuestConfig(r.ctx, g.Node, g.VMID, true); err != nil {
+			return "", err
+		}
+	}
+	for _, slot := range slots {
+		if next.Values[slot] == "" && current.Values[slot] == "" {
+			return slot, nil
+		}
+	}
+	return "", fmt.Errorf("guest %s has no spare drive slot; specify where to attach the disk with --target-disk", g.VMID)
+}
+
+// slotError hides the spare slot, which the user did not name.
+type slotError struct {
+	error
+	slot string
+}
+
+func (e slotError) Error() string { return strings.ReplaceAll(e.error.Error(), e.slot+": ", "") }
+
+func (e slotError) Unwrap() error { return e.error }
 
 // sayImported names what the configuration has now and did not have before.
 func (r *pveRun) sayImported(g model.Guest, before api.GuestConfig) error {

@@ -132,6 +132,6 @@ func brought(ctx context.Context, env *command.Env, c *client.Client, upid, what
 	if err := env.WaitTask(ctx, c, upid, what+" of "+f.Name, nil); err != nil {
 		return err
 	}
-	env.Say("%s:%s/%s saved", name, f.Content, f.Name)
+	env.Say("%s:%s/%s saved", name, f.Content, storage.UploadName(f.Name))
 	return nil
 }

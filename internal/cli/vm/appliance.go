@@ -70,6 +70,7 @@ func vmImport(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
+		target.fitFormat(ctx, env, c, *node)
 		params, err := target.params(meta)
 		if err != nil {
 			return command.UsageError(cmd, "%v", err)
@@ -141,6 +142,25 @@ func (t applianceTarget) check(ctx context.Context, c *client.Client, node strin
 		return fmt.Errorf("the node has no storage %q for guest disks; run 'sauh storage list' to list them", t.storage)
 	}
 	return err
+}
+
+// fitFormat drops a format that the storage cannot hold. The node does that only for disks with an image.
+func (t *applianceTarget) fitFormat(ctx context.Context, env *command.Env, c *client.Client, node string) {
+	if t.format != "qcow2" && t.format != "vmdk" {
+		return
+	}
+	list, _ := c.Storages(ctx, node) // the creation reports what is wrong with the node
+	i := slices.IndexFunc(list, func(s api.StorageInfo) bool { return s.Storage == t.storage })
+	if i >= 0 && (t.format == "vmdk" || !hasFiles(list[i].Type)) {
+		fmt.Fprintf(env.Stderr, "warning: storage %s does not support format %s; using its default format\n",
+			t.storage, t.format)
+		t.format = ""
+	}
+}
+
+// hasFiles reports whether the volumes of a storage type are files.
+func hasFiles(storageType string) bool {
+	return !slices.Contains([]string{"lvm", "lvmthin", "zfspool", "rbd"}, storageType)
 }
 
 // warnOfMissingBridges says nothing if the node's interfaces cannot be listed.

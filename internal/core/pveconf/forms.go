@@ -41,7 +41,7 @@ var (
 	macAddr      = regexp.MustCompile(`^[0-9a-fA-F][02468aceACE](:[0-9a-fA-F]{2}){5}$`)
 	uuidText     = regexp.MustCompile(`^[a-fA-F0-9]{8}(-[a-fA-F0-9]{4}){3}-[a-fA-F0-9]{12}$`)
 	bridge       = regexp.MustCompile(`^[-_.\w]{1,15}$`)
-	volid        = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9\-_.]*[a-zA-Z0-9]:\S+$`)
+	volid        = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9\-_.]*[a-zA-Z0-9]:(\S+|(iso|snippets|import)/[^\x00-\x1f]*\S)$`)
 	cpuType      = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9\-_.]*$`)
 	cpuFlag      = regexp.MustCompile(`^[+-][a-zA-Z0-9\-_.]+$`)
 	diskSize     = regexp.MustCompile(`^\d+(\.\d+)?[KMGT]?$`)
@@ -209,7 +209,7 @@ func textForm(name string) form {
 }
 
 func isPath(s string) bool {
-	return strings.HasPrefix(s, "/") && !strings.ContainsAny(s, " \t") && s != "/"
+	return strings.HasPrefix(s, "/") && !strings.Contains(s, "\t") && !strings.HasSuffix(s, " ") && s != "/"
 }
 
 func isSize(s string) bool {

@@ -10,7 +10,7 @@ var (
 	// volumeLine is a line of a guest's file that can name a volume.
 	volumeLine = regexp.MustCompile(`(?m)^(?:(?:scsi|virtio|ide|sata|efidisk|tpmstate|unused)\d+|vmstate):.*$`)
 	// volumeOption is the option that does, wherever it stands: what comes before, the storage, the volume's name there.
-	volumeOption = regexp.MustCompile(`^([ \t]*(?:file=|volume=)?)([A-Za-z][A-Za-z0-9_.-]*):([^\s]+)`)
+	volumeOption = regexp.MustCompile(`^([ \t]*(?:file=|volume=)?)([A-Za-z][A-Za-z0-9_.-]*):(.*\S)`)
 	// blockVolume is a volume of a storage that has no files, such as LVM, ZFS or Ceph.
 	blockVolume = regexp.MustCompile(`^(?:vm|base)-(\d+)-[^/.]+$`)
 )

@@ -41,8 +41,14 @@ func ParseProps(param string, f Format, s string) (Props, error) {
 			continue
 		}
 		key, value, hasKey := strings.Cut(part, "=")
+		if f.Default == volumeKey && strings.ContainsAny(key, ":/") { // the "=" belongs to a file name
+			hasKey = false
+		}
 		var err error
 		switch {
+		case !hasKey && ps.endsInFile():
+			err = model.Invalidf(param, "%q is not an option; a file name cannot contain a comma: rename the file, or "+
+				"write the comma as %%2C in import-from", part)
 		case !hasKey && f.Default == "":
 			err = model.Invalidf(param, "value without key, but schema does not define a default key: %q", part)
 		case !hasKey:
@@ -57,6 +63,21 @@ func ParseProps(param string, f Format, s string) (Props, error) {
 		}
 	}
 	return ps, nil
+}
+
+// volumeKey is the default key of a drive.
+const volumeKey = "file"
+
+// endsInFile reports whether the last value is the name of a file that users can choose freely.
+func (ps Props) endsInFile() bool {
+	if len(ps) == 0 {
+		return false
+	}
+	last := ps[len(ps)-1]
+	if _, named := ps.Get(volumeKey); named && (last.Key == "import-from" || strings.HasPrefix(last.Value, "/")) {
+		return true
+	}
+	return strings.Contains(last.Value, ":iso/") || strings.Contains(last.Value, ":snippets/")
 }
 
 func (ps Props) addKey(param string, f Format, key, value string) (Props, error) {
@@ -129,7 +150,9 @@ func (ps Props) Print(f Format) string {
 	var first string
 	rest := ps
 	if v, ok := ps.Get(f.Default); ok {
-		first = v
+		if first = v; strings.Contains(v, "=") { // which Proxmox VE's clients would take for a key
+			first = f.Default + "=" + v
+		}
 		rest = ps.Without(f.Default)
 	}
 	for _, a := range f.Aliases {

@@ -14,7 +14,7 @@ import (
 )
 
 // newFileName is that of a file that somebody brings. What lies there already may be called otherwise, but not begin with a dot.
-var newFileName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._+-]*$`)
+var newFileName = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9._+-]*$`)
 
 // longestName leaves room for what is put before a name; file systems take 255 bytes.
 const longestName = 250
@@ -35,7 +35,7 @@ func (d *Driver) newFile(f storage.File) (path string, v storage.Volume, err err
 	switch f.Content {
 	case storage.ISO:
 	case storage.Import:
-		endings = ".qcow2, .raw, .vmdk, .vdi, .ova or .ovf"
+		endings = ".qcow2, .raw, .vmdk, .vdi, .vhd, .vhdx, .ova or .ovf"
 	default:
 		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso or import", f.Content, d.cfg.Name)
 	}

@@ -23,9 +23,9 @@ import (
 //	import/appliance.vmdk                              import/appliance.vmdk
 var (
 	fileName = regexp.MustCompile(`^(?:vm|base)-([1-9][0-9]{2,8})-[a-zA-Z0-9][a-zA-Z0-9._-]{0,99}\.(raw|qcow2)$`)
-	isoName  = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.(?:iso|ISO|img|IMG)$`)
+	isoName  = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.(?i:iso|img)$`)
 	// importName is that of an image or an appliance to be imported.
-	importName = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.(qcow2|raw|vmdk|vdi|ova|ovf)$`)
+	importName = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.((?i)qcow2|raw|vmdk|vdi|vhdx?|ova|ovf)$`)
 )
 
 // isoPrefix begins the name of an image of a CD, importPrefix that of an image to be imported.
@@ -52,7 +52,7 @@ func (d *Driver) split(volid string) (path string, v storage.Volume, err error) 
 	}
 	if file, is := strings.CutPrefix(name, importPrefix); is {
 		if m := importName.FindStringSubmatch(file); m != nil {
-			return filepath.Join(d.imports(), file), storage.Volume{ID: volid, Format: storage.Format(m[1]), Content: storage.Import}, nil
+			return filepath.Join(d.imports(), file), storage.Volume{ID: volid, Format: storage.Format(strings.ToLower(m[1])), Content: storage.Import}, nil
 		}
 	}
 	parts := strings.Split(name, "/")

@@ -232,11 +232,11 @@ func TestWhatIsNoImageIsNotImported(t *testing.T) {
 		"disk.img.gz":   {"\x1f\x8b\x08\x00", "is compressed: decompress it with gunzip first"},
 		"disk.img":      {"<!DOCTYPE html>", "is a web page"},
 		"appliance.ovf": {"<?xml version='1.0'?>", "import the accompanying disk image"},
-		"disk.vhdx":     {"vhdxfile", "qemu-img convert"},
+		"disk.vhdx":     {"vhdxfile", "is corrupt or incomplete"},
 		"disk.qcow2":    {"\x00\x00", "does not have a qcow2 header"},
 		"disk.vmdk":     {"", "does not have a vmdk header"},
 		"disk.ova":      {"not an archive", "is not an OVA"},
-		"passwd":        {"root:x:0:0::/root:/bin/sh", "passwd is not a disk image: its size of 4121 bytes is not a multiple of the sector size (512)"},
+		"SHA256SUMS":    {strings.Repeat("9f86d081  disk.img\n", 30), "is a text file, not a disk image"},
 	} {
 		write(t, filepath.Join(at, file), append([]byte(c.begins), make([]byte, 4096)...))
 		if _, err := importFrom(t, filepath.Join(at, file)); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), c.says) {

@@ -167,7 +167,7 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 		if _, err := d.look(ctx); err != nil {
 			return storage.Source{}, err
 		}
-		src, err := storage.InspectImport(ctx, file)
+		src, err := storage.Inspect(ctx, file)
 		return src, d.translate(err)
 	})
 	if err != nil {

@@ -208,7 +208,7 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 	if _, ok := parseFile(file); ok {
 		return d.Copy(ctx, a, storage.Source{File: file, Format: storage.Raw})
 	}
-	src, err := storage.InspectImport(ctx, file)
+	src, err := storage.Inspect(ctx, file)
 	if err != nil {
 		return storage.Volume{}, err
 	}

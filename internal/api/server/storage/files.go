@@ -9,6 +9,7 @@ import (
 	"mime/multipart"
 	"net/http"
 	"strings"
+	"unicode"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
@@ -80,10 +81,9 @@ func wantedFile(a rest.Args) (f storage.File, sum api.Checksum, err error) {
 	if len(errs) > 0 {
 		return f, sum, rest.InvalidParams(errs)
 	}
-	return storage.File{Content: a["content"], Name: a["filename"]}, api.Checksum{
-		Algorithm: a["checksum-algorithm"],
-		Value:     a["checksum"],
-	}, nil
+	f = storage.File{Content: a["content"], Name: storage.UploadName(a["filename"])}
+	f.Ambiguous = strings.ContainsFunc(a["filename"], func(r rune) bool { return r > unicode.MaxASCII })
+	return f, api.Checksum{Algorithm: a["checksum-algorithm"], Value: a["checksum"]}, nil
 }
 
 // upload takes a file as it comes. Parameters may stand in the address, too: then a client that waits for a 100 (Continue) is told what

@@ -14,7 +14,7 @@ export function importAction(source: Source, can: Can): Action {
   return {
     label: t("Import"),
     icon: IconPackageImport,
-    hidden: !/:import\/.*\.ov[af]$/.test(source.volid) || !can.anywhere("VM.Allocate"),
+    hidden: !/:import\/.*\.ov[af]$/i.test(source.volid) || !can.anywhere("VM.Allocate"),
     onClick: () => openDialog(<ImportDialog source={source} />),
   };
 }

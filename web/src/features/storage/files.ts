@@ -4,8 +4,8 @@ import { type Volume, volumeName } from "./storages";
 
 /** The extensions that each content type allows. Snippets can have any. */
 export const extensions: Record<string, string[] | undefined> = {
-  iso: [".iso", ".img", ".ISO", ".IMG"],
-  import: [".qcow2", ".raw", ".vmdk", ".vdi", ".ova", ".ovf"],
+  iso: [".iso", ".img"],
+  import: [".qcow2", ".raw", ".vmdk", ".vdi", ".vhd", ".vhdx", ".ova", ".ovf"],
 };
 
 export const maxSnippetBytes = 1 << 20;
@@ -23,8 +23,8 @@ export function nameError(name: string, content: string, volumes: Volume[] = [])
   if (!/^[a-z0-9][\w.+-]{0,249}$/i.test(name))
     return t("Use letters, digits and the characters . _ + -, starting with a letter or digit.");
   const allowed = extensions[content];
-  if (allowed && !allowed.some((extension) => name.endsWith(extension))) {
-    const list = [...new Set(allowed.map((extension) => extension.toLowerCase()))].join(", ");
+  if (allowed && !allowed.some((extension) => name.toLowerCase().endsWith(extension))) {
+    const list = allowed.join(", ");
     return t("The name must end in one of: {{list}}", { list });
   }
   const taken = volumes.some((volume) => volume.content === content && volumeName(volume.volid) === name);

@@ -1,0 +1,55 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// CheckCopy examines a volume that was copied to its storage by hand. It returns model.ErrInvalid if the content has
+// another format than the volume's name implies, or if a qcow2 image lacks a part. The volume may be in use.
+func CheckCopy(ctx context.Context, volid string, src Source) error {
+	if filepath.IsAbs(src.File) {
+		_, err := Within(ctx, func() (struct{}, error) { return struct{}{}, checkHeader(volid, src) },
+			func(cause error) error { return cause })
+		if err != nil {
+			return err
+		}
+	}
+	if src.Format != QCOW2 {
+		return nil
+	}
+	err := src.run(ctx, nil, nil, "qemu-img", "check", "-q", "-U", "-f", string(QCOW2), src.File)
+	var failed *ToolError
+	switch {
+	case !errors.As(err, &failed):
+		return err
+	case failed.Code == onlyLeaks:
+		return nil
+	}
+	return model.Errorf(model.ErrInvalid, "volume %s is incomplete or corrupt (%s); stop the guest and copy it again",
+		volid, failed.Reason())
+}
+
+func checkHeader(volid string, src Source) error {
+	f, size, err := openDisk(src.File)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	found, err := beginningOf(io.NewSectionReader(f, 0, size))
+	switch {
+	case err != nil:
+		return &os.PathError{Op: "read", Path: src.File, Err: err}
+	case found.format == string(src.Format), found.plausibleDisk && src.Format == Raw:
+		return nil
+	case found.format == "":
+		return model.Errorf(model.ErrInvalid, "volume %s is %s", volid, found.is)
+	}
+	return model.Errorf(model.ErrInvalid, "volume %s must have format %s, but its content is %s; copy it again with "+
+		"`qemu-img convert -f %[3]s -O %[2]s`", volid, src.Format, found.format)
+}
