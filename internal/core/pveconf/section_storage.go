@@ -43,6 +43,8 @@ type Storage struct {
 	LateWrites bool
 	// Mountpoint must have a file system mounted on it before the storage is used; "" for no check.
 	Mountpoint string
+	// Files are the options of a directory or NFS storage for its files.
+	Files FileOptions
 	// Unsupported says why Sauh cannot use the storage, "" if it can. Such a section is kept as it is.
 	Unsupported string
 	// Section is where it came from; it keeps order, comments and unknown keys.
@@ -119,31 +121,24 @@ type storageKind struct {
 }
 
 func storageKinds() map[string]storageKind {
+	files := strings.Fields("path format preallocation content-dirs mkdir create-base-path create-subdirs " +
+		"prune-backups max-protected-backups snapshot-as-volume-chain")
+	disks, both := []string{"images"}, []string{"images", "rootdir"}
 	return map[string]storageKind{
-		"dir":     {(*Storage).readDir, []string{"images", "rootdir"}, []string{"path", "shared", "is_mountpoint"}},
-		"nfs":     {(*Storage).readNFS, []string{"images"}, []string{"server", "export", "path", "options", "client"}},
-		"zfspool": {(*Storage).readZFS, []string{"images", "rootdir"}, []string{"pool", "blocksize", "sparse"}},
-		"lvm":     {(*Storage).readLVM, []string{"images", "rootdir"}, []string{"vgname", "saferemove", "shared"}},
-		"lvmthin": {(*Storage).readLVMThin, []string{"images", "rootdir"}, []string{"vgname", "thinpool"}},
-		"rbd":     {(*Storage).readRBD, []string{"images"}, []string{"pool", "namespace", "monhost", "username"}},
+		"dir":     {(*Storage).readDir, both, slices.Concat(files, []string{"shared", "is_mountpoint"})},
+		"nfs":     {(*Storage).readNFS, disks, slices.Concat([]string{"server", "export", "options", "client"}, files)},
+		"zfspool": {(*Storage).readZFS, both, []string{"pool", "blocksize", "sparse", "mountpoint"}},
+		"lvm": {(*Storage).readLVM, both, strings.Fields("vgname saferemove shared saferemove_throughput " +
+			"saferemove-stepsize tagged_only base snapshot-as-volume-chain")},
+		"lvmthin": {(*Storage).readLVMThin, both, []string{"vgname", "thinpool"}},
+		"rbd":     {(*Storage).readRBD, disks, strings.Fields("pool namespace monhost username krbd data-pool")},
 	}
-}
-
-// CheckStorageKeys refuses keys that a storage of the type has no use for. In storage.cfg they are kept and mean nothing.
-func CheckStorageKeys(kind string, keys []string) error {
-	known := append([]string{"content", "nodes", "disable", "late-writes"}, storageKinds()[kind].keys...)
-	for _, k := range keys {
-		if !slices.Contains(known, k) {
-			return model.Invalidf(k, "storage type %s has no option %s; valid options: %s",
-				kind, k, strings.Join(known, ", "))
-		}
-	}
-	return nil
 }
 
 // readDir fills in what a directory has alone.
 func (st *Storage) readDir() error {
 	s := st.Section
+	st.Files = readFileOptions(s)
 	st.Path, _ = s.Get("path")
 	if !path.IsAbs(st.Path) {
 		return s.invalid("path", "storage %s requires an absolute path, such as /mnt/nas", st.ID)
@@ -159,7 +154,7 @@ func (st *Storage) readDir() error {
 // readNFS: every node mounts the export for itself, below Proxmox VE's directory unless the section says where.
 func (st *Storage) readNFS() error {
 	s := st.Section
-	st.Shared = true
+	st.Shared, st.Files = true, readFileOptions(s)
 	st.Server, _ = s.Get("server")
 	st.Export, _ = s.Get("export")
 	st.Options, _ = s.Get("options")
