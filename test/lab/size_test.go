@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -175,4 +176,27 @@ func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	r.AllWell()
 	g.MustHaveMovedOnce(since, before)
 	l.MustBeWhole()
+}
+
+func TestANonVoterUsesBothNetworksAgainAfterALinkReturns(t *testing.T) {
+	r := sized(t, 6)
+	awaitPaths := func(perConnection int) {
+		t.Helper()
+		r.Eventually(fmt.Sprintf("each connection of n6 to another agent has %d paths", perConnection), patience, func() error {
+			out, err := r.Exec(r.ctx(patience), "n6", "ss", "-HtnM", "state", "established", "dport = :8006").Output()
+			connections := strings.Count(string(out), "mptcp ")
+			if paths := strings.Count(string(out), "\n") - connections; err != nil || connections == 0 || paths != perConnection*connections {
+				return errors.Join(err, fmt.Errorf("its connections are\n%s", out))
+			}
+			return nil
+		})
+	}
+	for _, network := range []lab.Network{lab.Cluster, lab.Mgmt} {
+		awaitPaths(2)
+		r.CutNetwork("n6", network)
+		awaitPaths(1)
+		r.Plug("n6")
+	}
+	awaitPaths(2)
+	r.AllWell()
 }

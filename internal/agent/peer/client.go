@@ -254,7 +254,7 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 		MaxIdleConnsPerHost: 8, IdleConnTimeout: 90 * time.Second, TLSHandshakeTimeout: 3 * time.Second,
 		DisableCompression: true, // what a client asked for is passed on as it is
 	}
-	if n.Cluster != "" && n.Cluster != n.Mgmt {
+	if len(n.Addresses()) > 1 {
 		tr.DialContext = network.Redialer{Dial: tr.DialContext, TLS: conf, Replace: func(net.Conn) { p.retire(node, tr) }}.DialContext
 	}
 	p.transports[node] = connections{of, tr}

@@ -119,10 +119,25 @@ func (d *Directory) Post(ctx context.Context, node string, body io.Reader) (*htt
 	tr := d.transports[node]
 	if tr == nil {
 		tr = d.newTransport(node, d.tls.Clone())
+		if len(d.self.Addresses()) > 1 {
+			tr.DialContext = network.Redialer{
+				Dial: tr.DialContext, TLS: tr.TLSClientConfig, Replace: func(net.Conn) { d.retire(node, tr) },
+			}.DialContext
+		}
 		d.transports[node] = tr
 	}
 	d.mu.Unlock()
 	return post(ctx, tr, "peer/"+remote.Path, body)
+}
+
+// retire makes further requests to a node use new connections. The old ones close when their requests end.
+func (d *Directory) retire(node string, tr *http.Transport) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.transports[node] == tr {
+		delete(d.transports, node)
+	}
+	tr.CloseIdleConnections()
 }
 
 // Disconnect implements remote.Network.
