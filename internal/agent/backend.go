@@ -82,6 +82,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 
 		Guests:    guests{m.Inventory, m.Provisioner, m.MigrationSource},
 		Power:     m.Power,
+		Locks:     m.Tasks.Locks,
 		Preflight: m.MigrationSource,
 		Import:    m.Importer,
 		Edits:     m.Editor,

@@ -227,6 +227,8 @@ type HA interface {
 	// HARemove protects it no longer; with purge the rules forget it too, and one that is left empty goes.
 	HARemove(ctx context.Context, sid string, purge bool) error
 	HAStatus(ctx context.Context) (HAStatus, error)
+	// HANodeStates returns the nodes' State and Mode, which costs far less than HAStatus.
+	HANodeStates(ctx context.Context) ([]HANodeStatus, error)
 	HAExplain(ctx context.Context, sid string) (HAExplanation, error)
 	// HAWhatIf plans the loss of nodes with the planner that would be used.
 	HAWhatIf(ctx context.Context, nodes []string) (HAPlan, error)

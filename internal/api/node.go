@@ -45,7 +45,8 @@ type Machine struct {
 type NodeInfo struct {
 	Node          string      `json:"node"`
 	UptimeSec     int64       `json:"uptime"`
-	CPU           float64     `json:"cpu"` // fraction of all cores busy since the last question
+	CPU           float64     `json:"cpu"`               // fraction of all cores busy since the last question
+	IOWait        float64     `json:"io_wait,omitempty"` // fraction of the same time that the cores waited for I/O
 	CPUs          int         `json:"cpus"`
 	MemoryTotal   int64       `json:"memory_total"` // bytes
 	MemoryUsed    int64       `json:"memory_used"`

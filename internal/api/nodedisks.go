@@ -82,6 +82,8 @@ type DiskHealth struct {
 	Type       string           `json:"type,omitempty"` // "ata" has Attributes, "text" has Text
 	Attributes []SMARTAttribute `json:"attributes,omitempty"`
 	Text       string           `json:"text,omitempty"`
+	// Wearout is the percentage of an SSD's endurance that is left; nil if the disk does not report it.
+	Wearout *int `json:"wearout,omitempty"`
 }
 
 // SMARTAttribute is one row of an ATA disk's attribute table.

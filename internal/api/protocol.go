@@ -19,8 +19,8 @@ type CoveredMethod struct {
 // Level is the level of the Proxmox VE API that this server speaks. Clients switch
 // features by it, so it is not Sauh's own version, which stands beside it.
 const (
-	LevelRelease = "9.1"
-	LevelVersion = "9.1.4"
+	LevelRelease = "9.2"
+	LevelVersion = "9.2.0"
 )
 
 // Prefix stands before every path of the API.

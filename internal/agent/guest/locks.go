@@ -3,9 +3,11 @@ package guest
 import (
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -22,13 +24,16 @@ type Locks struct {
 	LocksDeps
 
 	mu     sync.Mutex
-	held   map[model.VMID]string // what holds it; guarded by mu
-	clones map[model.VMID]int    // how many hold it as cloning; guarded by mu
+	held   map[model.VMID]string        // what holds it; guarded by mu
+	clones map[model.VMID]int           // how many hold it as cloning; guarded by mu
+	done   map[model.VMID]chan struct{} // closed on release; guarded by mu
 }
 
 // NewLocks returns a new [Locks]. It starts nothing.
 func NewLocks(d LocksDeps) *Locks {
-	return &Locks{LocksDeps: d, held: map[model.VMID]string{}, clones: map[model.VMID]int{}}
+	return &Locks{
+		LocksDeps: d, held: map[model.VMID]string{}, clones: map[model.VMID]int{}, done: map[model.VMID]chan struct{}{},
+	}
 }
 
 // What holds a guest for a moment, so that others wait for it: nobody has asked for it, or programs ask for the next thing at once.
@@ -45,10 +50,13 @@ const (
 // LockInterrupted holds a guest until the store has decided a migration that an earlier agent left.
 const LockInterrupted = "cleanup of an interrupted migration"
 
+// LockMigration is followed by the name of the target node.
+const LockMigration = "migration to "
+
 // LockClone holds a guest that is off and is cloned. Clones only read it, so any number of them share the lock, and nothing else has it before the last has ended.
 const LockClone = "clone"
 
-// TryLock takes the guest's lock for an operation, or says which one has it.
+// TryLock takes the guest's lock for an operation, or returns an *api.GuestBusyError.
 func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
 	for end := time.Now().Add(moment); ; time.Sleep(moment / 200) {
 		unlock, by := l.take(id, what)
@@ -58,20 +66,22 @@ func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
 			}
 			return unlock, nil
 		}
-		if !slices.Contains([]string{LockReplication, LockDeviceSync, LockUnprotect, LockCleanup, LockConfig, LockResize}, by) || time.Now().After(end) {
-			return nil, model.Errorf(model.ErrBusy, "guest %s is busy (%s); wait for the operation to finish", id, by)
+		if !slices.Contains([]string{LockReplication, LockDeviceSync, LockUnprotect, LockCleanup, LockConfig, LockResize}, by.What) || time.Now().After(end) {
+			return nil, &api.GuestBusyError{VMID: id, GuestOperation: *by}
 		}
 	}
 }
 
 // take returns nil and what has the lock if it is not free.
-func (l *Locks) take(id model.VMID, what string) (unlock func(), by string) {
+func (l *Locks) take(id model.VMID, what string) (unlock func(), by *api.GuestOperation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if by, ok := l.held[id]; ok && (by != LockClone || what != LockClone) {
+	switch by := l.operationLocked(id); {
+	case by == nil:
+		l.held[id], l.done[id] = what, make(chan struct{})
+	case by.What != LockClone || what != LockClone:
 		return nil, by
 	}
-	l.held[id] = what
 	if what == LockClone {
 		l.clones[id]++
 	}
@@ -83,10 +93,29 @@ func (l *Locks) take(id model.VMID, what string) (unlock func(), by string) {
 		if l.clones[id] == 0 {
 			delete(l.held, id)
 			delete(l.clones, id)
+			if done, ok := l.done[id]; ok {
+				close(done)
+				delete(l.done, id)
+			}
 		}
 		l.mu.Unlock()
 		l.Released()
-	}, ""
+	}, nil
+}
+
+// Operation implements api.GuestLocks.
+func (l *Locks) Operation(id model.VMID) *api.GuestOperation {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.operationLocked(id)
+}
+
+func (l *Locks) operationLocked(id model.VMID) *api.GuestOperation {
+	what, ok := l.held[id]
+	if !ok {
+		return nil
+	}
+	return &api.GuestOperation{What: what, Migration: strings.HasPrefix(what, LockMigration), Done: l.done[id]}
 }
 
 // Holders maps each locked guest to what holds it.

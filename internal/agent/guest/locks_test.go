@@ -66,3 +66,28 @@ func TestClonesOfAGuestThatIsOffShareItsLock(t *testing.T) {
 		t.Errorf("it is still held: %v", got)
 	}
 }
+
+func TestTheOperationOnAGuestIsDoneWhenItsLastHolderUnlocks(t *testing.T) {
+	l := NewLocks(LocksDeps{Released: func() {}})
+	first, err := l.TryLock(100, LockClone)
+	testutil.Must(t, err)
+	op := l.Operation(100)
+	second, err := l.TryLock(100, LockClone)
+	testutil.Must(t, err)
+	first()
+	select {
+	case <-op.Done:
+		t.Error("the operation is done while a clone holds the lock")
+	default:
+	}
+	second()
+	<-op.Done
+	if op := l.Operation(100); op != nil {
+		t.Errorf("the lock is still held by %q", op.What)
+	}
+	_, err = l.TryLock(100, LockMigration+"n2")
+	testutil.Must(t, err)
+	if !l.Operation(100).Migration {
+		t.Error("a migration is not reported as one")
+	}
+}

@@ -73,6 +73,20 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	return out, nil
 }
 
+// HANodeStates implements api.HA.
+func (h *Status) HANodeStates(context.Context) ([]api.HANodeStatus, error) {
+	var out []api.HANodeStatus
+	snap := h.Mirror.Snapshot()
+	for _, n := range h.Roster.Hosts() {
+		s := nodeState(h.Liveness, n.Name)
+		if r, err := mirror.Get[ha.NodeRequest](snap, model.HARequestPrefix+n.Name); err == nil && r.Value.Maintenance {
+			s.Mode = "maintenance"
+		}
+		out = append(out, s)
+	}
+	return out, nil
+}
+
 // voters tells for each node with a vote whether it is online.
 func (h *Status) voters() map[string]bool {
 	out := map[string]bool{}

@@ -27,9 +27,9 @@ type Host struct {
 	can     qemu.Host
 	accel   qemu.Accel
 	// features are what guests can have of cpu.Features; nil if QEMU does not tell.
-	features []string
-	last     Ticks   // at the last question; guarded by mu
-	busy     float64 // the last measurement of cpuLocked
+	features      []string
+	last          Ticks   // at the last question; guarded by mu
+	busy, waiting float64 // the last measurement of measureCPULocked
 }
 
 // ProbeAccel finds out what accelerator really boots something here.
@@ -175,8 +175,9 @@ func (h *Host) Info() (api.NodeInfo, error) {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.measureCPULocked()
 	return api.NodeInfo{
-		UptimeSec: int64(sys.BootTime().Seconds()), CPU: h.cpuLocked(), CPUs: runtime.NumCPU(),
+		UptimeSec: int64(sys.BootTime().Seconds()), CPU: h.busy, IOWait: h.waiting, CPUs: runtime.NumCPU(),
 		MemoryTotal: total, MemoryUsed: total - available, Merging: api.Merging(merged),
 		Machine: thisMachine(), QEMU: h.version, Accel: h.accel.Name, AccelReason: h.accel.Reason, CPUFeatures: h.features, CPULevel: cpu.Level(h.features),
 	}, nil
@@ -185,17 +186,18 @@ func (h *Host) Info() (api.NodeInfo, error) {
 // minCPUTicks is half a second of one core. A shorter interval has too few clock ticks for a meaningful fraction.
 const minCPUTicks = 50
 
-// cpuLocked returns the busy fraction of all cores since the last measurement, which it repeats if that was too recent.
-func (h *Host) cpuLocked() float64 {
+// measureCPULocked measures the busy and I/O wait fractions of all cores since the last measurement, which it keeps if
+// that was too recent.
+func (h *Host) measureCPULocked() {
 	now, err := ReadTicks()
 	if err != nil {
-		return 0
+		return
 	}
 	busy, total := now.Busy-h.last.Busy, now.total-h.last.total
 	if int(total) >= minCPUTicks*runtime.NumCPU() {
-		h.last, h.busy = now, float64(busy)/float64(total)
+		waiting := max(now.Waiting, h.last.Waiting) - h.last.Waiting // the kernel's counter can decrease
+		h.last, h.busy, h.waiting = now, float64(busy)/float64(total), float64(waiting)/float64(total)
 	}
-	return h.busy
 }
 
 // AwaitQEMU is what the agent found when it started. It does not wait for a slow probe, but returns [ErrUndecided].

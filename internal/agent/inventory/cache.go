@@ -6,10 +6,11 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // A list of all guests can have many thousands, so it is kept by node: what changed of one node is made anew, and the rest stays.
@@ -63,7 +64,7 @@ func (v *Inventory) rows(ctx context.Context, heard map[string]*nodeGuests, revi
 	if len(newer) > 0 {
 		again = v.askStatuses(ctx, func(node string) bool { return newer[node] })
 	}
-	states := v.Resources.States()
+	states := v.haStates()
 	out := make([]*api.GuestRows, 0, len(all))
 	for _, f := range all {
 		n := heard[f.node]
@@ -75,10 +76,24 @@ func (v *Inventory) rows(ctx context.Context, heard map[string]*nodeGuests, revi
 	return out
 }
 
+// haState is what was requested for an HA resource, and its state according to the manager.
+type haState struct{ requested, status string }
+
+func (v *Inventory) haStates() map[model.VMID]haState {
+	snap, requested := v.Mirror.Snapshot(), v.Resources.States()
+	states := make(map[model.VMID]haState, len(requested))
+	for id, want := range requested {
+		record, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+id.SID()) // what cannot be read is not shown
+		states[id] = haState{string(want), string(record.Value.State)}
+	}
+	return states
+}
+
 // rows completes what files say with what the node said.
-func (n *nodeGuests) rows(f *nodeFiles, states map[model.VMID]pveconf.HAState) *api.GuestRows {
+func (n *nodeGuests) rows(f *nodeFiles, states map[model.VMID]haState) *api.GuestRows {
 	last := n.last.Load()
-	if last != nil && last.files == f && !slices.ContainsFunc(last.rows.Guests, func(g model.Guest) bool { return g.HA != string(states[g.VMID]) }) {
+	outdated := func(g model.Guest) bool { return haState{g.HA, g.HAStatus} != states[g.VMID] }
+	if last != nil && last.files == f && !slices.ContainsFunc(last.rows.Guests, outdated) {
 		return last.rows
 	}
 	rows := slices.Clone(f.rows)
@@ -88,7 +103,8 @@ func (n *nodeGuests) rows(f *nodeFiles, states map[model.VMID]pveconf.HAState) *
 		}
 	}
 	for i := range rows {
-		rows[i].HA = string(states[rows[i].VMID])
+		s := states[rows[i].VMID]
+		rows[i].HA, rows[i].HAStatus = s.requested, s.status
 	}
 	last = &nodeRows{f, &api.GuestRows{Guests: rows}}
 	n.last.Store(last)

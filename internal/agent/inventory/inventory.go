@@ -61,11 +61,16 @@ func (v *Inventory) List(ctx context.Context) ([]model.Guest, error) {
 }
 
 func rowOf(f state.Guest) model.Guest {
-	return model.Guest{
+	row := model.Guest{
 		VMID: f.ID, Node: f.Node, Name: f.Config.Name(), Status: "unknown", Lock: f.Config.Lock(),
 		MemoryMiB: f.Config.MemoryMiB(), CPUs: cmp.Or(f.Config.VCPUs(), f.Config.Cores()*f.Config.Sockets()),
 		Tags: strings.Join(f.Config.Tags(), ";"), Template: f.Config.Template(), Agent: f.Config.Agent(), DiskSize: guest.BootDiskSize(f.Config),
+		Serial: len(f.Config.Serials()) > 0,
 	}
+	if row.BalloonMinMiB, _ = f.Config.BalloonMiB(); row.BalloonMinMiB > 0 {
+		row.Shares = f.Config.Shares()
+	}
+	return row
 }
 
 // askStatuses asks those online nodes that concern for their guests, at the same time. Those that do not answer are missing.
@@ -125,6 +130,9 @@ func (v *Inventory) localGuests(ctx context.Context) []model.Guest {
 func (v *Inventory) statusOf(ctx context.Context, f state.Guest) model.Guest {
 	row := rowOf(f)
 	row.Status = "stopped"
+	if _, migrating := v.Mirror.Snapshot().Get(model.IntentPrefix + f.ID.String()); migrating && row.Lock == "" {
+		row.Lock = "migrate" // Proxmox VE writes this lock into the configuration, and clients wait until it is gone
+	}
 	p := v.Processes.Get(f.ID)
 	if p == nil {
 		if err := v.Processes.Unknown(f.ID); err != nil {

@@ -1,6 +1,7 @@
 package nodedisks
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -39,6 +40,30 @@ type smartReport struct {
 			Flags, Raw               struct{ String string }
 		}
 	} `json:"ata_smart_attributes"`
+	NVMe struct {
+		Used *int `json:"percentage_used"`
+	} `json:"nvme_smart_health_information_log"`
+	SCSIUsed *int `json:"scsi_percentage_used_endurance_indicator"`
+}
+
+// wearout returns the percentage of the disk's endurance that is left, or nil.
+func (r smartReport) wearout() *int {
+	if used := cmp.Or(r.NVMe.Used, r.SCSIUsed); used != nil {
+		return new(max(100-*used, 0))
+	}
+	// ATA vendors name the attribute differently. Its normalized value counts down from 100.
+	for _, name := range []string{
+		"Media_Wearout_Indicator", "SSD_Life_Left", "Wear_Leveling_Count", "Percent_Lifetime_Remain",
+		"Remaining_Lifetime_Perc", "Perc_Rated_Life_Remain", "Percent_Life_Remaining", "Lifetime_Left",
+		"Lifetime_Remaining", "Percent_Lifetime_Used", "Perc_Rated_Life_Used",
+	} {
+		for _, a := range r.ATA.Table {
+			if strings.Contains(a.Name, name) {
+				return &a.Value
+			}
+		}
+	}
+	return nil
 }
 
 func parseSMART(text []byte) (api.DiskHealth, error) {
@@ -46,7 +71,7 @@ func parseSMART(text []byte) (api.DiskHealth, error) {
 	if err := json.Unmarshal(text, &r); err != nil {
 		return api.DiskHealth{}, fmt.Errorf("read the output of smartctl (version 7 or later is required): %w", err)
 	}
-	h := api.DiskHealth{Health: "UNKNOWN", Type: "ata"}
+	h := api.DiskHealth{Health: "UNKNOWN", Type: "ata", Wearout: r.wearout()}
 	if r.Status != nil {
 		h.Health = map[bool]string{true: "PASSED", false: "FAILED"}[r.Status.Passed]
 	}

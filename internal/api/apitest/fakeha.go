@@ -155,6 +155,10 @@ func (r haRole) HAStatus(context.Context) (api.HAStatus, error) {
 	return read(r.f, "HA.HAStatus", func() api.HAStatus { return r.f.HA })
 }
 
+func (r haRole) HANodeStates(context.Context) ([]api.HANodeStatus, error) {
+	return read(r.f, "HA.HANodeStates", func() []api.HANodeStatus { return r.f.HA.Nodes })
+}
+
 func (r haRole) HAExplain(_ context.Context, sid string) (api.HAExplanation, error) {
 	if err := r.f.resource(sid); err != nil {
 		return api.HAExplanation{}, err

@@ -73,7 +73,7 @@ func TestWhatTheBackendSaysArrivesUnchanged(t *testing.T) {
 	ha, err := c.HAStatus(ctx)
 	check("HAStatus", f.HA, ha, err)
 	v, err := c.Version(ctx)
-	check("Version", client.Version{Release: "9.1", Version: "9.1.4", Commit: "0123456789abcdef", Sauh: "0.1.0", Go: "go1.26"}, v, err)
+	check("Version", client.Version{Release: "9.2", Version: "9.2.0", Commit: "0123456789abcdef", Sauh: "0.1.0", Go: "go1.26"}, v, err)
 	cfg, err := c.GuestConfig(ctx, "n1", 100, false)
 	want := f.Configs[100]
 	want.Keys = nil

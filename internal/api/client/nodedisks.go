@@ -24,7 +24,15 @@ func disksPath(node, below string) string { return "/nodes/" + esc(node) + "/dis
 
 // Disks lists a node's disks and their partitions.
 func (c *Client) Disks(ctx context.Context, node string) (list []Disk, err error) {
-	return list, c.get(ctx, disksPath(node, "list"), url.Values{"include-partitions": {"1"}}, &list)
+	err = c.get(ctx, disksPath(node, "list"), url.Values{"include-partitions": {"1"}, "skipsmart": {"1"}}, &list)
+	for i := range list {
+		for _, field := range []*string{&list[i].Model, &list[i].Serial} {
+			if *field == "unknown" { // the API's placeholder
+				*field = ""
+			}
+		}
+	}
+	return list, err
 }
 
 // DiskHealth returns a disk's SMART report.

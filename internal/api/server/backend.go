@@ -20,6 +20,7 @@ type Backend struct {
 	Monitor   api.Monitor
 	SPICE     api.SPICE
 	Power     api.Power
+	Locks     api.GuestLocks
 	Agent     api.GuestAgent
 	CloudInit api.CloudInit
 	Edits     api.GuestEdits

@@ -47,7 +47,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		cluster.NewMembership(b.Cluster, b.Guests).Routes(),
 		cluster.NewRecovery(b.Recovery).Routes(),
 		newDoctor(b).Routes(),
-		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, members).Routes(),
+		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, b.HA, members).Routes(),
 		node.NewStatus(b.Cluster).Routes(),
 		task.New(b.Tasks, b.Cluster, members).Routes(),
 		[]rest.Route{rest.Handle("GET /sauh/coverage", rest.ServeCoverage)},
@@ -95,7 +95,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		node.RenewalRoutes(b.Certificates),
 		cluster.NewOptions(b.Options).Routes(),
 		cluster.NewEvents(b.Events, opts.ConsolePatience).Routes(),
-		node.NewHost(b.Surroundings).Routes(),
+		node.NewHost(b.Surroundings, b.NodeDisks).Routes(),
 		node.NewNetwork(b.Surroundings, b.Network).Routes(),
 		node.NewAddresses(b.NodeAddresses).Routes(),
 		node.NewSystem(b.System).Routes(),
@@ -108,7 +108,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		unsupported.Routes(),
 	)
 	for _, rt := range memberOnly {
-		routes = append(routes, rest.MemberOnly(rt))
+		routes = append(routes, rest.MemberOnly(rest.WaitForGuestLock(rt, b.Locks)))
 	}
 	return rest.NewTable(routes, ownChecks(), further()), spice
 }

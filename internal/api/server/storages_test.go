@@ -21,7 +21,7 @@ func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
 	)
 	srv := serve(t, f)
 	for path, want := range map[string][]string{
-		"/cluster/resources?type=storage":               {"here", "nas"},
+		"/cluster/resources?type=storage":               {"here", "here", "nas", "nas", "nas", "there"}, // n2 and n3 do not answer
 		"/nodes/n1/storage":                             {"here enabled", "nas enabled", "off", "there"},
 		"/nodes/n1/storage?enabled=1":                   {"here enabled", "nas enabled", "there"},
 		"/nodes/n1/storage?content=images":              {"here enabled", "nas enabled"},

@@ -105,6 +105,10 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		h.api.ServeHTTP(w, r)
 		return
 	}
+	if page := consolePage(r); page != "" {
+		http.Redirect(w, r, page, http.StatusFound)
+		return
+	}
 	header.Set("Content-Type", f.contentType)
 	header.Set("Content-Security-Policy", contentSecurityPolicy)
 	header.Set("Referrer-Policy", "no-referrer")

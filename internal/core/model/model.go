@@ -196,6 +196,13 @@ type Guest struct {
 	Agent     bool   `json:"agent,omitempty"`   // the configuration says that a guest agent is inside
 	Machine   string `json:"machine,omitempty"` // QEMU's type of the machine that runs
 	QEMU      string `json:"qemu,omitempty"`    // the version that runs it
+	// HAStatus is the HA manager's state of the guest, such as "error", whereas HA is the requested state.
+	HAStatus string `json:"ha_status,omitempty"`
+	// Serial is set if a serial port is configured.
+	Serial bool `json:"serial,omitempty"`
+	// BalloonMinMiB and Shares are the configured minimum and weight for automatic ballooning; 0 without a minimum.
+	BalloonMinMiB int64 `json:"balloon_min_mib,omitempty"`
+	Shares        int64 `json:"shares,omitempty"`
 	// SPICE is set while the guest serves a SPICE display.
 	SPICE bool `json:"spice,omitempty"`
 	// BalloonMiB is what its balloon leaves of its memory; 0 if it has none, or does not say.

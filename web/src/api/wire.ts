@@ -417,6 +417,7 @@ export interface NodeInfo {
   node: string;
   uptime: number;
   cpu: number;
+  io_wait?: number;
   cpus: number;
   memory_total: number;
   memory_used: number;

@@ -69,21 +69,19 @@ const (
 func (h *Membership) version(context.Context, *rest.Call) (any, error) {
 	v := h.cluster.Version()
 	return rest.Object{
-		"release": api.LevelRelease, "version": api.LevelVersion, "repoid": repoID(v.Commit),
+		"release": api.LevelRelease, "version": api.LevelVersion, "repoid": render.RepoID(v.Commit),
 		"sauh": v.Version, "go": v.Go,
 	}, nil
 }
 
-// repoID is the commit in the form of Proxmox VE's repoid: hexadecimal, short.
-func repoID(commit string) string {
-	id := strings.TrimLeft(commit, " ")
-	if len(id) > 16 {
-		id = id[:16]
+// membershipVersion stands in for corosync's configuration version, which exporters use as a label. It changes only
+// when a node joins or leaves, and equals the number of nodes until one has left.
+func membershipVersion(st api.ClusterStatus) int {
+	highest := 0
+	for _, n := range st.Nodes {
+		highest = max(highest, n.ID)
 	}
-	if id == "" || strings.Trim(id, "0123456789abcdef") != "" {
-		return "00000000"
-	}
-	return id
+	return 2*highest - len(st.Nodes)
 }
 
 // clusterStatus has the cluster first, because clients take entry 0 for it.
@@ -94,7 +92,7 @@ func (h *Membership) clusterStatus(ctx context.Context, _ *rest.Call) (any, erro
 	}
 	out := []rest.Object{{
 		"type": "cluster", "id": "cluster", "name": st.Name, "nodes": len(st.Nodes),
-		"quorate": rest.Bit(st.Quorate), "version": st.ConfigVersion,
+		"quorate": rest.Bit(st.Quorate), "version": membershipVersion(st),
 	}}
 	for _, n := range st.Nodes {
 		out = append(out, rest.Object{
@@ -179,7 +177,7 @@ func (h *Membership) joinInfo(ctx context.Context, c *rest.Call) (any, error) {
 	text, err := rest.Marshal(nodes)
 	return rest.Object{
 		"nodelist": nodes, "preferred_node": preferred, "config_digest": pveconf.Digest(text),
-		"totem": rest.Object{"cluster_name": st.Name, "config_version": strconv.FormatInt(st.ConfigVersion, 10)},
+		"totem": rest.Object{"cluster_name": st.Name, "config_version": strconv.Itoa(membershipVersion(st))},
 	}, err
 }
 

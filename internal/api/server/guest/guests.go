@@ -67,7 +67,7 @@ func guestRow(g model.Guest) rest.Object {
 	o := rest.Object{
 		"vmid": g.VMID, "status": g.Status, "cpus": g.CPUs, "maxmem": g.MemoryMiB << 20, "uptime": g.Uptime,
 		"cpu": render.CPUShare(g.Use.CPU, g.CPUs), "mem": min(g.Use.Memory, g.MemoryMiB<<20), "disk": 0,
-		"maxdisk":  g.DiskSize,
+		"maxdisk": g.DiskSize, "memhost": 0,
 		"diskread": g.Use.DiskRead, "diskwrite": g.Use.DiskWrite, "netin": g.Use.NetIn, "netout": g.Use.NetOut,
 	}
 	for key, v := range map[string]string{
@@ -86,6 +86,12 @@ func guestRow(g model.Guest) rest.Object {
 	}
 	if g.BalloonMiB != 0 {
 		o["balloon"] = g.BalloonMiB << 20
+	}
+	if g.BalloonMinMiB != 0 {
+		o["balloon_min"], o["shares"] = g.BalloonMinMiB<<20, g.Shares
+	}
+	if g.Serial {
+		o["serial"] = 1
 	}
 	if g.Template {
 		o["template"] = 1

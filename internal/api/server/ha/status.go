@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -182,20 +183,6 @@ func lrmState(n api.HANodeStatus, disarm string) string {
 	return "active"
 }
 
-func nodeWord(n api.HANodeStatus) string {
-	switch {
-	case n.State == "online" && n.Mode == "maintenance":
-		return "maintenance"
-	case n.State == "online":
-		return "online"
-	case n.State == "fenced":
-		return "fence"
-	case n.State == "left":
-		return "gone"
-	}
-	return "unknown"
-}
-
 func (h *Status) haManagerStatus(ctx context.Context, _ *rest.Call) (any, error) {
 	st, err := h.ha.HAStatus(ctx)
 	if err != nil {
@@ -204,7 +191,7 @@ func (h *Status) haManagerStatus(ctx context.Context, _ *rest.Call) (any, error)
 	now := time.Now()
 	nodes, services, lrms := rest.Object{}, rest.Object{}, rest.Object{}
 	for _, n := range st.Nodes {
-		nodes[n.Node] = nodeWord(n)
+		nodes[n.Node] = render.HANodeState(n)
 		mode := "active"
 		if n.Mode != "" {
 			mode = n.Mode

@@ -82,7 +82,7 @@ type guestResource struct {
 	MaxDisk   int64   `json:"maxdisk"`
 	MaxMem    int64   `json:"maxmem"`
 	Mem       int64   `json:"mem"`
-	MemHost   int64   `json:"memhost,omitempty"`
+	MemHost   int64   `json:"memhost"`
 	Name      string  `json:"name"`
 	NetIn     int64   `json:"netin"`
 	NetOut    int64   `json:"netout"`
@@ -104,7 +104,7 @@ type guestResource struct {
 func resourceOf(g model.Guest) *guestResource {
 	r := &guestResource{
 		ID: "qemu/" + g.VMID.String(), Type: "qemu", VMID: int(g.VMID), Node: g.Node, Name: render.GuestName(g),
-		Status: g.Status, Lock: g.Lock, HAState: g.HA, Reason: g.Reason, Tags: g.Tags,
+		Status: g.Status, Lock: g.Lock, HAState: render.HAGuestState(g), Reason: g.Reason, Tags: g.Tags,
 		Machine: g.Machine, QEMU: g.QEMU, Template: rest.Bit(g.Template), Frozen: rest.Bit(g.Frozen), Uptime: g.Uptime,
 		MaxCPU: g.CPUs, CPU: render.CPUShare(g.Use.CPU, g.CPUs),
 		MaxMem: g.MemoryMiB << 20, Mem: min(g.Use.Memory, g.MemoryMiB<<20), Balloon: g.BalloonMiB << 20, MaxDisk: g.DiskSize,

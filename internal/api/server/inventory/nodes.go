@@ -3,6 +3,7 @@ package inventory
 import (
 	"context"
 	"encoding/hex"
+	"slices"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
@@ -24,6 +25,17 @@ func (h *Resources) nodes(ctx context.Context, c *rest.Call) (any, error) {
 		}
 	}
 	return rows, nil
+}
+
+// addHAStates adds to the nodes' rows what only the list of resources has.
+func (h *Resources) addHAStates(ctx context.Context, rows []rest.Object) error {
+	states, err := h.ha.HANodeStates(ctx)
+	for _, row := range rows {
+		if i := slices.IndexFunc(states, func(s api.HANodeStatus) bool { return s.Node == row["node"] }); i >= 0 {
+			row["hastate"] = render.HANodeState(states[i])
+		}
+	}
+	return err
 }
 
 // nodeList has one row a node.

@@ -21,6 +21,7 @@ type Resources struct {
 	accounts api.Access
 	guests   api.Guests
 	storages api.Storages
+	ha       api.HA
 	members  *rest.Members
 	lookout  lookout
 }
@@ -31,9 +32,10 @@ func NewResources(
 	accounts api.Access,
 	guests api.Guests,
 	storages api.Storages,
+	ha api.HA,
 	members *rest.Members,
 ) *Resources {
-	return &Resources{cluster: cluster, accounts: accounts, guests: guests, storages: storages, members: members}
+	return &Resources{cluster: cluster, accounts: accounts, guests: guests, storages: storages, ha: ha, members: members}
 }
 
 // Routes returns the routes that h serves.
@@ -188,7 +190,11 @@ func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, book *access
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, nodeRows(c, st, infos)...)
+		nodes := nodeRows(c, st, infos)
+		if err := h.addHAStates(ctx, nodes); err != nil {
+			return nil, err
+		}
+		out = append(out, nodes...)
 	}
 	if want != "node" {
 		lists, err := h.lookout.storages.Get(ctx, anyAnswer,
@@ -198,7 +204,7 @@ func (h *Resources) resourceRows(ctx context.Context, c *rest.Call, book *access
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, storageRows(c, usedStorages(lists))...)
+		out = append(out, storageRows(c, usedStorages(withUnreachable(lists, st)))...)
 	}
 	return out, nil
 }

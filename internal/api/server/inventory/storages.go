@@ -2,6 +2,7 @@ package inventory
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sort"
 	"time"
@@ -9,16 +10,33 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server/render"
+	"sauh.dev/sauh/internal/storage"
 )
 
 func storageResources(ctx context.Context, members *rest.Members, storages api.Storages, c *rest.Call, st api.ClusterStatus) []rest.Object {
-	return storageRows(c, askStorages(ctx, members, storages, st))
+	return storageRows(c, withUnreachable(askStorages(ctx, members, storages, st), st))
 }
 
 func askStorages(ctx context.Context, members *rest.Members, storages api.Storages, st api.ClusterStatus) map[string][]api.StorageInfo {
 	return rest.AskAllWithin(ctx, storagesTimeout, members, rest.Reachable(st), func(node string) string {
 		return "/sauh/nodes/" + node + "/storage"
 	}, storages.ListStorages)
+}
+
+// withUnreachable adds the configured storages, as inactive, for each node that did not answer. An alert on a storage
+// cannot fire if its entry disappears.
+func withUnreachable(lists map[string][]api.StorageInfo, st api.ClusterStatus) map[string][]api.StorageInfo {
+	all := maps.Clone(lists)
+	for _, n := range st.Nodes {
+		if _, answered := lists[n.Name]; answered {
+			continue
+		}
+		for _, si := range lists[st.Local] {
+			si.Active, si.Witness, si.Capacity = false, n.Witness, storage.Capacity{}
+			all[n.Name] = append(all[n.Name], si)
+		}
+	}
+	return all
 }
 
 func storageRows(c *rest.Call, lists map[string][]api.StorageInfo) []rest.Object {

@@ -17,11 +17,12 @@ import (
 // Host serves a node's DNS settings, block devices and certificates.
 type Host struct {
 	surroundings api.Surroundings
+	disks        api.DiskActions
 }
 
 // NewHost returns a handler that uses the given dependencies.
-func NewHost(surroundings api.Surroundings) *Host {
-	return &Host{surroundings: surroundings}
+func NewHost(surroundings api.Surroundings, disks api.DiskActions) *Host {
+	return &Host{surroundings: surroundings, disks: disks}
 }
 
 // Routes returns the routes that h serves.

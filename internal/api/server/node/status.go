@@ -5,6 +5,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
 )
 
 // Status serves a node's hardware and resource usage.
@@ -42,7 +43,7 @@ func (h *Status) nodeStatus(ctx context.Context, _ *rest.Call) (any, error) {
 		hvm = "1"
 	}
 	return rest.Object{
-		"cpu": in.CPU, "uptime": in.UptimeSec, "loadavg": m.Load,
+		"cpu": in.CPU, "wait": in.IOWait, "idle": 0, "uptime": in.UptimeSec, "loadavg": m.Load,
 		"cpuinfo": rest.Object{
 			"cpus": in.CPUs, "cores": m.Cores, "sockets": m.Sockets, "model": m.Processor,
 			"mhz": m.MHz, "hvm": hvm,
@@ -56,8 +57,10 @@ func (h *Status) nodeStatus(ctx context.Context, _ *rest.Call) (any, error) {
 			"total": m.Root.Total, "used": m.Root.Used, "avail": m.Root.Available,
 			"free": m.Root.Total - m.Root.Used,
 		},
-		"ksm":        rest.Object{"shared": in.Merging.Saved},
-		"pveversion": "sauh/" + in.Version,
+		"ksm": rest.Object{"shared": in.Merging.Saved},
+		// Clients take the API level from the second part.
+		"pveversion": "pve-manager/" + api.LevelVersion + "/" + render.RepoID(h.cluster.Version().Commit),
+		"sauh":       in.Version,
 		"kversion":   "Linux " + m.Kernel + " " + m.KernelOf,
 		"current-kernel": rest.Object{
 			"sysname": "Linux", "release": m.Kernel, "version": m.KernelOf,

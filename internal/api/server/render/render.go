@@ -52,3 +52,38 @@ func CPUShare(used float64, processors int) float64 {
 
 // Fingerprint formats a digest as colon-separated hexadecimal bytes.
 func Fingerprint(sum []byte) string { return strings.ReplaceAll(fmt.Sprintf("% X", sum), " ", ":") }
+
+// RepoID is the commit in the form of Proxmox VE's repoid: hexadecimal, short.
+func RepoID(commit string) string {
+	id := strings.TrimLeft(commit, " ")
+	if len(id) > 16 {
+		id = id[:16]
+	}
+	if id == "" || strings.Trim(id, "0123456789abcdef") != "" {
+		return "00000000"
+	}
+	return id
+}
+
+// HANodeState returns a node's state in the terms of Proxmox VE's HA manager.
+func HANodeState(n api.HANodeStatus) string {
+	switch {
+	case n.State == "online" && n.Mode == "maintenance":
+		return "maintenance"
+	case n.State == "online":
+		return "online"
+	case n.State == "fenced":
+		return "fence"
+	case n.State == "left":
+		return "gone"
+	}
+	return "unknown"
+}
+
+// HAGuestState returns the state that the HA manager has for a guest, or the requested state until it has one.
+func HAGuestState(g model.Guest) string {
+	if g.HAStatus == "starting" { // Proxmox VE does not tell the two apart
+		return "started"
+	}
+	return cmp.Or(g.HAStatus, g.HA)
+}

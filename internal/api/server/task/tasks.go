@@ -78,6 +78,15 @@ func taskRow(t model.Task) rest.Object {
 	}
 }
 
+// withTokenID splits the name of an API token into its user and its ID, as Proxmox VE does for a node's tasks.
+func withTokenID(row rest.Object) rest.Object {
+	name, _ := row["user"].(string)
+	if i := strings.LastIndex(name, "!"); i > strings.LastIndex(name, "@") {
+		row["user"], row["tokenid"] = name[:i], name[i+1:]
+	}
+	return row
+}
+
 // taskList prints the newest first.
 func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
 	for _, status := range statusFilter(c.Args) {
@@ -95,7 +104,11 @@ func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
 		if !wantTask(t, c.Args) || mayTask(c, t.UPID, "Sys.Audit") != nil {
 			continue
 		}
-		rows = append(rows, listedTask(t))
+		row := withTokenID(listedTask(t))
+		if t.End == 0 { // only here: in the cluster's list, clients recognize a running task by the missing status
+			row["status"] = "RUNNING"
+		}
+		rows = append(rows, row)
 	}
 	total := len(rows)
 	rows = rows[min(c.Args.Int("start", 0), int64(total)):]
@@ -180,7 +193,7 @@ func listedTask(t model.Task) rest.Object {
 
 func statusFilter(a rest.Args) []string { return pveconf.SplitList(strings.ToLower(a["statusfilter"])) }
 
-// statusClass is the value of statusfilter that selects a finished task.
+// statusClass is the value of statusfilter that selects a task. That of a running task is unknown.
 func statusClass(exitStatus string) string {
 	switch {
 	case exitStatus == "OK":
@@ -198,11 +211,11 @@ func wantTask(t model.Task, a rest.Args) bool {
 	switch {
 	case source == "active" && !running:
 	case source != "active" && source != "all" && running: // archive is the default
-	case a.Bool("errors") && (running || !model.TaskFailed(t.ExitStatus)):
-	case len(statusFilter(a)) > 0 && (running || !slices.Contains(statusFilter(a), statusClass(t.ExitStatus))):
+	case a.Bool("errors") && statusClass(t.ExitStatus) == "ok":
+	case !a.Bool("errors") && len(statusFilter(a)) > 0 && !slices.Contains(statusFilter(a), statusClass(t.ExitStatus)):
 	case a.Has("vmid") && t.ID != a["vmid"]:
 	case a.Has("typefilter") && t.Type != a["typefilter"]:
-	case a.Has("userfilter") && !strings.Contains(t.User, a["userfilter"]):
+	case a.Has("userfilter") && !strings.Contains(strings.ToLower(t.User), strings.ToLower(a["userfilter"])):
 	case a.Has("since") && t.Start < a.Int("since", 0):
 	case a.Has("until") && t.Start > a.Int("until", 0):
 	default:
@@ -244,7 +257,7 @@ func (h *Handler) taskStatus(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	o := taskRow(t)
+	o := withTokenID(taskRow(t))
 	o["status"] = "running"
 	if t.End != 0 {
 		o["status"], o["exitstatus"] = "stopped", t.ExitStatus

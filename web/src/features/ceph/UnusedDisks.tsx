@@ -16,7 +16,7 @@ interface UnusedDisksProps {
 
 /** A checkbox for each disk of a node that can become an OSD. */
 export function UnusedDisks({ node, value, onChange, disabled }: UnusedDisksProps) {
-  const query = useGet<Disk[]>(path`/nodes/${node}/disks/list`, undefined, { poll: 15_000, live: false });
+  const query = useGet<Disk[]>(path`/nodes/${node}/disks/list`, { skipsmart: true }, { poll: 15_000, live: false });
   const osds = useCephNodes().daemons.filter((daemon) => daemon.node === node && daemon.kind === "osd");
   const isOsd = (disk: string) => osds.some(({ device }) => device === disk);
   return (

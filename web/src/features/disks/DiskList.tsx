@@ -5,7 +5,7 @@ import { api, useCan, useIsRoot, waitTask } from "@/api";
 import { t } from "@/i18n";
 import { confirm, DataTable, Empty, formatBytes, Loaded, notify, noValue, openDialog, Panel, Status } from "@/ui";
 
-import { type Disk, diskModel, disksPath, diskType, useDisks } from "./model";
+import { type Disk, diskModel, diskSerial, disksPath, diskType, useDisks } from "./model";
 import { SmartDialog, SmartStatus } from "./Smart";
 
 function Use({ disk }: { disk: Disk }) {
@@ -22,7 +22,7 @@ function wipe(node: string, disk: Disk): void {
     message: (
       <>
         <Text size="sm" fw={600} mb={4}>
-          {[formatBytes(disk.size), diskModel(disk), disk.serial].filter(Boolean).join(" · ")}
+          {[formatBytes(disk.size), diskModel(disk), diskSerial(disk)].filter(Boolean).join(" · ")}
         </Text>
         {t("All partitions and data on it are lost. This is not a secure erase. A disk that is in use is not wiped.")}
       </>
@@ -74,7 +74,7 @@ export function DiskList({ node }: { node: string }) {
               { title: t("Size"), align: "right", render: (disk) => formatBytes(disk.size) },
               { title: t("Type"), wide: true, render: diskType },
               { title: t("Model"), wide: true, render: (disk) => diskModel(disk) || noValue },
-              { title: t("Serial number"), wide: true, render: (disk) => disk.serial ?? noValue },
+              { title: t("Serial number"), wide: true, render: (disk) => diskSerial(disk) ?? noValue },
               {
                 title: "SMART",
                 wide: true,

@@ -29,7 +29,7 @@ export const slowPoll: GetOptions = { poll: 15_000 };
 
 /** A node's disks, each followed by its partitions. */
 export function useDisks(node: string): Query<Disk[]> {
-  return useGet(disksPath(node, "list"), { "include-partitions": true }, slowPoll);
+  return useGet(disksPath(node, "list"), { "include-partitions": true, skipsmart: true }, slowPoll);
 }
 
 export function diskType(disk: Disk): string {
@@ -37,10 +37,17 @@ export function diskType(disk: Disk): string {
   return disk.type === "nvme" ? "NVMe" : disk.type.toUpperCase();
 }
 
+/** Drops the API's placeholder for a missing value. */
+const known = (value?: string) => (value === "unknown" ? undefined : value);
+
 export function diskModel(disk: Disk): string {
-  return [disk.vendor, disk.model].filter(Boolean).join(" ");
+  return [disk.vendor, disk.model].filter(known).join(" ");
+}
+
+export function diskSerial(disk: Disk): string | undefined {
+  return known(disk.serial);
 }
 
 export function describeDisk(disk: Disk): string {
-  return [formatBytes(disk.size), diskType(disk), diskModel(disk), disk.serial].filter(Boolean).join(" · ");
+  return [formatBytes(disk.size), diskType(disk), diskModel(disk), diskSerial(disk)].filter(Boolean).join(" · ");
 }

@@ -37,7 +37,6 @@ interface NodeState {
   swap: Space;
   rootfs: Space;
   ksm: { shared: number };
-  pveversion: string;
   "current-kernel": { release: string };
   "boot-info": { mode: string };
 }
@@ -75,7 +74,7 @@ function System({ state, info }: { state: NodeState; info?: NodeInfo }) {
     <Panel title={t("System")}>
       <Properties
         rows={[
-          ["Sauh", state.pveversion.replace("sauh/", "")],
+          ["Sauh", info?.version],
           ["QEMU", info?.qemu],
           [t("Kernel"), state["current-kernel"].release],
           ["CPU", [state.cpuinfo.model, info?.cpu_level].filter(Boolean).join(", ")],

@@ -1,0 +1,34 @@
+package api
+
+import (
+	"fmt"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// GuestOperation is an operation that holds a guest's lock on this node.
+type GuestOperation struct {
+	What string
+	// Migration is set while the guest leaves this node, so that waiting for it is pointless.
+	Migration bool
+	// Done is closed when the lock is released.
+	Done <-chan struct{}
+}
+
+// GuestLocks reports the operations in progress on this node's guests.
+type GuestLocks interface {
+	// Operation returns nil if the guest's lock is free.
+	Operation(id model.VMID) *GuestOperation
+}
+
+// GuestBusyError reports that another operation holds a guest's lock. It wraps model.ErrBusy.
+type GuestBusyError struct {
+	VMID model.VMID
+	GuestOperation
+}
+
+func (e *GuestBusyError) Error() string {
+	return fmt.Sprintf("guest %s is busy (%s); wait for the operation to finish", e.VMID, e.What)
+}
+
+func (e *GuestBusyError) Unwrap() error { return model.ErrBusy }

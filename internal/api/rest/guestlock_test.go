@@ -1,0 +1,71 @@
+package rest
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// oneOperation holds the lock of every guest until it is done.
+type oneOperation struct{ api.GuestOperation }
+
+func (o oneOperation) Operation(model.VMID) *api.GuestOperation {
+	select {
+	case <-o.Done:
+		return nil
+	default:
+		return &o.GuestOperation
+	}
+}
+
+func TestARequestWaitsForTheOperationOnItsGuest(t *testing.T) {
+	const config, short, long = "POST /nodes/{node}/qemu/{vmid}/config", 9 * time.Second, time.Minute
+	for _, tt := range []struct {
+		name, route string
+		refusal     error // while the lock is held; nil for the lock conflict itself
+		lasts       time.Duration
+		migration   bool
+		waits       time.Duration
+		phrase      string // "" for success
+	}{
+		{name: "lock conflict", route: config, lasts: short, waits: short},
+		{name: "outdated state", route: config, refusal: model.ErrNotFound, lasts: short, waits: short},
+		{
+			name: "timeout", route: config, lasts: long, waits: GuestLockTimeout,
+			phrase: "can't lock file '/var/lock/qemu-server/lock-100.conf' - got timeout: guest 100 is busy (start)",
+		},
+		{name: "migration", route: config, lasts: short, migration: true, phrase: "VM is locked (migrate)"},
+		{name: "failure", route: config, refusal: context.Canceled, lasts: short, phrase: "context canceled"},
+		{name: "read", route: "GET /nodes/{node}/qemu/{vmid}/config", lasts: short, phrase: "guest 100 is busy"},
+		{name: "agent", route: "POST /nodes/{node}/qemu/{vmid}/agent/exec", lasts: short, phrase: "guest 100 is busy"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			done := make(chan struct{})
+			defer time.AfterFunc(tt.lasts, func() { close(done) }).Stop()
+			locks := oneOperation{api.GuestOperation{What: "start", Migration: tt.migration, Done: done}}
+			rt := WaitForGuestLock(Handle(tt.route, func(context.Context, *Call) (any, error) {
+				switch op := locks.Operation(100); {
+				case op == nil:
+					return "done", nil
+				case tt.refusal != nil:
+					return nil, tt.refusal
+				default:
+					return nil, &api.GuestBusyError{VMID: 100, GuestOperation: *op}
+				}
+			}), locks)
+			began := time.Now() // the bubble's clock
+			_, err := rt.do(t.Context(), &Call{Args: Args{"vmid": "100"}, server: &Server{}})
+			if waited := time.Since(began); waited != tt.waits {
+				t.Errorf("%s: waited %s, want %s", tt.name, waited, tt.waits)
+			}
+			if (err == nil) != (tt.phrase == "") || err != nil && !strings.HasPrefix(AsError(err).Phrase(), tt.phrase) {
+				t.Errorf("%s: got %v, want %q", tt.name, err, tt.phrase)
+			}
+		})
+	}
+}
