@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"io/fs"
 	"os"
@@ -16,7 +17,13 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs3/nfs3test"
 )
 
-func TestMain(m *testing.M) { os.Exit(nfs3test.Main(m)) }
+func TestMain(m *testing.M) {
+	// Fuzzing needs no server, and each worker would mount a new file system over the files it shares with its parent.
+	if flag.Parse(); flag.Lookup("test.fuzz").Value.String() != "" {
+		os.Exit(m.Run())
+	}
+	os.Exit(nfs3test.Main(m))
+}
 
 func must(t *testing.T, errs ...error) {
 	t.Helper()
