@@ -191,6 +191,17 @@ func (k *Keeper) Restart(ctx context.Context, service string, logf func(string, 
 			logf("%s stays stopped", d.Name())
 			continue
 		}
+		if removed, err := k.removed(ctx, d); err != nil {
+			return fmt.Errorf("restart %s: %w", d.Name(), err)
+		} else if removed {
+			err := model.Errorf(model.ErrNotFound, "this node's %s was removed from Ceph, and any OSD with that ID is "+
+				"a different one; delete its data with `sauh ceph osd destroy %s --node %s`", d.Name(), d.ID, k.node)
+			if service == d.Name() {
+				return err
+			}
+			logf("WARN: %v", err)
+			continue
+		}
 		if err := k.restart(ctx, d); err != nil {
 			return fmt.Errorf("restart %s: %w", d.Name(), err)
 		}
@@ -200,6 +211,15 @@ func (k *Keeper) Restart(ctx context.Context, service string, logf func(string, 
 		logf("restarted %s", d.Name())
 	}
 	return nil
+}
+
+// removed reports whether d is an OSD whose ID Ceph has released or given to another one.
+func (k *Keeper) removed(ctx context.Context, d Daemon) (bool, error) {
+	if d.Kind != "osd" {
+		return false, nil
+	}
+	known, err := k.known(ctx, d)
+	return !known, err
 }
 
 func (k *Keeper) restart(ctx context.Context, d Daemon) error {
