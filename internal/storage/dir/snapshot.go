@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
@@ -59,29 +60,38 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 		if err != nil {
 			return 0, d.volumeError(volid, err)
 		}
-		if info.Size() > copied && !d.reflinks(filepath.Dir(path)) {
+		if info.Size() <= copied {
+			return storage.ByDriver, nil
+		}
+		if supported, err := reflinks(filepath.Dir(path)); err != nil {
+			return 0, d.translate("create snapshot", err)
+		} else if !supported {
 			return 0, &storage.FormatError{VMID: v.VMID, Volume: volid, Why: "the file system of storage " + d.cfg.Name + " does not support reflinks"}
 		}
 		return storage.ByDriver, nil
 	})
 }
 
-// reflinks tries whether files in dir can share blocks.
-func (d *Driver) reflinks(dir string) bool {
+// reflinks tries whether files in dir can share blocks. An error means that the trial itself failed.
+func reflinks(dir string) (bool, error) {
 	from, err := os.CreateTemp(dir, partPrefix)
 	if err != nil {
-		return false
+		return false, err
 	}
 	defer func() { from.Close(); _ = os.Remove(from.Name()) }()
 	to, err := os.CreateTemp(dir, partPrefix)
 	if err != nil {
-		return false
+		return false, err
 	}
 	defer func() { to.Close(); _ = os.Remove(to.Name()) }()
 	if _, err := from.Write(make([]byte, 4096)); err != nil {
-		return false
+		return false, err
 	}
-	return sys.Reflink(to, from) == nil
+	err = sys.Reflink(to, from)
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, syscall.EIO) {
+		return false, err
+	}
+	return err == nil, nil
 }
 
 func namesOf(marks []storage.Mark) (names []string) {

@@ -43,7 +43,7 @@ func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) 
 	all, err := d.snapshots(ctx, disk)
 	var names []string
 	for _, s := range all {
-		if storage.CheckSnapshot(s.Name) == nil {
+		if s.Name != baseSnap || !storage.IsBase(volid) {
 			names = append(names, s.Name)
 		}
 	}
