@@ -14,6 +14,7 @@ const (
 	longAnswers    = 4 // at once on a node
 	longAnswersOne = 2 // of them for one user, his tokens included: who reads slowly keeps nobody else waiting
 	turnPatience   = 10 * time.Second
+	holdPatience   = 100 * time.Millisecond
 )
 
 // Limiter bounds the number of large responses in progress, for the node and for each user. Use [NewLimiter].
@@ -27,11 +28,22 @@ func NewLimiter() *Limiter { return &Limiter{all: make(chan struct{}, longAnswer
 
 // enter waits for a turn, and returns how to give it back. Errors: model.ErrBusy.
 func (t *Limiter) enter(ctx context.Context, id string) (leave func(), err error) {
+	return t.enterWithin(ctx, id, turnPatience)
+}
+
+// Hold takes a turn until the response of c is written, for a handler that finds it large. It hardly waits, because the
+// response is in memory already. Errors: model.ErrBusy.
+func (t *Limiter) Hold(ctx context.Context, c *Call) (err error) {
+	c.leave, err = t.enterWithin(ctx, c.Who.ID(), holdPatience)
+	return err
+}
+
+func (t *Limiter) enterWithin(ctx context.Context, id string, patience time.Duration) (leave func(), err error) {
 	if owner, _, isToken := access.SplitToken(id); isToken {
 		id = owner
 	}
 	own, _ := t.own.LoadOrStore(id, make(chan struct{}, longAnswersOne))
-	late := time.After(turnPatience)
+	late := time.After(patience)
 	var taken []chan struct{}
 	leave = func() {
 		for _, places := range taken {

@@ -25,6 +25,7 @@ type Call struct {
 	// credential of who, when a request that lasts was first looked at; nil before.
 	credential *string
 	server     *Server
+	leave      func() // returns the turn that Limiter.Hold took; nil for none
 	warnings   []string
 }
 

@@ -204,6 +204,9 @@ func (s *Server) carryOut(w http.ResponseWriter, r *http.Request, rt *Route, c *
 		defer leave()
 	}
 	data, err := rt.do(r.Context(), c)
+	if c.leave != nil {
+		defer c.leave()
+	}
 	if r.Method != http.MethodGet && s.cfg.Follow != nil {
 		s.cfg.Follow(r.Context())
 	}

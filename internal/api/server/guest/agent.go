@@ -22,6 +22,9 @@ const (
 	maxAgentPassword = 1 << 10
 	// maxAgentAdd bounds the content of Sauh's own way to write a file, in base64, so that the form fits into a request.
 	maxAgentAdd = 384 << 10
+	// largeAgentResponse is the size in bytes above which a command's response counts against the limiter. Commands
+	// take no turn before that, so those that wait for a slow guest keep nobody out.
+	largeAgentResponse = 64 << 10
 )
 
 // agentPatience is for commands that write out a guest's memory or visit all of its disks.
@@ -50,7 +53,8 @@ type Agent struct {
 	owned rest.OwnerCheck
 }
 
-// NewAgent returns the guest agent handler. polls limits exec-status requests, and reads limits file reads.
+// NewAgent returns the guest agent handler. polls limits exec-status requests and large responses to
+// commands, and reads limits file reads.
 func NewAgent(agent api.GuestAgent, polls, reads *rest.Limiter, owned rest.OwnerCheck) *Agent {
 	return &Agent{agent: agent, polls: polls, reads: reads, owned: owned}
 }
@@ -113,6 +117,9 @@ func (h *Agent) askAgent(ctx context.Context, c *rest.Call, command string) (any
 		return nil, err
 	}
 	answer, err := h.agent.AgentCommand(ctx, id, command)
+	if err == nil && len(answer) > largeAgentResponse {
+		err = h.polls.Hold(ctx, c)
+	}
 	return rest.Object{"result": answer}, err
 }
 
