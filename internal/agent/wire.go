@@ -147,6 +147,8 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	m.DiskOps = &disks.Service{
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
 		Now: time.Now, NewUUID: state.NewUUID, NewMAC: state.NewMAC,
+		HoldSyncs:    m.ActiveSyncs.Hold,
+		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
 			Files: files, Storages: m.Storages, Processes: m.Processes, Protector: m.Protector,
 			StartGuest: func(ctx context.Context, id model.VMID, from *disks.Memory, logf disks.Logf) error {
@@ -254,7 +256,8 @@ func (m *Member) wireConfiguration(a *Agent) {
 	m.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Creator: m.Creator, Starter: m.Starter,
 		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy,
-		Forget: m.Metrics.Forget, Protect: m.HAFiles.Resources.HAAdd,
+		HoldSyncs: m.ActiveSyncs.Hold,
+		Forget:    m.Metrics.Forget, Protect: m.HAFiles.Resources.HAAdd,
 	})
 	m.Disks = diskadmin.New(diskadmin.Deps{
 		Node: m.Name, Log: m.Log, Files: m.Guests, Roster: m.Roster, Store: m.Store, Quorate: m.Store.Quorate,

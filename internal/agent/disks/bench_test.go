@@ -91,11 +91,13 @@ func newBench(t *testing.T) *bench {
 			}
 			return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
 		},
-		Shared:  func(name string) bool { return name == "nas" },
-		UserOf:  b.userOf,
-		Now:     func() time.Time { return time.Unix(1767323045, 0) },
-		NewUUID: func() string { n++; return fmt.Sprintf("00000000-0000-0000-0000-%012d", n) },
-		NewMAC:  func() string { n++; return fmt.Sprintf("BC:24:11:00:00:%02X", n) },
+		Unresponsive: func(context.Context, []string) []string { return nil },
+		HoldSyncs:    func(context.Context, model.VMID) (func(), error) { return func() {}, nil },
+		Shared:       func(name string) bool { return name == "nas" },
+		UserOf:       b.userOf,
+		Now:          func() time.Time { return time.Unix(1767323045, 0) },
+		NewUUID:      func() string { n++; return fmt.Sprintf("00000000-0000-0000-0000-%012d", n) },
+		NewMAC:       func() string { n++; return fmt.Sprintf("BC:24:11:00:00:%02X", n) },
 	}
 	return b
 }

@@ -85,7 +85,11 @@ type Service struct {
 	Shared func(name string) bool
 	// UserOf says what needs a volume, but for one guest: "virtio0 of guest 101 on n2", or "".
 	UserOf func(volume string, except model.VMID) string
-	Now    func() time.Time
+	// Unresponsive returns those of the storages that do not respond before ctx ends.
+	Unresponsive func(ctx context.Context, storages []string) []string
+	// HoldSyncs interrupts the guest's replication until release is called.
+	HoldSyncs func(ctx context.Context, id model.VMID) (release func(), err error)
+	Now       func() time.Time
 	// NewUUID and NewMAC give a guest an identity of its own.
 	NewUUID, NewMAC func() string
 }
@@ -93,6 +97,8 @@ type Service struct {
 const (
 	// quick bounds a question to a storage or to QEMU.
 	quick = 10 * time.Second
+	// pauseTimeout bounds a pause, for which QEMU completes and flushes the writes to all disks.
+	pauseTimeout = time.Minute
 	// snapTimeout bounds a snapshot of a disk, its deletion and the way back: the references of a large qcow2 image take long to count.
 	snapTimeout = 10 * time.Minute
 	// copyPatience is how long the copy of a disk may stand still. qemu-img tells of each hundredth, and QEMU may clear a volume first, of which it tells nothing.

@@ -74,13 +74,34 @@ func (m machine) status(ctx context.Context) (string, error) {
 	return s.Status, err
 }
 
-// pause has the guest stand still; resume lets it go on if it ran.
+// responds is status for a QEMU that has no reason to be busy. One that waits for a storage answers nothing.
+func (m machine) responds(ctx context.Context) (status string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, quick)
+	defer cancel()
+	if status, err = m.status(ctx); errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("QEMU is not responding; check the storages of the guest with `sauh doctor`: %w", err)
+	}
+	return status, err
+}
+
+// pause has the guest stand still; resume lets it go on if it ran. After an error there is nothing to resume.
 func (m machine) pause(ctx context.Context) (resume func() error, err error) {
-	status, err := m.status(ctx)
+	status, err := m.responds(ctx)
 	if err != nil || status != "running" {
 		return func() error { return nil }, err
 	}
-	return func() error { return m.do(context.WithoutCancel(ctx), "cont", nil, nil) }, m.do(ctx, "stop", nil, nil)
+	resume = func() error {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
+		defer cancel()
+		return m.do(ctx, "cont", nil, nil)
+	}
+	short, cancel := context.WithTimeout(ctx, pauseTimeout)
+	defer cancel()
+	if err := m.do(short, "stop", nil, nil); err != nil {
+		// QEMU runs commands in order, so the guest continues as soon as a blocked stop returns.
+		return nil, errors.Join(fmt.Errorf("pause the guest: %w", err), resume())
+	}
+	return resume, nil
 }
 
 // transfer is what query-migrate says of memory on its way to a file, or from there.
@@ -160,7 +181,7 @@ func held(ctx context.Context, p Process) (bool, error) {
 	if p == nil {
 		return false, nil
 	}
-	status, err := machine{p}.status(ctx)
+	status, err := machine{p}.responds(ctx)
 	return status != "running", err
 }
 

@@ -62,11 +62,19 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	if err := s.CheckRollback(ctx, id, name); err != nil {
 		return err
 	}
+	release, err := s.HoldSyncs(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if err := s.prepareRollback(ctx, id, name); err != nil {
+		return err
+	}
 	// The guest ends before the file says anything: whoever finds the lock of a rollback may finish it.
 	if err := s.end(ctx, id, logf); err != nil {
 		return err
 	}
-	err := s.Files.Edit(ctx, id, "start the rollback", func(conf *pveconf.Guest) error {
+	err = s.Files.Edit(ctx, id, "start the rollback", func(conf *pveconf.Guest) error {
 		if err := conf.Set("parent", name); err != nil {
 			return err
 		}
@@ -89,6 +97,34 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 		return nil
 	}
 	return s.Guests.Start(ctx, id, memory, logf)
+}
+
+// prepareRollback deletes the replication snapshots that are in the way on ZFS while the guest still runs. ZFS refuses
+// to delete one that is being sent or held, and that must not leave the guest stopped and locked.
+func (s *Service) prepareRollback(ctx context.Context, id model.VMID, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, snapTimeout)
+	defer cancel()
+	conf, err := s.Files.Read(ctx, id)
+	if err != nil {
+		return err
+	}
+	snap, ok, err := conf.Snapshot(name)
+	if err != nil || !ok {
+		return errors.Join(err, missing(ok, name))
+	}
+	for _, d := range disksOf(snap.Config) {
+		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+			if _, only := snaps.(storage.NewestOnly); !only {
+				return nil
+			}
+			return makeWay(ctx, snaps, d.volume, name)
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w; the guest was not changed; retry when no program sends or holds the "+
+				"volume's snapshots", d.key, err)
+		}
+	}
+	return nil
 }
 
 func (s *Service) end(ctx context.Context, id model.VMID, logf Logf) error {

@@ -93,6 +93,9 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	if err != nil {
 		return err
 	}
+	if err := s.CheckResponsive(ctx, id); err != nil {
+		return err
+	}
 	held, err := held(ctx, p)
 	if err != nil {
 		return err
@@ -238,6 +241,10 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, p Process, he
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
 	defer cancel()
 	if p != nil {
+		if _, err := (machine{p}).responds(ctx); err != nil { // waiting here would keep every other operation out
+			return fmt.Errorf("%w; guest %s is unlocked when QEMU responds again, or stop it with "+
+				"`sauh vm stop %[2]s --skiplock`", err, id)
+		}
 		if err := (machine{p}).wake(ctx, held); err != nil {
 			return err
 		}

@@ -29,6 +29,9 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 	if err := s.CheckSuspend(ctx, id); err != nil {
 		return err
 	}
+	if err := s.CheckResponsive(ctx, id); err != nil {
+		return err
+	}
 	p, err := s.Guests.Process(id)
 	if err != nil {
 		return err

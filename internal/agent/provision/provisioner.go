@@ -27,6 +27,8 @@ type ProvisionerDeps struct {
 	Unprotect func(ctx context.Context, sid string, purge bool) error
 	// RemoveReplication removes the guest's replication jobs if purge is set, and otherwise fails if there are any.
 	RemoveReplication func(ctx context.Context, id model.VMID, purge bool) error
+	// HoldSyncs interrupts the guest's replication until release is called.
+	HoldSyncs func(ctx context.Context, id model.VMID) (release func(), err error)
 	// Forget deletes the guest's metrics history.
 	Forget func(model.VMID)
 }
@@ -53,6 +55,11 @@ func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyR
 		}
 	}
 	return o.Tasks.Start(ctx, "qmdestroy", id, "destroy", func(ctx context.Context, t *task.Task) error {
+		release, err := o.HoldSyncs(ctx, id) // ZFS does not delete a volume that it is sending
+		if err != nil {
+			return err
+		}
+		defer release()
 		if r.Purge {
 			if err := o.purge(ctx, id); err != nil {
 				return err

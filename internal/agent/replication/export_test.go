@@ -57,3 +57,7 @@ func (v *ActiveSyncs) Begin(id model.VMID, end context.CancelCauseFunc) func(gon
 }
 
 func (v *ActiveSyncs) Settled(id model.VMID) bool { return v.settled(id) }
+
+func (v *ActiveSyncs) Track(id model.VMID, end context.CancelCauseFunc) (func(), error) {
+	return v.track(id, end)
+}

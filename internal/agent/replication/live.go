@@ -29,6 +29,9 @@ type ActiveSyncs struct {
 	mu   sync.Mutex
 	all  map[model.VMID]view // guarded by mu
 	sure map[model.VMID]bool // whose QEMU has no other view, of an earlier agent or one that did not end; guarded by mu
+
+	cycles map[model.VMID]view // every running sync, with or without a view; guarded by mu
+	held   map[model.VMID]bool // see Hold; guarded by mu
 }
 
 type view struct {

@@ -231,6 +231,11 @@ func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bo
 func (r *Scheduler) copyOnce(ctx context.Context, job pveconf.Replication, locked bool, volumes []string, to replicate.Far, logf func(string, ...any)) (at time.Time, busy bool, err error) {
 	reading, end := context.WithCancelCause(ctx)
 	defer end(nil)
+	done, err := r.Views.track(job.Guest, end)
+	if err != nil {
+		return at, true, err
+	}
+	defer done()
 	source := &replicaSource{Scheduler: r, guest: job.Guest, locked: locked, end: end, release: func() {}, states: map[string]*dirty.State{}}
 	cycle := replicate.Cycle{
 		Job: job.ID, Guest: job.Guest, Volumes: volumes, Near: source, Far: to, Rate: int64(job.Rate * 1e6),
@@ -476,6 +481,11 @@ func (s *replicaSource) Storage(volume string) (replicate.Storage, error) {
 
 // Snapshot implements replicate.Near.
 func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []string, name string) error {
+	if len(volumes) > 1 || s.Live(id) { // otherwise QEMU takes no part
+		if err := s.Disks.CheckResponsive(ctx, id); err != nil {
+			return err
+		}
+	}
 	if !s.locked {
 		unlock, err := s.Tasks.Locks.TryLock(id, guest.LockReplication)
 		if err != nil {

@@ -71,6 +71,8 @@ type storage struct {
 	took    [usualOf]time.Duration // of the last probes that went well, in turn; guarded by Node.mu
 	probes  int
 	good    time.Time // the start of the last successful probe
+	ended   time.Time // the start of the last probe that has ended
+	failed  bool      // that probe failed
 	begun   bool
 	cancel  context.CancelFunc
 	after   <-chan struct{} // the end of the probes by an earlier command, nil if there were none
@@ -195,6 +197,28 @@ func (n *Node) Confirm() map[string]time.Time {
 	return out
 }
 
+// Unresponsive has the named storages probed now, and returns those without a response when ctx ends. A storage that
+// is not watched counts as responding. So does one whose probes have always failed, such as a read-only share.
+func (n *Node) Unresponsive(ctx context.Context, names []string) []string {
+	const interval = 20 * time.Millisecond
+	since, names := time.Now(), slices.Clone(names)
+	for first := true; ; first = false {
+		n.mu.Lock()
+		names = slices.DeleteFunc(names, func(name string) bool {
+			s := n.storages[name]
+			if s != nil && first {
+				s.probeSoon()
+			}
+			return s == nil || !s.ended.Before(since) && (!s.failed || s.good.IsZero())
+		})
+		n.mu.Unlock()
+		if len(names) == 0 || ctx.Err() != nil {
+			return names
+		}
+		wait(ctx, interval, nil)
+	}
+}
+
 func (s *storage) probeSoon() {
 	select {
 	case s.hurry <- struct{}{}:
@@ -270,7 +294,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		}
 		if errors.Is(err, core.ErrUntried) {
 			n.c.Log.Warn("cannot probe storage", "storage", s.target.Name, "err", err)
-			n.note(s.machine.Untried)
+			n.note(func() { s.machine.Untried(); s.ended, s.failed = began, false })
 			wait(ctx, n.c.Params.ProbeEvery, nil)
 			continue
 		}
@@ -282,6 +306,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		}
 		n.note(func() {
 			s.machine.Answered(failure)
+			s.ended, s.failed = began, err != nil
 			if err == nil {
 				s.took[s.probes%usualOf] = took
 				s.probes++

@@ -1,0 +1,36 @@
+package disks
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// CheckResponsive fails if a running guest uses a storage that does not respond. A pause or a snapshot in QEMU waits
+// for the requests to all disks, so it would hang the whole guest until that storage returns.
+func (s *Service) CheckResponsive(ctx context.Context, id model.VMID) error {
+	p, err := s.Guests.Process(id)
+	if err != nil || p == nil {
+		return err
+	}
+	var names []string
+	for _, d := range p.Spec().Disks {
+		name, _, isVolume := strings.Cut(d.Volume, ":")
+		if isVolume && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	if len(names) < 2 {
+		return nil // the operation itself uses the only storage before it pauses the guest
+	}
+	short, cancel := context.WithTimeout(ctx, quick)
+	defer cancel()
+	if names = s.Unresponsive(short, names); len(names) == 0 || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	return model.Errorf(storage.ErrUnavailable, "guest %s uses storage %s, which is not responding, and would hang "+
+		"until it returns; check `sauh doctor` and retry", id, strings.Join(names, " and "))
+}
