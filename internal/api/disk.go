@@ -57,6 +57,23 @@ type MoveDiskRequest struct {
 	Check                 bool // say what speaks against it, and do nothing: there is no UPID then
 }
 
+// ReassignDiskRequest asks for a disk to belong to another guest on the same node.
+type ReassignDiskRequest struct {
+	Disk                 string
+	Target               model.VMID
+	TargetDisk           string // "" is the same key
+	Digest, TargetDigest string
+	Check                bool // only check the request; no task is started
+}
+
+// ResizeDiskRequest asks for a larger disk.
+type ResizeDiskRequest struct {
+	Disk     string
+	Size     string // "20G", or "+4G" for an increase
+	Digest   string
+	SkipLock bool
+}
+
 // ExportDiskRequest asks for a disk's content in a file of the guest's node.
 type ExportDiskRequest struct {
 	Disk, Snapshot string // "" is the disk as it is
@@ -65,8 +82,8 @@ type ExportDiskRequest struct {
 
 // GuestDisks changes the disks of this node's guests as a whole. Methods that return a UPID have started a task.
 type GuestDisks interface {
-	// ResizeDisk takes "20G", or "+4G" for so much more.
-	ResizeDisk(ctx context.Context, id model.VMID, disk, size, digest string) (upid string, err error)
+	ResizeDisk(ctx context.Context, id model.VMID, r ResizeDiskRequest) (upid string, err error)
+	ReassignDisk(ctx context.Context, id model.VMID, r ReassignDiskRequest) (upid string, err error)
 	MoveDisk(ctx context.Context, id model.VMID, r MoveDiskRequest) (upid string, err error)
 	ExportDisk(ctx context.Context, id model.VMID, r ExportDiskRequest) (upid string, err error)
 	Clone(ctx context.Context, id model.VMID, r CloneRequest) (upid string, err error)
@@ -77,5 +94,6 @@ type GuestDisks interface {
 	// Unlock finishes or takes back what an operation that broke off has left, and takes the lock out of the guest's file in any case.
 	Unlock(ctx context.Context, id model.VMID) (upid string, err error)
 	// Rescan notes volumes that were made for the guest and that its file does not name, and the sizes of those it names. It says what it changed.
-	Rescan(ctx context.Context, id model.VMID) ([]string, error)
+	// With dryRun it only says what it would change.
+	Rescan(ctx context.Context, id model.VMID, dryRun bool) ([]string, error)
 }

@@ -206,15 +206,16 @@ func (g *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 }
 
 // ResizeDisk implements api.GuestDisks.
-func (g *Service) ResizeDisk(ctx context.Context, id model.VMID, disk, size, digest string) (string, error) {
-	want, err := disks.ParseSize(size)
+func (g *Service) ResizeDisk(ctx context.Context, id model.VMID, r api.ResizeDiskRequest) (string, error) {
+	want, err := disks.ParseSize(r.Size)
 	if err != nil {
 		return "", err
 	}
+	want.SkipLock = r.SkipLock
 	return g.begin(ctx, "resize", id, guest.LockResize, func() error {
-		_, _, err := g.Disks.CheckResize(ctx, id, disk, want)
-		return errors.Join(g.sameDigest(id, digest), err)
-	}, func(ctx context.Context, t *task.Task) error { return g.Disks.Resize(ctx, id, disk, want, t.Logf) })
+		_, _, err := g.Disks.CheckResize(ctx, id, r.Disk, want)
+		return errors.Join(g.sameDigest(id, r.Digest), err)
+	}, func(ctx context.Context, t *task.Task) error { return g.Disks.Resize(ctx, id, r.Disk, want, t.Logf) })
 }
 
 // sameDigest refuses a change that was decided by an older file.
@@ -228,6 +229,9 @@ func (g *Service) sameDigest(id model.VMID, digest string) error {
 
 // MoveDisk implements api.GuestDisks.
 func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskRequest) (string, error) {
+	if g.isCloudInit(id, r.Disk) {
+		return g.moveCloudInit(ctx, id, r)
+	}
 	want := disks.MoveRequest{Disk: r.Disk, Storage: r.Storage, Format: storage.Format(r.Format), Delete: r.Delete}
 	check := func() error {
 		return errors.Join(g.sameDigest(id, r.Digest), g.Disks.CheckMove(ctx, id, want), g.staysInReach(id, r.Storage))
@@ -398,7 +402,7 @@ func (g *Service) Unlock(ctx context.Context, id model.VMID) (string, error) {
 }
 
 // Rescan implements api.GuestDisks.
-func (g *Service) Rescan(ctx context.Context, id model.VMID) ([]string, error) {
+func (g *Service) Rescan(ctx context.Context, id model.VMID, dryRun bool) ([]string, error) {
 	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
 		return nil, err
 	}
@@ -415,5 +419,9 @@ func (g *Service) Rescan(ctx context.Context, id model.VMID) ([]string, error) {
 	for _, s := range set.All {
 		names = append(names, s.ID)
 	}
-	return g.Disks.Rescan(ctx, id, names)
+	scanner := *g.Disks
+	if dryRun {
+		scanner.Files = dryFiles{scanner.Files}
+	}
+	return scanner.Rescan(ctx, id, names)
 }

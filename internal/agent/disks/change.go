@@ -17,16 +17,18 @@ import (
 type Size struct {
 	Bytes int64
 	More  bool
+	// SkipLock resizes the disk of a locked guest.
+	SkipLock bool
 }
 
 // ParseSize reads "20G", or "+4G"; a number alone is bytes, as in Proxmox VE.
 func ParseSize(text string) (Size, error) {
 	number, more := strings.CutPrefix(text, "+")
 	n, err := units.ParseBytes(number)
-	if err != nil || n <= 0 {
+	if err != nil || n < 0 || n == 0 && !more {
 		return Size{}, model.Invalidf("size", "%q is not a valid disk size; use 20G for an absolute size or +4G for an increase", text)
 	}
-	return Size{n, more}, nil
+	return Size{Bytes: n, More: more}, nil
 }
 
 // findDisk finds a disk by its key in a guest's file.
@@ -70,8 +72,10 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 	if err != nil {
 		return "", 0, err
 	}
-	if err := unlocked(conf); err != nil {
+	if err := unlocked(conf); err != nil && !want.SkipLock {
 		return "", 0, err
+	} else if err != nil && Unsettled(conf, false) {
+		return "", 0, fmt.Errorf("%w by an interrupted operation, which skiplock cannot skip; run `sauh vm unlock %s` first", err, id)
 	}
 	d, err := findDisk(conf, key)
 	if err != nil {

@@ -200,7 +200,7 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 			live = append(live, d.disk)
 			continue
 		}
-		v, err := s.cloneDisk(ctx, d, r)
+		v, err := s.cloneDisk(ctx, d, r, logf)
 		if err == nil {
 			err = note(d.disk, v)
 		}
@@ -211,7 +211,7 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 	return s.copyLive(ctx, live, liveCopy{CloneRequest: r, from: from, process: p, note: note, logf: logf})
 }
 
-func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest) (v storage.Volume, err error) {
+func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest, logf Logf) (v storage.Volume, err error) {
 	a := storage.Allocation{VMID: r.NewID}
 	if d.linked {
 		ctx, cancel := context.WithTimeout(ctx, quick)
@@ -222,10 +222,7 @@ func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest) (v st
 		})
 		return v, err
 	}
-	a.Format = r.Format
-	if d.key == tpmState {
-		a.Format = "" // it can be nothing but raw
-	}
+	a.Format = s.formatOn(d.disk, r.Storage, r.Format, logf)
 	return s.copyVolume(ctx, d.volume, r.Snapshot, r.Storage, a)
 }
 

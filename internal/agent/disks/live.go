@@ -41,7 +41,8 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) (err err
 	defer func() { err = errors.Join(err, m.dropClones(ctx)) }()
 	var targets []target
 	for _, d := range all {
-		v, err := s.emptyLike(ctx, d.volume, c.Storage, storage.Allocation{VMID: c.NewID, Format: c.Format})
+		a := storage.Allocation{VMID: c.NewID, Format: s.formatOn(d, c.Storage, c.Format, c.logf)}
+		v, err := s.emptyLike(ctx, d.volume, c.Storage, a)
 		if err == nil {
 			err = c.note(d, v) // before it is filled, so that it is never lost
 		}

@@ -1,6 +1,7 @@
 package disks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,15 +34,18 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	if err := unlocked(conf); err != nil {
 		return disk{}, err
 	}
-	d, err := findDisk(conf, r.Disk)
+	d, err := findVolume(conf, r.Disk)
 	if err != nil {
 		return d, err
 	}
 	if (r.Storage == "" || r.Storage == storageOf(d.volume)) && (r.Format == "" || r.Format == storage.FormatOf(d.volume, storage.Raw)) {
 		return d, model.Invalidf("storage", "you can't move to the same storage with same format: %s is %s", r.Disk, d.volume)
 	}
-	if storage.IsBase(d.volume) {
-		return d, model.Errorf(model.ErrInvalid, "%s is a base volume and cannot be moved because linked clones depend on it", d.volume)
+	if storage.IsBase(d.volume) && !conf.Template() {
+		return d, model.Errorf(model.ErrInvalid, "%s is the base volume of a template; move it as a disk of that template", d.volume)
+	}
+	if owner, _ := pveconf.OwnerOf(d.volume); isUnused(d.key) && owner != id {
+		return d, model.Invalidf("disk", "%s does not belong to guest %s; attach it before you move it", d.volume, id)
 	}
 	if err := s.usable(d, r.Storage); err != nil {
 		return d, err
@@ -84,7 +88,7 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	if err != nil {
 		return err
 	}
-	a := storage.Allocation{VMID: id, Format: r.Format}
+	a := storage.Allocation{VMID: id, Format: s.formatOn(d, r.Storage, r.Format, logf)}
 	if p != nil && opened(p, d) {
 		return s.moveLive(ctx, id, p, d, r, a, logf)
 	}
@@ -100,12 +104,35 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	if err != nil {
 		return errors.Join(err, s.delete(ctx, v.ID))
 	}
+	if storage.IsBase(d.volume) && !isUnused(d.key) {
+		if err := s.makeBase(ctx, id, disk{d.key, v.ID}, logf); err != nil {
+			logf("WARN: %s is not a base volume, so new clones of the template copy it: %v", v.ID, err)
+		}
+	}
 	return s.letGo(ctx, id, d, r.Delete, logf)
+}
+
+// formatOn returns the requested format of a disk's copy on a storage, "" for the disk's own. As in Proxmox VE, a format
+// that the storage does not have gives way to the storage's own, with a warning.
+func (s *Service) formatOn(d disk, to string, want storage.Format, logf Logf) storage.Format {
+	if d.key == tpmState {
+		return storage.Raw // the emulator reads nothing else
+	}
+	to = cmp.Or(to, storageOf(d.volume))
+	drv, err := s.Storage(to)
+	if err != nil || want == "" || storage.FormatOn(drv, want) == want {
+		return want
+	}
+	logf("WARN: %s: storage %s does not support format %s; using its default format", d.key, to, want)
+	return ""
 }
 
 // switchTo has the guest's file name the new volume, and the old one as unused.
 func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage.Volume) error {
 	return s.Files.Edit(context.WithoutCancel(ctx), id, "record the new "+d.key+" volume", func(conf *pveconf.Guest) error {
+		if isUnused(d.key) {
+			return errors.Join(conf.Set(d.key, v.ID), conf.AddUnused(d.volume))
+		}
 		if err := withVolume(conf, d.key, v); err != nil {
 			return err
 		}
@@ -128,8 +155,5 @@ func (s *Service) letGo(ctx context.Context, id model.VMID, d disk, gone bool, l
 		return fmt.Errorf("the disk was moved, but %s remains as an unused disk: %w", d.volume, err)
 	}
 	logf("deleted %s", d.volume)
-	return s.Files.Edit(context.WithoutCancel(ctx), id, "remove the reference to "+d.volume, func(conf *pveconf.Guest) error {
-		conf.DropUnused(d.volume)
-		return nil
-	})
+	return s.dropUnused(context.WithoutCancel(ctx), id, d.volume)
 }

@@ -136,7 +136,7 @@ func disksOf(b server.Backend) map[string]func(context.Context, model.VMID) (str
 			return b.Snapshots.Rollback(ctx, id, "one", false)
 		},
 		"ResizeDisk": func(ctx context.Context, id model.VMID) (string, error) {
-			return b.Disks.ResizeDisk(ctx, id, "virtio0", "+1G", "")
+			return b.Disks.ResizeDisk(ctx, id, api.ResizeDiskRequest{Disk: "virtio0", Size: "+1G"})
 		},
 		"MoveDisk": func(ctx context.Context, id model.VMID) (string, error) {
 			return b.Disks.MoveDisk(ctx, id, api.MoveDiskRequest{Disk: "virtio0", Format: "raw"})

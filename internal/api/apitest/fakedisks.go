@@ -57,8 +57,18 @@ func (r disksRole) Rollback(ctx context.Context, id model.VMID, name string, sta
 	return r.task(ctx, "qmrollback", id, "Snapshots.Rollback", "%d %s start %t", id, name, start)
 }
 
-func (r disksRole) ResizeDisk(ctx context.Context, id model.VMID, disk, size, digest string) (string, error) {
-	return r.task(ctx, "resize", id, "Disks.ResizeDisk", "%d %s %s digest %s", id, disk, size, digest)
+func (r disksRole) ResizeDisk(ctx context.Context, id model.VMID, q api.ResizeDiskRequest) (string, error) {
+	if q.SkipLock {
+		q.Size += " skiplock"
+	}
+	return r.task(ctx, "resize", id, "Disks.ResizeDisk", "%d %s %s digest %s", id, q.Disk, q.Size, q.Digest)
+}
+
+func (r disksRole) ReassignDisk(ctx context.Context, id model.VMID, q api.ReassignDiskRequest) (string, error) {
+	if q.Check {
+		return "", r.f.fail("Disks.CheckMove")
+	}
+	return r.task(ctx, "qmmove", id, "Disks.ReassignDisk", "%d %+v", id, q)
 }
 
 // MoveDisk changes the guest's configuration, too, unless such tasks fail.
@@ -97,7 +107,7 @@ func (r disksRole) Unlock(ctx context.Context, id model.VMID) (string, error) {
 	return r.task(ctx, "qmunlock", id, "Disks.Unlock", "%d", id)
 }
 
-func (r disksRole) Rescan(_ context.Context, id model.VMID) ([]string, error) {
+func (r disksRole) Rescan(_ context.Context, id model.VMID, _ bool) ([]string, error) {
 	if id != 100 {
 		return nil, r.f.exists(id)
 	}

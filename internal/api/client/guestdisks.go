@@ -71,6 +71,13 @@ func (c *Client) MoveDisk(ctx context.Context, node string, id model.VMID, r api
 	return upid, c.post(ctx, guestPath(node, id)+"/move_disk", v, &upid)
 }
 
+// ReassignDisk gives a disk to another guest on the same node.
+func (c *Client) ReassignDisk(ctx context.Context, node string, id model.VMID, r api.ReassignDiskRequest) (upid string, err error) {
+	v := values("disk", r.Disk, "target-vmid", r.Target.String(), "target-disk", r.TargetDisk,
+		"digest", r.Digest, "target-digest", r.TargetDigest, "check", b01(r.Check))
+	return upid, c.post(ctx, guestPath(node, id)+"/move_disk", v, &upid)
+}
+
 // ExportDisk writes a disk's content into a new file of the guest's node.
 func (c *Client) ExportDisk(ctx context.Context, node string, id model.VMID, r api.ExportDiskRequest) (upid string, err error) {
 	return upid, c.post(ctx, ownGuestPath(node, id)+"/export", values("disk", r.Disk, "snapshot", r.Snapshot, "file", r.File, "format", r.Format), &upid)
@@ -88,4 +95,9 @@ func (c *Client) UnlockGuest(ctx context.Context, node string, id model.VMID) (u
 // RescanGuest notes volumes and sizes that a guest's configuration does not say, and returns what it changed.
 func (c *Client) RescanGuest(ctx context.Context, node string, id model.VMID) (said []string, err error) {
 	return said, c.post(ctx, ownGuestPath(node, id)+"/rescan", nil, &said)
+}
+
+// PreviewRescan returns what [Client.RescanGuest] would change.
+func (c *Client) PreviewRescan(ctx context.Context, node string, id model.VMID) (said []string, err error) {
+	return said, c.post(ctx, ownGuestPath(node, id)+"/rescan", values("dryrun", "1"), &said)
 }

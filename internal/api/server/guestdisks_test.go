@@ -25,7 +25,9 @@ func TestDisksAndSnapshotsOnTheWire(t *testing.T) {
 		POST /nodes/n1/qemu/100/template
 		PUT /nodes/n1/qemu/100/resize disk=virtio0&size=%2B4G
 		POST /nodes/n1/qemu/100/move_disk disk=virtio0&storage=fast&delete=1
-		POST /nodes/n1/qemu/100/move_disk disk=virtio0&target-vmid=101
+		POST /nodes/n1/qemu/100/move_disk disk=virtio0&target-vmid=101&target-disk=scsi3&target-digest=abc
+		POST /nodes/n1/qemu/100/move_disk disk=virtio0&target-vmid=101&storage=fast
+		POST /nodes/n1/qemu/100/move_disk disk=virtio0&target-disk=scsi3
 		POST /sauh/nodes/n1/qemu/100/unlock
 		POST /sauh/nodes/n1/qemu/100/rescan
 		POST /sauh/nodes/n1/qemu/100/export disk=virtio0&file=/root/web.raw

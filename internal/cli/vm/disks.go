@@ -169,9 +169,9 @@ func vmUnlock(env *command.Env) *cobra.Command {
 }
 
 func vmDisk(env *command.Env) *cobra.Command {
-	return command.Group("disk", "Import, export, resize, move and rescan guest disks",
+	return command.Group("disk", "Import, export, resize, move, reassign and rescan guest disks",
 		"  sauh vm disk resize 100 virtio0 +4G\n  sauh vm disk move 100 virtio0 --storage fast --delete",
-		vmDiskResize(env), vmDiskMove(env), vmDiskRescan(env), vmDiskImport(env), vmDiskExport(env))
+		vmDiskResize(env), vmDiskMove(env), vmDiskReassign(env), vmDiskRescan(env), vmDiskImport(env), vmDiskExport(env))
 }
 
 func vmDiskImport(env *command.Env) *cobra.Command {
@@ -271,6 +271,26 @@ func vmDiskMove(env *command.Env) *cobra.Command {
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			r.Disk = args[0]
 			return c.MoveDisk(ctx, node, id, r)
+		})
+}
+
+func vmDiskReassign(env *command.Env) *cobra.Command {
+	var r api.ReassignDiskRequest
+	cmd := &cobra.Command{
+		Use: "reassign VMID DISK TARGET-VMID", Short: "Give a disk to another guest on the same node",
+		Long: "The volume is renamed and keeps its options. The source guest must be stopped, unless DISK is an unused\n" +
+			"disk. A disk that a snapshot uses cannot be reassigned.",
+		Example: "  sauh vm disk reassign 100 scsi1 101 --as scsi3",
+	}
+	cmd.Flags().StringVar(&r.TargetDisk, "as", "", "key of the disk in the target guest (default: DISK)")
+	did := func(args []string) string { return "disk " + args[0] + " reassigned to guest " + args[1] }
+	return diskTask(env, cmd, "disk reassignment", []string{"DISK", "TARGET-VMID"}, did,
+		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (upid string, err error) {
+			r.Disk = args[0]
+			if r.Target, err = model.ParseVMID(args[1]); err != nil {
+				return "", err
+			}
+			return c.ReassignDisk(ctx, node, id, r)
 		})
 }
 

@@ -97,6 +97,7 @@ func Run(t *testing.T, s Setup) {
 		{"ASnapshotKeepsItsSize", grownRollback},
 		{"AClonesBaseStaysAsItIs", cloning},
 		{"ABaseIsNeverChanged", baseStands},
+		{"AVolumeIsReassignedToAnotherGuest", reassigning},
 		{"AVolumeIsCopiedToAnotherStorage", copying},
 		{"ASnapshotIsCopiedWhileTheGuestWrites", copyingSnapshots},
 		{"AVolumeGoesToAnotherNodeAsItIs", sending},

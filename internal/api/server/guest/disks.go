@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // Disks serves snapshots, clones and disk operations.
@@ -62,14 +63,14 @@ func (h *Disks) Routes() []rest.Route {
 			rest.Unsupported(rest.Count("bwlimit"))),
 		rest.OnNode(guest("POST", "template"), h.template, rest.Text("disk")),
 		rest.OnNode(guest("PUT", "resize"), h.resize, rest.Required(rest.Text("disk")),
-			rest.Required(rest.Text("size")), rest.Text("digest"), rest.Unsupported(rest.Flag("skiplock"))),
+			rest.Required(rest.Text("size")), rest.Text("digest"), rest.Flag("skiplock")),
 		rest.OnNode(guest("POST", "move_disk"), h.moveDisk, rest.Required(rest.Text("disk")), rest.Text("storage"),
 			rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Flag("delete"),
 			rest.Text("digest"), rest.NoSchema(rest.Flag("check")), rest.Unsupported(rest.Count("bwlimit")),
-			rest.Unsupported(rest.Count("target-vmid")), rest.Unsupported(rest.Text("target-disk")),
-			rest.Unsupported(rest.Text("target-digest"))),
+			rest.Integer("target-vmid", int64(model.MinVMID), int64(model.MaxVMID)), rest.Text("target-disk"),
+			rest.Text("target-digest")),
 		rest.OnNode(own("POST", "unlock"), h.unlock),
-		rest.OnNode(own("POST", "rescan"), h.rescan),
+		rest.OnNode(own("POST", "rescan"), h.rescan, rest.Flag("dryrun")),
 		rest.OnNode(own("POST", "export"), h.exportDisk, rest.Required(rest.Text("disk")),
 			rest.Required(rest.Text("file")), rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Text("snapshot")),
 	}
@@ -222,9 +223,6 @@ func (h *Disks) template(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Disks) resize(ctx context.Context, c *rest.Call) (any, error) {
-	if err := unmade(c.Args, map[string]string{"skiplock": "the disks of a locked guest may be in use by another operation; wait, or unlock the guest first"}); err != nil {
-		return nil, err
-	}
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
 		cfg, err := h.guests.Config(ctx, id)
 		if err != nil {
@@ -233,20 +231,51 @@ func (h *Disks) resize(ctx context.Context, c *rest.Call) (any, error) {
 		if err := mayTakeSpace(c, c.Args["disk"], cfg.Values[c.Args["disk"]]); err != nil {
 			return "", err
 		}
-		return h.disks.ResizeDisk(ctx, id, c.Args["disk"], c.Args["size"], c.Args["digest"])
+		return h.disks.ResizeDisk(ctx, id, api.ResizeDiskRequest{
+			Disk: c.Args["disk"], Size: c.Args["size"], Digest: c.Args["digest"], SkipLock: c.Args.Bool("skiplock"),
+		})
 	})
 }
 
 func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
-	const other = "reassigning a disk to another guest is not supported in this version"
+	if c.Args.Has("target-vmid") {
+		return h.reassignDisk(ctx, c)
+	}
+	const other = "requires target-vmid"
 	if err := unmade(c.Args, map[string]string{
-		"target-vmid": other, "target-disk": other, "target-digest": other, "bwlimit": "bandwidth limits for disk copies are not supported in this version; omit this option",
+		"target-disk": other, "target-digest": other, "bwlimit": "bandwidth limits for disk copies are not supported in this version; omit this option",
 	}); err != nil {
 		return nil, err
 	}
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
 		return h.disks.MoveDisk(ctx, id, api.MoveDiskRequest{
 			Disk: c.Args["disk"], Storage: c.Args["storage"], Format: c.Args["format"], Delete: c.Args.Bool("delete"), Digest: c.Args["digest"], Check: c.Args.Bool("check"),
+		})
+	})
+}
+
+func (h *Disks) reassignDisk(ctx context.Context, c *rest.Call) (any, error) {
+	if c.Args.Has("storage") {
+		return nil, rest.InvalidParam("storage", "either set 'storage' or 'target-vmid', but not both")
+	}
+	for _, name := range []string{"format", "bwlimit"} {
+		if c.Args.Has(name) {
+			c.Warn("%s has no effect when a disk is reassigned", name)
+		}
+	}
+	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		cfg, err := h.guests.Config(ctx, id)
+		if err != nil {
+			return "", err
+		}
+		if d, err := pveconf.ParseDisk(c.Args["disk"], cfg.Values[c.Args["disk"]]); err == nil {
+			if err := mayTakeSpace(c, d.Key, d.Volume); err != nil {
+				return "", err
+			}
+		}
+		return h.disks.ReassignDisk(ctx, id, api.ReassignDiskRequest{
+			Disk: c.Args["disk"], Target: model.VMID(c.Args.Int("target-vmid", 0)), TargetDisk: c.Args["target-disk"],
+			Digest: c.Args["digest"], TargetDigest: c.Args["target-digest"], Check: c.Args.Bool("check"),
 		})
 	})
 }
@@ -287,5 +316,5 @@ func (h *Disks) rescan(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return rest.OrEmpty(h.disks.Rescan(ctx, id))
+	return rest.OrEmpty(h.disks.Rescan(ctx, id, c.Args.Bool("dryrun")))
 }

@@ -337,11 +337,10 @@ func mayVolume(c *rest.Call, id model.VMID, volume string) error {
 }
 
 // MayUseStorage checks the privilege to allocate disks on the target storage or, if none is named, on all storages.
+// For a disk that goes to another guest it checks that guest, and the handler checks the disk's storage.
 func MayUseStorage(c *rest.Call) error {
 	if other := c.Args["target-vmid"]; other != "" {
-		if err := c.Who.Need("/vms/"+other, "VM.Config.Disk"); err != nil {
-			return err
-		}
+		return c.Who.Need("/vms/"+other, "VM.Config.Disk")
 	}
 	return c.Who.Need("/storage/"+c.Args["storage"], "Datastore.AllocateSpace")
 }

@@ -2,7 +2,9 @@ package guest
 
 import (
 	"context"
+	"fmt"
 	"math"
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
@@ -47,19 +49,19 @@ func (h *Power) switchGuest(ctx context.Context, c *rest.Call, verb string) (any
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range []string{"keepActive", "nocheck"} {
-		if c.Args.Bool(name) {
-			return nil, rest.InvalidParam(name, "not supported in this version")
-		}
+	if c.Args.Bool("nocheck") { // keepActive needs no handling: volumes always stay active
+		return nil, rest.InvalidParam("nocheck", "only Proxmox VE's own migration uses this option; omit it")
 	}
 	toDisk := c.Args.Bool("todisk")
 	switch {
 	case c.Args["statestorage"] != "" && !toDisk:
 		return nil, rest.InvalidParam("statestorage", "requires todisk")
-	case toDisk && c.Args.Bool("skiplock"):
-		return nil, rest.InvalidParam("skiplock", "a locked guest cannot be hibernated; unlock it first")
 	case toDisk:
-		return h.disks.SuspendToDisk(ctx, id, c.Args["statestorage"])
+		upid, err := h.disks.SuspendToDisk(ctx, id, c.Args["statestorage"])
+		if err != nil && c.Args.Bool("skiplock") && strings.HasPrefix(err.Error(), "VM is locked") {
+			err = fmt.Errorf("%w; hibernation would replace that lock, so unlock the guest first", err)
+		}
+		return upid, err
 	}
 	p := h.power
 	do := map[string]func(context.Context, model.VMID, api.PowerRequest) (string, error){

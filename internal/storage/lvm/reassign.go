@@ -1,0 +1,26 @@
+package lvm
+
+import (
+	"cmp"
+	"context"
+
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Reassign implements storage.Reassigner.
+func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
+	next, _, err := storage.SplitBlock(d.cfg.Name, to)
+	if err := cmp.Or(err, storage.CheckReassign(volid, to)); err != nil {
+		return err
+	}
+	_, err = withVolume(ctx, d, volid, func(g group, v logical) (none struct{}, err error) {
+		if g.taken(next) {
+			return none, storage.Taken(to)
+		}
+		if err := d.unused(v); err != nil {
+			return none, err
+		}
+		return none, d.rename(ctx, v.Name, next)
+	})
+	return err
+}

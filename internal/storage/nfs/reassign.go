@@ -1,0 +1,47 @@
+package nfs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"path"
+
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nfs3"
+)
+
+// Reassign implements storage.Reassigner.
+func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
+	if err := d.Activate(ctx); err != nil {
+		return err
+	}
+	return d.files.Reassign(ctx, volid, to)
+}
+
+// Reassign implements storage.Reassigner.
+func (d *Direct) Reassign(ctx context.Context, volid, to string) error {
+	at, _, err1 := d.layout.Disk(volid)
+	next, _, err2 := d.layout.Disk(to)
+	if err := cmp.Or(err1, err2, storage.CheckReassign(volid, to)); err != nil {
+		return err
+	}
+	return d.with(ctx, func(f *nfs3.FS) error {
+		if _, err := f.Stat(ctx, on(at)); err != nil {
+			return d.explain(volid, err)
+		}
+		if _, err := f.Stat(ctx, on(next)); err == nil {
+			return storage.Taken(to)
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return d.explain(to, err)
+		}
+		if err := makeAll(ctx, f, path.Dir(on(next))); err != nil {
+			return d.explain(to, err)
+		}
+		if err := f.Rename(ctx, on(at), on(next)); err != nil {
+			return d.explain(volid, err)
+		}
+		_ = f.Rmdir(ctx, path.Dir(on(at))) // succeeds if the previous owner has no other volume
+		return nil
+	})
+}
