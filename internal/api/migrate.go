@@ -4,6 +4,8 @@ import (
 	"net/url"
 	"strconv"
 	"time"
+
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // MigrateRequest is a person's wish for one migration. What has its zero value is left to the guest's file, to datacenter.cfg, and to
@@ -13,6 +15,8 @@ type MigrateRequest struct {
 	Online bool
 	// BandwidthKiB is the most that the copy may take a second; NoLimit ends a limit that is configured.
 	BandwidthKiB int64
+	// Requester may exceed only the configured limits that it may change; nil may exceed all. The server sets it.
+	Requester pveconf.Privileges
 	// Type is secure or insecure, Network a network in CIDR form.
 	Type, Network string
 	// Downtime is how long the guest may stand still at first.
@@ -30,6 +34,11 @@ type MigrateRequest struct {
 
 // NoLimit is a BandwidthKiB.
 const NoLimit = -1
+
+// Bandwidth returns the request's limit.
+func (r MigrateRequest) Bandwidth() pveconf.BandwidthRequest {
+	return pveconf.BandwidthRequest{KiB: r.BandwidthKiB, By: r.Requester}
+}
 
 // Values are the parameters that r is made of.
 func (r MigrateRequest) Values() url.Values {

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
@@ -19,7 +21,10 @@ import (
 func moveConfig(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration, disks bool, old error) (c migrate.Config, instead string, err error) {
 	c = migrate.Defaults()
 	c.Disks = disks
-	c.Bandwidth = bandwidth(r, guest, dc)
+	c.Bandwidth = withGuestLimit(r.Bandwidth().Limit(pveconf.TransferMigration, dc.LimitKiB), guest)
+	if c.Bandwidth > 0 && c.Bandwidth < oneChannelBelow {
+		c.Stream.Channels = 1
+	}
 	c.Stream.Secure = !dc.Insecure
 	if r.Type != "" {
 		c.Stream.Secure = r.Type == "secure"
@@ -85,20 +90,30 @@ func withChannels(s migrate.Stream, r api.MigrateRequest) migrate.Stream {
 	return s
 }
 
-// bandwidth is the limit of a copy in bytes a second, 0 for none. The guest's own holds in any case, as in Proxmox VE.
-func bandwidth(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.DatacenterMigration) int64 {
-	limit := dc.LimitKiB << 10
-	if r.BandwidthKiB != 0 {
-		limit = max(r.BandwidthKiB, 0) << 10
-	}
+// withGuestLimit lowers a limit in bytes per second to the guest's migrate_speed, which no request overrides.
+func withGuestLimit(limit int64, guest *pveconf.Guest) int64 {
 	text, _ := guest.Get("migrate_speed")
 	speed, _ := strconv.ParseInt(text, 10, 64) // MB/s; the file was checked
-	speed = min(speed, 1<<30) << 20
-	if speed > 0 && (limit == 0 || speed < limit) {
-		return speed
-	}
-	return limit
+	return pveconf.LowerLimit(limit, min(max(speed, 0), 1<<30)<<20)
 }
+
+// diskBandwidth returns the limit for the disks that move with a guest, in bytes per second; 0 is none.
+func (d *Source) diskBandwidth(r api.MigrateRequest, guest *pveconf.Guest, along []move.Disk) (int64, error) {
+	if len(along) == 0 {
+		return 0, nil
+	}
+	var names []string
+	for _, x := range along {
+		from, _ := state.VolumeStorage(x.Volume)
+		names = append(names, from, x.Storage)
+	}
+	limit, err := d.Storages.Bandwidth(pveconf.TransferMigration, r.Bandwidth(), names...)
+	return withGuestLimit(limit, guest), err
+}
+
+// oneChannelBelow is the bandwidth limit below which one channel is the default. The limit is divided among the
+// channels, and the slower a channel is, the longer it can delay the switchover.
+const oneChannelBelow = 1 << 20
 
 // pauses is how much longer than a pause that somebody asks for the limits are that go with it.
 const pauses = 5

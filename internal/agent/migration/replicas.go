@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // A guest that moves to a node which has copies of its disks goes on with these; what it leaves behind becomes the copies. agent/replicate/DESIGN.md says how.
@@ -171,6 +172,9 @@ func noteWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk) error {
 // bring runs cycles until what is written in one is little. The caller holds the guest's lock and has claimed it.
 func (d *Source) bring(ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []move.Disk, logf func(string, ...any)) ([]move.Disk, error) {
 	disks = slices.Clone(disks)
+	if limit := storage.Bandwidth(ctx); limit > 0 {
+		job.Rate = float64(pveconf.LowerLimit(int64(job.Rate*1e6), limit)) / 1e6
+	}
 	for range replication.MaxSyncs {
 		began := time.Now()
 		if p != nil {

@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -197,7 +198,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if err != nil {
 		return "", err
 	}
-	return d.Tasks.Start(ctx, "qmigrate", id, "migration to "+target, func(ctx context.Context, t *task.Task) error {
+	return d.Tasks.Start(ctx, "qmigrate", id, guest.LockMigration+target, func(ctx context.Context, t *task.Task) error {
 		if err := first(ctx, t); err != nil {
 			return err
 		}
@@ -263,6 +264,9 @@ func (d *Source) negotiate(
 		}
 	}
 	if how, instead, err = d.config(r, f, p, to, along); err != nil {
+		return how, "", check, err
+	}
+	if how.DiskBandwidth, err = d.diskBandwidth(r, f.Config, along); err != nil {
 		return how, "", check, err
 	}
 	if check, err = d.checkRequest(ctx, f, p); err != nil {
@@ -356,10 +360,10 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	check.Machine = state.MustJSON(p.Spec())
 	deps := d.deps(func(_ model.VMID, line string) { t.Logf("%s", line) })
 	deps.Config = how
-	if share := d.Queue.shareMiB() << 20; share > 0 && (how.Bandwidth == 0 || share < how.Bandwidth) {
-		deps.Config.Bandwidth = share
-	}
-	along, free, err := d.bringCopies(ctx, f, p, target, check.Disks, t)
+	share := d.Queue.shareMiB() << 20
+	deps.Config.Bandwidth = pveconf.LowerLimit(how.Bandwidth, share)
+	deps.Config.DiskBandwidth = pveconf.LowerLimit(how.DiskBandwidth, share)
+	along, free, err := d.bringCopies(storage.WithBandwidth(ctx, deps.Config.DiskBandwidth), f, p, target, check.Disks, t)
 	defer free()
 	if err != nil {
 		return err
@@ -382,8 +386,9 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 		Stopping: t.Stopping(),
 		Check:    func(ctx context.Context, _ move.Request) error { return d.AskTarget(ctx, target, check) },
 		Send: func(ctx context.Context, x move.Disk) (string, error) {
-			return d.hand(ctx, id, target, x, deps.Config.Bandwidth, t)
+			return d.hand(ctx, id, target, x, deps.Config.DiskBandwidth, t)
 		},
+		PID:      p.PID(),
 		Progress: t.Progress,
 	}, move.Request{
 		VMID: id, Target: target, Task: t.UPID(), Machine: check.Machine, Disks: check.Disks, Content: content,

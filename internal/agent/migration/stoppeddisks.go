@@ -116,7 +116,7 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 	if err != nil {
 		return err
 	}
-	disks, free, err := d.bringCopies(ctx, f, nil, target, disks, t)
+	disks, free, err := d.bringCopies(storage.WithBandwidth(ctx, how.DiskBandwidth), f, nil, target, disks, t)
 	defer free()
 	if err != nil {
 		return err
@@ -131,7 +131,7 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 	}
 	volumes := map[string]string{}
 	for _, x := range disks {
-		if volumes[x.Volume], err = d.hand(ctx, id, target, x, how.Bandwidth, t); err != nil {
+		if volumes[x.Volume], err = d.hand(ctx, id, target, x, how.DiskBandwidth, t); err != nil {
 			if !x.Idle {
 				err = set.ExplainMissing(ctx, x.Volume, err)
 			}

@@ -129,10 +129,7 @@ func (m monitor) copy(ctx context.Context, d Disk, sync string, bandwidth int64)
 	job := map[string]any{
 		"job-id": copyJob + d.Node, "device": d.Node, "target": copyNode + d.Node, "sync": sync, "copy-mode": "write-blocking", "auto-dismiss": false,
 	}
-	if bandwidth > 0 {
-		job["speed"] = bandwidth
-	}
-	return m.do(ctx, "blockdev-mirror", job, nil)
+	return m.do(ctx, "blockdev-mirror", qmp.LimitMirror(job, bandwidth), nil)
 }
 
 type job struct {

@@ -67,7 +67,7 @@ func TestOnlyWhatTheTargetLacksOfADiskIsCopied(t *testing.T) {
 
 func TestAGuestTakesItsDisksAlong(t *testing.T) {
 	in(t, ownDisks(func(w *world) {
-		w.config.Bandwidth = 7 << 20
+		w.config.DiskBandwidth = 7 << 20
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)

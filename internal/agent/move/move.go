@@ -193,6 +193,8 @@ type SourceDeps struct {
 	Check func(ctx context.Context, r Request) error
 	// Send copies a disk that is Idle to the target and returns its id there. Whoever is told by Finished there that the guest is not the target's removes it. Nil for a request without such.
 	Send func(ctx context.Context, d Disk) (volume string, err error)
+	// PID is the guest's process, whose connections the kernel paces. With 0, only QEMU limits the bandwidth.
+	PID int
 	// Progress is told about ten times a second, with the rounds that are over; it must not block. May be nil.
 	Progress func(model.MigrationProgress, []model.MigrationRound)
 }

@@ -139,6 +139,7 @@ func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
 			r.disks(t, "256M")
 			a, d := r.pair(t)
 			d.Config.Stream, d.Config.Disks, d.Config.Bandwidth = migrate.Stream{}, true, 32<<20
+			d.Config.DiskBandwidth = d.Config.Bandwidth
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			ended := make(chan error, 1)

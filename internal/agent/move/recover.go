@@ -172,7 +172,7 @@ func (d Deps) recall(ctx context.Context, id model.VMID, q QEMU) (Note, error) {
 			if err != nil {
 				return Note{}, err
 			}
-			n.WasRunning = status != "paused"
+			n.WasRunning = !paused(status)
 		}
 	}
 	return n, nil

@@ -110,6 +110,7 @@ type source struct {
 	events      <-chan qmp.Event
 	unsubscribe context.CancelFunc
 	observer    *observer
+	endPacing   func()
 }
 
 func (s *source) step(now time.Duration, ev migrate.Event) (actions []migrate.Action) {
@@ -120,6 +121,9 @@ func (s *source) step(now time.Duration, ev migrate.Event) (actions []migrate.Ac
 // stop ends what the run started.
 func (s *source) stop() {
 	s.observer.stop()
+	if s.endPacing != nil {
+		s.endPacing()
+	}
 	if s.unsubscribe != nil {
 		s.unsubscribe()
 	}
@@ -352,7 +356,7 @@ func (s *source) check() error {
 	if err != nil {
 		return err
 	}
-	if status != "running" && status != "paused" {
+	if status != "running" && !paused(status) {
 		return model.Errorf(model.ErrBusy, "cannot migrate guest %s while QEMU is in state %q", s.VMID, status)
 	}
 	s.note = Note{Role: migrate.RoleSource, WasRunning: status == "running"}
@@ -361,6 +365,9 @@ func (s *source) check() error {
 	}
 	return s.Check(s.user, s.Request)
 }
+
+// paused reports whether a QEMU status is that of a guest that waits to be resumed, as after a start with freeze=1.
+func paused(status string) bool { return status == "paused" || status == "prelaunch" }
 
 func (s *source) writeIntent(ctx context.Context) migrate.Event {
 	in, rev, sent, err := s.Deps.writeIntent(ctx, s.Request)
@@ -434,6 +441,7 @@ func (s *source) onePath() string {
 // missed and nothing of an earlier one heard.
 func (s *source) transfer(ctx context.Context) error {
 	s.subscribe(ctx)
+	s.pace(ctx)
 	to := address(s.qemu.QMP().Version(), s.to.Host, s.to.Port, s.to.MPTCP)
 	if s.Config.Stream.Postcopy {
 		var err error

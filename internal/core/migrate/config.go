@@ -11,10 +11,11 @@ type Config struct {
 	MaxDowntime  time.Duration
 	// Converge is what else may be done for a guest that writes faster than its memory is copied.
 	Converge Policy
-	// Bandwidth limits the copy while the guest runs, in bytes a second; 0 does not.
-	Bandwidth int64
-	Stream    Stream
-	// Disks: the guest has disks that only the source's node has. They are copied first, with the same limit of bandwidth.
+	// Bandwidth limits the copy of the memory while the guest runs, and DiskBandwidth that of all disks together, in
+	// bytes per second; 0 is no limit.
+	Bandwidth, DiskBandwidth int64
+	Stream                   Stream
+	// Disks: the guest has disks that only the source's node has. They are copied first.
 	Disks bool
 	// Limit is how long the memory may be copied before the migration is given up, which never happens in the first round; a guest
 	// for which that takes long has slowRounds times as long.

@@ -29,7 +29,7 @@ func (s Source) prepared(now time.Duration) (Source, []Action) {
 		return s.transfer(now)
 	}
 	s.flowed, s.heard = now, now
-	return s.enter(PhaseDisks, now, Mirror{Bandwidth: s.Config.Bandwidth})
+	return s.enter(PhaseDisks, now, Mirror{Bandwidth: s.Config.DiskBandwidth})
 }
 
 func (s Source) transfer(now time.Duration) (Source, []Action) {
@@ -69,7 +69,7 @@ func (s Source) disksStalled(now time.Duration) bool {
 }
 
 func (s Source) diskLimit() time.Duration {
-	if s.mirror > 0 && s.Config.Bandwidth == 0 {
+	if s.mirror > 0 && s.Config.DiskBandwidth == 0 {
 		return s.Config.StallLimit
 	}
 	return diskStall

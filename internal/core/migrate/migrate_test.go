@@ -639,7 +639,7 @@ func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := Defaults()
-			c.Disks, c.Bandwidth = true, 5
+			c.Disks, c.DiskBandwidth = true, 5
 			converse(t, sourceStepper(c), append(slices.Clone(d.before), d.then...))
 		})
 	}

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"strconv"
@@ -37,10 +38,30 @@ func (h *Lifecycle) guestMigrate(ctx context.Context, c *rest.Call) (any, error)
 	if err != nil {
 		return nil, err
 	}
+	limit, err := bandwidthRequest(c)
+	if err != nil {
+		return nil, err
+	}
+	r.BandwidthKiB, r.Requester = limit.KiB, limit.By
 	if r.Target == c.Node {
 		return nil, rest.InvalidParam("target", "target is local node.")
 	}
 	return h.guests.Migrate(ctx, id, r)
+}
+
+// bandwidthRequest reads the parameter bwlimit, of which 0 asks for no limit.
+func bandwidthRequest(c *rest.Call) (r pveconf.BandwidthRequest, err error) {
+	if !c.Args.Has("bwlimit") {
+		return r, nil
+	}
+	r.KiB = cmp.Or(c.Args.Int("bwlimit", 0), api.NoLimit)
+	if r.KiB > math.MaxInt64>>10 {
+		return r, rest.InvalidParam("bwlimit", "value is too large")
+	}
+	if c.Who.ID() != "root@pam" {
+		r.By = c.Who
+	}
+	return r, nil
 }
 
 func migrateRequest(a rest.Args) (api.MigrateRequest, error) {
@@ -50,14 +71,6 @@ func migrateRequest(a rest.Args) (api.MigrateRequest, error) {
 	}
 	if a.Has("multipath") {
 		r.Multipath = map[bool]string{true: "1", false: "0"}[a.Bool("multipath")]
-	}
-	if a.Has("bwlimit") {
-		if r.BandwidthKiB = a.Int("bwlimit", 0); r.BandwidthKiB == 0 {
-			r.BandwidthKiB = api.NoLimit
-		}
-	}
-	if r.BandwidthKiB > math.MaxInt64>>10 {
-		return r, rest.InvalidParam("bwlimit", "value is too large")
 	}
 	if model.ValidateNodeName(r.Target) != nil {
 		return r, rest.InvalidParam("target", "invalid format - value does not look like a valid node name")
