@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -24,14 +23,11 @@ import (
 // without a merge, and QEMU makes one of all disks at one moment. A raw image has a sibling for each of its snapshots that
 // shares its blocks (a reflink), where the file system can do that, or is a copy if the image is small: the state of a TPM is raw on every storage.
 
-// snapPrefix begins the name of such a sibling, "snap_<name>_vm-100-disk-0.raw".
-const snapPrefix = "snap_"
-
 // copied is up to which size a raw image is copied where blocks cannot be shared: that of a TPM's state.
 const copied = 4 * units.MiB
 
 func snapFile(path, name string) string {
-	return filepath.Join(filepath.Dir(path), snapPrefix+name+"_"+filepath.Base(path))
+	return filepath.Join(filepath.Dir(path), storage.SnapshotFile(filepath.Base(path), name))
 }
 
 // disk is split for what only a guest's own disk can do.
@@ -165,12 +161,9 @@ func siblings(path string) ([]string, error) {
 	}
 	var names []string
 	for _, f := range files {
-		name, is := strings.CutPrefix(f.Name(), snapPrefix)
-		name, its := strings.CutSuffix(name, "_"+filepath.Base(path))
-		if is && its && storage.CheckSnapshot(name) == nil {
-			names = append(names, name)
-		}
+		names = append(names, f.Name())
 	}
+	names = storage.SnapshotsAmong(names, filepath.Base(path))
 	made := func(name string) int64 {
 		info, err := os.Stat(snapFile(path, name))
 		if err != nil {

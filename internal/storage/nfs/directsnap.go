@@ -9,7 +9,6 @@ import (
 	"io"
 	"path"
 	"slices"
-	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
@@ -22,10 +21,8 @@ import (
 // copied is up to which size a raw image is copied, in bytes.
 const copied = 4 * units.MiB
 
-const snapPrefix = "snap_"
-
 func snapFile(at, name string) string {
-	return path.Join(path.Dir(at), snapPrefix+name+"_"+path.Base(at))
+	return path.Join(path.Dir(at), storage.SnapshotFile(path.Base(at), name))
 }
 
 func noSnapshot(volid, name string) error {
@@ -38,13 +35,9 @@ func siblings(ctx context.Context, f *nfs3.FS, at string) ([]string, error) {
 	slices.SortStableFunc(files, func(a, b nfs3.Info) int { return a.Modified.Compare(b.Modified) })
 	var names []string
 	for _, i := range files {
-		name, is := strings.CutPrefix(i.Name, snapPrefix)
-		name, its := strings.CutSuffix(name, "_"+path.Base(at))
-		if is && its && storage.CheckSnapshot(name) == nil {
-			names = append(names, name)
-		}
+		names = append(names, i.Name)
 	}
-	return names, err
+	return storage.SnapshotsAmong(names, path.Base(at)), err
 }
 
 // SnapshotMaker implements storage.Snapshotter.
