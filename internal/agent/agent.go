@@ -92,6 +92,9 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(cfg.UnknownKeys) > 0 {
+		opts.Log.Warn("unknown keys have no effect", "file", opts.Paths.Config, "keys", cfg.UnknownKeys)
+	}
 	for _, dir := range []string{opts.Paths.State, opts.Paths.Run, opts.Paths.QEMURun()} {
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return nil, fmt.Errorf("agent directories: %w", err)

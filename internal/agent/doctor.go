@@ -70,7 +70,7 @@ func Examine(ctx context.Context, o Options) core.Node {
 		looks = append(looks, o.machine(self, ms != nil).Looks()...)
 	}
 	n := doctor.Examine(ctx, doctor.Limit, looks)
-	n.Name, n.Member = self.Name, ms != nil
+	n.Name, n.Member, n.Settings = self.Name, ms != nil, unknownKeys(o.Paths, self.Name)
 	if ms != nil {
 		n.Store = storeFacts(stoppedStoreStatus(o.Paths, true))
 	}
@@ -84,7 +84,7 @@ func Examine(ctx context.Context, o Options) core.Node {
 func (a *Agent) examine(ctx context.Context) core.Node {
 	self := doctor.Peer{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster}
 	n := doctor.Examine(ctx, doctor.Limit, append(a.Opts.machineLooks(a.Host.AwaitQEMU), a.Opts.machine(self, false).Looks()...))
-	n.Name, n.Agent = self.Name, true
+	n.Name, n.Agent, n.Settings = self.Name, true, unknownKeys(a.Opts.Paths, self.Name)
 	if end := a.former(); end.Involuntary() {
 		n.Former = string(end)
 	}
@@ -124,11 +124,22 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	}
 	n.Name, n.Agent, n.Member, n.Firewall = m.Name, true, true, m.NodeFilter.Problem()
 	n.Store = storeFacts(m.storeStatus(a.Opts.Paths))
+	n.Settings = append(m.ConfigFiles.Complaints(), unknownKeys(a.Opts.Paths, m.Name)...)
 	n.Rivals = m.Generation.Rivals()
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason
 	}
 	return n
+}
+
+// unknownKeys complains about the keys of agent.json that have no effect.
+func unknownKeys(p nodeconfig.Paths, node string) (out []core.Complaint) {
+	cfg, _ := nodeconfig.LoadConfig(p.Config) // the keys are listed even if a value is invalid
+	for _, key := range cfg.UnknownKeys {
+		text := fmt.Sprintf("agent.json of node %s: %q has no effect: unknown key", node, key)
+		out = append(out, core.Complaint{Code: core.SettingIgnored, Text: text})
+	}
+	return out
 }
 
 func peerOf(n model.Node) doctor.Peer {

@@ -1,6 +1,10 @@
 package api
 
-import "context"
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/core/pveconf"
+)
 
 // What the server needs of high availability, one interface a noun. All of it concerns the whole cluster, except
 // HANodes.EndNode and what HAFencing asks of a BMC, which this node does itself.
@@ -35,19 +39,4 @@ type DatacenterOptions interface {
 }
 
 // OptionKeys are the keys of datacenter.cfg that work.
-func OptionKeys() []string {
-	return []string{
-		"ha",
-		"crs",
-		"failures-to-tolerate",
-		"memory-overcommit",
-		"migration",
-		"convergence",
-		"multipath",
-		"bwlimit",
-		"keyboard",
-		"console",
-		"tag-style",
-		"description",
-	}
-}
+func OptionKeys() []string { return pveconf.DatacenterKeys() }

@@ -3,7 +3,6 @@ package setup
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"regexp"
@@ -115,7 +114,7 @@ func (m Machine) readConfig(v any) (bool, error) {
 	if err != nil || text == "" {
 		return false, err
 	}
-	if err := json.Unmarshal([]byte(text), v); err != nil {
+	if err := nodeconfig.Unmarshal([]byte(text), v); err != nil {
 		return true, fmt.Errorf("%s is invalid: %w; correct or delete it", name, err)
 	}
 	return true, nil

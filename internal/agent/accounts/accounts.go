@@ -87,19 +87,14 @@ func (a *Service) HostPassword(ctx context.Context, name, password string) error
 	return sys.CheckPassword(ctx, name, password)
 }
 
-// ValidateFile refuses what would be passed over, or keep everybody out, in the file of that number among [access.Files].
+// ValidateFile refuses what cannot be read, or would keep everybody out, in the file of that number among [access.Files].
 func ValidateFile(number int, old, next []byte) error {
 	if slices.Contains([]string{"domains.cfg", "priv/realm/openid.cfg"}, access.Files()[number]) {
 		_, err := access.ParseRealms(next)
 		return err
 	}
 	if number == 0 {
-		_, before := access.Parse(old)
-		_, now := access.Parse(next)
-		if len(now) > len(before) {
-			return model.Errorf(model.ErrInvalid, "%s", now[len(now)-1])
-		}
-		return nil
+		return access.CheckEdit(old, next)
 	}
 	files := make([][]byte, len(state.AccessKeys()))
 	files[number] = next

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/textfile"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -47,8 +48,12 @@ func (c *Service) CephConf(ctx context.Context) (string, error) {
 
 // SetCephConf implements api.Ceph.
 func (c *Service) SetCephConf(ctx context.Context, text string) error {
+	file, err := textfile.Clean([]byte(text))
+	if err != nil {
+		return err
+	}
 	return state.EditFile(ctx, c.Store, "update ceph.conf", ConfKey, func(old []byte) ([]byte, error) {
-		return []byte(text), ValidateConf(old, []byte(text))
+		return file, textfile.Explain(file, ValidateConf(old, file))
 	})
 }
 

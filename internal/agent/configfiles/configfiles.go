@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/textfile"
 )
 
 // fileDeadline bounds a change that somebody makes by a file: whoever waits for close(2) cannot give up.
@@ -71,10 +72,15 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, over int64)
 	if err := c.Writable(); err != nil {
 		return 0, err
 	}
-	if node, id, ok := model.ParseGuestConfigKey(model.ConfigPrefix + path); ok {
-		return c.changeGuest(ctx, node, provision.FileChange{VMID: id, Data: data, Over: over})
+	if data, err = c.clean(path, data); err != nil {
+		return 0, err
 	}
-	return c.edit(ctx, path, over, func([]byte) ([]byte, error) { return notNil(data), nil }) // an empty file is one
+	if node, id, ok := model.ParseGuestConfigKey(model.ConfigPrefix + path); ok {
+		revision, err = c.changeGuest(ctx, node, provision.FileChange{VMID: id, Data: data, Over: over})
+	} else {
+		revision, err = c.edit(ctx, path, over, func([]byte) ([]byte, error) { return notNil(data), nil }) // an empty file is one
+	}
+	return revision, textfile.Explain(data, err)
 }
 
 // Delete implements configfs.Changer.

@@ -68,15 +68,12 @@ func (c *Service) rule(path string) fileRule {
 	return nil
 }
 
-// judgeDatacenter refuses lines that could not be read when they are needed. Those of Proxmox VE that have no effect here stay.
-func judgeDatacenter(_, next []byte) error {
+// judgeDatacenter refuses invalid values. Options without effect are kept, and reported as warnings.
+func judgeDatacenter(old, next []byte) error {
 	d, err := pveconf.ParseDatacenter(next)
 	if err != nil {
 		return err
 	}
-	if _, err := d.HA(); err != nil {
-		return err
-	}
-	_, err = d.Migration()
-	return err
+	before, _ := pveconf.ParseDatacenter(old) // an unreadable file has no values
+	return d.Check(before)
 }

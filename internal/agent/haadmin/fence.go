@@ -16,6 +16,7 @@ import (
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/textfile"
 	"sauh.dev/sauh/internal/ha/fence"
 )
 
@@ -96,11 +97,15 @@ func storageNames(all []pveconf.Storage) []string {
 
 // SetFenceFile implements api.HAFencing.
 func (h *FenceDevices) SetFenceFile(ctx context.Context, text, digest string) error {
-	if err := h.ValidateFile([]byte{}, []byte(text)); err != nil {
-		return err
+	file, err := textfile.Sections([]byte(text))
+	if err == nil {
+		err = h.ValidateFile([]byte{}, file)
+	}
+	if err != nil {
+		return textfile.Explain(file, err)
 	}
 	return state.EditFile(ctx, h.Store, "update ha/fence.cfg", state.FenceCfgKey, func(old []byte) ([]byte, error) {
-		return []byte(text), pveconf.CheckDigest(old, digest)
+		return file, pveconf.CheckDigest(old, digest)
 	})
 }
 

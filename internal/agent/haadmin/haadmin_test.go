@@ -227,8 +227,11 @@ func TestOptionsThatHaveNoEffectAreRefusedByName(t *testing.T) {
 		t.Error(got)
 	}
 	before := n.Get(state.DatacenterKey)
-	invalid(t, o.SetOptions(t.Context(), set("language", "fr")), "language", 0, "no effect", "ha, crs, failures-to-tolerate")
-	invalid(t, o.SetOptions(t.Context(), api.Edit{Delete: []string{"language"}}), "language", 0)
+	invalid(t, o.SetOptions(t.Context(), set("language", "fr")), "language", 0, "no effect", "browser's language")
+	invalid(t, o.SetOptions(t.Context(), set("tag-style", "shape=full")), "tag-style", 0, "no effect")
+	invalid(t, o.SetOptions(t.Context(), api.Edit{Delete: []string{"colour"}}), "delete", 0, "unknown setting")
+	n.Put(state.DatacenterKey, before+"language: de\ncolour: red\n")
+	testutil.Must(t, o.SetOptions(t.Context(), api.Edit{Delete: []string{"language", "colour"}}))
 	for key, value := range map[string]string{
 		"ha": "shutdown_policy=explode", "crs": "ha=random", "failures-to-tolerate": "many",
 	} {

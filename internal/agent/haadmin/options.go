@@ -2,7 +2,6 @@ package haadmin
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -47,34 +46,9 @@ func (h *Options) Options(context.Context) (map[string]string, string, error) {
 	return out, digest, nil
 }
 
-// judgeOption says what is wrong with a line, and which parts of it would have no effect.
-func judgeOption(key, value string) error {
-	if err := pveconf.CheckDisplayOption(key, value); err != nil {
-		return err
-	}
-	alone := (pveconf.Datacenter{}).With(key, value)
-	if _, err := alone.HA(); err != nil {
-		return err
-	}
-	if _, err := alone.Migration(); err != nil {
-		return err
-	}
-	for part := range strings.SplitSeq(value, ",") {
-		name, _, _ := strings.Cut(part, "=")
-		if key == "bwlimit" && name != "migration" && name != "default" {
-			return model.Invalidf(key, "%s has no effect in this version; only migration and default are supported", name)
-		}
-	}
-	return nil
-}
-
-// SetOptions implements api.DatacenterOptions. Keys without effect are refused; those that are in the file already stay.
+// SetOptions implements api.DatacenterOptions. Settings without effect are refused. Those that are already in the file
+// stay, and can be deleted.
 func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
-	for _, key := range append(state.SortedKeys(e.Set), e.Delete...) {
-		if !slices.Contains(api.OptionKeys(), key) {
-			return model.Invalidf(key, "has no effect in this version; supported options: %s", strings.Join(api.OptionKeys(), ", "))
-		}
-	}
 	return state.EditFile(ctx, h.Store, "update datacenter.cfg", state.DatacenterKey, func(old []byte) ([]byte, error) {
 		if err := pveconf.CheckDigest(old, e.Digest); err != nil {
 			return nil, err
@@ -84,6 +58,9 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 			return nil, state.InFile(state.DatacenterKey, err)
 		}
 		for _, key := range e.Delete {
+			if !slices.Contains(slices.Concat(api.OptionKeys(), pveconf.ForeignDatacenterKeys(), d.Keys()), key) {
+				return nil, model.Invalidf("delete", "unknown setting '%s'", key)
+			}
 			if d = d.With(key, ""); key == descriptionKey {
 				d = d.WithDescription("")
 			}
@@ -96,12 +73,7 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 			if strings.ContainsAny(e.Set[key], "\r\n") || strings.TrimSpace(e.Set[key]) == "" {
 				return nil, model.Invalidf(key, "must be a single non-empty line; delete the option to use the default")
 			}
-			// Alone it has no line that the person could mean.
-			if err := judgeOption(key, e.Set[key]); err != nil {
-				var wrong *model.InvalidError
-				if errors.As(err, &wrong) {
-					return nil, model.Invalidf(wrong.Param, "%s", wrong.Msg)
-				}
+			if err := judgeOption(d, key, e.Set[key]); err != nil {
 				return nil, err
 			}
 			d = d.With(key, e.Set[key])
@@ -115,6 +87,19 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 		}
 		return d.Print(), err
 	})
+}
+
+// judgeOption refuses an invalid value, and a reason for having no effect that the file does not have yet.
+func judgeOption(d pveconf.Datacenter, key, value string) error {
+	if err := pveconf.CheckDatacenterOption(key, value); err != nil {
+		return err
+	}
+	old, _, there := d.Get(key)
+	why := pveconf.WhyIgnored(key, value)
+	if why == "" || there && (old == value || key == "tag-style" && pveconf.WhyIgnored(key, old) != "") {
+		return nil
+	}
+	return model.Invalidf(key, "has no effect in this version: %s", why)
 }
 
 const (

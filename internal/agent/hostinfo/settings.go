@@ -1,6 +1,7 @@
 package hostinfo
 
 import (
+	"cmp"
 	"context"
 	"crypto/x509"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/textfile"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
@@ -91,9 +93,15 @@ func (s Settings) OwnCertificate() *x509.Certificate { return s.Own.Leaf() }
 
 // SetOwnCertificate implements api.Surroundings.
 func (s Settings) SetOwnCertificate(chain, key string) error {
-	err := s.Own.Set([]byte(chain), []byte(key))
-	if errors.Is(err, certs.ErrMismatch) {
+	chainPEM, err1 := textfile.Clean([]byte(chain))
+	keyPEM, err2 := textfile.Clean([]byte(key))
+	if err := cmp.Or(err1, err2); err != nil {
 		return model.Invalidf("certificates", "%v", err)
+	}
+	err := s.Own.Set(chainPEM, keyPEM)
+	if errors.Is(err, certs.ErrMismatch) {
+		invalid := model.Invalidf("certificates", "%v", err)
+		return textfile.Explain(keyPEM, textfile.Explain(chainPEM, invalid))
 	}
 	return err
 }

@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/textfile"
 )
 
 // JoinKey is what a person carries from a member to the machine that joins:
@@ -43,7 +44,9 @@ func (k JoinKey) Encode() string {
 func ParseJoinKey(s string) (JoinKey, error) {
 	var k JoinKey
 	bad := model.Invalidf("key", "invalid join key; copy the whole line printed by `sauh cluster key` on a cluster member, starting with %s", joinKeyPrefix)
-	enc, ok := strings.CutPrefix(strings.TrimSpace(s), joinKeyPrefix)
+	s = strings.Trim(strings.Join(strings.Fields(textfile.PlainSpaces(s)), ""), `"'`) // email wraps and quotes it
+	bad = textfile.Explain([]byte(s), bad)
+	enc, ok := strings.CutPrefix(s, joinKeyPrefix)
 	if !ok {
 		return k, bad
 	}

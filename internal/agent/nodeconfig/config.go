@@ -34,6 +34,8 @@ type Config struct {
 	LocalStorage string `json:"local_storage"`
 	// StoreQuotaMiB is the size at which this node's copy of the configuration store refuses writes; 0 means 1024.
 	StoreQuotaMiB int64 `json:"store_quota_mib,omitempty"`
+	// UnknownKeys are the file's other keys, which have no effect.
+	UnknownKeys []string `json:"-"`
 }
 
 // The smallest quota holds a few of the largest transactions, and the largest is the most that etcd recommends.
@@ -130,9 +132,10 @@ func LoadConfig(path string) (Config, error) {
 	if err != nil {
 		return c, fmt.Errorf("read configuration: %w", err)
 	}
-	if err := json.Unmarshal(data, &c); err != nil {
+	if err := Unmarshal(data, &c); err != nil {
 		return c, fmt.Errorf("%s: %w", path, err)
 	}
+	c.UnknownKeys = unknownKeys(data)
 	if c.Node == "" {
 		if c.Node, err = os.Hostname(); err != nil {
 			return c, fmt.Errorf("get the hostname: %w", err)

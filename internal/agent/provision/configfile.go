@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/textfile"
 )
 
 // FileWriterDeps are the dependencies of [FileWriter].
@@ -197,9 +198,7 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old, next []byte)
 	if err != nil {
 		return judged{conf: conf, mends: true}, errors.Join(w.volumesFree(ctx, id, conf, &pveconf.Guest{}), w.namesMachine(id, conf))
 	}
-	if !slices.EqualFunc(was.Sections(), conf.Sections(), func(a, b pveconf.GuestSection) bool {
-		return a.Name == b.Name && strings.TrimSpace(a.Text) == strings.TrimSpace(b.Text)
-	}) {
+	if !slices.EqualFunc(was.Sections(), conf.Sections(), sameSection) {
 		return j, model.Invalidf("[…]", "snapshot and pending sections cannot be edited: they must match the disks and the running guest")
 	}
 	if err := w.volumesFree(ctx, id, conf, was); err != nil {
@@ -220,6 +219,17 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old, next []byte)
 		return j, err
 	}
 	return judged{conf: conf, edit: e, free: free}, complete(conf, e)
+}
+
+// sameSection ignores what cleaning changes: a written file is cleaned, but the stored one may not have been.
+func sameSection(a, b pveconf.GuestSection) bool {
+	clean := func(text string) string {
+		if data, err := textfile.Settings([]byte(text)); err == nil {
+			text = string(data)
+		}
+		return strings.TrimSpace(text)
+	}
+	return a.Name == b.Name && clean(a.Text) == clean(b.Text)
 }
 
 // namesMachine refuses a file without a disk that the guest runs with: nobody would know whose it is.

@@ -5,13 +5,16 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
@@ -54,12 +57,15 @@ func saveConfig(path string, n model.Node) error {
 		return err
 	}
 	keys := map[string]any{}
-	if err := json.Unmarshal(text, &keys); err != nil {
+	if err := nodeconfig.Unmarshal(text, &keys); err != nil {
 		return fmt.Errorf("%s: %w; correct the file and retry", path, err)
 	}
 	if keys == nil || keys["mgmt"] == n.Mgmt && keys["cluster"] == n.Cluster {
 		return nil
 	}
+	maps.DeleteFunc(keys, func(key string, _ any) bool { // other spellings, which would be read as well
+		return strings.EqualFold(key, "mgmt") || strings.EqualFold(key, "cluster")
+	})
 	keys["mgmt"], keys["cluster"] = n.Mgmt, n.Cluster
 	if text, err = json.MarshalIndent(keys, "", "  "); err != nil {
 		return err

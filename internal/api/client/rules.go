@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"strings"
 
 	"sauh.dev/sauh/internal/api"
 )
@@ -49,13 +50,27 @@ func (c *Client) Options(ctx context.Context) (values map[string]string, err err
 		return nil, err
 	}
 	delete(row, "digest")
-	out := plain(row)
+	out := plain(joinLists(row))
 	for key, v := range row {
 		if parts, ok := v.(map[string]any); ok {
-			out[key] = propString(plain(parts))
+			out[key] = propString(plain(joinLists(parts)))
 		}
 	}
 	return out, nil
+}
+
+// joinLists replaces each list of tags in o by its form in datacenter.cfg.
+func joinLists(o map[string]any) map[string]any {
+	for key, v := range o {
+		if list, ok := v.([]any); ok {
+			tags := make([]string, len(list))
+			for i, tag := range list {
+				tags[i], _ = tag.(string)
+			}
+			o[key] = strings.Join(tags, ";")
+		}
+	}
+	return o
 }
 
 // SetOptions changes them.

@@ -85,7 +85,7 @@ Sauh implements %d of the %d endpoints of Proxmox VE %s. The others return 501 w
 ~sauh api get /sauh/coverage~ returns the same lists from a running cluster.
 
 An unsupported parameter is rejected unless it has its Proxmox VE default value. ~PUT /cluster/options~ rejects
-unsupported parameters regardless of their value.
+the unsupported parameters with any value that would have no effect, and gives the reason.
 
 ### Implemented endpoints
 

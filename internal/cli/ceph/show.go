@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -168,11 +167,11 @@ func cephConf(env *command.Env) *cobra.Command {
 			fmt.Fprint(env.Stdout, text)
 			return err
 		}
-		text, err := os.ReadFile(*from)
+		text, err := env.ReadText(*from)
 		if err != nil {
 			return err
 		}
-		if err := c.SetCephConf(ctx, string(text)); err != nil {
+		if err := c.SetCephConf(ctx, text); err != nil {
 			return err
 		}
 		env.Say("ceph.conf updated on all nodes; to apply it, restart the daemons with 'sauh ceph restart --node NODE'")

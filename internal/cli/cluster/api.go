@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -9,7 +8,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -65,25 +63,18 @@ func apiRequest(env *command.Env, use, method, short, example string) *cobra.Com
 
 // paramLines reads the lines of a file, of which "" is none and "-" standard input.
 func paramLines(env *command.Env, file string) ([]string, error) {
-	from := env.Stdin
-	switch file {
-	case "":
+	if file == "" {
 		return nil, nil
-	case "-":
-	default:
-		f, err := os.Open(file)
-		if err != nil {
-			return nil, fmt.Errorf("read parameters: %w", err)
-		}
-		defer f.Close()
-		from = f
+	}
+	text, err := env.ReadText(file)
+	if err != nil {
+		return nil, fmt.Errorf("read parameters: %w", err)
 	}
 	var lines []string
-	s := bufio.NewScanner(from)
-	for s.Scan() {
-		lines = append(lines, s.Text())
+	for line := range strings.Lines(text) {
+		lines = append(lines, strings.TrimSuffix(line, "\n"))
 	}
-	return lines, s.Err()
+	return lines, nil
 }
 
 func printAnswer(env *command.Env, data json.RawMessage) error {

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"os"
 
 	"github.com/spf13/cobra"
 
@@ -38,11 +37,11 @@ Run the command again after renewing the certificate. Without --key, the existin
 			if file == "" {
 				continue
 			}
-			text, err := os.ReadFile(file)
+			text, err := command.ReadTextFile(file)
 			if err != nil {
 				return err
 			}
-			texts[i] = string(text)
+			texts[i] = text
 		}
 		if err := c.SetCertificate(ctx, args[0], texts[0], texts[1]); err != nil {
 			return err

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -12,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 func configCommand(env *command.Env) *cobra.Command {
@@ -25,6 +27,8 @@ func OptionDefaults() map[string]string {
 		"ha": "shutdown_policy=conditional", "crs": "ha=basic", "failures-to-tolerate": "0", "memory-overcommit": "100,reserve=1024",
 		"migration": "type=secure", "convergence": "throttle", "multipath": "0", "bwlimit": "no limit",
 		"keyboard": "none", "console": "html5", "tag-style": "automatic colors", "description": "none",
+		"next-id": "lower=100,upper=1000000", "mac_prefix": "BC:24:11", "max_workers": "depends on the action",
+		"http_proxy": "none", "registered-tags": "none", "user-tag-access": "user-allow=free",
 	}
 }
 
@@ -41,7 +45,15 @@ func configList(env *command.Env) *cobra.Command {
 			for _, key := range api.OptionKeys() {
 				rows = append(rows, []string{key, output.OrDefault(values[key], OptionDefaults()[key])})
 			}
+			for _, key := range slices.Sorted(maps.Keys(values)) {
+				if !slices.Contains(api.OptionKeys(), key) {
+					rows = append(rows, []string{key, values[key]})
+				}
+			}
 			output.Table(w, rows...)
+			for _, loss := range pveconf.DatacenterOf(values).Ignored() {
+				env.Warn("WARN: " + loss.Warning())
+			}
 		})
 	})
 	return cmd
@@ -69,8 +81,8 @@ func configSet(env *command.Env) *cobra.Command {
 		if len(e.Set)+len(e.Delete) == 0 {
 			return command.UsageError(cmd, "nothing to change: specify OPTION=VALUE, such as migration=type=insecure, or --delete")
 		}
-		for _, a := range slices.Concat(args, e.Delete) {
-			if key, _, _ := strings.Cut(a, "="); !slices.Contains(api.OptionKeys(), key) {
+		for _, key := range slices.Sorted(maps.Keys(e.Set)) {
+			if !slices.Contains(append(api.OptionKeys(), pveconf.ForeignDatacenterKeys()...), key) {
 				return command.UsageError(cmd, "unsupported option %q; supported options: %s", key, strings.Join(api.OptionKeys(), ", "))
 			}
 		}

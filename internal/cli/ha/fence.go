@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 
@@ -144,17 +143,14 @@ func fenceFile(env *command.Env) *cobra.Command {
 			}
 			return out.Print(f, func(w io.Writer) { _, _ = io.WriteString(w, f.Text) })
 		}
-		b, err := os.ReadFile(from)
-		if from == "-" {
-			b, err = io.ReadAll(env.Stdin)
-		}
+		text, err := env.ReadText(from)
 		if err != nil {
 			return err
 		}
-		if !hasSection(string(b)) {
+		if !hasSection(text) {
 			return fmt.Errorf("%s defines no fence device and would delete all existing ones; use 'sauh ha fence remove METHOD' to delete a device", from)
 		}
-		if err := c.SetFenceFile(ctx, string(b), digest); err != nil {
+		if err := c.SetFenceFile(ctx, text, digest); err != nil {
 			return err
 		}
 		env.Say("ha/fence.cfg updated")

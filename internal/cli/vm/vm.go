@@ -7,8 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
-	"os"
 	"slices"
 	"sort"
 	"strconv"
@@ -138,11 +136,10 @@ func (s *settings) read() (map[string]string, error) {
 		}
 	}
 	if s.sshKeys != "" {
-		text, err := os.ReadFile(s.sshKeys)
-		if err != nil {
-			return nil, fmt.Errorf("--sshkeys: %w", err)
+		var err error
+		if out["sshkeys"], err = command.ReadSSHKeys(s.sshKeys); err != nil {
+			return nil, err
 		}
-		out["sshkeys"] = strings.ReplaceAll(url.QueryEscape(strings.TrimSpace(string(text))), "+", "%20")
 	}
 	for _, kv := range *s.set {
 		k, v, ok := strings.Cut(kv, "=")

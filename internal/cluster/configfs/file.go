@@ -255,7 +255,7 @@ func (h *handle) commit(ctx context.Context, emptied bool) syscall.Errno {
 	if h.written && h.replaces {
 		over = Any
 	}
-	revision, err := h.f.t.Changer.Put(context.WithoutCancel(ctx), h.f.path, slices.Clone(h.data), over)
+	revision, err := h.f.t.put(context.WithoutCancel(ctx), h.f.path, slices.Clone(h.data), over)
 	if !h.written && errors.Is(err, model.ErrConflict) {
 		return 0 // somebody has written since, which is the end of an empty file
 	}

@@ -45,7 +45,11 @@ func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscal
 	if _, _, taken := t.content(to); taken && over == 0 {
 		return syscall.EEXIST
 	}
-	return t.refuse(to, t.Changer.Rename(ctx, from, to))
+	if err := t.Changer.Rename(ctx, from, to); err != nil {
+		return t.refuse(to, err)
+	}
+	t.warn(to)
+	return 0
 }
 
 // publish makes a local file configuration.
@@ -63,7 +67,7 @@ func (t *tree) publish(ctx context.Context, from, to string, over int64) syscall
 	if err != nil {
 		return fs.ToErrno(err)
 	}
-	if _, err := t.Changer.Put(ctx, to, data, over); err != nil {
+	if _, err := t.put(ctx, to, data, over); err != nil {
 		return t.refuse(to, err)
 	}
 	return fs.ToErrno(os.Remove(t.here(from)))

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -44,6 +45,11 @@ type Changer interface {
 	// Delete deletes a file if it is at revision over, or whatever is there with [Any].
 	Delete(ctx context.Context, path string, over int64) error
 	Rename(ctx context.Context, from, to string) error
+}
+
+// Warner is a [Changer] that knows what has no effect in a file.
+type Warner interface {
+	Warnings(path string) []string
 }
 
 // Config is what the file system shows, and whom it asks.
@@ -126,6 +132,27 @@ func (t *tree) describe(path string, isDir bool, size int, out *fuse.Attr) {
 	}
 	if isSecret(path) {
 		out.Mode &^= 0o077
+	}
+}
+
+// put writes a file and notes its warnings.
+func (t *tree) put(ctx context.Context, path string, data []byte, over int64) (int64, error) {
+	revision, err := t.Changer.Put(ctx, path, data, over)
+	if err == nil {
+		t.warn(path)
+	}
+	return revision, err
+}
+
+// warn adds a file's warnings to .errors as one line, since close(2) cannot return them.
+func (t *tree) warn(path string) {
+	w, ok := t.Changer.(Warner)
+	if !ok {
+		return
+	}
+	if warnings := w.Warnings(path); len(warnings) > 0 {
+		t.Log.Warn("configuration file was saved with warnings; see .errors", "file", path)
+		t.Journal.refused(time.Now(), path, errors.New("saved, but: "+strings.Join(warnings, "\n")))
 	}
 }
 

@@ -3,6 +3,7 @@ package access
 import (
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -13,25 +14,64 @@ import (
 // Parse reads user.cfg. Like Proxmox VE it passes over what makes no sense, and names it in warnings: nobody could log in any more
 // if one wrong line spoiled the file.
 func Parse(text []byte) (c *Config, warnings []string) {
+	p := parse(text)
+	return p.Config, p.warnings
+}
+
+// CheckEdit refuses a new user.cfg with a line that cannot be read at all, unless old has it too. Leftovers, such as
+// privileges and roles that no longer exist, are only warnings of [Parse].
+func CheckEdit(old, next []byte) error {
+	before := strings.Split(string(old), "\n")
+	for _, bad := range parse(next).unreadable {
+		if !slices.ContainsFunc(before, func(line string) bool { return strings.TrimSpace(line) == bad.text }) {
+			return bad.err
+		}
+	}
+	return nil
+}
+
+func parse(text []byte) *parser {
 	p := &parser{Config: &Config{
 		Users: map[string]*User{Root: newUser()}, Groups: map[string]*Group{}, Pools: map[string]*Pool{}, Roles: builtin(), ACL: map[string]*Entry{},
 	}, pooled: map[model.VMID]bool{}}
 	for i, line := range strings.Split(string(text), "\n") {
-		p.line = i + 1
-		if line = strings.TrimSpace(line); line != "" {
-			p.read(line)
+		p.line, p.text = i+1, strings.TrimSpace(line)
+		if strings.HasPrefix(p.text, "#") {
+			p.warn("ignoring comment %q; the next change of users or permissions removes it", p.text)
+		} else if p.text != "" {
+			p.read(p.text)
 		}
 	}
-	return p.Config, p.warnings
+	return p
 }
 
 func newUser() *User { return &User{Enabled: true, Tokens: map[string]*Token{}} }
 
 type parser struct {
 	*Config
-	line     int
-	warnings []string
-	pooled   map[model.VMID]bool
+	line       int
+	text       string // of that line
+	warnings   []string
+	unreadable []unreadableLine
+	pooled     map[model.VMID]bool
+}
+
+type unreadableLine struct {
+	text string
+	err  error
+}
+
+// reject marks the current line as unreadable.
+func (p *parser) reject(param, remedy string) {
+	p.unreadable = append(p.unreadable, unreadableLine{p.text, &model.InvalidError{Param: param, Line: p.line, Msg: remedy}})
+}
+
+// flag reads a field that is 0 or 1. As in Proxmox VE, any other word is 1.
+func (p *parser) flag(field string) bool {
+	if field != "" && field != "0" && field != "1" {
+		p.warn("reading '%s' as 1; use 1 or 0", field)
+	}
+	return field != "" && field != "0"
 }
 
 func (p *parser) warn(format string, args ...any) {
@@ -60,6 +100,7 @@ func (p *parser) read(line string) {
 		p.acl(f)
 	default:
 		p.warn("ignoring invalid line %q", line)
+		p.reject(fmt.Sprintf("%.60q", line), "invalid line; start it with user:, token:, group:, role:, pool: or acl:")
 	}
 }
 
@@ -72,16 +113,15 @@ func expiry(s string) (n int64, ok bool) {
 	return n, err == nil && n >= 0
 }
 
-func isTrue(s string) bool { return s != "" && s != "0" }
-
 func (p *parser) user(f []string) {
 	expire, ok := expiry(f[2])
 	if _, _, valid := SplitUser(f[0]); !valid || !ok {
 		p.warn("ignoring user '%s': invalid name or expiry date", f[0])
+		p.reject("user", "invalid name or expiry date; use the form user:NAME@REALM:1:0::::::")
 		return
 	}
 	u := newUser()
-	u.Enabled, u.Expire = isTrue(f[1]), expire
+	u.Enabled, u.Expire = p.flag(f[1]), expire
 	u.FirstName, u.LastName, u.Email, u.Comment, u.Keys = decode(f[3]), decode(f[4]), f[5], decode(f[6]), f[7]
 	p.Users[f[0]] = u
 }
@@ -93,7 +133,7 @@ func (p *parser) token(f []string) {
 		p.warn("ignoring token '%s': invalid name or expiry date, or its user does not exist", f[0])
 		return
 	}
-	p.Users[user].Tokens[name] = &Token{Expire: expire, Separate: isTrue(f[2]), Comment: decode(f[3])}
+	p.Users[user].Tokens[name] = &Token{Expire: expire, Separate: p.flag(f[2]), Comment: decode(f[3])}
 }
 
 func (p *parser) group(f []string) {
@@ -177,13 +217,14 @@ func (p *parser) acl(f []string) {
 		p.warn("ignoring ACL entry for '%s': invalid path", f[1])
 		return
 	}
+	propagate := p.flag(f[0])
 	for _, role := range pveconf.SplitList(f[3]) {
 		if p.Roles[role] == nil {
 			p.warn("ignoring role '%s' on '%s': the role does not exist", role, path)
 			continue
 		}
 		for _, who := range pveconf.SplitList(f[2]) {
-			if !p.grant(path, who, role, isTrue(f[0])) {
+			if !p.grant(path, who, role, propagate) {
 				p.warn("ignoring '%s' on '%s': no such user, @group or token", who, path)
 			}
 		}

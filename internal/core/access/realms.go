@@ -86,7 +86,7 @@ func (r Realms) All() []Realm {
 			}
 		}
 		for _, o := range s.Options {
-			realm.Options[o.Key] = o.Value
+			realm.Options[o.Key] = optionValue(o)
 		}
 		if i := slices.IndexFunc(all, func(x Realm) bool { return x.Name == s.ID }); i >= 0 {
 			maps.Copy(all[i].Options, realm.Options)
@@ -96,6 +96,15 @@ func (r Realms) All() []Realm {
 	}
 	slices.SortStableFunc(all[2:], func(a, b Realm) int { return strings.Compare(a.Name, b.Name) })
 	return all
+}
+
+// optionValue returns booleans as 1 or 0, in whichever way domains.cfg spells them.
+func optionValue(o pveconf.Option) string {
+	booleans := []string{"default", "autocreate", "groups-autocreate", "groups-overwrite", "query-userinfo"}
+	if !slices.Contains(booleans, o.Key) {
+		return o.Value
+	}
+	return flag(slices.Contains([]string{"", "1", "yes", "on", "true"}, strings.ToLower(o.Value)))
 }
 
 // Realm returns model.ErrNotFound with the words of Proxmox VE.

@@ -65,6 +65,18 @@ type sign struct {
 // first changes n1 alone.
 func first(change func(n *Node)) func(*Facts) { return func(f *Facts) { change(&f.Nodes[0]) } }
 
+// configured is a complaint about the cluster's files. All nodes report it, and it is shown once.
+func configured(code Code) sign {
+	report := func(c Code) func(*Facts) {
+		return func(f *Facts) {
+			for i := range f.Nodes {
+				f.Nodes[i].Settings = []Complaint{{Code: c, Text: "jobs.cfg: ignored"}}
+			}
+		}
+	}
+	return sign{code, report(code), "", "jobs.cfg: ignored", report("of-a-later-release")}
+}
+
 func signs() []sign {
 	return slices.Concat(clusterSigns(), togetherSigns(), machineSigns(), guestSigns())
 }
@@ -79,6 +91,7 @@ func clusterSigns() []sign {
 		complained(NotificationsFail),
 		complained(ConfigUnreadable), complained(RuleIdle), complained(BeaconsOff), complained(BeaconsUnheard),
 		complained(GuestsOrphaned),
+		configured(SettingIgnored), configured(BackupsIgnored), configured(SSHKeyInvalid),
 		{
 			NotLookedAt, cluster(func(c *Cluster) { c.Unseen = []Unseen{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",
 			cluster(func(c *Cluster) { c.Unseen = []Unseen{} }),

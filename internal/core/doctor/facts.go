@@ -110,6 +110,8 @@ type Node struct {
 	Rivals []string `json:"rivals,omitempty"`
 	// LVMUnfiltered is set if the node has both OpenZFS and LVM, and LVM scans zvols.
 	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
+	// Settings are complaints about agent.json, the cluster's files and those of the node's guests.
+	Settings []Complaint `json:"settings,omitempty"`
 }
 
 // Unseen is something that could not be looked at, and why.

@@ -68,6 +68,11 @@ func (f *findings) node(n Node) {
 	if n.Store != nil {
 		f.add(n.Name, n.Store.Code, "%s", n.Store.Text)
 	}
+	for _, c := range n.Settings {
+		if slices.ContainsFunc(Problems(), func(p Problem) bool { return p.Code == c.Code }) { // a newer node has more
+			f.add("", c.Code, "%s", c.Text)
+		}
+	}
 	for _, u := range n.Unseen {
 		f.add(n.Name, NotLookedAt, "%s: %s", u.What, u.Why)
 	}

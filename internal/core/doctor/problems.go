@@ -40,6 +40,9 @@ const (
 	VotesTight        Code = "votes-tight"
 	GuestTwice        Code = "guest-twice"
 	ConfigUnreadable  Code = "config-unreadable"
+	SettingIgnored    Code = "setting-ignored"
+	BackupsIgnored    Code = "backups-ignored"
+	SSHKeyInvalid     Code = "ssh-key-invalid"
 	RuleIdle          Code = "rule-idle"
 	BeaconsOff        Code = "beacons-off"
 	BeaconsUnheard    Code = "beacons-unheard"
@@ -311,6 +314,23 @@ func Problems() []Problem {
 			ConfigUnreadable, Warning,
 			"A configuration file contains an error: changes made to it since it was last valid have no effect.",
 			"Fix the reported line; 'sauh ha status' shows the error until it is fixed.",
+		},
+		{
+			BackupsIgnored, Warning,
+			"Backup jobs are configured, but no backup will run.",
+			"Back up the guests with another tool, then delete the file from /etc/sauh/cluster.",
+		},
+		{
+			SSHKeyInvalid, Warning,
+			"A guest's SSH keys include an invalid or private key.",
+			"Replace them with 'sauh vm set VMID --sshkeys FILE', and delete the snapshots that are named. " +
+				"Treat a private key as exposed, and replace it wherever it grants access.",
+		},
+		{
+			SettingIgnored, Warning,
+			"A setting has no effect.",
+			"Correct or remove it: in the file in /etc/sauh/cluster, with 'sauh vm set VMID --delete OPTION' " +
+				"for a guest, or in /etc/sauh/agent.json.",
 		},
 		{
 			RuleIdle, Warning,

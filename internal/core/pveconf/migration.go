@@ -28,6 +28,8 @@ func limitKeys() []string { return []string{"clone", "default", "migration", "mo
 // Migration reads these lines; what is wrong in them is an *model.InvalidError with the line.
 func (d Datacenter) Migration() (DatacenterMigration, error) {
 	var out DatacenterMigration
+	deprecated, _, _ := d.Get("migration_unsecure")
+	out.Insecure, _ = parseBool("", deprecated) // the type in "migration" overrides it
 	err := d.props("migration", migrationKeys(), func(key, value string) error {
 		if key == "network" {
 			out.Network = value

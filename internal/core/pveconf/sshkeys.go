@@ -43,3 +43,28 @@ func (g *Guest) SSHKeyProblems() (problems []error) {
 	}
 	return problems
 }
+
+// CleanSSHKeyLines applies [CleanSSHKeys] to all sections of a guest's file, except to the values that old already has.
+func CleanSSHKeyLines(old, file []byte) ([]byte, error) {
+	stored := map[string]bool{}
+	for line := range strings.Lines(string(old)) {
+		if value, ok := strings.CutPrefix(line, "sshkeys:"); ok {
+			stored[strings.TrimSpace(value)] = true
+		}
+	}
+	lines := strings.SplitAfter(string(file), "\n")
+	for i, line := range lines {
+		value, ok := strings.CutPrefix(line, "sshkeys:")
+		if value = strings.TrimSpace(value); !ok || stored[value] {
+			continue
+		}
+		clean, err := CleanSSHKeys(value)
+		if err != nil {
+			return nil, atLine(err, "sshkeys", i+1)
+		}
+		if clean != value {
+			lines[i] = "sshkeys: " + clean + "\n"
+		}
+	}
+	return []byte(strings.Join(lines, "")), nil
+}

@@ -76,7 +76,7 @@ var (
 	leadingKey  = regexp.MustCompile(`^[ \t]*[A-Za-z][\w-]*`)
 	spacedColon = regexp.MustCompile(`^([\w-]+)[ \t]+:`)
 	// freeText matches where the part of a line starts whose characters are the user's to choose.
-	freeText = regexp.MustCompile(`(?i)(^|[\s\p{Zs}\p{Cf}])#|^[\s\p{Zs}]*(comment|description|cipassword)[:\s\p{Zs}]`)
+	freeText = regexp.MustCompile(`(?i)(^|[\s\p{Zs}\p{Cf}])#|^[\s\p{Zs}]*(comment|description|\w*password)[:\s\p{Zs}]+`)
 )
 
 func lowerKey(line string) string { return leadingKey.ReplaceAllStringFunc(line, strings.ToLower) }
@@ -144,6 +144,25 @@ func Lookalike(text string) string {
 	return ""
 }
 
+// Lookalikes describes the first few lines of data that have a [Lookalike] outside of comments.
+func Lookalikes(data []byte) (out []string) {
+	const most = 3
+	for i, line := range strings.Split(string(data), "\n") {
+		if text := describe(i+1, line); text != "" && len(out) < most {
+			out = append(out, text)
+		}
+	}
+	return out
+}
+
+func describe(number int, line string) string {
+	syntax, _ := splitFreeText(line)
+	if found := Lookalike(syntax); found != "" {
+		return fmt.Sprintf("line %d contains %s", number, found)
+	}
+	return ""
+}
+
 // Explain adds the likely cause to err, an error about the content of data, if that is a [Lookalike].
 func Explain(data []byte, err error) error {
 	if !errors.Is(err, model.ErrInvalid) {
@@ -152,12 +171,10 @@ func Explain(data []byte, err error) error {
 	invalid := &model.InvalidError{}
 	typed := errors.As(err, &invalid)
 	for i, line := range strings.Split(string(data), "\n") {
-		syntax, _ := splitFreeText(line)
-		found := Lookalike(syntax)
-		if found == "" || invalid.Line > 0 && invalid.Line != i+1 {
+		cause := describe(i+1, line)
+		if cause == "" || invalid.Line > 0 && invalid.Line != i+1 {
 			continue
 		}
-		cause := fmt.Sprintf("line %d contains %s", i+1, found)
 		if typed {
 			return &model.InvalidError{Param: invalid.Param, Line: invalid.Line, Msg: invalid.Msg + " (" + cause + ")"}
 		}

@@ -35,7 +35,12 @@ func (s System) Read() (*netconf.Config, error) {
 }
 
 // Parse parses text as if it were the interfaces file, together with the files that it sources.
-func (s System) Parse(text string) (*netconf.Config, error) { return netconf.Parse(text, s.sources) }
+func (s System) Parse(text string) (*netconf.Config, error) {
+	if strings.ContainsRune(text, 0) { // it is not converted, because ifupdown reads the same bytes
+		return nil, fmt.Errorf("%s is UTF-16 or binary, which ifupdown cannot read; save it as UTF-8", s.File())
+	}
+	return netconf.Parse(text, s.sources)
+}
 
 func (s System) sources(from, pattern string, directory bool) ([]netconf.Source, error) {
 	if !filepath.IsAbs(pattern) {

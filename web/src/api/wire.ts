@@ -411,6 +411,7 @@ export interface Node {
   store?: Complaint;
   rivals?: string[];
   lvm_unfiltered?: boolean;
+  settings?: Complaint[];
 }
 
 export interface NodeInfo {

@@ -6,13 +6,8 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
-
-// foreignOptions are keys that Proxmox VE has and that have no effect here: they are refused by name rather than as unknown.
-func foreignOptions() []string {
-	return strings.Fields("consent-text email_from fencing http_proxy language location mac_prefix max_workers " +
-		"migration_unsecure next-id notify registered-tags replication u2f user-tag-access webauthn")
-}
 
 // Options serves the datacenter options.
 type Options struct {
@@ -30,7 +25,7 @@ func (h *Options) Routes() []rest.Route {
 	for _, k := range api.OptionKeys() {
 		params = append(params, rest.Text(k))
 	}
-	for _, k := range foreignOptions() {
+	for _, k := range pveconf.ForeignDatacenterKeys() {
 		params = append(params, rest.Unsupported(rest.Text(k)))
 	}
 	return []rest.Route{
@@ -48,8 +43,13 @@ func (h *Options) options(ctx context.Context, _ *rest.Call) (any, error) {
 	out := rest.Object{"digest": digest}
 	for k, v := range values {
 		out[k] = v
-		if k == "ha" || k == "crs" || k == "migration" || k == "tag-style" {
+		switch k {
+		case "ha", "crs", "migration", "replication", "next-id", "notify", "tag-style", "user-tag-access", "u2f", "webauthn":
 			out[k] = apart(v)
+		case "registered-tags":
+			out[k] = append([]string{}, pveconf.SplitList(v)...)
+		case "max_workers":
+			out[k] = rest.NumberOf(v)
 		}
 	}
 	return out, nil
@@ -66,8 +66,11 @@ func apart(v string) any {
 		if !ok {
 			return v
 		}
-		o[key] = value
-		if key == "ha-auto-rebalance" || key == "ha-rebalance-on-start" || strings.HasSuffix(key, "-threshold") ||
+		if o[key] = value; key == "user-allow-list" {
+			o[key] = append([]string{}, pveconf.SplitList(value)...)
+		}
+		if key == "ha-auto-rebalance" || key == "ha-rebalance-on-start" || key == "case-sensitive" ||
+			strings.HasSuffix(key, "-threshold") ||
 			strings.HasSuffix(key, "-margin") || strings.HasSuffix(key, "-duration") {
 			o[key] = rest.NumberOf(value)
 		}
@@ -76,13 +79,12 @@ func apart(v string) any {
 }
 
 func (h *Options) optionsSet(ctx context.Context, c *rest.Call) (any, error) {
-	for _, k := range foreignOptions() {
-		if c.Args.Has(k) {
-			return nil, rest.InvalidParam(k, "is not supported in this version; supported options: %s",
-				strings.Join(api.OptionKeys(), ", "))
+	for _, k := range pveconf.ForeignDatacenterKeys() {
+		if why := pveconf.WhyIgnored(k, c.Args[k]); c.Args.Has(k) && why != "" {
+			return nil, rest.InvalidParam(k, "has no effect in this version: %s", why)
 		}
 	}
-	e, err := rest.ParseEdit(c.Args, api.OptionKeys())
+	e, err := rest.ParseEdit(c.Args, pveconf.SplitList(c.Args["delete"])) // the backend knows which keys the file has
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,24 @@
+package state
+
+import (
+	"crypto/rand"
+	"fmt"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// DatacenterIn returns datacenter.cfg or, if it cannot be parsed, its last valid content.
+func DatacenterIn(s mirror.Snapshot) pveconf.Datacenter {
+	rec, _ := Effective(s, DatacenterKey, pveconf.ParseDatacenter) // without a valid content, the defaults apply
+	return rec.Value
+}
+
+// RandomMAC returns a random MAC address with the cluster's prefix.
+func RandomMAC(d pveconf.Datacenter) string {
+	var b [6]byte
+	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux
+	prefix := d.MACPrefix()
+	return prefix + strings.ReplaceAll(fmt.Sprintf("% X", b[:]), " ", ":")[len(prefix):]
+}
