@@ -7,7 +7,4 @@ import (
 )
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
-
-const ArrivalLasts = arrivalLasts
-
 func (f *Filter) Arrived() *map[model.VMID]time.Time { return &f.arrived }

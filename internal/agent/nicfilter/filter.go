@@ -65,12 +65,8 @@ func (f *Filter) noteCards(g state.Guest) (state.Guest, bool) {
 	return g, len(f.cards[g.ID]) > 0
 }
 
-const (
-	// arrivalLasts is how long what belongs to a connection that another node has let begin may become known here.
-	arrivalLasts = 10 * time.Minute
-	// filterPace is how often it is seen to that the kernel still filters.
-	filterPace = 10 * time.Second
-)
+// filterPace is how often it is seen to that the kernel still filters.
+const filterPace = 10 * time.Second
 
 // Run keeps the kernel's rules as they are wanted until ctx is done.
 func (f *Filter) Run(ctx context.Context) {
@@ -153,7 +149,7 @@ func (f *Filter) here(s mirror.Snapshot) []state.Guest {
 	all := slices.SortedFunc(maps.Values(local), func(a, b state.Guest) int { return cmp.Compare(a.ID, b.ID) })
 	arrived := map[model.VMID]time.Time{}
 	for id, at := range f.arrived {
-		if _, ok := state.GuestOn(s, f.Node, id); ok && time.Since(at) < arrivalLasts {
+		if _, ok := state.GuestOn(s, f.Node, id); ok && time.Since(at) < firewall.ArrivalLasts {
 			arrived[id] = at
 		}
 	}

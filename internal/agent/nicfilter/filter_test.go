@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -71,7 +71,7 @@ func TestTheRulesAreThereBeforeAGuestThatMoves(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), card)
 	n.Delete(intent)
 	look("when it is here", "100 tap100i0 on vmbr0 arrived\n")
-	(*n.Member.Filter.Arrived())[100] = time.Now().Add(-nicfilter.ArrivalLasts)
+	(*n.Member.Filter.Arrived())[100] = time.Now().Add(-firewall.ArrivalLasts)
 	look("later", "100 tap100i0 on vmbr0\n")
 }
 

@@ -16,8 +16,8 @@ import (
 // cards are those of guest 100 in the tests.
 func cards() []firewall.Card {
 	return []firewall.Card{
-		{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01"},
-		{Name: "net1", Tap: "tap100i1", Bridge: "vmbr1", MAC: "BC:24:11:00:00:02", Tagged: true},
+		{Name: "net0", Tap: "tap100i0", Bridge: "vmbr0", MAC: "BC:24:11:00:00:01", ID: 0x101},
+		{Name: "net1", Tap: "tap100i1", Bridge: "vmbr1", MAC: "BC:24:11:00:00:02", Tagged: true, ID: 0x102},
 	}
 }
 

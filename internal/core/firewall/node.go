@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// NodeTable is the name of the table that filters the node's own traffic.
+// NodeTable is the name of the tables that filter the node's own traffic.
 const NodeTable = "sauh-node"
 
 const (
@@ -46,10 +46,12 @@ func NodeFiltered(cluster, host *File) bool {
 // NodeRuleset returns the input for `nft -f` that replaces [NodeTable] in one step, or removes it if the node is not
 // filtered. The files must have passed [Check].
 func NodeRuleset(cluster *File, n Node) string {
-	b := newBuilder(cluster, InBridge)
+	b := newBuilder(cluster, ByMark)
 	b.onNode = true
-	b.line(0, "table inet %s", NodeTable)
-	b.line(0, "delete table inet %s", NodeTable)
+	for _, family := range []string{"bridge", "inet"} {
+		b.line(0, "table %s %s", family, NodeTable)
+		b.line(0, "delete table %s %s", family, NodeTable)
+	}
 	if !NodeFiltered(cluster, n.File) {
 		return b.String()
 	}
@@ -59,7 +61,12 @@ func NodeRuleset(cluster *File, n Node) string {
 	for _, a := range n.Members {
 		members = append(members, span{a, a})
 	}
+	// If br_netfilter is loaded, the kernel tracks bridged traffic even when no guest is filtered.
+	b.line(0, "table bridge %s {", NodeTable)
+	b.zones(nil)
+	b.line(0, "}")
 	b.line(0, "table inet %s {", NodeTable)
+	b.zoneByMark()
 	b.groups(rules)
 	for _, c := range []struct{ hook, way, peer, policy string }{
 		{"input", "in", "saddr", Drop},
@@ -74,7 +81,7 @@ func NodeRuleset(cluster *File, n Node) string {
 			}
 			b.service(c.peer, n, n.Migration, migrationPorts)
 			b.service(c.peer, n, n.Ceph, cephPorts)
-			b.line(2, "ct state established,related accept")
+			b.line(2, "ct state established,related ct zone != %d accept", bridgedZone)
 			if host.Options["nf_conntrack_allow_invalid"] != "1" {
 				b.line(2, "ct state invalid drop")
 			}

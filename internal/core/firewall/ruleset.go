@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -34,11 +35,15 @@ type Guest struct {
 	Arrived bool
 }
 
+// ArrivalLasts is how long a guest counts as [Guest.Arrived].
+const ArrivalLasts = 10 * time.Minute
+
 // Card is a network card with firewall=1.
 type Card struct {
 	Name, Tap, Bridge string // "net0", "tap100i0", "vmbr0"
 	MAC               string
 	Tagged            bool // in a VLAN
+	ID                NICID
 }
 
 // Filtered are the guests of which the ruleset filters any card, and none if the cluster's firewall is off.
@@ -75,38 +80,33 @@ func Ruleset(cluster *File, guests []Guest, t Tracking) string {
 		}
 	}
 	b.groups(rules)
-	var in, out []string
+	b.idMap(guests)
+	b.established()
 	for _, g := range guests {
 		for _, c := range g.Cards {
 			b.card(g, c)
-			in = append(in, fmt.Sprintf("%q : jump %s-in", c.Tap, c.Tap))
-			out = append(out, fmt.Sprintf("%q : jump %s-out", c.Tap, c.Tap))
 		}
 	}
+	b.zones(guests)
 	// What a guest sends is judged once, where it enters the bridge; what it gets, where it leaves it.
-	b.chain("from-guests", func() {
-		b.line(2, "type filter hook prerouting priority 10; policy accept;")
-		b.line(2, "iifname vmap { %s }", strings.Join(out, ", "))
-	})
-	b.chain("to-guests", func() {
-		b.line(2, "type filter hook postrouting priority 10; policy accept;")
-		b.line(2, "oifname vmap { %s }", strings.Join(in, ", "))
-	})
-	if t == ByMark {
-		b.chain("to-node", func() {
-			b.line(2, "type filter hook input priority 10; policy accept;")
-			b.line(2, "meta mark & 0x%08x != 0 meta mark set meta mark & 0x%08x", known|invalid, ^uint32(known|invalid))
-		})
-	}
+	b.hook("from-guests", "prerouting", 10, "iifname "+dispatch(guests, "out"))
+	b.hook("accepted-from-guests", "prerouting", 11, "iifname "+dispatch(guests, "out-claim"))
+	b.hook("to-guests", "postrouting", 10, "oifname "+dispatch(guests, "in"))
+	b.hook("accepted-to-guests", "postrouting", 11, "oifname "+dispatch(guests, "in-claim"))
 	b.line(0, "}")
 	return b.String()
 }
 
-// The bits of a packet's mark with which the second table speaks to the first. What the node takes for itself has lost them.
-const (
-	known   = 0x10000000
-	invalid = 0x20000000
-)
+// dispatch returns a verdict map from each tap to its chain with the given suffix.
+func dispatch(guests []Guest, suffix string) string {
+	var jumps []string
+	for _, g := range guests {
+		for _, c := range g.Cards {
+			jumps = append(jumps, fmt.Sprintf("%q : jump %s-%s", c.Tap, c.Tap, suffix))
+		}
+	}
+	return "vmap { " + strings.Join(jumps, ", ") + " }"
+}
 
 type builder struct {
 	strings.Builder
@@ -134,43 +134,6 @@ func (b *builder) chain(name string, body func()) {
 	b.line(1, "chain %s {", name)
 	body()
 	b.line(1, "}")
-}
-
-// marks makes the table that tells packets of known connections on the guests' bridges.
-func (b *builder) marks(guests []Guest) {
-	var bridges []string
-	for _, g := range guests {
-		for _, c := range g.Cards {
-			if name := strconv.Quote(c.Bridge); !slices.Contains(bridges, name) {
-				bridges = append(bridges, name)
-			}
-		}
-	}
-	slices.Sort(bridges)
-	b.line(0, "table inet %s {", Table)
-	for _, c := range []struct{ hook, side string }{{"prerouting", "iifname"}, {"postrouting", "oifname"}} {
-		b.chain(c.hook, func() {
-			b.line(2, "type filter hook %s priority -150; policy accept;", c.hook)
-			b.line(2, "%s %s ct state established,related meta mark set meta mark | 0x%08x", c.side, braces(bridges), known)
-			b.line(2, "%s %s ct state invalid meta mark set meta mark | 0x%08x", c.side, braces(bridges), invalid)
-		})
-	}
-	b.line(0, "}")
-}
-
-// connections passes what belongs to known ones and drops what cannot belong to any.
-func (b *builder) connections(arrived bool) {
-	if arrived {
-		// The other node has let it begin. Here it becomes known with the first packet that goes on, or is known as it was when the guest left.
-		b.line(2, "tcp flags & syn == 0 accept")
-	}
-	if b.tracking == ByMark {
-		b.line(2, "meta mark & 0x%08x != 0 drop", invalid)
-		b.line(2, "meta mark & 0x%08x != 0 accept", known)
-	} else {
-		b.line(2, "ct state invalid drop")
-		b.line(2, "ct state established,related accept")
-	}
 }
 
 // groups makes a pair of chains for each group that is used.
@@ -206,7 +169,7 @@ func (b *builder) card(g Guest, c Card) {
 	b.chain(c.Tap+"-in", func() {
 		b.line(2, "meta protocol { 8021q, 8021ad } drop") // a second tag, under which nobody could look
 		b.line(2, "meta protocol != { ip, ip6 } accept")
-		b.connections(g.Arrived)
+		b.connections(c.ID, "in", g.Arrived)
 		b.blacklist()
 		b.needed(f, "in")
 		b.rules(own, f.Rules, "in", c.Name, who)
@@ -216,11 +179,16 @@ func (b *builder) card(g Guest, c Card) {
 		b.identity(own, c)
 		b.line(2, "meta protocol { 8021q, 8021ad } drop")
 		b.line(2, "meta protocol != { ip, ip6 } accept")
-		b.connections(g.Arrived)
+		b.connections(c.ID, "out", g.Arrived)
 		b.needed(f, "out")
 		b.rules(own, f.Rules, "out", c.Name, who)
 		b.policy(cmp.Or(f.Options["policy_out"], Accept), f.Options["log_level_out"], who, "out")
 	})
+	if spans, filtered := ownAddresses(own, c); filtered {
+		b.advertisements(c, spans)
+	}
+	b.claim(c, "in")
+	b.claim(c, "out")
 }
 
 // identity keeps a guest from sending in another's name.
@@ -237,17 +205,9 @@ func (b *builder) identity(own names, c Card) {
 	if f.Options["radv"] != "1" {
 		b.line(2, "meta protocol ip6 icmpv6 type nd-router-advert drop")
 	}
-	set := "ipfilter-" + c.Name
-	if f.Options["ipfilter"] != "1" && f.Set(set) < 0 {
+	spans, filtered := ownAddresses(own, c)
+	if !filtered {
 		return
-	}
-	var spans []span
-	if f.Set(set) >= 0 {
-		spans, _ = own.resolve("source", "+guest/"+set)
-	}
-	spans = without(spans, spanOf(netip.MustParsePrefix("fe80::/10")))
-	if a, ok := linkLocal(c.MAC); ok {
-		spans = append(spans, span{a, a})
 	}
 	if f.Options["dhcp"] != "0" {
 		b.line(2, "ip saddr 0.0.0.0 udp sport 68 udp dport 67 accept")
@@ -266,6 +226,35 @@ func (b *builder) identity(own names, c Card) {
 		}
 		b.line(2, "%sdrop", m)
 	}
+	b.line(2, "meta protocol ip6 icmpv6 type nd-neighbor-advert jump %s-advert", c.Tap)
+}
+
+// ownAddresses returns the addresses that a NIC may use, if ipfilter applies to it.
+func ownAddresses(own names, c Card) (spans []span, filtered bool) {
+	set := "ipfilter-" + c.Name
+	if own.guest.Set(set) >= 0 {
+		spans, _ = own.resolve("source", "+guest/"+set)
+	} else if own.guest.Options["ipfilter"] != "1" {
+		return nil, false
+	}
+	spans = without(spans, spanOf(netip.MustParsePrefix("fe80::/10")))
+	if a, ok := linkLocal(c.MAC); ok {
+		spans = append(spans, span{a, a})
+	}
+	return spans, true
+}
+
+// advertisements writes the chain that drops IPv6 neighbor advertisements for addresses other than the NIC's own.
+func (b *builder) advertisements(c Card, own []span) {
+	const target = "@th,64,128" // nftables 1.0.6 has no name for this field
+	b.chain(c.Tap+"-advert", func() {
+		for _, s := range merge(own) {
+			if s.v6() {
+				b.line(2, "%s >= 0x%x %s <= 0x%x return", target, s.first.AsSlice(), target, s.last.AsSlice())
+			}
+		}
+		b.line(2, "drop")
+	})
 }
 
 // linkLocal is the address that IPv6 makes of a card's own.

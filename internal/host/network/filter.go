@@ -27,6 +27,7 @@ type Filter struct {
 	mu sync.Mutex
 	table
 	tracking *firewall.Tracking
+	ids      nicIDs
 }
 
 // lookAgain is how long Set believes that nobody else has taken the tables away, as a restart of the service nftables does.
@@ -50,14 +51,25 @@ func (f *Filter) Set(ctx context.Context, cluster *firewall.File, guests []firew
 }
 
 func (f *Filter) apply(ctx context.Context, cluster *firewall.File, guests []firewall.Guest) error {
-	text := ""
+	text, ids := "", map[string]firewall.NICID{}
 	if len(guests) > 0 {
-		if err := f.track(ctx, guests); err != nil {
+		err := f.track(ctx, guests)
+		if err == nil {
+			err = f.ids.load(ctx)
+		}
+		if err == nil {
+			guests, ids, err = f.ids.assign(guests)
+		}
+		if err != nil {
 			return err
 		}
 		text = firewall.Ruleset(cluster, guests, *f.tracking)
 	}
-	return f.ensure(ctx, firewall.Table, text, firewall.Ruleset(cluster, nil, firewall.InBridge))
+	if err := f.ensure(ctx, firewall.Table, text, firewall.Ruleset(cluster, nil, firewall.InBridge)); err != nil {
+		return err
+	}
+	f.ids.byIdentity = ids
+	return nil
 }
 
 // NodeFilter keeps the node's own firewall in the table [firewall.NodeTable]. The zero value is ready.

@@ -2,6 +2,7 @@ package image
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -89,7 +90,11 @@ func (k *kernel) vmlinuz() string { return filepath.Join(k.dir, "vmlinuz") }
 func (k *kernel) fetch(ctx context.Context, cache string) (err error) {
 	k.dir = filepath.Join(cache, "kernel-"+formatVersion+"-"+k.pkg+"_"+strings.ReplaceAll(k.version, ":", "."))
 	if !slices.Equal(k.wanted, wantedModules()) {
-		k.dir += "-" + strings.Join(k.wanted, "-")
+		suffix := strings.Join(k.wanted, "-")
+		if len(suffix) > 180 { // a file name has at most 255 bytes
+			suffix = fmt.Sprintf("%.8x", sha256.Sum256([]byte(suffix)))
+		}
+		k.dir += "-" + suffix
 	}
 	if _, err := os.Stat(k.dir); err == nil {
 		return nil
