@@ -65,6 +65,7 @@ func (l *PacketLog) add(p firewall.LoggedPacket) {
 	if !ok {
 		return
 	}
+	e.Incarnation = l.incarnation(e.VMID)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.entries) < logCapacity {
@@ -82,5 +83,12 @@ func (l *PacketLog) Packets(id model.VMID) ([]firewall.LogEntry, error) {
 		return nil, model.Errorf(model.ErrUnavailable,
 			"cannot read the firewall log: %v; run `journalctl -k -g sauh` on the node instead", l.failure)
 	}
-	return firewall.EntriesOf(slices.Concat(l.entries[l.oldest:], l.entries[:l.oldest]), id), nil
+	entries, now := firewall.EntriesOf(slices.Concat(l.entries[l.oldest:], l.entries[:l.oldest]), id), l.incarnation(id)
+	return slices.DeleteFunc(entries, func(e firewall.LogEntry) bool { return id != 0 && e.Incarnation != now }), nil
+}
+
+// incarnation is the revision at which a guest's ID was reserved.
+func (l *PacketLog) incarnation(id model.VMID) int64 {
+	kv, _ := l.Mirror.Snapshot().Get(model.VMIDPrefix + id.String())
+	return kv.CreateRevision
 }

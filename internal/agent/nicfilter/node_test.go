@@ -130,4 +130,10 @@ func TestPacketLogKeepsTheNewestEntriesInOrder(t *testing.T) {
 	if !strings.Contains(got[0].Text, "#5:") || !strings.Contains(got[4999].Text, "#10003:") {
 		t.Errorf("from %q to %q", got[0].Text, got[4999].Text)
 	}
+
+	n.Put(model.VMIDPrefix+"101", "n1")
+	all, _ := l.Packets(0)
+	if got, _ := l.Packets(101); len(got) != 0 || len(all) != 10000 {
+		t.Errorf("a new guest with the same ID sees %d entries, and the node %d", len(got), len(all))
+	}
 }

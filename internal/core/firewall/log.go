@@ -46,7 +46,9 @@ type LogEntry struct {
 	Time time.Time
 	// VMID is 0 for the node's own traffic.
 	VMID model.VMID
-	Text string
+	// Incarnation tells the guest from others that had the same ID.
+	Incarnation int64
+	Text        string
 }
 
 // Entry formats the packet with the columns of Proxmox VE's log: guest, level, chain, time, action and packet. ok is
