@@ -17,10 +17,12 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage/rbd"
 )
 
 // On a storage of the cluster's own Ceph whose user is daemons.NodeUsers, each node opens its guests' disks as a user of its own, which may use the pools of such storages that the node has, and
 // nothing else. So the key of one node can be made void alone. It is with Ceph and on that node, not in the store.
+// QEMU gets a narrower key still, see rbd.GuestKey.
 
 // keyTimeout covers several runs of `ceph`, each of which takes seconds on a slow or busy node.
 const keyTimeout = time.Minute
@@ -186,7 +188,8 @@ func (c *Service) members(ctx context.Context) (all []string, err error) {
 	return all, nil
 }
 
-// voidOthers removes the nodes' users whose node is no member, and returns which. It asks for the members last: a user is made later than its node's record.
+// voidOthers removes the users of nodes that are no members, those for their disks included, and returns which.
+// It asks for the members last: a user is made later than its node's record.
 func voidOthers(ctx context.Context, ask asker, members func(context.Context) ([]string, error)) (gone []string, err error) {
 	answer, err := ask(ctx, "auth", "ls")
 	if err != nil {
@@ -203,7 +206,11 @@ func voidOthers(ctx context.Context, ask asker, members func(context.Context) ([
 		return nil, err
 	}
 	for _, u := range all.Users {
-		node, ok := strings.CutPrefix(u.Entity, "client."+daemons.NodeUser(""))
+		user := strings.TrimPrefix(u.Entity, "client.")
+		if _, owner, ok := rbd.ParseDiskUser(u.Entity); ok {
+			user = owner
+		}
+		node, ok := strings.CutPrefix(user, daemons.NodeUser(""))
 		if !ok || slices.Contains(nodes, node) {
 			continue
 		}

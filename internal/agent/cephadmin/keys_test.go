@@ -102,11 +102,15 @@ func TestTheKeyOfANodeThatLeftIsVoid(t *testing.T) {
 	if got, want := f["client.sauh.node.n3"], "mon; profile rbd; osd; profile rbd pool=vms; mgr; profile rbd pool=vms"; got != want {
 		t.Errorf("it may %q, want %q", got, want)
 	}
+	for _, owner := range []string{"sauh.node.n1", "sauh.node.n2", "admin"} {
+		f["client.sauh.disk.1a2b."+owner] = ""
+	}
 	gone, err := voidOthers(t.Context(), f.ask, func(context.Context) ([]string, error) {
 		f["client.sauh.node.n4"] = "" // which joins just now
 		return []string{"n1", "n3", "n4"}, nil
 	})
-	if err != nil || !slices.Equal(gone, []string{"client.sauh.node.n2"}) || len(f) != 6 {
+	slices.Sort(gone)
+	if err != nil || !slices.Equal(gone, []string{"client.sauh.disk.1a2b.sauh.node.n2", "client.sauh.node.n2"}) || len(f) != 8 {
 		t.Errorf("%q are gone of %v: %v", gone, f, err)
 	}
 }

@@ -70,7 +70,7 @@ func New(cfg Config) (*Driver, error) {
 	if err := storage.CheckID(cfg.Name); err != nil {
 		return nil, err
 	}
-	cfg.User = cmp.Or(cfg.User, "admin")
+	cfg.User = cmp.Or(cfg.User, adminUser)
 	for param, name := range map[string]string{"pool": cfg.Pool, "namespace": cmp.Or(cfg.Namespace, "none"), "username": cfg.User} {
 		if !cephName.MatchString(name) {
 			return nil, model.Invalidf(param, "%q is not allowed: use letters, digits, '-', '_' and '.'", name)
@@ -281,6 +281,9 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 	err = d.work(ctx, volid, "rm", "--no-progress", d.image(disk, "").spec())
 	if err != nil && ctx.Err() != nil && d.order(context.WithoutCancel(ctx), handing, d.image(x.ID, ""), "trash", "remove") == nil {
 		return nil
+	}
+	if err == nil {
+		d.removeGuestKeys(ctx, x.ID)
 	}
 	return err
 }

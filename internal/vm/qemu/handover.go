@@ -203,7 +203,7 @@ func (l lender) node(ctx context.Context, node map[string]any, readOnly bool) er
 func (l lender) file(ctx context.Context, node map[string]any, key, text string, readOnly bool) (string, error) {
 	switch {
 	case key == "conf" && isRBD(text):
-		return l.ceph(text)
+		return l.ceph(ctx, node, text)
 	case key == "filename" && strings.HasPrefix(text, "/") && l.user != 0:
 		return lend(ctx, l.user, text, openFlags(node, readOnly), l.inherit)
 	}

@@ -2,6 +2,7 @@ package qemu
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage/rbd"
 )
 
 // rbdPrefix begins the path of an image that Ceph keeps: "rbd:pool/namespace/image:id=USER:conf=FILE:keyring=FILE:…", as qemu-img takes it. What follows is
@@ -88,15 +90,27 @@ func (r rbdImage) file(path string) Argument {
 }
 
 // ceph hands QEMU, which may not read the node's keys, the configuration and the one key that an image needs, and returns the name of that file.
-func (l lender) ceph(path string) (string, error) {
+// It sets the key's user in the block node.
+func (l lender) ceph(ctx context.Context, node map[string]any, path string) (string, error) {
 	r, err := parseRBD(path)
 	if err != nil {
 		return "", err
 	}
-	text, err := r.configuration()
+	if r.user == "admin" {
+		hideFromOthers(r.keyring)
+	}
+	key, err := rbd.GuestKey(ctx, path)
+	if err == nil && key.User == "" {
+		key, err = r.storageKey()
+	}
 	if err != nil {
 		return "", err
 	}
+	text, err := r.configuration(key)
+	if err != nil {
+		return "", err
+	}
+	node["user"] = key.User
 	fd, err := unix.MemfdCreate("ceph", unix.MFD_CLOEXEC)
 	if err != nil {
 		return "", fmt.Errorf("create in-memory file: %w", err)
@@ -109,21 +123,33 @@ func (l lender) ceph(path string) (string, error) {
 	return l.plain(f)
 }
 
-// configuration is the node's, with the key of the image's user in it.
-func (r rbdImage) configuration() (string, error) {
+// hideFromOthers keeps guests' users from reading a keyring that was copied to the node with a careless mode.
+func hideFromOthers(path string) {
+	if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && info.Mode()&0o007 != 0 {
+		_ = os.Chmod(path, info.Mode()&^0o007) // it fails only on a read-only file system, which should not stop guests
+	}
+}
+
+// configuration is the node's, with a key in it.
+func (r rbdImage) configuration(key rbd.Key) (string, error) {
 	conf, err := os.ReadFile(r.conf)
 	if err != nil && len(r.options) == 0 {
 		return "", model.Errorf(model.ErrUnavailable, "cannot read the Ceph configuration, and the storage does not specify monitors: %v", err)
 	}
+	return fmt.Sprintf("%s\n[global]\n%s\n[client.%s]\nkey = %s\n", conf, strings.Join(r.options, "\n"), key.User, key.Secret), nil
+}
+
+// storageKey returns the key of the storage's own user.
+func (r rbdImage) storageKey() (rbd.Key, error) {
 	ring, err := os.ReadFile(r.keyring)
 	if err != nil {
-		return "", model.Errorf(model.ErrUnavailable, "cannot read the key of Ceph user %s: %v", r.user, err)
+		return rbd.Key{}, model.Errorf(model.ErrUnavailable, "cannot read the key of Ceph user %s: %v", r.user, err)
 	}
 	key := cephKey(string(ring), "client."+r.user)
 	if key == "" {
-		return "", model.Errorf(model.ErrUnavailable, "%s has no key for client.%s", r.keyring, r.user)
+		return rbd.Key{}, model.Errorf(model.ErrUnavailable, "%s has no key for client.%s", r.keyring, r.user)
 	}
-	return fmt.Sprintf("%s\n[global]\n%s\n[client.%s]\nkey = %s\n", conf, strings.Join(r.options, "\n"), r.user, key), nil
+	return rbd.Key{User: r.user, Secret: key}, nil
 }
 
 // cephKey finds a user's key in a keyring.

@@ -80,3 +80,31 @@ func TestAnImageOnAServerIsOpenedAsRoot(t *testing.T) {
 		}
 	}
 }
+
+func TestAGuestGetsAKeyForItsImageInsteadOfTheAdminKey(t *testing.T) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"conf": "[global]\n", "ring": "[client.admin]\n\tkey = all==\n",
+		"rbd": "#!/bin/sh\necho '{\"id\":\"1a2b\"}'\n", "ceph": "#!/bin/sh\necho '[{\"key\":\"one==\"}]'\n",
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	for _, user := range []string{"admin", "sauh.node.n1"} {
+		path := "rbd:vms/disk:id=" + user + ":conf=" + dir + "/conf:keyring=" + dir + "/ring"
+		h := &handover{user: 1234}
+		t.Cleanup(h.close)
+		args, err := h.rewrite(t.Context(), argv(nodes(Disk{ID: "virtio0", Path: path, Format: "raw"})))
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := make([]byte, 200)
+		n, _ := h.files[0].ReadAt(got, 0)
+		want := "[global]\n\n[global]\n\n[client.sauh.disk.1a2b." + user + "]\nkey = one==\n"
+		if string(got[:n]) != want || !strings.Contains(args[1], `"user":"sauh.disk.1a2b.`+user+`"`) {
+			t.Errorf("the guest reads %q, want %q; arguments %q", got[:n], want, args)
+		}
+	}
+}
