@@ -89,6 +89,7 @@ func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 	if err != nil {
 		return nil, notInstalled()
 	}
+	reclaimDevice(faultDevice)
 	groups, err := deviceGroups()
 	if err != nil {
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)

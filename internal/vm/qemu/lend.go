@@ -2,13 +2,9 @@ package qemu
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"strconv"
-
-	"golang.org/x/sys/unix"
 )
 
 // GiveDirectory hands QEMU an open directory that its user cannot reach by name, and returns the name by which it opens files in it. It has it until
@@ -54,28 +50,4 @@ func (p *Process) GiveSocket(ctx context.Context, socket *os.File, name string) 
 		return fmt.Errorf("pass socket to guest %s: %w", p.vmid, p.explain(err))
 	}
 	return nil
-}
-
-// faultDevice lets a process handle faults of its memory that happen in the kernel. QEMU needs that to fetch a guest's memory in post-copy.
-const faultDevice = "/dev/userfaultfd"
-
-// WithFaults lets QEMU open the device for page faults while f runs, and no longer: it makes flaws of the kernel easier to use. QEMU keeps it open.
-// Where the kernel has no such device QEMU tries a system call, and says if that is closed to it.
-func (p *Process) WithFaults(f func() error) error {
-	dev, err := os.Open(faultDevice)
-	if errors.Is(err, fs.ErrNotExist) || p.Spec().User == 0 {
-		return f()
-	}
-	if err != nil {
-		return fmt.Errorf("enable post-copy page faults for guest %s: %w", p.vmid, err)
-	}
-	defer dev.Close()
-	// One at a time: it has one owner.
-	if err := unix.Flock(int(dev.Fd()), unix.LOCK_EX); err != nil {
-		return fmt.Errorf("lock %s: %w", faultDevice, err)
-	}
-	if err := dev.Chown(int(p.Spec().User), -1); err != nil {
-		return fmt.Errorf("enable post-copy page faults for guest %s: %w", p.vmid, err)
-	}
-	return errors.Join(f(), dev.Chown(0, -1))
 }

@@ -226,6 +226,7 @@ func Adopt(ctx context.Context, runDir string, id model.VMID) (*Process, error) 
 		return nil, err
 	}
 	defer lock.Close()
+	reclaimDevice(faultDevice)
 	p, group, err := adopt(ctx, runDir, id)
 	if errors.Is(err, model.ErrNotFound) && group != "" {
 		if err := sys.Cgroup(group).Remove(); err != nil {

@@ -1,0 +1,65 @@
+package qemu
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// faultDevice lets a process handle faults of its memory that happen in the kernel. QEMU needs that to fetch a guest's
+// memory in post-copy.
+const faultDevice = "/dev/userfaultfd"
+
+// WithFaults lets QEMU open the device for page faults while f runs, and no longer: it makes flaws of the kernel easier
+// to use. QEMU keeps it open. Where the kernel has no such device QEMU tries a system call, and says if that is closed
+// to it.
+func (p *Process) WithFaults(f func() error) error {
+	if user := p.Spec().User; user != 0 {
+		return lendDevice(faultDevice, user, f)
+	}
+	return f()
+}
+
+// lendDevice makes a user the owner of a device while f runs.
+func lendDevice(path string, user uint32, f func() error) error {
+	dev, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return f()
+	} else if err != nil {
+		return fmt.Errorf("enable post-copy page faults: %w", err)
+	}
+	defer dev.Close()
+	// One at a time: it has one owner.
+	if err := unix.Flock(int(dev.Fd()), unix.LOCK_EX); err != nil {
+		return fmt.Errorf("lock %s: %w", path, err)
+	}
+	info, err := dev.Stat()
+	if err == nil {
+		err = dev.Chown(int(user), -1)
+	}
+	if err != nil {
+		return fmt.Errorf("enable post-copy page faults: %w", err)
+	}
+	return errors.Join(f(), dev.Chown(0, -1), dev.Chmod(info.Mode())) // an owner can change the mode
+}
+
+// reclaimDevice takes a device back from a guest's user, who keeps it if the agent is killed during [lendDevice].
+func reclaimDevice(path string) {
+	dev, err := os.Open(path)
+	if err != nil {
+		return
+	}
+	defer dev.Close()
+	var st unix.Stat_t
+	if unix.Flock(int(dev.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil || unix.Fstat(int(dev.Fd()), &st) != nil {
+		return // it is lent right now
+	}
+	if st.Uid > model.GuestsGroup {
+		_, _ = dev.Chown(0, -1), dev.Chmod(0o600) // root has just opened it, and the next start tries again
+	}
+}
