@@ -30,6 +30,9 @@ type world struct {
 	t              *testing.T
 	provider, node *httptest.Server
 	fake           *apitest.Fake
+	// jar and browser describe the client of the next requests.
+	jar     http.CookieJar
+	browser bool
 }
 
 func newWorld(t *testing.T) *world {
@@ -68,7 +71,13 @@ func (w *world) ask(path string, pairs ...string) (status int, data json.RawMess
 	for i := 0; i < len(pairs); i += 2 {
 		form.Set(pairs[i], pairs[i+1])
 	}
-	resp, err := w.node.Client().PostForm(w.node.URL+"/api2/json"+path, form)
+	req, _ := http.NewRequestWithContext(w.t.Context(), http.MethodPost, w.node.URL+"/api2/json"+path,
+		strings.NewReader(form.Encode()))
+	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	if w.browser {
+		req.Header.Set("Sec-Fetch-Site", "same-origin")
+	}
+	resp, err := (&http.Client{Transport: w.node.Client().Transport, Jar: w.jar}).Do(req)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -174,6 +183,53 @@ func TestNobodyLogsInWithWhatBelongsToAnotherLogin(t *testing.T) {
 	}
 	if len(w.fake.Book.Users) != 1 {
 		t.Errorf("these users were made: %v", w.fake.Book.Users)
+	}
+}
+
+func TestAnOpenIDLoginIsBoundToTheClientThatBeganIt(t *testing.T) {
+	type client struct {
+		jar     string // the name of its cookie jar, "" for none
+		browser bool
+	}
+	const api, ui = "/access/openid/login", "/sauh/session"
+	browser, program := client{"a", true}, client{}
+	for name, c := range map[string]struct {
+		begins, finishes client
+		route            string
+		want             int
+	}{
+		"the web UI":                            {browser, browser, ui, http.StatusOK},
+		"a page that uses the API":              {browser, browser, api, http.StatusOK},
+		"a program with cookies":                {client{jar: "a"}, client{jar: "a"}, api, http.StatusOK},
+		"a program without cookies":             {program, program, api, http.StatusOK},
+		"another browser":                       {browser, client{"b", true}, ui, http.StatusUnauthorized},
+		"another browser, through the API":      {program, client{"b", true}, api, http.StatusUnauthorized},
+		"a browser that began no login":         {program, client{browser: true}, api, http.StatusUnauthorized},
+		"the web UI without Sec-Fetch-Site":     {program, program, ui, http.StatusUnauthorized},
+		"another program with cookies":          {program, client{jar: "b"}, api, http.StatusUnauthorized},
+		"a program that has a browser's result": {browser, program, api, http.StatusUnauthorized},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.realm(map[string]string{"username-claim": "username", "autocreate": "1"})
+			jars := map[string]http.CookieJar{}
+			jars["a"], _ = cookiejar.New(nil)
+			jars["b"], _ = cookiejar.New(nil)
+			w.jar, w.browser = jars[c.begins.jar], c.begins.browser
+			came := w.browse(w.begin())
+			w.jar, w.browser = jars[c.finishes.jar], c.finishes.browser
+			w.begin() // in another tab
+
+			// Another node finishes the login. Cookies do not depend on the port.
+			b := w.fake.Backend()
+			b.OpenID = openid.New()
+			w.node = httptest.NewTLSServer(server.New(b, server.Options{}))
+			defer w.node.Close()
+			status, _ := w.ask(c.route, "code", came.Get("code"), "state", came.Get("state"), "redirect-url", back)
+			if status != c.want {
+				t.Errorf("got status %d, want %d", status, c.want)
+			}
+		})
 	}
 }
 

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"strings"
 	"time"
@@ -23,6 +24,46 @@ type OpenIDLogin struct {
 	State string
 	// Nonce has to stand in what the provider signs, and Verifier (PKCE) is told to it alone, when the code is exchanged.
 	Nonce, Verifier string
+}
+
+// Binding ties a login to the client that begins it, through a secret in a cookie.
+type Binding struct {
+	// Secret is the value of the cookie, or "" if the client sent none.
+	Secret string
+	// Browser is set for a client that is known to keep cookies.
+	Browser bool
+}
+
+// The marks that separate the random word of a state from the hash of the binding's secret.
+const (
+	byBrowser = ".b"
+	byProgram = ".p"
+)
+
+// Word returns the argument random of [Keys.BeginOpenID] for a login that is bound to b. random must have no dots.
+func (b Binding) Word(random string) string {
+	mark := byProgram
+	if b.Browser {
+		mark = byBrowser
+	}
+	return random + mark + b.hash(random)
+}
+
+func (b Binding) hash(random string) string {
+	return fmt.Sprintf("%.16x", sha256.Sum256([]byte(random+"\x00"+b.Secret)))
+}
+
+// MayFinish reports whether b's client may finish a login. A client without cookies may finish only what such a client
+// could have begun, and has to check the state itself.
+func (b Binding) MayFinish(l OpenIDLogin) bool {
+	_, word, _ := strings.Cut(l.State, ":")
+	word, _, _ = strings.Cut(word, ":")
+	random, _, _ := strings.Cut(word, ".")
+	rest := word[len(random):]
+	if b.Secret == "" {
+		return !b.Browser && !strings.HasPrefix(rest, byBrowser)
+	}
+	return rest == byBrowser+b.hash(random) || rest == byProgram+b.hash(random)
 }
 
 // BeginOpenID begins a login that comes back to the address. There must be a key. random is one that nobody can guess, without colons.

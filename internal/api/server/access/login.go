@@ -94,10 +94,7 @@ func (h *Login) Routes() []rest.Route {
 			rest.MaxText("path", 64), rest.MaxText("privs", 64), rest.Flag("new-format")),
 		rest.Handle("DELETE /sauh/token", h.giveUpToken),
 		rest.Handle("GET /access/openid", rest.Index("/access/openid")),
-		rest.Handle("POST /access/openid/auth-url", h.openIDBegin, rest.Required(rest.Text("realm")),
-			rest.Required(rest.MaxText("redirect-url", 255))),
-		rest.Handle("POST /access/openid/login", h.openIDLogin, rest.Required(rest.MaxText("code", 4096)),
-			rest.Required(rest.MaxText("redirect-url", 255)), rest.Required(rest.MaxText("state", 1024))),
+		h.openIDBeginRoute(), h.openIDLoginRoute(),
 	)
 }
 

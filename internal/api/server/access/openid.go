@@ -1,6 +1,7 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -30,8 +31,52 @@ func checkReturn(address string) error {
 	return nil
 }
 
+// bindingCookie holds the secret that ties logins to a client. The prefix keeps other hosts of the domain from setting it.
+const bindingCookie = "__Host-SauhLogin"
+
+// bindingOf describes the client of a request. Browsers add Sec-Fetch-Site themselves, and a page cannot remove it.
+func bindingOf(r *http.Request) access.Binding {
+	b := access.Binding{Browser: r.Header.Get("Sec-Fetch-Site") != ""}
+	if cookie, err := r.Cookie(bindingCookie); err == nil {
+		b.Secret = cookie.Value
+	}
+	return b
+}
+
+func (h *Login) openIDBeginRoute() rest.Route {
+	route := rest.Handle("POST /access/openid/auth-url", nil, rest.Required(rest.Text("realm")),
+		rest.Required(rest.MaxText("redirect-url", 255)))
+	route.Stream = func(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
+		client := bindingOf(r)
+		client.Secret = cmp.Or(client.Secret, rand.Text()) // logins in several tabs share it
+		address, err := h.openIDBegin(r.Context(), c, client)
+		if err != nil {
+			return err
+		}
+		http.SetCookie(w, &http.Cookie{
+			Name: bindingCookie, Value: client.Secret, Path: "/", MaxAge: int(access.OpenIDLife.Seconds()),
+			Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
+		})
+		return rest.Reply(w, r, address)
+	}
+	return route
+}
+
+func (h *Login) openIDLoginRoute() rest.Route {
+	route := rest.Handle("POST /access/openid/login", nil, rest.Required(rest.MaxText("code", 4096)),
+		rest.Required(rest.MaxText("redirect-url", 255)), rest.Required(rest.MaxText("state", 1024)))
+	route.Stream = func(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
+		answer, err := h.openIDLogin(r.Context(), c, bindingOf(r))
+		if err != nil {
+			return err
+		}
+		return rest.Reply(w, r, answer)
+	}
+	return route
+}
+
 // openIDBegin says where a browser goes to log in.
-func (h *Login) openIDBegin(ctx context.Context, c *rest.Call) (any, error) {
+func (h *Login) openIDBegin(ctx context.Context, c *rest.Call, client access.Binding) (any, error) {
 	back := c.Args["redirect-url"]
 	if err := checkReturn(back); err != nil {
 		return nil, err
@@ -48,12 +93,12 @@ func (h *Login) openIDBegin(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return h.openID.AuthURL(ctx, realm, back, keys.BeginOpenID(realm.Name, back, rand.Text(), time.Now()))
+	return h.openID.AuthURL(ctx, realm, back, keys.BeginOpenID(realm.Name, back, client.Word(rand.Text()), time.Now()))
 }
 
 // openIDLogin gives a ticket to whom the provider knows. The reason of a refusal is in the log, as that of a wrong password.
-func (h *Login) openIDLogin(ctx context.Context, c *rest.Call) (any, error) {
-	answer, user, err := h.tryOpenID(ctx, c)
+func (h *Login) openIDLogin(ctx context.Context, c *rest.Call, client access.Binding) (any, error) {
+	answer, user, err := h.tryOpenID(ctx, c, client)
 	if err != nil {
 		h.log.Warn("login refused", "user", user, "from", c.From, "why", err)
 		return nil, rest.Errorf(http.StatusUnauthorized, "authentication failure")
@@ -61,7 +106,7 @@ func (h *Login) openIDLogin(ctx context.Context, c *rest.Call) (any, error) {
 	return answer, nil
 }
 
-func (h *Login) tryOpenID(ctx context.Context, c *rest.Call) (answer any, user string, err error) {
+func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Binding) (answer any, user string, err error) {
 	if err := h.logins.wait(c.From, access.OpenID); err != nil {
 		return nil, "", err
 	}
@@ -78,6 +123,9 @@ func (h *Login) tryOpenID(ctx context.Context, c *rest.Call) (answer any, user s
 	login, err := book.Keys.ContinueOpenID(c.Args["state"], back, time.Now())
 	if err != nil {
 		return nil, "", err
+	}
+	if !client.MayFinish(login) {
+		return nil, "", errors.New("the OpenID login began in another browser or on another host name, or cookies are blocked")
 	}
 	realm, err := openIDRealm(book, login.Realm)
 	if err != nil {

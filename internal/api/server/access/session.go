@@ -41,7 +41,9 @@ func (h *Login) openSession(w http.ResponseWriter, r *http.Request, c *rest.Call
 	login := h.login
 	switch {
 	case c.Args.Has("code"):
-		login = h.openIDLogin
+		client := bindingOf(r)
+		client.Browser = true // this route sets the session cookie, so its client keeps cookies
+		login = func(ctx context.Context, c *rest.Call) (any, error) { return h.openIDLogin(ctx, c, client) }
 	case !c.Args.Has("username"):
 		cookie, err := r.Cookie(ticketCookie)
 		if err != nil || c.Who == nil {
