@@ -205,7 +205,7 @@ func (v *Inventory) Config(_ context.Context, id model.VMID) (api.GuestConfig, e
 			}
 		}
 	}
-	return api.GuestConfig{Values: f.Config.Values(), Keys: f.Config.Keys(), Digest: pveconf.Digest(f.Raw), Node: f.Node, Rows: rows}, err
+	return api.GuestConfig{Values: f.Config.Values(), Keys: f.Config.Keys(), Digest: pveconf.GuestDigest(f.Raw), Node: f.Node, Rows: rows}, err
 }
 
 // Console implements api.Guests.

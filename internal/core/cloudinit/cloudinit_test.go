@@ -1,6 +1,7 @@
 package cloudinit_test
 
 import (
+	"crypto/sha1" //nolint:gosec // the instance ID
 	"errors"
 	"fmt"
 	"os"
@@ -84,10 +85,14 @@ func TestWhoReadsTheTextsReadsNoPassword(t *testing.T) {
 				t.Errorf("%s, %s:\n%s", system, kind, shown[kind])
 			}
 		}
-		// But for the password, the identity's text is the drive's.
-		drive := strings.Replace(string(files[2].Data), `"admin_pass":"Secret-1",`, "", 1)
-		if diff := cmp.Diff(drive, shown["meta"]); diff != "" {
-			t.Errorf("%s (-drive +shown):\n%s", system, diff)
+		// Nothing that is shown depends on the password, but the drive's instance ID does.
+		other := guest(t, "ostype: "+system+"\ncitype: configdrive2\ncipassword: guess\nsshkeys: ssh-ed25519%20AAAA%20joe\n")
+		if diff := cmp.Diff(other.Dump("meta"), shown["meta"]); diff != "" {
+			t.Errorf("%s (-with another password +shown):\n%s", system, diff)
+		}
+		id := fmt.Sprintf("%x", sha1.Sum(append(files[0].Data, files[1].Data...))) //nolint:gosec // as in Proxmox VE
+		if !strings.Contains(string(files[2].Data), id) {
+			t.Errorf("%s: the drive lacks the instance ID %s:\n%s", system, id, files[2].Data)
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/core/crypt"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -91,8 +92,12 @@ func (g Guest) Dump(kind string) string {
 	case "network":
 		return network
 	case "meta":
+		hashed := crypt.IsHash(g.ci.Password)
 		g.ci.Password = ""
-		return g.meta(user, network) // the identity is that of the texts with the password, as in the drive
+		if !hashed { // the drive's instance ID would let the reader test guesses, which a hash's secret salt prevents
+			user = g.UserData()
+		}
+		return g.meta(user, network)
 	}
 	var b strings.Builder
 	for line := range strings.Lines(user) {

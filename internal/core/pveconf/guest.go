@@ -168,7 +168,7 @@ func Digest(file []byte) string {
 
 // CheckDigest returns model.ErrConflict, in the words that clients know, if digest is that of another file. "" is that of any.
 func CheckDigest(file []byte, digest string) error {
-	if digest != "" && digest != Digest(file) {
+	if digest != "" && digest != Digest(file) && digest != GuestDigest(file) {
 		return model.Errorf(model.ErrConflict, "detected modified configuration - file changed by other user? Try again.")
 	}
 	return nil
