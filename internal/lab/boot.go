@@ -3,6 +3,7 @@ package lab
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -144,7 +145,29 @@ func setUpMounts(spec bootSpec) error {
 	if err := writeNames(root, spec); err != nil {
 		return err
 	}
-	return sys.PivotRoot(root)
+	if err := sys.PivotRoot(root); err != nil {
+		return err
+	}
+	return linkPrograms("/usr/local/sbin")
+}
+
+// CompatiblePrograms returns the Proxmox VE commands that are on the PATH of lab nodes.
+func CompatiblePrograms() []string {
+	return []string{"qm", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh"}
+}
+
+// linkPrograms creates the links of `sauh compat install`. They replace what the host has under these names.
+func linkPrograms(dir string) error {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	for _, name := range CompatiblePrograms() {
+		link := filepath.Join(dir, name)
+		if err := errors.Join(remove(link), os.Symlink("/usr/local/bin/sauh", link)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // coverTrigger puts the room's own file over /proc/sysrq-trigger, through which
