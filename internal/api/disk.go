@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // Snapshot is one of a guest's.
@@ -47,6 +48,7 @@ type CloneRequest struct {
 	Format      string // "" is each disk's
 	Target      string // the node that gets it; "" is this one
 	Pool        string // that it gets into, "" for none
+	Bandwidth   pveconf.BandwidthRequest
 }
 
 // MoveDiskRequest asks for a disk to be on another storage, or in another format.
@@ -55,6 +57,7 @@ type MoveDiskRequest struct {
 	Delete                bool // the old volume goes; otherwise it is kept as unused[n]
 	Digest                string
 	Check                 bool // say what speaks against it, and do nothing: there is no UPID then
+	Bandwidth             pveconf.BandwidthRequest
 }
 
 // ReassignDiskRequest asks for a disk to belong to another guest on the same node.

@@ -15,8 +15,6 @@ type MigrateRequest struct {
 	Online bool
 	// BandwidthKiB is the most that the copy may take a second; NoLimit ends a limit that is configured.
 	BandwidthKiB int64
-	// Requester may exceed only the configured limits that it may change; nil may exceed all. The server sets it.
-	Requester pveconf.Privileges
 	// Type is secure or insecure, Network a network in CIDR form.
 	Type, Network string
 	// Downtime is how long the guest may stand still at first.
@@ -30,6 +28,8 @@ type MigrateRequest struct {
 	Convergence string
 	// TargetStorage maps the storages of the local disks (see pveconf.ParseStorageMap); "" keeps the storages' names.
 	TargetStorage string
+	// Requester may exceed only the configured limits that it may change; nil may exceed all. The server sets it.
+	Requester pveconf.Privileges
 }
 
 // NoLimit is a BandwidthKiB.

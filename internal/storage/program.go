@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -64,7 +65,11 @@ func Run(ctx context.Context, in io.Reader, out io.Writer, argv ...string) error
 // Convert runs `qemu-img convert` with options, from src to what QEMU calls the target. Of this node's files it can open src.Files and the target's, or what
 // lies in them if they are directories: whoever writes another header into the source meanwhile gains none. Errors are those of [Run].
 func Convert(ctx context.Context, out io.Writer, src Source, target string, files []string, options ...string) error {
-	return src.run(ctx, out, files, slices.Concat([]string{"qemu-img", "convert"}, options, src.Reading(), []string{target})...)
+	command := []string{"qemu-img", "convert"}
+	if limit := Bandwidth(ctx); limit > 0 {
+		command = append(command, "-r", strconv.FormatInt(limit, 10))
+	}
+	return src.run(ctx, out, files, slices.Concat(command, options, src.Reading(), []string{target})...)
 }
 
 // run runs a program that reads the source, and can open the files given besides.

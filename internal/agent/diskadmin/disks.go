@@ -239,8 +239,12 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 	if r.Check {
 		return "", check()
 	}
+	limit, err := g.moveBandwidth(id, r)
+	if err != nil {
+		return "", err
+	}
 	return g.begin(ctx, "qmmove", id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
-		err := g.Disks.Move(ctx, id, want, t.Logf)
+		err := g.Disks.Move(limited(ctx, limit, t), id, want, t.Logf)
 		if job := g.Storages.ReplicationOf(id, r.Storage); err == nil && job != "" && !g.Disks.Shared(r.Storage) && g.Resources.States()[id] != "" {
 			t.Logf("NOTE: %s has no replica until the next sync, so HA cannot recover guest %s; run `sauh replication run %s` to sync now", r.Disk, id, job)
 		}
@@ -285,13 +289,17 @@ func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	if err := g.mayGo(ctx, id, r); err != nil {
 		return "", err
 	}
+	limit, err := g.cloneBandwidth(id, r)
+	if err != nil {
+		return "", err
+	}
 	free, err := g.lockBoth(id, r.NewID)
 	if err != nil {
 		return "", err
 	}
 	upid, err := g.Tasks.List.Start(ctx, "qmclone", id.String(), func(ctx context.Context, t *task.Task) error {
 		defer free()
-		if err := g.Disks.Clone(ctx, id, want, t.Logf); err != nil || r.Target == "" || r.Target == g.Node {
+		if err := g.Disks.Clone(limited(ctx, limit, t), id, want, t.Logf); err != nil || r.Target == "" || r.Target == g.Node {
 			return err
 		}
 		return g.Migrations.MigrateOffline(ctx, r.NewID, r.Target, t)

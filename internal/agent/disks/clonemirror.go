@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // finalBytes is how much may be left to copy when the guest is paused for the end of a clone.
@@ -36,16 +37,23 @@ func (m machine) cloneJobs(ctx context.Context) ([]cloneJob, error) {
 // mirror fills all targets with their disks as they are at its end, while hold keeps the guest's file systems
 // consistent. dropClones must follow.
 func (m machine) mirror(ctx context.Context, all []target, hold func() (end func()), logf Logf) error {
+	n := int64(len(all))
+	share := (storage.Bandwidth(ctx) + n - 1) / n
 	for _, t := range all {
-		err := m.do(ctx, "blockdev-mirror", map[string]any{
+		err := m.do(ctx, "blockdev-mirror", qmp.LimitMirror(map[string]any{
 			"job-id": t.node, "device": m.nodeOf(t.disk.volume), "target": t.node, "sync": "full", "auto-dismiss": false,
-		}, nil)
+		}, share), nil)
 		if err != nil {
 			return fmt.Errorf("%s: %w", t.key, err)
 		}
 	}
 	if _, err := m.awaitMirrors(ctx, all, fillPace, caughtUp); err != nil {
 		return err
+	}
+	for _, t := range all { // the guest waits for the rest
+		if err := m.do(ctx, "block-job-set-speed", map[string]any{"device": t.node, "speed": 0}, nil); err != nil {
+			return fmt.Errorf("%s: %w", t.key, err)
+		}
 	}
 	thaw := hold()
 	jobs, err := m.finishMirrors(ctx, all)

@@ -37,6 +37,9 @@ func moveConfig(r api.MigrateRequest, guest *pveconf.Guest, dc pveconf.Datacente
 	if r.Multipath != "" {
 		c.Stream.MPTCP = r.Multipath == "1"
 	}
+	if c.Stream.MPTCP && c.Bandwidth > 0 && c.Bandwidth < unpacedChannelsFrom {
+		c.Stream.Channels, c.Stream.Compression = 0, ""
+	}
 	c.Stream = withChannels(c.Stream, r)
 	c, instead, err = withConvergence(c, r, dc, old)
 	return allowPause(c, r, guest), instead, err
@@ -74,7 +77,7 @@ func withConvergence(c migrate.Config, r api.MigrateRequest, dc pveconf.Datacent
 // withChannels adds the connections beside the first and what is done to what they carry. They are there for what encryption costs, so a copy in the clear has none
 // unless somebody asks: it was as fast as bare QEMU's without, and a fifth slower with them.
 func withChannels(s migrate.Stream, r api.MigrateRequest) migrate.Stream {
-	usual := s.Channels
+	usual := max(s.Channels, 1)
 	if !s.Secure {
 		s.Channels, s.Compression = 0, ""
 	}
@@ -114,6 +117,10 @@ func (d *Source) diskBandwidth(r api.MigrateRequest, guest *pveconf.Guest, along
 // oneChannelBelow is the bandwidth limit below which one channel is the default. The limit is divided among the
 // channels, and the slower a channel is, the longer it can delay the switchover.
 const oneChannelBelow = 1 << 20
+
+// unpacedChannelsFrom is the lowest bandwidth limit at which multipath TCP has channels by default. The kernel cannot
+// pace it, and QEMU lets each channel exceed the limit by up to 5 MiB/s.
+const unpacedChannelsFrom = 64 << 20
 
 // pauses is how much longer than a pause that somebody asks for the limits are that go with it.
 const pauses = 5

@@ -46,8 +46,16 @@ func (c *Client) Rollback(ctx context.Context, node string, id model.VMID, name 
 // CloneGuest makes another guest like one there is.
 func (c *Client) CloneGuest(ctx context.Context, node string, id model.VMID, r api.CloneRequest) (upid string, err error) {
 	v := values("newid", r.NewID.String(), "name", r.Name, "description", r.Description, "full", b01(r.Full), "snapname", r.Snapshot,
-		"storage", r.Storage, "format", r.Format, "target", r.Target)
+		"storage", r.Storage, "format", r.Format, "target", r.Target, "bwlimit", bwlimit(r.Bandwidth.KiB))
 	return upid, c.post(ctx, guestPath(node, id)+"/clone", v, &upid)
+}
+
+// bwlimit returns the parameter for a limit in KiB/s: "" if none is requested, and "0" for api.NoLimit.
+func bwlimit(kib int64) string {
+	if kib == 0 {
+		return ""
+	}
+	return strconv.FormatInt(max(kib, 0), 10)
 }
 
 // MakeTemplate turns a guest into a template, or with disk that disk alone.
@@ -67,7 +75,8 @@ func (c *Client) ResizeDisk(ctx context.Context, node string, id model.VMID, dis
 
 // MoveDisk brings a disk to another storage or into another format. With r.Check it only asks what speaks against that.
 func (c *Client) MoveDisk(ctx context.Context, node string, id model.VMID, r api.MoveDiskRequest) (upid string, err error) {
-	v := values("disk", r.Disk, "storage", r.Storage, "format", r.Format, "delete", b01(r.Delete), "check", b01(r.Check))
+	v := values("disk", r.Disk, "storage", r.Storage, "format", r.Format, "delete", b01(r.Delete), "check", b01(r.Check),
+		"bwlimit", bwlimit(r.Bandwidth.KiB))
 	return upid, c.post(ctx, guestPath(node, id)+"/move_disk", v, &upid)
 }
 

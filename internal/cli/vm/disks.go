@@ -135,12 +135,14 @@ func vmClone(env *command.Env) *cobra.Command {
 	f.StringVar(&r.Storage, "storage", "", "target storage (default: the storage of each source disk)")
 	f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: the format of each source disk)")
 	f.StringVar(&r.Target, "target", "", "target node")
+	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
 	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string { return "cloned to guest " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			var err error
 			if r.NewID, err = model.ParseVMID(args[0]); err != nil {
 				return "", err
 			}
+			r.Bandwidth.KiB = limit()
 			return c.CloneGuest(ctx, node, id, r)
 		})
 }
@@ -267,9 +269,11 @@ func vmDiskMove(env *command.Env) *cobra.Command {
 	cmd.Flags().StringVar(&r.Storage, "storage", "", "target storage (default: the current storage)")
 	cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: the current format)")
 	cmd.Flags().BoolVar(&r.Delete, "delete", false, "delete the source volume instead of keeping it as an unused disk")
+	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
 	return diskTask(env, cmd, "move", []string{"DISK"}, func(args []string) string { return "disk " + args[0] + " moved" },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			r.Disk = args[0]
+			r.Bandwidth.KiB = limit()
 			return c.MoveDisk(ctx, node, id, r)
 		})
 }

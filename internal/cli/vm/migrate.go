@@ -77,10 +77,21 @@ func begin(ctx context.Context, c *client.Client, node string, id model.VMID, r 
 	return c.Migrate(late, node, id, r)
 }
 
+// bandwidthFlag adds --bwlimit. What it returns gives the limit in KiB/s, 0 without the flag, or api.NoLimit.
+func bandwidthFlag(cmd *cobra.Command, defaults string) func() int64 {
+	limit := cmd.Flags().Uint32("bwlimit", 0, "bandwidth limit in KiB/s; 0 means no limit (default: "+defaults+")")
+	return func() int64 {
+		if *limit == 0 && cmd.Flags().Changed("bwlimit") {
+			return api.NoLimit
+		}
+		return int64(*limit)
+	}
+}
+
 // migrateFlags adds how the guest shall move. What it returns completes r once the flags are known.
 func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 	f := cmd.Flags()
-	limit := f.Uint32("bwlimit", 0, "bandwidth limit in KiB/s; 0 means no limit (default: datacenter.cfg, migrate_speed)")
+	limit := bandwidthFlag(cmd, "datacenter.cfg, storage.cfg, migrate_speed")
 	f.StringVar(&r.TargetStorage, "targetstorage", "",
 		"target storage for local disks, or SOURCE:TARGET pairs separated by commas (default: the same names)")
 	f.StringVar(&r.Type, "migration-type", "", "secure (encrypted) or insecure memory transfer (default: datacenter.cfg, or secure)")
@@ -91,9 +102,7 @@ func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd for encrypted migrations, none with post-copy)")
 	multipath := f.Bool("multipath", false, "use both networks at once, which adds 200 ms of downtime (default: datacenter.cfg, or one network)")
 	return func() {
-		if r.BandwidthKiB = int64(*limit); *limit == 0 && cmd.Flags().Changed("bwlimit") {
-			r.BandwidthKiB = api.NoLimit
-		}
+		r.BandwidthKiB = limit()
 		if f.Changed("multipath") {
 			r.Multipath = map[bool]string{true: "1", false: "0"}[*multipath]
 		}

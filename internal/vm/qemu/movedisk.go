@@ -85,10 +85,10 @@ func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 	} else if late {
 		mode = "background"
 	}
-	return p.Execute(ctx, "blockdev-mirror", map[string]any{
+	return p.Execute(ctx, "blockdev-mirror", qmp.LimitMirror(map[string]any{
 		"job-id": moveJob(to), "device": from.Node(), "target": to.Node(), "sync": "full", "copy-mode": mode,
 		"auto-finalize": false, "auto-dismiss": false,
-	}, nil)
+	}, storage.Bandwidth(ctx)), nil)
 }
 
 // begun is to as BeginMove opens it. like is a block node of the disk's length.
@@ -145,6 +145,11 @@ func (p *Process) writeBoth(ctx context.Context, m Move) (same bool, err error) 
 		if j.Device == moveJob(m.To) && j.Same {
 			return true, nil
 		}
+	}
+	// The guest now waits for the rest, so the bandwidth limit ends.
+	err = p.Execute(ctx, "block-job-set-speed", map[string]any{"device": moveJob(m.To), "speed": 0}, nil)
+	if err != nil {
+		return false, err
 	}
 	return false, p.Execute(ctx, "block-job-change", map[string]any{"id": moveJob(m.To), "type": "mirror", "copy-mode": "write-blocking"}, nil)
 }

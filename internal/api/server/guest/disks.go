@@ -60,13 +60,13 @@ func (h *Disks) Routes() []rest.Route {
 			rest.Text("description"),
 			rest.Flag("full"), rest.Text("snapname"), rest.Text("storage"),
 			rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Text("target"), rest.Text("pool"),
-			rest.Unsupported(rest.Count("bwlimit"))),
+			rest.Count("bwlimit")),
 		rest.OnNode(guest("POST", "template"), h.template, rest.Text("disk")),
 		rest.OnNode(guest("PUT", "resize"), h.resize, rest.Required(rest.Text("disk")),
 			rest.Required(rest.Text("size")), rest.Text("digest"), rest.Flag("skiplock")),
 		rest.OnNode(guest("POST", "move_disk"), h.moveDisk, rest.Required(rest.Text("disk")), rest.Text("storage"),
 			rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Flag("delete"),
-			rest.Text("digest"), rest.NoSchema(rest.Flag("check")), rest.Unsupported(rest.Count("bwlimit")),
+			rest.Text("digest"), rest.NoSchema(rest.Flag("check")), rest.Count("bwlimit"),
 			rest.Integer("target-vmid", int64(model.MinVMID), int64(model.MaxVMID)), rest.Text("target-disk"),
 			rest.Text("target-digest")),
 		rest.OnNode(own("POST", "unlock"), h.unlock),
@@ -199,9 +199,8 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 	if err := poolThere(h.accounts, c); err != nil {
 		return nil, err
 	}
-	if err := unmade(c.Args, map[string]string{
-		"bwlimit": "bandwidth limits for disk copies are not supported in this version; omit this option",
-	}); err != nil {
+	limit, err := bandwidthRequest(c)
+	if err != nil {
 		return nil, err
 	}
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
@@ -214,6 +213,7 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 		return h.disks.Clone(ctx, id, api.CloneRequest{
 			NewID: model.VMID(c.Args.Int("newid", 0)), Name: c.Args["name"], Description: c.Args["description"], Full: c.Args.Bool("full"), Linked: c.Args["full"] != "" && !c.Args.Bool("full"),
 			Snapshot: c.Args["snapname"], Storage: c.Args["storage"], Format: c.Args["format"], Target: c.Args["target"], Pool: c.Args["pool"],
+			Bandwidth: limit,
 		})
 	})
 }
@@ -242,14 +242,17 @@ func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
 		return h.reassignDisk(ctx, c)
 	}
 	const other = "requires target-vmid"
-	if err := unmade(c.Args, map[string]string{
-		"target-disk": other, "target-digest": other, "bwlimit": "bandwidth limits for disk copies are not supported in this version; omit this option",
-	}); err != nil {
+	if err := unmade(c.Args, map[string]string{"target-disk": other, "target-digest": other}); err != nil {
+		return nil, err
+	}
+	limit, err := bandwidthRequest(c)
+	if err != nil {
 		return nil, err
 	}
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
 		return h.disks.MoveDisk(ctx, id, api.MoveDiskRequest{
 			Disk: c.Args["disk"], Storage: c.Args["storage"], Format: c.Args["format"], Delete: c.Args.Bool("delete"), Digest: c.Args["digest"], Check: c.Args.Bool("check"),
+			Bandwidth: limit,
 		})
 	})
 }
