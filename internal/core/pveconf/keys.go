@@ -1,9 +1,6 @@
 package pveconf
 
-import (
-	"slices"
-	"strings"
-)
+import "strings"
 
 // indexLimit is the highest number of a family of numbered keys, from the Proxmox VE manual.
 func indexLimit(family string) (int, bool) {
@@ -77,20 +74,4 @@ func Settable(key string) bool {
 func Numeric(key string) bool {
 	o, _ := keyOption(key)
 	return o.kind == kindBoolean || o.kind == kindInteger || o.kind == kindNumber
-}
-
-// Spelt is a value as Proxmox VE keeps it, whichever way somebody wrote it: programs that read it back know no other. It is for cards, disks and tags; other values, and
-// those that are wrong, come back as they are.
-func Spelt(key, value string) string {
-	switch family, _, _ := SplitIndex(Canonical(key)); family {
-	case "net", "virtio", "scsi", "sata", "ide", "efidisk", "tpmstate":
-		if os, err := readChecked(key, value); err == nil {
-			return os.Print(formatWith(key, os.all))
-		}
-	case "tags":
-		tags := SplitList(strings.ToLower(value))
-		slices.Sort(tags)
-		return strings.Join(slices.Compact(tags), ";")
-	}
-	return value
 }

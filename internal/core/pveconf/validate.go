@@ -78,12 +78,11 @@ func together(key string, os options) error {
 	return nil
 }
 
-// diskTogether checks the texts that a disk's firmware has room for: 20 bytes of serial number, 40 of model.
+// diskTogether refuses the serial number of a SCSI disk that QEMU would refuse. On other buses QEMU truncates it.
 func diskTogether(key string, os options) error {
-	for name, limit := range map[string]int{"serial": 20, "model": 40} {
-		if n := len(decodeText(os.text(name))); n > limit {
-			return model.Invalidf(key, "%s is %d bytes long; the limit is %d", name, n, limit)
-		}
+	const limit = 36
+	if n := len(decodeText(os.text("serial"))); n > limit && strings.HasPrefix(key, "scsi") {
+		return model.Invalidf(key, "serial is %d bytes long; the limit is %d", n, limit)
 	}
 	return nil
 }

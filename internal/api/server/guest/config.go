@@ -205,6 +205,7 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 	if err := h.mayReplace(ctx, c, e.Set); err != nil {
 		return id, e, err
 	}
+	warnOfNoEffect(c, e.Set)
 	if e.Delete, err = keyList("delete", c.Args["delete"], e.Set); err != nil {
 		return id, e, err
 	}
@@ -224,6 +225,17 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 		return id, e, rest.Errorf(http.StatusInternalServerError, "no options specified")
 	}
 	return id, e, nil
+}
+
+// warnOfNoEffect names the settings of an edit that are only stored.
+func warnOfNoEffect(c *rest.Call, set map[string]string) {
+	var conf pveconf.Guest
+	for key, value := range set {
+		_ = conf.Set(key, pveconf.Spelt(key, value)) // the edit reports an invalid value
+	}
+	for _, what := range pveconf.Unsupported(&conf) {
+		c.Warn("%s", pveconf.NoEffectNote(what))
+	}
 }
 
 // keyList reads a list of keys.

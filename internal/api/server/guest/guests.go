@@ -40,7 +40,8 @@ func (h *Lifecycle) Routes() []rest.Route {
 		}),
 		rest.OnNode("GET /nodes/{node}/qemu", h.guestList, rest.Flag("full")),
 		rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu", h.guestCreate, rest.Required(rest.VMID()),
-			rest.Flag("start"), rest.Text("pool"), rest.Flag("ha-managed"))),
+			rest.Flag("start"), rest.Text("pool"), rest.Flag("ha-managed"), rest.Unsupported(rest.Text("archive")),
+			rest.Text("storage"), rest.Count("bwlimit"), rest.Text("import-working-storage"), rest.Flag("live-restore"))),
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}", rest.Index("/nodes/{node}/qemu/{vmid}")),
 		rest.OnNode("DELETE /nodes/{node}/qemu/{vmid}", h.guestDestroy, rest.Flag("purge"),
 			rest.Flag("destroy-unreferenced-disks")),
@@ -104,6 +105,22 @@ func guestRow(g model.Guest) rest.Object {
 
 func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) {
 	id := c.Args.VMID()
+	if c.Args.Has("archive") {
+		return nil, rest.InvalidParam("archive", "Sauh cannot restore guest backups yet; restore the backup on "+
+			"Proxmox VE, then use `sauh import pve`")
+	}
+	for _, o := range [][2]string{
+		{"storage", "each disk names its own storage"},
+		{"bwlimit", "it applies only to restoring a backup"},
+		{"import-working-storage", "appliances are imported without being extracted"},
+	} {
+		if c.Args.Has(o[0]) {
+			c.Warn("%s has no effect: %s", o[0], o[1])
+		}
+	}
+	if c.Args.Bool("live-restore") {
+		c.Warn("live-restore has no effect: the guest can start only after its disks have been imported; use start")
+	}
 	if owner, err := h.guests.Owner(ctx, id); err == nil {
 		return nil, model.Errorf(model.ErrExists, "unable to create VM %d - VM %d already exists on node '%s'", id, id, owner)
 	}
