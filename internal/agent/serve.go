@@ -16,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/apiport"
 	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/host/network"
 )
@@ -68,12 +69,11 @@ func (m *Member) verifyMember(cs tls.ConnectionState) error {
 	return m.verifier().Member(cs.PeerCertificates[0])
 }
 
-// What a client may cost before anybody knows who it is. The longest requests without a body have a console's ticket in their address, and
-// some 2 KiB of cookies.
+// What a client may cost before anybody knows who it is.
 const (
-	headTime    = 10 * time.Second // also that of the TLS handshake
-	idleTime    = 2 * time.Minute  // longer than other members keep theirs
-	longestHead = 64 << 10
+	headTime    = 10 * time.Second     // also that of the TLS handshake
+	idleTime    = 2 * time.Minute      // longer than other members keep theirs
+	longestHead = 4 * api.MaxHeadBytes // up to here the API names its limit; beyond, net/http answers 431
 )
 
 func (a *Agent) httpServer() *http.Server {

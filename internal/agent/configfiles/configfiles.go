@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/textfile"
@@ -76,6 +77,10 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, over int64)
 		return 0, err
 	}
 	if node, id, ok := model.ParseGuestConfigKey(model.ConfigPrefix + path); ok {
+		old, _ := c.Mirror.Snapshot().Get(model.ConfigPrefix + path)
+		if err := state.CheckGuestFile(node, id, old.Value, data); err != nil {
+			return 0, err
+		}
 		revision, err = c.changeGuest(ctx, node, provision.FileChange{VMID: id, Data: data, Over: over})
 	} else {
 		revision, err = c.edit(ctx, path, over, func([]byte) ([]byte, error) { return notNil(data), nil }) // an empty file is one
@@ -164,6 +169,9 @@ func (c *Service) edit(ctx context.Context, path string, over int64, f func(old 
 			old.Value = []byte{}
 		}
 		next, err := f(old.Value)
+		if err == nil {
+			err = limits.CheckFile(key, old.Value, next)
+		}
 		if err == nil && rule != nil {
 			err = rule(ctx, notNil(old.Value), notNil(next))
 		}

@@ -21,6 +21,9 @@ var tag = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.+-]*$`)
 // maxTagLength keeps a tag displayable: every list of guests includes the tags.
 const maxTagLength = 128
 
+// maxTags bounds the tags of one guest, for the same reason.
+const maxTags = 256
+
 // refuseValues refuses values that could have no good effect, by the first key. conf is the configuration with them in it.
 func refuseValues(ctx context.Context, conf *pveconf.Guest, set map[string]string) error {
 	for _, key := range slices.Sorted(maps.Keys(set)) {
@@ -42,6 +45,9 @@ func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) er
 	case key == "lock" && value == disks.LockRollback: // an order to whoever finds it
 		return model.Invalidf(key, "changing the parent snapshot requires rolling back the disks; use `sauh vm rollback`")
 	case key == "tags":
+		if n := len(pveconf.SplitList(value)); n > maxTags {
+			return model.Invalidf(key, "%d tags are over the limit of %d for one guest; remove some", n, maxTags)
+		}
 		for _, t := range pveconf.SplitList(value) {
 			if len(t) > maxTagLength {
 				return model.Invalidf(key, "the tag starting with %.20q has %d characters; use at most %d", t, len(t), maxTagLength)

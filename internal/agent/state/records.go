@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -58,6 +59,9 @@ func EditKeys(ctx context.Context, st store.Store, what string, keys []string, f
 			return err
 		}
 		for i, key := range keys {
+			if err := limits.CheckFile(key, old[i], next[i]); err != nil {
+				return err
+			}
 			switch {
 			case len(keys) > 1 && txn.If[i].Revision != 0 && next[i] != nil && bytes.Equal(next[i], old[i]): // of several files those that change
 			case next[i] != nil:
@@ -101,6 +105,16 @@ func CheckGuestSize(id model.VMID, file []byte) error {
 	}
 	return model.Errorf(model.ErrInvalid, "the configuration of guest %s would be %d KiB including snapshots, over the limit of %d KiB; delete "+
 		"snapshots, or shorten descriptions and keys", id, len(file)>>10, MaxGuestBytes>>10)
+}
+
+// CheckGuestFile applies the limits to a whole file before it is parsed, which is slow for a file far beyond them.
+func CheckGuestFile(node string, id model.VMID, old, next []byte) error {
+	if len(next) > len(old) {
+		if err := CheckGuestSize(id, next); err != nil {
+			return err
+		}
+	}
+	return limits.CheckFile(model.GuestConfigKey(node, id), old, next)
 }
 
 // EditRecord changes one record; nil deletes it.

@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
@@ -248,9 +249,9 @@ func (t *Task) finish(err error) {
 	}
 	last := "TASK " + t.rec.ExitStatus
 	if err != nil {
-		t.rec.ExitStatus = err.Error()
-		last = "TASK ERROR: " + err.Error()
-		t.log.Warn("task failed", "err", err)
+		t.rec.ExitStatus = limits.Shorten(err.Error())
+		last = "TASK ERROR: " + t.rec.ExitStatus
+		t.log.Warn("task failed", "err", t.rec.ExitStatus)
 	}
 	t.lines = append(t.lines, last)
 }

@@ -24,6 +24,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 // DefaultSocket is where an agent listens for the CLI.
@@ -242,6 +243,9 @@ func (c *Client) request(ctx context.Context, method, path string, params url.Va
 		body = bytes.NewReader([]byte(params.Encode()))
 	} else if len(params) > 0 {
 		target += "?" + params.Encode()
+	}
+	if len(target) > api.MaxHeadBytes {
+		return nil, model.Errorf(model.ErrInvalid, "%s", api.HeadTooLarge())
 	}
 	req, err := http.NewRequestWithContext(ctx, method, target, body)
 	if err != nil {

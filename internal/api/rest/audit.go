@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/limits"
 )
 
 // longestTold is how much the log has of one parameter.
@@ -40,7 +41,7 @@ func (c *Call) Audit(r *http.Request, err error) {
 	if err != nil {
 		result = AsError(err).Phrase()
 	}
-	c.server.log.Info("audit", "user", c.asker(err), "from", c.From, "method", r.Method, "path", r.URL.Path, "result", result, slog.GroupAttrs("with", c.LogAttrs...))
+	c.server.log.Info("audit", "user", c.asker(err), "from", c.From, "method", r.Method, "path", limits.Shorten(r.URL.Path), "result", result, slog.GroupAttrs("with", c.LogAttrs...))
 }
 
 // asker is "" for who has shown nothing that is valid.

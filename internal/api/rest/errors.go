@@ -5,10 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -37,6 +40,7 @@ func (e *Error) Is(target error) bool { return e.Kind != "" && api.ErrorOfKind(e
 // Phrase returns the reason phrase for the status line: one line without control characters.
 func (e *Error) Phrase() string {
 	line, _, _ := strings.Cut(cmp.Or(e.line, e.message), "\n")
+	line = limits.CutMiddle(limits.Shorten(line), maxPhrase)
 	clean := strings.Map(func(r rune) rune {
 		if r < ' ' || r == 0x7f {
 			return ' '
@@ -60,9 +64,13 @@ func (e *Error) extjsBody() []byte {
 }
 
 func (e *Error) bodyWith(m map[string]any) []byte {
-	m["data"], m["message"] = nil, strings.TrimRight(e.message, "\n")+"\n"
+	m["data"], m["message"] = nil, limits.Shorten(strings.TrimRight(e.message, "\n"))+"\n"
 	if len(e.errors) > 0 {
-		m["errors"] = e.errors
+		shown := map[string]string{}
+		for _, name := range slices.Sorted(maps.Keys(e.errors))[:min(len(e.errors), maxParamErrors)] {
+			shown[limits.Shorten(name)] = limits.Shorten(e.errors[name])
+		}
+		m["errors"] = shown
 	}
 	b, err := Marshal(m)
 	if err != nil { // strings always marshal

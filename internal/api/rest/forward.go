@@ -63,10 +63,14 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, who *access.Rig
 		r = r.WithContext(ctx)
 	}
 	w = WithWriteTimeout(w, s.cfg.WriteTimeout)
+	body := &lentBody{body: r.Body}
 	proxy := &httputil.ReverseProxy{
 		Transport: rt,
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.Out.URL.Scheme, p.Out.URL.Host, p.Out.Host = "https", node, node
+			if p.Out.Body != nil {
+				p.Out.Body = body
+			}
 			p.Out.URL.RawQuery = p.In.URL.RawQuery // the other node judges it
 			p.Out.Header.Set(forwardedHeader, s.cfg.Peers.LocalNode())
 			p.Out.Header.Set(userHeader, who.ID())
@@ -89,7 +93,8 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, who *access.Rig
 			if !errors.As(err, &e) {
 				e = s.unreachable(r, node, err)
 			}
-			s.fail(w, r, e)
+			_ = body.Close() // never fails
+			s.failFor(w, r, who, e)
 		},
 		FlushInterval: -1,
 	}

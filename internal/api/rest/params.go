@@ -3,6 +3,7 @@ package rest
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -209,6 +210,10 @@ func readBody(r *http.Request) (map[string][]string, error) {
 		return nil, nil
 	}
 	b, err := io.ReadAll(io.LimitReader(r.Body, MaxBody+1))
+	if large, ok := errors.AsType[*http.MaxBytesError](err); ok {
+		return nil, Errorf(http.StatusBadRequest, "read the request body: %v; the limit before login is %d KiB",
+			err, large.Limit>>10)
+	}
 	if err != nil {
 		return nil, Errorf(http.StatusBadRequest, "read the request body: %v", err)
 	}
@@ -230,6 +235,9 @@ func readBody(r *http.Request) (map[string][]string, error) {
 
 // parseForm reads key=value pairs separated by & or ;. A repeated key has several values.
 func parseForm(s string) (map[string][]string, error) {
+	if strings.Count(s, "&")+strings.Count(s, ";") >= maxParams {
+		return nil, tooManyParams()
+	}
 	values, err := url.ParseQuery(strings.ReplaceAll(s, ";", "&"))
 	if err != nil {
 		return nil, Errorf(http.StatusBadRequest, "the parameters are not form-encoded: %v", err)
@@ -246,6 +254,9 @@ func parseJSON(b []byte) (map[string][]string, error) {
 	var m map[string]any
 	if err := dec.Decode(&m); err != nil {
 		return nil, Errorf(http.StatusBadRequest, "the body is not a JSON object: %v", err)
+	}
+	if len(m) > maxParams {
+		return nil, tooManyParams()
 	}
 	a := map[string][]string{}
 	for k, v := range m {
@@ -442,4 +453,6 @@ func ParseEdit(a Args, keys []string, not ...string) (api.Edit, error) {
 
 // Comment is the parameter "comment" of objects in user.cfg. Its length is limited as in Proxmox VE, because any user
 // can write one.
-func Comment() Param { return MaxText("comment", 2048) }
+func Comment() Param { return MaxText("comment", maxComment) }
+
+const maxComment = 2048

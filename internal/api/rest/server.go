@@ -13,6 +13,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/limits"
 )
 
 // MaxBody bounds what is read of one request, as in Proxmox VE: a guest's
@@ -79,6 +80,10 @@ func NewServer(cfg Config, table *Table) *Server {
 // ServeHTTP answers one request: who asks, which route, here or on another node, with
 // which parameters.
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if err := checkHead(r); err != nil {
+		s.fail(w, r, err)
+		return
+	}
 	path := splitPath(r.URL.Path)
 	if len(path) == 1 && path[0] == MetricsPath {
 		path = splitPath(api.Prefix + "/sauh/" + MetricsPath)
@@ -110,8 +115,9 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	if err := s.dispatch(w, r, path); err != nil {
-		s.fail(w, r, err)
+	c := &Call{From: s.cameFrom(r), server: s}
+	if err := s.dispatch(w, r, path, c); err != nil {
+		s.failFor(w, r, c.Who, err)
 	}
 }
 
@@ -124,13 +130,12 @@ func isPeerPath(path []string) bool {
 	return isJoinPath(path) || len(path) >= 2 && path[0] == "sauh" && path[1] == "peer"
 }
 
-func (s *Server) dispatch(w http.ResponseWriter, r *http.Request, path []string) error {
+func (s *Server) dispatch(w http.ResponseWriter, r *http.Request, path []string, c *Call) error {
 	switch r.Method {
 	case http.MethodGet, http.MethodPost, http.MethodPut, http.MethodDelete:
 	default:
 		return Errorf(http.StatusNotImplemented, "method '%s' not available", r.Method)
 	}
-	c := &Call{From: s.cameFrom(r), server: s}
 	err := s.answer(w, r, path, c)
 	// Another node notes what it carries out; strangers are not to fill the log.
 	if r.Method != http.MethodGet && (c.Args != nil || err != nil && c.asker(err) != "") {
@@ -159,7 +164,7 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c
 			return err
 		}
 	}
-	if !rt.FileBody && r.ContentLength > MaxBody { // before it is forwarded
+	if !rt.FileBody && (r.ContentLength > MaxBody || readSoon(w, r) > MaxBody) { // before it is forwarded
 		return bodyTooLarge()
 	}
 	if rt.onNode {
@@ -171,8 +176,6 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c
 	if rt.FileBody {
 		plain = r.WithContext(r.Context())
 		plain.Body = http.NoBody
-	} else {
-		readSoon(w, r)
 	}
 	a, err := readArgs(plain, vars, rt.Params)
 	if err != nil {
@@ -192,6 +195,9 @@ func (s *Server) carryOut(w http.ResponseWriter, r *http.Request, rt *Route, c *
 	}
 	if errs := rt.Params.Check(c.Args); len(errs) > 0 {
 		return InvalidParams(errs)
+	}
+	if err := rt.checkNewName(c.Args); err != nil {
+		return err
 	}
 	if rt.Stream != nil {
 		return rt.Stream(w, r, c)
@@ -290,26 +296,37 @@ func setHeaders(h http.Header, length int) {
 }
 
 // fail answers with an error. Nothing may have been written before.
-func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) {
+func (s *Server) fail(w http.ResponseWriter, r *http.Request, err error) { s.failFor(w, r, nil, err) }
+
+// failFor is fail for a client that may have authenticated. who is nil if it has not.
+func (s *Server) failFor(w http.ResponseWriter, r *http.Request, who *access.Rights, err error) {
 	if errors.Is(err, context.Canceled) && r.Context().Err() != nil {
 		return // the client has gone
 	}
 	e := AsError(err)
 	if e.status >= http.StatusInternalServerError {
-		s.log.Debug("request refused", "method", r.Method, "path", r.URL.Path, "status", e.status, "err", e.message)
+		s.log.Debug("request refused", "method", r.Method, "path", limits.Shorten(r.URL.Path),
+			"status", e.status, "err", limits.Shorten(e.message))
 	}
-	writeError(w, r, e)
+	limit := errorWriteTimeout
+	if who != nil {
+		limit = drainTime
+	}
+	writeError(w, r, e, limit)
 }
 
 // writeError sends e with its text in the status line, where many clients look for
 // it and nowhere else. net/http cannot do that, so the connection is taken over,
 // written by hand and closed; where it cannot be taken over (HTTP/2, a test's
-// recorder) the phrase is the standard one.
-func writeError(w http.ResponseWriter, r *http.Request, e *Error) {
+// recorder) the phrase is the standard one. The client may go on sending for drainLimit.
+func writeError(w http.ResponseWriter, r *http.Request, e *Error, drainLimit time.Duration) {
 	// A connection closed with unread bytes is reset, and a reset may overtake the answer.
 	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(errorWriteTimeout)) // a recorder has none
-	_, err := io.CopyN(io.Discard, bare(r.Body), MaxBody)
-	unread := !errors.Is(err, io.EOF)
+	unread := r.ContentLength > MaxBody                                                  // then the error is sent first: the client may be waiting for it
+	if !unread {
+		_, err := io.CopyN(io.Discard, bare(r.Body), MaxBody)
+		unread = !errors.Is(err, io.EOF)
+	}
 	status, phrase, body := e.status, e.Phrase(), e.body()
 	if wantsExtjs(r) && !e.noBody {
 		status, phrase, body = http.StatusOK, "OK", e.extjsBody()
@@ -347,8 +364,7 @@ func writeError(w http.ResponseWriter, r *http.Request, e *Error) {
 	if c, ok := conn.(interface{ CloseWrite() error }); ok {
 		_ = c.CloseWrite()
 	}
-	// Many clients read the response only after they have sent the whole body. The deadline limits the wait.
-	_, _ = io.Copy(io.Discard, buf)
+	drain(conn, buf, drainLimit)
 }
 
 // errorWriteTimeout bounds the writing of an error to a client that does not read.

@@ -22,9 +22,10 @@ const (
 )
 
 // readSoon reads a body that is no file now, or as much of it as comes in time; then reading it goes on with the error.
-func readSoon(w http.ResponseWriter, r *http.Request) {
+// It returns the length of what it has read, at most MaxBody+1.
+func readSoon(w http.ResponseWriter, r *http.Request) int {
 	if r.ContentLength == 0 {
-		return
+		return 0
 	}
 	conn := http.NewResponseController(w)
 	_ = conn.SetReadDeadline(time.Now().Add(bodyTime)) // a recorder has none
@@ -41,6 +42,7 @@ func readSoon(w http.ResponseWriter, r *http.Request) {
 		io.Reader
 		io.Closer
 	}{io.MultiReader(bytes.NewReader(b), rest), body}
+	return len(b)
 }
 
 // broken is a body that gives nothing more.

@@ -87,9 +87,12 @@ func (env *Env) ReadSecret(what string) (string, error) {
 		defer restore()
 		fmt.Fprintf(env.Stderr, "%s: ", what)
 	}
-	line, err := bufio.NewReader(io.LimitReader(bytewise{env.Stdin}, maxSecret)).ReadString('\n')
+	line, err := bufio.NewReader(io.LimitReader(bytewise{env.Stdin}, maxSecret+1)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "", fmt.Errorf("read standard input: %w", err)
+	}
+	if len(line) > maxSecret {
+		return "", fmt.Errorf("the %s on standard input is longer than %d KiB; check the input", what, maxSecret>>10)
 	}
 	if len(line)%2 == 1 && strings.HasSuffix(line, "\x00\n") { // UTF-16LE, in which a line feed has a second byte
 		rest, _ := io.ReadAll(io.LimitReader(env.Stdin, 1)) // without it, the line is refused below
@@ -142,9 +145,12 @@ const maxPassword = 1024
 
 // ReadPassword reads all of standard input as a password. command is the command line to suggest if the input is empty.
 func (env *Env) ReadPassword(command string) (string, error) {
-	b, err := io.ReadAll(io.LimitReader(env.Stdin, maxPassword))
+	b, err := io.ReadAll(io.LimitReader(env.Stdin, maxPassword+1))
 	if err != nil {
 		return "", fmt.Errorf("read the password from standard input: %w", err)
+	}
+	if len(b) > maxPassword {
+		return "", fmt.Errorf("the password on standard input is longer than %d bytes; check the input", maxPassword)
 	}
 	secret, err := secretLine("password", b)
 	if err == nil && secret == "" {

@@ -3,6 +3,7 @@ package configfs
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -11,11 +12,21 @@ import (
 	"github.com/hanwen/go-fuse/v2/fs"
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // maxSize of a file: as much as fits into one message between agents, and a third of what the store takes.
-const maxSize = 512 << 10
+const maxSize = limits.MaxFileBytes
+
+// tooLargeError is EFBIG with the limit, for .errors.
+type tooLargeError struct{}
+
+func (tooLargeError) Error() string {
+	return fmt.Sprintf("a file is limited to %d KiB; nothing was changed", maxSize>>10)
+}
+
+func (tooLargeError) Unwrap() error { return syscall.EFBIG }
 
 // file is one that is in the store, is made when it is read, or is just being written for the first time.
 type file struct {
@@ -151,6 +162,8 @@ type handle struct {
 	// written: data is to be committed. emptied: so it is, but nothing was written since, so a shell may just be setting out to.
 	written, emptied bool
 	gone             bool // the file was deleted before it was committed
+	// cut: a write was refused, so data is only the start of what was meant and must not be committed.
+	cut bool
 }
 
 var (
@@ -186,7 +199,7 @@ func (h *handle) Write(_ context.Context, data []byte, off int64) (uint32, sysca
 		off = int64(len(h.data))
 	}
 	if off < 0 || off > maxSize-int64(len(data)) {
-		return 0, syscall.EFBIG
+		return 0, h.overflow()
 	}
 	end := off + int64(len(data))
 	if missing := end - int64(len(h.data)); missing > 0 {
@@ -197,11 +210,20 @@ func (h *handle) Write(_ context.Context, data []byte, off int64) (uint32, sysca
 	return uint32(len(data)), 0
 }
 
+// overflow refuses a file that grows beyond maxSize. The caller holds h.mu.
+func (h *handle) overflow() syscall.Errno {
+	if h.cut {
+		return syscall.EFBIG
+	}
+	h.cut = true
+	return h.f.t.refuse(h.f.path, tooLargeError{})
+}
+
 func (h *handle) resize(size uint64) syscall.Errno {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if size > maxSize {
-		return syscall.EFBIG
+		return h.overflow()
 	}
 	h.data = append(h.data, make([]byte, max(0, int(size)-len(h.data)))...)[:size]
 	h.written = true
@@ -248,6 +270,9 @@ func (h *handle) Release(ctx context.Context) syscall.Errno {
 func (h *handle) commit(ctx context.Context, emptied bool) syscall.Errno {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	if h.cut {
+		return syscall.EFBIG
+	}
 	if h.gone || !h.written && !(emptied && h.emptied) {
 		return 0
 	}

@@ -3,6 +3,7 @@ package configfs
 import (
 	"bytes"
 	"context"
+	"log/slog"
 	"testing"
 	"time"
 )
@@ -15,7 +16,8 @@ func FuzzWrites(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte, first, second int64, size uint64) {
 		m := &memory{quorum: true}
 		m.journal = NewJournal(time.Now())
-		h := &handle{f: &file{t: &tree{Config: Config{Snapshot: m.snapshot, Changer: m}}, path: "a"}, writes: true}
+		config := Config{Snapshot: m.snapshot, Changer: m, Journal: m.journal, Log: slog.New(slog.DiscardHandler)}
+		h := &handle{f: &file{t: &tree{Config: config}, path: "a"}, writes: true}
 		var want []byte
 		for _, at := range []int64{first, second} {
 			n, errno := h.Write(context.Background(), data, at)

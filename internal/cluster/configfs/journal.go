@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -146,7 +147,7 @@ func (j *Journal) lines() []line {
 func (j *Journal) refused(now time.Time, path string, err error) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	text := strings.ReplaceAll(path+": "+err.Error(), "\n", "; ")
+	text := strings.ReplaceAll(path+": "+limits.Shorten(err.Error()), "\n", "; ")
 	j.refuse = append(j.refuse, now.UTC().Format(time.RFC3339)+" "+text+"\n")
 	j.refuse = j.refuse[max(0, len(j.refuse)-keptRefusals):]
 }

@@ -61,7 +61,7 @@ func (t *tree) publish(ctx context.Context, from, to string, over int64) syscall
 	case !info.Mode().IsRegular():
 		return syscall.EXDEV
 	case info.Size() > maxSize:
-		return syscall.EFBIG
+		return t.refuse(to, tooLargeError{})
 	}
 	data, err := os.ReadFile(t.here(from))
 	if err != nil {

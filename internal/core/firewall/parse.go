@@ -40,6 +40,21 @@ type parser struct {
 	kind    Kind
 	file    *File
 	section string
+	entries map[string]bool // of the current IP set, in lower case
+}
+
+// addEntry is [Set.Add] without its search, which would take quadratic time for a long list of addresses.
+func (p *parser) addEntry(e Entry) error {
+	var one Set
+	if err := one.Add(e); err != nil {
+		return err
+	}
+	set, key := &p.file.Sets[len(p.file.Sets)-1], strings.ToLower(one.Entries[0].CIDR)
+	if p.entries[key] {
+		return set.Add(e) // which reports the duplicate
+	}
+	set.Entries, p.entries[key] = append(set.Entries, one.Entries[0]), true
+	return nil
 }
 
 func (p *parser) line(line string) error {
@@ -65,7 +80,7 @@ func (p *parser) line(line string) error {
 	case "ipset":
 		text, comment := splitComment(line)
 		bare, not := strings.CutPrefix(text, "!")
-		return f.Sets[len(f.Sets)-1].Add(Entry{strings.TrimSpace(bare), not, comment})
+		return p.addEntry(Entry{strings.TrimSpace(bare), not, comment})
 	case "rules", "group":
 		r, err := parseRule(line)
 		if err != nil {
@@ -95,7 +110,7 @@ func (p *parser) begin(line string) error {
 		p.section = name
 		return nil
 	case name == "ipset":
-		p.section = name
+		p.section, p.entries = name, map[string]bool{}
 		return p.file.AddSet(Set{Name: what, Comment: comment})
 	case name == "group" && p.kind == OfCluster:
 		p.section = name

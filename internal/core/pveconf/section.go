@@ -48,6 +48,7 @@ func ParseSections(text []byte) (SectionFile, error) { return ParseSectionsWithL
 func ParseSectionsWithLists(text []byte, lists []string) (SectionFile, error) {
 	var f SectionFile
 	var comments []string
+	defined := map[[2]string]int{} // the line of each type and ID
 	for i, line := range strings.Split(string(text), "\n") {
 		line = strings.TrimRight(line, " \t\r")
 		switch {
@@ -62,7 +63,7 @@ func ParseSectionsWithLists(text []byte, lists []string) (SectionFile, error) {
 			}
 			comments = nil
 		default:
-			if err := f.addSection(comments, line, i+1); err != nil {
+			if err := f.addSection(comments, line, i+1, defined); err != nil {
 				return SectionFile{}, err
 			}
 			comments = nil
@@ -72,17 +73,18 @@ func ParseSectionsWithLists(text []byte, lists []string) (SectionFile, error) {
 	return f, nil
 }
 
-func (f *SectionFile) addSection(comments []string, line string, n int) error {
+func (f *SectionFile) addSection(comments []string, line string, n int, defined map[[2]string]int) error {
 	m := sectionHeader.FindStringSubmatch(line)
 	if m == nil {
 		return invalidLine(n, "section",
 			"invalid section header %q; use \"type: id\", and indent the lines that belong to the section", line)
 	}
 	s := Section{Comments: comments, Type: strings.ToLower(m[1]), ID: m[2], Line: n}
-	if i := slices.IndexFunc(f.Sections, func(o Section) bool { return o.Type == s.Type && o.ID == s.ID }); i >= 0 {
+	if first, twice := defined[[2]string{s.Type, s.ID}]; twice {
 		return invalidLine(n, "section", "%s: %s is already defined in line %d; remove one of the two",
-			s.Type, s.ID, f.Sections[i].Line)
+			s.Type, s.ID, first)
 	}
+	defined[[2]string{s.Type, s.ID}] = n
 	f.Sections = append(f.Sections, s)
 	return nil
 }

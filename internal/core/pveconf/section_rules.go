@@ -1,7 +1,6 @@
 package pveconf
 
 import (
-	"slices"
 	"strconv"
 	"strings"
 
@@ -202,13 +201,15 @@ func (s Section) weight(strict bool) (int, error) {
 // sids reads a list of HA resources. Proxmox VE takes any word of lower-case letters as a type.
 func (s Section) sids(key string) ([]string, error) {
 	words := s.list(key)
-	for i, w := range words {
+	seen := map[string]bool{}
+	for _, w := range words {
 		if !haSID.MatchString(w) {
 			return nil, s.invalid(key, "invalid HA resource ID %q; use type:id, such as vm:100", w)
 		}
-		if slices.Contains(words[:i], w) {
+		if seen[w] {
 			return nil, s.invalid(key, "%s is listed twice; remove one of the two", w)
 		}
+		seen[w] = true
 	}
 	return words, nil
 }
@@ -216,6 +217,7 @@ func (s Section) sids(key string) ([]string, error) {
 // ruleNodes reads "n1:2,n2".
 func (s Section) ruleNodes(key string) ([]RuleNode, error) {
 	var out []RuleNode
+	seen := map[string]bool{}
 	for _, w := range s.list(key) {
 		name, pri, has := strings.Cut(w, ":")
 		n := RuleNode{Name: name}
@@ -228,10 +230,10 @@ func (s Section) ruleNodes(key string) ([]RuleNode, error) {
 				return nil, s.invalid(key, "invalid priority in %q; use 0 to %d, such as n1:2", w, maxPriority)
 			}
 		}
-		if slices.ContainsFunc(out, func(o RuleNode) bool { return o.Name == name }) {
+		if seen[name] {
 			return nil, s.invalid(key, "%s is listed twice; remove one of the two", name)
 		}
-		out = append(out, n)
+		out, seen[name] = append(out, n), true
 	}
 	return out, nil
 }

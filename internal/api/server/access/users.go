@@ -85,11 +85,21 @@ func (h *Users) userList(_ context.Context, c *rest.Call) (any, error) {
 	}
 	privileges := []string{"User.Modify", "Sys.Audit"}
 	all := c.Who.NeedAny("/access/groups", privileges...) == nil
-	some := c.Who.UsersWith(privileges...)
+	some, groups := map[string]bool{}, map[string][]string{}
+	for _, id := range c.Who.UsersWith(privileges...) {
+		some[id] = true
+	}
+	for _, name := range slices.Sorted(maps.Keys(book.Groups)) { // once, instead of a search for each user
+		for id, member := range book.Groups[name].Members {
+			if member {
+				groups[id] = append(groups[id], name)
+			}
+		}
+	}
 	out := []rest.Object{}
 	for _, id := range slices.Sorted(maps.Keys(book.Users)) {
 		u := book.Users[id]
-		if !all && id != c.Who.ID() && !slices.Contains(some, id) || c.Args.Has("enabled") && c.Args.Bool("enabled") != u.Enabled {
+		if !all && id != c.Who.ID() && !some[id] || c.Args.Has("enabled") && c.Args.Bool("enabled") != u.Enabled {
 			continue
 		}
 		o := userRow(u)
@@ -99,7 +109,7 @@ func (h *Users) userList(_ context.Context, c *rest.Call) (any, error) {
 			o["realm-type"] = r.Type
 		}
 		if c.Args.Bool("full") {
-			o["groups"], o["tokens"] = strings.Join(book.GroupsOf(id), ","), tokenRows(u)
+			o["groups"], o["tokens"] = strings.Join(groups[id], ","), tokenRows(u)
 		}
 		out = append(out, o)
 	}

@@ -44,6 +44,10 @@ func (h *Recovery) Routes() []rest.Route {
 }
 
 func (h *Recovery) restore(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
+	if r.ContentLength > maxBackup {
+		return rest.Errorf(http.StatusBadRequest, "a configuration backup is limited to %d MiB; check that it is the "+
+			"right file", maxBackup>>20)
+	}
 	plan, err := h.recovery.Restore(r.Context(), api.RestoreRequest{
 		NodeName: c.Args["nodename"], Survivors: pveconf.SplitList(c.Args["survivors"]), DryRun: c.Args.Bool("dry-run"),
 	}, http.MaxBytesReader(w, r.Body, maxBackup))

@@ -40,6 +40,7 @@ type Handler struct {
 	login    func(user string) (api.Terminal, error)
 	owned    rest.OwnerCheck
 	timeouts Timeouts
+	open     openCount
 }
 
 // New returns the console handler. login opens a terminal on this node for a user, or with a login prompt for "".
@@ -92,6 +93,11 @@ func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, 
 	if err := mayStill(c); err != nil { // which notes what it is asked with
 		return err
 	}
+	leave, err := h.open.enter(c.Who.ID())
+	if err != nil {
+		return err
+	}
+	defer leave()
 	port, err := open()
 	if err != nil {
 		return err

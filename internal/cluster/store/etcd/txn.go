@@ -82,7 +82,8 @@ func translate(err error) error {
 	case errors.Is(e, rpctypes.ErrStopped), errors.Is(err, servererrors.ErrStopped):
 		return store.ErrClosed
 	case errors.Is(e, rpctypes.ErrRequestTooLarge):
-		return model.Invalidf("txn", "the total size of the values exceeds %d bytes", maxRequestBytes)
+		return model.Invalidf("txn", "one change to the configuration store is limited to %d KiB; remove entries "+
+			"that are no longer needed from the file", maxRequestBytes>>10)
 	case errors.Is(e, rpctypes.ErrTooManyOps):
 		return model.Invalidf("txn", "more than %d operations", maxTxnOps-1)
 	}

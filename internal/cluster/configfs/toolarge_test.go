@@ -1,0 +1,21 @@
+package configfs
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestTheStartOfAFileThatIsTooLargeDoesNotReplaceTheOldOne(t *testing.T) {
+	p := mounting(t)
+	p.set("config/notes", "old\n")
+	p.refused("head -c 600000 /dev/zero >notes", "File too large")
+	p.refused("head -c 600000 /dev/zero >>notes", "File too large")
+	p.refused("head -c 600000 /dev/zero >new", "File too large")
+	p.refused("head -c 600000 /dev/zero >.notes.tmp && mv .notes.tmp notes", "File too large")
+	if notes, created := p.get("notes"), p.get("new"); notes != "old\n" || created != "none" {
+		t.Errorf("the store has %.20q and %.20q", notes, created)
+	}
+	if got := p.sh("cat .errors"); strings.Count(got, "a file is limited to 512 KiB") != 4 {
+		t.Errorf("the reasons are\n%s", got)
+	}
+}

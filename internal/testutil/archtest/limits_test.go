@@ -1,0 +1,204 @@
+package archtest
+
+import (
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/schema"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// limitSources has the second cell of each row of the limits page, with the source of each figure in braces: a constant
+// with an optional unit, a parameter of the API schema, or a family of numbered guest options.
+func limitSources() [][2]string {
+	return [][2]string{
+		{"URL and headers together", "{api.MaxHeadBytes bytes}, within {agent.headTime time}"},
+		{"Body, except for a file", "{api/rest.MaxBody bytes}, within {api/rest.bodyTime time}"},
+		{"Body before login", "{api/rest.strangersBody bytes}"},
+		{"Parameters in a URL or a body", "{api/rest.maxParams}"},
+		{"Pause while sending a file", "{api/rest.silence time}"},
+		{"Time to read a response", "{api/rest.answerTime time}"},
+		{"Wait for another node, for most requests", "{api/rest.forwardTimeout time}"},
+		{"Journal entries in one response", "{api.MaxJournalEntries}"},
+		{"Parallel workers of a bulk action", "{api/server/bulk.maxWorkers}"},
+		{"Text of an error", "{core/limits.MaxErrorBytes bytes} each, for {api/rest.maxParamErrors} parameters"},
+		{"Connections without a request, for each address of a node",
+			"{agent/apiport.MostWaiting}; the oldest is closed"},
+		{"Idle time of a connection", "{agent.idleTime time}"},
+		{"Time to finish sending a refused body",
+			"{api/rest.drainTime time}, or {api/rest.errorWriteTimeout time} before login"},
+		{"Failed logins from one address",
+			"{core/access.freeTries}, then a delay that doubles up to {core/access.longestWait time}"},
+		{"Time until failed logins are forgotten", "{core/access.forgive time}"},
+		{"Password checks at once on a node", "{api/server/access.loginsAtOnce}; others wait"},
+		{"Wrong TOTP codes in a row", "{core/access.maxWrongCodes}, then TOTP is locked"},
+		{"Event streams of a user on a node", "{api/server/cluster.mostFollowers}"},
+		{"Consoles of a user on a node", "{api/server/console.maxConsoles}"},
+		{"Console message", "{api/server/console.maxMessage bytes}"},
+		{"SPICE connections",
+			"{api/server/console.maxChannels} for a ticket, {api/server/console.maxGuestChannels} for a guest"},
+		{"Unread large guest responses of each kind",
+			"{api/rest.longAnswers} on a node, {api/rest.longAnswersOne} for a user"},
+		{"Replication syncs at once on a node", "{agent/replication.replicationsAtOnce}; others wait"},
+		{"Finished tasks that a node keeps", "{agent/task.kept}"},
+		{"File written to the configuration mount, and `cluster.fw`", "{core/limits.MaxFileBytes bytes}"},
+		{"Other files, when changed through the API", "{cluster/store/etcd.maxRequestBytes bytes} for one change"},
+		{"Notification configuration", "{core/notify.maxFile bytes}"},
+		{"Settings in one section of a file", "{core/limits.MaxSettings}"},
+		{"Store database", "{cluster/store/etcd.quotaBytes bytes} by default"},
+		{"Configuration backup", "{api/server/cluster.maxBackup bytes}"},
+		{"Voting nodes", "{core/voters.Max}"},
+		{"Storages", "{core/limits.MaxStorages}"},
+		{"Name of a storage, pool, group, role, token or HA rule", "{api/rest.maxName} characters"},
+		{"Description of a node", "{PUT /nodes/[node]/config description} characters"},
+		{"Description of the cluster", "{PUT /cluster/options description} characters"},
+		{"Comment of an HA resource or rule", "{core/pveconf.maxComment} characters"},
+		{"Guest ID", "{core/model.MinVMID} to {core/model.MaxVMID}"},
+		{"Configuration, including snapshots", "{agent/state.MaxGuestBytes bytes}"},
+		{"Description of a guest or snapshot", "{PUT /nodes/[node]/qemu/[vmid]/config description} characters"},
+		{"Snapshot name", "{POST /nodes/[node]/qemu/[vmid]/snapshot snapname} characters"},
+		{"Tags", "{agent/provision.maxTags}, of {agent/provision.maxTagLength} characters each"},
+		{"Disks", "{scsi} SCSI, {virtio} VirtIO, {sata} SATA, {ide} IDE and {unused} unused"},
+		{"NICs", "{net}"},
+		{"Guest agent: file read in one request", "{api/server/guest.maxAgentRead bytes}"},
+		{"Guest agent: file written in one request", "{api/server/guest.maxAgentWrite} characters"},
+		{"Guest agent: input of a program", "{api/server/guest.maxAgentInput} characters"},
+		{"Guest agent: response to a command", "{vm/qga.maxAnswer bytes}"},
+		{"API tokens of a user", "{core/access.maxTokens}"},
+		{"Comments of all tokens of a user", "{core/access.maxComments bytes}"},
+		{"Comment of a user, group, pool or token", "{api/rest.maxComment} characters"},
+		{"Authenticator apps of a user", "{core/access.maxApps}"},
+		{"Password set through the API", "{POST /access/users password} characters"},
+		{"Secret that a command reads from standard input",
+			"{cli/command.maxSecret bytes}, or {cli/command.maxPassword bytes} for a fence device"},
+		{"File of a guest or node", "{agent/state.MaxGuestBytes bytes}"},
+		{"Aliases, IP sets and security groups in one file", "{core/limits.MaxFirewallNames}"},
+		{"Addresses in the rules of one guest or group",
+			"{core/firewall.mostAddresses}; an IP set counts each time it is used"},
+		{"Snippet", "{storage.MaxSnippet bytes}"},
+		{"OVF descriptor", "{core/ovf.MaxSize bytes}"},
+	}
+}
+
+func TestTheLimitsPageHasTheFiguresOfTheCode(t *testing.T) {
+	page := string(testutil.Value(os.ReadFile("../../../docs/reference/limits.md"))(t))
+	page, _, _ = strings.Cut(page, "## No fixed limit")
+	var got, want []string
+	for line := range strings.Lines(page) {
+		if strings.HasPrefix(line, "| ") && !strings.HasPrefix(line, "| Item ") {
+			got = append(got, strings.TrimSpace(line))
+		}
+	}
+	api := schema.Load()
+	for _, row := range limitSources() {
+		cell := regexp.MustCompile(`\{.*?\}`).ReplaceAllStringFunc(row[1], func(source string) string {
+			return figure(t, api, strings.Fields(strings.Trim(source, "{}")))
+		})
+		want = append(want, "| "+row[0]+" | "+cell+" |")
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Errorf("docs/reference/limits.md (-code +page):\n%s", diff)
+	}
+}
+
+func figure(t *testing.T, api *schema.API, source []string) string {
+	t.Helper()
+	if len(source) == 3 { // method, path and parameter
+		method := api.Method(source[0] + " " + strings.NewReplacer("[", "{", "]", "}").Replace(source[1]))
+		refusal := method.Param(source[2]).Check(strings.Repeat("x", 1<<17))
+		return grouped(testutil.Value(strconv.ParseInt(regexp.MustCompile(`\d+`).FindString(refusal), 10, 64))(t))
+	}
+	pkg, name, isConstant := strings.Cut(source[0], ".")
+	if !isConstant {
+		n := 0
+		for pveconf.Known(source[0] + strconv.Itoa(n)) {
+			n++
+		}
+		return strconv.Itoa(n)
+	}
+	n := constantOf(t, pkg, name)
+	if len(source) == 1 {
+		return grouped(n)
+	}
+	type unit struct {
+		size int64
+		name string
+	}
+	for _, u := range map[string][]unit{
+		"bytes": {{1 << 30, "GiB"}, {1 << 20, "MiB"}, {1 << 10, "KiB"}},
+		"time":  {{int64(time.Minute), "min"}, {int64(time.Second), "s"}},
+	}[source[1]] {
+		if n%u.size == 0 {
+			return grouped(n/u.size) + " " + u.name
+		}
+	}
+	t.Fatalf("%v is not a whole number of any unit", source)
+	return ""
+}
+
+func grouped(n int64) string {
+	if n < 1000 {
+		return strconv.FormatInt(n, 10)
+	}
+	return fmt.Sprintf("%s,%03d", grouped(n/1000), n%1000)
+}
+
+// constantOf reads a constant from the source of a package below internal, because most are not exported.
+func constantOf(t *testing.T, pkg, name string) int64 {
+	t.Helper()
+	for _, path := range testutil.Value(filepath.Glob(filepath.Join("../..", pkg, "*.go")))(t) {
+		text := testutil.Value(os.ReadFile(path))(t)
+		if strings.HasSuffix(path, "_test.go") || !strings.Contains(string(text), name) {
+			continue
+		}
+		for _, decl := range testutil.Value(parser.ParseFile(token.NewFileSet(), path, text, 0))(t).Decls {
+			constants, ok := decl.(*ast.GenDecl)
+			if !ok || constants.Tok != token.CONST {
+				continue
+			}
+			for _, spec := range constants.Specs {
+				if v := spec.(*ast.ValueSpec); v.Names[0].Name == name {
+					return evaluate(t, pkg, v.Values[0])
+				}
+			}
+		}
+	}
+	t.Fatalf("%s has no constant %s", pkg, name)
+	return 0
+}
+
+// evaluate knows the few forms that limits are written in.
+func evaluate(t *testing.T, pkg string, e ast.Expr) int64 {
+	t.Helper()
+	switch e := e.(type) {
+	case *ast.BasicLit:
+		return testutil.Value(strconv.ParseInt(e.Value, 0, 64))(t)
+	case *ast.SelectorExpr:
+		if d, ok := map[string]time.Duration{"Second": time.Second, "Minute": time.Minute}[e.Sel.Name]; ok {
+			return int64(d)
+		}
+	case *ast.Ident:
+		return constantOf(t, pkg, e.Name)
+	case *ast.BinaryExpr:
+		if e.Op == token.SHL {
+			return evaluate(t, pkg, e.X) << evaluate(t, pkg, e.Y)
+		}
+		if e.Op == token.MUL {
+			return evaluate(t, pkg, e.X) * evaluate(t, pkg, e.Y)
+		}
+	}
+	t.Fatalf("cannot evaluate %#v", e)
+	return 0
+}
