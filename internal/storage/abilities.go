@@ -60,7 +60,7 @@ type Fileless interface{ HasNoFiles() }
 
 // Resizer is a Driver whose volumes grow.
 type Resizer interface {
-	// Resize makes a volume larger, with zeroes at its end (but on thick LVM, which clears nothing). With open a QEMU has it open and is told the new size afterwards (block_resize): the
+	// Resize makes a volume larger, with zeroes at its end. With open a QEMU has it open and is told the new size afterwards (block_resize): the
 	// driver then does only what QEMU cannot do by itself. A smaller size is model.ErrInvalid. ErrInUse, ErrNoSpace.
 	Resize(ctx context.Context, volid string, size int64, open bool) error
 }

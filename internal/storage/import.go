@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -35,6 +36,9 @@ func hasOwnData(file string, image io.ReaderAt) error {
 // DataOf asks how many bytes of data an image has once it is unpacked: qcow2 may be compressed. That is measured as if another qcow2 were made of it,
 // since as raw all counts. Errors are those of Run.
 func DataOf(ctx context.Context, src Source) (int64, error) {
+	if src.Used > 0 && strings.HasPrefix(src.File, "/dev/") { // qemu-img finds no holes in a block device
+		return src.Used, nil
+	}
 	var out bytes.Buffer
 	if err := src.run(ctx, &out, nil, append([]string{"qemu-img", "measure", "--output=json", "-O", "qcow2"}, src.Reading()...)...); err != nil {
 		return 0, err

@@ -84,7 +84,32 @@ type Allocation struct {
 	Name   string // "" lets the driver choose vm-<vmid>-disk-<n>
 	Format Format // "" is the driver's default
 	Size   int64  // bytes; the driver rounds it up so that a guest can use the whole
+
+	// The other fields are for Allocate, when QEMU is about to copy a running guest's disk into the volume.
+
+	// Data is how many bytes the copy is known to take on a thin storage.
+	Data int64
+	// Mirrored says that QEMU writes all Size bytes, including the zeroes. That fully allocates a volume in a thin pool.
+	Mirrored bool
+	// Unreadable says that no guest can read the volume before the copy is complete, not even after a crash. A driver
+	// then need not clear the first Size bytes.
+	Unreadable bool
 }
+
+// maxThin is the largest volume that may exceed the free space. A larger size is far more likely a mistyped unit, and
+// the volume's own metadata could fill the storage.
+const maxThin = 256 << 40
+
+// ThinNeed is the free space that a storage must have to create a thin volume of size bytes, or to enlarge one to it.
+func ThinNeed(size int64) int64 {
+	if size > maxThin {
+		return size
+	}
+	return min(size, 1<<20)
+}
+
+// ThinNeed is the free space that a storage must have to allocate a as a thin volume.
+func (a Allocation) ThinNeed() int64 { return max(a.Data, ThinNeed(a.Size)) }
 
 // UseChecker is a Driver that can say whether a process has an image open.
 type UseChecker interface {
@@ -95,7 +120,8 @@ type UseChecker interface {
 // Driver is one configured storage. Calls return within their context's deadline.
 type Driver interface {
 	Features() Features
-	// Allocate returns ErrExists, ErrNoSpace, ErrUnavailable, model.ErrInvalid; nothing is left behind on an error.
+	// Allocate creates a volume that reads as zeroes. If that takes time, it reports its [Progress].
+	// It returns ErrExists, ErrNoSpace, ErrUnavailable, model.ErrInvalid; nothing is left behind on an error.
 	Allocate(ctx context.Context, a Allocation) (Volume, error)
 	// Import copies an image file of this node into a new volume. Errors as Allocate.
 	Import(ctx context.Context, a Allocation, file string) (Volume, error)

@@ -27,9 +27,8 @@ const (
 	sizeUnit = 4 * units.KiB
 )
 
-// Allocate makes an empty volume. A volume larger than the free space is
-// refused (ErrNoSpace), although images are sparse: volumes that fit one by one may still fill the
-// storage together. Errors: see storage.Driver.
+// Allocate makes an empty volume. Unless it is preallocated, it may be larger than the free space.
+// Errors: see storage.Driver.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
 	a, err := d.wanted(a)
 	if err != nil {
@@ -40,7 +39,7 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	}
 	a.Size = storage.RoundUp(a.Size, sizeUnit)
 	return within(ctx, d, "Allocate", func() (storage.Volume, error) {
-		if err := d.fits(a.Size); err != nil {
+		if err := d.fits(d.need(a.Size, a.ThinNeed())); err != nil {
 			return storage.Volume{}, err
 		}
 		return d.make(ctx, a, func(part string) error { return d.createImage(ctx, part, a) })
@@ -66,7 +65,7 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 			return storage.Volume{}, storage.BadSize(a.Size)
 		}
 		a.Size = storage.RoundUp(cmp.Or(a.Size, src.Size), sizeUnit)
-		if err := d.fits(src.Used); err != nil {
+		if err := d.fits(d.need(a.Size, src.Used)); err != nil {
 			return storage.Volume{}, err
 		}
 		return d.make(ctx, a, func(part string) error { return d.copyImage(ctx, part, a, src) })
@@ -92,7 +91,7 @@ func (d *Driver) wanted(a storage.Allocation) (storage.Allocation, error) {
 		a.Name, a.Format = base, f
 		break
 	}
-	a.Format = cmp.Or(a.Format, storage.Raw)
+	a.Format = cmp.Or(a.Format, d.cfg.Format, storage.Raw)
 	if a.Format != storage.Raw && a.Format != storage.QCOW2 {
 		return a, model.Invalidf("format", "%q is not supported by storage %s: use raw or qcow2", a.Format, d.cfg.Name)
 	}
@@ -231,21 +230,30 @@ func (d *Driver) translate(what string, err error) error {
 }
 
 func (d *Driver) createImage(ctx context.Context, part string, a storage.Allocation) error {
-	if a.Format == storage.Raw {
+	mode := d.preallocation(a.Format)
+	if mode == "full" && a.Mirrored { // the copy writes it all, and a migration cannot wait
+		mode = "falloc"
+	}
+	if a.Format == storage.Raw && mode == "off" {
 		return d.translate("create volume", os.Truncate(part, a.Size))
 	}
-	return d.qemuImg(ctx, "create", "-q", "-f", "qcow2", part, strconv.FormatInt(a.Size, 10))
+	if mode != "off" {
+		defer reportGrowth(ctx, part, a.Size)()
+	}
+	return d.qemuImg(ctx, "create", "-q", "-f", string(a.Format), "-o", "preallocation="+mode, part,
+		strconv.FormatInt(a.Size, 10))
 }
 
 func (d *Driver) copyImage(ctx context.Context, part string, a storage.Allocation, src storage.Source) error {
 	option, progress := storage.ConvertProgress(ctx, src.Size)
-	if err := d.imgError(ctx, "convert", storage.Convert(ctx, progress, src, part, []string{filepath.Dir(part)}, option, "-O", string(a.Format))); err != nil {
+	if err := d.imgError(ctx, "convert", storage.Convert(ctx, progress, src, part, []string{filepath.Dir(part)}, option, "-O", string(a.Format),
+		"-o", "preallocation="+d.preallocation(a.Format))); err != nil {
 		return err
 	}
 	if a.Size == src.Size {
 		return nil
 	}
-	return d.qemuImg(ctx, "resize", "-q", "-f", string(a.Format), part, strconv.FormatInt(a.Size, 10))
+	return d.resizeImage(ctx, part, a.Format, a.Size)
 }
 
 // qemuImg runs qemu-img for its effect.

@@ -39,13 +39,13 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 		if size < v.Size {
 			return model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(v.Size))
 		}
-		if err := d.fits(size - v.Size); err != nil || open || size == v.Size {
+		if err := d.fits(d.need(size-v.Size, min(size-v.Size, storage.ThinNeed(size)))); err != nil || open || size == v.Size {
 			return err
 		}
 		if err := d.sound(volid, path, v.Format); err != nil {
 			return err
 		}
-		return d.qemuImg(ctx, "resize", "-q", "-f", string(v.Format), path, strconv.FormatInt(size, 10))
+		return d.resizeImage(ctx, path, v.Format, size)
 	})
 }
 
@@ -223,7 +223,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	}
 	a.Size = storage.RoundUp(cmp.Or(a.Size, src.Size), sizeUnit)
 	return within(ctx, d, "Copy", func() (storage.Volume, error) {
-		if err := d.fits(src.Used); err != nil {
+		if err := d.fits(d.need(a.Size, src.Used)); err != nil {
 			return storage.Volume{}, err
 		}
 		return d.make(ctx, a, func(part string) error { return d.copyImage(ctx, part, a, src) })

@@ -42,6 +42,9 @@ type Config struct {
 	Mountpoint string
 	// Waits, if there are any, keep a directory that hangs from being asked again and again.
 	Waits *storage.Waits
+	// Create says which missing directories are created.
+	Create Creation
+	Options
 }
 
 // Driver implements storage.Driver. It has no state but its Config, and is safe
@@ -129,22 +132,24 @@ func within[T any](ctx context.Context, d *Driver, kind string, f func() (T, err
 
 // check reports whether the directory is there.
 func (d *Driver) check() error {
+	if d.cfg.Mountpoint != "" {
+		mounted, err := isMountpoint(d.cfg.Mountpoint)
+		if err != nil {
+			return d.unavailable(err)
+		}
+		if !mounted {
+			return storage.Away("storage %s is not available: nothing is mounted on %s", d.cfg.Name, d.cfg.Mountpoint)
+		}
+	}
+	if err := d.firstUse(); err != nil {
+		return d.unavailable(err)
+	}
 	info, err := os.Stat(d.cfg.Path)
 	if err != nil {
 		return d.unavailable(err)
 	}
 	if !info.IsDir() {
 		return storage.Away("storage %s is not available: %s is not a directory", d.cfg.Name, d.cfg.Path)
-	}
-	if d.cfg.Mountpoint == "" {
-		return nil
-	}
-	mounted, err := isMountpoint(d.cfg.Mountpoint)
-	if err != nil {
-		return d.unavailable(err)
-	}
-	if !mounted {
-		return storage.Away("storage %s is not available: nothing is mounted on %s", d.cfg.Name, d.cfg.Mountpoint)
 	}
 	return nil
 }
@@ -268,6 +273,9 @@ func (d *Driver) remove(ctx context.Context, volid, path, content string) error 
 	if err := errors.Join(os.Remove(path), removeMarks(path)); err != nil {
 		return d.volumeError(volid, err)
 	}
+	if content != storage.Images {
+		return nil
+	}
 	// The guest's directory goes with its last volume; while it holds others the
 	// kernel refuses, and that is right.
 	if err := os.Remove(filepath.Dir(path)); err != nil && !errors.Is(err, syscall.ENOTEMPTY) && !errors.Is(err, fs.ErrNotExist) {
@@ -276,8 +284,7 @@ func (d *Driver) remove(ctx context.Context, volid, path, content string) error 
 	return nil
 }
 
-// fits compares a new volume with the space that is left. Images are sparse, so
-// this reserves nothing; it refuses what could never be filled.
+// fits compares what is about to be written with the free space. It reserves nothing.
 func (d *Driver) fits(size int64) error {
 	s, err := sys.StatFS(d.cfg.Path)
 	if err != nil {

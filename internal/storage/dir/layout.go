@@ -55,5 +55,5 @@ func (d *Driver) snippet(volid string) (path string, err error) {
 	if d.cfg.Content != nil && !slices.Contains(d.cfg.Content, storage.Snippets) {
 		return "", model.Invalidf("content", "storage %s does not allow snippets: its content types are %s", d.cfg.Name, strings.Join(d.cfg.Content, ","))
 	}
-	return d.cfg.Path + "/" + name, nil
+	return d.contentDir(storage.Snippets) + strings.TrimPrefix(name, storage.Snippets), nil
 }

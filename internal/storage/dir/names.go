@@ -37,9 +37,9 @@ const (
 // images is the directory with one directory a guest.
 func (d *Driver) images() string { return filepath.Join(d.cfg.Path, "images") }
 
-func (d *Driver) isos() string { return filepath.Join(d.cfg.Path, "template", "iso") }
+func (d *Driver) isos() string { return d.contentDir(storage.ISO) }
 
-func (d *Driver) imports() string { return filepath.Join(d.cfg.Path, "import") }
+func (d *Driver) imports() string { return d.contentDir(storage.Import) }
 
 // split takes a volume id apart: the file's path, and what the id itself says of the volume.
 func (d *Driver) split(volid string) (path string, v storage.Volume, err error) {

@@ -34,7 +34,7 @@ func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
 		return nil, nil
 	}
 	return within(ctx, d, "ListSnippets", func() ([]storage.Volume, error) {
-		files, err := entries(filepath.Join(d.cfg.Path, storage.Snippets))
+		files, err := entries(d.contentDir(storage.Snippets))
 		if err != nil {
 			return nil, d.unavailable(err)
 		}

@@ -19,7 +19,8 @@ func (d *Driver) wanted(a storage.Allocation) error {
 	return cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, storage.Images), storage.CheckBlock(d.cfg.Name, a))
 }
 
-// Allocate implements storage.Driver. What could never be filled is refused (ErrNoSpace), also where a thin pool would promise it.
+// Allocate implements storage.Driver. A thick volume is zeroed before it gets its name, which takes as long as writing
+// it; a thin one may be larger than the free space.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
 	if err := d.wanted(a); err != nil {
 		return storage.Volume{}, err
@@ -28,10 +29,17 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		return storage.Volume{}, storage.BadSize(a.Size)
 	}
 	return within(ctx, d, func() (storage.Volume, error) {
+		if d.cfg.ThinPool == "" {
+			return d.allocateThick(ctx, a)
+		}
+		need := a.ThinNeed()
+		if a.Mirrored {
+			need = a.Size
+		}
 		var size int64
 		name, err := d.name(ctx, a, func(g group, name string) error {
 			size = storage.RoundUp(a.Size, g.extent)
-			if err := d.fits(g, size); err != nil {
+			if err := d.admit(ctx, g, need); err != nil {
 				return err
 			}
 			return d.create(ctx, name, size)
@@ -40,6 +48,32 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 			return storage.Volume{}, err
 		}
 		return d.made(ctx, name, size)
+	})
+}
+
+func (d *Driver) allocateThick(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
+	g, err := d.look(ctx)
+	if err != nil {
+		return storage.Volume{}, err
+	}
+	if a.Name != "" && g.taken(a.Name) {
+		return storage.Volume{}, model.Errorf(storage.ErrExists, "volume %s already exists", d.id(a.Name))
+	}
+	size, written := storage.RoundUp(a.Size, g.extent), int64(0)
+	if a.Mirrored && a.Unreadable {
+		written = a.Size
+	}
+	if err := d.fits(g, size); err != nil {
+		if !d.tidy(ctx, g) {
+			return storage.Volume{}, err
+		}
+		return d.allocateThick(ctx, a)
+	}
+	return d.make(ctx, a, size, func(part string) error {
+		if err := d.create(ctx, part, size); err != nil {
+			return err
+		}
+		return d.zeroFrom(ctx, part, written, size)
 	})
 }
 
@@ -63,16 +97,17 @@ func (d *Driver) create(ctx context.Context, name string, size int64) error {
 
 func inBytes(size int64) string { return fmt.Sprintf("%db", size) }
 
-// tidy removes what the dead left.
-func (d *Driver) tidy(ctx context.Context, g group) {
+// tidy removes what dead processes left, and reports whether that freed any space.
+func (d *Driver) tidy(ctx context.Context, g group) (freed bool) {
 	for _, v := range g.volumes {
-		if storage.IsLeft(v.Name) {
-			_ = d.clear(ctx, v.Name) // a program that it started may still be at work
+		if storage.IsLeft(v.Name) && d.remove(context.WithoutCancel(ctx), v.Name) == nil { // qemu-img may still use it
+			freed = true
 		}
 		if d.isDoomed(v) {
 			go d.wipe(context.WithoutCancel(ctx), v) // it returns at once if somebody is at it
 		}
 	}
+	return freed
 }
 
 func (d *Driver) fits(g group, need int64) error {
@@ -196,7 +231,7 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 				return storage.Volume{}, d.translate(err)
 			}
 		}
-		if err := d.fits(g, need); err != nil {
+		if err := d.admit(ctx, g, need); err != nil {
 			return storage.Volume{}, err
 		}
 		return d.make(ctx, a, size, func(part string) error { return d.fill(ctx, part, size, src) })
@@ -212,6 +247,8 @@ func (d *Driver) fill(ctx context.Context, part string, size int64, src storage.
 	options := []string{option, "-n", "-O", "raw"}
 	if d.cfg.ThinPool != "" {
 		options = append(options, "--target-is-zero")
+	} else if err := d.zeroFrom(ctx, part, src.Size, size); err != nil {
+		return err
 	}
 	return d.translate(storage.Convert(ctx, progress, src, d.path(part), []string{d.path(part)}, options...))
 }
@@ -227,7 +264,15 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 			v = s
 		}
 		path, err := d.activate(ctx, v)
-		return storage.Source{File: path, Format: storage.Raw, Size: v.Size}, err
+		src := storage.Source{File: path, Format: storage.Raw, Size: v.Size}
+		if err == nil && v.Pool != "" && !v.active() { // LVM reports the usage only of active volumes
+			g, err = d.look(ctx)
+			v, _ = g.find(v.Name)
+		}
+		if v.Pool != "" {
+			src.Used = max(1, min(v.Size, v.used()+v.Size/10000)) // LVM rounds to a hundredth of a percent
+		}
+		return src, err
 	})
 	return src, func() {}, err // a snapshot stays active until the node starts anew, which costs nothing
 }
@@ -253,7 +298,13 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		if size == v.Size {
 			return none, nil
 		}
-		if err := d.fits(g, size-v.Size); err != nil {
+		if d.cfg.ThinPool == "" {
+			if err := d.fits(g, size-v.Size); err != nil {
+				return none, err
+			}
+			return none, d.growZeroed(ctx, v, size)
+		}
+		if err := d.admit(ctx, g, storage.ThinNeed(size)); err != nil {
 			return none, err
 		}
 		return none, d.grow(ctx, v.Name, size)

@@ -36,6 +36,7 @@ type group struct {
 	capacity storage.Capacity
 	extent   int64           // what sizes are multiples of
 	metadata float64         // how full the thin pool's metadata is, in percent
+	dirty    bool            // the thin pool does not zero the blocks that it hands out
 	volumes  []logical       // those of the storage, also snapshots and what is being made, in the order in which they were made
 	names    map[string]bool // of all that is in the volume group
 }
@@ -46,6 +47,7 @@ type logical struct {
 	Size     int64   `json:"lv_size,string"`
 	Active   string  `json:"lv_active"`
 	Mode     string  `json:"lv_permissions"`
+	Flags    string  `json:"lv_attr"`
 	Layout   string  `json:"lv_layout"`
 	Pool     string  `json:"pool_lv"`
 	Origin   string  `json:"origin"`
@@ -53,7 +55,7 @@ type logical struct {
 	Metadata percent `json:"metadata_percent"`
 }
 
-const logicalFields = "lv_name,lv_size,lv_active,lv_permissions,lv_layout,pool_lv,origin,data_percent,metadata_percent"
+const logicalFields = "lv_name,lv_size,lv_active,lv_permissions,lv_attr,lv_layout,pool_lv,origin,data_percent,metadata_percent"
 
 // percent is a number that LVM leaves out where there is none.
 type percent float64
@@ -134,6 +136,7 @@ func (d *Driver) look(ctx context.Context) (group, error) {
 			d.cfg.Name, d.cfg.Group, d.cfg.ThinPool, d.cfg.ThinPool, d.cfg.Group)
 	}
 	pool := all[i]
+	g.dirty = len(pool.Flags) > zeroFlag && pool.Flags[zeroFlag] != 'z'
 	used := pool.Data.of(pool.Size)
 	g.capacity, g.metadata = storage.Capacity{Total: pool.Size, Used: used, Available: pool.Size - used}, float64(pool.Metadata)
 	return g, nil

@@ -27,7 +27,7 @@ type Config struct {
 	Node string
 	// ThinPool is the thin pool in it that has the volumes. "" makes volumes that have all their space from the beginning, and no snapshots.
 	ThinPool string
-	// SafeRemove overwrites what a volume had with zeroes before others get its space. A thin pool does not need it: it hands out zeroes.
+	// SafeRemove overwrites what a volume had with zeroes before its space is freed. It does not apply to a thin pool.
 	SafeRemove bool
 	// Content lists what may be kept here, "images" among it for disks. nil allows images.
 	Content []string
@@ -35,8 +35,8 @@ type Config struct {
 	Waits *storage.Waits
 }
 
-// Driver implements storage.Driver for volumes that have all their space. Such a volume begins with whatever lay there before, unless that was a volume that
-// was removed with SafeRemove. It is safe for concurrent use, also with other drivers of the same volume group on this node.
+// Driver implements storage.Driver for volumes that have all their space. They are zeroed when they are created or
+// enlarged. It is safe for concurrent use, also with other drivers of the same volume group on this node.
 type Driver struct {
 	cfg    Config
 	naming chan struct{} // is full while a volume gets its number

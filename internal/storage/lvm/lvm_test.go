@@ -39,6 +39,7 @@ func suite(thinPool string) storagetest.Setup {
 		Formats:  []storage.Format{storage.Raw},
 		Flat:     true,
 		Parallel: true,
+		Thick:    thinPool == "",
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
 			cfg := lvm.Config{Group: group(t), ThinPool: thinPool}
 			return open(t, cfg), open(t, cfg) // as two processes of a node have it

@@ -10,7 +10,6 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
-	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -205,31 +204,17 @@ func (r *arrival) resize(ctx context.Context, size int64) error {
 	case made > 0:
 		return r.d.grow(ctx, r.part, size)
 	}
-	if err := r.d.fits(g, size); err != nil {
+	need := size
+	if r.d.cfg.ThinPool != "" {
+		need = storage.ThinNeed(size)
+	}
+	if err := r.d.admit(ctx, g, need); err != nil {
 		return err
 	}
 	if err := r.d.create(ctx, r.part, size); err != nil || r.d.cfg.ThinPool != "" {
 		return err
 	}
-	f, err := os.OpenFile(r.d.path(r.part), os.O_WRONLY, 0)
-	if err != nil {
-		return r.d.translate(err)
-	}
-	defer f.Close()
-	return r.d.translate(zero(ctx, f, size))
-}
-
-// zero overwrites a device with zeroes.
-func zero(ctx context.Context, f *os.File, size int64) error {
-	for at := int64(0); at < size; at += wipeStep {
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if err := sys.ZeroRange(f, at, min(wipeStep, size-at)); err != nil {
-			return err
-		}
-	}
-	return f.Sync()
+	return r.d.zeroFrom(ctx, r.part, 0, size)
 }
 
 // read writes the pieces of one image.

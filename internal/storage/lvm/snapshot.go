@@ -187,7 +187,7 @@ func (d Thin) Clone(ctx context.Context, volid string, a storage.Allocation) (st
 			return storage.Volume{}, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(base.Size), units.FormatBytes(a.Size))
 		}
 		size := max(storage.RoundUp(a.Size, g.extent), base.Size)
-		if err := d.fits(g, size-base.Size); err != nil {
+		if err := d.admit(ctx, g, min(size-base.Size, storage.ThinNeed(size))); err != nil {
 			return storage.Volume{}, err
 		}
 		v, err := d.make(ctx, a, size, func(part string) error {

@@ -6,6 +6,7 @@ import (
 	"regexp"
 
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // wipeStep is how much is overwritten at once: the kernel does not let go of the device meanwhile.
@@ -40,7 +41,7 @@ func (d *Driver) wipe(ctx context.Context, v logical) {
 	if err != nil {
 		return
 	}
-	err = zero(ctx, f, v.Size)
+	err = zero(storage.WithProgress(ctx, func(int64, int64) {}), f, 0, v.Size) // the caller's task has moved on
 	f.Close()
 	if err == nil {
 		_ = d.remove(ctx, v.Name)

@@ -77,7 +77,9 @@ func NewDirect(cfg Config) (*Direct, error) {
 		return nil, model.Invalidf("server", "storage %s uses QEMU's built-in NFS client, and QEMU is not allowed to resolve host names: use the "+
 			"IPv4 address of %s, or set `client kernel` if all nodes can mount the export", cfg.Name, cfg.Server)
 	}
-	layout, err := dir.NewLayout(dir.Config{Name: cfg.Name, Path: root, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content})
+	layout, err := dir.NewLayout(dir.Config{
+		Name: cfg.Name, Path: root, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content, Options: cfg.Files,
+	})
 	return &Direct{cfg, layout}, err
 }
 

@@ -36,7 +36,7 @@ func (d *Direct) Resize(ctx context.Context, volid string, size int64, open bool
 		err = model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(v.Size))
 	}
 	if err == nil {
-		err = d.fits(ctx, size-v.Size)
+		err = d.fits(ctx, min(size-v.Size, storage.ThinNeed(size)))
 	}
 	if err != nil || open || size == v.Size {
 		return err

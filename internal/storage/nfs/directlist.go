@@ -18,12 +18,12 @@ import (
 func (d *Direct) List(ctx context.Context) (all []storage.Volume, err error) {
 	err = d.with(ctx, func(f *nfs3.FS) error {
 		all, err = d.disks(ctx, f)
-		for _, files := range []struct{ dir, content string }{{"/template/iso", storage.ISO}, {"/import", storage.Import}} {
+		for _, content := range []string{storage.ISO, storage.Import} {
 			if err != nil {
 				break
 			}
 			var more []storage.Volume
-			more, err = d.listIn(ctx, f, files.dir, files.content+"/")
+			more, err = d.listIn(ctx, f, on(d.layout.ContentDir(content)), content+"/")
 			all = append(all, more...)
 		}
 		return err

@@ -31,7 +31,7 @@ const clearing = 3 * time.Second
 
 func partName() string { return partPrefix + rand.Text() }
 
-// Allocate makes an empty volume. One larger than the free space is refused, although images are sparse.
+// Allocate makes an empty volume. It is sparse, and may be larger than the free space.
 func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
 	a, err := d.layout.Wanted(a)
 	if err != nil {
@@ -41,7 +41,7 @@ func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		return storage.Volume{}, storage.BadSize(a.Size)
 	}
 	a.Size = storage.RoundUp(a.Size, sizeUnit)
-	if err := d.fits(ctx, a.Size); err != nil {
+	if err := d.fits(ctx, a.ThinNeed()); err != nil {
 		return storage.Volume{}, err
 	}
 	return d.make(ctx, a, func(part string) error {

@@ -38,6 +38,8 @@ type Config struct {
 	Waits   *storage.Waits // as in package dir
 	// Notes is a directory that a boot empties; there stands what this package has mounted. "": nothing is ever unmounted.
 	Notes string
+	// Files are passed to package dir. QEMU's built-in client does not preallocate.
+	Files dir.Options
 }
 
 // Driver implements storage.Driver and all abilities of package dir. It has no state but its Config: whether the export is mounted is
@@ -69,6 +71,7 @@ func New(cfg Config) (*Driver, error) {
 	cfg.Path = cmp.Or(cfg.Path, "/mnt/pve/"+cfg.Name)
 	files, err := dir.New(dir.Config{
 		Name: cfg.Name, Path: cfg.Path, Mountpoint: cfg.Path, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content, Waits: cfg.Waits,
+		Options: cfg.Files,
 	})
 	if err != nil {
 		return nil, err

@@ -58,14 +58,14 @@ func (d *Driver) wanted(a storage.Allocation) (storage.Allocation, error) {
 	return a, err
 }
 
-// Allocate makes an empty volume. Images take room only as they are written, so volumes that fit one by one may still fill the pool together.
+// Allocate makes an empty volume. Images take room only as they are written, so one may be larger than the free space.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
 	a, err := d.wanted(a)
 	if err == nil && a.Size == 0 {
 		err = storage.BadSize(a.Size)
 	}
 	if err == nil {
-		err = d.fits(ctx, a.Size)
+		err = d.fits(ctx, a.ThinNeed())
 	}
 	if err != nil {
 		return storage.Volume{}, err

@@ -39,7 +39,7 @@ func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Read
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if err := d.fits(ctx, a.Size); err != nil {
+	if err := d.fits(ctx, a.ThinNeed()); err != nil {
 		return storage.Volume{}, err
 	}
 	return d.make(ctx, a, func(part image) error {

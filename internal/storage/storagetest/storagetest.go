@@ -45,6 +45,8 @@ type Setup struct {
 	Deactivate func(path string) error
 	// Parallel: storages that New has made do not disturb one another.
 	Parallel bool
+	// Thick says that volumes reserve their space.
+	Thick bool
 }
 
 func (s Setup) formats() []storage.Format {
@@ -83,7 +85,8 @@ func Run(t *testing.T, s Setup) {
 		{"AnImportHasTheContentOfTheFile", importing},
 		{"AnImportMayGrowAndNotShrink", importSize},
 		{"AGuestCanUseTheWholeOfAnOddSize", oddSizes},
-		{"AVolumeLargerThanTheStorageIsRefused", tooLarge},
+		{"AVolumeLargerThanAnyStorageIsRefused", tooLarge},
+		{"OnlyAThinVolumeMayExceedTheFreeSpace", overcommit},
 		{"AnImportThatFillsTheStorageLeavesNothing", importFull},
 		{"CapacityAddsUp", capacity},
 		{"AStorageThatIsNotThereIsUnavailable", gone},
@@ -481,6 +484,32 @@ func tooLarge(t *testing.T, s Setup) {
 	}
 	if ids := list(t, d); len(ids) != 0 {
 		t.Errorf("left behind: %v", ids)
+	}
+}
+
+func overcommit(t *testing.T, s Setup) {
+	d := first(t, s)
+	c, err := d.Capacity(t.Context())
+	noError(t, err)
+	size := storage.RoundUp(c.Available, units.GiB) + 4*units.GiB
+	for _, f := range s.formats() {
+		a := storage.Allocation{VMID: guest, Format: f, Size: size}
+		v, err := d.Allocate(t.Context(), a)
+		if s.Thick {
+			wantErr(t, string(f), err, storage.ErrNoSpace)
+			continue
+		}
+		noError(t, err)
+		if r, ok := d.(storage.Resizer); ok {
+			noError(t, r.Resize(t.Context(), v.ID, 2*size, false))
+			if got := sizeOf(t, d, v.ID); got != 2*size {
+				t.Errorf("%s has %d bytes, want %d", v.ID, got, 2*size)
+			}
+		}
+		noError(t, d.Delete(t.Context(), v.ID))
+		a.Data = size
+		_, err = d.Allocate(t.Context(), a)
+		wantErr(t, "a volume for more data than fits", err, storage.ErrNoSpace)
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Allocate implements storage.Driver. What could never be filled is refused (ErrNoSpace), also where volumes are sparse.
+// Allocate implements storage.Driver. A sparse volume may be larger than the free space.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
 	if err := d.wanted(a); err != nil {
 		return storage.Volume{}, err
@@ -25,7 +25,11 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	return within(ctx, d, func() (storage.Volume, error) {
 		// Whatever the layout: a guest can use the whole.
 		a.Size = storage.RoundUp(a.Size, units.MiB)
-		return d.make(ctx, a, a.Size, func(part string) error { return d.create(ctx, part, a.Size) })
+		l, err := d.system(ctx)
+		if err != nil {
+			return storage.Volume{}, err
+		}
+		return d.make(ctx, a, max(a.Data, d.need(l, a.Size, a.Size)), func(part string) error { return d.create(ctx, part, a.Size) })
 	})
 }
 
@@ -122,6 +126,14 @@ func (d *Driver) prepare(ctx context.Context, need int64) error {
 		}
 	}
 	return d.fits(need, all[0])
+}
+
+// need is the free space for giving a volume a size, of which added bytes are new. Only a zvol can reserve space.
+func (d *Driver) need(l layout, size, added int64) int64 {
+	if _, zvol := l.(zvols); zvol && !d.cfg.Sparse {
+		return added
+	}
+	return min(added, storage.ThinNeed(size))
 }
 
 func (d *Driver) fits(need int64, pool dataset) error {

@@ -3,6 +3,7 @@ package zfs
 import (
 	"context"
 	"errors"
+	"strconv"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -81,7 +82,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		if err := d.seal(ctx, base); err != nil {
 			return storage.Volume{}, err
 		}
-		return d.make(ctx, a, a.Size-x.size, func(part string) error {
+		return d.make(ctx, a, d.need(d.layoutOf(x), a.Size, a.Size-x.size), func(part string) error {
 			l := d.layoutOf(x)
 			if err := l.clone(ctx, base+"@"+baseSnap, part); err != nil {
 				return err
@@ -126,6 +127,9 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 			err = errors.Join(err, d.clear(ctx, r.part))
 		}
 		r.Source = storage.Source{File: path, Format: storage.Raw, Size: x.size}
+		if err == nil && x.zvol {
+			r.Used = d.dataOf(ctx, x)
+		}
 		return r, err
 	})
 	if err != nil {
@@ -157,4 +161,14 @@ func (d *Driver) cloneToRead(ctx context.Context, x dataset, snapshot string) (p
 		return "", clone, errors.Join(err, d.clear(ctx, part))
 	}
 	return part, clone, nil
+}
+
+// dataOf is how many bytes of data a zvol has without compression, or 0 if ZFS does not say.
+func (d *Driver) dataOf(ctx context.Context, x dataset) int64 {
+	out, err := d.zfs(ctx, "get", "-Hp", "-o", "value", "logicalreferenced", x.name)
+	if err != nil {
+		return 0
+	}
+	n, _ := strconv.ParseInt(strings.TrimSpace(string(out)), 10, 64)
+	return min(n, x.size)
 }

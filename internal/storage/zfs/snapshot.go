@@ -206,7 +206,7 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		if size == x.size {
 			return nil
 		}
-		if err := d.fits(size-x.size, x); err != nil {
+		if err := d.fits(d.need(l, size, size-x.size), x); err != nil {
 			return err
 		}
 		return l.grow(ctx, x, size)

@@ -1,0 +1,75 @@
+package dir
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Options are the settings that directory and NFS storages share. The zero value has the defaults.
+type Options struct {
+	// Format is the default format of new volumes; "" is raw.
+	Format storage.Format
+	// Preallocation is qemu-img's mode for new volumes; "" is off.
+	Preallocation string
+	// ISODir, ImportDir and SnippetDir are clean paths below the storage; "" is the default.
+	ISODir, ImportDir, SnippetDir string
+}
+
+// Creation says which directories a node creates when it first uses a storage. It never does so again: a directory
+// that is missing later is probably on a disk that is not mounted, and new disks must not land below the mount point.
+type Creation struct {
+	// Record is a file of the node that says that it has seen the directory. Without one, nothing is created.
+	Record string
+	// Base creates the storage's own directory, and Subdirs those of its content types.
+	Base, Subdirs bool
+}
+
+// contentDir is the directory for a content type.
+func (d *Driver) contentDir(content string) string {
+	dir := content
+	switch content {
+	case storage.ISO:
+		dir = cmp.Or(d.cfg.ISODir, "template/iso")
+	case storage.Import:
+		dir = cmp.Or(d.cfg.ImportDir, dir)
+	case storage.Snippets:
+		dir = cmp.Or(d.cfg.SnippetDir, dir)
+	}
+	return filepath.Join(d.cfg.Path, dir)
+}
+
+// ContentDir is the directory for a content type.
+func (l Layout) ContentDir(content string) string { return l.d.contentDir(content) }
+
+// firstUse carries out Config.Create. It leaves a missing directory for the caller to report.
+func (d *Driver) firstUse() error {
+	c := d.cfg.Create
+	if c.Record == "" || exists(c.Record) {
+		return nil
+	}
+	_, err := os.Stat(d.cfg.Path)
+	if errors.Is(err, fs.ErrNotExist) && c.Base {
+		if err = os.MkdirAll(d.cfg.Path, 0o755); err != nil {
+			return err
+		}
+	}
+	if err != nil {
+		return nil //nolint:nilerr // see above
+	}
+	// Neither failure makes the storage unusable: it may be read-only, and the node's own disk may be full.
+	for _, content := range []string{storage.Images, storage.ISO, storage.Import, storage.Snippets} {
+		if c.Subdirs && slices.Contains(d.cfg.Content, content) {
+			_ = os.MkdirAll(d.contentDir(content), 0o755)
+		}
+	}
+	if os.MkdirAll(filepath.Dir(c.Record), 0o700) == nil {
+		_ = os.WriteFile(c.Record, nil, 0o600)
+	}
+	return nil
+}

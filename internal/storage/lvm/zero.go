@@ -1,0 +1,98 @@
+package lvm
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// This file keeps what deleted volumes left in their extents out of new ones.
+
+// zeroFlag is the place in lv_attr that is 'z' for a thin pool that zeroes new blocks.
+const zeroFlag = 7
+
+// admit is fits before a volume is created or enlarged. It also turns on zeroing in a thin pool: without it, a guest
+// that writes a part of a block can read what another volume left in the rest.
+func (d *Driver) admit(ctx context.Context, g group, need int64) error {
+	if err := d.fits(g, need); err != nil || !g.dirty {
+		return err
+	}
+	err := d.lvm(ctx, "lvchange", "--zero", "y", d.full(d.cfg.ThinPool))
+	if err == nil {
+		return nil
+	}
+	if now, again := d.look(ctx); again == nil && !now.dirty { // LVM fails if another call was faster
+		return nil
+	}
+	return err
+}
+
+// zeroFrom zeroes a thick volume from an offset, or a little before it, to its end.
+func (d *Driver) zeroFrom(ctx context.Context, name string, from, size int64) error {
+	if from >= size {
+		return nil
+	}
+	f, err := os.OpenFile(d.path(name), os.O_WRONLY, 0)
+	if err != nil {
+		return d.translate(err)
+	}
+	defer f.Close()
+	const sector = 4 * units.KiB // the largest in use
+	return d.translate(zero(ctx, f, from/sector*sector, size))
+}
+
+// zero overwrites a range of a device with zeroes.
+func zero(ctx context.Context, f *os.File, from, to int64) error {
+	for at := from; at < to; at += wipeStep {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		n := min(wipeStep, to-at)
+		if err := sys.ZeroRange(f, at, n); err != nil {
+			return err
+		}
+		storage.Progress(ctx, at+n-from, to-from)
+	}
+	return f.Sync()
+}
+
+// growZeroed enlarges a thick volume. The new extents are zeroed as a temporary volume and then handed over, so the
+// volume never contains old data, not even after a crash.
+func (d *Driver) growZeroed(ctx context.Context, v logical, size int64) error {
+	for attempt := 1; ; attempt++ {
+		extents, err := d.zeroedExtents(ctx, size-v.Size)
+		if err != nil {
+			return err
+		}
+		err = d.lvm(ctx, append([]string{"lvextend", "--yes", "--size", inBytes(size), d.full(v.Name)}, extents...)...)
+		if attempt == 3 || !errors.Is(err, storage.ErrNoSpace) { // a new volume may have taken the extents
+			return err
+		}
+	}
+}
+
+// zeroedExtents zeroes free extents and returns them as "PV:FIRST-LAST".
+func (d *Driver) zeroedExtents(ctx context.Context, size int64) ([]string, error) {
+	part, err := storage.PassingName()
+	if err != nil {
+		return nil, d.translate(err)
+	}
+	if err := d.create(ctx, part, size); err != nil {
+		return nil, err
+	}
+	var out bytes.Buffer
+	if err = d.zeroFrom(ctx, part, 0, size); err == nil {
+		err = d.translate(storage.Run(ctx, nil, &out, "lvs", "--noheadings", "-o", "seg_pe_ranges", d.full(part)))
+	}
+	extents := strings.Fields(out.String())
+	if err == nil && len(extents) == 0 { // lvextend would then choose any
+		err = d.translate(errors.New("`lvs` reports no extents for " + part))
+	}
+	return extents, errors.Join(err, d.clear(ctx, part))
+}
