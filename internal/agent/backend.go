@@ -105,9 +105,11 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			Files: m.Guests, Processes: m.Processes, LeaveStopped: m.Power.LeaveStopped, Log: m.Log,
 		}),
 
-		Storages:     m.Storages,
-		Appliances:   m.Storages,
-		Files:        storages.NewFiles(storages.FilesDeps{Storages: m.Storages, Tasks: a.Tasks}),
+		Storages:   m.Storages,
+		Appliances: m.Storages,
+		Files: storages.NewFiles(storages.FilesDeps{
+			Storages: m.Storages, Tasks: a.Tasks, Peers: m.Peers, CopyAttached: m.Disks.CopyAttached,
+		}),
 		Ceph:         m.Ceph,
 		CephNode:     m.Ceph,
 		Replications: m.Replication,
@@ -182,6 +184,7 @@ func (m *Member) registerPeers() {
 	m.Addresses.Register(m.Peers)
 	m.Replicas.Register(m.Peers)
 	m.ConfigFiles.Register(m.Peers)
+	m.Storages.Register(m.Peers)
 }
 
 // errRestart makes [Run] start the agent again in the same process.

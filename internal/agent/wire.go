@@ -88,7 +88,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	m.Peers = peer.New(peer.Deps{Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, TLS: m.client})
 	m.Storages = storages.New(storages.Deps{
 		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
-		Profile: times, Mounts: a.Opts.Paths.Mounts(),
+		Profile: times, Mounts: a.Opts.Paths.Mounts(), Seen: filepath.Join(a.Opts.Paths.State, "directories"),
 		Admit: func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
 	})
 	m.ActiveSyncs = new(replication.ActiveSyncs)

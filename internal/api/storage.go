@@ -41,7 +41,7 @@ type Storages interface {
 	ListStorages(ctx context.Context) ([]StorageInfo, error)
 	// AddStorage takes the keys of storage.cfg: type, path, shared, content, late-writes.
 	AddStorage(ctx context.Context, name string, params map[string]string) error
-	// ChangeStorage changes what concerns new volumes at any time, and the rest while no guest has a disk there. ErrNotFound, ErrBusy, ErrConflict.
+	// ChangeStorage refuses a change that would harm a guest that uses the storage. ErrNotFound, ErrBusy, ErrConflict.
 	ChangeStorage(ctx context.Context, name string, c StorageChange) error
 	RemoveStorage(ctx context.Context, name string) error
 	Content(ctx context.Context, name string) ([]storage.Volume, error)
@@ -62,6 +62,15 @@ type StorageFiles interface {
 	Download(ctx context.Context, name string, f storage.File, sum Checksum, from Source) (upid string, err error)
 	// AskSource says what a server tells of a file.
 	AskSource(ctx context.Context, from Source) (SourceInfo, error)
+	// CopyVolume begins a task that copies a disk volume. ErrNotFound,
+	// ErrExists, ErrInvalid.
+	CopyVolume(ctx context.Context, c VolumeCopy) (upid string, err error)
+}
+
+// VolumeCopy asks for a copy of a volume. Volume and Target are volume IDs.
+type VolumeCopy struct {
+	Volume, Target string
+	TargetNode     string // "" is the node of the source
 }
 
 // Checksum is what a file must have; the zero value asks for none.

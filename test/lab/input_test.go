@@ -47,7 +47,7 @@ func (r *room) prepareInput() {
 	r.hold("n2", "/srv/nas/images/117/vm-117-disk-0.qcow2")
 
 	r.Shell("n1", "mkdir -p /srv/small && mount -t tmpfs -o size=4m tmpfs /srv/small")
-	r.Must("n1", "storage add dir small --path /srv/small")
+	r.Must("n1", "storage add dir small --path /srv/small --preallocation falloc")
 	r.Shell("n1", "head -c 16M /dev/urandom > /srv/nas/noise.raw")
 }
 
@@ -193,7 +193,7 @@ func badInput() []struct {
 		say("ha set vm:101 --state stopped", "101"),
 		say("ha remove vm:101", "101"),
 		say("storage add dir nas --path /srv/nas", "nas", "already defined"),
-		say("storage add dir none --path /srv/none", "/srv/none"),
+		say("storage add dir none --path /proc/none", "/proc/none"),
 		say("storage add dir none --path srv", "path"),
 		say("storage add dir No_Name! --path /srv/nas", "No_Name!"),
 		say("storage remove none", "none", none),

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -63,7 +64,7 @@ func (s *Store) Txn(ctx context.Context, t store.Txn) (int64, error) {
 	s.mu.Lock()
 	before := s.beforeTxn
 	s.mu.Unlock()
-	if before != nil {
+	if holds := len(t.Then) == 1 && strings.HasPrefix(t.Then[0].Key, model.StorageUsePrefix); before != nil && !holds {
 		if err := before(t); err != nil {
 			return 0, err
 		}
@@ -71,6 +72,7 @@ func (s *Store) Txn(ctx context.Context, t store.Txn) (int64, error) {
 	return s.Store.Txn(ctx, t)
 }
 
+// OnTxn has f see each transaction first, except those that only hold or release storages.
 func (s *Store) OnTxn(f func(store.Txn) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -52,18 +52,23 @@ func findDisk(conf *pveconf.Guest, key string) (disk, error) {
 
 // sizeNow is a volume's size as its storage says.
 func (s *Service) sizeNow(ctx context.Context, volume string) (int64, error) {
-	var size int64
-	err := on(s, volume, "be inspected", func(c storage.Copier) error {
+	src, err := s.sourceNow(ctx, volume)
+	return src.Size, err
+}
+
+// sourceNow describes a volume. Only the sizes remain valid.
+func (s *Service) sourceNow(ctx context.Context, volume string) (now storage.Source, err error) {
+	err = on(s, volume, "be inspected", func(c storage.Copier) error {
 		ctx, cancel := context.WithTimeout(ctx, quick)
 		defer cancel()
 		src, release, err := c.Source(ctx, volume, "")
 		if err == nil {
-			size = src.Size
+			now = src
 			release()
 		}
 		return err
 	})
-	return size, err
+	return now, err
 }
 
 // CheckResize says at once what speaks against another size, and which one it would be.
@@ -148,7 +153,7 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 		}
 		node = machine{p}.nodeOf(volume)
 	}
-	ctx, cancel := context.WithTimeout(ctx, snapTimeout)
+	ctx, cancel := storage.WhileAdvancing(ctx, snapTimeout)
 	defer cancel()
 	err := on(s, volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, node != "") })
 	if err != nil || node == "" {

@@ -70,8 +70,8 @@ func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Gu
 	}
 	// As much as Proxmox VE takes: what is written again while it is saved, and the devices.
 	size := 2*p.Spec().MemoryMiB*units.MiB + 500*units.MiB
-	a := storage.Allocation{VMID: id, Name: memoryName(id, name), Format: storage.Raw, Size: size}
-	actx, cancel := context.WithTimeout(ctx, quick)
+	a := storage.Allocation{VMID: id, Name: memoryName(id, name), Format: storage.Raw, Size: size, Data: p.Spec().MemoryMiB * units.MiB}
+	actx, cancel := storage.WhileAdvancing(ctx, quick)
 	defer cancel()
 	v, err := drv.Allocate(actx, a)
 	if err != nil {

@@ -128,30 +128,36 @@ func travels(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.Stor
 	if err := ownStorage(set, out.Storage, d.ID); err != nil {
 		return out, err
 	}
-	var err error
-	out.Size, err = lengthOf(ctx, d, set)
+	src, err := sourceOf(ctx, d, set)
+	out.Size, out.Used, out.Discard = src.Size, min(src.Used, src.Size), d.Discard
 	return out, err
 }
 
 // lengthOf is how long the volume of a disk is, in bytes.
 func lengthOf(ctx context.Context, d qemu.Disk, set storages.Set) (int64, error) {
+	src, err := sourceOf(ctx, d, set)
+	return src.Size, err
+}
+
+// sourceOf describes the volume of a disk. Only the sizes remain valid.
+func sourceOf(ctx context.Context, d qemu.Disk, set storages.Set) (src storage.Source, err error) {
 	name, _ := state.VolumeStorage(d.Volume)
 	drv, err := set.Driver(name)
 	if err != nil {
-		return 0, err
+		return src, err
 	}
 	from, ok := drv.(storage.Copier)
 	if !ok {
-		return 0, model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be copied; move %s to another storage first", name, d.ID)
+		return src, model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be copied; move %s to another storage first", name, d.ID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	src, release, err := from.Source(ctx, d.Volume, "")
 	if err != nil {
-		return 0, err
+		return src, err
 	}
 	release()
-	return src.Size, nil
+	return src, nil
 }
 
 // asLong has a guest that arrives see no more of its new volumes than it had at the source: QEMU copies only to a disk of the same length, and LVM makes whole extents. From its next
@@ -251,6 +257,12 @@ func (a *Target) allocateOne(ctx context.Context, id model.VMID, d move.Disk, se
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	want := storage.Allocation{VMID: id, Format: storage.FormatOn(drv, storage.Format(d.Format)), Size: d.Size}
+	if !d.Medium && !d.State { // after a failure or a crash, the volume is deleted as a leftover
+		want.Data, want.Mirrored, want.Unreadable = d.Used, true, true
+		if want.Format != storage.QCOW2 && !d.Discard { // QEMU allocates the zeroes too
+			want.Data = d.Size
+		}
+	}
 	if d.Medium { // a cloud-init drive, whose name says that it is one
 		want.Name = qemuvm.CloudInitVolume(id, want.Format).Name
 		if err := qemuvm.DropCloudInit(ctx, id, drv); err != nil {

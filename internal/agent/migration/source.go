@@ -202,6 +202,15 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		if err := first(ctx, t); err != nil {
 			return err
 		}
+		var targets []string
+		for _, x := range along {
+			targets = append(targets, x.Storage)
+		}
+		release, err := d.Storages.Hold(ctx, "migration of guest "+id.String(), targets...)
+		if err != nil {
+			return err
+		}
+		defer release()
 		f, err := d.stillAlong(ctx, f, p, r.TargetStorage, along)
 		switch {
 		case err != nil:

@@ -24,6 +24,10 @@ type Disk struct {
 	Storage string `json:"storage"`
 	Format  string `json:"format"`
 	Size    int64  `json:"size"` // bytes
+	// Used is how many bytes of data the disk has; 0 if that is unknown.
+	Used int64 `json:"used,omitempty"`
+	// Discard says that the target's QEMU turns the zeroes that it receives into holes.
+	Discard bool `json:"discard,omitempty"`
 	// Since names what the target has of the disk already: its content at a moment after [NoteWrites]. "" is nothing.
 	Since string `json:"since,omitempty"`
 	// Medium: the guest only reads it. The target makes one with the content that comes with the request, and QEMU copies nothing.

@@ -267,6 +267,11 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 	for _, key := range pveconf.Unsupported(plan.Config) {
 		t.Logf("NOTE: %s is stored but has no effect in this version", key)
 	}
+	release, err := c.hold(ctx, "creation of guest "+id.String(), plan.volumes)
+	if err != nil {
+		return err
+	}
+	defer release()
 	var made []storage.Volume
 	defer func() {
 		var keep *keepVolumes
@@ -356,9 +361,18 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string,
 		defer cancel()
 		return drv.Import(ctx, v.alloc, v.file)
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
+	ctx, cancel := storage.WhileAdvancing(ctx, c.Storages.Timeout())
 	defer cancel()
 	return drv.Allocate(ctx, v.alloc)
+}
+
+// hold keeps the storages of new volumes configured until release is called.
+func (c *Creator) hold(ctx context.Context, what string, volumes []newVolume) (release func(), err error) {
+	var names []string
+	for _, v := range volumes {
+		names = append(names, v.storage)
+	}
+	return c.Storages.Hold(ctx, what, names...)
 }
 
 func (c *Creator) deleteVolumes(ctx context.Context, vols []storage.Volume) {

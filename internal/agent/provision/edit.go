@@ -82,6 +82,11 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	if err != nil {
 		return err
 	}
+	release, err := x.Creator.hold(ctx, "creation of a disk for guest "+id.String(), volumes)
+	if err != nil {
+		return err
+	}
+	defer release()
 	made, err := x.makeVolumes(ctx, volumes, &e, logf)
 	if err != nil {
 		return err

@@ -3,7 +3,6 @@ package storages
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -12,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/storage"
 )
 
 // ChangeStorage implements api.Storages.
@@ -33,11 +31,11 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 	if err != nil {
 		return err
 	}
-	if err := s.mayMove(ctx, old, next); err != nil { // before anything is waited for
+	if err := s.mayChange(ctx, old, &next); err != nil { // before anything is waited for
 		return err
 	}
-	if !next.Disable {
-		if err := s.answers(ctx, next, moves(old, next), s.Timeout()); err != nil {
+	if stillUnsupported := old.Unsupported != "" && next.Unsupported != ""; !next.Disable && !stillUnsupported {
+		if err := s.answers(ctx, &old, next, s.Timeout()); err != nil {
 			return err
 		}
 	}
@@ -51,7 +49,7 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 
 // exchange writes what a storage is like from now on.
 func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, digest string) error {
-	err := state.EditFile(ctx, s.Store, "update storage "+old.ID, state.StorageCfgKey, func(file []byte) ([]byte, error) {
+	edit := func(file []byte) ([]byte, error) {
 		if err := pveconf.CheckDigest(file, digest); err != nil {
 			return nil, err
 		}
@@ -69,10 +67,18 @@ func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, diges
 				return nil, err
 			}
 		}
-		if err := s.mayMove(ctx, old, next); err != nil { // a guest may have been made since
+		if err := s.mayChange(ctx, old, &next); err != nil { // a guest may have been made since
 			return nil, err
 		}
 		return pveconf.PrintStorages(slices.Insert(all, i, next))
+	}
+	keys := []string{state.StorageCfgKey}
+	if takesAway(old, &next) {
+		keys = append(keys, s.holdKeys()...)
+	}
+	err := state.EditKeys(ctx, s.Store, "update storage "+old.ID, keys, func(values [][]byte) ([][]byte, error) {
+		file, err := edit(values[0])
+		return append([][]byte{file}, values[1:]...), err
 	})
 	if err != nil {
 		return err
@@ -80,24 +86,13 @@ func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, diges
 	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
 }
 
-// mayMove refuses to have a storage's volumes elsewhere while a guest has one there.
-func (s *Service) mayMove(ctx context.Context, old, next pveconf.Storage) error {
-	if keepsVolumes(old, next) {
-		return nil
-	}
-	if err := s.unused(ctx, old.ID); err != nil {
-		return fmt.Errorf("while a storage has guest disks, you can only add nodes and change content, blocksize, "+
-			"sparse and saferemove: %w", err)
-	}
-	return nil
-}
-
-// keepsVolumes is like sameVolumes, but allows more nodes. An empty list of nodes means all.
+// keepsVolumes is like sameVolumes, but allows more nodes, and enabling the storage. An empty list of nodes means all.
 func keepsVolumes(old, next pveconf.Storage) bool {
 	dropped := func(node string) bool { return !slices.Contains(next.Nodes, node) }
 	if len(next.Nodes) == 0 || len(old.Nodes) > 0 && !slices.ContainsFunc(old.Nodes, dropped) {
 		old.Nodes = next.Nodes
 	}
+	old.Disable = old.Disable && next.Disable
 	return sameVolumes(old, next)
 }
 
@@ -108,7 +103,8 @@ func moves(old, next pveconf.Storage) bool { return !next.Disable && !sameVolume
 func changed(old pveconf.Storage, c api.StorageChange) (pveconf.Storage, error) {
 	sec := old.Section
 	keys := slices.Sorted(maps.Keys(c.Set))
-	if err := pveconf.CheckStorageKeys(old.Type, append(slices.Clone(c.Delete), keys...)); err != nil {
+	unknown := slices.DeleteFunc(slices.Clone(c.Delete), func(k string) bool { _, has := sec.Get(k); return has })
+	if err := pveconf.CheckStorageKeys(old.Type, append(unknown, keys...)); err != nil {
 		return old, err
 	}
 	for _, k := range c.Delete {
@@ -117,7 +113,11 @@ func changed(old pveconf.Storage, c api.StorageChange) (pveconf.Storage, error) 
 		}
 		sec = sec.Without(k)
 	}
-	return pveconf.StorageFromSection(state.WithoutLines(withKeys(sec, keys, c.Set)))
+	sec = state.WithoutLines(withKeys(sec, keys, c.Set))
+	if err := pveconf.CheckStorageValues(sec, keys); err != nil {
+		return old, err
+	}
+	return pveconf.StorageFromSection(sec)
 }
 
 // sameVolumes says whether the disks that are there stay where they are, for the same nodes and under the same protection: whether no more changes than what
@@ -126,45 +126,42 @@ func sameVolumes(old, next pveconf.Storage) bool {
 	if UsesNodeKeys(next) {
 		old.User = next.User
 	}
-	holds := slices.Contains(old.Content, storage.Images)
+	old.Files, old.Mountpoint = next.Files, next.Mountpoint
 	old.Blocksize, old.Sparse, old.SafeRemove, old.Content, old.Section = next.Blocksize, next.Sparse, next.SafeRemove, next.Content, next.Section
-	return reflect.DeepEqual(old, next) && (!holds || slices.Contains(next.Content, storage.Images))
+	return reflect.DeepEqual(old, next)
 }
 
 // ValidateFile refuses to take away a storage on which a guest has a volume, and to change more of it than a command may. One that is new, or changed, must be one that
-// could be added.
+// could be added, unless its type is unsupported: then it stays inactive.
 func (s *Service) ValidateFile(ctx context.Context, old, next []byte) error {
 	all, err := pveconf.ParseStorages(next)
 	if err != nil {
 		return err
 	}
 	before, _ := pveconf.ParseStorages(old) // a file that cannot be read has no storages that anybody uses
-	same := func(a, b pveconf.Storage) bool {
-		return a.ID == b.ID && bytes.Equal(state.SectionText(a.Section), state.SectionText(b.Section))
-	}
 	for i, add := range all {
-		if slices.ContainsFunc(before, func(s pveconf.Storage) bool { return same(s, add) }) {
+		was := find(before, add.ID)
+		if add.Unsupported != "" || was != nil && bytes.Equal(state.SectionText(was.Section), state.SectionText(add.Section)) {
 			continue
 		}
-		stays := slices.ContainsFunc(before, func(was pveconf.Storage) bool { return was.ID == add.ID && !moves(was, add) })
-		if err := s.answers(ctx, add, !stays, s.Timeout()); err != nil {
+		stays := was != nil && !moves(*was, add)
+		if !stays {
+			if err := besideOthers(add, slices.Concat(all[:i], all[i+1:])); err != nil {
+				return err
+			}
+		}
+		if err := s.answers(ctx, was, add, s.Timeout()); err != nil {
 			return err
 		}
 		if stays {
 			continue
-		}
-		if err := besideOthers(add, slices.Concat(all[:i], all[i+1:])); err != nil {
-			return err
 		}
 		if err := s.ownDirectory(ctx, add, all); err != nil {
 			return err
 		}
 	}
 	for _, was := range before {
-		if slices.ContainsFunc(all, func(s pveconf.Storage) bool { return same(s, was) || s.ID == was.ID && keepsVolumes(was, s) }) {
-			continue
-		}
-		if err := s.unused(ctx, was.ID); err != nil {
+		if err := s.mayChange(ctx, was, find(all, was.ID)); err != nil {
 			return err
 		}
 	}

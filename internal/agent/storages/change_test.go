@@ -34,11 +34,9 @@ func TestOfAStorageInUseChangesOnlyWhatNewVolumesAreLike(t *testing.T) {
 	}
 	testutil.WantError(t, change(map[string]string{"content": "imagess"}), model.ErrInvalid, `content: invalid content type "imagess"; use images, rootdir, vztmpl, iso, backup, snippets, import, none`)
 	for name, err := range map[string]error{
-		"its disks have no place":     change(map[string]string{"content": "iso"}),
 		"other nodes have it":         change(map[string]string{"nodes": "n2"}),
 		"late writes are ruled out":   change(map[string]string{"late-writes": "no"}),
 		"it is no longer shared":      change(nil, "shared"),
-		"nobody may use it":           change(map[string]string{"disable": "1"}),
 		"a storage is not there":      n.Member.Backend.Storages.ChangeStorage(t.Context(), "nope", api.StorageChange{}),
 		"a key is not a directory's":  change(map[string]string{"pool": "tank"}),
 		"a key is set and deleted":    change(map[string]string{"shared": "1"}, "shared"),

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync"
 
+	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
@@ -22,6 +23,10 @@ import (
 type FilesDeps struct {
 	Storages *Service
 	Tasks    *task.List
+	Peers    *peer.Client
+	// CopyAttached has the QEMU of a running guest of this node copy one of its disks to a new volume on the same
+	// storage. It returns model.ErrNotFound if no such guest has the volume.
+	CopyAttached func(ctx context.Context, volid string, owner model.VMID, t *task.Task) (storage.Volume, error)
 }
 
 // Files brings files to this node's storages; it implements api.StorageFiles.
@@ -94,6 +99,11 @@ func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api
 }
 
 func (s *Files) receive(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader, t *task.Task) error {
+	release, err := s.Storages.Hold(ctx, "transfer of "+f.Name, name)
+	if err != nil {
+		return err
+	}
+	defer release()
 	k, err := s.keeper(name, f.Content)
 	if err != nil {
 		return err

@@ -13,9 +13,12 @@ import (
 const mountPace = 10 * time.Second
 
 // UnmountRemoved unmounts what this node has mounted for storages that are gone, elsewhere by now, or not for this node any more.
+// It also drops the node's records of storages and operations that are gone.
 func (s *Service) UnmountRemoved(ctx context.Context, log *slog.Logger) {
 	said := ""
 	for ctx.Err() == nil {
+		s.dropStaleHolds(ctx)
+		s.forgetDirectories()
 		now := ""
 		if err := s.unmountFormer(ctx); err != nil {
 			now = err.Error()

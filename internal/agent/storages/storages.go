@@ -2,6 +2,7 @@ package storages
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -50,6 +51,8 @@ type Deps struct {
 	Profile lease.Params
 	// Mounts is the directory that records which exports the agent has mounted.
 	Mounts string
+	// Seen is the directory that records which directory storages the node has used. Without it, none is created.
+	Seen string
 	// Admit makes ready what a storage needs before it is tried; nil for nothing.
 	Admit func(ctx context.Context, s pveconf.Storage) error
 }
@@ -60,12 +63,13 @@ type Service struct {
 
 	local      storageLocal
 	capacities capacities
+	holds      holds
 }
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
 	witness := func() bool { return d.Mirror != nil && state.Roster{Mirror: d.Mirror}.IsWitness(d.Node) }
-	return &Service{Deps: d, local: storageLocal{mounts: d.Mounts, timeout: d.Profile.Stretch(Timeout), witness: witness}}
+	return &Service{Deps: d, local: storageLocal{mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness}}
 }
 
 // Timeout bounds each request to a storage.
@@ -91,6 +95,7 @@ type storageLocal struct {
 	waits   storage.Waits
 	turns   storage.Turns
 	mounts  string // directory with the notes of what was mounted
+	seen    string // see Deps.Seen
 	timeout time.Duration
 	witness func() bool // whether this node is one; nil means no
 	nfs     struct {
@@ -179,6 +184,11 @@ func (s *Service) Driver(name string) (storage.Driver, error) {
 }
 
 func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.Driver, error) {
+	return openAdding(s, node, local, false)
+}
+
+// openAdding is openStorage for a storage that may be new.
+func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool) (storage.Driver, error) {
 	switch {
 	case s.Unsupported != "":
 		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: %s", s.ID, s.Unsupported)
@@ -193,7 +203,7 @@ func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.D
 	case "nfs":
 		return nfs.Open(nfs.Config{
 			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client, LateWrites: s.LateWrites, Content: s.Content,
-			Waits: &local.waits, Notes: local.mounts,
+			Waits: &local.waits, Notes: local.mounts, Files: fileOptions(s),
 		}, local.mountsNFS)
 	case "zfspool":
 		return zfs.New(zfs.Config{Name: s.ID, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content, Waits: &local.waits, Turns: &local.turns})
@@ -205,7 +215,10 @@ func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.D
 			Turns: &local.turns,
 		})
 	}
-	return dir.New(dir.Config{Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint, Waits: &local.waits})
+	return dir.New(dir.Config{
+		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
+		Waits: &local.waits, Create: local.creation(s, adding), Options: fileOptions(s),
+	})
 }
 
 // ListStorages implements api.Storages.
@@ -282,7 +295,7 @@ func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[
 		return err
 	}
 	add, err := pveconf.StorageFromSection(withKeys(sec, keys, params))
-	if err != nil {
+	if err = cmp.Or(err, pveconf.CheckStorageValues(add.Section, keys)); err != nil {
 		return err
 	}
 	set, err := s.Read(ctx)
@@ -292,7 +305,7 @@ func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[
 	if err := besideOthers(add, set.All); err != nil { // before anything is waited for
 		return err
 	}
-	if err := s.answers(ctx, add, true, timeout); err != nil {
+	if err := s.answers(ctx, nil, add, timeout); err != nil {
 		return err
 	}
 	if err := s.ownDirectory(ctx, add, set.All); err != nil {
@@ -349,11 +362,16 @@ func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error)
 }
 
 // answers refuses a storage that no node could use, or that this one should have and cannot reach, or cannot write to where that is to be tried.
-func (s *Service) answers(ctx context.Context, add pveconf.Storage, writing bool, timeout time.Duration) error {
+// old is nil for a new storage.
+func (s *Service) answers(ctx context.Context, old *pveconf.Storage, add pveconf.Storage, timeout time.Duration) error {
 	if add.Unsupported != "" {
 		return model.Invalidf("type", "storage type %q cannot be used: %s", add.Type, add.Unsupported)
 	}
-	d, err := openStorage(add, s.Node, &s.local)
+	adding, writing := old == nil || old.Path != add.Path, old == nil || moves(*old, add)
+	if record := s.local.record(add); adding && record != "" {
+		_ = os.Remove(record) // that of an earlier storage, if there is one
+	}
+	d, err := openAdding(add, s.Node, &s.local, adding)
 	switch {
 	case err != nil && s.uses(add):
 		return err
@@ -445,9 +463,10 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 		if i < 0 {
 			return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
 		}
-		return slices.Delete(all, i, i+1), s.unused(ctx, name)
+		return slices.Delete(all, i, i+1), s.unused(ctx, name, nil)
 	}
-	err := state.EditKeys(ctx, s.Store, "remove storage "+name, []string{state.StorageCfgKey, state.FenceCfgKey, state.AccessKeys()[0]}, func(old [][]byte) ([][]byte, error) {
+	keys := append([]string{state.StorageCfgKey, state.FenceCfgKey, state.AccessKeys()[0]}, s.holdKeys()...)
+	err := state.EditKeys(ctx, s.Store, "remove storage "+name, keys, func(old [][]byte) ([][]byte, error) {
 		next, err := editedStorages(old[0], remove)
 		rest := withoutStorage(old[1], name)
 		if err == nil && len(fenceNames(rest)) < len(fenceNames(old[1])) {
@@ -457,39 +476,12 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 		if c, _ := access.Parse(users); c.ForgetStorage(name) {
 			users = c.Print()
 		}
-		return [][]byte{next, rest, users}, err
+		return append([][]byte{next, rest, users}, old[3:]...), err
 	})
 	if err != nil {
 		return err
 	}
 	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
-}
-
-// unused refuses a storage on which a guest has a volume by now, or a script that its node runs: another storage of that name would have others. Whoever changes one
-// asks last, when nothing is left to wait for.
-func (s *Service) unused(ctx context.Context, name string) error {
-	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
-		return err
-	}
-	for _, g := range s.Files.List() {
-		if g.Err != nil && bytes.Contains(g.Raw, []byte(name+":")) {
-			return model.Errorf(model.ErrBusy, "storage '%s' is referenced by the configuration of guest %s on %s, which cannot be parsed; fix that first", name, g.ID, g.Node)
-		}
-		for _, snippet := range pending.Snippets(g.Config) {
-			if st, _ := state.VolumeStorage(snippet); st == name {
-				return model.Errorf(model.ErrBusy, "storage '%s' holds %s, which guest %s or one of its snapshots uses as hookscript or in cicustom; remove that reference first", name, snippet, g.ID)
-			}
-		}
-		for _, volume := range append(pending.Volumes(g.Config), g.Config.KeptVolumes()...) {
-			if st, _ := state.VolumeStorage(volume); st == name {
-				return model.Errorf(model.ErrBusy, "storage '%s' holds volume %s of guest %s; move or delete the volume first", name, volume, g.ID)
-			}
-		}
-	}
-	if err := s.noOrphanOn(name); err != nil {
-		return err
-	}
-	return s.nothingLost(name)
 }
 
 // nothingLost refuses a storage on which a lost node has disks that are yet to be set aside, of a guest that went on elsewhere.
@@ -551,14 +543,19 @@ func (s *Service) Content(ctx context.Context, name string) ([]storage.Volume, e
 
 // AllocateVolume implements api.Storages.
 func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.Allocation) (storage.Volume, error) {
+	if !s.Quorate() {
+		return storage.Volume{}, state.WriteError("allocate a volume on "+name, store.ErrNoQuorum)
+	}
+	release, err := s.Hold(ctx, "allocation of a volume", name)
+	if err != nil {
+		return storage.Volume{}, err
+	}
+	defer release()
 	d, err := s.Driver(name)
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if !s.Quorate() {
-		return storage.Volume{}, state.WriteError("allocate a volume on "+name, store.ErrNoQuorum)
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	ctx, cancel := storage.WhileAdvancing(ctx, s.Timeout())
 	defer cancel()
 	return d.Allocate(ctx, a)
 }

@@ -64,6 +64,13 @@ func (c *Client) DeleteVolume(ctx context.Context, node, volid string) error {
 	return c.WaitTask(ctx, upid, nil, nil)
 }
 
+// CopyVolume begins a task on a node that copies a volume.
+func (c *Client) CopyVolume(ctx context.Context, node string, r api.VolumeCopy) (upid string, err error) {
+	name, _, _ := strings.Cut(r.Volume, ":")
+	v := values("target", r.Target, "target_node", r.TargetNode)
+	return upid, c.post(ctx, contentPath(node, name)+"/"+esc(r.Volume), v, &upid)
+}
+
 func fileValues(f storage.File, sum api.Checksum) url.Values {
 	return values("content", f.Content, "filename", f.Name, "checksum-algorithm", sum.Algorithm, "checksum", sum.Value)
 }

@@ -13,20 +13,6 @@ import (
 	"sauh.dev/sauh/internal/cli/output"
 )
 
-func pvesmCommand(env *command.Env) *cobra.Command {
-	const storage = "/nodes/{node}/storage"
-	return pveProgram(env, "pvesm", "Manage storages (Proxmox VE-compatible)", "status", []pveCommand{
-		{name: "status", call: "GET " + storage, short: "List storages and their usage", example: "--storage nas", show: showStorages},
-		{name: "list", args: "STORAGE", call: "GET " + storage + "/{storage}/content", short: "List a storage's volumes", example: "nas --vmid 100", show: showVolumes},
-		{name: "alloc", args: "STORAGE VMID FILENAME SIZE", do: allocVolume, short: "Allocate a volume (FILENAME may be ''; SIZE defaults to KiB)", example: "nas 100 '' 4G"},
-		{name: "free", args: "VOLUME", do: freeVolume, short: "Delete a volume", example: "nas:100/vm-100-disk-1.qcow2"},
-		{name: "add", args: "TYPE STORAGE", call: "POST /storage", short: "Add a storage", example: "dir nas --path /mnt/nas --shared 1"},
-		{name: "remove", args: "STORAGE", call: "DELETE /storage/{storage}", short: "Remove a storage without deleting its volumes", example: "nas"},
-		{name: "set", args: "STORAGE", call: "PUT /storage/{storage}", short: "Update a storage", example: "nas --content images,iso"},
-		{name: "path", args: "VOLUME", do: volumePath, short: "Show the path of a volume on this node", example: "nas:100/vm-100-disk-0.qcow2"},
-	})
-}
-
 func showStorages(r *pveRun, data json.RawMessage) error {
 	rows, err := pveRows(data)
 	if err != nil {
@@ -80,21 +66,6 @@ func allocVolume(r *pveRun) error {
 		return err
 	}
 	r.env.Say("successfully created '%s'", volid)
-	return nil
-}
-
-func freeVolume(r *pveRun) error {
-	if err := r.allowed("volume"); err != nil {
-		return err
-	}
-	volid := r.params.Get("volume")
-	if _, err := r.storageOf(volid); err != nil {
-		return err
-	}
-	if err := r.c.DeleteVolume(r.ctx, "localhost", volid); err != nil {
-		return err
-	}
-	r.env.Say("Removed volume '%s'", volid)
 	return nil
 }
 

@@ -51,11 +51,11 @@ func storageTypes() []storageType {
 				"default for shared directories), an isolated node is reset, because writes queued in its kernel\n" +
 				"could still reach the storage.",
 			"sauh storage add dir nas --path /mnt/nas --shared --late-writes no",
-			[]storageFlag{
-				{name: "path", help: "directory path", need: true},
+			append([]storageFlag{
+				{name: "path", help: "directory path; created if it is missing", need: true},
 				{name: "shared", help: "the directory is shared by all nodes", set: true},
 				{name: "mountpoint", key: "is_mountpoint", help: "yes or a mount point: use the directory only while a file system is mounted there"},
-			},
+			}, fileOptionFlags()...),
 		},
 		{
 			"nfs", "Add an NFS storage, mounted automatically on every node",
@@ -63,13 +63,13 @@ func storageTypes() []storageType {
 				"reset, because writes queued in its kernel could still reach the server. If a node's kernel cannot\n" +
 				"mount the export, QEMU accesses the images directly, which requires NFSv3.",
 			"sauh storage add nfs nas --server 10.0.0.9 --export /srv/vms",
-			[]storageFlag{
+			append([]storageFlag{
 				{name: "server", help: "server name or address", need: true},
 				{name: "export", help: "export path on the server", need: true},
 				{name: "path", help: "mount point on the nodes (default: /mnt/pve/NAME)"},
 				{name: "options", help: "mount options, as for mount -o"},
 				{name: "client", help: "NFS client: kernel, or qemu for nodes that cannot mount the export (default: detected per node)"},
-			},
+			}, fileOptionFlags()...),
 		},
 		{
 			"zfspool", "Add a local ZFS pool or dataset",
@@ -84,12 +84,12 @@ func storageTypes() []storageType {
 		{
 			"lvm", "Add a local LVM volume group",
 			"Each node stores its own volumes in its local volume group of that name. Volumes are fully " +
-				"allocated\nand do not support snapshots. New volumes are not zeroed and can contain old data. A " +
-				"volume group\nthat is visible to several nodes is rejected, because access without locking would corrupt it.",
+				"allocated\nand do not support snapshots. New volumes are zeroed, which takes as long as writing them. A " +
+				"volume\ngroup that is visible to several nodes is rejected, because access without locking would corrupt it.",
 			"sauh storage add lvm vms --vgname vms --saferemove",
 			[]storageFlag{
 				{name: "vgname", help: "volume group name, as shown by vgs", need: true},
-				{name: "saferemove", help: "overwrite deleted volumes so that other guests cannot read their data", set: true},
+				{name: "saferemove", help: "overwrite deleted volumes with zeroes", set: true},
 			},
 		},
 		{
@@ -112,6 +112,15 @@ func storageTypes() []storageType {
 				{name: "username", help: "Ceph user (default: admin), or sauh.nodes for per-node keys on a Ceph cluster managed by Sauh"},
 			},
 		},
+	}
+}
+
+// fileOptionFlags are those of the types that keep files.
+func fileOptionFlags() []storageFlag {
+	return []storageFlag{
+		{name: "format", help: "format of new disks: raw (default) or qcow2"},
+		{name: "preallocation", help: "preallocation of new disks: off (default), metadata, falloc or full"},
+		{name: "content-dirs", help: "other directories for iso, import and snippets, such as iso=cds"},
 	}
 }
 
@@ -181,9 +190,8 @@ func storageAddType(env *command.Env, t storageType) *cobra.Command {
 func storageSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Update a storage's configuration", Args: command.Args("NAME"),
-		Long: "Settings that only affect new volumes can be changed at any time. Other settings can only be " +
-			"changed\nwhile no guest has a disk on the storage. The directory, export or volume group cannot be " +
-			"changed;\nadd another storage instead.",
+		Long: "A change that would harm a guest with a disk on the storage is refused. The directory, export or\n" +
+			"volume group cannot be changed; add another storage instead.",
 		Example: "  sauh storage set nas --content images,iso\n  sauh storage set nas --disable\n  sauh storage set nas --delete nodes",
 	}
 	set := command.SettingFlags(cmd.Flags(),
@@ -193,6 +201,10 @@ func storageSet(env *command.Env) *cobra.Command {
 		command.Setting{Flag: "late-writes", Key: "late-writes", Help: "yes or no: whether writes from an isolated node can still reach the storage"},
 		command.Setting{Flag: "shared", Key: "shared", Help: "dir: the directory is shared by all nodes", Bool: true},
 		command.Setting{Flag: "mountpoint", Key: "is_mountpoint", Help: "dir: yes or a mount point; use the directory only while a file system is mounted there"},
+		command.Setting{Flag: "format", Key: "format", Help: "dir and nfs: format of new disks, raw or qcow2"},
+		command.Setting{Flag: "preallocation", Key: "preallocation", Help: "dir and nfs: off, metadata, falloc or full"},
+		command.Setting{Flag: "content-dirs", Key: "content-dirs", Help: "dir and nfs: other directories for iso, import and snippets, such as iso=cds"},
+		command.Setting{Flag: "bwlimit", Key: "bwlimit", Help: "limits for copies in KiB/s, such as default=51200,move=10240"},
 		command.Setting{Flag: "server", Key: "server", Help: "nfs: server name or address"},
 		command.Setting{Flag: "options", Key: "options", Help: "nfs: mount options, as for mount -o"},
 		command.Setting{Flag: "client", Key: "client", Help: "nfs: kernel, or qemu for nodes that cannot mount the export"},

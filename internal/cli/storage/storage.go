@@ -25,7 +25,7 @@ func Commands(env *command.Env) []*cobra.Command {
 func storageCommand(env *command.Env) *cobra.Command {
 	return command.Group("storage", "Manage storages and volumes", "  sauh storage list\n  sauh storage content nas",
 		storageAdd(env), storageSet(env), storageRemove(env), storageList(env), storageContent(env), storageAlloc(env), storageFree(env),
-		storageUpload(env), storageDownload(env), storageMigrate(env))
+		storageCopy(env), storageUpload(env), storageDownload(env), storageMigrate(env))
 }
 
 func storageRemove(env *command.Env) *cobra.Command {

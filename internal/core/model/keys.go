@@ -29,6 +29,7 @@ const (
 	ReplicationPrefix = "replication/"  // + id: how a replication job went last, ReplicationState
 	FailoverPrefix    = "failover/"     // + vmid + "/" + the lost node: Failover
 	LeftPrefix        = "left/"         // + vmid + "/" + the lost node: the lines of its file that a guest without copies went on without
+	StorageUsePrefix  = "storage-use/"  // + name: the storages on which a node's tasks are creating volumes
 	AppliedPrefix     = "applied/"      // the store's own: which transactions were committed
 )
 

@@ -9,8 +9,8 @@ import (
 	"mime/multipart"
 	"net/http"
 	"strings"
-	"unicode"
 	"time"
+	"unicode"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
@@ -39,6 +39,7 @@ func (h *Files) Routes() []rest.Route {
 	from := []rest.Param{rest.Required(rest.Text("url")), rest.Flag("verify-certificates")}
 	return []rest.Route{
 		upload,
+		rest.OnNode(place("content/{volume...}"), h.copyVolume, rest.Required(rest.Text("target")), rest.Text("target_node")),
 		rest.OnNode(place("download-url"), h.download,
 			append(append(fileParams(storage.ISO, storage.Import), from...), rest.Unsupported(rest.Text("compression")))...),
 		rest.OnNode("GET /nodes/{node}/query-url-metadata", h.askSource, from...),

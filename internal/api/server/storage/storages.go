@@ -1,12 +1,15 @@
 package storage
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"math"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
@@ -36,11 +39,16 @@ func (h *Storages) Routes() []rest.Route {
 		rest.NoSchema(rest.OneOf("client", "kernel", "qemu")),
 		rest.Text("pool"), rest.Text("blocksize"), rest.Flag("sparse"), rest.Flag("saferemove"),
 		rest.Text("namespace"), rest.Text("monhost"), rest.Text("username"),
-		rest.NoSchema(rest.OneOf("prune-backups", keepAll)),
+		rest.OneOf("format", "raw", "qcow2", "subvol", "vmdk"), rest.OneOf("preallocation", "off", "metadata", "falloc", "full"),
+		rest.Text("content-dirs"), rest.Flag("mkdir"), rest.Flag("create-base-path"), rest.Flag("create-subdirs"),
+		rest.Text("bwlimit"), rest.Text("prune-backups"), rest.Integer("max-protected-backups", -1, math.MaxInt32),
+		rest.Flag("snapshot-as-volume-chain"), rest.Text("mountpoint"), rest.Flag("tagged_only"), rest.Flag("krbd"),
+		rest.Text("saferemove_throughput"), rest.Integer("saferemove-stepsize", 1, 32), rest.Text("data-pool"),
 	}
 	fixed := []rest.Param{
 		rest.Required(rest.Text("storage")), rest.Required(rest.OneOf("type", "dir", "nfs", "zfspool", "lvm",
 			"lvmthin", "rbd")), rest.Text("path"), rest.Text("export"), rest.Text("vgname"), rest.Text("thinpool"),
+		rest.Text("base"),
 	}
 	return []rest.Route{
 		rest.Handle("GET /storage", h.storageConfig, rest.Text("type")),
@@ -57,14 +65,29 @@ func (h *Storages) Routes() []rest.Route {
 		}),
 		rest.OnNode(content("GET"), h.content, rest.Text("content"), rest.VMID()),
 		rest.OnNode(content("GET")+"/{volume...}", h.volume),
-		rest.OnNode(content("POST"), h.allocate, rest.NoSchema(rest.Text("filename")),
-			rest.Required(rest.Text("size")), rest.Required(rest.VMID()), rest.OneOf("format", "raw", "qcow2")),
+		rest.WithTimeout(allocateTimeout, rest.OnNode(content("POST"), h.allocate, rest.NoSchema(rest.Text("filename")),
+			rest.Required(rest.Text("size")), rest.Required(rest.VMID()), rest.OneOf("format", "raw", "qcow2"))),
 		rest.OnNode(content("DELETE")+"/{volume...}", h.free, rest.Integer("delay", 1, 30)),
 	}
 }
 
-// keepAll is what is true of the backups here: there are none, and none goes. Some clients always say so.
-const keepAll = "keep-all=1"
+// allocateTimeout bounds a forwarded allocation, which may have to zero the volume: 4 TB at 200 MB/s.
+const allocateTimeout = 6 * time.Hour
+
+// warnIgnored names the options of a request that have no effect on a storage with these keys.
+func warnIgnored(c *rest.Call, kind string, keys map[string]string) {
+	section := pveconf.Section{Type: kind}
+	for key, value := range keys {
+		if value != "" {
+			section = section.With(key, value)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		if why := pveconf.IgnoredStorageOption(section, key); why != "" && key != "type" && c.Args.Has(key) {
+			c.Warn("%s is stored but has no effect: %s", key, why)
+		}
+	}
+}
 
 func noStorage(name string) error { return rest.NotFoundf("storage '%s' does not exist", name) }
 
@@ -88,13 +111,18 @@ func storageSection(si api.StorageInfo) rest.Object {
 	o := rest.Object{}
 	for key, value := range si.Keys {
 		switch key {
-		case "disable", "saferemove", "sparse":
+		case "disable", "saferemove", "sparse", "mkdir", "create-base-path", "create-subdirs", "krbd", "tagged_only",
+			"snapshot-as-volume-chain":
 			o[key] = rest.Bit(render.IsOn(value))
+		case "max-protected-backups", "saferemove-stepsize":
+			if n, err := strconv.Atoi(value); err == nil {
+				o[key] = n
+			}
 		default:
 			o[key] = value
 		}
 	}
-	o["storage"], o["type"], o["content"], o["shared"] = si.Storage, si.Type, si.Content, rest.Bit(si.Shared)
+	o["storage"], o["type"], o["content"], o["shared"] = si.Storage, si.Type, cmp.Or(si.Content, si.Keys["content"]), rest.Bit(si.Shared)
 	rest.SetNonEmpty(o, "path", si.Path)
 	rest.SetNonEmpty(o, "digest", si.Digest)
 	return o
@@ -129,7 +157,7 @@ func (h *Storages) storageSet(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	for k, v := range c.Args {
 		switch k {
-		case "storage", "delete", "digest", "prune-backups":
+		case "storage", "delete", "digest":
 		default:
 			change.Set[k] = v
 		}
@@ -138,6 +166,7 @@ func (h *Storages) storageSet(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	si, err := h.oneStorage(ctx, name, noStorage(name))
+	warnIgnored(c, si.Type, si.Keys)
 	return rest.Object{"storage": name, "type": si.Type}, err
 }
 
@@ -145,13 +174,14 @@ func (h *Storages) storageAdd(ctx context.Context, c *rest.Call) (any, error) {
 	name := c.Args["storage"]
 	params := map[string]string{}
 	for k, v := range c.Args {
-		if k != "storage" && k != "prune-backups" {
+		if k != "storage" {
 			params[k] = v
 		}
 	}
 	if err := h.storages.AddStorage(ctx, name, params); err != nil {
 		return nil, err
 	}
+	warnIgnored(c, c.Args["type"], params)
 	return rest.Object{"storage": name, "type": c.Args["type"]}, nil
 }
 
@@ -195,7 +225,8 @@ func (h *Storages) storageList(ctx context.Context, c *rest.Call) (any, error) {
 		}
 		if formats := diskFormats(si.Type); c.Args.Bool("format") && formats != nil &&
 			render.StorageEnabledOn(si, c.Node) {
-			o["formats"] = rest.Object{"supported": formats, "default": formats[0]}
+			chosen := max(0, slices.Index(formats, storage.Format(si.Keys["format"])))
+			o["formats"] = rest.Object{"supported": formats, "default": formats[chosen]}
 		}
 		out = append(out, o)
 	}
@@ -338,12 +369,12 @@ func (h *Storages) free(ctx context.Context, c *rest.Call) (any, error) {
 	return rest.AwaitTask(ctx, h.tasks, c, upid, "delay", "")
 }
 
-// MaySetLocation reserves the path, server, export and mount options of a storage for root. This is stricter than
-// Proxmox VE: root opens the images and runs the scripts there on every node, so whoever controls the location could
+// MaySetLocation reserves the directories, server, export and mount options of a storage for root. This is stricter
+// than Proxmox VE: root opens the images and runs the scripts there on every node, so whoever controls the location could
 // become root.
 func MaySetLocation(c *rest.Call) error {
 	deleted := pveconf.SplitList(c.Args["delete"])
-	for _, key := range []string{"path", "server", "export", "options"} {
+	for _, key := range []string{"path", "server", "export", "options", "content-dirs"} {
 		if c.Args.Has(key) || slices.Contains(deleted, key) {
 			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' of a storage)", key)
 		}

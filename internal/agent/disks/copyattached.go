@@ -1,0 +1,46 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// CopyAttached copies a disk of a running guest, as it is at the end of the copy, to a new volume of owner on the same
+// storage. The caller holds the guest's lock. It returns model.ErrNotFound if the guest does not run with that volume.
+func (s *Service) CopyAttached(
+	ctx context.Context, id model.VMID, volume string, owner model.VMID, logf Logf,
+) (v storage.Volume, err error) {
+	conf, err := s.Files.Read(ctx, id)
+	if err != nil {
+		return v, err
+	}
+	p, err := s.Guests.Process(id)
+	if err != nil {
+		return v, err
+	}
+	all := disksOf(conf)
+	i := slices.IndexFunc(all, func(d disk) bool { return pveconf.SameVolume(d.volume, volume) })
+	if p == nil || i < 0 || !(machine{p}).has(all[i]) {
+		return v, model.Errorf(model.ErrNotFound, "guest %s does not run with %s", id, volume)
+	}
+	if err := unlocked(conf); err != nil {
+		return v, err
+	}
+	err = s.copyLive(ctx, all[i:i+1], liveCopy{
+		CloneRequest: CloneRequest{NewID: owner}, from: conf, process: p, logf: logf,
+		note: func(_ disk, made storage.Volume) error {
+			logf("guest %s is running, so its QEMU copies %s to %s first", id, all[i].key, made.ID)
+			v = made
+			return nil
+		},
+	})
+	if err != nil && v.ID != "" {
+		return storage.Volume{}, errors.Join(err, s.delete(ctx, v.ID))
+	}
+	return v, err
+}

@@ -1,0 +1,53 @@
+package storages
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
+)
+
+func fileOptions(s pveconf.Storage) dir.Options {
+	o := s.Files
+	return dir.Options{
+		Format: storage.Format(o.Format), Preallocation: o.Preallocation,
+		ISODir: o.ISODir, ImportDir: o.ImportDir, SnippetDir: o.SnippetDir,
+	}
+}
+
+// record is the file that says that this node has seen a storage's directory.
+func (l *storageLocal) record(s pveconf.Storage) string {
+	if l.seen == "" {
+		return ""
+	}
+	return filepath.Join(l.seen, fmt.Sprintf("%x", sha256.Sum256([]byte(s.ID+"\n"+s.Path))))
+}
+
+// creation is what this node creates at its first use of a directory storage. Only the node that adds a shared storage
+// creates anything: if another node does not see the directory, it is not mounted there.
+func (l *storageLocal) creation(s pveconf.Storage, adding bool) dir.Creation {
+	if s.Shared && !adding {
+		return dir.Creation{}
+	}
+	return dir.Creation{Record: l.record(s), Base: !s.Files.NoBasePath, Subdirs: !s.Files.NoSubdirs}
+}
+
+// forgetDirectories deletes the records of removed storages, so that one that is added again starts afresh.
+func (s *Service) forgetDirectories() {
+	set, err := s.Cached()
+	if err != nil || s.Mirror.Snapshot().Revision() == 0 {
+		return
+	}
+	records, _ := os.ReadDir(s.local.seen) // there may be none
+	for _, r := range records {
+		file := filepath.Join(s.local.seen, r.Name())
+		if !slices.ContainsFunc(set.All, func(x pveconf.Storage) bool { return s.local.record(x) == file }) {
+			_ = os.Remove(file) // the next round retries
+		}
+	}
+}
