@@ -216,7 +216,7 @@ func (m *Member) wireGuests(a *Agent) {
 	})
 	m.Importer = provision.NewImporter(provision.ImporterDeps{
 		Node: m.Name, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages, Volumes: m.Volumes,
-		Runtime: m.Runtime,
+		Runtime: m.Runtime, Starter: m.Starter,
 	})
 }
 

@@ -84,7 +84,8 @@ type Power interface {
 type GuestImport interface {
 	// CheckImport says what would become of a guest on this node that has this file. It changes nothing.
 	CheckImport(ctx context.Context, id model.VMID, file []byte) (ImportCheck, error)
-	// ImportGuest makes the file this node's, as it is. It refuses what CheckImport has a problem with.
+	// ImportGuest makes the file this node's, with the changes that CheckImport reports. It refuses what CheckImport
+	// has a problem with.
 	ImportGuest(ctx context.Context, id model.VMID, file []byte) error
 }
 
@@ -92,6 +93,7 @@ type GuestImport interface {
 type ImportCheck struct {
 	Problems []string       `json:"problems"` // sentences; with one the guest cannot be imported
 	Losses   []pveconf.Loss `json:"losses"`
+	Notes    []string       `json:"notes,omitempty"` // changes that lose nothing, and what could not be checked
 }
 
 // Monitor speaks with the QEMU of a guest of this node, in a person's place.

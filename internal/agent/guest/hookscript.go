@@ -88,6 +88,14 @@ func (h *Hooks) Run(ctx context.Context, id model.VMID, conf *pveconf.Guest, pha
 	return nil
 }
 
+// Check says why a start could not run the script in a volume. It does not run it.
+func (h *Hooks) Check(ctx context.Context, volume string) error {
+	ctx, cancel := context.WithTimeout(ctx, h.Storages.Timeout())
+	defer cancel()
+	_, err := h.script(ctx, volume, PreStart)
+	return err
+}
+
 // take waits until no script of the guest runs.
 func (h *Hooks) take(ctx context.Context, id model.VMID) (done func(), err error) {
 	h.mu.Lock()

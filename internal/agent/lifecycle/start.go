@@ -266,6 +266,20 @@ func (s *Starter) startable(ctx context.Context, id model.VMID) error {
 	if err != nil {
 		return err
 	}
+	return s.check(ctx, rt, id, o)
+}
+
+// Check says why a guest that does not exist yet could not start on this node with conf. Like a start, it creates a
+// missing cloud-init volume.
+func (s *Starter) Check(ctx context.Context, rt guest.Runtime, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
+	if err := rt.Ready(ctx); err != nil {
+		return err
+	}
+	return s.check(ctx, rt, id, guest.Ownership{Config: store.KV{Value: conf.Bytes()}, Storages: set})
+}
+
+// check runs the checks of a start that depend on the configuration.
+func (s *Starter) check(ctx context.Context, rt guest.Runtime, id model.VMID, o guest.Ownership) error {
 	p, err := s.plan(ctx, rt, Request{ID: id}, o)
 	if err != nil {
 		return err

@@ -2,18 +2,22 @@ package provision
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sshkeys"
+	"sauh.dev/sauh/internal/core/textfile"
 )
 
 // ImporterDeps are the dependencies of [Importer].
@@ -25,6 +29,7 @@ type ImporterDeps struct {
 	Storages *storages.Service
 	Volumes  *guest.Volumes
 	Runtime  *qemuvm.Runtime
+	Starter  *lifecycle.Starter
 }
 
 // Importer takes over guests whose files and disks are there already; it implements api.GuestImport.
@@ -37,74 +42,8 @@ func NewImporter(d ImporterDeps) *Importer {
 
 // CheckImport implements api.GuestImport.
 func (g *Importer) CheckImport(ctx context.Context, id model.VMID, file []byte) (api.ImportCheck, error) {
-	conf, err := pveconf.ParseGuest(file)
-	if err != nil {
-		return api.ImportCheck{Problems: []string{err.Error()}}, nil
-	}
-	check := api.ImportCheck{Losses: pveconf.Losses(conf)}
-	switch lock := conf.Lock(); lock {
-	case "":
-	case disks.LockRollback: // whoever settles it goes back to the parent, which Proxmox VE changes last: that is another snapshot
-		check.Problems = append(check.Problems, fmt.Sprintf("lock: rollback: a rollback was interrupted, and the configuration does not identify the snapshot; "+
-			"repeat the rollback or run `qm unlock %s` on the source first", id))
-	default:
-		check.Losses = append(check.Losses, pveconf.Loss{
-			What: "lock: " + lock, Why: fmt.Sprintf("run `sauh vm set %s --skiplock --delete lock` before starting the guest", id),
-		})
-	}
-	if err := state.CheckGuestSize(id, file); err != nil {
-		check.Problems = append(check.Problems, err.Error())
-	}
-	if f, err := g.Files.Owner(id); err == nil {
-		check.Problems = append(check.Problems, fmt.Sprintf("guest %s already exists on node %s", id, f.Node))
-	}
-	set, err := g.Storages.Cached()
-	if err != nil {
-		return check, err
-	}
-	check.Problems = append(check.Problems, g.missingDisks(ctx, id, conf, set)...)
-	if len(check.Problems) == 0 && !conf.Template() {
-		if err := g.couldStart(ctx, id, conf, set); err != nil {
-			check.Problems = append(check.Problems, err.Error())
-		}
-	}
-	return check, ctx.Err()
-}
-
-// missingDisks says which of the guest's disks it cannot have.
-func (g *Importer) missingDisks(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) (problems []string) {
-	for _, d := range conf.Drives() {
-		name, isVolume := state.VolumeStorage(d.Volume)
-		if !isVolume {
-			continue
-		}
-		_, err := set.Driver(name)
-		if err == nil && !d.CloudInit() { // which is made anew
-			_, _, err = set.File(ctx, d.Volume)
-		}
-		if user := g.Volumes.UserOf(d.Volume, id); err == nil && user != "" && !d.CDROM {
-			err = fmt.Errorf("volume %s is also in use as %s", d.Volume, user)
-		}
-		if err != nil {
-			problems = append(problems, d.Key+": "+err.Error())
-		}
-	}
-	return problems
-}
-
-// couldStart says what a start on this node would refuse.
-func (g *Importer) couldStart(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
-	next, err := pending.Merged(conf)
-	if err != nil {
-		return err
-	}
-	if d, ok := qemuvm.CloudInitDrive(next); ok { // its start makes that one
-		if err := next.Set(d.Key, qemuvm.EmptyDrive); err != nil {
-			return err
-		}
-	}
-	_, err = g.Runtime.Spec(ctx, id, next, set)
-	return err
+	p, err := g.plan(ctx, id, file)
+	return p.ImportCheck, err
 }
 
 // ImportGuest implements api.GuestImport.
@@ -114,19 +53,113 @@ func (g *Importer) ImportGuest(ctx context.Context, id model.VMID, file []byte) 
 		return err
 	}
 	defer unlock()
-	check, err := g.CheckImport(ctx, id, file)
+	p, err := g.plan(ctx, id, file)
 	if err != nil {
 		return err
 	}
-	if len(check.Problems) > 0 {
-		return model.Errorf(model.ErrInvalid, "cannot import guest %s: %s", id, check.Problems[0])
+	if len(p.Problems) > 0 {
+		return model.Errorf(model.ErrInvalid, "cannot import guest %s: %s", id, p.Problems[0])
 	}
-	if conf, err := pveconf.ParseGuest(file); err == nil && conf.NeedsMachineVersion() {
-		if err := g.pinImported(ctx, conf); err != nil {
-			return err
-		}
-		file = conf.Bytes()
-	}
-	_, err = state.NewGuest{Node: g.Node, ID: id, File: file}.Commit(ctx, g.Store)
+	_, err = state.NewGuest{Node: g.Node, ID: id, File: p.conf.Bytes()}.Commit(ctx, g.Store)
 	return err
+}
+
+// importPlan is the configuration that a guest would get, and the report on it. Each change to the configuration is
+// named in the report.
+type importPlan struct {
+	api.ImportCheck
+	*Importer
+	id   model.VMID
+	conf *pveconf.Guest
+	set  storages.Set
+	// broken are the keys whose volumes have a problem.
+	broken []string
+}
+
+func (p *importPlan) refuse(format string, args ...any) {
+	if text := fmt.Sprintf(format, args...); !slices.Contains(p.Problems, text) {
+		p.Problems = append(p.Problems, text)
+	}
+}
+
+func (p *importPlan) lose(what, format string, args ...any) {
+	p.Losses = append(p.Losses, pveconf.Loss{What: what, Why: fmt.Sprintf(format, args...)})
+}
+
+func (p *importPlan) note(format string, args ...any) {
+	p.Notes = append(p.Notes, fmt.Sprintf(format, args...))
+}
+
+// must turns an error into a problem.
+func (p *importPlan) must(err error) {
+	if err != nil {
+		p.refuse("%v", err)
+	}
+}
+
+func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*importPlan, error) {
+	p := &importPlan{Importer: g, id: id}
+	if f, err := g.Files.Owner(id); err == nil { // its volumes would be in use, too
+		p.refuse("guest %s already exists on node %s", id, f.Node)
+		return p, nil
+	}
+	if p.must(p.parse(file)); len(p.Problems) > 0 {
+		return p, nil
+	}
+	var err error
+	if p.set, err = g.Storages.Cached(); err != nil {
+		return p, err
+	}
+	p.Losses = append(p.Losses, pveconf.Losses(p.conf)...)
+	for _, err := range p.conf.SSHKeyProblems() {
+		if errors.Is(err, sshkeys.ErrPrivate) {
+			p.must(err)
+		} else {
+			p.lose("SSH keys", "%v", err)
+		}
+	}
+	p.checkLock()
+	p.checkVolumes(ctx)
+	p.checkSnapshots(ctx)
+	p.keepHardware(ctx)
+	p.checkStart(ctx)
+	p.must(state.CheckGuestSize(id, p.conf.Bytes()))
+	return p, ctx.Err()
+}
+
+// parse reads the whole file, including the sections that other code reads only when it needs them.
+func (p *importPlan) parse(file []byte) (err error) {
+	if err := state.CheckGuestSize(p.id, file); err != nil {
+		return err
+	}
+	if file, err = textfile.Settings(file); err != nil {
+		return err
+	}
+	file, p.Losses = pveconf.DropUnknownOptions(file)
+	if p.conf, err = pveconf.ParseGuest(file); err != nil {
+		return textfile.Explain(file, err)
+	}
+	if _, err := p.conf.Pending(); err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(p.conf.Keys(), func(key string) bool { return key != "description" && key != "lock" && pveconf.Known(key) }) {
+		return errors.New("the configuration has no settings; copy the file again")
+	}
+	_, err = p.conf.Snapshots()
+	return err
+}
+
+// checkLock refuses a configuration that was copied during a task: it may not describe the disks, and a start would
+// complete or undo the task on them. Only hibernation ends with a lock.
+func (p *importPlan) checkLock() {
+	switch lock := p.conf.Lock(); lock {
+	case "", disks.LockSuspended: // the lost memory is reported
+	case disks.LockRollback: // Proxmox VE changes the parent last, so that names another snapshot
+		p.refuse("lock: rollback: a rollback was interrupted, and the configuration does not identify the snapshot; "+
+			"repeat the rollback or run `qm unlock %s` on the source first", p.id)
+	default:
+		p.refuse("lock: %s: the configuration was copied during a task; let the task finish or run `qm unlock %s` in "+
+			"Proxmox VE, then copy the configuration again", lock, p.id)
+	}
+	p.conf.Delete("lock")
 }

@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // pinMachine gives a Windows guest without a machine version the newest one that all nodes have.
@@ -45,20 +44,4 @@ func (c *Creator) pinOnOSChange(ctx context.Context, old, next *pveconf.Guest, e
 	}
 	e.Set["machine"], _ = merged.Get("machine")
 	return nil
-}
-
-// pinImported gives a Windows guest without a machine version the one that it had in Proxmox VE, if all nodes have it.
-func (g *Importer) pinImported(ctx context.Context, conf *pveconf.Guest) error {
-	if !conf.NeedsMachineVersion() {
-		return nil
-	}
-	v, common := conf.ProxmoxMachineVersion(), g.Runtime.MachineVersion()
-	pinned := conf.Clone()
-	if err := pinned.PinMachine(v); err != nil {
-		return err
-	}
-	if _, err := qemu.ResolveMachine(ctx, pinned.Machine()); err != nil || common.Before(v) {
-		v = common
-	}
-	return conf.PinMachine(v)
 }

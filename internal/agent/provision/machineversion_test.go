@@ -44,7 +44,7 @@ func TestAnImportedWindowsGuestKeepsTheMachineVersionOfProxmoxVE(t *testing.T) {
 	for id, c := range map[model.VMID][2]string{
 		201: {"8.1.5", "pc-i440fx-5.1"}, 202: {"9.2.0", "pc-i440fx-9.2"}, 203: {"99.0.0", "pc-i440fx-10.0"},
 	} {
-		file := "meta: creation-qemu=" + c[0] + ",ctime=1\nostype: win10\n"
+		file := "cpu: qemu64\nmeta: creation-qemu=" + c[0] + ",ctime=1\nostype: win10\n"
 		testutil.Must(t, n.Member.Backend.Import.ImportGuest(t.Context(), id, []byte(file)))
 		if got := n.Get(model.GuestConfigKey("n1", id)); got != file+"machine: "+c[1]+"\n" {
 			t.Errorf("created with %s: %s", c[0], got)

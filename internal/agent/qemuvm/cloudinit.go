@@ -72,6 +72,22 @@ func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set
 	}
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
+	image, err := cloudInitImage(ctx, id, conf, d, set)
+	if err != nil {
+		return nil, err
+	}
+	file, format, err := set.File(ctx, d.Volume)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", d.Key, err)
+	}
+	if err := qemu.WriteImage(ctx, file, format, image, filepath.Join(runDir, id.String()+".cloudinit")); err != nil {
+		return nil, fmt.Errorf("%s: %w", d.Key, err)
+	}
+	return cloudinit.Told(conf), nil
+}
+
+// cloudInitImage generates the content of the cloud-init drive d.
+func cloudInitImage(ctx context.Context, id model.VMID, conf *pveconf.Guest, d pveconf.Disk, set storages.Set) ([]byte, error) {
 	custom, err := customCloudInit(ctx, conf.CloudInit().Custom, set)
 	if err != nil {
 		return nil, fmt.Errorf("cicustom: %w", err)
@@ -84,14 +100,7 @@ func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Key, err)
 	}
-	file, format, err := set.File(ctx, d.Volume)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", d.Key, err)
-	}
-	if err := qemu.WriteImage(ctx, file, format, image, filepath.Join(runDir, id.String()+".cloudinit")); err != nil {
-		return nil, fmt.Errorf("%s: %w", d.Key, err)
-	}
-	return cloudinit.Told(conf), nil
+	return image, nil
 }
 
 // ReadMedia reads what a guest that runs finds on the disks that it only reads, by their volumes. What its configuration says by now may be something else.

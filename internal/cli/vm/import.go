@@ -1,26 +1,24 @@
 package vm
 
 import (
-	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/cli/storage"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/pveimport"
 )
 
 // importCommand is `sauh import`: taking over what another system ran.
@@ -28,231 +26,240 @@ func importCommand(env *command.Env) *cobra.Command {
 	return command.Group("import", "Import guests from another platform", "  sauh import pve /root/etc-pve", importPVE(env))
 }
 
+// pveImport is one run of `sauh import pve`.
+type pveImport struct {
+	env     *command.Env
+	c       *client.Client
+	node    string
+	tree    *pveTree
+	mapping pveimport.Mapping
+}
+
 func importPVE(env *command.Env) *cobra.Command {
-	var apply bool
-	var storages map[string]string
+	im := pveImport{env: env}
 	cmd := &cobra.Command{
 		Use: "pve DIR [VMID...]", Short: "Import guests from Proxmox VE configuration files",
 		Long: `DIR is a full or partial copy of /etc/pve. For each guest, or each VMID given, the command reports
-whether it can be imported, which features it would lose, and what blocks the import. Nothing is
-changed without --apply. With --apply, the guests are created on this node with their snapshots and
-original IDs. They are not started.
+whether it would start with the same hardware and data, what it would lose, and what blocks the
+import. Nothing is changed without --apply. With --apply, the guests are created on this node with
+their original IDs. They are not started.
 
-The disks must already be available. Either mount the same storage and add it under the same name,
-or copy the disks to a directory storage and map it with --storage OLD=NEW. Stop the guests in
-Proxmox VE first.`,
-		Example: "  scp -r root@pve1:/etc/pve /root/etc-pve\n  sauh import pve /root/etc-pve\n  sauh import pve /root/etc-pve --storage local-lvm=nas --apply 100 101",
+The disks must already be available. Either add the same storage under the same name, or copy the
+disks to another storage and map it with --storage OLD=NEW. Stop the guests in Proxmox VE first.`,
+		Example: "  scp -r root@pve1:/etc/pve /root/etc-pve\n  sauh import pve /root/etc-pve\n" +
+			"  sauh import pve /root/etc-pve --storage local-lvm=nas --apply 100 101",
 	}
-	cmd.Flags().BoolVar(&apply, "apply", false, "import the guests")
-	cmd.Flags().StringToStringVar(&storages, "storage", nil, "map a Proxmox VE storage to the storage that now holds its disks, as OLD=NEW")
-	node := cmd.Flags().String("node", client.LocalNode, "target node")
+	flags := cmd.Flags()
+	apply := flags.Bool("apply", false, "import the guests")
+	flags.StringToStringVar(&im.mapping.Storages, "storage", nil,
+		"map a Proxmox VE storage to the storage that now holds its disks, as OLD=NEW")
+	volumes := flags.StringArray("volume", nil, "map one volume or path, as OLD=NEW; OLD=none leaves it out (repeatable)")
+	flags.StringVar(&im.node, "node", client.LocalNode, "target node")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
 			return command.UsageError(cmd, "%s needs DIR", cmd.CommandPath())
 		}
 		return nil
 	}
-	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		old, err := readPVE(args[0])
-		if err == nil {
-			err = old.choose(args[1:])
+	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
+		im.c = c
+		if im.tree, err = readPVE(args[0]); err != nil {
+			return err
 		}
+		guests, err := im.tree.choose(args[1:])
 		if err != nil {
 			return err
 		}
-		good, err := judge(ctx, env, c, *node, old, storages)
-		if err != nil {
-			return err
+		if err := im.readMappings(*volumes); err != nil {
+			return command.UsageError(cmd, "%v", err)
 		}
+		blocked, err := im.report(ctx, guests)
 		switch {
-		case !apply:
-			env.Say("\nnothing was changed: %d of %d guests can be imported; use --apply to import them", len(good), len(old.guests))
+		case err != nil:
+			return err
+		case !*apply:
+			env.Say("\nnothing was changed: %d of %d guests can be imported; use --apply to import them",
+				len(guests)-blocked, len(guests))
 			return nil
-		case len(good) < len(old.guests):
-			return command.UsageError(cmd, "nothing was changed because %d of %d guests cannot be imported: specify the IDs of the guests to import",
-				len(old.guests)-len(good), len(old.guests))
+		case blocked > 0:
+			return command.UsageError(cmd, "nothing was changed because %d of %d guests cannot be imported: specify "+
+				"the IDs of the guests to import", blocked, len(guests))
 		}
-		for _, g := range good {
-			if err := c.ImportGuest(ctx, *node, g.id, g.file); err != nil {
+		for _, g := range guests {
+			if err := c.ImportGuest(ctx, im.node, g.ID, g.File); err != nil {
 				return err
 			}
-			env.Say("guest %d imported", g.id)
+			env.Say("guest %d imported", g.ID)
 		}
 		return nil
 	})
 	return cmd
 }
 
-// pveGuest is a guest's file as Proxmox VE had it.
-type pveGuest struct {
-	id        model.VMID
-	node      string // "" if the directory does not say it
-	file      []byte
-	container bool
-}
-
-// pveFiles is what a copy of /etc/pve says.
-type pveFiles struct {
-	guests   []pveGuest
-	storages []pveconf.Section
-	ha       []pveconf.HAResource
-	walls    []string // firewall/cluster.fw, and such files of guests
-}
-
-// guestPath is where guests' files lie: below nodes/<node>, or without that.
-var guestPath = regexp.MustCompile(`(?:^|/)(?:nodes/([^/]+)/)?(qemu-server|lxc)/(\d+)\.conf$`)
-
-// readPVE finds the files below dir. A guest that a link of /etc/pve also leads to counts once.
-func readPVE(dir string) (pveFiles, error) {
-	var out pveFiles
-	root, err := filepath.Abs(dir)
-	if err != nil {
-		return out, err
+// usedStorages returns the storages that the guests refer to, and their volumes.
+func (im *pveImport) usedStorages() (storages, volumes map[string]bool) {
+	storages, volumes = map[string]bool{}, map[string]bool{}
+	for _, g := range im.tree.guests {
+		for _, r := range pveimport.References(g.File) {
+			name, _, _ := strings.Cut(r.Volume, ":")
+			storages[name], volumes[r.Volume] = true, true
+		}
 	}
-	err = filepath.WalkDir(root, func(path string, e fs.DirEntry, err error) error {
-		if err != nil || !e.Type().IsRegular() {
-			return err
+	return storages, volumes
+}
+
+// readMappings checks --storage and --volume, so that a misspelled name does not go unnoticed.
+func (im *pveImport) readMappings(pairs []string) error {
+	storages, volumes := im.usedStorages()
+	for _, old := range slices.Sorted(maps.Keys(im.mapping.Storages)) {
+		if err := pveconf.ValidateStorageID(im.mapping.Storages[old]); err != nil {
+			return fmt.Errorf("--storage %s: %w", old, err)
 		}
-		m := guestPath.FindStringSubmatch(path)
-		name, _ := filepath.Rel(root, path)
-		if strings.HasPrefix(name, "firewall/") {
-			out.walls = append(out.walls, name)
-			return nil
+		if !storages[old] {
+			im.tree.warnings = append(im.tree.warnings, "--storage "+old+" has no effect: no guest uses that storage")
 		}
-		if m == nil && name != "storage.cfg" && name != "ha/resources.cfg" {
-			return nil
-		}
-		text, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
+	}
+	im.mapping.Volumes = map[string]string{}
+	for _, pair := range pairs {
+		old, to, _ := strings.Cut(pair, "=")
 		switch {
-		case m != nil:
-			return out.add(m[1], m[3], m[2] == "lxc", text)
-		case name == "storage.cfg":
-			f, err := pveconf.ParseSections(text)
-			out.storages = f.Sections
-			return atFile(path, err)
+		case !volumes[old]:
+			return fmt.Errorf("--volume: no guest uses %q; give the volume as the configuration has it", old)
+		case to != pveimport.None && (!strings.ContainsAny(to, ":/") || strings.ContainsAny(to, ",\n")):
+			return fmt.Errorf("--volume %s: use OLD=STORAGE:VOLUME, OLD=/PATH or OLD=none", old)
 		}
-		out.ha, err = pveconf.ParseHAResources(text)
-		return atFile(path, err)
-	})
-	if err == nil && len(out.guests) == 0 {
-		err = fmt.Errorf("no guests found in %s: specify a copy of /etc/pve that contains files such as nodes/pve1/qemu-server/100.conf", dir)
-	}
-	slices.SortFunc(out.guests, func(a, b pveGuest) int { return int(a.id) - int(b.id) })
-	return out, err
-}
-
-func atFile(path string, err error) error {
-	if err != nil {
-		return fmt.Errorf("%s: %w", path, err)
+		im.mapping.Volumes[old] = to
 	}
 	return nil
 }
 
-func (f *pveFiles) add(node, number string, container bool, text []byte) error {
-	id, err := model.ParseVMID(number)
+// listTargets lists the volumes of the node's storages that the guests would use.
+func (im *pveImport) listTargets(ctx context.Context) error {
+	list, err := im.c.Storages(ctx, im.node)
 	if err != nil {
 		return err
 	}
-	for i, g := range f.guests {
-		if g.id == id && bytes.Equal(g.file, text) && (g.node == "" || node == "") { // scp has followed the links of /etc/pve to its own node's directory
-			f.guests[i].node = cmp.Or(g.node, node)
-			return nil
-		}
-		if g.id == id {
-			return fmt.Errorf("guest %d exists on both %q and %q; remove one of the configuration files", id, g.node, node)
-		}
+	used, _ := im.usedStorages()
+	for _, name := range im.mapping.Storages {
+		used[name] = true
 	}
-	f.guests = append(f.guests, pveGuest{id, node, text, container})
-	return nil
-}
-
-// choose leaves the guests that are named; all if none is.
-func (f *pveFiles) choose(names []string) error {
-	var chosen []pveGuest
-	for _, name := range names {
-		id, err := model.ParseVMID(name)
-		if err != nil {
-			return err
-		}
-		i := slices.IndexFunc(f.guests, func(g pveGuest) bool { return g.id == id })
-		if i < 0 {
-			return fmt.Errorf("no configuration file found for guest %d", id)
-		}
-		chosen = append(chosen, f.guests[i])
-	}
-	if len(names) > 0 {
-		f.guests = chosen
-	}
-	return nil
-}
-
-// judge prints what becomes of each guest, and returns those that can be imported.
-func judge(ctx context.Context, env *command.Env, c *client.Client, node string, old pveFiles, storages map[string]string) (good []pveGuest, err error) {
-	for _, g := range old.guests {
-		title, wall := g.id.String(), ""
-		if conf, err := pveconf.ParseGuest(g.file); err == nil {
-			title = strings.TrimSpace(title + " " + conf.Name())
-			if slices.ContainsFunc(conf.Nets(), func(n pveconf.Net) bool { return n.Firewall }) {
-				wall = fmt.Sprintf("firewall/%d.fw", g.id)
+	im.mapping.Targets = map[string]pveimport.Target{}
+	for _, s := range list {
+		target := pveimport.Target{Block: !hasFiles(s.Type)}
+		if used[s.Storage] && s.Active {
+			volumes, err := im.c.Content(ctx, im.node, s.Storage)
+			if err != nil {
+				return fmt.Errorf("list the volumes of storage %s: %w", s.Storage, err)
+			}
+			for _, v := range volumes {
+				target.Volumes = append(target.Volumes, v.ID)
 			}
 		}
-		if g.container {
-			env.Say("%s: cannot be imported\n    containers are not supported", title)
-			continue
-		}
-		g.file = pveconf.MoveVolumes(g.file, storages)
-		check, err := c.CheckImport(ctx, node, g.id, g.file)
-		if err != nil {
-			return nil, err
-		}
-		if slices.ContainsFunc(old.ha, func(r pveconf.HAResource) bool { return r.Type == "vm" && r.VMID == g.id }) {
-			check.Losses = append(check.Losses, pveconf.Loss{What: "high availability", Why: fmt.Sprintf("run `sauh ha add %s` to restore it", g.id.SID())})
-		}
-		if slices.Contains(old.walls, wall) {
-			check.Losses = append(check.Losses, pveconf.Loss{What: "firewall rules", Why: "to restore them, copy " + wall + " to /etc/sauh/cluster/firewall, after cluster.fw"})
-		}
-		verdict(env, title, check, old.storages)
-		if len(check.Problems) == 0 {
-			good = append(good, g)
-		}
+		im.mapping.Targets[s.Storage] = target
 	}
-	return good, nil
+	return nil
 }
 
-func verdict(env *command.Env, title string, check api.ImportCheck, storages []pveconf.Section) {
-	word := "can be imported"
+// report prints what becomes of each guest, and counts those that cannot be imported.
+func (im *pveImport) report(ctx context.Context, guests []*pveimport.Guest) (blocked int, err error) {
+	if err := im.listTargets(ctx); err != nil {
+		return 0, err
+	}
+	for _, warning := range im.tree.warnings {
+		im.env.Warn("WARN: " + warning)
+	}
+	im.mapping.Apply(im.tree.guests)
+	for _, g := range guests {
+		if err := im.check(ctx, g); err != nil {
+			return 0, err
+		}
+		if im.print(g); len(g.Problems) > 0 {
+			blocked++
+		}
+	}
+	return blocked, nil
+}
+
+// check adds the node's findings to the guest.
+func (im *pveImport) check(ctx context.Context, g *pveimport.Guest) error {
+	if g.Container {
+		g.Problems = []string{"containers are not supported"}
+		return nil
+	}
+	im.tree.cluster.Annotate(g)
+	if strings.TrimSpace(string(g.File)) == "" && len(g.Problems) > 0 {
+		return nil
+	}
+	check, err := im.c.CheckImport(ctx, im.node, g.ID, g.File)
+	if errors.Is(err, model.ErrInvalid) {
+		check.Problems = []string{err.Error()}
+	} else if err != nil {
+		return fmt.Errorf("check guest %d: %w", g.ID, err)
+	}
+	collides := len(g.Problems) > 0
+	for _, problem := range check.Problems {
+		if !collides || !strings.Contains(problem, "is also attached as") { // which is the same collision
+			g.Problems = append(g.Problems, problem+im.remedy(g, problem))
+		}
+	}
+	g.Losses, g.Notes = append(check.Losses, g.Losses...), append(g.Notes, check.Notes...)
+	return nil
+}
+
+var guestName = regexp.MustCompile(`(?m)^name:( \S+)$|^\[`)
+
+func (im *pveImport) print(g *pveimport.Guest) {
+	title := g.ID.String()
+	if m := guestName.FindSubmatch(g.File); m != nil {
+		title += string(m[1])
+	}
+	verdict, without := "can be imported", ""
 	switch {
-	case len(check.Problems) > 0:
-		word = "cannot be imported"
-	case len(check.Losses) > 0:
-		word = "can be imported without:"
+	case len(g.Problems) > 0:
+		verdict, without = "cannot be imported", "also without: "
+	case len(g.Losses) > 0:
+		verdict = "can be imported without:"
 	}
-	env.Say("%s: %s", title, word)
-	for _, p := range check.Problems {
-		env.Say("    %s%s", output.OneLine(p), remedy(p, storages))
+	im.env.Say("%s: %s", output.OneLine(title), verdict)
+	for _, problem := range g.Problems {
+		im.env.Say("    %s", output.OneLine(problem))
 	}
-	if len(check.Problems) > 0 {
-		return
+	for _, l := range g.Losses {
+		im.env.Say("    %s%s (%s)", without, output.OneLine(l.What), output.OneLine(l.Why))
 	}
-	for _, l := range check.Losses {
-		env.Say("    %s (%s)", output.OneLine(l.What), l.Why)
+	for _, note := range g.Notes {
+		im.env.Say("    note: %s", output.OneLine(note))
 	}
 }
 
 var absentStorage = regexp.MustCompile(`storage '([^']+)' does not exist$`)
 
-// remedy says what to do about a storage that this cluster does not have, by what it was in the old one.
-func remedy(problem string, storages []pveconf.Section) string {
-	m := absentStorage.FindStringSubmatch(problem)
-	if m == nil {
-		return ""
+// remedy says what to do about a missing storage or volume, by what it was in the old cluster.
+func (im *pveImport) remedy(g *pveimport.Guest, problem string) string {
+	if m := absentStorage.FindStringSubmatch(problem); m != nil {
+		return storageRemedy(m[1], im.tree.cluster.Sections("storage.cfg"))
 	}
-	i := slices.IndexFunc(storages, func(s pveconf.Section) bool { return s.ID == m[1] })
+	for _, move := range g.Moves {
+		if !strings.HasPrefix(problem, move.Place()+": ") || !strings.Contains(problem, move.To+" does not exist") {
+			continue
+		}
+		leaveOut := "--volume " + output.ShellQuote(move.Volume+"="+pveimport.None)
+		_, byHand := im.mapping.Volumes[move.Volume]
+		if to := im.mapping.CopyName(g.ID, move); move.Kind == pveimport.Disk && move.To != move.Volume && !byHand {
+			return fmt.Sprintf("; copy %s to %s", move.Volume, to)
+		}
+		if strings.HasPrefix(move.To, "/") {
+			return "; map it to another path with --volume, or leave it out with " + leaveOut
+		}
+		return "; copy it there, or leave it out with " + leaveOut
+	}
+	return ""
+}
+
+func storageRemedy(name string, storages []pveconf.Section) string {
+	i := slices.IndexFunc(storages, func(s pveconf.Section) bool { return s.ID == name })
 	if i < 0 {
-		return ""
+		return fmt.Sprintf("; add it with `sauh storage add`, or map it with --storage %s=NEW", name)
 	}
 	s := storages[i]
 	path, _ := s.Get("path")
@@ -261,11 +268,11 @@ func remedy(problem string, storages []pveconf.Section) string {
 	}
 	switch s.Type {
 	case "dir":
-		return fmt.Sprintf("; once its files are in place, run `sauh storage add dir %s --path %s`", s.ID, path)
+		return fmt.Sprintf("; once its files are in place, run `sauh storage add dir %s --path %s`", s.ID, output.ShellQuote(path))
 	case "nfs", "zfspool", "lvm", "lvmthin", "rbd":
 		return fmt.Sprintf(": `%s`", storage.AddCommandLine(s))
 	case "cifs", "cephfs", "glusterfs":
-		path = cmp.Or(path, "/mnt/pve/"+s.ID)
+		path = output.ShellQuote(cmp.Or(path, "/mnt/pve/"+s.ID))
 		return fmt.Sprintf("; mount it at %s on each node, then run `sauh storage add dir %s --path %s --shared`", path, s.ID, path)
 	}
 	return fmt.Sprintf(" (its type was %s); copy its disks to a directory storage and use --storage %s=NEW", s.Type, s.ID)

@@ -11,23 +11,7 @@ var (
 	volumeLine = regexp.MustCompile(`(?m)^(?:(?:scsi|virtio|ide|sata|efidisk|tpmstate|unused)\d+|vmstate):.*$`)
 	// volumeOption is the option that does, wherever it stands: what comes before, the storage, the volume's name there.
 	volumeOption = regexp.MustCompile(`^([ \t]*(?:file=|volume=)?)([A-Za-z][A-Za-z0-9_.-]*):(.*\S)`)
-	// blockVolume is a volume of a storage that has no files, such as LVM, ZFS or Ceph.
-	blockVolume = regexp.MustCompile(`^(?:vm|base)-(\d+)-[^/.]+$`)
 )
-
-// MoveVolumes changes the storages of all volumes that a guest's file names, snapshots included, by a map from old to new. The
-// new ones are directories: what was a block device, "vm-100-disk-0", is the file "100/vm-100-disk-0.raw" there.
-func MoveVolumes(file []byte, storages map[string]string) []byte {
-	return editVolumes(file, func(on, name string) string {
-		if storages[on] == "" {
-			return on + ":" + name
-		}
-		if v := blockVolume.FindStringSubmatch(name); v != nil {
-			name = v[1] + "/" + name + ".raw"
-		}
-		return storages[on] + ":" + name
-	})
-}
 
 // RenameVolumes changes volumes that a guest's file names, snapshots included, by a map from old ids to new.
 func RenameVolumes(file []byte, volumes map[string]string) []byte {

@@ -10,39 +10,6 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestVolumesMoveToAnotherStorage(t *testing.T) {
-	const file = `#scsi9: lvm:vm-100-disk-9 is a remark
-name: lvm
-scsi0: lvm:vm-100-disk-0,size=4G
-scsi1: file=lvm:vm-100-disk-1
-scsi2: nas:100/vm-100-disk-0.qcow2
-ide2: lvm:vm-100-cloudinit,media=cdrom
-ide3: none,media=cdrom
-unused0: local:100/vm-100-disk-2.qcow2
-
-[before]
-vmstate: lvm:vm-100-state-before
-scsi0: lvm:vm-100-disk-0,size=4G
-`
-	const want = `#scsi9: lvm:vm-100-disk-9 is a remark
-name: lvm
-scsi0: new:100/vm-100-disk-0.raw,size=4G
-scsi1: file=new:100/vm-100-disk-1.raw
-scsi2: nas:100/vm-100-disk-0.qcow2
-ide2: new:100/vm-100-cloudinit.raw,media=cdrom
-ide3: none,media=cdrom
-unused0: new:100/vm-100-disk-2.qcow2
-
-[before]
-vmstate: new:100/vm-100-state-before.raw
-scsi0: new:100/vm-100-disk-0.raw,size=4G
-`
-	got := string(pveconf.MoveVolumes([]byte(file), map[string]string{"lvm": "new", "local": "new"}))
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("(-want +got):\n%s", diff)
-	}
-}
-
 func TestLossesSayWhatTheyMean(t *testing.T) {
 	g, err := pveconf.ParseGuest([]byte("hostpci0: 0000:01:00.0\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\nmemory: 512\nwings: 2\n"))
 	if err != nil {

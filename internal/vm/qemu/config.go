@@ -45,6 +45,7 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 		return Spec{}, err
 	}
 	s.setPeripherals(g)
+	s.adoptProxmoxUSB()
 	for _, step := range []func() error{
 		func() error { return s.setProcessors(g) },
 		func() error { s.setPlugs(g); return s.setMemory(g) },

@@ -3,6 +3,8 @@ package qemu
 import (
 	"cmp"
 	"fmt"
+	"regexp"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -72,12 +74,15 @@ func (s *Spec) setDisplay(g *pveconf.Guest) {
 	}
 }
 
-func (s *Spec) setTablet() {
-	usb := Argument{{"driver", "piix3-usb-uhci"}, {"id", "usb"}, {"bus", "pci.0"}, {"addr", "0x1.0x2"}}
+func (s Spec) usbController() Part {
 	if s.q35() {
-		usb = Argument{{"driver", "usb-ehci"}, {"id", "usb"}, {"bus", "pcie.0"}, {"addr", "0x1d"}}
+		return Part{KindDevice, Argument{{"driver", "usb-ehci"}, {"id", "usb"}, {"bus", "pcie.0"}, {"addr", "0x1d"}}}
 	}
-	s.Devices = append(s.Devices, Part{KindDevice, usb},
+	return Part{KindDevice, Argument{{"driver", "piix3-usb-uhci"}, {"id", "usb"}, {"bus", "pci.0"}, {"addr", "0x1.0x2"}}}
+}
+
+func (s *Spec) setTablet() {
+	s.Devices = append(s.Devices, s.usbController(),
 		Part{KindDevice, Argument{{"driver", "usb-tablet"}, {"id", "tablet"}, {"bus", "usb.0"}, {"port", "1"}}})
 }
 
@@ -116,5 +121,23 @@ func (s *Spec) setAudio(a pveconf.Audio) {
 		s.Devices = append(s.Devices, Part{KindDevice, Argument{
 			{"driver", codec}, {"id", fmt.Sprintf("audio0-codec%d", i)}, {"bus", "audio0.0"}, {"cad", i}, {"audiodev", "audio0"},
 		}})
+	}
+}
+
+var (
+	usesEHCI   = regexp.MustCompile(`,bus=ehci\.0(,|$)`)
+	definesUSB = regexp.MustCompile(`,id=(ehci|usb)(,|$)`)
+)
+
+// adoptProxmoxUSB lets args use ehci.0, which is Proxmox VE's name for the USB bus of a q35 machine.
+func (s *Spec) adoptProxmoxUSB() {
+	if !s.q35() || !slices.ContainsFunc(s.Extra, usesEHCI.MatchString) || slices.ContainsFunc(s.Extra, definesUSB.MatchString) {
+		return
+	}
+	for i, word := range s.Extra {
+		s.Extra[i] = usesEHCI.ReplaceAllString(word, ",bus=usb.0$1")
+	}
+	if !slices.ContainsFunc(s.Devices, func(p Part) bool { return p.ID() == "usb" }) {
+		s.Devices = append(s.Devices, s.usbController())
 	}
 }

@@ -18,7 +18,7 @@ import (
 var (
 	versionText = regexp.MustCompile(`version (\d+\.\d+\.\d+)`)
 	aliasOf     = regexp.MustCompile(`\(alias of (\S+)\)`)
-	pveSuffix   = regexp.MustCompile(`\+pve\d+$`)
+	pveSuffix   = regexp.MustCompile(`\+pve\d+(\.pxe)?$`)
 )
 
 // QEMUVersion returns the version of this node's QEMU, "10.0.2". Without QEMU
@@ -71,7 +71,7 @@ func notInstalled() error {
 // ResolveMachine returns the versioned machine type that name means to this
 // node's QEMU: "pc" is "pc-i440fx-10.0" on QEMU 10.0. A version that this QEMU does not
 // have is refused, so the target of a migration can ask for the source's. Proxmox VE's own
-// suffix ("+pve1") is dropped.
+// suffixes ("+pve1", and ".pxe" for the boot ROMs of very old guests) are dropped.
 func ResolveMachine(ctx context.Context, name string) (string, error) {
 	out, err := ask(ctx, "-machine", "help")
 	if err != nil {
@@ -81,7 +81,7 @@ func ResolveMachine(ctx context.Context, name string) (string, error) {
 }
 
 func resolveMachine(help, name string) (string, error) {
-	want := pveSuffix.ReplaceAllString(name, "")
+	want := strings.TrimSuffix(pveSuffix.ReplaceAllString(name, ""), ".pxe")
 	for line := range strings.Lines(help) {
 		if fields := strings.Fields(line); len(fields) == 0 || fields[0] != want {
 			continue

@@ -1,0 +1,222 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/pveimport"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+)
+
+const (
+	// verifyTimeout bounds the check of one image's tables.
+	verifyTimeout = time.Minute
+	// sizeSlack is how much larger than its configured size a volume can be because a storage rounded it up.
+	sizeSlack = 64 * units.MiB
+)
+
+// checkVolumes checks the references of the current and the pending configuration. It drops those that the guest runs
+// without.
+func (p *importPlan) checkVolumes(ctx context.Context) {
+	attached := map[string]string{} // keys by volume
+	file := pveimport.Rewrite(p.conf.Bytes(), func(r pveimport.Reference) string {
+		if r.InSnapshot() || r.Kind == pveimport.Memory {
+			return r.Volume
+		}
+		err := p.reachable(ctx, r)
+		if err == nil && r.Kind == pveimport.Disk {
+			err = p.checkDisk(ctx, r)
+		}
+		if key := attached[r.Volume]; r.Kind == pveimport.Disk && r.Section == "" {
+			if attached[r.Volume] = r.Key; key != "" {
+				err = fmt.Errorf("%s is also attached as %s; each drive needs a volume of its own", r.Volume, key)
+			}
+		}
+		optional := r.Kind == pveimport.Unused || r.Kind == pveimport.Storage
+		switch {
+		case err == nil:
+		case optional && isAbsent(err):
+			p.lose(r.Place(), "%v", err)
+			return ""
+		case r.Key == "cicustom" && !p.hasCloudInit():
+			p.note("cicustom, which has no effect without a cloud-init drive: %v", err)
+		default:
+			p.refuse("%s: %v", r.Place(), err)
+			p.broken = append(p.broken, r.Key)
+		}
+		return r.Volume
+	})
+	conf, err := pveconf.ParseGuest(file)
+	if p.must(err); err == nil {
+		p.conf = conf
+	}
+}
+
+func (p *importPlan) hasCloudInit() bool {
+	return slices.ContainsFunc(pveimport.References(p.conf.Bytes()), func(r pveimport.Reference) bool {
+		return r.Kind == pveimport.CloudInit && !r.InSnapshot()
+	})
+}
+
+// isAbsent tells a volume that the guest cannot have from a storage that cannot answer now.
+func isAbsent(err error) bool {
+	return errors.Is(err, model.ErrNotFound) || errors.Is(err, model.ErrInvalid)
+}
+
+// reachable says why the guest could not use what a reference names.
+func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error {
+	name, isVolume := state.VolumeStorage(r.Volume)
+	switch {
+	case r.Kind == pveimport.Storage:
+		_, err := p.set.Driver(r.Volume)
+		return err
+	case r.Key == "hookscript":
+		return p.Starter.Hooks.Check(ctx, r.Volume)
+	case r.Kind == pveimport.Snippet:
+		return qemuvm.CheckSnippet(ctx, r.Volume, p.set)
+	case !isVolume:
+		return p.hostPath(ctx, r.Volume)
+	}
+	if _, err := p.set.Driver(name); err != nil {
+		return err
+	}
+	if strings.HasSuffix(r.Volume, ".vmdk") && !storage.IsForAll(r.Volume) {
+		file := storage.BaseName(r.Volume)
+		return model.Errorf(model.ErrInvalid, "%s has format vmdk, which guests cannot run from; convert it in its "+
+			"directory with `qemu-img convert -p -f vmdk -O qcow2 %s %s.qcow2`", r.Volume, file, strings.TrimSuffix(file, ".vmdk"))
+	}
+	_, _, err := p.set.File(ctx, r.Volume)
+	if owner, _ := pveconf.OwnerOf(r.Volume); r.Kind == pveimport.CloudInit && errors.Is(err, storage.ErrNotFound) && owner == p.id {
+		i := slices.IndexFunc(p.set.All, func(s pveconf.Storage) bool { return s.ID == name })
+		return storage.MayHold(name, p.set.All[i].Content, storage.Images) // a start creates it
+	}
+	if err != nil || r.Kind == pveimport.Medium {
+		return err
+	}
+	if user := p.userOf(r.Volume); user != "" {
+		return model.Errorf(model.ErrInvalid, "volume %s is also in use as %s", r.Volume, user)
+	}
+	return nil
+}
+
+func (p *importPlan) hostPath(ctx context.Context, path string) error {
+	ctx, cancel := context.WithTimeout(ctx, p.set.Timeout())
+	defer cancel()
+	_, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(path) }, func(cause error) error { return cause })
+	if errors.Is(err, os.ErrNotExist) {
+		return model.Errorf(model.ErrNotFound, "%s does not exist on node %s", path, p.Node)
+	}
+	return err
+}
+
+// userOf names another guest's use of a volume. Unlike elsewhere, an unused disk counts: its guest may delete it.
+func (p *importPlan) userOf(volume string) string {
+	if user := p.Volumes.UserOf(volume, p.id); user != "" {
+		return user
+	}
+	name, _ := state.VolumeStorage(volume)
+	shared := p.Storages.Shared(name)
+	for _, g := range p.Files.List() {
+		if g.Err == nil && g.ID != p.id && (shared || g.Node == p.Node) && g.Config.Names(volume) {
+			return fmt.Sprintf("a volume of guest %s on %s", g.ID, g.Node)
+		}
+	}
+	return ""
+}
+
+// checkDisk says why a volume cannot be the complete copy of the guest's disk.
+func (p *importPlan) checkDisk(ctx context.Context, r pveimport.Reference) error {
+	name, isVolume := state.VolumeStorage(r.Volume)
+	if !isVolume {
+		return p.checkHostDisk(r)
+	}
+	d, err := p.drive(r)
+	if err != nil {
+		return err
+	}
+	if storage.IsForAll(r.Volume) && !d.ReadOnly { // such as the boot loader of a macOS guest
+		return fmt.Errorf("%s is a shared image and cannot be a writable disk; copy it to a volume, and map it with "+
+			"--volume OLD=%s:%s/vm-%[3]s-%s.raw", r.Volume, name, p.id, r.Key)
+	}
+	drv, err := p.set.Driver(name)
+	if err != nil {
+		return err
+	}
+	quick, cancel := context.WithTimeout(ctx, p.set.Timeout())
+	defer cancel()
+	if locks, ok := drv.(storage.UseChecker); ok && !storage.IsBase(r.Volume) && !storage.IsForAll(r.Volume) {
+		if err := locks.CheckUnused(quick, r.Volume); errors.Is(err, storage.ErrInUse) {
+			return fmt.Errorf("volume %s is in use; stop the guest in Proxmox VE, or wait until the copy is complete", r.Volume)
+		}
+	}
+	reader, ok := drv.(storage.Copier)
+	if !ok {
+		p.note("%s: the size and format of %s were not checked", r.Place(), r.Volume)
+		return nil
+	}
+	src, release, err := reader.Source(quick, r.Volume, "")
+	if err != nil {
+		return err
+	}
+	defer release()
+	slow, cancel := context.WithTimeout(ctx, verifyTimeout)
+	defer cancel()
+	if err := storage.CheckCopy(slow, r.Volume, src); errors.Is(err, model.ErrInvalid) {
+		return err
+	} else if err != nil {
+		p.note("%s: %s was not checked for damage: %v", r.Place(), r.Volume, err)
+	}
+	return p.checkSize(r, src.Size, d.Size)
+}
+
+func (p *importPlan) checkHostDisk(r pveimport.Reference) error {
+	for _, g := range p.Files.List() {
+		if g.Err == nil && g.Node == p.Node && g.Config.Names(r.Volume) {
+			return fmt.Errorf("%s is also a disk of guest %s", r.Volume, g.ID)
+		}
+	}
+	if !strings.HasPrefix(r.Volume, "/dev/disk/by-id/") {
+		p.note("%s: %s is a path on the node; make sure that it is the same disk as in Proxmox VE", r.Place(), r.Volume)
+	}
+	return nil
+}
+
+// drive returns the drive of a current or pending reference, with the size that its volume must have.
+func (p *importPlan) drive(r pveimport.Reference) (pveconf.Disk, error) {
+	conf := p.conf
+	if waiting, err := conf.Pending(); err == nil && r.Section != "" {
+		conf = waiting.Set
+	}
+	value, _ := conf.Get(r.Key)
+	d, err := pveconf.ParseDisk(r.Key, value)
+	if efi, _ := conf.EFIDisk(); r.Key == "efidisk0" { // its configured size depends on the storage
+		if d.Size = 128 * units.KiB; efi.Type == "4m" {
+			d.Size = 528 * units.KiB
+		}
+	}
+	return d, err
+}
+
+func (p *importPlan) checkSize(r pveimport.Reference, size, want int64) error {
+	switch {
+	case size == 0:
+		return fmt.Errorf("volume %s is empty; copy it again", r.Volume)
+	case size < want:
+		return fmt.Errorf("volume %s has only %s of %s; copy it again, or run `qm disk rescan` in Proxmox VE if the disk "+
+			"was shrunk", r.Volume, units.FormatBytes(size), units.FormatBytes(want))
+	case want > 0 && size > want+sizeSlack:
+		p.note("%s: volume %s has %s instead of %s; make sure that it is the right disk", r.Place(), r.Volume,
+			units.FormatBytes(size), units.FormatBytes(want))
+	}
+	return nil
+}
