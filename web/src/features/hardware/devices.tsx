@@ -16,7 +16,7 @@ import { t } from "@/i18n";
 import { type Action, confirm, notifyError, openDialog } from "@/ui";
 
 import { type Config, driveKind, drives, fileName, keysOf, read, storageOf } from "./config";
-import { AddDiskEditor, DiskEditor, MoveEditor, ResizeEditor } from "./diskEditors";
+import { AddDiskEditor, DiskEditor, MoveEditor, ReassignEditor, ResizeEditor } from "./diskEditors";
 import { CdEditor, insert } from "./driveEditors";
 import { NicEditor } from "./NicEditor";
 import { changeSeen, type Versions } from "./pending";
@@ -74,11 +74,7 @@ function volume(context: Context, key: string, row: Pick<Device, "label" | "icon
         hidden: hidden || !row.editor,
         onClick: () => openDialog(<ResizeEditor guest={guest} slot={key} />),
       },
-      {
-        label: t("Move to another storage"),
-        hidden,
-        onClick: () => openDialog(<MoveEditor guest={guest} slot={key} />),
-      },
+      ...relocations(guest, key, hidden),
     ],
     removal: {
       label: t("Detach"),
@@ -86,6 +82,21 @@ function volume(context: Context, key: string, row: Pick<Device, "label" | "icon
       message: t("The guest loses access to the volume. Its data is kept as an unused disk."),
     },
   });
+}
+
+function relocations(guest: Guest, key: string, hidden: boolean): Action[] {
+  return [
+    {
+      label: t("Move to another storage"),
+      hidden,
+      onClick: () => openDialog(<MoveEditor guest={guest} slot={key} />),
+    },
+    {
+      label: t("Reassign to another guest"),
+      hidden: hidden || guest.template === 1,
+      onClick: () => openDialog(<ReassignEditor guest={guest} slot={key} />),
+    },
+  ];
 }
 
 function drive(context: Context, all: Config, slot: string): Setting {
@@ -124,7 +135,7 @@ function unused(context: Context, all: Config, key: string): Setting {
     icon: IconDatabaseOff,
     summary: summaries.driveSummary,
     allowed: may("Disk"),
-    actions: [{ label: t("Attach"), hidden: !may("Disk"), onClick: attach }],
+    actions: [{ label: t("Attach"), hidden: !may("Disk"), onClick: attach }, ...relocations(guest, key, !may("Disk"))],
     removal: {
       label: t("Delete"),
       title: t("Delete {{name}}?", { name: fileName(file) }),

@@ -1,4 +1,4 @@
-import { api, type Guest, guestLabel, waitTask } from "@/api";
+import { api, type Guest, guestLabel, path, useCan, useResources, waitTask } from "@/api";
 import { t } from "@/i18n";
 import { choices, followTask, formatBytes } from "@/ui";
 
@@ -168,6 +168,49 @@ export function MoveEditor({ guest, slot }: Props & { slot: string }) {
           api.post(`${apiPath}/move_disk`, { ...values, format: values.format || undefined, disk: slot, digest }),
         )
       }
+    />
+  );
+}
+
+/** The key that a disk gets in another guest: the first free one of its kind. */
+function keyLike(slot: string, target: Config): string {
+  if (family(slot) in buses) return slotOn(target, family(slot));
+  if (family(slot) !== "unused") return slot;
+  let number = 0;
+  while (target[`unused${number}`]) number++;
+  return `unused${number}`;
+}
+
+export function ReassignEditor({ guest, slot }: Props & { slot: string }) {
+  const can = useCan();
+  const targets = useResources()
+    .guests.filter((one) => one.node === guest.node && one.vmid !== guest.vmid && !one.template)
+    .filter((one) => can(`/vms/${one.vmid}`, "VM.Config.Disk"))
+    .map((one) => ({ value: String(one.vmid), label: guestLabel(one) }));
+  return (
+    <Editor
+      guest={guest}
+      title={t("Reassign disk {{slot}}", { slot })}
+      submitLabel={t("Reassign")}
+      fields={() => [
+        {
+          id: "target-vmid",
+          label: t("New owner"),
+          description:
+            targets.length === 0
+              ? t("This node has no other guest whose disks you may change.")
+              : t("This guest loses the disk. It must be stopped, unless the disk is unused."),
+          options: targets,
+          fallback: targets[0]?.value,
+          virtual: true,
+          required: true,
+        },
+      ]}
+      submit={async (apiPath, values, { digest }) => {
+        const target = await api.get<Config>(path`/nodes/${guest.node}/qemu/${values["target-vmid"] ?? ""}/config`);
+        const request = { ...values, disk: slot, digest, "target-disk": keyLike(slot, target) };
+        await waitTask(api.post(`${apiPath}/move_disk`, request));
+      }}
     />
   );
 }
