@@ -299,11 +299,7 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 	if err := cdStays(f.ID, all, set); err != nil {
 		return nil, err
 	}
-	local := set.LocalReason(all)
-	switch {
-	case local == "" && to.Default != "" && len(to.Pairs) == 0:
-		return nil, model.Invalidf("targetstorage", "all disks of guest %s are on shared storage and are not moved; omit this option", f.ID)
-	case local == "" && !tpm:
+	if set.LocalReason(all) == "" && !tpm {
 		return nil, nil
 	}
 	var along []move.Disk
