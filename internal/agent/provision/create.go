@@ -156,6 +156,10 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 	size := strings.TrimPrefix(disk.Volume, name+":")
 	if size == "cloudinit" {
 		v := newVolume{key: key, storage: name, props: disk.Props.Set("media", "cdrom"), alloc: qemuvm.CloudInitVolume(id, storage.Format(disk.Format))}
+		if f := v.alloc.Format; f != "" && !holdsFormat(drv, f) {
+			v.alloc.Format = ""
+			v.warning = fmt.Sprintf("storage %s does not support format %s; using its default format", name, f)
+		}
 		plan.volumes = append(plan.volumes, v)
 		return nil
 	}
@@ -169,9 +173,10 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 		if _, _, err := drv.File(ctx, disk.Volume); err != nil {
 			return model.Invalidf(key, "%v", err)
 		}
-		return plan.Config.Set(key, c.withSize(ctx, disk))
+		return plan.Config.Set(key, c.withSize(ctx, withEFIType(ctx, drv, disk)))
 	}
-	if gib < 0 || gib >= maxGiB || math.IsNaN(gib) || gib == 0 && disk.ImportFrom == "" {
+	fixedSize := key == "efidisk0" || key == "tpmstate0"
+	if gib < 0 || gib >= maxGiB || math.IsNaN(gib) || gib == 0 && disk.ImportFrom == "" && !fixedSize {
 		return model.Invalidf(key, "a new volume requires a size; use %s:4 for 4 GiB, or %s:0,import-from=FILE", name, name)
 	}
 	if disk.CDROM {
@@ -183,7 +188,7 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 	}
 	v := newVolume{key: key, storage: name, file: file, props: disk.Props}
 	v.alloc = storage.Allocation{VMID: id, Format: importedAs(drv, disk), Size: int64(gib * (1 << 30))}
-	if f := v.alloc.Format; disk.ImportFrom != "" && f != "" && !holdsFormat(drv, f) {
+	if f := v.alloc.Format; (disk.ImportFrom != "" || fixedSize) && f != "" && !holdsFormat(drv, f) {
 		v.alloc.Format = ""
 		v.warning = fmt.Sprintf("storage %s does not support format %s; using its default format", name, f)
 	}
@@ -199,7 +204,7 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 	if key == "tpmstate0" && v.file == "" {
 		v.alloc.Size = qemu.TPMStateSize // whatever was asked for
 		if v.alloc.Format == storage.QCOW2 {
-			return model.Invalidf(key, "TPM state is always raw; omit the format")
+			v.warning = "TPM state is always raw; format=qcow2 has no effect"
 		}
 		v.alloc.Format = storage.Raw
 	}
@@ -265,7 +270,7 @@ func (v newVolume) value(vol storage.Volume) string {
 
 func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *task.Task) (err error) {
 	for _, key := range pveconf.Unsupported(plan.Config) {
-		t.Logf("NOTE: %s is stored but has no effect in this version", key)
+		t.Logf("NOTE: %s", pveconf.NoEffectNote(key))
 	}
 	release, err := c.hold(ctx, "creation of guest "+id.String(), plan.volumes)
 	if err != nil {

@@ -144,7 +144,6 @@ func TestMalformedValuesOfANewGuestNameTheirKeyAndMakeNothing(t *testing.T) {
 		{"tags", "a;" + strings.Repeat("b", 129), `the tag starting with "bbbbbbbbbbbbbbbbbbbb" has 129 characters; use at most 128`},
 		{"tags", "a;b,c!", `"c!" is not a tag; use letters, digits, '_', '-', '+' and '.', and separate multiple tags with ';'`},
 		{"ide0", "nas:1,media=cdrom", "a CD drive requires an existing image (nas:iso/NAME.iso) or none"},
-		{"tpmstate0", "nas:1,format=qcow2", "TPM state is always raw; omit the format"},
 		{"tpmstate0", "nas:1,version=v3", ""},
 		{"tpmstate0", "ceph:1", "the TPM state must be a file, but this node has no file access to storage 'ceph': choose another storage"},
 		{"tpmstate0", "far:1", "the TPM state must be a file, but this node has no file access to storage 'far': choose another storage"},
