@@ -110,7 +110,15 @@ func (c *Client) Migrate(ctx context.Context, node string, id model.VMID, r api.
 // Console connects to a guest's serial port; ctx bounds the connecting alone, and the caller
 // closes the port, which ends a read that waits. Reads return io.EOF when the guest's end was closed.
 func (c *Client) Console(ctx context.Context, node string, id model.VMID) (io.ReadWriteCloser, error) {
+	return c.SerialPort(ctx, node, id, "serial0")
+}
+
+// SerialPort is [Client.Console] for any of the ports serial0 to serial3.
+func (c *Client) SerialPort(ctx context.Context, node string, id model.VMID, port string) (io.ReadWriteCloser, error) {
 	target := c.base + api.Prefix + "/sauh" + guestPath(node, id) + "/console"
+	if port != "serial0" { // older nodes do not know the parameter
+		target += "?" + values("serial", port).Encode()
+	}
 	ws, resp, err := websocket.Dial(ctx, target, //nolint:bodyclose // the websocket owns it
 		&websocket.DialOptions{HTTPClient: c.http, Subprotocols: []string{"binary"}})
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net/http"
 	"strconv"
 	"strings"
 	"time"
@@ -14,6 +15,8 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
 )
+
+const joinWithKey = "nodes join with a key: run 'sauh cluster key' on a member, then pass the key to 'sauh cluster join' on the new node"
 
 func pvecmCommand(env *command.Env) *cobra.Command {
 	program := command.Group("pvecm", "Manage the cluster (Proxmox VE-compatible)", "  sauh pvecm status",
@@ -26,11 +29,57 @@ func pvecmCommand(env *command.Env) *cobra.Command {
 	addPVE(env, program, []pveCommand{
 		{name: "create", as: "cluster create", args: "NAME", short: "Create a cluster with this node as its first member", example: "demo"},
 		{name: "delnode", as: "cluster remove", args: "NODE", short: "Remove a permanently powered-off node from the cluster", example: "n3"},
-		{name: "updatecerts", as: "node certificate renew", short: "Renew this node's certificate"},
-		{name: "add", refuse: "nodes join with a key: run 'sauh cluster key' on a member, then pass the key to 'sauh cluster join' on the new node"},
+		{
+			name: "updatecerts", options: "force? silent? unmerge-known-hosts?", do: updateCerts, example: "--force",
+			short: "Renew this node's certificate if it expires soon, or with --force in any case",
+		},
+		{name: "addnode", refuse: joinWithKey},
+		{name: "qdevice", refuse: "Sauh has no QDevice; for a third vote, add a witness (see 'sauh witness --help')"},
+		{name: "keygen", refuse: "Sauh does not use Corosync keys; 'sauh cluster key' prints a key for joining nodes"},
+		{name: "add", refuse: joinWithKey},
 		{name: "expected", refuse: "expected votes cannot be overridden to regain quorum: bring nodes back online, or if they are lost for good, run 'sauh cluster recover'"},
 	})
 	return program
+}
+
+// expiresSoon is the remaining validity below which updatecerts renews a certificate without --force.
+const expiresSoon = 14 * 24 * time.Hour
+
+// updateCerts keeps a valid certificate, because clients may have pinned its fingerprint. --silent hides errors.
+func updateCerts(r *pveRun) error {
+	if err := r.allowed("force", "silent", "unmerge-known-hosts"); err != nil {
+		return err
+	}
+	if r.params.Get("unmerge-known-hosts") == "1" {
+		fmt.Fprintln(r.env.Stderr, "warning: --unmerge-known-hosts has no effect: Sauh does not use SSH between nodes")
+	}
+	force, silent := r.params.Get("force") == "1", r.params.Get("silent") == "1"
+	expires, err := certificateExpiry(r)
+	switch {
+	case err != nil:
+	case force || time.Unix(expires, 0).Sub(r.env.Now()) < expiresSoon:
+		err = r.env.Dispatch(r.ctx, "node", "certificate", "renew")
+	case !silent:
+		r.env.Say("the certificate of this node is valid until %s; use --force to renew it now", r.env.FormatTime(expires))
+	}
+	if silent {
+		return nil
+	}
+	return err
+}
+
+func certificateExpiry(r *pveRun) (int64, error) {
+	data, err := r.c.Call(r.ctx, http.MethodGet, "/nodes/"+client.LocalNode+"/certificates/info", nil)
+	if err != nil {
+		return 0, err
+	}
+	rows, err := pveRows(data)
+	for _, row := range rows {
+		if row["filename"] == "pve-ssl.pem" {
+			return whole(row["notafter"]), nil
+		}
+	}
+	return 0, err
 }
 
 func pvecm(env *command.Env, use, short string, print func(io.Writer, api.ClusterStatus)) *cobra.Command {

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 func qmCommand(env *command.Env) *cobra.Command {
@@ -39,7 +40,7 @@ func qmCommand(env *command.Env) *cobra.Command {
 		{name: "rollback", args: "VMID SNAPNAME", call: "POST " + guest + "/snapshot/{snapname}/rollback", short: "Roll back a guest to a snapshot", example: "100 before-upgrade"},
 		{name: "listsnapshot", args: "VMID", call: "GET " + guest + "/snapshot", short: "List a guest's snapshots", example: "100", show: showSnapshots},
 		{name: "disk resize", old: "resize", args: "VMID DISK SIZE", call: "PUT " + guest + "/resize", short: "Grow a disk", example: "100 scsi0 +4G"},
-		{name: "disk move", old: "move-disk move_disk", args: "VMID DISK [STORAGE]", call: "POST " + guest + "/move_disk", short: "Move a disk to another storage", example: "100 scsi0 nas --delete"},
+		{name: "disk move", old: "move-disk move_disk", args: "VMID DISK [STORAGE]", call: "POST " + guest + "/move_disk", short: "Move a disk to another storage or guest", example: "100 scsi0 nas --delete"},
 		{name: "disk unlink", old: "unlink", args: "VMID", call: "PUT " + guest + "/unlink", short: "Detach disks from a guest", example: "100 --idlist scsi1"},
 		{name: "disk rescan", old: "rescan", options: "vmid dryrun?", do: rescanDisks, short: "Rescan volumes and update disk sizes for one or all guests on this node", example: "--vmid 100"},
 		{name: "sendkey", args: "VMID KEY", call: "PUT " + guest + "/sendkey", short: "Send a key to a guest", example: "100 ctrl-alt-delete"},
@@ -49,10 +50,23 @@ func qmCommand(env *command.Env) *cobra.Command {
 		{name: "guest cmd", old: "agent", args: "VMID COMMAND", do: guestCommand, short: "Run a guest agent command", example: "100 ping"},
 		{name: "guest exec", args: "VMID COMMAND...", options: "synchronous? timeout pass-stdin?", do: guestExec, short: "Run a command in a guest", example: "100 -- uname -a"},
 		{name: "guest exec-status", args: "VMID PID", call: "GET " + guest + "/agent/exec-status", short: "Show the status of a command started in a guest", example: "100 1234", show: showJSON},
-		{name: "guest passwd", args: "VMID USERNAME", do: guestPassword, short: "Set a user's password in a guest (from the terminal or standard input)", example: "100 root"},
+		{name: "guest passwd", args: "VMID USERNAME", call: "POST " + guest + "/agent/set-user-password", do: guestPassword, short: "Set a user's password in a guest (from the terminal or standard input)", example: "100 root"},
 		{name: "cloudinit dump", args: "VMID TYPE", call: "GET " + guest + "/cloudinit/dump", short: "Show the generated cloud-init data: user, network or meta", example: "100 user", show: showText},
 		{name: "cloudinit update", args: "VMID", call: "PUT " + guest + "/cloudinit", short: "Regenerate the cloud-init drive", example: "100"},
-		{name: "showcmd", refuse: "the QEMU command line is only generated when the guest starts; for a running guest, run 'ps' on its node"},
+		{name: "cloudinit pending", args: "VMID", call: "GET " + guest + "/cloudinit", short: "Show the cloud-init options with pending changes", example: "100", show: showQMPending},
+		{name: "showcmd", as: "vm showcmd", args: "VMID", short: "Show the QEMU command line of a guest", example: "100 --pretty"},
+		{
+			name: "import", args: "VMID SOURCE", call: "POST /nodes/{node}/qemu", options: "source delete format dryrun? live-import?",
+			do: qmImport, short: "Create a guest from an appliance on a storage", example: "100 nas:import/appliance.ova --storage nas",
+		},
+		{name: "enroll-efi-keys", refuse: "Sauh cannot add certificates to an existing EFI disk; update them from within the guest, " +
+			"or replace efidisk0 with STORAGE:1,efitype=4m,pre-enrolled-keys=1, which resets the boot entries"},
+		{name: "remote-migrate", refuse: "Sauh cannot migrate a guest to another cluster; export its disks with 'sauh vm disk export' " +
+			"and import them there"},
+		{name: "vncproxy", refuse: "Sauh does not serve VNC on standard input and output; use the web UI's console or 'sauh vm spice'"},
+	}
+	for _, name := range []string{"cleanup", "mtunnel", "nbdstop"} {
+		list = append(list, pveCommand{name: name, refuse: "only Proxmox VE's own services run this command; Sauh does not need it"})
 	}
 	for verb, short := range map[string]string{
 		"start": "Start a guest", "stop": "Stop a guest immediately", "shutdown": "Shut down a guest gracefully", "reboot": "Reboot a guest",
@@ -61,6 +75,28 @@ func qmCommand(env *command.Env) *cobra.Command {
 		list = append(list, pveCommand{name: verb, args: "VMID", call: "POST " + guest + "/status/" + verb, short: short, example: "100"})
 	}
 	return pveProgram(env, "qm", "Manage guests (Proxmox VE-compatible)", "start 100", append(list, importCommands()...))
+}
+
+// qmImport runs 'sauh vm import'. Guest options override those of the appliance.
+func qmImport(r *pveRun) error {
+	args := []string{"vm", "import"}
+	flags := map[string]string{"storage": "storage", "format": "format", "dryrun": "dry-run", "start": "start"}
+	for _, name := range slices.Sorted(maps.Keys(r.params)) {
+		value := strings.Join(r.params[name], ",")
+		switch {
+		case name == "vmid", name == "source", name == "live-import" && value == "0":
+		case name == "live-import":
+			fmt.Fprintln(r.env.Stderr, "warning: the guest starts after its disks have been imported, not during the import")
+			args = append(args, "--start")
+		case flags[name] != "":
+			args = append(args, "--"+flags[name]+"="+value)
+		case pveconf.Settable(name):
+			args = append(args, "--set="+name+"="+value)
+		default:
+			return r.unknown(name)
+		}
+	}
+	return r.env.Dispatch(r.ctx, append(args, "--", r.params.Get("vmid"), r.params.Get("source"))...)
 }
 
 func showQMList(r *pveRun, data json.RawMessage) error {
@@ -205,24 +241,23 @@ func guestCommand(r *pveRun) error {
 }
 
 func guestPassword(r *pveRun) error {
-	if err := r.allowed("vmid", "username"); err != nil {
-		return err
+	if !r.params.Has("password") {
+		password, err := r.env.ReadSecret("new password for " + r.params.Get("username"))
+		if err != nil {
+			return err
+		}
+		r.params.Set("password", password)
 	}
-	g, err := r.guest()
-	if err != nil {
-		return err
-	}
-	user := r.params.Get("username")
-	secret, err := r.env.ReadSecret("new password for " + user)
-	if err != nil {
-		return err
-	}
-	return r.c.AgentSetPassword(r.ctx, g.Node, g.VMID, user, secret)
+	_, err := r.call("POST /nodes/{node}/qemu/{vmid}/agent/set-user-password")
+	return err
 }
+
+// maxStdin is the most that --pass-stdin reads, as in Proxmox VE. The API has a limit of its own.
+const maxStdin = 1 << 20
 
 // guestExec answers as Proxmox VE does: with JSON, and status 0 whatever the program ended with.
 func guestExec(r *pveRun) error {
-	if err := r.allowed("vmid", "timeout", "synchronous"); err != nil {
+	if err := r.allowed("vmid", "timeout", "synchronous", "pass-stdin"); err != nil {
 		return err
 	}
 	if len(r.rest) == 0 {
@@ -236,7 +271,16 @@ func guestExec(r *pveRun) error {
 	if err != nil {
 		return err
 	}
-	pid, err := r.c.AgentExec(r.ctx, g.Node, g.VMID, r.rest, nil)
+	var input []byte
+	if r.params.Get("pass-stdin") == "1" {
+		if input, err = io.ReadAll(io.LimitReader(r.env.Stdin, maxStdin+1)); err != nil {
+			return fmt.Errorf("read standard input: %w", err)
+		}
+		if len(input) > maxStdin {
+			return errors.New("--pass-stdin: standard input is larger than 1 MiB")
+		}
+	}
+	pid, err := r.c.AgentExec(r.ctx, g.Node, g.VMID, r.rest, input)
 	if err != nil {
 		return err
 	}
@@ -245,14 +289,19 @@ func guestExec(r *pveRun) error {
 	}
 	r.params = map[string][]string{"vmid": {g.VMID.String()}, "pid": {strconv.Itoa(pid)}}
 	var last json.RawMessage
-	if err := r.until(limit, func() (bool, error) {
+	err = r.until(limit, func() (bool, error) {
 		last, err = r.call("GET /nodes/{node}/qemu/{vmid}/agent/exec-status")
 		if err != nil {
 			return false, err
 		}
 		state, err := pveObject(last)
 		return pveBool(text(state["exited"])) == "1", err
-	}); err != nil {
+	})
+	if errors.Is(err, errStillRunning) {
+		fmt.Fprintln(r.env.Stderr, "timeout reached, returning pid")
+		return pretty(r.env.Stdout, map[string]int{"pid": pid})
+	}
+	if err != nil {
 		return fmt.Errorf("process %d in guest %s: %w", pid, g.VMID, err)
 	}
 	return pretty(r.env.Stdout, last)
@@ -269,6 +318,8 @@ func (r *pveRun) seconds(name string, otherwise int) (time.Duration, error) {
 	return time.Duration(n) * time.Second, nil
 }
 
+var errStillRunning = errors.New("still running")
+
 // until asks again and again; a limit of 0 is none.
 func (r *pveRun) until(limit time.Duration, done func() (bool, error)) error {
 	begin, pause := time.Now(), command.PollMin
@@ -277,7 +328,7 @@ func (r *pveRun) until(limit time.Duration, done func() (bool, error)) error {
 			return err
 		}
 		if limit > 0 && time.Since(begin) > limit {
-			return fmt.Errorf("still running after %s", limit)
+			return fmt.Errorf("%w after %s", errStillRunning, limit)
 		}
 		select {
 		case <-r.ctx.Done():
@@ -342,12 +393,17 @@ func qmMonitor(r *pveRun) error {
 }
 
 func rescanDisks(r *pveRun) error {
-	if err := r.allowed("vmid"); err != nil {
+	if err := r.allowed("vmid", "dryrun"); err != nil {
 		return err
+	}
+	rescan := r.c.RescanGuest
+	if pveBool(r.params.Get("dryrun")) != "0" && r.params.Has("dryrun") {
+		rescan = r.c.PreviewRescan
+		fmt.Fprintln(r.env.Stderr, "dry run: no configuration is changed")
 	}
 	guests, err := r.oneOrAll()
 	for _, g := range guests {
-		said, failed := r.c.RescanGuest(r.ctx, g.Node, g.VMID)
+		said, failed := rescan(r.ctx, g.Node, g.VMID)
 		for _, line := range said {
 			r.env.Say("%s", line)
 		}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"strconv"
 	"sync"
 	"time"
 
@@ -18,8 +19,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// leaveKey is Ctrl-], as in telnet and virsh.
-const leaveKey = 0x1d
+// parseEscape reads the key that detaches: ^X, or a character code. 0 is none.
+func parseEscape(text string) (key byte, ok bool) {
+	if len(text) == 2 && text[0] == '^' && text[1] >= '@' && text[1] <= 'z' {
+		return text[1] & 0x1f, true
+	}
+	code, err := strconv.ParseUint(text, 0, 5)
+	return byte(code), err == nil
+}
 
 func vmConsole(env *command.Env) *cobra.Command {
 	var limit time.Duration
@@ -30,24 +37,30 @@ func vmConsole(env *command.Env) *cobra.Command {
 		Example: "  sauh vm console 100\n  echo reboot | sauh vm console 100 --for 5s",
 	}
 	cmd.Flags().DurationVar(&limit, "for", 0, "detach after this duration; 0 means no limit")
+	iface := cmd.Flags().String("iface", "serial0", "serial port, serial0 to serial3")
+	escape := cmd.Flags().String("escape", "^]", "control key that detaches, such as ^O or 0x0f; 0 disables it")
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
+		leaveKey, ok := parseEscape(*escape)
+		if !ok {
+			return command.UsageError(cmd, "--escape must be a control key such as ^O or 0x0f, not %q", *escape)
+		}
 		if limit > 0 {
 			var stop context.CancelFunc
 			ctx, stop = context.WithTimeout(ctx, limit)
 			defer stop()
 		}
-		port, err := c.Console(ctx, node, id)
+		port, err := c.SerialPort(ctx, node, id, *iface)
 		if err != nil {
 			return err
 		}
-		return console(ctx, env, port, node, id)
+		return console(ctx, env, port, node, id, leaveKey)
 	})
 	return cmd
 }
 
 // console joins the terminal and the port until the guest's end closes, the leave key is
 // pressed or ctx is done, all of which are good ends.
-func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, node string, id model.VMID) error {
+func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, node string, id model.VMID, leaveKey byte) error {
 	fd, tty := output.Terminal(env.Stdin)
 	if tty {
 		state, err := term.MakeRaw(fd)
@@ -57,10 +70,15 @@ func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, nod
 			return fmt.Errorf("console of guest %d: %w", id, err)
 		}
 		defer func() { _ = term.Restore(fd, state) }()
-		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s; press Ctrl-] to detach\r\n", id, node)
+		how := ""
+		if leaveKey != 0 {
+			how = fmt.Sprintf("; press Ctrl-%c to detach", leaveKey+'@')
+		}
+		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s%s\r\n", id, node, how)
 		defer fmt.Fprintf(env.Stderr, "\r\ndetached from the console of guest %d\r\n", id)
 	}
 	if !tty {
+		leaveKey = 0
 		fmt.Fprintf(env.Stderr, "connected to guest %d on node %s until it stops; press Ctrl-C to detach\n", id, node)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -71,7 +89,7 @@ func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, nod
 		_ = port.Close()
 	})
 	wg.Go(func() {
-		if inErr = typeInto(ctx, env, port, tty); inErr != nil || tty {
+		if inErr = typeInto(ctx, env, port, leaveKey); inErr != nil || tty {
 			cancel()
 		}
 	})
@@ -88,8 +106,8 @@ func console(ctx context.Context, env *command.Env, port io.ReadWriteCloser, nod
 	return nil
 }
 
-// typeInto copies standard input to the port until it ends or, on a terminal, the leave key comes.
-func typeInto(ctx context.Context, env *command.Env, port io.Writer, tty bool) error {
+// typeInto copies standard input to the port until it ends or the leave key comes; 0 is no key.
+func typeInto(ctx context.Context, env *command.Env, port io.Writer, leaveKey byte) error {
 	buf := make([]byte, 4096)
 	for {
 		if ok, err := command.WaitReadable(ctx, env.Stdin); !ok {
@@ -98,7 +116,7 @@ func typeInto(ctx context.Context, env *command.Env, port io.Writer, tty bool) e
 		n, err := env.Stdin.Read(buf)
 		keys := buf[:n]
 		leave := -1
-		if tty {
+		if leaveKey != 0 {
 			leave = bytes.IndexByte(keys, leaveKey)
 		}
 		if leave >= 0 {

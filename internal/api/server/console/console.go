@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -67,9 +68,10 @@ func (h *Handler) Routes() []rest.Route {
 }
 
 func (h *Handler) consoleRoute() rest.Route {
-	rt := rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/console", nil)
+	rt := rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/console", nil, rest.OneOf("serial", guestPorts()[1:]...))
 	rt.Stream = func(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
-		return h.guestConsole(w, r, c, "serial0", func(client *socket) (io.Reader, error) { return client, nil })
+		port := cmp.Or(c.Args["serial"], "serial0")
+		return h.guestConsole(w, r, c, port, func(client *socket) (io.Reader, error) { return client, nil })
 	}
 	return rt
 }
