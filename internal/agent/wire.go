@@ -146,7 +146,8 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
 	m.DiskOps = &disks.Service{
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
-		Now: time.Now, NewUUID: state.NewUUID, NewMAC: state.NewMAC,
+		Hold: m.Storages.Hold,
+		Now:  time.Now, NewUUID: state.NewUUID, NewMAC: state.NewMAC,
 		HoldSyncs:    m.ActiveSyncs.Hold,
 		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{

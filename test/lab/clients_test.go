@@ -34,7 +34,7 @@ func suites() []suite {
 		{telmateCLI + "Nodes", ""},
 		{telmateCLI + "Users", "^Test_User_[01]_|_Cleanup$"},
 		{telmateCLI + "Group", "^Test_Group_[01]_|_Cleanup$|_Get_Members_"},
-		{telmateCLI + "Storage", "_0_|_Full$|^Test_Storage_(CephFS|GlusterFS|ISCSI|PBS|RBD|SMB|ZFSoverISCSI)_"},
+		{telmateCLI + "Storage", "^Test_Storage_(LVM|NFS)_(0_|.*_Full$)|^Test_Storage_(CephFS|GlusterFS|ISCSI|PBS|RBD|SMB|ZFSoverISCSI)_"},
 		{"github.com/luthermonson/go-proxmox/tests/integration", "^(TestNode_Appliances|TestNode_DownloadAppliance|TestNode_TermProxy|TestNode_VncProxy)$"},
 		{".", ""},
 	}

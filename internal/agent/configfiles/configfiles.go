@@ -172,6 +172,10 @@ func (c *Service) edit(ctx context.Context, path string, over int64, f func(old 
 		if err == nil {
 			err = limits.CheckFile(key, old.Value, next)
 		}
+		conds := []store.Cond{{Key: key, Revision: old.ModRevision}}
+		if key == state.StorageCfgKey {
+			conds = append(conds, c.Storages.FileConditions(old.Value, next)...)
+		}
 		if err == nil && rule != nil {
 			err = rule(ctx, notNil(old.Value), notNil(next))
 		}
@@ -182,7 +186,7 @@ func (c *Service) edit(ctx context.Context, path string, over int64, f func(old 
 		if next != nil {
 			op = store.Put(key, next)
 		}
-		revision, err = c.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: old.ModRevision}}, Then: []store.Op{op}})
+		revision, err = c.Store.Txn(ctx, store.Txn{If: conds, Then: []store.Op{op}})
 		if err == nil {
 			c.follow(ctx, revision)
 			c.settled(ctx, key, old.Value, next)

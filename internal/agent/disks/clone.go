@@ -146,6 +146,11 @@ func (s *Service) likeness(from *pveconf.Guest, id model.VMID, r CloneRequest) (
 // Clone makes the guest r.NewID on this node, with the disks of another one as they are now or were at a snapshot. The caller holds the locks of
 // both. On an error nothing is left of it.
 func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf Logf) error {
+	release, err := s.hold(ctx, "clone of guest "+id.String(), r.Storage)
+	if err != nil {
+		return err
+	}
+	defer release()
 	conf, all, err := s.planClone(ctx, id, r)
 	if err != nil {
 		return err

@@ -90,6 +90,8 @@ type Service struct {
 	// HoldSyncs interrupts the guest's replication until release is called.
 	HoldSyncs func(ctx context.Context, id model.VMID) (release func(), err error)
 	Now       func() time.Time
+	// Hold keeps storages configured until release is called. It may be nil.
+	Hold func(ctx context.Context, what string, storages ...string) (release func(), err error)
 	// NewUUID and NewMAC give a guest an identity of its own.
 	NewUUID, NewMAC func() string
 }
@@ -104,6 +106,14 @@ const (
 	// copyPatience is how long the copy of a disk may stand still. qemu-img tells of each hundredth, and QEMU may clear a volume first, of which it tells nothing.
 	copyPatience = 6 * time.Hour
 )
+
+// hold is Hold for the storage that gets a new volume; "" is one that the guest already uses.
+func (s *Service) hold(ctx context.Context, what, name string) (release func(), err error) {
+	if s.Hold == nil {
+		return func() {}, nil
+	}
+	return s.Hold(ctx, what, name)
+}
 
 // disk is one disk that a guest may write.
 type disk struct{ key, volume string }

@@ -61,7 +61,7 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) (err err
 
 // emptyLike allocates a volume as large as another one, on a storage, "" for its own.
 func (s *Service) emptyLike(ctx context.Context, volume, to string, a storage.Allocation) (storage.Volume, error) {
-	size, err := s.sizeNow(ctx, volume)
+	src, err := s.sourceNow(ctx, volume)
 	if err != nil {
 		return storage.Volume{}, err
 	}
@@ -72,8 +72,8 @@ func (s *Service) emptyLike(ctx context.Context, volume, to string, a storage.Al
 	if a.Format == "" {
 		a.Format = storage.FormatOn(drv, storage.FormatOf(volume, storage.Raw))
 	}
-	a.Size = size
-	ctx, cancel := context.WithTimeout(ctx, quick)
+	a.Size, a.Data, a.Mirrored = src.Size, min(src.Used, src.Size), true
+	ctx, cancel := storage.WhileAdvancing(ctx, quick)
 	defer cancel()
 	return drv.Allocate(ctx, a)
 }

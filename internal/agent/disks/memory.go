@@ -64,6 +64,11 @@ func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Gu
 	if where == "" {
 		return Memory{}, model.Invalidf("vmstatestorage", "guest %s has no disk on a storage; specify the storage for its memory state with vmstatestorage", id)
 	}
+	release, err := s.hold(ctx, "saving of the memory of guest "+id.String(), where)
+	if err != nil {
+		return Memory{}, err
+	}
+	defer release()
 	drv, err := s.Storage(where)
 	if err != nil {
 		return Memory{}, err

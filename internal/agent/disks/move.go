@@ -80,6 +80,11 @@ func (s *Service) usable(d disk, to string) error {
 
 // Move brings a disk to another storage or into another format, while the guest runs or not.
 func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf Logf) error {
+	release, err := s.hold(ctx, "move of a disk of guest "+id.String(), r.Storage)
+	if err != nil {
+		return err
+	}
+	defer release()
 	d, err := s.planMove(ctx, id, r)
 	if err != nil {
 		return err

@@ -127,7 +127,7 @@ func (h *Hooks) script(ctx context.Context, volume, phase string) (string, error
 		return "", err
 	}
 	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == from })
-	path := filepath.Join(set.All[i].Path, "snippets", name)
+	path := filepath.Join(set.All[i].SnippetsPath(), name)
 	if phase != PreStart { // a guest that starts can wait for a slow one
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, lookPatience)

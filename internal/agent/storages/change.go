@@ -3,6 +3,7 @@ package storages
 import (
 	"bytes"
 	"context"
+	"errors"
 	"maps"
 	"reflect"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // ChangeStorage implements api.Storages.
@@ -35,7 +37,7 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 		return err
 	}
 	if stillUnsupported := old.Unsupported != "" && next.Unsupported != ""; !next.Disable && !stillUnsupported {
-		if err := s.answers(ctx, &old, next, s.Timeout()); err != nil {
+		if err := s.answersChanged(ctx, &old, next); err != nil {
 			return err
 		}
 	}
@@ -45,6 +47,21 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 		}
 	}
 	return s.exchange(ctx, old, next, c.Digest)
+}
+
+// answersChanged is answers, but as in Proxmox VE, a storage that stays where it is need not be reachable to be
+// enabled or to get other options. old is nil for a new storage.
+func (s *Service) answersChanged(ctx context.Context, old *pveconf.Storage, next pveconf.Storage) error {
+	err := s.answers(ctx, old, next, s.Timeout())
+	if old == nil || !errors.Is(err, storage.ErrAway) {
+		return err
+	}
+	same := *old
+	same.Disable, same.Nodes, same.Shared, same.LateWrites = next.Disable, next.Nodes, next.Shared, next.LateWrites
+	if same.Mountpoint == next.Mountpoint && sameVolumes(same, next) {
+		return nil
+	}
+	return err
 }
 
 // exchange writes what a storage is like from now on.
@@ -150,7 +167,7 @@ func (s *Service) ValidateFile(ctx context.Context, old, next []byte) error {
 				return err
 			}
 		}
-		if err := s.answers(ctx, was, add, s.Timeout()); err != nil {
+		if err := s.answersChanged(ctx, was, add); err != nil {
 			return err
 		}
 		if stays {

@@ -36,7 +36,7 @@ func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pvec
 	}
 	if !keepsVolumes(same, *next) {
 		if err := s.unused(ctx, old.ID, nil); err != nil {
-			return fmt.Errorf("the location and the protection of a storage cannot change while it is in use: %w", err)
+			return fmt.Errorf("while a storage has guest disks, its location and protection cannot change: %w", err)
 		}
 		return nil
 	}

@@ -50,7 +50,7 @@ export function StorageDialog({ config }: { config?: StorageConfig }) {
     >
       {config ? (
         <Text size="sm" c="dimmed">
-          {t("While guests have disks here, you can only add nodes and change the content types and disk defaults.")}
+          {t("While guests have disks here, the location cannot change, and their nodes must stay in the list.")}
         </Text>
       ) : (
         <>

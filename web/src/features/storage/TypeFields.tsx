@@ -60,13 +60,34 @@ function ScanField({ form, field, label, scan: [scanPath, key], params, ready = 
 
 const checkbox = (form: StorageForm, field: keyof Values) => form.getInputProps(field, { type: "checkbox" });
 
+function NewDisks({ form }: Pick<Props, "form">) {
+  const choices = (field: "format" | "preallocation", values: string[]) => [
+    { value: "", label: t("Default") },
+    ...new Set([...values, form.values[field]].filter(Boolean)),
+  ];
+  return (
+    <SimpleGrid cols={{ base: 1, xs: 2 }}>
+      <NativeSelect
+        label={t("Format of new disks")}
+        data={choices("format", ["raw", "qcow2"])}
+        {...form.getInputProps("format")}
+      />
+      <NativeSelect
+        label={t("Preallocation")}
+        data={choices("preallocation", ["off", "metadata", "falloc", "full"])}
+        {...form.getInputProps("preallocation")}
+      />
+    </SimpleGrid>
+  );
+}
+
 function Directory({ form, editing }: Props) {
   const { is_mountpoint: mountpoint, shared, "late-writes": lateWrites } = form.values;
   return (
     <>
       <TextInput
         label={t("Path")}
-        description={!editing && t("The directory must already exist on each node.")}
+        description={!editing && t("Sauh creates the directory if it is missing.")}
         disabled={editing}
         {...form.getInputProps("path")}
       />
@@ -88,6 +109,7 @@ function Directory({ form, editing }: Props) {
           onChange={({ currentTarget }) => form.setFieldValue("late-writes", currentTarget.checked ? "" : "no")}
         />
       )}
+      <NewDisks form={form} />
     </>
   );
 }
@@ -125,6 +147,7 @@ function Nfs({ form, editing }: Props) {
           {...form.getInputProps("client")}
         />
       </SimpleGrid>
+      <NewDisks form={form} />
     </>
   );
 }
@@ -166,7 +189,7 @@ function Lvm({ form, editing }: Props) {
       ) : (
         <Checkbox
           label={t("Wipe deleted disks")}
-          description={t("Otherwise a new disk can expose the data of another guest.")}
+          description={t("Otherwise their data stays on the physical disks until the space is reused.")}
           {...checkbox(form, "saferemove")}
         />
       )}

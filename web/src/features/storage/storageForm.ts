@@ -17,6 +17,8 @@ export function formValues(config?: StorageConfig) {
     path: config?.path ?? "",
     shared: config?.shared === 1,
     is_mountpoint: config?.is_mountpoint ?? "",
+    format: config?.format ?? "",
+    preallocation: config?.preallocation ?? "",
     server: config?.server ?? "",
     export: config?.export ?? "",
     options: config?.options ?? "",
@@ -37,8 +39,8 @@ export type Values = ReturnType<typeof formValues>;
 export type StorageForm = UseFormReturnType<Values>;
 
 const fieldsByType: Record<string, { required: (keyof Values)[]; optional: (keyof Values)[] }> = {
-  dir: { required: ["path"], optional: ["shared", "is_mountpoint", "late-writes"] },
-  nfs: { required: ["server", "export"], optional: ["options", "client"] },
+  dir: { required: ["path"], optional: ["shared", "is_mountpoint", "late-writes", "format", "preallocation"] },
+  nfs: { required: ["server", "export"], optional: ["options", "client", "format", "preallocation"] },
   zfspool: { required: ["pool"], optional: ["blocksize", "sparse"] },
   lvm: { required: ["vgname"], optional: ["saferemove"] },
   lvmthin: { required: ["vgname", "thinpool"], optional: [] },

@@ -23,6 +23,8 @@ export interface StorageConfig {
   vgname?: string;
   thinpool?: string;
   saferemove?: 0 | 1;
+  format?: string;
+  preallocation?: string;
   namespace?: string;
   monhost?: string;
   username?: string;
