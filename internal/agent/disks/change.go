@@ -211,6 +211,24 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 		if err := s.noSnapshots(ctx, id, d.volume); err != nil {
 			return err
 		}
+		if err := s.notOpen(ctx, d.volume); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// notOpen refuses a volume that another program has open, which could not become a base.
+func (s *Service) notOpen(ctx context.Context, volume string) error {
+	drv, err := s.Storage(storageOf(volume))
+	checker, ok := drv.(storage.UseChecker)
+	if !ok || storage.IsBase(volume) {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, quick)
+	defer cancel()
+	if err := checker.CheckUnused(ctx, volume); errors.Is(err, storage.ErrInUse) {
+		return err
 	}
 	return nil
 }

@@ -121,3 +121,14 @@ func TestARollbackInterruptsASyncOrLeavesTheGuestRunning(t *testing.T) {
 		t.Error("replication is still held")
 	}
 }
+
+func TestAGuestWithAVolumeInUseIsNoHalfTemplate(t *testing.T) {
+	b := newBench(t)
+	b.guest(100, storage.QCOW2)
+	b.start(100)
+	b.running[101] = b.running[100] // a QEMU that is not the guest's
+	delete(b.running, 100)
+	if err := b.Template(t.Context(), 100, "", t.Logf); !errors.Is(err, storage.ErrInUse) || b.conf(100).Template() {
+		t.Errorf("got %v, template: %v", err, b.conf(100).Template())
+	}
+}
