@@ -54,8 +54,9 @@ func rulesOf(name string) []rule {
 		return rule{count, MaxSettings, "settings in one section", "check that it is the right file"}
 	}
 	_, _, isGuest := model.ParseGuestConfigKey(model.ConfigPrefix + name)
+	isNode, _ := path.Match("nodes/*/config", name) // the pattern is valid
 	switch {
-	case isGuest, name == "datacenter.cfg":
+	case isGuest, isNode, name == "datacenter.cfg":
 		return []rule{settings(bracketed)}
 	case name == "storage.cfg":
 		count := func(file []byte) int { n, _ := sections(file, unindented); return n }

@@ -17,6 +17,7 @@ func TestAFileMayReachALimitAndStayBeyondItButNotGrowBeyondIt(t *testing.T) {
 		limit            int
 	}{
 		{"nodes/n1/qemu-server/100.conf", "cores: 1\n[one]\n", "k: 1\n#note\n\n", limits.MaxSettings},
+		{"nodes/n1/config", "", "k: 1\n", limits.MaxSettings},
 		{"datacenter.cfg", "", "k: 1\n", limits.MaxSettings},
 		{"ha/rules.cfg", "a: b\n\tk 1\na: c\n", "\tk 1\n", limits.MaxSettings},
 		{"storage.cfg", "", "dir: a\n\tpath /a\n\n", limits.MaxStorages},
