@@ -153,6 +153,9 @@ func (h *Rules) knownResources(named []string) error {
 			missing = append(missing, sid)
 		}
 	}
+	if i := slices.IndexFunc(missing, func(sid string) bool { return strings.HasPrefix(sid, "ct:") }); i >= 0 {
+		return model.Invalidf("resources", "cannot use %s: Sauh does not support containers", missing[i])
+	}
 	if len(missing) > 0 {
 		return model.Invalidf("resources", "cannot use unmanaged resource(s) %s: add them with `sauh ha add` first", strings.Join(missing, ", "))
 	}

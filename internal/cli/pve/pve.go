@@ -206,7 +206,9 @@ func (r *pveRun) format() (*pveFormat, error) {
 			r.params.Del(name)
 		}
 	}
-	if pveBool(r.params.Get("human-readable")) == "0" { // values are always printed as the API returns them
+	// Values are always printed as the API returns them. These two programs have none that Proxmox VE would convert.
+	path := r.cmd.CommandPath()
+	if pveBool(r.params.Get("human-readable")) == "0" || strings.Contains(path, " pveum ") || strings.Contains(path, " ha-manager ") {
 		r.params.Del("human-readable")
 	}
 	return p, p.check(r.cmd)
@@ -235,7 +237,7 @@ func (r *pveRun) readIndirect(prompts []string) error {
 		r.params.Set(name, password)
 	}
 	if r.params.Has("sshkeys") {
-		keys, err := readSSHKeys(r.params.Get("sshkeys"))
+		keys, err := command.ReadSSHKeys(r.params.Get("sshkeys"))
 		r.params.Set("sshkeys", keys)
 		return err
 	}
@@ -292,9 +294,6 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 			delete(r.params, name)
 			r.own[name] = values
 		}
-	}
-	if format := r.own.Get("output-format"); format != "" && format != "json" && format != "json-pretty" {
-		return command.UsageError(r.cmd, "%s only prints JSON: --output-format must be json or json-pretty, not %q", r.cmd.CommandPath(), format)
 	}
 	names := strings.Fields(p.args)
 	if last := len(names) - 1; last >= 0 && strings.HasSuffix(names[last], "...") {

@@ -1,28 +1,49 @@
 package pve
 
 import (
-	"errors"
-
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/cli/command"
-	"sauh.dev/sauh/internal/cli/output"
 )
 
 func pveumCommand(env *command.Env) *cobra.Command {
 	const user, token = "/access/users/{userid}", "/access/users/{userid}/token/{tokenid}"
+	const realm = "/access/domains/{realm}"
 	who := map[string]string{"user": "users", "group": "groups", "role": "roles", "token": "tokens"} // its old names, still in many instructions
 	return pveProgram(env, "pveum", "Manage users and permissions (Proxmox VE-compatible)", "user list", []pveCommand{
 		{name: "user list", call: "GET /access/users?full=1", short: "List users", columns: []string{"userid", "comment", "email", "enable", "expire", "firstname", "groups", "lastname", "realm-type"}},
 		{name: "user add", old: "useradd", args: "USERID", call: "POST /access/users", short: "Create a user", example: "joe@pve --groups ops"},
 		{name: "user modify", old: "usermod", args: "USERID", call: "PUT " + user, short: "Update a user", example: "joe@pve --enable 0"},
 		{name: "user delete", old: "userdel", args: "USERID", call: "DELETE " + user, short: "Delete a user", example: "joe@pve"},
-		{name: "user permissions", args: "USERID", call: "GET /access/permissions", short: "Show a user's effective permissions as JSON", example: "joe@pve --path /vms/100", own: asJSON(), show: showJSON},
+		{
+			name: "user permissions", args: "[USERID]", call: permissionsCall, options: formatOptions, do: showPermissions,
+			short: "Show a user's effective permissions", example: "joe@pve --path /vms/100",
+		},
+		{
+			name: "user token permissions", args: "USERID TOKENID", call: permissionsCall, options: formatOptions + " tokenid",
+			do: showPermissions, short: "Show an API token's effective permissions", example: "joe@pve backup",
+		},
+		{name: "user tfa list", args: "[USERID]", options: "userid", do: listSecondFactors, short: "List second factors", example: "joe@pve"},
+		{
+			name: "user tfa delete", args: "USERID", call: "DELETE /access/tfa/{userid}/{id}", do: deleteSecondFactors,
+			short: "Delete all second factors of a user, or the one that --id names", example: "joe@pve",
+		},
+		{name: "user tfa unlock", args: "USERID", call: "PUT " + user + "/unlock-tfa", short: "Unlock a user's second factors", example: "joe@pve"},
 		{name: "user token list", args: "USERID", call: "GET " + user + "/token", short: "List a user's API tokens", example: "joe@pve", columns: []string{"tokenid", "comment", "expire", "privsep"}},
-		{name: "user token add", args: "USERID TOKENID", call: "POST " + token, short: "Create an API token and print its secret as JSON", example: "joe@pve backup --privsep 0", own: asJSON(), show: showJSON},
-		{name: "user token modify", args: "USERID TOKENID", call: "PUT " + token, short: "Update an API token, or regenerate its secret and print it as JSON", example: "joe@pve backup --regenerate 1", own: asJSON(), show: showJSON},
-		{name: "user token remove", args: "USERID TOKENID", call: "DELETE " + token, short: "Delete an API token", example: "joe@pve backup"},
-		{name: "passwd", args: "USERID", do: passwd, short: "Set a user's password (from the terminal or standard input)", example: "joe@pve"},
+		{
+			name: "user token add", args: "USERID TOKENID", call: "POST " + token, options: formatOptions, do: changeToken("POST " + token),
+			short: "Create an API token and print its secret", example: "joe@pve backup --privsep 0",
+		},
+		{
+			name: "user token modify", args: "USERID TOKENID", call: "PUT " + token, options: formatOptions, do: changeToken("PUT " + token),
+			short: "Update an API token, or regenerate its secret and print it", example: "joe@pve backup --regenerate 1",
+		},
+		{
+			name: "user token delete", args: "USERID TOKENID", call: "DELETE " + token, options: formatOptions,
+			do: changeToken("DELETE " + token), short: "Delete an API token", example: "joe@pve backup",
+		},
+		{name: "passwd", args: "USERID", call: passwordCall, do: passwd, short: "Set a user's password (from the terminal or standard input)", example: "joe@pve"},
+		{name: "ticket", args: "USERNAME", call: ticketCall, do: printTicket, short: "Log in and print the ticket", example: "joe@pve"},
 		{name: "group list", call: "GET /access/groups", short: "List groups", columns: []string{"groupid", "comment", "users"}},
 		{name: "group add", old: "groupadd", args: "GROUPID", call: "POST /access/groups", short: "Create a group", example: "ops"},
 		{name: "group modify", old: "groupmod", args: "GROUPID", call: "PUT /access/groups/{groupid}", short: "Update a group", example: "ops --comment 'Operations team'"},
@@ -36,36 +57,15 @@ func pveumCommand(env *command.Env) *cobra.Command {
 		{name: "acl delete", old: "acldel", args: "PATH", call: "PUT /access/acl?delete=1", short: "Revoke roles on a path", example: "/vms/100 --users joe@pve --roles PVEVMUser", renamed: who},
 		{name: "pool list", call: "GET /pools", short: "List pools", columns: []string{"poolid", "comment"}},
 		{name: "pool add", args: "POOLID", call: "POST /pools", short: "Create a pool", example: "shop"},
-		{name: "pool modify", args: "POOLID", call: "PUT /pools/{poolid}", short: "Add or remove guests and storages in a pool", example: "shop --vms 100,101"},
-		{name: "pool delete", args: "POOLID", call: "DELETE /pools/{poolid}", short: "Delete an empty pool", example: "shop"},
+		{name: "pool modify", args: "POOLID", call: "PUT /pools", short: "Add or remove guests and storages in a pool", example: "shop --vms 100,101"},
+		{name: "pool delete", args: "POOLID", call: "DELETE /pools", short: "Delete an empty pool", example: "shop"},
 		{name: "realm list", call: "GET /access/domains", short: "List realms", columns: []string{"realm", "type", "comment"}},
-		{name: "realm add", args: "REALM", call: "POST /access/domains", short: "Add an OpenID Connect realm", example: "corp --type openid --issuer-url https://login.example.com --client-id sauh"},
-		{name: "realm modify", args: "REALM", call: "PUT /access/domains/{realm}", short: "Update a realm", example: "corp --autocreate 1"},
-		{name: "realm delete", args: "REALM", call: "DELETE /access/domains/{realm}", short: "Delete a realm", example: "corp"},
+		{name: "realm add", args: "REALM", call: "POST /access/domains", do: changeRealm("POST /access/domains"), short: "Add an OpenID Connect realm", example: "corp --type openid --issuer-url https://login.example.com --client-id sauh"},
+		{name: "realm modify", args: "REALM", call: "PUT " + realm, do: changeRealm("PUT " + realm), short: "Update a realm", example: "corp --autocreate 1"},
+		{name: "realm delete", args: "REALM", call: "DELETE " + realm, short: "Delete a realm", example: "corp"},
+		{name: "realm sync", refuse: "only LDAP and Active Directory realms can be synchronized, and Sauh does not support them; " +
+			"an OpenID Connect realm with --autocreate 1 creates its users when they log in"},
 	})
-}
-
-// asJSON are the options of a command that prints its answer as JSON.
-func asJSON() []string { return []string{"output-format"} }
-
-func passwd(r *pveRun) error {
-	if err := r.allowed("userid"); err != nil {
-		return err
-	}
-	password, err := r.env.ReadSecret("new password")
-	if err != nil {
-		return err
-	}
-	if _, tty := output.Terminal(r.env.Stdin); tty {
-		again, err := r.env.ReadSecret("password confirmation")
-		if err != nil {
-			return err
-		}
-		if again != password {
-			return errors.New("passwords do not match; nothing was changed")
-		}
-	}
-	return r.c.SetPassword(r.ctx, r.params.Get("userid"), password)
 }
 
 func pvecephCommand(env *command.Env) *cobra.Command {

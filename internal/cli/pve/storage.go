@@ -103,6 +103,8 @@ func volumePath(r *pveRun) error {
 
 func pvesrCommand(env *command.Env) *cobra.Command {
 	const job = "/cluster/replication/{id}"
+	const internal = "this command is internal to Proxmox VE, and Sauh's agents do not need it; " +
+		"run a job with 'sauh pvesr run --id ID'"
 	return pveProgram(env, "pvesr", "Manage replication (Proxmox VE-compatible)", "status", []pveCommand{
 		{name: "list", call: "GET /cluster/replication", short: "List replication jobs", show: showJobs},
 		{name: "status", call: "GET /nodes/{node}/replication", short: "Show the status of this node's replication jobs", show: showJobStates},
@@ -115,7 +117,14 @@ func pvesrCommand(env *command.Env) *cobra.Command {
 		{name: "enable", args: "ID", call: "PUT " + job + "?disable=0", short: "Enable a replication job", example: "100-0"},
 		{name: "disable", args: "ID", call: "PUT " + job + "?disable=1", short: "Disable a replication job", example: "100-0"},
 		{name: "delete", args: "ID", call: "DELETE " + job, short: "Delete a replication job and its replicas", example: "100-0 --keep"},
-		{name: "schedule-now", old: "run", args: "ID", as: "replication run", short: "Run a replication job now", example: "100-0"},
+		{name: "prepare-local-job", refuse: internal},
+		{name: "finalize-local-job", refuse: internal},
+		{name: "set-state", refuse: internal},
+		{
+			name: "run", args: "[ID]", options: "id mail? verbose?", do: runJobs,
+			short: "Run a replication job, or this node's jobs that are due", example: "--id 100-0 --verbose",
+		},
+		{name: "schedule-now", args: "ID", as: "replication run", short: "Run a replication job now", example: "100-0"},
 	})
 }
 

@@ -77,11 +77,22 @@ func Expand(root *cobra.Command, args []string) ([]string, error) {
 				}
 			}
 		}
-		if args[i] != "help" {
+		if args[i] == "help" {
+			args = append(args[:i+1], helpTopic(args[i+1:])...)
+		} else {
 			group = child(group, args[i])
 		}
 	}
 	return args, nil
+}
+
+// helpTopic returns the command that the arguments of "help" name. The help is always verbose.
+func helpTopic(args []string) []string {
+	line, err := optionSet{{name: "verbose", kind: kindSwitch}, {name: "extra-args", kind: kindList}}.parse(args, nil)
+	if err != nil {
+		return args
+	}
+	return append(line.words, strings.Fields(strings.Join(line.options["extra-args"], " "))...)
 }
 
 // child returns the subcommand with that name or alias, or nil.

@@ -1,6 +1,6 @@
 // Package calendar says when a job runs that has a schedule, in the words of Proxmox VE's calendar events:
 //
-//	[WEEKDAYS] [[YEARS-]MONTHS-DAYS] [[HOURS:]MINUTES[:SECONDS]]
+//	[WEEKDAYS] [[YEARS-]MONTHS-DAYS] [[HOURS:]MINUTES[:SECONDS]] [UTC]
 //
 //	*/15                    every 15 minutes
 //	22:30                   every day at half past ten in the evening
@@ -25,6 +25,7 @@ type Event struct {
 	every                         time.Duration // 0 for one that follows the clock
 	weekdays, years, months, days field
 	hours, minutes, seconds       field
+	utc                           bool // instead of the local zone
 }
 
 // The bounds of `every`. Nothing that is scheduled is done more often than once a second.
@@ -44,6 +45,13 @@ const horizon = 41
 func (e Event) Next(after time.Time) time.Time {
 	if e.every > 0 {
 		return after.Add(e.every)
+	}
+	if e.utc {
+		e.utc = false
+		if next := e.Next(after.UTC()); !next.IsZero() {
+			return next.In(after.Location())
+		}
+		return time.Time{}
 	}
 	last := after.AddDate(horizon, 0, 0)
 	for from, in := after, after; in.Before(last); {
@@ -119,7 +127,8 @@ func named() map[string]string {
 
 // Parse reads an event. Errors are model.ErrInvalid and say what to write.
 func Parse(text string) (Event, error) {
-	words := strings.Fields(strings.ToLower(text))
+	text, utc := strings.CutSuffix(strings.TrimSpace(strings.ToLower(text)), "utc")
+	words := strings.Fields(text)
 	if len(words) == 2 && words[0] == "every" {
 		return parseEvery(words[1])
 	}
@@ -129,7 +138,7 @@ func Parse(text string) (Event, error) {
 	if len(words) == 0 {
 		return Event{}, invalid("must not be empty; use a value such as */15, 22:30, mon..fri 8:00 or daily")
 	}
-	e := Event{seconds: field{{0, 0, 1}}, minutes: field{{0, 0, 1}}, hours: field{{0, 0, 1}}}
+	e := Event{seconds: field{{0, 0, 1}}, minutes: field{{0, 0, 1}}, hours: field{{0, 0, 1}}, utc: utc}
 	for _, part := range []struct {
 		is   func(string) bool
 		read func(*Event, string) error

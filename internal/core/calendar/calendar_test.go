@@ -109,7 +109,7 @@ func TestAnEventThatNeverComesHasNoTime(t *testing.T) {
 
 func TestWhatIsNoEventIsRefused(t *testing.T) {
 	for _, text := range []string{
-		"", " ", "never", "25:00", "12:60", "*/0", "*/x", "18..8:00", "mon..xyz", "mon/2", "12:00 mon", "1-2-3-4", "13-1", "1:2:3:4", "every", "every 0s", "every 10", "12:00 13:00", "-", "..", "/", ":",
+		"", " ", "never", "25:00", "12:60", "*/-1", "utc", "*/x", "18..8:00", "mon..xyz", "mon/2", "12:00 mon", "1-2-3-4", "13-1", "1:2:3:4", "every", "every 0s", "every 10", "12:00 13:00", "-", "..", "/", ":",
 	} {
 		if _, err := calendar.Parse(text); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%q: %v", text, err)

@@ -1,6 +1,7 @@
 package calendar
 
 import (
+	"cmp"
 	"strconv"
 	"strings"
 )
@@ -28,10 +29,10 @@ func parseField(what, text string, low, high int, number func(string) (int, bool
 		body, step, stepped := strings.Cut(part, "/")
 		if stepped {
 			n, err := strconv.Atoi(step)
-			if err != nil || n < 1 {
+			if err != nil || n < 0 {
 				return nil, invalid("invalid repetition in %q; use a form such as */15 or 8..18/2", part)
 			}
-			s.step = n
+			s.step = cmp.Or(n, high+1) // as in Proxmox VE, */00 does not repeat
 		}
 		first, last, ranged := strings.Cut(body, "..")
 		var ok bool
@@ -79,12 +80,15 @@ func (e *Event) readWeekdays(text string) (err error) {
 	if strings.Contains(text, "/") {
 		return invalid("weekdays do not support repetition in %q; list the days, as in mon,wed,fri", text)
 	}
-	// Sunday may begin a range, and then it is the day before Monday.
-	number := weekday
-	if strings.HasPrefix(text, "sun") && strings.Contains(text, "..") && !strings.Contains(text, ",") {
-		number = func(s string) (int, bool) { n, ok := weekday(s); return n % 7, ok }
+	parts := strings.Split(text, ",")
+	for i, part := range parts { // a range may run over the end of the week
+		from, to, _ := strings.Cut(part, "..")
+		first, _ := weekday(from)
+		if last, ok := weekday(to); ok && last < first {
+			parts[i] = from + "..sun,mon.." + to
+		}
 	}
-	f, err := parseField("day of the week", text, 0, 7, number)
+	f, err := parseField("day of the week", strings.Join(parts, ","), 1, 7, weekday)
 	for _, s := range f {
 		if s.last == 7 { // time.Sunday is 0
 			f = append(f, span{0, 0, 1})

@@ -49,6 +49,9 @@ func (h *Resources) Routes() []rest.Route {
 // parseSID reads "vm:100" or "100".
 func parseSID(s string) (string, error) {
 	id, err := pveconf.ParseSID(s)
+	if strings.HasPrefix(s, "ct:") {
+		return "", rest.InvalidParam("sid", "Sauh does not support containers; use vm:<vmid>")
+	}
 	if err != nil {
 		return "", rest.InvalidParam("sid", "invalid format - unable to parse resource ID '%s'; use vm:<vmid>", s)
 	}

@@ -26,16 +26,17 @@ func (h *Replication) Routes() []rest.Route {
 		rest.MaxText("comment", 4096), rest.Flag("disable"), rest.Number("max-loss"),
 		rest.Number("rate"), rest.MaxText("schedule", 128),
 	}
+	removal := rest.OneOf("remove_job", "local", "full")
 	return append([]rest.Route{
 		rest.Handle("GET /cluster/replication", h.replicationList),
 		rest.Handle("POST /cluster/replication", h.replicationAdd,
 			append([]rest.Param{
 				rest.Required(rest.Text("id")), rest.Required(rest.OneOf("type", "local")),
-				rest.Required(rest.Text("target")), rest.Text("source"),
+				rest.Required(rest.Text("target")), rest.Text("source"), rest.Unsupported(removal),
 			}, keys...)...),
 		rest.Handle("GET /cluster/replication/{id}", h.replicationGet),
 		rest.Handle("PUT /cluster/replication/{id}", h.replicationSet,
-			append([]rest.Param{rest.Text("delete"), rest.Text("digest")}, keys...)...),
+			append([]rest.Param{rest.Text("delete"), rest.Text("digest"), rest.Text("source"), removal}, keys...)...),
 		rest.Handle("DELETE /cluster/replication/{id}", h.replicationRemove, rest.Flag("keep"), rest.Flag("force")),
 		rest.Handle("GET /sauh/replication", func(ctx context.Context, _ *rest.Call) (any, error) {
 			all, _, err := h.replications.Replications(ctx)
@@ -136,15 +137,38 @@ func (h *Replication) replicationGet(ctx context.Context, c *rest.Call) (any, er
 }
 
 func (h *Replication) replicationAdd(ctx context.Context, c *rest.Call) (any, error) {
+	if c.Args.Has("remove_job") {
+		return nil, rest.InvalidParam("remove_job", "a new job cannot be marked for removal; omit this parameter")
+	}
 	return nil, h.replications.AddReplication(ctx, c.Args["id"], rest.Settings(c.Args, "id", "type"))
 }
 
 func (h *Replication) replicationSet(ctx context.Context, c *rest.Call) (any, error) {
-	e, err := rest.ParseEdit(c.Args, []string{"comment", "disable", "max-loss", "rate", "schedule"}, "id")
+	e, err := rest.ParseEdit(c.Args, []string{"comment", "disable", "max-loss", "rate", "schedule"}, "id", "source", "remove_job")
 	if err != nil {
 		return nil, err
 	}
-	return nil, h.replications.SetReplication(ctx, c.Args["id"], e)
+	if err := h.checkSource(ctx, c); err != nil {
+		return nil, err
+	}
+	if err := h.replications.SetReplication(ctx, c.Args["id"], e); err != nil || !c.Args.Has("remove_job") {
+		return nil, err
+	}
+	return nil, h.replications.RemoveReplication(ctx, c.Args["id"], c.Args["remove_job"] == "local", false)
+}
+
+// checkSource accepts the job's current source, which clients send back with an update.
+func (h *Replication) checkSource(ctx context.Context, c *rest.Call) error {
+	if !c.Args.Has("source") {
+		return nil
+	}
+	all, _, err := h.replications.Replications(ctx)
+	for _, job := range all {
+		if job.ID == c.Args["id"] && job.Source != c.Args["source"] {
+			return rest.InvalidParam("source", "the source is always the guest's node, now %s; migrate the guest to change it", job.Source)
+		}
+	}
+	return err
 }
 
 func (h *Replication) replicationRemove(ctx context.Context, c *rest.Call) (any, error) {
