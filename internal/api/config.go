@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -36,6 +37,8 @@ type Edit struct {
 type DatacenterOptions interface {
 	Options(ctx context.Context) (values map[string]string, digest string, err error)
 	SetOptions(ctx context.Context, e Edit) error
+	// GuestTags returns the tags of all guests without asking other nodes.
+	GuestTags() map[model.VMID][]string
 }
 
 // OptionKeys are the keys of datacenter.cfg that work.

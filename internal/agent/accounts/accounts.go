@@ -98,8 +98,12 @@ func ValidateFile(number int, old, next []byte) error {
 	}
 	files := make([][]byte, len(state.AccessKeys()))
 	files[number] = next
-	if _, err := access.ReadBook(files); err != nil {
+	book, err := access.ReadBook(files)
+	if err != nil {
 		return model.Errorf(model.ErrInvalid, "%s", err)
+	}
+	if _, foreign := book.Factors["users"]; foreign { // its users would log in without a second factor
+		return model.Errorf(model.ErrInvalid, "Sauh cannot read Proxmox VE's priv/tfa.cfg; add the second factors again with `sauh user tfa add`")
 	}
 	return nil
 }

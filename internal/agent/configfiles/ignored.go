@@ -129,6 +129,8 @@ func ignoredIn(file string, data []byte) (out []pveconf.Loss) {
 	case "datacenter.cfg":
 		d, _ := pveconf.ParseDatacenter(data)
 		return d.Ignored()
+	case "storage.cfg":
+		return pveconf.IgnoredStorageSettings(data)
 	case "domains.cfg":
 		realms, _ := access.ParseRealms(data)
 		return realms.Ignored()

@@ -144,3 +144,8 @@ func TestAGuestStoredByAnEarlierReleaseCanStillBeEdited(t *testing.T) {
 		t.Errorf("complaints %q", got)
 	}
 }
+
+func TestSecondFactorsInAnotherFormatAreRefused(t *testing.T) {
+	err := write(agenttest.NewNode(t), "priv/tfa.cfg", `{"users":{"joe@pve":{"totp":[{"id":"a"}]}}}`)
+	testutil.WantErrorWith(t, err, model.ErrInvalid, "add the second factors again")
+}

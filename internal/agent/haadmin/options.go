@@ -46,6 +46,15 @@ func (h *Options) Options(context.Context) (map[string]string, string, error) {
 	return out, digest, nil
 }
 
+// GuestTags implements api.DatacenterOptions.
+func (h *Options) GuestTags() map[model.VMID][]string {
+	tags := map[model.VMID][]string{}
+	for _, g := range state.GuestsIn(h.Mirror.Snapshot()) {
+		tags[g.ID] = g.Config.Tags()
+	}
+	return tags
+}
+
 // SetOptions implements api.DatacenterOptions. Settings without effect are refused. Those that are already in the file
 // stay, and can be deleted.
 func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {

@@ -168,11 +168,16 @@ func (v *Inventory) NextID(context.Context) (model.VMID, error) {
 		taken = append(taken, o.ID)
 	}
 	slices.Sort(taken)
-	next := model.MinVMID
+	lower, upper, _ := state.DatacenterIn(v.Mirror.Snapshot()).IDRange() // the default range, if it is invalid
+	next := lower
 	for _, id := range taken {
 		if id == next {
 			next++
 		}
+	}
+	if next >= upper {
+		return 0, model.Errorf(model.ErrExists, "unable to get any free VMID in range [%d, %d]; "+
+			"widen it with `sauh config set next-id=lower=ID,upper=ID`, or choose an ID yourself", lower, upper)
 	}
 	return next, nil
 }

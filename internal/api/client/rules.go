@@ -50,6 +50,7 @@ func (c *Client) Options(ctx context.Context) (values map[string]string, err err
 		return nil, err
 	}
 	delete(row, "digest")
+	delete(row, "allowed-tags") // derived from the options
 	out := plain(joinLists(row))
 	for key, v := range row {
 		if parts, ok := v.(map[string]any); ok {

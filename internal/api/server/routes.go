@@ -29,6 +29,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	var (
 		members     = rest.NewMembers(b.Peers)
 		owned       = rest.NewOwnerCheck(b.Guests, b.Peers)
+		policy      = guest.NewPolicy(b.Guests, b.Options)
 		haResources = ha.NewResources(b.HA, b.Services)
 		haStatus    = ha.NewStatus(b.Alarms, b.HA, b.Cluster, members)
 		login       = access.NewLogin(b.Access, b.Cluster, b.OpenID, opts.loginClock, opts.Logger)
@@ -54,16 +55,16 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	)
 
 	memberOnly := slices.Concat(
-		guest.NewLifecycle(b.Guests, b.Access, b.Storages, owned, haResources.Find).Routes(),
+		policy.Apply(guest.NewLifecycle(b.Guests, b.Access, b.Storages, owned, haResources.Find).Routes()),
 		guest.NewPower(b.Disks, b.Power, owned).Routes(),
 		guest.NewMonitor(b.Monitor, reads, owned).Routes(),
 		guest.NewAgent(b.Agent, polls, reads, owned).Routes(),
 		guest.NewCloudInit(b.CloudInit, owned).Routes(),
-		guest.NewConfig(b.Snapshots, b.Guests, b.Edits, b.Tasks, owned).Routes(),
+		policy.Apply(guest.NewConfig(b.Snapshots, b.Guests, b.Edits, b.Tasks, owned).Routes()),
 		guest.NewPreflight(b.Preflight, owned).Routes(),
 		guest.NewFeatures(b.Features, owned).Routes(),
 		guest.NewHardware(b.Hardware).Routes(),
-		bulk.New(b.Guests, b.Cluster, b.TaskRunner).Routes(),
+		bulk.New(b.Guests, b.Cluster, b.TaskRunner, b.Options).Routes(),
 		inventory.NewAddresses(b.Addresses).Routes(),
 		guest.NewImport(b.Import).Routes(),
 		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, owned).Routes(),

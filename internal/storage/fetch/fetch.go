@@ -29,6 +29,8 @@ type Source struct {
 	URL string // http or https
 	// AnyCertificate trusts the server whatever it shows.
 	AnyCertificate bool
+	// Proxy is used for HTTP and HTTPS. If it is nil, the environment decides.
+	Proxy *url.URL
 }
 
 // String is the address for logs and errors: without what may be secret in it, which is who asks for the file, and a signature or key behind a question mark.
@@ -121,8 +123,12 @@ func request(ctx context.Context, method string, from Source) (*http.Response, e
 	if err != nil {
 		return nil, model.Invalidf("url", "cannot download %s", from)
 	}
+	proxy := http.ProxyFromEnvironment
+	if from.Proxy != nil {
+		proxy = http.ProxyURL(from.Proxy)
+	}
 	client := &http.Client{Transport: &http.Transport{
-		Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, DisableCompression: true, ResponseHeaderTimeout: AnswerDeadline,
+		Proxy: proxy, DisableKeepAlives: true, DisableCompression: true, ResponseHeaderTimeout: AnswerDeadline,
 		TLSHandshakeTimeout: AnswerDeadline, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate}, //nolint:gosec // the caller's wish
 	}}
 	resp, err := client.Do(req)

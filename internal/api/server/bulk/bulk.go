@@ -6,6 +6,7 @@
 package bulk
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -22,11 +23,12 @@ type Handler struct {
 	guests  api.Guests
 	cluster api.Cluster
 	tasks   api.TaskRunner
+	options api.DatacenterOptions
 }
 
 // New returns a handler that uses the given dependencies.
-func New(guests api.Guests, cluster api.Cluster, tasks api.TaskRunner) *Handler {
-	return &Handler{guests: guests, cluster: cluster, tasks: tasks}
+func New(guests api.Guests, cluster api.Cluster, tasks api.TaskRunner, options api.DatacenterOptions) *Handler {
+	return &Handler{guests: guests, cluster: cluster, tasks: tasks, options: options}
 }
 
 // The limits of Proxmox VE.
@@ -79,7 +81,9 @@ func (h *Handler) serve(typ string, newAction func(rest.Args) (action, error)) r
 		if err != nil {
 			return nil, err
 		}
-		workers := c.Args.Int("max-workers", c.Args.Int("maxworkers", a.workers))
+		options, _, _ := h.options.Options(ctx) // an unreadable datacenter.cfg must not prevent a shutdown
+		workers := min(cmp.Or(pveconf.DatacenterOf(options).MaxWorkers(), a.workers), maxWorkers)
+		workers = c.Args.Int("max-workers", c.Args.Int("maxworkers", workers))
 		j := &job{action: a, guests: h.guests, send: send, workers: int(workers), listed: time.Now()}
 		return h.tasks.RunTask(ctx, typ, func(ctx context.Context, logf func(string, ...any)) error {
 			j.logf = logf

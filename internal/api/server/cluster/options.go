@@ -2,10 +2,12 @@ package cluster
 
 import (
 	"context"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/render"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -35,12 +37,12 @@ func (h *Options) Routes() []rest.Route {
 }
 
 // options has what consists of parts taken apart, as Proxmox VE does.
-func (h *Options) options(ctx context.Context, _ *rest.Call) (any, error) {
+func (h *Options) options(ctx context.Context, c *rest.Call) (any, error) {
 	values, digest, err := h.datacenter.Options(ctx)
 	if err != nil {
 		return nil, err
 	}
-	out := rest.Object{"digest": digest}
+	out := rest.Object{"digest": digest, "allowed-tags": h.allowedTags(c, pveconf.DatacenterOf(values))}
 	for k, v := range values {
 		out[k] = v
 		switch k {
@@ -53,6 +55,18 @@ func (h *Options) options(ctx context.Context, _ *rest.Call) (any, error) {
 		}
 	}
 	return out, nil
+}
+
+// allowedTags returns the known tags that the user may set.
+func (h *Options) allowedTags(c *rest.Call, d pveconf.Datacenter) []string {
+	existing := render.VisibleTags(c, h.datacenter.GuestTags())
+	rules, _ := d.TagAccess() // invalid rules allow nothing
+	tags := slices.Concat(existing, rules.List, rules.Registered)
+	if !c.Who.Has("/", "Sys.Modify") {
+		tags = slices.DeleteFunc(tags, func(tag string) bool { return !rules.Allows(tag, existing) })
+	}
+	slices.Sort(tags)
+	return append([]string{}, slices.Compact(tags)...)
 }
 
 // apart is a property string as an object; its flags are numbers.
