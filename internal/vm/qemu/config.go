@@ -121,6 +121,12 @@ func (s *Spec) noteDisk(c pveconf.Disk, d Disk) {
 	if c.IOThread && family(d) != "virtio" && (family(d) != "scsi" || s.SCSIController != scsiSingle) {
 		s.note("%s: iothread has no effect on this controller: use virtio[n], or scsihw: %s", d.ID, scsiSingle)
 	}
+	if len(c.Serial) > 20 && family(d) != "scsi" {
+		s.note("%s: the guest sees only the first 20 bytes of serial", d.ID)
+	}
+	if len(c.Model) > 40 {
+		s.note("%s: the guest sees only the first 40 bytes of model", d.ID)
+	}
 	if c.Queues > 0 && s.SCSIController != scsiSingle {
 		s.note("%s: queues has no effect on this controller: use scsihw: %s", d.ID, scsiSingle)
 	}
