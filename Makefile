@@ -18,7 +18,7 @@ BIN     := bin
 PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build deb install uninstall web setup-web setup-browser demo up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-lint clean
+.PHONY: help build deb install uninstall web setup-web setup-browser demo up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-lint clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 17
@@ -66,7 +66,7 @@ test: setup-storages setup-browser build ## run the unit tests, a short simulati
 
 test-full: ## run all tests, or selected areas: AREA=ha,ceph (root; hours)
 	@$(RUNTESTS) -list full '$(AREA)' >/dev/null
-	@$(MAKE) --no-print-directory setup-storages setup-images setup-browser build
+	@$(MAKE) --no-print-directory setup-storages setup-images setup-clients setup-browser build
 	@$(RUNTESTS) full '$(AREA)'
 
 test-machines: setup-storages setup-images build deb ## test the package on three emulated machines with KVM (root; over an hour); SCENARIO=kvm,bond DEBIAN=13
@@ -102,8 +102,8 @@ os-test: setup setup-images build ## test Debian 12 as a guest and as a node und
 	$(GO) test -tags 'room os' -timeout 45m -count=1 -v -run '^TestDebian' ./test/lab
 	$(GO) test -tags 'room os' -timeout 30m -count=1 -v -run '^TestSystemd' ./test/vm
 
-clients-test: build ## test third-party Proxmox VE clients against a lab (root); see docs/how-to/clients.md
-	$(GO) test -tags 'room clients' -timeout 30m -count=1 -v -run '^TestOthersClients$$' ./test/lab
+clients-test: setup-clients build ## test third-party Proxmox VE clients against a lab (root); see docs/how-to/clients.md
+	$(GO) test -tags 'room clients' -timeout 30m -count=1 -v -run '^TestOthersClients' ./test/lab
 
 ha-measure: build ## measure HA recovery times (root); HA_FLAGS='--only suspicion,power-off --runs 3 --quick'
 	$(GO) test -tags 'room measure' -timeout 4h -count=1 -v -run '^TestMeasureHighAvailability$$' ./test/lab -args $(HA_FLAGS)
@@ -149,6 +149,9 @@ setup-storages: # Ceph, ZFS, LVM and an NFS server, for the tests and `sauh benc
 
 setup-images: # mmdebstrap, for `sauh image build`
 	@scripts/setup.sh images
+
+setup-clients: # Packer and fence_pve, for clients-test
+	@scripts/setup.sh clients
 
 setup-lint:
 	@scripts/setup.sh lint

@@ -7,6 +7,7 @@
 #   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the storage tests use (apt)
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
 #   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
+#   setup.sh clients   run, fence_pve and, on Debian 12, Packer, for `make clients-test` (apt)
 #   setup.sh web       the packages of the web UI (npm), and Node.js if it is missing or too old
 #   setup.sh browser   web, Chromium, and a SPICE viewer with an X server (apt)
 #   setup.sh lint      the linter, into ~/.cache/sauh/tools (Go module proxy, a few minutes once)
@@ -126,6 +127,12 @@ up() {
 	install_missing qemu-block-extra qemu-system-modules-spice
 }
 
+# The tests skip a client that is not installed. Only Debian 12 is known to have the Packer that they are written for.
+clients() {
+	install_missing fence-agents python3
+	if bookworm; then install_missing packer; fi
+}
+
 lint() {
 	command -v "$GO" >/dev/null || die "Go is not installed: https://go.dev/dl, version $(sed -n 's/^go //p' go.mod) or newer"
 	if ! "$TOOLS/golangci-lint" version 2>/dev/null | grep -q "${GOLANGCI_VERSION#v}"; then
@@ -161,8 +168,9 @@ run) run ;;
 storages) run; storages ;;
 up) run; up "${2:-}" ;;
 images) run; install_missing mmdebstrap ;;
+clients) run; clients ;;
 web) web ;;
 browser) web; install_missing chromium virt-viewer xvfb ;;
 lint) lint ;;
-*) die "unknown command '$1': use lab, run, storages, up, images, web, browser or lint" ;;
+*) die "unknown command '$1': use lab, run, storages, up, images, clients, web, browser or lint" ;;
 esac

@@ -60,7 +60,8 @@ func (d *Disks) ZFSStatus(ctx context.Context, pool string) (api.ZFSStatus, erro
 	if i := slices.IndexFunc(all, func(s api.ZFSStatus) bool { return s.Name == pool }); i >= 0 {
 		return all[i], nil
 	}
-	return api.ZFSStatus{}, model.Errorf(model.ErrNotFound, "node %s has no ZFS pool %s", d.Node, pool)
+	return api.ZFSStatus{}, model.Errorf(model.ErrNotFound, "no such pool: ZFS pool %s does not exist on node %s",
+		pool, d.Node) // clients match on these words
 }
 
 func (d *Disks) zfsStatuses(ctx context.Context) ([]api.ZFSStatus, error) {

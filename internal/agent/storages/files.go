@@ -2,6 +2,7 @@ package storages
 
 import (
 	"context"
+	"errors"
 	"io"
 	"os"
 	"strings"
@@ -145,7 +146,9 @@ func (s *Files) Download(ctx context.Context, name string, f storage.File, sum a
 	if _, err := sum.Reader(nil); err != nil {
 		return "", err
 	}
-	if err := s.check(ctx, name, f); err != nil {
+	if err := s.check(ctx, name, f); errors.Is(err, storage.ErrExists) {
+		return s.downloadExisting(ctx, name, f, sum, err)
+	} else if err != nil {
 		return "", err
 	}
 	return s.Tasks.Start(ctx, "download", name, func(ctx context.Context, t *task.Task) error {

@@ -74,7 +74,7 @@ func TestAFileIsThereWholeAndWithItsChecksumOrNotAtAll(t *testing.T) {
 	}
 	_, err := files.Download(t.Context(), "nas", iso, api.Checksum{}, api.Source{URL: "http://127.0.0.1:1/"})
 	testutil.WantError(t, err, model.ErrExists,
-		"nas:iso/debian.iso already exists: delete it first, or choose another file name")
+		"refusing to override existing file: nas:iso/debian.iso already exists: delete it first, or choose another file name")
 	if got, err := os.ReadFile(filepath.Join(dir, "template/iso/debian.iso")); string(got) != "a newer image" {
 		t.Errorf("after the second upload, the file contains %q: %v", got, err)
 	}
