@@ -43,6 +43,8 @@ type Guests interface {
 	// Owner says which node has the guest's file, also without quorum.
 	Owner(ctx context.Context, id model.VMID) (string, error)
 	NextID(ctx context.Context) (model.VMID, error)
+	// MayHaveExisted is true if a guest with this ID was deleted, and for some other IDs; see model.DeletedKey.
+	MayHaveExisted(id model.VMID) bool
 	Get(ctx context.Context, id model.VMID) (model.Guest, error)
 	Config(ctx context.Context, id model.VMID) (GuestConfig, error)
 	Create(ctx context.Context, r CreateGuestRequest) (upid string, err error)

@@ -207,7 +207,7 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 		if err := h.mayClone(ctx, c, id); err != nil {
 			return "", err
 		}
-		if err := nothingLeft(ctx, h.storages, c, model.VMID(c.Args.Int("newid", 0))); err != nil {
+		if err := nothingLeft(ctx, h.guests, h.storages, c, model.VMID(c.Args.Int("newid", 0))); err != nil {
 			return "", err
 		}
 		return h.disks.Clone(ctx, id, api.CloneRequest{

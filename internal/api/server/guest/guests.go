@@ -127,7 +127,7 @@ func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) 
 	if err := poolThere(h.accounts, c); err != nil {
 		return nil, err
 	}
-	if err := nothingLeft(ctx, h.storages, c, id); err != nil {
+	if err := nothingLeft(ctx, h.guests, h.storages, c, id); err != nil {
 		return nil, err
 	}
 	params := map[string]string{}

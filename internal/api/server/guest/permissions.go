@@ -2,7 +2,6 @@ package guest
 
 import (
 	"context"
-	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -13,7 +12,6 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/storage"
 )
 
 // keyPrivileges are what it takes to change a key of a guest's configuration. What is not here is root's: it reaches the node itself.
@@ -398,28 +396,4 @@ func poolThere(accounts api.Access, c *rest.Call) error {
 		_, err = book.Pool(c.Args["pool"])
 	}
 	return err
-}
-
-// nothingLeft refuses a number of which volumes are there to who makes a guest by the right on a pool alone: with the guest they would be his.
-func nothingLeft(ctx context.Context, storages api.Storages, c *rest.Call, id model.VMID) error {
-	if c.Who.Has("/vms/"+id.String(), "VM.Allocate") {
-		return nil
-	}
-	list, err := storages.ListStorages(ctx)
-	if err != nil {
-		return err
-	}
-	for _, st := range list {
-		if st.Skipped {
-			continue
-		}
-		volumes, err := storages.Content(ctx, st.Storage)
-		if err != nil {
-			return fmt.Errorf("check for volumes of a previous guest %s: %w", id, err)
-		}
-		if slices.ContainsFunc(volumes, func(v storage.Volume) bool { return v.VMID == id }) {
-			return model.Errorf(model.ErrForbidden, "storage '%s' has volumes of a previous guest %s; choose another ID", st.Storage, id)
-		}
-	}
-	return nil
 }
