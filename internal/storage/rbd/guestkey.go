@@ -152,7 +152,11 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 			break
 		}
 		l = layout{}
-		if err := d.ask(ctx, i.spec(), &l, "info", "--pool="+p.Pool, "--namespace="+p.Namespace, "--image-id="+p.ID); err != nil {
+		info := []string{"info", "--pool=" + p.Pool, "--image-id=" + p.ID}
+		if p.Namespace != "" {
+			info = append(info, "--namespace="+p.Namespace)
+		}
+		if err := d.ask(ctx, i.spec(), &l, info...); err != nil {
 			return "", nil, err
 		}
 		more, err := l.objects("rx", p.Pool, p.Namespace)

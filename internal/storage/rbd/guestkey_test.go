@@ -138,13 +138,17 @@ func TestAGuestsKeyOpensOnlyItsOwnImage(t *testing.T) {
 	}
 }
 
-func TestAGuestsKeyCoversAJournalAndADataPool(t *testing.T) {
+func TestAGuestsKeyCoversAJournalADataPoolAndAParentWithoutANamespace(t *testing.T) {
 	t.Parallel()
 	cfg := plain(t)
 	testutil.Must(t, cluster.Get(t).CreatePool(t.Context(), cephtest.Pool{Name: "data", PGs: 1, Size: 1, MinSize: 1}))
-	output(t, "rbd", "create", "-s", "8M", "--data-pool", "data", "--image-feature", "layering,exclusive-lock,journaling",
-		"rbd/vm-900-disk-0", "-c", cfg.Conf)
+	output(t, "rbd", "create", "-s", "8M", "rbd/vm-899-disk-0", "-c", cfg.Conf)
+	_, err := open(t, cfg).MakeBase(t.Context(), "store:vm-899-disk-0")
+	testutil.Must(t, err)
+	output(t, "rbd", "clone", "--data-pool", "data", "--image-feature", "layering,exclusive-lock,journaling",
+		"rbd/base-899-disk-0@__base__", "rbd/vm-900-disk-0", "-c", cfg.Conf)
 	do, _ := asGuest(t, cfg, "store:vm-900-disk-0").session("vm-900-disk-0")
+	do("read -P 0 0 8M")
 	do("write -P 1 0 1k")
 	do("read -P 1 0 1k")
 }
