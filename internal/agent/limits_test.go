@@ -92,3 +92,11 @@ func TestOversizedRequestsAreRefusedReadablyOverHTTPS(t *testing.T) {
 		}
 	}
 }
+
+func TestAnImportBeyondALimitIsRefused(t *testing.T) {
+	n := agenttest.NewNode(t)
+	check := testutil.Value(n.Member.Importer.CheckImport(t.Context(), 100, []byte(numbered("k%d: 1\n", 1001))))(t)
+	if len(check.Problems) != 1 || !strings.Contains(check.Problems[0], "limit of 1000") {
+		t.Errorf("got %.300q", check.Problems)
+	}
+}

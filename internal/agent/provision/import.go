@@ -129,10 +129,10 @@ func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*impor
 
 // parse reads the whole file, including the sections that other code reads only when it needs them.
 func (p *importPlan) parse(file []byte) (err error) {
-	if err := state.CheckGuestSize(p.id, file); err != nil {
+	if file, err = textfile.Settings(file); err != nil {
 		return err
 	}
-	if file, err = textfile.Settings(file); err != nil {
+	if err := state.CheckGuestFile(p.Node, p.id, nil, file); err != nil {
 		return err
 	}
 	file, p.Losses = pveconf.DropUnknownOptions(file)
