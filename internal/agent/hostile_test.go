@@ -42,7 +42,7 @@ func TestNobodyMakesAGuestsFileLong(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "cores: 1\n")
-	keys := strings.Repeat("ssh-ed25519%20AAAA%0A", 10_000)
+	keys := strings.Repeat("%23%20just%20words%0A", 10_000)
 	const want = "the configuration of guest 100 would be 205 KiB including snapshots, over the limit of 128 KiB; delete snapshots, or shorten descriptions and keys"
 	testutil.WantError(t, n.Set("", "", "sshkeys", keys), model.ErrInvalid, want)
 	if err := n.Create(200, "sshkeys", keys); !errors.Is(err, model.ErrInvalid) {

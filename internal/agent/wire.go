@@ -147,7 +147,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	m.DiskOps = &disks.Service{
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
 		Hold: m.Storages.Hold,
-		Now:  time.Now, NewUUID: state.NewUUID, NewMAC: state.NewMAC,
+		Now:  time.Now, NewUUID: state.NewUUID, NewMAC: func() string { return state.RandomMAC(m.datacenter()) },
 		HoldSyncs:    m.ActiveSyncs.Hold,
 		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
@@ -209,7 +209,7 @@ func (m *Member) wireGuests(a *Agent) {
 	})
 	m.Creator = provision.NewCreator(provision.CreatorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes,
-		Processes: m.Processes,
+		Processes: m.Processes, Datacenter: m.datacenter,
 	})
 	m.Editor = provision.NewEditor(provision.EditorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks,
@@ -297,3 +297,5 @@ func (m *Member) wireNotifications() {
 	})
 	m.Notifications.Register(m.Peers)
 }
+
+func (m *Member) datacenter() pveconf.Datacenter { return state.DatacenterIn(m.Mirror.Snapshot()) }

@@ -218,7 +218,7 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old, next []byte)
 	if err := w.Editor.staysInReach(id, was, conf, nil); err != nil {
 		return j, err
 	}
-	return judged{conf: conf, edit: e, free: free}, complete(conf, e)
+	return judged{conf: conf, edit: e, free: free}, complete(w.Editor.Creator.Datacenter(), conf, e)
 }
 
 // sameSection ignores what cleaning changes: a written file is cleaned, but the stored one may not have been.
@@ -324,12 +324,12 @@ func difference(was, conf *pveconf.Guest) (e api.GuestEdit) {
 }
 
 // complete adds what a person leaves to the API: a card's address, and the hash of a password.
-func complete(conf *pveconf.Guest, e api.GuestEdit) error {
+func complete(d pveconf.Datacenter, conf *pveconf.Guest, e api.GuestEdit) error {
 	for key, value := range e.Set {
 		whole, err := value, error(nil)
 		switch family, _, _ := pveconf.SplitIndex(key); {
 		case family == "net":
-			whole, err = withMAC(key, value)
+			whole, err = addMAC(d, key, value)
 		case key == "cipassword":
 			whole = qemuvm.HashPassword(value, conf.OSType())
 		}

@@ -38,6 +38,8 @@ type CreatorDeps struct {
 	Storages  *storages.Service
 	Volumes   *guest.Volumes
 	Processes *guest.Table
+	// Datacenter returns the cluster's current options.
+	Datacenter func() pveconf.Datacenter
 }
 
 // Creator makes guests and destroys them, with their volumes.
@@ -66,7 +68,7 @@ type newVolume struct {
 
 // planGuest checks the parameters of a new guest and finds out what is to be made.
 func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {
-	if err := asKept(r.Params); err != nil {
+	if err := asKept(c.Datacenter(), r.Params); err != nil {
 		return nil, err
 	}
 	plan := &newGuest{Config: &pveconf.Guest{}, pool: r.Pool}
@@ -81,7 +83,7 @@ func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*new
 		var err error
 		switch {
 		case indexed && family == "net":
-			if v, err = withMAC(k, v); err == nil {
+			if v, err = addMAC(c.Datacenter(), k, v); err == nil {
 				err = plan.Config.Set(k, v)
 			}
 		case isDiskKey(k):

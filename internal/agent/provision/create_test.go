@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
@@ -350,7 +351,7 @@ func TestVolumesAreKeptWhileItIsNotKnownWhetherTheGuestWasCreated(t *testing.T) 
 func TestACardWithoutAnAddressGetsOneOfItsOwn(t *testing.T) {
 	seen := map[string]bool{}
 	for range 100 {
-		got, err := provision.WithMAC("net0", "virtio,bridge=vmbr0,firewall=1")
+		got, err := provision.WithMAC(pveconf.Datacenter{}, "net0", "virtio,bridge=vmbr0,firewall=1")
 		testutil.Must(t, err)
 		if !regexp.MustCompile(`^virtio=BC:24:11:[0-9A-F]{2}:[0-9A-F]{2}:[0-9A-F]{2},bridge=vmbr0,firewall=1$`).MatchString(got) {
 			t.Fatal(got)
@@ -361,12 +362,12 @@ func TestACardWithoutAnAddressGetsOneOfItsOwn(t *testing.T) {
 		t.Errorf("of 100 cards %d have an address of their own", len(seen))
 	}
 	for _, value := range []string{"virtio=02:00:00:00:00:01,bridge=vmbr0", "model=e1000,macaddr=02:00:00:00:00:01"} {
-		if got, err := provision.WithMAC("net0", value); got != value || err != nil {
+		if got, err := provision.WithMAC(pveconf.Datacenter{}, "net0", value); got != value || err != nil {
 			t.Errorf("%s became %s: %v", value, got, err)
 		}
 	}
 	var inv *model.InvalidError
-	if _, err := provision.WithMAC("net3", "virtio,bridge=a bridge"); !errors.As(err, &inv) || inv.Param != "net3" {
+	if _, err := provision.WithMAC(pveconf.Datacenter{}, "net3", "virtio,bridge=a bridge"); !errors.As(err, &inv) || inv.Param != "net3" {
 		t.Errorf("a malformed value: %v", err)
 	}
 }
@@ -552,7 +553,9 @@ func TestDestroyDeletesTheGuestsOwnVolumesAlone(t *testing.T) {
 // Whether anything can run guests is known some seconds after an agent's start, and QEMU may not be installed at all.
 func TestAGuestIsPlannedWhereNoneCanRunYet(t *testing.T) {
 	for version, want := range map[string]string{"10.0.2": "creation-qemu=10.0.2,ctime=", "": "ctime="} {
-		c := provision.NewCreator(provision.CreatorDeps{Host: hostinfo.New()})
+		c := provision.NewCreator(provision.CreatorDeps{
+			Host: hostinfo.New(), Datacenter: func() pveconf.Datacenter { return pveconf.Datacenter{} },
+		})
 		c.Host.SetVersion(version, nil)
 		plan, err := c.PlanGuest(t.Context(), api.CreateGuestRequest{VMID: 100})
 		if err != nil {

@@ -183,7 +183,7 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]ne
 	if err != nil {
 		return nil, err
 	}
-	if err := asKept(e.Set); err != nil {
+	if err := asKept(x.Creator.Datacenter(), e.Set); err != nil {
 		return nil, err
 	}
 	plan := &newGuest{Config: &pveconf.Guest{}}
@@ -191,7 +191,7 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]ne
 		family, _, _ := pveconf.SplitIndex(key)
 		switch {
 		case family == "net":
-			if e.Set[key], err = withMAC(key, e.Set[key]); err != nil {
+			if e.Set[key], err = addMAC(x.Creator.Datacenter(), key, e.Set[key]); err != nil {
 				return nil, err
 			}
 		case key == "cipassword":
@@ -262,8 +262,9 @@ func (x *Editor) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes [
 		"replicate the guest, or run `sauh ha remove %s` first", id, why, id.SID())
 }
 
-// asKept gives keys and values the one spelling that files have, and an id to who has one made.
-func asKept(set map[string]string) error {
+// asKept gives keys and values the one spelling that files have, generates a requested vmgenid, and
+// refuses invalid SSH keys.
+func asKept(d pveconf.Datacenter, set map[string]string) error {
 	if err := oneNameEach(set); err != nil {
 		return err
 	}
@@ -272,7 +273,14 @@ func asKept(set map[string]string) error {
 			set[key] = state.NewUUID()
 		}
 	}
-	return nil
+	if tags, ok := set["tags"]; ok {
+		set["tags"] = d.UniqueTags(tags)
+	}
+	var err error
+	if keys, ok := set["sshkeys"]; ok {
+		set["sshkeys"], err = pveconf.CleanSSHKeys(keys)
+	}
+	return err
 }
 
 // oneNameEach gives keys that have two names, as cdrom is ide2, the one that files have: what is asked of a key must be asked of each name. An image for cdrom need not say that it is one.

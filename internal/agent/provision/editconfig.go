@@ -41,11 +41,13 @@ func attach(conf *pveconf.Guest, key string) error {
 	return nil
 }
 
-// withMAC gives a network card without an address one of the range that Proxmox VE uses.
-func withMAC(key, value string) (string, error) {
+// addMAC gives a network card without an address one with the cluster's prefix.
+func addMAC(d pveconf.Datacenter, key, value string) (string, error) {
 	n, err := pveconf.ParseNet(key, value)
 	if err != nil || n.MAC != "" {
 		return value, err
 	}
-	return n.Props.Set("macaddr", state.NewMAC()).Print(pveconf.NetFormat()), nil
+	return n.Props.Set("macaddr", state.RandomMAC(d)).Print(pveconf.NetFormat()), nil
 }
+
+func withMAC(key, value string) (string, error) { return addMAC(pveconf.Datacenter{}, key, value) }

@@ -18,4 +18,4 @@ func (c *Creator) PlanGuest(ctx context.Context, r api.CreateGuestRequest) (*new
 	return c.planGuest(ctx, r)
 }
 
-var WithMAC = withMAC
+var WithMAC = addMAC

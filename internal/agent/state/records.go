@@ -179,12 +179,5 @@ func NewUUID() string {
 	return fmt.Sprintf("%x-%x-%x-%x-%x", b[0:4], b[4:6], b[6:8], b[8:10], b[10:])
 }
 
-// NewMAC is an address of the range that Proxmox VE uses.
-func NewMAC() string {
-	var b [3]byte
-	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux
-	return fmt.Sprintf("BC:24:11:%02X:%02X:%02X", b[0], b[1], b[2])
-}
-
 // QuorumTimeout is how long a write that completes a long operation waits for quorum to return.
 const QuorumTimeout = 40 * time.Second

@@ -25,10 +25,6 @@ func Spelt(key, value string) string {
 		}
 	case "affinity":
 		return strings.Join(SplitList(value), ",")
-	case "tags":
-		tags := SplitList(strings.ToLower(value))
-		slices.Sort(tags)
-		return strings.Join(slices.Compact(tags), ";")
 	}
 	return value
 }
