@@ -44,6 +44,21 @@ func TestATargetNodeLeavesTheStoragesSharedWithIt(t *testing.T) {
 	}
 }
 
+func TestTheVolumeCopyTakesTheRequestsOfTheCSIDriver(t *testing.T) {
+	const content = "POST /nodes/n1/storage/nas/content/"
+	for request, want := range map[string]string{
+		"vm-9999-pvc-1 target=vm-9999-snap":                                  `nas:vm-9999-pvc-1 to nas:vm-9999-snap on ""`,
+		"9999/vm-9999-pvc-1.raw target=tank:vm-9999-pvc-1":                   `nas:9999/vm-9999-pvc-1.raw to tank:vm-9999-pvc-1 on ""`,
+		"vm-9999-a node=n1&volume=vm-9999-a&target=vm-9999-a&target_node=n2": `nas:vm-9999-a to nas:vm-9999-a on "n2"`,
+	} {
+		f := apitest.New()
+		r := ask(t, serve(t, f), content+request)
+		if got := strings.Join(f.Calls(), "\n"); got != "Files.CopyVolume "+want || !strings.Contains(r.body, "UPID:") {
+			t.Errorf("%s: got %s and the calls %s", request, r.body, got)
+		}
+	}
+}
+
 func TestUploadingASnippetRequiresDatastoreAllocate(t *testing.T) {
 	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nrole:Uploader:Datastore.AllocateTemplate:\n"+
 		"acl:1:/storage/nas:joe@pve:Uploader:\n"+

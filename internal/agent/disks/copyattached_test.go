@@ -1,0 +1,28 @@
+package disks_test
+
+import (
+	"errors"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+func TestARunningGuestCopiesOneOfItsVolumes(t *testing.T) {
+	const volume = "nas:100/vm-100-disk-0.raw"
+	b := newBench(t)
+	b.guest(100, storage.Raw)
+	if _, err := b.CopyAttached(t.Context(), 100, volume, 9999, t.Logf); !errors.Is(err, model.ErrNotFound) {
+		t.Errorf("a stopped guest: %v", err)
+	}
+	b.start(100)
+	v, err := b.CopyAttached(whileCopying(t, func() { b.write(100, 10) }), 100, volume, 9999, t.Logf)
+	b.must(err)
+	b.runs(100)
+	b.write(100, 20)
+	if v.VMID != 9999 {
+		t.Errorf("the copy is %+v", v)
+	}
+	file, format := b.path(v.ID)
+	b.io(file, format, "read -P 10 0 4k")
+}
