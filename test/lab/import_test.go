@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -96,4 +97,42 @@ func TestAGuestOfProxmoxVEIsImportedAndRuns(t *testing.T) {
 	g.MustAnswer(patience)
 	r.Must("n1", "vm stop 160")
 	r.Must("n1", "vm destroy 160")
+}
+
+func TestAGuestWithCopiedDisksStartsAsTheImportSays(t *testing.T) {
+	r := open(t)
+	g := r.Guest(163)
+	boot, err := os.ReadFile(filepath.Join(r.NAS(), strings.TrimPrefix(g.disk(image.Config{}), "/srv/nas")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, content := range map[string][]byte{
+		"copied/qemu-server/163.conf": []byte(`args: -device usb-kbd,bus=ehci.0,port=2
+boot: order=virtio0
+ide2: local:iso/Setup Disc (1).ISO,media=cdrom
+machine: q35
+memory: 256
+net0: virtio=BC:24:11:5A:10:03,bridge=vmbr0
+virtio0: fast:base-900-disk-0/vm-163-disk-0
+virtio1: slow:vm-163-disk-0,size=1M
+`),
+		"images/163/vm-163-disk-0-fast.raw": boot,
+		"images/163/vm-163-disk-0-slow.raw": make([]byte, 1<<20),
+		"template/iso/Setup Disc (1).ISO":   make([]byte, 1<<20),
+	} {
+		path := filepath.Join(r.NAS(), name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, content, 0o644)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	said := r.Must("n1", "import pve /srv/nas/copied --storage fast=nas,slow=nas,local=nas --apply").out
+	if !strings.Contains(said, "163: can be imported\n") {
+		t.Errorf("the report:\n%s", said)
+	}
+	r.Must("n1", "vm start 163")
+	g.MustAnswer(patience)
+	r.Must("n1", "vm migrate 163 --online --to n2")
+	g.MustAnswer(patience)
+	r.Must("n2", "vm stop 163")
+	r.Must("n2", "vm destroy 163")
 }

@@ -20,6 +20,7 @@ import (
 func (p *importPlan) keepHardware(ctx context.Context) {
 	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" {
 		p.refuse("arch: %s guests are not supported; Sauh runs only x86_64 guests", arch)
+		p.Losses = nil // they would suggest that it runs
 	}
 	p.must(p.pinDefaults(ctx, p.conf, true))
 	for _, n := range p.conf.Nets() {

@@ -158,11 +158,6 @@ func (t *applianceTarget) fitFormat(ctx context.Context, env *command.Env, c *cl
 	}
 }
 
-// hasFiles reports whether the volumes of a storage type are files.
-func hasFiles(storageType string) bool {
-	return !slices.Contains([]string{"lvm", "lvmthin", "zfspool", "rbd"}, storageType)
-}
-
 // warnOfMissingBridges says nothing if the node's interfaces cannot be listed.
 func warnOfMissingBridges(ctx context.Context, env *command.Env, c *client.Client, node string, bridges []string) {
 	var links []struct{ Iface string }

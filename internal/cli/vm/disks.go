@@ -192,7 +192,7 @@ func vmDiskImport(env *command.Env) *cobra.Command {
 			if name == "" {
 				return "", command.UsageError(cmd, "%s needs --storage", cmd.CommandPath())
 			}
-			value := name + ":0,import-from=" + args[1]
+			value := name + ":0,import-from=" + strings.ReplaceAll(args[1], ",", "%2C")
 			if format != "" {
 				value += ",format=" + format
 			}

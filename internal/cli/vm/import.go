@@ -160,6 +160,11 @@ func (im *pveImport) listTargets(ctx context.Context) error {
 	return nil
 }
 
+// hasFiles reports whether the volumes of a storage type are files.
+func hasFiles(storageType string) bool {
+	return !slices.Contains([]string{"lvm", "lvmthin", "zfspool", "rbd"}, storageType)
+}
+
 // report prints what becomes of each guest, and counts those that cannot be imported.
 func (im *pveImport) report(ctx context.Context, guests []*pveimport.Guest) (blocked int, err error) {
 	if err := im.listTargets(ctx); err != nil {

@@ -116,8 +116,9 @@ func (m Mapping) target(g *Guest, r Reference) string {
 		return to + ":" + name
 	}
 	d := parseDisk(g.ID, from, name)
-	if r.Kind == CloudInit {
-		return to + ":" + d.nameOn(target, d.stem)
+	if r.Kind == CloudInit { // a start creates it, under the guest's own ID
+		d.owner = g.ID.String()
+		return to + ":" + d.nameOn(target, "vm-"+d.owner+"-cloudinit")
 	}
 	found := d.find(to, target)
 	if found != "" && !target.Block && path.Ext(found) != cmp.Or(d.ext, ".raw") {
