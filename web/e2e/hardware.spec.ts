@@ -217,7 +217,11 @@ test("cloud-init is added and configured", async ({ page }) => {
   await field(page, "New password").fill("a long secret");
   await save(page);
   await edit(page, "SSH keys");
-  await field(page, "SSH public keys").fill("ssh-ed25519 AAAAC3NzaC1lZDI1NTE5+/ ann@example");
+  await field(page, "SSH public keys").fill("-----BEGIN OPENSSH PRIVATE KEY-----");
+  await submit(page);
+  await expect(field(page, "SSH public keys")).toHaveAccessibleDescription(/private key/);
+  const key = "AAAAC3NzaC1lZDI1NTE5AAAAIJ+iZrWlGX+m6IfDyegzY6u3w1Hkcah2fCQzhFckw8jd ann@example";
+  await field(page, "SSH public keys").fill(`ssh-ed25519 ${key}`);
   await save(page);
   await edit(page, "IP addresses of net0");
   await field(page, "IPv4").selectOption("static");
@@ -226,7 +230,7 @@ test("cloud-init is added and configured", async ({ page }) => {
   await expect(field(page, "IPv4 address")).toHaveAccessibleDescription(/CIDR/);
   await field(page, "IPv4 address").fill("10.0.0.5/24");
   await save(page);
-  await expect(page.getByRole("group", { name: "User data" })).toContainText("NTE5+/ ann@example");
+  await expect(page.getByRole("group", { name: "User data" })).toContainText(key);
 
   await rootApi("post", `${guest}/status/start`);
   await edit(page, "User");

@@ -2,15 +2,17 @@ import { ActionIcon, Button, Group, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconTrash } from "@tabler/icons-react";
 
-import { api, setOrDelete } from "@/api";
+import { api } from "@/api";
 import { t } from "@/i18n";
 import { checkTag, FormDialog, openDialog, Panel, Tags } from "@/ui";
 
-import { type Options, valueOf } from "./options";
+import { changes, fieldName, type Options, valueOf } from "./options";
+
+const colorMap = { option: "tag-style", part: "color-map", label: "" };
 
 /** The entries of color-map. The UI does not use the optional text color, but keeps it. */
 function colorsOf(options: Options) {
-  const entries = valueOf(options, { option: "tag-style", part: "color-map", label: "" }).split(";").filter(Boolean);
+  const entries = valueOf(options, colorMap).split(";").filter(Boolean);
   return entries.map((entry) => {
     const [tag = "", color, text = ""] = entry.split(":");
     return { tag, color: `#${color}`, text };
@@ -31,11 +33,7 @@ function TagColorsDialog({ options }: { options: Options }) {
         const map = colors
           .map(({ tag, color, text }) => [tag, color.slice(1), text].filter(Boolean).join(":"))
           .join(";");
-        // The server refuses the other parts of tag-style, which have no effect.
-        return api.put("/cluster/options", {
-          ...setOrDelete({ "tag-style": map && `color-map=${map}` }),
-          digest: options.digest,
-        });
+        return api.put("/cluster/options", changes(options, [colorMap], { [fieldName(colorMap)]: map }));
       }}
     >
       {form.values.colors.map((_, index) => (

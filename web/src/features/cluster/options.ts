@@ -174,9 +174,17 @@ export function settingGroups(): { title: string; settings: Setting[] }[] {
       ],
     },
   ];
+  const defaults: Setting[] = [
+    { option: "next-id", part: "lower", label: t("Suggest guest IDs from"), unset: "100" },
+    { option: "next-id", part: "upper", label: t("Suggest guest IDs below"), unset: "1000000" },
+    { option: "mac_prefix", label: t("Prefix of new MAC addresses"), unset: "BC:24:11" },
+    { option: "max_workers", label: t("Guests at once in bulk actions"), unset: t("Default") },
+    { option: "http_proxy", label: t("HTTP proxy for downloads"), unset: t("Default") },
+  ];
   return [
     { title: t("Migration"), settings: migration },
     { title: t("High availability"), settings: ha },
     { title: t("Guests"), settings: guests },
+    { title: t("Defaults"), settings: defaults },
   ];
 }

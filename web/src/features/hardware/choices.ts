@@ -71,8 +71,10 @@ export function useFiles(content: "iso" | "import" | "snippets", node?: string) 
   };
 }
 
-/** The server accepts any text as an SSH key, and the mistake would show only at the first login. */
+/** The server validates the keys. This check keeps a private key from leaving the browser. */
 export function checkSshKeys(text: string): string | undefined {
+  if (/BEGIN[A-Z\d ]*PRIVATE KEY|PuTTY-User-Key-File/.test(text))
+    return t("This is a private key. Keep it secret, and enter the public key (the .pub file) instead.");
   const lines = text.split("\n").filter((line) => !/^\s*(#|$)/.test(line));
   if (lines.every((line) => /(^|\s)(ssh|ecdsa|sk)-\S+\s+AAAA\S+/.test(line))) return undefined;
   return t("Enter one public key per line, such as the content of ~/.ssh/id_ed25519.pub.");
