@@ -157,6 +157,8 @@ func whyUnread(file string) string {
 		return "Sauh does not back up guests"
 	case file == "status.cfg":
 		return "Sauh does not push to metric servers; let Prometheus read its metrics instead"
+	case file == "virtual-guest/cpu-models.conf":
+		return "Sauh has no custom CPU models; set the model and its flags in each guest's cpu option"
 	case file == "corosync.conf":
 		return "Sauh does not use Corosync; manage the members with 'sauh cluster'"
 	case file == "priv/acme/plugins.cfg":

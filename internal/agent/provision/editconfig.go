@@ -49,5 +49,3 @@ func addMAC(d pveconf.Datacenter, key, value string) (string, error) {
 	}
 	return n.Props.Set("macaddr", state.RandomMAC(d)).Print(pveconf.NetFormat()), nil
 }
-
-func withMAC(key, value string) (string, error) { return addMAC(pveconf.Datacenter{}, key, value) }

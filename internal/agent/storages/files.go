@@ -153,7 +153,7 @@ func (s *Files) Download(ctx context.Context, name string, f storage.File, sum a
 	}
 	return s.Tasks.Start(ctx, "download", name, func(ctx context.Context, t *task.Task) error {
 		t.Logf("downloading %s", from)
-		body, size, err := fetch.Open(ctx, from)
+		body, size, err := fetch.Open(ctx, s.withProxy(from))
 		if err != nil {
 			return err
 		}
@@ -169,7 +169,13 @@ func (s *Files) Download(ctx context.Context, name string, f storage.File, sum a
 
 // AskSource implements api.StorageFiles.
 func (s *Files) AskSource(ctx context.Context, from api.Source) (api.SourceInfo, error) {
-	return fetch.Ask(ctx, from)
+	return fetch.Ask(ctx, s.withProxy(from))
+}
+
+// withProxy applies http_proxy of datacenter.cfg. The doctor reports an invalid one.
+func (s *Files) withProxy(from api.Source) api.Source {
+	from.Proxy, _ = state.DatacenterIn(s.Storages.Mirror.Snapshot()).HTTPProxy()
+	return from
 }
 
 // ImageFile is the file of an image to be imported, which is given by its path, or as a storage's: "nas:import/x.ova/disk.vmdk".
