@@ -94,7 +94,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		}),
 		Firewalls: configfiles.Firewalls{Service: m.ConfigFiles}, FirewallLog: m.FirewallLog,
 		Monitor: qemuvm.NewMonitors(qemuvm.MonitorsDeps{
-			Files: m.Guests, Processes: m.Processes, Locks: m.Tasks.Locks,
+			Files: m.Guests, Processes: m.Processes, Locks: m.Tasks.Locks, Runtime: m.Runtime, Storages: m.Storages,
 		}),
 		SPICE: qemuvm.NewSPICE(qemuvm.SPICEDeps{
 			Node: m.Name, APIPort: peer.APIPort, Files: m.Guests, Roster: m.Roster, Processes: m.Processes,

@@ -27,6 +27,8 @@ type DestroyRequest struct {
 	Purge bool
 	// Lost deletes volumes that were made for it and that its configuration does not name.
 	Lost bool
+	// SkipLock destroys a guest whose configuration has a lock. It does not interrupt a running operation.
+	SkipLock bool
 }
 
 // Guests acts on guests of this node. Methods that return a UPID have started a task.
@@ -106,6 +108,8 @@ type Monitor interface {
 	Screenshot(ctx context.Context, id model.VMID) ([]byte, error)
 	// Monitor carries out a line of QEMU's own command language and returns what that prints.
 	Monitor(ctx context.Context, id model.VMID, line string) (string, error)
+	// CommandLine returns the QEMU command for the guest's current configuration, or for that of a snapshot.
+	CommandLine(ctx context.Context, id model.VMID, snapshot string) ([]string, error)
 }
 
 // GuestRows are the guests of one node. Where nothing differs a list has the same value as the list before, so that what was made of it once stays with it.

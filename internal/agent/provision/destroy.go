@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
@@ -20,7 +21,7 @@ import (
 )
 
 // mayDestroy refuses to destroy a guest that runs, is an HA resource and not to be purged, is protected from it, or has a volume that another guest has, too.
-func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, purge bool) (guest.Ownership, *pveconf.Guest, error) {
+func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRequest) (guest.Ownership, *pveconf.Guest, error) {
 	if err := c.Processes.Unknown(id); err != nil {
 		return guest.Ownership{}, nil, err
 	}
@@ -31,7 +32,7 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, purge bool) (gu
 	if err != nil {
 		return o, nil, err
 	}
-	if o.State != "" && !purge {
+	if o.State != "" && !r.Purge {
 		return o, nil, model.Errorf(model.ErrBusy,
 			"unable to remove VM %s - used in HA resources and purge parameter not set; run `sauh vm destroy %s "+
 				"--purge` to also remove the HA resource", id, id)
@@ -43,7 +44,7 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, purge bool) (gu
 	if conf.Protection() {
 		return o, nil, model.Errorf(model.ErrBusy, "can't remove VM %s - protection mode enabled", id)
 	}
-	if lock := conf.Lock(); lock != "" && lock != disks.LockSuspended {
+	if lock := conf.Lock(); lock != "" && lock != disks.LockSuspended && !r.SkipLock {
 		return o, nil, model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
 	}
 	for _, volume := range ownVolumes(id, conf) {
@@ -74,21 +75,25 @@ func (c *Creator) checkUnused(ctx context.Context, volume string) error {
 
 // Forget deletes a guest's file and what else says that there is the guest, and returns what the file said. Its volumes stay. also are
 // more keys that go with it. The caller holds the guest's lock.
-func (c *Creator) Forget(ctx context.Context, id model.VMID, also ...string) (conf *pveconf.Guest, err error) {
+func (c *Creator) Forget(ctx context.Context, id model.VMID, also ...string) (*pveconf.Guest, error) {
+	return c.forget(ctx, id, false, also...)
+}
+
+func (c *Creator) forget(ctx context.Context, id model.VMID, skipLock bool, also ...string) (conf *pveconf.Guest, err error) {
 	for range state.EditTries { // somebody may change HA's resources for another guest
-		if conf, err = c.forgetOnce(ctx, id, also); !errors.Is(err, store.ErrConflict) {
+		if conf, err = c.forgetOnce(ctx, id, skipLock, also); !errors.Is(err, store.ErrConflict) {
 			break
 		}
 	}
 	return conf, err
 }
 
-func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, also []string) (*pveconf.Guest, error) {
+func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, skipLock bool, also []string) (*pveconf.Guest, error) {
 	resources, err := state.Read(ctx, c.Store, state.HAResourcesKey) // first: the guest is none in this file, or the transaction fails
 	if err != nil {
 		return nil, state.WriteError("destroy guest "+id.String(), err)
 	}
-	o, conf, err := c.mayDestroy(ctx, id, false)
+	o, conf, err := c.mayDestroy(ctx, id, api.DestroyRequest{SkipLock: skipLock})
 	if err != nil {
 		return nil, err
 	}
@@ -144,8 +149,8 @@ func forgetFailovers(ctx context.Context, st store.Store, id model.VMID, txn *st
 }
 
 // destroy deletes the file first, so that nobody starts the guest any more, then its volumes. The caller holds the guest's lock.
-func (c *Creator) destroy(ctx context.Context, id model.VMID, lost bool, t *task.Task) error {
-	conf, err := c.Forget(ctx, id, state.GuestFirewallKey(id))
+func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyRequest, t *task.Task) error {
+	conf, err := c.forget(ctx, id, r.SkipLock, state.GuestFirewallKey(id))
 	if err != nil {
 		return err
 	}
@@ -156,7 +161,7 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, lost bool, t *task
 			errs = append(errs, fmt.Errorf("guest %s was destroyed, but its volume %s could not be deleted (%w); delete it with `sauh storage free %s`", id, volume, err, volume))
 		}
 	}
-	return errors.Join(append(errs, c.searchLeft(ctx, id, lost, t))...)
+	return errors.Join(append(errs, c.searchLeft(ctx, id, r.Lost, t))...)
 }
 
 // searchLeft names the volumes made for a guest that its file did not name, or deletes them.

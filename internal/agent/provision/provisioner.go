@@ -46,7 +46,7 @@ func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyR
 	if err := o.Files.CheckWritable(id, o.Quorate()); err != nil {
 		return "", err
 	}
-	if _, _, err := o.Creator.mayDestroy(ctx, id, r.Purge); err != nil {
+	if _, _, err := o.Creator.mayDestroy(ctx, id, r); err != nil {
 		return "", err
 	}
 	if !r.Purge {
@@ -61,11 +61,11 @@ func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyR
 		}
 		defer release()
 		if r.Purge {
-			if err := o.purge(ctx, id); err != nil {
+			if err := o.purge(ctx, id, r); err != nil {
 				return err
 			}
 		}
-		if err := o.Creator.destroy(ctx, id, r.Lost, t); err != nil {
+		if err := o.Creator.destroy(ctx, id, r, t); err != nil {
 			return err
 		}
 		o.Forget(id) // the next guest of this number is another one
@@ -74,8 +74,8 @@ func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyR
 }
 
 // purge takes a guest out of replication and high availability if nothing else speaks against its end. The caller holds its lock: what is refused changes nothing.
-func (o *Provisioner) purge(ctx context.Context, id model.VMID) error {
-	if _, _, err := o.Creator.mayDestroy(ctx, id, true); err != nil {
+func (o *Provisioner) purge(ctx context.Context, id model.VMID, r api.DestroyRequest) error {
+	if _, _, err := o.Creator.mayDestroy(ctx, id, r); err != nil {
 		return err
 	}
 	if err := o.RemoveReplication(ctx, id, true); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -18,6 +19,8 @@ type MonitorsDeps struct {
 	Files     state.Guests
 	Processes *guest.Table
 	Locks     *guest.Locks
+	Runtime   *Runtime
+	Storages  *storages.Service
 }
 
 // Monitors speak with QEMU in a person's place; it implements api.Monitor.

@@ -65,6 +65,11 @@ func (r monitorRole) SendKeys(_ context.Context, id model.VMID, keys []string) e
 	return r.f.call("Monitor.SendKeys", "%d %s", id, strings.Join(keys, " "))
 }
 
+func (r monitorRole) CommandLine(_ context.Context, id model.VMID, snapshot string) ([]string, error) {
+	argv := []string{"qemu-system-x86_64", "-name", "guest=it's web", "-nodefaults", "-m", "512"}
+	return argv, r.f.call("Monitor.CommandLine", "%d %s", id, snapshot)
+}
+
 func (r monitorRole) Screenshot(context.Context, model.VMID) ([]byte, error) {
 	return []byte("\x89PNG\r\n"), r.f.fail("Monitor.Screenshot")
 }

@@ -37,6 +37,7 @@ POST /sauh/nodes/{node}/import/{vmid}/check
 POST /sauh/nodes/{node}/qemu/{vmid}/unlock
 POST /sauh/nodes/{node}/qemu/{vmid}/rescan
 POST /sauh/nodes/{node}/qemu/{vmid}/export
+GET /sauh/nodes/{node}/qemu/{vmid}/showcmd
 POST /sauh/nodes/{node}/qemu/{vmid}/failover
 POST /sauh/drain
 GET /sauh/ha/fence

@@ -22,7 +22,7 @@ func vmPower(env *command.Env) []*cobra.Command {
 		vmSwitch(env, "reset", "Reset a guest; unwritten data is lost", "reset"),
 		vmSuspend(env),
 		vmRun(env, "resume", "Resume a suspended guest", "resumed"),
-		vmSendKey(env), vmScreenshot(env), vmMonitor(env), vmFailover(env), vmOrphan(env),
+		vmSendKey(env), vmScreenshot(env), vmMonitor(env), vmShowCmd(env), vmFailover(env), vmOrphan(env),
 	}
 }
 

@@ -28,6 +28,9 @@ func explain(s Spec, stderr string, cause error) error {
 		return model.Errorf(model.ErrBusy, "guest %s is already running: another process holds its PID file (%s)", s.VMID, text)
 	case has("cannot set up guest memory"):
 		return model.Errorf(model.ErrUnavailable, "not enough free memory on this node to allocate %d MiB for guest %s", s.MemoryMiB, s.VMID)
+	case has("Could not open backing file: Could not parse fdset"): // QEMU finds a base by the path of its clone
+		return model.Errorf(model.ErrUnavailable, "guest %s is a linked clone, and its unprivileged QEMU cannot reach the "+
+			"template's disk: run `chmod o+x` on the storage's directory and those above it, or use a full clone", s.VMID)
 	case has("unsupported machine type"):
 		return model.Errorf(model.ErrInvalid, "this node's QEMU does not support machine type %s of guest %s", s.Machine, s.VMID)
 	}

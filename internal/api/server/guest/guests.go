@@ -44,7 +44,7 @@ func (h *Lifecycle) Routes() []rest.Route {
 			rest.Text("storage"), rest.Count("bwlimit"), rest.Text("import-working-storage"), rest.Flag("live-restore"))),
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}", rest.Index("/nodes/{node}/qemu/{vmid}")),
 		rest.OnNode("DELETE /nodes/{node}/qemu/{vmid}", h.guestDestroy, rest.Flag("purge"),
-			rest.Flag("destroy-unreferenced-disks")),
+			rest.Flag("destroy-unreferenced-disks"), rest.Flag("skiplock")),
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/status/current", h.guestStatus),
 		h.migrateRoute(),
 	}
@@ -150,6 +150,8 @@ func (h *Lifecycle) guestDestroy(ctx context.Context, c *rest.Call) (any, error)
 	return h.guests.Destroy(ctx, id, api.DestroyRequest{
 		Purge: c.Args.Bool("purge"),
 		Lost:  c.Args.Bool("destroy-unreferenced-disks"),
+
+		SkipLock: c.Args.Bool("skiplock"),
 	})
 }
 

@@ -26,6 +26,7 @@ func (h *Monitor) Routes() []rest.Route {
 		rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/sendkey", h.guestSendKey, rest.Required(rest.Text("key")),
 			rest.Flag("skiplock")),
 		rest.OnNode("POST /nodes/{node}/qemu/{vmid}/monitor", h.guestMonitor, rest.Required(rest.Text("command"))),
+		rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/showcmd", h.guestCommandLine, rest.Text("snapshot")),
 		rest.WithLimiter(h.reads, rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/screenshot", h.guestScreenshot)),
 	}
 }
@@ -48,6 +49,14 @@ func (h *Monitor) guestMonitor(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	return h.monitor.Monitor(ctx, id, c.Args["command"])
+}
+
+func (h *Monitor) guestCommandLine(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	return h.monitor.CommandLine(ctx, id, c.Args["snapshot"])
 }
 
 func (h *Monitor) guestScreenshot(ctx context.Context, c *rest.Call) (any, error) {
