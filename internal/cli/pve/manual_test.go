@@ -129,8 +129,8 @@ pveum user token modify ann@pve ci --delete comment --quiet => \A\z
 pveum user token list ann@pve --noborder => ^ci +4000000000 +1
 pveum aclmod /vms --roles Watch --users ann@pve --groups ops --tokens ann@pve!ci --propagate 1
 pveum user permissions ann@pve --path /vms/100 --output-format text --noborder => ^/vms/100 +VM.Audit \(\*\)
-pveum user permissions --output-format json => "Sys.Modify":1
-pveum user token permissions ann@pve ci --path /vms/100 --output-format json => "VM.Audit":1
+pveum user permissions --output-format json => "Sys.Modify": 1
+pveum user token permissions ann@pve ci --path /vms/100 --output-format json => "VM.Audit": 1
 pveum acldel /vms --roles Watch --tokens ann@pve!ci --propagate 1
 pveum acl delete /vms --roles Watch --users ann@pve --groups ops
 pveum acl list --output-format json => \A\[\]

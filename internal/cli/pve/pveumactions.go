@@ -32,8 +32,6 @@ func (r *pveRun) callFormatted(call string, table func(map[string]any) (rows []m
 	switch {
 	case err != nil:
 		return err
-	case format.format == "json":
-		return json.NewEncoder(r.env.Stdout).Encode(data)
 	case format.format == "yaml":
 		return output.YAML(r.env.Stdout, objects[0])
 	case format.format == "text":
