@@ -200,7 +200,7 @@ func TestAFileIsJudgedAsTheChangeByACommandIs(t *testing.T) {
 	}{
 		{"storage.cfg", storages + "dir: more\n\tpath " + dir + "\n\tcontent iso\n", nil},
 		{"storage.cfg", storages + "dir: more\n\tpath " + dir + "/none\n\tcontent iso\n\tis_mountpoint 1\n", errStorage},
-		{"storage.cfg", strings.Replace(storages, "content images", "content iso", 1), model.ErrBusy},
+		{"storage.cfg", strings.Replace(storages, "shared 1", "shared 1\n\tnodes n2", 1), model.ErrBusy},
 		{"storage.cfg", strings.Replace(storages, "shared 1", "shared 1\n\tlate-writes no", 1), model.ErrBusy},
 		{"storage.cfg", strings.Replace(storages, "content images", "content images,iso", 1), nil},
 		{"storage.cfg", "", model.ErrBusy},

@@ -56,6 +56,9 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 		if one.Medium = medium; medium && one.Size > mediumSize {
 			return nil, stays(d.ID, d.Volume, "it is too large for a cloud-init drive; stop the guest and recreate the drive")
 		}
+		if medium { // the target writes its content; QEMU copies nothing
+			one.Used = 0
+		}
 		out = append(out, one)
 	}
 	for _, d := range state.DisksWithPending(conf) {

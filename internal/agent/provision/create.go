@@ -234,7 +234,10 @@ func (c *Creator) withSize(ctx context.Context, disk pveconf.Disk) string {
 // importedAs is the format of a new disk on drv, "" for that of the storage. As in Proxmox VE, an image that a storage has keeps its own if nobody says another, and a file
 // of the node does not.
 func importedAs(drv storage.Driver, d pveconf.Disk) storage.Format {
-	if _, kept := state.VolumeStorage(d.ImportFrom); kept && d.Format == "" && d.Key != "tpmstate0" {
+	if d.Key == "tpmstate0" && d.Format == "" {
+		return storage.Raw
+	}
+	if _, kept := state.VolumeStorage(d.ImportFrom); kept && d.Format == "" {
 		return storage.FormatOn(drv, storage.FormatOf(d.ImportFrom, ""))
 	}
 	return storage.Format(d.Format)
