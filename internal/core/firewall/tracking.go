@@ -120,11 +120,17 @@ func (b *builder) claim(c Card, way string) {
 	b.chain(c.Tap+"-"+way+"-claim", func() {
 		for _, d := range directions(way) {
 			set := fmt.Sprintf("& 0x%08x | 0x%08x", ^d.end.mask(), d.end.value(c.ID))
-			if b.tracking == InBridge {
-				b.line(2, "ct state new,established ct direction %s ct mark set ct mark %s", d.name, set)
-			} else {
-				b.line(2, "meta mark & 0x%08x == 0x%08x meta mark set meta mark %s", uint32(claimable|reply), claimable|d.flag, set)
+			mark, match := "ct mark", "ct state new,established ct direction "+d.name
+			if b.tracking != InBridge {
+				mark, match = "meta mark", fmt.Sprintf("meta mark & 0x%08x == 0x%08x", uint32(claimable|reply), claimable|d.flag)
 			}
+			if way == "out" || c.MAC == "" {
+				b.line(2, "%s %s set %[2]s %s", match, mark, set)
+				continue
+			}
+			// A bridge floods a packet for an unknown address to all NICs. They must not take the connection from its owner.
+			b.line(2, "ether daddr %s %s %s set %[3]s %s", strings.ToLower(c.MAC), match, mark, set)
+			b.line(2, "%s & 0x%08x == 0 %s %[1]s set %[1]s %[4]s", mark, d.end.mask(), match, set)
 		}
 	})
 }

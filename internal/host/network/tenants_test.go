@@ -315,3 +315,19 @@ func TestMalformedPacketsDoNotDisturbTracking(t *testing.T) {
 	r.want("a truncated packet", r.plain.delivers(r.guest, guestMAC, truncated), false)
 	r.want("a connection", r.guest.reaches(r.other, 80), true)
 }
+
+func TestAFloodedPacketLeavesAConnectionWithItsGuest(t *testing.T) {
+	r := newRoom(t)
+	const accepting, unknownMAC = enabled + "policy_in: ACCEPT\n", "02:00:00:00:00:99"
+	for _, c := range []struct {
+		owner         *box
+		mac           string
+		first, second string
+	}{{r.guest, guestMAC, enabled, accepting}, {r.plain, plainMAC, accepting, enabled}} {
+		r.setBoth(c.first, c.second)
+		own, server := c.owner.ip+":5000", "10.0.0.2:53"
+		r.want("the request", c.owner.delivers(r.other, otherMAC, udp(own, server)), true)
+		r.want("a flooded reply", r.other.delivers(c.owner, unknownMAC, udp(server, own)), true)
+		r.want("the next reply", r.other.delivers(c.owner, c.mac, udp(server, own)), true)
+	}
+}
