@@ -98,8 +98,10 @@ func (m machine) awaitMirrors(ctx context.Context, all []target, pace time.Durat
 
 // finishMirrors pauses the guest while QEMU writes the rest, so that all copies show the same moment.
 func (m machine) finishMirrors(ctx context.Context, all []target) (jobs []cloneJob, err error) {
-	if _, err := m.awaitMirrors(ctx, all, pollPace, caughtUp); err != nil { // freezing wrote the guest's caches out
-		return nil, err
+	frozen, cancelFrozen := context.WithTimeout(ctx, followLimit)
+	defer cancelFrozen()
+	if _, err := m.awaitMirrors(frozen, all, pollPace, caughtUp); err != nil { // freezing wrote the guest's caches out
+		return nil, tooSlow(ctx, err, followLimit)
 	}
 	short, cancel := context.WithTimeout(ctx, quick)
 	defer cancel()
@@ -122,10 +124,15 @@ func (m machine) finishMirrors(ctx context.Context, all []target) (jobs []cloneJ
 		}
 	}
 	jobs, err = m.awaitMirrors(short, all, pollPace, cloneJob.ended)
-	if err != nil && short.Err() != nil && ctx.Err() == nil {
-		err = fmt.Errorf("the clone's storage did not take the last writes within %s; check it and clone again", quick)
+	return jobs, tooSlow(ctx, err, quick)
+}
+
+// tooSlow explains the expiry of a limit that was set below ctx.
+func tooSlow(ctx context.Context, err error, limit time.Duration) error {
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		return fmt.Errorf("the clone's storage did not take the last writes within %s; check it and clone again", limit)
 	}
-	return jobs, err
+	return err
 }
 
 // resumeAfterClone resumes a guest that a clone has paused. It may be called again.

@@ -10,7 +10,8 @@ import (
 )
 
 // CheckResponsive fails if a running guest uses a storage that does not respond. A pause or a snapshot in QEMU waits
-// for the requests to all disks, so it would hang the whole guest until that storage returns.
+// for the requests to all disks, so it would hang the whole guest until that storage returns. Read-only
+// drives are left out: they are rarely busy, and a lost ISO storage must not stop replication.
 func (s *Service) CheckResponsive(ctx context.Context, id model.VMID) error {
 	p, err := s.Guests.Process(id)
 	if err != nil || p == nil {
@@ -19,7 +20,7 @@ func (s *Service) CheckResponsive(ctx context.Context, id model.VMID) error {
 	var names []string
 	for _, d := range p.Spec().Disks {
 		name, _, isVolume := strings.Cut(d.Volume, ":")
-		if isVolume && !slices.Contains(names, name) {
+		if isVolume && !d.CDROM && !d.ReadOnly && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}
