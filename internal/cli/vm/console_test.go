@@ -51,7 +51,7 @@ func TestTheLeaveKeyEndsTheConsoleAndTheTerminalIsAsItWas(t *testing.T) {
 	}()
 	var out, errOut bytes.Buffer
 	env := &command.Env{Stdin: slave, Stdout: &out, Stderr: &errOut}
-	if err := console(t.Context(), env, near, "n1", 100); err != nil {
+	if err := console(t.Context(), env, near, "n1", 100, 0x1d); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff("ls\x03\r", <-typed); diff != "" {
@@ -79,7 +79,7 @@ func TestTheConsoleEndsWhenTheGuestEndsAlthoughNobodyTypes(t *testing.T) {
 	}()
 	var out bytes.Buffer
 	env := &command.Env{Stdin: r, Stdout: &out, Stderr: io.Discard}
-	if err := console(t.Context(), env, near, "n1", 100); err != nil || out.String() != "bye\n" {
+	if err := console(t.Context(), env, near, "n1", 100, 0x1d); err != nil || out.String() != "bye\n" {
 		t.Errorf("got %q, %v", out.String(), err)
 	}
 }
@@ -90,7 +90,7 @@ func TestTheConsoleEndsWithItsContext(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
 	env := &command.Env{Stdin: strings.NewReader(""), Stdout: io.Discard, Stderr: io.Discard}
-	if err := console(ctx, env, near, "n1", 100); err != nil {
+	if err := console(ctx, env, near, "n1", 100, 0x1d); err != nil {
 		t.Errorf("got %v", err)
 	}
 }
