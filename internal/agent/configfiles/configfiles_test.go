@@ -181,6 +181,9 @@ func TestAGuestsFileThatIsDeletedAndWrittenAgainHasItsDisksStill(t *testing.T) {
 		t.Errorf("volumes: %v, still there: %v", n.Volumes("nas"), ok)
 	}
 	testutil.Must(t, write(n, conf100, text))
+	if got := n.Get(model.GuestConfigKey("n1", 100)); got != text {
+		t.Errorf("the file was stored as %q", got)
+	}
 	if err := write(n, "nodes/n9/qemu-server/100.conf", text); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("for a node that there is not: %v", err)
 	}

@@ -59,7 +59,7 @@ func (w *FileWriter) Change(ctx context.Context, r FileChange) (int64, error) {
 	case r.Delete:
 		return 0, w.delete(ctx, r.VMID, r.Over)
 	case errors.Is(err, model.ErrNotFound) && r.Over <= 0:
-		return 0, w.Importer.ImportGuest(ctx, r.VMID, r.Data)
+		return 0, w.Importer.addFile(ctx, r.VMID, r.Data)
 	}
 	return w.write(ctx, r)
 }

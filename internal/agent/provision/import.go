@@ -154,9 +154,8 @@ func (p *importPlan) parse(file []byte) (err error) {
 func (p *importPlan) checkLock() {
 	switch lock := p.conf.Lock(); lock {
 	case "", disks.LockSuspended: // the lost memory is reported
-	case disks.LockRollback: // Proxmox VE changes the parent last, so that names another snapshot
-		p.refuse("lock: rollback: a rollback was interrupted, and the configuration does not identify the snapshot; "+
-			"repeat the rollback or run `qm unlock %s` on the source first", p.id)
+	case disks.LockRollback:
+		p.must(interruptedRollback(p.id))
 	default:
 		p.refuse("lock: %s: the configuration was copied during a task; let the task finish or run `qm unlock %s` in "+
 			"Proxmox VE, then copy the configuration again", lock, p.id)

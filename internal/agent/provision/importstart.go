@@ -62,25 +62,30 @@ func (p *importPlan) pinDefaults(ctx context.Context, conf *pveconf.Guest, repor
 	if !conf.NeedsMachineVersion() {
 		return nil
 	}
-	v, common := conf.ProxmoxMachineVersion(), p.Runtime.MachineVersion()
-	old := conf.Clone()
-	if err := old.PinMachine(v); err != nil {
-		return err
-	}
-	_, err := qemu.ResolveMachine(ctx, old.Machine())
-	if err != nil || common.Before(v) {
-		v = common
-	}
-	err = conf.PinMachine(v)
+	former, err := p.pinImported(ctx, conf)
 	switch {
-	case !report:
-	case conf.Machine() == old.Machine():
+	case !report || err != nil:
+	case conf.Machine() == former:
 		p.note("machine: pinned to %s, which Proxmox VE uses for this Windows guest", conf.Machine())
 	default:
-		p.lose("machine type "+old.Machine(), "not every node's QEMU has it; with %s, Windows may detect new NICs",
+		p.lose("machine type "+former, "not every node's QEMU has it; with %s, Windows may detect new NICs",
 			conf.Machine())
 	}
 	return err
+}
+
+// pinImported gives a Windows guest the machine type that it had in Proxmox VE, and returns that type. If a node lacks
+// it, the guest gets the newest that all nodes have.
+func (g *Importer) pinImported(ctx context.Context, conf *pveconf.Guest) (former string, err error) {
+	v, common := conf.ProxmoxMachineVersion(), g.Runtime.MachineVersion()
+	old := conf.Clone()
+	if err := old.PinMachine(v); err != nil {
+		return "", err
+	}
+	if _, err := qemu.ResolveMachine(ctx, old.Machine()); err != nil || common.Before(v) {
+		v = common
+	}
+	return old.Machine(), conf.PinMachine(v)
 }
 
 // checkStart reports what a start on this node would refuse or leave out. A template does not start, so that is only
