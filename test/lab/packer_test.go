@@ -81,7 +81,7 @@ func TestOthersClientsPacker(t *testing.T) {
 		r.packerBuild(id, map[string]any{
 			"type": "proxmox-iso", "iso_url": "http://127.0.0.1:8099/installer.iso", "iso_storage_pool": "local",
 			"iso_checksum": fmt.Sprintf("sha256:%x", sha256.Sum256(iso)),
-			"cloud_init": true, "cloud_init_storage_pool": "local", "boot_wait": "1s", "boot_command": []string{"a<enter>"},
+			"cloud_init":   true, "cloud_init_storage_pool": "local", "boot_wait": "1s", "boot_command": []string{"a<enter>"},
 			"disks": []map[string]string{{
 				"type": "scsi", "disk_size": "1G", "storage_pool": "local", "storage_pool_type": "directory", "format": "qcow2",
 			}},

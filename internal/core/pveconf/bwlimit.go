@@ -69,8 +69,8 @@ func (d Datacenter) BandwidthKiB(t Transfer) int64 {
 	return limit
 }
 
-func (s Storage) bandwidthKiB(t Transfer) (limit int64, ok bool) {
-	for _, o := range s.Section.Options {
+func (st Storage) bandwidthKiB(t Transfer) (limit int64, ok bool) {
+	for _, o := range st.Section.Options {
 		if o.Key == "bwlimit" {
 			return limitFor(o.Value, t)
 		}

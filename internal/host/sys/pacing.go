@@ -26,7 +26,7 @@ func PaceConnections(pid int, peer netip.AddrPort, rate int64) (paced PacedConne
 	if err != nil {
 		return nil, err
 	}
-	defer p.Close()
+	defer p.Close() //nolint:errcheck // it only refers to the process
 	err = p.eachConnection(pid, func(fd int, to netip.AddrPort) error {
 		if to != peer {
 			return nil

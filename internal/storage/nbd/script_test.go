@@ -94,15 +94,18 @@ func TestAFailedHandshakeNamesTheCauseAndClosesTheConnection(t *testing.T) {
 	}{
 		"another protocol": {script([]byte("SSH-2.0-OpenSSH_9.2p1\r\n")), "not an NBD server"},
 		"no structured replies": {
-			script(greeting(), optionReply(optStructured, repErr|1, "unsupported")), "error 1 unsupported"},
+			script(greeting(), optionReply(optStructured, repErr|1, "unsupported")), "error 1 unsupported",
+		},
 		"no such context": {
 			script(greeting(), optionReply(optStructured, repAck), optionReply(optSetMeta, repAck)),
-			"does not support base:allocation"},
+			"does not support base:allocation",
+		},
 		"another option's reply": {script(greeting(), optionReply(optGo, repAck)), "malformed"},
 		"no size":                {script(untilGo(), optionReply(optGo, repAck)), "valid size"},
 		"negative size":          {script(untilGo(), sizeInfo(1<<63)), "valid size"},
 		"huge reply": {
-			script(untilGo(), wire(uint64(magicOptReply), uint32(optGo), uint32(repInfo), uint32(1<<20))), "too long"},
+			script(untilGo(), wire(uint64(magicOptReply), uint32(optGo), uint32(repInfo), uint32(1<<20))), "too long",
+		},
 		"endless replies": {script(untilGo(), bytes.Repeat(optionReply(optGo, repInfo), 1000)), "too long"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -94,8 +94,10 @@ func FuzzHandshake(f *testing.F) {
 				binary.LittleEndian.PutUint32(p[4:], s.consoleID)
 			}
 			if prove && d.kind == payloadRAKP1 && len(p) >= 40 {
-				h := handshake{password: []byte("secret"), user: []byte("admin"), role: d.payload[24],
-					console: d.payload[8:24], bmc: p[8:24], guid: p[24:40]}
+				h := handshake{
+					password: []byte("secret"), user: []byte("admin"), role: d.payload[24],
+					console: d.payload[8:24], bmc: p[8:24], guid: p[24:40],
+				}
 				p = append(p[:40], h.bmcProof(s.suite, s.consoleID, s.bmcID)...)
 			}
 			return plainDatagram(d.kind+1, p)
