@@ -30,6 +30,8 @@ func TestWhoMayChangeCDsTakesNoDiskAway(t *testing.T) {
 		"ide2=nas:200/vm-200-disk-0.qcow2,media=cdrom":           "403 Permission check failed (/vms/200, VM.Config.Disk)",
 		"ide2=nas:100/../200/vm-200-disk-0.qcow2,media=cdrom":    "403 Permission check failed (/storage/nas, Datastore.Allocate)",
 		"ide2=nas:iso/../../images/200/vm-200.iso,media=cdrom":   "403 Permission check failed (/storage/nas, Datastore.Allocate)",
+		"ide2=/etc/a=b,media=cdrom":                              "403 Permission check failed (only root can pass arbitrary filesystem paths)",
+		"ide2=nas:200/vm-200-a=b.raw,media=cdrom":                "403 Permission check failed (/vms/200, VM.Config.Disk)",
 		"ide2=file=nas:200/vm-200-disk-0.qcow2,media=cdrom":      "403 Permission check failed (/vms/200, VM.Config.Disk)",
 		"ide2=media=cdrom,nas:200/vm-200-disk-0.qcow2":           "403 Permission check failed (/vms/200, VM.Config.Disk)",
 		"ide2=nas:0,import-from=/etc/shadow,media=cdrom":         "403 Permission check failed (only root can pass arbitrary filesystem paths)",

@@ -229,7 +229,7 @@ func mayUse(c *rest.Call, id model.VMID, base, value string) error {
 		for part := range strings.SplitSeq(value, ",") {
 			key, volume, named := strings.Cut(part, "=")
 			switch {
-			case !named: // the volume, wherever it stands
+			case !named || strings.ContainsAny(key, ":/"): // the volume, wherever it stands; its name may contain "="
 				volume = part
 			case key != "file" && key != "volume" && key != "import-from":
 				continue
