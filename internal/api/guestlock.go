@@ -32,3 +32,17 @@ func (e *GuestBusyError) Error() string {
 }
 
 func (e *GuestBusyError) Unwrap() error { return model.ErrBusy }
+
+// AppliedError is the failure of a request that has already changed something, and must therefore not be repeated.
+type AppliedError struct{ error }
+
+// Unwrap returns the cause.
+func (e AppliedError) Unwrap() error { return e.error }
+
+// Applied marks an error as an [AppliedError]. It returns nil for nil.
+func Applied(err error) error {
+	if err == nil {
+		return nil
+	}
+	return AppliedError{err}
+}

@@ -114,13 +114,13 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	}
 	p := qemuvm.Of(x.Processes.Get(id))
 	if p == nil {
-		return x.Volumes.Free(ctx, id, free, logf)
+		return api.Applied(x.Volumes.Free(ctx, id, free, logf))
 	}
 	more, err := x.Hotplug.Apply(ctx, id, p, editedKeys(e), logf)
 	if err != nil {
 		more = append(more, x.orphans(ctx, id, made)...)
 	}
-	return errors.Join(err, x.Volumes.Free(ctx, id, append(free, more...), logf))
+	return api.Applied(errors.Join(err, x.Volumes.Free(ctx, id, append(free, more...), logf)))
 }
 
 // editedKeys are those of which an edit says something about the machine.

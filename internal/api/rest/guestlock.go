@@ -59,6 +59,9 @@ func WaitForGuestLock(rt Route, locks api.GuestLocks) Route {
 // blockingOperation returns the operation that may have caused err, or nil. before and after held the guest's lock
 // before and after the request.
 func blockingOperation(err error, before, after *api.GuestOperation) *api.GuestOperation {
+	if errors.As(err, new(api.AppliedError)) {
+		return nil
+	}
 	var busy *api.GuestBusyError
 	if errors.As(err, &busy) {
 		return &busy.GuestOperation

@@ -41,6 +41,7 @@ func TestARequestWaitsForTheOperationOnItsGuest(t *testing.T) {
 		},
 		{name: "migration", route: config, lasts: short, migration: true, phrase: "VM is locked (migrate)"},
 		{name: "failure", route: config, refusal: context.Canceled, lasts: short, phrase: "context canceled"},
+		{name: "partly applied", route: config, refusal: api.Applied(model.Errorf(model.ErrBusy, "half")), lasts: short, phrase: "half"},
 		{name: "read", route: "GET /nodes/{node}/qemu/{vmid}/config", lasts: short, phrase: "guest 100 is busy"},
 		{name: "agent", route: "POST /nodes/{node}/qemu/{vmid}/agent/exec", lasts: short, phrase: "guest 100 is busy"},
 	} {
