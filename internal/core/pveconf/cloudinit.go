@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/sshkeys"
 )
 
 // CloudInit is what the guest's cloud-init is told.
@@ -51,18 +50,15 @@ func ParseCICustom(value string) (CICustom, error) {
 	return CICustom{os.text("meta"), os.text("network"), os.text("user"), os.text("vendor")}, nil
 }
 
-// ParseSSHKeys reads the value of sshkeys, which is URL-encoded: one key a line.
+// ParseSSHKeys reads the value of sshkeys, which is URL-encoded: one key a line. It keeps comments and invalid
+// lines: the cloud-init instance ID depends on the result, and a guest with a new ID replaces its SSH host keys.
 func ParseSSHKeys(value string) ([]string, error) {
 	if err := Validate("sshkeys", value); err != nil {
 		return nil, err
 	}
 	var keys []string
-	text := decodeText(value)
-	if clean, err := sshkeys.Clean(text); err == nil { // invalid keys that are already stored do not prevent a start
-		text = clean
-	}
-	for l := range strings.Lines(text) {
-		if l = strings.TrimSpace(l); l != "" && l[0] != '#' {
+	for l := range strings.Lines(decodeText(value)) {
+		if l = strings.TrimSpace(l); l != "" {
 			keys = append(keys, l)
 		}
 	}
