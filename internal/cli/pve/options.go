@@ -194,14 +194,14 @@ func (set optionSet) parse(args []string, renamed map[string]string) (commandLin
 			if len(args) == 0 {
 				return line, noValue{o.name, known}
 			}
-			value, args = args[0], args[1:]
+			value, args, given = args[0], args[1:], true
 		}
 		switch {
 		case o.kind == kindList:
 			line.options.Add(o.name, value)
 		case o.kind == kindSwitch:
 			line.options.Set(o.name, cmp.Or(pveBool(value), "1"))
-		case o.kind == kindPassword && value == "":
+		case o.kind == kindPassword && !given:
 			line.prompts = append(line.prompts, o.name)
 		default:
 			line.options.Set(o.name, value)

@@ -298,8 +298,9 @@ func guestExec(r *pveRun) error {
 		return pveBool(text(state["exited"])) == "1", err
 	})
 	if errors.Is(err, errStillRunning) {
-		fmt.Fprintln(r.env.Stderr, "timeout reached, returning pid")
-		return pretty(r.env.Stdout, map[string]int{"pid": pid})
+		if err := pretty(r.env.Stdout, map[string]int{"pid": pid}); err != nil {
+			return err
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("process %d in guest %s: %w", pid, g.VMID, err)
