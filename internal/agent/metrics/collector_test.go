@@ -132,7 +132,7 @@ func TestTheNodeMeasuresItself(t *testing.T) {
 func TestAStorageIsMeasuredWhileItAnswers(t *testing.T) {
 	m := newMeter(agenttest.NewNode(t))
 	dir := m.Storage("nas", "")
-	m.Put(state.StorageCfgKey, m.Get(state.StorageCfgKey)+"dir: gone\n\tpath "+t.TempDir()+"/gone\n\tcontent images\n\tcreate-base-path 0\n")
+	m.Put(state.StorageCfgKey, m.Get(state.StorageCfgKey)+"dir: gone\n\tpath "+t.TempDir()+"/gone\n\tcontent images\n")
 	m.Member.Metrics.AskStorages(t.Context())
 	m.look()
 	space, err := sys.StatFS(dir)

@@ -169,7 +169,7 @@ func TestARestoreDropsNoDiskOfASharedStorageThatIsOnlyUnreachable(t *testing.T) 
 
 func TestARestoreSuggestsMountingALocalStorageAndCleansTheBootOrder(t *testing.T) {
 	n := newLost(t)
-	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\ndir: unmounted\n\tpath "+filepath.Join(t.TempDir(), "none")+"\n\tcontent images\n\tcreate-base-path 0\n")
+	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\ndir: unmounted\n\tpath "+filepath.Join(t.TempDir(), "none")+"\n\tcontent images\n")
 	n.Put(model.GuestConfigKey("n2", 101), "boot: order=virtio0\nmemory: 64\nvirtio0: unmounted:101/vm-101-disk-0.raw\n")
 	testutil.Must(t, n.remove())
 	refused(t, n.restore(101, api.RestoreOrphanRequest{}), "mount or repair the storage")

@@ -2,10 +2,13 @@ package storages
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
@@ -29,12 +32,35 @@ func (l *storageLocal) record(s pveconf.Storage) string {
 }
 
 // creation is what this node creates at its first use of a directory storage. Only the node that adds a shared storage
-// creates anything: if another node does not see the directory, it is not mounted there.
+// creates anything: if another node does not see the directory, it is not mounted there. For the same reason,
+// other nodes create the directory of a local storage only if its section asks for that.
 func (l *storageLocal) creation(s pveconf.Storage, adding bool) dir.Creation {
 	if s.Shared && !adding {
 		return dir.Creation{}
 	}
-	return dir.Creation{Record: l.record(s), Base: !s.Files.NoBasePath, Subdirs: !s.Files.NoSubdirs}
+	base := !s.Files.NoBasePath && (adding || s.Files.BasePathSet)
+	return dir.Creation{Record: l.record(s), Base: base, Subdirs: !s.Files.NoSubdirs}
+}
+
+// withNewDirectory makes a new local storage whose directory does not exist yet ask every node to create it.
+func withNewDirectory(s pveconf.Storage) (pveconf.Storage, error) {
+	if s.Type != "dir" || s.Shared || s.Files.BasePathSet {
+		return s, nil
+	}
+	missing := make(chan bool, 1)
+	go func() { // the path may be on a mount that hangs
+		_, err := os.Stat(s.Path)
+		missing <- errors.Is(err, fs.ErrNotExist)
+	}()
+	select {
+	case is := <-missing:
+		if is {
+			const key = "create-base-path"
+			return pveconf.StorageFromSection(withKeys(s.Section, []string{key}, map[string]string{key: "1"}))
+		}
+	case <-time.After(time.Second):
+	}
+	return s, nil
 }
 
 // forgetDirectories deletes the records of removed storages, so that one that is added again starts afresh.

@@ -305,6 +305,9 @@ func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[
 	if err := besideOthers(add, set.All); err != nil { // before anything is waited for
 		return err
 	}
+	if add, err = withNewDirectory(add); err != nil {
+		return err
+	}
 	if err := s.answers(ctx, nil, add, timeout); err != nil {
 		return err
 	}

@@ -22,6 +22,8 @@ type FileOptions struct {
 	ISODir, ImportDir, SnippetDir string
 	// NoBasePath and NoSubdirs forbid creating the storage's directory, and its content directories in advance.
 	NoBasePath, NoSubdirs bool
+	// BasePathSet is true if the section says whether to create the directory.
+	BasePathSet bool
 }
 
 // SnippetsPath is the directory that holds the storage's snippets.
@@ -45,6 +47,9 @@ func readFileOptions(s Section) FileOptions {
 		Preallocation: valid("preallocation"), ISODir: dirs["iso"], ImportDir: dirs["import"], SnippetDir: dirs["snippets"],
 		NoBasePath: off("create-base-path", off("mkdir", false)), NoSubdirs: off("create-subdirs", off("mkdir", false)),
 	}
+	_, hasBase := s.Get("create-base-path")
+	_, hasMkdir := s.Get("mkdir")
+	o.BasePathSet = hasBase || hasMkdir
 	if format := valid("format"); format == "raw" || format == "qcow2" {
 		o.Format = format
 	}

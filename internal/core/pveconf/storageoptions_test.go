@@ -17,9 +17,9 @@ func TestFileOptionsAreReadAndInvalidValuesCountAsAbsent(t *testing.T) {
 		"content-dirs iso=../etc":                           {},
 		"content-dirs iso=snippets":                         {},
 		"content-dirs import=images/100":                    {},
-		"mkdir 0":                                           {NoBasePath: true, NoSubdirs: true},
-		"mkdir 0;create-subdirs 1":                          {NoBasePath: true},
-		"create-base-path 1;create-subdirs 0;mkdir perhaps": {NoSubdirs: true},
+		"mkdir 0":                                           {NoBasePath: true, NoSubdirs: true, BasePathSet: true},
+		"mkdir 0;create-subdirs 1":                          {NoBasePath: true, BasePathSet: true},
+		"create-base-path 1;create-subdirs 0;mkdir perhaps": {NoSubdirs: true, BasePathSet: true},
 	} {
 		all, err := pveconf.ParseStorages([]byte("dir: nas\n\tpath /mnt\n\t" + strings.ReplaceAll(options, ";", "\n\t")))
 		if err != nil {
