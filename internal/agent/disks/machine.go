@@ -84,7 +84,7 @@ func (m machine) responds(ctx context.Context) (status string, err error) {
 	return status, err
 }
 
-// pause has the guest stand still; resume lets it go on if it ran. After an error there is nothing to resume.
+// pause pauses the guest; resume continues it if it was running. After an error there is nothing to resume.
 func (m machine) pause(ctx context.Context) (resume func() error, err error) {
 	status, err := m.responds(ctx)
 	if err != nil || status != "running" {

@@ -56,7 +56,7 @@ func TestTypicalGuestsOfProxmoxVECanBeImported(t *testing.T) {
 	n := newImportNode(t)
 	tpm := qemu.Disk{ID: "tpmstate0", Path: os.DevNull}
 	if err := qemu.CheckFiles(qemu.Spec{Firmware: "/usr/share/OVMF/OVMF_CODE_4M.secboot.fd", Disks: []qemu.Disk{tpm}}); err != nil {
-		t.Skip(err)
+		t.Skip("needs the ovmf and swtpm packages: ", err)
 	}
 	guests, err := txtar.ParseFile("testdata/proxmox-guests.txt")
 	testutil.Must(t, err)

@@ -38,12 +38,12 @@ func (t *Limiter) Hold(ctx context.Context, c *Call) (err error) {
 	return err
 }
 
-func (t *Limiter) enterWithin(ctx context.Context, id string, patience time.Duration) (leave func(), err error) {
+func (t *Limiter) enterWithin(ctx context.Context, id string, timeout time.Duration) (leave func(), err error) {
 	if owner, _, isToken := access.SplitToken(id); isToken {
 		id = owner
 	}
 	own, _ := t.own.LoadOrStore(id, make(chan struct{}, longAnswersOne))
-	late := time.After(patience)
+	late := time.After(timeout)
 	var taken []chan struct{}
 	leave = func() {
 		for _, places := range taken {

@@ -242,7 +242,7 @@ type shell struct {
 func newShell(t *testing.T) *shell {
 	agenttest.RequireQEMUImg(t)
 	if _, err := qemu.QEMUVersion(t.Context()); err != nil {
-		t.Skip(err)
+		t.Skip("needs QEMU: ", err)
 	}
 	n := agenttest.NewNode(t)
 	n.RealGuard()
