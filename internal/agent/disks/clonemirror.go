@@ -1,6 +1,7 @@
 package disks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,9 @@ import (
 
 // finalBytes is how much may be left to copy when the guest is paused for the end of a clone.
 const finalBytes = 16 << 20
+
+// maxPasses is how many times a mirror may copy the amount of its disk's data before the guest is slowed down.
+const maxPasses = 3
 
 // cloneJob is a block job that fills a clone's volume.
 type cloneJob struct {
@@ -47,7 +51,7 @@ func (m machine) mirror(ctx context.Context, all []target, hold func() (end func
 			return fmt.Errorf("%s: %w", t.key, err)
 		}
 	}
-	if _, err := m.awaitMirrors(ctx, all, fillPace, caughtUp); err != nil {
+	if err := m.catchUp(ctx, all, logf); err != nil {
 		return err
 	}
 	for _, t := range all { // the guest waits for the rest
@@ -66,31 +70,67 @@ func (m machine) mirror(ctx context.Context, all []target, hold func() (end func
 
 func caughtUp(j cloneJob) bool { return j.Ready && j.Total-j.Done <= finalBytes }
 
-// awaitMirrors returns the jobs of the targets, in their order, when all are in the wanted state. It fails if one fails.
-func (m machine) awaitMirrors(ctx context.Context, all []target, pace time.Duration, wanted func(cloneJob) bool) ([]cloneJob, error) {
+// catchUp returns when all mirrors have caught up. One that the guest's writes keep behind is made synchronous.
+func (m machine) catchUp(ctx context.Context, all []target, logf Logf) error {
+	data, synchronous := make([]int64, len(all)), make([]bool, len(all))
 	for {
-		found, err := m.cloneJobs(ctx)
-		if err != nil {
-			return nil, err
+		jobs, err := m.mirrorJobs(ctx, all)
+		if err != nil || every(jobs, caughtUp) {
+			return err
 		}
-		var jobs []cloneJob
-		var done, total int64
-		for _, t := range all {
-			i := slices.IndexFunc(found, func(j cloneJob) bool { return j.ID == t.node })
-			if i < 0 {
-				return nil, fmt.Errorf("%s: QEMU has dropped the copy", t.key)
+		for i, j := range jobs {
+			data[i] = cmp.Or(data[i], j.Total) // later totals include what the guest has rewritten
+			if caughtUp(j) || synchronous[i] || j.Done <= maxPasses*data[i] {
+				continue
 			}
-			j := found[i]
-			if j.Error != "" {
-				return nil, fmt.Errorf("%s: copy failed: %s", t.key, j.Error)
+			synchronous[i] = true
+			logf("%s: the guest writes faster than the copy, so its writes now wait for the clone's storage", all[i].key)
+			change := map[string]any{"id": j.ID, "type": "mirror", "copy-mode": "write-blocking"}
+			if err := m.do(ctx, "block-job-change", change, nil); err != nil { // QEMU has it since 8.2
+				return fmt.Errorf("%s: the guest writes faster than the copy and QEMU cannot slow it down (%w); "+
+					"raise the bandwidth limit, or clone a snapshot", all[i].key, err)
 			}
-			jobs, done, total = append(jobs, j), done+j.Done, total+j.Total
 		}
-		storage.Progress(ctx, done, total)
-		if !slices.ContainsFunc(jobs, func(j cloneJob) bool { return !wanted(j) }) {
-			return jobs, nil
+		if err := sleep(ctx, fillPace); err != nil {
+			return err
 		}
-		if err := sleep(ctx, pace); err != nil {
+	}
+}
+
+func every(jobs []cloneJob, is func(cloneJob) bool) bool {
+	return !slices.ContainsFunc(jobs, func(j cloneJob) bool { return !is(j) })
+}
+
+// mirrorJobs returns the jobs of the targets, in their order, and reports their progress. It fails if one has failed.
+func (m machine) mirrorJobs(ctx context.Context, all []target) (jobs []cloneJob, err error) {
+	found, err := m.cloneJobs(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var done, total int64
+	for _, t := range all {
+		i := slices.IndexFunc(found, func(j cloneJob) bool { return j.ID == t.node })
+		if i < 0 {
+			return nil, fmt.Errorf("%s: QEMU has dropped the copy", t.key)
+		}
+		j := found[i]
+		if j.Error != "" {
+			return nil, fmt.Errorf("%s: copy failed: %s", t.key, j.Error)
+		}
+		jobs, done, total = append(jobs, j), done+j.Done, total+j.Total
+	}
+	storage.Progress(ctx, done, total)
+	return jobs, nil
+}
+
+// awaitMirrors returns the jobs of the targets when all are in the wanted state.
+func (m machine) awaitMirrors(ctx context.Context, all []target, wanted func(cloneJob) bool) ([]cloneJob, error) {
+	for {
+		jobs, err := m.mirrorJobs(ctx, all)
+		if err != nil || every(jobs, wanted) {
+			return jobs, err
+		}
+		if err := sleep(ctx, pollPace); err != nil {
 			return nil, err
 		}
 	}
@@ -100,7 +140,7 @@ func (m machine) awaitMirrors(ctx context.Context, all []target, pace time.Durat
 func (m machine) finishMirrors(ctx context.Context, all []target) (jobs []cloneJob, err error) {
 	frozen, cancelFrozen := context.WithTimeout(ctx, followLimit)
 	defer cancelFrozen()
-	if _, err := m.awaitMirrors(frozen, all, pollPace, caughtUp); err != nil { // freezing wrote the guest's caches out
+	if _, err := m.awaitMirrors(frozen, all, caughtUp); err != nil { // freezing wrote the guest's caches out
 		return nil, tooSlow(ctx, err, followLimit)
 	}
 	short, cancel := context.WithTimeout(ctx, quick)
@@ -123,7 +163,7 @@ func (m machine) finishMirrors(ctx context.Context, all []target) (jobs []cloneJ
 			return nil, fmt.Errorf("%s: %w", t.key, err)
 		}
 	}
-	jobs, err = m.awaitMirrors(short, all, pollPace, cloneJob.ended)
+	jobs, err = m.awaitMirrors(short, all, cloneJob.ended)
 	return jobs, tooSlow(ctx, err, quick)
 }
 

@@ -2,6 +2,7 @@ package disks_test
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -47,6 +48,33 @@ func TestACloneHasWhatTheGuestWroteDuringTheCopy(t *testing.T) {
 	b.stop(100)
 	b.holds(100, 20)
 	b.holds(102, 20)
+}
+
+func TestACloneEndsAlthoughTheGuestWritesFasterThanTheCopy(t *testing.T) {
+	b := newBench(t)
+	b.guest(100, storage.QCOW2)
+	path, format := b.path("nas:100/vm-100-disk-0.qcow2")
+	b.io(path, format, "write -P 7 64k 192k")
+	b.start(100)
+	p, last, slowed := b.process(100), 0, false
+	ctx := storage.WithProgress(storage.WithBandwidth(t.Context(), 256<<10), func(int64, int64) {
+		if p.ClonePaused() {
+			return
+		}
+		last = last%200 + 1
+		line := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio0/virtio-backend "write -P %d 0 256k"`, last)
+		b.must(p.Execute(t.Context(), "human-monitor-command", map[string]string{"command-line": line}, nil))
+		if last == 200 {
+			t.Fatal("the clone does not end")
+		}
+	})
+	b.must(b.Clone(ctx, 100, disks.CloneRequest{NewID: 101}, func(format string, args ...any) {
+		slowed = slowed || strings.Contains(format, "writes faster")
+		t.Logf(format, args...)
+	}))
+	t.Logf("%d writes, slowed down: %v", last, slowed)
+	b.runs(100)
+	b.holds(101, last)
 }
 
 func TestAGuestKeepsWritingWhenItsClonesStorageIsFull(t *testing.T) {
