@@ -122,7 +122,7 @@ func setup(env *testscript.Env) error {
 	return nil
 }
 
-// fakeCommand changes the agent: fail METHOD KIND TEXT (fail METHOD: no more), taskfail TYPE TEXT, says TYPE LINE, exits CODE TEXT, held, released, needless, killed SIGNAL, endless, stopped VMID, holds VMID, noquorum, alone, alarm SID TEXT,
+// fakeCommand changes the agent: fail METHOD KIND TEXT (fail METHOD: no more), taskfail TYPE TEXT, says TYPE LINE, exits CODE TEXT, held, released, needless, killed SIGNAL, unfinished, endless, stopped VMID, holds VMID, noquorum, alone, alarm SID TEXT,
 // disarmed, cutoff, one, second FREE, unused, roomy, empty, well TYPE, measured, unmeasured, minority, along SID, blocked SID, disarm-node NODE, noplan,
 // sound, group ID NODES, dropped RULE WHY, await CALL; calls prints what was asked of it.
 func fakeCommand(ts *testscript.TestScript, neg bool, args []string) {
@@ -155,6 +155,8 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 	case "killed":
 		signal, _ := strconv.Atoi(args[1])
 		f.OS.Exec = api.ExecStatus{Exited: true, Signal: signal}
+	case "unfinished":
+		f.OS.Exec = api.ExecStatus{}
 	case "held":
 		f.Held = true
 	case "released":

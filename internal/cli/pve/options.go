@@ -151,6 +151,25 @@ type commandLine struct {
 	rest    []string // the arguments after --
 	options url.Values
 	prompts []string // passwords that were named without a value
+	// switches are the boolean options that took the following word as their value.
+	switches []switchValue
+}
+
+type switchValue struct {
+	name, word string
+	position   int // among the positional arguments
+}
+
+// needing returns the line with at least n positional arguments, if it can take the missing ones back from switches.
+// In "osd destroy --cleanup 1", the 1 is the OSD.
+func (line commandLine) needing(n int) commandLine {
+	for _, s := range slices.Backward(line.switches) {
+		if len(line.words)+len(line.rest) < n {
+			line.words = slices.Insert(line.words, s.position, s.word)
+			line.options.Set(s.name, "1")
+		}
+	}
+	return line
 }
 
 // noValue is the error for an option that ends the command line and needs a value.
@@ -195,6 +214,9 @@ func (set optionSet) parse(args []string, renamed map[string]string) (commandLin
 				return line, noValue{o.name, known}
 			}
 			value, args, given = args[0], args[1:], true
+			if o.kind == kindSwitch {
+				line.switches = append(line.switches, switchValue{o.name, value, len(line.words)})
+			}
 		}
 		switch {
 		case o.kind == kindList:

@@ -268,6 +268,7 @@ func (r *pveRun) runNative(p pveCommand, args []string) error {
 	if err != nil {
 		return err
 	}
+	line = line.needing(len(strings.Fields(p.args)))
 	native = append(native, line.words...)
 	for _, name := range slices.Sorted(maps.Keys(line.options)) {
 		flag := target.Flags().Lookup(name)
