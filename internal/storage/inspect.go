@@ -246,10 +246,13 @@ func formatOf(file string, data *io.SectionReader) (string, error) {
 	if err != nil {
 		return "", model.Errorf(ErrUnavailable, "image %s: %v", file, err)
 	}
+	ext := strings.TrimPrefix(strings.ToLower(filepath.Ext(file)), ".")
+	if found.plausibleDisk && (ext == string(Raw) || ext == "img" || strings.HasPrefix(file, "/dev/")) {
+		return string(Raw), nil
+	}
 	if found.format == "" {
 		return "", model.Invalidf("import-from", "%s is %s", file, found.is)
 	}
-	ext := strings.TrimPrefix(strings.ToLower(filepath.Ext(file)), ".")
 	headed := []string{string(QCOW2), formatVMDK, formatVDI, "vhd", "vhdx", "avhd", "avhdx", "ova"}
 	if found.format == string(Raw) && slices.Contains(headed, ext) && !hasExtension(file, "-flat.vmdk") {
 		return "", model.Invalidf("import-from", "%s does not have a %s header: the file is truncated or corrupt, "+

@@ -61,6 +61,7 @@ type newVolume struct {
 	key     string // "virtio0"
 	storage string
 	file    string // image to copy, "" for an empty volume
+	rawDisk string // the ID of file if it is a raw guest disk, whose content says nothing about its format
 	alloc   storage.Allocation
 	props   pveconf.Props
 	warning string // for the task log
@@ -189,6 +190,9 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 		return model.Invalidf(key, "%v", err)
 	}
 	v := newVolume{key: key, storage: name, file: file, props: disk.Props}
+	if isRawDisk(disk.ImportFrom) {
+		v.rawDisk = disk.ImportFrom
+	}
 	v.alloc = storage.Allocation{VMID: id, Format: importedAs(drv, disk), Size: int64(gib * (1 << 30))}
 	if f := v.alloc.Format; (disk.ImportFrom != "" || fixedSize) && f != "" && !holdsFormat(drv, f) {
 		v.alloc.Format = ""
@@ -369,7 +373,7 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string,
 	if v.file != "" {
 		ctx, cancel := storage.WhileAdvancing(ctx, storages.ImportTimeout)
 		defer cancel()
-		return drv.Import(ctx, v.alloc, v.file)
+		return c.importImage(ctx, drv, v)
 	}
 	ctx, cancel := storage.WhileAdvancing(ctx, c.Storages.Timeout())
 	defer cancel()

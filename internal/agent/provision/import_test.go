@@ -294,3 +294,18 @@ func TestAnImportedImageGetsAFormatThatItsStorageHolds(t *testing.T) {
 		t.Errorf("scsi0: %s", got)
 	}
 }
+
+func TestARawGuestDiskIsImportedWhateverItsGuestWroteToIt(t *testing.T) {
+	n := newImportNode(t)
+	id := model.VMID(201)
+	for name, head := range map[string]string{"gzip": "\x1f\x8b\x08", "qcow2": "QFI\xfb\x00\x00\x00\x03"} {
+		data := head + strings.Repeat("x", 1<<20-len(head))
+		n.write("images/200/vm-200-disk-0.raw", data, 0o600)
+		testutil.Must(t, n.Create(id, "scsi0", "nas:0,import-from=nas:200/vm-200-disk-0.raw"))
+		got, err := os.ReadFile(filepath.Join(n.dir, "images", id.String(), "vm-"+id.String()+"-disk-0.raw"))
+		if string(got) != data {
+			t.Errorf("%s: the copy has %d bytes and starts with %.8q: %v", name, len(got), got, err)
+		}
+		id++
+	}
+}
