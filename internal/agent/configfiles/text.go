@@ -13,25 +13,37 @@ import (
 // clean returns what is stored for a file that a user wrote. Files that Sauh does not read are stored as written.
 func (c *Service) clean(file string, data []byte) ([]byte, error) {
 	key := model.ConfigPrefix + file
-	if _, _, isGuest := model.ParseGuestConfigKey(key); isGuest {
-		data, err := textfile.Settings(data)
-		if err != nil {
-			return nil, err
-		}
-		old, _ := c.Mirror.Snapshot().Get(key)
-		return pveconf.CleanSSHKeyLines(old.Value, data)
-	}
-	switch {
-	case file == "datacenter.cfg", isNodeConfig(file):
-		return textfile.Settings(data)
-	case c.rule(file) == nil:
+	cleaner := c.cleaner(file)
+	if cleaner == nil {
 		return data, nil
-	case key == cephadmin.ConfKey, path.Ext(file) == ".fw", file == "priv/shadow.cfg", file == "priv/token.cfg":
-		return textfile.Clean(data)
-	case file == "priv/tfa.cfg", path.Ext(file) != ".cfg", strings.HasPrefix(file, "priv/fence/"):
-		return textfile.Decode(data)
 	}
-	return textfile.Sections(data)
+	cleaned, err := cleaner(data)
+	if err != nil {
+		return nil, err
+	}
+	old, _ := c.Mirror.Snapshot().Get(key)
+	cleaned = textfile.KeepStored(old.Value, data, cleaned)
+	if _, _, isGuest := model.ParseGuestConfigKey(key); isGuest {
+		return pveconf.CleanSSHKeyLines(old.Value, cleaned)
+	}
+	return cleaned, nil
+}
+
+// cleaner returns the function for a file's syntax, or nil.
+func (c *Service) cleaner(file string) func([]byte) ([]byte, error) {
+	key := model.ConfigPrefix + file
+	_, _, isGuest := model.ParseGuestConfigKey(key)
+	switch {
+	case isGuest, file == "datacenter.cfg", isNodeConfig(file):
+		return textfile.Settings
+	case c.rule(file) == nil:
+		return nil
+	case key == cephadmin.ConfKey, path.Ext(file) == ".fw", file == "priv/shadow.cfg", file == "priv/token.cfg":
+		return textfile.Clean
+	case file == "priv/tfa.cfg", path.Ext(file) != ".cfg", strings.HasPrefix(file, "priv/fence/"):
+		return textfile.Decode
+	}
+	return textfile.Sections
 }
 
 func isNodeConfig(file string) bool {

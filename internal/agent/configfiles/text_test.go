@@ -45,6 +45,17 @@ func TestFilesFromOtherEditorsAreStoredClean(t *testing.T) {
 	}
 }
 
+func TestSavingAFileKeepsSpecialSpacesInStoredLines(t *testing.T) {
+	n := agenttest.NewNode(t)
+	const stored = "user:joe@pve:1:0:Joe:van\u00a0Dyk::::\n"
+	n.Put(model.ConfigPrefix+"user.cfg", stored)
+	n.Sync()
+	testutil.Must(t, write(n, "user.cfg", stored+"group:ops:joe@pve::\u200b\r\n"))
+	if got := n.Get(model.ConfigPrefix + "user.cfg"); got != stored+"group:ops:joe@pve::\n" {
+		t.Errorf("stored %q", got)
+	}
+}
+
 func TestTypographicCharactersAreNamed(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 128\n")

@@ -76,7 +76,7 @@ var (
 	leadingKey  = regexp.MustCompile(`^[ \t]*[A-Za-z][\w-]*`)
 	spacedColon = regexp.MustCompile(`^([\w-]+)[ \t]+:`)
 	// freeText matches where the part of a line starts whose characters are the user's to choose.
-	freeText = regexp.MustCompile(`(?i)(^|[\s\p{Zs}\p{Cf}])#|^[\s\p{Zs}]*(comment|description|\w*password)[:\s\p{Zs}]+`)
+	freeText = regexp.MustCompile(`(?i)(^|[\s\p{Zs}\p{Cf}])#|^[\s\p{Zs}]*(comment|description|client-key|token|\w*password)[:\s\p{Zs}]+`)
 )
 
 func lowerKey(line string) string { return leadingKey.ReplaceAllStringFunc(line, strings.ToLower) }
@@ -95,6 +95,23 @@ func eachLine(data []byte, change func(string) string) ([]byte, error) {
 		out = append(append(out, line...), '\n')
 	}
 	return out, nil
+}
+
+// KeepStored returns cleaned, the result of cleaning written, but with the special spaces and invisible characters of
+// lines that stored has too. They may be part of a path or a name that is in use.
+func KeepStored(stored, written, cleaned []byte) []byte {
+	decoded, _ := Decode(written) // it has been cleaned, so it is text
+	old := map[string]bool{}
+	for line := range strings.Lines(string(stored)) {
+		old[strings.TrimSuffix(line, "\n")] = true
+	}
+	lines := strings.Split(string(cleaned), "\n")
+	for i, line := range strings.Split(string(decoded), "\n") {
+		if i < len(lines) && old[line] && PlainSpaces(line) != line {
+			lines[i] = line
+		}
+	}
+	return []byte(strings.Join(lines, "\n"))
 }
 
 func splitFreeText(line string) (syntax, free string) {
