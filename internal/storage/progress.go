@@ -86,3 +86,21 @@ func (c *counted) Read(p []byte) (int, error) {
 	Progress(c.ctx, c.read, c.total)
 	return n, err
 }
+
+// CountedWriter reports the progress of a stream of unknown length that is written to w.
+func CountedWriter(ctx context.Context, w io.Writer) io.Writer {
+	return &countedWriter{to: w, report: func(written int64) { Progress(ctx, written, 0) }}
+}
+
+type countedWriter struct {
+	to      io.Writer
+	report  func(written int64)
+	written int64
+}
+
+func (w *countedWriter) Write(p []byte) (int, error) {
+	n, err := w.to.Write(p)
+	w.written += int64(n)
+	w.report(w.written)
+	return n, err
+}

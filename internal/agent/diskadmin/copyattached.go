@@ -10,7 +10,9 @@ import (
 )
 
 // CopyAttached is disks.Service.CopyAttached for the guest of this node that runs with a volume.
-func (g *Service) CopyAttached(ctx context.Context, volid string, owner model.VMID, t *task.Task) (storage.Volume, error) {
+func (g *Service) CopyAttached(
+	ctx context.Context, volid string, a storage.Allocation, t *task.Task,
+) (storage.Volume, error) {
 	for _, f := range g.Files.List() {
 		if f.Node != g.Node || g.Processes.Get(f.ID) == nil || pending.UsedBy(f.Config, volid) == "" {
 			continue
@@ -19,7 +21,7 @@ func (g *Service) CopyAttached(ctx context.Context, volid string, owner model.VM
 		if err != nil {
 			return storage.Volume{}, err
 		}
-		v, err := g.Disks.CopyAttached(ctx, f.ID, volid, owner, t.Logf)
+		v, err := g.Disks.CopyAttached(ctx, f.ID, volid, a, t.Logf)
 		unlock()
 		return v, err
 	}

@@ -10,10 +10,11 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// CopyAttached copies a disk of a running guest, as it is at the end of the copy, to a new volume of owner on the same
-// storage. The caller holds the guest's lock. It returns model.ErrNotFound if the guest does not run with that volume.
+// CopyAttached copies a disk of a running guest, as it is at the end of the copy, to a new volume on the same storage.
+// a gives its owner and name. The caller holds the guest's lock. It returns model.ErrNotFound if the guest does not
+// run with that volume.
 func (s *Service) CopyAttached(
-	ctx context.Context, id model.VMID, volume string, owner model.VMID, logf Logf,
+	ctx context.Context, id model.VMID, volume string, a storage.Allocation, logf Logf,
 ) (v storage.Volume, err error) {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
@@ -32,7 +33,7 @@ func (s *Service) CopyAttached(
 		return v, err
 	}
 	err = s.copyLive(ctx, all[i:i+1], liveCopy{
-		CloneRequest: CloneRequest{NewID: owner}, from: conf, process: p, logf: logf,
+		CloneRequest: CloneRequest{NewID: a.VMID}, name: a.Name, from: conf, process: p, logf: logf,
 		note: func(_ disk, made storage.Volume) error {
 			logf("guest %s is running, so its QEMU copies %s to %s first", id, all[i].key, made.ID)
 			v = made

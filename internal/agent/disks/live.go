@@ -21,6 +21,7 @@ type target struct {
 // liveCopy is a clone of a guest that runs.
 type liveCopy struct {
 	CloneRequest
+	name    string // of the only new volume; "" for the next free disk name
 	from    *pveconf.Guest
 	process Process
 	note    func(disk, storage.Volume) error // puts a volume into the clone's file
@@ -41,7 +42,7 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) (err err
 	defer func() { err = errors.Join(err, m.dropClones(ctx)) }()
 	var targets []target
 	for _, d := range all {
-		a := storage.Allocation{VMID: c.NewID, Format: s.formatOn(d, c.Storage, c.Format, c.logf)}
+		a := storage.Allocation{VMID: c.NewID, Name: c.name, Format: s.formatOn(d, c.Storage, c.Format, c.logf)}
 		v, err := s.emptyLike(ctx, d.volume, c.Storage, a)
 		if err == nil {
 			err = c.note(d, v) // before it is filled, so that it is never lost

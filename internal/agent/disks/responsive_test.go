@@ -54,6 +54,19 @@ func TestAGuestIsNotPausedWhileOneOfItsStoragesHangs(t *testing.T) {
 	b.wantRunning(100)
 }
 
+func TestAHangingStorageOfAReadOnlyDriveDoesNotStopASnapshot(t *testing.T) {
+	b := newBench(t)
+	b.guest(100, storage.QCOW2)
+	v := testutil.Value(b.storages["fast"].Allocate(t.Context(),
+		storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20}))(t)
+	b.files[100] += fmt.Sprintf("virtio1: %s,ro=1,size=1M\n", v.ID)
+	b.start(100)
+	b.Unresponsive = func(_ context.Context, names []string) []string {
+		return slices.DeleteFunc(names, func(name string) bool { return name != "fast" })
+	}
+	b.must(b.CheckResponsive(t.Context(), 100))
+}
+
 func TestASyncGivesUpAQEMUThatHangsAndTheLockIsClearedLater(t *testing.T) {
 	testutil.Slow(t, "waits for QEMU's timeouts")
 	b := newBench(t)

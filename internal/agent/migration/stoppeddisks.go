@@ -184,25 +184,8 @@ func (d *Source) send(ctx context.Context, id model.VMID, target string, x move.
 		patience = peer.WipeTimeout
 	}
 	return peer.Stream[string](ctx, d.Peers, target, volumePath, q, x.Volume, patience, func(w io.Writer) error {
-		return from.Send(ctx, x.Volume, &progressWriter{
-			to:     storage.Paced(ctx, w, bandwidth),
-			report: func(sent int64) { storage.Progress(ctx, sent, 0) }, // the length of the stream is unknown
-		})
+		return from.Send(ctx, x.Volume, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))
 	})
-}
-
-// progressWriter reports how many bytes have been written.
-type progressWriter struct {
-	to     io.Writer
-	report func(sent int64)
-	sent   int64
-}
-
-func (w *progressWriter) Write(p []byte) (int, error) {
-	n, err := w.to.Write(p)
-	w.sent += int64(n)
-	w.report(w.sent)
-	return n, err
 }
 
 // keptName is what of a volume's name says what it is for, "" for a disk, which is numbered anew.

@@ -156,7 +156,7 @@ func (c *volumeCopy) run(ctx context.Context) (made string, err error) {
 	}
 	q := url.Values{"target": {c.Target}}
 	return peer.Stream[string](ctx, c.Peers, c.TargetNode, copyPath, q, c.Volume, peer.WipeTimeout, func(w io.Writer) error {
-		return sender.Send(ctx, volume, &countingWriter{to: w, report: func(n int64) { storage.Progress(ctx, n, 0) }})
+		return sender.Send(ctx, volume, storage.CountedWriter(ctx, w))
 	})
 }
 
@@ -192,7 +192,7 @@ func (c *volumeCopy) stillSource(ctx context.Context, d storage.Driver) (volume,
 			}, s.Snapshot(ctx, c.Volume, name)
 		}
 	}
-	v, err := c.CopyAttached(ctx, c.Volume, c.want.VMID, c.task)
+	v, err := c.CopyAttached(ctx, c.Volume, c.temporary(), c.task)
 	if !errors.Is(err, model.ErrNotFound) {
 		return v.ID, "", func() { c.discard(ctx, d, v.ID) }, err
 	}
@@ -246,20 +246,6 @@ func (c *volumeCopy) copyTo(
 	}
 	defer release()
 	return writer.Copy(ctx, a, src)
-}
-
-// countingWriter reports how many bytes have been written.
-type countingWriter struct {
-	to      io.Writer
-	report  func(written int64)
-	written int64
-}
-
-func (w *countingWriter) Write(p []byte) (int, error) {
-	n, err := w.to.Write(p)
-	w.written += int64(n)
-	w.report(w.written)
-	return n, err
 }
 
 // Register serves the volumes that other nodes copy to this one.

@@ -27,7 +27,7 @@ type FilesDeps struct {
 	Peers    *peer.Client
 	// CopyAttached has the QEMU of a running guest of this node copy one of its disks to a new volume on the same
 	// storage. It returns model.ErrNotFound if no such guest has the volume.
-	CopyAttached func(ctx context.Context, volid string, owner model.VMID, t *task.Task) (storage.Volume, error)
+	CopyAttached func(ctx context.Context, volid string, a storage.Allocation, t *task.Task) (storage.Volume, error)
 }
 
 // Files brings files to this node's storages; it implements api.StorageFiles.

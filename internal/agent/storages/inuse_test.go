@@ -184,3 +184,18 @@ func TestAnUnreachableStorageCanBeEnabledButNotAdded(t *testing.T) {
 	testutil.Must(t, s.AddStorage(t.Context(), "nas", params))
 	testutil.Must(t, s.ChangeStorage(t.Context(), "nas", api.StorageChange{Set: map[string]string{"disable": "0"}}))
 }
+
+func TestOnlyANewLocalDirectoryIsCreatedOnOtherNodes(t *testing.T) {
+	for name, c := range map[string]struct {
+		below, shared string
+		want          bool
+	}{"new": {"new", "0", true}, "existing": {"", "0", false}, "new and shared": {"new", "1", false}} {
+		n := agenttest.NewNode(t)
+		params := map[string]string{"type": "dir", "path": filepath.Join(t.TempDir(), c.below), "shared": c.shared}
+		testutil.Must(t, n.Member.Storages.AddStorage(t.Context(), "nas", params))
+		n.Sync()
+		if text := n.Get(state.StorageCfgKey); strings.Contains(text, "create-base-path 1") != c.want {
+			t.Errorf("%s:\n%s", name, text)
+		}
+	}
+}
