@@ -20,6 +20,9 @@ const finalBytes = 16 << 20
 // maxPasses is how many times a mirror may copy the amount of its disk's data before the guest is slowed down.
 const maxPasses = 3
 
+// largeBurst is the least amount of data that counts for a disk whose guest cannot be slowed down.
+const largeBurst = 4 << 30
+
 // cloneJob is a block job that fills a clone's volume.
 type cloneJob struct {
 	ID     string `json:"device"`
@@ -70,23 +73,35 @@ func (m machine) mirror(ctx context.Context, all []target, hold func() (end func
 
 func caughtUp(j cloneJob) bool { return j.Ready && j.Total-j.Done <= finalBytes }
 
-// catchUp returns when all mirrors have caught up. One that the guest's writes keep behind is made synchronous.
+// catchUp returns when all mirrors have caught up. Those that the guest's writes keep behind are made synchronous.
 func (m machine) catchUp(ctx context.Context, all []target, logf Logf) error {
 	data, synchronous := make([]int64, len(all)), make([]bool, len(all))
+	var copied int64
+	advanced := time.Now()
 	for {
 		jobs, err := m.mirrorJobs(ctx, all)
 		if err != nil || every(jobs, caughtUp) {
 			return err
 		}
+		var done int64
 		for i, j := range jobs {
 			data[i] = cmp.Or(data[i], j.Total) // later totals include what the guest has rewritten
-			if caughtUp(j) || synchronous[i] || j.Done <= maxPasses*data[i] {
+			done += j.Done
+		}
+		if done != copied {
+			copied, advanced = done, time.Now()
+		} else if slices.Contains(synchronous, true) && time.Since(advanced) > followLimit {
+			return fmt.Errorf("the clone's storage took no writes for %s; check it and clone again", followLimit)
+		}
+		for _, i := range outrun(jobs, data) {
+			if synchronous[i] {
 				continue
 			}
-			synchronous[i] = true
-			logf("%s: the guest writes faster than the copy, so its writes now wait for the clone's storage", all[i].key)
-			change := map[string]any{"id": j.ID, "type": "mirror", "copy-mode": "write-blocking"}
-			if err := m.do(ctx, "block-job-change", change, nil); err != nil { // QEMU has it since 8.2
+			change := map[string]any{"id": jobs[i].ID, "type": "mirror", "copy-mode": "write-blocking"}
+			err := m.do(ctx, "block-job-change", change, nil) // QEMU has it since 8.2
+			if synchronous[i] = err == nil; synchronous[i] {
+				logf("%s: the guest writes faster than the copy, so its writes now wait for the clone's storage", all[i].key)
+			} else if jobs[i].Done > maxPasses*max(data[i], largeBurst) {
 				return fmt.Errorf("%s: the guest writes faster than the copy and QEMU cannot slow it down (%w); "+
 					"raise the bandwidth limit, or clone a snapshot", all[i].key, err)
 			}
@@ -95,6 +110,21 @@ func (m machine) catchUp(ctx context.Context, all []target, logf Logf) error {
 			return err
 		}
 	}
+}
+
+// outrun returns the indexes of the mirrors that have copied their disks' data many times without catching up. It
+// returns none while another mirror is still making normal progress, so that the guest waits as briefly as possible.
+func outrun(jobs []cloneJob, data []int64) (indexes []int) {
+	for i, j := range jobs {
+		switch {
+		case caughtUp(j):
+		case j.Done <= maxPasses*data[i]:
+			return nil
+		default:
+			indexes = append(indexes, i)
+		}
+	}
+	return indexes
 }
 
 func every(jobs []cloneJob, is func(cloneJob) bool) bool {

@@ -56,7 +56,7 @@ func TestACloneEndsAlthoughTheGuestWritesFasterThanTheCopy(t *testing.T) {
 	path, format := b.path("nas:100/vm-100-disk-0.qcow2")
 	b.io(path, format, "write -P 7 64k 192k")
 	b.start(100)
-	p, last, slowed := b.process(100), 0, false
+	p, last := b.process(100), 0
 	ctx := storage.WithProgress(storage.WithBandwidth(t.Context(), 256<<10), func(int64, int64) {
 		if p.ClonePaused() {
 			return
@@ -68,11 +68,7 @@ func TestACloneEndsAlthoughTheGuestWritesFasterThanTheCopy(t *testing.T) {
 			t.Fatal("the clone does not end")
 		}
 	})
-	b.must(b.Clone(ctx, 100, disks.CloneRequest{NewID: 101}, func(format string, args ...any) {
-		slowed = slowed || strings.Contains(format, "writes faster")
-		t.Logf(format, args...)
-	}))
-	t.Logf("%d writes, slowed down: %v", last, slowed)
+	b.must(b.Clone(ctx, 100, disks.CloneRequest{NewID: 101}, t.Logf))
 	b.runs(100)
 	b.holds(101, last)
 }
