@@ -2,6 +2,7 @@ package storage
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"os"
@@ -33,6 +34,22 @@ func CheckCopy(ctx context.Context, volid string, src Source) error {
 	}
 	return model.Errorf(model.ErrInvalid, "volume %s is incomplete or corrupt (%s); stop the guest and copy it again",
 		volid, failed.Reason())
+}
+
+// SourceAt describes an image file or a block device that belongs to no storage, for [CheckCopy].
+func SourceAt(ctx context.Context, path string, format Format) (Source, error) {
+	return Within(ctx, func() (Source, error) {
+		f, size, err := openDisk(path)
+		if err != nil {
+			return Source{}, err
+		}
+		defer f.Close()
+		var header [32]byte // that of qcow2 ends with the virtual size
+		if _, err := f.ReadAt(header[:], 0); err == nil && format == QCOW2 {
+			size = int64(binary.BigEndian.Uint64(header[24:]))
+		}
+		return Source{File: path, Format: format, Size: size, Files: []string{path}}, nil
+	}, func(cause error) error { return cause })
 }
 
 func checkHeader(volid string, src Source) error {

@@ -58,13 +58,13 @@ type newGuest struct {
 }
 
 type newVolume struct {
-	key     string // "virtio0"
-	storage string
-	file    string // image to copy, "" for an empty volume
-	rawDisk string // the ID of file if it is a raw guest disk, whose content says nothing about its format
-	alloc   storage.Allocation
-	props   pveconf.Props
-	warning string // for the task log
+	key       string // "virtio0"
+	storage   string
+	file      string // image to copy, "" for an empty volume
+	guestDisk string // the ID of file if it is a guest's volume
+	alloc     storage.Allocation
+	props     pveconf.Props
+	warning   string // for the task log
 }
 
 // planGuest checks the parameters of a new guest and finds out what is to be made.
@@ -190,8 +190,8 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 		return model.Invalidf(key, "%v", err)
 	}
 	v := newVolume{key: key, storage: name, file: file, props: disk.Props}
-	if isRawDisk(disk.ImportFrom) {
-		v.rawDisk = disk.ImportFrom
+	if isGuestDisk(disk.ImportFrom) {
+		v.guestDisk = disk.ImportFrom
 	}
 	v.alloc = storage.Allocation{VMID: id, Format: importedAs(drv, disk), Size: int64(gib * (1 << 30))}
 	if f := v.alloc.Format; (disk.ImportFrom != "" || fixedSize) && f != "" && !holdsFormat(drv, f) {

@@ -163,6 +163,8 @@ func TestAGuestThatWouldNotStartWithItsDataIsRefused(t *testing.T) {
 		{"scsi0: nas:200/vm-200-packed.raw", "decompress it with unzstd"},
 		{"scsi0: nas:200/vm-200-empty.raw", "is empty"},
 		{"scsi0: nas:200/vm-200-cut.qcow2,size=4M", "is incomplete or corrupt"},
+		{"scsi0: " + data + ",size=32G", "has only 4.0 MiB of 32.0 GiB"},
+		{"scsi0: " + cut + ",format=qcow2,size=4M", "is incomplete or corrupt"},
 		{"scsi0: nas:200/vm-200-busy.raw", "is in use; stop the guest in Proxmox VE"},
 		{"scsi0: nas:200/vm-200-old.vmdk", "qemu-img convert -p -f vmdk -O qcow2 vm-200-old.vmdk vm-200-old.qcow2"},
 		{"scsi1: /dev/disk/by-id/ata-absent", "scsi1: /dev/disk/by-id/ata-absent does not exist on node n1"},

@@ -1,6 +1,7 @@
 package provision
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveimport"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nfs"
 )
 
 const (
@@ -136,13 +138,13 @@ func (p *importPlan) userOf(volume string) string {
 
 // checkDisk says why a volume cannot be the complete copy of the guest's disk.
 func (p *importPlan) checkDisk(ctx context.Context, r pveimport.Reference) error {
-	name, isVolume := state.VolumeStorage(r.Volume)
-	if !isVolume {
-		return p.checkHostDisk(r)
-	}
 	d, err := p.drive(r)
 	if err != nil {
 		return err
+	}
+	name, isVolume := state.VolumeStorage(r.Volume)
+	if !isVolume {
+		return p.checkHostDisk(ctx, r, d)
 	}
 	if storage.IsForAll(r.Volume) && !d.ReadOnly { // such as the boot loader of a macOS guest
 		return fmt.Errorf("%s is a shared image and cannot be a writable disk; copy it to a volume, and map it with "+
@@ -154,10 +156,8 @@ func (p *importPlan) checkDisk(ctx context.Context, r pveimport.Reference) error
 	}
 	quick, cancel := context.WithTimeout(ctx, p.set.Timeout())
 	defer cancel()
-	if locks, ok := drv.(storage.UseChecker); ok && !storage.IsBase(r.Volume) && !storage.IsForAll(r.Volume) {
-		if err := locks.CheckUnused(quick, r.Volume); errors.Is(err, storage.ErrInUse) {
-			return fmt.Errorf("volume %s is in use; stop the guest in Proxmox VE, or wait until the copy is complete", r.Volume)
-		}
+	if err := p.checkUnused(quick, r, drv); err != nil {
+		return err
 	}
 	reader, ok := drv.(storage.Copier)
 	if !ok {
@@ -169,17 +169,46 @@ func (p *importPlan) checkDisk(ctx context.Context, r pveimport.Reference) error
 		return err
 	}
 	defer release()
-	slow, cancel := context.WithTimeout(ctx, verifyTimeout)
-	defer cancel()
-	if err := storage.CheckCopy(slow, r.Volume, src); errors.Is(err, model.ErrInvalid) {
-		return err
-	} else if err != nil {
-		p.note("%s: %s was not checked for damage: %v", r.Place(), r.Volume, err)
-	}
-	return p.checkSize(r, src.Size, d.Size)
+	return p.checkContent(ctx, r, src, d.Size)
 }
 
-func (p *importPlan) checkHostDisk(r pveimport.Reference) error {
+func (p *importPlan) checkUnused(ctx context.Context, r pveimport.Reference, drv storage.Driver) error {
+	if storage.IsBase(r.Volume) || storage.IsForAll(r.Volume) {
+		return nil
+	}
+	err := errors.New("its storage has no locks that this node can see")
+	_, lockless := drv.(*nfs.Direct)
+	if locks, ok := drv.(storage.UseChecker); ok && !lockless {
+		err = locks.CheckUnused(ctx, r.Volume)
+	}
+	if errors.Is(err, storage.ErrInUse) {
+		return fmt.Errorf("volume %s is in use; stop the guest in Proxmox VE, or wait until the copy is complete", r.Volume)
+	} else if err != nil {
+		p.note("%s: cannot check whether %s is in use (%v); make sure that the guest is stopped in Proxmox VE",
+			r.Place(), r.Volume, err)
+	}
+	return nil
+}
+
+// checkContent checks the format and the size of a disk's image.
+func (p *importPlan) checkContent(ctx context.Context, r pveimport.Reference, src storage.Source, size int64) error {
+	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
+	defer cancel()
+	switch err := storage.CheckCopy(ctx, r.Volume, src); {
+	case errors.Is(err, model.ErrInvalid) && src.Format == storage.Raw && isDevice(src.File):
+		p.note("%s: unless the guest itself wrote that to its disk: %v", r.Place(), err)
+	case errors.Is(err, model.ErrInvalid):
+		return err
+	case err != nil:
+		p.note("%s: %s was not checked for damage: %v", r.Place(), r.Volume, err)
+	}
+	return p.checkSize(r, src.Size, size)
+}
+
+// isDevice reports whether a disk is a block device, which is usually taken over in place and not copied.
+func isDevice(file string) bool { return strings.HasPrefix(file, "/dev/") }
+
+func (p *importPlan) checkHostDisk(ctx context.Context, r pveimport.Reference, d pveconf.Disk) error {
 	for _, g := range p.Files.List() {
 		if g.Err == nil && g.Node == p.Node && g.Config.Names(r.Volume) {
 			return fmt.Errorf("%s is also a disk of guest %s", r.Volume, g.ID)
@@ -188,7 +217,16 @@ func (p *importPlan) checkHostDisk(r pveimport.Reference) error {
 	if !strings.HasPrefix(r.Volume, "/dev/disk/by-id/") {
 		p.note("%s: %s is a path on the node; make sure that it is the same disk as in Proxmox VE", r.Place(), r.Volume)
 	}
-	return nil
+	quick, cancel := context.WithTimeout(ctx, p.set.Timeout())
+	defer cancel()
+	src, err := storage.SourceAt(quick, r.Volume, cmp.Or(storage.Format(d.Format), storage.FormatOf(r.Volume, storage.Raw)))
+	if errors.Is(err, model.ErrInvalid) {
+		return err
+	} else if err != nil {
+		p.note("%s: the size and format of %s were not checked: %v", r.Place(), r.Volume, err)
+		return nil
+	}
+	return p.checkContent(ctx, r, src, d.Size)
 }
 
 // drive returns the drive of a current or pending reference, with the size that its volume must have.

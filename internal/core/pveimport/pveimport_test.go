@@ -110,6 +110,17 @@ func TestTwoVolumesNeverBecomeOne(t *testing.T) {
 	}
 }
 
+func TestEqualNamesOnTwoNodesCanBeDifferentFiles(t *testing.T) {
+	file := []byte("hookscript: fast:snippets/u\nscsi1: /dev/sdb\n")
+	guests := []*pveimport.Guest{{ID: 100, Node: "pve1", File: file}, {ID: 101, Node: "pve2", File: file}}
+	toNAS().Apply(guests)
+	for _, g := range guests {
+		if len(g.Problems) > 0 || len(g.Notes) != 1 || !strings.Contains(g.Notes[0], "also uses fast:snippets/u") {
+			t.Errorf("guest %s: problems %q, notes %q", g.ID, g.Problems, g.Notes)
+		}
+	}
+}
+
 func TestSingleVolumesAreMappedOrLeftOut(t *testing.T) {
 	m := toNAS()
 	m.Volumes = map[string]string{"fast:iso/a.iso": "none", "/dev/sdb": "none", "fast:snippets/u": "none", "san:0.0.1.lun": "tank:vm-100-lun"}
