@@ -128,7 +128,9 @@ func (s *Service) reconcile(ctx context.Context) (settled bool, err error) {
 	if sameAddresses(rec, self) && rec.Aliases == "" {
 		return true, nil
 	}
-	for _, a := range without(rec.Addresses(), self.Addresses()) {
+	// If another node has recorded the move first, the former addresses are already aliases.
+	gone := slices.DeleteFunc(strings.Fields(rec.Aliases), s.has)
+	for _, a := range without(append(rec.Addresses(), gone...), self.Addresses()) {
 		if err := s.Machine.Forget(ctx, parse(a)); err != nil {
 			s.Log.Warn("cannot remove a former multipath endpoint", "address", a, "err", err)
 		}

@@ -177,6 +177,19 @@ func TestAChangeReachesEveryPlaceAfterARestart(t *testing.T) {
 	})
 }
 
+func TestAFormerAddressIsForgottenIfAnotherNodeRecordsTheMoveFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		moved := state.MustJSON(model.Node{Name: "n1", Mgmt: "10.0.1.1", Cluster: "10.0.2.1", Aliases: "10.0.1.99"})
+		testutil.Must(t, state.EditRecord(t.Context(), n, "move", model.NodePrefix+"n1",
+			func([]byte) ([]byte, error) { return moved, nil }))
+		n.wantRecord("n1", "10.0.1.1 10.0.2.1")
+		if got := n.now().Forgotten; !slices.Contains(got, "10.0.1.99") {
+			t.Errorf("forgot %q", got)
+		}
+	})
+}
+
 func TestARefusedChangeLeavesTheNodeAsItWas(t *testing.T) {
 	monitors := func(addresses ...string) func(*node) {
 		return func(n *node) {
