@@ -25,8 +25,12 @@ func (c *Service) Warnings(file string) (out []string) {
 	}
 	node, id, isGuest := model.ParseGuestConfigKey(kv.Key)
 	if isGuest {
-		for _, complaint := range guestComplaints(state.GuestOf(s, kv.Key, kv.Value, node, id)) {
+		g := state.GuestOf(s, kv.Key, kv.Value, node, id)
+		for _, complaint := range guestComplaints(g) {
 			out = append(out, complaint.Text)
+		}
+		for _, unmet := range pveconf.Unmet(g.Config) {
+			out = append(out, unmet.Warning())
 		}
 	}
 	if isGuest || c.rule(file) != nil && !strings.HasPrefix(file, "priv/") {
@@ -100,7 +104,7 @@ func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) 
 			add(doctor.SettingIgnored, strings.TrimPrefix(text, "user.cfg, "))
 		}
 	case c.rule(file) != nil || isNodeConfig(file):
-		for _, loss := range ignoredIn(file, data) {
+		for _, loss := range append(ignoredIn(file, data), c.danglingIn(file, data)...) {
 			add(doctor.SettingIgnored, loss.Warning())
 		}
 	case file == "jobs.cfg", file == "vzdump.cron":

@@ -178,6 +178,10 @@ func (c *Config) SetRole(name string, privileges []string, create, add bool) err
 		role = maps.Clone(c.Roles[name])
 	}
 	for _, p := range privileges {
+		if p == "VM.Monitor" { // most guides for Terraform and Packer list it
+			return model.Invalidf("privs", "invalid privilege '%s': Proxmox VE 9 has dropped it; leave it out, and add "+
+				"VM.GuestAgent.Audit if the role must read a guest's addresses", p)
+		}
 		if !c.Roles[Administrator][p] {
 			return model.Invalidf("privs", "invalid privilege '%s'", p)
 		}

@@ -42,6 +42,16 @@ func parse(text []byte) *parser {
 			p.read(p.text)
 		}
 	}
+	for _, m := range p.mentions {
+		group, isGroup := strings.CutPrefix(m.who, "@")
+		_, _, isUser := SplitUser(m.who)
+		switch p.line = m.line; {
+		case isGroup && p.Groups[group] == nil:
+			p.warn("group '%s' does not exist; a new group of that name would get these rights", group)
+		case !isGroup && isUser && p.Users[m.who] == nil:
+			p.warn("user '%s' does not exist; a new user of that name would get these rights", m.who)
+		}
+	}
 	return p
 }
 
@@ -54,6 +64,19 @@ type parser struct {
 	warnings   []string
 	unreadable []unreadableLine
 	pooled     map[model.VMID]bool
+	mentions   []mention
+}
+
+// mention is a user, token or @group that a line gives rights to. A later line may define it.
+type mention struct {
+	line int
+	who  string
+}
+
+func (p *parser) mention(who string) {
+	if m := (mention{p.line, who}); len(p.mentions) == 0 || p.mentions[len(p.mentions)-1] != m {
+		p.mentions = append(p.mentions, m)
+	}
 }
 
 type unreadableLine struct {
@@ -155,6 +178,7 @@ func (p *parser) group(f []string) {
 			continue
 		}
 		g.Members[user] = true
+		p.mention(user)
 	}
 }
 
@@ -217,6 +241,9 @@ func (p *parser) acl(f []string) {
 		p.warn("ignoring ACL entry for '%s': invalid path", f[1])
 		return
 	}
+	if !grantable.MatchString(path) {
+		p.warn("no object has the path '%s', so the entry has no effect; paths are lowercase, such as /vms/100", path)
+	}
 	propagate := p.flag(f[0])
 	for _, role := range pveconf.SplitList(f[3]) {
 		if p.Roles[role] == nil {
@@ -226,6 +253,8 @@ func (p *parser) acl(f []string) {
 		for _, who := range pveconf.SplitList(f[2]) {
 			if !p.grant(path, who, role, propagate) {
 				p.warn("ignoring '%s' on '%s': no such user, @group or token", who, path)
+			} else {
+				p.mention(who)
 			}
 		}
 	}
