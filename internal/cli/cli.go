@@ -112,7 +112,7 @@ func sentence(err error) string {
 	text = badName.ReplaceAllString(text, "invalid name '$1': it must start with a letter and contain only letters, digits, - and _")
 	const said = ": value does not match the regex pattern"
 	return strings.NewReplacer(
-		"size"+said, "size: expected a number with M or G, such as 20G; resize also accepts an increment such as +4G, but cannot shrink a disk",
+		"size"+said, "size: expected a number with an uppercase M or G, such as 20G; resize also accepts an increment such as +4G, but cannot shrink a disk",
 		"tokenid"+said, "tokenid: a token name must have at least two characters, start with a letter and contain only "+
 			"letters, digits, '.', '-' and '_'",
 	).Replace(text)

@@ -152,7 +152,7 @@ func lookUp(list, name string) (value string, ok bool) {
 
 // protocol is the number of a protocol that is named or numbered, -1 for one that does not exist.
 func protocol(name string) int {
-	if value, ok := lookUp(protocols, name); ok {
+	if value, ok := lookUp(protocols, strings.ToLower(name)); ok {
 		name = value
 	}
 	return number(name, 255)

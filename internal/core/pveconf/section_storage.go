@@ -143,6 +143,9 @@ func (st *Storage) readDir() error {
 	if !path.IsAbs(st.Path) {
 		return s.invalid("path", "storage %s requires an absolute path, such as /mnt/nas", st.ID)
 	}
+	if !slices.Contains(strings.Split(st.Path, "/"), "..") { // which a symbolic link would give another meaning
+		st.Path = path.Clean(st.Path)
+	}
 	var err error
 	if st.Shared, err = s.boolean("shared", false); err != nil {
 		return err
@@ -279,7 +282,7 @@ func lateWrites(s Section, shared bool) (bool, error) {
 func mountpoint(s Section, dir string) (string, error) {
 	v, ok := s.Get("is_mountpoint")
 	if ok && path.IsAbs(v) {
-		return v, nil
+		return path.Clean(v), nil
 	}
 	yes, err := s.boolean("is_mountpoint", false)
 	if err != nil {
@@ -297,8 +300,8 @@ func content(s Section, absent []string) ([]string, error) {
 		return absent, nil
 	}
 	kinds := s.list("content")
-	for _, k := range kinds {
-		if !slices.Contains(storageContents(), k) {
+	for i, k := range kinds {
+		if kinds[i] = strings.ToLower(k); !slices.Contains(storageContents(), kinds[i]) {
 			return nil, s.invalid("content", "invalid content type %q; use %s",
 				k, strings.Join(storageContents(), ", "))
 		}
