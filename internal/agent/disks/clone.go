@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // CloneRequest asks for another guest like one there is.
@@ -132,7 +133,11 @@ func (s *Service) likeness(from *pveconf.Guest, id model.VMID, r CloneRequest) (
 	}
 	for _, d := range conf.Drives() {
 		if d.CloudInit() { // its start makes the volume
-			set[d.Key] = d.WithCloudInitOf(r.NewID)
+			value, err := s.clonedCloudInit(d, r)
+			if err != nil {
+				return nil, err
+			}
+			set[d.Key] = value
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(set)) {
@@ -141,6 +146,22 @@ func (s *Service) likeness(from *pveconf.Guest, id model.VMID, r CloneRequest) (
 		}
 	}
 	return conf, nil
+}
+
+// clonedCloudInit returns the value of a clone's cloud-init drive, which goes to the storage of its disks.
+func (s *Service) clonedCloudInit(d pveconf.Disk, r CloneRequest) (string, error) {
+	if r.Storage == "" || r.Storage == storageOf(d.Volume) {
+		return d.WithCloudInitOf(r.NewID), nil
+	}
+	drv, err := s.Storage(r.Storage)
+	if err != nil {
+		return "", err
+	}
+	name := fmt.Sprintf("vm-%s-cloudinit", r.NewID)
+	if _, block := drv.(storage.Formatter); !block {
+		name = fmt.Sprintf("%s/%s.%s", r.NewID, name, storage.FormatOf(d.Volume, storage.Raw))
+	}
+	return d.Props.Without("format").Set("file", r.Storage+":"+name).Print(pveconf.DiskFormat()), nil
 }
 
 // Clone makes the guest r.NewID on this node, with the disks of another one as they are now or were at a snapshot. The caller holds the locks of
@@ -227,11 +248,20 @@ func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest, logf 
 		})
 		return v, err
 	}
-	a.Format = s.formatOn(d.disk, r.Storage, r.Format, logf)
+	a.Format, a.Size = s.formatOn(d.disk, r.Storage, r.Format, logf), leastSize(d.key)
 	return s.copyVolume(ctx, d.volume, r.Snapshot, r.Storage, a)
 }
 
+// leastSize is the smallest size of a disk's copy. swtpm shrinks its file, and could not grow a block volume again.
+func leastSize(key string) int64 {
+	if key == tpmState {
+		return qemu.TPMStateSize
+	}
+	return 0
+}
+
 // copyVolume copies a volume that nobody writes, or a snapshot, to a storage, "" for its own. a.Format "" is the volume's.
+// a.Size is a minimum.
 func (s *Service) copyVolume(ctx context.Context, volume, snapshot, to string, a storage.Allocation) (v storage.Volume, err error) {
 	ctx, cancel := storage.WhileAdvancing(ctx, copyPatience)
 	defer cancel()
@@ -247,6 +277,9 @@ func (s *Service) copyVolume(ctx context.Context, volume, snapshot, to string, a
 		return on(s, to+":", "be the target of a copy", func(into storage.Copier) error {
 			if a.Format == "" {
 				a.Format = storage.FormatOn(into, storage.FormatOf(volume, src.Format))
+			}
+			if a.Size <= src.Size {
+				a.Size = 0
 			}
 			v, err = into.Copy(ctx, a, src)
 			return err

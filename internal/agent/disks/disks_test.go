@@ -328,6 +328,28 @@ func TestACloneHasACloudInitDriveOfItsOwn(t *testing.T) {
 	if got, _ := b.conf(101).Get("scsi9"); got != "nas:101/vm-101-cloudinit.raw,media=cdrom,size=4M" {
 		t.Errorf("the clone has the drive %s", got)
 	}
+	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 102, Storage: "fast"}, t.Logf))
+	if got, _ := b.conf(102).Get("scsi9"); got != "fast:102/vm-102-cloudinit.raw,media=cdrom,size=4M" {
+		t.Errorf("the clone on another storage has the drive %s", got)
+	}
+}
+
+func TestTheCopyOfAShrunkTPMStateHasItsFullSize(t *testing.T) {
+	b := newBench(t)
+	b.guest(100)
+	v, err := b.storages["nas"].Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw, Size: 4096})
+	b.must(err)
+	b.files[100] += "tpmstate0: " + v.ID + ",size=4M,version=v2.0\n"
+	if said, err := b.Rescan(t.Context(), 100, []string{"nas"}); err != nil || len(said) > 0 {
+		t.Errorf("rescan: %q, %v", said, err)
+	}
+	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf))
+	b.must(b.Move(t.Context(), 100, disks.MoveRequest{Disk: "tpmstate0", Storage: "fast"}, t.Logf))
+	for _, id := range []model.VMID{100, 101} {
+		if got, _ := b.conf(id).Get("tpmstate0"); !strings.Contains(got, "size=4M") {
+			t.Errorf("guest %s has %s", id, got)
+		}
+	}
 }
 
 func TestACloudInitDriveGoesWithTheConfigurationThatHadIt(t *testing.T) {

@@ -97,6 +97,7 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	if p != nil && opened(p, d) {
 		return s.moveLive(ctx, id, p, d, r, a, logf)
 	}
+	a.Size = leastSize(d.key)
 	v, err := s.copyVolume(ctx, d.volume, "", r.Storage, a)
 	if err != nil {
 		return err

@@ -60,10 +60,11 @@ func (s *Service) compare(conf *pveconf.Guest, v storage.Volume) (string, error)
 		}
 		text, _ := conf.Get(d.key)
 		disk, err := pveconf.ParseDisk(d.key, text)
-		if err != nil || disk.Size == v.Size || v.Size == 0 {
+		if err != nil || disk.Size == v.Size || v.Size == 0 || v.Size < leastSize(d.key) {
 			return "", nil //nolint:nilerr // a disk on no bus, whose size nobody changes
 		}
-		return fmt.Sprintf("updated the size of %s to %s", d.key, units.FormatSize(v.Size)), setOption(conf, d.key, "size", units.FormatSize(v.Size))
+		size := units.FormatSize(v.Size)
+		return fmt.Sprintf("updated the size of %s (%s) to %s", d.key, v.ID, size), setOption(conf, d.key, "size", size)
 	}
 	if conf.Names(v.ID) {
 		return "", nil
