@@ -201,6 +201,9 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	for _, key := range pveconf.Unsupported(p.Config) {
 		r.Log("NOTE: %s is stored but has no effect in this version", key)
 	}
+	for _, unmet := range pveconf.Unmet(p.Config) {
+		r.Log("NOTE: %s", unmet.Warning())
+	}
 	for _, note := range p.Plan.Notes() {
 		r.Log("NOTE: %s", note)
 	}

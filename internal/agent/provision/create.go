@@ -2,6 +2,7 @@ package provision
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -133,6 +134,16 @@ func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*new
 	return plan, refuseValues(ctx, planned, asked)
 }
 
+// withVolumes returns the configuration with placeholders for the volumes that are still to be created.
+func (g *newGuest) withVolumes() *pveconf.Guest {
+	conf := g.Config.Clone()
+	for _, v := range g.volumes {
+		name := cmp.Or(v.alloc.Name, "vm-"+v.alloc.VMID.String()+"-disk-0")
+		_ = conf.Set(v.key, v.value(storage.Volume{ID: v.storage + ":" + name})) // create reports an invalid value
+	}
+	return conf
+}
+
 // maxGiB is where a size in bytes does not fit into 63 bits any more.
 const maxGiB = 1 << 33
 
@@ -214,6 +225,11 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 		}
 		v.alloc.Format = storage.Raw
 	}
+	if key == "tpmstate0" && v.file != "" && v.alloc.Size == 0 { // swtpm shrinks its file, but a block volume cannot grow
+		if info, err := os.Stat(v.file); err == nil && info.Mode().IsRegular() && info.Size() < qemu.TPMStateSize {
+			v.alloc.Size = qemu.TPMStateSize
+		}
+	}
 	plan.volumes = append(plan.volumes, v)
 	return nil
 }
@@ -280,6 +296,9 @@ func (v newVolume) value(vol storage.Volume) string {
 func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *task.Task) (err error) {
 	for _, key := range pveconf.Unsupported(plan.Config) {
 		t.Logf("NOTE: %s", pveconf.NoEffectNote(key))
+	}
+	for _, unmet := range pveconf.Unmet(plan.withVolumes()) {
+		t.Logf("NOTE: %s", unmet.Warning())
 	}
 	release, err := c.hold(ctx, "creation of guest "+id.String(), plan.volumes)
 	if err != nil {

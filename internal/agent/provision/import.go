@@ -115,13 +115,14 @@ func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*impor
 		if errors.Is(err, sshkeys.ErrPrivate) {
 			p.must(err)
 		} else {
-			p.lose("SSH keys", "%v", err)
+			p.note("%v; the value is kept, but the guest cannot use that key", err)
 		}
 	}
 	p.checkLock()
 	p.checkVolumes(ctx)
 	p.checkSnapshots(ctx)
 	p.keepHardware(ctx)
+	p.checkSettings()
 	p.checkStart(ctx)
 	p.must(state.CheckGuestSize(id, p.conf.Bytes()))
 	return p, ctx.Err()

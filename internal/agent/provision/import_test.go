@@ -311,3 +311,26 @@ func TestARawGuestDiskIsImportedWhateverItsGuestWroteToIt(t *testing.T) {
 		id++
 	}
 }
+
+func TestAnImportNamesSettingsThatHaveNoEffectHere(t *testing.T) {
+	n := newImportNode(t)
+	const nic = "net0: virtio=BC:24:11:00:00:01\n"
+	n.Put(model.GuestConfigKey("n1", 300), nic)
+	n.Sync()
+	n.write("images/200/vm-200-tpm.raw", "nilmptws"+strings.Repeat("\x00", 2232), 0o600)
+	n.write("images/200/vm-200-other.raw", strings.Repeat("x", 1<<20), 0o600)
+	n.image("vm-200-blank.raw", "raw")
+	for file, want := range map[string]string{
+		"tpmstate0: nas:200/vm-200-tpm.raw,size=4M,version=v2.0":   "",
+		"tpmstate0: nas:200/vm-200-other.raw,size=4M,version=v2.0": "problem: tpmstate0: nas:200/vm-200-other.raw contains other data",
+		"tpmstate0: nas:200/vm-200-blank.raw,size=4M,version=v2.0": "note: tpmstate0: nas:200/vm-200-blank.raw is blank",
+		"affinity: 1000-1001": "without: affinity: 1000-1001",
+		"ciuser: ann":         "note: ciuser has no effect",
+		nic:                   "note: net0: guest 300 has the same MAC address",
+		"bios: ovmf\nefidisk0: nas:200/vm-200-blank.raw,efitype=4m,pre-enrolled-keys=1": "without: Secure Boot",
+	} {
+		if got := n.report(200, "memory: 64\n"+file+"\n"); !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("%q: want %q, got:\n%s", file, want, got)
+		}
+	}
+}

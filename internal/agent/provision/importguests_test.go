@@ -38,6 +38,15 @@ func (n importNode) copyVolumes(id model.VMID, file []byte) string {
 		case pveimport.Disk:
 			copies = append(copies, m.CopyName(id, move))
 			path := n.write("images/"+strings.TrimPrefix(copies[len(copies)-1], "nas:"), "", 0o600)
+			switch {
+			case move.Key == "tpmstate0": // as swtpm leaves it, shorter than its configured size
+				testutil.Must(n.t, os.WriteFile(path, []byte("nilmptws"+strings.Repeat("\x00", 2232)), 0o600))
+				continue
+			case move.Key == "efidisk0" && filepath.Ext(path) == ".raw":
+				testutil.Must(n.t, os.WriteFile(path, []byte(strings.Repeat("\x00", 40)+"_FVH"), 0o600))
+				testutil.Must(n.t, os.Truncate(path, 4<<20))
+				continue
+			}
 			size := "4M"
 			if found := regexp.MustCompile(regexp.QuoteMeta(move.Volume) + `.*size=(\w+)`).FindSubmatch(file); found != nil {
 				size = string(found[1])

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 
@@ -48,6 +49,33 @@ func (p *importPlan) keepHardware(ctx context.Context) {
 			p.must(waiting.Set.Set(key, value))
 			waiting.Delete = slices.DeleteFunc(waiting.Delete, func(d pveconf.PendingDelete) bool { return d.Key == key })
 			p.conf.SetPending(waiting)
+		}
+	}
+}
+
+// checkSettings names what has no effect beside the guest's other settings, on this node or in this cluster.
+func (p *importPlan) checkSettings() {
+	for _, unmet := range pveconf.Unmet(p.conf) {
+		if unmet.What == "efidisk0: pre-enrolled-keys" { // Proxmox VE has Secure Boot on i440fx too
+			p.lose("Secure Boot", "it requires machine=q35")
+		} else {
+			p.note("%s", unmet.Warning())
+		}
+	}
+	absent := func(r pveconf.Range) bool { // runtime.NumCPU would miss isolated CPUs
+		_, err := os.Stat(fmt.Sprintf("/sys/devices/system/cpu/cpu%d", r.Last))
+		return err != nil
+	}
+	if slices.ContainsFunc(p.conf.Affinity(), absent) {
+		value, _ := p.conf.Get("affinity")
+		p.lose("affinity: "+value, "node %s does not have all of these CPUs", p.Node)
+	}
+	for _, n := range p.conf.Nets() {
+		same := func(o pveconf.Net) bool { return strings.EqualFold(o.MAC, n.MAC) && o.Bridge == n.Bridge }
+		for _, g := range p.Files.List() {
+			if g.Err == nil && slices.ContainsFunc(g.Config.Nets(), same) {
+				p.note("%s: guest %s has the same MAC address %s on this bridge; do not run both", n.Key, g.ID, n.MAC)
+			}
 		}
 	}
 }

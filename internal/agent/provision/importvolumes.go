@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -18,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nfs"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 const (
@@ -202,6 +204,16 @@ func (p *importPlan) checkContent(ctx context.Context, r pveimport.Reference, sr
 	case err != nil:
 		p.note("%s: %s was not checked for damage: %v", r.Place(), r.Volume, err)
 	}
+	if (r.Key == "tpmstate0" || r.Key == "efidisk0") && src.Format == storage.Raw && src.Size > 0 && filepath.IsAbs(src.File) {
+		switch blank, err := qemu.CheckState(ctx, r.Key, r.Volume, src.File); {
+		case errors.Is(err, model.ErrInvalid):
+			return err
+		case err != nil:
+			p.note("%s: the content of %s was not checked: %v", r.Place(), r.Volume, err)
+		case blank:
+			p.note("%s: %s is blank; copy it again unless the guest has never run with it", r.Place(), r.Volume)
+		}
+	}
 	return p.checkSize(r, src.Size, size)
 }
 
@@ -241,6 +253,9 @@ func (p *importPlan) drive(r pveimport.Reference) (pveconf.Disk, error) {
 		if d.Size = 128 * units.KiB; efi.Type == "4m" {
 			d.Size = 528 * units.KiB
 		}
+	}
+	if r.Key == "tpmstate0" { // swtpm shrinks its file
+		d.Size = 0
 	}
 	return d, err
 }

@@ -82,6 +82,9 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 		return nil, fmt.Errorf("%s of guest %s: %w", tpmState, s.VMID, err)
 	}
 	defer state.Close()
+	if err := protectForeignData(ctx, d, state); err != nil {
+		return nil, err
+	}
 	if s.User != 0 {
 		own(state, s.User)
 	}

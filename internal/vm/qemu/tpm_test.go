@@ -94,6 +94,21 @@ func TestATPMLivesAndEndsWithItsGuest(t *testing.T) {
 	b.nothingLeft(t, 100)
 }
 
+func TestATPMDoesNotOverwriteOtherData(t *testing.T) {
+	b := newBench(t)
+	s := b.withTPM(t, 100)
+	data := bytes.Repeat([]byte("data"), 1<<18)
+	if err := os.WriteFile(s.Disks[1].Path, data, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err := Start(t.Context(), s, b.group(100))
+	wantKind(t, err, model.ErrInvalid, "other data than a TPM state")
+	if got, err := os.ReadFile(s.Disks[1].Path); !bytes.Equal(got, data) {
+		t.Errorf("the volume now has %d bytes: %v", len(got), err)
+	}
+	b.nothingLeft(t, 100)
+}
+
 func TestATPMsStateIsOpenedByTheTPMAlone(t *testing.T) {
 	g, err := pveconf.ParseGuest([]byte("machine: pc-i440fx-9.2\ntpmstate0: nas:100/vm-100-disk-1.raw,size=4M,version=v2.0\n"))
 	if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"net/http"
 	"slices"
@@ -224,7 +225,34 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 	if len(e.Set) == 0 && len(e.Delete) == 0 && len(e.Revert) == 0 {
 		return id, e, rest.Errorf(http.StatusInternalServerError, "no options specified")
 	}
+	h.warnOfUnmet(ctx, c, id, e)
 	return id, e, nil
+}
+
+// warnOfUnmet names the settings of an edit that will have no effect because of the guest's other settings.
+func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e api.GuestEdit) {
+	if !slices.ContainsFunc(slices.Collect(maps.Keys(e.Set)), pveconf.DependsOnOthers) {
+		return
+	}
+	old, err := h.guests.Config(ctx, id)
+	if err != nil {
+		return // the edit reports it
+	}
+	var conf pveconf.Guest
+	for key, value := range old.Values {
+		if !slices.Contains(e.Delete, key) {
+			_ = conf.Set(key, value)
+		}
+	}
+	for key, value := range e.Set {
+		value = strings.Replace(value, ":cloudinit", ":vm-"+id.String()+"-cloudinit", 1) // the volume that it will get
+		_ = conf.Set(key, pveconf.Spelt(key, value))                                     // the edit reports an invalid value
+	}
+	for _, unmet := range pveconf.Unmet(&conf) {
+		if key, _, _ := strings.Cut(unmet.What, ":"); e.Set[key] != "" {
+			c.Warn("%s", unmet.Warning())
+		}
+	}
 }
 
 // warnOfNoEffect names the settings of an edit that are only stored.
