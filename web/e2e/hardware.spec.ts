@@ -72,6 +72,22 @@ test("a disk is edited, resized, moved, detached, attached and deleted", async (
   expect(await rootApi("get", "/nodes/n1/storage/nas/content", { vmid })).toHaveLength(1);
 });
 
+test("a disk is reassigned to another guest", async ({ page }) => {
+  const other = vmid + 1;
+  await removeGuests(other);
+  await rootApi("post", "/nodes/n1/qemu", { vmid: other, name: "heir", memory: 64, scsi0: "nas:0.125" });
+  await page.goto(`/guests/${vmid}/hardware`);
+  await choose(page, "Disk scsi0", "Reassign to another guest");
+  await field(page, "New owner").selectOption(String(other));
+  await review(page, "hardware-reassign");
+  await save(page);
+  await expect(row(page, "Disk scsi0")).toBeHidden();
+  const { scsi1 } = await rootApi("get", `/nodes/n1/qemu/${other}/config`);
+  expect(scsi1).toContain(`vm-${other}-disk-1.raw`);
+  expect(scsi1).toContain("serial=kept");
+  await removeGuests(other);
+});
+
 test("devices are added and changed", async ({ page, context }) => {
   await logIn(context, "root@pam", password);
   await page.goto(`/guests/${vmid}/hardware`);
