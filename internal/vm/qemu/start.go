@@ -22,9 +22,14 @@ import (
 )
 
 // StartTimeout bounds the time from exec to the answer of QEMU's monitor. QEMU opens images meanwhile, which hangs
-// on a dead storage, and clears huge pages, for which it gets a second per GiB.
+// on a dead storage, and clears huge pages, for which it gets a second per GiB. Each Ceph disk needs its own key first.
 func (s Spec) StartTimeout() time.Duration {
-	const base = 30 * time.Second
+	base := 30 * time.Second
+	for _, d := range s.Disks {
+		if isRBD(d.Path) {
+			base += 2 * time.Second
+		}
+	}
 	if s.HugePagesMiB == 0 {
 		return base
 	}
