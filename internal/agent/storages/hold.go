@@ -80,7 +80,22 @@ func (s *Service) Hold(ctx context.Context, what string, names ...string) (relea
 		release()
 		return nil, err
 	}
+	s.admitHeld(ctx, own)
 	return release, nil
+}
+
+// admitHeld gives this node access to storages that another node has added a moment ago. Otherwise that happens in the
+// background, some seconds later.
+func (s *Service) admitHeld(ctx context.Context, held []*hold) {
+	set, err := s.Cached()
+	if err != nil || s.Admit == nil {
+		return
+	}
+	for _, h := range held {
+		if st := find(set.All, h.Storage); st != nil && st.OnNode(s.Node) {
+			_ = s.Admit(ctx, *st) // the node may have access already; if not, the operation says so
+		}
+	}
 }
 
 // publishHolds brings this node's key up to date.

@@ -1,6 +1,7 @@
 package storages_test
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
@@ -10,10 +11,12 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -183,6 +186,22 @@ func TestAnUnreachableStorageCanBeEnabledButNotAdded(t *testing.T) {
 	params["disable"] = "1"
 	testutil.Must(t, s.AddStorage(t.Context(), "nas", params))
 	testutil.Must(t, s.ChangeStorage(t.Context(), "nas", api.StorageChange{Set: map[string]string{"disable": "0"}}))
+}
+
+func TestANodeGetsAccessToAStorageBeforeItCreatesVolumesOnIt(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Storage("nas", "")
+	n.Sync()
+	var admitted []string
+	s := storages.New(n.Member.Storages.Deps)
+	s.Admit = func(_ context.Context, st pveconf.Storage) error {
+		admitted = append(admitted, st.ID)
+		return errors.New("not now")
+	}
+	testutil.Value(s.Hold(t.Context(), "test", "nas", "absent"))(t)()
+	if strings.Join(admitted, " ") != "nas" {
+		t.Errorf("admitted to %q", admitted)
+	}
 }
 
 func TestOnlyANewLocalDirectoryIsCreatedOnOtherNodes(t *testing.T) {
