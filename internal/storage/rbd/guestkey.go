@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -91,12 +92,12 @@ type layout struct {
 	DataPool string `json:"data_pool"`
 	Features []string
 	Parent   *struct {
-		Pool, ID  string
-		Namespace string `json:"pool_namespace"`
+		Pool, ID, Image string
+		Namespace       string `json:"pool_namespace"`
 	}
 }
 
-// grant is one OSD capability. Objects are named after the image's ID, which other guests cannot look up.
+// grant is one OSD capability. Objects are named after the image's ID.
 func grant(access, pool, namespace, prefix string) string {
 	return fmt.Sprintf("allow %s pool=%q namespace=%q object_prefix %q", access, pool, namespace, prefix)
 }
@@ -134,6 +135,9 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 		return "", nil, err
 	}
 	caps = append(caps, grant("rx", i.pool, i.namespace, "rbd_id."+i.name))
+	// The holder of the lock creates the snapshots of rbd-mirror, which can be enabled while the guest runs.
+	caps = append(caps, grant("rwx", i.pool, i.namespace, "rbd_mirror_snapshot."+id+"."),
+		grant("class rbd dir_get_name", i.pool, i.namespace, "rbd_directory"))
 	if i.namespace != "" {
 		// QEMU checks that the namespace exists.
 		caps = append(caps, grant("class rbd dir_state_assert", i.pool, i.namespace, "rbd_directory"))
@@ -150,6 +154,10 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 		p := l.Parent
 		if p == nil {
 			break
+		}
+		if d.disowned(ctx, l) {
+			return "", nil, model.Errorf(model.ErrUnavailable, "RBD image %s names %s/%s as a parent, which has no such "+
+				"clone; its header is damaged or forged: check it with `rbd info` and `rbd children`", i.spec(), p.Pool, p.Image)
 		}
 		l = layout{}
 		info := []string{"info", "--pool=" + p.Pool, "--image-id=" + p.ID}
@@ -168,6 +176,16 @@ func (d *Driver) imageCaps(ctx context.Context, i image) (id string, caps []stri
 			grant("class rbd trash_get", p.Pool, p.Namespace, "rbd_trash"))
 	}
 	return id, caps, nil
+}
+
+// disowned reports whether an image's parent certainly does not list it as a clone. QEMU can rewrite the image's
+// header, but not that list.
+func (d *Driver) disowned(ctx context.Context, l layout) bool {
+	admin, _ := d.admin()
+	parent := path.Join(l.Parent.Pool, l.Parent.Namespace, l.Parent.Image)
+	var clones []struct{ ID string }
+	err := (&Driver{cfg: d.cfg, cluster: admin}).ask(ctx, parent, &clones, "children", "--all", parent)
+	return err == nil && !slices.ContainsFunc(clones, func(c struct{ ID string }) bool { return c.ID == l.ID || c.ID == "" })
 }
 
 func (d *Driver) poolID(ctx context.Context) (int64, error) {

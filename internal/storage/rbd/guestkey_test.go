@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/ceph/cephtest"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/rbd"
@@ -158,4 +159,52 @@ func TestAStorageWithItsOwnUserKeepsItsKey(t *testing.T) {
 	if key != (rbd.Key{}) || err != nil {
 		t.Errorf("got %v, %v", key, err)
 	}
+}
+
+func TestMirrorSnapshotsWorkOnTheImageOfARunningGuest(t *testing.T) {
+	t.Parallel()
+	cfg := plain(t)
+	cfg.Pool = "mirrored"
+	testutil.Must(t, cluster.Get(t).CreatePool(t.Context(), cephtest.Pool{Name: cfg.Pool, PGs: 1, Size: 1, MinSize: 1}))
+	tool := func(args ...string) { output(t, append([]string{"rbd", "-c", cfg.Conf}, args...)...) }
+	const image = "mirrored/vm-900-disk-0"
+	tool("create", "-s", "8M", image)
+	tool("mirror", "pool", "enable", cfg.Pool, "image")
+	tool("mirror", "pool", "peer", "add", cfg.Pool, "client.mirror@far")
+	tool("mirror", "image", "enable", image, "snapshot")
+	do, _ := asGuest(t, cfg, "store:vm-900-disk-0").session("vm-900-disk-0")
+	for range 6 { // more than Ceph keeps; the client that holds the lock creates and removes them
+		do("write -P 1 0 1k")
+		tool("mirror", "image", "snapshot", image)
+	}
+	do("read -P 1 0 1k")
+}
+
+func TestAGuestGetsNoKeyForAParentThatDoesNotListIt(t *testing.T) {
+	t.Parallel()
+	cfg := config(t)
+	d, g := open(t, cfg), guestClient{cfg: cfg}
+	for _, id := range []model.VMID{100, 102} {
+		testutil.Value(d.Allocate(t.Context(), storage.Allocation{VMID: id, Size: units.MiB}))(t)
+	}
+	base := testutil.Value(d.MakeBase(t.Context(), "store:vm-100-disk-0"))(t)
+	clone := testutil.Value(d.Clone(t.Context(), base.ID, storage.Allocation{VMID: 101}))(t)
+	file, _, err := d.File(t.Context(), "store:vm-102-disk-0")
+	testutil.Must(t, err)
+
+	// Guest 102 gets the parent entry of the real clone.
+	header := func(volid string) string {
+		id, _, _ := rbd.ParseDiskUser("client." + asGuest(t, cfg, volid).user)
+		return "rbd_header." + id
+	}
+	entry := filepath.Join(t.TempDir(), "parent")
+	rados := []string{"rados", "-c", cfg.Conf, "-p", cfg.Pool, "-N", cfg.Namespace}
+	forged := header("store:vm-102-disk-0")
+	output(t, append(rados, "getomapval", header(clone.ID), "parent", entry)...)
+	output(t, append(rados, "setomapval", forged, "parent", "--input-file", entry)...)
+	if info := output(t, "rbd", "-c", cfg.Conf, "info", g.spec("vm-102-disk-0")); !strings.Contains(info, "parent:") {
+		t.Fatalf("the image has no parent:\n%s", info)
+	}
+	_, err = rbd.GuestKey(t.Context(), file)
+	testutil.WantErrorWith(t, err, model.ErrUnavailable, "no such clone")
 }
