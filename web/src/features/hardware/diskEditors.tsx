@@ -199,7 +199,7 @@ export function ReassignEditor({ guest, slot }: Props & { slot: string }) {
           description:
             targets.length === 0
               ? t("This node has no other guest whose disks you may change.")
-              : t("This guest loses the disk. It must be stopped, unless the disk is unused."),
+              : t("The current owner must be stopped, unless the disk is unused."),
           options: targets,
           fallback: targets[0]?.value,
           virtual: true,

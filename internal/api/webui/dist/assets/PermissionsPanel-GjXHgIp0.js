@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-wx3Y8Mvh.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-CNR4g2bJ.js";

@@ -1,1 +1,0 @@
-import{Bn as e,O as t}from"./frame-B9jyjyEO.js";import{t as n}from"./TaskHistory-CacFoehv.js";import{Tn as r}from"./vendor-CEPFtpYD.js";var i=r();function a(){return i.jsx(t,{title:e(`Tasks`),children:i.jsx(n,{})})}export{a as default};
