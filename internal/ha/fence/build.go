@@ -105,21 +105,32 @@ func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 	if err != nil {
 		return m, fmt.Errorf("read the password of %s: %w", m.Name, err)
 	}
-	password = strings.TrimRight(password, "\r\n")
-	var bmc BMC
-	switch c.Type {
-	case pveconf.FenceIPMI:
-		bmc = ipmi.New(ipmi.Config{Address: c.Address, User: c.User, Password: password, Cipher: c.Cipher, Now: env.Now})
-	case pveconf.FenceRedfish:
-		bmc = redfish.New(redfish.Config{
-			Address: c.Address, User: c.User, Password: password, Fingerprint: c.Fingerprint,
-			System: c.System, Session: c.Session, LegacyTLS: c.LegacyTLS, Now: env.Now,
-		})
-	default:
-		return m, fmt.Errorf("%s: this version has no driver for this fence method", m.Name)
+	bmc, err := NewPowerSwitch(c, strings.TrimRight(password, "\r\n"), env.Now)
+	if err != nil {
+		return m, err
 	}
 	m.Fencer = Power(bmc, m.Method)
 	return m, nil
+}
+
+// PowerSwitch is a BMC that can also power its machine on.
+type PowerSwitch interface {
+	BMC
+	PowerOn(ctx context.Context, same func(uuid string) error) error
+}
+
+// NewPowerSwitch returns the client for the BMC of a fence method. now is the clock of its readings.
+func NewPowerSwitch(c pveconf.FenceMethod, password string, now func() time.Duration) (PowerSwitch, error) {
+	switch c.Type {
+	case pveconf.FenceIPMI:
+		return ipmi.New(ipmi.Config{Address: c.Address, User: c.User, Password: password, Cipher: c.Cipher, Now: now}), nil
+	case pveconf.FenceRedfish:
+		return redfish.New(redfish.Config{
+			Address: c.Address, User: c.User, Password: password, Fingerprint: c.Fingerprint,
+			System: c.System, Session: c.Session, LegacyTLS: c.LegacyTLS, Now: now,
+		}), nil
+	}
+	return nil, fmt.Errorf("%s: this version has no driver for this fence method", c.Name())
 }
 
 // NoRBD says of a method by Ceph why it has no effect.

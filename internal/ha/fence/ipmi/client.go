@@ -63,6 +63,7 @@ const (
 	cmdCloseSession   = 0x3c
 
 	powerDown        = 0x00
+	powerUp          = 0x01
 	privilegeUser    = 0x02
 	privilegeOperate = 0x03
 )
@@ -90,7 +91,22 @@ func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 // PowerOff has the BMC cut the power if same says that the GUID is the node's; GUID and order go in one session. The
 // machine may still run when it returns: Status tells. Idempotent.
 func (c *Client) PowerOff(ctx context.Context, same func(uuid string) error) error {
-	err := c.session(ctx, privilegeOperate, func(s *session) error {
+	if err := c.setPower(ctx, same, powerDown); err != nil {
+		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
+	}
+	return nil
+}
+
+// PowerOn is the counterpart of PowerOff. Fencing never uses it.
+func (c *Client) PowerOn(ctx context.Context, same func(uuid string) error) error {
+	if err := c.setPower(ctx, same, powerUp); err != nil {
+		return fmt.Errorf("power on through BMC %s: %w", c.cfg.Address, err)
+	}
+	return nil
+}
+
+func (c *Client) setPower(ctx context.Context, same func(uuid string) error, control byte) error {
+	return c.session(ctx, privilegeOperate, func(s *session) error {
 		guid, err := s.guid()
 		if err == nil {
 			err = same(guid)
@@ -98,17 +114,13 @@ func (c *Client) PowerOff(ctx context.Context, same func(uuid string) error) err
 		if err != nil {
 			return err
 		}
-		_, err = s.command(netFnChassis, cmdChassisControl, powerDown)
+		_, err = s.command(netFnChassis, cmdChassisControl, control)
 		var code CompletionError
-		if errors.As(err, &code) && code == 0xd5 { // not supported in present state: it is off
+		if errors.As(err, &code) && code == 0xd5 { // not supported in present state: there is nothing to do
 			return nil
 		}
 		return err
 	})
-	if err != nil {
-		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
-	}
-	return nil
 }
 
 // CompletionError is a command's completion code other than 0.

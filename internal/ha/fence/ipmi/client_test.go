@@ -52,6 +52,8 @@ func TestTheSimulatorIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
 	if err := c.PowerOff(testutil.Context(t, time.Minute), anybody); err != nil {
 		t.Errorf("a machine that is off: %v", err)
 	}
+	testutil.Must(t, c.PowerOn(testutil.Context(t, time.Minute), anybody))
+	mustBe(t, c, fence.On)
 }
 
 func TestASuiteThatTheBMCDoesNotHaveIsRefusedAndTheOtherTaken(t *testing.T) {

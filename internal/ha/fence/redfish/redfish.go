@@ -79,20 +79,31 @@ func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 // PowerOff has the BMC cut the power if same says that the UUID is the node's. The machine may still run when it
 // returns: Status tells. Idempotent.
 func (c *Client) PowerOff(ctx context.Context, same func(uuid string) error) error {
-	err := c.call(ctx, func(s *session) error {
+	if err := c.setPower(ctx, same, fence.Off, "ForceOff"); err != nil {
+		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
+	}
+	return nil
+}
+
+// PowerOn is the counterpart of PowerOff. Fencing never uses it.
+func (c *Client) PowerOn(ctx context.Context, same func(uuid string) error) error {
+	if err := c.setPower(ctx, same, fence.On, "On"); err != nil {
+		return fmt.Errorf("power on through BMC %s: %w", c.cfg.Address, err)
+	}
+	return nil
+}
+
+func (c *Client) setPower(ctx context.Context, same func(string) error, want fence.PowerState, resetType string) error {
+	return c.call(ctx, func(s *session) error {
 		r, target, err := s.system(ctx)
 		if err == nil {
 			err = same(r.UUID)
 		}
-		if err != nil || r.Power == fence.Off { // several BMCs refuse to switch off what is off
+		if err != nil || r.Power == want { // several BMCs refuse to switch off what is off
 			return err
 		}
-		return s.do(ctx, http.MethodPost, target, map[string]string{"ResetType": "ForceOff"}, nil)
+		return s.do(ctx, http.MethodPost, target, map[string]string{"ResetType": resetType}, nil)
 	})
-	if err != nil {
-		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
-	}
-	return nil
 }
 
 // session is one call's connection, with the token if it logged in.

@@ -57,6 +57,10 @@ func TestTheMachineIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
 			if r.machine.Orders() != 1 {
 				t.Errorf("%d orders: a machine that is off was switched off", r.machine.Orders())
 			}
+			testutil.Must(t, c.PowerOn(testutil.Context(t, time.Minute), anybody))
+			if got, err := c.Status(testutil.Context(t, time.Minute)); err != nil || got.Power != fence.On {
+				t.Errorf("after the power-on: %+v, %v", got, err)
+			}
 			if n := r.bmc.Sessions(); n != 0 {
 				t.Errorf("%d sessions were left open", n)
 			}
