@@ -18,7 +18,7 @@ BIN     := bin
 PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build deb install uninstall web setup-web setup-browser demo up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-lint clean
+.PHONY: help build deb install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-study setup-lint clean
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 17
@@ -45,6 +45,9 @@ web: setup-web ## build the web UI that bin/sauh embeds, after a change in web/ 
 demo: setup build ## run the demo: three nodes, six live migrations, two power cuts, and a report (root)
 	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
 
+study: setup-study build ## run all experiments and write a report and slides to out/study (root; an hour); STUDY_FLAGS=--quick
+	bin/sauh study run --out out/study $(STUDY_FLAGS)
+
 up: ## start a three-node test cluster with its web UI (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
 	@scripts/prerequisites.sh "$$STORAGE" "$$API_PORT"
 	@scripts/setup.sh up "$$STORAGE"
@@ -66,7 +69,7 @@ test: setup-storages setup-browser build ## run the unit tests, a short simulati
 
 test-full: ## run all tests, or selected areas: AREA=ha,ceph (root; hours)
 	@$(RUNTESTS) -list full '$(AREA)' >/dev/null
-	@$(MAKE) --no-print-directory setup-storages setup-images setup-clients setup-browser build
+	@$(MAKE) --no-print-directory setup-storages setup-images setup-clients setup-study setup-browser build
 	@$(RUNTESTS) full '$(AREA)'
 
 test-machines: setup-storages setup-images build deb ## test the package on three emulated machines with KVM (root; over an hour); SCENARIO=kvm,bond DEBIAN=13
@@ -98,7 +101,7 @@ fuzz: ## fuzz every parser for FUZZ_SECONDS each (default: one minute)
 room: build ## run the lab areas of test-full that take minutes each (root)
 	@$(RUNTESTS) full cluster guests migration ha fencing replication storage ceph recover upgrade up kernel
 
-os-test: setup setup-images build ## test Debian 12 as a guest and as a node under systemd (root; the first run takes 20 minutes)
+os-test: setup-study setup-images build ## test Debian 12 as a guest and as a node under systemd (root; the first run takes 20 minutes)
 	$(GO) test -tags 'room os' -timeout 45m -count=1 -v -run '^TestDebian' ./test/lab
 	$(GO) test -tags 'room os' -timeout 30m -count=1 -v -run '^TestSystemd' ./test/vm
 
@@ -112,7 +115,8 @@ api-measure: ## measure the latency of API list requests in a large cluster and 
 	$(GO) test -run '^$$' -bench '^Benchmark(ResourcesOfALargeCluster|ManyClientsPoll)$$' -benchtime 10x ./internal/agent
 
 node-measure: build ## measure an idle agent with 20 guests, and KSM savings with ten identical guests (root)
-	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasure(AnAgentAtRest|WhatTenEqualGuestsShare)$$' ./test/lab
+	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureAnAgentAtRest$$' ./test/lab
+	rm -rf out/ksm && bin/sauh study run --only ksm --out out/ksm
 
 size-measure: build ## measure idle agents in clusters of 3, 8 and 32 nodes (root)
 	$(GO) test -tags 'room measure' -timeout 30m -count=1 -v -run '^TestMeasureIdleNodesByClusterSize$$' ./test/lab
@@ -152,6 +156,9 @@ setup-images: # mmdebstrap, for `sauh image build`
 
 setup-clients: # Packer and fence_pve, for clients-test
 	@scripts/setup.sh clients
+
+setup-study: # the storages, ffmpeg and the tools that render a report
+	@scripts/setup.sh study
 
 setup-lint:
 	@scripts/setup.sh lint

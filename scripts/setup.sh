@@ -8,6 +8,7 @@
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
 #   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
 #   setup.sh clients   run, fence_pve and, on Debian 12, Packer, for `make clients-test` (apt)
+#   setup.sh study     storages, and ffmpeg and the report tools for `sauh study` (apt)
 #   setup.sh web       the packages of the web UI (npm), and Node.js if it is missing or too old
 #   setup.sh browser   web, Chromium, and a SPICE viewer with an X server (apt)
 #   setup.sh lint      the linter, into ~/.cache/sauh/tools (Go module proxy, a few minutes once)
@@ -106,6 +107,7 @@ run() {
 CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
 NFS='nfs-ganesha-vfs rpcbind'
 DISKS='gdisk smartmontools xfsprogs'
+STUDY='ffmpeg pandoc librsvg2-bin weasyprint fonts-liberation fonts-dejavu-core'
 
 # Keep an existing OpenZFS installation: the zfs-fuse package would replace it.
 install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
@@ -169,8 +171,9 @@ storages) run; storages ;;
 up) run; up "${2:-}" ;;
 images) run; install_missing mmdebstrap ;;
 clients) run; clients ;;
+study) run; storages; install_missing $STUDY ;;
 web) web ;;
 browser) web; install_missing chromium virt-viewer xvfb ;;
 lint) lint ;;
-*) die "unknown command '$1': use lab, run, storages, up, images, clients, web, browser or lint" ;;
+*) die "unknown command '$1': use lab, run, storages, up, images, clients, study, web, browser or lint" ;;
 esac

@@ -1,4 +1,4 @@
-// Command sauh-guest is the init of the laboratory's probe guests. It does
+// Command sauh-guest is the init of the laboratory's probe guests, or a service in a cloud image. It does
 // nothing outside of a virtual machine; see internal/lab/guest.
 package main
 
@@ -17,6 +17,10 @@ func main() {
 			os.Exit(1)
 		}
 		return
+	}
+	if len(os.Args) == 3 && os.Args[1] == guest.ServiceCommand {
+		fmt.Fprintln(os.Stderr, "sauh-guest:", guest.RunService(context.Background(), os.Args[2]))
+		os.Exit(1)
 	}
 	if os.Getpid() != 1 {
 		fmt.Fprintln(os.Stderr, "sauh-guest only runs as the init process of a probe guest: run `sauh lab image build` to build an image that contains it")

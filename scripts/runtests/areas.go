@@ -29,6 +29,7 @@ func labAreas() []labArea {
 		{"upgrade", "", lab("upgrade")},
 		{"size", "", lab("size", "witness")},
 		{"up", "", lab("up")},
+		{"study", "", lab("study")},
 		{"web", "", lab("web")},
 		{"kernel", "", []string{"vm/*"}},
 		{"clients", "clients", []string{"*/*"}},

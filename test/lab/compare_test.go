@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"sauh.dev/sauh/internal/lab/report"
+	"sauh.dev/sauh/internal/study/journal"
 )
 
 // What Ceph needs of the comparison has tests of its own.
@@ -27,7 +27,7 @@ func TestStoragesAreComparedInARoomOfTheirOwn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var c report.Comparison
+	var c journal.Comparison
 	if err := json.Unmarshal(text, &c); err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}

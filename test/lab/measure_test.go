@@ -15,7 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/lab/report"
+	"sauh.dev/sauh/internal/study/journal"
 )
 
 var (
@@ -50,7 +50,7 @@ type row struct {
 type measurement struct {
 	rows    []row
 	timings map[string]*Timing
-	run     report.Run
+	run     journal.Run
 	seed    uint64
 	rand    *rand.Rand // of what each run does at random
 
@@ -68,7 +68,7 @@ func TestMeasureHighAvailability(t *testing.T) {
 	}
 	m.rand = rand.New(rand.NewPCG(m.seed, 0))
 	m.rows = choose(t, m.allRows(), *measureOnly)
-	m.run = report.Run{Begin: time.Now(), Host: report.DescribeHost(model.Version{})}
+	m.run = journal.Run{Begin: time.Now(), Host: journal.DescribeHost(model.Version{})}
 	t.Cleanup(m.leave)
 	for _, rw := range m.rows {
 		m.make(t, rw)
@@ -118,7 +118,7 @@ func (m *measurement) make(t *testing.T, rw row) {
 			continue
 		}
 		kept := m.keepLogs(name)
-		tm.Failures = append(tm.Failures, report.Failure{
+		tm.Failures = append(tm.Failures, journal.Failure{
 			At: time.Since(m.run.Begin), Step: fmt.Sprintf("%s, run %d", rw.name, i+1),
 			Reason: fmt.Sprintf("the output of %s says why; the nodes' logs are in %s", name, kept),
 		})
@@ -218,7 +218,7 @@ func (m *measurement) keepLogs(name string) string {
 
 // report writes summary.json and prints the table.
 func (m *measurement) report() error {
-	m.run.Length, m.run.Host.LoadEnd = time.Since(m.run.Begin), report.LoadAverage()
+	m.run.Length, m.run.Host.LoadEnd = time.Since(m.run.Begin), journal.LoadAverage()
 	var table []*Timing
 	for _, rw := range m.rows {
 		tm := m.timings[rw.name]
@@ -226,7 +226,7 @@ func (m *measurement) report() error {
 		m.run.Parameters = append(m.run.Parameters, tm.Parameter())
 		m.run.Failures = append(m.run.Failures, tm.Failures...)
 	}
-	text, err := report.Summary(&m.run)
+	text, err := journal.Summary(&m.run)
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,7 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"sauh.dev/sauh/internal/lab/report"
+	"sauh.dev/sauh/internal/study/journal"
 )
 
 // Timing is one row of a table of measurements: a time that was taken in several runs.
@@ -27,7 +27,7 @@ type Timing struct {
 	Values []time.Duration
 	Runs   int
 	// Failures are runs that met a condition not, or came to no value.
-	Failures []report.Failure
+	Failures []journal.Failure
 }
 
 // Median is the middle of the values, of an even number the mean of the two in the middle; false without any.
@@ -75,9 +75,9 @@ func (t *Timing) Target() string {
 }
 
 // Parameter is the row in the form of summary.json.
-func (t *Timing) Parameter() report.Parameter {
-	p := report.Parameter{Name: t.Name, Target: t.Target(), Unit: "s", What: t.What, Pass: t.Pass()}
-	median := report.Check{Name: fmt.Sprintf("median of %d runs", len(t.Values)), Unit: "s", Target: t.Target(), Pass: p.Pass, Values: []float64{}}
+func (t *Timing) Parameter() journal.Parameter {
+	p := journal.Parameter{Name: t.Name, Target: t.Target(), Unit: "s", What: t.What, Pass: t.Pass()}
+	median := journal.Check{Name: fmt.Sprintf("median of %d runs", len(t.Values)), Unit: "s", Target: t.Target(), Pass: p.Pass, Values: []float64{}}
 	for _, v := range t.Values {
 		median.Values = append(median.Values, *rounded(v))
 	}
@@ -86,7 +86,7 @@ func (t *Timing) Parameter() report.Parameter {
 		median.Note = fmt.Sprintf("longest %.2f s", slices.Max(t.Values).Seconds())
 	}
 	p.Measured = median.Measured
-	p.Checks = []report.Check{median, {
+	p.Checks = []journal.Check{median, {
 		Name: "runs that failed", Target: "0", Unit: "", Measured: number(len(t.Failures)), Pass: len(t.Failures) == 0 && len(t.Values) >= t.Runs,
 	}}
 	return p

@@ -7,7 +7,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/lab/report"
+	"sauh.dev/sauh/internal/study/journal"
 )
 
 func secs(v ...float64) (out []time.Duration) {
@@ -28,7 +28,7 @@ func TestATimingPassesOnlyIfEveryRunWasMadeAndTheMedianIsWithinTheLimit(t *testi
 		"above it":                     {Timing{Limit: 4 * time.Second, Runs: 3, Values: secs(1, 9, 4.01)}, false},
 		"no limit":                     {Timing{Runs: 1, Values: secs(100)}, true},
 		"a run without a value":        {Timing{Limit: 4 * time.Second, Runs: 3, Values: secs(1, 2)}, false},
-		"a run that failed":            {Timing{Limit: 4 * time.Second, Runs: 1, Values: secs(1), Failures: []report.Failure{{Step: "x"}}}, false},
+		"a run that failed":            {Timing{Limit: 4 * time.Second, Runs: 1, Values: secs(1), Failures: []journal.Failure{{Step: "x"}}}, false},
 		"nothing measured":             {Timing{Limit: 4 * time.Second}, false},
 		"two seconds above the base":   {Timing{Limit: 2 * time.Second, Extra: true, Base: base, Runs: 1, Values: secs(5)}, true},
 		"more above the base":          {Timing{Limit: 2 * time.Second, Extra: true, Base: base, Runs: 1, Values: secs(5.01)}, false},
@@ -48,7 +48,7 @@ func TestTimingsArePrintedAsATable(t *testing.T) {
 	plain := &Timing{Name: "plain", What: "power cut", Limit: 4 * time.Second, Conditions: "ledger whole", Runs: 2, Values: secs(3, 3.5)}
 	leader := &Timing{
 		Name: "leader", What: "the leader's", Limit: 2 * time.Second, Extra: true, Base: plain, Runs: 2, Values: secs(6),
-		Failures: []report.Failure{{Step: "leader, run 2", Reason: "see logs"}},
+		Failures: []journal.Failure{{Step: "leader, run 2", Reason: "see logs"}},
 	}
 	var b strings.Builder
 	if err := PrintTimings(&b, []*Timing{plain, leader}); err != nil {

@@ -202,13 +202,13 @@ func (a *Target) ended(id model.VMID, owner bool, _ string) {
 	}
 }
 
-// catchingUp is how long a guest that has arrived goes before others: what it was asked meanwhile waits, and its code is translated, or its memory
+// CatchUp is how long a guest that has arrived goes before others: what it was asked meanwhile waits, and its code is translated, or its memory
 // mapped, anew.
-const catchingUp = time.Second
+const CatchUp = time.Second
 
 func (a *Target) catchUp(p *qemuvm.VM) {
 	select {
-	case <-time.After(catchingUp):
+	case <-time.After(CatchUp):
 	case <-p.Done():
 	case <-a.Ctx.Done(): // the agent ends: it does not last longer because of this
 	}

@@ -10,8 +10,9 @@ import (
 
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
-	"sauh.dev/sauh/internal/lab/demo"
-	"sauh.dev/sauh/internal/lab/report"
+	"sauh.dev/sauh/internal/study"
+	"sauh.dev/sauh/internal/study/journal"
+	"sauh.dev/sauh/internal/study/preset"
 )
 
 // errBench means that a number is worse than its target.
@@ -22,7 +23,8 @@ func benchCommand(env *command.Env) *cobra.Command {
 }
 
 func benchMigration(env *command.Env) *cobra.Command {
-	o := demo.BenchOptions{Options: demo.Options{Version: env.Version, Name: "bench"}}
+	o := study.Options{Version: env.Version, Name: "bench"}
+	var insecure bool
 	cmd := &cobra.Command{
 		Use:   "migration",
 		Short: "Benchmark live migration against bare QMP",
@@ -34,17 +36,14 @@ func benchMigration(env *command.Env) *cobra.Command {
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if o.GuestBinary == "" {
-			var err error
-			if o.GuestBinary, err = guestProgram(); err != nil {
-				return err
-			}
+		if err := findGuestBinary(&o); err != nil {
+			return err
 		}
-		o.Stdout = env.Stdout
+		o.Progress = env.Stdout
 		if out.Structured() {
-			o.Stdout = env.Stderr
+			o.Progress = env.Stderr
 		}
-		r, err := demo.Bench(cmd.Context(), o)
+		r, err := preset.BenchMigration(cmd.Context(), o, insecure)
 		if err != nil {
 			return err
 		}
@@ -57,31 +56,31 @@ func benchMigration(env *command.Env) *cobra.Command {
 		return nil
 	}
 	f := cmd.Flags()
-	f.IntVar(&o.Pairs, "runs", 7, "number of migrations per workload, each with Sauh and with bare QMP")
-	f.BoolVar(&o.Insecure, "insecure", false, "transfer guest memory unencrypted, with both Sauh and bare QMP")
-	f.StringSliceVar(&o.Only, "only", nil, "run only these benchmarks: "+strings.Join(demo.BenchNames(), ", "))
-	f.StringVar(&o.Out, "out", "out/bench", "output directory for probe records and node logs")
+	f.IntVar(&o.Runs, "runs", 7, "number of migrations per workload, each with Sauh and with bare QMP")
+	f.BoolVar(&insecure, "insecure", false, "transfer guest memory unencrypted, with both Sauh and bare QMP")
+	f.StringSliceVar(&o.Only, "only", nil, "run only these benchmarks: "+strings.Join(preset.BenchNames(), ", "))
+	f.StringVar(&o.Out, "out", "out/bench", "output directory for report.html, probe records and node logs")
 	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", o.Name, "lab name")
 	return cmd
 }
 
-func printBench(w io.Writer, r demo.BenchResult) {
-	rows := [][]string{{"WORKLOAD", "METRIC", "SAUH", "BARE QMP", "RATIO", "TARGET", "VERDICT"}}
+func printBench(w io.Writer, r preset.BenchResult) {
+	rows := [][]string{{"WORKLOAD", "METRIC", "SAUH", "BARE QMP", "RATIO", "EQUAL PRIORITY", "RATIO", "TARGET", "VERDICT"}}
 	for _, b := range r.Rows {
 		verdict := "FAIL"
 		if b.Pass {
 			verdict = "pass"
 		}
-		ratio := ""
+		baselines := make([]string, 4)
 		if b.Ratio != nil {
-			ratio = fmt.Sprintf("%.2f ×", *b.Ratio)
+			baselines = []string{
+				journal.Value(b.Hand, b.Unit), fmt.Sprintf("%.2f ×", *b.Ratio),
+				journal.Value(b.Tuned, b.Unit), fmt.Sprintf("%.2f ×", *b.TunedRatio),
+			}
 		}
-		hand := ""
-		if b.Hand != nil {
-			hand = report.Value(b.Hand, b.Unit)
-		}
-		rows = append(rows, []string{b.Workload, b.What, report.Value(b.Sauh, b.Unit), hand, ratio, b.Target, verdict})
+		row := append([]string{b.Workload, b.What, journal.Value(b.Sauh, b.Unit)}, baselines...)
+		rows = append(rows, append(row, b.Target, verdict))
 	}
 	fmt.Fprintln(w)
 	output.Table(w, rows...)
@@ -94,7 +93,7 @@ func printBench(w io.Writer, r demo.BenchResult) {
 var errStorages = errors.New("the benchmark did not complete on every storage; see the report for details")
 
 func benchStorage(env *command.Env) *cobra.Command {
-	o := demo.StoragesOptions{Options: demo.Options{Version: env.Version, Name: "bench"}}
+	o := study.Options{Version: env.Version, Name: "bench"}
 	cmd := &cobra.Command{
 		Use:   "storage",
 		Short: "Compare storage types under the same workload",
@@ -106,17 +105,14 @@ func benchStorage(env *command.Env) *cobra.Command {
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		if o.GuestBinary == "" {
-			var err error
-			if o.GuestBinary, err = guestProgram(); err != nil {
-				return err
-			}
+		if err := findGuestBinary(&o); err != nil {
+			return err
 		}
-		o.Stdout = env.Stdout
+		o.Progress = env.Stdout
 		if out.Structured() {
-			o.Stdout = env.Stderr
+			o.Progress = env.Stderr
 		}
-		r, err := demo.CompareStorages(cmd.Context(), o)
+		r, err := preset.BenchStorage(cmd.Context(), o)
 		if err != nil {
 			return err
 		}
@@ -129,23 +125,23 @@ func benchStorage(env *command.Env) *cobra.Command {
 		return nil
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&o.Only, "only", nil, "compare only these storages: "+strings.Join(demo.StorageNames(), ", "))
+	f.StringSliceVar(&o.Only, "only", nil, "compare only these storages: "+strings.Join(preset.StorageNames(), ", "))
 	f.StringVar(&o.Out, "out", "out/bench-storage", "output directory for report.html, summary.json and node logs")
 	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", o.Name, "lab name")
 	return cmd
 }
 
-func printStorages(w io.Writer, r *report.Comparison) {
+func printStorages(w io.Writer, r *journal.Comparison) {
 	head := []string{"METRIC", "UNIT"}
 	for _, s := range r.Storages {
 		head = append(head, strings.ToUpper(s.Name))
 	}
 	rows := [][]string{head}
-	for _, l := range r.Lines() {
-		row := []string{l.Measure.Name, l.Measure.Unit}
-		for _, c := range l.Cells {
-			row = append(row, c.Text)
+	for _, m := range journal.StorageMeasures() {
+		row := []string{m.Name, m.Unit}
+		for _, s := range r.Storages {
+			row = append(row, s.Cell(m.Key))
 		}
 		rows = append(rows, row)
 	}

@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -8,12 +9,13 @@ import (
 
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/lab/demo"
+	"sauh.dev/sauh/internal/study"
+	"sauh.dev/sauh/internal/study/preset"
 )
 
-// demoCommand is `sauh lab demo`: the whole story in one command. version goes into the report.
+// demoCommand is `sauh lab demo`: a preset of the study. version goes into the report.
 func demoCommand(version model.Version) *cobra.Command {
-	o := demo.Options{Version: version}
+	o := study.Options{Version: version}
 	cmd := &cobra.Command{
 		Use:   "demo",
 		Short: "Demonstrate and measure live migration and HA recovery",
@@ -26,15 +28,12 @@ interrupted and every step completed. Otherwise it is 1.`,
 		Example: "  sudo sauh lab demo\n  sudo sauh lab demo --keep --out /tmp/demo",
 		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if o.GuestBinary == "" {
-				var err error
-				if o.GuestBinary, err = guestProgram(); err != nil {
-					return err
-				}
+			if err := findGuestBinary(&o); err != nil {
+				return err
 			}
-			o.Stdout = cmd.OutOrStdout()
-			err := demo.Run(cmd.Context(), o)
-			if errors.Is(err, demo.ErrVerdict) {
+			o.Name, o.Progress = cmp.Or(o.Name, "demo"), cmd.OutOrStdout()
+			err := preset.Demo(cmd.Context(), o)
+			if errors.Is(err, preset.ErrVerdict) {
 				return fmt.Errorf("%w; see the table above and the report for details", err)
 			}
 			return err
@@ -43,16 +42,7 @@ interrupted and every step completed. Otherwise it is 1.`,
 	f := cmd.Flags()
 	f.StringVar(&o.Out, "out", "out/demo", "output directory for summary.json, report.html and probe records")
 	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
-	f.StringVar(&o.Name, "name", demo.DefaultName, "lab name")
+	f.StringVar(&o.Name, "name", "demo", "lab name")
 	f.BoolVar(&o.Keep, "keep", false, "keep the lab running and print how to inspect it")
-	cmd.AddCommand(demoLaunch())
 	return cmd
-}
-
-// demoLaunch is what the demonstration runs in a node to start a guest by hand.
-func demoLaunch() *cobra.Command {
-	return &cobra.Command{
-		Use: "launch", Hidden: true, Args: command.Args(),
-		RunE: func(cmd *cobra.Command, _ []string) error { return demo.Launch(cmd.Context(), cmd.InOrStdin()) },
-	}
 }

@@ -1,5 +1,5 @@
-// Package lab implements the commands for testing and measuring: `sauh lab`, `sauh sim` and `sauh bench`.
-// It is the only command package that imports the lab and the simulator. Start reading at [Commands].
+// Package lab implements the commands for testing and measuring: `sauh lab`, `sauh sim`, `sauh study` and
+// `sauh bench`. It is the only command package that imports the lab and the simulator. Start reading at [Commands].
 package lab
 
 import (
@@ -19,11 +19,11 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-// Commands returns the top-level commands for the lab, the simulator and the benchmarks.
+// Commands returns the top-level commands for the lab, the simulator, the study and the benchmarks.
 func Commands(env *command.Env) []*cobra.Command {
 	cmd := labCommand()
 	cmd.AddCommand(imageCommand(), probeCommand(), demoCommand(env.Version))
-	return []*cobra.Command{cmd, simCommand(env), benchCommand(env)}
+	return []*cobra.Command{cmd, simCommand(env), studyCommand(env), benchCommand(env)}
 }
 
 // labCommand is `sauh lab`: the machine room on one Linux box.

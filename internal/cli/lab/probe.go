@@ -21,7 +21,7 @@ import (
 // measured at a probe guest. Each writes JSON lines until it gets SIGTERM or SIGINT, then a summary.
 func probeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "probe", Short: "Run measurements against a probe guest"}
-	cmd.AddCommand(probeEcho(), probeStream(), probeDownload(), probeLedger(), probeVerify(), probeDirty(), probeDisk())
+	cmd.AddCommand(probeEcho(), probeStream(), probeVideo(), probeDownload(), probeLedger(), probeVerify(), probeDirty(), probeDisk())
 	return cmd
 }
 
@@ -77,6 +77,15 @@ func probeStream() *cobra.Command {
 	}
 	cmd.Flags().IntVar(&c.Rate, "rate", 256<<10, "rate in bytes per second")
 	return probeFlags(cmd, &c.Target, &out)
+}
+
+func probeVideo() *cobra.Command {
+	var target, out string
+	cmd := &cobra.Command{Use: "video", Short: "Stream an H.264 video from a guest and decode it with ffmpeg"}
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		return runProbe(cmd, out, func(w io.Writer) *probe.Video { return probe.NewVideo(target, w) })
+	}
+	return probeFlags(cmd, &target, &out)
 }
 
 func probeDownload() *cobra.Command {
@@ -156,14 +165,18 @@ func readHistory(h *probe.History, name string) error {
 func probeDirty() *cobra.Command {
 	var target string
 	var rate, size int
+	var random bool
 	cmd := &cobra.Command{
 		Use: "dirty", Short: "Dirty a guest's memory continuously", Args: command.Args(),
-		RunE: func(cmd *cobra.Command, _ []string) error { return probe.Dirty(cmd.Context(), target, rate, size) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return probe.Dirty(cmd.Context(), target, rate, size, random)
+		},
 	}
 	f := cmd.Flags()
 	f.StringVar(&target, "target", "", "guest address, with an optional port")
 	f.IntVar(&rate, "rate", 0, "dirty rate in MiB/s; 0 stops the load")
 	f.IntVar(&size, "mib", 64, "amount of memory to dirty in MiB")
+	f.BoolVar(&random, "random", false, "fill that memory with incompressible data")
 	_ = cmd.MarkFlagRequired("target") // the flag exists
 	return cmd
 }

@@ -82,7 +82,7 @@ func runServices(ctx context.Context, c Config, boot ledger.BootID, booted time.
 	}
 	service := NewLedgerService(region, LedgerSize, boot, buffers[:readBuffer])
 	g := New(c, boot, booted, service, freeMiB()*3/4, kernelFaults())
-	g.measureDisk = measureOwnDisk
+	g.measureDisk = func(ctx context.Context) (DiskSpeed, error) { return measureDevice(ctx, disk) }
 	listeners, err := Listen(ctx, "")
 	if err != nil {
 		return err

@@ -2,7 +2,9 @@ package guest
 
 import (
 	"context"
+	"encoding/binary"
 	"fmt"
+	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -47,6 +49,16 @@ func (d *Dirtier) Set(rate, size int) error {
 	default: // the token of an earlier Set is still there
 	}
 	return err
+}
+
+// Randomize fills the area with data that a migration cannot compress. Otherwise its pages are almost all zeros.
+func (d *Dirtier) Randomize() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	var source rand.PCG
+	for rest := d.mem; len(rest) > 0; rest = rest[8:] {
+		binary.LittleEndian.PutUint64(rest, source.Uint64())
+	}
 }
 
 func (d *Dirtier) resize(size int) (err error) {

@@ -40,9 +40,9 @@ type flushable interface {
 	Sync() error
 }
 
-// measureOwnDisk measures the disk that the guest runs from.
-func measureOwnDisk(ctx context.Context) (DiskSpeed, error) {
-	f, err := os.OpenFile(disk, os.O_RDWR|unix.O_DIRECT, 0)
+// measureDevice measures the disk that holds the ledger.
+func measureDevice(ctx context.Context, device string) (DiskSpeed, error) {
+	f, err := os.OpenFile(device, os.O_RDWR|unix.O_DIRECT, 0)
 	if err != nil {
 		return DiskSpeed{}, fmt.Errorf("open disk: %w", err)
 	}

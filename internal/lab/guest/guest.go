@@ -30,8 +30,9 @@ const (
 // The guest's ports.
 const (
 	EchoPort   = 7    // UDP: every datagram comes back
-	HTTPPort   = 80   // /stream, /file, /hash, /dirty, /disk, /cd, /stats, and the faults /agent, /panic, /hang
+	HTTPPort   = 80   // /stream, /video, /file, /hash, /dirty, /disk, /cd, /stats, and the faults /agent, /panic, /hang
 	LedgerPort = 7000 // TCP: see the ledger's protocol in DESIGN.md
+	VideoPort  = 7001 // UDP: the source port of the video
 )
 
 // ReadyPrefix begins the line on the serial port that ends a boot; host name and address follow.

@@ -38,6 +38,8 @@ type Stats struct {
 func (g *Guest) Handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /stream", g.stream)
+	mux.HandleFunc("PUT /video", g.putVideo)
+	mux.HandleFunc("GET /video", g.video)
 	mux.HandleFunc("GET /file/{mib}", g.file)
 	mux.HandleFunc("GET /hash/{mib}", g.hash)
 	mux.HandleFunc("GET /dirty", g.setDirty)
@@ -165,6 +167,9 @@ func (g *Guest) setDirty(w http.ResponseWriter, r *http.Request) {
 	if err := g.dirty.Set(rate, size); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
+	}
+	if r.URL.Query().Get("random") == "true" {
+		g.dirty.Randomize()
 	}
 	g.stats(w, r)
 }

@@ -22,7 +22,10 @@ type Guest struct {
 	dirty    *Dirtier
 	maxDirty int // MiB
 	faults   Faults
-	silent   atomic.Bool // the guest agent
+	silent   atomic.Bool              // the guest agent
+	clip     atomic.Pointer[[][]byte] // the frames of the video
+	// videoPort is 0, any port, unless the guest listens on its standard ports.
+	videoPort int
 	// measureDisk is nil where the disk is not the guest's own.
 	measureDisk func(context.Context) (DiskSpeed, error)
 }
@@ -36,11 +39,13 @@ func New(c Config, boot ledger.BootID, booted time.Time, l *LedgerService, maxDi
 type Listeners struct {
 	HTTP   net.Listener
 	Ledger net.Listener
+	// VideoPort is the source port of the video; 0 is any.
+	VideoPort int
 }
 
 // Listen opens the guest's ports on host, "" for all addresses.
 func Listen(ctx context.Context, host string) (Listeners, error) {
-	var l Listeners
+	l := Listeners{VideoPort: VideoPort}
 	var lc net.ListenConfig
 	var err error
 	if l.HTTP, err = lc.Listen(ctx, "tcp4", fmt.Sprintf("%s:%d", host, HTTPPort)); err != nil {
@@ -57,6 +62,7 @@ func Listen(ctx context.Context, host string) (Listeners, error) {
 func (g *Guest) Serve(ctx context.Context, l Listeners) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	g.videoPort = l.VideoPort
 	var wg sync.WaitGroup
 	run := func(name string, f func() error) {
 		wg.Go(func() {

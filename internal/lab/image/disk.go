@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"time"
 
@@ -41,15 +42,32 @@ func writeDisk(ctx context.Context, dir, disk string, vmlinuz, initrd []byte) er
 	if err := writeTable(disk, code); err != nil {
 		return err
 	}
-	at := fmt.Sprintf("%s@@%d", disk, guest.BootOffset)
-	if _, err := run(ctx, dir, "mformat", "-i", at, "-T", strconv.Itoa(guest.BootSize/sector), "-h", "64", "-s", "32",
-		"-c", "64", "-H", strconv.Itoa(guest.BootOffset/sector), "-N", "5a554853", "::"); err != nil {
-		return fmt.Errorf("format boot partition: %w", err)
+	if err := formatPartition(ctx, dir, disk); err != nil {
+		return err
 	}
 	if _, err := run(ctx, dir, "syslinux", "--install", "--offset", strconv.Itoa(guest.BootOffset), disk); err != nil {
 		return fmt.Errorf("install loader: %w", err)
 	}
-	files := []file{{"syslinux.cfg", []byte(loaderConfig)}, {"vmlinuz", vmlinuz}, {"initrd", initrd}}
+	return copyFiles(ctx, dir, disk, []file{{"syslinux.cfg", []byte(loaderConfig)}, {"vmlinuz", vmlinuz}, {"initrd", initrd}})
+}
+
+// formatPartition creates the FAT file system of the first partition. options are mformat's.
+func formatPartition(ctx context.Context, dir, disk string, options ...string) error {
+	args := []string{
+		"-i", partition(disk), "-T", strconv.Itoa(guest.BootSize / sector), "-h", "64", "-s", "32",
+		"-c", "64", "-H", strconv.Itoa(guest.BootOffset / sector), "-N", "5a554853",
+	}
+	if _, err := run(ctx, dir, "mformat", slices.Concat(args, options, []string{"::"})...); err != nil {
+		return fmt.Errorf("format boot partition: %w", err)
+	}
+	return nil
+}
+
+// partition is the first partition of a disk in the notation of mtools.
+func partition(disk string) string { return fmt.Sprintf("%s@@%d", disk, guest.BootOffset) }
+
+// copyFiles writes files into the first partition, by way of dir.
+func copyFiles(ctx context.Context, dir, disk string, files []file) error {
 	for _, f := range files {
 		path := filepath.Join(dir, f.name)
 		if err := os.WriteFile(path, f.data, 0o644); err != nil {
@@ -58,7 +76,7 @@ func writeDisk(ctx context.Context, dir, disk string, vmlinuz, initrd []byte) er
 		if err := os.Chtimes(path, time.Time{}, time.Unix(1<<30, 0)); err != nil {
 			return fmt.Errorf("set timestamp of %s: %w", f.name, err)
 		}
-		if _, err := run(ctx, dir, "mcopy", "-m", "-i", at, path, "::"+f.name); err != nil {
+		if _, err := run(ctx, dir, "mcopy", "-m", "-i", partition(disk), path, "::"+f.name); err != nil {
 			return fmt.Errorf("copy %s into boot partition: %w", f.name, err)
 		}
 	}

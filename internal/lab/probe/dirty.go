@@ -10,11 +10,11 @@ import (
 )
 
 // Dirty has the guest at target write to size MiB of its memory, over and over, rate MiB a second in all; rate 0 ends that.
-// It returns when the guest has agreed.
-func Dirty(ctx context.Context, target string, rate, size int) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+// With random, the memory holds incompressible data. It returns when the guest has agreed.
+func Dirty(ctx context.Context, target string, rate, size int, random bool) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	body, err := get(ctx, address(target, guest.HTTPPort), fmt.Sprintf("/dirty?mib_per_s=%d&mib=%d", rate, size))
+	body, err := get(ctx, address(target, guest.HTTPPort), fmt.Sprintf("/dirty?mib_per_s=%d&mib=%d&random=%t", rate, size, random))
 	if err != nil {
 		return fmt.Errorf("set the memory dirty rate of %s: %w", target, err)
 	}

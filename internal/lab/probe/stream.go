@@ -84,7 +84,11 @@ func silent(cancel context.CancelCauseFunc) (alive func(), stop func() bool) {
 
 // get asks for a path of the guest on a connection of its own.
 func get(ctx context.Context, target, path string) (io.ReadCloser, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+target+path, nil)
+	return request(ctx, http.MethodGet, target, path, nil)
+}
+
+func request(ctx context.Context, method, target, path string, body io.Reader) (io.ReadCloser, error) {
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+target+path, body)
 	if err != nil {
 		return nil, fmt.Errorf("request %s: %w", path, err)
 	}

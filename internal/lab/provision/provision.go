@@ -1,5 +1,5 @@
-// Package provision holds the setup steps that the quickstart, the demo and the lab tests share: fence devices, the
-// readiness check of a cluster, and the ZFS and NFS servers inside a node.
+// Package provision holds the setup steps that the quickstart, the study and the lab tests share: fence devices, the
+// readiness check of a cluster, and the storage back ends.
 //
 // It does not wait or retry: each caller has its own timeouts and progress output.
 package provision

@@ -1,7 +1,7 @@
 package provision
 
-// The servers that these scripts start last until their node loses power. The quickstart has boot scripts instead,
-// because its lab must survive reboots and repeated runs.
+// The servers that these scripts start last until their node loses power. The lab tests use them to control
+// when a server returns; a Backend has boot scripts instead.
 
 // ZFSScript is a shell script that starts zfs-fuse in a node and provides the pool "tank" in a file of 2 GiB. It
 // imports the pool if the file exists, as after a power loss, and creates it otherwise.

@@ -15,11 +15,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
 const (
-	// nodeNAS is where nodes see the lab's shared directory.
-	nodeNAS = "/srv/nas"
 	// A probe guest's ID is also the last part of its address; the lab's own is .254.
 	firstGuestID, lastGuestID model.VMID = 100, 253
 	// replicationSchedule bounds what a failover on ZFS loses.
@@ -28,7 +27,7 @@ const (
 
 func guestAddress(id model.VMID) string { return "10.10.1." + id.String() }
 
-func (s *setup) guestName() string { return "probe-" + s.backend.name }
+func (s *setup) guestName() string { return "probe-" + s.backend.Name }
 
 // addGuest returns when the back end's probe guest runs under HA, can fail over and answers.
 func (s *setup) addGuest(ctx context.Context) error {
@@ -36,7 +35,7 @@ func (s *setup) addGuest(ctx context.Context) error {
 	if err := s.ensure(ctx, "create the guest", firstNode(), s.createGuest); err != nil {
 		return err
 	}
-	if s.backend.replicated {
+	if s.backend.Replicated {
 		if err := s.ensure(ctx, "replicate the guest", firstNode(), s.replicateGuest); err != nil {
 			return err
 		}
@@ -76,7 +75,7 @@ func (s *setup) createGuest(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	recorded := s.state.Guests[s.backend.name]
+	recorded := s.state.Guests[s.backend.Name]
 	if slices.ContainsFunc(guests, func(g model.Guest) bool { return g.VMID == recorded && g.Status == "unknown" }) {
 		return fmt.Errorf("the status of guest %d is unknown", recorded)
 	}
@@ -86,7 +85,7 @@ func (s *setup) createGuest(ctx context.Context, c *client.Client) error {
 	}
 	source := s.guestName() + ".raw"
 	if !exists {
-		s.state.Guests[s.backend.name] = id
+		s.state.Guests[s.backend.Name] = id
 		if err := s.saveState(); err != nil {
 			return permanentError{err}
 		}
@@ -114,7 +113,7 @@ func (s *setup) importGuest(ctx context.Context, c *client.Client, id model.VMID
 	if err := errors.Join(os.RemoveAll(file), image.Copy(file, s.image), image.Personalize(file, config)); err != nil {
 		return permanentError{err}
 	}
-	disk := fmt.Sprintf("%s:0,format=%s,import-from=%s/%s", s.backend.storage, s.backend.format, nodeNAS, source)
+	disk := fmt.Sprintf("%s:0,format=%s,import-from=%s/%s", s.backend.Storage, s.backend.Format, provision.NAS, source)
 	task, err := c.CreateGuest(ctx, firstNode(), api.CreateGuestRequest{VMID: id, Start: true, Params: map[string]string{
 		"name": s.guestName(), "memory": "256", "virtio0": disk, "net0": "virtio,bridge=vmbr0",
 		"serial0": "socket", "vga": "serial0",

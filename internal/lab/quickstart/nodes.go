@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"strings"
 	"sync"
+
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
 // spareDisks is enough for a ZFS mirror and a Ceph OSD on each node.
@@ -21,12 +23,12 @@ func (s *setup) prepareNodes(ctx context.Context) error {
 		return err
 	}
 	s.reportMissingDisks()
-	script := mountsScript
+	script := provision.MountsScript
 	if _, err := exec.LookPath("zfs-fuse"); err == nil {
 		s.progress("starting ZFS")
-		script += zfsScript
+		script += provision.StartZFSScript
 	}
-	if err := s.setBootScripts(ctx, script); err != nil {
+	if err := provision.SetBootScripts(ctx, s.lab, script); err != nil {
 		s.progress("  pools on the spare disks may not be available: %v", err)
 	}
 	err := eachNode(func(node string) error { return s.setRootPassword(ctx, node) })
@@ -34,10 +36,6 @@ func (s *setup) prepareNodes(ctx context.Context) error {
 		s.progress("  root@pam cannot log in with the lab's password: %v", err)
 	}
 	return ctx.Err()
-}
-
-func (s *setup) setBootScripts(ctx context.Context, script string) error {
-	return eachNode(func(node string) error { return s.lab.SetBootScript(ctx, node, script) })
 }
 
 func (s *setup) reportMissingDisks() {

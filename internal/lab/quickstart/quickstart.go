@@ -1,7 +1,7 @@
 // Package quickstart turns a lab into a cluster that is ready to use: three nodes, a storage, tested fence devices, a
 // login, the API on the host's loopback and a running HA guest. It is `sauh lab quickstart` and `make up`.
 //
-// It measures nothing (that is lab/demo) and configures the nodes only through their public API.
+// It measures nothing (that is study) and configures the nodes only through their public API.
 //
 // Invariant: every step looks at what exists and adds what is missing, so a run can be interrupted anywhere and
 // repeated, and no step deletes a guest or a disk. Start reading with [Run].
@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
 // Options say what to set up.
@@ -57,7 +58,7 @@ type setup struct {
 	lab     *lab.Room
 	nodes   []lab.NodeStatus
 	state   state
-	backend backend
+	backend provision.Backend
 	image   string // of the probe guest, in the cache
 
 	guest         model.Guest

@@ -25,7 +25,7 @@ func (s *setup) printSummary() {
 	if s.rootLogin {
 		s.progress("  root     root@pam, password %s (for node shells, Ceph OSDs and fence devices)", s.state.Password)
 	}
-	s.progress("  storage  %s: %s", s.backend.storage, s.backend.about)
+	s.progress("  storage  %s: %s", s.backend.Storage, s.backend.About)
 	s.progress("  guest    %d (%s) runs on %s under HA, at %s inside the lab", id, s.guest.Name, home, guestAddress(id))
 	migrate := s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target)
 	for _, j := range s.jobs {

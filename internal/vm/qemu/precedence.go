@@ -20,6 +20,9 @@ const (
 	Last
 )
 
+// FirstNice is the nice value of the precedence First: behind the agent, which renews the lease of all guests.
+const FirstNice = -15
+
 // usualWeight is the mark of a cgroup that says what its weight was before a precedence changed it. An agent that ends meanwhile leaves it
 // to the next one.
 const usualWeight = "sauh.weight"
@@ -29,7 +32,7 @@ func (p *Process) SetPrecedence(to Precedence) error {
 	weight, nice := 0, 0
 	switch to {
 	case First:
-		weight, nice = 10000, -15 // behind the agent, which renews the lease of all guests
+		weight, nice = 10000, FirstNice
 	case Last:
 		weight, nice = 1, 19
 	case Usual:

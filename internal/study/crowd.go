@@ -1,0 +1,112 @@
+package study
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/study/result"
+	"sauh.dev/sauh/internal/study/testbed"
+)
+
+const (
+	// firstCrowdSlot is beyond the guests that other experiments use.
+	firstCrowdSlot = 10
+	ksmMemoryMiB   = 256
+	drainMemoryMiB = 128
+	// drainParallel is the default of `sauh node drain`.
+	drainParallel = 3
+)
+
+// withCrowd calls f while the experiment's identical guests run alone in the lab, on one node.
+func (r *runner) withCrowd(ctx context.Context, memoryMiB int, f func(node string, all []*testbed.Guest) error) error {
+	if err := r.bed.RemoveGuests(ctx); err != nil {
+		return err
+	}
+	var all []*testbed.Guest
+	for i := range r.experiment.Guests {
+		spec := testbed.GuestSpec{Slot: firstCrowdSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, Calm: true}
+		g, err := r.bed.StartGuest(ctx, spec)
+		if err != nil {
+			return err
+		}
+		all = append(all, g)
+	}
+	node, err := r.bed.Where(ctx, all[0])
+	for _, g := range all {
+		if err == nil {
+			err = cmp.Or(r.bed.AwaitResponse(ctx, g), r.bed.Bring(ctx, g, node))
+		}
+	}
+	if err == nil {
+		err = f(node, all)
+	}
+	if err != nil {
+		return err
+	}
+	return r.bed.RemoveGuests(ctx)
+}
+
+// ksm measures the memory that KSM saves: among identical guests in the lab, or now on the user's cluster, which the
+// study will not drive into a memory shortage.
+func (r *runner) ksm(ctx context.Context) error {
+	return r.repeat(ctx, func(t *result.Trial) error {
+		record := func(guests, saved int64, err error) error {
+			t.Set(result.GuestsMiB, mib(guests))
+			t.Set(result.SavedMiB, mib(saved))
+			t.Set(result.SavedPct, 100*float64(saved)/float64(guests))
+			return err
+		}
+		if r.Cluster != nil {
+			return record(r.bed.CurrentMerging(ctx))
+		}
+		memory := ksmMemoryMiB
+		if r.Image != "" {
+			memory = r.MemoryMiB
+		}
+		return r.withCrowd(ctx, memory, func(node string, all []*testbed.Guest) error {
+			saved, err := r.bed.MergeMemory(ctx, node)
+			for _, g := range all {
+				err = cmp.Or(err, r.bed.AwaitResponse(ctx, g))
+			}
+			return record(int64(len(all)*memory)<<20, saved, err)
+		})
+	})
+}
+
+// drain migrates guests to a node one by one, and then drains that node: together, they should take no longer.
+func (r *runner) drain(ctx context.Context) error {
+	return r.repeat(ctx, func(t *result.Trial) error {
+		return r.withCrowd(ctx, drainMemoryMiB, func(from string, all []*testbed.Guest) error {
+			node := r.bed.Others(from)[0]
+			var single, gap time.Duration
+			for _, g := range all {
+				m, err := r.bed.Migrate(ctx, g, from, node, false)
+				if err != nil {
+					return err
+				}
+				single += m.Total()
+			}
+			begin := r.bed.Now()
+			took, err := r.bed.Task(ctx, node, func(c *client.Client) (string, error) {
+				return c.EmptyNode(ctx, node, api.EmptyOptions{Parallel: drainParallel})
+			})
+			if err = cmp.Or(err, testbed.Sleep(ctx, testbed.Settle)); err != nil {
+				return fmt.Errorf("drain %s: %w", node, err)
+			}
+			for _, g := range all {
+				if err := r.bed.AwaitResponse(ctx, g); err != nil {
+					return err
+				}
+				gap = max(gap, g.Gaps(begin, begin+took+testbed.Settle).Longest)
+			}
+			t.SetMS(result.TotalMS, took)
+			t.SetMS(result.SingleMS, single)
+			t.SetMS(result.DowntimeMS, gap)
+			return nil
+		})
+	})
+}

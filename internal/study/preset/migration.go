@@ -1,0 +1,183 @@
+package preset
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/study"
+	"sauh.dev/sauh/internal/study/journal"
+	"sauh.dev/sauh/internal/study/result"
+)
+
+const (
+	benchMemoryMiB = 512
+	longMoves      = 100
+	// warmMoves is the number of migrations after which the agents' memory must no longer grow, beyond the noise growth.
+	warmMoves = 20
+	growth    = 1.1
+	drained   = 10
+)
+
+// migrationBenchmarks lists the experiments in their order. The drain is last, because its node stays in maintenance.
+func migrationBenchmarks(runs int, insecure bool) []result.Spec {
+	all := []result.Spec{
+		{Name: "idle", Load: result.Idle},
+		{Name: "transfers", Load: result.Transfers},
+		{Name: "dirty-50", Load: result.Dirty, DirtyMiBPS: 50},
+		{Name: "dirty-200", Load: result.Dirty, DirtyMiBPS: 200},
+		{Name: "to-and-fro", Kind: result.Stress, Load: result.Writes, Runs: longMoves},
+		{Name: "drain", Kind: result.Drain, Guests: drained, Runs: 1},
+	}
+	for i := range all {
+		s := &all[i]
+		s.Name, s.Storage, s.Insecure = "migration-"+s.Name, sharedDirectory, insecure
+		if s.Kind == "" {
+			s.Kind, s.Baseline, s.Runs = result.Migration, true, runs
+		}
+	}
+	return all
+}
+
+func workloadOf(e *result.Experiment) string { return strings.TrimPrefix(e.Name, "migration-") }
+
+// BenchNames are the benchmarks that BenchMigration can select.
+func BenchNames() (names []string) {
+	for _, s := range migrationBenchmarks(0, false) {
+		names = append(names, workloadOf(&result.Experiment{Spec: s}))
+	}
+	return names
+}
+
+// BenchMigration compares live migration with bare QMP, o.Runs times for each workload that o.Only selects. What went
+// wrong is in the result's Failures; an error means that there is no result.
+func BenchMigration(ctx context.Context, o study.Options, insecure bool) (r BenchResult, err error) {
+	for _, name := range o.Only {
+		if !slices.Contains(BenchNames(), name) {
+			return r, model.Invalidf("only", "unknown measurement %q: use %s", name, strings.Join(BenchNames(), ", "))
+		}
+	}
+	if o.Runs < 1 {
+		return r, model.Invalidf("runs", "at least one run is required, got %d", o.Runs)
+	}
+	o.MemoryMiB, o.Preset = benchMemoryMiB, &study.Preset{Name: "bench migration"}
+	for i, s := range migrationBenchmarks(o.Runs, insecure) {
+		if len(o.Only) == 0 || slices.Contains(o.Only, BenchNames()[i]) {
+			o.Preset.Experiments = append(o.Preset.Experiments, s)
+		}
+	}
+	out, err := run(ctx, o)
+	if err != nil {
+		return r, err
+	}
+	return BenchResult{Host: out.Journal.Host, Rows: benchRows(out.Study), Failures: out.Journal.Failures}, nil
+}
+
+func benchRows(s *result.Study) (rows []BenchRow) {
+	for _, e := range s.Experiments {
+		median := func(metric string) time.Duration {
+			return time.Duration(e.Stats(metric).Median * float64(time.Millisecond))
+		}
+		switch {
+		case len(e.Trials) == 0:
+		case e.Kind == result.Migration:
+			rows = append(rows,
+				compareRuns(e, "longest gap", result.DowntimeMS, result.QMPDowntimeMS, result.TunedDowntimeMS),
+				compareRuns(e, "total time", result.TotalMS, result.QMPTotalMS, result.TunedTotalMS))
+		case e.Kind == result.Stress:
+			rows = append(rows, judgeToAndFro(e)...)
+		case e.Status() == result.Done:
+			rows = append(rows, judgeDrain(median(result.TotalMS), median(result.SingleMS), median(result.DowntimeMS))...)
+		}
+	}
+	return rows
+}
+
+// BenchResult is what was measured.
+type BenchResult struct {
+	Host     journal.Host      `json:"host"`
+	Rows     []BenchRow        `json:"rows"`
+	Failures []journal.Failure `json:"failures,omitempty"`
+}
+
+// Passed says that something was measured, everything met its target and nothing went wrong.
+func (r BenchResult) Passed() bool {
+	return len(r.Rows) > 0 && len(r.Failures) == 0 && !slices.ContainsFunc(r.Rows, func(r BenchRow) bool { return !r.Pass })
+}
+
+// BenchRow is one number beside its target.
+type BenchRow struct {
+	Workload string   `json:"workload"`
+	What     string   `json:"what"`
+	Unit     string   `json:"unit"`
+	Sauh     *float64 `json:"sauh,omitempty"` // the median of SauhRuns, if there are several
+	Hand     *float64 `json:"hand,omitempty"` // the same by bare QMP
+	Ratio    *float64 `json:"ratio,omitempty"`
+	Target   string   `json:"target"`
+	Pass     bool     `json:"pass"`
+	SauhRuns []int64  `json:"sauh_runs,omitempty"`
+	HandRuns []int64  `json:"hand_runs,omitempty"`
+	// Tuned is Hand with the CPU priority that Sauh gives to its guests. The target applies to TunedRatio.
+	Tuned      *float64 `json:"tuned,omitempty"`
+	TunedRatio *float64 `json:"tuned_ratio,omitempty"`
+	TunedRuns  []int64  `json:"tuned_runs,omitempty"`
+}
+
+// compareRuns compares the medians of a metric with those of bare QMP. A failed trial fails the row.
+func compareRuns(e *result.Experiment, what, metric, plain, tuned string) BenchRow {
+	r := BenchRow{Workload: workloadOf(e), What: what, Unit: "ms", Target: fmt.Sprintf("≤ %g × with equal priority", result.BaselineRatio)}
+	of := func(metric string) (median *float64, runs []int64) {
+		for _, v := range e.Values(metric) {
+			runs = append(runs, int64(v))
+		}
+		if runs != nil {
+			median = number(e.Stats(metric).Median)
+		}
+		return median, runs
+	}
+	r.Sauh, r.SauhRuns = of(metric)
+	r.Hand, r.HandRuns = of(plain)
+	r.Tuned, r.TunedRuns = of(tuned)
+	if r.Sauh != nil && r.Hand != nil && r.Tuned != nil {
+		r.Ratio, r.TunedRatio = number(*r.Sauh / *r.Hand), number(*r.Sauh / *r.Tuned)
+		r.Pass = e.Status() == result.Done && *r.TunedRatio <= result.BaselineRatio
+	}
+	return r
+}
+
+func judgeToAndFro(e *result.Experiment) []BenchRow {
+	const workload = "to-and-fro"
+	failed, checks := len(e.Errors()), result.Observed(result.Lost, e)
+	lost := checks.Sum + result.Observed(result.Wrong, e).Sum
+	var before, after float64
+	if memory := e.Values(result.AgentsMiB); len(memory) >= warmMoves {
+		before, after = memory[warmMoves-1], memory[len(memory)-1]
+	}
+	rows := []BenchRow{
+		{Workload: workload, What: "moves that failed", Sauh: number(float64(failed)), Target: "0", Pass: e.Status() == result.Done},
+		{Workload: workload, What: "acknowledged records missing or wrong", Sauh: number(lost), Target: "0", Pass: lost == 0 && checks.N > 0},
+		{
+			Workload: workload, What: "memory of all agents", Unit: "MiB", Sauh: number(math.Floor(after)),
+			Target: fmt.Sprintf("%.0f MiB after %d migrations, no growth", before, warmMoves), Pass: before > 0 && after <= growth*before,
+		},
+	}
+	if gaps := e.Stats(result.DowntimeMS); gaps.N > 0 {
+		rows = append(rows, BenchRow{
+			Workload: workload, What: "longest gap", Unit: "ms", Sauh: &gaps.Max, Target: "< 1000 ms", Pass: gaps.Max < result.DowntimeLimitMS,
+		})
+	}
+	return rows
+}
+
+// judgeDrain compares the time that a drain took with the sum of as many single moves.
+func judgeDrain(took, single, gap time.Duration) []BenchRow {
+	workload := fmt.Sprintf("drain of %d guests", drained)
+	return []BenchRow{
+		{Workload: workload, What: "total time", Unit: "ms", Sauh: ms(took), Target: fmt.Sprintf("≤ %d ms, the sum of the individual migrations", single.Milliseconds()), Pass: took <= single},
+		{Workload: workload, What: "longest gap", Unit: "ms", Sauh: ms(gap), Target: "< 1000 ms", Pass: gap < longestGap},
+	}
+}

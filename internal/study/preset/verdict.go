@@ -1,0 +1,271 @@
+package preset
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/study/journal"
+)
+
+// The targets: the users' criteria, which hold on any machine. Only they decide the verdict.
+const (
+	longestGap      = time.Second
+	longestRecovery = 2 * time.Minute
+	expectedFail    = 2 // failovers, one of each kind
+)
+
+// The references: what a fast, idle machine reaches. They depend on the emulator's speed, so they are only shown.
+const (
+	medianGap       = 250 * time.Millisecond
+	handRatio       = 1.5
+	startByLease    = 14 * time.Second
+	startByBMC      = 4 * time.Second // the target of the row power-off in docs/reference/performance.md
+	answerReference = 20 * time.Second
+	leaderExtra     = 2 * time.Second // when manager and store leader die with the node
+)
+
+// judge makes the verdicts from what was measured. Nothing measured is not met.
+func judge(r *journal.Run) []journal.Parameter {
+	return []journal.Parameter{
+		judgeStability(r.Polls), judgeMigration(r), judgeFailover(r.Failovers), judgeLedger(r.Ledger),
+	}
+}
+
+// parameter puts checks together; it is met if all are.
+func parameter(name, target, what, unit string, measured *float64, checks ...journal.Check) journal.Parameter {
+	failed := func(c journal.Check) bool { return !c.Pass }
+	return journal.Parameter{
+		Name: name, Target: target, What: what, Unit: unit, Measured: measured, Checks: checks, Pass: !slices.ContainsFunc(checks, failed),
+	}
+}
+
+// informational returns a check that is shown and cannot fail.
+func informational(name, unit, reference string) journal.Check {
+	return journal.Check{Name: name, Target: "none", Unit: unit, Pass: true, Informational: true, Reference: reference}
+}
+
+func judgeStability(polls []journal.Poll) journal.Parameter {
+	asked, quorate, inFault, quorateInFault := 0, 0, 0, 0
+	var slowest time.Duration
+	for _, p := range polls {
+		if !p.InFault {
+			slowest = max(slowest, p.Took)
+		}
+		switch {
+		case p.InFault && p.Quorate:
+			quorateInFault++
+			fallthrough
+		case p.InFault:
+			inFault++
+		case p.Quorate:
+			quorate++
+			fallthrough
+		default:
+			asked++
+		}
+	}
+	var measured *float64
+	if asked > 0 {
+		measured = number(100 * float64(quorate) / float64(asked))
+	}
+	note := fmt.Sprintf("%d of %d polls outside faults", quorate, asked)
+	if slowest > 0 {
+		note += fmt.Sprintf(", slowest response %d ms", slowest.Milliseconds())
+	}
+	if inFault > 0 {
+		note += fmt.Sprintf("; %d of %d during faults (informational)", quorateInFault, inFault)
+	}
+	return parameter("cluster stability", "quorate 100 %", "of the polls quorate", "%", measured, journal.Check{
+		Name: "quorate, polled each second on every living node", Target: "100 %", Unit: "%", Measured: measured,
+		Pass: asked > 0 && quorate == asked, Note: note,
+	})
+}
+
+func judgeMigration(r *journal.Run) journal.Parameter {
+	var paired []journal.Move
+	var sauh, hand []time.Duration
+	for _, p := range r.Migrations {
+		paired = append(paired, p.Sauh)
+		if p.Sauh.Made() {
+			sauh = append(sauh, p.Sauh.Gap)
+		}
+		if p.Hand.Made() {
+			hand = append(hand, p.Hand.Gap)
+		}
+	}
+	median, longest := checkMedian(sauh), checkLongest(slices.Concat(paired, r.SetupMigrations))
+	longest.Pass = longest.Pass && len(paired) >= moves
+	p := parameter("live migration", "every downtime < 1000 ms, no stream or download broken", "median gap", "ms",
+		median.Measured, median, longest, checkRatio(sauh, hand), checkTransfers(r.Transfers))
+	p.Decisive = &journal.Figure{What: "longest downtime", Measured: longest.Measured, Unit: "ms"}
+	return p
+}
+
+func checkMedian(gaps []time.Duration) journal.Check {
+	c := informational("median gap of the 10 ms echo", "ms", fmt.Sprintf("≤ %d ms", medianGap.Milliseconds()))
+	c.Note = fmt.Sprintf("%d migrations", len(gaps))
+	if len(gaps) > 0 {
+		c.Measured, c.WithinReference = ms(middle(gaps)), new(middle(gaps) <= medianGap)
+	}
+	return c
+}
+
+// checkLongest passes if every migration succeeded with a downtime below the target.
+func checkLongest(all []journal.Move) journal.Check {
+	c := journal.Check{Name: "longest gap", Target: fmt.Sprintf("< %d ms", longestGap.Milliseconds()), Unit: "ms"}
+	var gaps []time.Duration
+	for _, m := range all {
+		if m.Made() {
+			gaps = append(gaps, m.Gap)
+		}
+	}
+	failed := len(all) - len(gaps)
+	c.Note = fmt.Sprintf("%d migrations", len(gaps))
+	if failed > 0 {
+		c.Note += fmt.Sprintf(", and %d that failed", failed)
+	}
+	if len(gaps) > 0 {
+		c.Measured, c.Pass = ms(slices.Max(gaps)), failed == 0 && slices.Max(gaps) < longestGap
+	}
+	return c
+}
+
+func checkRatio(sauh, hand []time.Duration) journal.Check {
+	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", handRatio))
+	if len(sauh) == 0 || len(hand) == 0 || middle(hand) == 0 {
+		return c
+	}
+	ratio := float64(middle(sauh)) / float64(middle(hand))
+	c.Measured, c.WithinReference = number(ratio), new(ratio <= handRatio)
+	c.Note = fmt.Sprintf("by bare QMP: median %d ms of %d migrations", middle(hand).Milliseconds(), len(hand))
+	return c
+}
+
+// checkTransfers judges those of the guest that Sauh moved.
+func checkTransfers(all []journal.Transfer) journal.Check {
+	c := journal.Check{Name: "streams and downloads broken or with a wrong hash", Target: "0", Unit: ""}
+	streams, files, broken := 0, 0, 0
+	for _, t := range all {
+		if t.Guest != movingName {
+			continue
+		}
+		if t.Kind == "stream" {
+			streams++
+		} else {
+			files++
+		}
+		if !t.OK {
+			broken++
+		}
+	}
+	if streams > 0 && files > 0 {
+		c.Measured = number(float64(broken))
+	}
+	c.Pass = streams > 0 && files > 0 && broken == 0
+	c.Note = fmt.Sprintf("%d stream over a single connection, %d downloads", streams, files)
+	return c
+}
+
+func judgeFailover(all []journal.Failover) journal.Parameter {
+	var checks []journal.Check
+	var starts, answers []time.Duration
+	for _, kind := range []string{kindWorker, kindLeader} {
+		f := journal.Failover{Kind: kind}
+		if i := slices.IndexFunc(all, func(f journal.Failover) bool { return f.Kind == kind }); i >= 0 {
+			f = all[i]
+		}
+		checks = append(checks, checkStart(f), checkRecovery(f))
+		if d, ok := f.ToStart(); ok {
+			starts = append(starts, d)
+		}
+		if d, ok := f.ToAnswer(); ok {
+			answers = append(answers, d)
+		}
+	}
+	target := fmt.Sprintf("the guest answers < %g s after each power cut", longestRecovery.Seconds())
+	p := parameter("failover", target, "slowest start elsewhere", "s", maxSeconds(starts), checks...)
+	p.Decisive = &journal.Figure{What: "slowest recovery", Unit: "s"}
+	if len(answers) == expectedFail { // the slowest is unknown if a guest never answered
+		p.Decisive.Measured = maxSeconds(answers)
+	}
+	return p
+}
+
+func maxSeconds(all []time.Duration) *float64 {
+	if len(all) == 0 {
+		return nil
+	}
+	return number(slices.Max(all).Seconds())
+}
+
+// references of a failover, by what dies with the node and how it was fenced.
+func references(f journal.Failover) (start, answer time.Duration) {
+	start, answer = startByLease, answerReference
+	if f.FencedBy == journal.FencedByBMC {
+		start = startByBMC
+	}
+	if f.Kind == kindLeader {
+		return start + leaderExtra, answer + leaderExtra
+	}
+	return start, answer
+}
+
+func checkStart(f journal.Failover) journal.Check {
+	reference, _ := references(f)
+	c := informational(f.Kind+": power cut → QEMU started elsewhere", "s", fmt.Sprintf("≤ %g s", reference.Seconds()))
+	if d, ok := f.ToStart(); ok {
+		c.Measured, c.WithinReference, c.Note = number(d.Seconds()), new(d <= reference), "Sauh's part"
+	}
+	return c
+}
+
+func checkRecovery(f journal.Failover) journal.Check {
+	_, reference := references(f)
+	c := journal.Check{
+		Name: f.Kind + ": power cut → guest answers", Unit: "s",
+		Target: fmt.Sprintf("< %g s", longestRecovery.Seconds()), Reference: fmt.Sprintf("≤ %g s", reference.Seconds()),
+	}
+	if d, ok := f.ToAnswer(); ok {
+		c.Measured, c.Pass, c.WithinReference = number(d.Seconds()), d < longestRecovery, new(d <= reference)
+	}
+	return c
+}
+
+func judgeLedger(checks []journal.LedgerCheck) journal.Parameter {
+	acknowledged, lost, wrong := journal.Totals(checks)
+	c := journal.Check{Name: "acknowledged records that are missing or wrong", Target: "0", Unit: "records"}
+	unreadable, afterFaults := 0, 0
+	for _, l := range checks {
+		if l.Err != "" {
+			unreadable++
+		} else if l.Guest == failingName {
+			afterFaults++
+		}
+	}
+	c.Note = fmt.Sprintf("%d records acknowledged, %d comparisons", acknowledged, len(checks)-unreadable)
+	if unreadable > 0 {
+		c.Note += fmt.Sprintf(", and %d that could not be completed", unreadable)
+	}
+	if len(checks) > unreadable {
+		c.Measured = number(float64(lost + wrong))
+	}
+	c.Pass = acknowledged > 0 && lost+wrong == 0 && unreadable == 0 && afterFaults >= expectedFail
+	return parameter("data integrity", "0 acknowledged records missing or wrong", "missing or wrong", "records", c.Measured, c)
+}
+
+// middle is the median: of an even number the mean of the two in the middle.
+func middle(d []time.Duration) time.Duration {
+	s := slices.Sorted(slices.Values(d))
+	n := len(s)
+	return (s[(n-1)/2] + s[n/2]) / 2
+}
+
+// number rounds to thousandths: nothing here is known any better.
+func number(v float64) *float64 {
+	v = math.Round(v*1000) / 1000
+	return &v
+}
+
+func ms(d time.Duration) *float64 { return number(float64(d.Microseconds()) / 1000) }

@@ -1,0 +1,213 @@
+package study
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/study/journal"
+	"sauh.dev/sauh/internal/study/result"
+	"sauh.dev/sauh/internal/study/testbed"
+)
+
+// recovery makes the guest's node fail, and measures the time until the guest responds from another one.
+func (r *runner) recovery(ctx context.Context) error {
+	g, err := r.guest(ctx)
+	if err != nil {
+		return err
+	}
+	e := r.experiment
+	return r.repeat(ctx, func(t *result.Trial) error {
+		node, err := r.prepareFault(ctx, g)
+		if err != nil {
+			return err
+		}
+		watch := r.bed.Watch(g)
+		defer watch.Stop()
+		f, err := r.failover(ctx, g, e.Fault, node, t, nil)
+		return errors.Join(err, recordWriters(t, watch.Stop(), f.Cut))
+	})
+}
+
+// prepareFault returns the node that is to fail, at the moment at which it should.
+func (r *runner) prepareFault(ctx context.Context, g *testbed.Guest) (string, error) {
+	node, err := r.bed.PrepareFault(ctx, g, r.experiment.Leader)
+	if err != nil {
+		return "", err
+	}
+	// The fault falls anywhere between two lease renewals.
+	wait := time.Second + rand.N(time.Second)
+	if g.Storage().Replicated { // a sync has just ended: the trials spread evenly over the time until the next one
+		wait = testbed.SyncInterval * time.Duration(2*r.number()-1) / time.Duration(2*r.experiment.Runs)
+	}
+	return node, testbed.Sleep(ctx, wait)
+}
+
+// failover injects a fault, waits for the recovery, checks the ledger and repairs the fault. Of several failovers in
+// one trial, the slowest is recorded.
+func (r *runner) failover(
+	ctx context.Context, g *testbed.Guest, fault result.Fault, node string, t *result.Trial, during func(time.Duration) error,
+) (f journal.Failover, err error) {
+	t.Node = node
+	f, err = r.bed.Failover(ctx, g, fault, node, during)
+	if f.Cut > 0 {
+		defer r.recorder.Edit(func(run *journal.Run) { run.Failovers = append(run.Failovers, f) })
+	}
+	if err != nil {
+		return f, err
+	}
+	if took := (f.Answered - f.Cut).Seconds(); took > t.Values[result.RecoveryS] {
+		t.Target, t.FencedBy = f.To, string(f.FencedBy)
+		t.Set(result.RecoveryS, took)
+		t.Set(result.DetectionS, (f.Detected - f.Cut).Seconds())
+		t.Set(result.FencingS, (f.Fenced - f.Detected).Seconds())
+		t.Set(result.StartS, (f.Started - f.Fenced).Seconds())
+		t.Set(result.BootS, (f.Answered - f.Started).Seconds())
+	}
+	if err := r.checkLedger(ctx, g, t); err != nil {
+		return f, err
+	}
+	f.PowerOn = r.bed.Now()
+	if err = r.repair(ctx, g, t); err == nil {
+		f.Member = r.bed.Now()
+	}
+	return f, err
+}
+
+// repair undoes the fault. It fails if a node has seen the guest run twice.
+func (r *runner) repair(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
+	took, err := r.bed.Repair(ctx)
+	if err != nil {
+		return err
+	}
+	t.Set(result.RejoinS, took.Seconds())
+	st, err := r.bed.API(r.bed.Nodes()[0]).HAStatus(ctx)
+	for _, alarm := range st.Alarms {
+		if alarm.SID == g.ID.SID() {
+			return fmt.Errorf("the cluster raised an alarm: %s", alarm.Text)
+		}
+	}
+	return err
+}
+
+// recordWriters records the number of processes that could write to the disk, and fails if there were two.
+func recordWriters(t *result.Trial, series map[string][]testbed.Sample, zero time.Duration) error {
+	samples := series[result.WritersSeries]
+	for _, s := range samples {
+		t.Set(result.Writers, max(t.Values[result.Writers], s.Value))
+	}
+	t.SetSeries(result.WritersSeries, changes(samples, zero))
+	if n := t.Values[result.Writers]; n > 1 {
+		return fmt.Errorf("%.0f QEMU processes of the guest ran at the same time", n)
+	}
+	return nil
+}
+
+// changes keeps the first sample, each one that differs from its predecessor, and the last.
+func changes(samples []testbed.Sample, zero time.Duration) (points []result.Point) {
+	for i, s := range samples {
+		if i == 0 || i == len(samples)-1 || s.Value != samples[i-1].Value {
+			points = append(points, point(s.At-zero, s.Value))
+		}
+	}
+	return points
+}
+
+// outageThreshold separates an outage from the jitter of a busy machine.
+const outageThreshold = 100 * time.Millisecond
+
+// recordOutages records when the guest responded in a period, and for how long it did not.
+func recordOutages(t *result.Trial, echoes []journal.Echo, from, to, zero time.Duration) (outage time.Duration) {
+	replies := []time.Duration{from, to}
+	for _, e := range echoes {
+		if e.Trip >= 0 && e.At+e.Trip < to {
+			replies = append(replies, e.At+e.Trip)
+		}
+	}
+	slices.Sort(replies)
+	series := []result.Point{point(from-zero, 1)}
+	for i, at := range replies[1:] {
+		if gap := at - replies[i]; gap > outageThreshold {
+			outage += gap
+			series = append(series, point(replies[i]-zero, 0), point(at-zero, 1))
+		}
+	}
+	t.SetSeries(result.GuestSeries, append(series, point(to-zero, 1)))
+	t.Set(result.OutageS, outage.Seconds())
+	return outage
+}
+
+// scheduled is an event of the availability experiment; a migration if it has no fault.
+type scheduled struct {
+	at    time.Duration
+	fault result.Fault
+}
+
+// schedule has the events that this site can inject and that leave time for a recovery before the end.
+func (r *runner) schedule() []scheduled {
+	all := []scheduled{{5 * time.Second, ""}, {15 * time.Second, result.PowerCut}, {105 * time.Second, result.CablePull}, {195 * time.Second, result.Hang}}
+	return slices.DeleteFunc(all, func(s scheduled) bool {
+		spec := r.experiment.Spec
+		spec.Fault = cmp.Or(s.fault, spec.Fault)
+		return s.at+45*time.Second > time.Duration(spec.Seconds)*time.Second || r.site.Check(spec) != nil
+	})
+}
+
+// availability measures the share of a period in which the guest responds, under a schedule of faults. An event waits
+// for the one before it, and the period for the last one.
+func (r *runner) availability(ctx context.Context) error {
+	g, err := r.guest(ctx)
+	if err != nil {
+		return err
+	}
+	return r.repeat(ctx, func(t *result.Trial) error {
+		if _, err := r.bed.PrepareFault(ctx, g, false); err != nil {
+			return err
+		}
+		watch, begin := r.bed.Watch(g), r.bed.Now()
+		defer watch.Stop()
+		for _, s := range r.schedule() {
+			if err := r.play(ctx, g, s, begin, t); err != nil {
+				return err
+			}
+		}
+		if err := testbed.Sleep(ctx, begin+time.Duration(r.experiment.Seconds)*time.Second-r.bed.Now()); err != nil {
+			return err
+		}
+		end := r.bed.Now()
+		if err := r.bed.AwaitResponse(ctx, g); err != nil {
+			return err
+		}
+		outage := recordOutages(t, g.Echoes(begin, end), begin, end, begin)
+		t.Set(result.UptimePct, 100*(1-float64(outage)/float64(end-begin)))
+		return recordWriters(t, watch.Stop(), begin)
+	})
+}
+
+func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin time.Duration, t *result.Trial) error {
+	event := func(at time.Duration, what string) {
+		t.Events = append(t.Events, result.Event{At: result.Round((at - begin).Seconds()), What: what})
+	}
+	if s.fault == "" {
+		from, to, err := r.bed.Ends(ctx, g)
+		if err = cmp.Or(err, testbed.Sleep(ctx, begin+s.at-r.bed.Now())); err != nil {
+			return err
+		}
+		m, err := r.bed.Migrate(ctx, g, from, to, false)
+		if event(m.Begin, result.EventMigration); err == nil {
+			t.SetMS(result.DowntimeMS, m.Gap)
+		}
+		return err
+	}
+	node, err := r.bed.PrepareFault(ctx, g, false)
+	if err = cmp.Or(err, testbed.Sleep(ctx, begin+s.at-r.bed.Now())); err != nil {
+		return err
+	}
+	f, err := r.failover(ctx, g, s.fault, node, t, nil)
+	event(f.Cut, string(s.fault))
+	return err
+}

@@ -1,0 +1,211 @@
+package report
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/study/journal"
+	"sauh.dev/sauh/internal/study/result"
+)
+
+func (d *document) method() section {
+	s, env := d.study, d.study.Environment
+	sec := section{title: d.t("Method", "Metode")}
+	if s.Lab() {
+		sec.paragraph(d.t(
+			"Three nodes ran on one machine, each in its own Linux namespaces, with two NICs on two virtual switches, a "+
+				"watchdog and a simulated BMC. The nodes ran the production program with its default settings.",
+			"Tiga node berjalan pada satu mesin, masing-masing dalam namespace Linux tersendiri, dengan dua NIC pada dua "+
+				"switch virtual, sebuah watchdog, dan BMC simulasi. Setiap node menjalankan program produksi dengan pengaturan bawaan."))
+	} else {
+		sec.paragraph(d.t(
+			"The study used the cluster %s through its API, and changed neither its storages nor its fence devices (%s).",
+			"Studi ini menggunakan klaster %s melalui API, tanpa mengubah penyimpanan maupun perangkat fence-nya (%s).",
+			env.Cluster, cmp.Or(strings.Join(env.FenceMethods, ", "), d.t("none", "tidak ada"))))
+	}
+	guest := d.t("a minimal Linux probe guest", "guest probe Linux minimal")
+	if s.Settings.Image != "" {
+		guest = d.t("the cloud image %s, configured by cloud-init,", "image cloud %s yang dikonfigurasi oleh cloud-init,", s.Settings.Image)
+	}
+	sec.paragraph(d.t(
+		"The test guest was %s with one vCPU and %d MiB of memory. Probes on the machine %s measured it from outside, as a "+
+			"user would experience it. Tables give the median, the range in parentheses, and the number of trials n. "+
+			"Failed trials are listed in the appendix and are left out of the medians.",
+		"Guest uji adalah %s dengan satu vCPU dan memori %d MiB. Probe pada mesin %s mengukurnya dari luar, sebagaimana "+
+			"dialami pengguna. Tabel menyajikan median, rentang dalam tanda kurung, dan jumlah percobaan n. Percobaan yang "+
+			"gagal dicantumkan di lampiran dan tidak diikutkan dalam median.",
+		guest, s.Settings.MemoryMiB, env.Host.Name))
+	if len(env.Nodes) > 0 {
+		sec.figure("topology", d.t("Topology", "Topologi"), d.t(
+			"Every node is connected to both networks. Heartbeats and the configuration store use both at once, and live "+
+				"migration uses the cluster network.",
+			"Setiap node terhubung ke kedua jaringan. Heartbeat dan penyimpanan konfigurasi memakai keduanya sekaligus, "+
+				"sedangkan migrasi langsung memakai jaringan klaster."), d.topology())
+	}
+	sec.table(d.t("Machines and versions", "Mesin dan versi"), d.t("Machines and versions.", "Mesin dan versi."), d.machines())
+	sec.table(d.t("Storage configuration", "Konfigurasi penyimpanan"), d.t("Storage configuration.", "Konfigurasi penyimpanan."), d.storages())
+	rows := [][]string{{d.t("Term", "Istilah"), d.t("How it is measured", "Cara pengukuran")}}
+	for _, def := range d.definitions() {
+		rows = append(rows, []string{def.Term, def.Text})
+	}
+	sec.table("", d.t("Definitions.", "Definisi."), rows)
+	sec.blocks = append(sec.blocks, block{title: d.t("How it was measured", "Cara pengukuran"), slideOnly: true, items: []string{
+		d.t("Ping: a UDP echo every 10 ms, from outside the guest.", "Ping: echo UDP setiap 10 ms, dari luar guest."),
+		d.t("Downtime: the longest time without a reply during a migration.", "Waktu henti: jeda terlama tanpa balasan selama migrasi."),
+		d.t("Recovery: from the fault until the guest replies from another node.", "Pemulihan: sejak gangguan hingga guest membalas dari node lain."),
+		d.t("Data loss: every acknowledged write is read back from the disk.", "Kehilangan data: setiap penulisan terkonfirmasi dibaca kembali dari disk."),
+		d.t("Quorum: every node is polled once per second.", "Kuorum: setiap node diperiksa sekali per detik."),
+	}})
+	return sec
+}
+
+func (d *document) machines() [][]string {
+	env := d.study.Environment
+	hardware := func(cpu string, cores int, memoryMiB int64) string {
+		return fmt.Sprintf("%s, %s, %s GiB", cpu, d.count(cores, "core", "inti"), d.fixed(float64(memoryMiB)/1024, 0))
+	}
+	accel := func(name string) string {
+		return cmp.Or(map[string]string{"kvm": "KVM", "tcg": d.t("TCG (emulation)", "TCG (emulasi)")}[name], name, "–")
+	}
+	if h := env.Host; d.study.Lab() {
+		return [][]string{
+			{d.t("Component", "Komponen"), d.t("Value", "Nilai")},
+			{d.t("Machine", "Mesin"), hardware(h.CPU, h.Cores, h.MemoryMiB)},
+			{d.t("System", "Sistem"), h.System + ", Linux " + h.Kernel},
+			{"Sauh", fmt.Sprintf("%s (%s)", h.Sauh, h.Commit)},
+			{"QEMU", cmp.Or(h.QEMU, "–")},
+			{d.t("Accelerator", "Akselerator"), accel(h.Accel)},
+			{d.t("Load average", "Beban rata-rata"), d.t("%s at the start, %s at the end", "%s di awal, %s di akhir", h.LoadBegin, h.LoadEnd)},
+		}
+	}
+	rows := [][]string{{"Node", d.t("Machine", "Mesin"), "Linux", "Sauh", "QEMU", d.t("Accelerator", "Akselerator")}}
+	for _, n := range env.Nodes {
+		rows = append(rows, []string{n.Name, hardware(n.CPU, n.Cores, n.MemoryMiB), n.Kernel, n.Sauh, n.QEMU, accel(n.Accel)})
+	}
+	return rows
+}
+
+// usedStorages are those that have an experiment.
+func (d *document) usedStorages() []result.Storage {
+	return slices.DeleteFunc(slices.Clone(d.study.Environment.Storages), func(s result.Storage) bool {
+		return !slices.ContainsFunc(d.study.Experiments, func(e *result.Experiment) bool { return e.Storage == s.Name })
+	})
+}
+
+func (d *document) storages() [][]string {
+	rows := [][]string{{d.t("Storage", "Penyimpanan"), d.t("Type", "Tipe"), d.t("Layout", "Susunan"), d.t("Settings", "Pengaturan")}}
+	for _, s := range d.usedStorages() {
+		layout := d.t("On one node", "Pada satu node")
+		switch {
+		case s.Replicated:
+			layout = d.t("A pool on each node; asynchronous replication every 10 s", "Satu pool per node; replikasi asinkron setiap 10 s")
+		case s.Type == "rbd" && d.study.Lab():
+			layout = d.t("One OSD per node; three synchronous replicas", "Satu OSD per node; tiga replika sinkron")
+		case s.Type == "nfs" && d.study.Lab():
+			layout = d.t("One NFS server outside the nodes", "Satu server NFS di luar node")
+		case s.Shared:
+			layout = d.t("Shared by the nodes", "Dipakai bersama oleh semua node")
+		}
+		var options []string
+		for _, name := range slices.Sorted(maps.Keys(s.Options)) {
+			options = append(options, name+"="+s.Options[name])
+		}
+		rows = append(rows, []string{d.storageName(s.Name), s.Type, layout, strings.Join(options, ", ")})
+	}
+	return rows
+}
+
+// Definitions say in English how each figure is measured.
+func Definitions() []journal.Definition { return language{}.definitions() }
+
+func (l language) definitions() []journal.Definition {
+	return []journal.Definition{
+		{Term: "Ping", Text: l.t(
+			"A UDP echo request every 10 ms, whether or not the previous one was answered. Unlike ICMP, the reply comes from "+
+				"a program in the guest. Requests that wait in a queue while the guest is paused are late, not lost.",
+			"Permintaan echo UDP setiap 10 ms, tanpa menunggu balasan sebelumnya. Berbeda dengan ICMP, balasannya berasal dari "+
+				"program di dalam guest. Permintaan yang mengantre selama guest dijeda dihitung terlambat, bukan hilang.")},
+		{Term: l.t("Quorum", "Kuorum"), Text: l.t(
+			"Every node is polled once per second. An error, or no response within 10 s, counts as no quorum. Normal operation "+
+				"is all the time except from the injection of a fault until the cluster is healthy again.",
+			"Setiap node diperiksa sekali per detik. Galat, atau tidak ada respons dalam 10 s, dihitung sebagai tanpa kuorum. "+
+				"Operasi normal mencakup seluruh waktu, kecuali sejak gangguan diberikan hingga klaster sehat kembali.")},
+		{Term: l.t("Downtime", "Waktu henti"), Text: l.t(
+			"The longest interval between two ping replies, from the start of a migration until 1 s after its end. Nothing is "+
+				"subtracted, so the least possible value is 10 ms.",
+			"Selang terlama antara dua balasan ping, sejak migrasi dimulai hingga 1 s setelah selesai. Tidak ada yang "+
+				"dikurangkan, sehingga nilai terkecil yang mungkin adalah 10 ms.")},
+		{Term: l.t("Total time", "Waktu total"), Text: l.t(
+			"From the request for a migration until its task has finished, including the start of the target's QEMU and the "+
+				"exit of the source's.",
+			"Sejak permintaan migrasi hingga tugasnya selesai, termasuk memulai QEMU di tujuan dan mengakhiri QEMU di asal.")},
+		{Term: l.t("Recovery", "Pemulihan"), Text: l.t(
+			"From a fault until the first ping reply of the restarted guest. Detection lasts until another node lists the "+
+				"failed one as offline, fencing until it is fenced, start until the new QEMU runs, and boot until the reply. "+
+				"The first two are polled every 100 ms.",
+			"Sejak gangguan hingga balasan ping pertama dari guest yang dimulai ulang. Deteksi berlangsung hingga node lain "+
+				"menyatakan node itu offline, fencing hingga node itu di-fence, start hingga QEMU baru berjalan, dan boot hingga "+
+				"balasan tiba. Dua tahap pertama diperiksa setiap 100 ms.")},
+		{Term: l.t("Lost writes", "Penulisan hilang"), Text: l.t(
+			"A client sends 20 numbered records per second. The guest writes each one synchronously, and then acknowledges it. "+
+				"Afterwards, every acknowledged record is compared with the disk. A record with other content, as a second "+
+				"writer would leave it, counts as lost too.",
+			"Klien mengirim 20 rekaman bernomor per detik. Guest menulis setiap rekaman secara sinkron, lalu mengonfirmasinya. "+
+				"Setelah itu, setiap rekaman terkonfirmasi dibandingkan dengan isi disk. Rekaman yang isinya berbeda, misalnya "+
+				"akibat penulis kedua, juga dihitung hilang.")},
+		{Term: l.t("Writers", "Penulis"), Text: l.t(
+			"The guest's QEMU processes on all nodes that are not frozen, counted every 50 ms during a fault. Only the lab can "+
+				"count them; on other clusters, the records and the cluster's duplicate guest alarm would reveal a second writer.",
+			"Proses QEMU milik guest di semua node yang tidak dibekukan, dihitung setiap 50 ms selama gangguan. Hanya lab yang "+
+				"dapat menghitungnya; pada klaster lain, penulis kedua akan terungkap oleh rekaman dan alarm guest ganda.")},
+	}
+}
+
+func (d *document) threats() section {
+	s, env := d.study, d.study.Environment
+	var items []string
+	add := func(applies bool, english, indonesian string, args ...any) {
+		if applies {
+			items = append(items, d.t(english, indonesian, args...))
+		}
+	}
+	fewest := 0
+	for _, e := range s.Experiments {
+		if n := len(e.Trials) - len(e.Errors()); n > 0 && (fewest == 0 || n < fewest) {
+			fewest = n
+		}
+	}
+	has := func(match func(*result.Experiment) bool) bool {
+		return len(s.Select(func(e *result.Experiment) bool { return len(e.Trials) > 0 && match(e) })) > 0
+	}
+	add(slices.ContainsFunc(env.Nodes, func(n result.Node) bool { return n.Accel == "tcg" }),
+		"Guests were emulated, without KVM. They boot and resume much more slowly than on a real server.",
+		"Guest diemulasikan tanpa KVM, sehingga jauh lebih lambat saat boot dan dilanjutkan dibandingkan pada server nyata.")
+	add(s.Lab(), "Nodes, guests, storage and probes shared %s and one disk. The networks had no bandwidth limit or latency.",
+		"Node, guest, penyimpanan, dan probe berbagi %s dan satu disk. Jaringannya tanpa batas bandwidth maupun latensi.",
+		d.count(env.Host.Cores, "core", "inti"))
+	add(s.Lab(), "A simulated power cut does not erase the host's disk cache, and simulated BMCs respond faster than real ones.",
+		"Pemadaman simulasi tidak menghapus cache disk host, dan BMC simulasi merespons lebih cepat daripada BMC nyata.")
+	add(s.Lab() && has(func(e *result.Experiment) bool { return e.Storage == "zfs" }),
+		"The lab runs ZFS in user space (zfs-fuse), so its I/O figures do not represent OpenZFS.",
+		"Lab menjalankan ZFS di ruang pengguna (zfs-fuse), sehingga angka I/O-nya tidak mewakili OpenZFS.")
+	add(!s.Lab(), "Other guests and the network to the measuring machine can have affected the figures.",
+		"Guest lain dan jaringan menuju mesin pengukur dapat memengaruhi hasil.")
+	add(!s.Lab() && has((*result.Experiment).InjectsFaults),
+		"The moment of a fault is inferred from the last response. Cables that are pulled one by one blur it.",
+		"Saat terjadinya gangguan disimpulkan dari respons terakhir. Kabel yang dicabut satu per satu membuatnya kurang tepat.")
+	add(s.Settings.Image == "", "The probe guest is tiny. A full system has more memory to copy, and takes longer to boot.",
+		"Guest probe sangat kecil. Sistem lengkap memiliki lebih banyak memori untuk disalin dan boot-nya lebih lama.")
+	add(fewest > 0 && fewest < 10, "Some experiments have only %s. Their range understates the spread, and rare failures go unseen.",
+		"Sebagian eksperimen hanya memiliki %s. Rentangnya lebih sempit daripada sebaran sebenarnya, dan kegagalan langka tidak terlihat.",
+		d.count(fewest, "trial", "percobaan"))
+	add(true, "One guest was measured at a time. Failures of disks and of storage servers were not tested.",
+		"Pengukuran dilakukan pada satu guest dalam satu waktu. Kegagalan disk dan server penyimpanan tidak diuji.")
+	add(s.Resumed > 0, "The study was interrupted and resumed, so conditions can differ between its parts.",
+		"Studi ini sempat terhenti lalu dilanjutkan, sehingga kondisi antarbagiannya dapat berbeda.")
+	title := d.t("Threats to validity", "Ancaman terhadap validitas")
+	return section{title: title, blocks: []block{{title: title, items: items}}}
+}

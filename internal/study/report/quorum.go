@@ -1,0 +1,135 @@
+package report
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"sauh.dev/sauh/internal/study/result"
+)
+
+func (d *document) quorumName(e *result.Experiment) string {
+	if e.Fault == result.CablePull {
+		return d.t("One node isolated", "Satu node terisolasi")
+	}
+	return d.fault(e.Fault)
+}
+
+func (d *document) quorum(all []*result.Experiment) section {
+	sec := section{
+		title:      d.t("Does the topology keep quorum and prevent split brain?", "Apakah topologi menjaga kuorum dan mencegah split brain?"),
+		slideTitle: d.t("Answer: quorum and split brain", "Jawaban: kuorum dan split brain"),
+	}
+	done := measured(all, result.OutageS)
+	d.answerQuorum(&sec, all, done)
+	if len(done) == 0 {
+		return sec
+	}
+	sec.paragraph(d.t(
+		"Each fault struck while an HA-managed guest was writing to its disk. The study polled every node, and tried to "+
+			"change the configuration on both sides of the fault.",
+		"Setiap gangguan diberikan saat guest yang dikelola HA sedang menulis ke disknya. Studi memeriksa setiap node dan "+
+			"mencoba mengubah konfigurasi di kedua sisi gangguan."))
+	c := &canvas{language: d.language}
+	top := c.legend(
+		key{green, d.t("quorate; guest responds; one writer", "berkuorum; guest membalas; satu penulis")},
+		key{yellow, d.t("no quorum; no reply; no writer", "tanpa kuorum, balasan, atau penulis")},
+		key{grey, d.t("node unreachable", "node tak terjangkau")})
+	rows := [][]string{{
+		d.t("Fault", "Gangguan"), "n", d.t("Majority quorate (%%)", "Mayoritas berkuorum (%%)"), d.t("Read-only after (s)", "Hanya-baca setelah (s)"),
+		d.t("Minority changes", "Perubahan minoritas"), d.t("Most writers", "Penulis terbanyak"), d.t("Guest outage (s)", "Guest terhenti (s)"),
+		d.t("Lost writes", "Penulisan hilang"),
+	}}
+	for i, e := range done {
+		t := e.Typical(result.OutageS)
+		var lanes []lane
+		for _, name := range slices.Sorted(maps.Keys(t.Series)) {
+			if node, ok := strings.CutPrefix(name, result.QuorumSeries); ok {
+				lanes = append(lanes, lane{node, t.Series[name]})
+			}
+		}
+		lanes = append(lanes, lane{"Guest", t.Series[result.GuestSeries]})
+		if writers := t.Series[result.WritersSeries]; writers != nil {
+			lanes = append(lanes, lane{d.t("Writers", "Penulis"), writers})
+		}
+		a := c.grid(i, min(2, len(done)), top, 66+16*float64(len(d.study.Environment.Nodes)+2))
+		c.title(a.x+8, a.y+10, fromX, shorten(d.quorumName(e)+" ("+t.Node+")", a.w-16))
+		c.lanes(area{a.x, a.y + 24, a.w, a.h - 24}, lanes, t.Events, d.t("seconds since the fault", "detik sejak gangguan"))
+		rows = append(rows, []string{
+			d.quorumName(e), strconv.Itoa(e.Stats(result.OutageS).N), d.spread(e.Stats(result.MajorityPct)), d.spread(e.Stats(result.ReadOnlyS)),
+			d.most(result.MinorityWrites, e), d.most(result.Writers, e), d.spread(e.Stats(result.OutageS)), d.lost(e),
+		})
+	}
+	sec.figure("quorum", d.t("Quorum during each fault", "Kuorum selama setiap gangguan"), d.t(
+		"The state of each node and of the guest in a typical trial. The dashed lines are the fault and its repair.",
+		"Keadaan setiap node dan guest pada percobaan yang representatif. Garis putus-putus menandai gangguan dan perbaikannya."), c)
+	sec.table("", d.t(
+		"Quorum and split brain. Minority changes are configuration changes that a node accepted without a majority. The "+
+			"guest's outage adds up all pauses over 100 ms.",
+		"Kuorum dan split brain. Perubahan minoritas adalah perubahan konfigurasi yang diterima node tanpa mayoritas. Lama "+
+			"guest terhenti adalah jumlah semua jeda di atas 100 ms."), rows)
+	return sec
+}
+
+// most is the largest value of a metric in any trial.
+func (l language) most(metric string, e *result.Experiment) string {
+	s := result.Observed(metric, e)
+	s.Median = s.Max
+	return l.median(s)
+}
+
+// lostWrites counts over all trials.
+func lostWrites(all ...*result.Experiment) float64 {
+	return result.Observed(result.Lost, all...).Sum + result.Observed(result.Wrong, all...).Sum
+}
+
+func (l language) lost(all ...*result.Experiment) string {
+	acknowledged := result.Observed(result.Acknowledged, all...)
+	if acknowledged.N == 0 {
+		return "–"
+	}
+	return l.t("%s of %s", "%s dari %s", lostWrites(all...), acknowledged.Sum)
+}
+
+func (d *document) answerQuorum(sec *section, all, done []*result.Experiment) {
+	failed, trials := 0, 0
+	for _, e := range all {
+		failed, trials = failed+len(e.Errors()), trials+len(e.Trials)
+	}
+	writers, wrong := result.Observed(result.Writers, all...), result.Observed(result.Wrong, all...)
+	changes := result.Observed(result.MinorityWrites, all...)
+	switch count := d.count(trials, "trial", "percobaan"); {
+	case trials == 0:
+		return
+	case writers.Max > 1 || wrong.Sum > 0 || changes.Sum > 0:
+		sec.say(d.t("No. The study saw up to %s writers on one disk, %s overwritten records and %s changes without a majority.",
+			"Tidak. Studi menemukan hingga %s penulis pada satu disk, %s rekaman yang tertimpa, dan %s perubahan tanpa mayoritas.",
+			writers.Max, wrong.Sum, changes.Sum))
+	case failed > 0:
+		sec.say(d.t("The run does not show it: %d of %s failed, although none revealed a split brain.",
+			"Studi ini belum membuktikannya: %d dari %s gagal, meskipun tidak satu pun menunjukkan split brain.", failed, count))
+	case writers.N > 0:
+		sec.say(d.t("Yes, for the faults tested. In %s, the guest's disk never had two writers, and %s acknowledged writes were lost.",
+			"Ya, untuk gangguan yang diuji. Dalam %s, disk guest tidak pernah memiliki dua penulis, dan %s penulisan terkonfirmasi hilang.",
+			count, d.lost(all...)))
+	default:
+		sec.say(d.t("Yes, for the faults tested. In %s, there was no sign of a second writer, and %s acknowledged writes were lost.",
+			"Ya, untuk gangguan yang diuji. Dalam %s, tidak ada tanda penulis kedua, dan %s penulisan terkonfirmasi hilang.",
+			count, d.lost(all...)))
+	}
+	for _, e := range done {
+		name, majority, readOnly := d.quorumName(e), d.percent(e.Stats(result.MajorityPct).Min, 1), e.Stats(result.ReadOnlyS)
+		switch {
+		case e.Fault == result.LinkCut:
+			sec.say(d.t("%s: all nodes kept quorum over the second network.", "%s: semua node tetap berkuorum melalui jaringan kedua.", name))
+		case e.Fault == result.MajorityOff:
+			sec.say(d.t("%s: the last node refused changes and still served reads. It reported the loss of quorum after %s s.",
+				"%s: node terakhir menolak perubahan dan tetap melayani pembacaan. Hilangnya kuorum dilaporkan setelah %s s.",
+				name, d.median(readOnly)))
+		default:
+			sec.say(d.t("%s: the majority had quorum in %s of the polls, and the guest was back after %s s.",
+				"%s: mayoritas berkuorum pada %s pemeriksaan, dan guest kembali setelah %s s.", name, majority, e.Stats(result.RecoveryS).Median))
+		}
+	}
+}

@@ -1,0 +1,129 @@
+package result
+
+import (
+	"slices"
+)
+
+// The limits of the users' criteria.
+const (
+	DowntimeLimitMS = 1000
+	RecoveryLimitS  = 120
+)
+
+// BaselineRatio is the target for downtime and total time, relative to bare QMP with the same CPU priority.
+const BaselineRatio = 1.1
+
+// Outcome is the judgment of a criterion.
+type Outcome string
+
+// The outcomes. Inconclusive means that a trial failed before it had measured the criterion.
+const (
+	Met          Outcome = "met"
+	NotMeasured  Outcome = "not measured"
+	Inconclusive Outcome = "inconclusive"
+	Missed       Outcome = "missed"
+)
+
+// Criterion is one of the four, for one storage.
+type Criterion struct {
+	Name   string `json:"name"`
+	Target string `json:"target"`
+	Unit   string `json:"unit"`
+	// Measured is the share of quorate polls, the longest downtime, the slowest recovery, or the number of
+	// acknowledged writes that were lost or wrong. N counts the polls, migrations, recoveries or writes.
+	Measured *float64 `json:"measured"`
+	N        int      `json:"n"`
+	Outcome  Outcome  `json:"outcome"`
+}
+
+// Verdict judges one storage.
+type Verdict struct {
+	Storage string `json:"storage"`
+	Type    string `json:"type"`
+	// Outcome is the worst of the criteria.
+	Outcome Outcome `json:"outcome"`
+	// Criteria are quorum, downtime, recovery and data loss, in this order.
+	Criteria []Criterion `json:"criteria"`
+}
+
+// Verdicts judges each storage that has an experiment.
+func (s *Study) Verdicts() []Verdict {
+	all := []Verdict{}
+	order := []Outcome{Met, NotMeasured, Inconclusive, Missed}
+	for _, storage := range s.Environment.Storages {
+		on := s.Select(func(e *Experiment) bool { return e.Storage == storage.Name })
+		if len(on) == 0 {
+			continue
+		}
+		v := Verdict{Storage: storage.Name, Type: storage.Type, Outcome: Met, Criteria: []Criterion{
+			judgeQuorum(on),
+			judgeLongest(Criterion{Name: "downtime", Target: "< 1000", Unit: "ms"}, on, DowntimeMS, DowntimeLimitMS, Migration, Stress, Drain),
+			judgeLongest(Criterion{Name: "recovery", Target: "< 120", Unit: "s"}, on, RecoveryS, RecoveryLimitS, Recovery, Availability),
+			judgeLoss(on),
+		}}
+		for _, c := range v.Criteria {
+			v.Outcome = order[max(slices.Index(order, v.Outcome), slices.Index(order, c.Outcome))]
+		}
+		all = append(all, v)
+	}
+	return all
+}
+
+func judgeQuorum(all []*Experiment) Criterion {
+	c := Criterion{Name: "quorum", Target: "100", Unit: "%", Outcome: NotMeasured}
+	quorate := 0
+	for _, e := range all {
+		c.N, quorate = c.N+e.Polls, quorate+e.Quorate
+	}
+	if c.N > 0 {
+		c.Measured, c.Outcome = new(Round(100*float64(quorate)/float64(c.N))), outcome(quorate == c.N, false)
+	}
+	return c
+}
+
+// judgeLongest compares the largest value of a metric with its limit. Every trial of the given kinds must yield it.
+func judgeLongest(c Criterion, all []*Experiment, metric string, limit float64, kinds ...Kind) Criterion {
+	stats := Observed(metric, all...)
+	gaps := failedWithout(all, metric, func(e *Experiment) bool { return slices.Contains(kinds, e.Kind) })
+	c.N, c.Outcome = stats.N, outcome(stats.Max < limit, gaps)
+	if stats.N > 0 {
+		c.Measured = &stats.Max
+	} else if !gaps {
+		c.Outcome = NotMeasured
+	}
+	return c
+}
+
+// judgeLoss needs a guest that lost its node: migrations alone would acquit asynchronous replication.
+func judgeLoss(all []*Experiment) Criterion {
+	c := Criterion{Name: "data_loss", Target: "0", Unit: "writes", N: int(Observed(Acknowledged, all...).Sum)}
+	lost := Observed(Lost, all...).Sum + Observed(Wrong, all...).Sum
+	gaps := failedWithout(all, Lost, (*Experiment).InjectsFaults)
+	c.Outcome = outcome(lost == 0, gaps)
+	if lost > 0 || c.N > 0 && Observed(RecoveryS, all...).N > 0 {
+		c.Measured = &lost
+	} else if !gaps {
+		c.Outcome = NotMeasured
+	}
+	return c
+}
+
+// failedWithout reports whether a trial of a relevant experiment failed before it had measured a metric.
+func failedWithout(all []*Experiment, metric string, relevant func(*Experiment) bool) bool {
+	return slices.ContainsFunc(all, func(e *Experiment) bool {
+		return relevant(e) && slices.ContainsFunc(e.Trials, func(t Trial) bool {
+			_, measured := t.Values[metric]
+			return t.Error != "" && !measured
+		})
+	})
+}
+
+func outcome(within, gaps bool) Outcome {
+	switch {
+	case !within:
+		return Missed
+	case gaps:
+		return Inconclusive
+	}
+	return Met
+}

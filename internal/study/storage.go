@@ -1,0 +1,92 @@
+package study
+
+import (
+	"context"
+	"fmt"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/study/result"
+	"sauh.dev/sauh/internal/study/testbed"
+)
+
+// cloneID is the guest that a preset clones in the lab.
+const cloneID model.VMID = 199
+
+// io has the guest benchmark its disk, and records what that costs the cluster, including the sync of a replica.
+func (r *runner) io(ctx context.Context) error {
+	g, err := r.guest(ctx)
+	if err != nil {
+		return err
+	}
+	if err := r.bed.Replicate(ctx, g, false); err != nil {
+		return err
+	}
+	return r.repeat(ctx, func(t *result.Trial) error {
+		before, err := r.bed.Cost(ctx, g)
+		if err != nil {
+			return err
+		}
+		speed, err := r.bed.DiskSpeed(ctx, g)
+		if err != nil {
+			return err
+		}
+		t.Set(result.SyncWriteMS, speed.SyncWriteMS)
+		t.Set(result.SyncWriteP99MS, speed.SyncWriteP99MS)
+		t.Set(result.RandomReadMS, speed.RandomReadMS)
+		t.Set(result.WriteMiBPS, speed.WriteMiBPS)
+		t.Set(result.ReadMiBPS, speed.ReadMiBPS)
+		if g.Storage().Replicated {
+			took, err := r.bed.Sync(ctx, g)
+			if err != nil {
+				return fmt.Errorf("sync the guest's writes: %w", err)
+			}
+			t.Set(result.SyncS, took.Seconds())
+		}
+		after, err := r.bed.Cost(ctx, g)
+		if err != nil {
+			return err
+		}
+		t.Set(result.NodesCPUS, (after.NodesCPU - before.NodesCPU).Seconds())
+		if after.Detailed {
+			t.Set(result.NetworkMiB, mib(after.SentBytes-before.SentBytes))
+			t.Set(result.DaemonCPUS, (after.DaemonCPU - before.DaemonCPU).Seconds())
+			t.Set(result.DaemonMiB, mib(after.DaemonBytes))
+		}
+		if !r.experiment.Snapshots {
+			return nil
+		}
+		return r.snapshotAndClone(ctx, g, t)
+	})
+}
+
+func (r *runner) snapshotAndClone(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
+	const snapshot = "study"
+	node, err := r.bed.Where(ctx, g)
+	if err != nil {
+		return err
+	}
+	for _, step := range []struct {
+		what, metric string
+		begin        func(*client.Client) (string, error)
+	}{
+		{"create a snapshot", result.SnapshotS, func(c *client.Client) (string, error) {
+			return c.CreateSnapshot(ctx, node, g.ID, api.SnapshotRequest{Name: snapshot})
+		}},
+		{"clone the guest", result.CloneS, func(c *client.Client) (string, error) {
+			return c.CloneGuest(ctx, node, g.ID, api.CloneRequest{NewID: cloneID, Snapshot: snapshot})
+		}},
+		{"remove the clone", "", func(c *client.Client) (string, error) { return c.DestroyGuest(ctx, node, cloneID, false, false) }},
+		{"remove the snapshot", "", func(c *client.Client) (string, error) { return c.DeleteSnapshot(ctx, node, g.ID, snapshot, false) }},
+	} {
+		took, err := r.bed.Task(ctx, node, step.begin)
+		if err != nil {
+			return fmt.Errorf("%s: %w", step.what, err)
+		}
+		if step.metric != "" {
+			t.Set(step.metric, took.Seconds())
+		}
+	}
+	return nil
+}

@@ -1,0 +1,324 @@
+// Package testbed gives experiments a cluster, guests, probes and faults, in the lab or on the user's own hardware.
+//
+// It knows no experiment and judges nothing. It measures from outside: it uses the public API, and believes the probes
+// where both could answer. All times count from the start of the [Recorder].
+//
+// Invariant: after [Bed.Close], no guest, file, process or fault of the study is left. Start reading with [Bed] and [Site].
+package testbed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/study/result"
+)
+
+// The timeouts only guard against hangs.
+const (
+	requestTimeout = 30 * time.Second
+	// stepTimeout is for what takes seconds, or a minute on a busy machine without KVM.
+	stepTimeout = 3 * time.Minute
+	// longTimeout covers the copy of a cloud image, its first boot without KVM, and the boot of a server.
+	longTimeout  = 15 * time.Minute
+	pollInterval = 100 * time.Millisecond
+)
+
+// Site is where a study runs: a [Lab] or a [Cluster].
+type Site interface {
+	// Storages begins with the one for the experiments that do not compare storages.
+	Storages() []result.Storage
+	// FenceMethods are those whose recovery can be measured.
+	FenceMethods() []string
+	// Check says why an experiment cannot run here.
+	Check(result.Spec) error
+
+	machines
+	guestPlan
+	faults
+}
+
+// machines starts and reaches a site.
+type machines interface {
+	// start returns the cluster's members once their API responds.
+	start(context.Context, *Bed) ([]model.Node, error)
+	stop(context.Context) error
+	api(node string) *client.Client
+	// command runs `sauh args...` in a network from which the guests are reachable.
+	command(ctx context.Context, args ...string) *exec.Cmd
+	usage(ctx context.Context, node string) (Usage, error)
+	saveLogs(ctx context.Context, dir string) error
+}
+
+// guestPlan says where and how guests are created.
+type guestPlan interface {
+	prepareStorage(ctx context.Context, name string) (volume, error)
+	identity(slot int) identity
+	// pair returns the node that faults should hit, and another one that can run the guest.
+	pair(api.ClusterStatus) (home, away string)
+}
+
+// faults takes nodes and links away and brings them back.
+type faults interface {
+	setFencing(ctx context.Context, method string) error
+	// inject returns the moment at which the fault took effect.
+	inject(ctx context.Context, fault result.Fault, g *Guest, nodes []string) (time.Duration, error)
+	// repair undoes all faults. It is idempotent and does not wait for the cluster.
+	repair(context.Context) error
+	// restarted returns where and when the guest was started again after a fault.
+	restarted(ctx context.Context, g *Guest, witness, failed string, since time.Duration) (node string, at time.Duration, ok bool)
+}
+
+// volume says how to create a disk on a storage.
+type volume struct {
+	result.Storage
+	id, format string // id is the name in storage.cfg; format may be ""
+	// staging is a storage to which images can be uploaded.
+	staging string
+}
+
+// identity is a guest's place in the cluster and its network.
+type identity struct {
+	id      model.VMID
+	address netip.Prefix
+	gateway netip.Addr
+	// network is the end of the NIC's option, such as "bridge=vmbr0".
+	network string
+}
+
+// Config says what a Bed runs and where it writes.
+type Config struct {
+	Site Site
+	// StudyID marks the guests and uploaded files.
+	StudyID string
+	// GuestBinary is the path of sauh-guest, and Image that of a cloud image or "".
+	GuestBinary, Image string
+	// Out gets the directories probes and logs.
+	Out      string
+	Recorder *Recorder
+	// Logf prints a line of progress.
+	Logf func(format string, args ...any)
+}
+
+// Bed is a running site. Its methods are for one goroutine.
+type Bed struct {
+	Config
+	lab     *Lab // nil on the user's cluster
+	members []model.Node
+	guests  map[int]*Guest // by slot
+	volumes map[string]volume
+	twin    *twin
+	fencing string
+	// probeImage is the path of the probe guest's image, once it is built.
+	probeImage string
+
+	background context.Context
+	cancel     context.CancelFunc
+	wg         sync.WaitGroup
+}
+
+// Open starts the site and waits until its cluster is healthy. The caller closes the Bed, also after an error.
+func Open(ctx context.Context, c Config) (*Bed, error) {
+	b := &Bed{Config: c, guests: map[int]*Guest{}, volumes: map[string]volume{}}
+	b.lab, _ = c.Site.(*Lab)
+	b.background, b.cancel = context.WithCancel(context.WithoutCancel(ctx))
+	err := os.MkdirAll(filepath.Join(c.Out, "probes"), 0o755)
+	if err != nil {
+		return b, err
+	}
+	if b.members, err = c.Site.start(ctx, b); err != nil {
+		return b, err
+	}
+	if cluster, ok := c.Site.(*Cluster); ok {
+		if err := b.removeOwnGuests(ctx, cluster); err != nil { // of a run that was killed
+			return b, err
+		}
+		if err := cluster.claim(ctx); err != nil {
+			return b, err
+		}
+	}
+	if err := b.awaitHealthy(ctx, stepTimeout); err != nil {
+		return b, err
+	}
+	b.Recorder.setNodes(b.Nodes())
+	b.wg.Go(func() { b.pollQuorum(b.background) })
+	return b, nil
+}
+
+// Close undoes the faults, removes the guests, saves the nodes' logs and stops the site. It works after ctx is done.
+func (b *Bed) Close(ctx context.Context) error {
+	ctx = context.WithoutCancel(ctx)
+	b.cancel()
+	b.wg.Wait()
+	var errs []error
+	if cluster, ok := b.Site.(*Cluster); ok && b.members != nil {
+		errs = append(errs, b.Site.repair(ctx))
+		if b.Recorder.faultOpen() {
+			b.Logf("waiting for all nodes to return")
+			errs = append(errs, b.awaitHealthy(ctx, longTimeout))
+		}
+		errs = append(errs, b.removeOwnGuests(ctx, cluster))
+	}
+	b.Recorder.closeWindow()
+	if err := b.Site.saveLogs(ctx, filepath.Join(b.Out, "logs")); err != nil {
+		b.Recorder.Warn("save the logs of the nodes", err)
+	}
+	return errors.Join(append(errs, b.Site.stop(ctx))...)
+}
+
+// Reset undoes the faults and removes the guests, so that the next trial starts from a known state.
+func (b *Bed) Reset(ctx context.Context) error {
+	if _, err := b.Repair(ctx); err != nil {
+		return err
+	}
+	return b.RemoveGuests(ctx)
+}
+
+// Now is the time since the recorder started.
+func (b *Bed) Now() time.Duration { return b.Recorder.now() }
+
+// Nodes returns the names of all members.
+func (b *Bed) Nodes() []string {
+	var names []string
+	for _, n := range b.members {
+		names = append(names, n.Name)
+	}
+	return names
+}
+
+// Others returns all nodes but one.
+func (b *Bed) Others(node string) []string {
+	return slices.DeleteFunc(b.Nodes(), func(n string) bool { return n == node })
+}
+
+// API returns the client for a node's own agent. It is valid until the node boots again.
+func (b *Bed) API(node string) *client.Client { return b.Site.api(node) }
+
+// anyAPI is for requests while all nodes are up.
+func (b *Bed) anyAPI() *client.Client { return b.API(b.members[0].Name) }
+
+func (b *Bed) status(ctx context.Context, node string) (api.ClusterStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return b.API(node).ClusterStatus(ctx)
+}
+
+// Describe records the cluster and its nodes in env.
+func (b *Bed) Describe(ctx context.Context, env *result.Environment) error {
+	st, err := b.status(ctx, b.members[0].Name)
+	if err != nil {
+		return err
+	}
+	env.Cluster, env.Nodes = st.Name, nil
+	for _, n := range st.Nodes {
+		info, err := b.API(n.Name).NodeInfo(ctx, client.LocalNode)
+		if err != nil {
+			return fmt.Errorf("describe %s: %w", n.Name, err)
+		}
+		env.Nodes = append(env.Nodes, result.Node{
+			Name: n.Name, Management: n.Mgmt, Cluster: n.Cluster, Witness: n.Witness, CPU: info.Machine.Processor,
+			Cores: info.CPUs, MemoryMiB: info.MemoryTotal >> 20, Kernel: info.Machine.Kernel, Sauh: info.Version,
+			QEMU: info.QEMU, Accel: info.Accel,
+		})
+		if !n.Witness {
+			env.Host.QEMU, env.Host.Accel = info.QEMU, info.Accel
+		}
+	}
+	if c, ok := b.Site.(*Cluster); ok {
+		env.FenceMethods = c.fenceMethods
+	}
+	return nil
+}
+
+// DescribeStorages records the settings of the storages that have been used.
+func (b *Bed) DescribeStorages(env *result.Environment) {
+	for i, s := range env.Storages {
+		if v, ok := b.volumes[s.Name]; ok {
+			env.Storages[i] = v.Storage
+		}
+	}
+}
+
+// LogDirs returns the directories to which the lab's nodes log.
+func (b *Bed) LogDirs() (dirs []string) {
+	for _, n := range b.Nodes() {
+		dirs = append(dirs, b.lab.room.Log(n))
+	}
+	return dirs
+}
+
+// Task starts a task through a node and returns how long it ran.
+func (b *Bed) Task(ctx context.Context, node string, begin func(*client.Client) (string, error)) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(ctx, longTimeout)
+	defer cancel()
+	c, since := b.API(node), b.Now()
+	upid, err := begin(c)
+	if err == nil {
+		err = c.WaitTask(ctx, upid, nil, nil)
+	}
+	return b.Now() - since, err
+}
+
+// Await polls check until it returns nil. The error after the timeout has the last reason.
+func Await(ctx context.Context, what string, timeout time.Duration, check func(context.Context) error) error {
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var reason error
+	for {
+		err := check(limited)
+		if err == nil {
+			return nil
+		}
+		if reason == nil || limited.Err() == nil { // an attempt that was cut short says less than the one before
+			reason = err
+		}
+		if Sleep(limited, pollInterval) == nil {
+			continue
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		return fmt.Errorf("waiting for %s: timed out after %s: %w", what, timeout, reason)
+	}
+}
+
+// Sleep waits for d, or until ctx is done.
+func Sleep(ctx context.Context, d time.Duration) error {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+	case <-t.C:
+	}
+	return ctx.Err()
+}
+
+// every calls f at once and then at an interval, until the returned function is called or the Bed is closed. That
+// function waits for f, and is idempotent.
+func (b *Bed) every(interval time.Duration, f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(b.background)
+	done := make(chan struct{})
+	b.wg.Go(func() {
+		defer close(done)
+		tick := time.NewTicker(interval)
+		defer tick.Stop()
+		for ctx.Err() == nil {
+			f(ctx)
+			select {
+			case <-ctx.Done():
+			case <-tick.C:
+			}
+		}
+	})
+	return func() { cancel(); <-done }
+}

@@ -1,0 +1,124 @@
+package testbed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/storage"
+)
+
+func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
+	dir, err := os.MkdirTemp("", "sauh-study-")
+	if err != nil {
+		return err
+	}
+	defer func() {
+		err = errors.Join(err, os.RemoveAll(dir), b.removeUploads(context.WithoutCancel(ctx), g.home, g.volume.staging))
+	}()
+	disks := []string{filepath.Join(dir, "disk.raw")}
+	if err := b.writeDisk(ctx, g, disks[0]); err != nil {
+		return err
+	}
+	if g.cloud {
+		disks = []string{b.Image, disks[0]}
+	}
+	params := map[string]string{
+		"name": b.mark(), "memory": strconv.Itoa(g.spec.MemoryMiB), "serial0": "socket", "vga": "serial0",
+		"net0": "virtio=" + g.mac() + "," + g.network, "boot": "order=virtio0",
+		"description": "Temporary guest of `sauh study run`, which also removes it.",
+	}
+	for i, path := range disks {
+		source, err := b.upload(ctx, g, path, i)
+		if err != nil {
+			return err
+		}
+		option := g.volume.id + ":0,import-from=" + source
+		if g.volume.format != "" {
+			option += ",format=" + g.volume.format
+		}
+		params["virtio"+strconv.Itoa(i)] = option
+	}
+	// An interrupt waits for the task, which would otherwise create the guest after the cleanup.
+	ctx = context.WithoutCancel(ctx)
+	_, err = b.Task(ctx, g.home, func(c *client.Client) (string, error) {
+		return c.CreateGuest(ctx, g.home, api.CreateGuestRequest{VMID: g.ID, Start: true, Params: params})
+	})
+	return err
+}
+
+// writeDisk writes the disk that holds the guest's address and ledger: a probe image, or the seed for a cloud image.
+func (b *Bed) writeDisk(ctx context.Context, g *Guest, path string) error {
+	config := image.Config{IP: g.address, Gateway: g.gateway, Hostname: "probe" + g.ID.String()}
+	if g.cloud {
+		return image.WriteSeed(ctx, path, b.GuestBinary, config, g.mac())
+	}
+	if b.probeImage == "" {
+		o := image.Options{Guest: b.GuestBinary}
+		if cache, err := os.UserCacheDir(); err == nil && os.Geteuid() != 0 {
+			o.CacheDir = filepath.Join(cache, "sauh", "lab")
+		}
+		var err error
+		if b.probeImage, err = image.Build(ctx, o); err != nil {
+			return err
+		}
+	}
+	if err := image.Copy(path, b.probeImage); err != nil {
+		return err
+	}
+	return image.Personalize(path, config)
+}
+
+// upload sends an image to the staging storage and returns its volume ID.
+func (b *Bed) upload(ctx context.Context, g *Guest, path string, n int) (string, error) {
+	format, size, err := InspectImage(path)
+	if err != nil {
+		return "", err
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	file := storage.File{Content: storage.Import, Name: fmt.Sprintf("%s-%d.%s", b.mark(), n, format), Size: size, Replace: true}
+	upid, err := b.API(g.home).Upload(ctx, g.home, g.volume.staging, file, api.Checksum{}, f)
+	if err == nil {
+		_, err = b.Task(context.WithoutCancel(ctx), g.home, func(*client.Client) (string, error) { return upid, nil })
+	}
+	if err != nil {
+		return "", fmt.Errorf("upload %s to storage %s: %w", filepath.Base(path), g.volume.staging, err)
+	}
+	return g.volume.staging + ":import/" + file.Name, nil
+}
+
+// InspectImage returns the format and file size of a disk image, which must be qcow2, or raw with a partition table.
+// It ignores the file name, because Ubuntu's qcow2 images end in .img.
+func InspectImage(path string) (format string, size int64, err error) {
+	info, err := os.Stat(path)
+	if err != nil {
+		return "", 0, err
+	}
+	head := make([]byte, 512)
+	if info.Mode().IsRegular() {
+		f, err := os.Open(path)
+		if err != nil {
+			return "", 0, err
+		}
+		defer f.Close()
+		_, _ = f.ReadAt(head, 0) // a short file matches no format
+	}
+	switch {
+	case string(head[:4]) == "QFI\xfb":
+		return "qcow2", info.Size(), nil
+	case string(head[510:]) == "\x55\xaa":
+		return "raw", info.Size(), nil
+	}
+	return "", 0, fmt.Errorf("%s is not a qcow2 or raw disk image: unpack it if it is compressed, or use the amd64 "+
+		"cloud image of Debian or Ubuntu", path)
+}

@@ -1,0 +1,239 @@
+package testbed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/study/journal"
+	"sauh.dev/sauh/internal/study/result"
+)
+
+// The roles of a failing node, as the journal names them.
+const (
+	Worker           = "worker"
+	ManagerAndLeader = "manager and leader"
+)
+
+const cephFencing = pveconf.FenceCeph
+
+// SetFencing leaves the cluster with one fence method besides the lease, and waits until it is tested.
+func (b *Bed) SetFencing(ctx context.Context, method string) error {
+	if method == b.fencing {
+		return nil
+	}
+	b.fencing = ""
+	if err := b.Site.setFencing(ctx, method); err != nil {
+		return fmt.Errorf("configure the fence method %s: %w", method, err)
+	}
+	b.fencing = method
+	return nil
+}
+
+// PrepareFault puts an HA-managed guest that writes its ledger on the node that is to fail, moves the study's other
+// guests away, and returns that node. In the lab it is neither HA manager nor store leader, or with leader set, both.
+func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, error) {
+	if err := b.awaitHealthy(ctx, stepTimeout); err != nil {
+		return "", err
+	}
+	if err := b.awaitRedundancy(ctx); err != nil {
+		return "", err
+	}
+	node, err := b.faultNode(ctx, g, leader)
+	if err != nil {
+		return "", err
+	}
+	for _, other := range b.guests {
+		if at, err := b.Where(ctx, other); err != nil {
+			return "", err
+		} else if other != g && at == node {
+			if err := b.Bring(ctx, other, b.Others(node)[0]); err != nil {
+				return "", err
+			}
+		}
+	}
+	// HA refuses a guest on local storage without a replica, and a migration while it is still recovering the guest.
+	for _, step := range []func() error{
+		func() error { return b.Replicate(ctx, g, false) },
+		func() error { return b.Protect(ctx, g) },
+		func() error { return b.Bring(ctx, g, node) },
+		func() error { return b.Protect(ctx, g) },
+		func() error { return b.StartLedger(ctx, g) },
+		func() error { return b.Replicate(ctx, g, true) },
+	} {
+		if err := step(); err != nil {
+			return "", err
+		}
+	}
+	return node, nil
+}
+
+func (b *Bed) faultNode(ctx context.Context, g *Guest, leader bool) (string, error) {
+	if b.lab == nil || g.volume.Replicated {
+		return g.home, nil
+	}
+	if leader {
+		return b.lab.joinRoles(ctx)
+	}
+	st, err := b.status(ctx, g.away)
+	if err != nil {
+		return "", err
+	}
+	at, err := b.Where(ctx, g)
+	if at == st.Leader || at == st.Manager {
+		at, _ = b.lab.pair(st)
+	}
+	return at, err
+}
+
+// Inject applies a fault to nodes and returns when it took effect. The fault lasts until Repair.
+func (b *Bed) Inject(ctx context.Context, fault result.Fault, g *Guest, nodes ...string) (time.Duration, error) {
+	b.Recorder.openWindow(fmt.Sprintf("%s fault on %s", fault, strings.Join(nodes, " and ")))
+	at, err := b.Site.inject(ctx, fault, g, nodes)
+	if err != nil {
+		return 0, fmt.Errorf("inject the %s fault on %s: %w", fault, strings.Join(nodes, " and "), err)
+	}
+	return at, nil
+}
+
+// Repair undoes all faults, and returns how long it took until the cluster was healthy.
+func (b *Bed) Repair(ctx context.Context) (time.Duration, error) {
+	begin, timeout := b.Now(), longTimeout
+	if b.lab != nil {
+		timeout = stepTimeout
+	}
+	if err := b.Site.repair(ctx); err != nil {
+		return 0, fmt.Errorf("undo the fault: %w", err)
+	}
+	if err := b.awaitHealthy(ctx, timeout); err != nil {
+		return 0, err
+	}
+	b.Recorder.closeWindow()
+	return b.Now() - begin, nil
+}
+
+// Failover injects a fault on the guest's node and waits until the guest responds from its new QEMU process. Meanwhile
+// it calls during, unless that is nil, with the moment of the fault. The result has the moments that were reached, also
+// with an error. The fault lasts until Repair.
+func (b *Bed) Failover(
+	ctx context.Context, g *Guest, fault result.Fault, node string, during func(at time.Duration) error,
+) (f journal.Failover, err error) {
+	witness := b.Others(node)[0]
+	before, err := b.status(ctx, witness)
+	if err != nil {
+		return f, err
+	}
+	f = journal.Failover{Kind: Worker, Node: node, Guest: g.Name()}
+	f.Roles = fmt.Sprintf("store leader %s, HA manager %s, %s on %s", before.Leader, before.Manager, g.Name(), node)
+	if before.Leader == node && before.Manager == node {
+		f.Kind = ManagerAndLeader
+	}
+	// The observer starts first, because on real hardware the fault is known only in hindsight.
+	var seen journal.Failover
+	started, since := make(chan struct{}), b.Now()
+	stop := b.every(pollInterval, func(ctx context.Context) {
+		if seen.Started == 0 && b.observe(ctx, g, witness, node, since, &seen) {
+			close(started)
+		}
+	})
+	defer stop()
+	if f.Cut, err = b.Inject(ctx, fault, g, node); err != nil {
+		return f, err
+	}
+	b.Recorder.place(g, "", f.Cut)
+	if g.volume.Replicated { // new records would take the slots of those that are lost
+		err = g.StopLedger()
+	}
+	if err == nil && during != nil {
+		err = during(f.Cut)
+	}
+	if err == nil {
+		err = b.awaitRestart(ctx, g, witness, started)
+	}
+	stop()
+	if err != nil {
+		return f, err
+	}
+	// Polls lag, and a quick fence device leaves no time in which the node is only suspect.
+	f.To, f.Started = seen.To, seen.Started
+	f.Fenced = min(max(cmp.Or(seen.Fenced, f.Started), f.Cut), f.Started)
+	f.Detected = min(max(cmp.Or(seen.Detected, f.Fenced), f.Cut), f.Fenced)
+	b.Recorder.place(g, f.To, f.Started)
+	if f.Answered, err = g.awaitReply(ctx, f.Started, g.bootTimeout()); err != nil {
+		return f, err
+	}
+	f.Echo = g.Echoes(f.Cut-3*time.Second, f.Answered)
+	for _, other := range b.guests {
+		if other != g {
+			f.Bystanders = append(f.Bystanders, journal.Bystander{Guest: other.Name(), Gap: other.Gaps(f.Cut, f.Answered).Longest})
+		}
+	}
+	f.FencedBy, err = b.fencedBy(ctx, witness, node, before)
+	b.Recorder.Warn("identify the fence method", err)
+	return f, nil
+}
+
+// observe records the first sight of each step of a recovery, and reports whether the guest has been started.
+func (b *Bed) observe(ctx context.Context, g *Guest, witness, node string, since time.Duration, f *journal.Failover) bool {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	if f.Fenced == 0 {
+		st, _ := b.API(witness).ClusterStatus(ctx) // a failed poll is repeated
+		for _, n := range st.Nodes {
+			if n.Name == node && !n.Online {
+				f.Detected = cmp.Or(f.Detected, b.Now())
+			}
+			if n.Name == node && n.Fenced {
+				f.Fenced = b.Now()
+			}
+		}
+	}
+	var ok bool
+	f.To, f.Started, ok = b.Site.restarted(ctx, g, witness, node, since)
+	return ok
+}
+
+// awaitRestart adds HA's explanation if the guest is not started in twice the time that the criterion allows.
+func (b *Bed) awaitRestart(ctx context.Context, g *Guest, witness string, started <-chan struct{}) error {
+	const timeout = 2 * result.RecoveryLimitS * time.Second
+	select {
+	case <-started:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(timeout):
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	st, err := b.API(witness).HAStatus(ctx)
+	for _, s := range st.Services {
+		if s.SID == g.ID.SID() {
+			err = fmt.Errorf("its HA status is %s %s", s.Status, s.Reason)
+		}
+	}
+	return errors.Join(fmt.Errorf("%s was not restarted within %s", g.Name(), timeout), err)
+}
+
+// fencedBy reads the method from the failover history. before is the cluster's status before the fault.
+func (b *Bed) fencedBy(ctx context.Context, witness, node string, before api.ClusterStatus) (journal.FenceMethod, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	all, err := b.API(witness).HAFailovers(ctx)
+	old := before.Nodes[slices.IndexFunc(before.Nodes, func(n api.NodeStatus) bool { return n.Name == node })]
+	i := slices.IndexFunc(all, func(f api.HAFailover) bool { return f.Node == node && f.Epoch > old.Epoch })
+	switch {
+	case i < 0:
+		return "", cmp.Or(err, fmt.Errorf("the failover history has no entry for %s", node))
+	case all[i].Method == "":
+		return journal.FencedByLease, nil
+	case strings.HasPrefix(all[i].Method, cephFencing):
+		return journal.FencedByCeph, nil
+	}
+	return journal.FencedByBMC, nil
+}

@@ -1,0 +1,106 @@
+package testbed
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/study/journal"
+)
+
+const (
+	// Settle is how long a migration's period lasts after its end: an interruption can begin late, when a switch has
+	// to learn the guest's new port or the target translates code again.
+	Settle = time.Second
+	// Lead is how much of the echo before a migration is kept.
+	Lead = 500 * time.Millisecond
+	// taskPoll is rare enough not to slow a migration down on two cores.
+	taskPoll = 50 * time.Millisecond
+)
+
+// Ends returns the guest's node and the node to which it migrates next.
+func (b *Bed) Ends(ctx context.Context, g *Guest) (from, to string, err error) {
+	from, err = b.Where(ctx, g)
+	if from == g.home {
+		return from, g.away, err
+	}
+	return from, g.home, err
+}
+
+// Migrate live-migrates a guest, as `sauh vm migrate --online` does, and measures the interruption.
+func (b *Bed) Migrate(ctx context.Context, g *Guest, from, to string, insecure bool) (journal.Move, error) {
+	m := journal.Move{From: from, To: to, Begin: b.Now()}
+	err := b.requestMigration(ctx, g, &m, insecure)
+	return b.measure(ctx, g, m, err)
+}
+
+func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Move, insecure bool) error {
+	ctx, cancel := context.WithTimeout(ctx, longTimeout)
+	defer cancel()
+	how := api.MigrateRequest{Target: m.To, Online: true, Type: "secure"}
+	if insecure {
+		how.Type = "insecure"
+	}
+	c := b.API(m.From)
+	upid, err := c.Migrate(ctx, m.From, g.ID, how)
+	// The end is taken to be midway between two polls. With a random first pause, that is right on average.
+	running := b.Now()
+	for pause := rand.N(taskPoll); err == nil; pause = taskPoll {
+		var t model.Task
+		if err = Sleep(ctx, pause); err == nil {
+			t, err = c.Task(ctx, upid)
+		}
+		if t.End == 0 {
+			running = b.Now()
+			continue
+		}
+		m.End, m.Rounds = (running+b.Now())/2, t.Rounds
+		if p := t.Progress; p != nil {
+			m.Downtime, m.Copy = time.Duration(p.DowntimeMS)*time.Millisecond, time.Duration(p.TotalMS)*time.Millisecond
+		}
+		return c.WaitTask(ctx, upid, nil, nil)
+	}
+	if upid != "" {
+		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+		defer cancel()
+		_ = c.CancelTask(cleanup, upid) // the removal of the guest waits for a task that continues
+	}
+	return err
+}
+
+// measure completes a migration that has ended with err by what the echo probe saw.
+func (b *Bed) measure(ctx context.Context, g *Guest, m journal.Move, err error) (journal.Move, error) {
+	m.End = cmp.Or(m.End, b.Now())
+	label := fmt.Sprintf("%s %s → %s", g.Name(), m.From, m.To)
+	b.Recorder.AddSpan("moves", journal.Span{From: m.Begin, To: m.End, Kind: "move", Label: label})
+	if err == nil {
+		b.Recorder.place(g, m.To, m.End)
+		err = Sleep(ctx, m.End+Settle-b.Now())
+	}
+	if err == nil { // an interruption that has not ended yet is measured to its end
+		_, err = g.awaitReply(ctx, m.End+Settle, requestTimeout)
+	}
+	if err != nil {
+		m.Err = err.Error()
+		return m, fmt.Errorf("migrate %s from %s to %s: %w", g.Name(), m.From, m.To, err)
+	}
+	gaps := g.Gaps(m.Begin, m.End+Settle)
+	m.Gap, m.GapAt, m.Sent, m.Lost = gaps.Longest, gaps.Begin, gaps.Sent, gaps.Lost
+	m.Echo = g.Echoes(m.Begin-Lead, m.End+Settle)
+	return m, nil
+}
+
+// Bring migrates a guest to a node, unless it is there.
+func (b *Bed) Bring(ctx context.Context, g *Guest, node string) error {
+	at, err := b.Where(ctx, g)
+	if err != nil || at == node {
+		return err
+	}
+	m, err := b.Migrate(ctx, g, at, node, false)
+	b.Recorder.Edit(func(run *journal.Run) { run.SetupMigrations = append(run.SetupMigrations, m) })
+	return err
+}

@@ -1,0 +1,132 @@
+package testbed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// RemoveGuests removes all guests of this Bed.
+func (b *Bed) RemoveGuests(ctx context.Context) error {
+	errs := []error{b.RemoveTwin(ctx)}
+	for slot := range b.guests {
+		errs = append(errs, b.removeGuest(ctx, slot))
+	}
+	return errors.Join(errs...)
+}
+
+func (b *Bed) removeGuest(ctx context.Context, slot int) error {
+	g := b.guests[slot]
+	if g == nil {
+		return nil
+	}
+	g.stopProbes()
+	if err := b.destroy(ctx, g.ID, g.volume); err != nil {
+		return err
+	}
+	b.Recorder.place(g, "", b.Now())
+	delete(b.guests, slot)
+	return nil
+}
+
+// stopProbes ignores their errors, which have surfaced in a trial if they mattered.
+func (g *Guest) stopProbes() {
+	g.spent = true
+	_ = g.StopLedger()
+	if g.echo != nil {
+		_ = g.echo.stop()
+	}
+}
+
+// removeOwnGuests removes the guests and uploads that carry the study's mark, whichever run created them.
+func (b *Bed) removeOwnGuests(ctx context.Context, c *Cluster) error {
+	err := errors.Join(b.RemoveGuests(ctx), b.removeUploads(ctx, c.home, c.staging))
+	if err == nil {
+		var all []model.Guest
+		all, err = b.anyAPI().Guests(ctx)
+		for _, g := range all {
+			if g.Name == b.mark() {
+				b.Logf("removing guest %s, which an earlier run left behind", g.VMID)
+				err = errors.Join(err, b.destroy(ctx, g.VMID, c.volumes...))
+			}
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%w; run the same command again to remove the guest named %s", err, b.mark())
+	}
+	return nil
+}
+
+// destroy deletes a guest with its HA resource, replication jobs and volumes, unless it is not the study's.
+func (b *Bed) destroy(ctx context.Context, id model.VMID, volumes ...volume) error {
+	own := false
+	err := Await(ctx, "the removal of guest "+id.String(), stepTimeout, func(ctx context.Context) error {
+		g, err := b.anyAPI().Guest(ctx, id)
+		if errors.Is(err, model.ErrNotFound) || err == nil && g.Name != b.mark() {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		own = true
+		c := b.API(g.Node)
+		if err := c.HARemove(ctx, id.SID(), false); err != nil && g.HA != "" {
+			return err
+		}
+		if err := b.removeJobs(ctx, id); err != nil {
+			return err
+		}
+		if g.Status != "stopped" {
+			_, err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) {
+				return c.SwitchGuest(ctx, g.Node, id, "stop", api.PowerRequest{})
+			})
+		}
+		if err == nil {
+			_, err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) { return c.DestroyGuest(ctx, g.Node, id, true, false) })
+		}
+		return cmp.Or(err, errors.New("it is still listed"))
+	})
+	for _, v := range volumes {
+		for _, n := range b.members {
+			// A node that returns after a failover keeps its old disks. The ID had no volumes before the study took it.
+			if err == nil && own && v.Replicated && !n.Witness {
+				err = b.removeVolumes(ctx, n.Name, v.id, func(v storage.Volume) bool { return v.VMID == id })
+			}
+		}
+	}
+	return err
+}
+
+func (b *Bed) removeUploads(ctx context.Context, node, staging string) error {
+	return b.removeVolumes(ctx, node, staging, func(v storage.Volume) bool {
+		return strings.HasPrefix(v.ID, staging+":import/"+b.mark()+"-")
+	})
+}
+
+// removeVolumes does nothing on a node where the storage is not active.
+func (b *Bed) removeVolumes(ctx context.Context, node, name string, match func(storage.Volume) bool) error {
+	return Await(ctx, "the removal of the study's volumes from "+name+" on "+node, stepTimeout, func(ctx context.Context) error {
+		all, err := volumesOn(ctx, b.API(node), node, name)
+		for _, v := range all {
+			if match(v) {
+				err = errors.Join(err, b.API(node).DeleteVolume(ctx, node, v.ID))
+			}
+		}
+		return err
+	})
+}
+
+func volumesOn(ctx context.Context, c *client.Client, node, name string) ([]storage.Volume, error) {
+	all, err := c.Storages(ctx, node)
+	if err != nil || !slices.ContainsFunc(all, func(s api.StorageInfo) bool { return s.Storage == name && s.Active }) {
+		return nil, err
+	}
+	return c.Content(ctx, node, name)
+}

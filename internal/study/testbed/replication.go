@@ -1,0 +1,90 @@
+package testbed
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// SyncInterval is the schedule of the replication job for a guest on local ZFS.
+const SyncInterval = 10 * time.Second
+
+func (g *Guest) job() string { return g.ID.String() + "-0" }
+
+// Replicate gives a guest on a replicated storage a job to its other node, and returns when a sync has just finished.
+// With scheduled set, the job then runs every SyncInterval. On other storages it does nothing.
+func (b *Bed) Replicate(ctx context.Context, g *Guest, scheduled bool) error {
+	if !g.volume.Replicated {
+		return nil
+	}
+	from, to, err := b.Ends(ctx, g)
+	if err != nil {
+		return err
+	}
+	schedule := "yearly"
+	if scheduled {
+		schedule = fmt.Sprintf("every %gs", SyncInterval.Seconds())
+	}
+	c := b.API(from)
+	before, err := findJob(ctx, c, g)
+	if errors.Is(err, model.ErrNotFound) {
+		err = c.AddReplication(ctx, g.job(), map[string]string{"target": to, "schedule": schedule})
+	} else if err == nil && before.Values["schedule"] != schedule {
+		err = c.SetReplication(ctx, g.job(), api.Edit{Set: map[string]string{"schedule": schedule}})
+	}
+	if err != nil {
+		return fmt.Errorf("replicate %s to %s: %w", g.Name(), to, err)
+	}
+	if !scheduled {
+		return Await(ctx, "a sync of "+g.Name(), longTimeout, func(ctx context.Context) error {
+			_, err := b.Sync(ctx, g)
+			return err
+		})
+	}
+	return Await(ctx, "a sync of "+g.Name(), longTimeout, func(ctx context.Context) error {
+		job, err := findJob(ctx, c, g)
+		if s := job.State; err == nil && (s.Sync == before.State.Sync || s.Source != from || s.Target != to || s.Failures > 0) {
+			err = errors.New(cmp.Or(s.Error, job.Rests, "it has not finished"))
+		}
+		return err
+	})
+}
+
+// Sync runs the guest's replication job now, and returns how long that took.
+func (b *Bed) Sync(ctx context.Context, g *Guest) (time.Duration, error) {
+	node, err := b.Where(ctx, g)
+	if err != nil {
+		return 0, err
+	}
+	return b.Task(ctx, node, func(c *client.Client) (string, error) { return c.RunReplication(ctx, node, g.job()) })
+}
+
+func findJob(ctx context.Context, c *client.Client, g *Guest) (api.Replication, error) {
+	all, err := c.Replications(ctx)
+	if i := slices.IndexFunc(all, func(j api.Replication) bool { return j.ID == g.job() }); i >= 0 {
+		return all[i], nil
+	}
+	return api.Replication{}, cmp.Or(err, model.Errorf(model.ErrNotFound, "replication job %s does not exist", g.job()))
+}
+
+// removeJobs requests the removal of a guest's jobs and replicas, and returns nil once there are none.
+func (b *Bed) removeJobs(ctx context.Context, id model.VMID) error {
+	all, err := b.anyAPI().Replications(ctx)
+	for _, j := range all {
+		if j.Guest != id {
+			continue
+		}
+		if j.Values["remove_job"] == "" {
+			err = b.anyAPI().RemoveReplication(ctx, j.ID, false, false)
+		}
+		return cmp.Or(err, fmt.Errorf("replication job %s is being removed", j.ID))
+	}
+	return err
+}

@@ -1,0 +1,207 @@
+package testbed
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/lab/provision"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+const (
+	// twinDir holds the sockets of the guest that no agent knows.
+	twinDir  = "/run/sauh-study"
+	twinSlot = 2
+)
+
+// twin is a copy of a guest that runs in the lab without Sauh, as the baseline for live migration.
+type twin struct {
+	*Guest
+	of   *Guest
+	qemu qemu.Spec
+	node string
+	pid  int // on this machine
+}
+
+// Twin returns a responding guest with the same QEMU arguments as g, except for its identity. g must be a probe guest
+// on the lab's shared directory, and as new as the twin.
+func (b *Bed) Twin(ctx context.Context, g *Guest) (*Guest, error) {
+	if b.twin != nil && b.twin.of == g {
+		return b.twin.Guest, nil
+	}
+	if err := b.RemoveTwin(ctx); err != nil {
+		return nil, err
+	}
+	node, err := b.Where(ctx, g)
+	if err != nil {
+		return nil, err
+	}
+	t := &twin{Guest: &Guest{identity: b.lab.identity(twinSlot), spec: g.spec, home: g.home, away: g.away}, of: g, node: node}
+	t.ID = t.id
+	disk := "twin.raw"
+	if t.qemu, err = b.lab.twinSpec(g, t.Guest, node, provision.NAS+"/"+disk); err != nil {
+		return nil, fmt.Errorf("read the QEMU configuration of %s: %w", g.Name(), err)
+	}
+	disk = filepath.Join(b.lab.room.NAS(), disk)
+	if err := cmp.Or(os.RemoveAll(disk), b.writeDisk(ctx, t.Guest, disk)); err != nil {
+		return nil, err
+	}
+	if t.pid, _, err = b.lab.launch(ctx, node, t.qemu); err != nil {
+		return nil, fmt.Errorf("start %s on %s: %w", t.Name(), node, err)
+	}
+	b.twin = t
+	b.Recorder.place(t.Guest, node, b.Now())
+	if err := b.startEcho(t.Guest); err != nil {
+		return nil, err
+	}
+	return t.Guest, b.AwaitResponse(ctx, t.Guest)
+}
+
+// RemoveTwin kills the twin's processes, if there is one.
+func (b *Bed) RemoveTwin(ctx context.Context) error {
+	t := b.twin
+	if b.twin = nil; t == nil {
+		return nil
+	}
+	t.stopProbes()
+	b.Recorder.place(t.Guest, "", b.Now())
+	var errs []error
+	for _, node := range b.Nodes() {
+		if pid, err := b.lab.twinPID(node); err == nil {
+			errs = append(errs, awaitExit(ctx, pid, func() error { return syscall.Kill(pid, syscall.SIGKILL) }))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// twinSpec reads what a guest was started from, out of its agent's state file, and gives it the twin's identity.
+func (l *Lab) twinSpec(g, twin *Guest, node, disk string) (qemu.Spec, error) {
+	var state struct {
+		Spec qemu.Spec `json:"spec"`
+	}
+	text, err := os.ReadFile(l.path(node, "/run/sauh/qemu/"+g.ID.String()+".json"))
+	if err == nil {
+		err = json.Unmarshal(text, &state)
+	}
+	s := state.Spec
+	if len(s.Disks) != 1 || len(s.NICs) != 1 {
+		return s, cmp.Or(err, fmt.Errorf("it has %d disks and %d NICs instead of one each", len(s.Disks), len(s.NICs)))
+	}
+	s.VMID, s.Name, s.RunDir, s.Incoming, s.Paused = twin.ID, "probe"+twin.ID.String(), twinDir, false, false
+	s.Disks[0].Path, s.NICs[0].Tap, s.NICs[0].MAC = disk, qemu.TapName(twin.ID, 0), twin.mac()
+	s.UUID, s.VMGenID = otherID(s.UUID), otherID(s.VMGenID)
+	return s, err
+}
+
+// otherID changes the last digit of a UUID.
+func otherID(id string) string {
+	if id == "" {
+		return ""
+	}
+	last := "0"
+	if strings.HasSuffix(id, "0") {
+		last = "1"
+	}
+	return id[:len(id)-1] + last
+}
+
+// launch starts QEMU on a node. It returns the process, and the moment at which the helper in the node was ready: its
+// own start is no part of a migration.
+func (l *Lab) launch(ctx context.Context, node string, s qemu.Spec) (pid int, ready time.Duration, err error) {
+	cmd := l.room.Exec(ctx, node, "sauh", "study", "launch")
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	in, inErr := cmd.StdinPipe()
+	out, outErr := cmd.StdoutPipe()
+	if err := cmp.Or(inErr, outErr); err != nil {
+		return 0, 0, err
+	}
+	if err := cmd.Start(); err != nil {
+		return 0, 0, err
+	}
+	_, err = bufio.NewReader(out).ReadString('\n')
+	ready = l.bed.Now()
+	if err = errors.Join(err, json.NewEncoder(in).Encode(s), in.Close(), cmd.Wait()); err != nil {
+		return 0, 0, fmt.Errorf("%w: %s", err, bytes.TrimSpace(stderr.Bytes()))
+	}
+	pid, err = l.twinPID(node)
+	return pid, ready, err
+}
+
+func (l *Lab) twinPID(node string) (int, error) {
+	pids, err := sys.CgroupProcesses(l.room.Cgroup(node))
+	for _, pid := range pids {
+		args, _ := sys.ProcessArgs(pid) // it may have exited
+		if len(args) > 0 && strings.Contains(args[0], "qemu-system") && strings.Contains(strings.Join(args, " "), twinDir+"/") {
+			return pid, nil
+		}
+	}
+	return 0, cmp.Or(err, fmt.Errorf("the bare-QMP guest has no process on %s", node))
+}
+
+// awaitExit calls end, and waits until the process has exited.
+func awaitExit(ctx context.Context, pid int, end func() error) error {
+	fd, err := unix.PidfdOpen(pid, 0)
+	if errors.Is(err, unix.ESRCH) {
+		return nil
+	} else if err != nil {
+		return fmt.Errorf("watch process %d: %w", pid, err)
+	}
+	defer func() { _ = unix.Close(fd) }()
+	endErr := end()
+	for deadline := time.Now().Add(requestTimeout); time.Now().Before(deadline) && ctx.Err() == nil; {
+		if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 100); n > 0 {
+			return nil
+		}
+	}
+	return errors.Join(fmt.Errorf("process %d did not exit", pid), endErr, ctx.Err())
+}
+
+// Launch runs in a lab node. It writes a line to out, reads a qemu.Spec from in, creates its tap devices and starts
+// QEMU in the background, as an administrator would without Sauh.
+func Launch(ctx context.Context, in io.Reader, out io.Writer) error {
+	fmt.Fprintln(out, "ready")
+	var s qemu.Spec
+	if err := json.NewDecoder(in).Decode(&s); err != nil {
+		return fmt.Errorf("read launch configuration: %w", err)
+	}
+	if err := os.MkdirAll(s.RunDir, 0o700); err != nil {
+		return err
+	}
+	for _, n := range s.NICs {
+		if err := network.EnsureTap(ctx, network.Tap{Name: n.Tap, Bridge: n.Bridge, MTU: n.MTU}); err != nil {
+			return err
+		}
+	}
+	cmd := exec.CommandContext(ctx, qemu.Binary, append(qemu.Argv(s), "-daemonize")...)
+	cmd.Dir = "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	// A file, because a pipe would be held open by the process in the background.
+	stderr, err := os.Create(filepath.Join(s.RunDir, s.VMID.String()+".stderr"))
+	if err != nil {
+		return err
+	}
+	defer stderr.Close()
+	cmd.Stderr = stderr
+	if err := cmd.Run(); err != nil {
+		text, _ := os.ReadFile(stderr.Name()) // the exit status is reported in any case
+		return fmt.Errorf("run QEMU: %w: %s", err, bytes.TrimSpace(text))
+	}
+	return nil
+}
