@@ -31,7 +31,6 @@ func (c converter) run(ctx context.Context, input []byte, program string, args .
 	cmd := exec.CommandContext(ctx, program, args...)
 	var stderr bytes.Buffer
 	cmd.Dir, cmd.Stdin, cmd.Stderr = c.dir, bytes.NewReader(input), &stderr
-	cmd.Env = append(os.Environ(), "LC_ALL=C.UTF-8") // pandoc decodes its arguments by the locale
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w: %s", program, err, bytes.TrimSpace(stderr.Bytes()))
@@ -64,8 +63,7 @@ func (c converter) office(ctx context.Context) error {
 		source       []byte
 		edits        []edit
 	}{{"report.docx", "docx", c.html(false), wordStyle()}, {"slides.pptx", "pptx", c.slides(), slideStyle()}} {
-		data, err := c.run(ctx, doc.source, "pandoc", "--from=html", "--to="+doc.format, "--output=-", "--slide-level=1",
-			"--metadata=subtitle:"+c.subtitle)
+		data, err := c.run(ctx, doc.source, "pandoc", "--from=html", "--to="+doc.format, "--output=-", "--slide-level=1")
 		if err == nil {
 			data, err = restyle(data, doc.edits)
 		}

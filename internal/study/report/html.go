@@ -25,8 +25,8 @@ func (d *document) newPage(style string) *page {
 	p := &page{document: d}
 	fmt.Fprintf(p, `<!DOCTYPE html>
 <html lang="%s"><head><meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1">
-<title>%s</title><style>%s</style></head><body>
-`, d.code(), escape(d.title), style)
+<title>%s</title><meta name="subtitle" content="%s"><style>%s</style></head><body>
+`, d.code(), escape(d.title), escape(d.subtitle), style)
 	return p
 }
 

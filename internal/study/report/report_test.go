@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -74,8 +73,10 @@ func mustBeSound(t *testing.T, name string, s *result.Study) (all string) {
 			}
 		}
 	}
-	if bad := regexp.MustCompile(`.{0,40}(%!|NaN|Inf\b).{0,20}`).FindString(all); bad != "" {
-		t.Errorf("%s: %s", name, bad)
+	for _, bad := range []string{"%!", "NaN", "Inf"} {
+		if i := strings.Index(all, bad); i >= 0 {
+			t.Errorf("%s: %.80s", name, all[max(0, i-50):])
+		}
 	}
 	return all
 }

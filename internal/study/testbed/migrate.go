@@ -41,7 +41,7 @@ func (b *Bed) Migrate(ctx context.Context, g *Guest, from, to string, insecure b
 func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Move, insecure bool) error {
 	ctx, cancel := context.WithTimeout(ctx, longTimeout)
 	defer cancel()
-	how := api.MigrateRequest{Target: m.To, Online: true, Type: "secure"}
+	how := api.MigrateRequest{Target: m.To, Online: true} // only root may choose the type
 	if insecure {
 		how.Type = "insecure"
 	}
