@@ -45,7 +45,7 @@ web: setup-web ## build the web UI that bin/sauh embeds, after a change in web/ 
 demo: setup build ## run the demo: three nodes, six live migrations, two power cuts, and a report (root)
 	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
 
-study: setup-study build ## run all experiments and write a report and slides to out/study (root; an hour); STUDY_FLAGS=--quick
+study: setup-study build ## run all experiments and write a report and slides to out/study (root); STUDY_FLAGS=--quick
 	bin/sauh study run --out out/study $(STUDY_FLAGS)
 
 up: ## start a three-node test cluster with its web UI (root); STORAGE=zfs|ceph|nfs, API_PORT=8006

@@ -84,7 +84,7 @@ func (r *runner) drain(ctx context.Context) error {
 			node := r.bed.Others(from)[0]
 			var single, gap time.Duration
 			for _, g := range all {
-				m, err := r.bed.Migrate(ctx, g, from, node, false)
+				m, err := r.bed.Migrate(ctx, g, from, node, r.experiment.Insecure)
 				if err != nil {
 					return err
 				}

@@ -92,12 +92,19 @@ func (p *progress) trial(e *result.Experiment) {
 		parts = append(parts, "FAILED: "+t.Error)
 	}
 	for _, f := range [][2]string{
-		{result.DowntimeMS, "downtime %.0f ms"}, {result.TotalMS, "total %.0f ms"},
-		{result.TunedDowntimeMS, "bare QMP with equal priority %.0f ms"}, {result.TunedTotalMS, "total %.0f ms"},
-		{result.LostFrames, "lost frames %.0f"}, {result.ReadOnlyS, "read-only after %.1f s"},
-		{result.RecoveryS, "recovery %.1f s"}, {result.BootS, "guest boot %.1f s"}, {result.Writers, "writers %.0f"},
-		{result.UptimePct, "availability %.1f %%"}, {result.Lost, "lost writes %.0f"},
-		{result.SyncWriteMS, "synchronous write %.1f ms"}, {result.WriteMiBPS, "sequential write %.0f MiB/s"},
+		{result.DowntimeMS, "downtime %.0f ms"},
+		{result.TotalMS, "total %.0f ms"},
+		{result.TunedDowntimeMS, "bare QMP with equal priority %.0f ms"},
+		{result.TunedTotalMS, "total %.0f ms"},
+		{result.LostFrames, "lost frames %.0f"},
+		{result.ReadOnlyS, "read-only after %.1f s"},
+		{result.RecoveryS, "recovery %.1f s"},
+		{result.BootS, "guest boot %.1f s"},
+		{result.Writers, "writers %.0f"},
+		{result.UptimePct, "availability %.1f %%"},
+		{result.Lost, "lost writes %.0f"},
+		{result.SyncWriteMS, "synchronous write %.1f ms"},
+		{result.WriteMiBPS, "sequential write %.0f MiB/s"},
 		{result.SavedMiB, "saved %.0f MiB"},
 	} {
 		if v, ok := t.Values[f[0]]; ok {

@@ -29,8 +29,27 @@ func (r *runner) recovery(ctx context.Context) error {
 		watch := r.bed.Watch(g)
 		defer watch.Stop()
 		f, err := r.failover(ctx, g, e.Fault, node, t, nil)
-		return errors.Join(err, recordWriters(t, watch.Stop(), f.Cut))
+		if err = errors.Join(err, recordWriters(t, watch.Stop(), f.Cut)); err != nil {
+			return err
+		}
+		return r.checkBystanders(ctx, g)
 	})
+}
+
+// checkBystanders checks that the guests on the other nodes still respond, and have lost no write.
+func (r *runner) checkBystanders(ctx context.Context, failed *testbed.Guest) error {
+	for _, g := range r.bed.Bystanders(failed) {
+		if err := r.bed.AwaitResponse(ctx, g); err != nil {
+			return err
+		}
+		if err := r.bed.StartLedger(ctx, g); err != nil {
+			return err
+		}
+		if err := r.checkLedger(ctx, g, &result.Trial{}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // prepareFault returns the node that is to fail, at the moment at which it should.

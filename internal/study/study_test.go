@@ -197,7 +197,8 @@ func TestThePhasesOfAMigrationAddUpToItsTotal(t *testing.T) {
 	recordMigration(&trial, journal.Move{
 		Begin: time.Second, End: 2 * time.Second, Gap: 90 * ms, Sent: 200, Lost: 1, Copy: 800 * ms, Downtime: 30 * ms,
 		Rounds: []model.MigrationRound{
-			{Round: 1, Phase: "precopy", MS: 600, Bytes: 8 << 20}, {Round: 2, LastRound: 3, Phase: "precopy", MS: 70, Bytes: 1 << 20},
+			{Round: 1, Phase: "precopy", MS: 600, Bytes: 8 << 20},
+			{Round: 2, LastRound: 3, Phase: "precopy", MS: 70, Bytes: 1 << 20},
 			{Round: 4, Phase: "switchover", MS: 28, Bytes: 1 << 20},
 		},
 	})

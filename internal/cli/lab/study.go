@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"os"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"syscall"
@@ -53,7 +55,7 @@ func studyRun(env *command.Env) *cobra.Command {
 and write a report, slides and the raw data to DIR. By default the experiments run in a three-node
 lab on this host, which requires root. With --cluster they run on the cluster of 'sauh login'.
 
-On two cores, --quick takes about 15 minutes and a full run about an hour. To resume an interrupted
+On two cores, --quick takes about 15 minutes; --list estimates the time. To resume an interrupted
 run, repeat the command.
 
 The exit status is 0 if no experiment failed, whatever the verdict on the criteria.`,
@@ -83,7 +85,13 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 			return err
 		}
 		o.Progress = env.Stderr
-		outcome, err := study.Run(cmd.Context(), o)
+		// A closed terminal or output pipe must not skip the cleanup, which powers the nodes on again.
+		ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGHUP)
+		defer stop()
+		brokenPipe := make(chan os.Signal, 1)
+		signal.Notify(brokenPipe, syscall.SIGPIPE)
+		defer signal.Stop(brokenPipe)
+		outcome, err := study.Run(ctx, o)
 		if err != nil {
 			return err
 		}

@@ -75,7 +75,7 @@ func (g *Guest) video(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusConflict)
 		return
 	}
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	if http.NewResponseController(w).Flush() != nil {
 		return
 	}

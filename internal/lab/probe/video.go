@@ -146,7 +146,7 @@ func (v *Video) Run(ctx context.Context) (VideoSummary, error) {
 	if err != nil {
 		return VideoSummary{}, fmt.Errorf("listen for the video: %w", err)
 	}
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	_ = conn.SetReadBuffer(4 << 20) // the kernel's limit applies; a full buffer would count as the guest's loss
 	host, _, _ := net.SplitHostPort(v.target)
 	if source, err := net.ResolveUDPAddr("udp4", address(host, guest.VideoPort)); err == nil {

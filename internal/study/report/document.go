@@ -21,7 +21,7 @@ type document struct {
 // section is a chapter of the report, and a run of slides.
 type section struct {
 	title string
-	// answer opens the chapter and closes its slides; its first sentence also stands in the summary.
+	// answer opens the chapter and closes its slides; its first sentence also appears in the summary.
 	answer []string
 	blocks []block
 	// slideTitle is a short title for the slide with the answer.

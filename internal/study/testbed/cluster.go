@@ -290,8 +290,13 @@ func (c *Cluster) prepareStorage(_ context.Context, name string) (volume, error)
 
 // claim checks that the guest's address is unused, and finds an ID that has neither a guest nor a volume.
 func (c *Cluster) claim(ctx context.Context) error {
-	if exec.CommandContext(ctx, "ping", "-c2", "-i0.2", "-W1", c.Address.Addr().String()).Run() == nil {
+	out, err := exec.CommandContext(ctx, "ping", "-c2", "-i0.2", "-W1", c.Address.Addr().String()).CombinedOutput()
+	if err == nil {
 		return model.Invalidf("address", "%s responds to ping, so it is in use: choose an unused address", c.Address.Addr())
+	}
+	if exit, ran := errors.AsType[*exec.ExitError](err); !ran || exit.ExitCode() != 1 { // 1 means no reply
+		return fmt.Errorf("check that %s is unused: %w: %s; install ping, and check the route to that address",
+			c.Address.Addr(), err, strings.TrimSpace(string(out)))
 	}
 	guests, err := c.Login.Guests(ctx)
 	if err != nil {

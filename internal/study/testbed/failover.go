@@ -169,14 +169,22 @@ func (b *Bed) Failover(
 		return f, err
 	}
 	f.Echo = g.Echoes(f.Cut-3*time.Second, f.Answered)
-	for _, other := range b.guests {
-		if other != g {
-			f.Bystanders = append(f.Bystanders, journal.Bystander{Guest: other.Name(), Gap: other.Gaps(f.Cut, f.Answered).Longest})
-		}
+	for _, other := range b.Bystanders(g) {
+		f.Bystanders = append(f.Bystanders, journal.Bystander{Guest: other.Name(), Gap: other.Gaps(f.Cut, f.Answered).Longest})
 	}
 	f.FencedBy, err = b.fencedBy(ctx, witness, node, before)
 	b.Recorder.Warn("identify the fence method", err)
 	return f, nil
+}
+
+// Bystanders are the Bed's guests other than g.
+func (b *Bed) Bystanders(g *Guest) (all []*Guest) {
+	for _, other := range b.guests {
+		if other != g {
+			all = append(all, other)
+		}
+	}
+	return all
 }
 
 // observe records the first sight of each step of a recovery, and reports whether the guest has been started.

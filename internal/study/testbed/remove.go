@@ -55,7 +55,7 @@ func (b *Bed) removeOwnGuests(ctx context.Context, c *Cluster) error {
 		for _, g := range all {
 			if g.Name == b.mark() {
 				b.Logf("removing guest %s, which an earlier run left behind", g.VMID)
-				err = errors.Join(err, b.destroy(ctx, g.VMID, c.volumes...))
+				err = errors.Join(err, b.destroy(ctx, g.VMID, volume{})) // its storage is not known, so only its own disks go
 			}
 		}
 	}
@@ -66,7 +66,7 @@ func (b *Bed) removeOwnGuests(ctx context.Context, c *Cluster) error {
 }
 
 // destroy deletes a guest with its HA resource, replication jobs and volumes, unless it is not the study's.
-func (b *Bed) destroy(ctx context.Context, id model.VMID, volumes ...volume) error {
+func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 	own := false
 	err := Await(ctx, "the removal of guest "+id.String(), stepTimeout, func(ctx context.Context) error {
 		g, err := b.anyAPI().Guest(ctx, id)
@@ -93,12 +93,10 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, volumes ...volume) err
 		}
 		return cmp.Or(err, errors.New("it is still listed"))
 	})
-	for _, v := range volumes {
-		for _, n := range b.members {
-			// A node that returns after a failover keeps its old disks. The ID had no volumes before the study took it.
-			if err == nil && own && v.Replicated && !n.Witness {
-				err = b.removeVolumes(ctx, n.Name, v.id, func(v storage.Volume) bool { return v.VMID == id })
-			}
+	for _, n := range b.members {
+		// A node that returns after a failover keeps its old disks. The ID had no volumes before the study took it.
+		if err == nil && own && v.Replicated && !n.Witness {
+			err = b.removeVolumes(ctx, n.Name, v.id, func(v storage.Volume) bool { return v.VMID == id })
 		}
 	}
 	return err
