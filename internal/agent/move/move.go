@@ -48,6 +48,8 @@ type QEMU interface {
 	Accept(ctx context.Context, name, key string, hosts []string) (addresses []string, err error)
 	// WithFaults lets the process open what it needs to fetch memory in post-copy while f runs.
 	WithFaults(f func() error) error
+	// Disconnect removes the taps of a process that is about to be destroyed. Destroy removes those that remain.
+	Disconnect(ctx context.Context)
 	// Destroy ends the process, whatever its state, waits until it is gone and
 	// removes what was made for it: cgroup, guard's protection, tap, sockets. Twice is once.
 	Destroy(ctx context.Context) error

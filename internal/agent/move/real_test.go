@@ -82,6 +82,8 @@ func (q *realQEMU) Accept(ctx context.Context, name, key string, hosts []string)
 
 func (q *realQEMU) WithFaults(f func() error) error { return f() }
 
+func (q *realQEMU) Disconnect(context.Context) {}
+
 func (q *realQEMU) Destroy(context.Context) error {
 	_ = q.cmd.Process.Kill() // it may be gone already
 	<-q.gone

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/cluster/store"
@@ -266,6 +267,10 @@ func (s *source) do(ctx context.Context, a migrate.Action) migrate.Event {
 	case migrate.Forsake:
 		s.abort(ctx, a.Reason)
 	case migrate.Remove:
+		// The kernel takes as long to delete a tap as QEMU takes to exit, so both happen at once.
+		var disconnecting sync.WaitGroup
+		disconnecting.Go(func() { s.qemu.Disconnect(ctx) })
+		defer disconnecting.Wait()
 		if last, ok := s.closeImages(ctx); ok {
 			s.seen, s.state = last.progress(migrate.Phase(s.seen.Phase)), s.state.Last(time.Since(s.began), last.counters())
 		}
@@ -292,6 +297,7 @@ const (
 	closeTimeout = 2 * time.Second
 	// wordTimeout is how long a source may take to see that the target has everything, which has just been said here.
 	wordTimeout = 200 * time.Millisecond
+	wordPoll    = 2 * time.Millisecond
 )
 
 // closeImages lets a QEMU whose guest has left end by itself. It writes nothing any more, and takes leave of Ceph, which keeps the image of one that was killed for it for half a
@@ -310,7 +316,7 @@ func (s *source) closeImages(ctx context.Context) (last info, ok bool) {
 			last = i
 			break
 		}
-		if err := sleep(ctx, settleFirst); err != nil {
+		if err := sleep(ctx, wordPoll); err != nil {
 			return info{}, false
 		}
 	}

@@ -310,6 +310,8 @@ func (h *handle) DropKeys(context.Context) error { return nil }
 
 func (h *handle) WithFaults(f func() error) error { return f() }
 
+func (h *handle) Disconnect(context.Context) {}
+
 func (h *handle) Destroy(context.Context) error {
 	if h.a.isDead() {
 		return errDead

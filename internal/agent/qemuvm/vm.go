@@ -28,17 +28,22 @@ type VM struct {
 	Halted           atomic.Bool   // stands still for an I/O error, of which the log has told
 	// Failure is the last I/O error that paused the guest.
 	Failure atomic.Pointer[corehealth.Incident]
+
+	log *slog.Logger
 }
 
 // NewVM wraps a QEMU process and creates its entry for the process table.
 func NewVM(p *qemu.Process, incoming bool, log *slog.Logger) *VM {
-	vm := &VM{Process: p, PanickedAtSource: make(chan struct{}, 1)}
-	vm.Entry = guest.NewProcess(vmInstance{vm, log}, incoming)
+	vm := &VM{Process: p, log: log, PanickedAtSource: make(chan struct{}, 1)}
+	vm.Entry = guest.NewProcess(vmInstance{vm}, incoming)
 	if s := p.Spec(); s.GuestAgent {
 		vm.Agent = qga.Open(s.AgentSocket())
 	}
 	return vm
 }
+
+// Disconnect removes the machine's taps, and logs a failure. It is idempotent.
+func (vm *VM) Disconnect(ctx context.Context) { removeTaps(ctx, vm.log, vm.Spec()) }
 
 // Of returns the virtual machine behind p. It returns nil if p is nil or another kind of guest.
 func Of(p *guest.Process) *VM {
@@ -51,8 +56,7 @@ func Of(p *guest.Process) *VM {
 
 // vmInstance implements the instance and controller interfaces for QEMU.
 type vmInstance struct {
-	vm  *VM
-	log *slog.Logger
+	vm *VM
 }
 
 var _ guest.Controller = vmInstance{}
@@ -107,7 +111,7 @@ func (i vmInstance) Stop(ctx context.Context, grace time.Duration) error {
 }
 
 func (i vmInstance) Cleanup(ctx context.Context) error {
-	removeTaps(ctx, i.log, i.vm.Spec())
+	i.vm.Disconnect(ctx)
 	return i.vm.Cleanup()
 }
 
