@@ -31,7 +31,7 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	var all []result.Spec
 	for _, name := range []string{"encrypted", "unencrypted"} {
 		s := migration("baseline-"+name, result.Idle)
-		s.Baseline, s.Insecure, s.Runs = true, name == "unencrypted", pick(15, 3)
+		s.Baseline, s.Insecure, s.Runs = true, name == "unencrypted", pick(30, 3)
 		all = append(all, s)
 	}
 	stress := migration("stress", result.Writes)
@@ -68,12 +68,16 @@ func plan(site testbed.Site, o Options) []result.Spec {
 			recoveries(base, method)
 		}
 	}
+	crowd := pick(10, 3)
+	if o.Image != "" { // each needs four times the memory, and minutes to boot
+		crowd = 3
+	}
 	all = append(all,
 		result.Spec{
 			Name: "recovery-availability", Kind: result.Availability, Storage: base, Fault: result.PowerCut,
 			Fencing: recommended, Seconds: pick(300, 60), Runs: 1,
 		},
-		result.Spec{Name: "ksm", Kind: result.KSM, Storage: base, Guests: pick(10, 3), Runs: 1})
+		result.Spec{Name: "ksm", Kind: result.KSM, Storage: base, Guests: crowd, Runs: 1})
 	for _, s := range storages {
 		if o.Cluster == nil && !slices.Contains(o.Storages, s.Name) {
 			continue

@@ -77,6 +77,7 @@ func (r *runner) failover(
 		defer r.recorder.Edit(func(run *journal.Run) { run.Failovers = append(run.Failovers, f) })
 	}
 	if err != nil {
+		t.SetIfExceeded(result.RecoveryS, r.bed.Silence(g).Seconds(), result.RecoveryLimitS)
 		return f, err
 	}
 	if took := (f.Answered - f.Cut).Seconds(); took > t.Values[result.RecoveryS] {
@@ -219,6 +220,8 @@ func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin 
 		m, err := r.bed.Migrate(ctx, g, from, to, false)
 		if event(m.Begin, result.EventMigration); err == nil {
 			t.SetMS(result.DowntimeMS, m.Gap)
+		} else {
+			t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g).Seconds()*1000, result.DowntimeLimitMS)
 		}
 		return err
 	}

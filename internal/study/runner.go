@@ -173,12 +173,19 @@ func (r *runner) openBed(ctx context.Context) (err error) {
 		Site: r.site, StudyID: r.study.ID, GuestBinary: r.GuestBinary, Image: r.Image, Out: r.Out,
 		Recorder: r.recorder, Logf: r.progress.detailf,
 	})
+	env := r.study.Environment
 	if err == nil {
-		err = r.bed.Describe(ctx, &r.study.Environment)
+		err = r.bed.Describe(ctx, &env)
 	}
 	if err != nil {
 		return fatal{err}
 	}
+	if before := r.study.Environment.Software(); before != "" && before != env.Software() {
+		env.Earlier = append(env.Earlier, before)
+	}
+	now := journal.DescribeHost(r.Version)
+	env.Host.Sauh, env.Host.Commit = now.Sauh, now.Commit
+	r.study.Environment = env
 	return nil
 }
 

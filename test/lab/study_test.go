@@ -157,14 +157,17 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 		t.Fatalf("without --faults: exit status %d:\n%s", code, text)
 	}
 
+	// A run that was killed has left its guest, on a storage that the next run does not use.
+	u.lab("exec n3 -- sauh vm create 9000 --name sauh-study-" + testutil.Value(result.Load(out))(t).ID + " --virtio0 tank:1")
+
 	// Ctrl-C while the node is off.
 	text, code := study(password+"yes\n", func(line string, interrupt func()) {
 		if strings.Contains(line, "n2 has failed") {
 			interrupt()
 		}
-	}, "--only recovery-power --faults bmc --node n2")
-	if code == 0 {
-		t.Fatalf("the interrupt had no effect:\n%s", text)
+	}, "--only recovery-power --faults bmc --node n2 --storage nas")
+	if code == 0 || !strings.Contains(text, "which an earlier run left behind") {
+		t.Fatalf("exit status %d after the interrupt:\n%s", code, text)
 	}
 	mustBeClean()
 
@@ -182,9 +185,14 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	if code != 0 {
 		t.Fatalf("exit status %d:\n%s", code, text)
 	}
+	passwords := nodes[0].BMC.Password + "\n" + password + nodes[2].BMC.Password + "\n"
+	if text, code = study(passwords, nil, "--only quorum-majority --faults bmc --node n2 --yes"); code != 0 {
+		t.Fatalf("exit status %d:\n%s", code, text)
+	}
 	mustBeClean()
 	s := testutil.Value(result.Load(out))(t)
 	mustHaveMeasured(t, s, "migration-idle", result.DowntimeMS, result.SourceCPUPct)
+	mustHaveMeasured(t, s, "quorum-majority", result.OutageS, result.Acknowledged)
 	mustHaveMeasured(t, s, "quorum-link", result.MajorityPct)
 	mustHaveMeasured(t, s, "recovery-cable", result.DetectionS, result.FencingS, result.BootS)
 	mustHaveMeasured(t, s, "storage-tank-recovery", result.RecoveryS, result.Lost, result.LostS)

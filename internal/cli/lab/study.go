@@ -81,6 +81,9 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 		if list {
 			return listExperiments(out, o)
 		}
+		if _, _, err := study.List(o); err != nil {
+			return err
+		}
 		if err := findGuestBinary(&o); err != nil {
 			return err
 		}

@@ -77,14 +77,6 @@ type Figure struct {
 	Unit     string   `json:"unit"`
 }
 
-// Headline is the figure to show next to the parameter's verdict.
-func (p Parameter) Headline() Figure {
-	if p.Decisive != nil {
-		return *p.Decisive
-	}
-	return Figure{What: p.What, Measured: p.Measured, Unit: p.Unit}
-}
-
 // Check is one condition of a parameter. Pass is false only if the check fails its parameter.
 type Check struct {
 	Name     string   `json:"name"`

@@ -148,7 +148,7 @@ func (d *document) summary(questions []section) section {
 	sec := section{title: d.t("Summary", "Ringkasan")}
 	rows := [][]string{{
 		d.t("Storage", "Penyimpanan"), d.t("Quorum 100\u00a0%%", "Kuorum 100\u00a0%%"), d.t("Downtime <\u00a01\u00a0s", "Waktu henti <\u00a01\u00a0s"),
-		d.t("Recovery <\u00a02\u00a0min", "Pemulihan <\u00a02\u00a0menit"), d.t("No data lost", "Tanpa kehilangan data"), d.t("Verdict", "Putusan"),
+		d.t("Recovery <\u00a02\u00a0min", "Pemulihan <\u00a02\u00a0menit"), d.t("No data lost", "Tanpa kehilangan data"), d.t("Verdict", "Kesimpulan"),
 	}}
 	for _, v := range d.study.Verdicts() {
 		row := []string{d.storageName(v.Storage)}
@@ -167,7 +167,7 @@ func (d *document) summary(questions []section) section {
 		}
 		rows = append(rows, append(row, d.mark(v.Outcome)+d.outcome(v.Outcome)))
 	}
-	sec.table(d.t("Verdict on the four criteria", "Putusan atas empat kriteria"), d.t(
+	sec.table(d.t("Verdict on the four criteria", "Penilaian terhadap empat kriteria"), d.t(
 		"The four criteria for each storage: the share of polls with quorum in normal operation, the longest migration "+
 			"downtime, the slowest recovery, and the acknowledged writes that were lost. A question mark means that a trial "+
 			"failed before it had measured the criterion.",

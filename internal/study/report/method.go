@@ -183,7 +183,7 @@ func (d *document) threats() section {
 	}
 	add(slices.ContainsFunc(env.Nodes, func(n result.Node) bool { return n.Accel == "tcg" }),
 		"Guests were emulated, without KVM. They boot and resume much more slowly than on a real server.",
-		"Guest diemulasikan tanpa KVM, sehingga jauh lebih lambat saat boot dan dilanjutkan dibandingkan pada server nyata.")
+		"Guest diemulasikan tanpa KVM, sehingga proses boot dan resume-nya jauh lebih lambat daripada di server nyata.")
 	add(s.Lab(), "Nodes, guests, storage and probes shared %s and one disk. The networks had no bandwidth limit or latency.",
 		"Node, guest, penyimpanan, dan probe berbagi %s dan satu disk. Jaringannya tanpa batas bandwidth maupun latensi.",
 		d.count(env.Host.Cores, "core", "inti"))
@@ -192,6 +192,9 @@ func (d *document) threats() section {
 	add(s.Lab() && has(func(e *result.Experiment) bool { return e.Storage == "zfs" }),
 		"The lab runs ZFS in user space (zfs-fuse), so its I/O figures do not represent OpenZFS.",
 		"Lab menjalankan ZFS di ruang pengguna (zfs-fuse), sehingga angka I/O-nya tidak mewakili OpenZFS.")
+	add(s.Lab() && has(func(e *result.Experiment) bool { return e.Fault == result.Hang }),
+		"A hung lab node is also disconnected, because its kernel is the host's and would still respond.",
+		"Node lab yang macet juga diputus dari jaringan, karena kernelnya adalah kernel host dan akan tetap merespons.")
 	add(!s.Lab(), "Other guests and the network to the measuring machine can have affected the figures.",
 		"Guest lain dan jaringan menuju mesin pengukur dapat memengaruhi hasil.")
 	add(!s.Lab() && has((*result.Experiment).InjectsFaults),
@@ -206,6 +209,8 @@ func (d *document) threats() section {
 		"Pengukuran dilakukan pada satu guest dalam satu waktu. Kegagalan disk dan server penyimpanan tidak diuji.")
 	add(s.Resumed > 0, "The study was interrupted and resumed, so conditions can differ between its parts.",
 		"Studi ini sempat terhenti lalu dilanjutkan, sehingga kondisi antarbagiannya dapat berbeda.")
+	add(len(env.Earlier) > 0, "Earlier parts ran with other software: %s.", "Bagian sebelumnya dijalankan dengan perangkat lunak lain: %s.",
+		strings.Join(env.Earlier, "; "))
 	title := d.t("Threats to validity", "Ancaman terhadap validitas")
 	return section{title: title, blocks: []block{{title: title, items: items}}}
 }

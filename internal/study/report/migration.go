@@ -11,8 +11,8 @@ import (
 
 func (d *document) migration(all []*result.Experiment) section {
 	sec := section{
-		title:      d.t("What does live migration cost under different loads?", "Berapa biaya migrasi langsung pada berbagai beban?"),
-		slideTitle: d.t("Answer: the cost of live migration", "Jawaban: biaya migrasi langsung"),
+		title:      d.t("What does live migration cost under different loads?", "Seberapa besar dampak migrasi langsung pada berbagai beban?"),
+		slideTitle: d.t("Answer: the cost of live migration", "Jawaban: dampak migrasi langsung"),
 	}
 	done := measured(all, result.DowntimeMS)
 	if len(done) == 0 {
@@ -59,9 +59,15 @@ func (d *document) answerMigration(sec *section, all, loads []*result.Experiment
 	if downtime.Max >= result.DowntimeLimitMS {
 		against = d.t("which exceeds the limit of 1 s", "yang melampaui batas 1 s")
 	}
-	sec.say(d.t("In %s, the median downtime was %s ms and the longest %s ms, %s.", "Dalam %s, median waktu henti %s ms dan yang terlama %s ms, %s.",
-		d.count(downtime.N, "migration", "migrasi"), downtime.Median, downtime.Max, against))
+	sec.say(d.t("In %s, the longest downtime was %s ms, %s.", "Dalam %s, waktu henti terlama adalah %s ms, %s.",
+		d.count(downtime.N, "migration", "migrasi"), downtime.Max, against))
+	if len(loads) == 1 {
+		sec.say(d.t("The median downtime was %s ms.", "Median waktu hentinya %s ms.", loads[0].Stats(result.DowntimeMS).Median))
+	}
 	if len(loads) > 1 {
+		short, long := slices.MinFunc(loads, byMedian(result.DowntimeMS)), slices.MaxFunc(loads, byMedian(result.DowntimeMS))
+		sec.say(d.t("The median downtime ranged from %s ms (%s) to %s ms (%s).", "Median waktu henti berkisar dari %s ms (%s) hingga %s ms (%s).",
+			short.Stats(result.DowntimeMS).Median, lower(d.loadName(short)), long.Stats(result.DowntimeMS).Median, lower(d.loadName(long))))
 		fast, slow := slices.MinFunc(loads, byMedian(result.TotalMS)), slices.MaxFunc(loads, byMedian(result.TotalMS))
 		sec.say(d.t("The median total time ranged from %s s (%s) to %s s (%s).", "Median waktu total berkisar dari %s s (%s) hingga %s s (%s).",
 			fast.Stats(result.TotalMS).Median/1000, lower(d.loadName(fast)), slow.Stats(result.TotalMS).Median/1000, lower(d.loadName(slow))))
@@ -69,9 +75,9 @@ func (d *document) answerMigration(sec *section, all, loads []*result.Experiment
 	for _, e := range measured(loads, result.Frames) {
 		lost := e.Stats(result.LostFrames).Sum
 		sec.say(d.t("The video lost %s of %s frames in %s, with %s; the longest pause was %s ms.",
-			"Video kehilangan %s dari %s frame dalam %s, dengan %s; jeda terlama %s ms.",
+			"Video kehilangan %s dari %s frame dalam %s dan tersendat %s; jeda terlama %s ms.",
 			lost, lost+e.Stats(result.Frames).Sum, d.count(e.Stats(result.Frames).N, "migration", "migrasi"),
-			d.count(int(e.Stats(result.Stalls).Sum), "stall", "kali tersendat"), e.Stats(result.VideoPauseMS).Max))
+			d.count(int(e.Stats(result.Stalls).Sum), "stall", "kali"), e.Stats(result.VideoPauseMS).Max))
 	}
 	for _, e := range measured(loads, result.FileMiBPS) {
 		if e.Status() == result.Done {
@@ -86,7 +92,7 @@ func (d *document) downtimes(sec *section, loads []*result.Experiment) {
 	var bars []bar
 	rows := [][]string{{
 		d.t("Load", "Beban"), "n", d.t("Downtime (ms)", "Waktu henti (ms)"), d.t("Total time (ms)", "Waktu total (ms)"),
-		d.t("Ping before (ms)", "Ping sebelum (ms)"), d.t("Ping during (ms)", "Ping selama (ms)"), d.t("Ping loss (%%)", "Ping hilang (%%)"),
+		d.t("Ping before (ms)", "Ping sebelum migrasi (ms)"), d.t("Ping during (ms)", "Ping saat migrasi (ms)"), d.t("Ping loss (%%)", "Ping hilang (%%)"),
 	}}
 	for _, e := range loads {
 		bars = append(bars, d.statsBar(d.loadName(e), blue, e.Values(result.DowntimeMS)))
@@ -167,7 +173,7 @@ func (d *document) closeUp(sec *section, loads []*result.Experiment) {
 		"Ping latency during a typical migration (%s), which lasts for the shaded period. The peak is the pause of the guest. "+
 			"Red marks at the top would be lost pings; this migration lost %s %%.",
 		"Latensi ping selama migrasi yang representatif (%s), yang berlangsung pada area berarsir. Puncaknya adalah saat guest "+
-			"dijeda. Tanda merah di bagian atas menunjukkan ping yang hilang; pada migrasi ini %s %%.",
+			"dijeda. Tanda merah di bagian atas menunjukkan ping yang hilang; pada migrasi ini, %s %% ping hilang.",
 		lower(d.loadName(e)), t.Values[result.PingLossPct]), c)
 
 	c = &canvas{language: d.language}
@@ -261,5 +267,5 @@ func (d *document) baseline(sec *section, all []*result.Experiment) {
 		return strings.Join(slices.Compact([]string{d.fixed(slices.Min(values), 2), d.fixed(slices.Max(values), 2)}), "–")
 	}
 	sec.say(d.t("Against bare QEMU with equal priority, the downtime was %s times as long, and the total time %s times.",
-		"Dibandingkan QEMU murni dengan prioritas sama, waktu henti %s kali dan waktu total %s kali lamanya.", span(ratios[0]), span(ratios[1])))
+		"Dibandingkan dengan QEMU murni berprioritas sama, waktu hentinya %s kali lipat dan waktu totalnya %s kali lipat.", span(ratios[0]), span(ratios[1])))
 }

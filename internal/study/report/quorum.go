@@ -31,6 +31,10 @@ func (d *document) quorum(all []*result.Experiment) section {
 			"change the configuration on both sides of the fault.",
 		"Setiap gangguan diberikan saat guest yang dikelola HA sedang menulis ke disknya. Studi memeriksa setiap node dan "+
 			"mencoba mengubah konfigurasi di kedua sisi gangguan."))
+	if !d.study.Lab() {
+		sec.paragraph(d.t("An isolated node was out of the study's reach too, so only the majority was tested for that fault.",
+			"Node yang terisolasi juga tidak terjangkau oleh studi, sehingga pada gangguan itu hanya sisi mayoritas yang diuji."))
+	}
 	c := &canvas{language: d.language}
 	top := c.legend(
 		key{green, d.t("quorate; guest responds; one writer", "berkuorum; guest membalas; satu penulis")},
@@ -38,7 +42,7 @@ func (d *document) quorum(all []*result.Experiment) section {
 		key{grey, d.t("node unreachable", "node tak terjangkau")})
 	rows := [][]string{{
 		d.t("Fault", "Gangguan"), "n", d.t("Majority quorate (%%)", "Mayoritas berkuorum (%%)"), d.t("Read-only after (s)", "Hanya-baca setelah (s)"),
-		d.t("Minority changes", "Perubahan minoritas"), d.t("Most writers", "Penulis terbanyak"), d.t("Guest outage (s)", "Guest terhenti (s)"),
+		d.t("Minority changes", "Perubahan di sisi minoritas"), d.t("Most writers", "Penulis terbanyak"), d.t("Guest outage (s)", "Guest terhenti (s)"),
 		d.t("Lost writes", "Penulisan hilang"),
 	}}
 	for i, e := range done {
@@ -67,7 +71,7 @@ func (d *document) quorum(all []*result.Experiment) section {
 	sec.table("", d.t(
 		"Quorum and split brain. Minority changes are configuration changes that a node accepted without a majority. The "+
 			"guest's outage adds up all pauses over 100 ms.",
-		"Kuorum dan split brain. Perubahan minoritas adalah perubahan konfigurasi yang diterima node tanpa mayoritas. Lama "+
+		"Kuorum dan split brain. Perubahan di sisi minoritas adalah perubahan konfigurasi yang diterima node tanpa mayoritas. Lama "+
 			"guest terhenti adalah jumlah semua jeda di atas 100 ms."), rows)
 	return sec
 }

@@ -57,8 +57,12 @@ func (d *document) recovery(all []*result.Experiment) section {
 		if times.Max >= result.RecoveryLimitS {
 			against = d.t("which exceeds the limit of 2 minutes", "yang melampaui batas 2 menit")
 		}
-		sec.say(d.t("In %s, ping returned after a median of %s s and at most %s s, %s.", "Dalam %s, ping kembali setelah median %s s dan paling lama %s s, %s.",
-			d.count(times.N, "trial", "percobaan"), times.Median, times.Max, against))
+		answer := d.t("In %s, the longest outage was %s s, %s.", "Dalam %s, gangguan layanan terlama adalah %s s, %s.",
+			d.count(times.N, "trial", "percobaan"), times.Max, against)
+		if good := result.Pooled(result.RecoveryS, all...); good.N > 0 {
+			answer += " " + d.t("Ping returned after a median of %s s.", "Ping kembali dibalas setelah %s s (median).", good.Median)
+		}
+		sec.say(answer)
 	}
 	single := slices.DeleteFunc(measured(all, result.RecoveryS), func(e *result.Experiment) bool { return e.Kind != result.Recovery })
 	if len(single) > 0 {

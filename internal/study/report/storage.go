@@ -101,7 +101,7 @@ func (d *document) storage(experiments []*result.Experiment) section {
 			"follows a power cut. With replication, the power cuts are spread evenly over the 10 s between two syncs.",
 		"Guest yang sama melakukan pekerjaan yang sama pada setiap penyimpanan. Untuk I/O, guest menulis dan membaca 64 MiB secara "+
 			"berurutan, serta melakukan 200 penulisan dan pembacaan acak 4 KiB; waktu CPU dan lalu lintas dihitung untuk pekerjaan "+
-			"ini, dan pembacaan dapat berasal dari cache. Pemulihan diukur setelah listrik padam. Pada replikasi, saat pemadaman "+
+			"ini, dan pembacaan dapat berasal dari cache. Pemulihan diukur setelah listrik padam. Pada replikasi, waktu pemadaman "+
 			"disebar merata dalam 10 s di antara dua sinkronisasi."))
 	sec.figure("storage", d.t("The storages compared", "Perbandingan penyimpanan"), d.t(
 		"The storages compared. Bars are medians, and dots are trials. Lower is better, except for throughput in MiB/s.",
@@ -130,6 +130,15 @@ func (d *document) answerStorage(sec *section, all []compared) {
 		answer += " " + d.t("%s lost acknowledged writes.", "%s kehilangan penulisan yang sudah terkonfirmasi.", d.join(lossy))
 	}
 	sec.say(answer)
+	for _, c := range all {
+		others := d.study.Select(func(e *result.Experiment) bool {
+			return e.Storage == c.Name && len(e.Trials) > 0 && !slices.Contains(c.experiments, e)
+		})
+		if len(others) > 0 && !slices.Contains(met, c.label) {
+			sec.say(d.t("The verdict on %s includes %s that the other storages did not undergo.",
+				"Penilaian terhadap %s mencakup %s yang tidak dijalankan pada penyimpanan lain.", c.label, d.count(len(others), "experiment", "eksperimen")))
+		}
+	}
 	for _, c := range all {
 		if lost := c.stats(result.Lost); c.Replicated && lost.Max > 0 {
 			sec.say(d.t("A failover on %s lost the last %s s of writes (median), so it suits only guests that can afford that.",
@@ -185,6 +194,8 @@ func (d *document) ksm(all []*result.Experiment) section {
 			"Kernel samepage merging (KSM) menyimpan halaman memori guest yang identik hanya satu kali."))
 		sec.say(d.t("The node was made to report a memory shortage, which starts KSM, and the scan was accelerated.",
 			"Node dibuat melaporkan kekurangan memori agar KSM berjalan, dan pemindaiannya dipercepat."))
+		sec.paragraph(d.t("The saving is the kernel's count for the whole machine, so it would include other virtual machines that ran there.",
+			"Penghematan ini dihitung oleh kernel untuk seluruh mesin, sehingga mesin virtual lain yang berjalan di sana ikut terhitung."))
 	}
 	return sec
 }

@@ -95,6 +95,13 @@ func (t *Trial) Set(name string, value float64) {
 	t.Values[name] = Round(value)
 }
 
+// SetIfExceeded records the lower bound of a time that a failed trial could not measure, if that already misses the limit.
+func (t *Trial) SetIfExceeded(name string, atLeast, limit float64) {
+	if atLeast >= limit {
+		t.Set(name, max(atLeast, t.Values[name]))
+	}
+}
+
 // SetMS records a duration in milliseconds.
 func (t *Trial) SetMS(name string, d time.Duration) { t.Set(name, d.Seconds()*1000) }
 
@@ -167,6 +174,15 @@ func Observed(name string, experiments ...*Experiment) Stats {
 				all = append(all, v)
 			}
 		}
+	}
+	return Describe(all)
+}
+
+// Pooled describes a metric over the successful trials of the experiments.
+func Pooled(name string, experiments ...*Experiment) Stats {
+	var all []float64
+	for _, e := range experiments {
+		all = append(all, e.Values(name)...)
 	}
 	return Describe(all)
 }

@@ -63,6 +63,19 @@ type Environment struct {
 	Storages []Storage    `json:"storages"`
 	// FenceMethods are those of the user's cluster, such as "redfish: n2-bmc".
 	FenceMethods []string `json:"fence_methods,omitempty"`
+	// Earlier is the Software of earlier parts of a resumed study, where it was different.
+	Earlier []string `json:"earlier_software,omitempty"`
+}
+
+// Software names the versions and accelerators of the nodes; "" until they are known.
+func (e Environment) Software() string {
+	var all []string
+	for _, n := range e.Nodes {
+		if !n.Witness {
+			all = append(all, fmt.Sprintf("Sauh %s, QEMU %s, %s", n.Sauh, n.QEMU, n.Accel))
+		}
+	}
+	return strings.Join(slices.Compact(slices.Sorted(slices.Values(all))), "; ")
 }
 
 // Node is a member of the cluster.

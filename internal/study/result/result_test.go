@@ -46,9 +46,19 @@ func TestEachCriterionIsJudgedByItsOwnEvidence(t *testing.T) {
 		"only its baseline did":  {add(0, Trial{Error: "x", Values: values{DowntimeMS: 1}}), [5]Outcome{Met, Met, Met, Met, Met}},
 		"one slow recovery":      {add(1, Trial{Values: values{RecoveryS: 120, Lost: 0}}), [5]Outcome{Met, Met, Missed, Met, Missed}},
 		"a guest never returned": {add(1, Trial{Error: "x"}), [5]Outcome{Met, Met, Inconclusive, Inconclusive, Inconclusive}},
-		"a write was lost":       {add(1, Trial{Values: values{RecoveryS: 1, Lost: 1}}), [5]Outcome{Met, Met, Met, Missed, Missed}},
-		"wrong in a failure":     {add(0, Trial{Error: "x", Values: values{DowntimeMS: 1, Wrong: 1}}), [5]Outcome{Met, Met, Met, Missed, Missed}},
-		"no node failed":         {func(s *Study) { s.Experiments[1].Trials = nil }, [5]Outcome{Met, Met, NotMeasured, NotMeasured, NotMeasured}},
+		"it stayed away too long": {func(s *Study) {
+			t := Trial{Error: "x"}
+			t.SetIfExceeded(RecoveryS, 240, RecoveryLimitS)
+			t.SetIfExceeded(DowntimeMS, 999.5, DowntimeLimitMS)
+			add(1, t)(s)
+		}, [5]Outcome{Met, Met, Missed, Inconclusive, Missed}},
+		"none from an isolated node": {func(s *Study) {
+			s.Experiments[0].Kind, s.Experiments[0].Fault = Quorum, CablePull
+			add(0, Trial{Error: "x", Values: values{Lost: 0}})(s)
+		}, [5]Outcome{Met, Met, Inconclusive, Met, Inconclusive}},
+		"a write was lost":   {add(1, Trial{Values: values{RecoveryS: 1, Lost: 1}}), [5]Outcome{Met, Met, Met, Missed, Missed}},
+		"wrong in a failure": {add(0, Trial{Error: "x", Values: values{DowntimeMS: 1, Wrong: 1}}), [5]Outcome{Met, Met, Met, Missed, Missed}},
+		"no node failed":     {func(s *Study) { s.Experiments[1].Trials = nil }, [5]Outcome{Met, Met, NotMeasured, NotMeasured, NotMeasured}},
 	} {
 		s := passing()
 		c.change(s)

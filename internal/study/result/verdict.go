@@ -57,8 +57,8 @@ func (s *Study) Verdicts() []Verdict {
 		}
 		v := Verdict{Storage: storage.Name, Type: storage.Type, Outcome: Met, Criteria: []Criterion{
 			judgeQuorum(on),
-			judgeLongest(Criterion{Name: "downtime", Target: "< 1000", Unit: "ms"}, on, DowntimeMS, DowntimeLimitMS, Migration, Stress, Drain),
-			judgeLongest(Criterion{Name: "recovery", Target: "< 120", Unit: "s"}, on, RecoveryS, RecoveryLimitS, Recovery, Availability),
+			judgeLongest(Criterion{Name: "downtime", Target: "< 1000", Unit: "ms"}, on, DowntimeMS, DowntimeLimitMS, migrates),
+			judgeLongest(Criterion{Name: "recovery", Target: "< 120", Unit: "s"}, on, RecoveryS, RecoveryLimitS, failsOver),
 			judgeLoss(on),
 		}}
 		for _, c := range v.Criteria {
@@ -81,10 +81,16 @@ func judgeQuorum(all []*Experiment) Criterion {
 	return c
 }
 
-// judgeLongest compares the largest value of a metric with its limit. Every trial of the given kinds must yield it.
-func judgeLongest(c Criterion, all []*Experiment, metric string, limit float64, kinds ...Kind) Criterion {
+func migrates(e *Experiment) bool { return e.Kind == Migration || e.Kind == Stress || e.Kind == Drain }
+
+func failsOver(e *Experiment) bool {
+	return e.InjectsFaults() && e.Fault != LinkCut && e.Fault != MajorityOff
+}
+
+// judgeLongest compares the largest value of a metric with its limit. Every trial of a relevant experiment must yield it.
+func judgeLongest(c Criterion, all []*Experiment, metric string, limit float64, relevant func(*Experiment) bool) Criterion {
 	stats := Observed(metric, all...)
-	gaps := failedWithout(all, metric, func(e *Experiment) bool { return slices.Contains(kinds, e.Kind) })
+	gaps := failedWithout(all, metric, relevant)
 	c.N, c.Outcome = stats.N, outcome(stats.Max < limit, gaps)
 	if stats.N > 0 {
 		c.Measured = &stats.Max

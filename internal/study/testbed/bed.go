@@ -76,7 +76,7 @@ type faults interface {
 	// repair undoes all faults. It is idempotent and does not wait for the cluster.
 	repair(context.Context) error
 	// restarted returns where and when the guest was started again after a fault.
-	restarted(ctx context.Context, g *Guest, witness, failed string, since time.Duration) (node string, at time.Duration, ok bool)
+	restarted(ctx context.Context, g *Guest, failed string, since time.Duration) (node string, at time.Duration, ok bool)
 }
 
 // volume says how to create a disk on a storage.
@@ -140,7 +140,7 @@ func Open(ctx context.Context, c Config) (*Bed, error) {
 		return b, err
 	}
 	if cluster, ok := c.Site.(*Cluster); ok {
-		if err := b.removeOwnGuests(ctx, cluster); err != nil { // of a run that was killed
+		if err := b.removeOwnGuests(ctx); err != nil { // of a run that was killed
 			return b, err
 		}
 		if err := cluster.claim(ctx); err != nil {
@@ -161,13 +161,12 @@ func (b *Bed) Close(ctx context.Context) error {
 	b.cancel()
 	b.wg.Wait()
 	var errs []error
-	if cluster, ok := b.Site.(*Cluster); ok && b.members != nil {
-		errs = append(errs, b.Site.repair(ctx))
-		if b.Recorder.faultOpen() {
+	if b.lab == nil && b.members != nil {
+		if errs = append(errs, b.Site.repair(ctx)); errs[0] == nil && b.Recorder.faultOpen() {
 			b.Logf("waiting for all nodes to return")
-			errs = append(errs, b.awaitHealthy(ctx, longTimeout))
+			errs = append(errs, b.awaitHealthy(ctx, stepTimeout))
 		}
-		errs = append(errs, b.removeOwnGuests(ctx, cluster))
+		errs = append(errs, b.removeOwnGuests(ctx))
 	}
 	b.Recorder.closeWindow()
 	if err := b.Site.saveLogs(ctx, filepath.Join(b.Out, "logs")); err != nil {
@@ -204,8 +203,14 @@ func (b *Bed) Others(node string) []string {
 // API returns the client for a node's own agent. It is valid until the node boots again.
 func (b *Bed) API(node string) *client.Client { return b.Site.api(node) }
 
-// anyAPI is for requests while all nodes are up.
-func (b *Bed) anyAPI() *client.Client { return b.API(b.members[0].Name) }
+// anyAPI is for requests outside faults, and for the cleanup after a node has failed to return.
+func (b *Bed) anyAPI() *client.Client { return b.API(b.reachable()[0].Name) }
+
+// reachable returns the members, except for those of the user's cluster whose fault is not repaired.
+func (b *Bed) reachable() []model.Node {
+	c, ok := b.Site.(*Cluster)
+	return slices.DeleteFunc(slices.Clone(b.members), func(n model.Node) bool { return ok && slices.Contains(c.faulty, n.Name) })
+}
 
 func (b *Bed) status(ctx context.Context, node string) (api.ClusterStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)

@@ -69,9 +69,8 @@ type Cluster struct {
 	members      []model.Node
 	clients      map[string]*client.Client
 	home, away   string
-	local        string // the node on which the study itself runs, or ""
+	local        string // the node on which the study itself runs, also in a guest, or ""
 	volumes      []volume
-	staging      string
 	fenceMethods []string
 	bmcs         map[string]pveconf.FenceMethod // by node: tested devices
 
@@ -83,6 +82,7 @@ type Cluster struct {
 	faulty   []string
 	manually bool // the current fault is the operator's
 	linkCut  bool
+	overdue  bool // the faulty nodes have not returned in time once
 
 	mu     sync.Mutex
 	usages map[string]Usage
@@ -143,11 +143,39 @@ func (c *Cluster) findNodes(ctx context.Context) error {
 	return nil
 }
 
+// hostOf returns the node of the running guest that has one of these NICs, or "".
+func hostOf(nics []net.Interface, guests []model.Guest, config func(model.Guest) (api.GuestConfig, error)) (string, error) {
+	for _, g := range guests {
+		if g.Status != "running" {
+			continue
+		}
+		conf, err := config(g)
+		if err != nil {
+			return "", fmt.Errorf("read the configuration of guest %s: %w", g.VMID, err)
+		}
+		for key, value := range conf.Values {
+			if strings.HasPrefix(key, "net") && slices.ContainsFunc(nics, func(n net.Interface) bool {
+				return len(n.HardwareAddr) > 0 && strings.Contains(strings.ToLower(value), "="+n.HardwareAddr.String())
+			}) {
+				return g.Node, nil
+			}
+		}
+	}
+	return "", nil
+}
+
 // chooseNodes picks the two nodes with the fewest running guests.
 func (c *Cluster) chooseNodes(ctx context.Context) error {
 	guests, err := c.Login.Guests(ctx)
 	if err != nil {
 		return err
+	}
+	if c.local == "" && (c.BMC || c.Manual) {
+		own, _ := net.Interfaces() // without them, the study is assumed not to run in a guest
+		c.local, err = hostOf(own, guests, func(g model.Guest) (api.GuestConfig, error) { return c.Login.StoredConfig(ctx, g.Node, g.VMID) })
+		if err != nil {
+			return err
+		}
 	}
 	load := map[string]int{c.local: len(guests) + 1}
 	for _, g := range guests {
@@ -185,6 +213,10 @@ func (c *Cluster) chooseNodes(ctx context.Context) error {
 	return nil
 }
 
+func holds(s api.StorageInfo, content string) bool {
+	return s.Active && slices.Contains(strings.Split(s.Content, ","), content)
+}
+
 // chooseStorages picks from those that hold disks and are active on both nodes. Shared ones come first.
 func (c *Cluster) chooseStorages(ctx context.Context) error {
 	all, homeErr := c.api(c.home).Storages(ctx, c.home)
@@ -192,22 +224,19 @@ func (c *Cluster) chooseStorages(ctx context.Context) error {
 	if err := cmp.Or(homeErr, awayErr); err != nil {
 		return err
 	}
-	holds := func(s api.StorageInfo, content string) bool {
-		return s.Active && slices.Contains(strings.Split(s.Content, ","), content)
-	}
 	i := slices.IndexFunc(all, func(s api.StorageInfo) bool { return holds(s, storage.Import) })
 	if i < 0 {
 		return fmt.Errorf("no storage on %s accepts uploaded disk images: add the content type import to a directory "+
 			"storage, for example with `sauh storage set NAME --content images,iso,import`", c.home)
 	}
-	c.staging = all[i].Storage
+	staging := all[i].Storage
 	var usable []string
 	for _, s := range all {
 		if !holds(s, storage.Images) || !slices.ContainsFunc(there, func(o api.StorageInfo) bool { return o.Storage == s.Storage && o.Active }) {
 			continue
 		}
 		usable = append(usable, s.Storage)
-		v := volume{id: s.Storage, staging: c.staging, Storage: result.Storage{
+		v := volume{id: s.Storage, staging: staging, Storage: result.Storage{
 			Name: s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type == "zfspool", Options: publicOptions(s.Keys),
 		}}
 		if slices.Contains(c.ClusterConfig.Storages, s.Storage) || c.ClusterConfig.Storages == nil && (v.Shared || v.Replicated) {

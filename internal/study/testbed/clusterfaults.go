@@ -199,7 +199,7 @@ func (c *Cluster) inject(ctx context.Context, fault result.Fault, g *Guest, node
 	case c.manually:
 		c.Operator.Tell("ACTION: unplug the power cables of %s.", strings.Join(nodes, " and "))
 	default:
-		if err := c.setPower(ctx, false); err != nil {
+		if err := c.powerOff(ctx); err != nil {
 			return 0, err
 		}
 	}
@@ -286,6 +286,22 @@ func (c *Cluster) setPower(ctx context.Context, on bool) error {
 	return errors.Join(errs...)
 }
 
+// powerOff cannot be interrupted before the BMCs report that the power is off: until then, they would ignore the repair.
+func (c *Cluster) powerOff(ctx context.Context) error {
+	ctx = context.WithoutCancel(ctx)
+	err := c.setPower(ctx, false)
+	for _, n := range c.faulty {
+		err = errors.Join(err, Await(ctx, "the BMC of "+n+" to report that the power is off", requestTimeout, func(ctx context.Context) error {
+			reading, err := c.switches[n].Status(ctx)
+			if err == nil && reading.Power != corefence.Off {
+				err = fmt.Errorf("it is %s", reading.Power)
+			}
+			return err
+		}))
+	}
+	return err
+}
+
 // repair powers the nodes on after any fault, because fencing may have powered them off.
 func (c *Cluster) repair(ctx context.Context) error {
 	if len(c.faulty) == 0 {
@@ -295,9 +311,13 @@ func (c *Cluster) repair(ctx context.Context) error {
 	if c.manually {
 		c.Operator.Tell("ACTION: reconnect all cables of %s, and power on what is off.", nodes)
 	}
-	// A BMC that is still switching off ignores a power-on, so the command is repeated until the node responds.
+	timeout := longTimeout
+	if c.overdue {
+		timeout = requestTimeout
+	}
+	// The cluster can fence a node after it was powered on, so the command is repeated until the node has rejoined.
 	var switched time.Time
-	err := Await(ctx, nodes+" to return", longTimeout, func(ctx context.Context) error {
+	err := Await(ctx, nodes+" to return", timeout, func(ctx context.Context) error {
 		if time.Since(switched) > requestTimeout {
 			if err := c.setPower(ctx, true); err != nil && !c.manually && ctx.Err() == nil {
 				c.Operator.Tell("ACTION: power on %s yourself: %v", nodes, err)
@@ -305,32 +325,44 @@ func (c *Cluster) repair(ctx context.Context) error {
 			switched = time.Now()
 		}
 		for _, n := range c.faulty {
-			limited, cancel := context.WithTimeout(ctx, silence)
-			_, err := c.api(n).Version(limited)
-			cancel()
-			down := false
-			if err == nil && c.linkCut {
-				down, err = c.linkDown(ctx, n)
-			}
-			if err != nil || down {
-				return cmp.Or(err, errors.New("a link is still down"))
+			if err := c.checkReturned(ctx, n); err != nil {
+				return err
 			}
 		}
 		return nil
 	})
-	if err == nil {
-		c.faulty, c.linkCut = nil, false
+	if c.overdue = err != nil && ctx.Err() == nil; err != nil {
+		return fmt.Errorf("%w; check the power and cables of %s", err, nodes)
 	}
-	return err
+	c.faulty, c.linkCut = nil, false
+	return nil
 }
 
-func (c *Cluster) restarted(ctx context.Context, g *Guest, witness, failed string, _ time.Duration) (string, time.Duration, bool) {
-	node, err := c.bed.where(ctx, witness, g)
-	if err != nil || node == failed || c.api(node) == nil {
-		return "", 0, false
+func (c *Cluster) checkReturned(ctx context.Context, node string) error {
+	limited, cancel := context.WithTimeout(ctx, silence)
+	defer cancel()
+	st, err := c.api(node).ClusterStatus(limited)
+	rejoined := slices.ContainsFunc(st.Nodes, func(n api.NodeStatus) bool { return n.Name == node && n.Online && !n.Fenced })
+	if err != nil || !st.Quorate || !rejoined {
+		return cmp.Or(err, errors.New("it has not rejoined the cluster"))
 	}
-	if st, err := c.api(node).GuestStatus(ctx, node, g.ID); err != nil || st.Status != "running" {
-		return "", 0, false
+	if c.linkCut {
+		if down, err := c.linkDown(ctx, node); err != nil || down {
+			return cmp.Or(err, errors.New("a link is still down"))
+		}
 	}
-	return node, c.bed.Now(), true
+	return nil
+}
+
+// restarted asks each node about itself, because a request for all guests would wait for the failed node.
+func (c *Cluster) restarted(ctx context.Context, g *Guest, failed string, _ time.Duration) (string, time.Duration, bool) {
+	for _, n := range c.members {
+		if n.Name == failed || n.Witness {
+			continue
+		}
+		if st, err := c.api(n.Name).GuestStatus(ctx, n.Name, g.ID); err == nil && st.Status == "running" {
+			return n.Name, c.bed.Now(), true
+		}
+	}
+	return "", 0, false
 }

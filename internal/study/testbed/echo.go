@@ -88,6 +88,15 @@ func (e *echo) lastReply(before time.Duration) time.Duration {
 	return 0
 }
 
+// Silence is the time since the guest's last reply, or 0 if the probe has failed.
+func (b *Bed) Silence(g *Guest) time.Duration {
+	now := b.Now()
+	if last := g.echo.lastReply(now); last > 0 && g.echo.exited() == nil {
+		return now - last
+	}
+	return 0
+}
+
 // Gaps measures the interruptions of the guest's echo replies that overlap a period.
 func (g *Guest) Gaps(from, to time.Duration) probe.GapReport {
 	return probe.Gaps(g.echo.since(from), from, to)

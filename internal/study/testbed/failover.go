@@ -203,7 +203,7 @@ func (b *Bed) observe(ctx context.Context, g *Guest, witness, node string, since
 		}
 	}
 	var ok bool
-	f.To, f.Started, ok = b.Site.restarted(ctx, g, witness, node, since)
+	f.To, f.Started, ok = b.Site.restarted(ctx, g, node, since)
 	return ok
 }
 

@@ -163,7 +163,7 @@ func countWriters(all []qemuProcess) (n int) {
 	return n
 }
 
-func (l *Lab) restarted(_ context.Context, g *Guest, _, _ string, since time.Duration) (string, time.Duration, bool) {
+func (l *Lab) restarted(_ context.Context, g *Guest, _ string, since time.Duration) (string, time.Duration, bool) {
 	for _, p := range l.processes(g) {
 		if p.started > since && !p.incoming {
 			return p.node, p.started, true

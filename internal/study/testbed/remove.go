@@ -47,15 +47,15 @@ func (g *Guest) stopProbes() {
 }
 
 // removeOwnGuests removes the guests and uploads that carry the study's mark, whichever run created them.
-func (b *Bed) removeOwnGuests(ctx context.Context, c *Cluster) error {
-	err := errors.Join(b.RemoveGuests(ctx), b.removeUploads(ctx, c.home, c.staging))
+func (b *Bed) removeOwnGuests(ctx context.Context) error {
+	err := errors.Join(b.RemoveGuests(ctx), b.removeAllUploads(ctx))
 	if err == nil {
 		var all []model.Guest
 		all, err = b.anyAPI().Guests(ctx)
 		for _, g := range all {
 			if g.Name == b.mark() {
 				b.Logf("removing guest %s, which an earlier run left behind", g.VMID)
-				err = errors.Join(err, b.destroy(ctx, g.VMID, volume{})) // its storage is not known, so only its own disks go
+				err = errors.Join(err, b.removeLeftover(ctx, g))
 			}
 		}
 	}
@@ -63,6 +63,22 @@ func (b *Bed) removeOwnGuests(ctx context.Context, c *Cluster) error {
 		return fmt.Errorf("%w; run the same command again to remove the guest named %s", err, b.mark())
 	}
 	return nil
+}
+
+// removeLeftover takes the storage from the guest, because the earlier run can have had other --storage options.
+func (b *Bed) removeLeftover(ctx context.Context, g model.Guest) error {
+	conf, err := b.anyAPI().StoredConfig(ctx, g.Node, g.VMID)
+	if err != nil {
+		return err
+	}
+	id, _, _ := strings.Cut(conf.Values["virtio0"], ":")
+	all, err := b.API(g.Node).Storages(ctx, g.Node)
+	if err != nil {
+		return err
+	}
+	v := volume{id: id}
+	v.Replicated = slices.ContainsFunc(all, func(s api.StorageInfo) bool { return s.Storage == id && s.Type == "zfspool" })
+	return b.destroy(ctx, g.VMID, v)
 }
 
 // destroy deletes a guest with its HA resource, replication jobs and volumes, unless it is not the study's.
@@ -100,6 +116,24 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 		}
 	}
 	return err
+}
+
+// removeAllUploads searches every node, because an earlier run can have chosen another one.
+func (b *Bed) removeAllUploads(ctx context.Context) error {
+	var errs []error
+	for _, n := range b.reachable() {
+		if n.Witness {
+			continue
+		}
+		all, err := b.API(n.Name).Storages(ctx, n.Name)
+		for _, s := range all {
+			if holds(s, storage.Import) {
+				err = errors.Join(err, b.removeUploads(ctx, n.Name, s.Storage))
+			}
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
 }
 
 func (b *Bed) removeUploads(ctx context.Context, node, staging string) error {

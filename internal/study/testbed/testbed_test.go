@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/lab"
@@ -190,6 +192,23 @@ func TestAnotherIdentityDiffersInOneDigit(t *testing.T) {
 	for id, want := range map[string]string{"": "", "ab-c0": "ab-c1", "ab-c5": "ab-c0"} {
 		if got := otherID(id); got != want {
 			t.Errorf("otherID(%q) = %q, want %q", id, got, want)
+		}
+	}
+}
+
+func TestAStudyInAGuestFindsItsNode(t *testing.T) {
+	nics := []net.Interface{{Name: "lo"}, {HardwareAddr: net.HardwareAddr{0xbc, 0x24, 0x11, 0, 0, 0x0a}}}
+	guests := []model.Guest{{VMID: 100, Node: "n1", Status: "stopped"}, {VMID: 101, Node: "n2", Status: "running"}}
+	for _, c := range []struct{ key, value, want string }{
+		{"net1", "virtio=BC:24:11:00:00:0A,bridge=vmbr0", "n2"},
+		{"net0", "virtio=BC:24:11:00:00:0B,bridge=vmbr0", ""},
+		{"description", "virtio=BC:24:11:00:00:0A", ""},
+	} {
+		got, err := hostOf(nics, guests, func(model.Guest) (api.GuestConfig, error) {
+			return api.GuestConfig{Values: map[string]string{c.key: c.value}}, nil
+		})
+		if got != c.want || err != nil {
+			t.Errorf("%s: %s: got %q and %v, want %q", c.key, c.value, got, err, c.want)
 		}
 	}
 }
