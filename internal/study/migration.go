@@ -145,7 +145,7 @@ func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *worklo
 		m, err = r.bed.Migrate(ctx, g, t.Node, t.Target, e.Insecure)
 	}
 	if err != nil {
-		t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g).Seconds()*1000, result.DowntimeLimitMS)
+		t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
 		return m, errors.Join(err, measureLoad(ctx, m))
 	}
 	recordMigration(t, m)

@@ -77,7 +77,7 @@ func (r *runner) failover(
 		defer r.recorder.Edit(func(run *journal.Run) { run.Failovers = append(run.Failovers, f) })
 	}
 	if err != nil {
-		t.SetIfExceeded(result.RecoveryS, r.bed.Silence(g).Seconds(), result.RecoveryLimitS)
+		t.SetIfExceeded(result.RecoveryS, r.bed.Silence(g, f.Cut).Seconds(), result.RecoveryLimitS)
 		return f, err
 	}
 	if took := (f.Answered - f.Cut).Seconds(); took > t.Values[result.RecoveryS] {
@@ -221,7 +221,7 @@ func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin 
 		if event(m.Begin, result.EventMigration); err == nil {
 			t.SetMS(result.DowntimeMS, m.Gap)
 		} else {
-			t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g).Seconds()*1000, result.DowntimeLimitMS)
+			t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
 		}
 		return err
 	}

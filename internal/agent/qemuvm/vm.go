@@ -43,7 +43,7 @@ func NewVM(p *qemu.Process, incoming bool, log *slog.Logger) *VM {
 }
 
 // Disconnect removes the machine's taps, and logs a failure. It is idempotent.
-func (vm *VM) Disconnect(ctx context.Context) { removeTaps(ctx, vm.log, vm.Spec()) }
+func (p *VM) Disconnect(ctx context.Context) { removeTaps(ctx, p.log, p.Spec()) }
 
 // Of returns the virtual machine behind p. It returns nil if p is nil or another kind of guest.
 func Of(p *guest.Process) *VM {

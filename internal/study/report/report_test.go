@@ -43,8 +43,8 @@ func TestTheAnswersFollowTheData(t *testing.T) {
 	for want, change := range map[string]func(*result.Study){
 		"No. The study saw up to 2 writers":              set("quorum-isolated", result.Writers, 2),
 		"1 changes without a majority":                   set("quorum-majority", result.MinorityWrites, 1),
-		"longest 1,200 ms, which exceeds":                set("migration-file", result.DowntimeMS, 1200),
-		"at most 130 s, which exceeds":                   set("recovery-power-lease", result.RecoveryS, 130),
+		"was 1,200 ms, which exceeds":                    set("migration-file", result.DowntimeMS, 1200),
+		"was 130 s, which exceeds":                       set("recovery-power-lease", result.RecoveryS, 130),
 		"NFS met all four criteria. ZFS and Ceph lost":   set("storage-ceph-recovery", result.Lost, 3),
 		"The run does not show it: 1 of 3 trials failed": func(s *result.Study) { s.Find("quorum-link").Trials[0].Error = "x" },
 		"Of 3 experiments, 1 skipped":                    func(s *result.Study) { e := s.Find("quorum-link"); e.Trials, e.Skipped = nil, "x" },

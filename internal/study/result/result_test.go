@@ -56,6 +56,10 @@ func TestEachCriterionIsJudgedByItsOwnEvidence(t *testing.T) {
 			s.Experiments[0].Kind, s.Experiments[0].Fault = Quorum, CablePull
 			add(0, Trial{Error: "x", Values: values{Lost: 0}})(s)
 		}, [5]Outcome{Met, Met, Inconclusive, Met, Inconclusive}},
+		"a second failover failed": {func(s *Study) {
+			s.Experiments[1].Kind = Availability
+			add(1, Trial{Error: "x", Values: values{DowntimeMS: 1, RecoveryS: 1, Lost: 0}})(s)
+		}, [5]Outcome{Met, Met, Inconclusive, Inconclusive, Inconclusive}},
 		"a write was lost":   {add(1, Trial{Values: values{RecoveryS: 1, Lost: 1}}), [5]Outcome{Met, Met, Met, Missed, Missed}},
 		"wrong in a failure": {add(0, Trial{Error: "x", Values: values{DowntimeMS: 1, Wrong: 1}}), [5]Outcome{Met, Met, Met, Missed, Missed}},
 		"no node failed":     {func(s *Study) { s.Experiments[1].Trials = nil }, [5]Outcome{Met, Met, NotMeasured, NotMeasured, NotMeasured}},

@@ -81,7 +81,9 @@ func judgeQuorum(all []*Experiment) Criterion {
 	return c
 }
 
-func migrates(e *Experiment) bool { return e.Kind == Migration || e.Kind == Stress || e.Kind == Drain }
+func migrates(e *Experiment) bool {
+	return slices.Contains([]Kind{Migration, Stress, Drain, Availability}, e.Kind)
+}
 
 func failsOver(e *Experiment) bool {
 	return e.InjectsFaults() && e.Fault != LinkCut && e.Fault != MajorityOff
@@ -119,7 +121,8 @@ func failedWithout(all []*Experiment, metric string, relevant func(*Experiment) 
 	return slices.ContainsFunc(all, func(e *Experiment) bool {
 		return relevant(e) && slices.ContainsFunc(e.Trials, func(t Trial) bool {
 			_, measured := t.Values[metric]
-			return t.Error != "" && !measured
+			// An availability trial has several failovers, and can fail after the first.
+			return t.Error != "" && (!measured || e.Kind == Availability && metric != DowntimeMS)
 		})
 	})
 }

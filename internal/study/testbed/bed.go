@@ -119,6 +119,8 @@ type Bed struct {
 	volumes map[string]volume
 	twin    *twin
 	fencing string
+	// unswept are the study's guests whose removal has begun, and which can still have volumes.
+	unswept map[model.VMID]bool
 	// probeImage is the path of the probe guest's image, once it is built.
 	probeImage string
 
@@ -129,7 +131,7 @@ type Bed struct {
 
 // Open starts the site and waits until its cluster is healthy. The caller closes the Bed, also after an error.
 func Open(ctx context.Context, c Config) (*Bed, error) {
-	b := &Bed{Config: c, guests: map[int]*Guest{}, volumes: map[string]volume{}}
+	b := &Bed{Config: c, guests: map[int]*Guest{}, volumes: map[string]volume{}, unswept: map[model.VMID]bool{}}
 	b.lab, _ = c.Site.(*Lab)
 	b.background, b.cancel = context.WithCancel(context.WithoutCancel(ctx))
 	err := os.MkdirAll(filepath.Join(c.Out, "probes"), 0o755)

@@ -189,6 +189,7 @@ func (c *Cluster) inject(ctx context.Context, fault result.Fault, g *Guest, node
 	if fault == result.LinkCut {
 		return c.cutLink(ctx, nodes[0])
 	}
+	var refused error
 	begin := c.bed.Now()
 	c.faulty, c.manually = nodes, !c.byBMC(fault, nodes)
 	switch {
@@ -199,13 +200,15 @@ func (c *Cluster) inject(ctx context.Context, fault result.Fault, g *Guest, node
 	case c.manually:
 		c.Operator.Tell("ACTION: unplug the power cables of %s.", strings.Join(nodes, " and "))
 	default:
-		if err := c.powerOff(ctx); err != nil {
-			return 0, err
-		}
+		// An interrupt waits until the nodes are off: before that, the repair would take them for recovered.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), stepTimeout)
+		defer cancel()
+		refused = c.setPower(ctx, false) // a BMC can carry out a command whose response is lost
 	}
 	at, err := c.awaitSilence(ctx, nodes)
 	if err != nil {
-		return 0, err
+		return 0, cmp.Or(refused, fmt.Errorf("%s did not fail: %w", strings.Join(nodes, " and "), err))
 	}
 	c.bed.Logf("%s has failed", strings.Join(nodes, " and "))
 	// The guest's last echo is more precise than the polls, and is what a user would notice.
@@ -284,22 +287,6 @@ func (c *Cluster) setPower(ctx context.Context, on bool) error {
 		errs = append(errs, Await(ctx, "the BMC of "+n, requestTimeout, func(ctx context.Context) error { return set(ctx, s.same) }))
 	}
 	return errors.Join(errs...)
-}
-
-// powerOff cannot be interrupted before the BMCs report that the power is off: until then, they would ignore the repair.
-func (c *Cluster) powerOff(ctx context.Context) error {
-	ctx = context.WithoutCancel(ctx)
-	err := c.setPower(ctx, false)
-	for _, n := range c.faulty {
-		err = errors.Join(err, Await(ctx, "the BMC of "+n+" to report that the power is off", requestTimeout, func(ctx context.Context) error {
-			reading, err := c.switches[n].Status(ctx)
-			if err == nil && reading.Power != corefence.Off {
-				err = fmt.Errorf("it is %s", reading.Power)
-			}
-			return err
-		}))
-	}
-	return err
 }
 
 // repair powers the nodes on after any fault, because fencing may have powered them off.

@@ -88,13 +88,14 @@ func (e *echo) lastReply(before time.Duration) time.Duration {
 	return 0
 }
 
-// Silence is the time since the guest's last reply, or 0 if the probe has failed.
-func (b *Bed) Silence(g *Guest) time.Duration {
-	now := b.Now()
-	if last := g.echo.lastReply(now); last > 0 && g.echo.exited() == nil {
-		return now - last
+// Silence is the longest time without a reply since a moment, even if it still lasts. It is 0 if that moment is 0, or
+// the probe has failed.
+func (b *Bed) Silence(g *Guest, since time.Duration) time.Duration {
+	if since == 0 || g.echo.exited() != nil {
+		return 0
 	}
-	return 0
+	now := b.Now()
+	return min(now-since, max(now-g.echo.lastReply(now), g.Gaps(since, now).Longest))
 }
 
 // Gaps measures the interruptions of the guest's echo replies that overlap a period.

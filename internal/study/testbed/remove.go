@@ -83,7 +83,7 @@ func (b *Bed) removeLeftover(ctx context.Context, g model.Guest) error {
 
 // destroy deletes a guest with its HA resource, replication jobs and volumes, unless it is not the study's.
 func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
-	own := false
+	ctx = context.WithoutCancel(ctx)
 	err := Await(ctx, "the removal of guest "+id.String(), stepTimeout, func(ctx context.Context) error {
 		g, err := b.anyAPI().Guest(ctx, id)
 		if errors.Is(err, model.ErrNotFound) || err == nil && g.Name != b.mark() {
@@ -91,7 +91,7 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 		} else if err != nil {
 			return err
 		}
-		own = true
+		b.unswept[id] = true
 		c := b.API(g.Node)
 		if err := c.HARemove(ctx, id.SID(), false); err != nil && g.HA != "" {
 			return err
@@ -111,9 +111,12 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 	})
 	for _, n := range b.members {
 		// A node that returns after a failover keeps its old disks. The ID had no volumes before the study took it.
-		if err == nil && own && v.Replicated && !n.Witness {
+		if err == nil && b.unswept[id] && v.Replicated && !n.Witness {
 			err = b.removeVolumes(ctx, n.Name, v.id, func(v storage.Volume) bool { return v.VMID == id })
 		}
+	}
+	if err == nil {
+		delete(b.unswept, id)
 	}
 	return err
 }
