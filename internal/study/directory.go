@@ -80,7 +80,7 @@ func openStudy(o Options) (*result.Study, error) {
 	default:
 		for _, name := range outputs() {
 			if _, err := os.Lstat(filepath.Join(o.Out, name)); err == nil {
-				return nil, model.Invalidf("out", "%s already has a %s that is not from a study: choose another directory", o.Out, name)
+				return nil, model.Invalidf("out", "%s already contains %s, which is not from a study: choose another directory", o.Out, name)
 			}
 		}
 	}

@@ -173,6 +173,9 @@ func recordMigration(t *result.Trial, m journal.Move) {
 			iterative += time.Duration(round.MS) * time.Millisecond
 		}
 		t.Set(result.Rounds, float64(max(round.Round, round.LastRound)))
+		if round.DirtyBytesPerSec > 0 { // QEMU counts it only once a second
+			t.Set(result.DirtyMiBPS, max(t.Values[result.DirtyMiBPS], mib(round.DirtyBytesPerSec)))
+		}
 	}
 	t.Set(result.SentMiB, mib(sent))
 	live := max(0, m.Copy-m.Downtime)

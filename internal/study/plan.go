@@ -109,7 +109,7 @@ func choose(all []result.Spec, only []string) ([]result.Spec, error) {
 	for _, name := range only {
 		if !slices.ContainsFunc(all, func(s result.Spec) bool { return selects(name, s) }) {
 			return nil, model.Invalidf("only", "no experiment is named %q: use quorum, migration, recovery, storage, ksm, "+
-				"or a name that --list prints", name)
+				"or a name that --list prints; --storage adds the experiments of other storages", name)
 		}
 	}
 	return slices.DeleteFunc(all, func(s result.Spec) bool {

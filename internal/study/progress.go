@@ -3,6 +3,7 @@ package study
 import (
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -15,18 +16,25 @@ import (
 // setupEstimate is the time to start a lab, or to set up a storage and boot a guest on it.
 const setupEstimate = 35 * time.Second
 
+// emulatedBoot is the time that a cloud image needs to boot without KVM.
+const emulatedBoot = 150 * time.Second
+
 // progress prints what a run does, and how long it will take.
 type progress struct {
 	out   io.Writer
 	begin time.Time
 	todo  []*result.Experiment
 	total time.Duration // the estimate at the start
+	boot  time.Duration // what each boot of the guest adds to the estimates
 
 	mu sync.Mutex // serializes the lines
 }
 
-func newProgress(out io.Writer, todo []*result.Experiment) *progress {
-	p := &progress{out: out, begin: time.Now(), todo: todo}
+func newProgress(o Options, todo []*result.Experiment) *progress {
+	p := &progress{out: o.Progress, begin: time.Now(), todo: todo}
+	if _, err := os.Stat("/dev/kvm"); err != nil && o.Cluster == nil && o.Image != "" {
+		p.boot = emulatedBoot
+	}
 	p.total = setupEstimate + p.work()
 	return p
 }
@@ -40,8 +48,15 @@ func (p *progress) work() (sum time.Duration) {
 				sum += setupEstimate
 			}
 			storage = e.Storage
+			if len(e.Trials) == 0 {
+				sum += p.boot
+			}
 		}
-		sum += time.Duration(e.Remaining()) * estimate(e.Spec)
+		trial := estimate(e.Spec)
+		if e.InjectsFaults() && e.Fault != result.LinkCut || e.Kind == result.KSM {
+			trial += p.boot
+		}
+		sum += time.Duration(e.Remaining()) * trial
 	}
 	return sum
 }

@@ -35,7 +35,7 @@ type runner struct {
 }
 
 func newRunner(o Options, site testbed.Site, s *result.Study, todo []*result.Experiment) *runner {
-	r := &runner{Options: o, site: site, study: s, progress: newProgress(o.Progress, todo), before: s.Seconds}
+	r := &runner{Options: o, site: site, study: s, progress: newProgress(o, todo), before: s.Seconds}
 	r.recorder = testbed.NewRecorder(journal.DescribeHost(o.Version), r.progress.detailf)
 	r.perform, r.reset = r.performOnBed, r.resetBed
 	if o.Preset != nil {
@@ -58,7 +58,10 @@ func (r *runner) run(ctx context.Context) (out Outcome) {
 		}
 		out.Study, out.Journal = r.study, r.recorder.Finish()
 		host := &r.study.Environment.Host
-		out.Journal.Host.QEMU, out.Journal.Host.Accel, host.LoadEnd = host.QEMU, host.Accel, out.Journal.Host.LoadEnd
+		out.Journal.Host.QEMU, out.Journal.Host.Accel = host.QEMU, host.Accel
+		if r.experiment != nil {
+			host.LoadEnd = out.Journal.Host.LoadEnd
+		}
 		out.Stopped = errors.Join(out.Stopped, r.save())
 	}()
 	pending := slices.ContainsFunc(r.progress.todo, func(e *result.Experiment) bool { return e.Remaining() > 0 })

@@ -81,10 +81,8 @@ const (
 	minMemoryMiB                   = 256
 )
 
-func (o *Options) validate() (err error) {
+func (o *Options) validate() error {
 	switch {
-	case o.Out == "":
-		return model.Invalidf("out", "specify a directory for the results")
 	case o.Runs < 0:
 		return model.Invalidf("runs", "use at least 1, not %d", o.Runs)
 	case o.MemoryMiB != 0 && o.MemoryMiB < minMemoryMiB:
@@ -93,9 +91,6 @@ func (o *Options) validate() (err error) {
 	if err := report.CheckLanguage(o.Language); err != nil {
 		return err
 	}
-	if info, err := os.Stat(o.GuestBinary); err != nil || !info.Mode().IsRegular() {
-		return model.Invalidf("guest-binary", "%q is not an executable: specify the path of sauh-guest, or omit the flag", o.GuestBinary)
-	}
 	if o.Image != "" {
 		if _, _, err := testbed.InspectImage(o.Image); err != nil {
 			return model.Invalidf("image", "%v", err)
@@ -103,6 +98,17 @@ func (o *Options) validate() (err error) {
 		o.MemoryMiB = cmp.Or(o.MemoryMiB, cloudMemoryMiB)
 	}
 	o.MemoryMiB = cmp.Or(o.MemoryMiB, probeMemoryMiB)
+	return nil
+}
+
+// validatePaths checks what only a run needs.
+func (o *Options) validatePaths() (err error) {
+	if o.Out == "" {
+		return model.Invalidf("out", "specify a directory for the results")
+	}
+	if info, err := os.Stat(o.GuestBinary); err != nil || !info.Mode().IsRegular() {
+		return model.Invalidf("guest-binary", "%q is not an executable: specify the path of sauh-guest, or omit the flag", o.GuestBinary)
+	}
 	o.Out, err = filepath.Abs(o.Out)
 	return err
 }
@@ -121,24 +127,27 @@ func (o Options) experiments() (site testbed.Site, specs []result.Spec, err erro
 	return site, specs, err
 }
 
-// List returns the experiments that Run would start with, and the estimated time for them.
+// List returns the selected experiments with the trials that o.Out already has, and the estimated time for the rest.
 func List(o Options) ([]*result.Experiment, time.Duration, error) {
 	site, specs, err := o.experiments()
-	if err != nil {
+	if err = cmp.Or(err, o.validate()); err != nil {
 		return nil, 0, err
 	}
-	all := merge(&result.Study{}, site, specs)
-	return all, newProgress(io.Discard, all).total, nil
+	s := &result.Study{}
+	if o.Out != "" && o.Preset == nil { // a preset would clear the directory
+		if s, err = openStudy(o); err != nil {
+			return nil, 0, err
+		}
+	}
+	all := merge(s, site, specs)
+	return all, newProgress(o, all).total, nil
 }
 
 // Run runs the experiments that have not run yet and saves the results; the caller renders the report. When ctx ends,
 // it cleans up and returns what it has. An error means that nothing was started.
 func Run(ctx context.Context, o Options) (Outcome, error) {
 	site, specs, err := o.experiments()
-	if err == nil {
-		err = o.validate()
-	}
-	if err != nil {
+	if err = cmp.Or(err, o.validate(), o.validatePaths()); err != nil {
 		return Outcome{}, err
 	}
 	if lab, ok := site.(*testbed.Lab); ok {

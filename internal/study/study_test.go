@@ -182,7 +182,7 @@ func TestOnlyOneRunWritesToADirectory(t *testing.T) {
 func TestTheTimeLeftFollowsTheSpeedSoFar(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := &result.Experiment{Spec: result.Spec{Kind: result.Quorum, Runs: 100}}
-		p := newProgress(io.Discard, []*result.Experiment{e})
+		p := newProgress(Options{}, []*result.Experiment{e})
 		e.Trials = make([]result.Trial, 50)
 		time.Sleep(3 * 50 * estimate(e.Spec))
 		if ratio := float64(p.left()) / float64(50*estimate(e.Spec)); ratio < 2.5 || ratio > 3 {

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"testing"
 
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/study/result"
 	"sauh.dev/sauh/internal/testutil"
@@ -178,10 +179,16 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 			u.lab("link n2 all down")
 		case strings.Contains(line, "ACTION: unplug the cable of n2"):
 			u.lab("link n2 cluster down")
+		case strings.Contains(line, "ACTION: on n2, run: systemctl kill --signal=SIGSTOP"):
+			for _, unit := range []string{guardUnit, agentUnit} {
+				for _, pid := range testutil.Value(sys.Cgroup(filepath.Join(room.Cgroup("n2"), "system.slice", unit+".service")).Procs())(t) {
+					_ = syscall.Kill(pid, syscall.SIGSTOP) // it may have exited
+				}
+			}
 		case strings.Contains(line, "ACTION: reconnect"):
 			u.lab("link n2 all up")
 		}
-	}, "--only migration-idle,quorum-link,recovery-cable,storage-tank-recovery --faults bmc,manual --node n2")
+	}, "--only migration-idle,quorum-link,recovery-cable,recovery-hang,storage-tank-recovery --faults bmc,manual --node n2")
 	if code != 0 {
 		t.Fatalf("exit status %d:\n%s", code, text)
 	}
@@ -195,6 +202,7 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	mustHaveMeasured(t, s, "quorum-majority", result.OutageS, result.Acknowledged)
 	mustHaveMeasured(t, s, "quorum-link", result.MajorityPct)
 	mustHaveMeasured(t, s, "recovery-cable", result.DetectionS, result.FencingS, result.BootS)
+	mustHaveMeasured(t, s, "recovery-hang", result.RecoveryS, result.Acknowledged)
 	mustHaveMeasured(t, s, "storage-tank-recovery", result.RecoveryS, result.Lost, result.LostS)
 	if log := testutil.Value(os.ReadFile(filepath.Join(out, "logs", "n1.log")))(t); len(log) < 2 {
 		t.Error("the log of n1 is empty")

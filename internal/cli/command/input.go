@@ -69,8 +69,10 @@ func (i input) Read(p []byte) (int, error) {
 func (env *Env) Confirm(question string) (bool, error) {
 	fmt.Fprintf(env.Stderr, "%s (yes/no): ", question)
 	answer, err := bufio.NewReader(env.Stdin).ReadString('\n')
-	if err != nil {
+	if _, tty := output.Terminal(env.Stdin); err != nil || !tty { // no line feed was echoed
 		fmt.Fprintln(env.Stderr)
+	}
+	if err != nil {
 		return false, fmt.Errorf("read confirmation: %w", err)
 	}
 	return strings.TrimSpace(answer) == "yes", nil

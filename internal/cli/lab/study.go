@@ -81,7 +81,7 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 		if list {
 			return listExperiments(out, o)
 		}
-		if _, _, err := study.List(o); err != nil {
+		if _, _, err := study.List(o); err != nil { // before the search for the guest binary
 			return err
 		}
 		if err := findGuestBinary(&o); err != nil {
@@ -125,13 +125,16 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 	return cmd
 }
 
+// maxRuns is far more than anyone waits for, and keeps the time estimate from overflowing.
+const maxRuns = 100000
+
 func checkStudyFlags(cmd *cobra.Command, o study.Options, cluster, list bool) error {
 	changed := cmd.Flags().Changed
 	switch {
 	case o.Out == "" && !list:
 		return command.UsageError(cmd, "specify a directory for the results with --out")
-	case changed("runs") && o.Runs < 1:
-		return command.UsageError(cmd, "--runs must be at least 1, not %d", o.Runs)
+	case changed("runs") && (o.Runs < 1 || o.Runs > maxRuns):
+		return command.UsageError(cmd, "--runs must be from 1 to %d, not %d", maxRuns, o.Runs)
 	case changed("only") && len(o.Only) == 0, changed("storage") && len(o.Storages) == 0:
 		return command.UsageError(cmd, "--only and --storage require at least one name")
 	case cluster && changed("name"):
@@ -156,7 +159,7 @@ func listExperiments(out *command.Printer, o study.Options) error {
 			rows = append(rows, []string{e.Name, e.Storage, strconv.Itoa(e.Runs), e.Skipped})
 		}
 		output.Table(w, rows...)
-		fmt.Fprintf(w, "\nEstimated time: %.0f min with the probe guest on two cores.\n", max(1, estimate.Minutes()))
+		fmt.Fprintf(w, "\nEstimated time: %.0f min on two cores.\n", max(1, estimate.Minutes()))
 	})
 }
 
@@ -174,6 +177,9 @@ earlier ones. Use it to change the language, or after installing pandoc, librsvg
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := report.CheckLanguage(language); err != nil {
 			return err
+		}
+		if info, err := os.Stat(args[0]); err == nil && !info.IsDir() && filepath.Base(args[0]) == result.File {
+			args[0] = filepath.Dir(args[0])
 		}
 		s, err := result.Load(args[0])
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENOTDIR) {

@@ -89,6 +89,7 @@ func (c *canvas) bars(a area, rows []bar, axis string, limit float64) {
 	}
 	if limit > 0 {
 		c.line(red, 1.5, true, [2]float64{x.at(limit), a.y}, [2]float64{x.at(limit), bottom})
+		c.text(x.at(limit), a.y-5, aroundX, red, c.t("limit", "batas"))
 	}
 }
 
@@ -144,7 +145,7 @@ func (c *canvas) plot(a area, p plot) (x scale, top float64) {
 	}
 	c.title(a.x+6, a.y+9, fromX, p.title)
 	if p.shade[1] > p.shade[0] {
-		c.rect(x.at(p.shade[0]), top, x.at(p.shade[1])-x.at(p.shade[0]), bottom-top, "#eef3fb")
+		c.rect(x.at(p.shade[0]), top, x.at(p.shade[1])-x.at(p.shade[0]), bottom-top, shadeColor)
 	}
 	for _, v := range y.ticks(5) {
 		c.line(gridColor, 1, false, [2]float64{x.from, y.at(v)}, [2]float64{x.to, y.at(v)})

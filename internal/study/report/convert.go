@@ -4,6 +4,7 @@ import (
 	"archive/zip"
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -11,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -32,7 +34,10 @@ func (c converter) run(ctx context.Context, input []byte, program string, args .
 	var stderr bytes.Buffer
 	cmd.Dir, cmd.Stdin, cmd.Stderr = c.dir, bytes.NewReader(input), &stderr
 	out, err := cmd.Output()
-	if err != nil {
+	var exit *exec.ExitError
+	if errors.Is(ctx.Err(), context.Canceled) || errors.As(err, &exit) && exit.Sys().(syscall.WaitStatus).Signal() == syscall.SIGINT {
+		return nil, errors.New("interrupted: run `sauh study report` on the directory")
+	} else if err != nil {
 		return nil, fmt.Errorf("%s: %w: %s", program, err, bytes.TrimSpace(stderr.Bytes()))
 	}
 	return out, nil
@@ -108,6 +113,7 @@ func slideStyle() []edit {
 		arial("ppt/theme/"),
 		{"ppt/slideMasters/", `sz="2400"`, `sz="1600"`},
 		{"ppt/slides/slide", `(?s)(<a:tc>.*?<a:rPr)`, `$1 sz="1300"`},
+		{"ppt/slides/slide", `(<a:rPr sz="1300") ?/>(<a:t>` + missedMark + `)`, `$1 b="1"><a:solidFill><a:srgbClr val="` + red[1:] + `"/></a:solidFill></a:rPr>$2`},
 	}
 }
 

@@ -66,8 +66,8 @@ func newDocument(s *result.Study) *document {
 	if !s.Lab() {
 		place = d.t("Cluster %s", "Klaster %s", s.Environment.Cluster)
 	}
-	d.subtitle = d.t("%s · %s · Sauh %s · %s minutes", "%s · %s · Sauh %s · %s menit",
-		place, d.date(s.Begin), s.Environment.Host.Sauh, math.Ceil(s.Seconds/60))
+	d.subtitle = fmt.Sprintf("%s · %s · Sauh %s · %s",
+		place, d.date(s.Begin), s.Environment.Host.Sauh, d.count(int(math.Ceil(s.Seconds/60)), "minute", "menit"))
 	var questions []section
 	for _, q := range []struct {
 		name  string
@@ -150,6 +150,7 @@ func (d *document) summary(questions []section) section {
 		d.t("Storage", "Penyimpanan"), d.t("Quorum 100\u00a0%%", "Kuorum 100\u00a0%%"), d.t("Downtime <\u00a01\u00a0s", "Waktu henti <\u00a01\u00a0s"),
 		d.t("Recovery <\u00a02\u00a0min", "Pemulihan <\u00a02\u00a0menit"), d.t("No data lost", "Tanpa kehilangan data"), d.t("Verdict", "Kesimpulan"),
 	}}
+	remark := ""
 	for _, v := range d.study.Verdicts() {
 		row := []string{d.storageName(v.Storage)}
 		for _, c := range v.Criteria {
@@ -163,17 +164,18 @@ func (d *document) summary(questions []section) section {
 			default:
 				text = d.number(*c.Measured) + " " + c.Unit
 			}
-			row = append(row, d.mark(c.Outcome)+text)
+			if row = append(row, d.mark(c.Outcome)+text); c.Outcome == result.Inconclusive {
+				remark = d.t(" A question mark means that a trial failed before it had measured the criterion.",
+					" Tanda tanya berarti ada percobaan yang gagal sebelum kriteria itu terukur.")
+			}
 		}
 		rows = append(rows, append(row, d.mark(v.Outcome)+d.outcome(v.Outcome)))
 	}
 	sec.table(d.t("Verdict on the four criteria", "Penilaian terhadap empat kriteria"), d.t(
 		"The four criteria for each storage: the share of polls with quorum in normal operation, the longest migration "+
-			"downtime, the slowest recovery, and the acknowledged writes that were lost. A question mark means that a trial "+
-			"failed before it had measured the criterion.",
+			"downtime, the slowest recovery, and the acknowledged writes that were lost.",
 		"Empat kriteria untuk setiap penyimpanan: persentase pemeriksaan dengan kuorum saat operasi normal, waktu henti "+
-			"migrasi terlama, pemulihan terlama, dan penulisan terkonfirmasi yang hilang. Tanda tanya berarti ada "+
-			"percobaan yang gagal sebelum kriteria itu terukur."), rows)
+			"migrasi terlama, pemulihan terlama, dan penulisan terkonfirmasi yang hilang.")+remark, rows)
 	var items []string
 	for _, q := range questions {
 		items = append(items, q.title+" "+q.answer[0])
@@ -212,6 +214,6 @@ func (d *document) appendix() section {
 	sec.paragraph(d.t(
 		"The directory of this report also holds every trial (study.json), the records of the probes (probes) and the "+
 			"logs of the nodes (logs).",
-		"Direktori laporan ini juga memuat setiap percobaan (study.json), rekaman probe (probes), dan log setiap node (logs)."))
+		"Direktori laporan ini juga memuat setiap percobaan (study.json), data mentah probe (probes), dan log setiap node (logs)."))
 	return sec
 }

@@ -155,7 +155,7 @@ func (p *page) caption(style, text string, standalone bool) {
 }
 
 // slides is the presentation as HTML for pandoc: the questions, the method, each question's charts and answer, the
-// threats to validity and the verdict. Captions become speaker notes.
+// threats to validity and the verdict. Captions, and the tables that are on no slide, become speaker notes.
 func (d *document) slides() []byte {
 	p := d.newPage("")
 	var questions []string
@@ -166,18 +166,35 @@ func (d *document) slides() []byte {
 	}
 	p.slide(block{title: d.t("Questions", "Pertanyaan penelitian"), items: questions})
 	for _, sec := range append(slices.Clone(d.sections[1:]), d.sections[0]) {
-		notes := ""
+		notes, tables := "", ""
 		for _, b := range sec.blocks {
-			if b.title != "" {
-				b.text, notes = notes+b.text, ""
+			switch {
+			case b.title != "":
+				b.text, notes = notes+strings.TrimPrefix(b.text, b.title+"."), ""
 				p.slide(b)
-			} else if b.rows == nil && b.text != "" {
+			case b.rows != nil:
+				tables += spoken(b.rows)
+			case b.text != "":
 				notes += b.text + " "
 			}
 		}
-		p.slide(block{title: sec.slideTitle, items: sec.answer})
+		if sec.answer != nil {
+			p.slide(block{title: sec.slideTitle, items: sec.answer, text: notes + tables})
+		}
 	}
 	return p.end()
+}
+
+// spoken puts a table into speaker notes, one line for each row, to answer the audience's questions from.
+func spoken(rows [][]string) (text string) {
+	for _, row := range rows[1:] {
+		var cells []string
+		for i, cell := range row[1:] {
+			cells = append(cells, rows[0][i+1]+" "+cell)
+		}
+		text += row[0] + ": " + strings.Join(cells, "; ") + ".\n"
+	}
+	return text
 }
 
 // slide continues a long list or table on further slides. It writes nothing for an empty block.
@@ -202,7 +219,9 @@ func (p *page) slide(b block) {
 	}
 	if b.text != "" {
 		p.WriteString(`<div class="notes">`)
-		p.element("p", "", b.text)
+		for line := range strings.Lines(b.text) {
+			p.element("p", "", line)
+		}
 		p.WriteString("</div>\n")
 	}
 }

@@ -31,10 +31,10 @@ func (d *document) method() section {
 		guest = d.t("the cloud image %s, configured by cloud-init,", "image cloud %s yang dikonfigurasi oleh cloud-init,", s.Settings.Image)
 	}
 	sec.paragraph(d.t(
-		"The test guest was %s with one vCPU and %d MiB of memory. Probes on the machine %s measured it from outside, as a "+
+		"The test guest was %s with one vCPU and %d MiB of memory. Probes on the machine “%s” measured it from outside, as a "+
 			"user would experience it. Tables give the median, the range in parentheses, and the number of trials n. "+
 			"Failed trials are listed in the appendix and are left out of the medians.",
-		"Guest uji adalah %s dengan satu vCPU dan memori %d MiB. Probe pada mesin %s mengukurnya dari luar, sebagaimana "+
+		"Guest uji adalah %s dengan satu vCPU dan memori %d MiB. Probe pada mesin “%s” mengukurnya dari luar, sebagaimana "+
 			"dialami pengguna. Tabel menyajikan median, rentang dalam tanda kurung, dan jumlah percobaan n. Percobaan yang "+
 			"gagal dicantumkan di lampiran dan tidak diikutkan dalam median.",
 		guest, s.Settings.MemoryMiB, env.Host.Name))
@@ -58,6 +58,16 @@ func (d *document) method() section {
 		d.t("Recovery: from the fault until the guest replies from another node.", "Pemulihan: sejak gangguan hingga guest membalas dari node lain."),
 		d.t("Data loss: every acknowledged write is read back from the disk.", "Kehilangan data: setiap penulisan terkonfirmasi dibaca kembali dari disk."),
 		d.t("Quorum: every node is polled once per second.", "Kuorum: setiap node diperiksa sekali per detik."),
+	}})
+	sec.blocks = append(sec.blocks, block{title: d.t("Terms", "Istilah"), items: []string{
+		d.t("Quorum: a majority of the nodes. Only a majority may change the cluster.", "Kuorum: mayoritas node. Hanya mayoritas yang boleh mengubah klaster."),
+		d.t("Split brain: two nodes run the same guest, and both write to its disk.", "Split brain: dua node menjalankan guest yang sama, dan keduanya menulis ke disknya."),
+		d.t("High availability (HA): the guests of a failed node are restarted on another one.",
+			"Ketersediaan tinggi (HA): guest dari node yang gagal dimulai ulang di node lain."),
+		d.t("Fencing: making sure that a failed node can no longer write.", "Fencing: memastikan node yang gagal tidak dapat menulis lagi."),
+		d.t("Lease: a node's permission to run HA guests, which expires unless the majority renews it.",
+			"Lease: izin bagi node untuk menjalankan guest HA, yang berakhir jika tidak diperpanjang oleh mayoritas."),
+		d.t("BMC: a server's remote power switch, controlled through Redfish or IPMI.", "BMC: sakelar daya jarak jauh pada server, dikendalikan lewat Redfish atau IPMI."),
 	}})
 	return sec
 }
@@ -153,14 +163,14 @@ func (l language) definitions() []journal.Definition {
 			"A client sends 20 numbered records per second. The guest writes each one synchronously, and then acknowledges it. "+
 				"Afterwards, every acknowledged record is compared with the disk. A record with other content, as a second "+
 				"writer would leave it, counts as lost too.",
-			"Klien mengirim 20 rekaman bernomor per detik. Guest menulis setiap rekaman secara sinkron, lalu mengonfirmasinya. "+
-				"Setelah itu, setiap rekaman terkonfirmasi dibandingkan dengan isi disk. Rekaman yang isinya berbeda, misalnya "+
-				"akibat penulis kedua, juga dihitung hilang.")},
-		{Term: l.t("Writers", "Penulis"), Text: l.t(
+			"Klien mengirim 20 record bernomor per detik. Guest menulis setiap record secara sinkron, lalu mengonfirmasinya. "+
+				"Setelah itu, setiap record terkonfirmasi dibandingkan dengan isi disk. Record yang isinya berbeda, misalnya "+
+				"akibat proses penulis kedua, juga dihitung hilang.")},
+		{Term: l.t("Writers", "Proses penulis"), Text: l.t(
 			"The guest's QEMU processes on all nodes that are not frozen, counted every 50 ms during a fault. Only the lab can "+
 				"count them; on other clusters, the records and the cluster's duplicate guest alarm would reveal a second writer.",
 			"Proses QEMU milik guest di semua node yang tidak dibekukan, dihitung setiap 50 ms selama gangguan. Hanya lab yang "+
-				"dapat menghitungnya; pada klaster lain, penulis kedua akan terungkap oleh rekaman dan alarm guest ganda.")},
+				"dapat menghitungnya; pada klaster lain, proses penulis kedua akan terungkap oleh record dan alarm guest ganda.")},
 	}
 }
 
@@ -185,7 +195,7 @@ func (d *document) threats() section {
 		"Guests were emulated, without KVM. They boot and resume much more slowly than on a real server.",
 		"Guest diemulasikan tanpa KVM, sehingga proses boot dan resume-nya jauh lebih lambat daripada di server nyata.")
 	add(s.Lab(), "Nodes, guests, storage and probes shared %s and one disk. The networks had no bandwidth limit or latency.",
-		"Node, guest, penyimpanan, dan probe berbagi %s dan satu disk. Jaringannya tanpa batas bandwidth maupun latensi.",
+		"Node, guest, penyimpanan, dan probe berbagi %s dan satu disk. Jaringannya tanpa pembatasan bandwidth dan tanpa latensi tambahan.",
 		d.count(env.Host.Cores, "core", "inti"))
 	add(s.Lab(), "A simulated power cut does not erase the host's disk cache, and simulated BMCs respond faster than real ones.",
 		"Pemadaman simulasi tidak menghapus cache disk host, dan BMC simulasi merespons lebih cepat daripada BMC nyata.")

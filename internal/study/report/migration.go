@@ -59,8 +59,11 @@ func (d *document) answerMigration(sec *section, all, loads []*result.Experiment
 	if downtime.Max >= result.DowntimeLimitMS {
 		against = d.t("which exceeds the limit of 1 s", "yang melampaui batas 1 s")
 	}
-	sec.say(d.t("In %s, the longest downtime was %s ms, %s.", "Dalam %s, waktu henti terlama adalah %s ms, %s.",
-		d.count(downtime.N, "migration", "migrasi"), downtime.Max, against))
+	count := d.count(downtime.N, "migration", "migrasi")
+	if others := result.Observed(result.DowntimeMS, measured(all, result.TunedDowntimeMS)...).N; others > 0 && others < downtime.N {
+		count += d.t(" (%d of them for the comparison with bare QEMU)", " (%d di antaranya untuk perbandingan dengan QEMU murni)", others)
+	}
+	sec.say(d.t("In %s, the longest downtime was %s ms, %s.", "Dalam %s, waktu henti terlama adalah %s ms, %s.", count, downtime.Max, against))
 	if len(loads) == 1 {
 		sec.say(d.t("The median downtime was %s ms.", "Median waktu hentinya %s ms.", loads[0].Stats(result.DowntimeMS).Median))
 	}
@@ -104,12 +107,13 @@ func (d *document) downtimes(sec *section, loads []*result.Experiment) {
 	sec.figure("downtime", d.t("Downtime by load", "Waktu henti menurut beban"), d.t(
 		"Downtime by load. Bars and numbers are medians, and each dot is one migration. The criterion is 1,000 ms.",
 		"Waktu henti menurut beban. Batang dan angka menunjukkan median, dan setiap titik adalah satu migrasi. Kriterianya 1.000 ms."),
-		d.barChart(bars, d.t("downtime (ms)", "waktu henti (ms)"), result.DowntimeLimitMS))
+		d.barChart(bars, d.t("downtime (ms)", "waktu henti (ms)"), result.DowntimeLimitMS,
+			key{blue, "Median"}, key{ink, d.t("One migration", "Satu migrasi")}))
 	sec.table("", d.t(
 		"Live migration by load. The video is H.264, 640×360 at 25 frames per second, sent over UDP and decoded by ffmpeg; a "+
-			"pause of 200 ms counts as a stall. Files have 64 MiB. The dirty rate is how fast the guest rewrites 128 MiB of incompressible memory.",
+			"pause of 200 ms counts as a stall. Files have 64 MiB. The dirty rate is how fast the guest tries to rewrite 128 MiB of incompressible memory.",
 		"Migrasi langsung menurut beban. Videonya H.264, 640×360, 25 frame per detik, dikirim lewat UDP dan didekode oleh ffmpeg; "+
-			"jeda 200 ms dihitung sebagai tersendat. Berkas berukuran 64 MiB. Laju dirty adalah kecepatan guest menulis ulang 128 MiB memori yang tidak dapat dikompresi."), rows)
+			"jeda 200 ms dihitung sebagai tersendat. Berkas berukuran 64 MiB. Laju dirty adalah kecepatan yang diminta dari guest untuk menulis ulang 128 MiB memori yang tidak dapat dikompresi."), rows)
 }
 
 func (d *document) phases(sec *section, loads []*result.Experiment) {
@@ -130,7 +134,9 @@ func (d *document) phases(sec *section, loads []*result.Experiment) {
 		for _, r := range t.Rounds {
 			rounds.points = append(rounds.points, result.Point{float64(r.Round), max(float64(r.Bytes)/(1<<20), 0.01)})
 		}
-		bars, curves, keys = append(bars, b), append(curves, rounds), append(keys, key{palette(i), d.loadName(e)})
+		if bars = append(bars, b); e.Kind != result.Stress || len(loads) == 1 {
+			curves, keys = append(curves, rounds), append(keys, key{palette(i), d.loadName(e)})
+		}
 	}
 	sec.figure("phases", d.t("The three phases of pre-copy", "Tiga fase pre-copy"), d.t(
 		"The total time of the median migration under each load, by phase. Setup and cleanup start and end the QEMU processes.",
@@ -159,8 +165,10 @@ func (d *document) closeUp(sec *section, loads []*result.Experiment) {
 	t := e.Typical(result.DowntimeMS)
 	during, axis := [2]float64{0, t.Values[result.TotalMS] / 1000}, d.t("seconds since the start of the migration", "detik sejak migrasi dimulai")
 	replies := slices.DeleteFunc(slices.Clone(t.Series[result.PingSeries]), func(p result.Point) bool { return p[1] < 0 })
-	c := &canvas{language: d.language, height: 300}
-	x, top := c.plot(area{0, 0, chartWidth, c.height}, plot{
+	c := &canvas{language: d.language, height: 320}
+	migrating := key{shadeColor, d.t("Migration", "Migrasi")}
+	top := c.legend(key{blue, d.t("Reply", "Balasan")}, key{red, d.t("Lost ping", "Ping hilang")}, migrating)
+	x, top := c.plot(area{0, top, chartWidth, c.height - top}, plot{
 		title: d.t("Ping latency (ms, logarithmic)", "Latensi ping (ms, logaritmik)"), xName: axis, log: true, shade: during,
 		curves: []curve{{color: blue, points: replies, marked: true}},
 	})
@@ -171,13 +179,13 @@ func (d *document) closeUp(sec *section, loads []*result.Experiment) {
 	}
 	sec.figure("ping", d.t("Ping during one migration", "Ping selama satu migrasi"), d.t(
 		"Ping latency during a typical migration (%s), which lasts for the shaded period. The peak is the pause of the guest. "+
-			"Red marks at the top would be lost pings; this migration lost %s %%.",
+			"Red marks at the top are lost pings; this migration lost %s %%.",
 		"Latensi ping selama migrasi yang representatif (%s), yang berlangsung pada area berarsir. Puncaknya adalah saat guest "+
 			"dijeda. Tanda merah di bagian atas menunjukkan ping yang hilang; pada migrasi ini, %s %% ping hilang.",
 		lower(d.loadName(e)), t.Values[result.PingLossPct]), c)
 
 	c = &canvas{language: d.language}
-	top = c.legend(key{blue, d.t("Source node", "Node asal")}, key{orange, d.t("Target node", "Node tujuan")})
+	top = c.legend(key{blue, d.t("Source node", "Node asal")}, key{orange, d.t("Target node", "Node tujuan")}, migrating)
 	for i, p := range [][3]string{
 		{d.t("CPU (%% of one core)", "CPU (%% dari satu inti)"), result.SourceCPUPct, result.TargetCPUPct},
 		{d.t("Memory (MiB)", "Memori (MiB)"), result.SourceMiB, result.TargetMiB},
@@ -190,20 +198,23 @@ func (d *document) closeUp(sec *section, loads []*result.Experiment) {
 		"CPU and memory of both nodes during the same migration. The guest's memory exists twice until the source's QEMU exits.",
 		"CPU dan memori kedua node selama migrasi yang sama. Memori guest ada di dua tempat hingga QEMU di node asal berakhir."), c)
 	rows := [][]string{{
-		d.t("Load", "Beban"), d.t("Rounds", "Putaran"), d.t("Sent (MiB)", "Terkirim (MiB)"), d.t("Source CPU (%%)", "CPU asal (%%)"),
+		d.t("Load", "Beban"), d.t("Rounds", "Putaran"), d.t("Dirty rate (MiB/s)", "Laju dirty (MiB/s)"),
+		d.t("Sent (MiB)", "Terkirim (MiB)"), d.t("Source CPU (%%)", "CPU asal (%%)"),
 		d.t("Target CPU (%%)", "CPU tujuan (%%)"), d.t("Source memory (MiB)", "Memori asal (MiB)"), d.t("Target memory (MiB)", "Memori tujuan (MiB)"),
 	}}
 	for _, e := range loads {
 		row := []string{d.loadName(e), d.spread(e.Stats(result.Rounds))}
-		for _, metric := range []string{result.SentMiB, result.SourceCPUPct, result.TargetCPUPct, result.SourceMiB, result.TargetMiB} {
+		for _, metric := range []string{result.DirtyMiBPS, result.SentMiB, result.SourceCPUPct, result.TargetCPUPct, result.SourceMiB, result.TargetMiB} {
 			row = append(row, d.median(e.Stats(metric)))
 		}
 		rows = append(rows, row)
 	}
 	sec.table("", d.t(
-		"Resources for a migration. CPU is the mean during it, in percent of one core, and memory is the peak; both include the guest.",
-		"Sumber daya untuk satu migrasi. CPU adalah rata-rata selama migrasi, dalam persen satu inti, dan memori adalah nilai "+
-			"puncaknya; keduanya mencakup guest."), rows)
+		"Resources for a migration. The dirty rate is the highest that QEMU counted; it counts a page that is rewritten only once, "+
+			"so it can stay below the requested rate. CPU is the mean, in percent of one core, and memory is the peak; both include the guest.",
+		"Sumber daya untuk satu migrasi. Laju dirty adalah nilai tertinggi yang dihitung QEMU; halaman yang ditulis berulang dihitung "+
+			"satu kali, sehingga nilainya dapat berada di bawah laju yang diminta. CPU adalah rata-rata, dalam persen satu inti, dan memori adalah nilai puncaknya; "+
+			"keduanya mencakup guest."), rows)
 }
 
 func (d *document) stress(sec *section, e *result.Experiment) {
@@ -229,7 +240,7 @@ func (d *document) baseline(sec *section, all []*result.Experiment) {
 		return
 	}
 	c := &canvas{language: d.language}
-	plain, tuned := d.t("Bare QMP", "QMP murni"), d.t("Bare QMP, equal priority", "QMP murni, prioritas sama")
+	plain, tuned := d.t("Bare QEMU", "QEMU murni"), d.t("Bare QEMU, equal priority", "QEMU murni, prioritas sama")
 	top := c.legend(key{blue, "Sauh"}, key{orange, tuned}, key{grey, plain})
 	rows := [][]string{{d.t("Migration", "Migrasi"), d.t("Metric (ms)", "Metrik (ms)"), "n", "Sauh", plain, tuned, d.t("Ratio", "Rasio")}}
 	var ratios [2][]float64
@@ -250,22 +261,30 @@ func (d *document) baseline(sec *section, all []*result.Experiment) {
 			}
 			bars = append(bars, d.statsBar("", blue, e.Values(m[1])), d.statsBar(name, orange, e.Values(m[2])), d.statsBar("", grey, e.Values(m[3])))
 			rows = append(rows, []string{
-				name, m[0], strconv.Itoa(e.Stats(m[1]).N), d.spread(e.Stats(m[1])), d.spread(e.Stats(m[3])), d.spread(e.Stats(m[2])), d.fixed(ratio, 2),
+				name, m[0], strconv.Itoa(e.Stats(m[1]).N), d.spread(e.Stats(m[1])), d.spread(e.Stats(m[3])), d.spread(e.Stats(m[2])),
+				d.mark(map[bool]result.Outcome{true: result.Met, false: result.Missed}[ratio <= result.BaselineRatio]) + d.fixed(ratio, 2),
 			})
 		}
-		c.bars(c.grid(i, 2, top, axisHeight+max(200, 20*float64(len(bars)))), bars, lower(m[0])+" (ms)", 0)
+		a := c.grid(i, 2, top, 24+axisHeight+max(200, 20*float64(len(bars))))
+		c.title(a.x+8, a.y+10, fromX, m[0])
+		c.bars(area{a.x, a.y + 24, a.w - 36, a.h - 24}, bars, "ms", 0)
 	}
 	sec.figure("baseline", d.t("Sauh compared with bare QEMU", "Sauh dibandingkan dengan QEMU murni"), d.t(
-		"Sauh compared with an identical probe guest that is migrated with bare QMP commands, without a cluster, in rotating order. "+
+		"Sauh compared with an identical probe guest that is migrated with only QEMU's own commands (QMP), without a cluster, in rotating order. "+
 			"Sauh raises the guest's CPU priority during the switchover, so the baseline is shown with and without that.",
-		"Sauh dibandingkan dengan guest probe identik yang dimigrasikan dengan perintah QMP saja, tanpa klaster, secara bergiliran. "+
+		"Sauh dibandingkan dengan guest probe identik yang dimigrasikan dengan perintah QEMU (QMP) saja, tanpa klaster, secara bergiliran. "+
 			"Sauh menaikkan prioritas CPU guest saat peralihan, sehingga pembandingnya ditampilkan dengan dan tanpa prioritas itu."), c)
-	sec.table("", d.t("Sauh and bare QMP. The ratio compares Sauh's median with that of equal priority; the target is at most %s.",
-		"Sauh dan QMP murni. Rasio membandingkan median Sauh dengan median pada prioritas sama; targetnya paling tinggi %s.",
+	sec.table("", d.t("Sauh and bare QEMU. The ratio compares Sauh's median with that of equal priority; the target is at most %s.",
+		"Sauh dan QEMU murni. Rasio membandingkan median Sauh dengan median pada prioritas sama; targetnya paling tinggi %s.",
 		d.fixed(result.BaselineRatio, 1)), rows)
 	span := func(values []float64) string {
 		return strings.Join(slices.Compact([]string{d.fixed(slices.Min(values), 2), d.fixed(slices.Max(values), 2)}), "–")
 	}
-	sec.say(d.t("Against bare QEMU with equal priority, the downtime was %s times as long, and the total time %s times.",
-		"Dibandingkan dengan QEMU murni berprioritas sama, waktu hentinya %s kali lipat dan waktu totalnya %s kali lipat.", span(ratios[0]), span(ratios[1])))
+	outcome := result.Met
+	if slices.Max(slices.Concat(ratios[:]...)) > result.BaselineRatio {
+		outcome = result.Missed
+	}
+	sec.say(d.t("Against bare QEMU with equal priority, the downtime was %s times as long, and the total time %s times. Sauh's own target of %s was %s.",
+		"Dibandingkan dengan QEMU murni berprioritas sama, waktu hentinya %s kali lipat dan waktu totalnya %s kali lipat. Target Sauh sendiri, %s kali, %s.",
+		span(ratios[0]), span(ratios[1]), d.fixed(result.BaselineRatio, 1), d.outcome(outcome)))
 }

@@ -31,6 +31,16 @@ func (d *document) quorum(all []*result.Experiment) section {
 			"change the configuration on both sides of the fault.",
 		"Setiap gangguan diberikan saat guest yang dikelola HA sedang menulis ke disknya. Studi memeriksa setiap node dan "+
 			"mencoba mengubah konfigurasi di kedua sisi gangguan."))
+	var faults []string
+	for _, e := range done {
+		faults = append(faults, d.quorumName(e)+": "+map[result.Fault]string{
+			result.LinkCut:     d.t("the guest's node loses one of its two networks.", "node tempat guest berjalan kehilangan salah satu dari dua jaringannya."),
+			result.CablePull:   d.t("the guest's node loses both networks.", "node tempat guest berjalan kehilangan kedua jaringannya."),
+			result.OneWay:      d.t("the guest's node hears the others, but they do not hear it.", "node tempat guest berjalan menerima paket dari node lain, tetapi paketnya sendiri tidak sampai."),
+			result.MajorityOff: d.t("the other two nodes lose power.", "dua node lainnya kehilangan daya."),
+		}[e.Fault])
+	}
+	sec.blocks = append(sec.blocks, block{title: d.t("The faults", "Gangguan yang diuji"), items: faults})
 	if !d.study.Lab() {
 		sec.paragraph(d.t("An isolated node was out of the study's reach too, so only the majority was tested for that fault.",
 			"Node yang terisolasi juga tidak terjangkau oleh studi, sehingga pada gangguan itu hanya sisi mayoritas yang diuji."))
@@ -42,7 +52,7 @@ func (d *document) quorum(all []*result.Experiment) section {
 		key{grey, d.t("node unreachable", "node tak terjangkau")})
 	rows := [][]string{{
 		d.t("Fault", "Gangguan"), "n", d.t("Majority quorate (%%)", "Mayoritas berkuorum (%%)"), d.t("Read-only after (s)", "Hanya-baca setelah (s)"),
-		d.t("Minority changes", "Perubahan di sisi minoritas"), d.t("Most writers", "Penulis terbanyak"), d.t("Guest outage (s)", "Guest terhenti (s)"),
+		d.t("Minority changes", "Perubahan di sisi minoritas"), d.t("Most writers", "Proses penulis maks."), d.t("Guest outage (s)", "Guest terhenti (s)"),
 		d.t("Lost writes", "Penulisan hilang"),
 	}}
 	for i, e := range done {
@@ -108,18 +118,18 @@ func (d *document) answerQuorum(sec *section, all, done []*result.Experiment) {
 		return
 	case writers.Max > 1 || wrong.Sum > 0 || changes.Sum > 0:
 		sec.say(d.t("No. The study saw up to %s writers on one disk, %s overwritten records and %s changes without a majority.",
-			"Tidak. Studi menemukan hingga %s penulis pada satu disk, %s rekaman yang tertimpa, dan %s perubahan tanpa mayoritas.",
+			"Tidak. Studi menemukan hingga %s proses penulis pada satu disk, %s record yang tertimpa, dan %s perubahan tanpa mayoritas.",
 			writers.Max, wrong.Sum, changes.Sum))
 	case failed > 0:
 		sec.say(d.t("The run does not show it: %d of %s failed, although none revealed a split brain.",
 			"Studi ini belum membuktikannya: %d dari %s gagal, meskipun tidak satu pun menunjukkan split brain.", failed, count))
 	case writers.N > 0:
 		sec.say(d.t("Yes, for the faults tested. In %s, the guest's disk never had two writers, and %s acknowledged writes were lost.",
-			"Ya, untuk gangguan yang diuji. Dalam %s, disk guest tidak pernah memiliki dua penulis, dan %s penulisan terkonfirmasi hilang.",
+			"Ya, untuk gangguan yang diuji. Dalam %s, disk guest tidak pernah memiliki dua proses penulis, dan %s penulisan terkonfirmasi hilang.",
 			count, d.lost(all...)))
 	default:
 		sec.say(d.t("Yes, for the faults tested. In %s, there was no sign of a second writer, and %s acknowledged writes were lost.",
-			"Ya, untuk gangguan yang diuji. Dalam %s, tidak ada tanda penulis kedua, dan %s penulisan terkonfirmasi hilang.",
+			"Ya, untuk gangguan yang diuji. Dalam %s, tidak ada tanda proses penulis kedua, dan %s penulisan terkonfirmasi hilang.",
 			count, d.lost(all...)))
 	}
 	for _, e := range done {
@@ -128,12 +138,12 @@ func (d *document) answerQuorum(sec *section, all, done []*result.Experiment) {
 		case e.Fault == result.LinkCut:
 			sec.say(d.t("%s: all nodes kept quorum over the second network.", "%s: semua node tetap berkuorum melalui jaringan kedua.", name))
 		case e.Fault == result.MajorityOff:
-			sec.say(d.t("%s: the last node refused changes and still served reads. It reported the loss of quorum after %s s.",
-				"%s: node terakhir menolak perubahan dan tetap melayani pembacaan. Hilangnya kuorum dilaporkan setelah %s s.",
-				name, d.median(readOnly)))
+			sec.say(d.t("%s: after %s s, the last node reported no quorum; it refused changes and still served reads. Its HA guest was paused for %s s.",
+				"%s: setelah %s s, node terakhir melaporkan hilangnya kuorum; perubahan ditolak dan pembacaan tetap dilayani. Guest HA-nya dijeda selama %s s.",
+				name, d.median(readOnly), e.Stats(result.OutageS).Median))
 		default:
-			sec.say(d.t("%s: the majority had quorum in %s of the polls, and the guest was back after %s s.",
-				"%s: mayoritas berkuorum pada %s pemeriksaan, dan guest kembali setelah %s s.", name, majority, e.Stats(result.RecoveryS).Median))
+			sec.say(d.t("%s: the majority had quorum in %s of the polls, and the guest was down for %s s.",
+				"%s: mayoritas berkuorum pada %s pemeriksaan, dan guest terhenti selama %s s.", name, majority, e.Stats(result.OutageS).Median))
 		}
 	}
 }

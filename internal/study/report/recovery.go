@@ -57,8 +57,11 @@ func (d *document) recovery(all []*result.Experiment) section {
 		if times.Max >= result.RecoveryLimitS {
 			against = d.t("which exceeds the limit of 2 minutes", "yang melampaui batas 2 menit")
 		}
-		answer := d.t("In %s, the longest outage was %s s, %s.", "Dalam %s, gangguan layanan terlama adalah %s s, %s.",
-			d.count(times.N, "trial", "percobaan"), times.Max, against)
+		count := d.count(times.N, "trial", "percobaan")
+		if len(measured(all, result.UptimePct)) > 0 && times.N > 1 {
+			count += d.t(", including the fault schedule", ", termasuk jadwal gangguan")
+		}
+		answer := d.t("In %s, the longest outage was %s s, %s.", "Dalam %s, gangguan layanan terlama adalah %s s, %s.", count, times.Max, against)
 		if good := result.Pooled(result.RecoveryS, all...); good.N > 0 {
 			answer += " " + d.t("Ping returned after a median of %s s.", "Ping kembali dibalas setelah %s s (median).", good.Median)
 		}
@@ -104,7 +107,7 @@ func (d *document) recoveries(sec *section, all []*result.Experiment) {
 	byOwn := func(a, b *result.Experiment) int { return cmp.Compare(own(a), own(b)) }
 	if fast, slow := slices.MinFunc(all, byOwn), slices.MaxFunc(all, byOwn); fast != slow {
 		sec.say(d.t("Sauh's part, until QEMU starts elsewhere, took from %s s (%s) to %s s (%s).",
-			"Bagian Sauh, hingga QEMU dimulai di node lain, memakan waktu dari %s s (%s) hingga %s s (%s).",
+			"Waktu yang dibutuhkan Sauh hingga QEMU dimulai di node lain berkisar antara %s s (%s) dan %s s (%s).",
 			own(fast), lower(d.recoveryName(fast)), own(slow), lower(d.recoveryName(slow))))
 	}
 	sec.say(d.t("The guest's own boot took a median of %s s.", "Boot guest itu sendiri memakan waktu median %s s.", result.Observed(result.BootS, all...).Median))

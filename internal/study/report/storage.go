@@ -57,7 +57,7 @@ func (l language) measures() []measure {
 
 func (d *document) storage(experiments []*result.Experiment) section {
 	sec := section{
-		title:      d.t("ZFS replication or Ceph, with NFS as the fallback?", "Replikasi ZFS atau Ceph, dengan NFS sebagai cadangan?"),
+		title:      d.t("ZFS replication or Ceph, with NFS as the fallback?", "Replikasi ZFS atau Ceph, dengan NFS sebagai alternatif?"),
 		slideTitle: d.t("Answer: the choice of storage", "Jawaban: pilihan penyimpanan"),
 	}
 	var all []compared
@@ -98,10 +98,10 @@ func (d *document) storage(experiments []*result.Experiment) section {
 	sec.paragraph(d.t(
 		"The same guest did the same work on each storage. For I/O, it wrote and read 64 MiB sequentially, and made 200 random "+
 			"writes and reads of 4 KiB; CPU time and traffic are those of this work, and reads can come from a cache. Recovery "+
-			"follows a power cut. With replication, the power cuts are spread evenly over the 10 s between two syncs.",
+			"follows a power cut. With replication, repeated power cuts are spread evenly over the 10 s between two syncs.",
 		"Guest yang sama melakukan pekerjaan yang sama pada setiap penyimpanan. Untuk I/O, guest menulis dan membaca 64 MiB secara "+
 			"berurutan, serta melakukan 200 penulisan dan pembacaan acak 4 KiB; waktu CPU dan lalu lintas dihitung untuk pekerjaan "+
-			"ini, dan pembacaan dapat berasal dari cache. Pemulihan diukur setelah listrik padam. Pada replikasi, waktu pemadaman "+
+			"ini, dan pembacaan dapat berasal dari cache. Pemulihan diukur setelah listrik padam. Pada replikasi, pemadaman berulang "+
 			"disebar merata dalam 10 s di antara dua sinkronisasi."))
 	sec.figure("storage", d.t("The storages compared", "Perbandingan penyimpanan"), d.t(
 		"The storages compared. Bars are medians, and dots are trials. Lower is better, except for throughput in MiB/s.",
@@ -141,9 +141,9 @@ func (d *document) answerStorage(sec *section, all []compared) {
 	}
 	for _, c := range all {
 		if lost := c.stats(result.Lost); c.Replicated && lost.Max > 0 {
-			sec.say(d.t("A failover on %s lost the last %s s of writes (median), so it suits only guests that can afford that.",
-				"Failover pada %s menghilangkan penulisan %s s terakhir (median), sehingga hanya cocok untuk guest yang dapat menoleransinya.",
-				c.label, c.stats(result.LostS).Median))
+			sec.say(d.t("A failover on %s lost up to the last %s s of writes, so it suits only guests that can afford that.",
+				"Failover pada %s menyebabkan hilangnya data yang ditulis hingga %s s terakhir, sehingga hanya cocok untuk guest yang dapat menoleransinya.",
+				c.label, c.stats(result.LostS).Max))
 		}
 	}
 	extremes := func(metric string) (low, high compared, ok bool) {
@@ -166,10 +166,11 @@ func (d *document) answerStorage(sec *section, all []compared) {
 		switch {
 		case !slices.Contains(met, c.label):
 		case c.Type == "rbd":
-			sec.say(d.t("Choose %s if no write may be lost.", "Pilih %s jika tidak boleh ada penulisan yang hilang.", c.label))
+			sec.say(d.t("%s lost no write and needs no separate server, so it is the first choice if the nodes can spare its memory.",
+				"%s tidak kehilangan data dan tidak memerlukan server terpisah, sehingga menjadi pilihan pertama jika memori node mencukupi.", c.label))
 		case c.Type == "nfs":
 			sec.say(d.t("%s works as a fallback, but all guests depend on its server, whose failure was not tested.",
-				"%s layak sebagai cadangan, tetapi semua guest bergantung pada servernya, yang kegagalannya tidak diuji.", c.label))
+				"%s layak sebagai alternatif, tetapi semua guest bergantung pada servernya, yang kegagalannya tidak diuji.", c.label))
 		}
 	}
 }
@@ -188,8 +189,9 @@ func (d *document) ksm(all []*result.Experiment) section {
 				"Sauh menjalankan KSM hanya ketika memori node menipis, dan studi ini tidak memicu keadaan itu."))
 			continue
 		}
-		sec.say(d.t("With %s on one node, KSM saved %s MiB, or %s of their %s MiB (n = %d).", "Dengan %s pada satu node, KSM menghemat %s MiB, atau %s dari %s MiB memorinya (n = %d).",
-			d.count(e.Guests, "identical guest", "guest identik"), d.spread(saved), d.percent(e.Stats(result.SavedPct).Median, 1), guests, saved.N))
+		sec.say(d.t("With %s of %s MiB on one node, KSM saved %s MiB, or %s\u00a0%% of their memory (n = %d).",
+			"Dengan %s bermemori %s MiB pada satu node, KSM menghemat %s MiB, atau %s\u00a0%% dari seluruh memorinya (n = %d).",
+			d.count(e.Guests, "identical guest", "guest identik"), guests/float64(max(1, e.Guests)), d.spread(saved), e.Stats(result.SavedPct).Median, saved.N))
 		sec.say(d.t("Kernel samepage merging (KSM) stores identical memory pages of guests only once.",
 			"Kernel samepage merging (KSM) menyimpan halaman memori guest yang identik hanya satu kali."))
 		sec.say(d.t("The node was made to report a memory shortage, which starts KSM, and the scan was accelerated.",

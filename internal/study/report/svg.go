@@ -19,11 +19,12 @@ const (
 	ink, soft, gridColor        = "#1a1a19", "#52514e", "#e6e5df"
 	blue, orange, green, violet = "#2a78d6", "#eb6834", "#1baf7a", "#4a3aa7"
 	yellow, grey, red           = "#eda100", "#b9b7ae", "#d03b3b"
+	pink, shadeColor            = "#e87ba4", "#e4ecf9"
 )
 
 // palette returns distinct colors for any number of series.
 func palette(i int) string {
-	colors := []string{blue, orange, green, violet, yellow, red, soft}
+	colors := []string{blue, orange, green, violet, yellow, pink, soft}
 	return colors[i%len(colors)]
 }
 

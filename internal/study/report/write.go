@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab/provision"
@@ -78,7 +79,11 @@ func Write(ctx context.Context, dir string, s *result.Study) (w Written, err err
 		{"report.docx and slides.pptx", []provision.Program{{Name: "pandoc", Package: "pandoc"}, {Name: "rsvg-convert", Package: "librsvg2-bin"}}, c.office},
 	} {
 		if err := provision.CheckPrograms(format.programs...); err != nil {
-			w.Missing = append(w.Missing, fmt.Sprintf("%s not written: %v, then run `sauh study report` on the directory", format.names, err))
+			state := "not written"
+			if _, err := os.Stat(filepath.Join(dir, strings.Fields(format.names)[0])); err == nil {
+				state = "not updated, and may be outdated"
+			}
+			w.Missing = append(w.Missing, fmt.Sprintf("%s %s: %v, then run `sauh study report` on the directory", format.names, state, err))
 		} else if err := format.convert(ctx); err != nil {
 			errs = append(errs, fmt.Errorf("write %s: %w", format.names, err))
 		}

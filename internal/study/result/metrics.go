@@ -16,6 +16,7 @@ const (
 	StopCopyMS      = "stop_and_copy_ms"
 	Rounds          = "rounds"
 	SentMiB         = "sent_mib"
+	DirtyMiBPS      = "dirty_mib_per_s"
 	PingBeforeMS    = "ping_before_ms"
 	PingDuringMS    = "ping_during_ms"
 	PingMaxMS       = "ping_max_ms"

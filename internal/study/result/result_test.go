@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/study/journal"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -18,7 +19,7 @@ type values = map[string]float64
 
 func passing() *Study {
 	return &Study{
-		Format: Format, ID: "id", Environment: Environment{Storages: []Storage{{Name: "a"}, {Name: "unused"}}},
+		Format: Format, ID: "id", Environment: Environment{Host: journal.Host{Cores: 2}, Storages: []Storage{{Name: "a"}, {Name: "unused"}}},
 		Experiments: []*Experiment{
 			{Spec: Spec{Name: "migration", Kind: Migration, Storage: "a", Runs: 1}, Polls: 5, Quorate: 5, Trials: []Trial{
 				{Values: values{DowntimeMS: 999, Acknowledged: 7, Lost: 0}},
@@ -130,6 +131,7 @@ func TestLoadExplainsAFileThatItCannotUse(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"format":1,"id":`:       "is damaged",
 		`{"format":2,"begin":[]}`: "upgrade Sauh",
+		`{"format":1,"id":"a"}`:   "was not written by",
 		`{}`:                      "was not written by",
 		`{"format":1,"id":"a","experiments":[null]}`: "was not written by",
 	} {

@@ -102,7 +102,7 @@ func (b *Bed) upload(ctx context.Context, g *Guest, path string, n int) (string,
 func InspectImage(path string) (format string, size int64, err error) {
 	info, err := os.Stat(path)
 	if err != nil {
-		return "", 0, err
+		return "", 0, fmt.Errorf("%w: specify a downloaded cloud image, or create one with `sauh image build debian`", err)
 	}
 	head := make([]byte, 512)
 	if info.Mode().IsRegular() {
