@@ -75,6 +75,8 @@ func openStudy(o Options) (*result.Study, error) {
 		}
 		s.Language = cmp.Or(o.Language, s.Language)
 		return s, nil
+	case errors.Is(err, unix.ENOTDIR) || errors.Is(err, fs.ErrPermission):
+		return nil, model.Invalidf("out", "%v: choose a directory that you can write to", err)
 	case err != nil && !errors.Is(err, fs.ErrNotExist):
 		return nil, err
 	default:
