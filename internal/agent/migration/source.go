@@ -3,7 +3,9 @@ package migration
 import (
 	"context"
 	"errors"
+	"reflect"
 	"slices"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
@@ -198,6 +200,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if err != nil {
 		return "", err
 	}
+	accepted := acceptance{request: check, at: time.Now()}
 	return d.Tasks.Start(ctx, "qmigrate", id, guest.LockMigration+target, func(ctx context.Context, t *task.Task) error {
 		if err := first(ctx, t); err != nil {
 			return err
@@ -222,7 +225,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 			if instead != "" {
 				t.Logf("%s", instead)
 			}
-			err = d.migrateOnline(ctx, f, p, target, how, check, t)
+			err = d.migrateOnline(ctx, f, p, target, how, accepted, t)
 		}
 		if err == nil {
 			d.handHistory(ctx, id, target, t.Logf)
@@ -356,8 +359,8 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to mo
 	return moveConfig(r, f.Config, wanted, len(move.Written(along)) > 0, old)
 }
 
-func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, check CheckRequest, t *task.Task) error {
-	id := f.ID
+func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, accepted acceptance, t *task.Task) error {
+	id, check := f.ID, accepted.request
 	// It arrives with the devices that it has at this moment.
 	if err := p.Look(ctx); err != nil {
 		return err
@@ -389,7 +392,12 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 		Deps:     deps,
 		Peer:     movePeer{d.Peers, target},
 		Stopping: t.Stopping(),
-		Check:    func(ctx context.Context, _ move.Request) error { return d.AskTarget(ctx, target, check) },
+		Check: func(ctx context.Context, _ move.Request) error {
+			if accepted.covers(check, time.Now()) {
+				return nil
+			}
+			return d.AskTarget(ctx, target, check)
+		},
 		Send: func(ctx context.Context, x move.Disk) (string, error) {
 			return d.hand(ctx, id, target, x, deps.Config.DiskBandwidth, t)
 		},
@@ -477,6 +485,21 @@ type CheckRequest struct {
 	Disks   []move.Disk    `json:"disks,omitempty"` // that come along
 	// InUse is what the guest's process has of the source's memory and swap space, in bytes; 0 if that is not known. Huge pages do not count.
 	InUse int64 `json:"in_use,omitempty"`
+}
+
+// acceptance is a request that the target has accepted.
+type acceptance struct {
+	request CheckRequest
+	at      time.Time
+}
+
+// acceptanceLifetime covers the start of a task, but no wait in the queue. The target admits the guest again when it starts QEMU.
+const acceptanceLifetime = 100 * time.Millisecond
+
+// covers reports whether the target need not be asked about r again. A request with disks is always repeated, because
+// their description can change in place.
+func (a acceptance) covers(r CheckRequest, now time.Time) bool {
+	return now.Sub(a.at) < acceptanceLifetime && len(r.Disks) == 0 && reflect.DeepEqual(a.request, r)
 }
 
 func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) (r CheckRequest, err error) {
