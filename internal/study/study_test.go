@@ -191,19 +191,51 @@ func TestTheTimeLeftFollowsTheSpeedSoFar(t *testing.T) {
 	})
 }
 
+func TestTheEstimateLeavesOutFinishedTrials(t *testing.T) {
+	o := labOptions(t)
+	o.Runs, o.Only = 4, []string{"migration-dirty"}
+	_, whole, err := List(o)
+	testutil.Must(t, err)
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	fakeRun(ctx, t, o, func(r *runner) error {
+		if r.experiment.DirtyMiBPS == 50 {
+			interrupt()
+		}
+		return nil
+	})
+	all, rest, err := List(o)
+	testutil.Must(t, err)
+	if done := 4 * estimate(all[0].Spec); len(all[0].Trials) != 4 || rest != whole-done {
+		t.Errorf("%v of %v remain after %d trials that take %v", rest, whole, len(all[0].Trials), done)
+	}
+}
+
+func TestTheEstimateCountsEachBootOfAnEmulatedImage(t *testing.T) {
+	p := progress{todo: []*result.Experiment{
+		{Spec: result.Spec{Kind: result.Migration, Storage: "dir", Runs: 5}},
+		{Spec: result.Spec{Kind: result.Recovery, Storage: "dir", Runs: 3}},
+	}}
+	probe := p.work()
+	p.boot = emulatedBoot
+	if extra := p.work() - probe; extra != 4*emulatedBoot {
+		t.Errorf("the first boot and three recoveries add %v", extra)
+	}
+}
+
 func TestThePhasesOfAMigrationAddUpToItsTotal(t *testing.T) {
 	const ms = time.Millisecond
 	var trial result.Trial
 	recordMigration(&trial, journal.Move{
 		Begin: time.Second, End: 2 * time.Second, Gap: 90 * ms, Sent: 200, Lost: 1, Copy: 800 * ms, Downtime: 30 * ms,
 		Rounds: []model.MigrationRound{
-			{Round: 1, Phase: "precopy", MS: 600, Bytes: 8 << 20},
-			{Round: 2, LastRound: 3, Phase: "precopy", MS: 70, Bytes: 1 << 20},
+			{Round: 1, Phase: "precopy", MS: 600, Bytes: 8 << 20, DirtyBytesPerSec: 7 << 20},
+			{Round: 2, LastRound: 3, Phase: "precopy", MS: 70, Bytes: 1 << 20, DirtyBytesPerSec: 5 << 20},
 			{Round: 4, Phase: "switchover", MS: 28, Bytes: 1 << 20},
 		},
 	})
 	want := map[string]float64{
-		result.DowntimeMS: 90, result.TotalMS: 1000, result.PingLossPct: 0.5, result.Rounds: 4, result.SentMiB: 10,
+		result.DowntimeMS: 90, result.TotalMS: 1000, result.PingLossPct: 0.5, result.Rounds: 4, result.SentMiB: 10, result.DirtyMiBPS: 7,
 		result.FirstCopyMS: 700, result.IterativeMS: 70, result.StopCopyMS: 30, result.OverheadMS: 200,
 	}
 	if diff := cmp.Diff(want, trial.Values); diff != "" {

@@ -3,6 +3,7 @@ package report
 import (
 	"archive/zip"
 	"bytes"
+	"context"
 	"encoding/xml"
 	"errors"
 	"fmt"
@@ -148,6 +149,30 @@ func TestWithoutTheToolsHTMLAndDataAreStillWritten(t *testing.T) {
 	}
 }
 
+func TestAFormatThatCannotBeUpdatedIsKeptAndNamed(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	old := filepath.Join(t.TempDir(), "report.pdf")
+	testutil.Must(t, os.WriteFile(old, []byte("old"), 0o600))
+	w := testutil.Value(Write(t.Context(), filepath.Dir(old), example(t)))(t)
+	if !strings.HasPrefix(w.Missing[0], "report.pdf not updated, and may be outdated") || !strings.Contains(w.Missing[1], "not written") {
+		t.Errorf("got %q", w.Missing)
+	}
+	if data := testutil.Value(os.ReadFile(old))(t); string(data) != "old" {
+		t.Errorf("report.pdf has %.20q", data)
+	}
+}
+
+func TestAnInterruptedConversionNamesTheRemedy(t *testing.T) {
+	cancelled, cancel := context.WithCancel(t.Context())
+	cancel()
+	for script, ctx := range map[string]context.Context{"true": cancelled, "kill -INT $$": t.Context()} {
+		_, err := converter{dir: t.TempDir()}.run(ctx, nil, "env", "--default-signal=INT", "sh", "-c", script)
+		if err == nil || !strings.Contains(err.Error(), "interrupted: run `sauh study report`") {
+			t.Errorf("%s: got %v", script, err)
+		}
+	}
+}
+
 func TestAPresetKeepsItsOwnSummary(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	s, dir := example(t), t.TempDir()
@@ -184,6 +209,9 @@ func TestTheToolsWriteAllFormatsWithTheirCharts(t *testing.T) {
 		}
 		if pictures != len(newDocument(s).figures()) || !strings.Contains(text, "&lt;script&gt;alert(1)") || !strings.Contains(text, "%d*x*") {
 			t.Errorf("%s has %d pictures, or lacks the names", name, pictures)
+		}
+		if name == "slides.pptx" && !strings.Contains(text, red[1:]+`"/></a:solidFill></a:rPr><a:t>`+missedMark) {
+			t.Error("the criterion that ZFS missed is not red on the slides")
 		}
 	}
 }
