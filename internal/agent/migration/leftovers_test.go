@@ -68,6 +68,10 @@ func TestDisksThatChangeBeforeAMoveEndIt(t *testing.T) {
 	if all, err := now.Config.Snapshots(); err != nil || len(all) != 1 { // else the guest would go on from a copy, which has none
 		t.Errorf("a snapshot that was made meanwhile is not seen: %v, %v", all, err)
 	}
+	along[0].Used += 1 << 20
+	if _, err := d.StillAlong(t.Context(), f, nil, "", along); err != nil {
+		t.Errorf("a change of the disk's allocated size ends the migration: %v", err)
+	}
 	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\nvirtio1: own:100/vm-100-disk-1.raw\n")
 	_, err = d.StillAlong(t.Context(), f, nil, "", along)
 	testutil.WantError(t, err, model.ErrBusy, "the disks of guest 100 were modified concurrently; retry")

@@ -332,10 +332,16 @@ func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to
 		return f, err
 	}
 	now, err := d.disksAlong(ctx, f, p, set, to)
-	if err == nil && !slices.Equal(now, along) {
+	if err == nil && !slices.EqualFunc(now, along, sameDisk) {
 		err = model.Errorf(model.ErrBusy, "the disks of guest %s were modified concurrently; retry", f.ID)
 	}
 	return f, err
+}
+
+// sameDisk ignores the amount of data, which changes while the guest writes.
+func sameDisk(a, b move.Disk) bool {
+	a.Used = b.Used
+	return a == b
 }
 
 // config is how the guest is moved to a node, with the disks along, by the process p or, if that is nil, while it is off; instead is moveConfig's.
