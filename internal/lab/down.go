@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"time"
 
 	"sauh.dev/sauh/internal/host/sys"
@@ -113,5 +114,8 @@ func removeIfEmpty(dir string) error {
 	} else if err != nil {
 		return err
 	}
-	return remove(dir)
+	if err := remove(dir); !errors.Is(err, syscall.ENOTEMPTY) { // another lab may have started meanwhile
+		return err
+	}
+	return nil
 }

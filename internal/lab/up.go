@@ -245,10 +245,16 @@ func writeJSON(path string, v any) error {
 	if err != nil {
 		return err
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return err
+	// Another lab that stops removes a shared directory while it is empty, possibly between these two steps.
+	for range 100 {
+		if err = os.MkdirAll(filepath.Dir(path), 0o755); err == nil {
+			err = os.WriteFile(path, append(text, '\n'), 0o644)
+		}
+		if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.ErrExist) {
+			break
+		}
 	}
-	return os.WriteFile(path, append(text, '\n'), 0o644)
+	return err
 }
 
 func copyFile(dst, src string, mode fs.FileMode) error {
