@@ -25,6 +25,7 @@ func labAreas() []labArea {
 		{"replication", "", lab("failover", "replicate*", "zfs")},
 		{"storage", "", lab("compare", "nfs", "storage*")},
 		{"ceph", "", lab("ceph*")},
+		{"containers", "", lab("ct*")},
 		{"recover", "", lab("recover", "replace")},
 		{"upgrade", "", lab("upgrade")},
 		{"size", "", lab("size", "witness")},
