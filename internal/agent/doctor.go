@@ -187,7 +187,7 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 			if err != nil && !errors.Is(err, model.ErrUnavailable) {
 				return nil, err
 			}
-			g := core.Guard{Answers: err == nil, Grade: s.Grade, Weak: s.Weak}
+			g := core.Guard{Answers: err == nil, Grade: s.Grade, Weak: s.Weaknesses()}
 			if g.Answers && !s.BlocksNetwork {
 				g.CannotBlock = cmp.Or(s.CannotBlock, "the running guard is from an earlier release")
 			}

@@ -281,7 +281,7 @@ func (ps *Table) Release() {
 
 // Frozen reports whether the guest's cgroup is frozen.
 func (ps *Table) Frozen(id model.VMID) bool {
-	frozen, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).Frozen()
+	frozen, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).GuestFrozen()
 	return err == nil && frozen
 }
 

@@ -148,7 +148,10 @@ type Member struct {
 // Level is the feature level that this version publishes in node/<name>. Every release has at least level 2. It must
 // still be published: a node of the first release does not fence by blocklist or report lost Ceph storage while a member
 // has a lower level. Level 3 adds the firewall of nodes, witnesses, and nodes without a vote.
-const Level = 4
+const Level = 5
+
+// LevelContainers is the level from which a node runs containers, and its HA manager recovers them.
+const LevelContainers = 5
 
 // LevelReplicaMoves is the level from which replicas receive the guest's snapshots, and HA migrates replicated guests.
 const LevelReplicaMoves = 4

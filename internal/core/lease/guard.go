@@ -20,7 +20,7 @@ const (
 	ResetMachine OnDeadline = "reset"
 )
 
-// Group is a protected guest: a cgroup with its QEMU process.
+// Group is a protected guest: a cgroup with a VM's QEMU process, or with a container and its storage daemon.
 type Group struct {
 	Name string `json:"name"`
 	// Cgroup is the directory of the group.

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -47,9 +48,14 @@ type storageClient struct {
 // startStorageClient returns when the client's socket holds data that the server, which does not read, cannot take.
 func startStorageClient(t *testing.T, root string) *storageClient {
 	t.Helper()
+	return startStorageClientIn(t, sys.Cgroup(GuestsDir(root)).Child("100"))
+}
+
+func startStorageClientIn(t *testing.T, group sys.Cgroup) *storageClient {
+	t.Helper()
 	l := testutil.Value(net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)}))(t)
 	defer l.Close()
-	dir := testutil.Value(os.Open(filepath.Join(GuestsDir(root), "100")))(t)
+	dir := testutil.Value(os.Open(string(group)))(t)
 	defer dir.Close()
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	cmd := exec.CommandContext(t.Context(), "bash", "-c",

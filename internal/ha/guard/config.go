@@ -50,6 +50,7 @@ type Config struct {
 
 	openBlocker    func(cgroupRoot string) (blocker, error)
 	dropUnresolved func() error
+	mute           func(muted map[string]bool) error
 }
 
 // watchdog is what the guard needs of sys.Watchdog.
@@ -98,6 +99,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.dropUnresolved == nil {
 		c.dropUnresolved = network.DropUnresolved
+	}
+	if c.mute == nil {
+		c.mute = network.MuteContainers
 	}
 	return c
 }

@@ -69,6 +69,7 @@ func play(role string, rc roleConfig) error {
 	cfg := Config{
 		Socket: rc.Socket, CgroupRoot: rc.CgroupRoot, Params: shortParams(), Watchdog: NoWatchdog, now: rc.Clock.now,
 		Reset: func() error { os.Exit(42); return nil },
+		mute:  func(map[string]bool) error { return nil },
 	}
 	if rc.Feeds != "" {
 		cfg.Watchdog, cfg.Holder = "simulated", []string{"/proc/self/exe"}
@@ -245,7 +246,8 @@ func startRig(t *testing.T, changes ...func(*Config)) *rig {
 		Log:   slog.New(slog.NewTextHandler(t.Output(), nil)),
 		open:  func(string) (watchdog, error) { return r.dog, r.dog.Feed() },
 
-		dropUnresolved: func() error { return nil }, // the neighbor table is this machine's
+		dropUnresolved: func() error { return nil },                // the neighbor table is this machine's
+		mute:           func(map[string]bool) error { return nil }, // and so are the NICs
 	}
 	for _, change := range changes {
 		change(&cfg)

@@ -49,8 +49,9 @@ func Run(ctx context.Context, cfg Config) error {
 	l := &loop{
 		cfg: cfg, log: cfg.Log, calls: calls, epochs: epochs,
 		pills: newPills(epochs, srv.done), profile: profile{name: name, params: params},
-		blocked: make(chan struct{}, 1),
+		blocked: make(chan struct{}, 1), muter: newMuter(cfg),
 	}
+	go l.muter.run(srv.done) // not waited for, like the readers of pills
 	if l.blocker, err = cfg.openBlocker(cfg.CgroupRoot); err != nil {
 		l.cannotBlock = err.Error()
 		l.log.Warn("cannot block guests' connections; guests on Ceph or NFS reset this node when its lease expires", "err", err)
@@ -116,6 +117,7 @@ type loop struct {
 	blocker     blocker // nil if the kernel cannot block; cannotBlock then says why
 	cannotBlock string
 	blocked     chan struct{} // wakes dropUnresolved
+	muter       *muter
 
 	// wake is when the machine wants its next step. Only a step moves it, so that no
 	// client, however often it asks, keeps the machine from its work.
@@ -272,12 +274,14 @@ func (l *loop) freeze(g lease.Group) bool {
 		l.log.Error("cannot freeze guest", "guest", g.Name, "err", err)
 		return false
 	}
-	frozen, err := c.Frozen()
+	l.mute(g, true)
+	frozen, err := c.GuestFrozen()
 	return frozen || errors.Is(err, fs.ErrNotExist)
 }
 
 // thaw lets a group send and run again.
 func (l *loop) thaw(g lease.Group) error {
+	l.mute(g, false)
 	if err := l.unblock(g); err != nil {
 		return err
 	}
@@ -285,6 +289,13 @@ func (l *loop) thaw(g lease.Group) error {
 		return err
 	}
 	return nil
+}
+
+// mute mutes or unmutes the NICs of a container. A frozen VM sends nothing by itself.
+func (l *loop) mute(g lease.Group, muted bool) {
+	if sys.Cgroup(g.Cgroup).HasDiskCgroup() {
+		l.muter.set(g.Name, muted)
+	}
 }
 
 // kill kills a group and says whether it is dead: its processes gone and its cgroup
@@ -301,6 +312,7 @@ func (l *loop) kill(g lease.Group) bool {
 	if populated, err := c.Populated(); populated || (err != nil && !errors.Is(err, fs.ErrNotExist)) {
 		return false
 	}
+	l.mute(g, false) // a mute that is still pending must not hit the next container
 	return c.Remove() == nil
 }
 
@@ -407,11 +419,19 @@ func (l *loop) markGroup(g lease.Group) error {
 	if err != nil {
 		return fmt.Errorf("mark cgroup %s: %w", g.Cgroup, err)
 	}
-	if err := sys.Cgroup(g.Cgroup).Create(); err != nil {
+	c := sys.Cgroup(g.Cgroup)
+	if err := c.Create(); err != nil {
 		return err
 	}
-	return sys.Cgroup(g.Cgroup).SetMark(mark, value)
+	if err := c.LimitDescendants(maxDescendants); err != nil {
+		return err
+	}
+	return c.SetMark(mark, value)
 }
+
+// maxDescendants limits the cgroups that a container can create, because the loop must visit each of them to freeze,
+// block and remove the group. systemd needs one for each running unit.
+const maxDescendants = 1024
 
 func (l *loop) unprotect(name string) error {
 	if !groupName.MatchString(name) {
@@ -434,7 +454,7 @@ func (l *loop) status() Status {
 		PID: os.Getpid(), Epoch: l.state.Epoch(), Groups: l.state.Groups(),
 		Watchdog: l.cfg.Watchdog, Weak: slices.Concat(l.cfg.weak, l.dog.weak()),
 		Profile: l.profile.name, Stopping: l.stopping, Resetting: l.state.Resetting(),
-		BlocksNetwork: l.blocker != nil, CannotBlock: l.cannotBlock,
+		BlocksNetwork: l.blocker != nil, CannotBlock: l.cannotBlock, FreezesContainers: true,
 	}
 	if _, deadline, ok := l.state.Lease(); ok {
 		s.Leased, s.LeftMS = true, (deadline - l.cfg.now()).Milliseconds()

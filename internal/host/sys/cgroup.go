@@ -30,23 +30,37 @@ func (c Cgroup) Create() error {
 // Remove removes the cgroup and those below it. The kernel refuses (EBUSY) while
 // a living process is in one of them. A cgroup that does not exist is no error.
 func (c Cgroup) Remove() error {
-	entries, err := os.ReadDir(string(c))
+	if err := removeCgroupAt(unix.AT_FDCWD, string(c)); err != nil {
+		return fmt.Errorf("remove cgroup %s: %w", c, err)
+	}
+	return nil
+}
+
+// removeCgroupAt descends by descriptors, because a container can nest cgroups deeper than a path can be long.
+func removeCgroupAt(parent int, name string) error {
+	fd, err := unix.Openat(parent, name, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("remove cgroup %s: %w", c, err)
+		return err
+	}
+	dir := os.NewFile(uintptr(fd), name)
+	defer dir.Close()
+	entries, err := dir.ReadDir(-1)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 	for _, e := range entries {
 		if !e.IsDir() {
 			continue
 		}
-		if err := Cgroup(filepath.Join(string(c), e.Name())).Remove(); err != nil {
+		if err := removeCgroupAt(fd, e.Name()); err != nil {
 			return err
 		}
 	}
-	if err := unix.Rmdir(string(c)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove cgroup %s: %w", c, err)
+	if err := unix.Unlinkat(parent, name, unix.AT_REMOVEDIR); !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 	return nil
 }

@@ -21,12 +21,8 @@ func (c Cgroup) Frozen() (bool, error) {
 	if frozen, err := c.event("frozen"); frozen || err != nil {
 		return frozen, err
 	}
-	ordered, err := os.ReadFile(filepath.Join(string(c), "cgroup.freeze"))
-	if err != nil {
-		return false, fmt.Errorf("read freezer state of cgroup %s: %w", c, cgroupGone(err))
-	}
-	if !bytes.HasPrefix(ordered, []byte("1")) {
-		return false, nil
+	if ordered, err := c.freezeOrdered(); !ordered || err != nil {
+		return false, err
 	}
 	threads, err := c.threads()
 	if err != nil || !onlyKernelThreadsRun("/proc", threads) {
@@ -35,6 +31,15 @@ func (c Cgroup) Frozen() (bool, error) {
 	// A thread that was still in clone(2) when the list was read may have added another before it froze.
 	again, err := c.threads()
 	return err == nil && slices.Equal(threads, again), err
+}
+
+// freezeOrdered reports whether Freeze was called on c itself, and not only on a cgroup above it.
+func (c Cgroup) freezeOrdered() (bool, error) {
+	ordered, err := os.ReadFile(filepath.Join(string(c), "cgroup.freeze"))
+	if err != nil {
+		return false, fmt.Errorf("read freezer state of cgroup %s: %w", c, cgroupGone(err))
+	}
+	return bytes.HasPrefix(ordered, []byte("1")), nil
 }
 
 // threads lists the ids of the threads in the cgroup and below it, sorted.
