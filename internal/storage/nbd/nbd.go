@@ -1,7 +1,8 @@
 // Package nbd speaks the NBD protocol as a client: it reads and writes images that QEMU serves, and asks which parts of them have data or have
 // changed.
 //
-// It does not connect and does not start a server. It speaks the newstyle handshake and structured replies (the protocol's doc/proto.md), which every QEMU has.
+// It speaks the newstyle handshake and structured replies (the protocol's doc/proto.md), which every QEMU has. Only
+// [OpenImage] starts a server.
 // Start reading with [Open].
 package nbd
 

@@ -1,0 +1,69 @@
+package nbd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// Image is an image that qemu-nbd serves to this process only. qemu-nbd exits when the connection closes, so it does
+// not outlive this process.
+type Image struct {
+	*Conn
+	wait func() error
+}
+
+// OpenImage opens an image file or a block device for writing.
+func OpenImage(ctx context.Context, path, format string) (*Image, error) {
+	socket, conn, err := Pair(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer socket.Close()
+	// qemu-nbd takes a socket that it is handed if LISTEN_PID is its own id, as systemd does it.
+	cmd := exec.CommandContext(ctx, "sh", "-c", `LISTEN_PID=$$ exec "$0" "$@"`,
+		"qemu-nbd", "--format="+format, "--cache=writeback", "--discard=unmap", "--", path)
+	cmd.Env = append(cmd.Environ(), "LISTEN_FDS=1", "LC_ALL=C")
+	cmd.Dir = "/"
+	cmd.ExtraFiles = []*os.File{socket}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // see storage.Run
+	cmd.WaitDelay = time.Second
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	if err := cmd.Start(); err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("run qemu-nbd: %w", err)
+	}
+	socket.Close() // or nobody notices that qemu-nbd has ended
+	explain := func(err error) error {
+		if err != nil && stderr.Len() > 0 {
+			err = fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String()))
+		}
+		return err
+	}
+	c, err := Open(ctx, conn, "")
+	if err != nil {
+		return nil, explain(errors.Join(err, cmd.Wait()))
+	}
+	return &Image{c, func() error { return explain(cmd.Wait()) }}, nil
+}
+
+// Apply writes a part of a stream of changes. A nil content is zeroes.
+func (i *Image) Apply(offset, length int64, content []byte) error {
+	if content == nil {
+		return i.WriteZeroes(offset, length)
+	}
+	return i.Write(content, offset)
+}
+
+// Close returns when all writes are durable and the image is closed.
+func (i *Image) Close() error {
+	err := i.Flush()
+	return errors.Join(err, i.Conn.Close(), i.wait())
+}
