@@ -3,7 +3,7 @@
 // It does not know where the content goes, and keeps nothing itself: all that there is to know is in the guest's QEMU, so a later agent goes on. Invariants: no write of a guest
 // waits for another node or fails for a copy's sake; what is written after a moment is in the next changes, whatever breaks off. agent/replicate/DESIGN.md says how.
 //
-// Start reading with [Keep].
+// Start reading with [Keep]. [Tracker] is for the volumes of a container that migrates.
 package dirty
 
 import (
@@ -270,23 +270,34 @@ func (d Disk) Send(ctx context.Context, from, to string, w io.Writer) (err error
 	}
 	defer func() { err = errors.Join(err, d.endServer(context.WithoutCancel(ctx))) }()
 	defer image.Close() //nolint:errcheck // it was only read
+	if _, err := sendParts(ctx, image, c, question, w); err != nil {
+		return fmt.Errorf("read disk %s: %w", d.Device, err)
+	}
+	return nil
+}
+
+// sendParts writes the parts of an image that question selects as a stream of changes, and returns their length.
+func sendParts(ctx context.Context, image *nbd.Conn, c storage.Changes, question string, w io.Writer) (int64, error) {
 	defer context.AfterFunc(ctx, image.Break)()
 	c.Size = image.Size()
+	var sent int64
 	out, err := storage.WriteChanges(w, c)
 	for at := int64(0); err == nil && at < c.Size; {
 		var parts []nbd.Extent
 		parts, err = image.Status(question, at, c.Size-at)
 		for _, p := range parts {
 			at += p.Length
-			if wanted := question == nbd.Allocation && p.Flags&nbd.Zero == 0 || question != nbd.Allocation && p.Flags != 0; wanted && err == nil {
+			wanted := question == nbd.Allocation && p.Flags&nbd.Zero == 0 || question != nbd.Allocation && p.Flags != 0
+			if wanted && err == nil {
 				err = sendPart(image, out, p)
+				sent += p.Length
 			}
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("read disk %s: %w", d.Device, errors.Join(ctx.Err(), err))
+		return sent, errors.Join(ctx.Err(), err)
 	}
-	return out.End()
+	return sent, out.End()
 }
 
 func sendPart(image *nbd.Conn, out storage.ChangesWriter, p nbd.Extent) error {
