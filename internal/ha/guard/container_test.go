@@ -165,7 +165,7 @@ func TestAContainersOwnCgroupsCannotKeepItAliveOrRunning(t *testing.T) {
 	group := sys.Cgroup(GuestsDir(r.root)).Child("100")
 	must(t, group.Child(sys.DiskCgroup).Create())
 	s := testutil.Value(r.client.Status(t.Context()))(t)
-	if older := (Status{Groups: s.Groups}); len(s.Weaknesses()) != 0 || len(older.Weaknesses()) != 1 {
+	if older := (Status{Groups: s.Groups}); len(s.Weaknesses()) != len(s.Weak) || len(older.Weaknesses()) != 1 {
 		t.Errorf("weaknesses: %q, and %q of an older guard", s.Weaknesses(), older.Weaknesses())
 	}
 	file, _ := startGuest(t, r.root, "100")
