@@ -19,6 +19,8 @@ type CreateGuestRequest struct {
 	Pool   string // that it gets into, "" for none
 	// HAManaged adds the guest's HA resource once the guest exists.
 	HAManaged bool
+	// Container makes the guest a container. Params then has a container's keys ("rootfs": "nas:4" allocates 4 GiB).
+	Container *ContainerSource
 }
 
 // DestroyRequest says what goes with a guest beside its volumes.
@@ -44,6 +46,8 @@ type Guests interface {
 	ListLocal(ctx context.Context) ([]model.Guest, error)
 	// Owner says which node has the guest's file, also without quorum.
 	Owner(ctx context.Context, id model.VMID) (string, error)
+	// Kind returns the kind of any node's guest, also without quorum. It is model.VM for an ID that no guest has.
+	Kind(id model.VMID) model.GuestKind
 	NextID(ctx context.Context) (model.VMID, error)
 	// MayHaveExisted is true if a guest with this ID was deleted, and for some other IDs; see model.DeletedKey.
 	MayHaveExisted(id model.VMID) bool
@@ -52,7 +56,7 @@ type Guests interface {
 	Create(ctx context.Context, r CreateGuestRequest) (upid string, err error)
 	Destroy(ctx context.Context, id model.VMID, r DestroyRequest) (upid string, err error)
 	Migrate(ctx context.Context, id model.VMID, r MigrateRequest) (upid string, err error)
-	// Console connects to port, which is "display" or "serial0" to "serial3"; the caller closes it. The display speaks RFB and asks for no password.
+	// Console connects to port, which is "display" or "serial0" to "serial3", or a container's "tty"; the caller closes it. The display speaks RFB and asks for no password.
 	Console(ctx context.Context, id model.VMID, port string) (io.ReadWriteCloser, error)
 }
 

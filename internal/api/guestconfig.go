@@ -6,6 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/cloudinit"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // GuestConfig is a guest's file, parsed.
@@ -14,6 +15,9 @@ type GuestConfig struct {
 	Keys   []string          // in the order of the file
 	Digest string            // SHA-1 of the file, hexadecimal
 	Node   string
+	Kind   model.GuestKind
+	// Raw are a container's lxc.* lines, in the order of the file.
+	Raw []pveconf.Prop
 	// Rows are all keys, with what waits for the guest's next start.
 	Rows []pending.Row
 }

@@ -13,6 +13,10 @@ import (
 type MigrateRequest struct {
 	Target string
 	Online bool
+	// Restart allows shutting down a running container and starting it on the target.
+	Restart bool
+	// ShutdownTimeout is how long the container has to shut down before it is stopped.
+	ShutdownTimeout time.Duration
 	// BandwidthKiB is the most that the copy may take a second; NoLimit ends a limit that is configured.
 	BandwidthKiB int64
 	// Type is secure or insecure, Network a network in CIDR form.
@@ -55,6 +59,8 @@ func (r MigrateRequest) Values() url.Values {
 	set("compression", r.Compression, r.Compression != "")
 	set("convergence", r.Convergence, r.Convergence != "")
 	set("online", "1", r.Online)
+	set("restart", "1", r.Restart)
+	set("timeout", strconv.Itoa(int(r.ShutdownTimeout/time.Second)), r.ShutdownTimeout != 0)
 	set("multipath", r.Multipath, r.Multipath != "")
 	set("channels", strconv.Itoa(r.Channels), r.Channels != 0)
 	set("bwlimit", strconv.FormatInt(max(r.BandwidthKiB, 0), 10), r.BandwidthKiB != 0)

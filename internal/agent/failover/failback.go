@@ -110,7 +110,7 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 		if err := f.Processes.CheckAbsent(id); err != nil {
 			return err
 		}
-		o, err := guest.ReadOwnership(ctx, f.Store, f.Storages, model.VM, id, f.Node)
+		o, err := guest.ReadOwnership(ctx, f.Store, f.Storages, id, f.Node)
 		if err != nil {
 			return err
 		}

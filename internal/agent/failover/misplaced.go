@@ -114,7 +114,7 @@ func (f *Service) Release(ctx context.Context, to string, r ReleaseRequest) (int
 	if f.Processes.CheckAbsent(r.VMID) != nil {
 		return 0, notMisplaced(r.VMID, f.Node, to)
 	}
-	o, err := guest.ReadOwnership(ctx, f.Store, f.Storages, model.VM, r.VMID, f.Node)
+	o, err := guest.ReadOwnership(ctx, f.Store, f.Storages, r.VMID, f.Node)
 	if err != nil {
 		return 0, err
 	}

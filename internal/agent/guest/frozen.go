@@ -31,7 +31,7 @@ func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	return model.Errorf(model.ErrBusy,
 		"cannot change the state of %s: HA is disarmed (freeze)%s; run `sauh ha arm%s` to rearm it, or `sauh "+
 			"ha disarm --mode ignore%s` to start, stop and migrate guests manually",
-		id.SID(), when, of, of)
+		h.SID(id), when, of, of)
 }
 
 // onClock is a time for people, after a word; "" for 0.

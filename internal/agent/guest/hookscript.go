@@ -179,7 +179,7 @@ func (h *Hooks) PostStop(ctx context.Context, id model.VMID) {
 	}
 	look, cancel := context.WithTimeout(ctx, ownerPatience)
 	defer cancel()
-	if _, err := h.Store.Get(look, model.GuestConfigKey(f.Node, id), store.Linearizable); errors.Is(err, store.ErrNotFound) {
+	if _, err := h.Store.Get(look, f.Key(), store.Linearizable); errors.Is(err, store.ErrNotFound) {
 		return
 	}
 	logf := func(format string, args ...any) { h.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }

@@ -12,7 +12,6 @@ import (
 	corememory "sauh.dev/sauh/internal/core/memory"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
-	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -118,11 +117,11 @@ func (n *Memory) configuredLocked(snap mirror.Snapshot, but model.VMID) int64 {
 
 // written is what the file of a guest of this node says, by which HA goes; 0 without one that can be read.
 func (n *Memory) written(snap mirror.Snapshot, id model.VMID) int64 {
-	f, err := mirror.Decode(snap, model.GuestConfigKey(n.Node, id), pveconf.ParseGuest)
-	if err != nil || f.Revision == 0 {
+	f, ok := state.GuestOn(snap, n.Node, id)
+	if !ok || f.Err != nil {
 		return 0
 	}
-	return f.Value.MemoryMiB()
+	return f.Config.MemoryMiB()
 }
 
 // SetupCgroups has all guests together take less of the processors than the node's own programs. Where cgroups have no such controllers, as in a

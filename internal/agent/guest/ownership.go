@@ -2,7 +2,6 @@ package guest
 
 import (
 	"context"
-	"errors"
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
@@ -21,14 +20,22 @@ type Ownership struct {
 	Storages  storages.Set
 }
 
+// Kind returns the guest's kind.
+func (o Ownership) Kind() model.GuestKind { return model.KindOfKey(o.Config.Key) }
+
+// Parse parses the guest's file.
+func (o Ownership) Parse() (*pveconf.Guest, error) {
+	return pveconf.ParseKind(o.Kind(), o.Config.Value)
+}
+
 // ReadOwnership reads everything that decides whether this node may start a
 // guest. owner is under whose path the file must be.
-func ReadOwnership(ctx context.Context, st store.Store, stores *storages.Service, kind model.GuestKind, id model.VMID, owner string) (Ownership, error) {
+func ReadOwnership(ctx context.Context, st store.Store, stores *storages.Service, id model.VMID, owner string) (Ownership, error) {
 	var o Ownership
 	what := "look up guest " + id.String()
-	kv, err := st.Get(ctx, kind.ConfigKey(owner, id), store.Linearizable)
-	if errors.Is(err, store.ErrNotFound) {
-		return o, model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: the guest is not on %s", kind.ConfigPath(owner, id), owner)
+	kv, err := state.ReadGuestFile(ctx, st, owner, id)
+	if err == nil && kv.ModRevision == 0 {
+		return o, model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: the guest is not on %s", model.GuestConfigPath(owner, id), owner)
 	}
 	if err != nil {
 		return o, state.WriteError(what, err)

@@ -58,9 +58,12 @@ func StatesOf(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
 	return out
 }
 
+// SID returns the name that a guest has as an HA resource.
+func (h *Resources) SID(id model.VMID) string { return state.KindIn(h.Mirror.Snapshot(), id).SID(id) }
+
 // FindResource returns the index of the guest's resource, or -1.
 func FindResource(all []pveconf.HAResource, id model.VMID) int {
-	return slices.IndexFunc(all, func(r pveconf.HAResource) bool { return r.Type == "vm" && r.VMID == id })
+	return slices.IndexFunc(all, func(r pveconf.HAResource) bool { return (r.Type == "vm" || r.Type == "ct") && r.VMID == id })
 }
 
 func (h *Resources) edit(ctx context.Context, what string, f func([]pveconf.HAResource) ([]pveconf.HAResource, error)) error {
@@ -78,7 +81,7 @@ func (h *Resources) edit(ctx context.Context, what string, f func([]pveconf.HARe
 
 // Request changes the state that is asked of a resource, if it is from.
 func (h *Resources) Request(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
-	return h.edit(ctx, "request that "+id.SID()+" be "+string(to), func(all []pveconf.HAResource) ([]pveconf.HAResource, error) {
+	return h.edit(ctx, "request that "+h.SID(id)+" be "+string(to), func(all []pveconf.HAResource) ([]pveconf.HAResource, error) {
 		if i := FindResource(all, id); i >= 0 && all[i].State == from {
 			all[i].State = to
 		}

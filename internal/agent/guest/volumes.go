@@ -46,12 +46,11 @@ func (c *Volumes) Free(ctx context.Context, id model.VMID, volumes []string, log
 }
 
 func (c *Volumes) freeVolume(ctx context.Context, id model.VMID, volume string) error {
-	key := model.GuestConfigKey(c.Node, id)
-	kv, err := state.Read(ctx, c.Store, key)
+	kv, err := state.ReadGuestFile(ctx, c.Store, c.Node, id)
 	if err != nil {
 		return state.WriteError("look up guest "+id.String(), err)
 	}
-	conf, err := pveconf.ParseGuest(kv.Value)
+	conf, err := pveconf.ParseAt(kv.Key, kv.Value)
 	if err != nil {
 		return err
 	}
@@ -70,8 +69,8 @@ func (c *Volumes) freeVolume(ctx context.Context, id model.VMID, volume string) 
 			return err
 		}
 	}
-	return state.EditFile(ctx, c.Store, "remove the reference to volume "+volume, key, func(old []byte) ([]byte, error) {
-		conf, err := pveconf.ParseGuest(old)
+	return state.EditFile(ctx, c.Store, "remove the reference to volume "+volume, kv.Key, func(old []byte) ([]byte, error) {
+		conf, err := pveconf.ParseAt(kv.Key, old)
 		if err != nil {
 			return nil, err
 		}

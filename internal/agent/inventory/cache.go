@@ -83,7 +83,7 @@ func (v *Inventory) haStates() map[model.VMID]haState {
 	snap, requested := v.Mirror.Snapshot(), v.Resources.States()
 	states := make(map[model.VMID]haState, len(requested))
 	for id, want := range requested {
-		record, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+id.SID()) // what cannot be read is not shown
+		record, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+state.KindIn(snap, id).SID(id)) // what cannot be read is not shown
 		states[id] = haState{string(want), string(record.Value.State)}
 	}
 	return states

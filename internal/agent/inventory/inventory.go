@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -66,6 +67,10 @@ func rowOf(f state.Guest) model.Guest {
 		MemoryMiB: f.Config.MemoryMiB(), CPUs: cmp.Or(f.Config.VCPUs(), f.Config.Cores()*f.Config.Sockets()),
 		Tags: strings.Join(f.Config.Tags(), ";"), Template: f.Config.Template(), Agent: f.Config.Agent(), DiskSize: guest.BootDiskSize(f.Config),
 		Serial: len(f.Config.Serials()) > 0,
+	}
+	if f.Kind() == model.CT {
+		c := f.Config.Container()
+		row.Type, row.CPUs, row.SwapMiB = model.CT.Type(), c.Cores, c.SwapMiB // without a limit, its node adds the CPUs
 	}
 	if row.BalloonMinMiB, _ = f.Config.BalloonMiB(); row.BalloonMinMiB > 0 {
 		row.Shares = f.Config.Shares()
@@ -129,7 +134,7 @@ func (v *Inventory) localGuests(ctx context.Context) []model.Guest {
 // statusOf asks the guest's QEMU, if there is one here.
 func (v *Inventory) statusOf(ctx context.Context, f state.Guest) model.Guest {
 	row := rowOf(f)
-	row.Status = "stopped"
+	row.Status, row.CPUs = "stopped", cmp.Or(row.CPUs, runtime.NumCPU())
 	if _, migrating := v.Mirror.Snapshot().Get(model.IntentPrefix + f.ID.String()); migrating && row.Lock == "" {
 		row.Lock = "migrate" // Proxmox VE writes this lock into the configuration, and clients wait until it is gone
 	}
@@ -155,6 +160,9 @@ func (v *Inventory) Owner(_ context.Context, id model.VMID) (string, error) {
 	f, err := v.Files.Owner(id)
 	return f.Node, err
 }
+
+// Kind implements api.Guests.
+func (v *Inventory) Kind(id model.VMID) model.GuestKind { return v.Files.Kind(id) }
 
 // NextID implements api.Guests.
 func (v *Inventory) NextID(context.Context) (model.VMID, error) {
@@ -210,7 +218,14 @@ func (v *Inventory) Config(_ context.Context, id model.VMID) (api.GuestConfig, e
 			}
 		}
 	}
-	return api.GuestConfig{Values: f.Config.Values(), Keys: f.Config.Keys(), Digest: pveconf.GuestDigest(f.Raw), Node: f.Node, Rows: rows}, err
+	conf := api.GuestConfig{
+		Values: f.Config.Values(), Keys: f.Config.Keys(), Digest: pveconf.GuestDigest(f.Raw), Node: f.Node, Rows: rows,
+		Kind: f.Kind(),
+	}
+	if conf.Kind == model.CT {
+		conf.Raw = f.Config.Container().Raw
+	}
+	return conf, err
 }
 
 // Console implements api.Guests.
@@ -219,7 +234,8 @@ func (v *Inventory) Console(ctx context.Context, id model.VMID, port string) (io
 		return nil, err
 	}
 	if v.Processes.Get(id) == nil && v.Processes.Unknown(id) == nil {
-		return nil, model.Errorf(model.ErrNotFound, "guest %s is stopped and has no console; start it with `sauh vm start %s`", id, id)
+		return nil, model.Errorf(model.ErrNotFound, "guest %s is stopped and has no console; start it with `%s start %[1]s`",
+			id, v.Files.Kind(id).Command())
 	}
 	return qemu.Console(ctx, v.Paths.QEMURun(), id, port)
 }

@@ -99,7 +99,7 @@ func (o *Power) startAtBoot(ctx context.Context, id model.VMID) bool {
 		return false
 	}
 	var again atomic.Bool
-	upid, err := o.Tasks.Start(ctx, "qmstart", id, "start at boot", func(ctx context.Context, t *task.Task) error {
+	upid, err := o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("start"), id, "start at boot", func(ctx context.Context, t *task.Task) error {
 		err := o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
 		if again.Store(isTransient(err)); again.Load() {
 			t.Logf("a start at boot is tried up to %d times within %.0f minutes", maxStarts, bootPatience.Minutes())

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/disks"
@@ -59,8 +60,9 @@ func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (s
 	if err := o.Files.CheckWritable(id, o.Quorate()); err != nil {
 		return "", err
 	}
+	kind := o.Files.Kind(id)
 	if p := o.Processes.Get(id); p != nil {
-		return "", model.Errorf(model.ErrBusy, "VM %s already running", id)
+		return "", model.Errorf(model.ErrBusy, "%s %s already running", kind.Noun(), id)
 	}
 	if err := o.Resources.CheckNotFrozen(o.Node, id); err != nil {
 		return "", err
@@ -70,7 +72,7 @@ func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (s
 			return "", err
 		}
 	}
-	return o.Tasks.Start(ctx, "qmstart", id, "start", func(ctx context.Context, t *task.Task) error {
+	return o.Tasks.Start(ctx, kind.TaskType("start"), id, "start", func(ctx context.Context, t *task.Task) error {
 		for _, from := range []pveconf.HAState{pveconf.HAStopped, pveconf.HADisabled} {
 			if err := o.Resources.RequestState(ctx, id, from, pveconf.HAStarted); err != nil {
 				return err
@@ -79,7 +81,7 @@ func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (s
 		if !o.AwaitsManager(id) {
 			return o.Starter.Start(ctx, Request{ID: id, skipLock: r.SkipLock, Log: t.Logf})
 		}
-		t.Logf("NOTE: HA will start the guest, but rules or limits may delay the start or select another node; see 'sauh ha explain %s'", id.SID())
+		t.Logf("NOTE: HA will start the guest, but rules or limits may delay the start or select another node; see 'sauh ha explain %s'", kind.SID(id))
 		return nil
 	})
 }
@@ -91,7 +93,7 @@ func (o *Power) Stop(ctx context.Context, id model.VMID, r api.PowerRequest) (st
 			return "", err
 		}
 	}
-	return o.end(ctx, "qmstop", id, r, func(ctx context.Context, p *guest.Process, _ *task.Task) error {
+	return o.end(ctx, "stop", id, r, func(ctx context.Context, p *guest.Process, _ *task.Task) error {
 		return p.Stop(ctx, cmp.Or(r.Timeout, guest.QuitTimeout))
 	})
 }
@@ -104,8 +106,10 @@ func (o *Power) overrule(ctx context.Context, id model.VMID) error {
 	if err != nil {
 		return err
 	}
+	kind := o.Files.Kind(id)
+	shutdowns := []string{kind.TaskType("shutdown"), kind.TaskType("reboot"), "hastop"}
 	for _, t := range all {
-		if t.End != 0 || t.ID != id.String() || t.Type != "qmshutdown" && t.Type != "qmreboot" && t.Type != "hastop" {
+		if t.End != 0 || t.ID != id.String() || !slices.Contains(shutdowns, t.Type) {
 			continue
 		}
 		if err := o.Tasks.List.CancelTask(ctx, t.UPID); err != nil {
@@ -119,17 +123,19 @@ func (o *Power) overrule(ctx context.Context, id model.VMID) error {
 // Shutdown implements api.Power.
 func (o *Power) Shutdown(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
 	if o.Resources.States()[id] == pveconf.HAStarted && !o.Quorate() { // a guest that is frozen for that does not answer
-		return "", state.WriteError("request that "+id.SID()+" be stopped", store.ErrNoQuorum)
+		return "", state.WriteError("request that "+o.Files.Kind(id).SID(id)+" be stopped", store.ErrNoQuorum)
 	}
 	p := o.Processes.Get(id)
 	if p != nil && p.Paused(ctx) {
 		if !r.Force {
-			return "", model.Errorf(model.ErrBusy, "VM is paused - cannot shutdown; resume it with `sauh vm resume %s`, or stop it with `sauh vm stop %s`", id, id)
+			return "", model.Errorf(model.ErrBusy,
+				"%s is paused - cannot shutdown; resume it with `%s resume %s`, or stop it with `%[2]s stop %[3]s`",
+				o.Files.Kind(id).Noun(), o.Files.Kind(id).Command(), id)
 		}
 		return o.Stop(ctx, id, api.PowerRequest{SkipLock: r.SkipLock})
 	}
 	patience := o.patienceFor(id, r.Timeout, guest.ShutdownTimeout)
-	return o.end(ctx, "qmshutdown", id, r, func(ctx context.Context, p *guest.Process, t *task.Task) error {
+	return o.end(ctx, "shutdown", id, r, func(ctx context.Context, p *guest.Process, t *task.Task) error {
 		err := p.Shutdown(ctx, patience)
 		if err != nil && r.Force && ctx.Err() == nil {
 			t.Logf("%v; stopping the guest", err)
@@ -162,13 +168,14 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 		return "", err
 	}
 	if p.Paused(ctx) {
-		return "", model.Errorf(model.ErrBusy, "VM is paused - cannot shutdown; resume it with `sauh vm resume %s`", id)
+		return "", model.Errorf(model.ErrBusy, "%s is paused - cannot shutdown; resume it with `%s resume %s`",
+			o.Files.Kind(id).Noun(), o.Files.Kind(id).Command(), id)
 	}
 	if err := o.Starter.startable(ctx, id); err != nil {
 		return "", fmt.Errorf("the guest was left running because it would fail to start again: %w", err)
 	}
 	patience := o.patienceFor(id, r.Timeout, guest.ShutdownTimeout)
-	return o.Tasks.Start(ctx, "qmreboot", id, "reboot", func(ctx context.Context, t *task.Task) error {
+	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("reboot"), id, "reboot", func(ctx context.Context, t *task.Task) error {
 		o.Hooks.PreStop(ctx, id, t.Logf)
 		if err := p.Shutdown(ctx, patience); err != nil {
 			return err
@@ -196,7 +203,7 @@ func (o *Power) running(id model.VMID, r api.PowerRequest) (*guest.Process, erro
 	}
 	p := o.Processes.Get(id)
 	if p == nil {
-		return nil, model.Errorf(model.ErrBusy, "VM %s not running", id)
+		return nil, model.Errorf(model.ErrBusy, "%s %s not running", f.Kind().Noun(), id)
 	}
 	if err := notLocked(f.Config, r); err != nil {
 		return nil, err
@@ -206,13 +213,13 @@ func (o *Power) running(id model.VMID, r api.PowerRequest) (*guest.Process, erro
 
 func notLocked(conf *pveconf.Guest, r api.PowerRequest) error {
 	if lock := conf.Lock(); lock != "" && !r.SkipLock {
-		return model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
+		return model.Errorf(model.ErrBusy, "%s is locked (%s)", conf.Kind().Noun(), lock)
 	}
 	return nil
 }
 
 // touch runs one of a running guest's reset and pause operations as a task.
-func (o *Power) touch(ctx context.Context, typ string, id model.VMID, what string, r api.PowerRequest, f func(context.Context, *guest.Process, guest.Controller) error) (string, error) {
+func (o *Power) touch(ctx context.Context, id model.VMID, what string, r api.PowerRequest, f func(context.Context, *guest.Process, guest.Controller) error) (string, error) {
 	p, err := o.running(id, r)
 	if err != nil {
 		return "", err
@@ -221,17 +228,17 @@ func (o *Power) touch(ctx context.Context, typ string, id model.VMID, what strin
 	if err != nil {
 		return "", err
 	}
-	return o.Tasks.Start(ctx, typ, id, what, func(ctx context.Context, _ *task.Task) error { return f(ctx, p, c) })
+	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType(what), id, what, func(ctx context.Context, _ *task.Task) error { return f(ctx, p, c) })
 }
 
 // Reset implements api.Power.
 func (o *Power) Reset(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	return o.touch(ctx, "qmreset", id, "reset", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Reset(ctx) })
+	return o.touch(ctx, id, "reset", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Reset(ctx) })
 }
 
 // Suspend implements api.Power. For HA the guest runs all the time: its process is there, and its silence does not count.
 func (o *Power) Suspend(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	return o.touch(ctx, "qmsuspend", id, "suspend", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Pause(ctx) })
+	return o.touch(ctx, id, "suspend", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Pause(ctx) })
 }
 
 // Resume implements api.Power.
@@ -239,7 +246,7 @@ func (o *Power) Resume(ctx context.Context, id model.VMID, r api.PowerRequest) (
 	if f, err := o.Files.Own(id); err == nil && f.Config.Lock() == disks.LockSuspended {
 		return o.Start(ctx, id, r)
 	}
-	return o.touch(ctx, "qmresume", id, "resume", r, func(ctx context.Context, p *guest.Process, c guest.Controller) error {
+	return o.touch(ctx, id, "resume", r, func(ctx context.Context, p *guest.Process, c guest.Controller) error {
 		if err := guest.CheckNotMigrating(o.Files, id, p); err != nil {
 			return err
 		}
@@ -249,7 +256,7 @@ func (o *Power) Resume(ctx context.Context, id model.VMID, r api.PowerRequest) (
 
 // end runs f on a guest that is running; an HA resource is asked to stay stopped first.
 // Ending a guest changes nothing in the store, so an unprotected one can be ended without a quorum.
-func (o *Power) end(ctx context.Context, typ string, id model.VMID, r api.PowerRequest, f func(context.Context, *guest.Process, *task.Task) error) (string, error) {
+func (o *Power) end(ctx context.Context, operation string, id model.VMID, r api.PowerRequest, f func(context.Context, *guest.Process, *task.Task) error) (string, error) {
 	file, err := o.Files.Own(id)
 	if err != nil {
 		return "", err
@@ -259,8 +266,8 @@ func (o *Power) end(ctx context.Context, typ string, id model.VMID, r api.PowerR
 	}
 	p := o.Processes.Get(id)
 	wanted := o.Resources.States()[id] == pveconf.HAStarted
-	if p == nil && !wanted && typ != "qmstop" { // to stop is to have it stopped
-		return "", model.Errorf(model.ErrBusy, "VM %s not running", id)
+	if p == nil && !wanted && operation != "stop" { // to stop is to have it stopped
+		return "", model.Errorf(model.ErrBusy, "%s %s not running", file.Kind().Noun(), id)
 	}
 	if err := notLocked(file.Config, r); err != nil {
 		return "", err
@@ -269,9 +276,9 @@ func (o *Power) end(ctx context.Context, typ string, id model.VMID, r api.PowerR
 		return "", err
 	}
 	if wanted && !o.Quorate() {
-		return "", state.WriteError("request that "+id.SID()+" be stopped", store.ErrNoQuorum)
+		return "", state.WriteError("request that "+o.Files.Kind(id).SID(id)+" be stopped", store.ErrNoQuorum)
 	}
-	return o.Tasks.Start(ctx, typ, id, "stop", func(ctx context.Context, t *task.Task) error {
+	return o.Tasks.Start(ctx, file.Kind().TaskType(operation), id, "stop", func(ctx context.Context, t *task.Task) error {
 		return o.LeaveStopped(ctx, id, t.Logf, func() error {
 			if p == nil {
 				return nil

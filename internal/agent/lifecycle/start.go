@@ -72,15 +72,16 @@ func (s *Starter) RefuseStarts(refuse bool) { s.closed.Store(refuse) }
 
 // lookUp finds the guest's configuration under this node's path, and with it the runtime of its kind.
 func (s *Starter) lookUp(ctx context.Context, id model.VMID) (guest.Runtime, guest.Ownership, error) {
-	var missing error
-	for _, rt := range s.Runtimes {
-		o, err := guest.ReadOwnership(ctx, s.Store, s.Storages, rt.Kind(), id, s.Node)
-		if !errors.Is(err, model.ErrNotFound) {
-			return rt, o, err
-		}
-		missing = cmp.Or(missing, err)
+	o, err := guest.ReadOwnership(ctx, s.Store, s.Storages, id, s.Node)
+	if err != nil {
+		return nil, o, err
 	}
-	return nil, guest.Ownership{}, missing
+	for _, rt := range s.Runtimes {
+		if rt.Kind() == o.Kind() {
+			return rt, o, nil
+		}
+	}
+	return nil, o, model.Errorf(model.ErrInvalid, "node %s cannot run guests of type %s", s.Node, o.Kind().Type())
 }
 
 // CheckOpen says why no guest may start here any more.
@@ -238,12 +239,12 @@ type planned struct {
 
 // plan finds that out, and refuses what speaks against it.
 func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest.Ownership) (p planned, err error) {
-	if p.Config, err = pveconf.ParseGuest(o.Config.Value); err != nil {
+	if p.Config, err = pveconf.ParseKind(rt.Kind(), o.Config.Value); err != nil {
 		return p, fmt.Errorf("%s: %w", rt.Kind().ConfigPath(s.Node, r.ID), err)
 	}
 	asleep := disks.Suspended(p.Config)
 	if lock := p.Config.Lock(); lock != "" && asleep == nil && !r.skipLock {
-		return p, &guest.ConfigLockedError{Err: model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)}
+		return p, &guest.ConfigLockedError{Err: model.Errorf(model.ErrBusy, "%s is locked (%s)", rt.Kind().Noun(), lock)}
 	}
 	p.from, p.asleep = cmp.Or(r.From, asleep), asleep != nil
 	if p.from == nil { // what waits is not in the machine that a memory fits
@@ -340,7 +341,7 @@ func (s *Starter) launch(ctx context.Context, id model.VMID, p planned, o guest.
 // settleDisks ends what an operation on the guest's disks has left that broke off, and returns what the store says then. The caller of the
 // start holds the guest's lock, so nobody works on it; a QEMU that a fenced node has frozen may still hold an image.
 func (s *Starter) settleDisks(ctx context.Context, r Request, o guest.Ownership) (guest.Ownership, error) {
-	conf, err := pveconf.ParseGuest(o.Config.Value)
+	conf, err := o.Parse()
 	if err != nil || !disks.Unsettled(conf, false) {
 		return o, nil //nolint:nilerr // the start says it better
 	}

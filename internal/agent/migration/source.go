@@ -447,7 +447,7 @@ func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, int
 	if d.Processes.Get(id) != nil {
 		return model.Errorf(model.ErrBusy, "guest %s has been started in the meantime; migrate it with --online", id)
 	}
-	o, err := guest.ReadOwnership(ctx, d.Store, d.Storages, model.VM, id, d.Node)
+	o, err := guest.ReadOwnership(ctx, d.Store, d.Storages, id, d.Node)
 	if err != nil {
 		return err
 	}

@@ -25,27 +25,28 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRe
 	if err := c.Processes.Unknown(id); err != nil {
 		return guest.Ownership{}, nil, err
 	}
+	o, err := guest.ReadOwnership(ctx, c.Store, c.Storages, id, c.Node)
+	kind := o.Kind()
 	if c.Processes.Get(id) != nil {
-		return guest.Ownership{}, nil, model.Errorf(model.ErrBusy, "VM %s is running - destroy failed: stop it first", id)
+		return o, nil, model.Errorf(model.ErrBusy, "%s %s is running - destroy failed: stop it first", kind.Noun(), id)
 	}
-	o, err := guest.ReadOwnership(ctx, c.Store, c.Storages, model.VM, id, c.Node)
 	if err != nil {
 		return o, nil, err
 	}
 	if o.State != "" && !r.Purge {
 		return o, nil, model.Errorf(model.ErrBusy,
-			"unable to remove VM %s - used in HA resources and purge parameter not set; run `sauh vm destroy %s "+
-				"--purge` to also remove the HA resource", id, id)
+			"unable to remove %s %s - used in HA resources and purge parameter not set; run `%s destroy %[2]s "+
+				"--purge` to also remove the HA resource", kind.Noun(), id, kind.Command())
 	}
-	conf, err := pveconf.ParseGuest(o.Config.Value)
+	conf, err := o.Parse()
 	if err != nil {
 		return o, nil, err
 	}
 	if conf.Protection() {
-		return o, nil, model.Errorf(model.ErrBusy, "can't remove VM %s - protection mode enabled", id)
+		return o, nil, model.Errorf(model.ErrBusy, "can't remove %s %s - protection mode enabled", kind.Noun(), id)
 	}
 	if lock := conf.Lock(); lock != "" && lock != disks.LockSuspended && !r.SkipLock {
-		return o, nil, model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
+		return o, nil, model.Errorf(model.ErrBusy, "%s is locked (%s)", kind.Noun(), lock)
 	}
 	for _, volume := range ownVolumes(id, conf) {
 		if user := c.Volumes.UserOf(volume, id); user != "" {
@@ -109,7 +110,7 @@ func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, skipLock bool, 
 	if o.Protected.Revision != 0 {
 		txn.Then = append(txn.Then, store.Delete(model.ProtectedPrefix+id.String()))
 	}
-	for _, key := range append(also, model.VMIDPrefix+id.String(), model.HAStatusPrefix+id.SID()) {
+	for _, key := range append(also, model.VMIDPrefix+id.String(), model.HAStatusPrefix+o.Kind().SID(id)) {
 		if kv, err := c.Store.Get(ctx, key, store.Linearizable); err == nil {
 			txn.If = append(txn.If, store.Cond{Key: key, Revision: kv.ModRevision})
 			txn.Then = append(txn.Then, store.Delete(key))

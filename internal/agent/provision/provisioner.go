@@ -54,7 +54,7 @@ func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyR
 			return "", err
 		}
 	}
-	return o.Tasks.Start(ctx, "qmdestroy", id, "destroy", func(ctx context.Context, t *task.Task) error {
+	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("destroy"), id, "destroy", func(ctx context.Context, t *task.Task) error {
 		release, err := o.HoldSyncs(ctx, id) // ZFS does not delete a volume that it is sending
 		if err != nil {
 			return err
@@ -81,7 +81,7 @@ func (o *Provisioner) purge(ctx context.Context, id model.VMID, r api.DestroyReq
 	if err := o.RemoveReplication(ctx, id, true); err != nil {
 		return err
 	}
-	if err := o.Unprotect(ctx, id.SID(), true); err != nil && !errors.Is(err, model.ErrNotFound) {
+	if err := o.Unprotect(ctx, o.Files.Kind(id).SID(id), true); err != nil && !errors.Is(err, model.ErrNotFound) {
 		return err
 	}
 	return nil

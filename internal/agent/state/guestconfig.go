@@ -26,6 +26,29 @@ type Guest struct {
 	Revision int64
 }
 
+// Kind returns the guest's kind, also if its file cannot be read.
+func (g Guest) Kind() model.GuestKind {
+	if g.Config == nil {
+		return model.VM
+	}
+	return g.Config.Kind()
+}
+
+// Key returns the store key of the guest's file.
+func (g Guest) Key() string { return g.Kind().ConfigKey(g.Node, g.ID) }
+
+// SID returns the name that the guest has as an HA resource.
+func (g Guest) SID() string { return g.Kind().SID(g.ID) }
+
+// KindIn returns the kind of a guest of any node, and model.VM for an ID that no node owns.
+func KindIn(s mirror.Snapshot, id model.VMID) model.GuestKind {
+	g, _ := ownerIn(s, id)
+	return g.Kind()
+}
+
+// Kind is [KindIn] for the current configuration.
+func (f Guests) Kind(id model.VMID) model.GuestKind { return KindIn(f.Mirror.Snapshot(), id) }
+
 // Guests reads the guests' files from the mirror.
 type Guests struct {
 	Node   string // this node
@@ -55,9 +78,13 @@ func GuestsBelow(s mirror.Snapshot, path string) []Guest {
 
 // GuestOf parses one guest configuration, at most once per revision.
 func GuestOf(s mirror.Snapshot, key string, raw []byte, node string, id model.VMID) Guest {
-	r, err := mirror.Decode(s, key, pveconf.ParseGuest)
+	kind, parse := model.KindOfKey(key), pveconf.ParseGuest
+	if kind == model.CT {
+		parse = pveconf.ParseContainer
+	}
+	r, err := mirror.Decode(s, key, parse)
 	if err != nil {
-		r.Value = &pveconf.Guest{}
+		r.Value = pveconf.NewGuest(kind)
 	}
 	return Guest{ID: id, Node: node, Config: r.Value, Err: err, Raw: raw, Revision: r.Revision}
 }
@@ -65,21 +92,31 @@ func GuestOf(s mirror.Snapshot, key string, raw []byte, node string, id model.VM
 // Owner says under whose path a guest's file is.
 func (f Guests) Owner(id model.VMID) (Guest, error) {
 	s := f.Mirror.Snapshot()
-	for node := range s.Dirs(NodesPrefix) {
-		if g, ok := GuestOn(s, node, id); ok {
-			return g, nil
-		}
+	if g, ok := ownerIn(s, id); ok {
+		return g, nil
 	}
 	return Guest{}, missingGuest(s, id)
 }
 
+func ownerIn(s mirror.Snapshot, id model.VMID) (Guest, bool) {
+	for _, kind := range model.GuestKinds() {
+		for node := range s.Dirs(NodesPrefix) {
+			if kv, ok := s.Get(kind.ConfigKey(node, id)); ok {
+				return GuestOf(s, kv.Key, kv.Value, node, id), true
+			}
+		}
+	}
+	return Guest{}, false
+}
+
 // GuestOn returns a guest if node owns it.
 func GuestOn(s mirror.Snapshot, node string, id model.VMID) (Guest, bool) {
-	kv, ok := s.Get(model.GuestConfigKey(node, id))
-	if !ok {
-		return Guest{}, false
+	for _, kind := range model.GuestKinds() {
+		if kv, ok := s.Get(kind.ConfigKey(node, id)); ok {
+			return GuestOf(s, kv.Key, kv.Value, node, id), true
+		}
 	}
-	return GuestOf(s, kv.Key, kv.Value, node, id), true
+	return Guest{}, false
 }
 
 // NoGuest is the error for a guest that does not exist.
@@ -91,7 +128,7 @@ func NoGuest(id model.VMID) error {
 func (f Guests) Own(id model.VMID) (Guest, error) {
 	g, err := f.Owner(id)
 	if err == nil && g.Node != f.Node {
-		err = model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: guest %s is on node %s", model.GuestConfigPath(f.Node, id), id, g.Node)
+		err = model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: guest %s is on node %s", g.Kind().ConfigPath(f.Node, id), id, g.Node)
 	}
 	return g, err
 }
@@ -180,11 +217,43 @@ func VolumesOf(disks []pveconf.Disk, all []pveconf.Storage) (storages []string, 
 
 // ReadGuest reads the configuration of one of a node's guests linearizably.
 func ReadGuest(ctx context.Context, st store.Store, node string, id model.VMID) (*pveconf.Guest, error) {
-	kv, err := Read(ctx, st, model.GuestConfigKey(node, id))
+	kv, err := ReadGuestFile(ctx, st, node, id)
 	if err != nil {
 		return nil, WriteError("look up guest "+id.String(), err)
 	}
-	return pveconf.ParseGuest(kv.Value)
+	return pveconf.ParseAt(kv.Key, kv.Value)
+}
+
+// ReadGuestFile reads the file of one of a node's guests linearizably, whichever kind it is. If the node has no such
+// guest, ModRevision is 0 and Key is that of a VM.
+func ReadGuestFile(ctx context.Context, st store.Store, node string, id model.VMID) (store.KV, error) {
+	for _, kind := range model.GuestKinds() {
+		if kv, err := Read(ctx, st, kind.ConfigKey(node, id)); err != nil || kv.ModRevision != 0 {
+			return kv, err
+		}
+	}
+	return store.KV{Key: model.GuestConfigKey(node, id)}, nil
+}
+
+// EditGuestFile is [EditFile] for the file of one of a node's guests. It returns model.ErrNotFound without one.
+func EditGuestFile(ctx context.Context, st store.Store, what, node string, id model.VMID, change func(*pveconf.Guest) error) error {
+	kv, err := ReadGuestFile(ctx, st, node, id)
+	if err != nil {
+		return WriteError(what, err)
+	}
+	return EditFile(ctx, st, what, kv.Key, func(old []byte) ([]byte, error) {
+		if len(old) == 0 {
+			return nil, NoGuest(id)
+		}
+		conf, err := pveconf.ParseAt(kv.Key, old)
+		if err == nil {
+			err = change(conf)
+		}
+		if err != nil {
+			return nil, err
+		}
+		return conf.Bytes(), nil
+	})
 }
 
 // VolumeStorage is the storage's name in a volume id; ok is false for a path.

@@ -2,7 +2,6 @@ package state
 
 import (
 	"context"
-	"errors"
 
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
@@ -18,45 +17,37 @@ type GuestEditor struct {
 
 // Read implements disks.Files.
 func (f GuestEditor) Read(ctx context.Context, id model.VMID) (*pveconf.Guest, error) {
-	kv, err := f.Store.Get(ctx, model.GuestConfigKey(f.Node, id), store.Linearizable)
-	if errors.Is(err, store.ErrNotFound) {
+	kv, err := ReadGuestFile(ctx, f.Store, f.Node, id)
+	if err == nil && kv.ModRevision == 0 {
 		return nil, NoGuest(id)
 	}
 	if err != nil {
 		return nil, WriteError("look up guest "+id.String(), err)
 	}
-	return pveconf.ParseGuest(kv.Value)
+	return pveconf.ParseAt(kv.Key, kv.Value)
 }
 
 // Edit implements disks.Files. It waits for a quorum for a while: much was done before, and would have to go back.
 func (f GuestEditor) Edit(ctx context.Context, id model.VMID, what string, change func(*pveconf.Guest) error) error {
 	return RetryNoQuorum(ctx, QuorumTimeout, func() error {
-		return EditFile(ctx, f.Store, what+" of guest "+id.String(), model.GuestConfigKey(f.Node, id), func(old []byte) ([]byte, error) {
-			if len(old) == 0 {
-				return nil, NoGuest(id)
-			}
-			conf, err := pveconf.ParseGuest(old)
-			if err == nil {
-				err = change(conf)
-			}
-			if err != nil {
-				return nil, err
-			}
-			return conf.Bytes(), nil
-		})
+		return EditGuestFile(ctx, f.Store, what+" of guest "+id.String(), f.Node, id, change)
 	})
 }
 
 // Create implements disks.Files.
 func (f GuestEditor) Create(ctx context.Context, id, like model.VMID, conf *pveconf.Guest, pool string) error {
-	_, err := NewGuest{Node: f.Node, ID: id, File: conf.Bytes(), Pool: pool, like: like}.Commit(ctx, f.Store)
+	_, err := NewGuest{Node: f.Node, ID: id, Kind: conf.Kind(), File: conf.Bytes(), Pool: pool, like: like}.Commit(ctx, f.Store)
 	return err
 }
 
 // Remove implements disks.Files.
 func (f GuestEditor) Remove(ctx context.Context, id model.VMID) error {
-	keys := []string{model.GuestConfigKey(f.Node, id), model.VMIDPrefix + id.String(), AccessKeys()[0], GuestFirewallKey(id)}
 	return RetryNoQuorum(ctx, QuorumTimeout, func() error {
+		file, err := ReadGuestFile(ctx, f.Store, f.Node, id)
+		if err != nil {
+			return WriteError("remove guest "+id.String(), err)
+		}
+		keys := []string{file.Key, model.VMIDPrefix + id.String(), AccessKeys()[0], GuestFirewallKey(id)}
 		return EditKeys(ctx, f.Store, "remove guest "+id.String(), keys, func(old [][]byte) ([][]byte, error) {
 			if c, _ := access.Parse(old[2]); c.ForgetGuest(id) {
 				return [][]byte{nil, nil, c.Print(), nil}, nil

@@ -15,6 +15,7 @@ import (
 type NewGuest struct {
 	Node string // that gets it
 	ID   model.VMID
+	Kind model.GuestKind
 	File []byte
 	Pool string // "" for none
 	// like is the guest whose firewall's rules it gets, 0 for none: then it has those that were written for it before.
@@ -59,7 +60,7 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	if record.Leaving {
 		return store.Txn{}, n.said(model.Errorf(model.ErrUnavailable, "%s is leaving the cluster; use another node", n.Node))
 	}
-	number, key := model.VMIDPrefix+n.ID.String(), model.GuestConfigKey(n.Node, n.ID)
+	number, key := model.VMIDPrefix+n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)
 	txn := store.Txn{
 		If:   []store.Cond{{Key: number}, {Key: key}, {Key: model.NodePrefix + n.Node, Revision: node.ModRevision}},
 		Then: []store.Op{store.Put(number, []byte(n.Node)), store.Put(key, n.File)},
@@ -106,15 +107,15 @@ func (n NewGuest) withFirewall(ctx context.Context, st store.Store, txn *store.T
 // checkFree returns model.ErrExists if the ID is taken.
 func (n NewGuest) checkFree(ctx context.Context, st store.Store) error {
 	if kv, err := Read(ctx, st, model.OrphanKey(n.ID)); err == nil && kv.ModRevision != 0 {
-		return model.Errorf(model.ErrExists, "unable to create VM %s - VM %[1]s already exists: %v", n.ID, model.OrphanedError(n.ID))
+		return model.Errorf(model.ErrExists, "unable to create %s %s - %[1]s %[2]s already exists: %v", n.Kind.Noun(), n.ID, model.OrphanedError(n.ID))
 	}
-	for _, key := range []string{model.VMIDPrefix + n.ID.String(), model.GuestConfigKey(n.Node, n.ID)} {
+	for _, key := range []string{model.VMIDPrefix + n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)} {
 		kv, err := Read(ctx, st, key)
 		if err != nil {
 			return n.said(err)
 		}
 		if kv.ModRevision != 0 {
-			return model.Errorf(model.ErrExists, "unable to create VM %s - VM %s already exists", n.ID, n.ID)
+			return model.Errorf(model.ErrExists, "unable to create %s %s - %[1]s %[2]s already exists", n.Kind.Noun(), n.ID)
 		}
 	}
 	return nil

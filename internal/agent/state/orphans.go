@@ -23,8 +23,8 @@ func ParseOrphan(record []byte) (o Orphan, err error) {
 		return o, err
 	}
 	o.ID, o.Node, o.Raw = o.Record.VMID, o.Record.Node, o.Record.Config
-	if o.Config, o.Err = pveconf.ParseGuest(o.Raw); o.Err != nil {
-		o.Config = &pveconf.Guest{}
+	if o.Config, o.Err = pveconf.ParseKind(o.Record.Kind, o.Raw); o.Err != nil {
+		o.Config = pveconf.NewGuest(o.Record.Kind)
 	}
 	return o, nil
 }

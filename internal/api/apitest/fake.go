@@ -408,6 +408,8 @@ func (r guestsRole) Hear(context.Context) func(context.Context) []*api.GuestRows
 // Changed is never the same, so that nobody is given what was true before.
 func (r guestsRole) Changed() int64 { return r.f.changes.Add(1) }
 
+func (guestsRole) Kind(model.VMID) model.GuestKind { return model.VM }
+
 func (r guestsRole) Owner(ctx context.Context, id model.VMID) (string, error) {
 	g, err := r.Get(ctx, id)
 	return g.Node, err

@@ -49,19 +49,19 @@ type Manager struct {
 	Term uint64 `json:"term"`
 }
 
-// GuestConfigPath is the path of a guest's file; it says which node owns the guest.
+// GuestConfigPath is the path of a VM's file; it says which node owns the guest.
 func GuestConfigPath(node string, id VMID) string { return VM.ConfigPath(node, id) }
 
-// GuestConfigKey is the store's key of a guest's file.
+// GuestConfigKey is the store key of a VM's file. Code for any kind of guest uses [GuestKind.ConfigKey].
 func GuestConfigKey(node string, id VMID) string { return VM.ConfigKey(node, id) }
 
-// ParseGuestConfigKey is the inverse of GuestConfigKey; ok is false for other keys.
+// ParseGuestConfigKey is the inverse of [GuestKind.ConfigKey] for all kinds; ok is false for other keys.
 func ParseGuestConfigKey(key string) (node string, id VMID, ok bool) {
 	rest, found := strings.CutPrefix(key, ConfigPrefix+"nodes/")
 	if !found {
 		return "", 0, false
 	}
-	node, rest, found = strings.Cut(rest, "/"+string(VM)+"/")
+	node, rest, found = strings.Cut(rest, "/"+string(KindOfKey(key))+"/")
 	num, conf := strings.CutSuffix(rest, ".conf")
 	if !found || !conf {
 		return "", 0, false

@@ -196,6 +196,10 @@ type Guest struct {
 	Agent     bool   `json:"agent,omitempty"`   // the configuration says that a guest agent is inside
 	Machine   string `json:"machine,omitempty"` // QEMU's type of the machine that runs
 	QEMU      string `json:"qemu,omitempty"`    // the version that runs it
+	// Type is "lxc" for a container, and empty for a VM.
+	Type string `json:"type,omitempty"`
+	// SwapMiB is a container's swap limit.
+	SwapMiB int64 `json:"swap_mib,omitempty"`
 	// HAStatus is the HA manager's state of the guest, such as "error", whereas HA is the requested state.
 	HAStatus string `json:"ha_status,omitempty"`
 	// Serial is set if a serial port is configured.
@@ -217,6 +221,9 @@ type Guest struct {
 type GuestUse struct {
 	CPU    float64 `json:"cpu,omitempty"`    // processors, over the last seconds: 1.5 is one and a half
 	Memory int64   `json:"memory,omitempty"` // of the node, in bytes
+	// Disk and Swap are the bytes in use of a container's root file system and swap.
+	Disk int64 `json:"disk,omitempty"`
+	Swap int64 `json:"swap,omitempty"`
 	// Bytes since the process began: read from and written to disks, received and sent by network cards.
 	DiskRead  int64 `json:"disk_read,omitempty"`
 	DiskWrite int64 `json:"disk_write,omitempty"`

@@ -61,6 +61,15 @@ func Note(g *pveconf.Guest, e Edit) (free []string, err error) {
 	return free, oneDiskEach(g, e.Set)
 }
 
+// atOnce is AtOnce for the guest's kind. A container reads all other keys at its start.
+func atOnce(g *pveconf.Guest, key string) bool {
+	if g.Kind() != model.CT {
+		return AtOnce(key)
+	}
+	return isUnused(key) || slices.Contains(
+		[]string{"description", "hookscript", "lock", "onboot", "protection", "startup", "tags", "template"}, key)
+}
+
 // forget takes a key out of what waits.
 func forget(p *pveconf.Pending, key string) {
 	p.Set.Delete(key)
@@ -68,7 +77,7 @@ func forget(p *pveconf.Pending, key string) {
 }
 
 func noteDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (free []string, err error) {
-	if !pveconf.Known(key) {
+	if !pveconf.KeysOf(g.Kind()).Known(key) {
 		return nil, model.Invalidf(key, "no such option")
 	}
 	if isDrive(key) && g.Protection() {
@@ -85,7 +94,7 @@ func noteDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (f
 	_, there := g.Get(key)
 	switch {
 	case !there:
-	case AtOnce(key):
+	case atOnce(g, key):
 		g.Delete(key)
 	default:
 		p.Delete = append(p.Delete, pveconf.PendingDelete{Key: key, Force: force && isDrive(key)})
@@ -94,12 +103,12 @@ func noteDelete(g *pveconf.Guest, p *pveconf.Pending, key string, force bool) (f
 }
 
 func noteSet(g *pveconf.Guest, p *pveconf.Pending, key, value string) error {
-	if pveconf.IsNone(key, value) {
+	if pveconf.KeysOf(g.Kind()).IsNone(key, value) {
 		_, err := noteDelete(g, p, key, false) // no volume has such a value
 		return err
 	}
 	forget(p, key)
-	if AtOnce(key) {
+	if atOnce(g, key) {
 		return g.Set(key, value)
 	}
 	if now, ok := g.Get(key); ok && now == value {

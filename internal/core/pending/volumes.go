@@ -21,7 +21,8 @@ type volume struct {
 // isDrive reports whether a key names a disk or a drive, attached or not.
 func isDrive(key string) bool {
 	family, _, _ := pveconf.SplitIndex(key)
-	return slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate", "unused"}, family)
+	return pveconf.IsMountKey(key) ||
+		slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate", "unused"}, family)
 }
 
 func isUnused(key string) bool {
@@ -36,7 +37,11 @@ func volumeAt(g *pveconf.Guest, key string) (v volume, ok bool) {
 		return volume{}, false
 	}
 	v = volume{key: key}
-	if d, err := pveconf.ParseDisk("scsi0", value); err == nil {
+	like := "scsi0"
+	if g.Kind() == model.CT {
+		like, value = key, strings.TrimPrefix(value, "volume=")
+	}
+	if d, err := pveconf.ParseDisk(like, value); err == nil {
 		v.id, v.medium = d.Volume, d.CDROM
 	} else { // options of its own
 		v.id, _, _ = strings.Cut(strings.TrimPrefix(value, "file="), ",")

@@ -64,7 +64,12 @@ func (g *Guest) number(key string, def int64) int64 {
 }
 
 // Name is the guest's name, "" if it has none.
-func (g *Guest) Name() string { return g.value("name", "") }
+func (g *Guest) Name() string {
+	if g.container {
+		return g.value("hostname", "")
+	}
+	return g.value("name", "")
+}
 
 // MemoryMiB is the guest's memory; Proxmox VE's default is 512.
 func (g *Guest) MemoryMiB() int64 {
@@ -215,11 +220,29 @@ func (g *Guest) Disks() []Disk {
 	return disks
 }
 
-// Drives lists the drives that the guest sees: virtio[n], scsi[n], sata[n], ide[n], each by number.
-func (g *Guest) Drives() []Disk { return each(g, ParseDisk, "virtio", "scsi", "sata", "ide") }
+// Drives lists the drives that the guest sees: virtio[n], scsi[n], sata[n], ide[n], each by number. For a container
+// they are rootfs and mp[n], including bind mounts.
+func (g *Guest) Drives() []Disk {
+	if !g.container {
+		return each(g, ParseDisk, "virtio", "scsi", "sata", "ide")
+	}
+	var out []Disk
+	for _, m := range g.mounts() {
+		out = append(out, m.Disk)
+	}
+	return out
+}
 
 // Nets lists net[n] by number.
-func (g *Guest) Nets() []Net { return each(g, ParseNet, "net") }
+func (g *Guest) Nets() []Net {
+	if !g.container {
+		return each(g, ParseNet, "net")
+	}
+	return each(g, func(key, value string) (Net, error) {
+		n, err := ParseContainerNIC(key, value)
+		return n.Net, err
+	}, "net")
+}
 
 // NUMANodes lists numa[n] by number.
 func (g *Guest) NUMANodes() []NUMANode { return each(g, ParseNUMANode, "numa") }
@@ -230,6 +253,10 @@ func (g *Guest) Serials() []string { return g.numbered("serial") }
 // Unused lists the volumes that belong to the guest and are no disk of it now.
 func (g *Guest) Unused() []Prop {
 	return each(g, func(key, value string) (Prop, error) {
+		if g.container {
+			os, err := readContainerOptions(key, value)
+			return Prop{key, os.text("volume")}, err
+		}
 		os, err := readChecked(key, value)
 		return Prop{key, os.text("file")}, err
 	}, "unused")

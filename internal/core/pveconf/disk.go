@@ -72,8 +72,13 @@ type TPMState struct {
 // DiskFormat is the format of a disk's property string.
 func DiskFormat() Format { return formatOf("scsi0") }
 
-// ParseDisk reads the value of virtio[n], scsi[n], sata[n] or ide[n]; each bus has options of its own.
+// ParseDisk reads the value of virtio[n], scsi[n], sata[n] or ide[n], each with options of its own, or of a
+// container's rootfs or mp[n].
 func ParseDisk(key, value string) (Disk, error) {
+	if IsMountKey(key) {
+		m, err := ParseMount(key, value)
+		return m.Disk, err
+	}
 	os, err := readChecked(key, value)
 	if err != nil {
 		return Disk{}, err

@@ -179,6 +179,9 @@ func effectOf(rows []EffectRow, key, name string) (EffectRow, bool) {
 // Unsupported lists, sorted, what g sets and what has no effect on the machine that Sauh starts, so that a start can
 // name it: keys ("hostpci0"), options of keys that work in part ("net0: tag=5"), keys that nobody knows.
 func Unsupported(g *Guest) []string {
+	if g.container {
+		return unsupportedByContainers(g)
+	}
 	var out []string
 	rows := Effects()
 	for _, key := range g.Keys() {

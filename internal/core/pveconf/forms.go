@@ -70,7 +70,7 @@ var (
 // formOf returns a form by the name that the tables give it: the schema's own for a named format, one of ours for
 // a pattern.
 func formOf(name string) (form, bool) {
-	for _, forms := range []func(string) form{deviceForm, systemForm, networkForm, textForm} {
+	for _, forms := range []func(string) form{deviceForm, systemForm, networkForm, textForm, containerForm} {
 		if f := forms(name); f.ok != nil {
 			return f, true
 		}

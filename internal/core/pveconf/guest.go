@@ -12,11 +12,24 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Guest is one guest's file. The zero value is an empty file. It is not safe
+// Guest is one guest's file. The zero value is a VM's empty file. It is not safe
 // for concurrent use.
 type Guest struct {
 	lines    []line // those above the first section
 	sections []GuestSection
+	// container selects the keys of lxc/ID.conf instead of those of qemu-server/ID.conf.
+	container bool
+}
+
+// NewGuest returns an empty configuration.
+func NewGuest(kind model.GuestKind) *Guest { return &Guest{container: kind == model.CT} }
+
+// Kind returns the kind of guest that the configuration describes.
+func (g *Guest) Kind() model.GuestKind {
+	if g.container {
+		return model.CT
+	}
+	return model.VM
 }
 
 // line is one line of the file. What is no entry and no comment is blank.
@@ -34,6 +47,8 @@ type GuestSection struct {
 	Text string // the lines below, verbatim
 	head string // the line of the name, verbatim
 	line int    // its number
+
+	container bool
 }
 
 var (
@@ -42,12 +57,21 @@ var (
 	sectionLine = regexp.MustCompile(`^\[([^\]]*)\]\s*$`)
 )
 
-// ParseGuest reads a guest's file. An error is a *model.InvalidError with the
+// ParseGuest reads a VM's file. An error is a *model.InvalidError with the
 // line's number: a line that is no "key: value", a key given twice, a wrong value
 // of a key that Proxmox VE has. Other keys are kept. Sections are not looked into:
 // [Guest.Snapshots] and [Guest.Pending] do that.
-func ParseGuest(text []byte) (*Guest, error) {
-	g := &Guest{}
+func ParseGuest(text []byte) (*Guest, error) { return ParseKind(model.VM, text) }
+
+// ParseContainer is [ParseGuest] for a container's file.
+func ParseContainer(text []byte) (*Guest, error) { return ParseKind(model.CT, text) }
+
+// ParseAt is [ParseGuest] for the kind of guest that the file's store key names.
+func ParseAt(key string, text []byte) (*Guest, error) { return ParseKind(model.KindOfKey(key), text) }
+
+// ParseKind is [ParseGuest] for any kind of guest.
+func ParseKind(kind model.GuestKind, text []byte) (*Guest, error) {
+	g := NewGuest(kind)
 	lines := strings.SplitAfter(string(text), "\n")
 	for i, raw := range lines {
 		if sectionLine.MatchString(strings.TrimRight(raw, "\r\n")) {
@@ -72,6 +96,10 @@ func (g *Guest) parseLine(raw string, n int) error {
 		g.lines = append(g.lines, line{comment: true, value: decodeText(comment), raw: raw, number: n})
 		return nil
 	}
+	if m := rawLine.FindStringSubmatch(text); g.container && m != nil {
+		g.lines = append(g.lines, line{key: m[1], value: m[2], raw: raw, number: n})
+		return nil
+	}
 	m := entryLine.FindStringSubmatch(text)
 	if strings.TrimSpace(text) == "boot:" {
 		m = []string{text, "boot", NoBoot}
@@ -90,8 +118,8 @@ func (g *Guest) parseLine(raw string, n int) error {
 	if i := g.find(key); i >= 0 {
 		return &model.InvalidError{Param: key, Line: n, Msg: fmt.Sprintf("duplicate option, first set in line %d; remove one of the two", g.lines[i].number)}
 	}
-	if Known(key) {
-		if err := Validate(key, value); err != nil {
+	if keys := KeysOf(g.Kind()); keys.Known(key) {
+		if err := keys.Validate(key, value); err != nil {
 			return atLine(err, key, n)
 		}
 	}
@@ -123,7 +151,7 @@ func (g *Guest) parseSections(lines []string, before int) error {
 				return &model.InvalidError{Param: "[" + m[1] + "]", Line: before + i + 1, Msg: "duplicate section; remove one of the two"}
 			}
 		}
-		g.sections = append(g.sections, GuestSection{Name: m[1], head: raw, line: before + i + 1})
+		g.sections = append(g.sections, GuestSection{Name: m[1], head: raw, line: before + i + 1, container: g.container})
 		text.Reset()
 	}
 	return nil
@@ -180,14 +208,15 @@ func (g *Guest) find(key string) int {
 	return slices.IndexFunc(g.lines, func(l line) bool { return l.key == key && key != "" })
 }
 
-// Keys lists the keys in the order of the file; "description" comes first if there is one.
+// Keys lists the keys in the order of the file; "description" comes first if there is one. Raw lxc.* keys
+// are left out.
 func (g *Guest) Keys() []string {
 	var keys []string
 	if g.Description() != "" {
 		keys = append(keys, "description")
 	}
 	for _, l := range g.lines {
-		if l.key != "" {
+		if l.key != "" && !isRawKey(l.key) {
 			keys = append(keys, l.key)
 		}
 	}
@@ -231,10 +260,10 @@ func (g *Guest) Set(key, value string) error {
 	if value == "" {
 		return model.Invalidf(key, "the value must not be empty; delete the option instead")
 	}
-	if strings.ContainsAny(value, "\r\n\x00") {
+	if strings.ContainsAny(value, "\r\n") || strings.Contains(value, "\x00") && key != "env" {
 		return model.Invalidf(key, "the value must not contain line breaks")
 	}
-	if err := Validate(key, value); err != nil {
+	if err := KeysOf(g.Kind()).Validate(key, value); err != nil {
 		return err
 	}
 	i := g.find(key)
@@ -288,7 +317,7 @@ func (g *Guest) Delete(key string) bool {
 
 // Clone returns a copy that shares nothing with g.
 func (g *Guest) Clone() *Guest {
-	return &Guest{slices.Clone(g.lines), slices.Clone(g.sections)}
+	return &Guest{slices.Clone(g.lines), slices.Clone(g.sections), g.container}
 }
 
 const hexDigits = "0123456789ABCDEF"

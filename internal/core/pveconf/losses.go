@@ -12,20 +12,20 @@ type Loss struct {
 func Losses(g *Guest) []Loss {
 	var out []Loss
 	for _, what := range Unsupported(g) {
-		out = append(out, Loss{what, lossOf(what)})
+		out = append(out, Loss{what, lossOf(KeysOf(g.Kind()), what)})
 	}
 	return out
 }
 
 // lossOf is what the most important of them mean; of the others it is no more than that.
-func lossOf(what string) string {
+func lossOf(keys KindKeys, what string) string {
 	key, option, _ := strings.Cut(what, ": ")
 	family, _, indexed := SplitIndex(key)
 	if !indexed {
 		family = key
 	}
 	option, _, _ = strings.Cut(option, "=")
-	if !Known(key) {
+	if !keys.Known(key) {
 		return "unknown option"
 	}
 	meaning := map[string]string{

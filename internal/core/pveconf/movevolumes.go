@@ -8,7 +8,7 @@ import (
 
 var (
 	// volumeLine is a line of a guest's file that can name a volume.
-	volumeLine = regexp.MustCompile(`(?m)^(?:(?:scsi|virtio|ide|sata|efidisk|tpmstate|unused)\d+|vmstate):.*$`)
+	volumeLine = regexp.MustCompile(`(?m)^(?:(?:scsi|virtio|ide|sata|efidisk|tpmstate|unused|mp)\d+|vmstate|rootfs):.*$`)
 	// volumeOption is the option that does, wherever it stands: what comes before, the storage, the volume's name there.
 	volumeOption = regexp.MustCompile(`^([ \t]*(?:file=|volume=)?)([A-Za-z][A-Za-z0-9_.-]*):(.*\S)`)
 )

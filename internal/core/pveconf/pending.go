@@ -14,7 +14,7 @@ func (p Pending) IsEmpty() bool {
 // SetPending writes the changes that wait as Proxmox VE does: their section is the first, its keys are sorted. When nothing
 // waits there is no section.
 func (g *Guest) SetPending(p Pending) {
-	i := slices.IndexFunc(g.sections, func(s GuestSection) bool { return strings.EqualFold(s.Name, pendingSection) })
+	i := slices.IndexFunc(g.sections, func(s GuestSection) bool { return strings.EqualFold(s.Name, g.pendingName()) })
 	if i >= 0 {
 		g.sections = slices.Delete(slices.Clone(g.sections), i, i+1)
 	}
@@ -31,7 +31,9 @@ func (g *Guest) SetPending(p Pending) {
 	if at := len(g.lines); at > 0 && at == g.end() {
 		g.insert(at, line{raw: "\n"})
 	}
-	g.sections = slices.Insert(slices.Clone(g.sections), 0, GuestSection{Name: pendingSection, Text: text, head: "[" + pendingSection + "]\n"})
+	g.sections = slices.Insert(slices.Clone(g.sections), 0, GuestSection{
+		Name: g.pendingName(), Text: text, head: "[" + g.pendingName() + "]\n", container: g.container,
+	})
 }
 
 // print returns the section's lines.

@@ -137,7 +137,10 @@ func readOptions(key, value string) (options, error) {
 		value, _ = splitUnknown(key, value)
 	}
 	all := optionsOf(key)
-	f := formatWith(key, all)
+	return readOptionsWith(key, value, all, formatWith(key, all))
+}
+
+func readOptionsWith(key, value string, all []option, f Format) (options, error) {
 	ps, err := ParseProps(key, f, value)
 	if err != nil {
 		return options{}, err

@@ -35,6 +35,14 @@ type PendingDelete struct {
 
 const pendingSection = "PENDING"
 
+// pendingName is the name of the section with the pending changes.
+func (g *Guest) pendingName() string {
+	if g.container {
+		return "pve:pending"
+	}
+	return pendingSection
+}
+
 // Snapshots reads the snapshots in the order of the file. What is wrong in one is a *model.InvalidError with the
 // file's line; ParseGuest leaves that to who needs it, so that an old snapshot cannot keep a guest from running.
 func (g *Guest) Snapshots() ([]Snapshot, error) {
@@ -57,9 +65,9 @@ func (g *Guest) Snapshots() ([]Snapshot, error) {
 
 // Pending reads the changes that wait; errors as Snapshots.
 func (g *Guest) Pending() (Pending, error) {
-	i := slices.IndexFunc(g.sections, func(s GuestSection) bool { return strings.EqualFold(s.Name, pendingSection) })
+	i := slices.IndexFunc(g.sections, func(s GuestSection) bool { return strings.EqualFold(s.Name, g.pendingName()) })
 	if i < 0 {
-		return Pending{Set: &Guest{}}, nil
+		return Pending{Set: NewGuest(g.Kind())}, nil
 	}
 	conf, err := g.sections[i].Config()
 	if err != nil {
@@ -69,7 +77,7 @@ func (g *Guest) Pending() (Pending, error) {
 	if at := conf.find("delete"); at >= 0 {
 		for _, key := range SplitList(conf.lines[at].value) {
 			name, force := strings.CutPrefix(key, "!")
-			if !Known(name) {
+			if !KeysOf(g.Kind()).Known(name) {
 				return Pending{}, &model.InvalidError{Param: "delete", Line: conf.lines[at].number, Msg: quote(name) + " is not a guest configuration option"}
 			}
 			p.Delete = append(p.Delete, PendingDelete{Canonical(name), force})
@@ -81,7 +89,7 @@ func (g *Guest) Pending() (Pending, error) {
 
 // Config reads the lines of a section as a guest's configuration. Errors name the line of the file.
 func (s GuestSection) Config() (*Guest, error) {
-	conf := &Guest{}
+	conf := &Guest{container: s.container}
 	for i, raw := range strings.SplitAfter(s.Text, "\n") {
 		if err := conf.parseLine(raw, s.line+i+1); err != nil {
 			var inv *model.InvalidError

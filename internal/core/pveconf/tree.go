@@ -54,7 +54,7 @@ func (g *Guest) AddSnapshot(name string, made time.Time, description string) err
 	if g.section(name) >= 0 {
 		return model.Errorf(model.ErrExists, "snapshot name '%s' already used", name)
 	}
-	conf := &Guest{}
+	conf := NewGuest(g.Kind())
 	conf.take(g)
 	if description != "" {
 		if err := conf.setDescription(description); err != nil {
@@ -66,7 +66,7 @@ func (g *Guest) AddSnapshot(name string, made time.Time, description string) err
 			return err
 		}
 	}
-	g.sections = append(g.sections, GuestSection{Name: name, head: "[" + name + "]\n"})
+	g.sections = append(g.sections, GuestSection{Name: name, head: "[" + name + "]\n", container: g.container})
 	g.putSection(name, conf)
 	return nil
 }
@@ -147,7 +147,7 @@ func (g *Guest) GoBack(name string) error {
 	})
 	kept := g.Clone()
 	g.take(s.Config)
-	g.sections = slices.DeleteFunc(g.sections, func(s GuestSection) bool { return s.Name == pendingSection })
+	g.sections = slices.DeleteFunc(g.sections, func(s GuestSection) bool { return s.Name == g.pendingName() })
 	if err := g.Set("parent", name); err != nil {
 		return err
 	}
@@ -195,7 +195,7 @@ func (g *Guest) OwnDisks() []Prop {
 
 // Likeness is a configuration that describes another guest like this one: without description, snapshots, unused volumes and what is being done with it.
 func (g *Guest) Likeness() *Guest {
-	like := &Guest{}
+	like := NewGuest(g.Kind())
 	like.take(g)
 	like.Delete("parent")
 	like.Delete("template")
@@ -238,10 +238,16 @@ func (g *Guest) take(from *Guest) {
 	g.sort()
 }
 
-// sort puts the description first and the keys in order.
+// sort puts the description first and the keys in order. Raw lxc.* lines come last and keep their order, which matters.
 func (g *Guest) sort() {
 	g.lines = slices.DeleteFunc(g.lines, func(l line) bool { return l.key == "" && !l.comment })
-	slices.SortStableFunc(g.lines, func(a, b line) int { return cmp.Compare(a.key, b.key) }) // a comment's key is empty
+	rank := func(l line) string {
+		if isRawKey(l.key) {
+			return "~"
+		}
+		return l.key // a comment's key is empty
+	}
+	slices.SortStableFunc(g.lines, func(a, b line) int { return cmp.Compare(rank(a), rank(b)) })
 }
 
 func (g *Guest) section(name string) int {

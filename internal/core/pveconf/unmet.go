@@ -9,6 +9,9 @@ import (
 // Unmet lists the settings of g that have no effect because of its other settings. What is the key, and in some cases
 // a colon and an option.
 func Unmet(g *Guest) (out []Loss) {
+	if g.container {
+		return nil
+	}
 	has := func(key string) bool { _, ok := g.Get(key); return ok }
 	drive := slices.ContainsFunc(g.Drives(), Disk.CloudInit)
 	for _, key := range g.Keys() {
