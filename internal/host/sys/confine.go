@@ -27,6 +27,9 @@ type Confinement struct {
 	Datagrams bool
 	// Rings allows io_uring, through which sockets can be had that the filter of system calls would refuse.
 	Rings bool
+	// Prepare, if set, runs on the thread that starts the program, which inherits that thread's namespaces. The thread
+	// is not used again.
+	Prepare func() error
 }
 
 // Start starts cmd, in a session of its own. Its standard input must not be set: the program finds it empty.
@@ -55,6 +58,11 @@ func (c Confinement) Start(cmd *exec.Cmd) error {
 	return onThread(func() error {
 		if err := punctual(); err != nil {
 			return err
+		}
+		if c.Prepare != nil {
+			if err := c.Prepare(); err != nil {
+				return err
+			}
 		}
 		if c.User != 0 {
 			if err := c.confineThread(); err != nil {

@@ -1,0 +1,254 @@
+package lxc
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// DaemonBinary is the program that serves the volumes.
+const DaemonBinary = "qemu-storage-daemon"
+
+// Image is a volume as [storage.Driver.File] returns it.
+type Image struct {
+	Path   string         `json:"path"`
+	Format storage.Format `json:"format"`
+}
+
+// export is an image that the daemon serves.
+type export struct {
+	Key      string `json:"key"`
+	Image    Image  `json:"image"`
+	ReadOnly bool   `json:"read_only,omitempty"`
+	// File is where the image appears in the daemon's mount namespace. Its random name identifies the loop device.
+	File string `json:"file"`
+	// Loop is the loop device, once there is one.
+	Loop string `json:"loop,omitempty"`
+}
+
+func newExport(dir, key string, img Image, readOnly bool) export {
+	return export{Key: key, Image: img, ReadOnly: readOnly, File: filepath.Join(dir, key+"-"+rand.Text()[:10])}
+}
+
+func nodeName(key string) string { return qemu.Disk{ID: key}.Node() }
+
+// daemon is a qemu-storage-daemon that this process starts.
+type daemon struct {
+	cmd     *exec.Cmd
+	dir     string // exists, and is covered by a tmpfs in the daemon's mount namespace
+	exports []export
+	output  *os.File
+}
+
+// newDaemon prepares the command. monitor is the daemon's end of its QMP socket, which it takes over.
+func newDaemon(ctx context.Context, dir string, exports []export, monitor *os.File, listens bool) (_ *daemon, err error) {
+	cmd := exec.CommandContext(context.WithoutCancel(ctx), DaemonBinary)
+	cmd.Dir, cmd.ExtraFiles = "/", []*os.File{monitor}
+	d := &daemon{cmd: cmd, dir: dir, exports: exports}
+	defer func() {
+		if err != nil {
+			d.close()
+		}
+	}()
+	if cmd.Err != nil {
+		return nil, notInstalled(DaemonBinary, "qemu-utils and qemu-system-common")
+	}
+	if d.output, err = memoryFile(); err != nil {
+		return nil, err
+	}
+	cmd.Stdout, cmd.Stderr = d.output, d.output
+	inherit := func(f *os.File) (string, error) {
+		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
+		return inherited(len(cmd.ExtraFiles) - 1), nil
+	}
+	for _, e := range exports {
+		nodes, err := qemu.Blockdevs(ctx, qemu.Disk{
+			ID: e.Key, Path: e.Image.Path, Format: e.Image.Format, ReadOnly: e.ReadOnly,
+			Direct: qemu.ProbeDirect(e.Image.Path), Discard: true,
+		}, inherit)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", e.Key, err)
+		}
+		for _, n := range nodes {
+			cmd.Args = append(cmd.Args, "--blockdev", n)
+		}
+		text, err := json.Marshal(map[string]any{
+			"type": "fuse", "id": e.Key, "node-name": nodeName(e.Key), "mountpoint": e.File,
+			"writable": !e.ReadOnly, "allow-other": "off",
+		})
+		if err != nil {
+			return nil, err
+		}
+		cmd.Args = append(cmd.Args, "--export", string(text))
+	}
+	// The daemon handles its options in order, so the exports exist when the monitor answers.
+	chardev := "socket,id=qmp,fd=3"
+	if listens {
+		chardev += ",server=on,wait=off"
+	}
+	cmd.Args = append(cmd.Args, "--chardev", chardev, "--monitor", "chardev=qmp")
+	return d, nil
+}
+
+// inherited is the name under which a program opens element i of its ExtraFiles.
+func inherited(i int) string { return "/proc/self/fd/" + strconv.Itoa(3+i) }
+
+// prepareThread sets up the thread that starts the daemon.
+func (d *daemon) prepareThread() error {
+	if err := sys.UnshareMounts(); err != nil {
+		return err
+	}
+	if err := unix.Mount("exports", d.dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=700"); err != nil {
+		return fmt.Errorf("mount a tmpfs on %s: %w", d.dir, err)
+	}
+	for _, e := range d.exports {
+		if err := os.WriteFile(e.File, nil, 0o600); err != nil {
+			return err
+		}
+	}
+	// Memory reclaim waits for the daemon, so the daemon must not wait for reclaim. It needs CAP_SYS_RESOURCE, which a
+	// node inside a container may lack.
+	_ = unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0)
+	return nil
+}
+
+// closeInherited closes this side's copies, so that the daemon's exit ends the QMP dialogue.
+func (d *daemon) closeInherited() {
+	sys.CloseAll(d.cmd.ExtraFiles)
+	d.cmd.ExtraFiles = nil
+}
+
+func (d *daemon) close() {
+	d.closeInherited()
+	if d.output != nil {
+		d.output.Close()
+	}
+}
+
+// startTied starts the daemon so that it is killed when this process dies. The channel is closed when it has exited.
+func (d *daemon) startTied() (<-chan struct{}, error) {
+	defer d.closeInherited()
+	started, exited := make(chan error, 1), make(chan struct{})
+	d.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
+	go func() {
+		defer close(exited)
+		_ = sys.OnThread(func() error { // the signal is sent when this thread ends
+			err := d.prepareThread()
+			if err == nil {
+				err = d.cmd.Start()
+			}
+			if started <- err; err != nil {
+				return err
+			}
+			return d.cmd.Wait()
+		})
+	}()
+	return exited, <-started
+}
+
+var openFailed = regexp.MustCompile(`Could not open '([^']+)': (.+)`)
+
+// explain says why the daemon did not start.
+func (d *daemon) explain(ctx context.Context, cause error) error {
+	if ctx.Err() != nil {
+		return storage.Away("timed out opening the container's volumes: the storage is not responding (%v)", ctx.Err())
+	}
+	text, what := readOutput(d.output), "a volume"
+	for _, e := range d.exports {
+		if strings.Contains(text, "-"+e.Key+`"`) || len(d.exports) == 1 {
+			what = e.Image.Path
+		}
+	}
+	if strings.Contains(text, "Failed to get ") && strings.Contains(text, `" lock`) {
+		return model.Errorf(storage.ErrInUse, "%s is in use by another process: stop that process first", what)
+	}
+	if m := openFailed.FindStringSubmatch(text); m != nil {
+		kind := model.ErrUnavailable
+		if storage.SaysAway(m[2]) {
+			return storage.Away("cannot open %s: %s", m[1], m[2])
+		} else if m[2] == "No such file or directory" {
+			kind = model.ErrNotFound
+		}
+		return model.Errorf(kind, "cannot open %s: %s", m[1], m[2])
+	}
+	if text = optionEcho.ReplaceAllString(text, ""); text == "" {
+		text = cause.Error()
+	}
+	return model.Errorf(model.ErrUnavailable, "%s cannot serve %s: %s", DaemonBinary, what, oneLine(text))
+}
+
+var optionEcho = regexp.MustCompile(`(?m)^qemu-storage-daemon: (--[a-z]+ \{.*\}: )?`)
+
+func oneLine(text string) string { return strings.ReplaceAll(strings.TrimSpace(text), "\n", "; ") }
+
+func notInstalled(program, packages string) error {
+	return model.Errorf(model.ErrUnavailable, "%s is not installed on this node: install %s", program, packages)
+}
+
+// maxOutput is how much of a program's output is kept.
+const maxOutput = 64 << 10
+
+// memoryFile takes a program's output. It cannot grow, and needs no reader.
+func memoryFile() (*os.File, error) {
+	fd, err := unix.MemfdCreate("output", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	if err != nil {
+		return nil, fmt.Errorf("create in-memory file: %w", err)
+	}
+	f := os.NewFile(uintptr(fd), "output")
+	if err = f.Truncate(maxOutput); err == nil {
+		_, err = unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_GROW|unix.F_SEAL_SHRINK)
+	}
+	if err != nil {
+		f.Close()
+		return nil, fmt.Errorf("create in-memory file: %w", err)
+	}
+	return f, nil
+}
+
+func readOutput(f *os.File) string {
+	buf := make([]byte, maxOutput)
+	n, _ := f.ReadAt(buf, 0) // what cannot be read is left out of the error message
+	return strings.TrimSpace(strings.TrimRight(string(buf[:n]), "\x00"))
+}
+
+// socketPair returns a connection and the file of its other end.
+func socketPair() (net.Conn, *os.File, error) {
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, nil, fmt.Errorf("create a socket pair: %w", err)
+	}
+	ours, theirs := os.NewFile(uintptr(fds[0]), "qmp"), os.NewFile(uintptr(fds[1]), "qmp")
+	defer ours.Close()
+	conn, err := net.FileConn(ours)
+	if err != nil {
+		theirs.Close()
+		return nil, nil, err
+	}
+	return conn, theirs, nil
+}
+
+// quit asks the daemon to flush its images and exit.
+func quit(ctx context.Context, conn *qmp.Conn) error {
+	if err := conn.Execute(ctx, "quit", nil, nil); !errors.Is(err, qmp.ErrClosed) {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,128 @@
+package lxc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// inRootOf is the name of path in the mount namespace of a process.
+func inRootOf(pid int, path string) string { return fmt.Sprintf("/proc/%d/root%s", pid, path) }
+
+// attach puts a loop device on the export of the daemon with the given process ID.
+func (e *export) attach(pid int) (*os.File, error) {
+	flag := os.O_RDWR
+	if e.ReadOnly {
+		flag = os.O_RDONLY
+	}
+	// Not os.OpenFile: Go's poller would send the daemon a request while it blocks the runtime.
+	fd, err := unix.Open(inRootOf(pid, e.File), flag|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open the export of %s: %w", e.Key, err)
+	}
+	file := os.NewFile(uintptr(fd), e.Image.Path)
+	defer file.Close()
+	if err := serializeRequests(fd); err != nil {
+		return nil, fmt.Errorf("configure the export of %s: %w", e.Key, err)
+	}
+	loop, err := sys.AttachDirectLoop(file)
+	if err != nil {
+		return nil, err
+	}
+	e.Loop = loop.Name()
+	return loop, nil
+}
+
+// serializeRequests lets the kernel send the FUSE export of fd one request at a time. The export of QEMU 10.0 has one
+// buffer, and reads the next request into it while it waits for the storage, which corrupts a write in progress.
+func serializeRequests(fd int) error {
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return err
+	}
+	control, err := sys.CreateMount("fusectl", nil, 0)
+	if err != nil {
+		return err
+	}
+	defer control.Close()
+	limit, err := unix.Openat(int(control.Fd()), strconv.Itoa(int(unix.Minor(st.Dev)))+"/max_background", unix.O_WRONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	_, err = unix.Write(limit, []byte("1"))
+	return errors.Join(err, unix.Close(limit))
+}
+
+// attached reports whether the export still has its loop device.
+func (e export) attached() bool {
+	if e.Loop == "" {
+		return false
+	}
+	name, err := os.ReadFile(filepath.Join("/sys/block", filepath.Base(e.Loop), "loop/backing_file"))
+	// The path is "/" once the daemon's mount namespace is gone; the device then serves nothing.
+	return err == nil && strings.Contains(string(name), filepath.Base(e.File))
+}
+
+// awaitDetached waits until the file systems on the exports are unmounted and their loop devices are gone.
+func awaitDetached(ctx context.Context, exports ...export) error {
+	for _, e := range exports {
+		if err := poll(ctx, func() bool { return !e.attached() }); err != nil {
+			return fmt.Errorf("%s is still in use on %s: %w", e.Key, e.Loop, err)
+		}
+	}
+	return nil
+}
+
+// poll waits for a condition that the kernel does not announce.
+func poll(ctx context.Context, done func() bool) error {
+	for delay := time.Millisecond; !done(); delay = min(2*delay, 100*time.Millisecond) {
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(delay):
+		}
+	}
+	return nil
+}
+
+// mount mounts the file system on the export's loop device. The mount is not attached to any directory.
+func (e export) mount(extra ...string) (*os.File, error) {
+	options := []sys.FileSystemOption{{Key: "source", Value: e.Loop}, {Key: "errors", Value: "remount-ro"}}
+	attributes := 0
+	if e.ReadOnly {
+		extra, attributes = append(extra, "ro"), unix.MOUNT_ATTR_RDONLY
+	}
+	for _, flag := range extra {
+		options = append(options, sys.FileSystemOption{Key: flag})
+	}
+	mount, err := sys.CreateMount("ext4", options, attributes)
+	if e.ReadOnly && errors.Is(err, unix.EROFS) { // the journal cannot be replayed
+		mount, err = sys.CreateMount("ext4", append(options, sys.FileSystemOption{Key: "norecovery"}), attributes)
+	}
+	switch {
+	case errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG):
+		return nil, model.Errorf(model.ErrInvalid, "cannot mount %s: it has no ext4 file system, or a damaged one (%v)", e.Image.Path, err)
+	case err != nil:
+		return nil, fmt.Errorf("mount %s: %w", e.Image.Path, err)
+	}
+	return mount, nil
+}
+
+// openRoot opens the root directory of a mount for reading.
+func openRoot(mount *os.File) (*os.File, error) {
+	fd, err := unix.Openat(int(mount.Fd()), ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open the volume's root directory: %w", err)
+	}
+	return os.NewFile(uintptr(fd), "/"), nil
+}

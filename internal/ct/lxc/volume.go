@@ -1,0 +1,210 @@
+package lxc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+const (
+	// openTimeout bounds the time until the daemon has opened its images. It is the same as for a VM.
+	openTimeout = 30 * time.Second
+	// releaseTimeout bounds the wait for an unmount by another process, and for the daemon's exit.
+	releaseTimeout = 30 * time.Second
+)
+
+// VolumeOptions say how [WithVolume] opens a volume.
+type VolumeOptions struct {
+	// Format creates an empty file system first.
+	Format   bool
+	ReadOnly bool
+}
+
+// WithVolume mounts the file system in img and calls f with its root directory. The mount has no path: use the file as
+// the base of openat(2), and close everything that was opened through it before f returns. Owners are as on disk.
+// dir is a directory for runtime files. It is created if necessary and may be shared.
+//
+// If the result is nil, all writes have reached the storage. No mount, loop device or process remains, even if this
+// process is killed. When ctx ends, further I/O fails. Errors: storage.ErrInUse, storage.ErrNoSpace, storage.ErrAway,
+// model.ErrNotFound, and model.ErrInvalid if the image has no usable file system.
+func WithVolume(ctx context.Context, dir string, img Image, o VolumeOptions, f func(root *os.File) error) error {
+	return withDevice(ctx, dir, img, o.ReadOnly, func(e export, device *os.File) error {
+		if o.Format {
+			// New volumes are empty, so there is nothing to discard. 4 KiB blocks and 256-byte inodes suit a small
+			// volume after it has grown.
+			err := runTool(ctx, device, 0, "mkfs.ext4", "-q", "-F", "-b", "4096", "-I", "256", "-E", "nodiscard")
+			if err != nil {
+				return err
+			}
+		}
+		mount, err := e.mount()
+		if err != nil {
+			return err
+		}
+		defer mount.Close()
+		attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID}
+		if err := unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &attr); err != nil {
+			return fmt.Errorf("restrict the mount of %s: %w", img.Path, err)
+		}
+		root, err := openRoot(mount)
+		if err != nil {
+			return err
+		}
+		defer root.Close()
+		if err := f(root); err != nil || o.ReadOnly {
+			return err
+		}
+		return unix.Syncfs(int(root.Fd()))
+	})
+}
+
+// Grow extends the file system in img, which must not be mounted, to the size of the image. Errors as [WithVolume].
+func Grow(ctx context.Context, dir string, img Image) error {
+	return withDevice(ctx, dir, img, false, func(_ export, device *os.File) error {
+		const corrected = 1 // e2fsck's exit status
+		if err := runTool(ctx, device, corrected, "e2fsck", "-f", "-p"); err != nil {
+			return err
+		}
+		return runTool(ctx, device, 0, "resize2fs")
+	})
+}
+
+// Check checks the file system in img without changing it. The error has the problems that e2fsck found. After a
+// crash, mount the volume first, which replays its journal.
+func Check(ctx context.Context, dir string, img Image) error {
+	return withDevice(ctx, dir, img, true, func(_ export, device *os.File) error {
+		return runTool(ctx, device, 0, "e2fsck", "-f", "-n")
+	})
+}
+
+// runTool runs a program of e2fsprogs on device. Exit statuses up to tolerated are no error.
+func runTool(ctx context.Context, device *os.File, tolerated int, program string, args ...string) error {
+	cmd := exec.CommandContext(ctx, program, append(args, device.Name())...)
+	out, err := cmd.CombinedOutput()
+	text := strings.ReplaceAll(string(out[max(0, len(out)-1000):]), device.Name(), "volume")
+	var exit *exec.ExitError
+	switch {
+	case err == nil || errors.As(err, &exit) && exit.Exited() && exit.ExitCode() <= tolerated:
+		return nil
+	case errors.Is(err, exec.ErrNotFound):
+		return notInstalled(program, "e2fsprogs")
+	case strings.Contains(text, "Input/output error"):
+		err = unix.EIO
+	case strings.Contains(text, "No space left on device"):
+		err = unix.ENOSPC
+	}
+	return fmt.Errorf("%s: %w: %s", program, err, oneLine(text))
+}
+
+// withDevice serves img on a loop device for the duration of f.
+func withDevice(ctx context.Context, dir string, img Image, readOnly bool, f func(export, *os.File) error) (err error) {
+	dir = filepath.Join(dir, "exports")
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	socket, theirs, err := socketPair()
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+	e := newExport(dir, "volume", img, readOnly)
+	d, err := newDaemon(ctx, dir, []export{e}, theirs, false)
+	if err != nil {
+		return err
+	}
+	defer d.close()
+	exited, err := d.startTied()
+	if err != nil {
+		return fmt.Errorf("start %s: %w", DaemonBinary, err)
+	}
+	kill := func() { _ = d.cmd.Process.Kill() } // it may have exited
+	defer func() {
+		kill()
+		select {
+		case <-exited:
+		case <-time.After(releaseTimeout):
+			err = errors.Join(err, storage.Away("%s does not exit: the storage of %s is not responding", DaemonBinary, img.Path))
+		}
+	}()
+	open, cancel := context.WithTimeout(ctx, openTimeout)
+	defer cancel()
+	conn, err := qmp.NewConn(open, socket)
+	if err != nil {
+		return d.explain(open, err)
+	}
+	defer func() { _ = conn.Close() }()
+	defer context.AfterFunc(ctx, kill)()
+	device, err := e.attach(d.cmd.Process.Pid)
+	if err != nil {
+		return err
+	}
+	defer device.Close()
+	if err = f(e, device); err == nil {
+		err = flush(ctx, device, readOnly)
+	}
+	device.Close()
+	end, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	// Also after an error: a killed daemon would keep its lock on an RBD image for a while.
+	if released := errors.Join(awaitDetached(end, e), quit(end, conn), waitFor(end, exited)); err == nil {
+		err = released
+	}
+	if err != nil && ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return explainWrite(img, err)
+}
+
+// flush waits until the device is unmounted, and returns the error of any write that did not reach the storage.
+// A child between fork and exec can delay the unmount.
+func flush(ctx context.Context, device *os.File, readOnly bool) error {
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	err := poll(ctx, func() bool {
+		fd, err := unix.Open(device.Name(), unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0)
+		return err == nil && unix.Close(fd) == nil
+	})
+	if err != nil {
+		return fmt.Errorf("unmount the volume: a file is still open: %w", err)
+	}
+	if readOnly {
+		return nil
+	}
+	return device.Sync()
+}
+
+func waitFor(ctx context.Context, done <-chan struct{}) error {
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// explainWrite tells a full storage from other errors. ext4 reports most failed writes as EIO or EROFS.
+func explainWrite(img Image, err error) error {
+	if !errors.Is(err, unix.EIO) && !errors.Is(err, unix.EROFS) && !errors.Is(err, unix.ENOSPC) {
+		return err
+	}
+	const nearlyFull = 4 << 20 // a failed write of one request can leave this much
+	if fs, bad := sys.StatFS(img.Path); bad == nil && !strings.HasPrefix(img.Path, "/dev/") && fs.Available < nearlyFull {
+		return model.Errorf(storage.ErrNoSpace, "cannot write to %s: its storage is full (%v)", img.Path, err)
+	}
+	if errors.Is(err, unix.EIO) {
+		return fmt.Errorf("cannot write to %s; check that its storage is online and has free space: %w", img.Path, err)
+	}
+	return err
+}

@@ -1,0 +1,100 @@
+package lxc
+
+import (
+	"bytes"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func needVolumes(t *testing.T) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
+		if _, err := os.Stat(device); err != nil {
+			t.Skip(err)
+		}
+	}
+	if _, err := exec.LookPath(DaemonBinary); err != nil {
+		t.Skip(err)
+	}
+}
+
+func newImage(t *testing.T, dir string, format storage.Format, size string) Image {
+	t.Helper()
+	img := Image{filepath.Join(dir, rand.Text()+"."+string(format)), format}
+	testutil.Must(t, exec.Command("qemu-img", "create", "-q", "-f", string(format), img.Path, size).Run())
+	return img
+}
+
+func in(root *os.File, name string) string { return fmt.Sprintf("/proc/self/fd/%d/%s", root.Fd(), name) }
+
+func TestAVolumeIsLockedKeepsItsDataAndGrows(t *testing.T) {
+	needVolumes(t)
+	for _, format := range []storage.Format{storage.Raw, storage.QCOW2} {
+		t.Run(string(format), func(t *testing.T) { testVolume(t, format) })
+	}
+}
+
+func testVolume(t *testing.T, format storage.Format) {
+	dir := t.TempDir()
+	img := newImage(t, dir, format, "64M")
+	data := make([]byte, 24<<20) // many concurrent write requests
+	rand.Read(data)
+	testutil.Must(t, WithVolume(t.Context(), dir, img, VolumeOptions{Format: true}, func(root *os.File) error {
+		testutil.WantErrorWith(t, Check(t.Context(), dir, img), storage.ErrInUse, "in use by another process")
+		testutil.WantErrorWith(t, Grow(t.Context(), dir, img), storage.ErrInUse, "in use by another process")
+		return os.WriteFile(in(root, "data"), data, 0o600)
+	}))
+	testutil.Must(t, exec.Command("qemu-img", "resize", "-q", "-f", string(format), img.Path, "256M").Run())
+	testutil.Must(t, Grow(t.Context(), dir, img))
+	testutil.Must(t, Check(t.Context(), dir, img))
+	testutil.Must(t, WithVolume(t.Context(), dir, img, VolumeOptions{ReadOnly: true}, func(root *os.File) error {
+		if got := testutil.Value(os.ReadFile(in(root, "data")))(t); !bytes.Equal(got, data) {
+			t.Error("the data has changed")
+		}
+		var fs unix.Statfs_t
+		if testutil.Must(t, unix.Fstatfs(int(root.Fd()), &fs)); int64(fs.Blocks)*fs.Bsize < 200<<20 {
+			t.Errorf("the file system has %d blocks, want more than 200 MiB", fs.Blocks)
+		}
+		if err := os.WriteFile(in(root, "new"), nil, 0o600); !errors.Is(err, unix.EROFS) {
+			t.Errorf("write to a read-only volume: %v", err)
+		}
+		return nil
+	}))
+}
+
+func TestUnusableVolumesAreExplained(t *testing.T) {
+	needVolumes(t)
+	dir := t.TempDir()
+	nothing := func(*os.File) error { return nil }
+	err := WithVolume(t.Context(), dir, newImage(t, dir, storage.Raw, "8M"), VolumeOptions{}, nothing)
+	testutil.WantErrorWith(t, err, model.ErrInvalid, "no ext4 file system")
+	err = WithVolume(t.Context(), dir, Image{filepath.Join(dir, "missing"), storage.Raw}, VolumeOptions{}, nothing)
+	testutil.WantErrorWith(t, err, model.ErrNotFound, "No such file")
+}
+
+func TestAFullStorageIsReported(t *testing.T) {
+	needVolumes(t)
+	dir := t.TempDir()
+	testutil.Must(t, unix.Mount("small", dir, "tmpfs", 0, "size=12M"))
+	t.Cleanup(func() { testutil.Must(t, unix.Unmount(dir, unix.MNT_DETACH)) })
+	img := newImage(t, dir, storage.Raw, "64M")
+	err := WithVolume(t.Context(), t.TempDir(), img, VolumeOptions{Format: true}, func(root *os.File) error {
+		return os.WriteFile(in(root, "data"), []byte(strings.Repeat("x", 16<<20)), 0o600)
+	})
+	testutil.WantErrorWith(t, err, storage.ErrNoSpace, "storage is full")
+}
