@@ -64,6 +64,10 @@ func (p Paths) GuardSocket() string { return filepath.Join(p.Run, "guard.sock") 
 // QEMURun is the directory of the guests' sockets, logs and state files.
 func (p Paths) QEMURun() string { return filepath.Join(p.Run, "qemu") }
 
+// LXCRun is the directory of the containers' runtime files. It is not below Run, because a container's root user must
+// be able to traverse it.
+func (p Paths) LXCRun() string { return filepath.Clean(p.Run) + "-lxc" }
+
 // Mounts is the directory that records which NFS exports the agent has mounted.
 func (p Paths) Mounts() string { return filepath.Join(p.Run, "mounts") }
 
