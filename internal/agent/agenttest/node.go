@@ -285,7 +285,15 @@ func PutKey(t testing.TB, st store.Store, key, value string) int64 {
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
 		t.Fatal(err)
 	}
-	rev, err := st.Txn(t.Context(), store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, []byte(value))}})
+	txn := store.Txn{If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, []byte(value))}}
+	if node, id, ok := model.ParseGuestConfigKey(key); ok && model.KindOfKey(key) == model.CT { // or it would be a stray file
+		number := model.VMIDPrefix + id.String()
+		if _, err := st.Get(t.Context(), number, store.Linearizable); errors.Is(err, store.ErrNotFound) {
+			txn.If = append(txn.If, store.Cond{Key: number})
+			txn.Then = append(txn.Then, store.Put(number, model.CT.VMIDRecord(node)))
+		}
+	}
+	rev, err := st.Txn(t.Context(), txn)
 	testutil.Must(t, err)
 	return rev
 }

@@ -192,7 +192,7 @@ func secretsOf(s mirror.Snapshot) (newest int64) {
 func guestsToFence(s mirror.Snapshot, node string, storages []pveconf.Storage) []corefence.Guest {
 	var out []corefence.Guest
 	for kv := range s.All(model.ConfigPrefix + "nodes/" + node + "/") {
-		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+		if _, id, ok := state.GuestAt(s, kv.Key); ok {
 			out = append(out, corefence.Guest{VMID: id, Disks: DisksToFence(state.GuestOf(s, kv.Key, kv.Value, node, id).Config, storages)})
 		}
 	}
@@ -544,7 +544,7 @@ func (f *Fencer) vacant(ctx context.Context, node string) error {
 		return model.Errorf(model.ErrBusy, "HA may start guests on %s during the test; run `sauh ha maintenance on %s` first", node, node)
 	}
 	for _, kv := range guests {
-		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok && !state.IsStray(f.Mirror.Snapshot(), kv.Key) {
 			return model.Errorf(model.ErrBusy, "guest %s is on %s; migrate all guests away first, for example with `sauh ha maintenance on %s`", id, node, node)
 		}
 	}

@@ -125,7 +125,7 @@ func problems(s mirror.Snapshot) []doctor.Complaint {
 func ownersIn(s mirror.Snapshot) map[model.VMID]string {
 	out := map[model.VMID]string{}
 	for kv := range s.All(model.ConfigPrefix + "nodes/") {
-		if node, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+		if node, id, ok := state.GuestAt(s, kv.Key); ok {
 			out[id] = node
 		}
 	}

@@ -118,7 +118,7 @@ func (v *Inventory) knownFiles() []*nodeFiles {
 	snap := v.Mirror.Snapshot()
 	var now []*nodeFiles
 	for kv := range snap.All(model.ConfigPrefix + "nodes/") { // a node's keys stand together
-		node, _, ok := model.ParseGuestConfigKey(kv.Key)
+		node, _, ok := state.GuestAt(snap, kv.Key)
 		if !ok {
 			continue
 		}

@@ -242,7 +242,7 @@ func (m *Service) guestsHere(ctx context.Context, anywhere bool) ([]model.VMID, 
 	kvs, _, err := m.Store.List(ctx, prefix, store.Linearizable)
 	var ids []model.VMID
 	for _, kv := range kvs {
-		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok && !state.IsStray(m.Mirror.Snapshot(), kv.Key) {
 			ids = append(ids, id)
 		}
 	}

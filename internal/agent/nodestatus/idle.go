@@ -72,7 +72,7 @@ func (i *Idle) idle(snap mirror.Snapshot, resources map[model.VMID]pveconf.HASta
 	busy := i.Locks.Holders()
 	var out []model.VMID
 	for kv := range snap.All(model.ConfigPrefix + "nodes/" + i.Node + "/") {
-		_, id, ok := model.ParseGuestConfigKey(kv.Key)
+		_, id, ok := state.GuestAt(snap, kv.Key)
 		if !ok || busy[id] != "" || i.Processes.Get(id) != nil || i.Processes.Unknown(id) != nil {
 			continue
 		}

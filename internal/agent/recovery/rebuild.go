@@ -52,7 +52,7 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 				kv.Value = state.MustJSON(live)
 			}
 		}
-		if node, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+		if node, id, ok := state.GuestAt(a.snap, kv.Key); ok {
 			kv.Value, _ = a.withoutReplay(state.GuestOf(a.snap, kv.Key, kv.Value, node, id))
 		}
 		if a.Restore && kv.Key == state.TicketKeysKey { // nodes that were removed since the backup know them

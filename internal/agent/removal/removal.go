@@ -200,7 +200,7 @@ func batch(snap mirror.Snapshot, node string, live mirror.Record[model.Live], of
 	txn.If = []store.Cond{{Key: model.LivePrefix + node, Revision: live.Revision}}
 	size, now := 0, time.Now().Unix()
 	for kv := range snap.All(model.ConfigPrefix + "nodes/" + node + "/") {
-		_, id, ok := model.ParseGuestConfigKey(kv.Key)
+		_, id, ok := state.GuestAt(snap, kv.Key)
 		if !ok {
 			continue
 		}

@@ -122,7 +122,7 @@ func (s *Service) restoreChanges(snap mirror.Snapshot, o state.Orphan, file []by
 	changes := []model.KeyChange{
 		{Key: model.OrphanKey(o.ID)},
 		{Key: o.Record.Kind.ConfigKey(s.Node, o.ID), Value: append([]byte{}, file...)},
-		{Key: model.VMIDPrefix + o.ID.String(), Value: []byte(s.Node)},
+		{Key: model.VMIDPrefix + o.ID.String(), Value: o.Record.Kind.VMIDRecord(s.Node)},
 	}
 	if replicas != nil { // the guest's first start promotes them
 		record := replicas.Failover

@@ -68,7 +68,7 @@ func GuestsIn(s mirror.Snapshot) []Guest { return GuestsBelow(s, "") }
 func GuestsBelow(s mirror.Snapshot, path string) []Guest {
 	var out []Guest
 	for kv := range s.All(NodesPrefix + path) {
-		if node, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+		if node, id, ok := GuestAt(s, kv.Key); ok {
 			out = append(out, GuestOf(s, kv.Key, kv.Value, node, id))
 		}
 	}
@@ -101,7 +101,7 @@ func (f Guests) Owner(id model.VMID) (Guest, error) {
 func ownerIn(s mirror.Snapshot, id model.VMID) (Guest, bool) {
 	for _, kind := range model.GuestKinds() {
 		for node := range s.Dirs(NodesPrefix) {
-			if kv, ok := s.Get(kind.ConfigKey(node, id)); ok {
+			if kv, ok := s.Get(kind.ConfigKey(node, id)); ok && (kind == model.VM || !IsStray(s, kv.Key)) {
 				return GuestOf(s, kv.Key, kv.Value, node, id), true
 			}
 		}
@@ -112,7 +112,7 @@ func ownerIn(s mirror.Snapshot, id model.VMID) (Guest, bool) {
 // GuestOn returns a guest if node owns it.
 func GuestOn(s mirror.Snapshot, node string, id model.VMID) (Guest, bool) {
 	for _, kind := range model.GuestKinds() {
-		if kv, ok := s.Get(kind.ConfigKey(node, id)); ok {
+		if kv, ok := s.Get(kind.ConfigKey(node, id)); ok && (kind == model.VM || !IsStray(s, kv.Key)) {
 			return GuestOf(s, kv.Key, kv.Value, node, id), true
 		}
 	}
@@ -156,8 +156,9 @@ func (f Guests) CheckWritable(id model.VMID, quorate bool) error {
 // Of lists the guests under a node's path.
 func (f Guests) Of(node string) []model.VMID {
 	var out []model.VMID
-	for kv := range f.Mirror.Snapshot().All(NodesPrefix + node + "/") {
-		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+	s := f.Mirror.Snapshot()
+	for kv := range s.All(NodesPrefix + node + "/") {
+		if _, id, ok := GuestAt(s, kv.Key); ok {
 			out = append(out, id)
 		}
 	}
@@ -228,7 +229,14 @@ func ReadGuest(ctx context.Context, st store.Store, node string, id model.VMID) 
 // guest, ModRevision is 0 and Key is that of a VM.
 func ReadGuestFile(ctx context.Context, st store.Store, node string, id model.VMID) (store.KV, error) {
 	for _, kind := range model.GuestKinds() {
-		if kv, err := Read(ctx, st, kind.ConfigKey(node, id)); err != nil || kv.ModRevision != 0 {
+		kv, err := Read(ctx, st, kind.ConfigKey(node, id))
+		if err == nil && kv.ModRevision != 0 && kind == model.CT {
+			var record store.KV
+			if record, err = Read(ctx, st, model.VMIDPrefix+id.String()); err == nil && !model.ReservesContainer(record.Value) {
+				continue // a stray file
+			}
+		}
+		if err != nil || kv.ModRevision != 0 {
 			return kv, err
 		}
 	}

@@ -32,7 +32,7 @@ func (x *GuestIndex[T]) At(s mirror.Snapshot) (values map[string]T, changed bool
 			delete(x.values, e.Key)
 			changed = true
 		}
-		if e.Deleted {
+		if e.Deleted || IsStray(s, e.Key) {
 			continue
 		}
 		if v, keep := x.Derive(GuestOf(s, e.Key, e.Value, node, id)); keep {

@@ -28,6 +28,9 @@ const createTimeout = 30 * time.Second
 // Commit gives a node its guest, and the pool's users theirs, in one transaction: nobody sees it without the rights that it is to have. unknown says that
 // the answer was lost, so that it may be there. Errors: model.ErrExists, model.ErrNotFound for a pool that is not there.
 func (n NewGuest) Commit(ctx context.Context, st store.Store) (unknown bool, err error) {
+	if err := n.checkNoStray(ctx, st); err != nil {
+		return false, err
+	}
 	for end := time.Now().Add(createTimeout); ; {
 		txn, err := n.txn(ctx, st)
 		if err != nil {
@@ -63,7 +66,7 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	number, key := model.VMIDPrefix+n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)
 	txn := store.Txn{
 		If:   []store.Cond{{Key: number}, {Key: key}, {Key: model.NodePrefix + n.Node, Revision: node.ModRevision}},
-		Then: []store.Op{store.Put(number, []byte(n.Node)), store.Put(key, n.File)},
+		Then: []store.Op{store.Put(number, n.Kind.VMIDRecord(n.Node)), store.Put(key, n.File)},
 	}
 	if err := n.withFirewall(ctx, st, &txn); err != nil || n.Pool == "" {
 		return txn, err

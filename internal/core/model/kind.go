@@ -66,3 +66,12 @@ func (g Guest) Kind() GuestKind {
 	}
 	return VM
 }
+
+// containerMark ends the VMIDRecord of a container.
+const containerMark = " " + string(CT)
+
+// VMIDRecord is the value under VMIDPrefix for a guest that node creates.
+func (k GuestKind) VMIDRecord(node string) []byte { return []byte(node + k.pick("", containerMark)) }
+
+// ReservesContainer reports whether a value under VMIDPrefix is that of a container.
+func ReservesContainer(record []byte) bool { return strings.HasSuffix(string(record), containerMark) }

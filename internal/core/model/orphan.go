@@ -44,7 +44,7 @@ func (o Orphan) Changes() []KeyChange {
 	id := o.VMID.String()
 	return []KeyChange{
 		{Key: OrphanKey(o.VMID), Value: record},
-		{Key: VMIDPrefix + id, Value: []byte(o.Node)},
+		{Key: VMIDPrefix + id, Value: o.Kind.VMIDRecord(o.Node)},
 		{Key: o.Kind.ConfigKey(o.Node, o.VMID)},
 		{Key: ProtectedPrefix + id},
 		{Key: IntentPrefix + id},
