@@ -53,6 +53,7 @@ type NodeInfo struct {
 	Merging       Merging     `json:"merging"`
 	Version       string      `json:"version"`
 	QEMU          string      `json:"qemu"`
+	LXC           string      `json:"lxc,omitempty"` // its version; "" if it is not installed
 	Accel         string      `json:"accel"`
 	AccelReason   string      `json:"accel_reason,omitempty"`
 	AgentPID      int         `json:"agent_pid"`

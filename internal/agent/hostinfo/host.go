@@ -21,6 +21,7 @@ import (
 type Host struct {
 	probed chan struct{} // closed when the search for an accelerator is over, also in vain
 	slow   chan struct{} // closed when that search first reports a delay
+	lxc    lxcVersion
 
 	mu      sync.Mutex
 	version string // QEMU's; guarded by mu
@@ -173,12 +174,13 @@ func (h *Host) Info() (api.NodeInfo, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return api.NodeInfo{}, err
 	}
+	lxc := h.lxc.get()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.measureCPULocked()
 	return api.NodeInfo{
 		UptimeSec: int64(sys.BootTime().Seconds()), CPU: h.busy, IOWait: h.waiting, CPUs: runtime.NumCPU(),
-		MemoryTotal: total, MemoryUsed: total - available, Merging: api.Merging(merged),
+		MemoryTotal: total, MemoryUsed: total - available, Merging: api.Merging(merged), LXC: lxc,
 		Machine: thisMachine(), QEMU: h.version, Accel: h.accel.Name, AccelReason: h.accel.Reason, CPUFeatures: h.features, CPULevel: cpu.Level(h.features),
 	}, nil
 }

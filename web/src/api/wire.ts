@@ -425,6 +425,7 @@ export interface NodeInfo {
   merging: Merging;
   version: string;
   qemu: string;
+  lxc?: string;
   accel: string;
   accel_reason?: string;
   agent_pid: number;

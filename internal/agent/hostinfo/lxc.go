@@ -1,0 +1,29 @@
+package hostinfo
+
+import (
+	"context"
+	"os/exec"
+	"strings"
+	"sync"
+	"time"
+)
+
+// lxcVersion looks for LXC until it has found it, so that installing it needs no restart of the agent.
+type lxcVersion struct {
+	mu    sync.Mutex
+	found string
+}
+
+// get returns "" if LXC is not installed or does not run.
+func (v *lxcVersion) get() string {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.found == "" {
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // only against a hang
+		defer cancel()
+		if out, err := exec.CommandContext(ctx, "lxc-start", "--version").Output(); err == nil {
+			v.found = strings.TrimSpace(string(out))
+		}
+	}
+	return v.found
+}
