@@ -5,9 +5,9 @@ import (
 	"io"
 )
 
-// File is one that people bring to a storage: the image of a CD, or of a disk to be imported.
+// File is one that people bring to a storage: the image of a CD or of a disk to be imported, or a container template.
 type File struct {
-	Content string // ISO or Import
+	Content string // ISO, Import or Template
 	Name    string // "debian.iso"; its ending says what it is
 	Size    int64  // bytes, at most; 0 if nobody knows
 	// Replace allows a file of the same name to exist. That file stays until the new one is complete.
@@ -22,6 +22,7 @@ type Keeper interface {
 	CheckFile(ctx context.Context, f File) error
 	// ReceiveFile makes a volume of what r gives until io.EOF. Any other error of r is returned as it is, and nothing is left then. Errors otherwise as CheckFile.
 	ReceiveFile(ctx context.Context, f File, r io.Reader) (Volume, error)
-	// FileToImport is the path of an image to be imported, for Driver.Import alone, which looks at it first. No QEMU may open it. model.ErrInvalid for any other volume, ErrNotFound.
+	// FileToImport is the path of an image to be imported, for Driver.Import alone, which looks at it first. No QEMU may open it.
+	// It also returns the path of a container template. model.ErrInvalid for any other volume, ErrNotFound.
 	FileToImport(ctx context.Context, volid string) (path string, err error)
 }

@@ -18,8 +18,12 @@ func BaseName(volid string) string { return path.Base(strings.ReplaceAll(volid, 
 // IsBase reports whether a volume id names a base, whatever the storage: its last part begins with "base-", as in Proxmox VE.
 func IsBase(volid string) bool { return strings.HasPrefix(BaseName(volid), "base-") }
 
-// IsForAll reports whether a volume id names what people have brought for all guests: the image of a CD, or one to be imported. No guest writes it.
-func IsForAll(volid string) bool { return holds(volid, ISO) || IsImport(volid) }
+// IsForAll reports whether a volume id names what people have brought for all guests: the image of a CD, one to be
+// imported, or a container template. No guest writes it.
+func IsForAll(volid string) bool { return holds(volid, ISO) || IsImport(volid) || IsTemplate(volid) }
+
+// IsTemplate reports whether a volume ID names a container template.
+func IsTemplate(volid string) bool { return holds(volid, Template) }
 
 // IsImport reports whether a volume id names an image to be imported, which is no disk yet.
 func IsImport(volid string) bool { return holds(volid, Import) }

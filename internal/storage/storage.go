@@ -41,6 +41,10 @@ const (
 	Images = "images" // guests' disks, and their memory
 	ISO    = "iso"    // images of CDs, which guests only read
 	Import = "import" // images of disks as other programs made them, of which new disks are made
+	// RootDir permits the volumes of containers. They are disk images too, and drivers list them as Images.
+	RootDir = "rootdir"
+	// Template is an archive from which containers are created.
+	Template = "vztmpl"
 )
 
 // Volume is one disk image. Its ID is "<storage>:<name>" with name such as "100/vm-100-disk-0.qcow2", "iso/debian.iso" or
@@ -51,7 +55,7 @@ type Volume struct {
 	Format Format     `json:"format"`
 	Size   int64      `json:"size"` // bytes that a guest sees; of an image to be imported, those of its file
 	Used   int64      `json:"used"` // bytes allocated
-	// Content is Images, ISO or Import.
+	// Content is Images, RootDir, ISO, Import or Template.
 	Content string `json:"content"`
 	// Parent is the id of the base of which the volume is a clone, "" for any other.
 	Parent string `json:"parent,omitempty"`
@@ -84,6 +88,8 @@ type Allocation struct {
 	Name   string // "" lets the driver choose vm-<vmid>-disk-<n>
 	Format Format // "" is the driver's default
 	Size   int64  // bytes; the driver rounds it up so that a guest can use the whole
+	// Content is the type that the storage must allow: Images or RootDir. If it is "", the driver's [ContentOf] decides.
+	Content string
 
 	// The other fields are for Allocate, when QEMU is about to copy a running guest's disk into the volume.
 
@@ -94,6 +100,20 @@ type Allocation struct {
 	// Unreadable says that no guest can read the volume before the copy is complete, not even after a crash. A driver
 	// then need not clear the first Size bytes.
 	Unreadable bool
+}
+
+// ContentOf returns the content type of a guest's volumes: RootDir for a container, and Images otherwise.
+type ContentOf func(model.VMID) string
+
+// For returns the content type of an allocation. If f is nil, the default is Images.
+func (f ContentOf) For(a Allocation) string {
+	switch {
+	case a.Content != "":
+		return a.Content
+	case f == nil:
+		return Images
+	}
+	return f(a.VMID)
 }
 
 // maxThin is the largest volume that may exceed the free space. A larger size is far more likely a mistyped unit, and

@@ -168,7 +168,10 @@ func (c *Service) hasPool(ctx context.Context, name string) error {
 // addPoolStorage makes a pool a storage of all nodes, which open it with a key of their own each.
 func (c *Service) addPoolStorage(ctx context.Context, pool string) error {
 	const timeout = time.Minute // the check runs four commands, and the pool's placement groups may still be peering
-	params := map[string]string{"type": storages.TypeRBD, "pool": pool, "username": daemons.NodeUsers, "content": storage.Images}
+	params := map[string]string{
+		"type": storages.TypeRBD, "pool": pool, "username": daemons.NodeUsers,
+		"content": storage.Images + "," + storage.RootDir,
+	}
 	err := c.Storages.AddStorageWithin(ctx, pool, params, timeout)
 	if errors.Is(err, model.ErrExists) && c.Storages.IsPool(pool) { // a setup that broke off after it, and goes on
 		return nil

@@ -186,7 +186,7 @@ func (c Config) InitialStorages() []string {
 	if c.LocalStorage == "" {
 		return nil
 	}
-	return []string{"dir: local\n\tpath " + c.LocalStorage + "\n\tcontent images,import,iso,snippets\n"}
+	return []string{"dir: local\n\tpath " + c.LocalStorage + "\n\tcontent images,import,iso,rootdir,snippets,vztmpl\n"}
 }
 
 // LoadMembership returns nil when this node belongs to no cluster.

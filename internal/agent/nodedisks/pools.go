@@ -45,19 +45,20 @@ func (d *Disks) kindOf(k api.DiskPoolKind, name string) (kind, error) {
 	switch k {
 	case api.PoolZFS:
 		return kind{"zfs", d.planZFS, d.planZFSRemoval, map[string]string{
-			"type": "zfspool", "pool": name, "content": "images",
+			"type": "zfspool", "pool": name, "content": "images,rootdir",
 		}}, nil
 	case api.PoolLVM:
 		return kind{"lvm", d.planLVM, d.planGroupRemoval, map[string]string{
-			"type": "lvm", "vgname": name, "content": "images",
+			"type": "lvm", "vgname": name, "content": "images,rootdir",
 		}}, nil
 	case api.PoolLVMThin:
 		return kind{"lvmthin", d.planLVM, d.planThinRemoval, map[string]string{
-			"type": "lvmthin", "vgname": name, "thinpool": name, "content": "images",
+			"type": "lvmthin", "vgname": name, "thinpool": name, "content": "images,rootdir",
 		}}, nil
 	case api.PoolDirectory:
 		return kind{"dir", d.planDirectory, d.planDirectoryRemoval, map[string]string{
-			"type": "dir", "path": d.mountPath(name), "is_mountpoint": "1", "content": "images,iso,import,snippets",
+			"type": "dir", "path": d.mountPath(name), "is_mountpoint": "1",
+			"content": "images,rootdir,iso,vztmpl,import,snippets",
 		}}, nil
 	}
 	return kind{}, model.Errorf(model.ErrInvalid, "unknown kind of pool %q", k)

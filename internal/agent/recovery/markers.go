@@ -38,7 +38,8 @@ func (b board) claimPrefix() string { return fenceGroup + "generation-" + b.name
 // names lists the shared storages for guest disks that this node may use.
 func (b board) names() (names []string) {
 	for _, s := range b.set.All {
-		if s.Shared && s.Unsupported == "" && !s.Disable && s.OnNode(b.set.Node) && slices.Contains(s.Content, storage.Images) {
+		disks := slices.Contains(s.Content, storage.Images) || slices.Contains(s.Content, storage.RootDir)
+		if s.Shared && s.Unsupported == "" && !s.Disable && s.OnNode(b.set.Node) && disks {
 			names = append(names, s.ID)
 		}
 	}

@@ -19,7 +19,7 @@ func fileOptions(s pveconf.Storage) dir.Options {
 	o := s.Files
 	return dir.Options{
 		Format: storage.Format(o.Format), Preallocation: o.Preallocation,
-		ISODir: o.ISODir, ImportDir: o.ImportDir, SnippetDir: o.SnippetDir,
+		ISODir: o.ISODir, ImportDir: o.ImportDir, SnippetDir: o.SnippetDir, TemplateDir: o.TemplateDir,
 	}
 }
 

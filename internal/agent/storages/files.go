@@ -184,6 +184,10 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 		return "", model.Errorf(model.ErrInvalid, "%s describes an appliance and is not a disk image: import it with "+
 			"`sauh vm import`, or with Import in the storage's file list", image)
 	}
+	if storage.IsTemplate(image) {
+		return "", model.Errorf(model.ErrInvalid, "%s is a container template, not a disk image: use it with "+
+			"`sauh ct create`", image)
+	}
 	name, isVolume := state.VolumeStorage(image)
 	if !isVolume {
 		return decodedPath(ctx, image)

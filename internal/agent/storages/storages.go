@@ -69,7 +69,9 @@ type Service struct {
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
 	witness := func() bool { return d.Mirror != nil && state.Roster{Mirror: d.Mirror}.IsWitness(d.Node) }
-	return &Service{Deps: d, local: storageLocal{mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness}}
+	return &Service{Deps: d, local: storageLocal{
+		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, mirror: d.Mirror,
+	}}
 }
 
 // Timeout bounds each request to a storage.
@@ -97,7 +99,8 @@ type storageLocal struct {
 	mounts  string // directory with the notes of what was mounted
 	seen    string // see Deps.Seen
 	timeout time.Duration
-	witness func() bool // whether this node is one; nil means no
+	witness func() bool    // whether this node is one; nil means no
+	mirror  *mirror.Mirror // may be nil
 	nfs     struct {
 		once  sync.Once
 		known bool
@@ -203,21 +206,27 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 	case "nfs":
 		return nfs.Open(nfs.Config{
 			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client, LateWrites: s.LateWrites, Content: s.Content,
-			Waits: &local.waits, Notes: local.mounts, Files: fileOptions(s),
+			Waits: &local.waits, Notes: local.mounts, Files: fileOptions(s), ContentOf: local.contentOf,
 		}, local.mountsNFS)
 	case "zfspool":
-		return zfs.New(zfs.Config{Name: s.ID, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content, Waits: &local.waits, Turns: &local.turns})
+		return zfs.New(zfs.Config{
+			Name: s.ID, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content,
+			ContentOf: local.contentOf, Waits: &local.waits, Turns: &local.turns,
+		})
 	case "lvm", "lvmthin":
-		return lvm.New(lvm.Config{Name: s.ID, Group: s.Group, Node: node, ThinPool: s.ThinPool, SafeRemove: s.SafeRemove, Content: s.Content, Waits: &local.waits})
+		return lvm.New(lvm.Config{
+			Name: s.ID, Group: s.Group, Node: node, ThinPool: s.ThinPool, SafeRemove: s.SafeRemove, Content: s.Content,
+			ContentOf: local.contentOf, Waits: &local.waits,
+		})
 	case TypeRBD:
 		return rbd.New(rbd.Config{
 			Name: s.ID, Pool: s.Pool, Namespace: s.Namespace, User: CephUser(s, node), MonHost: s.Monitors, LateWrites: s.LateWrites, Content: s.Content,
-			Turns: &local.turns,
+			ContentOf: local.contentOf, Turns: &local.turns,
 		})
 	}
 	return dir.New(dir.Config{
 		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
-		Waits: &local.waits, Create: local.creation(s, adding), Options: fileOptions(s),
+		Waits: &local.waits, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
 	})
 }
 
@@ -355,9 +364,9 @@ func (s *Service) VolumePath(ctx context.Context, volid string) (string, error) 
 	return pathOf(ctx, d, volid)
 }
 
-// pathOf is where a volume is, or an image to be imported, which no QEMU may open.
+// pathOf is where a volume is, or an import image or a template, which no QEMU may open.
 func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error) {
-	if k, ok := d.(storage.Keeper); ok && storage.IsImport(volid) {
+	if k, ok := d.(storage.Keeper); ok && (storage.IsImport(volid) || storage.IsTemplate(volid)) {
 		return k.FileToImport(ctx, volid)
 	}
 	path, _, err := d.File(ctx, volid)
@@ -537,6 +546,7 @@ func (s *Service) Content(ctx context.Context, name string) ([]storage.Volume, e
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	volumes, err := d.List(ctx)
+	s.markContainerVolumes(name, volumes)
 	if snippets, ok := d.(snippetStore); ok && err == nil {
 		more, err := snippets.ListSnippets(ctx)
 		return append(volumes, more...), err
@@ -557,6 +567,9 @@ func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.All
 	d, err := s.Driver(name)
 	if err != nil {
 		return storage.Volume{}, err
+	}
+	if set, err := s.Cached(); err == nil && a.Content == "" {
+		a.Content = s.volumeContent(set, name, a.VMID)
 	}
 	ctx, cancel := storage.WhileAdvancing(ctx, s.Timeout())
 	defer cancel()

@@ -120,7 +120,7 @@ func fileOptionFlags() []storageFlag {
 	return []storageFlag{
 		{name: "format", help: "format of new disks: raw (default) or qcow2"},
 		{name: "preallocation", help: "preallocation of new disks: off (default), metadata, falloc or full"},
-		{name: "content-dirs", help: "other directories for iso, import and snippets, such as iso=cds"},
+		{name: "content-dirs", help: "other directories for iso, vztmpl, import and snippets, such as iso=cds"},
 	}
 }
 
@@ -161,7 +161,7 @@ func storageAddType(env *command.Env, t storageType) *cobra.Command {
 	for _, f := range flags {
 		f.line(cmd.Flags())
 	}
-	content := cmd.Flags().String("content", "images", "comma-separated content types: images (disks) and, for directories, iso, import, snippets")
+	content := cmd.Flags().String("content", "images,rootdir", contentHelp)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		params := map[string]string{"type": t.name, "content": *content}
 		for _, f := range flags {
@@ -195,7 +195,7 @@ func storageSet(env *command.Env) *cobra.Command {
 		Example: "  sauh storage set nas --content images,iso\n  sauh storage set nas --disable\n  sauh storage set nas --delete nodes",
 	}
 	set := command.SettingFlags(cmd.Flags(),
-		command.Setting{Flag: "content", Key: "content", Help: "comma-separated content types: images (disks) and, for directories, iso, import, snippets"},
+		command.Setting{Flag: "content", Key: "content", Help: contentHelp},
 		command.Setting{Flag: "nodes", Key: "nodes", Help: "comma-separated list of nodes that can use the storage"},
 		command.Setting{Flag: "disable", Key: "disable", Help: "disable the storage on all nodes; use --disable=false to enable it", Bool: true},
 		command.Setting{Flag: "late-writes", Key: "late-writes", Help: "yes or no: whether writes from an isolated node can still reach the storage"},
@@ -203,7 +203,7 @@ func storageSet(env *command.Env) *cobra.Command {
 		command.Setting{Flag: "mountpoint", Key: "is_mountpoint", Help: "dir: yes or a mount point; use the directory only while a file system is mounted there"},
 		command.Setting{Flag: "format", Key: "format", Help: "dir and nfs: format of new disks, raw or qcow2"},
 		command.Setting{Flag: "preallocation", Key: "preallocation", Help: "dir and nfs: off, metadata, falloc or full"},
-		command.Setting{Flag: "content-dirs", Key: "content-dirs", Help: "dir and nfs: other directories for iso, import and snippets, such as iso=cds"},
+		command.Setting{Flag: "content-dirs", Key: "content-dirs", Help: "dir and nfs: other directories for iso, vztmpl, import and snippets, such as iso=cds"},
 		command.Setting{Flag: "bwlimit", Key: "bwlimit", Help: "limits for copies in KiB/s, such as default=51200,move=10240"},
 		command.Setting{Flag: "server", Key: "server", Help: "nfs: server name or address"},
 		command.Setting{Flag: "options", Key: "options", Help: "nfs: mount options, as for mount -o"},
@@ -248,3 +248,6 @@ func AddCommandLine(s pveconf.Section) string {
 	}
 	return strings.Join(words, " ")
 }
+
+const contentHelp = "comma-separated content types: images (VM disks), rootdir (container volumes) and, for " +
+	"directories, iso, vztmpl (container templates), import, snippets"

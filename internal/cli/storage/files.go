@@ -27,8 +27,9 @@ type fileFlags struct {
 func newFileFlags(cmd *cobra.Command) fileFlags {
 	f := cmd.Flags()
 	return fileFlags{
-		cmd:      cmd,
-		content:  f.String("content", "", "content type: iso for an ISO image, import for a disk image, snippets for an uploaded snippet (default: based on the file extension)"),
+		cmd: cmd,
+		content: f.String("content", "", "content type: iso for an ISO image, import for a disk image, "+
+			"vztmpl for a container template, snippets for an uploaded snippet (default: based on the file extension)"),
 		name:     f.String("name", "", "file name on the storage (default: the source file name)"),
 		checksum: f.String("checksum", "", "expected checksum as ALGORITHM:VALUE, such as sha256:9f86…; the file is discarded on a mismatch"),
 		node:     nodeFlag(cmd),
@@ -45,6 +46,8 @@ func (f fileFlags) read(name string) (file storage.File, sum api.Checksum, err e
 		file.Content = storage.Import
 		if ext := strings.ToLower(path.Ext(file.Name)); ext == ".iso" || ext == ".img" {
 			file.Content = storage.ISO
+		} else if storage.TemplateFormat(file.Name) != "" {
+			file.Content = storage.Template
 		}
 	}
 	if *f.checksum == "" {

@@ -18,8 +18,8 @@ type FileOptions struct {
 	Format string
 	// Preallocation is qemu-img's mode for new disks: "off", "metadata", "falloc", "full", or "" for off.
 	Preallocation string
-	// ISODir, ImportDir and SnippetDir come from content-dirs. They are relative to the storage; "" is the default.
-	ISODir, ImportDir, SnippetDir string
+	// These directories come from content-dirs. They are relative to the storage; "" is the default.
+	ISODir, ImportDir, SnippetDir, TemplateDir string
 	// NoBasePath and NoSubdirs forbid creating the storage's directory, and its content directories in advance.
 	NoBasePath, NoSubdirs bool
 	// BasePathSet is true if the section says whether to create the directory.
@@ -45,7 +45,8 @@ func readFileOptions(s Section) FileOptions {
 	dirs, _ := contentDirs(s)
 	o := FileOptions{
 		Preallocation: valid("preallocation"), ISODir: dirs["iso"], ImportDir: dirs["import"], SnippetDir: dirs["snippets"],
-		NoBasePath: off("create-base-path", off("mkdir", false)), NoSubdirs: off("create-subdirs", off("mkdir", false)),
+		TemplateDir: dirs["vztmpl"],
+		NoBasePath:  off("create-base-path", off("mkdir", false)), NoSubdirs: off("create-subdirs", off("mkdir", false)),
 	}
 	_, hasBase := s.Get("create-base-path")
 	_, hasMkdir := s.Get("mkdir")
@@ -74,9 +75,12 @@ func contentDirs(s Section) (map[string]string, error) {
 	}
 	// Uploads are checked by content type, so one type's files must not appear as another's.
 	owners := map[string]string{}
-	for _, kind := range [][2]string{{"iso", "template/iso"}, {"import", "import"}, {"snippets", "snippets"}} {
+	for _, kind := range [][2]string{
+		{"iso", "template/iso"}, {"import", "import"}, {"snippets", "snippets"}, {"vztmpl", "template/cache"},
+	} {
 		dir := cmp.Or(dirs[kind[0]], kind[1])
-		if owners[dir] != "" {
+		// Templates differ from ISO and import images by their extension, and released versions accepted such a layout.
+		if owners[dir] != "" && (kind[0] != "vztmpl" || owners[dir] == "snippets") {
 			return nil, fmt.Errorf("%s and %s cannot share the directory %s", owners[dir], kind[0], dir)
 		}
 		owners[dir] = kind[0]
@@ -201,7 +205,7 @@ func IgnoredStorageOption(s Section, key string) string {
 		"prune-backups":            {value != "keep-all=1", noBackups + " and deletes none"},
 		"max-protected-backups":    {true, noBackups},
 		"snapshot-as-volume-chain": {on, "snapshots are stored inside qcow2 files, and lvm has none"},
-		"mountpoint":               {true, "it concerns containers, which this version does not run"},
+		"mountpoint":               {true, "container volumes are ZFS volumes, not mounted datasets"},
 		"saferemove_throughput":    {true, "deleted volumes are zeroed at full speed"},
 		"saferemove-stepsize":      {value != "32", "deleted volumes are zeroed in steps of 32 MiB"},
 		"tagged_only":              {on, "all logical volumes with the name of a guest's disk are listed"},

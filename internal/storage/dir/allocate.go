@@ -74,7 +74,7 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 
 // wanted checks an allocation and fills in the format.
 func (d *Driver) wanted(a storage.Allocation) (storage.Allocation, error) {
-	if err := storage.MayHold(d.cfg.Name, d.cfg.Content, storage.Images); err != nil {
+	if err := storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)); err != nil {
 		return a, err
 	}
 	if _, err := model.ParseVMID(a.VMID.String()); err != nil {

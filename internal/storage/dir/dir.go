@@ -36,6 +36,8 @@ type Config struct {
 	LateWrites bool
 	// Content lists what may be kept here, "images" among it for disks. nil allows images.
 	Content []string
+	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	ContentOf storage.ContentOf
 	// Mountpoint, if it is not empty, must be a mount point for the storage to be
 	// available: without it an unmounted directory would fill the disk below. It is
 	// Proxmox VE's option is_mountpoint: "yes" stands for Path itself.
@@ -174,6 +176,9 @@ func (d *Driver) opened(volid string) (string, storage.Volume, error) {
 	path, v, err := d.split(volid)
 	if err == nil && v.Content == storage.Import {
 		err = model.Errorf(model.ErrInvalid, "%s is an import image, not a disk: import it with %s:0,import-from=%s", volid, d.cfg.Name, volid)
+	}
+	if err == nil && v.Content == storage.Template {
+		err = model.Errorf(model.ErrInvalid, "%s is a container template, not a disk: use it with `sauh ct create`", volid)
 	}
 	return path, v, err
 }

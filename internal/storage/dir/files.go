@@ -36,8 +36,10 @@ func (d *Driver) newFile(f storage.File) (path string, v storage.Volume, err err
 	case storage.ISO:
 	case storage.Import:
 		endings = ".qcow2, .raw, .vmdk, .vdi, .vhd, .vhdx, .ova or .ovf"
+	case storage.Template:
+		endings = ".tar, .tar.gz, .tgz, .tar.xz or .tar.zst"
 	default:
-		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso or import", f.Content, d.cfg.Name)
+		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso, import or vztmpl", f.Content, d.cfg.Name)
 	}
 	if err := storage.MayHold(d.cfg.Name, d.cfg.Content, f.Content); err != nil {
 		return "", v, err
@@ -67,7 +69,7 @@ func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error)
 	if err != nil {
 		return "", err
 	}
-	if v.Content != storage.Import {
+	if v.Content != storage.Import && v.Content != storage.Template {
 		return "", model.Invalidf("volid", "%s is not an import image", volid)
 	}
 	return within(ctx, d, "FileToImport", func() (string, error) {

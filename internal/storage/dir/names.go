@@ -21,11 +21,14 @@ import (
 //	100/base-100-disk-0.raw/101/vm-101-disk-0.qcow2    images/101/vm-101-disk-0.qcow2, whose header names ../100/base-100-disk-0.raw
 //	iso/debian.iso                                     template/iso/debian.iso
 //	import/appliance.vmdk                              import/appliance.vmdk
+//	vztmpl/debian.tar.zst                              template/cache/debian.tar.zst
 var (
 	fileName = regexp.MustCompile(`^(?:vm|base)-([1-9][0-9]{2,8})-[a-zA-Z0-9][a-zA-Z0-9._-]{0,99}\.(raw|qcow2)$`)
 	isoName  = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.(?i:iso|img)$`)
 	// importName is that of an image or an appliance to be imported.
 	importName = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,250}\.((?i)qcow2|raw|vmdk|vdi|vhdx?|ova|ovf)$`)
+	// templateName is that of a container template, if storage.TemplateFormat knows its extension.
+	templateName = regexp.MustCompile(`^[^./\x00-\x1f][^/\x00-\x1f]{0,254}$`)
 )
 
 // isoPrefix begins the name of an image of a CD, importPrefix that of an image to be imported.
@@ -55,6 +58,12 @@ func (d *Driver) split(volid string) (path string, v storage.Volume, err error) 
 			return filepath.Join(d.imports(), file), storage.Volume{ID: volid, Format: storage.Format(strings.ToLower(m[1])), Content: storage.Import}, nil
 		}
 	}
+	if file, is := strings.CutPrefix(name, storage.Template+"/"); is {
+		if format := storage.TemplateFormat(file); format != "" && templateName.MatchString(file) {
+			v = storage.Volume{ID: volid, Format: format, Content: storage.Template}
+			return filepath.Join(d.contentDir(storage.Template), file), v, nil
+		}
+	}
 	parts := strings.Split(name, "/")
 	v = storage.Volume{ID: volid, Content: storage.Images}
 	if len(parts) == 4 {
@@ -73,8 +82,8 @@ func (d *Driver) split(volid string) (path string, v storage.Volume, err error) 
 	return "", v, model.Invalidf("volid", "%q is not a valid volume ID: use the form %s:100/vm-100-disk-0.raw", volid, d.cfg.Name)
 }
 
-// List returns the volumes in the order of guest and name, then images of CDs and those to be imported. Files that are no
-// volumes are passed over. A qcow2 file whose header is broken is listed with size 0.
+// List returns the volumes in the order of guest and name, then ISO images, import images and templates. Files that are
+// no volumes are passed over. A qcow2 file whose header is broken is listed with size 0.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 	return within(ctx, d, "List", func() ([]storage.Volume, error) {
 		guests, err := entries(d.images())
@@ -92,8 +101,8 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 			}
 			volumes = append(volumes, more...)
 		}
-		for _, files := range []struct{ dir, prefix string }{{d.isos(), isoPrefix}, {d.imports(), importPrefix}} {
-			more, err := d.listIn(ctx, files.dir, files.prefix)
+		for _, content := range []string{storage.ISO, storage.Import, storage.Template} {
+			more, err := d.listIn(ctx, d.contentDir(content), content+"/")
 			if err != nil {
 				return nil, err
 			}

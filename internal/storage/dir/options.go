@@ -17,8 +17,8 @@ type Options struct {
 	Format storage.Format
 	// Preallocation is qemu-img's mode for new volumes; "" is off.
 	Preallocation string
-	// ISODir, ImportDir and SnippetDir are clean paths below the storage; "" is the default.
-	ISODir, ImportDir, SnippetDir string
+	// ISODir, ImportDir, SnippetDir and TemplateDir are clean paths below the storage; "" is the default.
+	ISODir, ImportDir, SnippetDir, TemplateDir string
 }
 
 // Creation says which directories a node creates when it first uses a storage. It never does so again: a directory
@@ -36,6 +36,10 @@ func (d *Driver) contentDir(content string) string {
 	switch content {
 	case storage.ISO:
 		dir = cmp.Or(d.cfg.ISODir, "template/iso")
+	case storage.Template:
+		dir = cmp.Or(d.cfg.TemplateDir, "template/cache")
+	case storage.RootDir:
+		dir = storage.Images
 	case storage.Import:
 		dir = cmp.Or(d.cfg.ImportDir, dir)
 	case storage.Snippets:
@@ -63,7 +67,9 @@ func (d *Driver) firstUse() error {
 		return nil //nolint:nilerr // see above
 	}
 	// Neither failure makes the storage unusable: it may be read-only, and the node's own disk may be full.
-	for _, content := range []string{storage.Images, storage.ISO, storage.Import, storage.Snippets} {
+	for _, content := range []string{
+		storage.Images, storage.RootDir, storage.ISO, storage.Import, storage.Snippets, storage.Template,
+	} {
 		if c.Subdirs && slices.Contains(d.cfg.Content, content) {
 			_ = os.MkdirAll(d.contentDir(content), 0o755)
 		}

@@ -16,7 +16,7 @@ const fullMetadata = 95
 
 // wanted checks an allocation.
 func (d *Driver) wanted(a storage.Allocation) error {
-	return cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, storage.Images), storage.CheckBlock(d.cfg.Name, a))
+	return cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
 }
 
 // Allocate implements storage.Driver. A thick volume is zeroed before it gets its name, which takes as long as writing

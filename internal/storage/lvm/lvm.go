@@ -31,6 +31,8 @@ type Config struct {
 	SafeRemove bool
 	// Content lists what may be kept here, "images" among it for disks. nil allows images.
 	Content []string
+	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	ContentOf storage.ContentOf
 	// Waits, if there are any, keep a volume group that hangs from being asked again and again.
 	Waits *storage.Waits
 }

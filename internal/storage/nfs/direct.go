@@ -79,6 +79,7 @@ func NewDirect(cfg Config) (*Direct, error) {
 	}
 	layout, err := dir.NewLayout(dir.Config{
 		Name: cfg.Name, Path: root, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content, Options: cfg.Files,
+		ContentOf: cfg.ContentOf,
 	})
 	return &Direct{cfg, layout}, err
 }

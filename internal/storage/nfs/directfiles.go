@@ -22,7 +22,7 @@ func (d *Direct) CheckFile(ctx context.Context, file storage.File) error {
 }
 
 func (d *Direct) newFile(file storage.File) (string, storage.Volume, error) {
-	if file.Content == storage.Import {
+	if file.Content == storage.Import || file.Content == storage.Template {
 		return "", storage.Volume{}, d.noImports()
 	}
 	return d.layout.NewFile(file)
@@ -30,7 +30,8 @@ func (d *Direct) newFile(file storage.File) (string, storage.Volume, error) {
 
 // noImports: an image to be imported is looked at as a file of the node before qemu-img opens it, and there is none.
 func (d *Direct) noImports() error {
-	return model.Invalidf("content", "storage %s is not mounted on this node, and import images must be accessible as files: use another storage, such as local", d.cfg.Name)
+	return model.Invalidf("content", "storage %s is not mounted on this node, and import images and container "+
+		"templates must be accessible as files: use another storage, such as local", d.cfg.Name)
 }
 
 // takes refuses a file whose name is taken or that does not fit.

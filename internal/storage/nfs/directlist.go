@@ -18,7 +18,7 @@ import (
 func (d *Direct) List(ctx context.Context) (all []storage.Volume, err error) {
 	err = d.with(ctx, func(f *nfs3.FS) error {
 		all, err = d.disks(ctx, f)
-		for _, content := range []string{storage.ISO, storage.Import} {
+		for _, content := range []string{storage.ISO, storage.Import, storage.Template} {
 			if err != nil {
 				break
 			}

@@ -35,7 +35,9 @@ type Config struct {
 	LateWrites bool
 	// Content lists what may be kept here, "images" among it for disks. nil allows images.
 	Content []string
-	Waits   *storage.Waits // as in package dir
+	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	ContentOf storage.ContentOf
+	Waits     *storage.Waits // as in package dir
 	// Notes is a directory that a boot empties; there stands what this package has mounted. "": nothing is ever unmounted.
 	Notes string
 	// Files are passed to package dir. QEMU's built-in client does not preallocate.
@@ -71,7 +73,8 @@ func New(cfg Config) (*Driver, error) {
 	cfg.Path = cmp.Or(cfg.Path, "/mnt/pve/"+cfg.Name)
 	files, err := dir.New(dir.Config{
 		Name: cfg.Name, Path: cfg.Path, Mountpoint: cfg.Path, Shared: true, LateWrites: cfg.LateWrites, Content: cfg.Content, Waits: cfg.Waits,
-		Options: cfg.Files,
+		ContentOf: cfg.ContentOf,
+		Options:   cfg.Files,
 	})
 	if err != nil {
 		return nil, err

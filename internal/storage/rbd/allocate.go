@@ -51,7 +51,7 @@ func (d *Driver) place() string { return strings.TrimSuffix(d.image("", "").spec
 func (d *Driver) wanted(a storage.Allocation) (storage.Allocation, error) {
 	a.Name = strings.TrimSuffix(a.Name, ".raw")
 	a.Format = cmp.Or(a.Format, storage.Raw)
-	err := cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, storage.Images), storage.CheckBlock(d.cfg.Name, a))
+	err := cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
 	if err == nil {
 		a.Size = storage.RoundUp(a.Size, sizeUnit)
 	}

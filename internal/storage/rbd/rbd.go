@@ -35,6 +35,8 @@ type Config struct {
 	LateWrites bool
 	// Content lists what may be kept here, "images" for disks. nil allows that.
 	Content []string
+	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	ContentOf storage.ContentOf
 	// Turns are for those who read one image. Drivers that live at once on a node share them; nil gives this one its own.
 	Turns *storage.Turns
 }

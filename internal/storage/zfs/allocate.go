@@ -80,7 +80,7 @@ func (d *Driver) create(ctx context.Context, name string, size int64) error {
 
 // wanted checks an allocation.
 func (d *Driver) wanted(a storage.Allocation) error {
-	return cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, storage.Images), storage.CheckBlock(d.cfg.Name, a))
+	return cmp.Or(storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)), storage.CheckBlock(d.cfg.Name, a))
 }
 
 // make lets fill make a volume under a passing name and then gives it its own. need is how much space it takes at most.

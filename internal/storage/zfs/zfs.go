@@ -30,6 +30,8 @@ type Config struct {
 	Sparse bool
 	// Content lists what may be kept here, "images" among it for disks. nil allows images.
 	Content []string
+	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
+	ContentOf storage.ContentOf
 	// Waits, if there are any, keep a pool that hangs from being asked again and again.
 	Waits *storage.Waits
 	// Turns order mounts and unmounts. Drivers that live at once on a node share them; nil gives this one its own.

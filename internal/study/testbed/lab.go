@@ -81,7 +81,7 @@ func addLocal(ctx context.Context, room *lab.Room, c *client.Client) error {
 			return err
 		}
 	}
-	return c.AddStorage(ctx, "own", map[string]string{"type": "dir", "path": "/var/lib/sauh/own", "content": "images"})
+	return c.AddStorage(ctx, "own", map[string]string{"type": "dir", "path": "/var/lib/sauh/own", "content": "images,rootdir"})
 }
 
 // Storages implements Site.

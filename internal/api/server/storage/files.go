@@ -41,7 +41,8 @@ func (h *Files) Routes() []rest.Route {
 		upload,
 		rest.OnNode(place("content/{volume...}"), h.copyVolume, rest.Required(rest.Text("target")), rest.Text("target_node")),
 		rest.OnNode(place("download-url"), h.download,
-			append(append(fileParams(storage.ISO, storage.Import), from...), rest.Unsupported(rest.Text("compression")))...),
+			append(append(fileParams(storage.ISO, storage.Template, storage.Import), from...),
+				rest.Unsupported(rest.Text("compression")))...),
 		rest.OnNode("GET /nodes/{node}/query-url-metadata", h.askSource, from...),
 	}
 }
@@ -54,7 +55,9 @@ func fileParams(contents ...string) []rest.Param {
 	}
 }
 
-func uploadParams() []rest.Param { return fileParams(storage.ISO, storage.Import, storage.Snippets) }
+func uploadParams() []rest.Param {
+	return fileParams(storage.ISO, storage.Template, storage.Import, storage.Snippets)
+}
 
 // uploadedFile is wantedFile for an upload. Snippets, which Proxmox VE cannot upload, require more than ISO images:
 // cloud-init runs them as root in the guests that use them.

@@ -1,0 +1,60 @@
+package rootfs
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+const inittab = "/etc/inittab"
+
+// virtualGetty matches a login prompt on a virtual terminal, which fails in a loop if the terminal does not exist.
+var virtualGetty = regexp.MustCompile(`^[^#]*getty\b.*\btty[0-9]+\b|^tty[0-9]+:.*getty\b`)
+
+// setTerminals puts a login prompt on each terminal. systemd does that itself, for the terminals that LXC announces.
+func (t tree) setTerminals(initSystem string, s Settings) error {
+	if t.Exists("/etc/securetty") {
+		block := []string{"console", "lxc/console"}
+		for n := 1; n <= s.TTYs; n++ {
+			block = append(block, fmt.Sprint("tty", n), fmt.Sprint("lxc/tty", n), fmt.Sprint("pts/", n))
+		}
+		err := t.edit("/etc/securetty", 0o644, func(old []string) []string { return withBlock(old, block, nil) })
+		if err != nil {
+			return err
+		}
+	}
+	if initSystem == Systemd || initSystem == "" || !t.Exists(inittab) {
+		return nil
+	}
+	return t.edit(inittab, 0o644, func(old []string) []string {
+		keep := func(line string) bool { return !virtualGetty.MatchString(line) }
+		own := withBlock(old, nil, keep)
+		has := func(parts ...string) bool {
+			return slices.ContainsFunc(own, func(line string) bool {
+				return keyword(line) != "" &&
+					!slices.ContainsFunc(parts, func(p string) bool { return !strings.Contains(line, p) })
+			})
+		}
+		var block []string
+		prompt := func(id, terminal string) {
+			levels := "2345"
+			if initSystem == BusyBox {
+				id, levels = terminal, ""
+			}
+			if !has(":respawn:", terminal) {
+				block = append(block, fmt.Sprintf("%s:%s:respawn:/sbin/getty 38400 %s", id, levels, terminal))
+			}
+		}
+		if s.Console {
+			prompt("sc", "console")
+		}
+		for n := 1; n <= s.TTYs; n++ {
+			prompt(fmt.Sprint("s", n), fmt.Sprint("tty", n))
+		}
+		if initSystem == SysVinit && !has(":powerfail:") {
+			block = append(block, "sp::powerfail:/sbin/init 0") // how sysvinit reacts to the halt signal
+		}
+		return withBlock(old, block, keep)
+	})
+}

@@ -1,0 +1,294 @@
+package template
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ct/inroot"
+)
+
+const (
+	// blockSize is that of ext4. A block of zeroes becomes a hole.
+	blockSize = 4096
+	// maxDirTimes bounds the memory for directory times. Further directories keep the time of their extraction.
+	maxDirTimes = 50_000
+	// maxWarnings bounds the log of one archive.
+	maxWarnings = 100
+)
+
+// extractor unpacks one tar stream.
+type extractor struct {
+	Options
+	root inroot.Root
+	// layer is nil unless the stream is a layer of an OCI image.
+	layer *layer
+
+	buffer []byte
+	// dirTimes are set last, because creating a file changes the time of its directory.
+	dirTimes         map[string]time.Time
+	devices, skipped int
+}
+
+func absolute(name string) string { return path.Join("/", name) }
+
+func (x *extractor) extract(ctx context.Context, r io.Reader) error {
+	x.buffer, x.dirTimes = make([]byte, bufferSize), map[string]time.Time{}
+	in := &stream{ctx: ctx, r: bufio.NewReaderSize(r, bufferSize)}
+	entries := tar.NewReader(in)
+	for {
+		h, err := entries.Next()
+		if errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return damaged(err)
+		}
+		// Holes are not read from the stream, so the content needs its own check of the context.
+		if err := x.entry(h, &stream{ctx: ctx, r: entries}); err != nil && !x.ignores(h, err) {
+			return fmt.Errorf("entry %.200q: %w", h.Name, err)
+		}
+	}
+	// Some tools write layers without an end marker. Their digest proves that they are complete.
+	if in.ended && x.layer == nil {
+		return damaged(errors.New("no end-of-archive marker"))
+	}
+	if _, err := io.Copy(io.Discard, in); err != nil { // the checksum of a compressed stream is at its end
+		return damaged(err)
+	}
+	x.finish()
+	return nil
+}
+
+func (x *extractor) ignores(h *tar.Header, err error) bool {
+	if !x.IgnoreErrors || isFull(err) || errors.Is(err, unix.EIO) || errors.Is(err, unix.EROFS) ||
+		errors.As(err, new(damagedError)) {
+		return false
+	}
+	if x.skipped++; x.skipped <= maxWarnings {
+		x.Log("ignoring an error in entry %.200q: %.300q", h.Name, err)
+	}
+	return true
+}
+
+func (x *extractor) finish() {
+	for name, modified := range x.dirTimes {
+		if dir, err := x.root.OpenDir(name); err == nil { // a later entry may have replaced it
+			_ = setTime(int(dir.Fd()), ".", modified)
+			dir.Close()
+		}
+	}
+	if x.devices > 0 {
+		x.Log("device nodes skipped: %d", x.devices)
+	}
+	if x.skipped > 0 {
+		x.Log("entries with ignored errors: %d", x.skipped)
+	}
+}
+
+// checkedName returns the absolute path of an entry or of a hard link's target.
+func checkedName(name string) (string, error) {
+	if len(name) >= unix.PathMax {
+		return "", model.Errorf(model.ErrInvalid, "the path is too long")
+	}
+	if slices.Contains(strings.Split(name, "/"), "..") {
+		return "", model.Errorf(model.ErrInvalid, `a path with ".." is not allowed in a template`)
+	}
+	return absolute(name), nil
+}
+
+func (x *extractor) entry(h *tar.Header, content io.Reader) error {
+	if h.Typeflag == tar.TypeXGlobalHeader {
+		return nil
+	}
+	name, err := checkedName(h.Name)
+	if err != nil {
+		return err
+	}
+	if x.layer != nil {
+		if isWhiteout, err := x.layer.apply(name); isWhiteout {
+			return err
+		}
+	}
+	switch {
+	case h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock:
+		x.devices++
+		return nil
+	case min(h.Uid, h.Gid) < 0 || max(h.Uid, h.Gid) >= math.MaxUint32:
+		return model.Errorf(model.ErrInvalid, "invalid owner %d:%d", h.Uid, h.Gid)
+	case h.Typeflag == tar.TypeDir:
+		return x.directory(name, h)
+	case name == "/":
+		return model.Errorf(model.ErrInvalid, "the root must be a directory")
+	}
+	parent, err := x.root.MakeDir(path.Dir(name), 0o755)
+	if err != nil {
+		return err
+	}
+	defer parent.Close()
+	// From here on, every call takes the parent's descriptor and one path element, and follows no symbolic link.
+	dir, base := int(parent.Fd()), path.Base(name)
+	switch h.Typeflag {
+	case tar.TypeLink:
+		return x.hardLink(dir, name, h.Linkname)
+	case tar.TypeReg, tar.TypeGNUSparse, tar.TypeCont:
+		err = x.file(dir, name, h, content)
+	case tar.TypeSymlink:
+		if err = x.replacing(name, func() error { return unix.Symlinkat(h.Linkname, dir, base) }); err == nil {
+			err = unix.Fchownat(dir, base, h.Uid, h.Gid, unix.AT_SYMLINK_NOFOLLOW)
+		}
+	case tar.TypeFifo:
+		err = x.fifo(dir, name, h)
+	default:
+		err = model.Errorf(model.ErrInvalid, "unsupported entry type %q", h.Typeflag)
+	}
+	if err != nil {
+		return err
+	}
+	return setTime(dir, base, h.ModTime)
+}
+
+// replacing calls create, and again after removing an earlier file of that name.
+func (x *extractor) replacing(name string, create func() error) error {
+	if err := create(); !errors.Is(err, unix.EEXIST) {
+		return err
+	}
+	if err := x.root.RemoveAll(name); err != nil {
+		return err
+	}
+	return create()
+}
+
+func (x *extractor) directory(name string, h *tar.Header) error {
+	if old, err := x.root.Lstat(name); err == nil && !old.IsDir() {
+		if err := x.root.Remove(name); err != nil {
+			return err
+		}
+	}
+	dir, err := x.root.MakeDir(name, 0o700)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if len(x.dirTimes) < maxDirTimes {
+		x.dirTimes[name] = h.ModTime
+	}
+	return setAttributes(int(dir.Fd()), h)
+}
+
+func (x *extractor) hardLink(dir int, name, target string) error {
+	target, err := checkedName(target)
+	if err != nil || target == name {
+		return err
+	}
+	if target == "/" {
+		return model.Errorf(model.ErrInvalid, "a hard link cannot refer to the root directory")
+	}
+	from, err := x.root.OpenDir(path.Dir(target))
+	if err == nil {
+		defer from.Close()
+		err = x.replacing(name, func() error {
+			return unix.Linkat(int(from.Fd()), path.Base(target), dir, path.Base(name), 0)
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("link to %.200q: %w", target, err)
+	}
+	return nil
+}
+
+func (x *extractor) fifo(dir int, name string, h *tar.Header) error {
+	if err := x.replacing(name, func() error { return unix.Mkfifoat(dir, path.Base(name), 0o600) }); err != nil {
+		return err
+	}
+	fd, err := unix.Openat(dir, path.Base(name), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(setAttributes(fd, h), unix.Close(fd))
+}
+
+func (x *extractor) file(dir int, name string, h *tar.Header, content io.Reader) error {
+	var fd int
+	err := x.replacing(name, func() (err error) {
+		fd, err = unix.Openat(dir, path.Base(name), unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o600)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	f := os.NewFile(uintptr(fd), "file")
+	defer f.Close()
+	if err := f.Truncate(h.Size); err != nil {
+		return err
+	}
+	for at := int64(0); at < h.Size; {
+		n, err := io.ReadFull(content, x.buffer[:min(h.Size-at, bufferSize)])
+		if err != nil {
+			return damaged(err)
+		}
+		if err := writeSparse(f, x.buffer[:n], at); err != nil {
+			return err
+		}
+		at += int64(n)
+	}
+	return setAttributes(fd, h)
+}
+
+// writeSparse writes the blocks of data that are not all zeroes.
+func writeSparse(f *os.File, data []byte, at int64) error {
+	var zeroes [blockSize]byte
+	start := 0
+	for i := 0; i < len(data); i += blockSize {
+		end := min(i+blockSize, len(data))
+		if bytes.Equal(data[i:end], zeroes[:end-i]) {
+			if _, err := f.WriteAt(data[start:i], at+int64(start)); err != nil {
+				return err
+			}
+			start = end
+		}
+	}
+	_, err := f.WriteAt(data[start:], at+int64(start))
+	return err
+}
+
+// setAttributes sets the owner first, because that clears setuid bits and capabilities.
+func setAttributes(fd int, h *tar.Header) error {
+	if err := unix.Fchown(fd, h.Uid, h.Gid); err != nil {
+		return fmt.Errorf("set the owner: %w", err)
+	}
+	if err := unix.Fchmod(fd, uint32(h.Mode&0o7777)); err != nil {
+		return fmt.Errorf("set the mode: %w", err)
+	}
+	for key, value := range h.PAXRecords {
+		if name, ok := strings.CutPrefix(key, "SCHILY.xattr."); ok && keepsAttribute(name) {
+			if err := unix.Fsetxattr(fd, name, []byte(value), 0); err != nil {
+				return fmt.Errorf("set the attribute %.100q: %w", name, err)
+			}
+		}
+	}
+	return nil
+}
+
+// keepsAttribute excludes the attributes that the node's kernel trusts, such as security labels and those of overlayfs.
+func keepsAttribute(name string) bool {
+	return name == "security.capability" || strings.HasPrefix(name, "user.") ||
+		strings.HasPrefix(name, "system.posix_acl_")
+}
+
+func setTime(dir int, name string, modified time.Time) error {
+	t := unix.Timespec{Sec: modified.Unix(), Nsec: int64(modified.Nanosecond())}
+	return unix.UtimesNanoAt(dir, name, []unix.Timespec{t, t}, unix.AT_SYMLINK_NOFOLLOW)
+}
