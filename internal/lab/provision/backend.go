@@ -155,6 +155,7 @@ func serveNFS(ctx context.Context, room *lab.Room) error {
 // addNFS selects QEMU's own client: a kernel mount would outlive a node's power cut, if the host can mount NFS at all.
 func addNFS(ctx context.Context, room *lab.Room, c *client.Client) error {
 	return c.AddStorage(ctx, nfsStorage, map[string]string{
+		"content": "images,rootdir",
 		"type": "nfs", "server": lab.RoomAddress, "export": nfsExport(room), "client": "qemu",
 	})
 }

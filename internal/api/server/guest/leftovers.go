@@ -82,7 +82,8 @@ func nothingLeftElsewhere(ctx context.Context, c *rest.Call, id model.VMID, chec
 func leftOn(ctx context.Context, c *rest.Call, node string, id model.VMID, checked []string) (string, error) {
 	var storages []struct{ Storage string }
 	path := "/nodes/" + node + "/storage"
-	failed := c.ReadAsRoot(ctx, path, url.Values{"content": {storage.Images}, "enabled": {"1"}}, &storages)
+	query := url.Values{"content": {storage.Images + "," + storage.RootDir}, "enabled": {"1"}}
+	failed := c.ReadAsRoot(ctx, path, query, &storages)
 	for _, st := range storages {
 		if slices.Contains(checked, st.Storage) {
 			continue
