@@ -31,6 +31,8 @@ type DestroyRequest struct {
 	Lost bool
 	// SkipLock destroys a guest whose configuration has a lock. It does not interrupt a running operation.
 	SkipLock bool
+	// Force stops a running guest first, if nothing else prevents its destruction.
+	Force bool
 }
 
 // Guests acts on guests of this node. Methods that return a UPID have started a task.

@@ -84,6 +84,8 @@ type Fake struct {
 	Console func(port net.Conn)
 	// Display is the same of its display, for who has logged in there.
 	Display func(port net.Conn)
+	// SnapshotValues replaces the configuration of the snapshot "one", if it is not nil.
+	SnapshotValues map[string]string
 	// Firewalls are the texts of the firewalls' files.
 	Firewalls map[firewall.Owner][]byte
 	// Notifications is empty at first.
@@ -182,6 +184,7 @@ func (f *Fake) Backend() server.Backend {
 	return server.Backend{
 		Cluster: clusterRole{f}, Tasks: tasksRole{f}, Storages: storagesRole{f}, Files: filesRole{f}, Peers: peersRole{f},
 		Guests:       guestsRole{f},
+		Containers:   containersRole{f},
 		Recovery:     recoveryRole{f},
 		Agent:        agentRole{f},
 		CloudInit:    cloudInitRole{f},
@@ -275,6 +278,9 @@ func (f *Fake) status() api.ClusterStatus {
 
 // task makes a task that has ended, or a running one.
 func (f *Fake) task(ctx context.Context, typ string, id model.VMID, running bool) string {
+	if operation, ok := strings.CutPrefix(typ, "qm"); ok && (guestsRole{f}).Kind(id) == model.CT {
+		typ = cmp.Or(map[string]string{"igrate": "vzmigrate", "move": "move_volume"}[operation], model.CT.TaskType(operation))
+	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := int64(len(f.Tasks))
@@ -408,7 +414,10 @@ func (r guestsRole) Hear(context.Context) func(context.Context) []*api.GuestRows
 // Changed is never the same, so that nobody is given what was true before.
 func (r guestsRole) Changed() int64 { return r.f.changes.Add(1) }
 
-func (guestsRole) Kind(model.VMID) model.GuestKind { return model.VM }
+func (r guestsRole) Kind(id model.VMID) model.GuestKind {
+	g, _ := r.Get(context.Background(), id)
+	return g.Kind()
+}
 
 func (r guestsRole) Owner(ctx context.Context, id model.VMID) (string, error) {
 	g, err := r.Get(ctx, id)
@@ -453,22 +462,27 @@ func (r guestsRole) Create(ctx context.Context, q api.CreateGuestRequest) (strin
 	if q.HAManaged {
 		more += " HA"
 	}
+	kind := model.VM
+	if q.Container != nil {
+		kind, more = model.CT, fmt.Sprintf("%s %+v", more, *q.Container)
+	}
 	err := r.f.call("Guests.Create", "%d %s start %t%s", q.VMID, sorted(q.Params), q.Start, more)
-	return r.f.task(ctx, "qmcreate", q.VMID, false), err
+	return r.f.task(ctx, kind.TaskType("create"), q.VMID, false), err
 }
 
 func (r guestsRole) Destroy(ctx context.Context, id model.VMID, q api.DestroyRequest) (string, error) {
 	if err := r.f.exists(id); err != nil {
 		return "", err
 	}
-	if g, err := r.Get(ctx, id); err != nil || g.Status == "running" {
-		return "", cmp.Or(err, model.Errorf(model.ErrBusy, "VM %s is running - destroy failed: stop it first", id))
+	if g, err := r.Get(ctx, id); err != nil || g.Status == "running" && !q.Force {
+		return "", cmp.Or(err, model.Errorf(model.ErrBusy, "%s %s is running - destroy failed: stop it first", g.Kind().Noun(), id))
 	}
-	if r.f.resource(id.SID()) == nil && !q.Purge {
+	if r.f.resource(r.Kind(id).SID(id)) == nil && !q.Purge {
 		return "", model.Errorf(model.ErrBusy, "unable to remove VM %s - used in HA resources and purge parameter not set; run `sauh vm destroy %s "+
 			"--purge` to also remove the HA resource", id, id)
 	}
-	err := r.f.call("Guests.Destroy", "%d%s%s", id, map[bool]string{true: " purge"}[q.Purge], map[bool]string{true: " lost"}[q.Lost])
+	err := r.f.call("Guests.Destroy", "%d%s%s%s", id, map[bool]string{true: " purge"}[q.Purge], map[bool]string{true: " lost"}[q.Lost],
+		map[bool]string{true: " force"}[q.Force])
 	return r.f.task(ctx, "qmdestroy", id, false), err
 }
 
@@ -502,6 +516,9 @@ func (r guestsRole) Console(_ context.Context, _ model.VMID, port string) (io.Re
 		}
 		_, _ = io.Copy(far, far)
 	})
+	if port == "tty" {
+		return window{near, r.f}, nil
+	}
 	return near, nil
 }
 
@@ -549,7 +566,7 @@ func (r tasksRole) Task(_ context.Context, upid string) (model.Task, error) {
 		if t.UPID != upid {
 			continue
 		}
-		if t.End == 0 && t.Type == "qmigrate" {
+		if t.End == 0 && (t.Type == "qmigrate" || t.Type == "vzmigrate") {
 			r.advance(t)
 		}
 		return *t, nil

@@ -9,23 +9,29 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// disksRole has a guest 100 with two snapshots, one after the other.
+// disksRole has guests 100 and 200 with two snapshots, one after the other.
 type disksRole struct{ f *Fake }
 
 func (r disksRole) Snapshots(_ context.Context, id model.VMID) ([]api.Snapshot, api.Snapshot, error) {
 	now := api.Snapshot{Name: "current", Description: "You are here!"}
-	if err := r.f.exists(id); err != nil || id != 100 {
+	if err := r.f.exists(id); err != nil || id != 100 && id != 200 {
 		return nil, now, err
 	}
 	now.Parent = "two"
 	return []api.Snapshot{
-		{Name: "one", Description: "before the upgrade", Time: Start, Memory: true}, {Name: "two", Parent: "one", Time: Start + 60, State: "delete"},
+		{Name: "one", Description: "before the upgrade", Time: Start, Memory: id == 100}, {Name: "two", Parent: "one", Time: Start + 60, State: "delete"},
 	}, now, r.f.fail("Snapshots.Snapshots")
 }
 
-func (r disksRole) SnapshotConfig(_ context.Context, _ model.VMID, name string) (map[string]string, error) {
+func (r disksRole) SnapshotConfig(_ context.Context, id model.VMID, name string) (map[string]string, error) {
 	if name != "one" {
 		return nil, model.Errorf(model.ErrNotFound, "snapshot '%s' does not exist", name)
+	}
+	if r.f.SnapshotValues != nil {
+		return r.f.SnapshotValues, nil
+	}
+	if guestsRole(r).Kind(id) == model.CT {
+		return map[string]string{"memory": "128", "unprivileged": "1", "snaptime": "1767323045"}, nil
 	}
 	return map[string]string{"memory": "256", "cores": "2", "snaptime": "1767323045"}, nil
 }

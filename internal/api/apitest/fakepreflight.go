@@ -12,7 +12,8 @@ type preflightRole struct{ f *Fake }
 
 func newPreflightRole(f *Fake) *preflightRole { return &preflightRole{f: f} }
 
-// CheckMigration finds that guest 100 can migrate to n2 but not to n3, and that other guests have a local CD image.
+// CheckMigration finds that guests 100 and 200 can migrate to n2 but not to n3,
+// and that other guests have a local CD image.
 func (r *preflightRole) CheckMigration(
 	_ context.Context, id model.VMID, target, storage string,
 ) (api.MigrationCheck, error) {
@@ -24,7 +25,7 @@ func (r *preflightRole) CheckMigration(
 		LocalDisks: []api.LocalDisk{{Key: "ide2", Volume: "local:iso/a.iso", Size: 1 << 20, CDROM: true}},
 		Targets:    []api.MigrationTarget{{Node: "n2"}, {Node: "n3"}},
 	}
-	if id == 100 {
+	if id == 100 || id == 200 {
 		check = api.MigrationCheck{Running: true, Dependents: []string{"vm:101"}, Targets: []api.MigrationTarget{
 			{
 				Node: "n2", Eligible: true,

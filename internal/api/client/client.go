@@ -59,6 +59,7 @@ type Client struct {
 	base    string
 	address string // for sentences
 	warn    func(text string)
+	kind    model.GuestKind // see For
 }
 
 // New returns a client; it does not connect yet. The zero Options speak to DefaultSocket.

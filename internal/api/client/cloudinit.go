@@ -15,7 +15,7 @@ func (c *Client) CloudInitRows(ctx context.Context, node string, id model.VMID) 
 		Pending string `json:"pending"`
 		Delete  int    `json:"delete"`
 	}
-	err := c.get(ctx, guestPath(node, id)+"/cloudinit", nil, &raw)
+	err := c.get(ctx, c.guestPath(node, id)+"/cloudinit", nil, &raw)
 	rows := make([]cloudinit.Row, len(raw))
 	for i, r := range raw {
 		rows[i] = cloudinit.Row{Key: r.Key, Value: r.Value, Pending: r.Pending, Delete: r.Delete == 1}
@@ -25,5 +25,5 @@ func (c *Client) CloudInitRows(ctx context.Context, node string, id model.VMID) 
 
 // CloudInitText returns a text that a guest's cloud-init reads: "user", "network" or "meta".
 func (c *Client) CloudInitText(ctx context.Context, node string, id model.VMID, kind string) (text string, err error) {
-	return text, c.get(ctx, guestPath(node, id)+"/cloudinit/dump", values("type", kind), &text)
+	return text, c.get(ctx, c.guestPath(node, id)+"/cloudinit/dump", values("type", kind), &text)
 }

@@ -11,14 +11,16 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func agentPath(node string, id model.VMID) string { return guestPath(node, id) + "/agent" }
+func (c *Client) agentPath(node string, id model.VMID) string {
+	return c.guestPath(node, id) + "/agent"
+}
 
 // AgentCommand has the guest agent carry out a command that has no arguments, "get-osinfo", and returns its answer.
 func (c *Client) AgentCommand(ctx context.Context, node string, id model.VMID, command string) (json.RawMessage, error) {
 	var out struct {
 		Result json.RawMessage `json:"result"`
 	}
-	if err := c.post(ctx, agentPath(node, id), values("command", command), &out); err != nil {
+	if err := c.post(ctx, c.agentPath(node, id), values("command", command), &out); err != nil {
 		return nil, err
 	}
 	var refusal struct {
@@ -41,12 +43,12 @@ func (c *Client) AgentExec(ctx context.Context, node string, id model.VMID, argv
 	var out struct {
 		PID int `json:"pid"`
 	}
-	return out.PID, c.post(ctx, agentPath(node, id)+"/exec", v, &out)
+	return out.PID, c.post(ctx, c.agentPath(node, id)+"/exec", v, &out)
 }
 
 // AgentExecStatus says what became of it.
 func (c *Client) AgentExecStatus(ctx context.Context, node string, id model.VMID, pid int) (st api.ExecStatus, err error) {
-	return st, c.get(ctx, "/sauh"+agentPath(node, id)+"/exec-status", values("pid", strconv.Itoa(pid)), &st)
+	return st, c.get(ctx, "/sauh"+c.agentPath(node, id)+"/exec-status", values("pid", strconv.Itoa(pid)), &st)
 }
 
 // AgentReadFile returns a part of a file inside a guest, at most 16 MiB, and whether there is more.
@@ -55,7 +57,7 @@ func (c *Client) AgentReadFile(ctx context.Context, node string, id model.VMID, 
 		Content   []byte `json:"content"`
 		Truncated int    `json:"truncated"`
 	}
-	err = c.get(ctx, agentPath(node, id)+"/file-read", values("file", path, "decode", "0", "offset", strconv.FormatInt(offset, 10)), &out)
+	err = c.get(ctx, c.agentPath(node, id)+"/file-read", values("file", path, "decode", "0", "offset", strconv.FormatInt(offset, 10)), &out)
 	return out.Content, out.Truncated == 1, err
 }
 
@@ -63,10 +65,10 @@ func (c *Client) AgentReadFile(ctx context.Context, node string, id model.VMID, 
 func (c *Client) AgentWriteFile(ctx context.Context, node string, id model.VMID, path string, data []byte, add bool) error {
 	v := values("file", path, "append", b01(add))
 	v.Set("content", base64.StdEncoding.EncodeToString(data))
-	return c.post(ctx, "/sauh"+agentPath(node, id)+"/file-write", v, nil)
+	return c.post(ctx, "/sauh"+c.agentPath(node, id)+"/file-write", v, nil)
 }
 
 // AgentSetPassword sets a user's password inside a guest.
 func (c *Client) AgentSetPassword(ctx context.Context, node string, id model.VMID, user, password string) error {
-	return c.post(ctx, agentPath(node, id)+"/set-user-password", values("username", user, "password", password), nil)
+	return c.post(ctx, c.agentPath(node, id)+"/set-user-password", values("username", user, "password", password), nil)
 }

@@ -10,12 +10,13 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // GuestConfig returns a guest's configuration as text, and its digest: as it is from the next start on, or with current as
 // the machine that runs has it.
 func (c *Client) GuestConfig(ctx context.Context, node string, id model.VMID, current bool) (api.GuestConfig, error) {
-	return c.config(ctx, guestPath(node, id)+"/config", values("current", b01(current)), node, id)
+	return c.config(ctx, c.guestPath(node, id)+"/config", values("current", b01(current)), node, id)
 }
 
 // StoredConfig is GuestConfig from the asked node's copy of the store, which needs no other node and may be stale.
@@ -28,8 +29,18 @@ func (c *Client) config(ctx context.Context, path string, params url.Values, nod
 	if err := c.get(ctx, path, params, &raw); err != nil {
 		return api.GuestConfig{}, err
 	}
-	cfg := api.GuestConfig{Values: map[string]string{}, Node: node}
+	cfg := api.GuestConfig{Values: map[string]string{}, Node: node, Kind: c.kind}
 	for k, v := range raw {
+		if k == "lxc" {
+			var pairs [][2]string
+			if err := json.Unmarshal(v, &pairs); err != nil {
+				return cfg, fmt.Errorf("decode the raw keys of guest %d: %w", id, err)
+			}
+			for _, p := range pairs {
+				cfg.Raw = append(cfg.Raw, pveconf.Prop{Key: p[0], Value: p[1]})
+			}
+			continue
+		}
 		s, err := valueText(v)
 		if err != nil {
 			return cfg, fmt.Errorf("decode %s of guest %d: %w", k, id, err)
@@ -60,7 +71,7 @@ func (c *Client) PendingConfig(ctx context.Context, node string, id model.VMID) 
 		Delete  int             `json:"delete"`
 		Why     string          `json:"why"`
 	}
-	if err := c.get(ctx, guestPath(node, id)+"/pending", nil, &raw); err != nil {
+	if err := c.get(ctx, c.guestPath(node, id)+"/pending", nil, &raw); err != nil {
 		return nil, err
 	}
 	var rows []pending.Row
@@ -83,12 +94,12 @@ func (c *Client) PendingConfig(ctx context.Context, node string, id model.VMID) 
 
 // EditGuest changes a guest's configuration, and the machine as far as it can while it runs.
 func (c *Client) EditGuest(ctx context.Context, node string, id model.VMID, e api.GuestEdit) error {
-	return c.put(ctx, guestPath(node, id)+"/config", editValues(e), nil)
+	return c.put(ctx, c.guestPath(node, id)+"/config", editValues(e), nil)
 }
 
-// BeginEdit is EditGuest as a task.
+// BeginEdit is EditGuest as a task, for VMs only.
 func (c *Client) BeginEdit(ctx context.Context, node string, id model.VMID, e api.GuestEdit) (upid string, err error) {
-	return upid, c.post(ctx, guestPath(node, id)+"/config", editValues(e), &upid)
+	return upid, c.post(ctx, c.guestPath(node, id)+"/config", editValues(e), &upid)
 }
 
 func editValues(e api.GuestEdit) url.Values {

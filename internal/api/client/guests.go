@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"net/http"
 	"net/url"
 	"slices"
@@ -59,7 +60,11 @@ type GuestStatus struct {
 	NetIn     int64   `json:"netin"`
 	NetOut    int64   `json:"netout"`
 	Frozen    int     `json:"frozen,omitempty"` // 1 while the guard keeps it from running
-	HA        struct {
+	// A container's root file system and swap, in bytes.
+	Disk    int64 `json:"disk,omitempty"`
+	Swap    int64 `json:"swap,omitempty"`
+	MaxSwap int64 `json:"maxswap,omitempty"`
+	HA      struct {
 		Managed int    `json:"managed"`
 		State   string `json:"state,omitempty"`
 	} `json:"ha"`
@@ -67,13 +72,28 @@ type GuestStatus struct {
 
 // GuestStatus asks a guest's node for its state.
 func (c *Client) GuestStatus(ctx context.Context, node string, id model.VMID) (st GuestStatus, err error) {
-	err = c.get(ctx, guestPath(node, id)+"/status/current", nil, &st)
+	err = c.get(ctx, c.guestPath(node, id)+"/status/current", nil, &st)
 	st.Node = node
 	return st, err
 }
 
-func guestPath(node string, id model.VMID) string {
-	return "/nodes/" + esc(node) + "/qemu/" + id.String()
+func (c *Client) guestPath(node string, id model.VMID) string {
+	return "/nodes/" + esc(node) + "/" + c.kind.Type() + "/" + id.String()
+}
+
+// For returns a client whose methods address guests of one kind. It shares c's connections. A new client addresses VMs.
+func (c *Client) For(kind model.GuestKind) *Client {
+	view := *c
+	view.kind = kind
+	return &view
+}
+
+// byKind picks the name that the API uses for the client's kind of guest.
+func (c *Client) byKind(vm, ct string) string {
+	if c.kind == model.CT {
+		return ct
+	}
+	return vm
 }
 
 // CreateGuest starts a task on node that makes a guest of keys in the Proxmox VE form.
@@ -88,13 +108,29 @@ func (c *Client) CreateGuest(ctx context.Context, node string, r api.CreateGuest
 	if r.HAManaged {
 		v.Set("ha-managed", "1")
 	}
-	return upid, c.post(ctx, "/nodes/"+esc(node)+"/qemu", v, &upid)
+	if r.Pool != "" {
+		v.Set("pool", r.Pool)
+	}
+	kind := c.kind
+	if s := r.Container; s != nil {
+		kind = model.CT
+		maps.Copy(v, values("ostemplate", s.Template, "storage", s.Storage, "password", s.Password,
+			"ssh-public-keys", s.SSHKeys, "ignore-unpack-errors", b01(s.IgnoreUnpackErrors)))
+	}
+	return upid, c.post(ctx, "/nodes/"+esc(node)+"/"+kind.Type(), v, &upid)
 }
 
 // DestroyGuest deletes a guest and its volumes; purge also takes it out of high availability, and lost deletes volumes that were made for
 // it and that its configuration does not name.
 func (c *Client) DestroyGuest(ctx context.Context, node string, id model.VMID, purge, lost bool) (upid string, err error) {
-	return upid, c.del(ctx, guestPath(node, id), values("purge", b01(purge), "destroy-unreferenced-disks", b01(lost)), &upid)
+	return c.Destroy(ctx, node, id, api.DestroyRequest{Purge: purge, Lost: lost})
+}
+
+// Destroy deletes a guest as r says. Only containers have Force.
+func (c *Client) Destroy(ctx context.Context, node string, id model.VMID, r api.DestroyRequest) (upid string, err error) {
+	v := values("purge", b01(r.Purge), "destroy-unreferenced-disks", b01(r.Lost), "skiplock", b01(r.SkipLock),
+		"force", b01(r.Force))
+	return upid, c.del(ctx, c.guestPath(node, id), v, &upid)
 }
 
 // MigrateGuest moves a guest to target, while it runs if online.
@@ -104,10 +140,16 @@ func (c *Client) MigrateGuest(ctx context.Context, node string, id model.VMID, t
 
 // Migrate moves a guest as r says.
 func (c *Client) Migrate(ctx context.Context, node string, id model.VMID, r api.MigrateRequest) (upid string, err error) {
-	return upid, c.post(ctx, guestPath(node, id)+"/migrate", r.Values(), &upid)
+	v := r.Values()
+	if c.kind == model.CT && r.TargetStorage != "" {
+		v.Del("targetstorage")
+		v.Set("target-storage", r.TargetStorage)
+	}
+	return upid, c.post(ctx, c.guestPath(node, id)+"/migrate", v, &upid)
 }
 
-// Console connects to a guest's serial port; ctx bounds the connecting alone, and the caller
+// Console connects to a VM's serial port or a container's console;
+// ctx bounds the connecting alone, and the caller
 // closes the port, which ends a read that waits. Reads return io.EOF when the guest's end was closed.
 func (c *Client) Console(ctx context.Context, node string, id model.VMID) (io.ReadWriteCloser, error) {
 	return c.SerialPort(ctx, node, id, "serial0")
@@ -115,10 +157,19 @@ func (c *Client) Console(ctx context.Context, node string, id model.VMID) (io.Re
 
 // SerialPort is [Client.Console] for any of the ports serial0 to serial3.
 func (c *Client) SerialPort(ctx context.Context, node string, id model.VMID, port string) (io.ReadWriteCloser, error) {
-	target := c.base + api.Prefix + "/sauh" + guestPath(node, id) + "/console"
+	target := c.base + api.Prefix + "/sauh" + c.guestPath(node, id) + "/console"
 	if port != "serial0" { // older nodes do not know the parameter
 		target += "?" + values("serial", port).Encode()
 	}
+	ws, err := c.dial(ctx, target)
+	if err != nil {
+		return nil, err
+	}
+	ws.SetReadLimit(-1)
+	return console{websocket.NetConn(context.WithoutCancel(ctx), ws, websocket.MessageBinary), ws}, nil
+}
+
+func (c *Client) dial(ctx context.Context, target string) (*websocket.Conn, error) {
 	ws, resp, err := websocket.Dial(ctx, target, //nolint:bodyclose // the websocket owns it
 		&websocket.DialOptions{HTTPClient: c.http, Subprotocols: []string{"binary"}})
 	if err != nil {
@@ -128,8 +179,7 @@ func (c *Client) SerialPort(ctx context.Context, node string, id model.VMID, por
 		}
 		return nil, c.broken(ctx, err)
 	}
-	ws.SetReadLimit(-1)
-	return console{websocket.NetConn(context.WithoutCancel(ctx), ws, websocket.MessageBinary), ws}, nil
+	return ws, nil
 }
 
 // console makes every end that the far side announces an end of file, and announces its own.

@@ -20,12 +20,12 @@ func (c *Client) SwitchGuest(ctx context.Context, node string, id model.VMID, ve
 	if r.Timeout > 0 {
 		v.Set("timeout", strconv.FormatInt(int64((r.Timeout+time.Second-1)/time.Second), 10))
 	}
-	return upid, c.post(ctx, guestPath(node, id)+"/status/"+verb, v, &upid)
+	return upid, c.post(ctx, c.guestPath(node, id)+"/status/"+verb, v, &upid)
 }
 
 // SendKey presses a key of a guest, or several together: "ctrl-alt-delete".
 func (c *Client) SendKey(ctx context.Context, node string, id model.VMID, key string) error {
-	return c.put(ctx, guestPath(node, id)+"/sendkey", values("key", key), nil)
+	return c.put(ctx, c.guestPath(node, id)+"/sendkey", values("key", key), nil)
 }
 
 // Screenshot is what a guest's display shows, as a PNG.
@@ -33,10 +33,10 @@ func (c *Client) Screenshot(ctx context.Context, node string, id model.VMID) ([]
 	var out struct {
 		PNG []byte `json:"png"`
 	}
-	return out.PNG, c.get(ctx, "/sauh"+guestPath(node, id)+"/screenshot", nil, &out)
+	return out.PNG, c.get(ctx, "/sauh"+c.guestPath(node, id)+"/screenshot", nil, &out)
 }
 
 // Monitor gives the QEMU of a guest a line of its own command language and returns what that prints.
 func (c *Client) Monitor(ctx context.Context, node string, id model.VMID, line string) (said string, err error) {
-	return said, c.post(ctx, guestPath(node, id)+"/monitor", values("command", line), &said)
+	return said, c.post(ctx, c.guestPath(node, id)+"/monitor", values("command", line), &said)
 }

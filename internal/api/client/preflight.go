@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"net/url"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
@@ -15,12 +14,7 @@ func (c *Client) CheckMigration(
 	var out struct {
 		Check api.MigrationCheck `json:"check"`
 	}
-	params := url.Values{}
-	for name, value := range map[string]string{"target": r.Target, "targetstorage": r.TargetStorage} {
-		if value != "" {
-			params.Set(name, value)
-		}
-	}
-	err := c.get(ctx, guestPath(node, id)+"/migrate", params, &out)
+	params := values("target", r.Target, c.byKind("targetstorage", "target-storage"), r.TargetStorage)
+	err := c.get(ctx, c.guestPath(node, id)+"/migrate", params, &out)
 	return out.Check, err
 }

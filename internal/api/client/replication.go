@@ -34,7 +34,7 @@ func (c *Client) RemoveReplication(ctx context.Context, id string, keep, force b
 // FailOver takes a guest from a node that is lost to another; see api.Failovers.
 func (c *Client) FailOver(ctx context.Context, node string, id model.VMID, r api.FailoverRequest) (upid string, err error) {
 	v := values("accept-loss", b01(r.AcceptLoss), "node-is-off", b01(r.NodeIsOff), "start", b01(r.Start))
-	return upid, c.post(ctx, "/sauh/nodes/"+esc(node)+"/qemu/"+id.String()+"/failover", v, &upid)
+	return upid, c.post(ctx, c.ownGuestPath(node, id)+"/failover", v, &upid)
 }
 
 // Failovers lists the guests that went on from copies.

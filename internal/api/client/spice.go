@@ -17,7 +17,7 @@ func (c *Client) SPICEProxy(ctx context.Context, node string, id model.VMID, pro
 		params.Set("proxy", proxy)
 	}
 	var config api.SPICEConfig
-	if err := c.post(ctx, guestPath(node, id)+"/spiceproxy", params, &config); err != nil {
+	if err := c.post(ctx, c.guestPath(node, id)+"/spiceproxy", params, &config); err != nil {
 		return config, err
 	}
 	// Without a port, the address is that of a reverse proxy or of the socket, and neither carries SPICE.

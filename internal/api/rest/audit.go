@@ -23,7 +23,8 @@ func untold() []string {
 		"command", "input-data", "url", "http_proxy", "config", "text", // may have a password in them
 		"token", "header", "body", // of notification targets
 		"comment", "description",
-		"sshkeys", // may be a private key by mistake
+		"env", "entrypoint", // of a container; may have a password in them
+		"sshkeys", "ssh-public-keys", // may be a private key by mistake
 	}
 }
 

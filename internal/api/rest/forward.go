@@ -111,13 +111,14 @@ func (s *Server) unreachable(r *http.Request, node string, err error) *Error {
 		return n.Name == node
 	}); err == nil && i >= 0 && !st.Nodes[i].Online {
 		next := "check 'sauh cluster status'"
-		_, guest, _ := strings.Cut(r.URL.Path, "/qemu/")
+		kind, _ := guestKind(splitPath(r.URL.Path))
+		_, guest, _ := strings.Cut(r.URL.Path, "/"+kind.Type()+"/")
 		guest, _, _ = strings.Cut(guest, "/")
 		if !st.Quorate {
 			next = "see 'sauh cluster recover --help' if most nodes are lost for good, because the cluster has no quorum"
 		} else if id, err := model.ParseVMID(guest); err == nil {
-			next = fmt.Sprintf("recover the guest on another node with 'sauh vm failover %s --to NODE'; "+
-				"if the node is lost for good, run 'sauh cluster remove %s --force'", id, node)
+			next = fmt.Sprintf("recover the guest on another node with '%s failover %s --to NODE'; "+
+				"if the node is lost for good, run 'sauh cluster remove %s --force'", kind.Command(), id, node)
 		}
 		e.message = fmt.Sprintf("node '%s' is offline and not responding; power it on, or %s", node, next)
 	}

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
+
+	"sauh.dev/sauh/internal/core/model"
 )
 
 // Parameters are read from an address and a body, and whatever is in them, what comes out is what a route can look at.
@@ -20,7 +22,7 @@ func FuzzParameters(f *testing.F) {
 		if isJSON {
 			r.Header.Set("Content-Type", "application/json")
 		}
-		sp := Spec{Params: []Param{Required(VMID()), Required(Text("node")), Flag("force"), List("command")}, guestKeys: true}
+		sp := Spec{Params: []Param{Required(VMID()), Required(Text("node")), Flag("force"), List("command")}, guestKeys: model.VM}
 		a, err := readArgs(r, map[string]string{"vmid": "100", "node": "n1"}, sp)
 		if err != nil {
 			_ = AsError(err).body()

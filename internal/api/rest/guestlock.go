@@ -21,9 +21,14 @@ const GuestLockTimeout = 10 * time.Second
 // A request that is refused during an operation is repeated from the beginning afterwards. Waiting only for the lock
 // would not do: a stop that follows a start has already seen that the guest is not running.
 func WaitForGuestLock(rt Route, locks api.GuestLocks) Route {
-	if locks == nil || rt.do == nil || rt.Method == http.MethodGet || !slices.Contains(rt.segments, "qemu") ||
+	kind, _ := guestKind(rt.segments)
+	if locks == nil || rt.do == nil || rt.Method == http.MethodGet || kind == "" ||
 		slices.Contains(rt.segments, "agent") { // the guest may have executed a command that failed
 		return rt
+	}
+	lockFile := "/var/lock/qemu-server/lock-%s.conf"
+	if kind == model.CT {
+		lockFile = "/run/lock/lxc/pve-config-%s.lock"
 	}
 	do := rt.do
 	rt.do = func(ctx context.Context, c *Call) (any, error) {
@@ -38,15 +43,14 @@ func WaitForGuestLock(rt Route, locks api.GuestLocks) Route {
 				return data, err
 			}
 			if op.Migration {
-				return nil, withLockPhrase(err, "VM is locked (migrate)")
+				return nil, withLockPhrase(err, kind.Noun()+" is locked (migrate)")
 			}
 			select {
 			case <-op.Done:
 			case <-ctx.Done():
 				return nil, err
 			case <-timeout.C:
-				return nil, withLockPhrase(err,
-					fmt.Sprintf("can't lock file '/var/lock/qemu-server/lock-%s.conf' - got timeout", id))
+				return nil, withLockPhrase(err, "can't lock file '"+fmt.Sprintf(lockFile, id)+"' - got timeout")
 			}
 			if follow := c.server.cfg.Follow; follow != nil {
 				follow(ctx)

@@ -47,8 +47,8 @@ type Param struct {
 // Spec lists the parameters that a route accepts; others are rejected. The Proxmox VE schema applies in addition.
 type Spec struct {
 	Params    []Param
-	guestKeys bool
-	Method    *schema.Method // nil for what is beyond Proxmox VE
+	guestKeys model.GuestKind // whose configuration keys are parameters too; "" for none
+	Method    *schema.Method  // nil for what is beyond Proxmox VE
 }
 
 // Text is a string parameter.
@@ -192,7 +192,7 @@ func (sp Spec) known(name string) *schema.Param {
 	if p, _ := sp.find(name); p.ours || sp.Method == nil {
 		return nil
 	}
-	if _, _, numbered := pveconf.SplitIndex(name); numbered && sp.guestKeys && !pveconf.Settable(name) {
+	if _, _, numbered := pveconf.SplitIndex(name); numbered && sp.guestKeys != "" && !sp.isGuestKey(name) {
 		return nil // net99: the schema does not say how many there can be
 	}
 	return sp.Method.Param(name)
@@ -366,10 +366,14 @@ func (sp Spec) find(name string) (Param, bool) {
 			return p, true
 		}
 	}
-	if sp.guestKeys && pveconf.Settable(name) {
+	if sp.isGuestKey(name) {
 		return Text(name), true // what it must be, the schema says
 	}
 	return Param{}, false
+}
+
+func (sp Spec) isGuestKey(name string) bool {
+	return sp.guestKeys != "" && pveconf.KeysOf(sp.guestKeys).Settable(name)
 }
 
 func (p Param) check(value string) string {

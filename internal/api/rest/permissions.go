@@ -64,26 +64,27 @@ func (rt *Route) allow(c *Call) error {
 }
 
 // noConfig is the text by which clients know that a guest is not there (any more).
-func noConfig(node string, id model.VMID) error {
-	return NotFoundf("Configuration file '%s' does not exist", model.GuestConfigPath(node, id))
+func noConfig(c *Call) error {
+	return NotFoundf("Configuration file '%s' does not exist", c.Kind.ConfigPath(c.Node, c.Args.VMID()))
 }
 
 // OwnerCheck returns the ID of the guest that the request names, or an error if the guest is not on this node.
 type OwnerCheck func(ctx context.Context, c *Call) (model.VMID, error)
 
-// NewOwnerCheck returns a check that reports a guest on another node like one that does not exist.
+// NewOwnerCheck returns a check that reports a guest on another node, or of another kind than the path's, like one
+// that does not exist.
 func NewOwnerCheck(guests api.Guests, peers api.Peers) OwnerCheck {
 	return func(ctx context.Context, c *Call) (model.VMID, error) {
 		id := c.Args.VMID()
 		owner, err := guests.Owner(ctx, id)
 		if errors.Is(err, model.ErrNotFound) {
-			return id, noConfig(c.Node, id)
+			return id, noConfig(c)
 		}
 		if err != nil {
 			return id, err
 		}
-		if peers != nil && owner != peers.LocalNode() {
-			return id, noConfig(c.Node, id)
+		if peers != nil && owner != peers.LocalNode() || c.Kind != "" && c.Kind != guests.Kind(id) {
+			return id, noConfig(c)
 		}
 		return id, nil
 	}

@@ -10,13 +10,16 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/schema"
 )
 
 // Call is one request. A handler receives it after permissions and parameters were checked.
 type Call struct {
-	Args     Args
-	Node     string // this node's name, as answers and error texts print it
+	Args Args
+	Node string // this node's name, as answers and error texts print it
+	// Kind is the kind of guest that the path is about: below /nodes/{node}/qemu or /nodes/{node}/lxc. Otherwise it is "".
+	Kind     model.GuestKind
 	From     string // the address that the request came from
 	Who      *access.Rights
 	LogAttrs []slog.Attr // the parameters as they appear in the audit log
@@ -130,9 +133,9 @@ func WithLimiter(t *Limiter, rt Route) Route {
 	return rt
 }
 
-// WithGuestKeys makes a route accept every key of a guest configuration as a parameter.
+// WithGuestKeys makes a route accept every configuration key of its kind of guest as a parameter.
 func WithGuestKeys(rt Route) Route {
-	rt.Params.guestKeys = true
+	rt.Params.guestKeys, _ = guestKind(rt.segments)
 	return rt
 }
 

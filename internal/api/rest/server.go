@@ -182,6 +182,7 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c
 		return err
 	}
 	c.Args, c.Node, c.LogAttrs = a, s.members.LocalName(vars["node"]), rt.tell(a, vars)
+	c.Kind, _ = guestKind(rt.segments)
 	return s.carryOut(w, r, rt, c)
 }
 

@@ -27,6 +27,20 @@ func AwaitTask(ctx context.Context, tasks api.Tasks, c *Call, upid, delay, faile
 	return nil, nil
 }
 
+// FinishTask waits until a task has ended, and returns its failure as an error.
+func FinishTask(ctx context.Context, tasks api.Tasks, upid string) error {
+	t, err := endOf(ctx, tasks, upid)
+	switch {
+	case err != nil:
+		return err
+	case t.End == 0:
+		return ctx.Err()
+	case model.TaskFailed(t.ExitStatus):
+		return Errorf(http.StatusInternalServerError, "%s", t.ExitStatus)
+	}
+	return nil
+}
+
 // endOf looks at a task until it ended or ctx is done.
 func endOf(ctx context.Context, tasks api.Tasks, upid string) (model.Task, error) {
 	again := time.NewTicker(100 * time.Millisecond)

@@ -68,6 +68,8 @@ type Backend struct {
 	Features      api.GuestFeatures
 	Addresses     api.AddressBook
 	TaskRunner    api.TaskRunner
+	// Containers runs commands and copies files in containers.
+	Containers api.Containers
 	// Notifications also reports failing targets to doctor.
 	Notifications api.Notifications
 	// Login lets somebody log in to this node: user without being asked, or whoever gives his name and password if that is "".

@@ -119,7 +119,7 @@ func document(c api.Coverage) string {
 func TestWhatIsNotBuiltAnswersWithItsName(t *testing.T) {
 	srv := serve(t, apitest.New())
 	for line, want := range map[string]string{
-		"GET /nodes/n1/lxc/100/pending":   "501 Method 'GET /nodes/n1/lxc/100/pending' not implemented: Sauh does not support the Proxmox VE method GET /nodes/{node}/lxc/{vmid}/pending yet",
+		"GET /nodes/n1/lxc/100/rrd":       "501 Method 'GET /nodes/n1/lxc/100/rrd' not implemented: Sauh does not support the Proxmox VE method GET /nodes/{node}/lxc/{vmid}/rrd yet",
 		"POST /cluster/sdn/zones zone=z1": "501 Method 'POST /cluster/sdn/zones' not implemented: Sauh does not support the Proxmox VE method POST /cluster/sdn/zones yet",
 		"GET /no/such/path":               "501 Method 'GET /no/such/path' not implemented\n",
 		"PUT /version":                    "501 Method 'PUT /version' not implemented\n",

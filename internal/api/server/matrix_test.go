@@ -85,7 +85,7 @@ func request(pattern string) (method, path string, form map[string]string) {
 	form = map[string]map[string]string{
 		"POST /nodes/{node}/qemu/{vmid}/monitor": {"command": "info"}, "POST /access/users": {"userid": "new@pve"}, "PUT /access/acl": {"path": "/vms/100"},
 		"PUT /access/password": {"userid": "joe@pve"}, "POST /pools": {"poolid": "p1"}, "PUT /pools": {"poolid": "p1"}, "DELETE /pools": {"poolid": "p1"},
-		"POST /nodes/{node}/qemu": {"vmid": "200"},
+		"POST /nodes/{node}/qemu": {"vmid": "200"}, "POST /nodes/{node}/lxc": {"vmid": "200"},
 	}[pattern]
 	return method, placeholder.ReplaceAllString(path, "x1"), form
 }

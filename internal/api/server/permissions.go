@@ -1,6 +1,7 @@
 package server
 
 import (
+	"maps"
 	"strings"
 
 	"sauh.dev/sauh/internal/api/rest"
@@ -39,6 +40,10 @@ POST /sauh/nodes/{node}/qemu/{vmid}/rescan
 POST /sauh/nodes/{node}/qemu/{vmid}/export
 GET /sauh/nodes/{node}/qemu/{vmid}/showcmd
 POST /sauh/nodes/{node}/qemu/{vmid}/failover
+POST /sauh/nodes/{node}/lxc/{vmid}/unlock
+POST /sauh/nodes/{node}/lxc/{vmid}/rescan
+POST /sauh/nodes/{node}/lxc/{vmid}/export
+POST /sauh/nodes/{node}/lxc/{vmid}/failover
 POST /sauh/drain
 GET /sauh/ha/fence
 PUT /sauh/ha/fence
@@ -94,6 +99,19 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh/nodes/{node}/tasks":                            access.LoggedIn{}, // and seenTasks
 		"GET /sauh/nodes/{node}/tasks/{upid}":                     access.LoggedIn{}, // and checkUPID
 	}
+	const ct = "/nodes/{node}/lxc/{vmid}"
+	enter := needs("/vms/{vmid}", guest.EnterPrivilege) // and guest.MayEnter
+	maps.Copy(checks, map[string]access.Check{
+		"POST /nodes/{node}/lxc":             checks["POST /nodes/{node}/qemu"],
+		"GET " + ct:                          guestAudit,
+		"GET " + ct + "/status":              guestAudit,
+		"GET " + ct + "/snapshot/{snapname}": guestAudit,
+		"GET /sauh" + ct + "/console":        needs("/vms/{vmid}", "VM.Console"),
+		"POST /sauh" + ct + "/template":      needs("/vms/{vmid}", "VM.Allocate"),
+		"GET /sauh" + ct + "/exec":           enter,
+		"GET /sauh" + ct + "/file":           enter,
+		"PUT /sauh" + ct + "/file":           enter,
+	})
 	for _, path := range strings.Fields("/sauh/cluster/status /sauh/nodes/{node}/info /sauh/nodes/{node}/storage " +
 		"/sauh/ha/status /sauh/ha/explain/{sid} /sauh/ha/what-if /sauh/nodes/{node}/ha/alarms /sauh/replication " +
 		"/sauh/failovers /sauh/metrics /sauh/doctor /sauh/nodes/{node}/doctor /sauh/ceph/health /sauh/ceph/tree /sauh/ceph/pools /sauh/ceph/where") {
@@ -115,7 +133,7 @@ func ownChecks() map[string]access.Check {
 
 // further are conditions that hang on what exactly is asked for.
 func further() map[string]func(*rest.Call) error {
-	const vm = " /nodes/{node}/qemu/{vmid}/"
+	const vm, ct = " /nodes/{node}/qemu/{vmid}/", " /nodes/{node}/lxc/{vmid}/"
 	return map[string]func(*rest.Call) error{
 		"GET /cluster/replication/{id}":             storage.MaySeeReplication,
 		"GET /nodes/{node}/replication/{id}":        storage.MaySeeReplication,
@@ -140,6 +158,13 @@ func further() map[string]func(*rest.Call) error {
 
 		"POST" + vm + "status/suspend":               guest.MayHibernate,
 		"POST" + vm + "snapshot/{snapname}/rollback": guest.MayRollBack,
+
+		"POST /nodes/{node}/lxc":                     guest.MayCreate,
+		"PUT" + ct + "config":                        guest.MayConfigure,
+		"POST" + ct + "clone":                        guest.MayMakeClone,
+		"POST" + ct + "move_volume":                  guest.MayUseStorage,
+		"POST" + ct + "migrate":                      guest.MayMigrate,
+		"POST" + ct + "snapshot/{snapname}/rollback": guest.MayRollBack,
 	}
 }
 

@@ -62,6 +62,7 @@ GET /cluster/firewall/groups
 GET /cluster/firewall/macros
 GET /nodes/{node}/firewall
 GET /nodes/{node}/qemu/{vmid}/firewall
+GET /nodes/{node}/lxc/{vmid}/firewall
 GET /cluster/sdn/controllers
 GET /cluster/sdn/dns
 GET /cluster/sdn/ipams

@@ -67,14 +67,15 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		bulk.New(b.Guests, b.Cluster, b.TaskRunner, b.Options).Routes(),
 		inventory.NewAddresses(b.Addresses).Routes(),
 		guest.NewImport(b.Import).Routes(),
-		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, owned).Routes(),
-		console.New(b.Access, b.Guests, b.Login, owned, consoleTimeouts).Routes(),
+		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, b.Tasks, owned).Routes(),
+		guest.NewContainers(b.Containers, b.Guests, owned).Routes(),
+		console.New(b.Access, b.Guests, b.Containers, b.Login, owned, consoleTimeouts).Routes(),
 		spice.Routes(),
 
 		storage.NewStorages(b.Storages, b.Tasks).Routes(),
 		storage.NewFiles(b.Files).Routes(),
 		storage.NewAppliances(b.Appliances).Routes(),
-		storage.NewReplication(b.Replications).Routes(),
+		storage.NewReplication(b.Replications, b.Guests).Routes(),
 		ceph.New(b.Ceph, b.CephNode).Routes(),
 
 		haResources.Routes(),
@@ -83,7 +84,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		ha.NewControl(b.Nodes, b.Services, members).Routes(),
 		ha.NewDrain(b.Emptying).Routes(),
 		ha.NewFencing(b.Fencing, members).Routes(),
-		ha.NewFailover(b.Failovers).Routes(),
+		ha.NewFailover(b.Failovers, b.Guests).Routes(),
 
 		login.Routes(),
 		access.NewRealms(b.Access).Routes(),

@@ -1,10 +1,12 @@
 package bulk
 
 import (
+	"cmp"
 	"net/url"
 	"strconv"
 
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -109,6 +111,8 @@ func suspend(a rest.Args) (action, error) {
 		switch {
 		case g.Status == "stopped":
 			return step{skip: "it is not running"}
+		case toDisk && g.Kind() == model.CT:
+			return step{skip: "a container cannot hibernate"}
 		case toDisk:
 			params := passOn(a, "statestorage")
 			params.Set("todisk", "1")
@@ -120,7 +124,7 @@ func suspend(a rest.Args) (action, error) {
 	}}, nil
 }
 
-// migrate moves running guests only with online, which a node's migrateall implies.
+// migrate moves running guests only with online, which a node's migrateall implies. Containers are then restarted.
 func migrate(a rest.Args) (action, error) {
 	target := a["target"]
 	return action{privilege: "VM.Migrate", workers: migrationWorkers, plan: func(g *entry) step {
@@ -130,6 +134,9 @@ func migrate(a rest.Args) (action, error) {
 		params := passOn(a, "target", "online", "with-local-disks")
 		if a.Has("node") {
 			params.Set("online", "1")
+		}
+		if g.Kind() == model.CT {
+			params = url.Values{"target": {target}, "restart": {cmp.Or(params.Get("online"), "0")}}
 		}
 		return step{path: "migrate", params: params, done: "migrated to node " + target}
 	}}, nil

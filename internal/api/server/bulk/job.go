@@ -186,7 +186,7 @@ func (j *job) handle(ctx context.Context, e *entry) string {
 	}
 	var upid string
 	node := "/nodes/" + e.Node
-	e.err = j.send(ctx, http.MethodPost, node+"/qemu/"+e.VMID.String()+"/"+s.path, s.params, &upid)
+	e.err = j.send(ctx, http.MethodPost, node+"/"+e.Kind().Type()+"/"+e.VMID.String()+"/"+s.path, s.params, &upid)
 	if e.err == nil {
 		e.err = j.await(ctx, node+"/tasks/"+upid+"/status")
 	}

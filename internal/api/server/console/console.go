@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -15,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 const (
@@ -36,35 +38,39 @@ type Timeouts struct {
 
 // Handler serves console tickets and WebSocket connections for guests and nodes.
 type Handler struct {
-	accounts api.Access
-	guests   api.Guests
-	login    func(user string) (api.Terminal, error)
-	owned    rest.OwnerCheck
-	timeouts Timeouts
-	open     openCount
+	accounts   api.Access
+	guests     api.Guests
+	containers api.Containers
+	login      func(user string) (api.Terminal, error)
+	owned      rest.OwnerCheck
+	timeouts   Timeouts
+	open       openCount
 }
 
 // New returns the console handler. login opens a terminal on this node for a user, or with a login prompt for "".
 func New(
 	accounts api.Access,
 	guests api.Guests,
+	containers api.Containers,
 	login func(user string) (api.Terminal, error),
 	owned rest.OwnerCheck,
 	timeouts Timeouts,
 ) *Handler {
-	return &Handler{accounts: accounts, guests: guests, login: login, owned: owned, timeouts: timeouts}
+	return &Handler{
+		accounts: accounts, guests: guests, containers: containers, login: login, owned: owned, timeouts: timeouts,
+	}
 }
 
 // Routes returns the routes that h serves.
 func (h *Handler) Routes() []rest.Route {
-	return append([]rest.Route{
+	return slices.Concat([]rest.Route{
 		h.consoleRoute(),
 		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/vncproxy", h.vncProxy, rest.Flag("websocket"),
 			rest.Flag("generate-password"))),
 		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/termproxy", h.termProxy,
 			rest.OneOf("serial", guestPorts()[1:]...))),
 		h.vncWebsocketRoute(),
-	}, h.nodeConsoleRoutes()...)
+	}, h.containerRoutes(), h.nodeConsoleRoutes())
 }
 
 func (h *Handler) consoleRoute() rest.Route {
@@ -76,15 +82,21 @@ func (h *Handler) consoleRoute() rest.Route {
 	return rt
 }
 
+// consoleGuest returns the guest whose console a WebSocket request opens.
+func (h *Handler) consoleGuest(r *http.Request, c *rest.Call) (model.VMID, error) {
+	id, err := h.owned(r.Context(), c)
+	if err == nil && r.Header.Get("Upgrade") == "" {
+		err = rest.Errorf(http.StatusBadRequest, "the console of %s %d requires a WebSocket connection; use '%s console %d'",
+			c.Kind.Noun(), id, c.Kind.Command(), id)
+	}
+	return id, err
+}
+
 // guestConsole is console of a port of a guest.
 func (h *Handler) guestConsole(w http.ResponseWriter, r *http.Request, c *rest.Call, name string, begin func(*socket) (io.Reader, error)) error {
-	id, err := h.owned(r.Context(), c)
+	id, err := h.consoleGuest(r, c)
 	if err != nil {
 		return err
-	}
-	if r.Header.Get("Upgrade") == "" {
-		return rest.Errorf(http.StatusBadRequest, "the console of VM %d requires a WebSocket connection; use 'sauh vm console %d'", id,
-			id)
 	}
 	return h.console(w, r, c, func() (io.ReadWriteCloser, error) { return h.openPort(r.Context(), id, name) }, begin)
 }
@@ -122,7 +134,7 @@ func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, 
 	}
 	done := make(chan struct{})
 	var wg sync.WaitGroup
-	wg.Go(func() { h.watch(client, c, done) })
+	wg.Go(func() { h.watch(client, func() error { return mayStill(c) }, done) })
 	join(struct {
 		io.Reader
 		io.WriteCloser
@@ -133,7 +145,7 @@ func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, 
 }
 
 // watch ends a console whose client does not answer, or whose user has lost the right to it.
-func (h *Handler) watch(client *socket, c *rest.Call, done <-chan struct{}) {
+func (h *Handler) watch(client *socket, allowed func() error, done <-chan struct{}) {
 	tick := time.NewTicker(h.timeouts.Check)
 	defer tick.Stop()
 	for {
@@ -142,7 +154,7 @@ func (h *Handler) watch(client *socket, c *rest.Call, done <-chan struct{}) {
 			return
 		case <-tick.C:
 		}
-		if err := mayStill(c); err != nil {
+		if err := allowed(); err != nil {
 			client.end(err)
 			return
 		}

@@ -20,14 +20,14 @@ func (h *Handler) nodeConsoleRoutes() []rest.Route {
 		rest.Required(rest.Integer("port", firstPort, firstPort+99)), rest.Required(rest.MaxText("vncticket", 512)))
 	open.Stream = h.nodeWebsocket
 	return []rest.Route{
-		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/termproxy", h.nodeTermProxy, rest.OneOf("cmd", "login"))),
+		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/termproxy", h.terminalTicket, rest.OneOf("cmd", "login"))),
 		h.vncShellRoute(),
 		open,
 	}
 }
 
-// nodeTermProxy gives a ticket for a login at the node.
-func (h *Handler) nodeTermProxy(ctx context.Context, c *rest.Call) (any, error) {
+// terminalTicket gives a ticket for a login at the node, or for a container's console.
+func (h *Handler) terminalTicket(ctx context.Context, c *rest.Call) (any, error) {
 	return h.ticketFor(ctx, c, firstPort)
 }
 
@@ -49,7 +49,7 @@ func (h *Handler) ticketWith(ctx context.Context, c *rest.Call, port int, suffix
 	return rest.Object{"user": of.User, "ticket": ticket, "port": strconv.Itoa(of.Port), "cert": "", "upid": ""}, nil
 }
 
-// nodeWebsocket lets the holder of a ticket of nodeTermProxy or vncShell log in. root has done so already; everybody else is asked for the name and the password of a user of the node.
+// nodeWebsocket lets the holder of a ticket of terminalTicket or vncShell log in. root has done so already; everybody else is asked for the name and the password of a user of the node.
 func (h *Handler) nodeWebsocket(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	secret, err := h.verifyConsole(c)
 	if err != nil {
@@ -62,12 +62,20 @@ func (h *Handler) nodeWebsocket(w http.ResponseWriter, r *http.Request, c *rest.
 	if c.Who.ID() == access.Root {
 		user = "root"
 	}
+	login := func() (api.Terminal, error) { return h.login(user) }
 	if c.Args.Int("port", 0) == vncShellPort {
-		return h.vncShellWebsocket(w, r, c, secret, user)
+		return h.vncShellWebsocket(w, r, c, secret, "Shell of "+c.Node, login)
 	}
+	return h.terminalWebsocket(w, r, c, login)
+}
+
+// terminalWebsocket serves a verified ticket of termproxy with the terminal that login opens.
+func (h *Handler) terminalWebsocket(
+	w http.ResponseWriter, r *http.Request, c *rest.Call, login func() (api.Terminal, error),
+) error {
 	var terminal api.Terminal
 	open := func() (_ io.ReadWriteCloser, err error) {
-		terminal, err = h.login(user)
+		terminal, err = login()
 		return terminal, err
 	}
 	return h.console(w, r, c, open, func(client *socket) (io.Reader, error) {

@@ -23,12 +23,18 @@ const (
 
 func (h *Handler) vncShellRoute() rest.Route {
 	return rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/vncshell", h.vncShell,
-		rest.OneOf("cmd", "login"), rest.Flag("websocket"),
-		rest.Integer("width", vncshell.MinSize, vncshell.MaxWidth),
-		rest.Integer("height", vncshell.MinSize, vncshell.MaxHeight)))
+		append(vncShellParams(), rest.OneOf("cmd", "login"))...))
 }
 
-// vncShell returns a ticket for a login on the node, shown as a VNC display.
+func vncShellParams() []rest.Param {
+	return []rest.Param{
+		rest.Flag("websocket"),
+		rest.Integer("width", vncshell.MinSize, vncshell.MaxWidth),
+		rest.Integer("height", vncshell.MinSize, vncshell.MaxHeight),
+	}
+}
+
+// vncShell returns a ticket for a login on the node or a container's console, shown as a VNC display.
 func (h *Handler) vncShell(ctx context.Context, c *rest.Call) (any, error) {
 	if c.Args.Has("websocket") && !c.Args.Bool("websocket") {
 		return nil, rest.InvalidParam("websocket", "Sauh opens no VNC port; set websocket=1 and connect to vncwebsocket")
@@ -42,10 +48,12 @@ func (h *Handler) vncShell(ctx context.Context, c *rest.Call) (any, error) {
 	return response, err
 }
 
-// vncShellWebsocket serves a verified ticket of vncShell. secret is the ticket's password and size, and user is the
-// argument of h.login.
-func (h *Handler) vncShellWebsocket(w http.ResponseWriter, r *http.Request, c *rest.Call, secret, user string) error {
-	password, display := secret[:console.PasswordSize], vncshell.Display{Name: "Shell of " + c.Node}
+// vncShellWebsocket serves a verified ticket of vncShell. secret is the ticket's password and size, name is the
+// display's, and login opens the terminal.
+func (h *Handler) vncShellWebsocket(
+	w http.ResponseWriter, r *http.Request, c *rest.Call, secret, name string, login func() (api.Terminal, error),
+) error {
+	password, display := secret[:console.PasswordSize], vncshell.Display{Name: name}
 	if _, err := fmt.Sscanf(secret[len(password):], sizeFormat, &display.Width, &display.Height); err != nil {
 		return fmt.Errorf("read the display size in the ticket: %w", err)
 	}
@@ -59,7 +67,7 @@ func (h *Handler) vncShellWebsocket(w http.ResponseWriter, r *http.Request, c *r
 		}
 	}()
 	open := func() (io.ReadWriteCloser, error) {
-		t, err := h.login(user)
+		t, err := login()
 		if err != nil {
 			return nil, err
 		}

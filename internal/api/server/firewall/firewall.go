@@ -43,12 +43,14 @@ func (h *Handler) Routes() []rest.Route {
 	}
 	for _, path := range []string{
 		"/cluster/firewall/groups/{group}", "/cluster/firewall/rules", "/nodes/{node}/firewall/rules",
-		"/nodes/{node}/qemu/{vmid}/firewall/rules",
+		"/nodes/{node}/qemu/{vmid}/firewall/rules", "/nodes/{node}/lxc/{vmid}/firewall/rules",
 	} {
 		out = append(out, h.readFirewall(path, wall.rules), h.editFirewall("POST "+path, wall.addRule),
 			h.readFirewall(path+"/{pos}", wall.rule), h.editFirewall("PUT "+path+"/{pos}", wall.changeRule), h.editFirewall("DELETE "+path+"/{pos}", wall.removeRule))
 	}
-	for _, path := range []string{"/cluster/firewall", "/nodes/{node}/qemu/{vmid}/firewall"} {
+	for _, path := range []string{
+		"/cluster/firewall", "/nodes/{node}/qemu/{vmid}/firewall", "/nodes/{node}/lxc/{vmid}/firewall",
+	} {
 		aliases, sets := path+"/aliases", path+"/ipset"
 		out = append(out, rest.WithSchemaParams(rest.Handle("GET "+path, rest.Index(path))),
 			h.readFirewall(path+"/options", wall.options), h.editFirewall("PUT "+path+"/options", wall.setOptions), h.readFirewall(path+"/refs", wall.refs),

@@ -27,6 +27,7 @@ func (h *Log) Routes() []rest.Route {
 	return []rest.Route{
 		rest.WithSchemaParams(rest.OnNode("GET /nodes/{node}/firewall/log", h.read)),
 		rest.WithSchemaParams(rest.OnNode("GET /nodes/{node}/qemu/{vmid}/firewall/log", h.read)),
+		rest.WithSchemaParams(rest.OnNode("GET /nodes/{node}/lxc/{vmid}/firewall/log", h.read)),
 	}
 }
 

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,17 +51,18 @@ func (h *Config) Routes() []rest.Route {
 		rest.Text("delete"), rest.Text("revert"), rest.Flag("force"), rest.Flag("skiplock"),
 		rest.Text("digest"),
 	}
-	return []rest.Route{
-		rest.Handle("GET /sauh/guests/{vmid}/config", h.guestStored),
+	return append(rest.ForBothKinds(
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/config", h.guestConfig, rest.Flag("current"), rest.Text("snapshot")),
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/pending", h.guestPending),
 		rest.WithTimeout(editPatience, rest.WithGuestKeys(rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/config",
 			h.guestEdit, edit...))),
+	),
+		rest.Handle("GET /sauh/guests/{vmid}/config", h.guestStored),
 		rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu/{vmid}/config", h.guestBeginEdit,
 			append(edit, rest.Integer("background_delay", 1, 30))...)),
 		rest.WithTimeout(editPatience, rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/unlink", h.guestUnlink,
 			rest.Required(rest.Text("idlist")), rest.Flag("force"))),
-	}
+	)
 }
 
 // guestConfig is the configuration that the guest has from its next start on or, with current, now.
@@ -70,7 +72,7 @@ func (h *Config) guestConfig(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	if snap := c.Args["snapshot"]; snap != "" {
-		return keptConfig(ctx, h.snapshots, id, snap)
+		return keptConfig(ctx, h.snapshots, c, snap)
 	}
 	return h.storedConfig(ctx, id, c.Args.Bool("current"))
 }
@@ -88,15 +90,16 @@ func (h *Config) storedConfig(ctx context.Context, id model.VMID, current bool) 
 	}
 	out := rest.Object{"digest": cfg.Digest}
 	for k, v := range cfg.Values {
-		out[k] = typedValue(k, v)
+		out[k] = typedValue(cfg.Kind, k, v)
 	}
+	setRaw(out, cfg.Raw)
 	for _, r := range cfg.Rows {
 		switch {
 		case current || !r.Waits():
 		case r.Delete:
 			delete(out, r.Key)
 		default:
-			out[r.Key] = typedValue(r.Key, r.Pending)
+			out[r.Key] = typedValue(cfg.Kind, r.Key, r.Pending)
 		}
 	}
 	if out["template"] == int64(0) {
@@ -105,11 +108,22 @@ func (h *Config) storedConfig(ctx context.Context, id model.VMID, current bool) 
 	return out, nil
 }
 
-func typedValue(key, value string) any {
+// setRaw adds a container's lxc.* lines as pairs of key and value.
+func setRaw(o rest.Object, raw []pveconf.Prop) {
+	var pairs [][2]string
+	for _, p := range raw {
+		pairs = append(pairs, [2]string{p.Key, p.Value})
+	}
+	if pairs != nil {
+		o["lxc"] = pairs
+	}
+}
+
+func typedValue(kind model.GuestKind, key, value string) any {
 	if key == "cipassword" {
 		return cloudinit.Hidden
 	}
-	if !pveconf.Numeric(key) {
+	if !pveconf.KeysOf(kind).Numeric(key) {
 		return value
 	}
 	if n, err := strconv.ParseInt(value, 10, 64); err == nil {
@@ -136,10 +150,10 @@ func (h *Config) guestPending(ctx context.Context, c *rest.Call) (any, error) {
 	for _, r := range rows {
 		o := rest.Object{"key": r.Key}
 		if r.Value != "" {
-			o["value"] = typedValue(r.Key, r.Value)
+			o["value"] = typedValue(cfg.Kind, r.Key, r.Value)
 		}
 		if r.Pending != "" {
-			o["pending"] = typedValue(r.Key, r.Pending)
+			o["pending"] = typedValue(cfg.Kind, r.Key, r.Pending)
 		}
 		if r.Delete {
 			o["delete"] = 1
@@ -181,7 +195,7 @@ func (h *Config) guestUnlink(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	keys, err := keyList("idlist", c.Args["idlist"], nil)
+	keys, err := keyList(c, "idlist", nil)
 	if err != nil {
 		return nil, err
 	}
@@ -195,22 +209,16 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 		return id, api.GuestEdit{}, err
 	}
 	e := api.GuestEdit{
-		Edit:   pending.Edit{Set: map[string]string{}, Force: c.Args.Bool("force")},
+		Edit:   pending.Edit{Set: settingsOf(c), Force: c.Args.Bool("force")},
 		Digest: c.Args["digest"], SkipLock: c.Args.Bool("skiplock"),
 	}
-	for k, v := range c.Args {
-		if pveconf.Settable(k) {
-			e.Set[k] = v
-		}
-	}
-	if err := h.mayReplace(ctx, c, e.Set); err != nil {
+	if err := cmp.Or(h.mayReplace(ctx, c, e.Set), mayAttach(ctx, h.guests, c, e.Set)); err != nil {
 		return id, e, err
 	}
-	warnOfNoEffect(c, e.Set)
-	if e.Delete, err = keyList("delete", c.Args["delete"], e.Set); err != nil {
+	if e.Delete, err = keyList(c, "delete", e.Set); err != nil {
 		return id, e, err
 	}
-	if e.Revert, err = keyList("revert", c.Args["revert"], e.Set); err != nil {
+	if e.Revert, err = keyList(c, "revert", e.Set); err != nil {
 		return id, e, err
 	}
 	for _, k := range e.Revert {
@@ -225,6 +233,14 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 	if len(e.Set) == 0 && len(e.Delete) == 0 && len(e.Revert) == 0 {
 		return id, e, rest.Errorf(http.StatusInternalServerError, "no options specified")
 	}
+	if c.Kind == model.CT {
+		cfg, err := h.guests.Config(ctx, id)
+		if err != nil {
+			return id, e, err
+		}
+		return id, e, mayEditContainer(c, cfg, e)
+	}
+	warnOfNoEffect(c, e.Set)
 	h.warnOfUnmet(ctx, c, id, e)
 	return id, e, nil
 }
@@ -267,10 +283,10 @@ func warnOfNoEffect(c *rest.Call, set map[string]string) {
 }
 
 // keyList reads a list of keys.
-func keyList(param, list string, set map[string]string) ([]string, error) {
-	keys := pveconf.SplitList(list)
+func keyList(c *rest.Call, param string, set map[string]string) ([]string, error) {
+	keys := pveconf.SplitList(c.Args[param])
 	for _, k := range keys {
-		if !pveconf.Settable(k) {
+		if !pveconf.KeysOf(c.Kind).Settable(k) {
 			return nil, rest.InvalidParam(param, "unknown setting '%s'", k)
 		}
 		if _, both := set[k]; both {

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
@@ -20,6 +22,7 @@ type Disks struct {
 	accounts  api.Access
 	storages  api.Storages
 	disks     api.GuestDisks
+	tasks     api.Tasks
 	owned     rest.OwnerCheck
 }
 
@@ -30,6 +33,7 @@ func NewDisks(
 	accounts api.Access,
 	storages api.Storages,
 	disks api.GuestDisks,
+	tasks api.Tasks,
 	owned rest.OwnerCheck,
 ) *Disks {
 	return &Disks{
@@ -38,6 +42,7 @@ func NewDisks(
 		accounts:  accounts,
 		storages:  storages,
 		disks:     disks,
+		tasks:     tasks,
 		owned:     owned,
 	}
 }
@@ -46,34 +51,54 @@ func NewDisks(
 func (h *Disks) Routes() []rest.Route {
 	guest := func(method, path string) string { return method + " /nodes/{node}/qemu/{vmid}/" + path }
 	own := func(method, path string) string { return method + " /sauh/nodes/{node}/qemu/{vmid}/" + path }
-	return []rest.Route{
+	ct := func(method, path string) string { return method + " /nodes/{node}/lxc/{vmid}/" + path }
+	newID := func(name string) rest.Param { return rest.Integer(name, int64(model.MinVMID), int64(model.MaxVMID)) }
+	format := rest.OneOf("format", "raw", "qcow2", "vmdk")
+	snapshot := []rest.Param{rest.Required(rest.Text("snapname")), rest.Text("description")}
+	clone := []rest.Param{
+		rest.Required(newID("newid")), rest.Text("description"), rest.Flag("full"), rest.Text("snapname"),
+		rest.Text("storage"), format, rest.Text("target"), rest.Text("pool"), rest.Count("bwlimit"),
+	}
+	move := []rest.Param{
+		rest.Text("storage"), format, rest.Flag("delete"), rest.Text("digest"), rest.NoSchema(rest.Flag("check")),
+		rest.Count("bwlimit"), newID("target-vmid"), rest.Text("target-digest"),
+	}
+	with := func(shared []rest.Param, more ...rest.Param) []rest.Param { return slices.Concat(shared, more) }
+	return append(rest.ForBothKinds(
 		rest.OnNode(guest("GET", "snapshot"), h.snapshotList),
-		rest.OnNode(guest("POST", "snapshot"), h.snapshotCreate, rest.Required(rest.Text("snapname")),
-			rest.Text("description"), rest.Flag("vmstate")),
 		rest.OnNode(guest("GET", "snapshot/{snapname}"), h.snapshotIndex),
 		rest.OnNode(guest("DELETE", "snapshot/{snapname}"), h.snapshotDelete, rest.Flag("force")),
 		rest.OnNode(guest("GET", "snapshot/{snapname}/config"), h.snapshotConfig),
 		rest.OnNode(guest("PUT", "snapshot/{snapname}/config"), h.snapshotDescribe, rest.Text("description")),
 		rest.OnNode(guest("POST", "snapshot/{snapname}/rollback"), h.snapshotRollback, rest.Flag("start")),
-		rest.OnNode(guest("POST", "clone"), h.clone,
-			rest.Required(rest.Integer("newid", int64(model.MinVMID), int64(model.MaxVMID))), rest.Text("name"),
-			rest.Text("description"),
-			rest.Flag("full"), rest.Text("snapname"), rest.Text("storage"),
-			rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Text("target"), rest.Text("pool"),
-			rest.Count("bwlimit")),
-		rest.OnNode(guest("POST", "template"), h.template, rest.Text("disk")),
 		rest.OnNode(guest("PUT", "resize"), h.resize, rest.Required(rest.Text("disk")),
 			rest.Required(rest.Text("size")), rest.Text("digest"), rest.Flag("skiplock")),
-		rest.OnNode(guest("POST", "move_disk"), h.moveDisk, rest.Required(rest.Text("disk")), rest.Text("storage"),
-			rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Flag("delete"),
-			rest.Text("digest"), rest.NoSchema(rest.Flag("check")), rest.Count("bwlimit"),
-			rest.Integer("target-vmid", int64(model.MinVMID), int64(model.MaxVMID)), rest.Text("target-disk"),
-			rest.Text("target-digest")),
 		rest.OnNode(own("POST", "unlock"), h.unlock),
 		rest.OnNode(own("POST", "rescan"), h.rescan, rest.Flag("dryrun")),
 		rest.OnNode(own("POST", "export"), h.exportDisk, rest.Required(rest.Text("disk")),
-			rest.Required(rest.Text("file")), rest.OneOf("format", "raw", "qcow2", "vmdk"), rest.Text("snapshot")),
+			rest.Required(rest.Text("file")), format, rest.Text("snapshot")),
+	),
+		rest.OnNode(guest("POST", "snapshot"), h.snapshotCreate, with(snapshot, rest.Flag("vmstate"))...),
+		rest.OnNode(guest("POST", "clone"), h.clone, with(clone, rest.Text("name"))...),
+		rest.OnNode(guest("POST", "template"), h.template, rest.Text("disk")),
+		rest.OnNode(guest("POST", "move_disk"), h.moveDisk,
+			with(move, rest.Required(rest.Text("disk")), rest.Text("target-disk"))...),
+
+		rest.OnNode(ct("POST", "snapshot"), h.snapshotCreate, with(snapshot)...),
+		rest.OnNode(ct("POST", "clone"), h.clone, with(clone, rest.Text("hostname"))...),
+		rest.WithTimeout(editPatience, rest.OnNode(ct("POST", "template"), h.templateAndWait)),
+		rest.ForContainers(rest.OnNode(own("POST", "template"), h.template)),
+		rest.OnNode(ct("POST", "move_volume"), h.moveDisk,
+			with(move, rest.Required(rest.Text("volume")), rest.Text("target-volume"))...),
+	)
+}
+
+// diskParam is what move_disk and move_volume call their disk.
+func diskParam(c *rest.Call) string {
+	if c.Kind == model.CT {
+		return "volume"
 	}
+	return "disk"
 }
 
 // onOwned calls f for a guest of this node.
@@ -151,23 +176,30 @@ func (h *Disks) snapshotDelete(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Disks) snapshotConfig(ctx context.Context, c *rest.Call) (any, error) {
-	id, err := h.owned(ctx, c)
-	if err != nil {
+	if _, err := h.owned(ctx, c); err != nil {
 		return nil, err
 	}
-	return keptConfig(ctx, h.snapshots, id, c.Args["snapname"])
+	return keptConfig(ctx, h.snapshots, c, c.Args["snapname"])
 }
 
 // keptConfig is the configuration that a snapshot keeps.
-func keptConfig(ctx context.Context, snapshots api.GuestSnapshots, id model.VMID, name string) (any, error) {
-	values, err := snapshots.SnapshotConfig(ctx, id, name)
+func keptConfig(ctx context.Context, snapshots api.GuestSnapshots, c *rest.Call, name string) (any, error) {
+	values, err := snapshots.SnapshotConfig(ctx, c.Args.VMID(), name)
 	if err != nil {
 		return nil, err
 	}
 	out := rest.Object{}
-	for k, v := range values {
-		out[k] = typedValue(k, v)
+	var raw []pveconf.Prop
+	for _, k := range slices.Sorted(maps.Keys(values)) {
+		if !strings.HasPrefix(k, "lxc.") {
+			out[k] = typedValue(c.Kind, k, values[k])
+			continue
+		}
+		for v := range strings.SplitSeq(values[k], "\n") {
+			raw = append(raw, pveconf.Prop{Key: k, Value: v})
+		}
 	}
+	setRaw(out, raw)
 	return out, nil
 }
 
@@ -181,6 +213,9 @@ func (h *Disks) snapshotDescribe(ctx context.Context, c *rest.Call) (any, error)
 
 func (h *Disks) snapshotRollback(ctx context.Context, c *rest.Call) (any, error) {
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+		if err := h.mayRestore(ctx, c, id); err != nil {
+			return "", err
+		}
 		return h.snapshots.Rollback(ctx, id, c.Args["snapname"], c.Args.Bool("start"))
 	})
 }
@@ -211,7 +246,8 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 			return "", err
 		}
 		return h.disks.Clone(ctx, id, api.CloneRequest{
-			NewID: model.VMID(c.Args.Int("newid", 0)), Name: c.Args["name"], Description: c.Args["description"], Full: c.Args.Bool("full"), Linked: c.Args["full"] != "" && !c.Args.Bool("full"),
+			NewID: model.VMID(c.Args.Int("newid", 0)), Name: cmp.Or(c.Args["name"], c.Args["hostname"]),
+			Description: c.Args["description"], Full: c.Args.Bool("full"), Linked: c.Args["full"] != "" && !c.Args.Bool("full"),
 			Snapshot: c.Args["snapname"], Storage: c.Args["storage"], Format: c.Args["format"], Target: c.Args["target"], Pool: c.Args["pool"],
 			Bandwidth: limit,
 		})
@@ -220,6 +256,19 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 
 func (h *Disks) template(ctx context.Context, c *rest.Call) (any, error) {
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) { return h.disks.MakeTemplate(ctx, id, c.Args["disk"]) })
+}
+
+// templateAndWait returns no task, because Proxmox VE converts a container before it answers.
+func (h *Disks) templateAndWait(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	upid, err := h.disks.MakeTemplate(ctx, id, "")
+	if err != nil {
+		return nil, err
+	}
+	return nil, api.Applied(rest.FinishTask(ctx, h.tasks, upid))
 }
 
 func (h *Disks) resize(ctx context.Context, c *rest.Call) (any, error) {
@@ -242,7 +291,7 @@ func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
 		return h.reassignDisk(ctx, c)
 	}
 	const other = "requires target-vmid"
-	if err := unmade(c.Args, map[string]string{"target-disk": other, "target-digest": other}); err != nil {
+	if err := unmade(c.Args, map[string]string{"target-" + diskParam(c): other, "target-digest": other}); err != nil {
 		return nil, err
 	}
 	limit, err := bandwidthRequest(c)
@@ -251,7 +300,8 @@ func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
 		return h.disks.MoveDisk(ctx, id, api.MoveDiskRequest{
-			Disk: c.Args["disk"], Storage: c.Args["storage"], Format: c.Args["format"], Delete: c.Args.Bool("delete"), Digest: c.Args["digest"], Check: c.Args.Bool("check"),
+			Disk: c.Args[diskParam(c)], Storage: c.Args["storage"], Format: c.Args["format"], Delete: c.Args.Bool("delete"),
+			Digest: c.Args["digest"], Check: c.Args.Bool("check"),
 			Bandwidth: limit,
 		})
 	})
@@ -271,13 +321,12 @@ func (h *Disks) reassignDisk(ctx context.Context, c *rest.Call) (any, error) {
 		if err != nil {
 			return "", err
 		}
-		if d, err := pveconf.ParseDisk(c.Args["disk"], cfg.Values[c.Args["disk"]]); err == nil {
-			if err := mayTakeSpace(c, d.Key, d.Volume); err != nil {
-				return "", err
-			}
+		key, target := c.Args[diskParam(c)], model.VMID(c.Args.Int("target-vmid", 0))
+		if err := h.mayReassign(ctx, c, key, cfg.Values[key], target); err != nil {
+			return "", err
 		}
 		return h.disks.ReassignDisk(ctx, id, api.ReassignDiskRequest{
-			Disk: c.Args["disk"], Target: model.VMID(c.Args.Int("target-vmid", 0)), TargetDisk: c.Args["target-disk"],
+			Disk: key, Target: target, TargetDisk: c.Args["target-"+diskParam(c)],
 			Digest: c.Args["digest"], TargetDigest: c.Args["target-digest"], Check: c.Args.Bool("check"),
 		})
 	})

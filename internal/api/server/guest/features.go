@@ -20,10 +20,10 @@ func NewFeatures(features api.GuestFeatures, owned rest.OwnerCheck) *Features {
 
 // Routes returns the routes that h serves.
 func (h *Features) Routes() []rest.Route {
-	return []rest.Route{
+	return rest.ForBothKinds(
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/feature", h.feature,
 			rest.Required(rest.OneOf("feature", "snapshot", "clone", "copy")), rest.Text("snapname")),
-	}
+	)
 }
 
 // feature has the field reason in addition to those of Proxmox VE.

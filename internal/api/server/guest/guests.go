@@ -8,7 +8,6 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server/render"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // Lifecycle serves the listing, creation, migration and destruction of guests.
@@ -33,7 +32,9 @@ func NewLifecycle(
 
 // Routes returns the routes that h serves.
 func (h *Lifecycle) Routes() []rest.Route {
-	return []rest.Route{
+	destroy := rest.OnNode("DELETE /nodes/{node}/qemu/{vmid}", h.guestDestroy, rest.Flag("purge"),
+		rest.Flag("destroy-unreferenced-disks"), rest.Flag("skiplock"))
+	return append([]rest.Route{
 		rest.Handle("GET /sauh/guests", func(ctx context.Context, c *rest.Call) (any, error) {
 			all, err := h.guests.List(ctx)
 			return rest.OrEmpty(render.VisibleGuests(c, all), err)
@@ -43,11 +44,15 @@ func (h *Lifecycle) Routes() []rest.Route {
 			rest.Flag("start"), rest.Text("pool"), rest.Flag("ha-managed"), rest.Unsupported(rest.Text("archive")),
 			rest.Text("storage"), rest.Count("bwlimit"), rest.Text("import-working-storage"), rest.Flag("live-restore"))),
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}", rest.Index("/nodes/{node}/qemu/{vmid}")),
-		rest.OnNode("DELETE /nodes/{node}/qemu/{vmid}", h.guestDestroy, rest.Flag("purge"),
-			rest.Flag("destroy-unreferenced-disks"), rest.Flag("skiplock")),
-		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/status/current", h.guestStatus),
+		destroy,
 		h.migrateRoute(),
-	}
+
+		rest.OnNode("GET /nodes/{node}/lxc", h.guestList),
+		h.containerCreateRoute(),
+		rest.OnNode("GET /nodes/{node}/lxc/{vmid}", rest.Index("/nodes/{node}/lxc/{vmid}")),
+		rest.ForContainers(destroy, rest.Flag("force")),
+		h.containerMigrateRoute(),
+	}, rest.ForBothKinds(rest.OnNode("GET /nodes/{node}/qemu/{vmid}/status/current", h.guestStatus))...)
 }
 
 func (h *Lifecycle) guestList(ctx context.Context, c *rest.Call) (any, error) {
@@ -57,7 +62,9 @@ func (h *Lifecycle) guestList(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	out := []rest.Object{}
 	for _, g := range render.VisibleGuests(c, guests) {
-		out = append(out, guestRow(g))
+		if g.Kind() == c.Kind {
+			out = append(out, guestRow(g))
+		}
 	}
 	return out, nil
 }
@@ -100,11 +107,13 @@ func guestRow(g model.Guest) rest.Object {
 	if g.Frozen { // by the guard: Sauh's own key
 		o["frozen"] = 1
 	}
+	if g.Kind() == model.CT {
+		o["type"], o["disk"], o["swap"], o["maxswap"] = g.Kind().Type(), g.Use.Disk, g.Use.Swap, g.SwapMiB<<20
+	}
 	return o
 }
 
 func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) {
-	id := c.Args.VMID()
 	if c.Args.Has("archive") {
 		return nil, rest.InvalidParam("archive", "Sauh cannot restore guest backups yet; restore the backup on "+
 			"Proxmox VE, then use `sauh import pve`")
@@ -121,8 +130,15 @@ func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) 
 	if c.Args.Bool("live-restore") {
 		c.Warn("live-restore has no effect: the guest can start only after its disks have been imported; use start")
 	}
+	return h.create(ctx, c, nil)
+}
+
+// create starts the creation of a VM or, with a source, of a container.
+func (h *Lifecycle) create(ctx context.Context, c *rest.Call, source *api.ContainerSource) (any, error) {
+	id := c.Args.VMID()
 	if owner, err := h.guests.Owner(ctx, id); err == nil {
-		return nil, model.Errorf(model.ErrExists, "unable to create VM %d - VM %d already exists on node '%s'", id, id, owner)
+		return nil, model.Errorf(model.ErrExists, "unable to create %s %d - %s %d already exists on node '%s'",
+			c.Kind.Noun(), id, h.guests.Kind(id).Noun(), id, owner)
 	}
 	if err := poolThere(h.accounts, c); err != nil {
 		return nil, err
@@ -130,15 +146,16 @@ func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) 
 	if err := nothingLeft(ctx, h.guests, h.storages, c, id); err != nil {
 		return nil, err
 	}
-	params := map[string]string{}
-	for k, v := range c.Args {
-		if pveconf.Settable(k) {
-			params[k] = v
-		}
+	params := settingsOf(c)
+	if source != nil {
+		completeContainer(params, c.Args)
+	}
+	if err := mayAttach(ctx, h.guests, c, params); err != nil {
+		return nil, err
 	}
 	return h.guests.Create(ctx, api.CreateGuestRequest{
 		VMID: id, Params: params, Start: c.Args.Bool("start"),
-		Pool: c.Args["pool"], HAManaged: c.Args.Bool("ha-managed"),
+		Pool: c.Args["pool"], HAManaged: c.Args.Bool("ha-managed"), Container: source,
 	})
 }
 
@@ -150,6 +167,7 @@ func (h *Lifecycle) guestDestroy(ctx context.Context, c *rest.Call) (any, error)
 	return h.guests.Destroy(ctx, id, api.DestroyRequest{
 		Purge: c.Args.Bool("purge"),
 		Lost:  c.Args.Bool("destroy-unreferenced-disks"),
+		Force: c.Args.Bool("force"),
 
 		SkipLock: c.Args.Bool("skiplock"),
 	})
@@ -173,7 +191,7 @@ func (h *Lifecycle) guestStatus(ctx context.Context, c *rest.Call) (any, error) 
 		o["spice"] = 1
 	}
 	ha := rest.Object{"managed": 0}
-	r, err := h.findHA(ctx, id.SID())
+	r, err := h.findHA(ctx, c.Kind.SID(id))
 	switch {
 	case err == nil:
 		ha = rest.Object{"managed": 1, "state": r.State}

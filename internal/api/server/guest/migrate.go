@@ -3,6 +3,7 @@ package guest
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"strconv"
 	"time"
@@ -29,12 +30,19 @@ func (h *Lifecycle) migrateRoute() rest.Route {
 		rest.Flag("multipath"), rest.OneOf("convergence", "throttle", "postcopy", "none"))
 }
 
+func (h *Lifecycle) containerMigrateRoute() rest.Route {
+	return rest.OnNode("POST /nodes/{node}/lxc/{vmid}/migrate", h.guestMigrate, rest.Required(rest.Text("target")),
+		rest.Flag("online"), rest.Flag("restart"), rest.Integer("timeout", 0, int64(math.MaxInt64/time.Second)),
+		rest.Text("target-storage"), rest.Count("bwlimit"),
+		rest.Text("migration_network"), rest.OneOf("migration_type", "secure", "insecure"))
+}
+
 func (h *Lifecycle) guestMigrate(ctx context.Context, c *rest.Call) (any, error) {
 	id, err := h.owned(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	r, err := migrateRequest(c.Args)
+	r, err := migrateRequest(c)
 	if err != nil {
 		return nil, err
 	}
@@ -64,10 +72,12 @@ func bandwidthRequest(c *rest.Call) (r pveconf.BandwidthRequest, err error) {
 	return r, nil
 }
 
-func migrateRequest(a rest.Args) (api.MigrateRequest, error) {
+func migrateRequest(c *rest.Call) (api.MigrateRequest, error) {
+	a := c.Args
 	r := api.MigrateRequest{
 		Target: a["target"], Online: a.Bool("online"), Type: a["migration_type"], Network: a["migration_network"],
 		Channels: int(a.Int("channels", 0)), Compression: a["compression"], Convergence: a["convergence"],
+		Restart: a.Bool("restart"), ShutdownTimeout: time.Duration(a.Int("timeout", 0)) * time.Second,
 	}
 	if a.Has("multipath") {
 		r.Multipath = map[bool]string{true: "1", false: "0"}[a.Bool("multipath")]
@@ -81,19 +91,30 @@ func migrateRequest(a rest.Args) (api.MigrateRequest, error) {
 		}
 	}
 	var err error
-	if r.TargetStorage, err = targetStorage(a); err != nil {
+	if r.TargetStorage, err = targetStorage(c); err != nil {
 		return r, err
 	}
 	return withDowntime(r, a)
 }
 
 // targetStorage returns the storage map for the local disks, or "" to keep the storage names.
-func targetStorage(a rest.Args) (string, error) {
-	if a["targetstorage"] == "1" {
+func targetStorage(c *rest.Call) (string, error) {
+	value := c.Args[targetStorageParam(c)]
+	if value == "1" {
 		return "", nil
 	}
-	_, err := pveconf.ParseStorageMap(a["targetstorage"])
-	return a["targetstorage"], err
+	_, err := pveconf.ParseStorageMap(value)
+	if invalid, ok := errors.AsType[*model.InvalidError](err); ok && c.Kind == model.CT {
+		err = rest.InvalidParam(targetStorageParam(c), "%s", invalid.Msg)
+	}
+	return value, err
+}
+
+func targetStorageParam(c *rest.Call) string {
+	if c.Kind == model.CT {
+		return "target-storage"
+	}
+	return "targetstorage"
 }
 
 // maxDowntime is more than any connection survives.

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"regexp"
 	"slices"
@@ -36,7 +37,7 @@ func keyPrivileges() map[string]string {
 
 // MayConfigure checks the privileges for the keys that a request changes in an existing guest. It is stricter than
 // Proxmox VE where that would inspect storages.
-func MayConfigure(c *rest.Call) error { return maySet(c, "") }
+func MayConfigure(c *rest.Call) error { return maySet(c, "", settingsOf(c)) }
 
 // MayCreate checks the privileges for the keys of a new guest. Privileges on the pool that it is added to count.
 func MayCreate(c *rest.Call) error {
@@ -53,7 +54,14 @@ func MayCreate(c *rest.Call) error {
 			return err
 		}
 	}
-	return maySet(c, c.Args["pool"])
+	set := settingsOf(c)
+	if c.Kind == model.CT {
+		if err := mayCreateContainer(c, set); err != nil {
+			return err
+		}
+		delete(set, "unprivileged") // it is the default
+	}
+	return maySet(c, c.Args["pool"], set)
 }
 
 // MayRollBack requires the power privilege if a rollback also starts the guest.
@@ -72,8 +80,9 @@ func mayFill(c *rest.Call) error {
 	return c.Who.NeedAny("/pool/"+c.Args["pool"], "VM.Allocate", "Pool.Allocate")
 }
 
-// maySet says whether the asker may set the keys that are given. pool is the one that a new guest gets into.
-func maySet(c *rest.Call, pool string) error {
+// maySet says whether the asker may set the keys in changed, and delete those that the request lists.
+// pool is the one that a new guest gets into.
+func maySet(c *rest.Call, pool string, changed map[string]string) error {
 	if c.Who.ID() == access.Root {
 		return nil
 	}
@@ -81,12 +90,6 @@ func maySet(c *rest.Call, pool string) error {
 	owner := id
 	if pool != "" && !c.Who.Has(rest.GuestPath(c), "VM.Allocate") {
 		owner = 0 // what an earlier guest of that number has left is none of the asker's
-	}
-	changed := map[string]string{}
-	for k, v := range c.Args {
-		if pveconf.Settable(k) {
-			changed[k] = v
-		}
 	}
 	for _, list := range []string{"delete", "revert", "idlist"} {
 		for _, k := range pveconf.SplitList(c.Args[list]) {
@@ -96,6 +99,12 @@ func maySet(c *rest.Call, pool string) error {
 		}
 	}
 	for k, v := range changed {
+		if c.Kind == model.CT {
+			if err := maySetOnContainer(c, pool, owner, k, v); err != nil {
+				return err
+			}
+			continue
+		}
 		base, _, _ := pveconf.SplitIndex(k)
 		privilege := known[base]
 		switch {
@@ -187,8 +196,11 @@ func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error
 	}
 	var values map[string]string
 	cfg, err := h.guests.Config(ctx, id)
-	if values = cfg.Values; c.Args["snapname"] != "" {
+	if values = currentValues(cfg); c.Args["snapname"] != "" {
 		values, err = h.snapshots.SnapshotConfig(ctx, id, c.Args["snapname"])
+	}
+	if err == nil && c.Kind == model.CT {
+		err = mayChangeReserved(c, plainContainer(), withoutLock(values))
 	}
 	if err != nil {
 		return err
@@ -199,7 +211,7 @@ func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error
 		switch base {
 		case "net":
 			err = mayConnect(c, v)
-		case "efidisk", "ide", "sata", "scsi", "tpmstate", "virtio":
+		case "efidisk", "ide", "sata", "scsi", "tpmstate", "virtio", "rootfs", "mp":
 			err = mayTakeSpace(c, k, v)
 		}
 		if err != nil {
@@ -209,9 +221,46 @@ func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error
 	return nil
 }
 
+// mayRestore refuses a rollback that would change the reserved settings of a container.
+func (h *Disks) mayRestore(ctx context.Context, c *rest.Call, id model.VMID) error {
+	if c.Kind != model.CT || c.Who.ID() == access.Root {
+		return nil
+	}
+	cfg, err := h.guests.Config(ctx, id)
+	if err != nil {
+		return err
+	}
+	kept, err := h.snapshots.SnapshotConfig(ctx, id, c.Args["snapname"])
+	if err != nil {
+		return err
+	}
+	return mayChangeReserved(c, withoutLock(nextValues(cfg)), withoutLock(kept))
+}
+
+// mayReassign checks the move of a disk to another guest, which must be of the same kind.
+func (h *Disks) mayReassign(ctx context.Context, c *rest.Call, key, value string, target model.VMID) error {
+	if _, err := h.guests.Owner(ctx, target); err == nil && h.guests.Kind(target) != c.Kind {
+		return rest.InvalidParam("target-vmid", "%d is a %s; choose a %s", target, h.guests.Kind(target).Noun(), c.Kind.Noun())
+	}
+	if c.Kind == model.CT {
+		const action = "reassign the volumes of"
+		after := plainContainer()
+		after[key] = value
+		return cmp.Or(mayControl(ctx, h.guests, c, c.Args.VMID(), action), mayControl(ctx, h.guests, c, target, action),
+			mayChangeReserved(c, plainContainer(), after), mayTakeSpace(c, key, value))
+	}
+	if d, err := pveconf.ParseDisk(key, value); err == nil {
+		return mayTakeSpace(c, d.Key, d.Volume)
+	}
+	return nil
+}
+
 // mayTakeSpace is for a disk that grows, and for one that a clone gets on the same storage.
 func mayTakeSpace(c *rest.Call, key, value string) error {
 	on, name, ok := strings.Cut(value, ":")
+	if m, err := pveconf.ParseMount(key, value); pveconf.IsMountKey(key) && err == nil {
+		on, name, ok = strings.Cut(m.Volume, ":")
+	}
 	if !ok || c.Args["storage"] != "" || isCDROM(key, value) && !strings.Contains(name, "cloudinit") {
 		return nil
 	}
@@ -225,21 +274,36 @@ func mayUse(c *rest.Call, id model.VMID, base, value string) error {
 		return mayConnect(c, value)
 	case "cicustom":
 		return mayTell(c, value)
-	case "efidisk", "ide", "sata", "scsi", "tpmstate", "unused", "virtio", "cdrom":
-		for part := range strings.SplitSeq(value, ",") {
-			key, volume, named := strings.Cut(part, "=")
-			switch {
-			case !named || strings.ContainsAny(key, ":/"): // the volume, wherever it stands; its name may contain "="
-				volume = part
-			case key != "file" && key != "volume" && key != "import-from":
-				continue
-			}
-			if err := mayVolume(c, id, volume); err != nil {
-				return err
-			}
+	}
+	if !namesVolume(base) {
+		return nil
+	}
+	for _, volume := range volumesOf(value) {
+		if err := mayVolume(c, id, volume); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// namesVolume reports whether the keys of a family, of either kind of guest, have a volume in their value.
+func namesVolume(base string) bool {
+	return slices.Contains(strings.Fields("cdrom efidisk ide mp rootfs sata scsi tpmstate unused virtio"), base)
+}
+
+// volumesOf returns the volumes and paths that the value of a disk or mount point refers to.
+func volumesOf(value string) []string {
+	var out []string
+	for part := range strings.SplitSeq(value, ",") {
+		key, volume, named := strings.Cut(part, "=")
+		switch {
+		case !named || strings.ContainsAny(key, ":/"): // the volume, wherever it stands; its name may contain "="
+			out = append(out, part)
+		case key == "file" || key == "volume" || key == "import-from":
+			out = append(out, volume)
+		}
+	}
+	return out
 }
 
 // mayTell asks for the storages of the snippets that cicustom names: the guest reads them.
@@ -267,6 +331,11 @@ func mayConnect(c *rest.Call, card string) error {
 		return nil
 	}
 	net, err := pveconf.ParseNet("net0", card)
+	if c.Kind == model.CT {
+		var nic pveconf.ContainerNIC
+		nic, err = pveconf.ParseContainerNIC("net0", card)
+		net = nic.Net
+	}
 	if err != nil {
 		return err
 	}
@@ -323,7 +392,7 @@ func mayVolume(c *rest.Call, id model.VMID, volume string) error {
 		return nil
 	case newVolume.MatchString(name):
 		return c.Who.Need(path, "Datastore.AllocateSpace")
-	case readable.MatchString(name):
+	case readable.MatchString(name) && c.Kind != model.CT:
 		return c.Who.NeedAny(path, "Datastore.AllocateSpace", "Datastore.Audit")
 	case owner == "" || c.Who.Has(path, "Datastore.Allocate"):
 		return c.Who.Need(path, "Datastore.Allocate")
@@ -361,7 +430,7 @@ func MayMigrate(c *rest.Call) error {
 			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can use '%s')", key)
 		}
 	}
-	storages, err := pveconf.ParseStorageMap(c.Args["targetstorage"])
+	storages, err := pveconf.ParseStorageMap(c.Args[targetStorageParam(c)])
 	if err != nil {
 		return err
 	}

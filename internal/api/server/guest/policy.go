@@ -27,10 +27,10 @@ func NewPolicy(guests api.Guests, datacenter api.DatacenterOptions) *Policy {
 func (p *Policy) Apply(routes []rest.Route) []rest.Route {
 	for i, rt := range routes {
 		switch rt.Pattern() {
-		case "POST /nodes/{node}/qemu":
+		case "POST /nodes/{node}/qemu", "POST /nodes/{node}/lxc":
 			routes[i] = rest.Before(rt, func(ctx context.Context, c *rest.Call) error { return p.mayTag(ctx, c, "") })
 		case "PUT /nodes/{node}/qemu/{vmid}/config", "POST /nodes/{node}/qemu/{vmid}/config",
-			"PUT /nodes/{node}/qemu/{vmid}/unlink":
+			"PUT /nodes/{node}/qemu/{vmid}/unlink", "PUT /nodes/{node}/lxc/{vmid}/config":
 			routes[i] = rest.Before(rt, p.checkEdit)
 		}
 	}

@@ -35,12 +35,21 @@ func (h *Power) Routes() []rest.Route {
 		"reset":   {skip},
 		"suspend": {skip, rest.Flag("todisk"), rest.Text("statestorage")}, "resume": {skip, rest.Flag("nocheck")},
 	} {
-		routes = append(routes, rest.OnNode("POST "+base+"/"+verb,
-			func(ctx context.Context, c *rest.Call) (any, error) {
-				return h.switchGuest(ctx, c, verb)
-			}, more...))
+		routes = append(routes, rest.OnNode("POST "+base+"/"+verb, h.handler(verb), more...))
+	}
+	const ct = "/nodes/{node}/lxc/{vmid}/status"
+	routes = append(routes, rest.OnNode("GET "+ct, rest.Index(ct)))
+	for verb, more := range map[string][]rest.Param{
+		"start": {timeout, skip}, "stop": {timeout, skip, rest.Flag("overrule-shutdown")},
+		"shutdown": {timeout, skip, rest.Flag("forceStop")}, "reboot": {timeout}, "suspend": {skip}, "resume": {skip},
+	} {
+		routes = append(routes, rest.OnNode("POST "+ct+"/"+verb, h.handler(verb), more...))
 	}
 	return routes
+}
+
+func (h *Power) handler(verb string) rest.Handler {
+	return func(ctx context.Context, c *rest.Call) (any, error) { return h.switchGuest(ctx, c, verb) }
 }
 
 // switchGuest does to a guest what verb says.

@@ -5,6 +5,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 // Preflight serves the preconditions of a migration.
@@ -23,6 +24,8 @@ func (h *Preflight) Routes() []rest.Route {
 	return []rest.Route{
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}/migrate", h.preconditions,
 			rest.Text("target"), rest.Text("targetstorage")),
+		rest.OnNode("GET /nodes/{node}/lxc/{vmid}/migrate", h.preconditions,
+			rest.Text("target"), rest.Text("target-storage")),
 		rest.OnNode("GET /nodes/{node}/capabilities/qemu/migration", migrationCapabilities),
 	}
 }
@@ -41,7 +44,7 @@ func (h *Preflight) preconditions(ctx context.Context, c *rest.Call) (any, error
 	if c.Args["target"] == c.Node {
 		return nil, rest.InvalidParam("target", "target is local node.")
 	}
-	storage, err := targetStorage(c.Args)
+	storage, err := targetStorage(c)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +55,18 @@ func (h *Preflight) preconditions(ctx context.Context, c *rest.Call) (any, error
 	if err != nil {
 		return nil, err
 	}
-	return preconditionsObject(check), nil
+	o := preconditionsObject(check)
+	if c.Kind == model.CT { // fewer fields, and other spellings
+		ct := rest.Object{
+			"running": o["running"], "allowed-nodes": o["allowed_nodes"], "not-allowed-nodes": o["not_allowed_nodes"],
+			"check": check,
+		}
+		if len(check.Dependents) > 0 {
+			ct["dependent-ha-resources"] = check.Dependents
+		}
+		return ct, nil
+	}
+	return o, nil
 }
 
 // preconditionsObject is the response of Proxmox VE, with the complete result in the additional field "check".

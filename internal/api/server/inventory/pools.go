@@ -95,7 +95,7 @@ func (h *Pools) poolGet(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	for _, g := range guests {
-		if p.Guests[g.VMID] && (want == "" || want == "qemu") {
+		if p.Guests[g.VMID] && (want == "" || want == g.Kind().Type()) {
 			members = append(members, resourceOf(g))
 		}
 	}

@@ -228,7 +228,7 @@ func (h *Resources) notBackedUp(ctx context.Context, c *rest.Call) (any, error) 
 	out := []rest.Object{}
 	for _, rows := range guests {
 		for _, g := range render.VisibleGuests(c, rows.Guests) {
-			o := rest.Object{"vmid": g.VMID, "type": "qemu"}
+			o := rest.Object{"vmid": g.VMID, "type": g.Kind().Type()}
 			rest.SetNonEmpty(o, "name", g.Name)
 			out = append(out, o)
 		}

@@ -40,17 +40,20 @@ func (h *Handler) Routes() []rest.Route {
 		history("", func(_ context.Context, _ *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
 			return h.measurements.NodeHistory(f, greatest), nil
 		}, "decade", "minute"),
-		history("/qemu/{vmid}", func(ctx context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
-			id, err := h.owned(ctx, c)
-			if err != nil {
-				return nil, err
-			}
-			return h.measurements.GuestHistory(id, f, greatest), nil
-		}, "minute"),
+		history("/qemu/{vmid}", h.guestHistory, "minute"),
+		history("/lxc/{vmid}", h.guestHistory, "minute"),
 		history("/storage/{storage}", func(_ context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
 			return h.measurements.StorageHistory(c.Args["storage"], f, greatest)
 		}, "minute"),
 	}
+}
+
+func (h *Handler) guestHistory(ctx context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	return h.measurements.GuestHistory(id, f, greatest), nil
 }
 
 func historyRows(rows []rrd.Row) []rest.Object {

@@ -42,8 +42,13 @@ func VisibleStorages(c *rest.Call, list []api.StorageInfo) []api.StorageInfo {
 	})
 }
 
-// GuestName returns the guest's name or, as in Proxmox VE, "VM <id>" if it has none.
-func GuestName(g model.Guest) string { return cmp.Or(g.Name, "VM "+g.VMID.String()) }
+// GuestName returns the guest's name or, as in Proxmox VE, "VM 100" or "CT100" if it has none.
+func GuestName(g model.Guest) string {
+	if g.Kind() == model.CT {
+		return cmp.Or(g.Name, "CT"+g.VMID.String())
+	}
+	return cmp.Or(g.Name, "VM "+g.VMID.String())
+}
 
 // CPUShare returns the fraction of a guest's vCPUs in use, rounded to four decimals. It can slightly exceed 1.
 func CPUShare(used float64, processors int) float64 {

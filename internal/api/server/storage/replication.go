@@ -13,11 +13,12 @@ import (
 // Replication serves replication jobs.
 type Replication struct {
 	replications api.Replications
+	guests       api.Guests
 }
 
 // NewReplication returns a handler that uses the given dependencies.
-func NewReplication(replications api.Replications) *Replication {
-	return &Replication{replications: replications}
+func NewReplication(replications api.Replications, guests api.Guests) *Replication {
+	return &Replication{replications: replications, guests: guests}
 }
 
 // Routes returns the routes that h serves.
@@ -80,9 +81,10 @@ func replicationRow(r api.Replication) rest.Object {
 }
 
 // stateRow is the job with how it goes.
-func stateRow(r api.Replication) rest.Object {
+func (h *Replication) stateRow(r api.Replication) rest.Object {
 	o := replicationRow(r)
-	o["vmtype"], o["last_sync"], o["last_try"], o["fail_count"], o["duration"] = "qemu", r.State.Sync, r.State.Try, r.State.Failures, r.State.Seconds
+	o["vmtype"] = h.guests.Kind(r.Guest).Type()
+	o["last_sync"], o["last_try"], o["fail_count"], o["duration"] = r.State.Sync, r.State.Try, r.State.Failures, r.State.Seconds
 	o["next_sync"], o["bytes"] = r.Next, r.State.Bytes
 	if r.State.Error != "" {
 		o["error"] = r.State.Error
@@ -181,7 +183,7 @@ func (h *Replication) replicationStates(ctx context.Context, c *rest.Call) (any,
 	out := []rest.Object{}
 	for _, r := range all {
 		if r.Source == c.Node && (!c.Args.Has("guest") || c.Args.Int("guest", 0) == int64(r.Guest)) && c.Who.Has("/vms/"+r.Guest.String(), "VM.Audit") {
-			out = append(out, stateRow(r))
+			out = append(out, h.stateRow(r))
 		}
 	}
 	return out, err
@@ -192,7 +194,7 @@ func (h *Replication) replicationState(ctx context.Context, c *rest.Call) (any, 
 	if err != nil {
 		return nil, err
 	}
-	return stateRow(r), nil
+	return h.stateRow(r), nil
 }
 
 func (h *Replication) replicationLog(ctx context.Context, c *rest.Call) (any, error) {

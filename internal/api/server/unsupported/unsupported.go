@@ -8,8 +8,7 @@ import (
 )
 
 // emptyLists are lists of such things; whatever they are filtered by, they are empty.
-const emptyLists = `/nodes/{node}/lxc
-/nodes/{node}/aplinfo
+const emptyLists = `/nodes/{node}/aplinfo
 /cluster/backup
 /cluster/mapping/dir
 /cluster/mapping/pci
@@ -25,10 +24,7 @@ const emptyLists = `/nodes/{node}/lxc
 /cluster/metrics/server`
 
 // absent are single things of this kind, each with the words in which clients look for "does not exist".
-const absent = `/nodes/{node}/lxc/{vmid}/config Configuration file 'nodes/{node}/lxc/{vmid}.conf' does not exist
-/nodes/{node}/lxc/{vmid}/status/current Configuration file 'nodes/{node}/lxc/{vmid}.conf' does not exist
-/nodes/{node}/lxc/{vmid}/interfaces Configuration file 'nodes/{node}/lxc/{vmid}.conf' does not exist
-/cluster/backup/{id} backup job '{id}' does not exist
+const absent = `/cluster/backup/{id} backup job '{id}' does not exist
 /cluster/mapping/dir/{id} mapping '{id}' does not exist
 /cluster/mapping/pci/{id} mapping '{id}' does not exist
 /cluster/mapping/usb/{id} mapping '{id}' does not exist

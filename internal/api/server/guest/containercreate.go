@@ -1,0 +1,62 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"regexp"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// defaultStorage holds the root volume of a container if the request names no storage, as in Proxmox VE.
+const defaultStorage = "local"
+
+// bareSize is a rootfs that is only a size in GiB.
+var bareSize = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?$`)
+
+func (h *Lifecycle) containerCreateRoute() rest.Route {
+	return rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/lxc", h.containerCreate, rest.Required(rest.VMID()),
+		rest.Required(rest.Text("ostemplate")), rest.Text("storage"), rest.Text("password"), rest.Text("ssh-public-keys"),
+		rest.Flag("ignore-unpack-errors"), rest.Flag("start"), rest.Text("pool"), rest.Flag("ha-managed"),
+		rest.Number("bwlimit"), rest.Unsupported(rest.Flag("restore")), rest.Unsupported(rest.Flag("force")),
+		rest.Unsupported(rest.Flag("unique"))))
+}
+
+func (h *Lifecycle) containerCreate(ctx context.Context, c *rest.Call) (any, error) {
+	if c.Args.Bool("restore") || c.Args.Bool("unique") {
+		return nil, rest.InvalidParam("restore", "Sauh cannot restore container backups yet; restore the backup on "+
+			"Proxmox VE, then use `sauh import pve`")
+	}
+	// Clients send force, which only lets a restore overwrite a container, with every create.
+	for _, name := range []string{"bwlimit", "force"} {
+		if c.Args.Has(name) && c.Args[name] != "0" {
+			c.Warn("%s has no effect: it applies only to restoring a backup", name)
+		}
+	}
+	return h.create(ctx, c, &api.ContainerSource{
+		Template: c.Args["ostemplate"], Storage: c.Args["storage"], Password: c.Args["password"],
+		SSHKeys: c.Args["ssh-public-keys"], IgnoreUnpackErrors: c.Args.Bool("ignore-unpack-errors"),
+	})
+}
+
+// completeContainer adds the defaults of the API to the settings of a new container.
+func completeContainer(set map[string]string, a rest.Args) {
+	set["unprivileged"] = cmp.Or(set["unprivileged"], "1")
+	if size, _, _ := strings.Cut(set["rootfs"], ","); bareSize.MatchString(size) {
+		set["rootfs"] = cmp.Or(a["storage"], defaultStorage) + ":" + set["rootfs"]
+	}
+}
+
+// settingsOf returns the parameters of a request that are configuration keys.
+func settingsOf(c *rest.Call) map[string]string {
+	set := map[string]string{}
+	for k, v := range c.Args {
+		if pveconf.KeysOf(c.Kind).Settable(k) {
+			set[k] = v
+		}
+	}
+	return set
+}

@@ -1,0 +1,243 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// EnterPrivilege allows running commands in a container and copying its files, as its root. The guest agent's file
+// privileges do not: PVEVMUser has them, and unlike a VM, a container cannot opt out by running no agent.
+const EnterPrivilege = "VM.GuestAgent.Unrestricted"
+
+// MayEnter reserves commands and files in a privileged container for root, since its root is the node's.
+func MayEnter(ctx context.Context, guests api.Guests, c *rest.Call) error {
+	return mayControl(ctx, guests, c, c.Args.VMID(), "run commands in or copy files of")
+}
+
+// mayControl refuses an action to all users but root if the guest is a privileged container.
+func mayControl(ctx context.Context, guests api.Guests, c *rest.Call, id model.VMID, action string) error {
+	if c.Who.ID() == access.Root || guests.Kind(id) != model.CT {
+		return nil
+	}
+	cfg, err := guests.Config(ctx, id)
+	if errors.Is(err, model.ErrNotFound) {
+		return nil
+	}
+	if err == nil && (isPrivileged(cfg.Values) || isPrivileged(nextValues(cfg))) {
+		err = model.Errorf(model.ErrForbidden, "Permission check failed (only root@pam can %s privileged container %d)",
+			action, id)
+	}
+	return err
+}
+
+// containerPrivilege is what it takes to change a key of a container. Some values also require root; see reserved.
+func containerPrivilege(base string) string {
+	switch base {
+	case "cores", "cpulimit", "cpuunits":
+		return "VM.Config.CPU"
+	case "memory", "swap":
+		return "VM.Config.Memory"
+	case "rootfs", "mp", "unused":
+		return "VM.Config.Disk"
+	case "net", "hostname", "nameserver", "searchdomain":
+		return "VM.Config.Network"
+	case "features":
+		return "VM.Allocate"
+	}
+	return "VM.Config.Options"
+}
+
+// maySetOnContainer checks the privileges for one key. owner is the guest whose volumes need no further privilege.
+func maySetOnContainer(c *rest.Call, pool string, owner model.VMID, key, value string) error {
+	base, _, _ := pveconf.SplitIndex(key)
+	if err := needOnGuest(c, pool, containerPrivilege(base)); err != nil {
+		return err
+	}
+	switch base {
+	case "startup":
+		return c.Who.Need("/", "Sys.Modify")
+	case "net":
+		return mayConnect(c, value)
+	case "rootfs", "mp", "unused":
+		for _, volume := range volumesOf(value) {
+			if strings.HasPrefix(volume, "/") { // a bind mount, which is reserved
+				continue
+			}
+			if err := mayVolume(c, owner, volume); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+var templateVolume = regexp.MustCompile(`^([^/:]+):vztmpl/[^/]+$`)
+
+// mayCreateContainer checks what only a new container needs, and completes its settings.
+func mayCreateContainer(c *rest.Call, set map[string]string) error {
+	completeContainer(set, c.Args)
+	if set["rootfs"] == "" {
+		set["rootfs"] = cmp.Or(c.Args["storage"], defaultStorage) + ":1" // only the storage matters
+	}
+	if err := mayChangeReserved(c, plainContainer(), set); err != nil || c.Args["ostemplate"] == "" {
+		return err
+	}
+	m := templateVolume.FindStringSubmatch(c.Args["ostemplate"])
+	if m == nil {
+		return model.Errorf(model.ErrForbidden,
+			"Permission check failed (only root@pam can use a template other than STORAGE:vztmpl/NAME)")
+	}
+	return c.Who.NeedAny("/storage/"+m[1], "Datastore.AllocateSpace", "Datastore.Audit")
+}
+
+// plainContainer is a configuration in which nothing is reserved.
+func plainContainer() map[string]string { return map[string]string{"unprivileged": "1"} }
+
+func isPrivileged(values map[string]string) bool {
+	return pveconf.KeysOf(model.CT).Spelt("unprivileged", values["unprivileged"]) != "1"
+}
+
+// reserved returns the part of a container's setting that only root may change, or "". In a privileged container, that
+// includes whatever decides which programs run as its root.
+func reserved(key, value string, privileged bool) string {
+	value = pveconf.KeysOf(model.CT).Spelt(key, value)
+	switch base, _, _ := pveconf.SplitIndex(key); base {
+	case "dev", "hookscript", "lock":
+		return value
+	case "rootfs", "mp", "unused":
+		isPath := func(volume string) bool { return strings.HasPrefix(volume, "/") }
+		if privileged || slices.ContainsFunc(volumesOf(value), isPath) {
+			return value
+		}
+	case "cmode", "entrypoint", "env":
+		if privileged {
+			return value
+		}
+	case "features":
+		features, err := pveconf.ParseFeatures(value)
+		features.Nesting = features.Nesting && privileged
+		if text := fmt.Sprint(features); err == nil && text != fmt.Sprint(pveconf.Features{}) {
+			return text
+		}
+	}
+	if strings.HasPrefix(key, "lxc.") {
+		return "=" + value // an empty value has an effect too
+	}
+	return ""
+}
+
+// mayChangeReserved refuses, to all users but root, to turn one configuration of a container into another that differs
+// in a reserved setting. Creating, editing, cloning and rolling back all use it.
+func mayChangeReserved(c *rest.Call, before, after map[string]string) error {
+	if c.Who.ID() == access.Root {
+		return nil
+	}
+	privileged := isPrivileged(after)
+	if privileged != isPrivileged(before) {
+		return model.Errorf(model.ErrForbidden,
+			"Permission check failed (only root@pam can create a privileged container or change 'unprivileged')")
+	}
+	part := func(values map[string]string, key string) string {
+		if value, ok := values[key]; ok {
+			return reserved(key, value, privileged)
+		}
+		return ""
+	}
+	for _, key := range slices.Concat(slices.Sorted(maps.Keys(after)), slices.Sorted(maps.Keys(before))) {
+		if part(before, key) == part(after, key) {
+			continue
+		}
+		what := "'" + key + "'"
+		switch {
+		case privileged:
+			what += " of a privileged container"
+		case key == "features":
+			what = "features other than nesting"
+		case pveconf.IsMountKey(key):
+			what = "the bind mount " + what
+		}
+		return model.Errorf(model.ErrForbidden, "Permission check failed (only root@pam can set or remove %s)", what)
+	}
+	return nil
+}
+
+// currentValues returns a container's settings, including its raw keys.
+func currentValues(cfg api.GuestConfig) map[string]string {
+	values := map[string]string{}
+	maps.Copy(values, cfg.Values)
+	for _, p := range cfg.Raw {
+		if earlier, repeated := values[p.Key]; repeated {
+			p.Value = earlier + "\n" + p.Value
+		}
+		values[p.Key] = p.Value
+	}
+	return values
+}
+
+// nextValues is currentValues with the pending changes applied.
+func nextValues(cfg api.GuestConfig) map[string]string {
+	values := currentValues(cfg)
+	for _, r := range cfg.Rows {
+		switch {
+		case r.Delete:
+			delete(values, r.Key)
+		case r.Waits():
+			values[r.Key] = r.Pending
+		}
+	}
+	return values
+}
+
+// mayEditContainer checks the reserved settings that an edit changes.
+func mayEditContainer(c *rest.Call, cfg api.GuestConfig, e api.GuestEdit) error {
+	before, after := nextValues(cfg), nextValues(cfg)
+	for _, key := range slices.Concat(e.Delete, e.Revert) {
+		delete(after, key)
+	}
+	for _, key := range e.Revert {
+		if value, ok := cfg.Values[key]; ok {
+			after[key] = value
+		}
+	}
+	maps.Copy(after, e.Set)
+	return mayChangeReserved(c, before, after)
+}
+
+// withoutLock returns a copy of values without the lock, which neither a clone nor a rollback takes over.
+func withoutLock(values map[string]string) map[string]string {
+	values = maps.Clone(values)
+	delete(values, "lock")
+	return values
+}
+
+// mayAttach refuses the volumes of a privileged container to other guests, which could plant programs there.
+func mayAttach(ctx context.Context, guests api.Guests, c *rest.Call, set map[string]string) error {
+	for key, value := range set {
+		if base, _, _ := pveconf.SplitIndex(key); !namesVolume(base) {
+			continue
+		}
+		for _, volume := range volumesOf(value) {
+			_, name, _ := strings.Cut(volume, ":")
+			owner, err := model.ParseVMID(ownerOf(name))
+			if err != nil || owner == c.Args.VMID() {
+				continue
+			}
+			if err := mayControl(ctx, guests, c, owner, "use the volumes of"); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
