@@ -1,5 +1,5 @@
-// Command sauh-guest is the init of the laboratory's probe guests, or a service in a cloud image. It does
-// nothing outside of a virtual machine; see internal/lab/guest.
+// Command sauh-guest is the init of the laboratory's probe guests, or a service in a cloud image or a container.
+// See internal/lab/guest.
 package main
 
 import (
@@ -20,6 +20,10 @@ func main() {
 	}
 	if len(os.Args) == 3 && os.Args[1] == guest.ServiceCommand {
 		fmt.Fprintln(os.Stderr, "sauh-guest:", guest.RunService(context.Background(), os.Args[2]))
+		os.Exit(1)
+	}
+	if len(os.Args) == 3 && os.Args[1] == guest.ContainerCommand {
+		fmt.Fprintln(os.Stderr, "sauh-guest:", guest.RunInContainer(context.Background(), os.Args[2]))
 		os.Exit(1)
 	}
 	if os.Getpid() != 1 {

@@ -3,6 +3,7 @@ package vm
 import (
 	"fmt"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -20,18 +21,29 @@ func imageCommand(env *command.Env) *cobra.Command {
 func imageDebian(env *command.Env) *cobra.Command {
 	var o osimage.Options
 	var out string
+	var container bool
 	cmd := &cobra.Command{
-		Use: "debian", Short: "Build a Debian 12 image with cloud-init",
+		Use: "debian", Short: "Build a Debian 12 image with cloud-init, or a container template",
 		Long: "Build a Debian 12 disk image with the cloud kernel, cloud-init, the guest agent and an SSH server.\n" +
 			"The image boots with BIOS or UEFI, has a serial console, and grows its file system to fit the disk.\n" +
+			"With --container, build a container template (.tar.zst) with systemd and an SSH server instead.\n" +
 			"It is built once and kept in the cache directory. Requires root and the mmdebstrap package.",
-		Example: "  sauh image build debian --out debian.qcow2\n  sauh image build debian --include curl,postgresql --out db.raw", Args: command.Args(),
+		Example: "  sauh image build debian --out debian.qcow2\n  sauh image build debian --include curl,postgresql --out db.raw\n" +
+			"  sauh image build debian --container --out debian-12.tar.zst",
+		Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if _, err := os.Lstat(out); out != "" && err == nil {
 				return fmt.Errorf("%s already exists; delete it or specify a different --out", out)
 			}
+			build, export := osimage.Debian, osimage.Convert
+			if container {
+				if out != "" && !strings.HasSuffix(out, osimage.TemplateExtension) {
+					return command.UsageError(cmd, "the name of a container template must end in %s", osimage.TemplateExtension)
+				}
+				build, export = osimage.DebianTemplate, osimage.CopyTemplate
+			}
 			begun := env.Now()
-			path, err := osimage.Debian(cmd.Context(), o)
+			path, err := build(cmd.Context(), o)
 			if err != nil {
 				return err
 			}
@@ -39,7 +51,7 @@ func imageDebian(env *command.Env) *cobra.Command {
 				fmt.Fprintf(env.Stderr, "built in %s\n", took.Round(time.Second))
 			}
 			if out != "" {
-				if err := osimage.Convert(cmd.Context(), path, out); err != nil {
+				if err := export(cmd.Context(), path, out); err != nil {
 					return err
 				}
 				path = out
@@ -50,6 +62,7 @@ func imageDebian(env *command.Env) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&out, "out", "", "output file: qcow2 if named *.qcow2, otherwise raw (default: keep the image in the cache only)")
+	f.BoolVar(&container, "container", false, "build a container template; --out must then be named *.tar.zst")
 	f.StringSliceVar(&o.Include, "include", nil, "comma-separated list of additional packages")
 	f.StringVar(&o.Mirror, "mirror", "", "package mirror (default: the official Debian servers)")
 	f.StringVar(&o.CacheDir, "cache", osimage.DefaultCacheDir, "cache directory for images")

@@ -3,8 +3,12 @@ package guest
 import (
 	"context"
 	"errors"
+	"os"
+	"path/filepath"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // ServiceCommand is the argument that makes the guest's program call [RunService].
@@ -24,6 +28,35 @@ func RunService(ctx context.Context, device string) error {
 	if err != nil {
 		return err
 	}
+	return serveFrom(ctx, dev, config, booted)
+}
+
+// ContainerCommand is the argument that makes the guest's program call [RunInContainer].
+const ContainerCommand = "container"
+
+// RunInContainer is [RunService] for a container. It keeps the ledger in a sparse file with the layout of a probe
+// guest's disk, and creates it if necessary. A record passes through the page cache, and is acknowledged after it has
+// been synced.
+func RunInContainer(ctx context.Context, file string) error {
+	booted := time.Now()
+	f, err := os.OpenFile(file, os.O_RDWR|os.O_CREATE|unix.O_DSYNC, 0o600)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	dir, err := os.Open(filepath.Dir(file))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	name, err := os.Hostname()
+	if err := errors.Join(err, f.Truncate(DiskSize), f.Sync(), dir.Sync()); err != nil {
+		return err
+	}
+	return serveFrom(ctx, f, Config{Hostname: name}, booted)
+}
+
+func serveFrom(ctx context.Context, dev *os.File, config Config, booted time.Time) error {
 	boot, err := bootID(booted)
 	if err != nil {
 		return err
@@ -34,7 +67,7 @@ func RunService(ctx context.Context, device string) error {
 	}
 	service := NewLedgerService(&section{f: dev, off: LedgerOffset}, LedgerSize, boot, buffers[:readBuffer])
 	g := New(config, boot, booted, service, freeMiB()*3/4, Faults{})
-	g.measureDisk = func(ctx context.Context) (DiskSpeed, error) { return measureDevice(ctx, device) }
+	g.measureDisk = func(ctx context.Context) (DiskSpeed, error) { return measureDevice(ctx, dev.Name()) }
 	listeners, err := Listen(ctx, "")
 	if err != nil {
 		return err

@@ -1,5 +1,6 @@
 // Package osimage builds disk images of operating systems from their distribution's packages, for guests that get
-// their identity by cloud-init. It is no part of a running cluster: a person builds an image and imports it.
+// their identity by cloud-init, and container templates.
+// It is no part of a running cluster: a person builds an image and imports it.
 //
 // Invariant: an image's name in the cache is a hash of the recipe, and a file under its name is complete. The packages are those
 // of the day on which it was built; Options.Fresh builds anew. Start reading with [Debian].
@@ -56,18 +57,45 @@ func debianPackages() []string {
 // Debian returns the path of a qcow2 image of Debian 12, building it if the cache does not have it: a few minutes. The
 // file belongs to the cache. It needs root, and says which packages of this machine it misses.
 func Debian(ctx context.Context, o Options) (string, error) {
+	return recipe{
+		packages: debianPackages(), script: debianScript, extension: ".qcow2",
+		programs: [][2]string{{"mke2fs", "e2fsprogs"}, {"mformat", "mtools"}, {"qemu-img", "qemu-utils"}},
+		pack: func(ctx context.Context, root, uuid, out string) error {
+			raw := root + ".raw"
+			if err := writeDisk(ctx, raw, root, uuid); err != nil {
+				return fmt.Errorf("write the disk: %w", err)
+			}
+			return Convert(ctx, raw, out)
+		},
+	}.build(ctx, o)
+}
+
+// recipe describes one kind of image.
+type recipe struct {
+	packages []string
+	// script runs after the installation. Its arguments are the root directory and a new UUID.
+	script    string
+	extension string
+	// programs are what pack runs, with the packages that have them.
+	programs [][2]string
+	// pack turns the installed root directory into the file out.
+	pack func(ctx context.Context, root, uuid, out string) error
+}
+
+func (r recipe) build(ctx context.Context, o Options) (string, error) {
 	if o.CacheDir == "" {
 		o.CacheDir = DefaultCacheDir
 	}
-	packages := append(debianPackages(), o.Include...)
+	packages := slices.Concat(r.packages, o.Include)
 	slices.Sort(packages)
+	packages = slices.Compact(packages)
 	h := sha256.New()
-	fmt.Fprintln(h, formatVersion, release, o.Mirror, slices.Compact(packages), debianScript)
-	path := filepath.Join(o.CacheDir, "debian-12-"+hex.EncodeToString(h.Sum(nil))[:16]+".qcow2")
+	fmt.Fprintln(h, formatVersion, release, o.Mirror, packages, r.script)
+	path := filepath.Join(o.CacheDir, "debian-12-"+hex.EncodeToString(h.Sum(nil))[:16]+r.extension)
 	if _, err := os.Stat(path); err == nil && !o.Fresh {
 		return path, nil
 	}
-	if err := ready(); err != nil {
+	if err := r.ready(); err != nil {
 		return "", err
 	}
 	if err := os.MkdirAll(o.CacheDir, 0o755); err != nil {
@@ -79,31 +107,23 @@ func Debian(ctx context.Context, o Options) (string, error) {
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
 	root, uuid := filepath.Join(dir, "root"), newUUID()
-	if err := install(ctx, root, uuid, o.Mirror, packages); err != nil {
+	if err := r.install(ctx, root, uuid, o.Mirror, packages); err != nil {
 		return "", err
 	}
-	raw, built := filepath.Join(dir, "disk.raw"), filepath.Join(dir, "disk.qcow2")
-	if err := writeDisk(ctx, raw, root, uuid); err != nil {
-		return "", fmt.Errorf("write the disk: %w", err)
-	}
-	if err := Convert(ctx, raw, built); err != nil {
+	built := filepath.Join(dir, "image"+r.extension)
+	if err := r.pack(ctx, root, uuid, built); err != nil {
 		return "", err
 	}
 	return path, os.Rename(built, path)
 }
 
-// programs are what a build runs, with the packages that have them.
-func programs() [][2]string {
-	return [][2]string{{"mmdebstrap", "mmdebstrap"}, {"mke2fs", "e2fsprogs"}, {"mformat", "mtools"}, {"qemu-img", "qemu-utils"}}
-}
-
 // ready says what a build misses here.
-func ready() error {
+func (r recipe) ready() error {
 	if os.Geteuid() != 0 {
 		return errors.New("building an image requires root privileges to install packages into a chroot")
 	}
 	var missing []string
-	for _, p := range programs() {
+	for _, p := range append([][2]string{{"mmdebstrap", "mmdebstrap"}}, r.programs...) {
 		if _, err := exec.LookPath(p[0]); err != nil {
 			missing = append(missing, p[1])
 		}
@@ -115,9 +135,9 @@ func ready() error {
 }
 
 // install puts Debian into the directory root.
-func install(ctx context.Context, root, uuid, mirror string, packages []string) error {
+func (r recipe) install(ctx context.Context, root, uuid, mirror string, packages []string) error {
 	script := root + ".sh"
-	if err := os.WriteFile(script, []byte(debianScript), 0o600); err != nil {
+	if err := os.WriteFile(script, []byte(r.script), 0o600); err != nil {
 		return err
 	}
 	argv := []string{
