@@ -39,6 +39,8 @@ type CreatorDeps struct {
 	Storages  *storages.Service
 	Volumes   *guest.Volumes
 	Processes *guest.Table
+	// RunDir holds the runtime files of a container's volume while it is filled.
+	RunDir string
 	// Datacenter returns the cluster's current options.
 	Datacenter func() pveconf.Datacenter
 }
@@ -66,10 +68,15 @@ type newVolume struct {
 	alloc     storage.Allocation
 	props     pveconf.Props
 	warning   string // for the task log
+	// fill writes the files of a container's new volume; nil leaves it empty.
+	fill fillFunc
 }
 
 // planGuest checks the parameters of a new guest and finds out what is to be made.
 func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {
+	if r.Container != nil {
+		return c.planContainer(ctx, r)
+	}
 	if err := asKept(c.Datacenter(), r.Params); err != nil {
 		return nil, err
 	}
@@ -138,10 +145,15 @@ func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*new
 func (g *newGuest) withVolumes() *pveconf.Guest {
 	conf := g.Config.Clone()
 	for _, v := range g.volumes {
-		name := cmp.Or(v.alloc.Name, "vm-"+v.alloc.VMID.String()+"-disk-0")
-		_ = conf.Set(v.key, v.value(storage.Volume{ID: v.storage + ":" + name})) // create reports an invalid value
+		_ = conf.Set(v.key, v.placeholder()) // create reports an invalid value
 	}
 	return conf
+}
+
+// placeholder is the disk's value with a made-up volume, which differs from those of other keys.
+func (v newVolume) placeholder() string {
+	name := cmp.Or(v.alloc.Name, "vm-"+v.alloc.VMID.String()+"-new-"+v.key)
+	return v.value(storage.Volume{ID: v.storage + ":" + name})
 }
 
 // maxGiB is where a size in bytes does not fit into 63 bits any more.
@@ -236,6 +248,11 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 
 // withSize is the value of a disk or CD that is there, with its size, which programs expect as Proxmox VE writes it. Where its storage does not tell, it is left out.
 func (c *Creator) withSize(ctx context.Context, disk pveconf.Disk) string {
+	return c.sized(ctx, disk).Print(pveconf.DiskFormat())
+}
+
+// sized returns the disk's options with the size that its storage reports.
+func (c *Creator) sized(ctx context.Context, disk pveconf.Disk) pveconf.Props {
 	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
 	props := disk.Props
@@ -248,7 +265,7 @@ func (c *Creator) withSize(ctx context.Context, disk pveconf.Disk) string {
 			}
 		}
 	}
-	return props.Print(pveconf.DiskFormat())
+	return props
 }
 
 // importedAs is the format of a new disk on drv, "" for that of the storage. As in Proxmox VE, an image that a storage has keeps its own if nobody says another, and a file
@@ -290,6 +307,9 @@ func (v newVolume) value(vol storage.Volume) string {
 	if v.file == "" {
 		size = storage.RoundUp(v.alloc.Size, units.KiB)
 	}
+	if pveconf.IsMountKey(v.key) {
+		return pveconf.KeysOf(model.CT).Print(v.key, v.props.Set("volume", vol.ID).Set("size", units.FormatSize(size)))
+	}
 	return v.props.Without("import-from", "format").Set("file", vol.ID).Set("size", units.FormatSize(size)).Print(pveconf.DiskFormat())
 }
 
@@ -327,7 +347,7 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 		return err
 	}
 	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has its volumes
-	g := state.NewGuest{Node: c.Node, ID: id, File: plan.Config.Bytes(), Pool: plan.pool}
+	g := state.NewGuest{Node: c.Node, ID: id, Kind: plan.Config.Kind(), File: plan.Config.Bytes(), Pool: plan.pool}
 	unknown, err := g.Commit(ctx, c.Store)
 	if unknown {
 		return c.createdAfterAll(ctx, g, made, t)
@@ -337,6 +357,9 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 
 // noteBoot gives a new guest the order that Proxmox VE would note, unless it was given one.
 func noteBoot(conf *pveconf.Guest) error {
+	if conf.Kind() == model.CT {
+		return nil
+	}
 	for _, key := range []string{"boot", "bootdisk"} {
 		if _, given := conf.Get(key); given {
 			return nil
@@ -357,7 +380,7 @@ func (c *Creator) createdAfterAll(ctx context.Context, g state.NewGuest, made []
 	for attempt := 1; ; attempt++ {
 		var kv store.KV
 		err := state.RetryNoQuorum(ctx, state.QuorumTimeout, func() (err error) {
-			kv, err = c.Store.Get(ctx, model.GuestConfigKey(c.Node, id), store.Linearizable)
+			kv, err = c.Store.Get(ctx, g.Kind.ConfigKey(c.Node, id), store.Linearizable)
 			return err
 		})
 		if err == nil && bytes.Equal(kv.Value, g.File) {
@@ -394,9 +417,17 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string,
 		defer cancel()
 		return c.importImage(ctx, drv, v)
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, c.Storages.Timeout())
+	allocating, cancel := storage.WhileAdvancing(ctx, c.Storages.Timeout())
 	defer cancel()
-	return drv.Allocate(ctx, v.alloc)
+	vol, err := drv.Allocate(allocating, v.alloc)
+	if err != nil || !pveconf.IsMountKey(v.key) {
+		return vol, err
+	}
+	if err := c.format(ctx, drv, vol, v.fill, logf); err != nil {
+		c.deleteVolumes(ctx, []storage.Volume{vol})
+		return storage.Volume{}, err
+	}
+	return vol, nil
 }
 
 // hold keeps the storages of new volumes configured until release is called.

@@ -82,6 +82,10 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	if err != nil {
 		return err
 	}
+	file, err := state.ReadGuestFile(ctx, x.Store, x.Node, id)
+	if err != nil {
+		return state.WriteError("update guest "+id.String(), err)
+	}
 	release, err := x.Creator.hold(ctx, "creation of a disk for guest "+id.String(), volumes)
 	if err != nil {
 		return err
@@ -94,8 +98,8 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has the volumes
 	running := x.Processes.Get(id) != nil || x.Processes.Unknown(id) != nil
 	var free []string
-	err = state.EditFile(ctx, x.Store, "update guest "+id.String(), model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
-		conf, asked, err := noteEdit(ctx, id, old, e)
+	err = state.EditFile(ctx, x.Store, "update guest "+id.String(), file.Key, func(old []byte) ([]byte, error) {
+		conf, asked, err := noteEdit(ctx, id, store.KV{Key: file.Key, Value: old}, e)
 		if err != nil {
 			return nil, err
 		}
@@ -111,6 +115,9 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	case err != nil:
 		x.Creator.deleteVolumes(ctx, made)
 		return err
+	}
+	if running && model.KindOfKey(file.Key) == model.CT {
+		return api.Applied(errors.Join(x.applyToContainer(ctx, id, editedKeys(e)), x.Volumes.Free(ctx, id, free, logf)))
 	}
 	p := qemuvm.Of(x.Processes.Get(id))
 	if p == nil {
@@ -147,18 +154,18 @@ func (x *Editor) orphans(ctx context.Context, id model.VMID, made []storage.Volu
 }
 
 // noteEdit checks an edit against a guest's file and writes it there as what waits. free are volumes to be deleted.
-func noteEdit(ctx context.Context, id model.VMID, file []byte, e api.GuestEdit) (conf *pveconf.Guest, free []string, err error) {
-	if err := pveconf.CheckDigest(file, e.Digest); err != nil {
+func noteEdit(ctx context.Context, id model.VMID, file store.KV, e api.GuestEdit) (conf *pveconf.Guest, free []string, err error) {
+	if err := pveconf.CheckDigest(file.Value, e.Digest); err != nil {
 		return nil, nil, err
 	}
-	if len(file) == 0 {
+	if len(file.Value) == 0 {
 		return nil, nil, state.NoGuest(id)
 	}
-	if conf, err = pveconf.ParseGuest(file); err != nil {
+	if conf, err = pveconf.ParseAt(file.Key, file.Value); err != nil {
 		return nil, nil, err
 	}
 	if lock := conf.Lock(); lock != "" && !e.SkipLock {
-		return nil, nil, model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
+		return nil, nil, model.Errorf(model.ErrBusy, "%s is locked (%s)", conf.Kind().Noun(), lock)
 	}
 	had := conf.Unused()
 	if free, err = pending.Note(conf, e.Edit); err != nil {
@@ -175,14 +182,41 @@ func noteEdit(ctx context.Context, id model.VMID, file []byte, e api.GuestEdit) 
 // plan finds out which volumes an edit asks for, and refuses what can be refused before one is made. A card of the edit without an
 // address gets one, and keys get the name that files have.
 func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]newVolume, error) {
-	kv, err := state.Read(ctx, x.Store, model.GuestConfigKey(x.Node, id))
+	kv, err := state.ReadGuestFile(ctx, x.Store, x.Node, id)
 	if err != nil {
 		return nil, state.WriteError("update guest "+id.String(), err)
 	}
-	old, err := pveconf.ParseGuest(kv.Value)
+	old, err := pveconf.ParseAt(kv.Key, kv.Value)
 	if err != nil {
 		return nil, err
 	}
+	planKeys := x.planVMEdit
+	if old.Kind() == model.CT {
+		planKeys = x.Creator.planContainerEdit
+	}
+	volumes, err := planKeys(ctx, id, old, e)
+	if err != nil {
+		return nil, err
+	}
+	dry := e
+	dry.Set = maps.Clone(e.Set)
+	for _, v := range volumes {
+		if dry.Set[v.key] = "none"; old.Kind() == model.CT { // any value: it will be there
+			dry.Set[v.key] = v.placeholder()
+		}
+	}
+	next, _, err := noteEdit(ctx, id, kv, dry)
+	if err == nil {
+		err = x.staysInReach(id, old, next, volumes)
+	}
+	if err == nil && old.Kind() == model.VM {
+		err = x.Creator.pinOnOSChange(ctx, old, next, e)
+	}
+	return volumes, err
+}
+
+// planVMEdit normalizes the values of an edit and returns the volumes to create.
+func (x *Editor) planVMEdit(ctx context.Context, id model.VMID, old *pveconf.Guest, e api.GuestEdit) (_ []newVolume, err error) {
 	if err := asKept(x.Creator.Datacenter(), e.Set); err != nil {
 		return nil, err
 	}
@@ -211,19 +245,7 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]ne
 			}
 		}
 	}
-	dry := e
-	dry.Set = maps.Clone(e.Set)
-	for _, v := range plan.volumes {
-		dry.Set[v.key] = "none" // any value: it will be there
-	}
-	next, _, err := noteEdit(ctx, id, kv.Value, dry)
-	if err == nil {
-		err = x.staysInReach(id, old, next, plan.volumes)
-	}
-	if err == nil {
-		err = x.Creator.pinOnOSChange(ctx, old, next, e)
-	}
-	return plan.volumes, err
+	return plan.volumes, nil
 }
 
 // staysInReach refuses a change from old to next, with the volumes that are to be made, that ties an HA resource to this node: nobody could take it over. One that is tied
@@ -259,7 +281,7 @@ func (x *Editor) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes [
 		return nil
 	}
 	return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and no other node could start it: %s; choose a shared storage, "+
-		"replicate the guest, or run `sauh ha remove %s` first", id, why, id.SID())
+		"replicate the guest, or run `sauh ha remove %s` first", id, why, old.Kind().SID(id))
 }
 
 // asKept gives keys and values the one spelling that files have, generates a requested vmgenid, and

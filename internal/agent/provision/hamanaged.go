@@ -3,6 +3,7 @@ package provision
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/task"
@@ -17,7 +18,7 @@ func (o *Provisioner) checkHAManaged(plan *newGuest) error {
 	if err != nil {
 		return err
 	}
-	disks := plan.Config.Disks()
+	disks := slices.DeleteFunc(plan.Config.Disks(), plan.creates)
 	for _, v := range plan.volumes {
 		disks = append(disks, pveconf.Disk{Key: v.key, Volume: v.storage + ":" + v.alloc.Name})
 	}
@@ -28,6 +29,11 @@ func (o *Provisioner) checkHAManaged(plan *newGuest) error {
 	return nil
 }
 
+// creates reports whether the disk's volume is still to be created.
+func (g *newGuest) creates(d pveconf.Disk) bool {
+	return slices.ContainsFunc(g.volumes, func(v newVolume) bool { return v.key == d.Key })
+}
+
 // addHAResource makes a new guest HA-managed, with the requested state that it is in.
 func (o *Provisioner) addHAResource(ctx context.Context, id model.VMID, started bool, t *task.Task) error {
 	requested := pveconf.HAStopped
@@ -35,9 +41,10 @@ func (o *Provisioner) addHAResource(ctx context.Context, id model.VMID, started 
 		requested = pveconf.HAStarted
 	}
 	o.Tasks.AwaitCache(ctx) // the resource is validated against the cached configuration
-	if err := o.Protect(ctx, api.HAResource{SID: id.SID(), State: string(requested)}); err != nil {
-		return fmt.Errorf("the guest was created but is not HA-managed; retry with `sauh ha add %s`: %w", id.SID(), err)
+	sid := o.Files.Kind(id).SID(id)
+	if err := o.Protect(ctx, api.HAResource{SID: sid, State: string(requested)}); err != nil {
+		return fmt.Errorf("the guest was created but is not HA-managed; retry with `sauh ha add %s`: %w", sid, err)
 	}
-	t.Logf("added HA resource %s with the requested state %s", id.SID(), requested)
+	t.Logf("added HA resource %s with the requested state %s", sid, requested)
 	return nil
 }

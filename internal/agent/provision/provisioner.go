@@ -33,7 +33,7 @@ type ProvisionerDeps struct {
 	Forget func(model.VMID)
 }
 
-// Provisioner creates and destroys this node's virtual machines, as tasks.
+// Provisioner creates and destroys this node's guests, as tasks.
 type Provisioner struct{ ProvisionerDeps }
 
 // NewProvisioner returns a new [Provisioner]. It starts nothing.
@@ -93,8 +93,13 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID {
 		return "", model.Invalidf("vmid", "%s is not a valid guest ID; use a number from %d to %d", r.VMID, model.MinVMID, model.MaxVMID)
 	}
+	kind := model.VM
+	if r.Container != nil {
+		kind = model.CT
+	}
 	if f, err := o.Files.Owner(r.VMID); err == nil {
-		return "", model.Errorf(model.ErrExists, "unable to create VM %s - VM %s already exists on node '%s'", r.VMID, r.VMID, f.Node)
+		return "", model.Errorf(model.ErrExists, "unable to create %s %s - %s %[2]s already exists on node '%[4]s'",
+			kind.Noun(), r.VMID, f.Kind().Noun(), f.Node)
 	}
 	if !o.Quorate() {
 		return "", state.WriteError("create guest "+r.VMID.String(), store.ErrNoQuorum)
@@ -106,7 +111,7 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 	if err != nil {
 		return "", err
 	}
-	return o.Tasks.Start(ctx, "qmcreate", r.VMID, "create", func(ctx context.Context, t *task.Task) error {
+	return o.Tasks.Start(ctx, kind.TaskType("create"), r.VMID, "create", func(ctx context.Context, t *task.Task) error {
 		if err := o.Creator.create(ctx, r.VMID, plan, t); err != nil {
 			return err
 		}

@@ -36,6 +36,8 @@ func refuseValues(ctx context.Context, conf *pveconf.Guest, set map[string]strin
 
 func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) error {
 	switch {
+	case conf.Kind() == model.CT && key != "tags" && key != "lock" && !strings.HasPrefix(key, "unused"):
+		return refuseContainerValue(conf, key)
 	case isDiskKey(key):
 		if d, err := pveconf.ParseDisk(key, value); err == nil && !d.CDROM && storage.IsForAll(d.Volume) {
 			return model.Invalidf(key, "%s is a shared image and cannot be attached as a writable disk; add media=cdrom", d.Volume)
@@ -43,7 +45,8 @@ func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) er
 	case strings.HasPrefix(key, "unused") && storage.IsForAll(value):
 		return model.Invalidf(key, "%s is a shared image, not a disk of this guest", value)
 	case key == "lock" && value == disks.LockRollback: // an order to whoever finds it
-		return model.Invalidf(key, "changing the parent snapshot requires rolling back the disks; use `sauh vm rollback`")
+		return model.Invalidf(key, "changing the parent snapshot requires rolling back the disks; use `%s rollback`",
+			conf.Kind().Command())
 	case key == "tags":
 		if n := len(pveconf.SplitList(value)); n > maxTags {
 			return model.Invalidf(key, "%d tags are over the limit of %d for one guest; remove some", n, maxTags)

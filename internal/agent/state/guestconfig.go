@@ -204,6 +204,9 @@ func VolumesOf(disks []pveconf.Disk, all []pveconf.Storage) (storages []string, 
 			continue // a drive without a medium
 		}
 		name, ok := VolumeStorage(d.Volume)
+		if !ok && pveconf.IsMountKey(d.Key) && d.Shared && d.ReadOnly {
+			continue // every node has the directory, and there are no writes to fence
+		}
 		if !ok {
 			local = d.Key + " is the local file " + d.Volume
 			continue

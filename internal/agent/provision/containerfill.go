@@ -1,0 +1,124 @@
+package provision
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strconv"
+
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/ct/rootfs"
+	"sauh.dev/sauh/internal/ct/template"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// fillFunc writes the files of a container's new volume, whose root directory is root.
+type fillFunc func(ctx context.Context, root *os.File, logf guest.Logf) error
+
+// format creates the file system of a container's new volume and calls fill, which may be nil.
+func (c *Creator) format(ctx context.Context, drv storage.Driver, vol storage.Volume, fill fillFunc, logf guest.Logf) error {
+	lookup, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
+	defer cancel()
+	path, format, err := drv.File(lookup, vol.ID)
+	if err != nil {
+		return err
+	}
+	image := lxc.Image{Path: path, Format: format}
+	return lxc.WithVolume(ctx, c.RunDir, image, lxc.VolumeOptions{Format: true}, func(root *os.File) error {
+		if fill == nil {
+			return nil
+		}
+		return fill(ctx, root, logf)
+	})
+}
+
+// planTemplate checks the source of a new container. The function that it returns unpacks the template and adds to conf
+// what the template determines.
+func (c *Creator) planTemplate(ctx context.Context, conf *pveconf.Guest, source api.ContainerSource) (fillFunc, error) {
+	secrets := rootfs.Secrets{OSType: conf.Container().OSType, Password: source.Password, SSHKeys: source.SSHKeys}
+	if err := secrets.Validate(); err != nil {
+		return nil, err
+	}
+	file, err := c.templateFile(ctx, source.Template)
+	if err != nil {
+		return nil, model.Invalidf("ostemplate", "%v", err)
+	}
+	return func(ctx context.Context, root *os.File, logf guest.Logf) error {
+		logf("unpacking %s", source.Template)
+		info, err := template.Unpack(ctx, file, root, template.Options{IgnoreErrors: source.IgnoreUnpackErrors, Log: logf})
+		if err != nil {
+			return err
+		}
+		system, err := rootfs.Detect(root)
+		if err != nil {
+			return err
+		}
+		logf("detected %s (%s), ostype %s", cmp.Or(system.Name, "an unknown system"), system.Arch, system.OSType)
+		if err := errors.Join(setDefault(conf, "arch", system.Arch), setDefault(conf, "ostype", system.OSType)); err != nil {
+			return err
+		}
+		if info.OCI {
+			if err := adoptImageSettings(conf, info, root); err != nil {
+				return err
+			}
+		}
+		if system.Init == "" && conf.Container().Entrypoint == "" && !info.OCI {
+			return model.Errorf(model.ErrInvalid, "%s has no /sbin/init; use the archive of a root file system, "+
+				"or set entrypoint", filepath.Base(file))
+		}
+		return rootfs.Initialize(root, secrets)
+	}, nil
+}
+
+// templateFile resolves a template volume, or a path of this node.
+func (c *Creator) templateFile(ctx context.Context, name string) (string, error) {
+	if !filepath.IsAbs(name) {
+		set, err := c.Storages.Cached()
+		if err != nil {
+			return "", err
+		}
+		ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
+		defer cancel()
+		return set.TemplateFile(ctx, name)
+	}
+	info, err := os.Stat(name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return "", model.Errorf(model.ErrNotFound, "%s does not exist on node %s", name, c.Node)
+	case err == nil && !info.Mode().IsRegular():
+		return "", model.Errorf(model.ErrInvalid, "%s is not a file; use a tar archive", name)
+	}
+	return name, err
+}
+
+// setDefault sets a key unless the user has set it. An empty value sets nothing.
+func setDefault(conf *pveconf.Guest, key, value string) error {
+	if _, set := conf.Get(key); set || value == "" {
+		return nil
+	}
+	return conf.Set(key, value)
+}
+
+// checkSystem refuses an arch or an ostype that no container on this node could start with.
+func checkSystem(c pveconf.Container, key string) error {
+	switch {
+	case key == "arch" && c.Arch != runtime.GOARCH && (c.Arch != "i386" || runtime.GOARCH != "amd64"):
+		return model.Invalidf(key, "this node cannot run programs for %s; use %s", c.Arch, runtime.GOARCH)
+	case key == "ostype":
+		switch c.OSType {
+		case rootfs.Debian, rootfs.Devuan, rootfs.Ubuntu, rootfs.Alpine, rootfs.Unmanaged:
+		default:
+			return model.Invalidf(key, "Sauh cannot configure %s; use unmanaged, and configure the network in the container",
+				strconv.Quote(c.OSType))
+		}
+	}
+	return nil
+}
