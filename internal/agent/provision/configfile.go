@@ -212,7 +212,7 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old, next []byte)
 	}
 	known := e
 	known.Delete = slices.DeleteFunc(slices.Clone(e.Delete), func(key string) bool { return !pveconf.Known(key) })
-	if _, _, err := noteEdit(ctx, id, old, known); err != nil {
+	if _, _, err := noteEdit(ctx, id, store.KV{Value: old}, known); err != nil {
 		return j, err
 	}
 	if err := w.Editor.staysInReach(id, was, conf, nil); err != nil {

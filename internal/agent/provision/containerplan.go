@@ -136,11 +136,11 @@ func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Gue
 		m.Props = c.sized(ctx, m.Disk)
 		return nil, nil //nolint:nilnil // nothing to create
 	}
-	if err != nil || math.IsNaN(gib) || gib*units.GiB < minVolumeBytes || gib >= maxGiB {
+	if err != nil || math.IsNaN(gib) || gib*float64(units.GiB) < minVolumeBytes || gib >= maxGiB {
 		return nil, model.Invalidf(m.Key, "the size of a new volume is a number of GiB from 0.01; use %s:4 for 4 GiB instead of %s",
 			name, m.Volume)
 	}
-	alloc := storage.Allocation{VMID: id, Content: storage.RootDir, Size: storage.RoundUp(int64(gib*units.GiB), units.MiB)}
+	alloc := storage.Allocation{VMID: id, Content: storage.RootDir, Size: storage.RoundUp(int64(gib*float64(units.GiB)), units.MiB)}
 	return &newVolume{key: m.Key, storage: name, props: m.Props, alloc: alloc}, nil
 }
 
