@@ -42,6 +42,9 @@ type export struct {
 	File string `json:"file"`
 	// Loop is the loop device, once there is one.
 	Loop string `json:"loop,omitempty"`
+	// Read and Written are the bytes that the loop device had counted before.
+	Read    int64 `json:"read,omitempty"`
+	Written int64 `json:"written,omitempty"`
 }
 
 func newExport(dir, key string, img Image, readOnly bool) export {
@@ -69,7 +72,7 @@ func newDaemon(ctx context.Context, dir string, exports []export, monitor *os.Fi
 		}
 	}()
 	if cmd.Err != nil {
-		return nil, notInstalled(DaemonBinary, "qemu-utils and qemu-system-common")
+		return nil, noDaemon()
 	}
 	if d.output, err = memoryFile(); err != nil {
 		return nil, err
@@ -252,3 +255,5 @@ func quit(ctx context.Context, conn *qmp.Conn) error {
 	}
 	return nil
 }
+
+func noDaemon() error { return notInstalled(DaemonBinary, "the package qemu-system-common") }

@@ -126,3 +126,49 @@ func openRoot(mount *os.File) (*os.File, error) {
 	}
 	return os.NewFile(uintptr(fd), "/"), nil
 }
+
+// openLoop opens the export's loop device. It returns nil if there is none anymore.
+func (e export) openLoop() *os.File {
+	loop, err := os.Open(e.Loop)
+	if err != nil {
+		return nil
+	}
+	if !e.attached() { // checked while it is open and cannot be reused
+		loop.Close()
+		return nil
+	}
+	return loop
+}
+
+// sync writes out a file system that is still mounted somewhere.
+func (e export) sync() error {
+	loop := e.openLoop()
+	if loop == nil {
+		return nil
+	}
+	defer loop.Close()
+	mount, err := e.mount()
+	if err != nil {
+		return err
+	}
+	defer mount.Close()
+	root, err := openRoot(mount)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return unix.Syncfs(int(root.Fd()))
+}
+
+// traffic returns the bytes that the loop device has read and written for this export.
+func (e export) traffic() (read, written int64) {
+	text, _ := os.ReadFile(filepath.Join("/sys/block", filepath.Base(e.Loop), "stat"))
+	fields := strings.Fields(string(text))
+	const sectorsRead, sectorsWritten, sector = 2, 6, 512
+	if len(fields) <= sectorsWritten {
+		return 0, 0
+	}
+	read, _ = strconv.ParseInt(fields[sectorsRead], 10, 64)
+	written, _ = strconv.ParseInt(fields[sectorsWritten], 10, 64)
+	return read*sector - e.Read, written*sector - e.Written
+}

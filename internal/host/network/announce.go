@@ -32,7 +32,11 @@ func announce(addr netip.Addr) error {
 	if addr.Is6() {
 		return advertise(link, addr)
 	}
-	conn, err := listenARP(index)
+	return announceARP(link, addr)
+}
+
+func announceARP(link *net.Interface, addr netip.Addr) error {
+	conn, err := listenARP(int32(link.Index))
 	if err != nil {
 		return err
 	}

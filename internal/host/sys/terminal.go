@@ -18,6 +18,7 @@ type Terminal struct {
 	master *os.File
 	leader *os.Process
 	ended  chan struct{}
+	status int // valid once ended is closed
 }
 
 // hangUp is how long a program may take to end when its terminal is gone.
@@ -33,11 +34,11 @@ func Login(user string) (*Terminal, error) {
 	if user != "" {
 		argv = append(argv, "-f", user)
 	}
-	return onTerminal(argv)
+	return StartTerminal(argv, 0, 0)
 }
 
-// onTerminal starts a program with a terminal of its own.
-func onTerminal(argv []string) (_ *Terminal, err error) {
+// StartTerminal starts a program with a terminal of its own, whose size is in characters.
+func StartTerminal(argv []string, columns, rows uint16) (_ *Terminal, err error) {
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open a terminal: %w", err)
@@ -50,6 +51,9 @@ func onTerminal(argv []string) (_ *Terminal, err error) {
 	var slave *os.File
 	err = control(master, func(fd int) error {
 		if err := unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0); err != nil {
+			return err
+		}
+		if err := unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: columns, Row: rows}); err != nil {
 			return err
 		}
 		n, err := unix.IoctlGetInt(fd, unix.TIOCGPTN)
@@ -68,21 +72,42 @@ func onTerminal(argv []string) (_ *Terminal, err error) {
 	cmd.Dir, cmd.Env = "/", []string{"TERM=xterm-256color", "PATH=" + os.Getenv("PATH")}
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = slave, slave, slave
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
-	err = onThread(func() error {
-		if err := punctual(); err != nil {
-			return err
-		}
-		return cmd.Start()
-	})
-	if err != nil {
+	if err := StartPunctual(cmd); err != nil {
 		return nil, fmt.Errorf("start %s: %w", argv[0], err)
 	}
 	t := &Terminal{master: master, leader: cmd.Process, ended: make(chan struct{})}
 	go func() {
 		defer close(t.ended)
 		_ = cmd.Wait() // how it ended is the person's business
+		t.status = ExitStatus(cmd.ProcessState)
 	}()
 	return t, nil
+}
+
+// StartPunctual starts cmd with the kernel's usual timer precision, whatever [SetTimerSlack] made of this process.
+func StartPunctual(cmd *exec.Cmd) error {
+	return onThread(func() error {
+		if err := punctual(); err != nil {
+			return err
+		}
+		return cmd.Start()
+	})
+}
+
+// ExitStatus is the status as a shell reports it: 128 plus the signal for a program that was killed.
+func ExitStatus(s *os.ProcessState) int {
+	if s != nil {
+		if w, ok := s.Sys().(syscall.WaitStatus); ok && w.Signaled() {
+			return 128 + int(w.Signal())
+		}
+	}
+	return s.ExitCode()
+}
+
+// Wait returns the program's [ExitStatus] when it has ended.
+func (t *Terminal) Wait() int {
+	<-t.ended
+	return t.status
 }
 
 // control calls f with the file's descriptor, and leaves the file to Go's poller.

@@ -13,7 +13,7 @@ import (
 
 func startTerminal(t *testing.T, script string) (*Terminal, *bufio.Reader) {
 	t.Helper()
-	term, err := onTerminal([]string{"/bin/sh", "-c", script})
+	term, err := StartTerminal([]string{"/bin/sh", "-c", script}, 0, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,0 +1,157 @@
+package lxc
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// cgroupRoot is the only place where LXC looks for the hierarchy.
+const cgroupRoot = "/sys/fs/cgroup"
+
+// CheckHost says why this node cannot start s. It creates nothing, and does not look at the volumes.
+func CheckHost(s Spec) error {
+	if _, err := exec.LookPath("lxc-start"); err != nil {
+		return notInstalled("LXC", "the packages lxc and uidmap")
+	}
+	if _, err := exec.LookPath(DaemonBinary); err != nil {
+		return noDaemon()
+	}
+	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
+		if _, err := os.Stat(device); err != nil {
+			return model.Errorf(model.ErrUnavailable, "containers need %s: load the kernel modules fuse and loop", device)
+		}
+	}
+	var fs unix.Statfs_t
+	if err := unix.Statfs(cgroupRoot, &fs); err != nil || fs.Type != unix.CGROUP2_SUPER_MAGIC {
+		return model.Errorf(model.ErrUnavailable, "containers need cgroup v2 at %s: boot with systemd.unified_cgroup_hierarchy=1", cgroupRoot)
+	}
+	if err := checkSubordinateIDs(s.IDMap); err != nil {
+		return err
+	}
+	for _, m := range s.Mounts {
+		if !m.Bind() {
+			continue
+		}
+		dir, err := openBindSource(m)
+		if err != nil {
+			return err
+		}
+		dir.Close()
+	}
+	for _, d := range s.Devices {
+		if _, err := statDevice(d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSubordinateIDs anticipates newuidmap, which LXC uses if it is installed.
+func checkSubordinateIDs(m IDMap) error {
+	if _, err := exec.LookPath("newuidmap"); err != nil {
+		return nil //nolint:nilerr // LXC writes the map itself
+	}
+	for _, r := range m {
+		file := map[bool]string{false: "/etc/subuid", true: "/etc/subgid"}[r.Group]
+		text, _ := os.ReadFile(file) // a missing file grants nothing
+		if !grants(string(text), r) {
+			return model.Errorf(model.ErrUnavailable, "root may not use the IDs of this container: run `echo root:%d:%d >> %s`",
+				r.Host, r.Count, file)
+		}
+	}
+	return nil
+}
+
+// grants reports whether root's entries of /etc/subuid or /etc/subgid together contain the range.
+func grants(text string, r IDRange) bool {
+	next := r.Host
+	for before := -1; before != next; {
+		before = next
+		for line := range strings.Lines(text) {
+			f := strings.Split(strings.TrimSpace(line), ":")
+			if len(f) != 3 || f[0] != "root" && f[0] != "0" {
+				continue
+			}
+			first, err1 := strconv.Atoi(f[1])
+			count, err2 := strconv.Atoi(f[2])
+			if err1 == nil && err2 == nil && first <= next && next < first+count {
+				next = first + count
+			}
+		}
+	}
+	return next >= r.Host+r.Count
+}
+
+// openBindSource follows no symbolic link: a container that can write to a parent directory could plant one.
+func openBindSource(m Mount) (*os.File, error) {
+	fd, err := unix.Openat2(unix.AT_FDCWD, m.Volume, &unix.OpenHow{
+		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS,
+	})
+	switch {
+	case errors.Is(err, unix.ELOOP):
+		return nil, model.Invalidf(m.Key, "%s contains a symbolic link; use the directory's real path", m.Volume)
+	case errors.Is(err, unix.ENOTDIR):
+		return nil, model.Invalidf(m.Key, "%s is not a directory; mount a block device on the node, and bind its directory", m.Volume)
+	case err != nil:
+		return nil, model.Errorf(model.ErrNotFound, "%s: cannot open directory %s on this node: %v", m.Key, m.Volume, err)
+	}
+	return os.NewFile(uintptr(fd), m.Volume), nil
+}
+
+func statDevice(d pveconf.Device) (st unix.Stat_t, err error) {
+	if err := unix.Stat(d.Path, &st); err != nil {
+		return st, model.Errorf(model.ErrNotFound, "%s: cannot find device %s on this node: %v", d.Key, d.Path, err)
+	}
+	if kind := st.Mode & unix.S_IFMT; kind != unix.S_IFCHR && kind != unix.S_IFBLK {
+		return st, model.Invalidf(d.Key, "%s is not a device", d.Path)
+	}
+	return st, nil
+}
+
+// HasAppArmor reports whether LXC can confine containers with AppArmor on this node.
+func HasAppArmor() bool {
+	enabled, _ := os.ReadFile("/sys/module/apparmor/parameters/enabled")
+	_, noParser := exec.LookPath("apparmor_parser")
+	_, noInterface := os.Stat("/sys/kernel/security/apparmor/profiles")
+	return strings.HasPrefix(string(enabled), "Y") && noParser == nil && noInterface == nil
+}
+
+// inspectHost collects the facts for a container in the cgroup group, whose controllers are enabled.
+func inspectHost(s Spec, group string) (host, error) {
+	// LXC counts from the cgroup of process 1, without systemd's init.scope.
+	text, err := os.ReadFile("/proc/1/cgroup")
+	if err != nil {
+		return host{}, err
+	}
+	_, base, _ := strings.Cut(string(text), "0::")
+	base = filepath.Join(cgroupRoot, strings.TrimSuffix(strings.TrimSpace(base), "/init.scope"))
+	relative, err := filepath.Rel(base, group)
+	if err != nil || !filepath.IsLocal(relative) {
+		return host{}, model.Errorf(model.ErrUnavailable, "containers need their cgroup %s to be below %s", group, base)
+	}
+	controllers, _ := os.ReadFile(filepath.Join(group, payloadCgroup, "cgroup.controllers"))
+	h := host{
+		cgroup: relative, appArmor: HasAppArmor(), pids: slices.Contains(strings.Fields(string(controllers)), "pids"),
+		devices: map[string]string{},
+	}
+	for _, d := range s.Devices {
+		st, err := statDevice(d)
+		if err != nil {
+			return host{}, err
+		}
+		kind := map[bool]string{false: "c", true: "b"}[st.Mode&unix.S_IFMT == unix.S_IFBLK]
+		h.devices[d.Key] = fmt.Sprintf("%s %d:%d", kind, unix.Major(st.Rdev), unix.Minor(st.Rdev))
+	}
+	return h, nil
+}

@@ -1,0 +1,272 @@
+package lxc
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// superblockFlags are the options that belong to the file system, not to the mount.
+func (m Mount) superblockFlags() []string {
+	return slices.DeleteFunc(slices.Clone(m.Options), func(o string) bool { return o != "discard" && o != "lazytime" })
+}
+
+func (m Mount) attributes() unix.MountAttr {
+	var a unix.MountAttr
+	for _, o := range m.Options {
+		a.Attr_set |= map[string]uint64{
+			"noatime": unix.MOUNT_ATTR_NOATIME, "nodev": unix.MOUNT_ATTR_NODEV,
+			"noexec": unix.MOUNT_ATTR_NOEXEC, "nosuid": unix.MOUNT_ATTR_NOSUID,
+		}[o]
+	}
+	if a.Attr_set&unix.MOUNT_ATTR_NOATIME != 0 {
+		a.Attr_clr = unix.MOUNT_ATTR__ATIME
+	}
+	if m.ReadOnly {
+		a.Attr_set |= unix.MOUNT_ATTR_RDONLY
+	}
+	return a
+}
+
+// tree builds a container's file systems in the mount namespace from which LXC starts:
+//
+//	mnt/volumes/KEY  each volume with its owners as on disk, for freezing and growing it
+//	mnt/root         what the container sees
+//	mnt/dev/KEY      device nodes with the container's owners
+type tree struct {
+	spec Spec
+	// sources are the mounts of the volumes and the directories to bind, by key.
+	sources map[string]*os.File
+	// userns has the container's ID map; nil for a privileged container.
+	userns *os.File
+}
+
+func (t *tree) close() {
+	for key, f := range t.sources {
+		f.Close()
+		delete(t.sources, key)
+	}
+	if t.userns != nil {
+		t.userns.Close()
+	}
+}
+
+// userNamespace returns a user namespace with the map. It only serves for idmapped mounts.
+func userNamespace(ctx context.Context, m IDMap) (*os.File, error) {
+	cmd := exec.CommandContext(ctx, "cat")
+	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER}
+	for _, r := range m {
+		list := &cmd.SysProcAttr.UidMappings
+		if r.Group {
+			list = &cmd.SysProcAttr.GidMappings
+		}
+		*list = append(*list, syscall.SysProcIDMap{ContainerID: r.Container, HostID: r.Host, Size: r.Count})
+	}
+	stdin, err := cmd.StdinPipe()
+	if err != nil {
+		return nil, err
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, fmt.Errorf("create a user namespace with the container's ID map: %w", err)
+	}
+	defer func() { _, _ = stdin.Close(), cmd.Wait() }()
+	return os.Open(fmt.Sprintf("/proc/%d/ns/user", cmd.Process.Pid))
+}
+
+// build runs on a thread of its own, whose mount namespace it replaces.
+func (t *tree) build() error {
+	s := t.spec
+	if err := sys.UnshareMounts(); err != nil {
+		return err
+	}
+	if err := unix.Mount("container", s.path(mountDir), "tmpfs", unix.MS_NOSUID, "mode=711"); err != nil {
+		return fmt.Errorf("mount a tmpfs on %s: %w", s.path(mountDir), err)
+	}
+	err := errors.Join(os.Mkdir(s.path(mountDir, "volumes"), 0o700), makePublicDir(s.path(mountDir, "root")),
+		makePublicDir(s.path(mountDir, "dev")))
+	if err != nil {
+		return err
+	}
+	mounts := slices.SortedFunc(slices.Values(s.Mounts), func(a, b Mount) int { return cmp.Compare(a.Path, b.Path) })
+	for i, m := range mounts { // a directory sorts before its content
+		if err := t.add(m, mounts[:i]); err != nil {
+			return err
+		}
+	}
+	devices := s.Devices
+	if s.Features.FUSE {
+		devices = append(slices.Clone(devices), pveconf.Device{Key: "fuse", Path: "/dev/fuse", Mode: 0o666})
+	}
+	for _, d := range devices {
+		if err := t.addDevice(d); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// makePublicDir creates a directory that a container's root can traverse, whatever the umask.
+func makePublicDir(path string) error {
+	if err := os.MkdirAll(path, 0o711); err != nil {
+		return err
+	}
+	return os.Chmod(path, 0o711)
+}
+
+// add mounts m in the tree, in which the earlier mounts are already.
+func (t *tree) add(m Mount, earlier []Mount) error {
+	if err := t.addSource(m); err != nil {
+		return err
+	}
+	source := t.sources[m.Key]
+	clone, err := unix.OpenTree(int(source.Fd()), "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+	if err != nil {
+		return fmt.Errorf("%s: clone the mount: %w", m.Key, err)
+	}
+	mount := os.NewFile(uintptr(clone), m.Key)
+	defer mount.Close()
+	attr := m.attributes()
+	attr.Propagation = unix.MS_PRIVATE
+	if !m.Bind() && t.userns != nil && !t.shifted(source) {
+		attr.Attr_set, attr.Userns_fd = attr.Attr_set|unix.MOUNT_ATTR_IDMAP, uint64(t.userns.Fd())
+	}
+	if err := unix.MountSetattr(clone, "", unix.AT_EMPTY_PATH, &attr); err != nil {
+		return fmt.Errorf("%s: set the mount's options and ID map: %w", m.Key, err)
+	}
+	target, err := t.mountPoint(m, earlier)
+	if err != nil {
+		return err
+	}
+	defer target.Close()
+	return sys.AttachMount(mount, target)
+}
+
+// addSource makes the source of m a mount of this namespace, which is required to clone it.
+func (t *tree) addSource(m Mount) error {
+	if m.Bind() {
+		dir, err := openBindSource(m)
+		if err == nil {
+			t.sources[m.Key] = dir
+		}
+		return err
+	}
+	path := t.spec.path(mountDir, "volumes", m.Key)
+	if err := os.Mkdir(path, 0o700); err != nil {
+		return err
+	}
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return sys.AttachMount(t.sources[m.Key], dir)
+}
+
+// shifted reports whether the owners in a file system are already the node's IDs for the container, as in a volume
+// from Proxmox VE. IDs that are mapped to themselves do not count.
+func (t *tree) shifted(root *os.File) bool {
+	var st unix.Stat_t
+	if unix.Fstat(int(root.Fd()), &st) != nil {
+		return false
+	}
+	_, isContainers := t.spec.IDMap.toHost(false, int(st.Uid))
+	return !isContainers && t.spec.IDMap.covers(false, int(st.Uid))
+}
+
+// mountPoint opens the directory on which m is mounted, and creates it if necessary. It follows no symbolic link.
+func (t *tree) mountPoint(m Mount, earlier []Mount) (*os.File, error) {
+	root, err := os.OpenFile(t.spec.path(mountDir, "root"), unix.O_PATH, 0)
+	if err != nil || m.Path == "/" {
+		return root, err
+	}
+	defer root.Close()
+	var parent Mount
+	for _, o := range earlier {
+		if isBelow(m.Path, o.Path) {
+			parent = o
+		}
+	}
+	// The node's root cannot create files through an idmapped mount, so this uses the source.
+	err = t.makeDirs(parent, strings.TrimPrefix(strings.TrimPrefix(m.Path, parent.Path), "/"))
+	var dir *os.File
+	if err == nil {
+		dir, err = openBeneath(root, m.Path[1:])
+	}
+	switch {
+	case errors.Is(err, unix.ELOOP):
+		return nil, model.Invalidf(m.Key, "mount path %s contains a symbolic link in the container; use its real path", m.Path)
+	case err != nil:
+		return nil, model.Invalidf(m.Key, "cannot create mount point %s in the container: %v", m.Path, err)
+	}
+	return dir, nil
+}
+
+func openBeneath(dir *os.File, name string) (*os.File, error) {
+	fd, err := unix.Openat2(int(dir.Fd()), name, &unix.OpenHow{
+		Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS,
+	})
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), name), nil
+}
+
+// makeDirs creates a relative path in the source of parent, for the container's root.
+func (t *tree) makeDirs(parent Mount, path string) error {
+	source := t.sources[parent.Key]
+	uid, gid := 0, 0
+	if parent.Bind() || t.shifted(source) {
+		uid, gid = t.spec.IDMap.root()
+	}
+	dir, err := openBeneath(source, ".")
+	if err != nil {
+		return err
+	}
+	defer func() { dir.Close() }()
+	for name := range strings.SplitSeq(path, "/") {
+		next, err := openBeneath(dir, name)
+		if errors.Is(err, unix.ENOENT) && !parent.ReadOnly {
+			if err = unix.Mkdirat(int(dir.Fd()), name, 0o755); err == nil {
+				next, err = openBeneath(dir, name)
+			}
+			if err == nil {
+				_ = unix.Fchownat(int(next.Fd()), "", uid, gid, unix.AT_EMPTY_PATH) // a file server may refuse it
+			}
+		}
+		if err != nil {
+			return err
+		}
+		dir.Close()
+		dir = next
+	}
+	return nil
+}
+
+func (t *tree) addDevice(d pveconf.Device) error {
+	st, err := statDevice(d)
+	if err != nil {
+		return err
+	}
+	uid, okUser := t.spec.IDMap.toHost(false, d.UID)
+	gid, okGroup := t.spec.IDMap.toHost(true, d.GID)
+	if !okUser || !okGroup {
+		return model.Invalidf(d.Key, "the owner %d:%d is not in the container's ID map", d.UID, d.GID)
+	}
+	path := t.spec.path(mountDir, "dev", d.Key)
+	if err := unix.Mknod(path, st.Mode&unix.S_IFMT, int(st.Rdev)); err != nil {
+		return fmt.Errorf("%s: create the device node: %w", d.Key, err)
+	}
+	return errors.Join(os.Chown(path, uid, gid), unix.Chmod(path, d.Mode&0o777))
+}
