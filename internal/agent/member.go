@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/agent/inventory"
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/liveness"
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/maintenance"
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/metrics"
@@ -89,6 +90,7 @@ type Member struct {
 	NodeFilter  *nicfilter.NodeFilter
 	FirewallLog *nicfilter.PacketLog
 	Runtime     *qemuvm.Runtime
+	Containers  *lxcct.Service
 	Processes   *guest.Table
 	Memory      *guest.Memory
 	Protector   *guest.Protector

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/inventory"
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/liveness"
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/metrics"
 	"sauh.dev/sauh/internal/agent/migration"
@@ -127,7 +128,8 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{
 		Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, Filter: m.Filter,
 	})
-	runtimes := []guest.Runtime{m.Runtime}
+	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, Filter: m.Filter})
+	runtimes := []guest.Runtime{m.Runtime, containers}
 	m.Processes = guest.NewTable(guest.TableDeps{
 		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.kick, Busy: m.Tasks.Locks.IsHeld,
 		After: m.Hooks.PostStop, Watch: m.watchGuest,
@@ -135,6 +137,9 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	m.Memory = guest.NewMemory(guest.MemoryDeps{
 		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Mirror, Processes: m.Processes, Total: hostinfo.Memory,
 		FreePages: sys.FreeHugePages, KSM: sys.DefaultKSM,
+	})
+	m.Containers = lxcct.NewService(lxcct.ServiceDeps{
+		Runtime: containers, Files: m.Guests, Processes: m.Processes, Memory: m.Memory,
 	})
 	m.Protector = guest.NewProtector(guest.ProtectorDeps{
 		Node: m.Name, Cluster: m.Cluster.UUID, Paths: paths, Log: m.Log, Store: m.Store, Lease: m.Liveness,

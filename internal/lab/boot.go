@@ -148,7 +148,32 @@ func setUpMounts(spec bootSpec) error {
 	if err := sys.PivotRoot(root); err != nil {
 		return err
 	}
+	if err := prepareContainers(); err != nil {
+		return err
+	}
 	return linkPrograms("/usr/local/sbin")
+}
+
+// prepareContainers gives the node what containers find on a real one.
+func prepareContainers() error {
+	// A user namespace may mount proc and sysfs only if they are fully visible somewhere, and the lab covers files in them.
+	const hidden = "/run/lab-uncovered"
+	if err := os.Mkdir(hidden, 0o700); err != nil {
+		return err
+	}
+	for _, kind := range []string{"proc", "sysfs"} {
+		m := sys.Mount{Source: kind, Target: filepath.Join(hidden, kind), Type: kind, Flags: unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC}
+		if err := m.Do(); err != nil {
+			return err
+		}
+	}
+	for _, file := range []string{"/etc/subuid", "/etc/subgid"} {
+		if err := os.WriteFile(file, []byte("root:100000:65536\n"), 0o644); err != nil {
+			return err
+		}
+	}
+	// As under systemd, so that the containers' mount namespaces do not keep a storage mounted.
+	return unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, "")
 }
 
 // CompatiblePrograms returns the Proxmox VE commands that are on the PATH of lab nodes.
@@ -258,7 +283,7 @@ func private(path string) bool {
 	return false
 }
 
-// makeDevices fills a node's /dev. Of the host's devices it gets those that QEMU and FUSE need.
+// makeDevices fills a node's /dev. Of the host's devices it gets those that QEMU, FUSE and containers need.
 func makeDevices(dir string) error {
 	for _, d := range []struct {
 		name         string
@@ -268,7 +293,7 @@ func makeDevices(dir string) error {
 			return err
 		}
 	}
-	for _, name := range []string{"kvm", "net/tun", "fuse", "vhost-net", "vhost-vsock", "userfaultfd"} {
+	for _, name := range []string{"kvm", "net/tun", "fuse", "vhost-net", "vhost-vsock", "userfaultfd", "loop-control"} {
 		if err := sys.CopyDevice(filepath.Join(dir, name), filepath.Join("/dev", name)); err != nil {
 			return err
 		}

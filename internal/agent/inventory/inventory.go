@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/peer"
@@ -151,6 +152,8 @@ func (v *Inventory) statusOf(ctx context.Context, f state.Guest) model.Guest {
 	row.Frozen = v.Processes.Frozen(f.ID)
 	if vm := qemuvm.Of(p); vm != nil {
 		vm.Describe(ctx, &row)
+	} else if c := lxcct.Of(p); c != nil {
+		c.Describe(&row)
 	}
 	return row
 }
@@ -230,8 +233,16 @@ func (v *Inventory) Config(_ context.Context, id model.VMID) (api.GuestConfig, e
 
 // Console implements api.Guests.
 func (v *Inventory) Console(ctx context.Context, id model.VMID, port string) (io.ReadWriteCloser, error) {
-	if _, err := v.Files.Own(id); err != nil {
+	f, err := v.Files.Own(id)
+	if err != nil {
 		return nil, err
+	}
+	if c := lxcct.Of(v.Processes.Get(id)); c != nil { // it has one console, whatever the port
+		terminal, err := c.Console(f.Config.Container().ConsoleMode)
+		if err != nil {
+			return nil, err
+		}
+		return terminal, nil
 	}
 	if v.Processes.Get(id) == nil && v.Processes.Unknown(id) == nil {
 		return nil, model.Errorf(model.ErrNotFound, "guest %s is stopped and has no console; start it with `%s start %[1]s`",

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/history"
 	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
@@ -238,6 +239,9 @@ func (m *Collector) guests(ctx context.Context, cards map[string]network.Bytes) 
 		if p := qemuvm.Of(m.Processes.Get(f.ID)); p != nil {
 			out[i].gauges = map[string]float64{"maxdisk": float64(guest.BootDiskSize(f.Config))}
 			wg.Go(func() { m.measureGuest(ctx, &out[i], f.ID, p, cards) })
+		} else if c := lxcct.Of(m.Processes.Get(f.ID)); c != nil {
+			out[i].gauges = map[string]float64{"maxdisk": float64(guest.BootDiskSize(f.Config))}
+			wg.Go(func() { m.measureContainer(&out[i], c, cards) })
 		}
 	}
 	wg.Wait()
@@ -252,15 +256,7 @@ func (m *Collector) measureGuest(ctx context.Context, x *measured, id model.VMID
 	if bytes, err := sys.ProcessMemory(p.PID()); err == nil {
 		x.gauges["memhost"], x.gauges["mem"] = float64(bytes), float64(min(bytes, size))
 	}
-	if used, err := sys.Cgroup(m.Paths.CgroupOf(id.String())).CPUTime(); err == nil {
-		x.counters["cpu"] = used.Seconds()
-	}
-	for _, n := range spec.NICs {
-		if b, ok := cards[n.Tap]; ok { // of the host's end: what it sends the guest receives
-			x.counters["netin"] += float64(b.Sent)
-			x.counters["netout"] += float64(b.Received)
-		}
-	}
+	m.measureCommon(x, id, p.Entry, cards)
 	if awake, known := p.Entry.Awake(); known && !awake {
 		return // a frozen QEMU says nothing
 	}
@@ -269,6 +265,27 @@ func (m *Collector) measureGuest(ctx context.Context, x *measured, id model.VMID
 	if read, written, err := p.DiskTraffic(ctx); err == nil {
 		x.counters["diskread"], x.counters["diskwrite"] = float64(read), float64(written)
 	}
+}
+
+// measureCommon reads the counters that do not depend on the kind of guest.
+func (m *Collector) measureCommon(x *measured, id model.VMID, p *guest.Process, cards map[string]network.Bytes) {
+	if used, err := sys.Cgroup(m.Paths.CgroupOf(id.String())).CPUTime(); err == nil {
+		x.counters["cpu"] = used.Seconds()
+	}
+	for _, name := range p.Info().HostNICs {
+		if b, ok := cards[name]; ok { // of the host's end: what it sends the guest receives
+			x.counters["netin"] += float64(b.Sent)
+			x.counters["netout"] += float64(b.Received)
+		}
+	}
+}
+
+func (m *Collector) measureContainer(x *measured, c *lxcct.Container, cards map[string]network.Bytes) {
+	spec, u := c.Spec(), c.Usage()
+	x.up, x.counters = true, map[string]float64{"diskread": float64(u.DiskRead), "diskwrite": float64(u.DiskWrite)}
+	x.gauges["maxcpu"], x.gauges["maxmem"] = float64(spec.Limits.CPUs()), float64(spec.Limits.MemoryMiB<<20)
+	x.gauges["memhost"], x.gauges["mem"], x.gauges["disk"] = float64(u.Memory), float64(u.Memory), float64(u.Disk)
+	m.measureCommon(x, spec.VMID, c.Entry, cards)
 }
 
 // spaces are the storages as they answered last.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/netconf"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -179,10 +181,24 @@ func filteredCards(id model.VMID, conf *pveconf.Guest) []firewall.Card {
 	var out []firewall.Card
 	for _, n := range all {
 		if _, i, ok := pveconf.SplitIndex(n.Key); ok && n.Firewall && n.Bridge != "" {
-			out = append(out, firewall.Card{Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC, Tagged: n.Tag > 0 || n.Trunks != nil})
+			card := firewall.Card{Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC, Tagged: n.Tag > 0 || n.Trunks != nil}
+			if conf.Kind() == model.CT {
+				card.Tap, card.IP, card.IP6 = netconf.VethName(id, i), staticAddress(n, "ip"), staticAddress(n, "ip6")
+			}
+			out = append(out, card)
 		}
 	}
 	return out
+}
+
+// staticAddress is the address in an option of a container's NIC, or zero.
+func staticAddress(n pveconf.Net, option string) netip.Addr {
+	for _, p := range n.Props {
+		if prefix, err := netip.ParsePrefix(p.Value); err == nil && p.Key == option {
+			return prefix.Addr()
+		}
+	}
+	return netip.Addr{}
 }
 
 // clusterFirewall is what cluster.fw says; nobody changes it.

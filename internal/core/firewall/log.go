@@ -61,7 +61,7 @@ func (p LoggedPacket) Entry(at time.Time) (e LogEntry, ok bool) {
 	e.Time = at
 	chain, way := "host", strings.ToUpper(words[1])
 	if p.Bridged {
-		id, _, _ := strings.Cut(strings.TrimPrefix(p.Interface, "tap"), "i")
+		id, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(p.Interface, "tap"), "veth"), "i")
 		var err error
 		if e.VMID, err = model.ParseVMID(id); err != nil {
 			return e, false

@@ -44,6 +44,8 @@ type Card struct {
 	MAC               string
 	Tagged            bool // in a VLAN
 	ID                NICID
+	// IP and IP6 are a container's static addresses, which ipfilter allows. They may be zero.
+	IP, IP6 netip.Addr
 }
 
 // Filtered are the guests of which the ruleset filters any card, and none if the cluster's firewall is off.
@@ -240,6 +242,11 @@ func ownAddresses(own names, c Card) (spans []span, filtered bool) {
 	spans = without(spans, spanOf(netip.MustParsePrefix("fe80::/10")))
 	if a, ok := linkLocal(c.MAC); ok {
 		spans = append(spans, span{a, a})
+	}
+	for _, a := range []netip.Addr{c.IP, c.IP6} {
+		if a.IsValid() {
+			spans = append(spans, span{a, a})
+		}
 	}
 	return spans, true
 }

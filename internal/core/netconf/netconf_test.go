@@ -114,7 +114,7 @@ func TestInterfacesAreReadInEverySpelling(t *testing.T) {
 }
 
 func TestAnEditChangesOnlyItsLines(t *testing.T) {
-	const bridge = "\tbridge-stp off\n\tbridge-fd 0\n\tbridge-ports-condone-regex ^tap[0-9]+i[0-9]+$\n"
+	const bridge = "\tbridge-stp off\n\tbridge-fd 0\n\tbridge-ports-condone-regex ^(tap|veth)[0-9]+i[0-9]+$\n"
 	for script, changes := range map[string][]string{
 		"set eno1 cidr=192.0.2.11/24 autostart=1": nil,
 		"create vmbr1 bridge; remove vmbr1":       nil,
@@ -160,7 +160,7 @@ func TestABridgeTakesOverTheSettingsOfANIC(t *testing.T) {
 		t.Error(d)
 	}
 	old.Name, old.Kind, old.Ports = "vmbr1", "bridge", []string{"eno1"}
-	old.Options = append(old.Options, "bridge-stp off", "bridge-fd 0", "bridge-ports-condone-regex ^tap[0-9]+i[0-9]+$",
+	old.Options = append(old.Options, "bridge-stp off", "bridge-fd 0", "bridge-ports-condone-regex ^(tap|veth)[0-9]+i[0-9]+$",
 		"hwaddress 02:00:00:00:00:01")
 	if d := diff(old, bridge); d != "" {
 		t.Error(d)
@@ -261,7 +261,7 @@ func TestAVLANThatItsBridgeDoesNotCarryIsNoted(t *testing.T) {
 func TestAReloadKeepsTapsAndIncludesHotplugInterfaces(t *testing.T) {
 	got := parse("source x\nallow-hotplug eno1 usb0\niface eno1 inet dhcp\n# note\niface br0\n bridge-ports none\n" +
 		" bridge-ports-condone-regex ^veth\n").ForReload(host())
-	const tap = "^tap[0-9]+i[0-9]+$\n"
+	const tap = "^(tap|veth)[0-9]+i[0-9]+$\n"
 	want := "auto san\niface san\n bridge-ports ens9\n bridge-ports-condone-regex " + tap +
 		"auto eno1\niface eno1 inet dhcp\niface br0\n bridge-ports none\n bridge-ports-condone-regex ^veth|" + tap
 	if d := cmp.Diff(want, got); d != "" {

@@ -1,19 +1,27 @@
 package netconf
 
 import (
+	"fmt"
 	"net/netip"
 	"regexp"
 	"slices"
 	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
 )
 
 // ifupdown2 removes every port from a bridge that is neither in bridge-ports nor matched by this option.
 const (
 	condoneKey = "bridge-ports-condone-regex"
-	tapPattern = "^tap[0-9]+i[0-9]+$"
+	tapPattern = "^(tap|veth)[0-9]+i[0-9]+$"
+	// oldTapPattern is in files from before there were containers.
+	oldTapPattern = "^tap[0-9]+i[0-9]+$"
 )
 
-// IsTap reports whether name is that of a guest's tap device.
+// VethName is the node's end of a container's NIC.
+func VethName(id model.VMID, index int) string { return fmt.Sprintf("veth%si%d", id, index) }
+
+// IsTap reports whether name is the node's end of a guest's NIC: a tap or a veth device.
 func IsTap(name string) bool {
 	ok, _ := regexp.MatchString(tapPattern, name) // the pattern is valid
 	return ok
@@ -42,7 +50,7 @@ func (c *Config) ForReload(h Host) string {
 		}
 		pattern := tapPattern
 		for _, o := range i.Options {
-			if l := newLine(o, ""); l.key() == condoneKey && l.value() != tapPattern {
+			if l := newLine(o, ""); l.key() == condoneKey && l.value() != tapPattern && l.value() != oldTapPattern {
 				pattern = l.value() + "|" + tapPattern
 			}
 		}

@@ -183,10 +183,13 @@ func unsupportedByContainers(g *Guest) []string {
 	}
 	for _, m := range g.mounts() {
 		for _, p := range m.Props {
-			if p.Key == "idmap" || inList("quota=1 acl=0", p.Key+"="+p.Value) {
+			if p.Key == "idmap" || inList("quota=1 acl=0 keepattrs=1", p.Key+"="+p.Value) {
 				out = append(out, m.Key+": "+p.Key+"="+p.Value)
 			}
 		}
+	}
+	if features, _ := one(g, "features", ParseFeatures); features.Mknod {
+		out = append(out, "features: mknod=1")
 	}
 	slices.Sort(out)
 	return out

@@ -34,7 +34,7 @@ func (p *Process) checkAwake() error {
 	if p.Paused() {
 		return model.Errorf(model.ErrBusy, "container %s is paused; resume it with `sauh ct resume %[1]s`", id)
 	}
-	if readCgroup(p.state.Cgroup, "cgroup.freeze") == "1" {
+	if p.Frozen() {
 		return model.Errorf(model.ErrUnavailable, "container %s is frozen because this node's lease has expired", id)
 	}
 	_, err := p.initPID()

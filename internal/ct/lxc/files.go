@@ -204,7 +204,7 @@ func (p *Process) asRoot(name string, f func(access) error) error {
 	if !path.IsAbs(name) || strings.ContainsRune(name, 0) {
 		return model.Invalidf("path", "%q is not an absolute path", name)
 	}
-	if readCgroup(p.state.Cgroup, "cgroup.freeze") == "1" {
+	if p.Frozen() {
 		return p.checkAwake()
 	}
 	root, err := p.openOfInit("root", unix.O_PATH)

@@ -304,6 +304,9 @@ func (p *Process) Resume() error { return p.payload().Thaw() }
 // Paused reports whether Pause is in effect.
 func (p *Process) Paused() bool { return readCgroup(p.payload(), "cgroup.freeze") == "1" }
 
+// Frozen reports whether the guard has ordered the whole cgroup to freeze.
+func (p *Process) Frozen() bool { return readCgroup(p.state.Cgroup, "cgroup.freeze") == "1" }
+
 // SetLimits changes the container's limits, and returns the names of those for which the node has no controller.
 func (p *Process) SetLimits(l Limits) (missing []string, err error) {
 	p.mu.Lock()

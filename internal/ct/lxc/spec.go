@@ -71,6 +71,8 @@ type NIC struct {
 	Peer string `json:"peer"`
 	Name string `json:"name"`
 	MAC  string `json:"mac,omitempty"`
+	// Setup is the caller's record of the other settings that cannot change while the container runs.
+	Setup string `json:"setup,omitempty"`
 	// Addresses, in CIDR notation, and Gateways are set by LXC. Leave them empty if the container sets its own.
 	Addresses []string `json:"addresses,omitempty"`
 	Gateways  []string `json:"gateways,omitempty"`

@@ -40,7 +40,9 @@ func newImage(t *testing.T, dir string, format storage.Format, size string) Imag
 	return img
 }
 
-func in(root *os.File, name string) string { return fmt.Sprintf("/proc/self/fd/%d/%s", root.Fd(), name) }
+func in(root *os.File, name string) string {
+	return fmt.Sprintf("/proc/self/fd/%d/%s", root.Fd(), name)
+}
 
 func TestAVolumeIsLockedKeepsItsDataAndGrows(t *testing.T) {
 	needVolumes(t)

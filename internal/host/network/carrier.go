@@ -12,6 +12,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/netconf"
 )
 
 const (
@@ -172,7 +174,7 @@ func hasCarrier(addr netip.Addr) (bool, error) {
 		return isUp(links[i]), nil
 	}
 	cards := slices.DeleteFunc(slices.Clone(links), func(l netlink.Link) bool {
-		return l.Attrs().MasterIndex != int(index) || l.Type() == "tuntap"
+		return l.Attrs().MasterIndex != int(index) || l.Type() == "tuntap" || netconf.IsTap(l.Attrs().Name)
 	})
 	if len(cards) == 0 {
 		return isUp(links[i]), nil

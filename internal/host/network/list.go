@@ -92,7 +92,7 @@ func describe(l netlink.Link, names map[int]string) *Interface {
 	default:
 		i.Kind = unknownKind
 	}
-	if i.Kind == "" || a.Flags&net.FlagLoopback != 0 {
+	if i.Kind == "" || a.Flags&net.FlagLoopback != 0 || isContainerNIC(l) {
 		return nil
 	}
 	return i

@@ -8,10 +8,12 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/vishvananda/netlink"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/netconf"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -108,3 +110,11 @@ func AnnounceFrom(namespace *os.File, name string, addr netip.Addr) error {
 		return announceARP(link, addr)
 	})
 }
+
+// isContainerNIC reports whether l is either end of a [Veth].
+func isContainerNIC(l netlink.Link) bool {
+	return l.Type() == "veth" && netconf.IsTap(strings.Replace(l.Attrs().Name, "peer", "veth", 1))
+}
+
+// PeerName is the name of a [Veth]'s other end, by that of its port.
+func PeerName(port string) string { return "peer" + strings.TrimPrefix(port, "veth") }
