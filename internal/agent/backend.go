@@ -105,6 +105,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			Files: m.Guests, Processes: m.Processes, LeaveStopped: m.Power.LeaveStopped, Log: m.Log,
 		}),
 
+		Containers: m.Containers,
 		Storages:   m.Storages,
 		Appliances: m.Storages,
 		Files: storages.NewFiles(storages.FilesDeps{

@@ -219,6 +219,7 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Editor = provision.NewEditor(provision.EditorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks,
 		Creator: m.Creator, Storages: m.Storages, Volumes: m.Volumes, Hotplug: m.Hotplug, Resources: m.Resources,
+		ApplyToContainer: m.Containers.Apply,
 	})
 	m.Importer = provision.NewImporter(provision.ImporterDeps{
 		Node: m.Name, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages, Volumes: m.Volumes,
