@@ -108,7 +108,7 @@ test.describe("as root", () => {
       server: "10.10.1.1",
       export: nfsExport,
       client: "qemu",
-      content: "images,iso",
+      content: "images,iso,rootdir",
     });
     await rootApi("delete", "/storage/e2e-nfs");
   });
@@ -169,7 +169,7 @@ for (const [storage, type, fields, stored] of [
     expect(await rootApi("get", `/storage/${storage}`)).toMatchObject({
       type,
       nodes: "n2",
-      content: "images",
+      content: "images,rootdir",
       ...stored,
     });
     await rootApi("delete", `/storage/${storage}`);

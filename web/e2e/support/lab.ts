@@ -45,8 +45,9 @@ export async function removeGuests(...vmids: number[]): Promise<void> {
   for (const vmid of vmids) {
     const guest = await findGuest(vmid);
     if (!guest) continue;
-    if (guest.hastate) await rootApi("delete", `/cluster/ha/resources/vm:${vmid}`);
-    const path = `/nodes/${guest.node}/qemu/${vmid}`;
+    const type = guest.type ?? "qemu";
+    if (guest.hastate) await rootApi("delete", `/cluster/ha/resources/${type === "lxc" ? "ct" : "vm"}:${vmid}`);
+    const path = `/nodes/${guest.node}/${type}/${vmid}`;
     if (guest.status !== "stopped") await rootApi("post", `${path}/status/stop`, { "overrule-shutdown": 1 });
     await rootApi("delete", path, { purge: 1 });
   }

@@ -3,6 +3,7 @@ import { describe, expect, test } from "vitest";
 import { encode, parseResponse, path } from "./client";
 import { resolver } from "./permissions";
 import { parseProperties, printProperties } from "./properties";
+import { guestLabel, guestPath, guestSid } from "./resources";
 
 test("values cannot leave their path segment", () => {
   expect(path`/access/users/${"a/../b?c#d@pve"}/token`).toBe("/access/users/a%2F..%2Fb%3Fc%23d%40pve/token");
@@ -56,4 +57,18 @@ test("privileges are inherited only if they propagate, and up to the next listed
 test("a property string survives an edit of one property", () => {
   const disk = parseProperties("nas:100/a.qcow2,serial=a=b,size=8G", "file");
   expect(printProperties({ ...disk, ssd: true, size: undefined }, "file")).toBe("nas:100/a.qcow2,serial=a=b,ssd=1");
+});
+
+test("the path, the HA resource and the label of a guest follow its kind", () => {
+  const describe = (guest) => [guestPath(guest), guestSid(guest), guestLabel(guest)];
+  expect(describe({ type: "qemu", node: "n1", vmid: 100, name: "web" })).toEqual([
+    "/nodes/n1/qemu/100",
+    "vm:100",
+    "web (100)",
+  ]);
+  expect(describe({ type: "lxc", node: "n1", vmid: 101, name: "CT 101" })).toEqual([
+    "/nodes/n1/lxc/101",
+    "ct:101",
+    "CT 101",
+  ]);
 });

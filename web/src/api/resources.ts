@@ -3,7 +3,8 @@ import { splitList } from "./properties";
 import { type Query, useGet } from "./query";
 
 export interface Guest {
-  type: "qemu";
+  /** A VM or a container. */
+  type: "qemu" | "lxc";
   vmid: number;
   name: string;
   node: string;
@@ -92,7 +93,7 @@ function group(rows: Resource[]): Resources {
     const nodes = rows.filter((row) => row.type === "node").sort((a, b) => byName(a.node, b.node));
     result = {
       guests: rows
-        .filter((row) => row.type === "qemu")
+        .filter((row): row is Guest => row.type === "qemu" || row.type === "lxc")
         .map(withPause)
         .sort((a, b) => a.vmid - b.vmid),
       nodes,
@@ -132,9 +133,18 @@ export function useGuestAddresses(enabled = true): Query<GuestAddresses[]> {
   return useGet("/sauh/guests/addresses", undefined, { poll: 10_000, enabled });
 }
 
+export function isContainer(guest: Pick<Guest, "type">): boolean {
+  return guest.type === "lxc";
+}
+
 /** The API path of a guest. It changes when the guest migrates. */
-export function guestPath(guest: Pick<Guest, "node" | "vmid">): string {
-  return path`/nodes/${guest.node}/qemu/${guest.vmid}`;
+export function guestPath(guest: Pick<Guest, "type" | "node" | "vmid">): string {
+  return path`/nodes/${guest.node}/${guest.type}/${guest.vmid}`;
+}
+
+/** The ID of a guest as an HA resource: vm:100 or ct:100. */
+export function guestSid(guest: Pick<Guest, "type" | "vmid">): string {
+  return `${isContainer(guest) ? "ct" : "vm"}:${guest.vmid}`;
 }
 
 /** The ACL path of a guest. */
@@ -144,8 +154,8 @@ export function guestAcl(guest: Pick<Guest, "vmid">): string {
 
 /** "web (100)", for titles and messages. */
 export function guestLabel(guest: Pick<Guest, "name" | "vmid">): string {
-  // A guest without a name is listed as "VM 100".
-  return guest.name === `VM ${guest.vmid}` ? guest.name : `${guest.name} (${guest.vmid})`;
+  // A guest without a name is listed as "VM 100" or "CT 100".
+  return [`VM ${guest.vmid}`, `CT ${guest.vmid}`].includes(guest.name) ? guest.name : `${guest.name} (${guest.vmid})`;
 }
 
 /** Whether the guest has a process, even a paused one. */

@@ -1,6 +1,6 @@
 import { Burger, Button, Group, Kbd, Menu, UnstyledButton } from "@mantine/core";
 import { useHotkeys } from "@mantine/hooks";
-import { IconLogout, IconPlus, IconSearch, IconUser } from "@tabler/icons-react";
+import { IconCubePlus, IconLogout, IconPlus, IconSearch, IconUser } from "@tabler/icons-react";
 import { lazy, Suspense, useState } from "react";
 import { Link, useLocation } from "wouter";
 
@@ -17,6 +17,7 @@ import { useSections } from "./sections";
 import classes from "./shell.module.css";
 import { Tree } from "./Tree";
 
+const CreateContainerDialog = lazy(() => import("@/features/create/CreateContainerDialog"));
 const CreateDialog = lazy(() => import("@/features/create/CreateDialog"));
 
 function openSearch() {
@@ -54,6 +55,17 @@ function Header({ menuOpen, onMenu }: { menuOpen: boolean; onMenu: () => void })
             onClick={() => openDialog(<CreateDialog />)}
           >
             {t("Create VM")}
+          </Button>
+        )}
+        {can.anywhere("VM.Allocate") && (
+          <Button
+            variant="default"
+            className={classes.compact}
+            aria-label={t("Create container")}
+            leftSection={<IconCubePlus size={15} aria-hidden />}
+            onClick={() => openDialog(<CreateContainerDialog />)}
+          >
+            {t("Create container")}
           </Button>
         )}
         <Preferences />

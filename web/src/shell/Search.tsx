@@ -1,11 +1,11 @@
 import { Text, TextInput } from "@mantine/core";
-import { type Icon, IconDatabase, IconDeviceDesktop, IconSearch, IconServer2 } from "@tabler/icons-react";
+import { type Icon, IconDatabase, IconSearch, IconServer2 } from "@tabler/icons-react";
 import { type KeyboardEvent, useMemo, useState } from "react";
 import { useLocation } from "wouter";
 
 import { guestLabel, splitList, useGuestAddresses, useResources } from "@/api";
 import { t } from "@/i18n";
-import { Dialog, href, useCloseDialog } from "@/ui";
+import { Dialog, guestIcon, href, useCloseDialog } from "@/ui";
 
 import { useSections } from "./sections";
 import classes from "./shell.module.css";
@@ -35,7 +35,7 @@ function useEntries(): Entry[] {
         const { ips = [], macs = [] } = byGuest.get(guest.vmid) ?? {};
         const terms = [guest.name, String(guest.vmid), ...splitList(guest.tags), ...ips, ...macs];
         const detail = [ips[0], guest.node].filter(Boolean).join(" · ");
-        return entry(href.guest(guest.vmid), guestLabel(guest), IconDeviceDesktop, detail, terms);
+        return entry(href.guest(guest.vmid), guestLabel(guest), guestIcon(guest), detail, terms);
       }),
       ...nodes.map(({ node }) => entry(href.node(node), node, IconServer2, t("Node"), [node])),
       ...[...new Set(storages.map(({ storage }) => storage))].map((name) =>

@@ -8,7 +8,7 @@ import { useLocationProperty } from "wouter/use-browser-location";
 
 import { type ClusterNode, useHaNodes, useResources } from "@/api";
 import { t } from "@/i18n";
-import { Dot, formatNumber, guestState, href, nodeModeLabel } from "@/ui";
+import { Dot, formatNumber, GuestIcon, guestState, href, nodeModeLabel } from "@/ui";
 import ui from "@/ui/ui.module.css";
 
 import classes from "./shell.module.css";
@@ -44,6 +44,7 @@ function RowContent({ row }: { row: TreeRow }) {
   return (
     <>
       {row.guest.template ? <IconTemplate size={13} aria-label={t("Template")} /> : <Dot {...guestState(row.guest)} />}
+      <GuestIcon guest={row.guest} size={14} />
       <span className={classes.name}>{row.guest.name}</span>
       <small>{row.guest.vmid}</small>
     </>

@@ -1,7 +1,8 @@
 import { Group, Text } from "@mantine/core";
+import { type Icon, IconCube, IconDeviceDesktop } from "@tabler/icons-react";
 import { type ReactNode, useEffect, useState } from "react";
 
-import type { Guest } from "@/api";
+import { type Guest, isContainer } from "@/api";
 import type { Task } from "@/api/wire";
 import { t } from "@/i18n";
 
@@ -31,6 +32,20 @@ export function guestState(guest: Guest): { tone: Tone; label: string } {
   if (guest.status === "running") return { tone: "good", label: t("Running") };
   if (guest.status === "stopped") return { tone: "neutral", label: t("Stopped") };
   return { tone: "warn", label: guest.status === "paused" ? t("Paused") : guest.status };
+}
+
+export function guestIcon(guest: Pick<Guest, "type">): Icon {
+  return isContainer(guest) ? IconCube : IconDeviceDesktop;
+}
+
+/** Shows whether a guest is a VM or a container. Screen readers announce only containers. */
+export function GuestIcon({ guest, size }: { guest: Guest; size: number }) {
+  const look = { size, stroke: 1.75, className: classes.guestIcon };
+  return isContainer(guest) ? (
+    <IconCube {...look} role="img" aria-label={t("Container")} />
+  ) : (
+    <IconDeviceDesktop {...look} aria-hidden />
+  );
 }
 
 export function GuestStatus({ guest }: { guest: Guest }) {

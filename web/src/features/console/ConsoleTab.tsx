@@ -10,6 +10,7 @@ import {
   guestLabel,
   guestPath,
   isActive,
+  isContainer,
   parseProperties,
   useCan,
   useDisplayOptions,
@@ -61,6 +62,15 @@ function Inactive({ guest }: { guest: Guest }) {
   );
 }
 
+function screenOf(guest: Guest) {
+  return {
+    base: guestPath(guest),
+    node: guest.node,
+    label: t("Console of {{name}}", { name: guestLabel(guest) }),
+    unavailable: isActive(guest) ? undefined : <Inactive guest={guest} />,
+  };
+}
+
 function Consoles({ guest, config }: { guest: Guest; config: GuestConfig }) {
   const ports = portsOf(config);
   const options = useDisplayOptions();
@@ -85,11 +95,8 @@ function Consoles({ guest, config }: { guest: Guest; config: GuestConfig }) {
   return (
     <Screen
       key={port}
-      base={guestPath(guest)}
+      {...screenOf(guest)}
       port={port}
-      node={guest.node}
-      label={t("Console of {{name}}", { name: guestLabel(guest) })}
-      unavailable={isActive(guest) ? undefined : <Inactive guest={guest} />}
       actions={/^(qxl|virtio)/.test(displayType(config)) && <SpiceButton guest={guest} />}
       hint={
         port === "display"
@@ -122,5 +129,9 @@ function GuestConsole({ guest }: { guest: Guest }) {
 }
 
 export default function ConsoleTab({ guest }: { guest: Guest }) {
+  if (isContainer(guest))
+    return (
+      <Terminal key={guest.vmid} {...screenOf(guest)} port="tty" hint={t("If the screen is empty, press Enter.")} />
+    );
   return <GuestConsole key={guest.vmid} guest={guest} />;
 }

@@ -13,7 +13,7 @@ export interface Ticket {
 export interface Endpoint {
   /** The API path of the guest or node. The console connects again when it changes. */
   base: string;
-  /** "display", a guest's port such as "serial0", or "shell". */
+  /** "display", a guest's port such as "serial0", a container's "tty", or a node's "shell". */
   port: string;
 }
 
@@ -39,7 +39,7 @@ const normalClosure = 1000;
 
 function requestTicket({ base, port }: Endpoint): Promise<Ticket> {
   if (port === "display") return api.post(`${base}/vncproxy`, { websocket: true, "generate-password": true });
-  return api.post(`${base}/termproxy`, port === "shell" ? undefined : { serial: port });
+  return api.post(`${base}/termproxy`, port.startsWith("serial") ? { serial: port } : undefined);
 }
 
 /** Keeps a console connected until the returned function is called. Each attempt needs a new ticket. */

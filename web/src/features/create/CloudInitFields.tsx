@@ -4,6 +4,7 @@ import { t } from "@/i18n";
 import { choices, including } from "@/ui";
 
 import type { SectionProps } from "./bind";
+import { AddressFields, AddressingField, DnsField, SshKeysField } from "./commonFields";
 
 export function CloudInitFields({ plan, input }: SectionProps) {
   const { draft } = plan;
@@ -22,19 +23,12 @@ export function CloudInitFields({ plan, input }: SectionProps) {
           data={including(sources, draft.userData)}
           {...input.text("userData")}
         />
-        {connected && (
-          <NativeSelect
-            label="IPv4"
-            data={choices({ dhcp: "DHCP", static: t("Static") })}
-            {...input.text("addressing")}
-          />
-        )}
+        {connected && <AddressingField input={input} />}
       </SimpleGrid>
       {connected && draft.addressing === "static" && (
         <SimpleGrid cols={{ base: 1, xs: 3 }}>
-          <TextInput label={t("IP address")} placeholder="192.0.2.10/24" {...input.text("ip")} />
-          <TextInput label={t("Gateway")} placeholder={t("Optional")} {...input.text("gw")} />
-          <TextInput label={t("DNS servers")} placeholder={t("The node's servers")} {...input.text("nameserver")} />
+          <AddressFields input={input} />
+          <DnsField input={input} />
         </SimpleGrid>
       )}
       {draft.userData === "text" && (
@@ -65,14 +59,7 @@ export function CloudInitFields({ plan, input }: SectionProps) {
               {...input.text("cipassword")}
             />
           </SimpleGrid>
-          <Textarea
-            label={t("SSH public keys")}
-            placeholder={t("One key per line")}
-            rows={3}
-            spellCheck={false}
-            styles={{ input: { wordBreak: "break-all" } }}
-            {...input.text("sshkeys")}
-          />
+          <SshKeysField input={input} />
         </>
       )}
     </>

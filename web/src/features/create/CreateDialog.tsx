@@ -1,19 +1,19 @@
-import { Checkbox, Divider, SimpleGrid } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { useState } from "react";
 import { useLocation } from "wouter";
 
-import { ApiError, invalid, TaskError, useResources } from "@/api";
+import { ApiError, invalid, useResources } from "@/api";
 import { t } from "@/i18n";
 import { Advanced, ErrorNotice, FormDialog, href, Notice, notify, notifyError, useIsMounted } from "@/ui";
 
 import { bind } from "./bind";
 import { check } from "./check";
 import { CloudInitFields } from "./CloudInitFields";
+import { StartFields } from "./commonFields";
 import { type Draft, fieldOf } from "./draft";
 import { AdvancedFields, MachineFields } from "./MachineFields";
 import { SourceFields } from "./SourceFields";
-import { awaitListed, create, finish } from "./submit";
+import { awaitListed, create, createdDespite, finish } from "./submit";
 import { usePlan } from "./usePlan";
 
 export default function CreateDialog() {
@@ -50,7 +50,7 @@ export default function CreateDialog() {
       await finish(plan);
       if (!isOpen()) notify(t("VM {{vmid}} was created", { vmid }));
     } catch (error) {
-      exists ||= error instanceof TaskError && error.message.includes("the guest was created");
+      exists ||= createdDespite(error);
       // A clone gets its settings in a second request, which the user can correct and repeat.
       if (isOpen() && (!exists || draft.source === "template")) {
         setCreated(exists);
@@ -86,11 +86,7 @@ export default function CreateDialog() {
       <Advanced>
         <AdvancedFields {...section} typedId={form.values.vmid ?? ""} />
       </Advanced>
-      {(plan.mayStart || plan.mayHa) && <Divider />}
-      <SimpleGrid cols={2}>
-        {plan.mayStart && <Checkbox label={t("Start after creation")} {...section.input.flag("start")} />}
-        {plan.mayHa && <Checkbox label={t("Enable HA")} {...section.input.flag("ha")} />}
-      </SimpleGrid>
+      <StartFields {...section} />
       {plan.error && <ErrorNotice title={t("Cannot load the data")} error={plan.error} />}
       {working && (draft.source === "cloud" || draft.source === "template") && (
         <Notice>{t("Preparing the disk. Keep this browser tab open until the guest is set up.")}</Notice>

@@ -1,23 +1,17 @@
 import { Checkbox, NativeSelect, SimpleGrid, TextInput } from "@mantine/core";
 
-import { byName } from "@/api";
 import { read } from "@/features/hardware/config";
 import { buses, firmwares } from "@/features/hardware/labels";
 import { t } from "@/i18n";
-import { choices, formatBytes, including, NumberInput } from "@/ui";
+import { choices, including, NumberInput } from "@/ui";
 
 import type { SectionProps } from "./bind";
+import { BridgeFields, IdentityFields } from "./commonFields";
 
 export function MachineFields({ plan, input, created }: SectionProps) {
   const { draft, cloning } = plan;
   const clone = draft.source === "template";
-  const nodes = plan.nodes
-    .toSorted((a, b) => byName(a.name, b.name))
-    .map(({ name, free }) => ({
-      value: name,
-      label:
-        free === undefined ? name : t("{{node}} ({{size}} of memory free)", { node: name, size: formatBytes(free) }),
-    }));
+
   const nat = cloning.config.net0 && !read(cloning.config, "net0:bridge");
   const ownSize = clone ? t("As in the template") : t("As in the image");
   return (
@@ -31,21 +25,17 @@ export function MachineFields({ plan, input, created }: SectionProps) {
           disabled={created}
           {...input.text("name")}
         />
-        <NativeSelect label={t("Node")} data={nodes} disabled={created} {...input.text("node")} />
+        <NativeSelect label={t("Node")} data={plan.nodes} disabled={created} {...input.text("node")} />
       </SimpleGrid>
       <SimpleGrid cols={{ base: 1, xs: 2 }}>
         <SimpleGrid cols={2}>
           <NumberInput label={t("CPU cores")} {...input.text("cores")} />
           <NumberInput label={t("Memory (MiB)")} {...input.text("memory")} />
         </SimpleGrid>
-        <SimpleGrid cols={2}>
-          <NativeSelect
-            label={t("Bridge")}
-            data={including([...plan.bridges, { value: "", label: nat ? "NAT" : t("No NIC") }], draft.bridge)}
-            {...input.text("bridge")}
-          />
-          <NumberInput label="VLAN" placeholder={t("None")} disabled={!draft.bridge} {...input.text("tag")} />
-        </SimpleGrid>
+        <BridgeFields
+          input={input}
+          bridges={including([...plan.bridges, { value: "", label: nat ? "NAT" : t("No NIC") }], draft.bridge)}
+        />
         <NumberInput
           label={t("Disk size (GiB)")}
           placeholder={clone || draft.source === "cloud" ? ownSize : undefined}
@@ -72,22 +62,7 @@ export function AdvancedFields({ plan, input, created, typedId }: SectionProps &
   const { draft } = plan;
   return (
     <SimpleGrid cols={{ base: 1, xs: 2 }}>
-      <SimpleGrid cols={2}>
-        <NumberInput
-          label={t("VM ID")}
-          placeholder={draft.vmid}
-          disabled={created}
-          {...input.text("vmid")}
-          value={typedId}
-        />
-        <NativeSelect
-          label={t("Pool")}
-          data={[...(plan.poolOptional ? [{ value: "", label: t("None") }] : []), ...plan.pools]}
-          disabled={created}
-          {...input.text("pool")}
-        />
-      </SimpleGrid>
-      <TextInput label={t("Tags")} placeholder={t("Separated by spaces")} {...input.text("tags")} />
+      <IdentityFields {...{ plan, input, typedId }} idLabel={t("VM ID")} disabled={created} />
       {draft.source !== "template" && (
         <>
           <NativeSelect label={t("Firmware")} data={choices(firmwares)} {...input.text("bios")} />

@@ -2,9 +2,10 @@ import { NativeSelect, SegmentedControl, Select, SimpleGrid } from "@mantine/cor
 
 import { osTypes } from "@/features/hardware/labels";
 import { t } from "@/i18n";
-import { choices, ErrorNotice, guestChoices, href, Notice, TextLink } from "@/ui";
+import { choices, ErrorNotice, guestChoices, Notice, TextLink } from "@/ui";
 
 import type { SectionProps } from "./bind";
+import { StorageLink } from "./commonFields";
 import type { Plan } from "./usePlan";
 
 function NoImages({ plan: { draft, images } }: { plan: Plan }) {
@@ -26,9 +27,7 @@ function NoImages({ plan: { draft, images } }: { plan: Plan }) {
         : t(
             "Upload your distribution's qcow2 or raw image to a storage, or let the storage download it from a URL.",
           )}{" "}
-      <TextLink to={href.storage(storage.storage, storage.shared ? undefined : storage.node)}>
-        {t("Open storage {{storage}}", { storage: storage.storage })}
-      </TextLink>
+      <StorageLink storage={storage} />
     </Notice>
   );
 }
@@ -60,7 +59,7 @@ function TemplateFields({ plan: { draft, cloning }, input, created }: SectionPro
       </SimpleGrid>
       {cloning.templates.length === 0 && (
         <Notice title={t("No templates yet")}>
-          {t("Set up a guest, shut it down, and choose Convert to template in its menu.")}{" "}
+          {t("Set up a VM, shut it down, and choose Convert to template in its menu.")}{" "}
           <TextLink to="/guests">{t("Open the guest list")}</TextLink>
         </Notice>
       )}

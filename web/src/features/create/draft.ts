@@ -41,6 +41,28 @@ export interface Draft {
   agent: boolean;
 }
 
+/** The values that a container has too. */
+export type CommonDraft = Pick<
+  Draft,
+  | "node"
+  | "cores"
+  | "memory"
+  | "size"
+  | "storage"
+  | "bridge"
+  | "tag"
+  | "sshkeys"
+  | "addressing"
+  | "ip"
+  | "gw"
+  | "nameserver"
+  | "start"
+  | "ha"
+  | "vmid"
+  | "pool"
+  | "tags"
+>;
+
 export function isWindows(ostype: string): boolean {
   return ostype.startsWith("w");
 }

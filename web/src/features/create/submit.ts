@@ -1,4 +1,16 @@
-import { api, ApiError, type GuestConfig, guestPath, path, queryClient, sleep, uploadFile, waitTask } from "@/api";
+import {
+  api,
+  ApiError,
+  type GuestConfig,
+  guestPath,
+  guestSid,
+  path,
+  queryClient,
+  sleep,
+  TaskError,
+  uploadFile,
+  waitTask,
+} from "@/api";
 import { difference, driveSize, gib, sizeParameter, toConfig } from "@/features/hardware/config";
 import { t } from "@/i18n";
 import { run } from "@/ui";
@@ -31,7 +43,8 @@ async function withUserData(plan: Plan): Promise<Draft> {
   }
 }
 
-const apiPathOf = (draft: Draft) => guestPath({ node: draft.node, vmid: Number(draft.vmid) });
+const guestOf = (draft: Draft) => ({ type: "qemu", node: draft.node, vmid: Number(draft.vmid) }) as const;
+const apiPathOf = (draft: Draft) => guestPath(guestOf(draft));
 const identity = (draft: Draft) => ({ name: draft.name.trim() || undefined, pool: draft.pool || undefined });
 const readConfig = async (draft: Draft) => toConfig(await api.get<GuestConfig>(`${apiPathOf(draft)}/config`));
 
@@ -81,10 +94,16 @@ export async function finish(plan: Plan): Promise<void> {
     if (Object.keys(changes).length > 0) await api.put(`${apiPath}/config`, { ...changes, digest: config.digest });
   }
   await growDisk(plan.draft);
+  const sid = guestSid(guestOf(plan.draft));
   const state = start ? "started" : "stopped";
-  if (ha && source === "template") await api.post("/cluster/ha/resources", { sid: `vm:${vmid}`, state });
-  else if (ha) await api.put(path`/cluster/ha/resources/${`vm:${vmid}`}`, { state });
+  if (ha && source === "template") await api.post("/cluster/ha/resources", { sid, state });
+  else if (ha) await api.put(path`/cluster/ha/resources/${sid}`, { state });
   else if (start) run(`${t("Start")}: ${plan.draft.name.trim() || vmid}`, api.post(`${apiPath}/status/start`));
+}
+
+/** Whether the guest exists although its creation failed, as when it cannot start. */
+export function createdDespite(error: unknown): boolean {
+  return error instanceof TaskError && error.message.includes("the guest was created");
 }
 
 /** Reloads the list of guests until it has the new one, so that its page does not open with "not found". */

@@ -1,10 +1,8 @@
 import {
-  type ClusterNode,
-  freeMemory,
   guestAcl,
   type GuestConfig,
   guestPath,
-  holds,
+  isContainer,
   splitList,
   useCan,
   useFeature,
@@ -12,18 +10,16 @@ import {
   useResources,
 } from "@/api";
 import { useBridges, useDiskStorages, useFiles } from "@/features/hardware/choices";
-import { decodeKeys, drives, driveSize, gib, read, toConfig } from "@/features/hardware/config";
+import { decodeKeys, drives, driveSize, read, toConfig } from "@/features/hardware/config";
 import { pick } from "@/ui";
 
 import { bootDisk, type Draft, guessOs, isWindows } from "./draft";
-
-/** In whole GiB, so that the default does not alternate between nodes with about the same load. */
-const roughlyFree = (node: ClusterNode) => Math.round((freeMemory(node) ?? 0) / gib);
+import { useIdentity, useNodes } from "./placement";
 
 function useTemplate(edits: Partial<Draft>) {
   const can = useCan();
   const templates = useResources().guests.filter(
-    (guest) => guest.template && guest.status !== "unknown" && can(guestAcl(guest), "VM.Clone"),
+    (guest) => guest.template && !isContainer(guest) && guest.status !== "unknown" && can(guestAcl(guest), "VM.Clone"),
   );
   const template =
     edits.source === "template" ? templates.find(({ vmid }) => String(vmid) === edits.template) : undefined;
@@ -53,38 +49,18 @@ function useSnippets(node: string) {
 
 /** Completes what the user has entered with defaults, and lists the choices that fit it. */
 export function usePlan(edits: Partial<Draft>) {
-  const can = useCan();
-  const resources = useResources();
   const source = edits.source ?? "iso";
   const images = useFiles(source === "cloud" ? "import" : "iso");
   const image = images.files.find(({ value }) => value === edits.image && source !== "template" && source !== "none");
   const cloning = useTemplate(edits);
   const { config, template } = cloning;
 
-  const hasStorage = ({ node }: ClusterNode) =>
-    Number(resources.storages.some((one) => one.node === node && holds(one, "images")));
-  const nodes = resources.hosts
-    .filter(({ node, status }) => status === "online" && ((image?.nodes ?? cloning.nodes)?.includes(node) ?? true))
-    .sort((a, b) => hasStorage(b) - hasStorage(a) || roughlyFree(b) - roughlyFree(a))
-    .map((one) => ({ name: one.node, free: freeMemory(one) }));
-  const node = pick(
-    edits.node,
-    nodes.map(({ name }) => name),
-  );
+  const { nodes, node } = useNodes("qemu", edits.node, image?.nodes ?? cloning.nodes);
   const storages = useDiskStorages(node).filter((one) => one.shared || !template || template.node === node);
   const { bridges, ...network } = useBridges(node);
   const { snippets, snippetStorage } = useSnippets(node);
 
-  const nextId = useGet<string>("/cluster/nextid");
-  const vmid = edits.vmid || String(nextId.data ?? "");
-  const pools = resources.pools
-    .map(({ pool }) => pool)
-    .filter((pool) => can(`/pool/${pool}`, "VM.Allocate", "Pool.Allocate"));
-  // Some users may create guests only in a pool.
-  const poolOptional = can(`/vms/${vmid}`, "VM.Allocate") || pools.length === 0;
-  const pool = pick(edits.pool, poolOptional ? ["", ...pools] : pools);
-  const may = (privilege: string) => can(`/vms/${vmid}`, privilege) || (pool !== "" && can(`/pool/${pool}`, privilege));
-  const [mayStart, mayHa] = [may("VM.PowerMgmt"), can("/", "Sys.Console")];
+  const { nextId, vmid, pool, pools, poolOptional, mayStart, mayHa } = useIdentity(edits);
 
   const ostype = template ? (config.ostype ?? "other") : (edits.ostype ?? guessOs(image?.value ?? ""));
   const windows = isWindows(ostype);

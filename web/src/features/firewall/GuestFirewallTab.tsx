@@ -1,4 +1,14 @@
-import { type Guest, guestAcl, guestLabel, guestPath, parseProperties, useCan, useGet, useGuestConfig } from "@/api";
+import {
+  type Guest,
+  guestAcl,
+  guestLabel,
+  guestPath,
+  isContainer,
+  parseProperties,
+  useCan,
+  useGet,
+  useGuestConfig,
+} from "@/api";
 import { t } from "@/i18n";
 import { href, Loaded, Notice, TextLink } from "@/ui";
 
@@ -16,7 +26,11 @@ function UnfilteredNics({ guest }: { guest: Guest }) {
   return (
     <Notice tone="warn" title={t("Not filtered: {{nics}}", { nics: unfiltered.join(", ") })}>
       {t("Enable the firewall in the settings of each NIC.")}{" "}
-      <TextLink to={href.guest(guest.vmid, "hardware")}>{t("Open the Hardware tab")}</TextLink>
+      {isContainer(guest) ? (
+        <TextLink to={href.guest(guest.vmid, "network")}>{t("Open the Network tab")}</TextLink>
+      ) : (
+        <TextLink to={href.guest(guest.vmid, "hardware")}>{t("Open the Hardware tab")}</TextLink>
+      )}
     </Notice>
   );
 }

@@ -1,7 +1,7 @@
 import { NativeSelect, SimpleGrid, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, type Guest, guestLabel, guestPath, useFeature, useGet, useResources } from "@/api";
+import { api, type Guest, guestLabel, guestPath, isContainer, useFeature, useGet, useResources } from "@/api";
 import { useDiskStorages } from "@/features/hardware/choices";
 import { t } from "@/i18n";
 import { followTask, FormDialog, NumberInput, pick } from "@/ui";
@@ -10,6 +10,7 @@ import { useSnapshots } from "./snapshotTree";
 
 export default function CloneDialog({ guest }: { guest: Guest }) {
   const { pools } = useResources();
+  const container = isContainer(guest);
   const nextId = useGet<string>("/cluster/nextid").data;
   const snapshots = useSnapshots(guest).data?.filter(({ name }) => name !== "current") ?? [];
   const form = useForm({
@@ -31,20 +32,21 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
   const targets = [...new Set([guest.node, ...((full ? copy : linked).data?.nodes ?? [])])].sort();
   // Another mode or snapshot can withdraw the chosen node, and another node the chosen storage.
   const target = targets.includes(form.values.target) ? form.values.target : guest.node;
-  const storages = useDiskStorages(target).filter(({ shared }) => shared || target === guest.node);
+  const storages = useDiskStorages(target, guest.type).filter(({ shared }) => shared || target === guest.node);
   const storage = pick(form.values.storage, ["", ...storages.map(({ value }) => value)]);
   return (
     <FormDialog
       title={t("Clone {{name}}", { name: guestLabel(guest) })}
       submitLabel={t("Clone")}
       form={form}
+      fields={{ hostname: "name" }}
       fieldFor={(error) => (error.kind === "exists" ? "newid" : undefined)}
       onSubmit={({ name, newid, pool }) =>
         followTask(
           `${t("Clone")}: ${guestLabel(guest)}`,
           api.post(`${guestPath(guest)}/clone`, {
             newid: newid || nextId,
-            name: name || undefined,
+            [container ? "hostname" : "name"]: name || undefined,
             full,
             snapname,
             target: target === guest.node ? undefined : target,
@@ -55,8 +57,12 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
       }
     >
       <SimpleGrid cols={2}>
-        <TextInput data-autofocus label={t("Name")} {...form.getInputProps("name")} />
-        <NumberInput label={t("VM ID")} placeholder={nextId} {...form.getInputProps("newid")} />
+        <TextInput data-autofocus label={container ? t("Hostname") : t("Name")} {...form.getInputProps("name")} />
+        <NumberInput
+          label={container ? t("Container ID") : t("VM ID")}
+          placeholder={nextId}
+          {...form.getInputProps("newid")}
+        />
       </SimpleGrid>
       {mayLink && (
         <NativeSelect

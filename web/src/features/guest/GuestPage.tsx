@@ -1,9 +1,9 @@
 import { Group } from "@mantine/core";
 import { lazy } from "react";
 
-import { type Guest, guestAcl, useCan, useResources } from "@/api";
+import { type Guest, guestAcl, isContainer, useCan, useResources } from "@/api";
 import { t } from "@/i18n";
-import { GuestStatus, href, Loaded, NodeLink, NotFound, Notice, Page, PageTabs, sentence, Tags } from "@/ui";
+import { GuestStatus, href, Loaded, NodeLink, NotFound, Notice, Page, PageTabs, sentence, type Tab, Tags } from "@/ui";
 
 import { GuestButtons } from "./GuestActions";
 import { useLiveGuest } from "./status";
@@ -11,24 +11,61 @@ import { Summary } from "./Summary";
 
 const CloudInitTab = lazy(() => import("@/features/hardware/CloudInitTab"));
 const ConsoleTab = lazy(() => import("@/features/console/ConsoleTab"));
+const DnsTab = lazy(() => import("@/features/hardware/container/DnsTab"));
 const GuestFirewallTab = lazy(() => import("@/features/firewall/GuestFirewallTab"));
 const GuestHaTab = lazy(() => import("@/features/ha/GuestHaTab"));
 const GuestReplicationTab = lazy(() => import("@/features/replication/GuestReplicationTab"));
 const HardwareTab = lazy(() => import("@/features/hardware/HardwareTab"));
+const NetworkTab = lazy(() => import("@/features/hardware/container/NetworkTab"));
 const OptionsTab = lazy(() => import("@/features/hardware/OptionsTab"));
 const PermissionsPanel = lazy(() => import("@/features/access/PermissionsPanel"));
+const ResourcesTab = lazy(() => import("@/features/hardware/container/ResourcesTab"));
 const Snapshots = lazy(() => import("./Snapshots"));
 const TaskHistory = lazy(() => import("@/features/tasks/TaskHistory"));
+
+function vmTabs(guest: Guest): Tab[] {
+  return [
+    { id: "hardware", label: t("Hardware"), content: <HardwareTab guest={guest} /> },
+    { id: "cloud-init", label: "Cloud-init", content: <CloudInitTab guest={guest} /> },
+  ];
+}
+
+function containerTabs(guest: Guest): Tab[] {
+  return [
+    { id: "resources", label: t("Resources"), content: <ResourcesTab guest={guest} /> },
+    { id: "network", label: t("Network"), content: <NetworkTab guest={guest} /> },
+    { id: "dns", label: "DNS", content: <DnsTab guest={guest} /> },
+  ];
+}
+
+/** The tree keeps the tab from guest to guest, so a tab of the other kind leads to its closest counterpart. */
+function tabOf(guest: Guest, tab = ""): string {
+  const counterparts = new Map(
+    isContainer(guest)
+      ? [
+          ["hardware", "resources"],
+          ["cloud-init", "network"],
+        ]
+      : [
+          ["resources", "hardware"],
+          ["network", "hardware"],
+          ["dns", "cloud-init"],
+        ],
+  );
+  return counterparts.get(tab) ?? tab;
+}
 
 function Content({ listed, tab }: { listed: Guest; tab?: string }) {
   const guest = useLiveGuest(listed);
   const can = useCan();
   const acl = guestAcl(guest);
   const template = guest.template === 1;
+  const container = isContainer(guest);
   const description = (
     <Group gap="4px 12px">
       <span>
-        {t("VM {{vmid}} on", { vmid: guest.vmid })} <NodeLink node={guest.node} />
+        {container ? t("Container {{vmid}} on", { vmid: guest.vmid }) : t("VM {{vmid}} on", { vmid: guest.vmid })}{" "}
+        <NodeLink node={guest.node} />
       </span>
       <Tags tags={guest.tags} />
     </Group>
@@ -51,7 +88,7 @@ function Content({ listed, tab }: { listed: Guest; tab?: string }) {
       )}
       <PageTabs
         base={href.guest(guest.vmid)}
-        current={tab}
+        current={tabOf(guest, tab)}
         tabs={[
           { id: "", label: t("Summary"), content: <Summary guest={guest} /> },
           {
@@ -60,8 +97,7 @@ function Content({ listed, tab }: { listed: Guest; tab?: string }) {
             content: <ConsoleTab guest={guest} />,
             hidden: template || !can(acl, "VM.Console"),
           },
-          { id: "hardware", label: t("Hardware"), content: <HardwareTab guest={guest} /> },
-          { id: "cloud-init", label: "Cloud-init", content: <CloudInitTab guest={guest} /> },
+          ...(container ? containerTabs(guest) : vmTabs(guest)),
           { id: "options", label: t("Options"), content: <OptionsTab guest={guest} /> },
           { id: "snapshots", label: t("Snapshots"), content: <Snapshots guest={guest} />, hidden: template },
           {
@@ -90,7 +126,7 @@ export default function GuestPage({ vmid, tab }: { vmid: number; tab?: string })
   const guest = guests.find((one) => one.vmid === vmid);
   if (guest) return <Content listed={guest} tab={tab} />;
   return (
-    <Page title={t("VM {{vmid}}", { vmid })}>
+    <Page title={t("Guest {{vmid}}", { vmid })}>
       <Loaded query={query}>{() => <NotFound title={t("Guest not found")} />}</Loaded>
     </Page>
   );

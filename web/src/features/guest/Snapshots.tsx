@@ -2,10 +2,22 @@ import { Button, Checkbox, Group, Text, Textarea, TextInput } from "@mantine/cor
 import { useForm } from "@mantine/form";
 import { IconCamera, IconCornerDownRight, IconHistory, IconPencil, IconTrash } from "@tabler/icons-react";
 
-import { api, type Guest, guestAcl, guestLabel, guestPath, isActive, path, useCan, useFeature } from "@/api";
+import {
+  api,
+  type Guest,
+  guestAcl,
+  guestLabel,
+  guestPath,
+  isActive,
+  isContainer,
+  path,
+  useCan,
+  useFeature,
+} from "@/api";
 import { t } from "@/i18n";
 import {
   type Action,
+  type Column,
   confirm,
   DataTable,
   Empty,
@@ -25,8 +37,9 @@ import { type Snapshot, snapshotTree, useSnapshots } from "./snapshotTree";
 const snapshotPath = (guest: Guest, name: string) => guestPath(guest) + path`/snapshot/${name}`;
 
 function TakeDialog({ guest }: { guest: Guest }) {
+  const hasMemory = isActive(guest) && !isContainer(guest);
   const form = useForm({
-    initialValues: { snapname: "", description: "", vmstate: isActive(guest) },
+    initialValues: { snapname: "", description: "", vmstate: hasMemory },
     validate: { snapname: required },
   });
   return (
@@ -36,7 +49,10 @@ function TakeDialog({ guest }: { guest: Guest }) {
       form={form}
       fieldFor={(error) => (error.kind === "exists" || /snapshot name/.test(error.message) ? "snapname" : undefined)}
       onSubmit={(values) =>
-        followTask(`${t("Take snapshot")}: ${guestLabel(guest)}`, api.post(`${guestPath(guest)}/snapshot`, values))
+        followTask(
+          `${t("Take snapshot")}: ${guestLabel(guest)}`,
+          api.post(`${guestPath(guest)}/snapshot`, { ...values, vmstate: values.vmstate || undefined }),
+        )
       }
     >
       <TextInput
@@ -46,7 +62,7 @@ function TakeDialog({ guest }: { guest: Guest }) {
         {...form.getInputProps("snapname")}
       />
       <Textarea label={t("Description")} autosize minRows={2} {...form.getInputProps("description")} />
-      {isActive(guest) && (
+      {hasMemory && (
         <Checkbox
           label={t("Include memory")}
           description={t("After a rollback, the guest continues where it was instead of booting.")}
@@ -141,6 +157,11 @@ export default function Snapshots({ guest }: { guest: Guest }) {
     </Button>
   );
   const isCurrent = ({ name }: Snapshot) => name === "current";
+  const memoryColumn: Column<Snapshot> = {
+    title: t("Memory"),
+    render: (snapshot) => !isCurrent(snapshot) && yesNo(snapshot.vmstate),
+    wide: true,
+  };
   return (
     <Panel title={t("Snapshots")} actions={take} flush>
       <Loaded query={query}>
@@ -171,11 +192,7 @@ export default function Snapshots({ guest }: { guest: Guest }) {
                 ),
               },
               { title: t("Created"), render: (snapshot) => !isCurrent(snapshot) && formatTime(snapshot.snaptime) },
-              {
-                title: t("Memory"),
-                render: (snapshot) => !isCurrent(snapshot) && yesNo(snapshot.vmstate),
-                wide: true,
-              },
+              ...(isContainer(guest) ? [] : [memoryColumn]),
               {
                 title: t("Description"),
                 render: (snapshot) => !isCurrent(snapshot) && snapshot.description,

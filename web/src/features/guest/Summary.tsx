@@ -6,6 +6,7 @@ import {
   guestAcl,
   guestPath,
   isActive,
+  isContainer,
   setOrDelete,
   useCan,
   useGuestAddresses,
@@ -28,6 +29,7 @@ import {
   Panel,
   Properties,
   Stat,
+  Status,
   UsageCharts,
 } from "@/ui";
 
@@ -57,16 +59,24 @@ function Charts({ guest }: { guest: Guest }) {
   );
 }
 
+function Isolation({ guest }: { guest: Guest }) {
+  const config = useGuestConfig(guest).data;
+  if (!config) return noValue;
+  return Number(config.unprivileged) === 1 ? t("Unprivileged") : <Status tone="warn">{t("Privileged")}</Status>;
+}
+
 function Details({ guest }: { guest: Guest }) {
   const { ips = [], macs = [] } = useGuestAddresses().data?.find(({ vmid }) => vmid === guest.vmid) ?? {};
+  const unreported = isContainer(guest) ? t("None") : t("Not reported by the guest agent");
   return (
     <Panel title={t("Details")}>
       <Properties
         rows={[
           [t("Node"), <NodeLink key="node" node={guest.node} />],
           [t("High availability"), guest.hastate ? <HaStatus key="ha" state={guest.hastate} /> : t("Not managed")],
-          [t("IP addresses"), ips.join(", ") || (isActive(guest) && t("Not reported by the guest agent"))],
+          [t("IP addresses"), ips.join(", ") || (isActive(guest) && unreported)],
           [t("MAC addresses"), macs.join(", ")],
+          [t("Isolation"), isContainer(guest) && <Isolation key="isolation" guest={guest} />],
           [t("Pool"), guest.pool],
           [t("Lock"), guest.lock],
         ]}
@@ -94,7 +104,9 @@ function GuestNotes({ guest }: { guest: Guest }) {
 export function Summary({ guest }: { guest: Guest }) {
   const active = isActive(guest);
   const reachable = guest.status !== "unknown";
-  const cpus = plural(guest.maxcpu, "{{count}} vCPU", "{{count}} vCPUs");
+  const cpus = isContainer(guest)
+    ? plural(guest.maxcpu, "{{count}} core", "{{count}} cores")
+    : plural(guest.maxcpu, "{{count}} vCPU", "{{count}} vCPUs");
   return (
     <>
       <SimpleGrid cols={{ base: 2, sm: 4 }}>
@@ -115,7 +127,10 @@ export function Summary({ guest }: { guest: Guest }) {
             <Stat label={t("Memory")} value={formatBytes(guest.maxmem)} />
           </>
         )}
-        <Stat label={t("Boot disk")} value={guest.maxdisk ? formatBytes(guest.maxdisk) : noValue} />
+        <Stat
+          label={isContainer(guest) ? t("Root disk") : t("Boot disk")}
+          value={guest.maxdisk ? formatBytes(guest.maxdisk) : noValue}
+        />
         <Stat label={t("Uptime")} value={active ? formatDuration(guest.uptime) : noValue} />
       </SimpleGrid>
       <SimpleGrid cols={{ base: 1, sm: 2 }}>

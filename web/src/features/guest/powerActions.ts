@@ -8,7 +8,7 @@ import {
   IconRefresh,
 } from "@tabler/icons-react";
 
-import { api, type Guest, guestLabel, guestPath, isActive, type Params } from "@/api";
+import { api, type Guest, guestLabel, guestPath, isActive, isContainer, type Params } from "@/api";
 import { t } from "@/i18n";
 import { type Action, confirm, followTask, run } from "@/ui";
 
@@ -31,6 +31,7 @@ export function powerActions(guest: Guest): GuestAction[] {
       }),
   });
   const running = guest.status === "running";
+  const runningVm = running && !isContainer(guest);
   const unsaved = t("Data that the guest has not written to its disks is lost.");
   return [
     { ...direct(t("Start"), "start"), icon: IconPlayerPlay, prominent: true, hidden: guest.status !== "stopped" },
@@ -56,7 +57,7 @@ export function powerActions(guest: Guest): GuestAction[] {
       icon: IconRefresh,
       hidden: !running,
     },
-    { ...direct(t("Pause"), "suspend"), icon: IconPlayerPause, hidden: !running },
+    { ...direct(t("Pause"), "suspend"), icon: IconPlayerPause, hidden: !runningVm },
     {
       ...asked(
         t("Hibernate"),
@@ -66,7 +67,7 @@ export function powerActions(guest: Guest): GuestAction[] {
         { todisk: true },
       ),
       icon: IconMoon,
-      hidden: !running,
+      hidden: !runningVm,
     },
     {
       ...asked(
@@ -90,7 +91,7 @@ export function powerActions(guest: Guest): GuestAction[] {
         true,
       ),
       icon: IconBolt,
-      hidden: !running,
+      hidden: !runningVm,
     },
   ];
 }

@@ -3,13 +3,13 @@ import { IconSearch } from "@tabler/icons-react";
 import { memo, useCallback, useMemo } from "react";
 import { useSearchParams } from "wouter";
 
-import { byName, type Guest } from "@/api";
+import { byName, type Guest, isContainer } from "@/api";
 import { t } from "@/i18n";
 
 import classes from "./guestlist.module.css";
 import type { Filter } from "./rows";
 
-const noFilter: Filter = { q: "", status: "", node: "", pool: "", templates: "" };
+const noFilter: Filter = { q: "", type: "", status: "", node: "", pool: "", templates: "" };
 
 /** The search and the filters, which are kept in the URL. */
 export function useFilter(withNode: boolean) {
@@ -17,7 +17,14 @@ export function useFilter(withNode: boolean) {
   const filter = useMemo<Filter>(() => {
     const get = (name: keyof Filter) => params.get(name) ?? "";
     const node = withNode ? get("node") : "";
-    return { q: get("q"), status: get("status"), node, pool: get("pool"), templates: get("templates") };
+    return {
+      q: get("q"),
+      type: get("type"),
+      status: get("status"),
+      node,
+      pool: get("pool"),
+      templates: get("templates"),
+    };
   }, [params, withNode]);
   const change = useCallback(
     (changes: Partial<Filter>) => {
@@ -83,6 +90,11 @@ const Choices = memo(function Choices(props: Omit<FiltersProps, "filter"> & Omit
   );
   return (
     <>
+      {(guests.some(isContainer) || props.type) &&
+        choice("type", t("Type"), t("All types"), [
+          ["qemu", t("VMs")],
+          ["lxc", t("Containers")],
+        ])}
       {choice("status", t("Status"), t("Any status"), [
         ["running", t("Running")],
         ["paused", t("Paused")],

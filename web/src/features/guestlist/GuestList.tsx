@@ -1,4 +1,4 @@
-import { Button } from "@mantine/core";
+import { Button, Group } from "@mantine/core";
 import { IconDeviceDesktop, IconSearch } from "@tabler/icons-react";
 import { lazy, useMemo, useState } from "react";
 
@@ -13,14 +13,20 @@ import { GuestTable } from "./GuestTable";
 import { filterRows, nextSort, parseSort, sortRows, toRows } from "./rows";
 import { noSelection } from "./selection";
 
+const CreateContainerDialog = lazy(() => import("@/features/create/CreateContainerDialog"));
 const CreateDialog = lazy(() => import("@/features/create/CreateDialog"));
 
 function NoGuests({ node }: { node?: string }) {
   const mayCreate = useCan().anywhere("VM.Allocate");
   const create = (
-    <Button variant="default" onClick={() => openDialog(<CreateDialog />)}>
-      {t("Create VM")}
-    </Button>
+    <Group gap="xs" justify="center">
+      <Button variant="default" onClick={() => openDialog(<CreateDialog />)}>
+        {t("Create VM")}
+      </Button>
+      <Button variant="default" onClick={() => openDialog(<CreateContainerDialog />)}>
+        {t("Create container")}
+      </Button>
+    </Group>
   );
   return (
     <Empty
@@ -29,7 +35,7 @@ function NoGuests({ node }: { node?: string }) {
       action={mayCreate && create}
     >
       {mayCreate
-        ? t("Create a virtual machine from an ISO, a cloud image or a template.")
+        ? t("Create a virtual machine from an ISO or a cloud image, or a container from a template.")
         : t("Guests appear here when you have permission to see them.")}
     </Empty>
   );

@@ -8,6 +8,7 @@ import {
   formatDuration,
   formatPercent,
   formatUsage,
+  GuestIcon,
   GuestStatus,
   HaStatus,
   href,
@@ -74,6 +75,7 @@ export const GuestRow = memo(function GuestRow(props: GuestRowProps) {
       </div>
       <div role="cell" data-column="name">
         <Link href={href.guest(guest.vmid)} title={guest.name}>
+          <GuestIcon guest={guest} size={14} />
           {guest.name}
         </Link>
         <small>{[withNode && guest.node, ips[0]].filter(Boolean).join(" · ")}</small>

@@ -8,7 +8,7 @@ import {
   IconPower,
 } from "@tabler/icons-react";
 
-import { type Guest, isActive, type Params } from "@/api";
+import { type Guest, isActive, isContainer, type Params } from "@/api";
 import { t } from "@/i18n";
 
 export interface BulkAction {
@@ -30,6 +30,7 @@ export interface BulkAction {
 export function bulkActions(): BulkAction[] {
   const power = ["VM.PowerMgmt"];
   const running = (guest: Guest) => guest.status === "running";
+  const runningVm = (guest: Guest) => running(guest) && !isContainer(guest);
   return [
     {
       id: "start",
@@ -56,7 +57,9 @@ export function bulkActions(): BulkAction[] {
       label: t("Migrate"),
       icon: IconArrowsRightLeft,
       title: (name) => t("Migrate {{name}}?", { name }),
-      message: t("Running guests are migrated live. Local disks are copied to the target node."),
+      message: t(
+        "Running VMs are migrated live, and running containers are restarted. Local disks are copied to the target node.",
+      ),
       method: "migrate",
       params: { online: true, "with-local-disks": true },
       privileges: ["VM.Migrate"],
@@ -70,7 +73,7 @@ export function bulkActions(): BulkAction[] {
       message: t("Paused guests keep their memory but do not run. Use Start to resume them."),
       method: "suspend",
       privileges: power,
-      appliesTo: running,
+      appliesTo: runningVm,
     },
     {
       id: "hibernate",
@@ -81,7 +84,7 @@ export function bulkActions(): BulkAction[] {
       method: "suspend",
       params: { "to-disk": true },
       privileges: [...power, "VM.Config.Disk"],
-      appliesTo: running,
+      appliesTo: runningVm,
     },
     {
       id: "stop",

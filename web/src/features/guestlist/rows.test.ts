@@ -9,7 +9,7 @@ const rows = toRows(
   [
     { ...base, vmid: 100, name: "web10", tags: "shop;Prod", cpu: 0.1, mem: 30, uptime: 5, hastate: "started" },
     { ...base, vmid: 101, name: "Web9", node: "n10", pool: "sales", cpu: 0.7, mem: 10, uptime: 9 },
-    { ...base, vmid: 102, name: "db", node: "n2", status: "stopped", tags: "prod" },
+    { ...base, vmid: 102, name: "db", type: "lxc", node: "n2", status: "stopped", tags: "prod" },
     { ...base, vmid: 103, name: "base", status: "stopped", template: 1 },
     { ...base, vmid: 104, name: "mail", status: "paused", mem: 20, uptime: 7 },
   ],
@@ -40,6 +40,7 @@ describe("filterRows", () => {
     [{ node: "n1", templates: "hide" }, [100, 104]],
     [{ templates: "only" }, [103]],
     [{ pool: "sales" }, [101]],
+    [{ type: "lxc" }, [102]],
   ])("%j", (filter, want) => {
     expect(ids(filterRows(rows, { q: "", status: "", node: "", pool: "", templates: "", ...filter }))).toEqual(want);
   });

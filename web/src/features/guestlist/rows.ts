@@ -24,6 +24,8 @@ export function toRows(guests: Guest[], addresses: GuestAddresses[] = []): Row[]
 /** An empty value matches every guest. */
 export interface Filter {
   q: string;
+  /** "qemu" or "lxc". */
+  type: string;
   status: string;
   node: string;
   pool: string;
@@ -43,11 +45,12 @@ function matcher(word: string): (row: Row) => boolean {
 }
 
 /** The rows that pass every filter and contain every word of the search. */
-export function filterRows(rows: Row[], { q, status, node, pool, templates }: Filter): Row[] {
+export function filterRows(rows: Row[], { q, type, status, node, pool, templates }: Filter): Row[] {
   const words = q.toLowerCase().split(/\s+/).filter(Boolean).map(matcher);
   return rows.filter((row) => {
     const { guest } = row;
     return (
+      (!type || guest.type === type) &&
       (!status || (guest.status === status && !guest.template)) &&
       (!node || guest.node === node) &&
       (!pool || guest.pool === pool) &&

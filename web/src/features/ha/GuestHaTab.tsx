@@ -1,7 +1,7 @@
 import { Button, Group, SimpleGrid, Text } from "@mantine/core";
 import { IconHeartRateMonitor } from "@tabler/icons-react";
 
-import { type Guest, guestLabel, path, useGet } from "@/api";
+import { type Guest, guestLabel, guestSid, path, useGet } from "@/api";
 import type { HAExplanation, HAVerdict } from "@/api/wire";
 import { t } from "@/i18n";
 import {
@@ -159,7 +159,7 @@ function Explanation({ resource, name }: { resource: HAExplanation; name: string
 }
 
 export default function GuestHaTab({ guest }: { guest: Guest }) {
-  const sid = `vm:${guest.vmid}`;
+  const sid = guestSid(guest);
   const mayManage = useMayManage();
   const configured = useGet<{ sid: string }[]>("/cluster/ha/resources");
   const managed = configured.data?.some((resource) => resource.sid === sid) ?? false;

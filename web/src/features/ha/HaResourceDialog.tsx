@@ -8,6 +8,7 @@ import {
   type GuestConfig,
   guestLabel,
   guestPath,
+  guestSid,
   isActive,
   setOrDelete,
   useCan,
@@ -113,7 +114,7 @@ export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
         if (!guest) return;
         await api.post("/cluster/ha/resources", {
           ...setOrDelete(resourceParams(values), {}),
-          sid: `vm:${guest.vmid}`,
+          sid: guestSid(guest),
           state: values.state || (await currentState(guest)),
         });
         notify(t("HA now manages {{name}}", { name: guestLabel(guest) }));

@@ -96,7 +96,7 @@ function Preview({ node, onStart }: { node: string; onStart: (started: Started) 
       {others > 0 && mayDrain && (
         <Checkbox
           label={plural(others, "Also migrate {{count}} guest outside HA", "Also migrate {{count}} guests outside HA")}
-          description={t("Such guests are migrated live, and do not return automatically.")}
+          description={t("VMs are migrated live, and containers are restarted. They do not return automatically.")}
           {...form.getInputProps("drain", { type: "checkbox" })}
         />
       )}

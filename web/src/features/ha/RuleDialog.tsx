@@ -2,7 +2,7 @@ import { Checkbox, Group, Input, MultiSelect, NativeSelect, Stack, Text, TextInp
 import { useForm } from "@mantine/form";
 import type { ReactNode } from "react";
 
-import { api, guestLabel, path, setOrDelete, splitList, useHaStatus, useResources } from "@/api";
+import { api, guestLabel, guestSid, path, setOrDelete, splitList, useHaStatus, useResources } from "@/api";
 import { t } from "@/i18n";
 import { FormDialog, NumberInput, required } from "@/ui";
 
@@ -77,13 +77,19 @@ function NodeChoice(props: { value: Priorities; onChange: (value: Priorities) =>
 
 /** Creates a rule, or edits the given one. */
 export function RuleDialog({ rule }: { rule?: Rule }) {
-  const names = new Map(useResources().guests.map((guest) => [guest.vmid, guestLabel(guest)]));
+  const { guests } = useResources();
+  const names = new Map(guests.map((guest) => [guest.vmid, guestLabel(guest)]));
   const services = useHaStatus().data?.services ?? [];
+  // A rule may name a guest by its number.
+  const fullSid = (sid: string) => {
+    const guest = guests.find(({ vmid }) => vmid === vmidOf(sid));
+    return guest ? guestSid(guest) : sid;
+  };
   const form = useForm({
     initialValues: {
       rule: rule?.rule ?? "",
       kind: rule?.type === "resource-affinity" ? (rule.affinity ?? "positive") : "nodes",
-      resources: splitList(rule?.resources).map((sid) => `vm:${vmidOf(sid)}`),
+      resources: splitList(rule?.resources).map(fullSid),
       nodes: rulePriorities(rule),
       domain: rule?.domain ?? "node",
       strict: rule?.strict === 1,

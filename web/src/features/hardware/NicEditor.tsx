@@ -1,12 +1,12 @@
 import type { Guest } from "@/api";
 import { t } from "@/i18n";
 import { choices, errorText } from "@/ui";
-import { BandwidthInput } from "@/ui/BandwidthInput";
 
 import { useBridges } from "./choices";
 import { freeSlot, write } from "./config";
 import { Editor } from "./Editor";
 import { nicModels } from "./labels";
+import { linkFields, vlanField } from "./nicFields";
 
 /** Edits the NIC in a slot, or adds one. */
 export function NicEditor({ guest, slot }: { guest: Guest; slot?: string }) {
@@ -30,25 +30,10 @@ export function NicEditor({ guest, slot }: { guest: Guest; slot?: string }) {
             fallback: slot ? "" : bridges[0]?.value,
             half: true,
           },
-          { id: `${key}:tag`, label: "VLAN", type: "integer", placeholder: t("None"), half: true },
+          vlanField(key),
           { id: `${key}:model`, label: t("Model"), options: choices(nicModels), half: true },
           { id: `${key}:macaddr`, label: t("MAC address"), placeholder: t("Automatic"), half: true },
-          { id: `${key}:firewall`, label: t("Apply the guest's firewall rules"), type: "check" },
-          { id: `${key}:link_down`, label: t("Disconnect the link"), type: "check" },
-          {
-            id: `${key}:rate`,
-            label: t("Bandwidth limit (MiB/s)"),
-            render: (props) => (
-              <BandwidthInput
-                {...props}
-                unit="MB"
-                placeholder={t("No limit")}
-                onChange={(rate) => props.onChange(String(rate))}
-              />
-            ),
-            ...rare,
-          },
-          { id: `${key}:trunks`, label: t("VLAN trunks"), placeholder: "2;10-20", ...rare },
+          ...linkFields(key),
           {
             id: `${key}:mtu`,
             label: "MTU",

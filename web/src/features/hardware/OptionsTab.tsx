@@ -1,10 +1,11 @@
-import { type Guest, guestAcl, useCan, useIsRoot } from "@/api";
+import { type Guest, guestAcl, isContainer, useCan, useIsRoot } from "@/api";
 import { t } from "@/i18n";
 import { Loaded, Panel, plainChoices } from "@/ui";
 
 import { useDiskStorages, useFiles } from "./choices";
+import { advancedContainerOptions, containerOptions } from "./container/options";
 import { Editor } from "./Editor";
-import { advancedOptions, generalOptions, type Option, startOptions } from "./options";
+import { advancedOptions, generalOptions, onbootOptions, type Option, startOptions } from "./options";
 import { usePending, versions, type Versions } from "./pending";
 import { PendingNotice, type Setting, SettingsTable } from "./SettingsTable";
 
@@ -14,10 +15,11 @@ function Options({ guest, state }: { guest: Guest; state: Versions }) {
   const storages = plainChoices(useDiskStorages(guest.node).map(({ value }) => value));
   const snippets = useFiles("snippets", guest.node).files;
   const allowed = ({ key, needs = "Options" }: Option) => {
+    if (needs === "nobody") return false;
     if (needs === "root") return root;
     // The order delays the node's other guests.
     if (key === "startup" && !can("/", "Sys.Modify")) return false;
-    return can(guestAcl(guest), needs === "PowerMgmt" ? "VM.PowerMgmt" : `VM.Config.${needs}`);
+    return can(guestAcl(guest), needs === "PowerMgmt" || needs === "Allocate" ? `VM.${needs}` : `VM.Config.${needs}`);
   };
   const settings = (options: Option[]): Setting[] =>
     options
@@ -29,10 +31,16 @@ function Options({ guest, state }: { guest: Guest; state: Versions }) {
         allowed: allowed(option),
         editor: <Editor guest={guest} title={option.label} fields={option.fields} />,
       }));
+  const container = isContainer(guest);
   const groups = [
-    { label: t("General"), settings: settings(generalOptions()) },
-    { label: t("Startup"), settings: settings(startOptions()) },
-    { label: t("Advanced"), settings: settings(advancedOptions(storages, snippets)) },
+    { label: t("General"), settings: settings(container ? containerOptions() : generalOptions()) },
+    { label: t("Startup"), settings: settings(container ? onbootOptions() : startOptions()) },
+    {
+      label: t("Advanced"),
+      settings: settings(
+        container ? advancedContainerOptions(state.next, snippets, root) : advancedOptions(storages, snippets),
+      ),
+    },
   ];
   return (
     <>

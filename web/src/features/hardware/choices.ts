@@ -1,6 +1,6 @@
 import { useQueries } from "@tanstack/react-query";
 
-import { api, byName, holds, type NodeStorage, path, useCan, useGet, useResources } from "@/api";
+import { api, byName, type Guest, holds, type NodeStorage, path, useCan, useGet, useResources } from "@/api";
 import { t } from "@/i18n";
 import { type Choice, formatBytes, plainChoices } from "@/ui";
 
@@ -8,11 +8,14 @@ import { fileName, storageOf } from "./config";
 
 const freeBytes = (storage: NodeStorage) => storage.avail ?? (storage.maxdisk ?? 0) - (storage.disk ?? 0);
 
+/** The content type that a storage needs to hold the disks of a guest. */
+export const diskContent = (type: Guest["type"]) => (type === "lxc" ? "rootdir" : "images");
+
 /** The storages of a node on which the user may create disks: shared ones first, then by free space. */
-export function useDiskStorages(node: string): (Choice & { shared: boolean })[] {
+export function useDiskStorages(node: string, type: Guest["type"] = "qemu"): (Choice & { shared: boolean })[] {
   const can = useCan();
   return useResources()
-    .storages.filter((one) => one.node === node && holds(one, "images"))
+    .storages.filter((one) => one.node === node && holds(one, diskContent(type)))
     .filter((one) => can(`/storage/${one.storage}`, "Datastore.AllocateSpace"))
     .sort((a, b) => b.shared - a.shared || freeBytes(b) - freeBytes(a))
     .map((one) => ({
@@ -40,8 +43,8 @@ export interface StoredFile extends Choice {
   nodes: string[];
 }
 
-/** The ISO images, import images or snippets of one node, or of all nodes. A shared storage is read once. */
-export function useFiles(content: "iso" | "import" | "snippets", node?: string) {
+/** The files of one content type on one node, or on all nodes. A shared storage is read once. */
+export function useFiles(content: "iso" | "import" | "snippets" | "vztmpl", node?: string) {
   const storages = useResources().storages.filter((one) => holds(one, content) && (!node || one.node === node));
   const sameAs = (one: NodeStorage) => (one.shared ? storages.filter((other) => other.storage === one.storage) : [one]);
   const sources = storages.filter((one) => sameAs(one)[0] === one);

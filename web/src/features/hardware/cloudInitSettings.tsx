@@ -2,10 +2,10 @@ import type { Guest } from "@/api";
 import { t } from "@/i18n";
 import { choices, errorText, labelOf, yesNo } from "@/ui";
 
+import { addressFields, addressSummary } from "./addresses";
 import { checkSshKeys, useFiles } from "./choices";
-import { type Config, decodeKeys, encodeKeys, fileName, isOn, keysOf, properties, read, write } from "./config";
+import { type Config, decodeKeys, encodeKeys, fileName, isOn, keysOf, properties, write } from "./config";
 import { Editor, type EditorProps } from "./Editor";
-import type { Field } from "./fields";
 import type { Setting } from "./SettingsTable";
 import { list } from "./summaries";
 
@@ -31,52 +31,6 @@ function SnippetsEditor({ guest }: { guest: Guest }) {
       }))}
     />
   );
-}
-
-/** The method, address and gateway of IPv4 or, with the suffix "6", of IPv6. */
-function addressFields(key: string, suffix: "" | "6", current: (id: string) => string, config: Config): Field[] {
-  const [ip, gateway, methodId] = [`${key}:ip${suffix}`, `${key}:gw${suffix}`, `method${suffix}`];
-  const version = suffix ? "IPv6" : "IPv4";
-  const methodOf = (address: string) => (/^(|dhcp|auto|manual)$/.test(address) ? address : "static");
-  const method = current(methodId) || methodOf(read(config, ip)) || "none";
-  const common = { half: true, hidden: method !== "static" };
-  return [
-    {
-      id: methodId,
-      label: version,
-      options: choices({
-        none: t("Not configured"),
-        dhcp: "DHCP",
-        ...(suffix && { auto: "SLAAC" }),
-        static: t("Static"),
-      }),
-      read: (from) => methodOf(read(from, ip)) || "none",
-      write: (draft, value) => {
-        write(draft, ip, value === "none" || value === "static" ? "" : value);
-        write(draft, gateway, "");
-      },
-    },
-    {
-      id: ip,
-      label: t("{{version}} address", { version }),
-      placeholder: suffix ? "2001:db8::10/64" : "192.0.2.10/24",
-      read: (from) => (methodOf(read(from, ip)) === "static" ? read(from, ip) : ""),
-      required: true,
-      ...common,
-    },
-    { id: gateway, label: t("{{version}} gateway", { version }), ...common },
-  ];
-}
-
-function addressSummary(config: Config, key: string): string {
-  const { ip, gw, ip6, gw6 } = properties(config, key);
-  const via = (address?: string, gateway?: string) =>
-    address && (gateway ? t("{{address}}, gateway {{gateway}}", { address, gateway }) : address);
-  const parts = list(
-    ip === "dhcp" ? "DHCP" : via(ip, gw),
-    ip6 === "dhcp" ? "DHCPv6" : ip6 === "auto" ? "SLAAC" : via(ip6, gw6),
-  );
-  return parts || t("Not configured");
 }
 
 /** One line for each key, with its comment and type. */

@@ -17,6 +17,7 @@ function defaultProperty(key: string): string {
   const names: Config = {
     agent: "enabled",
     cpu: "cputype",
+    dev: "path",
     machine: "type",
     memory: "current",
     net: "model",
@@ -30,10 +31,11 @@ function defaultProperty(key: string): string {
 
 const macAddress = /^([0-9a-f]{2}:){5}[0-9a-f]{2}$/i;
 
-/** The properties of a key. A NIC's MODEL=MAC becomes model and macaddr. */
+/** The properties of a key. A VM's MODEL=MAC becomes model and macaddr, and a container's volume becomes file. */
 export function properties(config: Config, key: string): Config {
-  const all = parseProperties(config[key], defaultProperty(key));
-  const model = Object.keys(all).find((name) => name !== "macaddr" && macAddress.test(all[name] ?? ""));
+  const { volume, ...all }: Config = parseProperties(config[key], defaultProperty(key));
+  if (volume) return { file: volume, ...all };
+  const model = Object.keys(all).find((name) => !/^(mac|hw)addr$/.test(name) && macAddress.test(all[name] ?? ""));
   if (family(key) !== "net" || !model) return all;
   const { [model]: macaddr, ...rest } = all;
   return { model, macaddr, ...rest };
@@ -80,7 +82,16 @@ export function keysOf(config: Config, ...families: string[]): string[] {
     .sort(byName);
 }
 
-const slotCounts: Record<string, number> = { virtio: 16, scsi: 31, sata: 6, ide: 4, net: 32, serial: 4 };
+const slotCounts: Record<string, number> = {
+  virtio: 16,
+  scsi: 31,
+  sata: 6,
+  ide: 4,
+  net: 32,
+  serial: 4,
+  mp: 256,
+  dev: 256,
+};
 
 export function freeSlot(config: Config, name: string): string | undefined {
   return Array.from({ length: slotCounts[name] ?? 0 }, (_, index) => `${name}${index}`).find((key) => !config[key]);
@@ -98,9 +109,14 @@ export function drives(config: Config, kind?: DriveKind): string[] {
   return keysOf(config, "virtio", "scsi", "sata", "ide").filter((key) => !kind || driveKind(config, key) === kind);
 }
 
-/** The keys of the drives, the EFI disk and the TPM state. */
+/** The keys of a container's root disk and mount points. */
+export function mounts(config: Config): string[] {
+  return [...(config.rootfs ? ["rootfs"] : []), ...keysOf(config, "mp")];
+}
+
+/** The keys of a VM's drives, EFI disk and TPM state, or of a container's mounts. */
 export function volumeKeys(config: Config): string[] {
-  return [...drives(config), ...keysOf(config, "efidisk", "tpmstate")];
+  return [...drives(config), ...keysOf(config, "efidisk", "tpmstate"), ...mounts(config)];
 }
 
 export function bootOrder(config: Config): string[] {

@@ -10,6 +10,7 @@ import {
   IconShieldLock,
   IconTerminal2,
 } from "@tabler/icons-react";
+import { type ComponentType } from "react";
 
 import { type Guest, guestLabel } from "@/api";
 import { t } from "@/i18n";
@@ -19,7 +20,7 @@ import { type Config, driveKind, drives, fileName, keysOf, read, storageOf } fro
 import { AddDiskEditor, DiskEditor, MoveEditor, ReassignEditor, ResizeEditor } from "./diskEditors";
 import { CdEditor, insert } from "./driveEditors";
 import { NicEditor } from "./NicEditor";
-import { changeSeen, type Versions } from "./pending";
+import { allKeys, changeSeen, type Versions } from "./pending";
 import type { Setting } from "./SettingsTable";
 import * as summaries from "./summaries";
 import { RngEditor, WatchdogEditor } from "./systemEditors";
@@ -38,7 +39,7 @@ interface Device extends Omit<Setting, "keys" | "summary"> {
   removal?: { label?: string; title?: string; message?: string; typeName?: string; allowed?: boolean };
 }
 
-function device({ guest, versions: { next } }: Context, key: string, { removal = {}, ...row }: Device): Setting {
+export function device({ guest, versions: { next } }: Context, key: string, { removal = {}, ...row }: Device): Setting {
   const label = removal.label ?? t("Remove");
   const names = { name: row.label, guest: guestLabel(guest) };
   const remove: Action = {
@@ -61,12 +62,16 @@ function device({ guest, versions: { next } }: Context, key: string, { removal =
   return { ...setting, actions: [...(row.actions ?? []), remove] };
 }
 
-function volume(context: Context, key: string, row: Pick<Device, "label" | "icon" | "editor">): Setting {
+export function volume(
+  context: Context,
+  key: string,
+  row: Pick<Device, "label" | "icon" | "editor"> & Partial<Device>,
+): Setting {
   const { guest, may, versions } = context;
   const hidden = !may("Disk") || !storageOf(read(versions.current, `${key}:file`));
   return device(context, key, {
-    ...row,
     summary: summaries.driveSummary,
+    ...row,
     allowed: may("Disk"),
     actions: [
       {
@@ -77,6 +82,7 @@ function volume(context: Context, key: string, row: Pick<Device, "label" | "icon
       ...relocations(guest, key, hidden),
     ],
     removal: {
+      allowed: may("Disk") && key !== "rootfs",
       label: t("Detach"),
       title: t("Detach {{name}} from {{guest}}?", { name: row.label, guest: guestLabel(guest) }),
       message: t("The guest loses access to the volume. Its data is kept as an unused disk."),
@@ -93,7 +99,7 @@ function relocations(guest: Guest, key: string, hidden: boolean): Action[] {
     },
     {
       label: t("Reassign to another guest"),
-      hidden: hidden || guest.template === 1,
+      hidden: hidden || guest.template === 1 || key === "rootfs",
       onClick: () => openDialog(<ReassignEditor guest={guest} slot={key} />),
     },
   ];
@@ -126,10 +132,16 @@ function drive(context: Context, all: Config, slot: string): Setting {
   });
 }
 
-function unused(context: Context, all: Config, key: string): Setting {
+/** Attach is the dialog that puts the volume to use again. */
+export function unused(
+  context: Context,
+  all: Config,
+  key: string,
+  Attach: ComponentType<{ guest: Guest; volume: string }>,
+): Setting {
   const { guest, may } = context;
   const file = read(all, `${key}:file`);
-  const attach = () => openDialog(<AddDiskEditor guest={guest} volume={file} />);
+  const attach = () => openDialog(<Attach guest={guest} volume={file} />);
   return device(context, key, {
     label: t("Unused disk {{number}}", { number: key.slice("unused".length) }),
     icon: IconDatabaseOff,
@@ -147,8 +159,7 @@ function unused(context: Context, all: Config, key: string): Setting {
 
 export function deviceSettings(context: Context): Setting[] {
   const { guest, may, root, versions } = context;
-  const all = { ...versions.current };
-  for (const [key, value] of Object.entries(versions.next)) all[key] = value ?? all[key];
+  const all = allKeys(versions);
   const single = (key: string, row: Device) => (all[key] ? [device(context, key, row)] : []);
   return [
     ...(["disk", "cdrom", "cloudinit"] as const).flatMap((kind) =>
@@ -187,6 +198,6 @@ export function deviceSettings(context: Context): Setting[] {
       allowed: may("HWType"),
       editor: <WatchdogEditor guest={guest} />,
     }),
-    ...keysOf(all, "unused").map((key) => unused(context, all, key)),
+    ...keysOf(all, "unused").map((key) => unused(context, all, key, AddDiskEditor)),
   ];
 }

@@ -1,4 +1,15 @@
-import { api, type Guest, guestLabel, path, useCan, useResources, waitTask } from "@/api";
+import {
+  api,
+  type Guest,
+  guestLabel,
+  guestPath,
+  isActive,
+  isContainer,
+  type Params,
+  useCan,
+  useResources,
+  waitTask,
+} from "@/api";
 import { t } from "@/i18n";
 import { choices, followTask, formatBytes } from "@/ui";
 
@@ -16,7 +27,7 @@ import {
   storageOf,
   write,
 } from "./config";
-import { busField, slotOn, storageField } from "./driveFields";
+import { busField, sizeField, slotOn, storageField } from "./driveFields";
 import { Editor } from "./Editor";
 import type { Field } from "./fields";
 import { buses, cacheModes } from "./labels";
@@ -47,8 +58,6 @@ function diskOptions(key: string, bus: string, config: Config): Field[] {
   ];
 }
 
-const positive = (value: string) => (Number(value) > 0 ? undefined : t("Enter a size greater than 0."));
-
 /** Adds a new disk, or attaches an unused volume. */
 export function AddDiskEditor({ guest, volume }: Props & { volume?: string }) {
   const storages = useDiskStorages(guest.node);
@@ -62,17 +71,7 @@ export function AddDiskEditor({ guest, volume }: Props & { volume?: string }) {
         const usual = family(drives(config, "disk")[0] ?? "virtio");
         const hidden = volume !== undefined;
         return [
-          {
-            id: "size",
-            label: t("Size (GiB)"),
-            type: "decimal",
-            fallback: "32",
-            virtual: true,
-            required: true,
-            validate: positive,
-            half: true,
-            hidden,
-          },
+          { ...sizeField("32"), hidden },
           { ...storageField(storages), half: true, hidden },
           busField(usual, ...Object.keys(buses)),
           ...diskOptions("disk", current("bus") || usual, config),
@@ -113,9 +112,9 @@ export function ResizeEditor({ guest, slot }: Props & { slot: string }) {
           {
             id: "size",
             label: t("New size (GiB)"),
-            description: t("The disk has {{size}}. Afterwards, extend the partition and file system in the guest.", {
-              size,
-            }),
+            description: isContainer(guest)
+              ? t("The disk has {{size}}. Its file system grows with it.", { size })
+              : t("The disk has {{size}}. Afterwards, extend the partition and file system in the guest.", { size }),
             type: "decimal",
             virtual: true,
             required: true,
@@ -133,13 +132,24 @@ export function ResizeEditor({ guest, slot }: Props & { slot: string }) {
   );
 }
 
+/** Sends the request that moves a disk to another storage or guest. The API of containers has other names for it. */
+function move(guest: Guest, apiPath: string, slot: string, params: Params, targetSlot?: string): Promise<string> {
+  const noun = isContainer(guest) ? "volume" : "disk";
+  return api.post(`${apiPath}/move_${noun}`, { ...params, [noun]: slot, [`target-${noun}`]: targetSlot });
+}
+
 export function MoveEditor({ guest, slot }: Props & { slot: string }) {
-  const storages = useDiskStorages(guest.node);
+  const storages = useDiskStorages(guest.node, guest.type);
   return (
     <Editor
       guest={guest}
       title={t("Move disk {{slot}}", { slot })}
       submitLabel={t("Move")}
+      note={
+        isContainer(guest) && isActive(guest) && !slot.startsWith("unused")
+          ? t("The container must be stopped for this.")
+          : undefined
+      }
       fields={(_, config) => {
         const source = storageOf(read(config, `${slot}:file`));
         return [
@@ -152,6 +162,7 @@ export function MoveEditor({ guest, slot }: Props & { slot: string }) {
             }),
             options: choices({ "": t("Default"), raw: "raw", qcow2: "qcow2" }),
             virtual: true,
+            hidden: isContainer(guest),
           },
           {
             id: "delete",
@@ -165,7 +176,7 @@ export function MoveEditor({ guest, slot }: Props & { slot: string }) {
       submit={(apiPath, values, { digest }) =>
         followTask(
           `${t("Move disk {{slot}}", { slot })}: ${guestLabel(guest)}`,
-          api.post(`${apiPath}/move_disk`, { ...values, format: values.format || undefined, disk: slot, digest }),
+          move(guest, apiPath, slot, { ...values, format: values.format || undefined, digest }),
         )
       }
     />
@@ -175,17 +186,17 @@ export function MoveEditor({ guest, slot }: Props & { slot: string }) {
 /** The key that a disk gets in another guest: the first free one of its kind. */
 function keyLike(slot: string, target: Config): string {
   if (family(slot) in buses) return slotOn(target, family(slot));
-  if (family(slot) !== "unused") return slot;
+  if (family(slot) !== "unused" && family(slot) !== "mp") return slot;
   let number = 0;
-  while (target[`unused${number}`]) number++;
-  return `unused${number}`;
+  while (target[`${family(slot)}${number}`]) number++;
+  return `${family(slot)}${number}`;
 }
 
 export function ReassignEditor({ guest, slot }: Props & { slot: string }) {
   const can = useCan();
   const targets = useResources()
     .guests.filter((one) => one.node === guest.node && one.vmid !== guest.vmid && !one.template)
-    .filter((one) => can(`/vms/${one.vmid}`, "VM.Config.Disk"))
+    .filter((one) => one.type === guest.type && can(`/vms/${one.vmid}`, "VM.Config.Disk"))
     .map((one) => ({ value: String(one.vmid), label: guestLabel(one) }));
   return (
     <Editor
@@ -207,9 +218,8 @@ export function ReassignEditor({ guest, slot }: Props & { slot: string }) {
         },
       ]}
       submit={async (apiPath, values, { digest }) => {
-        const target = await api.get<Config>(path`/nodes/${guest.node}/qemu/${values["target-vmid"] ?? ""}/config`);
-        const request = { ...values, disk: slot, digest, "target-disk": keyLike(slot, target) };
-        await waitTask(api.post(`${apiPath}/move_disk`, request));
+        const target = await api.get<Config>(`${guestPath({ ...guest, vmid: Number(values["target-vmid"]) })}/config`);
+        await waitTask(move(guest, apiPath, slot, { ...values, digest }, keyLike(slot, target)));
       }}
     />
   );

@@ -20,6 +20,19 @@ export function storageField(storages: Choice[], fallback = storages[0]?.value):
   };
 }
 
+export function sizeField(fallback: string): Field {
+  return {
+    id: "size",
+    label: t("Size (GiB)"),
+    type: "decimal",
+    fallback,
+    virtual: true,
+    required: true,
+    validate: (value) => (Number(value) > 0 ? undefined : t("Enter a size greater than 0.")),
+    half: true,
+  };
+}
+
 export function slotOn(config: Config, bus = ""): string {
   const slot = freeSlot(config, bus);
   if (!slot) throw invalid({ bus: t("This bus has no free slot. Choose another one.") });

@@ -14,14 +14,14 @@ import { list } from "./summaries";
 export interface Option {
   key: string;
   label: string;
-  /** The NAME of VM.Config.NAME; root if only root may change it. The default is Options. */
+  /** The NAME of the privilege VM.Config.NAME or VM.NAME, or else root or nobody. The default is Options. */
   needs?: string;
   summary: (config: Config) => ReactNode;
   fields: EditorProps["fields"];
 }
 
 /** An option with one field, whose value is its summary. */
-function simple(field: Field, needs?: string): Option {
+export function simple(field: Field, needs?: string): Option {
   const summary = (config: Config) => {
     const value = readField(field, config);
     if (field.type === "check") return yesNo(value === "1");
@@ -30,7 +30,7 @@ function simple(field: Field, needs?: string): Option {
   return { key: field.id.replace(/:.*/, ""), label: field.label, needs, summary, fields: [field] };
 }
 
-function flag(id: string, label: string, description: string, fallback = "0", needs?: string): Option {
+export function flag(id: string, label: string, description: string, fallback = "0", needs?: string): Option {
   return simple({ id, label, description, type: "check", fallback }, needs);
 }
 
@@ -60,23 +60,31 @@ function hotplug(): Option {
   };
 }
 
+export function tagsOption(): Option {
+  return {
+    key: "tags",
+    label: t("Tags"),
+    summary: ({ tags }) => (splitList(tags).length > 0 ? <Tags tags={tags} /> : t("None")),
+    fields: [
+      {
+        id: "tags",
+        label: t("Tags"),
+        description: t("Separate tags with spaces."),
+        read: ({ tags }) => splitList(tags).join(" "),
+        write: (config, text) => write(config, "tags", splitList(text).join(";")),
+      },
+    ],
+  };
+}
+
+export function protectionOption(): Option {
+  return flag("protection", t("Protection"), t("Prevents deleting the guest and its disks."));
+}
+
 export function generalOptions(): Option[] {
   return [
     simple({ id: "name", label: t("Name"), description: t("Letters, digits, hyphens and dots, as in a host name.") }),
-    {
-      key: "tags",
-      label: t("Tags"),
-      summary: ({ tags }) => (splitList(tags).length > 0 ? <Tags tags={tags} /> : t("None")),
-      fields: [
-        {
-          id: "tags",
-          label: t("Tags"),
-          description: t("Separate tags with spaces."),
-          read: ({ tags }) => splitList(tags).join(" "),
-          write: (config, text) => write(config, "tags", splitList(text).join(";")),
-        },
-      ],
-    },
+    tagsOption(),
     simple({ id: "ostype", label: t("Operating system"), options: choices(osTypes()), fallback: "other" }),
     {
       key: "agent",
@@ -107,7 +115,7 @@ export function generalOptions(): Option[] {
       ],
     },
     hotplug(),
-    flag("protection", t("Protection"), t("Prevents deleting the guest and its disks.")),
+    protectionOption(),
   ];
 }
 
@@ -120,7 +128,8 @@ function startupSummary(config: Config): string {
   );
 }
 
-export function startOptions(): Option[] {
+/** The options with which a node starts its guests, of both kinds. */
+export function onbootOptions(): Option[] {
   return [
     flag("onboot", t("Start at boot"), t("Starts the guest when its node boots. HA-managed guests ignore this.")),
     {
@@ -144,6 +153,12 @@ export function startOptions(): Option[] {
         },
       ],
     },
+  ];
+}
+
+export function startOptions(): Option[] {
+  return [
+    ...onbootOptions(),
     {
       key: "boot",
       label: t("Boot order"),
@@ -166,6 +181,13 @@ export function startOptions(): Option[] {
     flag("freeze", t("Start paused"), t("The guest does not run until you resume it."), "0", "PowerMgmt"),
     flag("reboot", t("Allow reboots"), t("Otherwise the guest stops when it reboots."), "1"),
   ];
+}
+
+export function hookOption(snippets: Choice[]): Option {
+  return simple(
+    { id: "hookscript", label: t("Hook script"), options: [{ value: "", label: t("None") }, ...snippets] },
+    "root",
+  );
 }
 
 export function advancedOptions(storages: Choice[], snippets: Choice[]): Option[] {
@@ -199,7 +221,7 @@ export function advancedOptions(storages: Choice[], snippets: Choice[]): Option[
       { id: "vmstatestorage", label: t("Storage for saved memory"), options: [unset(t("Automatic")), ...storages] },
       "root",
     ),
-    simple({ id: "hookscript", label: t("Hook script"), options: [unset(t("None")), ...snippets] }, "root"),
+    hookOption(snippets),
     simple(
       { id: "affinity", label: t("CPU affinity"), placeholder: t("All"), description: t("Host CPUs, such as 0-3,8.") },
       "root",

@@ -30,6 +30,13 @@ export function versions(rows: PendingRow[]): Versions {
   };
 }
 
+/** The next configuration, and the keys whose removal is pending. */
+export function allKeys({ current, next }: Versions): Config {
+  const all = { ...current };
+  for (const [key, value] of Object.entries(next)) all[key] = value ?? all[key];
+  return all;
+}
+
 export function usePending(guest: Guest) {
   return useGet<PendingRow[]>(`${guestPath(guest)}/pending`);
 }

@@ -11,7 +11,7 @@ export function list(...parts: (string | false | undefined)[]): string {
   return parts.filter(Boolean).join(" · ");
 }
 
-const mib = (value: string) => formatBytes(Number(value) * 1024 ** 2);
+export const mib = (value: string) => formatBytes(Number(value) * 1024 ** 2);
 
 export function cpuSummary(config: Config): string {
   const sockets = Number(config.sockets ?? config.smp ?? 1);
@@ -84,14 +84,14 @@ export function driveSummary(config: Config, key: string): string {
   );
 }
 
-export function nicSummary(config: Config, key: string): string {
+export function nicSummary(config: Config, key: string, noBridge = "NAT"): string {
   const { model = "", macaddr, bridge, tag, trunks, rate, mtu, queues, ...flags } = properties(config, key);
   return list(
-    bridge ?? "NAT",
+    bridge ?? noBridge,
     tag && `VLAN ${tag}`,
     trunks && t("trunks {{list}}", { list: trunks.replaceAll(";", ", ") }),
     labelOf(nicModels, model),
-    macaddr,
+    macaddr ?? flags.hwaddr,
     isOn(flags.firewall) && t("firewall"),
     rate && formatLimit(rate, "MB"),
     mtu && `MTU ${mtu}`,

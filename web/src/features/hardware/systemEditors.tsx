@@ -4,6 +4,7 @@ import { choices, plainChoices } from "@/ui";
 
 import { read } from "./config";
 import { Editor } from "./Editor";
+import type { Field } from "./fields";
 import { displays, firmwares, scsiControllers, watchdogActions } from "./labels";
 import { defaultCpu } from "./summaries";
 
@@ -14,6 +15,14 @@ interface Props {
 function useCapabilities<T>(guest: Guest, name: string): T[] {
   const apiPath = path`/nodes/${guest.node}/capabilities/qemu/${name}`;
   return useGet<T[]>(apiPath, undefined, { poll: false, live: false }).data ?? [];
+}
+
+export function cpuShareFields(): Field[] {
+  const rare = { half: true, advanced: true };
+  return [
+    { id: "cpulimit", label: t("Limit (CPUs)"), type: "decimal", placeholder: t("No limit"), ...rare },
+    { id: "cpuunits", label: t("Weight"), type: "integer", placeholder: "100", ...rare },
+  ];
 }
 
 export function CpuEditor({ guest }: Props) {
@@ -35,15 +44,7 @@ export function CpuEditor({ guest }: Props) {
         },
         { id: "vcpus", label: t("vCPUs plugged in"), ...count, placeholder: t("All"), advanced: true },
         { id: "cpu:flags", label: t("CPU flags"), placeholder: "+aes;-pcid", half: true, advanced: true },
-        {
-          id: "cpulimit",
-          label: t("Limit (CPUs)"),
-          type: "decimal",
-          placeholder: t("No limit"),
-          half: true,
-          advanced: true,
-        },
-        { id: "cpuunits", label: t("Weight"), ...count, placeholder: "100", advanced: true },
+        ...cpuShareFields(),
         { id: "numa", label: "NUMA", description: t("Memory hotplug needs it."), type: "check", advanced: true },
       ]}
       finish={(draft) => {

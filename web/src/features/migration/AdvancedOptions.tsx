@@ -16,6 +16,8 @@ export interface Options {
   convergence: string;
   migration_type: string;
   migration_network: string;
+  /** Seconds that a container has to shut down. */
+  timeout: number | string;
 }
 
 export const noOptions: Options = {
@@ -25,6 +27,7 @@ export const noOptions: Options = {
   convergence: "",
   migration_type: "",
   migration_network: "",
+  timeout: "",
 };
 
 export function validateDowntime(value: number | string): string | null {
@@ -39,10 +42,17 @@ export function optionParams(values: Options): Params {
     convergence: values.convergence || undefined,
     migration_type: values.migration_type || undefined,
     migration_network: values.migration_network.trim() || undefined,
+    timeout: values.timeout || undefined,
   };
 }
 
-export function AdvancedOptions({ form, live }: { form: UseFormReturnType<Options>; live: boolean }) {
+interface Props {
+  form: UseFormReturnType<Options>;
+  live: boolean;
+  restart: boolean;
+}
+
+export function AdvancedOptions({ form, live, restart }: Props) {
   const root = useIsRoot();
   const clusterDefault = { value: "", label: t("Cluster default") };
   const convergenceHelp: Record<string, string> = {
@@ -60,6 +70,14 @@ export function AdvancedOptions({ form, live }: { form: UseFormReturnType<Option
           placeholder={t("Cluster default")}
           {...form.getInputProps("bwlimit")}
         />
+        {restart && (
+          <NumberInput
+            label={t("Shutdown timeout (s)")}
+            description={t("How long the container may take to shut down.")}
+            placeholder="180"
+            {...form.getInputProps("timeout")}
+          />
+        )}
         {live && (
           <>
             <NumberInput

@@ -1,7 +1,17 @@
 import { Button, Text } from "@mantine/core";
 import { useEffect, useRef, useState } from "react";
 
-import { api, type Guest, guestLabel, type Task, taskApiPath, useGuest, useMayCancel, useResources } from "@/api";
+import {
+  api,
+  type Guest,
+  guestLabel,
+  isContainer,
+  type Task,
+  taskApiPath,
+  useGuest,
+  useMayCancel,
+  useResources,
+} from "@/api";
 import { t } from "@/i18n";
 import { Dialog, DialogActions, FormError, href, Loaded, Loading, Notice, TextLink, useCloseDialog } from "@/ui";
 
@@ -60,7 +70,7 @@ function Running({ upid, started }: { upid: string; started: Started }) {
 }
 
 function Follow({ guest, started }: { guest: Guest; started: Started }) {
-  const upid = useStartedTask(guest.vmid, started);
+  const upid = useStartedTask(guest, started);
   if (upid) return <Running {...{ upid, started }} />;
   // A user who may not see the tasks of HA learns only the result.
   const arrived = guest.node === started.target;
@@ -85,9 +95,10 @@ function Choose({ guest, onStart }: { guest: Guest; onStart: (started: Started) 
   // The result from an earlier dialog may name a migration that has ended since.
   const check = query.isFetchedAfterMount || !query.isFetching ? query.data?.check : undefined;
   const source = guest.node;
+  const container = isContainer(guest);
   useEffect(() => {
-    if (check?.task) onStart({ source, upid: check.task, live: check.running, disks: false });
-  }, [check, source, onStart]);
+    if (check?.task) onStart({ source, upid: check.task, live: check.running && !container, disks: false });
+  }, [check, source, container, onStart]);
   const { hosts: nodes } = useResources();
   // A node of an earlier release has no check. Its guests must still be able to leave it during an upgrade.
   const [unchecked, setUnchecked] = useState(false);

@@ -2,7 +2,7 @@ import { Button, NativeSelect, Stack, Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { useState } from "react";
 
-import { type Guest, guestAcl, guestLabel, useCan, useResources } from "@/api";
+import { type Guest, guestAcl, guestLabel, guestSid, isContainer, useCan, useResources } from "@/api";
 import { useDiskStorages } from "@/features/hardware/choices";
 import { plural, t } from "@/i18n";
 import { DialogActions, errorText, formatBytes, FormError, Notice, sentence, useCloseDialog, useSubmit } from "@/ui";
@@ -15,7 +15,7 @@ import { TargetCards } from "./TargetCards";
 /** The storages of the node that the user may choose for the guest's local disks. */
 function useTargetStorages(guest: Guest, node: string) {
   const can = useCan();
-  const local = useDiskStorages(node).filter(({ shared }) => !shared);
+  const local = useDiskStorages(node, guest.type).filter(({ shared }) => !shared);
   return can(guestAcl(guest), "VM.Config.Disk") ? local.map(({ value, label }) => ({ value, label })) : [];
 }
 
@@ -52,6 +52,8 @@ export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
   const target = selectable(chosen ?? recommended);
   const node = target?.node ?? "";
 
+  const live = check.running && !isContainer(guest);
+  const restart = check.running && !live;
   const disks = copiedDisks(check);
   const storages = useTargetStorages(guest, node);
   const mustChooseStorage = target !== undefined && needsStorage(target);
@@ -64,7 +66,7 @@ export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
 
   const dependents = check.dependents
     ?.map((sid) => {
-      const other = guests.find(({ vmid }) => `vm:${vmid}` === sid);
+      const other = guests.find((one) => guestSid(one) === sid);
       return other ? guestLabel(other) : sid;
     })
     .join(", ");
@@ -77,21 +79,29 @@ export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
         return form.setFieldError("targetstorage", t("Choose a storage that node {{node}} has.", { node }));
       const task = throughHa
         ? await startThroughHa(guest, node)
-        : await startDirectly(guest, { ...optionParams(values), target: node, online: check.running });
-      onStart({ source: guest.node, target: node, live: check.running, disks: disks.length > 0, ...task });
+        : await startDirectly(guest, check.running, { ...optionParams(values), target: node });
+      onStart({ source: guest.node, target: node, live, disks: disks.length > 0, ...task });
     },
   });
 
   return (
     <form onSubmit={submit} noValidate>
       <Stack>
-        <Text size="sm" c="dimmed">
-          {check.running
-            ? t("Live migration from {{node}}: the guest keeps running, apart from a short pause.", {
-                node: guest.node,
-              })
-            : t("Offline migration from {{node}}: the guest stays stopped.", { node: guest.node })}
-        </Text>
+        {restart ? (
+          <Notice tone="warn" title={t("The container is restarted")}>
+            {t("A container cannot migrate live. It shuts down on {{node}} and starts again on the target node.", {
+              node: guest.node,
+            })}
+          </Notice>
+        ) : (
+          <Text size="sm" c="dimmed">
+            {live
+              ? t("Live migration from {{node}}: the guest keeps running, apart from a short pause.", {
+                  node: guest.node,
+                })
+              : t("Offline migration from {{node}}: the guest stays stopped.", { node: guest.node })}
+          </Text>
+        )}
         {check.blockers?.map(({ message }) => (
           <Notice key={message} tone="bad">
             {sentence(message)}
@@ -131,7 +141,7 @@ export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
         )}
         {target && dependents && <Dependents names={dependents} together={throughHa} />}
         {target && !throughHa && (check.running || disks.length > 0) && (
-          <AdvancedOptions form={form} live={check.running} />
+          <AdvancedOptions form={form} live={live} restart={restart} />
         )}
         <FormError error={error} />
         <DialogActions>

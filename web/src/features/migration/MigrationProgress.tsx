@@ -84,8 +84,10 @@ export function ProgressView({ task, plan }: { task: Task; plan?: { live: boolea
   const current = currentStep(task);
   const [sawDisks, setSawDisks] = useState(false);
   if (current === "disks" && !sawDisks) setSawDisks(true);
-  const copiesMemory = current === "memory" || current === "switchover";
-  const live = copiesMemory || plan?.live || task.progress?.phase === "disks";
+  // A container is restarted, so its memory is never copied.
+  const vm = task.type !== "vzmigrate";
+  const copiesMemory = vm && (current === "memory" || current === "switchover");
+  const live = copiesMemory || (vm && (plan?.live || task.progress?.phase === "disks"));
   const steps: Step[] = ["prepare"];
   if (sawDisks || plan?.disks) steps.push("disks");
   if (live) steps.push("memory");

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 
-import { bestTarget } from "./preflight";
+import { bestTarget, migrationParams } from "./preflight";
 import { chartPoints } from "./rounds";
 
 const nodes = [
@@ -34,4 +34,9 @@ test("the chart has the start, the finished rounds and the current round", () =>
     { round: 3, remaining: 15, throughput: 260, dirtyRate: 21 },
   ]);
   expect(chartPoints({ progress: { ...progress, round: 2 }, rounds })).toHaveLength(2);
+});
+
+test("the target storage is spelled as each kind's API expects it", () => {
+  expect(migrationParams({ type: "qemu" }, { targetstorage: "a" })).toEqual({ targetstorage: "a" });
+  expect(migrationParams({ type: "lxc" }, { targetstorage: "a" })).toEqual({ "target-storage": "a" });
 });

@@ -1,4 +1,14 @@
-import { type ClusterNode, freeMemory, type Guest, guestPath, isActive, type Query, useGet } from "@/api";
+import {
+  type ClusterNode,
+  freeMemory,
+  type Guest,
+  guestPath,
+  isActive,
+  isContainer,
+  type Params,
+  type Query,
+  useGet,
+} from "@/api";
 
 export interface Issue {
   code: string;
@@ -32,13 +42,18 @@ export interface Check {
   dependents?: string[];
 }
 
+/** The API of containers spells the target storage differently. */
+export function migrationParams(guest: Pick<Guest, "type">, { targetstorage, ...params }: Params = {}): Params {
+  return { ...params, [isContainer(guest) ? "target-storage" : "targetstorage"]: targetstorage };
+}
+
 /** Each check contacts the target nodes, so cluster events do not repeat it. */
 export function useCheck(
   guest: Guest,
   params?: { target: string; targetstorage: string },
   enabled = true,
 ): Query<{ check: Check }> {
-  return useGet(`${guestPath(guest)}/migrate`, params, { live: false, enabled });
+  return useGet(`${guestPath(guest)}/migrate`, migrationParams(guest, params), { live: false, enabled });
 }
 
 /** Offers every other online node, and leaves the refusal to the migration itself. */

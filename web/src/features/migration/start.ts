@@ -1,5 +1,7 @@
-import { api, type Guest, guestPath, type Params, path, type Task, useGet } from "@/api";
+import { api, type Guest, guestPath, guestSid, isContainer, type Params, path, type Task, useGet } from "@/api";
 import { t } from "@/i18n";
+
+import { migrationParams } from "./preflight";
 
 /** A migration that the dialog follows. */
 export interface Started {
@@ -13,17 +15,24 @@ export interface Started {
 }
 
 const tasksPath = (node: string) => path`/nodes/${node}/tasks`;
-const tasksOf = (vmid: number) => ({ vmid, typefilter: "qmigrate", source: "all", limit: 5 });
+const tasksOf = (guest: Guest) => ({
+  vmid: guest.vmid,
+  typefilter: isContainer(guest) ? "vzmigrate" : "qmigrate",
+  source: "all",
+  limit: 5,
+});
 
-export async function startDirectly(guest: Guest, params: Params): Promise<Pick<Started, "upid">> {
-  return { upid: await api.post(`${guestPath(guest)}/migrate`, params) };
+/** A running VM migrates live, and a running container is restarted. */
+export async function startDirectly(guest: Guest, running: boolean, params: Params): Promise<Pick<Started, "upid">> {
+  const mode = { [isContainer(guest) ? "restart" : "online"]: running };
+  return { upid: await api.post(`${guestPath(guest)}/migrate`, { ...migrationParams(guest, params), ...mode }) };
 }
 
 /** Asks HA to migrate the guest and those that must stay with it. The response has no task: HA starts that later. */
 export async function startThroughHa(guest: Guest, node: string): Promise<Pick<Started, "earlier">> {
-  const earlier = await api.get<Task[]>(tasksPath(guest.node), tasksOf(guest.vmid));
+  const earlier = await api.get<Task[]>(tasksPath(guest.node), tasksOf(guest));
   const response = await api.post<{ "blocking-resources"?: { sid: string }[] }>(
-    path`/cluster/ha/resources/${`vm:${guest.vmid}`}/migrate`,
+    path`/cluster/ha/resources/${guestSid(guest)}/migrate`,
     { node },
   );
   const names = response["blocking-resources"]?.map(({ sid }) => sid).join(", ");
@@ -32,8 +41,8 @@ export async function startThroughHa(guest: Guest, node: string): Promise<Pick<S
 }
 
 /** The ID of the migration's task, as soon as there is one. */
-export function useStartedTask(vmid: number, { source, upid, earlier }: Started): string | undefined {
-  const tasks = useGet<Task[]>(tasksPath(source), tasksOf(vmid), { poll: 1000, enabled: upid === undefined });
+export function useStartedTask(guest: Guest, { source, upid, earlier }: Started): string | undefined {
+  const tasks = useGet<Task[]>(tasksPath(source), tasksOf(guest), { poll: 1000, enabled: upid === undefined });
   if (upid !== undefined || !tasks.isFetchedAfterMount) return upid;
   return tasks.data?.findLast((task) => !earlier?.includes(task.upid))?.upid;
 }

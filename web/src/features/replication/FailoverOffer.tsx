@@ -1,7 +1,7 @@
 import { Button, Checkbox, Radio, Stack } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, type Guest, guestLabel, path, useIsRoot, useOnlineNodes, waitTask } from "@/api";
+import { api, type Guest, guestLabel, guestPath, useIsRoot, useOnlineNodes, waitTask } from "@/api";
 import { t } from "@/i18n";
 import { formatTime, FormDialog, Notice, notify, openDialog } from "@/ui";
 
@@ -21,7 +21,7 @@ function FailoverDialog({ guest, replicas }: { guest: Guest; replicas: Job[] }) 
       danger
       form={form}
       onSubmit={async ({ target, ...options }) => {
-        await waitTask(api.post(path`/sauh/nodes/${target}/qemu/${guest.vmid}/failover`, options));
+        await waitTask(api.post(`/sauh${guestPath({ ...guest, node: target })}/failover`, options));
         notify(t("{{name}} is now on {{node}}", { ...names, node: target }));
       }}
     >

@@ -26,6 +26,7 @@ import { DropZone } from "./DropZone";
 import type { NodeState } from "./status";
 import {
   contentName,
+  listOf,
   placePath,
   storageAcl,
   type StorageConfig,
@@ -40,6 +41,7 @@ function emptyText(content: string): string | undefined {
     images: t("Disks appear here when you create them for a guest."),
     iso: t("An ISO image goes into a guest's CD-ROM drive, for example to install an operating system."),
     import: t("A cloud image or another disk image can become the disk of a new guest."),
+    vztmpl: t("A template is an archive of the root file system from which a container is created."),
     snippets: t("A snippet holds custom cloud-init data for guests."),
   };
   return texts[content];
@@ -161,7 +163,7 @@ export function Content({ config, state, content }: Props) {
     </Empty>
   );
   const matches = (volume: Volume) =>
-    volume.content === content && volumeName(volume.volid).toLowerCase().includes(filter.trim().toLowerCase());
+    listOf(volume.content) === content && volumeName(volume.volid).toLowerCase().includes(filter.trim().toLowerCase());
   const panel = (
     <Panel title={contentName(content)} actions={controls} flush>
       <Loaded query={query}>

@@ -68,15 +68,13 @@ export function StorageDialog({ config }: { config?: StorageConfig }) {
         </>
       )}
       <TypeFields form={form} editing={config !== undefined} />
-      {holdsFiles(type) && (
-        <Checkbox.Group label={t("Content")} {...form.getInputProps("content")}>
-          <Group gap="8px 16px" my={4}>
-            {contentTypes.map((content) => (
-              <Checkbox key={content} value={content} label={contentName(content)} />
-            ))}
-          </Group>
-        </Checkbox.Group>
-      )}
+      <Checkbox.Group label={t("Content")} {...form.getInputProps("content")}>
+        <Group gap="8px 16px" my={4}>
+          {contentTypes(type).map((content) => (
+            <Checkbox key={content} value={content} label={contentName(content)} />
+          ))}
+        </Group>
+      </Checkbox.Group>
       <Checkbox.Group
         label={t("Restrict to nodes")}
         description={t("If you select none, all nodes use the storage, including those that join later.")}

@@ -9,12 +9,20 @@ import { ActionMenu, href, Loaded, NotFound, Notice, Page, PageTabs, useUrlState
 import { useStorageActions } from "./actions";
 import { Content } from "./Content";
 import { type NodeState, nodeStates, StorageBadge, useReason } from "./status";
-import { contentName, contentsOf, storageAcl, type StorageConfig, typeName, useStorageConfigs } from "./storages";
+import {
+  contentName,
+  contentsOf,
+  listOf,
+  storageAcl,
+  type StorageConfig,
+  typeName,
+  useStorageConfigs,
+} from "./storages";
 import { Summary } from "./Summary";
 
 const PermissionsPanel = lazy(() => import("@/features/access/PermissionsPanel"));
 
-const tabIds: Record<string, string> = { images: "disks", import: "cloud-images" };
+const tabIds: Record<string, string> = { images: "disks", import: "cloud-images", vztmpl: "templates" };
 
 function Inactive({ state }: { state: NodeState }) {
   return (
@@ -69,7 +77,7 @@ function Details({ config, tab }: { config: StorageConfig; tab?: string }) {
         current={tab}
         tabs={[
           { id: "", label: t("Summary"), content: <Summary config={config} states={states} current={state} /> },
-          ...contentsOf(config).map((content) => ({
+          ...[...new Set(contentsOf(config).map(listOf))].map((content) => ({
             id: tabIds[content] ?? content,
             label: contentName(content),
             content: contentView(content),

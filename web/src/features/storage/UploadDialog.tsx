@@ -109,7 +109,8 @@ export function UploadDialog({ state, content, dropped }: { state: NodeState; co
             data-autofocus
             type="file"
             aria-label={t("File")}
-            accept={extensions[content]?.join(",")}
+            // Some file pickers match only the last extension.
+            accept={extensions[content]?.map((one) => one.slice(one.lastIndexOf("."))).join(",")}
             disabled={busy}
             onChange={({ currentTarget }) => choose(currentTarget.files?.[0])}
           />

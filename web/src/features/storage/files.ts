@@ -6,6 +6,7 @@ import { type Volume, volumeName } from "./storages";
 export const extensions: Record<string, string[] | undefined> = {
   iso: [".iso", ".img"],
   import: [".qcow2", ".raw", ".vmdk", ".vdi", ".vhd", ".vhdx", ".ova", ".ovf"],
+  vztmpl: [".tar.zst", ".tar.xz", ".tar.gz", ".tgz", ".tar"],
 };
 
 export const maxSnippetBytes = 1 << 20;

@@ -2,15 +2,16 @@ import { expect, test } from "vitest";
 
 import { checksumParams, nameError, suggestName } from "./files";
 import { createParams, formValues, updateParams } from "./storageForm";
+import { contentsOf, listOf } from "./storages";
 
 test("a new storage gets only the options of its type", () => {
-  const values = { ...formValues(), storage: "tank", pool: "tank/vms", path: "/mnt", content: ["iso"] };
+  const values = { ...formValues(), storage: "tank", pool: "tank/vms", path: "/mnt", content: ["iso", "rootdir"] };
   expect(createParams(values)).toEqual({
     storage: "tank",
     type: "zfspool",
     pool: "tank/vms",
     sparse: "1",
-    content: "images",
+    content: "rootdir",
   });
 });
 
@@ -22,6 +23,14 @@ test("an edit sends only changes, and keeps content types that the form does not
     delete: "nodes",
     digest: "d",
   });
+});
+
+test("container volumes share the list of disks, and templates need a file system", () => {
+  const content = "vztmpl,rootdir";
+  expect(contentsOf({ type: "dir", content }).map(listOf)).toEqual(["images", "vztmpl"]);
+  expect(contentsOf({ type: "rbd", content })).toEqual(["rootdir"]);
+  expect(nameError("debian.tar.zst", "vztmpl")).toBeNull();
+  expect(nameError("debian.zst", "vztmpl")).toContain(".tar.zst");
 });
 
 test("the length of a checksum selects its algorithm", () => {

@@ -2,7 +2,7 @@ import type { UseFormReturnType } from "@mantine/form";
 
 import { type Params, setOrDelete, splitList } from "@/api";
 
-import { holdsFiles, type StorageConfig } from "./storages";
+import { contentTypes, type StorageConfig } from "./storages";
 
 /** The Ceph user that stands for each node's own key in a Ceph cluster that Sauh manages. */
 export const nodeKeysUser = "sauh.nodes";
@@ -11,7 +11,7 @@ export function formValues(config?: StorageConfig) {
   return {
     storage: config?.storage ?? "",
     type: config?.type ?? "zfspool",
-    content: splitList(config?.content ?? "images").filter((content) => content !== "none"),
+    content: splitList(config?.content ?? "images,rootdir").filter((content) => content !== "none"),
     nodes: splitList(config?.nodes),
     "late-writes": config?.["late-writes"] ?? "",
     path: config?.path ?? "",
@@ -63,7 +63,8 @@ function options(values: Values): Record<string, string> {
 }
 
 export function createParams(values: Values): Params {
-  const all = options({ ...values, content: holdsFiles(values.type) ? values.content : ["images"] });
+  const content = values.content.filter((one) => contentTypes(values.type).includes(one));
+  const all = options({ ...values, content });
   return { storage: values.storage.trim(), type: values.type, ...setOrDelete(all, {}) };
 }
 

@@ -47,11 +47,16 @@ export interface Place {
 }
 
 export const storageTypes = ["zfspool", "lvmthin", "lvm", "rbd", "dir", "nfs"];
-export const contentTypes = ["images", "iso", "import", "snippets"];
+const diskContents = ["images", "rootdir"];
+const fileContents = ["iso", "import", "vztmpl", "snippets"];
 
 export const storageAcl = (storage: string) => `/storage/${storage}`;
 export const placePath = ({ node, storage }: Place) => path`/nodes/${node}/storage/${storage}`;
 export const holdsFiles = (type: string) => type === "dir" || type === "nfs";
+export const isDiskContent = (content: string) => diskContents.includes(content);
+
+/** The content types that a type of storage supports. */
+export const contentTypes = (type: string) => (holdsFiles(type) ? [...diskContents, ...fileContents] : diskContents);
 
 /** The last part of a volume ID: the name of its file or device. */
 export const volumeName = (volid: string) => volid.slice(volid.indexOf(":") + 1).replace(/^.*\//, "");
@@ -79,8 +84,10 @@ export function typeName(type: string): string {
 export function contentName(content: string): string {
   const names: Record<string, string> = {
     images: t("Disks"),
+    rootdir: t("Container volumes"),
     iso: t("ISO images"),
     import: t("Cloud images"),
+    vztmpl: t("Container templates"),
     snippets: t("Snippets"),
   };
   return names[content] ?? content;
@@ -88,7 +95,12 @@ export function contentName(content: string): string {
 
 /** The content types of a storage that have an effect. */
 export function contentsOf({ content, type }: StorageConfig): string[] {
-  return contentTypes.filter((one) => splitList(content).includes(one) && (one === "images" || holdsFiles(type)));
+  return contentTypes(type).filter((one) => splitList(content).includes(one));
+}
+
+/** The list in which a content type appears. The disks of VMs and the volumes of containers share one. */
+export function listOf(content: string): string {
+  return isDiskContent(content) ? "images" : content;
 }
 
 /** Where a storage keeps its data: a path, an export, a pool or a volume group. */

@@ -38,7 +38,7 @@ function Details({ task }: { task: Task }) {
   );
   return (
     <>
-      {task.type === "qmigrate" ? (
+      {task.type === "qmigrate" || task.type === "vzmigrate" ? (
         <Suspense fallback={<Loading />}>
           <MigrationProgress upid={task.upid} />
         </Suspense>

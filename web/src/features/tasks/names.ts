@@ -23,6 +23,11 @@ export function taskName(type: string, id?: string): string {
     qmmove: () => t("Move disk"),
     qmexport: () => t("Export disk"),
     qmunlock: () => t("Unlock"),
+    vzcreate: () => t("Create container"),
+    move_volume: () => t("Move disk"),
+    push_file: () => t("Upload file"),
+    pull_file: () => t("Download file"),
+    vzmigrate: () => t("Migration"),
     resize: () => t("Resize disk"),
     hastart: () => t("HA start"),
     hastop: () => t("HA stop"),
@@ -77,18 +82,23 @@ export function taskName(type: string, id?: string): string {
     cephforget: () => t("Remove node from Ceph"),
     cephpurge: () => t("Remove Ceph"),
   };
-  return names[type]?.() ?? type;
+  // The other tasks of containers (vz) are named like those of VMs (qm).
+  return (names[type] ?? names[type.replace(/^vz/, "qm")])?.() ?? type;
 }
 
 /** The guest that a task concerns, if any. */
 export function taskGuest(task: { type: string; id: string }): number | undefined {
-  return /^(qm|ha|resize|fail|setaside)/.test(task.type) && /^\d+$/.test(task.id) ? Number(task.id) : undefined;
+  return /^(qm|vz|ha|resize|move_volume|push_file|pull_file|fail|setaside)/.test(task.type) && /^\d+$/.test(task.id)
+    ? Number(task.id)
+    : undefined;
 }
 
 /** What a task does and to what, such as "Take snapshot: VM 100". */
 export function taskTitle(task: { type: string; id: string }): string {
   const name = taskName(task.type, task.id);
   if (task.id === "networking") return name;
-  if (!taskGuest(task) || task.type === "qmcreate") return `${name} ${task.id}`.trim();
-  return `${name}: VM ${task.id}`;
+  if (!taskGuest(task) || /^(qm|vz)create$/.test(task.type)) return `${name} ${task.id}`.trim();
+  if (task.type.startsWith("qm")) return `${name}: VM ${task.id}`;
+  // Some types, such as resize, do not tell the kind of the guest.
+  return `${name}: ${task.type.startsWith("vz") ? `CT ${task.id}` : t("Guest {{vmid}}", { vmid: task.id })}`;
 }

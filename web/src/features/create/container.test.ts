@@ -1,0 +1,72 @@
+import { expect, test } from "vitest";
+
+import { checkContainer } from "./check";
+import { containerDefaults, containerFieldOf, newContainer } from "./containerDraft";
+
+const draft = {
+  ...containerDefaults,
+  ostemplate: "nas:vztmpl/a.tar.zst",
+  node: "n1",
+  vmid: "101",
+  pool: "",
+  storage: "nas",
+  bridge: "vmbr0",
+  unprivileged: true,
+  start: false,
+  ha: false,
+};
+const problems = (edits) => Object.keys(checkContainer({ ...draft, ...edits }, [{ vmid: 100 }]));
+
+test("empty fields are not sent", () => {
+  expect(newContainer(draft)).toEqual({
+    vmid: "101",
+    ostemplate: "nas:vztmpl/a.tar.zst",
+    cores: "1",
+    memory: "512",
+    swap: "512",
+    rootfs: "nas:8",
+    net0: "name=eth0,bridge=vmbr0,ip=dhcp",
+    unprivileged: true,
+  });
+});
+
+test("a privileged container is requested explicitly, and a password keeps its spaces", () => {
+  expect(newContainer({ ...draft, unprivileged: false, password: " a b c " })).toMatchObject({
+    unprivileged: false,
+    password: " a b c ",
+  });
+});
+
+test("the NIC has the chosen address, and needs a bridge", () => {
+  const fixed = { ...draft, tag: "5", addressing: "static", ip: " 192.0.2.10/24", gw: "192.0.2.1" };
+  expect(newContainer(fixed).net0).toBe("name=eth0,bridge=vmbr0,tag=5,ip=192.0.2.10/24,gw=192.0.2.1");
+  expect(newContainer({ ...fixed, bridge: "" })).not.toHaveProperty("net0");
+});
+
+test("all bad fields are reported at once", () => {
+  expect(problems({ cores: "", swap: "0" })).toEqual([]);
+  const bad = {
+    ostemplate: "",
+    hostname: "my ct",
+    cores: "0",
+    memory: "15",
+    swap: "",
+    size: "0",
+    storage: "",
+    tag: "4095",
+    ip: "192.0.2.10/24,firewall=0",
+    gw: "x",
+    password: "abcd",
+    sshkeys: "key",
+    nameserver: "dns.example",
+    searchdomain: "a_b",
+    vmid: "100",
+  };
+  expect(problems({ ...bad, addressing: "static" })).toEqual(Object.keys(bad));
+});
+
+test("an error of the server goes to its field", () => {
+  expect(containerFieldOf("net0", "gw is not an IPv4 address")).toBe("gw");
+  expect(containerFieldOf("net0", "no such bridge")).toBe("bridge");
+  expect(containerFieldOf("ssh-public-keys", "")).toBe("sshkeys");
+});
