@@ -122,6 +122,10 @@ test("a container is created, and its console runs commands", async ({ page }) =
   await expect(page.locator(".xterm-rows")).toContainText("host=shop-ct");
   await review(page, "ct-console");
 
+  await chooseWithKeys(page, name, "Pause");
+  await press(page, "Resume");
+  await expect(page.getByRole("button", { name: "Shut down" })).toBeVisible();
+
   await page.goto("/guests");
   await page.getByRole("combobox", { name: "Type" }).selectOption("lxc");
   await expect(page.getByRole("main").getByRole("link", { name: "Container shop-ct" })).toBeVisible();

@@ -66,9 +66,9 @@ test("the path, the HA resource and the label of a guest follow its kind", () =>
     "vm:100",
     "web (100)",
   ]);
-  expect(describe({ type: "lxc", node: "n1", vmid: 101, name: "CT 101" })).toEqual([
+  expect(describe({ type: "lxc", node: "n1", vmid: 101, name: "CT101" })).toEqual([
     "/nodes/n1/lxc/101",
     "ct:101",
-    "CT 101",
+    "CT101",
   ]);
 });

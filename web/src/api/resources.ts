@@ -154,8 +154,8 @@ export function guestAcl(guest: Pick<Guest, "vmid">): string {
 
 /** "web (100)", for titles and messages. */
 export function guestLabel(guest: Pick<Guest, "name" | "vmid">): string {
-  // A guest without a name is listed as "VM 100" or "CT 100".
-  return [`VM ${guest.vmid}`, `CT ${guest.vmid}`].includes(guest.name) ? guest.name : `${guest.name} (${guest.vmid})`;
+  // A guest without a name is listed as "VM 100" or "CT100".
+  return [`VM ${guest.vmid}`, `CT${guest.vmid}`].includes(guest.name) ? guest.name : `${guest.name} (${guest.vmid})`;
 }
 
 /** Whether the guest has a process, even a paused one. */

@@ -12,7 +12,18 @@ import {
 import { lazy } from "react";
 import { useLocation } from "wouter";
 
-import { api, type Guest, guestAcl, guestLabel, guestPath, isActive, useCan, useIsRoot, useResources } from "@/api";
+import {
+  api,
+  type Guest,
+  guestAcl,
+  guestLabel,
+  guestPath,
+  isActive,
+  isContainer,
+  useCan,
+  useIsRoot,
+  useResources,
+} from "@/api";
 import { useCanReplicate } from "@/features/replication/eligibility";
 import { t } from "@/i18n";
 import { type Action, ActionMenu, confirm, followTask, href, openDialog } from "@/ui";
@@ -72,7 +83,12 @@ function useGuestActions(guest: Guest, suggestReplication = false): GuestAction[
           message: t("A template can be cloned, but never started again. This cannot be undone."),
           submitLabel: t("Convert to template"),
           danger: true,
-          onConfirm: () => followTask(`${t("Convert to template")}: ${name}`, api.post(`${guestPath(guest)}/template`)),
+          // For a container, only Sauh's own route returns the task.
+          onConfirm: () =>
+            followTask(
+              `${t("Convert to template")}: ${name}`,
+              api.post(`${isContainer(guest) ? "/sauh" : ""}${guestPath(guest)}/template`),
+            ),
         }),
     },
     {

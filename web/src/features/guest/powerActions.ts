@@ -57,7 +57,7 @@ export function powerActions(guest: Guest): GuestAction[] {
       icon: IconRefresh,
       hidden: !running,
     },
-    { ...direct(t("Pause"), "suspend"), icon: IconPlayerPause, hidden: !runningVm },
+    { ...direct(t("Pause"), "suspend"), icon: IconPlayerPause, hidden: !running },
     {
       ...asked(
         t("Hibernate"),

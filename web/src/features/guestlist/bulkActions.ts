@@ -73,7 +73,7 @@ export function bulkActions(): BulkAction[] {
       message: t("Paused guests keep their memory but do not run. Use Start to resume them."),
       method: "suspend",
       privileges: power,
-      appliesTo: runningVm,
+      appliesTo: running,
     },
     {
       id: "hibernate",

@@ -162,7 +162,6 @@ export function MoveEditor({ guest, slot }: Props & { slot: string }) {
             }),
             options: choices({ "": t("Default"), raw: "raw", qcow2: "qcow2" }),
             virtual: true,
-            hidden: isContainer(guest),
           },
           {
             id: "delete",

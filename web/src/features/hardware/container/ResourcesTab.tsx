@@ -5,7 +5,7 @@ import { t } from "@/i18n";
 import { openDialog, Panel } from "@/ui";
 
 import { AddMenu } from "../AddMenu";
-import { type Config, keysOf, mounts } from "../config";
+import { type Config, isOn, keysOf, mounts } from "../config";
 import { type Context, device, unused, volume } from "../devices";
 import { allKeys } from "../pending";
 import { PendingNotice, type Setting, SettingsTable } from "../SettingsTable";
@@ -48,7 +48,10 @@ function mount(context: Context, all: Config, slot: string): Setting {
   return device(context, slot, { ...row, icon: IconFolder, allowed: context.root, removal });
 }
 
-function Resources(context: Context) {
+function Resources(given: Context) {
+  // The volumes of a privileged container hold programs that run as the node's root.
+  const reserved = !given.root && !isOn(given.versions.next.unprivileged);
+  const context = { ...given, may: (name: string) => given.may(name) && !(reserved && name === "Disk") };
   const { guest, versions, may, root } = context;
   const all = allKeys(versions);
   const system = limits(context);

@@ -2,7 +2,7 @@ import { expect, test } from "vitest";
 
 import { read, volumeKeys, write } from "../config";
 import { readField, writeField } from "../fields";
-import { environmentOption, featuresOption } from "./options";
+import { advancedContainerOptions, environmentOption, featuresOption } from "./options";
 import { freeInterfaceName, interfaceSummary, mountSummary } from "./summaries";
 
 test("a container's NIC keeps its MAC address when another property changes", () => {
@@ -36,6 +36,15 @@ test("only root is offered features, except nesting in an unprivileged container
   expect(offered(false)).toEqual(["features:nesting"]);
   expect(offered(true)).toEqual(["features:nesting", "features:keyctl", "features:fuse"]);
   expect(featuresOption({}, false).needs).toBe("root");
+});
+
+test("what runs in a privileged container is reserved for root", () => {
+  const reserved = (config) =>
+    advancedContainerOptions(config, [], false)
+      .filter(({ needs }) => needs === "root")
+      .map(({ key }) => key);
+  expect(reserved({ unprivileged: "1" })).toEqual(["hookscript"]);
+  expect(reserved({})).toEqual(["features", "cmode", "entrypoint", "env", "hookscript"]);
 });
 
 test("environment variables are edited one per line", () => {

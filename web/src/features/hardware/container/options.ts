@@ -80,18 +80,23 @@ export function environmentOption(): Option {
 
 export function advancedContainerOptions(config: Config, snippets: Choice[], root: boolean): Option[] {
   const modes = { tty: t("A free TTY"), console: "/dev/console", shell: t("A root shell without a login") };
+  // These options decide what runs as root, which in a privileged container is the node's root.
+  const needs = isOn(config.unprivileged) ? undefined : "root";
   return [
     featuresOption(config, root),
-    simple({ id: "cmode", label: t("Console mode"), options: choices(modes), fallback: "tty" }),
+    simple({ id: "cmode", label: t("Console mode"), options: choices(modes), fallback: "tty" }, needs),
     simple({ id: "tty", label: t("Number of TTYs"), type: "integer", placeholder: "2" }),
     flag("console", "/dev/console", t("Gives the container a console device."), "1"),
-    simple({
-      id: "entrypoint",
-      label: t("Entry point"),
-      description: t("The program that the container runs, with its arguments."),
-      placeholder: "/sbin/init",
-    }),
-    environmentOption(),
+    simple(
+      {
+        id: "entrypoint",
+        label: t("Entry point"),
+        description: t("The program that the container runs, with its arguments."),
+        placeholder: "/sbin/init",
+      },
+      needs,
+    ),
+    { ...environmentOption(), needs },
     hookOption(snippets),
   ];
 }
