@@ -1,1 +1,0 @@
-import{t as e}from"./GuestList-CPBCIZIw.js";import{Tn as t}from"./vendor-CEPFtpYD.js";var n=t();function r({node:t}){return n.jsx(e,{node:t})}export{r as default};

@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-Nw13Q8TC.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-CNR4g2bJ.js";

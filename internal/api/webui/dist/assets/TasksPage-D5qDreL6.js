@@ -1,1 +1,0 @@
-import{Bn as e,O as t}from"./frame-Ds60bQYh.js";import{t as n}from"./TaskHistory-CNR4g2bJ.js";import{Tn as r}from"./vendor-CEPFtpYD.js";var i=r();function a(){return i.jsx(t,{title:e(`Tasks`),children:i.jsx(n,{})})}export{a as default};
