@@ -78,10 +78,10 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 			if s.busy.Load() {
 				continue
 			}
-			p := qemuvm.Of(g.Processes.Get(f.ID))
-			if p != nil && (p.Moving() != nil || p.Cloned()) { // it, or its file systems, may stand still
+			entry := g.Processes.Get(f.ID)
+			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Cloned()) { // it, or its file systems, may stand still
 				s.next, s.patience = time.Time{}, 0
-			} else if !disks.Unsettled(f.Config, p != nil) {
+			} else if !disks.Unsettled(f.Config, entry != nil) {
 				continue
 			}
 			if f.Node != g.Node || time.Now().Before(s.next) {
@@ -119,6 +119,18 @@ func (g *Service) begin(ctx context.Context, typ string, id model.VMID, what str
 		return "", err
 	}
 	return g.Tasks.Start(ctx, typ, id, what, f)
+}
+
+func (g *Service) taskType(id model.VMID, operation string) string {
+	return g.Files.Kind(id).TaskType(operation)
+}
+
+// moveType is the type of the task that moves or reassigns a volume.
+func (g *Service) moveType(id model.VMID) string {
+	if g.Files.Kind(id) == model.CT {
+		return "move_volume"
+	}
+	return "qmmove"
 }
 
 // Snapshots implements api.GuestSnapshots.
@@ -180,7 +192,7 @@ func (g *Service) DescribeSnapshot(ctx context.Context, id model.VMID, name, des
 // CreateSnapshot implements api.GuestSnapshots.
 func (g *Service) CreateSnapshot(ctx context.Context, id model.VMID, r api.SnapshotRequest) (string, error) {
 	want := disks.SnapshotRequest(r)
-	return g.begin(ctx, "qmsnapshot", id, "snapshot", func() error { return g.Disks.CheckSnapshot(ctx, id, want) },
+	return g.begin(ctx, g.taskType(id, "snapshot"), id, "snapshot", func() error { return g.Disks.CheckSnapshot(ctx, id, want) },
 		func(ctx context.Context, t *task.Task) error { return g.Disks.Snapshot(ctx, id, want, t.Logf) })
 }
 
@@ -192,7 +204,7 @@ func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 		}
 		return nil // clients look for that in the end of a task
 	}
-	return g.begin(ctx, "qmdelsnapshot", id, "snapshot deletion", check,
+	return g.begin(ctx, g.taskType(id, "delsnapshot"), id, "snapshot deletion", check,
 		func(ctx context.Context, t *task.Task) error {
 			return g.Disks.DeleteSnapshot(ctx, id, name, force, t.Logf)
 		})
@@ -200,7 +212,7 @@ func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 
 // Rollback implements api.GuestSnapshots. An HA resource that is to run is started by HA afterwards, whatever start says.
 func (g *Service) Rollback(ctx context.Context, id model.VMID, name string, start bool) (string, error) {
-	return g.begin(ctx, "qmrollback", id, "rollback", func() error {
+	return g.begin(ctx, g.taskType(id, "rollback"), id, "rollback", func() error {
 		return errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckRollback(ctx, id, name))
 	}, func(ctx context.Context, t *task.Task) error { return g.Disks.Rollback(ctx, id, name, start, t.Logf) })
 }
@@ -243,7 +255,7 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 	if err != nil {
 		return "", err
 	}
-	return g.begin(ctx, "qmmove", id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
+	return g.begin(ctx, g.moveType(id), id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
 		err := g.Disks.Move(limited(ctx, limit, t), id, want, t.Logf)
 		if job := g.Storages.ReplicationOf(id, r.Storage); err == nil && job != "" && !g.Disks.Shared(r.Storage) && g.Resources.States()[id] != "" {
 			t.Logf("NOTE: %s has no replica until the next sync, so HA cannot recover guest %s; run `sauh replication run %s` to sync now", r.Disk, id, job)
@@ -255,7 +267,7 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 // ExportDisk implements api.GuestDisks.
 func (g *Service) ExportDisk(ctx context.Context, id model.VMID, r api.ExportDiskRequest) (string, error) {
 	want := disks.ExportRequest(r)
-	return g.begin(ctx, "qmexport", id, "export of "+r.Disk, func() error { return g.Disks.CheckExport(ctx, id, want) },
+	return g.begin(ctx, g.taskType(id, "export"), id, "export of "+r.Disk, func() error { return g.Disks.CheckExport(ctx, id, want) },
 		func(ctx context.Context, t *task.Task) error { return g.Disks.Export(ctx, id, want, t.Logf) })
 }
 
@@ -266,7 +278,7 @@ func (g *Service) staysInReach(id model.VMID, to string) error {
 	}
 	return model.Invalidf("storage", "guest %s is an HA resource, and no other node could start it from storage %s, which is not shared; "+
 		"choose a shared storage, replicate the guest, or run `sauh ha remove %s` first",
-		id, to, id.SID())
+		id, to, g.Files.Kind(id).SID(id))
 }
 
 // Clone implements api.GuestDisks. A template never changes, so any number of its clones are made at once.
@@ -274,11 +286,16 @@ func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	if err := g.Files.CheckWritable(id, g.Quorate()); err != nil {
 		return "", err
 	}
+	kind, nameKey := g.Files.Kind(id), "name"
+	if kind == model.CT {
+		nameKey = "hostname"
+	}
 	if f, err := g.Files.Owner(r.NewID); err == nil {
-		return "", model.Errorf(model.ErrExists, "unable to create VM %s - VM %s already exists on node '%s'", r.NewID, r.NewID, f.Node)
+		return "", model.Errorf(model.ErrExists, "unable to create %s %s - %s %[2]s already exists on node '%[4]s'",
+			kind.Noun(), r.NewID, f.Kind().Noun(), f.Node)
 	}
 	want := disks.CloneRequest{NewID: r.NewID, Pool: r.Pool, Full: r.Full, Linked: r.Linked, Snapshot: r.Snapshot, Storage: r.Storage, Format: storage.Format(r.Format), Set: map[string]string{}}
-	for key, value := range map[string]string{"name": r.Name, "description": r.Description} {
+	for key, value := range map[string]string{nameKey: r.Name, "description": r.Description} {
 		if value != "" {
 			want.Set[key] = value
 		}
@@ -297,7 +314,7 @@ func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	if err != nil {
 		return "", err
 	}
-	upid, err := g.Tasks.List.Start(ctx, "qmclone", id.String(), func(ctx context.Context, t *task.Task) error {
+	upid, err := g.Tasks.List.Start(ctx, kind.TaskType("clone"), id.String(), func(ctx context.Context, t *task.Task) error {
 		defer free()
 		if err := g.Disks.Clone(limited(ctx, limit, t), id, want, t.Logf); err != nil || r.Target == "" || r.Target == g.Node {
 			return err
@@ -338,7 +355,8 @@ func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) 
 			name = r.Storage
 		}
 		if !g.Disks.Shared(name) {
-			return model.Invalidf("target", "can't clone VM to node '%s': %s would be on storage %s, which is not shared", r.Target, d.Key, name)
+			return model.Invalidf("target", "can't clone %s to node '%s': %s would be on storage %s, which is not shared",
+				f.Kind().Noun(), r.Target, d.Key, name)
 		}
 		if _, err := set.On(r.Target).Driver(name); err != nil {
 			return model.Invalidf("target", "%s: %v", d.Key, err)
@@ -350,7 +368,7 @@ func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	if err := g.Migrations.CheckTarget(r.Target); err != nil {
 		return err
 	}
-	return g.Migrations.AskTarget(ctx, r.Target, migration.CheckRequest{VMID: r.NewID, Config: clone.Bytes()})
+	return g.Migrations.AskTarget(ctx, r.Target, migration.CheckRequest{VMID: r.NewID, Kind: f.Kind(), Config: clone.Bytes()})
 }
 
 // lockBoth takes the lock of a guest that is cloned, unless it is a template, and that of the clone. Clones of a guest that is off share its lock.
@@ -376,7 +394,7 @@ func (g *Service) lockBoth(id, clone model.VMID) (free func(), err error) {
 
 // MakeTemplate implements api.GuestDisks.
 func (g *Service) MakeTemplate(ctx context.Context, id model.VMID, disk string) (string, error) {
-	return g.begin(ctx, "qmtemplate", id, "template", func() error { return cmp.Or(g.noResource(id), g.Disks.CheckTemplate(ctx, id)) },
+	return g.begin(ctx, g.taskType(id, "template"), id, "template", func() error { return cmp.Or(g.noResource(id), g.Disks.CheckTemplate(ctx, id)) },
 		func(ctx context.Context, t *task.Task) error {
 			if err := g.Editor.EditLocked(ctx, id, api.GuestEdit{}, t.Logf); err != nil { // what waits for the next start holds now: a template has none
 				return err
@@ -388,7 +406,8 @@ func (g *Service) MakeTemplate(ctx context.Context, id model.VMID, disk string) 
 // noResource refuses what HA would fight against.
 func (g *Service) noResource(id model.VMID) error {
 	if g.Resources.States()[id] != "" {
-		return model.Errorf(model.ErrBusy, "guest %s is an HA resource; run `sauh ha remove vm:%s` first", id, id)
+		return model.Errorf(model.ErrBusy, "guest %s is an HA resource; run `sauh ha remove %s` first",
+			id, g.Files.Kind(id).SID(id))
 	}
 	return nil
 }
@@ -404,7 +423,7 @@ func (g *Service) SuspendToDisk(ctx context.Context, id model.VMID, where string
 
 // Unlock implements api.GuestDisks.
 func (g *Service) Unlock(ctx context.Context, id model.VMID) (string, error) {
-	return g.begin(ctx, "qmunlock", id, "unlock", func() error { return nil }, func(ctx context.Context, t *task.Task) error {
+	return g.begin(ctx, g.taskType(id, "unlock"), id, "unlock", func() error { return nil }, func(ctx context.Context, t *task.Task) error {
 		return g.Disks.Unlock(ctx, id, t.Logf)
 	})
 }

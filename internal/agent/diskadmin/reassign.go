@@ -20,7 +20,7 @@ func (g *Service) ReassignDisk(ctx context.Context, id model.VMID, r api.Reassig
 	if r.Check {
 		return "", check()
 	}
-	return g.begin(ctx, "qmmove", id, "reassignment of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
+	return g.begin(ctx, g.moveType(id), id, "reassignment of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
 		unlock, err := g.Tasks.Locks.TryLock(r.Target, "reassignment of a disk from guest "+id.String())
 		if err != nil {
 			return err
@@ -50,14 +50,14 @@ func setting(key, value string) api.GuestEdit {
 func (g *Service) planReassign(ctx context.Context, id model.VMID, r api.ReassignDiskRequest) (disks.Reassignment, error) {
 	target, err := g.Files.Owner(r.Target)
 	if err == nil && target.Node != g.Node {
-		err = model.Invalidf("target-vmid", "Both VMs need to be on the same node (%s != %s); migrate one of them first",
-			g.Node, target.Node)
+		err = model.Invalidf("target-vmid", "Both %ss need to be on the same node (%s != %s); migrate one of them first",
+			g.Files.Kind(id).Noun(), g.Node, target.Node)
 	}
 	if err := cmp.Or(err, g.sameDigest(id, r.Digest)); err != nil {
 		return disks.Reassignment{}, err
 	}
 	if err := cmp.Or(g.Files.CheckWritable(r.Target, g.Quorate()), g.sameDigest(r.Target, r.TargetDigest)); err != nil {
-		return disks.Reassignment{}, fmt.Errorf("VM %s: %w", r.Target, err)
+		return disks.Reassignment{}, fmt.Errorf("%s %s: %w", target.Kind().Noun(), r.Target, err)
 	}
 	want := disks.ReassignRequest{Disk: r.Disk, Target: r.Target, TargetDisk: cmp.Or(r.TargetDisk, r.Disk)}
 	plan, err := g.Disks.PlanReassign(ctx, id, want)

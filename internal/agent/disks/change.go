@@ -80,7 +80,8 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 	if err := unlocked(conf); err != nil && !want.SkipLock {
 		return "", 0, err
 	} else if err != nil && Unsettled(conf, false) {
-		return "", 0, fmt.Errorf("%w by an interrupted operation, which skiplock cannot skip; run `sauh vm unlock %s` first", err, id)
+		return "", 0, fmt.Errorf("%w by an interrupted operation, which skiplock cannot skip; run `%s unlock %s` first",
+			err, conf.Kind().Command(), id)
 	}
 	d, err := findDisk(conf, key)
 	if err != nil {
@@ -103,17 +104,27 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 // block is what the size of a raw image must be a multiple of for QEMU to open it past the kernel's cache: a page at most.
 const block = 4 * units.KiB
 
-// Resize makes a disk larger. A guest that runs sees it at once. The guest's file has the size that was asked for, in whole KiB; the volume may have a little more.
+// Resize makes a disk larger, and for a container also its file system. A guest that runs sees it at once.
+// The guest's file has the size that was asked for, in whole KiB; the volume may have a little more.
 func (s *Service) Resize(ctx context.Context, id model.VMID, key string, want Size, logf Logf) error {
 	volume, size, err := s.CheckResize(ctx, id, key, want)
 	if err != nil {
 		return err
 	}
-	p, err := s.Guests.Process(id)
+	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
 	}
-	if err := s.grow(ctx, p, volume, storage.RoundUp(size, block)); err != nil {
+	h, err := s.holder(id)
+	if err != nil {
+		return err
+	}
+	if conf.Kind() == model.CT {
+		err = s.growContainer(ctx, id, h, volume, storage.RoundUp(size, block))
+	} else {
+		err = s.grow(ctx, vmOf(h), volume, storage.RoundUp(size, block))
+	}
+	if err != nil {
 		return err
 	}
 	logf("resized %s (%s) to %s", key, volume, units.FormatBytes(size))
@@ -169,7 +180,22 @@ func setOption(conf *pveconf.Guest, key, name, value string) error {
 	if err != nil {
 		return err
 	}
-	return conf.Set(key, d.Props.Set(name, value).Print(pveconf.DiskFormat()))
+	return conf.Set(key, printDisk(key, d.Props.Set(name, value)))
+}
+
+// volumeOption is the option of a disk's value that names its volume.
+func volumeOption(key string) string {
+	if pveconf.IsMountKey(key) {
+		return "volume"
+	}
+	return "file"
+}
+
+func printDisk(key string, props pveconf.Props) string {
+	if pveconf.IsMountKey(key) {
+		return pveconf.KeysOf(model.CT).Print(key, props)
+	}
+	return props.Print(pveconf.DiskFormat())
 }
 
 // withVolume is setOption for the volume itself; what the value says of the old one's format is forgotten.
@@ -179,7 +205,8 @@ func withVolume(conf *pveconf.Guest, key string, v storage.Volume) error {
 	if err != nil {
 		return err
 	}
-	return conf.Set(key, d.Props.Without("format", "import-from").Set("file", v.ID).Set("size", units.FormatSize(v.Size)).Print(pveconf.DiskFormat()))
+	props := d.Props.Without("format", "import-from").Set(volumeOption(key), v.ID).Set("size", units.FormatSize(v.Size))
+	return conf.Set(key, printDisk(key, props))
 }
 
 // CheckTemplate says at once what speaks against turning a guest into a template.
@@ -191,15 +218,21 @@ func (s *Service) CheckTemplate(ctx context.Context, id model.VMID) error {
 	if err := unlocked(conf); err != nil {
 		return err
 	}
-	p, err := s.Guests.Process(id)
+	h, err := s.holder(id)
 	if err != nil {
 		return err
 	}
-	if p != nil {
-		return model.Errorf(model.ErrBusy, "you can't convert a VM to template if VM is running; stop guest %s first", id)
+	kind := conf.Kind()
+	if h != nil {
+		return model.Errorf(model.ErrBusy, "you can't convert a %s to template if %[1]s is running; stop guest %s first",
+			kind.Noun(), id)
+	}
+	if err := onlyVolumes(id, conf); err != nil && kind == model.CT { // it could never be cloned
+		return err
 	}
 	if snaps, err := conf.Snapshots(); err != nil || len(snaps) > 0 {
-		return errors.Join(err, model.Errorf(model.ErrInvalid, "unable to create template, because VM contains snapshots: delete them first with `sauh vm snapshots delete`"))
+		return errors.Join(err, model.Errorf(model.ErrInvalid, "unable to create template, because %s contains "+
+			"snapshots: delete them first with `%s snapshots delete`", kind.Noun(), kind.Command()))
 	}
 	for _, d := range disksOf(conf) {
 		if err := s.onlyOf(id, d); err != nil {
@@ -273,5 +306,5 @@ func (s *Service) makeBase(ctx context.Context, id model.VMID, d disk, logf Logf
 		return err
 	}
 	logf("converted %s to %s", d.volume, base.ID)
-	return s.Files.Edit(ctx, id, "record the base volume of "+d.key, func(conf *pveconf.Guest) error { return setOption(conf, d.key, "file", base.ID) })
+	return s.Files.Edit(ctx, id, "record the base volume of "+d.key, func(conf *pveconf.Guest) error { return setOption(conf, d.key, volumeOption(d.key), base.ID) })
 }

@@ -1,6 +1,7 @@
 package disks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,7 +19,7 @@ import (
 type CloneRequest struct {
 	NewID model.VMID
 	Pool  string            // that the clone gets into, "" for none
-	Set   map[string]string // name and description
+	Set   map[string]string // name or hostname, and description
 	// Full copies all data. Otherwise disks of a template share it with their clones.
 	Full bool
 	// Linked refuses what would be a copy.
@@ -39,7 +40,7 @@ type cloned struct {
 // must not go; it has no state.
 func halfCloned(conf *pveconf.Guest) bool {
 	state, _ := conf.Get("snapstate")
-	return conf.Lock() == LockClone && state == pveconf.SnapshotPrepare
+	return conf.Lock() == cloneLock(conf.Kind()) && state == pveconf.SnapshotPrepare
 }
 
 // CheckClone says at once what speaks against a clone.
@@ -69,6 +70,9 @@ func (s *Service) planClone(ctx context.Context, id model.VMID, r CloneRequest) 
 		from = snap.Config
 	}
 	if err := onlyVolumes(id, from); err != nil {
+		return nil, nil, err
+	}
+	if err := cmp.Or(s.checkCloneSource(id, from, r), s.accepts(r.Storage, from.Kind())); err != nil {
 		return nil, nil, err
 	}
 	if r.Linked && !template {
@@ -113,21 +117,14 @@ func (s *Service) canCopy(all []cloned, to string) error {
 // likeness is the configuration of a clone: as the guest's, with an identity of its own.
 func (s *Service) likeness(from *pveconf.Guest, id model.VMID, r CloneRequest) (*pveconf.Guest, error) {
 	conf := from.Likeness()
-	name := conf.Name()
-	if name == "" {
-		name = "VM" + id.String()
+	var set map[string]string
+	if conf.Kind() == model.CT {
+		set = s.containerIdentity(conf, r.NewID)
+	} else {
+		set = s.vmIdentity(conf, id)
 	}
-	set := map[string]string{"name": "Copy-of-VM-" + name, "lock": LockClone, "snapstate": pveconf.SnapshotPrepare}
+	set["lock"], set["snapstate"] = cloneLock(conf.Kind()), pveconf.SnapshotPrepare
 	maps.Copy(set, r.Set)
-	for _, n := range conf.Nets() {
-		set[n.Key] = n.Props.Set("macaddr", s.NewMAC()).Print(pveconf.NetFormat())
-	}
-	text, _ := conf.Get("smbios1")
-	rest := slices.DeleteFunc(strings.Split(text, ","), func(p string) bool { return p == "" || strings.HasPrefix(p, "uuid=") })
-	set["smbios1"] = strings.Join(append([]string{"uuid=" + s.NewUUID()}, rest...), ",")
-	if conf.VMGenID() != "" {
-		set["vmgenid"] = s.NewUUID()
-	}
 	for _, d := range disksOf(from) {
 		conf.Delete(d.key)
 	}
@@ -146,6 +143,21 @@ func (s *Service) likeness(from *pveconf.Guest, id model.VMID, r CloneRequest) (
 		}
 	}
 	return conf, nil
+}
+
+// vmIdentity returns the keys that distinguish the clone of a VM from its source.
+func (s *Service) vmIdentity(conf *pveconf.Guest, source model.VMID) map[string]string {
+	set := map[string]string{"name": "Copy-of-VM-" + cmp.Or(conf.Name(), "VM"+source.String())}
+	for _, n := range conf.Nets() {
+		set[n.Key] = n.Props.Set("macaddr", s.NewMAC()).Print(pveconf.NetFormat())
+	}
+	text, _ := conf.Get("smbios1")
+	rest := slices.DeleteFunc(strings.Split(text, ","), func(p string) bool { return p == "" || strings.HasPrefix(p, "uuid=") })
+	set["smbios1"] = strings.Join(append([]string{"uuid=" + s.NewUUID()}, rest...), ",")
+	if conf.VMGenID() != "" {
+		set["vmgenid"] = s.NewUUID()
+	}
+	return set
 }
 
 // clonedCloudInit returns the value of a clone's cloud-init drive, which goes to the storage of its disks.
@@ -176,14 +188,17 @@ func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf
 	if err != nil {
 		return err
 	}
-	p, err := s.Guests.Process(id)
+	h, err := s.holder(id)
 	if err != nil {
 		return err
 	}
 	if err := s.Files.Create(ctx, r.NewID, id, conf, r.Pool); err != nil {
 		return err
 	}
-	err = s.cloneDisks(ctx, id, p, r, all, logf)
+	err = s.cloneDisks(ctx, id, vmOf(h), r, all, logf)
+	if err == nil && conf.Kind() == model.CT {
+		err = s.resetIdentity(ctx, r.NewID)
+	}
 	if err == nil {
 		err = s.unlock(ctx, r.NewID, "finish the clone", func(conf *pveconf.Guest) error { conf.Delete("snapstate"); return nil })
 	}

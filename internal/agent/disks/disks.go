@@ -64,7 +64,8 @@ type Mover interface {
 
 // Guests starts and finds the guests of this node.
 type Guests interface {
-	// Process is nil for a guest that does not run here; an error says that this is not known.
+	// Process is nil for a guest that does not run here. It returns an error if that is not known, and for a running
+	// guest that is no VM.
 	Process(id model.VMID) (Process, error)
 	// Start starts a guest; with a memory it goes on from there.
 	Start(ctx context.Context, id model.VMID, from *Memory, logf Logf) error
@@ -75,10 +76,14 @@ type Guests interface {
 // Logf adds a line to the log of the task that an operation is.
 type Logf = func(format string, args ...any)
 
-// Service does it. All fields must be set.
+// Service does it. All fields must be set, unless their comment says otherwise.
 type Service struct {
 	Files  Files
 	Guests Guests
+	// Containers may be nil if there are none.
+	Containers Containers
+	// Accepts refuses a storage whose content types do not allow the volumes of a kind of guest. It may be nil.
+	Accepts func(storage string, kind model.GuestKind) error
 	// Storage opens a storage that this node may use.
 	Storage func(name string) (storage.Driver, error)
 	// Shared reports whether other nodes have a storage, too.
@@ -131,7 +136,8 @@ func disksOf(conf *pveconf.Guest) []disk {
 func onlyVolumes(id model.VMID, conf *pveconf.Guest) error {
 	for _, d := range conf.Disks() {
 		if !d.CDROM && strings.HasPrefix(d.Volume, "/") {
-			return model.Errorf(model.ErrInvalid, "%s is the host path %s, which does not support snapshots or copies; detach it first with `sauh vm set %s --delete %s`", d.Key, d.Volume, id, d.Key)
+			return model.Errorf(model.ErrInvalid, "%s is the host path %s, which does not support snapshots or copies; "+
+				"detach it first with `%s set %s --delete %s`", d.Key, d.Volume, conf.Kind().Command(), id, d.Key)
 		}
 	}
 	return nil
@@ -197,7 +203,7 @@ func unlocked(conf *pveconf.Guest, but ...string) error {
 		}
 	}
 	if lock != "" {
-		return model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
+		return model.Errorf(model.ErrBusy, "%s is locked (%s)", conf.Kind().Noun(), lock)
 	}
 	return nil
 }

@@ -66,10 +66,10 @@ func (s *Service) planExport(ctx context.Context, id model.VMID, r ExportRequest
 	if d, err = findDisk(conf, r.Disk); err != nil {
 		return d, err
 	}
-	p, err := s.Guests.Process(id)
-	if err == nil && p != nil {
-		err = model.Errorf(model.ErrBusy, "guest %s is running, so the export would be inconsistent; stop it, or create a snapshot with `sauh "+
-			"vm snapshot %s NAME` and export it with --snapshot NAME", id, id)
+	h, err := s.holder(id)
+	if err == nil && h != nil {
+		err = model.Errorf(model.ErrBusy, "guest %s is running, so the export would be inconsistent; stop it, or create a snapshot with `%s "+
+			"snapshot %s NAME` and export it with --snapshot NAME", id, conf.Kind().Command(), id)
 	}
 	return d, err
 }

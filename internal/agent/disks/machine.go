@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -43,27 +42,13 @@ const tpmState = "tpmstate0"
 
 func (m machine) has(d disk) bool { return m.nodeOf(d.volume) != "" }
 
-// snapshot makes snapshots inside the images of disks, all at one moment, or none.
-func (m machine) snapshot(ctx context.Context, all []disk, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, snapTimeout)
-	defer cancel()
-	var actions []any
-	for _, d := range all {
-		actions = append(actions, map[string]any{
-			"type": "blockdev-snapshot-internal-sync", "data": map[string]string{"device": m.nodeOf(d.volume), "name": name},
-		})
+func (m machine) volumes(writable bool) (all []string) {
+	for _, d := range m.Spec().Disks {
+		if !writable || !d.CDROM && !d.ReadOnly {
+			all = append(all, d.Volume)
+		}
 	}
-	return m.do(ctx, "transaction", map[string]any{"actions": actions}, nil)
-}
-
-// deleteSnapshot is idempotent.
-func (m machine) deleteSnapshot(ctx context.Context, node, name string) error {
-	err := m.do(ctx, "blockdev-snapshot-delete-internal-sync", map[string]string{"device": node, "name": name}, nil)
-	var refusal *qmp.Error
-	if errors.As(err, &refusal) && strings.Contains(refusal.Desc, "does not exist") {
-		return nil
-	}
-	return err
+	return all
 }
 
 func (m machine) status(ctx context.Context) (string, error) {

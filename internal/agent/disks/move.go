@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -47,8 +48,11 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	if owner, _ := pveconf.OwnerOf(d.volume); isUnused(d.key) && owner != id {
 		return d, model.Invalidf("disk", "%s does not belong to guest %s; attach it before you move it", d.volume, id)
 	}
-	if err := s.usable(d, r.Storage); err != nil {
+	if err := cmp.Or(s.usable(d, r.Storage), s.accepts(r.Storage, conf.Kind())); err != nil {
 		return d, err
+	}
+	if h, _ := s.holder(id); h != nil && vmOf(h) == nil && opened(h, d) { // Move reports an unknown state
+		return d, model.Errorf(model.ErrBusy, "cannot move volumes of a running container; stop CT %s first", id)
 	}
 	if r.Delete {
 		if err := s.onlyOf(id, d); err != nil {
@@ -64,6 +68,14 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 		}
 	}
 	return d, err
+}
+
+// accepts is Accepts for a storage that was asked for; "" is one that the guest already uses.
+func (s *Service) accepts(name string, kind model.GuestKind) error {
+	if s.Accepts == nil || name == "" {
+		return nil
+	}
+	return s.Accepts(name, kind)
 }
 
 // usable refuses a storage on which a guest could not have a disk; "" is where it is.
@@ -89,12 +101,12 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	if err != nil {
 		return err
 	}
-	p, err := s.Guests.Process(id)
+	h, err := s.holder(id)
 	if err != nil {
 		return err
 	}
 	a := storage.Allocation{VMID: id, Format: s.formatOn(d, r.Storage, r.Format, logf)}
-	if p != nil && opened(p, d) {
+	if p := vmOf(h); p != nil && opened(h, d) {
 		return s.moveLive(ctx, id, p, d, r, a, logf)
 	}
 	a.Size = leastSize(d.key)
@@ -105,7 +117,7 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	logf("copied %s to %s", d.volume, v.ID)
 	err = s.switchTo(ctx, id, d, v)
 	if errors.Is(err, model.ErrNoQuorum) { // the answer may have been lost, and not the question
-		return fmt.Errorf("%w; keeping %s because the guest may already use it; if it does not, `sauh vm disk rescan` lists it as unused", err, v.ID)
+		return fmt.Errorf("%w; keeping %s because the guest may already use it; if it does not, a disk rescan lists it as unused", err, v.ID)
 	}
 	if err != nil {
 		return errors.Join(err, s.delete(ctx, v.ID))
@@ -126,6 +138,9 @@ func (s *Service) formatOn(d disk, to string, want storage.Format, logf Logf) st
 	}
 	to = cmp.Or(to, storageOf(d.volume))
 	drv, err := s.Storage(to)
+	if err == nil && want == "" && pveconf.IsMountKey(d.key) && path.Ext(d.volume) == "" {
+		return storage.FormatOn(drv, storage.QCOW2) // on a directory it could otherwise no longer have snapshots
+	}
 	if err != nil || want == "" || storage.FormatOn(drv, want) == want {
 		return want
 	}

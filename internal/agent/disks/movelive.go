@@ -15,9 +15,7 @@ import (
 )
 
 // opened reports whether a process has a disk's volume.
-func opened(p Process, d disk) bool {
-	return slices.ContainsFunc(p.Spec().Disks, func(o qemu.Disk) bool { return o.Volume == d.volume })
-}
+func opened(h holder, d disk) bool { return slices.Contains(h.volumes(false), d.volume) }
 
 // moveLive is for a disk that a running guest has. DESIGN.md says why its file always names an image that has all that was written.
 func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk, r MoveRequest, a storage.Allocation, logf Logf) error {

@@ -35,7 +35,7 @@ func (r Reassignment) Value(volume string) string {
 	if isUnused(r.TargetDisk) {
 		return volume
 	}
-	return r.props.Set("file", volume).Print(pveconf.DiskFormat())
+	return printDisk(r.TargetDisk, r.props.Set(volumeOption(r.TargetDisk), volume))
 }
 
 func isUnused(key string) bool { return strings.HasPrefix(key, "unused") }
@@ -68,6 +68,9 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 	if err != nil {
 		return plan, err
 	}
+	if err := checkKinds(from, to, r); err != nil {
+		return plan, err
+	}
 	if err := s.mayGiveAway(id, from, d); err != nil {
 		return plan, err
 	}
@@ -76,8 +79,8 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 		return plan, err
 	}
 	if slices.Contains(slices.Concat(to.Keys(), next.Keys()), r.TargetDisk) {
-		return plan, model.Invalidf("target-disk", "Target disk key '%s' is already in use for VM '%s'; choose a free one",
-			r.TargetDisk, r.Target)
+		return plan, model.Invalidf("target-disk", "Target disk key '%s' is already in use for %s '%s'; choose a free one",
+			r.TargetDisk, to.Kind().Noun(), r.Target)
 	}
 	plan.Volume = d.volume
 	if value, _ := from.Get(d.key); !isUnused(d.key) {
@@ -87,12 +90,27 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 		}
 		plan.props = parsed.Props
 	}
-	if err := pveconf.Validate(r.TargetDisk, plan.Value(d.volume)); err != nil {
+	if err := pveconf.KeysOf(to.Kind()).Validate(r.TargetDisk, plan.Value(d.volume)); err != nil {
 		return plan, fmt.Errorf("the options of %s are not valid for %s; choose another target disk, or remove them: %w",
 			d.key, r.TargetDisk, err)
 	}
 	plan.replicated, err = s.hasReplicationSnapshots(ctx, d.volume)
 	return plan, err
+}
+
+// checkKinds refuses what cannot be reassigned between containers, or between a container and a VM.
+func checkKinds(from, to *pveconf.Guest, r ReassignRequest) error {
+	switch {
+	case from.Kind() != to.Kind():
+		return model.Invalidf("target-vmid", "guest %s is a %s; choose a %s", r.Target, to.Kind().Noun(), from.Kind().Noun())
+	case from.Kind() != model.CT:
+	case r.Disk == "rootfs":
+		return model.Invalidf("volume", "a container cannot be left without its rootfs; clone the container instead")
+	case isUnused(r.Disk) && !isUnused(r.TargetDisk):
+		return model.Invalidf("target-volume", "an unused volume has no mount path; move it to an unused key, "+
+			"then attach it with `sauh ct set`")
+	}
+	return nil
 }
 
 // reassignable reads a guest that may give or take a disk.
@@ -102,7 +120,8 @@ func (s *Service) reassignable(ctx context.Context, id model.VMID) (*pveconf.Gue
 		return nil, err
 	}
 	if conf.Template() {
-		return nil, model.Errorf(model.ErrInvalid, "Can't move disks from or to template VMs: guest %s is a template", id)
+		return nil, model.Errorf(model.ErrInvalid, "Can't move disks from or to template %ss: guest %s is a template",
+			conf.Kind().Noun(), id)
 	}
 	if err := unlocked(conf); err != nil {
 		return nil, fmt.Errorf("guest %s: %w", id, err)
@@ -112,28 +131,29 @@ func (s *Service) reassignable(ctx context.Context, id model.VMID) (*pveconf.Gue
 
 // mayGiveAway refuses a disk that the guest, or anything else, still needs under its present name.
 func (s *Service) mayGiveAway(id model.VMID, conf *pveconf.Guest, d disk) error {
-	p, err := s.Guests.Process(id)
+	h, err := s.holder(id)
 	if err != nil {
 		return err
 	}
-	rest := conf.Clone()
+	kind, rest := conf.Kind(), conf.Clone()
 	rest.Delete(d.key)
 	owner, _ := pveconf.OwnerOf(d.volume)
 	switch user := pending.UsedBy(rest, d.volume); {
-	case p != nil && (!isUnused(d.key) || opened(p, d)):
-		return model.Errorf(model.ErrBusy, "Cannot move disk to another VM while the source VM is running - "+
-			"detach first with `sauh vm set %s --delete %s`, or stop guest %s", id, d.key, id)
+	case h != nil && (!isUnused(d.key) || opened(h, d)):
+		return model.Errorf(model.ErrBusy, "Cannot move disk to another %s while the source %[1]s is running - "+
+			"detach first with `%s set %s --delete %s`, or stop guest %[3]s", kind.Noun(), kind.Command(), id, d.key)
 	case conf.Protection():
 		return model.Errorf(model.ErrBusy, "can't remove drive '%s' - protection mode enabled; "+
 			"remove the protection option of guest %s first", d.key, id)
 	case strings.HasPrefix(user, "snapshot "):
-		return model.Errorf(model.ErrInvalid, "Can't move disk used by a snapshot to another VM; delete %s first", user)
+		return model.Errorf(model.ErrInvalid, "Can't move disk used by a snapshot to another %s; delete %s first",
+			kind.Noun(), user)
 	case user != "":
 		return model.Errorf(model.ErrBusy, "%s is also in use as %s of guest %s; remove that reference first",
 			d.volume, user, id)
 	case owner != id || storage.IsBase(d.volume):
 		return model.Invalidf("disk", "%s does not belong to guest %s; detach it, and attach it to the other guest "+
-			"with `sauh vm set`", d.volume, id)
+			"with `%s set`", d.volume, id, kind.Command())
 	}
 	return s.onlyOf(id, d)
 }

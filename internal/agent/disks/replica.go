@@ -14,7 +14,8 @@ import (
 
 // Keep makes snapshots of some of a guest's volumes, all at one moment, of which the guest's file does not know: whoever asks for them deletes them. with belongs to the same
 // moment, nil for nothing. A guest that runs with several of them stands still meanwhile, under the lock of a snapshot, so that it goes on also if the agent ends. Its own file systems
-// are not written out first: what is kept is what a power cut would leave. The caller holds the guest's lock.
+// are not written out first: what is kept is what a power cut would leave. Those of a container are, and stay frozen
+// meanwhile. The caller holds the guest's lock.
 func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, name string, with func(context.Context) error) error {
 	quiet := func(string, ...any) {}
 	conf, err := s.Files.Read(ctx, id)
@@ -28,17 +29,17 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 	if len(all) != len(volumes) {
 		return model.Errorf(model.ErrBusy, "the disks of guest %s changed during the operation", id)
 	}
-	p, err := s.Guests.Process(id)
+	h, err := s.holder(id)
 	if err != nil {
 		return err
 	}
-	if with == nil && (p == nil || len(all) == 1) { // a snapshot of one volume is of one moment
+	if with == nil && (h == nil || len(all) == 1 && vmOf(h) != nil) { // a snapshot of one volume is of one moment
 		return s.takeAll(ctx, all, name, quiet)
 	}
-	if p == nil {
+	if h == nil {
 		return model.Errorf(model.ErrBusy, "guest %s has stopped", id)
 	}
-	held, err := held(ctx, p)
+	held, err := held(ctx, vmOf(h))
 	if err != nil {
 		return err
 	}
@@ -51,7 +52,7 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 	if err != nil {
 		return err
 	}
-	resume, err := machine{p}.pause(ctx)
+	resume, err := h.pause(ctx)
 	if err == nil {
 		err = s.takeAll(ctx, all, name, quiet)
 		if err == nil && with != nil {
@@ -60,7 +61,7 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 		err = errors.Join(err, resume())
 	}
 	if err != nil {
-		return errors.Join(err, s.undoSnapshot(ctx, id, p, held, quiet))
+		return errors.Join(err, s.undoSnapshot(ctx, id, h, held, quiet))
 	}
 	return s.unlock(ctx, id, "finish the snapshot", func(*pveconf.Guest) error { return nil })
 }

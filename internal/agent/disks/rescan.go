@@ -104,7 +104,7 @@ func Unsettled(conf *pveconf.Guest, running bool) bool {
 		return true
 	case LockRollback:
 		return !running
-	case LockClone:
+	case LockClone, lockCreate:
 		return halfCloned(conf)
 	case LockSuspended:
 		return running

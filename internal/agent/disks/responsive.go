@@ -13,14 +13,14 @@ import (
 // for the requests to all disks, so it would hang the whole guest until that storage returns. Read-only
 // drives are left out: they are rarely busy, and a lost ISO storage must not stop replication.
 func (s *Service) CheckResponsive(ctx context.Context, id model.VMID) error {
-	p, err := s.Guests.Process(id)
-	if err != nil || p == nil {
+	h, err := s.holder(id)
+	if err != nil || h == nil {
 		return err
 	}
 	var names []string
-	for _, d := range p.Spec().Disks {
-		name, _, isVolume := strings.Cut(d.Volume, ":")
-		if isVolume && !d.CDROM && !d.ReadOnly && !slices.Contains(names, name) {
+	for _, volume := range h.volumes(true) {
+		name, _, isVolume := strings.Cut(volume, ":")
+		if isVolume && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}

@@ -128,12 +128,12 @@ func (s *Service) prepareRollback(ctx context.Context, id model.VMID, name strin
 }
 
 func (s *Service) end(ctx context.Context, id model.VMID, logf Logf) error {
-	p, err := s.Guests.Process(id)
-	if err != nil || p == nil {
+	h, err := s.holder(id)
+	if err != nil || h == nil {
 		return err
 	}
 	logf("stopping the guest for the rollback")
-	return p.End(ctx)
+	return h.End(ctx)
 }
 
 // finishRollback goes back to the snapshot that the file names as parent. The guest does not run. It may be called again.

@@ -13,10 +13,11 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 	if err != nil {
 		return err
 	}
-	p, err := s.Guests.Process(id)
+	h, err := s.holder(id)
 	if err != nil {
 		return err
 	}
+	p := vmOf(h)
 	if p != nil && p.Moving() != nil {
 		if _, err := s.settleMove(ctx, id, p, logf); err != nil {
 			return err
@@ -37,14 +38,14 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 	lock := conf.Lock()
 	switch lock {
 	case LockSnapshot:
-		err = s.undoSnapshot(ctx, id, p, false, logf)
+		err = s.undoSnapshot(ctx, id, h, false, logf)
 		if p != nil && p.Spec().GuestAgent {
 			thaw(context.WithoutCancel(ctx), p, logf)
 		}
 	case LockDelete:
 		err = s.finishDelete(ctx, id, false, logf)
 	case LockRollback:
-		if p != nil { // somebody removed the lock meanwhile, started it and set it again: nothing of ours
+		if h != nil { // somebody removed the lock meanwhile, started it and set it again: nothing of ours
 			return nil
 		}
 		_, err = s.finishRollback(ctx, id, logf)
@@ -55,7 +56,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 			return nil // it sleeps
 		}
 		err = p.End(ctx) // its memory is saved, and it has not run since
-	case LockClone:
+	case LockClone, lockCreate:
 		if !halfCloned(conf) {
 			return nil
 		}

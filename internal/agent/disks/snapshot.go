@@ -31,6 +31,9 @@ func (s *Service) CheckSnapshot(ctx context.Context, id model.VMID, r SnapshotRe
 	if conf.Template() {
 		return model.Errorf(model.ErrInvalid, "guest %s is a template and cannot have snapshots", id)
 	}
+	if r.Memory && conf.Kind() == model.CT {
+		return model.Invalidf("vmstate", "the snapshot of a container cannot include its memory")
+	}
 	if err := onlyVolumes(id, conf); err != nil {
 		return err
 	}
@@ -75,7 +78,8 @@ func (s *Service) makers(ctx context.Context, conf *pveconf.Guest) (map[string]s
 		var raw *storage.FormatError
 		switch {
 		case errors.As(err, &raw):
-			return nil, model.Errorf(model.ErrInvalid, "%s: %v with `sauh vm disk move %s %s --storage %s --format qcow2 --delete`", d.key, raw, raw.VMID, d.key, storageOf(d.volume))
+			return nil, model.Errorf(model.ErrInvalid, "%s: %v with `%s disk move %s %s --storage %s --format qcow2 --delete`",
+				d.key, raw, conf.Kind().Command(), raw.VMID, d.key, storageOf(d.volume))
 		case err != nil:
 			return nil, fmt.Errorf("%s: %w", d.key, err)
 		}
@@ -89,14 +93,14 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	if err := s.CheckSnapshot(ctx, id, r); err != nil {
 		return err
 	}
-	p, err := s.Guests.Process(id)
+	h, err := s.holder(id)
 	if err != nil {
 		return err
 	}
 	if err := s.CheckResponsive(ctx, id); err != nil {
 		return err
 	}
-	held, err := held(ctx, p)
+	held, err := held(ctx, vmOf(h))
 	if err != nil {
 		return err
 	}
@@ -112,18 +116,18 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 	if err != nil {
 		return err
 	}
-	if err = s.take(ctx, id, r, p, held, logf); err == nil {
+	if err = s.take(ctx, id, r, h, held, logf); err == nil {
 		err = s.unlock(ctx, id, "finish the snapshot", func(conf *pveconf.Guest) error { return conf.SettleSnapshot(r.Name) })
 	}
 	if err != nil {
 		logf("rolling back: %v", err)
-		return errors.Join(err, s.undoSnapshot(ctx, id, p, held, logf))
+		return errors.Join(err, s.undoSnapshot(ctx, id, h, held, logf))
 	}
 	return nil
 }
 
 // take makes the snapshots of the disks, and the memory's file before them.
-func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, p Process, held bool, logf Logf) error {
+func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h holder, held bool, logf Logf) error {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
@@ -133,8 +137,13 @@ func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, p 
 		return err
 	}
 	all := disksOf(conf)
-	if p == nil {
+	if h == nil {
 		return s.takeAll(ctx, all, r.Name, logf)
+	}
+	p := vmOf(h)
+	if p == nil {
+		logf("freezing the container's file systems")
+		return s.takePaused(ctx, h, all, by, r.Name, logf)
 	}
 	m := machine{p}
 	if !r.Memory {
@@ -173,18 +182,25 @@ func (s *Service) takeRunning(ctx context.Context, m machine, all []disk, by map
 	if !slices.ContainsFunc(all, func(d disk) bool { return by[d.key] == storage.ByDriver }) {
 		return s.takeStanding(ctx, m, all, by, name, logf)
 	}
-	resume, err := m.pause(ctx)
+	return s.takePaused(ctx, m, all, by, name, logf)
+}
+
+// takePaused takes them while the guest's writes are held back.
+func (s *Service) takePaused(
+	ctx context.Context, h holder, all []disk, by map[string]storage.Maker, name string, logf Logf,
+) error {
+	resume, err := h.pause(ctx)
 	if err != nil {
 		return err
 	}
-	return errors.Join(s.takeStanding(ctx, m, all, by, name, logf), resume())
+	return errors.Join(s.takeStanding(ctx, h, all, by, name, logf), resume())
 }
 
 // takeStanding takes them all while the guest writes nothing, or QEMU makes them all.
-func (s *Service) takeStanding(ctx context.Context, m machine, all []disk, by map[string]storage.Maker, name string, logf Logf) error {
+func (s *Service) takeStanding(ctx context.Context, h holder, all []disk, by map[string]storage.Maker, name string, logf Logf) error {
 	var inside, outside []disk
 	for _, d := range all {
-		if by[d.key] == storage.ByQEMU && m.has(d) {
+		if by[d.key] == storage.ByQEMU && h.nodeOf(d.volume) != "" {
 			inside = append(inside, d)
 		} else {
 			outside = append(outside, d)
@@ -192,7 +208,7 @@ func (s *Service) takeStanding(ctx context.Context, m machine, all []disk, by ma
 	}
 	if len(inside) > 0 {
 		logf("creating QEMU snapshot of %d disks", len(inside))
-		if err := m.snapshot(ctx, inside, name); err != nil {
+		if err := snapshotInside(ctx, h, inside, name); err != nil {
 			return err
 		}
 	}
@@ -237,10 +253,15 @@ func thaw(ctx context.Context, p Process, logf Logf) {
 }
 
 // undoSnapshot takes back a snapshot that was not finished; the guest's file says which. It may be called again.
-func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, p Process, held bool, logf Logf) error {
+func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, held bool, logf Logf) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
 	defer cancel()
-	if p != nil {
+	if c, ok := h.(container); ok {
+		if err := c.thaw(ctx); err != nil {
+			return err
+		}
+	}
+	if p := vmOf(h); p != nil {
 		if _, err := (machine{p}).responds(ctx); err != nil { // waiting here would keep every other operation out
 			return fmt.Errorf("%w; guest %s is unlocked when QEMU responds again, or stop it with "+
 				"`sauh vm stop %[2]s --skiplock`", err, id)
@@ -261,7 +282,7 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, p Process, he
 		if snap.State != pveconf.SnapshotPrepare {
 			continue
 		}
-		if err := s.forget(ctx, id, snap, p, false, logf); err != nil {
+		if err := s.forget(ctx, id, snap, h, false, logf); err != nil {
 			return err
 		}
 	}
@@ -278,11 +299,11 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, p Process, he
 }
 
 // forget deletes what a snapshot has on storages. With force what cannot be deleted is left.
-func (s *Service) forget(ctx context.Context, id model.VMID, snap pveconf.Snapshot, p Process, force bool, logf Logf) error {
+func (s *Service) forget(ctx context.Context, id model.VMID, snap pveconf.Snapshot, h holder, force bool, logf Logf) error {
 	var errs []error
 	for _, d := range disksOf(snap.Config) {
 		logf("deleting snapshot %s of %s (%s)", snap.Name, d.key, d.volume)
-		if err := s.deleteSnapshot(ctx, p, d, snap.Name); err != nil && !errors.Is(err, storage.ErrNotFound) {
+		if err := s.deleteSnapshot(ctx, h, d, snap.Name); err != nil && !errors.Is(err, storage.ErrNotFound) {
 			errs = append(errs, fmt.Errorf("%s: %w", d.key, err))
 		}
 	}
@@ -298,16 +319,14 @@ func (s *Service) forget(ctx context.Context, id model.VMID, snap pveconf.Snapsh
 }
 
 // deleteSnapshot has QEMU do it if the image is open there. Whether the volume could have another snapshot does not matter: on a full file system it could not.
-func (s *Service) deleteSnapshot(ctx context.Context, p Process, d disk, name string) error {
+func (s *Service) deleteSnapshot(ctx context.Context, h holder, d disk, name string) error {
 	if storage.IsBase(d.volume) {
 		return nil // it never had one
 	}
 	return on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 		by, err := snaps.SnapshotMaker(ctx, d.volume)
-		if err == nil && p != nil && by == storage.ByQEMU {
-			if m := (machine{p}); m.has(d) {
-				return m.deleteSnapshot(ctx, m.nodeOf(d.volume), name)
-			}
+		if err == nil && h != nil && by == storage.ByQEMU && h.nodeOf(d.volume) != "" {
+			return deleteInside(ctx, h, d, name)
 		}
 		return snaps.DeleteSnapshot(ctx, d.volume, name)
 	})
@@ -354,7 +373,7 @@ func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 func (s *Service) finishDelete(ctx context.Context, id model.VMID, force bool, logf Logf) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
 	defer cancel()
-	p, err := s.Guests.Process(id)
+	h, err := s.holder(id)
 	if err != nil {
 		return err
 	}
@@ -372,7 +391,7 @@ func (s *Service) finishDelete(ctx context.Context, id model.VMID, force bool, l
 		if snap.State != pveconf.SnapshotDelete {
 			continue
 		}
-		if err := s.forget(ctx, id, snap, p, force, logf); err != nil {
+		if err := s.forget(ctx, id, snap, h, force, logf); err != nil {
 			errs = append(errs, fmt.Errorf("%w; the snapshot is still listed; retry the deletion, or use --force", err))
 			continue
 		}

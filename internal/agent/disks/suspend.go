@@ -14,6 +14,9 @@ func (s *Service) CheckSuspend(ctx context.Context, id model.VMID) error {
 	if err != nil {
 		return err
 	}
+	if conf.Kind() == model.CT {
+		return model.Errorf(model.ErrInvalid, "a container cannot be hibernated; shut it down instead")
+	}
 	p, err := s.Guests.Process(id)
 	if err != nil {
 		return err

@@ -34,10 +34,14 @@ func (g DiskGuests) Process(id model.VMID) (disks.Process, error) {
 	if err := g.Processes.Unknown(id); err != nil {
 		return nil, err
 	}
-	if p := Of(g.Processes.Get(id)); p != nil {
+	entry := g.Processes.Get(id)
+	if entry == nil {
+		return nil, nil
+	}
+	if p := Of(entry); p != nil {
 		return diskProcess{p}, nil
 	}
-	return nil, nil
+	return nil, model.Errorf(model.ErrBusy, "this operation is not possible while CT %s is running; stop it first", id)
 }
 
 // Start implements disks.Guests.

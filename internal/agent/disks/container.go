@@ -1,0 +1,170 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Containers finds this node's running containers, and changes the file systems of stopped ones.
+type Containers interface {
+	// Running returns nil unless the guest is a container that runs here.
+	Running(id model.VMID) Container
+	// GrowFilesystem extends the file system on a volume that is not in use to the volume's size. It is idempotent.
+	GrowFilesystem(ctx context.Context, volume string) error
+	// ResetIdentity removes from a new clone's root file system what identified its source.
+	ResetIdentity(ctx context.Context, id model.VMID, conf *pveconf.Guest) error
+}
+
+// Container is a running container.
+type Container interface {
+	// Execute runs a QMP command in its storage daemon.
+	Execute(ctx context.Context, command string, args, out any) error
+	Volumes() []ServedVolume
+	// FreezeFilesystems writes out all file systems and blocks writes until Thaw, or until the agent exits.
+	FreezeFilesystems(ctx context.Context) error
+	// Thaw is idempotent.
+	Thaw(ctx context.Context) error
+	// Grow extends the image and the mounted file system of a mount point to size bytes.
+	Grow(ctx context.Context, key string, size int64) error
+	// End stops the container at once and returns when nothing of it is left.
+	End(ctx context.Context) error
+}
+
+// ServedVolume is a volume that a container's storage daemon has open.
+type ServedVolume struct {
+	Key, Volume string
+	// Node is its block node.
+	Node     string
+	ReadOnly bool
+}
+
+// container implements holder.
+type container struct{ Container }
+
+func (c container) do(ctx context.Context, command string, args, out any) error {
+	return c.Execute(ctx, command, args, out)
+}
+
+func (c container) served(volume string) (ServedVolume, bool) {
+	for _, v := range c.Volumes() {
+		if v.Volume == volume {
+			return v, true
+		}
+	}
+	return ServedVolume{}, false
+}
+
+func (c container) nodeOf(volume string) string {
+	if v, _ := c.served(volume); !v.ReadOnly {
+		return v.Node
+	}
+	return ""
+}
+
+func (c container) volumes(writable bool) (all []string) {
+	for _, v := range c.Volumes() {
+		if !writable || !v.ReadOnly {
+			all = append(all, v.Volume)
+		}
+	}
+	return all
+}
+
+// pause freezes the file systems. The container's processes run on until they write.
+func (c container) pause(ctx context.Context) (resume func() error, err error) {
+	resume = func() error { return c.thaw(ctx) }
+	short, cancel := context.WithTimeout(ctx, pauseTimeout)
+	defer cancel()
+	if err := c.FreezeFilesystems(short); err != nil {
+		return nil, errors.Join(fmt.Errorf("freeze the container's file systems: %w", err), resume())
+	}
+	return resume, nil
+}
+
+func (c container) thaw(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
+	defer cancel()
+	if err := c.Thaw(ctx); err != nil {
+		return fmt.Errorf("thaw the container's file systems: %w", err)
+	}
+	return nil
+}
+
+// growContainer enlarges a container's volume and its file system. h is nil if the container is stopped.
+func (s *Service) growContainer(ctx context.Context, id model.VMID, h holder, volume string, size int64) error {
+	var served ServedVolume
+	var open bool
+	c, running := h.(container)
+	if running {
+		served, open = c.served(volume)
+	}
+	if served.ReadOnly {
+		return model.Errorf(model.ErrBusy, "%s is mounted read-only and cannot be resized while CT %s is running; "+
+			"stop it first", served.Key, id)
+	}
+	ctx, cancel := storage.WhileAdvancing(ctx, snapTimeout)
+	defer cancel()
+	err := on(s, volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, open) })
+	if err != nil {
+		return err
+	}
+	if open {
+		err = c.Grow(ctx, served.Key, size)
+	} else {
+		err = s.Containers.GrowFilesystem(context.WithoutCancel(ctx), volume) // an interrupted resize2fs can damage it
+	}
+	if err != nil {
+		return fmt.Errorf("grow the file system on %s: %w; the volume may already be larger, so retry with an "+
+			"absolute size", volume, err)
+	}
+	return nil
+}
+
+// lockCreate takes the place of LockClone for a container, whose configuration has no such lock.
+const lockCreate = "create"
+
+func cloneLock(kind model.GuestKind) string {
+	if kind == model.CT {
+		return lockCreate
+	}
+	return LockClone
+}
+
+// containerIdentity returns the keys that distinguish the clone of a container from its source.
+func (s *Service) containerIdentity(conf *pveconf.Guest, clone model.VMID) map[string]string {
+	set := map[string]string{"hostname": "CT" + clone.String()}
+	for _, n := range conf.Nets() {
+		set[n.Key] = pveconf.KeysOf(model.CT).Print(n.Key, n.Props.Set("hwaddr", s.NewMAC()))
+	}
+	return set
+}
+
+// resetIdentity finishes the clone of a container.
+func (s *Service) resetIdentity(ctx context.Context, clone model.VMID) error {
+	conf, err := s.Files.Read(ctx, clone)
+	if err != nil {
+		return err
+	}
+	if err := s.Containers.ResetIdentity(ctx, clone, conf); err != nil {
+		return fmt.Errorf("reset the identity of CT %s: %w", clone, err)
+	}
+	return nil
+}
+
+// checkCloneSource refuses to copy the live volumes of a container. Its storage daemon cannot mirror them.
+func (s *Service) checkCloneSource(id model.VMID, from *pveconf.Guest, r CloneRequest) error {
+	if from.Kind() != model.CT || r.Snapshot != "" {
+		return nil
+	}
+	h, err := s.holder(id)
+	if h != nil {
+		return model.Errorf(model.ErrBusy, "Full clone of a running container is only possible from a snapshot; "+
+			"create one with `sauh ct snapshot %s NAME` and clone that, or stop the container", id)
+	}
+	return err
+}

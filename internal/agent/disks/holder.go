@@ -1,0 +1,66 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// holder is the process that has a running guest's volumes open: a VM's QEMU, or a container's storage daemon.
+type holder interface {
+	do(ctx context.Context, command string, args, out any) error
+	// nodeOf is the block node of a volume that the guest may write, "" if it has none.
+	nodeOf(volume string) string
+	// volumes lists the open volumes, or only those that the guest may write.
+	volumes(writable bool) []string
+	// pause holds back the guest's writes until resume is called. After an error there is nothing to resume.
+	pause(ctx context.Context) (resume func() error, err error)
+	End(ctx context.Context) error
+}
+
+// holder returns nil only for a guest that is known to be stopped.
+func (s *Service) holder(id model.VMID) (holder, error) {
+	if s.Containers != nil {
+		if c := s.Containers.Running(id); c != nil {
+			return container{c}, nil
+		}
+	}
+	p, err := s.Guests.Process(id)
+	if err != nil || p == nil {
+		return nil, err
+	}
+	return machine{p}, nil
+}
+
+// vmOf returns nil unless h is a running VM.
+func vmOf(h holder) Process {
+	m, _ := h.(machine)
+	return m.Process
+}
+
+// snapshotInside creates snapshots inside the images of disks, all at one moment, or none.
+func snapshotInside(ctx context.Context, h holder, all []disk, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, snapTimeout)
+	defer cancel()
+	var actions []any
+	for _, d := range all {
+		actions = append(actions, map[string]any{
+			"type": "blockdev-snapshot-internal-sync", "data": map[string]string{"device": h.nodeOf(d.volume), "name": name},
+		})
+	}
+	return h.do(ctx, "transaction", map[string]any{"actions": actions}, nil)
+}
+
+// deleteInside is idempotent.
+func deleteInside(ctx context.Context, h holder, d disk, name string) error {
+	args := map[string]string{"device": h.nodeOf(d.volume), "name": name}
+	err := h.do(ctx, "blockdev-snapshot-delete-internal-sync", args, nil)
+	var refusal *qmp.Error
+	if errors.As(err, &refusal) && strings.Contains(refusal.Desc, "does not exist") {
+		return nil
+	}
+	return err
+}
