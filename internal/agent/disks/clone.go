@@ -40,7 +40,7 @@ type cloned struct {
 // must not go; it has no state.
 func halfCloned(conf *pveconf.Guest) bool {
 	state, _ := conf.Get("snapstate")
-	return conf.Lock() == cloneLock(conf.Kind()) && state == pveconf.SnapshotPrepare
+	return conf.Lock() == LockClone && state == pveconf.SnapshotPrepare
 }
 
 // CheckClone says at once what speaks against a clone.
@@ -123,7 +123,7 @@ func (s *Service) likeness(from *pveconf.Guest, id model.VMID, r CloneRequest) (
 	} else {
 		set = s.vmIdentity(conf, id)
 	}
-	set["lock"], set["snapstate"] = cloneLock(conf.Kind()), pveconf.SnapshotPrepare
+	set["lock"], set["snapstate"] = LockClone, pveconf.SnapshotPrepare
 	maps.Copy(set, r.Set)
 	for _, d := range disksOf(from) {
 		conf.Delete(d.key)

@@ -125,16 +125,6 @@ func (s *Service) growContainer(ctx context.Context, id model.VMID, h holder, vo
 	return nil
 }
 
-// lockCreate takes the place of LockClone for a container, whose configuration has no such lock.
-const lockCreate = "create"
-
-func cloneLock(kind model.GuestKind) string {
-	if kind == model.CT {
-		return lockCreate
-	}
-	return LockClone
-}
-
 // containerIdentity returns the keys that distinguish the clone of a container from its source.
 func (s *Service) containerIdentity(conf *pveconf.Guest, clone model.VMID) map[string]string {
 	set := map[string]string{"hostname": "CT" + clone.String()}

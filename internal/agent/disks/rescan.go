@@ -104,7 +104,7 @@ func Unsettled(conf *pveconf.Guest, running bool) bool {
 		return true
 	case LockRollback:
 		return !running
-	case LockClone, lockCreate:
+	case LockClone:
 		return halfCloned(conf)
 	case LockSuspended:
 		return running

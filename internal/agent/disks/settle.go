@@ -56,7 +56,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 			return nil // it sleeps
 		}
 		err = p.End(ctx) // its memory is saved, and it has not run since
-	case LockClone, lockCreate:
+	case LockClone:
 		if !halfCloned(conf) {
 			return nil
 		}

@@ -193,7 +193,7 @@ func (l *Leftovers) namedAnywhere(ctx context.Context, id model.VMID, volume str
 		if _, owner, ok := model.ParseGuestConfigKey(kv.Key); !ok || owner != id {
 			continue
 		}
-		conf, err := pveconf.ParseGuest(kv.Value)
+		conf, err := pveconf.ParseAt(kv.Key, kv.Value)
 		if err != nil || conf.Names(volume) {
 			return true, err
 		}

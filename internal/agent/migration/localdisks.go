@@ -70,7 +70,7 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 		if !local(d.Key, d.Volume) || slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
-		one, err := parcel(s.VMID, d, set, to)
+		one, err := parcel(model.VM, s.VMID, d, set, to)
 		if err != nil {
 			return nil, err
 		}
@@ -102,7 +102,7 @@ func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to pvecon
 		return out, nil
 	}
 	out.Storage = to.Target(name)
-	return out, ownStorage(set, out.Storage, d.ID)
+	return out, ownStorage(set, out.Storage, model.VM, d.ID)
 }
 
 // NoLiveTPM says why a guest with snapshots of its TPM does not move while it runs.
@@ -118,9 +118,10 @@ func TPMInSnapshots(conf *pveconf.Guest) bool {
 const mediumSize = 64 << 20
 
 // ownStorage refuses a shared storage as the place of a disk that comes along: who clears up after a move knows those of its own node alone.
-func ownStorage(set storages.Set, name, key string) error {
+func ownStorage(set storages.Set, name string, kind model.GuestKind, key string) error {
 	if slices.ContainsFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Shared }) {
-		return model.Invalidf("targetstorage", "storage '%s' is shared; move %s there with `sauh vm disk move` first, then migrate the guest", name, key)
+		return model.Invalidf("targetstorage", "storage '%s' is shared; move %s there with `%s disk move` first, then "+
+			"migrate the guest", name, key, kind.Command())
 	}
 	return nil
 }
@@ -128,7 +129,7 @@ func ownStorage(set storages.Set, name, key string) error {
 func travels(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (move.Disk, error) {
 	name, _ := state.VolumeStorage(d.Volume)
 	out := move.Disk{Node: d.Node(), Volume: d.Volume, Storage: to.Target(name), Format: string(d.Format)}
-	if err := ownStorage(set, out.Storage, d.ID); err != nil {
+	if err := ownStorage(set, out.Storage, model.VM, d.ID); err != nil {
 		return out, err
 	}
 	src, err := sourceOf(ctx, d, set)

@@ -23,7 +23,7 @@ import (
 type preflight struct {
 	*Source
 	guest   state.Guest
-	process *qemuvm.VM // nil if the guest is stopped
+	process *qemuvm.VM // nil unless the guest is a running VM
 	set     storages.Set
 	storage string      // the targetstorage parameter
 	along   []move.Disk // the disks that would be copied
@@ -34,7 +34,8 @@ type preflight struct {
 	blocked bool
 }
 
-// CheckMigration implements api.MigrationChecks. It sends the targets only the request that every release answers.
+// CheckMigration implements api.MigrationChecks. For a VM, it sends the targets only the request that every release
+// answers.
 func (d *Source) CheckMigration(
 	ctx context.Context, id model.VMID, target, targetStorage string,
 ) (api.MigrationCheck, error) {
@@ -54,7 +55,7 @@ func (d *Source) CheckMigration(
 	intents, _ := state.IntentsIn(d.Mirror.Snapshot()) // an unreadable record names no task
 	rules := d.rulesOf(id)
 	out := api.MigrationCheck{
-		Running: pf.process != nil, Task: intents[id].Task, Blockers: pf.checkGuest(ctx),
+		Running: d.Processes.Get(id) != nil, Task: intents[id].Task, Blockers: pf.checkGuest(ctx),
 		Dependents: rules.Together, Targets: make([]api.MigrationTarget, len(nodes)),
 	}
 	out.LocalDisks, out.LocalResources = localDisks(f.Config, set)
@@ -83,7 +84,8 @@ func (d *Source) candidates(target string) ([]model.Node, error) {
 func (pf *preflight) checkGuest(ctx context.Context) (blockers []api.MigrationIssue) {
 	id := pf.guest.ID
 	_, locked := pf.departing(pf.guest, true)
-	for _, err := range []error{pf.Allowed(pf.Node, id), pf.needQuorum(id), locked, pf.busy()} {
+	paused := pf.checkRestart(ctx, pf.guest, true)
+	for _, err := range []error{pf.Allowed(pf.Node, id), pf.needQuorum(id), locked, paused, pf.busy()} {
 		if err != nil {
 			blockers = append(blockers, issue(api.IssueGuest, err))
 		}
@@ -171,10 +173,26 @@ func (pf *preflight) ask(ctx context.Context, to model.Node, t *api.MigrationTar
 		why := strings.TrimPrefix(err.Error(), refusalPrefix(to.Name, pf.guest.ID))
 		t.Reasons = append(t.Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: why})
 	}
+	if slow := pf.copiedWhileDown(to.Name); len(slow) > 0 {
+		t.Warnings = append(t.Warnings, issue(api.IssueDisks, fmt.Errorf("volumes with snapshots are copied during the "+
+			"downtime unless they are replicated: %s", strings.Join(slow, ", "))))
+	}
 	if instead != "" {
 		instead = strings.TrimPrefix(instead, "WARN: ")
 		t.Warnings = append(t.Warnings, api.MigrationIssue{Code: api.IssueSettings, Message: instead})
 	}
+}
+
+// copiedWhileDown lists the volumes of a running container that cannot be copied to a node before its shutdown.
+func (pf *preflight) copiedWhileDown(node string) (volumes []string) {
+	c := pf.container(pf.guest.ID)
+	_, replicated := pf.replicasOn(pf.guest, node, pf.along)
+	for _, x := range pf.along {
+		if c != nil && x.Node == "" && serves(c, x.Volume) && !slices.Contains(replicated, x) {
+			volumes = append(volumes, x.Volume)
+		}
+	}
+	return volumes
 }
 
 func issue(code string, err error) api.MigrationIssue {
@@ -190,7 +208,8 @@ func localDisks(conf *pveconf.Guest, set storages.Set) (disks []api.LocalDisk, r
 	for _, d := range slices.Concat(state.DisksWithPending(conf), provision.UnusedDisks(conf)) {
 		_, isVolume := state.VolumeStorage(d.Volume)
 		switch {
-		case !isLocal(set)(d), slices.ContainsFunc(disks, func(o api.LocalDisk) bool { return o.Volume == d.Volume }):
+		case !isLocal(set)(d), isBindMount(d) && d.Shared:
+		case slices.ContainsFunc(disks, func(o api.LocalDisk) bool { return o.Volume == d.Volume }):
 		case !isVolume:
 			resources = append(resources, d.Key)
 		default:

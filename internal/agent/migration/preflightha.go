@@ -33,11 +33,12 @@ func (d *Source) rulesOf(id model.VMID) haRules {
 	}
 	nodes, _ := mirror.List[model.Node](s, model.NodePrefix)
 	_, set, err := new(state.RuleCache).Read(s, resources.Value, nodes)
-	if err != nil || set == nil || set.Of(id.SID()) == nil {
+	sid := d.Files.Kind(id).SID(id)
+	if err != nil || set == nil || set.Of(sid) == nil {
 		return haRules{}
 	}
 	r := haRules{
-		Resource: *set.Of(id.SID()), sid: id.SID(), source: d.Node, running: map[string]string{},
+		Resource: *set.Of(sid), sid: sid, source: d.Node, running: map[string]string{},
 		failback: resources.Value[guest.FindResource(resources.Value, id)].Failback,
 	}
 	r.labels = map[string]rules.Node{}

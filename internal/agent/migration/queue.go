@@ -63,18 +63,20 @@ const stillPace = time.Second
 
 // Enter returns when it is the guest's turn. Then leave must be called when its move is over. still ends the waiting by its error.
 func (l *Queue) Enter(ctx context.Context, id model.VMID, still func(context.Context) error) (leave func(), err error) {
-	p := qemuvm.Of(l.Processes.Get(id))
+	p := l.Processes.Get(id)
 	if p == nil {
 		return func() {}, nil // whoever moves it will find that out
 	}
-	t := l.join(drain.Guest{VMID: id, MemoryMiB: p.Spec().MemoryMiB})
+	t := l.join(drain.Guest{VMID: id, MemoryMiB: p.Info().MemoryMiB})
 	leave = func() { l.leave(t) }
 	select {
 	case <-t.turn:
 		return leave, nil
 	default:
 	}
-	defer l.measure(ctx, p, t)()
+	if vm := qemuvm.Of(p); vm != nil {
+		defer l.measure(ctx, vm, t)()
+	}
 	for {
 		select {
 		case <-t.turn:

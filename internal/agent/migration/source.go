@@ -43,6 +43,10 @@ type Shared struct {
 	Claims    *move.Claims
 	// Leftovers are the volumes of guests that move with their disks.
 	Leftovers *Leftovers
+	// Containers may be nil if there are none.
+	Containers Containers
+	// Start enters the start path for a container after a restart migration. The caller holds the guest's lock.
+	Start func(ctx context.Context, id model.VMID, logf guest.Logf) error
 }
 
 // moveQEMU lends a process to the migration.
@@ -104,6 +108,7 @@ type SourceDeps struct {
 	// Replication knows which nodes have copies of guests' disks.
 	Replication *replication.Scheduler
 	History     *history.Book
+	Hooks *guest.Hooks
 	// Allowed says why a person may not move a guest.
 	Allowed func(node string, id model.VMID) error
 }
@@ -188,6 +193,9 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if err != nil {
 		return "", err
 	}
+	if err := d.checkRestart(ctx, f, r.Restart); err != nil {
+		return "", err
+	}
 	set, err := d.Storages.Cached()
 	if err != nil {
 		return "", err
@@ -201,7 +209,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		return "", err
 	}
 	accepted := acceptance{request: check, at: time.Now()}
-	return d.Tasks.Start(ctx, "qmigrate", id, guest.LockMigration+target, func(ctx context.Context, t *task.Task) error {
+	return d.Tasks.Start(ctx, taskType(f.Kind()), id, guest.LockMigration+target, func(ctx context.Context, t *task.Task) error {
 		if err := first(ctx, t); err != nil {
 			return err
 		}
@@ -215,8 +223,13 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		}
 		defer release()
 		f, err := d.stillAlong(ctx, f, p, r.TargetStorage, along)
-		switch {
+		if err == nil { // it may have been started before the lock was taken
+			err = d.checkRestart(ctx, f, r.Restart)
+		}
+		switch c := d.container(id); {
 		case err != nil:
+		case c != nil:
+			err = d.migrateRestart(ctx, f, c, r, how, check, t)
 		case p == nil && len(along) > 0:
 			err = d.migrateStopped(ctx, f, target, how, along, t)
 		case p == nil:
@@ -234,6 +247,13 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	})
 }
 
+func taskType(kind model.GuestKind) string {
+	if kind == model.CT {
+		return "vzmigrate"
+	}
+	return "qmigrate"
+}
+
 func (d *Source) needQuorum(id model.VMID) error {
 	if !d.Quorate() {
 		return state.WriteError("guest "+id.String(), store.ErrNoQuorum)
@@ -241,13 +261,14 @@ func (d *Source) needQuorum(id model.VMID) error {
 	return nil
 }
 
-// departing returns the guest's process, nil if it is stopped, or why its state does not allow a migration.
+// departing returns the process of a running VM, nil for any other guest, or why the guest's state does not allow a
+// migration. For a container, see also checkRestart.
 func (d *Source) departing(f state.Guest, online bool) (*qemuvm.VM, error) {
 	if err := d.Processes.Unknown(f.ID); err != nil {
 		return nil, err
 	}
 	if lock := f.Config.Lock(); lock != "" && lock != disks.LockSuspended {
-		return nil, model.Errorf(model.ErrBusy, "VM is locked (%s)", lock)
+		return nil, model.Errorf(model.ErrBusy, "%s is locked (%s)", f.Kind().Noun(), lock)
 	}
 	p := qemuvm.Of(d.Processes.Get(f.ID))
 	if p == nil {
@@ -306,9 +327,12 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 		return nil, nil
 	}
 	var along []move.Disk
-	if p == nil {
+	switch {
+	case f.Kind() == model.CT:
+		along, err = d.containerDisks(ctx, f, set, to)
+	case p == nil:
 		along, err = resting(f.ID, f.Config, set, to)
-	} else {
+	default:
 		along, err = travelling(ctx, f.Config, p.Spec(), set, to)
 	}
 	for _, x := range along { // whoever clears up after the move deletes it here
@@ -445,7 +469,7 @@ func (d *Source) MigrateOffline(ctx context.Context, id model.VMID, target strin
 // new names of those that came along.
 func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, intent int64, volumes map[string]string) error {
 	if d.Processes.Get(id) != nil {
-		return model.Errorf(model.ErrBusy, "guest %s has been started in the meantime; migrate it with --online", id)
+		return model.Errorf(model.ErrBusy, "guest %s has been started in the meantime; retry the migration", id)
 	}
 	o, err := guest.ReadOwnership(ctx, d.Store, d.Storages, id, d.Node)
 	if err != nil {
@@ -455,7 +479,7 @@ func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, int
 	if err != nil {
 		return state.WriteError("migrate guest "+id.String(), err)
 	}
-	to, protected := model.GuestConfigKey(target, id), model.ProtectedPrefix+id.String()
+	to, protected := o.Kind().ConfigKey(target, id), model.ProtectedPrefix+id.String()
 	txn := store.Txn{
 		If: []store.Cond{
 			{Key: o.Config.Key, Revision: o.Config.ModRevision},
@@ -481,6 +505,7 @@ func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, int
 // CheckRequest asks a target whether it can take a guest.
 type CheckRequest struct {
 	VMID    model.VMID     `json:"vmid"`
+	Kind model.GuestKind `json:"kind,omitempty"` // "" is a VM
 	Config  []byte         `json:"config"`
 	Running bool           `json:"running"`
 	Machine []byte         `json:"machine,omitempty"` // the running QEMU's own qemu.Spec, in JSON
@@ -510,6 +535,9 @@ func (a acceptance) covers(r CheckRequest, now time.Time) bool {
 
 func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) (r CheckRequest, err error) {
 	r = CheckRequest{VMID: f.ID, Config: f.Raw}
+	if f.Kind() == model.CT {
+		r.Kind, r.Running = model.CT, d.Processes.Get(f.ID) != nil
+	}
 	if p != nil {
 		s := p.Spec()
 		r.Running, r.Machine, r.Accel, r.QEMU = true, state.MustJSON(s), s.Accel, d.Host.QEMUVersion()
@@ -535,13 +563,16 @@ func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) e
 	if err := d.online(target); err != nil {
 		return err
 	}
-	if r.Running {
+	path := "migrate/check"
+	if r.Kind == model.CT {
+		path = checkContainerPath
+	} else if r.Running {
 		if err := qemu.SupportsMigration(r.Accel, r.QEMU); err != nil {
 			return err
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.Storages.Timeout())
 	defer cancel()
-	_, err := peer.Call[struct{}](ctx, d.Peers, target, "migrate/check", r)
+	_, err := peer.Call[struct{}](ctx, d.Peers, target, path, r)
 	return err
 }

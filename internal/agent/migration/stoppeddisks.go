@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -12,6 +11,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/peer"
@@ -22,7 +22,6 @@ import (
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/cluster/certs"
-	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
@@ -37,7 +36,7 @@ func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.St
 		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
-		one, err := parcel(id, d, set, to)
+		one, err := parcel(conf.Kind(), id, d, set, to)
 		if err != nil {
 			return nil, err
 		}
@@ -54,7 +53,7 @@ func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf
 		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(along, func(o move.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
-		one, err := parcel(id, d, set, to)
+		one, err := parcel(conf.Kind(), id, d, set, to)
 		if err != nil {
 			return nil, err
 		}
@@ -65,31 +64,32 @@ func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf
 }
 
 // parcel is a volume that no process has open on its way to its target storage.
-func parcel(id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap) (move.Disk, error) {
+func parcel(kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap) (move.Disk, error) {
 	name, ok := state.VolumeStorage(d.Volume)
 	if !ok || storage.IsBase(d.Volume) || !strings.HasPrefix(storage.BaseName(d.Volume), "vm-") {
 		return move.Disk{}, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
 	}
 	to := targets.Target(name)
-	if err := cmp.Or(ownStorage(set, to, d.Key), sameStream(set, name, to, id, d)); err != nil {
+	if err := cmp.Or(ownStorage(set, to, kind, d.Key), sameStream(set, name, to, kind, id, d)); err != nil {
 		return move.Disk{}, err
 	}
 	return move.Disk{Volume: d.Volume, Storage: to, Format: strings.TrimPrefix(path.Ext(d.Volume), ".")}, nil
 }
 
 // sameStream refuses a volume the way to a storage that does not understand what its own one sends.
-func sameStream(set storages.Set, from, to string, id model.VMID, d pveconf.Disk) error {
+func sameStream(set storages.Set, from, to string, kind model.GuestKind, id model.VMID, d pveconf.Disk) error {
 	if set.StreamOf(from) == set.StreamOf(to) {
 		return nil
 	}
-	first := fmt.Sprintf("move it to a storage of that type first with `sauh vm disk move %s %s`", id, d.Key)
+	command := kind.Command()
+	first := fmt.Sprintf("move it to a storage of that type first with `%s disk move %s %s`", command, id, d.Key)
 	switch {
 	case d.CloudInit():
 		first = fmt.Sprintf("recreate it there with `sauh vm set %s --%s %s:cloudinit`", id, d.Key, to)
 	case strings.Contains(d.Key, ":"):
 		first = "delete the snapshots that use it first"
 	case strings.HasPrefix(d.Key, "unused"):
-		first = fmt.Sprintf("delete it first with `sauh vm set %s --delete %s`, or attach it and move it", id, d.Key)
+		first = fmt.Sprintf("delete it first with `%s set %s --delete %s`, or attach it and move it", command, id, d.Key)
 	}
 	return model.Invalidf("targetstorage", "%s (%s) cannot be migrated to storage '%s', which is of a different type; %s", d.Key, d.Volume, to, first)
 }
@@ -105,8 +105,7 @@ func confWithout(conf *pveconf.Guest, disks []move.Disk) *pveconf.Guest {
 	return conf
 }
 
-// migrateStopped moves a guest that does not run with volumes that only this node has. The intent keeps it from being started meanwhile, and the
-// leftovers' rule decides which of the two copies of each volume stays.
+// migrateStopped moves a guest that does not run with volumes that only this node has.
 func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target string, how migrate.Config, disks []move.Disk, t *task.Task) error {
 	id := f.ID
 	set, err := d.Storages.Cached()
@@ -121,41 +120,11 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 	if err != nil {
 		return err
 	}
-	if err := d.leave(id, disks, false); err != nil {
-		return err
+	x := d.newTransfer(id, target, how.DiskBandwidth, t)
+	if err = x.commit(ctx, disks); err != nil {
+		x.withdraw(ctx)
 	}
-	deps := d.deps(func(model.VMID, string) {})
-	rev, err := deps.Announce(ctx, move.Request{VMID: id, Target: target, Task: t.UPID()})
-	if err != nil {
-		return err
-	}
-	volumes := map[string]string{}
-	for _, x := range disks {
-		if volumes[x.Volume], err = d.hand(ctx, id, target, x, how.DiskBandwidth, t); err != nil {
-			if !x.Idle {
-				err = set.ExplainMissing(ctx, x.Volume, err)
-			}
-			break
-		}
-	}
-	if err == nil {
-		err = d.moveFile(ctx, id, target, rev, volumes)
-	}
-	late, cancel := context.WithTimeout(context.WithoutCancel(ctx), d.Storages.Timeout())
-	defer cancel()
-	if err != nil {
-		if back := deps.Withdraw(late, id, rev); back != nil && !errors.Is(back, store.ErrConflict) {
-			t.Logf("WARN: the guest cannot be started until the migration is rolled back: %v", back) // an agent that sees the intent takes it back
-		}
-	}
-	if err == nil {
-		if left := d.leave(id, disks, true); left != nil {
-			t.Logf("WARN: unused volumes also remain on this node: %v", left)
-		}
-	}
-	if left := d.Leftovers.clear(late, id, t.Logf); left != nil {
-		t.Logf("NOTE: %v; will retry", left)
-	}
+	x.cleanUp(ctx)
 	if err == nil {
 		t.Logf("guest %s is stopped; moved its configuration and disks to %s", id, target)
 	}
@@ -177,15 +146,22 @@ func (d *Source) send(ctx context.Context, id model.VMID, target string, x move.
 		return "", model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be sent to other nodes; move %s to another storage first", name, x.Volume)
 	}
 	q := url.Values{"vmid": {id.String()}, "storage": {x.Storage}, "format": {x.Format}, "name": {keptName(x.Volume)}}
-	patience := replication.ReplicaTimeout
-	if set, err := d.Storages.Cached(); err != nil {
+	patience, err := d.patienceFor(x.Storage)
+	if err != nil {
 		return "", err
-	} else if set.Wipes(x.Storage) {
-		patience = peer.WipeTimeout
 	}
 	return peer.Stream[string](ctx, d.Peers, target, volumePath, q, x.Volume, patience, func(w io.Writer) error {
 		return from.Send(ctx, x.Volume, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))
 	})
+}
+
+// patienceFor is how long a target may take nothing of a volume for a storage.
+func (d *Source) patienceFor(name string) (time.Duration, error) {
+	set, err := d.Storages.Cached()
+	if err == nil && set.Wipes(name) {
+		return peer.WipeTimeout, nil
+	}
+	return replication.ReplicaTimeout, err
 }
 
 // keptName is what of a volume's name says what it is for, "" for a disk, which is numbered anew.
@@ -197,16 +173,18 @@ func keptName(volume string) string {
 	return name
 }
 
-// take answers send.
-func (a *Target) take(w http.ResponseWriter, r *http.Request) {
-	var out peer.Response[string]
-	volume, err := a.receive(r)
-	if out.Data = volume; err != nil {
-		a.Log.Info("cannot receive volume", "from", r.RemoteAddr, "err", err)
-		out.Kind, out.Error = model.KindOf(err), err.Error()
+// take serves a request that streams a volume. receive returns the volume's ID here.
+func (a *Target) take(receive func(*http.Request) (string, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		var out peer.Response[string]
+		volume, err := receive(r)
+		if out.Data = volume; err != nil {
+			a.Log.Info("cannot receive volume", "from", r.RemoteAddr, "err", err)
+			out.Kind, out.Error = model.KindOf(err), err.Error()
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(out) // the caller notices a broken answer itself
 	}
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(out) // the caller notices a broken answer itself
 }
 
 func (a *Target) receive(r *http.Request) (string, error) {

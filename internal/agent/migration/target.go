@@ -307,6 +307,12 @@ func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (struct
 	if err != nil {
 		return none, err
 	}
+	if r.Kind == model.CT {
+		if err := a.checkContainer(ctx, r, set); err != nil {
+			return refuse("%v", err)
+		}
+		return none, nil
+	}
 	if !r.Running {
 		conf, err := pveconf.ParseGuest(r.Config)
 		if err != nil {
@@ -473,7 +479,11 @@ func (a *Target) Register(p *peer.Client) {
 	peer.Handle(p, "peer/migrate/check", a.check)
 	peer.Handle(p, "peer/"+adoptPath, a.adopt)
 	peer.Handle(p, "peer/migrate/prepare", a.Prepare)
-	p.HandleStream(volumePath, a.take)
+	p.HandleStream(volumePath, a.take(a.receive))
+	p.HandleStream(changesPath, a.take(a.receiveChanges))
+	peer.Handle(p, "peer/"+checkContainerPath, a.check)
+	peer.Handle(p, "peer/"+startPath, a.start)
+	peer.Handle(p, "peer/"+clearPath, a.clear)
 	peer.Handle(p, "peer/migrate/abort", a.abort)
 	peer.Handle(p, "peer/migrate/busy", a.busy)
 	peer.Handle(p, "peer/migrate/confirm", a.confirm)

@@ -22,6 +22,16 @@ func (d Deps) get(ctx context.Context, key string, r store.Read) (store.KV, erro
 	return kv, err
 }
 
+// guestFile reads this node's configuration of a guest of any kind, linearizably. A missing one has revision 0.
+func (d Deps) guestFile(ctx context.Context, id model.VMID) (kv store.KV, err error) {
+	for _, kind := range model.GuestKinds() {
+		if kv, err = d.get(ctx, kind.ConfigKey(d.Node, id), store.Linearizable); err != nil || kv.ModRevision != 0 {
+			break
+		}
+	}
+	return kv, err
+}
+
 func getJSON[T any](ctx context.Context, d Deps, key string, r store.Read) (v T, kv store.KV, err error) {
 	kv, err = d.get(ctx, key, r)
 	if err != nil || kv.ModRevision == 0 {
@@ -66,8 +76,8 @@ func (d Deps) writeIntent(ctx context.Context, r Request) (in model.Intent, revi
 	if in.TargetEpoch, _, err = d.epoch(ctx, r.Target, store.Linearizable); err != nil {
 		return in, 0, false, err
 	}
-	conf, err := d.Store.Get(ctx, model.GuestConfigKey(d.Node, r.VMID), store.Linearizable)
-	if errors.Is(err, store.ErrNotFound) {
+	conf, err := d.guestFile(ctx, r.VMID)
+	if err == nil && conf.ModRevision == 0 {
 		return in, 0, false, model.Errorf(model.ErrNotFound, "guest %s is not on node %s", r.VMID, d.Node)
 	}
 	if err != nil {
@@ -108,7 +118,7 @@ func (d Deps) ownership(ctx context.Context, id model.VMID, n Note) (ownership, 
 	if err != nil {
 		return ownership{}, err
 	}
-	conf, err := d.get(ctx, model.GuestConfigKey(d.Node, id), store.Linearizable)
+	conf, err := d.guestFile(ctx, id)
 	if err != nil {
 		return ownership{}, err
 	}

@@ -118,6 +118,9 @@ func (s *replicaSource) live(volume string, on replicate.Storage, beside scratch
 		s.busy = true
 		return nil, err
 	}
+	if s.Files.Kind(s.guest) == model.CT {
+		return nil, model.Errorf(model.ErrInvalid, "containers cannot be replicated on directory storages")
+	}
 	p := qemuvm.Of(s.Processes.Get(s.guest))
 	if p == nil {
 		s.busy = true
@@ -209,7 +212,7 @@ func (r *Scheduler) releaseLive(ctx context.Context, v dirty.Volume) bool {
 // Live reports whether only the QEMU of a guest of this node knows what has changed on a disk that is copied.
 func (r *Scheduler) Live(id model.VMID) bool {
 	f, err := r.Files.Owner(id)
-	if err != nil || f.Err != nil {
+	if err != nil || f.Err != nil || f.Kind() == model.CT {
 		return false
 	}
 	set, err := r.Storages.Cached()

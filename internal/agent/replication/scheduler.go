@@ -377,12 +377,17 @@ func (r *Scheduler) volumes(job pveconf.Replication) (volumes, keys []string, er
 // replicated lists them, or says why one cannot be replicated.
 func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) (volumes, keys []string, err error) {
 	if conf.Template() {
-		return nil, nil, model.Errorf(model.ErrInvalid, "guest %s is a template and does not need replication; copy it with `sauh vm clone`", job.Guest)
+		return nil, nil, model.Errorf(model.ErrInvalid, "guest %s is a template and does not need replication; copy it with `%s clone`",
+			job.Guest, conf.Kind().Command())
 	}
 	left := leftOut(conf)
 	for _, d := range conf.Drives() {
 		if strings.HasPrefix(d.Volume, "/") && !d.CDROM && !left[d.Key] {
-			return nil, nil, cannotReplicate(job, d.Key, "it is the local file "+d.Volume)
+			if conf.Kind() == model.CT {
+				return nil, nil, model.Errorf(model.ErrInvalid, "cannot replicate guest %s: %s is a bind mount; exclude it "+
+					"with replicate=0", job.Guest, d.Key)
+			}
+			return nil, nil, cannotReplicate(job, conf, d.Key, "it is the local file "+d.Volume)
 		}
 	}
 	for _, d := range conf.OwnDisks() {
@@ -395,9 +400,13 @@ func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) 
 			return nil, nil, err
 		}
 		if _, ok := drv.(replicate.Storage); !ok {
-			return nil, nil, cannotReplicate(job, d.Key, "storage "+name+" does not support incremental replication")
+			return nil, nil, cannotReplicate(job, conf, d.Key, "storage "+name+" does not support incremental replication")
 		}
-		if _, live := drv.(scratcher); live && d.Key == "efidisk0" && conf.BIOS() != "ovmf" {
+		_, live := drv.(scratcher)
+		if live && conf.Kind() == model.CT {
+			return nil, nil, cannotReplicate(job, conf, d.Key, "containers cannot be replicated on directory storages")
+		}
+		if live && d.Key == "efidisk0" && conf.BIOS() != "ovmf" {
 			return nil, nil, model.Errorf(model.ErrInvalid, "cannot replicate guest %s: efidisk0 is on a directory storage, where its changes are tracked only "+
 				"with `bios: ovmf`; set that option, or delete efidisk0", job.Guest)
 		}
@@ -427,8 +436,9 @@ func nothingToCopy(job pveconf.Replication) error {
 	return needlessError{model.Errorf(model.ErrInvalid, "guest %s has no local disks to replicate", job.Guest)}
 }
 
-func cannotReplicate(job pveconf.Replication, key, why string) error {
-	return model.Errorf(model.ErrInvalid, "cannot replicate guest %s: %s: %s; move %s to a ZFS pool with `sauh vm disk move`, or exclude it with replicate=0", job.Guest, key, why, key)
+func cannotReplicate(job pveconf.Replication, conf *pveconf.Guest, key, why string) error {
+	return model.Errorf(model.ErrInvalid, "cannot replicate guest %s: %s: %s; move %s to a ZFS pool with `%s disk move`, "+
+		"or exclude it with replicate=0", job.Guest, key, why, key, conf.Kind().Command())
 }
 
 // BeforeDestroy refuses the end of a guest that is replicated, or has its jobs removed first.
