@@ -73,12 +73,13 @@ func newBench(t *testing.T) *bench {
 	if err := os.Chmod(root, 0o711); err != nil {
 		t.Fatal(err)
 	}
+	content := []string{storage.Images, storage.RootDir}
 	for _, name := range []string{"nas", "fast"} {
 		path := filepath.Join(root, name)
 		if err := os.Mkdir(path, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		if b.storages[name], err = dir.New(dir.Config{Name: name, Path: path, Shared: name == "nas"}); err != nil {
+		if b.storages[name], err = dir.New(dir.Config{Name: name, Path: path, Shared: name == "nas", Content: content}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -238,6 +239,9 @@ func (b *bench) Read(_ context.Context, id model.VMID) (*pveconf.Guest, error) {
 	text, ok := b.files[id]
 	if !ok {
 		return nil, model.Errorf(model.ErrNotFound, "no guest %s", id)
+	}
+	if b.Containers != nil && id >= firstContainer {
+		return pveconf.ParseContainer([]byte(text))
 	}
 	return pveconf.ParseGuest([]byte(text))
 }

@@ -254,6 +254,9 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 
 func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest, logf Logf) (v storage.Volume, err error) {
 	a := storage.Allocation{VMID: r.NewID}
+	if pveconf.IsMountKey(d.key) {
+		a.Content = storage.RootDir // the driver may not know the new guest yet
+	}
 	if d.linked {
 		ctx, cancel := context.WithTimeout(ctx, quick)
 		defer cancel()

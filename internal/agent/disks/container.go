@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -14,6 +15,8 @@ import (
 type Containers interface {
 	// Running returns nil unless the guest is a container that runs here.
 	Running(id model.VMID) Container
+	// CheckStorage refuses a storage whose content types do not allow the volumes of containers.
+	CheckStorage(name string) error
 	// GrowFilesystem extends the file system on a volume that is not in use to the volume's size. It is idempotent.
 	GrowFilesystem(ctx context.Context, volume string) error
 	// ResetIdentity removes from a new clone's root file system what identified its source.
@@ -22,6 +25,10 @@ type Containers interface {
 
 // Container is a running container.
 type Container interface {
+	// PID identifies this run of the container.
+	PID() int
+	// SocketDir is a private directory of its storage daemon.
+	SocketDir() string
 	// Execute runs a QMP command in its storage daemon.
 	Execute(ctx context.Context, command string, args, out any) error
 	Volumes() []ServedVolume
@@ -31,6 +38,9 @@ type Container interface {
 	Thaw(ctx context.Context) error
 	// Grow extends the image and the mounted file system of a mount point to size bytes.
 	Grow(ctx context.Context, key string, size int64) error
+	// Halt shuts the container down, and kills it after timeout. It returns when nothing writes to the volumes any
+	// more. The storage daemon runs until End. It is idempotent.
+	Halt(ctx context.Context, timeout time.Duration) error
 	// End stops the container at once and returns when nothing of it is left.
 	End(ctx context.Context) error
 }
@@ -123,6 +133,15 @@ func (s *Service) growContainer(ctx context.Context, id model.VMID, h holder, vo
 			"absolute size", volume, err)
 	}
 	return nil
+}
+
+// accepts checks a storage that was chosen for a guest's volumes; "" is one that the guest already uses. For a VM,
+// the driver does when it creates the volume.
+func (s *Service) accepts(name string, kind model.GuestKind) error {
+	if kind != model.CT || name == "" {
+		return nil
+	}
+	return s.Containers.CheckStorage(name)
 }
 
 // containerIdentity returns the keys that distinguish the clone of a container from its source.

@@ -82,8 +82,6 @@ type Service struct {
 	Guests Guests
 	// Containers may be nil if there are none.
 	Containers Containers
-	// Accepts refuses a storage whose content types do not allow the volumes of a kind of guest. It may be nil.
-	Accepts func(storage string, kind model.GuestKind) error
 	// Storage opens a storage that this node may use.
 	Storage func(name string) (storage.Driver, error)
 	// Shared reports whether other nodes have a storage, too.

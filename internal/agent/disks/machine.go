@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/vm/qemu"
-	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // machine gives what is asked of a running QEMU names. Its questions last as long as ctx allows.

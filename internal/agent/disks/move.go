@@ -70,14 +70,6 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	return d, err
 }
 
-// accepts is Accepts for a storage that was asked for; "" is one that the guest already uses.
-func (s *Service) accepts(name string, kind model.GuestKind) error {
-	if s.Accepts == nil || name == "" {
-		return nil
-	}
-	return s.Accepts(name, kind)
-}
-
 // usable refuses a storage on which a guest could not have a disk; "" is where it is.
 func (s *Service) usable(d disk, to string) error {
 	if to == "" {

@@ -21,30 +21,18 @@ import (
 
 // Containers is what a migration needs of this node's container runtime.
 type Containers interface {
-	// Departing returns nil unless the guest is a container that runs here.
-	Departing(id model.VMID) Container
+	// Running returns nil unless the guest is a container that runs here.
+	Running(id model.VMID) disks.Container
 	// CheckArrival says why a container could not start here. conf lacks the volumes that are yet to be copied.
 	CheckArrival(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) error
 }
 
-// Container is a running container.
-type Container interface {
-	disks.Container
-	// PID identifies this run of the container.
-	PID() int
-	// SocketDir is a private directory of its storage daemon.
-	SocketDir() string
-	// Halt shuts the container down, and kills it after timeout. It returns when nothing writes to the volumes any
-	// more. The storage daemon runs until End. It is idempotent.
-	Halt(ctx context.Context, timeout time.Duration) error
-}
-
 // container returns nil unless the guest is a container that runs here.
-func (m *Shared) container(id model.VMID) Container {
+func (m *Shared) container(id model.VMID) disks.Container {
 	if m.Containers == nil {
 		return nil
 	}
-	return m.Containers.Departing(id)
+	return m.Containers.Running(id)
 }
 
 // checkRestart refuses to migrate a running container unless it may, and can, be shut down.
@@ -62,7 +50,7 @@ func (d *Source) checkRestart(ctx context.Context, f state.Guest, restart bool) 
 	return nil
 }
 
-func serves(c Container, volume string) bool {
+func serves(c disks.Container, volume string) bool {
 	return slices.ContainsFunc(c.Volumes(), func(v disks.ServedVolume) bool { return v.Volume == volume })
 }
 

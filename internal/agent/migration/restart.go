@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/dirty"
+	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/replication"
@@ -30,7 +31,7 @@ const defaultShutdownTimeout = 180 * time.Second
 // restart is the migration of a running container. core/migrate/DESIGN.md describes it.
 type restart struct {
 	*transfer
-	container Container
+	container disks.Container
 	note      restartNote
 	// disks move with the container. Those with Since continue from the replicas of job.
 	disks []move.Disk
@@ -41,7 +42,7 @@ type restart struct {
 // migrateRestart copies a container's local volumes while it runs, shuts it down, and starts it on the target. After a
 // failure before the change of ownership, the container runs here.
 func (d *Source) migrateRestart(
-	ctx context.Context, f state.Guest, c Container, r api.MigrateRequest, how migrate.Config, check CheckRequest,
+	ctx context.Context, f state.Guest, c disks.Container, r api.MigrateRequest, how migrate.Config, check CheckRequest,
 	t *task.Task,
 ) error {
 	bandwidth := pveconf.LowerLimit(how.DiskBandwidth, d.Queue.shareMiB()<<20)
@@ -212,6 +213,6 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 	return nil
 }
 
-func trackerOf(c Container, node string) dirty.Tracker {
+func trackerOf(c disks.Container, node string) dirty.Tracker {
 	return dirty.Tracker{Daemon: c, Node: node, Dir: c.SocketDir()}
 }

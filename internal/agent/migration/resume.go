@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/state"
@@ -81,7 +82,7 @@ func (d *Source) resume(ctx context.Context, id model.VMID, n restartNote, logf 
 }
 
 // release ends the tracking in a container that runs on, or completes its shutdown.
-func release(ctx context.Context, c Container, n restartNote) error {
+func release(ctx context.Context, c disks.Container, n restartNote) error {
 	if n.Down {
 		halted := c.Halt(ctx, n.Timeout)
 		if err := c.End(ctx); err != nil {
