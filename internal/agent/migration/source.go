@@ -108,7 +108,7 @@ type SourceDeps struct {
 	// Replication knows which nodes have copies of guests' disks.
 	Replication *replication.Scheduler
 	History     *history.Book
-	Hooks *guest.Hooks
+	Hooks       *guest.Hooks
 	// Allowed says why a person may not move a guest.
 	Allowed func(node string, id model.VMID) error
 }
@@ -504,16 +504,16 @@ func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, int
 
 // CheckRequest asks a target whether it can take a guest.
 type CheckRequest struct {
-	VMID    model.VMID     `json:"vmid"`
-	Kind model.GuestKind `json:"kind,omitempty"` // "" is a VM
-	Config  []byte         `json:"config"`
-	Running bool           `json:"running"`
-	Machine []byte         `json:"machine,omitempty"` // the running QEMU's own qemu.Spec, in JSON
-	Accel   string         `json:"accel,omitempty"`   // of the running QEMU
-	QEMU    string         `json:"qemu,omitempty"`    // the source's version
-	CPU     []string       `json:"cpu,omitempty"`     // what the guest's processors have of cpu.Features
-	Stream  migrate.Stream `json:"stream"`
-	Disks   []move.Disk    `json:"disks,omitempty"` // that come along
+	VMID    model.VMID      `json:"vmid"`
+	Kind    model.GuestKind `json:"kind,omitempty"` // "" is a VM
+	Config  []byte          `json:"config"`
+	Running bool            `json:"running"`
+	Machine []byte          `json:"machine,omitempty"` // the running QEMU's own qemu.Spec, in JSON
+	Accel   string          `json:"accel,omitempty"`   // of the running QEMU
+	QEMU    string          `json:"qemu,omitempty"`    // the source's version
+	CPU     []string        `json:"cpu,omitempty"`     // what the guest's processors have of cpu.Features
+	Stream  migrate.Stream  `json:"stream"`
+	Disks   []move.Disk     `json:"disks,omitempty"` // that come along
 	// InUse is what the guest's process has of the source's memory and swap space, in bytes; 0 if that is not known. Huge pages do not count.
 	InUse int64 `json:"in_use,omitempty"`
 }
