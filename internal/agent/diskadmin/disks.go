@@ -365,6 +365,9 @@ func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	for _, d := range clone.Disks() {
 		clone.Delete(d.Key) // a CD can be taken out, and what cloud-init reads is made anew
 	}
+	if f.Kind() == model.CT {
+		clone = from.Likeness() // a container needs its rootfs, and the source's stands in for the clone's
+	}
 	if err := g.Migrations.CheckTarget(r.Target); err != nil {
 		return err
 	}

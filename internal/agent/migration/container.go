@@ -22,8 +22,8 @@ import (
 type Containers interface {
 	// Running returns nil unless the guest is a container that runs here.
 	Running(id model.VMID) disks.Container
-	// CheckArrival says why a container could not start here. conf lacks the volumes that are yet to be copied.
-	CheckArrival(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) error
+	// CheckNode says why a container could not start here, whatever its volumes.
+	CheckNode(ctx context.Context, id model.VMID, conf *pveconf.Guest) error
 }
 
 // container returns nil unless the guest is a container that runs here.
@@ -128,7 +128,12 @@ func (a *Target) checkContainer(ctx context.Context, r CheckRequest, set storage
 			return fmt.Errorf("%w; choose another target storage", err)
 		}
 	}
-	if err := a.Containers.CheckArrival(ctx, r.VMID, confWithout(conf, r.Disks), set); err != nil || !r.Running {
+	for _, x := range confWithout(conf, r.Disks).OwnDisks() {
+		if _, _, err := set.File(ctx, x.Value); err != nil {
+			return fmt.Errorf("%s: %w", x.Key, err)
+		}
+	}
+	if err := a.Containers.CheckNode(ctx, r.VMID, conf); err != nil || !r.Running {
 		return err
 	}
 	admitted, err := a.Memory.Admit(r.VMID, conf.MemoryMiB())

@@ -1,0 +1,272 @@
+//go:build room
+
+package labtest
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// dataContainer is a container with random files on rootfs and mp0.
+type dataContainer struct {
+	r  *room
+	id model.VMID
+	// sums are the checksums that the files must have.
+	sums string
+}
+
+// newDataContainer starts container 200 on n1, with its volumes on a storage.
+func newDataContainer(r *room, storage string) *dataContainer {
+	t := r.t
+	t.Helper()
+	guest := testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)
+	template, err := image.Template(t.Context(), image.Options{Guest: guest})
+	if errors.Is(err, image.ErrNoBusyBox) {
+		t.Skip(err)
+	}
+	cache := filepath.Join(r.NAS(), "template", "cache")
+	testutil.Must(t, errors.Join(err, os.MkdirAll(cache, 0o755), image.Copy(filepath.Join(cache, "data.tar.gz"), template)))
+	upid := testutil.Value(r.API("n1").CreateGuest(r.ctx(patience), "n1", api.CreateGuestRequest{
+		VMID: 200, Start: true, Container: &api.ContainerSource{Template: "nas:vztmpl/data.tar.gz"},
+		Params: map[string]string{
+			"hostname": "data", "memory": "128", "rootfs": storage + ":0.25", "mp0": storage + ":0.0625,mp=/data",
+			"net0": "name=eth0,bridge=vmbr0,ip=10.10.1.200/24",
+		},
+	}))(t)
+	r.Must("n1", "task wait "+upid)
+	c := &dataContainer{r: r, id: 200}
+	c.write("first", 8<<20)
+	return c
+}
+
+func (c *dataContainer) sh(script string) string {
+	c.r.t.Helper()
+	return c.r.Shell("n3", fmt.Sprintf("sauh ct exec %s -- sh -c '%s' </dev/null", c.id, script))
+}
+
+const dataSums = "md5sum /*.bin /data/*.bin"
+
+// write adds a file to each volume. It does not sync them: the operations must.
+func (c *dataContainer) write(name string, bytes int) {
+	c.r.t.Helper()
+	c.sums = c.sh(fmt.Sprintf("for d in / /data/; do head -c %d /dev/urandom >${d}%s.bin; done; %s", bytes, name, dataSums))
+}
+
+// mustHaveData checks the files, and that the container runs on the node and can write.
+func (c *dataContainer) mustHaveData(node string) {
+	c.r.t.Helper()
+	c.r.Eventually(fmt.Sprintf("CT %s runs on %s", c.id, node), patience, func() error {
+		g, err := c.r.API("n3").Guest(c.r.ctx(patience), c.id)
+		if err == nil && (g.Node != node || g.Status != "running") {
+			err = fmt.Errorf("it is %s on %s", g.Status, g.Node)
+		}
+		return err
+	})
+	if got := c.sh("touch /touched /data/touched && " + dataSums); got != c.sums {
+		c.r.t.Fatalf("CT %s has\n%s\nwant\n%s", c.id, got, c.sums)
+	}
+}
+
+func (c *dataContainer) sizeMiB(path string) int {
+	c.r.t.Helper()
+	lines := strings.Split(c.sh("df -Pm "+path), "\n")
+	return testutil.Value(strconv.Atoi(strings.Fields(lines[len(lines)-1])[1]))(c.r.t)
+}
+
+// migrate migrates the container from n3's command line, and returns the task's log.
+func (c *dataContainer) migrate(flags string) string {
+	c.r.t.Helper()
+	upid := strings.TrimSpace(c.r.Must("n3", "ct migrate 200 --no-wait "+flags).out)
+	c.r.Must("n3", "task wait "+upid)
+	log := c.r.Must("n3", "task log "+upid).out
+	c.r.t.Log(log)
+	return log
+}
+
+func (c *dataContainer) mustLeaveNothing(node, storage string) {
+	c.r.t.Helper()
+	c.r.Eventually("the volumes on "+node+" are gone", patience, func() error {
+		if left := c.r.Must(node, "storage content "+storage+" --node "+node).out; strings.Contains(left, "vm-200") {
+			return errors.New(left)
+		}
+		return nil
+	})
+}
+
+// addOwnStorage adds the directory storage own, which is not shared.
+func addOwnStorage(r *room) {
+	r.t.Helper()
+	for _, node := range nodes() {
+		r.Shell(node, "mkdir -p /var/lib/own /var/lib/vms")
+	}
+	r.Must("n1", "storage add dir own --path /var/lib/own --content rootdir")
+	r.Must("n1", "storage add dir vms --path /var/lib/vms --content images")
+}
+
+func TestContainerDataSurvivesSnapshotsClonesResizesAndMoves(t *testing.T) {
+	r := open(t)
+	addOwnStorage(r)
+	c := newDataContainer(r, "nas")
+	c.sh("echo 0123 >/etc/machine-id")
+	r.Must("n1", "ct snapshot 200 one")
+	kept := c.sums
+	c.write("second", 1<<20)
+
+	r.Refused("n1", "ct clone 200 201", "only possible from a snapshot")
+	r.Refused("n1", "ct clone 200 201 --snapname one --storage vms", "rootdir")
+	r.Must("n1", "ct clone 200 201 --snapname one --storage own")
+	r.Must("n1", "ct start 201")
+	clone := &dataContainer{r: r, id: 201, sums: kept}
+	clone.mustHaveData("n1")
+	for _, identity := range []string{"hostname", "cat /etc/machine-id", "cat /sys/class/net/eth0/address"} {
+		if got := clone.sh(identity); got == c.sh(identity) {
+			t.Errorf("%s is %s in the clone too", identity, got)
+		}
+	}
+	r.Must("n1", "ct stop 201")
+
+	r.Must("n1", "ct rollback 200 one --start")
+	c.sums = kept
+	c.mustHaveData("n1")
+	r.Must("n1", "ct snapshots delete 200 one")
+
+	r.Must("n1", "ct disk resize 200 mp0 +64M")
+	if got := c.sizeMiB("/data"); got < 100 {
+		t.Errorf("/data has %d MiB after growing online to 128", got)
+	}
+	r.Refused("n1", "ct disk move 200 mp0 --storage own", "running container")
+	r.Must("n1", "ct shutdown 200")
+	r.Must("n1", "ct disk resize 200 rootfs 512M")
+	r.Must("n1", "ct disk move 200 mp0 --storage own --delete")
+	r.Must("n1", "ct disk reassign 200 mp0 201 --as mp1")
+	r.Must("n1", "ct disk reassign 201 mp1 200 --as mp0")
+	r.Must("n1", "ct template 200")
+	r.Must("n1", "ct clone 200 202")
+	if conf := r.Must("n1", "ct config 202").out; !strings.Contains(conf, "base-200-disk-0") {
+		t.Errorf("the clone is not linked:\n%s", conf)
+	}
+	r.Must("n1", "ct start 202")
+	c.id = 202
+	c.mustHaveData("n1")
+	if got := c.sizeMiB("/"); got < 400 {
+		t.Errorf("/ has %d MiB after growing offline to 512", got)
+	}
+}
+
+func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
+	r := open(t)
+	addOwnStorage(r)
+	c := newDataContainer(r, "own")
+	c.sh("sync")
+	c.write("cached", 256<<10)
+	r.Refused("n1", "ct migrate 200 --to n2", "--restart")
+	r.Refused("n1", "ct migrate 200 --to n2 --restart --targetstorage vms", "rootdir")
+	log := c.migrate("--to n2 --restart")
+	c.mustHaveData("n2")
+	c.mustLeaveNothing("n1", "own")
+	last := regexp.MustCompile(`copied ([0-9.]+) ?(\w+) after the shutdown`).FindAllStringSubmatch(log, -1)
+	for _, m := range last {
+		if n, _ := strconv.ParseFloat(m[1], 64); m[2] == "MiB" && n > 4 || m[2] == "GiB" {
+			t.Errorf("%s, of more than 8 MiB of which 256 KiB had changed", m[0])
+		}
+	}
+	if len(last) != 2 || !strings.Contains(log, "downtime: ") {
+		t.Error("the log lacks the last changes or the downtime")
+	}
+
+	// The bandwidth limit holds these migrations in their first pass.
+	slow := func() string {
+		upid := strings.TrimSpace(r.Must("n2", "ct migrate 200 --to n1 --restart --bwlimit 64 --no-wait").out)
+		r.Eventually("the target has a volume", patience, func() error {
+			if there := r.Must("n1", "storage content own --node n1").out; !strings.Contains(there, "vm-200") {
+				return errors.New(there)
+			}
+			return nil
+		})
+		return upid
+	}
+	boot := c.sh("cut -d\\  -f22 /proc/1/stat")
+	r.Must("n2", "task cancel "+slow())
+	c.mustLeaveNothing("n1", "own")
+	r.Eventually("the container is free", patience, func() error { return r.asError("n2", "ct disk rescan 200") })
+	slow()
+	r.Signal("n2", agentUnit, syscall.SIGKILL)
+	c.mustLeaveNothing("n1", "own")
+	r.Eventually("the volume can grow", patience, func() error { return r.asError("n2", "ct disk resize 200 rootfs 320M") })
+	if now := c.sh("cut -d\\  -f22 /proc/1/stat"); now != boot {
+		t.Errorf("the container was restarted: its init started at %s, then at %s", boot, now)
+	}
+
+	r.Must("n2", "ct snapshot 200 one")
+	kept := c.sums
+	c.write("third", 1<<20)
+	c.migrate("--to n1 --restart")
+	c.mustHaveData("n1")
+	r.Must("n1", "ct shutdown 200")
+	c.migrate("--to n3")
+	r.Must("n3", "ct rollback 200 one --start")
+	c.sums = kept
+	c.mustHaveData("n3")
+	c.mustLeaveNothing("n1", "own")
+}
+
+func TestContainerIsStartedAgainIfItsAgentDiesDuringTheDowntime(t *testing.T) {
+	r := open(t)
+	addOwnStorage(r)
+	c := newDataContainer(r, "own")
+	r.Must("n1", "ct snapshot 200 one") // so the volumes are copied during the downtime, which the limit prolongs
+	upid := strings.TrimSpace(r.Must("n1", "ct migrate 200 --to n2 --restart --bwlimit 64 --no-wait").out)
+	r.Eventually("the container is down", patience, func() error {
+		if log := r.Must("n1", "task log "+upid).out; !strings.Contains(log, "copying own:") {
+			return errors.New(log)
+		}
+		return nil
+	})
+	r.Signal("n1", agentUnit, syscall.SIGKILL)
+	c.mustHaveData("n1")
+	c.mustLeaveNothing("n2", "own")
+}
+
+func TestContainerMigratesToItsReplicasAndFailsOverToThem(t *testing.T) {
+	r := open(t)
+	r.startZFS("n1")
+	r.startZFS("n2")
+	r.Must("n1", "storage add zfspool tank --pool tank --nodes n1,n2 --content rootdir")
+	c := newDataContainer(r, "tank")
+	r.Must("n1", "ct snapshot 200 one")
+	r.Must("n1", "replication add 200 --to n2 --schedule "+notSoon())
+	r.SyncedAfter("200-0", 0)
+	c.write("second", 1<<20)
+	if log := c.migrate("--to n2 --restart"); strings.Count(log, "replaces its replica") != 2 {
+		t.Error("the replicas were not used")
+	}
+	c.mustHaveData("n2")
+	r.Must("n2", "ct snapshots delete 200 one")
+
+	r.Eventually("the job is reversed", patience, func() error {
+		j, err := r.job("200-0")
+		if err == nil && j.State.Source != "n2" {
+			err = fmt.Errorf("%+v", j)
+		}
+		return err
+	})
+	c.write("third", 1<<20)
+	r.SyncNow("n2", "200-0")
+	r.PowerOff("n2")
+	r.Eventually("the container fails over", patience, func() error {
+		return r.asError("n3", "ct failover 200 --to n1 --accept-loss --node-is-off --start")
+	})
+	c.mustHaveData("n1")
+}
