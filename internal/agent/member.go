@@ -275,6 +275,7 @@ func (a *Agent) activate(m *Member) error {
 	a.runRecovery(m)
 	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
 	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })
+	m.Routines.Go(func() { m.MigrationSource.ResumeRestarts(m.Ctx, m.Log) })
 	m.Routines.Go(func() { m.Manager.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Manager.KeepReadable(m.Ctx) })
 	m.Routines.Go(func() { m.Worker.Run(m.Ctx) })

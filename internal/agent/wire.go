@@ -151,8 +151,8 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
 	m.DiskOps = &disks.Service{
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
-		Hold: m.Storages.Hold,
-		Now:  time.Now, NewUUID: state.NewUUID, NewMAC: func() string { return state.RandomMAC(m.datacenter()) },
+		Hold: m.Storages.Hold, Containers: m.containerDisks(),
+		Now: time.Now, NewUUID: state.NewUUID, NewMAC: func() string { return state.RandomMAC(m.datacenter()) },
 		HoldSyncs:    m.ActiveSyncs.Hold,
 		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
@@ -245,6 +245,7 @@ func (m *Member) wireMigration(a *Agent) {
 	both := &migration.Shared{
 		Node: m.Name, Dir: paths.QEMURun(), Store: m.Store, Processes: m.Processes, Storages: m.Storages, Host: a.Host,
 		Runtime: m.Runtime, Claims: &move.Claims{}, Leftovers: m.Leftovers,
+		Containers: m.containerDisks(), Start: m.startMigrated,
 	}
 	m.MigrationTarget = migration.NewTarget(migration.TargetDeps{
 		Shared: both, Log: m.Log, Addresses: m.addresses, Peers: m.Peers, Files: m.Guests, Mirror: m.Mirror,
@@ -254,7 +255,7 @@ func (m *Member) wireMigration(a *Agent) {
 	m.MigrationSource = migration.NewSource(migration.SourceDeps{
 		Shared: both, Files: m.Guests, Roster: m.Roster, Quorate: m.Store.Quorate, Mirror: m.Mirror,
 		Liveness: m.Liveness, Tasks: m.Tasks, Peers: m.Peers, Allowed: m.Resources.CheckNotFrozen, Queue: m.Queue,
-		Replication: m.Replication, History: m.History,
+		Replication: m.Replication, History: m.History, Hooks: m.Hooks,
 	})
 }
 

@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/testutil"
@@ -31,8 +33,8 @@ type dataContainer struct {
 func newDataContainer(r *room, storage string) *dataContainer {
 	t := r.t
 	t.Helper()
-	guest := testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)
-	template, err := image.Template(t.Context(), image.Options{Guest: guest})
+	probe := testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)
+	template, err := image.Template(t.Context(), image.Options{Guest: probe})
 	if errors.Is(err, image.ErrNoBusyBox) {
 		t.Skip(err)
 	}
@@ -45,10 +47,15 @@ func newDataContainer(r *room, storage string) *dataContainer {
 			"net0": "name=eth0,bridge=vmbr0,ip=10.10.1.200/24",
 		},
 	}))(t)
-	r.Must("n1", "task wait "+upid)
 	c := &dataContainer{r: r, id: 200}
+	c.wait(upid)
 	c.write("first", 8<<20)
 	return c
+}
+
+func (c *dataContainer) wait(upid string) {
+	c.r.t.Helper()
+	(&guest{r: c.r, id: c.id}).task(func(context.Context, *client.Client) (string, error) { return upid, nil })
 }
 
 func (c *dataContainer) sh(script string) string {
@@ -89,7 +96,7 @@ func (c *dataContainer) sizeMiB(path string) int {
 func (c *dataContainer) migrate(flags string) string {
 	c.r.t.Helper()
 	upid := strings.TrimSpace(c.r.Must("n3", "ct migrate 200 --no-wait "+flags).out)
-	c.r.Must("n3", "task wait "+upid)
+	c.wait(upid)
 	log := c.r.Must("n3", "task log "+upid).out
 	c.r.t.Log(log)
 	return log

@@ -105,6 +105,23 @@ func (c container) thaw(ctx context.Context) error {
 	return nil
 }
 
+// checkReadOnlyMounts refuses a snapshot inside an image that a running container has opened read-only, which nothing
+// can write.
+func (s *Service) checkReadOnlyMounts(id model.VMID, by map[string]storage.Maker) error {
+	h, _ := s.holder(id) // the snapshot reports an unknown state
+	c, running := h.(container)
+	if !running {
+		return nil
+	}
+	for _, v := range c.Volumes() {
+		if v.ReadOnly && by[v.Key] == storage.ByQEMU {
+			return model.Errorf(model.ErrBusy, "%s is a read-only qcow2 volume and cannot get a snapshot while CT %s is "+
+				"running; stop it first", v.Key, id)
+		}
+	}
+	return nil
+}
+
 // growContainer enlarges a container's volume and its file system. h is nil if the container is stopped.
 func (s *Service) growContainer(ctx context.Context, id model.VMID, h holder, volume string, size int64) error {
 	var served ServedVolume

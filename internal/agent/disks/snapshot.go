@@ -40,7 +40,11 @@ func (s *Service) CheckSnapshot(ctx context.Context, id model.VMID, r SnapshotRe
 	if err := conf.Clone().AddSnapshot(r.Name, s.Now(), r.Description); err != nil {
 		return err
 	}
-	if _, err = s.makers(ctx, conf); err != nil {
+	by, err := s.makers(ctx, conf)
+	if err != nil {
+		return err
+	}
+	if err := s.checkReadOnlyMounts(id, by); err != nil {
 		return err
 	}
 	return s.unnamed(ctx, conf, r.Name)
