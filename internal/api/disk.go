@@ -27,7 +27,7 @@ type SnapshotRequest struct {
 type GuestSnapshots interface {
 	// Snapshots lists them by name. Current is the guest as it is now: its parent is the snapshot after which it goes on.
 	Snapshots(ctx context.Context, id model.VMID) (all []Snapshot, current Snapshot, err error)
-	// SnapshotConfig includes a container's lxc.* keys; the values of a repeated key are separated by newlines.
+	// SnapshotConfig includes a container's lxc.* keys; see [AddRawKeys].
 	SnapshotConfig(ctx context.Context, id model.VMID, name string) (map[string]string, error)
 	DescribeSnapshot(ctx context.Context, id model.VMID, name, description string) error
 	CreateSnapshot(ctx context.Context, id model.VMID, r SnapshotRequest) (upid string, err error)

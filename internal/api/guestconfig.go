@@ -22,6 +22,16 @@ type GuestConfig struct {
 	Rows []pending.Row
 }
 
+// AddRawKeys adds a container's lxc.* lines to values. The values of a repeated key are separated by newlines.
+func AddRawKeys(values map[string]string, raw []pveconf.Prop) {
+	for _, p := range raw {
+		if earlier, repeated := values[p.Key]; repeated {
+			p.Value = earlier + "\n" + p.Value
+		}
+		values[p.Key] = p.Value
+	}
+}
+
 // GuestEdit is what somebody wants changed of a guest's configuration.
 type GuestEdit struct {
 	pending.Edit

@@ -165,7 +165,11 @@ func (g *Service) SnapshotConfig(_ context.Context, id model.VMID, name string) 
 	if err != nil {
 		return nil, err
 	}
-	return s.Config.Values(), nil
+	values := s.Config.Values()
+	if f.Kind() == model.CT {
+		api.AddRawKeys(values, s.Config.Container().Raw)
+	}
+	return values, nil
 }
 
 // DescribeSnapshot implements api.GuestSnapshots.

@@ -408,6 +408,9 @@ func TestDestroyRefusesWhatIsInUse(t *testing.T) {
 	n.Put(model.GuestConfigKey("n2", 200), "name: theirs\n")
 	ended := n.AddRunning(100)
 	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "VM 100 is running - destroy failed: stop it first")
+	n.Put(key, "protection: 1\n")
+	_, err := n.Member.Backend.Guests.Destroy(t.Context(), 100, api.DestroyRequest{Force: true})
+	testutil.WantError(t, err, model.ErrBusy, "can't remove VM 100 - protection mode enabled") // before it is stopped
 	ended()
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "unable to remove VM 100 - used in HA resources and purge parameter not set; run `sauh vm destroy 100 --purge` to also remove the HA resource")

@@ -27,7 +27,8 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRe
 	}
 	o, err := guest.ReadOwnership(ctx, c.Store, c.Storages, id, c.Node)
 	kind := o.Kind()
-	if c.Processes.Get(id) != nil {
+	running := c.Processes.Get(id) != nil
+	if running && !r.Force {
 		return o, nil, model.Errorf(model.ErrBusy, "%s %s is running - destroy failed: stop it first", kind.Noun(), id)
 	}
 	if err != nil {
@@ -51,6 +52,9 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRe
 	for _, volume := range ownVolumes(id, conf) {
 		if user := c.Volumes.UserOf(volume, id); user != "" {
 			return o, nil, model.Errorf(model.ErrBusy, "volume %s of guest %s is also in use as %s; detach it there first", volume, id, user)
+		}
+		if running { // it holds its own volumes; forget checks them again after the stop
+			continue
 		}
 		if err := c.checkUnused(ctx, volume); errors.Is(err, storage.ErrInUse) {
 			return o, nil, err // any other error is the volume's own, and must not keep a guest for ever

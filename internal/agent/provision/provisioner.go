@@ -65,6 +65,16 @@ func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyR
 				return err
 			}
 		}
+		if p := o.Creator.Processes.Get(id); p != nil && r.Force {
+			t.Logf("stopping the guest")
+			o.Starter.Hooks.PreStop(ctx, id, t.Logf)
+			if err := p.Stop(ctx, guest.QuitTimeout); err != nil {
+				return err
+			}
+			if err := p.WaitCleaned(ctx); err != nil {
+				return err
+			}
+		}
 		if err := o.Creator.destroy(ctx, id, r, t); err != nil {
 			return err
 		}

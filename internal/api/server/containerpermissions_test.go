@@ -1,0 +1,239 @@
+package server_test
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+const (
+	createCT   = "POST /nodes/n1/lxc vmid=300&ostemplate=tpl:vztmpl/d.tar.zst&"
+	editCT     = "PUT /nodes/n1/lxc/200/config "
+	cloneCT    = "POST /nodes/n1/lxc/200/clone newid=300"
+	rollBackCT = "POST /nodes/n1/lxc/200/snapshot/one/rollback"
+	reassignCT = "POST /nodes/n1/lxc/200/move_volume volume=mp0&target-vmid="
+	pullCT     = "GET /sauh/nodes/n1/lxc/200/file?path=/a"
+	pushCT     = "PUT /sauh/nodes/n1/lxc/200/file?path=/a text"
+	bindMount  = "mp0=/srv,mp=/data"
+)
+
+// containerBench is one server with container 200, a plain container 201 and a privileged one, 202.
+type containerBench struct {
+	f    *apitest.Fake
+	srv  http.Handler
+	book *access.Book
+	base map[string]string
+}
+
+func newContainerBench() *containerBench {
+	b := &containerBench{f: apitest.New().AddContainer(), book: &access.Book{}}
+	b.base, b.f.OS.Files["/a"] = b.f.Configs[200].Values, "text"
+	for id, unprivileged := range map[model.VMID]string{201: "1", 202: "0"} {
+		b.f.Guests = append(b.f.Guests, model.Guest{VMID: id, Type: "lxc", Node: "n1", Status: "stopped"})
+		b.f.Configs[id] = api.GuestConfig{Kind: model.CT, Values: map[string]string{"unprivileged": unprivileged}}
+	}
+	backend := b.f.Backend()
+	backend.Access = settled{backend.Access, b.book}
+	b.srv = server.New(backend, server.Options{})
+	return b
+}
+
+// configure resets container 200 and adds settings, separated by spaces: KEY=VALUE, pending:KEY=VALUE (an empty value
+// is a pending deletion), or snapshot:KEY=VALUE for its snapshot only.
+func (b *containerBench) configure(settings string) {
+	conf := api.GuestConfig{Kind: model.CT, Values: maps.Clone(b.base)}
+	b.f.SnapshotValues = maps.Clone(b.base)
+	for setting := range strings.FieldsSeq(settings) {
+		key, value, _ := strings.Cut(setting, "=")
+		switch where, name, _ := strings.Cut(key, ":"); {
+		case where == "snapshot":
+			b.f.SnapshotValues[name] = value
+		case where == "pending":
+			conf.Rows = append(conf.Rows, pending.Row{Key: name, Pending: value, Delete: value == ""})
+		case strings.HasPrefix(key, "lxc."):
+			conf.Raw = append(conf.Raw, pveconf.Prop{Key: key, Value: value})
+		default:
+			conf.Values[key] = value
+		}
+	}
+	b.f.Configs[200] = conf
+}
+
+// grant gives joe@pve exactly these privileges, each written as PATH:PRIVILEGE, or all for "".
+func (b *containerBench) grant(t *testing.T, grants []string) {
+	t.Helper()
+	lines := "user:joe@pve:1:\n"
+	for i, grant := range grants {
+		if path, privilege, ok := strings.Cut(grant, ":"); ok {
+			lines += fmt.Sprintf("role:R%d:%s:\nacl:1:%s:joe@pve:R%[1]d:\n", i, privilege, path)
+		} else {
+			lines += "acl:1:/:joe@pve:Administrator:\n"
+		}
+	}
+	config, warnings := access.Parse([]byte(lines))
+	if len(warnings) > 0 {
+		t.Fatal(warnings)
+	}
+	b.book.Config = config
+}
+
+// want sends "METHOD PATH FORM". A request must succeed, or be forbidden with the refusal and change nothing.
+func (b *containerBench) want(t *testing.T, user, line, refusal, context string) {
+	t.Helper()
+	method, rest, _ := strings.Cut(line, " ")
+	path, form, _ := strings.Cut(rest, " ")
+	calls := b.f.CallCount()
+	got := sendAs(b.srv, user, method, path, form)
+	refused := got.Code == http.StatusForbidden && strings.Contains(got.Body.String(), refusal) && b.f.CallCount() == calls
+	if refusal == "" && got.Code != http.StatusOK || refusal != "" && !refused {
+		t.Errorf("%s as %s (%s): got %d %s, want the refusal %q", line, user, context, got.Code, got.Body, refusal)
+	}
+}
+
+func TestContainerRequestsNeedEachOfTheirPrivileges(t *testing.T) {
+	const (
+		create  = "/vms/300:VM.Allocate /vms/300:VM.Config.Disk /storage/tpl:Datastore.Audit "
+		space   = " /storage/nas:Datastore.AllocateSpace"
+		network = "/vms/200:VM.Config.Network "
+		disk    = "/vms/200:VM.Config.Disk"
+		bridge  = "/sdn/zones/localnetwork/vmbr0"
+	)
+	b := newContainerBench()
+	for line, needs := range map[string]string{
+		createCT + "password=secret":       create + "/storage/local:Datastore.AllocateSpace",
+		createCT + "storage=nas":           create + space,
+		createCT + "storage=nas&rootfs=2":  create + space,
+		createCT + "rootfs=nas:2&start=1":  create + space + " /vms/300:VM.PowerMgmt",
+		createCT + "rootfs=nas:2&swap=0":   create + space + " /vms/300:VM.Config.Memory",
+		editCT + "cores=2":                 "/vms/200:VM.Config.CPU",
+		editCT + "delete=cpulimit":         "/vms/200:VM.Config.CPU",
+		editCT + "revert=swap":             "/vms/200:VM.Config.Memory",
+		editCT + "hostname=a":              network,
+		editCT + "nameserver=192.0.2.1":    network,
+		editCT + "cmode=shell":             "/vms/200:VM.Config.Options",
+		editCT + "startup=order=1":         "/vms/200:VM.Config.Options /:Sys.Modify,VM.Audit",
+		editCT + "features=nesting=1":      "/vms/200:VM.Config.Options /vms/200:VM.Allocate",
+		editCT + "mp0=nas:1,mp=/a":         disk + space,
+		editCT + "mp0=mp=/a,volume=nas:1":  disk + space,
+		editCT + "mp0=nas:iso/a.iso,mp=/a": disk + " /storage/nas:Datastore.Allocate",
+
+		editCT + "mp0=nas:200/vm-200-disk-1.raw,mp=/a": disk,
+		editCT + "mp0=nas:201/vm-201-disk-1.raw,mp=/a": disk + " /storage/nas:Datastore.Audit /vms/201:VM.Config.Disk",
+		editCT + "net1=name=eth1,bridge=vmbr0":         network + bridge + ":SDN.Use",
+		editCT + "net1=name=eth1,bridge=vmbr0,tag=5":   network + bridge + "/5:SDN.Use",
+
+		cloneCT:            "/vms/200:VM.Clone /vms/300:VM.Allocate " + bridge + ":SDN.Use" + space,
+		reassignCT + "201": disk + space + " /vms/201:VM.Config.Disk",
+		rollBackCT:         "/vms/200:VM.Snapshot.Rollback",
+		pullCT:             "/vms/200:VM.GuestAgent.Unrestricted",
+		pushCT:             "/vms/200:VM.GuestAgent.Unrestricted",
+
+		"PUT /nodes/n1/lxc/200/resize disk=rootfs&size=9G":             disk + space,
+		"POST /nodes/n1/lxc/200/move_volume volume=rootfs&storage=nas": disk + space,
+		"POST /nodes/n1/lxc/200/migrate target=n2&target-storage=nas":  disk + space + " /vms/200:VM.Migrate",
+	} {
+		all := strings.Fields(needs)
+		b.configure("mp0=nas:200/vm-200-disk-1.raw,mp=/data snapshot:memory=64")
+		b.grant(t, all)
+		b.want(t, "joe@pve", line, "", "with "+needs)
+		for i, missing := range all {
+			b.grant(t, slices.Delete(slices.Clone(all), i, i+1))
+			b.want(t, "joe@pve", line, "Permission check failed", "without "+missing)
+		}
+	}
+}
+
+func TestOnlyRootLetsAContainerReachItsNode(t *testing.T) {
+	const (
+		privileged = "unprivileged=0 snapshot:unprivileged=0 "
+		ofIt       = "of a privileged container"
+		mode       = "can create a privileged container"
+		bind       = "the bind mount 'mp0'"
+		features   = "features other than nesting"
+		volume     = "mp0=nas:200/vm-200-disk-1.raw,mp=/data"
+	)
+	b := newContainerBench()
+	b.grant(t, []string{""})
+	for _, c := range []struct{ has, line, refusal string }{
+		{"", createCT + "unprivileged=1&features=nesting=1,keyctl=0", ""},
+		{"", createCT + "unprivileged=0", mode},
+		{"", createCT + bindMount, bind},
+		{"", createCT + "mp0=mp=/data,volume=/srv", bind},
+		{"", createCT + "rootfs=/srv", "the bind mount 'rootfs'"},
+		{"", createCT + "dev0=/dev/net/tun", "'dev0'"},
+		{"", createCT + "hookscript=nas:snippets/a", "'hookscript'"},
+		{"", createCT + "features=keyctl=1", features},
+		{"", createCT + "features=mount=nfs", features},
+		{"", createCT + "mp0=nas:202/vm-202-disk-0.raw,mp=/a", "use the volumes of privileged container 202"},
+		{"", "POST /nodes/n1/lxc vmid=300&ostemplate=/root/a.tar", "other than STORAGE:vztmpl/NAME"},
+		{"", "POST /nodes/n1/lxc vmid=300&ostemplate=nas:vztmpl/../a.tar", "other than STORAGE:vztmpl/NAME"},
+
+		{"", editCT + "unprivileged=1", ""},
+		{"", editCT + "unprivileged=0", mode},
+		{"", editCT + "delete=unprivileged", mode},
+		{"", editCT + bindMount, bind},
+		{"", editCT + "dev0=/dev/net/tun", "'dev0'"},
+		{"", editCT + "features=fuse=1", features},
+		{"", editCT + "unused0=nas:202/vm-202-disk-0.raw", "use the volumes of privileged container 202"},
+		{"", "PUT /nodes/n1/qemu/101/config scsi0=nas:202/vm-202-disk-0.raw", "use the volumes of privileged container 202"},
+		{bindMount, editCT + "memory=64&" + bindMount, ""},
+		{bindMount + ",ro=1", editCT + bindMount, bind},
+		{bindMount, editCT + "mp0=nas:1,mp=/data", bind},
+		{bindMount, editCT + "delete=mp0", bind},
+		{bindMount + " pending:mp0=", editCT + "revert=mp0", bind},
+		{bindMount + " pending:mp0=", editCT + bindMount, bind},
+		{"pending:" + bindMount, editCT + "revert=mp0", bind},
+		{"hookscript=nas:snippets/a", editCT + "delete=hookscript", "'hookscript'"},
+		{"lock=backup", editCT + "delete=lock", "'lock'"},
+		{"features=keyctl=1", editCT + "features=nesting=1,keyctl=1", ""},
+		{"features=keyctl=1", editCT + "features=nesting=1", features},
+		{"features=keyctl=1", editCT + "delete=features", features},
+		{privileged, editCT + "memory=64", ""},
+		{privileged, editCT + "features=nesting=1", ofIt},
+		{privileged, editCT + "cmode=shell", ofIt},
+		{privileged, editCT + "entrypoint=/bin/sh", ofIt},
+		{privileged, editCT + "env=A=b", ofIt},
+		{privileged, editCT + volume, ofIt},
+
+		{"features=nesting=1", cloneCT, ""},
+		{privileged, cloneCT, mode},
+		{bindMount, cloneCT, bind},
+		{"dev0=/dev/net/tun", cloneCT, "'dev0'"},
+		{"hookscript=nas:snippets/a", cloneCT, "'hookscript'"},
+		{"features=mknod=1", cloneCT, features},
+		{"lxc.cap.drop=", cloneCT, "'lxc.cap.drop'"},
+		{"snapshot:lxc.cap.drop=", cloneCT + "&snapname=one", "'lxc.cap.drop'"},
+
+		{bindMount + " snapshot:" + bindMount, rollBackCT, ""},
+		{privileged, rollBackCT, ""},
+		{"snapshot:unprivileged=0", rollBackCT, mode},
+		{"snapshot:" + bindMount, rollBackCT, bind},
+		{"snapshot:features=keyctl=1", rollBackCT, features},
+		{"snapshot:lxc.cap.drop=", rollBackCT, "'lxc.cap.drop'"},
+		{"lxc.cap.drop=mknod", rollBackCT, "'lxc.cap.drop'"},
+
+		{volume, reassignCT + "201", ""},
+		{volume, reassignCT + "202", "reassign the volumes of privileged container 202"},
+		{privileged + volume, reassignCT + "201", "reassign the volumes of privileged container 200"},
+		{bindMount, reassignCT + "201", bind},
+
+		{privileged, pullCT, "copy files of privileged container 200"},
+		{privileged, pushCT, "copy files of privileged container 200"},
+	} {
+		b.configure(c.has)
+		b.want(t, "joe@pve", c.line, c.refusal, c.has)
+		b.configure(c.has)
+		b.want(t, access.Root, c.line, "", c.has)
+	}
+}
