@@ -279,7 +279,8 @@ func (f *Fake) status() api.ClusterStatus {
 // task makes a task that has ended, or a running one.
 func (f *Fake) task(ctx context.Context, typ string, id model.VMID, running bool) string {
 	if operation, ok := strings.CutPrefix(typ, "qm"); ok && (guestsRole{f}).Kind(id) == model.CT {
-		typ = cmp.Or(map[string]string{"igrate": "vzmigrate", "move": "move_volume"}[operation], model.CT.TaskType(operation))
+		irregular := map[string]string{"igrate": "vzmigrate", "move": "move_volume"}
+		typ = cmp.Or(irregular[operation], model.CT.TaskType(operation))
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -475,14 +476,15 @@ func (r guestsRole) Destroy(ctx context.Context, id model.VMID, q api.DestroyReq
 		return "", err
 	}
 	if g, err := r.Get(ctx, id); err != nil || g.Status == "running" && !q.Force {
-		return "", cmp.Or(err, model.Errorf(model.ErrBusy, "%s %s is running - destroy failed: stop it first", g.Kind().Noun(), id))
+		return "", cmp.Or(err, model.Errorf(model.ErrBusy, "%s %s is running - destroy failed: stop it first",
+			g.Kind().Noun(), id))
 	}
 	if r.f.resource(r.Kind(id).SID(id)) == nil && !q.Purge {
 		return "", model.Errorf(model.ErrBusy, "unable to remove VM %s - used in HA resources and purge parameter not set; run `sauh vm destroy %s "+
 			"--purge` to also remove the HA resource", id, id)
 	}
-	err := r.f.call("Guests.Destroy", "%d%s%s%s", id, map[bool]string{true: " purge"}[q.Purge], map[bool]string{true: " lost"}[q.Lost],
-		map[bool]string{true: " force"}[q.Force])
+	err := r.f.call("Guests.Destroy", "%d%s%s%s", id, map[bool]string{true: " purge"}[q.Purge],
+		map[bool]string{true: " lost"}[q.Lost], map[bool]string{true: " force"}[q.Force])
 	return r.f.task(ctx, "qmdestroy", id, false), err
 }
 

@@ -19,7 +19,8 @@ func (r disksRole) Snapshots(_ context.Context, id model.VMID) ([]api.Snapshot, 
 	}
 	now.Parent = "two"
 	return []api.Snapshot{
-		{Name: "one", Description: "before the upgrade", Time: Start, Memory: id == 100}, {Name: "two", Parent: "one", Time: Start + 60, State: "delete"},
+		{Name: "one", Description: "before the upgrade", Time: Start, Memory: id == 100},
+		{Name: "two", Parent: "one", Time: Start + 60, State: "delete"},
 	}, now, r.f.fail("Snapshots.Snapshots")
 }
 

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"strconv"
 	"sync"
+	"sync/atomic"
 
 	"github.com/coder/websocket"
 
@@ -115,7 +116,9 @@ func receiveOutput(conn *execstream.Conn, r api.ExecRequest) (int, error) {
 			return 0, fmt.Errorf("decode the command's result: %w", err)
 		}
 		if result.Error != "" {
-			return 0, &Error{Status: http.StatusInternalServerError, Message: result.Error, kind: api.ErrorOfKind(result.Kind)}
+			return 0, &Error{
+				Status: http.StatusInternalServerError, Message: result.Error, kind: api.ErrorOfKind(result.Kind),
+			}
 		}
 		return result.Status, nil
 	}
@@ -127,14 +130,33 @@ func (c *Client) Push(ctx context.Context, node string, id model.VMID, file api.
 	if file.Mode != 0 {
 		v.Set("perms", strconv.FormatUint(uint64(file.Mode), 8))
 	}
+	source := &failingReader{Reader: content}
 	target := c.containerURL(node, id, "/file?"+v.Encode())
-	req, err := http.NewRequestWithContext(ctx, http.MethodPut, target, io.NopCloser(content))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPut, target, io.NopCloser(source))
 	if err != nil {
 		return err
 	}
 	req.Header.Set("Content-Type", "application/octet-stream")
 	req.Header.Set("Expect", "100-continue")
-	return c.send(req, nil)
+	err = c.send(req, nil)
+	if cause := source.err.Load(); cause != nil {
+		return fmt.Errorf("read the content of %s: %w", file.Path, *cause)
+	}
+	return err
+}
+
+// failingReader remembers an error of its reader, which the transport would report as a broken connection.
+type failingReader struct {
+	io.Reader
+	err atomic.Pointer[error]
+}
+
+func (r *failingReader) Read(p []byte) (int, error) {
+	n, err := r.Reader.Read(p)
+	if err != nil && !errors.Is(err, io.EOF) {
+		r.err.Store(&err)
+	}
+	return n, err
 }
 
 // Pull opens a file of a container. The caller closes it. If the transfer breaks, a read fails instead of reaching EOF.

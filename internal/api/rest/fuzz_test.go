@@ -8,8 +8,6 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
-
-	"sauh.dev/sauh/internal/core/model"
 )
 
 // Parameters are read from an address and a body, and whatever is in them, what comes out is what a route can look at.

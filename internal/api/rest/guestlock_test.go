@@ -40,6 +40,10 @@ func TestARequestWaitsForTheOperationOnItsGuest(t *testing.T) {
 			phrase: "can't lock file '/var/lock/qemu-server/lock-100.conf' - got timeout: guest 100 is busy (start)",
 		},
 		{name: "migration", route: config, lasts: short, migration: true, phrase: "VM is locked (migrate)"},
+		{
+			name: "container", route: "PUT /nodes/{node}/lxc/{vmid}/config", lasts: long, waits: GuestLockTimeout,
+			phrase: "can't lock file '/run/lock/lxc/pve-config-100.lock' - got timeout",
+		},
 		{name: "failure", route: config, refusal: context.Canceled, lasts: short, phrase: "context canceled"},
 		{name: "partly applied", route: config, refusal: api.Applied(model.Errorf(model.ErrBusy, "half")), lasts: short, phrase: "half"},
 		{name: "read", route: "GET /nodes/{node}/qemu/{vmid}/config", lasts: short, phrase: "guest 100 is busy"},

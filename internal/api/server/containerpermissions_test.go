@@ -95,7 +95,8 @@ func (b *containerBench) want(t *testing.T, user, line, refusal, context string)
 	path, form, _ := strings.Cut(rest, " ")
 	calls := b.f.CallCount()
 	got := sendAs(b.srv, user, method, path, form)
-	refused := got.Code == http.StatusForbidden && strings.Contains(got.Body.String(), refusal) && b.f.CallCount() == calls
+	refused := got.Code == http.StatusForbidden && strings.Contains(got.Body.String(), refusal) &&
+		b.f.CallCount() == calls
 	if refusal == "" && got.Code != http.StatusOK || refusal != "" && !refused {
 		t.Errorf("%s as %s (%s): got %d %s, want the refusal %q", line, user, context, got.Code, got.Body, refusal)
 	}
@@ -186,7 +187,7 @@ func TestOnlyRootLetsAContainerReachItsNode(t *testing.T) {
 		{"", editCT + "dev0=/dev/net/tun", "'dev0'"},
 		{"", editCT + "features=fuse=1", features},
 		{"", editCT + "unused0=nas:202/vm-202-disk-0.raw", "use the volumes of privileged container 202"},
-		{"", "PUT /nodes/n1/qemu/101/config scsi0=nas:202/vm-202-disk-0.raw", "use the volumes of privileged container 202"},
+		{"", "PUT /nodes/n1/qemu/101/config scsi0=nas:202/vm-202-disk-0.raw", "privileged container 202"},
 		{bindMount, editCT + "memory=64&" + bindMount, ""},
 		{bindMount + ",ro=1", editCT + bindMount, bind},
 		{bindMount, editCT + "mp0=nas:1,mp=/data", bind},

@@ -95,3 +95,17 @@ func TestARouteOfOneKindDoesNotFindAGuestOfTheOther(t *testing.T) {
 		t.Errorf("the backend was asked for %q", calls)
 	}
 }
+
+func TestContainersInBulkActionsAndPools(t *testing.T) {
+	f := apitest.New().AddContainer()
+	f.Progress = nil
+	transcript(t, "containerbulk", f, `
+POST /nodes/n1/migrateall target=n2&vms=200&with-local-disks=1
+POST /cluster/bulk-action/guest/migrate target=n2&vms=200
+POST /nodes/n1/stopall vms=200
+POST /nodes/n1/suspendall vms=200
+POST /pools poolid=shop
+PUT /pools/shop vms=101,200
+GET /pools/shop?type=lxc
+`)
+}

@@ -69,10 +69,15 @@ func TestExecCarriesStreamsAndStatusThroughAnotherNode(t *testing.T) {
 	}{
 		{request: api.ExecRequest{Command: []string{"cat"}, Stdin: strings.NewReader(long)}, stdout: long},
 		{request: api.ExecRequest{Command: []string{"cat"}}},
-		{request: api.ExecRequest{Command: []string{"exit", "3"}, Stdin: endlessInput{}}, stderr: "exiting with 3\n", status: 3},
 		{
-			request: api.ExecRequest{Command: []string{"size"}, Terminal: &api.TerminalSize{Columns: 80, Rows: 24}, Resize: resize},
-			stdout:  "{80 24} {132 50}\n",
+			request: api.ExecRequest{Command: []string{"exit", "3"}, Stdin: endlessInput{}},
+			stderr:  "exiting with 3\n", status: 3,
+		},
+		{
+			request: api.ExecRequest{
+				Command: []string{"size"}, Terminal: &api.TerminalSize{Columns: 80, Rows: 24}, Resize: resize,
+			},
+			stdout: "{80 24} {132 50}\n",
 		},
 	} {
 		var stdout, stderr bytes.Buffer
@@ -90,7 +95,8 @@ func TestExecSaysWhyItCannotRun(t *testing.T) {
 		_, err := api1.Exec(t.Context(), "n2", id, api.ExecRequest{Stdin: stdin})
 		return err
 	}
-	testutil.WantError(t, exec(200, nil), model.ErrForbidden, "Permission check failed (/vms/200, VM.GuestAgent.Unrestricted)")
+	testutil.WantError(t, exec(200, nil), model.ErrForbidden,
+		"Permission check failed (/vms/200, VM.GuestAgent.Unrestricted)")
 	c.setRole(access.Administrator)
 	testutil.WantError(t, exec(201, nil), model.ErrNotFound, "Configuration file 'nodes/n2/lxc/201.conf' does not exist")
 	testutil.WantError(t, exec(200, iotest.ErrReader(io.ErrNoProgress)), io.ErrNoProgress,
@@ -110,7 +116,8 @@ func TestACommandWithUnreadInputEndsWithItsClientOrPrivilege(t *testing.T) {
 		if revoke {
 			end, want = func() { c.setRole("PVEVMUser") }, "the node ended the command: Permission check failed"
 		}
-		_, err := api1.Exec(ctx, "n2", 200, api.ExecRequest{Command: []string{"sleep"}, Stdin: endlessInput{}, Stdout: end})
+		_, err := api1.Exec(ctx, "n2", 200,
+			api.ExecRequest{Command: []string{"sleep"}, Stdin: endlessInput{}, Stdout: end})
 		cancel()
 		if err == nil || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
@@ -204,7 +211,8 @@ func TestAContainersConsoleIsATerminalOrADisplay(t *testing.T) {
 	hears(t, raw, "hello")
 
 	c.n2.Change(func() { c.n2.Guests[3].Status = "stopped" })
-	if r := ask(t, c.front, "POST /nodes/n2/lxc/200/termproxy", as("eve")); !strings.Contains(r.status, "CT 200 not running") {
+	r := ask(t, c.front, "POST /nodes/n2/lxc/200/termproxy", as("eve"))
+	if !strings.Contains(r.status, "CT 200 not running") {
 		t.Errorf("a stopped container: %s", r.status)
 	}
 }

@@ -79,6 +79,28 @@ A browser application can log in with ~POST /sauh/session~, which takes the cred
 ~POST /access/openid/login~ and puts the ticket in an ~HttpOnly~ cookie. Without credentials it renews the cookie. ~GET~
 returns the user, the CSRF token, the quorum and the nodes' addresses, and ~DELETE~ removes the cookie.
 
+### Commands and files in containers
+
+These routes are below ~/sauh/nodes/{node}/lxc/{vmid}~ and require ~VM.GuestAgent.Unrestricted~, or ~root@pam~ for a
+privileged container. The container must be running.
+
+| Request | Effect |
+|---|---|
+| ~GET file?path=PATH~ | Returns the file as the response body. If reading fails midway, the connection is broken. |
+| ~PUT file?path=PATH~ | Writes the request body to the file. ~perms~ (octal), ~user~ and ~group~ are optional. |
+| ~GET exec~ | Opens a WebSocket that runs one command as root. Closing it kills the command. |
+
+Each ~exec~ message is binary, at most 128 KiB long, and begins with a type byte:
+
+| Type | Sender | Content |
+|---|---|---|
+| 3 | Client, first | ~{"command":["ls","-l"],"env":["LANG=C"],"terminal":{"columns":80,"rows":24}}~. Without ~command~, a login shell runs. |
+| 0 | Client | Standard input. An empty message ends it. |
+| 5 | Client | A new terminal size: ~{"columns":132,"rows":50}~ |
+| 1, 2 | Server | Standard output, standard error |
+| 4 | Server, last | ~{"status":0}~, with ~error~ if the command could not be run |
+| 6 | Both | Empty. Acknowledges one message of type 0 to 4. At most 16 can be unacknowledged. |
+
 ## Proxmox VE coverage
 
 Sauh implements %d of the %d endpoints of Proxmox VE %s. The others return 501 with the endpoint's name.

@@ -86,7 +86,8 @@ func (h *Handler) consoleRoute() rest.Route {
 func (h *Handler) consoleGuest(r *http.Request, c *rest.Call) (model.VMID, error) {
 	id, err := h.owned(r.Context(), c)
 	if err == nil && r.Header.Get("Upgrade") == "" {
-		err = rest.Errorf(http.StatusBadRequest, "the console of %s %d requires a WebSocket connection; use '%s console %d'",
+		err = rest.Errorf(http.StatusBadRequest,
+			"the console of %s %d requires a WebSocket connection; use '%s console %d'",
 			c.Kind.Noun(), id, c.Kind.Command(), id)
 	}
 	return id, err

@@ -49,7 +49,8 @@ func (h *Handler) ticketWith(ctx context.Context, c *rest.Call, port int, suffix
 	return rest.Object{"user": of.User, "ticket": ticket, "port": strconv.Itoa(of.Port), "cert": "", "upid": ""}, nil
 }
 
-// nodeWebsocket lets the holder of a ticket of terminalTicket or vncShell log in. root has done so already; everybody else is asked for the name and the password of a user of the node.
+// nodeWebsocket lets the holder of a ticket of terminalTicket or vncShell log in. root has done so already;
+// everybody else is asked for the name and the password of a user of the node.
 func (h *Handler) nodeWebsocket(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	secret, err := h.verifyConsole(c)
 	if err != nil {

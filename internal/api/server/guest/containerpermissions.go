@@ -177,12 +177,7 @@ func mayChangeReserved(c *rest.Call, before, after map[string]string) error {
 func currentValues(cfg api.GuestConfig) map[string]string {
 	values := map[string]string{}
 	maps.Copy(values, cfg.Values)
-	for _, p := range cfg.Raw {
-		if earlier, repeated := values[p.Key]; repeated {
-			p.Value = earlier + "\n" + p.Value
-		}
-		values[p.Key] = p.Value
-	}
+	api.AddRawKeys(values, cfg.Raw)
 	return values
 }
 

@@ -247,7 +247,8 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 		}
 		return h.disks.Clone(ctx, id, api.CloneRequest{
 			NewID: model.VMID(c.Args.Int("newid", 0)), Name: cmp.Or(c.Args["name"], c.Args["hostname"]),
-			Description: c.Args["description"], Full: c.Args.Bool("full"), Linked: c.Args["full"] != "" && !c.Args.Bool("full"),
+			Description: c.Args["description"], Full: c.Args.Bool("full"),
+			Linked:   c.Args["full"] != "" && !c.Args.Bool("full"),
 			Snapshot: c.Args["snapname"], Storage: c.Args["storage"], Format: c.Args["format"], Target: c.Args["target"], Pool: c.Args["pool"],
 			Bandwidth: limit,
 		})

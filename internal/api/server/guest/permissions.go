@@ -240,7 +240,8 @@ func (h *Disks) mayRestore(ctx context.Context, c *rest.Call, id model.VMID) err
 // mayReassign checks the move of a disk to another guest, which must be of the same kind.
 func (h *Disks) mayReassign(ctx context.Context, c *rest.Call, key, value string, target model.VMID) error {
 	if _, err := h.guests.Owner(ctx, target); err == nil && h.guests.Kind(target) != c.Kind {
-		return rest.InvalidParam("target-vmid", "%d is a %s; choose a %s", target, h.guests.Kind(target).Noun(), c.Kind.Noun())
+		return rest.InvalidParam("target-vmid", "%d is a %s; choose a %s",
+			target, h.guests.Kind(target).Noun(), c.Kind.Noun())
 	}
 	if c.Kind == model.CT {
 		const action = "reassign the volumes of"
