@@ -2,6 +2,7 @@ package lxc
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,7 +43,7 @@ func (p *Process) Pull(name string) (io.ReadCloser, error) {
 }
 
 // Push writes a regular file of the container, with the permissions of its root, and syncs it. An existing file is
-// overwritten in place; a new one is removed again if Push fails.
+// overwritten in place once all content has arrived; a new one is removed again if Push fails.
 func (p *Process) Push(ctx context.Context, file File, content io.Reader) error {
 	uid, err := p.hostID(false, file.User)
 	if err != nil {
@@ -53,23 +54,36 @@ func (p *Process) Push(ctx context.Context, file File, content io.Reader) error 
 		return err
 	}
 	created := false
-	var f *os.File
+	var f, spool *os.File
 	err = p.asRoot(file.Path, func(a access) (err error) {
-		if f, err = a.open(file.Path, unix.O_WRONLY|unix.O_TRUNC); errors.Is(err, unix.ENOENT) {
+		if f, err = a.open(file.Path, unix.O_WRONLY); errors.Is(err, unix.ENOENT) {
 			f, err = a.create(file.Path)
 			created = err == nil
+		} else if err == nil {
+			spool, _ = a.temporary(path.Dir(file.Path)) // without one, the content goes straight into the file
 		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	tracked, err := p.track(f)
-	if err != nil {
-		return err
+	defer f.Close()
+	defer spool.Close()
+	for _, open := range []*os.File{f, spool} {
+		tracked, err := p.track(open)
+		if err != nil {
+			return err
+		}
+		defer tracked.Close()
+		defer context.AfterFunc(ctx, func() { tracked.Close() })()
 	}
-	defer tracked.Close()
-	defer context.AfterFunc(ctx, func() { tracked.Close() })()
+	if spool != nil {
+		size, err := io.Copy(spool, content)
+		if err != nil {
+			return fmt.Errorf("write %s: %w", file.Path, err)
+		}
+		content = io.NewSectionReader(spool, 0, size)
+	}
 	if created && file.Mode == 0 {
 		file.Mode = 0o644
 	}
@@ -99,7 +113,8 @@ func (p *Process) fill(f *os.File, content io.Reader, uid, gid int, mode fs.File
 	} else if info.Mode()&(fs.ModeSetuid|fs.ModeSetgid) != 0 {
 		return fs.ErrPermission
 	}
-	if _, err := io.Copy(f, content); err != nil {
+	size, err := io.Copy(f, content)
+	if err := cmp.Or(err, f.Truncate(size)); err != nil {
 		return err
 	}
 	if ours {
@@ -327,6 +342,20 @@ func (a access) create(name string) (*os.File, error) {
 		return nil, err
 	}
 	return os.NewFile(uintptr(fd), name), nil
+}
+
+// temporary creates a file without a name.
+func (a access) temporary(dir string) (*os.File, error) {
+	parent, err := a.resolve(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer parent.Close()
+	fd, err := unix.Openat(int(parent.Fd()), ".", unix.O_RDWR|unix.O_TMPFILE|unix.O_EXCL|unix.O_CLOEXEC, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), dir), nil
 }
 
 func (a access) remove(name string) error {

@@ -2,9 +2,11 @@ package lxc
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -99,4 +101,40 @@ func TestAFullStorageIsReported(t *testing.T) {
 		return os.WriteFile(in(root, "data"), []byte(strings.Repeat("x", 16<<20)), 0o600)
 	})
 	testutil.WantErrorWith(t, err, storage.ErrNoSpace, "storage is full")
+}
+
+func holdVolume(path string) {
+	err := WithVolume(context.Background(), filepath.Dir(path), Image{path, storage.Raw}, VolumeOptions{Format: true}, func(root *os.File) error {
+		var st unix.Stat_t
+		unix.Fstat(int(root.Fd()), &st)
+		os.WriteFile(in(root, "dirty"), make([]byte, 1<<20), 0o600)
+		fmt.Println(unix.Minor(st.Dev))
+		_, err := io.ReadAll(os.Stdin)
+		return err
+	})
+	fmt.Fprintln(os.Stderr, err)
+	os.Exit(1)
+}
+
+func TestAKilledProcessLeavesNothingOfAVolume(t *testing.T) {
+	needVolumes(t)
+	dir := t.TempDir()
+	img := newImage(t, dir, storage.Raw, "16M")
+	cmd := exec.Command("/proc/self/exe")
+	cmd.Env, cmd.Stderr = append(os.Environ(), holdEnv+"="+img.Path), os.Stderr
+	defer testutil.Value(cmd.StdinPipe())(t).Close()
+	out := testutil.Value(cmd.StdoutPipe())(t)
+	testutil.Must(t, cmd.Start())
+	var loop int
+	testutil.Value(fmt.Fscan(out, &loop))(t)
+	sequence := func() string {
+		return string(testutil.Value(os.ReadFile(fmt.Sprintf("/sys/block/loop%d/diskseq", loop)))(t))
+	}
+	attached := sequence()
+	cmd.Process.Kill()
+	cmd.Wait()
+	testutil.Eventually(t, "the loop device is detached", func() bool { return sequence() != attached })
+	testutil.Eventually(t, "the image is unlocked", func() bool {
+		return WithVolume(t.Context(), dir, img, VolumeOptions{}, func(*os.File) error { return nil }) == nil
+	})
 }
