@@ -100,5 +100,9 @@ func StartedTask(who *access.Rights, upid string) bool {
 // GuestPath returns the ACL path of the guest that the request names.
 func GuestPath(c *Call) string { return "/vms/" + c.Args.VMID().String() }
 
+// EnterPrivilege allows running commands in a container and copying its files, as its root. The guest agent's file
+// privileges do not: PVEVMUser has them, and unlike a VM, a container cannot opt out by running no agent.
+const EnterPrivilege = "VM.GuestAgent.Unrestricted"
+
 // LocalBridges is the ACL path above the bridges that guests can be attached to.
 const LocalBridges = "/sdn/zones/localnetwork"

@@ -100,7 +100,7 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh/nodes/{node}/tasks/{upid}":                     access.LoggedIn{}, // and checkUPID
 	}
 	const ct = "/nodes/{node}/lxc/{vmid}"
-	enter := needs("/vms/{vmid}", guest.EnterPrivilege) // and guest.MayEnter
+	enter := needs("/vms/{vmid}", rest.EnterPrivilege) // and guest.MayEnter
 	maps.Copy(checks, map[string]access.Check{
 		"POST /nodes/{node}/lxc":             checks["POST /nodes/{node}/qemu"],
 		"GET " + ct:                          guestAudit,

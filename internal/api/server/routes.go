@@ -69,7 +69,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		guest.NewImport(b.Import).Routes(),
 		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, b.Tasks, owned).Routes(),
 		guest.NewContainers(b.Containers, b.Guests, owned).Routes(),
-		console.New(b.Access, b.Guests, b.Containers, b.Login, owned, consoleTimeouts).Routes(),
+		console.New(b.Access, b.Guests, b.Containers, guest.MayEnter, b.Login, owned, consoleTimeouts).Routes(),
 		spice.Routes(),
 
 		storage.NewStorages(b.Storages, b.Tasks).Routes(),

@@ -41,6 +41,7 @@ type Handler struct {
 	accounts   api.Access
 	guests     api.Guests
 	containers api.Containers
+	mayEnter   func(context.Context, api.Guests, *rest.Call) error
 	login      func(user string) (api.Terminal, error)
 	owned      rest.OwnerCheck
 	timeouts   Timeouts
@@ -48,16 +49,19 @@ type Handler struct {
 }
 
 // New returns the console handler. login opens a terminal on this node for a user, or with a login prompt for "".
+// mayEnter refuses commands in a container for reasons other than rest.EnterPrivilege.
 func New(
 	accounts api.Access,
 	guests api.Guests,
 	containers api.Containers,
+	mayEnter func(context.Context, api.Guests, *rest.Call) error,
 	login func(user string) (api.Terminal, error),
 	owned rest.OwnerCheck,
 	timeouts Timeouts,
 ) *Handler {
 	return &Handler{
-		accounts: accounts, guests: guests, containers: containers, login: login, owned: owned, timeouts: timeouts,
+		accounts: accounts, guests: guests, containers: containers, mayEnter: mayEnter,
+		login: login, owned: owned, timeouts: timeouts,
 	}
 }
 

@@ -12,7 +12,6 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/execstream"
 	"sauh.dev/sauh/internal/api/rest"
-	"sauh.dev/sauh/internal/api/server/guest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -36,9 +35,9 @@ func (h *Handler) exec(w http.ResponseWriter, r *http.Request, c *rest.Call) err
 		if err != nil {
 			return err
 		}
-		return who.Need(rest.GuestPath(c), guest.EnterPrivilege)
+		return who.Need(rest.GuestPath(c), rest.EnterPrivilege)
 	}
-	if err := cmp.Or(allowed(), guest.MayEnter(r.Context(), h.guests, c)); err != nil {
+	if err := cmp.Or(allowed(), h.mayEnter(r.Context(), h.guests, c)); err != nil {
 		c.Audit(r, err)
 		return err
 	}

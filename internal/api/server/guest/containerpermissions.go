@@ -17,10 +17,6 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// EnterPrivilege allows running commands in a container and copying its files, as its root. The guest agent's file
-// privileges do not: PVEVMUser has them, and unlike a VM, a container cannot opt out by running no agent.
-const EnterPrivilege = "VM.GuestAgent.Unrestricted"
-
 // MayEnter reserves commands and files in a privileged container for root, since its root is the node's.
 func MayEnter(ctx context.Context, guests api.Guests, c *rest.Call) error {
 	return mayControl(ctx, guests, c, c.Args.VMID(), "run commands in or copy files of")
