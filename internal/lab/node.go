@@ -407,7 +407,8 @@ func (n *node) prepare() (bootID string, err error) {
 	if err := os.WriteFile(filepath.Join(n.runDir(), "boot_id"), []byte(bootID+"\n"), 0o444); err != nil {
 		return "", err
 	}
-	return bootID, sys.MakeCgroup(n.cgroup())
+	// Not sys.MakeCgroup: init starts in it, which the kernel refuses once it passes controllers down.
+	return bootID, os.Mkdir(n.cgroup(), 0o755)
 }
 
 func newUUID() string {
