@@ -77,7 +77,17 @@ func (c *probeContainer) client() *client.Client { return c.r.API("n3").For(mode
 // Power runs an action such as start or shutdown, and waits for its task.
 func (c *probeContainer) Power(action string) {
 	c.r.t.Helper()
-	c.r.Must("n3", fmt.Sprintf("ct %s %s", action, c.id))
+	if err := c.tryPower(action); err != nil {
+		c.r.t.Fatalf("%s CT %s: %v", action, c.id, err)
+	}
+}
+
+func (c *probeContainer) tryPower(action string) error {
+	upid, err := c.client().SwitchGuest(c.r.ctx(patience), c.node, c.id, action, api.PowerRequest{})
+	if err != nil {
+		return err
+	}
+	return c.client().WaitTask(c.r.ctx(patience), upid, nil, nil)
 }
 
 // Set changes options, given as KEY=VALUE.
@@ -187,7 +197,9 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	c.Power("shutdown")
 	c.MustLeaveNothing()
 	c.Set("entrypoint=/missing")
-	r.Refused("n1", "ct start 130", `Failed to exec "/missing"`)
+	if err := c.tryPower("start"); err == nil || !strings.Contains(err.Error(), `Failed to exec "/missing"`) {
+		t.Errorf("start with a missing program: %v", err)
+	}
 	c.MustLeaveNothing()
 	c.Set("delete=entrypoint")
 	c.Power("start")
@@ -303,7 +315,9 @@ func TestContainerVolumesOnNFSAndZFS(t *testing.T) {
 	// Its mount namespaces start with a copy of the node's mounts, and must not keep the other's dataset busy.
 	r.ProbeContainer(136, "n1", nil)
 	gone.mustKeepSyncedData()
-	r.Must("n1", "ct destroy 135")
+	gone.task(func(ctx context.Context, c *client.Client) (string, error) {
+		return c.For(model.CT).DestroyGuest(ctx, gone.node, gone.id, false, false)
+	})
 	if left := r.Must("n1", "storage content tank").out; strings.Contains(left, "vm-135") {
 		t.Error(left)
 	}

@@ -92,15 +92,7 @@ func (i instance) Shutdown(ctx context.Context, timeout time.Duration) error {
 	return i.c.Shutdown(ctx, timeout)
 }
 
-// flushTime is added to the grace period of a stop: the page cache of a container may hold gigabytes.
-const flushTime = 20 * time.Second
-
-func (i instance) Stop(ctx context.Context, grace time.Duration) error {
-	if grace > 0 && !i.c.Frozen() {
-		return i.c.Stop(ctx, grace+flushTime)
-	}
-	return i.c.Stop(ctx, 0)
-}
+func (i instance) Stop(ctx context.Context, grace time.Duration) error { return i.c.Stop(ctx, grace) }
 
 func (i instance) Cleanup(ctx context.Context) error {
 	i.c.stopAnnouncing()

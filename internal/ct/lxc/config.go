@@ -3,11 +3,13 @@ package lxc
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // host is what LXC's configuration depends on besides the Spec.
@@ -50,7 +52,12 @@ func (s Spec) config(h host) (string, error) {
 		kind := map[bool]string{false: "u", true: "g"}[r.Group]
 		w.set("lxc.idmap", fmt.Sprintf("%s %d %d %d", kind, r.Container, r.Host, r.Count))
 	}
-	w.set("lxc.uts.name", s.Hostname)
+	const maxHostname = 64 // the kernel's limit
+	hostname := s.Hostname
+	if len(hostname) > maxHostname {
+		hostname, _, _ = strings.Cut(hostname[:maxHostname], ".")
+	}
+	w.set("lxc.uts.name", hostname)
 	if s.Arch != "" {
 		w.set("lxc.arch", s.Arch)
 	}
@@ -121,23 +128,22 @@ func (s Spec) writeConfinement(w *configWriter, h host) {
 }
 
 func (s Spec) writeDevices(w *configWriter, h host) {
-	listed := len(s.IDMap) == 0 // only a privileged container has a list of allowed devices
-	allowedAll := false
+	// An unprivileged container cannot create device nodes, so it usually needs no list of allowed devices. A rule that
+	// denies writing would not do: LXC lets an open for reading and writing pass it.
+	listed := len(s.IDMap) == 0
+	if !listed && slices.ContainsFunc(s.Devices, func(d pveconf.Device) bool { return d.ReadOnly }) {
+		listed = true
+		w.set("lxc.cgroup2.devices.deny", "a")
+		// null, zero, full, random, urandom, tty, console, ptmx, fuse and pseudo terminals
+		for number := range strings.FieldsSeq("1:3 1:5 1:7 1:8 1:9 5:0 5:1 5:2 10:229 136:*") {
+			w.set("lxc.cgroup2.devices.allow", "c "+number+" rwm")
+		}
+	}
 	for _, d := range s.Devices {
 		target := strings.NewReplacer(`\`, `\134`, " ", `\040`, "\t", `\011`).Replace(strings.TrimPrefix(d.Path, "/"))
 		w.set("lxc.mount.entry", s.path(mountDir, "dev", d.Key)+" "+target+" none bind,create=file 0 0")
-		switch {
-		case listed && d.ReadOnly:
-			w.set("lxc.cgroup2.devices.allow", h.devices[d.Key]+" r")
-		case listed:
-			w.set("lxc.cgroup2.devices.allow", h.devices[d.Key]+" rw")
-		case d.ReadOnly:
-			if !allowedAll {
-				w.set("lxc.cgroup2.devices.allow", "a")
-			}
-			allowedAll = true
-			// LXC denies an access only if the rule covers all of it.
-			w.set("lxc.cgroup2.devices.deny", h.devices[d.Key]+" w")
+		if listed {
+			w.set("lxc.cgroup2.devices.allow", h.devices[d.Key]+map[bool]string{false: " rw", true: " r"}[d.ReadOnly])
 		}
 	}
 }

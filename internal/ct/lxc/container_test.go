@@ -70,7 +70,9 @@ func newVolume(t *testing.T, key, path string, options ...string) Mount {
 	return Mount{Key: key, Volume: "test:" + key, Image: img, Path: path}
 }
 
-func guestCgroup(s Spec) sys.Cgroup { return sys.Cgroup(cgroupRoot).Child("guests").Child(s.VMID.String()) }
+func guestCgroup(s Spec) sys.Cgroup {
+	return sys.Cgroup(cgroupRoot).Child("guests").Child(s.VMID.String())
+}
 
 func tryStart(t *testing.T, s Spec) (*Process, error) {
 	testutil.Must(t, guestCgroup(s).Create())
@@ -184,7 +186,7 @@ func TestWorkInsideAContainer(t *testing.T) {
 	s.Mounts = append(s.Mounts, Mount{Key: "mp0", Volume: shared, Path: "/srv/data/shared"}, newVolume(t, "mp1", "/srv/data"),
 		newVolume(t, "mp2", "/shifted", "-E", "root_owner=100000:100000"), newVolume(t, "mp3", "/fixed"))
 	s.Mounts[2].Options, s.Mounts[4].ReadOnly = []string{"noexec", "noatime", "lazytime"}, true
-	s.Devices = []pveconf.Device{{Key: "dev0", Path: "/dev/kmsg", Mode: 0o640, UID: 1000, ReadOnly: true}}
+	s.Devices = []pveconf.Device{{Key: "dev0", Path: "/dev/loop-control", Mode: 0o640, UID: 1000, ReadOnly: true}}
 	s.Env, s.Features.FUSE = []string{`GREETING="hello" # world `}, true
 	p := start(t, s)
 	pull := func(name string) (string, error) {
@@ -200,7 +202,7 @@ func TestWorkInsideAContainer(t *testing.T) {
 	t.Run("mounts and devices", func(t *testing.T) {
 		wantOutput(t, p, "touch /srv/data/a /shifted/a; stat -c %u /srv/data/a /shifted/a; cat /srv/data/shared/public", "0\n0\npublic")
 		wantOutput(t, p, "grep -c ' /srv/data .*lazytime,noexec,noatime' /proc/mounts; touch /fixed/a 2>&1 | grep -c Read-only", "1\n1")
-		wantOutput(t, p, "stat -c '%u %a' /dev/kmsg /dev/fuse; (: > /dev/kmsg) 2>&1 | grep -c 'not permitted'", "1000 640\n0 666\n1")
+		wantOutput(t, p, "stat -c '%u %a' /dev/loop-control /dev/fuse; ( (: < /dev/loop-control); (: > /dev/loop-control); (: <> /dev/loop-control)) 2>&1 | grep -c 'not permitted'", "1000 640\n0 666\n2")
 		wantOutput(t, p, `grep Seccomp: /proc/1/status; tr '\0' '\n' < /proc/1/environ | grep GREET; echo "$GREETING"!`,
 			"Seccomp:\t2\nGREETING=\"hello\" # world \n\"hello\" # world !")
 	})

@@ -199,11 +199,15 @@ func (p *Process) signalUntil(ctx context.Context, done <-chan struct{}) error {
 	}
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
+	const repeatAfter = 3 * time.Second // an init may have a handler before it acts on the signal
+	var receivedAt time.Time
 	for received := 0; ; {
-		if pid, err := p.initPID(); err == nil && pid != received {
+		pid, err := p.initPID()
+		if err == nil && (pid != received || len(s.Entrypoint) == 0 && time.Since(receivedAt) > repeatAfter) {
 			caught, _ := strconv.ParseUint(statusField(pid, "SigCgt"), 16, 64)
-			if unix.Kill(pid, signal) == nil && caught&(1<<(signal-1)) != 0 && len(s.Entrypoint) > 0 {
-				received = pid
+			blocked, _ := strconv.ParseUint(statusField(pid, "SigBlk"), 16, 64)
+			if unix.Kill(pid, signal) == nil && (caught|blocked)&(1<<(signal-1)) != 0 {
+				received, receivedAt = pid, time.Now()
 			}
 		}
 		select {
@@ -251,19 +255,37 @@ func (p *Process) killContainer() {
 	}
 }
 
-// Stop kills the container's processes, and gives the volumes grace to be unmounted cleanly. Then, or at once if grace
-// is zero, it kills the storage daemon too, which is like a power cut. nil means that nothing runs anymore.
+// stopCleanly waits for as long as the volumes make progress: the page cache of a container may hold gigabytes.
+func (p *Process) stopCleanly(ctx context.Context, grace time.Duration) bool {
+	ctx, cancel := context.WithTimeout(ctx, max(grace, 2*time.Minute))
+	defer cancel()
+	thaw, cancel := context.WithTimeout(ctx, grace)
+	defer cancel()
+	if p.ThawFilesystems(thaw) != nil {
+		return false
+	}
+	p.killContainer()
+	for _, written := p.traffic(); ; {
+		select {
+		case <-p.done:
+			return true
+		case <-ctx.Done():
+			return false
+		case <-time.After(grace):
+		}
+		before := written
+		if _, written = p.traffic(); written == before {
+			return false
+		}
+	}
+}
+
+// Stop kills the container's processes and lets the volumes be unmounted. If they write nothing for grace, or at once
+// if grace is zero, it kills the storage daemon too, which is like a power cut. nil means that nothing runs anymore.
 func (p *Process) Stop(ctx context.Context, grace time.Duration) error {
 	p.release()
-	if grace > 0 {
-		wait, cancel := context.WithTimeout(ctx, grace)
-		defer cancel()
-		if p.ThawFilesystems(wait) == nil {
-			p.killContainer()
-			if p.Wait(wait) == nil {
-				return nil
-			}
-		}
+	if grace > 0 && !p.Frozen() && p.stopCleanly(ctx, grace) {
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()

@@ -44,11 +44,16 @@ func (p *Process) Usage() Usage {
 	if fs, err := sys.StatFS(p.volumePath(p.state.Spec.Mounts[0].Key)); err == nil {
 		u.Disk = fs.Total - fs.Free
 	}
-	for _, e := range p.state.Exports {
-		read, written := e.traffic()
-		u.DiskRead, u.DiskWrite = u.DiskRead+read, u.DiskWrite+written
-	}
+	u.DiskRead, u.DiskWrite = p.traffic()
 	return u
+}
+
+func (p *Process) traffic() (read, written int64) {
+	for _, e := range p.state.Exports {
+		r, w := e.traffic()
+		read, written = read+r, written+w
+	}
+	return read, written
 }
 
 // Interface is a network interface as the container sees it.
