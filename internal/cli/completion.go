@@ -84,6 +84,9 @@ func completes(env *command.Env, cmd *cobra.Command, path string) {
 		if slices.Contains([]string{"FILE", "DIR", "DIRECTORY", "IMAGE"}, name) || path == "ceph osd create" {
 			return nil, cobra.ShellCompDirectiveDefault
 		}
+		if name == "TEMPLATE" && strings.IndexAny(word, "./~") == 0 {
+			return nil, cobra.ShellCompDirectiveDefault
+		}
 		return complete(env, argumentLister(path, name))(cmd, args, word)
 	}
 }

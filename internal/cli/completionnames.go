@@ -23,7 +23,12 @@ func argumentLister(path, name string) lister {
 		return words(strings.Split(name, "|")...)
 	}
 	switch path + " " + name {
-	case "vm create VMID", "qm create VMID", "qm snapshot SNAPNAME", "pveum user add USERID", "pveum group add GROUPID", "pveum role add ROLEID", "pveum pool add POOLID",
+	case "ct create TEMPLATE", "pct create OSTEMPLATE":
+		return templateNames
+	case "pct move-volume VOLUME":
+		return diskNames
+	case "ct create VMID", "pct create VMID", "pct snapshot SNAPNAME",
+		"vm create VMID", "qm create VMID", "qm snapshot SNAPNAME", "pveum user add USERID", "pveum group add GROUPID", "pveum role add ROLEID", "pveum pool add POOLID",
 		"pvesm add STORAGE",
 		"storage alloc NAME", "user add NAME@REALM", "token add NAME@REALM!TOKEN", "vm snapshot NAME":
 		return nil
@@ -33,7 +38,7 @@ func argumentLister(path, name string) lister {
 		return interfaceNames()
 	case "ha fence set TYPE":
 		return words("ipmi", "redfish", "ceph")
-	case "vm rollback NAME", "vm snapshots delete NAME":
+	case "vm rollback NAME", "vm snapshots delete NAME", "ct rollback NAME", "ct snapshots delete NAME":
 		return snapshotNames
 	case "storage set NAME", "storage remove NAME", "storage content NAME":
 		return storageNames()
@@ -56,7 +61,7 @@ func argumentLister(path, name string) lister {
 			prefixed("/nodes/", nodeNames()), prefixed("/pool/", poolNames()))
 	}
 	return map[string]lister{
-		"VMID": guestNumbers(), "vm:VMID": prefixed("vm:", guestNumbers()), "SID": prefixed("vm:", guestNumbers()),
+		"VMID": guestsOf(path), "vm:VMID": resourceNames(), "SID": resourceNames(),
 		"NODE": nodeNames(), "NODE[,NODE": commaList(nodeNames()), "STORAGE": storageNames(), "VOLUME": volumeNames, "DISK": diskNames, "TASK": taskNames(),
 		"NAME@REALM": userNames(), "NAME@pve": userNames(), "NAME@REALM!TOKEN": tokenNames, "WHO": together(userNames(), prefixed("@", groupNames()), tokenNames),
 		"TARGET": nodeNames(), "SNAPNAME": snapshotNames, "USERID": userNames(), "GROUPID": groupNames(), "ROLEID": roleNames(), "POOLID": poolNames(),
@@ -69,6 +74,9 @@ func flagLister(path, name string) lister {
 	if path+" "+name == "storage add rbd pool" { // elsewhere it is a pool of ZFS, or one that is yet to be made
 		return cephPoolNames
 	}
+	if strings.HasPrefix(path, "ct push") { // its users are the container's
+		return nil
+	}
 	if path+" "+name == "network create type" {
 		return words(netconf.Bridge, netconf.Bond, netconf.VLAN)
 	}
@@ -76,16 +84,42 @@ func flagLister(path, name string) lister {
 		"bond-mode": words(netconf.BondModes()...), "ports": commaList(interfaceNames()), "slaves": commaList(interfaceNames()),
 		"output": words("table", "json", "yaml"), "node": nodeNames(), "to": nodeNames(), "target": nodeNames(), "nodes": commaList(nodeNames()),
 		"storage": storageNames(), "targetstorage": storageNames(), "statestorage": storageNames(), "storages": commaList(storageNames()),
-		"guests": commaList(guestNumbers()), "resources": commaList(prefixed("vm:", guestNumbers())), "groups": commaList(groupNames()),
+		"guests": commaList(guestNumbers()), "resources": commaList(resourceNames()), "groups": commaList(groupNames()),
 		"format": words("raw", "qcow2"), "convergence": words("throttle", "postcopy", "none"), "migration-type": words("secure", "insecure"),
 		"realm": realmNames(), "user": userNames(), "compression": words("zstd", "none"), "state": words("started", "stopped", "disabled", "ignored"),
 	}[name]
 }
 
-func guestNumbers() lister {
-	return each((*client.Client).Guests, func(g model.Guest) string {
+// guestNumbers lists the guests of the given kinds, or all.
+func guestNumbers(kinds ...model.GuestKind) lister {
+	return each(func(c *client.Client, ctx context.Context) ([]model.Guest, error) {
+		all, err := c.Guests(ctx)
+		other := func(g model.Guest) bool { return len(kinds) > 0 && !slices.Contains(kinds, g.Kind()) }
+		return slices.DeleteFunc(all, other), err
+	}, func(g model.Guest) string {
 		return explained(g.VMID.String(), strings.TrimSpace(fmt.Sprintf("%s %s on %s", g.Name, g.Status, g.Node)))
 	})
+}
+
+// guestsOf lists the guests that the command at path takes.
+func guestsOf(path string) lister {
+	switch group, verb, _ := strings.Cut(path, " "); {
+	case group == "ct", group == "pct":
+		return guestNumbers(model.CT)
+	case group == "qm", group == "vm" && !strings.HasPrefix(verb, "bulk "):
+		return guestNumbers(model.VM)
+	}
+	return guestNumbers()
+}
+
+func resourceNames() lister {
+	return together(prefixed("vm:", guestNumbers(model.VM)), prefixed("ct:", guestNumbers(model.CT)))
+}
+
+// templateNames is volumeNames for container templates.
+func templateNames(ctx context.Context, c *client.Client, args []string, word string) ([]string, error) {
+	all, err := volumeNames(ctx, c, args, word)
+	return slices.DeleteFunc(all, func(v string) bool { return !strings.HasSuffix(v, ":") && !strings.Contains(v, ":vztmpl/") }), err
 }
 
 // nodeNames asks the store alone: nodes that are away would take their time.
@@ -211,7 +245,7 @@ func volumeNames(ctx context.Context, c *client.Client, args []string, word stri
 }
 
 // ofGuest lists what the guest named first has.
-func ofGuest[T any](ctx context.Context, c *client.Client, args []string, list func(ctx context.Context, node string, id model.VMID) (T, error)) (found T, err error) {
+func ofGuest[T any](ctx context.Context, c *client.Client, args []string, list func(c *client.Client, ctx context.Context, node string, id model.VMID) (T, error)) (found T, err error) {
 	if len(args) == 0 {
 		return found, nil
 	}
@@ -223,11 +257,11 @@ func ofGuest[T any](ctx context.Context, c *client.Client, args []string, list f
 	if err != nil {
 		return found, err
 	}
-	return list(ctx, g.Node, id)
+	return list(c.For(g.Kind()), ctx, g.Node, id)
 }
 
 func snapshotNames(ctx context.Context, c *client.Client, args []string, _ string) ([]string, error) {
-	list, err := ofGuest(ctx, c, args, c.Snapshots)
+	list, err := ofGuest(ctx, c, args, (*client.Client).Snapshots)
 	var out []string
 	for _, s := range list {
 		if s.Name != "current" { // the guest itself
@@ -238,10 +272,10 @@ func snapshotNames(ctx context.Context, c *client.Client, args []string, _ strin
 }
 
 func diskNames(ctx context.Context, c *client.Client, args []string, _ string) ([]string, error) {
-	cfg, err := ofGuest(ctx, c, args, c.StoredConfig)
+	cfg, err := ofGuest(ctx, c, args, (*client.Client).StoredConfig)
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(cfg.Values)) {
-		if slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate"}, strings.TrimRight(key, "0123456789")) {
+		if slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate", "rootfs", "mp"}, strings.TrimRight(key, "0123456789")) {
 			out = append(out, explained(key, cfg.Values[key]))
 		}
 	}

@@ -50,21 +50,27 @@ func readText(from io.Reader, name string) (string, error) {
 	return string(data), nil
 }
 
-// ReadSSHKeys reads and checks a file of public SSH keys, and returns the value of the guest option sshkeys. A private
-// key is refused here, so that it does not leave this machine.
+// ReadSSHKeys is [ReadPublicKeys] for the guest option sshkeys, and returns that option's value.
 func ReadSSHKeys(path string) (string, error) {
+	text, err := ReadPublicKeys("--sshkeys", path)
+	return sshkeys.Encode(text), err
+}
+
+// ReadPublicKeys reads and checks the file of public SSH keys that a flag names. A private key is refused here, so that
+// it does not leave this machine.
+func ReadPublicKeys(flag, path string) (string, error) {
 	if sshkeys.HasPrivate(path) {
-		return "", fmt.Errorf("--sshkeys: %w", sshkeys.ErrPrivate)
+		return "", fmt.Errorf("%s: %w", flag, sshkeys.ErrPrivate)
 	}
 	text, err := ReadTextFile(path)
 	if errors.As(err, new(*fs.PathError)) && (strings.Contains(path, " AAAA") || strings.Contains(path, "%20AAAA")) {
-		return "", errors.New("--sshkeys takes a file name, not the key itself; use a file such as ~/.ssh/id_ed25519.pub")
+		return "", errors.New(flag + " takes a file name, not the key itself; use a file such as ~/.ssh/id_ed25519.pub")
 	}
 	if err == nil {
 		text, err = sshkeys.Clean(text)
 	}
 	if err != nil {
-		return "", fmt.Errorf("--sshkeys: %w", err)
+		return "", fmt.Errorf("%s: %w", flag, err)
 	}
-	return sshkeys.Encode(strings.TrimSpace(text)), nil
+	return strings.TrimSpace(text), nil
 }

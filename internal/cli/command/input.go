@@ -106,6 +106,19 @@ func (env *Env) ReadSecret(what string) (string, error) {
 	return line, err
 }
 
+// ReadNewPassword reads a password from standard input, twice if that is a terminal.
+func (env *Env) ReadNewPassword() (string, error) {
+	password, err := env.ReadSecret("new password")
+	if _, tty := output.Terminal(env.Stdin); err != nil || !tty {
+		return password, err
+	}
+	again, err := env.ReadSecret("password confirmation")
+	if err == nil && again != password {
+		err = errors.New("passwords do not match; nothing was changed")
+	}
+	return password, err
+}
+
 // secretLine decodes a secret. Spaces and all other characters are part of it.
 func secretLine(what string, data []byte) (string, error) {
 	data, err := textfile.Decode(data)

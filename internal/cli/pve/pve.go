@@ -20,7 +20,6 @@ import (
 
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
-	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/schema"
 )
@@ -28,7 +27,8 @@ import (
 // Commands returns the top-level Proxmox VE-compatible commands.
 func Commands(env *command.Env) []*cobra.Command {
 	hidden := []*cobra.Command{
-		qmCommand(env), pvesmCommand(env), pvesrCommand(env), pveumCommand(env), pvecephCommand(env), pveshCommand(env),
+		qmCommand(env), pctCommand(env), pvesmCommand(env), pvesrCommand(env), pveumCommand(env), pvecephCommand(env),
+		pveshCommand(env),
 	}
 	for _, program := range hidden {
 		program.Hidden = true // 'sauh compat' names them
@@ -80,7 +80,7 @@ type pveRun struct {
 
 // Programs returns the names of the Proxmox VE tools that sauh can be invoked as.
 func Programs() []string {
-	return []string{"qm", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh"}
+	return []string{"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh"}
 }
 
 // CalledAs prepends the program name to args if it is one of [Programs].
@@ -230,11 +230,16 @@ func (r *pveRun) parse(set optionSet, p pveCommand, args []string) (commandLine,
 // readIndirect fills in the values that are not on the command line: passwords and the contents of files.
 func (r *pveRun) readIndirect(prompts []string) error {
 	for _, name := range prompts {
-		password, err := r.newPassword()
+		password, err := r.env.ReadNewPassword()
 		if err != nil {
 			return err
 		}
 		r.params.Set(name, password)
+	}
+	if name := "ssh-public-keys"; r.params.Has(name) {
+		keys, err := command.ReadPublicKeys("--"+name, r.params.Get(name))
+		r.params.Set(name, keys)
+		return err
 	}
 	if r.params.Has("sshkeys") {
 		keys, err := command.ReadSSHKeys(r.params.Get("sshkeys"))
@@ -242,19 +247,6 @@ func (r *pveRun) readIndirect(prompts []string) error {
 		return err
 	}
 	return nil
-}
-
-// newPassword reads a password from standard input, twice if that is a terminal.
-func (r *pveRun) newPassword() (string, error) {
-	password, err := r.env.ReadSecret("new password")
-	if _, tty := output.Terminal(r.env.Stdin); err != nil || !tty {
-		return password, err
-	}
-	again, err := r.env.ReadSecret("password confirmation")
-	if err == nil && again != password {
-		err = errors.New("passwords do not match; nothing was changed")
-	}
-	return password, err
 }
 
 // runNative runs the native command that p is an alias for, with its options in their full spelling.
@@ -390,7 +382,11 @@ func (r *pveRun) guest() (model.Guest, error) {
 	if err != nil {
 		return model.Guest{}, err
 	}
-	return r.c.Guest(r.ctx, id)
+	g, err := r.c.Guest(r.ctx, id)
+	if err == nil && g.Kind() != r.kind() {
+		err = command.WrongKind(r.cmd, g, "qm", "pct")
+	}
+	return g, err
 }
 
 // wait follows the task that an answer names, if it does.

@@ -93,7 +93,7 @@ func (r *pveRun) withPassword(call string, read func() (string, error)) (json.Ra
 const passwordCall, ticketCall = "PUT /access/password", "POST /access/ticket" //nolint:gosec // API methods
 
 func passwd(r *pveRun) error {
-	_, err := r.withPassword(passwordCall, r.newPassword)
+	_, err := r.withPassword(passwordCall, r.env.ReadNewPassword)
 	return err
 }
 

@@ -24,7 +24,7 @@ import (
 func qmCommand(env *command.Env) *cobra.Command {
 	const guest = "/nodes/{node}/qemu/{vmid}"
 	list := []pveCommand{
-		{name: "list", call: "GET /nodes/{node}/qemu?full=1", short: "List guests on this node", show: showQMList},
+		{name: "list", call: "GET /nodes/{node}/qemu?full=1", short: "List virtual machines on this node", show: showQMList},
 		{name: "status", args: "VMID", call: "GET " + guest + "/status/current", short: "Show a guest's status", example: "100", own: []string{"verbose"}, show: showQMStatus},
 		{name: "config", args: "VMID", call: "GET " + guest + "/config", short: "Show a guest's configuration", example: "100 --current", show: showConfig},
 		{name: "pending", args: "VMID", call: "GET " + guest + "/pending", short: "Show a guest's configuration with pending changes", example: "100", show: showQMPending},
@@ -74,7 +74,7 @@ func qmCommand(env *command.Env) *cobra.Command {
 	} {
 		list = append(list, pveCommand{name: verb, args: "VMID", call: "POST " + guest + "/status/" + verb, short: short, example: "100"})
 	}
-	return pveProgram(env, "qm", "Manage guests (Proxmox VE-compatible)", "start 100", append(list, importCommands()...))
+	return pveProgram(env, "qm", "Manage virtual machines (Proxmox VE-compatible)", "start 100", append(list, importCommands()...))
 }
 
 // qmImport runs 'sauh vm import'. Guest options override those of the appliance.
@@ -160,7 +160,9 @@ func showConfig(r *pveRun, data json.RawMessage) error {
 		return err
 	}
 	delete(all, "digest")
-	return showObject(r, all)
+	err = showObject(r, all)
+	showRawKeys(r, all["lxc"])
+	return err
 }
 
 func showQMPending(r *pveRun, data json.RawMessage) error {
@@ -397,9 +399,9 @@ func rescanDisks(r *pveRun) error {
 	if err := r.allowed("vmid", "dryrun"); err != nil {
 		return err
 	}
-	rescan := r.c.RescanGuest
+	rescan := r.c.For(r.kind()).RescanGuest
 	if pveBool(r.params.Get("dryrun")) != "0" && r.params.Has("dryrun") {
-		rescan = r.c.PreviewRescan
+		rescan = r.c.For(r.kind()).PreviewRescan
 		fmt.Fprintln(r.env.Stderr, "dry run: no configuration is changed")
 	}
 	guests, err := r.oneOrAll()
@@ -427,5 +429,5 @@ func (r *pveRun) oneOrAll() ([]model.Guest, error) {
 		return nil, err
 	}
 	guests, err := r.c.Guests(r.ctx)
-	return slices.DeleteFunc(guests, func(g model.Guest) bool { return g.Node != st.Local }), err
+	return slices.DeleteFunc(guests, func(g model.Guest) bool { return g.Node != st.Local || g.Kind() != r.kind() }), err
 }

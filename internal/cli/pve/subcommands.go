@@ -21,6 +21,10 @@ func upstreamCommands() map[string]string {
 		"qm disk":      "import move rescan resize unlink",
 		"qm guest":     "cmd exec exec-status passwd",
 
+		"pct": "clone config console cpusets create delsnapshot destroy df enter exec fsck fstrim help list listsnapshot " +
+			"migrate mount move-volume pending pull push reboot remote-migrate rescan resize restore resume rollback set " +
+			"shutdown snapshot start status stop suspend template unlock unmount",
+
 		"pvesm":      "add alloc apiinfo export extractconfig free help import list path prune-backups remove scan set status",
 		"pvesm scan": "cifs iscsi lvm lvmthin nfs pbs zfs",
 

@@ -40,8 +40,8 @@ type agentCall struct {
 	args []string // after the command's name
 }
 
-func vmAgent(env *command.Env) *cobra.Command {
-	a := agentCall{env: env}
+func vmAgent(env noun) *cobra.Command {
+	a := agentCall{env: env.Env}
 	cmd := &cobra.Command{
 		Use: "agent VMID COMMAND [ARGUMENT...]", Short: "Run a guest agent command",
 		Long: `The guest must have qemu-guest-agent installed and must have been started with agent=1.

@@ -34,7 +34,7 @@ type applianceTarget struct {
 	bridges         []string // one for all NICs, or one for each
 }
 
-func vmImport(env *command.Env) *cobra.Command {
+func vmImport(env noun) *cobra.Command {
 	var target applianceTarget
 	cmd := &cobra.Command{
 		Use: "import VMID APPLIANCE", Short: "Create a guest from an OVA or OVF appliance",
@@ -53,7 +53,7 @@ func vmImport(env *command.Env) *cobra.Command {
 	dryRun := flags.Bool("dry-run", false, "show the guest's settings and the warnings, but create nothing")
 	start := flags.Bool("start", false, "start the guest after creating it")
 	node := flags.String("node", client.LocalNode, "node on which to create the guest")
-	overrides := settingFlags(cmd)
+	overrides := vmSettingFlags(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])
 		if err != nil {
@@ -66,18 +66,18 @@ func vmImport(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		meta, err := readAppliance(ctx, env, c, *node, args[1])
+		meta, err := readAppliance(ctx, env.Env, c, *node, args[1])
 		if err != nil {
 			return err
 		}
-		target.fitFormat(ctx, env, c, *node)
+		target.fitFormat(ctx, env.Env, c, *node)
 		params, err := target.params(meta)
 		if err != nil {
 			return command.UsageError(cmd, "%v", err)
 		}
 		maps.Copy(params, chosen)
 		printImportWarnings(env.Stderr, meta, params)
-		warnOfMissingBridges(ctx, env, c, *node, target.bridges)
+		warnOfMissingBridges(ctx, env.Env, c, *node, target.bridges)
 		if *dryRun {
 			if err := target.check(ctx, c, *node, id); err != nil {
 				return err
@@ -88,7 +88,7 @@ func vmImport(env *command.Env) *cobra.Command {
 			return nil
 		}
 		request := api.CreateGuestRequest{VMID: id, Params: params, Start: *start}
-		return noSetting(cmd, createGuest(ctx, env, c, *node, request, "import", "imported"))
+		return noSetting(env, cmd, createGuest(ctx, env, c, *node, request, "import", "imported"))
 	})
 	return cmd
 }
@@ -102,16 +102,9 @@ func readAppliance(ctx context.Context, env *command.Env, c *client.Client, node
 		return api.ImportMetadata{}, fmt.Errorf("%s is not an OVA or OVF file; for a disk image, "+
 			"use 'sauh vm create' with import-from", appliance)
 	}
-	_, elsewhere, err := env.RemoteLogin()
+	elsewhere, err := isElsewhere(ctx, env, c, node)
 	if err != nil {
 		return api.ImportMetadata{}, err
-	}
-	if !elsewhere && node != client.LocalNode {
-		status, err := c.ClusterStatus(ctx)
-		if err != nil {
-			return api.ImportMetadata{}, err
-		}
-		elsewhere = status.Local != node
 	}
 	if elsewhere {
 		return api.ImportMetadata{}, fmt.Errorf("%s is a file on this host, not on the guest's node; "+

@@ -28,7 +28,7 @@ func parseEscape(text string) (key byte, ok bool) {
 	return byte(code), err == nil
 }
 
-func vmConsole(env *command.Env) *cobra.Command {
+func consoleCommand(env noun) *cobra.Command {
 	var limit time.Duration
 	cmd := &cobra.Command{
 		Use: "console VMID", Short: "Attach to a guest's serial console (Ctrl-] to detach)", Args: command.Args("VMID"),
@@ -37,7 +37,12 @@ func vmConsole(env *command.Env) *cobra.Command {
 		Example: "  sauh vm console 100\n  echo reboot | sauh vm console 100 --for 5s",
 	}
 	cmd.Flags().DurationVar(&limit, "for", 0, "detach after this duration; 0 means no limit")
-	iface := cmd.Flags().String("iface", "serial0", "serial port, serial0 to serial3")
+	iface := "serial0"
+	if env.containers() {
+		cmd.Short = "Attach to a container's console (Ctrl-] to detach)"
+	} else {
+		cmd.Flags().StringVar(&iface, "iface", iface, "serial port, serial0 to serial3")
+	}
 	escape := cmd.Flags().String("escape", "^]", "control key that detaches, such as ^O or 0x0f; 0 disables it")
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		leaveKey, ok := parseEscape(*escape)
@@ -49,11 +54,11 @@ func vmConsole(env *command.Env) *cobra.Command {
 			ctx, stop = context.WithTimeout(ctx, limit)
 			defer stop()
 		}
-		port, err := c.SerialPort(ctx, node, id, *iface)
+		port, err := c.SerialPort(ctx, node, id, iface)
 		if err != nil {
 			return err
 		}
-		return console(ctx, env, port, node, id, leaveKey)
+		return console(ctx, env.Env, port, node, id, leaveKey)
 	})
 	return cmd
 }

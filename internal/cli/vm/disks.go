@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -18,13 +19,13 @@ import (
 )
 
 // diskCommands are what is done with a guest's disks as a whole.
-func diskCommands(env *command.Env) []*cobra.Command {
-	return []*cobra.Command{vmSnapshot(env), vmSnapshots(env), vmRollback(env), vmClone(env), vmTemplate(env), vmUnlock(env), vmDisk(env)}
+func diskCommands(env noun) []*cobra.Command {
+	return []*cobra.Command{snapshotCommand(env), snapshotsCommand(env), rollbackCommand(env), cloneCommand(env), templateCommand(env), unlockCommand(env), vmDisk(env)}
 }
 
 // diskTask is a command that starts a task on a guest and waits for it; more are its arguments behind VMID, which start is given. did
 // completes "guest 100 …".
-func diskTask(env *command.Env, cmd *cobra.Command, verb string, more []string, did func(args []string) string,
+func diskTask(env noun, cmd *cobra.Command, verb string, more []string, did func(args []string) string,
 	start func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error),
 ) *cobra.Command {
 	noWait := cmd.Flags().Bool("no-wait", false, "print the task ID and return without waiting")
@@ -39,10 +40,10 @@ func diskTask(env *command.Env, cmd *cobra.Command, verb string, more []string, 
 				env.Say("%s", upid)
 				return nil
 			}
-			if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of guest %d", verb, id), nil); err != nil {
+			if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of %s %d", verb, env.word(), id), nil); err != nil {
 				return err
 			}
-			env.Say("guest %d %s", id, did(args[1:]))
+			env.Say("%s %d %s", env.word(), id, did(args[1:]))
 			return nil
 		})(cmd, args)
 	}
@@ -51,7 +52,7 @@ func diskTask(env *command.Env, cmd *cobra.Command, verb string, more []string, 
 
 func says(text string) func([]string) string { return func([]string) string { return text } }
 
-func vmSnapshot(env *command.Env) *cobra.Command {
+func snapshotCommand(env noun) *cobra.Command {
 	var r api.SnapshotRequest
 	cmd := &cobra.Command{
 		Use: "snapshot VMID NAME", Short: "Create a snapshot of all disks of a guest",
@@ -60,7 +61,13 @@ func vmSnapshot(env *command.Env) *cobra.Command {
 			"from\nthat state after a rollback.",
 		Example: "  sauh vm snapshot 100 before-upgrade --vmstate\n  sauh vm rollback 100 before-upgrade",
 	}
-	cmd.Flags().BoolVar(&r.Memory, "vmstate", false, "include the memory of a running guest")
+	if env.containers() {
+		cmd.Long = "All volumes are captured at the same point in time, and a running container keeps running. Bind\n" +
+			"mounts and the state of its processes are not included."
+		cmd.Example = strings.Replace(cmd.Example, " --vmstate", "", 1)
+	} else {
+		cmd.Flags().BoolVar(&r.Memory, "vmstate", false, "include the memory of a running guest")
+	}
 	cmd.Flags().StringVar(&r.Description, "description", "", "description")
 	return diskTask(env, cmd, "snapshot", []string{"NAME"}, func(args []string) string { return "snapshot created: " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
@@ -69,7 +76,7 @@ func vmSnapshot(env *command.Env) *cobra.Command {
 		})
 }
 
-func vmSnapshots(env *command.Env) *cobra.Command {
+func snapshotsCommand(env noun) *cobra.Command {
 	cmd := &cobra.Command{Use: "snapshots VMID", Short: "List or delete a guest's snapshots", Example: "  sauh vm snapshots 100\n  sauh vm snapshots delete 100 before-upgrade", Args: command.Args("VMID")}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
@@ -86,14 +93,19 @@ func vmSnapshots(env *command.Env) *cobra.Command {
 				}
 				rows = append(rows, []string{name, s.Parent, env.FormatTime(s.Time), output.YesNo(s.Memory == 1), s.Description})
 			}
+			if env.containers() {
+				for i := range rows {
+					rows[i] = slices.Delete(rows[i], 3, 4) // MEMORY
+				}
+			}
 			output.Table(w, rows...)
 		})
 	})
-	cmd.AddCommand(vmSnapshotDelete(env))
+	cmd.AddCommand(snapshotDeleteCommand(env))
 	return cmd
 }
 
-func vmSnapshotDelete(env *command.Env) *cobra.Command {
+func snapshotDeleteCommand(env noun) *cobra.Command {
 	force := false
 	cmd := &cobra.Command{Use: "delete VMID NAME", Short: "Delete a snapshot at any position in the snapshot tree", Example: "  sauh vm snapshots delete 100 before-upgrade"}
 	cmd.Flags().BoolVar(&force, "force", false, "remove the snapshot from the configuration even if a storage fails to delete it")
@@ -103,12 +115,13 @@ func vmSnapshotDelete(env *command.Env) *cobra.Command {
 		})
 }
 
-func vmRollback(env *command.Env) *cobra.Command {
+func rollbackCommand(env noun) *cobra.Command {
 	start := false
 	cmd := &cobra.Command{
 		Use: "rollback VMID NAME", Short: "Roll back a guest to a snapshot, discarding later changes",
-		Long: "A running guest is stopped first. If the snapshot includes memory, the guest resumes from that\n" +
+		Long: env.either("A running guest is stopped first. If the snapshot includes memory, the guest resumes from that\n"+
 			"state. Otherwise it remains stopped unless you use --start.",
+			"A running container is stopped first. It remains stopped unless you use --start."),
 		Example: "  sauh vm rollback 100 before-upgrade --start",
 	}
 	cmd.Flags().BoolVar(&start, "start", false, "start the guest after the rollback")
@@ -118,25 +131,28 @@ func vmRollback(env *command.Env) *cobra.Command {
 		})
 }
 
-func vmClone(env *command.Env) *cobra.Command {
+func cloneCommand(env noun) *cobra.Command {
 	var r api.CloneRequest
 	cmd := &cobra.Command{
 		Use: "clone VMID NEWID", Short: "Clone a guest",
 		Long: "A template is cloned as a linked clone, which shares the template's data, unless you use --full.\n" +
 			"Any other guest is copied in full. A running guest keeps running, and the clone reflects its disks\n" +
 			"at the start of the operation.",
-		Example: "  sauh vm template 100\n  sauh vm clone 100 101 --name web-1\n  sauh vm clone 100 102 --full --storage fast --format qcow2",
+		Example: "  sauh vm template 100\n  sauh vm clone 100 101 --" + env.either("name", "hostname") + " web-1\n" +
+			"  sauh vm clone 100 102 --full --storage fast" + env.either(" --format qcow2", ""),
 	}
 	f := cmd.Flags()
-	f.StringVar(&r.Name, "name", "", "name of the clone")
+	f.StringVar(&r.Name, env.either("name", "hostname"), "", env.either("name", "host name")+" of the clone")
 	f.StringVar(&r.Description, "description", "", "description")
 	f.BoolVar(&r.Full, "full", false, "create a full clone")
 	f.StringVar(&r.Snapshot, "snapname", "", "clone from this snapshot")
 	f.StringVar(&r.Storage, "storage", "", "target storage (default: the storage of each source disk)")
-	f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: the format of each source disk)")
+	if !env.containers() {
+		f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: the format of each source disk)")
+	}
 	f.StringVar(&r.Target, "target", "", "target node")
 	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
-	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string { return "cloned to guest " + args[0] },
+	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string { return "cloned to " + env.word() + " " + args[0] },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			var err error
 			if r.NewID, err = model.ParseVMID(args[0]); err != nil {
@@ -147,36 +163,39 @@ func vmClone(env *command.Env) *cobra.Command {
 		})
 }
 
-func vmTemplate(env *command.Env) *cobra.Command {
+func templateCommand(env noun) *cobra.Command {
 	disk := ""
 	cmd := &cobra.Command{
 		Use: "template VMID", Short: "Convert a stopped guest to a template for linked clones; it cannot be started again",
 		Example: "  sauh vm template 100",
 	}
-	cmd.Flags().StringVar(&disk, "disk", "", "convert only this disk to a base image for linked clones")
+	if !env.containers() {
+		cmd.Flags().StringVar(&disk, "disk", "", "convert only this disk to a base image for linked clones")
+	}
 	return diskTask(env, cmd, "template", nil, says("converted to a template"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 		return c.MakeTemplate(ctx, node, id, disk)
 	})
 }
 
-func vmUnlock(env *command.Env) *cobra.Command {
+func unlockCommand(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "unlock VMID", Short: "Clean up after an interrupted operation and unlock a guest",
-		Long: "The agent does this automatically when it is safe. A hibernated guest loses its saved memory and\n" +
-			"boots normally at its next start.", Example: "  sauh vm unlock 100",
+		Long: "The agent does this automatically when it is safe." +
+			env.either(" A hibernated guest loses its saved memory and\nboots normally at its next start.", ""),
+		Example: "  sauh vm unlock 100",
 	}
 	return diskTask(env, cmd, "unlock", nil, says("unlocked"), func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 		return c.UnlockGuest(ctx, node, id)
 	})
 }
 
-func vmDisk(env *command.Env) *cobra.Command {
+func vmDisk(env noun) *cobra.Command {
 	return command.Group("disk", "Import, export, resize, move, reassign and rescan guest disks",
 		"  sauh vm disk resize 100 virtio0 +4G\n  sauh vm disk move 100 virtio0 --storage fast --delete",
-		vmDiskResize(env), vmDiskMove(env), vmDiskReassign(env), vmDiskRescan(env), vmDiskImport(env), vmDiskExport(env))
+		diskResizeCommand(env), diskMoveCommand(env), vmDiskReassign(env), diskRescanCommand(env), vmDiskImport(env), vmDiskExport(env))
 }
 
-func vmDiskImport(env *command.Env) *cobra.Command {
+func vmDiskImport(env noun) *cobra.Command {
 	var name, format string
 	cmd := &cobra.Command{
 		Use: "import VMID DISK IMAGE", Short: "Import an image as a new disk of a guest",
@@ -200,7 +219,7 @@ func vmDiskImport(env *command.Env) *cobra.Command {
 		})
 }
 
-func vmDiskExport(env *command.Env) *cobra.Command {
+func vmDiskExport(env noun) *cobra.Command {
 	var r api.ExportDiskRequest
 	cmd := &cobra.Command{
 		Use: "export VMID DISK FILE", Short: "Export a disk to a new file on the guest's node",
@@ -214,7 +233,7 @@ func vmDiskExport(env *command.Env) *cobra.Command {
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (_ string, err error) {
 			r.Disk = args[0]
-			if r.File, err = fileOn(ctx, env, c, node, args[1]); err != nil {
+			if r.File, err = fileOn(ctx, env.Env, c, node, args[1]); err != nil {
 				return "", err
 			}
 			return c.ExportDisk(ctx, node, id, r)
@@ -226,16 +245,9 @@ func fileOn(ctx context.Context, env *command.Env, c *client.Client, node, file 
 	if filepath.IsAbs(file) {
 		return filepath.Clean(file), nil
 	}
-	_, elsewhere, err := env.RemoteLogin()
+	elsewhere, err := isElsewhere(ctx, env, c, node)
 	if err != nil {
 		return "", err
-	}
-	if !elsewhere {
-		st, err := c.ClusterStatus(ctx)
-		if err != nil {
-			return "", err
-		}
-		elsewhere = st.Local != node
 	}
 	if elsewhere {
 		return "", fmt.Errorf("the guest is on node %s, but %s is relative to this host; specify an absolute path on that node, such as /root/%s", node, file, filepath.Base(file))
@@ -243,10 +255,23 @@ func fileOn(ctx context.Context, env *command.Env, c *client.Client, node, file 
 	return filepath.Abs(file)
 }
 
-func vmDiskResize(env *command.Env) *cobra.Command {
+// isElsewhere reports whether a node is not the host on which the command runs.
+func isElsewhere(ctx context.Context, env *command.Env, c *client.Client, node string) (bool, error) {
+	if _, remote, err := env.RemoteLogin(); err != nil || remote || node == client.LocalNode {
+		return remote, err
+	}
+	st, err := c.ClusterStatus(ctx)
+	return st.Local != node, err
+}
+
+func diskResizeCommand(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "resize VMID DISK SIZE", Short: "Grow a disk to SIZE (20G) or by SIZE (+4G), online or offline",
 		Example: "  sauh vm disk resize 100 virtio0 +4G",
+	}
+	if env.containers() {
+		cmd.Short = "Grow a volume and its file system to SIZE (20G) or by SIZE (+4G)"
+		cmd.Example = "  sauh ct resize 100 rootfs +4G"
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if flag, ok := strings.CutPrefix(err.Error(), "unknown shorthand flag: '"); ok && flag[0] >= '0' && flag[0] <= '9' { // -1G
@@ -260,14 +285,21 @@ func vmDiskResize(env *command.Env) *cobra.Command {
 		})
 }
 
-func vmDiskMove(env *command.Env) *cobra.Command {
+func diskMoveCommand(env noun) *cobra.Command {
 	var r api.MoveDiskRequest
 	cmd := &cobra.Command{
 		Use: "move VMID DISK", Short: "Move a disk to another storage or convert its format",
 		Example: "  sauh vm disk move 100 virtio0 --storage fast --format qcow2 --delete",
 	}
-	cmd.Flags().StringVar(&r.Storage, "storage", "", "target storage (default: the current storage)")
-	cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: the current format)")
+	if env.containers() {
+		cmd.Use, cmd.Short = "move-volume VMID DISK", "Move the root file system or a mount point to another storage"
+		cmd.Example = "  sauh ct move-volume 100 rootfs --storage fast --delete"
+		cmd.Flags().StringVar(&r.Storage, "storage", "", "target storage (required)")
+		_ = cmd.MarkFlagRequired("storage") // the flag exists
+	} else {
+		cmd.Flags().StringVar(&r.Storage, "storage", "", "target storage (default: the current storage)")
+		cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: the current format)")
+	}
 	cmd.Flags().BoolVar(&r.Delete, "delete", false, "delete the source volume instead of keeping it as an unused disk")
 	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
 	return diskTask(env, cmd, "move", []string{"DISK"}, func(args []string) string { return "disk " + args[0] + " moved" },
@@ -278,7 +310,7 @@ func vmDiskMove(env *command.Env) *cobra.Command {
 		})
 }
 
-func vmDiskReassign(env *command.Env) *cobra.Command {
+func vmDiskReassign(env noun) *cobra.Command {
 	var r api.ReassignDiskRequest
 	cmd := &cobra.Command{
 		Use: "reassign VMID DISK TARGET-VMID", Short: "Give a disk to another guest on the same node",
@@ -298,7 +330,7 @@ func vmDiskReassign(env *command.Env) *cobra.Command {
 		})
 }
 
-func vmDiskRescan(env *command.Env) *cobra.Command {
+func diskRescanCommand(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rescan VMID", Short: "Add unreferenced volumes to a guest's configuration and update disk sizes",
 		Example: "  sauh vm disk rescan 100", Args: command.Args("VMID"),

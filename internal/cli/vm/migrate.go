@@ -19,10 +19,10 @@ import (
 // cancelTimeout is how long a cancelled migration may take to put everything back.
 const cancelTimeout = time.Minute
 
-func vmMigrate(env *command.Env) *cobra.Command {
+func vmMigrate(env noun) *cobra.Command {
 	var r api.MigrateRequest
 	cmd := &cobra.Command{
-		Use: "migrate VMID", Short: "Migrate a guest to another node", Args: command.ArgsWithTarget("VMID"),
+		Use: "migrate VMID", Short: "Migrate a guest to another node",
 		Long: `Use --online to live-migrate a running guest. Its disks on non-shared storages are copied as well.
 Ctrl-C cancels the migration and leaves the guest on the source node.
 
@@ -34,31 +34,36 @@ raised slightly. After that, --convergence selects the strategy:
 		Example: "  sauh vm migrate 100 --check\n  sauh vm migrate 100 --to n2 --online\n" +
 			"  sauh vm migrate 100 --to n2 --online --convergence postcopy --bwlimit 500000",
 	}
+	cmd.Flags().BoolVar(&r.Online, "online", false, "live-migrate a running guest")
+	return migrating(env, cmd, &r, migrateFlags(cmd, &r))
+}
+
+// migrating completes a command that migrates a guest. r holds its other flags once wishes has been called.
+func migrating(env noun, cmd *cobra.Command, r *api.MigrateRequest, wishes func()) *cobra.Command {
+	cmd.Args = command.ArgsWithTarget("VMID")
 	cmd.Flags().StringVar(&r.Target, "to", "", "target node (required without --check)")
 	check := cmd.Flags().Bool("check", false, "only report which nodes can take the guest, and why the others cannot")
-	cmd.Flags().BoolVar(&r.Online, "online", false, "live-migrate a running guest")
-	wishes := migrateFlags(cmd, &r)
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		if r.Target == "" && !*check {
 			return command.UsageError(cmd, "%s needs --to NODE", cmd.CommandPath())
 		}
 		if r.Target == node {
-			return fmt.Errorf("guest %d is already on node %s", id, node)
+			return fmt.Errorf("%s %d is already on node %s", env.word(), id, node)
 		}
 		wishes()
 		if *check {
-			if r != (api.MigrateRequest{Target: r.Target, Online: r.Online, TargetStorage: r.TargetStorage}) {
+			if *r != (api.MigrateRequest{Target: r.Target, Online: r.Online, Restart: r.Restart, TargetStorage: r.TargetStorage}) {
 				return command.UsageError(cmd, "--check uses the default migration settings; only --to and --targetstorage apply")
 			}
-			return checkMigration(ctx, c, out, node, id, r)
+			return checkMigration(ctx, c, out, node, id, *r)
 		}
-		upid, err := begin(ctx, c, node, id, r)
+		upid, err := begin(ctx, c, node, id, *r)
 		if err != nil {
 			return err
 		}
 		mv := &move{env: env, c: c, id: id, from: node, to: r.Target, upid: upid}
-		mv.progress = newProgress(env, out)
+		mv.progress = newProgress(env.Env, out)
 		if err := mv.follow(ctx); err != nil {
 			return err
 		}
@@ -88,12 +93,16 @@ func bandwidthFlag(cmd *cobra.Command, defaults string) func() int64 {
 	}
 }
 
+func targetStorageFlag(cmd *cobra.Command, r *api.MigrateRequest) {
+	cmd.Flags().StringVar(&r.TargetStorage, "targetstorage", "",
+		"target storage for local disks, or SOURCE:TARGET pairs separated by commas (default: the same names)")
+}
+
 // migrateFlags adds how the guest shall move. What it returns completes r once the flags are known.
 func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 	f := cmd.Flags()
 	limit := bandwidthFlag(cmd, "datacenter.cfg, storage.cfg, migrate_speed")
-	f.StringVar(&r.TargetStorage, "targetstorage", "",
-		"target storage for local disks, or SOURCE:TARGET pairs separated by commas (default: the same names)")
+	targetStorageFlag(cmd, r)
 	f.StringVar(&r.Type, "migration-type", "", "secure (encrypted) or insecure memory transfer (default: datacenter.cfg, or secure)")
 	f.StringVar(&r.Network, "migration-network", "", "migration network, such as 10.10.3.0/24 (default: datacenter.cfg, or the cluster network)")
 	f.DurationVar(&r.Downtime, "downtime", 0, "initial downtime limit, such as 300ms (default: migrate_downtime, or 100ms)")
@@ -114,7 +123,7 @@ func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 
 // move is a migration that somebody watches.
 type move struct {
-	env      *command.Env
+	env      noun
 	c        *client.Client
 	id       model.VMID
 	from, to string
@@ -125,7 +134,7 @@ type move struct {
 // follow waits for the end, and cancels the migration when ctx is done before.
 func (mv *move) follow(ctx context.Context) error {
 	defer mv.progress.end()
-	what := fmt.Sprintf("migration of guest %d to node %s", mv.id, mv.to)
+	what := fmt.Sprintf("migration of %s %d to node %s", mv.env.word(), mv.id, mv.to)
 	err := mv.env.WaitTask(ctx, mv.c, mv.upid, what, mv.progress.show)
 	if ctx.Err() == nil {
 		return err
@@ -157,10 +166,11 @@ func (mv *move) report(out *command.Printer) error {
 	}
 	return out.Print(result, func(w io.Writer) {
 		if p.TotalMS == 0 {
-			fmt.Fprintf(w, "guest %d migrated from node %s to node %s\n", mv.id, mv.from, mv.to)
+			fmt.Fprintf(w, "%s %d migrated from node %s to node %s\n", mv.env.word(), mv.id, mv.from, mv.to)
 			return
 		}
-		fmt.Fprintf(w, "guest %d migrated from node %s to node %s in %s, downtime %s\n", mv.id, mv.from, mv.to, output.Milliseconds(p.TotalMS), output.Milliseconds(p.DowntimeMS))
+		fmt.Fprintf(w, "%s %d migrated from node %s to node %s in %s, downtime %s\n", mv.env.word(), mv.id, mv.from, mv.to,
+			output.Milliseconds(p.TotalMS), output.Milliseconds(p.DowntimeMS))
 	})
 }
 

@@ -16,17 +16,17 @@ import (
 )
 
 // vmPower are the commands that switch a guest.
-func vmPower(env *command.Env) []*cobra.Command {
+func vmPower(env noun) []*cobra.Command {
 	return []*cobra.Command{
-		vmStart(env), vmStop(env), vmShutdown(env), vmReboot(env),
+		startCommand(env), stopCommand(env), shutdownCommand(env), rebootCommand(env),
 		vmSwitch(env, "reset", "Reset a guest; unwritten data is lost", "reset"),
 		vmSuspend(env),
-		vmRun(env, "resume", "Resume a suspended guest", "resumed"),
-		vmSendKey(env), vmScreenshot(env), vmMonitor(env), vmShowCmd(env), vmFailover(env), vmOrphan(env),
+		runCommand(env, "resume", "Resume a suspended guest", "resumed"),
+		vmSendKey(env), vmScreenshot(env), vmMonitor(env), vmShowCmd(env), failoverCommand(env), vmOrphan(env.Env),
 	}
 }
 
-func vmFailover(env *command.Env) *cobra.Command {
+func failoverCommand(env noun) *cobra.Command {
 	r, to := api.FailoverRequest{}, ""
 	cmd := &cobra.Command{
 		Use: "failover VMID", Short: "Recover a guest from a failed node", Args: command.Args("VMID"),
@@ -57,7 +57,7 @@ the configuration moves. With --accept-loss it moves even if the target lacks vo
 		if err != nil {
 			return err
 		}
-		if err := env.WaitTask(ctx, c, upid, "failover of guest "+args[0], nil); err != nil {
+		if err := env.WaitTask(ctx, c, upid, "failover of "+env.word()+" "+args[0], nil); err != nil {
 			return err
 		}
 		lines, err := c.TaskLog(ctx, upid, 1, 0)
@@ -72,8 +72,8 @@ the configuration moves. With --accept-loss it moves even if the target lacks vo
 }
 
 // switching is a command that switches a guest; r holds its flags.
-func switching(env *command.Env, cmd *cobra.Command, verb, did string, r *api.PowerRequest) *cobra.Command {
-	if verb != "reboot" {
+func switching(env noun, cmd *cobra.Command, verb, did string, r *api.PowerRequest) *cobra.Command {
+	if verb != "reboot" && (verb != "shutdown" || !env.containers()) {
 		cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	}
 	return guestTask(env, cmd, verb, did, func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
@@ -81,14 +81,14 @@ func switching(env *command.Env, cmd *cobra.Command, verb, did string, r *api.Po
 	})
 }
 
-func vmSwitch(env *command.Env, verb, short, did string) *cobra.Command {
+func vmSwitch(env noun, verb, short, did string) *cobra.Command {
 	return switching(env, &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}, verb, did, &api.PowerRequest{})
 }
 
-func vmStart(env *command.Env) *cobra.Command { return vmRun(env, "start", "Start a guest", "started") }
+func startCommand(env noun) *cobra.Command { return runCommand(env, "start", "Start a guest", "started") }
 
-// vmRun is a command after which a guest should run. HA may still have to find a place for one of its resources.
-func vmRun(env *command.Env, verb, short, did string) *cobra.Command {
+// runCommand is a command after which a guest should run. HA may still have to find a place for one of its resources.
+func runCommand(env noun, verb, short, did string) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}
 	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
@@ -97,7 +97,7 @@ func vmRun(env *command.Env, verb, short, did string) *cobra.Command {
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 			state = func() string {
 				if st, err := c.GuestStatus(ctx, node, id); err == nil && st.HA.Managed == 1 && st.Status == "stopped" {
-					return "start requested from HA; if it does not start, see `sauh ha explain " + id.SID() + "`"
+					return "start requested from HA; if it does not start, see `sauh ha explain " + env.kind.SID(id) + "`"
 				}
 				return did + " on node " + node
 			}
@@ -105,20 +105,23 @@ func vmRun(env *command.Env, verb, short, did string) *cobra.Command {
 		})
 }
 
-func vmStop(env *command.Env) *cobra.Command {
+func stopCommand(env noun) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
 		Use: "stop VMID", Short: "Stop a guest immediately, like a power loss", Example: "  sauh vm stop 100\n  sauh vm stop 100 --overrule-shutdown",
 	}
-	cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "time to wait for QEMU to exit before killing it")
+	if !env.containers() {
+		cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "time to wait for QEMU to exit before killing it")
+	}
 	cmd.Flags().BoolVar(&r.Overrule, "overrule-shutdown", false, "abort a running shutdown of the guest first")
 	return switching(env, cmd, "stop", "stopped", r)
 }
 
-func vmShutdown(env *command.Env) *cobra.Command {
+func shutdownCommand(env noun) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
-		Use: "shutdown VMID", Short: "Shut down a guest through its guest agent or ACPI", Example: "  sauh vm shutdown 100 --timeout 2m --force",
+		Use: "shutdown VMID", Example: "  sauh vm shutdown 100 --timeout 2m --force",
+		Short: env.either("Shut down a guest through its guest agent or ACPI", "Shut down a container cleanly"),
 	}
 	shutdownTime(cmd, r)
 	cmd.Flags().BoolVar(&r.Force, "force", false, "stop the guest when the timeout expires")
@@ -129,7 +132,7 @@ func shutdownTime(cmd *cobra.Command, r *api.PowerRequest) {
 	cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "shutdown timeout (default: from the startup option, or 1m)")
 }
 
-func vmReboot(env *command.Env) *cobra.Command {
+func rebootCommand(env noun) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
 		Use: "reboot VMID", Short: "Reboot a guest and apply pending changes", Example: "  sauh vm reboot 100",
@@ -138,7 +141,7 @@ func vmReboot(env *command.Env) *cobra.Command {
 	return switching(env, cmd, "reboot", "rebooted", r)
 }
 
-func vmSuspend(env *command.Env) *cobra.Command {
+func vmSuspend(env noun) *cobra.Command {
 	r, toDisk, where := api.PowerRequest{}, false, ""
 	cmd := &cobra.Command{
 		Use: "suspend VMID", Short: "Suspend or hibernate a guest", Example: "  sauh vm suspend 100\n  sauh vm suspend 100 --todisk",
@@ -156,7 +159,7 @@ func vmSuspend(env *command.Env) *cobra.Command {
 	})
 }
 
-func vmSendKey(env *command.Env) *cobra.Command {
+func vmSendKey(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "sendkey VMID KEY...", Short: "Send keys to a guest",
 		Long: "KEY is a key name such as a, ret, esc, f2 or spc. Join names with '-' to press keys together.\n" +
@@ -177,7 +180,7 @@ func vmSendKey(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-func vmScreenshot(env *command.Env) *cobra.Command {
+func vmScreenshot(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "screendump VMID [FILE]", Aliases: []string{"screenshot"}, Short: "Take a screenshot of a guest's display",
 		Long: "The screenshot is a PNG image. Without FILE, it is written to standard output, which must not be a\n" +
@@ -208,7 +211,7 @@ func vmScreenshot(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-func vmMonitor(env *command.Env) *cobra.Command {
+func vmMonitor(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "monitor VMID COMMAND...", Short: "Run a QEMU monitor command",
 		Long: "Use this command for troubleshooting, for example with 'info status', 'info block' or 'help'.\n" +

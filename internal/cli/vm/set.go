@@ -21,8 +21,8 @@ import (
 	"sauh.dev/sauh/internal/core/schema"
 )
 
-func vmSet(env *command.Env) *cobra.Command {
-	var e api.GuestEdit
+func vmSet(env noun) *cobra.Command {
+	e := &api.GuestEdit{}
 	cmd := &cobra.Command{
 		Use: "set VMID", Short: "Update a guest's configuration",
 		Long: `On a running guest, changes to disks, NICs, media, the balloon and non-hardware options are applied
@@ -33,31 +33,38 @@ next start. List them with 'sauh vm pending' and discard them with --revert.
 Deleting a disk keeps its volume as unused[n]. To delete the volume, delete that entry or use
 --force.`,
 		Example: "  sauh vm set 100 --memory 1024 --set onboot=1 --delete net1\n  sauh vm set 100 --virtio1 nas:4\n  sauh vm set 100 --revert memory",
-		Args:    command.Args("VMID"),
 	}
-	cmd.Flags().StringSliceVar(&e.Delete, "delete", nil, "options to delete")
-	cmd.Flags().StringSliceVar(&e.Revert, "revert", nil, "options whose pending changes to discard")
 	cmd.Flags().BoolVar(&e.Force, "force", false, "with --delete: also delete the disks' volumes")
 	cmd.Flags().BoolVar(&e.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
+	return editing(env, cmd, e, vmSettingFlags(cmd))
+}
+
+// editing completes a command that changes a guest's configuration; e holds its other flags.
+func editing(env noun, cmd *cobra.Command, e *api.GuestEdit, keys *settings) *cobra.Command {
+	cmd.Args = command.Args("VMID")
+	cmd.Flags().StringSliceVar(&e.Delete, "delete", nil, "options to delete")
+	cmd.Flags().StringSliceVar(&e.Revert, "revert", nil, "options whose pending changes to discard")
 	cmd.Flags().StringVar(&e.Digest, "digest", "", "reject the change if the configuration's current digest differs")
-	keys := settingFlags(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		var err error
 		if e.Set, err = keys.read(); err != nil {
 			return err
 		}
+		if err := keys.nic.edit(ctx, c, node, id, e.Set); err != nil {
+			return err
+		}
 		if err := checkEdit(cmd, e.Edit); err != nil {
 			return err
 		}
-		err = c.EditGuest(ctx, node, id, e)
+		err = c.EditGuest(ctx, node, id, *e)
 		if e.Digest != "" && errors.Is(err, model.ErrConflict) {
-			return fmt.Errorf("nothing was changed: the configuration of guest %d no longer matches digest %s; see 'sauh vm config %d --output json'",
-				id, e.Digest, id)
+			return fmt.Errorf("nothing was changed: the configuration of %s %d no longer matches digest %s; see '%s config %d --output json'",
+				env.word(), id, e.Digest, env.kind.Command(), id)
 		}
 		if err != nil {
-			return noSetting(cmd, err)
+			return noSetting(env, cmd, err)
 		}
-		env.Say("guest %d updated%s", id, laterNote(ctx, c, node, id, e.Edit))
+		env.Say("%s %d updated%s", env.word(), id, laterNote(ctx, c, node, id, e.Edit))
 		return nil
 	})
 	return cmd
@@ -109,7 +116,7 @@ func laterNote(ctx context.Context, c *client.Client, node string, id model.VMID
 	return "; applied immediately: " + strings.Join(now, ", ") + "; pending until the next start: " + strings.Join(later, ", ")
 }
 
-func vmPending(env *command.Env) *cobra.Command {
+func pendingCommand(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pending VMID", Short: "Show a guest's pending configuration changes",
 		Example: "  sauh vm pending 100\n  sauh vm set 100 --revert memory", Args: command.Args("VMID"),
@@ -122,7 +129,7 @@ func vmPending(env *command.Env) *cobra.Command {
 		}
 		rows = slices.DeleteFunc(rows, func(r pending.Row) bool { return !r.Waits() })
 		return out.Print(pendingJSON(rows), func(w io.Writer) {
-			printPending(w, rows, "CURRENT", fmt.Sprintf("guest %d has no pending changes", id))
+			printPending(w, rows, "CURRENT", fmt.Sprintf("%s %d has no pending changes", env.word(), id))
 		})
 	})
 	return cmd
@@ -170,11 +177,12 @@ func printPending(w io.Writer, rows []pending.Row, now, none string) {
 }
 
 // noSetting says which keys of a guest's configuration there are not; any other error stays as it is.
-func noSetting(cmd *cobra.Command, err error) error {
+func noSetting(env noun, cmd *cobra.Command, err error) error {
 	names := command.RejectedParams(err, command.ReasonUndefined)
 	if len(names) == 0 {
 		return err
 	}
-	meant := command.SimilarParams(schema.Load().Find(http.MethodPut, command.PathSegments("/nodes/{node}/qemu/{vmid}/config")), names[0], "")
-	return command.UsageError(cmd, "unknown guest option '%s'%s", names[0], command.Suggest(meant))
+	path := command.PathSegments("/nodes/{node}/" + env.kind.Type() + "/{vmid}/config")
+	meant := command.SimilarParams(schema.Load().Find(http.MethodPut, path), names[0], "")
+	return command.UsageError(cmd, "unknown %s option '%s'%s", env.word(), names[0], command.Suggest(meant))
 }

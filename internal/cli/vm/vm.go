@@ -1,5 +1,5 @@
-// Package vm implements the commands that manage guests: `sauh vm`, `sauh image` and `sauh import`.
-// Start reading at [Commands].
+// Package vm implements the commands that manage guests: `sauh vm`, `sauh ct`, `sauh image` and
+// `sauh import`. Start reading at [Commands].
 package vm
 
 import (
@@ -24,17 +24,19 @@ import (
 
 // Commands returns the top-level commands for guests.
 func Commands(env *command.Env) []*cobra.Command {
-	return []*cobra.Command{vmCommand(env), imageCommand(env), importCommand(env)}
+	return []*cobra.Command{
+		vmCommand(noun{env, model.VM}), ctCommand(noun{env, model.CT}), imageCommand(env), importCommand(env),
+	}
 }
 
-func vmCommand(env *command.Env) *cobra.Command {
-	cmd := command.Group("vm", "Manage guests", "  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
-		vmCreate(env), vmImport(env), vmStatus(env), vmList(env), vmDestroy(env),
-		vmConfig(env), vmSet(env), vmPending(env),
-		vmConsole(env),
+func vmCommand(env noun) *cobra.Command {
+	cmd := command.Group("vm", "Manage virtual machines", "  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
+		vmCreate(env), vmImport(env), statusCommand(env), listCommand(env), destroyCommand(env),
+		configCommand(env), vmSet(env), pendingCommand(env),
+		consoleCommand(env),
 		vmSPICE(env),
 		vmMigrate(env),
-		vmBulk(env),
+		vmBulk(env.Env),
 		vmAgent(env),
 		vmCloudInit(env),
 	)
@@ -43,36 +45,11 @@ func vmCommand(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// guestRun does something with a guest on the node that owns it.
-type guestRun func(ctx context.Context, c *client.Client, node string, id model.VMID) error
-
-// onGuest finds the guest's node first, and once more if the guest moved meanwhile.
-func onGuest(env *command.Env, run guestRun) func(*cobra.Command, []string) error {
-	return env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		id, err := model.ParseVMID(args[0])
-		if err != nil {
-			return err
-		}
-		g, err := c.Guest(ctx, id)
-		if err != nil {
-			return err
-		}
-		err = run(ctx, c, g.Node, id)
-		if !errors.Is(err, model.ErrNotFound) {
-			return err
-		}
-		if now, again := c.Guest(ctx, id); again == nil && now.Node != g.Node {
-			return run(ctx, c, now.Node, id)
-		}
-		return err
-	})
-}
-
 // taskRun starts a task for a guest and returns its id.
 type taskRun func(ctx context.Context, c *client.Client, node string, id model.VMID) (upid string, err error)
 
 // guestTask is a command that starts a task on a guest's node and waits for it. did completes "guest 100 …".
-func guestTask(env *command.Env, cmd *cobra.Command, verb, did string, start taskRun) *cobra.Command {
+func guestTask(env noun, cmd *cobra.Command, verb, did string, start taskRun) *cobra.Command {
 	where := ""
 	return diskTask(env, cmd, verb, nil, func([]string) string { return did + " on node " + where },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
@@ -81,7 +58,7 @@ func guestTask(env *command.Env, cmd *cobra.Command, verb, did string, start tas
 		})
 }
 
-func vmDestroy(env *command.Env) *cobra.Command {
+func destroyCommand(env noun) *cobra.Command {
 	purge, lost := false, false
 	cmd := &cobra.Command{Use: "destroy VMID", Short: "Delete a stopped guest and its volumes", Example: "  sauh vm destroy 100 --purge"}
 	cmd.Flags().BoolVar(&purge, "purge", false, "also remove the guest from HA and replication")
@@ -98,11 +75,23 @@ type settings struct {
 	set  *[]string
 	// sshKeys is a file; the configuration has its text.
 	sshKeys string
+	// nic has the flags for parts of a container's net0. It is nil for a virtual machine.
+	nic *nicFlags
 }
 
-func settingFlags(cmd *cobra.Command) *settings {
+// settingFlags adds a flag for each key and its help, and --set for all other keys.
+func settingFlags(cmd *cobra.Command, keys [][2]string) *settings {
 	s := &settings{cmd: cmd}
-	for _, f := range [][2]string{
+	for _, f := range keys {
+		cmd.Flags().String(f[0], "", f[1])
+		s.keys = append(s.keys, f[0])
+	}
+	s.set = cmd.Flags().StringArray("set", nil, "set any other guest option as KEY=VALUE; can be repeated")
+	return s
+}
+
+func vmSettingFlags(cmd *cobra.Command) *settings {
+	s := settingFlags(cmd, [][2]string{
 		{"name", "guest name"},
 		{"memory", "memory in MiB"},
 		{"cores", "cores per socket"},
@@ -124,12 +113,8 @@ func settingFlags(cmd *cobra.Command) *settings {
 		{"net0", "first NIC, such as virtio,bridge=vmbr0"},
 		{"net1", "second NIC"},
 		{"serial0", "serial port; set to socket for 'sauh vm console'"},
-	} {
-		cmd.Flags().String(f[0], "", f[1])
-		s.keys = append(s.keys, f[0])
-	}
+	})
 	cmd.Flags().StringVar(&s.sshKeys, "sshkeys", "", "file with public SSH keys for cloud-init")
-	s.set = cmd.Flags().StringArray("set", nil, "set any other guest option as KEY=VALUE; can be repeated")
 	return s
 }
 
@@ -159,7 +144,7 @@ func (s *settings) read() (map[string]string, error) {
 	return out, nil
 }
 
-func vmCreate(env *command.Env) *cobra.Command {
+func vmCreate(env noun) *cobra.Command {
 	var start, ha bool
 	cmd := &cobra.Command{
 		Use: "create VMID", Short: "Create a guest",
@@ -171,7 +156,7 @@ func vmCreate(env *command.Env) *cobra.Command {
 	cmd.Flags().BoolVar(&start, "start", false, "start the guest after creating it")
 	cmd.Flags().BoolVar(&ha, "ha", false, "make the guest HA-managed; its disks must be on shared storage")
 	node := cmd.Flags().String("node", client.LocalNode, "node on which to create the guest")
-	keys := settingFlags(cmd)
+	keys := vmSettingFlags(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])
 		if err != nil {
@@ -182,31 +167,31 @@ func vmCreate(env *command.Env) *cobra.Command {
 			return err
 		}
 		request := api.CreateGuestRequest{VMID: id, Params: params, Start: start, HAManaged: ha}
-		return noSetting(cmd, createGuest(ctx, env, c, *node, request, "creation", "created"))
+		return noSetting(env, cmd, createGuest(ctx, env, c, *node, request, "creation", "created"))
 	})
 	return cmd
 }
 
-// createGuest sends the request and waits for its task. noun and verb name the operation in messages.
+// createGuest sends the request and waits for its task. task and verb name the operation in messages.
 func createGuest(
-	ctx context.Context, env *command.Env, c *client.Client, node string, r api.CreateGuestRequest, noun, verb string,
+	ctx context.Context, env noun, c *client.Client, node string, r api.CreateGuestRequest, task, verb string,
 ) error {
-	upid, err := c.CreateGuest(ctx, node, r)
+	upid, err := c.For(env.kind).CreateGuest(ctx, node, r)
 	if err != nil {
 		return err
 	}
-	if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of guest %d", noun, r.VMID), nil); err != nil {
+	if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of %s %d", task, env.word(), r.VMID), nil); err != nil {
 		return err
 	}
 	where, err := client.TaskNode(upid)
 	if err != nil {
 		return err
 	}
-	env.Say("guest %d %s on node %s", r.VMID, verb, where)
+	env.Say("%s %d %s on node %s", env.word(), r.VMID, verb, where)
 	return nil
 }
 
-func vmConfig(env *command.Env) *cobra.Command {
+func configCommand(env noun) *cobra.Command {
 	cmd := &cobra.Command{Use: "config VMID", Short: "Show a guest's configuration", Example: "  sauh vm config 100", Args: command.Args("VMID")}
 	current := cmd.Flags().Bool("current", false, "show the running configuration, without pending changes")
 	out := env.OutputFlag(cmd)
@@ -234,7 +219,7 @@ func vmConfig(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-func vmStatus(env *command.Env) *cobra.Command {
+func statusCommand(env noun) *cobra.Command {
 	cmd := &cobra.Command{Use: "status VMID", Short: "Show a guest's status", Example: "  sauh vm status 100", Args: command.Args("VMID")}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
@@ -257,16 +242,17 @@ func vmStatus(env *command.Env) *cobra.Command {
 				disks = units.FormatBytes(st.DiskRead) + " read, " + units.FormatBytes(st.DiskWrite) + " written"
 				network = units.FormatBytes(st.NetIn) + " received, " + units.FormatBytes(st.NetOut) + " sent"
 			}
-			output.Fields(w, "Guest", id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node, "Status", shown(st.Status, st.Frozen == 1), "QEMU", st.QMPStatus, "Lock", st.Lock,
+			output.Fields(w, env.either("Guest", "Container"), id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node,
+				"Status", shown(st.Status, st.Frozen == 1), "QEMU", env.either(st.QMPStatus, ""), "Lock", st.Lock,
 				"PID", output.Number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network, "Uptime", output.Seconds(st.Uptime), "HA", ha)
 		})
 	})
 	return cmd
 }
 
-func vmList(env *command.Env) *cobra.Command {
+func listCommand(env noun) *cobra.Command {
 	var node string
-	cmd := &cobra.Command{Use: "list", Short: "List guests", Example: "  sauh vm list --node n2", Args: command.Args()}
+	cmd := &cobra.Command{Use: "list", Short: env.either("List virtual machines", "List containers"), Example: "  sauh vm list --node n2", Args: command.Args()}
 	cmd.Flags().StringVar(&node, "node", "", "list only guests on this node")
 	addresses := cmd.Flags().Bool("addresses", false, "show MAC and IP addresses")
 	out := env.OutputFlag(cmd)
@@ -282,7 +268,7 @@ func vmList(env *command.Env) *cobra.Command {
 		}
 		guests := []model.Guest{}
 		for _, g := range all {
-			if node == "" || g.Node == node {
+			if g.Kind() == env.kind && (node == "" || g.Node == node) {
 				guests = append(guests, g)
 			}
 		}

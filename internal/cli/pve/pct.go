@@ -1,0 +1,137 @@
+package pve
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+func pctCommand(env *command.Env) *cobra.Command {
+	const ct = "/nodes/{node}/lxc/{vmid}"
+	const offline = "Sauh does not mount the volumes of a stopped container; start it, and use "
+	list := []pveCommand{
+		{name: "list", call: "GET /nodes/{node}/lxc", short: "List containers on this node", show: showPCTList},
+		{
+			name: "status", args: "VMID", call: "GET " + ct + "/status/current", short: "Show a container's status",
+			example: "200", own: []string{"verbose"}, show: showQMStatus,
+		},
+		{
+			name: "config", args: "VMID", call: "GET " + ct + "/config", short: "Show a container's configuration",
+			example: "200 --current", show: showConfig,
+		},
+		{
+			name: "pending", args: "VMID", call: "GET " + ct + "/pending", example: "200", show: showQMPending,
+			short: "Show a container's configuration with pending changes",
+		},
+		{
+			name: "create", args: "VMID OSTEMPLATE", call: "POST /nodes/{node}/lxc", short: "Create a container",
+			example: "200 local:vztmpl/debian.tar.zst --hostname web --rootfs nas:8 --net0 name=eth0,bridge=vmbr0,ip=dhcp",
+		},
+		{name: "set", args: "VMID", call: "PUT " + ct + "/config", short: "Update a container's configuration", example: "200 --memory 1024"},
+		{name: "destroy", args: "VMID", call: "DELETE " + ct, short: "Delete a container and its volumes", example: "200 --purge"},
+		{name: "migrate", args: "VMID TARGET", call: "POST " + ct + "/migrate", short: "Migrate a container", example: "200 n2 --restart"},
+		{name: "clone", args: "VMID NEWID", call: "POST " + ct + "/clone", short: "Clone a container", example: "200 201 --hostname web-1"},
+		{name: "template", args: "VMID", call: "POST " + ct + "/template", short: "Convert a container to a template", example: "200"},
+		{name: "unlock", args: "VMID", call: "POST /sauh" + ct + "/unlock", short: "Unlock a container", example: "200"},
+		{name: "snapshot", args: "VMID SNAPNAME", call: "POST " + ct + "/snapshot", short: "Create a snapshot", example: "200 before"},
+		{
+			name: "delsnapshot", args: "VMID SNAPNAME", call: "DELETE " + ct + "/snapshot/{snapname}",
+			short: "Delete a snapshot", example: "200 before",
+		},
+		{
+			name: "rollback", args: "VMID SNAPNAME", call: "POST " + ct + "/snapshot/{snapname}/rollback",
+			short: "Roll back a container to a snapshot", example: "200 before",
+		},
+		{name: "listsnapshot", args: "VMID", call: "GET " + ct + "/snapshot", short: "List snapshots", example: "200", show: showSnapshots},
+		{name: "resize", args: "VMID DISK SIZE", call: "PUT " + ct + "/resize", short: "Grow a volume", example: "200 rootfs +4G"},
+		{
+			name: "move-volume", old: "move_volume", args: "VMID VOLUME [STORAGE] [TARGET-VMID] [TARGET-VOLUME]",
+			call: "POST " + ct + "/move_volume", short: "Move a volume to another storage or container", example: "200 rootfs nas",
+		},
+		{
+			name: "rescan", options: "vmid dryrun?", do: rescanDisks, example: "--vmid 200",
+			short: "Rescan volumes and update their sizes for one or all containers on this node",
+		},
+		{name: "console", as: "ct console", args: "VMID", short: "Attach to a container's console (Ctrl-] to detach)", example: "200"},
+		{name: "enter", args: "VMID", options: "keep-env?", do: pctAttach("enter"), short: "Open root's shell in a container", example: "200"},
+		{
+			name: "exec", args: "VMID COMMAND...", options: "keep-env?", do: pctAttach("exec"),
+			short: "Run a command in a container", example: "200 -- df -h /",
+		},
+		{name: "push", as: "ct push", args: "VMID FILE DESTINATION", short: "Copy a file into a container", example: "200 motd /etc/motd"},
+		{name: "pull", as: "ct pull", args: "VMID PATH DESTINATION", short: "Copy a file out of a container", example: "200 /etc/motd motd"},
+		{name: "df", refuse: offline + "'pct exec VMID df'"},
+		{name: "fstrim", refuse: "Sauh does not trim a container's volumes on request"},
+		{name: "mount", refuse: offline + "'pct enter', 'pct push' or 'pct pull'"},
+		{name: "unmount", refuse: "Sauh does not mount the volumes of a stopped container, so there is nothing to unmount"},
+		{name: "fsck", refuse: "stop the container, and run e2fsck on the raw volume that 'pvesm path VOLUME' prints"},
+		{name: "cpusets", refuse: "Sauh has no list of CPU sets; see 'pct exec VMID grep Cpus_allowed_list /proc/1/status'"},
+		{name: "restore", refuse: "Sauh has no guest backups; use 'pct create' with a tar archive of the root file system"},
+		{name: "remote-migrate", refuse: "Sauh cannot migrate a container to another cluster"},
+	}
+	for verb, short := range map[string]string{
+		"start": "Start a container", "stop": "Stop a container immediately", "shutdown": "Shut down a container cleanly",
+		"reboot": "Reboot a container", "suspend": "Pause a container", "resume": "Resume a container",
+	} {
+		list = append(list, pveCommand{name: verb, args: "VMID", call: "POST " + ct + "/status/" + verb, short: short, example: "200"})
+	}
+	return pveProgram(env, "pct", "Manage containers (Proxmox VE-compatible)", "start 200", list)
+}
+
+// kind returns the kind of guest that the command's program manages.
+func (r *pveRun) kind() model.GuestKind {
+	if strings.Fields(r.cmd.CommandPath())[1] == "pct" {
+		return model.CT
+	}
+	return model.VM
+}
+
+// pctAttach runs 'sauh ct exec' or 'sauh ct enter'.
+func pctAttach(verb string) func(*pveRun) error {
+	return func(r *pveRun) error {
+		for _, name := range slices.Sorted(maps.Keys(r.params)) {
+			if name != "vmid" && name != "keep-env" {
+				return command.UsageError(r.cmd, "unknown option --%s; put -- before a command that has options", name)
+			}
+		}
+		if r.params.Get("keep-env") == "1" {
+			return command.UsageError(r.cmd, "Sauh does not pass on its environment; use 'sauh ct %s --env NAME=VALUE'", verb)
+		}
+		g, err := r.guest()
+		if err != nil {
+			return err
+		}
+		return r.env.Dispatch(r.ctx, append([]string{"ct", verb, g.VMID.String(), "--"}, r.rest...)...)
+	}
+}
+
+func showPCTList(r *pveRun, data json.RawMessage) error {
+	rows, err := pveRows(data)
+	if err != nil || len(rows) == 0 {
+		return err
+	}
+	slices.SortFunc(rows, func(a, b map[string]any) int { return cmp.Compare(whole(a["vmid"]), whole(b["vmid"])) })
+	const columns = "%-10s %-10s %-12s %s"
+	r.env.Say(columns, "VMID", "Status", "Lock", "Name")
+	for _, g := range rows {
+		r.env.Say(columns, text(g["vmid"]), text(g["status"]), text(g["lock"]), text(g["name"]))
+	}
+	return nil
+}
+
+// showRawKeys prints a container's lxc.* lines, which the API returns as a list of pairs.
+func showRawKeys(r *pveRun, raw any) {
+	pairs, _ := raw.([]any)
+	for _, pair := range pairs {
+		if kv, ok := pair.([]any); ok && len(kv) == 2 {
+			r.env.Say("%s: %s", text(kv[0]), text(kv[1]))
+		}
+	}
+}
