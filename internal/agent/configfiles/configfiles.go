@@ -62,6 +62,14 @@ type HA struct {
 
 var _ configfs.Changer = (*Service)(nil)
 
+// guestFile reports whether a path is that of a guest's file, or would become one.
+func (c *Service) guestFile(path string) (node string, id model.VMID, ok bool) {
+	node, id, ok = model.ParseGuestConfigKey(model.ConfigPrefix + path)
+	return node, id, ok && !state.IsStray(c.Mirror.Snapshot(), model.ConfigPrefix+path)
+}
+
+func kindAt(path string) model.GuestKind { return model.KindOfKey(model.ConfigPrefix + path) }
+
 // Put implements configfs.Changer.
 func (c *Service) Put(ctx context.Context, path string, data []byte, over int64) (revision int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, fileDeadline)
@@ -76,12 +84,12 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, over int64)
 	if data, err = c.clean(path, data); err != nil {
 		return 0, err
 	}
-	if node, id, ok := model.ParseGuestConfigKey(model.ConfigPrefix + path); ok {
+	if node, id, ok := c.guestFile(path); ok {
 		old, _ := c.Mirror.Snapshot().Get(model.ConfigPrefix + path)
 		if err := state.CheckGuestFile(node, id, old.Value, data); err != nil {
 			return 0, err
 		}
-		revision, err = c.changeGuest(ctx, node, provision.FileChange{VMID: id, Data: data, Over: over})
+		revision, err = c.changeGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(path), Data: data, Over: over})
 	} else {
 		revision, err = c.edit(ctx, path, over, func([]byte) ([]byte, error) { return notNil(data), nil }) // an empty file is one
 	}
@@ -96,8 +104,8 @@ func (c *Service) Delete(ctx context.Context, path string, over int64) (err erro
 	if err := c.Writable(); err != nil {
 		return err
 	}
-	if node, id, ok := model.ParseGuestConfigKey(model.ConfigPrefix + path); ok {
-		_, err := c.changeGuest(ctx, node, provision.FileChange{VMID: id, Delete: true, Over: over})
+	if node, id, ok := c.guestFile(path); ok {
+		_, err := c.changeGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(path), Delete: true, Over: over})
 		return err
 	}
 	_, err = c.edit(ctx, path, over, func(old []byte) ([]byte, error) {
@@ -111,11 +119,11 @@ func (c *Service) Delete(ctx context.Context, path string, over int64) (err erro
 
 // Rename implements configfs.Changer.
 func (c *Service) Rename(ctx context.Context, from, to string) error {
-	node, id, isGuest := model.ParseGuestConfigKey(model.ConfigPrefix + from)
-	target, same, toGuest := model.ParseGuestConfigKey(model.ConfigPrefix + to)
+	node, id, isGuest := c.guestFile(from)
+	target, same, toGuest := c.guestFile(to)
 	switch {
-	case isGuest && toGuest && id == same:
-		err := c.moveGuest(ctx, node, provision.FileChange{VMID: id, To: target})
+	case isGuest && toGuest && id == same && kindAt(from) == kindAt(to):
+		err := c.moveGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(from), To: target})
 		c.note(err, "PUT", to)
 		return err
 	case isGuest:
@@ -242,7 +250,7 @@ func (c *Service) changeGuest(ctx context.Context, node string, r provision.File
 		}
 	}
 	c.follow(ctx, revision)
-	kv, _ := c.Mirror.Snapshot().Get(model.GuestConfigKey(node, r.VMID))
+	kv, _ := c.Mirror.Snapshot().Get(r.Kind.ConfigKey(node, r.VMID))
 	return kv.ModRevision, nil
 }
 
@@ -255,15 +263,26 @@ func (c *Service) askOwner(ctx context.Context, node string, r provision.FileCha
 		return 0, state.WriteError("write the configuration of guest "+r.VMID.String(), err)
 	}
 	if _, err := c.Roster.Node(node); err == nil && !c.Online(node) {
-		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline; power it on, or recover the guest on another node with `sauh vm failover %s --to %s`; "+
-			"if the node is lost for good, run `sauh cluster remove %[1]s --force`", node, r.VMID, c.Node)
+		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline; power it on, or recover the guest on another node with `%s failover %s --to %s`; "+
+			"if the node is lost for good, run `sauh cluster remove %[1]s --force`", node, r.Kind.Command(), r.VMID, c.Node)
 	}
-	return peer.Call[int64](ctx, c.Peers, node, "config/guest", r)
+	return peer.Call[int64](ctx, c.Peers, node, peerPath(r.Kind), r)
 }
 
 // Register serves the requests of nodes on which the configuration of one of this node's guests was written.
 func (c *Service) Register(p *peer.Client) {
-	peer.Handle(p, "peer/config/guest", func(ctx context.Context, _ string, r provision.FileChange) (int64, error) {
-		return c.Guests.Change(ctx, r)
-	})
+	for _, kind := range model.GuestKinds() {
+		peer.Handle(p, "peer/"+peerPath(kind), func(ctx context.Context, _ string, r provision.FileChange) (int64, error) {
+			r.Kind = kind
+			return c.Guests.Change(ctx, r)
+		})
+	}
+}
+
+// peerPath differs by kind, so that a version without containers does not take a container's file for a VM's.
+func peerPath(kind model.GuestKind) string {
+	if kind == model.CT {
+		return "config/container"
+	}
+	return "config/guest"
 }

@@ -23,7 +23,7 @@ func (c *Service) Warnings(file string) (out []string) {
 	for _, complaint := range c.complaints(file, kv.Value) {
 		out = append(out, strings.TrimPrefix(complaint.Text, file+": "))
 	}
-	node, id, isGuest := model.ParseGuestConfigKey(kv.Key)
+	node, id, isGuest := state.GuestAt(s, kv.Key)
 	if isGuest {
 		g := state.GuestOf(s, kv.Key, kv.Value, node, id)
 		for _, complaint := range guestComplaints(g) {
@@ -94,7 +94,7 @@ func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) 
 	add := func(code doctor.Code, text string) {
 		out = append(out, doctor.Complaint{Code: code, Text: file + ": " + text})
 	}
-	if _, _, isGuest := model.ParseGuestConfigKey(model.ConfigPrefix + file); isGuest {
+	if _, _, isGuest := c.guestFile(file); isGuest {
 		return nil
 	}
 	switch {
@@ -114,6 +114,9 @@ func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) 
 		} else if setting.Match(text) && file == "jobs.cfg" {
 			add(doctor.SettingIgnored, "the file has no effect: Sauh does not run these jobs")
 		}
+	case state.IsStray(c.Mirror.Snapshot(), model.ConfigPrefix+file):
+		add(doctor.SettingIgnored, "the file has no effect: it was stored before Sauh ran containers; move it out of "+
+			"/etc/sauh/cluster, and import it with 'sauh import pve' if you need the container")
 	case whyUnread(file) != "" && setting.Match(data):
 		add(doctor.SettingIgnored, "the file has no effect: "+whyUnread(file))
 	}
@@ -173,9 +176,9 @@ func whyUnread(file string) string {
 		return "Sauh has no SDN; create bridges and VLANs with 'sauh network'"
 	case dir == "mapping":
 		return "Sauh does not pass host devices or directories through to guests"
-	case path.Base(dir) == "lxc", path.Base(dir) == "openvz":
-		return "Sauh does not run containers"
-	case path.Base(dir) == "qemu-server":
+	case path.Base(dir) == "openvz":
+		return "Sauh does not run OpenVZ containers"
+	case path.Base(dir) == "qemu-server", path.Base(dir) == "lxc":
 		return "a guest's file must be named VMID.conf"
 	}
 	return "Sauh does not read a file of this name"

@@ -23,7 +23,7 @@ func (c *Service) clean(file string, data []byte) ([]byte, error) {
 	}
 	old, _ := c.Mirror.Snapshot().Get(key)
 	cleaned = textfile.KeepStored(old.Value, data, cleaned)
-	if _, _, isGuest := model.ParseGuestConfigKey(key); isGuest {
+	if _, _, isGuest := c.guestFile(file); isGuest && kindAt(file) == model.VM {
 		return pveconf.CleanSSHKeyLines(old.Value, cleaned)
 	}
 	return cleaned, nil
@@ -32,7 +32,7 @@ func (c *Service) clean(file string, data []byte) ([]byte, error) {
 // cleaner returns the function for a file's syntax, or nil.
 func (c *Service) cleaner(file string) func([]byte) ([]byte, error) {
 	key := model.ConfigPrefix + file
-	_, _, isGuest := model.ParseGuestConfigKey(key)
+	_, _, isGuest := c.guestFile(file)
 	switch {
 	case isGuest, file == "datacenter.cfg", isNodeConfig(file):
 		return textfile.Settings

@@ -94,7 +94,7 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 		{"status.cfg", "influxdb: a\n", "metric servers"},
 		{"sdn/zones.cfg", "simple: a\n", "no SDN"},
 		{"mapping/pci.cfg", "gpu\n", "host devices"},
-		{"nodes/n1/lxc/200.conf", "arch: amd64\n", "containers"},
+		{"nodes/n1/openvz/200.conf", "arch: amd64\n", "containers"},
 		{"nodes/n1/config", "wakeonlan: BC:24:11:00:00:01\n", "wakeonlan has no effect"},
 		{"Storage.cfg", "dir: a\n", "does not read a file of this name"},
 		{conf100, "usb0: host=1-1\n", "usb0 has no effect"},

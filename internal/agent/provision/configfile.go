@@ -43,6 +43,8 @@ func NewFileWriter(d FileWriterDeps) *FileWriter {
 // FileChange is one change of a guest's file.
 type FileChange struct {
 	VMID model.VMID `json:"vmid"`
+	// Kind is that of the file's directory.
+	Kind model.GuestKind `json:"-"`
 	// Data is what the file is to say, made from what it said at revision Over.
 	Data []byte `json:"data,omitempty"`
 	Over int64  `json:"over,omitempty"`
@@ -53,13 +55,16 @@ type FileChange struct {
 
 // Change returns the revision at which it was done, 0 if nobody knows.
 func (w *FileWriter) Change(ctx context.Context, r FileChange) (int64, error) {
-	switch _, err := w.Editor.Files.Owner(r.VMID); {
+	switch f, err := w.Editor.Files.Owner(r.VMID); {
+	case err == nil && f.Kind().Type() != r.Kind.Type():
+		return 0, model.Errorf(model.ErrExists, "%s %s has that ID; its configuration file is %s", f.Kind().Noun(), f.ID,
+			f.Kind().ConfigPath(f.Node, f.ID))
 	case r.To != "":
 		return 0, w.give(ctx, r.VMID, r.To)
 	case r.Delete:
 		return 0, w.delete(ctx, r.VMID, r.Over)
 	case errors.Is(err, model.ErrNotFound) && r.Over <= 0:
-		return 0, w.Importer.addFile(ctx, r.VMID, r.Data)
+		return 0, w.Importer.addFile(ctx, r.Kind, r.VMID, r.Data)
 	}
 	return w.write(ctx, r)
 }
@@ -74,11 +79,15 @@ func (w *FileWriter) give(ctx context.Context, id model.VMID, target string) err
 	if err != nil {
 		return err
 	}
+	migrate, running := fmt.Sprintf("%s migrate %s --to %s", f.Kind().Command(), id, target), "--online"
+	if f.Kind() == model.CT {
+		running = "--restart"
+	}
 	if w.Editor.Processes.Get(id) != nil {
-		return model.Errorf(model.ErrBusy, "guest %s is running; migrate it with `sauh vm migrate %s --to %s --online`", id, id, target)
+		return model.Errorf(model.ErrBusy, "guest %s is running; migrate it with `%s %s`", id, migrate, running)
 	}
 	if why := set.LocalReason(f.Config.Disks()); why != "" {
-		return model.Errorf(model.ErrBusy, "%s; migrate guest %s and its disks with `sauh vm migrate %s --to %s`", why, id, id, target)
+		return model.Errorf(model.ErrBusy, "%s; migrate guest %s and its disks with `%s`", why, id, migrate)
 	}
 	upid, err := w.Migrate(ctx, id, api.MigrateRequest{Target: target})
 	if err != nil {
@@ -101,7 +110,7 @@ func (w *FileWriter) delete(ctx context.Context, id model.VMID, over int64) erro
 	}
 	defer unlock()
 	if over > 0 {
-		old, err := state.Read(ctx, w.Editor.Store, model.GuestConfigKey(w.Editor.Node, id))
+		old, err := state.ReadGuestFile(ctx, w.Editor.Store, w.Editor.Node, id)
 		if err != nil || old.ModRevision != over {
 			return state.WriteError("delete the configuration of guest "+id.String(), cmp.Or(err, store.ErrConflict))
 		}
@@ -118,7 +127,7 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	case err != nil: // it was there when the file was opened
 		return 0, state.WriteError(what, store.ErrConflict)
 	case f.Node != x.Node:
-		return 0, model.Errorf(model.ErrExists, "guest %s is on node %s; its configuration file is %s", id, f.Node, model.GuestConfigPath(f.Node, id))
+		return 0, model.Errorf(model.ErrExists, "guest %s is on node %s; its configuration file is %s", id, f.Node, f.Kind().ConfigPath(f.Node, id))
 	}
 	unlock, err := x.Tasks.Locks.TryLock(id, "configuration file update")
 	if err != nil {
@@ -128,16 +137,16 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	if err := x.Processes.Unknown(id); err != nil {
 		return 0, err
 	}
-	old, err := state.Read(ctx, x.Store, model.GuestConfigKey(x.Node, id))
+	old, err := state.ReadGuestFile(ctx, x.Store, x.Node, id)
 	if err != nil || old.ModRevision == 0 || r.Over != configfs.Any && r.Over != old.ModRevision {
 		return 0, state.WriteError(what, cmp.Or(err, store.ErrConflict))
 	}
-	j, err := w.judge(ctx, id, old.Value, r.Data)
+	j, err := w.judge(ctx, id, old, r.Data)
 	if err != nil {
 		return 0, err
 	}
 	if x.Processes.Get(id) != nil && !j.mends {
-		return 0, w.editRunning(ctx, id, j.edit)
+		return 0, w.editRunning(ctx, id, j)
 	}
 	next := j.conf.Bytes()
 	if len(next) > len(old.Value) {
@@ -164,9 +173,13 @@ func (w *FileWriter) logf(id model.VMID) func(format string, args ...any) {
 }
 
 // editRunning does it as `sauh vm set` would, because the upper part of the file says what the machine has.
-func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, e api.GuestEdit) error {
+func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, j judged) error {
+	if j.changesRaw {
+		return model.Errorf(model.ErrBusy, "raw LXC keys can be changed only while the container is stopped")
+	}
+	e := j.edit
 	for _, key := range editedKeys(e) {
-		if !pveconf.Known(key) {
+		if !pveconf.KeysOf(j.conf.Kind()).Known(key) {
 			return model.Invalidf(key, "no such option; unknown options can be written only while the guest is stopped")
 		}
 	}
@@ -183,20 +196,22 @@ type judged struct {
 	free []string       // volumes that are to be deleted then
 	// mends: what was there could not be read, so nobody knows what is new.
 	mends bool
+	// changesRaw is set if a container's lxc.* lines differ, which edit cannot express.
+	changesRaw bool
 }
 
 // judge refuses what `sauh vm set` would. A file that could not be read before is not compared: whatever can be read is better.
-func (w *FileWriter) judge(ctx context.Context, id model.VMID, old, next []byte) (j judged, err error) {
-	conf, err := pveconf.ParseGuest(next)
+func (w *FileWriter) judge(ctx context.Context, id model.VMID, old store.KV, next []byte) (j judged, err error) {
+	conf, err := pveconf.ParseAt(old.Key, next)
 	if err != nil {
 		return j, err
 	}
 	if _, err := pending.Merged(conf); err != nil {
 		return j, err
 	}
-	was, err := pveconf.ParseGuest(old)
+	was, err := pveconf.ParseAt(old.Key, old.Value)
 	if err != nil {
-		return judged{conf: conf, mends: true}, errors.Join(w.volumesFree(ctx, id, conf, &pveconf.Guest{}), w.namesMachine(id, conf))
+		return judged{conf: conf, mends: true}, errors.Join(w.volumesFree(ctx, id, conf, pveconf.NewGuest(conf.Kind())), w.namesMachine(id, conf))
 	}
 	if !slices.EqualFunc(was.Sections(), conf.Sections(), sameSection) {
 		return j, model.Invalidf("[…]", "snapshot and pending sections cannot be edited: they must match the disks and the running guest")
@@ -205,20 +220,28 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old, next []byte)
 		return j, err
 	}
 	e := difference(was, conf)
-	e.Digest, e.SkipLock = pveconf.Digest(old), was.Lock() != conf.Lock()
+	e.Digest, e.SkipLock = pveconf.Digest(old.Value), was.Lock() != conf.Lock()
 	free, err := keepAsUnused(id, conf, was, e)
 	if err != nil {
 		return j, err
 	}
 	known := e
-	known.Delete = slices.DeleteFunc(slices.Clone(e.Delete), func(key string) bool { return !pveconf.Known(key) })
-	if _, _, err := noteEdit(ctx, id, store.KV{Value: old}, known); err != nil {
+	known.Delete = slices.DeleteFunc(slices.Clone(e.Delete), func(key string) bool { return !pveconf.KeysOf(conf.Kind()).Known(key) })
+	if _, _, err := noteEdit(ctx, id, old, known); err != nil {
 		return j, err
 	}
 	if err := w.Editor.staysInReach(id, was, conf, nil); err != nil {
 		return j, err
 	}
-	return judged{conf: conf, edit: e, free: free}, complete(w.Editor.Creator.Datacenter(), conf, e)
+	j = judged{conf: conf, edit: e, free: free}
+	if conf.Kind() == model.CT {
+		j.changesRaw = !slices.Equal(was.Container().Raw, conf.Container().Raw)
+		known.Set = maps.Clone(e.Set) // the file keeps the values as they were written
+		if _, err := w.Editor.Creator.planContainerEdit(ctx, id, was, known); err != nil {
+			return j, err
+		}
+	}
+	return j, complete(w.Editor.Creator.Datacenter(), conf, e)
 }
 
 // sameSection ignores what cleaning changes: a written file is cleaned, but the stored one may not have been.
@@ -282,7 +305,8 @@ func keepAsUnused(id model.VMID, conf, was *pveconf.Guest, e api.GuestEdit) (fre
 		if pveconf.IsCloudInit(volume) {
 			free = append(free, volume)
 		} else if i := slices.IndexFunc(unused, func(p pveconf.Prop) bool { return p.Value == volume }); i >= 0 {
-			return nil, model.Invalidf(unused[i].Key, "volume %s would be orphaned; delete it with `sauh vm set %s --delete %s`", volume, id, unused[i].Key)
+			return nil, model.Invalidf(unused[i].Key, "volume %s would be orphaned; delete it with `%s set %s --delete %s`", volume,
+				conf.Kind().Command(), id, unused[i].Key)
 		}
 		if err := conf.AddUnused(volume); err != nil {
 			return nil, err
@@ -328,6 +352,8 @@ func complete(d pveconf.Datacenter, conf *pveconf.Guest, e api.GuestEdit) error 
 	for key, value := range e.Set {
 		whole, err := value, error(nil)
 		switch family, _, _ := pveconf.SplitIndex(key); {
+		case family == "net" && conf.Kind() == model.CT:
+			whole, err = addContainerMAC(d, key, value)
 		case family == "net":
 			whole, err = addMAC(d, key, value)
 		case key == "cipassword":

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/pveimport"
 	"sauh.dev/sauh/internal/core/sshkeys"
 	"sauh.dev/sauh/internal/core/textfile"
 )
@@ -60,7 +61,7 @@ func (g *Importer) ImportGuest(ctx context.Context, id model.VMID, file []byte) 
 	if len(p.Problems) > 0 {
 		return model.Errorf(model.ErrInvalid, "cannot import guest %s: %s", id, p.Problems[0])
 	}
-	_, err = state.NewGuest{Node: g.Node, ID: id, File: p.conf.Bytes()}.Commit(ctx, g.Store)
+	_, err = state.NewGuest{Node: g.Node, ID: id, Kind: p.conf.Kind(), File: p.conf.Bytes()}.Commit(ctx, g.Store)
 	return err
 }
 
@@ -119,9 +120,17 @@ func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*impor
 		}
 	}
 	p.checkLock()
+	if p.conf.Kind() == model.CT {
+		p.must(state.NewGuest{ID: id, Kind: model.CT}.CheckNoStray(ctx, g.Store))
+		p.dropUnsupported()
+	}
 	p.checkVolumes(ctx)
 	p.checkSnapshots(ctx)
-	p.keepHardware(ctx)
+	if p.conf.Kind() == model.CT {
+		p.checkContainer()
+	} else {
+		p.keepHardware(ctx)
+	}
 	p.checkSettings()
 	p.checkStart(ctx)
 	p.must(state.CheckGuestSize(id, p.conf.Bytes()))
@@ -136,14 +145,15 @@ func (p *importPlan) parse(file []byte) (err error) {
 	if err := state.CheckGuestFile(p.Node, p.id, nil, file); err != nil {
 		return err
 	}
-	file, p.Losses = pveconf.DropUnknownOptions(file)
-	if p.conf, err = pveconf.ParseGuest(file); err != nil {
+	kind := pveimport.KindOf(file)
+	file, p.Losses = pveconf.KeysOf(kind).DropUnknownOptions(file)
+	if p.conf, err = pveconf.ParseKind(kind, file); err != nil {
 		return textfile.Explain(file, err)
 	}
 	if _, err := p.conf.Pending(); err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(p.conf.Keys(), func(key string) bool { return key != "description" && key != "lock" && pveconf.Known(key) }) {
+	if !slices.ContainsFunc(p.conf.Keys(), func(key string) bool { return key != "description" && key != "lock" && pveconf.KeysOf(kind).Known(key) }) {
 		return errors.New("the configuration has no settings; copy the file again")
 	}
 	_, err = p.conf.Snapshots()
@@ -156,10 +166,10 @@ func (p *importPlan) checkLock() {
 	switch lock := p.conf.Lock(); lock {
 	case "", disks.LockSuspended: // the lost memory is reported
 	case disks.LockRollback:
-		p.must(interruptedRollback(p.id))
+		p.must(interruptedRollback(p.conf.Kind(), p.id))
 	default:
-		p.refuse("lock: %s: the configuration was copied during a task; let the task finish or run `qm unlock %s` in "+
-			"Proxmox VE, then copy the configuration again", lock, p.id)
+		p.refuse("lock: %s: the configuration was copied during a task; let the task finish or run `%s unlock %s` in "+
+			"Proxmox VE, then copy the configuration again", lock, pveTool(p.conf.Kind()), p.id)
 	}
 	p.conf.Delete("lock")
 }

@@ -50,8 +50,8 @@ func (p *importPlan) checkSnapshots(ctx context.Context) {
 // restorable says why a rollback would be refused. inventory remembers the snapshots of volumes.
 func (p *importPlan) restorable(ctx context.Context, s pveconf.Snapshot, inventory map[string][]string) error {
 	if s.State != "" {
-		return fmt.Errorf("it is unfinished (snapstate: %s); let its task finish or run `qm delsnapshot %s %s --force` in "+
-			"Proxmox VE, then copy the configuration again", s.State, p.id, s.Name)
+		return fmt.Errorf("it is unfinished (snapstate: %s); let its task finish or run `%s delsnapshot %s %s --force` in "+
+			"Proxmox VE, then copy the configuration again", s.State, pveTool(p.conf.Kind()), p.id, s.Name)
 	}
 	current := p.conf.OwnDisks()
 	for _, d := range s.Config.OwnDisks() {

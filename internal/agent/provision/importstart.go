@@ -119,7 +119,7 @@ func (g *Importer) pinImported(ctx context.Context, conf *pveconf.Guest) (former
 // checkStart reports what a start on this node would refuse or leave out. A template does not start, so that is only
 // a note about its clones.
 func (p *importPlan) checkStart(ctx context.Context) {
-	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" {
+	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" && p.conf.Kind() == model.VM {
 		return
 	}
 	switch err := p.rehearse(ctx); {
@@ -135,6 +135,9 @@ func (p *importPlan) rehearse(ctx context.Context) error {
 	next := p.conf.Clone()
 	if _, err := state.ApplyPending(p.id, next); err != nil {
 		return err
+	}
+	if next.Kind() == model.CT {
+		return p.rehearseContainer(ctx, next)
 	}
 	if cpu := next.CPU().Type; strings.HasPrefix(cpu, "custom-") {
 		return fmt.Errorf("cpu: the custom model %s is not defined; copy virtual-guest/cpu-models.conf too, or choose "+

@@ -60,7 +60,7 @@ func (p *importPlan) checkVolumes(ctx context.Context) {
 		}
 		return r.Volume
 	})
-	conf, err := pveconf.ParseGuest(file)
+	conf, err := pveconf.ParseKind(p.conf.Kind(), file)
 	if p.must(err); err == nil {
 		p.conf = conf
 	}
@@ -92,6 +92,9 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 		return p.hostPath(ctx, r.Volume)
 	}
 	if _, err := p.set.Driver(name); err != nil {
+		return err
+	}
+	if err := p.checkContainerStorage(r, name); err != nil {
 		return err
 	}
 	if strings.HasSuffix(r.Volume, ".vmdk") && !storage.IsForAll(r.Volume) {
@@ -214,7 +217,10 @@ func (p *importPlan) checkContent(ctx context.Context, r pveimport.Reference, sr
 			p.note("%s: %s is blank; copy it again unless the guest has never run with it", r.Place(), r.Volume)
 		}
 	}
-	return p.checkSize(r, src.Size, size)
+	if err := p.checkSize(r, src.Size, size); err != nil || p.conf.Kind() == model.VM {
+		return err
+	}
+	return p.checkFilesystem(ctx, r, src)
 }
 
 // isDevice reports whether a disk is a block device, which is usually taken over in place and not copied.
@@ -261,12 +267,16 @@ func (p *importPlan) drive(r pveimport.Reference) (pveconf.Disk, error) {
 }
 
 func (p *importPlan) checkSize(r pveimport.Reference, size, want int64) error {
+	rescan := "qm disk rescan"
+	if p.conf.Kind() == model.CT {
+		rescan = "pct rescan"
+	}
 	switch {
 	case size == 0:
 		return fmt.Errorf("volume %s is empty; copy it again", r.Volume)
 	case size < want:
-		return fmt.Errorf("volume %s has only %s of %s; copy it again, or run `qm disk rescan` in Proxmox VE if the disk "+
-			"was shrunk", r.Volume, units.FormatBytes(size), units.FormatBytes(want))
+		return fmt.Errorf("volume %s has only %s of %s; copy it again, or run `%s` in Proxmox VE if the disk "+
+			"was shrunk", r.Volume, units.FormatBytes(size), units.FormatBytes(want), rescan)
 	case want > 0 && size > want+sizeSlack:
 		p.note("%s: volume %s has %s instead of %s; make sure that it is the right disk", r.Place(), r.Volume,
 			units.FormatBytes(size), units.FormatBytes(want))

@@ -2,6 +2,7 @@ package provision
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"sauh.dev/sauh/internal/agent/disks"
@@ -12,43 +13,49 @@ import (
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/textfile"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // addFile creates a guest from a file that was written to the configuration mount. Unlike an import, it has no report
 // in which to name changes, so it keeps every setting, and it accepts a guest that needs more work before a start.
-func (g *Importer) addFile(ctx context.Context, id model.VMID, file []byte) error {
+func (g *Importer) addFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) error {
 	unlock, err := g.Locks.TryLock(id, "import")
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	conf, err := g.checkFile(ctx, id, file)
+	conf, err := g.checkFile(ctx, kind, id, file)
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
 	if err != nil {
 		return model.Errorf(model.ErrInvalid, "cannot import guest %s: %v", id, err)
 	}
-	if conf.NeedsMachineVersion() {
+	if kind == model.CT {
+		if err := complete(state.DatacenterIn(g.Files.Mirror.Snapshot()), conf, difference(pveconf.NewGuest(kind), conf)); err != nil {
+			return err
+		}
+		file = conf.Bytes()
+	} else if conf.NeedsMachineVersion() {
 		if _, err := g.pinImported(ctx, conf); err != nil {
 			return err
 		}
 		file = conf.Bytes()
 	}
-	_, err = state.NewGuest{Node: g.Node, ID: id, File: file}.Commit(ctx, g.Store)
+	_, err = state.NewGuest{Node: g.Node, ID: id, Kind: kind, File: file}.Commit(ctx, g.Store)
 	return err
 }
 
-func (g *Importer) checkFile(ctx context.Context, id model.VMID, file []byte) (*pveconf.Guest, error) {
+func (g *Importer) checkFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) (*pveconf.Guest, error) {
 	if err := state.CheckGuestFile(g.Node, id, nil, file); err != nil {
 		return nil, err
 	}
-	conf, err := pveconf.ParseGuest(file)
+	conf, err := pveconf.ParseKind(kind, file)
 	if err != nil {
 		return nil, textfile.Explain(file, err)
 	}
 	if conf.Lock() == disks.LockRollback {
-		return nil, interruptedRollback(id)
+		return nil, interruptedRollback(kind, id)
 	}
 	if err := state.CheckGuestSize(id, file); err != nil {
 		return nil, err
@@ -64,6 +71,9 @@ func (g *Importer) checkFile(ctx context.Context, id model.VMID, file []byte) (*
 	if err != nil {
 		return nil, err
 	}
+	if kind == model.CT {
+		return conf, checkContainerFile(next, set)
+	}
 	if d, ok := qemuvm.CloudInitDrive(next); ok { // a start creates it
 		if err := next.Set(d.Key, qemuvm.EmptyDrive); err != nil {
 			return nil, err
@@ -71,6 +81,35 @@ func (g *Importer) checkFile(ctx context.Context, id model.VMID, file []byte) (*
 	}
 	_, err = g.Runtime.Spec(ctx, id, next, set)
 	return conf, err
+}
+
+// checkContainerFile refuses what the creation of a container would.
+func checkContainerFile(conf *pveconf.Guest, set storages.Set) error {
+	mounts := conf.Container().Mounts
+	if len(mounts) == 0 || mounts[0].Key != "rootfs" || mounts[0].Bind() {
+		return errors.New("a container needs rootfs: STORAGE:VOLUME; to create the volume, use `sauh ct create`")
+	}
+	for _, m := range mounts {
+		if name, isVolume := state.VolumeStorage(m.Volume); isVolume {
+			if err := set.Accepts(name, storage.RootDir); err != nil {
+				return fmt.Errorf("%s: %w", m.Key, err)
+			}
+		}
+	}
+	for _, key := range conf.Keys() {
+		if err := refuseContainerValue(conf, key); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pveTool returns the program that manages a kind of guest in Proxmox VE.
+func pveTool(kind model.GuestKind) string {
+	if kind == model.CT {
+		return "pct"
+	}
+	return "qm"
 }
 
 // checkDrives fails if a volume is missing or belongs to another guest.
@@ -96,7 +135,7 @@ func (g *Importer) checkDrives(ctx context.Context, id model.VMID, conf *pveconf
 
 // interruptedRollback explains why a guest with that lock is refused: Proxmox VE changes the parent last, so the
 // configuration names another snapshot.
-func interruptedRollback(id model.VMID) error {
+func interruptedRollback(kind model.GuestKind, id model.VMID) error {
 	return fmt.Errorf("lock: rollback: a rollback was interrupted, and the configuration does not identify the snapshot; "+
-		"repeat the rollback or run `qm unlock %s` on the source first", id)
+		"repeat the rollback or run `%s unlock %s` on the source first", pveTool(kind), id)
 }

@@ -6,13 +6,14 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/pveimport"
 )
 
 // importRole has a problem with files that cannot be read and with ids that are taken.
 type importRole struct{ f *Fake }
 
 func (r importRole) CheckImport(_ context.Context, id model.VMID, file []byte) (api.ImportCheck, error) {
-	conf, err := pveconf.ParseGuest(file)
+	conf, err := pveconf.ParseKind(pveimport.KindOf(file), file)
 	if err != nil {
 		return api.ImportCheck{Problems: []string{err.Error()}}, nil
 	}

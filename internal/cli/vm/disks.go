@@ -139,7 +139,7 @@ func cloneCommand(env noun) *cobra.Command {
 			"Any other guest is copied in full. A running guest keeps running, and the clone reflects its disks\n" +
 			"at the start of the operation.",
 		Example: "  sauh vm template 100\n  sauh vm clone 100 101 --" + env.either("name", "hostname") + " web-1\n" +
-			"  sauh vm clone 100 102 --full --storage fast" + env.either(" --format qcow2", ""),
+			"  sauh vm clone 100 102 --full --storage fast --format qcow2",
 	}
 	f := cmd.Flags()
 	f.StringVar(&r.Name, env.either("name", "hostname"), "", env.either("name", "host name")+" of the clone")
@@ -147,9 +147,7 @@ func cloneCommand(env noun) *cobra.Command {
 	f.BoolVar(&r.Full, "full", false, "create a full clone")
 	f.StringVar(&r.Snapshot, "snapname", "", "clone from this snapshot")
 	f.StringVar(&r.Storage, "storage", "", "target storage (default: the storage of each source disk)")
-	if !env.containers() {
-		f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: the format of each source disk)")
-	}
+	f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: the format of each source disk)")
 	f.StringVar(&r.Target, "target", "", "target node")
 	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
 	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string { return "cloned to " + env.word() + " " + args[0] },
@@ -192,7 +190,7 @@ func unlockCommand(env noun) *cobra.Command {
 func vmDisk(env noun) *cobra.Command {
 	return command.Group("disk", "Import, export, resize, move, reassign and rescan guest disks",
 		"  sauh vm disk resize 100 virtio0 +4G\n  sauh vm disk move 100 virtio0 --storage fast --delete",
-		diskResizeCommand(env), diskMoveCommand(env), vmDiskReassign(env), diskRescanCommand(env), vmDiskImport(env), vmDiskExport(env))
+		diskResizeCommand(env), diskMoveCommand(env), diskReassignCommand(env), diskRescanCommand(env), vmDiskImport(env), vmDiskExport(env))
 }
 
 func vmDiskImport(env noun) *cobra.Command {
@@ -271,7 +269,6 @@ func diskResizeCommand(env noun) *cobra.Command {
 	}
 	if env.containers() {
 		cmd.Short = "Grow a volume and its file system to SIZE (20G) or by SIZE (+4G)"
-		cmd.Example = "  sauh ct resize 100 rootfs +4G"
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		if flag, ok := strings.CutPrefix(err.Error(), "unknown shorthand flag: '"); ok && flag[0] >= '0' && flag[0] <= '9' { // -1G
@@ -291,15 +288,8 @@ func diskMoveCommand(env noun) *cobra.Command {
 		Use: "move VMID DISK", Short: "Move a disk to another storage or convert its format",
 		Example: "  sauh vm disk move 100 virtio0 --storage fast --format qcow2 --delete",
 	}
-	if env.containers() {
-		cmd.Use, cmd.Short = "move-volume VMID DISK", "Move the root file system or a mount point to another storage"
-		cmd.Example = "  sauh ct move-volume 100 rootfs --storage fast --delete"
-		cmd.Flags().StringVar(&r.Storage, "storage", "", "target storage (required)")
-		_ = cmd.MarkFlagRequired("storage") // the flag exists
-	} else {
-		cmd.Flags().StringVar(&r.Storage, "storage", "", "target storage (default: the current storage)")
-		cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: the current format)")
-	}
+	cmd.Flags().StringVar(&r.Storage, "storage", "", "target storage (default: the current storage)")
+	cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: the current format)")
 	cmd.Flags().BoolVar(&r.Delete, "delete", false, "delete the source volume instead of keeping it as an unused disk")
 	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
 	return diskTask(env, cmd, "move", []string{"DISK"}, func(args []string) string { return "disk " + args[0] + " moved" },
@@ -310,7 +300,7 @@ func diskMoveCommand(env noun) *cobra.Command {
 		})
 }
 
-func vmDiskReassign(env noun) *cobra.Command {
+func diskReassignCommand(env noun) *cobra.Command {
 	var r api.ReassignDiskRequest
 	cmd := &cobra.Command{
 		Use: "reassign VMID DISK TARGET-VMID", Short: "Give a disk to another guest on the same node",
@@ -319,7 +309,7 @@ func vmDiskReassign(env noun) *cobra.Command {
 		Example: "  sauh vm disk reassign 100 scsi1 101 --as scsi3",
 	}
 	cmd.Flags().StringVar(&r.TargetDisk, "as", "", "key of the disk in the target guest (default: DISK)")
-	did := func(args []string) string { return "disk " + args[0] + " reassigned to guest " + args[1] }
+	did := func(args []string) string { return "disk " + args[0] + " reassigned to " + env.word() + " " + args[1] }
 	return diskTask(env, cmd, "disk reassignment", []string{"DISK", "TARGET-VMID"}, did,
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (upid string, err error) {
 			r.Disk = args[0]

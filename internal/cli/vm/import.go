@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -39,10 +40,10 @@ func importPVE(env *command.Env) *cobra.Command {
 	im := pveImport{env: env}
 	cmd := &cobra.Command{
 		Use: "pve DIR [VMID...]", Short: "Import guests from Proxmox VE configuration files",
-		Long: `DIR is a full or partial copy of /etc/pve. For each guest, or each VMID given, the command reports
-whether it would start with the same hardware and data, what it would lose, and what blocks the
-import. Nothing is changed without --apply. With --apply, the guests are created on this node with
-their original IDs. They are not started.
+		Long: `DIR is a full or partial copy of /etc/pve. For each VM and container, or each VMID given, the
+command reports whether it would start with the same hardware and data, what it would lose, and
+what blocks the import. Nothing is changed without --apply. With --apply, the guests are created on
+this node with their original IDs. They are not started.
 
 The disks must already be available. Either add the same storage under the same name, or copy the
 disks to another storage and map it with --storage OLD=NEW. Stop the guests in Proxmox VE first.`,
@@ -187,10 +188,6 @@ func (im *pveImport) report(ctx context.Context, guests []*pveimport.Guest) (blo
 
 // check adds the node's findings to the guest.
 func (im *pveImport) check(ctx context.Context, g *pveimport.Guest) error {
-	if g.Container {
-		g.Problems = []string{"containers are not supported"}
-		return nil
-	}
 	im.tree.cluster.Annotate(g)
 	if strings.TrimSpace(string(g.File)) == "" && len(g.Problems) > 0 {
 		return nil
@@ -211,7 +208,7 @@ func (im *pveImport) check(ctx context.Context, g *pveimport.Guest) error {
 	return nil
 }
 
-var guestName = regexp.MustCompile(`(?m)^name:( \S+)$|^\[`)
+var guestName = regexp.MustCompile(`(?m)^(?:host)?name:( \S+)$|^\[`)
 
 func (im *pveImport) print(g *pveimport.Guest) {
 	title := g.ID.String()
@@ -241,6 +238,12 @@ var absentStorage = regexp.MustCompile(`storage '([^']+)' does not exist$`)
 
 // remedy says what to do about a missing storage or volume, by what it was in the old cluster.
 func (im *pveImport) remedy(g *pveimport.Guest, problem string) string {
+	for _, move := range g.Moves {
+		absent := strings.Contains(problem, " does not exist") || strings.Contains(problem, "'rootdir'")
+		if strings.HasPrefix(problem, move.Place()+": ") && absent && pveimport.IsSubvolume(move.Volume) {
+			return im.subvolumeRemedy(g, move)
+		}
+	}
 	if m := absentStorage.FindStringSubmatch(problem); m != nil {
 		return storageRemedy(m[1], im.tree.cluster.Sections("storage.cfg"))
 	}
@@ -261,24 +264,38 @@ func (im *pveImport) remedy(g *pveimport.Guest, problem string) string {
 	return ""
 }
 
+// subvolumeRemedy says how to turn a container's directory tree into an image.
+func (im *pveImport) subvolumeRemedy(g *pveimport.Guest, move pveimport.Move) string {
+	text := "; " + move.Volume + " is a subvolume, but containers run from images: "
+	from, _, _ := strings.Cut(move.Volume, ":")
+	to, name, _ := strings.Cut(im.mapping.CopyName(g.ID, move), ":")
+	if target, exists := im.mapping.Targets[to]; !exists || target.Block {
+		return text + "map its storage to a directory or NFS storage with --storage " + from + "=NEW, and run the import " +
+			"again for the command that creates the image"
+	}
+	return fmt.Sprintf("%sin Proxmox VE, run `d=$(pvesm path %s) && mke2fs -t ext4 -d \"$d\" -E root_owner=$(stat -c %%u:%%g \"$d\") "+
+		"part %s && mv -n part %s`, and put that file in images/%s on storage %s", text, output.ShellQuote(move.Volume),
+		pveimport.SizeOf(g.File, move.Reference), path.Base(name), path.Dir(name), to)
+}
+
 func storageRemedy(name string, storages []pveconf.Section) string {
 	i := slices.IndexFunc(storages, func(s pveconf.Section) bool { return s.ID == name })
 	if i < 0 {
 		return fmt.Sprintf("; add it with `sauh storage add`, or map it with --storage %s=NEW", name)
 	}
 	s := storages[i]
-	path, _ := s.Get("path")
+	dir, _ := s.Get("path")
 	if shared, _ := s.Get("shared"); s.Type == "lvm" && shared != "" && shared != "0" { // which this version refuses
 		s.Type = "shared lvm"
 	}
 	switch s.Type {
 	case "dir":
-		return fmt.Sprintf("; once its files are in place, run `sauh storage add dir %s --path %s`", s.ID, output.ShellQuote(path))
+		return fmt.Sprintf("; once its files are in place, run `sauh storage add dir %s --path %s`", s.ID, output.ShellQuote(dir))
 	case "nfs", "zfspool", "lvm", "lvmthin", "rbd":
 		return fmt.Sprintf(": `%s`", storage.AddCommandLine(s))
 	case "cifs", "cephfs", "glusterfs":
-		path = output.ShellQuote(cmp.Or(path, "/mnt/pve/"+s.ID))
-		return fmt.Sprintf("; mount it at %s on each node, then run `sauh storage add dir %s --path %s --shared`", path, s.ID, path)
+		dir = output.ShellQuote(cmp.Or(dir, "/mnt/pve/"+s.ID))
+		return fmt.Sprintf("; mount it at %s on each node, then run `sauh storage add dir %s --path %s --shared`", dir, s.ID, dir)
 	}
 	return fmt.Sprintf(" (its type was %s); copy its disks to a directory storage and use --storage %s=NEW", s.Type, s.ID)
 }

@@ -127,12 +127,17 @@ func (t *pveTree) add(path, root, node string, container bool) {
 	if err == nil {
 		text, err = textfile.Settings(text)
 	}
-	g := &pveimport.Guest{ID: id, Node: node, File: text}
-	g.Container = container || bytes.Contains(append([]byte("\n"), text...), []byte("\nrootfs:"))
-	if err != nil {
+	g := &pveimport.Guest{ID: id, Node: node, Kind: pveimport.KindOf(text), File: text}
+	switch {
+	case err != nil:
 		g.Problems = []string{"cannot read its configuration: " + err.Error()}
-	} else if len(bytes.TrimSpace(text)) == 0 {
+	case len(bytes.TrimSpace(text)) == 0:
 		g.Problems = []string{"its configuration is empty; copy the file again"}
+	case container && g.Kind != model.CT:
+		g.Problems, g.File = []string{"the container's configuration has no rootfs; copy the file again"}, nil
+	}
+	if container {
+		g.Kind = model.CT
 	}
 	if t.root == "" || node != "" {
 		t.root = root + "/"

@@ -22,7 +22,7 @@ func TestTheConfigurationIsReadAsFiles(t *testing.T) {
 	if got := p.sh("cat storage.cfg nodes/n2/qemu-server/101.conf"); got != "dir: nas\nmemory: 64\n" {
 		t.Errorf("they say %q", got)
 	}
-	want := ".clusterlog .errors .members .version .vmlist firewall ha local nodes priv qemu-server storage.cfg"
+	want := ".clusterlog .errors .members .version .vmlist firewall ha local lxc nodes priv qemu-server storage.cfg"
 	if got := strings.Join(strings.Fields(p.sh("ls -A")), " "); got != want {
 		t.Errorf("the root has %s", got)
 	}
@@ -172,7 +172,7 @@ func TestWhatGitWritesAnewIsNeverGone(t *testing.T) {
 	if log := p.sh("cat .clusterlog"); strings.Contains(log, "deleted") {
 		t.Errorf("it was gone for a moment: %s", log)
 	}
-	if got := p.sh("git rm -q a.cfg b.cfg c.cfg && ls"); got != "firewall\nha\nlocal\nnodes\npriv\nqemu-server\n" {
+	if got := p.sh("git rm -q a.cfg b.cfg c.cfg && ls"); got != "firewall\nha\nlocal\nlxc\nnodes\npriv\nqemu-server\n" {
 		t.Errorf("after git rm there are %s", got)
 	}
 	testutil.Eventually(p.t, "b.cfg is deleted", func() bool { return p.get("b.cfg") == "none" })
@@ -251,4 +251,26 @@ func TestAMountThatWasLeftIsReplaced(t *testing.T) {
 	}
 	m.end()
 	old.end()
+}
+
+func TestContainersHaveADirectoryALinkAndATypeInTheList(t *testing.T) {
+	p := mounted(t)
+	p.set("vmid/200", "n1 lxc")
+	p.set("config/nodes/n1/lxc/200.conf", "hostname: box\n")
+	p.set("config/nodes/n1/lxc/201.conf", "from an earlier version\n")
+	want := "nodes/n1/lxc\nhostname: box\nfrom an earlier version\n"
+	if got := p.sh("readlink lxc && cat lxc/*"); got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if got := p.sh("cat .vmlist"); !strings.Contains(got, `"type": "lxc"`) || strings.Contains(got, `"201"`) {
+		t.Error(got)
+	}
+}
+
+func TestTheLinkForContainersHidesNoFileOfAnEarlierVersion(t *testing.T) {
+	p := mounted(t)
+	p.set("config/lxc/200.conf", "old\n")
+	if got := p.sh("echo new >>lxc/200.conf && cat lxc/200.conf && rm lxc/200.conf"); got != "old\nnew\n" {
+		t.Errorf("got %q", got)
+	}
 }

@@ -44,7 +44,7 @@ func (d *dir) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*fs.
 	if isLocal(p) {
 		return d.LoopbackNode.Lookup(ctx, name, out)
 	}
-	if to, ok := links(d.t.Node)[p]; ok {
+	if to, ok := d.t.links()[p]; ok {
 		out.Mode, out.Size = fuse.S_IFLNK|0o777, uint64(len(to))
 		out.SetEntryTimeout(keptPlaces)
 		return d.NewInode(ctx, &fs.MemSymlink{Data: []byte(to)}, identity(p, fuse.S_IFLNK)), 0
@@ -113,13 +113,13 @@ func (t *tree) names(here string) map[string]uint32 {
 		for _, name := range madeFiles() {
 			kinds[name] = fuse.S_IFREG
 		}
-		for name := range links(t.Node) {
+		for name := range t.links() {
 			kinds[name] = fuse.S_IFLNK
 		}
 	}
 	s := t.Snapshot()
-	for _, name := range []string{"firewall", "ha", "nodes", "priv", "fence", "realm", "qemu-server"} {
-		if p := path.Join(here, name); links(t.Node)[p] == "" && isPlace(s, p) {
+	for _, name := range []string{"firewall", "ha", "nodes", "priv", "fence", "realm", "qemu-server", "lxc"} {
+		if p := path.Join(here, name); t.links()[p] == "" && isPlace(s, p) {
 			kinds[name] = fuse.S_IFDIR
 		}
 	}

@@ -88,8 +88,14 @@ func (t *tree) members(s Snapshot) members {
 func guestsIn(s Snapshot, version int64) guests {
 	g := guests{Version: version, IDs: map[string]guestOf{}}
 	for kv := range s.All(model.ConfigPrefix + "nodes/") {
-		if node, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
-			g.IDs[id.String()] = guestOf{Node: node, Type: "qemu", Version: kv.ModRevision}
+		node, id, ok := model.ParseGuestConfigKey(kv.Key)
+		kind := model.KindOfKey(kv.Key)
+		if ok && kind == model.CT { // or it is a plain file that an earlier version stored
+			record, _ := s.Get(model.VMIDPrefix + id.String())
+			ok = model.ReservesContainer(record.Value)
+		}
+		if ok {
+			g.IDs[id.String()] = guestOf{Node: node, Type: kind.Type(), Version: kv.ModRevision}
 		}
 	}
 	return g

@@ -40,9 +40,15 @@ func isSecret(path string) bool {
 	return slices.Contains(strings.Split(path, "/"), "priv")
 }
 
-// links are those at the root, and where they lead on a node.
-func links(node string) map[string]string {
-	return map[string]string{"local": "nodes/" + node, "qemu-server": "nodes/" + node + "/qemu-server"}
+// links are those at the root, and where they lead on this node.
+func (t *tree) links() map[string]string {
+	local := "nodes/" + t.Node
+	all := map[string]string{"local": local, "qemu-server": local + "/qemu-server", "lxc": local + "/lxc"}
+	s := t.Snapshot()
+	if _, isFile := s.Get(model.ConfigPrefix + "lxc"); isFile || t.inUse(s, "lxc") {
+		delete(all, "lxc") // it would hide what a version without that link stored there
+	}
+	return all
 }
 
 // isPlace reports whether a directory is there without a file in it.
@@ -50,8 +56,9 @@ func isPlace(s Snapshot, path string) bool {
 	if slices.Contains([]string{"", "firewall", "ha", "nodes", "priv", "priv/fence", "priv/realm"}, path) {
 		return true
 	}
-	node, ok := strings.CutPrefix(strings.TrimSuffix(path, "/qemu-server"), "nodes/")
-	if !ok || strings.Contains(node, "/") {
+	rest, ok := strings.CutPrefix(path, "nodes/")
+	node, dir, below := strings.Cut(rest, "/")
+	if !ok || below && !slices.Contains(model.GuestKinds(), model.GuestKind(dir)) {
 		return false
 	}
 	_, member := s.Get(model.NodePrefix + node)

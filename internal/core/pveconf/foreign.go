@@ -7,10 +7,13 @@ import (
 
 // DropUnknownOptions removes the sub-options that this version does not know from a guest's file, snapshots included:
 // those of a newer Proxmox VE, and obsolete ones such as a disk's geometry. It names each one once.
-func DropUnknownOptions(file []byte) (out []byte, losses []Loss) {
+func DropUnknownOptions(file []byte) (out []byte, losses []Loss) { return KindKeys{}.DropUnknownOptions(file) }
+
+// DropUnknownOptions is the package's function of that name for this kind of guest.
+func (k KindKeys) DropUnknownOptions(file []byte) (out []byte, losses []Loss) {
 	for line := range strings.Lines(string(file)) {
 		if m := entryLine.FindStringSubmatch(strings.TrimSpace(line)); m != nil && m[1] != "meta" {
-			if known, unknown := splitUnknown(m[1], m[2]); len(unknown) > 0 && Validate(m[1], known) == nil {
+			if known, unknown := k.splitUnknown(m[1], m[2]); len(unknown) > 0 && k.Validate(m[1], known) == nil {
 				line = m[1] + ": " + known + "\n"
 				if loss := (Loss{m[1] + ": " + strings.Join(unknown, ","), "unknown option"}); !slices.Contains(losses, loss) {
 					losses = append(losses, loss)
@@ -23,11 +26,14 @@ func DropUnknownOptions(file []byte) (out []byte, losses []Loss) {
 }
 
 // splitUnknown separates the options that a structured key does not have from its value.
-func splitUnknown(key, value string) (known string, unknown []string) {
-	if o, ok := keyOption(key); !ok || o.kind != kindStructured {
+func (k KindKeys) splitUnknown(key, value string) (known string, unknown []string) {
+	if o, ok := k.option(key); !ok || o.kind != kindStructured {
 		return value, nil
 	}
 	all := optionsOf(key)
+	if k.container {
+		all, _ = containerOptions(key)
+	}
 	kept := slices.DeleteFunc(strings.Split(value, ","), func(part string) bool {
 		name, _, named := strings.Cut(part, "=")
 		if !named || strings.ContainsAny(name, ":/") || slices.ContainsFunc(all, func(o option) bool { return o.name == name }) {

@@ -56,18 +56,18 @@ func lists(list, item string) bool { return slices.Contains(pveconf.SplitList(li
 
 // Annotate adds the settings of the cluster that concern g to its losses, and resolves a custom CPU model.
 func (c Cluster) Annotate(g *Guest) {
-	id := g.ID.String()
+	id, sid := g.ID.String(), g.Kind.SID(g.ID)
 	for _, s := range c.Sections("ha/resources.cfg") {
-		if s.Type != "vm" || s.ID != id {
+		if s.Type+":"+s.ID != sid {
 			continue
 		}
-		g.lose("high availability", fmt.Sprintf("run `sauh ha add %s` to restore it", g.ID.SID()))
+		g.lose("high availability", fmt.Sprintf("run `sauh ha add %s` to restore it", sid))
 		if group := option(s, "group"); group != "" {
 			g.lose("HA group "+group, "create a node affinity rule to restore it")
 		}
 	}
 	for _, s := range c.Sections("ha/rules.cfg") {
-		if lists(option(s, "resources"), "vm:"+id) {
+		if lists(option(s, "resources"), sid) {
 			g.lose("HA rule "+s.ID, "create the rule again")
 		}
 	}

@@ -16,7 +16,7 @@ import (
 type Guest struct {
 	ID        model.VMID
 	Node      string // "" if unknown
-	Container bool
+	Kind model.GuestKind
 	File      []byte
 
 	Problems []string
@@ -64,9 +64,6 @@ func (m Mapping) Apply(guests []*Guest) {
 		}
 	}
 	for _, g := range guests {
-		if g.Container {
-			continue
-		}
 		g.File = Rewrite(g.File, func(r Reference) string {
 			if owner, ok := attached[r.Volume]; ok && owner != g.ID && r.Kind == Unused {
 				g.lose(r.Place(), fmt.Sprintf("%s is a disk of guest %s", r.Volume, owner))
@@ -106,7 +103,7 @@ func (m Mapping) target(g *Guest, r Reference) string {
 		return to
 	case !isVolume || strings.HasPrefix(r.Volume, "/"):
 		return r.Volume
-	case !exists:
+	case !exists && !IsSubvolume(r.Volume):
 		return to + ":" + name
 	case isSharedFile(name):
 		stays := slices.Contains(m.Targets[from].Volumes, r.Volume) && !slices.Contains(target.Volumes, to+":"+name)
@@ -158,7 +155,7 @@ func parseDisk(guest model.VMID, storage, name string) disk {
 	if ext := path.Ext(name); ext == ".raw" || ext == ".qcow2" || ext == ".vmdk" {
 		d.stem, d.ext = strings.TrimSuffix(d.stem, ext), ext
 	}
-	d.stem = notInStems.ReplaceAllString(d.stem, "_")
+	d.stem = notInStems.ReplaceAllString(imageStem(d.stem), "_")
 	if m := standardStem.FindStringSubmatch(d.stem); m != nil {
 		d.owner = m[1]
 	} else {
@@ -184,7 +181,7 @@ func (d disk) uniqueStem() string { return d.stem + "-" + d.storage }
 // find returns the ID of the volume or its copy on a storage, or "".
 func (d disk) find(storage string, t Target) string {
 	var names []string
-	if storage == d.storage {
+	if storage == d.storage && !IsSubvolume(storage+":"+d.name) {
 		names = append(names, path.Base(d.name))
 	}
 	for _, stem := range []string{d.uniqueStem(), d.stem} {
@@ -230,7 +227,7 @@ func findCollisions(guests []*Guest) {
 			if !isSharedFile(name) && !strings.HasPrefix(move.To, "/") {
 				name = path.Base(name) // without the base of a linked clone
 			}
-			if move.Kind == Storage || move.Kind == CloudInit || move.Kind == Memory {
+			if move.Kind == Storage || move.Kind == CloudInit || move.Kind == Memory || move.Kind == Bind {
 				continue
 			}
 			for _, other := range uses[storage+":"+name] {

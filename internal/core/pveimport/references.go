@@ -17,12 +17,13 @@ type Kind int
 
 // The kinds of references.
 const (
-	Disk      Kind = iota // also the EFI disk and the TPM state
+	Disk      Kind = iota // also the EFI disk, the TPM state and a container's volumes
 	Unused                // a detached disk
 	Medium                // in a CD-ROM drive
 	CloudInit             // regenerated at every start
 	Memory                // saved by a snapshot or by hibernation
 	Snippet               // a hook script or cloud-init data
+	Bind                  // a directory of the node that a container mounts
 	Storage               // a storage by itself: Volume is its name
 )
 
@@ -49,7 +50,7 @@ func (r Reference) InSnapshot() bool {
 
 var (
 	sectionLine = regexp.MustCompile(`^\[([^\]]*)\]\s*$`)
-	driveKey    = regexp.MustCompile(`^((scsi|virtio|ide|sata|efidisk|tpmstate|unused)\d+|cdrom)$`)
+	driveKey    = regexp.MustCompile(`^((scsi|virtio|ide|sata|efidisk|tpmstate|unused|mp)\d+|cdrom|rootfs)$`)
 	// driveVolume is the option of a drive that names its volume, wherever it stands.
 	driveVolume = regexp.MustCompile(`^(file=|volume=)?((?:[A-Za-z][\w.-]*:|/).*)$`)
 )
@@ -121,6 +122,8 @@ func rewriteDrive(r Reference, options []string, to func(Reference) string) stri
 		switch r.Volume = m[2]; {
 		case strings.HasPrefix(r.Key, "unused"):
 			r.Kind = Unused
+		case pveconf.IsMountKey(r.Key) && strings.HasPrefix(r.Volume, "/"):
+			r.Kind = Bind
 		case pveconf.IsCloudInit(strings.TrimSuffix(r.Volume, ".vmdk")):
 			r.Kind = CloudInit
 		case slices.Contains(options, "media=cdrom"):

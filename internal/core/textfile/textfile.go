@@ -32,7 +32,7 @@ func Decode(data []byte) ([]byte, error) {
 		}
 		text = string(utf16.Decode(units))
 	}
-	if strings.ContainsRune(text, 0) {
+	if strings.ContainsRune(text, 0) && strings.ContainsRune(envLine.ReplaceAllString(text, ""), 0) {
 		return nil, model.Errorf(model.ErrInvalid,
 			"the text contains NUL bytes: it is binary, UTF-32 or partly UTF-16; save it as UTF-8")
 	}
@@ -40,6 +40,9 @@ func Decode(data []byte) ([]byte, error) {
 	// Concatenated files have a mark at the start of each part.
 	return []byte(strings.ReplaceAll("\n"+text, "\n"+byteOrderMark, "\n")[1:]), nil
 }
+
+// envLine matches the line of a container's configuration in which NUL separates the variables.
+var envLine = regexp.MustCompile(`(?im)(^|\r)[ \t]*env[ \t]*:[^\r\n]*`)
 
 // utf16Order returns the byte order of UTF-16 text, and nil for other data. Without a mark it recognizes text that
 // starts and ends with ASCII characters.
@@ -76,7 +79,7 @@ var (
 	leadingKey  = regexp.MustCompile(`^[ \t]*[A-Za-z][\w-]*`)
 	spacedColon = regexp.MustCompile(`^([\w-]+)[ \t]+:`)
 	// freeText matches where the part of a line starts whose characters are the user's to choose.
-	freeText = regexp.MustCompile(`(?i)(^|[\s\p{Zs}\p{Cf}])#|^[\s\p{Zs}]*(comment|description|client-key|token|\w*password)[:\s\p{Zs}]+`)
+	freeText = regexp.MustCompile(`(?i)(^|[\s\p{Zs}\p{Cf}])#|^[\s\p{Zs}]*(comment|description|client-key|env|token|\w*password)[:\s\p{Zs}]+`)
 )
 
 func lowerKey(line string) string { return leadingKey.ReplaceAllStringFunc(line, strings.ToLower) }
