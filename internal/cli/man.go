@@ -56,7 +56,7 @@ const exitStatuses = `0    success, or --watch or 'sauh event' was stopped with 
 1    the command failed or was rejected; the reason is printed to standard error
 2, 3 'sauh doctor' found warnings (2) or errors (3)
 130  interrupted with Ctrl-C
-'sauh vm agent VMID exec' returns the exit status of the command in the guest.`
+'sauh vm agent VMID exec' and 'sauh ct exec' return the exit status of the command in the guest.`
 
 // manPage returns the page of a top-level command, which includes all commands below it, or the page of the root
 // command, which refers to the others.

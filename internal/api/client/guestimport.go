@@ -20,3 +20,8 @@ func (c *Client) CheckImport(ctx context.Context, node string, id model.VMID, fi
 func (c *Client) ImportGuest(ctx context.Context, node string, id model.VMID, file []byte) error {
 	return c.post(ctx, importPath(node, id), values("config", string(file)), nil)
 }
+
+// ImportFirewall replaces the firewall rules of an imported guest by those of a Proxmox VE file.
+func (c *Client) ImportFirewall(ctx context.Context, node string, id model.VMID, file string) error {
+	return c.put(ctx, importPath(node, id)+"/firewall", values("config", file), nil)
+}

@@ -66,7 +66,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		guest.NewHardware(b.Hardware).Routes(),
 		bulk.New(b.Guests, b.Cluster, b.TaskRunner, b.Options).Routes(),
 		inventory.NewAddresses(b.Addresses).Routes(),
-		guest.NewImport(b.Import).Routes(),
+		guest.NewImport(b.Import, b.Firewalls).Routes(),
 		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, b.Tasks, owned).Routes(),
 		guest.NewContainers(b.Containers, b.Guests, owned).Routes(),
 		console.New(b.Access, b.Guests, b.Containers, guest.MayEnter, b.Login, owned, consoleTimeouts).Routes(),

@@ -34,6 +34,8 @@ type pveImport struct {
 	node    string
 	tree    *pveTree
 	mapping pveimport.Mapping
+
+	withSettings bool
 }
 
 func importPVE(env *command.Env) *cobra.Command {
@@ -52,6 +54,8 @@ disks to another storage and map it with --storage OLD=NEW. Stop the guests in P
 	}
 	flags := cmd.Flags()
 	apply := flags.Bool("apply", false, "import the guests")
+	flags.BoolVar(&im.withSettings, "with-settings", false,
+		"also import each guest's pool, firewall rules, replication jobs and HA resource")
 	flags.StringToStringVar(&im.mapping.Storages, "storage", nil,
 		"map a Proxmox VE storage to the storage that now holds its disks, as OLD=NEW")
 	volumes := flags.StringArray("volume", nil, "map one volume or path, as OLD=NEW; OLD=none leaves it out (repeatable)")
@@ -86,15 +90,24 @@ disks to another storage and map it with --storage OLD=NEW. Stop the guests in P
 			return command.UsageError(cmd, "nothing was changed because %d of %d guests cannot be imported: specify "+
 				"the IDs of the guests to import", blocked, len(guests))
 		}
-		for _, g := range guests {
-			if err := c.ImportGuest(ctx, im.node, g.ID, g.File); err != nil {
-				return err
-			}
-			env.Say("guest %d imported", g.ID)
-		}
-		return nil
+		return im.apply(ctx, guests)
 	})
 	return cmd
+}
+
+func (im *pveImport) apply(ctx context.Context, guests []*pveimport.Guest) error {
+	failed := 0
+	for _, g := range guests {
+		if err := im.c.ImportGuest(ctx, im.node, g.ID, g.File); err != nil {
+			return err
+		}
+		im.env.Say("guest %d imported", g.ID)
+		failed += im.restoreSettings(ctx, g)
+	}
+	if failed > 0 {
+		return fmt.Errorf("the guests were imported, but without %s; see the warnings", output.Plural(failed, "setting"))
+	}
+	return nil
 }
 
 // usedStorages returns the storages that the guests refer to, and their volumes.
@@ -189,6 +202,9 @@ func (im *pveImport) report(ctx context.Context, guests []*pveimport.Guest) (blo
 // check adds the node's findings to the guest.
 func (im *pveImport) check(ctx context.Context, g *pveimport.Guest) error {
 	im.tree.cluster.Annotate(g)
+	if err := im.keepSettings(ctx, g); err != nil {
+		return err
+	}
 	if strings.TrimSpace(string(g.File)) == "" && len(g.Problems) > 0 {
 		return nil
 	}

@@ -239,7 +239,13 @@ func statusCommand(env noun) *cobra.Command {
 				if st.Balloon > 0 && st.Balloon < st.MaxMemory {
 					memory += ", " + units.FormatBytes(st.Balloon) + " after ballooning"
 				}
+				if st.MaxSwap > 0 {
+					memory += "; swap " + units.FormatBytes(st.MaxSwap) + ", " + units.FormatBytes(st.Swap) + " in use"
+				}
 				disks = units.FormatBytes(st.DiskRead) + " read, " + units.FormatBytes(st.DiskWrite) + " written"
+				if st.Disk > 0 {
+					disks += "; " + units.FormatBytes(st.Disk) + " in use on rootfs"
+				}
 				network = units.FormatBytes(st.NetIn) + " received, " + units.FormatBytes(st.NetOut) + " sent"
 			}
 			output.Fields(w, env.either("Guest", "Container"), id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node,

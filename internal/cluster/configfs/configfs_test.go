@@ -254,7 +254,7 @@ func TestAMountThatWasLeftIsReplaced(t *testing.T) {
 }
 
 func TestContainersHaveADirectoryALinkAndATypeInTheList(t *testing.T) {
-	p := mounted(t)
+	p := mounting(t)
 	p.set("vmid/200", "n1 lxc")
 	p.set("config/nodes/n1/lxc/200.conf", "hostname: box\n")
 	p.set("config/nodes/n1/lxc/201.conf", "from an earlier version\n")
@@ -268,7 +268,7 @@ func TestContainersHaveADirectoryALinkAndATypeInTheList(t *testing.T) {
 }
 
 func TestTheLinkForContainersHidesNoFileOfAnEarlierVersion(t *testing.T) {
-	p := mounted(t)
+	p := mounting(t)
 	p.set("config/lxc/200.conf", "old\n")
 	if got := p.sh("echo new >>lxc/200.conf && cat lxc/200.conf && rm lxc/200.conf"); got != "old\nnew\n" {
 		t.Errorf("got %q", got)

@@ -62,6 +62,7 @@ func (c Cluster) Annotate(g *Guest) {
 			continue
 		}
 		g.lose("high availability", fmt.Sprintf("run `sauh ha add %s` to restore it", sid))
+		g.restorable(Setting{Kind: HA, Name: sid, Values: options(s, "comment", "failback", "max_relocate", "max_restart")})
 		if group := option(s, "group"); group != "" {
 			g.lose("HA group "+group, "create a node affinity rule to restore it")
 		}
@@ -74,6 +75,9 @@ func (c Cluster) Annotate(g *Guest) {
 	for _, s := range c.Sections("replication.cfg") {
 		if strings.HasPrefix(s.ID, id+"-") {
 			g.lose("replication job "+s.ID, "create it again with `sauh replication add`")
+			if _, leaving := s.Get("remove_job"); !leaving {
+				g.restorable(Setting{Kind: Replication, Name: s.ID, Values: options(s, "target", "schedule", "rate", "disable", "comment")})
+			}
 		}
 	}
 	pool := c.annotateAccess(g)
@@ -84,6 +88,7 @@ func (c Cluster) Annotate(g *Guest) {
 	}
 	if file := "firewall/" + id + ".fw"; strings.TrimSpace(c[file]) != "" && strings.Contains(string(g.File), "firewall=1") {
 		g.lose("firewall rules", "to restore them, copy "+file+" to /etc/sauh/cluster/firewall, after cluster.fw")
+		g.restorable(Setting{Kind: Firewall, Text: c[file]})
 	}
 	c.resolveCPU(g)
 }
@@ -96,6 +101,7 @@ func (c Cluster) annotateAccess(g *Guest) (pool string) {
 		case len(f) > 3 && f[0] == "pool" && lists(f[3], g.ID.String()):
 			pool = f[1]
 			g.lose("pool "+pool, fmt.Sprintf("create the pool, then run `pveum pool modify %s --vms %s`", pool, g.ID))
+			g.restorable(Setting{Kind: Pool, Name: pool})
 		case len(f) > 3 && f[0] == "acl" && lists(f[2], "/vms/"+g.ID.String()):
 			who = append(who, pveconf.SplitList(f[3])...)
 		}

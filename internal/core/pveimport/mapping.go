@@ -22,6 +22,8 @@ type Guest struct {
 	Problems []string
 	Losses   []pveconf.Loss
 	Notes    []string
+	// Settings are the losses that can be avoided, after [Cluster.Annotate].
+	Settings []Setting
 	// Moves are its references with their new volumes, after [Mapping.Apply].
 	Moves []Move
 }
