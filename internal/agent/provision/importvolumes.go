@@ -88,6 +88,9 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 		return p.Starter.Hooks.Check(ctx, r.Volume)
 	case r.Kind == pveimport.Snippet:
 		return qemuvm.CheckSnippet(ctx, r.Volume, p.set)
+	case !isVolume && r.Key == "rootfs":
+		return model.Errorf(model.ErrInvalid, "%s is a path of the node; copy it into an image with `mke2fs -t ext4 -d`, "+
+			"and map it with --volume", r.Volume)
 	case !isVolume:
 		return p.hostPath(ctx, r.Volume)
 	}

@@ -68,7 +68,7 @@ func pctCommand(env *command.Env) *cobra.Command {
 		{name: "push", as: "ct push", args: "VMID FILE DESTINATION", short: "Copy a file into a container", example: "200 motd /etc/motd"},
 		{name: "pull", as: "ct pull", args: "VMID PATH DESTINATION", short: "Copy a file out of a container", example: "200 /etc/motd motd"},
 		{name: "df", refuse: offline + "'pct exec VMID df'"},
-		{name: "fstrim", refuse: "Sauh does not trim a container's volumes on request"},
+		{name: "fstrim", refuse: "Sauh does not trim volumes on request; add mountoptions=discard to the volume instead"},
 		{name: "mount", refuse: offline + "'pct enter', 'pct push' or 'pct pull'"},
 		{name: "unmount", refuse: "Sauh does not mount the volumes of a stopped container, so there is nothing to unmount"},
 		{name: "fsck", refuse: "stop the container, and run e2fsck on the raw volume that 'pvesm path VOLUME' prints"},
