@@ -35,14 +35,14 @@ func TestAContainerIsCreatedEditedAndDeletedByItsFile(t *testing.T) {
 		t.Errorf("the NIC has no MAC address, or the volume was lost:\n%s", before)
 	}
 	for next, want := range map[string]string{
-		before + "memory: much\n":                               "memory: ",
-		before + "scsi0: " + data + "\n":                        "scsi0",
-		before + "mp1: nas:200/none.raw,mp=/a\n":                "cannot be used",
-		before + "mp1: " + misplaced + ",mp=/a\n":               "rootdir",
-		before + "mp1: " + data + ",mp=/a,quota=1\n":            "quota=1 is not supported",
-		strings.Replace(before, "unprivileged: 1\n", "", 1):     "read-only option",
-		strings.Replace(before, "rootfs: "+root+"\n", "", 1):    "needs its root volume",
-		strings.Replace(before, "unused0: "+data+"\n", "", 1):   "`sauh ct set 200 --delete unused0`",
+		before + "memory: much\n":                              "memory: ",
+		before + "scsi0: " + data + "\n":                       "scsi0",
+		before + "mp1: nas:200/none.raw,mp=/a\n":               "cannot be used",
+		before + "mp1: " + misplaced + ",mp=/a\n":              "rootdir",
+		before + "mp1: " + data + ",mp=/a,quota=1\n":           "quota=1 is not supported",
+		strings.Replace(before, "unprivileged: 1\n", "", 1):    "read-only option",
+		strings.Replace(before, "rootfs: "+root+"\n", "", 1):   "needs its root volume",
+		strings.Replace(before, "unused0: "+data+"\n", "", 1):  "`sauh ct set 200 --delete unused0`",
 		strings.Replace(before, "rootfs: ", "rootfs: \x00", 1): "NUL",
 	} {
 		testutil.WantError(t, write(n, conf200, next), model.ErrInvalid, want)

@@ -29,8 +29,13 @@ func WrongKind(cmd *cobra.Command, g model.Guest, vms, containers string) error 
 // counterparts returns what a command may be called for the other kind of guest.
 func counterparts(verb string) (names []string) {
 	for _, pair := range [][2]string{
-		{"disk resize", "resize"}, {"disk move", "move-volume"}, {"move-disk", "move-volume"}, {"disk rescan", "rescan"},
-		{"terminal", "console"}, {"guest exec", "exec"}, {"agent", "exec"},
+		{"disk resize", "resize"},
+		{"disk move", "move-volume"},
+		{"move-disk", "move-volume"},
+		{"disk rescan", "rescan"},
+		{"terminal", "console"},
+		{"guest exec", "exec"},
+		{"agent", "exec"},
 	} {
 		for i, name := range pair {
 			if name == verb {

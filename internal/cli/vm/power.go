@@ -85,7 +85,9 @@ func vmSwitch(env noun, verb, short, did string) *cobra.Command {
 	return switching(env, &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}, verb, did, &api.PowerRequest{})
 }
 
-func startCommand(env noun) *cobra.Command { return runCommand(env, "start", "Start a guest", "started") }
+func startCommand(env noun) *cobra.Command {
+	return runCommand(env, "start", "Start a guest", "started")
+}
 
 // runCommand is a command after which a guest should run. HA may still have to find a place for one of its resources.
 func runCommand(env noun, verb, short, did string) *cobra.Command {

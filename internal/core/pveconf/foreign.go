@@ -7,7 +7,9 @@ import (
 
 // DropUnknownOptions removes the sub-options that this version does not know from a guest's file, snapshots included:
 // those of a newer Proxmox VE, and obsolete ones such as a disk's geometry. It names each one once.
-func DropUnknownOptions(file []byte) (out []byte, losses []Loss) { return KindKeys{}.DropUnknownOptions(file) }
+func DropUnknownOptions(file []byte) (out []byte, losses []Loss) {
+	return KindKeys{}.DropUnknownOptions(file)
+}
 
 // DropUnknownOptions is the package's function of that name for this kind of guest.
 func (k KindKeys) DropUnknownOptions(file []byte) (out []byte, losses []Loss) {

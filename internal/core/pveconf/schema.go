@@ -134,7 +134,7 @@ type options struct {
 // readOptions takes the value of a structured key apart and checks each option.
 func readOptions(key, value string) (options, error) {
 	if key == "meta" { // Proxmox VE's own record, which gains options with its releases
-		value, _ = splitUnknown(key, value)
+		value, _ = (KindKeys{}).splitUnknown(key, value)
 	}
 	all := optionsOf(key)
 	return readOptionsWith(key, value, all, formatWith(key, all))

@@ -14,10 +14,10 @@ import (
 
 // Guest is a guest of the old cluster, with what is known about its import so far.
 type Guest struct {
-	ID        model.VMID
-	Node      string // "" if unknown
+	ID   model.VMID
+	Node string // "" if unknown
 	Kind model.GuestKind
-	File      []byte
+	File []byte
 
 	Problems []string
 	Losses   []pveconf.Loss
@@ -239,7 +239,7 @@ func findCollisions(guests []*Guest) {
 				}
 			}
 			if !slices.ContainsFunc(uses[storage+":"+name], func(u use) bool {
-				return u.Guest == g && u.Volume == move.Volume && (u.Kind == move.Kind || u.Kind == Disk)
+				return u.Guest == g && u.Volume == move.Volume && (u.Move.Kind == move.Kind || u.Move.Kind == Disk)
 			}) {
 				uses[storage+":"+name] = append(uses[storage+":"+name], use{g, move})
 			}
