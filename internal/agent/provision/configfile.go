@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -238,6 +239,11 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old store.KV, nex
 		j.changesRaw = !slices.Equal(was.Container().Raw, conf.Container().Raw)
 		known.Set = maps.Clone(e.Set) // the file keeps the values as they were written
 		if _, err := w.Editor.Creator.planContainerEdit(ctx, id, was, known); err != nil {
+			return j, err
+		}
+	}
+	if j.changesRaw {
+		if err := lxcct.Validate(id, conf); err != nil {
 			return j, err
 		}
 	}

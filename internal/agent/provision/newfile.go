@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -72,7 +73,7 @@ func (g *Importer) checkFile(ctx context.Context, kind model.GuestKind, id model
 		return nil, err
 	}
 	if kind == model.CT {
-		return conf, checkContainerFile(next, set)
+		return conf, checkContainerFile(id, next, set)
 	}
 	if d, ok := qemuvm.CloudInitDrive(next); ok { // a start creates it
 		if err := next.Set(d.Key, qemuvm.EmptyDrive); err != nil {
@@ -84,7 +85,7 @@ func (g *Importer) checkFile(ctx context.Context, kind model.GuestKind, id model
 }
 
 // checkContainerFile refuses what the creation of a container would.
-func checkContainerFile(conf *pveconf.Guest, set storages.Set) error {
+func checkContainerFile(id model.VMID, conf *pveconf.Guest, set storages.Set) error {
 	mounts := conf.Container().Mounts
 	if len(mounts) == 0 || mounts[0].Key != "rootfs" || mounts[0].Bind() {
 		return errors.New("a container needs rootfs: STORAGE:VOLUME; to create the volume, use `sauh ct create`")
@@ -101,7 +102,7 @@ func checkContainerFile(conf *pveconf.Guest, set storages.Set) error {
 			return err
 		}
 	}
-	return nil
+	return lxcct.Validate(id, conf)
 }
 
 // pveTool returns the program that manages a kind of guest in Proxmox VE.

@@ -28,6 +28,9 @@ func lossOf(keys KindKeys, what string) string {
 	if !keys.Known(key) {
 		return "unknown option"
 	}
+	if keys.container {
+		return "not supported for containers"
+	}
 	meaning := map[string]string{
 		"hostpci":   "the host device is not passed through to the guest",
 		"usb":       "the host device is not passed through to the guest",
