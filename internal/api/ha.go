@@ -71,6 +71,7 @@ type HAFailover struct {
 // HARecovery is the recovery of one guest in a failover.
 type HARecovery struct {
 	VMID        model.VMID `json:"vmid"`
+	Container   bool       `json:"container,omitempty"`
 	To          string     `json:"to"`
 	RecoveredMS int64      `json:"recovered_ms"`
 	// Outcome is started, stopped (as requested), error or removed (from HA), and "" until one of them is reached.

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // kept is how many events are remembered at least: as many as if each guest of a large cluster moved once.
@@ -123,8 +124,8 @@ func (j *Journal) read(e store.Event, batch []store.Event) []api.Event {
 	if path, ok := strings.CutPrefix(e.Key, model.ConfigPrefix); ok {
 		return []api.Event{{Kind: api.EventConfig, ID: path, Change: change}}
 	}
-	if sid, ok := strings.CutPrefix(e.Key, model.HAStatusPrefix+"vm:"); ok {
-		id, err := model.ParseVMID(sid)
+	if sid, ok := strings.CutPrefix(e.Key, model.HAStatusPrefix); ok {
+		id, err := pveconf.ParseSID(sid)
 		return j.states(err == nil, id)
 	}
 	if name, ok := strings.CutPrefix(e.Key, model.HAIdlePrefix); ok {

@@ -121,11 +121,11 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 		if live.Value.Fenced || live.Value.Left {
 			return model.Errorf(model.ErrUnavailable, "node %s has not returned yet", lost)
 		}
-		file, err := withLeft(o.Config.Value, rec.Value.Left)
+		file, err := withLeft(o, rec.Value.Left)
 		if err != nil {
 			return err
 		}
-		to, record, protected := model.GuestConfigKey(lost, id), model.FailoverKey(id, lost), model.ProtectedPrefix+id.String()
+		to, record, protected := o.Kind().ConfigKey(lost, id), model.FailoverKey(id, lost), model.ProtectedPrefix+id.String()
 		txn := store.Txn{
 			If: []store.Cond{
 				{Key: o.Config.Key, Revision: o.Config.ModRevision},
@@ -154,8 +154,8 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 }
 
 // withLeft is a guest's file with the lines that it had before the guest's node was lost, but for those that somebody has written since.
-func withLeft(file []byte, left map[string]string) ([]byte, error) {
-	conf, err := pveconf.ParseGuest(file)
+func withLeft(o guest.Ownership, left map[string]string) ([]byte, error) {
+	conf, err := o.Parse()
 	if err != nil {
 		return nil, err
 	}

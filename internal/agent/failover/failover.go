@@ -89,7 +89,8 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 	case state.Roster{Mirror: f.Mirror}.IsWitness(f.Node):
 		return "", state.WitnessError(f.Node)
 	case g.Node == f.Node:
-		return "", model.Errorf(model.ErrBusy, "guest %s is already on node %s; start it with `sauh vm start %s`", id, f.Node, id)
+		return "", model.Errorf(model.ErrBusy, "guest %s is already on node %s; start it with `%s start %[1]s`",
+			id, f.Node, g.Kind().Command())
 	case !f.Quorate():
 		return "", state.WriteError("fail over guest "+id.String(), store.ErrNoQuorum)
 	}
@@ -131,7 +132,8 @@ func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.F
 	move.Copy = copied
 	revision, err := MoveConfig(ctx, f.Store, move, uncopied, t.Logf)
 	if errors.Is(err, store.ErrConflict) {
-		return model.Errorf(model.ErrConflict, "cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `sauh vm list`", g.ID, g.Node)
+		return model.Errorf(model.ErrConflict, "cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `%s list`",
+			g.ID, g.Node, g.Kind().Command())
 	}
 	if err != nil {
 		return state.WriteError("fail over guest "+g.ID.String(), err)
@@ -225,7 +227,7 @@ func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(
 	to, err := mirror.Read[model.Node](ctx, f.Store, model.NodePrefix+f.Node)
 	return ha.Move{
 		VMID: g.ID, From: g.Node, To: f.Node, LiveRevision: revision, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision, ToRevision: to.Revision,
-		DropLock: ha.DeadLock(g.Config.Lock()),
+		DropLock: ha.DeadLock(g.Config.Lock()), Kind: ha.KindOf(g.Kind()),
 	}, err
 }
 
@@ -295,6 +297,9 @@ func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
 	boots := slices.DeleteFunc(g.Config.Boots(), func(key string) bool {
 		return !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return d.Key == key })
 	})
+	if g.Kind() == model.CT {
+		boots = []string{"rootfs"}
+	}
 	if len(boots) > 0 && slices.Contains(keys, boots[0]) || !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return !slices.Contains(keys, d.Key) }) {
 		return nil
 	}
@@ -303,7 +308,7 @@ func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
 
 // fileElsewhere is the file of a guest that moves from a lost node, and the lines of it that hold there alone. One that cannot be read moves as it is.
 func fileElsewhere(file []byte, a ha.Move, all []pveconf.Storage, uncopied []string, logf func(string, ...any)) (next []byte, left map[string]string, err error) {
-	conf, err := pveconf.ParseGuest(file)
+	conf, err := pveconf.ParseKind(ha.GuestKind(a.Kind), file)
 	if err != nil {
 		return file, nil, nil //nolint:nilerr // as said above
 	}
@@ -461,7 +466,8 @@ func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec 
 
 // MoveConfig takes a guest from a node that was cut off, without what only that node has: see leaveBehind. What speaks against it is store.ErrConflict.
 func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []string, logf func(string, ...any)) (int64, error) {
-	from := model.GuestConfigKey(a.From, a.VMID)
+	kind := ha.GuestKind(a.Kind)
+	from := kind.ConfigKey(a.From, a.VMID)
 	file, err := state.ReadForMove(ctx, st, from)
 	if err != nil {
 		return 0, err
@@ -475,7 +481,7 @@ func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []strin
 		return 0, fmt.Errorf("recover guest %s: %w", a.VMID, err)
 	}
 	ops := []store.Op{
-		store.Delete(from), store.Put(model.GuestConfigKey(a.To, a.VMID), file),
+		store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file),
 		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})),
 	}
 	if a.Copy != nil {

@@ -370,3 +370,19 @@ func TestAStoppedHAGuestThatIsTakenOverByHandHasItsDisksAtOnce(t *testing.T) {
 		t.Errorf("%+v, and the disk is %+v", f, k.Volumes[agenttest.DiskOf300])
 	}
 }
+
+func TestAContainerOfALostNodeFailsOverToItsReplicas(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	conf := "hostname: web\nrootfs: " + agenttest.DiskOf300 + ",size=1G\nlxc.init.cwd: /srv\n"
+	n.Delete(model.VM.ConfigKey("n2", 300))
+	n.Put(model.VMIDPrefix+"300", string(model.CT.VMIDRecord("n2")))
+	n.Put(model.CT.ConfigKey("n2", 300), conf)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	testutil.Must(t, n.Failover(api.FailoverRequest{}))
+	if got := n.Get(model.CT.ConfigKey("n1", 300)); got != conf || n.Get(model.CT.ConfigKey("n2", 300)) != "" {
+		t.Errorf("its configuration is %q", got)
+	}
+	if k.Volumes[agenttest.DiskOf300].Replica {
+		t.Error("its replica was not promoted")
+	}
+}

@@ -35,9 +35,9 @@ type ReleaseRequest struct {
 	DryRun bool `json:"dry_run,omitempty"`
 }
 
-func notMisplaced(id model.VMID, owner, to string) error {
+func notMisplaced(kind model.GuestKind, id model.VMID, owner, to string) error {
 	return model.Errorf(model.ErrBusy, "node %s, which owns guest %s, is online; migrate the guest with "+
-		"`sauh vm migrate %[2]s --to %[3]s`", owner, id, to)
+		"`%[4]s migrate %[2]s --to %[3]s`", owner, id, to, kind.Command())
 }
 
 // localVolumes sorts a guest's local disks by whether this node has them. A disk given by path counts as held.
@@ -65,7 +65,7 @@ func (f *Service) checkMisplaced(ctx context.Context, g state.Guest, acceptMissi
 		return err
 	}
 	if len(LocalDisks(g.Config, set.All)) == 0 {
-		return notMisplaced(g.ID, g.Node, f.Node)
+		return notMisplaced(g.Kind(), g.ID, g.Node, f.Node)
 	}
 	if _, err := f.AskOwner(ctx, g.Node, ReleaseRequest{VMID: g.ID, Revision: g.Revision, DryRun: true}); err != nil {
 		return err
@@ -77,7 +77,7 @@ func (f *Service) checkMisplaced(ctx context.Context, g state.Guest, acceptMissi
 	if err == nil && len(missing) > 0 {
 		err = model.Errorf(model.ErrInvalid, "neither node %s nor node %s has %s; find the disks of guest %s with "+
 			"`sauh storage content STORAGE --node NODE`, and if they have other names, repeat with --accept-loss and "+
-			"attach them with `sauh vm set`", g.Node, f.Node, strings.Join(missing, ", "), g.ID)
+			"attach them with `%s set`", g.Node, f.Node, strings.Join(missing, ", "), g.ID, g.Kind().Command())
 	}
 	return err
 }
@@ -90,7 +90,8 @@ func (f *Service) takeMisplaced(ctx context.Context, t *task.Task, g state.Guest
 	}
 	t.Logf("node %s has none of the local disks of guest %s; moved its configuration to node %s", g.Node, g.ID, f.Node)
 	if set, err := f.Storages.Cached(); err == nil && len(LocalDisks(g.Config, set.All)) > 1 {
-		t.Logf("WARN: a migration can renumber disks; check in `sauh vm config %s` that each drive has the right volume", g.ID)
+		t.Logf("WARN: a migration can renumber disks; check in `%s config %s` that each drive has the right volume",
+			g.Kind().Command(), g.ID)
 	}
 	jobs, _ := mirror.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // else none runs
 	for _, job := range jobs.Value {
@@ -112,7 +113,7 @@ func (f *Service) Release(ctx context.Context, to string, r ReleaseRequest) (int
 	}
 	defer unlock()
 	if f.Processes.CheckAbsent(r.VMID) != nil {
-		return 0, notMisplaced(r.VMID, f.Node, to)
+		return 0, notMisplaced(f.Files.Kind(r.VMID), r.VMID, f.Node, to)
 	}
 	o, err := guest.ReadOwnership(ctx, f.Store, f.Storages, r.VMID, f.Node)
 	if err != nil {
@@ -126,7 +127,7 @@ func (f *Service) Release(ctx context.Context, to string, r ReleaseRequest) (int
 	if err != nil {
 		return 0, state.WriteError(what, err)
 	}
-	file, protected := model.GuestConfigKey(to, r.VMID), model.ProtectedPrefix+r.VMID.String()
+	file, protected := o.Kind().ConfigKey(to, r.VMID), model.ProtectedPrefix+r.VMID.String()
 	txn := store.Txn{
 		If: []store.Cond{
 			{Key: o.Config.Key, Revision: r.Revision},
@@ -148,7 +149,7 @@ func (f *Service) Release(ctx context.Context, to string, r ReleaseRequest) (int
 }
 
 func (f *Service) checkRelease(ctx context.Context, id model.VMID, o guest.Ownership, to string) error {
-	conf, err := pveconf.ParseGuest(o.Config.Value)
+	conf, err := o.Parse()
 	if err != nil {
 		return err
 	}
@@ -157,12 +158,13 @@ func (f *Service) checkRelease(ctx context.Context, id model.VMID, o guest.Owner
 	case err != nil:
 		return model.Errorf(model.ErrUnavailable, "node %s cannot check the disks of guest %s: %v", f.Node, id, err)
 	case len(missing) == 0:
-		return notMisplaced(id, f.Node, to)
+		return notMisplaced(o.Kind(), id, f.Node, to)
 	case len(held) > 0:
 		return model.Errorf(model.ErrBusy, "node %s lacks %s of guest %s, but has %s; detach the missing disks with "+
-			"`sauh vm set %[3]s --delete DRIVE`", f.Node, strings.Join(missing, ", "), id, strings.Join(held, ", "))
+			"`%s set %[3]s --delete DRIVE`",
+			f.Node, strings.Join(missing, ", "), id, strings.Join(held, ", "), o.Kind().Command())
 	case lock != "" && lock != disks.LockSuspended:
-		return model.Errorf(model.ErrBusy, "guest %s is locked (%s); run `sauh vm unlock %[1]s` first", id, lock)
+		return model.Errorf(model.ErrBusy, "guest %s is locked (%s); run `%s unlock %[1]s` first", id, lock, o.Kind().Command())
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -32,7 +33,7 @@ func (b *Heartbeats) AcknowledgeAlarms(_ context.Context, sid string) error {
 		}
 	}
 	if !found {
-		return model.Errorf(model.ErrNotFound, "%s has no alarm for %s", b.Node, id.SID())
+		return model.Errorf(model.ErrNotFound, "%s has no alarm for %s", b.Node, state.KindIn(b.Mirror.Snapshot(), id).SID(id))
 	}
 	return nil
 }

@@ -152,7 +152,8 @@ func (b *Heartbeats) alarms() []api.HAAlarm {
 	}
 	var out []api.HAAlarm
 	for _, a := range s.Alarms() {
-		out = append(out, api.HAAlarm{SID: a.VMID.SID(), Unix: a.At.Unix(), Text: a.String()})
+		sid := state.KindIn(b.Mirror.Snapshot(), a.VMID).SID(a.VMID)
+		out = append(out, api.HAAlarm{SID: sid, Unix: a.At.Unix(), Text: a.String()})
 	}
 	return out
 }
@@ -168,7 +169,10 @@ func (b *Heartbeats) Running(ctx context.Context) []beacon.Guest {
 	var wg sync.WaitGroup
 	var out []beacon.Guest
 	claim := func(id model.VMID) {
-		kv, _ := snap.Get(model.GuestConfigKey(b.Node, id))
+		kv, isVM := snap.Get(model.VM.ConfigKey(b.Node, id))
+		if !isVM {
+			kv, _ = snap.Get(model.CT.ConfigKey(b.Node, id))
+		}
 		mu.Lock()
 		defer mu.Unlock()
 		out = append(out, beacon.Guest{VMID: id, Epoch: epoch, Revision: kv.CreateRevision})

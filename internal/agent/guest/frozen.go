@@ -14,7 +14,7 @@ import (
 func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	s := h.Mirror.Snapshot()
 	all, _ := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources) // what nobody knows holds nothing back
-	if _, managed := StatesOf(all.Value)[id]; !managed {
+	if _, managed := StatesOf(state.WithoutStaleResources(s, all.Value))[id]; !managed {
 		return nil
 	}
 	mode, _ := mirror.Get[ha.Mode](s, model.HAModeKey)

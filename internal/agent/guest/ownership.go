@@ -51,7 +51,9 @@ func ReadOwnership(ctx context.Context, st store.Store, stores *storages.Service
 	if err != nil {
 		return o, state.WriteError(what, err)
 	}
-	o.State = StatesOf(all)[id]
+	if i := FindResource(all, id); i >= 0 && (all[i].Kind() == model.VM || o.Kind() == model.CT) {
+		o.State = StatesOf(all[i : i+1])[id] // see state.WithoutStaleResources
+	}
 	o.Storages, err = stores.Read(ctx)
 	return o, err
 }

@@ -44,7 +44,7 @@ func (h *Resources) List() ([]pveconf.HAResource, error) {
 // States maps each guest that is an HA resource to the state asked for; those ignored are none.
 func (h *Resources) States() map[model.VMID]pveconf.HAState {
 	all, _ := h.List() // what cannot be read is in the log, and HA decides nothing by it
-	return StatesOf(all)
+	return StatesOf(state.WithoutStaleResources(h.Mirror.Snapshot(), all))
 }
 
 // StatesOf maps each HA-managed guest to its requested state. Ignored resources are left out.
@@ -63,7 +63,7 @@ func (h *Resources) SID(id model.VMID) string { return state.KindIn(h.Mirror.Sna
 
 // FindResource returns the index of the guest's resource, or -1.
 func FindResource(all []pveconf.HAResource, id model.VMID) int {
-	return slices.IndexFunc(all, func(r pveconf.HAResource) bool { return (r.Type == "vm" || r.Type == "ct") && r.VMID == id })
+	return slices.IndexFunc(all, func(r pveconf.HAResource) bool { return r.Unsupported == "" && r.VMID == id })
 }
 
 func (h *Resources) edit(ctx context.Context, what string, f func([]pveconf.HAResource) ([]pveconf.HAResource, error)) error {
@@ -89,11 +89,6 @@ func (h *Resources) Request(ctx context.Context, id model.VMID, from, to pveconf
 	})
 }
 
-// NoResource is the error for a guest that is not an HA resource.
-func NoResource(id model.VMID) error {
-	return model.Errorf(model.ErrNotFound, "no such resource 'vm:%s'", id)
-}
-
 // RequestState changes what is asked of an HA resource, if it is from at present.
 func (h *Resources) RequestState(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
 	if h.States()[id] != from {
@@ -102,18 +97,15 @@ func (h *Resources) RequestState(ctx context.Context, id model.VMID, from, to pv
 	return h.Request(ctx, id, from, to)
 }
 
-// Resource is the id of a guest that is an HA resource.
-func (h *Resources) Resource(sid string) (model.VMID, error) {
-	id, err := pveconf.ParseSID(sid)
-	if err != nil {
-		return 0, err
-	}
+// Resource returns the HA resource that sid names; see [pveconf.MatchSID].
+func (h *Resources) Resource(sid string) (pveconf.HAResource, error) {
 	all, err := h.List()
 	if err != nil {
-		return 0, err
+		return pveconf.HAResource{}, err
 	}
-	if FindResource(all, id) < 0 {
-		return 0, NoResource(id)
+	i, err := pveconf.MatchSID(sid, all, pveconf.HAResource.SID)
+	if err != nil {
+		return pveconf.HAResource{}, err
 	}
-	return id, nil
+	return all[i], nil
 }

@@ -67,14 +67,15 @@ func NewNodes(d NodesDeps) *Nodes {
 
 // Move implements api.HAServices. The manager judges the wish anew when it acts on it.
 func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove, error) {
-	id, err := h.Resource(sid)
+	r, err := h.Resource(sid)
 	if err != nil {
 		return api.HAMove{}, err
 	}
+	id, sid := r.VMID, r.SID()
 	if _, err := h.Roster.Host(node); err != nil {
 		return api.HAMove{}, err
 	}
-	out := api.HAMove{SID: id.SID(), Node: node}
+	out := api.HAMove{SID: sid, Node: node}
 	p, c := h.Picture(), ha.Command{Kind: ha.CommandKind(kind), Target: node}
 	refusal, with := p.Refusal(id, c)
 	if refusal != "" {
@@ -88,34 +89,35 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 		if len(out.Blocking) > 0 {
 			return out, nil
 		}
-		return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s: %s", id.SID(), kind, node, refusal)
+		return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s: %s", sid, kind, node, refusal)
 	}
 	out.With, out.Waits = with, p.Frozen(id)
-	what := fmt.Sprintf("request that %s %s to %s", id.SID(), kind, node)
-	return out, state.EditRecord(ctx, h.Store, what, model.HACommandPrefix+id.SID(), func([]byte) ([]byte, error) { return state.MustJSON(c), nil })
+	what := fmt.Sprintf("request that %s %s to %s", sid, kind, node)
+	return out, state.EditRecord(ctx, h.Store, what, model.HACommandPrefix+sid, func([]byte) ([]byte, error) { return state.MustJSON(c), nil })
 }
 
 // StopService implements api.HAServices: the requested state and the time that the stop may take are one transaction.
 func (h *Services) StopService(ctx context.Context, sid string, timeout time.Duration) error {
-	id, err := h.Resource(sid)
+	r, err := h.Resource(sid)
 	if err != nil {
 		return err
 	}
+	id, sid := r.VMID, r.SID()
 	if h.Picture().Disarmed(id) {
-		return model.Errorf(model.ErrBusy, "HA cannot stop %s while it is disarmed; the guest would stop only when HA is rearmed", id.SID())
+		return model.Errorf(model.ErrBusy, "HA cannot stop %s while it is disarmed; the guest would stop only when HA is rearmed", sid)
 	}
 	if err := h.CheckNotFailed(ctx, id); err != nil {
 		return err
 	}
-	edit := resourcesEdit("stop "+id.SID(), "", func(f *pveconf.SectionFile) error {
-		i := state.FindSection(*f, "vm", id.String())
-		if i < 0 {
-			return guest.NoResource(id)
+	edit := resourcesEdit("stop "+sid, "", func(f *pveconf.SectionFile) error {
+		i, err := findSection(*f, sid)
+		if err != nil {
+			return err
 		}
 		return state.ApplyEdit(&f.Sections[i], api.Edit{Set: map[string]string{"state": "stopped"}}, pveconf.HAResourceFromSection)
 	})
 	command := state.MustJSON(ha.Command{Kind: ha.CommandStop, TimeoutSeconds: int(timeout / time.Second)})
-	return state.EditSectionsAnd(ctx, h.Store, edit, model.HACommandPrefix+id.SID(), command)
+	return state.EditSectionsAnd(ctx, h.Store, edit, model.HACommandPrefix+sid, command)
 }
 
 // request changes what persons want of a node; a record that asks for nothing is deleted.

@@ -17,7 +17,7 @@ func failoversIn(s mirror.Snapshot) []api.HAFailover {
 		for _, r := range f.Guests {
 			guests = append(guests, api.HARecovery{
 				VMID: r.VMID, To: r.To, RecoveredMS: r.RecoveredMS, Outcome: string(r.Outcome), OutcomeMS: r.OutcomeMS,
-				Replica: r.Replica, LostSeconds: r.LostSeconds,
+				Replica: r.Replica, LostSeconds: r.LostSeconds, Container: r.Kind == ha.KindContainer,
 			})
 		}
 		out = append(out, api.HAFailover{

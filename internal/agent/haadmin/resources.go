@@ -75,14 +75,12 @@ func (h *ResourceService) replicated(f state.Guest, set storages.Set) bool {
 
 // HAAdd implements api.HA.
 func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
-	id, err := pveconf.ParseSID(r.SID)
+	f, err := h.mayProtect(r.SID)
 	if err != nil {
 		return err
 	}
-	f, err := h.mayProtect(id)
-	if err != nil {
-		return err
-	}
+	id := f.ID
+	typ, _, _ := strings.Cut(f.SID(), ":")
 	e := api.Edit{Set: map[string]string{"state": "started"}}
 	for k, v := range r.Values {
 		e.Set[k] = v
@@ -93,17 +91,21 @@ func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
 	if r.Comment != "" {
 		e.Set["comment"] = r.Comment
 	}
-	what := "add " + r.SID
-	edit := resourcesEdit(what, "", func(file *pveconf.SectionFile) error {
-		if state.FindSection(*file, "vm", id.String()) >= 0 {
-			return model.Errorf(model.ErrExists, "resource ID 'vm:%s' already defined; use `sauh ha set` to change it", id)
+	what := "add " + f.SID()
+	edit := h.checkedEdit(what, "", func(file *pveconf.SectionFile) error {
+		if state.FindSection(*file, typ, id.String()) >= 0 {
+			return model.Errorf(model.ErrExists, "resource ID '%s' already defined; use `sauh ha set` to change it", f.SID())
 		}
-		s := pveconf.Section{Type: "vm", ID: id.String()}
+		if state.FindSection(*file, "vm", id.String()) >= 0 {
+			return model.Errorf(model.ErrExists, "resource vm:%s is left from an earlier VM with this ID; "+
+				"run `sauh ha remove vm:%[1]s` first", id)
+		}
+		s := pveconf.Section{Type: typ, ID: id.String()}
 		err := state.ApplyEdit(&s, e, pveconf.HAResourceFromSection)
 		file.Sections = append(file.Sections, s)
 		return err
 	})
-	err = state.EditKeys(ctx, h.Store, what, []string{state.HAResourcesKey, model.GuestConfigKey(f.Node, id)}, func(old [][]byte) ([][]byte, error) {
+	err = state.EditKeys(ctx, h.Store, what, []string{state.HAResourcesKey, f.Key()}, func(old [][]byte) ([][]byte, error) {
 		if len(old[1]) == 0 { // it was destroyed or moved a moment ago
 			return nil, state.WriteError(what, store.ErrConflict)
 		}
@@ -117,7 +119,11 @@ func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
 }
 
 // mayProtect refuses a guest that no other node could start.
-func (h *ResourceService) mayProtect(id model.VMID) (state.Guest, error) {
+func (h *ResourceService) mayProtect(sid string) (state.Guest, error) {
+	id, err := pveconf.ParseSID(sid)
+	if err != nil {
+		return state.Guest{}, err
+	}
 	f, err := h.Files.Owner(id)
 	if err == nil {
 		err = f.Err
@@ -125,19 +131,45 @@ func (h *ResourceService) mayProtect(id model.VMID) (state.Guest, error) {
 	if err != nil {
 		return f, err
 	}
+	if named := pveconf.SIDKind(sid); named != "" && named != f.Kind() {
+		return f, model.Invalidf("sid", "%s", pveconf.WrongKind(id, f.Kind()))
+	}
+	if why := f.Config.HostAccess(); why != "" {
+		return f, model.Invalidf("sid", "%s cannot be HA-managed: %s, and HA could not stop writes that go this way; "+
+			"remove the setting first, and keep the container's data on volumes", f.SID(), why)
+	}
 	set, err := h.Storages.Cached()
 	if err != nil {
 		return f, err
 	}
 	if why := set.LocalReason(state.RequiredDisks(state.DisksWithPending(f.Config), set.All)); why != "" && !h.replicated(f, set) {
-		return f, model.Invalidf("sid", "vm:%s cannot be HA-managed: %s, so no other node could start it; replicate it with `sauh "+
-			"replication add`, or move the disk first", id, why)
+		return f, model.Invalidf("sid", "%s cannot be HA-managed: %s, so no other node could start it; replicate it with `sauh "+
+			"replication add`, or move the disk first", f.SID(), why)
 	}
 	return f, nil
 }
 
 func (h *ResourceService) editResources(ctx context.Context, what, digest string, change func(*pveconf.SectionFile) error) error {
-	return state.EditSections(ctx, h.Store, resourcesEdit(what, digest, change))
+	return state.EditSections(ctx, h.Store, h.checkedEdit(what, digest, change))
+}
+
+// checkedEdit is resourcesEdit for a change that may add dependencies or other settings.
+func (h *ResourceService) checkedEdit(what, digest string, change func(*pveconf.SectionFile) error) state.SectionEdit {
+	edit := resourcesEdit(what, digest, change)
+	edit.Check = h.check
+	return edit
+}
+
+func (h *ResourceService) check(old, next []byte) error {
+	if err := checkResources(old, next); err != nil {
+		return err
+	}
+	return checkContainers(state.Roster{Mirror: h.Mirror}.Hosts(), old, next)
+}
+
+// findSection returns the index of the resource that sid names; see [pveconf.MatchSID].
+func findSection(file pveconf.SectionFile, sid string) (int, error) {
+	return pveconf.MatchSID(sid, file.Sections, func(s pveconf.Section) string { return s.Type + ":" + s.ID })
 }
 
 func resourcesEdit(what, digest string, change func(*pveconf.SectionFile) error) state.SectionEdit {
@@ -155,13 +187,13 @@ func checkResources(old, next []byte) error {
 		for _, a := range r.After {
 			after[r.VMID] = append(after[r.VMID], a.VMID)
 			if guest.FindResource(all, a.VMID) < 0 {
-				return model.Invalidf("after", "%s depends on %s, which is not an HA resource; add it with `sauh ha add` first", r.SID(), a.VMID.SID())
+				return model.Invalidf("after", "%s depends on %s, which is not an HA resource; add it with `sauh ha add` first", r.SID(), a.SID())
 			}
 		}
 	}
 	for _, r := range all {
 		if circle := circleFrom(after, r.VMID); circle != nil {
-			return model.Invalidf("after", "circular dependency: %s", sids(circle, " after "))
+			return model.Invalidf("after", "circular dependency: %s", sids(all, circle, " after "))
 		}
 	}
 	return nil
@@ -188,10 +220,10 @@ func circleFrom(after map[model.VMID][]model.VMID, from model.VMID) []model.VMID
 	return nil
 }
 
-func sids(ids []model.VMID, between string) string {
+func sids(all []pveconf.HAResource, ids []model.VMID, between string) string {
 	words := make([]string, len(ids))
 	for i, id := range ids {
-		words[i] = id.SID()
+		words[i] = all[guest.FindResource(all, id)].SID()
 	}
 	return strings.Join(words, between)
 }
@@ -211,9 +243,9 @@ func (h *ResourceService) HASet(ctx context.Context, sid string, e api.Edit) err
 		}
 	}
 	return h.editResources(ctx, "update "+sid, e.Digest, func(file *pveconf.SectionFile) error {
-		i := state.FindSection(*file, "vm", id.String())
-		if i < 0 {
-			return guest.NoResource(id)
+		i, err := findSection(*file, sid)
+		if err != nil {
+			return err
 		}
 		return state.ApplyEdit(&file.Sections[i], e, pveconf.HAResourceFromSection)
 	})
@@ -226,20 +258,24 @@ func (h *ResourceService) HARemove(ctx context.Context, sid string, purge bool) 
 		return err
 	}
 	err = h.editResources(ctx, "remove "+sid, "", func(file *pveconf.SectionFile) error {
-		i := state.FindSection(*file, "vm", id.String())
-		if i < 0 {
-			return guest.NoResource(id)
+		i, err := findSection(*file, sid)
+		if err != nil {
+			return err
 		}
+		sid = file.Sections[i].Type + ":" + id.String()
 		file.Sections = slices.Delete(file.Sections, i, i+1)
+		if _, err := findSection(*file, id.String()); err == nil {
+			return nil // it was a leftover beside the guest's own resource
+		}
 		return stopWaitingFor(file, id)
 	})
 	if err != nil {
 		return err
 	}
-	h.Forget(ctx, model.HAStatusPrefix+id.SID())
-	h.Forget(ctx, model.HACommandPrefix+id.SID())
+	h.Forget(ctx, model.HAStatusPrefix+sid)
+	h.Forget(ctx, model.HACommandPrefix+sid)
 	if purge {
-		return h.Purge(ctx, id.SID())
+		return h.Purge(ctx, sid)
 	}
 	return nil
 }
@@ -288,12 +324,14 @@ func (h *ResourceService) ValidateFile(old, next []byte) error {
 	}
 	before, _ := pveconf.ParseHAResources(old) // what cannot be read protects nobody
 	for _, r := range all {
-		if r.Unsupported != "" || guest.FindResource(before, r.VMID) >= 0 {
+		if r.Unsupported != "" || slices.ContainsFunc(before, func(b pveconf.HAResource) bool {
+			return b.VMID == r.VMID && b.Type == r.Type
+		}) {
 			continue
 		}
-		if _, err := h.mayProtect(r.VMID); err != nil {
+		if _, err := h.mayProtect(r.SID()); err != nil {
 			return err
 		}
 	}
-	return checkResources(old, next)
+	return h.check(old, next)
 }

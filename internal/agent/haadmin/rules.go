@@ -119,6 +119,10 @@ func (h *Rules) ruleSection(s pveconf.Section, e api.Edit) (pveconf.Section, err
 		e.Set = state.Without(e.Set, "disable")
 		s = s.Without("disable")
 	}
+	if list, named := e.Set["resources"]; named {
+		e.Set = state.Without(e.Set, "resources")
+		e.Set["resources"] = h.withTypes(list)
+	}
 	if err := state.ApplyEdit(&s, e, pveconf.HARuleFromSection); err != nil {
 		return s, err
 	}
@@ -142,6 +146,20 @@ func (h *Rules) ruleSection(s pveconf.Section, e api.Edit) (pveconf.Section, err
 	return s, nil
 }
 
+// withTypes gives each bare guest ID in a list of resources the type of its guest.
+func (h *Rules) withTypes(list string) string {
+	words, changed := pveconf.SplitList(list), false
+	for i, word := range words {
+		if id, err := model.ParseVMID(word); err == nil {
+			words[i], changed = state.KindIn(h.Mirror.Snapshot(), id).SID(id), true
+		}
+	}
+	if !changed {
+		return list
+	}
+	return strings.Join(words, ",")
+}
+
 func (h *Rules) knownResources(named []string) error {
 	all, err := h.Known()
 	if err != nil {
@@ -153,8 +171,12 @@ func (h *Rules) knownResources(named []string) error {
 			missing = append(missing, sid)
 		}
 	}
-	if i := slices.IndexFunc(missing, func(sid string) bool { return strings.HasPrefix(sid, "ct:") }); i >= 0 {
-		return model.Invalidf("resources", "cannot use %s: Sauh does not support containers", missing[i])
+	for _, sid := range missing {
+		id, _ := pveconf.ParseSID(sid) // 0 is no guest
+		g, err := state.Guests{Mirror: h.Mirror}.Owner(id)
+		if err == nil && g.SID() != sid {
+			return model.Invalidf("resources", "cannot use %s: %s", sid, pveconf.WrongKind(id, g.Kind()))
+		}
 	}
 	if len(missing) > 0 {
 		return model.Invalidf("resources", "cannot use unmanaged resource(s) %s: add them with `sauh ha add` first", strings.Join(missing, ", "))

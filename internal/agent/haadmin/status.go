@@ -122,11 +122,12 @@ func problems(s mirror.Snapshot) []doctor.Complaint {
 	return out
 }
 
-func ownersIn(s mirror.Snapshot) map[model.VMID]string {
-	out := map[model.VMID]string{}
+// ownersIn maps each guest's resource ID to its node.
+func ownersIn(s mirror.Snapshot) map[string]string {
+	out := map[string]string{}
 	for kv := range s.All(model.ConfigPrefix + "nodes/") {
 		if node, id, ok := state.GuestAt(s, kv.Key); ok {
-			out[id] = node
+			out[model.KindOfKey(kv.Key).SID(id)] = node
 		}
 	}
 	return out
@@ -171,16 +172,14 @@ func lost(h ha.NodeHealth) string {
 }
 
 // serviceStatus adds to a resource what is.
-func (h *Status) serviceStatus(s mirror.Snapshot, owners map[model.VMID]string, r api.HAResource) api.HAResource {
+func (h *Status) serviceStatus(s mirror.Snapshot, owners map[string]string, r api.HAResource) api.HAResource {
 	if rec, err := mirror.Get[ha.Status](s, model.HAStatusPrefix+r.SID); err == nil && rec.Revision != 0 {
 		r.Status, r.Reason, r.Target = string(rec.Value.State), rec.Value.Reason, rec.Value.Target
 		if r.Reason == "" {
 			r.Reason = rec.Value.Hold
 		}
 	}
-	if id, err := pveconf.ParseSID(r.SID); err == nil {
-		r.Node = owners[id]
-	}
+	r.Node = owners[r.SID]
 	if r.Status == "" && r.Node == "" {
 		r.Reason = "the guest does not exist"
 	}
@@ -343,24 +342,22 @@ func whyDown(v ha.View, g ha.Guest) string {
 
 // HAExplain implements api.HA.
 func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, error) {
-	id, err := h.Configured.Resource(sid)
-	if err != nil {
-		return api.HAExplanation{}, err
-	}
 	all, err := h.Configured.HAResources(ctx)
 	if err != nil {
 		return api.HAExplanation{}, err
 	}
-	snap, view := h.Mirror.Snapshot(), h.View()
-	i := slices.IndexFunc(all, func(r api.HAResource) bool { return r.SID == id.SID() })
-	if i < 0 {
-		return api.HAExplanation{}, guest.NoResource(id)
+	i, err := pveconf.MatchSID(sid, all, func(r api.HAResource) string { return r.SID })
+	if err != nil {
+		return api.HAExplanation{}, err
 	}
+	sid = all[i].SID
+	id, _ := pveconf.ParseSID(sid) // it has matched
+	snap, view := h.Mirror.Snapshot(), h.View()
 	p, st := h.of(view), view.Statuses[id].Status
 	out := api.HAExplanation{
 		HAResource: withStay(p, h.serviceStatus(snap, ownersIn(snap), all[i])),
 		Since:      st.Since, Hold: st.Hold, Failures: st.Failures, Tried: st.Tried,
-		MoveFailures: st.MoveFailures, Away: st.Away, Command: commandOf(snap, id.SID()), Rules: rulesAbout(snap, id.SID()),
+		MoveFailures: st.MoveFailures, Away: st.Away, Command: commandOf(snap, sid), Rules: rulesAbout(snap, sid),
 		Nodes: []api.HAVerdict{}, Log: []api.HADecision{},
 	}
 	out.Protected = out.Node != "" && view.Protected[id].Node == out.Node

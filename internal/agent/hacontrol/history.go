@@ -64,7 +64,7 @@ func (h *History) Recording(
 			h.note(func(all *ha.Failovers) { all.Fenced(f) })
 		case ha.Move:
 			live, _ := mirror.Get[model.Live](before, model.LivePrefix+a.From) // the manager has just read it
-			r := ha.Recovery{VMID: a.VMID, To: a.To, Revision: revision, RecoveredMS: now}
+			r := ha.Recovery{VMID: a.VMID, Kind: a.Kind, To: a.To, Revision: revision, RecoveredMS: now}
 			if a.Copy != nil {
 				r.Replica, r.LostSeconds = true, a.Copy.Failover.Lost
 			}
@@ -167,7 +167,7 @@ func (h *History) observe() {
 	}
 	requested := guest.StatesOf(resources.Value)
 	for _, r := range open {
-		status, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+r.VMID.SID()) // a damaged one ends nothing
+		status, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+r.SID()) // a damaged one ends nothing
 		if outcome, node, at := outcomeOf(r, requested[r.VMID], status, time.Now()); outcome != "" {
 			h.note(func(all *ha.Failovers) { all.Ended(r.Revision, outcome, node, at.UnixMilli()) })
 		}

@@ -58,7 +58,7 @@ func replicaNodes(
 	if len(nodes) == 0 {
 		return nil, "no other node has a current replica (" + strings.Join(problems, "; ") + ")"
 	}
-	if why := cmp.Or(localCD(f, c), outdated(f.ID, c)); why != "" {
+	if why := cmp.Or(localCD(f, c), outdated(f, c)); why != "" {
 		return nil, why
 	}
 	return nodes, ""
@@ -77,14 +77,14 @@ func localCD(f state.Guest, c ClusterRecords) string {
 
 // outdated names a node that keeps HA from migrating a replicated resource. Any node may be the manager, and an older
 // worker would hand a stopped guest over without its disks.
-func outdated(id model.VMID, c ClusterRecords) string {
-	if _, managed := c.states[id]; !managed {
+func outdated(f state.Guest, c ClusterRecords) string {
+	if _, managed := c.states[f.ID]; !managed || f.Kind() == model.CT { // only current managers know containers
 		return ""
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
 		if c.nodes[name].Value.Level < ha.LevelReplicaMoves {
 			return fmt.Sprintf("HA migrates replicated guests only after node %s is upgraded; until then, use "+
-				"`sauh vm migrate %s --to NODE --online`", name, id)
+				"`sauh vm migrate %s --to NODE --online`", name, f.ID)
 		}
 	}
 	return ""
@@ -96,7 +96,7 @@ func outdated(id model.VMID, c ClusterRecords) string {
 func (w *Worker) moveWithDisks(ctx context.Context, a ha.Migrate, online bool) (int64, error) {
 	err := w.migrate(ctx, a, online)
 	if err == nil {
-		kv, err := w.Store.Get(ctx, model.GuestConfigKey(a.Target, a.VMID), store.Linearizable)
+		kv, err := w.Store.Get(ctx, ha.GuestKind(a.Kind).ConfigKey(a.Target, a.VMID), store.Linearizable)
 		if err != nil {
 			return 0, nil //nolint:nilerr // the move succeeded; a later view shows it
 		}

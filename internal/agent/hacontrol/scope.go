@@ -24,7 +24,7 @@ const capacityInterval = time.Second
 // concernsHA selects all keys except those of guests outside HA.
 func concernsHA(s mirror.Snapshot, key string) bool {
 	if _, id, ok := model.ParseGuestConfigKey(key); ok {
-		_, hasStatus := s.Get(model.HAStatusPrefix + id.SID())
+		_, hasStatus := s.Get(model.HAStatusPrefix + model.KindOfKey(key).SID(id))
 		_, protected := s.Get(model.ProtectedPrefix + id.String())
 		return hasStatus || protected
 	}

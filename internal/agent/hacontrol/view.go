@@ -47,10 +47,11 @@ type ClusterRecords struct {
 func ReadCluster(s mirror.Snapshot, book *state.RuleCache) (ClusterRecords, error) {
 	storages, err1 := state.Effective(s, state.StorageCfgKey, pveconf.ParseStorages)
 	resources, err2 := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources)
+	current := state.WithoutStaleResources(s, resources.Value)
 	c := ClusterRecords{
-		storages: storages.Value, states: guest.StatesOf(resources.Value), config: configOf(resources.Value),
-		statuses: state.StatusesIn(s), commands: state.CommandsIn(s), unix: time.Now().Unix(),
+		storages: storages.Value, states: guest.StatesOf(current), config: configOf(current), unix: time.Now().Unix(),
 	}
+	c.statuses, c.commands = state.StatusesIn(s, c.config), state.CommandsIn(s, c.config)
 	var err3, err4, err5, err6, err7, err8, err9 error
 	c.protected, err3 = state.ProtectedIn(s)
 	c.intents, err4 = state.IntentsIn(s)
@@ -75,6 +76,7 @@ func configOf(all []pveconf.HAResource) map[model.VMID]ha.Resource {
 		}
 		c := ha.Resource{
 			MaxRestart: r.MaxRestart, MaxRelocate: r.MaxRelocate, NoFailback: !r.Failback, NoRebalance: !r.AutoRebalance, Order: r.Order,
+			Kind: ha.KindOf(r.Kind()),
 		}
 		for _, a := range r.After {
 			c.After = append(c.After, ha.Dependency{VMID: a.VMID, Answers: a.Answers, Delay: a.Delay})
@@ -132,7 +134,13 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 		g := ha.Guest{
 			VMID: f.ID, Node: f.Node, Revision: f.Revision, MemoryMiB: f.Config.MemoryMiB(), CPUs: f.Config.Cores() * f.Config.Sockets(),
 			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: live,
-			Idle: f.Config.Template(),
+			Idle: f.Config.Template(), Kind: ha.KindOf(f.Kind()),
+		}
+		if f.Kind() == model.CT {
+			g.CPUs = f.Config.Container().Cores // 0 is all of the node's, also to the placement
+		}
+		if why := f.Config.HostAccess(); why != "" {
+			g.Local, local = why, "" // replicas do not help
 		}
 		_, managed := c.states[f.ID]
 		if managed && local != "" {

@@ -325,12 +325,13 @@ func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
 	if err := w.Processes.CheckAbsent(a.VMID); err != nil {
 		return 0, err
 	}
-	from := model.GuestConfigKey(a.From, a.VMID)
+	kind := ha.GuestKind(a.Kind)
+	from := kind.ConfigKey(a.From, a.VMID)
 	file, err := state.ReadForMove(ctx, w.Store, from)
 	if err != nil {
 		return 0, err
 	}
-	ops := []store.Op{store.Delete(from), store.Put(model.GuestConfigKey(a.To, a.VMID), file)}
+	ops := []store.Op{store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file)}
 	if a.Protected {
 		ops = append(ops, store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})))
 	}
@@ -358,7 +359,11 @@ func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
 		return err
 	}
 	defer leave()
-	upid, err := w.Migrations.Begin(ctx, a.VMID, api.MigrateRequest{Target: a.Target, Online: online}, func(ctx context.Context, t *task.Task) error {
+	r := api.MigrateRequest{Target: a.Target, Online: online}
+	if a.Kind == ha.KindContainer {
+		r.Online, r.Restart = false, online
+	}
+	upid, err := w.Migrations.Begin(ctx, a.VMID, r, func(ctx context.Context, t *task.Task) error {
 		t.Logf("%s", a.Why())
 		return still(ctx)
 	})
@@ -377,11 +382,11 @@ func (w *Worker) doDiscard(ctx context.Context, a ha.Discard) error {
 	if err != nil {
 		return err
 	}
-	_, err = w.Store.Get(ctx, model.GuestConfigKey(w.Node, a.VMID), store.Linearizable)
-	mine := err == nil
-	if err != nil && !errors.Is(err, store.ErrNotFound) {
+	file, err := state.ReadGuestFile(ctx, w.Store, w.Node, a.VMID)
+	if err != nil {
 		return err
 	}
+	mine := file.ModRevision != 0
 	if intent.Revision != 0 || mine && !(a.Incoming && p.Incoming.Load()) {
 		return store.ErrConflict
 	}
@@ -412,7 +417,7 @@ func (w *Worker) judgeStray(ctx context.Context, id model.VMID, p *guest.Process
 	s, err := p.Status(ctx)
 	switch {
 	case err != nil:
-		w.Log.Warn("killing a QEMU process that is not frozen and does not report whether it has run", "vmid", id, "owner", f.Node, "err", err)
+		w.Log.Warn("killing a guest that is not frozen and does not report whether it has run", "vmid", id, "owner", f.Node, "err", err)
 	case s == guest.StatusRunning:
 		w.ReportStray(id, f.Node, p.Info().Started)
 	}

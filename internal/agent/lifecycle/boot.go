@@ -35,7 +35,7 @@ func (o *Power) StartOnBoot(ctx context.Context) {
 		}
 		all, err = o.Resources.List()
 	}
-	waiting := bootWait{Guests: o.startAllAtBoot(ctx, bootOrder(o.Files.List(), o.Node, guest.StatesOf(all)))}
+	waiting := bootWait{Guests: o.startAllAtBoot(ctx, bootOrder(o.Files.List(), o.Node, o.managed(all)))}
 	if ctx.Err() != nil {
 		return // the next agent goes on
 	}
@@ -136,4 +136,9 @@ func (o *Power) StartRank(id model.VMID) int64 {
 		return math.MaxInt64
 	}
 	return startRank(f.Config)
+}
+
+// managed returns the requested states of the guests that HA starts.
+func (o *Power) managed(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
+	return guest.StatesOf(state.WithoutStaleResources(o.Mirror.Snapshot(), all))
 }

@@ -83,7 +83,7 @@ func (o *Power) startWhenStoragesReturn(ctx context.Context, w bootWait) {
 		if err != nil || !o.Quorate() {
 			continue
 		}
-		files := slices.DeleteFunc(bootOrder(o.Files.List(), o.Node, guest.StatesOf(all)), func(f state.Guest) bool {
+		files := slices.DeleteFunc(bootOrder(o.Files.List(), o.Node, o.managed(all)), func(f state.Guest) bool {
 			return !slices.Contains(w.Guests, f.ID) || o.hasRun(f.ID) || repeats[f.ID] == maxStarts-1
 		})
 		ready, others := o.withReachableStorages(ctx, files)

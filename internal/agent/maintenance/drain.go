@@ -94,7 +94,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	stays := &stayers{why: map[model.VMID]string{}}
+	stays := &stayers{why: map[model.VMID]string{}, sending: map[model.VMID]bool{}}
 	begun := map[model.VMID]*guest.Process{}
 	var left map[model.VMID]string
 	sent := make(chan struct{}, 1)
@@ -104,7 +104,12 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 			if err != nil || managed(id) || begun[id] == p || p.Incoming.Load() {
 				continue
 			}
+			if begun[id] != nil && e.Picture().IsContainer(id) && (stays.of(id) != "" || slices.Contains(stays.inTransit(), id)) {
+				begun[id] = p // a failed migration has restarted it here, and another would do the same
+				continue
+			}
 			begun[id] = p
+			stays.begin(id)
 			wg.Go(func() {
 				stays.note(id, e.send(ctx, id, t))
 				select {
@@ -158,6 +163,9 @@ func (e *Drain) left(managed func(model.VMID) bool, s *stayers) map[model.VMID]s
 	for _, id := range picture.Departing(e.Node) {
 		out[id] = ""
 	}
+	for _, id := range s.inTransit() { // a container has no process while it is migrated
+		out[id] = ""
+	}
 	for id := range e.Processes.List() {
 		why := s.of(id)
 		if managed != nil && managed(id) && !e.Queue.Has(id) {
@@ -173,7 +181,7 @@ func (e *Drain) left(managed func(model.VMID) bool, s *stayers) map[model.VMID]s
 func staying(node string, left map[model.VMID]string) error {
 	var parts []string
 	for _, id := range slices.Sorted(maps.Keys(left)) {
-		parts = append(parts, fmt.Sprintf("guest %s: %s", id, cmp.Or(left[id], "HA is not migrating it, see `sauh ha explain "+id.SID()+"`")))
+		parts = append(parts, fmt.Sprintf("guest %s: %s", id, cmp.Or(left[id], "HA is not migrating it, see `sauh ha explain "+id.String()+"`")))
 	}
 	return model.Errorf(model.ErrUnavailable, "%d guest(s) remain on %s, which is in maintenance mode: %s", len(left), node, strings.Join(parts, "; "))
 }
@@ -187,12 +195,14 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 	defer leave()
 	refused := map[string]string{}
 	idle := 0 // answers in a row that it is busy, while nobody works on it
+	restart := e.Picture().IsContainer(id)
 	for e.Processes.Get(id) != nil {
 		target, why := e.Picture().Leaves(id, refused)
 		if target == "" {
 			return errors.New(why)
 		}
-		upid, err := e.Migrations.Begin(ctx, id, api.MigrateRequest{Target: target, Online: true}, func(context.Context, *task.Task) error { return nil })
+		r := api.MigrateRequest{Target: target, Online: !restart, Restart: restart}
+		upid, err := e.Migrations.Begin(ctx, id, r, func(context.Context, *task.Task) error { return nil })
 		if err == nil {
 			t.Logf("migrating guest %s to %s", id, target)
 			err = e.Tasks.Wait(ctx, upid)
@@ -211,6 +221,9 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 		default:
 			t.Logf("cannot migrate guest %s to %s: %v", id, target, err)
 			refused[target], idle = err.Error(), 0
+			if restart && e.Processes.Get(id) == nil {
+				t.Logf("WARN: container %s is stopped; find it with `sauh ct list`, and start it", id)
+			}
 		}
 	}
 	return nil
@@ -220,15 +233,29 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 type stayers struct {
 	mu  sync.Mutex
 	why map[model.VMID]string // guarded by mu
+	// sending are the guests that the drain is migrating. Guarded by mu.
+	sending map[model.VMID]bool
+}
+
+func (s *stayers) begin(id model.VMID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sending[id] = true
+}
+
+func (s *stayers) inTransit() []model.VMID {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Keys(s.sending))
 }
 
 func (s *stayers) note(id model.VMID, err error) {
-	if err == nil {
-		return
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.why[id] = err.Error()
+	delete(s.sending, id)
+	if err != nil {
+		s.why[id] = err.Error()
+	}
 }
 
 func (s *stayers) of(id model.VMID) string {

@@ -255,7 +255,7 @@ func (e *Shutdown) drain(ctx context.Context, end ha.NodeEnd, t *task.Task) erro
 func (e *Shutdown) giveUpCopies(ctx context.Context, t *task.Task) {
 	all, err := e.Tasks.ListTasks(ctx)
 	for _, c := range all {
-		if err != nil || c.End != 0 || c.Type != "qmclone" && c.Type != "qmmove" {
+		if err != nil || c.End != 0 || !slices.Contains([]string{"qmclone", "qmmove", "vzclone", "move_volume"}, c.Type) {
 			continue
 		}
 		t.Logf("canceling %s of guest %s: node shutdown does not wait for disk copies", c.Type, c.ID)

@@ -191,9 +191,12 @@ func haReports(snap mirror.Snapshot, now time.Time) []core.Report {
 	history, _ := mirror.Get[ha.Failovers](snap, ha.FailoversKey) // a damaged history has nothing to report
 	name := func(id model.VMID) string {
 		for kv := range snap.All(model.NodePrefix) {
-			node := kv.Key[len(model.NodePrefix):]
-			if conf, ok := snap.Get(model.GuestConfigKey(node, id)); ok {
-				name, _ := state.GuestOf(snap, conf.Key, conf.Value, node, id).Config.Get("name")
+			if g, ok := state.GuestOn(snap, kv.Key[len(model.NodePrefix):], id); ok {
+				key := "name"
+				if g.Kind() == model.CT {
+					key = "hostname"
+				}
+				name, _ := g.Config.Get(key)
 				return name
 			}
 		}

@@ -81,7 +81,7 @@ func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
 	if lock == disks.LockClone {
 		conf.Delete("snapstate")
 		return conf.Bytes(), fmt.Sprintf("guest %s was being cloned at the time of this configuration, and stays locked; "+
-			"if the clone was completed, run `sauh vm unlock %[1]s`", g.ID)
+			"if the clone was completed, run `%s unlock %[1]s`", g.ID, g.Kind().Command())
 	}
 	conf.Delete("lock")
 	return conf.Bytes(), fmt.Sprintf("guest %s was being rolled back to snapshot %s at the time of this configuration; "+

@@ -210,7 +210,7 @@ func batch(snap mirror.Snapshot, node string, live mirror.Record[model.Live], of
 		// The target of a migration may have begun to run the guest.
 		_, migrating := snap.Get(model.IntentPrefix + id.String())
 		orphan := model.Orphan{
-			VMID: id, Kind: model.VM, Node: node, At: now, Config: kv.Value, Epoch: live.Value.Epoch,
+			VMID: id, Kind: model.KindOfKey(kv.Key), Node: node, At: now, Config: kv.Value, Epoch: live.Value.Epoch,
 			Stopped: !migrating && (off || live.Revision != 0 && guardedBy(snap, id, node)),
 		}
 		addChanges(&txn, snap, orphan.Changes())

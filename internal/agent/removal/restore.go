@@ -114,7 +114,8 @@ func (s *Service) checkRestore(o state.Orphan, found survey, r api.RestoreOrphan
 
 func (s *Service) restoreChanges(snap mirror.Snapshot, o state.Orphan, file []byte, replicas *ha.Copy) ([]model.KeyChange, error) {
 	if now, err := findOrphan(snap, o.ID); err != nil || now.Revision != o.Revision {
-		return nil, model.Errorf(model.ErrConflict, "guest %s was restored or discarded meanwhile; see `sauh vm list`", o.ID)
+		return nil, model.Errorf(model.ErrConflict, "guest %s was restored or discarded meanwhile; see `%s list`",
+			o.ID, o.Record.Kind.Command())
 	}
 	if self, err := mirror.Get[model.Node](snap, model.NodePrefix+s.Node); err != nil || self.Revision == 0 || self.Value.Leaving {
 		return nil, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster; choose another node", s.Node)
@@ -288,7 +289,7 @@ func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 		return err
 	}
 	if s.Resources.States()[id] != "" {
-		if err := s.RemoveHA(ctx, id.SID(), true); err != nil {
+		if err := s.RemoveHA(ctx, id.String(), true); err != nil {
 			return err
 		}
 	}

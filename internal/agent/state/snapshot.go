@@ -2,11 +2,11 @@ package state
 
 import (
 	"fmt"
-	"strings"
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // byVMID lists the JSON records under prefix by guest. An error names the records that cannot be read.
@@ -36,27 +36,33 @@ func ProtectedIn(s mirror.Snapshot) (map[model.VMID]ha.Protected, error) {
 }
 
 // StatusesIn lists what HA last said. Nothing is decided by it alone, so one that cannot be read is an empty one: it is written over.
-func StatusesIn(s mirror.Snapshot) map[model.VMID]ha.StatusRecord {
-	out := map[model.VMID]ha.StatusRecord{}
-	prefix := model.HAStatusPrefix + "vm:"
-	for kv := range s.All(prefix) {
-		r, _ := mirror.Get[ha.Status](s, kv.Key) // what cannot be read is in the log
-		if id, err := model.ParseVMID(strings.TrimPrefix(kv.Key, prefix)); err == nil {
-			out[id] = ha.StatusRecord{Status: r.Value, Revision: r.Revision}
-		}
-	}
-	return out
+func StatusesIn(s mirror.Snapshot, resources map[model.VMID]ha.Resource) map[model.VMID]ha.StatusRecord {
+	return bySID(s, model.HAStatusPrefix, resources, func(_ string, r mirror.Record[ha.Status]) ha.StatusRecord {
+		return ha.StatusRecord{Status: r.Value, Revision: r.Revision}
+	})
 }
 
 // CommandsIn lists what persons want done once. One that cannot be read is one of no known kind, which is refused and deleted.
-func CommandsIn(s mirror.Snapshot) map[model.VMID]ha.CommandRecord {
-	out := map[model.VMID]ha.CommandRecord{}
-	prefix := model.HACommandPrefix + "vm:"
+func CommandsIn(s mirror.Snapshot, resources map[model.VMID]ha.Resource) map[model.VMID]ha.CommandRecord {
+	return bySID(s, model.HACommandPrefix, resources, func(kind string, r mirror.Record[ha.Command]) ha.CommandRecord {
+		return ha.CommandRecord{Command: r.Value, Revision: r.Revision, ResourceKind: kind}
+	})
+}
+
+// bySID lists the JSON records under prefix by guest, except those that an earlier guest of the other kind has left.
+func bySID[T, U any](
+	s mirror.Snapshot, prefix string, resources map[model.VMID]ha.Resource, f func(kind string, r mirror.Record[T]) U,
+) map[model.VMID]U {
+	out := map[model.VMID]U{}
 	for kv := range s.All(prefix) {
-		r, _ := mirror.Get[ha.Command](s, kv.Key)
-		if id, err := model.ParseVMID(strings.TrimPrefix(kv.Key, prefix)); err == nil {
-			out[id] = ha.CommandRecord{Command: r.Value, Revision: r.Revision}
+		sid := kv.Key[len(prefix):]
+		id, err := pveconf.ParseSID(sid)
+		kind := ha.KindOf(pveconf.SIDKind(sid))
+		if r, managed := resources[id]; err != nil || managed && r.Kind != kind {
+			continue
 		}
+		r, _ := mirror.Get[T](s, kv.Key) // what cannot be read is in the log
+		out[id] = f(kind, r)
 	}
 	return out
 }

@@ -9,6 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // digest is that of every file of the fake.
@@ -111,13 +112,21 @@ func (r haRole) HAResources(context.Context) ([]api.HAResource, error) {
 func (f *Fake) resource(sid string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if !slices.ContainsFunc(f.Resources, func(r api.HAResource) bool { return r.SID == sid }) {
-		return model.Errorf(model.ErrNotFound, "no such resource '%s'", sid)
+	_, err := pveconf.MatchSID(sid, f.Resources, func(r api.HAResource) string { return r.SID })
+	return err
+}
+
+// typed gives a bare guest ID the type of its guest.
+func (f *Fake) typed(sid string) string {
+	id, err := model.ParseVMID(sid)
+	if err != nil {
+		return sid
 	}
-	return nil
+	return f.Backend().Guests.Kind(id).SID(id)
 }
 
 func (r haRole) HAAdd(_ context.Context, q api.HAResource) error {
+	q.SID = r.f.typed(q.SID)
 	if r.f.resource(q.SID) == nil {
 		return model.Errorf(model.ErrExists, "resource ID '%s' already defined", q.SID)
 	}
@@ -129,6 +138,7 @@ func (r haRole) HAAdd(_ context.Context, q api.HAResource) error {
 }
 
 func (r haRole) HASet(_ context.Context, sid string, e api.Edit) error {
+	sid = r.f.typed(sid)
 	if err := r.f.resource(sid); err != nil {
 		return err
 	}
@@ -139,6 +149,7 @@ func (r haRole) HASet(_ context.Context, sid string, e api.Edit) error {
 }
 
 func (r haRole) HARemove(_ context.Context, sid string, purge bool) error {
+	sid = r.f.typed(sid)
 	if err := r.f.resource(sid); err != nil {
 		return err
 	}
@@ -160,6 +171,7 @@ func (r haRole) HANodeStates(context.Context) ([]api.HANodeStatus, error) {
 }
 
 func (r haRole) HAExplain(_ context.Context, sid string) (api.HAExplanation, error) {
+	sid = r.f.typed(sid)
 	if err := r.f.resource(sid); err != nil {
 		return api.HAExplanation{}, err
 	}
@@ -186,6 +198,7 @@ func (r alarmsRole) Alarms(context.Context) ([]api.HAAlarm, error) {
 }
 
 func (r alarmsRole) AcknowledgeAlarms(_ context.Context, sid string) error {
+	sid = r.f.typed(sid)
 	about := func(a api.HAAlarm) bool { return a.SID == sid }
 	if all, _ := r.Alarms(context.Background()); !slices.ContainsFunc(all, about) {
 		return model.Errorf(model.ErrNotFound, "n1 has no alarm for %s", sid)
@@ -278,6 +291,7 @@ func (r controlRole) Move(_ context.Context, sid, kind, node string) (api.HAMove
 }
 
 func (r controlRole) StopService(_ context.Context, sid string, timeout time.Duration) error {
+	sid = r.f.typed(sid)
 	if err := r.f.resource(sid); err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ import (
 func haMove(env *command.Env, kind, short string) *cobra.Command {
 	to := ""
 	cmd := &cobra.Command{
-		Use: kind + " vm:VMID --to NODE", Short: short, Example: "  sauh ha " + kind + " vm:100 --to n2", Args: command.ArgsWithTarget("vm:VMID"),
+		Use: kind + " SID --to NODE", Short: short, Example: "  sauh ha " + kind + " vm:100 --to n2", Args: command.ArgsWithTarget("SID"),
 	}
 	cmd.Flags().StringVar(&to, "to", "", "target node")
 	out := env.OutputFlag(cmd)
@@ -70,8 +70,8 @@ func blocking(mv api.HAMove) string {
 func haStop(env *command.Env) *cobra.Command {
 	timeout := time.Minute
 	cmd := &cobra.Command{
-		Use: "stop vm:VMID", Short: "Shut down an HA resource, forcing a stop after the timeout", Example: "  sauh ha stop vm:100 --timeout 30s",
-		Args: command.Args("vm:VMID"),
+		Use: "stop SID", Short: "Shut down an HA resource, forcing a stop after the timeout", Example: "  sauh ha stop vm:100 --timeout 30s",
+		Args: command.Args("SID"),
 	}
 	cmd.Flags().DurationVar(&timeout, "timeout", timeout, "shutdown timeout; 0 stops the guest immediately")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 func haFailovers(env *command.Env) *cobra.Command {
@@ -70,7 +71,11 @@ func printFailover(formatTime func(unix int64) string, w io.Writer, f api.HAFail
 		if g.Replica {
 			loss = fmt.Sprintf("up to %.1f s", g.LostSeconds)
 		}
-		rows = append(rows, []string{g.VMID.SID(), g.To, after(g.RecoveredMS), outcome, loss})
+		kind := model.VM
+		if g.Container {
+			kind = model.CT
+		}
+		rows = append(rows, []string{kind.SID(g.VMID), g.To, after(g.RecoveredMS), outcome, loss})
 	}
 	output.Table(w, rows...)
 	if f.Truncated {

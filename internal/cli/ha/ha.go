@@ -26,7 +26,7 @@ func haCommand(env *command.Env) *cobra.Command {
 	return command.Group("ha", "Manage high availability", "  sauh ha add vm:100\n  sauh ha status\n  sauh ha explain vm:100",
 		haAdd(env), haSet(env), haRemove(env), haList(env), haConfig(env), haStatus(env), haAcknowledge(env), haExplain(env), haWhatIf(env),
 		haFailovers(env),
-		haMove(env, "migrate", "Live-migrate an HA resource and the resources that must run with it"),
+		haMove(env, "migrate", "Migrate an HA resource and the resources that must run with it; a container restarts"),
 		haMove(env, "relocate", "Stop an HA resource and restart it on another node"), haStop(env),
 		haMaintenance(env), haDisarm(env), haArm(env), rulesCommand(env), fenceCommand(env), fenceTest(env, "fence-test"), haOptions(env))
 }
@@ -38,17 +38,20 @@ func resourceSettings() []command.Setting {
 		{Flag: "max-restart", Key: "max_restart", Help: "maximum number of restart attempts on the same node after a failed start (default: 1)"},
 		{Flag: "max-relocate", Key: "max_relocate", Help: "maximum number of attempts on other nodes after the restarts fail (default: 1)"},
 		{Flag: "failback", Key: "failback", Help: "migrate back when a node that its rule prefers becomes available (default: true)", Bool: true},
-		{Flag: "auto-rebalance", Key: "auto-rebalance", Help: "allow automatic rebalancing to migrate the guest (default: true)", Bool: true},
+		{Flag: "auto-rebalance", Key: "auto-rebalance", Help: "allow automatic rebalancing to migrate a VM (default: true)", Bool: true},
 		{Flag: "order", Key: "order", Help: "start order among resources that start together, 1 to 9999, lowest first"},
-		{Flag: "after", Key: "after", Help: "comma-separated start dependencies: vm:101 (running), vm:101:agent (guest agent responds) or vm:101:30 (running for 30 s)"},
-		{Flag: "reset-on", Key: "reset-on", Help: "comma-separated conditions that reset the guest: panicked (kernel panic), silent (guest agent unresponsive)"},
+		{Flag: "after", Key: "after", Help: "comma-separated start dependencies: vm:101 or ct:101 (running), vm:101:agent (guest agent responds) or vm:101:30 (running for 30 s)"},
+		{Flag: "reset-on", Key: "reset-on", Help: "comma-separated conditions that reset a VM: panicked (kernel panic), silent (guest agent unresponsive)"},
 	}
 }
 
 func haAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "add vm:VMID", Short: "Add a guest to HA, so that it is recovered if its node fails",
-		Example: "  sauh ha add vm:100 --comment 'the shop'\n  sauh ha add vm:101 --max-restart 3 --after vm:100:agent", Args: command.Args("vm:VMID"),
+		Use: "add SID", Short: "Add a guest to HA, so that it is recovered if its node fails",
+		Example: "  sauh ha add vm:100 --comment 'the shop'\n  sauh ha add vm:101 --max-restart 3 --after vm:100:agent\n" +
+			"  sauh ha add ct:200",
+		Long: "Add a guest to HA, so that it is recovered if its node fails. SID is vm:ID, ct:ID, or just the guest's ID.",
+		Args: command.Args("SID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), resourceSettings()...)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -73,8 +76,8 @@ func haAdd(env *command.Env) *cobra.Command {
 
 func haSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "set vm:VMID", Short: "Update the requested state or settings of an HA resource",
-		Example: "  sauh ha set vm:100 --state stopped\n  sauh ha set vm:100 --delete comment,max-restart", Args: command.Args("vm:VMID"),
+		Use: "set SID", Short: "Update the requested state or settings of an HA resource",
+		Example: "  sauh ha set vm:100 --state stopped\n  sauh ha set vm:100 --delete comment,max-restart", Args: command.Args("SID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), resourceSettings()...).WithEditFlags(cmd.Flags())
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -94,8 +97,8 @@ func haSet(env *command.Env) *cobra.Command {
 func haRemove(env *command.Env) *cobra.Command {
 	keep := false
 	cmd := &cobra.Command{
-		Use: "remove vm:VMID", Short: "Remove a guest from HA and its rules without stopping it",
-		Example: "  sauh ha remove vm:100", Args: command.Args("vm:VMID"),
+		Use: "remove SID", Short: "Remove a guest from HA and its rules without stopping it",
+		Example: "  sauh ha remove vm:100", Args: command.Args("SID"),
 	}
 	cmd.Flags().BoolVar(&keep, "keep-rules", false, "keep the guest in the HA rules that reference it")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

@@ -24,7 +24,7 @@ func rulesCommand(env *command.Env) *cobra.Command {
 
 func ruleSettings() []command.Setting {
 	return []command.Setting{
-		{Flag: "resources", Key: "resources", Help: "comma-separated list of HA resources, such as vm:100,vm:101"},
+		{Flag: "resources", Key: "resources", Help: "comma-separated list of HA resources, such as vm:100,ct:101"},
 		{Flag: "nodes", Key: "nodes", Help: "node-affinity: nodes with optional priorities, such as n1:2,n2"},
 		{Flag: "affinity", Key: "affinity", Help: "resource-affinity: positive (together) or negative (apart)"},
 		{Flag: "strict", Key: "strict", Help: "enforce the rule instead of treating it as a preference (default: false for node-affinity, true for resource-affinity)", Bool: true},

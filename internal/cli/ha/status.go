@@ -259,43 +259,44 @@ func haNodeState(env *command.Env, n api.HANodeStatus) string {
 
 func haAcknowledge(env *command.Env) *cobra.Command {
 	return &cobra.Command{
-		Use: "acknowledge vm:VMID", Short: "Acknowledge the alarms for a guest that ran on two nodes",
+		Use: "acknowledge SID", Short: "Acknowledge the alarms for a guest that ran on two nodes",
 		Long: "Clear the alarm on every node that raised it. First make sure that only one instance of the guest " +
 			"is\nrunning, and check its disks. If it still runs twice, a new alarm is raised within seconds.",
-		Example: "  sauh ha acknowledge vm:100", Args: command.Args("vm:VMID"),
+		Example: "  sauh ha acknowledge vm:100", Args: command.Args("SID"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			sid := args[0]
-			if !strings.Contains(sid, ":") {
-				sid = "vm:" + sid
-			}
-			if _, err := pveconf.ParseSID(sid); err != nil {
+			id, err := pveconf.ParseSID(args[0])
+			if err != nil {
 				return fmt.Errorf("invalid guest %q: expected an ID such as vm:100 or 100", args[0])
 			}
 			st, err := c.HAStatus(ctx)
 			if err != nil {
 				return err
 			}
-			for _, a := range st.Alarms {
-				if a.SID != sid {
+			found := false
+			for _, a := range st.Alarms { // a node of an older release takes a container for a VM
+				if guest, _ := pveconf.ParseSID(a.SID); guest != id {
 					continue
 				}
 				for _, node := range a.SeenBy {
-					if err := c.AcknowledgeAlarms(ctx, node, sid); err != nil {
+					if err := c.AcknowledgeAlarms(ctx, node, a.SID); err != nil {
 						return err
 					}
 				}
-				env.Say("alarm for %s acknowledged on %s", sid, strings.Join(a.SeenBy, ", "))
-				return nil
+				env.Say("alarm for %s acknowledged on %s", a.SID, strings.Join(a.SeenBy, ", "))
+				found = true
 			}
-			return fmt.Errorf("no alarm for %s on any reachable node", sid)
+			if !found {
+				return fmt.Errorf("no alarm for %s on any reachable node", args[0])
+			}
+			return nil
 		}),
 	}
 }
 
 func haExplain(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "explain vm:VMID", Short: "Explain the state, placement and recovery target of an HA resource",
-		Example: "  sauh ha explain vm:100", Args: command.Args("vm:VMID"),
+		Use: "explain SID", Short: "Explain the state, placement and recovery target of an HA resource",
+		Example: "  sauh ha explain vm:100", Args: command.Args("SID"),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

@@ -119,6 +119,7 @@ type Acknowledge struct {
 	// Written: the record stands already, only the guard does not have the guest. Then nothing is written.
 	Written bool
 	Reason  string
+	Kind    string
 }
 
 // Unacknowledge takes a guest from the guard: the agent deletes protected/<vmid> comparing Revision, and only then tells the guard.
@@ -126,6 +127,7 @@ type Unacknowledge struct {
 	VMID     model.VMID
 	Revision int64
 	Reason   string
+	Kind     string
 }
 
 // Start starts a guest by the agent's one start path, which holds the guest's lock and reads the store linearizably: the file is under this node's
@@ -166,6 +168,7 @@ type Reset struct {
 
 // Migrate moves a guest that runs to Target, live, by the agent's one migration path, which writes the intent first. The agent
 // makes sure by linearizable reads that the status record has StatusRevision. A guest that is on Target already is ActionDone.
+// A container with local disks is migrated too, by a restart: its disks are copied before it stops.
 type Migrate struct {
 	VMID           model.VMID
 	Kind           string

@@ -14,10 +14,10 @@ func (a Cut) Compares() []Compare {
 func (a Move) Compares() []Compare {
 	c := []Compare{
 		{model.LivePrefix + a.From, a.LiveRevision},
-		{model.GuestConfigKey(a.From, a.VMID), a.ConfigRevision},
+		{GuestKind(a.Kind).ConfigKey(a.From, a.VMID), a.ConfigRevision},
 		{model.ProtectedPrefix + a.VMID.String(), a.ProtectedRevision},
 		{model.IntentPrefix + a.VMID.String(), 0},
-		{model.GuestConfigKey(a.To, a.VMID), 0},
+		{GuestKind(a.Kind).ConfigKey(a.To, a.VMID), 0},
 		{model.NodePrefix + a.To, a.ToRevision},
 	}
 	if a.Copy != nil {
@@ -53,8 +53,8 @@ func (a NoteHistory) Compares() []Compare {
 // Compares everything that must still be so for the guest to go where the manager said.
 func (a Handover) Compares() []Compare {
 	return []Compare{
-		{model.GuestConfigKey(a.From, a.VMID), a.ConfigRevision},
-		{model.GuestConfigKey(a.To, a.VMID), 0},
+		{GuestKind(a.Kind).ConfigKey(a.From, a.VMID), a.ConfigRevision},
+		{GuestKind(a.Kind).ConfigKey(a.To, a.VMID), 0},
 		{model.ProtectedPrefix + a.VMID.String(), a.ProtectedRevision},
 		{model.IntentPrefix + a.VMID.String(), 0},
 		{model.HAStatusPrefix + sid(a.Kind, a.VMID), a.StatusRevision},
@@ -66,7 +66,7 @@ func (a Handover) Compares() []Compare {
 func (a Acknowledge) Compares() []Compare {
 	return []Compare{
 		{model.ProtectedPrefix + a.VMID.String(), a.Revision},
-		{model.GuestConfigKey(a.Node, a.VMID), a.ConfigRevision},
+		{GuestKind(a.Kind).ConfigKey(a.Node, a.VMID), a.ConfigRevision},
 	}
 }
 

@@ -38,6 +38,7 @@ type Failover struct {
 // Recovery is one guest's part of a failover.
 type Recovery struct {
 	VMID model.VMID `json:"vmid"`
+	Kind string     `json:"kind,omitempty"` // as in Guest
 	To   string     `json:"to"`
 	// Revision is that of the transaction that reassigned the guest. It identifies the recovery.
 	Revision    int64   `json:"revision"`
@@ -47,6 +48,9 @@ type Recovery struct {
 	Replica     bool    `json:"replica,omitempty"`
 	LostSeconds float64 `json:"lost_seconds,omitempty"`
 }
+
+// SID is the name of the recovered resource.
+func (r Recovery) SID() string { return sid(r.Kind, r.VMID) }
 
 // Outcome is how a recovery ended. It is "" while the guest has yet to start.
 type Outcome string

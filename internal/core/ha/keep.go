@@ -77,7 +77,8 @@ func (w *Worker) release(o *outbox, mine map[model.VMID]bool) {
 	}
 	slices.Sort(left)
 	for _, id := range left {
-		w.act(o, Unacknowledge{id, w.view.Protected[id].Revision, "its configuration is no longer on this node"})
+		why := "its configuration is no longer on this node"
+		w.act(o, Unacknowledge{id, w.view.Protected[id].Revision, why, w.view.Config[id].Kind})
 	}
 }
 
@@ -121,7 +122,7 @@ func (w *Worker) keep(o *outbox, g Guest) {
 	}
 	if !w.managed(g) {
 		if prot.Node == w.self || prot.Revision == 0 && w.view.Processes[g.VMID].Guarded {
-			w.act(o, Unacknowledge{g.VMID, prot.Revision, w.whyUnmanaged()}) // also when the record is gone and the guard did not answer
+			w.act(o, Unacknowledge{g.VMID, prot.Revision, w.whyUnmanaged(), g.Kind}) // also when the record is gone and the guard did not answer
 		}
 		return
 	}
@@ -162,13 +163,14 @@ func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected)
 	case runs && p.State == ProcessIncoming:
 		return Discard{g.VMID, true, "the process is waiting for a migration that is no longer in progress"}
 	case g.tied() && (prot.Node == w.self || prot.Revision == 0 && p.Guarded):
-		return Unacknowledge{g.VMID, prot.Revision, "the guest is tied to this node because " + g.Local}
+		return Unacknowledge{g.VMID, prot.Revision, "the guest is tied to this node because " + g.Local, g.Kind}
 	case !g.tied() && prot.Node != w.self && w.heldElsewhere(prot):
 		return nil // its worker gives it up first
 	case !g.tied() && prot.Node != w.self:
-		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, false, "the guest is an HA resource"}
+		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, false, "the guest is an HA resource", g.Kind}
 	case !g.tied() && runs && !p.Guarded:
-		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, true, "the guest is recorded as guarded, but the guard does not have it"}
+		why := "the guest is recorded as guarded, but the guard does not have it"
+		return Acknowledge{g.VMID, w.self, prot.Revision, g.Revision, true, why, g.Kind}
 	case w.stuck(st, state):
 		return nil // until a person disables it
 	case w.wantsAway(g.VMID) && (state == pveconf.HAStarted || !runs):
@@ -213,7 +215,7 @@ func (w *Worker) moveOn(o *outbox, g Guest, st StatusRecord, prot Protected, run
 		return nil // the record will say so
 	case !member, !runs && w.writing(o, g, t):
 		return nil
-	case runs && st.State == StatusMigrate:
+	case runs && (st.State == StatusMigrate || g.Kind == KindContainer && g.Local != ""):
 		return Migrate{g.VMID, g.Kind, st.Target, st.Revision, st.Reason, g.Local != ""}
 	case runs:
 		return Stop{VMID: g.VMID, Kind: g.Kind, Hard: w.lostDisks(g), Reason: "relocating to " + st.Target + ": " + st.Reason}

@@ -21,7 +21,8 @@ func (p Picture) Leaves(id model.VMID, refused map[string]string) (node, why str
 			return node, why
 		}
 	}
-	return p.leaves(g, append([]string{}, p.d.shared(g.Storages)...), refused) // the target checks the local storages
+	shared := append([]string{}, p.d.shared(g.Storages)...) // the target checks the local storages
+	return p.leaves(g, withRuntime(&g, shared), refused)
 }
 
 // leaves chooses among the nodes that have storages; nil stands for the guest's own.

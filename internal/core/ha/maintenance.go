@@ -15,7 +15,7 @@ type Departure struct {
 	To, Reason string
 	// Managed guests are moved by HA, the others only by a drain.
 	Managed bool
-	// Restart is set if HA would stop the guest and start it on To.
+	// Restart is set if the guest would be stopped, and started on To.
 	Restart bool
 }
 
@@ -44,6 +44,7 @@ func PlanMaintenance(self string, params Params, v View, nodes []string) []Depar
 			d := Departure{SID: g.SID(), From: g.Node}
 			if d.To, d.Reason = p.Leaves(g.VMID, nil); d.To != "" {
 				planner.Move(d.SID, d.To)
+				d.Restart = g.Kind == KindContainer
 			}
 			others = append(others, d)
 		}

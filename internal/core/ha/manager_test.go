@@ -239,7 +239,7 @@ func TestManagerDecidesAMigrationWhoseSourceWasFenced(t *testing.T) {
 	d.done("cut n3", 1001)
 	d.fenced("n3", 1001)
 	d.view("clear intent vm:100 [intent 300]")
-	d.reason("clear intent", "the migration of vm:100 is aborted: source node n3 was fenced (epoch 5)")
+	d.reason("clear intent", "the migration of guest 100 is aborted: source node n3 was fenced (epoch 5)")
 	d.done("clear intent", 1002)
 	delete(d.v.Intents, 100)
 	d.v.Revision = 1002
@@ -265,7 +265,7 @@ func TestManagerDecidesAMigrationWhoseTargetWasFenced(t *testing.T) {
 	d.v.Intents[100] = ha.Intent{Revision: 300, Intent: model.Intent{VMID: 100, Source: "n2", Target: "n3", SourceEpoch: 4, TargetEpoch: 4}}
 	d.fenced("n3", 1001)
 	d.view("clear intent vm:100 [intent 300]", "wake 2s")
-	d.reason("clear intent", "the migration of vm:100 is aborted: target node n3 was fenced (epoch 5)")
+	d.reason("clear intent", "the migration of guest 100 is aborted: target node n3 was fenced (epoch 5)")
 }
 
 func TestManagerDecidesAMigrationWhoseTargetWasFencedAndCameBack(t *testing.T) {

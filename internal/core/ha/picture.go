@@ -82,6 +82,9 @@ func (p Picture) Elsewhere(id model.VMID) (node string, verdicts []place.Verdict
 	return pl.planner.Choose(r)
 }
 
+// IsContainer reports whether a guest is a container, which moves only by a restart.
+func (p Picture) IsContainer(id model.VMID) bool { return p.guest(id).Kind == KindContainer }
+
 // Disarmed says whether HA is disarmed for a guest's node, by itself or with the cluster.
 func (p Picture) Disarmed(id model.VMID) bool {
 	n := p.d.nodes[p.guest(id).Node]

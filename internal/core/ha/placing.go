@@ -119,6 +119,9 @@ func (d *decision) placeNode(n *node) place.Node {
 	if copied := d.copies()[n.Name]; copied != nil {
 		storages = slices.Concat(storages, copied)
 	}
+	if !n.NoContainers {
+		storages = append(slices.Clip(storages), place.Containers)
+	}
 	return place.Node{
 		Name: n.Name, State: d.state(n), MemoryMiB: n.MemoryMiB, CPUs: n.CPUs, Storages: storages, Rack: n.Rack, Site: n.Site,
 		Measured: n.Load != Load{}, UsedCPUs: n.Load.CPU, UsedMiB: n.Load.MemoryMiB,
@@ -131,7 +134,8 @@ func (d *decision) placeGuest(g *Guest) place.Guest {
 	pg := place.Guest{
 		VMID: g.VMID, SID: g.SID(), Node: g.Node, MemoryMiB: g.MemoryMiB, CPUs: float64(g.CPUs), Idle: g.Idle,
 		UsedCPUs: g.Load.CPU, UsedMiB: g.Load.MemoryMiB, Storages: d.needs(g), MoveStorages: d.moveNeeds(g),
-		NoFailback: conf.NoFailback, NoRebalance: conf.NoRebalance || g.Lock != "" || g.Local != "", Home: st.Away,
+		NoFailback: conf.NoFailback, Home: st.Away,
+		NoRebalance: conf.NoRebalance || g.Lock != "" || g.Local != "" || g.Kind == KindContainer, // it would restart
 	}
 	if to, ok := d.movedTo(*g); ok {
 		pg.Node = to
@@ -174,9 +178,9 @@ func copiesOf(g *Guest) string { return "with replicas of " + g.SID() }
 // needs are the storages that a node must have for the guest.
 func (d *decision) needs(g *Guest) []string {
 	if len(g.copies()) == 0 {
-		return g.Storages
+		return withRuntime(g, g.Storages)
 	}
-	return append(slices.Clone(g.Replicas.Shared), copiesOf(g))
+	return withRuntime(g, append(slices.Clone(g.Replicas.Shared), copiesOf(g)))
 }
 
 // copies maps each node to what copiesOf and replicaOf call the copies that it has, and could use.

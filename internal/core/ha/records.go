@@ -165,6 +165,8 @@ const (
 type CommandRecord struct {
 	Command
 	Revision int64
+	// ResourceKind is the Kind in the record's key.
+	ResourceKind string
 }
 
 // NodeRequest is the JSON under ha/request/<node>: what a person wants of a node. The API writes it.

@@ -220,7 +220,7 @@ func (n *node) keeps(g *Guest) string {
 	case len(g.copies()) > 0 && n.ends != "" && n.ends != EndsRestart:
 		return fmt.Sprintf(
 			"%s; %s was stopped cleanly (%s), so its disks hold writes that the replicas lack; "+
-				"to fail over to the replicas anyway, run `sauh vm failover`", only, n.Name, n.ends)
+				"to fail over to the replicas anyway, run `%s failover`", only, n.Name, n.ends, GuestKind(g.Kind).Command())
 	case len(g.copies()) > 0:
 		return ""
 	case g.Replicas != nil && g.Replicas.Why != "":

@@ -42,7 +42,7 @@ func (d *decision) moveNeeds(g *Guest) []string {
 	if len(g.ReplicaNodes) == 0 {
 		return nil
 	}
-	return append(d.shared(g.Storages), replicaOf(g))
+	return withRuntime(g, append(d.shared(g.Storages), replicaOf(g)))
 }
 
 // shared leaves out the storages that no member shares with others.

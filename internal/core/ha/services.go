@@ -148,7 +148,8 @@ func (d *decision) drop(g *Guest, why string) {
 func (d *decision) strayCommands() {
 	for _, id := range slices.Sorted(maps.Keys(d.view.Commands)) {
 		if !d.isHA(id) {
-			d.out.add(DropCommand{VMID: id, Kind: d.view.Config[id].Kind, Revision: d.view.Commands[id].Revision, Reason: "the guest is not an HA resource"})
+			c := d.view.Commands[id]
+			d.out.add(DropCommand{VMID: id, Kind: c.ResourceKind, Revision: c.Revision, Reason: "the guest is not an HA resource"})
 		}
 	}
 }

@@ -98,7 +98,7 @@ func (s *stage) guest(id model.VMID, node string, state pveconf.HAState) {
 	s.resources[id] = state
 	s.config[id] = ha.Resource{MaxRestart: 1, MaxRelocate: 1}
 	s.guests[id] = ha.Guest{VMID: id, MemoryMiB: 1024, CPUs: 1, Storages: []string{"nas"}}
-	s.store.set(model.GuestConfigKey(node, id), "conf")
+	s.store.set(s.key(node, id), "conf")
 }
 
 // asks writes a command.
@@ -274,9 +274,9 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 	case ha.Migrate:
 		delete(a.runs, x.VMID)
 		s.actor(x.Target).runs[x.VMID] = true
-		from := model.GuestConfigKey(a.name, x.VMID)
+		from := s.key(a.name, x.VMID)
 		prot := model.ProtectedPrefix + x.VMID.String()
-		return s.rename([]ha.Compare{{Key: from, Revision: s.store.kv[from].revision}, {Key: model.GuestConfigKey(x.Target, x.VMID)}, {Key: prot, Revision: s.store.kv[prot].revision}},
+		return s.rename([]ha.Compare{{Key: from, Revision: s.store.kv[from].revision}, {Key: s.key(x.Target, x.VMID)}, {Key: prot, Revision: s.store.kv[prot].revision}},
 			x.VMID, a.name, x.Target, true)
 	}
 	s.t.Fatalf("unknown action %s", act.Key())
@@ -284,7 +284,7 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 }
 
 func (s *stage) rename(c []ha.Compare, id model.VMID, from, to string, protected bool) int64 {
-	w := []write{{model.GuestConfigKey(from, id), nil}, {model.GuestConfigKey(to, id), "conf"}}
+	w := []write{{s.key(from, id), nil}, {s.key(to, id), "conf"}}
 	if protected {
 		w = append(w, write{model.ProtectedPrefix + id.String(), model.Protected{Node: to}})
 	}

@@ -122,10 +122,7 @@ func TestAPersonsMigrationOfAGuestThatIsJustStartingStopsItNot(t *testing.T) {
 
 func TestAContainerIsRelocatedAndItsNameIsItsOwn(t *testing.T) {
 	s := newStage(t, "n1", "n2", "n3")
-	s.guest(100, "n1", pveconf.HAStarted)
-	g := s.guests[100]
-	g.Kind = "ct"
-	s.guests[100] = g
+	s.container(100, "n1")
 	s.run(second)
 	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
 	s.run(second)

@@ -90,12 +90,15 @@ func (t *tries) count(a Action) bool {
 }
 
 // ended notes that the guest's QEMU is gone. One that ran stably starts with a clean sheet.
-func (t *tries) ended(now time.Duration, p Params) {
+func (t *tries) ended(now time.Duration, p Params, kind string) {
 	if now-t.since >= p.Stable {
 		t.attempts, t.failures = 0, 0
 	}
 	t.running = false
 	t.note, t.err = "the QEMU process exited; restarting the guest", false
+	if kind == KindContainer {
+		t.note = "the container exited; restarting it"
+	}
 	t.fail(now, p)
 }
 
@@ -140,6 +143,6 @@ func verb(a Action) string {
 	case Reset:
 		return "reset"
 	default:
-		return "cleanup of the leftover QEMU process"
+		return "cleanup of the leftover process"
 	}
 }

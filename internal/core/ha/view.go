@@ -141,6 +141,8 @@ type Member struct {
 	// CPUs is the number of processors, Load what is used of the member at the moment, by its guests and by all else.
 	CPUs int
 	Load Load
+	// NoContainers is set for a member below LevelContainers.
+	NoContainers bool
 	// Rack and Site are the member's failure domains, "" where nobody said.
 	Rack, Site string
 }
@@ -228,7 +230,7 @@ func (g *Guest) copies() []Copy {
 func (g Guest) SID() string { return sid(g.Kind, g.VMID) }
 
 // live: it can migrate while it runs.
-func (g Guest) live() bool { return g.Kind != "ct" && g.NoLive == "" }
+func (g Guest) live() bool { return g.Kind != KindContainer && g.NoLive == "" }
 
 // Protected is a protected/<vmid> record.
 type Protected struct {

@@ -96,7 +96,7 @@ func (a Move) Why() string {
 
 // Why implements Action.
 func (a ClearIntent) Why() string {
-	return "the migration of " + a.VMID.SID() + " is aborted: " + a.Reason
+	return "the migration of guest " + a.VMID.String() + " is aborted: " + a.Reason
 }
 
 // Why implements Action.
@@ -105,10 +105,14 @@ func (a SetStatus) Why() string {
 }
 
 // Why implements Action.
-func (a Acknowledge) Why() string { return a.VMID.SID() + " is registered with the guard: " + a.Reason }
+func (a Acknowledge) Why() string {
+	return sid(a.Kind, a.VMID) + " is registered with the guard: " + a.Reason
+}
 
 // Why implements Action.
-func (a Unacknowledge) Why() string { return a.VMID.SID() + " is released from the guard: " + a.Reason }
+func (a Unacknowledge) Why() string {
+	return sid(a.Kind, a.VMID) + " is released from the guard: " + a.Reason
+}
 
 // Why implements Action.
 func (a Start) Why() string {
@@ -119,7 +123,9 @@ func (a Start) Why() string {
 func (a Stop) Why() string { return "stop " + sid(a.Kind, a.VMID) + ": " + a.Reason }
 
 // Why implements Action.
-func (a Discard) Why() string { return "kill the QEMU process of " + a.VMID.SID() + ": " + a.Reason }
+func (a Discard) Why() string {
+	return "kill the process of guest " + a.VMID.String() + ": " + a.Reason
+}
 
 // Why implements Action.
 func (a Wake) Why() string { return "wait until " + a.At.String() }

@@ -205,7 +205,7 @@ func (w *Worker) observe(now time.Duration) {
 			t.running, t.since, t.locked = true, now, false
 			t.note, t.err = "", false
 		case !runs && t.running && t.state == pveconf.HAStarted && w.view.NodeMode.Ends == "":
-			t.ended(now, w.p)
+			t.ended(now, w.p, g.Kind)
 		case !runs:
 			t.running = false
 		}

@@ -48,8 +48,8 @@ func (o Orphan) Changes() []KeyChange {
 		{Key: o.Kind.ConfigKey(o.Node, o.VMID)},
 		{Key: ProtectedPrefix + id},
 		{Key: IntentPrefix + id},
-		{Key: HAStatusPrefix + o.VMID.SID()},
-		{Key: HACommandPrefix + o.VMID.SID()},
+		{Key: HAStatusPrefix + o.Kind.SID(o.VMID)},
+		{Key: HACommandPrefix + o.Kind.SID(o.VMID)},
 	}
 }
 

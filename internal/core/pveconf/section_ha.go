@@ -53,34 +53,42 @@ type HAResource struct {
 // Delay.
 type HAAfter struct {
 	VMID    model.VMID
+	Kind    model.GuestKind // "" for a bare ID
 	Answers bool
 	Delay   time.Duration // whole seconds; 0 if Answers
+}
+
+// SID is the guest's name as it was written: "vm:100", "ct:100" or "100".
+func (a HAAfter) SID() string {
+	if a.Kind == "" {
+		return a.VMID.String()
+	}
+	return a.Kind.SID(a.VMID)
 }
 
 // String is the form of the file: "vm:100:agent", "vm:100:30", or "vm:100" for no delay.
 func (a HAAfter) String() string {
 	switch {
 	case a.Answers:
-		return a.VMID.SID() + ":agent"
+		return a.SID() + ":agent"
 	case a.Delay > 0:
-		return a.VMID.SID() + ":" + strconv.Itoa(int(a.Delay/time.Second))
+		return a.SID() + ":" + strconv.Itoa(int(a.Delay/time.Second))
 	}
-	return a.VMID.SID()
+	return a.SID()
 }
 
 // SID is the resource's name, "vm:100".
 func (r HAResource) SID() string { return r.Type + ":" + r.ID }
 
-// ParseSID reads the name of an HA resource, "vm:100" or, as Proxmox VE allows, "100".
-func ParseSID(sid string) (model.VMID, error) {
-	id, err := model.ParseVMID(strings.TrimPrefix(sid, "vm:"))
-	if err != nil {
-		return 0, model.Invalidf("sid", "invalid HA resource ID %q; use vm:<guest ID>, such as vm:100", sid)
+// Kind is the kind of the resource's guest.
+func (r HAResource) Kind() model.GuestKind {
+	if r.Type == "ct" {
+		return model.CT
 	}
-	return id, nil
+	return model.VM
 }
 
-// ParseHAResources reads ha/resources.cfg. Resources of another type than vm are read as well, and
+// ParseHAResources reads ha/resources.cfg. Resources of another type than vm and ct are read as well, and
 // have Unsupported set; what is wrong is an *model.InvalidError with its line.
 func ParseHAResources(text []byte) ([]HAResource, error) {
 	f, err := ParseSections(text)
@@ -88,12 +96,21 @@ func ParseHAResources(text []byte) ([]HAResource, error) {
 		return nil, err
 	}
 	var out []HAResource
+	vms := map[model.VMID]bool{}
 	for _, s := range f.Sections {
 		r, err := HAResourceFromSection(s)
 		if err != nil {
 			return nil, err
 		}
 		out = append(out, r)
+		if r.Type == "vm" {
+			vms[r.VMID] = true
+		}
+	}
+	for i, r := range out {
+		if r.Type == "ct" && vms[r.VMID] { // earlier releases allowed both
+			out[i].Unsupported = model.VM.SID(r.VMID) + " has the same guest ID"
+		}
 	}
 	return out, nil
 }
@@ -105,8 +122,8 @@ func HAResourceFromSection(s Section) (HAResource, error) {
 	if r.VMID, err = model.ParseVMID(s.ID); err != nil {
 		return HAResource{}, invalidLine(s.Line, s.Type, "invalid guest ID %q; use a number from %d to %d", s.ID, model.MinVMID, model.MaxVMID)
 	}
-	if s.Type != "vm" {
-		r.Unsupported = fmt.Sprintf("resource type %q is not supported by this version; only vm is supported", s.Type)
+	if s.Type != "vm" && s.Type != "ct" {
+		r.Unsupported = fmt.Sprintf("resource type %q is not supported by this version; only vm and ct are supported", s.Type)
 	}
 	if !haSID.MatchString(r.SID()) {
 		return HAResource{}, invalidLine(s.Line, "type", "invalid HA resource type %q; use lowercase letters, such as vm", s.Type)
@@ -152,7 +169,7 @@ func (r *HAResource) readOrder(s Section) error {
 		case a.VMID == r.VMID:
 			return s.invalid("after", "%s cannot wait for itself", r.SID())
 		case slices.ContainsFunc(r.After, func(o HAAfter) bool { return o.VMID == a.VMID }):
-			return s.invalid("after", "%s is listed twice; remove one of the two", a.VMID.SID())
+			return s.invalid("after", "%s is listed twice; remove one of the two", a.SID())
 		}
 		r.After = append(r.After, a)
 	}
@@ -172,7 +189,7 @@ const (
 )
 
 func parseAfter(w string) (a HAAfter, ok bool) {
-	w = strings.TrimPrefix(w, "vm:")
+	a.Kind, w = cutSID(w)
 	id, how, has := strings.Cut(w, ":")
 	var err error
 	if a.VMID, err = model.ParseVMID(id); err != nil {

@@ -12,12 +12,12 @@ import (
 )
 
 func TestTheOrderOfResourcesIsReadAndPrintedBack(t *testing.T) {
-	text := "vm: 100\n\tstate started\n\torder 5\n\tafter 101,vm:102:agent;vm:103:30\n\treset-on panicked silent\n"
+	text := "vm: 100\n\tstate started\n\torder 5\n\tafter 101,vm:102:agent;ct:103:30\n\treset-on panicked silent\n"
 	all, err := pveconf.ParseHAResources([]byte(text))
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := []pveconf.HAAfter{{VMID: 101}, {VMID: 102, Answers: true}, {VMID: 103, Delay: 30 * time.Second}}
+	want := []pveconf.HAAfter{{VMID: 101}, {VMID: 102, Kind: model.VM, Answers: true}, {VMID: 103, Kind: model.CT, Delay: 30 * time.Second}}
 	if diff := cmp.Diff(want, all[0].After); diff != "" || all[0].Order != 5 || !cmp.Equal(all[0].ResetOn, []string{"panicked", "silent"}) {
 		t.Errorf("%s %+v", diff, all[0])
 	}
@@ -26,7 +26,7 @@ func TestTheOrderOfResourcesIsReadAndPrintedBack(t *testing.T) {
 	}
 	all[0].After, all[0].ResetOn, all[0].Order = all[0].After[1:], nil, 0
 	back, err := pveconf.PrintHAResources(all)
-	if err != nil || string(back) != "vm: 100\n\tstate started\n\tafter vm:102:agent,vm:103:30\n" {
+	if err != nil || string(back) != "vm: 100\n\tstate started\n\tafter vm:102:agent,ct:103:30\n" {
 		t.Errorf("%v\n%s", err, back)
 	}
 }
@@ -34,7 +34,7 @@ func TestTheOrderOfResourcesIsReadAndPrintedBack(t *testing.T) {
 func TestAWrongOrderIsNamedByKeyAndLine(t *testing.T) {
 	for line, key := range map[string]string{
 		"order 0": "order", "order first": "order", "order 10000": "order", "after vm:100": "after", "after vm:5": "after", "after vm:101:soon": "after",
-		"after vm:101:241": "after", "after vm:101,vm:101:agent": "after", "after ct:101": "after", "reset-on bored": "reset-on",
+		"after vm:101:241": "after", "after vm:101,vm:101:agent": "after", "after fa:101": "after", "reset-on bored": "reset-on",
 	} {
 		_, err := pveconf.ParseHAResources([]byte("vm: 100\n\tstate started\n\t" + line + "\n"))
 		var inv *model.InvalidError

@@ -308,7 +308,7 @@ func TestHAResourcesAreReadTyped(t *testing.T) {
 	want := []pveconf.HAResource{
 		{Type: "vm", ID: "100", VMID: 100, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true, AutoRebalance: true, Group: "prefer-n1", Comment: "the ledger's guest"},
 		{Type: "vm", ID: "101", VMID: 101, State: pveconf.HAStopped, MaxRestart: 3, MaxRelocate: 1},
-		{Type: "ct", ID: "102", VMID: 102, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true, AutoRebalance: true, Unsupported: `resource type "ct" is not supported by this version; only vm is supported`},
+		{Type: "ct", ID: "102", VMID: 102, State: pveconf.HAStarted, MaxRestart: 1, MaxRelocate: 1, Failback: true, AutoRebalance: true},
 	}
 	if diff := cmp.Diff(want, got, cmpopts.IgnoreFields(pveconf.HAResource{}, "Section")); diff != "" {
 		t.Errorf("resources differ (-want +got):\n%s", diff)
@@ -357,14 +357,14 @@ func TestAnEnabledResourceIsStarted(t *testing.T) {
 }
 
 func TestNamesOfHAResourcesAreParsed(t *testing.T) {
-	for _, sid := range []string{"vm:100", "100"} {
+	for _, sid := range []string{"vm:100", "ct:100", "100"} {
 		if id, err := pveconf.ParseSID(sid); err != nil || id != 100 {
 			t.Errorf("%q: got %d, %v", sid, id, err)
 		}
 	}
-	_, err := pveconf.ParseSID("ct:100")
-	if err == nil || err.Error() != `sid: invalid HA resource ID "ct:100"; use vm:<guest ID>, such as vm:100` {
-		t.Errorf("ct:100: got %v", err)
+	_, err := pveconf.ParseSID("fa:100")
+	if err == nil || err.Error() != `sid: invalid HA resource ID "fa:100"; use vm:<guest ID> or ct:<guest ID>, such as vm:100` {
+		t.Errorf("fa:100: got %v", err)
 	}
 }
 

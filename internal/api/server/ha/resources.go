@@ -46,30 +46,30 @@ func (h *Resources) Routes() []rest.Route {
 	}
 }
 
-// parseSID reads "vm:100" or "100".
+// parseSID reads "vm:100", "ct:100" or "100". A bare ID stays bare: the backend knows the guest's kind.
 func parseSID(s string) (string, error) {
 	id, err := pveconf.ParseSID(s)
-	if strings.HasPrefix(s, "ct:") {
-		return "", rest.InvalidParam("sid", "Sauh does not support containers; use vm:<vmid>")
-	}
 	if err != nil {
-		return "", rest.InvalidParam("sid", "invalid format - unable to parse resource ID '%s'; use vm:<vmid>", s)
+		return "", rest.InvalidParam("sid", "invalid format - unable to parse resource ID '%s'; use vm:<vmid> or ct:<vmid>", s)
 	}
-	return id.SID(), nil
+	if kind := pveconf.SIDKind(s); kind != "" {
+		return kind.SID(id), nil
+	}
+	return id.String(), nil
 }
 
-// Find returns the HA resource with the given ID, or an error that is model.ErrNotFound.
+// Find returns the HA resource with the given ID, or an error that is model.ErrNotFound. A bare guest ID matches either
+// kind.
 func (h *Resources) Find(ctx context.Context, sid string) (api.HAResource, error) {
 	list, err := h.ha.HAResources(ctx)
 	if err != nil {
 		return api.HAResource{}, err
 	}
-	for _, r := range list {
-		if r.SID == sid {
-			return r, nil
-		}
+	i, err := pveconf.MatchSID(sid, list, func(r api.HAResource) string { return r.SID })
+	if err != nil {
+		return api.HAResource{}, rest.NotFoundf("%s", err)
 	}
-	return api.HAResource{}, rest.NotFoundf("no such resource '%s'", sid)
+	return list[i], nil
 }
 
 // haRow has what stands in the file, and the requested state always.
@@ -148,8 +148,13 @@ func (h *Resources) haAdd(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.Args["type"] == "ct" {
-		return nil, rest.InvalidParam("type", "types does not match: '%s' is a vm", sid)
+	if typ := c.Args["type"]; typ != "" {
+		named, _, typed := strings.Cut(sid, ":")
+		if !typed {
+			sid = typ + ":" + sid
+		} else if named != typ {
+			return nil, rest.InvalidParam("type", "types does not match: '%s' is a %s", sid, named)
+		}
 	}
 	if c.Args.Has("group") {
 		return nil, groupsAreRules("group")
@@ -212,10 +217,11 @@ func (h *Resources) haMove(kind string) rest.Handler {
 		if err != nil {
 			return nil, err
 		}
-		if _, err := h.Find(ctx, sid); err != nil {
+		r, err := h.Find(ctx, sid)
+		if err != nil {
 			return nil, err
 		}
-		m, err := h.services.Move(ctx, sid, kind, c.Args["node"])
+		m, err := h.services.Move(ctx, r.SID, kind, c.Args["node"])
 		if err != nil {
 			return nil, err
 		}

@@ -1,0 +1,93 @@
+package ha_test
+
+import (
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// container is stage.guest for a container that is to run.
+func (s *stage) container(id model.VMID, node string) {
+	s.resources[id] = pveconf.HAStarted
+	s.config[id] = ha.Resource{Kind: ha.KindContainer, MaxRestart: 1, MaxRelocate: 1}
+	s.guests[id] = ha.Guest{VMID: id, Kind: ha.KindContainer, MemoryMiB: 1024, CPUs: 1, Storages: []string{"nas"}}
+	s.store.set(s.key(node, id), "conf")
+}
+
+func (s *stage) key(node string, id model.VMID) string {
+	return ha.GuestKind(s.guests[id].Kind).ConfigKey(node, id)
+}
+
+func TestAContainerNeverGoesToANodeOfAnOlderRelease(t *testing.T) {
+	s := newStage(t, "n1", "n2", "n3")
+	s.actor("n2").member.NoContainers = true
+	s.container(100, "n1")
+	s.run(second)
+	s.log = nil
+	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
+	s.run(second)
+	s.happened("refused ct:100: n2 cannot run containers until it is upgraded")
+	s.maintain("n1", true)
+	s.run(5 * second)
+	s.is("ct:100 n3 started runs")
+	s.maintain("n1", false)
+	s.run(10 * second)
+	s.is("ct:100 n1 started runs")
+	s.die("n1")
+	s.run(20 * second)
+	s.is("ct:100 n3 started runs")
+}
+
+func TestAManagerOfAnOlderReleaseIsReplacedOnlyIfThereAreContainers(t *testing.T) {
+	s := newStage(t, "n1", "n2", "n3")
+	s.run(second)
+	manager := func() string { return at[model.Manager](s, model.ManagerKey).Node }
+	old := manager()
+	s.actor(old).member.NoContainers = true
+	s.run(5 * second)
+	if manager() != old {
+		t.Fatalf("the manager changed to %s without containers", manager())
+	}
+	s.container(100, map[bool]string{true: "n2", false: "n3"}[old == "n3"])
+	s.run(5 * second)
+	if got := at[model.Manager](s, model.ManagerKey); got.Node == old || got.Term != 2 {
+		t.Errorf("manager %+v, want one change away from %s", got, old)
+	}
+}
+
+func TestOnlyVMsAreRebalanced(t *testing.T) {
+	for _, containers := range []bool{false, true} {
+		s := newStage(t, "n1", "n2", "n3")
+		s.policy.Rebalance, s.policy.Placing, s.policy.Balance = true, place.Static, place.DefaultBalanceParams()
+		for id := model.VMID(100); id < 106; id++ {
+			if containers {
+				s.container(id, "n1")
+			} else {
+				s.guest(id, "n1", pveconf.HAStarted)
+			}
+		}
+		s.run(2 * time.Minute)
+		if stayed := len(s.actor("n1").runs) == 6; stayed != containers {
+			t.Errorf("containers %v: %d of 6 guests are still on n1", containers, len(s.actor("n1").runs))
+		}
+	}
+}
+
+func TestAReplicatedContainerRunsWhileItsDisksAreCopied(t *testing.T) {
+	s := newStage(t, "n1", "n2", "n3")
+	s.container(100, "n1")
+	s.edit(100, func(g *ha.Guest) {
+		g.Local, g.Storages = "rootfs is on storage tank, which is not shared", []string{"tank"}
+		g.Replicas, g.ReplicaNodes = &ha.Replicas{}, []string{"n3"}
+	})
+	s.run(second)
+	s.log = nil
+	s.maintain("n1", true)
+	s.run(5 * second)
+	s.happened("ct:100 n1→n3") // a migration, and no stop before it
+	s.is("ct:100 n3 started runs")
+}
