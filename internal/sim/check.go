@@ -180,7 +180,7 @@ func (c *checks) fileWritten(r *request, rec record) {
 	g, files := s.guest(id), 0
 	from := ""
 	for _, n := range s.nodes {
-		if _, there := s.store.data[model.GuestConfigKey(n.name, id)]; there {
+		if _, there := s.store.data[s.fileKey(n.name, id)]; there {
 			files++
 		}
 	}
@@ -190,7 +190,7 @@ func (c *checks) fileWritten(r *request, rec record) {
 		}
 	}
 	if from != "" {
-		files -= boolInt(hasKey(s.store.data, model.GuestConfigKey(from, id)) && !after(r, from, rec.key))
+		files -= boolInt(hasKey(s.store.data, s.fileKey(from, id)) && !after(r, from, rec.key))
 	}
 	if files != 1 {
 		c.broken(ruleTwoFiles, "%s has %d configuration files", g.sid, files)
@@ -269,7 +269,7 @@ func (c *checks) acknowledged(rec record) {
 // runs is told when a process can write from now on.
 func (c *checks) runs(g *guest, q *qemu) {
 	s, n := c.s, q.n
-	if !hasKey(s.store.data, model.GuestConfigKey(n.name, g.id)) {
+	if !hasKey(s.store.data, s.fileKey(n.name, g.id)) {
 		c.broken(ruleFile, "%s is running, but its configuration is not on %s", q, n.name)
 	}
 	p, _ := s.store.data[model.ProtectedPrefix+g.id.String()].val.(model.Protected)
@@ -356,11 +356,11 @@ func (c *checks) placed() {
 	a, b := where(s.guests[0]), where(s.guests[1])
 	switch {
 	case strings.HasSuffix(set.name, "apart") && a != "" && a == b:
-		c.broken(ruleRules, "vm:100 and vm:101 must be kept apart but are both running on %s", a)
+		c.broken(ruleRules, "guests 100 and 101 must be kept apart but are both running on %s", a)
 	case strings.HasSuffix(set.name, "together") && a != "" && b != "" && a != b:
-		c.broken(ruleRules, "vm:100 and vm:101 must be kept together but are running on %s and %s", a, b)
+		c.broken(ruleRules, "guests 100 and 101 must be kept together but are running on %s and %s", a, b)
 	case strings.HasSuffix(set.name, "home") && a != "" && a != "n1" && a != "n2":
-		c.broken(ruleRules, "vm:100 must run on n1 or n2 but is running on %s", a)
+		c.broken(ruleRules, "guest 100 must run on n1 or n2 but is running on %s", a)
 	}
 }
 

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/ha"
-	"sauh.dev/sauh/internal/core/model"
 )
 
 // Kind is a kind of fault.
@@ -548,7 +547,7 @@ func (s *sim) strikeGuest(f *Fault, r *rng) func() {
 // owner is the node whose path the guest's file is under.
 func (s *sim) owner(g *guest) *node {
 	for _, n := range s.nodes {
-		if hasKey(s.store.data, model.GuestConfigKey(n.name, g.id)) {
+		if hasKey(s.store.data, s.fileKey(n.name, g.id)) {
 			return n
 		}
 	}

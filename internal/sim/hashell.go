@@ -186,7 +186,7 @@ func (a *agent) setStatus(act ha.SetStatus, done func(int64, error)) {
 }
 
 func (a *agent) moveFile(act ha.Move, done func(int64, error)) {
-	from := model.GuestConfigKey(act.From, act.VMID)
+	from := a.s.fileKey(act.From, act.VMID)
 	a.get(from, func(rep reply) {
 		conf, ok := rep.rec.val.(*guestConf)
 		switch {
@@ -202,7 +202,7 @@ func (a *agent) moveFile(act ha.Move, done func(int64, error)) {
 			c.lock = ""
 			conf = &c
 		}
-		ops := []op{{from, nil}, {model.GuestConfigKey(act.To, act.VMID), conf}}
+		ops := []op{{from, nil}, {a.s.fileKey(act.To, act.VMID), conf}}
 		if a.s.mut == mutMoveKeepsFile {
 			ops = ops[1:]
 		}
@@ -335,7 +335,7 @@ func (a *agent) doAcknowledge(act ha.Acknowledge, done func(int64, error)) {
 		}
 		a.transact(act.Compares(), done, op{model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: a.node.name}})
 	}
-	if _, mine := a.node.mirror[model.GuestConfigKey(a.node.name, act.VMID)]; !mine {
+	if _, mine := a.node.mirror[a.s.fileKey(a.node.name, act.VMID)]; !mine {
 		done(0, model.ErrNotFound)
 		return
 	}
@@ -407,7 +407,7 @@ func (a *agent) doDiscard(act ha.Discard, done func(int64, error)) {
 			done(0, intent.err)
 			return
 		}
-		a.get(model.GuestConfigKey(a.node.name, act.VMID), func(conf reply) {
+		a.get(a.s.fileKey(a.node.name, act.VMID), func(conf reply) {
 			switch {
 			case conf.err != nil:
 				done(0, conf.err)
@@ -431,7 +431,7 @@ func (a *agent) doHandover(act ha.Handover, done func(int64, error)) {
 		done(0, model.ErrBusy)
 		return
 	}
-	from := model.GuestConfigKey(act.From, act.VMID)
+	from := a.s.fileKey(act.From, act.VMID)
 	a.get(from, func(rep reply) {
 		conf, ok := rep.rec.val.(*guestConf)
 		switch {
@@ -442,7 +442,7 @@ func (a *agent) doHandover(act ha.Handover, done func(int64, error)) {
 			done(0, model.ErrConflict)
 			return
 		}
-		ops := []op{{from, nil}, {model.GuestConfigKey(act.To, act.VMID), conf}}
+		ops := []op{{from, nil}, {a.s.fileKey(act.To, act.VMID), conf}}
 		if act.Protected {
 			ops = append(ops, op{model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: act.To}})
 		}

@@ -86,7 +86,7 @@ func (a *agent) tellHealth() {
 
 // resetOn is which sicknesses reset a guest: those of every other one.
 func (g *guest) resetOn() []ha.Sickness {
-	if g.id%2 == 0 {
+	if g.id%2 == 0 && !g.isContainer() {
 		return []ha.Sickness{ha.SickPanicked, ha.SickSilent}
 	}
 	return nil

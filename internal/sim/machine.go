@@ -53,6 +53,9 @@ func (n *node) watchdogFires() time.Duration {
 
 // confirmsFrozen reports whether the guard can see that a frozen group is frozen.
 func (n *node) confirmsFrozen(g *cgroup) bool {
+	if g.q != nil && g.q.g.isContainer() {
+		return !g.q.waitsForDaemon || n.s.mut != mutAwaitsPayload
+	}
 	return !n.quirks.kernelThreads || g.q == nil || n.s.mut != mutEventsOnly
 }
 

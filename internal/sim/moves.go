@@ -181,7 +181,7 @@ func (a *agent) holding(id model.VMID, n moveNote, done func(holding, error)) {
 			done(h, rep.err)
 			return
 		}
-		a.get(model.GuestConfigKey(a.node.name, id), func(rep reply) {
+		a.get(a.s.fileKey(a.node.name, id), func(rep reply) {
 			h.owner = rep.rec.mod != 0
 			if rep.err != nil || h.intent || !h.owner || n.intent == 0 {
 				done(h, rep.err)

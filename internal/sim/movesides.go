@@ -181,7 +181,7 @@ func (r *sourceRun) writeIntent(done func(migrate.Event)) {
 				return
 			}
 			in.TargetEpoch = epoch
-			a.get(model.GuestConfigKey(a.node.name, r.id), func(rep reply) {
+			a.get(a.s.fileKey(a.node.name, r.id), func(rep reply) {
 				if rep.err != nil || rep.rec.mod == 0 {
 					refuse(model.ErrNotFound)
 					return
@@ -457,7 +457,7 @@ func (c *committer) load(done func(error)) {
 			return
 		}
 		rev := rep.rec.mod
-		a.get(model.GuestConfigKey(in.Source, c.id), func(rep reply) {
+		a.get(a.s.fileKey(in.Source, c.id), func(rep reply) {
 			if rep.err != nil || rep.rec.mod == 0 {
 				done(orNotFound(rep.err))
 				return
@@ -535,7 +535,7 @@ func (c *committer) try(local bool, done func(error)) {
 			done(err)
 			return
 		}
-		to := model.GuestConfigKey(a.node.name, c.id)
+		to := a.s.fileKey(a.node.name, c.id)
 		intent, protect := model.IntentPrefix+c.id.String(), model.ProtectedPrefix+c.id.String()
 		conds := []cond{{intent, c.intentRev}, {c.conf.key, c.conf.mod}, {to, 0}, {protect, c.protect.mod}, {model.LivePrefix + a.node.name, mod}}
 		if a.s.mut == mutCommitWithoutIntent {

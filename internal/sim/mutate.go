@@ -63,6 +63,9 @@ const (
 	mutResetByReboot
 	mutLateAnswerDropped
 	mutCountdownOnce
+	mutPlainLoop
+	mutDaemonNotFrozen
+	mutAwaitsPayload
 	mutLast
 )
 
@@ -242,6 +245,18 @@ func Mutations() []Mutation {
 		{
 			"countdown-once", "the guard counts one countdown of a watchdog that resets after two",
 			33080, ruleLease, mutCountdownOnce,
+		},
+		{
+			"plain-loop", "a container's loop device is attached to the image instead of the storage daemon's export",
+			0, ruleLateWrite, mutPlainLoop,
+		},
+		{
+			"daemon-not-frozen", "the guard freezes a container but not its storage daemon",
+			0, ruleLateWrite, mutDaemonNotFrozen,
+		},
+		{
+			"awaits-container", "a freeze counts only when the container's own threads are frozen too",
+			0, ruleReset, mutAwaitsPayload,
 		},
 	}
 }

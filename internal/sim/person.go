@@ -7,11 +7,12 @@ import (
 )
 
 // ruleTexts are the rules that a cluster may have: about the first two guests.
-func ruleTexts() []string {
+func (s *sim) ruleTexts() []string {
+	first, both := s.guests[0].sid, s.guests[0].sid+","+s.guests[1].sid
 	return []string{
-		"resource-affinity: apart\n\tresources vm:100,vm:101\n\taffinity negative\n",
-		"resource-affinity: together\n\tresources vm:100,vm:101\n\taffinity positive\n",
-		"node-affinity: home\n\tresources vm:100\n\tnodes n1:2,n2:1\n\tstrict 1\n",
+		"resource-affinity: apart\n\tresources " + both + "\n\taffinity negative\n",
+		"resource-affinity: together\n\tresources " + both + "\n\taffinity positive\n",
+		"node-affinity: home\n\tresources " + first + "\n\tnodes n1:2,n2:1\n\tstrict 1\n",
 	}
 }
 
@@ -23,6 +24,10 @@ func (s *sim) personMoves(g *guest, r *rng) {
 		return
 	}
 	a := n.agent
+	if g.isContainer() && a.view.res != nil {
+		s.personRelocates(a, g, target)
+		return
+	}
 	if a.proc(g.id) == nil || a.view.prot == nil || !a.lock(g.id, "migration") {
 		return
 	}
@@ -42,7 +47,7 @@ func (s *sim) atDesk(f *Fault) *agent {
 
 // resource is what ha/resources.cfg says of a guest beyond its state.
 func (g *guest) resource() ha.Resource {
-	return ha.Resource{MaxRestart: 1, MaxRelocate: 1, ResetOn: g.resetOn()}
+	return ha.Resource{Kind: g.kind(), MaxRestart: 1, MaxRelocate: 1, ResetOn: g.resetOn()}
 }
 
 // personWrites has a person change what is asked of a guest.
@@ -109,7 +114,7 @@ func (s *sim) personRules(f *Fault, r *rng) {
 	if a == nil || len(s.guests) < 3 {
 		return
 	}
-	text, all := "", ruleTexts()
+	text, all := "", s.ruleTexts()
 	if i := r.n(len(all) + 1); i < len(all) {
 		text = all[i]
 	}

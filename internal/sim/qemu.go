@@ -38,6 +38,8 @@ type qemu struct {
 	protect  bool                // it was started under the guard
 	sick     ha.Sickness         // as its node's agent can tell
 	epoch    uint64
+
+	waitsForDaemon bool // a thread of a frozen container waits in the kernel, so it does not count as frozen
 }
 
 func (q *qemu) String() string { return fmt.Sprintf("%s/%s#%d", q.n.name, q.g.sid, q.number) }
@@ -72,6 +74,9 @@ func (n *node) launch(g *guest, incoming bool) (*qemu, startError) {
 		return nil, startFailed
 	case !incoming && g.storage.locks && g.locked != nil && g.locked.proc.up:
 		return nil, startLocked
+	}
+	if g.isContainer() && (incoming || n.old) {
+		s.check.broken(ruleFile, "%s was migrated live, or to %s, which cannot run containers", g.sid, n.name)
 	}
 	s.processes++
 	q := &qemu{n: n, g: g, number: s.processes, started: s.now, cg: cg, incoming: incoming, waits: incoming, fresh: !incoming}
@@ -140,6 +145,9 @@ func (q *qemu) freeze() {
 	if wrote {
 		q.g.stopsWriting(q, true)
 	}
+	if q.g.isContainer() {
+		q.freezePayload()
+	}
 }
 
 func (q *qemu) thaw() {
@@ -193,6 +201,9 @@ func (q *qemu) vanish(unclean bool) {
 	}
 	if wrote {
 		q.g.stopsWriting(q, unclean)
+	}
+	if unclean && q.g.isContainer() && q.n.machine.up {
+		q.writeBack() // the unmount
 	}
 	if p := q.peer; p != nil && p.peer == q {
 		p.lostPeer()

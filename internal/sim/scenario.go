@@ -217,7 +217,7 @@ func (s *sim) seedScenario(sc *Scenario) error {
 		if kind == "fa" {
 			g.encodeFailures(id.String())
 		}
-		s.store.seed(model.GuestConfigKey(svc.Node, id), conf)
+		s.store.seed(s.fileKey(svc.Node, id), conf)
 		writeSection(&text, sid, svc)
 	}
 	all, err := pveconf.ParseHAResources([]byte(text.String()))

@@ -225,7 +225,7 @@ func (s *sim) addService(kind string, id model.VMID, w []string) error {
 		if s.owner(g) != nil {
 			return nil
 		}
-		return []op{{model.GuestConfigKey(w[0], id), g.conf}}
+		return []op{{s.fileKey(w[0], id), g.conf}}
 	}
 	add := func() {
 		s.edit(func() []op {
@@ -270,7 +270,7 @@ func (s *sim) setLock(g *guest, lock bool, name string) {
 		if n == nil {
 			return nil
 		}
-		conf := *s.store.data[model.GuestConfigKey(n.name, g.id)].val.(*guestConf)
+		conf := *s.store.data[s.fileKey(n.name, g.id)].val.(*guestConf)
 		conf.lock = ""
 		if lock {
 			conf.lock = "backup"
@@ -278,7 +278,7 @@ func (s *sim) setLock(g *guest, lock bool, name string) {
 				conf.lock = name
 			}
 		}
-		return []op{{model.GuestConfigKey(n.name, g.id), &conf}}
+		return []op{{s.fileKey(n.name, g.id), &conf}}
 	})
 }
 
@@ -302,8 +302,8 @@ func (s *sim) manualMove(g *guest, target string) {
 		return
 	}
 	s.edit(func() []op {
-		from := model.GuestConfigKey(n.name, g.id)
-		ops := []op{{from, nil}, {model.GuestConfigKey(target, g.id), s.store.data[from].val}}
+		from := s.fileKey(n.name, g.id)
+		ops := []op{{from, nil}, {s.fileKey(target, g.id), s.store.data[from].val}}
 		if key := model.ProtectedPrefix + g.id.String(); hasKey(s.store.data, key) {
 			ops = append(ops, op{key, model.Protected{Node: target}})
 		}
@@ -326,7 +326,7 @@ func (s *sim) setStatic(g *guest, w []string) {
 		if n == nil {
 			return nil
 		}
-		conf := *s.store.data[model.GuestConfigKey(n.name, g.id)].val.(*guestConf)
+		conf := *s.store.data[s.fileKey(n.name, g.id)].val.(*guestConf)
 		for key, v := range stats(w) {
 			if key == "maxcpu" {
 				conf.cpus = max(1, int(v))
@@ -334,7 +334,7 @@ func (s *sim) setStatic(g *guest, w []string) {
 				conf.memoryMiB = int64(v)
 			}
 		}
-		return []op{{model.GuestConfigKey(n.name, g.id), &conf}}
+		return []op{{s.fileKey(n.name, g.id), &conf}}
 	})
 }
 

@@ -78,13 +78,14 @@ type sim struct {
 	processes int
 	tasks     int
 
-	blocklistLate time.Duration
-	heldWrites    int // late writes that a guard's block stopped
-	out           io.Writer
-	result        Result
-	violation     *Violation
-	end           time.Duration
-	scenario      *scenarioRun
+	blocklistLate  time.Duration
+	heldWrites     int // late writes that a guard's block stopped
+	heldWritebacks int // writes of a container's cache that its frozen or dead daemon stopped
+	out            io.Writer
+	result         Result
+	violation      *Violation
+	end            time.Duration
+	scenario       *scenarioRun
 }
 
 // contact is when one node last could hear another one's beacon.
@@ -128,6 +129,7 @@ func newLife(o Options) *sim {
 		s.plan.Faults = o.Faults
 	}
 	s.plan.begins(s)
+	s.drawContainers()
 	s.makeStore()
 	return s
 }
@@ -220,8 +222,8 @@ func (s *sim) makeStore() {
 		homes = 1 + r.n(2)
 	}
 	for i, g := range s.guests {
-		n := s.nodes[i%homes]
-		s.store.seed(model.GuestConfigKey(n.name, g.id), g.conf)
+		n := s.homeOf(g, i%homes)
+		s.store.seed(s.fileKey(n.name, g.id), g.conf)
 		if i == len(s.guests)-1 && i > 2 {
 			continue // one guest that is no HA resource
 		}
@@ -239,7 +241,7 @@ func (s *sim) seedRule() {
 	if len(s.guests) < 3 || !r.chance(30) {
 		return
 	}
-	text := ruleTexts()[r.n(3)]
+	text := s.ruleTexts()[r.n(3)]
 	set, err := readRules(text, s.nodes)
 	if err != nil {
 		panic("sim: " + err.Error())
@@ -343,7 +345,7 @@ func (s *sim) trace(n *node, format string, args ...any) {
 func (s *sim) describe(g *guest) string {
 	var b strings.Builder
 	for _, n := range s.nodes {
-		if hasKey(s.store.data, model.GuestConfigKey(n.name, g.id)) {
+		if hasKey(s.store.data, s.fileKey(n.name, g.id)) {
 			fmt.Fprintf(&b, "its configuration is on %s (up: %v)", n.name, n.machine.up)
 		}
 	}

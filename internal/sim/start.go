@@ -31,7 +31,7 @@ var (
 // readOwnership reads everything that decides whether this node may start a guest, one key after the other.
 func (a *agent) readOwnership(id model.VMID, done func(ownership, error)) {
 	var o ownership
-	a.get(model.GuestConfigKey(a.node.name, id), func(rep reply) {
+	a.get(a.s.fileKey(a.node.name, id), func(rep reply) {
 		o.conf = rep.rec
 		if rep.err != nil {
 			done(o, rep.err)
@@ -228,7 +228,7 @@ func (a *agent) guardGuest(g *guest, at term, done func(error)) {
 // acknowledge writes that every QEMU of the guest on this node is under the guard.
 func (a *agent) acknowledge(id model.VMID, protectedRev, confRev int64, done func(reply)) {
 	key := model.ProtectedPrefix + id.String()
-	a.txn([]cond{{key, protectedRev}, {model.GuestConfigKey(a.node.name, id), confRev}},
+	a.txn([]cond{{key, protectedRev}, {a.s.fileKey(a.node.name, id), confRev}},
 		[]op{{key, model.Protected{Node: a.node.name}}}, done)
 }
 
@@ -297,7 +297,7 @@ func (a *agent) startOnBoot() {
 	}
 	n.booted = n.boots
 	for _, g := range a.s.guests {
-		if _, mine := n.mirror[model.GuestConfigKey(n.name, g.id)]; !mine || a.view.res.states[g.id] != "" || a.proc(g.id) != nil {
+		if _, mine := n.mirror[a.s.fileKey(n.name, g.id)]; !mine || a.view.res.states[g.id] != "" || a.proc(g.id) != nil {
 			continue
 		}
 		if a.lock(g.id, "start at boot") {

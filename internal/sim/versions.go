@@ -58,7 +58,7 @@ func (a *agent) publish() {
 // asBefore is the view of an agent of the earlier version.
 func asBefore(v ha.View) ha.View {
 	v.Config, v.Commands, v.Rules, v.Unix = nil, nil, nil, 0
-	v.Policy, v.Mode = ha.Policy{}, ha.Mode{}
+	v.Policy, v.Mode, v.Guests = ha.Policy{}, ha.Mode{}, withoutContainers(v.Guests)
 	for i := range v.Members {
 		m := &v.Members[i]
 		m.Request, m.Mode, m.Health, m.History = ha.NodeRequest{}, ha.NodeMode{}, ha.NodeHealth{}, ha.History{}

@@ -161,7 +161,8 @@ func (v *views) changed(rec record) {
 		v.statuses = put(v.statuses, vmid(rest), ha.StatusRecord{Status: st, Revision: rec.mod}, there)
 	case model.HACommandPrefix:
 		c, _ := rec.val.(ha.Command)
-		v.commands = put(v.commands, vmid(rest), ha.CommandRecord{Command: c, Revision: rec.mod}, there)
+		record := ha.CommandRecord{Command: c, Revision: rec.mod, ResourceKind: v.s.guest(vmid(rest)).kind()}
+		v.commands = put(v.commands, vmid(rest), record, there)
 	case model.NodePrefix:
 		v.node(rest).revision = rec.mod
 		v.members = maps.Clone(v.members)
@@ -275,6 +276,7 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 	m := ha.Member{
 		Name: r.name, Revision: r.revision, MemoryMiB: n.spec.memoryMiB, CPUs: n.spec.cpus, Storages: n.spec.storages,
 		Request: r.request, Mode: r.mode, Health: r.health, History: r.history, HistoryRevision: r.histRev,
+		NoContainers: n.old,
 	}
 	live, rev, known := a.observer.Live(r.name)
 	if !known {

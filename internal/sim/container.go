@@ -1,0 +1,90 @@
+package sim
+
+import (
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// A container is a [qemu] too: the process stands for its storage daemon. Beside it, the node's kernel has the
+// container's page cache, which no freeze or kill stops. See "Containers" in internal/ha/guard/DESIGN.md.
+
+// Linux writes dirty data back between one flusher interval and dirty_expire_centisecs plus two intervals later.
+const (
+	writebackLeast = 5 * time.Second
+	writebackMost  = 40 * time.Second
+)
+
+// drawContainers turns some guests of some clusters into containers. It has its own random numbers, so that it changes
+// nothing about the other clusters.
+func (s *sim) drawContainers() {
+	r := newRNG(s.seed ^ 0xc0a7)
+	if !r.chance(35) || !slices.ContainsFunc(s.nodes, func(n *node) bool { return !n.old }) {
+		return
+	}
+	for _, g := range s.guests {
+		if r.chance(60) {
+			g.sid = model.CT.SID(g.id)
+		}
+	}
+}
+
+func (g *guest) isContainer() bool { return g.kind() == ha.KindContainer }
+
+// fileKey is the store key of a guest's configuration on a node.
+func (s *sim) fileKey(node string, id model.VMID) string {
+	return ha.GuestKind(s.guest(id).kind()).ConfigKey(node, id)
+}
+
+// homeOf returns the first node from the i-th on that can run the guest.
+func (s *sim) homeOf(g *guest, i int) *node {
+	for g.isContainer() && s.nodes[i].old {
+		i = (i + 1) % len(s.nodes)
+	}
+	return s.nodes[i]
+}
+
+// freezePayload is the part of a freeze that VMs do not have. The container's threads stop, unless they wait in the
+// kernel for the daemon, and the kernel writes their cached data back later.
+func (q *qemu) freezePayload() {
+	s := q.n.s
+	q.waitsForDaemon = !q.g.storage.reachable(q.n) || s.rng.chance(50)
+	stops := q.stops
+	s.after(s.rng.between(writebackLeast, writebackMost), &q.n.machine, func() {
+		if q.proc.up && q.frozen && q.stops == stops {
+			q.writeBack()
+		}
+	})
+}
+
+// writeBack hands the cached data of a frozen or killed container to its loop device.
+func (q *qemu) writeBack() {
+	s := q.n.s
+	daemonRuns := q.proc.up && (!q.frozen || s.mut == mutDaemonNotFrozen)
+	switch {
+	case !daemonRuns && s.mut != mutPlainLoop:
+		s.heldWritebacks++
+	case q.g.storage.reachable(q.n):
+		s.trace(q.n, "kernel: writing back the cache of %s", q)
+		q.g.arrives(q)
+	}
+}
+
+// personRelocates has a person ask HA to migrate a container.
+func (s *sim) personRelocates(a *agent, g *guest, target *node) {
+	if a.view.res.states[g.id] == "" {
+		return
+	}
+	key := model.HACommandPrefix + g.sid
+	g.movesAllowed++
+	s.trace(a.node, "a user migrates %s to %s", g.sid, target.name)
+	command := ha.Command{Kind: ha.CommandMigrate, Target: target.name}
+	a.txn([]cond{{key, a.node.mirror[key].mod}}, []op{{key, command}}, func(reply) {})
+}
+
+// withoutContainers is what an agent of a release without containers sees of the guests.
+func withoutContainers(guests []ha.Guest) []ha.Guest {
+	return slices.DeleteFunc(slices.Clone(guests), func(g ha.Guest) bool { return g.Kind == ha.KindContainer })
+}
