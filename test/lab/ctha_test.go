@@ -1,0 +1,265 @@
+//go:build room
+
+package labtest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"syscall"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/ceph/cephtest"
+	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// These tests inject each fault once. SAUH_HA_ROUNDS repeats them in the same lab, and SAUH_HA_PROFILE=fast shortens
+// each round by five seconds on a machine that is otherwise idle.
+
+func TestContainerOnASharedDirectorySurvivesPowerCutsAndHungOwners(t *testing.T) {
+	newHAContainer(openForRounds(t), "nas", nil).survive()
+}
+
+func TestContainerOnCephSurvivesPowerCutsAndHungOwners(t *testing.T) {
+	r := openForRounds(t)
+	run := r.startCeph()
+	r.Must("n1", "storage set fast --late-writes yes --content images,rootdir") // the guard blocks the daemon's sockets
+	r.fenceByBlocklist()
+	newHAContainer(r, "fast", run).survive()
+}
+
+func TestContainerIsRelocatedByHAAndPausedByALostQuorum(t *testing.T) {
+	r := open(t)
+	c := newHAContainer(r, "nas", nil)
+	l := c.Ledger()
+	r.Refused("n1", "ha migrate vm:150 --to n3", "use ct:150")
+	r.Must("n1", "ha migrate 150 --to n3")
+	c.mustRunOn("n3")
+	l.MustGoOn(patience)
+
+	boot, node := c.MustAnswer(patience).BootID, r.initOf("n3")
+	r.Signal("n1", agentUnit, syscall.SIGSTOP)
+	r.Signal("n2", agentUnit, syscall.SIGSTOP)
+	r.Eventually("the container is frozen, and its kernel does not accept connections", patience, func() error {
+		if frozen, err := c.cgroup("n3").GuestFrozen(); !frozen {
+			return cmp.Or(err, errors.New("it is not frozen"))
+		}
+		conn, err := c.connect(80, time.Second)
+		if err != nil {
+			return nil //nolint:nilerr // the awaited outcome
+		}
+		return errors.Join(conn.Close(), errors.New("it accepts connections"))
+	})
+	r.Signal("n1", agentUnit, syscall.SIGCONT)
+	r.Signal("n2", agentUnit, syscall.SIGCONT)
+	r.stopped = nil
+	r.AllWell()
+	l.MustGoOn(patience)
+	if c.MustAnswer(patience).BootID != boot || r.initOf("n3") != node {
+		t.Error("the container or its node was restarted")
+	}
+
+	r.Must("n1", "ha maintenance on n3")
+	c.mustLeave("n3")
+	l.MustGoOn(patience)
+	r.Must("n1", "ha maintenance off n3")
+	c.mustRunOn("n3")
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+}
+
+func openForRounds(t *testing.T) *room {
+	t.Helper()
+	r := fresh(t, "room", len(nodes()))
+	r.profile = "--ha-profile " + cmp.Or(os.Getenv("SAUH_HA_PROFILE"), "default")
+	r.BuildCluster()
+	r.AllWell()
+	return r
+}
+
+// haContainer is an HA-managed probe container.
+type haContainer struct {
+	*guest
+	owner string
+	ceph  *cephtest.Runner // nil on the shared directory
+}
+
+func newHAContainer(r *room, storageID string, run *cephtest.Runner) *haContainer {
+	t := r.t
+	t.Helper()
+	template, err := image.Template(t.Context(), image.Options{
+		Guest: testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t),
+	})
+	if errors.Is(err, image.ErrNoBusyBox) {
+		t.Skip(err)
+	}
+	cache := filepath.Join(r.NAS(), "template", "cache")
+	testutil.Must(t, errors.Join(err, os.MkdirAll(cache, 0o755)))
+	testutil.Must(t, image.Copy(filepath.Join(cache, "ha.tar.gz"), template))
+	r.Must("n1", "storage set nas --content images,rootdir,vztmpl")
+	c := &haContainer{guest: r.Guest(150), ceph: run}
+	c.task(func(ctx context.Context, n1 *client.Client) (string, error) {
+		return n1.CreateGuest(ctx, "n1", api.CreateGuestRequest{
+			VMID: c.id, Container: &api.ContainerSource{Template: "nas:vztmpl/ha.tar.gz"},
+			Params: map[string]string{
+				"memory": "128", "rootfs": storageID + ":0.25", "net0": "name=eth0,bridge=vmbr0,ip=" + c.ip + "/24",
+			},
+		})
+	})
+	r.Must("n1", "ha add ct:150")
+	c.mustRunOn("n1")
+	return c
+}
+
+// await waits until HA's status of the container, as seen by a node, satisfies ok.
+func (c *haContainer) await(what, node string, ok func(api.HAResource) bool) {
+	c.r.t.Helper()
+	c.r.Eventually("the container "+what, patience, func() error {
+		st, err := c.r.API(node).HAStatus(c.r.ctx(attempt))
+		if err != nil {
+			return err
+		}
+		if len(st.Services) != 1 || !ok(st.Services[0]) {
+			return fmt.Errorf("%+v", st.Services)
+		}
+		c.owner = st.Services[0].Node
+		return nil
+	})
+}
+
+func (c *haContainer) mustRunOn(node string) {
+	c.r.t.Helper()
+	c.await("runs guarded on "+node, node, func(s api.HAResource) bool {
+		return s.Node == node && s.Status == "started" && c.marked(node) && c.cgroup(node).HasDiskCgroup()
+	})
+	c.MustAnswer(patience)
+}
+
+// mustLeave waits until another node owns the container.
+func (c *haContainer) mustLeave(node string) {
+	c.r.t.Helper()
+	c.await("has left "+node, c.r.otherThan(node), func(s api.HAResource) bool { return s.Node != node })
+}
+
+// survive injects each fault under fsync load, and checks the ledger and the file system after each.
+func (c *haContainer) survive() {
+	t := c.r.t
+	rounds := testutil.Value(strconv.Atoi(cmp.Or(os.Getenv("SAUH_HA_ROUNDS"), "1")))(t)
+	for round := 1; round <= rounds && !t.Failed(); round++ {
+		for _, fault := range []struct {
+			name   string
+			inject func(lost string, l *ledger)
+		}{{"power cut", c.cutPower}, {"hung owner", c.hangOwner}} {
+			began, lost, l := time.Now(), c.owner, c.Ledger()
+			c.dirtyCache()
+			l.MustGoOn(patience)
+			fault.inject(lost, l)
+			sum := l.MustBeWhole()
+			c.mustHaveCleanFileSystem()
+			t.Logf("round %d, %s of %s: stalled for %v; took %v", round, fault.name, lost,
+				stallOf(sum).Round(100*time.Millisecond), time.Since(began).Round(100*time.Millisecond))
+		}
+	}
+}
+
+// dirtyCache leaves data and directory changes in the page cache. The successor reuses the blocks, so a late write of
+// them would damage its file system.
+func (c *haContainer) dirtyCache() {
+	c.r.t.Helper()
+	const script = `rm -rf /cached; mkdir /cached && cd /cached && head -c 4194304 /dev/urandom | split -b 32k`
+	c.r.Shell(c.owner, fmt.Sprintf("sauh ct exec %s -- sh -c '%s' </dev/null", c.id, script))
+}
+
+func (c *haContainer) cutPower(lost string, l *ledger) {
+	r := c.r
+	r.PowerOff(lost)
+	c.mustLeave(lost)
+	r.PowerOn(lost)
+	if c.ceph != nil {
+		i := slices.IndexFunc(c.ceph.Nodes, func(n cephtest.Node) bool { return n.Name == lost })
+		for _, d := range c.ceph.Daemons(c.ceph.Nodes[i]) {
+			c.ceph.Stop(d)
+			testutil.Must(r.t, c.ceph.Start(d))
+		}
+	}
+	c.mustRunOn(c.owner)
+	l.MustGoOn(patience)
+	c.awaitReturn(lost)
+}
+
+// hangOwner stops the owner's agent, and the storage daemon in the middle of its work. The daemon wakes as soon as the
+// container has another owner, and the agent when the successor has written.
+func (c *haContainer) hangOwner(lost string, l *ledger) {
+	r, t := c.r, c.r.t
+	node := r.initOf(lost)
+	pids := testutil.Value(c.cgroup(lost).Child(sys.DiskCgroup).Procs())(t)
+	daemon := testutil.Value(os.FindProcess(pids[0]))(t) // a pidfd: the process may be gone when it is to wake
+	r.stopped = append(r.stopped, daemon.Pid)
+	testutil.Must(t, daemon.Signal(syscall.SIGSTOP))
+	r.Signal(lost, agentUnit, syscall.SIGSTOP)
+	c.mustLeave(lost)
+	if err := daemon.Signal(syscall.SIGCONT); !errors.Is(err, os.ErrProcessDone) {
+		testutil.Must(t, err)
+	}
+	c.mustRunOn(c.owner)
+	l.MustGoOn(patience)
+	c.dirtyCache()
+	r.Signal(lost, agentUnit, syscall.SIGCONT)
+	r.stopped = nil
+	c.awaitReturn(lost)
+	r.Eventually("the old container is gone", patience, func() error {
+		if _, err := c.cgroup(lost).Populated(); !errors.Is(err, fs.ErrNotExist) {
+			return cmp.Or(err, errors.New("its cgroup exists"))
+		}
+		return nil
+	})
+	if r.initOf(lost) != node {
+		t.Errorf("%s was reset although its guard could freeze the container", lost)
+	}
+	l.MustGoOn(patience)
+}
+
+// awaitReturn waits until a node that was fenced can take the container again.
+func (c *haContainer) awaitReturn(node string) {
+	r := c.r
+	r.AllWell()
+	if c.ceph == nil {
+		return
+	}
+	r.Eventually(node+" reaches Ceph", patience, func() error { return r.Exec(r.ctx(attempt), node, "rbd", "ls").Run() })
+	testutil.Must(r.t, c.ceph.Await(r.ctx(patience), ceph.Status.Ready))
+	r.Rehearsed()
+	r.AllWell()
+}
+
+// mustHaveCleanFileSystem shuts the container down, checks its volume, and starts it again.
+func (c *haContainer) mustHaveCleanFileSystem() {
+	r, t := c.r, c.r.t
+	t.Helper()
+	r.Must(c.owner, "ha set ct:150 --state stopped")
+	c.await("is stopped", c.owner, func(s api.HAResource) bool { return s.Status == "stopped" })
+	file := filepath.Join(r.NAS(), "images", "150", "vm-150-disk-0.raw")
+	if c.ceph != nil {
+		r.Shell(c.owner, "rm -f /srv/nas/export.raw && rbd export --no-progress vm-150-disk-0 /srv/nas/export.raw")
+		file = filepath.Join(r.NAS(), "export.raw")
+	}
+	if err := lxc.Check(r.ctx(patience), t.TempDir(), lxc.Image{Path: file, Format: storage.Raw}); err != nil {
+		t.Fatal(err)
+	}
+	r.Must(c.owner, "ha set ct:150 --state started")
+	c.mustRunOn(c.owner)
+}
