@@ -265,6 +265,10 @@ func (x *Editor) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes [
 	if err := errors.Join(err1, err2); err != nil {
 		return err
 	}
+	if why := next.HostAccess(); why != "" && old.HostAccess() == "" {
+		return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and HA could no longer recover it: %s; "+
+			"run `sauh ha remove %s` first", id, why, old.Kind().SID(id))
+	}
 	disks := next.Disks()
 	for _, v := range volumes {
 		if v.alloc.Name == "" { // else cloud-init reads it, and it is made anew elsewhere

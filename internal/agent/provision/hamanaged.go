@@ -18,6 +18,9 @@ func (o *Provisioner) checkHAManaged(plan *newGuest) error {
 	if err != nil {
 		return err
 	}
+	if why := plan.Config.HostAccess(); why != "" {
+		return model.Invalidf("ha-managed", "%s, so HA could not recover the container; create it without HA", why)
+	}
 	disks := slices.DeleteFunc(plan.Config.Disks(), plan.creates)
 	for _, v := range plan.volumes {
 		disks = append(disks, pveconf.Disk{Key: v.key, Volume: v.storage + ":" + v.alloc.Name})

@@ -91,7 +91,7 @@ func (o *Provisioner) purge(ctx context.Context, id model.VMID, r api.DestroyReq
 	if err := o.RemoveReplication(ctx, id, true); err != nil {
 		return err
 	}
-	if err := o.Unprotect(ctx, o.Files.Kind(id).SID(id), true); err != nil && !errors.Is(err, model.ErrNotFound) {
+	if err := o.Unprotect(ctx, id.String(), true); err != nil && !errors.Is(err, model.ErrNotFound) {
 		return err
 	}
 	return nil
