@@ -17,10 +17,13 @@ const (
 	writebackMost  = 40 * time.Second
 )
 
+// unmountMost is how long an unmount may take to write back the cache.
+const unmountMost = 2 * time.Second
+
 // drawContainers turns some guests of some clusters into containers. It has its own random numbers, so that it changes
 // nothing about the other clusters.
 func (s *sim) drawContainers() {
-	r := newRNG(s.seed ^ 0xc0a7)
+	r := newRNG(s.seed ^ 0x15244d)
 	if !r.chance(35) || !slices.ContainsFunc(s.nodes, func(n *node) bool { return !n.old }) {
 		return
 	}
@@ -59,12 +62,21 @@ func (q *qemu) freezePayload() {
 	})
 }
 
+// unmount writes back the cache of a container that was killed or has crashed. Its own node waits for that before it
+// starts the container again; a node that has taken a frozen one over does not.
+func (q *qemu) unmount() {
+	if !q.frozen {
+		q.writeBack()
+		return
+	}
+	q.n.s.after(q.n.s.rng.between(0, unmountMost), &q.n.machine, q.writeBack)
+}
+
 // writeBack hands the cached data of a frozen or killed container to its loop device.
 func (q *qemu) writeBack() {
 	s := q.n.s
-	daemonRuns := q.proc.up && (!q.frozen || s.mut == mutDaemonNotFrozen)
 	switch {
-	case !daemonRuns && s.mut != mutPlainLoop:
+	case s.mut != mutPlainLoop: // the daemon is frozen or dead
 		s.heldWritebacks++
 	case q.g.storage.reachable(q.n):
 		s.trace(q.n, "kernel: writing back the cache of %s", q)

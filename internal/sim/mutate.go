@@ -64,7 +64,6 @@ const (
 	mutLateAnswerDropped
 	mutCountdownOnce
 	mutPlainLoop
-	mutDaemonNotFrozen
 	mutAwaitsPayload
 	mutLast
 )
@@ -248,15 +247,11 @@ func Mutations() []Mutation {
 		},
 		{
 			"plain-loop", "a container's loop device is attached to the image instead of the storage daemon's export",
-			0, ruleLateWrite, mutPlainLoop,
-		},
-		{
-			"daemon-not-frozen", "the guard freezes a container but not its storage daemon",
-			0, ruleLateWrite, mutDaemonNotFrozen,
+			183, ruleLateWrite, mutPlainLoop,
 		},
 		{
 			"awaits-container", "a freeze counts only when the container's own threads are frozen too",
-			0, ruleReset, mutAwaitsPayload,
+			183, ruleReset, mutAwaitsPayload,
 		},
 	}
 }

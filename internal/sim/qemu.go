@@ -203,7 +203,7 @@ func (q *qemu) vanish(unclean bool) {
 		q.g.stopsWriting(q, unclean)
 	}
 	if unclean && q.g.isContainer() && q.n.machine.up {
-		q.writeBack() // the unmount
+		q.unmount()
 	}
 	if p := q.peer; p != nil && p.peer == q {
 		p.lostPeer()
