@@ -123,6 +123,7 @@ func TestAContainerThatCannotBeCreatedLeavesNothing(t *testing.T) {
 		{"number of GiB", good, []string{"rootfs", "nas:0"}},
 		{"rootdir", good, []string{"rootfs", "vms:1"}},
 		{"cannot be the root file system", good, []string{"rootfs", "/srv"}},
+		{"LXC manages /proc", good, []string{"mp0", "nas:1,mp=/proc/x"}},
 		{"use unmanaged", good, []string{"ostype", "gentoo"}},
 		{"already has the name", good, []string{"net0", "name=eth0", "net1", "name=eth0"}},
 		{"already mounted at /a", good, []string{"mp0", "nas:1,mp=/a", "mp1", "nas:1,mp=/a/"}},
@@ -146,6 +147,7 @@ func TestAContainerKeepsItsRootVolumeAndItsPrivileges(t *testing.T) {
 		"an empty rootfs":       n.Set("", "", "rootfs", "nas:1"),
 		"unprivileged=0":        n.Set("", "", "unprivileged", "no"),
 		"deleting unprivileged": n.Set("", "unprivileged"),
+		"an open quote":         n.Set("", "", "entrypoint", "sh -c 'exit"),
 		"a key of VMs":          n.Set("", "", "scsi0", "nas:1"),
 	} {
 		if err == nil {

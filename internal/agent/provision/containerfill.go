@@ -11,6 +11,7 @@ import (
 	"strconv"
 
 	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -42,7 +43,9 @@ func (c *Creator) format(ctx context.Context, drv storage.Driver, vol storage.Vo
 
 // planTemplate checks the source of a new container. The function that it returns unpacks the template and adds to conf
 // what the template determines.
-func (c *Creator) planTemplate(ctx context.Context, conf *pveconf.Guest, source api.ContainerSource) (fillFunc, error) {
+func (c *Creator) planTemplate(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, source api.ContainerSource,
+) (fillFunc, error) {
 	secrets := rootfs.Secrets{OSType: conf.Container().OSType, Password: source.Password, SSHKeys: source.SSHKeys}
 	if err := secrets.Validate(); err != nil {
 		return nil, err
@@ -73,6 +76,9 @@ func (c *Creator) planTemplate(ctx context.Context, conf *pveconf.Guest, source 
 		if system.Init == "" && conf.Container().Entrypoint == "" && !info.OCI {
 			return model.Errorf(model.ErrInvalid, "%s has no /sbin/init; use the archive of a root file system, "+
 				"or set entrypoint", filepath.Base(file))
+		}
+		if err := lxcct.Validate(id, conf); err != nil {
+			return err
 		}
 		return rootfs.Initialize(root, secrets)
 	}, nil

@@ -23,7 +23,7 @@ func (x *Editor) applyToContainer(ctx context.Context, id model.VMID, keys []str
 		return err
 	}
 	keys = slices.DeleteFunc(keys, func(key string) bool { return !slices.Contains(waiting, key) })
-	if len(keys) == 0 || x.ApplyToContainer == nil {
+	if len(keys) == 0 {
 		return nil
 	}
 	if _, err := pending.Apply(conf, keys...); err != nil {

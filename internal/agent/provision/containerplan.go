@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
@@ -48,10 +49,13 @@ func (c *Creator) planContainer(ctx context.Context, r api.CreateGuestRequest) (
 	if err := refuseValues(ctx, plan.withVolumes(), params); err != nil {
 		return nil, err
 	}
+	if err := lxcct.Validate(r.VMID, plan.withVolumes()); err != nil {
+		return nil, err
+	}
 	if err := state.CheckGuestSize(r.VMID, plan.Config.Bytes()); err != nil {
 		return nil, err
 	}
-	plan.volumes[root].fill, err = c.planTemplate(ctx, plan.Config, *r.Container)
+	plan.volumes[root].fill, err = c.planTemplate(ctx, r.VMID, plan.Config, *r.Container)
 	return plan, err
 }
 
@@ -69,6 +73,22 @@ func (c *Creator) planContainerEdit(ctx context.Context, id model.VMID, old *pve
 		return nil, model.Invalidf("unprivileged", "unable to modify read-only option: 'unprivileged'; create a new container instead")
 	}
 	return volumes, nil
+}
+
+// staysStartable refuses an edit after which no node could start the container. One that cannot start as it is may be
+// repaired step by step.
+func staysStartable(id model.VMID, old, next *pveconf.Guest) error {
+	check := func(conf *pveconf.Guest) error {
+		merged, err := pending.Merged(conf)
+		if err != nil {
+			return err
+		}
+		return lxcct.Validate(id, merged)
+	}
+	if err := check(next); err != nil && check(old) == nil {
+		return err
+	}
+	return nil
 }
 
 // planContainerKeys normalizes the values in set, gives NICs a MAC address, and returns the volumes to create. old is

@@ -214,6 +214,9 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]ne
 	if err == nil && old.Kind() == model.VM {
 		err = x.Creator.pinOnOSChange(ctx, old, next, e)
 	}
+	if err == nil && old.Kind() == model.CT {
+		err = staysStartable(id, old, next)
+	}
 	return volumes, err
 }
 
