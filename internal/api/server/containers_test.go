@@ -13,6 +13,7 @@ func TestContainerEndpoints(t *testing.T) {
 	f := apitest.New().AddContainer()
 	conf := f.Configs[200]
 	conf.Raw = []pveconf.Prop{{Key: "lxc.cap.drop"}, {Key: "lxc.cap.drop", Value: "mknod"}}
+	conf.Values["cpulimit"] = "1.5"
 	f.Configs[200] = conf
 	transcript(t, "container", f, `
 GET /nodes/n1/lxc

@@ -123,7 +123,8 @@ func typedValue(kind model.GuestKind, key, value string) any {
 	if key == "cipassword" {
 		return cloudinit.Hidden
 	}
-	if !pveconf.KeysOf(kind).Numeric(key) {
+	// Proxmox VE returns a container's cpulimit as a string, and Telmate's client panics on a number.
+	if !pveconf.KeysOf(kind).Numeric(key) || kind == model.CT && key == "cpulimit" {
 		return value
 	}
 	if n, err := strconv.ParseInt(value, 10, 64); err == nil {
