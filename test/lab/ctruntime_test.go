@@ -41,6 +41,7 @@ func (r *room) probeTemplateVolume() string {
 	}
 	file := filepath.Join(r.NAS(), "template", "cache", "probe-runtime.tar.gz")
 	if _, err := os.Stat(file); err != nil {
+		r.Must("n1", "storage set nas --content images,rootdir,vztmpl")
 		probe := testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(r.t)
 		template, err := image.Template(r.t.Context(), image.Options{Guest: probe})
 		if errors.Is(err, image.ErrNoBusyBox) {

@@ -154,7 +154,8 @@ func TestAContainerRebootsIsAdoptedAndShutsDownCleanly(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrBusy, "already running")
 	testutil.WantErrorWith(t, Check(t.Context(), t.TempDir(), s.Mounts[0].Image), storage.ErrInUse, "in use")
 
-	testutil.Must(t, p.Close())
+	root := testutil.Value(p.openVolume("rootfs"))(t)
+	testutil.Must(t, errors.Join(unix.IoctlSetInt(int(root.Fd()), fiFreeze, 0), root.Close(), p.Close()))
 	p, _, err = Adopt(t.Context(), runDir, s.VMID)
 	testutil.Must(t, err)
 	defer p.Close()

@@ -200,6 +200,23 @@ func (p *Process) ThawFilesystems(ctx context.Context) error {
 	}
 }
 
+// thawAbandoned thaws what an earlier agent has left frozen, in case its child was killed with it.
+func (p *Process) thawAbandoned(ctx context.Context) {
+	done := make(chan struct{})
+	go func() { // it waits for a frozen daemon, and ends with the daemon at the latest
+		defer close(done)
+		for _, e := range p.state.Exports {
+			if root, err := p.openVolume(e.Key); err == nil {
+				_ = unix.IoctlSetInt(int(root.Fd()), fiThaw, 0) // it is usually not frozen
+				root.Close()
+			}
+		}
+	}()
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	_ = waitFor(ctx, done)
+}
+
 func (f *freezer) thaw() error {
 	<-f.frozen
 	var errs []error

@@ -32,19 +32,17 @@ type Process struct {
 	// unmounted is closed when the container has stopped and unmountErr is set.
 	unmounted  chan struct{}
 	unmountErr error
-	// released is closed when a daemon that Halt has kept may quit.
-	released chan struct{}
-	release  func()
-	done     chan struct{}
+	done       chan struct{}
 
 	dialing chan struct{} // a lock for conn that a context can stop waiting for
 	conn    *qmp.Conn
 
-	mu         sync.Mutex
-	spec       Spec
-	keepDaemon bool
-	frozen     *freezer
-	files      map[*os.File]bool // opened in the container; nil once it has stopped
+	mu   sync.Mutex
+	spec Spec
+	// hold keeps the daemon running after Halt, until it is closed; nil otherwise.
+	hold   chan struct{}
+	frozen *freezer
+	files  map[*os.File]bool // opened in the container; nil once it has stopped
 }
 
 // watch supervises the container of st. conn may be nil. It returns os.ErrProcessDone if the container does not run.
@@ -60,9 +58,8 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 	}
 	p := &Process{
 		state: st, spec: st.Spec, monitor: monitor, daemon: daemon, conn: conn, dialing: make(chan struct{}, 1),
-		unmounted: make(chan struct{}), released: make(chan struct{}), done: make(chan struct{}), files: map[*os.File]bool{},
+		unmounted: make(chan struct{}), done: make(chan struct{}), files: map[*os.File]bool{},
 	}
-	p.release = sync.OnceFunc(func() { close(p.released) })
 	p.life, p.close = context.WithCancel(context.Background())
 	serving, daemonExited := context.WithCancel(p.life)
 	p.wg.Go(func() {
@@ -84,7 +81,7 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 func (p *Process) finish(serving context.Context) {
 	_ = p.ThawFilesystems(serving)
 	p.mu.Lock()
-	files, keep := p.files, p.keepDaemon
+	files, hold := p.files, p.hold
 	p.files = nil
 	p.mu.Unlock()
 	for f := range files {
@@ -94,8 +91,8 @@ func (p *Process) finish(serving context.Context) {
 		p.unmountErr = errors.New("its storage daemon has exited")
 	}
 	close(p.unmounted)
-	if keep {
-		_ = waitFor(serving, p.released)
+	if hold != nil {
+		_ = waitFor(serving, hold)
 	}
 	ctx, cancel := context.WithTimeout(serving, releaseTimeout)
 	defer cancel()
@@ -224,9 +221,12 @@ func (p *Process) signalUntil(ctx context.Context, done <-chan struct{}) error {
 // daemon keeps running, and Done stays open, until [Process.Stop].
 func (p *Process) Halt(ctx context.Context, timeout time.Duration) error {
 	p.mu.Lock()
-	p.keepDaemon = true
+	if p.hold == nil {
+		p.hold = make(chan struct{})
+	}
 	p.mu.Unlock()
 	if err := p.Resume(); err != nil {
+		p.release()
 		return err
 	}
 	wait, cancel := context.WithTimeout(ctx, timeout)
@@ -246,6 +246,16 @@ func (p *Process) Halt(ctx context.Context, timeout time.Duration) error {
 		return fmt.Errorf("unmount the volumes of container %s: %w", p.state.Spec.VMID, p.unmountErr)
 	}
 	return nil
+}
+
+// release lets a daemon that Halt has kept quit.
+func (p *Process) release() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.hold != nil {
+		close(p.hold)
+		p.hold = nil
+	}
 }
 
 // killContainer kills everything but the daemon. The monitor comes first, or it might boot the container again.

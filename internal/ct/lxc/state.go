@@ -100,6 +100,9 @@ func Adopt(ctx context.Context, runDir string, id model.VMID) (p *Process, lefto
 	}
 	defer lock.Close()
 	p, ended, err := adopt(ctx, runDir, id)
+	if err == nil {
+		p.thawAbandoned(ctx)
+	}
 	if ended.Cgroup != "" {
 		if err := ended.Cgroup.Remove(); err != nil {
 			return nil, nil, err
