@@ -32,6 +32,7 @@ copy_files() {
 		install -D -m 644 "$src/packaging/conf/$kind.conf" "$to/lib/$kind.d/60-sauh.conf"
 	done
 	install -D -m 644 "$src/packaging/conf/networking.conf" "$units/networking.service.d/sauh.conf"
+	install -D -m 644 "$src/packaging/conf/lxc-net.conf" "$units/lxc-net.service.d/sauh.conf"
 	for unit in "$src"/packaging/systemd/*.service; do
 		sed "s,/usr/local/,$prefix/,g" "$unit" >"$units/${unit##*/}"
 	done
@@ -56,6 +57,7 @@ remove_files() {
 	rm -rf "$to/lib/sauh" "$doc"
 	rm -f "$to/bin/sauh" "$bash" "$zsh" "$fish" "$man/sauh.1" "$man"/sauh-*.1 "$units/networking.service.d/sauh.conf" \
 		"$units/sauh-agent.service" "$units/sauh-guard.service" "$units/sauh-drain.service" \
+		"$units/lxc-net.service.d/sauh.conf" \
 		"$to/lib/modules-load.d/60-sauh.conf" "$to/lib/modprobe.d/60-sauh.conf" "$to/lib/sysctl.d/60-sauh.conf"
 }
 

@@ -76,6 +76,10 @@ func TestThePackageFromInstallationToPurge(t *testing.T) {
 	m.expect(`DEBIAN/postinst configure; cat etc/apt/apt.conf.d/*; ls etc/systemd/system/sysinit.target.wants`,
 		"run 'sauh init'", "^ifupdown2$", "networking.service", "!start", "!enable")
 
+	m.expect(`printf user:100000:65536 >etc/subuid; DEBIAN/postinst configure 1; DEBIAN/postinst configure 1
+		cat etc/subuid etc/subgid usr/lib/systemd/system/lxc-net.service.d/*`,
+		"user:100000:65536\nroot:100000:65536\nroot:100000:65536\n#", "ConditionDirectoryNotEmpty", "fuse loop")
+
 	m.sh("mkdir -p etc/sauh var/lib/sauh; echo config >etc/sauh/agent.json; echo store >var/lib/sauh/db")
 	const upgrade = "DEBIAN/prerm upgrade 2; DEBIAN/postrm upgrade 2; DEBIAN/postinst configure 1"
 	m.expect(upgrade, "sauh package restart", "next boot", "!sauh-guard", "!stop")

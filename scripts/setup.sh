@@ -2,7 +2,7 @@
 # Installs the packages that Sauh and its tests require, on Debian 12 and 13, and prints what it installs. It is safe
 # to run again: installed packages are left alone. On other distributions, it checks for the lab's programs instead.
 #
-#   setup.sh lab       QEMU and the other packages for the lab (apt)
+#   setup.sh lab       QEMU, LXC and the other packages for the lab (apt)
 #   setup.sh run       lab, and the packages for the tests (apt)
 #   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the storage tests use (apt)
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
@@ -29,9 +29,11 @@ PATH=$PATH:/usr/sbin:/sbin
 
 # For the lab: firewall and network tools, and the probe guest's boot loader.
 LAB='nftables iproute2 iputils-ping syslinux syslinux-common mtools xz-utils ca-certificates'
+# For containers. The probe container is built from BusyBox.
+CONTAINERS='lxc uidmap fuse3 e2fsprogs zstd busybox-static'
 # For the tests: a compiler for the race detector, a simulated BMC (ipmi_sim), the guest agent, UEFI and TPM support,
 # and tools for testing the configuration file system.
-TESTS='gcc libc6-dev e2fsprogs openipmi qemu-guest-agent ovmf swtpm rsync vim'
+TESTS='gcc libc6-dev openipmi qemu-guest-agent ovmf swtpm rsync vim'
 # On Debian 12 from bookworm-backports: its QEMU 7.2 corrupts guests that are migrated without KVM.
 QEMU='qemu-system-x86 qemu-utils'
 # What the lab cannot do without on another distribution.
@@ -88,6 +90,25 @@ check_programs() {
 	[ "$(qemu_major)" -ge 8 ] || say "without KVM, live migration requires QEMU 8 or later"
 }
 
+containers() {
+	# Without this drop-in, installing LXC would add a bridge, a DHCP server and NAT to this machine.
+	if debian && [ -n "$(missing lxc)" ] && [ "$(id -u)" = 0 ]; then
+		install -D -m 644 packaging/conf/lxc-net.conf /etc/systemd/system/lxc-net.service.d/sauh.conf
+	fi
+	install_missing $CONTAINERS
+	# LXC cannot confine a container without the parser.
+	if grep -qs Y /sys/module/apparmor/parameters/enabled; then install_missing apparmor; fi
+	[ "$(id -u)" = 0 ] || return 0
+	grep -qw loop /proc/devices || modprobe -q loop || say "the kernel has no loop devices, so containers cannot start"
+	for ids in /etc/subuid /etc/subgid; do
+		if debian && ! grep -qsx root:100000:65536 $ids; then
+			say "adding root:100000:65536 to $ids"
+			[ -z "$(tail -c 1 $ids 2>/dev/null)" ] || echo >>$ids
+			echo root:100000:65536 >>$ids
+		fi
+	done
+}
+
 lab() {
 	if debian; then
 		install_missing $LAB
@@ -96,6 +117,7 @@ lab() {
 	else
 		check_programs
 	fi
+	containers
 	say "using $(qemu-system-x86_64 --version | head -n 1)"
 }
 

@@ -43,7 +43,8 @@ type Step struct {
 
 // Plan is what remains to be done on a machine.
 type Plan struct {
-	Steps    []Step
+	Steps []Step
+	// Warnings can grow during Apply.
 	Warnings []string
 	// Member is set if the node is already in a cluster.
 	Member bool
@@ -68,7 +69,7 @@ func (m Machine) Plan(ctx context.Context, o Options) (*Plan, error) {
 	p.Backups = "/var/backups/sauh/" + m.Now().Format("20060102-150405")
 	for _, part := range []func(context.Context) error{
 		p.complete, p.checkUnits, p.network, p.hostname, p.hosts, p.clock, p.watchdog, p.lvm, p.storage, p.agentConfig,
-		p.services,
+		p.services, p.containers,
 	} {
 		if err := part(ctx); err != nil {
 			return nil, err

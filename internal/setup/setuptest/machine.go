@@ -62,6 +62,13 @@ func New(t testing.TB) *Debian {
 	} {
 		d.Write(name, text)
 	}
+	for _, program := range strings.Fields("lxc-start newuidmap lxcfs apparmor_parser fusermount3 mke2fs xz zstd") {
+		d.Write("/usr/bin/"+program, "")
+	}
+	d.Write("/dev/fuse", "")
+	d.Write("/dev/loop-control", "")
+	d.Write("/etc/subuid", "root:100000:65536\n")
+	d.Write("/etc/subgid", "root:100000:65536\n")
 	return d
 }
 
