@@ -50,7 +50,6 @@ func (m Machine) missingContainerPackages() (missing []string) {
 	for _, need := range [][2]string{
 		{"lxc", "lxc-start"},
 		{"uidmap", "newuidmap"},
-		{"lxcfs", "lxcfs"},
 		{"apparmor", "apparmor_parser"},
 		{"fuse3", "fusermount3"},
 		{"e2fsprogs", "mke2fs"},

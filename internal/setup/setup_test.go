@@ -1,6 +1,7 @@
 package setup_test
 
 import (
+	"context"
 	"errors"
 	"net/netip"
 	"os"
@@ -261,5 +262,33 @@ func TestAnAdministratorsLVMFilterStays(t *testing.T) {
 	contains(t, prepare(t, d, setup.Options{}), "at the start of global_filter in /etc/lvm/lvm.conf")
 	if text, ok := d.Files()[lvmfilter.LocalFile]; ok {
 		t.Errorf("the filter is overridden by:\n%s", text)
+	}
+}
+
+func TestAMachineIsPreparedForContainers(t *testing.T) {
+	d := setuptest.New(t)
+	prepare(t, d, twoNetworks())
+	testutil.Must(t, os.Remove(filepath.Join(d.Root, "usr/bin/lxc-start")))
+	d.Write("/usr/bin/apt-get", "")
+	d.Write("/etc/subuid", "ann:100000:65536")
+	d.Units["is-active lxc-net"] = true
+	run := d.Run
+	d.Run = func(ctx context.Context, argv ...string) ([]byte, error) {
+		if argv[0] == "env" {
+			return nil, errors.New("no mirror for " + argv[len(argv)-1])
+		}
+		return run(ctx, argv...)
+	}
+	plan := testutil.Value(d.Plan(t.Context(), setup.Options{}))(t)
+	testutil.Must(t, plan.Apply(t.Context(), func(setup.Step) {}))
+	contains(t, strings.Join(plan.Warnings, "\n"), "no mirror for lxc; to run containers")
+	contains(t, strings.Join(d.Changes, "\n"), "systemctl stop lxc-net")
+	contains(t, d.Files()["/etc/subuid"], "ann:100000:65536\nroot:100000:65536\n")
+
+	d.Write("/var/lib/lxc/own/config", "")
+	for _, s := range testutil.Value(d.Plan(t.Context(), setup.Options{}))(t).Steps {
+		if strings.Contains(s.Summary, "lxc-net") {
+			t.Errorf("the administrator's containers would lose their bridge: %s", s.Summary)
+		}
 	}
 }

@@ -3,6 +3,7 @@ package storages
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"strings"
 
@@ -65,7 +66,7 @@ func (l *storageLocal) contentOf(id model.VMID) string {
 // volumeContent is the content type of a guest's volume. If no such guest exists, the storage's content types decide.
 func (s *Service) volumeContent(set Set, name string, id model.VMID) string {
 	if set.Accepts(name, storage.Images) != nil && set.Accepts(name, storage.RootDir) == nil {
-		if _, exists := s.Mirror.Snapshot().Get(model.VMIDPrefix + id.String()); !exists {
+		if _, err := (state.Guests{Mirror: s.Mirror}).Owner(id); errors.Is(err, model.ErrNotFound) {
 			return storage.RootDir
 		}
 	}

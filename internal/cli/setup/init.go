@@ -111,8 +111,12 @@ func (r *initRun) run(ctx context.Context, m setup.Machine) error {
 	hangups := make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP, syscall.SIGPIPE)
 	defer signal.Stop(hangups)
+	shown := len(plan.Warnings)
 	if err := plan.Apply(ctx, func(s setup.Step) { r.env.Say("==> %s", s.Summary) }); err != nil {
 		return err
+	}
+	for _, w := range plan.Warnings[shown:] {
+		fmt.Fprintln(r.env.Stderr, "warning: "+w)
 	}
 	return r.examine(ctx, plan.Member)
 }

@@ -323,6 +323,15 @@ func guestSigns() []sign {
 			first(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
 		},
 		{KSMMissing, first(func(n *Node) { n.KSM.There = false }), "n1", "", first(func(n *Node) { n.KSM = nil })},
+		{
+			ContainersFail, first(func(n *Node) { n.Containers = &Containers{Total: 1, Missing: "no LXC"} }), "n1", "no LXC",
+			first(func(n *Node) { n.Containers = &Containers{Total: 1} }),
+		},
+		{LXCMissing, first(func(n *Node) { n.Containers = &Containers{Missing: "no LXC"} }), "n1", "no LXC", first(func(*Node) {})},
+		{
+			AppArmorMissing, first(func(n *Node) { n.Containers = &Containers{Count: 1, Total: 1} }), "n1", "",
+			first(func(n *Node) { n.Containers = &Containers{Count: 1, Total: 1, AppArmor: true} }),
+		},
 		{LVMUnfiltered, first(func(n *Node) { n.LVMUnfiltered = true }), "n1", "", first(func(*Node) {})},
 		{GuardDown, first(func(n *Node) { n.Guard = &Guard{} }), "n1", "", first(func(n *Node) { n.Guard = nil })},
 		{GuardWeak, first(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1", "it is not locked into memory", first(func(*Node) {})},

@@ -110,8 +110,20 @@ type Node struct {
 	Rivals []string `json:"rivals,omitempty"`
 	// LVMUnfiltered is set if the node has both OpenZFS and LVM, and LVM scans zvols.
 	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
+	// Containers is nil if the node did not check them.
+	Containers *Containers `json:"containers,omitempty"`
 	// Settings are complaints about agent.json, the cluster's files and those of the node's guests.
 	Settings []Complaint `json:"settings,omitempty"`
+}
+
+// Containers says whether a node can run containers.
+type Containers struct {
+	// Count is the number of containers on the node, and Total that in the cluster.
+	Count int `json:"count"`
+	Total int `json:"total"`
+	// Missing says why no container can start, or is "".
+	Missing  string `json:"missing,omitempty"`
+	AppArmor bool   `json:"apparmor"`
 }
 
 // Unseen is something that could not be looked at, and why.

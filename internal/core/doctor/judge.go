@@ -205,6 +205,15 @@ func (f *findings) guests(n Node) {
 	if n.KSM != nil && !n.KSM.There {
 		f.add(n.Name, KSMMissing, "")
 	}
+	switch c := n.Containers; {
+	case c == nil:
+	case c.Missing != "" && c.Total > 0:
+		f.add(n.Name, ContainersFail, "%s", c.Missing)
+	case c.Missing != "":
+		f.add(n.Name, LXCMissing, "%s", c.Missing)
+	case !c.AppArmor && c.Count > 0:
+		f.add(n.Name, AppArmorMissing, "")
+	}
 	if n.LVMUnfiltered {
 		f.add(n.Name, LVMUnfiltered, "")
 	}

@@ -77,6 +77,9 @@ const (
 	VhostRegions      Code = "vhost-regions"
 	KSMMissing        Code = "ksm-missing"
 	LVMUnfiltered     Code = "lvm-unfiltered"
+	ContainersFail    Code = "containers-fail"
+	LXCMissing        Code = "lxc-missing"
+	AppArmorMissing   Code = "apparmor-missing"
 	GuardDown         Code = "guard-down"
 	GuardWeak         Code = "guard-weak"
 	GuardResets       Code = "guard-resets"
@@ -430,6 +433,21 @@ func Problems() []Problem {
 			WatchdogNone, Warning,
 			"No watchdog is in use: if the guard hangs, guests are not protected.",
 			"Run `sauh init --watchdog auto`, and reboot the node.",
+		},
+		{
+			ContainersFail, Error,
+			"The cluster has containers, but this node cannot start any.",
+			"Run 'sauh init' on the node. It installs LXC and the other requirements.",
+		},
+		{
+			LXCMissing, Note,
+			"The node cannot run containers.",
+			"If you want to use containers, run 'sauh init' on the node. It installs LXC and the other requirements.",
+		},
+		{
+			AppArmorMissing, Warning,
+			"The node's containers are not confined by AppArmor.",
+			"Install the package apparmor, boot a kernel with AppArmor enabled, such as Debian's, and restart the containers.",
 		},
 		{
 			LVMUnfiltered, Warning,

@@ -37,7 +37,7 @@ func program(machine byte) string {
 var (
 	systemdFiles = files{
 		"usr/lib/systemd/systemd": "", "sbin/init": "-> /usr/lib/systemd/systemd",
-		"usr/lib/systemd/system/systemd-networkd.service": "",
+		"usr/lib/systemd/system/systemd-networkd.service": "", "usr/lib/systemd/system/container-getty@.service": "",
 	}
 	debian = systemdFiles.with(files{"etc/os-release": "-> ../usr/lib/os-release", "usr/lib/os-release": "ID=debian\n", "sbin/ifup": ""})
 	ubuntu = systemdFiles.with(files{"etc/os-release": "ID=ubuntu\nID_LIKE=debian\n", "etc/netplan/10-lxc.yaml": ""})
@@ -177,8 +177,10 @@ func TestUbuntuGetsNetworkdFiles(t *testing.T) {
 		wantedUnits[1:] + networkdUnit: "-> /usr/lib/systemd/system/" + networkdUnit,
 		"etc/resolv.conf":              "<\nsearch node.test\nnameserver 192.0.2.53\n>\n", "etc/systemd/network/eth0.network": "",
 	})
-	c.configure(Settings{})
-	c.want(files{file: ""})
+	c.configure(Settings{TTYs: 1})
+	c.want(files{
+		file: "", "etc/systemd/system/getty.target.wants/container-getty@1.service": "-> /usr/lib/systemd/system/container-getty@.service",
+	})
 }
 
 func TestAlpineGetsLoginPromptsAndTheNodesTimeZone(t *testing.T) {

@@ -12,7 +12,7 @@ const inittab = "/etc/inittab"
 // virtualGetty matches a login prompt on a virtual terminal, which fails in a loop if the terminal does not exist.
 var virtualGetty = regexp.MustCompile(`^[^#]*getty\b.*\btty[0-9]+\b|^tty[0-9]+:.*getty\b`)
 
-// setTerminals puts a login prompt on each terminal. systemd does that itself, for the terminals that LXC announces.
+// setTerminals puts a login prompt on each terminal.
 func (t tree) setTerminals(initSystem string, s Settings) error {
 	if t.Exists("/etc/securetty") {
 		block := []string{"console", "lxc/console"}
@@ -24,7 +24,10 @@ func (t tree) setTerminals(initSystem string, s Settings) error {
 			return err
 		}
 	}
-	if initSystem == Systemd || initSystem == "" || !t.Exists(inittab) {
+	if initSystem == Systemd {
+		return t.setContainerGettys(s.TTYs)
+	}
+	if initSystem == "" || !t.Exists(inittab) {
 		return nil
 	}
 	return t.edit(inittab, 0o644, func(old []string) []string {
@@ -57,4 +60,22 @@ func (t tree) setTerminals(initSystem string, s Settings) error {
 		}
 		return withBlock(old, block, keep)
 	})
+}
+
+// setContainerGettys enables the units that systemd starts by itself only if LXC announces the terminals, which
+// LXC 5.0 does not. systemd always serves the console. The unit of a terminal that no longer exists is skipped.
+func (t tree) setContainerGettys(count int) error {
+	const unit, dir = "container-getty@.service", "/etc/systemd/system/"
+	file, dropIn := t.unitFile(unit), dir+unit+".d/sauh.conf"
+	if file == "" || count == 0 || t.ignored(dropIn) {
+		return nil
+	}
+	err := t.set(dropIn, "# Sauh rewrites this file at each start.",
+		"[Unit]", "ConditionPathExists=", "ConditionPathExists=/dev/tty%I", "",
+		"[Service]", "TTYPath=/dev/tty%I", "Environment=TERM=linux", "ExecStart=",
+		"ExecStart=-/sbin/agetty --noclear --keep-baud - 115200,38400,9600 $TERM")
+	for n := 1; n <= count && err == nil; n++ {
+		err = t.Symlink(file, fmt.Sprintf("%sgetty.target.wants/container-getty@%d.service", dir, n))
+	}
+	return err
 }
