@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/ceph"
 	core "sauh.dev/sauh/internal/core/doctor"
@@ -66,6 +67,7 @@ func Examine(ctx context.Context, o Options) core.Node {
 		accel, err := qemu.ProbeAccel(ctx, o.Paths.State)
 		return version, accel, err
 	})
+	looks = append(looks, doctor.Containers(0, 0))
 	if self.Name != "" {
 		looks = append(looks, o.machine(self, ms != nil).Looks()...)
 	}
@@ -83,7 +85,8 @@ func Examine(ctx context.Context, o Options) core.Node {
 // examine is for a node that is no member.
 func (a *Agent) examine(ctx context.Context) core.Node {
 	self := doctor.Peer{Name: a.Cfg.Node, Mgmt: a.Cfg.Mgmt, Cluster: a.Cfg.Cluster}
-	n := doctor.Examine(ctx, doctor.Limit, append(a.Opts.machineLooks(a.Host.AwaitQEMU), a.Opts.machine(self, false).Looks()...))
+	looks := append(a.Opts.machineLooks(a.Host.AwaitQEMU), doctor.Containers(0, 0))
+	n := doctor.Examine(ctx, doctor.Limit, append(looks, a.Opts.machine(self, false).Looks()...))
 	n.Name, n.Agent, n.Settings = self.Name, true, unknownKeys(a.Opts.Paths, self.Name)
 	if end := a.former(); end.Involuntary() {
 		n.Former = string(end)
@@ -105,6 +108,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	looks := append(a.Opts.machineLooks(a.Host.AwaitQEMU), doctor.Look{What: "storages", Do: func(ctx context.Context) (func(*core.Node), error) {
 		return m.lookAtStorages(ctx, stores)
 	}})
+	looks = append(looks, doctor.Containers(countContainers(m.Guests.Local()), countContainers(m.Guests.List())))
 	if _, ours := m.Mirror.Snapshot().Get(cephadmin.ConfKey); ours {
 		looks = append(looks, doctor.Look{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return lookAtCeph(ctx, ceph.DefaultConf) }})
 	}
@@ -128,6 +132,15 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	n.Rivals = m.Generation.Rivals()
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason
+	}
+	return n
+}
+
+func countContainers(guests []state.Guest) (n int) {
+	for _, g := range guests {
+		if g.Kind() == model.CT {
+			n++
+		}
 	}
 	return n
 }

@@ -25,6 +25,7 @@ func storageMigrate(env *command.Env) *cobra.Command {
 		Use: "migrate FROM TO", Short: "Move all guest disks to another storage without stopping the guests", Args: command.Args("FROM", "TO"),
 		Long: `Disks are moved one at a time, as with 'sauh vm disk move --delete'. Nothing is moved if TO lacks
 the free space for all of them, or cannot hold disks on a node that needs it.
+The volumes of a container move only while it is stopped.
 
 Disks that were not moved are listed at the end with the reason, and the exit status is then 1.
 Run the command again to move the remaining disks.`,
@@ -66,6 +67,7 @@ type leaving struct {
 // leftDisk is what a guest's configuration names on the storage that is left.
 type leftDisk struct {
 	guest             model.VMID
+	kind              model.GuestKind
 	node, key, volume string
 	why               string // it does not move; "" if nothing is known against it
 }
@@ -79,7 +81,7 @@ func (l *leaving) awaitOthers(ctx context.Context) error {
 		return err
 	}
 	for _, t := range tasks {
-		if t.Type != "qmmove" || t.End != 0 {
+		if t.Type != "qmmove" && t.Type != "move_volume" || t.End != 0 {
 			continue
 		}
 		l.env.Say("waiting for a running disk move of guest %s", t.ID)
@@ -99,7 +101,7 @@ func (l *leaving) find(ctx context.Context) ([]leftDisk, error) {
 	slices.SortFunc(guests, func(a, b model.Guest) int { return cmp.Compare(a.VMID, b.VMID) })
 	var out []leftDisk
 	for _, g := range guests {
-		conf, err := l.c.StoredConfig(ctx, g.Node, g.VMID)
+		conf, err := l.c.For(g.Kind()).StoredConfig(ctx, g.Node, g.VMID)
 		if errors.Is(err, model.ErrNotFound) {
 			continue // it was destroyed meanwhile
 		}
@@ -111,7 +113,7 @@ func (l *leaving) find(ctx context.Context) ([]leftDisk, error) {
 			if name, _, ok := strings.Cut(volume, ":"); !ok || name != l.from {
 				continue
 			}
-			d := leftDisk{guest: g.VMID, node: g.Node, key: key, volume: volume}
+			d := leftDisk{guest: g.VMID, kind: g.Kind(), node: g.Node, key: key, volume: volume}
 			d.why = l.against(ctx, d, medium)
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
@@ -134,6 +136,10 @@ func sortedNames(values map[string]string) []string {
 // volumeOf is the volume that a key of a guest's configuration names, "" for none, and whether it is a medium in a CD drive.
 func volumeOf(key, value string) (volume string, medium bool) {
 	family, _, _ := pveconf.SplitIndex(key)
+	if key == "rootfs" || family == "mp" {
+		d, _ := pveconf.ParseDisk(key, value) // an invalid value names no volume
+		return d.Volume, false
+	}
 	if !slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate", "unused"}, family) {
 		return "", false
 	}
@@ -145,7 +151,7 @@ func volumeOf(key, value string) (volume string, medium bool) {
 func (l *leaving) against(ctx context.Context, d leftDisk, medium bool) string {
 	switch {
 	case strings.HasPrefix(d.key, "unused"):
-		return fmt.Sprintf("unused disk; attach it, or delete it with 'sauh vm set %d --delete %s'", d.guest, d.key)
+		return fmt.Sprintf("unused disk; attach it, or delete it with '%s set %d --delete %s'", d.kind.Command(), d.guest, d.key)
 	case pveconf.IsCloudInit(d.volume):
 		return fmt.Sprintf("cloud-init drive; recreate it with 'sauh vm set %d --set %s=%s:cloudinit'", d.guest, d.key, l.to)
 	case medium:
@@ -153,7 +159,7 @@ func (l *leaving) against(ctx context.Context, d leftDisk, medium bool) string {
 	}
 	r := l.request(d)
 	r.Check = true
-	if _, err := l.c.MoveDisk(ctx, d.node, d.guest, r); err != nil {
+	if _, err := l.c.For(d.kind).MoveDisk(ctx, d.node, d.guest, r); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -185,12 +191,13 @@ func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
 			return err
 		}
 		to, err := storageIn(list, l.to)
+		missing := missingContent(to, disks)
 		switch {
 		case err != nil:
 			return err
-		case !slices.Contains(strings.Split(to.Content, ","), storage.Images):
+		case missing != nil:
 			return fmt.Errorf("storage %s does not allow disk images (content: %s); choose another storage, or run 'sauh storage set %s --content %s'",
-				l.to, cmp.Or(to.Content, "none"), l.to, strings.Trim(to.Content+",images", ","))
+				l.to, cmp.Or(to.Content, "none"), l.to, strings.Trim(to.Content+","+strings.Join(missing, ","), ","))
 		case len(going) == 0:
 			return nil
 		case !to.Active:
@@ -210,6 +217,20 @@ func (l *leaving) fits(ctx context.Context, disks []leftDisk) error {
 		}
 	}
 	return nil
+}
+
+// missingContent lists the content types that a storage lacks for the disks. Without disks, it must allow those of VMs.
+func missingContent(to api.StorageInfo, disks []leftDisk) (missing []string) {
+	allowed := strings.Split(to.Content, ",")
+	isContainer := func(d leftDisk) bool { return d.kind == model.CT }
+	isVM := func(d leftDisk) bool { return !isContainer(d) }
+	if (len(disks) == 0 || slices.ContainsFunc(disks, isVM)) && !slices.Contains(allowed, storage.Images) {
+		missing = append(missing, storage.Images)
+	}
+	if slices.ContainsFunc(disks, isContainer) && !slices.Contains(allowed, storage.RootDir) {
+		missing = append(missing, storage.RootDir)
+	}
+	return missing
 }
 
 // need is the room that a node's disks take on the target: what they hold, or their whole size where volumes have all their space from the beginning.
@@ -299,14 +320,14 @@ func (l *leaving) move(ctx context.Context, d leftDisk) error {
 	if err != nil {
 		return err
 	}
-	conf, err := l.c.StoredConfig(ctx, g.Node, g.VMID)
+	conf, err := l.c.For(g.Kind()).StoredConfig(ctx, g.Node, g.VMID)
 	if err != nil {
 		return err
 	}
 	if now, _ := volumeOf(d.key, conf.Values[d.key]); now != d.volume {
 		return nil
 	}
-	upid, err := l.c.MoveDisk(ctx, g.Node, g.VMID, l.request(d))
+	upid, err := l.c.For(g.Kind()).MoveDisk(ctx, g.Node, g.VMID, l.request(d))
 	if err != nil {
 		return err
 	}
