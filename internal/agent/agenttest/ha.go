@@ -25,7 +25,7 @@ func NewHANode(t *testing.T) *Node {
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1, MemoryMiB: 4096})))
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 256\nvirtio0: nas:100/vm-100-disk-0.raw\n")
 	n.Put(model.GuestConfigKey("n2", 200), "memory: 512\nvirtio0: nas:200/vm-200-disk-0.raw\n")
-	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\nvm: 200\n\tstate stopped\n\nvm: 300\n\tstate ignored\n\nct: 400\n\tstate started\n")
+	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\nvm: 200\n\tstate stopped\n\nvm: 300\n\tstate ignored\n\nfa: 400\n\tstate started\n")
 	return n
 }
 

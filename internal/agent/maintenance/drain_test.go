@@ -36,7 +36,7 @@ func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
 	if e.Over(waits, time.Hour) {
 		t.Error("a drain ended while a guest was on its way")
 	}
-	for _, want := range []string{"2 guest(s) remain on n1, which is in maintenance mode: guest 100: its disk is on n1 alone; guest 102: HA is not migrating it", "vm:102"} {
+	for _, want := range []string{"2 guest(s) remain on n1, which is in maintenance mode: guest 100: its disk is on n1 alone; guest 102: HA is not migrating it", "ha explain 102"} {
 		if err := maintenance.Staying("n1", waits); !strings.Contains(err.Error(), want) {
 			t.Errorf("%v\nlacks %s", err, want)
 		}

@@ -25,13 +25,14 @@ func (c Cgroup) HasDiskCgroup() bool {
 // For a VM, that is [Cgroup.Frozen]. A container's threads can wait in the kernel for its frozen storage daemon, and
 // then never count as frozen. So for a container, the freeze must be ordered for c and confirmed for [DiskCgroup].
 func (c Cgroup) GuestFrozen() (bool, error) {
-	if ordered, err := c.freezeOrdered(); !ordered || err != nil {
+	frozen, err := c.Child(DiskCgroup).Frozen()
+	if errors.Is(err, fs.ErrNotExist) {
+		return c.Frozen()
+	}
+	if !frozen || err != nil {
 		return false, err
 	}
-	if frozen, err := c.Child(DiskCgroup).Frozen(); !errors.Is(err, fs.ErrNotExist) {
-		return frozen, err
-	}
-	return c.Frozen()
+	return c.freezeOrdered()
 }
 
 // LimitDescendants sets how many cgroups may exist below c.
