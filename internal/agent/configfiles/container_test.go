@@ -1,7 +1,6 @@
 package configfiles_test
 
 import (
-	"errors"
 	"regexp"
 	"strings"
 	"testing"
@@ -16,21 +15,14 @@ import (
 
 const conf200 = "nodes/n1/lxc/200.conf"
 
-func wantRefusal(t *testing.T, err, kind error, text string) {
-	t.Helper()
-	if !errors.Is(err, kind) || !strings.Contains(err.Error(), text) {
-		t.Errorf("got %v, want %q (%v)", err, text, kind)
-	}
-}
-
 func TestAContainerIsCreatedEditedAndDeletedByItsFile(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.StorageFor("nas", "images,rootdir")
 	n.Storage("vms", "")
 	files, key := n.Member.ConfigFiles, model.ConfigPrefix+conf200
 	root, data, misplaced := n.Allocate("nas", 200), n.Allocate("nas", 200), n.Allocate("vms", 200)
-	wantRefusal(t, write(n, conf200, "hostname: box\n"), model.ErrInvalid, "needs rootfs")
-	wantRefusal(t, write(n, conf200, "rootfs: "+misplaced+"\n"), model.ErrInvalid, "rootdir")
+	testutil.WantErrorWith(t, write(n, conf200, "hostname: box\n"), model.ErrInvalid, "needs rootfs")
+	testutil.WantErrorWith(t, write(n, conf200, "rootfs: "+misplaced+"\n"), model.ErrInvalid, "rootdir")
 
 	text := "rootfs: " + root + "\nunprivileged: 1\nenv: A=1\x00B=2\nlxc.cap.drop: sys_time\nlxc.cap.drop: mknod\n"
 	testutil.Must(t, write(n, conf200, strings.ReplaceAll("MP0: "+data+",mp=/srv\n"+text, "\n", "\r\n")))
@@ -53,13 +45,13 @@ func TestAContainerIsCreatedEditedAndDeletedByItsFile(t *testing.T) {
 		strings.Replace(before, "unused0: "+data+"\n", "", 1):  "`sauh ct set 200 --delete unused0`",
 		strings.Replace(before, "rootfs: ", "rootfs: \x00", 1): "NUL",
 	} {
-		wantRefusal(t, write(n, conf200, next), model.ErrInvalid, want)
+		testutil.WantErrorWith(t, write(n, conf200, next), model.ErrInvalid, want)
 	}
 	const asVM = "nodes/n1/qemu-server/200.conf"
-	wantRefusal(t, write(n, asVM, "memory: 64\n"), model.ErrExists, "CT 200 has that ID")
-	wantRefusal(t, files.Rename(t.Context(), conf200, asVM), configfs.ErrFixed, "cannot rename")
+	testutil.WantErrorWith(t, write(n, asVM, "memory: 64\n"), model.ErrExists, "CT 200 has that ID")
+	testutil.WantErrorWith(t, files.Rename(t.Context(), conf200, asVM), configfs.ErrFixed, "cannot rename")
 	err := files.Rename(t.Context(), conf200, "nodes/n2/lxc/200.conf")
-	wantRefusal(t, err, model.ErrBusy, "`sauh ct migrate 200 --to n2`")
+	testutil.WantErrorWith(t, err, model.ErrBusy, "`sauh ct migrate 200 --to n2`")
 	if got := n.Get(key); got != before {
 		t.Errorf("a refused change left\n%s", got)
 	}
@@ -69,7 +61,7 @@ func TestAContainerIsCreatedEditedAndDeletedByItsFile(t *testing.T) {
 		t.Errorf("after the deletion: %v, volumes %v", err, n.Volumes("nas"))
 	}
 	testutil.Must(t, write(n, asVM, "memory: 64\n")) // the ID is free
-	wantRefusal(t, write(n, conf200, text), model.ErrExists, "VM 200 has that ID")
+	testutil.WantErrorWith(t, write(n, conf200, text), model.ErrExists, "VM 200 has that ID")
 }
 
 func TestFilesThatAVersionWithoutContainersStoredRemainPlainFiles(t *testing.T) {
@@ -104,7 +96,7 @@ func TestFilesThatAVersionWithoutContainersStoredRemainPlainFiles(t *testing.T) 
 		}
 	}
 	container := "rootfs: " + n.Allocate("nas", 200) + "\n"
-	wantRefusal(t, write(n, conf200, container), model.ErrExists, "the unused file "+imported+" has that ID")
+	testutil.WantErrorWith(t, write(n, conf200, container), model.ErrExists, "the unused file "+imported+" has that ID")
 
 	for _, path := range strays {
 		const text = "Anything\r\n"

@@ -136,8 +136,9 @@ func cloneCommand(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "clone VMID NEWID", Short: "Clone a guest",
 		Long: "A template is cloned as a linked clone, which shares the template's data, unless you use --full.\n" +
-			"Any other guest is copied in full. A running guest keeps running, and the clone reflects its disks\n" +
-			"at the start of the operation.",
+			"Any other guest is copied in full. " + env.either(
+			"A running guest keeps running, and the clone reflects its disks\nat the start of the operation.",
+			"To clone a running one, use --snapname."),
 		Example: "  sauh vm template 100\n  sauh vm clone 100 101 --" + env.either("name", "hostname") + " web-1\n" +
 			"  sauh vm clone 100 102 --full --storage fast --format qcow2",
 	}
