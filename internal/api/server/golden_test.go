@@ -239,6 +239,9 @@ POST /sauh/nodes/n1/import/200/check config=name:%20web%0Ahostpci0:%200000:01:00
 POST /sauh/nodes/n1/import/100/check config=name:%20web
 POST /sauh/nodes/n1/import/200/check config=nonsense
 POST /sauh/nodes/n1/import/200/check
+PUT /sauh/nodes/n1/import/100/firewall config=[RULES]%0D%0AIN%20SSH(ACCEPT)
+GET /nodes/n1/qemu/100/firewall/rules
+PUT /sauh/nodes/n1/import/100/firewall config=[RULES]%0AIN%20MAYBE
 POST /sauh/nodes/n1/import/200 config=name:%20web%0A
 `)
 }

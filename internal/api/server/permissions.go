@@ -35,6 +35,7 @@ DELETE /sauh/orphans/{vmid}
 POST /sauh/nodes/{node}/orphans/{vmid}/restore
 POST /sauh/nodes/{node}/import/{vmid}
 POST /sauh/nodes/{node}/import/{vmid}/check
+PUT /sauh/nodes/{node}/import/{vmid}/firewall
 POST /sauh/nodes/{node}/qemu/{vmid}/unlock
 POST /sauh/nodes/{node}/qemu/{vmid}/rescan
 POST /sauh/nodes/{node}/qemu/{vmid}/export

@@ -34,7 +34,7 @@ func (im *pveImport) keepSettings(ctx context.Context, g *pveimport.Guest) error
 	})
 	for _, s := range g.Settings {
 		g.Losses = slices.DeleteFunc(g.Losses, func(l pveconf.Loss) bool { return l == s.Loss })
-		g.Notes = append(g.Notes, "imported with its "+s.What)
+		g.Notes = append(g.Notes, "also imported: "+s.What)
 	}
 	return nil
 }
@@ -44,7 +44,7 @@ func (im *pveImport) restoreSettings(ctx context.Context, g *pveimport.Guest) (f
 	for _, s := range g.Settings {
 		if err := im.restore(ctx, g, s); err != nil {
 			failed++
-			im.env.Warn(fmt.Sprintf("WARN: guest %d is without its %s: %v; after fixing that, %s", g.ID, s.What, err, s.Why))
+			im.env.Warn(fmt.Sprintf("WARN: guest %d was imported without %s (%s): %v", g.ID, s.What, s.Why, err))
 		}
 	}
 	return failed

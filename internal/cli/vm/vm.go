@@ -210,9 +210,17 @@ func configCommand(env noun) *cobra.Command {
 		}
 		sort.Strings(keys)
 		js := map[string]any{"vmid": id, "node": cfg.Node, "digest": cfg.Digest, "config": cfg.Values}
+		var raw [][2]string
+		for _, p := range cfg.Raw {
+			raw = append(raw, [2]string{p.Key, p.Value})
+			js["lxc"] = raw
+		}
 		return out.Print(js, func(w io.Writer) {
 			for _, k := range keys {
 				fmt.Fprintf(w, "%s: %s\n", k, output.OneLine(cfg.Values[k]))
+			}
+			for _, p := range cfg.Raw {
+				fmt.Fprintf(w, "%s: %s\n", p.Key, output.OneLine(p.Value))
 			}
 		})
 	})
