@@ -14,7 +14,7 @@ type ContainerSource struct {
 	Template string
 	// Storage holds the root volume if the configuration has no rootfs. "" is local.
 	Storage string
-	// Password is root's, in plain text or hashed; "" leaves the template's. It is not stored outside the container.
+	// Password is root's, in plain text or hashed; "" disables it. It is not stored outside the container.
 	Password string
 	// SSHKeys are root's authorized keys, one per line.
 	SSHKeys string
