@@ -61,7 +61,7 @@ func argumentLister(path, name string) lister {
 			prefixed("/nodes/", nodeNames()), prefixed("/pool/", poolNames()))
 	}
 	return map[string]lister{
-		"VMID": guestsOf(path), "vm:VMID": resourceNames(), "SID": resourceNames(),
+		"VMID": guestsOf(path), "SID": resourceNames(),
 		"NODE": nodeNames(), "NODE[,NODE": commaList(nodeNames()), "STORAGE": storageNames(), "VOLUME": volumeNames, "DISK": diskNames, "TASK": taskNames(),
 		"NAME@REALM": userNames(), "NAME@pve": userNames(), "NAME@REALM!TOKEN": tokenNames, "WHO": together(userNames(), prefixed("@", groupNames()), tokenNames),
 		"TARGET": nodeNames(), "SNAPNAME": snapshotNames, "USERID": userNames(), "GROUPID": groupNames(), "ROLEID": roleNames(), "POOLID": poolNames(),

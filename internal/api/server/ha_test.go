@@ -18,7 +18,7 @@ GET /cluster/ha/resources?type=ct
 POST /cluster/ha/resources sid=vm:101&state=stopped&comment=a%20note&max_restart=3&failback=0&after=vm:100:agent
 POST /cluster/ha/resources sid=103&state=enabled
 POST /cluster/ha/resources sid=vm:100
-POST /cluster/ha/resources sid=ct:101
+POST /cluster/ha/resources sid=ct:105
 POST /cluster/ha/resources sid=vm:104&type=ct
 POST /cluster/ha/resources sid=vm:104&group=fast
 POST /cluster/ha/resources sid=vm:104&max_restart=-1&failback=maybe&bogus=1
