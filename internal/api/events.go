@@ -20,6 +20,7 @@ type Event struct {
 	ID       string `json:"id,omitempty"`
 	Change   string `json:"change,omitempty"` // created, changed, deleted, moved (to Node), or state: what it does, and not how it is configured; of a task started or ended
 	Node     string `json:"node,omitempty"`   // of a guest or a task
+	Type     string `json:"type,omitempty"`   // "lxc" if the guest is a container
 	Status   string `json:"status,omitempty"` // of a task that ended: OK, or what went wrong
 }
 

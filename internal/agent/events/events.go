@@ -34,6 +34,7 @@ type Journal struct {
 	// What Observe alone reads and changes.
 	listed bool                    // the first list was seen, which is no change
 	owners map[model.VMID]string   // the node of each guest
+	types  map[model.VMID]string   // "lxc" for each container
 	idle   map[string][]model.VMID // by node, its guests that do not run
 	lives  map[string]model.Live   // by node, without the number of its renewal
 }
@@ -47,7 +48,10 @@ type state struct {
 
 // New returns a journal that ends with done.
 func New(done <-chan struct{}) *Journal {
-	j := &Journal{done: done, owners: map[model.VMID]string{}, idle: map[string][]model.VMID{}, lives: map[string]model.Live{}}
+	j := &Journal{
+		done: done, owners: map[model.VMID]string{}, types: map[model.VMID]string{},
+		idle: map[string][]model.VMID{}, lives: map[string]model.Live{},
+	}
 	j.now.Store(&state{next: make(chan struct{})})
 	return j
 }
@@ -119,7 +123,7 @@ func (j *Journal) read(e store.Event, batch []store.Event) []api.Event {
 		change = "created"
 	}
 	if node, id, ok := model.ParseGuestConfigKey(e.Key); ok {
-		return j.guest(node, id, change, batch)
+		return j.guest(model.KindOfKey(e.Key), node, id, change, batch)
 	}
 	if path, ok := strings.CutPrefix(e.Key, model.ConfigPrefix); ok {
 		return []api.Event{{Kind: api.EventConfig, ID: path, Change: change}}
@@ -172,7 +176,7 @@ func tasks(node string, e store.Event) (out []api.Event) {
 }
 
 // guest: a file that is deleted under one node and made under another is a guest that moved.
-func (j *Journal) guest(node string, id model.VMID, change string, batch []store.Event) []api.Event {
+func (j *Journal) guest(kind model.GuestKind, node string, id model.VMID, change string, batch []store.Event) []api.Event {
 	was := j.owners[id]
 	switch {
 	case change == "deleted" && (was != node || isMade(id, node, batch)):
@@ -185,7 +189,14 @@ func (j *Journal) guest(node string, id model.VMID, change string, batch []store
 	default:
 		j.owners[id] = node
 	}
-	return []api.Event{{Kind: api.EventGuest, ID: id.String(), Change: change, Node: node}}
+	event := api.Event{Kind: api.EventGuest, ID: id.String(), Change: change, Node: node}
+	if kind == model.CT {
+		event.Type = kind.Type()
+	}
+	if j.types[id] = event.Type; change == "deleted" {
+		delete(j.types, id)
+	}
+	return []api.Event{event}
 }
 
 // isMade reports whether a guest's file is made under another node in the same batch.
@@ -200,7 +211,7 @@ func isMade(id model.VMID, but string, batch []store.Event) bool {
 func (j *Journal) states(changed bool, ids ...model.VMID) (out []api.Event) {
 	for _, id := range ids {
 		if node := j.owners[id]; node != "" && changed {
-			out = append(out, api.Event{Kind: api.EventGuest, ID: id.String(), Change: "state", Node: node})
+			out = append(out, api.Event{Kind: api.EventGuest, ID: id.String(), Change: "state", Node: node, Type: j.types[id]})
 		}
 	}
 	return out

@@ -110,3 +110,16 @@ func TestWhoIsTooSlowHearsOfIt(t *testing.T) {
 		t.Error("the oldest revision is not whole")
 	}
 }
+
+func TestAContainersEventsHaveItsType(t *testing.T) {
+	const ct, vm = "config/nodes/n1/lxc/100.conf", "config/nodes/n1/qemu-server/100.conf"
+	j := New(nil)
+	j.Observe(time.Now(), []store.Event{put(ct, "", 1, 1)})
+	for _, e := range []store.Event{put("ha/service/ct:100", "{}", 2, 2), gone(ct, 3), put(vm, "", 4, 4)} {
+		j.Observe(time.Now(), []store.Event{e})
+	}
+	events, _, _ := j.Since(1)
+	if len(events) != 3 || events[0].Type != "lxc" || events[1].Type != "lxc" || events[2].Type != "" {
+		t.Errorf("got %+v", events)
+	}
+}

@@ -41,9 +41,10 @@ const (
 
 // measured is what was read of one thing at one time. Fields have the names that Proxmox VE gives them.
 type measured struct {
-	name   string   // of its history: "node", "qemu/100", "storage/nas"
-	labels []string // by which Prometheus knows it, see metrics.go
-	up     bool     // it runs, or answers
+	name   string          // of its history: "node", "qemu/100", "storage/nas"
+	labels []string        // by which Prometheus knows it, see metrics.go
+	kind   model.GuestKind // of a guest
+	up     bool            // it runs, or answers
 	gauges map[string]float64
 	// counters have no end: bytes, and seconds of processor time.
 	counters map[string]float64
@@ -235,7 +236,7 @@ func (m *Collector) guests(ctx context.Context, cards map[string]network.Bytes) 
 	out := make([]measured, len(files))
 	var wg sync.WaitGroup
 	for i, f := range files {
-		out[i] = measured{name: GuestHistory(f.ID), labels: []string{f.ID.String(), f.Config.Name()}}
+		out[i] = measured{name: GuestHistory(f.ID), labels: []string{f.ID.String(), f.Config.Name()}, kind: f.Kind()}
 		if p := qemuvm.Of(m.Processes.Get(f.ID)); p != nil {
 			out[i].gauges = map[string]float64{"maxdisk": float64(guest.BootDiskSize(f.Config))}
 			wg.Go(func() { m.measureGuest(ctx, &out[i], f.ID, p, cards) })

@@ -2,6 +2,7 @@ package metrics
 
 import (
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -81,6 +82,8 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		switch kind {
 		case "qemu":
 			send("sauh_guest_up", "Whether the guest process is running.", prometheus.GaugeValue, is[x.up], labels, x.labels)
+			send("sauh_guest_info", "Type of the guest: qemu or lxc.", prometheus.GaugeValue, 1,
+				append(labels, "type"), slices.Concat(x.labels, []string{x.kind.Type()}))
 		case "storage":
 			send("sauh_storage_up", "Whether the storage is reachable from this node.", prometheus.GaugeValue, is[x.up], labels, x.labels)
 		}
