@@ -64,6 +64,13 @@ export interface ConfigSnapshot {
   error?: string;
 }
 
+export interface Containers {
+  count: number;
+  total: number;
+  missing?: string;
+  apparmor: boolean;
+}
+
 export interface Disk {
   name: string;
   failed?: string;
@@ -251,6 +258,7 @@ export interface HAPlan {
 
 export interface HARecovery {
   vmid: number;
+  container?: boolean;
   to: string;
   recovered_ms: number;
   outcome?: string;
@@ -411,6 +419,7 @@ export interface Node {
   store?: Complaint;
   rivals?: string[];
   lvm_unfiltered?: boolean;
+  containers?: Containers;
   settings?: Complaint[];
 }
 
