@@ -28,7 +28,9 @@ func (r *runner) withCrowd(ctx context.Context, memoryMiB int, f func(node strin
 	}
 	var all []*testbed.Guest
 	for i := range r.experiment.Guests {
-		spec := testbed.GuestSpec{Slot: firstCrowdSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, Calm: true}
+		spec := testbed.GuestSpec{
+			Slot: firstCrowdSlot + i, Storage: r.experiment.Storage, MemoryMiB: memoryMiB, Calm: true, Container: r.experiment.Container,
+		}
 		g, err := r.bed.StartGuest(ctx, spec)
 		if err != nil {
 			return err

@@ -19,7 +19,7 @@ const (
 	ledgerCheckInterval = 20
 )
 
-// migration live-migrates a guest back and forth under a workload.
+// migration migrates a guest back and forth under a workload: a VM live, and a container with a restart.
 func (r *runner) migration(ctx context.Context) error {
 	e := r.experiment
 	g, err := r.guest(ctx)
@@ -132,7 +132,7 @@ func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *worklo
 		return m, err
 	}
 	// The sampling would put Sauh at a disadvantage against the baseline, and a stress test has no pauses.
-	detailed := !e.Baseline && e.Kind != result.Stress
+	detailed := !e.Baseline && e.Kind != result.Stress && !e.Container
 	measureLoad := load.watch(t)
 	var source, target func() []testbed.Usage
 	if detailed {
@@ -145,16 +145,28 @@ func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *worklo
 		m, err = r.bed.Migrate(ctx, g, t.Node, t.Target, e.Insecure)
 	}
 	if err != nil {
-		t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
+		r.recordSilence(g, m, t)
 		return m, errors.Join(err, measureLoad(ctx, m))
 	}
-	recordMigration(t, m)
+	if e.Container {
+		t.SetMS(result.RestartDowntimeMS, m.Gap)
+		t.SetMS(result.TotalMS, m.Total())
+	} else {
+		recordMigration(t, m)
+	}
 	if detailed {
 		recordPing(t, m)
 		recordUsage(t, m, source(), result.SourceCPUPct, result.SourceMiB)
 		recordUsage(t, m, target(), result.TargetCPUPct, result.TargetMiB)
 	}
 	return m, measureLoad(ctx, m)
+}
+
+// recordSilence records the downtime of a live migration that has failed, if it already misses the criterion.
+func (r *runner) recordSilence(g *testbed.Guest, m journal.Move, t *result.Trial) {
+	if !r.experiment.Container {
+		t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
+	}
 }
 
 // recordMigration splits the total time into the three phases of pre-copy and the rest.

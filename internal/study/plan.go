@@ -72,12 +72,25 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	if o.Image != "" { // each needs four times the memory, and minutes to boot
 		crowd = 3
 	}
-	all = append(all,
-		result.Spec{
-			Name: "recovery-availability", Kind: result.Availability, Storage: base, Fault: result.PowerCut,
-			Fencing: recommended, Seconds: pick(300, 60), Runs: 1,
-		},
-		result.Spec{Name: "ksm", Kind: result.KSM, Storage: base, Guests: crowd, Runs: 1})
+	containers := func(name string, s result.Storage) {
+		all = append(all, result.Spec{
+			Name: name + "-migration", Kind: result.Migration, Container: true, Storage: s.Name, Load: result.Writes, Runs: pick(5, 2),
+		})
+		if s.Shared || s.Replicated {
+			all = append(all, result.Spec{
+				Name: name + "-recovery", Kind: result.Recovery, Container: true, Storage: s.Name, Fault: result.PowerCut,
+				Fencing: recommended, Runs: pick(3, 1),
+			})
+		}
+	}
+	availability := result.Spec{
+		Name: "recovery-availability", Kind: result.Availability, Storage: base, Fault: result.PowerCut,
+		Fencing: recommended, Seconds: pick(300, 60), Runs: 1,
+	}
+	all = append(all, availability)
+	containers("container", storages[0])
+	availability.Name, availability.Container = "container-availability", true
+	all = append(all, availability, result.Spec{Name: "ksm", Kind: result.KSM, Storage: base, Guests: crowd, Runs: 1})
 	for _, s := range storages {
 		if o.Cluster == nil && !slices.Contains(o.Storages, s.Name) {
 			continue
@@ -93,6 +106,9 @@ func plan(site testbed.Site, o Options) []result.Spec {
 			recoveries(s.Name, pveconf.FenceCeph)
 		}
 		all = append(all, result.Spec{Name: name + "-io", Kind: result.IO, Storage: s.Name, Runs: pick(5, 2)})
+		if s.Name != base && (!o.Quick || o.Only != nil) {
+			containers("container-"+name, s)
+		}
 	}
 	for i := range all {
 		all[i].Runs = cmp.Or(o.Runs, all[i].Runs)
@@ -108,8 +124,8 @@ func choose(all []result.Spec, only []string) ([]result.Spec, error) {
 	selects := func(name string, s result.Spec) bool { return strings.HasPrefix(s.Name+"-", name+"-") }
 	for _, name := range only {
 		if !slices.ContainsFunc(all, func(s result.Spec) bool { return selects(name, s) }) {
-			return nil, model.Invalidf("only", "no experiment is named %q: use quorum, migration, recovery, storage, ksm, "+
-				"or a name that --list prints; --storage adds the experiments of other storages", name)
+			return nil, model.Invalidf("only", "no experiment is named %q: use quorum, migration, recovery, storage, container, "+
+				"ksm, or a name that --list prints; --storage adds the experiments of other storages", name)
 		}
 	}
 	return slices.DeleteFunc(all, func(s result.Spec) bool {
@@ -139,7 +155,11 @@ func estimate(s result.Spec) time.Duration {
 	seconds := map[result.Kind]int{
 		result.Migration: 5, result.Stress: 3, result.Drain: 15 * s.Guests, result.Quorum: 30, result.Recovery: 28,
 		result.Availability: s.Seconds + 5, result.IO: 8, result.KSM: 20 + 8*s.Guests,
+		result.Start: 2, result.Overhead: 10 + 4*s.Guests,
 	}[s.Kind]
+	if s.Container && s.Kind == result.Recovery { // it needs no time to boot
+		seconds -= 10
+	}
 	if s.Baseline || s.Load == result.Download {
 		seconds *= 2
 	}

@@ -53,7 +53,7 @@ func (p *progress) work() (sum time.Duration) {
 			}
 		}
 		trial := estimate(e.Spec)
-		if e.InjectsFaults() && e.Fault != result.LinkCut || e.Kind == result.KSM {
+		if e.InjectsFaults() && e.Fault != result.LinkCut && !e.Container || e.Kind == result.KSM {
 			trial += p.boot
 		}
 		sum += time.Duration(e.Remaining()) * trial
@@ -108,6 +108,7 @@ func (p *progress) trial(e *result.Experiment) {
 	}
 	for _, f := range [][2]string{
 		{result.DowntimeMS, "downtime %.0f ms"},
+		{result.RestartDowntimeMS, "downtime with restart %.0f ms"},
 		{result.TotalMS, "total %.0f ms"},
 		{result.TunedDowntimeMS, "bare QMP with equal priority %.0f ms"},
 		{result.TunedTotalMS, "total %.0f ms"},
@@ -120,6 +121,10 @@ func (p *progress) trial(e *result.Experiment) {
 		{result.Lost, "lost writes %.0f"},
 		{result.SyncWriteMS, "synchronous write %.1f ms"},
 		{result.WriteMiBPS, "sequential write %.0f MiB/s"},
+		{result.Bare(result.WriteMiBPS), "on a plain loop mount %.0f MiB/s"},
+		{result.StartMS, "start %.0f ms"},
+		{result.Bare(result.StartMS), "bare lxc-start %.0f ms"},
+		{result.OverheadMiB, "overhead %.1f MiB"},
 		{result.SavedMiB, "saved %.0f MiB"},
 	} {
 		if v, ok := t.Values[f[0]]; ok {

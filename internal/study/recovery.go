@@ -107,7 +107,7 @@ func (r *runner) repair(ctx context.Context, g *testbed.Guest, t *result.Trial) 
 	t.Set(result.RejoinS, took.Seconds())
 	st, err := r.bed.API(r.bed.Nodes()[0]).HAStatus(ctx)
 	for _, alarm := range st.Alarms {
-		if alarm.SID == g.ID.SID() {
+		if alarm.SID == g.SID() {
 			return fmt.Errorf("the cluster raised an alarm: %s", alarm.Text)
 		}
 	}
@@ -122,7 +122,7 @@ func recordWriters(t *result.Trial, series map[string][]testbed.Sample, zero tim
 	}
 	t.SetSeries(result.WritersSeries, changes(samples, zero))
 	if n := t.Values[result.Writers]; n > 1 {
-		return fmt.Errorf("%.0f QEMU processes of the guest ran at the same time", n)
+		return fmt.Errorf("%.0f processes could write to the guest's disk at the same time", n)
 	}
 	return nil
 }
@@ -219,9 +219,9 @@ func (r *runner) play(ctx context.Context, g *testbed.Guest, s scheduled, begin 
 		}
 		m, err := r.bed.Migrate(ctx, g, from, to, false)
 		if event(m.Begin, result.EventMigration); err == nil {
-			t.SetMS(result.DowntimeMS, m.Gap)
+			t.SetMS(r.experiment.DowntimeMetric(), m.Gap)
 		} else {
-			t.SetIfExceeded(result.DowntimeMS, r.bed.Silence(g, m.Begin).Seconds()*1000, result.DowntimeLimitMS)
+			r.recordSilence(g, m, t)
 		}
 		return err
 	}

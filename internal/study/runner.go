@@ -218,12 +218,13 @@ func (r *runner) performOnBed(ctx context.Context) error {
 		}
 	}
 	e := r.experiment
-	if !e.Baseline {
+	if !e.Baseline || e.Container {
 		r.recorder.Warn(baselineStep, r.bed.RemoveTwin(ctx))
 	}
 	procedures := map[result.Kind]func(context.Context) error{
 		result.Quorum: r.quorum, result.Migration: r.migration, result.Stress: r.migration, result.Drain: r.drain,
 		result.Recovery: r.recovery, result.Availability: r.availability, result.IO: r.io, result.KSM: r.ksm,
+		result.Start: r.start, result.Overhead: r.overhead,
 	}
 	return procedures[e.Kind](ctx)
 }
@@ -231,11 +232,11 @@ func (r *runner) performOnBed(ctx context.Context) error {
 // guest returns the guest for the current experiment, and sets the fence method that it needs.
 func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 	e := r.experiment
-	spec := testbed.GuestSpec{Storage: e.Storage, MemoryMiB: r.MemoryMiB}
+	spec := testbed.GuestSpec{Storage: e.Storage, MemoryMiB: r.MemoryMiB, Container: e.Container}
 	if r.preset.Bystander && e.InjectsFaults() {
 		spec.Slot, spec.Calm = 1, true
 	}
-	g, err := r.bed.Guest(ctx, spec, e.Baseline)
+	g, err := r.bed.Guest(ctx, spec, e.Baseline && !e.Container)
 	if err != nil {
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/study/result"
 	"sauh.dev/sauh/internal/study/testbed"
 )
@@ -16,6 +17,9 @@ const cloneID model.VMID = 199
 
 // io has the guest benchmark its disk, and records what that costs the cluster, including the sync of a replica.
 func (r *runner) io(ctx context.Context) error {
+	if r.experiment.Container {
+		return r.containerIO(ctx)
+	}
 	g, err := r.guest(ctx)
 	if err != nil {
 		return err
@@ -32,11 +36,9 @@ func (r *runner) io(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		t.Set(result.SyncWriteMS, speed.SyncWriteMS)
-		t.Set(result.SyncWriteP99MS, speed.SyncWriteP99MS)
-		t.Set(result.RandomReadMS, speed.RandomReadMS)
-		t.Set(result.WriteMiBPS, speed.WriteMiBPS)
-		t.Set(result.ReadMiBPS, speed.ReadMiBPS)
+		for metric, value := range diskValues(speed) {
+			t.Set(metric, value)
+		}
 		if g.Storage().Replicated {
 			took, err := r.bed.Sync(ctx, g)
 			if err != nil {
@@ -59,6 +61,13 @@ func (r *runner) io(ctx context.Context) error {
 		}
 		return r.snapshotAndClone(ctx, g, t)
 	})
+}
+
+func diskValues(s guest.DiskSpeed) map[string]float64 {
+	return map[string]float64{
+		result.SyncWriteMS: s.SyncWriteMS, result.SyncWriteP99MS: s.SyncWriteP99MS, result.RandomReadMS: s.RandomReadMS,
+		result.WriteMiBPS: s.WriteMiBPS, result.ReadMiBPS: s.ReadMiBPS,
+	}
 }
 
 func (r *runner) snapshotAndClone(ctx context.Context, g *testbed.Guest, t *result.Trial) error {

@@ -1,5 +1,5 @@
 // Package study runs experiments on a cluster: quorum under faults, live migration under load, HA recovery, storage
-// types and KSM. It is `sauh study`; the demo and the benchmarks are presets of it.
+// types, containers and KSM. It is `sauh study`; the demo and the benchmarks are presets of it.
 //
 // It plans, repeats and resumes. Package testbed provides guests and faults, result holds the figures, and report
 // presents them.

@@ -55,7 +55,7 @@ func TestTheManualNamesEveryExperiment(t *testing.T) {
 	manual := string(testutil.Value(os.ReadFile("../../docs/reference/study.md"))(t))
 	for _, name := range names(t, labOptions(t)) {
 		name = regexp.MustCompile(`^(recovery-\w+)-\w+$`).ReplaceAllString(name, "$1-METHOD")
-		name = regexp.MustCompile(`^storage-\w+-`).ReplaceAllString(name, "storage-NAME-")
+		name = regexp.MustCompile(`storage-\w+-`).ReplaceAllString(name, "storage-NAME-")
 		if !strings.Contains(manual, "`"+name+"`") {
 			t.Errorf("%s is not in the manual", name)
 		}

@@ -113,7 +113,7 @@ func benchAreas(src source) []area {
 	lab, web := measure("lab measurements", false), measure("web UI measurements", true)
 	unit.verbose, lab.verbose, web.verbose = true, true, true
 	all := []area{{"unit", []step{unit}}, {"lab", []step{lab}}, {"web", []step{web}}}
-	for _, name := range []string{"migration", "storage"} {
+	for _, name := range []string{"migration", "storage", "containers"} {
 		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
 		all = append(all, area{name, []step{{name: "sauh bench " + name, argv: argv, verbose: true}}})
 	}

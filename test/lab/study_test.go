@@ -102,6 +102,19 @@ func TestAStudyIsInterruptedResumedAndReported(t *testing.T) {
 	}
 }
 
+// logInFromRoom logs in on the lab's management network, and returns the command line that runs sauh there.
+func (u *upLab) logInFromRoom() []string {
+	t := u.t
+	t.Helper()
+	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
+	inRoom := []string{u.sauh, "lab", "--name", u.name, "exec", "room", "--", u.sauh}
+	fingerprint := strings.TrimSpace(u.lab(`exec n1 -- sh -c "openssl s_client -connect 10.10.1.1:8006 </dev/null 2>/dev/null | openssl x509 -noout -fingerprint -sha256 | cut -d= -f2"`))
+	if text, code := runStudy(t, u.password+"\n", nil, append(inRoom, "login", "https://10.10.1.1:8006", "--user", "admin@pve", "--fingerprint", fingerprint)...); code != 0 {
+		t.Fatal(text)
+	}
+	return inRoom
+}
+
 // The study runs on the lab's management network, where it has the API and the BMCs and nothing else.
 func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	u := newUpLab(t, "study")
@@ -109,12 +122,7 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	u.lab("exec n1 -- sauh vm migrate 100 --to n3 --online")
 	room := testutil.Value(lab.Open(t.Context(), u.name))(t)
 	nodes := testutil.Value(room.Status(t.Context()))(t).Nodes
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
-	inRoom := []string{u.sauh, "lab", "--name", u.name, "exec", "room", "--", u.sauh}
-	fingerprint := strings.TrimSpace(u.lab(`exec n1 -- sh -c "openssl s_client -connect 10.10.1.1:8006 </dev/null 2>/dev/null | openssl x509 -noout -fingerprint -sha256 | cut -d= -f2"`))
-	if text, code := runStudy(t, u.password+"\n", nil, append(inRoom, "login", "https://10.10.1.1:8006", "--user", "admin@pve", "--fingerprint", fingerprint)...); code != 0 {
-		t.Fatal(text)
-	}
+	inRoom := u.logInFromRoom()
 	out, fenceFile := t.TempDir(), filepath.Join(t.TempDir(), "fence.cfg")
 	u.lab("exec n1 -- sauh ha fence file >" + fenceFile)
 	study := func(stdin string, onLine func(string, func()), flags string) (string, int) {

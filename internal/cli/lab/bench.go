@@ -19,7 +19,9 @@ import (
 var errBench = errors.New("some targets were missed; see the table for details")
 
 func benchCommand(env *command.Env) *cobra.Command {
-	return command.Group("bench", "Run benchmarks on this host", "  sudo sauh bench migration\n  sudo sauh bench storage", benchMigration(env), benchStorage(env))
+	return command.Group("bench", "Run benchmarks on this host",
+		"  sudo sauh bench migration\n  sudo sauh bench storage\n  sudo sauh bench containers",
+		benchMigration(env), benchStorage(env), benchContainers(env))
 }
 
 func benchMigration(env *command.Env) *cobra.Command {
@@ -84,7 +86,11 @@ func printBench(w io.Writer, r preset.BenchResult) {
 	}
 	fmt.Fprintln(w)
 	output.Table(w, rows...)
-	for _, f := range r.Failures {
+	printFailures(w, r.Failures)
+}
+
+func printFailures(w io.Writer, all []journal.Failure) {
+	for _, f := range all {
 		fmt.Fprintf(w, "\nfailed: %s\n  %s\n", f.Step, strings.ReplaceAll(f.Reason, "\n", "\n  "))
 	}
 }
@@ -154,7 +160,66 @@ func printStorages(w io.Writer, r *journal.Comparison) {
 			fmt.Fprintf(w, "  %s\n", s.Missing)
 		}
 	}
-	for _, f := range r.Failures {
-		fmt.Fprintf(w, "\nfailed: %s\n  %s\n", f.Step, strings.ReplaceAll(f.Reason, "\n", "\n  "))
+	printFailures(w, r.Failures)
+}
+
+func benchContainers(env *command.Env) *cobra.Command {
+	o := study.Options{Version: env.Version, Name: "bench"}
+	cmd := &cobra.Command{
+		Use:   "containers",
+		Short: "Benchmark containers against bare LXC",
+		Long: "Start a three-node lab on this host, and measure a container's start time against bare lxc-start, its\n" +
+			"disk against a plain loop mount, its memory overhead, and its recovery from a power cut. Requires\n" +
+			"root and changes nothing outside the lab. A full run takes a few minutes; use --only to select\n" +
+			"benchmarks. The exit status is 1 if a target is missed.",
+		Example: "  sudo sauh bench containers\n  sudo sauh bench containers --only start,memory --runs 3 --output json",
+		Args:    command.Args(),
 	}
+	out := env.OutputFlag(cmd)
+	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if err := findGuestBinary(&o); err != nil {
+			return err
+		}
+		o.Progress = env.Stdout
+		if out.Structured() {
+			o.Progress = env.Stderr
+		}
+		r, err := preset.BenchContainers(cmd.Context(), o)
+		if err != nil {
+			return err
+		}
+		if err := out.Print(r, func(w io.Writer) { printContainers(w, r) }); err != nil {
+			return err
+		}
+		if !r.Passed() {
+			return errBench
+		}
+		return nil
+	}
+	f := cmd.Flags()
+	f.IntVar(&o.Runs, "runs", 5, "number of trials of each benchmark")
+	f.StringSliceVar(&o.Only, "only", nil, "run only these benchmarks: "+strings.Join(preset.ContainerBenchNames(), ", "))
+	f.StringVar(&o.Out, "out", "out/bench-containers", "output directory for report.html, probe records and node logs")
+	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
+	f.StringVar(&o.Name, "name", o.Name, "lab name")
+	return cmd
+}
+
+func printContainers(w io.Writer, r preset.BenchResult) {
+	rows := [][]string{{"BENCHMARK", "METRIC", "SAUH", "BARE LXC", "TARGET", "VERDICT"}}
+	for _, b := range r.Rows {
+		verdict, bare := "pass", ""
+		if !b.Pass {
+			verdict = "FAIL"
+		} else if b.Target == "" {
+			verdict = "info"
+		}
+		if b.Hand != nil {
+			bare = journal.Value(b.Hand, b.Unit)
+		}
+		rows = append(rows, []string{b.Workload, b.What, journal.Value(b.Sauh, b.Unit), bare, b.Target, verdict})
+	}
+	fmt.Fprintln(w)
+	output.Table(w, rows...)
+	printFailures(w, r.Failures)
 }

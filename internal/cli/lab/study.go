@@ -51,9 +51,10 @@ func studyRun(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run --out DIR",
 		Short: "Run the experiments in a lab or on your cluster",
-		Long: `Measure quorum under faults, live migration under load, HA recovery, the storage types and KSM,
-and write a report, slides and the raw data to DIR. By default the experiments run in a three-node
-lab on this host, which requires root. With --cluster they run on the cluster of 'sauh login'.
+		Long: `Measure quorum under faults, live migration under load, HA recovery, the storage types,
+containers and KSM, and write a report, slides and the raw data to DIR. By default the experiments
+run in a three-node lab on this host, which requires root. With --cluster they run on the cluster
+of 'sauh login'.
 
 On two cores, --quick takes about 15 minutes; --list estimates the time. To resume an interrupted
 run, repeat the command.
@@ -112,7 +113,7 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 	f := cmd.Flags()
 	f.StringVar(&o.Out, "out", "", "directory for the results; a study in it is resumed")
 	f.BoolVar(&o.Quick, "quick", false, "use fewer repetitions and a shorter fault schedule")
-	f.StringSliceVar(&o.Only, "only", nil, "run only these: quorum, migration, recovery, storage, ksm, or names from --list")
+	f.StringSliceVar(&o.Only, "only", nil, "run only these: quorum, migration, recovery, storage, container, ksm, or names from --list")
 	f.BoolVar(&list, "list", false, "list the experiments instead of running them")
 	f.IntVar(&o.Runs, "runs", 0, "repetitions of each experiment (default: depends on the experiment)")
 	f.StringVar(&o.Language, "lang", "", "language of the report: en or id (default: en)")
@@ -216,6 +217,10 @@ func renderStudy(ctx context.Context, env *command.Env, out *command.Printer, di
 		fmt.Fprintln(w)
 		output.Table(w, rows...)
 		fmt.Fprintln(w)
+		if restarts := result.Observed(result.RestartDowntimeMS, s.Experiments...); restarts.N > 0 {
+			fmt.Fprintf(w, "The downtime criterion does not apply to containers, which migrate with a restart: up to %s.\n",
+				journal.Value(&restarts.Max, "ms"))
+		}
 		for _, e := range s.Experiments {
 			if reasons := append(e.Errors(), e.Skipped); e.Status() == result.Failed || e.Status() == result.Skipped {
 				fmt.Fprintf(w, "%s %s: %s\n", output.Escape(e.Name), e.Status(), output.OneLine(reasons[0]))

@@ -115,7 +115,7 @@ type BenchRow struct {
 	What     string   `json:"what"`
 	Unit     string   `json:"unit"`
 	Sauh     *float64 `json:"sauh,omitempty"` // the median of SauhRuns, if there are several
-	Hand     *float64 `json:"hand,omitempty"` // the same by bare QMP
+	Hand     *float64 `json:"hand,omitempty"` // the same by bare QMP, or for a container by bare LXC
 	Ratio    *float64 `json:"ratio,omitempty"`
 	Target   string   `json:"target"`
 	Pass     bool     `json:"pass"`

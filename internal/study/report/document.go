@@ -72,7 +72,14 @@ func newDocument(s *result.Study) *document {
 	for _, q := range []struct {
 		name  string
 		build func([]*result.Experiment) section
-	}{{"quorum", d.quorum}, {"migration", d.migration}, {"recovery", d.recovery}, {"storage", d.storage}, {"ksm", d.ksm}} {
+	}{
+		{"quorum", d.quorum},
+		{"migration", d.migration},
+		{"recovery", d.recovery},
+		{"storage", d.storage},
+		{"container", d.container},
+		{"ksm", d.ksm},
+	} {
 		all := s.Select(func(e *result.Experiment) bool { return e.Question() == q.name })
 		if len(all) == 0 {
 			continue
@@ -170,6 +177,9 @@ func (d *document) summary(questions []section) section {
 			}
 		}
 		rows = append(rows, append(row, d.mark(v.Outcome)+d.outcome(v.Outcome)))
+	}
+	if restarts := result.Observed(result.RestartDowntimeMS, d.study.Experiments...); restarts.N > 0 {
+		remark += " " + d.restartRemark(restarts)
 	}
 	sec.table(d.t("Verdict on the four criteria", "Penilaian terhadap empat kriteria"), d.t(
 		"The four criteria for each storage: the share of polls with quorum in normal operation, the longest migration "+

@@ -30,14 +30,23 @@ func (d *document) method() section {
 	if s.Settings.Image != "" {
 		guest = d.t("the cloud image %s, configured by cloud-init,", "image cloud %s yang dikonfigurasi oleh cloud-init,", s.Settings.Image)
 	}
+	guests := d.t("The test guest was %s with one vCPU and %d MiB of memory.", "Guest uji adalah %s dengan satu vCPU dan memori %d MiB.",
+		guest, s.Settings.MemoryMiB)
+	if d.ran(isContainer) {
+		container := d.t("The container experiments used an unprivileged LXC container that runs only the probe's services.",
+			"Eksperimen kontainer memakai kontainer LXC tanpa hak istimewa (unprivileged) yang hanya menjalankan layanan probe.")
+		if guests += " " + container; !d.ran(isVM) {
+			guests = container
+		}
+	}
 	sec.paragraph(d.t(
-		"The test guest was %s with one vCPU and %d MiB of memory. Probes on the machine “%s” measured it from outside, as a "+
+		"%s Probes on the machine “%s” measured it from outside, as a "+
 			"user would experience it. Tables give the median, the range in parentheses, and the number of trials n. "+
 			"Failed trials are listed in the appendix and are left out of the medians.",
-		"Guest uji adalah %s dengan satu vCPU dan memori %d MiB. Probe pada mesin “%s” mengukurnya dari luar, sebagaimana "+
+		"%s Probe pada mesin “%s” mengukurnya dari luar, sebagaimana "+
 			"dialami pengguna. Tabel menyajikan median, rentang dalam tanda kurung, dan jumlah percobaan n. Percobaan yang "+
 			"gagal dicantumkan di lampiran dan tidak diikutkan dalam median.",
-		guest, s.Settings.MemoryMiB, env.Host.Name))
+		guests, env.Host.Name))
 	if len(env.Nodes) > 0 {
 		sec.figure("topology", d.t("Topology", "Topologi"), d.t(
 			"Every node is connected to both networks. Heartbeats and the configuration store use both at once, and live "+
@@ -46,6 +55,9 @@ func (d *document) method() section {
 				"sedangkan migrasi langsung memakai jaringan klaster."), d.topology())
 	}
 	sec.table(d.t("Machines and versions", "Mesin dan versi"), d.t("Machines and versions.", "Mesin dan versi."), d.machines())
+	if versions := d.lxcVersions(); versions != "" && d.ran(isContainer) {
+		sec.paragraph(d.t("The nodes ran LXC %s.", "Node menjalankan LXC %s.", versions))
+	}
 	sec.table(d.t("Storage configuration", "Konfigurasi penyimpanan"), d.t("Storage configuration.", "Konfigurasi penyimpanan."), d.storages())
 	rows := [][]string{{d.t("Term", "Istilah"), d.t("How it is measured", "Cara pengukuran")}}
 	for _, def := range d.definitions() {
@@ -96,6 +108,16 @@ func (d *document) machines() [][]string {
 		rows = append(rows, []string{n.Name, hardware(n.CPU, n.Cores, n.MemoryMiB), n.Kernel, n.Sauh, n.QEMU, accel(n.Accel)})
 	}
 	return rows
+}
+
+func (d *document) lxcVersions() string {
+	var all []string
+	for _, n := range d.study.Environment.Nodes {
+		if n.LXC != "" && !slices.Contains(all, n.LXC) {
+			all = append(all, n.LXC)
+		}
+	}
+	return d.join(all)
 }
 
 // usedStorages are those that have an experiment.
@@ -174,6 +196,11 @@ func (l language) definitions() []journal.Definition {
 	}
 }
 
+// ran reports whether a matching experiment has a trial.
+func (d *document) ran(match func(*result.Experiment) bool) bool {
+	return slices.ContainsFunc(d.study.Experiments, func(e *result.Experiment) bool { return len(e.Trials) > 0 && match(e) })
+}
+
 func (d *document) threats() section {
 	s, env := d.study, d.study.Environment
 	var items []string
@@ -188,29 +215,32 @@ func (d *document) threats() section {
 			fewest = n
 		}
 	}
-	has := func(match func(*result.Experiment) bool) bool {
-		return len(s.Select(func(e *result.Experiment) bool { return len(e.Trials) > 0 && match(e) })) > 0
-	}
-	add(slices.ContainsFunc(env.Nodes, func(n result.Node) bool { return n.Accel == "tcg" }),
+	emulated := slices.ContainsFunc(env.Nodes, func(n result.Node) bool { return n.Accel == "tcg" })
+	add(emulated && d.ran(isVM),
 		"Guests were emulated, without KVM. They boot and resume much more slowly than on a real server.",
 		"Guest diemulasikan tanpa KVM, sehingga proses boot dan resume-nya jauh lebih lambat daripada di server nyata.")
+	add(emulated && d.ran(isVM) && d.ran(isContainer),
+		"Containers ran at native speed while VMs were emulated, so the comparison favors containers.",
+		"Kontainer berjalan dengan kecepatan asli sedangkan VM diemulasikan, sehingga perbandingannya menguntungkan kontainer.")
+	add(d.ran(isContainer), "The probe container starts a single program. A container with systemd and services takes longer to stop and start.",
+		"Kontainer probe hanya menjalankan satu program. Kontainer dengan systemd dan berbagai layanan lebih lama berhenti dan dimulai.")
 	add(s.Lab(), "Nodes, guests, storage and probes shared %s and one disk. The networks had no bandwidth limit or latency.",
 		"Node, guest, penyimpanan, dan probe berbagi %s dan satu disk. Jaringannya tanpa pembatasan bandwidth dan tanpa latensi tambahan.",
 		d.count(env.Host.Cores, "core", "inti"))
 	add(s.Lab(), "A simulated power cut does not erase the host's disk cache, and simulated BMCs respond faster than real ones.",
 		"Pemadaman simulasi tidak menghapus cache disk host, dan BMC simulasi merespons lebih cepat daripada BMC nyata.")
-	add(s.Lab() && has(func(e *result.Experiment) bool { return e.Storage == "zfs" }),
+	add(s.Lab() && d.ran(func(e *result.Experiment) bool { return e.Storage == "zfs" }),
 		"The lab runs ZFS in user space (zfs-fuse), so its I/O figures do not represent OpenZFS.",
 		"Lab menjalankan ZFS di ruang pengguna (zfs-fuse), sehingga angka I/O-nya tidak mewakili OpenZFS.")
-	add(s.Lab() && has(func(e *result.Experiment) bool { return e.Fault == result.Hang }),
+	add(s.Lab() && d.ran(func(e *result.Experiment) bool { return e.Fault == result.Hang }),
 		"A hung lab node is also disconnected, because its kernel is the host's and would still respond.",
 		"Node lab yang macet juga diputus dari jaringan, karena kernelnya adalah kernel host dan akan tetap merespons.")
 	add(!s.Lab(), "Other guests and the network to the measuring machine can have affected the figures.",
 		"Guest lain dan jaringan menuju mesin pengukur dapat memengaruhi hasil.")
-	add(!s.Lab() && has((*result.Experiment).InjectsFaults),
+	add(!s.Lab() && d.ran((*result.Experiment).InjectsFaults),
 		"The moment of a fault is inferred from the last response. Cables that are pulled one by one blur it.",
 		"Saat terjadinya gangguan disimpulkan dari respons terakhir. Kabel yang dicabut satu per satu membuatnya kurang tepat.")
-	add(s.Settings.Image == "", "The probe guest is tiny. A full system has more memory to copy, and takes longer to boot.",
+	add(s.Settings.Image == "" && d.ran(isVM), "The probe guest is tiny. A full system has more memory to copy, and takes longer to boot.",
 		"Guest probe sangat kecil. Sistem lengkap memiliki lebih banyak memori untuk disalin dan boot-nya lebih lama.")
 	add(fewest > 0 && fewest < 10, "Some experiments have only %s. Their range understates the spread, and rare failures go unseen.",
 		"Sebagian eksperimen hanya memiliki %s. Rentangnya lebih sempit daripada sebaran sebenarnya, dan kegagalan langka tidak terlihat.",

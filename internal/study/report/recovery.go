@@ -125,22 +125,27 @@ func (d *document) recoveries(sec *section, all []*result.Experiment) {
 		"Waktu pemulihan dalam detik. Lease berlaku setiap kali perangkat fence tidak lebih cepat."), rows)
 }
 
+// scheduleChart shows when guests responded under a fault schedule, and puts its events into words.
+func (d *document) scheduleChart(events []result.Event, lanes ...lane) (c *canvas, words []string) {
+	c = &canvas{language: d.language, height: 130 + 40*float64(len(lanes))}
+	c.legend(key{green, d.t("Guest responds", "Guest membalas")}, key{yellow, d.t("No reply", "Tidak ada balasan")})
+	x := c.lanes(area{0, 72, chartWidth, c.height - 72}, lanes, events, d.t("seconds", "detik"))
+	for i, event := range events {
+		name, y := d.fault(result.Fault(event.What)), 40+17*float64(i%2)
+		c.line(ink, 1.2, true, [2]float64{x.at(event.At), y - 6}, [2]float64{x.at(event.At), 70})
+		c.text(x.at(event.At)+5, y, fromX, ink, name)
+		words = append(words, d.t("%s at %s s", "%s pada detik ke-%s", lower(name), math.Round(event.At)))
+	}
+	return c, words
+}
+
 func (d *document) availability(sec *section, e *result.Experiment) {
 	t := e.Typical(result.UptimePct)
 	responds := t.Series[result.GuestSeries]
 	if len(responds) == 0 {
 		return
 	}
-	c := &canvas{language: d.language, height: 170}
-	c.legend(key{green, d.t("Guest responds", "Guest membalas")}, key{yellow, d.t("No reply", "Tidak ada balasan")})
-	x := c.lanes(area{0, 72, chartWidth, c.height - 72}, []lane{{"Guest", responds}}, t.Events, d.t("seconds", "detik"))
-	var events []string
-	for i, event := range t.Events {
-		name, y := d.fault(result.Fault(event.What)), 40+17*float64(i%2)
-		c.line(ink, 1.2, true, [2]float64{x.at(event.At), y - 6}, [2]float64{x.at(event.At), 70})
-		c.text(x.at(event.At)+5, y, fromX, ink, name)
-		events = append(events, d.t("%s at %s s", "%s pada detik ke-%s", lower(name), math.Round(event.At)))
-	}
+	c, events := d.scheduleChart(t.Events, lane{"Guest", responds})
 	period := math.Round(responds[len(responds)-1][0])
 	sec.figure("availability", d.t("Availability under a fault schedule", "Ketersediaan pada jadwal gangguan"), d.t(
 		"Availability under this schedule: %s (fencing: %s). Each fault is repaired after the recovery. Pauses over 100 ms count as outages.",

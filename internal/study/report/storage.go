@@ -132,7 +132,8 @@ func (d *document) answerStorage(sec *section, all []compared) {
 	sec.say(answer)
 	for _, c := range all {
 		others := d.study.Select(func(e *result.Experiment) bool {
-			return e.Storage == c.Name && len(e.Trials) > 0 && !slices.Contains(c.experiments, e)
+			onEach := slices.Contains(c.experiments, e) || strings.HasPrefix(e.Name, "container-storage-")
+			return e.Storage == c.Name && len(e.Trials) > 0 && !onEach
 		})
 		if len(others) > 0 && !slices.Contains(met, c.label) {
 			sec.say(d.t("The verdict on %s includes %s that the other storages did not undergo.",

@@ -73,7 +73,17 @@ const (
 	GuestsMiB = "guests_memory_mib"
 	SavedMiB  = "saved_mib"
 	SavedPct  = "saved_pct"
+
+	RestartDowntimeMS = "restart_downtime_ms"
+	StartMS           = "start_ms"
+	OverheadMiB       = "overhead_mib"
+	HelpersMiB        = "helpers_mib"
+	ServicesMiB       = "services_mib"
+	KernelMiB         = "kernel_mib"
 )
+
+// Bare names a container's metric under bare LXC.
+func Bare(metric string) string { return "bare_" + metric }
 
 // The names of a trial's series. Times count from the start of the migration, the fault or the schedule. The
 // CPU and memory series have the names of their values.

@@ -90,6 +90,7 @@ type Node struct {
 	Kernel     string `json:"kernel"`
 	Sauh       string `json:"sauh"`
 	QEMU       string `json:"qemu"`
+	LXC        string `json:"lxc,omitempty"`
 	Accel      string `json:"accel"`
 }
 
@@ -117,6 +118,8 @@ const (
 	Availability Kind = "availability"
 	IO           Kind = "io"
 	KSM          Kind = "ksm"
+	Start        Kind = "start"
+	Overhead     Kind = "overhead"
 )
 
 // Fault is a failure that an experiment injects.
@@ -154,16 +157,19 @@ const (
 
 // Spec says what an experiment does.
 type Spec struct {
-	// Name begins with the question: quorum, migration, recovery, storage or ksm.
+	// Name begins with the question: quorum, migration, recovery, storage, container or ksm.
 	Name    string `json:"name"`
 	Kind    Kind   `json:"kind"`
 	Storage string `json:"storage"`
 	Runs    int    `json:"runs"`
+	// Container selects the probe container instead of a VM.
+	Container bool `json:"container,omitempty"`
 
 	Load       string `json:"load,omitempty"`
 	DirtyMiBPS int    `json:"dirty_mib_per_s,omitempty"`
 	Insecure   bool   `json:"insecure,omitempty"`
-	// Baseline migrates an identical guest with bare QMP commands after or before each migration.
+	// Baseline migrates an identical guest with bare QMP commands after or before each migration. A container is
+	// instead compared with its own root file system under bare LXC, on a plain loop mount.
 	Baseline bool `json:"baseline,omitempty"`
 
 	Fault   Fault  `json:"fault,omitempty"`
@@ -174,7 +180,7 @@ type Spec struct {
 	Seconds int `json:"seconds,omitempty"`
 	// Snapshots adds a snapshot and a clone to an I/O experiment.
 	Snapshots bool `json:"snapshots,omitempty"`
-	// Guests is how many guests a KSM or drain experiment starts.
+	// Guests is how many guests a KSM, drain or overhead experiment starts.
 	Guests int `json:"guests,omitempty"`
 }
 
@@ -187,6 +193,15 @@ func (s Spec) Question() string {
 // InjectsFaults reports whether the experiment takes a node or a link away.
 func (s Spec) InjectsFaults() bool {
 	return s.Kind == Quorum || s.Kind == Recovery || s.Kind == Availability
+}
+
+// DowntimeMetric names the interruption that a migration causes. A container is restarted, so its downtime has a name
+// of its own and stays out of the criterion for live migration.
+func (s Spec) DowntimeMetric() string {
+	if s.Container {
+		return RestartDowntimeMS
+	}
+	return DowntimeMS
 }
 
 // Experiment is a Spec with its trials.

@@ -141,3 +141,19 @@ func TestLoadExplainsAFileThatItCannotUse(t *testing.T) {
 		}
 	}
 }
+
+func TestARestartMigrationIsNotJudgedAsALiveOne(t *testing.T) {
+	for _, trial := range []Trial{{Values: map[string]float64{RestartDowntimeMS: 3000}}, {Error: "x"}} {
+		s := passing()
+		want := s.Verdicts()[0].Criteria[1]
+		restart := &Experiment{Spec: Spec{Kind: Migration, Container: true, Storage: s.Experiments[0].Storage}, Trials: []Trial{trial}}
+		s.Experiments = append(s.Experiments, restart)
+		if got := s.Verdicts()[0].Criteria[1]; got.Outcome != Met || got.N != want.N {
+			t.Errorf("with %+v: got %+v", trial, got)
+		}
+		s.Experiments = []*Experiment{restart}
+		if got := s.Verdicts()[0].Criteria[1]; got.Outcome != NotMeasured {
+			t.Errorf("only %+v: got %+v", trial, got)
+		}
+	}
+}

@@ -13,6 +13,14 @@ const (
 // BaselineRatio is the target for downtime and total time, relative to bare QMP with the same CPU priority.
 const BaselineRatio = 1.1
 
+// The targets for a container: how much later than under bare LXC it responds after a start, the node's memory for it,
+// and the time from a power cut to its first reply with a BMC.
+const (
+	ContainerStartLimitMS     = 500
+	ContainerOverheadLimitMiB = 20
+	ContainerRecoveryLimitS   = 5
+)
+
 // Outcome is the judgment of a criterion.
 type Outcome string
 
@@ -81,8 +89,9 @@ func judgeQuorum(all []*Experiment) Criterion {
 	return c
 }
 
+// migrates reports whether the experiment has live migrations.
 func migrates(e *Experiment) bool {
-	return slices.Contains([]Kind{Migration, Stress, Drain, Availability}, e.Kind)
+	return !e.Container && slices.Contains([]Kind{Migration, Stress, Drain, Availability}, e.Kind)
 }
 
 func failsOver(e *Experiment) bool {

@@ -85,6 +85,10 @@ type volume struct {
 	id, format string // id is the name in storage.cfg; format may be ""
 	// staging is a storage to which images can be uploaded.
 	staging string
+	// templates is one to which container templates can be uploaded, or "".
+	templates string
+	// containers: it holds the volumes of containers, on the user's cluster.
+	containers bool
 }
 
 // identity is a guest's place in the cluster and its network.
@@ -235,7 +239,7 @@ func (b *Bed) Describe(ctx context.Context, env *result.Environment) error {
 		env.Nodes = append(env.Nodes, result.Node{
 			Name: n.Name, Management: n.Mgmt, Cluster: n.Cluster, Witness: n.Witness, CPU: info.Machine.Processor,
 			Cores: info.CPUs, MemoryMiB: info.MemoryTotal >> 20, Kernel: info.Machine.Kernel, Sauh: info.Version,
-			QEMU: info.QEMU, Accel: info.Accel,
+			QEMU: info.QEMU, LXC: info.LXC, Accel: info.Accel,
 		})
 		if !n.Witness {
 			env.Host.QEMU, env.Host.Accel = info.QEMU, info.Accel

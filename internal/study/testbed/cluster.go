@@ -70,6 +70,7 @@ type Cluster struct {
 	clients      map[string]*client.Client
 	home, away   string
 	local        string // the node on which the study itself runs, also in a guest, or ""
+	withoutLXC   string // home or away, if it cannot run containers
 	volumes      []volume
 	fenceMethods []string
 	bmcs         map[string]pveconf.FenceMethod // by node: tested devices
@@ -93,7 +94,7 @@ func Connect(ctx context.Context, config ClusterConfig) (*Cluster, error) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	c := &Cluster{ClusterConfig: config, clients: map[string]*client.Client{}, usages: map[string]Usage{}}
-	for _, step := range []func(context.Context) error{c.findNodes, c.chooseNodes, c.chooseStorages, c.findFenceDevices} {
+	for _, step := range []func(context.Context) error{c.findNodes, c.chooseNodes, c.findLXC, c.chooseStorages, c.findFenceDevices} {
 		if err := step(ctx); err != nil {
 			c.Close()
 			return nil, err
@@ -172,7 +173,9 @@ func (c *Cluster) chooseNodes(ctx context.Context) error {
 	}
 	if c.local == "" && (c.BMC || c.Manual) {
 		own, _ := net.Interfaces() // without them, the study is assumed not to run in a guest
-		c.local, err = hostOf(own, guests, func(g model.Guest) (api.GuestConfig, error) { return c.Login.StoredConfig(ctx, g.Node, g.VMID) })
+		c.local, err = hostOf(own, guests, func(g model.Guest) (api.GuestConfig, error) {
+			return c.Login.For(g.Kind()).StoredConfig(ctx, g.Node, g.VMID)
+		})
 		if err != nil {
 			return err
 		}
@@ -229,14 +232,17 @@ func (c *Cluster) chooseStorages(ctx context.Context) error {
 		return fmt.Errorf("no storage on %s accepts uploaded disk images: add the content type import to a directory "+
 			"storage, for example with `sauh storage set NAME --content images,iso,import`", c.home)
 	}
-	staging := all[i].Storage
+	staging, templates := all[i].Storage, ""
+	if i = slices.IndexFunc(all, func(s api.StorageInfo) bool { return holds(s, storage.Template) }); i >= 0 {
+		templates = all[i].Storage
+	}
 	var usable []string
 	for _, s := range all {
 		if !holds(s, storage.Images) || !slices.ContainsFunc(there, func(o api.StorageInfo) bool { return o.Storage == s.Storage && o.Active }) {
 			continue
 		}
 		usable = append(usable, s.Storage)
-		v := volume{id: s.Storage, staging: staging, Storage: result.Storage{
+		v := volume{id: s.Storage, staging: staging, templates: templates, containers: holds(s, storage.RootDir), Storage: result.Storage{
 			Name: s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type == "zfspool", Options: publicOptions(s.Keys),
 		}}
 		if slices.Contains(c.ClusterConfig.Storages, s.Storage) || c.ClusterConfig.Storages == nil && (v.Shared || v.Replicated) {

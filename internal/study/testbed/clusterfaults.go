@@ -55,6 +55,9 @@ func (c *Cluster) findFenceDevices(ctx context.Context) error {
 
 // Check implements Site.
 func (c *Cluster) Check(s result.Spec) error {
+	if err := c.checkContainers(s.Storage); err != nil && s.Container {
+		return err
+	}
 	switch {
 	case s.Baseline:
 		return errors.New("the comparison with bare QMP requires the lab")
@@ -347,7 +350,7 @@ func (c *Cluster) restarted(ctx context.Context, g *Guest, failed string, _ time
 		if n.Name == failed || n.Witness {
 			continue
 		}
-		if st, err := c.api(n.Name).GuestStatus(ctx, n.Name, g.ID); err == nil && st.Status == "running" {
+		if st, err := c.api(n.Name).For(g.kind()).GuestStatus(ctx, n.Name, g.ID); err == nil && st.Status == "running" {
 			return n.Name, c.bed.Now(), true
 		}
 	}

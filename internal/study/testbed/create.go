@@ -14,7 +14,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
+const description = "Temporary guest of `sauh study run`, which also removes it."
+
 func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
+	if g.spec.Container {
+		return b.createContainer(ctx, g)
+	}
 	dir, err := os.MkdirTemp("", "sauh-study-")
 	if err != nil {
 		return err
@@ -31,11 +36,14 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 	}
 	params := map[string]string{
 		"name": b.mark(), "memory": strconv.Itoa(g.spec.MemoryMiB), "serial0": "socket", "vga": "serial0",
-		"net0": "virtio=" + g.mac() + "," + g.network, "boot": "order=virtio0",
-		"description": "Temporary guest of `sauh study run`, which also removes it.",
+		"net0": "virtio=" + g.mac() + "," + g.network, "boot": "order=virtio0", "description": description,
 	}
 	for i, path := range disks {
-		source, err := b.upload(ctx, g, path, i)
+		format, size, err := InspectImage(path)
+		if err != nil {
+			return err
+		}
+		source, err := b.upload(ctx, g.home, g.volume.staging, path, b.uploadFile(storage.Import, fmt.Sprintf("%d.%s", i, format), size))
 		if err != nil {
 			return err
 		}
@@ -60,12 +68,8 @@ func (b *Bed) writeDisk(ctx context.Context, g *Guest, path string) error {
 		return image.WriteSeed(ctx, path, b.GuestBinary, config, g.mac())
 	}
 	if b.probeImage == "" {
-		o := image.Options{Guest: b.GuestBinary}
-		if cache, err := os.UserCacheDir(); err == nil && os.Geteuid() != 0 {
-			o.CacheDir = filepath.Join(cache, "sauh", "lab")
-		}
 		var err error
-		if b.probeImage, err = image.Build(ctx, o); err != nil {
+		if b.probeImage, err = image.Build(ctx, b.imageOptions()); err != nil {
 			return err
 		}
 	}
@@ -75,26 +79,34 @@ func (b *Bed) writeDisk(ctx context.Context, g *Guest, path string) error {
 	return image.Personalize(path, config)
 }
 
-// upload sends an image to the staging storage and returns its volume ID.
-func (b *Bed) upload(ctx context.Context, g *Guest, path string, n int) (string, error) {
-	format, size, err := InspectImage(path)
-	if err != nil {
-		return "", err
+func (b *Bed) imageOptions() image.Options {
+	o := image.Options{Guest: b.GuestBinary}
+	if cache, err := os.UserCacheDir(); err == nil && os.Geteuid() != 0 {
+		o.CacheDir = filepath.Join(cache, "sauh", "lab")
 	}
+	return o
+}
+
+// uploadFile describes an upload whose name has the study's mark.
+func (b *Bed) uploadFile(content, name string, size int64) storage.File {
+	return storage.File{Content: content, Name: b.mark() + "-" + name, Size: size, Replace: true}
+}
+
+// upload sends the file at path to a storage and returns its volume ID.
+func (b *Bed) upload(ctx context.Context, node, staging, path string, file storage.File) (string, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return "", err
 	}
 	defer f.Close()
-	file := storage.File{Content: storage.Import, Name: fmt.Sprintf("%s-%d.%s", b.mark(), n, format), Size: size, Replace: true}
-	upid, err := b.API(g.home).Upload(ctx, g.home, g.volume.staging, file, api.Checksum{}, f)
+	upid, err := b.API(node).Upload(ctx, node, staging, file, api.Checksum{}, f)
 	if err == nil {
-		_, err = b.Task(context.WithoutCancel(ctx), g.home, func(*client.Client) (string, error) { return upid, nil })
+		_, err = b.Task(context.WithoutCancel(ctx), node, func(*client.Client) (string, error) { return upid, nil })
 	}
 	if err != nil {
-		return "", fmt.Errorf("upload %s to storage %s: %w", filepath.Base(path), g.volume.staging, err)
+		return "", fmt.Errorf("upload %s to storage %s: %w", filepath.Base(path), staging, err)
 	}
-	return g.volume.staging + ":import/" + file.Name, nil
+	return staging + ":" + file.Content + "/" + file.Name, nil
 }
 
 // InspectImage returns the format and file size of a disk image, which must be qcow2, or raw with a partition table.

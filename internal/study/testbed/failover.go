@@ -118,7 +118,7 @@ func (b *Bed) Repair(ctx context.Context) (time.Duration, error) {
 	return b.Now() - begin, nil
 }
 
-// Failover injects a fault on the guest's node and waits until the guest responds from its new QEMU process. Meanwhile
+// Failover injects a fault on the guest's node and waits until the guest responds after its restart. Meanwhile
 // it calls during, unless that is nil, with the moment of the fault. The result has the moments that were reached, also
 // with an error. The fault lasts until Repair.
 func (b *Bed) Failover(
@@ -221,7 +221,7 @@ func (b *Bed) awaitRestart(ctx context.Context, g *Guest, witness string, starte
 	defer cancel()
 	st, err := b.API(witness).HAStatus(ctx)
 	for _, s := range st.Services {
-		if s.SID == g.ID.SID() {
+		if s.SID == g.SID() {
 			err = fmt.Errorf("its HA status is %s %s", s.Status, s.Reason)
 		}
 	}

@@ -21,6 +21,8 @@ type GuestSpec struct {
 	MemoryMiB int
 	// Probe selects the probe guest even if the study has a cloud image.
 	Probe bool
+	// Container selects the probe container.
+	Container bool
 	// Calm sends it fewer echo requests.
 	Calm bool
 }
@@ -41,6 +43,16 @@ type Guest struct {
 
 // Name is how the journal calls the guest.
 func (g *Guest) Name() string { return "guest " + g.ID.String() }
+
+func (g *Guest) kind() model.GuestKind {
+	if g.spec.Container {
+		return model.CT
+	}
+	return model.VM
+}
+
+// SID is the name of its HA resource.
+func (g *Guest) SID() string { return g.kind().SID(g.ID) }
 
 // Storage holds its disks.
 func (g *Guest) Storage() result.Storage { return g.volume.Storage }
@@ -99,7 +111,7 @@ func (b *Bed) StartGuest(ctx context.Context, spec GuestSpec) (*Guest, error) {
 	if err != nil {
 		return nil, err
 	}
-	g := &Guest{identity: b.Site.identity(spec.Slot), spec: spec, volume: v, cloud: b.Image != "" && !spec.Probe, spent: true}
+	g := &Guest{identity: b.Site.identity(spec.Slot), spec: spec, volume: v, cloud: b.Image != "" && !spec.Probe && !spec.Container, spent: true}
 	g.ID = g.id
 	g.home, g.away = b.Site.pair(st)
 	b.guests[spec.Slot] = g
@@ -133,9 +145,9 @@ func (b *Bed) Protect(ctx context.Context, g *Guest) error {
 		if err != nil {
 			return err
 		}
-		i := slices.IndexFunc(st.Services, func(r api.HAResource) bool { return r.SID == g.ID.SID() })
+		i := slices.IndexFunc(st.Services, func(r api.HAResource) bool { return r.SID == g.SID() })
 		if i < 0 {
-			return cmp.Or(b.anyAPI().HAAdd(ctx, api.HAResource{SID: g.ID.SID(), State: "started"}), errors.New("it was just added"))
+			return cmp.Or(b.anyAPI().HAAdd(ctx, api.HAResource{SID: g.SID(), State: "started"}), errors.New("it was just added"))
 		}
 		if r := st.Services[i]; r.Status != "started" {
 			return fmt.Errorf("its status is %s %s", r.Status, r.Reason)

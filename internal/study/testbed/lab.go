@@ -107,6 +107,9 @@ func (l *Lab) Check(s result.Spec) error {
 	if _, err := sys.DefaultKSM.Read(); err != nil && s.Kind == result.KSM {
 		return errors.New("this machine's kernel has no KSM")
 	}
+	if err := provision.CheckContainers(); err != nil && s.Container {
+		return err
+	}
 	return provision.CheckPrograms(programs...)
 }
 
@@ -278,7 +281,10 @@ func freeName(path string) string {
 func (l *Lab) prepareStorage(ctx context.Context, name string) (volume, error) {
 	all := l.Storages()
 	b, staging := l.backend(name), l.backends[0]
-	v := volume{Storage: all[slices.IndexFunc(all, func(s result.Storage) bool { return s.Name == name })], id: b.Storage, format: b.Format, staging: staging.Storage}
+	v := volume{
+		Storage: all[slices.IndexFunc(all, func(s result.Storage) bool { return s.Name == name })],
+		id:      b.Storage, format: b.Format, staging: staging.Storage, templates: staging.Storage,
+	}
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	c := l.api(lab.NodeName(1))

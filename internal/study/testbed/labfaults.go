@@ -123,7 +123,7 @@ func (l *Lab) repair(ctx context.Context) error {
 	return err
 }
 
-// qemuProcess is a guest's QEMU, as the kernel sees it.
+// qemuProcess is a VM's QEMU or a container's storage daemon, as the kernel sees it.
 type qemuProcess struct {
 	node     string
 	started  time.Duration
@@ -133,6 +133,10 @@ type qemuProcess struct {
 
 func (l *Lab) processes(g *Guest) []qemuProcess {
 	var all []qemuProcess
+	program := "qemu-system"
+	if g.spec.Container {
+		program = "qemu-storage-daemon"
+	}
 	for _, node := range l.bed.Nodes() {
 		group := sys.Cgroup(filepath.Join(l.room.Cgroup(node), "sauh", "guests", g.ID.String()))
 		pids, _ := sys.CgroupProcesses(string(group)) // there is no cgroup without the guest
@@ -140,9 +144,12 @@ func (l *Lab) processes(g *Guest) []qemuProcess {
 			args, argsErr := sys.ProcessArgs(pid)
 			ticks, startErr := sys.ProcessStart(pid)
 			frozen, frozenErr := group.Frozen()
-			if errors.Join(argsErr, startErr, frozenErr) == nil && len(args) > 0 && strings.Contains(args[0], "qemu-system") {
+			if errors.Join(argsErr, startErr, frozenErr) == nil && len(args) > 0 && strings.Contains(args[0], program) {
 				started := time.Duration(ticks)*(time.Second/ticksPerSecond) - l.bed.Recorder.zero
 				all = append(all, qemuProcess{node, started, slices.Contains(args, "-incoming"), frozen})
+				if g.spec.Container { // the daemon forks when it starts
+					break
+				}
 			}
 		}
 	}

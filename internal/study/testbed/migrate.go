@@ -31,7 +31,7 @@ func (b *Bed) Ends(ctx context.Context, g *Guest) (from, to string, err error) {
 	return from, g.home, err
 }
 
-// Migrate live-migrates a guest, as `sauh vm migrate --online` does, and measures the interruption.
+// Migrate live-migrates a VM, or migrates a container with a restart, and measures the interruption.
 func (b *Bed) Migrate(ctx context.Context, g *Guest, from, to string, insecure bool) (journal.Move, error) {
 	m := journal.Move{From: from, To: to, Begin: b.Now()}
 	err := b.requestMigration(ctx, g, &m, insecure)
@@ -41,11 +41,11 @@ func (b *Bed) Migrate(ctx context.Context, g *Guest, from, to string, insecure b
 func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Move, insecure bool) error {
 	ctx, cancel := context.WithTimeout(ctx, longTimeout)
 	defer cancel()
-	how := api.MigrateRequest{Target: m.To, Online: true} // only root may choose the type
+	how := api.MigrateRequest{Target: m.To, Online: !g.spec.Container, Restart: g.spec.Container} // only root may choose the type
 	if insecure {
 		how.Type = "insecure"
 	}
-	c := b.API(m.From)
+	c := b.API(m.From).For(g.kind())
 	upid, err := c.Migrate(ctx, m.From, g.ID, how)
 	// The end is taken to be midway between two polls. With a random first pause, that is right on average.
 	running := b.Now()

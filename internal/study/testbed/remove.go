@@ -67,11 +67,11 @@ func (b *Bed) removeOwnGuests(ctx context.Context) error {
 
 // removeLeftover takes the storage from the guest, because the earlier run can have had other --storage options.
 func (b *Bed) removeLeftover(ctx context.Context, g model.Guest) error {
-	conf, err := b.anyAPI().StoredConfig(ctx, g.Node, g.VMID)
+	conf, err := b.anyAPI().For(g.Kind()).StoredConfig(ctx, g.Node, g.VMID)
 	if err != nil {
 		return err
 	}
-	id, _, _ := strings.Cut(conf.Values["virtio0"], ":")
+	id, _, _ := strings.Cut(cmp.Or(conf.Values["virtio0"], conf.Values["rootfs"]), ":")
 	all, err := b.API(g.Node).Storages(ctx, g.Node)
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 		}
 		b.unswept[id] = true
 		c := b.API(g.Node)
-		if err := c.HARemove(ctx, id.SID(), false); err != nil && g.HA != "" {
+		if err := c.HARemove(ctx, g.Kind().SID(id), false); err != nil && g.HA != "" {
 			return err
 		}
 		if err := b.removeJobs(ctx, id); err != nil {
@@ -101,11 +101,13 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 		}
 		if g.Status != "stopped" {
 			_, err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) {
-				return c.SwitchGuest(ctx, g.Node, id, "stop", api.PowerRequest{})
+				return c.For(g.Kind()).SwitchGuest(ctx, g.Node, id, "stop", api.PowerRequest{})
 			})
 		}
 		if err == nil {
-			_, err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) { return c.DestroyGuest(ctx, g.Node, id, true, false) })
+			_, err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) {
+				return c.For(g.Kind()).DestroyGuest(ctx, g.Node, id, true, false)
+			})
 		}
 		return cmp.Or(err, errors.New("it is still listed"))
 	})
@@ -130,7 +132,7 @@ func (b *Bed) removeAllUploads(ctx context.Context) error {
 		}
 		all, err := b.API(n.Name).Storages(ctx, n.Name)
 		for _, s := range all {
-			if holds(s, storage.Import) {
+			if holds(s, storage.Import) || holds(s, storage.Template) {
 				err = errors.Join(err, b.removeUploads(ctx, n.Name, s.Storage))
 			}
 		}
@@ -141,7 +143,8 @@ func (b *Bed) removeAllUploads(ctx context.Context) error {
 
 func (b *Bed) removeUploads(ctx context.Context, node, staging string) error {
 	return b.removeVolumes(ctx, node, staging, func(v storage.Volume) bool {
-		return strings.HasPrefix(v.ID, staging+":import/"+b.mark()+"-")
+		marked := func(content string) bool { return strings.HasPrefix(v.ID, staging+":"+content+"/"+b.mark()+"-") }
+		return marked(storage.Import) || marked(storage.Template)
 	})
 }
 

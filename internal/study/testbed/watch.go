@@ -61,7 +61,7 @@ type Watch struct {
 	series map[string][]Sample
 }
 
-// Watch samples each node's quorum four times per second. In the lab it also counts the QEMU processes that can write
+// Watch samples each node's quorum four times per second. In the lab it also counts the processes that can write
 // to the guest's disk, every 50 ms. The caller stops it.
 func (b *Bed) Watch(g *Guest) *Watch {
 	w := &Watch{series: map[string][]Sample{}}
