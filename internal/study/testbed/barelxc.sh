@@ -12,6 +12,7 @@ lxc.idmap = g 0 100000 65536
 lxc.rootfs.path = dir:$dir/rootfs
 lxc.rootfs.options = idmap=container
 lxc.mount.auto = sys:mixed cgroup:rw:force
+lxc.apparmor.profile = unconfined
 lxc.tty.max = 1
 lxc.net.0.type = veth
 lxc.net.0.name = eth0
