@@ -172,7 +172,11 @@ func (b *Bed) Failover(
 	for _, other := range b.Bystanders(g) {
 		f.Bystanders = append(f.Bystanders, journal.Bystander{Guest: other.Name(), Gap: other.Gaps(f.Cut, f.Answered).Longest})
 	}
-	f.FencedBy, err = b.fencedBy(ctx, witness, node, before)
+	// The history is written in the background, and a container can respond before that.
+	err = Await(ctx, "the failover history", quorumTimeout, func(ctx context.Context) (err error) {
+		f.FencedBy, err = b.fencedBy(ctx, witness, node, before)
+		return err
+	})
 	b.Recorder.Warn("identify the fence method", err)
 	return f, nil
 }
