@@ -1,0 +1,42 @@
+package cli
+
+import (
+	"bufio"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/cli/ptytest"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestACommandInAContainerFollowsTheTerminalAndRestoresIt(t *testing.T) {
+	master, slave := ptytest.Open(t)
+	fd, f := int(slave.Fd()), apitest.New().AddContainer()
+	m, _, errOut := agentOf(t, server.New(f.Backend(), server.Options{}), 0)
+	m.Env.Stdin, m.Env.Stdout = slave, slave
+	before := testutil.Value(unix.IoctlGetTermios(fd, unix.TCGETS))(t)
+	testutil.Must(t, unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: 100, Row: 30}))
+	status := make(chan int, 1)
+	go func() { status <- m.Run(t.Context(), []string{"ct", "exec", "200", "size"}) }()
+	testutil.Eventually(t, "the command runs", func() bool {
+		return len(status) > 0 || strings.Contains(strings.Join(f.Calls(), "\n"), "terminal true")
+	})
+	testutil.Must(t, unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: 120, Row: 40}))
+	testutil.Must(t, syscall.Kill(os.Getpid(), syscall.SIGWINCH))
+	if got := <-status; got != 0 {
+		t.Fatalf("status %d: %s", got, errOut)
+	}
+	// A terminal that is not raw would add a carriage return.
+	if line, _ := bufio.NewReader(master).ReadString('\n'); line != "{100 30} {120 40}\n" {
+		t.Errorf("the command printed %q", line)
+	}
+	if after := testutil.Value(unix.IoctlGetTermios(fd, unix.TCGETS))(t); *after != *before {
+		t.Errorf("the terminal's settings changed from %+v to %+v", before, after)
+	}
+}
