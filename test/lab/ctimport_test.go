@@ -31,6 +31,11 @@ func TestContainerIsImportedFromASubvolumeOfProxmoxVE(t *testing.T) {
 	if report = r.Shell("n1", command+" --apply"); !strings.Contains(report, "rootfs: quota=1 (not supported") {
 		t.Errorf("the report does not name the loss:\n%s", report)
 	}
+	const raw = "lxc.cap.drop: sys_time"
+	r.Shell("n1", "echo '"+raw+"' >>/etc/sauh/cluster/lxc/130.conf")
+	if got := r.Shell("n1", "pct config 130; sauh ct config 130"); strings.Count(got, raw) != 2 {
+		t.Errorf("both commands must show the raw key:\n%s", got)
+	}
 	r.Shell("n2", "pct start 130")
 	c.MustAnswer(patience)
 	c.MustPrint("hostname; touch /new; stat -c %u /new /etc/passwd", "old\n0\n0")

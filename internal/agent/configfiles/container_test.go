@@ -29,13 +29,14 @@ func TestAContainerIsCreatedEditedAndDeletedByItsFile(t *testing.T) {
 	if g, err := n.Member.Guests.Owner(200); err != nil || g.Kind() != model.CT || string(g.Raw) != "mp0: "+data+",mp=/srv\n"+text {
 		t.Fatalf("guest %+v, %v", g, err)
 	}
-	testutil.Must(t, write(n, conf200, text+"net0: name=eth0,bridge=vmbr0\n"))
+	testutil.Must(t, write(n, conf200, text+"lxc.signal.halt = SIGUSR1\nnet0: name=eth0,bridge=vmbr0\n"))
 	before := n.Get(key)
-	if !regexp.MustCompile(`(?s)net0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:.*unused0: ` + data).MatchString(before) {
+	if !regexp.MustCompile(`(?s)SIGUSR1.*net0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:.*unused0: ` + data).MatchString(before) {
 		t.Errorf("the NIC has no MAC address, or the volume was lost:\n%s", before)
 	}
 	for next, want := range map[string]string{
 		before + "memory: much\n":                              "memory: ",
+		before + "lxc.rootfs.path: /\n":                        "remove this key",
 		before + "scsi0: " + data + "\n":                       "scsi0",
 		before + "mp1: nas:200/none.raw,mp=/a\n":               "cannot be used",
 		before + "mp1: " + misplaced + ",mp=/a\n":              "rootdir",

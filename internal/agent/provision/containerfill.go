@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strconv"
+	"strings"
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/lxcct"
@@ -52,7 +53,7 @@ func (c *Creator) planTemplate(
 	}
 	file, err := c.templateFile(ctx, source.Template)
 	if err != nil {
-		return nil, model.Invalidf("ostemplate", "%v", err)
+		return nil, model.Invalidf("ostemplate", "%s", strings.TrimPrefix(err.Error(), "ostemplate: "))
 	}
 	return func(ctx context.Context, root *os.File, logf guest.Logf) error {
 		logf("unpacking %s", source.Template)

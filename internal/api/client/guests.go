@@ -35,7 +35,8 @@ func (c *Client) Guest(ctx context.Context, id model.VMID) (model.Guest, error) 
 	if slices.ContainsFunc(orphans, func(o api.OrphanedGuest) bool { return o.VMID == id }) {
 		return model.Guest{}, model.OrphanedError(id)
 	}
-	return model.Guest{}, model.Errorf(model.ErrNotFound, "guest %d does not exist; run 'sauh vm list' to list guests", id)
+	return model.Guest{}, model.Errorf(model.ErrNotFound, "guest %d does not exist; run '%s list' to list guests",
+		id, c.kind.Command())
 }
 
 // GuestStatus is the state of a guest as its node sees it.

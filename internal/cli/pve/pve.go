@@ -382,7 +382,7 @@ func (r *pveRun) guest() (model.Guest, error) {
 	if err != nil {
 		return model.Guest{}, err
 	}
-	g, err := r.c.Guest(r.ctx, id)
+	g, err := r.c.For(r.kind()).Guest(r.ctx, id)
 	if err == nil && g.Kind() != r.kind() {
 		err = command.WrongKind(r.cmd, g, "qm", "pct")
 	}

@@ -39,7 +39,8 @@ func consoleCommand(env noun) *cobra.Command {
 	cmd.Flags().DurationVar(&limit, "for", 0, "detach after this duration; 0 means no limit")
 	iface := "serial0"
 	if env.containers() {
-		cmd.Short = "Attach to a container's console (Ctrl-] to detach)"
+		cmd.Short, cmd.Example = "Attach to a container's console (Ctrl-] to detach)", "  sauh ct console 200"
+		cmd.Long = "The console usually asks for a login. To run commands from a script, use 'sauh ct exec'."
 	} else {
 		cmd.Flags().StringVar(&iface, "iface", iface, "serial port, serial0 to serial3")
 	}

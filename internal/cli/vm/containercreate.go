@@ -93,21 +93,21 @@ func (o *containerFlags) params() (map[string]string, error) {
 	if o.disk != "" {
 		gib, err := parseGiB(o.disk)
 		if err != nil {
-			return nil, command.UsageError(o.cmd, "--disk must be a size such as 8, 8G or 512M, not %q", o.disk)
+			return nil, command.UsageError(o.cmd, "--disk must be a size of at least 16M, such as 8, 8G or 512M, not %q", o.disk)
 		}
 		params["rootfs"] = cmp.Or(o.storage, "local") + ":" + strconv.FormatFloat(gib, 'f', -1, 64)
 	}
 	return params, o.keys.nic.apply("", params)
 }
 
-// parseGiB reads a positive size whose default unit is GiB.
+// parseGiB reads a volume's size, whose default unit is GiB.
 func parseGiB(text string) (float64, error) {
 	if strings.Trim(text, "0123456789.") == "" {
 		text += "G"
 	}
 	size, err := units.ParseBytes(text)
-	if err == nil && size <= 0 {
-		err = errors.New("not positive")
+	if err == nil && size < 16*units.MiB {
+		err = errors.New("too small")
 	}
 	return float64(size) / float64(units.GiB), err
 }

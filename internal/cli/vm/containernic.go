@@ -79,6 +79,12 @@ func (n *nicFlags) apply(old string, set map[string]string) error {
 			remove("gw" + version) // only a static address has one
 		}
 	}
+	for _, version := range []string{"", "6"} {
+		static := func(o string) bool { return strings.HasPrefix(o, "ip"+version+"=") && strings.Contains(o, "/") }
+		if gateway, _ := n.cmd.Flags().GetString("gateway" + version); gateway != "" && !slices.ContainsFunc(options, static) {
+			return command.UsageError(n.cmd, "--gateway%s requires a static address: use --ip%[1]s ADDRESS/PREFIX", version)
+		}
+	}
 	set["net0"] = strings.Join(options, ",")
 	return nil
 }
