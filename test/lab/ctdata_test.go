@@ -149,13 +149,15 @@ func TestContainerDataSurvivesSnapshotsClonesResizesAndMoves(t *testing.T) {
 	c.mustHaveData("n1")
 	r.Must("n1", "ct snapshots delete 200 one")
 
-	r.Must("n1", "ct disk resize 200 mp0 +64M")
-	if got := c.sizeMiB("/data"); got < 100 {
-		t.Errorf("/data has %d MiB after growing online to 128", got)
+	if a := r.Sauh("n1", "ct disk resize 200 mp0 +64M"); strings.Contains(a.err, "CAP_SYS_RESOURCE") {
+		t.Logf("online growth cannot be tested on this machine: %s", a)
+	} else if got := c.sizeMiB("/data"); a.code != 0 || got < 100 {
+		t.Errorf("/data has %d MiB after growing online to 128: %s", got, a)
 	}
 	r.Refused("n1", "ct disk move 200 mp0 --storage own", "running container")
 	r.Must("n1", "ct shutdown 200")
 	r.Must("n1", "ct disk resize 200 rootfs 512M")
+	r.Must("n1", "ct disk resize 200 mp0 128M")
 	r.Must("n1", "ct disk move 200 mp0 --storage own --delete")
 	r.Must("n1", "ct disk reassign 200 mp0 201 --as mp1")
 	r.Must("n1", "ct disk reassign 201 mp1 200 --as mp0")
@@ -167,8 +169,8 @@ func TestContainerDataSurvivesSnapshotsClonesResizesAndMoves(t *testing.T) {
 	r.Must("n1", "ct start 202")
 	c.id = 202
 	c.mustHaveData("n1")
-	if got := c.sizeMiB("/"); got < 400 {
-		t.Errorf("/ has %d MiB after growing offline to 512", got)
+	if root, data := c.sizeMiB("/"), c.sizeMiB("/data"); root < 400 || data < 100 {
+		t.Errorf("/ and /data have %d and %d MiB after growing to 512 and 128", root, data)
 	}
 }
 
@@ -211,7 +213,7 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	slow()
 	r.Signal("n2", agentUnit, syscall.SIGKILL)
 	c.mustLeaveNothing("n1", "own")
-	r.Eventually("the volume can grow", patience, func() error { return r.asError("n2", "ct disk resize 200 rootfs 320M") })
+	r.Eventually("the container is free", patience, func() error { return r.asError("n2", "ct disk rescan 200") })
 	if now := c.sh("cut -d\\  -f22 /proc/1/stat"); now != boot {
 		t.Errorf("the container was restarted: its init started at %s, then at %s", boot, now)
 	}
