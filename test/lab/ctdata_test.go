@@ -40,6 +40,7 @@ func newDataContainer(r *room, storage string) *dataContainer {
 	}
 	cache := filepath.Join(r.NAS(), "template", "cache")
 	testutil.Must(t, errors.Join(err, os.MkdirAll(cache, 0o755), image.Copy(filepath.Join(cache, "data.tar.gz"), template)))
+	r.Must("n1", "storage set nas --content images,rootdir,vztmpl")
 	upid := testutil.Value(r.API("n1").CreateGuest(r.ctx(patience), "n1", api.CreateGuestRequest{
 		VMID: 200, Start: true, Container: &api.ContainerSource{Template: "nas:vztmpl/data.tar.gz"},
 		Params: map[string]string{
