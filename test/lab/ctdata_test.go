@@ -40,7 +40,7 @@ func newDataContainer(r *room, storage string) *dataContainer {
 	}
 	cache := filepath.Join(r.NAS(), "template", "cache")
 	testutil.Must(t, errors.Join(err, os.MkdirAll(cache, 0o755), image.Copy(filepath.Join(cache, "data.tar.gz"), template)))
-	r.Must("n1", "storage set nas --content images,rootdir,vztmpl")
+	r.Must("n1", "storage set nas --content images,rootdir,vztmpl --format qcow2")
 	upid := testutil.Value(r.API("n1").CreateGuest(r.ctx(patience), "n1", api.CreateGuestRequest{
 		VMID: 200, Start: true, Container: &api.ContainerSource{Template: "nas:vztmpl/data.tar.gz"},
 		Params: map[string]string{
@@ -93,10 +93,17 @@ func (c *dataContainer) sizeMiB(path string) int {
 	return testutil.Value(strconv.Atoi(strings.Fields(lines[len(lines)-1])[1]))(c.r.t)
 }
 
-// migrate migrates the container from n3's command line, and returns the task's log.
-func (c *dataContainer) migrate(flags string) string {
+// beginMigration starts a migration, by restart if the container runs, and returns its task.
+func (c *dataContainer) beginMigration(from, to string, limitKiB int64) string {
 	c.r.t.Helper()
-	upid := strings.TrimSpace(c.r.Must("n3", "ct migrate 200 --no-wait "+flags).out)
+	request := api.MigrateRequest{Target: to, Restart: true, BandwidthKiB: limitKiB}
+	return testutil.Value(c.r.API("n3").For(model.CT).Migrate(c.r.ctx(patience), from, c.id, request))(c.r.t)
+}
+
+// migrate returns the task's log.
+func (c *dataContainer) migrate(from, to string) string {
+	c.r.t.Helper()
+	upid := c.beginMigration(from, to, 0)
 	c.wait(upid)
 	log := c.r.Must("n3", "task log "+upid).out
 	c.r.t.Log(log)
@@ -119,7 +126,7 @@ func addOwnStorage(r *room) {
 	for _, node := range nodes() {
 		r.Shell(node, "mkdir -p /var/lib/own /var/lib/vms")
 	}
-	r.Must("n1", "storage add dir own --path /var/lib/own --content rootdir")
+	r.Must("n1", "storage add dir own --path /var/lib/own --content rootdir --format qcow2")
 	r.Must("n1", "storage add dir vms --path /var/lib/vms --content images")
 }
 
@@ -183,7 +190,7 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	c.write("cached", 256<<10)
 	r.Refused("n1", "ct migrate 200 --to n2", "--restart")
 	r.Refused("n1", "ct migrate 200 --to n2 --restart --targetstorage vms", "rootdir")
-	log := c.migrate("--to n2 --restart")
+	log := c.migrate("n1", "n2")
 	c.mustHaveData("n2")
 	c.mustLeaveNothing("n1", "own")
 	last := regexp.MustCompile(`copied ([0-9.]+) ?(\w+) after the shutdown`).FindAllStringSubmatch(log, -1)
@@ -198,7 +205,7 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 
 	// The bandwidth limit holds these migrations in their first pass.
 	slow := func() string {
-		upid := strings.TrimSpace(r.Must("n2", "ct migrate 200 --to n1 --restart --bwlimit 64 --no-wait").out)
+		upid := c.beginMigration("n2", "n1", 64)
 		r.Eventually("the target has a volume", patience, func() error {
 			if there := r.Must("n1", "storage content own --node n1").out; !strings.Contains(there, "vm-200") {
 				return errors.New(there)
@@ -222,10 +229,10 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	r.Must("n2", "ct snapshot 200 one")
 	kept := c.sums
 	c.write("third", 1<<20)
-	c.migrate("--to n1 --restart")
+	c.migrate("n2", "n1")
 	c.mustHaveData("n1")
 	r.Must("n1", "ct shutdown 200")
-	c.migrate("--to n3")
+	c.migrate("n1", "n3")
 	r.Must("n3", "ct rollback 200 one --start")
 	c.sums = kept
 	c.mustHaveData("n3")
@@ -237,7 +244,7 @@ func TestContainerIsStartedAgainIfItsAgentDiesDuringTheDowntime(t *testing.T) {
 	addOwnStorage(r)
 	c := newDataContainer(r, "own")
 	r.Must("n1", "ct snapshot 200 one") // so the volumes are copied during the downtime, which the limit prolongs
-	upid := strings.TrimSpace(r.Must("n1", "ct migrate 200 --to n2 --restart --bwlimit 64 --no-wait").out)
+	upid := c.beginMigration("n1", "n2", 64)
 	r.Eventually("the container is down", patience, func() error {
 		if log := r.Must("n1", "task log "+upid).out; !strings.Contains(log, "copying own:") {
 			return errors.New(log)
@@ -259,7 +266,7 @@ func TestContainerMigratesToItsReplicasAndFailsOverToThem(t *testing.T) {
 	r.Must("n1", "replication add 200 --to n2 --schedule "+notSoon())
 	r.SyncedAfter("200-0", 0)
 	c.write("second", 1<<20)
-	if log := c.migrate("--to n2 --restart"); strings.Count(log, "replaces its replica") != 2 {
+	if log := c.migrate("n1", "n2"); strings.Count(log, "replaces its replica") != 2 {
 		t.Error("the replicas were not used")
 	}
 	c.mustHaveData("n2")

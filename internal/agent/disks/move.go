@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -130,9 +129,6 @@ func (s *Service) formatOn(d disk, to string, want storage.Format, logf Logf) st
 	}
 	to = cmp.Or(to, storageOf(d.volume))
 	drv, err := s.Storage(to)
-	if err == nil && want == "" && pveconf.IsMountKey(d.key) && path.Ext(d.volume) == "" {
-		return storage.FormatOn(drv, storage.QCOW2) // on a directory it could otherwise no longer have snapshots
-	}
 	if err != nil || want == "" || storage.FormatOn(drv, want) == want {
 		return want
 	}
