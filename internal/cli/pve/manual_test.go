@@ -221,6 +221,7 @@ func TestExamplesAndSynopsisOfHAManager(t *testing.T) {
 	for _, id := range []model.VMID{100, 200, 300, 501} {
 		n.Put(model.GuestConfigKey("n1", id), "memory: 64\n")
 	}
+	n.Put(model.CT.ConfigKey("n1", 102), "memory: 64\n")
 	runTable(t, n.Member.Backend, `
 ha-manager help --verbose => crm-command
 ha-manager add vm:100
@@ -228,7 +229,7 @@ ha-manager set vm:100 --state stopped
 ha-manager config => ^vm:100\n.*state stopped
 ha-manager set vm:100 --state started
 ha-manager add vm:501 --state started --max_relocate 2
-! ha-manager add ct:102 => container
+ha-manager add ct:102
 ha-manager add 200 --type vm --comment a --failback 0 --max_restart 3
 ha-manager add vm:300
 ha-manager set vm:200 --comment b --failback 1 --max_relocate 4 --delete max_restart
@@ -242,7 +243,7 @@ ha-manager config --type vm => ^vm:200\n\tcomment b\n.*max_relocate 4
 ! ha-manager groupconfig => replaced by rules
 ha-manager rules add node-affinity ha-rule-vm100 --resources vm:100 --nodes n1
 ha-manager rules set node-affinity ha-rule-vm100 --strict 1
-! ha-manager rules add node-affinity priority-cascade --resources vm:200,ct:300 --nodes n1:2,n2:1,n3 => container
+! ha-manager rules add node-affinity priority-cascade --resources vm:200,ct:300 --nodes n1:2,n2:1,n3 => guest 300 is a VM
 ha-manager rules add node-affinity priority-cascade --resources vm:200,vm:300 --nodes n1:2,n2:1,n3 --comment a --strict 0 --disable
 ha-manager rules set node-affinity priority-cascade --resources vm:200 --nodes n2 --delete comment --disable 1
 ha-manager rules add resource-affinity keep-together --affinity positive --resources vm:100,vm:200
