@@ -33,7 +33,8 @@ func (g *Importer) addFile(ctx context.Context, kind model.GuestKind, id model.V
 		return model.Errorf(model.ErrInvalid, "cannot import guest %s: %v", id, err)
 	}
 	if kind == model.CT {
-		if err := complete(state.DatacenterIn(g.Files.Mirror.Snapshot()), conf, difference(pveconf.NewGuest(kind), conf)); err != nil {
+		all := difference(pveconf.NewGuest(kind), conf)
+		if err := complete(state.DatacenterIn(g.Files.Mirror.Snapshot()), conf, all); err != nil {
 			return err
 		}
 		file = conf.Bytes()

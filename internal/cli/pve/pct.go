@@ -34,13 +34,31 @@ func pctCommand(env *command.Env) *cobra.Command {
 			name: "create", args: "VMID OSTEMPLATE", call: "POST /nodes/{node}/lxc", short: "Create a container",
 			example: "200 local:vztmpl/debian.tar.zst --hostname web --rootfs nas:8 --net0 name=eth0,bridge=vmbr0,ip=dhcp",
 		},
-		{name: "set", args: "VMID", call: "PUT " + ct + "/config", short: "Update a container's configuration", example: "200 --memory 1024"},
-		{name: "destroy", args: "VMID", call: "DELETE " + ct, short: "Delete a container and its volumes", example: "200 --purge"},
-		{name: "migrate", args: "VMID TARGET", call: "POST " + ct + "/migrate", short: "Migrate a container", example: "200 n2 --restart"},
-		{name: "clone", args: "VMID NEWID", call: "POST " + ct + "/clone", short: "Clone a container", example: "200 201 --hostname web-1"},
-		{name: "template", args: "VMID", call: "POST " + ct + "/template", short: "Convert a container to a template", example: "200"},
+		{
+			name: "set", args: "VMID", call: "PUT " + ct + "/config",
+			short: "Update a container's configuration", example: "200 --memory 1024",
+		},
+		{
+			name: "destroy", args: "VMID", call: "DELETE " + ct,
+			short: "Delete a container and its volumes", example: "200 --purge",
+		},
+		{
+			name: "migrate", args: "VMID TARGET", call: "POST " + ct + "/migrate",
+			short: "Migrate a container", example: "200 n2 --restart",
+		},
+		{
+			name: "clone", args: "VMID NEWID", call: "POST " + ct + "/clone",
+			short: "Clone a container", example: "200 201 --hostname web-1",
+		},
+		{
+			name: "template", args: "VMID", call: "POST " + ct + "/template",
+			short: "Convert a container to a template", example: "200",
+		},
 		{name: "unlock", args: "VMID", call: "POST /sauh" + ct + "/unlock", short: "Unlock a container", example: "200"},
-		{name: "snapshot", args: "VMID SNAPNAME", call: "POST " + ct + "/snapshot", short: "Create a snapshot", example: "200 before"},
+		{
+			name: "snapshot", args: "VMID SNAPNAME", call: "POST " + ct + "/snapshot",
+			short: "Create a snapshot", example: "200 before",
+		},
 		{
 			name: "delsnapshot", args: "VMID SNAPNAME", call: "DELETE " + ct + "/snapshot/{snapname}",
 			short: "Delete a snapshot", example: "200 before",
@@ -49,8 +67,14 @@ func pctCommand(env *command.Env) *cobra.Command {
 			name: "rollback", args: "VMID SNAPNAME", call: "POST " + ct + "/snapshot/{snapname}/rollback",
 			short: "Roll back a container to a snapshot", example: "200 before",
 		},
-		{name: "listsnapshot", args: "VMID", call: "GET " + ct + "/snapshot", short: "List snapshots", example: "200", show: showSnapshots},
-		{name: "resize", args: "VMID DISK SIZE", call: "PUT " + ct + "/resize", short: "Grow a volume", example: "200 rootfs +4G"},
+		{
+			name: "listsnapshot", args: "VMID", call: "GET " + ct + "/snapshot",
+			short: "List snapshots", example: "200", show: showSnapshots,
+		},
+		{
+			name: "resize", args: "VMID DISK SIZE", call: "PUT " + ct + "/resize",
+			short: "Grow a volume", example: "200 rootfs +4G",
+		},
 		{
 			name: "move-volume", old: "move_volume", args: "VMID VOLUME [STORAGE] [TARGET-VMID] [TARGET-VOLUME]",
 			call: "POST " + ct + "/move_volume", short: "Move a volume to another storage or container", example: "200 rootfs nas",
@@ -59,14 +83,26 @@ func pctCommand(env *command.Env) *cobra.Command {
 			name: "rescan", options: "vmid dryrun?", do: rescanDisks, example: "--vmid 200",
 			short: "Rescan volumes and update their sizes for one or all containers on this node",
 		},
-		{name: "console", as: "ct console", args: "VMID", short: "Attach to a container's console (Ctrl-] to detach)", example: "200"},
-		{name: "enter", args: "VMID", options: "keep-env?", do: pctAttach("enter"), short: "Open root's shell in a container", example: "200"},
+		{
+			name: "console", as: "ct console", args: "VMID",
+			short: "Attach to a container's console (Ctrl-] to detach)", example: "200",
+		},
+		{
+			name: "enter", args: "VMID", options: "keep-env?", do: pctAttach("enter"),
+			short: "Open root's shell in a container", example: "200",
+		},
 		{
 			name: "exec", args: "VMID COMMAND...", options: "keep-env?", do: pctAttach("exec"),
 			short: "Run a command in a container", example: "200 -- df -h /",
 		},
-		{name: "push", as: "ct push", args: "VMID FILE DESTINATION", short: "Copy a file into a container", example: "200 motd /etc/motd"},
-		{name: "pull", as: "ct pull", args: "VMID PATH DESTINATION", short: "Copy a file out of a container", example: "200 /etc/motd motd"},
+		{
+			name: "push", as: "ct push", args: "VMID FILE DESTINATION",
+			short: "Copy a file into a container", example: "200 motd /etc/motd",
+		},
+		{
+			name: "pull", as: "ct pull", args: "VMID PATH DESTINATION",
+			short: "Copy a file out of a container", example: "200 /etc/motd motd",
+		},
 		{name: "df", refuse: offline + "'pct exec VMID df'"},
 		{name: "fstrim", refuse: "Sauh does not trim volumes on request; add mountoptions=discard to the volume instead"},
 		{name: "mount", refuse: offline + "'pct enter', 'pct push' or 'pct pull'"},
@@ -80,7 +116,9 @@ func pctCommand(env *command.Env) *cobra.Command {
 		"start": "Start a container", "stop": "Stop a container immediately", "shutdown": "Shut down a container cleanly",
 		"reboot": "Reboot a container", "suspend": "Pause a container", "resume": "Resume a container",
 	} {
-		list = append(list, pveCommand{name: verb, args: "VMID", call: "POST " + ct + "/status/" + verb, short: short, example: "200"})
+		list = append(list, pveCommand{
+			name: verb, args: "VMID", call: "POST " + ct + "/status/" + verb, short: short, example: "200",
+		})
 	}
 	return pveProgram(env, "pct", "Manage containers (Proxmox VE-compatible)", "start 200", list)
 }

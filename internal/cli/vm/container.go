@@ -24,6 +24,8 @@ func ctCommand(env noun) *cobra.Command {
 	cmd.AddCommand(env.reword(
 		listCommand(env), status, configCommand(env), pendingCommand(env), destroyCommand(env), consoleCommand(env),
 		startCommand(env), stopCommand(env), shutdownCommand(env), rebootCommand(env), failoverCommand(env),
+		switchCommand(env, "suspend", "Pause a container's processes", "suspended"),
+		runCommand(env, "resume", "Resume a suspended container", "resumed"),
 		snapshotCommand(env), snapshotsCommand(env), rollbackCommand(env), cloneCommand(env), templateCommand(env),
 		unlockCommand(env), shortcut(diskResizeCommand(env), "resize"), shortcut(diskMoveCommand(env), "move-volume"),
 		command.Group("disk", "Resize, move, reassign and rescan volumes", "  sauh ct disk reassign 200 mp0 201",
@@ -84,7 +86,7 @@ down, the remaining changes are copied, and it starts on the target node.`,
 		Example: "  sauh ct migrate 200 --check\n  sauh ct migrate 200 --to n2 --restart",
 	}
 	cmd.Flags().BoolVar(&r.Restart, "restart", false, "shut down a running container and start it on the target")
-	cmd.Flags().DurationVar(&r.ShutdownTimeout, "timeout", 0, "time to wait for the shutdown before stopping it (default 3m)")
+	cmd.Flags().DurationVar(&r.ShutdownTimeout, "timeout", 0, "shutdown timeout (default 3m)")
 	targetStorageFlag(cmd, &r)
 	limit := bandwidthFlag(cmd, "datacenter.cfg, storage.cfg")
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {

@@ -289,9 +289,9 @@ func (im *pveImport) subvolumeRemedy(g *pveimport.Guest, move pveimport.Move) st
 		return text + "map its storage to a directory or NFS storage with --storage " + from + "=NEW, and run the import " +
 			"again for the command that creates the image"
 	}
-	return fmt.Sprintf("%sin Proxmox VE, run `d=$(pvesm path %s) && mke2fs -t ext4 -d \"$d\" -E root_owner=$(stat -c %%u:%%g \"$d\") "+
-		"part %s && mv -n part %s`, and put that file in images/%s on storage %s", text, output.ShellQuote(move.Volume),
-		pveimport.SizeOf(g.File, move.Reference), path.Base(name), path.Dir(name), to)
+	return fmt.Sprintf("%sin Proxmox VE, run `d=$(pvesm path %s) && mke2fs -t ext4 -d \"$d\" "+
+		"-E root_owner=$(stat -c %%u:%%g \"$d\") part %s && mv -n part %s`, and put that file in images/%s on storage %s",
+		text, output.ShellQuote(move.Volume), pveimport.SizeOf(g.File, move.Reference), path.Base(name), path.Dir(name), to)
 }
 
 func storageRemedy(name string, storages []pveconf.Section) string {

@@ -36,7 +36,8 @@ func (n noun) reword(commands ...*cobra.Command) []*cobra.Command {
 	if !n.containers() {
 		return commands
 	}
-	words := strings.NewReplacer("sauh vm ", "sauh ct ", "guest", "container", "virtio0", "rootfs", "scsi", "mp", " 10", " 20")
+	words := strings.NewReplacer("sauh vm ", "sauh ct ", "guest", "container",
+		"virtio0", "rootfs", "scsi", "mp", " 10", " 20")
 	for _, cmd := range commands {
 		cmd.Short, cmd.Long, cmd.Example = words.Replace(cmd.Short), words.Replace(cmd.Long), words.Replace(cmd.Example)
 		n.reword(cmd.Commands()...)

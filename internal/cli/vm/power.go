@@ -19,7 +19,7 @@ import (
 func vmPower(env noun) []*cobra.Command {
 	return []*cobra.Command{
 		startCommand(env), stopCommand(env), shutdownCommand(env), rebootCommand(env),
-		vmSwitch(env, "reset", "Reset a guest; unwritten data is lost", "reset"),
+		switchCommand(env, "reset", "Reset a guest; unwritten data is lost", "reset"),
 		vmSuspend(env),
 		runCommand(env, "resume", "Resume a suspended guest", "resumed"),
 		vmSendKey(env), vmScreenshot(env), vmMonitor(env), vmShowCmd(env), failoverCommand(env), vmOrphan(env.Env),
@@ -73,7 +73,7 @@ the configuration moves. With --accept-loss it moves even if the target lacks vo
 
 // switching is a command that switches a guest; r holds its flags.
 func switching(env noun, cmd *cobra.Command, verb, did string, r *api.PowerRequest) *cobra.Command {
-	if verb != "reboot" && (verb != "shutdown" || !env.containers()) {
+	if verb != "reboot" {
 		cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	}
 	return guestTask(env, cmd, verb, did, func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
@@ -81,7 +81,7 @@ func switching(env noun, cmd *cobra.Command, verb, did string, r *api.PowerReque
 	})
 }
 
-func vmSwitch(env noun, verb, short, did string) *cobra.Command {
+func switchCommand(env noun, verb, short, did string) *cobra.Command {
 	return switching(env, &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}, verb, did, &api.PowerRequest{})
 }
 
