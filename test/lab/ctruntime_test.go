@@ -56,7 +56,10 @@ func (r *room) probeTemplateVolume() string {
 func (r *room) ProbeContainer(id model.VMID, node string, params map[string]string) *probeContainer {
 	r.t.Helper()
 	c := &probeContainer{r.Guest(id), node}
-	all := map[string]string{"hostname": c.name(), "memory": "128", "rootfs": "nas:0.25", "net0": c.nic(""), "unprivileged": "1"}
+	all := map[string]string{
+		"hostname": c.name(), "memory": "128", "rootfs": "nas:0.25", "net0": c.nic(""),
+		"unprivileged": "1",
+	}
 	maps.Copy(all, params)
 	source := &api.ContainerSource{Template: r.probeTemplateVolume()}
 	c.task(func(ctx context.Context, cl *client.Client) (string, error) {
@@ -120,7 +123,8 @@ func (c *probeContainer) MustPrint(script, want string) {
 // MustLeaveNothing waits until the node has no cgroup, interface, runtime file or storage daemon of the container.
 func (c *probeContainer) MustLeaveNothing() {
 	c.r.t.Helper()
-	script := fmt.Sprintf("ls -d /sys/fs/cgroup/sauh/guests/%[1]s /sys/class/net/*%[1]si* /run/sauh-lxc/%[1]s 2>/dev/null; "+
+	script := fmt.Sprintf("ls -d /sys/fs/cgroup/sauh/guests/%[1]s /sys/class/net/*%[1]si* /run/sauh-lxc/%[1]s "+
+		"2>/dev/null; "+
 		"pgrep -af 'vm-%[1]s-dis[k]'; true", c.id)
 	c.r.Eventually(fmt.Sprintf("nothing is left of CT %s", c.id), patience, func() error {
 		if left := c.r.Shell(c.node, script); left != "" {
@@ -146,7 +150,8 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	c.MustAnswer(patience)
 	c.MustPrint("hostname; echo $(cat /proc/self/uid_map); touch /data/a", "probe130\n0 100000 65536")
 
-	testutil.Must(t, c.client().Push(r.ctx(patience), c.node, c.id, api.ContainerFile{Path: "/data/b", User: "7"}, strings.NewReader("pushed")))
+	testutil.Must(t, c.client().Push(r.ctx(patience), c.node, c.id, api.ContainerFile{Path: "/data/b", User: "7"},
+		strings.NewReader("pushed")))
 	c.MustPrint("stat -c %u /data/b", "7")
 	file := testutil.Value(c.client().Pull(r.ctx(patience), c.node, c.id, "/data/b"))(t)
 	if got, err := io.ReadAll(file); string(got) != "pushed" || errors.Join(err, file.Close()) != nil {
@@ -154,7 +159,10 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	}
 	var screen bytes.Buffer
 	status, err := c.client().Exec(r.ctx(patience), c.node, c.id, api.ExecRequest{
-		Command: []string{"sh", "-c", "stty size; exit 5"}, Stdout: &screen, Terminal: &api.TerminalSize{Columns: 90, Rows: 20},
+		Command: []string{"sh", "-c", "stty size; exit 5"}, Stdout: &screen, Terminal: &api.TerminalSize{
+			Columns: 90,
+			Rows:    20,
+		},
 	})
 	if status != 5 || err != nil || !strings.Contains(screen.String(), "20 90") {
 		t.Errorf("on a terminal: status %d, %v, %q", status, err, &screen)
@@ -162,7 +170,8 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	c.mustAnswerOnConsole()
 	c.awaitAPI("/interfaces", c.ip+"/24")
 	c.awaitAPI("/rrddata timeframe=hour", `"maxmem"`)
-	if row := testutil.Value(c.Find())(t); row.Use.Memory == 0 || row.Use.Disk == 0 || row.Use.NetIn == 0 || row.Use.DiskRead == 0 {
+	if row := testutil.Value(c.Find())(t); row.Use.Memory == 0 || row.Use.Disk == 0 || row.Use.NetIn == 0 ||
+		row.Use.DiskRead == 0 {
 		t.Errorf("usage: %+v", row.Use)
 	}
 
@@ -240,7 +249,8 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 	pings := func(from *probeContainer, arguments string, want bool) {
 		t.Helper()
 		r.Eventually(fmt.Sprintf("ping %s from CT %s succeeds: %t", arguments, from.id, want), patience, func() error {
-			if out, err := from.TrySh("ping -c1 -W2 " + arguments + " >/dev/null; echo $?"); err != nil || (out == "0") != want {
+			if out, err := from.TrySh("ping -c1 -W2 " + arguments + " >/dev/null; echo $?"); err != nil ||
+				(out == "0") != want {
 				return errors.Join(errors.New("ping exits with "+out), err)
 			}
 			return nil
@@ -279,7 +289,11 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 	pings(a, "-I 10.10.1.133 10.10.1.2", false)
 	r.Eventually("the container's own report has its second address", patience, func() error {
 		list, err := r.API("n3").GuestAddresses(r.ctx(patience))
-		if err == nil && !slices.ContainsFunc(list, func(g api.GuestAddresses) bool { return strings.Contains(fmt.Sprint(g), "10.10.1.133") }) {
+		if err == nil &&
+			!slices.ContainsFunc(list, func(g api.GuestAddresses) bool {
+				return strings.Contains(fmt.Sprint(g),
+					"10.10.1.133")
+			}) {
 			err = fmt.Errorf("%v", list)
 		}
 		return err

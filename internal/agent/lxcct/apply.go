@@ -15,7 +15,9 @@ import (
 // Apply gives a running container the values that conf has for keys, as far as it can take them without a restart:
 // limits, the console mode, and a NIC's bridge, VLANs, rate, firewall flag and link state. It returns the keys that are
 // in effect, also together with an error.
-func (s *Service) Apply(ctx context.Context, id model.VMID, conf *pveconf.Guest, keys []string) (applied []string, err error) {
+func (s *Service) Apply(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, keys []string,
+) (applied []string, err error) {
 	c := Of(s.Processes.Get(id))
 	if c == nil {
 		return nil, nil
@@ -63,7 +65,8 @@ func (s *Service) applySetting(c *Container, conf *pveconf.Guest, key string) (d
 	}
 	missing, err := c.SetLimits(next)
 	if slices.Contains(missing, key) {
-		s.Runtime.Log.Warn("cgroup controllers are missing for a container's limits", "vmid", spec.VMID, "limits", strings.Join(missing, ","))
+		s.Runtime.Log.Warn("cgroup controllers are missing for a container's limits", "vmid", spec.VMID,
+			"limits", strings.Join(missing, ","))
 	}
 	return true, err
 }

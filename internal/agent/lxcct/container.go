@@ -106,7 +106,8 @@ func (i instance) Close() error {
 }
 
 func (i instance) Reset(context.Context) error {
-	return model.Errorf(model.ErrInvalid, "a container cannot be reset; use `sauh ct reboot %s`, or stop and start it", i.c.Spec().VMID)
+	return model.Errorf(model.ErrInvalid, "a container cannot be reset; use `sauh ct reboot %s`, or stop and start it",
+		i.c.Spec().VMID)
 }
 
 func (i instance) PressReset(ctx context.Context) error { return i.Reset(ctx) }

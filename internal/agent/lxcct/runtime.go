@@ -94,7 +94,9 @@ func (r *Runtime) checkBridge(ctx context.Context, n pveconf.ContainerNIC) error
 }
 
 // Plan implements guest.Runtime.
-func (r *Runtime) Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *disks.Memory) (guest.Plan, error) {
+func (r *Runtime) Plan(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *disks.Memory,
+) (guest.Plan, error) {
 	if from != nil {
 		return nil, model.Errorf(model.ErrInvalid, "a container cannot start from saved memory")
 	}

@@ -69,7 +69,8 @@ func hostname(id model.VMID, c pveconf.Container) string { return cmp.Or(c.Hostn
 func limitsOf(conf *pveconf.Guest) lxc.Limits {
 	c := conf.Container()
 	return lxc.Limits{
-		MemoryMiB: conf.MemoryMiB(), SwapMiB: c.SwapMiB, Cores: c.Cores, CPULimit: conf.CPULimit(), CPUUnits: conf.CPUUnits(),
+		MemoryMiB: conf.MemoryMiB(), SwapMiB: c.SwapMiB, Cores: c.Cores, CPULimit: conf.CPULimit(),
+		CPUUnits: conf.CPUUnits(),
 	}
 }
 
@@ -101,10 +102,12 @@ func nicOf(id model.VMID, n pveconf.ContainerNIC) (lxc.NIC, error) {
 	host := netconf.VethName(id, index)
 	nic := lxc.NIC{
 		Key: n.Key, Host: host, Peer: network.PeerName(host), Name: n.Name, MAC: n.MAC,
-		Setup: fmt.Sprintf("%d %s %s %s %s %t", vethOf(lxc.NIC{}, n).Port.MTU, n.IP, n.Gateway, n.IP6, n.Gateway6, n.HostManaged),
+		Setup: fmt.Sprintf("%d %s %s %s %s %t", vethOf(lxc.NIC{}, n).Port.MTU, n.IP, n.Gateway, n.IP6, n.Gateway6,
+			n.HostManaged),
 	}
 	if n.HostManaged && (n.IP == "dhcp" || n.IP6 == "dhcp") {
-		return nic, model.Invalidf(n.Key, "host-managed=1 does not support DHCP; use a static address, such as ip=192.0.2.10/24")
+		return nic, model.Invalidf(n.Key, "host-managed=1 does not support DHCP; use a static address, such as "+
+			"ip=192.0.2.10/24")
 	}
 	return nic, nil
 }
@@ -156,7 +159,9 @@ func prepare(root *os.File, s *lxc.Spec, c pveconf.Container, logf func(string, 
 	}
 	for i, n := range c.NICs {
 		if !n.HostManaged {
-			settings.NICs = append(settings.NICs, rootfs.NIC{Name: n.Name, IP: n.IP, Gateway: n.Gateway, IP6: n.IP6, Gateway6: n.Gateway6})
+			settings.NICs = append(settings.NICs, rootfs.NIC{
+				Name: n.Name, IP: n.IP, Gateway: n.Gateway, IP6: n.IP6, Gateway6: n.Gateway6,
+			})
 		}
 		if !n.HostManaged && !noService {
 			continue

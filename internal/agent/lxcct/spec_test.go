@@ -13,7 +13,8 @@ import (
 )
 
 func parse(t *testing.T, text string) *pveconf.Guest {
-	return testutil.Value(pveconf.ParseContainer([]byte("rootfs: local:200/vm-200-disk-0.raw\nunprivileged: 1\n" + text)))(t)
+	return testutil.Value(pveconf.ParseContainer([]byte("rootfs: local:200/vm-200-disk-0.raw\nunprivileged: " +
+		"1\n" + text)))(t)
 }
 
 func TestAnApplicationGetsItsArgumentsAddressesAndSignal(t *testing.T) {
@@ -24,7 +25,10 @@ func TestAnApplicationGetsItsArgumentsAddressesAndSignal(t *testing.T) {
 	root := testutil.Value(os.Open(t.TempDir()))(t)
 	defer root.Close()
 	testutil.Must(t, prepare(root, &s, conf.Container(), t.Logf))
-	got := []any{s.Entrypoint, s.HaltSignal, s.IDMap[0], s.Raw, s.NICs[0].Addresses, s.NICs[0].Gateways, s.NICs[1].Host, s.NICs[1].Addresses}
+	got := []any{
+		s.Entrypoint, s.HaltSignal, s.IDMap[0], s.Raw, s.NICs[0].Addresses, s.NICs[0].Gateways,
+		s.NICs[1].Host, s.NICs[1].Addresses,
+	}
 	want := []any{
 		[]string{"/bin/app", "-c", "two words", "", "it's"},
 		"SIGTERM",

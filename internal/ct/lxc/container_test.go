@@ -50,9 +50,10 @@ func newSpec(t *testing.T) Spec {
 	}
 	for name, text := range map[string]string{
 		"bin/busybox": string(testutil.Value(os.ReadFile(busybox))(t)),
-		"etc/inittab": "::sysinit:/bin/sh -c 'echo boot >> /boots'\ntty1::respawn:/bin/sh\n::shutdown:/bin/sh -c '> /halted; kill -9 -1'\n",
-		"etc/passwd":  "root:x:0:0::/root:/bin/sh\nann:x:1000:1000::/home:/bin/sh\n",
-		"etc/group":   "root:x:0:\nstaff:x:50:\n",
+		"etc/inittab": "::sysinit:/bin/sh -c 'echo boot >> /boots'\ntty1::respawn:/bin/sh\n::shutdown:/bin/sh -c '> " +
+			"/halted; kill -9 -1'\n",
+		"etc/passwd": "root:x:0:0::/root:/bin/sh\nann:x:1000:1000::/home:/bin/sh\n",
+		"etc/group":  "root:x:0:\nstaff:x:50:\n",
 	} {
 		testutil.Must(t, os.WriteFile(filepath.Join(tree, name), []byte(text), 0o755))
 	}
@@ -146,7 +147,10 @@ func TestAContainerRebootsIsAdoptedAndShutsDownCleanly(t *testing.T) {
 	veth := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "veth200i0"}, PeerName: "peer200i0"}
 	testutil.Must(t, netlink.LinkAdd(veth))
 	defer netlink.LinkDel(veth)
-	s.NICs = []NIC{{Key: "net0", Host: veth.Name, Peer: veth.PeerName, Name: "eth0", MAC: "bc:24:11:00:00:01", Addresses: []string{"192.0.2.5/24"}}}
+	s.NICs = []NIC{{
+		Key: "net0", Host: veth.Name, Peer: veth.PeerName, Name: "eth0", MAC: "bc:24:11:00:00:01",
+		Addresses: []string{"192.0.2.5/24"},
+	}}
 	p := start(t, s)
 	awaitOutput(t, p, "cat /boots", "boot")
 	wantOutput(t, p, "hostname; echo $(cat /proc/self/uid_map); stat -c %u /bin", "box\n0 100000 65536\n0")
@@ -183,8 +187,10 @@ func TestAContainerRebootsIsAdoptedAndShutsDownCleanly(t *testing.T) {
 func TestWorkInsideAContainer(t *testing.T) {
 	s := newSpec(t)
 	shared := t.TempDir()
-	testutil.Must(t, errors.Join(os.Chmod(shared, 0o755), os.WriteFile(shared+"/private", nil, 0o600), os.WriteFile(shared+"/public", []byte("public"), 0o644)))
-	s.Mounts = append(s.Mounts, Mount{Key: "mp0", Volume: shared, Path: "/srv/data/shared"}, newVolume(t, "mp1", "/srv/data"),
+	testutil.Must(t, errors.Join(os.Chmod(shared, 0o755), os.WriteFile(shared+"/private", nil, 0o600),
+		os.WriteFile(shared+"/public", []byte("public"), 0o644)))
+	s.Mounts = append(s.Mounts, Mount{Key: "mp0", Volume: shared, Path: "/srv/data/shared"}, newVolume(t, "mp1",
+		"/srv/data"),
 		newVolume(t, "mp2", "/shifted", "-E", "root_owner=100000:100000"), newVolume(t, "mp3", "/fixed"))
 	s.Mounts[2].Options, s.Mounts[4].ReadOnly = []string{"noexec", "noatime", "lazytime"}, true
 	s.Devices = []pveconf.Device{{Key: "dev0", Path: "/dev/loop-control", Mode: 0o640, UID: 1000, ReadOnly: true}}
@@ -201,9 +207,12 @@ func TestWorkInsideAContainer(t *testing.T) {
 	}
 
 	t.Run("mounts and devices", func(t *testing.T) {
-		wantOutput(t, p, "touch /srv/data/a /shifted/a; stat -c %u /srv/data/a /shifted/a; cat /srv/data/shared/public", "0\n0\npublic")
-		wantOutput(t, p, "grep -c ' /srv/data .*lazytime,noexec,noatime' /proc/mounts; touch /fixed/a 2>&1 | grep -c Read-only", "1\n1")
-		wantOutput(t, p, "stat -c '%u %a' /dev/loop-control /dev/fuse; ( (: < /dev/loop-control); (: > /dev/loop-control); (: <> /dev/loop-control)) 2>&1 | grep -c 'not permitted'", "1000 640\n0 666\n2")
+		wantOutput(t, p, "touch /srv/data/a /shifted/a; stat -c %u /srv/data/a /shifted/a; cat /srv/data/shared/public",
+			"0\n0\npublic")
+		wantOutput(t, p, "grep -c ' /srv/data .*lazytime,noexec,noatime' /proc/mounts; touch /fixed/a 2>&1 | grep -c "+
+			"Read-only", "1\n1")
+		wantOutput(t, p, "stat -c '%u %a' /dev/loop-control /dev/fuse; ( (: < /dev/loop-control); (: > "+
+			"/dev/loop-control); (: <> /dev/loop-control)) 2>&1 | grep -c 'not permitted'", "1000 640\n0 666\n2")
 		wantOutput(t, p, `grep Seccomp: /proc/1/status; tr '\0' '\n' < /proc/1/environ | grep GREET; echo "$GREETING"!`,
 			"Seccomp:\t2\nGREETING=\"hello\" # world \n\"hello\" # world !")
 	})
@@ -216,7 +225,8 @@ func TestWorkInsideAContainer(t *testing.T) {
 			t.Errorf("got status %d, %v, %d bytes and %q", status, err, out.Len(), &complaint)
 		}
 		for script, want := range map[string]int{"/missing": 127, "sh -c kill${IFS}-9${IFS}$$": 137} {
-			if status, err := p.Exec(t.Context(), Command{Args: strings.Fields(script)}, nil, nil, nil); status != want || err != nil {
+			if status, err := p.Exec(t.Context(), Command{Args: strings.Fields(script)}, nil, nil, nil); status != want ||
+				err != nil {
 				t.Errorf("%s: got status %d, %v; want %d", script, status, err, want)
 			}
 		}
@@ -229,7 +239,8 @@ func TestWorkInsideAContainer(t *testing.T) {
 	t.Run("terminals", func(t *testing.T) {
 		terminal := testutil.Value(p.ExecTerminal(Command{Args: []string{"sh", "-c", "stty size; exit 3"}}, 100, 30))(t)
 		defer terminal.Close()
-		if out := testutil.Value(io.ReadAll(terminal))(t); !strings.Contains(string(out), "30 100") || terminal.Wait() != 3 {
+		if out := testutil.Value(io.ReadAll(terminal))(t); !strings.Contains(string(out), "30 100") ||
+			terminal.Wait() != 3 {
 			t.Errorf("got %q and status %d", out, terminal.Wait())
 		}
 		for _, mode := range []string{"tty", "shell"} {
@@ -258,8 +269,10 @@ func TestWorkInsideAContainer(t *testing.T) {
 			t.Errorf("got %q, %v", got, err)
 		}
 		for name, want := range map[string]error{
-			"/home/new": model.ErrNotFound, shared + "/public": model.ErrNotFound, "/srv/data/shared/private": model.ErrInvalid,
-			"/fifo": model.ErrInvalid, "/proc/version": model.ErrInvalid, "/etc": model.ErrInvalid, "relative": model.ErrInvalid,
+			"/home/new": model.ErrNotFound, shared + "/public": model.ErrNotFound,
+			"/srv/data/shared/private": model.ErrInvalid,
+			"/fifo":                    model.ErrInvalid, "/proc/version": model.ErrInvalid, "/etc": model.ErrInvalid,
+			"relative": model.ErrInvalid,
 		} {
 			if _, err := pull(name); !errors.Is(err, want) {
 				t.Errorf("pull %s: got %v, want %v", name, err, want)

@@ -62,7 +62,9 @@ type daemon struct {
 }
 
 // newDaemon prepares the command. monitor is the daemon's end of its QMP socket, which it takes over.
-func newDaemon(ctx context.Context, dir string, exports []export, monitor *os.File, listens bool) (_ *daemon, err error) {
+func newDaemon(
+	ctx context.Context, dir string, exports []export, monitor *os.File, listens bool,
+) (_ *daemon, err error) {
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), DaemonBinary)
 	cmd.Dir, cmd.ExtraFiles = "/", []*os.File{monitor}
 	d := &daemon{cmd: cmd, dir: dir, exports: exports}

@@ -116,7 +116,8 @@ type freezer struct {
 }
 
 // FreezeFilesystems flushes the writable volumes and blocks further writes until [Process.ThawFilesystems], so that
-// their images are consistent. It is idempotent, and does nothing after [Process.Halt]. After an error, nothing is frozen.
+// their images are consistent. It is idempotent, and does nothing after [Process.Halt]. After an error, nothing is
+// frozen.
 func (p *Process) FreezeFilesystems(ctx context.Context) error {
 	select {
 	case <-p.unmounted:
@@ -246,7 +247,8 @@ func (p *Process) Grow(ctx context.Context, key string, size int64) error {
 	if err != nil {
 		return err
 	}
-	if err := conn.Execute(ctx, "block_resize", map[string]any{"node-name": nodeName(key), "size": size}, nil); err != nil {
+	args := map[string]any{"node-name": nodeName(key), "size": size}
+	if err := conn.Execute(ctx, "block_resize", args, nil); err != nil {
 		return fmt.Errorf("resize %s: %w", key, p.explain(err))
 	}
 	result := make(chan error, 1)
@@ -275,7 +277,8 @@ func (p *Process) growFilesystem(e export, size int64) error {
 	defer loop.Close()
 	// The loop device takes its size from the kernel's cached attributes of the export.
 	var st unix.Statx_t
-	if err := unix.Statx(unix.AT_FDCWD, inRootOf(p.state.Daemon.PID, e.File), unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &st); err != nil {
+	file := inRootOf(p.state.Daemon.PID, e.File)
+	if err := unix.Statx(unix.AT_FDCWD, file, unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &st); err != nil {
 		return err
 	}
 	if err := unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_CAPACITY, 0); err != nil {

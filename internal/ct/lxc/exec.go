@@ -79,7 +79,8 @@ func (p *Process) Exec(ctx context.Context, c Command, stdin io.Reader, stdout, 
 	if err != nil {
 		return 0, err
 	}
-	cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"`}, argv...)...)
+	const script = `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"` // only the agent is spared
+	cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", script}, argv...)...)
 	cmd.Dir, cmd.Env = "/", []string{"PATH=" + os.Getenv("PATH")}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
@@ -162,7 +163,8 @@ func (p *Process) Console(mode string) (*sys.Terminal, error) {
 	case mode == "console" && s.Console, mode == "tty" && s.TTYs == 0 && s.Console:
 		argv = append(argv, "-t", "0")
 	case mode != "tty" || s.TTYs == 0:
-		return nil, model.Invalidf("cmode", "container %s was started without a %s; set cmode to shell, or use `sauh ct exec`", s.VMID, mode)
+		return nil, model.Invalidf("cmode", "container %s was started without a %s; "+
+			"set cmode to shell, or use `sauh ct exec`", s.VMID, mode)
 	}
 	if err := p.checkAwake(); err != nil {
 		return nil, err

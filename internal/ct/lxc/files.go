@@ -119,7 +119,10 @@ func (p *Process) fill(f *os.File, content io.Reader, uid, gid int, mode fs.File
 	}
 	if ours {
 		const specialBits = unix.S_ISUID | unix.S_ISGID | unix.S_ISVTX // as in an octal mode
-		for bit, flag := range map[fs.FileMode]fs.FileMode{unix.S_ISUID: fs.ModeSetuid, unix.S_ISGID: fs.ModeSetgid, unix.S_ISVTX: fs.ModeSticky} {
+		for bit, flag := range map[fs.FileMode]fs.FileMode{
+			unix.S_ISUID: fs.ModeSetuid, unix.S_ISGID: fs.ModeSetgid,
+			unix.S_ISVTX: fs.ModeSticky,
+		} {
 			if mode&bit != 0 {
 				mode |= flag
 			}
@@ -187,7 +190,8 @@ func (p *Process) hostID(group bool, name string) (int, error) {
 			return 0, err
 		}
 		if entry == nil {
-			return 0, model.Invalidf(field, "the container's %s has no %s %q; use an existing name or a number", database, field, name)
+			return 0, model.Invalidf(field, "the container's %s has no %s %q; use an existing name or a number", database,
+				field, name)
 		}
 		number = entry[2]
 	}
@@ -230,7 +234,9 @@ func (p *Process) asRoot(name string, f func(access) error) error {
 	a := access{root, p.state.Spec.IDMap}
 	err = sys.OnThread(func() error {
 		uid, gid := a.idmap.root()
-		for _, call := range [][2]uintptr{{unix.SYS_SETGROUPS}, {unix.SYS_SETFSGID, uintptr(gid)}, {unix.SYS_SETFSUID, uintptr(uid)}} {
+		for _, call := range [][2]uintptr{
+			{unix.SYS_SETGROUPS}, {unix.SYS_SETFSGID, uintptr(gid)}, {unix.SYS_SETFSUID, uintptr(uid)},
+		} {
 			if _, _, errno := unix.RawSyscall(call[0], call[1], 0, 0); errno != 0 {
 				return errno
 			}

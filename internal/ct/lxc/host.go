@@ -34,7 +34,8 @@ func CheckHost(s Spec) error {
 	}
 	var fs unix.Statfs_t
 	if err := unix.Statfs(cgroupRoot, &fs); err != nil || fs.Type != unix.CGROUP2_SUPER_MAGIC {
-		return model.Errorf(model.ErrUnavailable, "containers need cgroup v2 at %s: boot with systemd.unified_cgroup_hierarchy=1", cgroupRoot)
+		return model.Errorf(model.ErrUnavailable, "containers need cgroup v2 at %s: boot with "+
+			"systemd.unified_cgroup_hierarchy=1", cgroupRoot)
 	}
 	if err := checkSubordinateIDs(s.IDMap); err != nil {
 		return err
@@ -66,8 +67,8 @@ func checkSubordinateIDs(m IDMap) error {
 		file := map[bool]string{false: "/etc/subuid", true: "/etc/subgid"}[r.Group]
 		text, _ := os.ReadFile(file) // a missing file grants nothing
 		if !grants(string(text), r) {
-			return model.Errorf(model.ErrUnavailable, "root may not use the IDs of this container: run `echo root:%d:%d >> %s`",
-				r.Host, r.Count, file)
+			return model.Errorf(model.ErrUnavailable, "root may not use the IDs of this container: "+
+				"run `echo root:%d:%d >> %s`", r.Host, r.Count, file)
 		}
 	}
 	return nil
@@ -102,7 +103,8 @@ func openBindSource(m Mount) (*os.File, error) {
 	case errors.Is(err, unix.ELOOP):
 		return nil, model.Invalidf(m.Key, "%s contains a symbolic link; use the directory's real path", m.Volume)
 	case errors.Is(err, unix.ENOTDIR):
-		return nil, model.Invalidf(m.Key, "%s is not a directory; mount a block device on the node, and bind its directory", m.Volume)
+		return nil, model.Invalidf(m.Key, "%s is not a directory; mount a block device on the node, and bind its "+
+			"directory", m.Volume)
 	case err != nil:
 		return nil, model.Errorf(model.ErrNotFound, "%s: cannot open directory %s on this node: %v", m.Key, m.Volume, err)
 	}

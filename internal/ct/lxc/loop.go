@@ -55,7 +55,8 @@ func serializeRequests(fd int) error {
 		return err
 	}
 	defer control.Close()
-	limit, err := unix.Openat(int(control.Fd()), strconv.Itoa(int(unix.Minor(st.Dev)))+"/max_background", unix.O_WRONLY|unix.O_CLOEXEC, 0)
+	limit, err := unix.Openat(int(control.Fd()), strconv.Itoa(int(unix.Minor(st.Dev)))+"/max_background",
+		unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
@@ -111,7 +112,8 @@ func (e export) mount(extra ...string) (*os.File, error) {
 	}
 	switch {
 	case errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EUCLEAN) || errors.Is(err, unix.EBADMSG):
-		return nil, model.Errorf(model.ErrInvalid, "cannot mount %s: it has no ext4 file system, or a damaged one (%v)", e.Image.Path, err)
+		return nil, model.Errorf(model.ErrInvalid, "cannot mount %s: it has no ext4 file system, or a damaged one (%v)",
+			e.Image.Path, err)
 	case err != nil:
 		return nil, fmt.Errorf("mount %s: %w", e.Image.Path, err)
 	}

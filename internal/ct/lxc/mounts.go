@@ -206,7 +206,8 @@ func (t *tree) mountPoint(m Mount, earlier []Mount) (*os.File, error) {
 	}
 	switch {
 	case errors.Is(err, unix.ELOOP):
-		return nil, model.Invalidf(m.Key, "mount path %s contains a symbolic link in the container; use its real path", m.Path)
+		return nil, model.Invalidf(m.Key, "mount path %s contains a symbolic link in the container; use its real path",
+			m.Path)
 	case err != nil:
 		return nil, model.Invalidf(m.Key, "cannot create mount point %s in the container: %v", m.Path, err)
 	}

@@ -324,8 +324,8 @@ func (p *Process) Pause(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	if err := poll(ctx, func() bool { frozen, _ := p.payload().Frozen(); return frozen }); err != nil {
-		return errors.Join(model.Errorf(model.ErrBusy, "cannot pause container %s: a process is waiting for I/O; retry later",
-			p.state.Spec.VMID), p.Resume())
+		const text = "cannot pause container %s: a process is waiting for I/O; retry later"
+		return errors.Join(model.Errorf(model.ErrBusy, text, p.state.Spec.VMID), p.Resume())
 	}
 	return nil
 }

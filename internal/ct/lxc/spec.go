@@ -158,7 +158,9 @@ func (s Spec) Validate() error {
 		}
 	}
 	for _, p := range s.Raw {
-		for _, prefix := range []string{"lxc.cgroup.dir", "lxc.cgroup.relative", "lxc.rootfs", "lxc.ephemeral", "lxc.monitor"} {
+		for _, prefix := range []string{
+			"lxc.cgroup.dir", "lxc.cgroup.relative", "lxc.rootfs", "lxc.ephemeral", "lxc.monitor",
+		} {
 			if strings.HasPrefix(p.Key, prefix) {
 				return model.Invalidf(p.Key, "Sauh manages the container's cgroups and root file system; remove this key")
 			}

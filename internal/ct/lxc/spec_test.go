@@ -15,7 +15,10 @@ import (
 )
 
 func plainSpec() Spec {
-	return Spec{VMID: 200, RunDir: "/run/ct", Hostname: "box", IDMap: DefaultIDMap(), Mounts: []Mount{{Key: "rootfs", Path: "/", Image: Image{Path: "/image"}}}}
+	return Spec{VMID: 200, RunDir: "/run/ct", Hostname: "box", IDMap: DefaultIDMap(), Mounts: []Mount{{
+		Key:  "rootfs",
+		Path: "/", Image: Image{Path: "/image"},
+	}}}
 }
 
 func TestInvalidSpecsAreRefused(t *testing.T) {
@@ -39,7 +42,10 @@ func TestInvalidSpecsAreRefused(t *testing.T) {
 }
 
 func TestHaltSignalsAreSpelledAsInLXC(t *testing.T) {
-	for name, want := range map[string]syscall.Signal{"": syscall.SIGPWR, "SIGUSR2": syscall.SIGUSR2, "3": 3, "SIGRTMIN+3": 37, "SIGRTMAX-1": 63} {
+	for name, want := range map[string]syscall.Signal{
+		"": syscall.SIGPWR, "SIGUSR2": syscall.SIGUSR2, "3": 3,
+		"SIGRTMIN+3": 37, "SIGRTMAX-1": 63,
+	} {
 		if got, err := (Spec{HaltSignal: name}).haltSignal(); got != want || err != nil {
 			t.Errorf("%q: got %d, %v; want %d", name, got, err, want)
 		}
@@ -53,7 +59,8 @@ func TestTheConfigurationUsesWhatTheNodeHas(t *testing.T) {
 	lines := strings.Split(testutil.Value(s.config(host{cgroup: "guests/200", appArmor: true, pids: true}))(t), "\n")
 	at := -1
 	for _, want := range []string{
-		"lxc.cgroup.dir.monitor.pivot = guests/200/start", "lxc.cgroup2.pids.max = 32768", "lxc.apparmor.profile = generated",
+		"lxc.cgroup.dir.monitor.pivot = guests/200/start", "lxc.cgroup2.pids.max = 32768",
+		"lxc.apparmor.profile = generated",
 		"lxc.apparmor.allow_nesting = 1", "lxc.apparmor.raw = mount fstype=nfs,", "lxc.cgroup2.pids.max = 100",
 	} {
 		before := at
@@ -66,7 +73,8 @@ func TestTheConfigurationUsesWhatTheNodeHas(t *testing.T) {
 func TestLimitsAreWrittenAndCPUsAreSpread(t *testing.T) {
 	guests := sys.Cgroup(t.TempDir()) // stands for a hierarchy with all controllers
 	for file, text := range map[string]string{
-		"200/cpuset.cpus.effective": "0-3,8", "200/cpu.max": "", "200/cpu.weight": "", "200/ct/cpu.max": "", "200/ct/cpu.weight": "",
+		"200/cpuset.cpus.effective": "0-3,8", "200/cpu.max": "", "200/cpu.weight": "", "200/ct/cpu.max": "",
+		"200/ct/cpu.weight":  "",
 		"200/ct/cpuset.cpus": "", "200/ct/memory.max": "", "201/ct/cpuset.cpus": "0-1,3",
 	} {
 		path := filepath.Join(string(guests), file)
@@ -79,7 +87,8 @@ func TestLimitsAreWrittenAndCPUsAreSpread(t *testing.T) {
 		t.Errorf("missing: %v", missing)
 	}
 	for file, want := range map[string]string{
-		"ct/memory.max": "1048576", "ct/cpuset.cpus": "2,8", "ct/cpu.max": "150000 100000", "cpu.max": "max 100000", "cpu.weight": "50",
+		"ct/memory.max": "1048576", "ct/cpuset.cpus": "2,8", "ct/cpu.max": "150000 100000", "cpu.max": "max 100000",
+		"cpu.weight": "50",
 	} {
 		if got := readCgroup(group, file); got != want {
 			t.Errorf("%s: got %q, want %q", file, got, want)

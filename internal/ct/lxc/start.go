@@ -89,10 +89,12 @@ func clearOld(ctx context.Context, s Spec, group sys.Cgroup) error {
 		return err
 	}
 	if populated, _ := group.Populated(); populated {
-		return model.Errorf(model.ErrBusy, "cgroup %s contains processes that do not belong to container %s: stop them first", group, s.VMID)
+		return model.Errorf(model.ErrBusy, "cgroup %s contains processes that do not belong to container %s: stop them "+
+			"first", group, s.VMID)
 	}
 	if frozen, _ := group.Frozen(); frozen {
-		return model.Errorf(model.ErrUnavailable, "cannot start container %s: its cgroup is frozen because this node's lease has expired", s.VMID)
+		return model.Errorf(model.ErrUnavailable, "cannot start container %s: its cgroup is frozen because this node's "+
+			"lease has expired", s.VMID)
 	}
 	return errors.Join(removeCgroups(group), os.RemoveAll(s.path()))
 }
@@ -291,7 +293,10 @@ func (l *launch) startMonitor(ctx context.Context) (err error) {
 	}
 	defer output.Close()
 	level := map[bool]string{false: "ERROR", true: "DEBUG"}[s.Debug]
-	args := []string{"-P", s.RunDir, "-n", s.VMID.String(), "-d", "-p", s.path(pidFile), "-o", s.path(logFile), "-l", level, "--"}
+	args := []string{
+		"-P", s.RunDir, "-n", s.VMID.String(), "-d", "-p", s.path(pidFile),
+		"-o", s.path(logFile), "-l", level, "--",
+	}
 	cmd := exec.CommandContext(ctx, "lxc-start", append(args, s.Entrypoint...)...)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = "/", []string{"PATH=" + os.Getenv("PATH")}, output, output
 	if err := (sys.Confinement{Cgroup: string(l.Cgroup.Child(startCgroup)), Prepare: t.build}).Start(cmd); err != nil {
@@ -305,7 +310,8 @@ func (l *launch) startMonitor(ctx context.Context) (err error) {
 		}
 	}
 	if err != nil {
-		return model.Errorf(model.ErrUnavailable, "LXC cannot start container %s: %s", s.VMID, reason(string(log), readOutput(output), err))
+		return model.Errorf(model.ErrUnavailable, "LXC cannot start container %s: %s", s.VMID,
+			reason(string(log), readOutput(output), err))
 	}
 	text, _ := os.ReadFile(s.path(pidFile)) // the monitor removes it when it exits
 	pid, _ := strconv.Atoi(strings.TrimSpace(string(text)))

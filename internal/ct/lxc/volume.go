@@ -135,7 +135,8 @@ func withDevice(ctx context.Context, dir string, img Image, readOnly bool, f fun
 		select {
 		case <-exited:
 		case <-time.After(releaseTimeout):
-			err = errors.Join(err, storage.Away("%s does not exit: the storage of %s is not responding", DaemonBinary, img.Path))
+			err = errors.Join(err, storage.Away("%s does not exit: the storage of %s is not responding", DaemonBinary,
+				img.Path))
 		}
 	}()
 	open, cancel := context.WithTimeout(ctx, openTimeout)

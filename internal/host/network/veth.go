@@ -29,7 +29,10 @@ type Veth struct {
 
 // CreateVeth creates the pair, replacing an old one, and connects it. Errors as [EnsureTap].
 func CreateVeth(ctx context.Context, v Veth) error {
-	if err := errors.Join(checkName("veth", v.Port.Name), checkName("veth", v.Peer), RemoveVeth(ctx, v.Port.Name)); err != nil {
+	if err := errors.Join(checkName("veth", v.Port.Name), checkName("veth", v.Peer)); err != nil {
+		return err
+	}
+	if err := RemoveVeth(ctx, v.Port.Name); err != nil {
 		return err
 	}
 	attrs := netlink.NewLinkAttrs()

@@ -43,13 +43,18 @@ func AttachDirectLoop(backing *os.File) (*os.File, error) {
 }
 
 // attachLoop calls open for a free device, and undo if that device could not be configured.
-func attachLoop(backing *os.File, flags uint32, open func(index int) (*os.File, error), undo func() error) (*os.File, error) {
+func attachLoop(
+	backing *os.File, flags uint32, open func(index int) (*os.File, error), undo func() error,
+) (*os.File, error) {
 	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer control.Close()
-	config := unix.LoopConfig{Fd: uint32(backing.Fd()), Size: 512, Info: unix.LoopInfo64{Flags: flags | unix.LO_FLAGS_AUTOCLEAR}}
+	config := unix.LoopConfig{
+		Fd: uint32(backing.Fd()), Size: 512,
+		Info: unix.LoopInfo64{Flags: flags | unix.LO_FLAGS_AUTOCLEAR},
+	}
 	for range loopAttempts {
 		var index int
 		var device *os.File
