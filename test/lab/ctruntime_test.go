@@ -137,7 +137,7 @@ func (c *probeContainer) MustLeaveNothing() {
 func (c *probeContainer) awaitAPI(path, want string) {
 	c.r.t.Helper()
 	c.r.Eventually(path+" has "+want, patience, func() error {
-		if got := c.r.Must("n3", "api get "+c.path()+path+" -o json").out; !strings.Contains(got, want) {
+		if got := c.r.Must("n3", "api get "+c.path()+path).out; !strings.Contains(got, want) {
 			return errors.New(got)
 		}
 		return nil
@@ -169,7 +169,7 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	}
 	c.mustAnswerOnConsole()
 	c.awaitAPI("/interfaces", c.ip+"/24")
-	c.awaitAPI("/rrddata timeframe=hour", `"maxmem"`)
+	c.awaitAPI("/rrddata timeframe=hour", "maxmem")
 	if row := testutil.Value(c.Find())(t); row.Use.Memory == 0 || row.Use.Disk == 0 || row.Use.NetIn == 0 ||
 		row.Use.DiskRead == 0 {
 		t.Errorf("usage: %+v", row.Use)
