@@ -53,7 +53,7 @@ the configuration moves. With --accept-loss it moves even if the target lacks vo
 		if to == "" {
 			return command.UsageError(cmd, "specify the target node, such as --to n2")
 		}
-		upid, err := c.FailOver(ctx, to, id, r)
+		upid, err := c.For(env.kind).FailOver(ctx, to, id, r)
 		if err != nil {
 			return err
 		}
