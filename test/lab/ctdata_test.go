@@ -167,6 +167,7 @@ func TestContainerDataSurvivesSnapshotsClonesResizesAndMoves(t *testing.T) {
 	r.Must("n1", "ct disk resize 200 rootfs 512M")
 	r.Must("n1", "ct disk resize 200 mp0 128M")
 	r.Must("n1", "ct disk move 200 mp0 --storage own --delete")
+	r.Must("n1", "ct set 201 --delete mp0")
 	r.Must("n1", "ct disk reassign 200 mp0 201 --as mp1")
 	r.Must("n1", "ct disk reassign 201 mp1 200 --as mp0")
 	r.Must("n1", "ct template 200")

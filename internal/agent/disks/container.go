@@ -146,8 +146,7 @@ func (s *Service) growContainer(ctx context.Context, id model.VMID, h holder, vo
 		err = s.Containers.GrowFilesystem(context.WithoutCancel(ctx), volume) // an interrupted resize2fs can damage it
 	}
 	if err != nil {
-		return fmt.Errorf("grow the file system on %s: %w; the volume may already be larger, so retry with an "+
-			"absolute size", volume, err)
+		return fmt.Errorf("%w; %s may already be larger, so specify an absolute size next time", err, volume)
 	}
 	return nil
 }
