@@ -4,7 +4,6 @@ package labtest
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -17,12 +16,10 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/cephtest"
 	"sauh.dev/sauh/internal/ct/lxc"
 	"sauh.dev/sauh/internal/host/sys"
-	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -99,27 +96,8 @@ type haContainer struct {
 }
 
 func newHAContainer(r *room, storageID string, run *cephtest.Runner) *haContainer {
-	t := r.t
-	t.Helper()
-	template, err := image.Template(t.Context(), image.Options{
-		Guest: testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t),
-	})
-	if errors.Is(err, image.ErrNoBusyBox) {
-		t.Skip(err)
-	}
-	cache := filepath.Join(r.NAS(), "template", "cache")
-	testutil.Must(t, errors.Join(err, os.MkdirAll(cache, 0o755)))
-	testutil.Must(t, image.Copy(filepath.Join(cache, "ha.tar.gz"), template))
-	r.Must("n1", "storage set nas --content images,rootdir,vztmpl")
-	c := &haContainer{guest: r.Guest(150), ceph: run}
-	c.task(func(ctx context.Context, n1 *client.Client) (string, error) {
-		return n1.CreateGuest(ctx, "n1", api.CreateGuestRequest{
-			VMID: c.id, Container: &api.ContainerSource{Template: "nas:vztmpl/ha.tar.gz"},
-			Params: map[string]string{
-				"memory": "128", "rootfs": storageID + ":0.25", "net0": "name=eth0,bridge=vmbr0,ip=" + c.ip + "/24",
-			},
-		})
-	})
+	r.t.Helper()
+	c := &haContainer{guest: r.ProbeContainer(150, "n1", map[string]string{"rootfs": storageID + ":0.25"}).guest, ceph: run}
 	r.Must("n1", "ha add ct:150")
 	c.mustRunOn("n1")
 	return c
@@ -180,7 +158,7 @@ func (c *haContainer) survive() {
 // them would damage its file system.
 func (c *haContainer) dirtyCache() {
 	c.r.t.Helper()
-	const script = `rm -rf /cached; mkdir /cached && cd /cached && head -c 4194304 /dev/urandom | split -b 32k`
+	const script = `rm -rf /cached; mkdir /cached && for i in $(seq 32); do head -c 131072 /dev/urandom >/cached/$i; done`
 	c.r.Shell(c.owner, fmt.Sprintf("sauh ct exec %s -- sh -c '%s' </dev/null", c.id, script))
 }
 

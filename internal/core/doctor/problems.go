@@ -122,7 +122,7 @@ func Problems() []Problem {
 			GuestTwice, Error,
 			"A guest is or was running on two nodes at the same time.",
 			"See 'sauh ha status'. " +
-				"When only one instance is running and you have checked its disks, run 'sauh ha acknowledge vm:VMID'.",
+				"When only one instance is running and you have checked its disks, run 'sauh ha acknowledge VMID'.",
 		},
 		{
 			StoreDamaged, Error,
