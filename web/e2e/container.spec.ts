@@ -1,7 +1,4 @@
 import { execFileSync } from "node:child_process";
-import { copyFileSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 
 import type { Page } from "@playwright/test";
 
@@ -12,21 +9,25 @@ const [vmid, cloneId] = [420, 421];
 const name = `shop-ct (${vmid})`;
 const [storage, spare] = ["e2e-ct", "e2e-ct2"];
 
-/** A template with a shell on its first TTY. It needs the package busybox-static. */
-function busyboxTemplate(): Buffer {
-  const root = mkdtempSync(join(tmpdir(), "sauh-template-"));
-  try {
-    for (const directory of ["bin", "sbin", "etc", "dev", "proc", "sys", "root"]) mkdirSync(join(root, directory));
-    copyFileSync("/bin/busybox", join(root, "bin/busybox"));
-    for (const program of ["bin/sh", "bin/hostname", "bin/df", "sbin/init"])
-      symlinkSync("/bin/busybox", join(root, program));
-    writeFileSync(join(root, "etc/inittab"), "tty1::respawn:-/bin/sh\n");
-    return execFileSync("tar", ["-cz", "--owner=0", "--group=0", "--mode=a+rX", "-C", root, "."], {
-      maxBuffer: 1 << 26,
-    });
-  } finally {
-    rmSync(root, { recursive: true });
-  }
+const template = "busybox.tar.gz";
+
+/** Prints a template with a shell on its first TTY. It needs the package busybox-static. */
+const printTemplate = `set -e; umask 022; root=$(mktemp -d); trap 'rm -r "$root"' EXIT; cd "$root"; chmod 755 .
+mkdir bin sbin etc dev proc sys root; cp /bin/busybox bin
+for program in bin/sh bin/hostname sbin/init; do ln -s /bin/busybox $program; done
+echo tty1::respawn:-/bin/sh > etc/inittab; tar -cz --owner=0 --group=0 .`;
+
+function createContainer(params = {}) {
+  return rootApi("post", "/nodes/n1/lxc", {
+    vmid,
+    hostname: "shop-ct",
+    ostemplate: `${spare}:vztmpl/${template}`,
+    rootfs: `${spare}:0.125`,
+    memory: 64,
+    unprivileged: 1,
+    net0: "name=eth0,bridge=vmbr0,ip=10.10.1.220/24",
+    ...params,
+  });
 }
 
 async function cleanUp() {
@@ -48,22 +49,17 @@ async function add(page: Page, item: string) {
   await page.getByRole("menuitem", { name: item }).click();
 }
 
-async function shutDown(page: Page) {
-  await press(page, "Shut down");
-  await finish(page, "Shut down");
-  await expect(page.getByRole("button", { name: "Start", exact: true })).toBeVisible();
-}
-
-// Each test continues with the container that the previous one has left.
-test.describe.configure({ mode: "serial" });
 test.beforeAll(async () => {
   await cleanUp();
   for (const [id, content] of [
     [storage, "images"],
-    [spare, "rootdir"],
+    [spare, "rootdir,vztmpl"],
   ])
     await rootApi("post", "/storage", { storage: id, type: "dir", path: `/var/lib/${id}`, content, format: "qcow2" });
+  const directory = `/var/lib/${spare}/template/cache`;
+  await lab("exec", "n1", "--", "sh", "-c", `mkdir -p ${directory}; (${printTemplate}) > ${directory}/${template}`);
 });
+test.afterEach(() => removeGuests(cloneId, vmid));
 test.afterAll(cleanUp);
 
 test("a storage is opened to containers, and takes a template", async ({ page }) => {
@@ -75,7 +71,8 @@ test("a storage is opened to containers, and takes a template", async ({ page })
   await finish(page, "Save");
   await openTab(page, "Container templates");
   await press(page, "Upload");
-  const file = { name: "busybox.tar.gz", mimeType: "application/gzip", buffer: busyboxTemplate() };
+  const buffer = execFileSync("sh", ["-c", printTemplate], { maxBuffer: 1 << 26 });
+  const file = { name: template, mimeType: "application/gzip", buffer };
   await dialog(page).getByLabel("File", { exact: true }).setInputFiles(file);
   await finish(page, "Upload");
   await expect(page.getByRole("row", { name: /busybox.tar.gz/ })).toBeVisible();
@@ -86,13 +83,12 @@ test("a container is created, and its console runs commands", async ({ page }) =
   await page.goto("/guests");
   await page.getByRole("banner").getByRole("button", { name: "Create container" }).click();
   await dialog(page).getByRole("combobox", { name: "Template" }).click();
-  const option = page.getByRole("option", { name: `busybox.tar.gz (${storage})` });
-  await option.click();
+  await page.getByRole("option", { name: `${template} (${spare})` }).click();
   await toggleAdvanced(page);
   await expect(dialog(page).getByLabel("Unprivileged")).toHaveCount(0);
   await submit(page, "Create", {
     Hostname: "shop-ct",
-    Storage: storage,
+    Storage: spare,
     "Disk size (GiB)": "0.125",
     "Memory (MiB)": "64",
     IPv4: "static",
@@ -130,9 +126,14 @@ test("a container is created, and its console runs commands", async ({ page }) =
   await page.getByRole("combobox", { name: "Type" }).selectOption("lxc");
   await expect(page.getByRole("main").getByRole("link", { name: "Container shop-ct" })).toBeVisible();
   await review(page, "ct-list");
+  await page.goto(`/guests/${vmid}`);
+  await press(page, "Shut down");
+  await finish(page, "Shut down");
+  await expect(page.getByRole("button", { name: "Start", exact: true })).toBeVisible();
 });
 
 test("limits, NICs, DNS and options are edited", async ({ page }) => {
+  await createContainer({ start: 1 });
   await page.goto(`/guests/${vmid}/resources`);
   await press(page, "Edit Memory");
   await finish(page, "Save", { "Memory (MiB)": "96", "Swap (MiB)": "0" });
@@ -177,6 +178,7 @@ test("limits, NICs, DNS and options are edited", async ({ page }) => {
 });
 
 test("a running container is migrated by a restart", async ({ page }) => {
+  await createContainer({ start: 1 });
   await page.goto(`/guests/${vmid}`);
   await press(page, "Migrate");
   await expect(dialog(page)).toContainText("The container is restarted");
@@ -190,8 +192,10 @@ test("a running container is migrated by a restart", async ({ page }) => {
 });
 
 test("a mount point is added, resized, moved, detached and attached", async ({ page, context }) => {
+  await rootApi("put", `/storage/${storage}`, { content: "rootdir" });
+  await createContainer();
   await page.goto(`/guests/${vmid}/resources`);
-  await shutDown(page);
+
   await press(page, "Add");
   await expect(page.getByRole("menuitem")).toHaveText(["Mount point"]);
   await page.getByRole("menuitem").click();
@@ -228,6 +232,7 @@ test("a mount point is added, resized, moved, detached and attached", async ({ p
 });
 
 test("a container is snapshotted, cloned, converted and destroyed", async ({ page }) => {
+  await createContainer({ mp0: `${spare}:0.0625,mp=/data` });
   await page.goto(`/guests/${vmid}/snapshots`);
   await press(page, "Take snapshot");
   await finish(page, "Take snapshot", { Name: "before" });
@@ -249,6 +254,7 @@ test("a container is snapshotted, cloned, converted and destroyed", async ({ pag
 });
 
 test("HA manages a container as ct:ID", async ({ page }) => {
+  await createContainer();
   await page.goto(`/guests/${vmid}/ha`);
   await page.getByRole("button", { name: "Enable HA" }).first().click();
   await finish(page, "Enable HA");
