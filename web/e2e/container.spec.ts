@@ -25,7 +25,7 @@ function createContainer(params = {}) {
     rootfs: `${spare}:0.125`,
     memory: 64,
     unprivileged: 1,
-    net0: "name=eth0,bridge=vmbr0,ip=10.10.1.220/24",
+    net0: "name=eth0,bridge=vmbr0,ip=10.10.1.220/24,host-managed=1",
     ...params,
   });
 }
@@ -140,7 +140,7 @@ test("limits, NICs, DNS and options are edited", async ({ page }) => {
   await expect(page.getByRole("row", { name: /Memory/ })).toContainText("96 MiB · no swap");
 
   await openTab(page, "Network");
-  await expect(page.getByRole("region", { name: "Current addresses" })).toContainText("eth0");
+  await expect(page.getByRole("region", { name: "Current addresses" })).toContainText("10.10.1.220/24");
   await press(page, "Add NIC");
   await review(page, "ct-nic");
   await finish(page, "Add", { VLAN: "7", IPv4: "static", "IPv4 address": "192.0.2.7/24" });
@@ -185,7 +185,8 @@ test("a running container is migrated by a restart", async ({ page }) => {
   await dialog(page).getByRole("radio", { name: "n2" }).check();
   await review(page, "ct-migrate");
   await submit(page, "Migrate to n2");
-  await expect(dialog(page)).toContainText("The guest has been migrated.");
+  // A start in the lab can end with warnings.
+  await expect(dialog(page)).toContainText("The guest has been migrated");
   await expect(dialog(page)).not.toContainText("Copy memory");
   await review(page, "ct-migrated");
   await expect.poll(() => findGuest(vmid)).toMatchObject({ node: "n2", status: "running" });
@@ -254,7 +255,9 @@ test("a container is snapshotted, cloned, converted and destroyed", async ({ pag
 });
 
 test("HA manages a container as ct:ID", async ({ page }) => {
-  await createContainer();
+  const { content } = await rootApi("get", "/storage/nas");
+  if (!content.includes("rootdir")) await rootApi("put", "/storage/nas", { content: `${content},rootdir` });
+  await createContainer({ rootfs: "nas:0.125" });
   await page.goto(`/guests/${vmid}/ha`);
   await page.getByRole("button", { name: "Enable HA" }).first().click();
   await finish(page, "Enable HA");

@@ -1,14 +1,26 @@
 import { NativeSelect, SimpleGrid, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, type Guest, guestLabel, guestPath, isContainer, useFeature, useGet, useResources } from "@/api";
+import {
+  api,
+  type Guest,
+  guestLabel,
+  guestPath,
+  isActive,
+  isContainer,
+  useFeature,
+  useGet,
+  useGuest,
+  useResources,
+} from "@/api";
 import { useDiskStorages } from "@/features/hardware/choices";
 import { t } from "@/i18n";
-import { followTask, FormDialog, NumberInput, pick } from "@/ui";
+import { followTask, FormDialog, Notice, NumberInput, pick } from "@/ui";
 
 import { useSnapshots } from "./snapshotTree";
 
-export default function CloneDialog({ guest }: { guest: Guest }) {
+export default function CloneDialog({ guest: opened }: { guest: Guest }) {
+  const guest = useGuest(opened.vmid) ?? opened;
   const { pools } = useResources();
   const container = isContainer(guest);
   const nextId = useGet<string>("/cluster/nextid").data;
@@ -25,6 +37,7 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
     },
   });
   const snapname = form.values.snapname || undefined;
+  const needsSnapshot = container && isActive(guest) && !snapname;
   const linked = useFeature(guest.template ? guest : undefined, "clone", snapname);
   const copy = useFeature(guest, "copy", snapname);
   const mayLink = Boolean(linked.data?.hasFeature);
@@ -38,6 +51,7 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
     <FormDialog
       title={t("Clone {{name}}", { name: guestLabel(guest) })}
       submitLabel={t("Clone")}
+      disabled={needsSnapshot}
       form={form}
       fields={{ hostname: "name" }}
       fieldFor={(error) => (error.kind === "exists" ? "newid" : undefined)}
@@ -56,6 +70,11 @@ export default function CloneDialog({ guest }: { guest: Guest }) {
         )
       }
     >
+      {needsSnapshot && (
+        <Notice tone="warn">
+          {t("A running container can be cloned only from a snapshot. Choose one, or shut the container down.")}
+        </Notice>
+      )}
       <SimpleGrid cols={2}>
         <TextInput data-autofocus label={container ? t("Hostname") : t("Name")} {...form.getInputProps("name")} />
         <NumberInput

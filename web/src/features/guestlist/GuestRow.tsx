@@ -75,8 +75,7 @@ export const GuestRow = memo(function GuestRow(props: GuestRowProps) {
       </div>
       <div role="cell" data-column="name">
         <Link href={href.guest(guest.vmid)} title={guest.name}>
-          <GuestIcon guest={guest} size={14} />
-          {guest.name}
+          <GuestIcon guest={guest} size={14} /> {guest.name}
         </Link>
         <small>{[withNode && guest.node, ips[0]].filter(Boolean).join(" · ")}</small>
       </div>

@@ -10,6 +10,7 @@ import {
   guestPath,
   guestSid,
   isActive,
+  isContainer,
   setOrDelete,
   useCan,
   useGet,
@@ -154,7 +155,7 @@ export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
         <Notice>{t("The guest is stopped, and will be started.")}</Notice>
       )}
       <Advanced>
-        <ResourceFields form={form} />
+        <ResourceFields form={form} container={guest !== undefined && isContainer(guest)} />
       </Advanced>
     </FormDialog>
   );

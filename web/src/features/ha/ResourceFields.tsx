@@ -29,7 +29,7 @@ export function resourceParams({ panicked, silent, ...values }: ResourceValues) 
 }
 
 /** The settings of an HA resource, apart from its requested state. */
-export function ResourceFields({ form }: { form: UseFormReturnType<ResourceValues> }) {
+export function ResourceFields({ form, container }: { form: UseFormReturnType<ResourceValues>; container: boolean }) {
   const check = (name: string) => form.getInputProps(name, { type: "checkbox" });
   return (
     <>
@@ -52,13 +52,17 @@ export function ResourceFields({ form }: { form: UseFormReturnType<ResourceValue
       </SimpleGrid>
       <TextInput
         label={t("Start after")}
-        description={t("Such as vm:101, vm:101:agent (its agent responds) or vm:101:30 (it has run for 30 s).")}
+        description={t("Such as ct:102, vm:101:agent (its agent responds) or vm:101:30 (it has run for 30 s).")}
         {...form.getInputProps("after")}
       />
       <Checkbox label={t("Return to a preferred node when it is back")} {...check("failback")} />
       <Checkbox label={t("Allow automatic load balancing")} {...check("auto-rebalance")} />
-      <Checkbox label={t("Reset the guest after a kernel panic")} {...check("panicked")} />
-      <Checkbox label={t("Reset the guest if its guest agent stops responding")} {...check("silent")} />
+      {!container && (
+        <>
+          <Checkbox label={t("Reset the guest after a kernel panic")} {...check("panicked")} />
+          <Checkbox label={t("Reset the guest if its guest agent stops responding")} {...check("silent")} />
+        </>
+      )}
       <TextInput label={t("Comment")} {...form.getInputProps("comment")} />
     </>
   );

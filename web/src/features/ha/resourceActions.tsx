@@ -39,7 +39,7 @@ function EditDialog({ resource, name }: { resource: HAResource; name: string }) 
       {resource.status === "started" && (state === "stopped" || state === "disabled") && (
         <Notice tone="warn">{t("The guest is running, and will be shut down.")}</Notice>
       )}
-      <ResourceFields form={form} />
+      <ResourceFields form={form} container={resource.sid.startsWith("ct:")} />
     </FormDialog>
   );
 }

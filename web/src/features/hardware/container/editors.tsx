@@ -169,6 +169,13 @@ export function InterfaceEditor({ guest, slot }: Props & { slot?: string }) {
           ...addressFields(key, "6", current, seeded),
           ...linkFields(key),
           {
+            id: `${key}:host-managed`,
+            label: t("Let the node set the addresses"),
+            description: t("For a container that does not configure its own network. The addresses must be static."),
+            type: "check",
+            advanced: true,
+          },
+          {
             id: `${key}:mtu`,
             label: "MTU",
             type: "integer",
