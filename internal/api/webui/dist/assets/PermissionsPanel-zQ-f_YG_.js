@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-Nw13Q8TC.js";

@@ -1,1 +1,0 @@
-import{O as e,Un as t}from"./frame-DLXlVq7J.js";import{t as n}from"./TaskHistory-RYUWWlq3.js";import{Dn as r}from"./vendor-DAxlTfYR.js";var i=r();function a(){return i.jsx(e,{title:t(`Tasks`),children:i.jsx(n,{})})}export{a as default};
