@@ -169,20 +169,19 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	}
 	c.mustAnswerOnConsole()
 	c.awaitAPI("/interfaces", c.ip+"/24")
-	c.awaitAPI("/rrddata timeframe=hour", "maxmem")
 	if row := testutil.Value(c.Find())(t); row.Use.Memory == 0 || row.Use.Disk == 0 || row.Use.NetIn == 0 ||
 		row.Use.DiskRead == 0 {
 		t.Errorf("usage: %+v", row.Use)
 	}
 
-	l, boot, agent := c.Ledger(), c.MustAnswer(patience).BootID, r.PID("n1", "agent")
-	r.Signal("n1", "agent", syscall.SIGKILL)
+	l, boot, agent := c.Ledger(), c.MustAnswer(patience).BootID, r.PID("n1", "sauh-agent")
+	r.Signal("n1", "sauh-agent", syscall.SIGKILL)
 	l.MustGoOn(patience)
 	r.Eventually("a new agent has the container", patience, func() error {
 		_, err := c.TrySh("true")
 		return err
 	})
-	if r.PID("n1", "agent") == agent || c.MustAnswer(patience).BootID != boot {
+	if r.PID("n1", "sauh-agent") == agent || c.MustAnswer(patience).BootID != boot {
 		t.Error("the agent has not restarted, or the container has")
 	}
 	c.Power("suspend")
@@ -203,6 +202,7 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	l.MustGoOn(patience)
 	l.MustBeWhole()
 	c.MustBe("running", "n1", patience)
+	c.awaitAPI("/rrddata timeframe=hour", "maxmem")
 
 	c.Power("shutdown")
 	c.MustLeaveNothing()
@@ -228,12 +228,11 @@ func (c *probeContainer) mustAnswerOnConsole() {
 	console := testutil.Value(c.client().Console(c.r.ctx(patience), c.node, c.id))(t)
 	defer console.Close()
 	defer time.AfterFunc(patience, func() { console.Close() }).Stop()
+	testutil.Value(io.WriteString(console, "echo answer-$((6*7))\n"))(t)
 	var seen []string
 	for lines := bufio.NewScanner(console); lines.Scan(); {
 		if seen = append(seen, lines.Text()); strings.Contains(lines.Text(), "answer-42") {
 			return
-		} else if strings.Contains(lines.Text(), "to exit the console") {
-			testutil.Value(io.WriteString(console, "echo answer-$((6*7))\n"))(t)
 		}
 	}
 	t.Fatalf("the console does not answer: %q", seen)

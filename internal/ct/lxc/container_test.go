@@ -246,8 +246,8 @@ func TestWorkInsideAContainer(t *testing.T) {
 		for _, mode := range []string{"tty", "shell"} {
 			console := testutil.Value(p.Console(mode))(t)
 			go io.Copy(io.Discard, console)
+			io.WriteString(console, "ouch /"+mode+"\x01t\n") // at once, and with Ctrl-A for the shell
 			testutil.Must(t, testutil.Poll(100*time.Millisecond, patience, func() error {
-				io.WriteString(console, "touch /"+mode+"\n")
 				_, err := pull("/" + mode)
 				return err
 			}))

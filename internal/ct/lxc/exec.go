@@ -141,13 +141,25 @@ func copyOutput(to io.Writer, pipe *os.File) {
 	_, _ = io.CopyN(to, pipe, int64(pending)) // the receiver may be gone
 }
 
+// startTerminal returns when LXC's program has switched to raw mode, which discards the input that came before.
+func startTerminal(argv []string, columns, rows uint16) (*sys.Terminal, error) {
+	terminal, err := sys.StartTerminal(argv, columns, rows)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
+	defer cancel()
+	_ = poll(ctx, func() bool { return !terminal.Starting() }) // the user sees a program that hangs
+	return terminal, nil
+}
+
 // ExecTerminal starts a command on a terminal of the given size. The caller closes it, which hangs up.
 func (p *Process) ExecTerminal(c Command, columns, rows uint16) (*sys.Terminal, error) {
 	argv, err := p.attachArgs(c, "TERM=xterm-256color")
 	if err != nil {
 		return nil, err
 	}
-	return sys.StartTerminal(argv, columns, rows)
+	return startTerminal(argv, columns, rows)
 }
 
 // Console connects to the container. mode is "tty" for its first free terminal, "console" for /dev/console, or
@@ -158,7 +170,7 @@ func (p *Process) Console(mode string) (*sys.Terminal, error) {
 	if mode == "shell" {
 		return p.ExecTerminal(Command{}, columns, rows)
 	}
-	argv := p.tool("lxc-console")
+	argv := p.tool("lxc-console", "--escape=-1") // none, and so no banner
 	switch {
 	case mode == "console" && s.Console, mode == "tty" && s.TTYs == 0 && s.Console:
 		argv = append(argv, "-t", "0")
@@ -169,5 +181,5 @@ func (p *Process) Console(mode string) (*sys.Terminal, error) {
 	if err := p.checkAwake(); err != nil {
 		return nil, err
 	}
-	return sys.StartTerminal(argv, columns, rows)
+	return startTerminal(argv, columns, rows)
 }

@@ -104,6 +104,21 @@ func ExitStatus(s *os.ProcessState) int {
 	return s.ExitCode()
 }
 
+// Starting reports whether the program runs and has not yet switched its terminal out of line mode.
+func (t *Terminal) Starting() bool {
+	select {
+	case <-t.ended:
+		return false
+	default:
+	}
+	var mode *unix.Termios
+	err := control(t.master, func(fd int) (err error) {
+		mode, err = unix.IoctlGetTermios(fd, unix.TCGETS)
+		return err
+	})
+	return err == nil && mode.Lflag&unix.ICANON != 0
+}
+
 // Wait returns the program's [ExitStatus] when it has ended.
 func (t *Terminal) Wait() int {
 	<-t.ended
