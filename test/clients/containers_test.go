@@ -5,6 +5,7 @@ package clients
 import (
 	"context"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -55,7 +56,8 @@ func TestGoProxmoxRunsAContainersLifecycle(t *testing.T) {
 		t.Helper()
 		must(t, err)
 		must(t, task.Wait(ctx, 100*time.Millisecond, time.Minute))
-		if task.IsFailed {
+		// A start warns on a machine that lacks cgroup controllers, and the library takes that for a failure.
+		if task.IsFailed && !strings.HasPrefix(task.ExitStatus, "WARNINGS") {
 			t.Fatalf("%s: %s", task.Type, task.ExitStatus)
 		}
 	}
@@ -101,8 +103,8 @@ func TestGoProxmoxRunsAContainersLifecycle(t *testing.T) {
 	done(ct.Suspend(ctx))
 	done(ct.Resume(ctx))
 	done(ct.Reboot(ctx))
-	done(ct.Resize(ctx, "rootfs", "+256M"))
 	done(ct.Shutdown(ctx, false, 60))
+	done(ct.Resize(ctx, "rootfs", "+256M"))
 
 	// Snapshots on a directory need qcow2.
 	var upid proxmox.UPID

@@ -9,6 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // The suites of others take these for granted: one node named pve, which is at 127.0.0.1, and this password of root's.
@@ -31,6 +34,7 @@ func suites() []suite {
 		{telmate + "Group", ""},
 		{telmate + "Pool", ""},
 		{telmate + "Snapshot", ""},
+		{telmate + "Lxc", ""},
 		{telmateCLI + "Nodes", ""},
 		{telmateCLI + "Users", "^Test_User_[01]_|_Cleanup$"},
 		{telmateCLI + "Group", "^Test_Group_[01]_|_Cleanup$|_Get_Members_"},
@@ -45,9 +49,11 @@ func TestOthersClients(t *testing.T) {
 	r := fresh(t, "clients", 1)
 	r.Must("n1", "cluster create clients --node-name pve")
 	r.onNode("chpasswd <<<root:" + rootsPassword)
-	r.onNode("mkdir -p /var/lib/vz /var/lib/vz2")
-	r.Must("n1", "storage add dir local --path /var/lib/vz --content images,iso,import,snippets")
+	r.onNode("mkdir -p /var/lib/vz /var/lib/vz2 /var/lib/vz3")
+	r.Must("n1", "storage add dir local --path /var/lib/vz --content images,iso,import,snippets,rootdir,vztmpl")
 	r.Must("n1", "storage add dir other-storage --path /var/lib/vz2")
+	r.Must("n1", "storage add dir local-lvm --path /var/lib/vz3 --content rootdir")
+	r.provideAlpineTemplate()
 	r.Eventually("the node knows how it can run guests", patience, func() error {
 		in, err := r.API("n1").NodeInfo(r.ctx(patience), "pve")
 		if err == nil && in.Accel == "" {
@@ -59,6 +65,17 @@ func TestOthersClients(t *testing.T) {
 	for _, s := range suites() {
 		t.Run(s.pkg, func(t *testing.T) { r.runs(t, s) })
 	}
+}
+
+// provideAlpineTemplate stores the probe container under the name of the template that the suites cannot download.
+func (r *room) provideAlpineTemplate() {
+	r.t.Helper()
+	guest := testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(r.t)
+	template := testutil.Value(image.Template(r.t.Context(), image.Options{Guest: guest}))(r.t)
+	content := testutil.Value(os.ReadFile(template))(r.t)
+	testutil.Must(r.t, os.WriteFile(filepath.Join(r.NAS(), "probe.tar.gz"), content, 0o600))
+	r.onNode("mkdir -p /var/lib/vz/template/cache && zcat /srv/nas/probe.tar.gz | " +
+		"xz -0 >/var/lib/vz/template/cache/alpine-3.21-default_20241217_amd64.tar.xz")
 }
 
 // onNode runs a line of a shell on the node.
