@@ -26,6 +26,7 @@ func TestDebianContainerIsConfiguredAndShutsDownCleanly(t *testing.T) {
 	template := testutil.Value(osimage.DebianTemplate(t.Context(), osimage.Options{}))(t)
 	r := open(t)
 	testutil.Must(t, osimage.CopyTemplate(t.Context(), template, filepath.Join(r.NAS(), "debian.tar.zst")))
+	r.Must("n1", "storage set nas --content images,rootdir,vztmpl")
 	r.Must("n1", "storage upload nas /srv/nas/debian.tar.zst")
 	testutil.Must(t, os.Remove(filepath.Join(r.NAS(), "debian.tar.zst")))
 	_, private, err := ed25519.GenerateKey(rand.Reader)
