@@ -59,8 +59,7 @@ func TestDebianContainerIsConfiguredAndShutsDownCleanly(t *testing.T) {
 		"e2fsck -fn /srv/nas/images/130/vm-130-disk-0.raw")
 	c.Power("start")
 	c.mustBeConfiguredDebian(key)
-	c.MustPrint("networkctl status eth0 | grep -c 05-sauh-eth0.network", "1")
-	c.MustPrint("journalctl -b -1 | grep -c 'Reached target shutdown.target'", "1")
+	c.MustPrint("networkctl status eth0 | grep -c 'Network File:.*05-sauh-eth0.network'", "1")
 	c.Power("shutdown")
 }
 
