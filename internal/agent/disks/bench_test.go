@@ -240,7 +240,7 @@ func (b *bench) Read(_ context.Context, id model.VMID) (*pveconf.Guest, error) {
 	if !ok {
 		return nil, model.Errorf(model.ErrNotFound, "no guest %s", id)
 	}
-	if b.Containers != nil && id >= firstContainer {
+	if id >= firstContainer && b.Containers != nil {
 		return pveconf.ParseContainer([]byte(text))
 	}
 	return pveconf.ParseGuest([]byte(text))
