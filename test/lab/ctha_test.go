@@ -97,7 +97,8 @@ type haContainer struct {
 
 func newHAContainer(r *room, storageID string, run *cephtest.Runner) *haContainer {
 	r.t.Helper()
-	c := &haContainer{guest: r.ProbeContainer(150, "n1", map[string]string{"rootfs": storageID + ":0.25"}).guest, ceph: run}
+	created := r.ProbeContainer(150, "n1", map[string]string{"rootfs": storageID + ":0.25"})
+	c := &haContainer{guest: created.guest, ceph: run}
 	r.Must("n1", "ha add ct:150")
 	c.mustRunOn("n1")
 	return c
