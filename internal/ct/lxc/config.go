@@ -20,6 +20,8 @@ type host struct {
 	pids     bool // the controller is available
 	// devices has the type and number, such as "c 10:200", by key.
 	devices map[string]string
+	// lxcfs has the directory of lxcfs if it is running, and is otherwise empty.
+	lxcfs string
 }
 
 const (
@@ -75,6 +77,7 @@ func (s Spec) config(h host) (string, error) {
 		w.set("lxc.console.path", "none")
 	}
 	s.writeConfinement(w, h)
+	writeLXCFS(w, h)
 	s.writeDevices(w, h)
 	s.writeNICs(w)
 	w.set("lxc.environment", "TERM=linux")
@@ -124,6 +127,22 @@ func (s Spec) writeConfinement(w *configWriter, h host) {
 	}
 	for _, kind := range f.Mount {
 		w.set("lxc.apparmor.raw", "mount fstype="+kind+",")
+	}
+}
+
+// writeLXCFS mounts the files of lxcfs without its hook. LXC runs these hooks with the container's environment and
+// before it confines the container, so a variable such as PATH or LD_PRELOAD would run the container's code on the node.
+func writeLXCFS(w *configWriter, h host) {
+	for _, hook := range []string{"pre-mount", "mount", "autodev"} {
+		w.set("lxc.hook."+hook, "")
+	}
+	if h.lxcfs == "" {
+		return
+	}
+	const files = "proc/cpuinfo proc/diskstats proc/loadavg proc/meminfo proc/stat proc/swaps proc/uptime " +
+		"sys/devices/system/cpu/online"
+	for name := range strings.FieldsSeq(files) {
+		w.set("lxc.mount.entry", filepath.Join(h.lxcfs, name)+" "+name+" none bind,optional 0 0")
 	}
 }
 

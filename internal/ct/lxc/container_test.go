@@ -195,6 +195,12 @@ func TestWorkInsideAContainer(t *testing.T) {
 	s.Mounts[2].Options, s.Mounts[4].ReadOnly = []string{"noexec", "noatime", "lazytime"}, true
 	s.Devices = []pveconf.Device{{Key: "dev0", Path: "/dev/loop-control", Mode: 0o640, UID: 1000, ReadOnly: true}}
 	s.Env, s.Features.FUSE = []string{`GREETING="hello" # world `}, true
+	// The test has its own mount namespace.
+	testutil.Must(t, unix.Mount("tmpfs", filepath.Dir(lxcfsDir), "tmpfs", 0, "mode=755"))
+	defer unix.Unmount(filepath.Dir(lxcfsDir), unix.MNT_DETACH)
+	testutil.Must(t, errors.Join(os.MkdirAll(lxcfsDir+"/proc", 0o755),
+		os.WriteFile(lxcfsDir+"/proc/meminfo", []byte("from lxcfs"), 0o644)))
+	testutil.Must(t, exec.Command("debugfs", "-w", "-R", "mknod zero c 1 5", s.Mounts[2].Image.Path).Run())
 	p := start(t, s)
 	pull := func(name string) (string, error) {
 		f, err := p.Pull(name)
@@ -209,8 +215,10 @@ func TestWorkInsideAContainer(t *testing.T) {
 	t.Run("mounts and devices", func(t *testing.T) {
 		wantOutput(t, p, "touch /srv/data/a /shifted/a; stat -c %u /srv/data/a /shifted/a; cat /srv/data/shared/public",
 			"0\n0\npublic")
-		wantOutput(t, p, "grep -c ' /srv/data .*lazytime,noexec,noatime' /proc/mounts; touch /fixed/a 2>&1 | grep -c "+
+		wantOutput(t, p, "grep -c ' /srv/data .*lazytime,nodev,noexec,noatime' /proc/mounts; touch /fixed/a 2>&1 | grep -c "+
 			"Read-only", "1\n1")
+		wantOutput(t, p, "chmod 666 /srv/data/zero; head -c 1 /srv/data/zero 2>&1 | grep -c denied; cat /proc/meminfo",
+			"1\nfrom lxcfs")
 		wantOutput(t, p, "stat -c '%u %a' /dev/loop-control /dev/fuse; ( (: < /dev/loop-control); (: > "+
 			"/dev/loop-control); (: <> /dev/loop-control)) 2>&1 | grep -c 'not permitted'", "1000 640\n0 666\n2")
 		wantOutput(t, p, `grep Seccomp: /proc/1/status; tr '\0' '\n' < /proc/1/environ | grep GREET; echo "$GREETING"!`,
@@ -260,6 +268,13 @@ func TestWorkInsideAContainer(t *testing.T) {
 		testutil.Must(t, push(File{Path: "/link/file", Mode: 0o4600, User: "ann", Group: "staff"}, "a long text"))
 		wantOutput(t, p, "stat -c '%u:%g %a' /home/file", "1000:50 4600")
 		testutil.Must(t, push(File{Path: "/home/file", User: "1000"}, "short"))
+		wantOutput(t, p, "mkdir /ram; mount -t tmpfs none /ram", "")
+		testutil.Must(t, push(File{Path: "/ram/file"}, "old"))
+		testutil.Must(t, push(File{Path: "/ram/file"}, strings.Repeat("x", 9<<20)+"end"))
+		wantOutput(t, p, "stat -c %s /ram/file; tail -c 3 /ram/file", "9437187\nend")
+		if used := testutil.Value(p.payload().Child(pushCgroup).CPUTime())(t); used == 0 {
+			t.Error("the file in memory was not written from the container's cgroup")
+		}
 		for _, name := range []string{"/home/file", "/home/new"} {
 			if err := p.Push(t.Context(), File{Path: name}, iotest.ErrReader(io.ErrUnexpectedEOF)); err == nil {
 				t.Errorf("a broken upload to %s succeeded", name)
@@ -363,6 +378,9 @@ func TestAFailedStartSaysWhyAndLeavesNothing(t *testing.T) {
 		`Failed to exec "/missing"`: func(s *Spec) { s.Entrypoint = []string{"/missing"} },
 		"lxc.nonsense":              func(s *Spec) { s.Raw = []pveconf.Prop{{Key: "lxc.nonsense", Value: "1"}} },
 		"contains a symbolic link":  func(s *Spec) { s.Mounts = append(s.Mounts, newVolume(t, "mp0", "/link/below")) },
+		"create that directory first": func(s *Spec) {
+			s.Mounts = append(s.Mounts, Mount{Key: "mp0", Volume: outside, Path: "/a"}, newVolume(t, "mp1", "/a/new"))
+		},
 		"no ext4 file system": func(s *Spec) {
 			s.Mounts = append(s.Mounts, Mount{Key: "mp0", Path: "/a", Image: newImage(t, t.TempDir(), storage.Raw, "8M")})
 		},

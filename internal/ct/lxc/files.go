@@ -78,7 +78,7 @@ func (p *Process) Push(ctx context.Context, file File, content io.Reader) error 
 		defer context.AfterFunc(ctx, func() { tracked.Close() })()
 	}
 	if spool != nil {
-		size, err := io.Copy(spool, content)
+		size, err := p.copyInto(ctx, spool, content)
 		if err != nil {
 			return fmt.Errorf("write %s: %w", file.Path, err)
 		}
@@ -87,7 +87,7 @@ func (p *Process) Push(ctx context.Context, file File, content io.Reader) error 
 	if created && file.Mode == 0 {
 		file.Mode = 0o644
 	}
-	if err = p.fill(f, content, uid, gid, file.Mode); err != nil && created {
+	if err = p.fill(ctx, f, content, uid, gid, file.Mode); err != nil && created {
 		_ = p.asRoot(file.Path, func(a access) error { return a.remove(file.Path) }) // the first error is the one to report
 	}
 	if err != nil {
@@ -96,7 +96,7 @@ func (p *Process) Push(ctx context.Context, file File, content io.Reader) error 
 	return nil
 }
 
-func (p *Process) fill(f *os.File, content io.Reader, uid, gid int, mode fs.FileMode) error {
+func (p *Process) fill(ctx context.Context, f *os.File, content io.Reader, uid, gid int, mode fs.FileMode) error {
 	info, err := f.Stat()
 	if err != nil {
 		return err
@@ -113,7 +113,7 @@ func (p *Process) fill(f *os.File, content io.Reader, uid, gid int, mode fs.File
 	} else if info.Mode()&(fs.ModeSetuid|fs.ModeSetgid) != 0 {
 		return fs.ErrPermission
 	}
-	size, err := io.Copy(f, content)
+	size, err := p.copyInto(ctx, f, content)
 	if err := cmp.Or(err, f.Truncate(size)); err != nil {
 		return err
 	}

@@ -129,6 +129,8 @@ func HasAppArmor() bool {
 	return strings.HasPrefix(string(enabled), "Y") && noParser == nil && noInterface == nil
 }
 
+const lxcfsDir = "/var/lib/lxcfs"
+
 // inspectHost collects the facts for a container in the cgroup group, whose controllers are enabled.
 func inspectHost(s Spec, group string) (host, error) {
 	// LXC counts from the cgroup of process 1, without systemd's init.scope.
@@ -146,6 +148,9 @@ func inspectHost(s Spec, group string) (host, error) {
 	h := host{
 		cgroup: relative, appArmor: HasAppArmor(), pids: slices.Contains(strings.Fields(string(controllers)), "pids"),
 		devices: map[string]string{},
+	}
+	if _, err := os.Stat(filepath.Join(lxcfsDir, "proc/meminfo")); err == nil {
+		h.lxcfs = lxcfsDir
 	}
 	for _, d := range s.Devices {
 		st, err := statDevice(d)

@@ -139,6 +139,9 @@ func (t *tree) add(m Mount, earlier []Mount) error {
 	defer mount.Close()
 	attr := m.attributes()
 	attr.Propagation = unix.MS_PRIVATE
+	if !m.Bind() && t.userns != nil {
+		attr.Attr_set |= unix.MOUNT_ATTR_NODEV // the node's root mounts the volume, so its device nodes would work
+	}
 	if !m.Bind() && t.userns != nil && !t.shifted(source) {
 		attr.Attr_set, attr.Userns_fd = attr.Attr_set|unix.MOUNT_ATTR_IDMAP, uint64(t.userns.Fd())
 	}
@@ -199,7 +202,9 @@ func (t *tree) mountPoint(m Mount, earlier []Mount) (*os.File, error) {
 		}
 	}
 	// The node's root cannot create files through an idmapped mount, so this uses the source.
-	err = t.makeDirs(parent, strings.TrimPrefix(strings.TrimPrefix(m.Path, parent.Path), "/"))
+	if !parent.Bind() { // in a directory of the node, it would bypass the permissions
+		err = t.makeDirs(parent, strings.TrimPrefix(strings.TrimPrefix(m.Path, parent.Path), "/"))
+	}
 	var dir *os.File
 	if err == nil {
 		dir, err = openBeneath(root, m.Path[1:])
@@ -208,6 +213,9 @@ func (t *tree) mountPoint(m Mount, earlier []Mount) (*os.File, error) {
 	case errors.Is(err, unix.ELOOP):
 		return nil, model.Invalidf(m.Key, "mount path %s contains a symbolic link in the container; use its real path",
 			m.Path)
+	case errors.Is(err, unix.ENOENT) && parent.Bind():
+		return nil, model.Invalidf(m.Key, "%s does not exist in the bind mount %s; create that directory first", m.Path,
+			parent.Key)
 	case err != nil:
 		return nil, model.Invalidf(m.Key, "cannot create mount point %s in the container: %v", m.Path, err)
 	}
@@ -228,7 +236,7 @@ func openBeneath(dir *os.File, name string) (*os.File, error) {
 func (t *tree) makeDirs(parent Mount, path string) error {
 	source := t.sources[parent.Key]
 	uid, gid := 0, 0
-	if parent.Bind() || t.shifted(source) {
+	if t.shifted(source) {
 		uid, gid = t.spec.IDMap.root()
 	}
 	dir, err := openBeneath(source, ".")

@@ -61,7 +61,8 @@ func TestTheConfigurationUsesWhatTheNodeHas(t *testing.T) {
 	for _, want := range []string{
 		"lxc.cgroup.dir.monitor.pivot = guests/200/start", "lxc.cgroup2.pids.max = 32768",
 		"lxc.apparmor.profile = generated",
-		"lxc.apparmor.allow_nesting = 1", "lxc.apparmor.raw = mount fstype=nfs,", "lxc.cgroup2.pids.max = 100",
+		"lxc.apparmor.allow_nesting = 1", "lxc.apparmor.raw = mount fstype=nfs,", "lxc.hook.mount =",
+		"lxc.cgroup2.pids.max = 100",
 	} {
 		before := at
 		if at = slices.Index(lines, want); at <= before {

@@ -94,6 +94,12 @@ func (h *Handler) consoleGuest(r *http.Request, c *rest.Call) (model.VMID, error
 			"the console of %s %d requires a WebSocket connection; use '%s console %d'",
 			c.Kind.Noun(), id, c.Kind.Command(), id)
 	}
+	if err == nil && c.Kind == model.CT {
+		var cfg api.GuestConfig
+		if cfg, err = h.guests.Config(r.Context(), id); err == nil && cfg.Values["cmode"] == "shell" { // no login
+			err = h.mayEnter(r.Context(), h.guests, c)
+		}
+	}
 	return id, err
 }
 

@@ -128,7 +128,9 @@ func reserved(key, value string, privileged bool) string {
 			return text
 		}
 	}
-	if strings.HasPrefix(key, "lxc.") {
+	// Creating a container from an OCI image sets these. They have an effect only inside it.
+	fromImage := slices.Contains([]string{"lxc.init.cwd", "lxc.init.gid", "lxc.init.uid", "lxc.signal.halt"}, key)
+	if strings.HasPrefix(key, "lxc.") && (privileged || !fromImage) {
 		return "=" + value // an empty value has an effect too
 	}
 	return ""
@@ -145,9 +147,13 @@ func mayChangeReserved(c *rest.Call, before, after map[string]string) error {
 		return model.Errorf(model.ErrForbidden,
 			"Permission check failed (only root@pam can create a privileged container or change 'unprivileged')")
 	}
+	// LXC passes env to hooks, which run on the node.
+	hasHook := slices.ContainsFunc(slices.Collect(maps.Keys(after)), func(key string) bool {
+		return strings.HasPrefix(key, "lxc.hook") || key == "lxc.include"
+	})
 	part := func(values map[string]string, key string) string {
 		if value, ok := values[key]; ok {
-			return reserved(key, value, privileged)
+			return reserved(key, value, privileged || hasHook && key == "env")
 		}
 		return ""
 	}
@@ -159,6 +165,8 @@ func mayChangeReserved(c *rest.Call, before, after map[string]string) error {
 		switch {
 		case privileged:
 			what += " of a privileged container"
+		case key == "env":
+			what += " of a container with LXC hooks"
 		case key == "features":
 			what = "features other than nesting"
 		case pveconf.IsMountKey(key):
@@ -213,7 +221,9 @@ func withoutLock(values map[string]string) map[string]string {
 	return values
 }
 
-// mayAttach refuses the volumes of a privileged container to other guests, which could plant programs there.
+// mayAttach refuses the volumes of a privileged container to other guests, which could plant programs there. It also
+// keeps the volumes of VMs and of containers apart: the node's kernel mounts a container's volume, and a VM can write
+// any bytes to one.
 func mayAttach(ctx context.Context, guests api.Guests, c *rest.Call, set map[string]string) error {
 	for key, value := range set {
 		if base, _, _ := pveconf.SplitIndex(key); !namesVolume(base) {
@@ -222,11 +232,15 @@ func mayAttach(ctx context.Context, guests api.Guests, c *rest.Call, set map[str
 		for _, volume := range volumesOf(value) {
 			_, name, _ := strings.Cut(volume, ":")
 			owner, err := model.ParseVMID(ownerOf(name))
-			if err != nil || owner == c.Args.VMID() {
-				continue
+			if err == nil && owner != c.Args.VMID() {
+				if err := mayControl(ctx, guests, c, owner, "use the volumes of"); err != nil {
+					return err
+				}
 			}
-			if err := mayControl(ctx, guests, c, owner, "use the volumes of"); err != nil {
-				return err
+			exists := name != "" && !strings.HasPrefix(volume, "/") && !newVolume.MatchString(name)
+			if exists && c.Who.ID() != access.Root && (guests.Kind(owner) == model.CT) != (c.Kind == model.CT) {
+				return model.Errorf(model.ErrForbidden, "Permission check failed (only root@pam can attach %s, because it "+
+					"was not created for a guest of type %s)", volume, c.Kind.Type())
 			}
 		}
 	}
