@@ -389,7 +389,7 @@ DELETE /nodes/n1/storage/nas/content/other:100/vm-100-disk-0.qcow2
 DELETE /nodes/n1/storage/nas/content
 POST /nodes/n1/storage/nas/download-url content=iso&filename=debian.iso&url=https://example.org/debian.iso&checksum=ab&checksum-algorithm=sha256
 POST /nodes/n1/storage/nas/download-url content=import&filename=debian.qcow2&url=https://example.org/x&verify-certificates=0
-POST /nodes/n1/storage/nas/download-url content=vztmpl&url=https://example.org/x
+POST /nodes/n1/storage/nas/download-url content=backup&url=https://example.org/x
 POST /nodes/n1/storage/nas/download-url content=iso&filename=x.iso&url=https://example.org/x&checksum=ab
 POST /nodes/n1/storage/nas/download-url content=iso&filename=x.iso&url=https://example.org/x&compression=zst
 GET /nodes/n1/query-url-metadata?url=https://example.org/debian.iso
