@@ -15,7 +15,7 @@ import (
 func webLab(t *testing.T) *upLab {
 	t.Helper()
 	u := newUpLab(t, "web")
-	u.up("")
+	u.up("--no-container")
 	return u
 }
 

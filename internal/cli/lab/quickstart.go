@@ -14,11 +14,11 @@ func labQuickstart(name *string) *cobra.Command {
 	var o quickstart.Options
 	cmd := &cobra.Command{
 		Use:   "quickstart",
-		Short: "Start a three-node cluster with storage, fence devices and a running HA guest",
-		Long: "Start a lab, form a cluster of its three nodes, add a storage and the BMCs, start an HA guest, and\n" +
-			"forward each node's API to a port on 127.0.0.1. Running it again completes what is missing, powers\n" +
-			"on the nodes, clears injected faults and prints the login again. It never deletes guests or disks.\n" +
-			"'sauh lab down' removes everything.",
+		Short: "Start a three-node cluster with storage, fence devices, a VM and a container",
+		Long: "Start a lab, form a cluster of its three nodes, add a storage and the BMCs, start a VM and a\n" +
+			"container under HA, and forward each node's API to a port on 127.0.0.1. Running it again completes\n" +
+			"what is missing, powers on the nodes, clears injected faults and prints the login again. It never\n" +
+			"deletes guests or disks. 'sauh lab down' removes everything.",
 		Example: "  sudo sauh lab quickstart\n  sudo sauh lab quickstart --storage ceph --port 9006",
 		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -40,6 +40,7 @@ func labQuickstart(name *string) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&o.Storage, "storage", "", "dir, zfs, ceph or nfs (default: the last one used, or dir)")
 	f.IntVar(&o.Port, "port", 0, "first of three ports on 127.0.0.1 (default: those of the running lab, or 8006)")
+	f.BoolVar(&o.NoContainer, "no-container", false, "do not create or start the probe container")
 	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	return cmd
 }

@@ -40,11 +40,17 @@ func (s *setup) addGuest(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := s.ensure(ctx, "start the guest", firstNode(), s.startGuest); err != nil {
+	return s.runUnderHA(ctx, "the guest", &s.guest)
+}
+
+// runUnderHA returns when a guest runs under HA and responds. It keeps g up to date.
+func (s *setup) runUnderHA(ctx context.Context, what string, g *model.Guest) error {
+	start := func(ctx context.Context, c *client.Client) error { return s.startGuest(ctx, c, g) }
+	if err := s.ensure(ctx, "start "+what, firstNode(), start); err != nil {
 		return err
 	}
-	return s.retry(ctx, "reach the guest", func(ctx context.Context) error {
-		address := guestAddress(s.guest.VMID)
+	return s.retry(ctx, "reach "+what, func(ctx context.Context) error {
+		address := guestAddress(g.VMID)
 		if s.lab.Exec(ctx, lab.RoomName, "ping", "-c1", "-W1", address).Run() != nil {
 			return fmt.Errorf("%s does not respond to ping", address)
 		}
@@ -52,9 +58,9 @@ func (s *setup) addGuest(ctx context.Context) error {
 	})
 }
 
-// chooseGuest returns the ID of the probe guest and whether it exists. recorded is the ID from an earlier run, or 0;
-// the user may have given it to another guest since. A locked guest may still be being created and have no name.
-func chooseGuest(guests []model.Guest, recorded model.VMID, name string) (id model.VMID, exists bool, err error) {
+// chooseGuest returns the ID of a probe guest, from first on, and whether it exists. recorded is the ID from an earlier
+// run, or 0; the user may have given it to another guest since. A locked guest may still be being created and have no name.
+func chooseGuest(guests []model.Guest, recorded, first model.VMID, name string) (id model.VMID, exists bool, err error) {
 	used := map[model.VMID]bool{}
 	for _, g := range guests {
 		if g.VMID == recorded && (g.Name == name || g.Name == "" && g.Lock != "") {
@@ -62,26 +68,42 @@ func chooseGuest(guests []model.Guest, recorded model.VMID, name string) (id mod
 		}
 		used[g.VMID] = true
 	}
-	for id := firstGuestID; id <= lastGuestID; id++ {
+	for id := first; id <= lastGuestID; id++ {
 		if !used[id] {
 			return id, false, nil
 		}
 	}
-	return 0, false, fmt.Errorf("all guest IDs from %d to %d are in use: destroy one", firstGuestID, lastGuestID)
+	return 0, false, fmt.Errorf("all guest IDs from %d to %d are in use: destroy one", first, lastGuestID)
+}
+
+// findGuest is chooseGuest for the cluster's guests.
+func findGuest(ctx context.Context, c *client.Client, recorded, first model.VMID, name string) (id model.VMID, exists bool, err error) {
+	guests, err := c.Guests(ctx)
+	if err != nil {
+		return 0, false, err
+	}
+	if slices.ContainsFunc(guests, func(g model.Guest) bool { return g.VMID == recorded && g.Status == "unknown" }) {
+		return 0, false, fmt.Errorf("the status of guest %d is unknown", recorded)
+	}
+	if id, exists, err = chooseGuest(guests, recorded, first, name); err != nil {
+		return 0, false, permanentError{err}
+	}
+	return id, exists, nil
+}
+
+// readUnlocked fails while the guest is locked, as it is during its creation.
+func readUnlocked(ctx context.Context, c *client.Client, id model.VMID) (model.Guest, error) {
+	g, err := c.Guest(ctx, id)
+	if err == nil && g.Lock != "" {
+		err = fmt.Errorf("guest %d is locked (%s)", id, g.Lock)
+	}
+	return g, err
 }
 
 func (s *setup) createGuest(ctx context.Context, c *client.Client) error {
-	guests, err := c.Guests(ctx)
+	id, exists, err := findGuest(ctx, c, s.state.Guests[s.backend.Name], firstGuestID, s.guestName())
 	if err != nil {
 		return err
-	}
-	recorded := s.state.Guests[s.backend.Name]
-	if slices.ContainsFunc(guests, func(g model.Guest) bool { return g.VMID == recorded && g.Status == "unknown" }) {
-		return fmt.Errorf("the status of guest %d is unknown", recorded)
-	}
-	id, exists, err := chooseGuest(guests, recorded, s.guestName())
-	if err != nil {
-		return permanentError{err}
 	}
 	source := s.guestName() + ".raw"
 	if !exists {
@@ -93,11 +115,8 @@ func (s *setup) createGuest(ctx context.Context, c *client.Client) error {
 			return err
 		}
 	}
-	if s.guest, err = c.Guest(ctx, id); err != nil {
+	if s.guest, err = readUnlocked(ctx, c, id); err != nil {
 		return err
-	}
-	if s.guest.Lock != "" {
-		return fmt.Errorf("guest %d is locked (%s)", id, s.guest.Lock)
 	}
 	return os.RemoveAll(filepath.Join(s.lab.NAS(), source))
 }
@@ -165,9 +184,9 @@ func (s *setup) replicateGuest(ctx context.Context, c *client.Client) (err error
 	return nil
 }
 
-// startGuest makes the guest an HA resource in the state "started" and succeeds when it runs.
-func (s *setup) startGuest(ctx context.Context, c *client.Client) error {
-	sid := s.guest.VMID.SID()
+// startGuest makes a guest an HA resource in the state "started" and succeeds when it runs.
+func (s *setup) startGuest(ctx context.Context, c *client.Client, g *model.Guest) error {
+	sid := g.Kind().SID(g.VMID)
 	st, err := c.HAStatus(ctx)
 	if err != nil {
 		return err
@@ -186,11 +205,12 @@ func (s *setup) startGuest(ctx context.Context, c *client.Client) error {
 		return permanentError{fmt.Errorf("HA has given up on %s (%s): fix the cause and reset it with `%s`",
 			sid, resource.Reason, s.command("exec %s -- sauh ha set %s --state disabled", firstNode(), sid))}
 	}
-	if s.guest, err = c.Guest(ctx, s.guest.VMID); err != nil {
+	now, err := c.Guest(ctx, g.VMID)
+	if err != nil {
 		return err
 	}
-	if resource.Status != "started" || s.guest.Status != "running" {
-		return fmt.Errorf("it is %s, and its HA status is %s %s", s.guest.Status, resource.Status, resource.Reason)
+	if *g = now; resource.Status != "started" || g.Status != "running" {
+		return fmt.Errorf("it is %s, and its HA status is %s %s", g.Status, resource.Status, resource.Reason)
 	}
 	s.target = migrationTarget(st.Nodes, s.guest.Node)
 	return nil

@@ -1,5 +1,5 @@
 // Package quickstart turns a lab into a cluster that is ready to use: three nodes, a storage, tested fence devices, a
-// login, the API on the host's loopback and a running HA guest. It is `sauh lab quickstart` and `make up`.
+// login, the API on the host's loopback, and a VM and a container under HA. It is `sauh lab quickstart` and `make up`.
 //
 // It measures nothing (that is study) and configures the nodes only through their public API.
 //
@@ -34,6 +34,8 @@ type Options struct {
 	Storage string
 	// Port is the first of three ports on 127.0.0.1. 0 keeps those of a running lab, or is lab.APIPort.
 	Port int
+	// NoContainer leaves the probe container out.
+	NoContainer bool
 	// GuestBinary is the path of sauh-guest.
 	GuestBinary string
 	// Program is how the user calls sauh, for the commands that are printed.
@@ -55,13 +57,15 @@ const (
 // setup is one run.
 type setup struct {
 	Options
-	lab     *lab.Room
-	nodes   []lab.NodeStatus
-	state   state
-	backend provision.Backend
-	image   string // of the probe guest, in the cache
+	lab      *lab.Room
+	nodes    []lab.NodeStatus
+	state    state
+	backend  provision.Backend
+	image    string // of the probe guest, in the cache
+	template string // of the probe container, in the cache
 
 	guest         model.Guest
+	container     model.Guest       // zero if this machine cannot run containers
 	target        string            // a node that the guest can migrate to
 	jobs          []api.Replication // of the guest
 	passwordWorks bool
@@ -85,7 +89,7 @@ func Run(ctx context.Context, o Options) error {
 	}
 	for _, step := range []func(context.Context) error{
 		s.clearFaults, s.prepareNodes, s.setWebURLs, s.formCluster,
-		s.addLogin, s.addFenceDevices, s.addStorages, s.addGuest,
+		s.addLogin, s.addFenceDevices, s.addStorages, s.addGuest, s.addContainer,
 	} {
 		if err := step(ctx); err != nil {
 			return fmt.Errorf("%w; the lab is still running (logs: %s): run the command again to continue",

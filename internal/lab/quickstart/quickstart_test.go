@@ -32,7 +32,7 @@ func TestTheProbeGuestNeverTakesAUsersID(t *testing.T) {
 		"ID reused":        {[]model.Guest{{VMID: 100, Name: "mine"}, {VMID: 101}}, 100, 102, false},
 		"same name, other": {[]model.Guest{{VMID: 100, Name: "probe"}}, 0, 101, false},
 	} {
-		id, exists, err := chooseGuest(c.guests, c.recorded, "probe")
+		id, exists, err := chooseGuest(c.guests, c.recorded, firstGuestID, "probe")
 		if id != c.want || exists != c.exists || err != nil {
 			t.Errorf("%s: got %d, %v, %v; want %d, %v", what, id, exists, err, c.want, c.exists)
 		}
@@ -41,7 +41,7 @@ func TestTheProbeGuestNeverTakesAUsersID(t *testing.T) {
 	for id := firstGuestID; id <= lastGuestID; id++ {
 		all = append(all, model.Guest{VMID: id})
 	}
-	if id, _, err := chooseGuest(all, 0, "probe"); err == nil {
+	if id, _, err := chooseGuest(all, 0, firstGuestID, "probe"); err == nil {
 		t.Errorf("got ID %d although all addresses are taken", id)
 	}
 }

@@ -21,6 +21,8 @@ type state struct {
 	Storage string `json:"storage"`
 	// Guests has the probe guest of each back end.
 	Guests map[string]model.VMID `json:"guests"`
+	// Container is the probe container, which is on the shared directory.
+	Container model.VMID `json:"container,omitempty"`
 }
 
 func (s *setup) statePath() string { return filepath.Join(s.lab.SetupDir(), "quickstart.json") }

@@ -27,6 +27,9 @@ func (s *setup) printSummary() {
 	}
 	s.progress("  storage  %s: %s", s.backend.Storage, s.backend.About)
 	s.progress("  guest    %d (%s) runs on %s under HA, at %s inside the lab", id, s.guest.Name, home, guestAddress(id))
+	if ct := s.container; ct.VMID != 0 {
+		s.progress("  CT       %d (%s), a container, is on %s under HA, at %s", ct.VMID, ct.Name, ct.Node, guestAddress(ct.VMID))
+	}
 	migrate := s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target)
 	for _, j := range s.jobs {
 		// The job reverses with the migration, and HA can use its replica only after the next sync. A request is
