@@ -56,7 +56,9 @@ func (d *document) container(all []*result.Experiment) section {
 		sec.say(d.restartRemark(restarts))
 	}
 	d.answerLoss(&sec, all)
-	d.compareGuests(&sec, migrations, recoveries, schedules)
+	if d.study.Preset == "" { // the benchmark has no VM
+		d.compareGuests(&sec, migrations, recoveries, schedules)
+	}
 	for _, p := range schedules {
 		d.compareAvailability(&sec, p)
 	}
