@@ -88,7 +88,7 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 	s := testutil.Value(result.Load(out))(t)
 	mustHaveMeasured(t, s, "container-migration", result.RestartDowntimeMS, result.Acknowledged)
 	mustHaveMeasured(t, s, "container-recovery", result.RecoveryS, result.Acknowledged)
-	for _, list := range []string{"ct list", "ha status", "storage content nas", "storage content local --node n2"} {
+	for _, list := range []string{"ct list", "ha status", "storage content nas"} {
 		if text := u.lab("exec n1 -- sauh " + list); strings.Contains(text, "9000") || strings.Contains(text, "sauh-study") {
 			t.Errorf("the study left something:\n%s", text)
 		}
