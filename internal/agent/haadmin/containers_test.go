@@ -111,4 +111,9 @@ func TestALeftoverContainerResourceDoesNotTakeOverAVM(t *testing.T) {
 	if got := n.Get(state.HAResourcesKey); strings.Contains(got, "ct: 101") || !strings.Contains(got, "vm: 101") {
 		t.Errorf("after the removal:\n%s", got)
 	}
+	n.Put(state.HAResourcesKey, "ct: 100\n\nvm: 100\n\nvm: 101\n\tafter vm:100\n")
+	testutil.Must(t, n.Member.Backend.HA.HARemove(t.Context(), "vm:100", true))
+	if got := n.Get(state.HAResourcesKey); strings.Contains(got, "after") {
+		t.Errorf("vm:101 still waits for the removed resource:\n%s", got)
+	}
 }

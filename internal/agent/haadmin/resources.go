@@ -262,9 +262,10 @@ func (h *ResourceService) HARemove(ctx context.Context, sid string, purge bool) 
 		if err != nil {
 			return err
 		}
+		isCT := file.Sections[i].Type == "ct"
 		sid = file.Sections[i].Type + ":" + id.String()
 		file.Sections = slices.Delete(file.Sections, i, i+1)
-		if _, err := findSection(*file, id.String()); err == nil {
+		if _, err := findSection(*file, id.String()); err == nil && isCT {
 			return nil // it was a leftover beside the guest's own resource
 		}
 		return stopWaitingFor(file, id)

@@ -121,13 +121,13 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 		now := e.left(managed, stays)
 		if len(now) == 0 && err == nil {
 			t.Logf("no running guests remain on %s", e.Node)
-			return nil
+			return stays.stopped()
 		}
 		if !maps.Equal(now, left) {
 			since, left = time.Now(), now
 		}
 		if e.over(now, time.Since(since)) {
-			return staying(e.Node, now)
+			return errors.Join(staying(e.Node, now), stays.stopped())
 		}
 	}
 	return ctx.Err()
@@ -222,7 +222,7 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 			t.Logf("cannot migrate guest %s to %s: %v", id, target, err)
 			refused[target], idle = err.Error(), 0
 			if restart && e.Processes.Get(id) == nil {
-				t.Logf("WARN: container %s is stopped; find it with `sauh ct list`, and start it", id)
+				return fmt.Errorf("container %s %w (%w); find it with `sauh ct list`, and start it", id, errLeftStopped, err)
 			}
 		}
 	}
@@ -235,6 +235,16 @@ type stayers struct {
 	why map[model.VMID]string // guarded by mu
 	// sending are the guests that the drain is migrating. Guarded by mu.
 	sending map[model.VMID]bool
+	// down has an error for each container that a failed migration has left stopped. Guarded by mu.
+	down error
+}
+
+var errLeftStopped = errors.New("is stopped after a failed migration")
+
+func (s *stayers) stopped() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.down
 }
 
 func (s *stayers) begin(id model.VMID) {
@@ -255,6 +265,9 @@ func (s *stayers) note(id model.VMID, err error) {
 	delete(s.sending, id)
 	if err != nil {
 		s.why[id] = err.Error()
+	}
+	if errors.Is(err, errLeftStopped) {
+		s.down = errors.Join(s.down, err)
 	}
 }
 

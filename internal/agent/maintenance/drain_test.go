@@ -2,6 +2,7 @@ package maintenance_test
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -55,6 +56,29 @@ func TestADrainDoesNotWaitForAGuestThatIsLockedForGood(t *testing.T) {
 		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 100, task) }))
 		if err == nil || !strings.Contains(err.Error(), "VM is locked (backup)") {
 			t.Error(err)
+		}
+	})
+}
+
+func TestADrainReportsAContainerThatAFailedMigrationLeftStopped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := agenttest.NewAPINode(t)
+		n.Put(model.NodePrefix+"n2", fmt.Sprintf(`{"name":"n2","memory_mib":8192,"cpus":4,"level":%d}`, ha.LevelContainers))
+		n.Put(model.CT.ConfigKey("n1", 200), "rootfs: nas:200/vm-200-disk-0.raw\n")
+		stop := n.AddRunning(200)
+		e := n.Member.Backend.Emptying.(*maintenance.Drain)
+		picture, calls := e.Picture(), 0
+		e.Picture = func() ha.Picture {
+			if calls++; calls == 2 { // when the target is chosen
+				stop()
+				n.Delete(model.CT.ConfigKey("n1", 200)) // as after the change of ownership
+			}
+			return picture
+		}
+		send := func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 200, task) }
+		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", send))
+		if err == nil || !strings.Contains(err.Error(), "container 200 is stopped after a failed migration") {
+			t.Errorf("got %v", err)
 		}
 	})
 }

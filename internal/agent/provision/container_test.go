@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -157,4 +158,14 @@ func TestAContainerKeepsItsRootVolumeAndItsPrivileges(t *testing.T) {
 	if got := n.Get(model.CT.ConfigKey("n1", 100)); got != file {
 		t.Errorf("the file became %q", got)
 	}
+}
+
+func TestAContainerIsRefusedBesideAnOldNodeOrAnOldResource(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.StorageFor("nas", "rootdir")
+	n.Put(state.HAResourcesKey, "ct: 100\n\tstate started\n")
+	testutil.WantErrorWith(t, createContainer(t, n, nil), model.ErrExists, "sauh ha remove ct:100")
+	testutil.Must(t, n.Member.Backend.HA.HARemove(t.Context(), "ct:100", true))
+	n.Put(model.NodePrefix+"old", `{"name":"old","level":4}`)
+	testutil.WantErrorWith(t, createContainer(t, n, nil), model.ErrUnavailable, "node old runs a version without")
 }

@@ -24,6 +24,9 @@ const defaultRootGiB = "4"
 
 // planContainer checks the parameters of a new container and lists the volumes to create.
 func (c *Creator) planContainer(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {
+	if err := (state.NewGuest{Node: c.Node, ID: r.VMID, Kind: model.CT}).CheckContainer(ctx, c.Store); err != nil {
+		return nil, err
+	}
 	params := map[string]string{
 		"hostname": "CT" + r.VMID.String(), "memory": "512", "swap": "512", "unprivileged": "1",
 		"rootfs": cmp.Or(r.Container.Storage, "local") + ":" + defaultRootGiB,

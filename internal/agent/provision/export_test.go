@@ -19,3 +19,7 @@ func (c *Creator) PlanGuest(ctx context.Context, r api.CreateGuestRequest) (*new
 }
 
 var WithMAC = addMAC
+
+func (g *Importer) AddFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) error {
+	return g.addFile(ctx, kind, id, file)
+}

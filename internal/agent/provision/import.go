@@ -121,7 +121,7 @@ func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*impor
 	}
 	p.checkLock()
 	if p.conf.Kind() == model.CT {
-		p.must(state.NewGuest{ID: id, Kind: model.CT}.CheckNoStray(ctx, g.Store))
+		p.must(state.NewGuest{Node: g.Node, ID: id, Kind: model.CT}.CheckContainer(ctx, g.Store))
 		p.dropUnsupported()
 	}
 	p.checkVolumes(ctx)

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/pveimport"
@@ -112,6 +113,23 @@ func (p *importPlan) checkFilesystem(ctx context.Context, r pveimport.Reference,
 	case fs.mounted:
 		return fmt.Errorf("the file system in %s is mounted, or was not unmounted cleanly; in Proxmox VE, stop the "+
 			"container and run `pct fsck %s --device %s`, and copy the volume again if this is a copy", r.Volume, p.id, r.Key)
+	}
+	return nil
+}
+
+// checkUnmounted refuses a container with a raw image whose file system is mounted, such as by Proxmox VE.
+func checkUnmounted(ctx context.Context, conf *pveconf.Guest, set storages.Set) error {
+	for _, d := range conf.OwnDisks() {
+		path, format, err := set.File(ctx, d.Value)
+		if err != nil || format != storage.Raw || !filepath.IsAbs(path) {
+			continue // a start reports it
+		}
+		fs, err := storage.Within(ctx, func() (superblock, error) { return readSuperblock(path) },
+			func(cause error) error { return cause })
+		if err == nil && fs.valid && fs.mounted {
+			return fmt.Errorf("%s: the file system in %s is mounted, or was not unmounted cleanly; stop the container "+
+				"that uses it, and run `e2fsck -p %s`", d.Key, d.Value, path)
+		}
 	}
 	return nil
 }

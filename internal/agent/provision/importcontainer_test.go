@@ -66,6 +66,10 @@ func TestAContainerNeedsACompleteFileSystemThatIsNotMounted(t *testing.T) {
 	refused("/srv/rootfs", "/srv/rootfs")
 	testutil.Must(t, exec.CommandContext(t.Context(), "debugfs", "-w", "-R", "feature needs_recovery", image).Run())
 	refused(volume, "is mounted, or was not unmounted cleanly")
+	err := n.Member.Importer.AddFile(t.Context(), model.CT, 200, []byte("unprivileged: 1\nrootfs: "+volume+"\n"))
+	if err == nil || !strings.Contains(err.Error(), "is mounted") {
+		t.Errorf("a file that names the mounted volume: %v", err)
+	}
 	testutil.Must(t, os.Truncate(image, 4<<20))
 	refused(volume, "of its file system's")
 	n.write("images/200/vm-200-disk-0.raw", strings.Repeat("\x00", 4096), 0o600)

@@ -74,7 +74,10 @@ func (g *Importer) checkFile(ctx context.Context, kind model.GuestKind, id model
 		return nil, err
 	}
 	if kind == model.CT {
-		return conf, checkContainerFile(id, next, set)
+		if err := checkContainerFile(id, next, set); err != nil {
+			return nil, err
+		}
+		return conf, checkUnmounted(ctx, next, set)
 	}
 	if d, ok := qemuvm.CloudInitDrive(next); ok { // a start creates it
 		if err := next.Set(d.Key, qemuvm.EmptyDrive); err != nil {

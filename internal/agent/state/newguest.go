@@ -28,7 +28,7 @@ const createTimeout = 30 * time.Second
 // Commit gives a node its guest, and the pool's users theirs, in one transaction: nobody sees it without the rights that it is to have. unknown says that
 // the answer was lost, so that it may be there. Errors: model.ErrExists, model.ErrNotFound for a pool that is not there.
 func (n NewGuest) Commit(ctx context.Context, st store.Store) (unknown bool, err error) {
-	if err := n.CheckNoStray(ctx, st); err != nil {
+	if err := n.CheckContainer(ctx, st); err != nil {
 		return false, err
 	}
 	for end := time.Now().Add(createTimeout); ; {

@@ -31,11 +31,8 @@ func IsStray(s mirror.Snapshot, key string) bool {
 	return named && exists && !isGuest
 }
 
-// CheckNoStray refuses a container whose ID a stray file has.
-func (n NewGuest) CheckNoStray(ctx context.Context, st store.Store) error {
-	if n.Kind != model.CT {
-		return nil
-	}
+// checkNoStray refuses a container whose ID a stray file has.
+func (n NewGuest) checkNoStray(ctx context.Context, st store.Store) error {
 	all, _, err := st.List(ctx, NodesPrefix, store.Linearizable)
 	if err != nil {
 		return n.said(err)

@@ -81,7 +81,12 @@ func contentDirs(s Section) (map[string]string, error) {
 		dir := cmp.Or(dirs[kind[0]], kind[1])
 		// Templates differ from ISO and import images by their extension, and released versions accepted such a layout.
 		if owners[dir] != "" && (kind[0] != "vztmpl" || owners[dir] == "snippets") {
-			return nil, fmt.Errorf("%s and %s cannot share the directory %s", owners[dir], kind[0], dir)
+			err := fmt.Errorf("%s and %s cannot share the directory %s", owners[dir], kind[0], dir)
+			if kind[0] != "vztmpl" {
+				return nil, err
+			}
+			dirs["vztmpl"] = dir + "/vztmpl" // a stored layout keeps its other directories
+			return dirs, err
 		}
 		owners[dir] = kind[0]
 	}

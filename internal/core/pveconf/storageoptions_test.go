@@ -15,6 +15,7 @@ func TestFileOptionsAreReadAndInvalidValuesCountAsAbsent(t *testing.T) {
 		"format vmdk;preallocation lots":                    {},
 		"content-dirs iso=cds/,snippets=/a/b,backup=bak":    {ISODir: "cds", SnippetDir: "a/b"},
 		"content-dirs iso=../etc":                           {},
+		"content-dirs iso=cds,vztmpl=snippets":              {ISODir: "cds", TemplateDir: "snippets/vztmpl"},
 		"content-dirs iso=snippets":                         {},
 		"content-dirs import=images/100":                    {},
 		"mkdir 0":                                           {NoBasePath: true, NoSubdirs: true, BasePathSet: true},
