@@ -156,7 +156,7 @@ func serveNFS(ctx context.Context, room *lab.Room) error {
 func addNFS(ctx context.Context, room *lab.Room, c *client.Client) error {
 	return c.AddStorage(ctx, nfsStorage, map[string]string{
 		"content": "images,rootdir",
-		"type": "nfs", "server": lab.RoomAddress, "export": nfsExport(room), "client": "qemu",
+		"type":    "nfs", "server": lab.RoomAddress, "export": nfsExport(room), "client": "qemu",
 	})
 }
 
