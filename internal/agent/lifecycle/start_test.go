@@ -310,7 +310,7 @@ func TestAStartUsesTheEpochFromBeforeItReadWhoseTheGuestIs(t *testing.T) {
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	n.SetEpoch(3)
 	epoch, ok := n.Member.Protector.Lease.Valid()
-	o, err := guest.ReadOwnership(t.Context(), n.Store, n.Member.Storages, model.VM, 100, "n1")
+	o, err := guest.ReadOwnership(t.Context(), n.Store, n.Member.Storages, 100, "n1")
 	testutil.Must(t, err)
 	n.SetEpoch(4) // fenced and back
 	conf, err := pveconf.ParseGuest(o.Config.Value)
