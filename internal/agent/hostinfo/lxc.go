@@ -2,10 +2,10 @@ package hostinfo
 
 import (
 	"context"
-	"os/exec"
-	"strings"
 	"sync"
 	"time"
+
+	"sauh.dev/sauh/internal/ct/lxc"
 )
 
 // lxcVersion looks for LXC until it has found it, so that installing it needs no restart of the agent.
@@ -21,9 +21,7 @@ func (v *lxcVersion) get() string {
 	if v.found == "" {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // only against a hang
 		defer cancel()
-		if out, err := exec.CommandContext(ctx, "lxc-start", "--version").Output(); err == nil {
-			v.found = strings.TrimSpace(string(out))
-		}
+		v.found = lxc.Version(ctx)
 	}
 	return v.found
 }

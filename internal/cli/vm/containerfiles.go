@@ -151,7 +151,7 @@ func save(name string, content io.Reader, mode fs.FileMode) error {
 		mode = old.Mode().Perm()
 	}
 	part := filepath.Join(filepath.Dir(name), ".sauh-"+rand.Text())
-	defer os.Remove(part)
+	defer func() { _ = os.Remove(part) }()
 	if err := write(part, os.O_CREATE|os.O_EXCL, content); err != nil {
 		if failed := new(fs.PathError); errors.As(err, &failed) {
 			return failed.Err // the temporary name would confuse

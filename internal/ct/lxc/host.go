@@ -1,6 +1,7 @@
 package lxc
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -127,6 +128,15 @@ func HasAppArmor() bool {
 	_, noParser := exec.LookPath("apparmor_parser")
 	_, noInterface := os.Stat("/sys/kernel/security/apparmor/profiles")
 	return strings.HasPrefix(string(enabled), "Y") && noParser == nil && noInterface == nil
+}
+
+// Version returns the version of the node's LXC, or "" if it is not installed or does not run.
+func Version(ctx context.Context) string {
+	out, err := exec.CommandContext(ctx, "lxc-start", "--version").Output()
+	if err != nil {
+		return ""
+	}
+	return strings.TrimSpace(string(out))
 }
 
 const lxcfsDir = "/var/lib/lxcfs"

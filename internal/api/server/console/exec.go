@@ -68,7 +68,7 @@ func (h *Handler) exec(w http.ResponseWriter, r *http.Request, c *rest.Call) err
 		return nil
 	}
 	stdin, feed := io.Pipe()
-	defer stdin.Close()
+	defer func() { _ = stdin.Close() }()
 	wg.Go(func() { _ = feed.CloseWithError(copyInput(feed, conn)) })
 	_ = conn.SendJSON(execstream.Exit, h.run(ctx, id, command, stdin, conn)) // fails if the client has gone
 	return nil
