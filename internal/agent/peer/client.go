@@ -244,6 +244,9 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 	conf := p.TLS.Clone()
 	conf.ServerName = n.Name
 	tr := &http.Transport{
+		// A forwarded upload waits until the node accepts it. Otherwise a refusal could be lost in a connection reset.
+		ExpectContinueTimeout: 30 * time.Second,
+
 		TLSClientConfig: conf,
 		TLSNextProto:    map[string]func(string, *tls.Conn) http.RoundTripper{},
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net/http"
 	"slices"
 	"strings"
 	"testing"
@@ -29,6 +30,7 @@ func containerOnN2(t *testing.T, role string, opts server.Options) (*consoles, *
 	c := openConsoles(t, opts)
 	c.n2.AddContainer()
 	c.setRole(role)
+	c.front.Client().Transport.(*http.Transport).ExpectContinueTimeout = time.Minute // the CLI's client has one too
 	return c, client.New(client.Options{
 		URL: c.front.URL, Transport: c.front.Client().Transport, Header: client.TokenHeader("eve@pve!all", tokenSecret),
 	})

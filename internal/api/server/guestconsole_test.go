@@ -59,7 +59,7 @@ func openConsoles(t *testing.T, opts server.Options) *consoles {
 	t.Cleanup(back.Close)
 	member := &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{ours.issue(t, "n1")}, ServerName: "127.0.0.1"}
 	dialer := tls.Dialer{Config: member}
-	n1.Transports["n2"] = &http.Transport{DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+	n1.Transports["n2"] = &http.Transport{ExpectContinueTimeout: time.Minute, DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return dialer.DialContext(ctx, "tcp", back.Listener.Addr().String())
 	}}
 	return c
