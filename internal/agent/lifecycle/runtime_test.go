@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-const otherKind model.GuestKind = "other"
+const otherKind = model.CT
 
 // other is the runtime, the plan and the instance of one guest that is not a virtual machine.
 type other struct {
@@ -62,13 +62,14 @@ func (o *other) Cleanup(context.Context) error {
 
 func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
-	n.Member.Starter.Runtimes = append(n.Member.Starter.Runtimes, &other{note: calls.Note, done: make(chan struct{})})
-	n.Put(state.HAResourcesKey, "vm: 200\n")
+	n.Member.Starter.Runtimes = []guest.Runtime{n.Member.Runtime, &other{note: calls.Note, done: make(chan struct{})}}
+	n.Put(state.HAResourcesKey, "ct: 200\n")
 
 	n.Put(otherKind.ConfigKey("n2", 200), "memory: 32\n")
 	if err := n.Start(200); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("start of another node's guest: got %v, want not found", err)
 	}
+	n.Delete(otherKind.ConfigKey("n2", 200))
 	n.Put(otherKind.ConfigKey("n1", 200), "memory: 32\n")
 	if err := n.Start(200); !errors.Is(err, model.ErrNoQuorum) {
 		t.Errorf("start without a lease: got %v, want no quorum", err)

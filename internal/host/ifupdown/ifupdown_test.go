@@ -61,7 +61,7 @@ func TestAReloadKeepsTapsOnASourcedBridgeAndCanBeKilled(t *testing.T) {
 	}()
 	testutil.Eventually(t, "ifup has read the bridge", func() bool {
 		input, _ := os.ReadFile(filepath.Join(s.Root, "etc/network/input"))
-		return strings.Contains(string(input), "bridge-ports none\n bridge-ports-condone-regex ^tap")
+		return strings.Contains(string(input), "bridge-ports none\n bridge-ports-condone-regex ^(tap|veth)")
 	})
 	cancel()
 	if err := <-done; !errors.Is(err, context.Canceled) {
