@@ -79,7 +79,7 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 				continue
 			}
 			entry := g.Processes.Get(f.ID)
-			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Cloned()) { // it, or its file systems, may stand still
+			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Cloned()) { // the guest may be paused, or its file systems frozen
 				s.next, s.patience = time.Time{}, 0
 			} else if !disks.Unsettled(f.Config, entry != nil) {
 				continue
@@ -370,7 +370,7 @@ func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) 
 		clone.Delete(d.Key) // a CD can be taken out, and what cloud-init reads is made anew
 	}
 	if f.Kind() == model.CT {
-		clone = from.Likeness() // a container needs its rootfs, and the source's stands in for the clone's
+		clone = from.Likeness() // a container needs its rootfs, so the check uses the source's
 	}
 	if err := g.Migrations.CheckTarget(r.Target); err != nil {
 		return err

@@ -45,7 +45,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 	case LockDelete:
 		err = s.finishDelete(ctx, id, false, logf)
 	case LockRollback:
-		if h != nil { // somebody removed the lock meanwhile, started it and set it again: nothing of ours
+		if h != nil { // the guest was unlocked, started and locked again, so this lock is not from the operation
 			return nil
 		}
 		_, err = s.finishRollback(ctx, id, logf)

@@ -110,6 +110,13 @@ func TestExecSaysWhyItCannotRun(t *testing.T) {
 		"Permission check failed (only root@pam can run commands in or copy files of privileged container 200)")
 }
 
+func TestTheShellConsoleOfAPrivilegedContainerIsForRootOnly(t *testing.T) {
+	c, api1 := containerOnN2(t, access.Administrator, server.Options{})
+	c.n2.Change(func() { c.n2.Configs[200].Values["unprivileged"], c.n2.Configs[200].Values["cmode"] = "0", "shell" })
+	_, err := api1.For(model.CT).Console(t.Context(), "n2", 200)
+	testutil.WantErrorWith(t, err, model.ErrForbidden, "privileged container 200")
+}
+
 func TestACommandWithUnreadInputEndsWithItsClientOrPrivilege(t *testing.T) {
 	for _, revoke := range []bool{false, true} {
 		c, api1 := containerOnN2(t, "PVEVMAdmin", server.ConsoleCheckInterval(20*time.Millisecond))
