@@ -107,7 +107,9 @@ func newDaemon(
 	// The daemon handles its options in order, so the exports exist when the monitor answers.
 	chardev := "socket,id=qmp,fd=3"
 	if listens {
-		chardev += ",server=on,wait=off"
+		// Without waiting, QEMU 10.0 accepts an early client while it hands the socket to the monitor's thread, and
+		// then greets it twice or never.
+		chardev += ",server=on,wait=on"
 	}
 	cmd.Args = append(cmd.Args, "--chardev", chardev, "--monitor", "chardev=qmp")
 	return d, nil
@@ -194,13 +196,13 @@ func (d *daemon) explain(ctx context.Context, cause error) error {
 		}
 		return model.Errorf(kind, "cannot open %s: %s", m[1], m[2])
 	}
-	if text = optionEcho.ReplaceAllString(text, ""); text == "" {
+	if text = strings.TrimSpace(optionEcho.ReplaceAllString(text, "")); text == "" {
 		text = cause.Error()
 	}
 	return model.Errorf(model.ErrUnavailable, "%s cannot serve %s: %s", DaemonBinary, what, oneLine(text))
 }
 
-var optionEcho = regexp.MustCompile(`(?m)^qemu-storage-daemon: (--[a-z]+ \{.*\}: )?`)
+var optionEcho = regexp.MustCompile(`(?m)^qemu-storage-daemon: (--[a-z]+ \{.*\}: |.*: info: .*)?`)
 
 func oneLine(text string) string { return strings.ReplaceAll(strings.TrimSpace(text), "\n", "; ") }
 
