@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
@@ -129,6 +130,10 @@ func (m *restart) copyAhead(ctx context.Context, began time.Time) error {
 
 // switchOver shuts the container down, sends the last changes without a bandwidth limit, and changes its owner.
 func (m *restart) switchOver(ctx context.Context) error {
+	if c := m.transfer.container(m.id); c == nil || c.PID() != m.note.PID {
+		return model.Errorf(model.ErrConflict,
+			"CT %s stopped while its volumes were being copied, and stays on %s; migrate it again", m.id, m.Node)
+	}
 	m.Hooks.PreStop(ctx, m.id, m.task.Logf)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -195,12 +200,12 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 			"vmid": {m.id.String()}, "storage": {x.Storage}, "format": {x.Format}, "volume": {into},
 			"used": {strconv.FormatInt(x.Used, 10)},
 		}
-		patience, err := m.patienceFor(x.Storage)
+		timeout, err := m.patienceFor(x.Storage)
 		if err != nil {
 			return err
 		}
 		var sent int64
-		into, err = peer.Stream[string](ctx, m.Peers, m.target, changesPath, q, x.Volume, patience, func(w io.Writer) (err error) {
+		into, err = peer.Stream[string](ctx, m.Peers, m.target, changesPath, q, x.Volume, timeout, func(w io.Writer) (err error) {
 			sent, err = send(ctx, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))
 			return err
 		})

@@ -180,6 +180,18 @@ func TestAFailedRestartMigrationStartsTheContainerOnItsOwner(t *testing.T) {
 	}
 }
 
+func TestAContainerThatPowersOffDuringTheCopyStaysStopped(t *testing.T) {
+	r := newRestartRig(t)
+	r.before = func(string) error {
+		if r.seen()+", " == checked {
+			r.Member.Processes.Set(200, nil)
+		}
+		return nil
+	}
+	testutil.WantErrorWith(t, r.migrate(), model.ErrConflict, "stopped while its volumes were being copied")
+	r.want("check-container, check-container", "n1")
+}
+
 func TestCancellingDuringTheShutdownRestartsTheContainerOnTheSource(t *testing.T) {
 	r := newRestartRig(t)
 	upid := make(chan string, 1)

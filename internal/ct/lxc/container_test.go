@@ -25,8 +25,8 @@ import (
 )
 
 const (
-	runDir   = "/run/containers"
-	patience = time.Minute
+	runDir      = "/run/containers"
+	hangTimeout = time.Minute
 )
 
 // newSpec returns an unprivileged BusyBox container.
@@ -112,7 +112,7 @@ func wantOutput(t *testing.T, p *Process, script, want string) {
 
 func awaitOutput(t *testing.T, p *Process, script, want string) {
 	t.Helper()
-	testutil.Must(t, testutil.Poll(50*time.Millisecond, patience, func() error {
+	testutil.Must(t, testutil.Poll(50*time.Millisecond, hangTimeout, func() error {
 		if got, err := shell(t, p, script); err != nil || got != want {
 			return errors.Join(errors.New(script+" prints "+got), err)
 		}
@@ -177,7 +177,7 @@ func TestAContainerRebootsIsAdoptedAndShutsDownCleanly(t *testing.T) {
 		t.Errorf("usage: %+v", u)
 	}
 
-	testutil.Must(t, p.Shutdown(t.Context(), patience))
+	testutil.Must(t, p.Shutdown(t.Context(), hangTimeout))
 	testutil.Must(t, p.Cleanup())
 	wantNothingLeft(t, s, p.state.Exports...)
 	testutil.Must(t, Check(t.Context(), t.TempDir(), s.Mounts[0].Image))
@@ -255,7 +255,7 @@ func TestWorkInsideAContainer(t *testing.T) {
 			console := testutil.Value(p.Console(mode))(t)
 			go io.Copy(io.Discard, console)
 			io.WriteString(console, "ouch /"+mode+"\x01t\n") // at once, and with Ctrl-A for the shell
-			testutil.Must(t, testutil.Poll(100*time.Millisecond, patience, func() error {
+			testutil.Must(t, testutil.Poll(100*time.Millisecond, hangTimeout, func() error {
 				_, err := pull("/" + mode)
 				return err
 			}))
@@ -327,7 +327,7 @@ func TestWorkInsideAContainer(t *testing.T) {
 		defer forgotten.Close()
 		testutil.Must(t, p.Halt(t.Context(), 0))
 		testutil.Must(t, p.Execute(t.Context(), "query-block-exports", nil, nil))
-		testutil.Must(t, errors.Join(p.Stop(t.Context(), patience), p.Cleanup()))
+		testutil.Must(t, errors.Join(p.Stop(t.Context(), hangTimeout), p.Cleanup()))
 		wantNothingLeft(t, s, p.state.Exports...)
 		if got := string(readVolume(t, s.Mounts[2], "file")); got != "later\n" {
 			t.Errorf("the volume has %q", got)
@@ -344,7 +344,7 @@ func TestAContainerDiesWithItsDaemonAndKeepsWhatItSynced(t *testing.T) {
 	testutil.Must(t, p.ThawFilesystems(t.Context()))
 	wantOutput(t, p, "echo again | dd of=/file conv=fsync,notrunc bs=7 seek=1", "")
 	testutil.Must(t, guestCgroup(s).Child(sys.DiskCgroup).Kill())
-	testutil.Must(t, errors.Join(p.Wait(testutil.Context(t, patience)), p.Cleanup()))
+	testutil.Must(t, errors.Join(p.Wait(testutil.Context(t, hangTimeout)), p.Cleanup()))
 	wantNothingLeft(t, s)
 	if got := string(readVolume(t, s.Mounts[0], "file")); got != "synced\nagain\n" {
 		t.Errorf("the volume has %q", got)
