@@ -24,6 +24,8 @@ func (h *Health) Publish(ctx context.Context, sure bool) { h.publish(ctx, sure) 
 
 func (h *Health) State() *func() health.State { return &h.state }
 
+func (h *Health) Step(ctx context.Context) { h.step(ctx) }
+
 func (h *Health) Sure() bool { return h.sure() }
 
 func (h *Health) Wanted() ([]health.Target, []string, error) { return h.wanted() }

@@ -101,12 +101,24 @@ func (h *Health) Run(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() { h.watch.Run(ctx) })
 	h.alone = h.Clock()
+	h.setTargets() // so that the first record keeps what an earlier agent reported as lost
 	for ctx.Err() == nil {
-		if targets, bridges, err := h.wanted(); err == nil {
-			h.watch.Set(targets, bridges) // else what was watched is
-		}
-		h.publish(ctx, h.sure())
+		h.step(ctx)
 		state.Sleep(ctx, healthPace)
+	}
+}
+
+// step publishes before it adds targets. A storage that has just got its first guest then has until the next step to
+// answer its first probe; reporting it as unconfirmed would cancel a migration to this node.
+func (h *Health) step(ctx context.Context) {
+	h.publish(ctx, h.sure())
+	h.setTargets()
+}
+
+// setTargets keeps the current targets if the configuration cannot be read.
+func (h *Health) setTargets() {
+	if targets, bridges, err := h.wanted(); err == nil {
+		h.watch.Set(targets, bridges)
 	}
 }
 

@@ -93,6 +93,20 @@ func TestAnAgentThatStartsKeepsWhatIsOnRecordAsLost(t *testing.T) {
 	}
 }
 
+func TestANewlyUsedStorageHasOneStepToAnswerItsFirstProbe(t *testing.T) {
+	n := agenttest.NewHANode(t)
+	n.Member.Health.Command = []string{"sauh", "agent", "probe"}
+	h := nodestatus.NewHealth(n.Member.Health.HealthDeps) // it does not run, so no probe answers
+	n.Put(model.GuestConfigKey("n2", 100), "virtio0: nas:100/a.raw\n")
+	for _, want := range []string{"", string(state.MustJSON(ha.NodeHealth{Doubt: []string{"nas"}}))} {
+		h.Step(t.Context())
+		n.Sync()
+		if got := n.Get(model.HAHealthPrefix + "n1"); got != want {
+			t.Errorf("the health record is %q, want %q", got, want)
+		}
+	}
+}
+
 func TestWhatAnyGuestUsesIsWatchedAndTheBridgesOfThisNodes(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Storage("other", "\tshared 1\n")
