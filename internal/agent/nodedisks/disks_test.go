@@ -28,6 +28,7 @@ type rig struct {
 	list    []api.BlockDevice
 	answers map[string]string // by the first two words of the command line
 	changes []string
+	errs    []error // of the next changes
 }
 
 func newRig(t *testing.T) *rig {
@@ -42,6 +43,11 @@ func newRig(t *testing.T) *rig {
 			"wipefs --no-act", "zpool list", "zpool status", "zfs list", "lvm pvs", "lvm lvs", "dmsetup version",
 		}, command) {
 			r.changes = append(r.changes, strings.ReplaceAll(strings.Join(argv, " "), r.disk(), "DISK"))
+			if len(r.errs) > 0 {
+				err := r.errs[0]
+				r.errs = r.errs[1:]
+				return nil, err
+			}
 		}
 		return []byte(strings.ReplaceAll(r.answers[command], "DISK", r.disk())), nil
 	})
@@ -133,6 +139,14 @@ func TestAPoolJoinsAndLeavesTheStorageOfOtherNodes(t *testing.T) {
 		t.Errorf("storage.cfg after destroying the pool:\n%s", got)
 	}
 	r.wantChanges("wipefs --all DISK", "zpool create -o ashift=12 -O compression=on tank DISK", "zpool destroy tank")
+}
+
+func TestAPoolThatIsBrieflyBusyIsDestroyed(t *testing.T) {
+	r := newRig(t)
+	r.answers["zpool status"] = tankStatus
+	r.errs = []error{errors.New("cannot destroy 'tank': pool is busy")}
+	testutil.Must(t, r.Run(r.disks.DestroyDiskPool(t.Context(), api.DiskPoolRemoval{Kind: api.PoolZFS, Name: "tank"})))
+	r.wantChanges("zpool destroy tank", "zpool destroy tank")
 }
 
 func TestAPoolWithVolumesIsNotDestroyed(t *testing.T) {

@@ -12,7 +12,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
@@ -180,7 +182,7 @@ func (d *Disks) planZFSRemoval(ctx context.Context, r api.DiskPoolRemoval) (remo
 		return removal{}, err
 	}
 	plan := removal{
-		destroy: func(ctx context.Context, t *task.Task) error { return d.run(ctx, t, "zpool", "destroy", r.Name) },
+		destroy: func(ctx context.Context, t *task.Task) error { return d.destroyZFSPool(ctx, t, r.Name) },
 		holds: func(s pveconf.Storage) bool {
 			return s.Type == "zfspool" && within(s.Pool, r.Name) || directoryWithin(s, mounts...)
 		},
@@ -210,4 +212,17 @@ func (d *Disks) ZFSDatasets(ctx context.Context) ([]string, error) {
 		}
 	}
 	return names, unlessMissing(err)
+}
+
+// destroyZFSPool retries for a few seconds while the pool is busy: udev inspects a zvol after each close, and zfs-fuse
+// releases a dataset only after its unmount has returned.
+func (d *Disks) destroyZFSPool(ctx context.Context, t *task.Task, name string) error {
+	const attempts, interval = 10, 500 * time.Millisecond
+	for attempt := 1; ; attempt++ {
+		err := d.run(ctx, t, "zpool", "destroy", name)
+		if err == nil || !strings.Contains(err.Error(), "is busy") || attempt == attempts {
+			return err
+		}
+		state.Sleep(ctx, interval)
+	}
 }
