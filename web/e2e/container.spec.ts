@@ -104,6 +104,7 @@ test("a container is created, and its console runs commands", async ({ page }) =
     hostname: "shop-ct",
     memory: 64,
     unprivileged: 1,
+    features: "nesting=1",
     nameserver: "10.10.1.1",
     net0: expect.stringContaining("ip=10.10.1.220/24"),
   });

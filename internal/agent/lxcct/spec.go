@@ -150,6 +150,10 @@ func prepare(root *os.File, s *lxc.Spec, c pveconf.Container, logf func(string, 
 	if s.HaltSignal = system.HaltSignal; len(s.Entrypoint) > 0 {
 		s.HaltSignal = "SIGTERM"
 	}
+	if system.Init == rootfs.Systemd && len(s.Entrypoint) == 0 && !c.Features.Nesting && lxc.HasAppArmor() {
+		logf("WARN: without nesting, AppArmor keeps systemd from sandboxing services, and some of them fail, such as "+
+			"systemd-logind; allow it with 'sauh ct set %s --features nesting=1'", s.VMID)
+	}
 	managed := cmp.Or(c.OSType, system.OSType) != rootfs.Unmanaged
 	// LXC sets the addresses for a managed system that runs no network service.
 	noService := managed && (system.Network == "" || len(s.Entrypoint) > 0)

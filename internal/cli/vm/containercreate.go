@@ -35,6 +35,7 @@ func ctCreate(env noun) *cobra.Command {
 either a volume, such as nas:vztmpl/debian.tar.zst, or a file on the container's node.
 
 --bridge, --vlan or an address flag gives the container the NIC eth0, by default on vmbr0 with DHCP.
+An unprivileged container gets --features nesting=1, which systemd needs to sandbox its services.
 Use --set onboot=1 to start the container whenever its node boots.`,
 		Example: "  sauh ct create 200 nas:vztmpl/debian.tar.zst --hostname web --storage nas --ip dhcp --start\n" +
 			"  sauh ct create 201 ./alpine.tar.xz --disk 2 --memory 256 --ip 192.0.2.21/24 --gateway 192.0.2.1 \\\n" +
@@ -87,6 +88,9 @@ func (o *containerFlags) params() (map[string]string, error) {
 		return nil, command.UsageError(o.cmd, "containers are unprivileged by default; use --privileged to change that")
 	}
 	params["unprivileged"] = bit(!o.privileged)
+	if _, set := params["features"]; !set && !o.privileged {
+		params["features"] = "nesting=1"
+	}
 	if _, set := params["rootfs"]; set && o.storage+o.disk != "" {
 		return nil, command.UsageError(o.cmd, "use either --rootfs, or --storage and --disk")
 	}

@@ -116,7 +116,11 @@ function AdvancedFields({ plan, input, typedId }: Props & { typedId: string }) {
       <IdentityFields {...{ plan, input, typedId }} idLabel={t("Container ID")} />
       <DnsField input={input} />
       <TextInput label={t("Search domain")} placeholder={t("Optional")} {...input.text("searchdomain")} />
-      <Checkbox label="Nesting" description={t("Allows containers inside the container.")} {...input.flag("nesting")} />
+      <Checkbox
+        label="Nesting"
+        description={t("Allows nested containers. systemd needs it to sandbox services.")}
+        {...input.flag("nesting")}
+      />
       {plan.root && (
         <Checkbox
           label={t("Unprivileged")}

@@ -28,7 +28,6 @@ export const containerDefaults = {
   nameserver: "",
   searchdomain: "",
   tags: "",
-  nesting: false,
 } satisfies Partial<ContainerDraft>;
 
 function firstNic({ bridge, tag, addressing, ip, gw }: ContainerDraft): string {

@@ -15,6 +15,7 @@ export function useContainerPlan(edits: Partial<ContainerDraft>) {
   const storages = useDiskStorages(node, "lxc");
   const { bridges, ...network } = useBridges(node);
   const { nextId, vmid, pool, ...identity } = useIdentity(edits);
+  const unprivileged = !root || (edits.unprivileged ?? true);
   const draft: ContainerDraft = {
     ...containerDefaults,
     ...edits,
@@ -25,7 +26,8 @@ export function useContainerPlan(edits: Partial<ContainerDraft>) {
       storages.map(({ value }) => value),
     ),
     bridge: pick(edits.bridge, [...bridges.map(({ value }) => value), ""]),
-    unprivileged: !root || (edits.unprivileged ?? true),
+    unprivileged,
+    nesting: edits.nesting ?? unprivileged,
     start: identity.mayStart && (edits.start ?? true),
     ha: identity.mayHa && (edits.ha ?? false),
   };

@@ -37,7 +37,11 @@ export function containerOptions(): Option[] {
 export function featuresOption(config: Config, root: boolean): Option {
   const unprivileged = isOn(config.unprivileged);
   const flags: Field[] = [
-    { id: "features:nesting", label: "Nesting", description: t("Allows containers inside the container.") },
+    {
+      id: "features:nesting",
+      label: "Nesting",
+      description: t("Allows nested containers. systemd needs it to sandbox services."),
+    },
     { id: "features:keyctl", label: "keyctl", description: t("Docker needs it."), hidden: !root || !unprivileged },
     { id: "features:fuse", label: "FUSE", hidden: !root },
   ];

@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-CE65IV2_.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-Cbe9ZI-V.js";
