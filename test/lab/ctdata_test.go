@@ -175,6 +175,8 @@ func TestContainerDataSurvivesSnapshotsClonesResizesAndMoves(t *testing.T) {
 	if conf := r.Must("n1", "ct config 202").out; !strings.Contains(conf, "base-200-disk-0") {
 		t.Errorf("the clone is not linked:\n%s", conf)
 	}
+	r.Refused("n1", "ct start 200", "is a template")
+	r.Refused("n1", "ct set 200 --set template=0", "base volume")
 	r.Must("n1", "ct start 202")
 	c.id = 202
 	c.mustHaveData("n1")

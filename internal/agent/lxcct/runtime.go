@@ -97,6 +97,10 @@ func (r *Runtime) checkBridge(ctx context.Context, n pveconf.ContainerNIC) error
 func (r *Runtime) Plan(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *disks.Memory,
 ) (guest.Plan, error) {
+	if conf.Template() {
+		return nil, model.Invalidf("template", "guest %s is a template and cannot be started; clone it with "+
+			"`sauh ct clone %[1]s NEWID`", id)
+	}
 	if from != nil {
 		return nil, model.Errorf(model.ErrInvalid, "a container cannot start from saved memory")
 	}

@@ -50,6 +50,9 @@ func specOf(id model.VMID, conf *pveconf.Guest, runDir string) (s lxc.Spec, err 
 	for _, m := range c.Mounts {
 		mount := lxc.Mount{Key: m.Key, Volume: m.Volume, Path: m.Path, ReadOnly: m.ReadOnly, Options: m.Options}
 		if !m.Bind() {
+			if err := checkWritable(m); err != nil && !conf.Template() { // a template never mounts its volumes
+				return s, err
+			}
 			mount.Image.Path = m.Volume
 		}
 		s.Mounts = append(s.Mounts, mount)
@@ -62,6 +65,20 @@ func specOf(id model.VMID, conf *pveconf.Guest, runDir string) (s lxc.Spec, err 
 		s.NICs = append(s.NICs, nic)
 	}
 	return s, s.Validate()
+}
+
+// checkWritable refuses write access to a volume that other guests depend on.
+func checkWritable(m pveconf.Mount) error {
+	switch {
+	case m.ReadOnly:
+		return nil
+	case storage.IsBase(m.Volume):
+		return model.Invalidf(m.Key, "%s is a base volume for linked clones and must not be written to; use a clone of "+
+			"the template", m.Volume)
+	case storage.IsForAll(m.Volume):
+		return model.Invalidf(m.Key, "%s is a shared read-only image; add ro=1", m.Volume)
+	}
+	return nil
 }
 
 func hostname(id model.VMID, c pveconf.Container) string { return cmp.Or(c.Hostname, "CT"+id.String()) }

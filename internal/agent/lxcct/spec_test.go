@@ -6,6 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/lxc"
@@ -50,6 +51,8 @@ func TestWhatTheRuntimeCannotDoIsRefused(t *testing.T) {
 	for text, want := range map[string]string{
 		"features: mknod=1":                      "mknod",
 		"mp0: /srv,mp=/a,keepattrs=1":            "keepattrs",
+		"mp0: local:9/base-9-disk-0.raw,mp=/a":   "must not be written to",
+		"mp0: local:import/data.raw,mp=/a":       "add ro=1",
 		"mp0: /srv,mp=/dev/a":                    "LXC manages /dev",
 		"net0: name=eth0,ip=dhcp,host-managed=1": "does not support DHCP",
 		`entrypoint: sh -c "open`:                "closing",
@@ -57,4 +60,15 @@ func TestWhatTheRuntimeCannotDoIsRefused(t *testing.T) {
 	} {
 		testutil.WantErrorWith(t, Validate(200, parse(t, text+"\n")), model.ErrInvalid, want)
 	}
+}
+
+func TestATemplateIsValidButDoesNotStart(t *testing.T) {
+	const base = "mp0: local:200/base-200-disk-1.raw,mp=/a"
+	template := parse(t, base+"\ntemplate: 1\n")
+	testutil.Must(t, Validate(200, template))
+	_, err := NewRuntime(RuntimeDeps{}).Plan(t.Context(), 200, template, storages.Set{}, nil)
+	testutil.WantErrorWith(t, err, model.ErrInvalid, "is a template and cannot be started")
+
+	testutil.Must(t, Validate(200, parse(t, base+",ro=1\n")))
+	testutil.Must(t, Validate(200, parse(t, "mp0: local:9/base-9-disk-0.raw/200/vm-200-disk-1.qcow2,mp=/a\n")))
 }
