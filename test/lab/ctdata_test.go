@@ -185,6 +185,29 @@ func TestContainerDataSurvivesSnapshotsClonesResizesAndMoves(t *testing.T) {
 	}
 }
 
+func TestContainerClonesAndTemplatesReachOtherNodes(t *testing.T) {
+	r := open(t)
+	addOwnStorage(r)
+	c := newDataContainer(r, "own")
+	r.Must("n1", "ct set 200 --set template=1")
+	r.Refused("n1", "ct migrate 200 --to n2 --restart", "--revert template")
+	r.Must("n1", "ct set 200 --revert template")
+	r.Must("n1", "ct shutdown 200")
+
+	r.Must("n1", "ct clone 200 201 --storage nas --target n2")
+	r.Must("n1", "ct template 201")
+	r.Must("n1", "ct migrate 201 --to n3")
+	r.Must("n1", "ct clone 201 202 --target n1")
+	r.Must("n1", "ct start 202")
+	c.id = 202
+	c.mustHaveData("n1")
+
+	r.Must("n1", "vm create 100 --memory 64 --virtio0 nas:1 --sata0 nas:1")
+	r.Must("n1", "vm template 100")
+	r.Must("n1", "vm migrate 100 --to n2")
+	r.Refused("n1", "vm start 100", "is a template")
+}
+
 func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	r := open(t)
 	addOwnStorage(r)

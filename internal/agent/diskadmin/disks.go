@@ -371,11 +371,18 @@ func (g *Service) mayGo(ctx context.Context, id model.VMID, r api.CloneRequest) 
 	}
 	if f.Kind() == model.CT {
 		clone = from.Likeness() // a container needs its rootfs, so the check uses the source's
+		if from.Template() {    // only a template may have base volumes
+			if err := clone.Set("template", "1"); err != nil {
+				return err
+			}
+		}
 	}
 	if err := g.Migrations.CheckTarget(r.Target); err != nil {
 		return err
 	}
-	return g.Migrations.AskTarget(ctx, r.Target, migration.CheckRequest{VMID: r.NewID, Kind: f.Kind(), Config: clone.Bytes()})
+	return g.Migrations.AskTarget(ctx, r.Target, migration.CheckRequest{
+		VMID: r.NewID, Kind: f.Kind(), Config: clone.Bytes(), Clone: true,
+	})
 }
 
 // lockBoth takes the lock of a guest that is cloned, unless it is a template, and that of the clone. Clones of a guest that is off share its lock.

@@ -87,6 +87,11 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 	if err != nil {
 		return "", 0, err
 	}
+	if conf.Kind() == model.CT { // growing the file system would damage it while another guest has it mounted
+		if err := s.onlyOf(id, d); err != nil {
+			return "", 0, err
+		}
+	}
 	now, err := s.sizeNow(ctx, d.volume)
 	if err != nil {
 		return "", 0, err

@@ -228,6 +228,12 @@ func TestAContainersFileSystemGrowsWithItsVolume(t *testing.T) {
 	b.must(b.Resize(t.Context(), 200, "mp0", disks.Size{Bytes: 2 << 20, More: true}, t.Logf))
 	f.want("grow mp0 to 3145728")
 	b.has(200, "mp0", "nas:200/vm-200-disk-1.qcow2,mp=/data,size=3M")
+
+	f.running = false
+	b.files[201] = b.files[200]
+	err := b.Resize(t.Context(), 200, "mp0", disks.Size{Bytes: 4 << 20}, t.Logf)
+	testutil.WantErrorWith(t, err, model.ErrBusy, "is also in use as a disk of guest 201")
+	f.want("")
 }
 
 func TestAContainersVolumeMovesToAnotherStorageAndContainer(t *testing.T) {

@@ -52,7 +52,7 @@ func TestWhatTheRuntimeCannotDoIsRefused(t *testing.T) {
 		"features: mknod=1":                      "mknod",
 		"mp0: /srv,mp=/a,keepattrs=1":            "keepattrs",
 		"mp0: local:9/base-9-disk-0.raw,mp=/a":   "must not be written to",
-		"mp0: local:import/data.raw,mp=/a":       "add ro=1",
+		"mp0: local:import/data.raw,mp=/a":       "is a shared file",
 		"mp0: /srv,mp=/dev/a":                    "LXC manages /dev",
 		"net0: name=eth0,ip=dhcp,host-managed=1": "does not support DHCP",
 		`entrypoint: sh -c "open`:                "closing",

@@ -117,8 +117,15 @@ func (a *Target) checkContainer(ctx context.Context, r CheckRequest, set storage
 	if err != nil {
 		return err
 	}
+	if r.Clone {
+		return a.Containers.CheckNode(ctx, r.VMID, conf)
+	}
 	if conf, err = pending.Merged(conf); err != nil {
 		return err
+	}
+	if r.Running && conf.Template() {
+		return fmt.Errorf("it would be a template after its shutdown, and could not start; run `sauh ct set %s "+
+			"--revert template`, or stop it first", r.VMID)
 	}
 	if err := a.checkDisks(r.Disks, set); err != nil {
 		return err

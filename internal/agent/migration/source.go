@@ -516,6 +516,8 @@ type CheckRequest struct {
 	Disks   []move.Disk     `json:"disks,omitempty"` // that come along
 	// InUse is what the guest's process has of the source's memory and swap space, in bytes; 0 if that is not known. Huge pages do not count.
 	InUse int64 `json:"in_use,omitempty"`
+	// Clone means that the guest is yet to be created, and will have other volumes than those in Config.
+	Clone bool `json:"clone,omitempty"`
 }
 
 // acceptance is a request that the target has accepted.

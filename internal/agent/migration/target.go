@@ -327,7 +327,7 @@ func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (struct
 		if err := a.checkDisks(r.Disks, set); err != nil {
 			return refuse("%v", err)
 		}
-		spec, err := a.Runtime.Spec(ctx, r.VMID, confWithout(conf, r.Disks), set)
+		spec, err := a.Runtime.Spec(ctx, r.VMID, qemuvm.Startable(confWithout(conf, r.Disks)), set)
 		if err == nil && asleep != nil {
 			err = a.wakes(ctx, peer, *asleep, spec, set)
 		}

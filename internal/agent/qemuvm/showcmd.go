@@ -57,9 +57,15 @@ func (m *Monitors) configToShow(id model.VMID, snapshot string) (*pveconf.Guest,
 	if snapshot != "" {
 		return snapshotConfig(f, snapshot)
 	}
-	conf := f.Config.Clone()
+	return Startable(f.Config), nil
+}
+
+// Startable returns a copy of a configuration in which a template is an ordinary VM with read-only base volumes. It
+// serves checks and displays; templates are never started.
+func Startable(conf *pveconf.Guest) *pveconf.Guest {
+	conf = conf.Clone()
 	if !conf.Template() {
-		return conf, nil
+		return conf
 	}
 	conf.Delete("template")
 	for _, d := range conf.Disks() {
@@ -68,7 +74,7 @@ func (m *Monitors) configToShow(id model.VMID, snapshot string) (*pveconf.Guest,
 			conf.Delete(d.Key) // its bus has no read-only disks
 		}
 	}
-	return conf, nil
+	return conf
 }
 
 func snapshotConfig(f state.Guest, name string) (*pveconf.Guest, error) {

@@ -67,7 +67,7 @@ func atOnce(g *pveconf.Guest, key string) bool {
 		return AtOnce(key)
 	}
 	return isUnused(key) || slices.Contains(
-		[]string{"description", "hookscript", "lock", "onboot", "protection", "startup", "tags", "template"}, key)
+		[]string{"description", "hookscript", "lock", "onboot", "protection", "startup", "tags"}, key)
 }
 
 // forget takes a key out of what waits.
