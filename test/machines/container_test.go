@@ -4,6 +4,7 @@ package machines
 
 import (
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -44,6 +45,7 @@ func containerIsLimitedAndConfined(t *testing.T, release string) {
 
 	m.run("sauh ct shutdown 200 && sauh ct shutdown 201")
 	m.until("the loop devices and cgroups to be gone", `test -z "$(losetup -a)" && test ! -e `+c.cgroup())
+	debianContainerRunsOnLVM(s)
 }
 
 type container struct {
@@ -109,7 +111,14 @@ func (c container) wantProcessLimit() {
 func (c container) wantConfinement() {
 	for _, pid := range []string{"1", "self"} { // init, and a command of sauh ct exec
 		c.want("grep Seccomp: /proc/"+pid+"/status", "Seccomp:\t2")
-		c.want("cat /proc/"+pid+"/attr/current", fmt.Sprint("lxc-", c.id))
-		c.want("cat /proc/"+pid+"/attr/current", "(enforce)")
+	}
+	// The container has its own AppArmor namespace, so only the node sees the profile.
+	c.want("setsid sleep 999 >/dev/null 2>&1 & echo started", "started")
+	labels := c.run("for pid in $(find " + c.cgroup() + " -name cgroup.procs -exec cat {} +); do " +
+		"echo $(cat /proc/$pid/comm /proc/$pid/attr/current || true); done")
+	for _, program := range []string{"init", "sleep"} {
+		if !regexp.MustCompile(fmt.Sprintf(`(?m)^%s lxc-%d_.*\((enforce|mixed)\)$`, program, c.id)).MatchString(labels) {
+			c.t.Errorf("%s is not confined by the container's AppArmor profile:\n%s", program, labels)
+		}
 	}
 }

@@ -14,7 +14,7 @@ download() {
 	fetch() { chroot "$root" apt-get install -qq --download-only --no-install-recommends "$@"; }
 	fetch /tmp/sauh.deb
 	fetch ceph-mon ceph-mgr ceph-osd ceph-common qemu-block-extra
-	fetch nfs-common lvm2 thin-provisioning-tools
+	fetch nfs-common lvm2 thin-provisioning-tools lxcfs
 	if [ "$release" = bookworm ]; then # the version for which scripts/openzfs.sh builds the modules
 		echo 'deb http://deb.debian.org/debian bookworm-backports contrib' >>"$root/etc/apt/sources.list"
 		chroot "$root" apt-get update -qq
