@@ -192,6 +192,13 @@ func TestContainerClonesAndTemplatesReachOtherNodes(t *testing.T) {
 	r.Must("n1", "ct set 200 --set template=1")
 	r.Refused("n1", "ct migrate 200 --to n2 --restart", "--revert template")
 	r.Must("n1", "ct set 200 --revert template")
+	r.Must("n1", "ct suspend 200")
+	for _, command := range []string{"ct status 200", "ct list"} {
+		if out := r.Must("n1", command).out; !strings.Contains(out, "running (paused)") {
+			t.Errorf("%s hides that the container is paused:\n%s", command, out)
+		}
+	}
+	r.Must("n1", "ct resume 200")
 	r.Must("n1", "ct shutdown 200")
 
 	r.Must("n1", "ct clone 200 201 --storage nas --target n2")
@@ -200,6 +207,14 @@ func TestContainerClonesAndTemplatesReachOtherNodes(t *testing.T) {
 	r.Must("n1", "ct clone 201 202 --target n1")
 	r.Must("n1", "ct start 202")
 	c.id = 202
+	c.mustHaveData("n1")
+	r.Refused("n1", "ct destroy 201", "linked clones")
+
+	r.Must("n1", "ct shutdown 202")
+	r.Shell("n1", "mkdir /srv/nas/second")
+	r.Must("n1", "storage add dir second --path /srv/nas/second --shared")
+	r.Must("n1", "storage migrate nas second")
+	r.Must("n1", "ct start 202")
 	c.mustHaveData("n1")
 
 	r.Must("n1", "vm create 100 --memory 64 --virtio0 nas:1 --sata0 nas:1")

@@ -70,6 +70,7 @@ func TestTypographicCharactersAreNamed(t *testing.T) {
 func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 128\n")
+	n.Put(model.CT.ConfigKey("n1", 300), "rootfs: nas:300/vm-300-disk-0.raw\nunprivileged: 1\n")
 	for _, c := range [][3]string{
 		{"datacenter.cfg", "Language: de\n", "language has no effect: the web UI follows"},
 		{"datacenter.cfg", "mac-prefix: 02\n", "unknown option; did you mean mac_prefix?"},
@@ -81,6 +82,7 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 		{"domains.cfg", "pve: pve\n\ttfa type=oath\n", "cannot require a second factor"},
 		{"ha/groups.cfg", "group: near\n\tnodes n1\n\tno-failback 1\n", "did you mean nofailback?"},
 		{"ha/resources.cfg", "vm: 100\n\tstate ignored\n\tmax-restart 2\n", "did you mean max_restart?"},
+		{"ha/resources.cfg", "ct: 300\n\tstate ignored\n\tmax-restart 2\n", "did you mean max_restart?"},
 		{"ha/resources.cfg", "vm: 100\n\tstate ignored\n\tgroup far\n", "vm:100: group far has no effect"},
 		{"ha/groups.cfg", "group: old\n\tnodes pve1:2,pve2\n", "group old: nodes pve1,pve2 has no effect: the cluster has no such node, so"},
 		{"storage.cfg", "dir: old\n\tpath /srv/old/\n\tnodes pve1\n", "dir old: nodes pve1 has no effect"},

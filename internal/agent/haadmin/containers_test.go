@@ -81,6 +81,11 @@ func TestSettingsThatDoNotFitAContainerAreRefused(t *testing.T) {
 	invalid(t, h.HASet(ctx, "ct:200", set("after", "100")), "after", 0, "vm:100 after ct:200 after vm:100")
 }
 
+func TestATemplateIsNotRequestedToRun(t *testing.T) {
+	n := withContainer(t, "template: 1\n")
+	invalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "ct:200"}), "sid", 0, "is a template")
+}
+
 func TestAContainerThatBypassesItsStorageDaemonIsTiedToItsNode(t *testing.T) {
 	for settings, want := range map[string]string{
 		"mp0: /srv,mp=/srv,shared=1\n":                  "mp0 mounts the node's path /srv",

@@ -88,6 +88,9 @@ func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
 	if r.State != "" && r.State != "enabled" {
 		e.Set["state"] = r.State
 	}
+	if f.Config.Template() && e.Set["state"] == "started" {
+		return model.Invalidf("sid", "%s is a template and cannot be started; add a clone of it instead", f.SID())
+	}
 	if r.Comment != "" {
 		e.Set["comment"] = r.Comment
 	}

@@ -15,7 +15,6 @@ import (
 
 func pctCommand(env *command.Env) *cobra.Command {
 	const ct = "/nodes/{node}/lxc/{vmid}"
-	const offline = "Sauh does not mount the volumes of a stopped container; start it, and use "
 	list := []pveCommand{
 		{name: "list", call: "GET /nodes/{node}/lxc", short: "List containers on this node", show: showPCTList},
 		{
@@ -103,11 +102,13 @@ func pctCommand(env *command.Env) *cobra.Command {
 			name: "pull", as: "ct pull", args: "VMID PATH DESTINATION",
 			short: "Copy a file out of a container", example: "200 /etc/motd motd",
 		},
-		{name: "df", refuse: offline + "'pct exec VMID df'"},
+		{name: "df", refuse: "Sauh does not report the use of each volume; use 'pct exec VMID df' while the container runs"},
 		{name: "fstrim", refuse: "Sauh does not trim volumes on request; add mountoptions=discard to the volume instead"},
-		{name: "mount", refuse: offline + "'pct enter', 'pct push' or 'pct pull'"},
+		{name: "mount", refuse: "Sauh does not mount the volumes of a stopped container; start it, and use " +
+			"'pct enter', 'pct push' or 'pct pull'"},
 		{name: "unmount", refuse: "Sauh does not mount the volumes of a stopped container, so there is nothing to unmount"},
-		{name: "fsck", refuse: "stop the container, and run e2fsck on the raw volume that 'pvesm path VOLUME' prints"},
+		{name: "fsck", refuse: "stop the container, and run e2fsck on the raw volume that 'pvesm path VOLUME' prints; " +
+			"convert another volume first with 'sauh ct move-volume VMID VOLUME --format raw'"},
 		{name: "cpusets", refuse: "Sauh has no list of CPU sets; see 'pct exec VMID grep Cpus_allowed_list /proc/1/status'"},
 		{name: "restore", refuse: "Sauh has no guest backups; use 'pct create' with a tar archive of the root file system"},
 		{name: "remote-migrate", refuse: "Sauh cannot migrate a container to another cluster"},

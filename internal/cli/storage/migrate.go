@@ -99,7 +99,7 @@ func (l *leaving) find(ctx context.Context) ([]leftDisk, error) {
 		return nil, err
 	}
 	slices.SortFunc(guests, func(a, b model.Guest) int { return cmp.Compare(a.VMID, b.VMID) })
-	var out []leftDisk
+	var out, bases []leftDisk
 	for _, g := range guests {
 		conf, err := l.c.For(g.Kind()).StoredConfig(ctx, g.Node, g.VMID)
 		if errors.Is(err, model.ErrNotFound) {
@@ -118,10 +118,14 @@ func (l *leaving) find(ctx context.Context) ([]leftDisk, error) {
 			if ctx.Err() != nil {
 				return nil, ctx.Err()
 			}
-			out = append(out, d)
+			if storage.IsBase(volume) {
+				bases = append(bases, d)
+			} else {
+				out = append(out, d)
+			}
 		}
 	}
-	return out, nil
+	return append(out, bases...), nil // a base volume can be deleted only after its linked clones have moved
 }
 
 func sortedNames(values map[string]string) []string {

@@ -257,7 +257,7 @@ func statusCommand(env noun) *cobra.Command {
 				network = units.FormatBytes(st.NetIn) + " received, " + units.FormatBytes(st.NetOut) + " sent"
 			}
 			output.Fields(w, env.either("Guest", "Container"), id.String(), "Name", st.Name, "Tags", st.Tags, "Node", st.Node,
-				"Status", shown(st.Status, st.Frozen == 1), "QEMU", env.either(st.QMPStatus, ""), "Lock", st.Lock,
+				"Status", shown(env.kind, st.Status, st.QMPStatus, st.Frozen == 1), "QEMU", env.either(st.QMPStatus, ""), "Lock", st.Lock,
 				"PID", output.Number(st.PID), "CPUs", cpus, "Memory", memory, "Disks", disks, "Network", network, "Uptime", output.Seconds(st.Uptime), "HA", ha)
 		})
 	})
@@ -314,10 +314,13 @@ func isNode(ctx context.Context, c *client.Client, name string) error {
 	return nil
 }
 
-// shown is a guest's status with what the guard does to it.
-func shown(status string, frozen bool) string {
+// shown is a guest's status, and whether the guard has frozen it or it is a paused container.
+func shown(kind model.GuestKind, status, detail string, frozen bool) string {
 	if frozen {
 		return status + " (frozen)"
+	}
+	if kind == model.CT && detail == "paused" {
+		return status + " (paused)"
 	}
 	return status
 }
@@ -329,7 +332,8 @@ func printGuests(w io.Writer, guests []model.Guest) {
 		if g.MemoryMiB > 0 {
 			mem = strconv.FormatInt(g.MemoryMiB, 10) + " MiB"
 		}
-		rows = append(rows, []string{g.VMID.String(), g.Name, g.Node, shown(g.Status, g.Frozen), mem, output.Number(g.CPUs), output.Seconds(g.Uptime), g.HA})
+		status := shown(g.Kind(), g.Status, g.QMPStatus, g.Frozen)
+		rows = append(rows, []string{g.VMID.String(), g.Name, g.Node, status, mem, output.Number(g.CPUs), output.Seconds(g.Uptime), g.HA})
 	}
 	output.Table(w, rows...)
 }

@@ -224,7 +224,8 @@ func Problems() []Problem {
 			DiskFull, Error,
 			"A disk is full or nearly full.",
 			"Free up space or enlarge the disk. " +
-				"Guests pause when their storage is full, and a node stops voting when its configuration store cannot write.",
+				"VMs pause when their storage is full, containers get I/O errors and may need a reboot, " +
+				"and a node stops voting when its configuration store cannot write.",
 		},
 		{
 			StorageLost, Error,

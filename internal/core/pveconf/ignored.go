@@ -27,8 +27,10 @@ func unknownOption(key string, known []string) string {
 // IgnoredSectionSettings lists what has no effect in ha/resources.cfg, ha/rules.cfg, ha/groups.cfg or replication.cfg.
 func IgnoredSectionSettings(text []byte) (out []Loss) {
 	const rule = "resources nodes strict affinity weight domain disable comment order"
+	const resource = "state max_restart max_relocate failback auto-rebalance group comment order after reset-on"
 	known := map[string]string{
-		"vm":                "state max_restart max_relocate failback auto-rebalance group comment order after reset-on",
+		"vm":                resource,
+		"ct":                resource,
 		"node-affinity":     rule,
 		"resource-affinity": rule,
 		"group":             "nodes restricted nofailback comment",
@@ -39,7 +41,7 @@ func IgnoredSectionSettings(text []byte) (out []Loss) {
 		if keys, ok := known[s.Type]; ok {
 			out = append(out, s.UnknownKeys(keys)...)
 		} else {
-			out = append(out, Loss{s.Type + " " + s.ID, "only virtual machines can be HA resources"})
+			out = append(out, Loss{s.Type + " " + s.ID, "only virtual machines and containers can be HA resources"})
 		}
 	}
 	return out

@@ -76,6 +76,7 @@ func (s Spec) config(h host) (string, error) {
 	if !s.Console {
 		w.set("lxc.console.path", "none")
 	}
+	s.writeOutputConfig(w)
 	s.writeConfinement(w, h)
 	writeLXCFS(w, h)
 	s.writeDevices(w, h)

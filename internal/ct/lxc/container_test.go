@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -365,6 +366,24 @@ func TestAdoptCleansUpAfterAnApplicationThatExitedUnobserved(t *testing.T) {
 	wantNothingLeft(t, s, p.state.Exports...)
 	if got := string(readVolume(t, s.Mounts[0], "result")); got != "two words\n" {
 		t.Errorf("the volume has %q", got)
+	}
+}
+
+func TestTheOutputOfAnApplicationOutlastsItAndIsBounded(t *testing.T) {
+	s := newSpec(t)
+	s.Console = true
+	s.Entrypoint = []string{"/bin/sh", "-c", "seq 60000; until test -e /stop; do sleep 0.05; done; echo boom >&2; exit 7"}
+	p := start(t, s)
+	testutil.Must(t, os.WriteFile(p.volumePath("rootfs")+"/stop", nil, 0o600))
+	testutil.Must(t, p.Wait(t.Context()))
+	var warning string
+	p.warnOfEarlyExit(t.Context(), func(format string, args ...any) { warning = fmt.Sprintf(format, args...) })
+	testutil.Must(t, p.Cleanup())
+	if !strings.Contains(warning, "exited immediately") || !strings.HasSuffix(warning, `boom"`) {
+		t.Errorf("the warning is %q", warning)
+	}
+	if info := testutil.Value(os.Stat(s.outputFile()))(t); info.Size() > 128<<10 || info.Mode().Perm() != 0o600 {
+		t.Errorf("the output file has %d bytes and mode %s", info.Size(), info.Mode())
 	}
 }
 

@@ -37,7 +37,8 @@ type StartOptions struct {
 // created here. The NICs must exist. When Start returns, the container's init has been executed.
 //
 // Errors: model.ErrBusy (which is storage.ErrInUse) if the container runs or a volume is in use, storage.ErrAway,
-// model.ErrInvalid, model.ErrNotFound and model.ErrUnavailable. After an error, only cgroupDir is left.
+// model.ErrInvalid, model.ErrNotFound and model.ErrUnavailable. After an error, only cgroupDir and an application's
+// output are left.
 func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Process, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -76,6 +77,7 @@ func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Proc
 		}
 		return nil, errors.Join(err, l.undo(ctx))
 	}
+	p.warnOfEarlyExit(ctx, o.Logf)
 	return p, nil
 }
 
@@ -146,7 +148,8 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 }
 
 func (l *launch) exitedEarly() error {
-	return model.Errorf(model.ErrUnavailable, "the init process of container %s exited immediately", l.Spec.VMID)
+	return model.Errorf(model.ErrUnavailable, "the init process of container %s exited immediately%s", l.Spec.VMID,
+		l.Spec.describeOutput())
 }
 
 // undo lets the daemon close its images if it can, and removes everything.
@@ -265,7 +268,7 @@ func (l *launch) writeConfig() error {
 	}
 	return errors.Join(os.WriteFile(s.path(configFile), []byte(config), 0o600),
 		os.WriteFile(s.path(seccompFile), []byte(s.seccomp(string(common))), 0o600),
-		os.WriteFile(s.path(logFile), nil, 0o600))
+		os.WriteFile(s.path(logFile), nil, 0o600), s.resetOutput())
 }
 
 // startMonitor mounts the file systems and runs lxc-start, which leaves a monitor process behind.

@@ -232,9 +232,9 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 		return err
 	}
 	_, err = within(ctx, d, "CheckUnused", func() (struct{}, error) {
-		f, err := d.lock(volid, path)
+		f, err := d.lockUnused(ctx, volid, path)
 		if err == nil {
-			err = errors.Join(d.unused(ctx, volid, path), f.Close())
+			err = f.Close()
 		}
 		return struct{}{}, err
 	})
@@ -258,15 +258,28 @@ func (d *Driver) lock(volid, path string) (*os.File, error) {
 	return nil, d.volumeError(volid, err)
 }
 
-func (d *Driver) remove(ctx context.Context, volid, path, content string) error {
+// lockUnused is lock for a volume without linked clones. Running clones hold the lock of their base, so they are
+// reported in preference to the lock.
+func (d *Driver) lockUnused(ctx context.Context, volid, path string) (*os.File, error) {
 	f, err := d.lock(volid, path)
+	if err != nil && !errors.Is(err, storage.ErrInUse) {
+		return nil, err
+	}
+	if cloned := d.unused(ctx, volid, path); cloned != nil {
+		if f != nil {
+			f.Close()
+		}
+		return nil, cloned
+	}
+	return f, err
+}
+
+func (d *Driver) remove(ctx context.Context, volid, path, content string) error {
+	f, err := d.lockUnused(ctx, volid, path)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	if err := d.unused(ctx, volid, path); err != nil {
-		return err
-	}
 	if ctx.Err() != nil {
 		return d.unavailable(ctx.Err())
 	}
