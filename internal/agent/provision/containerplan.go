@@ -137,6 +137,10 @@ func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Gue
 		}
 		return nil, nil //nolint:nilnil // nothing to create
 	}
+	// Two writers destroy an ext4 file system, and not every storage locks its volumes.
+	if other := c.Storages.UserOf(m.Volume, id); other != "" && !m.ReadOnly && !isNewVolume(m.Volume) {
+		return nil, model.Invalidf(m.Key, "%s is already in use as %s; detach it there first", m.Volume, other)
+	}
 	if slices.Contains(pending.Volumes(old), m.Volume) { // its storage need not respond
 		i := slices.IndexFunc(old.Disks(), func(d pveconf.Disk) bool { return d.Volume == m.Volume && d.Size != 0 })
 		if i >= 0 {
@@ -149,8 +153,7 @@ func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Gue
 	if err != nil {
 		return nil, model.Invalidf(m.Key, "%v", err)
 	}
-	gib, err := strconv.ParseFloat(size, 64)
-	if _, unit := units.ParseBytes(size); err != nil && unit != nil { // the name of a volume
+	if !isNewVolume(m.Volume) {
 		ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 		defer cancel()
 		if _, _, err := drv.File(ctx, m.Volume); err != nil {
@@ -159,12 +162,21 @@ func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Gue
 		m.Props = c.sized(ctx, m.Disk)
 		return nil, nil //nolint:nilnil // nothing to create
 	}
+	gib, err := strconv.ParseFloat(size, 64)
 	if err != nil || math.IsNaN(gib) || gib*float64(units.GiB) < minVolumeBytes || gib >= maxGiB {
 		return nil, model.Invalidf(m.Key, "the size of a new volume is a number of GiB from 0.01; use %s:4 for 4 GiB instead of %s",
 			name, m.Volume)
 	}
 	alloc := storage.Allocation{VMID: id, Content: storage.RootDir, Size: storage.RoundUp(int64(gib*float64(units.GiB)), units.MiB)}
 	return &newVolume{key: m.Key, storage: name, props: m.Props, alloc: alloc}, nil
+}
+
+// isNewVolume reports whether a storage's name is followed by a size, valid or not, instead of the name of a volume.
+func isNewVolume(volume string) bool {
+	_, size, _ := strings.Cut(volume, ":")
+	_, number := strconv.ParseFloat(size, 64)
+	_, unit := units.ParseBytes(size)
+	return number == nil || unit == nil
 }
 
 // containerDriver opens a storage that may hold containers' volumes.
