@@ -37,6 +37,7 @@ type GuestEdit struct {
 	pending.Edit
 	Digest   string // of the file that was looked at; "" skips the check
 	SkipLock bool   // also while an operation has the guest locked
+	Reassign bool   // the volume in Set is being taken from the guest that has it now
 }
 
 // GuestEdits changes the configurations of this node's guests.

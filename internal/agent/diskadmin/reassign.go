@@ -64,7 +64,9 @@ func (g *Service) planReassign(ctx context.Context, id model.VMID, r api.Reassig
 	if err != nil || strings.HasPrefix(want.TargetDisk, "unused") {
 		return plan, err
 	}
-	return plan, g.Editor.CheckEdit(ctx, r.Target, setting(want.TargetDisk, plan.Value(plan.Volume)))
+	edit := setting(want.TargetDisk, plan.Value(plan.Volume))
+	edit.Reassign = true
+	return plan, g.Editor.CheckEdit(ctx, r.Target, edit)
 }
 
 // isCloudInit reports whether a key of a guest is its cloud-init drive.

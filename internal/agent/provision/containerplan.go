@@ -34,6 +34,9 @@ func (c *Creator) planContainer(ctx context.Context, r api.CreateGuestRequest) (
 	maps.Copy(params, r.Params)
 	plan := &newGuest{Config: pveconf.NewGuest(model.CT), pool: r.Pool}
 	var err error
+	if err := c.checkSoleWriter(r.VMID, params); err != nil {
+		return nil, err
+	}
 	if plan.volumes, err = c.planContainerKeys(ctx, r.VMID, plan.Config, params); err != nil {
 		return nil, err
 	}
@@ -64,6 +67,9 @@ func (c *Creator) planContainer(ctx context.Context, r api.CreateGuestRequest) (
 
 // planContainerEdit is planContainerKeys for a container that exists.
 func (c *Creator) planContainerEdit(ctx context.Context, id model.VMID, old *pveconf.Guest, e api.GuestEdit) ([]newVolume, error) {
+	if err := c.checkSoleWriter(id, e.Set); err != nil && !e.Reassign {
+		return nil, err
+	}
 	volumes, err := c.planContainerKeys(ctx, id, old, e.Set)
 	if err != nil {
 		return nil, err
@@ -76,6 +82,24 @@ func (c *Creator) planContainerEdit(ctx context.Context, id model.VMID, old *pve
 		return nil, model.Invalidf("unprivileged", "unable to modify read-only option: 'unprivileged'; create a new container instead")
 	}
 	return volumes, nil
+}
+
+// checkSoleWriter refuses write access to another guest's volume: two writers destroy an ext4 file system, and not
+// every storage locks its volumes.
+func (c *Creator) checkSoleWriter(id model.VMID, set map[string]string) error {
+	for _, key := range slices.Sorted(maps.Keys(set)) {
+		if !pveconf.IsMountKey(key) {
+			continue
+		}
+		m, err := pveconf.ParseMount(key, set[key]) // planning reports an invalid value
+		if err != nil || m.Bind() || m.ReadOnly {
+			continue
+		}
+		if other := c.Storages.UserOf(m.Volume, id); other != "" {
+			return model.Invalidf(key, "%s is already in use as %s; detach it there first", m.Volume, other)
+		}
+	}
+	return nil
 }
 
 // staysStartable refuses an edit after which no node could start the container. One that cannot start as it is may be
@@ -137,10 +161,6 @@ func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Gue
 		}
 		return nil, nil //nolint:nilnil // nothing to create
 	}
-	// Two writers destroy an ext4 file system, and not every storage locks its volumes.
-	if other := c.Storages.UserOf(m.Volume, id); other != "" && !m.ReadOnly && !isNewVolume(m.Volume) {
-		return nil, model.Invalidf(m.Key, "%s is already in use as %s; detach it there first", m.Volume, other)
-	}
 	if slices.Contains(pending.Volumes(old), m.Volume) { // its storage need not respond
 		i := slices.IndexFunc(old.Disks(), func(d pveconf.Disk) bool { return d.Volume == m.Volume && d.Size != 0 })
 		if i >= 0 {
@@ -153,7 +173,8 @@ func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Gue
 	if err != nil {
 		return nil, model.Invalidf(m.Key, "%v", err)
 	}
-	if !isNewVolume(m.Volume) {
+	gib, err := strconv.ParseFloat(size, 64)
+	if _, unit := units.ParseBytes(size); err != nil && unit != nil { // the name of a volume
 		ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 		defer cancel()
 		if _, _, err := drv.File(ctx, m.Volume); err != nil {
@@ -162,21 +183,12 @@ func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Gue
 		m.Props = c.sized(ctx, m.Disk)
 		return nil, nil //nolint:nilnil // nothing to create
 	}
-	gib, err := strconv.ParseFloat(size, 64)
 	if err != nil || math.IsNaN(gib) || gib*float64(units.GiB) < minVolumeBytes || gib >= maxGiB {
 		return nil, model.Invalidf(m.Key, "the size of a new volume is a number of GiB from 0.01; use %s:4 for 4 GiB instead of %s",
 			name, m.Volume)
 	}
 	alloc := storage.Allocation{VMID: id, Content: storage.RootDir, Size: storage.RoundUp(int64(gib*float64(units.GiB)), units.MiB)}
 	return &newVolume{key: m.Key, storage: name, props: m.Props, alloc: alloc}, nil
-}
-
-// isNewVolume reports whether a storage's name is followed by a size, valid or not, instead of the name of a volume.
-func isNewVolume(volume string) bool {
-	_, size, _ := strings.Cut(volume, ":")
-	_, number := strconv.ParseFloat(size, 64)
-	_, unit := units.ParseBytes(size)
-	return number == nil || unit == nil
 }
 
 // containerDriver opens a storage that may hold containers' volumes.
