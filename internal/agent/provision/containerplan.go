@@ -95,6 +95,10 @@ func (c *Creator) checkSoleWriter(id model.VMID, set map[string]string) error {
 		if err != nil || m.Bind() || m.ReadOnly {
 			continue
 		}
+		_, name, _ := strings.Cut(m.Volume, ":")
+		if _, err := strconv.ParseFloat(name, 64); err == nil { // the size of a new volume
+			continue
+		}
 		if other := c.Storages.UserOf(m.Volume, id); other != "" {
 			return model.Invalidf(key, "%s is already in use as %s; detach it there first", m.Volume, other)
 		}
