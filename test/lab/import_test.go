@@ -80,7 +80,7 @@ func TestAGuestOfProxmoxVEIsImportedAndRuns(t *testing.T) {
 	for _, want := range []string{
 		"160 old: can be imported without:", "run `sauh ha add vm:160` to restore it",
 		"161 elsewhere: cannot be imported", "`sauh storage add lvmthin local-lvm --vgname pve --thinpool data`",
-		"containers are not supported",
+		"162 dns: cannot be imported", "rootfs: storage 'local-lvm' does not exist",
 		"nothing was changed: 1 of 3 guests can be imported",
 	} {
 		if !strings.Contains(said, want) {
