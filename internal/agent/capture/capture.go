@@ -1,0 +1,49 @@
+// Package capture presents the disks of a guest as they are at one instant, so that a backup can read them while the
+// guest runs.
+//
+// Invariant: the guest never waits for the reader, and never sees an error because of it. What the guest overwrites
+// during a capture is first copied to a local scratch image (fleecing). If that fails, the capture breaks.
+//
+// Start reading with [Capturer].
+package capture
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Capturer captures one kind of guest, running or stopped.
+type Capturer interface {
+	// Begin starts a capture. The caller holds the guest's lock. Nothing is left after an error.
+	Begin(ctx context.Context, r Request) (*Capture, error)
+	// Release removes what an interrupted capture has left, and thaws the guest. It is idempotent.
+	Release(ctx context.Context, id model.VMID) error
+}
+
+// Request asks for a capture of the disks that Config.BackupDisks lists.
+type Request struct {
+	ID     model.VMID
+	Config *pveconf.Guest
+	// Track is the storage for which changes are tracked from one backup to the next, or "" for none.
+	Track string
+	// Tree asks for a container's files instead of its images.
+	Tree bool
+	// Fleecing is the storage for the scratch images. "" selects a default.
+	Fleecing string
+	// Pause pauses the guest at the instant, as in vzdump's suspend mode.
+	Pause bool
+	Logf  func(format string, args ...any)
+}
+
+// Capture is a guest's data at one instant.
+type Capture struct {
+	Disks   []backup.Disk
+	Exports map[string]backup.Export
+	Tree    *backup.Tree
+	// End ends the capture and closes its files. stored reports whether the backup is complete, in which case the next
+	// one may build on it.
+	End func(ctx context.Context, stored bool) error
+}

@@ -1,0 +1,2 @@
+// Package restore creates and replaces guests from backups, and tests whether a backup boots.
+package restore

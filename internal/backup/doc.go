@@ -1,0 +1,10 @@
+// Package backup is the contract between the agent, which decides what to back up and to restore, and the code that
+// moves the data. A [Target] is a place for backups: archive keeps Proxmox VE's files in a directory, and repo keeps a
+// kopia repository. An [Engine] opens a target and a guest's disks for one operation; worker does that in a process of
+// its own.
+//
+// Invariant: a backup is listed only when it is complete and durable, and no operation on one backup damages another,
+// wherever it is interrupted.
+//
+// The package knows nothing of the cluster, of locks or of permissions. Start reading with [Engine].
+package backup

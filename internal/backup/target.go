@@ -1,0 +1,96 @@
+package backup
+
+import (
+	"context"
+	"io"
+	"iter"
+	"os"
+)
+
+// Target is an open place for backups. Several processes on several nodes may use one place at a time.
+//
+// Methods report their progress with storage.Progress, and to the user with [Logf]. They return model.ErrNotFound for
+// an unknown name, storage.ErrNoSpace, model.ErrUnavailable and ErrCorrupt.
+type Target interface {
+	// List returns the complete backups, in no particular order.
+	List(ctx context.Context) ([]Info, error)
+	// Write creates a backup. It returns model.ErrExists if the guest has one of the same time.
+	Write(ctx context.Context, src Source, o WriteOptions) (Result, error)
+	// Manifest reads little more than the configuration.
+	Manifest(ctx context.Context, name string) (Manifest, error)
+	// Read passes the data of a backup to dst. It returns nil only if the whole backup is intact, including the disks
+	// that dst does not want. An empty dst therefore verifies it.
+	Read(ctx context.Context, name string, dst Destination) error
+	Annotate(ctx context.Context, name string, a Annotation) error
+	// Delete returns model.ErrBusy for a protected backup.
+	Delete(ctx context.Context, name string) error
+	// Maintain frees the space of deleted and interrupted backups. It is safe while others write and read. The caller
+	// ensures that only one node runs it at a time.
+	Maintain(ctx context.Context) error
+	Close() error
+}
+
+// WriteOptions are the settings of a new backup.
+type WriteOptions struct {
+	// Compression is "zstd", "gzip" or "" for none. A repository always compresses.
+	Compression string
+	// Threads is the number of compression threads; 0 lets the target decide.
+	Threads   int
+	Notes     string
+	Protected bool
+}
+
+// Source is what a new backup contains.
+type Source struct {
+	Manifest
+	// Images has the content of each of Disks, by device.
+	Images map[string]Image
+	// Tree is a container's files. It is for targets that keep archives, and replaces Images.
+	Tree *Tree
+}
+
+// Extent is a range of an image, in bytes.
+type Extent struct{ Offset, Length int64 }
+
+// Image is a disk that does not change while it is read. It is not safe for concurrent use, but ReadAt may be called
+// during an iteration. Extents ascend and do not overlap.
+type Image interface {
+	io.ReaderAt
+	// Data yields the ranges that may contain something other than zeroes.
+	Data() iter.Seq2[Extent, error]
+	// Base is the Disk.Mark of an earlier backup if Changes are known, and "" otherwise. A target that has no intact
+	// backup with that mark and the same size must read all Data.
+	Base() string
+	// Changes yields the ranges that were written since Base.
+	Changes() iter.Seq2[Extent, error]
+}
+
+// Tree is the root directory of a container, with its volumes mounted below it. Owners are not shifted.
+type Tree struct {
+	Root *os.File `json:"-"`
+	// Exclude are patterns in the syntax of vzdump's exclude-path. They apply to a backup only.
+	Exclude []string
+}
+
+// Destination receives the data of a backup.
+type Destination struct {
+	// Disks are images that read as zeroes and are at least as large as the disks in the backup, by device. Zeroes
+	// need not be written. The writers are not safe for concurrent use.
+	Disks map[string]io.WriterAt
+	// Tree receives the files of a container's archive.
+	Tree *Tree
+}
+
+type logKey struct{}
+
+// WithLog makes [Logf] call logf.
+func WithLog(ctx context.Context, logf func(format string, args ...any)) context.Context {
+	return context.WithValue(ctx, logKey{}, logf)
+}
+
+// Logf adds a line to the log of the task that ctx belongs to, if there is one.
+func Logf(ctx context.Context, format string, args ...any) {
+	if logf, ok := ctx.Value(logKey{}).(func(string, ...any)); ok {
+		logf(format, args...)
+	}
+}

@@ -1,0 +1,86 @@
+// Package vzdump describes backups as Proxmox VE does: their options, jobs, names and retention.
+//
+// It has no I/O and no clock. Start reading with [Options].
+package vzdump
+
+import (
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Mode is how a running guest is captured.
+type Mode string
+
+// The modes.
+const (
+	// Snapshot captures the guest while it runs.
+	Snapshot Mode = "snapshot"
+	// Suspend pauses the guest for the instant of the capture.
+	Suspend Mode = "suspend"
+	// Stop shuts the guest down first, and starts it again.
+	Stop Mode = "stop"
+)
+
+// Selection names the guests of a backup run.
+type Selection struct {
+	VMIDs   []model.VMID
+	Pool    string
+	All     bool
+	Exclude []model.VMID
+}
+
+// Options are the validated settings of a backup run, with the defaults applied.
+type Options struct {
+	Selection
+	// Storage or DumpDir is the target. If both are "", it is the storage "local".
+	Storage, DumpDir string
+	Mode             Mode
+	// Compression is "zstd", "gzip" or "" for none, and Threads is 0 for the default.
+	Compression string
+	Threads     int
+	// BandwidthKiB limits reading per second. It is nil if the storage's and the datacenter's limits apply.
+	BandwidthKiB *int64
+	// IONice is the best-effort I/O priority from 0 to 7, or 8 for idle.
+	IONice int
+	// Fleecing is the storage for scratch images, or "" for the default.
+	Fleecing string
+	// ExcludePaths includes the standard exclusions, unless they are turned off.
+	ExcludePaths  []string
+	NotesTemplate string
+	Protected     bool
+	// Remove prunes the guest's older backups by Prune, which is the text of prune-backups. If Prune is "", the
+	// storage's setting applies.
+	Remove bool
+	Prune  string
+	// LockWait bounds the wait for another backup run on the node, and StopWait the wait for a shutdown.
+	LockWait, StopWait time.Duration
+	// Script is a hook script on the node.
+	Script string
+	// JobID is the job that started the run, or "".
+	JobID string
+	// Cluster also backs up the cluster's configuration.
+	Cluster bool
+	Notification
+}
+
+// Notification says who learns the result of a run.
+type Notification struct {
+	// NotificationMode is "auto", "legacy-sendmail" or "notification-system".
+	NotificationMode string
+	MailTo           []string
+	// FailureOnly is mailnotification=failure.
+	FailureOnly bool
+}
+
+// Outcome is the result of one backup in a run.
+type Outcome struct {
+	// VMID is 0 for the cluster's configuration.
+	VMID     model.VMID
+	Name     string
+	Volume   string
+	Size     int64 // bytes
+	Duration time.Duration
+	// Error is "" if the backup succeeded.
+	Error string
+}
