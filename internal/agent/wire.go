@@ -132,7 +132,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, Filter: m.Filter})
 	runtimes := []guest.Runtime{m.Runtime, containers}
 	m.Processes = guest.NewTable(guest.TableDeps{
-		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.kick, Busy: m.Tasks.Locks.IsHeld,
+		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.kick, Busy: m.Tasks.Locks.Blocks,
 		After: m.Hooks.PostStop, Watch: m.watchGuest,
 	})
 	m.Memory = guest.NewMemory(guest.MemoryDeps{

@@ -73,7 +73,7 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 
 // held returns why a guest is not expected to respond: it is frozen, or an operation holds its lock.
 func (m *Member) held(id model.VMID) string {
-	if what := m.Tasks.Locks.Holders()[id]; what != "" {
+	if what := m.Tasks.Locks.Blockers()[id]; what != "" {
 		return what
 	}
 	if m.Processes.Frozen(id) {

@@ -27,12 +27,15 @@ type Locks struct {
 	held   map[model.VMID]string        // what holds it; guarded by mu
 	clones map[model.VMID]int           // how many hold it as cloning; guarded by mu
 	done   map[model.VMID]chan struct{} // closed on release; guarded by mu
+
+	yielding map[model.VMID]*interruptible // guarded by mu
 }
 
 // NewLocks returns a new [Locks]. It starts nothing.
 func NewLocks(d LocksDeps) *Locks {
 	return &Locks{
 		LocksDeps: d, held: map[model.VMID]string{}, clones: map[model.VMID]int{}, done: map[model.VMID]chan struct{}{},
+		yielding: map[model.VMID]*interruptible{},
 	}
 }
 
@@ -93,6 +96,7 @@ func (l *Locks) take(id model.VMID, what string) (unlock func(), by *api.GuestOp
 		if l.clones[id] == 0 {
 			delete(l.held, id)
 			delete(l.clones, id)
+			delete(l.yielding, id)
 			if done, ok := l.done[id]; ok {
 				close(done)
 				delete(l.done, id)

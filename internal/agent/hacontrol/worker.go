@@ -143,7 +143,7 @@ func (w *Worker) View() ha.LocalView {
 		Revision: snap.Revision(), Quorate: err == nil && w.Quorate(), LeaseValid: valid,
 		Resources: c.states, Config: c.config,
 		Protected: c.protected, Intents: c.intents, Statuses: c.statuses, Commands: c.commands,
-		Fenced: map[string]uint64{}, Members: map[string]int64{}, Processes: map[model.VMID]ha.Process{}, Busy: w.Locks.Holders(),
+		Fenced: map[string]uint64{}, Members: map[string]int64{}, Processes: map[model.VMID]ha.Process{}, Busy: w.Locks.Blockers(),
 		Policy: c.policy, Mode: c.mode, Unix: c.unix, AwaitManager: ha.AwaitsManager(c.policy, c.rules),
 		Request: c.requests[w.Node].Value, Health: c.health[w.Node].Value,
 	}
@@ -197,24 +197,24 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.SetStatus:
 		return setStatus(ctx, w.Store, a)
 	case ha.Acknowledge:
-		return w.underLock(a.VMID, "HA: enable protection", func() (int64, error) { return w.doAcknowledge(ctx, a) })
+		return w.underLock(ctx, a.VMID, "HA: enable protection", func() (int64, error) { return w.doAcknowledge(ctx, a) })
 	case ha.Unacknowledge:
-		return w.underLock(a.VMID, guest.LockUnprotect, func() (int64, error) { return w.doUnacknowledge(ctx, a) })
+		return w.underLock(ctx, a.VMID, guest.LockUnprotect, func() (int64, error) { return w.doUnacknowledge(ctx, a) })
 	case ha.Start:
-		return w.underLock(a.VMID, "HA: start", func() (int64, error) { return 0, w.doStart(ctx, a) })
+		return w.underLock(ctx, a.VMID, "HA: start", func() (int64, error) { return 0, w.doStart(ctx, a) })
 	case ha.Stop:
-		return w.underLock(a.VMID, "HA: stop", func() (int64, error) { return 0, w.doStop(ctx, a) })
+		return w.underLock(ctx, a.VMID, "HA: stop", func() (int64, error) { return 0, w.doStop(ctx, a) })
 	case ha.Discard:
-		return w.underLock(a.VMID, "HA: kill stale process", func() (int64, error) { return 0, w.doDiscard(ctx, a) })
+		return w.underLock(ctx, a.VMID, "HA: kill stale process", func() (int64, error) { return 0, w.doDiscard(ctx, a) })
 	case ha.Reset:
-		return w.underLock(a.VMID, "HA: reset", func() (int64, error) { return 0, w.doReset(ctx, a) })
+		return w.underLock(ctx, a.VMID, "HA: reset", func() (int64, error) { return 0, w.doReset(ctx, a) })
 	case ha.Handover:
 		if a.WithDisks {
 			return w.moveWithDisks(ctx, ha.Migrate{
 				VMID: a.VMID, Kind: a.Kind, Target: a.To, StatusRevision: a.StatusRevision, Reason: a.Reason,
 			}, false)
 		}
-		return w.underLock(a.VMID, "HA: handover to "+a.To, func() (int64, error) { return w.doHandover(ctx, a) })
+		return w.underLock(ctx, a.VMID, "HA: handover to "+a.To, func() (int64, error) { return w.doHandover(ctx, a) })
 	case ha.Migrate:
 		if a.WithDisks {
 			return w.moveWithDisks(ctx, a, true)
@@ -224,7 +224,10 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	return 0, fmt.Errorf("unsupported HA worker action %T", a)
 }
 
-func (w *Worker) underLock(id model.VMID, what string, f func() (int64, error)) (int64, error) {
+func (w *Worker) underLock(ctx context.Context, id model.VMID, what string, f func() (int64, error)) (int64, error) {
+	if err := w.Locks.Interrupt(ctx, id, what); err != nil {
+		return 0, err
+	}
 	unlock, err := w.Locks.TryLock(id, what)
 	if err != nil {
 		return 0, err

@@ -1,0 +1,117 @@
+package guest
+
+import (
+	"context"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// LockBackup holds a guest while it is backed up.
+const LockBackup = "backup"
+
+// interruptTimeout is how long an interrupted operation may take to release its guest. It covers a few QMP commands
+// and one write to the store.
+const interruptTimeout = 30 * time.Second
+
+// InterruptedError is the cause of the context of an operation that had to give way.
+type InterruptedError struct {
+	// By is what needed the guest, such as "HA: stop".
+	By string
+}
+
+func (e *InterruptedError) Error() string {
+	return "interrupted because another operation needs the guest (" + e.By + ")"
+}
+
+// interruptible is a lock holder that gives way.
+type interruptible struct {
+	cancel context.CancelCauseFunc
+	// restarting is set while the holder itself stops or starts the guest.
+	restarting bool
+}
+
+// TryLockInterruptible is TryLock for a long operation that must never delay HA, a drain or a node shutdown. They end
+// the returned context with an *InterruptedError, and the holder must then clean up and unlock without delay.
+func (l *Locks) TryLockInterruptible(ctx context.Context, id model.VMID, what string) (context.Context, func(), error) {
+	unlock, err := l.TryLock(id, what)
+	if err != nil {
+		return nil, nil, err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	l.mu.Lock()
+	l.yielding[id] = &interruptible{cancel: cancel}
+	l.mu.Unlock()
+	l.Released() // HA may have seen the guest as busy
+	return ctx, func() { unlock(); cancel(nil) }, nil
+}
+
+// Restarting declares that the holder of an interruptible lock stops and starts the guest itself, so that HA does not
+// treat the exit as a crash. HA leaves the guest alone until done is called.
+func (l *Locks) Restarting(id model.VMID) (done func()) {
+	set := func(restarting bool) {
+		l.mu.Lock()
+		if holder := l.yielding[id]; holder != nil {
+			holder.restarting = restarting
+		}
+		l.mu.Unlock()
+		l.Released()
+	}
+	set(true)
+	return func() { set(false) }
+}
+
+// Cancel tells the guest's lock holder to give way, if it is interruptible. It does not wait: released is closed when
+// the lock is free, and is nil if there is no such holder.
+func (l *Locks) Cancel(id model.VMID, by string) (released <-chan struct{}) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	holder := l.yielding[id]
+	if holder == nil {
+		return nil
+	}
+	holder.cancel(&InterruptedError{By: by})
+	return l.done[id]
+}
+
+// Interrupt is Cancel, and waits for the release. It returns a *NotReadyError if that takes too long.
+func (l *Locks) Interrupt(ctx context.Context, id model.VMID, by string) error {
+	released := l.Cancel(id, by)
+	if released == nil {
+		return nil
+	}
+	select {
+	case <-released:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(interruptTimeout):
+		return &NotReadyError{model.Errorf(model.ErrBusy, "the interrupted backup of guest %s has not ended yet; retry", id)}
+	}
+}
+
+// Blockers is Holders without the operations that HA can interrupt. A guest that is not listed is expected to run and
+// respond as usual.
+func (l *Locks) Blockers() map[model.VMID]string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	all := make(map[model.VMID]string, len(l.held))
+	for id, what := range l.held {
+		if l.blocksLocked(id) {
+			all[id] = what
+		}
+	}
+	return all
+}
+
+// Blocks reports whether Blockers lists the guest.
+func (l *Locks) Blocks(id model.VMID) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.blocksLocked(id)
+}
+
+func (l *Locks) blocksLocked(id model.VMID) bool {
+	holder := l.yielding[id]
+	return l.held[id] != "" && (holder == nil || holder.restarting)
+}
