@@ -21,6 +21,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/cli"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/daemon"
@@ -43,6 +44,7 @@ func run() int {
 	context.AfterFunc(ctx, stop) // a second signal ends the program at once
 	v := buildVersion()
 	o := agent.Options{Paths: nodeconfig.DefaultPaths(), Version: v, Probe: []string{"/proc/self/exe", "agent", "probe"}, Unmount: []string{"/proc/self/exe", "agent", "unmount"}}
+	o.BackupWorker = []string{"/proc/self/exe", "agent", "backup"}
 	p := &cli.Program{
 		Name: filepath.Base(os.Args[0]),
 		Env: command.Env{
@@ -56,7 +58,7 @@ func run() int {
 			o.Paths.Config = configPath
 			return agent.Run(ctx, o)
 		},
-		Guard: runGuard, Hold: guard.Hold,
+		Guard: runGuard, Hold: guard.Hold, Backup: worker.Serve,
 	}
 	return p.Run(ctx, os.Args[1:])
 }

@@ -47,6 +47,7 @@ import (
 	"sauh.dev/sauh/internal/agent/tasklog"
 	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
@@ -120,6 +121,9 @@ type Member struct {
 	MigrationSource *migration.Source
 	// leaving is set while the node leaves the cluster or shuts down: it accepts no migrations then.
 	leaving atomic.Bool
+
+	// Backups.
+	BackupEngine backup.Engine
 
 	// High availability.
 	Heartbeats *fencing.Heartbeats

@@ -68,6 +68,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.wireHA(a, times)
 	m.wireConfiguration(a)
 	m.wireNotifications()
+	m.wireBackups(a)
 	m.Removal = m.newRemoval(a, times)
 	m.registerPeers()
 	m.Backend = m.backend(a, times)

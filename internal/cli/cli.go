@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/cli/access"
+	"sauh.dev/sauh/internal/cli/backup"
 	"sauh.dev/sauh/internal/cli/ceph"
 	"sauh.dev/sauh/internal/cli/cluster"
 	"sauh.dev/sauh/internal/cli/command"
@@ -131,7 +132,8 @@ func (p *Program) root() *cobra.Command {
 	addGroup(root, "guests", "Guests:", vm.Commands(env))
 	addGroup(root, "cluster", "Cluster:", slices.Concat(setup.Commands(env), cluster.Commands(env, p.Examine), network.Commands(env),
 		notify.Commands(env)))
-	addGroup(root, "storage", "Storage:", slices.Concat(storage.Commands(env), disk.Commands(env), ceph.Commands(env)))
+	addGroup(root, "storage", "Storage:", slices.Concat(storage.Commands(env), disk.Commands(env), ceph.Commands(env),
+		backup.Commands(env)))
 	addGroup(root, "ha", "High availability:", ha.Commands(env))
 	addGroup(root, "access", "Access control:", access.Commands(env))
 	addGroup(root, "pve", "Proxmox VE-compatible commands:", pve.Commands(env))

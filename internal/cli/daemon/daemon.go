@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -27,6 +28,8 @@ type Daemons struct {
 	Guard func(ctx context.Context, o GuardOptions) error
 	// Hold keeps the watchdog open on behalf of the guard that listens on socket.
 	Hold func(socket string) error
+	// Backup runs one backup operation that the agent requests.
+	Backup func(ctx context.Context, in io.Reader, out io.Writer) error
 }
 
 // Commands returns the top-level commands that run the daemons.
@@ -46,8 +49,18 @@ func agentCommand(d Daemons) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringVar(&config, "config", config, "configuration file with the node's name, addresses and bridge")
-	cmd.AddCommand(agentProbe(), agentUnmount(), agentTunnel())
+	cmd.AddCommand(agentProbe(), agentUnmount(), agentTunnel(), agentBackup(d))
 	return cmd
+}
+
+// agentBackup is the child process that moves the data of a backup or a restore.
+func agentBackup(d Daemons) *cobra.Command {
+	return &cobra.Command{
+		Use: "backup", Hidden: true, Short: "Run the backup operation on standard input", Args: command.Args(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return d.Backup(cmd.Context(), cmd.InOrStdin(), cmd.OutOrStdout())
+		},
+	}
 }
 
 // agentProbe is what the agent starts of itself for each storage, and nobody else: a process that may hang with it.

@@ -21,6 +21,15 @@ type Image struct {
 
 // OpenImage opens an image file or a block device for writing.
 func OpenImage(ctx context.Context, path, format string) (*Image, error) {
+	return serve(ctx, path, format, "--discard=unmap")
+}
+
+// ReadImage opens an image for reading, and for asking about its [Allocation].
+func ReadImage(ctx context.Context, path, format string) (*Image, error) {
+	return serve(ctx, path, format, "--read-only", Allocation)
+}
+
+func serve(ctx context.Context, path, format, mode string, contexts ...string) (*Image, error) {
 	socket, conn, err := Pair(ctx)
 	if err != nil {
 		return nil, err
@@ -28,7 +37,7 @@ func OpenImage(ctx context.Context, path, format string) (*Image, error) {
 	defer socket.Close()
 	// qemu-nbd takes a socket that it is handed if LISTEN_PID is its own id, as systemd does it.
 	cmd := exec.CommandContext(ctx, "sh", "-c", `LISTEN_PID=$$ exec "$0" "$@"`,
-		"qemu-nbd", "--format="+format, "--cache=writeback", "--discard=unmap", "--", path)
+		"qemu-nbd", "--format="+format, "--cache=writeback", mode, "--", path)
 	cmd.Env = append(cmd.Environ(), "LISTEN_FDS=1", "LC_ALL=C")
 	cmd.Dir = "/"
 	cmd.ExtraFiles = []*os.File{socket}
@@ -47,7 +56,7 @@ func OpenImage(ctx context.Context, path, format string) (*Image, error) {
 		}
 		return err
 	}
-	c, err := Open(ctx, conn, "")
+	c, err := Open(ctx, conn, "", contexts...)
 	if err != nil {
 		return nil, explain(errors.Join(err, cmd.Wait()))
 	}

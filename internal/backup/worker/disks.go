@@ -1,0 +1,213 @@
+package worker
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"net"
+	"sync"
+	"syscall"
+
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nbd"
+)
+
+// flow applies one bandwidth limit to all disks of an operation.
+type flow struct {
+	mu    sync.Mutex
+	paced io.Writer // guarded by mu
+}
+
+func newFlow(ctx context.Context) *flow {
+	return &flow{paced: storage.Paced(ctx, io.Discard, storage.Bandwidth(ctx))}
+}
+
+// pass returns when the limit allows for p.
+func (f *flow) pass(p []byte) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	_, err := f.paced.Write(p)
+	return err
+}
+
+// image is an open backup.Export.
+type image interface {
+	backup.Image
+	size() int64
+	close()
+}
+
+func openExport(ctx context.Context, device string, e backup.Export, f *flow) (image, error) {
+	switch {
+	case e.Socket != nil:
+		conn, err := net.FileConn(e.Socket)
+		if err != nil {
+			return nil, err
+		}
+		contexts := []string{nbd.Allocation}
+		if e.Bitmap != "" {
+			contexts = append(contexts, nbd.Dirty(e.Bitmap))
+		}
+		c, err := nbd.Open(ctx, conn, e.Name, contexts...)
+		if err != nil {
+			return nil, err
+		}
+		return &served{Conn: c, device: device, export: e, flow: f, end: c.Close, stop: context.AfterFunc(ctx, c.Break)}, nil
+	case e.Path != "":
+		i, err := nbd.ReadImage(ctx, e.Path, e.Format)
+		if err != nil {
+			return nil, err
+		}
+		return &served{Conn: i.Conn, device: device, flow: f, end: i.Close, stop: context.AfterFunc(ctx, i.Break)}, nil
+	}
+	return small{bytes.NewReader(e.Data)}, nil
+}
+
+// served is a disk that an NBD server exports.
+type served struct {
+	*nbd.Conn
+	device string
+	export backup.Export
+	flow   *flow
+	end    func() error
+	stop   func() bool
+}
+
+func (s *served) size() int64 { return s.Size() }
+
+func (s *served) close() {
+	s.stop()
+	_ = s.end() // it was only read
+}
+
+func (s *served) ReadAt(p []byte, offset int64) (n int, err error) {
+	wanted := len(p)
+	p = p[:max(0, min(int64(wanted), s.Size()-offset))]
+	for n < len(p) {
+		part := p[n:min(len(p), n+nbd.MaxRequest)]
+		if _, err := s.Read(part, offset+int64(n)); err != nil {
+			return n, fmt.Errorf("read disk %s: %w", s.device, err)
+		}
+		n += len(part)
+		if err := s.flow.pass(part); err != nil {
+			return n, err
+		}
+	}
+	if n < wanted {
+		return n, io.EOF
+	}
+	return n, nil
+}
+
+func (s *served) Base() string {
+	if s.export.Bitmap == "" {
+		return ""
+	}
+	return s.export.Base
+}
+
+func (s *served) Data() iter.Seq2[backup.Extent, error] {
+	return s.extents(nbd.Allocation, func(flags uint32) bool { return flags&nbd.Zero == 0 })
+}
+
+func (s *served) Changes() iter.Seq2[backup.Extent, error] {
+	return s.extents(nbd.Dirty(s.export.Bitmap), func(flags uint32) bool { return flags != 0 })
+}
+
+func (s *served) extents(metaContext string, wanted func(flags uint32) bool) iter.Seq2[backup.Extent, error] {
+	return func(yield func(backup.Extent, error) bool) {
+		for at := int64(0); at < s.Size(); {
+			parts, err := s.Status(metaContext, at, s.Size()-at)
+			if err != nil {
+				yield(backup.Extent{}, fmt.Errorf("read the block status of disk %s: %w", s.device, err))
+				return
+			}
+			for _, p := range parts {
+				at += p.Length
+				if wanted(p.Flags) && !yield(backup.Extent{Offset: p.Offset, Length: p.Length}, nil) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// small is a disk in memory.
+type small struct{ *bytes.Reader }
+
+func (s small) size() int64 { return s.Size() }
+func (small) close()        {}
+func (small) Base() string  { return "" }
+
+func (s small) Data() iter.Seq2[backup.Extent, error] {
+	return func(yield func(backup.Extent, error) bool) {
+		if s.Size() > 0 {
+			yield(backup.Extent{Length: s.Size()}, nil)
+		}
+	}
+}
+
+func (s small) Changes() iter.Seq2[backup.Extent, error] { return s.Data() }
+
+// flushEvery bounds the data that a restore leaves in the page cache, and so the time that its last flush takes.
+const flushEvery = 128 << 20
+
+// volume is an open backup.Volume.
+type volume struct {
+	image     *nbd.Image
+	device    string
+	flow      *flow
+	unflushed int
+	stop      func() bool
+}
+
+func openVolume(ctx context.Context, device string, v backup.Volume, f *flow) (*volume, error) {
+	i, err := nbd.OpenImage(ctx, v.Path, v.Format)
+	if err != nil {
+		return nil, fmt.Errorf("open the new volume of %s: %w", device, err)
+	}
+	return &volume{image: i, device: device, flow: f, stop: context.AfterFunc(ctx, i.Break)}, nil
+}
+
+func (v *volume) WriteAt(p []byte, offset int64) (n int, err error) {
+	if offset < 0 || int64(len(p)) > v.image.Size()-offset {
+		return 0, fmt.Errorf("the backup of %s is larger than its new volume of %d bytes", v.device, v.image.Size())
+	}
+	for n < len(p) {
+		part := p[n:min(len(p), n+nbd.MaxRequest)]
+		if err := v.image.Write(part, offset+int64(n)); err != nil {
+			return n, v.explain(err)
+		}
+		n += len(part)
+		if err := v.flow.pass(part); err != nil {
+			return n, err
+		}
+	}
+	if v.unflushed += n; v.unflushed >= flushEvery {
+		v.unflushed = 0
+		return n, v.explain(v.image.Flush())
+	}
+	return n, nil
+}
+
+func (v *volume) close() error {
+	defer v.stop()
+	return v.explain(v.image.Close())
+}
+
+func (v *volume) explain(err error) error {
+	var refused *nbd.Error
+	switch {
+	case err == nil:
+		return nil
+	case errors.As(err, &refused) && refused.Errno == uint32(syscall.ENOSPC):
+		return model.Errorf(storage.ErrNoSpace, "the storage of the new volume of %s is full; free some space, or "+
+			"restore to another storage", v.device)
+	}
+	return fmt.Errorf("write the new volume of %s: %w", v.device, err)
+}

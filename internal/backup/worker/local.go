@@ -1,0 +1,129 @@
+// Package worker implements backup.Engine. [Local] opens the target and the disks and moves the data. [Process] runs
+// each operation in a child process, which calls [Serve], so that compression, a repository's memory, a hostile
+// archive and a hung target do not affect the agent, which renews the node's lease.
+//
+// Invariant: a worker does not continue without the process that started it.
+package worker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Local runs operations in this process.
+type Local struct{}
+
+var _ backup.Engine = Local{}
+
+// with calls f with the open target.
+func with(ctx context.Context, at backup.Location, f func(backup.Target) error) error {
+	target, err := open(ctx, at)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f(target), target.Close())
+}
+
+// List implements backup.Engine.
+func (Local) List(ctx context.Context, at backup.Location) (all []backup.Info, err error) {
+	err = with(ctx, at, func(t backup.Target) (err error) {
+		all, err = t.List(ctx)
+		return err
+	})
+	return all, err
+}
+
+// Manifest implements backup.Engine.
+func (Local) Manifest(ctx context.Context, at backup.Location, name string) (m backup.Manifest, err error) {
+	err = with(ctx, at, func(t backup.Target) (err error) {
+		m, err = t.Manifest(ctx, name)
+		return err
+	})
+	return m, err
+}
+
+// Annotate implements backup.Engine.
+func (Local) Annotate(ctx context.Context, at backup.Location, name string, a backup.Annotation) error {
+	return with(ctx, at, func(t backup.Target) error { return t.Annotate(ctx, name, a) })
+}
+
+// Delete implements backup.Engine. It tries all names, and returns the errors of all.
+func (Local) Delete(ctx context.Context, at backup.Location, names ...string) error {
+	return with(ctx, at, func(t backup.Target) (err error) {
+		for _, name := range names {
+			if ctx.Err() != nil {
+				return errors.Join(err, context.Cause(ctx))
+			}
+			err = errors.Join(err, t.Delete(ctx, name))
+		}
+		return err
+	})
+}
+
+// Maintain implements backup.Engine.
+func (Local) Maintain(ctx context.Context, at backup.Location) error {
+	return with(ctx, at, func(t backup.Target) error { return t.Maintain(ctx) })
+}
+
+// Backup implements backup.Engine.
+func (Local) Backup(ctx context.Context, at backup.Location, r backup.BackupRequest) (res backup.Result, err error) {
+	src := backup.Source{Manifest: r.Manifest, Images: map[string]backup.Image{}, Tree: r.Tree}
+	src.Disks = slices.Clone(r.Disks)
+	flow := newFlow(ctx)
+	for i, d := range src.Disks {
+		export, ok := r.Exports[d.Device]
+		if !ok {
+			return res, fmt.Errorf("disk %s has no source", d.Device)
+		}
+		image, err := openExport(ctx, d.Device, export, flow)
+		if err != nil {
+			return res, fmt.Errorf("open disk %s: %w", d.Device, err)
+		}
+		defer image.close()
+		switch {
+		case d.Size == 0:
+			src.Disks[i].Size = image.size()
+		case d.Size > image.size():
+			return res, fmt.Errorf("disk %s has %d bytes instead of %d", d.Device, image.size(), d.Size)
+		}
+		src.Images[d.Device] = image
+	}
+	err = with(ctx, at, func(t backup.Target) (err error) {
+		res, err = t.Write(ctx, src, r.WriteOptions)
+		return err
+	})
+	return res, err
+}
+
+// Restore implements backup.Engine.
+func (Local) Restore(ctx context.Context, at backup.Location, name string, r backup.RestoreRequest) error {
+	return with(ctx, at, func(t backup.Target) (err error) {
+		dst := backup.Destination{Disks: map[string]io.WriterAt{}, Tree: r.Tree}
+		flow := newFlow(ctx)
+		var volumes []*volume
+		defer func() {
+			for _, v := range volumes {
+				if closeErr := v.close(); err == nil {
+					err = closeErr
+				}
+			}
+		}()
+		for device, v := range r.Volumes {
+			opened, err := openVolume(ctx, device, v, flow)
+			if err != nil {
+				return err
+			}
+			volumes, dst.Disks[device] = append(volumes, opened), opened
+		}
+		return t.Read(ctx, name, dst)
+	})
+}
+
+// errNoTarget is a fault of the caller, not of the user.
+var errNoTarget = model.Errorf(model.ErrInvalid, "the backup location names neither a directory nor a repository")

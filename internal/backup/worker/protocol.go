@@ -1,0 +1,139 @@
+package worker
+
+import (
+	"errors"
+	"os"
+
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// The worker reads one request from its standard input, and writes messages to its standard output until the one with
+// an outcome. Closing its standard input cancels the operation. Both sides are the same program, so the protocol has no
+// version.
+
+type operation string
+
+const (
+	opInit     operation = "init"
+	opList     operation = "list"
+	opBackup   operation = "backup"
+	opManifest operation = "manifest"
+	opRestore  operation = "restore"
+	opAnnotate operation = "annotate"
+	opDelete   operation = "delete"
+	opMaintain operation = "maintain"
+)
+
+type request struct {
+	Op         operation
+	At         backup.Location
+	Name       string
+	Names      []string
+	Annotation backup.Annotation
+	Backup     backup.BackupRequest
+	Restore    backup.RestoreRequest
+	Bandwidth  int64
+
+	// Sockets, by device, and Root are the numbers of inherited descriptors. A Root of 0 is none.
+	Sockets map[string]uintptr
+	Root    uintptr
+}
+
+// firstInherited is the descriptor of the first of exec.Cmd.ExtraFiles.
+const firstInherited = 3
+
+// tree returns the request's file tree, or nil.
+func (r *request) tree() *backup.Tree {
+	if r.Op == opBackup {
+		return r.Backup.Tree
+	}
+	return r.Restore.Tree
+}
+
+// detach numbers the files of the request, and returns them for the worker to inherit.
+func (r *request) detach() (files []*os.File) {
+	add := func(f *os.File) uintptr {
+		files = append(files, f)
+		return uintptr(firstInherited + len(files) - 1)
+	}
+	r.Sockets = map[string]uintptr{}
+	for device, e := range r.Backup.Exports {
+		if e.Socket != nil {
+			r.Sockets[device] = add(e.Socket)
+		}
+	}
+	if t := r.tree(); t != nil {
+		r.Root = add(t.Root)
+	}
+	return files
+}
+
+// attach is the worker's side of detach.
+func (r *request) attach(inherit func(fd uintptr, name string) *os.File) {
+	for device, fd := range r.Sockets {
+		e := r.Backup.Exports[device]
+		e.Socket = inherit(fd, device)
+		r.Backup.Exports[device] = e
+	}
+	if t := r.tree(); t != nil {
+		t.Root = inherit(r.Root, "root")
+	}
+}
+
+// message has one of its fields.
+type message struct {
+	Log      string    `json:",omitempty"`
+	Progress *progress `json:",omitempty"`
+	Outcome  *outcome  `json:",omitempty"`
+}
+
+type progress struct{ Done, Total int64 }
+
+type outcome struct {
+	Infos    []backup.Info
+	Manifest backup.Manifest
+	Result   backup.Result
+	// Error is the text of the error, and Kinds names the sentinels that it matches.
+	Error string
+	Kinds []string
+}
+
+func sentinels() map[string]error {
+	return map[string]error{
+		"corrupt": backup.ErrCorrupt, "password": backup.ErrPassword, "no-space": storage.ErrNoSpace,
+		"not-found": model.ErrNotFound, "exists": model.ErrExists, "busy": model.ErrBusy,
+		"unavailable": model.ErrUnavailable, "invalid": model.ErrInvalid, "forbidden": model.ErrForbidden,
+		"conflict": model.ErrConflict,
+	}
+}
+
+func (o *outcome) fail(err error) {
+	o.Error = err.Error()
+	for kind, sentinel := range sentinels() {
+		if errors.Is(err, sentinel) {
+			o.Kinds = append(o.Kinds, kind)
+		}
+	}
+}
+
+func (o *outcome) err() error {
+	if o.Error == "" {
+		return nil
+	}
+	e := &workerError{text: o.Error}
+	for _, kind := range o.Kinds {
+		e.kinds = append(e.kinds, sentinels()[kind])
+	}
+	return e
+}
+
+// workerError is an error that has crossed the process boundary.
+type workerError struct {
+	text  string
+	kinds []error
+}
+
+func (e *workerError) Error() string   { return e.text }
+func (e *workerError) Unwrap() []error { return e.kinds }

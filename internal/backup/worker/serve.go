@@ -1,0 +1,120 @@
+package worker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"runtime/debug"
+	"sync"
+	"syscall"
+	"time"
+
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/storage"
+)
+
+const (
+	// reportEvery is the shortest time between two progress messages.
+	reportEvery = 200 * time.Millisecond
+	// softMemoryLimit makes the garbage collector keep the worker and its child processes below 256 MiB.
+	softMemoryLimit = 160 << 20
+)
+
+// Serve is the worker process: it runs the operation that a [Process] sends, and returns when that has ended. After
+// in is closed it waits only briefly for the operation to clean up, so the caller must then exit.
+func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
+	signal.Ignore(syscall.SIGPIPE) // without the agent, the operation still removes its temporary files
+	debug.SetMemoryLimit(softMemoryLimit)
+	var r request
+	if err := json.NewDecoder(in).Decode(&r); err != nil {
+		return fmt.Errorf("read the request: %w", err)
+	}
+	r.attach(func(fd uintptr, name string) *os.File {
+		syscall.CloseOnExec(int(fd))
+		return os.NewFile(fd, name)
+	})
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	go func() { // it ends with the process
+		_, _ = io.Copy(io.Discard, in)
+		cancel(errors.New("the operation was cancelled"))
+	}()
+
+	to := &reporter{out: json.NewEncoder(out)}
+	ctx = storage.WithBandwidth(storage.WithProgress(backup.WithLog(ctx, to.logf), to.progress), r.Bandwidth)
+	ended := make(chan outcome, 1)
+	go func() { ended <- r.run(ctx) }()
+	select {
+	case o := <-ended:
+		return to.send(message{Outcome: &o})
+	case <-ctx.Done():
+	}
+	select {
+	case o := <-ended:
+		return to.send(message{Outcome: &o})
+	case <-time.After(cleanupTimeout):
+		return context.Cause(ctx)
+	}
+}
+
+func (r *request) run(ctx context.Context) (o outcome) {
+	var (
+		engine Local
+		err    error
+	)
+	switch r.Op {
+	case opInit:
+		err = engine.Init(ctx, r.At)
+	case opList:
+		o.Infos, err = engine.List(ctx, r.At)
+	case opBackup:
+		o.Result, err = engine.Backup(ctx, r.At, r.Backup)
+	case opManifest:
+		o.Manifest, err = engine.Manifest(ctx, r.At, r.Name)
+	case opRestore:
+		err = engine.Restore(ctx, r.At, r.Name, r.Restore)
+	case opAnnotate:
+		err = engine.Annotate(ctx, r.At, r.Name, r.Annotation)
+	case opDelete:
+		err = engine.Delete(ctx, r.At, r.Names...)
+	case opMaintain:
+		err = engine.Maintain(ctx, r.At)
+	default:
+		err = fmt.Errorf("unknown operation %q", r.Op)
+	}
+	if err != nil {
+		o.fail(err)
+	}
+	return o
+}
+
+// reporter writes the worker's messages.
+type reporter struct {
+	mu       sync.Mutex
+	out      *json.Encoder // guarded by mu
+	reported time.Time     // guarded by mu
+}
+
+func (r *reporter) send(m message) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if p := m.Progress; p != nil {
+		if time.Since(r.reported) < reportEvery && p.Done != p.Total {
+			return nil
+		}
+		r.reported = time.Now()
+	}
+	return r.out.Encode(m)
+}
+
+// logf and progress ignore errors: if the agent is gone, the closed input cancels the operation.
+
+func (r *reporter) logf(format string, args ...any) {
+	_ = r.send(message{Log: fmt.Sprintf(format, args...)})
+}
+
+func (r *reporter) progress(done, total int64) { _ = r.send(message{Progress: &progress{done, total}}) }
