@@ -22,7 +22,7 @@ const (
 	Stop Mode = "stop"
 )
 
-// Selection names the guests of a backup run.
+// Selection names the guests of a backup run. At most one of VMIDs, Pool and All is set.
 type Selection struct {
 	VMIDs   []model.VMID
 	Pool    string
@@ -33,7 +33,7 @@ type Selection struct {
 // Options are the validated settings of a backup run, with the defaults applied.
 type Options struct {
 	Selection
-	// Storage or DumpDir is the target. If both are "", it is the storage "local".
+	// Storage or DumpDir is the target. [ParseOptions] sets exactly one.
 	Storage, DumpDir string
 	Mode             Mode
 	// Compression is "zstd", "gzip" or "" for none, and Threads is 0 for the default.
@@ -61,7 +61,11 @@ type Options struct {
 	JobID string
 	// Cluster also backs up the cluster's configuration.
 	Cluster bool
+	// StopRunning first stops the backup run in progress on the node. The selection may then be empty.
+	StopRunning bool
 	Notification
+	// Warnings name the parameters that have no effect, with the reason. They belong in the task's log.
+	Warnings []string
 }
 
 // Notification says who learns the result of a run.

@@ -1,0 +1,93 @@
+package vzdump
+
+import (
+	"errors"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/textfile"
+)
+
+// DefaultsFile holds the cluster's defaults for backup runs. Its name is relative to the configuration directory.
+const DefaultsFile = "vzdump.conf"
+
+var (
+	defaultsLine = regexp.MustCompile(`^([a-z][a-z0-9_-]*):\s*(.*)$`)
+	quotedWord   = regexp.MustCompile(`"([^"]*)"|'([^']*)'|(\S+)`)
+)
+
+// ParseDefaults reads [DefaultsFile], and names its settings that have no effect. Errors are *model.InvalidError.
+func ParseDefaults(data []byte) (defaults map[string]string, warnings []string, err error) {
+	if data, err = textfile.Settings(data); err != nil {
+		return nil, nil, err
+	}
+	defaults, lines := map[string]string{}, map[string]int{}
+	for i, line := range strings.Split(string(data), "\n") {
+		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
+			continue
+		}
+		m := defaultsLine.FindStringSubmatch(line)
+		if m == nil {
+			return nil, nil, &model.InvalidError{Param: "line", Line: i + 1, Msg: `expected "option: value"`}
+		}
+		key, value := m[1], m[2]
+		switch lines[key] = i + 1; {
+		case slices.Contains([]string{"vmid", "pool", "all", "exclude", "node", "stop", "stdout", "job-id"}, key):
+			warnings = append(warnings, key+" has no effect: it cannot have a default; set it in a job")
+		case key == ExcludePath:
+			for _, word := range quotedWord.FindAllStringSubmatch(value, -1) {
+				defaults[key] = joinLines(defaults[key], word[1]+word[2]+word[3])
+			}
+		default:
+			defaults[key] = value
+		}
+	}
+	if defaults["storage"] != "" && defaults["dumpdir"] != "" {
+		warnings = append(warnings, "dumpdir has no effect: storage is set too")
+		delete(defaults, "dumpdir")
+	}
+	o, err := parseSettings(defaults)
+	if err != nil {
+		return nil, nil, atLine(err, func(key string) int { return lines[key] })
+	}
+	return defaults, append(warnings, o.Warnings...), nil
+}
+
+// atLine adds the line of its parameter to a *model.InvalidError.
+func atLine(err error, line func(key string) int) error {
+	if invalid, ok := errors.AsType[*model.InvalidError](err); ok {
+		return &model.InvalidError{Param: invalid.Param, Line: line(invalid.Param), Msg: invalid.Msg}
+	}
+	return err
+}
+
+func joinLines(a, b string) string { return strings.Trim(a+"\n"+b, "\n") }
+
+// WithDefaults completes params with the result of [ParseDefaults] and the retention of the target storage, which takes
+// precedence over the file's. Exclusions add up.
+func WithDefaults(params, defaults map[string]string, retention func(storage string) string) map[string]string {
+	all := map[string]string{}
+	maps.Copy(all, defaults)
+	if params["storage"] != "" || params["dumpdir"] != "" {
+		delete(all, "storage")
+		delete(all, "dumpdir")
+	}
+	for key, value := range params {
+		if key == ExcludePath {
+			value = joinLines(all[key], value)
+		}
+		if value != "" {
+			all[key] = value
+		}
+	}
+	if all["storage"] == "" && all["dumpdir"] == "" {
+		all["storage"] = DefaultStorage
+	}
+	if own := retention(all["storage"]); own != "" && params["prune-backups"] == "" {
+		all["prune-backups"] = own
+	}
+	return all
+}
