@@ -70,6 +70,9 @@ type Tree struct {
 	Root *os.File `json:"-"`
 	// Exclude are patterns in the syntax of vzdump's exclude-path. They apply to a backup only.
 	Exclude []string
+	// IgnoreErrors makes a restore log and skip the files that it cannot create. A corrupt backup and a full volume
+	// are still errors.
+	IgnoreErrors bool
 }
 
 // Destination receives the data of a backup.

@@ -12,6 +12,7 @@ import (
 	"os"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/inroot"
+	"sauh.dev/sauh/internal/ct/xattr"
 )
 
 const (
@@ -41,6 +43,8 @@ type extractor struct {
 	// dirTimes are set last, because creating a file changes the time of its directory.
 	dirTimes         map[string]time.Time
 	devices, skipped int
+	// inherits is set once a directory has a default ACL, which the kernel passes on to new files.
+	inherits bool
 }
 
 func absolute(name string) string { return path.Join("/", name) }
@@ -74,7 +78,7 @@ func (x *extractor) extract(ctx context.Context, r io.Reader) error {
 
 func (x *extractor) ignores(h *tar.Header, err error) bool {
 	if !x.IgnoreErrors || isFull(err) || errors.Is(err, unix.EIO) || errors.Is(err, unix.EROFS) ||
-		errors.As(err, new(damagedError)) {
+		errors.As(err, new(DamagedError)) {
 		return false
 	}
 	if x.skipped++; x.skipped <= maxWarnings {
@@ -104,7 +108,7 @@ func checkedName(name string) (string, error) {
 		return "", model.Errorf(model.ErrInvalid, "the path is too long")
 	}
 	if slices.Contains(strings.Split(name, "/"), "..") {
-		return "", model.Errorf(model.ErrInvalid, `a path with ".." is not allowed in a template`)
+		return "", model.Errorf(model.ErrInvalid, `a path with ".." is not allowed in an archive`)
 	}
 	return absolute(name), nil
 }
@@ -117,13 +121,16 @@ func (x *extractor) entry(h *tar.Header, content io.Reader) error {
 	if err != nil {
 		return err
 	}
+	if x.Skip != nil && x.Skip(name) {
+		return nil
+	}
 	if x.layer != nil {
 		if isWhiteout, err := x.layer.apply(name); isWhiteout {
 			return err
 		}
 	}
 	switch {
-	case h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock:
+	case !x.Devices && (h.Typeflag == tar.TypeChar || h.Typeflag == tar.TypeBlock):
 		x.devices++
 		return nil
 	case min(h.Uid, h.Gid) < 0 || max(h.Uid, h.Gid) >= math.MaxUint32:
@@ -149,8 +156,8 @@ func (x *extractor) entry(h *tar.Header, content io.Reader) error {
 		if err = x.replacing(name, func() error { return unix.Symlinkat(h.Linkname, dir, base) }); err == nil {
 			err = unix.Fchownat(dir, base, h.Uid, h.Gid, unix.AT_SYMLINK_NOFOLLOW)
 		}
-	case tar.TypeFifo:
-		err = x.fifo(dir, name, h)
+	case tar.TypeFifo, tar.TypeChar, tar.TypeBlock:
+		err = x.special(dir, name, h)
 	default:
 		err = model.Errorf(model.ErrInvalid, "unsupported entry type %q", h.Typeflag)
 	}
@@ -185,7 +192,7 @@ func (x *extractor) directory(name string, h *tar.Header) error {
 	if len(x.dirTimes) < maxDirTimes {
 		x.dirTimes[name] = h.ModTime
 	}
-	return setAttributes(int(dir.Fd()), h)
+	return x.setAttributes(int(dir.Fd()), h)
 }
 
 func (x *extractor) hardLink(dir int, name, target string) error {
@@ -209,15 +216,19 @@ func (x *extractor) hardLink(dir int, name, target string) error {
 	return nil
 }
 
-func (x *extractor) fifo(dir int, name string, h *tar.Header) error {
-	if err := x.replacing(name, func() error { return unix.Mkfifoat(dir, path.Base(name), 0o600) }); err != nil {
-		return err
-	}
-	fd, err := unix.Openat(dir, path.Base(name), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+// special creates a FIFO or a device node.
+func (x *extractor) special(dir int, name string, h *tar.Header) error {
+	kind := map[byte]uint32{tar.TypeFifo: unix.S_IFIFO, tar.TypeChar: unix.S_IFCHR, tar.TypeBlock: unix.S_IFBLK}
+	device := int(unix.Mkdev(uint32(h.Devmajor), uint32(h.Devminor)))
+	err := x.replacing(name, func() error { return unix.Mknodat(dir, path.Base(name), kind[h.Typeflag], device) })
 	if err != nil {
 		return err
 	}
-	return errors.Join(setAttributes(fd, h), unix.Close(fd))
+	fd, err := unix.Openat(dir, path.Base(name), unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(x.setAttributes(fd, h), unix.Close(fd))
 }
 
 func (x *extractor) file(dir int, name string, h *tar.Header, content io.Reader) error {
@@ -244,7 +255,7 @@ func (x *extractor) file(dir int, name string, h *tar.Header, content io.Reader)
 		}
 		at += int64(n)
 	}
-	return setAttributes(fd, h)
+	return x.setAttributes(fd, h)
 }
 
 // writeSparse writes the blocks of data that are not all zeroes.
@@ -264,28 +275,34 @@ func writeSparse(f *os.File, data []byte, at int64) error {
 	return err
 }
 
-// setAttributes sets the owner first, because that clears setuid bits and capabilities.
-func setAttributes(fd int, h *tar.Header) error {
-	if err := unix.Fchown(fd, h.Uid, h.Gid); err != nil {
+// setAttributes sets the owner first, because that clears setuid bits and capabilities. fd may be an O_PATH descriptor
+// of anything but a symbolic link.
+func (x *extractor) setAttributes(fd int, h *tar.Header) error {
+	file := "/proc/self/fd/" + strconv.Itoa(fd)
+	if err := unix.Fchownat(fd, "", h.Uid, h.Gid, unix.AT_EMPTY_PATH); err != nil {
 		return fmt.Errorf("set the owner: %w", err)
 	}
-	if err := unix.Fchmod(fd, uint32(h.Mode&0o7777)); err != nil {
-		return fmt.Errorf("set the mode: %w", err)
-	}
-	for key, value := range h.PAXRecords {
-		if name, ok := strings.CutPrefix(key, "SCHILY.xattr."); ok && keepsAttribute(name) {
-			if err := unix.Fsetxattr(fd, name, []byte(value), 0); err != nil {
-				return fmt.Errorf("set the attribute %.100q: %w", name, err)
+	if x.inherits {
+		for _, name := range []string{xattr.AccessACL, xattr.DefaultACL} {
+			if err := unix.Removexattr(file, name); err != nil && !errors.Is(err, unix.ENODATA) {
+				return fmt.Errorf("remove the inherited ACL: %w", err)
 			}
 		}
 	}
+	if err := unix.Chmod(file, uint32(h.Mode&0o7777)); err != nil {
+		return fmt.Errorf("set the mode: %w", err)
+	}
+	attributes, err := xattr.FromRecords(h.PAXRecords)
+	if err != nil {
+		return err
+	}
+	for name, value := range attributes {
+		if err := unix.Setxattr(file, name, value, 0); err != nil {
+			return fmt.Errorf("set the attribute %.100q: %w", name, err)
+		}
+		x.inherits = x.inherits || name == xattr.DefaultACL
+	}
 	return nil
-}
-
-// keepsAttribute excludes the attributes that the node's kernel trusts, such as security labels and those of overlayfs.
-func keepsAttribute(name string) bool {
-	return name == "security.capability" || strings.HasPrefix(name, "user.") ||
-		strings.HasPrefix(name, "system.posix_acl_")
 }
 
 func setTime(dir int, name string, modified time.Time) error {

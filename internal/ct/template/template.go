@@ -1,7 +1,7 @@
 // Package template unpacks container templates: tar archives of a root file system, and OCI image archives.
 //
 // Invariant: an archive is untrusted. No entry, symbolic link or hard link changes anything outside the target
-// directory, and no device node is created. Start reading at [Unpack].
+// directory, and no device node is created unless [Options] ask for it. Start reading at [Unpack].
 package template
 
 import (
@@ -28,6 +28,10 @@ type Options struct {
 	IgnoreErrors bool
 	// Log receives progress and warnings. It may be nil.
 	Log func(format string, args ...any)
+	// Devices creates device nodes, which are otherwise skipped. They are never opened.
+	Devices bool
+	// Skip selects entries to leave out, by their absolute path. It may be nil.
+	Skip func(name string) bool
 }
 
 // Info describes a template. All fields are zero for a root file system archive.
@@ -43,23 +47,38 @@ type Info struct {
 
 // Unpack extracts file into the directory root, which may be a detached mount but not an idmapped one. The format and
 // the compression (none, gzip, xz, zstd) are detected from the content. Numeric owners, modes, times, hard links, file
-// capabilities, user attributes and holes are preserved. After an error, root is incomplete.
+// capabilities, ACLs, user attributes and holes are preserved. After an error, root is incomplete.
 //
 // Errors: model.ErrInvalid for a file that is damaged, unsafe or for another architecture, and [ErrNoSpace].
 func Unpack(ctx context.Context, file string, root *os.File, o Options) (Info, error) {
+	info, err := unpack(ctx, file, inroot.New(root), o.withDefaults())
+	if err != nil {
+		return Info{}, fmt.Errorf("unpack template %s: %w", filepath.Base(file), explain(ctx, err))
+	}
+	return info, nil
+}
+
+// Extract is [Unpack] for an uncompressed tar stream, which it reads to its end. A failure to read the stream is a
+// [DamagedError].
+func Extract(ctx context.Context, r io.Reader, root *os.File, o Options) error {
+	return explain(ctx, (&extractor{root: inroot.New(root), Options: o.withDefaults()}).extract(ctx, r))
+}
+
+func (o Options) withDefaults() Options {
 	if o.Log == nil {
 		o.Log = func(string, ...any) {}
 	}
-	info, err := unpack(ctx, file, inroot.New(root), o)
+	return o
+}
+
+func explain(ctx context.Context, err error) error {
 	switch {
-	case err == nil:
-		return info, nil
-	case ctx.Err() != nil:
-		err = context.Cause(ctx)
+	case err != nil && ctx.Err() != nil:
+		return context.Cause(ctx)
 	case isFull(err):
-		err = fmt.Errorf("%w (%w); use a larger volume or free space on the storage", ErrNoSpace, err)
+		return fmt.Errorf("%w (%w); use a larger volume or free space on the storage", ErrNoSpace, err)
 	}
-	return Info{}, fmt.Errorf("unpack template %s: %w", filepath.Base(file), err)
+	return err
 }
 
 func unpack(ctx context.Context, file string, root inroot.Root, o Options) (Info, error) {
@@ -124,15 +143,15 @@ func (a archive) firstFile(ctx context.Context) (string, error) {
 	return "", ctx.Err()
 }
 
-// damagedError is a failure to read the archive, as opposed to one of writing its content.
-type damagedError struct{ cause error }
+// DamagedError is a failure to read the archive, as opposed to one of writing its content.
+type DamagedError struct{ Cause error }
 
-func damaged(cause error) error { return damagedError{cause} }
+func damaged(cause error) error { return DamagedError{cause} }
 
-func (e damagedError) Error() string {
-	return fmt.Sprintf("the archive is truncated or damaged (%v); download or build it again", e.cause)
+func (e DamagedError) Error() string {
+	return fmt.Sprintf("the archive is truncated or damaged (%v); download or build it again", e.Cause)
 }
 
-func (damagedError) Unwrap() error { return model.ErrInvalid }
+func (DamagedError) Unwrap() error { return model.ErrInvalid }
 
 func isFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
