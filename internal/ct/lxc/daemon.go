@@ -20,7 +20,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -45,13 +44,18 @@ type export struct {
 	// Read and Written are the bytes that the loop device had counted before.
 	Read    int64 `json:"read,omitempty"`
 	Written int64 `json:"written,omitempty"`
+	// Redirectable means that the top node only passes requests on; see [Process.Redirect].
+	Redirectable bool `json:"redirectable,omitempty"`
+
+	// overlay keeps all writes in memory, and opens the image read-only.
+	overlay bool
+	// socket is an NBD server whose export named Key replaces the image. It requires overlay.
+	socket string
 }
 
 func newExport(dir, key string, img Image, readOnly bool) export {
 	return export{Key: key, Image: img, ReadOnly: readOnly, File: filepath.Join(dir, key+"-"+rand.Text()[:10])}
 }
-
-func nodeName(key string) string { return qemu.Disk{ID: key}.Node() }
 
 // daemon is a qemu-storage-daemon that this process starts.
 type daemon struct {
@@ -85,10 +89,7 @@ func newDaemon(
 		return inherited(len(cmd.ExtraFiles) - 1), nil
 	}
 	for _, e := range exports {
-		nodes, err := qemu.Blockdevs(ctx, qemu.Disk{
-			ID: e.Key, Path: e.Image.Path, Format: e.Image.Format, ReadOnly: e.ReadOnly,
-			Direct: qemu.ProbeDirect(e.Image.Path), Discard: true,
-		}, inherit)
+		nodes, err := e.blockdevs(ctx, inherit)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", e.Key, err)
 		}

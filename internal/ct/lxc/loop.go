@@ -103,6 +103,9 @@ func (e export) mount(extra ...string) (*os.File, error) {
 	if e.ReadOnly {
 		extra, attributes = append(extra, "ro"), unix.MOUNT_ATTR_RDONLY
 	}
+	if e.overlay { // the journal is replayed into the overlay
+		extra = append(extra, "ro", "noinit_itable")
+	}
 	for _, flag := range extra {
 		options = append(options, sys.FileSystemOption{Key: flag})
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -47,11 +48,17 @@ func (m Mount) attributes() unix.MountAttr {
 //	mnt/dev/KEY      device nodes with the container's owners
 type tree struct {
 	spec Spec
+	// dir exists, and is covered by a tmpfs in that namespace.
+	dir string
 	// sources are the mounts of the volumes and the directories to bind, by key.
 	sources map[string]*os.File
 	// userns has the container's ID map; nil for a privileged container.
 	userns *os.File
+	// unshift presents the container's own IDs instead of the node's. userns then has the inverse map.
+	unshift bool
 }
+
+func (t *tree) path(elements ...string) string { return filepath.Join(t.dir, filepath.Join(elements...)) }
 
 func (t *tree) close() {
 	for key, f := range t.sources {
@@ -91,11 +98,11 @@ func (t *tree) build() error {
 	if err := sys.UnshareMounts(); err != nil {
 		return err
 	}
-	if err := unix.Mount("container", s.path(mountDir), "tmpfs", unix.MS_NOSUID, "mode=711"); err != nil {
-		return fmt.Errorf("mount a tmpfs on %s: %w", s.path(mountDir), err)
+	if err := unix.Mount("container", t.dir, "tmpfs", unix.MS_NOSUID, "mode=711"); err != nil {
+		return fmt.Errorf("mount a tmpfs on %s: %w", t.dir, err)
 	}
-	err := errors.Join(os.Mkdir(s.path(mountDir, "volumes"), 0o700), makePublicDir(s.path(mountDir, "root")),
-		makePublicDir(s.path(mountDir, "dev")))
+	err := errors.Join(os.Mkdir(t.path("volumes"), 0o700), makePublicDir(t.path("root")),
+		makePublicDir(t.path("dev")))
 	if err != nil {
 		return err
 	}
@@ -142,7 +149,7 @@ func (t *tree) add(m Mount, earlier []Mount) error {
 	if !m.Bind() && t.userns != nil {
 		attr.Attr_set |= unix.MOUNT_ATTR_NODEV // the node's root mounts the volume, so its device nodes would work
 	}
-	if !m.Bind() && t.userns != nil && !t.shifted(source) {
+	if !m.Bind() && t.userns != nil && t.shifted(source) == t.unshift {
 		attr.Attr_set, attr.Userns_fd = attr.Attr_set|unix.MOUNT_ATTR_IDMAP, uint64(t.userns.Fd())
 	}
 	if err := unix.MountSetattr(clone, "", unix.AT_EMPTY_PATH, &attr); err != nil {
@@ -165,7 +172,7 @@ func (t *tree) addSource(m Mount) error {
 		}
 		return err
 	}
-	path := t.spec.path(mountDir, "volumes", m.Key)
+	path := t.path("volumes", m.Key)
 	if err := os.Mkdir(path, 0o700); err != nil {
 		return err
 	}
@@ -190,7 +197,7 @@ func (t *tree) shifted(root *os.File) bool {
 
 // mountPoint opens the directory on which m is mounted, and creates it if necessary. It follows no symbolic link.
 func (t *tree) mountPoint(m Mount, earlier []Mount) (*os.File, error) {
-	root, err := os.OpenFile(t.spec.path(mountDir, "root"), unix.O_PATH, 0)
+	root, err := os.OpenFile(t.path("root"), unix.O_PATH, 0)
 	if err != nil || m.Path == "/" {
 		return root, err
 	}
@@ -247,7 +254,7 @@ func (t *tree) makeDirs(parent Mount, path string) error {
 	for name := range strings.SplitSeq(path, "/") {
 		next, err := openBeneath(dir, name)
 		if errors.Is(err, unix.ENOENT) && !parent.ReadOnly {
-			if err = unix.Mkdirat(int(dir.Fd()), name, 0o755); err == nil {
+			if err = t.mkdir(source, dir, name); err == nil {
 				next, err = openBeneath(dir, name)
 			}
 			if err == nil {
@@ -263,6 +270,23 @@ func (t *tree) makeDirs(parent Mount, path string) error {
 	return nil
 }
 
+// mkdir creates a directory in a volume. The view of a volume is mounted read-only, because a writable mount would wait
+// for ext4's multi-mount protection; it becomes writable only when a mount point is missing.
+func (t *tree) mkdir(source, dir *os.File, name string) error {
+	err := unix.Mkdirat(int(dir.Fd()), name, 0o755)
+	if !t.unshift || !errors.Is(err, unix.EROFS) {
+		return err
+	}
+	fs, err := unix.Fspick(int(source.Fd()), "", unix.FSPICK_CLOEXEC|unix.FSPICK_EMPTY_PATH)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(unix.FsconfigSetFlag(fs, "rw"), unix.FsconfigReconfigure(fs), unix.Close(fs)); err != nil {
+		return err
+	}
+	return unix.Mkdirat(int(dir.Fd()), name, 0o755)
+}
+
 func (t *tree) addDevice(d pveconf.Device) error {
 	st, err := statDevice(d)
 	if err != nil {
@@ -273,7 +297,7 @@ func (t *tree) addDevice(d pveconf.Device) error {
 	if !okUser || !okGroup {
 		return model.Invalidf(d.Key, "the owner %d:%d is not in the container's ID map", d.UID, d.GID)
 	}
-	path := t.spec.path(mountDir, "dev", d.Key)
+	path := t.path("dev", d.Key)
 	if err := unix.Mknod(path, st.Mode&unix.S_IFMT, int(st.Rdev)); err != nil {
 		return fmt.Errorf("%s: create the device node: %w", d.Key, err)
 	}

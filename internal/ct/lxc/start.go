@@ -174,7 +174,9 @@ func (l *launch) startDaemon(ctx context.Context) error {
 	s := l.Spec
 	for _, m := range s.Mounts {
 		if !m.Bind() {
-			l.Exports = append(l.Exports, newExport(s.path(exportDir), m.Key, m.Image, m.ReadOnly))
+			e := newExport(s.path(exportDir), m.Key, m.Image, m.ReadOnly)
+			e.Redirectable = !m.ReadOnly
+			l.Exports = append(l.Exports, e)
 		}
 	}
 	socket, err := listen(s.qmpSocket())
@@ -273,7 +275,7 @@ func (l *launch) writeConfig() error {
 
 // startMonitor mounts the file systems and runs lxc-start, which leaves a monitor process behind.
 func (l *launch) startMonitor(ctx context.Context) (err error) {
-	t := &tree{spec: l.Spec, sources: map[string]*os.File{}}
+	t := &tree{spec: l.Spec, dir: l.Spec.path(mountDir), sources: map[string]*os.File{}}
 	defer t.close()
 	if err := l.mountVolumes(t); err != nil {
 		return err

@@ -40,8 +40,19 @@ type VolumeOptions struct {
 // process is killed. When ctx ends, further I/O fails. Errors: storage.ErrInUse, storage.ErrNoSpace, storage.ErrAway,
 // model.ErrNotFound, and model.ErrInvalid if the image has no usable file system.
 func WithVolume(ctx context.Context, dir string, img Image, o VolumeOptions, f func(root *os.File) error) error {
-	return withDevice(ctx, dir, img, o.ReadOnly, func(e export, device *os.File) error {
-		if o.Format {
+	return withMount(ctx, volumeExport(dir, "volume", img, o.ReadOnly), o.Format, func(_, root *os.File) error {
+		return f(root)
+	})
+}
+
+func volumeExport(dir, key string, img Image, readOnly bool) export {
+	return newExport(filepath.Join(dir, "exports"), key, img, readOnly)
+}
+
+// withMount calls f with the detached mount of a volume and with its root directory.
+func withMount(ctx context.Context, e export, format bool, f func(mount, root *os.File) error) error {
+	return withDevice(ctx, e, func(e export, device *os.File) error {
+		if format {
 			// New volumes are empty, so there is nothing to discard. 4 KiB blocks and 256-byte inodes suit a small
 			// volume after it has grown.
 			err := runTool(ctx, device, 0, "mkfs.ext4", "-q", "-F", "-b", "4096", "-I", "256", "-E", "nodiscard")
@@ -56,14 +67,14 @@ func WithVolume(ctx context.Context, dir string, img Image, o VolumeOptions, f f
 		defer mount.Close()
 		attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID}
 		if err := unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &attr); err != nil {
-			return fmt.Errorf("restrict the mount of %s: %w", img.Path, err)
+			return fmt.Errorf("restrict the mount of %s: %w", e.Image.Path, err)
 		}
 		root, err := openRoot(mount)
 		if err != nil {
 			return err
 		}
 		defer root.Close()
-		if err := f(root); err != nil || o.ReadOnly {
+		if err := f(mount, root); err != nil || e.ReadOnly {
 			return err
 		}
 		return unix.Syncfs(int(root.Fd()))
@@ -72,7 +83,7 @@ func WithVolume(ctx context.Context, dir string, img Image, o VolumeOptions, f f
 
 // Grow extends the file system in img, which must not be mounted, to the size of the image. Errors as [WithVolume].
 func Grow(ctx context.Context, dir string, img Image) error {
-	return withDevice(ctx, dir, img, false, func(_ export, device *os.File) error {
+	return withDevice(ctx, volumeExport(dir, "volume", img, false), func(_ export, device *os.File) error {
 		const corrected = 1 // e2fsck's exit status
 		if err := runTool(ctx, device, corrected, "e2fsck", "-f", "-p"); err != nil {
 			return err
@@ -84,7 +95,7 @@ func Grow(ctx context.Context, dir string, img Image) error {
 // Check checks the file system in img without changing it. The error has the problems that e2fsck found. After a
 // crash, mount the volume first, which replays its journal.
 func Check(ctx context.Context, dir string, img Image) error {
-	return withDevice(ctx, dir, img, true, func(_ export, device *os.File) error {
+	return withDevice(ctx, volumeExport(dir, "volume", img, true), func(_ export, device *os.File) error {
 		return runTool(ctx, device, 0, "e2fsck", "-f", "-n")
 	})
 }
@@ -108,9 +119,9 @@ func runTool(ctx context.Context, device *os.File, tolerated int, program string
 	return fmt.Errorf("%s: %w: %s", program, err, oneLine(text))
 }
 
-// withDevice serves img on a loop device for the duration of f.
-func withDevice(ctx context.Context, dir string, img Image, readOnly bool, f func(export, *os.File) error) (err error) {
-	dir = filepath.Join(dir, "exports")
+// withDevice serves e on a loop device for the duration of f.
+func withDevice(ctx context.Context, e export, f func(export, *os.File) error) (err error) {
+	dir, img := filepath.Dir(e.File), e.Image
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -119,7 +130,6 @@ func withDevice(ctx context.Context, dir string, img Image, readOnly bool, f fun
 		return err
 	}
 	defer socket.Close()
-	e := newExport(dir, "volume", img, readOnly)
 	d, err := newDaemon(ctx, dir, []export{e}, theirs, false)
 	if err != nil {
 		return err
@@ -153,7 +163,7 @@ func withDevice(ctx context.Context, dir string, img Image, readOnly bool, f fun
 	}
 	defer device.Close()
 	if err = f(e, device); err == nil {
-		err = flush(ctx, device, readOnly)
+		err = flush(ctx, device, e.ReadOnly)
 	}
 	device.Close()
 	end, cancel := context.WithTimeout(ctx, releaseTimeout)

@@ -1,0 +1,109 @@
+package lxc
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+func nodeName(key string) string { return qemu.Disk{ID: key}.Node() }
+
+// imageID names the block nodes of an image that has another node above it.
+func imageID(key string) string { return "image-" + key }
+
+// passThrough describes the top node of a volume. An export cannot change its node, but this node can change its child.
+func passThrough(key, child string) map[string]any {
+	return map[string]any{"driver": "raw", "node-name": nodeName(key), "file": child, "discard": "unmap"}
+}
+
+// blockdevs returns the values of the daemon's --blockdev options.
+func (e export) blockdevs(ctx context.Context, inherit func(*os.File) (string, error)) (nodes []string, err error) {
+	disk := qemu.Disk{
+		ID: e.Key, Path: e.Image.Path, Format: e.Image.Format, ReadOnly: e.ReadOnly || e.overlay, Discard: true,
+	}
+	var top map[string]any
+	switch {
+	case e.overlay:
+		disk.ID = imageID(e.Key)
+		file, err := newOverlay(ctx, inherit)
+		if err != nil {
+			return nil, err
+		}
+		top = map[string]any{
+			"driver": "qcow2", "node-name": nodeName(e.Key), "backing": disk.Node(),
+			"file": map[string]string{"driver": "file", "filename": file},
+		}
+	case e.Redirectable:
+		disk.ID = imageID(e.Key)
+		top = passThrough(e.Key, disk.Node())
+	}
+	if e.socket != "" {
+		top["backing"] = map[string]any{
+			"driver": "nbd", "export": e.Key, "read-only": true,
+			"server": map[string]string{"type": "unix", "path": e.socket},
+		}
+	} else {
+		disk.Direct = qemu.ProbeDirect(e.Image.Path)
+		if nodes, err = qemu.Blockdevs(ctx, disk, inherit); err != nil || top == nil {
+			return nodes, err
+		}
+	}
+	text, err := json.Marshal(top)
+	return append(nodes, string(text)), err
+}
+
+// newOverlay creates an empty image in memory, and returns its name for the daemon. It is as large as the largest
+// volume: ext4 does not mind a device that is larger than its file system.
+func newOverlay(ctx context.Context, inherit func(*os.File) (string, error)) (string, error) {
+	fd, err := unix.MemfdCreate("overlay", unix.MFD_CLOEXEC)
+	if err != nil {
+		return "", fmt.Errorf("create in-memory file: %w", err)
+	}
+	f := os.NewFile(uintptr(fd), "overlay")
+	cmd := exec.CommandContext(ctx, "qemu-img", "create", "-q", "-f", "qcow2", "-o", "cluster_size=128k,extended_l2=on",
+		inherited(0), "128T")
+	cmd.ExtraFiles = []*os.File{f}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		f.Close()
+		return "", fmt.Errorf("create an overlay: %w: %s", err, oneLine(string(out)))
+	}
+	return inherit(f)
+}
+
+// ImageNode returns the block node below [Mount.Node] of a writable volume, on which a filter can be put. Errors:
+// model.ErrUnavailable if a release without backups has started the container.
+func (p *Process) ImageNode(key string) (string, error) {
+	if !slices.ContainsFunc(p.state.Exports, func(e export) bool { return e.Key == key && e.Redirectable }) {
+		return "", model.Errorf(model.ErrUnavailable, "container %s was started by an earlier version of Sauh and cannot "+
+			"be backed up while it runs; restart it once with `sauh ct reboot %[1]s`, or use `--mode stop`",
+			p.state.Spec.VMID)
+	}
+	return nodeName(imageID(key)), nil
+}
+
+// Redirect sends the container's requests for a volume to another block node, or with "" to [Process.ImageNode] again.
+// It is idempotent.
+func (p *Process) Redirect(ctx context.Context, key, node string) error {
+	image, err := p.ImageNode(key)
+	if err != nil {
+		return err
+	}
+	conn, err := p.QMP(ctx)
+	if err != nil {
+		return err
+	}
+	args := map[string]any{"options": []any{passThrough(key, cmp.Or(node, image))}}
+	if err := conn.Execute(ctx, "blockdev-reopen", args, nil); err != nil {
+		return fmt.Errorf("redirect %s: %w", key, p.explain(err))
+	}
+	return nil
+}

@@ -1,0 +1,96 @@
+package lxc
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// TreeVolume is a volume at its place in a container.
+type TreeVolume struct {
+	// Key and Path are those of its [Mount].
+	Key, Path string
+	Image     Image
+	// Socket, if it is set, is an NBD server whose export named Key has the content of Image. It is for [ViewTree].
+	Socket string
+}
+
+// ViewTree calls f with a read-only tree of volumes, of which the first is the root file system. The owners are the
+// container's own IDs, also on a volume that stores them shifted by ids. The images are opened read-only: a journal is
+// replayed, and a missing mount point is created, in memory.
+//
+// root is an O_PATH descriptor of a detached tree of mounts, which can be passed to another process. In all other
+// respects, ViewTree is like [WithVolume].
+func ViewTree(ctx context.Context, dir string, volumes []TreeVolume, ids IDMap, f func(root *os.File) error) error {
+	t := &tree{spec: Spec{IDMap: ids}, unshift: true}
+	if len(ids) > 0 {
+		var inverse IDMap
+		for _, r := range ids {
+			inverse = append(inverse, IDRange{Group: r.Group, Container: r.Host, Host: r.Container, Count: r.Count})
+		}
+		var err error
+		if t.userns, err = userNamespace(ctx, inverse); err != nil {
+			return err
+		}
+		defer t.userns.Close()
+	}
+	return t.with(ctx, dir, volumes, f)
+}
+
+// CreateTree is like [ViewTree], but it creates an empty file system on each volume, and the tree is writable.
+func CreateTree(ctx context.Context, dir string, volumes []TreeVolume, f func(root *os.File) error) error {
+	return new(tree).with(ctx, dir, volumes, f)
+}
+
+// with mounts the first volume and calls itself for the others.
+func (t *tree) with(ctx context.Context, dir string, volumes []TreeVolume, f func(root *os.File) error) error {
+	if len(volumes) == 0 {
+		root, err := t.detach(dir)
+		if err != nil {
+			return err
+		}
+		defer root.Close()
+		return f(root)
+	}
+	v, view := volumes[0], t.unshift
+	e := volumeExport(dir, v.Key, v.Image, false)
+	e.overlay, e.socket = view, v.Socket
+	return withMount(ctx, e, !view, func(mount, _ *os.File) error {
+		if t.sources == nil {
+			t.sources = map[string]*os.File{}
+		}
+		t.sources[v.Key] = mount
+		t.spec.Mounts = append(t.spec.Mounts, Mount{Key: v.Key, Image: v.Image, Path: v.Path})
+		return t.with(ctx, dir, volumes[1:], f)
+	})
+}
+
+// detach builds the tree in a temporary mount namespace, and returns a copy that lasts as long as its descriptor.
+func (t *tree) detach(dir string) (root *os.File, err error) {
+	t.dir = filepath.Join(dir, "exports")
+	err = sys.OnThread(func() error {
+		if err := t.build(); err != nil {
+			return err
+		}
+		fd, err := unix.OpenTree(unix.AT_FDCWD, t.path("root"), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
+		if err != nil {
+			return fmt.Errorf("detach the container's file systems: %w", err)
+		}
+		root = os.NewFile(uintptr(fd), "/")
+		attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NOEXEC}
+		if t.unshift {
+			attr.Attr_set |= unix.MOUNT_ATTR_RDONLY
+		}
+		if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &attr); err != nil {
+			root.Close()
+			return fmt.Errorf("restrict the container's file systems: %w", err)
+		}
+		return nil
+	})
+	return root, err
+}
