@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/addresses"
+	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/diskadmin"
@@ -124,6 +125,7 @@ type Member struct {
 
 	// Backups.
 	BackupEngine backup.Engine
+	Backups      *backups.Catalog
 
 	// High availability.
 	Heartbeats *fencing.Heartbeats
@@ -296,6 +298,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.NodeFilter.Run(m.Ctx) })
 	m.Routines.Go(func() { m.FirewallLog.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Replication.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Backups.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.KeepKeys(m.Ctx) })
 	m.Routines.Go(func() { m.Storages.UnmountRemoved(m.Ctx, m.Log) })

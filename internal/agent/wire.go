@@ -53,9 +53,9 @@ import (
 
 // Wire creates all components on an open store, each from those before it. Nothing runs yet.
 //
-// Five dependencies point the other way: the storages check new Ceph storages, the process table starts the watchers
-// of a guest, a rollback starts its guest, a start adopts replicas, and the health checks wait for a network change.
-// They are closures over m, which are not called before Wire has returned.
+// Six dependencies point the other way: the storages check new Ceph storages and new backup repositories, the process
+// table starts the watchers of a guest, a rollback starts its guest, a start adopts replicas, and the health checks
+// wait for a network change. They are closures over m, which are not called before Wire has returned.
 func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
 	m.wireState(a, times)
@@ -92,6 +92,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	m.Storages = storages.New(storages.Deps{
 		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
 		Profile: times, Mounts: a.Opts.Paths.Mounts(), Seen: filepath.Join(a.Opts.Paths.State, "directories"),
+		Caches: filepath.Join(a.Opts.Paths.State, "backup-cache"), Engine: m.backupEngine,
 		Admit: func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
 	})
 	m.ActiveSyncs = new(replication.ActiveSyncs)

@@ -3,7 +3,10 @@ package agent
 import (
 	"path/filepath"
 
+	"sauh.dev/sauh/internal/agent/backups"
+	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/worker"
+	"sauh.dev/sauh/internal/core/access"
 )
 
 // wireBackups creates the components that back up and restore guests.
@@ -14,4 +17,11 @@ func (m *Member) wireBackups(a *Agent) {
 			Command: a.Opts.BackupWorker, Cgroup: filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "backup"),
 		}
 	}
+	m.Backups = backups.New(backups.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Tasks: a.Tasks,
+		Engine: m.backupEngine, Lease: m.Liveness, Profile: m.Storages.Profile,
+		Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
+	})
 }
+
+func (m *Member) backupEngine() backup.Engine { return m.BackupEngine }

@@ -186,7 +186,8 @@ func (c Config) InitialStorages() []string {
 	if c.LocalStorage == "" {
 		return nil
 	}
-	return []string{"dir: local\n\tpath " + c.LocalStorage + "\n\tcontent images,import,iso,rootdir,snippets,vztmpl\n"}
+	const content = "backup,images,import,iso,rootdir,snippets,vztmpl"
+	return []string{"dir: local\n\tpath " + c.LocalStorage + "\n\tcontent " + content + "\n"}
 }
 
 // LoadMembership returns nil when this node belongs to no cluster.

@@ -29,6 +29,9 @@ func (s *Service) ChangeStorage(ctx context.Context, name string, c api.StorageC
 		return model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
 	}
 	old := set.All[i]
+	if old.Type == pveconf.TypeKopia {
+		return s.changeRepository(ctx, old, c)
+	}
 	next, err := changed(old, c)
 	if err != nil {
 		return err
@@ -64,9 +67,11 @@ func (s *Service) answersChanged(ctx context.Context, old *pveconf.Storage, next
 	return err
 }
 
-// exchange writes what a storage is like from now on.
-func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, digest string) error {
-	edit := func(file []byte) ([]byte, error) {
+// replacement returns an edit of storage.cfg that replaces old by next.
+func (s *Service) replacement(
+	ctx context.Context, old, next pveconf.Storage, digest string,
+) func(file []byte) ([]byte, error) {
+	return func(file []byte) ([]byte, error) {
 		if err := pveconf.CheckDigest(file, digest); err != nil {
 			return nil, err
 		}
@@ -89,6 +94,11 @@ func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, diges
 		}
 		return pveconf.PrintStorages(slices.Insert(all, i, next))
 	}
+}
+
+// exchange writes what a storage is like from now on.
+func (s *Service) exchange(ctx context.Context, old, next pveconf.Storage, digest string) error {
+	edit := s.replacement(ctx, old, next, digest)
 	keys := []string{state.StorageCfgKey}
 	if takesAway(old, &next) {
 		keys = append(keys, s.holdKeys()...)
@@ -142,6 +152,9 @@ func changed(old pveconf.Storage, c api.StorageChange) (pveconf.Storage, error) 
 func sameVolumes(old, next pveconf.Storage) bool {
 	if UsesNodeKeys(next) {
 		old.User = next.User
+	}
+	if sameRepository(old.Repository, next.Repository) {
+		old.Repository = next.Repository
 	}
 	old.Files, old.Mountpoint = next.Files, next.Mountpoint
 	old.Blocksize, old.Sparse, old.SafeRemove, old.Content, old.Section = next.Blocksize, next.Sparse, next.SafeRemove, next.Content, next.Section

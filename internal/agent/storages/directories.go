@@ -20,6 +20,7 @@ func fileOptions(s pveconf.Storage) dir.Options {
 	return dir.Options{
 		Format: storage.Format(o.Format), Preallocation: o.Preallocation,
 		ISODir: o.ISODir, ImportDir: o.ImportDir, SnippetDir: o.SnippetDir, TemplateDir: o.TemplateDir,
+		BackupDir: o.BackupDir,
 	}
 }
 
@@ -44,7 +45,7 @@ func (l *storageLocal) creation(s pveconf.Storage, adding bool) dir.Creation {
 
 // withNewDirectory makes a new local storage whose directory does not exist yet ask every node to create it.
 func withNewDirectory(s pveconf.Storage) (pveconf.Storage, error) {
-	if s.Type != "dir" || s.Shared || s.Files.BasePathSet {
+	if s.Type != "dir" && s.Repository.Backend != pveconf.BackendDir || s.Shared || s.Files.BasePathSet {
 		return s, nil
 	}
 	missing := make(chan bool, 1)
@@ -72,7 +73,8 @@ func (s *Service) forgetDirectories() {
 	records, _ := os.ReadDir(s.local.seen) // there may be none
 	for _, r := range records {
 		file := filepath.Join(s.local.seen, r.Name())
-		if !slices.ContainsFunc(set.All, func(x pveconf.Storage) bool { return s.local.record(x) == file }) {
+		owns := func(x pveconf.Storage) bool { return s.local.record(x) == file || s.local.repositoryRecord(x) == file }
+		if !slices.ContainsFunc(set.All, owns) {
 			_ = os.Remove(file) // the next round retries
 		}
 	}

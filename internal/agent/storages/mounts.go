@@ -19,6 +19,7 @@ func (s *Service) UnmountRemoved(ctx context.Context, log *slog.Logger) {
 	for ctx.Err() == nil {
 		s.dropStaleHolds(ctx)
 		s.forgetDirectories()
+		s.dropCaches()
 		now := ""
 		if err := s.unmountFormer(ctx); err != nil {
 			now = err.Error()

@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -17,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/lease"
@@ -53,6 +56,9 @@ type Deps struct {
 	Mounts string
 	// Seen is the directory that records which directory storages the node has used. Without it, none is created.
 	Seen string
+	// Caches is the directory for the caches of backup repositories, and Engine opens the repositories.
+	Caches string
+	Engine func() backup.Engine
 	// Admit makes ready what a storage needs before it is tried; nil for nothing.
 	Admit func(ctx context.Context, s pveconf.Storage) error
 }
@@ -64,6 +70,9 @@ type Service struct {
 	local      storageLocal
 	capacities capacities
 	holds      holds
+
+	repositories repositories
+	trials       atomic.Int32 // how many repositories are being added or changed
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -190,19 +199,30 @@ func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.D
 	return openAdding(s, node, local, false)
 }
 
-// openAdding is openStorage for a storage that may be new.
-func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool) (storage.Driver, error) {
+// usable refuses a storage that a node must not use.
+func usable(s pveconf.Storage, node string, local *storageLocal) error {
 	switch {
 	case s.Unsupported != "":
-		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: %s", s.ID, s.Unsupported)
+		return model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: %s", s.ID, s.Unsupported)
 	case s.Disable:
-		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' is disabled", s.ID)
+		return model.Errorf(model.ErrUnavailable, "storage '%s' is disabled", s.ID)
 	case local.isWitness():
-		return nil, state.WitnessError(node)
+		return state.WitnessError(node)
 	case !s.OnNode(node):
-		return nil, model.Errorf(model.ErrUnavailable, "storage '%s' is not available on node %s (restricted to %s)", s.ID, node, strings.Join(s.Nodes, ", "))
+		return model.Errorf(model.ErrUnavailable, "storage '%s' is not available on node %s (restricted to %s)",
+			s.ID, node, strings.Join(s.Nodes, ", "))
+	}
+	return nil
+}
+
+// openAdding is openStorage for a storage that may be new.
+func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool) (storage.Driver, error) {
+	if err := usable(s, node, local); err != nil {
+		return nil, err
 	}
 	switch s.Type {
+	case pveconf.TypeKopia:
+		return nil, onlyBackups(s)
 	case "nfs":
 		return nfs.Open(nfs.Config{
 			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client, LateWrites: s.LateWrites, Content: s.Content,
@@ -224,6 +244,10 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 			ContentOf: local.contentOf, Turns: &local.turns,
 		})
 	}
+	return openDirectory(s, local, adding)
+}
+
+func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Driver, error) {
 	return dir.New(dir.Config{
 		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
 		Waits: &local.waits, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
@@ -254,27 +278,37 @@ func (s *Service) ListStorages(ctx context.Context) ([]api.StorageInfo, error) {
 func (s *Service) Info(ctx context.Context, st pveconf.Storage) api.StorageInfo {
 	info := api.StorageInfo{Storage: st.ID, Type: st.Type, Path: st.Path, Content: strings.Join(st.Content, ","), Shared: st.Shared, LateWrites: st.LateWrites, Keys: keysOf(st), Skipped: !s.uses(st)}
 	info.Witness = s.local.isWitness()
-	d, err := openStorage(st, s.Node, &s.local)
-	if err == nil {
-		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
-		defer cancel()
-		if st.Type == "rbd" {
-			info.Capacity, err = s.capacities.get(ctx, string(state.SectionText(st.Section)), s.Timeout(), d.Capacity)
-		} else {
-			info.Capacity, err = d.Capacity(ctx)
-		}
-	}
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	var err error
+	info.Capacity, err = s.space(ctx, st)
 	if info.Active = err == nil; err != nil {
 		info.Reason = err.Error()
 	}
 	return info
 }
 
+func (s *Service) space(ctx context.Context, st pveconf.Storage) (storage.Capacity, error) {
+	if st.Type == pveconf.TypeKopia {
+		return s.repositoryStatus(ctx, st)
+	}
+	d, err := openStorage(st, s.Node, &s.local)
+	switch {
+	case err != nil:
+		return storage.Capacity{}, err
+	case st.Type == TypeRBD:
+		return s.capacities.get(ctx, string(state.SectionText(st.Section)), s.Timeout(), d.Capacity)
+	}
+	return d.Capacity(ctx)
+}
+
 // keysOf are the keys of a storage's section.
 func keysOf(st pveconf.Storage) map[string]string {
 	keys := map[string]string{}
 	for _, o := range st.Section.Options {
-		keys[o.Key] = o.Value
+		if st.Type != pveconf.TypeKopia || !slices.Contains(secretNames(), o.Key) { // written there by mistake
+			keys[o.Key] = o.Value
+		}
 	}
 	return keys
 }
@@ -291,6 +325,9 @@ func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[
 	}
 	if err := checkContent(params); err != nil {
 		return err
+	}
+	if params["type"] == pveconf.TypeKopia {
+		return s.addRepository(ctx, name, params)
 	}
 	sec := pveconf.Section{Type: params["type"], ID: name}
 	keys := make([]string, 0, len(params))
@@ -379,6 +416,9 @@ func (s *Service) answers(ctx context.Context, old *pveconf.Storage, add pveconf
 	if add.Unsupported != "" {
 		return model.Invalidf("type", "storage type %q cannot be used: %s", add.Type, add.Unsupported)
 	}
+	if add.Type == pveconf.TypeKopia {
+		return nil // storage.cfg has no password to open it with
+	}
 	adding, writing := old == nil || old.Path != add.Path, old == nil || moves(*old, add)
 	if record := s.local.record(add); adding && record != "" {
 		_ = os.Remove(record) // that of an earlier storage, if there is one
@@ -425,6 +465,8 @@ func sameData(x, add pveconf.Storage) (key, what string) {
 		return "path", "directory " + x.Path
 	case x.Export != "" && add.Export != "" && path.Clean(x.Export) == path.Clean(add.Export) && strings.EqualFold(x.Server, add.Server):
 		return "export", "export " + x.Server + ":" + x.Export
+	case sameRepository(x.Repository, add.Repository):
+		return "backend", "this repository"
 	case meet && x.Group != "" && x.Group == add.Group && x.ThinPool == add.ThinPool:
 		return "vgname", "the volumes of " + strings.TrimSuffix(x.Group+"/"+x.ThinPool, "/")
 	case x.Pool != "" && x.Type == add.Type && x.Pool == add.Pool && x.Namespace == add.Namespace && (meet || x.Shared && x.Monitors == add.Monitors):
@@ -478,6 +520,10 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 		return slices.Delete(all, i, i+1), s.unused(ctx, name, nil)
 	}
 	keys := append([]string{state.StorageCfgKey, state.FenceCfgKey, state.AccessKeys()[0]}, s.holdKeys()...)
+	kept := len(keys)
+	if set, err := s.Read(ctx); err == nil && find(set.All, name) != nil && find(set.All, name).Type == pveconf.TypeKopia {
+		keys = append(keys, secretKeys(name)...)
+	}
 	err := state.EditKeys(ctx, s.Store, "remove storage "+name, keys, func(old [][]byte) ([][]byte, error) {
 		next, err := editedStorages(old[0], remove)
 		rest := withoutStorage(old[1], name)
@@ -488,11 +534,12 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 		if c, _ := access.Parse(users); c.ForgetStorage(name) {
 			users = c.Print()
 		}
-		return append([][]byte{next, rest, users}, old[3:]...), err
+		return slices.Concat([][]byte{next, rest, users}, old[3:kept], make([][]byte, len(keys)-kept)), err
 	})
 	if err != nil {
 		return err
 	}
+	defer s.dropCaches()
 	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
 }
 
@@ -539,6 +586,9 @@ func editedStorages(old []byte, f func([]pveconf.Storage) ([]pveconf.Storage, er
 
 // Content implements api.Storages.
 func (s *Service) Content(ctx context.Context, name string) ([]storage.Volume, error) {
+	if st, err := s.BackupStorage(name); st.Type == pveconf.TypeKopia && !errors.Is(err, model.ErrUnavailable) {
+		return nil, nil
+	}
 	d, err := s.Driver(name)
 	if err != nil {
 		return nil, err

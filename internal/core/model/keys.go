@@ -5,32 +5,34 @@ import "strings"
 // Keys of the store. Configuration files stand under ConfigPrefix with the path
 // that Proxmox VE gives them; everything else is JSON of the type named.
 const (
-	ConfigPrefix      = "config/"
-	ClusterKey        = "cluster"       // Cluster
-	NodePrefix        = "node/"         // + name: Node
-	LivePrefix        = "live/"         // + name: Live
-	ProtectedPrefix   = "protected/"    // + vmid: Protected
-	IntentPrefix      = "intent/"       // + vmid: Intent
-	TaskPrefix        = "task/"         // + name: which tasks of a node have just begun and ended, []TaskNews
-	JoinPrefix        = "join/"         // + secret id: one-time join secrets
-	ManagerKey        = "ha/manager"    // Manager
-	HAStatusPrefix    = "ha/service/"   // + sid: what the manager and the worker last decided
-	VMIDPrefix        = "vmid/"         // + vmid: taken by the guest that has the number, so that no two nodes create it at once; the node's name
-	HACommandPrefix   = "ha/command/"   // + sid: a person's command for one service, until it is acted on
-	HARequestPrefix   = "ha/request/"   // + name: what a person wants of a node: maintenance, disarm
-	HANodePrefix      = "ha/node/"      // + name: what a node says of its own orderly end
-	HAHealthPrefix    = "ha/health/"    // + name: what a node lost: storages, the guests' network
-	HALoadPrefix      = "ha/load/"      // + name: what a node measured that it and its guests use, core/load.Record
-	HAIdlePrefix      = "ha/idle/"      // + name: which of its guests outside HA do not run
-	HAHistoryPrefix   = "ha/history/"   // + name: when a node was silent
-	HAServedPrefix    = "ha/served/"    // + name: when Ceph was last told to serve a node again that it had refused, in Unix nanoseconds
-	HAModeKey         = "ha/mode"       // whether HA is disarmed
-	HARehearsals      = "ha/rehearsal/" // + name: how the ways to fence a node were tried last, []core/fence.Rehearsal
-	ReplicationPrefix = "replication/"  // + id: how a replication job went last, ReplicationState
-	FailoverPrefix    = "failover/"     // + vmid + "/" + the lost node: Failover
-	LeftPrefix        = "left/"         // + vmid + "/" + the lost node: the lines of its file that a guest without copies went on without
-	StorageUsePrefix  = "storage-use/"  // + name: the storages on which a node's tasks are creating volumes
-	AppliedPrefix     = "applied/"      // the store's own: which transactions were committed
+	ConfigPrefix            = "config/"
+	ClusterKey              = "cluster"             // Cluster
+	NodePrefix              = "node/"               // + name: Node
+	LivePrefix              = "live/"               // + name: Live
+	ProtectedPrefix         = "protected/"          // + vmid: Protected
+	IntentPrefix            = "intent/"             // + vmid: Intent
+	TaskPrefix              = "task/"               // + name: which tasks of a node have just begun and ended, []TaskNews
+	JoinPrefix              = "join/"               // + secret id: one-time join secrets
+	ManagerKey              = "ha/manager"          // Manager
+	HAStatusPrefix          = "ha/service/"         // + sid: what the manager and the worker last decided
+	VMIDPrefix              = "vmid/"               // + vmid: taken by the guest that has the number, so that no two nodes create it at once; the node's name
+	HACommandPrefix         = "ha/command/"         // + sid: a person's command for one service, until it is acted on
+	HARequestPrefix         = "ha/request/"         // + name: what a person wants of a node: maintenance, disarm
+	HANodePrefix            = "ha/node/"            // + name: what a node says of its own orderly end
+	HAHealthPrefix          = "ha/health/"          // + name: what a node lost: storages, the guests' network
+	HALoadPrefix            = "ha/load/"            // + name: what a node measured that it and its guests use, core/load.Record
+	HAIdlePrefix            = "ha/idle/"            // + name: which of its guests outside HA do not run
+	HAHistoryPrefix         = "ha/history/"         // + name: when a node was silent
+	HAServedPrefix          = "ha/served/"          // + name: when Ceph was last told to serve a node again that it had refused, in Unix nanoseconds
+	HAModeKey               = "ha/mode"             // whether HA is disarmed
+	HARehearsals            = "ha/rehearsal/"       // + name: how the ways to fence a node were tried last, []core/fence.Rehearsal
+	ReplicationPrefix       = "replication/"        // + id: how a replication job went last, ReplicationState
+	FailoverPrefix          = "failover/"           // + vmid + "/" + the lost node: Failover
+	LeftPrefix              = "left/"               // + vmid + "/" + the lost node: the lines of its file that a guest without copies went on without
+	StorageUsePrefix        = "storage-use/"        // + name: the storages on which a node's tasks are creating volumes
+	BackupChangePrefix      = "backup/change/"      // + storage: written after a shared repository has changed; the writer's name
+	BackupMaintenancePrefix = "backup/maintenance/" // + storage [+ "/" + name]: when it was last maintained, and the lock
+	AppliedPrefix           = "applied/"            // the store's own: which transactions were committed
 )
 
 // Cluster is the record made by cluster create.

@@ -13,7 +13,7 @@ import (
 // Storage is one section of storage.cfg.
 type Storage struct {
 	ID   string
-	Type string // "dir", "nfs", "zfspool", "lvm", "lvmthin", "rbd"
+	Type string // "dir", "nfs", "zfspool", "lvm", "lvmthin", "rbd", "kopia"
 	// Path is the directory, or where the storage is mounted.
 	Path string
 	// Server and Export are where an NFS storage comes from, Options how it is mounted.
@@ -45,6 +45,8 @@ type Storage struct {
 	Mountpoint string
 	// Files are the options of a directory or NFS storage for its files.
 	Files FileOptions
+	// Repository is set for TypeKopia.
+	Repository Repository
 	// Unsupported says why Sauh cannot use the storage, "" if it can. Such a section is kept as it is.
 	Unsupported string
 	// Section is where it came from; it keeps order, comments and unknown keys.
@@ -104,7 +106,8 @@ func StorageFromSection(s Section) (Storage, error) {
 	kind, ok := storageKinds()[s.Type]
 	if !ok {
 		st.Unsupported = fmt.Sprintf(
-			"storage type %q is not supported by this version; use one of dir, nfs, zfspool, lvm, lvmthin, rbd", s.Type)
+			"storage type %q is not supported by this version; use one of dir, nfs, zfspool, lvm, lvmthin, rbd, kopia",
+			s.Type)
 		return st, nil
 	}
 	if err := kind.read(&st); err != nil {
@@ -132,6 +135,7 @@ func storageKinds() map[string]storageKind {
 			"saferemove-stepsize tagged_only base snapshot-as-volume-chain")},
 		"lvmthin": {(*Storage).readLVMThin, both, []string{"vgname", "thinpool"}},
 		"rbd":     {(*Storage).readRBD, disks, strings.Fields("pool namespace monhost username krbd data-pool")},
+		TypeKopia: {(*Storage).readRepository, []string{ContentBackup}, repositoryKeys()},
 	}
 }
 
@@ -247,7 +251,7 @@ func (st *Storage) readCommon(holds []string) error {
 	if st.Disable, err = s.boolean("disable", false); err != nil {
 		return err
 	}
-	if st.LateWrites, err = lateWrites(s, st.Shared); err != nil {
+	if st.LateWrites, err = lateWrites(s, st.sharesDisks()); err != nil {
 		return err
 	}
 	if st.Content, err = content(s, holds); err != nil {
@@ -260,6 +264,13 @@ func (st *Storage) readCommon(holds []string) error {
 		}
 	}
 	return nil
+}
+
+func (st Storage) sharesDisks() bool { return st.Shared && st.Type != TypeKopia }
+
+// CanHoldBackups reports whether the storage's type supports the content type backup.
+func (st Storage) CanHoldBackups() bool {
+	return st.Type == "dir" || st.Type == "nfs" || st.Type == TypeKopia
 }
 
 // lateWrites is Sauh's own key. Local directories cannot have any: nobody else opens their files.
@@ -359,7 +370,8 @@ func (st Storage) section() (Section, error) {
 		set("shared", st.Shared == old.Shared, digit(st.Shared), "0")
 	}
 	set("disable", st.Disable == old.Disable, digit(st.Disable), "0")
-	set("late-writes", st.LateWrites == old.LateWrites && st.Shared == old.Shared, yesNo(st.LateWrites), yesNo(st.Shared))
+	set("late-writes", st.LateWrites == old.LateWrites && st.Shared == old.Shared, yesNo(st.LateWrites),
+		yesNo(st.sharesDisks()))
 	if st.Type == "dir" {
 		set("is_mountpoint", st.Mountpoint == old.Mountpoint, st.Mountpoint, "")
 	}

@@ -19,7 +19,7 @@ type FileOptions struct {
 	// Preallocation is qemu-img's mode for new disks: "off", "metadata", "falloc", "full", or "" for off.
 	Preallocation string
 	// These directories come from content-dirs. They are relative to the storage; "" is the default.
-	ISODir, ImportDir, SnippetDir, TemplateDir string
+	ISODir, ImportDir, SnippetDir, TemplateDir, BackupDir string
 	// NoBasePath and NoSubdirs forbid creating the storage's directory, and its content directories in advance.
 	NoBasePath, NoSubdirs bool
 	// BasePathSet is true if the section says whether to create the directory.
@@ -45,8 +45,8 @@ func readFileOptions(s Section) FileOptions {
 	dirs, _ := contentDirs(s)
 	o := FileOptions{
 		Preallocation: valid("preallocation"), ISODir: dirs["iso"], ImportDir: dirs["import"], SnippetDir: dirs["snippets"],
-		TemplateDir: dirs["vztmpl"],
-		NoBasePath:  off("create-base-path", off("mkdir", false)), NoSubdirs: off("create-subdirs", off("mkdir", false)),
+		TemplateDir: dirs["vztmpl"], BackupDir: dirs[ContentBackup],
+		NoBasePath: off("create-base-path", off("mkdir", false)), NoSubdirs: off("create-subdirs", off("mkdir", false)),
 	}
 	_, hasBase := s.Get("create-base-path")
 	_, hasMkdir := s.Get("mkdir")
@@ -90,12 +90,21 @@ func contentDirs(s Section) (map[string]string, error) {
 		}
 		owners[dir] = kind[0]
 	}
+	// Backups must not be readable as templates or snippets, nor be uploaded as such.
+	if dir := cmp.Or(dirs[ContentBackup], "dump"); owners[dir] == "snippets" || owners[dir] == "vztmpl" {
+		dirs[ContentBackup] = dir + "/dump"
+		return dirs, fmt.Errorf("%s and backup cannot share the directory %s", owners[dir], dir)
+	}
 	return dirs, nil
 }
 
 // storageKeys lists the options of a storage type. For an unsupported type, they are those that all types have.
 func storageKeys(kind string) []string {
-	return append([]string{"content", "nodes", "disable", "late-writes", "bwlimit"}, storageKinds()[kind].keys...)
+	common := []string{"content", "nodes", "disable", "late-writes", "bwlimit"}
+	if kind == TypeKopia {
+		common = slices.DeleteFunc(common, func(key string) bool { return key == "late-writes" })
+	}
+	return append(common, storageKinds()[kind].keys...)
 }
 
 // CheckStorageKeys refuses keys that a storage of the type does not have. In storage.cfg they are kept without effect.
@@ -120,10 +129,7 @@ func CheckStorageValues(s Section, keys []string) error {
 	return nil
 }
 
-var (
-	storageLimit = regexp.MustCompile(`^(clone|default|migration|move|restore)=[0-9]+(\.[0-9]+)?$`)
-	storageKeep  = regexp.MustCompile(`^keep-(all|last|hourly|daily|weekly|monthly|yearly)=[0-9a-z]+$`)
-)
+var storageLimit = regexp.MustCompile(`^(clone|default|migration|move|restore)=[0-9]+(\.[0-9]+)?$`)
 
 func checkStorageValue(s Section, key string) error {
 	value, ok := s.Get(key)
@@ -151,9 +157,14 @@ func checkStorageValue(s Section, key string) error {
 		_, err := s.boolean(key, false)
 		return expect(err == nil, "1 or 0")
 	case "bwlimit":
-		return expect(each(storageLimit), "default, clone, migration or move with a limit in KiB/s, such as move=10240")
+		return expect(each(storageLimit),
+			"default, clone, migration, move or restore with a limit in KiB/s, such as move=10240")
 	case "prune-backups":
-		return expect(each(storageKeep), "a list such as keep-last=3,keep-weekly=2")
+		_, err := ParseRetention(value)
+		return err
+	case "max-protected-backups":
+		_, valid := Storage{Section: s}.MaxProtectedBackups()
+		return expect(valid, "a number, or -1 for no limit")
 	}
 	return nil
 }
@@ -194,7 +205,7 @@ func IgnoredStorageOption(s Section, key string) string {
 	}
 	dirs, _ := contentDirs(s)
 	client, _ := s.Get("client")
-	const noBackups = "this version creates no backups"
+	wantsBackups := slices.Contains(s.list("content"), ContentBackup)
 	reasons := map[string]struct {
 		applies bool
 		why     string
@@ -204,11 +215,12 @@ func IgnoredStorageOption(s Section, key string) string {
 		"preallocation": {
 			client == "qemu" && value != "off", "QEMU's built-in NFS client does not preallocate; use client kernel",
 		},
-		"mkdir":                    {s.Type == "nfs" && !on, "the mount point is created if it is missing"},
-		"create-base-path":         {s.Type == "nfs" && !on, "the mount point is created if it is missing"},
-		"bwlimit":                  {strings.Contains(value, "restore="), "restore limits nothing, because " + noBackups},
-		"prune-backups":            {value != "keep-all=1", noBackups + " and deletes none"},
-		"max-protected-backups":    {true, noBackups},
+		"mkdir":            {s.Type == "nfs" && !on, "the mount point is created if it is missing"},
+		"create-base-path": {s.Type == "nfs" && !on, "the mount point is created if it is missing"},
+		"content": {
+			wantsBackups && (client == "qemu" || !Storage{Type: s.Type}.CanHoldBackups()),
+			"backups require a storage of type dir or kopia, or one of type nfs that the nodes mount",
+		},
 		"snapshot-as-volume-chain": {on, "snapshots are stored inside qcow2 files, and lvm has none"},
 		"mountpoint":               {true, "container volumes are ZFS volumes, not mounted datasets"},
 		"saferemove_throughput":    {true, "deleted volumes are zeroed at full speed"},
@@ -230,6 +242,9 @@ func unknownStorageKey(kind, key string) string {
 		if strings.EqualFold(plain.Replace(known), plain.Replace(key)) {
 			return "unknown option; write it as " + known
 		}
+	}
+	if kind == TypeKopia && slices.Contains([]string{"password", "secret-key", "ssh-key", "ssh-password"}, key) {
+		return "secrets are not read from storage.cfg; remove the line and use `sauh storage set`"
 	}
 	if key == "keyring" && kind == "rbd" {
 		return "the key is read from /etc/ceph/ceph.client.USERNAME.keyring on each node"

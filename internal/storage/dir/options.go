@@ -17,8 +17,8 @@ type Options struct {
 	Format storage.Format
 	// Preallocation is qemu-img's mode for new volumes; "" is off.
 	Preallocation string
-	// ISODir, ImportDir, SnippetDir and TemplateDir are clean paths below the storage; "" is the default.
-	ISODir, ImportDir, SnippetDir, TemplateDir string
+	// ISODir, ImportDir, SnippetDir, TemplateDir and BackupDir are clean paths below the storage; "" is the default.
+	ISODir, ImportDir, SnippetDir, TemplateDir, BackupDir string
 }
 
 // Creation says which directories a node creates when it first uses a storage. It never does so again: a directory
@@ -38,6 +38,8 @@ func (d *Driver) contentDir(content string) string {
 		dir = cmp.Or(d.cfg.ISODir, "template/iso")
 	case storage.Template:
 		dir = cmp.Or(d.cfg.TemplateDir, "template/cache")
+	case storage.Backup:
+		dir = cmp.Or(d.cfg.BackupDir, "dump")
 	case storage.RootDir:
 		dir = storage.Images
 	case storage.Import:
@@ -68,7 +70,7 @@ func (d *Driver) firstUse() error {
 	}
 	// Neither failure makes the storage unusable: it may be read-only, and the node's own disk may be full.
 	for _, content := range []string{
-		storage.Images, storage.RootDir, storage.ISO, storage.Import, storage.Snippets, storage.Template,
+		storage.Images, storage.RootDir, storage.ISO, storage.Import, storage.Snippets, storage.Template, storage.Backup,
 	} {
 		if c.Subdirs && slices.Contains(d.cfg.Content, content) {
 			_ = os.MkdirAll(d.contentDir(content), 0o755)

@@ -192,3 +192,11 @@ func (d *Driver) Snippet(ctx context.Context, volid string) ([]byte, error) {
 	}
 	return d.files.Snippet(ctx, volid)
 }
+
+// BackupDir implements storage.BackupHolder.
+func (d *Driver) BackupDir(ctx context.Context) (string, error) {
+	if err := d.Activate(ctx); err != nil {
+		return "", err
+	}
+	return d.files.BackupDir(ctx)
+}

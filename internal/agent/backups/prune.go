@@ -1,0 +1,146 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+const (
+	// deleteTimeout bounds the deletion of the backups of one prune. Unlinking a large archive can take minutes.
+	deleteTimeout = time.Hour
+	// pruneTries is how often a prune starts again because another user deleted or protected one of its backups.
+	pruneTries = 3
+)
+
+// Retention returns the rules in text, or the storage's if text is "". set is false if there are none.
+func (c *Catalog) Retention(storage, text string) (r vzdump.Retention, set bool, err error) {
+	if text != "" {
+		r, err = vzdump.ParseRetention(text)
+		return r, true, err
+	}
+	st, err := c.Storages.BackupStorage(storage)
+	if err != nil {
+		return r, false, err
+	}
+	text, set = st.Section.Get("prune-backups")
+	if r, err = vzdump.ParseRetention(text); err != nil {
+		err = fmt.Errorf("correct the setting with `sauh storage set %s --prune-backups`: %w", storage, err)
+	}
+	return r, set, err
+}
+
+// Prune deletes the backups of a type and a guest that the retention does not keep. A retention of "" is the storage's;
+// if that has none, all backups are kept. A zero type or guest selects all guests.
+func (c *Catalog) Prune(
+	ctx context.Context, storage, retention string, typ backup.Type, vmid model.VMID, logf func(string, ...any),
+) error {
+	r, _, err := c.Retention(storage, retention)
+	if err != nil || r.KeepsAll() {
+		return err
+	}
+	at, err := c.Locate(ctx, storage)
+	if err != nil {
+		return err
+	}
+	return c.PruneAt(ctx, at, r, api.PruneRequest{Type: typ, VMID: vmid}.Selects, logf)
+}
+
+// PruneAt is Prune for any location, such as a directory that is no storage.
+func (c *Catalog) PruneAt(
+	ctx context.Context, at backup.Location, r vzdump.Retention, selects func(backup.Info) bool, logf func(string, ...any),
+) error {
+	logf("prune backups with retention: %s", r)
+	for try := 1; ; try++ {
+		all, err := c.listAt(ctx, at)
+		if err != nil {
+			return err
+		}
+		var names []string
+		for _, b := range mark(all, r, selects) {
+			if b.Mark == vzdump.Remove {
+				names = append(names, b.Name)
+			}
+		}
+		if len(names) > 0 {
+			err = c.delete(ctx, at, names, logf)
+		}
+		if err == nil {
+			logf("pruned %d backup(s) not covered by the retention", len(names))
+		}
+		if try == pruneTries || !errors.Is(err, model.ErrNotFound) && !errors.Is(err, model.ErrBusy) {
+			return err
+		}
+	}
+}
+
+func mark(all []backup.Info, r vzdump.Retention, selects func(backup.Info) bool) []api.MarkedBackup {
+	all = slices.DeleteFunc(all, func(b backup.Info) bool { return !selects(b) })
+	candidates := make([]vzdump.Candidate, len(all))
+	for i, b := range all {
+		candidates[i] = vzdump.Candidate{Type: string(b.Type), VMID: b.VMID, Time: b.Time, Protected: b.Protected}
+	}
+	marked := make([]api.MarkedBackup, len(all))
+	for i, m := range vzdump.MarkBackups(candidates, r, time.Local) {
+		marked[i] = api.MarkedBackup{Info: all[i], Mark: m}
+	}
+	return marked
+}
+
+func (c *Catalog) delete(ctx context.Context, at backup.Location, names []string, logf func(string, ...any)) error {
+	for _, name := range names {
+		logf("removing backup '%s:%s'", at.Storage, name)
+	}
+	c.requestMaintenance(ctx, at.Storage)
+	defer c.Changed(at.Storage)
+	ctx, cancel := context.WithTimeout(backup.WithLog(ctx, logf), deleteTimeout)
+	defer cancel()
+	return unresponsive(ctx, at.Storage, c.Engine().Delete(ctx, at, names...))
+}
+
+// requested is the retention of an explicit prune, for which having none is an error.
+func (c *Catalog) requested(req api.PruneRequest) (vzdump.Retention, error) {
+	if _, err := c.Storages.BackupStorage(req.Storage); err != nil {
+		return vzdump.Retention{}, err
+	}
+	r, set, err := c.Retention(req.Storage, req.Retention)
+	if err == nil && !set {
+		err = model.Errorf(model.ErrInvalid, "no prune-backups options configured for storage '%s'; specify a retention, "+
+			"or run `sauh storage set %[1]s --prune-backups keep-last=3`", req.Storage)
+	}
+	return r, err
+}
+
+// PlanPrune implements api.BackupCatalog.
+func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.MarkedBackup, error) {
+	r, err := c.requested(req)
+	if err != nil {
+		return nil, err
+	}
+	all, err := c.List(ctx, req.Storage)
+	return mark(all, r, req.Selects), err
+}
+
+// StartPrune implements api.BackupCatalog.
+func (c *Catalog) StartPrune(ctx context.Context, req api.PruneRequest) (string, error) {
+	r, err := c.requested(req)
+	if err != nil {
+		return "", err
+	}
+	id := taskID(req.Storage, req.VMID)
+	return c.Tasks.Start(ctx, "prunebackups", id, func(ctx context.Context, t *task.Task) error {
+		at, err := c.Locate(ctx, req.Storage)
+		if err != nil {
+			return err
+		}
+		return c.PruneAt(ctx, at, r, req.Selects, t.Logf)
+	})
+}

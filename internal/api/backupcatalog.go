@@ -1,0 +1,71 @@
+package api
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+// BackupCatalog lists, annotates and deletes the backups on the storages of this node.
+type BackupCatalog interface {
+	// List returns the backups of a storage by guest, type and time. It returns model.ErrInvalid if the storage does not
+	// allow backups.
+	List(ctx context.Context, storage string) ([]backup.Info, error)
+	// Find returns the backup with a volume ID, or model.ErrNotFound.
+	Find(ctx context.Context, volid string) (backup.Info, error)
+	// Path returns the file of an archive, or a URI for a backup in a repository.
+	Path(ctx context.Context, volid string) (string, error)
+	// Annotate respects max-protected-backups.
+	Annotate(ctx context.Context, volid string, a backup.Annotation) error
+	// StartDelete returns model.ErrBusy for a protected backup.
+	StartDelete(ctx context.Context, volid string) (upid string, err error)
+	// PlanPrune says what StartPrune would do.
+	PlanPrune(ctx context.Context, r PruneRequest) ([]MarkedBackup, error)
+	StartPrune(ctx context.Context, r PruneRequest) (upid string, err error)
+}
+
+// PruneRequest selects the backups to prune.
+type PruneRequest struct {
+	Storage string
+	// Retention is the text of prune-backups. If it is "", the storage must have that setting.
+	Retention string
+	// Type and VMID restrict the selection unless they are zero.
+	Type backup.Type
+	VMID model.VMID
+	// WithCluster includes backups of the cluster's configuration when Type and VMID are zero.
+	WithCluster bool
+}
+
+// Selects reports whether the request is about a backup.
+func (r PruneRequest) Selects(b backup.Info) bool {
+	if r.Type == "" && b.Type == backup.Cluster && !r.WithCluster {
+		return false
+	}
+	return (r.Type == "" || r.Type == b.Type) && (r.VMID == 0 || r.VMID == b.VMID)
+}
+
+// MarkedBackup is a backup and what pruning does with it.
+type MarkedBackup struct {
+	backup.Info
+	Mark vzdump.Mark
+}
+
+// MayUseBackup returns model.ErrForbidden unless who may see, restore, annotate and delete a backup on a storage. As in
+// Proxmox VE, that takes Datastore.Allocate, or Datastore.AllocateSpace and VM.Backup for the guest. A backup of the
+// cluster's configuration contains all secrets, and is only for root.
+func MayUseBackup(who *access.Rights, storage string, b backup.Info) error {
+	path := "/storage/" + storage
+	switch {
+	case b.Type == backup.Cluster:
+		return access.Allow(access.RootOnly{}, who, nil)
+	case b.VMID == 0 || who.Has(path, "Datastore.Allocate"):
+		return who.Need(path, "Datastore.Allocate")
+	}
+	if err := who.Need(path, "Datastore.AllocateSpace"); err != nil {
+		return err
+	}
+	return who.Need("/vms/"+b.VMID.String(), "VM.Backup")
+}
