@@ -6,6 +6,7 @@ import { NotFound, Page } from "@/ui";
 
 const AccessPage = lazy(() => import("@/features/access/AccessPage"));
 const AccountPage = lazy(() => import("@/features/access/AccountPage"));
+const BackupsPage = lazy(() => import("@/features/backup/BackupsPage"));
 const CephPage = lazy(() => import("@/features/ceph/CephPage"));
 const FirewallPage = lazy(() => import("@/features/firewall/FirewallPage"));
 const GuestPage = lazy(() => import("@/features/guest/GuestPage"));
@@ -44,6 +45,7 @@ export function Routes() {
       <Route path="/storage/:storage/:tab?">
         {({ storage, tab }) => <StoragePage storage={decode(storage)} tab={tab} />}
       </Route>
+      <Route path="/backups">{() => <BackupsPage />}</Route>
       <Route path="/replication">{() => <ReplicationPage />}</Route>
       <Route path="/ceph/:tab?">{({ tab }) => <CephPage tab={tab} />}</Route>
       <Route path="/firewall/:tab?">{({ tab }) => <FirewallPage tab={tab} />}</Route>

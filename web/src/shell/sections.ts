@@ -1,5 +1,6 @@
 import {
   type Icon,
+  IconArchive,
   IconBell,
   IconCopy,
   IconDatabase,
@@ -34,6 +35,7 @@ export function useSections(): Section[] {
     [can.anywhere("Sys.Audit"), "/nodes", t("Nodes"), IconServer2],
     [audit, "/ha", t("High availability"), IconHeartRateMonitor],
     [can.anywhere("Datastore.Audit", "Datastore.Allocate"), "/storage", t("Storage"), IconDatabase],
+    [audit, "/backups", t("Backups"), IconArchive],
     [audit, "/replication", t("Replication"), IconCopy],
     [audit, "/ceph", "Ceph", IconTopologyStar3],
     [audit, "/firewall", t("Firewall"), IconWall],

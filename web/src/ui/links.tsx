@@ -9,7 +9,8 @@ import classes from "./ui.module.css";
 export const href = {
   guest: (vmid: number | string, tab = "") => path`/guests/${vmid}` + (tab && `/${tab}`),
   node: (node: string, tab = "") => path`/nodes/${node}` + (tab && `/${tab}`),
-  storage: (storage: string, node?: string) => path`/storage/${storage}` + (node ? path`?node=${node}` : ""),
+  storage: (storage: string, node?: string, tab = "") =>
+    path`/storage/${storage}` + (tab && `/${tab}`) + (node ? path`?node=${node}` : ""),
   task: (upid: string) => path`/tasks/${upid}`,
 };
 

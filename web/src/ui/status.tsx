@@ -28,6 +28,7 @@ export function guestState(guest: Guest): { tone: Tone; label: string } {
   if (guest.status === "unknown") return { tone: "warn", label: t("Unknown") };
   if (guest.frozen) return { tone: "bad", label: t("Frozen") };
   if (guest.lock === "migrate") return { tone: "info", label: t("Migrating") };
+  if (guest.lock === "backup") return { tone: "info", label: t("Backing up") };
   if (guest.lock === "suspended") return { tone: "neutral", label: t("Hibernated") };
   if (guest.status === "running") return { tone: "good", label: t("Running") };
   if (guest.status === "stopped") return { tone: "neutral", label: t("Stopped") };

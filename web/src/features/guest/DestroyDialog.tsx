@@ -49,7 +49,7 @@ export default function DestroyDialog({ guest: opened }: { guest: Guest }) {
         <Loaded query={config}>{() => null}</Loaded>
       )}
       <Checkbox
-        label={t("Also remove it from HA and replication")}
+        label={t("Also remove it from HA, replication and backup jobs")}
         {...form.getInputProps("purge", { type: "checkbox" })}
       />
     </FormDialog>

@@ -12,6 +12,7 @@ import { Summary } from "./Summary";
 const CloudInitTab = lazy(() => import("@/features/hardware/CloudInitTab"));
 const ConsoleTab = lazy(() => import("@/features/console/ConsoleTab"));
 const DnsTab = lazy(() => import("@/features/hardware/container/DnsTab"));
+const GuestBackupsTab = lazy(() => import("@/features/backup/GuestBackupsTab"));
 const GuestFirewallTab = lazy(() => import("@/features/firewall/GuestFirewallTab"));
 const GuestHaTab = lazy(() => import("@/features/ha/GuestHaTab"));
 const GuestReplicationTab = lazy(() => import("@/features/replication/GuestReplicationTab"));
@@ -100,6 +101,7 @@ function Content({ listed, tab }: { listed: Guest; tab?: string }) {
           ...(container ? containerTabs(guest) : vmTabs(guest)),
           { id: "options", label: t("Options"), content: <OptionsTab guest={guest} /> },
           { id: "snapshots", label: t("Snapshots"), content: <Snapshots guest={guest} />, hidden: template },
+          { id: "backups", label: t("Backups"), content: <GuestBackupsTab guest={guest} /> },
           {
             id: "ha",
             label: "HA",

@@ -49,6 +49,7 @@ function diskOptions(key: string, bus: string, config: Config): Field[] {
     },
     { id: `${key}:iothread`, label: t("Use a separate I/O thread"), type: "check", hidden: !threaded },
     { id: `${key}:ssd`, label: t("Report as an SSD"), type: "check", hidden: bus === "virtio" },
+    { id: `${key}:backup`, label: t("Include in backups"), type: "check", fallback: "1" },
     { id: `${key}:replicate`, label: t("Include in replication"), type: "check", fallback: "1", advanced: true },
     { id: `${key}:ro`, label: t("Read-only"), type: "check", advanced: true, hidden: bus === "ide" || bus === "sata" },
     { id: `${key}:mbps_rd`, label: t("Read limit (MiB/s)"), type: "decimal", ...limit },

@@ -1,7 +1,7 @@
 import { plural, t } from "@/i18n";
 import { formatBytes, formatLimit, labelOf } from "@/ui";
 
-import { type Config, driveKind, driveSize, fileName, isOn, properties, read, storageOf } from "./config";
+import { type Config, driveKind, driveSize, family, fileName, isOn, properties, read, storageOf } from "./config";
 import { cacheModes, displays, nicModels, watchdogActions } from "./labels";
 
 export const defaultCpu = "x86-64-v2-AES";
@@ -77,6 +77,8 @@ export function driveSummary(config: Config, key: string): string {
     isOn(all.iothread) && t("I/O thread"),
     isOn(all.ssd) && "SSD",
     isOn(all.ro) && t("read-only"),
+    // A mount point is backed up only on request.
+    !isOn(all.backup, family(key) !== "mp") && t("not backed up"),
     !isOn(all.replicate, true) && t("not replicated"),
     Object.keys(all).some((name) => /^(m?bps|iops)/.test(name)) && t("I/O limits"),
     all.version && `TPM ${all.version.slice(1)}`,

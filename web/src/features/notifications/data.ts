@@ -20,6 +20,7 @@ export const eventTypes = (): Record<string, string> => ({
   fencing: t("A node is fenced"),
   failover: t("Guests fail over"),
   replication: t("A replication job fails"),
+  vzdump: t("A backup finishes or fails"),
   "double-run": t("A guest runs on two nodes"),
   doctor: t("A health check finds a new error"),
 });

@@ -20,7 +20,7 @@ import { BandwidthInput } from "@/ui/BandwidthInput";
 
 import { type LocalDisk, useJobConfigs, useReplicable } from "./eligibility";
 import { type JobConfig, jobPath } from "./jobs";
-import { defaultSchedule } from "./schedule";
+import { defaultSchedule, presets } from "./schedule";
 import { ScheduleField } from "./ScheduleField";
 
 interface Values {
@@ -58,6 +58,7 @@ function Settings({ form }: { form: Form }) {
   return (
     <>
       <ScheduleField
+        presets={presets}
         value={form.values.schedule}
         error={form.errors.schedule}
         onChange={(value) => form.setFieldValue("schedule", value)}

@@ -6,16 +6,17 @@ import { useGet } from "@/api";
 import { t } from "@/i18n";
 import { errorText, formatTime, sentence } from "@/ui";
 
-import { describeSchedule, presets } from "./schedule";
+import { describeSchedule } from "./schedule";
 
 interface Props {
+  presets: string[];
   value: string;
   onChange: (value: string) => void;
   error?: ReactNode;
 }
 
 /** A preset or an expression, with the next runs as the server computes them. */
-export function ScheduleField({ value, onChange, error }: Props) {
+export function ScheduleField({ presets, value, onChange, error }: Props) {
   const [custom, setCustom] = useState(!presets.includes(value));
   const [schedule] = useDebouncedValue(value.trim(), 250);
   const runs = useGet<{ timestamp: number }[]>(

@@ -15,6 +15,7 @@ export function describeSchedule(schedule: string): string | undefined {
   if (text === "hourly") return hours(1);
   if (text === "daily") return t("Daily at {{time}}", { time: "00:00" });
   if (text === "weekly") return t("Mondays at {{time}}", { time: "00:00" });
+  if (text === "monthly") return t("On the first day of each month");
 
   const [, count, unit] = /^every (\d+)([smh])$/.exec(text) ?? [];
   if (count) return (unit === "s" ? seconds : unit === "m" ? minutes : hours)(Number(count));
@@ -25,8 +26,10 @@ export function describeSchedule(schedule: string): string | undefined {
   const hourStep = Number(/^\*\/(\d+):0?0$/.exec(text)?.[1]);
   if (24 % hourStep === 0) return hours(hourStep);
 
-  const [, weekdays, hour, minute] = /^(mon\.\.fri )?(\d\d?):(\d\d?)$/.exec(text) ?? [];
+  const [, weekdays, hour, minute] = /^(mon\.\.fri |sat |sun )?(\d\d?):(\d\d?)$/.exec(text) ?? [];
   if (!hour || !minute) return undefined;
   const time = `${hour.padStart(2, "0")}:${minute.padStart(2, "0")}`;
+  if (weekdays === "sat ") return t("Saturdays at {{time}}", { time });
+  if (weekdays === "sun ") return t("Sundays at {{time}}", { time });
   return weekdays ? t("Monday to Friday at {{time}}", { time }) : t("Daily at {{time}}", { time });
 }

@@ -2,10 +2,11 @@ import { Checkbox, Group, NativeSelect, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
 import { api, path, useIsRoot, useResources } from "@/api";
+import RetentionFields from "@/features/backup/RetentionFields";
 import { t } from "@/i18n";
 import { FormDialog, notify, required } from "@/ui";
 
-import { createParams, formValues, requiredFields, updateParams, type Values } from "./storageForm";
+import { createParams, formValues, holdsBackups, requiredFields, updateParams, type Values } from "./storageForm";
 import { contentName, contentTypes, holdsFiles, type StorageConfig, storageTypes, typeName } from "./storages";
 import { TypeFields } from "./TypeFields";
 
@@ -17,6 +18,7 @@ function typeHint(type: string): string | undefined {
     rbd: t("A Ceph pool that all nodes share, with snapshots and HA."),
     dir: t("A local directory or a mounted shared file system, for disks and other files."),
     nfs: t("An export that all nodes share, for disks and other files, with HA."),
+    kopia: t("Incremental, deduplicated and encrypted backups in a directory, on S3 or on an SFTP server."),
   };
   return hints[type];
 }
@@ -30,9 +32,15 @@ export function StorageDialog({ config }: { config?: StorageConfig }) {
     validate: (values) =>
       config
         ? {}
-        : Object.fromEntries(
-            (["storage", ...requiredFields(values.type)] as const).map((name) => [name, required(values[name])]),
-          ),
+        : {
+            ...Object.fromEntries(
+              (["storage", ...requiredFields(values)] as const).map((name) => [name, required(values[name])]),
+            ),
+            passwordAgain:
+              values.type === "kopia" && values.passwordAgain !== values.password
+                ? t("The passwords do not match.")
+                : null,
+          },
   });
   const { type } = form.values;
   const save = async (values: Values) => {
@@ -45,13 +53,18 @@ export function StorageDialog({ config }: { config?: StorageConfig }) {
       title={config ? t("Edit storage {{name}}", { name: config.storage }) : t("Add storage")}
       submitLabel={config ? t("Save") : t("Add")}
       form={form}
-      fieldFor={(error) => (error.kind === "exists" ? "storage" : undefined)}
+      fields={type === "kopia" ? { username: "sshUser" } : undefined}
+      fieldFor={({ kind, message }) =>
+        kind === "exists" ? "storage" : /repository password/.test(message) ? "password" : undefined
+      }
       onSubmit={save}
     >
       {config ? (
-        <Text size="sm" c="dimmed">
-          {t("While guests have disks here, the location cannot change, and their nodes must stay in the list.")}
-        </Text>
+        type !== "kopia" && (
+          <Text size="sm" c="dimmed">
+            {t("While guests have disks here, the location cannot change, and their nodes must stay in the list.")}
+          </Text>
+        )
       ) : (
         <>
           <TextInput data-autofocus label={t("Name")} {...form.getInputProps("storage")} />
@@ -59,7 +72,7 @@ export function StorageDialog({ config }: { config?: StorageConfig }) {
             label={t("Type")}
             description={typeHint(type)}
             data={storageTypes.map((value) => {
-              const disabled = holdsFiles(value) && !isRoot;
+              const disabled = (holdsFiles(value) || value === "kopia") && !isRoot;
               const name = typeName(value);
               return { value, disabled, label: disabled ? t("{{name}} (root@pam only)", { name }) : name };
             })}
@@ -68,13 +81,16 @@ export function StorageDialog({ config }: { config?: StorageConfig }) {
         </>
       )}
       <TypeFields form={form} editing={config !== undefined} />
-      <Checkbox.Group label={t("Content")} {...form.getInputProps("content")}>
-        <Group gap="8px 16px" my={4}>
-          {contentTypes(type).map((content) => (
-            <Checkbox key={content} value={content} label={contentName(content)} />
-          ))}
-        </Group>
-      </Checkbox.Group>
+      {type !== "kopia" && (
+        <Checkbox.Group label={t("Content")} {...form.getInputProps("content")}>
+          <Group gap="8px 16px" my={4}>
+            {contentTypes(type).map((content) => (
+              <Checkbox key={content} value={content} label={contentName(content)} />
+            ))}
+          </Group>
+        </Checkbox.Group>
+      )}
+      {holdsBackups(form.values) && <RetentionFields {...form.getInputProps("prune-backups")} />}
       <Checkbox.Group
         label={t("Restrict to nodes")}
         description={t("If you select none, all nodes use the storage, including those that join later.")}

@@ -69,7 +69,7 @@ export default function StorageListPage() {
   ];
   const empty = (
     <Empty icon={IconDatabase} title={t("No storage")}>
-      {t("A storage holds guest disks, ISO images, cloud images and container templates.")}
+      {t("A storage holds guest disks, backups, ISO images, cloud images and container templates.")}
     </Empty>
   );
   return (

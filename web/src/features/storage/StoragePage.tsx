@@ -21,8 +21,14 @@ import {
 import { Summary } from "./Summary";
 
 const PermissionsPanel = lazy(() => import("@/features/access/PermissionsPanel"));
+const StorageBackups = lazy(() => import("@/features/backup/StorageBackups"));
 
-const tabIds: Record<string, string> = { images: "disks", import: "cloud-images", vztmpl: "templates" };
+const tabIds: Record<string, string> = {
+  images: "disks",
+  import: "cloud-images",
+  vztmpl: "templates",
+  backup: "backups",
+};
 
 function Inactive({ state }: { state: NodeState }) {
   return (
@@ -48,7 +54,9 @@ function Details({ config, tab }: { config: StorageConfig; tab?: string }) {
   const contentView = (content: string) => {
     if (config.disable) return <Notice>{t("Enable the storage to see its content.")}</Notice>;
     if (!state) return <Notice tone="warn">{t("None of the storage's nodes is in the cluster.")}</Notice>;
-    return state.active ? <Content config={config} state={state} content={content} /> : <Inactive state={state} />;
+    if (!state.active) return <Inactive state={state} />;
+    if (content === "backup") return <StorageBackups config={config} node={state.node} />;
+    return <Content config={config} state={state} content={content} />;
   };
   const controls = (
     <>

@@ -1,6 +1,7 @@
 import { Group, SimpleGrid } from "@mantine/core";
 
 import { splitList } from "@/api";
+import { describeRetention } from "@/features/backup/retention";
 import { t } from "@/i18n";
 import {
   Chart,
@@ -19,7 +20,16 @@ import {
 } from "@/ui";
 
 import { type NodeState, StorageStatus } from "./status";
-import { contentName, contentsOf, locationOf, type Place, placePath, type StorageConfig, typeName } from "./storages";
+import {
+  backendNames,
+  contentName,
+  contentsOf,
+  locationOf,
+  type Place,
+  placePath,
+  type StorageConfig,
+  typeName,
+} from "./storages";
 
 function History({ place }: { place: Place }) {
   const query = useHistory(placePath(place));
@@ -76,6 +86,7 @@ export function Summary({ config, states, current }: Props) {
           <Properties
             rows={[
               [t("Type"), typeName(config.type)],
+              [t("Backend"), config.backend && backendNames()[config.backend]],
               [t("Location"), locationOf(config)],
               [t("Content"), contentsOf(config).map(contentName).join(", ") || t("None")],
               [t("Nodes"), splitList(config.nodes).join(", ") || t("All")],
@@ -85,7 +96,8 @@ export function Summary({ config, states, current }: Props) {
               [t("Wipe deleted disks"), config.type === "lvm" && yesNo(config.saferemove)],
               [t("Mount options"), config.options],
               [t("Monitors"), config.monhost],
-              [t("Ceph user"), config.username],
+              [t("Ceph user"), config.type === "rbd" && config.username],
+              [t("Retention"), contentsOf(config).includes("backup") && describeRetention(config["prune-backups"])],
             ]}
           />
         </Panel>

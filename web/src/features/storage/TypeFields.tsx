@@ -6,6 +6,7 @@ import { type Params, path, useGet, useIsRoot, useSession } from "@/api";
 import { t } from "@/i18n";
 import { errorText } from "@/ui";
 
+import { Kopia } from "./KopiaFields";
 import { nodeKeysUser, type StorageForm, type Values } from "./storageForm";
 
 interface Props {
@@ -228,7 +229,15 @@ function Rbd({ form }: Props) {
   );
 }
 
-const byType: Record<string, typeof Zfs> = { dir: Directory, nfs: Nfs, zfspool: Zfs, lvm: Lvm, lvmthin: Lvm, rbd: Rbd };
+const byType: Record<string, typeof Zfs> = {
+  dir: Directory,
+  nfs: Nfs,
+  zfspool: Zfs,
+  lvm: Lvm,
+  lvmthin: Lvm,
+  rbd: Rbd,
+  kopia: Kopia,
+};
 
 /** The fields that only the chosen type of storage has. */
 export function TypeFields(props: Props) {

@@ -16,12 +16,40 @@ test("a new storage gets only the options of its type", () => {
 });
 
 test("an edit sends only changes, and keeps content types that the form does not show", () => {
-  const config = { storage: "nas", type: "dir", path: "/mnt", content: "images,backup", nodes: "n1", digest: "d" };
+  const config = { storage: "nas", type: "dir", path: "/mnt", content: "images,future", nodes: "n1", digest: "d" };
   const values = formValues(config);
   expect(updateParams(config, { ...values, content: [...values.content, "iso"], nodes: [] })).toEqual({
-    content: "backup,images,iso",
+    content: "future,images,iso",
     delete: "nodes",
     digest: "d",
+  });
+});
+
+test("a repository gets the options of its backend, and an edit keeps its secrets", () => {
+  const entered = {
+    type: "kopia",
+    backend: "sftp",
+    server: "h",
+    sshUser: "u",
+    path: "/b",
+    bucket: "b",
+    password: " p ",
+  };
+  expect(createParams({ ...formValues(), storage: "vault", ...entered, "prune-backups": "keep-last=2" })).toEqual({
+    storage: "vault",
+    type: "kopia",
+    backend: "sftp",
+    server: "h",
+    username: "u",
+    path: "/b",
+    password: " p ",
+    content: "backup",
+    "prune-backups": "keep-last=2",
+  });
+  const config = { storage: "vault", type: "kopia", backend: "s3", content: "backup", "prune-backups": "keep-last=2" };
+  expect(updateParams(config, { ...formValues(config), tls: false, "prune-backups": "" })).toEqual({
+    tls: "0",
+    delete: "prune-backups",
   });
 });
 

@@ -1,6 +1,7 @@
 import type { UseFormReturnType } from "@mantine/form";
 
 import { type Params, setOrDelete, splitList } from "@/api";
+import { retentionRules } from "@/features/backup/retention";
 
 import { contentTypes, type StorageConfig } from "./storages";
 
@@ -32,6 +33,24 @@ export function formValues(config?: StorageConfig) {
     namespace: config?.namespace ?? "",
     monhost: config?.monhost ?? "",
     username: config ? (config.username ?? "") : nodeKeysUser,
+    "prune-backups": retentionRules(config?.["prune-backups"]),
+    backend: config?.backend ?? "dir",
+    endpoint: config?.endpoint ?? "",
+    bucket: config?.bucket ?? "",
+    prefix: config?.prefix ?? "",
+    region: config?.region ?? "",
+    "access-key": config?.["access-key"] ?? "",
+    tls: config?.tls !== 0,
+    "ca-cert": config?.["ca-cert"] ?? "",
+    port: (config?.port ?? "") as number | string,
+    // The parameter is username, whose field starts with a Ceph user.
+    sshUser: config?.username ?? "",
+    "host-key": config?.["host-key"] ?? "",
+    password: "",
+    passwordAgain: "",
+    "secret-key": "",
+    "ssh-key": "",
+    "ssh-password": "",
   };
 }
 
@@ -45,19 +64,40 @@ const fieldsByType: Record<string, { required: (keyof Values)[]; optional: (keyo
   lvm: { required: ["vgname"], optional: ["saferemove"] },
   lvmthin: { required: ["vgname", "thinpool"], optional: [] },
   rbd: { required: ["pool"], optional: ["namespace", "monhost", "username"] },
+  "kopia/dir": { required: ["backend", "path", "password"], optional: ["shared"] },
+  "kopia/s3": {
+    required: ["backend", "endpoint", "bucket", "access-key", "secret-key", "password"],
+    optional: ["prefix", "region", "ca-cert"],
+  },
+  "kopia/sftp": {
+    required: ["backend", "server", "sshUser", "path", "host-key", "password"],
+    optional: ["port", "ssh-key", "ssh-password"],
+  },
 };
 
-export const requiredFields = (type: string) => fieldsByType[type]?.required ?? [];
+const kindOf = ({ type, backend }: Values) => (type === "kopia" ? `${type}/${backend}` : type);
+
+export const requiredFields = (values: Values) => fieldsByType[kindOf(values)]?.required ?? [];
+
+export const holdsBackups = ({ type, content }: Values) =>
+  type === "kopia" || (contentTypes(type).includes("backup") && content.includes("backup"));
 
 /** The options of the chosen type. "" means that an option is not set. */
 function options(values: Values): Record<string, string> {
-  const { required = [], optional = [] } = fieldsByType[values.type] ?? {};
-  const text = (value: Values[keyof Values]) =>
-    typeof value === "boolean" ? (value ? "1" : "") : String(value).trim();
+  const { required = [], optional = [] } = fieldsByType[kindOf(values)] ?? {};
+  const text = (name: keyof Values) => {
+    const value = values[name];
+    if (typeof value === "boolean") return value ? "1" : "";
+    return name.endsWith("password") ? String(value) : String(value).trim();
+  };
   return {
-    ...Object.fromEntries([...required, ...optional].map((name) => [name, text(values[name])])),
+    ...Object.fromEntries(
+      [...required, ...optional].map((name) => [name === "sshUser" ? "username" : name, text(name)]),
+    ),
     ...(values.type === "dir" && !values.shared && { "late-writes": "" }),
-    content: values.content.toSorted().join(",") || "none",
+    ...(kindOf(values) === "kopia/s3" && (values.tls ? { tls: "" } : { tls: "0", "ca-cert": "" })),
+    ...(holdsBackups(values) && { "prune-backups": values["prune-backups"] }),
+    content: values.type === "kopia" ? "backup" : values.content.toSorted().join(",") || "none",
     nodes: values.nodes.toSorted().join(","),
   };
 }
@@ -71,6 +111,6 @@ export function createParams(values: Values): Params {
 /** Only what changed, because some options are reserved for root or for storages without disks. */
 export function updateParams(config: StorageConfig, values: Values): Params {
   const before = options(formValues(config));
-  const changed = Object.entries(options(values)).filter(([name, value]) => value !== before[name]);
+  const changed = Object.entries(options(values)).filter(([name, value]) => value !== (before[name] ?? ""));
   return { ...setOrDelete(Object.fromEntries(changed)), digest: config.digest };
 }

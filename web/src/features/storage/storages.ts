@@ -28,6 +28,18 @@ export interface StorageConfig {
   namespace?: string;
   monhost?: string;
   username?: string;
+  "prune-backups"?: string;
+  "max-protected-backups"?: number;
+  backend?: string;
+  endpoint?: string;
+  bucket?: string;
+  prefix?: string;
+  region?: string;
+  "access-key"?: string;
+  tls?: 0 | 1;
+  "ca-cert"?: string;
+  port?: number;
+  "host-key"?: string;
 }
 
 export interface Volume {
@@ -46,9 +58,9 @@ export interface Place {
   node: string;
 }
 
-export const storageTypes = ["zfspool", "lvmthin", "lvm", "rbd", "dir", "nfs"];
+export const storageTypes = ["zfspool", "lvmthin", "lvm", "rbd", "dir", "nfs", "kopia"];
 const diskContents = ["images", "rootdir"];
-const fileContents = ["iso", "import", "vztmpl", "snippets"];
+const fileContents = ["iso", "import", "vztmpl", "snippets", "backup"];
 
 export const storageAcl = (storage: string) => `/storage/${storage}`;
 export const placePath = ({ node, storage }: Place) => path`/nodes/${node}/storage/${storage}`;
@@ -56,7 +68,12 @@ export const holdsFiles = (type: string) => type === "dir" || type === "nfs";
 export const isDiskContent = (content: string) => diskContents.includes(content);
 
 /** The content types that a type of storage supports. */
-export const contentTypes = (type: string) => (holdsFiles(type) ? [...diskContents, ...fileContents] : diskContents);
+export function contentTypes(type: string): string[] {
+  if (type === "kopia") return ["backup"];
+  return holdsFiles(type) ? [...diskContents, ...fileContents] : diskContents;
+}
+
+export const backendNames = (): Record<string, string> => ({ dir: t("Directory"), s3: "S3", sftp: "SFTP" });
 
 /** The last part of a volume ID: the name of its file or device. */
 export const volumeName = (volid: string) => volid.slice(volid.indexOf(":") + 1).replace(/^.*\//, "");
@@ -77,6 +94,7 @@ export function typeName(type: string): string {
     lvm: "LVM",
     lvmthin: "LVM-thin",
     rbd: "Ceph RBD",
+    kopia: t("Kopia repository"),
   };
   return names[type] ?? type;
 }
@@ -89,6 +107,7 @@ export function contentName(content: string): string {
     import: t("Cloud images"),
     vztmpl: t("Container templates"),
     snippets: t("Snippets"),
+    backup: t("Backups"),
   };
   return names[content] ?? content;
 }
@@ -103,9 +122,11 @@ export function listOf(content: string): string {
   return isDiskContent(content) ? "images" : content;
 }
 
-/** Where a storage keeps its data: a path, an export, a pool or a volume group. */
+/** Where a storage keeps its data: a path, an export, a pool, a volume group or a bucket. */
 export function locationOf(config: StorageConfig): string {
   if (config.type === "nfs") return `${config.server}:${config.export}`;
-  if (config.type === "dir") return config.path ?? "";
+  if (config.backend === "s3") return [config.endpoint, config.bucket, config.prefix].filter(Boolean).join("/");
+  if (config.backend === "sftp") return `${config.username}@${config.server}:${config.path}`;
+  if (config.type === "dir" || config.type === "kopia") return config.path ?? "";
   return [config.vgname, config.thinpool, config.pool, config.namespace].filter(Boolean).join("/");
 }

@@ -23,6 +23,10 @@ export function taskName(type: string, id?: string): string {
     qmmove: () => t("Move disk"),
     qmexport: () => t("Export disk"),
     qmunlock: () => t("Unlock"),
+    qmrestore: () => t("Restore"),
+    vzdump: () => t("Backup"),
+    verify: () => t("Verify backup"),
+    prunebackups: () => t("Prune backups"),
     vzcreate: () => t("Create container"),
     move_volume: () => t("Move disk"),
     push_file: () => t("Upload file"),
@@ -99,6 +103,6 @@ export function taskTitle(task: { type: string; id: string }): string {
   if (task.id === "networking") return name;
   if (!taskGuest(task) || /^(qm|vz)create$/.test(task.type)) return `${name} ${task.id}`.trim();
   if (task.type.startsWith("qm")) return `${name}: VM ${task.id}`;
-  // Some types, such as resize, do not tell the kind of the guest.
-  return `${name}: ${task.type.startsWith("vz") ? `CT ${task.id}` : t("Guest {{vmid}}", { vmid: task.id })}`;
+  // Some types, such as resize and vzdump, do not tell the kind of the guest.
+  return `${name}: ${/^vz(?!dump)/.test(task.type) ? `CT ${task.id}` : t("Guest {{vmid}}", { vmid: task.id })}`;
 }

@@ -53,6 +53,7 @@ function mountFields(key: string, bind: boolean): Field[] {
   return [
     { ...pathField(`${key}:mp`, t("Path in the container"), "/srv/data"), hidden },
     { id: `${key}:ro`, label: t("Read-only"), type: "check", hidden },
+    { id: `${key}:backup`, label: t("Include in backups"), type: "check", hidden: hidden || bind },
     { id: `${key}:replicate`, label: t("Include in replication"), type: "check", fallback: "1", hidden: bind },
     {
       id: `${key}:shared`,
@@ -81,6 +82,7 @@ export function AddMountEditor({ guest, volume }: Props & { volume?: string }) {
       guest={guest}
       title={volume ? t("Attach {{name}}", { name: fileName(volume) }) : t("Add mount point")}
       submitLabel={volume ? t("Attach") : t("Add")}
+      seed={{ mp: "backup=1" }}
       fields={[...newVolume, ...mountFields("mp", false)]}
       finish={(draft, { storage, size }) => {
         write(draft, "mp:file", volume ?? `${storage}:${Number(size)}`);
@@ -96,7 +98,9 @@ export function AddBindMountEditor({ guest }: Props) {
       guest={guest}
       title={t("Add bind mount")}
       submitLabel={t("Add")}
-      note={t("The container gets access to a directory of its node. Snapshots and replicas do not include it.")}
+      note={t(
+        "The container gets access to a directory of its node. Snapshots, backups and replicas do not include it.",
+      )}
       fields={[pathField("mp:file", t("Directory on the node"), "/mnt/shared"), ...mountFields("mp", true)]}
       finish={(draft) => assignSlot(draft, "mp")}
     />

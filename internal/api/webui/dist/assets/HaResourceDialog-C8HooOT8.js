@@ -1,0 +1,1 @@
+export{t as default}from"./HaResourceDialog-CZ4_hN1p.js";

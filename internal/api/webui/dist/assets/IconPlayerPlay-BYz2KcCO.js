@@ -1,1 +1,0 @@
-import{W as e}from"./vendor-DAxlTfYR.js";var t=e(`outline`,`player-play`,`PlayerPlay`,[[`path`,{d:`M7 4v16l13 -8l-13 -8`,key:`svg-0`}]]);export{t};

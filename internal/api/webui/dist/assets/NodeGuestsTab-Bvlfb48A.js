@@ -1,1 +1,0 @@
-import{t as e}from"./GuestList-BXo2Bt6_.js";import{Dn as t}from"./vendor-DAxlTfYR.js";var n=t();function r({node:t}){return n.jsx(e,{node:t})}export{r as default};

@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-GNrl_AyE.js";

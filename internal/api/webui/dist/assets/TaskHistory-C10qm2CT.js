@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-m8vjMQu2.js";

@@ -1,1 +1,0 @@
-import{O as e,Un as t}from"./frame-DzHkIkPz.js";import{t as n}from"./TaskHistory-DWJmC1mY.js";import{Dn as r}from"./vendor-DAxlTfYR.js";var i=r();function a(){return i.jsx(e,{title:t(`Tasks`),children:i.jsx(n,{})})}export{a as default};

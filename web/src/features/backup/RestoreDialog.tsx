@@ -1,0 +1,187 @@
+import { Checkbox, NativeSelect, Radio, SimpleGrid, Stack, TextInput } from "@mantine/core";
+import { useForm } from "@mantine/form";
+
+import {
+  api,
+  type Guest,
+  guestAcl,
+  guestLabel,
+  holds,
+  isActive,
+  path,
+  useCan,
+  useGet,
+  useGuest,
+  useResources,
+} from "@/api";
+import { useDiskStorages } from "@/features/hardware/choices";
+import { t } from "@/i18n";
+import { Advanced, followTask, FormDialog, Notice, NumberInput, pick } from "@/ui";
+import { BandwidthInput } from "@/ui/BandwidthInput";
+
+import { type Backup, backupName } from "./backups";
+import { useSavedConfig } from "./dialogs";
+import { originalStorages, parseConfig, restoreParams, typeOf } from "./restore";
+
+/** Why a backup cannot replace the guest that has its ID, if it cannot. */
+function obstacle(backup: Backup, guest: Guest, nodes: string[]): string | undefined {
+  if (guest.type !== typeOf(backup)) return t("A VM and a container cannot replace each other.");
+  if (!nodes.includes(guest.node))
+    return t("The guest is on {{node}}, which cannot read this backup.", { node: guest.node });
+  return undefined;
+}
+
+/** The ID in the backup if it is free, and otherwise the next free one. */
+function useFreeId(wanted: number | undefined): string | undefined {
+  const same = useGet<string>("/cluster/nextid", { vmid: wanted }, { poll: false, enabled: Boolean(wanted) });
+  const next = useGet<string>("/cluster/nextid").data;
+  return !wanted || same.error ? next : same.data;
+}
+
+export default function RestoreDialog({ backup }: { backup: Backup }) {
+  const can = useCan();
+  const resources = useResources();
+  const type = typeOf(backup);
+  const existing = useGuest(backup.vmid ?? 0);
+  const mayCreate = can.anywhere("VM.Allocate");
+  const form = useForm({
+    initialValues: {
+      action: mayCreate ? "new" : "replace",
+      vmid: "" as number | string,
+      node: backup.node,
+      storage: "",
+      name: "",
+      pool: "",
+      // Two guests with the same MAC address would disturb each other.
+      unique: mayCreate && existing !== undefined,
+      start: false,
+      bwlimit: "" as number | string,
+    },
+  });
+
+  const nodes = resources.storages
+    .filter((one) => one.storage === backup.storage && holds(one, "backup"))
+    .map((one) => one.node)
+    .filter((node) => resources.hosts.some((host) => host.node === node) && (backup.shared || node === backup.node));
+  const replaceable = existing && can(guestAcl(existing), "VM.Allocate", "VM.Backup") ? existing : undefined;
+  const refusal = replaceable && obstacle(backup, replaceable, nodes);
+  const replaced = form.values.action === "replace" ? replaceable : undefined;
+  const node = replaced?.node ?? pick(form.values.node, nodes);
+  const freeId = useFreeId(existing ? undefined : backup.vmid);
+  const vmid = replaced?.vmid ?? (form.values.vmid === "" ? freeId : form.values.vmid);
+
+  const saved = parseConfig(useSavedConfig(backup).data ?? "");
+  const storages = useDiskStorages(node, type).map(({ value, label }) => ({ value, label }));
+  const missing = originalStorages(saved).filter((name) => !storages.some(({ value }) => value === name));
+  const offered = missing.length > 0 ? storages : [{ value: "", label: t("Same as in the backup") }, ...storages];
+  const storage = pick(
+    form.values.storage,
+    offered.map(({ value }) => value),
+  );
+  const pools = resources.pools.map(({ pool }) => pool).filter((pool) => can(`/pool/${pool}`, "VM.Allocate"));
+  const poolChoices = can(`/vms/${vmid}`, "VM.Allocate") ? ["", ...pools] : pools;
+  const pool = pick(form.values.pool, poolChoices);
+  const mayStart = can(`/vms/${vmid}`, "VM.PowerMgmt") || (!replaced && can(`/pool/${pool}`, "VM.PowerMgmt"));
+  const running = replaced !== undefined && isActive(replaced);
+
+  return (
+    <FormDialog
+      title={t("Restore {{name}}", { name: backupName(backup) })}
+      submitLabel={replaced ? t("Replace") : t("Restore")}
+      danger={replaced !== undefined}
+      typeName={replaced && String(replaced.vmid)}
+      disabled={replaced ? running || refusal !== undefined : !mayCreate || vmid === undefined}
+      form={form}
+      fields={{ hostname: "name" }}
+      fieldFor={(error) => (error.kind === "exists" ? "vmid" : undefined)}
+      onSubmit={(values) => {
+        const chosen = { vmid: vmid ?? "", replace: replaced !== undefined, storage, pool };
+        return followTask(
+          `${t("Restore")}: ${t("Guest {{vmid}}", { vmid: chosen.vmid })}`,
+          api.post(
+            path`/nodes/${node}/${type}`,
+            restoreParams(backup, { ...values, ...chosen, start: mayStart && values.start }),
+          ),
+        );
+      }}
+    >
+      {replaceable && (
+        <Radio.Group
+          aria-label={t("Target")}
+          value={form.values.action}
+          onChange={(action) => form.setValues({ action, unique: action === "new" })}
+        >
+          <Stack gap={8}>
+            {mayCreate && <Radio value="new" label={t("Restore as a new guest")} />}
+            <Radio
+              value="replace"
+              label={t("Replace {{name}}", { name: guestLabel(replaceable) })}
+              description={refusal}
+              disabled={refusal !== undefined}
+            />
+          </Stack>
+        </Radio.Group>
+      )}
+      {replaced ? (
+        <Notice tone="warn" title={running ? t("The guest is running. Shut it down or stop it first.") : undefined}>
+          {t(
+            "This permanently replaces the configuration and disks of {{name}}, and deletes its snapshots. If the restore fails, the guest stays as it is.",
+            { name: guestLabel(replaced) },
+          )}
+        </Notice>
+      ) : (
+        <SimpleGrid cols={2}>
+          <NumberInput
+            data-autofocus
+            label={type === "lxc" ? t("Container ID") : t("VM ID")}
+            placeholder={freeId}
+            {...form.getInputProps("vmid")}
+          />
+          <NativeSelect label={t("Node")} data={nodes} {...form.getInputProps("node")} value={node} />
+        </SimpleGrid>
+      )}
+      <NativeSelect
+        label={t("Storage")}
+        description={
+          missing.length > 0 &&
+          t("The guest used {{names}}, which you cannot use for disks on {{node}}.", {
+            names: missing.join(", "),
+            node,
+          })
+        }
+        data={offered}
+        {...form.getInputProps("storage")}
+        value={storage}
+      />
+      <Checkbox
+        label={t("Generate new MAC addresses")}
+        description={t("Use this if the original guest still exists. Static IP addresses stay the same.")}
+        {...form.getInputProps("unique", { type: "checkbox" })}
+      />
+      {mayStart && (
+        <Checkbox label={t("Start after the restore")} {...form.getInputProps("start", { type: "checkbox" })} />
+      )}
+      <Advanced>
+        <TextInput
+          label={type === "lxc" ? t("Hostname") : t("Name")}
+          placeholder={saved.name ?? saved.hostname}
+          {...form.getInputProps("name")}
+        />
+        {!replaced && pools.length > 0 && (
+          <NativeSelect
+            label={t("Pool")}
+            data={poolChoices.map((value) => ({ value, label: value || t("None") }))}
+            {...form.getInputProps("pool")}
+            value={pool}
+          />
+        )}
+        <BandwidthInput
+          unit="KiB"
+          label={t("Bandwidth limit (MiB/s)")}
+          placeholder={t("Default")}
+          {...form.getInputProps("bwlimit")}
+        />
+      </Advanced>
+    </FormDialog>
+  );
+}

@@ -1,0 +1,109 @@
+import { expect, test } from "vitest";
+
+import { type NodeStorage, resolver } from "@/api";
+
+import { mayUse, sourcesOf } from "./backups";
+import { createParams, jobValues, updateParams } from "./jobForm";
+import { covers, type Job } from "./jobs";
+import { fromTemplate, toTemplate } from "./options";
+import { originalStorages, parseConfig, restoreParams } from "./restore";
+import { describeRetention, retentionRules } from "./retention";
+
+test("retention is read from a storage's text and from a job's object", () => {
+  expect(retentionRules("keep-daily=7,keep-last=3,keep-weekly=0")).toBe("keep-last=3,keep-daily=7");
+  expect(describeRetention({ "keep-daily": "7", "keep-last": 3 })).toBe("Keep last 3, 7 daily");
+  for (const all of [undefined, "keep-all=1", { "keep-all": 1 }]) expect(retentionRules(all)).toBe("");
+});
+
+test("notes survive the template's escapes", () => {
+  const notes = "C:\\new\n{{guestname}}";
+  expect(toTemplate(notes)).toBe("C:\\\\new\\n{{guestname}}");
+  expect(fromTemplate(toTemplate(notes))).toBe(notes);
+});
+
+test("a shared storage is read once, and a local one on each node", () => {
+  const storages = ["n1", "n2"].flatMap((node) =>
+    [
+      { storage: "nas", shared: 1, content: "backup", status: "available" },
+      { storage: "local", shared: 0, content: "iso,backup", status: "available" },
+      { storage: "tank", shared: 0, content: "images", status: "available" },
+    ].map((one) => ({ ...one, node }) as NodeStorage),
+  );
+  const places = sourcesOf(storages, "n2").map(({ storage, node }) => `${storage}@${node}`);
+  expect(places).toEqual(["nas@n2", "local@n1", "local@n2"]);
+});
+
+test("a user without Datastore.Allocate uses only the backups of permitted guests", () => {
+  const can = resolver({ "/storage/nas": { "Datastore.AllocateSpace": 1 }, "/vms/100": { "VM.Backup": 1 } });
+  expect([100, 101, undefined].map((vmid) => mayUse(can, "nas", vmid))).toEqual([true, false, false]);
+  expect(mayUse(can, "other", 100)).toBe(false);
+});
+
+test.each<[Partial<Job>, boolean]>([
+  [{ vmid: "100,101" }, true],
+  [{ vmid: "1000" }, false],
+  [{ all: 1 }, true],
+  [{ all: 1, node: "n2" }, false],
+  [{ all: 1, exclude: "100" }, false],
+  [{ exclude: "101" }, true],
+  [{ pool: "prod" }, true],
+  [{ pool: "test" }, false],
+])("the job %j covers the guest: %s", (job, covered) => {
+  expect(covers({ id: "j", ...job }, { vmid: 100, node: "n1", pool: "prod" })).toBe(covered);
+});
+
+test("a new job sends only its kind of selection", () => {
+  const params = createParams({ ...jobValues(undefined, [100]), storage: "nas", exclude: ["101"], pool: "prod" });
+  expect(params).toMatchObject({ storage: "nas", vmid: "100" });
+  for (const name of ["all", "exclude", "pool", "prune-backups"]) expect(params[name]).toBeUndefined();
+});
+
+test("an edit of a job sends only changes", () => {
+  const job: Job = { id: "j", storage: "nas", schedule: "daily", all: 1, exclude: "101", bwlimit: 1000 };
+  expect(updateParams(job, jobValues(job))).toEqual({});
+  expect(updateParams(job, { ...jobValues(job), selection: "pool", pool: "prod", ownRetention: true })).toEqual({
+    pool: "prod",
+    "prune-backups": "keep-all=1",
+    delete: "all,exclude",
+  });
+});
+
+test("the original storages are those of the disks in the backup", () => {
+  const vm = parseConfig(`#scsi9: comment:x
+name: db
+ide2: isos:iso/debian.iso,media=cdrom
+scsi0: local-lvm:vm-100-disk-0,size=8G
+scsi1: scratch:vm-100-disk-1,backup=0
+efidisk0: tank:vm-100-disk-2
+[old]
+scsi2: gone:vm-100-disk-3
+`);
+  expect([vm.name, originalStorages(vm)]).toEqual(["db", ["local-lvm", "tank"]]);
+  expect(originalStorages(parseConfig("rootfs: tank:subvol-1\nmp0: /srv,mp=/srv\n"))).toEqual(["tank"]);
+});
+
+test("only a replacement sends force", () => {
+  const values = {
+    vmid: 100,
+    replace: false,
+    storage: "",
+    name: "a",
+    pool: "p",
+    unique: false,
+    start: false,
+    bwlimit: "",
+  };
+  expect(restoreParams({ subtype: "qemu", volid: "v" }, values)).toEqual({
+    archive: "v",
+    vmid: 100,
+    name: "a",
+    pool: "p",
+  });
+  expect(restoreParams({ subtype: "lxc", volid: "v" }, { ...values, replace: true })).toEqual({
+    ostemplate: "v",
+    restore: true,
+    vmid: 100,
+    hostname: "a",
+    force: true,
+  });
+});
