@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/backup/archive"
 	"sauh.dev/sauh/internal/backup/repo"
 )
 
@@ -11,6 +12,8 @@ func open(ctx context.Context, at backup.Location) (backup.Target, error) {
 	switch {
 	case at.Repository != nil:
 		return repo.Open(ctx, *at.Repository)
+	case at.Dump != "":
+		return archive.Open(at.Dump)
 	}
 	return nil, errNoTarget
 }
