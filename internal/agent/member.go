@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/backups"
+	"sauh.dev/sauh/internal/agent/capture"
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/diskadmin"
@@ -125,6 +126,7 @@ type Member struct {
 
 	// Backups.
 	BackupEngine backup.Engine
+	CaptureVM    capture.Capturer
 	Backups      *backups.Catalog
 
 	// High availability.

@@ -154,7 +154,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
 	m.DiskOps = &disks.Service{
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
-		Hold: m.Storages.Hold, Containers: m.containerDisks(),
+		ScratchDir: paths.Scratch(), Hold: m.Storages.Hold, Containers: m.containerDisks(),
 		Now: time.Now, NewUUID: state.NewUUID, NewMAC: func() string { return state.RandomMAC(m.datacenter()) },
 		HoldSyncs:    m.ActiveSyncs.Hold,
 		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },

@@ -4,9 +4,11 @@ import (
 	"path/filepath"
 
 	"sauh.dev/sauh/internal/agent/backups"
+	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 // wireBackups creates the components that back up and restore guests.
@@ -16,6 +18,9 @@ func (m *Member) wireBackups(a *Agent) {
 		m.BackupEngine = worker.Process{
 			Command: a.Opts.BackupWorker, Cgroup: filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "backup"),
 		}
+	}
+	m.CaptureVM = disks.VMCapturer{
+		Disks: m.DiskOps, Managed: func(id model.VMID) bool { return m.Resources.States()[id] != "" },
 	}
 	m.Backups = backups.New(backups.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Tasks: a.Tasks,

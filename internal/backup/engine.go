@@ -82,6 +82,8 @@ type Export struct {
 
 	// Path and Format are an image that nothing writes, as storage.Driver.File returns it.
 	Path, Format string
+	// NoLock reads Path without QEMU's image lock.
+	NoLock bool
 
 	// Data is the whole of a small disk, such as a TPM's state.
 	Data []byte

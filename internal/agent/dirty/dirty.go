@@ -1,12 +1,14 @@
-// Package dirty reads disks of running guests as they were at a moment, and what has changed since an earlier one, for replication. QEMU notes that in dirty bitmaps.
+// Package dirty reads disks of running guests as they were at a moment, and what has changed since an earlier one, for replication,
+// backups and clones. QEMU notes that in dirty bitmaps.
 //
 // It does not know where the content goes, and keeps nothing itself: all that there is to know is in the guest's QEMU, so a later agent goes on. Invariants: no write of a guest
 // waits for another node or fails for a copy's sake; what is written after a moment is in the next changes, whatever breaks off. agent/replicate/DESIGN.md says how.
 //
-// Start reading with [Keep]. [Tracker] is for the volumes of a container that migrates.
+// Start reading with [Keep] for replication, and [Open] for backups and clones. [Tracker] is for the volumes of a container that migrates.
 package dirty
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -20,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -35,9 +38,23 @@ type Disk struct {
 	QEMU QEMU
 	// Device is the id of the disk's device, Object where QEMU has that, and Node the id of the block node which it is given.
 	Device, Object, Node string
+	// Shared means that something else may write the disk too, so a [View] does not track its changes.
+	Shared bool
 	// Scratch makes an empty file of a size, in bytes, for what the guest overwrites while the disk is read. release is called when QEMU has it open, or never will.
 	Scratch func(ctx context.Context, size int64) (path string, release func(), err error)
+
+	// The other fields are for a storage daemon, which has no devices and cannot be passed a socket.
+
+	// Under is the child of Node. A view goes between the two, and Give makes another node that child. Give is
+	// idempotent.
+	Under string
+	Give  func(ctx context.Context, node string) error
+	// Socket is a private path at which the daemon may create a unix socket.
+	Socket string
 }
+
+// viewed is the node whose content a view has.
+func (d Disk) viewed() string { return cmp.Or(d.Under, d.Node) }
 
 const (
 	// granularity is how much a bit of a bitmap stands for: a cluster of qcow2.
@@ -140,23 +157,41 @@ func (d Disk) Forget(ctx context.Context, snapshot string) error {
 // Keep begins a moment: from now on Send can read the disks of a guest as they are now, until Release is called, and changes since then are known, until Forget. States are read.
 // After an error there may be something to release. still runs begin, and sees to it that the guest writes nothing meanwhile: without that each disk is of a moment of its own.
 func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string, still func(begin func(context.Context) error) error) error {
+	var all []Disk
+	var bitmaps []action
+	for _, d := range disks {
+		all = append(all, d.Disk)
+		bitmaps = append(bitmaps, d.addBitmap(bitmapOf(storage.Mark{Snapshot: snapshot, ID: rand.Text()}), true))
+	}
+	return insert(ctx, all, still, func(ctx context.Context) error {
+		for _, x := range states {
+			if err := x.keep(ctx, snapshot); err != nil {
+				return err
+			}
+		}
+		if len(all) == 0 {
+			return nil
+		}
+		return all[0].transaction(ctx, bitmaps)
+	})
+}
+
+// insert gives each disk a view. first runs at the same instant, and adds the bitmaps: if the guest keeps writing, a
+// write between the two steps is known to have changed, and is in the view as well.
+func insert(
+	ctx context.Context, disks []Disk, still func(begin func(context.Context) error) error, first func(context.Context) error,
+) error {
 	for _, d := range disks {
 		if err := d.prepare(ctx); err != nil {
 			return err
 		}
 	}
 	err := still(func(ctx context.Context) error {
-		// The bitmaps are first: where the guest writes on, a write between the two is known to have changed, and is in the view as well.
-		if err := note(ctx, disks, snapshot); err != nil {
+		if err := first(ctx); err != nil {
 			return err
 		}
 		for _, d := range disks {
 			if err := d.give(ctx, d.before()); err != nil {
-				return err
-			}
-		}
-		for _, x := range states {
-			if err := x.keep(ctx, snapshot); err != nil {
 				return err
 			}
 		}
@@ -173,20 +208,6 @@ func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string,
 	return nil
 }
 
-// note has QEMU note what is written to disks from one moment on, to all or to none.
-func note(ctx context.Context, disks []Volume, snapshot string) error {
-	if len(disks) == 0 {
-		return nil
-	}
-	var actions []any
-	for _, d := range disks {
-		actions = append(actions, map[string]any{"type": "block-dirty-bitmap-add", "data": map[string]any{
-			"node": d.Node, "name": bitmapOf(storage.Mark{Snapshot: snapshot, ID: rand.Text()}), "granularity": granularity,
-		}})
-	}
-	return disks[0].do(ctx, "transaction", map[string]any{"actions": actions}, nil)
-}
-
 // prepare makes the node that keeps what is overwritten, which nobody uses yet.
 func (d Disk) prepare(ctx context.Context) error {
 	if err := d.Release(ctx); err != nil { // of an agent that died
@@ -199,8 +220,14 @@ func (d Disk) prepare(ctx context.Context) error {
 	if err := d.addScratch(ctx, own.Image.Size); err != nil {
 		return err
 	}
+	// A VM's discards are dropped, or one fstrim would copy all its free space. A storage daemon relies on them.
+	discard := "ignore"
+	if d.Under != "" {
+		discard = "unmap"
+	}
 	return d.do(ctx, "blockdev-add", map[string]any{
-		"driver": "copy-before-write", "node-name": d.before(), "file": d.Node, "target": d.scratch(), "on-cbw-error": "break-snapshot", "cbw-timeout": patience,
+		"discard": discard,
+		"driver":  "copy-before-write", "node-name": d.before(), "file": d.viewed(), "target": d.scratch(), "on-cbw-error": "break-snapshot", "cbw-timeout": patience,
 	}, nil)
 }
 
@@ -210,15 +237,25 @@ func (d Disk) addScratch(ctx context.Context, size int64) error {
 		return err
 	}
 	defer release()
+	// The guest's flushes would otherwise wait for the scratch image, and fail with it.
+	cache := map[string]bool{"no-flush": true}
+	file := append(qemu.ImageFile(path), qemu.Option{Name: "cache", Value: cache})
 	return d.QEMU.Plug(ctx, "blockdev-add", map[string]any{
-		"driver": "raw", "node-name": d.scratch(), "file": map[string]any{"driver": "file", "filename": path, "locking": "on"},
+		"driver": "raw", "node-name": d.scratch(), "size": size, "file": file, "cache": cache,
 	})
 }
 
 // give has the device write to a node. QEMU ends, and the guest with it, if it is to have the one that it has.
 func (d Disk) give(ctx context.Context, node string) error {
+	if d.Give != nil {
+		return d.Give(ctx, node)
+	}
 	var has string
-	if err := d.do(ctx, "qom-get", map[string]string{"path": d.Object, "property": "drive"}, &has); err != nil || has == node {
+	err := d.do(ctx, "qom-get", map[string]string{"path": d.Object, "property": "drive"}, &has)
+	if refusal := new(qmp.Error); errors.As(err, &refusal) && refusal.Class == "DeviceNotFound" {
+		return nil // the guest has ejected it, so nothing writes the disk
+	}
+	if err != nil || has == node {
 		return err
 	}
 	return d.do(ctx, "qom-set", map[string]string{"path": d.Object, "property": "drive", "value": node}, nil)
@@ -230,7 +267,7 @@ func (d Disk) Release(ctx context.Context) error {
 	if err != nil || !viewed {
 		return err
 	}
-	if err := errors.Join(d.endServer(ctx), d.unless(ctx, "blockdev-del", map[string]string{"node-name": d.view()}), d.give(ctx, d.Node)); err != nil {
+	if err := errors.Join(d.endServer(ctx), d.unless(ctx, "blockdev-del", map[string]string{"node-name": d.view()}), d.give(ctx, d.viewed())); err != nil {
 		return err
 	}
 	for _, n := range []string{d.before(), d.scratch()} {
@@ -239,7 +276,7 @@ func (d Disk) Release(ctx context.Context) error {
 		}
 	}
 	if _, viewed, err = d.look(ctx); err == nil && viewed {
-		err = model.Errorf(model.ErrBusy, "QEMU has not released the replication snapshot of disk %s", d.Device)
+		err = model.Errorf(model.ErrBusy, "QEMU has not released the temporary snapshot of disk %s", d.Device)
 	}
 	return err
 }
@@ -257,14 +294,14 @@ func (d Disk) Send(ctx context.Context, from, to string, w io.Writer) (err error
 	if c.To, err = d.mark(ctx, to); err != nil {
 		return err
 	}
-	question := nbd.Allocation
+	question, since := nbd.Allocation, ""
 	if from != "" {
 		if c.From, err = d.mark(ctx, from); err != nil {
 			return err
 		}
-		question = nbd.Dirty(asked)
+		question, since = nbd.Dirty(asked), bitmapOf(c.From)
 	}
-	image, err := d.serve(ctx, c.From, question)
+	image, err := d.open(ctx, since, question)
 	if err != nil {
 		return errors.Join(err, d.endServer(context.WithoutCancel(ctx)))
 	}
@@ -315,43 +352,4 @@ func sendPart(image *nbd.Conn, out storage.ChangesWriter, p nbd.Extent) error {
 		}
 	}
 	return nil
-}
-
-// serve has QEMU show the view to this process alone, with the changes since a moment.
-func (d Disk) serve(ctx context.Context, since storage.Mark, question string) (*nbd.Conn, error) {
-	if err := d.endServer(ctx); err != nil {
-		return nil, err
-	}
-	what := map[string]any{"type": "nbd", "id": export, "name": export, "node-name": d.view()}
-	if since.ID != "" { // a copy, which does not change while it is read
-		if err := d.do(ctx, "block-dirty-bitmap-add", map[string]any{"node": d.Node, "name": asked, "granularity": granularity, "disabled": true}, nil); err != nil {
-			return nil, err
-		}
-		if err := d.do(ctx, "block-dirty-bitmap-merge", map[string]any{"node": d.Node, "target": asked, "bitmaps": []string{bitmapOf(since)}}, nil); err != nil {
-			return nil, err
-		}
-		what["bitmaps"] = []any{map[string]string{"node": d.Node, "name": asked}}
-	}
-	socket, conn, err := nbd.Pair(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("create socket: %w", err)
-	}
-	defer socket.Close()
-	if err := d.show(ctx, socket, what); err != nil {
-		conn.Close()
-		return nil, err
-	}
-	return nbd.Open(ctx, conn, export, question)
-}
-
-// show has QEMU serve an export on a socket.
-func (d Disk) show(ctx context.Context, socket *os.File, what map[string]any) error {
-	if err := d.QEMU.GiveSocket(ctx, socket, export); err != nil {
-		return err
-	}
-	server := map[string]any{"addr": map[string]any{"type": "fd", "data": map[string]string{"str": export}}, "max-connections": 1}
-	if err := d.do(ctx, "nbd-server-start", server, nil); err != nil {
-		return err
-	}
-	return d.do(ctx, "block-export-add", what, nil)
 }

@@ -27,12 +27,18 @@ func (s *State) keep(ctx context.Context, snapshot string) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, quick) // the guest stands still
 	defer cancel()
 	s.at = storage.Mark{Snapshot: snapshot, ID: rand.Text()}
-	s.content, err = s.Read(ctx)
-	for before := []byte(nil); err == nil && !bytes.Equal(before, s.content); { // its program may be in the middle of a write
-		before = s.content
-		s.content, err = s.Read(ctx)
-	}
+	s.content, err = ReadStable(ctx, s.Read)
 	return err
+}
+
+// ReadStable repeats read until it returns the same twice, because another program may be in the middle of a write.
+func ReadStable(ctx context.Context, read func(context.Context) ([]byte, error)) ([]byte, error) {
+	content, err := read(ctx)
+	for before := []byte(nil); err == nil && !bytes.Equal(before, content); {
+		before = content
+		content, err = read(ctx)
+	}
+	return content, err
 }
 
 // Lineage implements storage.Replicator: there is no moment since which changes are known.

@@ -67,6 +67,7 @@ type settling struct {
 func (g *Service) RecoverInterrupted(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	wg.Go(func() { g.freeScratch(ctx) })
 	all := map[model.VMID]*settling{}
 	for ctx.Err() == nil {
 		for _, f := range g.Files.List() {
@@ -79,7 +80,7 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 				continue
 			}
 			entry := g.Processes.Get(f.ID)
-			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Cloned()) { // the guest may be paused, or its file systems frozen
+			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Cloned() || p.Capture().Active) { // the guest may be paused, or its file systems frozen
 				s.next, s.patience = time.Time{}, 0
 			} else if !disks.Unsettled(f.Config, entry != nil) {
 				continue
@@ -98,6 +99,28 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 			})
 		}
 		state.Sleep(ctx, settlePace)
+	}
+}
+
+// freeScratch deletes the scratch volumes that interrupted backups have left, until ctx ends.
+func (g *Service) freeScratch(ctx context.Context) {
+	for ctx.Err() == nil {
+		pause := settlePace
+		for _, id := range g.Disks.Scratch().Left() {
+			if p := qemuvm.Of(g.Processes.Get(id)); g.Processes.Unknown(id) != nil || p != nil && p.Capture().Active {
+				continue // QEMU may have them open
+			}
+			ctx, unlock, err := g.Tasks.Locks.TryLockInterruptible(ctx, id, "cleanup of an interrupted backup")
+			if err != nil {
+				continue
+			}
+			if err := g.Disks.Scratch().Free(ctx, id); err != nil {
+				g.Log.Warn("cannot clean up after an interrupted backup yet", "vmid", id, "err", err)
+				pause = 30 * settlePace
+			}
+			unlock()
+		}
+		state.Sleep(ctx, pause)
 	}
 }
 

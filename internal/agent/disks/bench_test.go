@@ -85,7 +85,7 @@ func newBench(t *testing.T) *bench {
 	}
 	n := 0
 	b.Service = &disks.Service{
-		Files: b, Guests: b,
+		Files: b, Guests: b, ScratchDir: filepath.Join(root, "scratch"),
 		Storage: func(name string) (storage.Driver, error) {
 			if d := b.storages[name]; d != nil {
 				return d, nil

@@ -237,7 +237,7 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 	}
 	var live []disk
 	for _, d := range all {
-		if r.Snapshot == "" && p != nil && (machine{p}).has(d.disk) {
+		if r.Snapshot == "" && p != nil && (machine{p}).writes(d.disk) {
 			live = append(live, d.disk)
 			continue
 		}

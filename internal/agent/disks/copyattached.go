@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// CopyAttached copies a disk of a running guest, as it is at the end of the copy, to a new volume on the same storage.
+// CopyAttached copies a disk of a running guest, as it is at the start of the copy, to a new volume on the same storage.
 // a gives its owner and name. The caller holds the guest's lock. It returns model.ErrNotFound if the guest does not
 // run with that volume.
 func (s *Service) CopyAttached(
@@ -26,7 +26,7 @@ func (s *Service) CopyAttached(
 	}
 	all := disksOf(conf)
 	i := slices.IndexFunc(all, func(d disk) bool { return pveconf.SameVolume(d.volume, volume) })
-	if p == nil || i < 0 || !(machine{p}).has(all[i]) {
+	if p == nil || i < 0 || !(machine{p}).writes(all[i]) {
 		return v, model.Errorf(model.ErrNotFound, "guest %s does not run with %s", id, volume)
 	}
 	if err := unlocked(conf); err != nil {
@@ -35,7 +35,7 @@ func (s *Service) CopyAttached(
 	err = s.copyLive(ctx, all[i:i+1], liveCopy{
 		CloneRequest: CloneRequest{NewID: a.VMID}, name: a.Name, from: conf, process: p, logf: logf,
 		note: func(_ disk, made storage.Volume) error {
-			logf("guest %s is running, so its QEMU copies %s to %s first", id, all[i].key, made.ID)
+			logf("guest %s is running, so %s is copied to %s first", id, all[i].key, made.ID)
 			v = made
 			return nil
 		},

@@ -25,5 +25,5 @@ func TestARunningGuestCopiesOneOfItsVolumes(t *testing.T) {
 		t.Errorf("the copy is %+v", v)
 	}
 	file, format := b.path(v.ID)
-	b.io(file, format, "read -P 10 0 4k")
+	b.io(file, format, "read -P 1 0 4k")
 }

@@ -3,6 +3,7 @@ package disks
 import (
 	"context"
 	"errors"
+	"os"
 	"strings"
 	"time"
 
@@ -43,7 +44,12 @@ type Process interface {
 	Plug(ctx context.Context, command string, args any) error
 	// End ends it at once and returns when nothing of it is left.
 	End(ctx context.Context) error
-	// Cloned is what NoteCloned has noted last, by this agent or an earlier one.
+	GiveSocket(ctx context.Context, socket *os.File, name string) error
+	Running() bool
+	// Capture is what NoteCapture has recorded last, by this agent or an earlier one.
+	Capture() qemu.Capture
+	NoteCapture(c qemu.Capture) error
+	// Cloned is what NoteCloned has noted last. Only earlier releases set it.
 	Cloned() bool
 	NoteCloned(is bool) error
 	// ClonePaused is what NoteClonePaused has noted last.
@@ -82,6 +88,10 @@ type Service struct {
 	Guests Guests
 	// Containers may be nil if there are none.
 	Containers Containers
+	// ReleaseContainer is the containers' capture.Capturer.Release. It may be nil.
+	ReleaseContainer func(ctx context.Context, id model.VMID) error
+	// ScratchDir is capture.Scratch.Dir.
+	ScratchDir string
 	// Storage opens a storage that this node may use.
 	Storage func(name string) (storage.Driver, error)
 	// Shared reports whether other nodes have a storage, too.

@@ -1,22 +1,22 @@
 package disks
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"slices"
+	"syscall"
 
+	"sauh.dev/sauh/internal/agent/capture"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/storage/nbd"
 )
-
-// target is a new volume that a running QEMU fills.
-type target struct {
-	disk
-	volume storage.Volume
-	node   string
-}
 
 // liveCopy is a clone of a guest that runs.
 type liveCopy struct {
@@ -28,21 +28,20 @@ type liveCopy struct {
 	logf    Logf
 }
 
-// copyLive copies disks of a guest that runs, as they all are at the end of the copy.
-func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) (err error) {
+// copyLive copies disks of a running guest, as they all are at the start of the copy. QEMU never opens the new
+// volumes, so their storage cannot affect the guest.
+func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) error {
 	if len(all) == 0 {
 		return nil
 	}
 	ctx, cancel := storage.WhileAdvancing(ctx, copyPatience)
 	defer cancel()
 	m := machine{c.process}
-	if err := m.NoteCloned(true); err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, m.dropClones(ctx)) }()
-	var targets []target
-	for _, d := range all {
-		a := storage.Allocation{VMID: c.NewID, Name: c.name, Format: s.formatOn(d, c.Storage, c.Format, c.logf)}
+	targets := make([]string, len(all))
+	for i, d := range all {
+		a := storage.Allocation{
+			VMID: c.NewID, Name: c.name, Format: s.formatOn(d, c.Storage, c.Format, c.logf), Size: leastSize(d.key),
+		}
 		v, err := s.emptyLike(ctx, d.volume, c.Storage, a)
 		if err == nil {
 			err = c.note(d, v) // before it is filled, so that it is never lost
@@ -50,17 +49,117 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) (err err
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
 		}
-		t := target{d, v, fmt.Sprintf("%s%s-%s", cloneNode, c.NewID, d.key)}
-		if err := s.open(ctx, m, v, t.node, m.nodeOf(d.volume)); err != nil {
-			return fmt.Errorf("%s: %w", d.key, err)
-		}
-		targets = append(targets, t)
+		targets[i] = v.ID
 	}
-	hold := func() (end func()) { return freeze(ctx, c.from, c.process, c.logf) }
-	return m.mirror(ctx, targets, hold, c.logf)
+	in, err := s.captureLive(ctx, m, all, capture.Request{ID: m.Spec().VMID, Config: c.from, Logf: c.logf})
+	if err != nil {
+		return err
+	}
+	// A target that hangs can block the copy beyond ctx, and the capture must not wait for that.
+	_, err = storage.Within(ctx, func() (bool, error) { return true, s.copyInstant(ctx, in, all, targets, c.logf) },
+		func(error) error { return context.Cause(ctx) })
+	return errors.Join(in.explain(ctx, m, err), in.end(ctx, false))
 }
 
-// emptyLike allocates a volume as large as another one, on a storage, "" for its own.
+// copyInstant copies the captured disks to their target volumes.
+func (s *Service) copyInstant(ctx context.Context, in *instant, all []disk, targets []string, logf Logf) error {
+	defer context.AfterFunc(ctx, in.view.Disconnect)()
+	sources := make([]*nbd.Conn, len(in.view.Exports))
+	var done, total int64
+	for i, e := range in.view.Exports { // all at once: QEMU may limit the time until a handshake
+		var err error
+		if sources[i], err = nbd.Open(ctx, e.Conn, e.Name, nbd.Allocation); err != nil {
+			return err
+		}
+		total += e.Size
+	}
+	paced := storage.Paced(ctx, io.Discard, storage.Bandwidth(ctx))
+	for i, d := range all {
+		var copied int64
+		err := s.write(ctx, targets[i], func(to *nbd.Image) error {
+			if d.key == tpmState {
+				return writeData(to, in.tpm, 0)
+			}
+			from := sources[in.index[d.key]]
+			defer func() { done += from.Size() }()
+			return readData(from, func(data []byte, offset int64) error {
+				storage.Progress(ctx, done+offset, total)
+				copied += int64(len(data))
+				if _, err := paced.Write(data); err != nil {
+					return err
+				}
+				return writeData(to, data, offset)
+			})
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", d.key, cmp.Or(context.Cause(ctx), err))
+		}
+		storage.Progress(ctx, done, total)
+		if d.key != tpmState {
+			logf("%s: %s copied", d.key, units.FormatBytes(copied))
+		}
+	}
+	return nil
+}
+
+// write opens a volume for f, and returns when what f wrote is durable.
+func (s *Service) write(ctx context.Context, volume string, f func(*nbd.Image) error) error {
+	path, format, err := s.file(ctx, volume)
+	if err != nil {
+		return err
+	}
+	image, err := nbd.OpenImage(ctx, path, string(format))
+	if err != nil {
+		return err
+	}
+	defer context.AfterFunc(ctx, image.Break)()
+	err = cmp.Or(f(image), image.Close())
+	if refusal := new(nbd.Error); errors.As(err, &refusal) && refusal.Errno == uint32(syscall.ENOSPC) {
+		return model.Errorf(storage.ErrNoSpace, "storage %s is full; free some space, or choose another storage",
+			storageOf(volume))
+	}
+	return err
+}
+
+// readData passes the parts of an image that are not known to be zeroes to f, which must not keep them.
+func readData(from *nbd.Conn, f func(data []byte, offset int64) error) error {
+	buffer := make([]byte, nbd.MaxRequest)
+	for at := int64(0); at < from.Size(); {
+		parts, err := from.Status(nbd.Allocation, at, from.Size()-at)
+		if err != nil {
+			return err
+		}
+		for _, p := range parts {
+			end := p.Offset + p.Length
+			for ; at < end && p.Flags&nbd.Zero == 0; at += nbd.MaxRequest {
+				data := buffer[:min(end-at, nbd.MaxRequest)]
+				if _, err := from.Read(data, at); err != nil {
+					return err
+				}
+				if err := f(data, at); err != nil {
+					return err
+				}
+			}
+			at = end
+		}
+	}
+	return nil
+}
+
+// writeData writes to a new volume, and skips zeroes so that it stays sparse.
+func writeData(to *nbd.Image, data []byte, offset int64) error {
+	for part := range slices.Chunk(data, nbd.MaxRequest) {
+		if bytes.Count(part, []byte{0}) != len(part) {
+			if err := to.Write(part, offset); err != nil {
+				return err
+			}
+		}
+		offset += int64(len(part))
+	}
+	return nil
+}
+
+// emptyLike allocates a volume as large as another one, on a storage, "" for its own. a.Size is a minimum.
 func (s *Service) emptyLike(ctx context.Context, volume, to string, a storage.Allocation) (storage.Volume, error) {
 	src, err := s.sourceNow(ctx, volume)
 	if err != nil {
@@ -73,34 +172,19 @@ func (s *Service) emptyLike(ctx context.Context, volume, to string, a storage.Al
 	if a.Format == "" {
 		a.Format = storage.FormatOn(drv, storage.FormatOf(volume, storage.Raw))
 	}
-	a.Size, a.Data, a.Mirrored = src.Size, min(src.Used, src.Size), true
+	a.Size, a.Data = max(a.Size, src.Size), min(src.Used, src.Size)
 	ctx, cancel := storage.WhileAdvancing(ctx, quick)
 	defer cancel()
 	return drv.Allocate(ctx, a)
 }
 
-// open has a running QEMU open a volume as a block node of the length of another one: QEMU copies to no other, and a volume may be longer than what the guest sees.
-func (s *Service) open(ctx context.Context, m machine, v storage.Volume, node, like string) error {
-	drv, err := s.Storage(storageOf(v.ID))
+// file returns what QEMU opens for a volume.
+func (s *Service) file(ctx context.Context, volume string) (string, storage.Format, error) {
+	drv, err := s.Storage(storageOf(volume))
 	if err != nil {
-		return err
+		return "", "", err
 	}
-	path, format, err := drv.File(ctx, v.ID)
-	if err != nil {
-		return err
-	}
-	conn, err := m.QMP(ctx)
-	if err != nil {
-		return err
-	}
-	size, err := qemu.NodeSize(ctx, conn, like)
-	if err != nil {
-		return err
-	}
-	file := append(qemu.ImageFile(path), qemu.Option{Name: "discard", Value: "unmap"})
-	image := map[string]any{"driver": string(format), "file": file, "discard": "unmap"}
-	return m.Plug(ctx, "blockdev-add", map[string]any{"driver": "raw", "node-name": node, "size": size, "file": image, "discard": "unmap"})
+	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
+	defer cancel()
+	return drv.File(ctx, volume)
 }
-
-// cloneNode begins the names of the block nodes and jobs that fill a clone.
-const cloneNode = "clone-"

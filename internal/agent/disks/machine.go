@@ -21,6 +21,11 @@ func (m machine) do(ctx context.Context, command string, args, out any) error {
 	return conn.Execute(ctx, command, args, out)
 }
 
+// Execute implements dirty.QEMU.
+func (m machine) Execute(ctx context.Context, command string, args, out any) error {
+	return m.do(ctx, command, args, out)
+}
+
 // nodeOf is the block node of a volume that the machine may write, "" if it has none.
 func (m machine) nodeOf(volume string) string {
 	for _, d := range m.Spec().Disks {
@@ -74,11 +79,7 @@ func (m machine) pause(ctx context.Context) (resume func() error, err error) {
 	if err != nil || status != "running" {
 		return func() error { return nil }, err
 	}
-	resume = func() error {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
-		defer cancel()
-		return m.do(ctx, "cont", nil, nil)
-	}
+	resume = func() error { return m.resume(ctx) }
 	short, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()
 	if err := m.do(short, "stop", nil, nil); err != nil {
@@ -86,6 +87,13 @@ func (m machine) pause(ctx context.Context) (resume func() error, err error) {
 		return nil, errors.Join(fmt.Errorf("pause the guest: %w", err), resume())
 	}
 	return resume, nil
+}
+
+// resume continues a paused guest, even after ctx has ended.
+func (m machine) resume(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
+	defer cancel()
+	return m.do(ctx, "cont", nil, nil)
 }
 
 // transfer is what query-migrate says of memory on its way to a file, or from there.

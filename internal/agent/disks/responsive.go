@@ -13,6 +13,11 @@ import (
 // for the requests to all disks, so it would hang the whole guest until that storage returns. Read-only
 // drives are left out: they are rarely busy, and a lost ISO storage must not stop replication.
 func (s *Service) CheckResponsive(ctx context.Context, id model.VMID) error {
+	return s.checkResponsive(ctx, id, 2) // the operation itself uses an only storage before it pauses the guest
+}
+
+// checkResponsive is CheckResponsive for a guest that uses at least so many storages.
+func (s *Service) checkResponsive(ctx context.Context, id model.VMID, least int) error {
 	h, err := s.holder(id)
 	if err != nil || h == nil {
 		return err
@@ -24,8 +29,8 @@ func (s *Service) CheckResponsive(ctx context.Context, id model.VMID) error {
 			names = append(names, name)
 		}
 	}
-	if len(names) < 2 {
-		return nil // the operation itself uses the only storage before it pauses the guest
+	if len(names) < least {
+		return nil
 	}
 	short, cancel := context.WithTimeout(ctx, quick)
 	defer cancel()

@@ -1,36 +1,35 @@
 package disks
 
 import (
+	"cmp"
 	"context"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // Settle finishes or takes back what an operation of this package has left in a guest's file when its agent or its node ended. The caller
 // holds the guest's lock, so nobody works on it any more. It may be called again, and for any guest: locks of others it leaves.
 func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
-	conf, err := s.Files.Read(ctx, id)
-	if err != nil {
-		return err
-	}
-	h, err := s.holder(id)
-	if err != nil {
-		return err
-	}
+	h, holderErr := s.holder(id)
 	p := vmOf(h)
+	if p != nil && p.Capture().Active { // first, because the guest may be paused and this needs no quorum
+		if err := s.releaseCapture(ctx, id, p, logf); err != nil {
+			return err
+		}
+		logf("released the disks of guest %s after an interrupted backup or clone", id)
+	}
+	conf, err := s.Files.Read(ctx, id)
+	if err := cmp.Or(err, holderErr); err != nil {
+		return err
+	}
 	if p != nil && p.Moving() != nil {
 		if _, err := s.settleMove(ctx, id, p, logf); err != nil {
 			return err
 		}
 	}
 	if p != nil && p.Cloned() {
-		if err := (machine{p}).resumeAfterClone(ctx); err != nil {
-			return err
-		}
-		if p.Spec().GuestAgent {
-			thaw(ctx, p, logf)
-		}
-		if err := (machine{p}).dropClones(ctx); err != nil {
+		if err := (machine{p}).dropClones(ctx, logf); err != nil {
 			return err
 		}
 		logf("cleaned up after an interrupted clone of guest %s", id)
@@ -42,6 +41,8 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 		if p != nil && p.Spec().GuestAgent {
 			thaw(context.WithoutCancel(ctx), p, logf)
 		}
+	case pveconf.LockBackup:
+		err = s.undoBackup(ctx, id, conf.Kind())
 	case LockDelete:
 		err = s.finishDelete(ctx, id, false, logf)
 	case LockRollback:

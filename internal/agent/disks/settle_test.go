@@ -31,6 +31,8 @@ func (g fakeGuest) QMP(context.Context) (*qmp.Conn, error) { return g.conn, nil 
 
 func (g fakeGuest) Moving() *qemu.Move { return nil }
 
+func (g fakeGuest) Capture() qemu.Capture { return qemu.Capture{} }
+
 func (g fakeGuest) Cloned() bool { return g.cloned }
 
 func (g fakeGuest) NoteCloned(bool) error { return nil }
@@ -82,7 +84,7 @@ func TestACloneWhoseAgentWasKilledLeavesNothingInTheGuestThatRuns(t *testing.T) 
 	go func() {
 		defer close(ended)
 		_ = b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, func(format string, _ ...any) {
-			if strings.HasSuffix(format, " copied") { // both volumes are open
+			if strings.HasSuffix(format, " copied") { // between the two disks
 				select {
 				case copied <- struct{}{}:
 				case <-killed:
@@ -96,11 +98,7 @@ func TestACloneWhoseAgentWasKilledLeavesNothingInTheGuestThatRuns(t *testing.T) 
 	b.must(b.Settle(t.Context(), 100, t.Logf))
 	b.must(b.Settle(t.Context(), 101, t.Logf))
 	b.onlyVolumes(101, 0)
-	var nodes json.RawMessage
-	b.must(b.process(100).Execute(t.Context(), "query-named-block-nodes", nil, &nodes))
-	if strings.Contains(string(nodes), "clone-") || b.process(100).Cloned() {
-		t.Errorf("QEMU has %s", nodes)
-	}
+	b.viewless(100)
 	b.stop(100)
 	close(killed)
 	<-ended

@@ -222,14 +222,17 @@ func (s *Service) takeStanding(ctx context.Context, h holder, all []disk, by map
 // freeze has the guest write out and hold its file systems, if it has an agent that may be asked for that. An agent that does not answer keeps nobody from a
 // snapshot, which is then what a power cut would leave.
 func freeze(ctx context.Context, conf *pveconf.Guest, p Process, logf Logf) (end func()) {
-	if !conf.Agent() || !conf.AgentOptions().FreezeFS || !p.Spec().GuestAgent {
-		return func() {}
-	}
-	if !hold(ctx, qga.Open(p.Spec().AgentSocket()), logf) {
+	if !mayFreeze(conf, p) || !hold(ctx, agentOf(p), logf) {
 		return func() {}
 	}
 	return func() { thaw(context.WithoutCancel(ctx), p, logf) }
 }
+
+func mayFreeze(conf *pveconf.Guest, p Process) bool {
+	return conf.Agent() && conf.AgentOptions().FreezeFS && p.Spec().GuestAgent
+}
+
+func agentOf(p Process) *qga.Client { return qga.Open(p.Spec().AgentSocket()) }
 
 // hold is freeze for a guest that allows it. It takes little more than a minute, however long ctx lasts: that may be the time of a copy. Unless it
 // returns false the file systems may hold still.
@@ -249,11 +252,13 @@ func hold(ctx context.Context, agent *qga.Client, logf Logf) bool {
 	return true
 }
 
-// thaw undoes freeze, whoever called that.
-func thaw(ctx context.Context, p Process, logf Logf) {
-	if _, err := qga.Open(p.Spec().AgentSocket()).Thaw(ctx); err != nil {
+// thaw undoes freeze, whoever called that, and reports whether the guest has confirmed it.
+func thaw(ctx context.Context, p Process, logf Logf) bool {
+	_, err := agentOf(p).Thaw(ctx)
+	if err != nil {
 		logf("WARN: guest file systems may still be frozen: %v", err)
 	}
+	return err == nil
 }
 
 // undoSnapshot takes back a snapshot that was not finished; the guest's file says which. It may be called again.

@@ -48,13 +48,13 @@ func TestADrainEndsWhenNobodyElseWillLeave(t *testing.T) {
 func TestADrainDoesNotWaitForAGuestThatIsLockedForGood(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := agenttest.NewAPINode(t, 100)
-		n.Put(model.GuestConfigKey("n1", 100), "memory: 1024\nlock: backup\n")
+		n.Put(model.GuestConfigKey("n1", 100), "memory: 1024\nlock: create\n")
 		n.AddRunning(100)
 		e := n.Member.Backend.Emptying.(*maintenance.Drain)
 		picture := e.Picture() // in which the others are heard of
 		e.Picture = func() ha.Picture { return picture }
 		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 100, task) }))
-		if err == nil || !strings.Contains(err.Error(), "VM is locked (backup)") {
+		if err == nil || !strings.Contains(err.Error(), "VM is locked (create)") {
 			t.Error(err)
 		}
 	})

@@ -101,6 +101,9 @@ func (p Paths) Histories() string { return filepath.Join(p.State, "rrd") }
 // Leftovers is the directory that lists the volumes which migrations may have left behind.
 func (p Paths) Leftovers() string { return filepath.Join(p.State, "leftovers") }
 
+// Scratch is the directory of the scratch images of backups and live clones.
+func (p Paths) Scratch() string { return filepath.Join(p.State, "scratch") }
+
 // LocalFiles is the directory of temporary files created in the mounted configuration.
 func (p Paths) LocalFiles() string { return filepath.Join(p.State, "files") }
 

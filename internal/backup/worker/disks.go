@@ -59,7 +59,11 @@ func openExport(ctx context.Context, device string, e backup.Export, f *flow) (i
 		}
 		return &served{Conn: c, device: device, export: e, flow: f, end: c.Close, stop: context.AfterFunc(ctx, c.Break)}, nil
 	case e.Path != "":
-		i, err := nbd.ReadImage(ctx, e.Path, e.Format)
+		open := nbd.ReadImage
+		if e.NoLock {
+			open = nbd.ReadUnlocked
+		}
+		i, err := open(ctx, e.Path, e.Format)
 		if err != nil {
 			return nil, err
 		}

@@ -3,6 +3,7 @@ package nbd
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -21,15 +22,27 @@ type Image struct {
 
 // OpenImage opens an image file or a block device for writing.
 func OpenImage(ctx context.Context, path, format string) (*Image, error) {
-	return serve(ctx, path, format, "--discard=unmap")
+	return runServer(ctx, path, format, "--discard=unmap")
 }
 
 // ReadImage opens an image for reading, and for asking about its [Allocation].
 func ReadImage(ctx context.Context, path, format string) (*Image, error) {
-	return serve(ctx, path, format, "--read-only", Allocation)
+	return runServer(ctx, path, format, "--read-only", Allocation)
 }
 
-func serve(ctx context.Context, path, format, mode string, contexts ...string) (*Image, error) {
+// ReadUnlocked is ReadImage without QEMU's image lock, so that it keeps nobody from opening the image for writing.
+func ReadUnlocked(ctx context.Context, path, format string) (*Image, error) {
+	if strings.HasPrefix(path, "/") { // QEMU locks only files and devices
+		options, err := json.Marshal(map[string]any{"file": map[string]string{"filename": path, "locking": "off"}})
+		if err != nil {
+			return nil, err
+		}
+		path = "json:" + string(options)
+	}
+	return ReadImage(ctx, path, format)
+}
+
+func runServer(ctx context.Context, path, format, mode string, contexts ...string) (*Image, error) {
 	socket, conn, err := Pair(ctx)
 	if err != nil {
 		return nil, err

@@ -43,7 +43,8 @@ type Process struct {
 	// changing is the device of which it is not known whether the machine has what spec says; "" for none.
 	changing string
 	// move is the disk that is on its way to another image, nil for none.
-	move *Move
+	move    *Move
+	capture Capture
 	// cloned is what Cloned says.
 	cloned bool
 	// clonePaused is what ClonePaused says.
@@ -73,7 +74,7 @@ func watch(st state, conn *qmp.Conn, reap func()) (*Process, error) {
 		_ = pidfd.Close()
 		return nil, fmt.Errorf("process %d: %w", facts.PID, os.ErrProcessDone)
 	}
-	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, cloned: st.Cloned, clonePaused: st.ClonePaused, facts: facts, pidfd: pidfd, done: make(chan struct{}), dialing: make(chan struct{}, 1), conn: conn}
+	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, capture: st.Capture, cloned: st.Cloned, clonePaused: st.ClonePaused, facts: facts, pidfd: pidfd, done: make(chan struct{}), dialing: make(chan struct{}, 1), conn: conn}
 	p.wg.Go(func() {
 		if pidfd.Wait() == nil {
 			p.endOthers()
@@ -109,7 +110,26 @@ func (p *Process) keep(s Spec, changing string) error {
 	return p.write(st)
 }
 
-// Cloned reports whether a clone of the guest while it runs may have left something in the machine, by the last word of NoteCloned.
+// Capture is what a backup or a clone may have done to the guest, and must undo.
+type Capture struct {
+	// Active means that QEMU may have views of the disks.
+	Active bool `json:"active,omitempty"`
+	// Frozen is about the guest's file systems.
+	Frozen bool `json:"frozen,omitempty"`
+	Paused bool `json:"paused,omitempty"`
+}
+
+// Capture returns what NoteCapture has recorded last.
+func (p *Process) Capture() Capture { return p.state().Capture }
+
+// NoteCapture records c, for later agents too.
+func (p *Process) NoteCapture(c Capture) error {
+	st := p.state()
+	st.Capture = c
+	return p.write(st)
+}
+
+// Cloned reports whether a clone by an earlier release may have left mirror jobs in the machine.
 func (p *Process) Cloned() bool { return p.state().Cloned }
 
 // NoteCloned keeps that, for later agents too.
@@ -132,7 +152,7 @@ func (p *Process) NoteClonePaused(is bool) error {
 func (p *Process) state() state {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return state{p.spec, p.facts, p.changing, p.move, p.cloned, p.clonePaused}
+	return state{p.spec, p.facts, p.changing, p.move, p.capture, p.cloned, p.clonePaused}
 }
 
 func (p *Process) write(st state) error {
@@ -142,6 +162,7 @@ func (p *Process) write(st state) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.spec, p.changing, p.move, p.cloned, p.clonePaused = st.Spec, st.Changing, st.Move, st.Cloned, st.ClonePaused
+	p.capture = st.Capture
 	return nil
 }
 

@@ -44,8 +44,9 @@ type state struct {
 	Spec  Spec  `json:"spec"`
 	Facts Facts `json:"facts"`
 	// Changing is the device that a QMP command was to change when this was written; see Look.
-	Changing string `json:"changing,omitempty"`
-	Move     *Move  `json:"move,omitempty"`
+	Changing string  `json:"changing,omitempty"`
+	Move     *Move   `json:"move,omitempty"`
+	Capture  Capture `json:"capture,omitzero"`
 	// Cloned: a clone of the guest while it runs may have left something in the machine.
 	Cloned bool `json:"cloned,omitempty"`
 	// ClonePaused is set while a clone keeps the guest paused.

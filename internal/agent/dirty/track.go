@@ -1,0 +1,120 @@
+package dirty
+
+import (
+	"context"
+	"crypto/rand"
+	"net/url"
+	"strconv"
+	"strings"
+)
+
+const (
+	// pending records the writes since the instant of a view whose backup is not stored yet.
+	pending = "sauh-pending"
+	// trackPrefix begins the name of a backup's bitmap.
+	trackPrefix = "sauh-backup"
+	// maxTracks bounds a disk's bitmaps for backups, since nothing else removes that of a deleted storage. Each takes
+	// 2 MiB per TiB.
+	maxTracks = 4
+)
+
+// trackBitmap records the writes to a disk since its last stored backup on one track.
+type trackBitmap struct {
+	track string // as escapeTrack returns it
+	size  string // of the disk at that backup
+	mark  string
+}
+
+// name has no dot, which would make it one of replication's marks.
+func (b trackBitmap) name() string {
+	return strings.Join([]string{trackPrefix, b.track, b.size, b.mark}, ":")
+}
+
+func escapeTrack(track string) string { return strings.ReplaceAll(url.QueryEscape(track), ".", "%2E") }
+
+func parseTrack(name string) (trackBitmap, bool) {
+	f := strings.Split(name, ":")
+	if len(f) != 4 || f[0] != trackPrefix {
+		return trackBitmap{}, false
+	}
+	return trackBitmap{f[1], f[2], f[3]}, true
+}
+
+func (v *View) tracks(d Disk) bool { return v.track != "" && !d.Shared }
+
+// beginTracking adds the bitmaps for the next backup.
+func (v *View) beginTracking(ctx context.Context) error {
+	var actions []action
+	for i, d := range v.disks {
+		if v.tracks(d) {
+			v.Exports[i].Mark = rand.Text()
+			actions = append(actions, d.addBitmap(pending, true))
+		}
+	}
+	if len(actions) == 0 {
+		return nil
+	}
+	return v.disks[0].transaction(ctx, actions)
+}
+
+// base returns the bitmap that has all writes since the track's last stored backup. Bitmaps are not persistent and
+// belong to the block node, so none survives a restart, a migration, a rollback, or a moved or replaced disk.
+func (v *View) base(d Disk, own node) (trackBitmap, bool) {
+	for _, have := range own.Bitmaps {
+		if b, ok := parseTrack(have.Name); ok && v.tracks(d) && b.track == escapeTrack(v.track) {
+			return b, have.Recording && !have.Inconsistent && b.size == strconv.FormatInt(own.Image.Size, 10)
+		}
+	}
+	return trackBitmap{}, false
+}
+
+// commit replaces the track's bitmaps with the pending ones.
+func (v *View) commit(ctx context.Context) error {
+	for i, d := range v.disks {
+		if !v.tracks(d) {
+			continue
+		}
+		own, _, err := d.look(ctx)
+		if err != nil {
+			return err
+		}
+		next := trackBitmap{escapeTrack(v.track), strconv.FormatInt(v.Exports[i].Size, 10), v.Exports[i].Mark}
+		actions, kept := d.copyBitmap(pending, next.name(), true), 1
+		for _, have := range own.Bitmaps { // QEMU lists the newest first
+			switch b, ok := parseTrack(have.Name); {
+			case !ok:
+			case b.track == next.track || kept == maxTracks:
+				actions = append(actions, action{"block-dirty-bitmap-remove", d.bitmap(have.Name)})
+			default:
+				kept++
+			}
+		}
+		if err := d.transaction(ctx, actions); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// action is a part of a QMP transaction.
+type action struct {
+	Type string         `json:"type"`
+	Data map[string]any `json:"data"`
+}
+
+func (d Disk) transaction(ctx context.Context, actions []action) error {
+	return d.do(ctx, "transaction", map[string]any{"actions": actions}, nil)
+}
+
+func (d Disk) bitmap(name string) map[string]any { return map[string]any{"node": d.Node, "name": name} }
+
+func (d Disk) addBitmap(name string, recording bool) action {
+	data := d.bitmap(name)
+	data["granularity"], data["disabled"] = granularity, !recording
+	return action{"block-dirty-bitmap-add", data}
+}
+
+func (d Disk) copyBitmap(from, to string, recording bool) []action {
+	merge := map[string]any{"node": d.Node, "target": to, "bitmaps": []string{from}}
+	return []action{d.addBitmap(to, recording), {"block-dirty-bitmap-merge", merge}}
+}

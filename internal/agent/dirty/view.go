@@ -1,0 +1,240 @@
+package dirty
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// View is the disks of one QEMU process at one instant, for a backup or a clone. It lasts until End or [Release].
+type View struct {
+	// Exports are in the order of the disks.
+	Exports []Export
+
+	disks []Disk
+	track string
+}
+
+// Export is a disk of a [View].
+type Export struct {
+	// Conn is connected to QEMU's NBD server, before the handshake, and Name is the export there. QEMU 9.1 and 9.2
+	// close a connection that has not completed the handshake after ten seconds.
+	Conn *net.UnixConn
+	Name string
+	Size int64 // bytes
+	// Mark names this instant if changes are tracked from it on.
+	Mark string
+	// Bitmap has the changes since the instant Base. Both are "" if those are unknown.
+	Bitmap, Base string
+}
+
+// Open starts a view. still runs begin while the guest writes nothing. If track is not "", changes are tracked under
+// that name from one view to the next. After an error, the caller calls [Release].
+func Open(ctx context.Context, disks []Disk, track string, still func(begin func(context.Context) error) error) (*View, error) {
+	v := &View{disks: disks, track: track, Exports: make([]Export, len(disks))}
+	if err := Release(ctx, disks); err != nil {
+		return nil, err
+	}
+	if err := insert(ctx, disks, still, v.beginTracking); err != nil {
+		return nil, err
+	}
+	bases := make([]string, len(disks))
+	for i, d := range disks {
+		own, _, err := d.look(ctx)
+		if err != nil {
+			return nil, err
+		}
+		e := &v.Exports[i]
+		e.Name, e.Size = d.Device, own.Image.Size
+		if base, ok := v.base(d, own); ok {
+			bases[i], e.Bitmap, e.Base = base.name(), asked, base.mark
+		}
+	}
+	conns, err := serve(ctx, disks, bases)
+	for i, conn := range conns {
+		v.Exports[i].Conn = conn
+	}
+	return v, err
+}
+
+// End ends the view and closes its connections. If stored is set, the next view of the same track has the changes
+// since this one. Otherwise it has those since the previous one.
+func (v *View) End(ctx context.Context, stored bool) error {
+	v.Disconnect()
+	for _, e := range v.Exports {
+		e.Conn.Close()
+	}
+	var err error
+	if stored {
+		err = v.commit(ctx)
+	}
+	return errors.Join(err, Release(ctx, v.disks))
+}
+
+// Release removes what a view has left in QEMU, whichever agent began it. It is idempotent.
+func Release(ctx context.Context, disks []Disk) error {
+	for _, d := range disks {
+		if err := d.Release(ctx); err != nil {
+			return err
+		}
+		if err := d.unless(ctx, "block-dirty-bitmap-remove", d.bitmap(pending)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Disconnect makes all reads fail, also those of other processes that have the connections.
+func (v *View) Disconnect() {
+	for _, e := range v.Exports {
+		_, _ = e.Conn.CloseRead(), e.Conn.CloseWrite() // they fail only if it is closed
+	}
+}
+
+// holdTimeout is how long QEMU may wait for a reader.
+const holdTimeout = 2 * time.Second
+
+// HeldUp reports whether QEMU is blocked by a reader that stopped in the middle of a reply. QEMU completes all replies
+// before it resets a disk or pauses, and the guest stalls meanwhile. Disconnect frees it.
+func (v *View) HeldUp(ctx context.Context) bool {
+	before := v.unread()
+	if before == 0 {
+		return false
+	}
+	short, cancel := context.WithTimeout(ctx, holdTimeout)
+	defer cancel()
+	_ = v.disks[0].do(short, "query-version", nil, nil) // only the timeout matters
+	return ctx.Err() == nil && short.Err() != nil && v.unread() == before
+}
+
+// unread is the number of bytes that wait for the readers, not counting the messages of a handshake.
+func (v *View) unread() (sum int) {
+	const handshake = 4096
+	for _, e := range v.Exports {
+		raw, err := e.Conn.SyscallConn()
+		if err != nil {
+			continue
+		}
+		_ = raw.Control(func(fd uintptr) { // fails only if it is closed
+			if n, _ := unix.IoctlGetInt(int(fd), unix.SIOCINQ); n > handshake {
+				sum += n
+			}
+		})
+	}
+	return sum
+}
+
+// Broken returns the device whose scratch image has failed, or "". It disconnects the readers.
+func (v *View) Broken(ctx context.Context) string {
+	v.Disconnect()
+	ctx, cancel := context.WithTimeout(ctx, quick)
+	defer cancel()
+	i := slices.IndexFunc(v.disks, func(d Disk) bool {
+		image, err := d.open(ctx, "", nbd.Allocation)
+		if err != nil {
+			return false
+		}
+		defer image.Close() //nolint:errcheck // it was only read
+		defer context.AfterFunc(ctx, image.Break)()
+		_, err = image.Read(make([]byte, 512), 0)
+		var refusal *nbd.Error
+		return errors.As(err, &refusal) && refusal.Errno == uint32(syscall.EPERM) // as QEMU reports a broken snapshot
+	})
+	if i < 0 {
+		return ""
+	}
+	return v.disks[i].Device
+}
+
+// serve exports the views of disks and returns a connection for each. The export of a disk with a bitmap in bitmaps
+// has a copy of it, which does not change while it is read.
+func serve(ctx context.Context, disks []Disk, bitmaps []string) (conns []*net.UnixConn, err error) {
+	if len(disks) == 0 {
+		return nil, nil
+	}
+	for _, d := range disks {
+		if err := d.endServer(ctx); err != nil {
+			return nil, err
+		}
+	}
+	if conns, err = disks[0].startServer(ctx, len(disks)); err != nil {
+		return nil, err
+	}
+	for i, d := range disks {
+		if err := d.export(ctx, bitmaps[i]); err != nil {
+			closeAll(conns)
+			return nil, err
+		}
+	}
+	return conns, nil
+}
+
+// startServer starts an NBD server that only the returned connections can reach.
+func (d Disk) startServer(ctx context.Context, n int) ([]*net.UnixConn, error) {
+	if d.Socket != "" {
+		if err := d.listen(ctx, "unix", map[string]string{"path": d.Socket}, n); err != nil {
+			return nil, err
+		}
+		return nbd.Dial(ctx, d.Socket, n)
+	}
+	socket, conns, err := nbd.Listen(ctx, n)
+	if err != nil {
+		return nil, fmt.Errorf("create socket: %w", err)
+	}
+	defer socket.Close()
+	if err = d.QEMU.GiveSocket(ctx, socket, export); err == nil {
+		err = d.listen(ctx, "fd", map[string]string{"str": export}, n)
+	}
+	if err != nil {
+		closeAll(conns)
+		return nil, err
+	}
+	return conns, nil
+}
+
+func (d Disk) listen(ctx context.Context, kind string, address map[string]string, n int) error {
+	server := map[string]any{
+		"addr": map[string]any{"type": kind, "data": address}, "max-connections": n, "handshake-max-seconds": 0,
+	}
+	err := d.do(ctx, "nbd-server-start", server, nil)
+	if refusal := new(qmp.Error); errors.As(err, &refusal) { // the option is from QEMU 10.0
+		delete(server, "handshake-max-seconds")
+		err = d.do(ctx, "nbd-server-start", server, nil)
+	}
+	return err
+}
+
+func (d Disk) export(ctx context.Context, bitmap string) error {
+	what := map[string]any{"type": "nbd", "id": export + "-" + d.Device, "name": d.Device, "node-name": d.view()}
+	if bitmap != "" {
+		if err := d.transaction(ctx, d.copyBitmap(bitmap, asked, false)); err != nil {
+			return err
+		}
+		what["bitmaps"] = []any{d.bitmap(asked)}
+	}
+	return d.do(ctx, "block-export-add", what, nil)
+}
+
+// open serves the disk's view to this process only.
+func (d Disk) open(ctx context.Context, bitmap, question string) (*nbd.Conn, error) {
+	conns, err := serve(ctx, []Disk{d}, []string{bitmap})
+	if err != nil {
+		return nil, err
+	}
+	return nbd.Open(ctx, conns[0], d.Device, question)
+}
+
+func closeAll(conns []*net.UnixConn) {
+	for _, c := range conns {
+		c.Close()
+	}
+}
