@@ -2,13 +2,316 @@ package repo
 
 import (
 	"context"
+	"encoding/hex"
+	"encoding/json"
 	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"runtime"
+	"sync"
+	"time"
+
+	kopia "github.com/kopia/kopia/repo"
+	"github.com/kopia/kopia/repo/blob"
+	"github.com/kopia/kopia/repo/content"
+	"github.com/kopia/kopia/repo/format"
+	"github.com/kopia/kopia/repo/maintenance"
 
 	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Init creates a repository in an empty location, or checks the password of the one that is there.
-func Init(context.Context, backup.Repository) error { return errors.ErrUnsupported }
+const (
+	// packSize is kopia's minimum. Each thread of a backup can hold a pack in memory.
+	packSize = 10 << 20
+	// cacheSize limits each of kopia's caches of metadata and data. The index is cached completely.
+	cacheSize = 128 << 20
+	// temporaryCache starts the name of a cache that is used once.
+	temporaryCache = "temporary-"
+	// client is the user and host of every node, as kopia sees them.
+	client = "sauh"
+)
 
-// Open opens an existing repository.
-func Open(context.Context, backup.Repository) (backup.Target, error) { return nil, errors.ErrUnsupported }
+// settings are what tests change.
+type settings struct {
+	// timeout is how long a target may be unresponsive, and pause the delay before the first retry.
+	timeout, pause time.Duration
+	now            func() time.Time
+	safety         maintenance.SafetyParameters
+	wrap           func(backend) backend
+}
+
+func defaults() settings {
+	return settings{
+		timeout: time.Minute, // a NAS may have to spin up its disks
+		pause:   500 * time.Millisecond,
+		now:     time.Now,
+		safety:  maintenance.SafetyFull,
+		wrap:    func(b backend) backend { return b },
+	}
+}
+
+// Init creates a repository in an empty location, or checks the password of the one that is there. It creates a missing
+// directory, but not a bucket. It overwrites nothing, and returns model.ErrExists for a location with other files.
+func Init(ctx context.Context, at backup.Repository) error { return initialize(ctx, at, defaults()) }
+
+// Open opens an existing repository and writes nothing to it. It returns backup.ErrPassword for a wrong password, and
+// model.ErrUnavailable if the location has no repository.
+func Open(ctx context.Context, at backup.Repository) (backup.Target, error) {
+	t, err := open(ctx, at, defaults())
+	if err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+func newStore(at backup.Repository, set settings) (*store, error) {
+	if at.Password == "" {
+		return nil, model.Invalidf("password", "a repository requires a password")
+	}
+	s := &store{settings: set, slots: make(chan struct{}, uploads)}
+	var err error
+	switch {
+	case at.S3 != nil:
+		s.location = "s3://" + path.Join(at.S3.Endpoint, at.S3.Bucket, at.S3.Prefix)
+		s.backend, err = newBucket(*at.S3, set.timeout)
+	case at.SFTP != nil:
+		s.location = "sftp://" + path.Join(sftpAddress(*at.SFTP), at.SFTP.Path)
+		s.backend, err = newSFTP(*at.SFTP, set.timeout)
+	default:
+		s.location = at.Path
+		s.backend, err = newDirectory(at.Path, set.timeout)
+	}
+	if err != nil {
+		return nil, err
+	}
+	s.backend = set.wrap(s.backend)
+	return s, nil
+}
+
+func initialize(ctx context.Context, at backup.Repository, set settings) error {
+	s, err := newStore(at, set)
+	if err != nil {
+		return err
+	}
+	defer s.backend.close()
+	return s.run(ctx, func(ctx context.Context) error {
+		_, err := s.get(ctx, format.KopiaRepositoryBlobID, 0, -1)
+		if errors.Is(err, blob.ErrBlobNotFound) {
+			err = kopia.Initialize(ctx, creator{s}, &kopia.NewRepositoryOptions{
+				BlockFormat: format.ContentFormat{
+					Hash:              "BLAKE3-256-128",
+					MutableParameters: format.MutableParameters{MaxPackSize: packSize},
+				},
+			}, at.Password)
+			if !errors.Is(err, blob.ErrBlobAlreadyExists) {
+				return err
+			}
+		} else if err != nil {
+			return err
+		}
+		t := &target{store: s, password: at.Password}
+		if err := t.connect(ctx, at.Cache); err != nil {
+			return err
+		}
+		return t.repo.Close(ctx)
+	})
+}
+
+func open(ctx context.Context, at backup.Repository, set settings) (*target, error) {
+	s, err := newStore(at, set)
+	if err != nil {
+		return nil, err
+	}
+	t := &target{store: s, password: at.Password}
+	if err := s.run(ctx, func(ctx context.Context) error { return t.connect(ctx, at.Cache) }); err != nil {
+		s.backend.close()
+		return nil, err
+	}
+	return t, nil
+}
+
+// target is an open repository.
+type target struct {
+	store    *store
+	password string
+	cache    string
+	repo     kopia.DirectRepository
+}
+
+func (t *target) Close() error {
+	defer t.store.backend.close()
+	return t.repo.Close(context.Background())
+}
+
+// connect opens the repository with a cache below caches.
+func (t *target) connect(ctx context.Context, caches string) error {
+	if !filepath.IsAbs(caches) {
+		return fmt.Errorf("the cache directory %q is not an absolute path", caches)
+	}
+	data, err := t.store.get(ctx, format.KopiaRepositoryBlobID, 0, -1)
+	if errors.Is(err, blob.ErrBlobNotFound) {
+		return t.store.explain(errNoRepository())
+	} else if err != nil {
+		return err
+	}
+	header, err := format.ParseKopiaRepositoryJSON(data)
+	if err != nil || len(header.UniqueID) != format.UniqueIDLengthBytes {
+		return corruptf("the file %s of repository %s is damaged: restore it from a copy",
+			format.KopiaRepositoryBlobID, t.store.location)
+	}
+	// The location may have had another repository before.
+	t.cache = filepath.Join(caches, hex.EncodeToString(header.UniqueID[:8]))
+	if err = t.openKopia(ctx); !errors.Is(err, backup.ErrCorrupt) {
+		return err
+	}
+	// Either the repository or the cache is damaged. In the first case, the cache may have the only intact index.
+	if err := t.withoutCache(ctx, func(*target) error { return nil }); err != nil {
+		return err
+	}
+	if err := os.RemoveAll(t.cache); err != nil {
+		return err
+	}
+	return t.openKopia(ctx)
+}
+
+// withoutCache calls f with the repository as a new node would see it.
+func (t *target) withoutCache(ctx context.Context, f func(*target) error) error {
+	caches := filepath.Dir(t.cache)
+	if err := os.MkdirAll(caches, 0o700); err != nil {
+		return err
+	}
+	entries, _ := os.ReadDir(caches) // to delete what killed processes left
+	for _, e := range entries {
+		temporary, _ := filepath.Match(temporaryCache+"*", e.Name())
+		if info, err := e.Info(); temporary && err == nil && time.Since(info.ModTime()) > abandonedAfter {
+			_ = os.RemoveAll(filepath.Join(caches, e.Name()))
+		}
+	}
+	dir, err := os.MkdirTemp(caches, temporaryCache)
+	if err != nil {
+		return err
+	}
+	fresh := &target{store: t.store, password: t.password, cache: dir}
+	if err = fresh.openKopia(ctx); err == nil {
+		err = errors.Join(f(fresh), fresh.repo.Close(ctx))
+	}
+	return errors.Join(err, os.RemoveAll(dir))
+}
+
+type storeKey struct{}
+
+// register makes kopia take its storage from the context, so that no secret is written to its configuration file.
+var register = sync.OnceFunc(func() { //nolint:gochecknoglobals // kopia's registry is global
+	blob.AddSupportedStorage(storeType, struct{}{}, func(ctx context.Context, _ *struct{}, _ bool) (blob.Storage, error) {
+		return ctx.Value(storeKey{}).(*store), nil
+	})
+})
+
+func (t *target) openKopia(ctx context.Context) error {
+	register()
+	file := filepath.Join(t.cache, "config.json")
+	if err := t.writeConfig(file); err != nil {
+		return fmt.Errorf("prepare the repository's cache: %w", err)
+	}
+	opened, err := kopia.Open(context.WithValue(ctx, storeKey{}, t.store), file, t.password, &kopia.Options{
+		TimeNowFunc:          t.store.settings.now,
+		DisableRepositoryLog: true,
+		DoNotWaitForUpgrade:  true,
+		OnFatalError:         func(error) {}, // the default exits, and the request fails anyway
+	})
+	// The key derivation's 64 MiB would otherwise double the size to which the heap grows.
+	runtime.GC()
+	if errors.Is(err, kopia.ErrInvalidPassword) {
+		return model.Errorf(backup.ErrPassword,
+			"wrong password for repository %s: use the password with which it was created", t.store.location)
+	} else if err != nil {
+		return t.indexError(ctx, err)
+	}
+	t.repo = opened.(kopia.DirectRepository)
+	if !t.repo.ContentReader().SupportsContentCompression() {
+		return errors.Join(t.store.explain(refusef("its format is too old: create a new repository")), t.repo.Close(ctx))
+	}
+	return nil
+}
+
+func (t *target) writeConfig(file string) error {
+	if err := t.makeCache(); err != nil {
+		return err
+	}
+	config, err := json.Marshal(kopia.LocalConfig{
+		Storage: new(t.store.ConnectionInfo()),
+		Caching: &content.CachingOptions{
+			CacheDirectory:             t.cache,
+			ContentCacheSizeBytes:      cacheSize,
+			ContentCacheSizeLimitBytes: cacheSize,
+			MetadataCacheSizeBytes:     cacheSize,
+		},
+		// A negative duration reads the format from the target.
+		ClientOptions: kopia.ClientOptions{Hostname: client, Username: client, FormatBlobCacheDuration: -1},
+	})
+	if err != nil {
+		return err
+	}
+	if old, err := os.ReadFile(file); err == nil && string(old) == string(config) {
+		return nil
+	}
+	return sys.WriteFile(file, config)
+}
+
+// makeCache creates the one directory of its cache that kopia would wait for forever.
+func (t *target) makeCache() error { return os.MkdirAll(filepath.Join(t.cache, "own-writes"), 0o700) }
+
+// keepCache repeats makeCache until stop is called, because the cache may be deleted at any time.
+func (t *target) keepCache() (stop func()) {
+	done := make(chan struct{})
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for {
+			select {
+			case <-done:
+				return
+			case <-time.After(time.Second):
+				_ = t.makeCache() // kopia reports a cache that it cannot use
+			}
+		}
+	})
+	return func() {
+		close(done)
+		wg.Wait()
+	}
+}
+
+// run calls f as an operation, with the current catalog.
+func (t *target) run(ctx context.Context, f func(context.Context, *catalog) error) error {
+	defer t.keepCache()()
+	return t.store.run(ctx, func(ctx context.Context) error {
+		c, err := t.loadCatalog(ctx)
+		if err != nil {
+			return err
+		}
+		return f(ctx, c)
+	})
+}
+
+// indexError explains why kopia could not load the index. A failure of the target has ended ctx.
+func (t *target) indexError(ctx context.Context, err error) error {
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case errors.As(err, new(*fs.PathError)):
+		return fmt.Errorf("use the repository's cache: %w", err)
+	case errors.Is(err, kopia.ErrRepositoryUnavailableDueToUpgradeInProgress):
+		return t.store.explain(err)
+	}
+	return corruptf("the index of repository %s is damaged (%v): restore the file from a copy, "+
+		"or use \"kopia index recover\"", t.store.location, err)
+}
+
+func corruptf(format string, args ...any) error {
+	return model.Errorf(backup.ErrCorrupt, format, args...)
+}

@@ -1,0 +1,95 @@
+package repo
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/kopia/kopia/repo/blob"
+
+	"sauh.dev/sauh/internal/storage"
+)
+
+// cleanupTimeout limits how long a failed operation delays its error to free space.
+const cleanupTimeout = 10 * time.Second
+
+// operation is one call of a Target's method. It reaches the store through the context.
+//
+// kopia retries some requests forever and drops the cause of others. The store therefore ends the operation on its
+// first failure, and that failure is the operation's error.
+type operation struct {
+	cancel context.CancelCauseFunc
+
+	mu      sync.Mutex
+	failure error
+	stored  int64
+	// loose are the packs and session markers that no index can refer to yet.
+	loose []blob.ID
+}
+
+type operationKey struct{}
+
+func operationOf(ctx context.Context) *operation {
+	if op, ok := ctx.Value(operationKey{}).(*operation); ok {
+		return op
+	}
+	return &operation{cancel: func(error) {}}
+}
+
+func (op *operation) fail(err error) {
+	op.mu.Lock()
+	defer op.mu.Unlock()
+	if op.failure == nil {
+		op.failure = err
+		op.cancel(err)
+	}
+}
+
+// writing records a blob before it is written, because a write that fails may still take effect.
+func (op *operation) writing(id blob.ID, size int) {
+	op.mu.Lock()
+	defer op.mu.Unlock()
+	op.stored += int64(size)
+	if isPackOrSession(id) {
+		op.loose = append(op.loose, id)
+	} else if isIndex(id) {
+		op.loose = nil
+	}
+}
+
+func (op *operation) state() (stored int64, loose []blob.ID, failure error) {
+	op.mu.Lock()
+	defer op.mu.Unlock()
+	return op.stored, slices.Clone(op.loose), op.failure
+}
+
+// run calls f as an operation. If it fails, run deletes its loose blobs, which maintenance would keep for days.
+func (s *store) run(parent context.Context, f func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(parent)
+	defer cancel(nil)
+	op := &operation{cancel: cancel}
+	err := f(context.WithValue(ctx, operationKey{}, op))
+	if err == nil {
+		return nil
+	}
+	_, loose, failure := op.state()
+	if failure == nil || errors.Is(failure, storage.ErrNoSpace) {
+		s.discard(parent, loose)
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
+}
+
+func (s *store) discard(ctx context.Context, ids []blob.ID) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	for _, id := range slices.Backward(ids) {
+		if err := s.backend.remove(ctx, id); err != nil {
+			return // maintenance deletes the rest
+		}
+	}
+}

@@ -1,0 +1,30 @@
+package repo
+
+import (
+	"testing"
+
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/backup/backuptest"
+	"sauh.dev/sauh/internal/backup/repo/repotest"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func conform(t *testing.T, at backup.Repository) {
+	testutil.Must(t, Init(t.Context(), at))
+	backuptest.Run(t, backuptest.Place{
+		Open:        func() (backup.Target, error) { return Open(t.Context(), at) },
+		Incremental: true,
+	})
+}
+
+func TestADirectoryIsATarget(t *testing.T) { conform(t, repotest.Directory(t, "")) }
+
+func TestAnSFTPServerIsATarget(t *testing.T) {
+	testutil.Slow(t, "starts an SSH server")
+	conform(t, repotest.StartSFTP(t, repotest.Options{}).Repository)
+}
+
+func TestAnS3BucketIsATarget(t *testing.T) {
+	testutil.Slow(t, "starts an S3 server")
+	conform(t, repotest.StartS3(t, repotest.Options{TLS: true}).Repository)
+}
