@@ -99,8 +99,8 @@ type Request struct {
 	HAOnly bool
 	// Markers are written first: the guest was taken over from these nodes.
 	Markers []ha.Pill
-	// skipLock goes past the lock in the guest's file.
-	skipLock bool
+	// SkipLock goes past the lock in the guest's file.
+	SkipLock bool
 	// admitted is shown the configuration of a guest against whose start nothing speaks; its error ends the start.
 	admitted func(conf *pveconf.Guest) error
 	// From is the memory that the guest goes on from; nil boots it, unless it is suspended.
@@ -243,7 +243,7 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 		return p, fmt.Errorf("%s: %w", rt.Kind().ConfigPath(s.Node, r.ID), err)
 	}
 	asleep := disks.Suspended(p.Config)
-	if lock := p.Config.Lock(); lock != "" && asleep == nil && !r.skipLock {
+	if lock := p.Config.Lock(); lock != "" && asleep == nil && !r.SkipLock {
 		return p, &guest.ConfigLockedError{Err: model.Errorf(model.ErrBusy, "%s is locked (%s)", rt.Kind().Noun(), lock)}
 	}
 	p.from, p.asleep = cmp.Or(r.From, asleep), asleep != nil

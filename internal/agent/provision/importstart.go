@@ -82,13 +82,8 @@ func (p *importPlan) checkSettings() {
 
 // pinDefaults sets the CPU model and the machine version that Proxmox VE uses for a guest without them.
 func (p *importPlan) pinDefaults(ctx context.Context, conf *pveconf.Guest, report bool) error {
-	if conf.CPU().Type == "" {
-		if err := conf.SetCPUModel(map[bool]string{true: "kvm64", false: "qemu64"}[conf.KVM()]); err != nil {
-			return err
-		}
-	}
-	if !conf.NeedsMachineVersion() {
-		return nil
+	if err := pinProxmoxCPU(conf); err != nil || !conf.NeedsMachineVersion() {
+		return err
 	}
 	former, err := p.pinImported(ctx, conf)
 	switch {

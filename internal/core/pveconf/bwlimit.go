@@ -13,6 +13,7 @@ const (
 	TransferMigration Transfer = "migration"
 	TransferClone     Transfer = "clone"
 	TransferMove      Transfer = "move"
+	TransferRestore   Transfer = "restore"
 )
 
 // Privileges are those of a user or token.

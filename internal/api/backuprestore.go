@@ -1,0 +1,68 @@
+package api
+
+import (
+	"context"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Restores restores and verifies backups on this node. An archive is a volume ID, or the absolute path of a file.
+type Restores interface {
+	// RestoreBackup starts a task that creates a guest from a backup, or replaces one.
+	RestoreBackup(ctx context.Context, r GuestRestoreRequest) (upid string, err error)
+	// VerifyBackup starts a task that reads a backup, and fails if it is corrupt or does not boot.
+	VerifyBackup(ctx context.Context, r VerifyRequest) (upid string, err error)
+	// BackupConfig returns the configuration file in a guest's backup.
+	BackupConfig(ctx context.Context, archive string) (string, error)
+}
+
+// GuestRestoreRequest asks for a guest with the configuration and the data of a backup.
+type GuestRestoreRequest struct {
+	Kind    model.GuestKind
+	VMID    model.VMID
+	Archive string
+	// Storage gets all volumes. If it is "", each goes to the storage that it was on.
+	Storage string
+	// Force allows replacing a guest. Unique gives the guest new MAC addresses and a new SMBIOS UUID.
+	Force, Unique bool
+	Start         bool
+	HAManaged     bool
+	Pool          string
+	Bandwidth     pveconf.BandwidthRequest
+	// Params override settings of the backup.
+	Params map[string]string
+	// Container has the parameters that only a container has. Its Template and Storage are not used.
+	Container *ContainerSource
+	// Authorize is called before anything is changed, and refuses the request with its error. It may be nil.
+	Authorize func(ctx context.Context, p RestorePlan) error
+}
+
+// RestorePlan is what a restore is about to create.
+type RestorePlan struct {
+	Kind model.GuestKind
+	// Values is the whole configuration, including a container's raw keys. As in a request to create a guest, a new
+	// volume is "STORAGE:SIZE" or "STORAGE:cloudinit".
+	Values map[string]string
+	// Replaced is the configuration of the guest that is replaced, and nil if there is none.
+	Replaced map[string]string
+	// Firewall reports that the guest's firewall rules change.
+	Firewall bool
+}
+
+// VerifyRequest asks for a check of a backup.
+type VerifyRequest struct {
+	Volume string
+	// Boot also restores the backup into a temporary guest without a network, and starts it.
+	Boot bool
+	// Timeout is how long that guest has to boot; 0 is DefaultBootTimeout.
+	Timeout time.Duration
+	// Storage gets that guest's volumes, as in GuestRestoreRequest.
+	Storage string
+	// Authorize is called with that guest, as in GuestRestoreRequest.
+	Authorize func(ctx context.Context, p RestorePlan) error
+}
+
+// DefaultBootTimeout leaves time for a system that waits two minutes for its network, as systemd does.
+const DefaultBootTimeout = 5 * time.Minute
