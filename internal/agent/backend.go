@@ -85,6 +85,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Locks:     m.Tasks.Locks,
 		Preflight: m.MigrationSource,
 		Import:    m.Importer,
+		Restores:  m.Restores,
 		Edits:     m.Editor,
 		Snapshots: m.Disks,
 		Disks:     m.Disks,

@@ -44,6 +44,7 @@ import (
 	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/removal"
 	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/restore"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/tasklog"
@@ -128,6 +129,7 @@ type Member struct {
 	BackupEngine backup.Engine
 	CaptureVM    capture.Capturer
 	Backups      *backups.Catalog
+	Restores *restore.Service
 
 	// High availability.
 	Heartbeats *fencing.Heartbeats
@@ -282,6 +284,7 @@ func (a *Agent) activate(m *Member) error {
 	m.runVoting()
 	a.runRecovery(m)
 	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
+	m.Routines.Go(func() { m.Restores.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.MigrationSource.ResumeRestarts(m.Ctx, m.Log) })
 	m.Routines.Go(func() { m.Manager.Run(m.Ctx) })

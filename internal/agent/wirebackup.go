@@ -5,6 +5,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/restore"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/core/access"
@@ -26,6 +27,13 @@ func (m *Member) wireBackups(a *Agent) {
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Tasks: a.Tasks,
 		Engine: m.backupEngine, Lease: m.Liveness, Profile: m.Storages.Profile,
 		Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
+	})
+	m.Restores = restore.New(restore.Deps{
+		Node: m.Name, Dir: filepath.Join(a.Opts.Paths.State, "restores"), Log: m.Log, Store: m.Store,
+		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Storages: m.Storages, Volumes: m.Volumes,
+		Processes: m.Processes, Resources: m.Resources, Creator: m.Creator, Starter: m.Starter, Disks: m.DiskOps,
+		Catalog: m.Backups, Engine: m.BackupEngine, HoldSyncs: m.ActiveSyncs.Hold, Protect: m.HAFiles.Resources.HAAdd,
+		Forget: m.Metrics.Forget,
 	})
 }
 

@@ -193,6 +193,7 @@ func (f *Fake) Backend() server.Backend {
 		Power:        powerRole{f},
 		Doctor:       doctorRole{f},
 		Import:       importRole{f},
+		Restores:     restoresRole{f},
 		Appliances:   appliancesRole{f},
 		Replications: replicationsRole{f},
 		Ceph:         cephRole{f},

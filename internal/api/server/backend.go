@@ -25,6 +25,7 @@ type Backend struct {
 	CloudInit api.CloudInit
 	Edits     api.GuestEdits
 	Import    api.GuestImport
+	Restores  api.Restores
 	Tasks     api.Tasks
 	Doctor    api.Doctor
 	Storages  api.Storages

@@ -62,6 +62,7 @@ DELETE /sauh/nodes/{node}/ceph`
 // decides: these are decided here, or by the handler where a comment says so.
 func ownChecks() map[string]access.Check {
 	audit, guestAudit, replicate := needs("/", "Sys.Audit"), needs("/vms/{vmid}", "VM.Audit"), needs("/vms", "VM.Replicate")
+	create := access.AnyOf{needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate"), needs("/vms/{vmid}", "VM.Backup")}
 	checks := map[string]access.Check{
 		"GET /cluster/options":                                    audit,
 		"GET /sauh/cluster/snapshots":                             audit,
@@ -80,7 +81,7 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh/nodes/{node}/qemu/{vmid}/screenshot":           needs("/vms/{vmid}", "VM.Console"),
 		"GET /sauh/nodes/{node}/qemu/{vmid}/agent/exec-status":    needs("/vms/{vmid}", "VM.GuestAgent.Unrestricted"),
 		"POST /sauh/nodes/{node}/qemu/{vmid}/agent/file-write":    needs("/vms/{vmid}", "VM.GuestAgent.FileWrite"),
-		"POST /nodes/{node}/qemu":                                 access.AnyOf{needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate")}, // and guest.MayCreate
+		"POST /nodes/{node}/qemu":                                 create, // and guest.MayCreate
 		"GET /nodes/{node}/storage/{storage}/content/{volume}":    needs("/storage/{storage}", "Datastore.Audit"),                           // and what seenVolumes leaves
 		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": needs("/storage/{storage}", "Datastore.Allocate"),
 		"DELETE /sauh/token":                                      access.LoggedIn{},
@@ -125,6 +126,8 @@ func ownChecks() map[string]access.Check {
 	for _, pattern := range []string{"GET /sauh/ha/fence/methods", "POST /sauh/ha/fence-test/{node}", "POST /sauh/nodes/{node}/drain"} {
 		checks[pattern] = needs("/", "Sys.Console") // and further
 	}
+	checks["GET /nodes/{node}/vzdump/extractconfig"] = access.LoggedIn{} // and access to the backup
+	checks["POST /sauh/nodes/{node}/storage/{storage}/verify"] = access.LoggedIn{}
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
 		checks[pattern] = access.RootOnly{}

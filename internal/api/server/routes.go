@@ -30,6 +30,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		members     = rest.NewMembers(b.Peers)
 		owned       = rest.NewOwnerCheck(b.Guests, b.Peers)
 		policy      = guest.NewPolicy(b.Guests, b.Options)
+		restore     = guest.NewRestore(b.Restores, b.BackupCatalog, b.Guests, b.Access, b.Storages, policy)
 		haResources = ha.NewResources(b.HA, b.Services)
 		haStatus    = ha.NewStatus(b.Alarms, b.HA, b.Cluster, members)
 		login       = access.NewLogin(b.Access, b.Cluster, b.OpenID, opts.loginClock, opts.Logger)
@@ -55,7 +56,8 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	)
 
 	memberOnly := slices.Concat(
-		policy.Apply(guest.NewLifecycle(b.Guests, b.Access, b.Storages, owned, haResources.Find).Routes()),
+		policy.Apply(guest.NewLifecycle(b.Guests, b.Access, b.Storages, owned, haResources.Find, restore).Routes()),
+		restore.Routes(),
 		guest.NewPower(b.Disks, b.Power, owned).Routes(),
 		guest.NewMonitor(b.Monitor, reads, owned).Routes(),
 		guest.NewAgent(b.Agent, polls, reads, owned).Routes(),

@@ -18,17 +18,22 @@ const defaultStorage = "local"
 var bareSize = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?$`)
 
 func (h *Lifecycle) containerCreateRoute() rest.Route {
-	return rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/lxc", h.containerCreate, rest.Required(rest.VMID()),
-		rest.Required(rest.Text("ostemplate")), rest.Text("storage"), rest.Text("password"), rest.Text("ssh-public-keys"),
-		rest.Flag("ignore-unpack-errors"), rest.Flag("start"), rest.Text("pool"), rest.Flag("ha-managed"),
-		rest.Number("bwlimit"), rest.Unsupported(rest.Flag("restore")), rest.Unsupported(rest.Flag("force")),
-		rest.Unsupported(rest.Flag("unique"))))
+	return rest.WithTimeout(openBackupTimeout, rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/lxc", h.containerCreate,
+		rest.Required(rest.VMID()), rest.Required(rest.Text("ostemplate")), rest.Text("storage"), rest.Text("password"),
+		rest.Text("ssh-public-keys"), rest.Flag("ignore-unpack-errors"), rest.Flag("start"), rest.Text("pool"),
+		rest.Flag("ha-managed"), rest.Number("bwlimit"), rest.Flag("restore"), rest.Flag("force"), rest.Flag("unique"))))
 }
 
 func (h *Lifecycle) containerCreate(ctx context.Context, c *rest.Call) (any, error) {
-	if c.Args.Bool("restore") || c.Args.Bool("unique") {
-		return nil, rest.InvalidParam("restore", "Sauh cannot restore container backups yet; restore the backup on "+
-			"Proxmox VE, then use `sauh import pve`")
+	source := &api.ContainerSource{
+		Template: c.Args["ostemplate"], Storage: c.Args["storage"], Password: c.Args["password"],
+		SSHKeys: c.Args["ssh-public-keys"], IgnoreUnpackErrors: c.Args.Bool("ignore-unpack-errors"),
+	}
+	if isRestore(c) {
+		return h.restores.restore(ctx, c, source.Template, source)
+	}
+	if c.Args.Bool("unique") {
+		return nil, rest.InvalidParam("restore", "missing property - 'unique' requires this property")
 	}
 	// Clients send force, which only lets a restore overwrite a container, with every create.
 	for _, name := range []string{"bwlimit", "force"} {
@@ -36,10 +41,7 @@ func (h *Lifecycle) containerCreate(ctx context.Context, c *rest.Call) (any, err
 			c.Warn("%s has no effect: it applies only to restoring a backup", name)
 		}
 	}
-	return h.create(ctx, c, &api.ContainerSource{
-		Template: c.Args["ostemplate"], Storage: c.Args["storage"], Password: c.Args["password"],
-		SSHKeys: c.Args["ssh-public-keys"], IgnoreUnpackErrors: c.Args.Bool("ignore-unpack-errors"),
-	})
+	return h.create(ctx, c, source)
 }
 
 // completeContainer adds the defaults of the API to the settings of a new container.

@@ -56,9 +56,9 @@ func containerPrivilege(base string) string {
 }
 
 // maySetOnContainer checks the privileges for one key. owner is the guest whose volumes need no further privilege.
-func maySetOnContainer(c *rest.Call, pool string, owner model.VMID, key, value string) error {
+func maySetOnContainer(c *rest.Call, need func(privilege string) error, owner model.VMID, key, value string) error {
 	base, _, _ := pveconf.SplitIndex(key)
-	if err := needOnGuest(c, pool, containerPrivilege(base)); err != nil {
+	if err := need(containerPrivilege(base)); err != nil {
 		return err
 	}
 	switch base {

@@ -17,6 +17,7 @@ type Lifecycle struct {
 	storages api.Storages
 	owned    rest.OwnerCheck
 	findHA   func(ctx context.Context, sid string) (api.HAResource, error)
+	restores *Restore
 }
 
 // NewLifecycle returns the lifecycle handler. findHA returns a guest's HA resource, or model.ErrNotFound.
@@ -26,8 +27,9 @@ func NewLifecycle(
 	storages api.Storages,
 	owned rest.OwnerCheck,
 	findHA func(ctx context.Context, sid string) (api.HAResource, error),
+	restores *Restore,
 ) *Lifecycle {
-	return &Lifecycle{guests: guests, accounts: accounts, storages: storages, owned: owned, findHA: findHA}
+	return &Lifecycle{guests, accounts, storages, owned, findHA, restores}
 }
 
 // Routes returns the routes that h serves.
@@ -40,9 +42,10 @@ func (h *Lifecycle) Routes() []rest.Route {
 			return rest.OrEmpty(render.VisibleGuests(c, all), err)
 		}),
 		rest.OnNode("GET /nodes/{node}/qemu", h.guestList, rest.Flag("full")),
-		rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu", h.guestCreate, rest.Required(rest.VMID()),
-			rest.Flag("start"), rest.Text("pool"), rest.Flag("ha-managed"), rest.Unsupported(rest.Text("archive")),
-			rest.Text("storage"), rest.Count("bwlimit"), rest.Text("import-working-storage"), rest.Flag("live-restore"))),
+		rest.WithTimeout(openBackupTimeout, rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu", h.guestCreate,
+			rest.Required(rest.VMID()), rest.Flag("start"), rest.Text("pool"), rest.Flag("ha-managed"),
+			rest.Text("archive"), rest.Flag("force"), rest.Flag("unique"), rest.Text("storage"), rest.Count("bwlimit"),
+			rest.Text("import-working-storage"), rest.Flag("live-restore")))),
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}", rest.Index("/nodes/{node}/qemu/{vmid}")),
 		destroy,
 		h.migrateRoute(),
@@ -114,9 +117,19 @@ func guestRow(g model.Guest) rest.Object {
 }
 
 func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) {
-	if c.Args.Has("archive") {
-		return nil, rest.InvalidParam("archive", "Sauh cannot restore guest backups yet; restore the backup on "+
-			"Proxmox VE, then use `sauh import pve`")
+	if isRestore(c) {
+		if c.Args.Bool("live-restore") {
+			c.Warn("live-restore has no effect: the guest can start only after all data is verified; use start")
+		}
+		if c.Args.Has("import-working-storage") {
+			c.Warn("import-working-storage has no effect: backups are restored without being extracted")
+		}
+		return h.restores.restore(ctx, c, c.Args["archive"], nil)
+	}
+	for _, name := range []string{"force", "unique"} {
+		if c.Args.Has(name) {
+			return nil, rest.InvalidParam("archive", "missing property - '%s' requires this property", name)
+		}
 	}
 	for _, o := range [][2]string{
 		{"storage", "each disk names its own storage"},

@@ -62,10 +62,11 @@ func bandwidthRequest(c *rest.Call) (r pveconf.BandwidthRequest, err error) {
 	if !c.Args.Has("bwlimit") {
 		return r, nil
 	}
-	r.KiB = cmp.Or(c.Args.Int("bwlimit", 0), api.NoLimit)
-	if r.KiB > math.MaxInt64>>10 {
+	kib, _ := strconv.ParseFloat(c.Args["bwlimit"], 64) // a container's limit may have a fraction
+	if kib > math.MaxInt64>>10 {
 		return r, rest.InvalidParam("bwlimit", "value is too large")
 	}
+	r.KiB = cmp.Or(int64(math.Ceil(kib)), api.NoLimit)
 	if c.Who.ID() != "root@pam" {
 		r.By = c.Who
 	}

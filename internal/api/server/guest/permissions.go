@@ -40,7 +40,13 @@ func keyPrivileges() map[string]string {
 func MayConfigure(c *rest.Call) error { return maySet(c, "", settingsOf(c)) }
 
 // MayCreate checks the privileges for the keys of a new guest. Privileges on the pool that it is added to count.
+// The settings of a restore are checked by its handler, which reads them from the backup.
 func MayCreate(c *rest.Call) error {
+	if !isRestore(c) || !c.Args.Bool("force") { // VM.Backup only allows replacing a guest
+		if err := needOnGuest(c, c.Args["pool"], "VM.Allocate"); err != nil {
+			return err
+		}
+	}
 	if err := mayFill(c); err != nil {
 		return err
 	}
@@ -53,6 +59,9 @@ func MayCreate(c *rest.Call) error {
 		if err := c.Who.Need("/", "Sys.Console"); err != nil {
 			return err
 		}
+	}
+	if isRestore(c) {
+		return nil
 	}
 	set := settingsOf(c)
 	if c.Kind == model.CT {
@@ -86,11 +95,6 @@ func maySet(c *rest.Call, pool string, changed map[string]string) error {
 	if c.Who.ID() == access.Root {
 		return nil
 	}
-	id, known := c.Args.VMID(), keyPrivileges()
-	owner := id
-	if pool != "" && !c.Who.Has(rest.GuestPath(c), "VM.Allocate") {
-		owner = 0 // what an earlier guest of that number has left is none of the asker's
-	}
 	for _, list := range []string{"delete", "revert", "idlist"} {
 		for _, k := range pveconf.SplitList(c.Args[list]) {
 			if _, set := changed[k]; !set {
@@ -98,36 +102,48 @@ func maySet(c *rest.Call, pool string, changed map[string]string) error {
 			}
 		}
 	}
+	need := func(privilege string) error { return needOnGuest(c, pool, privilege) }
 	for k, v := range changed {
-		if c.Kind == model.CT {
-			if err := maySetOnContainer(c, pool, owner, k, v); err != nil {
-				return err
-			}
-			continue
-		}
-		base, _, _ := pveconf.SplitIndex(k)
-		privilege := known[base]
-		switch {
-		case base == "serial" && (v == "socket" || v == ""):
-			privilege = "VM.Config.HWType"
-		case privilege == "":
-			return rootOnly(k)
-		case isCDROM(k, v):
-			privilege = "VM.Config.CDROM"
-		}
-		if err := needOnGuest(c, pool, privilege); err != nil {
-			return err
-		}
-		if base == "startup" { // the node's other guests wait for this one
-			if err := c.Who.Need("/", "Sys.Modify"); err != nil {
-				return err
-			}
-		}
-		if err := mayUse(c, owner, base, v); err != nil {
+		if err := maySetKey(c, need, volumeOwner(c, pool), k, v); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// volumeOwner is the guest whose volumes need no further privilege. What an earlier guest with the same ID has left is
+// not for a user who creates the guest by the privileges on a pool.
+func volumeOwner(c *rest.Call, pool string) model.VMID {
+	if pool != "" && !c.Who.Has(rest.GuestPath(c), "VM.Allocate") {
+		return 0
+	}
+	return c.Args.VMID()
+}
+
+// maySetKey checks one key for a user other than root. need asks for a privilege on the guest.
+func maySetKey(c *rest.Call, need func(privilege string) error, owner model.VMID, key, value string) error {
+	if c.Kind == model.CT {
+		return maySetOnContainer(c, need, owner, key, value)
+	}
+	base, _, _ := pveconf.SplitIndex(key)
+	privilege := keyPrivileges()[base]
+	switch {
+	case base == "serial" && (value == "socket" || value == ""):
+		privilege = "VM.Config.HWType"
+	case privilege == "":
+		return rootOnly(key)
+	case isCDROM(key, value):
+		privilege = "VM.Config.CDROM"
+	}
+	if err := need(privilege); err != nil {
+		return err
+	}
+	if base == "startup" { // the node's other guests wait for this one
+		if err := c.Who.Need("/", "Sys.Modify"); err != nil {
+			return err
+		}
+	}
+	return mayUse(c, owner, base, value)
 }
 
 // needOnGuest asks for a privilege on the guest, or for a new one on the pool that it gets into, if that is not "".

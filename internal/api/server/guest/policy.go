@@ -28,7 +28,9 @@ func (p *Policy) Apply(routes []rest.Route) []rest.Route {
 	for i, rt := range routes {
 		switch rt.Pattern() {
 		case "POST /nodes/{node}/qemu", "POST /nodes/{node}/lxc":
-			routes[i] = rest.Before(rt, func(ctx context.Context, c *rest.Call) error { return p.mayTag(ctx, c, "") })
+			routes[i] = rest.Before(rt, func(ctx context.Context, c *rest.Call) error {
+				return p.mayTag(ctx, c, "", c.Args["tags"])
+			})
 		case "PUT /nodes/{node}/qemu/{vmid}/config", "POST /nodes/{node}/qemu/{vmid}/config",
 			"PUT /nodes/{node}/qemu/{vmid}/unlink", "PUT /nodes/{node}/lxc/{vmid}/config":
 			routes[i] = rest.Before(rt, p.checkEdit)
@@ -45,12 +47,12 @@ func (p *Policy) checkEdit(ctx context.Context, c *rest.Call) error {
 	if err != nil {
 		return err
 	}
-	return p.mayTag(ctx, c, old.Values["tags"])
+	return p.mayTag(ctx, c, old.Values["tags"], c.Args["tags"])
 }
 
-// mayTag checks the tags that a request adds to old or removes from it.
-func (p *Policy) mayTag(ctx context.Context, c *rest.Call, old string) error {
-	if old == c.Args["tags"] || c.Who.Has("/", "Sys.Modify") {
+// mayTag checks the tags that next adds to old or removes from it.
+func (p *Policy) mayTag(ctx context.Context, c *rest.Call, old, next string) error {
+	if old == next || c.Who.Has("/", "Sys.Modify") {
 		return nil
 	}
 	values, _, err := p.datacenter.Options(ctx)
@@ -62,7 +64,7 @@ func (p *Policy) mayTag(ctx context.Context, c *rest.Call, old string) error {
 	if rules.Mode == "existing" {
 		existing = render.VisibleTags(c, p.datacenter.GuestTags())
 	}
-	before, after := pveconf.SplitList(strings.ToLower(old)), pveconf.SplitList(strings.ToLower(c.Args["tags"]))
+	before, after := pveconf.SplitList(strings.ToLower(old)), pveconf.SplitList(strings.ToLower(next))
 	all := slices.Concat(before, after)
 	slices.Sort(before)
 	slices.Sort(after)
