@@ -129,7 +129,7 @@ type Member struct {
 	BackupEngine backup.Engine
 	CaptureVM    capture.Capturer
 	Backups      *backups.Catalog
-	Restores *restore.Service
+	Restores     *restore.Service
 
 	// High availability.
 	Heartbeats *fencing.Heartbeats

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -14,6 +15,8 @@ type Restores interface {
 	RestoreBackup(ctx context.Context, r GuestRestoreRequest) (upid string, err error)
 	// VerifyBackup starts a task that reads a backup, and fails if it is corrupt or does not boot.
 	VerifyBackup(ctx context.Context, r VerifyRequest) (upid string, err error)
+	// FindBackup is BackupCatalog.Find.
+	FindBackup(ctx context.Context, volid string) (backup.Info, error)
 	// BackupConfig returns the configuration file in a guest's backup.
 	BackupConfig(ctx context.Context, archive string) (string, error)
 }
@@ -66,3 +69,6 @@ type VerifyRequest struct {
 
 // DefaultBootTimeout leaves time for a system that waits two minutes for its network, as systemd does.
 const DefaultBootTimeout = 5 * time.Minute
+
+// BootEvidence begins the line in the log of a successful boot test that says why the guest counts as booted.
+const BootEvidence = "the backup boots: "

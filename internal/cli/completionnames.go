@@ -29,7 +29,7 @@ func argumentLister(path, name string) lister {
 		return diskNames
 	case "ct create VMID", "pct create VMID", "pct snapshot SNAPNAME",
 		"vm create VMID", "qm create VMID", "qm snapshot SNAPNAME", "pveum user add USERID", "pveum group add GROUPID", "pveum role add ROLEID", "pveum pool add POOLID",
-		"pvesm add STORAGE",
+		"pvesm add STORAGE", "qmrestore VMID",
 		"storage alloc NAME", "user add NAME@REALM", "token add NAME@REALM!TOKEN", "vm snapshot NAME":
 		return nil
 	case "ha rules add TYPE", "ha-manager rules add TYPE", "ha-manager rules set TYPE":

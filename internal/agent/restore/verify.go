@@ -130,7 +130,7 @@ func (s *Service) boot(
 	switch {
 	case err == nil:
 		result.Boot = backup.Passed
-		logf("the backup boots: %s", evidence)
+		logf("%s", api.BootEvidence+evidence)
 	case errors.As(err, new(notBootedError)):
 		result.Boot, err = backup.Failed, fmt.Errorf("the data is intact, but the guest did not boot: %w", err)
 	default:

@@ -81,8 +81,8 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh/nodes/{node}/qemu/{vmid}/screenshot":           needs("/vms/{vmid}", "VM.Console"),
 		"GET /sauh/nodes/{node}/qemu/{vmid}/agent/exec-status":    needs("/vms/{vmid}", "VM.GuestAgent.Unrestricted"),
 		"POST /sauh/nodes/{node}/qemu/{vmid}/agent/file-write":    needs("/vms/{vmid}", "VM.GuestAgent.FileWrite"),
-		"POST /nodes/{node}/qemu":                                 create, // and guest.MayCreate
-		"GET /nodes/{node}/storage/{storage}/content/{volume}":    needs("/storage/{storage}", "Datastore.Audit"),                           // and what seenVolumes leaves
+		"POST /nodes/{node}/qemu":                                 create,                                         // and guest.MayCreate
+		"GET /nodes/{node}/storage/{storage}/content/{volume}":    needs("/storage/{storage}", "Datastore.Audit"), // and what seenVolumes leaves
 		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": needs("/storage/{storage}", "Datastore.Allocate"),
 		"DELETE /sauh/token":                                      access.LoggedIn{},
 		"GET /sauh/guests":                                        access.LoggedIn{}, // and render.VisibleGuests

@@ -26,7 +26,6 @@ const (
 // Restore serves what reads a guest's backup: restoring, verifying, and showing its configuration.
 type Restore struct {
 	restores api.Restores
-	catalog  api.BackupCatalog
 	guests   api.Guests
 	accounts api.Access
 	storages api.Storages
@@ -36,13 +35,12 @@ type Restore struct {
 // NewRestore returns a handler that uses the given dependencies.
 func NewRestore(
 	restores api.Restores,
-	catalog api.BackupCatalog,
 	guests api.Guests,
 	accounts api.Access,
 	storages api.Storages,
 	policy *Policy,
 ) *Restore {
-	return &Restore{restores, catalog, guests, accounts, storages, policy}
+	return &Restore{restores, guests, accounts, storages, policy}
 }
 
 // Routes returns the routes that h serves. A restore is a request to [Lifecycle].
@@ -93,6 +91,11 @@ func (h *Restore) restore(ctx context.Context, c *rest.Call, archive string, sou
 	if err := h.mayRead(ctx, c, archive); err != nil {
 		return nil, err
 	}
+	if _, err := h.guests.Owner(ctx, c.Args.VMID()); err == nil && c.Args.Bool("force") {
+		if err := mayOverwrite(c); err != nil { // before the answer can tell the guest's state
+			return nil, err
+		}
+	}
 	if err := poolThere(h.accounts, c); err != nil {
 		return nil, err
 	}
@@ -128,7 +131,7 @@ func (h *Restore) mayRead(ctx context.Context, c *rest.Call, archive string) err
 	if err := c.Who.NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
 		return err // before the answer can tell which backups exist
 	}
-	info, err := h.catalog.Find(ctx, archive)
+	info, err := h.restores.FindBackup(ctx, archive)
 	if err != nil {
 		return err
 	}
@@ -212,7 +215,7 @@ func (h *Restore) mayBoot(ctx context.Context, c *rest.Call, volume string, p ap
 	if c.Who.ID() == access.Root {
 		return nil
 	}
-	info, err := h.catalog.Find(ctx, volume)
+	info, err := h.restores.FindBackup(ctx, volume)
 	if err != nil {
 		return err
 	}
