@@ -36,16 +36,10 @@ func specOf(id model.VMID, conf *pveconf.Guest, runDir string) (s lxc.Spec, err 
 	for _, p := range c.Raw {
 		if p.Key != "lxc.idmap" {
 			s.Raw = append(s.Raw, p)
-			continue
 		}
-		r, err := lxc.ParseIDRange(p.Value)
-		if err != nil {
-			return s, err
-		}
-		s.IDMap = append(s.IDMap, r)
 	}
-	if c.Unprivileged && s.IDMap == nil {
-		s.IDMap = lxc.DefaultIDMap()
+	if s.IDMap, err = idMapOf(c); err != nil {
+		return s, err
 	}
 	for _, m := range c.Mounts {
 		mount := lxc.Mount{Key: m.Key, Volume: m.Volume, Path: m.Path, ReadOnly: m.ReadOnly, Options: m.Options}
@@ -65,6 +59,22 @@ func specOf(id model.VMID, conf *pveconf.Guest, runDir string) (s lxc.Spec, err 
 		s.NICs = append(s.NICs, nic)
 	}
 	return s, s.Validate()
+}
+
+func idMapOf(c pveconf.Container) (ids lxc.IDMap, err error) {
+	for _, p := range c.Raw {
+		if p.Key == "lxc.idmap" {
+			r, err := lxc.ParseIDRange(p.Value)
+			if err != nil {
+				return nil, err
+			}
+			ids = append(ids, r)
+		}
+	}
+	if c.Unprivileged && ids == nil {
+		return lxc.DefaultIDMap(), nil
+	}
+	return ids, nil
 }
 
 // checkWritable refuses write access to a volume that other guests depend on.

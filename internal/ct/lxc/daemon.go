@@ -49,8 +49,8 @@ type export struct {
 
 	// overlay keeps all writes in memory, and opens the image read-only.
 	overlay bool
-	// socket is an NBD server whose export named Key replaces the image. It requires overlay.
-	socket string
+	// socket is connected to an NBD server whose export named Key replaces the image. It requires overlay.
+	socket *os.File
 }
 
 func newExport(dir, key string, img Image, readOnly bool) export {

@@ -115,6 +115,21 @@ type freezer struct {
 	err    error
 }
 
+// SyncFilesystems writes out the volumes without blocking the container. It returns early when ctx ends.
+func (p *Process) SyncFilesystems(ctx context.Context) {
+	done := make(chan struct{})
+	go func() { // it ends with the daemon at the latest
+		defer close(done)
+		for _, e := range p.state.Exports {
+			if root, err := p.openVolume(e.Key); err == nil {
+				_ = unix.Syncfs(int(root.Fd())) // a freeze reports what cannot be written
+				root.Close()
+			}
+		}
+	}()
+	_ = waitFor(ctx, done)
+}
+
 // FreezeFilesystems flushes the writable volumes and blocks further writes until [Process.ThawFilesystems], so that
 // their images are consistent. It is idempotent, and does nothing after [Process.Halt]. After an error, nothing is
 // frozen.

@@ -1,12 +1,12 @@
 package lxc
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
+	"path"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -46,19 +46,28 @@ func (e export) blockdevs(ctx context.Context, inherit func(*os.File) (string, e
 		disk.ID = imageID(e.Key)
 		top = passThrough(e.Key, disk.Node())
 	}
-	if e.socket != "" {
-		top["backing"] = map[string]any{
-			"driver": "nbd", "export": e.Key, "read-only": true,
-			"server": map[string]string{"type": "unix", "path": e.socket},
-		}
+	if e.socket != nil {
+		top["backing"], err = nbdNode(e.socket, e.Key, inherit)
 	} else {
 		disk.Direct = qemu.ProbeDirect(e.Image.Path)
-		if nodes, err = qemu.Blockdevs(ctx, disk, inherit); err != nil || top == nil {
-			return nodes, err
-		}
+		nodes, err = qemu.Blockdevs(ctx, disk, inherit)
+	}
+	if err != nil || top == nil {
+		return nodes, err
 	}
 	text, err := json.Marshal(top)
 	return append(nodes, string(text)), err
+}
+
+// nbdNode describes the client of an export. The daemon inherits a copy of socket.
+func nbdNode(socket *os.File, export string, inherit func(*os.File) (string, error)) (map[string]any, error) {
+	fd, err := unix.FcntlInt(socket.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("pass on the export of %s: %w", export, err)
+	}
+	name, err := inherit(os.NewFile(uintptr(fd), export))
+	server := map[string]string{"type": "fd", "str": path.Base(name)}
+	return map[string]any{"driver": "nbd", "export": export, "read-only": true, "server": server}, err
 }
 
 // newOverlay creates an empty image in memory, and returns its name for the daemon. It is as large as the largest
@@ -90,18 +99,13 @@ func (p *Process) ImageNode(key string) (string, error) {
 	return nodeName(imageID(key)), nil
 }
 
-// Redirect sends the container's requests for a volume to another block node, or with "" to [Process.ImageNode] again.
-// It is idempotent.
+// Redirect sends the container's requests for a volume to another block node. It is idempotent.
 func (p *Process) Redirect(ctx context.Context, key, node string) error {
-	image, err := p.ImageNode(key)
-	if err != nil {
-		return err
-	}
 	conn, err := p.QMP(ctx)
 	if err != nil {
 		return err
 	}
-	args := map[string]any{"options": []any{passThrough(key, cmp.Or(node, image))}}
+	args := map[string]any{"options": []any{passThrough(key, node)}}
 	if err := conn.Execute(ctx, "blockdev-reopen", args, nil); err != nil {
 		return fmt.Errorf("redirect %s: %w", key, p.explain(err))
 	}

@@ -16,8 +16,8 @@ type TreeVolume struct {
 	// Key and Path are those of its [Mount].
 	Key, Path string
 	Image     Image
-	// Socket, if it is set, is an NBD server whose export named Key has the content of Image. It is for [ViewTree].
-	Socket string
+	// Socket, for [ViewTree], may be connected to an NBD server whose export named Key is read instead of Image.
+	Socket *os.File
 }
 
 // ViewTree calls f with a read-only tree of volumes, of which the first is the root file system. The owners are the
