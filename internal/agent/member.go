@@ -126,10 +126,11 @@ type Member struct {
 	leaving atomic.Bool
 
 	// Backups.
-	BackupEngine backup.Engine
-	CaptureVM    capture.Capturer
-	Backups      *backups.Catalog
-	Restores     *restore.Service
+	BackupEngine     backup.Engine
+	CaptureVM        capture.Capturer
+	CaptureContainer capture.Capturer
+	Backups          *backups.Catalog
+	Restores         *restore.Service
 
 	// High availability.
 	Heartbeats *fencing.Heartbeats

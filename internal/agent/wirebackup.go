@@ -5,6 +5,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/restore"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/worker"
@@ -20,9 +21,12 @@ func (m *Member) wireBackups(a *Agent) {
 			Command: a.Opts.BackupWorker, Cgroup: filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "backup"),
 		}
 	}
-	m.CaptureVM = disks.VMCapturer{
+	vms := disks.VMCapturer{
 		Disks: m.DiskOps, Managed: func(id model.VMID) bool { return m.Resources.States()[id] != "" },
 	}
+	m.CaptureVM = vms
+	m.CaptureContainer = lxcct.Capturer{Disks: m.containerDisks(), Scratch: m.DiskOps.Scratch(), Idle: vms}
+	m.DiskOps.ReleaseContainer = m.CaptureContainer.Release
 	m.Backups = backups.New(backups.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Tasks: a.Tasks,
 		Engine: m.backupEngine, Lease: m.Liveness, Profile: m.Storages.Profile,

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/capture"
 	"sauh.dev/sauh/internal/agent/dirty"
+	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/lxc"
@@ -27,8 +29,8 @@ const (
 type Capturer struct {
 	Disks   Disks
 	Scratch capture.Scratch
-	// StillHere returns an error if HA may have started the container on another node.
-	StillHere func(ctx context.Context, id model.VMID) error
+	// Idle has the rules for reading volumes that nothing writes, which are those of a VM.
+	Idle disks.VMCapturer
 }
 
 var _ capture.Capturer = Capturer{}
@@ -69,7 +71,8 @@ func (s *session) begin(ctx context.Context) error {
 		return err
 	}
 	for i, v := range volumes {
-		disk, export := backup.Disk{Device: v.Key}, backup.Export{Path: v.Image.Path, Format: string(v.Image.Format)}
+		disk := backup.Disk{Device: v.Key}
+		export := backup.Export{Path: v.Image.Path, Format: string(v.Image.Format), NoLock: s.Idle.Managed(s.ID)}
 		if at := slices.Index(written, v.Key); at >= 0 {
 			if disk, export, err = s.live.Export(at, v.Key); err != nil {
 				return err
@@ -130,7 +133,7 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	var disks []dirty.Disk
+	var all []dirty.Disk
 	for _, m := range s.container.writableMounts() {
 		if !s.includes(m.Volume) {
 			continue
@@ -140,15 +143,15 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 			return nil, err
 		}
 		d.Scratch = space.For(m.Volume)
-		disks, keys = append(disks, d), append(keys, m.Key)
+		all, keys = append(all, d), append(keys, m.Key)
 	}
-	if len(disks) == 0 {
+	if len(all) == 0 {
 		return nil, nil
 	}
 	if s.Pause {
 		s.Logf("the container is not suspended: freezing its file systems for an instant gives the same result")
 	}
-	view, err := dirty.Open(ctx, disks, s.Track, func(begin func(context.Context) error) error {
+	view, err := dirty.Open(ctx, all, s.Track, func(begin func(context.Context) error) error {
 		return s.whileFrozen(ctx, begin)
 	})
 	if err != nil {
@@ -179,7 +182,7 @@ func (s *session) whileFrozen(ctx context.Context, f func(context.Context) error
 func (s *session) check(ctx context.Context, err error) error {
 	switch {
 	case err == nil && s.live == nil:
-		return s.StillHere(ctx, s.ID)
+		return s.Idle.CheckIdle(ctx, s.ID, nil)
 	case err == nil || s.live == nil || ctx.Err() != nil:
 		return err
 	case !s.container.Running():
@@ -209,13 +212,13 @@ func (c Capturer) Release(ctx context.Context, id model.VMID) error {
 		return err
 	}
 	if ct := Of(c.Disks.Processes.Get(id)); ct != nil {
-		var disks []dirty.Disk
+		var all []dirty.Disk
 		for _, m := range ct.writableMounts() {
 			if d, err := ct.disk(m); err == nil { // otherwise it cannot have a view
-				disks = append(disks, d)
+				all = append(all, d)
 			}
 		}
-		if err := errors.Join(ct.ThawFilesystems(ctx), dirty.Release(ctx, disks)); err != nil && ct.Running() {
+		if err := errors.Join(ct.ThawFilesystems(ctx), dirty.Release(ctx, all)); err != nil && ct.Running() {
 			return err
 		}
 	}
@@ -259,13 +262,9 @@ func (c *Container) writableMounts() []lxc.Mount {
 func (c *Container) disk(m lxc.Mount) (dirty.Disk, error) {
 	image, err := c.ImageNode(m.Key)
 	return dirty.Disk{
-		QEMU: storageDaemon{diskContainer{c}}, Device: m.Key, Node: m.Node(), Below: image, SocketDir: c.SocketDir(),
-		Redirect: func(ctx context.Context, node string) error {
-			if node == m.Node() {
-				node = image
-			}
-			return c.Redirect(ctx, m.Key, node)
-		},
+		QEMU: storageDaemon{diskContainer{c}}, Device: m.Key, Node: m.Node(), Under: image,
+		Give:   func(ctx context.Context, node string) error { return c.Redirect(ctx, m.Key, node) },
+		Socket: filepath.Join(c.SocketDir(), "view.nbd"),
 	}, err
 }
 
@@ -276,4 +275,6 @@ func (d storageDaemon) Plug(ctx context.Context, command string, args any) error
 	return d.Execute(ctx, command, args, nil)
 }
 
-func (storageDaemon) GiveSocket(context.Context, *os.File, string) error { return errors.ErrUnsupported }
+func (storageDaemon) GiveSocket(context.Context, *os.File, string) error {
+	return errors.ErrUnsupported
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/guest"
@@ -25,6 +26,9 @@ import (
 // unlimitedSize replaces the size of a Proxmox VE subvolume that has no limit. It is the default of its web UI.
 const unlimitedSize = 8 * units.GiB
 
+// bareSize is a mount point that starts with a size in GiB and has no storage.
+var bareSize = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?(,|$)`)
+
 // containers restores containers, from the files in an archive or from the images in a repository.
 type containers struct{ *Service }
 
@@ -42,7 +46,13 @@ func (s containers) plan(ctx context.Context, j *job) error {
 	if err := errors.Join(s.renewAddresses(j), replaceLayout(j)); err != nil {
 		return err
 	}
-	sizes, err := s.Creator.OverrideContainer(ctx, j.VMID, j.conf, j.Params)
+	params := maps.Clone(j.Params)
+	for key, value := range params {
+		if pveconf.IsMountKey(key) && bareSize.MatchString(value) {
+			params[key] = cmp.Or(j.Storage, defaultStorage) + ":" + value
+		}
+	}
+	sizes, err := s.Creator.OverrideContainer(ctx, j.VMID, j.conf, params)
 	if err != nil {
 		return err
 	}

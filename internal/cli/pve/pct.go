@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"encoding/json"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -12,6 +14,8 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/model"
 )
+
+const pctCreate = "POST /nodes/{node}/lxc"
 
 func pctCommand(env *command.Env) *cobra.Command {
 	const ct = "/nodes/{node}/lxc/{vmid}"
@@ -30,8 +34,12 @@ func pctCommand(env *command.Env) *cobra.Command {
 			short: "Show a container's configuration with pending changes",
 		},
 		{
-			name: "create", args: "VMID OSTEMPLATE", call: "POST /nodes/{node}/lxc", short: "Create a container",
+			name: "create", args: "VMID OSTEMPLATE", call: pctCreate, short: "Create a container",
 			example: "200 local:vztmpl/debian.tar.zst --hostname web --rootfs nas:8 --net0 name=eth0,bridge=vmbr0,ip=dhcp",
+		},
+		{
+			name: "restore", args: "VMID OSTEMPLATE", call: pctCreate, do: pctRestore, short: "Restore a container from a backup",
+			example: "200 local:backup/vzdump-lxc-200-2026_01_02-03_04_05.tar.zst --storage nas",
 		},
 		{
 			name: "set", args: "VMID", call: "PUT " + ct + "/config",
@@ -110,7 +118,6 @@ func pctCommand(env *command.Env) *cobra.Command {
 		{name: "fsck", refuse: "stop the container, and run e2fsck on the raw volume that 'pvesm path VOLUME' prints; " +
 			"convert another volume first with 'sauh ct move-volume VMID VOLUME --format raw'"},
 		{name: "cpusets", refuse: "Sauh has no list of CPU sets; see 'pct exec VMID grep Cpus_allowed_list /proc/1/status'"},
-		{name: "restore", refuse: "Sauh has no guest backups; use 'pct create' with a tar archive of the root file system"},
 		{name: "remote-migrate", refuse: "Sauh cannot migrate a container to another cluster"},
 	}
 	for verb, short := range map[string]string{
@@ -130,6 +137,22 @@ func (r *pveRun) kind() model.GuestKind {
 		return model.CT
 	}
 	return model.VM
+}
+
+func pctRestore(r *pveRun) error {
+	r.params.Set("restore", "1")
+	if _, err := os.Stat(r.params.Get("ostemplate")); err == nil { // the agent has another working directory
+		path, err := filepath.Abs(r.params.Get("ostemplate"))
+		if err != nil {
+			return err
+		}
+		r.params.Set("ostemplate", path)
+	}
+	data, err := r.call(pctCreate)
+	if err != nil {
+		return err
+	}
+	return r.wait(data)
 }
 
 // pctAttach runs 'sauh ct exec' or 'sauh ct enter'.

@@ -58,7 +58,9 @@ type tree struct {
 	unshift bool
 }
 
-func (t *tree) path(elements ...string) string { return filepath.Join(t.dir, filepath.Join(elements...)) }
+func (t *tree) path(elements ...string) string {
+	return filepath.Join(t.dir, filepath.Join(elements...))
+}
 
 func (t *tree) close() {
 	for key, f := range t.sources {
