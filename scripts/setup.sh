@@ -4,7 +4,7 @@
 #
 #   setup.sh lab       QEMU, LXC and the other packages for the lab (apt)
 #   setup.sh run       lab, and the packages for the tests (apt)
-#   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the storage tests use (apt)
+#   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the storage tests use, and restic for a benchmark (apt)
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
 #   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
 #   setup.sh clients   run, fence_pve and, on Debian 12, Packer, for `make clients-test` (apt)
@@ -32,8 +32,8 @@ LAB='nftables iproute2 iputils-ping syslinux syslinux-common mtools xz-utils ca-
 # For containers. The probe container is built from BusyBox.
 CONTAINERS='lxc uidmap fuse3 e2fsprogs zstd busybox-static'
 # For the tests: a compiler for the race detector, a simulated BMC (ipmi_sim), the guest agent, UEFI and TPM support,
-# and tools for testing the configuration file system.
-TESTS='gcc libc6-dev openipmi qemu-guest-agent ovmf swtpm rsync vim'
+# tools for testing the configuration file system, and the compressor of old backups.
+TESTS='gcc libc6-dev openipmi qemu-guest-agent ovmf swtpm rsync vim lzop'
 # On Debian 12 from bookworm-backports: its QEMU 7.2 corrupts guests that are migrated without KVM.
 QEMU='qemu-system-x86 qemu-utils'
 # What the lab cannot do without on another distribution.
@@ -135,7 +135,7 @@ STUDY='ffmpeg pandoc librsvg2-bin weasyprint fonts-liberation fonts-dejavu-core'
 install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
 
 storages() {
-	install_missing $CEPH $NFS $DISKS lvm2 thin-provisioning-tools btrfs-progs curl
+	install_missing $CEPH $NFS $DISKS lvm2 thin-provisioning-tools btrfs-progs curl restic
 	install_zfs
 	install_missing qemu-block-extra qemu-system-modules-spice
 }

@@ -104,7 +104,8 @@ func fullAreas(src source) []area {
 }
 
 func benchAreas(src source) []area {
-	dirs := src.where(func(f testFile) bool { return isUnitTest(f) && len(f.benchmarks) > 0 }).dirs()
+	const backupDir = "./test/backup"
+	dirs := src.where(func(f testFile) bool { return isUnitTest(f) && len(f.benchmarks) > 0 && f.dir != backupDir }).dirs()
 	unit := goTest("benchmarks", dirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", ".")
 	measure := func(name string, web bool) step {
 		files := src.where(func(f testFile) bool { return f.tagged("measure") && strings.HasPrefix(f.name, "web") == web })
@@ -117,7 +118,10 @@ func benchAreas(src source) []area {
 		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
 		all = append(all, area{name, []step{{name: "sauh bench " + name, argv: argv, verbose: true}}})
 	}
-	return all
+	backup := goTest("backup benchmarks", []string{backupDir}, "-timeout", "1h", "-run", "^$", "-bench", ".",
+		"-benchtime", "1x")
+	backup.verbose = true
+	return append(all, area{"backup", []step{backup}})
 }
 
 // unitSteps runs each package once: with the race detector, unless it is pure or one of plain. Only the race
