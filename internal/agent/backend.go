@@ -106,9 +106,10 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			Files: m.Guests, Processes: m.Processes, LeaveStopped: m.Power.LeaveStopped, Log: m.Log,
 		}),
 
-		Containers: m.Containers,
-		Storages:   m.Storages,
-		Appliances: m.Storages,
+		Containers:    m.Containers,
+		Storages:      m.Storages,
+		Appliances:    m.Storages,
+		BackupCatalog: m.Backups,
 		Files: storages.NewFiles(storages.FilesDeps{
 			Storages: m.Storages, Tasks: a.Tasks, Peers: m.Peers, CopyAttached: m.Disks.CopyAttached,
 		}),

@@ -2,6 +2,8 @@ package api
 
 import (
 	"context"
+	"slices"
+	"time"
 
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/access"
@@ -11,6 +13,8 @@ import (
 
 // BackupCatalog lists, annotates and deletes the backups on the storages of this node.
 type BackupCatalog interface {
+	// Allows reports whether a storage has the content type backup, and whether it has no other.
+	Allows(storage string) (allowed, only bool)
 	// List returns the backups of a storage by guest, type and time. It returns model.ErrInvalid if the storage does not
 	// allow backups.
 	List(ctx context.Context, storage string) ([]backup.Info, error)
@@ -51,6 +55,22 @@ func (r PruneRequest) Selects(b backup.Info) bool {
 type MarkedBackup struct {
 	backup.Info
 	Mark vzdump.Mark
+}
+
+// MarkBackups applies a retention to the selected backups. Periods are those of zone.
+func MarkBackups(
+	all []backup.Info, r vzdump.Retention, selects func(backup.Info) bool, zone *time.Location,
+) []MarkedBackup {
+	all = slices.DeleteFunc(slices.Clone(all), func(b backup.Info) bool { return !selects(b) })
+	candidates := make([]vzdump.Candidate, len(all))
+	for i, b := range all {
+		candidates[i] = vzdump.Candidate{Type: string(b.Type), VMID: b.VMID, Time: b.Time, Protected: b.Protected}
+	}
+	marked := make([]MarkedBackup, len(all))
+	for i, m := range vzdump.MarkBackups(candidates, r, zone) {
+		marked[i] = MarkedBackup{Info: all[i], Mark: m}
+	}
+	return marked
 }
 
 // MayUseBackup returns model.ErrForbidden unless who may see, restore, annotate and delete a backup on a storage. As in

@@ -65,7 +65,8 @@ func argumentLister(path, name string) lister {
 		"NODE": nodeNames(), "NODE[,NODE": commaList(nodeNames()), "STORAGE": storageNames(), "VOLUME": volumeNames, "DISK": diskNames, "TASK": taskNames(),
 		"NAME@REALM": userNames(), "NAME@pve": userNames(), "NAME@REALM!TOKEN": tokenNames, "WHO": together(userNames(), prefixed("@", groupNames()), tokenNames),
 		"TARGET": nodeNames(), "SNAPNAME": snapshotNames, "USERID": userNames(), "GROUPID": groupNames(), "ROLEID": roleNames(), "POOLID": poolNames(),
-		"ROLE": roleNames(), "JOB": jobNames(), "RULE": ruleNames, "METHOD": methodNames(), "RESOURCE-MODE": words("freeze", "ignore"),
+		"BACKUP": backupNames,
+		"ROLE":   roleNames(), "JOB": jobNames(), "RULE": ruleNames, "METHOD": methodNames(), "RESOURCE-MODE": words("freeze", "ignore"),
 	}[name]
 }
 
@@ -76,6 +77,12 @@ func flagLister(path, name string) lister {
 	}
 	if strings.HasPrefix(path, "ct push") { // its users are the container's
 		return nil
+	}
+	if path+" "+name == "backup prune type" {
+		return words("vm", "ct", "config")
+	}
+	if path+" "+name == "storage add kopia backend" {
+		return words("dir", "s3", "sftp")
 	}
 	if path+" "+name == "network create type" {
 		return words(netconf.Bridge, netconf.Bond, netconf.VLAN)
@@ -240,6 +247,19 @@ func volumeNames(ctx context.Context, c *client.Client, args []string, word stri
 	var out []string
 	for _, v := range volumes {
 		out = append(out, explained(v.ID, units.FormatBytes(v.Size)))
+	}
+	return out, err
+}
+
+func backupNames(ctx context.Context, c *client.Client, _ []string, word string) ([]string, error) {
+	var f client.BackupFilter
+	if storage, _, chosen := strings.Cut(word, ":"); chosen {
+		f.Storage = storage
+	}
+	all, _, err := c.Backups(ctx, f)
+	var out []string
+	for _, b := range all {
+		out = append(out, explained(b.ID, b.Notes))
 	}
 	return out, err
 }

@@ -54,6 +54,13 @@ type Catalog struct {
 // New returns a new [Catalog]. It starts nothing; see [Catalog.Run].
 func New(d Deps) *Catalog { return &Catalog{Deps: d, listings: map[string]*listing{}} }
 
+// Allows implements api.BackupCatalog.
+func (c *Catalog) Allows(id string) (allowed, only bool) {
+	st, _ := c.Storages.BackupStorage(id) // List reports why it cannot be used
+	allowed = st.CanHoldBackups() && slices.Contains(st.Content, storage.Backup)
+	return allowed, allowed && len(st.Content) == 1
+}
+
 // Locate returns where the backups of a storage are. It checks the content type and mounts the storage.
 func (c *Catalog) Locate(ctx context.Context, storage string) (backup.Location, error) {
 	st, err := c.Storages.BackupStorage(storage)

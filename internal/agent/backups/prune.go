@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/task"
@@ -65,7 +64,7 @@ func (c *Catalog) PruneAt(
 			return err
 		}
 		var names []string
-		for _, b := range mark(all, r, selects) {
+		for _, b := range api.MarkBackups(all, r, selects, time.Local) {
 			if b.Mark == vzdump.Remove {
 				names = append(names, b.Name)
 			}
@@ -80,19 +79,6 @@ func (c *Catalog) PruneAt(
 			return err
 		}
 	}
-}
-
-func mark(all []backup.Info, r vzdump.Retention, selects func(backup.Info) bool) []api.MarkedBackup {
-	all = slices.DeleteFunc(all, func(b backup.Info) bool { return !selects(b) })
-	candidates := make([]vzdump.Candidate, len(all))
-	for i, b := range all {
-		candidates[i] = vzdump.Candidate{Type: string(b.Type), VMID: b.VMID, Time: b.Time, Protected: b.Protected}
-	}
-	marked := make([]api.MarkedBackup, len(all))
-	for i, m := range vzdump.MarkBackups(candidates, r, time.Local) {
-		marked[i] = api.MarkedBackup{Info: all[i], Mark: m}
-	}
-	return marked
 }
 
 func (c *Catalog) delete(ctx context.Context, at backup.Location, names []string, logf func(string, ...any)) error {
@@ -126,7 +112,7 @@ func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.Ma
 		return nil, err
 	}
 	all, err := c.List(ctx, req.Storage)
-	return mark(all, r, req.Selects), err
+	return api.MarkBackups(all, r, req.Selects, time.Local), err
 }
 
 // StartPrune implements api.BackupCatalog.

@@ -50,7 +50,7 @@ func repositoryAt(st pveconf.Storage, keys secrets, cache string) backup.Locatio
 func (s *Service) locateRepository(ctx context.Context, st pveconf.Storage) (backup.Location, error) {
 	keys := s.storedSecrets(st.ID)
 	if err := keys.check(st, fmt.Sprintf("; run `sauh storage set %s --%%s-file FILE`", st.ID)); err != nil {
-		return backup.Location{}, err
+		return backup.Location{}, model.Errorf(model.ErrUnavailable, "%v", err)
 	}
 	at := repositoryAt(st, keys, s.cacheOf(st))
 	if st.Repository.Backend != pveconf.BackendDir {

@@ -22,6 +22,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/firewall"
@@ -45,6 +46,7 @@ type Fake struct {
 	Logs      map[string][]string
 	Storages  []api.StorageInfo
 	Volumes   []storage.Volume
+	Backups   []backup.Info // see AddBackups
 	Resources []api.HAResource
 	HA        api.HAStatus
 	Alarms    []api.HAAlarm // of this node
@@ -183,25 +185,26 @@ func New() *Fake {
 func (f *Fake) Backend() server.Backend {
 	return server.Backend{
 		Cluster: clusterRole{f}, Tasks: tasksRole{f}, Storages: storagesRole{f}, Files: filesRole{f}, Peers: peersRole{f},
-		Guests:       guestsRole{f},
-		Containers:   containersRole{f},
-		Recovery:     recoveryRole{f},
-		Agent:        agentRole{f},
-		CloudInit:    cloudInitRole{f},
-		Monitor:      monitorRole{f},
-		SPICE:        spiceRole{f},
-		Power:        powerRole{f},
-		Doctor:       doctorRole{f},
-		Import:       importRole{f},
-		Restores:     restoresRole{f},
-		Appliances:   appliancesRole{f},
-		Replications: replicationsRole{f},
-		Ceph:         cephRole{f},
-		CephNode:     cephRole{f},
-		Failovers:    replicationsRole{f},
-		Removal:      removalRole{f},
-		Certificates: surroundingsRole{f},
-		Access:       accessRole{f}, OpenID: openIDRole{},
+		Guests:        guestsRole{f},
+		Containers:    containersRole{f},
+		Recovery:      recoveryRole{f},
+		Agent:         agentRole{f},
+		CloudInit:     cloudInitRole{f},
+		Monitor:       monitorRole{f},
+		SPICE:         spiceRole{f},
+		Power:         powerRole{f},
+		Doctor:        doctorRole{f},
+		Import:        importRole{f},
+		Restores:      restoresRole{f},
+		Appliances:    appliancesRole{f},
+		BackupCatalog: backupCatalogRole{f},
+		Replications:  replicationsRole{f},
+		Ceph:          cephRole{f},
+		CephNode:      cephRole{f},
+		Failovers:     replicationsRole{f},
+		Removal:       removalRole{f},
+		Certificates:  surroundingsRole{f},
+		Access:        accessRole{f}, OpenID: openIDRole{},
 		Measurements:  measurementsRole{f},
 		Events:        eventsRole{f},
 		Surroundings:  surroundingsRole{f},

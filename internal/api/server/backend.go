@@ -13,23 +13,24 @@ type Backend struct {
 	// Absent says why all but Cluster, Recovery, Tasks and Doctor are nil: this node is no member. It is nil on a member.
 	Absent func() error
 	// Follow returns when what this node answers shows what it has written: whoever changed something looks there at once. nil: it always does.
-	Follow    func(ctx context.Context)
-	Cluster   api.Cluster
-	Recovery  api.Recovery
-	Guests    api.Guests
-	Monitor   api.Monitor
-	SPICE     api.SPICE
-	Power     api.Power
-	Locks     api.GuestLocks
-	Agent     api.GuestAgent
-	CloudInit api.CloudInit
-	Edits     api.GuestEdits
-	Import    api.GuestImport
-	Restores  api.Restores
-	Tasks     api.Tasks
-	Doctor    api.Doctor
-	Storages  api.Storages
-	Files     api.StorageFiles
+	Follow        func(ctx context.Context)
+	Cluster       api.Cluster
+	Recovery      api.Recovery
+	Guests        api.Guests
+	Monitor       api.Monitor
+	SPICE         api.SPICE
+	Power         api.Power
+	Locks         api.GuestLocks
+	Agent         api.GuestAgent
+	CloudInit     api.CloudInit
+	Edits         api.GuestEdits
+	Import        api.GuestImport
+	Restores      api.Restores
+	Tasks         api.Tasks
+	Doctor        api.Doctor
+	Storages      api.Storages
+	Files         api.StorageFiles
+	BackupCatalog api.BackupCatalog
 	// Appliances are OVA and OVF files on storages.
 	Appliances api.Appliances
 	// Snapshots and Disks concern all disks of a guest.

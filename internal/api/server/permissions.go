@@ -64,42 +64,40 @@ func ownChecks() map[string]access.Check {
 	audit, guestAudit, replicate := needs("/", "Sys.Audit"), needs("/vms/{vmid}", "VM.Audit"), needs("/vms", "VM.Replicate")
 	create := access.AnyOf{needs("/vms/{vmid}", "VM.Allocate"), inPool("VM.Allocate"), needs("/vms/{vmid}", "VM.Backup")}
 	checks := map[string]access.Check{
-		"GET /cluster/options":                                    audit,
-		"GET /sauh/cluster/snapshots":                             audit,
-		"GET /sauh/coverage":                                      access.LoggedIn{},
-		"GET /sauh/events":                                        access.LoggedIn{}, // and maySee
-		"POST /cluster/replication":                               replicate,
-		"PUT /cluster/replication/{id}":                           replicate,
-		"DELETE /cluster/replication/{id}":                        replicate,
-		"POST /nodes/{node}/replication/{id}/schedule_now":        replicate,
-		"GET /nodes/{node}/qemu/{vmid}":                           guestAudit,
-		"GET /nodes/{node}/qemu/{vmid}/status":                    guestAudit,
-		"GET /nodes/{node}/qemu/{vmid}/agent":                     guestAudit,
-		"GET /nodes/{node}/qemu/{vmid}/snapshot/{snapname}":       guestAudit,
-		"GET /sauh/guests/{vmid}/config":                          guestAudit,
-		"GET /sauh/nodes/{node}/qemu/{vmid}/console":              needs("/vms/{vmid}", "VM.Console"),
-		"GET /sauh/nodes/{node}/qemu/{vmid}/screenshot":           needs("/vms/{vmid}", "VM.Console"),
-		"GET /sauh/nodes/{node}/qemu/{vmid}/agent/exec-status":    needs("/vms/{vmid}", "VM.GuestAgent.Unrestricted"),
-		"POST /sauh/nodes/{node}/qemu/{vmid}/agent/file-write":    needs("/vms/{vmid}", "VM.GuestAgent.FileWrite"),
-		"POST /nodes/{node}/qemu":                                 create,                                         // and guest.MayCreate
-		"GET /nodes/{node}/storage/{storage}/content/{volume}":    needs("/storage/{storage}", "Datastore.Audit"), // and what seenVolumes leaves
-		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": needs("/storage/{storage}", "Datastore.Allocate"),
-		"DELETE /sauh/token":                                      access.LoggedIn{},
-		"GET /sauh/guests":                                        access.LoggedIn{}, // and render.VisibleGuests
-		"GET /sauh/guests/addresses":                              access.LoggedIn{}, // and VM.Audit for each guest
-		"GET /sauh/session":                                       access.LoggedIn{},
-		"GET /sauh/session/permissions":                           access.LoggedIn{},
-		"POST /sauh/session":                                      access.Anybody{},
-		"DELETE /sauh/session":                                    access.Anybody{},
-		"GET /sauh/nodes/{node}/network":                          needs("/nodes/{node}", "Sys.Audit"),
-		"PUT /sauh/nodes/{node}/network":                          needs("/nodes/{node}", "Sys.Modify"),
-		"POST /sauh/nodes/{node}/certificate/renew":               needs("/nodes/{node}", "Sys.Modify"),
-		"GET /sauh/orphans":                                       audit,
-		"PUT /sauh/nodes/{node}/addresses":                        needs("/", "Sys.Modify"), // it changes every node's firewall
-		"PUT /sauh/cluster/addresses":                             needs("/", "Sys.Modify"),
-		"GET /sauh/tasks":                                         access.LoggedIn{}, // and seenTasks
-		"GET /sauh/nodes/{node}/tasks":                            access.LoggedIn{}, // and seenTasks
-		"GET /sauh/nodes/{node}/tasks/{upid}":                     access.LoggedIn{}, // and checkUPID
+		"GET /cluster/options":                                 audit,
+		"GET /sauh/cluster/snapshots":                          audit,
+		"GET /sauh/coverage":                                   access.LoggedIn{},
+		"GET /sauh/events":                                     access.LoggedIn{}, // and maySee
+		"POST /cluster/replication":                            replicate,
+		"PUT /cluster/replication/{id}":                        replicate,
+		"DELETE /cluster/replication/{id}":                     replicate,
+		"POST /nodes/{node}/replication/{id}/schedule_now":     replicate,
+		"GET /nodes/{node}/qemu/{vmid}":                        guestAudit,
+		"GET /nodes/{node}/qemu/{vmid}/status":                 guestAudit,
+		"GET /nodes/{node}/qemu/{vmid}/agent":                  guestAudit,
+		"GET /nodes/{node}/qemu/{vmid}/snapshot/{snapname}":    guestAudit,
+		"GET /sauh/guests/{vmid}/config":                       guestAudit,
+		"GET /sauh/nodes/{node}/qemu/{vmid}/console":           needs("/vms/{vmid}", "VM.Console"),
+		"GET /sauh/nodes/{node}/qemu/{vmid}/screenshot":        needs("/vms/{vmid}", "VM.Console"),
+		"GET /sauh/nodes/{node}/qemu/{vmid}/agent/exec-status": needs("/vms/{vmid}", "VM.GuestAgent.Unrestricted"),
+		"POST /sauh/nodes/{node}/qemu/{vmid}/agent/file-write": needs("/vms/{vmid}", "VM.GuestAgent.FileWrite"),
+		"POST /nodes/{node}/qemu":                              create, // and guest.MayCreate
+		"DELETE /sauh/token":                                   access.LoggedIn{},
+		"GET /sauh/guests":                                     access.LoggedIn{}, // and render.VisibleGuests
+		"GET /sauh/guests/addresses":                           access.LoggedIn{}, // and VM.Audit for each guest
+		"GET /sauh/session":                                    access.LoggedIn{},
+		"GET /sauh/session/permissions":                        access.LoggedIn{},
+		"POST /sauh/session":                                   access.Anybody{},
+		"DELETE /sauh/session":                                 access.Anybody{},
+		"GET /sauh/nodes/{node}/network":                       needs("/nodes/{node}", "Sys.Audit"),
+		"PUT /sauh/nodes/{node}/network":                       needs("/nodes/{node}", "Sys.Modify"),
+		"POST /sauh/nodes/{node}/certificate/renew":            needs("/nodes/{node}", "Sys.Modify"),
+		"GET /sauh/orphans":                                    audit,
+		"PUT /sauh/nodes/{node}/addresses":                     needs("/", "Sys.Modify"), // it changes every node's firewall
+		"PUT /sauh/cluster/addresses":                          needs("/", "Sys.Modify"),
+		"GET /sauh/tasks":                                      access.LoggedIn{}, // and seenTasks
+		"GET /sauh/nodes/{node}/tasks":                         access.LoggedIn{}, // and seenTasks
+		"GET /sauh/nodes/{node}/tasks/{upid}":                  access.LoggedIn{}, // and checkUPID
 	}
 	const ct = "/nodes/{node}/lxc/{vmid}"
 	enter := needs("/vms/{vmid}", rest.EnterPrivilege) // and guest.MayEnter
@@ -128,6 +126,14 @@ func ownChecks() map[string]access.Check {
 	}
 	checks["GET /nodes/{node}/vzdump/extractconfig"] = access.LoggedIn{} // and access to the backup
 	checks["POST /sauh/nodes/{node}/storage/{storage}/verify"] = access.LoggedIn{}
+	const st, stPath = " /nodes/{node}/storage/{storage}/", "/storage/{storage}"
+	allocate := access.AnyOf{needs(stPath, "Datastore.Allocate"), needs(stPath, "Datastore.AllocateSpace")}
+	maps.Copy(checks, map[string]access.Check{ // and storage.MayUseVolume, seenVolumes and api.MayUseBackup
+		"GET" + st + "content/{volume}":    append(access.AnyOf{needs(stPath, "Datastore.Audit")}, allocate...),
+		"PUT" + st + "content/{volume}":    allocate,
+		"DELETE" + st + "content/{volume}": allocate,
+		"DELETE" + st + "prunebackups":     allocate,
+	})
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
 		checks[pattern] = access.RootOnly{}
@@ -145,6 +151,9 @@ func further() map[string]func(*rest.Call) error {
 		"GET /nodes/{node}/replication/{id}/log":    storage.MaySeeReplication,
 
 		"GET /nodes/{node}/storage/{storage}/import-metadata": storage.MayReadAppliance,
+
+		"GET /nodes/{node}/storage/{storage}/content/{volume}":    storage.MayUseVolume("Datastore.Audit"),
+		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": storage.MayUseVolume("Datastore.Allocate"),
 
 		"POST /sauh/nodes/{node}/drain":   mayMigrateAll,
 		"POST /sauh/ha/fence-test/{node}": mayTestFencing,

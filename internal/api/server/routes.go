@@ -74,7 +74,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		console.New(b.Access, b.Guests, b.Containers, guest.MayEnter, b.Login, owned, consoleTimeouts).Routes(),
 		spice.Routes(),
 
-		storage.NewStorages(b.Storages, b.Tasks).Routes(),
+		storage.NewStorages(b.Storages, b.BackupCatalog, b.Tasks).Routes(),
 		storage.NewFiles(b.Files).Routes(),
 		storage.NewAppliances(b.Appliances).Routes(),
 		storage.NewReplication(b.Replications, b.Guests).Routes(),

@@ -107,8 +107,11 @@ func (env *Env) ReadSecret(what string) (string, error) {
 }
 
 // ReadNewPassword reads a password from standard input, twice if that is a terminal.
-func (env *Env) ReadNewPassword() (string, error) {
-	password, err := env.ReadSecret("new password")
+func (env *Env) ReadNewPassword() (string, error) { return env.ReadConfirmedSecret("new password") }
+
+// ReadConfirmedSecret is [Env.ReadSecret] for a password, which a user on a terminal has to type twice.
+func (env *Env) ReadConfirmedSecret(what string) (string, error) {
+	password, err := env.ReadSecret(what)
 	if _, tty := output.Terminal(env.Stdin); err != nil || !tty {
 		return password, err
 	}

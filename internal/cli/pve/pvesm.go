@@ -12,7 +12,6 @@ import (
 
 func pvesmCommand(env *command.Env) *cobra.Command {
 	const storage, scan = "/nodes/{node}/storage", "GET /nodes/{node}/scan/"
-	const noBackups = "this version creates no backups of guests; see 'sauh storage content' for a storage's files"
 	return pveProgram(env, "pvesm", "Manage storages (Proxmox VE-compatible)", "status", []pveCommand{
 		{name: "status", call: "GET " + storage, short: "List storages and their usage", example: "--storage nas", show: showStorages},
 		{name: "list", args: "STORAGE", call: "GET " + storage + "/{storage}/content", short: "List a storage's volumes", example: "nas --vmid 100", show: showVolumes},
@@ -23,7 +22,7 @@ func pvesmCommand(env *command.Env) *cobra.Command {
 		{name: "free", args: "VOLUME", options: "storage delay", do: freeVolume, short: "Delete a volume", example: "nas:100/vm-100-disk-1.qcow2"},
 		{name: "add", args: "TYPE STORAGE", call: "POST /storage", do: addStorage, short: "Add a storage", example: "dir nas --path /mnt/nas --shared 1"},
 		{name: "remove", args: "STORAGE", call: "DELETE /storage/{storage}", short: "Remove a storage without deleting its volumes", example: "nas"},
-		{name: "set", args: "STORAGE", call: "PUT /storage/{storage}", short: "Update a storage", example: "nas --content images,iso"},
+		{name: "set", args: "STORAGE", call: "PUT /storage/{storage}", do: setStorage, short: "Update a storage", example: "nas --content images,iso"},
 		{name: "path", args: "VOLUME", do: volumePath, short: "Show the path of a volume on this node", example: "nas:100/vm-100-disk-0.qcow2"},
 		{
 			name: "export", args: "VOLUME FORMAT FILENAME", options: "with-snapshots? base snapshot snapshot-list", do: exportVolume,
@@ -42,15 +41,21 @@ func pvesmCommand(env *command.Env) *cobra.Command {
 		{name: "scan cifs", old: "cifsscan", refuse: unsupportedStorage("cifs")},
 		{name: "scan iscsi", old: "iscsiscan", refuse: unsupportedStorage("iscsi")},
 		{name: "scan pbs", refuse: unsupportedStorage("pbs")},
-		{name: "prune-backups", refuse: noBackups},
-		{name: "extractconfig", refuse: noBackups},
+		{
+			name: "prune-backups", args: "STORAGE", options: "dry-run? type vmid " + keepOptions, do: pruneStorage,
+			short: "Delete the backups that a retention does not keep", example: "nas --keep-last 3 --dry-run",
+		},
+		{
+			name: "extractconfig", args: "VOLUME", call: "GET /nodes/{node}/vzdump/extractconfig", show: showBackupConfig,
+			short: "Show the guest configuration in a backup", example: "nas:backup/vzdump-qemu-100-2026_01_02-03_04_05.vma.zst",
+		},
 		{name: "apiinfo", refuse: "Sauh has no API for storage plugins; see 'sauh storage add --help' for its storage types"},
 	})
 }
 
 // unsupportedStorage says what to use in place of a storage type.
 func unsupportedStorage(kind string) string {
-	instead := "use dir, nfs, zfspool, lvm, lvmthin or rbd"
+	instead := "use dir, nfs, zfspool, lvm, lvmthin, rbd or kopia"
 	switch kind {
 	case "cifs", "cephfs", "glusterfs":
 		instead = "mount it at the same path on every node, and add that with " +
@@ -61,7 +66,7 @@ func unsupportedStorage(kind string) string {
 		instead = "connect the LUN to one node, create a volume group on it, and add that with " +
 			"'pvesm add lvm NAME --vgname GROUP --nodes NODE'"
 	case "pbs":
-		instead = "this version creates no backups of guests"
+		instead = "for incremental backups, use 'pvesm add kopia NAME --path PATH'"
 	case "esxi":
 		instead = "export the guest as an OVA file, and use 'sauh vm import'"
 	}
@@ -69,12 +74,18 @@ func unsupportedStorage(kind string) string {
 }
 
 func addStorage(r *pveRun) error {
-	if kind := r.params.Get("type"); !slices.Contains(strings.Fields("dir nfs zfspool lvm lvmthin rbd"), kind) {
+	kind := r.params.Get("type")
+	if !slices.Contains(strings.Fields("dir nfs zfspool lvm lvmthin rbd kopia"), kind) {
 		return command.UsageError(r.cmd, "%s", unsupportedStorage(kind))
 	}
 	if r.params.Has("keyring") {
 		return command.UsageError(r.cmd, "--keyring is not supported: copy the file to "+
 			"/etc/ceph/ceph.client.USERNAME.keyring on each node, and use --username USERNAME")
+	}
+	if kind == "kopia" {
+		if err := completeRepository(r); err != nil {
+			return err
+		}
 	}
 	_, err := r.call("POST /storage")
 	return err

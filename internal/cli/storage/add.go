@@ -112,16 +112,17 @@ func storageTypes() []storageType {
 				{name: "username", help: "Ceph user (default: admin), or sauh.nodes for per-node keys on a Ceph cluster managed by Sauh"},
 			},
 		},
+		repositoryType(),
 	}
 }
 
 // fileOptionFlags are those of the types that keep files.
 func fileOptionFlags() []storageFlag {
-	return []storageFlag{
+	return append([]storageFlag{
 		{name: "format", help: "format of new disks: raw (default) or qcow2"},
 		{name: "preallocation", help: "preallocation of new disks: off (default), metadata, falloc or full"},
-		{name: "content-dirs", help: "other directories for iso, vztmpl, import and snippets, such as iso=cds"},
-	}
+		{name: "content-dirs", help: "other directories for iso, vztmpl, import, snippets and backup, such as iso=cds"},
+	}, retentionFlags()...)
 }
 
 // commonFlags are those of every type.
@@ -158,10 +159,18 @@ func storageAdd(env *command.Env) *cobra.Command {
 func storageAddType(env *command.Env, t storageType) *cobra.Command {
 	cmd := &cobra.Command{Use: t.name + " NAME", Short: t.short, Long: t.long, Example: "  " + t.example, Args: command.Args("NAME")}
 	flags := slices.Concat(t.flags, commonFlags())
+	content, isRepository := new(pveconf.ContentBackup), t.name == pveconf.TypeKopia
+	if isRepository {
+		flags = slices.DeleteFunc(flags, func(f storageFlag) bool { return f.name == "late-writes" })
+		for _, f := range repositoryFiles() {
+			f.line(cmd.Flags())
+		}
+	} else {
+		content = cmd.Flags().String("content", "images,rootdir", contentHelp)
+	}
 	for _, f := range flags {
 		f.line(cmd.Flags())
 	}
-	content := cmd.Flags().String("content", "images,rootdir", contentHelp)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		params := map[string]string{"type": t.name, "content": *content}
 		for _, f := range flags {
@@ -178,6 +187,14 @@ func storageAddType(env *command.Env, t storageType) *cobra.Command {
 				params[cmp.Or(f.key, f.name)] = given.Value.String()
 			}
 		}
+		if isRepository {
+			if err := readRepositoryFiles(env, cmd, params); err != nil {
+				return err
+			}
+			if err := AskRepositorySecrets(env, params); err != nil {
+				return err
+			}
+		}
 		if err := c.AddStorage(ctx, args[0], params); err != nil {
 			return err
 		}
@@ -191,7 +208,9 @@ func storageSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set NAME", Short: "Update a storage's configuration", Args: command.Args("NAME"),
 		Long: "A change that would harm a guest with a disk on the storage is refused. The directory, export or\n" +
-			"volume group cannot be changed; add another storage instead.",
+			"volume group cannot be changed; add another storage instead.\n\n" +
+			"New connection settings and secrets of a repository are stored only if they open it. The password of the\n" +
+			"repository itself does not change.",
 		Example: "  sauh storage set nas --content images,iso\n  sauh storage set nas --disable\n  sauh storage set nas --delete nodes",
 	}
 	set := command.SettingFlags(cmd.Flags(),
@@ -203,9 +222,9 @@ func storageSet(env *command.Env) *cobra.Command {
 		command.Setting{Flag: "mountpoint", Key: "is_mountpoint", Help: "dir: yes or a mount point; use the directory only while a file system is mounted there"},
 		command.Setting{Flag: "format", Key: "format", Help: "dir and nfs: format of new disks, raw or qcow2"},
 		command.Setting{Flag: "preallocation", Key: "preallocation", Help: "dir and nfs: off, metadata, falloc or full"},
-		command.Setting{Flag: "content-dirs", Key: "content-dirs", Help: "dir and nfs: other directories for iso, vztmpl, import and snippets, such as iso=cds"},
+		command.Setting{Flag: "content-dirs", Key: "content-dirs", Help: "dir and nfs: other directories for content types, such as iso=cds"},
 		command.Setting{Flag: "bwlimit", Key: "bwlimit", Help: "limits for copies in KiB/s, such as default=51200,move=10240"},
-		command.Setting{Flag: "server", Key: "server", Help: "nfs: server name or address"},
+		command.Setting{Flag: "server", Key: "server", Help: "nfs and sftp: server name or address"},
 		command.Setting{Flag: "options", Key: "options", Help: "nfs: mount options, as for mount -o"},
 		command.Setting{Flag: "client", Key: "client", Help: "nfs: kernel, or qemu for nodes that cannot mount the export"},
 		command.Setting{Flag: "pool", Key: "pool", Help: "zfspool and rbd: pool name"},
@@ -214,12 +233,26 @@ func storageSet(env *command.Env) *cobra.Command {
 		command.Setting{Flag: "saferemove", Key: "saferemove", Help: "lvm: overwrite deleted volumes", Bool: true},
 		command.Setting{Flag: "namespace", Key: "namespace", Help: "rbd: namespace in the pool"},
 		command.Setting{Flag: "monhost", Key: "monhost", Help: "rbd: monitor addresses"},
-		command.Setting{Flag: "username", Key: "username", Help: "rbd: Ceph user, or sauh.nodes for per-node keys"},
+		command.Setting{Flag: "username", Key: "username", Help: "rbd: Ceph user, or sauh.nodes for per-node keys; sftp: user"},
+		command.Setting{Flag: "prune-backups", Key: "prune-backups", Help: retentionFlags()[0].help},
+		command.Setting{Flag: "max-protected-backups", Key: "max-protected-backups", Help: retentionFlags()[1].help},
+		command.Setting{Flag: "endpoint", Key: "endpoint", Help: "s3: host and optional port"},
+		command.Setting{Flag: "region", Key: "region", Help: "s3: region"},
+		command.Setting{Flag: "access-key", Key: "access-key", Help: "s3: ID of the access key"},
+		command.Setting{Flag: "tls", Key: "tls", Help: "s3: 0 to use plain HTTP, or 1"},
+		command.Setting{Flag: "port", Key: "port", Help: "sftp: port"},
+		command.Setting{Flag: "host-key", Key: "host-key", Help: hostKeyHelp},
 	).WithEditFlags(cmd.Flags())
+	for _, f := range repositoryFiles() {
+		f.line(cmd.Flags())
+	}
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		e, err := set.Edit(cmd)
-		if err != nil {
+		e, nothing := set.Edit(cmd)
+		if err := readRepositoryFiles(env, cmd, e.Set); err != nil {
 			return err
+		}
+		if len(e.Set)+len(e.Delete) == 0 {
+			return nothing
 		}
 		if err := c.SetStorage(ctx, args[0], e); err != nil {
 			return err
@@ -250,4 +283,4 @@ func AddCommandLine(s pveconf.Section) string {
 }
 
 const contentHelp = "comma-separated content types: images (VM disks), rootdir (container volumes) and, for " +
-	"directories, iso, vztmpl (container templates), import, snippets"
+	"directories, iso, vztmpl (container templates), import, snippets, backup"

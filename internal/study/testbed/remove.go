@@ -166,5 +166,7 @@ func volumesOn(ctx context.Context, c *client.Client, node, name string) ([]stor
 	if err != nil || !slices.ContainsFunc(all, func(s api.StorageInfo) bool { return s.Storage == name && s.Active }) {
 		return nil, err
 	}
-	return c.Content(ctx, node, name)
+	volumes, err := c.Content(ctx, node, name)
+	// A backup with the ID of a study's guest belongs to an earlier guest.
+	return slices.DeleteFunc(volumes, func(v storage.Volume) bool { return v.Content == storage.Backup }), err
 }

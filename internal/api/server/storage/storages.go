@@ -22,12 +22,13 @@ import (
 // Storages serves storage definitions and their volumes.
 type Storages struct {
 	storages api.Storages
+	backups  api.BackupCatalog
 	tasks    api.Tasks
 }
 
 // NewStorages returns a handler that uses the given dependencies.
-func NewStorages(storages api.Storages, tasks api.Tasks) *Storages {
-	return &Storages{storages: storages, tasks: tasks}
+func NewStorages(storages api.Storages, backups api.BackupCatalog, tasks api.Tasks) *Storages {
+	return &Storages{storages: storages, backups: backups, tasks: tasks}
 }
 
 // Routes returns the routes that h serves.
@@ -45,13 +46,17 @@ func (h *Storages) Routes() []rest.Route {
 		rest.Flag("snapshot-as-volume-chain"), rest.Text("mountpoint"), rest.Flag("tagged_only"), rest.Flag("krbd"),
 		rest.Text("saferemove_throughput"), rest.Integer("saferemove-stepsize", 1, 32), rest.Text("data-pool"),
 	}
+	changeable = append(changeable, repositoryParams()...)
+	types := rest.NoSchema(rest.OneOf("type", "dir", "nfs", "zfspool", "lvm", "lvmthin", "rbd", "kopia"))
+	anyType := rest.NoSchema(rest.OneOf("type", strings.Fields("btrfs cephfs cifs dir esxi iscsi iscsidirect kopia lvm "+
+		"lvmthin nfs pbs rbd zfs zfspool")...))
 	fixed := []rest.Param{
-		rest.Required(rest.Text("storage")), rest.Required(rest.OneOf("type", "dir", "nfs", "zfspool", "lvm",
-			"lvmthin", "rbd")), rest.Text("path"), rest.Text("export"), rest.Text("vgname"), rest.Text("thinpool"),
-		rest.Text("base"),
+		rest.Required(rest.Text("storage")), rest.Required(types), rest.Text("path"), rest.Text("export"),
+		rest.Text("vgname"), rest.Text("thinpool"), rest.Text("base"),
+		rest.OneOf("backend", "dir", "s3", "sftp"), rest.Text("bucket"), rest.Text("prefix"),
 	}
-	return []rest.Route{
-		rest.Handle("GET /storage", h.storageConfig, rest.Text("type")),
+	return append([]rest.Route{
+		rest.Handle("GET /storage", h.storageConfig, anyType),
 		rest.Handle("POST /storage", h.storageAdd, slices.Concat(fixed, changeable)...),
 		rest.Handle("GET /storage/{storage}", h.storageGet),
 		rest.Handle("PUT /storage/{storage}", h.storageSet,
@@ -68,7 +73,7 @@ func (h *Storages) Routes() []rest.Route {
 		rest.WithTimeout(allocateTimeout, rest.OnNode(content("POST"), h.allocate, rest.NoSchema(rest.Text("filename")),
 			rest.Required(rest.Text("size")), rest.Required(rest.VMID()), rest.OneOf("format", "raw", "qcow2"))),
 		rest.OnNode(content("DELETE")+"/{volume...}", h.free, rest.Integer("delay", 1, 30)),
-	}
+	}, h.backupRoutes()...)
 }
 
 // allocateTimeout bounds a forwarded allocation, which may have to zero the volume: 4 TB at 200 MB/s.
@@ -112,9 +117,9 @@ func storageSection(si api.StorageInfo) rest.Object {
 	for key, value := range si.Keys {
 		switch key {
 		case "disable", "saferemove", "sparse", "mkdir", "create-base-path", "create-subdirs", "krbd", "tagged_only",
-			"snapshot-as-volume-chain":
+			"snapshot-as-volume-chain", "tls":
 			o[key] = rest.Bit(render.IsOn(value))
-		case "max-protected-backups", "saferemove-stepsize":
+		case "max-protected-backups", "saferemove-stepsize", "port":
 			if n, err := strconv.Atoi(value); err == nil {
 				o[key] = n
 			}
@@ -181,7 +186,11 @@ func (h *Storages) storageAdd(ctx context.Context, c *rest.Call) (any, error) {
 	if err := h.storages.AddStorage(ctx, name, params); err != nil {
 		return nil, err
 	}
-	warnIgnored(c, c.Args["type"], params)
+	if c.Args["type"] == pveconf.TypeKopia {
+		c.Warn("keep the password of storage %s outside this cluster: without it, no backup can be restored", name)
+	} else {
+		warnIgnored(c, c.Args["type"], params)
+	}
 	return rest.Object{"storage": name, "type": c.Args["type"]}, nil
 }
 
@@ -273,9 +282,12 @@ func hasContent(have, want string) bool {
 
 func (h *Storages) content(ctx context.Context, c *rest.Call) (any, error) {
 	name := c.Args["storage"]
-	vols, err := h.storages.Content(ctx, name)
-	if err != nil {
-		return nil, err
+	var vols []storage.Volume
+	if allowed, _ := h.backups.Allows(name); !allowed || c.Args["content"] != storage.Backup {
+		var err error
+		if vols, err = h.storages.Content(ctx, name); err != nil {
+			return nil, err
+		}
 	}
 	out := []rest.Object{}
 	for _, v := range seenVolumes(c, vols) {
@@ -284,7 +296,8 @@ func (h *Storages) content(ctx context.Context, c *rest.Call) (any, error) {
 		}
 		out = append(out, volumeRow(v))
 	}
-	return out, nil
+	backups, err := h.backupRows(ctx, c)
+	return append(out, backups...), err
 }
 
 // volumeRow calls the format of a CD's image what Proxmox VE calls it.
@@ -340,6 +353,9 @@ func (h *Storages) volume(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if storage.IsBackup(id) {
+		return h.backupAttributes(ctx, c, id)
+	}
 	all, err := h.storages.Content(ctx, name)
 	if err != nil {
 		return nil, err
@@ -362,7 +378,12 @@ func (h *Storages) free(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	upid, err := h.storages.DeleteVolume(ctx, volume)
+	var upid string
+	if storage.IsBackup(volume) {
+		upid, err = h.deleteBackup(ctx, c, volume)
+	} else {
+		upid, err = h.storages.DeleteVolume(ctx, volume)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -371,10 +392,13 @@ func (h *Storages) free(ctx context.Context, c *rest.Call) (any, error) {
 
 // MaySetLocation reserves the directories, server, export and mount options of a storage for root. This is stricter
 // than Proxmox VE: root opens the images and runs the scripts there on every node, so whoever controls the location could
-// become root.
+// become root. So could whoever controls a repository, which may receive backups of the cluster's configuration.
 func MaySetLocation(c *rest.Call) error {
 	deleted := pveconf.SplitList(c.Args["delete"])
-	for _, key := range []string{"path", "server", "export", "options", "content-dirs"} {
+	for _, key := range []string{
+		"path", "server", "export", "options", "content-dirs",
+		"backend", "endpoint", "tls", "ca-cert", "port", "host-key", "password",
+	} {
 		if c.Args.Has(key) || slices.Contains(deleted, key) {
 			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' of a storage)", key)
 		}
