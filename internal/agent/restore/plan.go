@@ -57,10 +57,8 @@ func guestIn(archive string, m backup.Manifest) (model.GuestKind, []byte, error)
 
 // plan completes a job that has its request and its manifest, and has it authorized. It changes nothing outside j.
 func (s *Service) plan(ctx context.Context, j *job) (kind, error) {
-	k, err := s.kindOf(j.Kind)
-	if err != nil {
-		return nil, err
-	}
+	k := s.kindOf(j.Kind)
+	var err error
 	if j.storages, err = s.Storages.Cached(); err != nil {
 		return nil, err
 	}

@@ -62,11 +62,11 @@ type Service struct{ Deps }
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service { return &Service{Deps: d} }
 
-func (s *Service) kindOf(k model.GuestKind) (kind, error) {
+func (s *Service) kindOf(k model.GuestKind) kind {
 	if k == model.CT {
-		return nil, model.Errorf(model.ErrInvalid, "this version cannot restore containers")
+		return containers{s}
 	}
-	return vms{s}, nil
+	return vms{s}
 }
 
 // RestoreBackup implements api.Restores.

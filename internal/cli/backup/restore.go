@@ -44,6 +44,7 @@ contain are kept as unused. On a terminal, the command asks for confirmation; el
 	f.BoolVar(&r.Force, "force", false, "replace an existing guest without asking")
 	f.BoolVarP(&r.Force, "yes", "y", false, "same as --force")
 	limit := f.Uint32("bwlimit", 0, "bandwidth limit in KiB/s; 0 means no limit (default: that of the storages or the cluster)")
+	lenient := f.Bool("ignore-unpack-errors", false, "skip files of a container's archive that cannot be created")
 	set := f.StringArray("set", nil, "override a guest option as KEY=VALUE; can be repeated")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
 		if r.Archive, r.Kind, r.VMID, err = restoreTarget(cmd, args); err != nil {
@@ -52,6 +53,10 @@ contain are kept as unused. On a terminal, the command asks for confirmation; el
 		if r.Params, err = overrides(cmd, r.Kind, *set); err != nil {
 			return err
 		}
+		if *lenient && r.Kind != model.CT {
+			return command.UsageError(cmd, "--ignore-unpack-errors applies only to containers")
+		}
+		r.Container = &api.ContainerSource{IgnoreUnpackErrors: *lenient}
 		if r.Bandwidth.KiB = int64(*limit); *limit == 0 && f.Changed("bwlimit") {
 			r.Bandwidth.KiB = api.NoLimit
 		}
