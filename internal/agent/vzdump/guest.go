@@ -1,0 +1,256 @@
+package vzdump
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/capture"
+	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+const (
+	// busyTimeout is how long a job waits for another operation on a guest, such as a start or a snapshot.
+	busyTimeout = 5 * time.Minute
+	// cleanupTimeout bounds each step that returns a guest to its normal state. What is left is settled later.
+	cleanupTimeout = 10 * time.Second
+)
+
+// guestBackup is the backup of one guest. The guest's lock is held while it exists.
+type guestBackup struct {
+	*run
+	id   model.VMID
+	conf *pveconf.Guest
+	// target is the new backup, once it exists.
+	target string
+}
+
+// guest backs up one guest.
+func (r *run) guest(ctx context.Context, id model.VMID) (res backup.Result, err error) {
+	ctx, unlock, err := r.lock(ctx, id)
+	if err != nil {
+		return res, err
+	}
+	defer unlock()
+	b := &guestBackup{run: r, id: id}
+	if err := b.check(ctx); err != nil {
+		return res, err
+	}
+	if err = b.hook(ctx, "backup-start"); err == nil {
+		res, err = b.inMode(ctx)
+	}
+	if err != nil {
+		if ctx.Err() != nil {
+			err = context.Cause(ctx)
+		}
+		unlock() // HA does not wait for a script
+		b.hookOrWarn(ctx, "backup-abort")
+		return res, err
+	}
+	b.target = r.volume(res.Info.Name)
+	if r.at.Dump != "" {
+		b.target = r.at.Dump + strings.TrimPrefix(res.Info.Name, "backup")
+	}
+	if err := b.hook(ctx, "backup-end"); err != nil {
+		r.logf("WARN: the backup is complete, but %v", err)
+	}
+	return res, nil
+}
+
+// lock takes the guest's lock so that HA can interrupt the backup, which ends the returned context. unlock may be
+// called more than once.
+func (r *run) lock(ctx context.Context, id model.VMID) (held context.Context, unlock func(), err error) {
+	timeout := time.After(busyTimeout)
+	for {
+		held, unlock, err = r.Tasks.Locks.TryLockInterruptible(ctx, id, guest.LockBackup)
+		var busy *api.GuestBusyError
+		if !errors.As(err, &busy) || r.o.JobID == "" {
+			return held, sync.OnceFunc(unlock), err
+		}
+		r.logf("waiting for another operation on the guest: %s", busy.What)
+		select {
+		case <-busy.Done:
+		case <-timeout:
+			return nil, nil, err
+		case <-ctx.Done():
+			return nil, nil, context.Cause(ctx)
+		}
+	}
+}
+
+func (b *guestBackup) editor() state.GuestEditor { return state.GuestEditor{Node: b.Node, Store: b.Store} }
+
+// check reads the configuration, and refuses a guest that cannot be backed up now.
+func (b *guestBackup) check(ctx context.Context) (err error) {
+	if _, err := b.Files.Readable(b.id); err != nil {
+		return err
+	}
+	if err := b.Processes.Unknown(b.id); err != nil {
+		return err
+	}
+	if b.conf, err = b.editor().Read(ctx, b.id); err != nil {
+		return err
+	}
+	if err := unlocked(b.id, b.conf); err != nil {
+		return err
+	}
+	if b.o.Protected && b.o.Storage != "" {
+		return b.Catalog.CheckProtectedLimit(ctx, b.o.Storage, b.id)
+	}
+	return nil
+}
+
+// unlocked accepts a hibernated guest, and the lock of a backup that was interrupted: its operation holds the guest.
+func unlocked(id model.VMID, conf *pveconf.Guest) error {
+	switch lock := conf.Lock(); lock {
+	case "", disks.LockSuspended, pveconf.LockBackup:
+		return nil
+	default:
+		return model.Errorf(model.ErrBusy, "%s is locked (%s); wait for that operation, or run `%s unlock %s` if none "+
+			"is running", conf.Kind().Noun(), lock, conf.Kind().Command(), id)
+	}
+}
+
+// store locks the configuration, captures the guest and writes the backup. captured is called when the guest may
+// change again.
+func (b *guestBackup) store(ctx context.Context, captured func(context.Context) error) (res backup.Result, err error) {
+	if err := b.lockConfig(ctx); err != nil {
+		return res, err
+	}
+	running := b.Processes.Get(b.id) != nil
+	request := backup.BackupRequest{WriteOptions: b.writeOptions(b.id, b.conf.Name())}
+	var c *capture.Capture
+	if request.Manifest, err = b.manifest(ctx); err == nil {
+		c, err = b.Capturers[b.conf.Kind()].Begin(ctx, b.captureRequest())
+	}
+	if err != nil {
+		return res, errors.Join(err, b.unlockConfig(ctx))
+	}
+	if err = captured(ctx); err == nil {
+		request.Disks, request.Exports = c.Disks, c.Exports
+		if c.Tree != nil {
+			request.Tree = &backup.Tree{Root: c.Tree.Root, Exclude: append(c.Tree.Exclude, b.o.ExcludePaths...)}
+		}
+		res, err = b.Engine.Backup(b.loggingProgress(ctx), b.at, request)
+	}
+	if len(res.Incremental) > 0 {
+		b.logf("read only the changes of %s", strings.Join(res.Incremental, ", "))
+	}
+	return res, b.finish(ctx, c, res, running, err)
+}
+
+// finish ends the capture and unlocks the configuration. It returns the error of the backup.
+func (b *guestBackup) finish(ctx context.Context, c *capture.Capture, res backup.Result, ran bool, failure error) error {
+	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	if err := c.End(cleanup, failure == nil); err != nil {
+		if failure != nil { // End knows why a capture broke, whereas the worker saw only a read error
+			return fmt.Errorf("%w; %w", failure, err)
+		}
+		b.logf("WARN: the guest stays locked until its capture can be released: %v", err)
+		return nil
+	}
+	err := b.unlockConfig(ctx)
+	_, managed := b.Resources.States()[b.id]
+	switch {
+	case err == nil || failure != nil:
+		return failure
+	case ran || !managed:
+		b.logf("WARN: the guest stays locked until the cluster has quorum: %v", err)
+		return nil
+	}
+	// HA may have started this guest on another node while its disks were read.
+	return errors.Join(fmt.Errorf("discarded the backup, because this node may have lost the guest meanwhile: %w", err),
+		b.discard(cleanup, res.Info))
+}
+
+func (b *guestBackup) discard(ctx context.Context, created backup.Info) error {
+	if created.Protected {
+		if err := b.Engine.Annotate(ctx, b.at, created.Name, backup.Annotation{Protected: new(false)}); err != nil {
+			return err
+		}
+	}
+	return b.Engine.Delete(ctx, b.at, created.Name)
+}
+
+// lockConfig also reads the configuration that is saved.
+func (b *guestBackup) lockConfig(ctx context.Context) error {
+	return b.editor().Edit(ctx, b.id, "lock guest "+b.id.String(), func(conf *pveconf.Guest) error {
+		b.conf = conf.Clone()
+		if err := unlocked(b.id, conf); err != nil || conf.Lock() != "" {
+			return err
+		}
+		return conf.Set("lock", pveconf.LockBackup)
+	})
+}
+
+func (b *guestBackup) unlockConfig(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	return b.editor().Edit(ctx, b.id, "unlock guest "+b.id.String(), func(conf *pveconf.Guest) error {
+		if conf.Lock() == pveconf.LockBackup {
+			conf.Delete("lock")
+		}
+		return nil
+	})
+}
+
+func (b *guestBackup) captureRequest() capture.Request {
+	r := capture.Request{
+		ID: b.id, Config: b.conf, Fleecing: b.o.Fleecing, Pause: b.o.Mode == vzdump.Suspend, Logf: b.logf,
+	}
+	container := b.conf.Kind() == model.CT
+	if b.at.Repository == nil {
+		r.Tree = container
+		return r
+	}
+	r.Track = b.o.Storage
+	if container && b.o.CustomExcludes() {
+		b.logf("NOTE: exclude-path has no effect, because a repository stores a container's volumes as images")
+	}
+	return r
+}
+
+// manifest describes the backup without its disks, and logs which of them it contains.
+func (b *guestBackup) manifest(ctx context.Context) (backup.Manifest, error) {
+	m := backup.Manifest{Type: backup.VM, VMID: b.id, Time: b.nextTime(ctx, b.id)}
+	configFile, firewallFile := backup.VMConfig, backup.VMFirewall
+	if b.conf.Kind() == model.CT {
+		m.Type, configFile, firewallFile = backup.Container, backup.ContainerConfig, backup.ContainerFirewall
+	}
+	set, err := b.Storages.Cached()
+	if err != nil {
+		return m, err
+	}
+	formats := map[string]string{}
+	for _, d := range b.conf.BackupCandidates() {
+		if d.Excluded != "" {
+			b.logf("excluding %s (%s): %s", d.Key, d.Volume, d.Excluded)
+			continue
+		}
+		b.logf("including %s (%s)", d.Key, d.Volume)
+		if _, isVolume := state.VolumeStorage(d.Volume); isVolume {
+			_, format, err := set.File(ctx, d.Volume)
+			if err != nil {
+				return m, fmt.Errorf("%s: %w", d.Key, err)
+			}
+			formats[d.Key] = string(format)
+		}
+	}
+	m.Files = map[string][]byte{configFile: vzdump.SavedConfig(b.conf, formats)}
+	firewall, err := state.Read(ctx, b.Store, state.GuestFirewallKey(b.id))
+	if len(firewall.Value) > 0 {
+		m.Files[firewallFile] = firewall.Value
+	}
+	return m, err
+}
