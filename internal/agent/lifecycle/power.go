@@ -171,7 +171,7 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 		return "", model.Errorf(model.ErrBusy, "%s is paused - cannot shutdown; resume it with `%s resume %s`",
 			o.Files.Kind(id).Noun(), o.Files.Kind(id).Command(), id)
 	}
-	if err := o.Starter.startable(ctx, id); err != nil {
+	if err := o.Starter.Startable(ctx, id); err != nil {
 		return "", fmt.Errorf("the guest was left running because it would fail to start again: %w", err)
 	}
 	patience := o.patienceFor(id, r.Timeout, guest.ShutdownTimeout)

@@ -97,6 +97,8 @@ type Request struct {
 	ID model.VMID
 	// HAOnly: give up unless the requested state is still started.
 	HAOnly bool
+	// Paused starts a VM without running it.
+	Paused bool
 	// Markers are written first: the guest was taken over from these nodes.
 	Markers []ha.Pill
 	// SkipLock goes past the lock in the guest's file.
@@ -257,12 +259,19 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 			return p, err
 		}
 	}
-	p.Plan, err = rt.Plan(ctx, r.ID, p.Config, o.Storages, p.from)
+	launched := p.Config
+	if r.Paused {
+		launched = launched.Clone()
+		if err := launched.Set("freeze", "1"); err != nil {
+			return p, err
+		}
+	}
+	p.Plan, err = rt.Plan(ctx, r.ID, launched, o.Storages, p.from)
 	return p, err
 }
 
-// startable says why a guest that runs could not start again as it is configured now, as far as that can be known.
-func (s *Starter) startable(ctx context.Context, id model.VMID) error {
+// Startable says why a guest that runs could not start again as it is configured now, as far as that can be known.
+func (s *Starter) Startable(ctx context.Context, id model.VMID) error {
 	if err := s.CheckOpen(); err != nil {
 		return err
 	}

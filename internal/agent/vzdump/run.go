@@ -132,15 +132,22 @@ func (r *run) prune(ctx context.Context, created backup.Info) {
 	if !r.o.Remove {
 		return
 	}
-	if r.o.Storage == "" {
-		if r.o.Prune != "" && r.o.Prune != "keep-all=1" {
-			r.logf("WARN: older backups were not pruned, because dumpdir is not a storage; use a storage instead")
-		}
-		return
-	}
-	if err := r.Catalog.Prune(ctx, r.o.Storage, r.o.Prune, created.Type, created.VMID, r.logf); err != nil {
+	if err := r.pruneLike(ctx, created); err != nil {
 		r.logf("WARN: the backup is complete, but older ones were not pruned: %v", err)
 	}
+}
+
+func (r *run) pruneLike(ctx context.Context, created backup.Info) error {
+	if r.o.Storage != "" {
+		return r.Catalog.Prune(ctx, r.o.Storage, r.o.Prune, created.Type, created.VMID, r.logf)
+	}
+	retention, err := vzdump.ParseRetention(r.o.Prune)
+	if err != nil || retention.KeepsAll() {
+		return err
+	}
+	return r.Catalog.PruneAt(ctx, r.at, retention, func(i backup.Info) bool {
+		return i.Type == created.Type && i.VMID == created.VMID
+	}, r.logf)
 }
 
 func (r *run) writeOptions(id model.VMID, name string) backup.WriteOptions {

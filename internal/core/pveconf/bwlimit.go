@@ -14,6 +14,8 @@ const (
 	TransferClone     Transfer = "clone"
 	TransferMove      Transfer = "move"
 	TransferRestore   Transfer = "restore"
+	// TransferBackup has no key of its own, so the default applies.
+	TransferBackup Transfer = "backup"
 )
 
 // Privileges are those of a user or token.

@@ -268,10 +268,17 @@ func (r *reader) fleecing() string {
 	return r.storageID("fleecing", storage)
 }
 
+func standardExcludes() []string { return []string{"/tmp/?*", "/var/tmp/?*", "/var/run/?*.pid"} }
+
+// CustomExcludes reports whether ExcludePaths has more than the standard exclusions.
+func (o Options) CustomExcludes() bool {
+	return slices.ContainsFunc(o.ExcludePaths, func(p string) bool { return !slices.Contains(standardExcludes(), p) })
+}
+
 func (r *reader) excludePaths() []string {
 	paths := strings.FieldsFunc(r.values[ExcludePath], func(c rune) bool { return c == '\n' || c == 0 })
 	if r.boolean("stdexcludes") {
-		paths = append(paths, "/tmp/?*", "/var/tmp/?*", "/var/run/?*.pid")
+		paths = append(paths, standardExcludes()...)
 	}
 	return paths
 }

@@ -1,0 +1,2 @@
+// Package backup serves backup runs, backup jobs, and the verification of backups.
+package backup
